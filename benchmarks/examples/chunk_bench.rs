@@ -4,7 +4,7 @@
 //! `cargo run --example chunk_bench -- --dir /some/disk`
 
 use bulkhead_cell_chunks::{
-    ChunkId, LocalConfig, LocalStore,
+    ChunkId, LocalStore, LocalStoreConfig,
     disk::{Disk, DiskFile, RealDisk},
     payload::{Chunk, Payload},
 };
@@ -63,7 +63,7 @@ async fn measure(arguments: &Arguments, chunk_bytes: u32, writers: usize) -> any
 
     let env = Env::system();
     let disk = Arc::new(CountingDisk { disk: RealDisk::open(&arguments.dir)?, syncs: Arc::default() });
-    let config = LocalConfig { node: NodeId(1), extent_bytes: arguments.extent_bytes, chunk_bytes };
+    let config = LocalStoreConfig { node: NodeId(1), extent_bytes: arguments.extent_bytes, chunk_bytes };
     let store = Arc::new(LocalStore::open(config, Arc::clone(&disk) as Arc<dyn Disk>, &env).await?);
 
     // A first put creates the extent file, so that its creation is not included in the measurement.
@@ -149,8 +149,8 @@ impl Disk for CountingDisk {
         Ok(self.wrap_file(self.disk.create(name, len)?))
     }
 
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap_file(self.disk.reuse(name, len)?))
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.wrap_file(self.disk.open_for_reuse(name, len)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -188,8 +188,8 @@ impl DiskFile for CountingFile {
         self.file.read_at(buffer, len, offset)
     }
 
-    fn written_end(&self) -> io::Result<u64> {
-        self.file.written_end()
+    fn written_end_offset(&self) -> io::Result<u64> {
+        self.file.written_end_offset()
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -9,7 +9,7 @@ use bulkhead_cell_chunks::{
     ChunkId,
     erasure::{decode, encode, encode_verified},
 };
-use bulkhead_model::erasure::Scheme;
+use bulkhead_model::erasure::ErasureScheme;
 use bulkhead_service::env::Rng;
 use std::hint::black_box;
 
@@ -29,7 +29,7 @@ fn main() -> Result<()> {
         "scheme", "chunk KiB", "code", "decode without an AZ"
     );
 
-    for scheme in Scheme::ALL {
+    for scheme in ErasureScheme::ALL {
         for chunk_bytes in [512_u32 << 10, 4 << 20] {
             let encode_rate = measure_rate(|| {
                 for chunk in data.chunks(chunk_bytes as usize) {

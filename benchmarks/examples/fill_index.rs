@@ -9,14 +9,14 @@ use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell::config::Config;
 use bulkhead_cell_chunks::disk::RealDisk;
 use bulkhead_cell_index::{
-    apply::Index,
-    command::{Command, CommandResponse, Condition, Envelope, Outcome, PutObject},
+    apply::IndexStateMachine,
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, PutObject, WriteCondition},
     format,
     record::{BlobId, BucketId, Etag, Layout, Object},
     view::IndexView,
 };
 use bulkhead_cell_ops::encryption::{
-    Keyring, UnwrappedKey,
+    Keyring, UnwrappedAccountKey,
     blocks::{BlobCipher, ChunkPosition},
 };
 use bulkhead_raft_store::unreplicated::UnreplicatedStore;
@@ -95,9 +95,10 @@ fn load_node_configs(cell: &Path) -> anyhow::Result<Vec<Config>> {
 
 async fn fill(node: &Config, arguments: &Arguments) -> anyhow::Result<()> {
     let sizes = &node.blueprint.sizes;
-    let state_machine = Arc::new(Index::new(node.blueprint.capacity.clone()).with_erasure(node.blueprint.erasure()));
+    let state_machine =
+        Arc::new(IndexStateMachine::new(node.blueprint.capacity.clone()).with_erasure(node.blueprint.erasure()));
     let cache_bytes = usize::try_from(sizes.index_cache_bytes)?;
-    let resources = bulkhead_raft_store::Resources::from_blueprint(&node.blueprint);
+    let resources = bulkhead_raft_store::ResourceLimits::from_blueprint(&node.blueprint);
     let mut state = UnreplicatedStore::open(
         &node.file.data.join("index"),
         state_machine,
@@ -114,7 +115,7 @@ async fn fill(node: &Config, arguments: &Arguments) -> anyhow::Result<()> {
     );
 
     let [CommandResponse::EpochOpened { epoch }] =
-        apply(&mut state, [Command::OpenEpoch { node: node.file.node }])?[..]
+        apply(&mut state, [Command::OpenUploadEpoch { node: node.file.node }])?[..]
     else {
         bail!("no upload epoch was opened")
     };
@@ -137,9 +138,17 @@ fn apply(
     state: &mut UnreplicatedStore,
     commands: impl IntoIterator<Item = Command>,
 ) -> anyhow::Result<Vec<CommandResponse>> {
-    let time = IndexView::new(state.view()).time()?;
-    let encode =
-        |command| format::encode(&Envelope { time, request: None, routed_epoch: None, cause: None, command }).into();
+    let time = IndexView::new(state.view()).last_command_time()?;
+    let encode = |command| {
+        format::encode(&CommandEnvelope {
+            proposed_at: time,
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        })
+        .into()
+    };
     let outcomes = state.apply(commands.into_iter().map(encode))?;
     outcomes.iter().map(|outcome| Ok(format::decode::<Outcome>(outcome)??)).collect()
 }
@@ -149,7 +158,7 @@ struct Bucket {
     object_count: u64,
     /// An object that a real PUT created. The new objects copy its size, headers and kind of encryption.
     template_object: Object,
-    account_key: UnwrappedKey,
+    account_key: UnwrappedAccountKey,
 }
 
 impl Bucket {
@@ -164,7 +173,7 @@ impl Bucket {
 
         let object_count = view.bucket_usage(bucket.id)?.context("the bucket has no usage")?.objects;
         let wrapped_key = view.account_key(bucket.owner)?.context("the account has no key")?;
-        let account_key = Keyring::from_cell_key(node.cell_key).open(bucket.owner, &wrapped_key).await?;
+        let account_key = Keyring::from_cell_key(node.cell_key).unwrap_account_key(bucket.owner, &wrapped_key).await?;
         Ok(Self { id: bucket.id, object_count, template_object, account_key })
     }
 
@@ -176,7 +185,7 @@ impl Bucket {
         Command::PutObject(PutObject {
             bucket: self.id,
             key,
-            condition: Condition::default(),
+            condition: WriteCondition::default(),
             len,
             etag: Etag { md5: Md5::digest(&plaintext).into(), parts: None },
             checksum: None,
@@ -189,7 +198,7 @@ impl Bucket {
             ),
             attributes,
             encryption,
-            assumes_no_default_key: false,
+            assumes_no_default_kms_key: false,
         })
     }
 }

@@ -5,8 +5,8 @@
 
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_index::{
-    apply::Index,
-    command::{Command, CommandResponse, Condition, Envelope, Outcome, PutObject},
+    apply::IndexStateMachine,
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, PutObject, WriteCondition},
     feed::FeedCommand,
     format,
     list::ListQuery,
@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS};
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
-use bulkhead_raft_store::unreplicated::{BlocksRead, StoreMemory, UnreplicatedStore};
+use bulkhead_raft_store::unreplicated::{BlocksRead, StoreMemoryUsage, UnreplicatedStore};
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
 use clap::Parser;
@@ -84,7 +84,8 @@ fn main() -> anyhow::Result<()> {
         let put_cost = measure_cost(arguments.requests, |requests| cell.overwrite(requests))?;
         let get_cost = measure_cost(arguments.requests, |requests| cell.get(requests))?;
         let page_cost = measure_cost(arguments.requests / 100, |pages| cell.list(pages))?;
-        let StoreMemory { cache, memtables, files } = cell.state.memory_usage()?;
+        let StoreMemoryUsage { cache_bytes: cache, memtable_bytes: memtables, open_file_bytes: files } =
+            cell.state.memory_usage()?;
         let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
 
         println!(
@@ -148,7 +149,7 @@ impl Cell {
         let cache_bytes = cache_mib.map_or(usize::try_from(dev_blueprint.sizes.index_cache_bytes)?, |mib| mib << 20);
         let capacity =
             bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev_blueprint.capacity };
-        let state_machine = Arc::new(Index::new(capacity));
+        let state_machine = Arc::new(IndexStateMachine::new(capacity));
 
         let state = UnreplicatedStore::open(
             dir,
@@ -161,7 +162,8 @@ impl Cell {
         let bucket = BucketId(0);
         let epoch = UploadEpoch(0);
         let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, object_count: 0, put_count: 0 };
-        let commands = vec![put_account(0, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
+        let commands =
+            vec![put_account(0, 1), Command::OpenUploadEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
         let outcomes = cell.apply(commands)?;
 
         let [CommandResponse::Ok, CommandResponse::EpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] =
@@ -180,7 +182,13 @@ impl Cell {
         let encode_command = |command| {
             let request = Some(RequestId(self.rng.u128()));
             let time = Timestamp(1_750_000_000_000 + self.put_count);
-            Bytes::from(format::encode(&Envelope { time, request, routed_epoch: None, cause: None, command }))
+            Bytes::from(format::encode(&CommandEnvelope {
+                proposed_at: time,
+                request_id: request,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            }))
         };
 
         let commands: Vec<Bytes> = commands.into_iter().map(encode_command).collect();
@@ -217,7 +225,7 @@ impl Cell {
             Command::PutObject(PutObject {
                 bucket: self.bucket,
                 key: key(object_number),
-                condition: Condition::default(),
+                condition: WriteCondition::default(),
                 len: BODY_BYTES as u64,
                 etag: Etag { md5: self.rng.u128().to_le_bytes(), parts: None },
                 checksum: None,
@@ -226,13 +234,13 @@ impl Cell {
                 body: Some(body.into()),
                 attributes: VersionAttributes::default(),
                 encryption: None,
-                assumes_no_default_key: false,
+                assumes_no_default_kms_key: false,
             })
         };
 
         let mut commands: Vec<Command> = object_numbers.into_iter().map(put).collect();
         if puts_before / PUTS_PER_TICK < self.put_count / PUTS_PER_TICK {
-            commands.push(Command::Tick { after: puts_before / PUTS_PER_TICK });
+            commands.push(Command::Tick { previous_tick: puts_before / PUTS_PER_TICK });
         }
         self.apply(commands).map(drop)
     }

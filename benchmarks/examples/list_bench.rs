@@ -21,7 +21,7 @@ fn populated_store() -> MemoryStore {
         let object = Object {
             len: n,
             etag: Etag { md5: [1; 16], parts: None },
-            modified: Timestamp(n),
+            modified_at: Timestamp(n),
             checksum: None,
             headers: ContentHeaders { content_type: Some("binary/octet-stream".into()), ..ContentHeaders::default() },
             layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: n }),
@@ -29,7 +29,7 @@ fn populated_store() -> MemoryStore {
             version: None,
             attributes: Default::default(),
             encryption: None,
-            replication: None,
+            replication_status: None,
             manifest: None,
         };
 
@@ -56,7 +56,7 @@ fn main() -> Result<(), StoreError> {
             pages += 1;
             entry_count += page.objects.len() + page.common_prefixes.len();
             visited_entries += page.visited_entries;
-            after = page.next;
+            after = page.next_marker;
             if after.is_none() {
                 break;
             }

@@ -5,10 +5,10 @@
 
 use anyhow::{Context as _, ensure};
 use bulkhead_cell_chunks::{
-    ChunkId, Directories, LocalConfig, LocalStore, Opener,
-    disk::{IoSimulator, RealDisk, SlowDisk, Speed},
+    ChunkDirectories, ChunkId, DiskFactory, LocalStore, LocalStoreConfig,
+    disk::{DiskSpeed, IoSimulator, RealDisk, SlowDisk},
     extent::ExtentId,
-    format::{ExtentHeader, FooterEntry, PAGE_BYTES, RecordHead, encode_footer, record_bytes},
+    format::{ExtentHeader, FooterEntry, PAGE_BYTES, RecordHeader, encode_footer, record_bytes},
 };
 use bulkhead_model::{AccountId, NodeId};
 use bulkhead_service::Env;
@@ -24,7 +24,7 @@ use std::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const CONFIG: LocalConfig = LocalConfig { node: NodeId(1), extent_bytes: 1 << 30, chunk_bytes: 1 << 20 };
+const CONFIG: LocalStoreConfig = LocalStoreConfig { node: NodeId(1), extent_bytes: 1 << 30, chunk_bytes: 1 << 20 };
 const CHUNKS_PER_EXTENT: u32 = 1_016;
 
 /// Measures the start time and memory of a chunk store.
@@ -57,8 +57,9 @@ async fn main() -> anyhow::Result<()> {
         write_extent(dir, extent)?;
     }
 
-    let directories = Directories { first: dirs.remove(0), additional: dirs, writes_to_first: true };
-    let opener = slow_disk_opener(Speed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
+    let directories = ChunkDirectories { first: dirs.remove(0), additional: dirs, writes_to_first: true };
+    let opener =
+        slow_disk_opener(DiskSpeed { bytes_per_second, seek_time: Duration::from_millis(seek_ms) }, env.clone());
     let memory_before = resident_bytes()?;
     let started_at = env.clock.now();
     let store = LocalStore::open_disks(CONFIG, directories, opener, &env).await?;
@@ -66,7 +67,7 @@ async fn main() -> anyhow::Result<()> {
     let memory_bytes = resident_bytes()?.saturating_sub(memory_before);
 
     let chunks = u64::from(extents) * u64::from(CHUNKS_PER_EXTENT);
-    ensure!(chunks > 0 && (0..chunks).all(|number| store.has(chunk_id(number))), "the store lacks some chunks");
+    ensure!(chunks > 0 && (0..chunks).all(|number| store.has_chunk(chunk_id(number))), "the store lacks some chunks");
     println!("{chunks} chunks in {extents} extents on {disks} disks");
     println!("start: {elapsed:.1?}, or {:.1?} for each extent of a disk", elapsed / extents.div_ceil(disks));
     println!("memory: {} MiB, or {} bytes for each chunk", memory_bytes >> 20, memory_bytes / chunks);
@@ -86,18 +87,18 @@ fn write_extent(dir: &Path, extent: u32) -> anyhow::Result<()> {
     let offset = |position| PAGE_BYTES + position * record_bytes(CONFIG.chunk_bytes);
     let entry = |position| {
         let id = chunk_id(u64::from(extent) * chunk_count + position);
-        let head = RecordHead { id, account, len: CONFIG.chunk_bytes, table_crc: 0 };
-        FooterEntry { head, offset: offset(position) }
+        let head = RecordHeader { id, account, len: CONFIG.chunk_bytes, crc_table_checksum: 0 };
+        FooterEntry { header: head, offset: offset(position) }
     };
 
     let entries: Vec<_> = (0..chunk_count).map(entry).collect();
     let nonce = u64::from(extent);
     let file = File::create(dir.join(ExtentId(extent).to_string()))?;
-    file.write_all_at(&ExtentHeader { node: CONFIG.node, extent, nonce }.encode(), 0)?;
+    file.write_all_at(&ExtentHeader { node: CONFIG.node, extent_id: extent, nonce }.encode(), 0)?;
     Ok(file.write_all_at(&encode_footer(&entries, nonce, offset(chunk_count)), offset(chunk_count))?)
 }
 
-fn slow_disk_opener(speed: Speed, env: Env) -> Opener {
+fn slow_disk_opener(speed: DiskSpeed, env: Env) -> DiskFactory {
     Arc::new(move |dir| {
         let io_simulator = IoSimulator::new(&env);
         io_simulator.set_speed(Some(speed));

@@ -7,7 +7,7 @@
 use anyhow::{Context as _, ensure};
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch, NodeId, RoutingTable,
-    routing::{AccountRoute, Change, NodeRoute, Versioned, binary},
+    routing::{AccountRoute, NodeRoute, RoutingChange, VersionedChange, binary},
 };
 use bulkhead_router::routing;
 use bulkhead_service::{Env, env::Rng};
@@ -125,7 +125,7 @@ fn build_table(accounts: u64) -> anyhow::Result<RoutingTable> {
             anyhow::Ok(NodeRoute {
                 node: NodeId(node),
                 az: format!("az-{}", node % 3).parse()?,
-                s3: ([10, 0, 0, 1], 9000).into(),
+                s3_address: ([10, 0, 0, 1], 9000).into(),
             })
         };
 
@@ -144,7 +144,7 @@ fn measure_changes(env: &Env, table: &mut RoutingTable, count: u64) -> anyhow::R
         let batch = (1..=count).map(|n| {
             let version = table.version + n;
             let bucket = format!("new-{version:09}");
-            anyhow::Ok(Versioned { version, change: Change::Bucket { bucket, account: account(n)? } })
+            anyhow::Ok(VersionedChange { version, change: RoutingChange::Bucket { bucket, account: account(n)? } })
         });
 
         let batch = batch.collect::<anyhow::Result<Vec<_>>>()?;

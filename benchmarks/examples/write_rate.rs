@@ -5,14 +5,14 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_cell_index::{
-    apply::Index,
-    command::{Command, CommandResponse, Envelope, Outcome},
+    apply::IndexStateMachine,
+    command::{Command, CommandEnvelope, CommandResponse, Outcome},
     format, keys,
-    testing::{START, TestIndex, create_bucket, put_account},
+    testing::{START_TIME, TestIndex, create_bucket, put_account},
 };
-use bulkhead_cell_limits::{OUTCOME_RETENTION_TICKS, TICK, TICK_POLL_INTERVAL};
+use bulkhead_cell_limits::{OUTCOME_RETENTION_TICKS, TICK_INTERVAL, TICK_POLL_INTERVAL};
 use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
-use bulkhead_raft_store::{Resources, unreplicated::UnreplicatedStore};
+use bulkhead_raft_store::{ResourceLimits, unreplicated::UnreplicatedStore};
 use bulkhead_service::env::{Clock, Rng};
 use clap::Parser;
 use std::sync::Arc;
@@ -48,10 +48,17 @@ impl Node {
         second: u64,
         commands: impl IntoIterator<Item = Command>,
     ) -> anyhow::Result<Vec<CommandResponse>> {
-        let time = Timestamp(START.0 + second * 1_000);
+        let time = Timestamp(START_TIME.0 + second * 1_000);
         let outcomes = self.state.apply(commands.into_iter().map(|command| {
             let request = matches!(command, Command::PutObject(_)).then(|| RequestId(self.rng.u128()));
-            format::encode(&Envelope { time, request, routed_epoch: None, cause: None, command }).into()
+            format::encode(&CommandEnvelope {
+                proposed_at: time,
+                request_id: request,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            })
+            .into()
         }))?;
         let rejection_message = || format!("a write was refused after {second} simulated seconds");
         outcomes.iter().map(|outcome| format::decode::<Outcome>(outcome)?.with_context(rejection_message)).collect()
@@ -64,15 +71,15 @@ fn main() -> anyhow::Result<()> {
     blueprint.capacity.puts_per_second = rate;
 
     let dir = tempfile::tempdir()?;
-    let resources = Resources::from_blueprint(&blueprint);
-    let index = Arc::new(Index::new(blueprint.capacity));
+    let resources = ResourceLimits::from_blueprint(&blueprint);
+    let index = Arc::new(IndexStateMachine::new(blueprint.capacity));
     let mut state =
         UnreplicatedStore::open(dir.path(), index, CACHE_BYTES, resources, blueprint.sizes.checkpoint_log_bytes)?;
     state.apply([UnreplicatedStore::raise_version_command(format::NEWEST)])?;
 
     let mut node = Node { state, rng: Rng::from_seed(1) };
     let outcomes =
-        node.apply(0, [put_account(1, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket("b", 1, 1)])?;
+        node.apply(0, [put_account(1, 1), Command::OpenUploadEpoch { node: NodeId(1) }, create_bucket("b", 1, 1)])?;
     let [_, CommandResponse::EpochOpened { epoch }, CommandResponse::BucketCreated { bucket }] = outcomes[..] else {
         bail!("unexpected outcomes of the setup: {outcomes:?}")
     };
@@ -80,21 +87,24 @@ fn main() -> anyhow::Result<()> {
     command_builder.epoch = epoch;
 
     let started_at = Clock::system().now();
-    let tick_seconds = (TICK + TICK_POLL_INTERVAL).as_secs();
+    let tick_seconds = (TICK_INTERVAL + TICK_POLL_INTERVAL).as_secs();
     println!("minute      PUTs  recorded outcomes  real seconds");
     for second in 1..=minutes * 60 {
         for batch_start in (0..rate).step_by(BATCH_COMMANDS) {
             let keys = (batch_start..rate).take(BATCH_COMMANDS).map(|number| (number % OBJECTS).to_string());
-            node.apply(second, keys.map(|key| Command::PutObject(command_builder.inline_put(bucket, &key, 1, 16))))?;
+            node.apply(
+                second,
+                keys.map(|key| Command::PutObject(command_builder.build_inline_put(bucket, &key, 1, 16))),
+            )?;
         }
 
         if second % tick_seconds == 0 {
-            node.apply(second, [Command::Tick { after: second / tick_seconds - 1 }])?;
+            node.apply(second, [Command::Tick { previous_tick: second / tick_seconds - 1 }])?;
         }
 
         if second % 60 == 0 {
             let recorded_outcomes =
-                keys::meta::cell().get(&node.state.view())?.context("the index is empty")?.recorded_outcomes;
+                keys::meta::cell_state().get(&node.state.view())?.context("the index is empty")?.recorded_outcome_count;
             println!(
                 "{:6}  {:8}  {recorded_outcomes:17}  {:12}",
                 second / 60,

@@ -1,13 +1,13 @@
 //! Checks that the configuration reference lists every key of every server, as documented in the code.
 
-use bulkhead_service::config::{Documented, example, keys, problems};
+use bulkhead_service::config::{DocumentedConfig, example, find_problems, keys};
 use std::path::Path;
 
 const PAGE: &str = "../docs/reference/configuration.md";
 
 /// Checks that a server's sample configurations are valid and document every key. Returns the server's section of the
 /// reference page.
-fn section<T: Documented>(server: &str) -> String {
+fn section<T: DocumentedConfig>(server: &str) -> String {
     let example = example::<T>();
     for name in keys::<T>() {
         let key = name.rsplit('.').next().expect("a name has a last part");
@@ -25,7 +25,7 @@ fn section<T: Documented>(server: &str) -> String {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(file.path(), sample).expect("writable");
         let sample_problems: Vec<_> =
-            problems::<T>(file.path()).into_iter().filter(|problem| !problem.contains("cannot be read")).collect();
+            find_problems::<T>(file.path()).into_iter().filter(|problem| !problem.contains("cannot be read")).collect();
         assert!(sample_problems.is_empty(), "{server}, sample {index}: {sample_problems:?}");
     }
 
@@ -42,7 +42,7 @@ fn configuration_page_matches_documented_keys() {
     let page = [
         introduction.to_owned(),
         section::<bulkhead_router::config::Config>("bulkhead-router"),
-        section::<bulkhead_cell::config::File>("bulkhead-cell"),
+        section::<bulkhead_cell::config::ConfigFile>("bulkhead-cell"),
         section::<bulkhead_control_plane::config::Config>("bulkhead-control-plane"),
         section::<bulkhead_dns::config::Config>("bulkhead-dns"),
         section::<bulkhead_worker::Config>("bulkhead-worker"),

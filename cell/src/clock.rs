@@ -40,8 +40,8 @@ pub fn can_trust_clocks(local_time: Timestamp, peer_times: &[Timestamp], voter_c
 /// Keeps this node's time equal to the cell's time until the node stops. Until the cell's time is known, the clock is
 /// marked as unconfirmed, so that clients are not told that their signatures have expired.
 pub async fn run(replica: Replica, env: Env) {
-    let stopping = env.tasks.stopping();
-    let mut clocks = replica.clocks();
+    let stopping = env.tasks.stop_token();
+    let mut clocks = replica.watch_peer_clocks();
     let mut previous_time = None;
     let mut was_wrong = false;
     if replica.status().members.len() != 1 {
@@ -65,7 +65,7 @@ pub async fn run(replica: Replica, env: Env) {
             continue;
         }
 
-        let current_time = previous_time.map(|_| env.clock.wall());
+        let current_time = previous_time.map(|_| env.clock.wall_time());
         let cell_time = agreed_time(current_time, local_time, &peer_times);
         let is_wrong = cell_time.0.abs_diff(local_time.0) > CLOCK_SKEW_MAX.as_millis().try_into().unwrap_or(u64::MAX);
         if is_wrong && !was_wrong {

@@ -1,41 +1,41 @@
 //! `bulkhead-cell --config FILE`: runs one node until it receives a shutdown signal.
 
 use crate::{
-    config::{Config, File},
+    config::{Config, ConfigFile},
     node::Node,
 };
 use anyhow::Context as _;
 use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,
-    telemetry::{self, Identity},
+    telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
 
 /// Run one node of a Bulkhead cell.
 #[derive(Debug, Parser)]
-#[command(name = "bulkhead-cell", version = bulkhead_service::build::current())]
+#[command(name = "bulkhead-cell", version = bulkhead_service::build::current_build())]
 #[command(after_help = "Example: bulkhead-cell --config /etc/bulkhead/cell.toml")]
 pub struct Arguments {
     #[command(flatten)]
-    config: config::Arguments,
+    config: config::ConfigArguments,
 }
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse().config;
-    match arguments.file::<File>() {
-        Ok(file) => shutdown::exit_code("bulkhead-cell", start(file)),
+    match arguments.config_file_or_exit::<ConfigFile>() {
+        Ok(file) => shutdown::report_exit("bulkhead-cell", start(file)),
         Err(exit_code) => match arguments.file_to_check().filter(|_| exit_code == ExitCode::SUCCESS) {
-            Some(file) => shutdown::exit_code("bulkhead-cell", check_endpoint_file(file)),
+            Some(file) => shutdown::report_exit("bulkhead-cell", check_endpoint_file(file)),
             None => exit_code,
         },
     }
 }
 
 fn check_endpoint_file(path: &Path) -> anyhow::Result<()> {
-    let mut file: File = config::load(path)?;
+    let mut file: ConfigFile = config::load(path)?;
     file.load_endpoint(path)?;
     for pair in file.endpoint.iter().flat_map(|endpoint| &endpoint.tls).flat_map(|tls| &tls.certificates) {
         for path in [&pair.certificate, &pair.key] {
@@ -73,8 +73,9 @@ async fn run(mut config: Config) -> anyhow::Result<()> {
         ("node", config.file.node.to_string()),
     ];
 
-    let telemetry = telemetry::init(&env, &config.file.telemetry, &Identity { service: "bulkhead-cell", labels })?;
-    open_files::raise()?;
+    let telemetry =
+        telemetry::init(&env, &config.file.telemetry, &ProcessIdentity { service: "bulkhead-cell", labels })?;
+    open_files::raise_open_file_limit()?;
     let node = Node::start(config, env.clone(), telemetry.metrics()).await.context("the node failed to start")?;
     let result = tokio::select! {
         requested = shutdown::wait_for_signal() => requested.map_err(Into::into),

@@ -9,7 +9,7 @@ use bulkhead_model::{Az, Blueprint, CellId, NodeId};
 use bulkhead_router::endpoint::EndpointConfig;
 use bulkhead_service::{
     auth::Token,
-    config::{self, ConfigError, Documented, Validate},
+    config::{self, ConfigError, DocumentedConfig, Validate},
     telemetry::TelemetryConfig,
     tls::{TlsConfig, check_plain_http_allowed},
 };
@@ -23,7 +23,8 @@ use std::{
 /// Configuration of a cell node (`bulkhead-cell`). The control plane normally generates this file.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct File {
+#[schemars(rename = "File")]
+pub struct ConfigFile {
     /// Name of the cell.
     pub cell: CellId,
     /// Node ID. Must be unique within the cell and must never be reused.
@@ -91,13 +92,13 @@ struct EndpointFile {
 }
 
 impl Validate for EndpointFile {
-    /// Checks nothing, because [`File::load_endpoint`] validates the table together with the main file.
+    /// Checks nothing, because [`ConfigFile::load_endpoint`] validates the table together with the main file.
     fn validate(&self) -> Result<(), String> {
         Ok(())
     }
 }
 
-impl Documented for File {
+impl DocumentedConfig for ConfigFile {
     const SAMPLES: &[&str] = &[r#"
 cell = "c1"
 node = 1
@@ -151,7 +152,7 @@ ca = "/etc/bulkhead/tls/ca.crt"
 "#];
 }
 
-impl File {
+impl ConfigFile {
     /// Loads `[endpoint]` from `NAME.endpoint.toml` next to `path`, unless the main file has that table.
     ///
     /// # Errors
@@ -175,12 +176,12 @@ impl File {
     }
 
     /// The file of root keys, whether or not it exists.
-    pub fn root_keys(&self) -> PathBuf {
+    pub fn root_keys_path(&self) -> PathBuf {
         self.root_keys_file.clone().unwrap_or_else(|| self.cell_key_file.with_file_name("root-keys.toml"))
     }
 }
 
-impl Validate for File {
+impl Validate for ConfigFile {
     fn validate(&self) -> Result<(), String> {
         if self.node == NodeId(0) {
             return Err("node is 0, but must be at least 1".into());
@@ -207,7 +208,7 @@ impl Validate for File {
 /// The configuration file, together with the contents of the files that it refers to.
 #[derive(Debug, Clone)]
 pub struct Config {
-    pub file: File,
+    pub file: ConfigFile,
     pub blueprint: Blueprint,
     pub admin_token: Token,
     pub peer_token: Token,
@@ -228,7 +229,7 @@ impl Config {
     /// # Errors
     /// Fails with the path and the cause for the first file that is unreadable or invalid.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let mut file: File = config::load(path)?;
+        let mut file: ConfigFile = config::load(path)?;
         let endpoint_error = file.load_endpoint(path).err().map(|error| error.to_string());
         let unreadable_error = |reason| ConfigError::Unreadable { file: file.blueprint.clone(), reason };
         let malformed_error = |reason: String| ConfigError::Malformed { file: file.blueprint.clone(), reason };
@@ -278,14 +279,14 @@ mod tests {
             text = text.replace(name, value);
         }
 
-        let file: File = toml::from_str(&text).expect("every value is filled in");
+        let file: ConfigFile = toml::from_str(&text).expect("every value is filled in");
         assert_eq!(file.validate(), Ok(()));
         assert_eq!((file.node, file.peer.to_string()), (NodeId(4), "10.64.0.7:9002".to_owned()));
         assert!(file.blueprint.extension().is_some_and(|extension| extension == "json"));
 
-        let plain = File { tls: None, ..file };
+        let plain = ConfigFile { tls: None, ..file };
         let error = plain.validate().expect_err("nodes are on several machines");
         assert!(error.contains("s3 is 10.64.0.7:9000, which other machines may reach"), "{error}");
-        assert_eq!(File { plain_http: true, ..plain }.validate(), Ok(()));
+        assert_eq!(ConfigFile { plain_http: true, ..plain }.validate(), Ok(()));
     }
 }

@@ -16,46 +16,47 @@ use crate::{
     redundancy, start_keys,
 };
 use bulkhead_cell_admin::{
-    Admin,
-    disks::{AdoptDisks, LabelDisks},
-    moves::Moves,
+    AdminState,
+    disks::{DiskAdoptionJob, DiskLabelJob},
+    moves::TransferService,
     summary::SummarySources,
 };
 use bulkhead_cell_admission::{
-    Admission,
+    AdmissionGate,
     poison::Quarantine,
-    rates::{Limiter, exchange::ShareExchange},
+    rates::{RateLimiter, exchange::RateShareExchange},
 };
 use bulkhead_cell_chunks::{
-    ChunkStore, LocalConfig, Opener, Topology,
+    ChunkStore, DiskFactory, LocalStoreConfig, Topology,
     disk::Disk,
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{
-    apply::Index, day::DayLength, encryption::stored_bytes, format::V15, index::IndexHandle, seal::CellKey,
+    apply::IndexStateMachine, day::DayLengthSource, encryption::encrypted_size, format::V15, index::IndexHandle,
+    seal::CellKey,
 };
 use bulkhead_cell_jobs::{
-    Context, Jobs, Runner, coding, pace::TenantLoad, purge::PurgeRequests, startup_reserve::StartupReserve,
-    stats::JobStats,
+    JobContext, JobRunner, MaintenanceJobs, coding, pace::TenantLoad, purge::PurgeRequests,
+    startup_reserve::StartupReserve, stats::JobStats,
 };
 use bulkhead_cell_limits::ROUTER_TIMEOUT;
 use bulkhead_cell_ops::{
-    NodeContext, encryption::startup, faults::FaultInjector, journal::Journals, names::NameClient,
+    NodeContext, encryption::startup, faults::FaultInjector, journal::Journals, names::ControlPlaneClient,
 };
-use bulkhead_cell_s3::Protection;
+use bulkhead_cell_s3::RequestGuards;
 use bulkhead_model::{
-    Limits, NodeId,
-    api::{cell::Member, control_plane::Process},
-    blueprint::Sizes,
+    EffectiveLimits, NodeId,
+    api::{cell::Member, control_plane::FleetProcess},
+    blueprint::NodeSizes,
 };
-use bulkhead_raft_store::{Machine, MemoryDisk, Replica, ReplicaConfig};
+use bulkhead_raft_store::{MemoryDisk, Replica, ReplicaConfig, StateMachine};
 use bulkhead_service::{
     Env,
     auth::Token,
     build,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
     health,
-    http::{self, Options, ServerHandle},
+    http::{self, ListenerOptions, ServerHandle},
     settings::LiveSettings,
     shutdown,
     telemetry::Metrics,
@@ -89,11 +90,12 @@ pub enum StartError {
 #[derive(Clone)]
 pub struct SimulatedDisks {
     pub index: MemoryDisk,
-    pub chunks: Arc<dyn Disk>,
-    /// Provides the configured disks and those added later. Without it, `chunks` is the only disk and is not monitored.
-    pub additional: Option<Opener>,
+    pub chunk_disk: Arc<dyn Disk>,
+    /// Provides the configured disks and those added later. Without it, `chunk_disk` is the only disk and is not
+    /// monitored.
+    pub disk_opener: Option<DiskFactory>,
     /// Replaces the index's state machine, to imitate an older build.
-    pub machine: Option<Arc<dyn Machine>>,
+    pub machine: Option<Arc<dyn StateMachine>>,
 }
 
 /// A running node.
@@ -117,7 +119,7 @@ impl Node {
         Self::open_and_serve(config, env, metrics, None).boxed()
     }
 
-    /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated).
+    /// Like [`Node::start`], but on a [simulated machine](bulkhead_service::simulated_disk_delay).
     pub fn simulate(config: Config, env: Env, disks: SimulatedDisks) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::open_and_serve(config, env, Metrics::detached(), Some(disks)).boxed()
     }
@@ -137,16 +139,16 @@ impl Node {
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (routes, index) = Routes::start(&config, index, &transport, &env).await;
         let cell_key = CellKey::new(config.cell_key);
-        let keyring = start_keys::keyring(&config, &index.local(), &env.tasks)?;
+        let keyring = start_keys::keyring(&config, &index.local_view(), &env.tasks)?;
         let control_plane = control_plane(&config, &transport);
-        let name_client = NameClient::new(control_plane.clone(), env.clock.clone());
-        let admission = Admission::new(env.clock.clone(), config.blueprint.isolation.enabled);
+        let name_client = ControlPlaneClient::new(control_plane.clone(), env.clock.clone());
+        let admission = AdmissionGate::new(env.clock.clone(), config.blueprint.isolation.enabled);
         let injector = FaultInjector::open(&config.file.data, config.allows_faults(), env.clock.clone());
 
         let node_context = NodeContext::new(index.clone(), chunks.clone(), name_client, keyring, env.clone(), &sizes)
             .with_region(&file.region)
             .with_capacity(config.blueprint.capacity.clone())
-            .with_raw_budget(config.blueprint.raw_budget())
+            .with_raw_budget(config.blueprint.raw_space_budget())
             .with_admission(admission.clone())
             .with_injector(injector.clone());
 
@@ -156,8 +158,8 @@ impl Node {
         let settings = settings(&config, control_plane.clone(), &env);
 
         // Only development cells may use shortened days.
-        let day_length = DayLength::new(config.blueprint.is_dev().then(|| settings.clone()));
-        let node_context = node_context.with_settings(settings, day_length).with_key(&config.cell_key);
+        let day_length = DayLengthSource::new(config.blueprint.is_dev().then(|| settings.clone()));
+        let node_context = node_context.with_settings(settings, day_length).with_cell_key(&config.cell_key);
         let jobs = bulkhead_cell_jobs::create_runner(admission.clone(), env.clone());
         let node_context = with_journals(node_context, &config, &jobs)?;
         startup_reserve.into_iter().for_each(|job| jobs.start(job));
@@ -168,29 +170,30 @@ impl Node {
         let tokens: Arc<[Token]> = Arc::new([config.peer_token.clone()]);
         let limiter = limiter(&config, &index, &env);
         let quarantine = open_quarantine(&config, &env);
-        replica.add_report_part(Arc::new(ShareExchange { limiter: limiter.clone(), node: config.file.node }));
-        replica.add_report_part(Arc::new(quarantine.clone()));
-        replica.add_report_part(Arc::new(chunks.clone()));
-        replica.add_report_part(Arc::new(node_context.keyring.clone()));
+        replica
+            .add_peer_status_exchange(Arc::new(RateShareExchange { limiter: limiter.clone(), node: config.file.node }));
+        replica.add_peer_status_exchange(Arc::new(quarantine.clone()));
+        replica.add_peer_status_exchange(Arc::new(chunks.clone()));
+        replica.add_peer_status_exchange(Arc::new(node_context.keyring.clone()));
 
         // Before serving tenants, exchange status reports with the other nodes, to learn which requests are quarantined
         // for crashing nodes.
-        replica.report_now().await;
+        replica.exchange_status_now().await;
 
         let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
-        let admin = Admin {
-            identity: admin_identity(&config),
+        let admin = AdminState {
+            properties: admin_identity(&config),
             index,
-            chunks: chunks.clone(),
-            disks: bulkhead_cell_admin::disks::DiskChanges::new(&file.data),
+            chunk_store: chunks.clone(),
+            disk_changes: bulkhead_cell_admin::disks::DiskChanges::new(&file.data),
             job_stats: stats,
-            jobs,
+            job_runner: jobs,
             purge_requests,
             admission,
             cell_key: cell_key.clone(),
             node_context: node_context.clone(),
-            moves: Moves::new(node_context.clone(), &config.control_plane_token),
-            account_limits: config.blueprint.account_limits,
+            transfer_service: TransferService::new(node_context.clone(), &config.control_plane_token),
+            default_account_limits: config.blueprint.account_limits,
             capacity: config.blueprint.capacity.clone(),
             reserved_capacity: Arc::new(bulkhead_cell_admin::ReservedCapacity::new(config.blueprint.account_quota())),
             quarantine: quarantine.clone(),
@@ -201,11 +204,11 @@ impl Node {
 
         let endpoint = PublicEndpoint::new(&config, routes, Arc::clone(&admin.readiness_check));
         let fleet_key = bulkhead_cell_s3::VoucherKey::new(&config.control_plane_token);
-        let s3 = bulkhead_cell_s3::service(
+        let s3 = bulkhead_cell_s3::build_service(
             node_context,
             cell_key,
             fleet_key,
-            Protection { limiter, quarantine },
+            RequestGuards { limiter, quarantine },
             &s3_identity(&config),
         );
 
@@ -216,7 +219,7 @@ impl Node {
 
     /// Waits until the node can no longer run, and returns the reason.
     pub async fn wait_for_failure(&self) -> String {
-        self.replica.wait_for_exit().await
+        self.replica.wait_for_fatal_error().await
     }
 
     /// The node's replica of the index, which simulations inspect.
@@ -246,9 +249,9 @@ impl Node {
 /// The APIs behind a node's listeners.
 struct Services {
     peer: axum::Router,
-    admin: Admin,
+    admin: AdminState,
     metrics: Metrics,
-    s3: bulkhead_cell_s3::Service,
+    s3: bulkhead_cell_s3::S3Service,
 }
 
 /// Opens all listeners. Returns the internal ones in the order in which they are drained.
@@ -261,15 +264,15 @@ async fn serve(
     let file = &config.file;
     let node_context = services.admin.node_context.clone();
     // Simulated disks are not directories.
-    if node_context.env.tasks.simulated().is_none() {
-        services.admin.jobs.start(AdoptDisks::new(services.admin.clone()));
-        services.admin.jobs.start(LabelDisks::new(services.admin.clone()));
+    if node_context.env.tasks.simulated_disk_delay().is_none() {
+        services.admin.job_runner.start(DiskAdoptionJob::new(services.admin.clone()));
+        services.admin.job_runner.start(DiskLabelJob::new(services.admin.clone()));
     }
 
     let public_endpoint = Arc::clone(endpoint);
     let summary_sources = SummarySources {
         admin: services.admin.clone(),
-        peers: Client::new(Some(&config.peer_token), transport.client()),
+        peers: Client::new(Some(&config.peer_token), transport.client_config()),
         get_endpoint_status: Box::new(move || Arc::clone(&public_endpoint).admin_status().boxed()),
     };
 
@@ -277,8 +280,9 @@ async fn serve(
     let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
     let admin = bulkhead_cell_admin::routes(services.admin, config.admin_token.clone(), metrics);
     let s3 = endpoint.with_status(services.s3.clone(), config.control_plane_token.clone());
-    let [peer_options, admin_options, s3_options] = [Options::new("peer"), Options::new("admin"), s3_options()]
-        .map(|options| options.with_transport_security(transport));
+    let [peer_options, admin_options, s3_options] =
+        [ListenerOptions::new("peer"), ListenerOptions::new("admin"), s3_options()]
+            .map(|options| options.with_transport_security(transport));
     let peer = services.peer.merge(node_summary).merge(endpoint.peer_routes(config.peer_token.clone()));
     let peer = listen("peer", file.peer, http::serve(&node_context.env, file.peer, peer_options, peer)).await?;
 
@@ -299,19 +303,19 @@ async fn listen(
 }
 
 /// Options of the S3 listener, whose clients are routers.
-pub fn s3_options() -> Options {
-    Options { stall_timeout: ROUTER_TIMEOUT, slow_client_grace: ROUTER_TIMEOUT, ..Options::new("s3") }
+pub fn s3_options() -> ListenerOptions {
+    ListenerOptions { stall_timeout: ROUTER_TIMEOUT, slow_client_grace: ROUTER_TIMEOUT, ..ListenerOptions::new("s3") }
 }
 
-fn replica_config(config: &Config, sizes: &Sizes, transport: &TransportSecurity) -> ReplicaConfig {
+fn replica_config(config: &Config, sizes: &NodeSizes, transport: &TransportSecurity) -> ReplicaConfig {
     ReplicaConfig {
         dir: config.file.data.join("index"),
-        node: config.file.node,
+        node_id: config.file.node,
         az: config.file.az.clone(),
         peer_address: config.file.peer,
         peer_token: Some(config.peer_token.clone()),
         cache_bytes: sizes.index_cache_bytes,
-        resources: bulkhead_raft_store::Resources::from_blueprint(&config.blueprint),
+        resources: bulkhead_raft_store::ResourceLimits::from_blueprint(&config.blueprint),
         checkpoint_log_bytes: sizes.checkpoint_log_bytes,
         transport_security: transport.clone(),
     }
@@ -319,8 +323,8 @@ fn replica_config(config: &Config, sizes: &Sizes, transport: &TransportSecurity)
 
 /// Returns the sizes of a node's chunk store. A blueprint gives the plaintext size of a chunk, to which encryption adds
 /// authentication tags.
-pub fn chunk_store_config(node: NodeId, sizes: &Sizes) -> LocalConfig {
-    LocalConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: stored_bytes(sizes.chunk_bytes) }
+pub fn chunk_store_config(node: NodeId, sizes: &NodeSizes) -> LocalStoreConfig {
+    LocalStoreConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: encrypted_size(sizes.chunk_bytes) }
 }
 
 /// Opens the index and the chunk store. If the disk is full, first releases the space that was reserved for startup.
@@ -334,8 +338,9 @@ async fn open_stores(
     let sizes = &config.blueprint.sizes;
     let store_config = chunk_store_config(config.file.node, sizes);
     let replica = replica_config(config, sizes, transport);
-    let machine = Arc::new(Index::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
-    let client = || Client::new(Some(&config.peer_token), transport.client());
+    let machine =
+        Arc::new(IndexStateMachine::new(config.blueprint.capacity.clone()).with_erasure(config.blueprint.erasure()));
+    let client = || Client::new(Some(&config.peer_token), transport.client_config());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
 
     if let Some(disks) = simulated {
@@ -359,15 +364,15 @@ async fn open_stores(
 }
 
 /// Adds the node's journals of requests, and starts their jobs.
-fn with_journals(node_context: NodeContext, config: &Config, jobs: &Runner) -> Result<NodeContext, StartError> {
+fn with_journals(node_context: NodeContext, config: &Config, jobs: &JobRunner) -> Result<NodeContext, StartError> {
     let journals = Arc::new(Journals::new(&config.file.data, &config.cell_key));
-    journals.access_logs.refresh(&node_context.index.local())?;
+    journals.access_logs.refresh_logged_buckets(&node_context.index.local_view())?;
     bulkhead_cell_jobs::start_journal_jobs(&node_context, &journals, &config.file.region, jobs);
     Ok(NodeContext { journals: Some(journals), ..node_context })
 }
 
 /// Starts the background jobs. Erasure coding starts first, because other jobs may read erasure-coded chunks.
-fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Jobs, jobs: &Runner) {
+fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: MaintenanceJobs, jobs: &JobRunner) {
     coding::start(
         &maintenance_jobs.cx,
         config.file.node,
@@ -378,14 +383,14 @@ fn start_jobs(node_context: &NodeContext, config: &Config, maintenance_jobs: Job
 
     bulkhead_cell_jobs::start_request_jobs(
         node_context,
-        (config.file.root_keys(), config.cell_key),
+        (config.file.root_keys_path(), config.cell_key),
         maintenance_jobs.census_interval,
         jobs,
     );
 
     maintenance_jobs.start(jobs);
     let maintain_voters_task =
-        node_context.index.replica().clone().maintain_voters(config.blueprint.voters() as usize, V15);
+        node_context.index.replica().clone().maintain_voters(config.blueprint.voter_count() as usize, V15);
     node_context.env.tasks.spawn("voters", maintain_voters_task);
 }
 
@@ -395,20 +400,20 @@ fn maintenance_jobs(
     node_context: &NodeContext,
     stats: &Arc<JobStats>,
     purge_requests: &PurgeRequests,
-) -> Jobs {
+) -> MaintenanceJobs {
     let background = &config.blueprint.background;
     let [grace_period, scrub_period, census_interval] =
         [background.grace_seconds, background.scrub_seconds, background.census_seconds].map(Duration::from_secs);
     let NodeContext { index, chunks, env, settings, day_length, .. } = node_context.clone();
     let tenant_load = TenantLoad::new(node_context.admission.clone(), chunks.clone(), env.clock.clone());
-    let cx = Context { index, chunks, stats: Arc::clone(stats), tenant_load, settings, env, grace: grace_period };
+    let cx = JobContext { index, chunks, stats: Arc::clone(stats), tenant_load, settings, env, grace_period };
 
-    Jobs {
+    MaintenanceJobs {
         cx,
         node: config.file.node,
         day_length,
         scrub_period,
-        scrub_file: config.file.data.join("scrub.json"),
+        legacy_scrub_file: config.file.data.join("scrub.json"),
         census_interval,
         purge_requests: purge_requests.clone(),
         raw_budget: node_context.raw_budget,
@@ -418,14 +423,14 @@ fn maintenance_jobs(
 
 /// Builds the rate limiter. It reads limits from this node's local index, which may lag behind. A cell without
 /// isolation has no limits, regardless of its accounts' settings.
-fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> Limiter {
+fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> RateLimiter {
     if !config.blueprint.isolation.enabled {
-        return Limiter::new(Arc::new(|_| Limits::unlimited()), env.clock.clone());
+        return RateLimiter::new(Arc::new(|_| EffectiveLimits::unlimited()), env.clock.clone());
     }
 
     let index = index.clone();
     let defaults = config.blueprint.account_limits;
-    let limits_source = move |account| match index.local().account_limits(account) {
+    let limits_source = move |account| match index.local_view().account_rate_limits(account) {
         Ok(record) => record.limits.with_defaults(&defaults),
         Err(error) => {
             tracing::error!(%account, %error, "cannot read an account's limits; using the cell's defaults");
@@ -433,14 +438,14 @@ fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> Limiter {
         }
     };
 
-    Limiter::new(Arc::new(limits_source), env.clock.clone())
+    RateLimiter::new(Arc::new(limits_source), env.clock.clone())
 }
 
 /// Opens the record of requests that were in flight when earlier processes of this node died. Tenants are served even
 /// if the record cannot be opened.
 fn open_quarantine(config: &Config, env: &Env) -> Quarantine {
     // Simulations keep no record on disk, because it relies on counters of the real kernel.
-    if env.tasks.simulated().is_some() {
+    if env.tasks.simulated_disk_delay().is_some() {
         return Quarantine::without_persistence(config.file.node, env.clock.clone());
     }
 
@@ -452,17 +457,17 @@ fn open_quarantine(config: &Config, env: &Env) -> Quarantine {
     })
 }
 
-fn admin_identity(config: &Config) -> bulkhead_cell_admin::Identity {
-    bulkhead_cell_admin::Identity {
+fn admin_identity(config: &Config) -> bulkhead_cell_admin::NodeProperties {
+    bulkhead_cell_admin::NodeProperties {
         cell: config.file.cell.clone(),
         node: config.file.node,
         az: config.file.az.clone(),
         blueprint_hash: config.blueprint.hash(),
-        voters: config.blueprint.voters() as usize,
+        voter_count: config.blueprint.voter_count() as usize,
         lists_all_extents: config.blueprint.hardware.disks.is_none(),
         min_data_disks: config.blueprint.disks_per_node_min(),
-        scheme: config.blueprint.erasure().map(|erasure| erasure.scheme),
-        build: build::current().to_owned(),
+        erasure_scheme: config.blueprint.erasure().map(|erasure| erasure.scheme),
+        build: build::current_build().to_owned(),
         region: config.file.region.clone(),
         s3_address: config.file.s3,
     }
@@ -478,14 +483,17 @@ fn s3_identity(config: &Config) -> bulkhead_cell_s3::NodeIdentity {
 }
 
 /// Loads the settings saved on disk, and keeps them in sync with the control plane.
-fn settings(config: &Config, control_plane: Endpoints, env: &Env) -> LiveSettings {
+fn settings(config: &Config, control_plane: FailoverClient, env: &Env) -> LiveSettings {
     let settings = LiveSettings::open(&config.file.data, Some(config.file.cell.clone()));
     env.tasks.spawn("settings", settings.clone().poll_until_stopped(control_plane, env.clone()));
     settings
 }
 
-fn control_plane(config: &Config, transport: &TransportSecurity) -> Endpoints {
-    Endpoints::new(Client::new(Some(&config.control_plane_token), transport.client()), &config.file.control_plane)
+fn control_plane(config: &Config, transport: &TransportSecurity) -> FailoverClient {
+    FailoverClient::new(
+        Client::new(Some(&config.control_plane_token), transport.client_config()),
+        &config.file.control_plane,
+    )
 }
 
 /// Tells the control plane when this node's certificates expire.
@@ -493,19 +501,19 @@ fn report_certificates(
     config: &Config,
     transport: TransportSecurity,
     endpoint: Arc<PublicEndpoint>,
-    control_plane: Endpoints,
+    control_plane: FailoverClient,
     env: &Env,
 ) {
-    let process = Process::Node { cell: config.file.cell.clone(), node: config.file.node };
+    let process = FleetProcess::Node { cell: config.file.cell.clone(), node: config.file.node };
     let certificates = move || transport.active_certificates().into_iter().chain(endpoint.certificates()).collect();
-    let report = tls::report(process, None, certificates, control_plane, env.clone());
+    let report = tls::report_until_stopped(process, None, certificates, control_plane, env.clone());
     env.tasks.spawn("report certificates", report);
 }
 
 /// Updates the chunk store's topology when the members of the Raft group change.
 pub async fn follow_membership(env: Env, replica: Replica, chunks: ChunkStore) {
-    let stopping = env.tasks.stopping();
-    let mut status = replica.watch();
+    let stopping = env.tasks.stop_token();
+    let mut status = replica.watch_status();
     let mut last_members: Vec<Member> = Vec::new();
     loop {
         let current = status.borrow_and_update().clone();
@@ -521,14 +529,14 @@ pub async fn follow_membership(env: Env, replica: Replica, chunks: ChunkStore) {
     }
 }
 
-fn readiness_check(node_context: &NodeContext, limiter: &Limiter) -> health::ReadinessCheck {
+fn readiness_check(node_context: &NodeContext, limiter: &RateLimiter) -> health::ReadinessCheck {
     let NodeContext { index, keyring, env, .. } = node_context.clone();
     let limiter = limiter.clone();
     let check: health::ReadinessCheck = Arc::new(move || {
         let replica = index.replica();
         let status = replica.status();
         let mut blockers = Vec::new();
-        if status.wiped {
+        if status.is_wiped {
             blockers.push("an operator to run `bulkhead node replace`, because this node has lost its data".to_owned());
         } else if status.members.is_empty() {
             blockers.push("the Raft group to be formed".to_owned());
@@ -536,9 +544,9 @@ fn readiness_check(node_context: &NodeContext, limiter: &Limiter) -> health::Rea
             blockers.push(quorum_wait);
         } else if status.leader.is_none() {
             blockers.push("a leader".to_owned());
-        } else if !status.ready {
+        } else if !status.is_ready {
             blockers.push("the index to catch up".to_owned());
-        } else if index.gate().is_outdated() {
+        } else if index.ownership_gate().is_index_outdated() {
             blockers.push("the control plane to check the index, which is older than its last checkpoint".to_owned());
         } else if status.members.len() > 1 && !limiter.pre_restart_loans_expired() {
             blockers.push("rate-limit leases to expire".to_owned());
@@ -546,7 +554,7 @@ fn readiness_check(node_context: &NodeContext, limiter: &Limiter) -> health::Rea
 
         // Check the keys here as well as at startup. A node that started without data learns which keys the cell needs
         // only after it has copied the index from the other nodes.
-        if let Some(reason) = startup::not_ready_reason(&keyring, &index.local()) {
+        if let Some(reason) = startup::not_ready_reason(&keyring, &index.local_view()) {
             blockers.push(reason);
         }
         blockers

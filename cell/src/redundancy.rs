@@ -3,7 +3,7 @@
 //!
 //! The index applies commands according to that section, so a change would make the replicas diverge.
 
-use bulkhead_model::erasure::Erasure;
+use bulkhead_model::erasure::ErasureConfig;
 use bulkhead_service::durable;
 use std::{
     fs, io,
@@ -21,7 +21,7 @@ pub enum RedundancyError {
          with scheme = \"{}\", after_seconds = {} and blob_bytes_min = {}",
         .recorded.scheme, .recorded.after_seconds, .recorded.blob_bytes_min
     )]
-    WasErasureCoded { recorded: Erasure },
+    WasErasureCoded { recorded: ErasureConfig },
     #[error(
         "the redundancy of an existing cell cannot be changed; restore [redundancy.replicate] in this node's blueprint \
          or, if the cell was created with erasure coding, copy {} from another of its nodes",
@@ -37,7 +37,7 @@ pub enum RedundancyError {
 pub(crate) fn check_or_record(
     data_dir: &Path,
     index_dir: &Path,
-    configured: Option<Erasure>,
+    configured: Option<ErasureConfig>,
 ) -> Result<(), RedundancyError> {
     let path = data_dir.join(RECORD_FILE);
     let io_error = |source| RedundancyError::Io { path: path.clone(), source };
@@ -53,14 +53,14 @@ pub(crate) fn check_or_record(
     }
 }
 
-fn read(path: &Path) -> io::Result<Option<Erasure>> {
+fn read(path: &Path) -> io::Result<Option<ErasureConfig>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
     }
 }
 
-fn write(path: &Path, erasure: Erasure) -> io::Result<()> {
+fn write(path: &Path, erasure: ErasureConfig) -> io::Result<()> {
     durable::replace(path, durable::DEFAULT_MODE, &serde_json::to_vec(&erasure)?)
 }
 
@@ -74,8 +74,8 @@ mod tests {
 
     #[test]
     fn changed_redundancy_is_rejected() {
-        let erasure = Erasure::default();
-        let choices = [None, Some(erasure), Some(Erasure { after_seconds: 1, ..erasure })];
+        let erasure = ErasureConfig::default();
+        let choices = [None, Some(erasure), Some(ErasureConfig { after_seconds: 1, ..erasure })];
         for initial in choices {
             let dir = tempfile::tempdir().expect("a directory");
             let data_dir = dir.path().join("data");

@@ -5,7 +5,7 @@ use crate::config::Config;
 use bulkhead_cell_index::{seal::CellKey, view::IndexView};
 use bulkhead_cell_limits::encryption::CELL_KEY_CHECK_CREDENTIALS;
 use bulkhead_cell_ops::encryption::{
-    KeyError, Keyring,
+    Keyring, RootKeyError,
     roots::{RootKey, RootKeyList},
 };
 use bulkhead_raft_store::StoreError;
@@ -26,11 +26,11 @@ pub enum StartKeyError {
          changed. Add the key to {}, as on the cell's other nodes",
         file.display()
     )]
-    RootKey { reason: KeyError, available: String, file: PathBuf },
+    RootKey { reason: RootKeyError, available: String, file: PathBuf },
     #[error(transparent)]
     File(#[from] ConfigError),
     #[error(transparent)]
-    Vault(#[from] KeyError),
+    Vault(#[from] RootKeyError),
     #[error("the index cannot be read")]
     Index(#[from] StoreError),
 }
@@ -42,15 +42,17 @@ pub enum StartKeyError {
 pub fn keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result<Keyring, StartKeyError> {
     let cell_key = CellKey::new(config.cell_key);
     let credentials = view.credentials(CELL_KEY_CHECK_CREDENTIALS)?;
-    if !credentials.is_empty() && credentials.iter().all(|(id, credential)| cell_key.open(id, credential).is_err()) {
+    if !credentials.is_empty()
+        && credentials.iter().all(|(id, credential)| cell_key.decrypt_secret(id, credential).is_err())
+    {
         return Err(StartKeyError::CellKey { file: config.file.cell_key_file.clone() });
     }
 
-    let file = config.file.root_keys();
+    let file = config.file.root_keys_path();
     let root_keys = RootKey::open_all(&RootKeyList::read(&file, config.cell_key)?, tasks)?;
     let available = root_keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let keyring = Keyring::from_cell_key(config.cell_key);
-    keyring.set_roots(root_keys, view.root_keys()?.as_ref()).map_err(|reason| StartKeyError::RootKey {
+    keyring.set_root_keys(root_keys, view.root_keys()?.as_ref()).map_err(|reason| StartKeyError::RootKey {
         reason,
         available,
         file,

@@ -24,11 +24,11 @@ pub fn serve(assets: &[Asset], path: &str, request: &Parts, s3: &Origin) -> Resu
         .header(header::VARY, "accept-encoding")
         .header(header::CONTENT_SECURITY_POLICY, headers::page_policy(s3));
 
-    if headers::text(&request.headers, header::IF_NONE_MATCH).contains(asset.etag) {
+    if headers::value_or_empty(&request.headers, header::IF_NONE_MATCH).contains(asset.etag) {
         return response.status(StatusCode::NOT_MODIFIED).body(Body::empty()).map_err(ConsoleError::internal);
     }
 
-    let (response, content) = if accepts_gzip(headers::text(&request.headers, header::ACCEPT_ENCODING)) {
+    let (response, content) = if accepts_gzip(headers::value_or_empty(&request.headers, header::ACCEPT_ENCODING)) {
         (response.header(header::CONTENT_ENCODING, "gzip"), asset.gzip)
     } else {
         (response, asset.plain)

@@ -1,7 +1,7 @@
 //! Limits concurrent work, in total and for each client address.
 
 use crate::error::ConsoleError;
-use bulkhead_service::http::Peer;
+use bulkhead_service::http::ClientAddress;
 use parking_lot::Mutex;
 use std::{net::IpAddr, sync::Arc};
 
@@ -24,8 +24,8 @@ impl ConcurrencyLimiter {
         Self { work_name, total_max, per_source_max, holders: Arc::default() }
     }
 
-    pub fn acquire(&self, peer: Peer) -> Result<Permit, ConsoleError> {
-        let source = peer.source();
+    pub fn acquire(&self, peer: ClientAddress) -> Result<Permit, ConsoleError> {
+        let source = peer.source_ip();
         let mut holders = self.holders.lock();
         let held_by_source = holders.iter().filter(|holder| **holder == source).count();
         if holders.len() >= self.total_max || held_by_source >= self.per_source_max {
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn one_client_cannot_take_all_permits() {
         let limiter = ConcurrencyLimiter::new("downloads", 2, 1);
-        let acquire = |host: u8| limiter.acquire(Peer(([192, 0, 2, host], 1).into()));
+        let acquire = |host: u8| limiter.acquire(ClientAddress(([192, 0, 2, host], 1).into()));
         let first = acquire(1).expect("a free permit");
         assert!(acquire(1).is_err());
         let _second = acquire(2).expect("a free permit");

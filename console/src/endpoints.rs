@@ -2,7 +2,7 @@
 //!
 //! The request is a signed `GetCallerIdentity` call. The cell authenticates it and returns the account.
 
-use crate::{concurrency::ConcurrencyLimiter, error::ConsoleError, limits, peer, read_body, s3};
+use crate::{client_peer, concurrency::ConcurrencyLimiter, error::ConsoleError, limits, read_body, s3};
 use axum::{
     Json,
     body::to_bytes,
@@ -43,7 +43,7 @@ impl Endpoints {
     }
 
     pub async fn list(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
-        let client = peer(&head);
+        let client = client_peer(&head);
         let body = read_body(body, limits::FORM_BYTES_MAX).await?;
         // Accept only this exact call. A tenant can control the response of other calls, such as GetObject, and could
         // use that to pose as another account.

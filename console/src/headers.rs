@@ -39,7 +39,7 @@ pub fn add_security_headers(headers: &mut HeaderMap) {
 }
 
 /// Rewrites the headers of a forwarded response so that a browser does not render, decode, cache or follow it.
-pub fn neutralize(original: &HeaderMap) -> HeaderMap {
+pub fn sanitize_forwarded(original: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in original {
         if TENANT_CONTROLLED_HEADERS.contains(&name.as_str()) {
@@ -59,12 +59,12 @@ pub fn neutralize(original: &HeaderMap) -> HeaderMap {
 }
 
 /// Copies the headers that are listed in `names`.
-pub fn select(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
+pub fn copy_named(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
     let selected = headers.iter().filter(|(name, _)| names.contains(&name.as_str()));
     selected.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// The value of a header, or an empty string if it is missing or not ASCII.
-pub fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> &str {
+pub fn value_or_empty(headers: &HeaderMap, name: impl header::AsHeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }

@@ -25,7 +25,7 @@ use bulkhead_router::console::{Backends, ConsoleConfig, ConsoleHandler, Origin, 
 use bulkhead_service::{
     Env,
     config::ConfigError,
-    http::{Peer, RequestBody},
+    http::{ClientAddress, RequestBody},
     tls::TlsError,
 };
 use bytes::Bytes;
@@ -55,7 +55,7 @@ pub struct Console {
     endpoints: endpoints::Endpoints,
     operator: operator::Forwarder,
     providers: sso::Providers,
-    downloads: zip::Downloads,
+    downloads: zip::ZipDownloads,
 }
 
 /// The response to `GET /api/config`.
@@ -84,7 +84,7 @@ impl Console {
             assets,
             operator: operator::Forwarder::new(backends.control_plane, backends.transport),
             providers: sso::Providers::new(&config.providers, env.clock.clone())?,
-            downloads: zip::Downloads::new(env.clone(), backends.s3.clone()),
+            downloads: zip::ZipDownloads::new(env.clone(), backends.s3.clone()),
             endpoints: endpoints::Endpoints::new(backends.endpoints, env.clock.clone()),
             s3: backends.s3,
             s3_ports: backends.s3_ports,
@@ -123,11 +123,13 @@ impl Console {
             }
             (_, ["api", "operator", ..]) if !self.allows_operator(&head) => Err(ConsoleError::forbidden(format!(
                 "operator access is not allowed from {}; connect from an address in console.operator_networks",
-                peer(&head).0.ip().to_canonical()
+                client_peer(&head).0.ip().to_canonical()
             ))),
             (_, ["api", "operator", ..]) => self.operator.forward(&head, body).await,
             (&Method::GET, ["api", "sso", name]) => self.providers.describe(name).await,
-            (&Method::POST, ["api", "sso", name, "token"]) => self.providers.redeem(name, peer(&head), body).await,
+            (&Method::POST, ["api", "sso", name, "token"]) => {
+                self.providers.redeem(name, client_peer(&head), body).await
+            }
             _ => Err(ConsoleError::not_found("there is no such resource; this port serves the web console, not S3")),
         }
     }
@@ -141,11 +143,11 @@ impl Console {
     }
 
     fn allows_operator(&self, head: &Parts) -> bool {
-        self.config.operator_networks.iter().any(|network| network.contains(peer(head).0.ip()))
+        self.config.operator_networks.iter().any(|network| network.contains(client_peer(head).0.ip()))
     }
 }
 
-fn peer(head: &Parts) -> Peer {
+fn client_peer(head: &Parts) -> ClientAddress {
     *head.extensions.get().expect("every listener records the client's address")
 }
 

@@ -2,14 +2,14 @@
 //!
 //! Connections use the router's certificate, but never its token. The control plane authenticates the caller.
 
-use crate::{concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, peer, read_body};
+use crate::{client_peer, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body};
 use axum::response::{IntoResponse as _, Response};
 use bulkhead_model::api::{
     control_plane::IDEMPOTENCY_KEY,
     error::{ApiError, UNAVAILABLE},
 };
 use bulkhead_service::{
-    client::{Client, ClientError, full},
+    client::{Client, ClientError, full_body},
     http::RequestBody,
     tls::TransportSecurity,
 };
@@ -49,7 +49,7 @@ impl Forwarder {
         );
 
         Self {
-            client: Client::new(None, transport.client()),
+            client: Client::new(None, transport.client_config()),
             nodes: nodes.to_vec(),
             preferred_node: AtomicUsize::new(0),
             limiter,
@@ -58,11 +58,11 @@ impl Forwarder {
 
     pub async fn forward(&self, head: &Parts, body: RequestBody) -> Result<Response, ConsoleError> {
         let target = permitted_target(head)?;
-        let _permit = self.limiter.acquire(peer(head))?;
+        let _permit = self.limiter.acquire(client_peer(head))?;
         let body = read_body(body, limits::OPERATOR_REQUEST_BYTES_MAX).await?;
         match self.send(head, target, body).await {
             Ok(response) => Ok(for_browser(response)),
-            Err(error) if head.method.is_safe() || error.certainly_not_sent() => {
+            Err(error) if head.method.is_safe() || error.is_certainly_unsent() => {
                 Err(ConsoleError::unavailable(format!("the control plane is unavailable: {error}")))
             }
             Err(error) => Err(ConsoleError::new(
@@ -79,8 +79,8 @@ impl Forwarder {
         let mut outcome = Err(ClientError::Unreachable("no address is configured".into()));
         for index in (first_index..self.nodes.len()).chain(0..first_index) {
             let mut request =
-                self.client.request(head.method.clone(), self.nodes[index], target, full(body.clone()))?;
-            *request.headers_mut() = headers::select(&head.headers, &REQUEST_HEADERS);
+                self.client.build_request(head.method.clone(), self.nodes[index], target, full_body(body.clone()))?;
+            *request.headers_mut() = headers::copy_named(&head.headers, &REQUEST_HEADERS);
             outcome = self.client.call(request, limits::OPERATOR_TIMEOUT, limits::OPERATOR_RESPONSE_BYTES_MAX).await;
             if outcome.as_ref().is_ok_and(|response| !response.status().is_server_error()) {
                 break;
@@ -109,7 +109,7 @@ fn permitted_target(head: &Parts) -> Result<&str, ConsoleError> {
 
     let is_sign_in = head.method == Method::POST && path == SIGN_IN_PATH;
     let has_session = head.headers.get_all(header::AUTHORIZATION).iter().count() == 1
-        && headers::text(&head.headers, header::AUTHORIZATION).starts_with(SESSION_BEARER);
+        && headers::value_or_empty(&head.headers, header::AUTHORIZATION).starts_with(SESSION_BEARER);
     if !is_sign_in && !has_session {
         return Err(ConsoleError::unauthorized("this request requires an operator session; sign in first"));
     }
@@ -119,14 +119,14 @@ fn permitted_target(head: &Parts) -> Result<&str, ConsoleError> {
 fn may_have_executed(outcome: &ForwardResult) -> bool {
     match outcome {
         Ok(response) => !serde_json::from_slice(response.body()).is_ok_and(|error: ApiError| error.code == UNAVAILABLE),
-        Err(error) => !error.certainly_not_sent(),
+        Err(error) => !error.is_certainly_unsent(),
     }
 }
 
 fn for_browser(response: http::Response<Bytes>) -> Response {
     let (head, body) = response.into_parts();
-    let mut safe_headers = headers::neutralize(&headers::select(&head.headers, &RESPONSE_HEADERS));
-    if headers::text(&head.headers, header::CONTENT_TYPE) == JSON {
+    let mut safe_headers = headers::sanitize_forwarded(&headers::copy_named(&head.headers, &RESPONSE_HEADERS));
+    if headers::value_or_empty(&head.headers, header::CONTENT_TYPE) == JSON {
         safe_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     }
     (head.status, safe_headers, body).into_response()

@@ -8,7 +8,7 @@ use http::{header, request::Parts};
 
 /// The origin that the browser used to reach the console.
 pub fn from_request(head: &Parts) -> Result<Origin, ConsoleError> {
-    Origin::new(head.extensions.get::<TlsVersion>().is_some(), headers::text(&head.headers, header::HOST))
+    Origin::new(head.extensions.get::<TlsVersion>().is_some(), headers::value_or_empty(&head.headers, header::HOST))
         .ok_or_else(|| ConsoleError::invalid("the Host header must be a host name or IP address with an optional port"))
 }
 

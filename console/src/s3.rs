@@ -20,14 +20,14 @@ pub async fn forward(s3: &S3Handler, mut head: Parts, body: RequestBody) -> Resu
     head.uri = target(&head.headers)?.into();
     head.headers = forwarded_headers(&head.headers);
     let mut response = s3(Request::from_parts(head, body)).await;
-    *response.headers_mut() = headers::neutralize(response.headers());
+    *response.headers_mut() = headers::sanitize_forwarded(response.headers());
     Ok(response)
 }
 
 pub fn target(request_headers: &HeaderMap) -> Result<PathAndQuery, ConsoleError> {
     // Reject `#`, because the parser would drop the rest as a fragment, and the request would then apply to a different
     // key.
-    Some(headers::text(request_headers, TARGET_HEADER))
+    Some(headers::value_or_empty(request_headers, TARGET_HEADER))
         .filter(|target| target.starts_with('/') && !target.contains('#'))
         .and_then(|target| target.parse().ok())
         .ok_or_else(|| {
@@ -37,10 +37,10 @@ pub fn target(request_headers: &HeaderMap) -> Result<PathAndQuery, ConsoleError>
 
 /// Drops the headers that the browser added. For example, S3 would store its `Cache-Control` with an uploaded object.
 fn forwarded_headers(request_headers: &HeaderMap) -> HeaderMap {
-    let mut fields = headers::text(request_headers, header::AUTHORIZATION).split([' ', ',']);
+    let mut fields = headers::value_or_empty(request_headers, header::AUTHORIZATION).split([' ', ',']);
     let signed_headers = fields.find_map(|field| field.strip_prefix("SignedHeaders=")).unwrap_or_default();
     let names: Vec<&str> = signed_headers.split(';').chain(ALWAYS_FORWARDED).collect();
-    let mut forwarded = headers::select(request_headers, &names);
+    let mut forwarded = headers::copy_named(request_headers, &names);
     forwarded.insert(header::HOST, HeaderValue::from_static(HOST));
     forwarded
 }

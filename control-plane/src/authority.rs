@@ -131,7 +131,12 @@ impl Signer {
         let file = self.dir.join("ca.crt");
         let expires_at = self.authority.expires_at;
         let file = file.display().to_string();
-        RenewalError::Expires(expiry::describe(TlsPurpose::Authority, &file, expires_at, clock.machine_time()))
+        RenewalError::Expires(expiry::describe_expiry(
+            TlsPurpose::CertificateAuthority,
+            &file,
+            expires_at,
+            clock.machine_time(),
+        ))
     }
 
     /// Checks that this CA has issued a certificate (`der`) to a process, whether it has expired or not.

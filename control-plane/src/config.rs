@@ -7,19 +7,19 @@ use crate::{
     context::{
         config::{HeadroomConfig, MovesConfig, SnapshotConfig},
         dns::DnsConfig,
-        endpoint_url::EndpointUrl,
+        endpoint_url::EndpointUrlTemplate,
     },
     http::sessions::sso::SsoConfig,
     limits::{
         PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX,
-        sessions::{SESSION_MINUTES, SESSION_MINUTES_MAX},
+        sessions::{SESSION_LIFETIME_MINUTES, SESSION_MINUTES_MAX},
     },
     provision::ProvisionConfig,
 };
-use bulkhead_hosting::limits::RESTORE_DAYS;
+use bulkhead_hosting::limits::DEFAULT_UNDELETE_DAYS;
 use bulkhead_model::{Az, NodeId, api::cell::Member, text};
 use bulkhead_service::{
-    config::{Documented, Validate},
+    config::{DocumentedConfig, Validate},
     telemetry::TelemetryConfig,
     tls::{TlsConfig, check_plain_http_allowed},
 };
@@ -65,7 +65,8 @@ pub struct Config {
     pub certification: CertificationConfig,
     /// Scheduled snapshots of the directory. Disabled if omitted.
     #[serde(default)]
-    pub backup: Option<SnapshotConfig>,
+    #[serde(rename = "backup")]
+    pub snapshots: Option<SnapshotConfig>,
     /// Automatic stamping of cells. Disabled unless `floor_percent` is set.
     #[serde(default)]
     pub headroom: HeadroomConfig,
@@ -76,7 +77,8 @@ pub struct Config {
     /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the
     /// same value on all nodes.
     #[serde(default = "default_restore_days")]
-    pub restore_days: u64,
+    #[serde(rename = "restore_days")]
+    pub undelete_days: u64,
     /// Seconds between probes of each cell through two routers' `s3` ports. The maximum is 30, and 0 disables probes.
     #[serde(default = "default_probe_seconds")]
     pub probe_seconds: u64,
@@ -87,7 +89,7 @@ pub struct Config {
     /// `{cell}` are replaced with the account's id and cell.
     #[schemars(with = "Option<String>")]
     #[serde(default)]
-    pub endpoint_url: Option<EndpointUrl>,
+    pub endpoint_url: Option<EndpointUrlTemplate>,
     /// Single sign-on for operators through OpenID Connect. Disabled if omitted. Use the same values on all nodes.
     #[serde(default)]
     pub sso: Option<SsoConfig>,
@@ -125,23 +127,23 @@ impl Config {
     /// The voters of the directory's Raft group.
     pub fn voters(&self) -> Vec<Member> {
         if self.members.is_empty() {
-            return vec![Member { node: self.node, az: self.az.clone(), peer: self.peer }];
+            return vec![Member { node: self.node, az: self.az.clone(), peer_address: self.peer }];
         }
         self.members.clone()
     }
 
     /// API addresses for the configuration of cells, in the same order on every node.
-    pub fn apis(&self) -> Vec<SocketAddr> {
+    pub fn api_addresses(&self) -> Vec<SocketAddr> {
         if self.apis.is_empty() { vec![self.api] } else { self.apis.clone() }
     }
 
     /// Whether the control plane's nodes are on several machines, judging by their addresses.
     pub fn spans_machines(&self) -> bool {
-        self.members.iter().any(|member| member.peer.ip() != self.peer.ip())
+        self.members.iter().any(|member| member.peer_address.ip() != self.peer.ip())
     }
 
     /// Whether this node forms the Raft group, which is the job of the node with the lowest id.
-    pub fn forms_group(&self) -> bool {
+    pub fn bootstraps_raft_group(&self) -> bool {
         self.voters().iter().map(|member| member.node).min() == Some(self.node)
     }
 
@@ -152,7 +154,7 @@ impl Config {
             return Err(format!(
                 "members contains duplicates: {} entries, but only {}",
                 members.len(),
-                text::count(nodes.len(), "distinct node")
+                text::format_count(nodes.len(), "distinct node")
             ));
         }
 
@@ -161,7 +163,9 @@ impl Config {
             return Err(format!("members lists {} nodes, but must list 0, 1 or 3: {reason}", members.len()));
         }
 
-        if !members.is_empty() && !members.iter().any(|member| member.node == self.node && member.peer == self.peer) {
+        if !members.is_empty()
+            && !members.iter().any(|member| member.node == self.node && member.peer_address == self.peer)
+        {
             return Err(format!("node {} with peer address {} is not among the members", self.node, self.peer));
         }
 
@@ -172,7 +176,7 @@ impl Config {
             ));
         }
 
-        let apis = self.apis();
+        let apis = self.api_addresses();
         let node_count = members.len().max(1);
         // With the `hosts` provisioner, control plane nodes are added and removed at run time and recorded only in the
         // directory. `members` may be out of date, so the number of addresses is not checked.
@@ -191,7 +195,7 @@ impl Config {
 }
 
 fn default_restore_days() -> u64 {
-    RESTORE_DAYS
+    DEFAULT_UNDELETE_DAYS
 }
 
 fn default_probe_seconds() -> u64 {
@@ -199,10 +203,10 @@ fn default_probe_seconds() -> u64 {
 }
 
 fn default_session_minutes() -> u64 {
-    SESSION_MINUTES
+    SESSION_LIFETIME_MINUTES
 }
 
-impl Documented for Config {
+impl DocumentedConfig for Config {
     const SAMPLES: &[&str] = &[
         r#"
 node = 1
@@ -341,7 +345,7 @@ impl Validate for Config {
         // machine.
         let is_one_machine = match &self.provision {
             ProvisionConfig::Local(local) => {
-                self.api.ip().is_loopback() || (!local.hosts.is_empty() && !self.api.ip().is_unspecified())
+                self.api.ip().is_loopback() || (!local.node_addresses.is_empty() && !self.api.ip().is_unspecified())
             }
             ProvisionConfig::Terraform(terraform) => {
                 terraform.validate()?;
@@ -366,8 +370,8 @@ impl Validate for Config {
         if self.headroom.cells_max < 1 {
             return Err("headroom.cells_max is 0, but must be at least 1".into());
         }
-        if self.restore_days > RESTORE_DAYS_MAX {
-            return Err(format!("restore_days is {}, but must be at most {RESTORE_DAYS_MAX}", self.restore_days));
+        if self.undelete_days > RESTORE_DAYS_MAX {
+            return Err(format!("restore_days is {}, but must be at most {RESTORE_DAYS_MAX}", self.undelete_days));
         }
         if self.probe_seconds > PROBE_SECONDS_MAX {
             return Err(format!("probe_seconds is {}, but must be at most {PROBE_SECONDS_MAX}", self.probe_seconds));
@@ -390,7 +394,7 @@ impl Validate for Config {
             })?;
         }
 
-        if let Some(backup) = &self.backup {
+        if let Some(backup) = &self.snapshots {
             backup.validate()?;
         }
 
@@ -430,7 +434,7 @@ mod tests {
     fn single_node_needs_no_members_and_forms_its_own_group() {
         let config = parse(SINGLE_NODE_CONFIG).expect("valid");
         assert_eq!(config.voters().len(), 1);
-        assert!(config.forms_group());
+        assert!(config.bootstraps_raft_group());
     }
 
     #[test]
@@ -493,7 +497,7 @@ mod tests {
             include_str!("../../terraform/modules/control-plane/stamping.toml.tftpl"),
         ] {
             let tls = include_str!("../../terraform/modules/machine/tls.toml");
-            // The Terraform module writes `restore_days` itself, in front of the templates.
+            // The Terraform module writes `undelete_days` itself, in front of the templates.
             let mut text = ["restore_days = 7\n", common, provision, tls].concat();
             text = text.replace("${states.bucket}", "states").replace("${states.prefix}", "cells");
             text = text.replace("${headroom.floor_percent}", "50").replace("${headroom.cells_max}", "8");
@@ -513,9 +517,12 @@ mod tests {
             }
 
             let config = parse(&text).expect("every value is filled in");
-            assert_eq!((config.voters().len(), config.forms_group(), config.spans_machines()), (3, false, true));
+            assert_eq!(
+                (config.voters().len(), config.bootstraps_raft_group(), config.spans_machines()),
+                (3, false, true)
+            );
             assert!(config.tls.is_some(), "TLS is required, because the nodes are on several machines");
-            assert_eq!(config.restore_days, 7);
+            assert_eq!(config.undelete_days, 7);
         }
     }
 }

@@ -18,7 +18,7 @@ pub const EMAIL_BYTES_MAX: usize = 254;
 pub const KEYS_PER_ACCOUNT_MAX: usize = 16;
 /// The maximum number of bucket names that one account may hold. It is higher than a cell allows, so that the cell's
 /// own limit applies first.
-pub const CLAIMS_PER_ACCOUNT_MAX: u64 = 2_000;
+pub const BUCKET_CLAIMS_PER_ACCOUNT_MAX: u64 = 2_000;
 /// The maximum number of cells in a fleet.
 pub const CELLS_MAX: u64 = 10_000;
 
@@ -32,22 +32,23 @@ const _: () = assert!(SOFT_LIMIT_THROUGHPUT_PERCENT * 3 <= 2 * 100);
 /// A cell that was closed at a soft limit opens again below this percentage of that limit.
 pub const REOPEN_PERCENT: u64 = 90;
 /// Interval between observations of a cell.
-pub const USAGE_INTERVAL: Duration = Duration::from_secs(2);
+pub const CELL_OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Window of the average request rate, so that a burst neither closes a cell to new accounts nor opens it.
 pub const RATE_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// Age after which an observation of a cell is no longer used.
-pub const USAGE_AGE_MAX: Duration = Duration::from_secs(30);
+pub const CELL_OBSERVATION_AGE_MAX: Duration = Duration::from_secs(30);
 /// A cell that has been down for this long no longer counts towards its region's free capacity, which may cause another
 /// cell to be stamped.
 pub const PROLONGED_OUTAGE_AFTER: Duration = Duration::from_secs(5 * 60);
 /// When a command needs a cell that was down at the last observation, it waits this long for each node's status.
-pub const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
+pub const DOWN_CELL_RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub const CELL_START_WAIT: Duration = Duration::from_secs(5);
 // A planned failover may wait for two cells in turn, and both waits must fit in one API request.
-const _: () = assert!(2 * (CELL_START_WAIT.as_secs() + RECHECK_TIMEOUT.as_secs()) < REQUEST_DEADLINE.as_secs());
+const _: () =
+    assert!(2 * (CELL_START_WAIT.as_secs() + DOWN_CELL_RECHECK_TIMEOUT.as_secs()) < REQUEST_DEADLINE.as_secs());
 /// Minimum time between two observations for computing a rate.
 pub const RATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-const _: () = assert!(RATE_INTERVAL_MIN.as_secs() < USAGE_INTERVAL.as_secs());
+const _: () = assert!(RATE_INTERVAL_MIN.as_secs() < CELL_OBSERVATION_INTERVAL.as_secs());
 
 /// The number of operations that are kept. Older ones are deleted once they have finished.
 pub const OPERATIONS_KEPT: u64 = 1_000;
@@ -68,14 +69,14 @@ pub const IDEMPOTENT_RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// Characters of an idempotency key.
 pub const IDEMPOTENCY_KEY_CHARS_MAX: usize = 128;
 /// The number of cells that can have their own value of one setting, whether it was set by wave or individually.
-pub const SETTING_TARGETS_MAX: u64 = 1_000;
+pub const SETTING_OVERRIDES_MAX: u64 = 1_000;
 /// In a fleet with at least this many cells, processes wait for settings with long polls. Long polls cost less, but
 /// detect a hung control plane node later.
 pub const LONG_POLL_CELLS_MIN: u64 = 50;
 /// The number of earlier values that are kept for each setting.
 pub const SETTING_HISTORY_KEPT: usize = 8;
 /// The default, minimum and maximum bake time: how long cells are observed before a rollout continues to the next cell.
-pub const BAKE_SECONDS: u64 = 60;
+pub const BAKE_SECONDS_DEFAULT: u64 = 60;
 pub const BAKE_SECONDS_MIN: u64 = 10;
 pub const BAKE_SECONDS_MAX: u64 = 86_400;
 /// A cell counts as failing if at least this many requests failed between two observations, and they were at least one
@@ -85,7 +86,7 @@ pub const FAILING_ONE_IN: u64 = 100;
 /// Maximum age of an observation that shows that a cell is ready now.
 pub const READY_OBSERVATION_AGE_MAX: Duration = Duration::from_secs(6);
 // The cell must be observed again within the bake time, and its nodes take up to three seconds to receive a change.
-const _: () = assert!(READY_OBSERVATION_AGE_MAX.as_secs() >= 2 * USAGE_INTERVAL.as_secs());
+const _: () = assert!(READY_OBSERVATION_AGE_MAX.as_secs() >= 2 * CELL_OBSERVATION_INTERVAL.as_secs());
 const _: () = assert!(BAKE_SECONDS_MIN >= READY_OBSERVATION_AGE_MAX.as_secs() + 3);
 /// The maximum number of API tokens, in addition to the token in the configuration.
 pub const TOKENS_MAX: u64 = 1_000;
@@ -107,7 +108,7 @@ pub const PURGE_CONCURRENCY: usize = 16;
 pub const PURGE_PAGES: usize = 10;
 /// How long a purge waits after finding a version that is protected by Object Lock. This can happen if the lock was set
 /// just before the account's keys were disabled.
-pub const PURGE_LOCKED_PAUSE: Duration = Duration::from_hours(1);
+pub const PURGE_OBJECT_LOCK_RETRY_PAUSE: Duration = Duration::from_hours(1);
 /// The maximum number of days for which a deleted account can be undeleted.
 pub const RESTORE_DAYS_MAX: u64 = 3_650;
 /// The value of the setting `cell.undo-days` in a new fleet.
@@ -116,7 +117,7 @@ pub const NEW_FLEET_UNDO_DAYS: u64 = 7;
 /// the cell then go into one or more commands.
 pub const WRITE_OFF_SCAN_BATCH: usize = 1_000;
 // A batch must fit a Raft entry four times over. A bucket name takes at most 64 bytes, including its length byte.
-const _: () = assert!(WRITE_OFF_SCAN_BATCH * 64 * 4 <= bulkhead_raft_store::limits::SMALL_ENTRY_BYTES_MAX);
+const _: () = assert!(WRITE_OFF_SCAN_BATCH * 64 * 4 <= bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX);
 /// The number of accounts in one write-off command. It is small because each account has many records.
 pub const WRITE_OFF_ACCOUNTS_PER_COMMAND: usize = 50;
 /// The number of affected accounts that are listed before a cell is written off.
@@ -131,14 +132,14 @@ pub const REGIONS_MAX: usize = 16;
 pub const LABEL_CHARS_MAX: usize = 32;
 /// The number of attempts to stamp a cell when headroom is low, and the pause after the first attempt. The pause
 /// doubles with each attempt.
-pub const STAMP_ATTEMPTS: u32 = 4;
+pub const STAMP_ATTEMPTS_MAX: u32 = 4;
 pub const STAMP_PAUSE: Duration = Duration::from_secs(5 * 60);
 /// The number of cells that may fail all their attempts before automatic stamping stops. A single failure may be due to
 /// a bad machine.
 pub const ABANDONED_CELLS_MAX: usize = 2;
 /// The largest percentage of a cell's capacity that one account may reserve, so that capacity remains for other
 /// accounts.
-pub const ACCOUNT_SHARE_PERCENT: u64 = 50;
+pub const ACCOUNT_SHARE_PERCENT_MAX: u64 = 50;
 /// The number of cells that are compared for a new account. It is small, so that one account's placement does not
 /// depend on the whole fleet.
 pub const PLACEMENT_CANDIDATES: usize = 3;
@@ -151,7 +152,7 @@ pub const PLACEMENT_ATTEMPTS: usize = 4;
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
 pub const RECORD_BYTES_MAX_V11: usize = 1 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < bulkhead_raft_store::limits::RAFT_ENTRY_BYTES_MAX);
-const _: () = assert!(RECORD_BYTES_MAX_V11 < bulkhead_raft_store::limits::SMALL_ENTRY_BYTES_MAX);
+const _: () = assert!(RECORD_BYTES_MAX_V11 < bulkhead_raft_store::limits::LEGACY_ENTRY_BYTES_MAX);
 /// The batch sizes of a recovery: the bytes of records, the accounts, and the buckets in one command. Each command must
 /// fit one Raft entry.
 pub const IMPORT_BYTES_PER_COMMAND: usize = 256 << 10;
@@ -172,7 +173,7 @@ pub const RECOVERY_NOTES_ACCOUNTS_MAX: usize = 2_000;
 /// finished rollouts.
 pub const RECOVERY_NOTES_PROCESSES_MAX: usize = 1_000;
 /// The maximum number of node addresses that an operator can give to a running recovery.
-pub const OPERATOR_NODES_MAX: usize = 10_000;
+pub const OPERATOR_SUPPLIED_NODES_MAX: usize = 10_000;
 /// How long `control-plane recovery --finish` waits for the comparison with the cells that respond.
 pub const RECOVERY_FINISH_WAIT: Duration = Duration::from_secs(10);
 /// How long a responsive node may take to summarise its accounts and buckets.
@@ -183,7 +184,7 @@ pub const CONCURRENT_NODE_IDENTIFICATIONS: usize = 1_024;
 pub const CONCURRENT_CELL_SUMMARIES: usize = 128;
 pub const CONCURRENT_CELL_LISTINGS: usize = 16;
 /// The maximum number of conflicts that a comparison of the directory with the cells reports.
-pub const CONFLICTS_MAX: usize = 1_000;
+pub const RECOVERY_CONFLICTS_MAX: usize = 1_000;
 /// Interval between comparisons with cells that did not respond.
 pub const COMPARE_PAUSE: Duration = Duration::from_secs(5);
 /// The number of node ids that are skipped when a cell's record is rebuilt from its nodes, because abandoned
@@ -204,10 +205,10 @@ pub const GENERATION_VERSIONS: u64 = 1 << 20;
 
 /// The number of routing changes that are kept for the feed from which routers update their tables. A router that is
 /// further behind usually fetches the full table.
-pub const CHANGES_KEPT: u64 = 10_000;
+pub const ROUTING_CHANGES_KEPT: u64 = 10_000;
 /// Changes in one response of the feed.
 pub const CHANGES_PER_RESPONSE: usize = 1_000;
-const _: () = assert!(CHANGES_PER_RESPONSE as u64 <= CHANGES_KEPT);
+const _: () = assert!(CHANGES_PER_RESPONSE as u64 <= ROUTING_CHANGES_KEPT);
 /// The maximum number of entries in a routing table that is served as JSON, about 50 MB. Larger tables are served in
 /// binary form only.
 pub const JSON_TABLE_ENTRIES_MAX: usize = 1_000_000;
@@ -245,22 +246,22 @@ pub const PUBLIC_KEY_CACHE_TTL: Duration = Duration::from_secs(600);
 /// How long the control plane remembers that a cell's build does not support tickets before it queries the cell again.
 pub const OLD_FORMAT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long the CLI waits for a response. Longer than the server's own deadline.
-pub const API_TIMEOUT: Duration = Duration::from_secs(30);
-const _: () = assert!(API_TIMEOUT.as_secs() > REQUEST_DEADLINE.as_secs());
+pub const CLI_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const _: () = assert!(CLI_REQUEST_TIMEOUT.as_secs() > REQUEST_DEADLINE.as_secs());
 /// How long an account's versions are searched for locks before a purge. The last call to the cell may start at the end
 /// of this time.
 pub const LOCK_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
-const _: () = assert!(API_TIMEOUT.as_secs() > LOCK_SEARCH_TIMEOUT.as_secs() + REQUEST_DEADLINE.as_secs());
+const _: () = assert!(CLI_REQUEST_TIMEOUT.as_secs() > LOCK_SEARCH_TIMEOUT.as_secs() + REQUEST_DEADLINE.as_secs());
 
 /// A bucket name reservation (claim) that is still pending after this long is resolved by querying the cell.
 pub const PENDING_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The creation of an account or access key is rolled back if it has not finished after this long.
-pub const CREATION_GRACE: Duration = Duration::from_secs(60);
+pub const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an account deletion waits for the count of the account's queued messages. After that it proceeds, and the
 /// cell rejects the deletion if there are any.
 pub const MESSAGE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 // The request that started a creation must have timed out before the creation is rolled back.
-const _: () = assert!(CREATION_GRACE.as_secs() > 2 * REQUEST_DEADLINE.as_secs());
+const _: () = assert!(CREATION_TIMEOUT.as_secs() > 2 * REQUEST_DEADLINE.as_secs());
 /// The number of consecutive failed passes after which the error is recorded in the cell's operation.
 pub const FAILED_PASSES_BEFORE_REPORT: u32 = 6;
 /// Interval between the passes of each controller.
@@ -328,7 +329,7 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(3);
 /// threshold for automatic stamping.
 pub const HEADROOM_LOW_PERCENT: u64 = 20;
 /// The maximum number of health problems that are kept and displayed.
-pub const PROBLEMS_MAX: usize = 1_000;
+pub const HEALTH_PROBLEMS_MAX: usize = 1_000;
 /// The minimum time between two checkpoints of one cell is this value multiplied by the number of cells.
 pub const CHECKPOINT_SPACING: Duration = Duration::from_millis(100);
 /// How long `health` reports that a cell was started from older disks.
@@ -347,7 +348,7 @@ pub const JOB_FAILURES_BEFORE_REPORT: u32 = 3;
 /// An operation without a new step for this long is stuck.
 pub const OPERATION_STUCK_AFTER: Duration = Duration::from_secs(20 * 60);
 /// The number of recent operations that a health check examines.
-pub const OPERATIONS_CHECKED: usize = 100;
+pub const OPERATIONS_PER_HEALTH_CHECK: usize = 100;
 /// How long the certificates of a process are kept after it stops reporting them. The process may have been removed, or
 /// its certificate may have expired.
 pub const TLS_REPORT_RETENTION: Duration = Duration::from_hours(7 * 24);
@@ -396,12 +397,12 @@ pub const REQUESTS_FAIL_MIN: u64 = 3;
 /// Days over which error budgets are counted, today included.
 pub const SLO_DAYS: u64 = 28;
 /// The number of SLO breaches that are kept for each cell.
-pub const BREACHES_MAX: usize = 100;
+pub const SLO_BREACHES_MAX: usize = 100;
 /// The maximum length of the symptom and of the cause of an SLO breach, in characters.
 pub const BREACH_TEXT_MAX: usize = 200;
 
 /// The maximum number of account moves that are in progress in a fleet.
-pub const MOVES_MAX: usize = 64;
+pub const CONCURRENT_MOVES_MAX: usize = 64;
 /// Bounds of the configuration of moves.
 pub const KEEP_DAYS_MAX: u64 = 365;
 pub const MOVE_BYTES_PER_SECOND_MIN: u64 = 1 << 20;

@@ -4,19 +4,19 @@
 use crate::{
     accounts::controller::{AccountReconciler, purge::Purger, restrictions::RestrictionCollector},
     buckets::controller::ClaimReconciler,
-    cell_client::Cells,
+    cell_client::CellAdminClient,
     cell_recovery::controller::{CellRecoveryController, CheckpointWriter, ExpelledWritesSaver},
     cells::controller::{CellController, CertificationCanceller},
-    certification::Certifier,
+    certification::CertificateVerifier,
     config::Config,
     context::{
         Context, config::SnapshotConfig, health::HealthState, tls_expiry::TlsExpiryTracker, trust::DirectoryTrust,
-        watch::CellWatch,
+        watch::CellMonitor,
     },
     directory::Directory,
-    dispatch::{Dispatcher, Site},
+    dispatch::{ControlPlaneLocation, Dispatcher},
     hosts::controller::HostController,
-    http::{access::Tokens, sessions::Sessions},
+    http::{access::ConfiguredTokens, sessions::Sessions},
     limits::{
         API_CONNECTIONS_MAX, DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
@@ -30,10 +30,11 @@ use crate::{
     placement::controller::{HeadroomController, HeadroomGaugeJob},
     provision::{Provisioner, local::files::FleetNodeSettings, nodes::NodeProvisioner, rollouts::RolloutProvisioner},
     recovery::controller::{
-        Reconciler, RecoveryJob, send_notes::RecoveryNotesSender, snapshots::SnapshotJob, write_off::WriteOffController,
+        DirectoryReconciler, RecoveryJob, send_notes::RecoveryNotesSender, snapshots::SnapshotJob,
+        write_off::WriteOffController,
     },
     rollouts::controller::RolloutController,
-    routing::publisher::{Publisher, RoutingTableJob},
+    routing::publisher::{RoutingPublisher, RoutingTableJob},
     server,
     settings::controller::SettingsController,
     transfers::{
@@ -45,15 +46,15 @@ use crate::{
     },
 };
 use bulkhead_hosting::bootstrap::{BootstrapError, BootstrapMode};
-use bulkhead_model::api::control_plane::Process;
-use bulkhead_raft_store::{FormError, MemoryDisk, OpenError, Replica, ReplicaConfig};
+use bulkhead_model::api::control_plane::FleetProcess;
+use bulkhead_raft_store::{FormGroupError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
     config::{self, ConfigError},
     health,
-    http::{self, Options, ServerHandle},
-    jobs::Runner,
+    http::{self, ListenerOptions, ServerHandle},
+    jobs::JobRunner,
     shutdown,
     telemetry::Metrics,
     tls::{self, TlsConfig, TlsError, TlsFiles, TransportSecurity},
@@ -72,7 +73,7 @@ pub enum StartError {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
-    Form(#[from] FormError),
+    Form(#[from] FormGroupError),
     #[error("cannot listen on {address}: {reason}")]
     Listen { address: SocketAddr, reason: std::io::Error },
     #[error(transparent)]
@@ -117,7 +118,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         let tokens = load_tokens(&config, &env)?;
         let transport = TransportSecurity::open(config.tls.as_ref(), &[config.api, config.peer], &env)?;
-        BootstrapMode::check(&config.data)?;
+        BootstrapMode::check_can_start(&config.data)?;
 
         let replica = open_replica(&config, simulated.as_ref(), &transport, &env).await?;
         // Refuse to start without data, unless a bootstrap mode was requested. Check whether the Raft group is formed,
@@ -130,7 +131,7 @@ impl Node {
         let peer_server = http::serve(
             &env,
             config.peer,
-            Options::new("peer").with_transport_security(&transport),
+            ListenerOptions::new("peer").with_transport_security(&transport),
             replica.peer_api(),
         );
 
@@ -139,60 +140,67 @@ impl Node {
             // Do not form the group if it exists or this node is joining one. Its members may have changed since the
             // configuration was written.
             _ if replica.is_formed().await? || BootstrapMode::load(&config.data)? == Some(BootstrapMode::Join) => None,
-            sole_voter if sole_voter.len() == 1 => replica.form(&sole_voter).await.map(|()| None)?,
+            sole_voter if sole_voter.len() == 1 => replica.form_group(&sole_voter).await.map(|()| None)?,
             // Form a group of several nodes in a background job, because the other nodes may start later than this one.
-            voters => config.forms_group().then_some(voters),
+            voters => config.bootstraps_raft_group().then_some(voters),
         };
 
-        let jobs = Runner::new(env.clone());
+        let jobs = JobRunner::new(env.clone());
         jobs.start(FormGroup::new(replica.clone(), voters, config.data.clone()));
         let directory = Directory::new(replica.clone(), env.clone());
         let provisioner = new_provisioner(&config, &directory, &env)
             .with_simulation(simulated.map(|parts| (parts.node_provisioner, parts.rollout_provisioner)));
-        let own_process = Process::ControlPlane { node: config.node };
-        let apis = config.apis();
+        let own_process = FleetProcess::ControlPlane { node: config.node };
+        let apis = config.api_addresses();
         let other_apis: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
-        let other_nodes = Endpoints::new(Client::new(Some(&tokens.machine), transport.client()), &other_apis);
-        let certifier = Certifier::new(&config.certification, env.clock.clone())?;
+        let other_nodes =
+            FailoverClient::new(Client::new(Some(&tokens.machine), transport.client_config()), &other_apis);
+        let certifier = CertificateVerifier::new(&config.certification, env.clock.clone())?;
         warn_about_unsafe_config(&config, &provisioner, &certifier);
 
-        let cells = Cells::new(directory.clone(), provisioner.tokens(), transport.clone(), env.clone());
+        let cells = CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), transport.clone(), env.clone());
         let cx = Context {
             dispatcher: new_dispatcher(&config, &directory, &cells, &provisioner, &env),
-            cells,
+            cell_admin: cells,
             directory,
             provisioner,
             certifier,
-            watch: CellWatch::new(env.clock.clone()),
+            cell_monitor: CellMonitor::new(env.clock.clone()),
             tls_expiry_tracker: TlsExpiryTracker::new(own_process.clone(), transport.clone(), env.clock.clone()),
-            headroom: config.headroom,
-            moves: config.moves,
-            restore_days: config.restore_days,
-            apis,
+            headroom_config: config.headroom,
+            moves_config: config.moves,
+            undelete_window_days: config.undelete_days,
+            api_addresses: apis,
             endpoint_url: config.endpoint_url,
-            dns: config.dns.map(Arc::new),
+            dns_config: config.dns.map(Arc::new),
             env: env.clone(),
-            node: config.node,
-            backups: Default::default(),
-            wake: Arc::new(Notify::new()),
-            jobs,
-            trust: DirectoryTrust::default(),
-            health: HealthState::new(env.clock.now(), config.backup.clone()),
+            node_id: config.node,
+            running_backups: Default::default(),
+            controller_wakeup: Arc::new(Notify::new()),
+            job_runner: jobs,
+            directory_trust: DirectoryTrust::default(),
+            health: HealthState::new(env.clock.now(), config.snapshots.clone()),
         };
 
         let enrolment_server = start_enrolment_server(&cx, config.tls.as_ref()).await?;
-        let publisher = Arc::new(Publisher::new());
-        start_jobs(&cx, Arc::clone(&publisher), config.data, config.backup, config.probe_seconds);
+        let publisher = Arc::new(RoutingPublisher::new());
+        start_jobs(&cx, Arc::clone(&publisher), config.data, config.snapshots, config.probe_seconds);
 
         let tls_transport = transport.clone();
         env.tasks.spawn(
             "report certificates",
-            tls::report(own_process, None, move || tls_transport.active_certificates(), other_nodes, env.clone()),
+            tls::report_until_stopped(
+                own_process,
+                None,
+                move || tls_transport.active_certificates(),
+                other_nodes,
+                env.clone(),
+            ),
         );
 
         let readiness_check = readiness_check(replica.clone());
         let announce_readiness = health::notify_systemd(Arc::clone(&readiness_check));
-        let routes = server::router(cx.clone(), publisher, tokens)
+        let routes = server::build_api_router(cx.clone(), publisher, tokens)
             .merge(health::routes(with_gauges(metrics, cx), readiness_check));
         let api_server = http::serve(&env, config.api, api_options().with_transport_security(&transport), routes);
         let api_server = api_server.await.map_err(listen_error(config.api))?;
@@ -208,7 +216,7 @@ impl Node {
         async move {
             let result = tokio::select! {
                 requested = shutdown::wait_for_signal() => requested,
-                reason = self.replica.wait_for_exit() => Err(std::io::Error::other(format!("Raft has stopped: {reason}"))),
+                reason = self.replica.wait_for_fatal_error() => Err(std::io::Error::other(format!("Raft has stopped: {reason}"))),
             };
 
             if let Err(error) = &result {
@@ -225,23 +233,23 @@ impl Node {
     pub async fn stop(self) {
         self.replica.step_down().await;
         // Cancel long polls and background work first. Otherwise the drain would wait for them.
-        self.env.tasks.stopping().cancel();
+        self.env.tasks.stop_token().cancel();
         shutdown::drain(&self.env, self.servers, SHUTDOWN_TIMEOUT).await;
         self.replica.shutdown().await;
     }
 }
 
-fn load_tokens(config: &Config, env: &Env) -> Result<Tokens, ConfigError> {
+fn load_tokens(config: &Config, env: &Env) -> Result<ConfiguredTokens, ConfigError> {
     let admin = config::read_token(&config.token_file)?;
     let machine = config::read_token(&config.machine_token_file)?;
     let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
     let default_worker_file = || config.machine_token_file.with_file_name("worker.token");
 
-    Ok(Tokens {
+    Ok(ConfiguredTokens {
         admin,
         machine,
-        worker_file: config.workers.token_file.clone().unwrap_or_else(default_worker_file),
+        worker_token_file: config.workers.token_file.clone().unwrap_or_else(default_worker_file),
         sessions,
     })
 }
@@ -249,47 +257,47 @@ fn load_tokens(config: &Config, env: &Env) -> Result<Tokens, ConfigError> {
 fn new_dispatcher(
     config: &Config,
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     provisioner: &Provisioner,
     env: &Env,
 ) -> Dispatcher {
-    let default_region = provisioner.region().to_owned();
+    let default_region = provisioner.default_region().to_owned();
     let node_region = config.workers.region.clone().unwrap_or_else(|| default_region.clone());
-    let site = Site {
+    let site = ControlPlaneLocation {
         node_region,
         default_region,
-        is_local: provisioner.local().is_some() && config.workers.region.is_none(),
+        is_single_machine: provisioner.local_provisioner().is_some() && config.workers.region.is_none(),
     };
     Dispatcher::new(directory.clone(), cells.clone(), site, config.moves.bytes_per_second, env.clone())
 }
 
-fn api_options() -> Options {
-    Options {
+fn api_options() -> ListenerOptions {
+    ListenerOptions {
         connections_max: API_CONNECTIONS_MAX,
         connections_per_source_max: API_CONNECTIONS_MAX,
-        ..Options::new("api")
+        ..ListenerOptions::new("api")
     }
 }
 
 /// Starts the listener for joining hosts, if the fleet has hosts.
 async fn start_enrolment_server(cx: &Context, tls: Option<&TlsConfig>) -> Result<Option<ServerHandle>, StartError> {
-    let Some((hosts, TlsConfig { certificate, key, .. })) = cx.provisioner.hosts().zip(tls.cloned()) else {
+    let Some((hosts, TlsConfig { certificate, key, .. })) = cx.provisioner.host_provisioner().zip(tls.cloned()) else {
         return Ok(None);
     };
-    let options = Options {
-        tls: Some(tls::open_public_tls(&[TlsFiles { certificate, key }], false, &cx.env)?.server),
+    let options = ListenerOptions {
+        tls: Some(tls::open_public_tls(&[TlsFiles { certificate, key }], false, &cx.env)?.server_config),
         connections_max: ENROLMENT_CONNECTIONS_MAX,
         connections_per_source_max: ENROLMENT_CONNECTIONS_PER_SOURCE_MAX,
-        ..Options::new("enrolment")
+        ..ListenerOptions::new("enrolment")
     };
 
-    let address = hosts.config.enrolment;
+    let address = hosts.config.enrolment_address;
     http::serve(&cx.env, address, options, cx.clone().enrolment_routes()).await.map(Some).map_err(listen_error(address))
 }
 
 fn new_provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisioner {
     let node_settings = FleetNodeSettings {
-        control_plane: config.apis(),
+        control_plane_addresses: config.api_addresses(),
         machine_token_file: config.machine_token_file.clone(),
         tls: config.tls.clone(),
         rng: env.rng.clone(),
@@ -300,15 +308,15 @@ fn new_provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisi
     Provisioner::new(&config.provision, node_settings, blueprints, key_file, directory, env)
 }
 
-fn warn_about_unsafe_config(config: &Config, provisioner: &Provisioner, certifier: &Certifier) {
-    if config.spans_machines() && provisioner.local().is_some() {
+fn warn_about_unsafe_config(config: &Config, provisioner: &Provisioner, certifier: &CertificateVerifier) {
+    if config.spans_machines() && provisioner.local_provisioner().is_some() {
         tracing::warn!(
             "local cells run on the current leader's machine, where other control plane nodes cannot manage them; use \
              [provision.hosts] or [provision.terraform]"
         );
     }
 
-    if certifier.waives_any() {
+    if certifier.has_waivers() {
         tracing::warn!("cells with the dev blueprint accept accounts without a certificate; use this only for tests");
     }
 }
@@ -326,7 +334,7 @@ async fn open_replica(
     let peer_token = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let replica_config = ReplicaConfig {
         dir: config.data.join("directory"),
-        node: config.node,
+        node_id: config.node,
         az: config.az.clone(),
         peer_address: config.peer,
         cache_bytes: DIRECTORY_CACHE_BYTES,
@@ -337,7 +345,7 @@ async fn open_replica(
     };
 
     if let Some(SimulatedParts { disk, .. }) = simulated {
-        let client = Client::new(replica_config.peer_token.as_ref(), transport.client());
+        let client = Client::new(replica_config.peer_token.as_ref(), transport.client_config());
         return Ok(
             Replica::open_simulated(replica_config, Arc::new(DirectoryMachine), env.clone(), disk, client).await?
         );
@@ -348,14 +356,14 @@ async fn open_replica(
 
 fn start_jobs(
     cx: &Context,
-    publisher: Arc<Publisher>,
+    publisher: Arc<RoutingPublisher>,
     data_dir: PathBuf,
     snapshots: Option<SnapshotConfig>,
     probe_seconds: u64,
 ) {
-    let Context { directory, cells, provisioner, certifier, env, jobs, .. } = cx.clone();
+    let Context { directory, cell_admin: cells, provisioner, certifier, env, job_runner: jobs, .. } = cx.clone();
     let headroom = HeadroomController::new(cx);
-    jobs.start(RecoveryJob::new(Reconciler::new(cx, data_dir)));
+    jobs.start(RecoveryJob::new(DirectoryReconciler::new(cx, data_dir)));
     jobs.start(RoutingTableJob(publisher, directory.clone()));
     jobs.start(CellObserverJob::new(cx.clone()));
     jobs.start(HealthCheckJob(cx.clone()));
@@ -363,11 +371,11 @@ fn start_jobs(
     if let Some(config) = snapshots {
         jobs.start(SnapshotJob(cx.clone(), config));
     }
-    if provisioner.local().is_none() {
+    if provisioner.local_provisioner().is_none() {
         jobs.start(CertificationCanceller(cx.clone()));
     }
 
-    let inspection_permits = Arc::new(Semaphore::new(cx.moves.concurrency));
+    let inspection_permits = Arc::new(Semaphore::new(cx.moves_config.concurrency));
     cx.start_per_cell_controller(AccountReconciler(cx.clone()));
     cx.start_per_cell_controller(Purger::new(directory.clone(), cells.clone(), env.clone()));
     cx.start_per_cell_controller(ClaimReconciler::new(cx.clone()));
@@ -391,7 +399,7 @@ fn start_jobs(
     if probe_seconds > 0 {
         cx.start_pool_controller(ProbeController::new(Duration::from_secs(probe_seconds)));
     }
-    if let Some(hosts) = provisioner.hosts() {
+    if let Some(hosts) = provisioner.host_provisioner() {
         cx.start_controller(HostController::new(cx.clone(), Arc::clone(hosts)));
     }
     cx.start_per_cell_controller(CellController::new(directory, cells, provisioner, certifier, env));
@@ -403,7 +411,7 @@ fn readiness_check(replica: Replica) -> health::ReadinessCheck {
         if status.members.is_empty() {
             return vec!["the control plane's Raft group to form".into()];
         }
-        let catching_up = || (!status.ready).then(|| "the directory to catch up with the other nodes".to_owned());
+        let catching_up = || (!status.is_ready).then(|| "the directory to catch up with the other nodes".to_owned());
         replica.describe_quorum_wait().or_else(catching_up).into_iter().collect()
     })
 }

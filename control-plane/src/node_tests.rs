@@ -7,13 +7,13 @@ use crate::{
     context::config::HeadroomConfig,
     provision::{ProvisionConfig, local::LocalConfig},
 };
-use bulkhead_api::{Cell, CreatedSession, Operation, OperationState, StampCell, Status};
+use bulkhead_api::{Cell, ControlPlaneStatus, CreatedSession, Operation, OperationState, StampCell};
 use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::{CellId, NodeId, api::cell::Member};
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
     env::Clock,
     telemetry::{Metrics, TelemetryConfig},
 };
@@ -39,7 +39,7 @@ fn members() -> Vec<Member> {
     let member = |node| Member {
         node: NodeId(node),
         az: format!("az-{node}").parse().expect("a label"),
-        peer: address(node, 9003),
+        peer_address: address(node, 9003),
     };
     (1..=3).map(member).collect()
 }
@@ -53,12 +53,12 @@ fn config(dir: &Path, node: u64) -> Config {
     };
 
     let local = LocalConfig {
-        dir: data_dir.join("cells"),
-        run: data_dir.join("run"),
+        cells_dir: data_dir.join("cells"),
+        run_dir: data_dir.join("run"),
         // No cell can be started here: these tests are about the directory.
-        binaries: data_dir.join("nothing"),
+        binaries_dir: data_dir.join("nothing"),
         port_base: 9100,
-        hosts: Vec::new(),
+        node_addresses: Vec::new(),
         region: "us-east-1".into(),
         domains: Vec::new(),
         otlp_endpoint: None,
@@ -69,7 +69,7 @@ fn config(dir: &Path, node: u64) -> Config {
         .unwrap_or_else(|error| assert!(error.to_string().contains("already"), "{error}"));
 
     Config {
-        backup: None,
+        snapshots: None,
         node: NodeId(node),
         az: members()[usize::try_from(node - 1).expect("small")].az.clone(),
         data: data_dir,
@@ -89,7 +89,7 @@ fn config(dir: &Path, node: u64) -> Config {
         headroom: HeadroomConfig::default(),
         moves: Default::default(),
         workers: Default::default(),
-        restore_days: 0,
+        undelete_days: 0,
         probe_seconds: 0,
         session_minutes: 60,
         sso: None,
@@ -107,23 +107,24 @@ async fn start(dir: &TempDir, node: u64) -> Node {
     Node::start(config, Env::for_tests(node), Metrics::detached()).await.expect("the node starts")
 }
 
-fn api(nodes: &[u64]) -> Endpoints {
+fn api(nodes: &[u64]) -> FailoverClient {
     let token = Token::new(ADMIN_TOKEN).expect("long enough");
     let addresses: Vec<_> = nodes.iter().map(|node| address(*node, 9002)).collect();
-    Endpoints::new(Client::new(Some(&token), None), &addresses)
+    FailoverClient::new(Client::new(Some(&token), None), &addresses)
 }
 
 /// Requests a new cell through `node`, and waits until the leader has recorded the cell and failed to start it.
 async fn stamp_cell(node: u64, name: &str) {
     let request =
         StampCell { name: name.parse().expect("a label"), blueprint: "dev".into(), region: None, blueprint_text: None };
-    let operation: Result<Operation, _> = api(&[node]).json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
+    let operation: Result<Operation, _> =
+        api(&[node]).call_json(Method::POST, "/v1/cells", Some(&request), TIMEOUT).await;
     let path = format!("/v1/operations/{}", operation.expect("the request is accepted").id);
     let deadline = Clock::system().now() + TIMEOUT;
 
     loop {
         let operation: Operation =
-            api(&[node]).json(Method::GET, &path, None::<&()>, TIMEOUT).await.expect("an operation");
+            api(&[node]).call_json(Method::GET, &path, None::<&()>, TIMEOUT).await.expect("an operation");
         match operation.state {
             OperationState::Failed { why: reason } => break assert!(reason.contains("cannot be started"), "{reason}"),
             OperationState::Running => assert!(Clock::system().now() < deadline, "{:?}", operation.steps),
@@ -134,7 +135,7 @@ async fn stamp_cell(node: u64, name: &str) {
 }
 
 async fn list_cells(node: u64) -> Vec<CellId> {
-    let response: Result<Vec<Cell>, _> = api(&[node]).json(Method::GET, "/v1/cells", None::<&()>, TIMEOUT).await;
+    let response: Result<Vec<Cell>, _> = api(&[node]).call_json(Method::GET, "/v1/cells", None::<&()>, TIMEOUT).await;
     let mut cells: Vec<_> = response.expect("listed").into_iter().map(|cell| cell.cell).collect();
     cells.sort();
     cells
@@ -144,7 +145,7 @@ async fn list_cells(node: u64) -> Vec<CellId> {
 async fn wait_until_unready(node: u64) -> String {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
-        match api(&[node]).json::<(), serde_json::Value>(Method::GET, "/readyz", None, TIMEOUT).await {
+        match api(&[node]).call_json::<(), serde_json::Value>(Method::GET, "/readyz", None, TIMEOUT).await {
             Err(error) => return error.to_string(),
             Ok(_) => assert!(Clock::system().now() < deadline, "the node still reports that it is ready"),
         }
@@ -156,8 +157,8 @@ async fn wait_until_unready(node: u64) -> String {
 async fn wait_for_leader(node: u64) -> NodeId {
     let deadline = Clock::system().now() + TIMEOUT;
     loop {
-        let status: Status =
-            api(&[node]).json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await.expect("a status");
+        let status: ControlPlaneStatus =
+            api(&[node]).call_json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await.expect("a status");
         match status.leader {
             Some(leader) => return leader,
             None => assert!(Clock::system().now() < deadline, "no leader was elected"),
@@ -168,7 +169,7 @@ async fn wait_for_leader(node: u64) -> NodeId {
 
 async fn sign_in(node: u64) -> Token {
     let created: Result<CreatedSession, _> =
-        api(&[node]).json(Method::POST, "/v1/sessions", None::<&()>, TIMEOUT).await;
+        api(&[node]).call_json(Method::POST, "/v1/sessions", None::<&()>, TIMEOUT).await;
     Token::new(&created.expect("signed in").token).expect("a token")
 }
 
@@ -215,7 +216,7 @@ async fn three_node_control_plane_survives_loss_of_any_node() {
 
     for path in ["/v1/routing", "/v1/routing/changes?after=0"] {
         let response: Result<serde_json::Value, _> =
-            api(&[isolated_id.0]).json(Method::GET, path, None::<&()>, TIMEOUT).await;
+            api(&[isolated_id.0]).call_json(Method::GET, path, None::<&()>, TIMEOUT).await;
         let status =
             response.expect_err("an isolated node must not serve its routing table, which may be stale").status();
         assert_eq!(status, Some(http::StatusCode::SERVICE_UNAVAILABLE), "{path}");
@@ -224,8 +225,9 @@ async fn three_node_control_plane_survives_loss_of_any_node() {
     let reason = wait_until_unready(isolated_id.0).await;
     assert!(reason.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"), "{reason}");
     for session in [earlier_session, sign_in(isolated_id.0).await] {
-        let api = Endpoints::new(Client::new(Some(&session), None), &[address(isolated_id.0, 9002)]);
-        let status: Result<Status, _> = api.json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await;
+        let api = FailoverClient::new(Client::new(Some(&session), None), &[address(isolated_id.0, 9002)]);
+        let status: Result<ControlPlaneStatus, _> =
+            api.call_json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await;
         status.expect("sessions work on every node, without a quorum");
     }
 

@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,
-    telemetry::{self, Identity},
+    telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
@@ -17,7 +17,7 @@ use std::{path::Path, process::ExitCode};
 #[command(name = "bulkhead-control-plane", version, verbatim_doc_comment)]
 pub struct Arguments {
     #[command(flatten)]
-    config: config::Arguments,
+    config: config::ConfigArguments,
     /// Create a new fleet. Pass this to every control plane node on its first start only. Without it, a node that has
     /// no data refuses to start, in case its volume is not mounted.
     #[arg(long)]
@@ -32,8 +32,8 @@ pub struct Arguments {
 #[tokio::main]
 pub async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    match arguments.config.file::<Config>() {
-        Ok(file) => shutdown::exit_code("bulkhead-control-plane", run(file, &arguments).await),
+    match arguments.config.config_file_or_exit::<Config>() {
+        Ok(file) => shutdown::report_exit("bulkhead-control-plane", run(file, &arguments).await),
         Err(exit_code) => exit_code,
     }
 }
@@ -50,9 +50,9 @@ async fn run(file: &Path, arguments: &Arguments) -> anyhow::Result<()> {
 
     let env = Env::system();
     let labels = vec![("node", config.node.to_string()), ("az", config.az.to_string())];
-    let identity = Identity { service: "bulkhead-control-plane", labels };
+    let identity = ProcessIdentity { service: "bulkhead-control-plane", labels };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity).context("telemetry")?;
-    open_files::raise()?;
+    open_files::raise_open_file_limit()?;
     fail_point::arm(config.api.ip().is_loopback())?;
 
     let node = Node::start(config, env, telemetry.metrics()).await.inspect_err(|error| {

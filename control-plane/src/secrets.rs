@@ -12,18 +12,18 @@ const SECRET_ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstu
 const SECRET_CHARS: usize = 40;
 
 /// A random access key id: `BK` and 18 characters, 90 random bits.
-pub fn access_key_id(rng: &Rng) -> AccessKeyId {
+pub fn generate_access_key_id(rng: &Rng) -> AccessKeyId {
     let id = format!("{PREFIX}{}", random_text(rng, ID_ALPHABET, 20 - PREFIX.len()));
     id.parse().expect("20 characters of A-Z and 2-7")
 }
 
 /// A random secret of 40 letters and digits.
-pub fn secret(rng: &Rng) -> String {
+pub fn generate_secret(rng: &Rng) -> String {
     random_text(rng, SECRET_ALPHABET, SECRET_CHARS)
 }
 
 /// A random bearer token or key: 64 hex digits, 256 bits.
-pub fn token(rng: &Rng) -> String {
+pub fn generate_token(rng: &Rng) -> String {
     let mut bytes = [0; 32];
     rng.fill(&mut bytes);
     hex::encode(bytes)
@@ -41,11 +41,11 @@ mod tests {
     #[test]
     fn key_has_format_that_s3_tools_expect() {
         let rng = Rng::from_seed(1);
-        let id = access_key_id(&rng);
-        let secret = secret(&rng);
+        let id = generate_access_key_id(&rng);
+        let secret = generate_secret(&rng);
         assert!(id.as_str().starts_with("BK") && id.as_str().len() == 20, "{id}");
         assert!(secret.len() == 40 && secret.bytes().all(|b| b.is_ascii_alphanumeric()));
-        assert_ne!(access_key_id(&rng), id);
-        assert_eq!(token(&rng).len(), 64);
+        assert_ne!(generate_access_key_id(&rng), id);
+        assert_eq!(generate_token(&rng).len(), 64);
     }
 }

@@ -3,30 +3,30 @@
 mod cell;
 
 use crate::{
-    cell_client::Cells,
+    cell_client::CellAdminClient,
     certification::{
-        Certifier,
-        gate::tests::{SEED, signed_document, statement},
+        CertificateVerifier,
+        gate::tests::{SEED, passing_statement, signed_document},
     },
     context::{
         Context, config::HeadroomConfig, dns::DnsConfig, health::HealthState, tls_expiry::TlsExpiryTracker,
-        trust::DirectoryTrust, watch::CellWatch,
+        trust::DirectoryTrust, watch::CellMonitor,
     },
     directory::{
         Directory,
         command::{Command, Proposal},
         record::CertificateSummary,
     },
-    dispatch::{Dispatcher, Site},
-    http::{access::Tokens, sessions::Sessions},
-    limits::sessions::SESSION_MINUTES,
+    dispatch::{ControlPlaneLocation, Dispatcher},
+    http::{access::ConfiguredTokens, sessions::Sessions},
+    limits::sessions::SESSION_LIFETIME_MINUTES,
     machine::DirectoryMachine,
     placement::plan::headroom::declared_capacity,
     provision::{
         ProvisionConfig, Provisioner,
         local::{LocalConfig, files::FleetNodeSettings},
     },
-    routing::publisher::{Publisher, RoutingTableJob},
+    routing::publisher::{RoutingPublisher, RoutingTableJob},
 };
 use axum::{Router, body::Body};
 use bulkhead_api::{CellNode, CellState, certificate::SigningKey};
@@ -34,15 +34,17 @@ use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::{
         cell::Member,
-        control_plane::{Process, Stats},
+        control_plane::{FleetProcess, ResourceAmounts},
     },
 };
-use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
+use bulkhead_raft_store::{
+    ApplyOutput, Replica, ReplicaConfig, StateColumnFamily, StateMachine, StateReader, StoreError,
+};
 use bulkhead_service::{
     Env,
     auth::Token,
-    http::{self as server, Options},
-    jobs::Runner,
+    http::{self as server, ListenerOptions},
+    jobs::JobRunner,
     tls::TransportSecurity,
 };
 use http::{Method, Request, StatusCode, header};
@@ -66,8 +68,8 @@ type SharedFakeCell = Arc<Mutex<cell::FakeCell>>;
 /// The state machine of a build that reads formats up to the given version.
 struct FormatLimitedMachine(u8);
 
-impl Machine for FormatLimitedMachine {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for FormatLimitedMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
         DirectoryMachine.families()
     }
 
@@ -75,25 +77,25 @@ impl Machine for FormatLimitedMachine {
         self.0
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         DirectoryMachine.apply_at_version(self.newest_format(), view, command)
     }
 }
 
 /// A node and its cell `c1`. Wall time stands still until a test advances it.
-pub struct World {
+pub struct ControlPlaneFixture {
     pub cx: Context,
-    pub cell: SharedFakeCell,
+    pub fake_cell: SharedFakeCell,
     router: Router,
-    publisher: Arc<Publisher>,
+    publisher: Arc<RoutingPublisher>,
     pub dir: TempDir,
-    pub admin: SocketAddr,
+    pub cell_admin_address: SocketAddr,
 }
 
-impl World {
+impl ControlPlaneFixture {
     pub async fn start() -> Self {
         let world = Self::start_before_comparison().await;
-        world.cx.trust.finish_comparison(Vec::new());
+        world.cx.directory_trust.finish_comparison(Vec::new());
         world
     }
 
@@ -102,58 +104,67 @@ impl World {
         Self::start_with(Arc::new(DirectoryMachine)).await
     }
 
-    /// Like [`World::start_before_comparison`], but the directory stays at `format`.
+    /// Like [`ControlPlaneFixture::start_before_comparison`], but the directory stays at `format`.
     pub async fn start_at_format(format: u8) -> Self {
         let world = Self::start_with(Arc::new(FormatLimitedMachine(format))).await;
         assert!(world.cx.directory.supports_format(format).await);
         world
     }
 
-    async fn start_with(machine: Arc<dyn Machine>) -> Self {
+    async fn start_with(machine: Arc<dyn StateMachine>) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let env = Env::for_tests(1);
         let directory = Directory::new(replica(&dir, machine, &env).await, env.clone());
         let cell = SharedFakeCell::default();
         let fake_cell_server =
-            server::serve(&env, loopback(), Options::new("fake cell"), cell::routes(Arc::clone(&cell)));
+            server::serve(&env, loopback(), ListenerOptions::new("fake cell"), cell::routes(Arc::clone(&cell)));
         let admin = fake_cell_server.await.expect("a free port").address;
         let clock = env.clock.clone();
         std::fs::write(dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
 
         let provisioner = provisioner(dir.path(), &directory, &env);
-        let cells = Cells::new(directory.clone(), provisioner.tokens(), TransportSecurity::Plain, env.clone());
-        let site = Site { node_region: "us-east-1".into(), default_region: "us-east-1".into(), is_local: false };
+        let cells =
+            CellAdminClient::new(directory.clone(), provisioner.cell_tokens(), TransportSecurity::Plain, env.clone());
+        let site = ControlPlaneLocation {
+            node_region: "us-east-1".into(),
+            default_region: "us-east-1".into(),
+            is_single_machine: false,
+        };
         let cx = Context {
             dispatcher: Dispatcher::new(directory.clone(), cells.clone(), site, 1 << 30, env.clone()),
-            cells,
+            cell_admin: cells,
             provisioner,
-            certifier: Certifier::with_key(SigningKey::from_seed(&SEED).verifying_key(), false, clock.clone()),
-            watch: CellWatch::new(clock.clone()),
+            certifier: CertificateVerifier::with_key(
+                SigningKey::from_seed(&SEED).verifying_key(),
+                false,
+                clock.clone(),
+            ),
+            cell_monitor: CellMonitor::new(clock.clone()),
             tls_expiry_tracker: TlsExpiryTracker::new(
-                Process::ControlPlane { node: NodeId(1) },
+                FleetProcess::ControlPlane { node: NodeId(1) },
                 TransportSecurity::Plain,
                 clock,
             ),
-            headroom: HeadroomConfig::default(),
-            moves: Default::default(),
-            restore_days: 0,
-            dns: None,
+            headroom_config: HeadroomConfig::default(),
+            moves_config: Default::default(),
+            undelete_window_days: 0,
+            dns_config: None,
             endpoint_url: None,
             directory,
             env: env.clone(),
-            node: NodeId(1),
-            backups: Default::default(),
-            wake: Arc::default(),
-            jobs: Runner::new(env.clone()),
-            trust: DirectoryTrust::default(),
+            node_id: NodeId(1),
+            running_backups: Default::default(),
+            controller_wakeup: Arc::default(),
+            job_runner: JobRunner::new(env.clone()),
+            directory_trust: DirectoryTrust::default(),
             health: HealthState::new(env.clock.now(), None),
-            apis: Vec::new(),
+            api_addresses: Vec::new(),
         };
 
-        let publisher = Arc::new(Publisher::new());
-        cx.jobs.start(RoutingTableJob(Arc::clone(&publisher), cx.directory.clone()));
+        let publisher = Arc::new(RoutingPublisher::new());
+        cx.job_runner.start(RoutingTableJob(Arc::clone(&publisher), cx.directory.clone()));
         let router = router(&cx, &publisher);
-        let world = Self { cx, cell, router, publisher, dir, admin };
+        let world = Self { cx, fake_cell: cell, router, publisher, dir, cell_admin_address: admin };
         world.add_cell("c1", "us-east-1", 100).await;
         world
     }
@@ -162,7 +173,7 @@ impl World {
     pub async fn add_cell(&self, name: &str, region: &str, accounts: u64) {
         let cell: CellId = name.parse().expect("a label");
         let az = "az-a".parse().expect("a label");
-        let node = CellNode { node: NodeId(1), az, s3: loopback(), admin: self.admin, peer: loopback() };
+        let node = CellNode { node: NodeId(1), az, s3: loopback(), admin: self.cell_admin_address, peer: loopback() };
         let cell_dir = self.cells_dir().join(name);
         std::fs::create_dir_all(&cell_dir).expect("writable");
         std::fs::write(cell_dir.join("admin.token"), ADMIN_TOKEN).expect("writable");
@@ -173,7 +184,7 @@ impl World {
             blueprint: "dev".into(),
             blueprint_hash: blueprint.hash(),
             region: region.into(),
-            capacity: Stats { accounts, ..declared_capacity(&blueprint.capacity) },
+            capacity: ResourceAmounts { accounts, ..declared_capacity(&blueprint.capacity) },
         })
         .await;
 
@@ -187,7 +198,7 @@ impl World {
     /// Moves a cell to another state.
     pub async fn set_cell_state(&self, name: &str, to: CellState) {
         let cell: CellId = name.parse().expect("a label");
-        let state_since = self.record(name).since;
+        let state_since = self.cell_record(name).state_entered_at;
         self.propose(Command::AdvanceCell { cell, expected_since: state_since, to, note: "moved by a test".into() })
             .await;
     }
@@ -195,7 +206,7 @@ impl World {
     /// A valid certificate for a simulated cell.
     pub fn certificate(&self, name: &str) -> String {
         let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
-        signed_document(statement(&name.parse().expect("a label"), &hash, BUILD, self.cx.env.clock.wall()))
+        signed_document(passing_statement(&name.parse().expect("a label"), &hash, BUILD, self.cx.env.clock.wall_time()))
     }
 
     /// Records a certificate as if it had passed verification.
@@ -215,7 +226,7 @@ impl World {
     }
 
     /// A cell's record.
-    pub fn record(&self, name: &str) -> crate::directory::record::Cell {
+    pub fn cell_record(&self, name: &str) -> crate::directory::record::Cell {
         let cell: CellId = name.parse().expect("a label");
         self.cx.directory.local_cell(&cell).expect("readable").expect("requested")
     }
@@ -231,27 +242,27 @@ impl World {
 
     /// Advances wall time.
     pub fn advance_clock(&self, duration: Duration) {
-        self.cx.env.clock.set_wall(self.cx.env.clock.wall().plus(duration));
+        self.cx.env.clock.set_wall_time(self.cx.env.clock.wall_time().plus(duration));
     }
 
     /// Publishes DNS names through the API from now on.
     pub fn publish_names(&mut self, dns: DnsConfig) {
-        self.cx.dns = Some(Arc::new(dns));
+        self.cx.dns_config = Some(Arc::new(dns));
         self.router = router(&self.cx, &self.publisher);
     }
 
     /// Accounts that are deleted with their data from now on can be undeleted for a week.
-    pub fn keep_deleted_for_a_week(&mut self) {
-        self.cx.restore_days = 7;
+    pub fn allow_undelete_for_a_week(&mut self) {
+        self.cx.undelete_window_days = 7;
         self.router = router(&self.cx, &self.publisher);
     }
 
     /// Calls the API with the admin token.
-    pub async fn call(&self, method: Method, path: &str, body: Option<Value>) -> (StatusCode, Value) {
-        self.call_as(Some(ADMIN_TOKEN), method, path, body).await
+    pub async fn call_api(&self, method: Method, path: &str, body: Option<Value>) -> (StatusCode, Value) {
+        self.call_api_as(Some(ADMIN_TOKEN), method, path, body).await
     }
 
-    pub async fn call_as(
+    pub async fn call_api_as(
         &self,
         token: Option<&str>,
         method: Method,
@@ -262,7 +273,7 @@ impl World {
     }
 
     /// Calls the API with additional headers.
-    pub async fn call_with(
+    pub async fn call_api_with_headers(
         &self,
         token: &str,
         headers: &[(&str, &str)],
@@ -309,23 +320,28 @@ impl World {
     }
 }
 
-fn router(cx: &Context, publisher: &Arc<Publisher>) -> Router {
-    crate::server::router(cx.clone(), Arc::clone(publisher), tokens(&cx.env))
+fn router(cx: &Context, publisher: &Arc<RoutingPublisher>) -> Router {
+    crate::server::build_api_router(cx.clone(), Arc::clone(publisher), test_tokens(&cx.env))
 }
 
-pub fn tokens(env: &Env) -> Tokens {
+pub fn test_tokens(env: &Env) -> ConfiguredTokens {
     let token = |text| Token::new(text).expect("long enough");
-    let sessions = Sessions::new(Some(&token(PEER_TOKEN)), SESSION_MINUTES, None, env);
-    Tokens { admin: token(ADMIN_TOKEN), machine: token(MACHINE_TOKEN), worker_file: PathBuf::new(), sessions }
+    let sessions = Sessions::new(Some(&token(PEER_TOKEN)), SESSION_LIFETIME_MINUTES, None, env);
+    ConfiguredTokens {
+        admin: token(ADMIN_TOKEN),
+        machine: token(MACHINE_TOKEN),
+        worker_token_file: PathBuf::new(),
+        sessions,
+    }
 }
 
-async fn replica(dir: &TempDir, machine: Arc<dyn Machine>, env: &Env) -> Replica {
+async fn replica(dir: &TempDir, machine: Arc<dyn StateMachine>, env: &Env) -> Replica {
     let node = NodeId(1);
     let az = "az-a".parse().expect("a label");
     let peer = loopback();
     let config = ReplicaConfig {
         dir: dir.path().join("directory"),
-        node,
+        node_id: node,
         az,
         peer_address: peer,
         cache_bytes: 1 << 20,
@@ -337,18 +353,18 @@ async fn replica(dir: &TempDir, machine: Arc<dyn Machine>, env: &Env) -> Replica
 
     let az = config.az.clone();
     let replica = Replica::open(config, machine, env.clone()).await.expect("a new directory");
-    replica.form(&[Member { node, az, peer }]).await.expect("formed");
+    replica.form_group(&[Member { node, az, peer_address: peer }]).await.expect("formed");
     replica
 }
 
 /// A provisioner whose programs do not exist, so that every start fails.
 fn provisioner(dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
     let config = LocalConfig {
-        dir: dir.join("cells"),
-        run: dir.join("run"),
-        binaries: dir.join("nothing"),
+        cells_dir: dir.join("cells"),
+        run_dir: dir.join("run"),
+        binaries_dir: dir.join("nothing"),
         port_base: 9100,
-        hosts: Vec::new(),
+        node_addresses: Vec::new(),
         region: "us-east-1".into(),
         domains: Vec::new(),
         otlp_endpoint: None,
@@ -356,7 +372,8 @@ fn provisioner(dir: &std::path::Path, directory: &Directory, env: &Env) -> Provi
 
     let rng = env.rng.clone();
     let machine_token_file = dir.join("machine.token");
-    let fleet_node_settings = FleetNodeSettings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
+    let fleet_node_settings =
+        FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
     let key_file = dir.join("certification.key");
     Provisioner::new(&ProvisionConfig::Local(config), fleet_node_settings, Some(dir.into()), key_file, directory, env)
 }

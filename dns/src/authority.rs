@@ -1,8 +1,8 @@
 //! Finds the records that answer a DNS query. Performs no I/O.
 
-use crate::{limits::ADDRESS_TTL_SECONDS, nodes::Nodes, zone::CurrentZone};
+use crate::{limits::ADDRESS_TTL_SECONDS, nodes::NodeTracker, zone::CurrentZone};
 use bulkhead_model::AccountId;
-use bulkhead_router::routing::Table;
+use bulkhead_router::routing::SharedRoutingTable;
 use bulkhead_service::env::Rng;
 use hickory_proto::{
     op::Query,
@@ -26,8 +26,8 @@ pub enum LookupResult {
 
 pub struct Authority {
     pub zone: CurrentZone,
-    pub table: Arc<Table>,
-    pub nodes: Arc<Nodes>,
+    pub routing_table: Arc<SharedRoutingTable>,
+    pub nodes: Arc<NodeTracker>,
     pub rng: Rng,
 }
 
@@ -43,8 +43,8 @@ impl Authority {
 
         // Read the flag before the table. In the opposite order, an old table could be paired with a newer flag and be
         // mistaken for current.
-        let is_current = self.table.is_authoritative();
-        let table = self.table.load();
+        let is_current = self.routing_table.is_authoritative();
+        let table = self.routing_table.snapshot();
         let soa = || zone.soa(table.version);
 
         let Some(label) = query.name.iter().rev().nth(zone.origin.iter().count()) else {
@@ -83,10 +83,10 @@ impl Authority {
     }
 
     /// The conditions for readiness that are not met yet.
-    pub fn unmet_conditions(&self) -> Vec<String> {
+    pub fn unmet_readiness_conditions(&self) -> Vec<String> {
         let conditions = [
             (self.zone.get().is_some(), "a zone ([dns] with name_servers in the control plane's configuration)"),
-            (self.table.load().version > 0, "a routing table"),
+            (self.routing_table.snapshot().version > 0, "a routing table"),
             (self.nodes.have_been_probed(), "the first probe of each cell"),
         ];
         conditions.into_iter().filter(|(is_met, _)| !is_met).map(|(_, condition)| condition.to_owned()).collect()

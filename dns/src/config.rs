@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use bulkhead_service::{
-    config::{Documented, Validate},
+    config::{DocumentedConfig, Validate},
     telemetry::TelemetryConfig,
     tls::{TlsConfig, check_plain_http_allowed},
 };
@@ -36,7 +36,7 @@ pub struct Config {
     pub plain_http: bool,
 }
 
-impl Documented for Config {
+impl DocumentedConfig for Config {
     const SAMPLES: &[&str] = &[r#"
 data = "/var/lib/bulkhead/dns"
 listen = ["127.0.0.1:53"]

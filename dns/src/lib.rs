@@ -16,51 +16,59 @@ mod zone;
 
 use anyhow::Context as _;
 use authority::Authority;
-use bulkhead_router::routing::{self, FleetMembership, Table};
+use bulkhead_router::routing::{self, FleetMembership, SharedRoutingTable};
 use bulkhead_service::{
     Env,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
     config::read_token,
     health::{self, ReadinessCheck},
-    http::{Options, ServerHandle, serve},
+    http::{ListenerOptions, ServerHandle, serve},
     telemetry::Metrics,
     tls::TransportSecurity,
 };
 use config::Config;
-use nodes::Nodes;
+use nodes::NodeTracker;
 use std::sync::Arc;
 use zone::CurrentZone;
 
 /// Starts the server from its saved state, and returns the admin listener.
 async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<ServerHandle> {
     let transport_security = TransportSecurity::open(config.tls.as_ref(), &[config.admin], env)?;
-    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport_security.client());
+    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport_security.client_config());
     let fleet = Arc::new(FleetMembership::load(&config.data, client.clone())?);
-    let control_plane = Endpoints::new(client.clone(), &config.control_plane);
+    let control_plane = FailoverClient::new(client.clone(), &config.control_plane);
 
     let saved_table = routing::load(&config.data).unwrap_or_else(|error| {
         tracing::error!(%error, "starting without a routing table");
         None
     });
 
-    let table = Arc::new(Table::new(saved_table.unwrap_or_default(), Box::new(|_| {})));
+    let table = Arc::new(SharedRoutingTable::new(saved_table.unwrap_or_default(), Box::new(|_| {})));
     let zone = CurrentZone::load(&config.data);
-    let nodes = Nodes::start(env, Arc::clone(&table), nodes::http_probe(client));
-    let authority = Arc::new(Authority { zone: zone.clone(), table: Arc::clone(&table), nodes, rng: env.rng.clone() });
+    let nodes = NodeTracker::start(env, Arc::clone(&table), nodes::http_probe(client));
+    let authority =
+        Arc::new(Authority { zone: zone.clone(), routing_table: Arc::clone(&table), nodes, rng: env.rng.clone() });
     for &address in &config.listen {
         listeners::start(env, address, &authority).await.with_context(|| format!("cannot listen on {address}"))?;
     }
 
     let zone_sync = zone.keep_updated(env.clone(), control_plane.clone(), config.data.clone());
     spawn_until_stopped(env, "zone", Arc::clone(&fleet).run_when_allowed(env.clone(), zone_sync));
-    routing::TableSync { env: env.clone(), table, control_plane, data_dir: config.data.clone(), fleet }.start();
+    routing::TableSync {
+        env: env.clone(),
+        table,
+        control_plane,
+        data_dir: config.data.clone(),
+        fleet_membership: fleet,
+    }
+    .start();
 
-    let readiness_check: ReadinessCheck = Arc::new(move || authority.unmet_conditions());
+    let readiness_check: ReadinessCheck = Arc::new(move || authority.unmet_readiness_conditions());
     spawn_until_stopped(env, "tell systemd", health::notify_systemd(Arc::clone(&readiness_check)));
     let admin = serve(
         env,
         config.admin,
-        Options::new("admin").with_transport_security(&transport_security),
+        ListenerOptions::new("admin").with_transport_security(&transport_security),
         health::routes(metrics, readiness_check),
     );
 
@@ -69,7 +77,7 @@ async fn start(env: &Env, config: &Config, metrics: Metrics) -> anyhow::Result<S
 
 /// Spawns a task that is cancelled at shutdown.
 fn spawn_until_stopped(env: &Env, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-    let stopping = env.tasks.stopping();
+    let stopping = env.tasks.stop_token();
     env.tasks.spawn(name, async move {
         stopping.run_until_cancelled(work).await;
     });

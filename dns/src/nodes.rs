@@ -13,7 +13,7 @@ use bulkhead_model::{
     node_shards,
     routing::NodeRoute,
 };
-use bulkhead_router::routing::Table;
+use bulkhead_router::routing::SharedRoutingTable;
 use bulkhead_service::{
     Env,
     client::{Client, ClientError},
@@ -35,7 +35,7 @@ pub type Probe = Box<dyn Fn(SocketAddr) -> BoxFuture<'static, Result<EndpointSta
 pub fn http_probe(client: Client) -> Probe {
     Box::new(move |address| {
         let client = client.clone();
-        Box::pin(async move { client.json(Method::GET, address, STATUS_PATH, None::<&()>, PROBE_TIMEOUT).await })
+        Box::pin(async move { client.call_json(Method::GET, address, STATUS_PATH, None::<&()>, PROBE_TIMEOUT).await })
     })
 }
 
@@ -57,17 +57,17 @@ struct Health {
 
 type NodeKey = (CellId, NodeId);
 
-pub struct Nodes {
+pub struct NodeTracker {
     env: Env,
-    table: Arc<Table>,
+    table: Arc<SharedRoutingTable>,
     probe: Probe,
     /// One entry for each running probe task.
     health: RwLock<HashMap<NodeKey, Health>>,
 }
 
-impl Nodes {
+impl NodeTracker {
     /// Starts to probe the nodes in `table`, including those that are added later.
-    pub fn start(env: &Env, table: Arc<Table>, probe: Probe) -> Arc<Self> {
+    pub fn start(env: &Env, table: Arc<SharedRoutingTable>, probe: Probe) -> Arc<Self> {
         let nodes = Arc::new(Self { env: env.clone(), table, probe, health: RwLock::default() });
         spawn_until_stopped(env, "nodes", Arc::clone(&nodes).watch_table());
         nodes
@@ -107,7 +107,7 @@ impl Nodes {
     /// Whether each cell has a node whose first probe has finished.
     pub fn have_been_probed(&self) -> bool {
         let health = self.health.read();
-        self.table.load().cells.iter().all(|(cell, routes)| {
+        self.table.snapshot().cells.iter().all(|(cell, routes)| {
             let mut node_healths = routes.iter().filter_map(|route| health.get(&(cell.clone(), route.node)));
             routes.is_empty() || node_healths.any(|node| node.state != ProbeState::Unprobed)
         })
@@ -117,13 +117,13 @@ impl Nodes {
         loop {
             self.start_missing_probes();
             self.update_metrics();
-            self.env.clock.pause(NODE_SCAN_INTERVAL).await;
+            self.env.clock.sleep_coarse(NODE_SCAN_INTERVAL).await;
         }
     }
 
     fn start_missing_probes(self: &Arc<Self>) {
         let mut delay = Duration::ZERO;
-        for (cell, routes) in &self.table.load().cells {
+        for (cell, routes) in &self.table.snapshot().cells {
             for route in routes {
                 if let Entry::Vacant(entry) = self.health.write().entry((cell.clone(), route.node)) {
                     let key = entry.key().clone();
@@ -160,7 +160,7 @@ impl Nodes {
     }
 
     fn internal_address(&self, (cell, node): &NodeKey) -> Option<SocketAddr> {
-        self.table.load().cells.get(cell)?.iter().find(|route| route.node == *node).map(|route| route.s3)
+        self.table.snapshot().cells.get(cell)?.iter().find(|route| route.node == *node).map(|route| route.s3_address)
     }
 
     async fn status(&self, (cell, node): &NodeKey, internal_address: SocketAddr) -> anyhow::Result<EndpointStatus> {

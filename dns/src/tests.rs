@@ -4,16 +4,16 @@ use crate::{
     authority::Authority,
     listeners::serve_connection,
     message::{Transport, respond},
-    nodes::{Nodes, Probe},
+    nodes::{NodeTracker, Probe},
     zone::{CurrentZone, Zone},
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId, RoutingTable,
     api::{control_plane::DnsZone, endpoint::EndpointStatus},
     node_shards,
-    routing::{AccountRoute, Change, NodeRoute, Versioned},
+    routing::{AccountRoute, NodeRoute, RoutingChange, VersionedChange},
 };
-use bulkhead_router::routing::Table;
+use bulkhead_router::routing::SharedRoutingTable;
 use bulkhead_service::{Env, client::ClientError};
 use hickory_proto::{
     op::{Edns, Message, Query, ResponseCode},
@@ -71,7 +71,9 @@ fn node_at(address: IpAddr) -> u16 {
 
 fn routes(cell: u16, nodes: u16) -> Vec<NodeRoute> {
     let az = |node| format!("az-{}", node % 3).parse().expect("an AZ");
-    (1..=nodes).map(|node| NodeRoute { node: NodeId(node.into()), az: az(node), s3: address(cell, node) }).collect()
+    (1..=nodes)
+        .map(|node| NodeRoute { node: NodeId(node.into()), az: az(node), s3_address: address(cell, node) })
+        .collect()
 }
 
 async fn status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointStatus, ClientError> {
@@ -105,7 +107,8 @@ impl TestFleet {
         let env = Env::for_tests(1);
         let script = Arc::<Mutex<ProbeScript>>::default();
         let cells = (1..=cells).map(|cell| (cell_id(cell), routes(cell, nodes))).collect();
-        let table = Arc::new(Table::new(RoutingTable { cells, ..RoutingTable::default() }, Box::new(|_| {})));
+        let table =
+            Arc::new(SharedRoutingTable::new(RoutingTable { cells, ..RoutingTable::default() }, Box::new(|_| {})));
         let shared_script = Arc::clone(&script);
 
         let probe: Probe = Box::new(move |address| {
@@ -114,19 +117,22 @@ impl TestFleet {
             Box::pin(status(address, script.faults.get(&address).copied()))
         });
 
-        let nodes = Nodes::start(&env, Arc::clone(&table), probe);
+        let nodes = NodeTracker::start(&env, Arc::clone(&table), probe);
         let zone = CurrentZone::default();
         let name_servers = (0..10).map(|n| format!("ns{n:060}.test")).collect();
         zone.set(Zone::new(&DnsZone { zone: "zone.test".into(), name_servers }).expect("a zone"));
 
-        let fleet = Self { authority: Authority { zone, table, nodes, rng: env.rng }, script };
-        fleet.apply(Change::Account { account: account(), home: AccountRoute { cell: cell_id(1), epoch: Epoch(1) } });
+        let fleet = Self { authority: Authority { zone, routing_table: table, nodes, rng: env.rng }, script };
+        fleet.apply(RoutingChange::Account {
+            account: account(),
+            home: AccountRoute { cell: cell_id(1), epoch: Epoch(1) },
+        });
         fleet
     }
 
-    fn apply(&self, change: Change) {
-        let table = &self.authority.table;
-        table.apply(vec![Versioned { version: table.load().version + 1, change }]);
+    fn apply(&self, change: RoutingChange) {
+        let table = &self.authority.routing_table;
+        table.apply_changes(vec![VersionedChange { version: table.snapshot().version + 1, change }]);
     }
 
     fn fail(&self, cell: u16, node: u16, fault: Fault) {
@@ -169,7 +175,7 @@ async fn failed_node_is_dropped_within_ten_seconds_and_returns_on_recovery() {
 async fn thousand_hung_cells_do_not_delay_the_probes_of_another() {
     let fleet = TestFleet::new(1001, 3);
     wait_for_probes().await;
-    assert!(fleet.authority.unmet_conditions().is_empty());
+    assert!(fleet.authority.unmet_readiness_conditions().is_empty());
     (2..=1001).for_each(|cell| (1..=3).for_each(|node| fleet.fail(cell, node, Fault::Hung)));
     fleet.fail(1, 2, Fault::Hung);
     wait_for_probes().await;
@@ -180,11 +186,11 @@ async fn thousand_hung_cells_do_not_delay_the_probes_of_another() {
 async fn probes_follow_the_members_of_a_cell() {
     let fleet = TestFleet::new(1, 3);
     wait_for_probes().await;
-    fleet.apply(Change::Cell { cell: cell_id(1), nodes: routes(1, 4).split_off(1) });
+    fleet.apply(RoutingChange::Cell { cell: cell_id(1), nodes: routes(1, 4).split_off(1) });
     assert_eq!(fleet.resolve(), [2, 3].into());
     wait_for_probes().await;
     assert_eq!(fleet.resolve(), [2, 3, 4].into());
-    fleet.apply(Change::CellGone { cell: cell_id(1) });
+    fleet.apply(RoutingChange::CellGone { cell: cell_id(1) });
     fleet.script.lock().probe_count = 0;
     wait_for_probes().await;
     assert_eq!(fleet.script.lock().probe_count, 0);
@@ -210,7 +216,7 @@ async fn account_stays_on_its_shard_until_the_whole_shard_is_down() {
 async fn cell_without_a_ready_node_resolves_to_its_healthiest_nodes() {
     let fleet = TestFleet::new(1, 3);
     assert_eq!(fleet.query(ACCOUNT_HOST, RecordType::AAAA).metadata.response_code, ResponseCode::ServFail);
-    assert_eq!(fleet.authority.unmet_conditions(), ["the first probe of each cell"]);
+    assert_eq!(fleet.authority.unmet_readiness_conditions(), ["the first probe of each cell"]);
     wait_for_probes().await;
     (1..=3).for_each(|node| fleet.fail(1, node, Fault::Dead));
     wait_for_probes().await;
@@ -224,7 +230,7 @@ async fn cell_without_a_ready_node_resolves_to_its_healthiest_nodes() {
 async fn unknown_account_gets_nxdomain_only_from_a_current_table() {
     let fleet = TestFleet::new(1, 3);
     for (is_current, code) in [(true, ResponseCode::NXDomain), (false, ResponseCode::ServFail)] {
-        fleet.authority.table.set_current(is_current);
+        fleet.authority.routing_table.set_current(is_current);
         assert_eq!(fleet.query("210987654321.zone.test.", RecordType::A).metadata.response_code, code);
         assert_eq!(fleet.query("www.zone.test.", RecordType::A).metadata.response_code, ResponseCode::NXDomain);
     }

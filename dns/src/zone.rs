@@ -3,7 +3,7 @@
 use crate::limits::{NS_TTL_SECONDS, SOA_TTL_SECONDS, ZONE_INITIAL_POLL_INTERVAL, ZONE_POLL_INTERVAL, ZONE_TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_model::api::control_plane::DnsZone;
-use bulkhead_service::{Env, client::Endpoints, directory, durable};
+use bulkhead_service::{Env, client::FailoverClient, directory, durable};
 use hickory_proto::rr::{
     Name, RData, Record,
     rdata::{NS, SOA},
@@ -80,25 +80,27 @@ impl CurrentZone {
     }
 
     /// Keeps the zone and its saved copy up to date.
-    pub async fn keep_updated(self, env: Env, control_plane: Endpoints, data_dir: PathBuf) {
+    pub async fn keep_updated(self, env: Env, control_plane: FailoverClient, data_dir: PathBuf) {
         let mut saved_definition = None;
         loop {
             match self.refresh(&env, &control_plane, &data_dir, saved_definition.as_ref()).await {
                 Ok(definition) => saved_definition = Some(definition),
                 Err(error) => tracing::warn!(error = format!("{error:#}"), "could not update the zone"),
             }
-            env.clock.pause(if self.get().is_some() { ZONE_POLL_INTERVAL } else { ZONE_INITIAL_POLL_INTERVAL }).await;
+            env.clock
+                .sleep_coarse(if self.get().is_some() { ZONE_POLL_INTERVAL } else { ZONE_INITIAL_POLL_INTERVAL })
+                .await;
         }
     }
 
     async fn refresh(
         &self,
         env: &Env,
-        control_plane: &Endpoints,
+        control_plane: &FailoverClient,
         data_dir: &Path,
         saved_definition: Option<&DnsZone>,
     ) -> anyhow::Result<DnsZone> {
-        let definition = control_plane.json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_TIMEOUT).await?;
+        let definition = control_plane.call_json(Method::GET, "/v1/dns/zone", None::<&()>, ZONE_TIMEOUT).await?;
         self.set(Zone::new(&definition)?);
         if saved_definition != Some(&definition) {
             let dir = data_dir.to_owned();
@@ -109,7 +111,7 @@ impl CurrentZone {
             };
 
             env.tasks
-                .blocking(save)
+                .run_blocking_work(save)
                 .await?
                 .with_context(|| format!("cannot save {}", data_dir.join(ZONE_FILE).display()))?;
             tracing::info!(zone = definition.zone, "serving the zone");

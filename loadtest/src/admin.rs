@@ -3,7 +3,7 @@
 use crate::{
     clock,
     limits::{ADMIN_TIMEOUT, RESPONSE_BYTES_MAX},
-    tls::{self, Tls},
+    tls::{self, TlsClient},
 };
 use anyhow::Context as _;
 use bulkhead_model::{
@@ -11,7 +11,7 @@ use bulkhead_model::{
     api::{
         cell::{NodeLoad, NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
         error::ApiError,
-        faults::{Ballast, Fault, FaultStatus, LeftoverBucket, Mark},
+        faults::{Fault, FaultPermit, FaultStatus, LeftoverBucket, SimulatedUsage},
     },
 };
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use tokio::{task::JoinSet, time::timeout};
 pub struct AdminClient {
     pub address: SocketAddr,
     token: Arc<str>,
-    tls: Option<Tls>,
+    tls: Option<TlsClient>,
 }
 
 impl std::fmt::Debug for AdminClient {
@@ -48,7 +48,7 @@ pub enum CallError {
 
 impl AdminClient {
     /// A client for `address`, over `tls` if the node uses it.
-    pub fn new(address: SocketAddr, token: &str, tls: Option<Tls>) -> Self {
+    pub fn new(address: SocketAddr, token: &str, tls: Option<TlsClient>) -> Self {
         Self { address, token: token.trim().into(), tls }
     }
 
@@ -64,7 +64,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the node does not respond.
-    pub async fn storage(&self) -> Result<NodeStorage, CallError> {
+    pub async fn storage_report(&self) -> Result<NodeStorage, CallError> {
         self.call(Method::GET, "/admin/v1/storage", None::<&()>).await
     }
 
@@ -80,7 +80,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the node does not allow fault injection.
-    pub async fn allow_faults(&self, permission: &Mark) -> Result<(), CallError> {
+    pub async fn allow_faults(&self, permission: &FaultPermit) -> Result<(), CallError> {
         self.call(Method::PUT, "/admin/v1/drill", Some(permission)).await
     }
 
@@ -123,7 +123,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// Fails if the node has no fault injection permission for certification.
-    pub async fn set_ballast(&self, ballast: Ballast) -> Result<(), CallError> {
+    pub async fn set_simulated_usage(&self, ballast: SimulatedUsage) -> Result<(), CallError> {
         self.call(Method::PUT, "/admin/v1/drill/ballast", Some(&ballast)).await
     }
 
@@ -174,7 +174,7 @@ impl AdminClient {
     pub async fn wait_until_ready(&self, timeout: Duration) -> anyhow::Result<()> {
         let readiness = clock::retry(timeout, async || match self.status().await {
             Ok(status) if status.ready => Ok(()),
-            Ok(status) => Err(status.waits_for.join(", ")),
+            Ok(status) => Err(status.readiness_blockers.join(", ")),
             Err(error) => Err(error.to_string()),
         });
         readiness.await.map_err(|reason| anyhow::anyhow!("{} is not ready after {timeout:?}: {reason}", self.address))

@@ -2,13 +2,15 @@
 //! result of a cell's load test; it is unrelated to TLS.
 
 use crate::{
-    certify::{Trace, read_public},
+    certify::{CertificationTrace, read_public_key},
     clock, html,
-    load::Report,
+    load::LoadReport,
 };
 use anyhow::Context as _;
-use bulkhead_api::certificate::{self, BANDED_METRICS, Certificate, Expectations, Reference, Statement, VerifyError};
-use bulkhead_model::{Blueprint, CellId, Timestamp, certification::Profile};
+use bulkhead_api::certificate::{
+    self, Certificate, CertificateStatement, ExpectedCertificate, ReferenceCertificate, TOLERANCE_METRICS, VerifyError,
+};
+use bulkhead_model::{Blueprint, CellId, Timestamp, certification::CertificationProfile};
 use clap::Args;
 use std::path::{Path, PathBuf};
 
@@ -66,22 +68,25 @@ pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
         std::fs::read_to_string(&args.blueprint).with_context(|| format!("reading {}", args.blueprint.display()))?;
     let blueprint = Blueprint::parse(&text)?;
     let hash = blueprint.hash();
-    let key = read_public(&args.key)?;
+    let key = read_public_key(&args.key)?;
     let reference = args.reference.as_deref().map(read).transpose()?;
-    let band_percent = blueprint.certification.band_percent;
+    let band_percent = blueprint.certification.tolerance_percent;
 
-    let expected = Expectations {
+    let expected = ExpectedCertificate {
         blueprint_hash: &hash,
         build: args.build.as_ref().unwrap_or(&certificate.statement.build),
         now: Timestamp(args.at.unwrap_or_else(clock::unix_millis)),
-        key: &key,
+        trusted_key: &key,
         cell: args.cell.as_ref(),
-        profile: blueprint.certification.profile,
-        reference: reference.as_ref().map(|certificate| Reference { statement: &certificate.statement, band_percent }),
+        profile_min: blueprint.certification.profile,
+        reference: reference.as_ref().map(|certificate| ReferenceCertificate {
+            statement: &certificate.statement,
+            tolerance_percent: band_percent,
+        }),
     };
 
     certificate::verify(&certificate, &expected).context("the certificate is refused")?;
-    let Statement { cell, blueprint, build, profile, criteria, .. } = &certificate.statement;
+    let CertificateStatement { cell, blueprint, build, profile, criteria, .. } = &certificate.statement;
     let criteria = criteria.len();
     println!("good: cell {cell} of blueprint {blueprint}, build {build}, profile {profile}, {criteria} criteria met");
     Ok(())
@@ -101,15 +106,17 @@ pub fn diff(args: &DiffArgs) -> anyhow::Result<()> {
         );
     }
 
-    if reference.profile == Profile::Quick || candidate.profile == Profile::Quick {
+    if reference.profile == CertificationProfile::Quick || candidate.profile == CertificationProfile::Quick {
         println!("quick runs are inaccurate: their phases last a second or two");
     }
     for line in format_changes(&reference, &candidate, args.band) {
         println!("{line}");
     }
 
-    let violations =
-        certificate::band_violations(&candidate, &Reference { statement: &reference, band_percent: args.band });
+    let violations = certificate::tolerance_violations(
+        &candidate,
+        &ReferenceCertificate { statement: &reference, tolerance_percent: args.band },
+    );
     let messages: Vec<String> = violations.iter().map(VerifyError::to_string).collect();
     anyhow::ensure!(messages.is_empty(), "{}", messages.join("\n"));
     println!("every banded figure lies within {}%", args.band);
@@ -117,14 +124,18 @@ pub fn diff(args: &DiffArgs) -> anyhow::Result<()> {
 }
 
 /// Returns one line for each measurement that both certificates contain, with its relative change.
-fn format_changes(reference: &Statement, candidate: &Statement, band_percent: u64) -> Vec<String> {
+fn format_changes(
+    reference: &CertificateStatement,
+    candidate: &CertificateStatement,
+    band_percent: u64,
+) -> Vec<String> {
     let mut lines =
         vec![format!("{:<11} {:<28} {:>14} {:>14} {:>8}", "phase", "figure", "reference", "this", "change")];
     for phase in &reference.phases {
         for (name, before) in &phase.measurements {
             let Some(after) = candidate.measurement(phase.phase, name) else { continue };
             let change = if *before == 0 { 0.0 } else { after as f64 / *before as f64 * 100.0 - 100.0 };
-            let has_band = BANDED_METRICS.contains(&(phase.phase, name.as_str()));
+            let has_band = TOLERANCE_METRICS.contains(&(phase.phase, name.as_str()));
             let annotation = match (has_band, change.abs() > band_percent as f64) {
                 (true, true) => "  outside the band",
                 (true, false) => "  within the band",
@@ -144,16 +155,17 @@ fn format_changes(reference: &Statement, candidate: &Statement, band_percent: u6
 /// Fails if the results cannot be read or the report cannot be written.
 pub fn report(args: &ReportArgs) -> anyhow::Result<()> {
     let bytes = std::fs::read(&args.results).with_context(|| format!("reading {}", args.results.display()))?;
-    let page = match (serde_json::from_slice::<Trace>(&bytes), serde_json::from_slice::<Report>(&bytes)) {
-        (Ok(trace), _) => html::render_trace(&trace),
-        (Err(_), Ok(report)) => html::render_report(&report),
-        (Err(trace_error), Err(report_error)) => {
-            anyhow::bail!(
-                "{} is neither a trace ({trace_error}) nor a report of load ({report_error})",
-                args.results.display()
-            )
-        }
-    };
+    let page =
+        match (serde_json::from_slice::<CertificationTrace>(&bytes), serde_json::from_slice::<LoadReport>(&bytes)) {
+            (Ok(trace), _) => html::render_trace(&trace),
+            (Err(_), Ok(report)) => html::render_report(&report),
+            (Err(trace_error), Err(report_error)) => {
+                anyhow::bail!(
+                    "{} is neither a trace ({trace_error}) nor a report of load ({report_error})",
+                    args.results.display()
+                )
+            }
+        };
 
     std::fs::write(&args.out, page).with_context(|| format!("writing {}", args.out.display()))?;
     println!("{}", args.out.display());

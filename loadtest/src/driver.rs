@@ -3,7 +3,7 @@
 //! Operations during ramp-up are not counted. Latency is measured from when a request is sent, so it omits the queueing
 //! delay that an open-loop load (requests on a fixed schedule) would show.
 
-use crate::{client::Outcome, clock, latency::Latencies, workload::content::Mismatch};
+use crate::{client::Outcome, clock, latency::LatencyHistogram, workload::content::ContentMismatch};
 use futures::future::BoxFuture;
 use std::{
     collections::BTreeMap,
@@ -15,12 +15,12 @@ use tokio::task::JoinSet;
 #[derive(Debug, Clone, Copy)]
 pub struct RunTiming {
     pub ramp_up: Duration,
-    pub window: Duration,
+    pub measuring_window: Duration,
 }
 
 /// The result of one operation.
 #[derive(Debug, Clone)]
-pub struct StepResult {
+pub struct OperationResult {
     /// Transferred bytes of object data.
     pub bytes: u64,
     /// A short error text. Equal texts are counted together.
@@ -28,27 +28,27 @@ pub struct StepResult {
 }
 
 /// The prefix of the error of a read that returned unexpected content.
-pub const WRONG_BYTES: &str = "wrong bytes";
+pub const WRONG_BYTES_ERROR: &str = "wrong bytes";
 
-impl From<Outcome<Result<u64, Mismatch>>> for StepResult {
-    fn from(outcome: Outcome<Result<u64, Mismatch>>) -> Self {
+impl From<Outcome<Result<u64, ContentMismatch>>> for OperationResult {
+    fn from(outcome: Outcome<Result<u64, ContentMismatch>>) -> Self {
         match outcome.into_result() {
             Ok(Ok(bytes)) => Self { bytes, error: None },
-            Ok(Err(mismatch)) => Self { bytes: 0, error: Some(format!("{WRONG_BYTES}: {mismatch}")) },
+            Ok(Err(mismatch)) => Self { bytes: 0, error: Some(format!("{WRONG_BYTES_ERROR}: {mismatch}")) },
             Err(error) => Self { bytes: 0, error: Some(error) },
         }
     }
 }
 
 /// A client that performs one operation after the other. Each operation has a result of type `R`.
-pub trait Worker<R = StepResult>: Send + 'static {
+pub trait LoadWorker<R = OperationResult>: Send + 'static {
     /// Does the next operation.
     fn step(&mut self) -> impl Future<Output = R> + Send;
 }
 
 /// The result of an operation, and when the operation ran.
 #[derive(Debug, Clone)]
-pub struct TimedResult<R = StepResult> {
+pub struct TimedResult<R = OperationResult> {
     pub started_at: Instant,
     pub ended_at: Instant,
     pub result: R,
@@ -62,18 +62,18 @@ impl<R> TimedResult<R> {
 
 /// Results of the measuring window.
 #[derive(Debug, Clone)]
-pub struct Sample {
+pub struct WindowStats {
     pub operations: u64,
     pub bytes: u64,
     pub seconds: f64,
-    pub latency: Latencies,
+    pub latency: LatencyHistogram,
     pub errors: BTreeMap<String, u64>,
 }
 
-impl Sample {
+impl WindowStats {
     /// A sample without operations.
     pub fn empty() -> Self {
-        Self { operations: 0, bytes: 0, seconds: 0.0, latency: Latencies::default(), errors: BTreeMap::new() }
+        Self { operations: 0, bytes: 0, seconds: 0.0, latency: LatencyHistogram::default(), errors: BTreeMap::new() }
     }
 
     /// Successful operations per second.
@@ -82,7 +82,7 @@ impl Sample {
     }
 
     /// Adds the result of an operation.
-    pub fn record(&mut self, step_result: StepResult, latency: Duration) {
+    pub fn record(&mut self, step_result: OperationResult, latency: Duration) {
         match step_result.error {
             Some(error) => *self.errors.entry(error).or_default() += 1,
             None => {
@@ -97,7 +97,7 @@ impl Sample {
     pub fn add(&mut self, other: &Self) {
         self.operations += other.operations;
         self.bytes += other.bytes;
-        self.latency.add(&other.latency);
+        self.latency.merge(&other.latency);
         for (error, count) in &other.errors {
             *self.errors.entry(error.clone()).or_default() += count;
         }
@@ -106,13 +106,13 @@ impl Sample {
 
 /// Runs all `workers` concurrently. `on_window_boundary` is called at the start and at the end of the measuring window.
 /// Only operations that finish within the window count.
-pub async fn closed_loop<W: Worker>(
+pub async fn run_closed_loop<W: LoadWorker>(
     workers: Vec<W>,
     timing: RunTiming,
     mut on_window_boundary: impl FnMut(),
-) -> Sample {
+) -> WindowStats {
     let window_start = clock::now() + timing.ramp_up;
-    let end = window_start + timing.window;
+    let end = window_start + timing.measuring_window;
     let mut tasks = JoinSet::new();
     for worker in workers {
         spawn(&mut tasks, Box::pin(run(worker, window_start, end)));
@@ -123,12 +123,12 @@ pub async fn closed_loop<W: Worker>(
     tokio::time::sleep_until(end.into()).await;
     on_window_boundary();
 
-    let mut total = Sample::empty();
+    let mut total = WindowStats::empty();
     while let Some(sample) = tasks.join_next().await {
         total.add(&sample.expect("a worker does not panic and is not aborted"));
     }
 
-    total.seconds = timing.window.as_secs_f64();
+    total.seconds = timing.measuring_window.as_secs_f64();
     total
 }
 
@@ -143,12 +143,12 @@ pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> an
 
 /// Spawns a worker. This function is not generic, so that Tokio's task code is compiled in this crate, which is
 /// optimised even in development builds.
-fn spawn(tasks: &mut JoinSet<Sample>, worker: BoxFuture<'static, Sample>) {
+fn spawn(tasks: &mut JoinSet<WindowStats>, worker: BoxFuture<'static, WindowStats>) {
     tasks.spawn(worker);
 }
 
-async fn run<W: Worker>(worker: W, window_start: Instant, end: Instant) -> Sample {
-    let mut sample = Sample::empty();
+async fn run<W: LoadWorker>(worker: W, window_start: Instant, end: Instant) -> WindowStats {
+    let mut sample = WindowStats::empty();
     let record = |operation: TimedResult| {
         if (window_start..end).contains(&operation.ended_at) {
             let latency = operation.latency();
@@ -164,7 +164,7 @@ async fn run<W: Worker>(worker: W, window_start: Instant, end: Instant) -> Sampl
 ///
 /// With an `interval`, operations start at least that far apart. The wait is not part of their latency.
 pub async fn run_worker<R>(
-    mut worker: impl Worker<R>,
+    mut worker: impl LoadWorker<R>,
     interval: Option<Duration>,
     is_finished: impl Fn(Instant) -> bool,
     mut record: impl FnMut(TimedResult<R>),
@@ -192,19 +192,19 @@ mod tests {
         should_fail: bool,
     }
 
-    impl Worker for SleepingWorker {
-        async fn step(&mut self) -> StepResult {
+    impl LoadWorker for SleepingWorker {
+        async fn step(&mut self) -> OperationResult {
             tokio::time::sleep(Duration::from_millis(10)).await;
-            StepResult { bytes: 4, error: self.should_fail.then(|| "503 SlowDown".to_owned()) }
+            OperationResult { bytes: 4, error: self.should_fail.then(|| "503 SlowDown".to_owned()) }
         }
     }
 
     #[tokio::test]
     async fn closed_loop_counts_window_operations_and_errors_separately() {
-        let timing = RunTiming { ramp_up: Duration::from_millis(50), window: Duration::from_millis(200) };
+        let timing = RunTiming { ramp_up: Duration::from_millis(50), measuring_window: Duration::from_millis(200) };
         let mut calls = 0;
         let workers = vec![SleepingWorker { should_fail: false }, SleepingWorker { should_fail: true }];
-        let sample = closed_loop(workers, timing, || calls += 1).await;
+        let sample = run_closed_loop(workers, timing, || calls += 1).await;
         assert!((5..=21).contains(&sample.operations), "{} operations", sample.operations);
         assert_eq!(sample.bytes, sample.operations * 4);
         assert!(sample.errors["503 SlowDown"] > 0);
@@ -214,7 +214,7 @@ mod tests {
 
     struct Counter(u64);
 
-    impl Worker<u64> for Counter {
+    impl LoadWorker<u64> for Counter {
         async fn step(&mut self) -> u64 {
             self.0 += 1;
             self.0

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 /// A distribution of latencies, from 1 µs to [`LATENCY_MAX_MICROS`]. Values outside that range count as its bounds.
 #[derive(Debug, Clone)]
-pub struct Latencies(Histogram<u64>);
+pub struct LatencyHistogram(Histogram<u64>);
 
-impl Default for Latencies {
+impl Default for LatencyHistogram {
     /// Keeps three significant digits.
     fn default() -> Self {
         Self::with_digits(3)
     }
 }
 
-impl Latencies {
+impl LatencyHistogram {
     /// Keeps two significant digits, and needs much less memory than the default.
     pub fn coarse() -> Self {
         Self::with_digits(2)
@@ -31,7 +31,7 @@ impl Latencies {
     }
 
     /// Adds all latencies of `other`.
-    pub fn add(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         self.0.add(&other.0).expect("both histograms have the same bounds");
     }
 
@@ -65,12 +65,12 @@ mod tests {
 
     #[test]
     fn merged_histograms_report_quantiles_in_milliseconds() {
-        let mut fast = Latencies::default();
+        let mut fast = LatencyHistogram::default();
         fast.record(Duration::from_micros(500));
-        let mut slow = Latencies::default();
+        let mut slow = LatencyHistogram::default();
         slow.record(Duration::from_millis(2));
 
-        fast.add(&slow);
+        fast.merge(&slow);
 
         assert_eq!(fast.count(), 2);
         assert_eq!(format!("{} {} {}", fast.quantile_ms(0.5), fast.mean_ms(), fast.max_ms()), "0.5 1.25 2");
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn latencies_outside_the_range_are_still_counted() {
-        let mut latencies = Latencies::default();
+        let mut latencies = LatencyHistogram::default();
         latencies.record(Duration::ZERO);
         latencies.record(Duration::MAX);
 

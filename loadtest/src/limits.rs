@@ -8,7 +8,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest response that is read into memory: a listing page of 1,000 keys of 1,024 bytes, escaped.
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The largest error document that is read.
-pub const ERROR_BYTES_MAX: usize = 64 << 10;
+pub const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 /// The size of one buffer of a generated body.
 pub const BODY_BUFFER_BYTES: usize = 128 << 10;
 /// The timeout for a TCP connection to this machine or a nearby one.
@@ -27,7 +27,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 pub const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request or check is retried while it waits for the service to become available, for example after a
 /// restart.
-pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time within which `bulkhead dev up` must have started a private cluster. It opens RocksDB, forms two cells and
 /// creates an account.
 pub const UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,7 +38,7 @@ pub const PORT_ATTEMPTS: u16 = 50;
 /// Extent size of a private cluster.
 pub const EXTENT_BYTES: u64 = 256 << 20;
 /// Free disk space that a private cluster needs at its start, for its extents, its reserve and the data of a run.
-pub const CLUSTER_FREE_BYTES: u64 = 5 << 30;
+pub const CLUSTER_FREE_BYTES_MIN: u64 = 5 << 30;
 /// The maximum number of requests of one account that may wait for a connection. Further requests are counted as never
 /// sent.
 pub const QUEUE_MAX: usize = 50_000;
@@ -51,7 +51,7 @@ pub const FILL_CONNECTIONS: u32 = 8;
 /// Attempts to write an object that a run needs, while the service rejects requests because of overload.
 pub const FILL_ATTEMPTS: u32 = 100;
 /// The maximum number of accounts that are created to get one in the desired cell.
-pub const ACCOUNT_ATTEMPTS_MAX: usize = 12;
+pub const ACCOUNT_PLACEMENT_ATTEMPTS_MAX: usize = 12;
 /// The maximum number of connections per account in a certification's overload phase. The four test accounts together
 /// stay within the connection limit of one node.
 pub const OVERLOAD_CONNECTIONS_MAX: u16 = 1_000;
@@ -72,7 +72,7 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The longest time for which probe writes are sent after the leader is killed.
 pub const PROBE_DEADLINE: Duration = Duration::from_secs(30);
 /// The number of messages in one request. This and the long-poll wait are the maximums that SQS allows.
-pub const MESSAGE_BATCH: usize = 10;
+pub const MESSAGE_BATCH_SIZE: usize = 10;
 pub const LONG_POLL_SECONDS: u32 = 20;
 /// The maximum number of points per line in an HTML report's plot. Longer series are downsampled.
 pub const PLOT_POINTS_MAX: usize = 2_000;

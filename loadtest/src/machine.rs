@@ -17,7 +17,7 @@ pub struct Process {
 }
 
 /// The process `pid`; `None` if it does not exist or is a zombie.
-pub fn process(pid: u32) -> Option<Process> {
+pub fn process_stats(pid: u32) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name (field 2) is in parentheses and may contain any character. Parsing therefore starts after the
     // last `)`, at field 3, the state.
@@ -73,7 +73,7 @@ pub fn kernel() -> Option<String> {
 }
 
 /// Number of CPU cores.
-pub fn cores() -> usize {
+pub fn core_count() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
@@ -130,7 +130,7 @@ impl Drop for HighPriorityGuard {
 ///
 /// # Errors
 /// Fails if the maximum is below `needed`.
-pub fn raise_open_files(needed: usize) -> anyhow::Result<()> {
+pub fn raise_open_file_limit(needed: usize) -> anyhow::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
     let max_files = limit.maximum.unwrap_or(u64::MAX);
@@ -145,11 +145,11 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
 }
 
 /// Disk space of all files below `path`, as `du` counts it. Files that vanish meanwhile do not count.
-pub fn disk_bytes(path: &Path) -> u64 {
+pub fn disk_usage_bytes(path: &Path) -> u64 {
     let Ok(metadata) = fs::symlink_metadata(path) else { return 0 };
     let own_bytes = metadata.blocks() * 512;
     let Ok(entries) = fs::read_dir(path) else { return own_bytes };
-    own_bytes + entries.flatten().map(|entry| disk_bytes(&entry.path())).sum::<u64>()
+    own_bytes + entries.flatten().map(|entry| disk_usage_bytes(&entry.path())).sum::<u64>()
 }
 
 /// Counters of a block device since boot.
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn current_process_is_alive_and_uses_memory() {
         let pid = std::process::id();
-        assert!(process(pid).is_some());
+        assert!(process_stats(pid).is_some());
         assert!(resident_bytes(pid).is_some_and(|bytes| bytes > 1 << 20));
         assert!(command_line(pid).is_some_and(|line| !line.is_empty()));
     }
@@ -197,13 +197,13 @@ mod tests {
     #[test]
     fn disk_bytes_counts_allocated_blocks_and_not_holes() {
         let directory = tempfile::tempdir().expect("a directory");
-        let before = disk_bytes(directory.path());
+        let before = disk_usage_bytes(directory.path());
         fs::create_dir(directory.path().join("below")).expect("the directory is created");
         fs::write(directory.path().join("below/full"), vec![1; 1 << 20]).expect("written");
 
         let hole = fs::File::create(directory.path().join("hole")).expect("the file is created");
         hole.set_len(1 << 30).expect("the sparse file is extended");
-        let used_bytes = disk_bytes(directory.path()) - before;
+        let used_bytes = disk_usage_bytes(directory.path()) - before;
         assert!((1 << 20..2 << 20).contains(&used_bytes), "{used_bytes}");
         assert!(free_bytes(directory.path()).is_some());
     }
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn unused_pid_has_no_process() {
-        assert_eq!(process(u32::MAX >> 1), None);
+        assert_eq!(process_stats(u32::MAX >> 1), None);
     }
 
     #[test]

@@ -3,10 +3,10 @@
 
 use crate::{
     clock,
-    driver::{RunTiming, Sample, Worker, closed_loop},
+    driver::{LoadWorker, RunTiming, WindowStats, run_closed_loop},
     fleet::ProcessInfo,
     machine::{self, DeviceCounters},
-    report::Cost,
+    report::ResourceCost,
 };
 use std::{
     path::{Path, PathBuf},
@@ -14,7 +14,7 @@ use std::{
 };
 
 /// The processes and the data directory to measure.
-pub struct Meter {
+pub struct CostMeter {
     server_pids: Vec<u32>,
     data_dir: Option<PathBuf>,
 }
@@ -27,7 +27,7 @@ pub struct CounterSnapshot {
     device: Option<DeviceCounters>,
 }
 
-impl Meter {
+impl CostMeter {
     /// Measures `processes` and the device that holds `data_dir`. Without processes no server is measured.
     pub fn new(processes: &[ProcessInfo], data_dir: &Path) -> Self {
         let server_pids = processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect();
@@ -40,10 +40,12 @@ impl Meter {
     }
 
     /// Runs a closed loop for `window`, after a ramp-up of a quarter of that time. Returns the results and their cost.
-    pub async fn measure<W: Worker>(&self, workers: Vec<W>, window: Duration) -> (Sample, Cost) {
+    pub async fn measure<W: LoadWorker>(&self, workers: Vec<W>, window: Duration) -> (WindowStats, ResourceCost) {
         let mut readings = Vec::with_capacity(2);
-        let sample =
-            closed_loop(workers, RunTiming { ramp_up: window / 4, window }, || readings.push(self.read())).await;
+        let sample = run_closed_loop(workers, RunTiming { ramp_up: window / 4, measuring_window: window }, || {
+            readings.push(self.read())
+        })
+        .await;
         let cost = readings[1].cost_since(&readings[0], &sample);
         (sample, cost)
     }
@@ -51,11 +53,11 @@ impl Meter {
     /// Reads all counters.
     pub fn read(&self) -> CounterSnapshot {
         let server_cpu_millis: Option<u64> =
-            self.server_pids.iter().map(|pid| machine::process(*pid).map(|p| p.cpu_millis)).sum();
+            self.server_pids.iter().map(|pid| machine::process_stats(*pid).map(|p| p.cpu_millis)).sum();
         let has_local_servers = !self.server_pids.is_empty();
         CounterSnapshot {
             taken_at: clock::now(),
-            client_cpu_millis: machine::process(std::process::id()).map_or(0, |process| process.cpu_millis),
+            client_cpu_millis: machine::process_stats(std::process::id()).map_or(0, |process| process.cpu_millis),
             server_cpu_millis: server_cpu_millis.filter(|_| has_local_servers),
             device: self.data_dir.as_deref().and_then(machine::device_counters).filter(|_| has_local_servers),
         }
@@ -64,11 +66,11 @@ impl Meter {
 
 impl CounterSnapshot {
     /// The cost of the operations in `sample`, which ran since `before`.
-    pub fn cost_since(&self, before: &Self, sample: &Sample) -> Cost {
+    pub fn cost_since(&self, before: &Self, sample: &WindowStats) -> ResourceCost {
         let per_operation = |difference: u64| difference as f64 / sample.operations.max(1) as f64;
-        let machine_millis = (self.taken_at - before.taken_at).as_secs_f64() * 1000.0 * machine::cores() as f64;
+        let machine_millis = (self.taken_at - before.taken_at).as_secs_f64() * 1000.0 * machine::core_count() as f64;
         let device = self.device.zip(before.device);
-        Cost {
+        ResourceCost {
             client_cpu_share: (self.client_cpu_millis - before.client_cpu_millis) as f64 / machine_millis,
             server_cpu_ms_per_operation: self
                 .server_cpu_millis

@@ -3,7 +3,7 @@
 //!
 //! It stores only the version and length of each object, and generates the bytes for reads. It can stall once.
 
-use crate::{client::Payload, clock, workload::Content};
+use crate::{client::Payload, clock, workload::ObjectContent};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -26,7 +26,7 @@ const EMPTY_LISTING: &[u8] = b"<ListBucketResult><IsTruncated>false</IsTruncated
 /// The period in which the server does not respond.
 #[derive(Debug, Clone, Copy)]
 pub struct Stall {
-    pub from: Instant,
+    pub starts_at: Instant,
     pub duration: Duration,
 }
 
@@ -84,7 +84,7 @@ async fn handle(store: Arc<Store>, request: Request<Incoming>) -> Result<Respons
         length += frame.data_ref().map_or(0, Bytes::len) as u64;
     }
 
-    if let Some(Stall { from, duration }) = store.stall {
+    if let Some(Stall { starts_at: from, duration }) = store.stall {
         let now = clock::now();
         if now >= from && now < from + duration {
             tokio::time::sleep_until((from + duration).into()).await;
@@ -121,7 +121,7 @@ impl Store {
                     None => response.status(StatusCode::NOT_FOUND).body(Payload::Empty),
                     Some((version, length)) => {
                         let response = response.header(VERSION_HEADER, version).header("content-length", length);
-                        let content = Payload::from_content(Content::new(key, version, length));
+                        let content = Payload::from_content(ObjectContent::new(key, version, length));
                         response.body(if *method == Method::HEAD { Payload::Empty } else { content })
                     }
                 }

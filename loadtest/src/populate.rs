@@ -1,9 +1,9 @@
 //! Creates the objects that a benchmark needs before it starts.
 
 use crate::{
-    client::{PayloadHash, Session, Target},
+    client::{PayloadSigning, S3Target, Session},
     driver::join_tasks,
-    workload::Content,
+    workload::ObjectContent,
 };
 use std::{
     ops::Range,
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 /// # Errors
 /// Fails if an object cannot be written.
 pub async fn populate(
-    target: &Arc<Target>,
+    target: &Arc<S3Target>,
     bucket: &str,
     numbers: Range<u64>,
     connections: u64,
@@ -31,7 +31,7 @@ pub async fn populate(
 
     let mut writers = JoinSet::new();
     for _ in 0..connections.min(end.saturating_sub(start)) {
-        let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
+        let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
         let bucket = bucket.to_owned();
         let next_number = next_number.clone();
         let key_and_length = key_and_length.clone();
@@ -44,8 +44,8 @@ pub async fn populate(
                 }
 
                 let (key, length) = key_and_length(number);
-                let content = Content::new(&key, 1, length);
-                session.ensure_object(&bucket, &key, 1, content).await.required(&format!("filling {key}"))?;
+                let content = ObjectContent::new(&key, 1, length);
+                session.ensure_object(&bucket, &key, 1, content).await.require_ok(&format!("filling {key}"))?;
             }
         });
     }

@@ -1,6 +1,6 @@
 //! Formats benchmark results as a table and as JSON, and parses and formats sizes.
 
-use crate::driver::{Sample, StepResult};
+use crate::driver::{OperationResult, WindowStats};
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -20,12 +20,12 @@ pub struct BenchmarkRow {
     pub max_ms: f64,
     pub errors: BTreeMap<String, u64>,
     #[serde(flatten)]
-    pub cost: Cost,
+    pub cost: ResourceCost,
 }
 
 /// The cost of a window's operations, as far as the kernel reports it.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-pub struct Cost {
+pub struct ResourceCost {
     /// Share of the machine's CPU that this program used, 0 to 1.
     pub client_cpu_share: f64,
     /// CPU time of router and nodes together.
@@ -42,8 +42,8 @@ impl BenchmarkRow {
         via: &'static str,
         object_bytes: u64,
         clients: usize,
-        sample: &Sample,
-        cost: Cost,
+        sample: &WindowStats,
+        cost: ResourceCost,
     ) -> Self {
         Self {
             operation,
@@ -104,7 +104,7 @@ impl BenchmarkRow {
 
 /// Exact statistics of individually recorded requests. Bytes and latencies are those of the successful requests.
 #[derive(Debug, Clone, Default)]
-pub struct Summary {
+pub struct RequestSummary {
     /// All requests, including the failed ones.
     pub requests: usize,
     pub errors: BTreeMap<String, usize>,
@@ -115,9 +115,9 @@ pub struct Summary {
     pub max: Duration,
 }
 
-impl Summary {
+impl RequestSummary {
     /// Summarises requests from their results and latencies.
-    pub fn new<'a>(requests: impl IntoIterator<Item = (&'a StepResult, Duration)>) -> Self {
+    pub fn new<'a>(requests: impl IntoIterator<Item = (&'a OperationResult, Duration)>) -> Self {
         let mut summary = Self::default();
         let mut latencies = Vec::new();
         for (result, latency) in requests {
@@ -146,7 +146,7 @@ impl Summary {
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for RequestSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [p50, p99, max] = [self.p50, self.p99, self.max].map(milliseconds);
         write!(
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn summary_counts_failed_requests_but_not_their_latency() {
-        let success = StepResult { bytes: 10, error: None };
-        let failure = StepResult { bytes: 10, error: Some("500 InternalError".to_owned()) };
+        let success = OperationResult { bytes: 10, error: None };
+        let failure = OperationResult { bytes: 10, error: Some("500 InternalError".to_owned()) };
         let successes = (1..=100).rev().map(|millis| (&success, Duration::from_millis(millis)));
 
-        let summary = Summary::new(successes.chain([(&failure, Duration::from_secs(5))]));
+        let summary = RequestSummary::new(successes.chain([(&failure, Duration::from_secs(5))]));
 
         assert_eq!(summary.bytes, 1_000);
         assert_eq!(format!("{:.2}", milliseconds(summary.mean)), "50.50");
@@ -210,7 +210,7 @@ mod tests {
             summary.to_string(),
             "   101 requests,    1 errors, p50    51.0 ms, p99   100.0 ms, max    100.0 ms; 1 x 500 InternalError"
         );
-        assert_eq!(Summary::new([(&failure, Duration::from_secs(5))]).max, Duration::ZERO);
+        assert_eq!(RequestSummary::new([(&failure, Duration::from_secs(5))]).max, Duration::ZERO);
     }
 
     #[test]

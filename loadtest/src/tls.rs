@@ -52,20 +52,20 @@ impl TlsOptions {
 
 /// A TLS connector for a fleet's internal listeners. Cheap to clone.
 #[derive(Clone)]
-pub struct Tls(TlsConnector);
+pub struct TlsClient(TlsConnector);
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for TlsClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Tls")
     }
 }
 
-impl Tls {
+impl TlsClient {
     /// Creates a connector that trusts the CA in `files` and presents their certificate.
     ///
     /// # Errors
     /// Fails if a file is unusable. The error names the file.
-    pub fn open(files: &TlsFiles) -> anyhow::Result<Self> {
+    pub fn load(files: &TlsFiles) -> anyhow::Result<Self> {
         let key = PrivateKeyDer::from_pem_slice(&read_pem(&files.key)?);
         let key = key.with_context(|| format!("reading a private key from {}", files.key.display()))?;
         let config = config_with_ca(&files.ca)?.with_client_auth_cert(certificates(&files.certificate)?, key);
@@ -120,7 +120,7 @@ fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
 ///
 /// # Errors
 /// Fails if no connection can be made. In that case nothing was sent.
-pub async fn connect(address: SocketAddr, tls: Option<&Tls>) -> io::Result<Box<dyn ByteStream>> {
+pub async fn connect(address: SocketAddr, tls: Option<&TlsClient>) -> io::Result<Box<dyn ByteStream>> {
     let stream = TcpStream::connect(address).await?;
     match tls {
         None => Ok(Box::new(stream)),

@@ -1,7 +1,7 @@
 //! The router's admin listener: health checks, metrics, and the router's request statistics for each node of a cell
 //! (`/tallies/CELL`), which are used to compare the nodes with each other.
 
-use crate::{routing::Table, upstream::Upstreams};
+use crate::{routing::SharedRoutingTable, upstream::Upstreams};
 use axum::{Json, extract::Path, routing::get};
 use bulkhead_model::{CellId, NodeId, comparison::RequestStats};
 use bulkhead_service::{
@@ -30,9 +30,9 @@ fn node_stats(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, RequestS
 }
 
 /// Returns a check that lists the prerequisites that the router is still missing before it can serve.
-pub fn readiness_check(table: Arc<Table>) -> ReadinessCheck {
+pub fn readiness_check(table: Arc<SharedRoutingTable>) -> ReadinessCheck {
     Arc::new(move || {
-        let is_empty = table.load().version == 0;
+        let is_empty = table.snapshot().version == 0;
         if is_empty { vec!["a routing table".to_owned()] } else { Vec::new() }
     })
 }

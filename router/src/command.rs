@@ -5,24 +5,24 @@ use crate::{config::Config, console::ConsoleFactory};
 use anyhow::Context as _;
 use bulkhead_service::{
     Env, config, open_files, shutdown,
-    telemetry::{self, Identity},
+    telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
 
 /// Run a router, which forwards each S3 request to the cell that serves its account.
 #[derive(Parser)]
-#[command(name = "bulkhead-router", version = bulkhead_service::build::current())]
+#[command(name = "bulkhead-router", version = bulkhead_service::build::current_build())]
 pub struct Arguments {
     #[command(flatten)]
-    config: config::Arguments,
+    config: config::ConfigArguments,
 }
 
 /// Runs the program with the arguments of this process.
 #[tokio::main]
 pub async fn run(create_console: ConsoleFactory) -> ExitCode {
-    match Arguments::parse().config.file::<Config>() {
-        Ok(file) => shutdown::exit_code("bulkhead-router", serve(file, create_console).await),
+    match Arguments::parse().config.config_file_or_exit::<Config>() {
+        Ok(file) => shutdown::report_exit("bulkhead-router", serve(file, create_console).await),
         Err(exit_code) => exit_code,
     }
 }
@@ -30,9 +30,9 @@ pub async fn run(create_console: ConsoleFactory) -> ExitCode {
 async fn serve(file: &Path, create_console: ConsoleFactory) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     let env = Env::system();
-    let identity = Identity { service: "bulkhead-router", labels: Vec::new() };
+    let identity = ProcessIdentity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
-    open_files::raise()?;
+    open_files::raise_open_file_limit()?;
 
     let router = crate::start(env, &config, telemetry.metrics(), create_console).await?;
     shutdown::wait_for_signal().await.context("waiting for a signal")?;

@@ -6,11 +6,11 @@ use crate::{
     acme::AcmeConfig,
     console::ConsoleConfig,
     limits, listeners,
-    proxies::{Entries, TrustedProxies},
+    proxies::{TrustedProxies, TrustedProxiesConfig},
 };
 use bulkhead_service::{
-    config::{ConfigError, Documented, Validate, load},
-    http::Options,
+    config::{ConfigError, DocumentedConfig, Validate, load},
+    http::ListenerOptions,
     telemetry::TelemetryConfig,
     tls::{TlsConfig, TlsFiles, check_plain_http_allowed},
 };
@@ -50,7 +50,7 @@ pub struct Config {
     pub console: Option<ConsoleConfig>,
     /// Proxies that are trusted to report the client's address. Applies to both S3 listeners and the console.
     #[serde(default)]
-    #[schemars(with = "Entries")]
+    #[schemars(with = "TrustedProxiesConfig")]
     pub trusted_proxies: TrustedProxies,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
@@ -147,7 +147,7 @@ impl Config {
     }
 
     /// The options of a listener that tenants connect to.
-    pub(crate) fn listener_options(&self, name: &'static str) -> Options {
+    pub(crate) fn listener_options(&self, name: &'static str) -> ListenerOptions {
         listeners::options(name, self.connections_per_source_max, &self.trusted_proxies)
     }
 
@@ -168,7 +168,7 @@ impl Config {
     }
 }
 
-impl Documented for Config {
+impl DocumentedConfig for Config {
     const SAMPLES: &[&str] = &[r#"
 data = "/var/lib/bulkhead/router"
 s3 = "0.0.0.0:9000"

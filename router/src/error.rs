@@ -4,7 +4,7 @@
 use bulkhead_model::{RequestId, rejection::Reason};
 use bulkhead_s3::{
     kms,
-    messaging::{self, Service},
+    messaging::{self, MessagingService},
 };
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -32,7 +32,7 @@ impl ResponsibleParty {
 /// The reason why the router itself responds to a request. The request was not executed, unless a variant documents
 /// otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum RouterError {
     #[error("{0}")]
     Malformed(&'static str),
     #[error("The AWS Access Key Id you provided does not exist in our records.")]
@@ -50,7 +50,7 @@ pub enum Fault {
     #[error("The specified method is not allowed against this resource.")]
     MethodNotAllowed,
     #[error("Your proposed upload exceeds the maximum allowed size")]
-    TooLarge,
+    BodyTooLarge,
     #[error("The cell that serves your account is not known at the moment. Please try again.")]
     UnknownCell,
     /// The routing table may be outdated, so a bucket or key that is missing from it may exist.
@@ -82,7 +82,7 @@ pub enum Fault {
     Throttled,
     /// The account is moving between two cells, and the request could not wait for the move.
     #[error("Please reduce your request rate.")]
-    Moving,
+    AccountMoving,
     #[error("The cell that serves your account sent an invalid response. Please try again.")]
     InvalidResponse,
     /// The request may have been executed.
@@ -90,7 +90,7 @@ pub enum Fault {
     OutcomeUnknown,
 }
 
-impl Fault {
+impl RouterError {
     /// Returns the reason, if the request is rejected because of load or because its cell is not available.
     pub fn reason(self) -> Option<Reason> {
         match self {
@@ -98,7 +98,7 @@ impl Fault {
             Self::CellFull => Some(Reason::CellSlots),
             Self::CellUnavailable => Some(Reason::CellUnavailable),
             Self::Throttled => Some(Reason::Throttled),
-            Self::Moving => Some(Reason::AccountMoves),
+            Self::AccountMoving => Some(Reason::AccountMoves),
             _ => None,
         }
     }
@@ -113,7 +113,7 @@ impl Fault {
             | Self::NotImplemented(_)
             | Self::UnknownBucket
             | Self::MethodNotAllowed
-            | Self::TooLarge
+            | Self::BodyTooLarge
             | Self::BodyStalled
             | Self::BodyBroken => ResponsibleParty::Client,
             Self::UnknownCell | Self::StaleTable | Self::NoRouter | Self::Overloaded | Self::ShuttingDown => {
@@ -123,7 +123,7 @@ impl Fault {
             | Self::CellUnavailable
             | Self::CellFull
             | Self::Throttled
-            | Self::Moving
+            | Self::AccountMoving
             | Self::InvalidResponse
             | Self::OutcomeUnknown => ResponsibleParty::Cell,
         }
@@ -138,7 +138,7 @@ impl Fault {
             Self::NotImplemented(_) => (StatusCode::BAD_REQUEST, "InvalidAction"),
             Self::UnknownBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
-            Self::TooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
+            Self::BodyTooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
             Self::BodyStalled => (StatusCode::BAD_REQUEST, "RequestTimeout"),
             Self::BodyBroken => (StatusCode::BAD_REQUEST, "IncompleteBody"),
             Self::UnknownCell
@@ -149,7 +149,7 @@ impl Fault {
             | Self::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             // S3 has no such status, but every S3 client treats it as a temporary fault.
             Self::InvalidResponse => (StatusCode::BAD_GATEWAY, "InternalError"),
-            Self::Overloaded | Self::CellFull | Self::Throttled | Self::Moving => {
+            Self::Overloaded | Self::CellFull | Self::Throttled | Self::AccountMoving => {
                 (StatusCode::SERVICE_UNAVAILABLE, "SlowDown")
             }
             Self::OutcomeUnknown => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
@@ -171,12 +171,17 @@ impl Fault {
     }
 
     /// Builds the response for an SQS or SNS client.
-    pub fn messaging_response(self, service: Service, is_json: bool, request_id: RequestId) -> Response<Bytes> {
+    pub fn messaging_response(
+        self,
+        service: MessagingService,
+        is_json: bool,
+        request_id: RequestId,
+    ) -> Response<Bytes> {
         let (code, message) =
             if self == Self::UnknownRole { ("AccessDenied", "Access Denied".to_owned()) } else { self.query_error() };
         let code = service.error_name(code);
         if !is_json {
-            return self.query_xml_response(service.namespace(), code, &message, request_id);
+            return self.query_xml_response(service.xml_namespace(), code, &message, request_id);
         }
 
         let mut response =
@@ -299,7 +304,7 @@ mod tests {
 
     #[test]
     fn error_is_s3_xml_with_escaped_content() {
-        let response = Fault::UnknownBucket.response(&Method::GET, "/b/<x>&\"\u{1}", RequestId(1));
+        let response = RouterError::UnknownBucket.response(&Method::GET, "/b/<x>&\"\u{1}", RequestId(1));
         let body = std::str::from_utf8(response.body()).expect("UTF-8");
         assert_eq!(response.status(), StatusCode::NOT_FOUND);
         assert_eq!(
@@ -313,9 +318,9 @@ mod tests {
     #[test]
     fn iam_and_sts_errors_use_query_xml() {
         for (fault, status, error_type, code) in [
-            (Fault::UnknownKey, 403, "Sender", "InvalidClientTokenId"),
-            (Fault::NotImplemented("AssumeRoleWithSAML"), 400, "Sender", "InvalidAction"),
-            (Fault::CellUnavailable, 503, "Receiver", "ServiceUnavailable"),
+            (RouterError::UnknownKey, 403, "Sender", "InvalidClientTokenId"),
+            (RouterError::NotImplemented("AssumeRoleWithSAML"), 400, "Sender", "InvalidAction"),
+            (RouterError::CellUnavailable, 503, "Receiver", "ServiceUnavailable"),
         ] {
             let response = fault.query_response(RequestId(1));
             let body = std::str::from_utf8(response.body()).expect("UTF-8");
@@ -329,16 +334,16 @@ mod tests {
             assert!(body.contains(&error) && body.ends_with(id), "{body}");
         }
 
-        assert!(Fault::NotImplemented("AssumeRoleWithSAML").to_string().contains("AssumeRoleWithSAML"));
+        assert!(RouterError::NotImplemented("AssumeRoleWithSAML").to_string().contains("AssumeRoleWithSAML"));
     }
 
     #[test]
     fn kms_errors_use_json() {
         for (fault, status, name) in [
-            (Fault::UnknownKey, 403, "UnrecognizedClientException"),
-            (Fault::Anonymous, 403, "MissingAuthenticationTokenException"),
-            (Fault::Throttled, 503, "ThrottlingException"),
-            (Fault::OutcomeUnknown, 500, "KMSInternalException"),
+            (RouterError::UnknownKey, 403, "UnrecognizedClientException"),
+            (RouterError::Anonymous, 403, "MissingAuthenticationTokenException"),
+            (RouterError::Throttled, 503, "ThrottlingException"),
+            (RouterError::OutcomeUnknown, 500, "KMSInternalException"),
         ] {
             let response = fault.kms_response(RequestId(1));
             let body: serde_json::Value = serde_json::from_slice(response.body()).expect("JSON");
@@ -349,12 +354,12 @@ mod tests {
 
     #[test]
     fn head_error_response_has_no_body() {
-        assert!(Fault::UnknownBucket.response(&Method::HEAD, "/b", RequestId(1)).body().is_empty());
+        assert!(RouterError::UnknownBucket.response(&Method::HEAD, "/b", RequestId(1)).body().is_empty());
     }
 
     #[test]
     fn retryable_errors_include_retry_after() {
-        for fault in [Fault::Overloaded, Fault::OutcomeUnknown] {
+        for fault in [RouterError::Overloaded, RouterError::OutcomeUnknown] {
             let response = fault.response(&Method::PUT, "/b", RequestId(1));
             assert_eq!(response.headers()[header::RETRY_AFTER], "1", "{fault:?}");
         }

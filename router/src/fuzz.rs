@@ -5,7 +5,7 @@ use crate::{Domains, acme::responses, limits::ACME_RETRY_AFTER_MAX, phases::iden
 use bulkhead_fuzzing::Target;
 use bulkhead_model::Timestamp;
 use bulkhead_s3::Query;
-use bulkhead_service::{http::Peer, tls::x509};
+use bulkhead_service::{http::ClientAddress, tls::x509};
 use http::{HeaderMap, HeaderValue, Request, Version, header};
 use std::sync::LazyLock;
 
@@ -24,20 +24,20 @@ fn routed_requests(input: &[u8]) {
         assert!(!identity.is_for_website || identity.bucket.is_some());
     }
 
-    let _ = identify::credentials(&head.headers, &Query::parse(head.uri.query().unwrap_or_default()));
+    let _ = identify::credential_scope_and_token(&head.headers, &Query::parse(head.uri.query().unwrap_or_default()));
     let mut request = Request::from_parts(head, ());
-    request.extensions_mut().insert(Peer(([10, 0, 0, 1], 5000).into()));
+    request.extensions_mut().insert(ClientAddress(([10, 0, 0, 1], 5000).into()));
 
-    let client = PROXIES.set_client_address(request).extensions().get::<Peer>().copied();
+    let client = PROXIES.set_client_address(request).extensions().get::<ClientAddress>().copied();
     assert_eq!(
-        client.map(|Peer(client)| client.port()),
+        client.map(|ClientAddress(client)| client.port()),
         Some(5000),
         "the port must be kept, so that clients of one proxy can be distinguished"
     );
 }
 
 fn acme_responses(input: &[u8]) {
-    let _ = responses::suggested_time(input, "serial");
+    let _ = responses::suggested_renewal_time(input, "serial");
     let _ = x509::Certificate::parse(input).map(|certificate| certificate.authority_key_and_serial());
     let Ok(value) = HeaderValue::from_bytes(input) else { return };
     let retry_at = responses::retry_at(&HeaderMap::from_iter([(header::RETRY_AFTER, value)]), Timestamp(0));

@@ -21,13 +21,13 @@ pub mod routing;
 pub mod upstream;
 
 use acme::Acme;
-use bulkhead_model::{RoutingTable, api::control_plane::Process};
+use bulkhead_model::{RoutingTable, api::control_plane::FleetProcess};
 use bulkhead_service::{
     Env,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
     config::{ConfigError, read_token},
     health,
-    http::{Handler, Options, RequestBody, ServerHandle, serve},
+    http::{Handler, ListenerOptions, RequestBody, ServerHandle, serve},
     settings::LiveSettings,
     shutdown,
     telemetry::Metrics,
@@ -39,7 +39,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
 use listeners::HttpsConfig;
 use phases::{proved_connections::ProvedConnections, response::ResponseBody, voucher::VoucherCache};
-use routing::{FleetError, FleetMembership, SavedTableError, Table, TableSync};
+use routing::{FleetMembership, FleetMembershipError, SavedTableError, SharedRoutingTable, TableSync};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
 use upstream::Upstreams;
@@ -58,7 +58,7 @@ pub struct Domains {
 pub struct Router {
     pub env: Env,
     pub domains: Domains,
-    pub table: Arc<Table>,
+    pub routing_table: Arc<SharedRoutingTable>,
     pub upstreams: Arc<Upstreams>,
     /// One permit for each request in flight.
     pub slots: Arc<Semaphore>,
@@ -76,7 +76,7 @@ pub struct Router {
     /// One permit for each unsigned STS request whose form body is being read.
     pub unsigned_sts_slots: Semaphore,
     /// Set if this router runs inside a cell's node as a cell endpoint. Its routing table then stays empty.
-    endpoint: Option<Arc<endpoint::LocalCell>>,
+    local_cell: Option<Arc<endpoint::LocalCell>>,
 }
 
 impl Router {
@@ -101,13 +101,13 @@ impl Router {
         let upstreams = Arc::new(upstreams);
         let upstreams_for_callback = Arc::clone(&upstreams);
         let on_publish = Box::new(move |table: &RoutingTable| upstreams_for_callback.reconcile(table));
-        let table = Arc::new(Table::new(saved_table, on_publish));
+        let table = Arc::new(SharedRoutingTable::new(saved_table, on_publish));
         Arc::clone(&upstreams).start_health_checks();
 
         Self {
             env,
             domains,
-            table,
+            routing_table: table,
             upstreams,
             slots: Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX)),
             long_poll_slots: Arc::new(Semaphore::new(limits::LONG_POLLS_MAX)),
@@ -117,7 +117,7 @@ impl Router {
             vouchers: VoucherCache::default(),
             unknown_lookup_slots: Semaphore::new(limits::UNKNOWN_LOOKUPS_MAX),
             unsigned_sts_slots: Semaphore::new(limits::CONCURRENT_UNSIGNED_STS_MAX),
-            endpoint: None,
+            local_cell: None,
         }
     }
 
@@ -139,7 +139,7 @@ pub enum StartError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
-    Fleet(#[from] FleetError),
+    Fleet(#[from] FleetMembershipError),
     #[error(transparent)]
     Console(anyhow::Error),
     #[error("s3_tls.acme cannot be used: {0:#}")]
@@ -156,22 +156,22 @@ pub struct RunningRouter {
     s3_tls: Option<ServerHandle>,
     console: Option<ServerHandle>,
     admin: ServerHandle,
-    pub table: Arc<Table>,
+    pub routing_table: Arc<SharedRoutingTable>,
 }
 
 impl RunningRouter {
     /// The address for clients.
-    pub fn s3(&self) -> SocketAddr {
+    pub fn s3_address(&self) -> SocketAddr {
         self.s3.address
     }
 
     /// The address for clients that speak TLS.
-    pub fn s3_tls(&self) -> Option<SocketAddr> {
+    pub fn s3_tls_address(&self) -> Option<SocketAddr> {
         self.s3_tls.as_ref().map(|server| server.address)
     }
 
     /// The address for health, metrics and relayed requests.
-    pub fn admin(&self) -> SocketAddr {
+    pub fn admin_address(&self) -> SocketAddr {
         self.admin.address
     }
 
@@ -208,24 +208,24 @@ async fn start_inner(
 ) -> Result<RunningRouter, StartError> {
     let transport = TransportSecurity::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
-    let client = Client::new(Some(&token), transport.client());
+    let client = Client::new(Some(&token), transport.client_config());
     let fleet = Arc::new(FleetMembership::load(&config.data, client.clone())?);
-    let control_plane = Endpoints::new(client, &config.control_plane);
-    let upstreams = Upstreams::new(env.clone(), transport.client());
+    let control_plane = FailoverClient::new(client, &config.control_plane);
+    let upstreams = Upstreams::new(env.clone(), transport.client_config());
     let settings = LiveSettings::open(&config.data, None);
     let poll_settings = settings.clone().poll_until_stopped(control_plane.clone(), env.clone());
     env.tasks.spawn("settings", Arc::clone(&fleet).run_when_allowed(env.clone(), poll_settings));
 
     let domains = Domains { s3: config.domains.clone(), websites: config.website_domains.clone() };
     let router = Router::new(env.clone(), domains, load_saved_table(config), upstreams, settings);
-    let table = Arc::clone(&router.table);
+    let table = Arc::clone(&router.routing_table);
     let upstreams = Arc::clone(&router.upstreams);
     let sync = TableSync {
         env: env.clone(),
         table: Arc::clone(&table),
         control_plane: control_plane.clone(),
         data_dir: config.data.clone(),
-        fleet: Arc::clone(&fleet),
+        fleet_membership: Arc::clone(&fleet),
     };
 
     sync.start();
@@ -236,8 +236,12 @@ async fn start_inner(
 
     let redirect = config.s3_tls.as_ref().is_some_and(|tls| tls.redirect);
     let https = config.s3_tls.as_ref().zip(certificates.as_ref());
-    let https =
-        https.map(|(tls, certificates)| HttpsConfig { name: "s3-tls", listen: tls.listen, certificates, redirect });
+    let https = https.map(|(tls, certificates)| HttpsConfig {
+        name: "s3-tls",
+        listen: tls.listen,
+        certificates,
+        redirects_http: redirect,
+    });
     let options = config.listener_options("s3");
     let (s3, s3_tls) = listeners::start(&router, config.s3, options, &config.trusted_proxies, https).await?;
     let s3_ports = S3Ports {
@@ -269,8 +273,8 @@ async fn start_inner(
             .collect()
     };
 
-    let report = tls::report(
-        Process::Router { admin: admin.address },
+    let report = tls::report_until_stopped(
+        FleetProcess::Router { admin: admin.address },
         Some(s3.address),
         certificates_in_use,
         control_plane,
@@ -278,14 +282,14 @@ async fn start_inner(
     );
 
     env.tasks.spawn("report certificates", fleet.run_when_allowed(env.clone(), report));
-    Ok(RunningRouter { env, s3, s3_tls, console, admin, table })
+    Ok(RunningRouter { env, s3, s3_tls, console, admin, routing_table: table })
 }
 
 /// Sets up TLS for clients, with the configured certificates and the ACME certificate.
 async fn public_tls(
     config: &S3Tls,
     data: &Path,
-    control_plane: &Endpoints,
+    control_plane: &FailoverClient,
     fleet: &Arc<FleetMembership>,
     env: &Env,
 ) -> Result<tls::PublicTls, StartError> {
@@ -294,7 +298,7 @@ async fn public_tls(
         let acme = Acme::open(acme_config, data, control_plane.clone(), Arc::clone(fleet), env.clone());
         let acme = acme.map_err(StartError::Acme)?;
         let address = acme_config.listen;
-        let challenges = serve(env, address, Options::new("acme"), acme.challenge_routes());
+        let challenges = serve(env, address, ListenerOptions::new("acme"), acme.challenge_routes());
         challenges.await.map_err(|error| StartError::Listen { address, error })?;
         certificates.push(acme.files());
         env.tasks.spawn("acme", acme.run());

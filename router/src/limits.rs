@@ -104,12 +104,12 @@ pub const LOST_CONNECTIONS_MAX: u32 = 2;
 pub const RETRIES_PER_REQUEST: f64 = 0.1;
 /// The number of retries per second that is always allowed. It is not added to the budget from [`RETRIES_PER_REQUEST`]:
 /// the larger of the two applies.
-pub const RETRIES_PER_SECOND_FLOOR: f64 = 50.0;
+pub const RETRIES_PER_SECOND_MIN: f64 = 50.0;
 /// The maximum retry budget that can accumulate.
-pub const RETRIES_SAVED_MAX: f64 = 500.0;
+pub const RETRY_BUDGET_MAX: f64 = 500.0;
 /// The part of the retry budget that hedged requests must not use. It is reserved for retrying failed attempts, whose
 /// requests would otherwise fail.
-pub const RETRIES_RESERVED_FOR_FAILURES: f64 = RETRIES_SAVED_MAX / 2.0;
+pub const RETRIES_RESERVED_FOR_FAILURES: f64 = RETRY_BUDGET_MAX / 2.0;
 /// The pause before a retry is random, up to this bound. The bound doubles with each retry, up to `BACKOFF_MAX`.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(25);
 pub const BACKOFF_MAX: Duration = Duration::from_millis(800);
@@ -144,7 +144,7 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const SLOW_FACTOR: f64 = 3.0;
 pub const SLOW_MARGIN_MIN: Duration = Duration::from_millis(20);
 /// The minimum number of reads between two checks that is needed to evaluate a node.
-pub const SLOW_SAMPLES_MIN: u64 = 5;
+pub const SLOW_NODE_SAMPLES_MIN: u64 = 5;
 /// The number of consecutive checks that must find a node slow.
 pub const SLOW_CHECKS_MIN: u32 = 3;
 /// One in this many reads goes to any usable node, so that the latency of nodes that seem slow or are idle stays
@@ -173,9 +173,9 @@ pub const UNKNOWN_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Requests that may wait for an unknown key or bucket concurrently. Further ones are rejected at once.
 pub const UNKNOWN_LOOKUPS_MAX: usize = 64;
 /// How long a request waits for a newer routing table after its cell reported that it does not serve the account. After
-/// `MOVED_REFETCH_AFTER`, the table's digest is compared with the control plane's.
+/// `MOVED_TABLE_REFETCH_DELAY`, the table's digest is compared with the control plane's.
 pub const MOVED_TIMEOUT: Duration = Duration::from_secs(2);
-pub const MOVED_REFETCH_AFTER: Duration = Duration::from_millis(250);
+pub const MOVED_TABLE_REFETCH_DELAY: Duration = Duration::from_millis(250);
 
 /// The maximum number of requests that cell endpoints may have in flight when relaying through a router, and of idle
 /// connections that their nodes may keep open to it.

@@ -2,7 +2,7 @@
 
 use crate::{Router, StartError, limits, proxies::TrustedProxies, redirect};
 use bulkhead_service::{
-    http::{HeaderCase, Options, ServerHandle, serve},
+    http::{HeaderCase, ListenerOptions, ServerHandle, serve},
     tls::PublicTls,
 };
 use futures::future::BoxFuture;
@@ -15,16 +15,16 @@ pub struct HttpsConfig<'a> {
     pub listen: SocketAddr,
     pub certificates: &'a PublicTls,
     /// Whether the plain HTTP listener redirects requests to this listener.
-    pub redirect: bool,
+    pub redirects_http: bool,
 }
 
 /// Returns the options for a listener that tenants connect to.
-pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &TrustedProxies) -> Options {
-    Options {
+pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &TrustedProxies) -> ListenerOptions {
+    ListenerOptions {
         connections_max: limits::CONNECTIONS_MAX,
         connections_per_source_max,
-        proxies: Arc::clone(&proxies.proxy_protocol),
-        ..Options::new(name)
+        trusted_proxies: Arc::clone(&proxies.proxy_protocol),
+        ..ListenerOptions::new(name)
     }
 }
 
@@ -33,7 +33,7 @@ pub fn options(name: &'static str, connections_per_source_max: usize, proxies: &
 pub fn start<'a>(
     router: &'a Arc<Router>,
     plain_address: SocketAddr,
-    options: Options,
+    options: ListenerOptions,
     proxies: &TrustedProxies,
     https: Option<HttpsConfig<'a>>,
 ) -> BoxFuture<'a, Result<(ServerHandle, Option<ServerHandle>), StartError>> {
@@ -46,8 +46,9 @@ pub fn start<'a>(
     Box::pin(async move {
         let mut tls_listener = None;
         let mut redirect_to = None;
-        if let Some(HttpsConfig { name, listen, certificates, redirect }) = https {
-            let options = Options { name, tls: Some(Arc::clone(&certificates.server)), ..options.clone() };
+        if let Some(HttpsConfig { name, listen, certificates, redirects_http: redirect }) = https {
+            let options =
+                ListenerOptions { name, tls: Some(Arc::clone(&certificates.server_config)), ..options.clone() };
             let start_future =
                 serve(&router.env, listen, options, handler.clone().map_request(set_client_address.clone()));
             let listener = start_future.await.map_err(|error| StartError::Listen { address: listen, error })?;

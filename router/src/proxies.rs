@@ -4,8 +4,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_model::Network;
-use bulkhead_service::http::{Peer, TlsVersion};
+use bulkhead_model::IpNetwork;
+use bulkhead_service::http::{ClientAddress, TlsVersion};
 use http::{HeaderMap, HeaderName, Request};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,19 +20,20 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 /// Load balancers and other proxies that are trusted to report a client's address. Entries are addresses, or ranges
 /// such as 10.0.0.0/24.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Entries")]
+#[serde(try_from = "TrustedProxiesConfig")]
 pub struct TrustedProxies {
     /// Addresses or CIDR ranges of proxies that send `X-Forwarded-For` and `X-Forwarded-Proto`.
-    pub x_forwarded_for: Arc<[Network]>,
+    pub x_forwarded_for: Arc<[IpNetwork]>,
     /// Addresses or CIDR ranges of proxies that use the PROXY protocol. Their connections are rejected if the header is
     /// missing.
-    pub proxy_protocol: Arc<[Network]>,
+    pub proxy_protocol: Arc<[IpNetwork]>,
 }
 
 /// The `trusted_proxies` table of the configuration file.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Entries {
+#[schemars(rename = "Entries")]
+pub struct TrustedProxiesConfig {
     /// Addresses or CIDR ranges of proxies that send `X-Forwarded-For` and `X-Forwarded-Proto`.
     #[serde(default)]
     x_forwarded_for: Vec<String>,
@@ -42,10 +43,10 @@ pub struct Entries {
     proxy_protocol: Vec<String>,
 }
 
-impl TryFrom<Entries> for TrustedProxies {
+impl TryFrom<TrustedProxiesConfig> for TrustedProxies {
     type Error = String;
 
-    fn try_from(entries: Entries) -> Result<Self, String> {
+    fn try_from(entries: TrustedProxiesConfig) -> Result<Self, String> {
         Ok(Self {
             x_forwarded_for: parse_networks("x_forwarded_for", &entries.x_forwarded_for)?,
             proxy_protocol: parse_networks("proxy_protocol", &entries.proxy_protocol)?,
@@ -53,11 +54,11 @@ impl TryFrom<Entries> for TrustedProxies {
     }
 }
 
-fn parse_networks(field: &str, entries: &[String]) -> Result<Arc<[Network]>, String> {
+fn parse_networks(field: &str, entries: &[String]) -> Result<Arc<[IpNetwork]>, String> {
     let network = |entry: &String| {
         // Reject very broad ranges. Such a range is unlikely to belong to the operator, and any host in it could forge
         // the client address.
-        Network::parse(entry).filter(|network| !network.is_broad()).ok_or_else(|| {
+        IpNetwork::parse(entry).filter(|network| !network.is_considered_public()).ok_or_else(|| {
             format!(
                 "trusted_proxies.{field} contains {entry:?}, but each entry must be an IP address or a range such as \
                  10.0.0.0/24, no wider than /8 (/32 for IPv6)"
@@ -73,14 +74,15 @@ impl TrustedProxies {
     /// reports. The port of the proxy's connection is kept, so that the address and port together identify both the
     /// client and the connection.
     pub fn set_client_address<B>(&self, mut request: Request<B>) -> Request<B> {
-        let Some(Peer(peer)) = request.extensions().get().copied().filter(|Peer(peer)| self.is_trusted(peer.ip()))
+        let Some(ClientAddress(peer)) =
+            request.extensions().get().copied().filter(|ClientAddress(peer)| self.is_trusted(peer.ip()))
         else {
             return request;
         };
 
         let client = self.forwarded_client(peer.ip(), request.headers());
         if let Some(client) = client {
-            request.extensions_mut().insert(Peer(SocketAddr::new(client, peer.port())));
+            request.extensions_mut().insert(ClientAddress(SocketAddr::new(client, peer.port())));
         }
 
         match uses_tls(request.headers()) {
@@ -144,14 +146,14 @@ mod tests {
     /// over TLS 1.3.
     fn resolve_client(peer: &str, headers: &[(HeaderName, &[u8])]) -> (String, Option<&'static str>) {
         let mut request = Request::new(());
-        request.extensions_mut().insert(Peer(SocketAddr::new(peer.parse().expect("an address"), 4711)));
+        request.extensions_mut().insert(ClientAddress(SocketAddr::new(peer.parse().expect("an address"), 4711)));
         request.extensions_mut().insert(TlsVersion("1.3"));
         for (name, value) in headers {
             request.headers_mut().append(name, HeaderValue::from_bytes(value).expect("a value"));
         }
 
         let request = proxies().set_client_address(request);
-        let Peer(client) = request.extensions().get().expect("the peer extension is kept");
+        let ClientAddress(client) = request.extensions().get().expect("the peer extension is kept");
         assert_eq!(client.port(), 4711);
         (client.ip().to_string(), request.extensions().get().map(|TlsVersion(version)| *version))
     }

@@ -36,7 +36,7 @@ fn is_probe(headers: &HeaderMap) -> bool {
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     authorization
         .and_then(|text| text.strip_prefix("AWS4-HMAC-SHA256 Credential="))
-        .is_some_and(|key| key.starts_with(probe::KEY))
+        .is_some_and(|key| key.starts_with(probe::ACCESS_KEY_ID))
 }
 
 fn redirect_response(location: Option<HeaderValue>) -> Response<Full<Bytes>> {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_probes_are_served_without_tls() {
-        for (key, expected) in [(probe::KEY, true), ("BKAAAAAAAAAAAAAAAAAA", false)] {
+        for (key, expected) in [(probe::ACCESS_KEY_ID, true), ("BKAAAAAAAAAAAAAAAAAA", false)] {
             let authorization = format!("AWS4-HMAC-SHA256 Credential={key}/20261201").parse().expect("a value");
             assert_eq!(is_probe(&HeaderMap::from_iter([(header::AUTHORIZATION, authorization)])), expected);
         }

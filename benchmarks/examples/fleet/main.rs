@@ -158,7 +158,7 @@ fn draw_plots(year_stats: &YearStats, dir: &Path) -> anyhow::Result<()> {
 }
 
 fn line_series(name: &'static str, css_class: &'static str, points: Vec<(f64, f64)>) -> Series<'static> {
-    Series { name, class: css_class, points, dots: false, max_gap: f64::INFINITY }
+    Series { name, css_class, points, has_dots: false, max_gap: f64::INFINITY }
 }
 
 fn chart(title: &'static str, x_unit: &'static str, series: Vec<Series<'static>>) -> Plot<'static> {
@@ -169,7 +169,7 @@ fn chart(title: &'static str, x_unit: &'static str, series: Vec<Series<'static>>
         series,
         bands: Vec::new(),
         markers: Vec::new(),
-        limit: None,
-        logarithmic: false,
+        limit_line: None,
+        is_logarithmic: false,
     }
 }

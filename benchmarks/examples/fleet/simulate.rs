@@ -6,14 +6,14 @@
 //! Placement sees the current usage of cells, but never the final size of an account.
 
 use bulkhead_control_plane::{
-    directory::rules::load::{Load, SOFT_LIMITS},
+    directory::rules::load::{CapacityUsage, SOFT_LIMITS},
     limits::SOFT_LIMIT_PERCENT,
     placement::rules::{
         Ring,
         headroom::{self, CellHeadroom, StampDecision},
     },
 };
-use bulkhead_model::{AccountId, CellId, api::control_plane::Stats, blueprint::Capacity};
+use bulkhead_model::{AccountId, CellId, api::control_plane::ResourceAmounts, blueprint::Capacity};
 use bulkhead_service::{Env, env::Rng};
 use std::{collections::HashMap, f64::consts::TAU, time::Duration};
 
@@ -30,7 +30,7 @@ const INITIAL_CELLS: usize = 4;
 /// No account grows beyond this share of a cell.
 const ACCOUNT_SHARE_MAX: f64 = 0.1;
 /// The cell capacity that an account without a quota requires.
-const ACCOUNT_DEMAND: Stats = Stats { accounts: 1, bytes: 0, objects: 0, requests: 0 };
+const ACCOUNT_DEMAND: ResourceAmounts = ResourceAmounts { accounts: 1, bytes: 0, objects: 0, requests: 0 };
 
 /// The parameters of the simulated fleet.
 pub struct FleetParameters {
@@ -99,15 +99,15 @@ struct State<'a> {
 }
 
 impl State<'_> {
-    fn load(&self, cell: &Cell) -> Load {
+    fn load(&self, cell: &Cell) -> CapacityUsage {
         let Capacity { accounts, bytes, .. } = self.parameters.capacity;
-        let resources = |accounts, bytes| Stats { accounts, bytes, ..Stats::default() };
+        let resources = |accounts, bytes| ResourceAmounts { accounts, bytes, ..ResourceAmounts::default() };
         let used = resources(cell.accounts, cell.bytes as u64);
-        Load { used, capacity: resources(accounts, bytes), soft_limits: SOFT_LIMITS }
+        CapacityUsage { used, capacity: resources(accounts, bytes), soft_limits: SOFT_LIMITS }
     }
 
     fn is_open(&self, cell: &Cell) -> bool {
-        self.load(cell).scarcest().free > 0
+        self.load(cell).scarcest_dimension().free > 0
     }
 
     fn stamp(&mut self) -> anyhow::Result<()> {
@@ -120,7 +120,7 @@ impl State<'_> {
 
     /// Stamps cells until the minimum headroom is reached, and rebuilds the ring if the set of open cells has changed.
     fn check_headroom(&mut self) -> anyhow::Result<()> {
-        let headroom = |cell| CellHeadroom::Open { percent: self.load(cell).scarcest().permille() / 10 };
+        let headroom = |cell| CellHeadroom::Open { percent: self.load(cell).scarcest_dimension().free_permille() / 10 };
         let mut cells: Vec<_> = self.cells.iter().map(headroom).collect();
         while headroom::stamp_decision(&cells, MIN_HEADROOM_PERCENT, true) == StampDecision::Stamp {
             self.stamp()?;
@@ -146,8 +146,8 @@ impl State<'_> {
         let candidates = self.ring.as_ref()?.candidates(account);
         let candidate_indexes: Vec<usize> =
             candidates.iter().filter_map(|cell| self.cell_indexes.get(cell).copied()).collect();
-        let loads: Vec<Load> = candidate_indexes.iter().map(|&index| self.load(&self.cells[index])).collect();
-        headroom::choose(&loads, ACCOUNT_DEMAND).map(|position| candidate_indexes[position])
+        let loads: Vec<CapacityUsage> = candidate_indexes.iter().map(|&index| self.load(&self.cells[index])).collect();
+        headroom::choose_cell(&loads, ACCOUNT_DEMAND).map(|position| candidate_indexes[position])
     }
 
     fn ideal_cells(&self) -> u64 {
@@ -160,7 +160,7 @@ impl State<'_> {
 
     fn used_share(&self, cell: &Cell) -> f64 {
         let load = self.load(cell);
-        let scarcest_dimension = load.scarcest().dimension;
+        let scarcest_dimension = load.scarcest_dimension().dimension;
         load.used.get(scarcest_dimension) as f64 / load.capacity.get(scarcest_dimension) as f64
     }
 

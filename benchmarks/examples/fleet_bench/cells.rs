@@ -11,17 +11,17 @@ use bulkhead_model::{
     AccountId, Blueprint, CellId,
     api::{
         cell::{
-            ClaimSettled, HELD_ACCOUNTS_PER_RESPONSE, HELD_BUCKETS_PER_RESPONSE, HeldConfiguration, NodeSummary,
-            PutKey, SUMMARY_PATH,
+            ClaimOutcome, INVENTORY_PAGE_ACCOUNTS_MAX, INVENTORY_PAGE_BUCKETS_MAX, NodeSummary, PutKey, SUMMARY_PATH,
+            StoredConfiguration,
         },
         usage::UsageRequest,
     },
     headers,
-    holdings::HoldingsSum,
+    holdings::InventoryDigest,
 };
 use bulkhead_service::{
     Env,
-    http::{Options, RequestBody, serve},
+    http::{ListenerOptions, RequestBody, serve},
 };
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, request::Parts};
@@ -41,7 +41,7 @@ use tokio::time::Instant;
 /// The same page size as in a real cell.
 const USAGE_ACCOUNTS_PER_RESPONSE: usize = 100;
 
-pub struct StandInFleet {
+pub struct MockFleet {
     pub env: Env,
     pub blueprint: String,
     pub blueprint_hash: String,
@@ -54,7 +54,7 @@ pub struct Cell {
     pub id: CellId,
     /// The cell's accounts, in ascending order.
     pub accounts: Vec<AccountId>,
-    holdings_summary: HoldingsSum,
+    holdings_summary: InventoryDigest,
     nodes: OnceLock<Vec<NodeSummary>>,
     objects: Mutex<BTreeMap<String, Bytes>>,
     /// If set, the nodes accept connections but never respond.
@@ -82,7 +82,7 @@ impl GapTracker {
     }
 }
 
-impl StandInFleet {
+impl MockFleet {
     pub fn new(env: Env, cell_count: usize, accounts_per_cell: usize) -> Result<Arc<Self>> {
         anyhow::ensure!(
             cell_count >= 2 && accounts_per_cell >= 1,
@@ -131,7 +131,7 @@ impl StandInFleet {
     pub async fn listen(self: &Arc<Self>, node: Option<(usize, usize)>) -> Result<SocketAddr> {
         let fleet = Arc::clone(self);
         let handler = tower::service_fn(move |request| Arc::clone(&fleet).respond(node, request));
-        Ok(serve(&self.env, (LOOPBACK, 0).into(), Options::new("stand-in"), handler).await?.address)
+        Ok(serve(&self.env, (LOOPBACK, 0).into(), ListenerOptions::new("stand-in"), handler).await?.address)
     }
 
     async fn respond(self: Arc<Self>, node: Option<(usize, usize)>, request: Request<RequestBody>) -> Result<Response> {
@@ -142,7 +142,7 @@ impl StandInFleet {
         let cell_index = node.map(|(cell, _)| cell).or_else(|| probe_target?.0.parse::<usize>().ok()?.checked_sub(1));
         let cell = cell_index.and_then(|cell_index| self.cells.get(cell_index)).context("no such cell")?;
         if cell.is_hung.load(Relaxed) {
-            self.env.tasks.stopping().cancelled().await;
+            self.env.tasks.stop_token().cancelled().await;
         }
 
         let Some((_, key)) = probe_target else {
@@ -190,7 +190,7 @@ impl StandInFleet {
             cell.summary_gaps.lock().record(self.env.clock.now());
         }
 
-        let now = self.env.clock.wall();
+        let now = self.env.clock.wall_time();
         Ok(match path.trim_start_matches("/admin/v1/") {
             "summary" => Json(records::summary(nodes, now)).into_response(),
             "status" => Json(&nodes[node].status).into_response(),
@@ -200,14 +200,16 @@ impl StandInFleet {
             "/_bulkhead/endpoint" => Json(&nodes[node].endpoint).into_response(),
             "probe" => Json(PutKey { secret_access_key: TOKEN.into() }).into_response(),
             "fleet" | "fleet/notes" => StatusCode::NO_CONTENT.into_response(),
-            "claims/settle" => Json(ClaimSettled::Exists).into_response(),
+            "claims/settle" => Json(ClaimOutcome::BucketExists).into_response(),
             "holdings" => Json(&cell.holdings_summary).into_response(),
-            "holdings/accounts" => json_list(remaining_accounts.take(HELD_ACCOUNTS_PER_RESPONSE).map(records::account)),
-            "holdings/buckets" => json_list(remaining_accounts.take(HELD_BUCKETS_PER_RESPONSE).map(records::bucket)),
-            "holdings/configuration" => Json(HeldConfiguration::default()).into_response(),
+            "holdings/accounts" => {
+                json_list(remaining_accounts.take(INVENTORY_PAGE_ACCOUNTS_MAX).map(records::account))
+            }
+            "holdings/buckets" => json_list(remaining_accounts.take(INVENTORY_PAGE_BUCKETS_MAX).map(records::bucket)),
+            "holdings/configuration" => Json(StoredConfiguration::default()).into_response(),
             "holdings/copies" | "holdings/tombstones" | "holdings/largest" | "lost-chunks" => "[]".into_response(),
             "usage" => {
-                let UsageRequest { bounds } = serde_json::from_slice(body)?;
+                let UsageRequest { period_bounds: bounds } = serde_json::from_slice(body)?;
                 json_list(
                     remaining_accounts
                         .take(USAGE_ACCOUNTS_PER_RESPONSE)

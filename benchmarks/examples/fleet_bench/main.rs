@@ -8,15 +8,15 @@ mod records;
 
 use anyhow::{Result, ensure};
 use bulkhead_api::{
-    Fleet, Recovery, Status,
-    health::{Health, ProblemKind},
+    ControlPlaneStatus, FleetOverview, RecoveryStatus,
+    health::{HealthReport, ProblemKind},
 };
 use bulkhead_model::api::{
     cell::SUMMARY_PATH,
     control_plane::{ClaimBucket, ClaimResponse},
 };
-use bulkhead_service::{Env, client::full};
-use cells::StandInFleet;
+use bulkhead_service::{Env, client::full_body};
+use cells::MockFleet;
 use clap::Parser;
 use http::Method;
 use processes::Processes;
@@ -57,7 +57,7 @@ async fn main() -> Result<()> {
     for &cells in &arguments.cells {
         println!("\n{cells} cells, {} accounts, {} routers", cells * arguments.accounts, arguments.routers);
         let env = Env::system();
-        let fleet = StandInFleet::new(env.clone(), cells, arguments.accounts)?;
+        let fleet = MockFleet::new(env.clone(), cells, arguments.accounts)?;
         let node_arguments = fleet.serve_cells().await?;
         let mut bench = Bench {
             processes: Processes::prepare(&arguments.bin, &fleet, &node_arguments).await?,
@@ -78,7 +78,7 @@ async fn main() -> Result<()> {
 }
 
 struct Bench {
-    fleet: Arc<StandInFleet>,
+    fleet: Arc<MockFleet>,
     processes: Processes,
     router_versions: Vec<watch::Receiver<u64>>,
 }
@@ -88,17 +88,18 @@ impl Bench {
         let accounts = self.fleet.cells.len() * arguments.accounts;
         self.processes.start("control-plane")?;
         let restore_time = self.retry_until_ok(60 * TIMEOUT, async || {
-            let recovery: Recovery = self.processes.get("/v1/recovery").await?;
+            let recovery: RecoveryStatus = self.processes.get("/v1/recovery").await?;
             ensure!(recovery.is_complete && recovery.conflicts.is_empty(), "{recovery:?}");
             Ok(())
         });
 
         print_duration("restore --from-cells", restore_time.await?);
-        let status: Status = self.processes.get("/v1/status").await?;
+        let status: ControlPlaneStatus = self.processes.get("/v1/status").await?;
         ensure!(status.accounts == Some(accounts as u64), "{:?} accounts were restored", status.accounts);
         println!("  {:<44}{} MiB", "peak memory of the restore", self.processes.memory_mib("VmHWM:")?);
         self.processes.start("router")?;
-        self.retry_until_ok(10 * TIMEOUT, async || self.processes.router_version(&self.fleet).await.map(drop)).await?;
+        self.retry_until_ok(10 * TIMEOUT, async || self.processes.router_table_version(&self.fleet).await.map(drop))
+            .await?;
         self.router_versions = callers::start(&self.fleet, &self.processes, arguments.routers - 1).await?;
         self.retry_until_ok(4 * TIMEOUT, async || self.check_health().await).await?;
 
@@ -116,7 +117,7 @@ impl Bench {
         println!(" with one hung cell");
         self.fleet.cells[0].is_hung.store(true, Relaxed);
         let detection_time = self.retry_until_ok(TIMEOUT, async || {
-            let health: Health = self.processes.get("/v1/health").await?;
+            let health: HealthReport = self.processes.get("/v1/health").await?;
             let down_cells: Vec<_> =
                 health.problems.iter().filter(|problem| problem.kind == ProblemKind::CellDown).collect();
             ensure!(
@@ -148,7 +149,7 @@ impl Bench {
     }
 
     async fn check_health(&self) -> Result<()> {
-        let Health { problems, .. } = self.processes.get("/v1/health").await?;
+        let HealthReport { problems, .. } = self.processes.get("/v1/health").await?;
         ensure!(problems.is_empty(), "{} problems, including {:?}", problems.len(), problems[0]);
         ensure!(
             self.fleet.cells.iter().all(|cell| cell.probe_gaps.lock().last_event_at.is_some()),
@@ -196,36 +197,43 @@ impl Bench {
     async fn measure_latencies(&self, phase: &str) -> Result<()> {
         let Self { fleet, processes, router_versions } = self;
         self.measure_worst_latency("health", async |_| {
-            serde_json::from_str::<Health>(&processes.run_cli(&["health", "--json"]).await?)?;
+            serde_json::from_str::<HealthReport>(&processes.run_cli(&["health", "--json"]).await?)?;
             Ok(())
         })
         .await?;
 
         self.measure_worst_latency("fleet", async |_| {
-            let Fleet { cells, .. } = serde_json::from_str(&processes.run_cli(&["fleet", "--json"]).await?)?;
+            let FleetOverview { cells, .. } = serde_json::from_str(&processes.run_cli(&["fleet", "--json"]).await?)?;
             let running_cells = fleet.cells.iter().filter(|cell| !cell.is_hung.load(Relaxed)).count();
-            ensure!(cells.iter().filter(|cell| cell.ready == 3).count() == running_cells, "some cells are not ready");
+            ensure!(
+                cells.iter().filter(|cell| cell.ready_nodes == 3).count() == running_cells,
+                "some cells are not ready"
+            );
             Ok(())
         })
         .await?;
 
         self.measure_worst_latency("/metrics", async |_| {
-            let request = processes.admin_client.request(Method::GET, processes.api_address, "/metrics", full(""))?;
+            let request =
+                processes.admin_client.build_request(Method::GET, processes.api_address, "/metrics", full_body(""))?;
             ensure!(processes.admin_client.call(request, TIMEOUT, usize::MAX).await?.status().is_success());
             Ok(())
         })
         .await?;
 
         self.measure_worst_latency("routing change at all routers", async |sample| {
-            let version_before = processes.router_version(fleet).await?;
+            let version_before = processes.router_table_version(fleet).await?;
             let claim = ClaimBucket { bucket: format!("{phase}-{sample}"), account: fleet.cells[1].accounts[0] };
             let _: ClaimResponse = processes
                 .admin_client
-                .json(Method::POST, processes.api_address, "/v1/buckets", Some(&claim), TIMEOUT)
+                .call_json(Method::POST, processes.api_address, "/v1/buckets", Some(&claim), TIMEOUT)
                 .await?;
 
             let propagation = self.retry_until_ok(TIMEOUT, async || {
-                ensure!(processes.router_version(fleet).await? > version_before, "the router did not get the change");
+                ensure!(
+                    processes.router_table_version(fleet).await? > version_before,
+                    "the router did not get the change"
+                );
                 ensure!(
                     router_versions.iter().all(|version| *version.borrow() > version_before),
                     "a stand-in router did not get the change"

@@ -1,6 +1,6 @@
 //! Configures and runs the real programs of the fleet benchmark: the control plane, one router and the CLI.
 
-use crate::{LOOPBACK, TIMEOUT, TOKEN, cells::StandInFleet, records};
+use crate::{LOOPBACK, TIMEOUT, TOKEN, cells::MockFleet, records};
 use anyhow::{Context as _, Result, ensure};
 use bulkhead_model::api::endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup};
 use bulkhead_service::{auth::Token, client::Client};
@@ -31,7 +31,7 @@ pub struct Processes {
 impl Processes {
     /// Writes the configuration files, and starts a recovery of the control plane's database from the mock cells.
     /// `node_arguments` are the `--node` arguments that list their nodes.
-    pub async fn prepare(bin_dir: &Path, fleet: &StandInFleet, node_arguments: &[String]) -> Result<Self> {
+    pub async fn prepare(bin_dir: &Path, fleet: &MockFleet, node_arguments: &[String]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let port_reservations = [(); 4].map(|()| TcpListener::bind(SocketAddr::from((LOOPBACK, 0))));
         let [api_address, peer_address, s3_address, router_address] =
@@ -140,16 +140,18 @@ impl Processes {
     }
 
     pub async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A> {
-        Ok(self.admin_client.json(Method::GET, self.api_address, path, None::<&()>, TIMEOUT).await?)
+        Ok(self.admin_client.call_json(Method::GET, self.api_address, path, None::<&()>, TIMEOUT).await?)
     }
 
     /// Returns the version of the real router's table. Fails if that table is not current.
-    pub async fn router_version(&self, fleet: &StandInFleet) -> Result<u64> {
+    pub async fn router_table_version(&self, fleet: &MockFleet) -> Result<u64> {
         let cell = fleet.cells.last().context("there are no cells")?;
         let lookup = RouteLookup { cell: cell.id.clone(), accounts: cell.accounts[..1].to_vec() };
-        let routes: CellRoutes =
-            self.machine_client.json(Method::POST, self.router_address, LOOKUP_PATH, Some(&lookup), TIMEOUT).await?;
-        ensure!(routes.is_current && routes.elsewhere.is_empty(), "the router's table is not current");
+        let routes: CellRoutes = self
+            .machine_client
+            .call_json(Method::POST, self.router_address, LOOKUP_PATH, Some(&lookup), TIMEOUT)
+            .await?;
+        ensure!(routes.is_current && routes.accounts_not_routed_here.is_empty(), "the router's table is not current");
         Ok(routes.version)
     }
 

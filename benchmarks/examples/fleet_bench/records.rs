@@ -1,22 +1,23 @@
 //! Builds the records and status reports that the benchmark's mock cells return. Every account has one access key and
 //! one bucket.
 
-use crate::cells::{Cell, StandInFleet};
+use crate::cells::{Cell, MockFleet};
 use bulkhead_api::certificate::{
-    BANDED_METRICS, CERTIFICATE_VERSION, Criterion, Machine, PhaseMeasurements, SigningKey, Statement, Threshold,
+    CERTIFICATE_VERSION, CertificateStatement, Criterion, MachineInfo, PhaseMeasurements, SigningKey,
+    TOLERANCE_METRICS, Threshold,
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
     api::{
         cell::{
-            CellSummary, CellUsage, DiskCondition, DiskStorage, HeldAccount, HeldBucket, Member, MemberRole, NodeDisk,
-            NodeDiskState, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary,
+            CellSummary, CellUsage, DiskCondition, DiskStatus, Member, MemberRole, NodeDisk, NodeDiskState, NodeJobs,
+            NodeLoad, NodeStatus, NodeStorage, NodeSummary, StoredAccount, StoredBucket,
         },
         endpoint::EndpointStatus,
         usage::{AccountUsageReport, BucketUsageReport, PeriodUsage, Traffic},
     },
-    certification::{Phase, Profile},
-    holdings::{HoldingsHasher, HoldingsSum},
+    certification::{CertificationProfile, Phase},
+    holdings::{InventoryDigest, InventoryHasher},
 };
 use bulkhead_transfer::replication;
 use std::{net::SocketAddr, time::Duration};
@@ -25,9 +26,9 @@ use std::{net::SocketAddr, time::Duration};
 pub const SEED: [u8; 32] = [7; 32];
 const BUILD: &str = "stand-in";
 
-pub fn account(account: AccountId) -> HeldAccount {
-    HeldAccount {
-        account,
+pub fn account(account: AccountId) -> StoredAccount {
+    StoredAccount {
+        account_id: account,
         display_name: format!("team-{account}"),
         email: format!("{account}@example.com"),
         epoch: Epoch(1),
@@ -42,12 +43,12 @@ pub fn account(account: AccountId) -> HeldAccount {
     }
 }
 
-pub fn bucket(account: AccountId) -> HeldBucket {
-    HeldBucket { bucket: format!("bucket-{account}"), account, claim: ClaimId(account.value()) }
+pub fn bucket(account: AccountId) -> StoredBucket {
+    StoredBucket { bucket: format!("bucket-{account}"), account, claim: ClaimId(account.value()) }
 }
 
-pub fn holdings_summary(accounts: &[AccountId]) -> HoldingsSum {
-    let mut hasher = HoldingsHasher::default();
+pub fn holdings_summary(accounts: &[AccountId]) -> InventoryDigest {
+    let mut hasher = InventoryHasher::default();
     for &id in accounts {
         let account = account(id);
         let bucket = bucket(id);
@@ -62,11 +63,19 @@ pub fn holdings_summary(accounts: &[AccountId]) -> HoldingsSum {
 pub fn usage(id: AccountId, bounds: &[Timestamp]) -> AccountUsageReport {
     let bytes = id.value() % 1_000_003;
     let traffic = Traffic { reads: 100, writes: 10, ..Traffic::default() };
-    let period =
-        |(&from, &to)| PeriodUsage { from, to, byte_hours: bytes, bytes, objects: 9, versions: 0, uploads: 0, traffic };
+    let period = |(&from, &to)| PeriodUsage {
+        from,
+        to,
+        byte_hours: bytes,
+        bytes,
+        objects: 9,
+        noncurrent_versions: 0,
+        uploads: 0,
+        traffic,
+    };
     let periods = bounds.iter().zip(bounds.iter().skip(1)).map(period).collect();
-    let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current: None }];
-    AccountUsageReport { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current: None }
+    let buckets = vec![BucketUsageReport { bucket: Some(bucket(id).bucket), periods, current_size: None }];
+    AccountUsageReport { account_id: id, display_name: format!("team-{id}"), buckets, queues: None, current_size: None }
 }
 
 pub fn summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
@@ -75,16 +84,20 @@ pub fn summary(nodes: &[NodeSummary], now: Timestamp) -> CellSummary {
     CellSummary { nodes }
 }
 
-pub fn nodes(fleet: &StandInFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
+pub fn nodes(fleet: &MockFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec<NodeSummary> {
     let azs = ["az-a", "az-b", "az-c"].map(|az| az.parse().expect("a label"));
-    let members: Vec<_> =
-        (1..).map(NodeId).zip(azs).zip(addresses).map(|((node, az), &peer)| Member { node, az, peer }).collect();
+    let members: Vec<_> = (1..)
+        .map(NodeId)
+        .zip(azs)
+        .zip(addresses)
+        .map(|((node, az), &peer)| Member { node, az, peer_address: peer })
+        .collect();
     let accounts = cell.accounts.len() as u64;
-    let replication_revision = Some(replication::revision(&replication::Sources::new()));
+    let replication_revision = Some(replication::sources_digest(&replication::ReplicationSources::new()));
 
     let summary = |member: &Member| {
         let node = member.node;
-        let address = Some(member.peer);
+        let address = Some(member.peer_address);
         let status = NodeStatus {
             cell: cell.id.clone(),
             node,
@@ -92,28 +105,28 @@ pub fn nodes(fleet: &StandInFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec
             blueprint_hash: fleet.blueprint_hash.clone(),
             build: BUILD.into(),
             ready: true,
-            serves: Some(true),
-            waits_for: Vec::new(),
+            is_serving: Some(true),
+            readiness_blockers: Vec::new(),
             leader: Some(NodeId(1)),
             term: 1,
-            applied: 1,
+            applied_index: 1,
             members: members.clone(),
             learners: Vec::new(),
             roles: members
                 .iter()
-                .map(|member| MemberRole { node: member.node, slot: member.node.0, votes: true })
+                .map(|member| MemberRole { node: member.node, slot: member.node.0, is_voter: true })
                 .collect(),
-            wiped: false,
+            is_wiped: false,
             missing_copies: Some(0),
             usage: CellUsage { accounts, buckets: accounts, ..CellUsage::default() },
             fleet: Some(FleetId(1)),
             region: None,
-            s3: address,
+            s3_address: address,
         };
 
         let load = NodeLoad {
             node,
-            isolation: true,
+            is_isolation_enabled: true,
             limit_units: 1,
             used_units: 0,
             queued: 0,
@@ -146,7 +159,7 @@ pub fn nodes(fleet: &StandInFleet, cell: &Cell, addresses: &[SocketAddr]) -> Vec
             index_damage: None,
             recovery: None,
             requests: Vec::new(),
-            pending: Default::default(),
+            accounts_needing_action: Default::default(),
         }
     };
 
@@ -161,48 +174,55 @@ fn storage(member: &Member) -> NodeStorage {
         az: member.az.clone(),
         now: Timestamp(0),
         machine_clock: None,
-        disk: DiskStorage { condition, full: false, free_bytes: Some(1 << 40), reserve_bytes: 0, sync, read },
+        disk_totals: DiskStatus {
+            condition,
+            full: false,
+            free_bytes: Some(1 << 40),
+            reserve_bytes: 0,
+            sync_latency: sync,
+            read_latency: read,
+        },
         disks: vec![NodeDisk { state: NodeDiskState::Healthy, has_index: true, ..NodeDisk::default() }],
         shard_disks: None,
-        redundancy: None,
+        repair_progress: None,
         coding: None,
         chunks: 0,
         extents: Vec::new(),
         trash: Default::default(),
-        missing: 0,
-        corrupt: 0,
+        missing_copies: 0,
+        corrupt_chunks: 0,
         repair_backlog: 0,
-        without_source: 0,
+        chunks_without_source: 0,
         repaired_copies: 0,
         repaired_bytes: 0,
         freed_chunks: 0,
         freed_bytes: 0,
-        open_epochs: 0,
+        open_upload_epochs: 0,
         census: Default::default(),
         scrub: Default::default(),
     }
 }
 
 /// Returns a signed certificate with made-up measurements, so that the control plane has one to verify.
-pub fn certificate(fleet: &StandInFleet, cell: &Cell) -> String {
+pub fn certificate(fleet: &MockFleet, cell: &Cell) -> String {
     let stats = |phase| {
-        BANDED_METRICS.iter().filter(|metric| metric.0 == phase).map(|metric| (metric.1.to_owned(), 1_000)).collect()
+        TOLERANCE_METRICS.iter().filter(|metric| metric.0 == phase).map(|metric| (metric.1.to_owned(), 1_000)).collect()
     };
-    let issued_at = fleet.env.clock.wall();
+    let issued_at = fleet.env.clock.wall_time();
     let (cpu_model, kernel) = Default::default();
 
-    let statement = Statement {
+    let statement = CertificateStatement {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),
         blueprint_hash: fleet.blueprint_hash.clone(),
         build: BUILD.into(),
         cell: cell.id.clone(),
-        machine: Machine { cpus: 1, cpu_model, memory_bytes: 0, kernel, shared_with_load_test: true },
-        profile: Profile::Quick,
+        machine: MachineInfo { cpus: 1, cpu_model, memory_bytes: 0, kernel, shared_with_load_test: true },
+        profile: CertificationProfile::Quick,
         issued: issued_at,
         expires: issued_at.plus(Duration::from_hours(30 * 24)),
         phases: Phase::ALL
-            .map(|phase| PhaseMeasurements { phase, started_ms: 0, duration_ms: 1, measurements: stats(phase) })
+            .map(|phase| PhaseMeasurements { phase, start_offset_ms: 0, duration_ms: 1, measurements: stats(phase) })
             .into(),
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };

@@ -2,7 +2,7 @@
 //! account's complete desired state as one document. The calls that set individual parts exist for older control planes
 //! and the load test.
 
-use super::{Admin, error::AdminError};
+use super::{AdminState, error::AdminError};
 use axum::{
     Json,
     body::Bytes,
@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
     command::{Command, SetAccount},
     format::{RESERVATIONS_MIN_FORMAT, SET_ACCOUNT_MIN_FORMAT},
     queue,
-    record::{Account, Credential, LimitsRecord, Settings},
+    record::{Account, AccountSettingsRecord, Credential, RateLimitsRecord},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId,
@@ -27,7 +27,7 @@ use std::str::FromStr;
 
 /// `PUT /admin/v1/accounts/{account}/document`
 pub(super) async fn put_document(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
@@ -39,7 +39,7 @@ pub(super) async fn put_document(
 }
 
 pub(super) fn to_set_account_command(
-    admin: &Admin,
+    admin: &AdminState,
     account: AccountId,
     document: AccountDocument,
 ) -> Result<SetAccount, AdminError> {
@@ -55,7 +55,7 @@ pub(super) fn to_set_account_command(
 
 /// `PUT /admin/v1/accounts/{account}`
 pub(super) async fn put(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
@@ -67,23 +67,23 @@ pub(super) async fn put(
 
 /// `GET /admin/v1/accounts/{account}`
 pub(super) async fn get_usage(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
 ) -> Result<Json<AccountUsage>, AdminError> {
     let account = parse_id(&account)?;
-    let view = admin.index.read(admin.deadline()).await?;
-    let record = view.account(account)?.ok_or(AdminError::NotFound)?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    let record = view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
     let totals = view.account_totals(account)?;
-    let LimitsRecord { limits, version } = view.account_limits(account)?;
+    let RateLimitsRecord { limits, version } = view.account_rate_limits(account)?;
 
     Ok(Json(AccountUsage {
         account,
         display_name: record.display_name,
         epoch: record.epoch,
-        buckets: totals.buckets,
+        buckets: totals.bucket_count,
         objects: totals.usage.objects,
         bytes: totals.usage.bytes,
-        limits: limits.with_defaults(&admin.account_limits),
+        limits: limits.with_defaults(&admin.default_account_limits),
         limits_version: version,
         messages: queue::usage::queued_messages(view.reader(), account)?,
     }))
@@ -91,7 +91,7 @@ pub(super) async fn get_usage(
 
 /// `PUT /admin/v1/accounts/{account}/limits`
 pub(super) async fn put_limits(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
@@ -102,7 +102,7 @@ pub(super) async fn put_limits(
 
 /// `PUT /admin/v1/accounts/{account}/settings`
 pub(super) async fn put_settings(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
@@ -113,14 +113,17 @@ pub(super) async fn put_settings(
 }
 
 /// `DELETE /admin/v1/accounts/{account}`
-pub(super) async fn delete(State(admin): State<Admin>, Path(account): Path<String>) -> Result<StatusCode, AdminError> {
+pub(super) async fn delete(
+    State(admin): State<AdminState>,
+    Path(account): Path<String>,
+) -> Result<StatusCode, AdminError> {
     admin.execute(Command::DeleteAccount { account: parse_id(&account)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `PUT /admin/v1/accounts/{account}/keys/{key}`: encrypts the secret before it is stored.
 pub(super) async fn put_key(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path((account, key)): Path<(String, String)>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
@@ -133,7 +136,7 @@ pub(super) async fn put_key(
 
 /// `DELETE /admin/v1/accounts/{account}/keys/{key}`
 pub(super) async fn delete_key(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, AdminError> {
     let account = parse_id(&account)?;
@@ -142,37 +145,45 @@ pub(super) async fn delete_key(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn validate_limits(PutLimits { limits, version }: PutLimits) -> Result<LimitsRecord, AdminError> {
-    limits.validate().map_err(|error| AdminError::Invalid(error.to_string()))?;
-    Ok(LimitsRecord { limits, version })
+fn validate_limits(PutLimits { limits, version }: PutLimits) -> Result<RateLimitsRecord, AdminError> {
+    limits.validate().map_err(|error| AdminError::InvalidRequest(error.to_string()))?;
+    Ok(RateLimitsRecord { limits, version })
 }
 
-fn to_settings(admin: &Admin, request: PutSettings) -> Settings {
+fn to_settings(admin: &AdminState, request: PutSettings) -> AccountSettingsRecord {
     let PutSettings { quota, suspended, purging, disabled_keys, reserved, version } = request;
     let Quota { bytes, objects, buckets } = quota;
     // Suspend an account while it is being purged. The access key that the purge uses is exempt from the suspension.
     let suspended = suspended || purging;
     // Omit the account's reserved capacity until all nodes support it. Otherwise the command, which may be an urgent
     // suspension, could not be applied during an upgrade.
-    let reserved = reserved.filter(|_| admin.index.replica().version() >= RESERVATIONS_MIN_FORMAT);
-    Settings { bytes, objects, buckets, suspended, disabled_keys, version, reserved }
+    let reserved = reserved.filter(|_| admin.index.replica().format_version() >= RESERVATIONS_MIN_FORMAT);
+    AccountSettingsRecord {
+        bytes_max: bytes,
+        objects_max: objects,
+        buckets_max: buckets,
+        is_suspended: suspended,
+        disabled_keys,
+        version,
+        reserved_capacity: reserved,
+    }
 }
 
 fn seal_credential(
-    admin: &Admin,
+    admin: &AdminState,
     account: AccountId,
     key: &AccessKeyId,
     request: &PutKey,
 ) -> Result<Credential, AdminError> {
     if request.secret_access_key.is_empty() {
-        return Err(AdminError::Invalid("secret_access_key is empty".into()));
+        return Err(AdminError::InvalidRequest("secret_access_key is empty".into()));
     }
-    Ok(admin.cell_key.seal(&admin.env.rng, account, key, &request.secret_access_key))
+    Ok(admin.cell_key.encrypt_secret(&admin.env.rng, account, key, &request.secret_access_key))
 }
 
 /// Parses an identifier in a path.
 pub(super) fn parse_id<T: FromStr<Err: ToString>>(text: &str) -> Result<T, AdminError> {
-    text.parse().map_err(|error: T::Err| AdminError::Invalid(error.to_string()))
+    text.parse().map_err(|error: T::Err| AdminError::InvalidRequest(error.to_string()))
 }
 
 /// Parses a body. The error does not repeat its content, which may include a secret.
@@ -184,6 +195,6 @@ pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminErr
             serde_json::error::Category::Syntax | serde_json::error::Category::Eof => "is not JSON",
             serde_json::error::Category::Data | serde_json::error::Category::Io => "does not match the expected schema",
         };
-        AdminError::Invalid(format!("the body {problem} at line {line}, column {column}"))
+        AdminError::InvalidRequest(format!("the body {problem} at line {line}, column {column}"))
     })
 }

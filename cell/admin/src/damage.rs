@@ -2,10 +2,10 @@
 //! objects that use them. A chunk that several objects share is listed once for each object.
 
 use super::{
-    Admin,
+    AdminState,
     error::AdminError,
     moves::damage::{
-        holders::{Holder, HolderSearch},
+        holders::{BlobReferrerSearch, Holder},
         names::{self, ChunkOwner},
     },
 };
@@ -17,37 +17,49 @@ use bulkhead_model::api::control_plane::DamagedObject;
 use bulkhead_transfer::damage::LostChunk;
 use std::sync::Arc;
 
-pub(super) async fn list(State(admin): State<Admin>) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    list_with_objects(&admin, admin.chunks.repair_queue().lost_chunks(), Arc::clone(&admin.moves.holder_search)).await
+pub(super) async fn list(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+    list_with_objects(
+        &admin,
+        admin.chunk_store.repair_queue().lost_chunks(),
+        Arc::clone(&admin.transfer_service.referrer_search),
+    )
+    .await
 }
 
 /// `GET /admin/v1/unavailable-chunks`: lists, in the same form, the chunks that cannot be read until a disk or node
 /// returns.
-pub(super) async fn list_unavailable(State(admin): State<Admin>) -> Result<Json<Vec<LostChunk>>, AdminError> {
-    let repair_queue = admin.chunks.repair_queue();
+pub(super) async fn list_unavailable(State(admin): State<AdminState>) -> Result<Json<Vec<LostChunk>>, AdminError> {
+    let repair_queue = admin.chunk_store.repair_queue();
     // The search for the objects that use a chunk keeps its progress for only one set of chunks. If lost chunks are
     // using that state, start a separate, temporary search.
-    let search =
-        if repair_queue.lost_chunks().is_empty() { Arc::clone(&admin.moves.holder_search) } else { Arc::default() };
+    let search = if repair_queue.lost_chunks().is_empty() {
+        Arc::clone(&admin.transfer_service.referrer_search)
+    } else {
+        Arc::default()
+    };
     let chunks = repair_queue.unavailable_chunks().into_iter().map(|chunk| (chunk, false)).collect();
     list_with_objects(&admin, chunks, search).await
 }
 
 async fn list_with_objects(
-    admin: &Admin,
+    admin: &AdminState,
     lost_chunks: Vec<(ChunkId, bool)>,
-    search: Arc<HolderSearch>,
+    search: Arc<BlobReferrerSearch>,
 ) -> Result<Json<Vec<LostChunk>>, AdminError> {
     if lost_chunks.is_empty() {
         return Ok(Json(Vec::new()));
     }
 
-    let cell = admin.identity.cell.clone();
+    let cell = admin.properties.cell.clone();
     let describe = move |view: &IndexView| {
         let mut sorted_chunks = Vec::new();
         for (chunk, is_unrecoverable) in lost_chunks {
             let ref_counts = keys::undo::ref_counts(chunk.blob.into()).get(view.reader())?;
-            sorted_chunks.push((is_unrecoverable, ref_counts.is_some_and(|ref_counts| ref_counts.rows == 0), chunk));
+            sorted_chunks.push((
+                is_unrecoverable,
+                ref_counts.is_some_and(|ref_counts| ref_counts.live_refs == 0),
+                chunk,
+            ));
         }
 
         // Sort so that chunks not yet declared unrecoverable come first. The list is truncated, and every chunk must
@@ -68,7 +80,7 @@ async fn list_with_objects(
         let mut references =
             search.advance(view.reader(), &chunks_with_owner.iter().map(|(chunk, ..)| *chunk).collect())?;
         let mut entries = Vec::new();
-        for (chunk, is_unrecoverable, is_deleted, ChunkOwner { account, bucket, key, version_id, name }) in
+        for (chunk, is_unrecoverable, is_deleted, ChunkOwner { account, bucket, key, version_id, chunk_name: name }) in
             chunks_with_owner
         {
             let to_location = |Holder { bucket, key, version_id, .. }| (Some(bucket), key, version_id);
@@ -78,7 +90,7 @@ async fn list_with_objects(
                 let cell = cell.clone();
                 let object =
                     DamagedObject { account_id: account, bucket, key, version_id, cell, is_unrecoverable, is_deleted };
-                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, name: name.clone() });
+                entries.push(LostChunk { id: (chunk.blob, chunk.index), object, portable_name: name.clone() });
             }
         }
 

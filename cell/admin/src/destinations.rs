@@ -1,6 +1,6 @@
 //! Admin calls for replication destinations.
 
-use super::{Admin, accounts::parse_json, error::AdminError};
+use super::{AdminState, accounts::parse_json, error::AdminError};
 use axum::{
     Json,
     body::Bytes,
@@ -14,8 +14,11 @@ use bulkhead_model::{
 };
 
 /// Reports whether a replication destination bucket is missing the Object Lock configuration that it needs.
-pub(super) async fn check(State(admin): State<Admin>, body: Bytes) -> Result<Json<DestinationCheckResult>, AdminError> {
-    let view = admin.index.read(admin.deadline()).await?;
+pub(super) async fn check(
+    State(admin): State<AdminState>,
+    body: Bytes,
+) -> Result<Json<DestinationCheckResult>, AdminError> {
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
     Ok(Json(DestinationCheckResult {
         lacks_object_lock: is_missing_object_lock(&admin.node_context, &view, &parse_json(&body)?)?,
     }))
@@ -24,7 +27,7 @@ pub(super) async fn check(State(admin): State<Admin>, body: Bytes) -> Result<Jso
 /// Queues one page of versions for replication again, because their replicas may be lost. Returns the position of the
 /// next page.
 pub(super) async fn resend(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
     Json(request): Json<ResendReplicas>,
 ) -> Result<Json<Option<String>>, AdminError> {

@@ -7,19 +7,19 @@ use bulkhead_model::{
     api::error::{ApiError, OTHER_FLEET},
     headers,
 };
-use bulkhead_raft_store::{FormError, MembershipError, ReadError, StoreError};
+use bulkhead_raft_store::{FormGroupError, MembershipError, ReadError, StoreError};
 use http::StatusCode;
 
 /// The reason that an admin call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
     #[error("{0}")]
-    Invalid(String),
+    InvalidRequest(String),
     #[error("no such account")]
-    NotFound,
+    NoSuchAccount,
     /// A resource that the call refers to does not exist.
     #[error("{0}")]
-    Missing(String),
+    NoSuchResource(String),
     #[error("this request shape is not quarantined on this node")]
     NoSuchShape,
     #[error(transparent)]
@@ -31,22 +31,22 @@ pub(super) enum AdminError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Form(#[from] FormError),
+    Form(#[from] FormGroupError),
     #[error(transparent)]
     Membership(#[from] MembershipError),
     #[error(transparent)]
     Fault(#[from] FaultError),
     /// A disk cannot be added or replaced.
     #[error("{0}")]
-    Disk(String),
+    DiskChangeFailed(String),
     #[error("cannot update the node's list of disks: {0}")]
     SavedDisks(std::io::Error),
     #[error("the change is not confirmed yet")]
-    Unconfirmed,
+    ChangeUnconfirmed,
     #[error("the index cannot be read")]
     Store(#[from] StoreError),
     #[error("the index returned an unexpected outcome")]
-    Unexpected,
+    UnexpectedOutcome,
     #[error("internal error; see the node's log for the cause")]
     Internal(OpError),
 }
@@ -57,7 +57,7 @@ impl From<OpError> for AdminError {
             OpError::Rejected(rejection) => Self::Rejected(rejection),
             OpError::Identity(error) => Self::Identity(error),
             OpError::NotExecuted(reason) => Self::Submit(SubmitError::NotExecuted(reason)),
-            OpError::Unknown(reason) => Self::Submit(SubmitError::Unknown(reason)),
+            OpError::OutcomeUnknown(reason) => Self::Submit(SubmitError::OutcomeUnknown(reason)),
             other => Self::Internal(other),
         }
     }
@@ -66,19 +66,19 @@ impl From<OpError> for AdminError {
 impl AdminError {
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         match self {
-            Self::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
-            Self::NotFound | Self::Missing(_) | Self::NoSuchShape => (StatusCode::NOT_FOUND, "not_found"),
+            Self::InvalidRequest(_) => (StatusCode::BAD_REQUEST, "invalid"),
+            Self::NoSuchAccount | Self::NoSuchResource(_) | Self::NoSuchShape => (StatusCode::NOT_FOUND, "not_found"),
             Self::Rejected(rejection) => rejection_status(rejection),
             Self::Identity(error) => identity_status(error),
             Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
-            Self::Submit(SubmitError::Unknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
+            Self::Submit(SubmitError::OutcomeUnknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Submit(SubmitError::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, "invalid"),
-            Self::Form(_) | Self::Membership(_) | Self::Disk(_) => (StatusCode::CONFLICT, "conflict"),
+            Self::Form(_) | Self::Membership(_) | Self::DiskChangeFailed(_) => (StatusCode::CONFLICT, "conflict"),
             Self::Fault(error) => fault_status(error),
-            Self::Unconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
-            Self::Store(_) | Self::SavedDisks(_) | Self::Unexpected | Self::Internal(_) => {
+            Self::ChangeUnconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
+            Self::Store(_) | Self::SavedDisks(_) | Self::UnexpectedOutcome | Self::Internal(_) => {
                 (StatusCode::INTERNAL_SERVER_ERROR, "internal")
             }
         }
@@ -88,21 +88,21 @@ impl AdminError {
     fn is_not_executed(&self) -> bool {
         match self {
             Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => true,
-            Self::Invalid(_)
-            | Self::NotFound
-            | Self::Missing(_)
+            Self::InvalidRequest(_)
+            | Self::NoSuchAccount
+            | Self::NoSuchResource(_)
             | Self::NoSuchShape
             | Self::Rejected(_)
             | Self::Identity(_)
-            | Self::Submit(SubmitError::Unknown(_) | SubmitError::TooLarge { .. })
+            | Self::Submit(SubmitError::OutcomeUnknown(_) | SubmitError::TooLarge { .. })
             | Self::Form(_)
             | Self::Membership(_)
             | Self::Fault(_)
-            | Self::Disk(_)
+            | Self::DiskChangeFailed(_)
             | Self::SavedDisks(_)
-            | Self::Unconfirmed
+            | Self::ChangeUnconfirmed
             | Self::Store(_)
-            | Self::Unexpected
+            | Self::UnexpectedOutcome
             | Self::Internal(_) => false,
         }
     }
@@ -119,9 +119,10 @@ fn identity_status(error: &IdentityError) -> (StatusCode, &'static str) {
 
 fn fault_status(error: &FaultError) -> (StatusCode, &'static str) {
     match error {
-        FaultError::NotMarked | FaultError::NotCertifying | FaultError::HasBuckets { .. } | FaultError::NotAllowed => {
-            (StatusCode::CONFLICT, "conflict")
-        }
+        FaultError::InjectionNotEnabled
+        | FaultError::NotCertifying
+        | FaultError::HasBuckets { .. }
+        | FaultError::DrillsNotAllowed => (StatusCode::CONFLICT, "conflict"),
         FaultError::InvalidDuration(_) | FaultError::NoSuchNode(_) | FaultError::NoSuchDisk(_) => {
             (StatusCode::BAD_REQUEST, "invalid")
         }
@@ -136,10 +137,12 @@ fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
         | Rejection::NoSuchKey
         | Rejection::NoSuchVersion
         | Rejection::NoSuchUpload => (StatusCode::NOT_FOUND, "not_found"),
-        Rejection::CellFull { .. } | Rejection::AccountFull { .. } => (StatusCode::INSUFFICIENT_STORAGE, "full"),
+        Rejection::CellFull { .. } | Rejection::AccountQuotaExceeded { .. } => {
+            (StatusCode::INSUFFICIENT_STORAGE, "full")
+        }
         Rejection::Queue(QueueRejection::AccountHasMessages) => (StatusCode::CONFLICT, "has_messages"),
         Rejection::TooManyRecentRequests { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-        Rejection::Moved { .. }
+        Rejection::AccountMoved { .. }
         | Rejection::AccountNotEmpty { .. }
         | Rejection::KeyOfAnotherAccount
         | Rejection::BucketAlreadyOwnedByYou
@@ -147,36 +150,36 @@ fn rejection_status(rejection: &Rejection) -> (StatusCode, &'static str) {
         | Rejection::ClaimFenced
         | Rejection::BucketNotEmpty
         | Rejection::PreconditionFailed
-        | Rejection::EpochClosed { .. }
-        | Rejection::NotShareable
+        | Rejection::UploadEpochClosed { .. }
+        | Rejection::BlobNotShareable
         | Rejection::InvalidPart { .. }
         | Rejection::InvalidPartOrder
         | Rejection::EntityTooSmall { .. }
         | Rejection::EntityTooLarge { .. }
         | Rejection::BadDigest
         | Rejection::TooManyBuckets { .. }
-        | Rejection::TooManyKeys { .. }
+        | Rejection::TooManyAccessKeys { .. }
         | Rejection::TooManyUploads { .. }
-        | Rejection::Locked { .. }
+        | Rejection::ObjectLocked { .. }
         | Rejection::TooManyTags { .. }
-        | Rejection::NoObjectLock
-        | Rejection::BucketMode(_)
-        | Rejection::IsMarker { .. }
+        | Rejection::ObjectLockNotEnabled
+        | Rejection::BucketModeConflict(_)
+        | Rejection::IsDeleteMarker { .. }
         | Rejection::TooManyDeletes { .. }
         | Rejection::IdentitiesChanged
-        | Rejection::KeysChanged
+        | Rejection::EncryptionKeysChanged
         | Rejection::TooManyFeeds { .. }
         | Rejection::TooManyFeedConsumers { .. }
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
-        | Rejection::Presence(_)
+        | Rejection::UnexpectedPresence(_)
         | Rejection::ClockBehind
         | Rejection::RewindInProgress
         | Rejection::OutsideUndoLog
         | Rejection::MayBeLastCopy
         | Rejection::Queue(_)
         | Rejection::InvalidImport => (StatusCode::CONFLICT, "conflict"),
-        Rejection::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
+        Rejection::BelongsToOtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
     }
 }
 

@@ -2,47 +2,49 @@
 //! enabled them for a limited time. These calls mark the node, inject faults, and set the cell's ballast (capacity that
 //! is counted as used in order to test a full cell). [`bulkhead_cell_ops::faults`] decides whether a fault is allowed.
 
-use super::{Admin, accounts::parse_json, error::AdminError};
+use super::{AdminState, accounts::parse_json, error::AdminError};
 use axum::{Json, body::Bytes, extract::State};
 use bulkhead_cell_chunks::DiskChangeError;
 use bulkhead_cell_index::{command::Command, record::Usage};
 use bulkhead_cell_ops::faults::FaultError;
-use bulkhead_model::api::faults::{Ballast, Fault, FaultStatus, LeftoverBucket, Mark};
+use bulkhead_model::api::faults::{Fault, FaultPermit, FaultStatus, LeftoverBucket, SimulatedUsage};
 use http::StatusCode;
 use std::path::PathBuf;
 
 /// `PUT /admin/v1/drill`
-pub(super) async fn mark(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let mark: Mark = parse_json(&body)?;
-    admin.fault_injector.mark(mark, count_tenant_buckets(&admin).await?)?;
+pub(super) async fn mark(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+    let mark: FaultPermit = parse_json(&body)?;
+    admin.fault_injector.enable(mark, count_tenant_buckets(&admin).await?)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn count_tenant_buckets(admin: &Admin) -> Result<u64, AdminError> {
+async fn count_tenant_buckets(admin: &AdminState) -> Result<u64, AdminError> {
     // The read is linearizable, so it includes a bucket that a tenant has just created through another node.
-    let view = admin.index.read(admin.deadline()).await?;
-    let reserved_count = view.reserved_buckets()?.len() as u64;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    let reserved_count = view.internal_account_buckets()?.len() as u64;
     Ok(view.cell_usage()?.buckets.saturating_sub(reserved_count))
 }
 
 /// `GET /admin/v1/drill/left`
-pub(super) async fn list_leftover_buckets(State(admin): State<Admin>) -> Result<Json<Vec<LeftoverBucket>>, AdminError> {
-    let leftover_buckets = admin.index.read(admin.deadline()).await?.reserved_buckets()?;
+pub(super) async fn list_leftover_buckets(
+    State(admin): State<AdminState>,
+) -> Result<Json<Vec<LeftoverBucket>>, AdminError> {
+    let leftover_buckets = admin.index.linearizable_view(admin.deadline()).await?.internal_account_buckets()?;
     Ok(Json(leftover_buckets.into_iter().map(|(account, bucket)| LeftoverBucket { account, bucket }).collect()))
 }
 
 /// `GET /admin/v1/drill`
-pub(super) async fn status(State(admin): State<Admin>) -> Json<FaultStatus> {
+pub(super) async fn status(State(admin): State<AdminState>) -> Json<FaultStatus> {
     Json(admin.fault_injector.status())
 }
 
 /// `DELETE /admin/v1/drill`: ends fault injection and removes the ballast. This is allowed even after the node's mark
 /// has expired, because the ballast may still be set.
-pub(super) async fn end_drill(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
+pub(super) async fn end_drill(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
     let was_certifying = admin.fault_injector.is_certifying();
-    admin.fault_injector.unmark();
-    admin.chunks.local().reset_latencies();
-    if admin.index.read(admin.deadline()).await?.ballast()? != Usage::default() {
+    admin.fault_injector.disable();
+    admin.chunk_store.local_store().reset_latencies();
+    if admin.index.linearizable_view(admin.deadline()).await?.ballast()? != Usage::default() {
         admin.execute(Command::SetBallast { ballast: Usage::default() }).await?;
     }
 
@@ -50,7 +52,7 @@ pub(super) async fn end_drill(State(admin): State<Admin>) -> Result<StatusCode, 
         // Rotate the upload epoch twice to free the space of the deleted test objects. Blobs are freed only after their
         // epoch is closed, and the second rotation closes it.
         for _ in 0..2 {
-            admin.index.rotate_epoch(admin.deadline()).await?;
+            admin.index.rotate_upload_epoch(admin.deadline()).await?;
         }
     }
 
@@ -58,17 +60,17 @@ pub(super) async fn end_drill(State(admin): State<Admin>) -> Result<StatusCode, 
 }
 
 /// `POST /admin/v1/drill/fault`
-pub(super) async fn inject_fault(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+pub(super) async fn inject_fault(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let fault: Fault = parse_json(&body)?;
     let replica_status = admin.index.replica().status();
     let members: Vec<_> = replica_status
         .members
         .iter()
         .chain(&replica_status.learners)
-        .map(|member| (member.node, member.peer))
+        .map(|member| (member.node, member.peer_address))
         .collect();
 
-    admin.fault_injector.execute(&fault, &members)?;
+    admin.fault_injector.inject(&fault, &members)?;
     if let Fault::LoseDisk { path } = fault {
         lose_disk(&admin, path).await?;
     }
@@ -77,7 +79,7 @@ pub(super) async fn inject_fault(State(admin): State<Admin>, body: Bytes) -> Res
 
 /// Simulates the loss of a disk, changing only the node's memory. The disk returns when the fault ends, the mark
 /// expires or the node restarts.
-async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
+async fn lose_disk(admin: &AdminState, path: PathBuf) -> Result<(), AdminError> {
     let faults_cleared = admin.fault_injector.faults_cleared();
     // Check again that the cell has no tenants. Since this node was marked, a tenant may have created a bucket through
     // another node or been moved here.
@@ -86,15 +88,15 @@ async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
         return Err(FaultError::HasBuckets { buckets: bucket_count }.into());
     }
 
-    let local_store = admin.chunks.local();
+    let local_store = admin.chunk_store.local_store();
     let disks = local_store.disks();
     if !disks.iter().any(|disk| disk.path() == path && disk.is_in_service()) {
-        return Err(AdminError::Invalid(format!("this node has no disk in service at {}", path.display())));
+        return Err(AdminError::InvalidRequest(format!("this node has no disk in service at {}", path.display())));
     }
 
-    let chunks = admin.chunks.clone();
-    let stopping = admin.env.tasks.stopping();
-    let to_invalid = |error: DiskChangeError| AdminError::Invalid(error.to_string());
+    let chunks = admin.chunk_store.clone();
+    let stopping = admin.env.tasks.stop_token();
+    let to_invalid = |error: DiskChangeError| AdminError::InvalidRequest(error.to_string());
     if !disks.iter().any(|disk| disk.path() != path && disk.is_writable()) {
         let restore_chunks = local_store.simulate_chunk_loss(&path).map_err(to_invalid)?;
         admin.env.tasks.spawn("restore-lost-chunks", async move {
@@ -104,12 +106,12 @@ async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
         return Ok(());
     }
 
-    let outage = bulkhead_cell_chunks::Outage::Failed("certification is testing the loss of this disk".into());
+    let outage = bulkhead_cell_chunks::DiskOutage::Failed("certification is testing the loss of this disk".into());
     local_store.take_out_of_service(&path, outage).map_err(to_invalid)?;
     admin.env.tasks.spawn("return-lost-disk", async move {
         let replace_result = stopping.run_until_cancelled(async {
             faults_cleared.await;
-            chunks.local().replace_disk(&path, &path).await
+            chunks.local_store().replace_disk(&path, &path).await
         });
         if let Some(Err(error)) = replace_result.await {
             tracing::error!(disk = %path.display(), %error, "could not return a disk to service; restart the node");
@@ -120,8 +122,8 @@ async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
 }
 
 /// `PUT /admin/v1/drill/ballast`
-pub(super) async fn set_ballast(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
-    let Ballast { bytes, objects } = parse_json(&body)?;
+pub(super) async fn set_ballast(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
+    let SimulatedUsage { bytes, objects } = parse_json(&body)?;
     if !admin.fault_injector.is_certifying() {
         return Err(FaultError::NotCertifying.into());
     }

@@ -1,6 +1,6 @@
 //! Gauges that are sampled at each scrape: this node's view of the cell's usage, and the node's load, disks and clock.
 
-use super::{Admin, coding, storage};
+use super::{AdminState, coding, storage};
 use bulkhead_cell_index::keys;
 use bulkhead_model::{
     Timestamp,
@@ -33,14 +33,15 @@ impl OptionalGauges {
     }
 }
 
-pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
+pub fn with_gauges(metrics: Metrics, admin: AdminState) -> Metrics {
     let optional_gauges = Mutex::new(OptionalGauges::default());
     metrics.with_sampler(move || {
-        let view = admin.index.local();
-        match view.cell_usage().and_then(|usage| Ok((usage, keys::meta::cell().get(view.reader())?))) {
+        let view = admin.index.local_view();
+        match view.cell_usage().and_then(|usage| Ok((usage, keys::meta::cell_state().get(view.reader())?))) {
             Ok((usage, cell_record)) => {
                 record_usage(&usage, &admin.capacity);
-                gauge!("bulkhead_cell_saved_bytes").set(cell_record.unwrap_or_default().sharing.saved as f64);
+                gauge!("bulkhead_cell_saved_bytes")
+                    .set(cell_record.unwrap_or_default().blob_sharing.saved_bytes as f64);
             }
             Err(error) => tracing::error!(%error, "the cell's usage cannot be read"),
         }
@@ -89,16 +90,16 @@ fn record_coding_progress(stats: &CodingStats, gauges: &mut OptionalGauges) {
     gauges.set("bulkhead_coding_overdue_seconds", None, Some(stats.overdue_seconds as f64));
 }
 
-fn record_load(admin: &Admin) {
+fn record_load(admin: &AdminState) {
     let load = admin.admission.load();
-    gauge!("bulkhead_admission_limit_units").set(load.limit as f64);
-    gauge!("bulkhead_admission_held_units").set(load.held_units as f64);
-    gauge!("bulkhead_admission_queued").set(load.queued as f64);
+    gauge!("bulkhead_admission_limit_units").set(load.concurrency_limit as f64);
+    gauge!("bulkhead_admission_held_units").set(load.units_in_use as f64);
+    gauge!("bulkhead_admission_queued").set(load.queued_count as f64);
 
     // The number of series is bounded, because admission control tracks only the busiest accounts.
-    for (account, account_stats) in load.accounts.into_iter().filter(|(account, _)| !account.is_reserved()) {
+    for (account, account_stats) in load.top_accounts.into_iter().filter(|(account, _)| !account.is_reserved()) {
         let labels = [("account", account.to_string())];
-        gauge!("bulkhead_account_admitted_units", &labels).set(account_stats.units as f64);
+        gauge!("bulkhead_account_admitted_units", &labels).set(account_stats.charged_units as f64);
         gauge!("bulkhead_account_queue_seconds", &labels).set(account_stats.wait_time);
         gauge!("bulkhead_account_refused_requests", &labels).set(account_stats.rejected_count as f64);
     }
@@ -111,24 +112,24 @@ fn record_disk(disk: &NodeDisk, gauges: &mut OptionalGauges) {
         ("bulkhead_disk_size_bytes", disk.total_bytes.map(|size| size as f64)),
         ("bulkhead_disk_free_bytes", disk.free_bytes.map(|free| free as f64)),
         ("bulkhead_disk_live_bytes", Some(disk.live_bytes as f64)),
-        ("bulkhead_disk_read_p99_seconds", p99_seconds(disk.read)),
-        ("bulkhead_disk_sync_p99_seconds", p99_seconds(disk.sync)),
+        ("bulkhead_disk_read_p99_seconds", p99_seconds(disk.read_latency)),
+        ("bulkhead_disk_sync_p99_seconds", p99_seconds(disk.sync_latency)),
     ] {
         gauges.set(name, Some(&disk.path), value);
     }
 }
 
-fn record_machine_gauges(admin: &Admin, gauges: &mut OptionalGauges) {
-    let disk_stats = admin.chunks.local().stats();
+fn record_machine_gauges(admin: &AdminState, gauges: &mut OptionalGauges) {
+    let disk_stats = admin.chunk_store.local_store().stats();
     let job_stats = admin.job_stats.snapshot();
-    let now = admin.env.clock.wall();
+    let now = admin.env.clock.wall_time();
     let remaining_seconds = storage::redundancy_estimate(admin).map_or(Some(0), |redundancy| redundancy.seconds_left);
     let age_seconds = |timestamp: Timestamp| (now.0 as f64 - timestamp.0 as f64) / 1e3;
 
     for (name, value) in [
         ("bulkhead_chunk_disk_free_bytes", disk_stats.free_bytes.map(|free| free as f64)),
         ("bulkhead_chunk_disk_reserve_bytes", Some(disk_stats.reserve_bytes as f64)),
-        ("bulkhead_chunk_missing_copies", super::cell::missing_copies(admin).map(|missing| missing as f64)),
+        ("bulkhead_chunk_missing_copies", super::cell::missing_copy_count(admin).map(|missing| missing as f64)),
         ("bulkhead_chunk_redundancy_seconds", remaining_seconds.map(|seconds| seconds as f64)),
         ("bulkhead_chunk_scrub_age_seconds", job_stats.scrub.verified_since.map(age_seconds)),
         ("bulkhead_chunk_census_age_seconds", job_stats.census.ended_at.map(age_seconds)),

@@ -46,18 +46,18 @@ use axum::{
     middleware::from_fn_with_state,
     routing::{delete, get, post, put},
 };
-use bulkhead_cell_admission::{Admission, poison::Quarantine};
+use bulkhead_cell_admission::{AdmissionGate, poison::Quarantine};
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
-    index::{IndexHandle, RequestOrigin},
+    index::{IndexHandle, RequestMetadata},
     seal::CellKey,
     view::IndexView,
 };
-use bulkhead_cell_jobs::{Runner, purge::PurgeRequests, stats::JobStats};
+use bulkhead_cell_jobs::{JobRunner, purge::PurgeRequests, stats::JobStats};
 use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT, FLEET_NOTES_BYTES_MAX};
 use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
-use bulkhead_model::{Az, CellId, Limits, NodeId, blueprint::Capacity};
+use bulkhead_model::{Az, CellId, EffectiveLimits, NodeId, blueprint::Capacity};
 use bulkhead_raft_store::{MembershipError, StoreError};
 use bulkhead_service::{
     Env,
@@ -67,27 +67,27 @@ use bulkhead_service::{
 };
 use error::AdminError;
 pub use gauges::with_gauges;
-use moves::Moves;
+use moves::TransferService;
 pub use reserved_capacity::ReservedCapacity;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::Instant;
 
 /// The identity and fixed properties of this node.
 #[derive(Debug, Clone)]
-pub struct Identity {
+pub struct NodeProperties {
     pub cell: CellId,
     pub node: NodeId,
     pub az: Az,
     pub blueprint_hash: String,
     /// The number of voters with which the cell is formed.
-    pub voters: usize,
+    pub voter_count: usize,
     /// Whether the storage report lists every extent. False if the blueprint specifies data disks, because they may
     /// hold too many extents for one report.
     pub lists_all_extents: bool,
     /// The number of data disks that the node needs to store the shards of a chunk on separate disks.
     pub min_data_disks: u32,
     /// The erasure coding scheme, or `None` if the cell only replicates chunks.
-    pub scheme: Option<bulkhead_model::erasure::Scheme>,
+    pub erasure_scheme: Option<bulkhead_model::erasure::ErasureScheme>,
     pub build: String,
     pub region: String,
     pub s3_address: SocketAddr,
@@ -95,25 +95,25 @@ pub struct Identity {
 
 /// The parts of the node that the admin API uses.
 #[derive(Clone)]
-pub struct Admin {
-    pub identity: Identity,
+pub struct AdminState {
+    pub properties: NodeProperties,
     pub index: IndexHandle,
-    pub chunks: ChunkStore,
-    pub disks: disks::DiskChanges,
+    pub chunk_store: ChunkStore,
+    pub disk_changes: disks::DiskChanges,
     /// Progress and results of the background jobs.
     pub job_stats: Arc<JobStats>,
     /// The runner of the background jobs.
-    pub jobs: Runner,
+    pub job_runner: JobRunner,
     /// The accounts whose data the purge job is deleting.
     pub purge_requests: PurgeRequests,
     /// Admission control, which tracks running, waiting and rejected requests.
-    pub admission: Admission,
+    pub admission: AdmissionGate,
     pub cell_key: CellKey,
     /// The context for operations that run the same code as S3 and IAM calls.
     pub node_context: NodeContext,
-    pub moves: Moves,
+    pub transfer_service: TransferService,
     /// The default limits, for accounts that have none set.
-    pub account_limits: Limits,
+    pub default_account_limits: EffectiveLimits,
     pub capacity: Capacity,
     /// Tracks the capacity that accounts have reserved but do not use yet.
     pub reserved_capacity: Arc<ReservedCapacity>,
@@ -125,7 +125,7 @@ pub struct Admin {
     pub readiness_check: ReadinessCheck,
 }
 
-impl Admin {
+impl AdminState {
     /// Returns the deadline of a call that starts now.
     fn deadline(&self) -> Instant {
         self.env.clock.now() + ADMIN_TIMEOUT
@@ -139,15 +139,15 @@ impl Admin {
     ) -> Result<(), AdminError> {
         match tokio::time::timeout_at(self.deadline(), change).await {
             Ok(result) => Ok(result?),
-            Err(_) => Err(AdminError::Unconfirmed),
+            Err(_) => Err(AdminError::ChangeUnconfirmed),
         }
     }
 
     /// Fails unless all nodes of the cell support this storage format. The status is `404`, which is also what an older
     /// node returns for a route that it does not have.
     fn require_format(&self, format: u8) -> Result<(), AdminError> {
-        if self.index.replica().version() < format {
-            return Err(AdminError::Missing(
+        if self.index.replica().format_version() < format {
+            return Err(AdminError::NoSuchResource(
                 "a node in the cell runs an older build that does not support this request; finish the upgrade first"
                     .into(),
             ));
@@ -156,7 +156,7 @@ impl Admin {
     }
 
     async fn execute(&self, command: Command) -> Result<CommandResponse, AdminError> {
-        Ok(self.index.execute(RequestOrigin::default(), command, self.deadline()).await??)
+        Ok(self.index.execute(RequestMetadata::default(), command, self.deadline()).await??)
     }
 
     /// Runs `read` on a linearizable view of the index. It runs on a blocking thread, so that a long read does not
@@ -165,7 +165,7 @@ impl Admin {
         &self,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, AdminError> {
-        self.query_view(self.index.read(self.deadline()).await?, read).await
+        self.query_view(self.index.linearizable_view(self.deadline()).await?, read).await
     }
 
     async fn query_view<T: Send + 'static>(
@@ -173,7 +173,7 @@ impl Admin {
         view: IndexView,
         read: impl FnOnce(&IndexView) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, AdminError> {
-        match self.env.tasks.blocking(move || read(&view)).await {
+        match self.env.tasks.run_blocking_work(move || read(&view)).await {
             Ok(result) => Ok(result?),
             Err(error) => Err(StoreError::Store(format!("the read did not finish: {error}")).into()),
         }
@@ -182,12 +182,12 @@ impl Admin {
 
 /// Returns all routes of the admin listener: the API, which requires `token`, and the health routes, which are public.
 /// Only the transfer route also accepts tickets (temporary permissions of transfer workers).
-pub fn routes(admin: Admin, token: Token, metrics: Metrics) -> Router {
-    let auth_state = moves::tickets::AuthState::new(&admin.identity.cell, token.clone(), admin.env.clock.clone());
+pub fn routes(admin: AdminState, token: Token, metrics: Metrics) -> Router {
+    let auth_state = moves::tickets::AuthState::new(&admin.properties.cell, token.clone(), admin.env.clock.clone());
     let transfer_routes = admin
-        .moves
+        .transfer_service
         .clone()
-        .routes::<Admin>()
+        .routes::<AdminState>()
         .route_layer(from_fn_with_state(admin.clone(), fleet::reject_other_fleets));
 
     let health_routes = health::routes(metrics, Arc::clone(&admin.readiness_check));

@@ -1,25 +1,25 @@
 //! `GET /admin/v1/lifecycle`: reports, for each bucket, the results of the last lifecycle pass (the cell's daily run of
 //! all lifecycle rules).
 
-use super::{Admin, error::AdminError};
+use super::{AdminState, error::AdminError};
 use axum::{Json, extract::State};
 use bulkhead_cell_index::{
-    bookkeeping::{LifecyclePass, LifecycleReport, RuleReport},
+    bookkeeping::{LifecyclePass, LifecycleReport, LifecycleRuleReport},
     record::BucketId,
     view::IndexView,
 };
 use bulkhead_model::{
     NodeId, Timestamp,
-    api::cell::{self, BucketLifecycle, CellLifecycle, RULES_PER_RESPONSE, RuleOutcome},
+    api::cell::{self, BucketLifecycle, CellLifecycle, RULES_PER_RESPONSE_MAX, RuleOutcome},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-pub(super) async fn get_reports(State(admin): State<Admin>) -> Result<Json<CellLifecycle>, AdminError> {
-    Ok(Json(admin.query(|view| reports(view, RULES_PER_RESPONSE)).await?))
+pub(super) async fn get_reports(State(admin): State<AdminState>) -> Result<Json<CellLifecycle>, AdminError> {
+    Ok(Json(admin.query(|view| reports(view, RULES_PER_RESPONSE_MAX)).await?))
 }
 
 /// Returns the last pass and the buckets that have rules, with at most `max_rules` rules in total.
-fn reports<R: Reader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifecycle, StoreError> {
+fn reports<R: StateReader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifecycle, StoreError> {
     let mut lifecycle = CellLifecycle { pass: to_api_pass(&view.lifecycle_pass()?), ..CellLifecycle::default() };
     let bucket_ids = view.buckets_with_lifecycle(BucketId(0))?;
     let mut rule_count = 0;
@@ -52,7 +52,7 @@ fn reports<R: Reader>(view: &IndexView<R>, max_rules: usize) -> Result<CellLifec
 
 /// Converts the stored lifecycle pass to its API type. Returns `None` if no pass has started yet.
 fn to_api_pass(last_pass: &LifecyclePass) -> Option<cell::LifecyclePass> {
-    let LifecyclePass { started_at, node, reported_at, next } = *last_pass;
+    let LifecyclePass { started_at, node, reported_at, next_bucket: next } = *last_pass;
     (started_at > Timestamp(0)).then(|| cell::LifecyclePass {
         started_at,
         node: NodeId(node),
@@ -61,8 +61,15 @@ fn to_api_pass(last_pass: &LifecyclePass) -> Option<cell::LifecyclePass> {
     })
 }
 
-fn to_rule_outcome(report: RuleReport) -> RuleOutcome {
-    let RuleReport { rule, examined, expired, freed_bytes, locked, remaining } = report;
+fn to_rule_outcome(report: LifecycleRuleReport) -> RuleOutcome {
+    let LifecycleRuleReport {
+        rule_id: rule,
+        examined_count: examined,
+        expired_count: expired,
+        freed_bytes,
+        locked_count: locked,
+        remaining_count: remaining,
+    } = report;
     RuleOutcome { rule, examined, expired, freed_bytes, locked, remaining }
 }
 
@@ -71,23 +78,24 @@ mod tests {
     use super::*;
     use bulkhead_cell_index::{
         command::{BucketChange, Command},
-        lifecycle::{Filter, Rule, TransitionMinimum},
+        lifecycle::{LifecycleRule, ObjectFilter, TransitionMinSize},
         testing::{TestIndex, account},
     };
 
     fn create_bucket_with_rules(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
-        let bucket = test_index.bucket(name, owner);
-        let rule = Rule {
+        let bucket = test_index.create_bucket(name, owner);
+        let rule = LifecycleRule {
             id: "old".into(),
             is_enabled: true,
-            filter: Filter::default(),
+            filter: ObjectFilter::default(),
             expiration: None,
-            noncurrent: None,
+            noncurrent_expiration: None,
             abort_uploads_days: Some(1),
             transitions: Vec::new(),
         };
 
-        let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
+        let change =
+            BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::AllClasses128K };
         test_index.run_ok(Command::ChangeBucket { bucket, change });
         bucket
     }
@@ -98,13 +106,24 @@ mod tests {
         assert_eq!(reports(&test_index.view(), 10).expect("the in-memory index is readable"), CellLifecycle::default());
         let finished_bucket = create_bucket_with_rules(&mut test_index, "done", 1);
         let next_bucket = create_bucket_with_rules(&mut test_index, "next", 2);
-        test_index.bucket("without", 1);
+        test_index.create_bucket("without", 1);
 
-        let rule = RuleReport { rule: "old".into(), examined: 9, expired: 4, freed_bytes: 70, locked: 3, remaining: 2 };
+        let rule = LifecycleRuleReport {
+            rule_id: "old".into(),
+            examined_count: 9,
+            expired_count: 4,
+            freed_bytes: 70,
+            locked_count: 3,
+            remaining_count: 2,
+        };
         let report =
             LifecycleReport { revision: 1, started_at: Timestamp(5), finished_at: Timestamp(8), rules: vec![rule] };
-        let pass =
-            LifecyclePass { started_at: Timestamp(4), node: 3, reported_at: Timestamp(0), next: Some(next_bucket) };
+        let pass = LifecyclePass {
+            started_at: Timestamp(4),
+            node: 3,
+            reported_at: Timestamp(0),
+            next_bucket: Some(next_bucket),
+        };
         test_index.run_ok(Command::ReportLifecycle { pass, bucket_report: Some((finished_bucket, report)) });
 
         let lifecycle = reports(&test_index.view(), 10).expect("the in-memory index is readable");

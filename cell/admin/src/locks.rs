@@ -5,7 +5,7 @@
 //! number of versions and returns a continuation token.
 
 use super::{
-    Admin,
+    AdminState,
     accounts::{parse_id, parse_json},
     error::AdminError,
 };
@@ -26,29 +26,30 @@ use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{AccountLocks, FindLocks},
 };
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 
 pub(super) async fn find(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<AccountLocks>, AdminError> {
     let account = parse_id(&account)?;
     let FindLocks { after } = parse_json(&body)?;
-    let invalid_token = |after: &String| AdminError::Invalid(format!("{after:?} is not a valid continuation token"));
+    let invalid_token =
+        |after: &String| AdminError::InvalidRequest(format!("{after:?} is not a valid continuation token"));
     let after = after.map(|after| ScanPosition::parse(&after).ok_or_else(|| invalid_token(&after))).transpose()?;
     Ok(Json(admin.query(move |view| search(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)).await?))
 }
 
 /// Examines up to `max_versions` versions that follow `after`.
-fn search<R: Reader>(
+fn search<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     after: Option<&ScanPosition>,
     max_versions: usize,
 ) -> Result<AccountLocks, StoreError> {
-    let now = view.time()?;
+    let now = view.last_command_time()?;
     let mut account_locks = AccountLocks::default();
     let next = lockable::scan(view, account, after, max_versions, |object| {
         add_version_locks(&mut account_locks, &object.attributes, now)
@@ -61,8 +62,8 @@ fn search<R: Reader>(
 
 /// Counts the versions whose locks may have been lost when the account was recovered from older data. Returns 0 unless
 /// this cell serves the account, because the locks can be confirmed only in the serving cell.
-fn versions_with_unknown_locks<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<u64, StoreError> {
-    if !matches!(move_state::load(view.reader(), account)?.presence, Presence::Serving { .. }) {
+fn versions_with_unknown_locks<R: StateReader>(view: &IndexView<R>, account: AccountId) -> Result<u64, StoreError> {
+    if !matches!(move_state::load(view.reader(), account)?.presence, AccountPresence::Serving { .. }) {
         return Ok(0);
     }
 
@@ -80,7 +81,7 @@ fn versions_with_unknown_locks<R: Reader>(view: &IndexView<R>, account: AccountI
 }
 
 fn add_version_locks(account_locks: &mut AccountLocks, attributes: &VersionAttributes, now: Timestamp) {
-    account_locks.legal_holds += u64::from(attributes.legal_hold);
+    account_locks.legal_holds += u64::from(attributes.has_legal_hold);
     let Some(Retention { mode, until }) = attributes.retention.filter(|retention| retention.until > now) else {
         return;
     };
@@ -104,15 +105,16 @@ mod tests {
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
     fn locked_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
-        let bucket = test_index.bucket(name, 1);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
+        let bucket = test_index.create_bucket(name, 1);
+        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
+        {
             test_index.run_ok(Command::ChangeBucket { bucket, change });
         }
         bucket
     }
 
     fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, attributes: VersionAttributes) -> VersionId {
-        let put = test_index.inline_put(bucket, key, 1, 5);
+        let put = test_index.build_inline_put(bucket, key, 1, 5);
         test_index
             .run_ok(Command::PutObject(PutObject { attributes, ..put }))
             .split_version()
@@ -148,7 +150,7 @@ mod tests {
     #[test]
     fn latest_lock_is_found_with_any_page_size() {
         let mut test_index = TestIndex::new();
-        test_index.bucket("plain", 1);
+        test_index.create_bucket("plain", 1);
         let first_bucket = locked_bucket(&mut test_index, "first");
         let second_bucket = locked_bucket(&mut test_index, "second");
         let (long_retention, compliance_until) = retention_attributes(&test_index, RetentionMode::Compliance, 9);
@@ -165,7 +167,7 @@ mod tests {
             &mut test_index,
             second_bucket,
             "held",
-            VersionAttributes { legal_hold: true, ..VersionAttributes::default() },
+            VersionAttributes { has_legal_hold: true, ..VersionAttributes::default() },
         );
 
         put(&mut test_index, second_bucket, "free", VersionAttributes::default());
@@ -197,7 +199,7 @@ mod tests {
         let CommandResponse::VersionsDeleted(outcomes) = test_index.run_ok(delete_version) else {
             panic!("the bucket has versions")
         };
-        assert_eq!(outcomes, [Err(Rejection::Locked { until: Some(until) })]);
+        assert_eq!(outcomes, [Err(Rejection::ObjectLocked { until: Some(until) })]);
 
         let delete_bucket = Command::DeleteBucket { bucket, name: "locked".into() };
         assert_eq!(test_index.run_rejected(delete_bucket), Rejection::BucketNotEmpty);

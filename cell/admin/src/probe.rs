@@ -1,38 +1,44 @@
 //! `POST /admin/v1/probe`: creates the account and the bucket for [`probe`]s (synthetic requests that check
 //! availability) unless they exist, and returns the account's secret access key.
 
-use super::{Admin, error::AdminError};
+use super::{AdminState, error::AdminError};
 use axum::{Json, extract::State};
 use bulkhead_cell_index::{
     command::{Command, Rejection, SetAccount},
     format::SET_ACCOUNT_MIN_FORMAT,
-    record::{Account, LimitsRecord, Settings},
+    record::{Account, AccountSettingsRecord, RateLimitsRecord},
 };
 use bulkhead_cell_limits::{PROBE_BYTES_MAX, PROBE_OBJECTS_MAX};
 use bulkhead_cell_ops::create_bucket::UNCLAIMED;
 use bulkhead_model::{
     AccountId,
-    api::{cell::PutKey, control_plane::Stats},
+    api::{cell::PutKey, control_plane::ResourceAmounts},
     probe,
 };
 
-pub(super) async fn prepare(State(admin): State<Admin>) -> Result<Json<PutKey>, AdminError> {
+pub(super) async fn prepare(State(admin): State<AdminState>) -> Result<Json<PutKey>, AdminError> {
     admin.require_format(SET_ACCOUNT_MIN_FORMAT)?;
     let account = AccountId::PROBE;
-    let key = probe::key();
-    let name = probe::bucket(&admin.identity.cell);
-    let secret = admin.cell_key.user_key_secret(&key);
+    let key = probe::access_key_id();
+    let name = probe::bucket_name(&admin.properties.cell);
+    let secret = admin.cell_key.derive_user_key_secret(&key);
 
-    if admin.index.local().bucket(&name)?.is_none() {
-        let credential = admin.cell_key.seal(&admin.env.rng, account, &key, &secret);
+    if admin.index.local_view().bucket(&name)?.is_none() {
+        let credential = admin.cell_key.encrypt_secret(&admin.env.rng, account, &key, &secret);
         let bytes = Some(PROBE_BYTES_MAX);
         let objects = Some(PROBE_OBJECTS_MAX);
         let desired_state = SetAccount {
             account,
             may_create: true,
             record: Account { display_name: "probes".into(), email: String::new(), epoch: probe::EPOCH },
-            limits: LimitsRecord::default(),
-            settings: Settings { bytes, objects, reserved: Some(Stats::default()), version: 1, ..Settings::default() },
+            limits: RateLimitsRecord::default(),
+            settings: AccountSettingsRecord {
+                bytes_max: bytes,
+                objects_max: objects,
+                reserved_capacity: Some(ResourceAmounts::default()),
+                version: 1,
+                ..AccountSettingsRecord::default()
+            },
             new_key: Some((key, credential)),
             deleted_keys: Vec::new(),
         };

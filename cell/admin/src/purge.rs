@@ -1,13 +1,13 @@
 //! `POST /admin/v1/accounts/{account}/purge?epoch=N`: deletes all data of a suspended account.
 
-use super::{Admin, accounts::parse_id, error::AdminError};
+use super::{AdminState, accounts::parse_id, error::AdminError};
 use axum::{
     Json,
     extract::{Path, Query, State},
 };
 use bulkhead_cell_index::{command::Command, format::VERSIONING_MIN_FORMAT, identity::IdentityChange, queue::read};
 use bulkhead_cell_jobs::purge::PurgeProgress;
-use bulkhead_model::{Epoch, api::cell::AccountPurge};
+use bulkhead_model::{Epoch, api::cell::AccountPurgeStatus};
 use serde::Deserialize;
 
 /// Query parameters with which the control plane confirms that the account was deleted. A suspension alone is not a
@@ -20,29 +20,31 @@ pub(super) struct DeletionQuery {
 
 /// Continues the purge and reports its progress. The caller repeats the call until the purge has finished.
 pub(super) async fn run(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     Query(DeletionQuery { epoch }): Query<DeletionQuery>,
-) -> Result<Json<AccountPurge>, AdminError> {
+) -> Result<Json<AccountPurgeStatus>, AdminError> {
     let account = parse_id(&account)?;
-    let view = admin.index.read(admin.deadline()).await?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
     // Nodes whose build predates versioning cannot decode the purge commands. While the cell uses their storage format,
     // respond with 404 as such a build would, so that the caller treats purging as unsupported.
-    let can_purge = admin.index.replica().version() >= VERSIONING_MIN_FORMAT;
-    let served_epoch = view.account(account)?.filter(|_| can_purge).ok_or(AdminError::NotFound)?.epoch;
+    let can_purge = admin.index.replica().format_version() >= VERSIONING_MIN_FORMAT;
+    let served_epoch = view.account(account)?.filter(|_| can_purge).ok_or(AdminError::NoSuchAccount)?.epoch;
 
     if epoch.map(Epoch) != Some(served_epoch) {
         let message = format!(
             "cannot purge account {account}: the request includes no record of its deletion at epoch {served_epoch}"
         );
-        return Err(AdminError::Invalid(message));
+        return Err(AdminError::InvalidRequest(message));
     }
 
-    if !view.account_settings(account)?.suspended {
-        return Err(AdminError::Invalid(format!("account {account} is not suspended, so its data cannot be purged")));
+    if !view.account_settings(account)?.is_suspended {
+        return Err(AdminError::InvalidRequest(format!(
+            "account {account} is not suspended, so its data cannot be purged"
+        )));
     }
 
-    let bucket_count = view.account_totals(account)?.buckets;
+    let bucket_count = view.account_totals(account)?.bucket_count;
     // Queues are deleted last, so that they stay intact if object lock stops the purge. Their messages are deleted with
     // the account.
     let queues = if bucket_count == 0 { read::queues(view.reader(), account)? } else { Vec::new() };
@@ -55,24 +57,29 @@ pub(super) async fn run(
 
     let progress = admin.purge_requests.request(account, admin.env.clock.now());
     let PurgeProgress { deleted_versions: deleted, last_bucket, locked_versions: locked, is_finished, .. } = progress;
-    Ok(Json(AccountPurge { deleted, last_bucket, buckets: bucket_count, locked: if is_finished { locked } else { 0 } }))
+    Ok(Json(AccountPurgeStatus {
+        deleted,
+        last_bucket,
+        remaining_buckets: bucket_count,
+        locked: if is_finished { locked } else { 0 },
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use crate::tests::{ACCOUNT_PATH, TestNode};
-    use bulkhead_cell_index::{command::Command, record::Settings, testing::account};
+    use bulkhead_cell_index::{command::Command, record::AccountSettingsRecord, testing::account};
     use http::{Method, StatusCode};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn purge_requires_deletion_record_at_current_epoch() {
-        let node = TestNode::formed().await;
+        let node = TestNode::start_with_raft_group().await;
         node.put_account(ACCOUNT_PATH, 2).await;
-        while node.admin.index.replica().version() < super::VERSIONING_MIN_FORMAT {
+        while node.admin.index.replica().format_version() < super::VERSIONING_MIN_FORMAT {
             tokio::task::yield_now().await;
         }
 
-        let settings = Settings { suspended: true, version: 1, ..Settings::default() };
+        let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
         node.admin.execute(Command::PutSettings { account: account(1), settings }).await.expect("the account exists");
         for (query, expected) in
             [("", StatusCode::BAD_REQUEST), ("?epoch=1", StatusCode::BAD_REQUEST), ("?epoch=2", StatusCode::OK)]

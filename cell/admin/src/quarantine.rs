@@ -1,39 +1,39 @@
 //! Lists the quarantined request shapes, and lifts their quarantine. A shape is the fingerprint of a request. The node
 //! blocks the shapes of requests that were running when processes crashed.
 
-use super::{Admin, error::AdminError};
+use super::{AdminState, error::AdminError};
 use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_cell_admission::poison::{QuarantinedShape, Scope};
+use bulkhead_cell_admission::poison::{EnforcementScope, QuarantinedShape};
 use bulkhead_model::api::cell::{QuarantineScope, QuarantinedRequest};
 use http::StatusCode;
 
 /// `GET /admin/v1/quarantine`
-pub(super) async fn list(State(admin): State<Admin>) -> Json<Vec<QuarantinedRequest>> {
+pub(super) async fn list(State(admin): State<AdminState>) -> Json<Vec<QuarantinedRequest>> {
     Json(admin.quarantine.quarantined_shapes().into_iter().map(to_api).collect())
 }
 
 /// `DELETE /admin/v1/quarantine/{shape}`: lifts the quarantine on this node immediately, and on the other nodes within
 /// seconds.
-pub(super) async fn lift(State(admin): State<Admin>, Path(shape): Path<String>) -> Result<StatusCode, AdminError> {
+pub(super) async fn lift(State(admin): State<AdminState>, Path(shape): Path<String>) -> Result<StatusCode, AdminError> {
     let hash = u64::from_str_radix(&shape, 16)
-        .map_err(|_| AdminError::Invalid(format!("invalid request shape {shape:?}: expected 16 hex digits")))?;
+        .map_err(|_| AdminError::InvalidRequest(format!("invalid request shape {shape:?}: expected 16 hex digits")))?;
     if admin.quarantine.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NoSuchShape) }
 }
 
 fn to_api(shape: QuarantinedShape) -> QuarantinedRequest {
     QuarantinedRequest {
-        shape: format!("{:016x}", shape.hash),
+        fingerprint: format!("{:016x}", shape.hash),
         account: shape.account,
         operation: shape.operation,
         crashes: shape.crash_count,
-        until: shape.until,
+        until: shape.expires_at,
         scope: match shape.scope {
-            Scope::ThisNode => QuarantineScope::Node,
-            Scope::Serialized => QuarantineScope::Alone,
-            Scope::Cell => QuarantineScope::Cell,
+            EnforcementScope::ThisNode => QuarantineScope::Node,
+            EnforcementScope::OneAtATime => QuarantineScope::OneAtATime,
+            EnforcementScope::Cell => QuarantineScope::Cell,
         },
     }
 }

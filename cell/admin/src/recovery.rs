@@ -5,7 +5,7 @@
 //! its directory.
 
 use super::{
-    Admin,
+    AdminState,
     accounts::{parse_id, parse_json, to_set_account_command},
     error::AdminError,
     fleet::PageQuery,
@@ -18,12 +18,12 @@ use axum::{
 };
 use bulkhead_cell_index::{
     cell_recovery::{self, RecoveryCommand},
-    command::{Command, Envelope},
-    format, holdings,
+    command::{Command, CommandEnvelope},
+    format, inventory,
 };
 use bulkhead_model::{
     Timestamp,
-    api::cell::{HELD_ACCOUNTS_PER_RESPONSE, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
+    api::cell::{INVENTORY_PAGE_ACCOUNTS_MAX, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount},
 };
 use bulkhead_transfer::{
     ticket::PublicKey,
@@ -31,7 +31,7 @@ use bulkhead_transfer::{
 };
 use http::StatusCode;
 
-pub(super) fn routes() -> Router<Admin> {
+pub(super) fn routes() -> Router<AdminState> {
     Router::new()
         .route("/admin/v1/recovery", post(start).get(get_latest))
         .route("/admin/v1/recovery/index", get(get_index_status))
@@ -44,89 +44,103 @@ pub(super) fn routes() -> Router<Admin> {
         .route("/admin/v1/holdings/unchecked", get(list_unchecked))
 }
 
-async fn get_index_status(State(admin): State<Admin>) -> Result<Json<IndexCopy>, AdminError> {
+async fn get_index_status(State(admin): State<AdminState>) -> Result<Json<IndexCopy>, AdminError> {
     let replica = admin.index.replica();
     let log_end = replica.log_end().await?;
     Ok(Json(IndexCopy {
         log_end,
-        last_change: admin.index.local().time()?,
+        last_change_at: admin.index.local_view().last_command_time()?,
         is_damaged: replica.damage().is_some(),
-        voters: replica.voter_sets(),
+        voter_sets: replica.voter_sets(),
     }))
 }
 
-async fn expel(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+async fn expel(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     admin.await_membership_change(admin.index.replica().expel(parse_json(&body)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn readmit(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
+async fn readmit(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
     admin.await_membership_change(admin.index.replica().readmit()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn get_expelled_index(State(admin): State<Admin>) -> Result<Json<ExpelledIndex>, AdminError> {
-    let local_view = admin.index.with_expelled_state().await?.local();
-    let last_change = local_view.time()?;
-    let accounts = admin.query_view(local_view, |view| holdings::account_ids(view.reader())).await?;
-    Ok(Json(ExpelledIndex { accounts, last_change }))
+async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<ExpelledIndex>, AdminError> {
+    let local_view = admin.index.with_expelled_state().await?.local_view();
+    let last_change = local_view.last_command_time()?;
+    let accounts = admin.query_view(local_view, |view| inventory::account_ids(view.reader())).await?;
+    Ok(Json(ExpelledIndex { accounts, last_changed_at: last_change }))
 }
 
-async fn get_expelled_key(State(admin): State<Admin>) -> Json<PublicKey> {
-    Json(admin.moves.expelled_public_key())
+async fn get_expelled_key(State(admin): State<AdminState>) -> Json<PublicKey> {
+    Json(admin.transfer_service.expelled_public_key())
 }
 
-async fn start(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+async fn start(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     let RecoverIndex { term, members, expelled, at: recovered_at } = parse_json(&body)?;
-    let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled });
+    let command = Command::Recovery(RecoveryCommand::Begin { at: recovered_at, expelled_nodes: expelled });
     // The command carries no timestamp, so it is applied at the time of the last surviving change.
-    let envelope = Envelope { time: Timestamp::default(), request: None, routed_epoch: None, cause: None, command };
+    let envelope = CommandEnvelope {
+        proposed_at: Timestamp::default(),
+        request_id: None,
+        routed_epoch: None,
+        request_details: None,
+        command,
+    };
     tracing::warn!(term, "recovering the cell from this node's index");
     admin
-        .await_membership_change(admin.index.replica().recover(term, members, format::encode(&envelope).into()))
+        .await_membership_change(admin.index.replica().recover_as_sole_voter(
+            term,
+            members,
+            format::encode(&envelope).into(),
+        ))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn write_checkpoint(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+async fn write_checkpoint(State(admin): State<AdminState>, body: Bytes) -> Result<StatusCode, AdminError> {
     admin.require_format(format::V15)?;
     execute(&admin, RecoveryCommand::Checkpoint(parse_json(&body)?)).await
 }
 
-async fn get_latest(State(admin): State<Admin>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
+async fn get_latest(State(admin): State<AdminState>) -> Result<Json<Option<IndexRecovery>>, AdminError> {
     Ok(Json(admin.query(|view| cell_recovery::latest_recovery(view.reader())).await?))
 }
 
 async fn list_unchecked(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
 ) -> Result<Json<Vec<UncheckedAccount>>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
     Ok(Json(
         admin
-            .query(move |view| cell_recovery::unchecked_accounts(view.reader(), after, HELD_ACCOUNTS_PER_RESPONSE))
+            .query(move |view| cell_recovery::unchecked_accounts(view.reader(), after, INVENTORY_PAGE_ACCOUNTS_MAX))
             .await?,
     ))
 }
 
 async fn resume(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<StatusCode, AdminError> {
     let account = Box::new(to_set_account_command(&admin, parse_id(&account)?, parse_json(&body)?)?);
-    execute(&admin, RecoveryCommand::Resume { account, day_ms: admin.node_context.day_length.day().millis() }).await
+    execute(
+        &admin,
+        RecoveryCommand::ResumeAccount { account, day_ms: admin.node_context.day_length.day_length().millis() },
+    )
+    .await
 }
 
-async fn mark_checked(State(admin): State<Admin>, Path(account): Path<String>) -> Result<StatusCode, AdminError> {
-    execute(&admin, RecoveryCommand::Checked { account: parse_id(&account)? }).await
+async fn mark_checked(State(admin): State<AdminState>, Path(account): Path<String>) -> Result<StatusCode, AdminError> {
+    execute(&admin, RecoveryCommand::MarkChecked { account: parse_id(&account)? }).await
 }
 
-async fn finish(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
+async fn finish(State(admin): State<AdminState>) -> Result<StatusCode, AdminError> {
     execute(&admin, RecoveryCommand::Finish).await
 }
 
-async fn execute(admin: &Admin, command: RecoveryCommand) -> Result<StatusCode, AdminError> {
+async fn execute(admin: &AdminState, command: RecoveryCommand) -> Result<StatusCode, AdminError> {
     admin.execute(Command::Recovery(command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

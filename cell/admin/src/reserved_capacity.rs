@@ -1,6 +1,6 @@
 //! Capacity that accounts have reserved but do not use yet. Like used capacity, it is not available to new accounts.
 
-use super::Admin;
+use super::AdminState;
 use bulkhead_cell_limits::RESERVATIONS_CACHE_TTL;
 use bulkhead_model::api::{cell::StorageAmount, control_plane::Quota};
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ impl ReservedCapacity {
 
     /// Returns the cached amount, or recomputes it if the cache is too old. Returns `None` on failure, so that the
     /// node's status can still be reported.
-    pub(super) async fn unused(&self, admin: &Admin) -> Option<StorageAmount> {
+    pub(super) async fn unused(&self, admin: &AdminState) -> Option<StorageAmount> {
         let now = admin.env.clock.now();
         let cached = *self.cache.lock();
         if let Some((_, amount)) =
@@ -32,7 +32,11 @@ impl ReservedCapacity {
 
         let index = admin.index.clone();
         let default_quota = self.default_quota;
-        let result = admin.env.tasks.blocking(move || index.local().reserved_unused(&default_quota)).await;
+        let result = admin
+            .env
+            .tasks
+            .run_blocking_work(move || index.local_view().unused_reserved_capacity(&default_quota))
+            .await;
         match result {
             Ok(Ok(amount)) => {
                 *self.cache.lock() = Some((now, amount));

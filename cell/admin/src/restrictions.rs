@@ -1,7 +1,9 @@
 //! Exchanges the restrictions of accounts with the control plane, and applies them when a copy of an account is
 //! activated. A restriction records a change, such as revoked access, that a failover or recovery must not undo.
 
-use super::{Admin, accounts::parse_id, error::AdminError, fleet::PageQuery, moves::replicas::all_queues};
+use super::{
+    AdminState, accounts::parse_id, error::AdminError, fleet::PageQuery, moves::replicas::all_replication_queues,
+};
 use axum::{
     Json, Router,
     extract::{DefaultBodyLimit, Path, Query, State},
@@ -11,20 +13,20 @@ use bulkhead_cell_index::{
     command::Command,
     format::V15,
     keys::{self, accounts, tags::AccountTag},
-    restrictions::{self, ConfigItem, RestrictCommand, accounts_with_row_type},
+    restrictions::{self, ConfigItem, RestrictionCommand, accounts_with_row_type},
     view::IndexView,
 };
 use bulkhead_cell_limits::{PENDING_ACCOUNTS_MAX, RESTRICTIONS_BODY_BYTES_MAX, RESTRICTIONS_PAGE_BYTES};
 use bulkhead_model::{
     AccountId,
-    api::cell::{Activation, HeldRestrictions, PendingAccounts},
+    api::cell::{AccountRestrictions, AccountsNeedingAction, ActivateCopy},
     restrictions::Restrictions,
 };
-use bulkhead_raft_store::{StoreError, record::append};
+use bulkhead_raft_store::{StoreError, record::append_unversioned};
 use http::StatusCode;
 use std::collections::BTreeSet;
 
-pub(super) fn routes() -> Router<Admin> {
+pub(super) fn routes() -> Router<AdminState> {
     Router::new()
         .route("/admin/v1/holdings/restrictions", get(list))
         .route("/admin/v1/recovery/restrictions", get(list_local))
@@ -34,45 +36,49 @@ pub(super) fn routes() -> Router<Admin> {
 }
 
 async fn get_for_account(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
 ) -> Result<Json<Restrictions>, AdminError> {
     Ok(Json(admin.query(move |view| restrictions::load(view.reader(), account)).await?))
 }
 
 async fn merge(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
     Json(incoming): Json<Restrictions>,
 ) -> Result<StatusCode, AdminError> {
-    execute(&admin, account, RestrictCommand::Merge(incoming)).await
+    execute(&admin, account, RestrictionCommand::Merge(incoming)).await
 }
 
 async fn activate(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
-    Json(activation): Json<Activation>,
+    Json(activation): Json<ActivateCopy>,
 ) -> Result<StatusCode, AdminError> {
     execute(
         &admin,
         account,
-        RestrictCommand::Activate { activation, day_ms: admin.node_context.day_length.day().millis() },
+        RestrictionCommand::Activate { activation, day_ms: admin.node_context.day_length.day_length().millis() },
     )
     .await
 }
 
-async fn execute(admin: &Admin, account: AccountId, command: RestrictCommand) -> Result<StatusCode, AdminError> {
+async fn execute(
+    admin: &AdminState,
+    account: AccountId,
+    command: RestrictionCommand,
+) -> Result<StatusCode, AdminError> {
     // Do a linearizable read first, so that the format check sees the Raft group's current storage format.
-    admin.index.read(admin.deadline()).await?;
+    admin.index.linearizable_view(admin.deadline()).await?;
     admin.require_format(V15)?;
     admin.execute(Command::Restrict(account, command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn list(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<HeldRestrictions>>, AdminError> {
+) -> Result<Json<Vec<AccountRestrictions>>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
     Ok(Json(admin.query(move |view| read_page(view, after)).await?))
 }
@@ -80,23 +86,24 @@ async fn list(
 /// Lists restrictions from the local index. This needs no leader, so it also works on a node that a recovery has
 /// expelled.
 async fn list_local(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
-) -> Result<Json<Vec<HeldRestrictions>>, AdminError> {
+) -> Result<Json<Vec<AccountRestrictions>>, AdminError> {
     let after = after.map(|after| parse_id(&after)).transpose()?;
     let is_expelled = admin.index.replica().is_expelled();
-    let view = if is_expelled { admin.index.with_expelled_state().await?.local() } else { admin.index.local() };
+    let view =
+        if is_expelled { admin.index.with_expelled_state().await?.local_view() } else { admin.index.local_view() };
     Ok(Json(admin.query_view(view, move |view| read_page(view, after)).await?))
 }
 
-fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<HeldRestrictions>, StoreError> {
+fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<AccountRestrictions>, StoreError> {
     let mut page = Vec::new();
     let mut bytes = 0;
     while bytes < RESTRICTIONS_PAGE_BYTES {
         after = accounts_with_row_type(view.reader(), accounts::FAMILY, AccountTag::Restriction as u8, after, 1)?.pop();
         let Some(account) = after else { break };
-        let entry = HeldRestrictions { account, restrictions: restrictions::load(view.reader(), account)? };
-        bytes += append(&entry, Vec::new()).len();
+        let entry = AccountRestrictions { account, restrictions: restrictions::load(view.reader(), account)? };
+        bytes += append_unversioned(&entry, Vec::new()).len();
         page.push(entry);
     }
 
@@ -107,7 +114,7 @@ fn read_page(view: &IndexView, mut after: Option<AccountId>) -> Result<Vec<HeldR
 ///
 /// The list of accounts with restrictions not yet reported to the control plane is rotated by `rotation` before it is
 /// truncated, so that accounts that keep changing cannot crowd out the others.
-pub(super) fn pending_accounts(view: &IndexView, rotation: usize) -> Result<PendingAccounts, StoreError> {
+pub(super) fn pending_accounts(view: &IndexView, rotation: usize) -> Result<AccountsNeedingAction, StoreError> {
     let all_accounts_with = |family, tag| accounts_with_row_type(view.reader(), family, tag, None, usize::MAX);
     let mut unreported = all_accounts_with(keys::meta::FAMILY, keys::restrictions::UNREPORTED_PREFIX[0])?;
     let start_index = rotation.checked_rem(unreported.len()).unwrap_or(0);
@@ -117,14 +124,21 @@ pub(super) fn pending_accounts(view: &IndexView, rotation: usize) -> Result<Pend
     let mut paused = Vec::new();
     let mut unsent = Vec::new();
     for account in all_accounts_with(accounts::FAMILY, AccountTag::Paused as u8)? {
-        if paused.len() + unsent.len() < PENDING_ACCOUNTS_MAX && !view.is_withheld(account)? {
+        if paused.len() + unsent.len() < PENDING_ACCOUNTS_MAX && !view.is_fenced_or_copy(account)? {
             let items = restrictions::paused_items(view.reader(), account)?;
-            unsent.extend(items.iter().any(ConfigItem::is_unsent).then_some(account));
-            paused.extend((!items.iter().all(ConfigItem::is_unsent)).then_some(account));
+            unsent.extend(items.iter().any(ConfigItem::is_unsent_expiry_rule).then_some(account));
+            paused.extend((!items.iter().all(ConfigItem::is_unsent_expiry_rule)).then_some(account));
         }
     }
 
-    let failed_accounts = all_queues(view)?.into_iter().filter(|queue| queue.has_failed).map(|queue| queue.account);
+    let failed_accounts =
+        all_replication_queues(view)?.into_iter().filter(|queue| queue.is_failed_queue).map(|queue| queue.account);
     let replication_failed = BTreeSet::from_iter(failed_accounts).into_iter().take(PENDING_ACCOUNTS_MAX).collect();
-    Ok(PendingAccounts { unreported, paused, replication_failed, unsent, error: None })
+    Ok(AccountsNeedingAction {
+        with_unreported_restrictions: unreported,
+        with_paused_rules: paused,
+        with_failed_replication: replication_failed,
+        with_unsent_writes: unsent,
+        error: None,
+    })
 }

@@ -1,7 +1,7 @@
 //! `/admin/v1/accounts/{account}/undo-log` and `/restores`: reports how far back an account can be rewound, and rewinds
 //! it.
 
-use super::{Admin, accounts::parse_id, error::AdminError};
+use super::{AdminState, accounts::parse_id, error::AdminError};
 use axum::{
     Json,
     extract::{Path, State},
@@ -10,63 +10,70 @@ use bulkhead_cell_index::{
     command::Command,
     format::{UNDO_MIN_FORMAT, V14},
     keys, move_state,
-    rewind::{self, PageWork, PlannedPage, Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope},
+    rewind::{
+        self, PlannedRewindPage, Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope, RewindWork,
+    },
     undo::{self, UndoCommand},
     view::IndexView,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{
-        BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindPlanRequest, RewindStatus,
-        RewindTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLog,
+        BeginRewind, CancelRewind, PlannedChange, RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest,
+        RewindStatus, RewindTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLogStatus,
     },
     names::KEY_BYTES_MAX,
 };
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 
 /// Parses the account id and returns a view of the index. Fails unless the cell has the account.
-pub(super) async fn served_account_view(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
+pub(super) async fn served_account_view(
+    admin: &AdminState,
+    account: &str,
+) -> Result<(AccountId, IndexView), AdminError> {
     admin.require_format(UNDO_MIN_FORMAT)?;
     let account = parse_id(account)?;
-    let view = admin.index.read(admin.deadline()).await?;
-    view.epoch(account)?.ok_or(AdminError::NotFound)?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    view.account_epoch(account)?.ok_or(AdminError::NoSuchAccount)?;
     Ok((account, view))
 }
 
 pub(super) async fn get_undo_log(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
-) -> Result<Json<UndoLog>, AdminError> {
+) -> Result<Json<UndoLogStatus>, AdminError> {
     admin.require_format(UNDO_MIN_FORMAT)?;
     let account = parse_id(&account)?;
-    let view = admin.index.read(admin.deadline()).await?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
 
     // Also accept a fenced account, because a move may fence it briefly while a client polls this endpoint for the
     // progress of a rewind.
-    if !matches!(move_state::load(view.reader(), account)?.presence, Presence::Serving { .. } | Presence::Fenced { .. })
-    {
-        return Err(AdminError::NotFound);
+    if !matches!(
+        move_state::load(view.reader(), account)?.presence,
+        AccountPresence::Serving { .. } | AccountPresence::Fenced { .. }
+    ) {
+        return Err(AdminError::NoSuchAccount);
     }
 
     let reader = view.reader();
-    let now = admin.env.clock.wall();
+    let now = admin.env.clock.wall_time();
     let window = undo::window(reader, account)?;
     let log = keys::undo::log(account).get(reader)?.unwrap_or_default();
-    Ok(Json(UndoLog {
+    Ok(Json(UndoLogStatus {
         days: window.map_or(0, |window| window.days),
         is_default: keys::accounts::undo_days(account).get(reader)?.is_none(),
-        earliest: undo::retention_window(reader, account)?.map(|window| window.earliest(now)),
+        earliest: undo::retention_window(reader, account)?.map(|window| window.earliest_time(now)),
         shortened_at: log.shortened_at,
         bytes: log.size.bytes,
         records: log.size.records,
-        rewind: keys::undo::rewind(account).get(reader)?.map(to_rewind_status),
+        rewind: keys::undo::latest_rewind(account).get(reader)?.map(to_rewind_status),
     }))
 }
 
 fn to_rewind_status(rewind: Rewind) -> RewindStatus {
     let Rewind {
         id,
-        target: RewindScope { at: target_time, bucket, prefix },
+        scope: RewindScope { target_time, bucket, prefix },
         started_at,
         ended_at,
         counts,
@@ -89,12 +96,14 @@ fn to_rewind_status(rewind: Rewind) -> RewindStatus {
 }
 
 pub(super) async fn set_days(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account_param): Path<String>,
     Json(SetUndoDays { days }): Json<SetUndoDays>,
-) -> Result<Json<UndoLog>, AdminError> {
+) -> Result<Json<UndoLogStatus>, AdminError> {
     if let Some(days) = days.filter(|days| *days > UNDO_DAYS_MAX) {
-        return Err(AdminError::Invalid(format!("undo log retention must be 0 to {UNDO_DAYS_MAX} days, not {days}")));
+        return Err(AdminError::InvalidRequest(format!(
+            "undo log retention must be 0 to {UNDO_DAYS_MAX} days, not {days}"
+        )));
     }
     let (account, _) = served_account_view(&admin, &account_param).await?;
     admin.execute(Command::Undo(UndoCommand::SetDays { account, days })).await?;
@@ -109,7 +118,7 @@ fn validate_target(
     now: Timestamp,
 ) -> Result<RewindScope, AdminError> {
     let RewindTarget { at: target_time, bucket, prefix } = target;
-    let invalid = |reason: String| Err(AdminError::Invalid(reason));
+    let invalid = |reason: String| Err(AdminError::InvalidRequest(reason));
     if let Some(reason) = undo::rejection_reason(view.reader(), account, target_time, now)? {
         return invalid(reason);
     }
@@ -118,31 +127,32 @@ fn validate_target(
     }
 
     if let Some(name) = &bucket
-        && (name.is_empty() || rewind::bucket_states(view.reader(), account, name, target_time)? == [None, None])
+        && (name.is_empty()
+            || rewind::past_and_current_bucket(view.reader(), account, name, target_time)? == [None, None])
     {
-        return Err(AdminError::Missing(format!(
+        return Err(AdminError::NoSuchResource(format!(
             "account {account} has no bucket {name:?}, either now or at the requested time"
         )));
     }
 
-    Ok(RewindScope { at: target_time, bucket, prefix })
+    Ok(RewindScope { target_time, bucket, prefix })
 }
 
 pub(super) async fn start(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account_param): Path<String>,
     Json(BeginRewind { target, id }): Json<BeginRewind>,
-) -> Result<Json<UndoLog>, AdminError> {
+) -> Result<Json<UndoLogStatus>, AdminError> {
     let (account, view) = served_account_view(&admin, &account_param).await?;
-    let target = validate_target(&view, account, target, admin.env.clock.wall())?;
+    let target = validate_target(&view, account, target, admin.env.clock.wall_time())?;
     drop(view);
 
-    let command = if admin.index.replica().version() >= V14 {
-        let day_ms = admin.node_context.day_length.day().millis();
+    let command = if admin.index.replica().format_version() >= V14 {
+        let day_ms = admin.node_context.day_length.day_length().millis();
         let managed_key = admin.node_context.managed_key_id(account).await?;
-        Command::Rewind(RewindCommand::Begin { account, id, target, day_ms, managed_key })
+        Command::Rewind(RewindCommand::Begin { account, id, scope: target, day_ms, managed_key_id: managed_key })
     } else {
-        Command::Undo(UndoCommand::BeginRewind { account, id, target })
+        Command::Undo(UndoCommand::BeginRewind { account, id, scope: target })
     };
 
     admin.execute(command).await?;
@@ -151,54 +161,60 @@ pub(super) async fn start(
 
 /// Cancels a rewind. A rewind that has already finished is left unchanged, as the response shows.
 pub(super) async fn cancel(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account_param): Path<String>,
     Json(CancelRewind { id }): Json<CancelRewind>,
 ) -> Result<Json<RewindStatus>, AdminError> {
     let (account, _) = served_account_view(&admin, &account_param).await?;
     admin.require_format(V14)?;
     admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
-    let last_rewind = admin.query(move |view| keys::undo::rewind(account).get(view.reader())).await?;
-    let not_found = || AdminError::Missing(format!("{id} is not the most recent rewind of account {account}"));
+    let last_rewind = admin.query(move |view| keys::undo::latest_rewind(account).get(view.reader())).await?;
+    let not_found = || AdminError::NoSuchResource(format!("{id} is not the most recent rewind of account {account}"));
     Ok(Json(to_rewind_status(last_rewind.filter(|last_rewind| last_rewind.id == id).ok_or_else(not_found)?)))
 }
 
 pub(super) async fn plan(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     Json(RewindPlanRequest { target, from }): Json<RewindPlanRequest>,
 ) -> Result<Json<RewindPlan>, AdminError> {
     let (account, view) = served_account_view(&admin, &account).await?;
-    let target = validate_target(&view, account, target, admin.env.clock.wall())?;
-    let from = from.map_or_else(|| Ok(target.start()), |from| serde_json::from_str(&from));
-    let from = from.map_err(|_| AdminError::Invalid("`from` must be the `next` value of a previous page".into()))?;
+    let target = validate_target(&view, account, target, admin.env.clock.wall_time())?;
+    let from = from.map_or_else(|| Ok(target.start_position()), |from| serde_json::from_str(&from));
+    let from =
+        from.map_err(|_| AdminError::InvalidRequest("`from` must be the `next` value of a previous page".into()))?;
     let read_plan = move |view: &IndexView| {
-        let planned_page = rewind::plan(view.reader(), account, &target, &from)?;
-        let PageWork::Bucket { name, .. } = &planned_page.page.work else { return Ok((planned_page, Vec::new())) };
-        let reactivated_rules = rewind::rule_changes(view.reader(), account, name, target.at)?.reactivated_rules;
+        let planned_page = rewind::plan_page(view.reader(), account, &target, &from)?;
+        let RewindWork::Bucket { name, .. } = &planned_page.page.work else { return Ok((planned_page, Vec::new())) };
+        let reactivated_rules =
+            rewind::rule_changes(view.reader(), account, name, target.target_time)?.reactivated_rules;
         let reactivated_rules: Vec<_> = reactivated_rules.into_iter().map(|id| format!("{name}/{id}")).collect();
         Ok((planned_page, reactivated_rules))
     };
 
-    let (PlannedPage { page, effects }, reactivated_rules) = admin.query(read_plan).await?;
+    let (PlannedRewindPage { page, effects }, reactivated_rules) = admin.query(read_plan).await?;
     let items: Vec<_> = match page.work {
-        PageWork::Identities(items) => items.into_iter().map(|(kind, name)| (rewind::kind_name(kind), name)).collect(),
-        PageWork::Bucket { name, .. } => vec![("bucket", name)],
-        PageWork::Objects { bucket, keys } => {
+        RewindWork::Identities(items) => {
+            items.into_iter().map(|(kind, name)| (rewind::kind_name(kind), name)).collect()
+        }
+        RewindWork::Bucket { name, .. } => vec![("bucket", name)],
+        RewindWork::Objects { bucket, keys } => {
             keys.into_iter().map(|key| ("object", format!("{bucket}/{key}"))).collect()
         }
-        PageWork::Fail(_) | PageWork::Nothing => Vec::new(),
+        RewindWork::RecordFailure(_) | RewindWork::Nothing => Vec::new(),
     };
 
     let changes =
         items.into_iter().zip(effects).map(|((kind, name), effect)| PlannedChange { effect, kind: kind.into(), name });
-    let to_rule_change = |name| PlannedChange { effect: Effect::BringBack, kind: "paused lifecycle rule".into(), name };
+    let to_rule_change =
+        |name| PlannedChange { effect: RewindEffect::BringBack, kind: "paused lifecycle rule".into(), name };
     let changes = changes.chain(reactivated_rules.into_iter().map(to_rule_change));
-    let next = (page.next != RewindPosition::Done).then(|| serde_json::to_string(&page.next)).transpose();
+    let next =
+        (page.next_position != RewindPosition::Done).then(|| serde_json::to_string(&page.next_position)).transpose();
 
     Ok(Json(RewindPlan {
         changes: changes.collect(),
-        compared: page.compared,
-        next: next.map_err(|_| AdminError::Unexpected)?,
+        compared: page.compared_count,
+        next: next.map_err(|_| AdminError::UnexpectedOutcome)?,
     }))
 }

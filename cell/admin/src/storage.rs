@@ -1,83 +1,94 @@
 //! `GET /admin/v1/storage`: the state of this node's chunks, without contacting other nodes.
 
-use super::{Admin, coding};
+use super::{AdminState, coding};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskStats, DiskStore, ExtentStats, Outage, health::DiskState, latency::Latency};
+use bulkhead_cell_chunks::{DiskOutage, DiskStats, DiskStore, ExtentStats, health::DiskState, latency::LatencyStats};
 use bulkhead_cell_jobs::stats::{CensusStats, JobStatsSnapshot, RemovalStats, ScrubStats};
 use bulkhead_cell_limits::EXTENTS_LISTED_MAX;
 use bulkhead_model::api::cell::{
-    CensusStorage, DiskCondition, DiskLatency, DiskStorage, ExtentStorage, NodeDisk, NodeDiskState, NodeStorage,
-    Redundancy, ScrubStorage, ShardDisks, TrashStorage,
+    CensusStatus, DiskCondition, DiskLatency, DiskStatus, ExtentStatus, NodeDisk, NodeDiskState, NodeStorage,
+    RepairProgress, ScrubStatus, ShardDiskCounts, TrashStatus,
 };
 
-pub(super) async fn get_report(State(admin): State<Admin>) -> Json<NodeStorage> {
-    Json(report(&admin, |all_extents| summarize_extents(all_extents, admin.identity.lists_all_extents)))
+pub(super) async fn get_report(State(admin): State<AdminState>) -> Json<NodeStorage> {
+    Json(report(&admin, |all_extents| summarize_extents(all_extents, admin.properties.lists_all_extents)))
 }
 
-pub(super) fn report(admin: &Admin, list_extents: impl FnOnce(&[ExtentStats]) -> Vec<ExtentStorage>) -> NodeStorage {
-    let disk_stats = admin.chunks.local().stats();
-    let JobStatsSnapshot { census, scrub, repair, freed, removal_stats, queues: _ } = admin.job_stats.snapshot();
-    let repairs = admin.chunks.repair_queue();
+pub(super) fn report(
+    admin: &AdminState,
+    list_extents: impl FnOnce(&[ExtentStats]) -> Vec<ExtentStatus>,
+) -> NodeStorage {
+    let disk_stats = admin.chunk_store.local_store().stats();
+    let JobStatsSnapshot { census, scrub, repair, freed, trash_removal: removal_stats, queue_survey: _ } =
+        admin.job_stats.snapshot();
+    let repairs = admin.chunk_store.repair_queue();
     NodeStorage {
-        node: admin.identity.node,
-        az: admin.identity.az.clone(),
-        now: admin.env.clock.wall(),
+        node: admin.properties.node,
+        az: admin.properties.az.clone(),
+        now: admin.env.clock.wall_time(),
         machine_clock: Some(admin.env.clock.machine_time()),
-        chunks: disk_stats.chunks as u64,
+        chunks: disk_stats.chunk_count as u64,
         extents: list_extents(&disk_stats.extents),
         trash: trash_report(&disk_stats, &removal_stats),
-        missing: admin.job_stats.known_missing_count(&admin.chunks),
-        corrupt: disk_stats.corrupt_chunks as u64,
+        missing_copies: admin.job_stats.known_missing_count(&admin.chunk_store),
+        corrupt_chunks: disk_stats.corrupt_chunks as u64,
         repair_backlog: repairs.len() as u64,
-        repaired_copies: repair.copies,
-        repaired_bytes: repair.bytes,
-        freed_chunks: freed.chunks,
+        repaired_copies: repair.copies_repaired,
+        repaired_bytes: repair.bytes_repaired,
+        freed_chunks: freed.chunk_count,
         freed_bytes: freed.bytes,
-        open_epochs: admin.index.open_epoch_count() as u64,
+        open_upload_epochs: admin.index.open_epoch_count() as u64,
         census: census_report(&census),
         scrub: scrub_report(&scrub),
         disks: node_disks(admin),
-        shard_disks: (admin.identity.min_data_disks > 1).then(|| shard_disks(admin)),
-        redundancy: redundancy_estimate(admin),
+        shard_disks: (admin.properties.min_data_disks > 1).then(|| shard_disks(admin)),
+        repair_progress: redundancy_estimate(admin),
         coding: coding::stats(admin),
-        disk: disk_report(disk_stats),
+        disk_totals: disk_report(disk_stats),
         // Read the lost chunks after `missing`. A lost chunk stops counting as missing before the repair job updates
         // `chunks_without_source`, so it could otherwise appear in neither count.
-        without_source: repair.chunks_without_source.max(repairs.lost_chunks().len() as u64),
+        chunks_without_source: repair.chunks_without_source.max(repairs.lost_chunks().len() as u64),
     }
 }
 
 /// Returns an estimate of the data that remains to be repaired, or `None` if the node is known to have all its chunks.
-pub(super) fn redundancy_estimate(admin: &Admin) -> Option<Redundancy> {
-    let estimate = admin.job_stats.repair_estimate(&admin.chunks, admin.env.clock.now());
-    (estimate.seconds_left != Some(0)).then_some(Redundancy {
+pub(super) fn redundancy_estimate(admin: &AdminState) -> Option<RepairProgress> {
+    let estimate = admin.job_stats.repair_estimate(&admin.chunk_store, admin.env.clock.now());
+    (estimate.seconds_left != Some(0)).then_some(RepairProgress {
         missing_bytes: estimate.bytes_left.unwrap_or(0),
         bytes_per_second: estimate.bytes_per_second.unwrap_or(0),
         seconds_left: estimate.seconds_left,
     })
 }
 
-fn shard_disks(admin: &Admin) -> ShardDisks {
+fn shard_disks(admin: &AdminState) -> ShardDiskCounts {
     // Count the disks before checking for missing copies. If a disk changes in between, the number of missing copies
     // becomes unknown and the result is not reported as settled.
-    let disks = admin.chunks.local().shard_disks(admin.identity.min_data_disks);
+    let disks = admin.chunk_store.local_store().count_shard_disks(admin.properties.min_data_disks);
     let is_settled =
-        super::cell::missing_copies(admin).is_some() && admin.chunks.repair_queue().missing_local_count() == 0;
-    ShardDisks { settled: is_settled, ..disks }
+        super::cell::missing_copy_count(admin).is_some() && admin.chunk_store.repair_queue().missing_local_count() == 0;
+    ShardDiskCounts { is_repair_settled: is_settled, ..disks }
 }
 
-pub(super) fn node_disks(admin: &Admin) -> Vec<NodeDisk> {
-    admin.chunks.local().disks().iter().enumerate().map(|(position, disk)| node_disk(disk, position == 0)).collect()
+pub(super) fn node_disks(admin: &AdminState) -> Vec<NodeDisk> {
+    admin
+        .chunk_store
+        .local_store()
+        .disks()
+        .iter()
+        .enumerate()
+        .map(|(position, disk)| node_disk(disk, position == 0))
+        .collect()
 }
 
 pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
     let stats = disk.stats();
     let (state, reason) = match (disk.outage(), stats.state) {
-        (Some(Outage::Opening), _) => (NodeDiskState::Starting, None),
-        (Some(Outage::Hung), _) => (NodeDiskState::Hung, None),
-        (Some(Outage::Missing(reason)), _) => (NodeDiskState::Missing, Some(reason)),
-        (Some(offline @ Outage::Offline), _) => (NodeDiskState::Offline, Some(offline.to_string())),
-        (Some(Outage::Failed(reason)), _) => (NodeDiskState::Failed, Some(reason)),
+        (Some(DiskOutage::Opening), _) => (NodeDiskState::Starting, None),
+        (Some(DiskOutage::Hung), _) => (NodeDiskState::Hung, None),
+        (Some(DiskOutage::Missing(reason)), _) => (NodeDiskState::Missing, Some(reason)),
+        (Some(offline @ DiskOutage::Offline), _) => (NodeDiskState::Offline, Some(offline.to_string())),
+        (Some(DiskOutage::Failed(reason)), _) => (NodeDiskState::Failed, Some(reason)),
         (None, DiskState::Suspect { last_error, .. } | DiskState::Failed { last_error }) => {
             (NodeDiskState::Suspect, Some(last_error))
         }
@@ -96,15 +107,15 @@ pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
         free_bytes: stats.free_bytes,
         total_bytes: stats.total_bytes,
         extents: stats.extents.len() as u64,
-        chunks: stats.chunks as u64,
+        chunks: stats.chunk_count as u64,
         live_bytes: stats.extents.iter().map(|extent| extent.live_bytes).sum(),
-        sync: latency_report(stats.sync_latency),
-        read: latency_report(stats.read_latency),
+        sync_latency: latency_report(stats.sync_latency),
+        read_latency: latency_report(stats.read_latency),
     }
 }
 
 /// Lists the extents with the most dead bytes, and sums up the others in one entry.
-fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<ExtentStorage> {
+fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<ExtentStatus> {
     if lists_all || all_extents.len() <= EXTENTS_LISTED_MAX {
         return all_extents.iter().map(extent_report).collect();
     }
@@ -114,74 +125,81 @@ fn summarize_extents(all_extents: &[ExtentStats], lists_all: bool) -> Vec<Extent
     let other_extents = listed_extents.split_off(EXTENTS_LISTED_MAX);
     listed_extents.sort_unstable_by_key(|extent| extent.id);
 
-    let others_total = ExtentStorage {
+    let others_total = ExtentStatus {
         extent: format!("{} others", other_extents.len()),
         state: "mixed".into(),
-        live: other_extents.iter().map(|extent| extent.live_bytes).sum(),
-        dead: other_extents.iter().map(|extent| extent.dead_bytes).sum(),
+        live_bytes: other_extents.iter().map(|extent| extent.live_bytes).sum(),
+        dead_bytes: other_extents.iter().map(|extent| extent.dead_bytes).sum(),
         corrupt: other_extents.iter().map(|extent| u64::from(extent.corrupt_records)).sum(),
     };
 
     listed_extents.into_iter().map(extent_report).chain([others_total]).collect()
 }
 
-fn trash_report(disk: &DiskStats, removal_stats: &RemovalStats) -> TrashStorage {
-    let RemovalStats { extents, bytes, dead_records: dead, dead_bytes, moved_records: moved, rescued_records: rescued } =
-        *removal_stats;
-    TrashStorage {
+fn trash_report(disk: &DiskStats, removal_stats: &RemovalStats) -> TrashStatus {
+    let RemovalStats {
+        extents,
+        bytes,
+        dead_records: dead,
+        dead_bytes,
+        moved_records: moved,
+        reinstated_records: rescued,
+    } = *removal_stats;
+    TrashStatus {
         extents: disk.trash_extents as u64,
         bytes: disk.trash_bytes,
         removed_extents: extents,
         removed_bytes: bytes,
-        dead,
+        dead_records: dead,
         dead_bytes,
-        moved,
-        rescued,
+        moved_records: moved,
+        still_needed_records: rescued,
     }
 }
 
-fn disk_report(disk: DiskStats) -> DiskStorage {
+fn disk_report(disk: DiskStats) -> DiskStatus {
     let condition = match disk.state {
         DiskState::Healthy => DiskCondition::Healthy,
         DiskState::Suspect { last_error, .. } => DiskCondition::Suspect { reason: last_error },
         DiskState::Failed { last_error } => DiskCondition::Failed { reason: last_error },
     };
 
-    DiskStorage {
+    DiskStatus {
         condition,
         full: disk.is_full,
         free_bytes: disk.free_bytes,
         reserve_bytes: disk.reserve_bytes,
-        sync: latency_report(disk.sync_latency),
-        read: latency_report(disk.read_latency),
+        sync_latency: latency_report(disk.sync_latency),
+        read_latency: latency_report(disk.read_latency),
     }
 }
 
-fn latency_report(measurement: Latency) -> DiskLatency {
+fn latency_report(measurement: LatencyStats) -> DiskLatency {
     let p99_microseconds = u64::try_from(measurement.p99.as_micros()).unwrap_or(u64::MAX);
-    DiskLatency { samples: measurement.samples, p99_microseconds }
+    DiskLatency { samples: measurement.sample_count, p99_microseconds }
 }
 
-fn extent_report(stats: &ExtentStats) -> ExtentStorage {
-    ExtentStorage {
+fn extent_report(stats: &ExtentStats) -> ExtentStatus {
+    ExtentStatus {
         extent: stats.id.to_string(),
         state: format!("{:?}", stats.state).to_lowercase(),
-        live: stats.live_bytes,
-        dead: stats.dead_bytes,
+        live_bytes: stats.live_bytes,
+        dead_bytes: stats.dead_bytes,
         corrupt: stats.corrupt_records.into(),
     }
 }
 
-fn census_report(census: &CensusStats) -> CensusStorage {
-    let CensusStats { started_at, ended_at, chunks, freed, missing } = *census;
-    CensusStorage { started_at, finished_at: ended_at, chunks, freed, missing }
+fn census_report(census: &CensusStats) -> CensusStatus {
+    let CensusStats { started_at, ended_at, chunks_checked: chunks, chunks_freed: freed, chunks_missing: missing } =
+        *census;
+    CensusStatus { started_at, finished_at: ended_at, chunks, freed, missing }
 }
 
-fn scrub_report(scrub: &ScrubStats) -> ScrubStorage {
+fn scrub_report(scrub: &ScrubStats) -> ScrubStatus {
     let ScrubStats {
         verified_since, started_at, chunks_read: read, chunks_total: total, chunks_damaged: damaged, ..
     } = *scrub;
-    ScrubStorage { verified_since, started_at, read, total, damaged }
+    ScrubStatus { verified_since, started_at, read, total, damaged }
 }
 
 #[cfg(test)]
@@ -204,7 +222,7 @@ mod tests {
         let listed_extents = summarize_extents(&all_extents, false);
         let [other_extents] = &listed_extents[EXTENTS_LISTED_MAX..] else { panic!("{} entries", listed_extents.len()) };
         assert_eq!(
-            (other_extents.extent.as_str(), other_extents.live, other_extents.dead, other_extents.corrupt),
+            (other_extents.extent.as_str(), other_extents.live_bytes, other_extents.dead_bytes, other_extents.corrupt),
             ("3 others", 21, 6, 3)
         );
     }

@@ -1,11 +1,11 @@
 //! `GET /admin/v1/summary`: this node collects the state of its peers, so that the control plane makes one call per
 //! cell.
 
-use super::{Admin, cell, error::AdminError, fleet, jobs, load, storage};
+use super::{AdminState, cell, error::AdminError, fleet, jobs, load, storage};
 use axum::{Json, Router, extract::State, middleware::from_fn_with_state, routing::get};
 use bulkhead_cell_limits::PEER_SUMMARY_TIMEOUT;
 use bulkhead_model::api::{
-    cell::{CellSummary, NodeSummary, PendingAccounts, SUMMARY_PATH},
+    cell::{AccountsNeedingAction, CellSummary, NodeSummary, SUMMARY_PATH},
     endpoint::EndpointStatus,
 };
 use bulkhead_service::{
@@ -20,7 +20,7 @@ const PEER_PATH: &str = "/summary";
 
 /// The handles from which this node collects a summary.
 pub struct SummarySources {
-    pub admin: Admin,
+    pub admin: AdminState,
     /// The client for calls to peers, which presents the peer token.
     pub peers: Client,
     pub get_endpoint_status: Box<dyn Fn() -> BoxFuture<'static, EndpointStatus> + Send + Sync>,
@@ -45,10 +45,10 @@ async fn cell_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json
     let replica_status = sources.admin.index.replica().status();
     let mut calls = Vec::new();
     for member in replica_status.members.iter().chain(&replica_status.learners) {
-        if member.node != sources.admin.identity.node {
-            calls.push(sources.peers.json::<(), NodeSummary>(
+        if member.node != sources.admin.properties.node {
+            calls.push(sources.peers.call_json::<(), NodeSummary>(
                 Method::GET,
-                member.peer,
+                member.peer_address,
                 PEER_PATH,
                 None,
                 PEER_SUMMARY_TIMEOUT,
@@ -68,24 +68,25 @@ async fn node_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json
     let Json(mut load) = load::get_load(State(admin.clone())).await;
     let Json(mut jobs) = jobs::list(State(admin.clone())).await;
     load.accounts.clear();
-    jobs.jobs.retain(|job| job.failures > 0);
+    jobs.jobs.retain(|job| job.consecutive_failures > 0);
 
     let storage = storage::report(admin, |_| Vec::new());
-    let view = admin.index.local();
-    let revision = admin.node_context.env.tasks.blocking(move || crate::moves::sources::revision(&view)).await;
+    let view = admin.index.local_view();
+    let revision = admin.node_context.env.tasks.run_blocking_work(move || crate::moves::sources::revision(&view)).await;
 
     // An error can be ignored here. Without a revision, the control plane requests the full list of replication
     // sources, and that call reports the error.
     let replication_revision = revision.ok().and_then(Result::ok);
     let index_damage = admin.index.replica().damage();
-    let recovery = bulkhead_cell_index::cell_recovery::latest_recovery(admin.index.local().reader())?;
-    let requests = admin.node_context.outcomes.recent(admin.env.clock.wall());
-    let view = admin.index.local();
-    let rotation = admin.env.clock.wall().0 as usize;
-    let pending_result = admin.env.tasks.blocking(move || crate::restrictions::pending_accounts(&view, rotation)).await;
+    let recovery = bulkhead_cell_index::cell_recovery::latest_recovery(admin.index.local_view().reader())?;
+    let requests = admin.node_context.request_outcomes.recent(admin.env.clock.wall_time());
+    let view = admin.index.local_view();
+    let rotation = admin.env.clock.wall_time().0 as usize;
+    let pending_result =
+        admin.env.tasks.run_blocking_work(move || crate::restrictions::pending_accounts(&view, rotation)).await;
 
     // The summary must not fail here, because a node with a damaged index must still be able to report the damage.
-    let with_error = |error: String| PendingAccounts { error: Some(error), ..PendingAccounts::default() };
+    let with_error = |error: String| AccountsNeedingAction { error: Some(error), ..AccountsNeedingAction::default() };
     let pending_accounts = match pending_result {
         Ok(result) => result.unwrap_or_else(|error| with_error(error.to_string())),
         Err(error) => with_error(error.to_string()),
@@ -101,6 +102,6 @@ async fn node_summary(State(sources): State<Arc<SummarySources>>) -> Result<Json
         index_damage,
         recovery,
         requests,
-        pending: pending_accounts,
+        accounts_needing_action: pending_accounts,
     }))
 }

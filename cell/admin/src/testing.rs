@@ -1,13 +1,13 @@
 //! Builds a cell without a network for this crate's tests: an index of one node, and chunk stores on simulated disks.
 
-use bulkhead_cell_chunks::{ChunkStore, LocalConfig, Topology, disk::FaultyDisk, remote::Loopback};
-use bulkhead_cell_index::{apply::Index, format::NEWEST, index::IndexHandle, testing::account};
-use bulkhead_cell_ops::{Caller, NodeContext, Requester, encryption::Keyring, get_object, names::NameClient};
+use bulkhead_cell_chunks::{ChunkStore, LocalStoreConfig, Topology, disk::FaultyDisk, remote::LoopbackTransport};
+use bulkhead_cell_index::{apply::IndexStateMachine, format::NEWEST, index::IndexHandle, testing::account};
+use bulkhead_cell_ops::{Caller, NodeContext, Requester, encryption::Keyring, get_object, names::ControlPlaneClient};
 use bulkhead_model::{Blueprint, NodeId, RequestId, api::cell::Member};
 use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
 };
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -23,21 +23,29 @@ pub fn blueprint() -> Blueprint {
 
 fn members() -> Vec<Member> {
     let peer = ([127, 0, 0, 1], 1).into();
-    (1..).zip(blueprint().topology.azs).map(|(node, az)| Member { node: NodeId(node), az, peer }).collect()
+    (1..)
+        .zip(blueprint().topology.azs)
+        .map(|(node, az)| Member { node: NodeId(node), az, peer_address: peer })
+        .collect()
 }
 
 /// Opens a chunk store on each disk. The topology has three nodes; those without a disk are down.
-pub async fn chunk_stores(disks: &[FaultyDisk], extent_bytes: u64, chunk_bytes: u32, env: &Env) -> Vec<ChunkStore> {
-    let loopback = Arc::new(Loopback::default());
+pub async fn open_chunk_stores(
+    disks: &[FaultyDisk],
+    extent_bytes: u64,
+    chunk_bytes: u32,
+    env: &Env,
+) -> Vec<ChunkStore> {
+    let loopback = Arc::new(LoopbackTransport::default());
     let mut stores = Vec::new();
     for (node, disk) in (1..).map(NodeId).zip(disks) {
-        let config = LocalConfig { node, extent_bytes, chunk_bytes };
+        let config = LocalStoreConfig { node, extent_bytes, chunk_bytes };
         let disk = Arc::new(disk.clone());
         let store = ChunkStore::open(config, disk, loopback.clone(), env.clone())
             .await
             .expect("the chunk store opens on an empty disk");
         store.set_topology(Topology::new(members()));
-        loopback.add(node, Arc::clone(store.local()));
+        loopback.add(node, Arc::clone(store.local_store()));
         stores.push(store);
     }
 
@@ -46,10 +54,10 @@ pub async fn chunk_stores(disks: &[FaultyDisk], extent_bytes: u64, chunk_bytes: 
 
 /// Opens node 1, whose Raft group is not formed yet.
 pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key: [u8; 32], env: Env) -> NodeContext {
-    let Member { node, az, peer } = members().remove(0);
+    let Member { node, az, peer_address: peer } = members().remove(0);
     let config = ReplicaConfig {
         dir: dir.to_owned(),
-        node,
+        node_id: node,
         az,
         peer_address: peer,
         cache_bytes: 8 << 20,
@@ -59,20 +67,20 @@ pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key
         transport_security: Default::default(),
     };
 
-    let state_machine = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+    let state_machine = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
     let replica = Replica::open(config, Arc::new(state_machine), env.clone())
         .await
         .expect("the replica opens in a new directory");
     let index = IndexHandle::new(replica, env.clone(), node);
-    let name_client = NameClient::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
+    let name_client = ControlPlaneClient::new(FailoverClient::new(Client::new(None, None), &[]), env.clock.clone());
     NodeContext::new(index, chunks, name_client, Keyring::from_cell_key(key), env, &blueprint.sizes)
 }
 
 /// Forms a Raft group that consists only of node 1, and waits until it uses the newest storage format.
-pub async fn form_group(node: &NodeContext) {
+pub async fn form_raft_group(node: &NodeContext) {
     let replica = node.index.replica();
-    replica.form(&members()[..1]).await.expect("a single node can form a group");
-    wait_until(&node.env, "the group", || replica.status().ready && replica.version() == NEWEST).await;
+    replica.form_group(&members()[..1]).await.expect("a single node can form a group");
+    wait_until(&node.env, "the group", || replica.status().is_ready && replica.format_version() == NEWEST).await;
 }
 
 pub async fn wait_until(env: &Env, description: &str, condition: impl Fn() -> bool) {
@@ -84,13 +92,13 @@ pub async fn wait_until(env: &Env, description: &str, condition: impl Fn() -> bo
 }
 
 /// The root user of account 1, with a fresh request id.
-pub fn caller(NodeContext { env, .. }: &NodeContext) -> Caller {
+pub fn root_caller(NodeContext { env, .. }: &NodeContext) -> Caller {
     Caller::internal(account(1), Requester::root(account(1)), RequestId(env.rng.u128()), env.clock.now() + TIMEOUT)
 }
 
 /// Reads a whole object from [`BUCKET`].
-pub async fn get(node: &NodeContext, key: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+pub async fn get_object(node: &NodeContext, key: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
     let request = get_object::Request { bucket: BUCKET.into(), key: key.into(), ..Default::default() };
-    let response = get_object::run(node, &caller(node), request).await?;
+    let response = get_object::run(node, &root_caller(node), request).await?;
     Ok(response.body.try_collect::<Vec<Bytes>>().await?.concat())
 }

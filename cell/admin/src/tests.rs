@@ -5,26 +5,28 @@
 use super::*;
 use crate::testing::{blueprint, open_node};
 use axum::body::Body;
-use bulkhead_cell_admission::Admission;
+use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::{
-    ChunkId, LocalConfig,
+    ChunkId, LocalStoreConfig,
     disk::FaultyDisk,
     payload::{Chunk, Payload},
-    remote::Loopback,
+    remote::LoopbackTransport,
 };
 use bulkhead_cell_index::testing::create_bucket;
 use bulkhead_cell_jobs::Job;
 use bulkhead_model::{
     AccountId, Blueprint, ClaimId,
     api::{
-        cell::{AccountUsage, ClaimSettled, DiskCondition, HeldAccount, HeldBucket, NodeJobs, NodeStatus, NodeStorage},
+        cell::{
+            AccountUsage, ClaimOutcome, DiskCondition, NodeJobs, NodeStatus, NodeStorage, StoredAccount, StoredBucket,
+        },
         control_plane::Quota,
         error::ApiError,
     },
     blueprint::Capacity,
-    holdings::HoldingsSum,
+    holdings::InventoryDigest,
 };
-use bulkhead_transfer::ticket::{Claims, Grant, PUBLIC_KEY_PATH, PublicKey, TicketKey};
+use bulkhead_transfer::ticket::{PUBLIC_KEY_PATH, PublicKey, TicketClaims, TicketGrant, TicketKey};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -37,7 +39,7 @@ pub(super) const ACCOUNT_PATH: &str = "/admin/v1/accounts/100000000001";
 const KEY_PATH: &str = "/admin/v1/accounts/100000000001/keys/AKIAIOSFODNN7EXAMPLE";
 
 pub(super) struct TestNode {
-    pub admin: Admin,
+    pub admin: AdminState,
     app: Router,
     _dir: TempDir,
 }
@@ -47,9 +49,9 @@ impl TestNode {
     async fn unformed() -> Self {
         let env = Env::for_tests(1);
         let dir = TempDir::new().expect("a temporary directory");
-        let local_config = LocalConfig { node: NodeId(1), extent_bytes: 1 << 20, chunk_bytes: 64 << 10 };
+        let local_config = LocalStoreConfig { node: NodeId(1), extent_bytes: 1 << 20, chunk_bytes: 64 << 10 };
         let disk = Arc::new(FaultyDisk::new(1, 1 << 40));
-        let chunks = ChunkStore::open(local_config, disk, Arc::new(Loopback::default()), env.clone())
+        let chunks = ChunkStore::open(local_config, disk, Arc::new(LoopbackTransport::default()), env.clone())
             .await
             .expect("the chunk store opens on an empty disk");
         let capacity = Capacity::storage_only(1 << 30, 1_000, 1);
@@ -59,15 +61,15 @@ impl TestNode {
         let readiness_index = node_context.index.clone();
         let quarantine = Quarantine::open(&dir.path().join("poison"), NodeId(1), env.clock.clone()).expect("writable");
 
-        let admin = Admin {
-            disks: crate::disks::DiskChanges::new(dir.path()),
-            moves: Moves::new(node_context.clone(), &Token::new(TOKEN).expect("long enough")),
+        let admin = AdminState {
+            disk_changes: crate::disks::DiskChanges::new(dir.path()),
+            transfer_service: TransferService::new(node_context.clone(), &Token::new(TOKEN).expect("long enough")),
             node_context,
-            identity: Identity {
-                voters: 3,
+            properties: NodeProperties {
+                voter_count: 3,
                 lists_all_extents: true,
                 min_data_disks: 1,
-                scheme: None,
+                erasure_scheme: None,
                 cell: "c1".parse().expect("a label"),
                 node: NodeId(1),
                 az: "az-a".parse().expect("a label"),
@@ -77,19 +79,19 @@ impl TestNode {
                 s3_address: "127.0.0.1:1".parse().expect("an address"),
             },
             index,
-            chunks,
+            chunk_store: chunks,
             job_stats: Arc::default(),
             purge_requests: PurgeRequests::default(),
-            jobs: Runner::new(env.clone()),
-            admission: Admission::new(env.clock.clone(), true),
+            job_runner: JobRunner::new(env.clone()),
+            admission: AdmissionGate::new(env.clock.clone(), true),
             cell_key: CellKey::new([7; 32]),
-            account_limits: Limits::default(),
+            default_account_limits: EffectiveLimits::default(),
             capacity,
             reserved_capacity: Arc::new(ReservedCapacity::new(Quota { bytes: Some(500), ..Quota::default() })),
             quarantine,
             fault_injector: FaultInjector::open(dir.path(), false, env.clock.clone()),
             env,
-            readiness_check: Arc::new(move || match readiness_index.replica().status().ready {
+            readiness_check: Arc::new(move || match readiness_index.replica().status().is_ready {
                 true => Vec::new(),
                 false => vec!["the group to be formed".into()],
             }),
@@ -100,7 +102,7 @@ impl TestNode {
     }
 
     /// Returns a node that has formed a single-node Raft group.
-    pub async fn formed() -> Self {
+    pub async fn start_with_raft_group() -> Self {
         let node = Self::unformed().await;
         let members = json!({ "members": [{ "node": 1, "az": "az-a", "peer": "127.0.0.1:1" }] });
         for _ in 0..2 {
@@ -144,11 +146,11 @@ async fn node_reports_not_ready_until_group_is_formed() {
     let (status, body) = node.call(Method::GET, "/admin/v1/status", None).await;
     assert_eq!(status, StatusCode::OK);
     let node_status: NodeStatus = serde_json::from_slice(&body).expect("a status");
-    assert_eq!((node_status.ready, node_status.waits_for), (false, vec!["the group to be formed".to_owned()]));
+    assert_eq!((node_status.ready, node_status.readiness_blockers), (false, vec!["the group to be formed".to_owned()]));
     let unauthenticated_request = Request::get("/readyz").body(Body::empty()).expect("a request");
     assert_eq!(node.send(unauthenticated_request).await.0, StatusCode::SERVICE_UNAVAILABLE);
 
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let (_, body) = node.call(Method::GET, "/admin/v1/status", None).await;
     let node_status: NodeStatus = serde_json::from_slice(&body).expect("a status");
     assert_eq!((node_status.ready, node_status.leader, node_status.members.len()), (true, Some(NodeId(1)), 1));
@@ -156,7 +158,7 @@ async fn node_reports_not_ready_until_group_is_formed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn account_and_key_are_created_and_deleted() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     assert_eq!(node.call(Method::GET, ACCOUNT_PATH, None).await.0, StatusCode::NOT_FOUND);
     for _ in 0..2 {
         assert_eq!(node.put_account(ACCOUNT_PATH, 2).await.0, StatusCode::NO_CONTENT);
@@ -169,9 +171,10 @@ async fn account_and_key_are_created_and_deleted() {
     assert_eq!((usage.display_name.as_str(), usage.epoch.0, usage.buckets), ("n", 2, 0));
 
     let key = "AKIAIOSFODNN7EXAMPLE".parse().expect("twenty characters");
-    let view = node.admin.index.read(node.admin.deadline()).await.expect("the single-node index is readable");
+    let view =
+        node.admin.index.linearizable_view(node.admin.deadline()).await.expect("the single-node index is readable");
     let credential = view.credential(&key).expect("readable").expect("it was put");
-    assert_eq!(node.admin.cell_key.open(&key, &credential).as_deref(), Ok("the secret"));
+    assert_eq!(node.admin.cell_key.decrypt_secret(&key, &credential).as_deref(), Ok("the secret"));
 
     assert_eq!(node.call(Method::DELETE, KEY_PATH, None).await.0, StatusCode::NO_CONTENT);
     for _ in 0..2 {
@@ -181,7 +184,7 @@ async fn account_and_key_are_created_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_calls_return_matching_status_and_code() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     assert_eq!(node.put_account(ACCOUNT_PATH, 2).await.0, StatusCode::NO_CONTENT);
     let other_account_path = "/admin/v1/accounts/100000000002";
     let (status, body) = node.put_account(other_account_path, 1).await;
@@ -202,17 +205,17 @@ async fn rejected_calls_return_matching_status_and_code() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settling_bucket_name_claim_reports_whether_bucket_exists() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     assert_eq!(node.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
     let owner: AccountId = "100000000001".parse().expect("twelve digits");
     let create = create_bucket("here", 1, 3);
     node.admin.execute(create).await.expect("the name is free");
 
-    for (bucket, expected) in [("here", ClaimSettled::Exists), ("gone", ClaimSettled::Absent)] {
+    for (bucket, expected) in [("here", ClaimOutcome::BucketExists), ("gone", ClaimOutcome::BucketAbsent)] {
         let body = json!({ "bucket": bucket, "account": owner, "claim": 3 });
         let (status, body) = node.call(Method::POST, "/admin/v1/claims/settle", Some(body)).await;
         assert_eq!(status, StatusCode::OK);
-        assert_eq!(serde_json::from_slice::<ClaimSettled>(&body).expect("an answer"), expected, "{bucket}");
+        assert_eq!(serde_json::from_slice::<ClaimOutcome>(&body).expect("an answer"), expected, "{bucket}");
     }
 
     let late_create = create_bucket("gone", 1, 3);
@@ -221,49 +224,49 @@ async fn settling_bucket_name_claim_reports_whether_bucket_exists() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blob_ids_are_unique_and_closed_epoch_is_replaced() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let index = &node.admin.index;
     let deadline = node.admin.deadline();
-    index.rotate_epoch(deadline).await.expect("the upload epoch is rotated");
+    index.rotate_upload_epoch(deadline).await.expect("the upload epoch is rotated");
 
-    let first_blob = index.lease_blob(deadline).await.expect("an epoch is open").blob();
-    let second_blob = index.lease_blob(deadline).await.expect("an epoch is open").blob();
+    let first_blob = index.lease_blob_id(deadline).await.expect("an epoch is open").blob();
+    let second_blob = index.lease_blob_id(deadline).await.expect("an epoch is open").blob();
     assert_eq!((first_blob.epoch, first_blob.number + 1), (second_blob.epoch, second_blob.number));
     index.on_epoch_closed(second_blob.epoch);
 
-    let third_blob = index.lease_blob(deadline).await.expect("a new upload epoch is opened").blob();
+    let third_blob = index.lease_blob_id(deadline).await.expect("a new upload epoch is opened").blob();
     assert!(third_blob.epoch > second_blob.epoch);
-    let view = index.read(deadline).await.expect("the single-node index is readable");
-    assert_eq!(view.is_epoch_open(second_blob.epoch).ok(), Some(false));
-    assert_eq!(view.is_epoch_open(third_blob.epoch).ok(), Some(true));
+    let view = index.linearizable_view(deadline).await.expect("the single-node index is readable");
+    assert_eq!(view.is_upload_epoch_open(second_blob.epoch).ok(), Some(false));
+    assert_eq!(view.is_upload_epoch_open(third_blob.epoch).ok(), Some(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_reports_chunk_storage_state() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let missing_chunk = bulkhead_cell_chunks::ChunkId { blob: 7, index: 0 };
-    node.admin.chunks.report_missing_locally(missing_chunk);
+    node.admin.chunk_store.report_missing_locally(missing_chunk);
     node.admin.job_stats.update_scrub(|scrub| scrub.chunks_damaged = 2);
 
     let (status, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
     assert_eq!(status, StatusCode::OK, "{}", String::from_utf8_lossy(&body));
     let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
-    assert_eq!((storage.node, storage.missing, storage.repair_backlog), (NodeId(1), 1, 1));
-    assert_eq!((storage.scrub.damaged, storage.chunks, storage.disk.full), (2, 0, false));
-    assert_eq!(storage.disk.condition, DiskCondition::Healthy);
+    assert_eq!((storage.node, storage.missing_copies, storage.repair_backlog), (NodeId(1), 1, 1));
+    assert_eq!((storage.scrub.damaged, storage.chunks, storage.disk_totals.full), (2, 0, false));
+    assert_eq!(storage.disk_totals.condition, DiskCondition::Healthy);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_chunk_is_reported_before_repair_round_finishes() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let chunk = ChunkId { blob: 7, index: 0 };
-    node.admin.chunks.report_missing_locally(chunk);
-    node.admin.chunks.repair_queue().record_lost(chunk, false);
+    node.admin.chunk_store.report_missing_locally(chunk);
+    node.admin.chunk_store.repair_queue().record_lost(chunk, false);
     for (published_count, expected_count) in [(0, 1), (3, 3)] {
         node.admin.job_stats.set_chunks_without_source(published_count);
         let (_, body) = node.call(Method::GET, "/admin/v1/storage", None).await;
         let storage: NodeStorage = serde_json::from_slice(&body).expect("a node's storage");
-        assert_eq!(storage.without_source, expected_count);
+        assert_eq!(storage.chunks_without_source, expected_count);
     }
 }
 
@@ -278,13 +281,13 @@ async fn job_list_includes_last_error() {
         }
     }
 
-    let node = TestNode::formed().await;
-    node.admin.jobs.start(FailingJob);
+    let node = TestNode::start_with_raft_group().await;
+    node.admin.job_runner.start(FailingJob);
     let node_jobs = loop {
         let (status, body) = node.call(Method::GET, "/admin/v1/jobs", None).await;
         assert_eq!(status, StatusCode::OK, "{}", String::from_utf8_lossy(&body));
         let node_jobs: NodeJobs = serde_json::from_slice(&body).expect("a node's jobs");
-        if node_jobs.jobs.iter().any(|job| job.failures > 0) {
+        if node_jobs.jobs.iter().any(|job| job.consecutive_failures > 0) {
             break node_jobs;
         }
         tokio::task::yield_now().await;
@@ -297,7 +300,7 @@ async fn job_list_includes_last_error() {
 
 #[tokio::test]
 async fn limits_are_stored_and_reported_with_cell_defaults() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let limits_path = format!("{ACCOUNT_PATH}/limits");
     let limits_body =
         |writes: u64, version: u64| Some(json!({ "limits": { "write_requests": writes }, "version": version }));
@@ -315,13 +318,13 @@ async fn limits_are_stored_and_reported_with_cell_defaults() {
 
     let (_, body) = node.call(Method::GET, ACCOUNT_PATH, None).await;
     let usage: AccountUsage = serde_json::from_slice(&body).expect("usage");
-    let expected = Limits { write_requests: 50, ..Limits::default() };
+    let expected = EffectiveLimits { write_requests: 50, ..EffectiveLimits::default() };
     assert_eq!((usage.limits, usage.limits_version), (expected, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn faults_require_drill_and_certification_requires_empty_cell() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let inject_fault = |body| node.call(Method::POST, "/admin/v1/drill/fault", Some(body));
     let set_ballast =
         || node.call(Method::PUT, "/admin/v1/drill/ballast", Some(json!({ "bytes": 1 << 30, "objects": 5 })));
@@ -338,11 +341,11 @@ async fn faults_require_drill_and_certification_requires_empty_cell() {
     assert_eq!(start_certification().await.0, StatusCode::NO_CONTENT);
     assert_eq!(set_ballast().await.0, StatusCode::NO_CONTENT);
 
-    let usage = node.admin.index.local().cell_usage().expect("readable");
+    let usage = node.admin.index.local_view().cell_usage().expect("readable");
     assert_eq!((usage.bytes, usage.objects), (1 << 30, 5));
     assert_eq!(inject_fault(json!({ "clock_jump": { "ms": 0 } })).await.0, StatusCode::NO_CONTENT);
     assert_eq!(node.call(Method::DELETE, "/admin/v1/drill", None).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(node.admin.index.local().cell_usage().expect("readable").bytes, 0);
+    assert_eq!(node.admin.index.local_view().cell_usage().expect("readable").bytes, 0);
     assert_eq!(inject_fault(json!("mend")).await.0, StatusCode::CONFLICT);
 
     assert_eq!(node.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
@@ -355,10 +358,10 @@ async fn faults_require_drill_and_certification_requires_empty_cell() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cell_joins_one_fleet_and_rejects_calls_from_others() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let own_fleet = "0".repeat(31) + "1";
     let other_fleet = "0".repeat(31) + "2";
-    while node.admin.index.replica().version() < bulkhead_cell_index::format::NEWEST {
+    while node.admin.index.replica().format_version() < bulkhead_cell_index::format::NEWEST {
         tokio::task::yield_now().await;
     }
 
@@ -390,7 +393,7 @@ async fn cell_joins_one_fleet_and_rejects_calls_from_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holdings_list_only_items_tracked_by_directory() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     // Test the reserved account (used for certification) first and then delete it, because the cell has capacity for
     // only one account.
     let reserved_account_path = format!("/admin/v1/accounts/{}", AccountId::FIRST_RESERVED);
@@ -416,14 +419,14 @@ async fn holdings_list_only_items_tracked_by_directory() {
     }
 
     let get = async |path: &str| node.call(Method::GET, path, None).await.1;
-    let accounts: Vec<HeldAccount> =
+    let accounts: Vec<StoredAccount> =
         serde_json::from_slice(&get("/admin/v1/holdings/accounts").await).expect("accounts");
-    let key_counts: Vec<_> = accounts.iter().map(|holding| (holding.account, holding.keys.len())).collect();
+    let key_counts: Vec<_> = accounts.iter().map(|holding| (holding.account_id, holding.keys.len())).collect();
     assert_eq!(key_counts, [(owner, 1)], "certification accounts and IAM user keys are not listed");
 
     let list_buckets = async |after: &str| -> Vec<String> {
         let page = get(&format!("/admin/v1/holdings/buckets{after}")).await;
-        let page: Vec<HeldBucket> = serde_json::from_slice(&page).expect("buckets");
+        let page: Vec<StoredBucket> = serde_json::from_slice(&page).expect("buckets");
         page.into_iter().map(|holding| format!("{} {}", holding.bucket, holding.claim)).collect()
     };
 
@@ -432,8 +435,8 @@ async fn holdings_list_only_items_tracked_by_directory() {
         (vec!["a 3".to_owned(), "a-b 4".into(), "b 5".into()], vec!["a-b 4".into(), "b 5".into()])
     );
 
-    let holdings_sum: HoldingsSum = serde_json::from_slice(&get("/admin/v1/holdings").await).expect("a sum");
-    let mut expected = bulkhead_model::holdings::HoldingsHasher::default();
+    let holdings_sum: InventoryDigest = serde_json::from_slice(&get("/admin/v1/holdings").await).expect("a sum");
+    let mut expected = bulkhead_model::holdings::InventoryHasher::default();
     accounts[0].keys.iter().for_each(|key| expected.add_key(key, owner));
     for (name, claim) in [("b", 5), ("a", 3), ("a-b", 4)] {
         expected.add_bucket(name, owner, ClaimId(claim));
@@ -447,31 +450,32 @@ async fn holdings_list_only_items_tracked_by_directory() {
     assert_eq!(node.call(Method::PUT, &format!("{ACCOUNT_PATH}/limits"), Some(limits)).await.0, StatusCode::NO_CONTENT);
     expected.add_account(owner, bulkhead_model::Epoch(1), 7, 0);
     assert_eq!(
-        serde_json::from_slice::<HoldingsSum>(&get("/admin/v1/holdings").await).expect("a sum"),
+        serde_json::from_slice::<InventoryDigest>(&get("/admin/v1/holdings").await).expect("a sum"),
         expected.finish()
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ending_drill_resets_disk_latency_samples() {
-    let node = TestNode::formed().await;
-    let disk = node.admin.chunks.local();
+    let node = TestNode::start_with_raft_group().await;
+    let disk = node.admin.chunk_store.local_store();
     let account = AccountId::new(AccountId::FIRST_RESERVED).expect("in range");
     let chunk = Chunk { id: ChunkId { blob: 1, index: 0 }, account, payload: Payload::with_crcs(vec![7; 100].into()) };
     disk.put(chunk, node.admin.deadline()).await.expect("the disk has free space");
-    assert_ne!(disk.stats().sync_latency.samples, 0);
+    assert_ne!(disk.stats().sync_latency.sample_count, 0);
     node.call(Method::DELETE, "/admin/v1/drill", None).await;
-    assert_eq!(disk.stats().sync_latency.samples, 0);
+    assert_eq!(disk.stats().sync_latency.sample_count, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ticket_is_accepted_only_on_transfer_route() {
-    let node = TestNode::formed().await;
+    let node = TestNode::start_with_raft_group().await;
     let transfer_path = format!("{ACCOUNT_PATH}/move");
     let account = "100000000001".parse().expect("an id");
     let expires_at = bulkhead_model::Timestamp(u64::MAX);
-    let key = TicketKey::new(&node.admin.identity.cell, &Token::new(TOKEN).expect("long enough"));
-    let ticket = key.issue(&Claims { account, grant: Grant::SendReplicas { job: 0 }, peer_key: None, expires_at });
+    let key = TicketKey::new(&node.admin.properties.cell, &Token::new(TOKEN).expect("long enough"));
+    let ticket =
+        key.issue(&TicketClaims { account, grant: TicketGrant::SendReplicas { job: 0 }, peer_key: None, expires_at });
 
     for (request, expected) in [
         (Request::post(&transfer_path), StatusCode::OK),
@@ -480,7 +484,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
         (Request::post(format!("{ACCOUNT_PATH}/purge?epoch=1")), StatusCode::UNAUTHORIZED),
         (Request::post(PUBLIC_KEY_PATH), StatusCode::UNAUTHORIZED),
     ] {
-        let request = request.header("authorization", ticket.header().expect("hex digits"));
+        let request = request.header("authorization", ticket.authorization_header().expect("hex digits"));
         let body = Body::from(vec![0; ADMIN_BODY_BYTES_MAX + 1]);
         assert_eq!(node.send(request.body(body).expect("a request")).await.0, expected);
     }
@@ -493,7 +497,7 @@ async fn ticket_is_accepted_only_on_transfer_route() {
         StatusCode::UNAUTHORIZED
     );
 
-    let is_upgraded = || node.admin.index.replica().version() == bulkhead_cell_index::format::NEWEST;
+    let is_upgraded = || node.admin.index.replica().format_version() == bulkhead_cell_index::format::NEWEST;
     crate::testing::wait_until(&node.admin.env, "the newest format", is_upgraded).await;
     serde_json::from_slice::<PublicKey>(&node.call(Method::POST, PUBLIC_KEY_PATH, None).await.1).expect("a key");
 }

@@ -1,7 +1,7 @@
 //! Reports the hourly usage of accounts.
 
 use super::{
-    Admin,
+    AdminState,
     accounts::{parse_id, parse_json},
     error::AdminError,
 };
@@ -11,7 +11,7 @@ use axum::{
     extract::{Path, Query, State},
 };
 use bulkhead_cell_index::{
-    holdings,
+    inventory,
     metering::{self, HOUR_MS, Hour},
     queue,
 };
@@ -24,7 +24,7 @@ use serde::Deserialize;
 
 /// `POST /admin/v1/accounts/{account}/usage`
 pub(super) async fn for_account(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<AccountUsageReport>, AdminError> {
@@ -41,11 +41,11 @@ pub(super) async fn for_account(
             display_name: record.display_name,
             buckets,
             queues,
-            current: current_sizes,
+            current_size: current_sizes,
         }))
     });
 
-    Ok(Json(report_query.await?.ok_or(AdminError::NotFound)?))
+    Ok(Json(report_query.await?.ok_or(AdminError::NoSuchAccount)?))
 }
 
 #[derive(Deserialize)]
@@ -55,19 +55,19 @@ pub(super) struct PageQuery {
 
 /// `POST /admin/v1/usage?after=ACCOUNT`: returns the usage of the next page of accounts, ordered by id.
 pub(super) async fn for_all_accounts(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Query(PageQuery { after }): Query<PageQuery>,
     body: Bytes,
 ) -> Result<Json<Vec<AccountUsageReport>>, AdminError> {
     let bounds = parse_bounds(&body)?;
     let capacity = admin.capacity.clone();
     let reports_query = admin.query(move |view| {
-        let accounts = holdings::names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
+        let accounts = inventory::names(view.reader(), after, USAGE_ACCOUNTS_PER_RESPONSE)?;
         let build_report = |(account_id, display_name)| {
             let buckets = metering::usage(view.reader(), account_id, &bounds)?;
             let queues = queue::usage::for_account(view.reader(), &capacity, account_id)?;
             let current_sizes = metering::account_sizes(view.reader(), account_id)?;
-            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current: current_sizes })
+            Ok(AccountUsageReport { account_id, display_name, buckets, queues, current_size: current_sizes })
         };
         accounts.into_iter().map(build_report).collect()
     });
@@ -76,16 +76,16 @@ pub(super) async fn for_all_accounts(
 }
 
 fn parse_bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
-    let UsageRequest { bounds } = parse_json(body)?;
+    let UsageRequest { period_bounds: bounds } = parse_json(body)?;
     let period_count = bounds.len().saturating_sub(1);
     if !(1..=PERIODS_MAX).contains(&period_count) {
-        return Err(AdminError::Invalid(format!(
+        return Err(AdminError::InvalidRequest(format!(
             "the number of periods must be 1 to {PERIODS_MAX}, not {period_count}"
         )));
     }
 
     if bounds.iter().any(|bound| bound.0 % HOUR_MS != 0) || !bounds.is_sorted_by(|a, b| a < b) {
-        return Err(AdminError::Invalid("period boundaries must be whole hours in ascending order".into()));
+        return Err(AdminError::InvalidRequest("period boundaries must be whole hours in ascending order".into()));
     }
     Ok(bounds.into_iter().map(Hour::containing).collect())
 }
@@ -100,15 +100,15 @@ mod tests {
     use bulkhead_cell_index::{command::Command, format::USAGE_MIN_FORMAT, metering::Hour, traffic::ServedRequest};
     use bulkhead_cell_jobs::{Job as _, usage::UsageMetering};
     use bulkhead_model::ClaimId;
-    use bulkhead_s3::Class;
+    use bulkhead_s3::CallClass;
     use http::{Method, StatusCode};
     use serde_json::json;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn served_requests_are_metered_exactly_once() {
-        let node = TestNode::formed().await;
+        let node = TestNode::start_with_raft_group().await;
         node.put_account(ACCOUNT_PATH, 1).await;
-        while node.admin.index.replica().version() < USAGE_MIN_FORMAT {
+        while node.admin.index.replica().format_version() < USAGE_MIN_FORMAT {
             tokio::task::yield_now().await;
         }
 
@@ -119,9 +119,14 @@ mod tests {
 
         let traffic = node.admin.node_context.traffic.clone();
         let env = node.admin.env.clone();
-        let hour = Hour::containing(env.clock.wall());
-        let served_request =
-            ServedRequest { class: Class::Read, has_failed: false, is_server_error: false, bytes_in: 0, bytes_out: 7 };
+        let hour = Hour::containing(env.clock.wall_time());
+        let served_request = ServedRequest {
+            class: CallClass::Read,
+            has_failed: false,
+            is_server_error: false,
+            bytes_in: 0,
+            bytes_out: 7,
+        };
         traffic.record(hour, Some("b"), None, served_request);
 
         traffic.record(
@@ -132,7 +137,7 @@ mod tests {
         );
 
         traffic.record(hour, Some("of nobody"), None, served_request);
-        traffic.record(hour, None, Some(owner), ServedRequest { class: Class::List, ..served_request });
+        traffic.record(hour, None, Some(owner), ServedRequest { class: CallClass::List, ..served_request });
         let mut job = UsageMetering::new(traffic, node.admin.index.clone(), env);
         for _ in 0..2 {
             job.step().await.expect("the cell is up");
@@ -157,7 +162,7 @@ mod tests {
             (StatusCode::OK, Some((2, 0, 1)), Some((0, 1, 0)))
         );
 
-        assert_eq!(usage.sum()[0].traffic.faults, 1);
+        assert_eq!(usage.totals_by_period()[0].traffic.server_errors, 1);
         let (_, all_accounts_body) =
             node.call(Method::POST, "/admin/v1/usage", Some(json!({ "bounds": bounds }))).await;
         assert_eq!(serde_json::from_slice::<Vec<AccountUsageReport>>(&all_accounts_body).expect("a page"), [usage]);

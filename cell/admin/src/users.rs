@@ -2,7 +2,7 @@
 //! ([`bulkhead_cell_ops::identities`]).
 
 use super::{
-    Admin,
+    AdminState,
     accounts::{parse_id, parse_json},
     error::AdminError,
 };
@@ -14,7 +14,7 @@ use axum::{
 use bulkhead_cell_index::identity::{Identity, IdentityKind};
 use bulkhead_cell_ops::{
     Caller, OpError, Requester,
-    identities::{IdentityEdit, change as change_identities},
+    identities::{IdentityEdit, commit_edit as change_identities},
     principals,
 };
 use bulkhead_model::{
@@ -26,24 +26,24 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// `GET /admin/v1/accounts/{account}/users`: lists the account's users, ordered by name.
 pub(super) async fn list(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
 ) -> Result<Json<Vec<User>>, AdminError> {
     let account = parse_id(&account)?;
-    let view = admin.index.read(admin.deadline()).await?;
-    view.account(account)?.ok_or(AdminError::NotFound)?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
+    view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
 
-    let keys = view.user_keys(account)?;
+    let keys = view.user_access_keys(account)?;
     let mut users = Vec::new();
     for user in view.identities(account, IdentityKind::User)? {
         let user_keys = keys.iter().filter(|(_, key)| key.user.eq_ignore_ascii_case(&user.name));
         let user_keys = user_keys.map(|(id, key)| {
             Ok::<_, StoreError>(UserKey {
                 access_key_id: id.clone(),
-                created_at: key.created,
+                created_at: key.created_at,
                 disabled: !key.is_active,
-                expires_at: key.expires,
-                last_used_at: view.key_use(id)?.map(|last_use| last_use.time),
+                expires_at: key.expires_at,
+                last_used_at: view.access_key_last_use(id)?.map(|last_use| last_use.used_at),
             })
         });
 
@@ -57,7 +57,7 @@ pub(super) async fn list(
 
 /// `POST /admin/v1/accounts/{account}/users`
 pub(super) async fn change(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<UserChangeResult>, AdminError> {
@@ -66,21 +66,25 @@ pub(super) async fn change(
     let caller = Caller::internal(account, Requester::root(account), request, admin.deadline());
     let apply_change = |edit: &mut IdentityEdit<'_>| match &change {
         UserChange::CreateUser { user } => {
-            let created_user = edit.create(IdentityKind::User, user, "/", Vec::new())?;
+            let created_user = edit.create_identity(IdentityKind::User, user, "/", Vec::new())?;
             Ok(UserChangeResult::User(to_api_user(account, created_user)))
         }
-        UserChange::DeleteUser { user } => edit.delete(IdentityKind::User, user).map(|()| UserChangeResult::Deleted),
+        UserChange::DeleteUser { user } => {
+            edit.delete_identity(IdentityKind::User, user).map(|()| UserChangeResult::Deleted)
+        }
         UserChange::CreateKey { user, valid_seconds } => {
             let validity = valid_seconds.map(|seconds| Duration::from_secs(seconds.into()));
             let created_key = edit.create_key(user, validity, &admin.cell_key)?;
             Ok(UserChangeResult::Key(CreatedUserKey {
-                user: created_key.key.user,
-                access_key_id: created_key.id,
+                user: created_key.record.user,
+                access_key_id: created_key.access_key_id,
                 secret_access_key: created_key.secret,
-                expires_at: created_key.key.expires,
+                expires_at: created_key.record.expires_at,
             }))
         }
-        UserChange::DeleteKey { user, key } => edit.change_key(user, key, None).map(|()| UserChangeResult::Deleted),
+        UserChange::DeleteKey { user, key } => {
+            edit.set_active_or_delete_key(user, key, None).map(|()| UserChangeResult::Deleted)
+        }
     };
 
     Ok(Json(change_identities(&admin.node_context, &caller, apply_change).await?))
@@ -89,17 +93,17 @@ pub(super) async fn change(
 /// Converts a user to its API form, without its keys.
 fn to_api_user(account: AccountId, user: Identity) -> User {
     let arn = format!("arn:aws:iam::{account}:user{}{}", user.path, user.name);
-    User { arn, name: user.name, created_at: user.created, groups: user.groups, keys: Vec::new() }
+    User { arn, name: user.name, created_at: user.created_at, groups: user.groups, keys: Vec::new() }
 }
 
 /// Returns the unique id of each given ARN whose principal exists. Another cell needs these ids to store a policy that
 /// refers to this account's principals.
 pub(super) async fn principal_ids(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<AccountId>,
     Json(arns): Json<Vec<String>>,
 ) -> Result<Json<BTreeMap<String, String>>, AdminError> {
-    let view = admin.index.read(admin.deadline()).await?;
+    let view = admin.index.linearizable_view(admin.deadline()).await?;
     if view.account(account)?.is_none() {
         return Err(OpError::NotExecuted(format!("account {account} is not in this cell")).into());
     }
@@ -155,7 +159,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn user_management_follows_iam_rules() {
-        let users = UsersClient(TestNode::formed().await);
+        let users = UsersClient(TestNode::start_with_raft_group().await);
         assert_eq!(users.0.put_account(ACCOUNT_PATH, 1).await.0, StatusCode::NO_CONTENT);
         let create = |name: &str| UserChange::CreateUser { user: name.into() };
         let assert_rejected = |outcome: Result<UserChangeResult, (u16, String)>, status: u16, expected_text: &str| {
@@ -179,8 +183,9 @@ mod tests {
             "a retried request returns the same key"
         );
 
-        let credential = users.0.admin.index.local().credential(&first_key).expect("readable").expect("it was made");
-        assert_eq!(users.0.admin.cell_key.open(&first_key, &credential), Ok(secret));
+        let credential =
+            users.0.admin.index.local_view().credential(&first_key).expect("readable").expect("it was made");
+        assert_eq!(users.0.admin.cell_key.decrypt_secret(&first_key, &credential), Ok(secret));
         let (second_key, _) = users.create_key(5).await.expect("a user may have two keys");
         assert_eq!(users.create_key(6).await.map_err(|(status, _)| status), Err(422));
 

@@ -13,12 +13,12 @@
 
 use super::cost::Cost;
 use bulkhead_cell_limits::{
-    COST_CHUNK_SAMPLED_MIN, COST_COMMIT, COST_SAMPLED_MAX, COST_SLICE_READ, DEFAULT_LATENCY_OBJECTIVE,
-    LATENCY_PROBE_DURATION, LATENCY_PROBE_INTERVAL, LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, LATENCY_TOLERANCE,
-    LIMIT_INITIAL, LIMIT_MAX, LIMIT_MIN, LIMIT_SAMPLES, LIMIT_WINDOW,
+    CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MAX, CONCURRENCY_LIMIT_MIN, COST_CHUNK_SAMPLED_MIN, COST_COMMIT,
+    COST_SAMPLED_MAX, COST_SLICE_READ, DEFAULT_LATENCY_OBJECTIVE, LATENCY_PROBE_DURATION, LATENCY_PROBE_INTERVAL,
+    LATENCY_TARGET_MAX, LATENCY_TARGET_MIN, LATENCY_TOLERANCE, LIMIT_SAMPLES, LIMIT_WINDOW,
     moves::{BUSY_PERIOD, BUSY_SLOW_STAGES},
 };
-use bulkhead_s3::Class;
+use bulkhead_s3::CallClass;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,24 +51,24 @@ impl StageKind {
 
     /// Returns the kind under which the duration of a whole request is sampled, provided that none of that time was
     /// spent waiting for the client.
-    pub fn for_request(class: Class, cost: Cost) -> Option<Self> {
+    pub fn for_request(class: CallClass, cost: Cost) -> Option<Self> {
         if cost.units() > COST_SAMPLED_MAX {
             return None;
         }
         match class {
-            Class::Read => Some(Self::View),
-            Class::Write | Class::Delete => Some(Self::Commit),
-            Class::List => None,
+            CallClass::Read => Some(Self::View),
+            CallClass::Write | CallClass::Delete => Some(Self::Commit),
+            CallClass::List => None,
         }
     }
 
     /// Returns the kind under which the duration of a stage is sampled. The read stages of a write request are not
     /// sampled, because a CopyObject reads short slices whose latency is not comparable.
-    pub fn for_stage(class: Class, cost: Cost) -> Option<Self> {
+    pub fn for_stage(class: CallClass, cost: Cost) -> Option<Self> {
         match class {
-            Class::Read if cost.units() == COST_SLICE_READ => Some(Self::ChunkRead),
-            Class::Write if cost.units() >= COST_CHUNK_SAMPLED_MIN => Some(Self::ChunkWrite),
-            Class::Read | Class::Write | Class::List | Class::Delete => None,
+            CallClass::Read if cost.units() == COST_SLICE_READ => Some(Self::ChunkRead),
+            CallClass::Write if cost.units() >= COST_CHUNK_SAMPLED_MIN => Some(Self::ChunkWrite),
+            CallClass::Read | CallClass::Write | CallClass::List | CallClass::Delete => None,
         }
     }
 }
@@ -168,7 +168,7 @@ impl MinLatency {
 impl ConcurrencyLimit {
     pub fn new(now: Instant) -> Self {
         Self {
-            limit: LIMIT_INITIAL,
+            limit: CONCURRENCY_LIMIT_INITIAL,
             min_latency: [MinLatency { previous: None, current: None }; STAGE_KINDS],
             window: SampleWindow::new(now),
             next_probe_at: now + LATENCY_PROBE_INTERVAL,
@@ -187,7 +187,7 @@ impl ConcurrencyLimit {
         // Check the probe's end time here too. `update_probe` runs only when a sample arrives, so without samples the
         // limit would stay lowered.
         let is_probing = self.probing_until.is_some_and(|until| now < until);
-        if is_probing { (self.limit / 4).max(LIMIT_MIN) } else { self.limit }
+        if is_probing { (self.limit / 4).max(CONCURRENCY_LIMIT_MIN) } else { self.limit }
     }
 
     /// Whether there have been no samples since the limit was last adjusted.
@@ -221,9 +221,9 @@ impl ConcurrencyLimit {
             return;
         }
         if self.window.is_slow() {
-            self.limit = (self.limit - self.limit / 8).max(LIMIT_MIN);
+            self.limit = (self.limit - self.limit / 8).max(CONCURRENCY_LIMIT_MIN);
         } else if self.window.was_limited {
-            self.limit = (self.limit + (self.limit / 16).max(COST_COMMIT)).min(LIMIT_MAX);
+            self.limit = (self.limit + (self.limit / 16).max(COST_COMMIT)).min(CONCURRENCY_LIMIT_MAX);
         }
     }
 
@@ -353,7 +353,8 @@ mod tests {
 
             // The lowest measurable latency is the latency at the minimum limit. A probe that is shorter than that
             // latency cannot measure it, and then only `LATENCY_TARGET_MAX` bounds the latency.
-            let min_latency = Duration::from_millis(stage_time_ms * (LIMIT_MIN / STAGE_COST).div_ceil(workers as u64));
+            let min_latency =
+                Duration::from_millis(stage_time_ms * (CONCURRENCY_LIMIT_MIN / STAGE_COST).div_ceil(workers as u64));
             let bound = (min_latency * LATENCY_TOLERANCE).max(LATENCY_TARGET_MIN);
             let bound = if bound <= LATENCY_PROBE_DURATION { bound } else { LATENCY_TARGET_MAX };
 
@@ -400,14 +401,14 @@ mod tests {
     fn limit_doubles_within_two_seconds_after_overload() {
         let mut now = Env::system().clock.now();
         let mut concurrency_limit = ConcurrencyLimit::new(now);
-        concurrency_limit.limit = LIMIT_MIN;
+        concurrency_limit.limit = CONCURRENCY_LIMIT_MIN;
         for _ in 0..400 {
             now += Duration::from_millis(5);
             concurrency_limit.record_limited();
             concurrency_limit.sample(now, StageKind::Commit, Duration::from_millis(5));
         }
 
-        assert!(concurrency_limit.limit >= LIMIT_MIN * 2, "{}", concurrency_limit.limit);
+        assert!(concurrency_limit.limit >= CONCURRENCY_LIMIT_MIN * 2, "{}", concurrency_limit.limit);
     }
 
     #[test]
@@ -425,7 +426,7 @@ mod tests {
             }
         }
 
-        assert!(concurrency_limit.limit < LIMIT_INITIAL, "{}", concurrency_limit.limit);
+        assert!(concurrency_limit.limit < CONCURRENCY_LIMIT_INITIAL, "{}", concurrency_limit.limit);
     }
 
     #[test]
@@ -451,21 +452,21 @@ mod tests {
             concurrency_limit.sample(now, StageKind::View, Duration::from_millis(1));
         }
 
-        assert_eq!(concurrency_limit.limit(now), LIMIT_INITIAL);
+        assert_eq!(concurrency_limit.limit(now), CONCURRENCY_LIMIT_INITIAL);
         for _ in 0..100_000 {
             now += Duration::from_millis(5);
             concurrency_limit.record_limited();
             concurrency_limit.sample(now, StageKind::View, Duration::from_millis(1));
-            assert!(concurrency_limit.limit(now) <= LIMIT_MAX);
+            assert!(concurrency_limit.limit(now) <= CONCURRENCY_LIMIT_MAX);
         }
 
-        assert!(concurrency_limit.limit > LIMIT_MAX / 2);
+        assert!(concurrency_limit.limit > CONCURRENCY_LIMIT_MAX / 2);
         for _ in 0..100_000 {
             now += Duration::from_millis(5);
             concurrency_limit.sample(now, StageKind::View, Duration::from_secs(9));
-            assert!(concurrency_limit.limit(now) >= LIMIT_MIN);
+            assert!(concurrency_limit.limit(now) >= CONCURRENCY_LIMIT_MIN);
         }
 
-        assert_eq!(concurrency_limit.limit, LIMIT_MIN);
+        assert_eq!(concurrency_limit.limit, CONCURRENCY_LIMIT_MIN);
     }
 }

@@ -1,10 +1,10 @@
 //! Tracks a request from admission until its response. The request holds units of the node's concurrency limit, except
 //! while it waits for its client. Later steps of the request, called stages, are admitted separately.
 
-use super::admission::{Admission, AdmissionError, AdmissionRequest, HeldUnits};
+use super::admission::{AdmissionError, AdmissionGate, AdmissionPermit, AdmissionRequest};
 use super::cost::Cost;
 use super::queue::Priority;
-use bulkhead_cell_limits::{PARK_AFTER, PRIORITY_STAGE_UNITS_MAX, STAGE_AGE_MAX};
+use bulkhead_cell_limits::{PRIORITY_STAGE_UNITS_MAX, RELEASE_UNITS_AFTER, STAGE_WAIT_MAX};
 use parking_lot::Mutex;
 use std::{
     pin::pin,
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 /// A request that has been admitted, and the units that it currently holds.
 pub struct AdmittedRequest {
-    gate: Admission,
+    gate: AdmissionGate,
     request: AdmissionRequest,
     /// The total units of all stages so far.
     staged_units: AtomicU64,
@@ -25,7 +25,7 @@ pub struct AdmittedRequest {
 }
 
 struct ExecutionState {
-    held_units: Option<HeldUnits>,
+    permit: Option<AdmissionPermit>,
     /// The start of the current latency sample, and the cost of the work done since then. `None` if some of the time
     /// was spent waiting for the client.
     timing: Option<(Instant, Cost)>,
@@ -36,10 +36,9 @@ impl AdmittedRequest {
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the request is rejected. No part of it was executed.
-    pub async fn enter(gate: &Admission, request: AdmissionRequest) -> Result<Arc<Self>, AdmissionError> {
-        let held_units = gate.enter(request).await?;
-        let state =
-            Mutex::new(ExecutionState { held_units: Some(held_units), timing: Some((gate.now(), request.cost)) });
+    pub async fn admit(gate: &AdmissionGate, request: AdmissionRequest) -> Result<Arc<Self>, AdmissionError> {
+        let held_units = gate.admit(request).await?;
+        let state = Mutex::new(ExecutionState { permit: Some(held_units), timing: Some((gate.now(), request.cost)) });
         Ok(Arc::new(Self { gate: gate.clone(), request, staged_units: AtomicU64::new(0), state }))
     }
 
@@ -60,7 +59,7 @@ impl AdmittedRequest {
     ///
     /// # Errors
     /// Returns the error of `input`, or an [`AdmissionError`].
-    pub async fn before_commit<T, E: From<AdmissionError>>(
+    pub async fn await_input_before_commit<T, E: From<AdmissionError>>(
         &self,
         input: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
@@ -73,17 +72,17 @@ impl AdmittedRequest {
         input: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let mut input = pin!(input);
-        let value = if let Ok(value) = timeout(PARK_AFTER, &mut input).await {
+        let value = if let Ok(value) = timeout(RELEASE_UNITS_AFTER, &mut input).await {
             value?
         } else {
-            self.park();
+            self.release_permit();
             input.await?
         };
 
         if !self.restart_timing_if_holding() {
             let held_units = self.gate.stage(self.next_stage_request(remaining_cost)).await?;
             *self.state.lock() =
-                ExecutionState { held_units: Some(held_units), timing: Some((self.gate.now(), remaining_cost)) };
+                ExecutionState { permit: Some(held_units), timing: Some((self.gate.now(), remaining_cost)) };
         }
 
         Ok(value)
@@ -93,20 +92,20 @@ impl AdmittedRequest {
     fn restart_timing_if_holding(&self) -> bool {
         let mut state = self.state.lock();
         state.timing = state.timing.map(|(_, cost)| (self.gate.now(), cost));
-        state.held_units.is_some()
+        state.permit.is_some()
     }
 
     /// Releases the held units. Call this before a step that may wait for the client, for another service, or for
     /// buffer memory that slow clients are using.
-    pub fn park(&self) {
+    pub fn release_permit(&self) {
         drop(self.take_units());
     }
 
     /// Takes the held units from the request and stops the timing.
-    fn take_units(&self) -> Option<HeldUnits> {
+    fn take_units(&self) -> Option<AdmissionPermit> {
         let mut state = self.state.lock();
         state.timing = None;
-        state.held_units.take()
+        state.permit.take()
     }
 
     /// Waits until one stage of the request's work is admitted. The stage holds `cost` until it ends, and the request
@@ -115,10 +114,10 @@ impl AdmittedRequest {
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
-    pub async fn stage(&self, cost: Cost) -> Result<HeldUnits, AdmissionError> {
+    pub async fn admit_stage(&self, cost: Cost) -> Result<AdmissionPermit, AdmissionError> {
         let held_units = self.take_units();
         let request = self.next_stage_request(cost);
-        match held_units.filter(|held_units| request.priority == Priority::Prepaid && held_units.is_enough(cost)) {
+        match held_units.filter(|held_units| request.priority == Priority::PrepaidStage && held_units.is_enough(cost)) {
             Some(held_units) => Ok(self.gate.start_stage(held_units, request.class, cost)),
             None => self.gate.stage(request).await,
         }
@@ -129,18 +128,18 @@ impl AdmittedRequest {
     fn next_stage_request(&self, cost: Cost) -> AdmissionRequest {
         let previous_units = self.staged_units.fetch_add(cost.units(), Ordering::Relaxed);
         let priority = match previous_units {
-            0 if cost <= self.request.cost => Priority::Prepaid,
-            0..PRIORITY_STAGE_UNITS_MAX => Priority::Early,
-            _ => Priority::Later,
+            0 if cost <= self.request.cost => Priority::PrepaidStage,
+            0..PRIORITY_STAGE_UNITS_MAX => Priority::EarlyStage,
+            _ => Priority::LaterStage,
         };
-        AdmissionRequest { cost, priority, deadline: self.gate.now() + STAGE_AGE_MAX, ..self.request }
+        AdmissionRequest { cost, priority, deadline: self.gate.now() + STAGE_WAIT_MAX, ..self.request }
     }
 
     /// Releases the units when the response is ready. The latency is sampled only on success, because a failed request
     /// may return immediately and would distort the lowest latency.
     pub fn finish(&self, succeeded: bool) {
         let mut state = self.state.lock();
-        let held_units = state.held_units.take();
+        let held_units = state.permit.take();
         let timing = state.timing.take();
         drop(state);
         drop(held_units);

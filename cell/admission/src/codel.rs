@@ -8,7 +8,7 @@
 
 use bulkhead_cell_limits::{
     QUEUE_GAP_GRACE_INTERVAL, QUEUE_GAP_GRACE_MAX, QUEUE_GAP_MAX, QUEUE_STANDING_AFTER, QUEUE_STANDING_ENDS_AFTER,
-    STANDING_QUEUE_AGE_MAX,
+    STANDING_QUEUE_WAIT_MAX,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -65,7 +65,7 @@ impl CoDel {
 
     /// Returns how long a request may have waited and still be admitted.
     pub fn max_wait(&self, now: Instant) -> Duration {
-        if self.is_standing(now) { STANDING_QUEUE_AGE_MAX } else { Duration::MAX }
+        if self.is_standing(now) { STANDING_QUEUE_WAIT_MAX } else { Duration::MAX }
     }
 }
 
@@ -89,14 +89,14 @@ mod tests {
         }
 
         codel.record_completion(now);
-        assert_eq!(codel.max_wait(now), STANDING_QUEUE_AGE_MAX);
+        assert_eq!(codel.max_wait(now), STANDING_QUEUE_WAIT_MAX);
         codel.record_waiting(now, true);
         for empty_time in [QUEUE_STANDING_ENDS_AFTER - MILLISECOND, QUEUE_STANDING_ENDS_AFTER] {
             codel.record_waiting(now, false);
             now += empty_time;
             codel.record_completion(now);
             codel.record_waiting(now, true);
-            let expected = if empty_time < QUEUE_STANDING_ENDS_AFTER { STANDING_QUEUE_AGE_MAX } else { Duration::MAX };
+            let expected = if empty_time < QUEUE_STANDING_ENDS_AFTER { STANDING_QUEUE_WAIT_MAX } else { Duration::MAX };
             assert_eq!(codel.max_wait(now), expected, "empty for {empty_time:?}");
         }
     }
@@ -116,7 +116,7 @@ mod tests {
             let standing_at = resumed_at + grace + QUEUE_STANDING_AFTER;
             assert_eq!(codel.max_wait(resumed_at), Duration::MAX);
             assert_eq!(codel.max_wait(standing_at - MILLISECOND), Duration::MAX);
-            assert_eq!(codel.max_wait(standing_at), STANDING_QUEUE_AGE_MAX);
+            assert_eq!(codel.max_wait(standing_at), STANDING_QUEUE_WAIT_MAX);
         }
     }
 
@@ -133,7 +133,7 @@ mod tests {
             now += QUEUE_GAP_MAX + MILLISECOND;
             codel.record_completion(now);
             codel.record_waiting(now, true);
-            standing_count += u32::from(codel.max_wait(now) == STANDING_QUEUE_AGE_MAX);
+            standing_count += u32::from(codel.max_wait(now) == STANDING_QUEUE_WAIT_MAX);
         }
 
         assert!(standing_count >= 15, "{standing_count} of 20");

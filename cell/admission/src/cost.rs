@@ -6,11 +6,11 @@
 //! same costs.
 
 use bulkhead_cell_limits::{
-    BYTES_READ_PER_UNIT, BYTES_WRITTEN_PER_UNIT, COST_COMMIT, COST_HELD_MAX, COST_VIEW, DELETE_COMMAND_KEYS_MAX,
-    DELETE_KEYS_MAX, DOCUMENT_BYTES_PER_DELETED_KEY, DOCUMENT_BYTES_PER_PART, INLINE_BYTES_MAX, KEYS_DELETED_PER_UNIT,
-    KEYS_LISTED_PER_UNIT, LIST_KEYS_MAX, PART_NUMBER_MAX, PARTS_COMPLETED_PER_UNIT,
+    BYTES_READ_PER_UNIT, BYTES_WRITTEN_PER_UNIT, COST_COMMIT, COST_VIEW, DELETE_COMMAND_KEYS_MAX, DELETE_KEYS_MAX,
+    DOCUMENT_BYTES_PER_DELETED_KEY, DOCUMENT_BYTES_PER_PART, INLINE_BYTES_MAX, KEYS_DELETED_PER_UNIT,
+    KEYS_LISTED_PER_UNIT, LIST_KEYS_MAX, PART_NUMBER_MAX, PARTS_COMPLETED_PER_UNIT, STAGE_UNITS_MAX,
 };
-use bulkhead_s3::Work;
+use bulkhead_s3::WorkKind;
 
 /// The size that a request declares before its body is read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,21 +35,23 @@ impl Cost {
     /// response are charged as they are transferred ([`Cost::for_write`], [`Cost::for_read`]), because the client
     /// controls how long that takes. A body that is small enough to be stored inline in the index is covered by the
     /// cost of the commit.
-    pub fn for_request(work: Work, declared: &DeclaredSize) -> Self {
+    pub fn for_request(work: WorkKind, declared: &DeclaredSize) -> Self {
         let body_bytes = declared.body_bytes.unwrap_or(0);
         Self::from_units(match work {
-            Work::Lookup => COST_VIEW,
-            Work::Page(_) => {
+            WorkKind::Lookup => COST_VIEW,
+            WorkKind::Page(_) => {
                 let listed_keys = declared.max_keys.unwrap_or(u64::MAX).min(LIST_KEYS_MAX as u64);
                 COST_VIEW + listed_keys / KEYS_LISTED_PER_UNIT
             }
-            Work::Store if body_bytes > INLINE_BYTES_MAX as u64 => Self::for_write(body_bytes).units().max(COST_COMMIT),
-            Work::Store | Work::Commit => COST_COMMIT,
-            Work::Assemble => {
+            WorkKind::Store if body_bytes > INLINE_BYTES_MAX as u64 => {
+                Self::for_write(body_bytes).units().max(COST_COMMIT)
+            }
+            WorkKind::Store | WorkKind::Commit => COST_COMMIT,
+            WorkKind::Assemble => {
                 let parts = (body_bytes / DOCUMENT_BYTES_PER_PART).min(PART_NUMBER_MAX.into());
                 COST_COMMIT + parts / PARTS_COMPLETED_PER_UNIT
             }
-            Work::DeleteEach => {
+            WorkKind::DeleteEach => {
                 let keys = (body_bytes / DOCUMENT_BYTES_PER_DELETED_KEY).clamp(1, DELETE_KEYS_MAX as u64);
                 COST_COMMIT * keys.div_ceil(DELETE_COMMAND_KEYS_MAX as u64) + keys / KEYS_DELETED_PER_UNIT
             }
@@ -79,7 +81,7 @@ impl Cost {
     /// Returns the units of the concurrency limit that the work holds while it runs. The value is capped, so that any
     /// work fits within the minimum limit.
     pub fn held_units(self) -> u64 {
-        self.units().min(COST_HELD_MAX)
+        self.units().min(STAGE_UNITS_MAX)
     }
 }
 
@@ -89,7 +91,7 @@ mod tests {
     use bulkhead_s3::Call;
 
     fn cost(call: Call, body_bytes: u64) -> u64 {
-        Cost::for_request(call.work(), &DeclaredSize { body_bytes: Some(body_bytes), max_keys: None }).units()
+        Cost::for_request(call.work_kind(), &DeclaredSize { body_bytes: Some(body_bytes), max_keys: None }).units()
     }
 
     #[test]
@@ -110,7 +112,7 @@ mod tests {
         assert_eq!(cost(Call::ListObjectsV2, 0), 51);
 
         let ten_keys = DeclaredSize { body_bytes: None, max_keys: Some(10) };
-        assert_eq!(Cost::for_request(Call::ListObjectsV2.work(), &ten_keys).units(), 1);
+        assert_eq!(Cost::for_request(Call::ListObjectsV2.work_kind(), &ten_keys).units(), 1);
         assert_eq!(cost(Call::DeleteObjects, 64 * 1_000), 4 * 4 + 500);
         assert_eq!(cost(Call::DeleteObjects, 60), 4);
         assert_eq!(cost(Call::CompleteMultipartUpload, 100 * 8), 4 + 2);
@@ -126,9 +128,9 @@ mod tests {
     fn writes_cost_at_least_a_commit_and_held_units_are_capped() {
         let maximum_size = DeclaredSize { body_bytes: Some(u64::MAX), max_keys: Some(u64::MAX) };
         for call in Call::ALL {
-            let cost = Cost::for_request(call.work(), &DeclaredSize::default()).units();
+            let cost = Cost::for_request(call.work_kind(), &DeclaredSize::default()).units();
             assert!(cost >= if call.class().is_mutation() { COST_COMMIT } else { 1 }, "{}", call.name());
-            assert!(Cost::for_request(call.work(), &maximum_size).held_units() <= COST_HELD_MAX);
+            assert!(Cost::for_request(call.work_kind(), &maximum_size).held_units() <= STAGE_UNITS_MAX);
         }
     }
 }

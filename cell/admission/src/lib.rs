@@ -21,7 +21,7 @@ mod queue;
 pub mod rates;
 mod top;
 
-pub use admission::{Admission, AdmissionError, AdmissionRequest, HeldUnits, Load};
+pub use admission::{AdmissionError, AdmissionGate, AdmissionLoad, AdmissionPermit, AdmissionRequest};
 pub use admitted::AdmittedRequest;
 pub use queue::Priority;
-pub use top::AccountTally;
+pub use top::AccountAdmissionStats;

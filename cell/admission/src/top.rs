@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 /// The admission statistics of one account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct AccountTally {
+pub struct AccountAdmissionStats {
     /// The cost units charged to the account.
-    pub units: u64,
+    pub charged_units: u64,
     pub wait_time: Duration,
     pub rejected_count: u64,
 }
@@ -28,7 +28,7 @@ pub struct TopAccounts {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Entry {
-    tally: AccountTally,
+    tally: AccountAdmissionStats,
     /// The cost units charged plus the number of rejections. When the map is full, the account with the lowest count is
     /// evicted.
     count: u64,
@@ -41,7 +41,7 @@ impl TopAccounts {
 
     pub fn record_charge(&mut self, now: Instant, account: AccountId, units: u64, wait_time: Duration) {
         let entry = self.entry(now, account);
-        entry.tally.units += units;
+        entry.tally.charged_units += units;
         entry.tally.wait_time += wait_time;
         entry.count += units;
     }
@@ -75,11 +75,11 @@ impl TopAccounts {
             }
         }
 
-        self.current.entry(account).or_insert(Entry { tally: AccountTally::default(), count: inherited_count })
+        self.current.entry(account).or_insert(Entry { tally: AccountAdmissionStats::default(), count: inherited_count })
     }
 
     /// Returns the tracked accounts, ordered by time waited and then by rejections, highest first.
-    pub fn list(&self, now: Instant) -> Vec<(AccountId, AccountTally)> {
+    pub fn list(&self, now: Instant) -> Vec<(AccountId, AccountAdmissionStats)> {
         // Periods are rotated only when a request is recorded, so the age of both periods is checked here.
         let periods = [(&self.current, TOP_ACCOUNTS_WINDOW * 2), (&self.previous, TOP_ACCOUNTS_WINDOW)];
         let recent_entries = periods
@@ -87,17 +87,17 @@ impl TopAccounts {
             .filter(|(_, max_age)| now < self.period_started_at + *max_age)
             .flat_map(|(period, _)| period);
 
-        let mut sums: HashMap<AccountId, AccountTally> = HashMap::new();
+        let mut sums: HashMap<AccountId, AccountAdmissionStats> = HashMap::new();
         for (account, entry) in recent_entries {
             let sum = sums.entry(*account).or_default();
-            sum.units += entry.tally.units;
+            sum.charged_units += entry.tally.charged_units;
             sum.wait_time += entry.tally.wait_time;
             sum.rejected_count += entry.tally.rejected_count;
         }
 
         let mut list: Vec<_> = sums.into_iter().collect();
         list.sort_by_key(|(account, tally)| {
-            std::cmp::Reverse((tally.wait_time, tally.rejected_count, tally.units, *account))
+            std::cmp::Reverse((tally.wait_time, tally.rejected_count, tally.charged_units, *account))
         });
 
         list.truncate(TOP_ACCOUNTS);
@@ -127,7 +127,7 @@ mod tests {
         let list = top_accounts.list(now);
         let busy_accounts: Vec<_> = list.iter().take(3).map(|(account, _)| *account).collect();
         assert!((0..3).all(|n| busy_accounts.contains(&account(n))), "{busy_accounts:?}");
-        assert!(list[0].1.units >= 33_330 && list[0].1.wait_time >= Duration::from_millis(3_333));
+        assert!(list[0].1.charged_units >= 33_330 && list[0].1.wait_time >= Duration::from_millis(3_333));
     }
 
     #[test]

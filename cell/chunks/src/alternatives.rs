@@ -2,9 +2,9 @@
 //! version of the bytes until one decrypts, and then uses it to replace the wrong copies.
 
 use crate::{
-    ChunkId, ChunkStore, LocalStore, NodeError, ReadError, RepairRequest,
+    ChunkId, ChunkStore, LocalStore, RepairRequest, ReplicaReadError, ReplicaWriteError,
     erasure::reconstruct_without,
-    pace::Class,
+    pace::IoClass,
     payload::{Chunk, Payload},
     reader,
     writer::WriteOutcome,
@@ -19,14 +19,16 @@ impl ChunkStore {
     /// Returns each candidate for bytes `range` of a chunk: first from each readable copy, and then decoded from the
     /// shards, leaving out one shard at a time.
     pub fn read_alternatives(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> BoxStream<'_, Bytes> {
-        let shared = &*self.shared;
+        let shared = &*self.inner;
         let layout = shared.local_layout(id);
         let mut reads = Vec::new();
-        for member in shared.replicas(id).into_iter().filter(|_| layout.is_none_or(|layout| layout.has_copies)) {
+        for member in
+            shared.replica_nodes(id).into_iter().filter(|_| layout.is_none_or(|layout| layout.has_full_copies))
+        {
             let range = range.clone();
             let read = async move {
                 shared
-                    .read_from(&member, id, range.clone(), Class::Foreground, deadline)
+                    .read_from(&member, id, range.clone(), IoClass::Foreground, deadline)
                     .await
                     .ok()?
                     .slice_range(&range)
@@ -35,7 +37,7 @@ impl ChunkStore {
             reads.push(read.boxed());
         }
 
-        if let Some(layout) = layout.filter(|layout| range.end <= layout.len) {
+        if let Some(layout) = layout.filter(|layout| range.end <= layout.chunk_len) {
             for excluded_shard in 0..layout.scheme.total_shards() {
                 let range = range.start as usize..range.end as usize;
                 let read = async move {
@@ -59,26 +61,26 @@ impl ChunkStore {
         account: AccountId,
         data: Bytes,
         deadline: Instant,
-    ) -> Result<(), NodeError> {
-        let layout = self.shared.local_layout(id);
+    ) -> Result<(), ReplicaWriteError> {
+        let layout = self.inner.local_layout(id);
         let mut records = Vec::new();
         if let Some(layout) = layout {
-            let request = RepairRequest { chunk: id, account, len: layout.len };
-            records = self.encode(request, layout.scheme, data.clone()).await.map_err(NodeError::Protocol)?;
+            let request = RepairRequest { chunk_id: id, account, chunk_len: layout.chunk_len };
+            records = self.encode(request, layout.scheme, data.clone()).await.map_err(ReplicaWriteError::Protocol)?;
         }
 
-        if layout.is_none_or(|layout| layout.has_copies) {
+        if layout.is_none_or(|layout| layout.has_full_copies) {
             records.push(Chunk { id, account, payload: Payload::with_crcs(data) });
         }
 
         let mut corrections = Vec::new();
         for record in &records {
-            for member in self.replicas_of(record.id) {
+            for member in self.replica_nodes(record.id) {
                 corrections.push(async move {
                     if member.node == self.node() {
-                        self.local().replace_wrong_copies(record, deadline).await
+                        self.local_store().replace_wrong_copies(record, deadline).await
                     } else {
-                        self.shared.remote.replace_wrong_copies(&member, record, deadline).await
+                        self.inner.peer_transport.replace_wrong_copies(&member, record, deadline).await
                     }
                 });
             }
@@ -94,9 +96,9 @@ impl LocalStore {
     ///
     /// # Errors
     /// Fails if a record cannot be compared or replaced.
-    pub async fn replace_wrong_copies(&self, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+    pub async fn replace_wrong_copies(&self, chunk: &Chunk, deadline: Instant) -> Result<(), ReplicaWriteError> {
         let id = chunk.id;
-        let to_disk_error = |error: ReadError| NodeError::Disk(error.to_string());
+        let to_disk_error = |error: ReplicaReadError| ReplicaWriteError::DiskFailed(error.to_string());
         for disk in self.disks().into_iter().filter(|disk| disk.is_in_service()) {
             let Some(old_location) = disk.components.index.get(id) else { continue };
             let stored_payload =
@@ -105,7 +107,8 @@ impl LocalStore {
                 continue;
             }
 
-            let WriteOutcome::WrittenAt(new_location) = disk.store(chunk.clone(), Some(old_location), deadline).await?
+            let WriteOutcome::WrittenAt(new_location) =
+                disk.append_record(chunk.clone(), Some(old_location), deadline).await?
             else {
                 continue;
             };

@@ -11,19 +11,19 @@
 //!   intervention.
 
 use crate::{
-    ChunkId, DiskStore, NodeError, ReadError,
+    ChunkId, DiskStore, ReplicaReadError, ReplicaWriteError,
     extent::ExtentId,
     format::FooterEntry,
-    index::{ExtentState, Location, Usage},
-    pace::Class,
+    index::{ExtentState, ExtentUsage, RecordLocation},
+    pace::IoClass,
     payload::Chunk,
     reader,
     trash::extent_records,
     writer::WriteOutcome,
 };
 use bulkhead_cell_limits::{
-    COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_LIVE_PERCENT, COPY_TIMEOUT_MAX,
-    OPEN_EXTENT_DEAD_BYTES_MIN, OPEN_EXTENT_DEAD_FRACTION, TRASH_EXTENTS_MAX,
+    COMPACTION_BATCH_BYTES, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_LIVE_PERCENT, OPEN_EXTENT_DEAD_BYTES_MIN,
+    OPEN_EXTENT_DEAD_FRACTION, REPLICA_TIMEOUT_MAX, TRASH_EXTENTS_MAX,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -32,37 +32,37 @@ use tokio::time::{Instant, sleep_until};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionBudget {
     /// The number of payload bytes to copy. A chunk is always copied completely, so any budget makes progress.
-    pub bytes: u64,
+    pub bytes_max: u64,
     /// The maximum copy rate. It is capped at [`COMPACTION_BYTES_PER_SECOND_MAX`].
-    pub bytes_per_second: u64,
+    pub bytes_per_second_max: u64,
 }
 
 /// The result of one compaction call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompactionReport {
-    pub outcome: Outcome,
+    pub outcome: CompactionOutcome,
     /// The number of chunks that were moved. `moved_bytes` is their total payload.
     pub moved_chunks: usize,
     pub moved_bytes: u64,
     /// The chunks whose local copy was found to be damaged. They are no longer served, and need repair.
-    pub damaged: Vec<ChunkId>,
+    pub damaged_chunks: Vec<ChunkId>,
 }
 
 /// How one compaction call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CompactionOutcome {
     /// No extent is worth compacting.
     NothingToCompact,
     /// An open extent was mostly dead and is sealed now.
     Sealed(ExtentId),
     /// The budget was used up. The next call continues with this extent.
-    Partial(ExtentId),
+    BudgetExhausted(ExtentId),
     /// The extent has no live chunks left and was moved to the trash.
     Trashed(ExtentId),
     /// Compaction cannot continue until the trash is emptied.
     TrashFull,
     /// The disk has no space for copies, even in its reserve.
-    Full,
+    DiskFull,
     /// An error occurred. Chunks that were not copied remain at their old location, and a damaged chunk waits for
     /// repair.
     Failed { reason: String },
@@ -73,11 +73,11 @@ enum MoveError {
     /// The local copy of the chunk is damaged.
     Damaged(String),
     /// Compaction stops with this outcome.
-    Stopped(Outcome),
+    Stopped(CompactionOutcome),
 }
 
-impl From<Outcome> for MoveError {
-    fn from(outcome: Outcome) -> Self {
+impl From<CompactionOutcome> for MoveError {
+    fn from(outcome: CompactionOutcome) -> Self {
         Self::Stopped(outcome)
     }
 }
@@ -92,8 +92,8 @@ enum Step {
 
 /// Selects the extent with the smallest live fraction, if that is below `live_percent`. Otherwise selects an open
 /// extent that is mostly dead for sealing.
-fn plan_next_step(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> Step {
-    let is_mostly_dead = |usage: &Usage| {
+fn plan_next_step(usages: &[(ExtentId, ExtentUsage)], extent_bytes: u64, live_percent: u128) -> Step {
+    let is_mostly_dead = |usage: &ExtentUsage| {
         usage.corrupt_records == 0 && u128::from(usage.live_bytes) * 100 < u128::from(usage.used_bytes) * live_percent
     };
 
@@ -129,26 +129,31 @@ fn plan_next_step(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent:
 impl DiskStore {
     /// Does one step of compaction within `budget`. Concurrent calls run one after the other.
     pub async fn compact_once(&self, budget: CompactionBudget) -> CompactionReport {
-        self.compact_with(budget, Class::Background, COMPACTION_LIVE_PERCENT).await
+        self.compact_with(budget, IoClass::Background, COMPACTION_LIVE_PERCENT).await
     }
 
     /// Like [`DiskStore::compact_once`], but with the given I/O priority `class`, and for extents of which less than
     /// `live_percent` percent is live.
-    pub async fn compact_with(&self, budget: CompactionBudget, class: Class, live_percent: u128) -> CompactionReport {
+    pub async fn compact_with(&self, budget: CompactionBudget, class: IoClass, live_percent: u128) -> CompactionReport {
         let _guard = self.compaction_lock.lock().await;
         let mut report = CompactionReport {
-            outcome: Outcome::NothingToCompact,
+            outcome: CompactionOutcome::NothingToCompact,
             moved_chunks: 0,
             moved_bytes: 0,
-            damaged: Vec::new(),
+            damaged_chunks: Vec::new(),
         };
 
-        report.outcome = match plan_next_step(&self.components.index.usages(), self.config.extent_bytes, live_percent) {
-            Step::Idle => Outcome::NothingToCompact,
-            Step::Seal(_) | Step::Evacuate(_) if self.components.trash.len() >= TRASH_EXTENTS_MAX => Outcome::TrashFull,
-            Step::Seal(id) => self.seal(id).await.map_or_else(failed_outcome, |()| Outcome::Sealed(id)),
-            Step::Evacuate(id) => self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome),
-        };
+        report.outcome =
+            match plan_next_step(&self.components.index.extent_usages(), self.config.extent_bytes, live_percent) {
+                Step::Idle => CompactionOutcome::NothingToCompact,
+                Step::Seal(_) | Step::Evacuate(_) if self.components.trash.len() >= TRASH_EXTENTS_MAX => {
+                    CompactionOutcome::TrashFull
+                }
+                Step::Seal(id) => self.seal(id).await.map_or_else(failed_outcome, |()| CompactionOutcome::Sealed(id)),
+                Step::Evacuate(id) => {
+                    self.evacuate(id, budget, class, &mut report).await.unwrap_or_else(|outcome| outcome)
+                }
+            };
 
         metrics::counter!("bulkhead_chunk_compacted_bytes_total").increment(report.moved_bytes);
         report
@@ -159,23 +164,23 @@ impl DiskStore {
         &self,
         id: ExtentId,
         budget: CompactionBudget,
-        class: Class,
+        class: IoClass,
         report: &mut CompactionReport,
-    ) -> Result<Outcome, Outcome> {
-        let bytes_per_second = budget.bytes_per_second.clamp(1, COMPACTION_BYTES_PER_SECOND_MAX);
+    ) -> Result<CompactionOutcome, CompactionOutcome> {
+        let bytes_per_second = budget.bytes_per_second_max.clamp(1, COMPACTION_BYTES_PER_SECOND_MAX);
         let started_at = self.clock.now();
         let live_records = self.live_records(id).await?;
         let mut remaining_records = &live_records[..];
         while !remaining_records.is_empty() {
-            if report.moved_bytes >= budget.bytes {
-                return Ok(Outcome::Partial(id));
+            if report.moved_bytes >= budget.bytes_max {
+                return Ok(CompactionOutcome::BudgetExhausted(id));
             }
 
             let (batch, after_batch) =
-                remaining_records.split_at(batch_len(remaining_records, budget.bytes - report.moved_bytes));
+                remaining_records.split_at(batch_len(remaining_records, budget.bytes_max - report.moved_bytes));
             remaining_records = after_batch;
 
-            let bytes = batch.iter().map(|(entry, _)| u64::from(entry.head.len)).sum();
+            let bytes = batch.iter().map(|(entry, _)| u64::from(entry.header.len)).sum();
             let permit = self
                 .components
                 .health
@@ -195,7 +200,7 @@ impl DiskStore {
             self.run_blocking(move |components| components.trash.add(id, components)).await.map_err(failed_outcome)?;
         if is_trashed {
             tracing::info!(extent = %id, chunks = report.moved_chunks, bytes = report.moved_bytes, "an extent was emptied");
-            return Ok(Outcome::Trashed(id));
+            return Ok(CompactionOutcome::Trashed(id));
         }
 
         // If a chunk was found to be damaged meanwhile, the extent is kept, and is skipped until that chunk is replaced
@@ -209,7 +214,7 @@ impl DiskStore {
     }
 
     /// Returns the records of an extent that the chunk index points to.
-    async fn live_records(&self, id: ExtentId) -> Result<Vec<(FooterEntry, Location)>, Outcome> {
+    async fn live_records(&self, id: ExtentId) -> Result<Vec<(FooterEntry, RecordLocation)>, CompactionOutcome> {
         let read_task = self.run_blocking(move |components| {
             let Some(extent) = components.index.extent(id) else { return Ok(Vec::new()) };
             if extent.usage.live_bytes == 0 {
@@ -221,9 +226,9 @@ impl DiskStore {
                 components.index.update_extent(id, ExtentState::Kept, extent.usage.used_bytes);
             })?;
 
-            let located_entries = entries.into_iter().map(|entry| (entry, Location::new(id, &entry)));
+            let located_entries = entries.into_iter().map(|entry| (entry, RecordLocation::new(id, &entry)));
             Ok(located_entries
-                .filter(|(entry, location)| components.index.get(entry.head.id) == Some(*location))
+                .filter(|(entry, location)| components.index.get(entry.header.id) == Some(*location))
                 .collect())
         });
 
@@ -233,10 +238,10 @@ impl DiskStore {
     /// Copies a batch of records concurrently, so that they share one sync.
     async fn move_batch(
         &self,
-        batch: &[(FooterEntry, Location)],
+        batch: &[(FooterEntry, RecordLocation)],
         report: &mut CompactionReport,
-    ) -> Result<(), Outcome> {
-        let deadline = self.clock.now() + COPY_TIMEOUT_MAX;
+    ) -> Result<(), CompactionOutcome> {
+        let deadline = self.clock.now() + REPLICA_TIMEOUT_MAX;
         let moves = batch.iter().map(|(entry, from)| self.move_record(*entry, *from, deadline));
         let move_results = futures::future::join_all(moves).await;
         let mut result = Ok(());
@@ -247,7 +252,7 @@ impl DiskStore {
                     report.moved_bytes += u64::from(bytes);
                 }
                 Err(MoveError::Damaged(reason)) => {
-                    report.damaged.push(entry.head.id);
+                    report.damaged_chunks.push(entry.header.id);
                     result = result.and(Err(failed_outcome(reason)));
                 }
                 Err(MoveError::Stopped(outcome)) => result = result.and(Err(outcome)),
@@ -259,57 +264,57 @@ impl DiskStore {
 
     /// Copies one record, verifies the copy and points the chunk index to it. Returns the number of payload bytes
     /// moved, or 0 if the chunk was freed or replaced meanwhile.
-    async fn move_record(&self, entry: FooterEntry, from: Location, deadline: Instant) -> Result<u32, MoveError> {
-        let id = entry.head.id;
+    async fn move_record(&self, entry: FooterEntry, from: RecordLocation, deadline: Instant) -> Result<u32, MoveError> {
+        let id = entry.header.id;
         let read_result = self.run_read(deadline, move |components| reader::read_at(components, id, from)).await;
         let payload = match read_result {
             Ok(payload) => payload,
-            Err(ReadError::Missing) => return Ok(0),
-            Err(ReadError::Damaged(reason)) => return Err(MoveError::Damaged(reason)),
+            Err(ReplicaReadError::Missing) => return Ok(0),
+            Err(ReplicaReadError::Damaged(reason)) => return Err(MoveError::Damaged(reason)),
             Err(error) => return Err(failed_outcome(error).into()),
         };
 
-        let chunk = Chunk { id, account: entry.head.account, payload };
-        let to = match self.store(chunk, Some(from), deadline).await {
+        let chunk = Chunk { id, account: entry.header.account, payload };
+        let to = match self.append_record(chunk, Some(from), deadline).await {
             Ok(WriteOutcome::WrittenAt(to)) => to,
             Ok(WriteOutcome::Unneeded) => return Ok(0),
-            Err(NodeError::Full) => return Err(Outcome::Full.into()),
+            Err(ReplicaWriteError::DiskFull) => return Err(CompactionOutcome::DiskFull.into()),
             Err(error) => return Err(failed_outcome(error).into()),
         };
 
         let verify_result =
             self.run_read(deadline, move |components| reader::verify_at(&components.index, id, to)).await;
         verify_result.map_err(|error| failed_outcome(format!("the copy of chunk {id}: {error}")))?;
-        Ok(if self.components.index.relocate(id, from, to) { entry.head.len } else { 0 })
+        Ok(if self.components.index.relocate(id, from, to) { entry.header.len } else { 0 })
     }
 }
 
 /// Returns how many records at the start of `remaining_records` are copied in one batch. The result is at least one.
-fn batch_len(remaining_records: &[(FooterEntry, Location)], budget_bytes: u64) -> usize {
+fn batch_len(remaining_records: &[(FooterEntry, RecordLocation)], budget_bytes: u64) -> usize {
     let mut bytes = 0;
     let max_bytes = budget_bytes.min(COMPACTION_BATCH_BYTES);
-    let fits = |(entry, _): &&(FooterEntry, Location)| {
-        bytes += u64::from(entry.head.len);
+    let fits = |(entry, _): &&(FooterEntry, RecordLocation)| {
+        bytes += u64::from(entry.header.len);
         bytes <= max_bytes
     };
     remaining_records.iter().take_while(fits).count().max(1)
 }
 
-fn failed_outcome(reason: impl ToString) -> Outcome {
+fn failed_outcome(reason: impl ToString) -> CompactionOutcome {
     let reason = reason.to_string();
     tracing::warn!(why = reason, "compaction stopped");
-    Outcome::Failed { reason }
+    CompactionOutcome::Failed { reason }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn usage(state: ExtentState, live_bytes: u64, used_bytes: u64) -> Usage {
-        Usage { live_bytes, ..Usage::new(state, used_bytes) }
+    fn usage(state: ExtentState, live_bytes: u64, used_bytes: u64) -> ExtentUsage {
+        ExtentUsage { live_bytes, ..ExtentUsage::new(state, used_bytes) }
     }
 
-    fn plan_for(usages: &[Usage]) -> Step {
+    fn plan_for(usages: &[ExtentUsage]) -> Step {
         let usages_by_id: Vec<_> = (0..).map(ExtentId).zip(usages.iter().copied()).collect();
         plan_next_step(&usages_by_id, 1_000, COMPACTION_LIVE_PERCENT)
     }
@@ -327,7 +332,7 @@ mod tests {
     #[test]
     fn extent_that_may_hold_unknown_chunks_is_skipped() {
         assert_eq!(plan_for(&[usage(ExtentState::Kept, 0, 1_000)]), Step::Idle);
-        let damaged = Usage { corrupt_records: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
+        let damaged = ExtentUsage { corrupt_records: 1, ..usage(ExtentState::Sealed, 0, 1_000) };
         assert_eq!(plan_for(&[damaged]), Step::Idle);
     }
 

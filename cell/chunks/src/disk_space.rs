@@ -5,7 +5,7 @@
 use super::ChunkStore;
 use bulkhead_cell_limits::FAILED_SPACE_POLLS_MAX;
 use bulkhead_model::{NodeId, api::cell::Member};
-use bulkhead_raft_store::ReportPart;
+use bulkhead_raft_store::PeerStatusExchange;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use std::{
@@ -130,14 +130,14 @@ impl ChunkStore {
     /// Returns whether object bodies are rejected because too few nodes have space for the log and index entries that
     /// come with them.
     pub fn is_space_scarce(&self) -> bool {
-        self.shared.disk_space.is_scarce.load(Ordering::Relaxed)
+        self.inner.disk_space.is_scarce.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of objects that must be deleted to end the shortage of space. Returns `None` if there is no
     /// shortage or the amount is unknown.
     pub fn bytes_to_free(&self) -> Option<u64> {
-        let shortfall = self.shared.disk_space.shortfall()?;
-        let topology = self.shared.topology.load_full()?;
+        let shortfall = self.inner.disk_space.shortfall()?;
+        let topology = self.inner.topology.load_full()?;
         // Each object is stored once per AZ and spread over that AZ's nodes, so multiply the per-node shortfall by the
         // number of nodes per AZ.
         let azs: BTreeSet<_> = topology.members().map(|member| &member.az).collect();
@@ -147,7 +147,7 @@ impl ChunkStore {
 
 /// Contributes this node's disk space to the status reports that nodes exchange periodically, and collects that of the
 /// other nodes.
-impl ReportPart for ChunkStore {
+impl PeerStatusExchange for ChunkStore {
     fn route(&self) -> (Method, &'static str) {
         (Method::GET, DISK_SPACE_PATH)
     }
@@ -157,7 +157,7 @@ impl ReportPart for ChunkStore {
     }
 
     fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let shortfall = self.local().reserve_shortfall();
+        let shortfall = self.local_store().reserve_shortfall();
         let mut response = vec![(shortfall == 0).into()];
         // Append the shortfall only if it was requested, because an older build treats any response of more than one
         // byte as meaning that the disk has space.
@@ -168,12 +168,12 @@ impl ReportPart for ChunkStore {
     }
 
     fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, _requested_at: Instant) {
-        let Some(topology) = self.shared.topology.load_full() else { return };
-        let responses = responses.into_iter().chain([(self.shared.node, self.respond(&SHORTFALL_REQUEST))]);
+        let Some(topology) = self.inner.topology.load_full() else { return };
+        let responses = responses.into_iter().chain([(self.inner.node, self.respond(&SHORTFALL_REQUEST))]);
         let reports: BTreeMap<_, _> =
             responses.map(|(node, response)| (node, response.as_deref().map(SpaceReport::decode))).collect();
         let report_of = |member: &Member| (member.node, reports.get(&member.node).copied().flatten());
-        self.shared
+        self.inner
             .disk_space
             .record_round(&topology.members().map(report_of).collect::<Vec<_>>(), |node| topology.is_voter(node));
     }

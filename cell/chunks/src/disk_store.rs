@@ -2,22 +2,22 @@
 //! crash unchanged. Reads and writes first take a permit from the disk's [`Pacer`], which throttles background work.
 
 use crate::{
-    ChunkId, LocalConfig, NodeError, OpenError, ReadError,
+    ChunkId, LocalStoreConfig, OpenError, ReplicaReadError, ReplicaWriteError,
     disk::{Disk, WatchedDisk},
-    extent::{ExtentId, ExtentNumbers},
-    health::{DiskHealth, DiskState, Outage},
-    index::{ChunkIndex, Location},
+    extent::{ExtentId, ExtentIdAllocator},
+    health::{DiskHealth, DiskOutage, DiskState},
+    index::{ChunkIndex, RecordLocation},
     local::DiskSet,
-    pace::{Class, Pacer},
-    payload::{Blocks, Chunk},
+    pace::{IoClass, Pacer},
+    payload::{Chunk, VerifiedBlocks},
     pending::{PendingWrite, PendingWrites},
     reader,
     recover::{RecoveryReport, recover},
-    spares::Spares,
+    spares::SpareExtents,
     trash::Trash,
-    writer::{Message, WriteOutcome, WriteRequest, Writer},
+    writer::{ExtentWriter, WriteOutcome, WriteRequest, WriterMessage},
 };
-use bulkhead_cell_limits::{CACHED_READ_BYTES_MAX, CHUNK_READS_MAX, CHUNK_WRITE_BYTES_MAX, CHUNK_WRITES_QUEUED_MAX};
+use bulkhead_cell_limits::{CACHED_READ_BYTES_MAX, CHUNK_READS_MAX, CHUNK_WRITES_QUEUED_MAX, PENDING_WRITE_BYTES_MAX};
 use bulkhead_service::{
     env::{Clock, Rng, Tasks},
     stall,
@@ -42,7 +42,7 @@ pub(super) struct DiskComponents {
     pub index: Arc<ChunkIndex>,
     pub health: Arc<DiskHealth>,
     pub trash: Arc<Trash>,
-    pub spares: Arc<Spares>,
+    pub spare_extents: Arc<SpareExtents>,
 }
 
 /// Stores and reads chunks on one disk.
@@ -52,7 +52,7 @@ pub struct DiskStore {
     pub(super) disk_set: Weak<DiskSet>,
     /// Whether a monitor keeps the free space up to date, so that callers need not query the disk.
     pub(super) is_monitored: bool,
-    pub(super) config: LocalConfig,
+    pub(super) config: LocalStoreConfig,
     pub(super) clock: Clock,
     pub(super) tasks: Tasks,
     pub(super) components: DiskComponents,
@@ -60,12 +60,12 @@ pub struct DiskStore {
     pub(super) compaction_lock: tokio::sync::Mutex<()>,
     pub(super) close_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) pending_writes: Arc<PendingWrites>,
-    extent_numbers: Arc<ExtentNumbers>,
+    extent_id_allocator: Arc<ExtentIdAllocator>,
     rng: Rng,
     pacer: Pacer,
-    write_queue: mpsc::Sender<Message>,
+    write_queue: mpsc::Sender<WriterMessage>,
     /// The receiving end of `write_queue`. The writer takes it when it starts.
-    receiver: Mutex<Option<mpsc::Receiver<Message>>>,
+    receiver: Mutex<Option<mpsc::Receiver<WriterMessage>>>,
     write_byte_permits: Arc<Semaphore>,
     read_permits: Arc<Semaphore>,
     writer: Mutex<Option<JoinHandle<()>>>,
@@ -83,16 +83,16 @@ impl DiskStore {
             index: Arc::default(),
             health: Arc::new(DiskHealth::new(path, env.clock.now())),
             trash: Arc::default(),
-            spares: Arc::new(Spares::new(config.extent_bytes, config.reserve_bytes())),
+            spare_extents: Arc::new(SpareExtents::new(config.extent_bytes, config.reserve_bytes())),
         };
 
         let pacer = Pacer::new(env.clock.clone());
-        pacer.set_objective(*disk_set.latency_objective.lock());
+        pacer.set_latency_objective(*disk_set.latency_objective.lock());
         Arc::new(Self {
             path: path.to_owned(),
             writes_enabled,
             disk_set: Arc::downgrade(disk_set),
-            is_monitored: disk_set.opener.is_some(),
+            is_monitored: disk_set.disk_factory.is_some(),
             config,
             clock: env.clock.clone(),
             tasks: env.tasks.clone(),
@@ -100,12 +100,12 @@ impl DiskStore {
             compaction_lock: tokio::sync::Mutex::default(),
             close_lock: Arc::default(),
             pending_writes: Arc::default(),
-            extent_numbers: Arc::clone(&disk_set.extent_numbers),
+            extent_id_allocator: Arc::clone(&disk_set.extent_id_allocator),
             rng: env.rng.clone(),
             pacer,
             write_queue: queue,
             receiver: Mutex::new(Some(receiver)),
-            write_byte_permits: Arc::new(Semaphore::new(CHUNK_WRITE_BYTES_MAX)),
+            write_byte_permits: Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX)),
             read_permits: Arc::new(Semaphore::new(CHUNK_READS_MAX)),
             writer: Mutex::default(),
             recovery_report: OnceLock::new(),
@@ -117,9 +117,9 @@ impl DiskStore {
         let components = self.components.clone();
         let config = self.config;
         let is_monitored = self.is_monitored;
-        let recovery_task = self.tasks.blocking(move || {
+        let recovery_task = self.tasks.run_blocking_work(move || {
             components.disk.attach(create).map_err(|source| OpenError::Io { operation: "opening", source })?;
-            let result = recover(&*components.disk, config.node, &components.index, &components.spares);
+            let result = recover(&*components.disk, config.node, &components.index, &components.spare_extents);
             if is_monitored && let Err(error) = components.disk.free_bytes() {
                 tracing::warn!(%error, "the free space of a disk is unknown");
             }
@@ -130,7 +130,7 @@ impl DiskStore {
             |reason: String| OpenError::Io { operation: "reading the extents", source: io::Error::other(reason) };
         let recovery_report = recovery_task.await.map_err(|error| interrupted_error(error.to_string()))??;
         let recovery_report = self.recovery_report.get_or_init(|| recovery_report);
-        let DiskComponents { disk, index, health, spares, .. } = self.components.clone();
+        let DiskComponents { disk, index, health, spare_extents: spares, .. } = self.components.clone();
         tracing::info!(recovered = ?recovery_report, extents = index.extent_count(), "the chunk store is open");
         if recovery_report.is_disk_suspect {
             health.record_error("opening", &io::Error::other("an extent could not be synced, sealed or removed"));
@@ -139,15 +139,15 @@ impl DiskStore {
             health.record_damage(&format!("{} extents cannot be read", recovery_report.damaged_extents));
         }
         if let Some(last_extent) = recovery_report.next_extent_id.checked_sub(1) {
-            self.extent_numbers.advance_past(ExtentId(last_extent));
+            self.extent_id_allocator.advance_past(ExtentId(last_extent));
         }
 
         let queue = self.receiver.lock().take().ok_or_else(|| interrupted_error("the store was closed".to_owned()))?;
-        let writer = Writer {
+        let writer = ExtentWriter {
             disk,
             index,
             health,
-            spares,
+            spare_extents: spares,
             node: config.node,
             extent_bytes: config.extent_bytes,
             reserve_bytes: config.reserve_bytes(),
@@ -160,8 +160,8 @@ impl DiskStore {
             active_extent: None,
             inactive_extent: None,
             is_writing_shards: false,
-            extent_numbers: Arc::clone(&self.extent_numbers),
-            had_burst: false,
+            extent_id_allocator: Arc::clone(&self.extent_id_allocator),
+            had_write_burst: false,
         };
 
         *self.writer.lock() = start_writer(writer, &self.tasks)?;
@@ -170,74 +170,77 @@ impl DiskStore {
 
     /// Writes an additional record of a chunk, for example during compaction. The caller must hold a pacer permit, and
     /// must afterwards verify the new record and point the chunk index to it.
-    pub(super) async fn store(
+    pub(super) async fn append_record(
         &self,
         chunk: Chunk,
-        moved_from: Option<Location>,
+        moved_from: Option<RecordLocation>,
         deadline: Instant,
-    ) -> Result<WriteOutcome, NodeError> {
+    ) -> Result<WriteOutcome, ReplicaWriteError> {
         let pending_write = self.pending_writes.add(&chunk);
-        self.write(Class::Urgent, chunk, moved_from, pending_write, deadline).await
+        self.write(IoClass::Urgent, chunk, moved_from, pending_write, deadline).await
     }
 
     /// Waits for a pacer permit, queues the chunk, and waits until it is durable.
     pub(super) async fn write(
         &self,
-        class: Class,
+        class: IoClass,
         chunk: Chunk,
-        moved_from: Option<Location>,
+        moved_from: Option<RecordLocation>,
         pending_write: PendingWrite,
         deadline: Instant,
-    ) -> Result<WriteOutcome, NodeError> {
+    ) -> Result<WriteOutcome, ReplicaWriteError> {
         let bytes = chunk.payload.data().len();
         let max_bytes = self.config.chunk_bytes_max();
         let byte_count = u32::try_from(bytes)
             .ok()
             .filter(|len| (1..=max_bytes).contains(len))
-            .ok_or(NodeError::Size { bytes, max: max_bytes })?;
+            .ok_or(ReplicaWriteError::InvalidSize { bytes, max: max_bytes })?;
 
         let write = async {
             let _permit = self.pacer.acquire(class, byte_count.into()).await;
             let byte_permit = Arc::clone(&self.write_byte_permits)
                 .acquire_many_owned(byte_count)
                 .await
-                .map_err(|_| NodeError::Stopping)?;
+                .map_err(|_| ReplicaWriteError::Stopping)?;
 
             let (reply, reply_receiver) = oneshot::channel();
-            let message = Message::Write(WriteRequest {
+            let message = WriterMessage::Write(WriteRequest {
                 chunk,
                 deadline,
                 moved_from,
                 reply,
-                budget: byte_permit,
-                pending: pending_write,
+                memory_permit: byte_permit,
+                pending_guard: pending_write,
             });
 
-            self.write_queue.send(message).await.map_err(|_| NodeError::Stopping)?;
-            reply_receiver.await.map_err(|_| NodeError::Stopping)?
+            self.write_queue.send(message).await.map_err(|_| ReplicaWriteError::Stopping)?;
+            reply_receiver.await.map_err(|_| ReplicaWriteError::Stopping)?
         };
 
         timeout_at(deadline, self.components.health.while_in_service(write))
             .await
-            .map_err(|_| NodeError::Deadline)??
+            .map_err(|_| ReplicaWriteError::DeadlineExceeded)??
     }
 
     /// Seals the extent if it is open.
-    pub(super) async fn seal(&self, extent: ExtentId) -> Result<(), NodeError> {
-        self.call_writer(|reply| Message::Seal(extent, reply)).await
+    pub(super) async fn seal(&self, extent: ExtentId) -> Result<(), ReplicaWriteError> {
+        self.call_writer(|reply| WriterMessage::Seal(extent, reply)).await
     }
 
     /// After a burst of writes, fills the next part of a spare extent file with zeros, so that the file is ready for
     /// the next burst. Returns whether there was anything to fill.
-    pub async fn prefill(&self) -> bool {
-        self.call_writer(Message::Prefill).await == Ok(true)
+    pub async fn prefill_spare_extent(&self) -> bool {
+        self.call_writer(WriterMessage::Prefill).await == Ok(true)
     }
 
-    async fn call_writer<T>(&self, message: impl FnOnce(oneshot::Sender<T>) -> Message) -> Result<T, NodeError> {
+    async fn call_writer<T>(
+        &self,
+        message: impl FnOnce(oneshot::Sender<T>) -> WriterMessage,
+    ) -> Result<T, ReplicaWriteError> {
         let (reply, response) = oneshot::channel();
         let call = async {
-            self.write_queue.send(message(reply)).await.map_err(|_| NodeError::Stopping)?;
-            response.await.map_err(|_| NodeError::Stopping)
+            self.write_queue.send(message(reply)).await.map_err(|_| ReplicaWriteError::Stopping)?;
+            response.await.map_err(|_| ReplicaWriteError::Stopping)
         };
         self.components.health.while_in_service(call).await?
     }
@@ -245,16 +248,16 @@ impl DiskStore {
     /// Returns the verified blocks that cover bytes `range` of a chunk.
     ///
     /// # Errors
-    /// Returns a [`ReadError`]. After [`ReadError::Damaged`], the chunk counts as missing on this disk.
+    /// Returns a [`ReplicaReadError`]. After [`ReplicaReadError::Damaged`], the chunk counts as missing on this disk.
     pub async fn read(
         &self,
-        class: Class,
+        class: IoClass,
         id: ChunkId,
         range: Range<u32>,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
-        if !self.has(id) {
-            return Err(ReadError::Missing);
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
+        if !self.has_chunk(id) {
+            return Err(ReplicaReadError::Missing);
         }
 
         let started_at = self.clock.now();
@@ -262,7 +265,7 @@ impl DiskStore {
             Some(blocks) => Ok(blocks),
             None => {
                 let permit = self.components.health.while_readable(self.pacer.acquire(class, range.len() as u64));
-                let _permit = timeout_at(deadline, permit).await.map_err(|_| ReadError::Deadline)??;
+                let _permit = timeout_at(deadline, permit).await.map_err(|_| ReplicaReadError::DeadlineExceeded)??;
                 self.run_read(deadline, move |components| reader::read(components, id, &range)).await
             }
         };
@@ -272,11 +275,11 @@ impl DiskStore {
     }
 
     /// Serves a short range from the page cache on the calling thread, which costs less than waking another thread.
-    fn read_cached(&self, id: ChunkId, range: &Range<u32>, started_at: Instant) -> Option<Blocks> {
+    fn read_cached(&self, id: ChunkId, range: &Range<u32>, started_at: Instant) -> Option<VerifiedBlocks> {
         // Skip this in simulations, which must not depend on the page cache. Also skip it if the disk is busy or
         // stalled, because a cache miss starts read-ahead, which could block this thread.
         if range.len() > CACHED_READ_BYTES_MAX
-            || self.tasks.simulated().is_some()
+            || self.tasks.simulated_disk_delay().is_some()
             || self.read_permits.available_permits() == 0
             || self.is_stalled()
             || !self.is_in_service()
@@ -294,21 +297,22 @@ impl DiskStore {
     pub(super) async fn run_read<T: Send + 'static>(
         &self,
         deadline: Instant,
-        work: impl FnOnce(&DiskComponents) -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, ReadError> {
+        work: impl FnOnce(&DiskComponents) -> Result<T, ReplicaReadError> + Send + 'static,
+    ) -> Result<T, ReplicaReadError> {
         let read = async {
-            let permit = Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| ReadError::Stopping)?;
+            let permit =
+                Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| ReplicaReadError::Stopping)?;
             let components = self.components.clone();
             let clock = self.clock.clone();
 
             // The permit is moved into the task, so that a read still counts until it finishes even if its caller has
             // given up.
-            let task = self.tasks.blocking(move || {
+            let task = self.tasks.run_blocking_work(move || {
                 let started_at = clock.now();
                 let outcome = work(&components);
                 let now = clock.now();
                 components.health.read_latencies.record(now, now.duration_since(started_at));
-                if let Err(ReadError::Damaged(reason)) = &outcome {
+                if let Err(ReplicaReadError::Damaged(reason)) = &outcome {
                     components.health.record_damage(reason);
                 }
 
@@ -316,20 +320,20 @@ impl DiskStore {
                 outcome
             });
 
-            task.await.map_err(|_| ReadError::Stopping)?
+            task.await.map_err(|_| ReplicaReadError::Stopping)?
         };
 
         let outcome = timeout_at(deadline, self.components.health.while_readable(read))
             .await
-            .map_err(|_| ReadError::Deadline)??;
+            .map_err(|_| ReplicaReadError::DeadlineExceeded)??;
 
         // If the disk went out of service, report the outage instead, because the error then does not show that the
         // chunk is damaged.
-        outcome.map_err(|error| self.outage().map_or(error, ReadError::from))
+        outcome.map_err(|error| self.outage().map_or(error, ReplicaReadError::from))
     }
 
     /// Whether the chunk is on this disk, or was when the disk went out of service.
-    pub fn has(&self, id: ChunkId) -> bool {
+    pub fn has_chunk(&self, id: ChunkId) -> bool {
         self.components.index.get(id).is_some()
     }
 
@@ -355,7 +359,7 @@ impl DiskStore {
     }
 
     /// Returns the reason that the disk is out of service, or `None` if it is in service.
-    pub fn outage(&self) -> Option<Outage> {
+    pub fn outage(&self) -> Option<DiskOutage> {
         self.components.health.outage()
     }
 
@@ -377,15 +381,15 @@ impl DiskStore {
     }
 
     /// Writes the queued chunks, seals the open extents, and stops the writer. Later puts fail with
-    /// [`NodeError::Stopping`].
+    /// [`ReplicaWriteError::Stopping`].
     pub(super) async fn shutdown(&self) {
         drop(self.receiver.lock().take());
         // An error means that the writer has already stopped.
-        drop(self.write_queue.send(Message::Stop).await);
+        drop(self.write_queue.send(WriterMessage::Stop).await);
 
         let writer = self.writer.lock().take();
         if let Some(writer) = writer {
-            let join_result = self.tasks.blocking(move || writer.join()).await;
+            let join_result = self.tasks.run_blocking_work(move || writer.join()).await;
             if !matches!(join_result, Ok(Ok(()))) {
                 tracing::error!("the chunk writer panicked");
             }
@@ -394,8 +398,8 @@ impl DiskStore {
 }
 
 /// Starts the writer's thread. In a simulation, which has only one thread, the writer is a task.
-fn start_writer(writer: Writer, tasks: &Tasks) -> Result<Option<JoinHandle<()>>, OpenError> {
-    if tasks.simulated().is_some() {
+fn start_writer(writer: ExtentWriter, tasks: &Tasks) -> Result<Option<JoinHandle<()>>, OpenError> {
+    if tasks.simulated_disk_delay().is_some() {
         tasks.spawn("chunk-writer", writer.run_as_task(tasks.clone()));
         return Ok(None);
     }

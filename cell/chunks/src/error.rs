@@ -2,7 +2,7 @@
 //!
 //! A failed put may still have stored some bytes. Nothing references them, so they are garbage.
 
-use crate::payload::BadBlock;
+use crate::payload::BlockCrcMismatch;
 use std::ops::Range;
 
 /// The reason that a chunk could not be confirmed durable on two nodes.
@@ -15,13 +15,13 @@ pub enum PutError {
     #[error("the disks have reached their reserve")]
     DiskFull,
     #[error("the chunk was not durable on enough replicas before its deadline")]
-    Deadline,
+    DeadlineExceeded,
     /// The caller passed an empty chunk, or one larger than the cell's chunk size.
     #[error("the chunk size must be 1 to {max} bytes, not {bytes}")]
-    Size { bytes: usize, max: u32 },
+    InvalidSize { bytes: usize, max: u32 },
     /// The caller passed an id that already belongs to different bytes.
     #[error("a chunk with this id already exists with different content")]
-    Conflict,
+    ContentConflict,
 }
 
 /// Why a range of a chunk could not be read.
@@ -34,10 +34,10 @@ pub enum GetError {
     #[error("no reachable replica has the chunk: {reason}")]
     Unavailable { reason: String },
     #[error("the chunk was not read before the deadline")]
-    Deadline,
+    DeadlineExceeded,
     /// The caller passed an empty range, or one that extends past the end of the chunk.
     #[error("the range {} to {} is outside the chunk ({len} bytes)", .range.start, .range.end)]
-    Range { range: Range<u32>, len: u32 },
+    InvalidRange { range: Range<u32>, len: u32 },
 }
 
 /// Why the chunk store of a node cannot be opened.
@@ -46,7 +46,7 @@ pub enum OpenError {
     #[error("the chunk directory: {operation}: {source}")]
     Io { operation: &'static str, source: std::io::Error },
     #[error("the chunk directory belongs to node {found}, not to node {expected}")]
-    OtherNode { expected: u64, found: u64 },
+    BelongsToOtherNode { expected: u64, found: u64 },
     /// The blueprint's extent size is too small for its chunk size.
     #[error("the extent size is {extent} bytes, but must be at least {needed} to hold a chunk of {chunk} bytes")]
     ExtentTooSmall { extent: u64, needed: u64, chunk: u32 },
@@ -60,9 +60,9 @@ pub enum DiskChangeError {
     #[error("the node has no disk with this directory")]
     Unknown,
     #[error("the node already has a disk with this directory")]
-    Exists,
+    AlreadyExists,
     #[error("the disk is still in service")]
-    InService,
+    StillInService,
     #[error("the disk does not respond or is still being opened; retry later, or use another directory")]
     Busy,
     #[error("the disk that holds the node's index cannot be changed; replace the node instead")]
@@ -73,19 +73,19 @@ pub enum DiskChangeError {
 
 /// Why one replica has not confirmed a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NodeError {
+pub enum ReplicaWriteError {
     #[error("the disk has reached its reserve")]
-    Full,
+    DiskFull,
     #[error("the disk failed: {0}")]
-    Disk(String),
+    DiskFailed(String),
     #[error("a chunk with this id already exists with different content")]
-    Conflict,
+    ContentConflict,
     #[error("the chunk size must be 1 to {max} bytes, not {bytes}")]
-    Size { bytes: usize, max: u32 },
+    InvalidSize { bytes: usize, max: u32 },
     #[error("the bytes were damaged in transit: {0}")]
-    Damaged(#[from] BadBlock),
+    DamagedInTransit(#[from] BlockCrcMismatch),
     #[error("the deadline passed")]
-    Deadline,
+    DeadlineExceeded,
     #[error("the node is stopping")]
     Stopping,
     /// The peer was not reached, or the connection was lost. The copy may be durable there.
@@ -98,16 +98,16 @@ pub enum NodeError {
 
 /// Why one replica did not return the requested bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum ReplicaReadError {
     #[error("it does not have the chunk")]
     Missing,
     /// The copy is damaged and is treated as missing from now on. The repair job makes a new one.
     #[error("its copy is damaged: {0}")]
     Damaged(String),
     #[error("the range {} to {} is outside the chunk ({len} bytes)", .range.start, .range.end)]
-    Range { range: Range<u32>, len: u32 },
+    InvalidRange { range: Range<u32>, len: u32 },
     #[error("the deadline passed")]
-    Deadline,
+    DeadlineExceeded,
     #[error("the node is stopping")]
     Stopping,
     #[error("the peer did not answer: {0}")]

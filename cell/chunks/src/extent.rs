@@ -30,9 +30,9 @@ impl fmt::Display for ExtentId {
 
 /// Allocates the ids of new extents on all disks of a node.
 #[derive(Debug, Default)]
-pub(crate) struct ExtentNumbers(AtomicU32);
+pub(crate) struct ExtentIdAllocator(AtomicU32);
 
-impl ExtentNumbers {
+impl ExtentIdAllocator {
     pub fn next(&self) -> ExtentId {
         ExtentId(self.0.fetch_add(1, Relaxed))
     }
@@ -45,16 +45,16 @@ impl ExtentNumbers {
 
 /// The kind of a file in the chunk directory, according to its name.
 #[derive(Debug, PartialEq, Eq)]
-pub enum FileName {
+pub enum FileKind {
     Extent(ExtentId),
     /// An extent that compaction has emptied, but that has not been removed yet.
     Trash(ExtentId),
     /// A file that was partly created or partly removed, or is kept for reuse. None of its contents are needed.
     Unfinished(ExtentId),
-    Foreign,
+    Unrecognised,
 }
 
-impl FileName {
+impl FileKind {
     pub fn parse(name: &str) -> Self {
         let (name, kind): (_, fn(ExtentId) -> Self) = if let Some(name) = name.strip_suffix(UNFINISHED_SUFFIX) {
             (name, Self::Unfinished)
@@ -63,7 +63,7 @@ impl FileName {
         } else {
             (name, Self::Extent)
         };
-        ExtentId::parse(name).map_or(Self::Foreign, kind)
+        ExtentId::parse(name).map_or(Self::Unrecognised, kind)
     }
 }
 
@@ -75,12 +75,12 @@ impl ExtentId {
     }
 
     /// Returns the file name that the extent has while it is in the trash.
-    pub fn trash_name(self) -> String {
+    pub fn trash_file_name(self) -> String {
         format!("{self}{TRASH_SUFFIX}")
     }
 
     /// Returns the file name that the extent has while it is being created or removed, or is kept for reuse.
-    pub fn unfinished_name(self) -> String {
+    pub fn unfinished_file_name(self) -> String {
         format!("{self}{UNFINISHED_SUFFIX}")
     }
 }
@@ -106,9 +106,10 @@ impl Extent {
         spare_file_name: Option<String>,
     ) -> io::Result<Self> {
         let is_reused = spare_file_name.is_some();
-        let temporary_name = spare_file_name.unwrap_or_else(|| id.unfinished_name());
-        let file = if is_reused { disk.reuse(&temporary_name, len) } else { disk.create(&temporary_name, len) };
-        let header = ExtentHeader { node, extent: id.0, nonce }.encode();
+        let temporary_name = spare_file_name.unwrap_or_else(|| id.unfinished_file_name());
+        let file =
+            if is_reused { disk.open_for_reuse(&temporary_name, len) } else { disk.create(&temporary_name, len) };
+        let header = ExtentHeader { node, extent_id: id.0, nonce }.encode();
         let result = file.and_then(|file| {
             file.write_at(&mut [IoSlice::new(&header)], 0)?;
             file.sync()?;
@@ -128,7 +129,7 @@ impl Extent {
         if self.file.is_deleted()? {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("the file of {} was deleted", self.id)));
         }
-        disk.check()
+        disk.check_present()
     }
 
     /// Writes the footer at `offset`, after the last record, and truncates the file after the footer. The extent never
@@ -168,17 +169,17 @@ mod tests {
     #[test]
     fn file_names_are_formatted_and_parsed_by_kind() {
         assert_eq!(ExtentId(0x1f).to_string(), "0000001f.extent");
-        assert_eq!(ExtentId(0x1f).trash_name(), "0000001f.extent.trash");
+        assert_eq!(ExtentId(0x1f).trash_file_name(), "0000001f.extent.trash");
         for (name, kind) in [
-            ("0000001f.extent", FileName::Extent(ExtentId(0x1f))),
-            ("0000001f.extent.new", FileName::Unfinished(ExtentId(0x1f))),
-            ("0000001f.extent.trash", FileName::Trash(ExtentId(0x1f))),
-            ("0000001f.trash", FileName::Foreign),
-            ("1f.extent", FileName::Foreign),
-            ("+000001f.extent", FileName::Foreign),
-            ("lost+found", FileName::Foreign),
+            ("0000001f.extent", FileKind::Extent(ExtentId(0x1f))),
+            ("0000001f.extent.new", FileKind::Unfinished(ExtentId(0x1f))),
+            ("0000001f.extent.trash", FileKind::Trash(ExtentId(0x1f))),
+            ("0000001f.trash", FileKind::Unrecognised),
+            ("1f.extent", FileKind::Unrecognised),
+            ("+000001f.extent", FileKind::Unrecognised),
+            ("lost+found", FileKind::Unrecognised),
         ] {
-            assert_eq!(FileName::parse(name), kind, "{name}");
+            assert_eq!(FileKind::parse(name), kind, "{name}");
         }
     }
 }

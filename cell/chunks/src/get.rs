@@ -4,7 +4,7 @@
 //! After the replicas, the read tries the [substitutes](crate::put): nodes that may have stored the chunk in place of a
 //! replica that could not.
 
-use crate::{ChunkId, GetError, ReadError, pace::Class, payload::Blocks, replicate::Shared};
+use crate::{ChunkId, GetError, ReplicaReadError, pace::IoClass, payload::VerifiedBlocks, replicate::ChunkStoreInner};
 use bulkhead_cell_limits::READ_HEDGE_DELAY;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bytes::Bytes;
@@ -39,12 +39,12 @@ impl HedgeDelay {
 /// # Errors
 /// See [`GetError`].
 pub(super) async fn get(
-    shared: &Arc<Shared>,
+    shared: &Arc<ChunkStoreInner>,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
 ) -> Result<Bytes, GetError> {
-    let replicas = shared.replicas(id);
+    let replicas = shared.replica_nodes(id);
     let mut hedged_read = HedgedRead {
         shared,
         id,
@@ -56,18 +56,18 @@ pub(super) async fn get(
         substitutes: Vec::new(),
     };
 
-    timeout_at(deadline, hedged_read.run()).await.unwrap_or(Err(GetError::Deadline))
+    timeout_at(deadline, hedged_read.run()).await.unwrap_or(Err(GetError::DeadlineExceeded))
 }
 
 struct HedgedRead<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<ChunkStoreInner>,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
     /// The nodes that have not been tried yet, in order of preference.
     untried_nodes: VecDeque<Member>,
-    running_reads: FuturesUnordered<BoxFuture<'a, (NodeId, Result<Blocks, ReadError>)>>,
-    failures: Vec<(NodeId, ReadError)>,
+    running_reads: FuturesUnordered<BoxFuture<'a, (NodeId, Result<VerifiedBlocks, ReplicaReadError>)>>,
+    failures: Vec<(NodeId, ReplicaReadError)>,
     /// The nodes that may hold the chunk in place of a replica. They are looked up only after the first read has
     /// failed.
     substitutes: Vec<Member>,
@@ -105,7 +105,7 @@ impl HedgedRead<'_> {
 
         let read = async move {
             let started_at = shared.env.clock.now();
-            let outcome = shared.read_from(&member, id, range, Class::Foreground, deadline).await;
+            let outcome = shared.read_from(&member, id, range, IoClass::Foreground, deadline).await;
             if outcome.is_ok() {
                 shared.hedge_delay.record(shared.env.clock.now().saturating_duration_since(started_at));
             }
@@ -119,24 +119,24 @@ impl HedgedRead<'_> {
     fn on_read_finished(
         &mut self,
         node: NodeId,
-        outcome: Result<Blocks, ReadError>,
+        outcome: Result<VerifiedBlocks, ReplicaReadError>,
     ) -> Result<Option<Bytes>, GetError> {
         let error = match outcome {
             Ok(blocks) => match blocks.slice_range(&self.range) {
                 Some(bytes) => return Ok(Some(bytes)),
-                None => ReadError::Protocol("bytes that were not requested".to_owned()),
+                None => ReplicaReadError::Protocol("bytes that were not requested".to_owned()),
             },
-            Err(ReadError::Range { range, len }) => return Err(GetError::Range { range, len }),
+            Err(ReplicaReadError::InvalidRange { range, len }) => return Err(GetError::InvalidRange { range, len }),
             Err(error) => error,
         };
 
         if self.failures.is_empty() {
-            self.substitutes = self.shared.substitutes(self.id);
+            self.substitutes = self.shared.substitute_nodes(self.id);
             self.untried_nodes.extend(self.substitutes.iter().cloned());
         }
 
         let is_replica = self.substitutes.iter().all(|substitute| substitute.node != node);
-        if is_replica && matches!(error, ReadError::Missing | ReadError::Damaged(_)) {
+        if is_replica && matches!(error, ReplicaReadError::Missing | ReplicaReadError::Damaged(_)) {
             self.shared.report_missing(self.id, node);
         }
 
@@ -149,9 +149,10 @@ impl HedgedRead<'_> {
 
 /// Returns the error for a read that no node could serve. The chunk is reported as missing only if every node has
 /// confirmed that it has no intact copy.
-fn final_error(failures: &[(NodeId, ReadError)]) -> GetError {
+fn final_error(failures: &[(NodeId, ReplicaReadError)]) -> GetError {
     let reason = failures.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ");
-    let is_confirmed_missing = |error: &ReadError| matches!(error, ReadError::Missing | ReadError::Damaged(_));
+    let is_confirmed_missing =
+        |error: &ReplicaReadError| matches!(error, ReplicaReadError::Missing | ReplicaReadError::Damaged(_));
     if failures.is_empty() {
         GetError::Unavailable { reason: "the cell's nodes are not known yet".to_owned() }
     } else if failures.iter().all(|(_, error)| is_confirmed_missing(error)) {
@@ -179,12 +180,16 @@ mod tests {
     #[test]
     fn chunk_is_missing_only_if_every_replica_confirms_it() {
         let to_failures =
-            |errors: &[ReadError]| errors.iter().cloned().map(|error| (NodeId(1), error)).collect::<Vec<_>>();
-        let missing = ReadError::Missing;
-        let damaged = ReadError::Damaged("bit".into());
+            |errors: &[ReplicaReadError]| errors.iter().cloned().map(|error| (NodeId(1), error)).collect::<Vec<_>>();
+        let missing = ReplicaReadError::Missing;
+        let damaged = ReplicaReadError::Damaged("bit".into());
         assert!(matches!(final_error(&to_failures(&[missing.clone(), damaged])), GetError::Missing { .. }));
 
-        for inconclusive_error in [ReadError::Unreachable("refused".into()), ReadError::Deadline, ReadError::Stopping] {
+        for inconclusive_error in [
+            ReplicaReadError::Unreachable("refused".into()),
+            ReplicaReadError::DeadlineExceeded,
+            ReplicaReadError::Stopping,
+        ] {
             assert!(matches!(
                 final_error(&to_failures(&[missing.clone(), inconclusive_error])),
                 GetError::Unavailable { .. }

@@ -1,7 +1,7 @@
 //! Tracks the health of a disk. An error makes the disk suspect, and too many errors stop its writes. For its latency,
 //! see [`crate::latency`].
 
-use crate::{NodeError, ReadError, disk::is_resource_exhausted, latency::LatencyWindow};
+use crate::{ReplicaReadError, ReplicaWriteError, disk::is_resource_exhausted, latency::LatencyWindow};
 use bulkhead_cell_limits::EXTENT_FAILURES_MAX;
 use parking_lot::Mutex;
 use std::{
@@ -35,7 +35,7 @@ pub enum DiskState {
 ///     └───────────────────────────────────────────────┘
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Outage {
+pub enum DiskOutage {
     #[error("its extents have not been read yet")]
     Opening,
     #[error("it does not respond")]
@@ -52,14 +52,14 @@ pub enum Outage {
     Missing(String),
 }
 
-impl From<Outage> for NodeError {
-    fn from(outage: Outage) -> Self {
-        Self::Disk(outage.to_string())
+impl From<DiskOutage> for ReplicaWriteError {
+    fn from(outage: DiskOutage) -> Self {
+        Self::DiskFailed(outage.to_string())
     }
 }
 
-impl From<Outage> for ReadError {
-    fn from(outage: Outage) -> Self {
+impl From<DiskOutage> for ReplicaReadError {
+    fn from(outage: DiskOutage) -> Self {
         Self::Unreachable(format!("a disk is out of service: {outage}"))
     }
 }
@@ -69,7 +69,7 @@ impl From<Outage> for ReadError {
 pub struct DiskHealth {
     dir: PathBuf,
     state: Mutex<DiskState>,
-    outage: watch::Sender<Option<Outage>>,
+    outage: watch::Sender<Option<DiskOutage>>,
     /// Whether the disk's free space is down to its reserve, which ordinary writes may not use.
     is_full: AtomicBool,
     pub sync_latencies: LatencyWindow,
@@ -80,7 +80,7 @@ impl DiskHealth {
     pub fn new(dir: &Path, now: Instant) -> Self {
         Self {
             dir: dir.to_owned(),
-            outage: watch::Sender::new(Some(Outage::Opening)),
+            outage: watch::Sender::new(Some(DiskOutage::Opening)),
             state: Mutex::default(),
             is_full: AtomicBool::new(false),
             sync_latencies: LatencyWindow::new(now),
@@ -92,7 +92,7 @@ impl DiskHealth {
         self.state.lock().clone()
     }
 
-    pub fn outage(&self) -> Option<Outage> {
+    pub fn outage(&self) -> Option<DiskOutage> {
         self.outage.borrow().clone()
     }
 
@@ -103,8 +103,8 @@ impl DiskHealth {
     /// Sets the outage if `should_replace` returns true for the current one. Returns whether it changed.
     pub(crate) fn set_outage(
         &self,
-        should_replace: impl FnOnce(Option<&Outage>) -> bool,
-        new_outage: Option<Outage>,
+        should_replace: impl FnOnce(Option<&DiskOutage>) -> bool,
+        new_outage: Option<DiskOutage>,
     ) -> bool {
         self.outage.send_if_modified(|current| {
             let is_changed = *current != new_outage && should_replace(current.as_ref());
@@ -116,20 +116,20 @@ impl DiskHealth {
     }
 
     /// Runs `work`, but stops waiting for it when the disk is out of service.
-    pub(crate) fn while_in_service<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Outage>> {
+    pub(crate) fn while_in_service<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, DiskOutage>> {
         self.run_until_outage(|_| true, work)
     }
 
     /// Like [`DiskHealth::while_in_service`], but also runs `work` on a disk that has failed.
-    pub(crate) fn while_readable<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Outage>> {
-        self.run_until_outage(|outage| !matches!(outage, Outage::Failed(_) | Outage::Offline), work)
+    pub(crate) fn while_readable<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, DiskOutage>> {
+        self.run_until_outage(|outage| !matches!(outage, DiskOutage::Failed(_) | DiskOutage::Offline), work)
     }
 
     async fn run_until_outage<F: Future>(
         &self,
-        should_abort: fn(&Outage) -> bool,
+        should_abort: fn(&DiskOutage) -> bool,
         work: F,
-    ) -> Result<F::Output, Outage> {
+    ) -> Result<F::Output, DiskOutage> {
         let mut outage_receiver = self.outage.subscribe();
         let blocking_outage =
             async { outage_receiver.wait_for(|outage| outage.as_ref().is_some_and(should_abort)).await.ok()?.clone() };
@@ -183,12 +183,12 @@ impl DiskHealth {
     /// Checks that the disk accepts writes.
     ///
     /// # Errors
-    /// Returns [`NodeError::Disk`] if the disk has had too many errors.
-    pub fn check_writable(&self) -> Result<(), NodeError> {
+    /// Returns [`ReplicaWriteError::DiskFailed`] if the disk has had too many errors.
+    pub fn check_writable(&self) -> Result<(), ReplicaWriteError> {
         match &*self.state.lock() {
             DiskState::Healthy | DiskState::Suspect { .. } => Ok(()),
             DiskState::Failed { last_error } => {
-                Err(NodeError::Disk(format!("too many disk errors, most recently: {last_error}")))
+                Err(ReplicaWriteError::DiskFailed(format!("too many disk errors, most recently: {last_error}")))
             }
         }
     }
@@ -223,6 +223,6 @@ mod tests {
             assert_eq!(health.check_writable(), Ok(()));
         }
         health.record_error("testing", &io::Error::other("EIO"));
-        assert!(matches!(health.check_writable(), Err(NodeError::Disk(_))));
+        assert!(matches!(health.check_writable(), Err(ReplicaWriteError::DiskFailed(_))));
     }
 }

@@ -3,7 +3,7 @@
 //! A shard is stored like a chunk, with the index `1 << 31 | scheme << 28 | chunk << 5 | shard`. This is part of the
 //! on-disk format.
 
-use bulkhead_model::erasure::Scheme;
+use bulkhead_model::erasure::ErasureScheme;
 use std::fmt;
 
 const SHARD_FLAG: u32 = 1 << 31;
@@ -21,10 +21,10 @@ pub struct ChunkId {
 
 /// The parts of a shard's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shard {
+pub struct ShardIdParts {
     /// The chunk that the shard belongs to.
-    pub chunk: ChunkId,
-    pub scheme: Scheme,
+    pub chunk_id: ChunkId,
+    pub scheme: ErasureScheme,
     /// Data shards are numbered from 0, and parity shards follow them.
     pub number: usize,
 }
@@ -35,8 +35,8 @@ impl ChunkId {
     ///
     /// # Panics
     /// Panics if the scheme has no such shard, or if the chunk's index is 2^23 or more. No blob has that many chunks.
-    pub fn shard(self, scheme: Scheme, number: usize) -> Self {
-        let chunk_index = self.whole_chunk().index;
+    pub fn shard_id(self, scheme: ErasureScheme, number: usize) -> Self {
+        let chunk_index = self.whole_chunk_id().index;
         assert!(chunk_index <= CHUNK_MASK && number < scheme.total_shards(), "chunk {self} has no shard {number}");
         let scheme_bits = u32::from(scheme.number()) << SCHEME_SHIFT;
         Self { blob: self.blob, index: SHARD_FLAG | scheme_bits | (chunk_index << CHUNK_SHIFT) | number as u32 }
@@ -49,21 +49,21 @@ impl ChunkId {
     }
 
     /// The ids of all shards, in the order of their numbers.
-    pub fn shards(self, scheme: Scheme) -> impl ExactSizeIterator<Item = Self> + Clone {
-        (0..scheme.total_shards()).map(move |number| self.shard(scheme, number))
+    pub fn shard_ids(self, scheme: ErasureScheme) -> impl ExactSizeIterator<Item = Self> + Clone {
+        (0..scheme.total_shards()).map(move |number| self.shard_id(scheme, number))
     }
 
     /// Decodes the id as a shard id. Returns `None` unless it identifies a shard of a known erasure coding scheme.
-    pub fn as_shard(self) -> Option<Shard> {
-        let scheme = Scheme::from_number((self.index.checked_sub(SHARD_FLAG)? >> SCHEME_SHIFT) as u8)?;
+    pub fn as_shard(self) -> Option<ShardIdParts> {
+        let scheme = ErasureScheme::from_number((self.index.checked_sub(SHARD_FLAG)? >> SCHEME_SHIFT) as u8)?;
         let chunk = Self { blob: self.blob, index: (self.index >> CHUNK_SHIFT) & CHUNK_MASK };
         let number = (self.index & SHARD_NUMBER_MASK) as usize;
-        (number < scheme.total_shards()).then_some(Shard { chunk, scheme, number })
+        (number < scheme.total_shards()).then_some(ShardIdParts { chunk_id: chunk, scheme, number })
     }
 
     /// The chunk that this shard belongs to. Any other id is returned unchanged.
-    pub fn whole_chunk(self) -> Self {
-        self.as_shard().map_or(self, |shard| shard.chunk)
+    pub fn whole_chunk_id(self) -> Self {
+        self.as_shard().map_or(self, |shard| shard.chunk_id)
     }
 }
 
@@ -81,17 +81,17 @@ mod tests {
     fn shard_ids_are_stable_and_decode_to_their_parts() {
         let id = |index| ChunkId { blob: 7, index };
         for (scheme, chunk, number, index) in [
-            (Scheme::FivePlusFour, 0, 0, 0x9000_0000),
-            (Scheme::NinePlusSix, 3, 14, 0xa000_006e),
-            (Scheme::FourPlusTwo, CHUNK_MASK, 5, 0xbfff_ffe5),
+            (ErasureScheme::FivePlusFour, 0, 0, 0x9000_0000),
+            (ErasureScheme::NinePlusSix, 3, 14, 0xa000_006e),
+            (ErasureScheme::FourPlusTwo, CHUNK_MASK, 5, 0xbfff_ffe5),
         ] {
-            assert_eq!(id(chunk).shard(scheme, number), id(index));
-            assert_eq!(id(index).as_shard(), Some(Shard { chunk: id(chunk), scheme, number }));
-            assert!(id(index).shards(scheme).eq(id(chunk).shards(scheme)));
+            assert_eq!(id(chunk).shard_id(scheme, number), id(index));
+            assert_eq!(id(index).as_shard(), Some(ShardIdParts { chunk_id: id(chunk), scheme, number }));
+            assert!(id(index).shard_ids(scheme).eq(id(chunk).shard_ids(scheme)));
         }
 
         for index in [0, 0x1000_0000, 0x8000_0000, 0x9000_0009, u32::MAX] {
-            assert_eq!((id(index).as_shard(), id(index).whole_chunk()), (None, id(index)));
+            assert_eq!((id(index).as_shard(), id(index).whole_chunk_id()), (None, id(index)));
         }
     }
 }

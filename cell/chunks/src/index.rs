@@ -23,21 +23,26 @@ use std::{
 
 /// The location of a chunk's record. It takes only 16 bytes, since there may be many millions of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Location {
-    pub extent: ExtentId,
+pub struct RecordLocation {
+    pub extent_id: ExtentId,
     /// The offset of the record's header in the extent, in pages.
     offset_pages: u32,
     pub len: u32,
     /// The CRC32C of the CRC table. Two chunks with equal length and table CRC are treated as identical.
-    pub table_crc: u32,
+    pub crc_table_checksum: u32,
 }
 
-impl Location {
+impl RecordLocation {
     /// The location of a footer entry's record.
     pub fn new(extent: ExtentId, entry: &FooterEntry) -> Self {
         let page =
             u32::try_from(entry.offset / PAGE_BYTES).expect("an extent of at most 4 GiB has at most a million pages");
-        Self { extent, offset_pages: page, len: entry.head.len, table_crc: entry.head.table_crc }
+        Self {
+            extent_id: extent,
+            offset_pages: page,
+            len: entry.header.len,
+            crc_table_checksum: entry.header.crc_table_checksum,
+        }
     }
 
     /// Returns the offset of the record's header in the extent, in bytes.
@@ -84,7 +89,7 @@ pub enum ExtentState {
 
 /// The usage of an extent. Byte counts cover whole records, including their headers and padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
+pub struct ExtentUsage {
     pub state: ExtentState,
     /// Bytes of the records that the chunk index points to.
     pub live_bytes: u64,
@@ -94,7 +99,7 @@ pub struct Usage {
     pub corrupt_records: u32,
 }
 
-impl Usage {
+impl ExtentUsage {
     /// Creates the usage of an extent that the chunk index does not point to yet.
     pub fn new(state: ExtentState, used_bytes: u64) -> Self {
         Self { state, live_bytes: 0, used_bytes, corrupt_records: 0 }
@@ -109,7 +114,7 @@ impl Usage {
 /// The number of chunks that were freed, and the total size of their records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FreedStats {
-    pub chunks: u64,
+    pub chunk_count: u64,
     pub bytes: u64,
 }
 
@@ -117,13 +122,13 @@ pub struct FreedStats {
 #[derive(Clone)]
 pub struct ExtentEntry {
     pub extent: Arc<Extent>,
-    pub usage: Usage,
+    pub usage: ExtentUsage,
     /// The list of all acknowledged records. It is kept in memory only for an extent that has no footer to list them.
     pub footerless_records: Option<Arc<[FooterEntry]>>,
 }
 
 impl ExtentEntry {
-    pub fn new(extent: Arc<Extent>, usage: Usage) -> Self {
+    pub fn new(extent: Arc<Extent>, usage: ExtentUsage) -> Self {
         Self { extent, usage, footerless_records: None }
     }
 
@@ -144,9 +149,9 @@ pub struct ChunkIndex {
 
 #[derive(Default)]
 struct Tables {
-    chunks: BTreeMap<Key, Location>,
+    chunks: BTreeMap<Key, RecordLocation>,
     /// The damaged record of each chunk that has no intact one.
-    corrupt: BTreeMap<Key, Location>,
+    corrupt: BTreeMap<Key, RecordLocation>,
     extents: BTreeMap<ExtentId, ExtentEntry>,
     /// The live bytes of the extents that [`ChunkIndex::close_extents`] has dropped.
     closed_live_bytes: u64,
@@ -155,14 +160,14 @@ struct Tables {
 }
 
 impl Tables {
-    fn update_usage(&mut self, extent: ExtentId, change: impl FnOnce(&mut Usage)) {
+    fn update_usage(&mut self, extent: ExtentId, change: impl FnOnce(&mut ExtentUsage)) {
         if let Some(entry) = self.extents.get_mut(&extent) {
             change(&mut entry.usage);
         }
     }
 
-    fn subtract_live_bytes(&mut self, location: Location) {
-        self.update_usage(location.extent, |usage| {
+    fn subtract_live_bytes(&mut self, location: RecordLocation) {
+        self.update_usage(location.extent_id, |usage| {
             usage.live_bytes = usage.live_bytes.saturating_sub(record_bytes(location.len))
         });
     }
@@ -170,18 +175,18 @@ impl Tables {
     /// Removes the damaged record of the chunk from the index, if there is one.
     fn clear_corrupt(&mut self, key: Key) {
         if let Some(damaged_location) = self.corrupt.remove(&key) {
-            self.update_usage(damaged_location.extent, |usage| {
+            self.update_usage(damaged_location.extent_id, |usage| {
                 usage.corrupt_records = usage.corrupt_records.saturating_sub(1)
             });
         }
     }
 
-    fn insert(&mut self, key: Key, location: Location) {
+    fn insert(&mut self, key: Key, location: RecordLocation) {
         self.clear_corrupt(key);
         if let Some(old_location) = self.chunks.insert(key, location) {
             self.subtract_live_bytes(old_location);
         }
-        self.update_usage(location.extent, |usage| usage.live_bytes += record_bytes(location.len));
+        self.update_usage(location.extent_id, |usage| usage.live_bytes += record_bytes(location.len));
     }
 }
 
@@ -207,7 +212,7 @@ impl ChunkIndex {
 
     /// Adds an extent that has been restored from the trash.
     pub fn restore_extent(&self, entry: ExtentEntry) {
-        let usage = Usage::new(entry.usage.state, entry.usage.used_bytes);
+        let usage = ExtentUsage::new(entry.usage.state, entry.usage.used_bytes);
         self.add_extent(ExtentEntry { usage, ..entry });
     }
 
@@ -225,24 +230,24 @@ impl ChunkIndex {
         }
     }
 
-    pub fn get(&self, id: ChunkId) -> Option<Location> {
+    pub fn get(&self, id: ChunkId) -> Option<RecordLocation> {
         self.tables.read().chunks.get(&id.into()).copied()
     }
 
     /// The location of the chunk, and the extent to read it from.
-    pub fn find(&self, id: ChunkId) -> Option<(Location, Arc<Extent>)> {
+    pub fn get_with_extent(&self, id: ChunkId) -> Option<(RecordLocation, Arc<Extent>)> {
         let tables = self.tables.read();
         let location = *tables.chunks.get(&id.into())?;
-        tables.extents.get(&location.extent).map(|entry| (location, Arc::clone(&entry.extent)))
+        tables.extents.get(&location.extent_id).map(|entry| (location, Arc::clone(&entry.extent)))
     }
 
     /// Points the chunk to `location`, which must be durable.
-    pub fn insert(&self, id: ChunkId, location: Location) {
+    pub fn insert(&self, id: ChunkId, location: RecordLocation) {
         self.tables.write().insert(id.into(), location);
     }
 
     /// Points the chunk to `location`, unless another record of it is known.
-    pub fn insert_if_absent(&self, id: ChunkId, location: Location) {
+    pub fn insert_if_absent(&self, id: ChunkId, location: RecordLocation) {
         let key = Key::from(id);
         let mut tables = self.tables.write();
         if !tables.chunks.contains_key(&key) {
@@ -252,7 +257,7 @@ impl ChunkIndex {
 
     /// Points the chunk to `to`, which must be durable, if it is still at `from`. Returns whether the location was
     /// changed.
-    pub fn relocate(&self, id: ChunkId, from: Location, to: Location) -> bool {
+    pub fn relocate(&self, id: ChunkId, from: RecordLocation, to: RecordLocation) -> bool {
         let key = Key::from(id);
         let mut tables = self.tables.write();
         let is_at_source = tables.chunks.get(&key) == Some(&from);
@@ -264,14 +269,14 @@ impl ChunkIndex {
 
     /// Marks a chunk's record as damaged, so that the chunk counts as missing. Does nothing if another record has
     /// already replaced the damaged one.
-    pub fn mark_corrupt(&self, id: ChunkId, damaged_location: Location) {
+    pub fn mark_corrupt(&self, id: ChunkId, damaged_location: RecordLocation) {
         let key = Key::from(id);
         let mut tables = self.tables.write();
         if tables.chunks.get(&key) == Some(&damaged_location) {
             tables.chunks.remove(&key);
             tables.subtract_live_bytes(damaged_location);
             tables.corrupt.insert(key, damaged_location);
-            tables.update_usage(damaged_location.extent, |usage| usage.corrupt_records += 1);
+            tables.update_usage(damaged_location.extent_id, |usage| usage.corrupt_records += 1);
         }
     }
 
@@ -284,7 +289,7 @@ impl ChunkIndex {
                 tables.clear_corrupt(key);
                 if let Some(location) = tables.chunks.remove(&key) {
                     tables.subtract_live_bytes(location);
-                    freed.chunks += 1;
+                    freed.chunk_count += 1;
                     freed.bytes += record_bytes(location.len);
                 }
             }
@@ -322,7 +327,7 @@ impl ChunkIndex {
     /// Returns whether the full copy or any shard of `chunk` is damaged and has no intact record on this disk.
     pub fn is_corrupt(&self, chunk: ChunkId) -> bool {
         let blob_range = Key::from(chunk)..=Key::from(ChunkId { index: u32::MAX, ..chunk });
-        self.tables.read().corrupt.range(blob_range).any(|(key, _)| ChunkId::from(*key).whole_chunk() == chunk)
+        self.tables.read().corrupt.range(blob_range).any(|(key, _)| ChunkId::from(*key).whole_chunk_id() == chunk)
     }
 
     /// Removes the damaged record of a chunk that has a copy on another disk.
@@ -359,7 +364,7 @@ impl ChunkIndex {
         let mut next_start = Some(Unbounded);
         while let Some(from) = next_start.take() {
             for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(FREE_BATCH_CHUNKS_MAX) {
-                records.extend((location.extent == extent).then_some((location.offset_pages, *key)));
+                records.extend((location.extent_id == extent).then_some((location.offset_pages, *key)));
                 next_start = Some(Excluded(*key));
             }
         }
@@ -384,7 +389,7 @@ impl ChunkIndex {
     }
 
     /// The usage of each extent, oldest first.
-    pub fn usages(&self) -> Vec<(ExtentId, Usage)> {
+    pub fn extent_usages(&self) -> Vec<(ExtentId, ExtentUsage)> {
         self.tables.read().extents.iter().map(|(id, entry)| (*id, entry.usage)).collect()
     }
 }
@@ -392,14 +397,14 @@ impl ChunkIndex {
 #[cfg(test)]
 impl ChunkIndex {
     /// Returns the live bytes and damaged records of each extent, recomputed from the chunks.
-    pub fn recount(&self) -> BTreeMap<ExtentId, (u64, u32)> {
+    pub fn recompute_usage(&self) -> BTreeMap<ExtentId, (u64, u32)> {
         let tables = self.tables.read();
         let mut counts: BTreeMap<_, _> = tables.extents.keys().map(|id| (*id, (0, 0))).collect();
         for location in tables.chunks.values() {
-            counts.entry(location.extent).or_default().0 += record_bytes(location.len);
+            counts.entry(location.extent_id).or_default().0 += record_bytes(location.len);
         }
         for location in tables.corrupt.values() {
-            counts.entry(location.extent).or_default().1 += 1;
+            counts.entry(location.extent_id).or_default().1 += 1;
         }
         counts
     }

@@ -17,9 +17,9 @@ const BUCKETS: usize = 30 * BUCKETS_PER_DOUBLING as usize;
 
 /// The 99th percentile latency of the operations in a window.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Latency {
+pub struct LatencyStats {
     /// The number of operations in the window. The percentile is unreliable if there are few.
-    pub samples: u64,
+    pub sample_count: u64,
     /// The latency that 99% of the operations did not exceed. Zero if there were no operations.
     pub p99: Duration,
 }
@@ -59,7 +59,7 @@ impl LatencyWindow {
     }
 
     /// The 99th percentile of the operations within the window.
-    pub fn p99(&self, now: Instant) -> Latency {
+    pub fn p99(&self, now: Instant) -> LatencyStats {
         let slot_number = self.slot_number_at(now);
         let slots = *self.slots.lock();
         let recent_slots = slots.iter().filter(|slot| slot.slot_number + SLOTS as u64 > slot_number);
@@ -77,7 +77,7 @@ impl LatencyWindow {
             cumulative_count += count;
             cumulative_count > 0 && cumulative_count >= samples - tail_samples
         });
-        Latency { samples, p99: index.map_or(Duration::ZERO, upper_bound) }
+        LatencyStats { sample_count: samples, p99: index.map_or(Duration::ZERO, upper_bound) }
     }
 
     fn slot_number_at(&self, now: Instant) -> u64 {
@@ -110,14 +110,14 @@ mod tests {
     fn p99_ignores_one_slow_sample_in_a_hundred_but_not_two() {
         let now = Clock::system().now();
         let window = LatencyWindow::new(now);
-        assert_eq!(window.p99(now), Latency::default());
+        assert_eq!(window.p99(now), LatencyStats::default());
         for _ in 0..99 {
             window.record(now, Duration::from_millis(1));
         }
 
         window.record(now, Duration::from_secs(2));
         let fast_latency = window.p99(now);
-        assert_eq!(fast_latency.samples, 100);
+        assert_eq!(fast_latency.sample_count, 100);
         assert!((1_000..1_250).contains(&fast_latency.p99.as_micros()), "{fast_latency:?}");
         window.record(now, Duration::from_secs(2));
 
@@ -131,9 +131,9 @@ mod tests {
         let window = LatencyWindow::new(now);
         window.record(now, Duration::from_secs(1));
         window.record(now + LATENCY_WINDOW / 2, Duration::from_millis(1));
-        assert_eq!(window.p99(now + LATENCY_WINDOW / 2).samples, 2);
-        assert_eq!(window.p99(now + LATENCY_WINDOW).samples, 1);
-        assert_eq!(window.p99(now + LATENCY_WINDOW * 2).samples, 0);
+        assert_eq!(window.p99(now + LATENCY_WINDOW / 2).sample_count, 2);
+        assert_eq!(window.p99(now + LATENCY_WINDOW).sample_count, 1);
+        assert_eq!(window.p99(now + LATENCY_WINDOW * 2).sample_count, 0);
     }
 
     #[test]

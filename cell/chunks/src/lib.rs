@@ -49,13 +49,13 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub use compact::{CompactionBudget, CompactionReport, Outcome};
+pub use compact::{CompactionBudget, CompactionOutcome, CompactionReport};
 pub use disk_store::DiskStore;
-pub use error::{DiskChangeError, GetError, NodeError, OpenError, PutError, ReadError};
-pub use health::Outage;
-pub use id::{ChunkId, Shard};
+pub use error::{DiskChangeError, GetError, OpenError, PutError, ReplicaReadError, ReplicaWriteError};
+pub use health::DiskOutage;
+pub use id::{ChunkId, ShardIdParts};
 pub use index::FreedStats;
-pub use local::{Directories, LocalConfig, LocalStore, Opener};
+pub use local::{ChunkDirectories, DiskFactory, LocalStore, LocalStoreConfig};
 pub use placement::Topology;
 pub use replicate::ChunkStore;
 pub use stats::{CopyHealth, DiskStats, ExtentStats};

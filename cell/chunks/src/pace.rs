@@ -22,7 +22,7 @@ const ONE_OPERATION: u32 = 8;
 
 /// The priority class of a disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Class {
+pub enum IoClass {
     /// A tenant request. It starts immediately, and its latency determines the pace of background work.
     Foreground,
     /// Maintenance work, which waits for a permit from the pacer.
@@ -82,7 +82,7 @@ impl IntervalStats {
 /// An operation in progress. Dropping it records its latency.
 pub struct PacerPermit<'a> {
     pacer: &'a Pacer,
-    class: Class,
+    class: IoClass,
     bytes: u64,
     started_at: Instant,
 }
@@ -108,14 +108,14 @@ impl Pacer {
     }
 
     /// Sets the p99 latency that the cell promises to tenants.
-    pub fn set_objective(&self, latency_objective: Duration) {
+    pub fn set_latency_objective(&self, latency_objective: Duration) {
         self.state.lock().latency_objective = latency_objective;
     }
 
     /// Waits until an operation that transfers `bytes` may start. Only background operations wait, and their callers
     /// must not already hold a permit for this disk. This function is cancel safe.
-    pub async fn acquire(&self, class: Class, bytes: u64) -> PacerPermit<'_> {
-        if class == Class::Background {
+    pub async fn acquire(&self, class: IoClass, bytes: u64) -> PacerPermit<'_> {
+        if class == IoClass::Background {
             let _queue_guard = self.queue.lock().await;
             while self.state.lock().is_full() {
                 self.operation_finished.notified().await;
@@ -148,18 +148,18 @@ impl Drop for PacerPermit<'_> {
         let state = &mut *self.pacer.state.lock();
         state.interval_stats.max_latency = state.interval_stats.max_latency.max(latency);
         match self.class {
-            Class::Foreground => {
+            IoClass::Foreground => {
                 state.interval_stats.foreground_count += 1;
                 state.interval_stats.slow_count += u64::from(latency > state.latency_objective / 2);
             }
-            Class::Background => {
+            IoClass::Background => {
                 let pause = latency * ONE_OPERATION.saturating_sub(state.window) / state.window;
                 let max_pause_micros = self.bytes.saturating_mul(1_000_000) / BACKGROUND_BYTES_PER_SECOND_MIN;
                 state.pause_until = now + pause.min(Duration::from_micros(max_pause_micros));
                 state.running_count -= 1;
                 self.pacer.operation_finished.notify_one();
             }
-            Class::Urgent => {}
+            IoClass::Urgent => {}
         }
 
         if now >= state.adjusted_at + PACE_INTERVAL {
@@ -177,16 +177,16 @@ mod tests {
 
     /// Returns how many 10 ms operations of `class` 32 workers finish in 20 seconds, while each tenant operation takes
     /// `tenant_latency_ms`.
-    async fn count_finished(pacer: &Pacer, class: Class, tenant_latency_ms: u64) -> u32 {
+    async fn count_finished(pacer: &Pacer, class: IoClass, tenant_latency_ms: u64) -> u32 {
         let count = Cell::new(0);
         let run_operations = async |class, latency_ms| loop {
             let _permit = pacer.acquire(class, 4 << 20).await;
             sleep(Duration::from_millis(latency_ms)).await;
-            count.set(count.get() + u32::from(class != Class::Foreground));
+            count.set(count.get() + u32::from(class != IoClass::Foreground));
         };
 
         let workers =
-            (0..32).map(|_| run_operations(class, 10)).chain([run_operations(Class::Foreground, tenant_latency_ms)]);
+            (0..32).map(|_| run_operations(class, 10)).chain([run_operations(IoClass::Foreground, tenant_latency_ms)]);
         assert!(timeout(Duration::from_secs(20), futures::future::join_all(workers)).await.is_err());
         count.get()
     }
@@ -195,10 +195,10 @@ mod tests {
     async fn background_work_slows_with_tenant_latency_but_never_stops() {
         let pacer = Pacer::new(Clock::system());
         for (class, tenant_latency_ms, expected) in [
-            (Class::Background, 100, 1_900..2_100),
-            (Class::Background, 200, 200..400),
-            (Class::Urgent, 200, 63_000..65_000),
-            (Class::Background, 5, 24_000..32_000),
+            (IoClass::Background, 100, 1_900..2_100),
+            (IoClass::Background, 200, 200..400),
+            (IoClass::Urgent, 200, 63_000..65_000),
+            (IoClass::Background, 5, 24_000..32_000),
         ] {
             let count = count_finished(&pacer, class, tenant_latency_ms).await;
             assert!(expected.contains(&count), "{class:?} at {tenant_latency_ms} ms: {count}");

@@ -16,7 +16,7 @@ pub const BLOCK_BYTES: usize = 64 << 10;
 /// The bytes do not match their CRCs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("block {block} does not match its CRC32C")]
-pub struct BadBlock {
+pub struct BlockCrcMismatch {
     pub block: usize,
 }
 
@@ -58,9 +58,9 @@ impl Payload {
     /// they match.
     ///
     /// # Errors
-    /// Returns [`BadBlock`] with the first block that does not match. A missing or an additional CRC counts as a
-    /// mismatch.
-    pub fn verify(data: Bytes, crcs: impl Into<Arc<[u32]>>) -> Result<Self, BadBlock> {
+    /// Returns [`BlockCrcMismatch`] with the first block that does not match. A missing or an additional CRC counts as
+    /// a mismatch.
+    pub fn verify(data: Bytes, crcs: impl Into<Arc<[u32]>>) -> Result<Self, BlockCrcMismatch> {
         let crcs = crcs.into();
         check(&data, &crcs)?;
         Ok(Self { data, crcs })
@@ -79,15 +79,15 @@ impl Payload {
 /// Checks that `data` matches its CRCs.
 ///
 /// # Errors
-/// Returns [`BadBlock`] with the first block that does not match.
-pub fn check(data: &[u8], crcs: &[u32]) -> Result<(), BadBlock> {
+/// Returns [`BlockCrcMismatch`] with the first block that does not match.
+pub fn check(data: &[u8], crcs: &[u32]) -> Result<(), BlockCrcMismatch> {
     let block_count = data.len().div_ceil(BLOCK_BYTES);
     if block_count != crcs.len() {
-        return Err(BadBlock { block: block_count.min(crcs.len()) });
+        return Err(BlockCrcMismatch { block: block_count.min(crcs.len()) });
     }
     let matches = |(block, crc): (&[u8], &u32)| crc_fast::crc32_iscsi(block) == *crc;
     let bad_block = data.chunks(BLOCK_BYTES).zip(crcs).position(|pair| !matches(pair));
-    bad_block.map_or(Ok(()), |block| Err(BadBlock { block }))
+    bad_block.map_or(Ok(()), |block| Err(BlockCrcMismatch { block }))
 }
 
 /// Returns the CRC32C of a byte string that consists of whole blocks with the CRCs `crcs`, followed by the bytes
@@ -141,17 +141,17 @@ pub struct Chunk {
 
 /// The result of reading a byte range of a chunk: the whole blocks that cover the range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blocks {
+pub struct VerifiedBlocks {
     /// The byte offset of the first block in the chunk, which is a multiple of [`BLOCK_BYTES`].
-    pub start: u32,
+    pub start_offset: u32,
     pub payload: Payload,
 }
 
-impl Blocks {
+impl VerifiedBlocks {
     /// The bytes `range` of the chunk, if these blocks cover it.
     pub fn slice_range(&self, range: &Range<u32>) -> Option<Bytes> {
-        let from = range.start.checked_sub(self.start)? as usize;
-        let to = range.end.checked_sub(self.start)? as usize;
+        let from = range.start.checked_sub(self.start_offset)? as usize;
+        let to = range.end.checked_sub(self.start_offset)? as usize;
         (from <= to && to <= self.payload.data.len()).then(|| self.payload.data.slice(from..to))
     }
 }
@@ -170,7 +170,7 @@ mod tests {
         let intact = Payload::with_crcs(Bytes::from(vec![7; BLOCK_BYTES * 2 + 5]));
         let mut corrupted = intact.data().to_vec();
         corrupted[BLOCK_BYTES * 2 + 1] ^= 4;
-        assert_eq!(Payload::verify(corrupted.into(), intact.crcs()), Err(BadBlock { block: 2 }));
+        assert_eq!(Payload::verify(corrupted.into(), intact.crcs()), Err(BlockCrcMismatch { block: 2 }));
         assert_eq!(Payload::verify(intact.data().clone(), intact.crcs()), Ok(intact));
     }
 
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn combined_crcs_equal_directly_computed_crcs() {
-        let payload = Payload::with_crcs(crate::tests::bytes(1, 3 << 16));
+        let payload = Payload::with_crcs(crate::tests::chunk_data(1, 3 << 16));
         for len in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 77, 3 * BLOCK_BYTES] {
             let data = &payload.data()[..len];
             let crc = crc_fast::crc32_iscsi(data);

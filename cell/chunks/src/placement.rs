@@ -12,8 +12,8 @@
 //! Placement must never change by accident. The hash therefore has fixed keys, and the tests have golden vectors.
 
 use crate::ChunkId;
-use bulkhead_model::{NodeId, api::cell::Member, erasure::Scheme};
-use bulkhead_raft_store::{Slot, Status};
+use bulkhead_model::{NodeId, api::cell::Member, erasure::ErasureScheme};
+use bulkhead_raft_store::{RaftStatus, Slot};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,18 +50,18 @@ impl Topology {
     /// hash ring. The order of the nodes does not matter.
     pub fn new(members: Vec<Member>) -> Self {
         let voters: Vec<_> = members.iter().map(|member| member.node).collect();
-        let slots = voters.iter().map(|node| (*node, Slot::Ring(node.0))).collect();
-        Self::from_status(&Status { members, voters, slots, ..Status::default() })
+        let slots = voters.iter().map(|node| (*node, Slot::HashRing(node.0))).collect();
+        Self::from_status(&RaftStatus { members, voters, slots, ..RaftStatus::default() })
     }
 
     /// Creates the topology from the status of the cell's Raft group. If two nodes have the same slot, the one with the
     /// higher id is replacing the other, and gets the chunks.
-    pub fn from_status(group: &Status) -> Self {
+    pub fn from_status(group: &RaftStatus) -> Self {
         let mut node_by_slot = BTreeMap::new();
         node_by_slot.extend(group.slots.iter().map(|(node, slot)| (slot.number(), *node)));
         let method = match group.slots.values().next() {
-            Some(Slot::Even(_)) => RankingMethod::Rendezvous,
-            Some(Slot::Ring(_)) | None => {
+            Some(Slot::EvenSpread(_)) => RankingMethod::Rendezvous,
+            Some(Slot::HashRing(_)) | None => {
                 let points: Vec<_> =
                     node_by_slot.keys().map(|slot| Node::new(*slot).quantity(POINTS_PER_NODE)).collect();
                 RankingMethod::Ring(StaticHashRing::new(DefaultHash, points.into_iter()))
@@ -74,9 +74,9 @@ impl Topology {
 
     /// Returns the nodes that should hold this chunk. All slots are ranked by the chunk's hash, and the highest-ranked
     /// node of each AZ is chosen. For a shard, the result is a single node.
-    pub fn replicas(&self, id: ChunkId) -> Vec<&Member> {
+    pub fn replica_nodes(&self, id: ChunkId) -> Vec<&Member> {
         if let Some(shard) = id.as_shard() {
-            return Vec::from_iter(self.shard_holders(shard.chunk, shard.scheme).get(shard.number).copied());
+            return Vec::from_iter(self.shard_nodes(shard.chunk_id, shard.scheme).get(shard.number).copied());
         }
 
         match &self.method {
@@ -91,7 +91,7 @@ impl Topology {
     /// Returns the nodes that can store a chunk while one of its [replicas](Self::replicas) is down. These are all
     /// other nodes, in an order that depends on the chunk.
     pub fn substitutes(&self, id: ChunkId) -> Vec<&Member> {
-        let replicas = self.replicas(id);
+        let replicas = self.replica_nodes(id);
         self.ranked_slots(id)
             .filter_map(|slot| self.member_in_slot(slot))
             .filter(|member| !replicas.contains(member))
@@ -99,14 +99,14 @@ impl Topology {
     }
 
     /// The node of each shard of a chunk, by the shard's number. Empty if the cell has no members.
-    pub fn shard_holders(&self, chunk: ChunkId, scheme: Scheme) -> Vec<&Member> {
+    pub fn shard_nodes(&self, chunk: ChunkId, scheme: ErasureScheme) -> Vec<&Member> {
         let mut members_by_az = BTreeMap::<_, Vec<&Member>>::new();
-        for member in self.ranked_slots(chunk.whole_chunk()).filter_map(|slot| self.member_in_slot(slot)) {
+        for member in self.ranked_slots(chunk.whole_chunk_id()).filter_map(|slot| self.member_in_slot(slot)) {
             members_by_az.entry(&member.az).or_default().push(member);
         }
 
         let mut az_members: Vec<_> = members_by_az.into_values().collect();
-        let first_az = hash(chunk.whole_chunk()).checked_rem(az_members.len() as u64).unwrap_or(0);
+        let first_az = hash(chunk.whole_chunk_id()).checked_rem(az_members.len() as u64).unwrap_or(0);
         az_members.rotate_left(first_az as usize);
 
         let round_robin = az_members.iter().cycle().take(scheme.total_shards()).enumerate();
@@ -150,7 +150,7 @@ mod tests {
 
     fn member(node: u64) -> Member {
         let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("a label");
-        Member { node: NodeId(node), az, peer: ([127, 0, 0, 1], 1000).into() }
+        Member { node: NodeId(node), az, peer_address: ([127, 0, 0, 1], 1000).into() }
     }
 
     fn cell(nodes_per_az: u64) -> Topology {
@@ -160,11 +160,11 @@ mod tests {
     /// Builds a topology with the given nodes of a nine-node cell. Node 10 has the slot of node 1.
     fn with_slots(make_slot: fn(u64) -> Slot, nodes: std::ops::RangeInclusive<u64>) -> Topology {
         let slots = nodes.clone().map(|node| (NodeId(node), make_slot((node - 1) % 9 + 1))).collect();
-        Topology::from_status(&Status { members: nodes.map(member).collect(), slots, ..Status::default() })
+        Topology::from_status(&RaftStatus { members: nodes.map(member).collect(), slots, ..RaftStatus::default() })
     }
 
     fn replica_nodes(topology: &Topology, blob: u128, index: u32) -> Vec<u64> {
-        topology.replicas(ChunkId { blob, index }).iter().map(|member| member.node.0).collect()
+        topology.replica_nodes(ChunkId { blob, index }).iter().map(|member| member.node.0).collect()
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
             [[6, 7, 2], [5, 1, 3], [7, 9, 5], [5, 6, 1], [3, 5, 1]]
         );
 
-        let even_topology = with_slots(Slot::Even, 1..=9);
+        let even_topology = with_slots(Slot::EvenSpread, 1..=9);
         assert_eq!(
             chunks.map(|(blob, index)| replica_nodes(&even_topology, blob, index)),
             [[3, 5, 7], [4, 9, 2], [3, 4, 2], [8, 1, 3], [4, 6, 8]]
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn cell_formed_with_slots_fills_its_nodes_evenly() {
-        let topology = with_slots(Slot::Even, 1..=9);
+        let topology = with_slots(Slot::EvenSpread, 1..=9);
         let mut counts = [0; 9];
         for number in 0..60_000_u32 {
             let blob = (u128::from(number / 1_000) << 64) | u128::from(number % 1_000 / 4);
@@ -215,17 +215,17 @@ mod tests {
         assert!(counts.iter().all(|count| (19_600..20_400).contains(count)), "{counts:?}");
     }
 
-    fn shard_nodes(topology: &Topology, blob: u128, scheme: Scheme) -> Vec<u64> {
-        ChunkId { blob, index: 0 }.shards(scheme).flat_map(|id| replica_nodes(topology, blob, id.index)).collect()
+    fn shard_nodes(topology: &Topology, blob: u128, scheme: ErasureScheme) -> Vec<u64> {
+        ChunkId { blob, index: 0 }.shard_ids(scheme).flat_map(|id| replica_nodes(topology, blob, id.index)).collect()
     }
 
     #[test]
     fn shard_placement_is_stable_and_spreads_data_shards_evenly() {
-        let topology = with_slots(Slot::Even, 1..=9);
+        let topology = with_slots(Slot::EvenSpread, 1..=9);
         let mut counts = [0; 9];
-        assert_eq!(shard_nodes(&topology, 1 << 64, Scheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
+        assert_eq!(shard_nodes(&topology, 1 << 64, ErasureScheme::FivePlusFour), [4, 2, 9, 1, 8, 3, 7, 5, 6]);
         for blob in 0..1_800 {
-            shard_nodes(&topology, blob, Scheme::FivePlusFour)[..5]
+            shard_nodes(&topology, blob, ErasureScheme::FivePlusFour)[..5]
                 .iter()
                 .for_each(|node| counts[*node as usize - 1] += 1);
         }
@@ -237,7 +237,7 @@ mod tests {
         #[test]
         fn each_az_has_a_third_of_the_shards_on_as_many_nodes_as_possible(blob: u128, nodes_per_az in 1..7_usize) {
             let topology = cell(nodes_per_az as u64);
-            for scheme in Scheme::ALL {
+            for scheme in ErasureScheme::ALL {
                 let nodes = shard_nodes(&topology, blob, scheme);
                 prop_assert_eq!(nodes.len(), scheme.total_shards());
                 for node in &nodes {
@@ -251,7 +251,7 @@ mod tests {
 
         #[test]
         fn replacement_gets_the_shards_of_its_predecessor(blob: u128) {
-            let holders = |nodes| shard_nodes(&with_slots(Slot::Even, nodes), blob, Scheme::NinePlusSix);
+            let holders = |nodes| shard_nodes(&with_slots(Slot::EvenSpread, nodes), blob, ErasureScheme::NinePlusSix);
             let expected: Vec<_> = holders(1..=9).into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
             prop_assert_eq!(&holders(1..=10), &expected, "during the change");
             prop_assert_eq!(&holders(2..=10), &expected);
@@ -261,7 +261,7 @@ mod tests {
         fn shards_keep_their_az_when_one_of_three_nodes_is_replaced(blob: u128) {
             let azs = |nodes: std::ops::RangeInclusive<u64>| {
                 let topology = Topology::new(nodes.map(member).collect());
-                shard_nodes(&topology, blob, Scheme::FivePlusFour).into_iter().map(|node| node % 3).collect::<Vec<_>>()
+                shard_nodes(&topology, blob, ErasureScheme::FivePlusFour).into_iter().map(|node| node % 3).collect::<Vec<_>>()
             };
             prop_assert_eq!(azs(1..=4), azs(1..=3), "during the change");
             prop_assert_eq!(azs(2..=4), azs(1..=3));
@@ -269,7 +269,7 @@ mod tests {
 
         #[test]
         fn replacement_inherits_chunks_and_no_other_chunk_moves(blob: u128, index: u32) {
-            for slot in [Slot::Ring, Slot::Even] {
+            for slot in [Slot::HashRing, Slot::EvenSpread] {
                 let before = replica_nodes(&with_slots(slot, 1..=9), blob, index);
                 let expected: Vec<_> = before.into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
                 prop_assert_eq!(&replica_nodes(&with_slots(slot, 1..=10), blob, index), &expected, "during the change");
@@ -280,9 +280,9 @@ mod tests {
         #[test]
         fn every_chunk_is_in_every_az_once(blob: u128, index in 0..1_u32 << 31, nodes_per_az in 1..6_u64) {
             let topology = cell(nodes_per_az);
-            let azs: BTreeSet<_> = topology.replicas(ChunkId { blob, index }).iter().map(|member| member.az.clone()).collect();
+            let azs: BTreeSet<_> = topology.replica_nodes(ChunkId { blob, index }).iter().map(|member| member.az.clone()).collect();
             prop_assert_eq!(azs.len(), 3);
-            prop_assert_eq!(topology.replicas(ChunkId { blob, index }).len(), 3);
+            prop_assert_eq!(topology.replica_nodes(ChunkId { blob, index }).len(), 3);
         }
     }
 }

@@ -8,10 +8,10 @@
 //! that compares a node's chunks with the index, frees that copy once all replicas have the chunk.
 
 use crate::{
-    NodeError, PutError,
-    pace::Class,
+    PutError, ReplicaWriteError,
+    pace::IoClass,
     payload::Chunk,
-    replicate::{COPIES_NEEDED, Shared},
+    replicate::{ChunkStoreInner, WRITE_QUORUM},
 };
 use bulkhead_cell_limits::THIRD_COPY_TIMEOUT;
 use bulkhead_model::{NodeId, api::cell::Member};
@@ -22,10 +22,10 @@ use tracing::Instrument as _;
 
 /// The state of writing one chunk to several nodes.
 struct ReplicatedWrite {
-    shared: Arc<Shared>,
+    shared: Arc<ChunkStoreInner>,
     chunk: Chunk,
     deadline: Instant,
-    running_copies: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), NodeError>)>>,
+    running_copies: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), ReplicaWriteError>)>>,
     /// The nodes to which copies are still being written.
     running_nodes: Vec<NodeId>,
     /// Replicas that were skipped so far because they recently failed to respond.
@@ -33,14 +33,18 @@ struct ReplicatedWrite {
     /// All nodes to which a copy was sent.
     contacted_members: Vec<Member>,
     durable_count: usize,
-    failures: Vec<(NodeId, NodeError)>,
+    failures: Vec<(NodeId, ReplicaWriteError)>,
 }
 
-/// Stores a chunk on [`COPIES_NEEDED`] of its replicas.
+/// Stores a chunk on [`WRITE_QUORUM`] of its replicas.
 ///
 /// # Errors
 /// See [`PutError`].
-pub(super) fn put(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> BoxFuture<'_, Result<(), PutError>> {
+pub(super) fn put(
+    shared: &Arc<ChunkStoreInner>,
+    chunk: Chunk,
+    deadline: Instant,
+) -> BoxFuture<'_, Result<(), PutError>> {
     Box::pin(async move {
         let mut write = ReplicatedWrite::new(shared, chunk, deadline);
         match timeout_at(deadline, write.wait_until_durable()).await {
@@ -49,17 +53,17 @@ pub(super) fn put(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> BoxF
                 Ok(())
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(PutError::Deadline),
+            Err(_) => Err(PutError::DeadlineExceeded),
         }
     })
 }
 
 impl ReplicatedWrite {
-    fn new(shared: &Arc<Shared>, chunk: Chunk, deadline: Instant) -> Self {
+    fn new(shared: &Arc<ChunkStoreInner>, chunk: Chunk, deadline: Instant) -> Self {
         let now = shared.env.clock.now();
-        let replicas = shared.replicas(chunk.id);
+        let replicas = shared.replica_nodes(chunk.id);
         let (suspect_replicas, healthy_replicas): (Vec<_>, Vec<_>) =
-            replicas.into_iter().partition(|member| shared.breakers.is_suspect(member.node, now));
+            replicas.into_iter().partition(|member| shared.peer_breakers.is_suspect(member.node, now));
         let mut write = Self {
             shared: Arc::clone(shared),
             chunk,
@@ -83,16 +87,16 @@ impl ReplicatedWrite {
         let span = tracing::info_span!("chunk_copy", chunk = %chunk.id, node = %member.node);
         self.running_nodes.push(member.node);
         self.contacted_members.push(member.clone());
-        let copy = async move { (member.node, shared.copy_to(&member, &chunk, Class::Foreground, deadline).await) };
+        let copy = async move { (member.node, shared.copy_to(&member, &chunk, IoClass::Foreground, deadline).await) };
         self.running_copies.push(copy.instrument(span).boxed());
     }
 
     /// Waits until enough copies are durable, or until that has become impossible.
     async fn wait_until_durable(&mut self) -> Result<(), PutError> {
         // A single-node cell needs only one copy. Such cells exist only in simulations, which use them for speed.
-        let is_single_node =
-            self.shared.env.tasks.simulated().is_some() && self.shared.replicas(self.chunk.id).len() == 1;
-        let required_count = if is_single_node { 1 } else { COPIES_NEEDED };
+        let is_single_node = self.shared.env.tasks.simulated_disk_delay().is_some()
+            && self.shared.replica_nodes(self.chunk.id).len() == 1;
+        let required_count = if is_single_node { 1 } else { WRITE_QUORUM };
         while self.durable_count < required_count {
             while self.durable_count + self.running_copies.len() < required_count
                 && let Some(member) = self.next_target()
@@ -118,7 +122,12 @@ impl ReplicatedWrite {
         let is_down = |contacted_member: &Member| {
             self.failures.iter().any(|(node, error)| {
                 *node == contacted_member.node
-                    && !matches!(error, NodeError::Full | NodeError::Conflict | NodeError::Size { .. })
+                    && !matches!(
+                        error,
+                        ReplicaWriteError::DiskFull
+                            | ReplicaWriteError::ContentConflict
+                            | ReplicaWriteError::InvalidSize { .. }
+                    )
             })
         };
 
@@ -130,14 +139,15 @@ impl ReplicatedWrite {
         };
 
         let now = self.shared.env.clock.now();
-        let candidates = self.uncontacted_suspects.iter().cloned().chain(self.shared.substitutes(self.chunk.id));
-        let target =
-            candidates.filter(is_eligible).min_by_key(|member| self.shared.breakers.is_suspect(member.node, now))?;
+        let candidates = self.uncontacted_suspects.iter().cloned().chain(self.shared.substitute_nodes(self.chunk.id));
+        let target = candidates
+            .filter(is_eligible)
+            .min_by_key(|member| self.shared.peer_breakers.is_suspect(member.node, now))?;
         self.uncontacted_suspects.retain(|member| *member != target);
         Some(target)
     }
 
-    fn on_copy_finished(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
+    fn on_copy_finished(&mut self, node: NodeId, outcome: Result<(), ReplicaWriteError>) {
         self.running_nodes.retain(|running_node| *running_node != node);
         match outcome {
             Ok(()) => self.durable_count += 1,
@@ -190,7 +200,7 @@ impl ReplicatedWrite {
         }
     }
 
-    fn on_late_copy_finished(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
+    fn on_late_copy_finished(&mut self, node: NodeId, outcome: Result<(), ReplicaWriteError>) {
         let has_failed = outcome.is_err();
         self.on_copy_finished(node, outcome);
         if has_failed {
@@ -204,29 +214,29 @@ impl ReplicatedWrite {
         metrics::counter!("bulkhead_chunk_third_copies_given_up_total").increment(1);
         for node in &self.running_nodes {
             tracing::debug!(chunk = %self.chunk.id, %node, "a third copy was too slow");
-            self.shared.breakers.record_failure(*node, self.shared.env.clock.now());
+            self.shared.peer_breakers.record_failure(*node, self.shared.env.clock.now());
             self.shared.report_missing(self.chunk.id, *node);
         }
     }
 }
 
 /// Returns the error for a put that could not store enough copies.
-fn put_error(durable_count: usize, failures: &[(NodeId, NodeError)]) -> PutError {
-    let any_error = |predicate: fn(&NodeError) -> bool| failures.iter().any(|(_, error)| predicate(error));
-    let all_errors = |predicate: fn(&NodeError) -> bool| failures.iter().all(|(_, error)| predicate(error));
-    if any_error(|error| matches!(error, NodeError::Conflict)) {
-        return PutError::Conflict;
+fn put_error(durable_count: usize, failures: &[(NodeId, ReplicaWriteError)]) -> PutError {
+    let any_error = |predicate: fn(&ReplicaWriteError) -> bool| failures.iter().any(|(_, error)| predicate(error));
+    let all_errors = |predicate: fn(&ReplicaWriteError) -> bool| failures.iter().all(|(_, error)| predicate(error));
+    if any_error(|error| matches!(error, ReplicaWriteError::ContentConflict)) {
+        return PutError::ContentConflict;
     }
-    if !failures.is_empty() && all_errors(|error| matches!(error, NodeError::Full)) {
+    if !failures.is_empty() && all_errors(|error| matches!(error, ReplicaWriteError::DiskFull)) {
         return PutError::DiskFull;
     }
-    if !failures.is_empty() && all_errors(|error| matches!(error, NodeError::Deadline)) {
-        return PutError::Deadline;
+    if !failures.is_empty() && all_errors(|error| matches!(error, ReplicaWriteError::DeadlineExceeded)) {
+        return PutError::DeadlineExceeded;
     }
 
     let reason = failures.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ");
     let reason = if reason.is_empty() { "the cell has too few nodes".to_owned() } else { reason };
-    PutError::NotEnoughReplicas { durable: durable_count, needed: COPIES_NEEDED, reason }
+    PutError::NotEnoughReplicas { durable: durable_count, needed: WRITE_QUORUM, reason }
 }
 
 #[cfg(test)]
@@ -235,17 +245,20 @@ mod tests {
 
     #[test]
     fn put_error_reflects_the_cause_of_replica_failures() {
-        let unreachable = NodeError::Unreachable("refused".into());
-        let full = NodeError::Full;
-        let error_for = |errors: &[NodeError]| {
+        let unreachable = ReplicaWriteError::Unreachable("refused".into());
+        let full = ReplicaWriteError::DiskFull;
+        let error_for = |errors: &[ReplicaWriteError]| {
             let failures: Vec<_> = errors.iter().cloned().map(|error| (NodeId(1), error)).collect();
             put_error(0, &failures)
         };
 
         assert_eq!(error_for(&[full.clone(), full.clone()]), PutError::DiskFull);
         assert!(matches!(error_for(&[full, unreachable]), PutError::NotEnoughReplicas { .. }));
-        assert_eq!(error_for(&[NodeError::Deadline, NodeError::Deadline]), PutError::Deadline);
-        assert_eq!(error_for(&[NodeError::Conflict]), PutError::Conflict);
+        assert_eq!(
+            error_for(&[ReplicaWriteError::DeadlineExceeded, ReplicaWriteError::DeadlineExceeded]),
+            PutError::DeadlineExceeded
+        );
+        assert_eq!(error_for(&[ReplicaWriteError::ContentConflict]), PutError::ContentConflict);
         assert!(matches!(error_for(&[]), PutError::NotEnoughReplicas { .. }));
     }
 }

@@ -4,14 +4,14 @@
 //! on this disk until it is written again.
 
 use crate::{
-    ChunkId, ReadError, contents,
+    ChunkId, ReplicaReadError, contents,
     disk::{Disk as _, is_resource_exhausted, read_bytes},
     disk_store::DiskComponents,
-    erasure::is_wrong_shard,
+    erasure::is_invalid_shard,
     extent::Extent,
-    format::{RECORD_HEAD_BYTES, RecordHead, decode_table, head_and_table_bytes, record_bytes},
-    index::{ChunkIndex, Location},
-    payload::{BLOCK_BYTES, Blocks, Payload, covering_blocks},
+    format::{RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes, record_bytes},
+    index::{ChunkIndex, RecordLocation},
+    payload::{BLOCK_BYTES, Payload, VerifiedBlocks, covering_blocks},
 };
 use bytes::Bytes;
 use std::{io, ops::Range};
@@ -19,11 +19,15 @@ use std::{io, ops::Range};
 /// Returns the blocks that cover bytes `range` of the chunk.
 ///
 /// # Errors
-/// Returns [`ReadError::Damaged`] if the record cannot be read or fails verification.
-pub(crate) fn read(disk_components: &DiskComponents, id: ChunkId, range: &Range<u32>) -> Result<Blocks, ReadError> {
-    let (location, extent) = disk_components.index.find(id).ok_or(ReadError::Missing)?;
+/// Returns [`ReplicaReadError::Damaged`] if the record cannot be read or fails verification.
+pub(crate) fn read(
+    disk_components: &DiskComponents,
+    id: ChunkId,
+    range: &Range<u32>,
+) -> Result<VerifiedBlocks, ReplicaReadError> {
+    let (location, extent) = disk_components.index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
     if range.start >= range.end || range.end > location.len {
-        return Err(ReadError::Range { range: range.clone(), len: location.len });
+        return Err(ReplicaReadError::InvalidRange { range: range.clone(), len: location.len });
     }
     let blocks = read_record(&extent, id, &location, range)
         .map_err(|reason| handle_unreadable_record(disk_components, id, location, reason))?;
@@ -33,8 +37,9 @@ pub(crate) fn read(disk_components: &DiskComponents, id: ChunkId, range: &Range<
 
 /// Like [`read`], but only from the page cache. Returns `None` after any failure. The caller should then call [`read`],
 /// which reports the cause.
-pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Option<Blocks> {
-    let (location, extent) = index.find(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
+pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Option<VerifiedBlocks> {
+    let (location, extent) =
+        index.get_with_extent(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
     let read = |len, offset| extent.file.read_cached(len, offset).map(Bytes::from);
     let blocks = read_with(&extent, id, &location, range, read).ok()?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
@@ -44,17 +49,17 @@ pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Optio
 /// Returns the whole payload of the record at `record_location`.
 ///
 /// # Errors
-/// Returns [`ReadError::Missing`] if the chunk is no longer at that location.
+/// Returns [`ReplicaReadError::Missing`] if the chunk is no longer at that location.
 pub(crate) fn read_at(
     disk_components: &DiskComponents,
     id: ChunkId,
-    record_location: Location,
-) -> Result<Payload, ReadError> {
+    record_location: RecordLocation,
+) -> Result<Payload, ReplicaReadError> {
     let (_, extent) = disk_components
         .index
-        .find(id)
+        .get_with_extent(id)
         .filter(|(location, _)| *location == record_location)
-        .ok_or(ReadError::Missing)?;
+        .ok_or(ReplicaReadError::Missing)?;
     let blocks = read_record(&extent, id, &record_location, &(0..record_location.len))
         .map_err(|reason| handle_unreadable_record(disk_components, id, record_location, reason))?;
     Ok(blocks.payload)
@@ -64,25 +69,25 @@ pub(crate) fn read_at(
 /// point to it yet.
 ///
 /// # Errors
-/// Returns [`ReadError::Damaged`] if the record is not intact.
-pub fn verify_at(index: &ChunkIndex, id: ChunkId, location: Location) -> Result<(), ReadError> {
-    let entry = index.extent(location.extent).ok_or(ReadError::Missing)?;
-    read_bypassing_cache(&entry.extent, id, &location).map(drop).map_err(ReadError::Damaged)
+/// Returns [`ReplicaReadError::Damaged`] if the record is not intact.
+pub fn verify_at(index: &ChunkIndex, id: ChunkId, location: RecordLocation) -> Result<(), ReplicaReadError> {
+    let entry = index.extent(location.extent_id).ok_or(ReplicaReadError::Missing)?;
+    read_bypassing_cache(&entry.extent, id, &location).map(drop).map_err(ReplicaReadError::Damaged)
 }
 
 /// Verifies the whole chunk by reading it from the disk, bypassing the page cache. Returns the length of its payload.
 ///
 /// # Errors
-/// Returns [`ReadError::Damaged`] if the record cannot be read or fails verification.
-pub(crate) fn verify(disk_components: &DiskComponents, id: ChunkId) -> Result<u32, ReadError> {
-    let (location, extent) = disk_components.index.find(id).ok_or(ReadError::Missing)?;
+/// Returns [`ReplicaReadError::Damaged`] if the record cannot be read or fails verification.
+pub(crate) fn verify(disk_components: &DiskComponents, id: ChunkId) -> Result<u32, ReplicaReadError> {
+    let (location, extent) = disk_components.index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
     read_bypassing_cache(&extent, id, &location)
         .map_err(|reason| handle_unreadable_record(disk_components, id, location, reason))?;
     Ok(location.len)
 }
 
 /// Reads the whole chunk from the disk, bypassing the page cache.
-fn read_bypassing_cache(extent: &Extent, id: ChunkId, location: &Location) -> Result<Blocks, String> {
+fn read_bypassing_cache(extent: &Extent, id: ChunkId, location: &RecordLocation) -> Result<VerifiedBlocks, String> {
     let end = location.offset() + record_bytes(location.len);
     extent.file.evict_cached(location.offset()..end).map_err(|error| error.to_string())?;
     read_with(extent, id, location, &(0..location.len), |len, offset| extent.file.read_uncached(len, offset))
@@ -90,31 +95,36 @@ fn read_bypassing_cache(extent: &Extent, id: ChunkId, location: &Location) -> Re
 
 /// Returns whether a record is unreadable because its whole disk is failing, in which case the record may be intact.
 /// The disk's monitor runs the same probe and takes the disk out of service.
-fn is_unreadable_due_to_disk_failure(disk_components: &DiskComponents, location: Location) -> bool {
+fn is_unreadable_due_to_disk_failure(disk_components: &DiskComponents, location: RecordLocation) -> bool {
     let is_disk_failure =
         |error: io::Error| !is_resource_exhausted(&error) && error.kind() != io::ErrorKind::ReadOnlyFilesystem;
     let is_unreadable =
         |extent: &Extent| contents::read(&*extent.file, location.offset(), record_bytes(location.len)).is_err();
-    disk_components.disk.probe().is_err_and(is_disk_failure)
-        && disk_components.index.extent(location.extent).is_some_and(|entry| is_unreadable(&entry.extent))
+    disk_components.disk.probe_write().is_err_and(is_disk_failure)
+        && disk_components.index.extent(location.extent_id).is_some_and(|entry| is_unreadable(&entry.extent))
 }
 
 fn handle_unreadable_record(
     disk_components: &DiskComponents,
     id: ChunkId,
-    location: Location,
+    location: RecordLocation,
     reason: String,
-) -> ReadError {
+) -> ReplicaReadError {
     if is_unreadable_due_to_disk_failure(disk_components, location) {
-        return ReadError::Unreachable(format!("a disk is failing: {reason}"));
+        return ReplicaReadError::Unreachable(format!("a disk is failing: {reason}"));
     }
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);
-    tracing::error!(chunk = %id, extent = %location.extent, offset = location.offset(), why = %reason, "a chunk's local copy is damaged");
+    tracing::error!(chunk = %id, extent = %location.extent_id, offset = location.offset(), why = %reason, "a chunk's local copy is damaged");
     disk_components.index.mark_corrupt(id, location);
-    ReadError::Damaged(reason)
+    ReplicaReadError::Damaged(reason)
 }
 
-fn read_record(extent: &Extent, id: ChunkId, location: &Location, range: &Range<u32>) -> Result<Blocks, String> {
+fn read_record(
+    extent: &Extent,
+    id: ChunkId,
+    location: &RecordLocation,
+    range: &Range<u32>,
+) -> Result<VerifiedBlocks, String> {
     read_with(extent, id, location, range, |len, offset| read_bytes(&*extent.file, len, offset))
 }
 
@@ -122,14 +132,14 @@ fn read_record(extent: &Extent, id: ChunkId, location: &Location, range: &Range<
 fn read_with(
     extent: &Extent,
     id: ChunkId,
-    location: &Location,
+    location: &RecordLocation,
     range: &Range<u32>,
     read: impl Fn(usize, u64) -> io::Result<Bytes>,
-) -> Result<Blocks, String> {
+) -> Result<VerifiedBlocks, String> {
     let blocks = covering_blocks(range);
     let from = blocks.start * BLOCK_BYTES;
     let to = (blocks.end * BLOCK_BYTES).min(location.len as usize);
-    let payload_offset = head_and_table_bytes(location.len);
+    let payload_offset = header_and_crc_table_bytes(location.len);
     let to_message = |error: io::Error| error.to_string();
 
     // If the range starts in the first block, fetch the header, the CRC table and the payload in a single read.
@@ -143,21 +153,26 @@ fn read_with(
     };
 
     let payload = Payload::verify(data, &crcs[blocks]).map_err(|bad_block| bad_block.to_string())?;
-    if payload.data().len() == location.len as usize && is_wrong_shard(id, &payload) {
+    if payload.data().len() == location.len as usize && is_invalid_shard(id, &payload) {
         return Err("the shard does not match its trailer".to_owned());
     }
 
     let start = u32::try_from(from).map_err(|error| error.to_string())?;
-    Ok(Blocks { start, payload })
+    Ok(VerifiedBlocks { start_offset: start, payload })
 }
 
 /// Checks the record's header against the chunk index, and returns the CRCs of all blocks.
-fn check_head(record_prefix: &[u8], extent: &Extent, id: ChunkId, location: &Location) -> Result<Vec<u32>, String> {
-    let head = RecordHead::decode(record_prefix, extent.nonce, location.offset())
+fn check_head(
+    record_prefix: &[u8],
+    extent: &Extent,
+    id: ChunkId,
+    location: &RecordLocation,
+) -> Result<Vec<u32>, String> {
+    let head = RecordHeader::decode(record_prefix, extent.nonce, location.offset())
         .map_err(|error| format!("invalid chunk header: {error}"))?;
-    if (head.id, head.len, head.table_crc) != (id, location.len, location.table_crc) {
+    if (head.id, head.len, head.crc_table_checksum) != (id, location.len, location.crc_table_checksum) {
         return Err("the header belongs to another chunk".to_owned());
     }
-    let table = &record_prefix[RECORD_HEAD_BYTES..head_and_table_bytes(head.len)];
-    decode_table(table, head.table_crc).map_err(|error| format!("invalid CRC table: {error}"))
+    let table = &record_prefix[RECORD_HEADER_BYTES..header_and_crc_table_bytes(head.len)];
+    decode_crc_table(table, head.crc_table_checksum).map_err(|error| format!("invalid CRC table: {error}"))
 }

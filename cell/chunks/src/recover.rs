@@ -8,12 +8,12 @@
 use crate::{
     OpenError, contents,
     disk::{Disk, is_out_of_file_descriptors},
-    extent::{Extent, ExtentId, FileName},
+    extent::{Extent, ExtentId, FileKind},
     format::{ExtentHeader, FORMAT_VERSION, FooterEntry, FormatError, PAGE_BYTES},
-    index::{ChunkIndex, ExtentEntry, ExtentState, Location, Usage},
+    index::{ChunkIndex, ExtentEntry, ExtentState, ExtentUsage, RecordLocation},
     reader,
     scan::ScanResult,
-    spares::Spares,
+    spares::SpareExtents,
 };
 use bulkhead_model::NodeId;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub struct RecoveryReport {
     /// Number of the next extent.
     pub next_extent_id: u32,
-    pub chunks: usize,
+    pub chunk_count: usize,
     /// The number of extents that had no valid footer, so that their records had to be found by a scan.
     pub scanned_extents: usize,
     /// Records with a valid header and a damaged payload. Only the payloads that recovery reads are checked.
@@ -44,35 +44,35 @@ pub(super) fn recover(
     disk: &dyn Disk,
     node: NodeId,
     index: &ChunkIndex,
-    spares: &Spares,
+    spares: &SpareExtents,
 ) -> Result<RecoveryReport, OpenError> {
     let mut names = disk.list().map_err(|source| OpenError::Io { operation: "listing the extents", source })?;
     names.sort();
     let mut report = RecoveryReport::default();
     for name in &names {
-        match FileName::parse(name) {
-            FileName::Extent(id) => {
+        match FileKind::parse(name) {
+            FileKind::Extent(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
                 recover_extent(disk, node, id, index, &mut report)?;
             }
-            FileName::Trash(id) => {
+            FileKind::Trash(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
                 if restore_from_trash(disk, id, &names, &mut report) {
                     recover_extent(disk, node, id, index, &mut report)?;
                 }
             }
-            FileName::Unfinished(id) => {
+            FileKind::Unfinished(id) => {
                 report.next_extent_id = report.next_extent_id.max(id.0.saturating_add(1));
-                if let Err(error) = spares.keep(name.clone(), disk) {
+                if let Err(error) = spares.keep_for_reuse(name.clone(), disk) {
                     tracing::error!(name, %error, "an unfinished extent could neither be kept for reuse nor removed");
                     report.is_disk_suspect = true;
                 }
             }
-            FileName::Foreign => tracing::warn!(name, "unexpected file in the chunk directory"),
+            FileKind::Unrecognised => tracing::warn!(name, "unexpected file in the chunk directory"),
         }
     }
 
-    report.chunks = index.chunk_count();
+    report.chunk_count = index.chunk_count();
     Ok(report)
 }
 
@@ -84,7 +84,7 @@ fn restore_from_trash(disk: &dyn Disk, id: ExtentId, names: &[String], report: &
         return false;
     }
 
-    let rename_result = disk.rename(&id.trash_name(), &id.to_string());
+    let rename_result = disk.rename(&id.trash_file_name(), &id.to_string());
     if let Err(error) = &rename_result {
         // The extent can stay in the trash until the disk is next opened, because all needed chunks were moved out of
         // it before it was trashed.
@@ -117,9 +117,9 @@ fn recover_extent(
     let header = contents::read(&*file, 0, PAGE_BYTES.min(len)).map(|page| ExtentHeader::decode(&page));
     let header = match header {
         Ok(Ok(header)) if header.node != node => {
-            return Err(OpenError::OtherNode { expected: node.0, found: header.node.0 });
+            return Err(OpenError::BelongsToOtherNode { expected: node.0, found: header.node.0 });
         }
-        Ok(Err(FormatError::Version(version))) => {
+        Ok(Err(FormatError::UnsupportedVersion(version))) => {
             return Err(OpenError::Version { name: id.to_string(), found: version, newest: FORMAT_VERSION });
         }
         Ok(Ok(header)) => Some(header),
@@ -129,7 +129,12 @@ fn recover_extent(
     if let Some((trailer, entries)) = contents::read_footer(&*file, len) {
         let used_bytes = trailer.entries_offset.saturating_sub(PAGE_BYTES);
         let extent = Arc::new(Extent { id, nonce: trailer.nonce, file });
-        index_extent(index, ExtentEntry::new(extent, Usage::new(ExtentState::Sealed, used_bytes)), &entries, report);
+        index_extent(
+            index,
+            ExtentEntry::new(extent, ExtentUsage::new(ExtentState::Sealed, used_bytes)),
+            &entries,
+            report,
+        );
     } else if let Some(header) = header {
         recover_unsealed(disk, Extent { id, nonce: header.nonce, file }, index, report);
     } else {
@@ -167,7 +172,11 @@ fn recover_unsealed(disk: &dyn Disk, extent: Extent, index: &ChunkIndex, report:
 
     index_extent(
         index,
-        ExtentEntry { extent: Arc::new(extent), usage: Usage::new(state, used_bytes), footerless_records: entries },
+        ExtentEntry {
+            extent: Arc::new(extent),
+            usage: ExtentUsage::new(state, used_bytes),
+            footerless_records: entries,
+        },
         &scan_result.entries,
         report,
     );
@@ -199,8 +208,8 @@ fn index_extent(index: &ChunkIndex, extent_entry: ExtentEntry, entries: &[Footer
     let id = extent_entry.extent.id;
     index.add_extent(extent_entry);
     for entry in entries {
-        let chunk = entry.head.id;
-        let location = Location::new(id, entry);
+        let chunk = entry.header.id;
+        let location = RecordLocation::new(id, entry);
         match index.get(chunk).map(|_| reader::verify_at(index, chunk, location)) {
             None | Some(Ok(())) => index.insert(chunk, location),
             Some(Err(reason)) => {

@@ -1,13 +1,13 @@
 //! The interface through which the chunk store calls other nodes, independent of the transport.
 //!
-//! It has two implementations: [`crate::peer::PeerClient`] over HTTP, and [`Loopback`] for cells that run inside one
-//! process.
+//! It has two implementations: [`crate::peer::PeerClient`] over HTTP, and [`LoopbackTransport`] for cells that run
+//! inside one process.
 
 use crate::{
-    ChunkId, NodeError, ReadError,
+    ChunkId, ReplicaReadError, ReplicaWriteError,
     local::LocalStore,
-    pace::Class,
-    payload::{Blocks, Chunk},
+    pace::IoClass,
+    payload::{Chunk, VerifiedBlocks},
 };
 use async_trait::async_trait;
 use bulkhead_model::{NodeId, api::cell::Member};
@@ -17,54 +17,76 @@ use tokio::time::Instant;
 
 /// The chunk stores of the other nodes.
 #[async_trait]
-pub trait Remote: Send + Sync {
+pub trait PeerTransport: Send + Sync {
     /// Stores a chunk on `peer`. It is durable there on return.
     ///
     /// # Errors
-    /// Returns a [`NodeError`] if the peer did not confirm the write. The chunk may still be durable there.
-    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError>;
+    /// Returns a [`ReplicaWriteError`] if the peer did not confirm the write. The chunk may still be durable there.
+    async fn put(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError>;
 
     /// Runs [`LocalStore::replace_wrong_copies`] on `peer`.
     ///
     /// # Errors
-    /// Returns a [`NodeError`] if the peer did not confirm the call. The record may still have been replaced.
-    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
+    /// Returns a [`ReplicaWriteError`] if the peer did not confirm the call. The record may still have been replaced.
+    async fn replace_wrong_copies(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError>;
 
     /// Reads from `peer` the verified blocks that cover bytes `range` of a chunk.
     ///
     /// # Errors
-    /// Returns a [`ReadError`], whose variant shows whether the peer has the chunk.
+    /// Returns a [`ReplicaReadError`], whose variant shows whether the peer has the chunk.
     async fn get(
         &self,
         peer: &Member,
         id: ChunkId,
         range: Range<u32>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError>;
+    ) -> Result<VerifiedBlocks, ReplicaReadError>;
 
     /// Makes `peer` read a chunk from its disk, bypassing the page cache, and check every CRC.
     ///
     /// # Errors
     /// Fails unless the chunk is intact on a disk in service.
-    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError>;
+    async fn verify(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaReadError>;
 
     /// Returns which of these chunks `peer` has according to its chunk index. Takes at most
     /// [`bulkhead_cell_limits::CHUNK_QUERY_IDS_MAX`] ids.
     ///
     /// # Errors
     /// Fails if the peer does not respond.
-    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError>;
+    async fn chunk_presence(
+        &self,
+        peer: &Member,
+        ids: &[ChunkId],
+        deadline: Instant,
+    ) -> Result<Vec<bool>, ReplicaReadError>;
 }
 
-/// A [`Remote`] that calls the stores of nodes in the same process directly. A node that was not added, or was removed,
-/// is unreachable.
+/// A [`PeerTransport`] that calls the stores of nodes in the same process directly. A node that was not added, or was
+/// removed, is unreachable.
 #[derive(Default)]
-pub struct Loopback {
+pub struct LoopbackTransport {
     nodes: RwLock<HashMap<NodeId, Arc<LocalStore>>>,
 }
 
-impl Loopback {
+impl LoopbackTransport {
     pub fn add(&self, node: NodeId, store: Arc<LocalStore>) {
         self.nodes.write().insert(node, store);
     }
@@ -80,16 +102,27 @@ impl Loopback {
 }
 
 #[async_trait]
-impl Remote for Loopback {
-    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
-        let store = self.store_of(peer.node).ok_or_else(|| NodeError::Unreachable("it is gone".to_owned()))?;
+impl PeerTransport for LoopbackTransport {
+    async fn replace_wrong_copies(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
+        let store = self.store_of(peer.node).ok_or_else(|| ReplicaWriteError::Unreachable("it is gone".to_owned()))?;
         store.replace_wrong_copies(chunk, deadline).await
     }
 
-    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
+    async fn put(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
         match self.store_of(peer.node) {
             Some(store) => store.put_with_class(class, chunk.clone(), deadline).await,
-            None => Err(NodeError::Unreachable("it is gone".to_owned())),
+            None => Err(ReplicaWriteError::Unreachable("it is gone".to_owned())),
         }
     }
 
@@ -98,30 +131,41 @@ impl Remote for Loopback {
         peer: &Member,
         id: ChunkId,
         range: Range<u32>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
         match self.store_of(peer.node) {
             Some(store) => match store.read_with_class(class, id, range, deadline).await {
                 // Match the HTTP client, which does not report the node as unreachable if only one of its disks is.
-                Err(ReadError::Unreachable(reason)) => Err(ReadError::Protocol(reason)),
+                Err(ReplicaReadError::Unreachable(reason)) => Err(ReplicaReadError::Protocol(reason)),
                 outcome => outcome,
             },
-            None => Err(ReadError::Unreachable("it is gone".to_owned())),
+            None => Err(ReplicaReadError::Unreachable("it is gone".to_owned())),
         }
     }
 
-    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+    async fn verify(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaReadError> {
         match self.store_of(peer.node) {
-            Some(store) => store.read_back(class, id, deadline).await,
-            None => Err(ReadError::Unreachable("it is gone".to_owned())),
+            Some(store) => store.verify_on_disk(class, id, deadline).await,
+            None => Err(ReplicaReadError::Unreachable("it is gone".to_owned())),
         }
     }
 
-    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], _deadline: Instant) -> Result<Vec<bool>, ReadError> {
+    async fn chunk_presence(
+        &self,
+        peer: &Member,
+        ids: &[ChunkId],
+        _deadline: Instant,
+    ) -> Result<Vec<bool>, ReplicaReadError> {
         match self.store_of(peer.node) {
-            Some(store) => Ok(ids.iter().map(|id| store.has(*id)).collect()),
-            None => Err(ReadError::Unreachable("it is gone".to_owned())),
+            Some(store) => Ok(ids.iter().map(|id| store.has_chunk(*id)).collect()),
+            None => Err(ReplicaReadError::Unreachable("it is gone".to_owned())),
         }
     }
 }

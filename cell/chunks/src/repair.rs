@@ -3,11 +3,11 @@
 //! The caller must look up in the cell's index whether the chunk is needed and which account it belongs to.
 
 use crate::{
-    ChunkId, ChunkStore, NodeError, ReadError, Topology,
+    ChunkId, ChunkStore, ReplicaReadError, ReplicaWriteError, Topology,
     erasure::reconstruct,
-    pace::Class,
-    payload::{Blocks, Chunk, Payload},
-    repair_queue::MissingChunk,
+    pace::IoClass,
+    payload::{Chunk, Payload, VerifiedBlocks},
+    repair_queue::MissingCopy,
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
 use parking_lot::Mutex;
@@ -20,10 +20,10 @@ use tokio::time::Instant;
 /// The chunk to copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairRequest {
-    pub chunk: ChunkId,
+    pub chunk_id: ChunkId,
     pub account: AccountId,
-    /// The length of the whole chunk in bytes, even if `chunk` is one of its shards.
-    pub len: u32,
+    /// The length of the whole chunk in bytes, even if `chunk_id` is one of its shards.
+    pub chunk_len: u32,
 }
 
 /// Why a copy was not made.
@@ -31,13 +31,13 @@ pub struct RepairRequest {
 pub enum ChunkRepairError {
     /// Every other replica responded, and none has an intact copy.
     #[error("no node has an intact copy of the chunk: {0}")]
-    NoSource(String),
+    NoIntactCopy(String),
     /// A replica that may have the chunk did not respond.
     #[error("no reachable node has an intact copy of the chunk: {0}")]
-    Unavailable(String),
+    SourceUnavailable(String),
     /// The target node did not store the copy.
     #[error("the target node did not store the copy: {0}")]
-    Target(#[from] NodeError),
+    TargetWriteFailed(#[from] ReplicaWriteError),
 }
 
 /// Counts the repair reads in progress on each node, so that the next read goes to the least loaded source. Each read
@@ -59,23 +59,23 @@ impl SourceLoads {
 impl ChunkStore {
     /// The cell's nodes; `None` until they are known.
     pub fn topology(&self) -> Option<Arc<Topology>> {
-        self.shared.topology.load_full()
+        self.inner.topology.load_full()
     }
 
     /// The nodes that should hold this chunk.
-    pub fn replicas_of(&self, id: ChunkId) -> Vec<Member> {
-        self.topology().map(|topology| topology.replicas(id).into_iter().cloned().collect()).unwrap_or_default()
+    pub fn replica_nodes(&self, id: ChunkId) -> Vec<Member> {
+        self.topology().map(|topology| topology.replica_nodes(id).into_iter().cloned().collect()).unwrap_or_default()
     }
 
     /// Whether this node should hold the chunk.
     pub fn is_placed_here(&self, id: ChunkId) -> bool {
         let topology = self.topology();
-        topology.is_some_and(|topology| topology.replicas(id).iter().any(|member| member.node == self.shared.node))
+        topology.is_some_and(|topology| topology.replica_nodes(id).iter().any(|member| member.node == self.inner.node))
     }
 
     /// Returns the id of this node.
     pub fn node(&self) -> NodeId {
-        self.shared.node
+        self.inner.node
     }
 
     /// Returns which of these chunks a node has, according to its chunk index.
@@ -87,45 +87,48 @@ impl ChunkStore {
         member: &Member,
         ids: &[ChunkId],
         deadline: Instant,
-    ) -> Result<Vec<bool>, ReadError> {
-        if member.node == self.shared.node {
-            return Ok(ids.iter().map(|id| self.shared.local.has(*id)).collect());
+    ) -> Result<Vec<bool>, ReplicaReadError> {
+        if member.node == self.inner.node {
+            return Ok(ids.iter().map(|id| self.inner.local_store.has_chunk(*id)).collect());
         }
-        self.shared.remote.chunk_presence(member, ids, deadline).await
+        self.inner.peer_transport.chunk_presence(member, ids, deadline).await
     }
 
     /// Removes a copy from the repair queue. The copy stays queued if it belongs on this node and is missing here,
     /// which happens if its disk was lost after the caller checked it.
-    pub fn resolve_repair(&self, copy: &MissingChunk) {
-        if copy.node != self.node() || self.local().has(copy.chunk) || !self.is_placed_here(copy.chunk) {
+    pub fn resolve_repair(&self, copy: &MissingCopy) {
+        if copy.node != self.node()
+            || self.local_store().has_chunk(copy.chunk_id)
+            || !self.is_placed_here(copy.chunk_id)
+        {
             self.repair_queue().resolve(copy);
         }
     }
 
     /// Records that no node has this chunk, and queues its copies or shards for repair.
     pub fn record_lost(&self, id: ChunkId, is_unrecoverable: bool) {
-        let id = id.whole_chunk();
-        let layout = self.shared.local_layout(id);
-        if layout.is_none_or(|layout| layout.has_copies) {
+        let id = id.whole_chunk_id();
+        let layout = self.inner.local_layout(id);
+        if layout.is_none_or(|layout| layout.has_full_copies) {
             self.queue_for_repair(id);
         }
 
         if let Some(layout) = layout {
-            id.shards(layout.scheme)
-                .filter(|shard| !self.local().has(*shard))
+            id.shard_ids(layout.scheme)
+                .filter(|shard| !self.local_store().has_chunk(*shard))
                 .for_each(|shard| self.queue_for_repair(shard));
         }
 
-        self.shared.repair_queue.record_lost(id, is_unrecoverable);
+        self.inner.repair_queue.record_lost(id, is_unrecoverable);
     }
 
     pub(crate) fn queue_for_repair(&self, id: ChunkId) {
-        self.replicas_of(id).iter().for_each(|member| self.shared.report_missing(id, member.node));
+        self.replica_nodes(id).iter().for_each(|member| self.inner.report_missing(id, member.node));
     }
 
     /// Copies the requested chunk from another node to `target`, which is missing it. Records the chunk as lost if
-    /// every node responds that it has no intact copy. A shard is [rebuilt](Self::rebuild) on the node where it is
-    /// placed.
+    /// every node responds that it has no intact copy. A shard is [rebuilt](Self::rebuild_shards) on the node where it
+    /// is placed.
     ///
     /// # Errors
     /// Returns a [`ChunkRepairError`], whose variant shows whether an intact copy exists.
@@ -133,28 +136,30 @@ impl ChunkStore {
         &self,
         request: RepairRequest,
         target: &Member,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
     ) -> Result<(), ChunkRepairError> {
-        if let Some(shard) = request.chunk.as_shard() {
-            let results = self.rebuild(request, shard.scheme, &[shard.number], class, deadline).await?;
-            return Ok(results.into_iter().collect::<Result<(), NodeError>>()?);
+        if let Some(shard) = request.chunk_id.as_shard() {
+            let results = self.rebuild_shards(request, shard.scheme, &[shard.number], class, deadline).await?;
+            return Ok(results.into_iter().collect::<Result<(), ReplicaWriteError>>()?);
         }
 
         let search_result = match self.find_copy(request, Some(target), class, deadline).await {
             Ok((_, chunk)) => Ok(chunk),
-            Err(copy_error) => match self.shared.confirmed_layout(request.chunk, deadline).await {
-                Err(reason) => Err(ChunkRepairError::Unavailable(reason)),
+            Err(copy_error) => match self.inner.linearizable_layout(request.chunk_id, deadline).await {
+                Err(reason) => Err(ChunkRepairError::SourceUnavailable(reason)),
                 Ok(None) => Err(copy_error),
                 // The chunk was erasure-coded and its full copies were freed after the repair was planned, so no repair
                 // is needed.
-                Ok(Some(layout)) if !layout.has_copies => return Ok(()),
+                Ok(Some(layout)) if !layout.has_full_copies => return Ok(()),
                 Ok(Some(layout)) => {
-                    match reconstruct(&self.shared, layout.stripe(request.chunk), &[], class, deadline).await {
-                        Ok(data) => {
-                            Ok(Chunk { id: request.chunk, account: request.account, payload: Payload::with_crcs(data) })
-                        }
-                        Err(ChunkRepairError::NoSource(_)) => Err(copy_error),
+                    match reconstruct(&self.inner, layout.stripe(request.chunk_id), &[], class, deadline).await {
+                        Ok(data) => Ok(Chunk {
+                            id: request.chunk_id,
+                            account: request.account,
+                            payload: Payload::with_crcs(data),
+                        }),
+                        Err(ChunkRepairError::NoIntactCopy(_)) => Err(copy_error),
                         Err(error) => Err(error),
                     }
                 }
@@ -162,7 +167,7 @@ impl ChunkStore {
         };
 
         let chunk = self.record_search_result(request, search_result)?;
-        Ok(self.shared.copy_to(target, &chunk, class, deadline).await?)
+        Ok(self.inner.copy_to(target, &chunk, class, deadline).await?)
     }
 
     /// Reads a full copy of the chunk from any node that has one. Returns that node and the chunk.
@@ -170,21 +175,21 @@ impl ChunkStore {
         &self,
         request: RepairRequest,
         target: Option<&Member>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
     ) -> Result<(Member, Chunk), ChunkRepairError> {
         let mut failures = Vec::new();
         let mut is_confirmed_missing = true;
-        let mut replicas = self.shared.replicas(request.chunk);
-        let now = self.shared.env.clock.now();
+        let mut replicas = self.inner.replica_nodes(request.chunk_id);
+        let now = self.inner.env.clock.now();
         replicas.sort_by_cached_key(|member| {
             // Without a target, the caller needs the bytes on this node. Prefer the local copy then, because it saves a
             // network transfer.
-            let needs_transfer = target.is_some() || member.node != self.shared.node;
+            let needs_transfer = target.is_some() || member.node != self.inner.node;
             (
-                self.shared.breakers.is_suspect(member.node, now),
+                self.inner.peer_breakers.is_suspect(member.node, now),
                 needs_transfer,
-                self.shared.source_loads.read_count(member.node),
+                self.inner.repair_source_loads.read_count(member.node),
             )
         });
 
@@ -198,19 +203,20 @@ impl ChunkStore {
         sources.retain(|source| target.is_none_or(|target| target.node != source.node));
         sources.extend(target.cloned());
         if sources.is_empty() {
-            return Err(ChunkRepairError::Unavailable("the cell's nodes are not known yet".to_owned()));
+            return Err(ChunkRepairError::SourceUnavailable("the cell's nodes are not known yet".to_owned()));
         }
 
         for source in sources {
-            let read_guard = self.shared.source_loads.start_read(source.node);
-            let read_result = self.shared.read_from(&source, request.chunk, 0..request.len, class, deadline).await;
+            let read_guard = self.inner.repair_source_loads.start_read(source.node);
+            let read_result =
+                self.inner.read_from(&source, request.chunk_id, 0..request.chunk_len, class, deadline).await;
             drop(read_guard);
             match read_result.and_then(|blocks| into_whole_chunk(blocks, request)) {
                 Ok(chunk) => return Ok((source, chunk)),
                 Err(error) => {
-                    if let ReadError::Missing | ReadError::Damaged(_) = error {
+                    if let ReplicaReadError::Missing | ReplicaReadError::Damaged(_) = error {
                         if replicas.contains(&source) {
-                            self.shared.report_missing(request.chunk, source.node);
+                            self.inner.report_missing(request.chunk_id, source.node);
                         }
                     } else {
                         is_confirmed_missing = false;
@@ -222,9 +228,9 @@ impl ChunkStore {
 
         let reason = failures.join("; ");
         Err(if is_confirmed_missing {
-            ChunkRepairError::NoSource(reason)
+            ChunkRepairError::NoIntactCopy(reason)
         } else {
-            ChunkRepairError::Unavailable(reason)
+            ChunkRepairError::SourceUnavailable(reason)
         })
     }
 
@@ -235,35 +241,39 @@ impl ChunkStore {
         search_result: Result<T, ChunkRepairError>,
     ) -> Result<T, ChunkRepairError> {
         match &search_result {
-            Ok(_) => self.shared.repair_queue.record_found(request.chunk),
-            Err(ChunkRepairError::NoSource(reason)) => {
-                let RepairRequest { chunk, account, .. } = request;
-                if !self.shared.repair_queue.is_lost(chunk) {
+            Ok(_) => self.inner.repair_queue.record_found(request.chunk_id),
+            Err(ChunkRepairError::NoIntactCopy(reason)) => {
+                let RepairRequest { chunk_id: chunk, account, .. } = request;
+                if !self.inner.repair_queue.is_lost(chunk) {
                     tracing::error!(%chunk, %account, why = reason, "no node has an intact copy of a chunk");
                 }
                 self.record_lost(chunk, false);
             }
-            Err(ChunkRepairError::Unavailable(_) | ChunkRepairError::Target(_)) => {}
+            Err(ChunkRepairError::SourceUnavailable(_) | ChunkRepairError::TargetWriteFailed(_)) => {}
         }
 
         search_result
     }
 
     /// Returns the number of tenant reads and writes that this node took part in. The count never decreases.
-    pub fn operation_count(&self) -> u64 {
-        self.shared.operation_count.load(Ordering::Relaxed)
+    pub fn foreground_operation_count(&self) -> u64 {
+        self.inner.operation_count.load(Ordering::Relaxed)
     }
 
     /// Counts a tenant's read or write.
-    pub fn count_operation(&self) {
-        self.shared.operation_count.fetch_add(1, Ordering::Relaxed);
+    pub fn record_foreground_operation(&self) {
+        self.inner.operation_count.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Converts the blocks into a chunk. Fails unless they cover the whole chunk.
-fn into_whole_chunk(blocks: Blocks, request: RepairRequest) -> Result<Chunk, ReadError> {
-    if blocks.start == 0 && blocks.payload.data().len() == request.len as usize {
-        return Ok(Chunk { id: request.chunk, account: request.account, payload: blocks.payload });
+fn into_whole_chunk(blocks: VerifiedBlocks, request: RepairRequest) -> Result<Chunk, ReplicaReadError> {
+    if blocks.start_offset == 0 && blocks.payload.data().len() == request.chunk_len as usize {
+        return Ok(Chunk { id: request.chunk_id, account: request.account, payload: blocks.payload });
     }
-    Err(ReadError::Protocol(format!("{} bytes of a chunk of {}", blocks.payload.data().len(), request.len)))
+    Err(ReplicaReadError::Protocol(format!(
+        "{} bytes of a chunk of {}",
+        blocks.payload.data().len(),
+        request.chunk_len
+    )))
 }

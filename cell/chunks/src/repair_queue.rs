@@ -7,14 +7,14 @@
 
 use crate::ChunkId;
 use bulkhead_cell_limits::REPAIRS_QUEUED_MAX;
-use bulkhead_model::{NodeId, erasure::Scheme};
+use bulkhead_model::{NodeId, erasure::ErasureScheme};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A copy that a node should have, but that is missing or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MissingChunk {
-    pub chunk: ChunkId,
+pub struct MissingCopy {
+    pub chunk_id: ChunkId,
     pub node: NodeId,
 }
 
@@ -31,8 +31,8 @@ pub struct RepairQueue {
 /// count as missing.
 #[derive(Debug, Default)]
 struct QueueState {
-    local_copies: BTreeMap<MissingChunk, bool>,
-    remote_copies: BTreeMap<MissingChunk, bool>,
+    local_copies: BTreeMap<MissingCopy, bool>,
+    remote_copies: BTreeMap<MissingCopy, bool>,
     /// The queued chunks that no node has. The value is true if the chunk is unrecoverable, because no other cell and
     /// no backup has it either.
     lost_chunks: BTreeMap<ChunkId, bool>,
@@ -41,22 +41,22 @@ struct QueueState {
 }
 
 impl QueueState {
-    fn copies_mut(&mut self, is_local: bool) -> &mut BTreeMap<MissingChunk, bool> {
+    fn copies_mut(&mut self, is_local: bool) -> &mut BTreeMap<MissingCopy, bool> {
         if is_local { &mut self.local_copies } else { &mut self.remote_copies }
     }
 
     /// Whether any id from `first` to `last` is queued for any node.
     fn has_any_in_range(&self, first: ChunkId, last: ChunkId) -> bool {
-        let first = MissingChunk { chunk: first, node: NodeId(0) };
-        let last = MissingChunk { chunk: last, node: NodeId(u64::MAX) };
+        let first = MissingCopy { chunk_id: first, node: NodeId(0) };
+        let last = MissingCopy { chunk_id: last, node: NodeId(u64::MAX) };
         self.local_copies.range(first..=last).chain(self.remote_copies.range(first..=last)).next().is_some()
     }
 
     fn has_shard_of(&self, chunk: ChunkId) -> bool {
-        let is_queued = |scheme: Scheme| {
-            self.has_any_in_range(chunk.shard(scheme, 0), chunk.shard(scheme, scheme.total_shards() - 1))
+        let is_queued = |scheme: ErasureScheme| {
+            self.has_any_in_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
         };
-        chunk.can_be_coded() && Scheme::ALL.into_iter().any(is_queued)
+        chunk.can_be_coded() && ErasureScheme::ALL.into_iter().any(is_queued)
     }
 
     fn publish_gauge(&self) {
@@ -72,7 +72,7 @@ impl RepairQueue {
     }
 
     /// Adds a missing copy. When its set is full, the copy is dropped and counted.
-    pub fn add(&self, copy: MissingChunk) {
+    pub fn add(&self, copy: MissingCopy) {
         let mut state = self.state.lock();
         let copies = state.copies_mut(copy.node == self.node);
         if copies.len() < REPAIRS_QUEUED_MAX {
@@ -94,14 +94,14 @@ impl RepairQueue {
     /// so that the next census finds it again.
     pub fn postpone(&self, chunk: ChunkId) {
         self.state.lock().dropped_local_count += 1;
-        self.resolve(&MissingChunk { chunk, node: self.node });
+        self.resolve(&MissingCopy { chunk_id: chunk, node: self.node });
     }
 
     /// Removes a copy that exists now or is not needed any more.
-    pub fn resolve(&self, copy: &MissingChunk) {
+    pub fn resolve(&self, copy: &MissingCopy) {
         let mut state = self.state.lock();
         state.copies_mut(copy.node == self.node).remove(copy);
-        let chunk = copy.chunk.whole_chunk();
+        let chunk = copy.chunk_id.whole_chunk_id();
 
         // Keep the chunk marked as lost while any of its shards is queued, because one restored shard does not make the
         // chunk readable.
@@ -112,7 +112,7 @@ impl RepairQueue {
     }
 
     /// Records whether the index references the chunk.
-    pub fn set_referenced(&self, copy: &MissingChunk, is_referenced: bool) {
+    pub fn set_referenced(&self, copy: &MissingCopy, is_referenced: bool) {
         if let Some(stored_is_referenced) = self.state.lock().copies_mut(copy.node == self.node).get_mut(copy) {
             *stored_is_referenced = is_referenced;
         }
@@ -132,7 +132,7 @@ impl RepairQueue {
             .local_copies
             .iter()
             .filter(|(copy, is_referenced)| {
-                **is_referenced && !state.lost_chunks.contains_key(&copy.chunk.whole_chunk())
+                **is_referenced && !state.lost_chunks.contains_key(&copy.chunk_id.whole_chunk_id())
             })
             .count()
     }
@@ -146,7 +146,7 @@ impl RepairQueue {
     /// queued, because [`Self::resolve`] would otherwise never clear the record.
     pub fn record_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
         let mut state = self.state.lock();
-        let chunk = chunk.whole_chunk();
+        let chunk = chunk.whole_chunk_id();
         if state.has_any_in_range(chunk, chunk) || state.has_shard_of(chunk) {
             *state.lost_chunks.entry(chunk).or_default() |= is_unrecoverable;
         }
@@ -154,15 +154,15 @@ impl RepairQueue {
 
     /// Records that some node has the chunk again.
     pub fn record_found(&self, chunk: ChunkId) {
-        self.state.lock().lost_chunks.remove(&chunk.whole_chunk());
+        self.state.lock().lost_chunks.remove(&chunk.whole_chunk_id());
     }
 
     pub fn is_lost(&self, chunk: ChunkId) -> bool {
-        self.state.lock().lost_chunks.contains_key(&chunk.whole_chunk())
+        self.state.lock().lost_chunks.contains_key(&chunk.whole_chunk_id())
     }
 
     pub fn is_unrecoverable(&self, chunk: ChunkId) -> bool {
-        self.state.lock().lost_chunks.get(&chunk.whole_chunk()) == Some(&true)
+        self.state.lock().lost_chunks.get(&chunk.whole_chunk_id()) == Some(&true)
     }
 
     /// All lost chunks, each with whether it is unrecoverable.
@@ -177,7 +177,7 @@ impl RepairQueue {
 
     /// Replaces the [unavailable](Self::unavailable_chunks) chunks after a round of repair.
     pub fn set_unavailable(&self, chunks: impl IntoIterator<Item = ChunkId>) {
-        self.state.lock().unavailable_chunks = chunks.into_iter().map(ChunkId::whole_chunk).collect();
+        self.state.lock().unavailable_chunks = chunks.into_iter().map(ChunkId::whole_chunk_id).collect();
     }
 
     /// Whether the queue is empty.
@@ -186,7 +186,7 @@ impl RepairQueue {
     }
 
     /// All missing copies in the queue.
-    pub fn list(&self) -> Vec<MissingChunk> {
+    pub fn list(&self) -> Vec<MissingCopy> {
         let state = self.state.lock();
         state.local_copies.keys().chain(state.remote_copies.keys()).copied().collect()
     }
@@ -201,11 +201,11 @@ mod tests {
         let repair_queue = RepairQueue::new(NodeId(1));
         let chunk_id = |number| ChunkId { blob: number, index: 0 };
         for number in 0..REPAIRS_QUEUED_MAX as u128 + 10 {
-            repair_queue.add(MissingChunk { chunk: chunk_id(number), node: NodeId(2) });
+            repair_queue.add(MissingCopy { chunk_id: chunk_id(number), node: NodeId(2) });
         }
 
         assert_eq!((repair_queue.len(), repair_queue.missing_local_count()), (REPAIRS_QUEUED_MAX, 0));
-        let local_copy = MissingChunk { chunk: chunk_id(7), node: NodeId(1) };
+        let local_copy = MissingCopy { chunk_id: chunk_id(7), node: NodeId(1) };
         repair_queue.add(local_copy);
         assert_eq!((repair_queue.missing_local_count(), repair_queue.list()[0]), (1, local_copy));
         repair_queue.resolve(&local_copy);
@@ -216,7 +216,7 @@ mod tests {
     fn lost_chunk_does_not_count_as_missing_until_a_copy_is_found() {
         let repair_queue = RepairQueue::new(NodeId(1));
         let chunk = ChunkId { blob: 7, index: 0 };
-        let local_copy = MissingChunk { chunk, node: NodeId(1) };
+        let local_copy = MissingCopy { chunk_id: chunk, node: NodeId(1) };
         repair_queue.record_lost(chunk, false);
         assert_eq!(repair_queue.lost_chunks(), [], "no copy is queued");
         repair_queue.add(local_copy);
@@ -238,7 +238,8 @@ mod tests {
     fn coded_chunk_stays_lost_while_any_shard_is_queued() {
         let repair_queue = RepairQueue::new(NodeId(1));
         let chunk = ChunkId { blob: 7, index: 2 };
-        let shard = |number| MissingChunk { chunk: chunk.shard(Scheme::FivePlusFour, number), node: NodeId(1) };
+        let shard =
+            |number| MissingCopy { chunk_id: chunk.shard_id(ErasureScheme::FivePlusFour, number), node: NodeId(1) };
         repair_queue.add(shard(0));
         repair_queue.add(shard(8));
         for index in [1, 2, 3, u32::MAX] {
@@ -246,7 +247,7 @@ mod tests {
         }
 
         repair_queue.resolve(&shard(0));
-        repair_queue.resolve(&MissingChunk { chunk, node: NodeId(1) });
+        repair_queue.resolve(&MissingCopy { chunk_id: chunk, node: NodeId(1) });
         assert_eq!((repair_queue.missing_local_count(), repair_queue.lost_chunks()), (0, vec![(chunk, true)]));
         repair_queue.resolve(&shard(8));
         assert_eq!(repair_queue.lost_chunks(), []);
@@ -255,7 +256,7 @@ mod tests {
     #[test]
     fn unreferenced_chunk_stays_queued_but_does_not_count_as_missing() {
         let repair_queue = RepairQueue::new(NodeId(1));
-        let local_copy = MissingChunk { chunk: ChunkId { blob: 7, index: 0 }, node: NodeId(1) };
+        let local_copy = MissingCopy { chunk_id: ChunkId { blob: 7, index: 0 }, node: NodeId(1) };
         repair_queue.add(local_copy);
         repair_queue.set_referenced(&local_copy, false);
         repair_queue.add(local_copy);

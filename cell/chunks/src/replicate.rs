@@ -5,21 +5,21 @@
 //! are garbage.
 
 use crate::{
-    ChunkId, GetError, NodeError, OpenError, PutError, ReadError, Topology,
+    ChunkId, GetError, OpenError, PutError, ReplicaReadError, ReplicaWriteError, Topology,
     disk::Disk,
     disk_space::DiskSpaceWatch,
-    erasure::{self, Layout, Layouts, Reconstructions},
+    erasure::{self, ErasureLayout, ErasureLayoutSource, ReconstructionCache},
     get::HedgeDelay,
-    local::{LocalConfig, LocalStore},
-    pace::Class,
-    payload::{Blocks, Chunk, Payload},
+    local::{LocalStore, LocalStoreConfig},
+    pace::IoClass,
+    payload::{Chunk, Payload, VerifiedBlocks},
     peer_breakers::PeerBreakers,
-    remote::Remote,
+    remote::PeerTransport,
     repair::SourceLoads,
-    repair_queue::{MissingChunk, RepairQueue},
+    repair_queue::{MissingCopy, RepairQueue},
 };
 use arc_swap::ArcSwapOption;
-use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
+use bulkhead_cell_limits::{REPLICA_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
 use bulkhead_model::{AccountId, Blueprint, NodeId, api::cell::Member};
 use bulkhead_service::{Env, build};
 use bytes::Bytes;
@@ -35,20 +35,20 @@ use std::{
 use tokio::{sync::Semaphore, time::Instant};
 
 /// The number of durable copies, each in a different AZ, that are needed to acknowledge a chunk.
-pub const COPIES_NEEDED: usize = 2;
+pub const WRITE_QUORUM: usize = 2;
 
 /// The cell's chunk store, as one node uses it.
 #[derive(Clone)]
 pub struct ChunkStore {
-    pub(super) shared: Arc<Shared>,
+    pub(super) inner: Arc<ChunkStoreInner>,
 }
 
-pub(super) struct Shared {
+pub(super) struct ChunkStoreInner {
     pub node: NodeId,
-    pub local: Arc<LocalStore>,
-    pub remote: Arc<dyn Remote>,
+    pub local_store: Arc<LocalStore>,
+    pub peer_transport: Arc<dyn PeerTransport>,
     pub topology: ArcSwapOption<Topology>,
-    pub breakers: PeerBreakers,
+    pub peer_breakers: PeerBreakers,
     pub disk_space: DiskSpaceWatch,
     pub repair_queue: RepairQueue,
     /// Bounds the bytes of third copies that continue in the background.
@@ -56,10 +56,10 @@ pub(super) struct Shared {
     /// The size of `third_copy_budget` in bytes. The same limit applies to request bodies from peers.
     buffer_bytes: AtomicUsize,
     pub hedge_delay: HedgeDelay,
-    pub source_loads: SourceLoads,
+    pub repair_source_loads: SourceLoads,
     /// Looks up whether and how a chunk is erasure-coded. Set only in cells that use erasure coding.
-    layouts: OnceLock<Arc<dyn Layouts>>,
-    pub reconstructions: Reconstructions,
+    layouts: OnceLock<Arc<dyn ErasureLayoutSource>>,
+    pub reconstruction_cache: ReconstructionCache,
     /// The number of tenant reads and writes so far. Background jobs use it to detect whether the disk is idle.
     pub operation_count: AtomicU64,
     pub env: Env,
@@ -71,44 +71,44 @@ impl ChunkStore {
     /// # Errors
     /// Fails if the disk cannot be read or holds another node's extents.
     pub async fn open(
-        config: LocalConfig,
+        config: LocalStoreConfig,
         disk: Arc<dyn Disk>,
-        remote: Arc<dyn Remote>,
+        remote: Arc<dyn PeerTransport>,
         env: Env,
     ) -> Result<Self, OpenError> {
         Ok(Self::new(LocalStore::open(config, disk, &env).await?, remote, env))
     }
 
     /// Creates a store that keeps this node's chunks in `local` and calls other nodes through `remote`.
-    pub fn new(local: LocalStore, remote: Arc<dyn Remote>, env: Env) -> Self {
+    pub fn new(local: LocalStore, remote: Arc<dyn PeerTransport>, env: Env) -> Self {
         let node = local.node();
-        let shared = Shared {
+        let shared = ChunkStoreInner {
             node,
-            local: Arc::new(local),
-            remote,
+            local_store: Arc::new(local),
+            peer_transport: remote,
             topology: ArcSwapOption::empty(),
-            breakers: PeerBreakers::default(),
+            peer_breakers: PeerBreakers::default(),
             disk_space: DiskSpaceWatch::default(),
             repair_queue: RepairQueue::new(node),
             third_copy_budget: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
             buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
             hedge_delay: HedgeDelay::default(),
-            source_loads: SourceLoads::default(),
+            repair_source_loads: SourceLoads::default(),
             layouts: OnceLock::new(),
-            reconstructions: Reconstructions::default(),
+            reconstruction_cache: ReconstructionCache::default(),
             operation_count: AtomicU64::new(0),
             env,
         };
 
-        Self { shared: Arc::new(shared) }
+        Self { inner: Arc::new(shared) }
     }
 
     /// Applies a blueprint's buffer sizes and latency objectives. Call it once, before [`crate::peer::routes`].
     pub fn configure(&self, blueprint: &Blueprint) {
-        let Shared { local, third_copy_budget, buffer_bytes, .. } = &*self.shared;
+        let ChunkStoreInner { local_store: local, third_copy_budget, buffer_bytes, .. } = &*self.inner;
         let bytes = usize::try_from(blueprint.peer_buffer_bytes()).expect("at most 2 GiB");
         third_copy_budget.add_permits(bytes.saturating_sub(buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
-        if let Some(budget) = blueprint.raw_budget() {
+        if let Some(budget) = blueprint.raw_space_budget() {
             local.reserve_for_shards(blueprint.node_share(budget.coder_reserve() / 3));
         }
 
@@ -120,17 +120,17 @@ impl ChunkStore {
 
     /// Returns the limit on the total bytes of foreground request bodies that this node buffers for its peers.
     pub(crate) fn buffer_bytes(&self) -> usize {
-        self.shared.buffer_bytes.load(Ordering::Relaxed)
+        self.inner.buffer_bytes.load(Ordering::Relaxed)
     }
 
     /// Sets the nodes that hold chunks. Before that, puts fail with [`PutError::NotEnoughReplicas`].
     pub fn set_topology(&self, topology: Topology) {
-        self.shared.topology.store(Some(Arc::new(topology)));
+        self.inner.topology.store(Some(Arc::new(topology)));
     }
 
     /// Enables reads of erasure-coded chunks. Call it before the first read; later calls have no effect.
-    pub fn set_layouts(&self, layouts: Arc<dyn Layouts>) {
-        self.shared.layouts.get_or_init(|| layouts);
+    pub fn set_layout_source(&self, layouts: Arc<dyn ErasureLayoutSource>) {
+        self.inner.layouts.get_or_init(|| layouts);
     }
 
     /// Stores a chunk. On return it is durable on two nodes in different AZs, and the third copy continues in the
@@ -141,18 +141,18 @@ impl ChunkStore {
     /// # Errors
     /// Returns a [`PutError`] with the cause. The bytes may still be durable on some node.
     pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
-        self.count_operation();
-        let local = &self.shared.local;
+        self.record_foreground_operation();
+        let local = &self.inner.local_store;
         // Reject chunks above this cell's chunk size while the build can still be rolled back, because an older build
         // could neither repair nor compact them.
         let allows_oversized_chunk = data.len() > local.chunk_bytes() as usize && !build::is_on_trial();
         let max_bytes = if allows_oversized_chunk { local.chunk_bytes_max() } else { local.chunk_bytes() };
         if data.is_empty() || data.len() > max_bytes as usize {
-            return Err(PutError::Size { bytes: data.len(), max: max_bytes });
+            return Err(PutError::InvalidSize { bytes: data.len(), max: max_bytes });
         }
 
         let chunk = Chunk { id, account, payload: Payload::with_crcs(data) };
-        super::put::put(&self.shared, chunk, deadline).await
+        super::put::put(&self.inner, chunk, deadline).await
     }
 
     /// Reads and verifies bytes `range` of a chunk, from this node if its copy is intact and otherwise from another. An
@@ -161,7 +161,7 @@ impl ChunkStore {
     /// # Errors
     /// Returns a [`GetError`], whose variant shows whether the chunk is missing or only unreachable.
     pub async fn get(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Bytes, GetError> {
-        self.get_parts(id, range, deadline).await.map(|parts| erasure::join(&parts))
+        self.get_parts(id, range, deadline).await.map(|parts| erasure::concat_parts(&parts))
     }
 
     /// Like [`Self::get`], but returns the bytes of each shard as a separate buffer, which avoids copying them into
@@ -176,24 +176,24 @@ impl ChunkStore {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Vec<Bytes>, GetError>> {
         Box::pin(async move {
-            self.count_operation();
-            let Some(layouts) = self.shared.layouts.get() else {
-                return super::get::get(&self.shared, id, range, deadline).await.map(|bytes| vec![bytes]);
+            self.record_foreground_operation();
+            let Some(layouts) = self.inner.layouts.get() else {
+                return super::get::get(&self.inner, id, range, deadline).await.map(|bytes| vec![bytes]);
             };
             // Boxed, so that the future stays small in cells without erasure coding.
-            let read = erasure::get(&self.shared, &**layouts, id, range, deadline).boxed();
-            tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::Deadline))
+            let read = erasure::get(&self.inner, &**layouts, id, range, deadline).boxed();
+            tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::DeadlineExceeded))
         })
     }
 
     /// The store of this node's own chunks.
-    pub fn local(&self) -> &Arc<LocalStore> {
-        &self.shared.local
+    pub fn local_store(&self) -> &Arc<LocalStore> {
+        &self.inner.local_store
     }
 
     /// The queue of missing copies.
     pub fn repair_queue(&self) -> &RepairQueue {
-        &self.shared.repair_queue
+        &self.inner.repair_queue
     }
 
     /// Queues a chunk that is missing on this node for repair. The repair job finds out whether the chunk is needed.
@@ -201,48 +201,48 @@ impl ChunkStore {
         // Queue only chunks that belong on this node. The search for a lost chunk queries every node repeatedly, so
         // nodes that should not hold the chunk would otherwise keep reporting it as missing.
         if self.topology().is_none() || self.is_placed_here(id) {
-            self.shared.report_missing(id, self.shared.node);
+            self.inner.report_missing(id, self.inner.node);
         }
     }
 
     /// Writes the queued chunks and seals the open extent.
     pub async fn shutdown(&self) {
-        self.shared.local.shutdown().await;
+        self.inner.local_store.shutdown().await;
     }
 }
 
-impl Shared {
+impl ChunkStoreInner {
     /// Returns the nodes that hold `id`. This node comes first, and nodes that recently failed to respond come last.
-    pub fn replicas(&self, id: ChunkId) -> Vec<Member> {
+    pub fn replica_nodes(&self, id: ChunkId) -> Vec<Member> {
         let Some(topology) = self.topology.load_full() else { return Vec::new() };
         let now = self.env.clock.now();
-        let mut replicas: Vec<Member> = topology.replicas(id).into_iter().cloned().collect();
-        replicas.sort_by_key(|member| (member.node != self.node, self.breakers.is_suspect(member.node, now)));
+        let mut replicas: Vec<Member> = topology.replica_nodes(id).into_iter().cloned().collect();
+        replicas.sort_by_key(|member| (member.node != self.node, self.peer_breakers.is_suspect(member.node, now)));
         replicas
     }
 
     /// The nodes that can hold `id` while its replica in their AZ is down. Those that recently failed come last.
-    pub fn substitutes(&self, id: ChunkId) -> Vec<Member> {
+    pub fn substitute_nodes(&self, id: ChunkId) -> Vec<Member> {
         let Some(topology) = self.topology.load_full() else { return Vec::new() };
         let now = self.env.clock.now();
         let mut substitutes: Vec<Member> = topology.substitutes(id).into_iter().cloned().collect();
-        substitutes.sort_by_key(|member| self.breakers.is_suspect(member.node, now));
+        substitutes.sort_by_key(|member| self.peer_breakers.is_suspect(member.node, now));
         substitutes
     }
 
     /// Returns the layout of a chunk according to this node's index, which may be stale. `None` does not prove that the
     /// chunk is not erasure-coded.
-    pub fn local_layout(&self, id: ChunkId) -> Option<Layout> {
-        self.layouts.get()?.local(id).unwrap_or_else(|error| {
+    pub fn local_layout(&self, id: ChunkId) -> Option<ErasureLayout> {
+        self.layouts.get()?.local_layout(id).unwrap_or_else(|error| {
             tracing::warn!(chunk = %id, error, "the layout of a chunk could not be looked up");
             None
         })
     }
 
     /// Returns the up-to-date erasure coding layout of a chunk, or `None` if the chunk is not erasure-coded.
-    pub async fn confirmed_layout(&self, id: ChunkId, deadline: Instant) -> Result<Option<Layout>, String> {
+    pub async fn linearizable_layout(&self, id: ChunkId, deadline: Instant) -> Result<Option<ErasureLayout>, String> {
         let Some(layouts) = self.layouts.get() else { return Ok(None) };
-        layouts.confirmed(id, deadline).await
+        layouts.linearizable_layout(id, deadline).await
     }
 
     /// Stores a copy on one node.
@@ -250,29 +250,31 @@ impl Shared {
         &self,
         member: &Member,
         chunk: &Chunk,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<(), NodeError> {
+    ) -> Result<(), ReplicaWriteError> {
         if member.node == self.node {
-            return self.local.put_with_class(class, chunk.clone(), deadline).await;
+            return self.local_store.put_with_class(class, chunk.clone(), deadline).await;
         }
 
-        let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
-        let outcome = self.remote.put(member, chunk, class, deadline).await;
+        let deadline = deadline.min(self.env.clock.now() + REPLICA_TIMEOUT_MAX);
+        let outcome = self.peer_transport.put(member, chunk, class, deadline).await;
         match &outcome {
-            Err(NodeError::Deadline) => self.breakers.record_timeout(member.node, self.env.clock.now()),
-            Err(NodeError::Unreachable(_) | NodeError::Stopping) => {
-                self.breakers.record_failure(member.node, self.env.clock.now());
+            Err(ReplicaWriteError::DeadlineExceeded) => {
+                self.peer_breakers.record_timeout(member.node, self.env.clock.now())
+            }
+            Err(ReplicaWriteError::Unreachable(_) | ReplicaWriteError::Stopping) => {
+                self.peer_breakers.record_failure(member.node, self.env.clock.now());
             }
             Ok(())
             | Err(
-                NodeError::Full
-                | NodeError::Disk(_)
-                | NodeError::Conflict
-                | NodeError::Size { .. }
-                | NodeError::Damaged(_)
-                | NodeError::Protocol(_),
-            ) => self.breakers.record_response(member.node, self.env.clock.now()),
+                ReplicaWriteError::DiskFull
+                | ReplicaWriteError::DiskFailed(_)
+                | ReplicaWriteError::ContentConflict
+                | ReplicaWriteError::InvalidSize { .. }
+                | ReplicaWriteError::DamagedInTransit(_)
+                | ReplicaWriteError::Protocol(_),
+            ) => self.peer_breakers.record_response(member.node, self.env.clock.now()),
         }
 
         outcome
@@ -284,23 +286,30 @@ impl Shared {
         member: &Member,
         id: ChunkId,
         range: Range<u32>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
         if member.node == self.node {
-            return self.local.read_with_class(class, id, range, deadline).await;
+            return self.local_store.read_with_class(class, id, range, deadline).await;
         }
 
-        let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
-        let outcome = self.remote.get(member, id, range, class, deadline).await;
+        let deadline = deadline.min(self.env.clock.now() + REPLICA_TIMEOUT_MAX);
+        let outcome = self.peer_transport.get(member, id, range, class, deadline).await;
         match &outcome {
-            Err(ReadError::Deadline) => self.breakers.record_timeout(member.node, self.env.clock.now()),
-            Err(ReadError::Unreachable(_) | ReadError::Stopping) => {
-                self.breakers.record_failure(member.node, self.env.clock.now());
+            Err(ReplicaReadError::DeadlineExceeded) => {
+                self.peer_breakers.record_timeout(member.node, self.env.clock.now())
+            }
+            Err(ReplicaReadError::Unreachable(_) | ReplicaReadError::Stopping) => {
+                self.peer_breakers.record_failure(member.node, self.env.clock.now());
             }
             Ok(_)
-            | Err(ReadError::Missing | ReadError::Damaged(_) | ReadError::Range { .. } | ReadError::Protocol(_)) => {
-                self.breakers.record_response(member.node, self.env.clock.now());
+            | Err(
+                ReplicaReadError::Missing
+                | ReplicaReadError::Damaged(_)
+                | ReplicaReadError::InvalidRange { .. }
+                | ReplicaReadError::Protocol(_),
+            ) => {
+                self.peer_breakers.record_response(member.node, self.env.clock.now());
             }
         }
 
@@ -309,6 +318,6 @@ impl Shared {
 
     /// Queues for repair a copy that `node` should have but is missing.
     pub fn report_missing(&self, chunk: ChunkId, node: NodeId) {
-        self.repair_queue.add(MissingChunk { chunk, node });
+        self.repair_queue.add(MissingCopy { chunk_id: chunk, node });
     }
 }

@@ -8,7 +8,8 @@
 use crate::{
     disk::DiskFile,
     format::{
-        FooterEntry, PAGE_BYTES, RECORD_HEAD_BYTES, RecordHead, decode_table, head_and_table_bytes, record_bytes,
+        FooterEntry, PAGE_BYTES, RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, header_and_crc_table_bytes,
+        record_bytes,
     },
     payload::check,
 };
@@ -41,7 +42,7 @@ pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
     let len = file.len()?;
     // Most of an open extent has usually not been written. If the disk does not report how much was written, the whole
     // file is read.
-    let written_end = file.written_end().map_or(len, |end| end.next_multiple_of(PAGE_BYTES).min(len));
+    let written_end = file.written_end_offset().map_or(len, |end| end.next_multiple_of(PAGE_BYTES).min(len));
     let mut window = ReadWindow { file, file_len: len, start: 0, bytes: Vec::new() };
     let mut result = ScanResult { end: PAGE_BYTES, len, ..ScanResult::default() };
     let mut offset = PAGE_BYTES;
@@ -52,10 +53,10 @@ pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
                 result.unreadable_count += 1;
                 (PAGE_BYTES, false)
             }
-            Ok(page) => match RecordHead::decode(page, nonce, offset) {
+            Ok(page) => match RecordHeader::decode(page, nonce, offset) {
                 Ok(head) => {
                     let record = window.read_at(offset, record_bytes(head.len).min(len - offset));
-                    result.add_record(FooterEntry { head, offset }, record);
+                    result.add_record(FooterEntry { header: head, offset }, record);
                     (record_bytes(head.len), false)
                 }
                 Err(_) => (PAGE_BYTES, page.iter().all(|byte| *byte == 0)),
@@ -72,17 +73,17 @@ pub fn scan(file: &dyn DiskFile, nonce: u64) -> io::Result<ScanResult> {
 impl ScanResult {
     fn add_record(&mut self, entry: FooterEntry, record: io::Result<&[u8]>) {
         match record {
-            Ok(record) if is_intact(record, &entry.head) => self.entries.push(entry),
+            Ok(record) if is_intact(record, &entry.header) => self.entries.push(entry),
             Ok(_) => self.damaged_records += 1,
             Err(_) => self.unreadable_count += 1,
         }
     }
 }
 
-fn is_intact(record: &[u8], head: &RecordHead) -> bool {
-    let payload_offset = head_and_table_bytes(head.len);
+fn is_intact(record: &[u8], head: &RecordHeader) -> bool {
+    let payload_offset = header_and_crc_table_bytes(head.len);
     let Some(payload) = record.get(payload_offset..payload_offset + head.len as usize) else { return false };
-    let crcs = decode_table(&record[RECORD_HEAD_BYTES..payload_offset], head.table_crc);
+    let crcs = decode_crc_table(&record[RECORD_HEADER_BYTES..payload_offset], head.crc_table_checksum);
     crcs.is_ok_and(|crcs| check(payload, &crcs).is_ok())
 }
 

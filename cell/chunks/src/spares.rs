@@ -9,7 +9,7 @@
 //!   extent.
 
 use crate::disk::{Disk, DiskFile};
-use bulkhead_cell_limits::{EXTENT_RELEASE_STEP_BYTES, PREFILL_STEP_BYTES, SPARES_FRACTION};
+use bulkhead_cell_limits::{EXTENT_RELEASE_STEP_BYTES, PREFILL_STEP_BYTES, SPARE_EXTENT_SPACE_DIVISOR};
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -18,7 +18,7 @@ use std::{
 };
 
 /// The spares of one disk.
-pub(super) struct Spares {
+pub(super) struct SpareExtents {
     spares: Mutex<VecDeque<Spare>>,
     extent_bytes: u64,
     reserve_bytes: u64,
@@ -31,7 +31,7 @@ struct Spare {
     prefill_position: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
-impl Spares {
+impl SpareExtents {
     /// Creates an empty list of spares for extents of `extent_bytes`. Spares never use the last `reserve_bytes` of the
     /// disk.
     pub(super) fn new(extent_bytes: u64, reserve_bytes: u64) -> Self {
@@ -51,7 +51,7 @@ impl Spares {
 
     /// Keeps a file as a spare. The file must have no readers. A file of less than half an extent is removed instead,
     /// because too few of its blocks have been written to make reuse worthwhile.
-    pub(super) fn keep(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
+    pub(super) fn keep_for_reuse(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
         let bytes = disk.open(&name)?.len()?;
         if bytes < self.extent_bytes / 2 {
             return remove_in_steps(&name, disk);
@@ -115,7 +115,7 @@ impl Spares {
 
     /// Returns the bytes that spares may use on a disk with `free_bytes` of free space.
     fn allowed_bytes(&self, free_bytes: u64) -> u64 {
-        free_bytes.saturating_sub(self.reserve_bytes) / SPARES_FRACTION
+        free_bytes.saturating_sub(self.reserve_bytes) / SPARE_EXTENT_SPACE_DIVISOR
     }
 }
 

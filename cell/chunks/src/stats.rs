@@ -1,17 +1,17 @@
 //! Statistics of a disk's chunk store, and the calls with which maintenance jobs list and verify chunks.
 //!
 //! The store does not track references to chunks. Unreferenced chunks are reported to it through
-//! [`crate::LocalStore::free`]. That information is kept only in memory, so after a restart every chunk in the extents
-//! counts as live until it is freed again.
+//! [`crate::LocalStore::free_chunks`]. That information is kept only in memory, so after a restart every chunk in the
+//! extents counts as live until it is freed again.
 
 use crate::{
-    ChunkId, DiskStore, ReadError, contents,
+    ChunkId, DiskStore, ReplicaReadError, contents,
     disk::Disk as _,
     disk_store::DiskComponents,
     extent::ExtentId,
     health::DiskState,
-    index::{ExtentState, Location, Usage},
-    latency::Latency,
+    index::{ExtentState, ExtentUsage, RecordLocation},
+    latency::LatencyStats,
     reader,
 };
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ pub struct ExtentStats {
 }
 
 impl ExtentStats {
-    fn new((id, usage): (ExtentId, Usage)) -> Self {
+    fn new((id, usage): (ExtentId, ExtentUsage)) -> Self {
         Self {
             id,
             state: usage.state,
@@ -59,7 +59,7 @@ impl ExtentStats {
 pub struct DiskStats {
     /// The extents, oldest first.
     pub extents: Vec<ExtentStats>,
-    pub chunks: usize,
+    pub chunk_count: usize,
     /// The number of chunks that have only a damaged record on this disk.
     pub corrupt_chunks: usize,
     /// The number of extents that compaction has emptied but that are not removed yet, and their total size.
@@ -77,9 +77,9 @@ pub struct DiskStats {
     /// Whether the disk is healthy, suspect or failed, with its last error.
     pub state: DiskState,
     /// Latency of fsyncs over the last minute.
-    pub sync_latency: Latency,
+    pub sync_latency: LatencyStats,
     /// Latency of reads over the last minute.
-    pub read_latency: Latency,
+    pub read_latency: LatencyStats,
 }
 
 impl DiskStore {
@@ -110,8 +110,8 @@ impl DiskStore {
                 return Ok(index.chunks_in_extent(extent));
             };
 
-            entries.retain(|entry| index.get(entry.head.id) == Some(Location::new(extent, entry)));
-            Ok(entries.iter().map(|entry| entry.head.id).collect())
+            entries.retain(|entry| index.get(entry.header.id) == Some(RecordLocation::new(extent, entry)));
+            Ok(entries.iter().map(|entry| entry.header.id).collect())
         })
         .await
     }
@@ -125,22 +125,22 @@ impl DiskStore {
     /// missing afterwards. If the copy is intact, duplicates on the node's other disks are freed.
     ///
     /// # Errors
-    /// Returns [`ReadError::Deadline`], [`ReadError::Unreachable`] or [`ReadError::Stopping`] if the check could not be
-    /// done. These do not mean that the chunk is damaged.
-    pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<CopyHealth, ReadError> {
+    /// Returns [`ReplicaReadError::DeadlineExceeded`], [`ReplicaReadError::Unreachable`] or
+    /// [`ReplicaReadError::Stopping`] if the check could not be done. These do not mean that the chunk is damaged.
+    pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<CopyHealth, ReplicaReadError> {
         match self.run_read(deadline, move |disk_components| reader::verify(disk_components, id)).await {
             Ok(bytes) => {
                 self.drop_duplicates(id);
                 Ok(CopyHealth::Intact { bytes })
             }
-            Err(ReadError::Missing) => Ok(CopyHealth::Missing),
-            Err(ReadError::Damaged(reason)) => Ok(CopyHealth::Damaged { reason }),
+            Err(ReplicaReadError::Missing) => Ok(CopyHealth::Missing),
+            Err(ReplicaReadError::Damaged(reason)) => Ok(CopyHealth::Damaged { reason }),
             Err(
-                error @ (ReadError::Deadline
-                | ReadError::Stopping
-                | ReadError::Range { .. }
-                | ReadError::Unreachable(_)
-                | ReadError::Protocol(_)),
+                error @ (ReplicaReadError::DeadlineExceeded
+                | ReplicaReadError::Stopping
+                | ReplicaReadError::InvalidRange { .. }
+                | ReplicaReadError::Unreachable(_)
+                | ReplicaReadError::Protocol(_)),
             ) => Err(error),
         }
     }
@@ -161,16 +161,16 @@ impl DiskStore {
     /// Returns the current statistics of the disk and its extents.
     pub fn stats(&self) -> DiskStats {
         let now = self.clock.now();
-        let DiskComponents { disk, index, health, trash, spares } = &self.components;
+        let DiskComponents { disk, index, health, trash, spare_extents: spares } = &self.components;
         if !self.is_monitored
-            && let Err(error) = disk.check()
+            && let Err(error) = disk.check_present()
         {
             health.record_damage(&error.to_string());
         }
 
         DiskStats {
-            extents: index.usages().into_iter().map(ExtentStats::new).collect(),
-            chunks: index.chunk_count(),
+            extents: index.extent_usages().into_iter().map(ExtentStats::new).collect(),
+            chunk_count: index.chunk_count(),
             corrupt_chunks: index.corrupt_count(),
             trash_extents: trash.len(),
             trash_bytes: trash.bytes(),

@@ -1,6 +1,6 @@
 //! The trash holds extents that compaction has emptied. An extent is removed once every record in it is confirmed to be
 //! unreferenced (dead) or moved. Its file may then be kept as a spare, for reuse as a new extent; see
-//! [`super::spares`].
+//! [`super::spare_extents`].
 //!
 //! ```text
 //!  emptied ─ rename, durable ─► trash ─ every record dead or moved ─► removed, or a spare
@@ -19,7 +19,7 @@ use crate::{
     disk_store::DiskComponents,
     extent::ExtentId,
     format::{FooterEntry, record_bytes},
-    index::{ExtentEntry, ExtentState, Location},
+    index::{ExtentEntry, ExtentState, RecordLocation},
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::TRASH_CHECK_BATCH_MAX;
@@ -43,9 +43,9 @@ pub trait ReferenceChecker: Send + Sync {
 /// The result of [`DiskStore::empty_trash`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrashReport {
-    /// The number of extents removed. `bytes` is the space that this reclaimed.
-    pub extents: usize,
-    pub bytes: u64,
+    /// The number of extents removed. `reclaimed_bytes` is the space that this reclaimed.
+    pub removed_extents: usize,
+    pub reclaimed_bytes: u64,
     /// The number of unneeded records in the removed extents. `dead_bytes` is their size.
     pub dead_records: usize,
     pub dead_bytes: u64,
@@ -95,7 +95,7 @@ impl Trash {
     pub(super) fn add(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<bool> {
         let Some(extent_entry) = disk_components.index.empty_extent(id) else { return Ok(false) };
         let bytes = extent_entry.extent.file.len()?;
-        if let Err(error) = disk_components.disk.rename(&id.to_string(), &id.trash_name()) {
+        if let Err(error) = disk_components.disk.rename(&id.to_string(), &id.trash_file_name()) {
             disk_components.health.record_error("moving an extent to trash", &error);
             disk_components.index.update_extent(id, ExtentState::Kept, extent_entry.usage.used_bytes);
             return Err(error);
@@ -115,8 +115,8 @@ impl Trash {
     fn remove(&self, id: ExtentId, disk_components: &DiskComponents) -> io::Result<()> {
         let record_error =
             |error: &io::Error| disk_components.health.record_error("removing an extent in trash", error);
-        let name = id.unfinished_name();
-        disk_components.disk.rename(&id.trash_name(), &name).inspect_err(record_error)?;
+        let name = id.unfinished_file_name();
+        disk_components.disk.rename(&id.trash_file_name(), &name).inspect_err(record_error)?;
 
         let removed_extent = self.extents.lock().remove(&id);
         // A read of a moved chunk's old record may still be running. In that case the file is removed instead of
@@ -125,7 +125,7 @@ impl Trash {
             removed_extent.is_some_and(|trashed_extent| Arc::into_inner(trashed_extent.extent_entry.extent).is_some());
 
         let result = if has_no_readers {
-            disk_components.spares.keep(name, &*disk_components.disk)
+            disk_components.spare_extents.keep_for_reuse(name, &*disk_components.disk)
         } else {
             disk_components.disk.remove(&name)
         };
@@ -143,13 +143,13 @@ impl Trash {
         needed_records: &[FooterEntry],
         disk_components: &DiskComponents,
     ) -> io::Result<()> {
-        let rename_result = disk_components.disk.rename(&id.trash_name(), &id.to_string());
+        let rename_result = disk_components.disk.rename(&id.trash_file_name(), &id.to_string());
         rename_result
             .inspect_err(|error| disk_components.health.record_error("taking an extent out of trash", error))?;
         if let Some(TrashedExtent { extent_entry, .. }) = self.extents.lock().remove(&id) {
             disk_components.index.restore_extent(extent_entry);
             for entry in needed_records {
-                disk_components.index.insert_if_absent(entry.head.id, Location::new(id, entry));
+                disk_components.index.insert_if_absent(entry.header.id, RecordLocation::new(id, entry));
             }
         }
 
@@ -178,7 +178,7 @@ impl DiskStore {
         }
 
         let trim_result =
-            self.run_blocking(|disk_components| Ok(disk_components.spares.trim(&*disk_components.disk))).await;
+            self.run_blocking(|disk_components| Ok(disk_components.spare_extents.trim(&*disk_components.disk))).await;
         if let Err(error) = trim_result.map_err(io::Error::other).flatten()
             && self.is_in_service()
         {
@@ -196,29 +196,29 @@ impl DiskStore {
         let TrashedExtent { extent_entry, bytes } = trashed_extent;
         let entries = self.run_blocking(move |_| extent_records(&extent_entry)).await?;
         let is_stored_elsewhere =
-            |entry: &FooterEntry| self.has(entry.head.id) || self.is_stored_on_node(entry.head.id);
+            |entry: &FooterEntry| self.has_chunk(entry.header.id) || self.is_stored_on_node(entry.header.id);
         let (moved_records, unmoved_records): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_stored_elsewhere);
         let mut needed_records = Vec::new();
 
         for batch in unmoved_records.chunks(TRASH_CHECK_BATCH_MAX) {
-            let ids: Vec<_> = batch.iter().map(|entry| entry.head.id).collect();
+            let ids: Vec<_> = batch.iter().map(|entry| entry.header.id).collect();
             let needed_ids: HashSet<_> = references.needed_chunks(&ids).await?.into_iter().collect();
-            needed_records.extend(batch.iter().filter(|entry| needed_ids.contains(&entry.head.id)).copied());
+            needed_records.extend(batch.iter().filter(|entry| needed_ids.contains(&entry.header.id)).copied());
         }
 
         if needed_records.is_empty() {
             self.run_blocking(move |disk_components| disk_components.trash.remove(id, disk_components)).await?;
             metrics::counter!("bulkhead_chunk_trash_removed_bytes_total").increment(bytes);
             tracing::info!(extent = %id, bytes, dead = unmoved_records.len(), moved = moved_records.len(), "an extent was removed");
-            report.extents += 1;
-            report.bytes += bytes;
+            report.removed_extents += 1;
+            report.reclaimed_bytes += bytes;
             report.dead_records += unmoved_records.len();
-            report.dead_bytes += unmoved_records.iter().map(|entry| record_bytes(entry.head.len)).sum::<u64>();
+            report.dead_bytes += unmoved_records.iter().map(|entry| record_bytes(entry.header.len)).sum::<u64>();
             report.moved_records += moved_records.len();
             return Ok(());
         }
 
-        let first_chunk = needed_records[0].head.id;
+        let first_chunk = needed_records[0].header.id;
         tracing::error!(extent = %id, records = needed_records.len(), first = %first_chunk, "an extent in trash holds \
             chunks that are needed: it is put back in use");
         metrics::counter!("bulkhead_chunk_trash_rescued_total").increment(needed_records.len() as u64);
@@ -234,7 +234,8 @@ impl DiskStore {
         work: impl FnOnce(&DiskComponents) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
         let disk_components = self.components.clone();
-        let result = self.components.health.while_in_service(self.tasks.blocking(move || work(&disk_components))).await;
+        let result =
+            self.components.health.while_in_service(self.tasks.run_blocking_work(move || work(&disk_components))).await;
         let result = result
             .map_err(|outage| format!("the disk is out of service: {outage}"))?
             .map_err(|error| error.to_string())?;

@@ -19,19 +19,21 @@
 //!   needs only one extent.
 
 use crate::{
-    NodeError,
+    ReplicaWriteError,
     disk::Disk,
-    extent::{Extent, ExtentId, ExtentNumbers},
-    format::{FooterEntry, PAGE_BYTES, RecordHead, encode_table, footer_bytes, head_and_table_bytes, record_bytes},
+    extent::{Extent, ExtentId, ExtentIdAllocator},
+    format::{
+        FooterEntry, PAGE_BYTES, RecordHeader, encode_crc_table, footer_bytes, header_and_crc_table_bytes, record_bytes,
+    },
     health::DiskHealth,
-    index::{ChunkIndex, ExtentEntry, ExtentState, Location, Usage},
+    index::{ChunkIndex, ExtentEntry, ExtentState, ExtentUsage, RecordLocation},
     payload::Chunk,
     pending::PendingWrite,
-    spares::Spares,
+    spares::SpareExtents,
 };
 use bulkhead_cell_limits::{
     BACKGROUND_WRITE_AGE_MAX, CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, EXTENT_GROWTH_BYTES_MIN,
-    EXTENT_GROWTH_FRACTION, PREFILL_AFTER_BURST_MAX,
+    EXTENT_GROWTH_DIVISOR, PREFILL_AFTER_BURST_MAX,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{
@@ -55,24 +57,24 @@ pub struct WriteRequest {
     pub deadline: Instant,
     /// Current location of a chunk that compaction moves. Compaction points the chunk index to the copy after verifying
     /// it.
-    pub moved_from: Option<Location>,
+    pub moved_from: Option<RecordLocation>,
     /// Receives the outcome. If the receiver has been dropped, the chunk is not written.
-    pub reply: oneshot::Sender<Result<WriteOutcome, NodeError>>,
+    pub reply: oneshot::Sender<Result<WriteOutcome, ReplicaWriteError>>,
     /// The permits that count the chunk's bytes against the queue's memory limit.
-    pub budget: OwnedSemaphorePermit,
-    pub(super) pending: PendingWrite,
+    pub memory_permit: OwnedSemaphorePermit,
+    pub(super) pending_guard: PendingWrite,
 }
 
 /// Outcome of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
-    WrittenAt(Location),
+    WrittenAt(RecordLocation),
     /// The chunk was not written, because it is already stored or because a chunk that was to be moved is no longer at
     /// its old location.
     Unneeded,
 }
 
-pub enum Message {
+pub enum WriterMessage {
     Write(WriteRequest),
     /// Write the earlier requests, then seal this extent if it is open.
     Seal(ExtentId, oneshot::Sender<()>),
@@ -84,11 +86,11 @@ pub enum Message {
 }
 
 /// State of the writer thread.
-pub struct Writer {
+pub struct ExtentWriter {
     pub disk: Arc<dyn Disk>,
     pub index: Arc<ChunkIndex>,
     pub health: Arc<DiskHealth>,
-    pub(super) spares: Arc<Spares>,
+    pub(super) spare_extents: Arc<SpareExtents>,
     pub node: NodeId,
     pub extent_bytes: u64,
     /// Ordinary writes create no extent that would leave fewer than this many bytes free.
@@ -97,7 +99,7 @@ pub struct Writer {
     pub has_metadata_index: bool,
     pub clock: Clock,
     pub rng: Rng,
-    pub queue: mpsc::Receiver<Message>,
+    pub queue: mpsc::Receiver<WriterMessage>,
     /// Compaction writes that were taken from the queue and deferred. `deferred_since` is the time when the first of
     /// them was deferred.
     pub deferred_writes: Vec<WriteRequest>,
@@ -108,10 +110,10 @@ pub struct Writer {
     /// The open extent for the other kind of record.
     pub inactive_extent: Option<OpenExtent>,
     pub is_writing_shards: bool,
-    pub(super) extent_numbers: Arc<ExtentNumbers>,
+    pub(super) extent_id_allocator: Arc<ExtentIdAllocator>,
     /// Whether tenant writes have filled an extent in a short time, and no spare file has been prepared for the next
     /// such burst yet.
-    pub had_burst: bool,
+    pub had_write_burst: bool,
 }
 
 /// An extent that is written to.
@@ -141,7 +143,7 @@ impl OpenExtent {
 /// A write request, with the header and the CRC table of its record.
 struct Record {
     request: WriteRequest,
-    head: RecordHead,
+    head: RecordHeader,
     table: Vec<u8>,
 }
 
@@ -155,8 +157,8 @@ impl Record {
     }
 }
 
-impl Writer {
-    /// Runs until it receives [`Message::Stop`] or all senders are dropped.
+impl ExtentWriter {
+    /// Runs until it receives [`WriterMessage::Stop`] or all senders are dropped.
     pub fn run(mut self) {
         while let Some(first) = self.queue.blocking_recv() {
             if !self.process_batch(first) {
@@ -168,7 +170,7 @@ impl Writer {
     }
 
     /// Processes the queued messages, starting with `first`. Returns whether to continue.
-    fn process_batch(&mut self, first: Message) -> bool {
+    fn process_batch(&mut self, first: WriterMessage) -> bool {
         let (requests, control_message) = self.collect_batch(first);
         self.commit(requests);
         let is_deferral_over =
@@ -180,29 +182,29 @@ impl Writer {
         }
 
         match control_message {
-            Some(Message::Seal(extent, reply)) => {
+            Some(WriterMessage::Seal(extent, reply)) => {
                 self.seal_where(|open_extent| open_extent.extent.id == extent);
                 if reply.send(()).is_err() {
                     tracing::debug!(%extent, "the caller that asked to seal the extent has left");
                 }
                 true
             }
-            Some(Message::Prefill(reply)) => {
+            Some(WriterMessage::Prefill(reply)) => {
                 let prefill_result = self.prefill().inspect_err(|error| self.report_error("prefilling a spare", error));
                 if reply.send(prefill_result.unwrap_or(false)).is_err() {
                     tracing::debug!("the caller that asked to prefill a spare has left");
                 }
                 true
             }
-            Some(Message::Stop) => false,
-            Some(Message::Write(_)) | None => true,
+            Some(WriterMessage::Stop) => false,
+            Some(WriterMessage::Write(_)) | None => true,
         }
     }
 
-    /// Like [`Writer::run`], but as an async task. Used in simulations.
+    /// Like [`ExtentWriter::run`], but as an async task. Used in simulations.
     pub async fn run_as_task(mut self, tasks: Tasks) {
         while let Some(first) = self.queue.recv().await {
-            let batch = tasks.blocking(move || (self.process_batch(first), self));
+            let batch = tasks.run_blocking_work(move || (self.process_batch(first), self));
             let Ok((should_continue, writer)) = batch.await else { return };
             self = writer;
             if !should_continue {
@@ -216,12 +218,12 @@ impl Writer {
 
     /// Takes queued writes until the batch is full or a message is not a write. Puts the writes of compaction into
     /// `deferred_writes`.
-    fn collect_batch(&mut self, first: Message) -> (Vec<WriteRequest>, Option<Message>) {
+    fn collect_batch(&mut self, first: WriterMessage) -> (Vec<WriteRequest>, Option<WriterMessage>) {
         let mut requests = Vec::new();
         let mut bytes = 0;
         let mut next = Some(first);
         while let Some(message) = next {
-            let Message::Write(request) = message else { return (requests, Some(message)) };
+            let WriterMessage::Write(request) = message else { return (requests, Some(message)) };
             bytes += request.chunk.payload.data().len();
             if request.moved_from.is_some() {
                 self.deferred_since = self.deferred_since.or_else(|| Some(self.clock.now()));
@@ -268,25 +270,25 @@ impl Writer {
         let mut duplicates = Vec::new();
         let mut ids = HashSet::new();
         for request in requests {
-            let table = encode_table(request.chunk.payload.crcs());
+            let table = encode_crc_table(request.chunk.payload.crcs());
             let Chunk { id, account, ref payload } = request.chunk;
             let len = u32::try_from(payload.data().len()).expect("the store checked the chunk's size");
-            let head = RecordHead { id, account, len, table_crc: crc_fast::crc32_iscsi(&table) };
+            let head = RecordHeader { id, account, len, crc_table_checksum: crc_fast::crc32_iscsi(&table) };
             if request.reply.is_closed() {
                 metrics::counter!("bulkhead_chunk_writes_abandoned_total").increment(1);
             } else if request.deadline <= now {
-                respond(request, Err(NodeError::Deadline));
+                respond(request, Err(ReplicaWriteError::DeadlineExceeded));
             } else if request.moved_from.is_some() && self.index.get(id) != request.moved_from {
                 respond(request, Ok(WriteOutcome::Unneeded));
-            } else if let (None, Some((existing, extent))) = (request.moved_from, self.index.find(id)) {
-                let has_same_content = (existing.len, existing.table_crc) == (len, head.table_crc);
+            } else if let (None, Some((existing, extent))) = (request.moved_from, self.index.get_with_extent(id)) {
+                let has_same_content = (existing.len, existing.crc_table_checksum) == (len, head.crc_table_checksum);
                 let presence_check = extent.check_present(&*self.disk).map_err(|error| to_node_error(&error));
                 respond(
                     request,
                     if has_same_content {
                         presence_check.map(|()| WriteOutcome::Unneeded)
                     } else {
-                        Err(NodeError::Conflict)
+                        Err(ReplicaWriteError::ContentConflict)
                     },
                 );
             } else if ids.insert(id) {
@@ -300,7 +302,7 @@ impl Writer {
     }
 
     /// Ensures that the open extent has space for the record. An empty extent always has enough.
-    fn ensure_space(&mut self, record: &Record) -> Result<(), NodeError> {
+    fn ensure_space(&mut self, record: &Record) -> Result<(), ReplicaWriteError> {
         if self.is_writing_shards != record.is_shard() {
             self.swap_open_extents();
         }
@@ -318,7 +320,7 @@ impl Writer {
 
         self.update_reserve_status();
         let is_in_reserve = self.active_extent.as_ref().is_some_and(|open_extent| open_extent.is_in_reserve);
-        if is_in_reserve && !record.is_compaction_write() { Err(NodeError::Full) } else { Ok(()) }
+        if is_in_reserve && !record.is_compaction_write() { Err(ReplicaWriteError::DiskFull) } else { Ok(()) }
     }
 
     /// Lets an extent that was created in the reserve accept all writes, once the disk has free space again.
@@ -343,7 +345,7 @@ impl Writer {
         {
             let is_from_tenant = !record.is_compaction_write() && !record.is_shard();
             let has_full_size = full_extent.len == self.extent_bytes;
-            self.had_burst |=
+            self.had_write_burst |=
                 is_from_tenant && has_full_size && self.clock.now() <= full_extent.created_at + PREFILL_AFTER_BURST_MAX;
             self.seal();
         }
@@ -379,7 +381,7 @@ impl Writer {
 
     /// Returns the size to allocate for an extent that needs `required_bytes` now.
     fn with_preallocation(&self, required_bytes: u64) -> u64 {
-        let extra_bytes = (self.index.live_bytes() / EXTENT_GROWTH_FRACTION).max(EXTENT_GROWTH_BYTES_MIN);
+        let extra_bytes = (self.index.live_bytes() / EXTENT_GROWTH_DIVISOR).max(EXTENT_GROWTH_BYTES_MIN);
         (required_bytes + extra_bytes).next_multiple_of(PAGE_BYTES).min(self.extent_bytes)
     }
 
@@ -388,7 +390,7 @@ impl Writer {
         free_bytes < self.extent_bytes.saturating_add(self.reserve_bytes)
     }
 
-    fn create_extent(&mut self, first: &Record) -> Result<OpenExtent, NodeError> {
+    fn create_extent(&mut self, first: &Record) -> Result<OpenExtent, ReplicaWriteError> {
         self.health.check_writable()?;
         let result = self.try_create_extent(first);
         if let Err(error) = &result {
@@ -413,17 +415,17 @@ impl Writer {
             return Err(io::ErrorKind::StorageFull.into());
         }
 
-        let id = self.extent_numbers.next();
+        let id = self.extent_id_allocator.next();
         // Use spare files only for full copies. Spares make syncs faster, which matters for the writes that tenants
         // wait for but not for shards.
-        let spare = if first.is_shard() { None } else { self.spares.take() };
+        let spare = if first.is_shard() { None } else { self.spare_extents.take() };
 
         // Allocate the whole length now if the extent is in the reserve, because it cannot grow later. Do the same for
         // a spare, because truncating it would discard the already written blocks that make it fast.
         let len = if is_in_reserve || spare.is_some() { len } else { self.with_preallocation(required_bytes) };
         let nonce = self.rng.u64();
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
-        self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));
+        self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), ExtentUsage::new(ExtentState::Open, 0)));
 
         Ok(OpenExtent {
             extent,
@@ -448,15 +450,17 @@ impl Writer {
     }
 
     fn prefill(&mut self) -> io::Result<bool> {
-        if std::mem::take(&mut self.had_burst) && self.health.check_writable().is_ok() {
-            self.spares.create(self.extent_numbers.next().unfinished_name(), &*self.disk)?;
+        if std::mem::take(&mut self.had_write_burst) && self.health.check_writable().is_ok() {
+            self.spare_extents.create(self.extent_id_allocator.next().unfinished_file_name(), &*self.disk)?;
         }
-        self.spares.prefill(&*self.disk)
+        self.spare_extents.prefill(&*self.disk)
     }
 
     /// Writes records that fit the open extent, syncs once, and responds to their requests.
     fn write(&mut self, records: Vec<Record>) {
-        let Some(mut open_extent) = self.active_extent.take() else { return fail_all(records, &NodeError::Stopping) };
+        let Some(mut open_extent) = self.active_extent.take() else {
+            return fail_all(records, &ReplicaWriteError::Stopping);
+        };
         let bytes = records.iter().map(|record| u64::from(record.head.len)).sum::<u64>();
         let entries = open_extent.assign_offsets(&records);
         let write_result =
@@ -476,19 +480,19 @@ impl Writer {
         metrics::counter!("bulkhead_chunk_bytes_written_total").increment(bytes);
         metrics::histogram!("bulkhead_chunk_batch_chunks").record(u32::try_from(records.len()).unwrap_or(u32::MAX));
         if let Some(last) = entries.last() {
-            open_extent.tail = last.offset + record_bytes(last.head.len);
+            open_extent.tail = last.offset + record_bytes(last.header.len);
             self.index.update_extent(open_extent.extent.id, ExtentState::Open, open_extent.tail - PAGE_BYTES);
         }
 
         let id = open_extent.extent.id;
         for (record, entry) in records.iter().zip(&entries).filter(|(record, _)| !record.is_compaction_write()) {
-            self.index.insert(record.head.id, Location::new(id, entry));
+            self.index.insert(record.head.id, RecordLocation::new(id, entry));
         }
 
         open_extent.entries.extend(&entries);
         self.active_extent = Some(open_extent);
         for (record, entry) in records.into_iter().zip(&entries) {
-            respond(record.request, Ok(WriteOutcome::WrittenAt(Location::new(id, entry))));
+            respond(record.request, Ok(WriteOutcome::WrittenAt(RecordLocation::new(id, entry))));
         }
     }
 
@@ -560,7 +564,7 @@ impl OpenExtent {
     fn assign_offsets(&self, records: &[Record]) -> Vec<FooterEntry> {
         let mut offset = self.tail;
         let next_entry = |record: &Record| {
-            let entry = FooterEntry { head: record.head, offset };
+            let entry = FooterEntry { header: record.head, offset };
             offset += record_bytes(record.head.len);
             entry
         };
@@ -571,11 +575,11 @@ impl OpenExtent {
 fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[Record]) -> io::Result<()> {
     const ZEROS: &[u8] = &[0; PAGE_BYTES as usize];
     let Some(first) = entries.first() else { return Ok(()) };
-    let heads: Vec<_> = entries.iter().map(|entry| entry.head.encode(extent.nonce, entry.offset)).collect();
+    let heads: Vec<_> = entries.iter().map(|entry| entry.header.encode(extent.nonce, entry.offset)).collect();
     let mut buffers = Vec::with_capacity(records.len() * 4);
     for (record, head) in records.iter().zip(&heads) {
         let payload = record.request.chunk.payload.data();
-        let used_bytes = head_and_table_bytes(record.head.len) + payload.len();
+        let used_bytes = header_and_crc_table_bytes(record.head.len) + payload.len();
         let padding = used_bytes.next_multiple_of(ZEROS.len()) - used_bytes;
         buffers.extend([&head[..], &record.table, payload, &ZEROS[..padding]].map(IoSlice::new));
     }
@@ -583,21 +587,21 @@ fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[Record]) -
     extent.file.write_at(&mut buffers, first.offset)
 }
 
-fn to_node_error(error: &io::Error) -> NodeError {
+fn to_node_error(error: &io::Error) -> ReplicaWriteError {
     match error.kind() {
-        io::ErrorKind::StorageFull => NodeError::Full,
-        _ => NodeError::Disk(error.to_string()),
+        io::ErrorKind::StorageFull => ReplicaWriteError::DiskFull,
+        _ => ReplicaWriteError::DiskFailed(error.to_string()),
     }
 }
 
-fn fail_all(records: Vec<Record>, error: &NodeError) {
+fn fail_all(records: Vec<Record>, error: &ReplicaWriteError) {
     for record in records {
         respond(record.request, Err(error.clone()));
     }
 }
 
-fn respond(request: WriteRequest, outcome: Result<WriteOutcome, NodeError>) {
-    let WriteRequest { reply, budget, pending, .. } = request;
+fn respond(request: WriteRequest, outcome: Result<WriteOutcome, ReplicaWriteError>) {
+    let WriteRequest { reply, memory_permit: budget, pending_guard: pending, .. } = request;
     stall::defer(move || {
         drop(pending);
         // Ignore a send error, because the caller may have stopped waiting.

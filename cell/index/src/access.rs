@@ -11,13 +11,13 @@ pub struct BucketAccess {
     pub policy: Option<String>,
     /// The public access block settings. `None` if the client has deleted them, in which case public access is not
     /// blocked.
-    pub block: Option<PublicAccessBlock>,
+    pub public_access_block: Option<PublicAccessBlock>,
     /// Whether the bucket has ownership controls. This does not affect ownership, because the bucket owner always owns
     /// all objects. It is stored because clients that delete the controls poll until they are reported as absent.
     pub has_ownership_controls: bool,
-    pub ownership: Ownership,
+    pub ownership: ObjectOwnership,
     /// The grants of the bucket's ACL.
-    pub grants: Grants,
+    pub acl_grants: Grants,
     /// Whether a client has suspended transfer acceleration. No bucket is accelerated, but Terraform expects to read
     /// the status that it has set.
     pub is_acceleration_suspended: bool,
@@ -25,12 +25,13 @@ pub struct BucketAccess {
 
 /// The ownership controls of a bucket. With either setting, the bucket owner owns all objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ownership {
+pub enum ObjectOwnership {
     /// ACLs are disabled. Existing ACLs have no effect.
     #[default]
-    Enforced,
+    #[serde(rename = "Enforced")]
+    BucketOwnerEnforced,
     /// ACLs are in effect.
-    Preferred,
+    BucketOwnerPreferred,
 }
 
 /// The grants of an ACL. The owner's full control is implicit and is not listed.
@@ -44,9 +45,9 @@ pub struct Grant {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grantee {
-    Everyone,
+    AllUsers,
     /// Everyone who signs requests with a key of any account.
-    AnyAccount,
+    AuthenticatedUsers,
     /// One account, identified by its canonical id.
     Account(String),
 }
@@ -64,16 +65,19 @@ impl Grantee {
     /// Returns whether the grantee includes the caller.
     pub fn matches(&self, caller: &Caller) -> bool {
         match (self, caller) {
-            (Self::Everyone, _) | (Self::AnyAccount, Caller::Authenticated(_)) => true,
+            (Self::AllUsers, _) | (Self::AuthenticatedUsers, Caller::Authenticated(_)) => true,
             (Self::Account(id), Caller::Authenticated(identity)) => identity.account().canonical_id() == *id,
-            (Self::AnyAccount | Self::Account(_), Caller::Anonymous | Caller::Web(_) | Caller::Service(_)) => false,
+            (
+                Self::AuthenticatedUsers | Self::Account(_),
+                Caller::Anonymous | Caller::WebIdentity(_) | Caller::Service(_),
+            ) => false,
         }
     }
 
     /// Returns whether the grantee includes more than one account.
     pub fn is_public(&self) -> bool {
         match self {
-            Self::Everyone | Self::AnyAccount => true,
+            Self::AllUsers | Self::AuthenticatedUsers => true,
             Self::Account(_) => false,
         }
     }
@@ -84,10 +88,10 @@ impl Default for BucketAccess {
     fn default() -> Self {
         Self {
             policy: None,
-            block: Some(PublicAccessBlock::ALL),
+            public_access_block: Some(PublicAccessBlock::ALL),
             has_ownership_controls: true,
-            ownership: Ownership::default(),
-            grants: Grants::new(),
+            ownership: ObjectOwnership::default(),
+            acl_grants: Grants::new(),
             is_acceleration_suspended: false,
         }
     }
@@ -120,14 +124,14 @@ impl PublicAccessBlock {
 pub struct CorsRule {
     pub id: Option<String>,
     /// The allowed origins, such as `https://*.example.com`. Each has at most one `*`.
-    pub origins: Vec<String>,
-    pub methods: Vec<String>,
+    pub allowed_origins: Vec<String>,
+    pub allowed_methods: Vec<String>,
     /// Headers that a page may send, with at most one `*` each.
-    pub headers: Vec<String>,
+    pub allowed_headers: Vec<String>,
     /// The response headers that a page may read.
     pub exposed_headers: Vec<String>,
     /// The number of seconds for which a browser may cache the preflight response.
-    pub max_age: Option<u32>,
+    pub max_age_seconds: Option<u32>,
 }
 
 /// The CORS rules of a bucket, in the order in which they are evaluated.
@@ -135,4 +139,4 @@ pub type CorsRules = Vec<CorsRule>;
 
 /// The CORS configuration of a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cors(pub CorsRules);
+pub struct CorsConfig(pub CorsRules);

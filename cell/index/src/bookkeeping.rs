@@ -5,11 +5,11 @@
 
 use super::{
     command::Outcome,
-    metering::Meter,
-    queue::CellQueues,
+    metering::StorageMeter,
+    queue::CellQueueState,
     record::{BucketId, Usage},
-    sharing::CellSharing,
-    undo::CellUndo,
+    sharing::CellSharingState,
+    undo::CellUndoState,
     version::BucketMode,
 };
 use bulkhead_cell_limits::LIFECYCLE_LEASE;
@@ -21,45 +21,45 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellState {
     /// Time of the last applied command. Never decreases.
-    pub time: Timestamp,
+    pub last_applied_at: Timestamp,
     pub usage: Usage,
-    pub accounts: u64,
-    pub buckets: u64,
-    pub last_bucket: u64,
-    pub last_epoch: u64,
-    pub last_message: u64,
+    pub account_count: u64,
+    pub bucket_count: u64,
+    pub last_bucket_id: u64,
+    pub last_upload_epoch: u64,
+    pub last_outbox_sequence: u64,
     /// Number of [`DeletedBucket`] rows.
-    pub deleted_buckets: u64,
-    /// The number of ticks so far. At least [`bulkhead_cell_limits::TICK`] of real time passes between two ticks,
-    /// regardless of the wall clocks.
-    pub ticks: u64,
+    pub deleted_bucket_count: u64,
+    /// The number of ticks so far. At least [`bulkhead_cell_limits::TICK_INTERVAL`] of real time passes between two
+    /// ticks, regardless of the wall clocks.
+    pub tick_count: u64,
     /// Number of recorded outcomes.
-    pub recorded_outcomes: u64,
+    pub recorded_outcome_count: u64,
     /// The tick and request id of the last outcome that expired. The next scan for expired outcomes starts here, to
     /// skip the storage engine's tombstones of earlier ones.
     pub last_expired_outcome: Option<(u64, RequestId)>,
     /// No recorded outcome expires before this tick.
-    pub next_expiry_tick: u64,
+    pub next_outcome_expiry_tick: u64,
     /// Number of change feeds.
-    pub feeds: u64,
+    pub feed_count: u64,
     /// When the cell started to meter the storage that buckets use over time, or 0 if it has not started.
     pub metering_started_at: Timestamp,
     /// The number of accounts that the cell stores but does not serve, because they are fenced for a move or are
     /// copies.
-    pub withheld_accounts: u64,
-    pub undo: CellUndo,
+    pub fenced_or_copy_account_count: u64,
+    pub undo_logs: CellUndoState,
     /// Whether a change feed has ever had a pinned consumer, which never expires. If so, every account may have a feed.
-    pub has_pins: bool,
+    pub has_had_pinned_consumer: bool,
     /// Whether any version has ever been queued for replication.
-    pub has_replicated: bool,
-    pub queues: CellQueues,
-    pub sharing: CellSharing,
+    pub has_used_replication: bool,
+    pub queues: CellQueueState,
+    pub blob_sharing: CellSharingState,
 }
 
 impl CellState {
     /// The size of all versions and parts, with each blob counted once and in full.
     pub fn stored_bytes(&self) -> u64 {
-        self.usage.bytes.saturating_add_signed(-self.sharing.saved)
+        self.usage.bytes.saturating_add_signed(-self.blob_sharing.saved_bytes)
     }
 }
 
@@ -71,9 +71,9 @@ pub struct StoredFleetId(pub FleetId);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountTotals {
     pub usage: Usage,
-    pub buckets: u64,
-    pub keys: u64,
-    pub uploads: u64,
+    pub bucket_count: u64,
+    pub access_key_count: u64,
+    pub upload_count: u64,
 }
 
 /// A bucket's owner, name and totals, stored under its id. Exists as long as the bucket does.
@@ -83,19 +83,19 @@ pub struct BucketState {
     pub name: String,
     /// Every version counts as an object, including delete markers.
     pub usage: Usage,
-    pub uploads: u64,
+    pub upload_count: u64,
     pub mode: BucketMode,
     /// The counter from which the bucket's last [`crate::version::VersionId`] was generated.
-    pub last_version: u64,
+    pub version_counter: u64,
     /// The revision of the last lifecycle configuration.
-    pub last_lifecycle: u64,
+    pub last_lifecycle_revision: u64,
     /// The storage that the bucket has used over time.
-    pub metered: Meter,
+    pub storage_meter: StorageMeter,
     /// Whether the bucket's encryption configuration specifies a KMS key for new objects.
-    pub has_default_key: bool,
+    pub has_default_kms_key: bool,
     /// If the bucket came from another cell, its id in the cell where it was created. The account's usage is metered
     /// under that id.
-    pub metered_as: Option<BucketId>,
+    pub metering_bucket_id: Option<BucketId>,
 }
 
 /// The progress of the cell's daily lifecycle pass.
@@ -106,28 +106,28 @@ pub struct LifecyclePass {
     pub node: u64,
     pub reported_at: Timestamp,
     /// The bucket that comes next; `None` when the pass is complete.
-    pub next: Option<BucketId>,
+    pub next_bucket: Option<BucketId>,
 }
 
 impl LifecyclePass {
     /// Whether a node other than `node` is running a pass at `now`.
     pub fn is_leased_to_other_node(&self, node: u64, now: Timestamp) -> bool {
-        self.next.is_some() && self.node != node && self.reported_at.plus(LIFECYCLE_LEASE) > now
+        self.next_bucket.is_some() && self.node != node && self.reported_at.plus(LIFECYCLE_LEASE) > now
     }
 }
 
 /// The results of one lifecycle rule in the last pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RuleReport {
-    pub rule: String,
+pub struct LifecycleRuleReport {
+    pub rule_id: String,
     /// Versions, delete markers and uploads that the rule selects.
-    pub examined: u64,
-    pub expired: u64,
+    pub examined_count: u64,
+    pub expired_count: u64,
     pub freed_bytes: u64,
     /// Versions that were not expired because of retention or a legal hold.
-    pub locked: u64,
+    pub locked_count: u64,
     /// Items that were due, but had not been expired when the pass finished.
-    pub remaining: u64,
+    pub remaining_count: u64,
 }
 
 /// The results of the last pass in one bucket.
@@ -137,13 +137,13 @@ pub struct LifecycleReport {
     pub revision: u64,
     pub started_at: Timestamp,
     pub finished_at: Timestamp,
-    pub rules: Vec<RuleReport>,
+    pub rules: Vec<LifecycleRuleReport>,
 }
 
 /// Blocks stale requests to create a bucket. A claim is a numbered reservation of the bucket name, and claims up to and
 /// including this one are rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fence {
+pub struct ClaimFence {
     pub claim: ClaimId,
 }
 
@@ -178,7 +178,8 @@ pub enum OutboxMessage {
 /// account, its objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedBucket {
-    /// The keys of the last deleted rows in the column families `parts` and `uploads`. The next scan starts after them.
+    /// The keys of the last deleted rows in the column families `parts` and `upload_count`. The next scan starts after
+    /// them.
     pub last_deleted_part: Option<Vec<u8>>,
     pub last_deleted_upload: Option<Vec<u8>>,
     pub has_objects: bool,

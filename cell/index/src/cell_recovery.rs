@@ -15,9 +15,9 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, NodeId, Timestamp,
-    api::cell::{Checkpoint, IndexRecovery, UncheckedAccount},
+    api::cell::{IndexRecovery, RollbackCheckpoint, UncheckedAccount},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -26,34 +26,34 @@ pub enum RecoveryCommand {
     /// Fences all accounts, and marks them as unchecked.
     Begin {
         at: Timestamp,
-        expelled: Vec<NodeId>,
+        expelled_nodes: Vec<NodeId>,
     },
     /// Starts to serve an account again, with the settings and keys from the control plane's directory. Creates the
     /// account if the index does not have it.
-    Resume {
+    ResumeAccount {
         account: Box<SetAccount>,
         day_ms: u64,
     },
-    Checked {
+    MarkChecked {
         account: AccountId,
     },
     /// Finishes the recovery. Does nothing while any account is unchecked.
     Finish,
-    Checkpoint(Checkpoint),
+    Checkpoint(RollbackCheckpoint),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryRecord(pub IndexRecovery);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UncheckedRecord(pub UncheckedAccount);
+pub struct UncheckedAccountRecord(pub UncheckedAccount);
 
 /// The upload epochs in which writes that the recovery lost may have stored blobs. Their unreferenced chunks are not
-/// garbage collected before `until`.
+/// garbage collected before `expires_at`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptEpochs {
+pub struct GcProtectedEpochs {
     pub epochs: Range<u64>,
-    pub until: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,20 +65,20 @@ pub enum LastCheckpoint {
 }
 
 /// Returns the time of the index's last checkpoint, if it is earlier than `expected`.
-pub fn outdated_checkpoint(view: &dyn Reader, expected: Timestamp) -> Result<Option<Timestamp>, StoreError> {
-    Ok(match keys::meta::checkpoint().get(view)?.unwrap_or(LastCheckpoint::At(Timestamp::default())) {
+pub fn outdated_checkpoint(view: &dyn StateReader, expected: Timestamp) -> Result<Option<Timestamp>, StoreError> {
+    Ok(match keys::meta::last_checkpoint().get(view)?.unwrap_or(LastCheckpoint::At(Timestamp::default())) {
         LastCheckpoint::At(checkpoint_time) => (checkpoint_time < expected).then_some(checkpoint_time),
         LastCheckpoint::Recovered => None,
     })
 }
 
-pub fn latest_recovery(view: &dyn Reader) -> Result<Option<IndexRecovery>, StoreError> {
+pub fn latest_recovery(view: &dyn StateReader) -> Result<Option<IndexRecovery>, StoreError> {
     Ok(keys::meta::recovery().get(view)?.map(|record| record.0))
 }
 
 /// Up to `max` unchecked accounts with an id above `after`.
 pub fn unchecked_accounts(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<UncheckedAccount>, StoreError> {
@@ -92,7 +92,7 @@ pub fn unchecked_accounts(
     while let Some((_, value)) =
         entry_with_prefix(&*cursor, &keys::meta::UNCHECKED_ACCOUNT_PREFIX).filter(|_| accounts.len() < max)
     {
-        accounts.push(format::decode::<UncheckedRecord>(value)?.0);
+        accounts.push(format::decode::<UncheckedAccountRecord>(value)?.0);
         cursor.advance()?;
     }
     Ok(accounts)

@@ -12,8 +12,8 @@ use crate::{
     keys::{self, entry_with_prefix},
     record::{BlobId, Segment, Usage},
 };
-use bulkhead_model::{Timestamp, erasure::Scheme};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_model::{Timestamp, erasure::ErasureScheme};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 
 /// The number of copies of a replicated chunk.
@@ -24,19 +24,19 @@ const COPIES: u64 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CodedBlob {
     #[serde(with = "numbered")]
-    pub scheme: Scheme,
+    pub scheme: ErasureScheme,
     /// The length in the chunk store. Like `chunk_bytes`, it includes the encryption tags.
     pub len: u64,
     pub chunk_bytes: u32,
-    pub phase: Phase,
+    pub phase: CodingPhase,
     /// When the phase started.
     pub phase_started_at: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
+pub enum CodingPhase {
     /// All shards were stored durably and read back. Both copies and shards are needed.
-    Coded,
+    CopiesAndShards,
     /// The copies may be freed.
     ShardsOnly,
 }
@@ -53,29 +53,34 @@ pub enum CodingCommand {
     MarkCoded(Vec<BlobId>),
     /// The grace period of these blobs has passed, and the proposer has since verified that every shard exists.
     DropCopies(Vec<BlobId>),
-    /// Deletes entries of [`Queue::Dropped`] that every running node has had time to see.
-    Dequeue(Vec<Position>),
+    /// Deletes entries of [`CodingQueue::CopiesDropped`] that every running node has had time to see.
+    Dequeue(Vec<CodingQueuePosition>),
 }
 
 /// The queues of the coding jobs. The numbers are stored in keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Queue {
+pub enum CodingQueue {
     /// Blobs to be coded, by the time at which they are due.
     Waiting = 1,
     /// Blobs with both copies and shards, by the time at which they were coded.
-    Coded = 2,
+    CopiesAndShards = 2,
     /// Blobs whose copies each node must free, ordered by the time at which freeing was allowed.
-    Dropped = 3,
+    CopiesDropped = 3,
 }
 
 /// The position of an entry in a queue. Entries are sorted by it.
-pub type Position = (Timestamp, BlobId);
+pub type CodingQueuePosition = (Timestamp, BlobId);
 
-impl Queue {
+impl CodingQueue {
     /// Returns up to `max` entries starting at `from`. The segments have the lengths used in the chunk store.
-    pub fn page(self, view: &dyn Reader, from: Position, max: usize) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
+    pub fn list_page(
+        self,
+        view: &dyn StateReader,
+        from: CodingQueuePosition,
+        max: usize,
+    ) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
         let mut cursor = view.cursor(keys::replays::FAMILY);
-        cursor.seek(&keys::coding::entry(self, from).key)?;
+        cursor.seek(&keys::coding::queue_entry(self, from).key)?;
         let mut entries = Vec::new();
         while entries.len() < max
             && let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::coding::entry_prefix(self))
@@ -88,7 +93,7 @@ impl Queue {
     }
 
     /// The position before all entries.
-    pub fn start() -> Position {
+    pub fn start_position() -> CodingQueuePosition {
         (Timestamp(0), 0.into())
     }
 }
@@ -97,10 +102,10 @@ impl Queue {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CodingUsage {
     /// Blobs that stay replicated.
-    pub small: Usage,
+    pub replicated_only: Usage,
     pub waiting: Usage,
     /// Blobs with both copies and shards.
-    pub coded: Usage,
+    pub copies_and_shards: Usage,
     pub shards_only: Usage,
     /// The size of the copies and shards of released blobs that have not been garbage collected yet.
     pub garbage_raw_bytes: u64,
@@ -108,20 +113,21 @@ pub struct CodingUsage {
 
 impl CodingUsage {
     /// The size of all copies and shards, including garbage. Padding and space that awaits compaction are not counted.
-    pub fn raw_bytes(&self, scheme: Scheme) -> u64 {
-        COPIES * (self.small.bytes + self.waiting.bytes + self.coded.bytes)
-            + scheme.raw_bytes(self.coded.bytes + self.shards_only.bytes)
+    pub fn raw_bytes(&self, scheme: ErasureScheme) -> u64 {
+        COPIES * (self.replicated_only.bytes + self.waiting.bytes + self.copies_and_shards.bytes)
+            + scheme.raw_bytes(self.copies_and_shards.bytes + self.shards_only.bytes)
             + self.garbage_raw_bytes
     }
 
     /// The value of [`Self::raw_bytes`] once coding and garbage collection have finished.
-    pub fn settled_raw_bytes(&self, scheme: Scheme) -> u64 {
-        COPIES * self.small.bytes + scheme.raw_bytes(self.waiting.bytes + self.coded.bytes + self.shards_only.bytes)
+    pub fn settled_raw_bytes(&self, scheme: ErasureScheme) -> u64 {
+        COPIES * self.replicated_only.bytes
+            + scheme.raw_bytes(self.waiting.bytes + self.copies_and_shards.bytes + self.shards_only.bytes)
     }
 }
 
 /// The cell's totals. They are all zero in a replicated cell.
-pub fn usage<R: Reader + ?Sized>(view: &R) -> Result<CodingUsage, StoreError> {
+pub fn usage<R: StateReader + ?Sized>(view: &R) -> Result<CodingUsage, StoreError> {
     Ok(keys::coding::usage().get(view)?.unwrap_or_default())
 }
 
@@ -129,22 +135,22 @@ pub fn usage<R: Reader + ?Sized>(view: &R) -> Result<CodingUsage, StoreError> {
 pub(crate) fn raw_bytes(len: u64, coded: Option<CodedBlob>) -> u64 {
     match coded {
         None => COPIES * len,
-        Some(CodedBlob { scheme, phase: Phase::Coded, .. }) => COPIES * len + scheme.raw_bytes(len),
-        Some(CodedBlob { scheme, phase: Phase::ShardsOnly, .. }) => scheme.raw_bytes(len),
+        Some(CodedBlob { scheme, phase: CodingPhase::CopiesAndShards, .. }) => COPIES * len + scheme.raw_bytes(len),
+        Some(CodedBlob { scheme, phase: CodingPhase::ShardsOnly, .. }) => scheme.raw_bytes(len),
     }
 }
 
 /// Encodes a scheme as its number, which does not depend on the order of the variants.
 mod numbered {
-    use bulkhead_model::erasure::Scheme;
+    use bulkhead_model::erasure::ErasureScheme;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
-    pub fn serialize<S: Serializer>(scheme: &Scheme, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: Serializer>(scheme: &ErasureScheme, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u8(scheme.number())
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Scheme, D::Error> {
-        Scheme::from_number(u8::deserialize(deserializer)?)
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ErasureScheme, D::Error> {
+        ErasureScheme::from_number(u8::deserialize(deserializer)?)
             .ok_or_else(|| D::Error::custom("unknown erasure coding scheme"))
     }
 }

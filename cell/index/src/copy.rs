@@ -6,34 +6,34 @@ use super::{
     format,
     keys::{
         accounts, buckets, credentials, entry_with_prefix, objects, parts, prefix_end,
-        subject::{RowSubject, subject},
-        tags::{AccountTag, RowOwner},
+        subject::{RowSubject, row_subject},
+        tags::{AccountTag, RowCategory},
         uploads,
-        versions::{self, Kind},
+        versions::{self, VersionRowKind},
     },
     record::{Bucket, BucketId, Layout, Object, Part},
 };
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_raft_store::{Family, Reader, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
 
 /// Returns up to `max` of an account's rows in the column family `accounts`, starting after the key `after`. Only rows
-/// whose [`RowOwner`] is in `owners` are included.
-pub fn account(
-    view: &dyn Reader,
+/// whose [`RowCategory`] is in `owners` are included.
+pub fn account_rows(
+    view: &dyn StateReader,
     account: AccountId,
-    owners: &[RowOwner],
+    owners: &[RowCategory],
     after: &[u8],
     max: usize,
 ) -> Result<Vec<RowChange>, StoreError> {
     account_page(view, account, owners, after, (max, usize::MAX))
 }
 
-/// Like [`account`], but stops once the values add up to `max_bytes`.
+/// Like [`account_rows`], but stops once the values add up to `max_bytes`.
 pub fn account_page(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
-    owners: &[RowOwner],
+    owners: &[RowCategory],
     after: &[u8],
     (max, max_bytes): (usize, usize),
 ) -> Result<Vec<RowChange>, StoreError> {
@@ -58,8 +58,8 @@ pub fn account_page(
 }
 
 /// Up to `max` access keys of an account and its users, after the id `after`.
-pub fn access_keys(
-    view: &dyn Reader,
+pub fn access_key_ids(
+    view: &dyn StateReader,
     account: AccountId,
     after: &[u8],
     max: usize,
@@ -74,9 +74,9 @@ pub fn access_keys(
 }
 
 /// The rows of all access keys of an account.
-pub fn credentials(view: &dyn Reader, account: AccountId) -> Result<Vec<RowChange>, StoreError> {
+pub fn credential_rows(view: &dyn StateReader, account: AccountId) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
-    for id in access_keys(view, account, &[], usize::MAX)? {
+    for id in access_key_ids(view, account, &[], usize::MAX)? {
         for key in credentials::row_keys(&id) {
             rows.extend(
                 view.get(credentials::FAMILY, &key)?.map(|value| row_change(credentials::FAMILY, &key, &value)),
@@ -88,26 +88,27 @@ pub fn credentials(view: &dyn Reader, account: AccountId) -> Result<Vec<RowChang
 }
 
 /// Whether a row's value is a message of a queue.
-pub fn is_message(family: Family, key: &[u8]) -> bool {
+pub fn is_message_row(family: StateColumnFamily, key: &[u8]) -> bool {
     family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Message)
 }
 
 /// Whether a row's value is an object.
-pub fn is_object(family: Family, key: &[u8]) -> Result<bool, StoreError> {
-    Ok(family == objects::FAMILY || family == versions::FAMILY && matches!(versions::parse(key)?.1, Kind::Object(_)))
+pub fn is_object_row(family: StateColumnFamily, key: &[u8]) -> Result<bool, StoreError> {
+    Ok(family == objects::FAMILY
+        || family == versions::FAMILY && matches!(versions::parse_key(key)?.1, VersionRowKind::Object(_)))
 }
 
 /// Returns the layout of a row that is an object or a part.
-pub fn layout(family: Family, key: &[u8], value: &[u8]) -> Result<Option<Layout>, StoreError> {
+pub fn row_layout(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result<Option<Layout>, StoreError> {
     Ok(match family {
         parts::FAMILY => Some(Layout::Segments(format::decode::<Part>(value)?.segments)),
-        _ if is_object(family, key)? => Some(format::decode::<Object>(value)?.layout),
+        _ if is_object_row(family, key)? => Some(format::decode::<Object>(value)?.layout),
         _ => None,
     })
 }
 
 /// The buckets of an account, by name.
-pub fn buckets(view: &dyn Reader, account: AccountId) -> Result<Vec<(String, Bucket)>, StoreError> {
+pub fn buckets(view: &dyn StateReader, account: AccountId) -> Result<Vec<(String, Bucket)>, StoreError> {
     let owner_prefix = buckets::owner_prefix(account);
     let mut cursor = view.cursor(buckets::FAMILY);
     cursor.seek(&owner_prefix)?;
@@ -125,7 +126,7 @@ pub fn buckets(view: &dyn Reader, account: AccountId) -> Result<Vec<(String, Buc
 }
 
 /// Returns the rows of the bucket itself and of its settings.
-pub fn settings(view: &dyn Reader, bucket: BucketId, name: &str) -> Result<Vec<RowChange>, StoreError> {
+pub fn bucket_setting_rows(view: &dyn StateReader, bucket: BucketId, name: &str) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
     for key in buckets::setting_keys(bucket, name) {
         rows.extend(view.get(buckets::FAMILY, &key)?.map(|value| row_change(buckets::FAMILY, &key, &value)));
@@ -135,19 +136,19 @@ pub fn settings(view: &dyn Reader, bucket: BucketId, name: &str) -> Result<Vec<R
 
 /// Returns up to `max` rows of objects, versions, uploads and parts in a bucket. `after` is the column family and key
 /// of the last row that was already read.
-pub fn contents(
-    view: &dyn Reader,
+pub fn bucket_content_rows(
+    view: &dyn StateReader,
     bucket: BucketId,
     after: Option<(u8, &[u8])>,
     max: usize,
 ) -> Result<Vec<RowChange>, StoreError> {
-    Ok(contents_page(view, bucket, after, (max, usize::MAX))?.0)
+    Ok(bucket_content_page(view, bucket, after, (max, usize::MAX))?.0)
 }
 
-/// Like [`contents`], but stops once the values add up to `max_bytes`. Also returns whether it has reached the end of
-/// the bucket.
-pub fn contents_page(
-    view: &dyn Reader,
+/// Like [`bucket_content_rows`], but stops once the values add up to `max_bytes`. Also returns whether it has reached
+/// the end of the bucket.
+pub fn bucket_content_page(
+    view: &dyn StateReader,
     bucket: BucketId,
     after: Option<(u8, &[u8])>,
     (max, max_bytes): (usize, usize),
@@ -164,7 +165,7 @@ pub fn contents_page(
         let from = if family.index == start_family { start_key } else { &bucket_prefix };
         for_each_row(view, family, from, &bucket_prefix, |key, value| {
             let is_after_start = family.index != start_family || key != start_key;
-            if is_after_start && subject(family, key)? != RowSubject::Cell {
+            if is_after_start && row_subject(family, key)? != RowSubject::Cell {
                 rows.push(row_change(family, key, value));
                 bytes += value.len();
             }
@@ -179,14 +180,18 @@ pub fn contents_page(
     Ok((rows, true))
 }
 
-fn row_change(family: Family, key: &[u8], value: &[u8]) -> RowChange {
-    RowChange { family: family.index, key: Bytes::copy_from_slice(key), value: Some(Bytes::copy_from_slice(value)) }
+fn row_change(family: StateColumnFamily, key: &[u8], value: &[u8]) -> RowChange {
+    RowChange {
+        family_index: family.index,
+        key: Bytes::copy_from_slice(key),
+        value: Some(Bytes::copy_from_slice(value)),
+    }
 }
 
 /// Calls `visit` for each row at or after `from` whose key starts with `prefix`, until it returns false.
 fn for_each_row(
-    view: &dyn Reader,
-    family: Family,
+    view: &dyn StateReader,
+    family: StateColumnFamily,
     from: &[u8],
     prefix: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreError>,
@@ -195,7 +200,7 @@ fn for_each_row(
     // such as those of another account's deleted messages.
     let mut cursor = match prefix_end(prefix) {
         Some(end) if from >= end.as_slice() => return Ok(()),
-        Some(end) => view.cursor_before(family, &end),
+        Some(end) => view.cursor_with_upper_bound(family, &end),
         None => view.cursor(family),
     };
 

@@ -21,19 +21,19 @@ pub fn http_date(time: Timestamp) -> String {
 }
 
 /// The format of signatures: `20130524T000000Z`.
-pub fn basic_date(time: Timestamp) -> String {
+pub fn amz_date(time: Timestamp) -> String {
     format_time(time, BASIC_FORMAT)
 }
 
 /// The format of XML bodies. It uses whole seconds like the header format, because clients compare the two.
-pub fn document_date(time: Timestamp) -> String {
+pub fn xml_date(time: Timestamp) -> String {
     const DOCUMENT_FORMAT: &[BorrowedFormatItem<'_>] =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].000Z");
     format_time(time, DOCUMENT_FORMAT)
 }
 
 /// The format of XML bodies, with milliseconds.
-pub fn exact_date(time: Timestamp) -> String {
+pub fn xml_date_with_millis(time: Timestamp) -> String {
     format_time(time, format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"))
 }
 
@@ -54,7 +54,7 @@ fn format_time(time: Timestamp, format: &[BorrowedFormatItem<'_>]) -> String {
 
 /// Parses a date in an XML body or an object lock header, such as `2026-12-21T00:00:00Z`. Fractions and other time
 /// zones are accepted. A date without a zone is in UTC.
-pub fn parse_document(text: &str) -> Option<Timestamp> {
+pub fn parse_xml_date(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     let time = OffsetDateTime::parse(text, &Rfc3339).or_else(|_| OffsetDateTime::parse(&format!("{text}Z"), &Rfc3339));
     let time = time.ok()?;
@@ -62,7 +62,7 @@ pub fn parse_document(text: &str) -> Option<Timestamp> {
 }
 
 /// Parses a date such as `20130524T000000Z`.
-pub fn parse_basic(text: &str) -> Option<Timestamp> {
+pub fn parse_amz_date(text: &str) -> Option<Timestamp> {
     let number = |from: usize, to: usize| text.get(from..to).and_then(parse_digits);
     if text.len() != 16 || text.get(8..9) != Some("T") || text.get(15..) != Some("Z") {
         return None;
@@ -73,13 +73,13 @@ pub fn parse_basic(text: &str) -> Option<Timestamp> {
 /// Parses a date with milliseconds, such as `20130524T000000123Z`.
 pub fn parse_basic_exact(text: &str) -> Option<Timestamp> {
     let (second, fraction) = text.strip_suffix('Z').filter(|text| text.len() == 18)?.split_at_checked(15)?;
-    Some(Timestamp(parse_basic(&format!("{second}Z"))?.0 + u64::from(parse_digits(fraction)?)))
+    Some(Timestamp(parse_amz_date(&format!("{second}Z"))?.0 + u64::from(parse_digits(fraction)?)))
 }
 
 /// Parses an HTTP date in any of the three formats. Also accepts the variations that some clients send: a one-digit
 /// day, and `UTC` or `+0000` instead of `GMT`. Returns `None` for any other text, which RFC 9110 requires servers to
 /// ignore.
-pub fn parse_http(text: &str) -> Option<Timestamp> {
+pub fn parse_http_date(text: &str) -> Option<Timestamp> {
     let mut month = None;
     let mut time_of_day = None;
     let mut numbers = Vec::new();
@@ -136,9 +136,9 @@ mod tests {
     fn dates_are_formatted_in_whole_seconds() {
         let time_with_millis = Timestamp(TIME.0 + 999);
         assert_eq!(http_date(time_with_millis), "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert_eq!(document_date(time_with_millis), "1994-11-06T08:49:37.000Z");
-        assert_eq!(basic_date(time_with_millis), "19941106T084937Z");
-        assert_eq!(parse_basic(&basic_date(time_with_millis)), Some(TIME));
+        assert_eq!(xml_date(time_with_millis), "1994-11-06T08:49:37.000Z");
+        assert_eq!(amz_date(time_with_millis), "19941106T084937Z");
+        assert_eq!(parse_amz_date(&amz_date(time_with_millis)), Some(TIME));
     }
 
     #[test]
@@ -150,11 +150,11 @@ mod tests {
             " 1994-11-06T14:49:37+06:00\n",
             "1994-11-05T23:49:37.000-09:00",
         ] {
-            assert_eq!(parse_document(text), Some(TIME), "{text}");
+            assert_eq!(parse_xml_date(text), Some(TIME), "{text}");
         }
 
         for text in ["", "Z", "1994-11-06", "1994-11-06T08:49", "1994-11-06T08:49:37ZZ", "06 Nov 1994 08:49:37"] {
-            assert_eq!(parse_document(text), None, "{text}");
+            assert_eq!(parse_xml_date(text), None, "{text}");
         }
     }
 
@@ -167,7 +167,7 @@ mod tests {
             "Sunday, 06-Nov-94 08:49:37 GMT",
             "Sun Nov  6 08:49:37 1994",
         ] {
-            assert_eq!(parse_http(text), Some(TIME), "{text}");
+            assert_eq!(parse_http_date(text), Some(TIME), "{text}");
         }
 
         for text in [
@@ -178,11 +178,11 @@ mod tests {
             "Sun, 32 Nov 1994 08:49:37 GMT",
             "Sun, 06 Nov 1994 08:49:37 +0100",
         ] {
-            assert_eq!(parse_http(text), None, "{text}");
+            assert_eq!(parse_http_date(text), None, "{text}");
         }
 
         for text in ["", "20130524T000000", "20130532T000000Z", "2013-5-4T000000Z", "20130524T250000Z"] {
-            assert_eq!(parse_basic(text), None, "{text}");
+            assert_eq!(parse_amz_date(text), None, "{text}");
         }
     }
 }

@@ -1,23 +1,23 @@
 //! The length of a day for lifecycle rules and for the waiting and rotation periods of KMS keys. It is 24 hours, but
 //! can be shorter in test cells.
 
-use crate::lifecycle::Day;
+use crate::lifecycle::DayLength;
 use bulkhead_model::settings::LIFECYCLE_DAY;
 use bulkhead_service::settings::LiveSettings;
 use std::time::Duration;
 
 /// Provides the length of a day. In a test cell, the length comes from the setting `cell.lifecycle-day-seconds`.
 #[derive(Clone, Default)]
-pub struct DayLength(Option<LiveSettings>);
+pub struct DayLengthSource(Option<LiveSettings>);
 
-impl DayLength {
+impl DayLengthSource {
     /// Pass `None` for a production cell, so that its days cannot be shortened.
     pub fn new(settings: Option<LiveSettings>) -> Self {
         Self(settings)
     }
 
-    pub fn day(&self) -> Day {
+    pub fn day_length(&self) -> DayLength {
         let length = self.0.as_ref().map(|settings| Duration::from_secs(settings.number(&LIFECYCLE_DAY, None)));
-        length.map_or_else(Day::default, Day::with_length)
+        length.map_or_else(DayLength::default, DayLength::with_length)
     }
 }

@@ -11,7 +11,7 @@ use super::{
     keys::{buckets, objects, parts, uploads, versions},
     record::{Bucket, BucketId, Layout, Object, Part, Upload},
 };
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -42,43 +42,43 @@ impl HashSum {
 pub struct BucketDigest {
     pub sum: HashSum,
     /// Number of rows in the sum.
-    pub rows: u64,
+    pub row_count: u64,
     /// The family and key of the last row that the sum includes. `None` if it includes all rows.
-    pub last_row: Option<(u8, Vec<u8>)>,
+    pub hashed_up_to: Option<(u8, Vec<u8>)>,
 }
 
 impl BucketDigest {
     /// Whether a row is in the sum, or will be once it exists.
-    pub fn covers(&self, family: Family, key: &[u8]) -> bool {
-        self.last_row.as_ref().is_none_or(|(last_family, last_key)| (family.index, key) <= (*last_family, last_key))
+    pub fn covers(&self, family: StateColumnFamily, key: &[u8]) -> bool {
+        self.hashed_up_to.as_ref().is_none_or(|(last_family, last_key)| (family.index, key) <= (*last_family, last_key))
     }
 
     /// Updates the digest for a row whose value changes.
     ///
     /// # Errors
     /// Fails if a value cannot be decoded.
-    pub fn change(
+    pub fn apply_row_change(
         &mut self,
-        family: Family,
+        family: StateColumnFamily,
         key: &[u8],
         old_value: Option<&[u8]>,
         new_value: Option<&[u8]>,
     ) -> Result<(), StoreError> {
         if let Some(old_value) = old_value {
             self.sum.subtract(hash(family, key, old_value)?);
-            self.rows = self.rows.saturating_sub(1);
+            self.row_count = self.row_count.saturating_sub(1);
         }
 
         if let Some(new_value) = new_value {
             self.sum.add(hash(family, key, new_value)?);
-            self.rows += 1;
+            self.row_count += 1;
         }
         Ok(())
     }
 }
 
 /// Hashes a row of a bucket, omitting the fields that differ between cells.
-fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError> {
+fn hash(family: StateColumnFamily, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError> {
     let is_by_name_row = family == buckets::FAMILY && buckets::is_by_name(key);
     let key = match family {
         buckets::FAMILY if is_by_name_row => key.to_vec(),
@@ -90,11 +90,11 @@ fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError>
     let value = match family {
         buckets::FAMILY if is_by_name_row => normalize::<Bucket>(value, |bucket| bucket.id = BucketId(0))?,
         objects::FAMILY => normalize(value, clear_blobs)?,
-        versions::FAMILY if !versions::is_marker(&key) => normalize(value, clear_blobs)?,
+        versions::FAMILY if !versions::is_delete_marker(&key) => normalize(value, clear_blobs)?,
         uploads::FAMILY => normalize::<Upload>(value, |upload| clear_origins(&mut upload.encryption))?,
-        parts::FAMILY => normalize::<Part>(value, |part| (part.segments, part.origins) = Default::default())?,
+        parts::FAMILY => normalize::<Part>(value, |part| (part.segments, part.origin_blob_ids) = Default::default())?,
         buckets::FAMILY | versions::FAMILY => value.to_vec(),
-        Family { name, .. } => {
+        StateColumnFamily { name, .. } => {
             return Err(StoreError::Corrupt {
                 subject: "a row of a bucket",
                 reason: format!("family {name} has none"),
@@ -106,7 +106,7 @@ fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<HashSum, StoreError>
 }
 
 /// Hashes a row without modifying it.
-pub fn hash_raw_row(family: Family, key: &[u8], value: &[u8]) -> HashSum {
+pub fn hash_raw_row(family: StateColumnFamily, key: &[u8], value: &[u8]) -> HashSum {
     let lengths = [key.len() as u64, value.len() as u64].map(u64::to_be_bytes);
     let hash: [u8; 32] = Sha256::new()
         .chain_update([family.index])
@@ -131,7 +131,7 @@ fn clear_blobs(object: &mut Object) {
 
 fn clear_origins(encryption: &mut Option<Encryption>) {
     if let Some(encryption) = encryption {
-        encryption.origins.clear();
+        encryption.origin_blob_ids.clear();
     }
 }
 

@@ -22,20 +22,20 @@ pub const BLOCK_BYTES: u32 = 64 << 10;
 pub const TAG_BYTES: u32 = 16;
 
 /// Returns the encrypted size of a chunk or an inline body with `plain_bytes` of plaintext.
-pub const fn stored_bytes(plain_bytes: u32) -> u32 {
+pub const fn encrypted_size(plain_bytes: u32) -> u32 {
     plain_bytes.saturating_add(plain_bytes.div_ceil(BLOCK_BYTES) * TAG_BYTES)
 }
 
 impl Segment {
     /// The sizes that this segment has in the chunk store if it is encrypted. The number of chunks is the same.
-    pub fn encrypted(self) -> Self {
+    pub fn with_encrypted_sizes(self) -> Self {
         let plain_chunk_bytes = u64::from(self.chunk_bytes.max(1));
         let last_chunk_bytes =
             u32::try_from(self.len % plain_chunk_bytes).expect("the remainder is smaller than a chunk");
-        let chunk_bytes = stored_bytes(self.chunk_bytes);
+        let chunk_bytes = encrypted_size(self.chunk_bytes);
         let len = (self.len / plain_chunk_bytes)
             .saturating_mul(chunk_bytes.into())
-            .saturating_add(stored_bytes(last_chunk_bytes).into());
+            .saturating_add(encrypted_size(last_chunk_bytes).into());
         Self { blob: self.blob, len, chunk_bytes }
     }
 }
@@ -43,24 +43,29 @@ impl Segment {
 /// How an object, or the parts of an upload, are encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
-    pub account_key: AccountKeyId,
-    pub kind: KeyKind,
+    pub account_key_id: AccountKeyId,
+    pub key_kind: KeyKind,
     /// The encryption headers of the request. Stored only for multipart uploads, because the policies for the upload's
     /// later calls are evaluated against them.
-    pub requested: UploadEncryptionHeaders,
+    pub request_headers: UploadEncryptionHeaders,
     /// For blobs that were copied from another cell, maps each blob's id in this cell to the id under which it was
     /// encrypted.
-    pub origins: BTreeMap<BlobId, BlobId>,
+    pub origin_blob_ids: BTreeMap<BlobId, BlobId>,
 }
 
 impl Encryption {
     pub fn new(account_key: AccountKeyId, kind: KeyKind) -> Self {
-        Self { account_key, kind, requested: UploadEncryptionHeaders::Unspecified, origins: BTreeMap::new() }
+        Self {
+            account_key_id: account_key,
+            key_kind: kind,
+            request_headers: UploadEncryptionHeaders::Unspecified,
+            origin_blob_ids: BTreeMap::new(),
+        }
     }
 
     /// The id from which the key of a blob is derived.
-    pub fn origin(&self, blob: BlobId) -> BlobId {
-        self.origins.get(&blob).copied().unwrap_or(blob)
+    pub fn origin_blob_id(&self, blob: BlobId) -> BlobId {
+        self.origin_blob_ids.get(&blob).copied().unwrap_or(blob)
     }
 }
 
@@ -70,10 +75,10 @@ pub enum KeyKind {
     /// SSE-S3: the account's key.
     Account,
     /// SSE-KMS.
-    Named(Box<NamedKeyUse>),
-    /// SSE-C: a key that the client sends with each call. `check` is derived from the key, and is used to detect a
-    /// wrong key.
-    Customer { check: [u8; 16] },
+    Named(Box<NamedKeyRef>),
+    /// SSE-C: a key that the client sends with each call. `key_check_value` is derived from the key, and is used to
+    /// detect a wrong key.
+    Customer { key_check_value: [u8; 16] },
 }
 
 /// The encryption context of SSE-KMS: names and values that are bound to the ciphertext, and that policies can test.
@@ -81,23 +86,23 @@ pub type EncryptionContext = BTreeMap<String, String>;
 
 /// A version of a named key, as one object uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamedKeyUse {
-    pub key: NamedKeyId,
+pub struct NamedKeyRef {
+    pub key_id: NamedKeyId,
     /// Counted from 0. Each rotation adds one.
     pub version: u32,
     /// The context as the client sent it, without the ARN that S3 adds.
     pub context: EncryptionContext,
     /// Whether the context contains the bucket's ARN instead of the object's.
-    pub bucket_key: bool,
+    pub uses_bucket_key: bool,
 }
 
 /// The encryption headers of the request that created an upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UploadEncryptionHeaders {
     Unspecified,
-    Algorithm,
+    AlgorithmOnly,
     /// The request specified the algorithm and this key name.
-    Key(String),
+    AlgorithmAndKey(String),
 }
 
 /// Id of a named key. Clients see it as a UUID.
@@ -142,8 +147,8 @@ pub struct AccountKeyId(pub [u8; 8]);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountKey {
     pub id: AccountKeyId,
-    pub root: RootKeyName,
-    pub wrapped: Bytes,
+    pub root_key_name: RootKeyName,
+    pub wrapped_key: Bytes,
 }
 
 /// Identifies a root key in the index and in messages. It reveals nothing about the key's bytes.
@@ -192,8 +197,8 @@ impl BucketEncryption {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefaultEncryption {
     pub key: DefaultKey,
-    /// See [`NamedKeyUse::bucket_key`].
-    pub bucket_key: bool,
+    /// See [`NamedKeyRef::uses_bucket_key`].
+    pub uses_bucket_key: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,16 +211,16 @@ pub enum DefaultKey {
 
 /// Changes the keys of accounts, or the root key that wraps them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KeyCommand {
+pub enum AccountKeyCommand {
     /// Gives an account its key. Does nothing if it has one.
     Create { account: AccountId, key: AccountKey },
     /// Makes this the current root key.
-    UseRoot(RootKeyName),
+    SetRootKey(RootKeyName),
     /// Replaces account keys with the same keys wrapped by the current root key.
     Rewrap(Vec<(AccountId, AccountKey)>),
     /// Records that the current root key of this revision wraps all account keys, so the earlier root keys are no
     /// longer needed.
-    Retire { revision: u64 },
+    RetireOldRootKeys { revision: u64 },
 }
 
 /// Replaces the bytes of an unencrypted version with their encrypted form. The version is otherwise unchanged.
@@ -226,7 +231,7 @@ pub struct EncryptObject {
     pub version: ClientVersionId,
     /// The first blob of the version that was read: see [`Layout::first_blob`]. If the version now has a different
     /// first blob, it was replaced in the meantime.
-    pub replaces: Option<BlobId>,
+    pub expected_first_blob: Option<BlobId>,
     pub layout: Layout,
     pub body: Option<Bytes>,
     pub encryption: Encryption,
@@ -251,7 +256,7 @@ mod tests {
         #[test]
         fn encrypted_segment_keeps_chunk_count_and_adds_tag_per_block(len in 0_u64..3_000_000, chunk_bytes in 65_536_u32..600_000) {
             let plain = Segment { blob: BlobId { epoch: UploadEpoch(1), number: 1 }, len, chunk_bytes };
-            let stored = plain.encrypted();
+            let stored = plain.with_encrypted_sizes();
             proptest::prop_assert_eq!(chunk_count(stored.len, stored.chunk_bytes), chunk_count(len, chunk_bytes));
             let chunks = (0..len).step_by(chunk_bytes as usize).map(|start| (len - start).min(chunk_bytes.into()));
             proptest::prop_assert_eq!(stored.len, chunks.map(|chunk| chunk + chunk.div_ceil(65_536) * 16).sum::<u64>());

@@ -7,15 +7,15 @@
 //! ```
 //!
 //! Invariants: only one process uses an epoch, and it numbers its blobs in ascending order, so no blob id is used
-//! twice. An epoch stays open while an upload holds a [`BlobLease`] on it, but no longer than [`EPOCH_LIFETIME`]. After
-//! that, `apply` rejects the upload's blobs.
+//! twice. An epoch stays open while an upload holds a [`BlobLease`] on it, but no longer than
+//! [`UPLOAD_EPOCH_LIFETIME`]. After that, `apply` rejects the upload's blobs.
 //!
 //! A blob's encryption key is derived from its id. The id must therefore not recur in another cell, or in a cell that
 //! was restored from a copy and opens the same epochs again. For this reason, each process starts at a random blob
 //! number.
 
 use super::record::{BlobId, UploadEpoch};
-use bulkhead_cell_limits::{EPOCH_LIFETIME, EPOCHS_PER_NODE_MAX};
+use bulkhead_cell_limits::{UPLOAD_EPOCH_LIFETIME, UPLOAD_EPOCHS_PER_NODE_MAX};
 use bulkhead_service::env::Rng;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, future::Future, sync::Arc};
@@ -166,11 +166,11 @@ impl AllocatorState {
             epoch_state.leases > 0 || self.current == Some(**epoch)
         };
         let is_within_lifetime = |(_, epoch_state): &(&UploadEpoch, &EpochState)| {
-            now.saturating_duration_since(epoch_state.opened_at) < EPOCH_LIFETIME
+            now.saturating_duration_since(epoch_state.opened_at) < UPLOAD_EPOCH_LIFETIME
         };
         let kept_epochs =
             self.open_epochs.iter().rev().filter(is_in_use).filter(is_within_lifetime).map(|(epoch, _)| *epoch);
-        let mut keep: Vec<_> = kept_epochs.take(EPOCHS_PER_NODE_MAX - 1).collect();
+        let mut keep: Vec<_> = kept_epochs.take(UPLOAD_EPOCHS_PER_NODE_MAX - 1).collect();
         keep.reverse();
         OpenRequest::Next { to, keep }
     }
@@ -267,9 +267,9 @@ mod tests {
         let epochs = Arc::new(UploadEpochs::default());
         let cell = FakeCell::default();
         let stalled_lease = cell.lease(&epochs).await;
-        let before_expiry = now() + EPOCH_LIFETIME - Duration::from_secs(60);
+        let before_expiry = now() + UPLOAD_EPOCH_LIFETIME - Duration::from_secs(60);
         assert_eq!(cell.rotate(&epochs, before_expiry).await, next_request(1, &[1]));
-        assert_eq!(cell.rotate(&epochs, now() + EPOCH_LIFETIME).await, next_request(2, &[2]));
+        assert_eq!(cell.rotate(&epochs, now() + UPLOAD_EPOCH_LIFETIME).await, next_request(2, &[2]));
         drop(stalled_lease);
         assert_eq!(epochs.open_count(), 2);
     }

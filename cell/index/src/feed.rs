@@ -12,7 +12,7 @@ use super::{
 };
 use crate::format;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Feed {
     /// Number of the oldest entry that is kept.
-    pub first: u64,
+    pub first_entry: u64,
     /// The number of the next entry. Entries are numbered consecutively.
-    pub next: u64,
+    pub next_entry: u64,
     /// Size of the entries that are kept.
     pub bytes: u64,
     pub consumers: Vec<FeedConsumer>,
@@ -32,14 +32,14 @@ pub struct Feed {
 pub struct FeedConsumer {
     pub name: String,
     /// The number of the next entry that the consumer will read.
-    pub next: u64,
+    pub next_entry: u64,
     /// When the consumer last reported its position. A consumer that does not report for
-    /// [`bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT`] is removed, unless this is [`PINNED`].
+    /// [`bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT`] is removed, unless this is [`CONSUMER_NEVER_EXPIRES`].
     pub last_reported_at: Timestamp,
 }
 
 /// The value of `last_reported_at` for a consumer that never expires.
-pub const PINNED: Timestamp = Timestamp(u64::MAX);
+pub const CONSUMER_NEVER_EXPIRES: Timestamp = Timestamp(u64::MAX);
 
 /// The rows that one command changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,11 +53,11 @@ pub struct FeedEntry {
     pub is_relocation: bool,
 }
 
-/// A row of the index after a change. [`keys::subject::subject`] determines which account or bucket it belongs to.
+/// A row of the index after a change. [`keys::subject::row_subject`] determines which account or bucket it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowChange {
     /// The index of the row's column family.
-    pub family: u8,
+    pub family_index: u8,
     pub key: Bytes,
     /// `None` when the row was deleted.
     pub value: Option<Bytes>,
@@ -71,11 +71,11 @@ pub enum FeedCommand {
         account: AccountId,
         consumer: String,
     },
-    /// Reports that the consumer has read all entries before `next`.
+    /// Reports that the consumer has read all entries before `next_entry`.
     Acknowledge {
         account: AccountId,
         consumer: String,
-        next: u64,
+        next_entry: u64,
     },
     RemoveConsumer {
         account: AccountId,
@@ -94,20 +94,20 @@ pub enum FeedPage {
     Entries(Vec<(u64, FeedEntry)>),
     /// Entries that the consumer has not read were deleted. The consumer must start again and make a new copy of the
     /// account.
-    Behind,
+    EntriesLost,
 }
 
 /// Returns the number of the first entry that a view does not have yet, or `None` if the account has no feed.
-pub fn next_entry_number(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, StoreError> {
-    Ok(keys::feeds::feed(account).get(view)?.map(|feed| feed.next))
+pub fn next_entry_number(view: &dyn StateReader, account: AccountId) -> Result<Option<u64>, StoreError> {
+    Ok(keys::feeds::feed(account).get(view)?.map(|feed| feed.next_entry))
 }
 
-/// Reads an account's feed starting at entry `next`, until the entries add up to `max_bytes`. Returns at least one
-/// entry if there is any.
-pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) -> Result<FeedPage, StoreError> {
+/// Reads an account's feed starting at entry `next_entry`, until the entries add up to `max_bytes`. Returns at least
+/// one entry if there is any.
+pub fn read(view: &dyn StateReader, account: AccountId, next: u64, max_bytes: usize) -> Result<FeedPage, StoreError> {
     let feed = keys::feeds::feed(account).get(view)?;
-    if feed.is_none_or(|feed| next < feed.first || next > feed.next) {
-        return Ok(FeedPage::Behind);
+    if feed.is_none_or(|feed| next < feed.first_entry || next > feed.next_entry) {
+        return Ok(FeedPage::EntriesLost);
     }
 
     let prefix = keys::feeds::entry_prefix(account);
@@ -128,11 +128,11 @@ pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) 
 }
 
 /// Returns whether any feed has entries that all its consumers have read.
-pub fn has_unneeded_entries(view: &dyn Reader) -> Result<bool, StoreError> {
+pub fn has_unneeded_entries(view: &dyn StateReader) -> Result<bool, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
     while let Some((_, feed)) = keys::feeds::feed_at(&*cursor)? {
-        if feed.consumers.iter().all(|consumer| consumer.next > feed.first) {
+        if feed.consumers.iter().all(|consumer| consumer.next_entry > feed.first_entry) {
             return Ok(true);
         }
         cursor.advance()?;
@@ -142,6 +142,6 @@ pub fn has_unneeded_entries(view: &dyn Reader) -> Result<bool, StoreError> {
 }
 
 /// Returns the digest of a bucket, if its account has a feed and the digest was requested.
-pub fn digest(view: &dyn Reader, bucket: BucketId) -> Result<Option<BucketDigest>, StoreError> {
+pub fn bucket_digest(view: &dyn StateReader, bucket: BucketId) -> Result<Option<BucketDigest>, StoreError> {
     keys::buckets::digest(bucket).get(view)
 }

@@ -1,31 +1,31 @@
 //! Fuzz targets: records, commands and keys of the index.
 
 use super::{
-    access::{BucketAccess, Cors},
+    access::{BucketAccess, CorsConfig},
     bookkeeping::{
-        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
+        AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
     coding::{CodedBlob, CodingDueTime, CodingUsage},
-    command::{Envelope, Outcome},
+    command::{CommandEnvelope, Outcome},
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     format::{Record, decode, decode_class, decode_version, encode},
-    identity::{Identity, KeyUse, ManagedPolicy, Revision, UserKey},
+    identity::{AccessKeyLastUse, IdentitiesRevision, Identity, ManagedPolicy, UserAccessKey},
     keys::{buckets, credentials, escaped_key_prefix, garbage, objects, parts, replays, uploads, versions},
     lifecycle::Lifecycle,
-    logging::Logging,
-    move_state::{AccountSecret, KeyRegion, MoveState},
-    named_key::{Alias, NamedKey},
+    logging::LoggingConfig,
+    move_state::{AccountSecret, KmsKeyRegion, MoveState},
+    named_key::{KeyAlias, NamedKey},
     record::{
-        Account, Bucket, BucketId, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part, Segment, Settings,
-        Upload, Usage,
+        Account, AccountSettingsRecord, Bucket, BucketId, Credential, Object, ObjectHead, OpenUploadEpoch, Part,
+        RateLimitsRecord, Segment, Upload, Usage,
     },
-    replication::Replication,
-    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::LogPosition},
+    replication::ReplicationConfig,
+    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::UndoLogPosition},
     version::{BucketTags, DeleteMarker, VersionId},
-    website::Website,
+    website::WebsiteConfig,
 };
 use crate::rewind::Rewind;
 
@@ -36,11 +36,11 @@ macro_rules! try_each {
 /// Decodes the input as each kind of record.
 pub fn records(input: &[u8]) {
     try_each! { input:
-        Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, StoredFleetId,
-        Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenEpoch, Outcome, OutboxMessage,
-        Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
-        Alias, NamedKey, CodedBlob, CodingUsage, CodingDueTime,
-        AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
+        Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, CorsConfig, Credential, DeletedBucket, CommandEnvelope, ClaimFence, StoredFleetId,
+        Identity, AccessKeyLastUse, Lifecycle, LifecyclePass, LifecycleReport, RateLimitsRecord, ManagedPolicy, DeleteMarker, Object, OpenUploadEpoch, Outcome, OutboxMessage,
+        Part, RecordedOutcome, IdentitiesRevision, Segment, AccountSettingsRecord, BucketDigest, BucketTags, Feed, FeedEntry, LoggingConfig, Upload, Usage, UserAccessKey, VersionId, WebsiteConfig,
+        KeyAlias, NamedKey, CodedBlob, CodingUsage, CodingDueTime,
+        AccountKey, RootKeys, MoveState, AccountSecret, PreviousValue, Rewind, BlobRefCounts, UndoDays, UndoLog, UndoLogPosition, ReplicationConfig, KmsKeyRegion,
     }
 
     if let Ok(object) = decode::<Object>(input) {
@@ -50,7 +50,7 @@ pub fn records(input: &[u8]) {
         // input.
         let stored = encode(&object);
         assert_eq!(decode_version(&stored, &head), Ok(object.version()));
-        assert_eq!(decode_class(&stored), Ok(object.headers.class()));
+        assert_eq!(decode_class(&stored), Ok(object.headers.storage_class()));
     }
 }
 
@@ -65,16 +65,16 @@ fn check_round_trip<T: Record>(input: &[u8]) {
 /// Parses the input as each kind of key. Keys that contain an object key are rebuilt and compared with the input.
 pub fn keys(input: &[u8]) {
     let bucket = BucketId(input.first_chunk().map_or(0, |id| u64::from_be_bytes(*id)));
-    if let Ok((key, kind)) = versions::parse(input) {
+    if let Ok((key, kind)) = versions::parse_key(input) {
         let rebuilt = match kind {
-            versions::Kind::Null => versions::null(bucket, &key).key,
-            versions::Kind::Object(version) => versions::object(bucket, &key, version).key,
-            versions::Kind::Marker(version) => versions::marker(bucket, &key, version).key,
+            versions::VersionRowKind::NullVersion => versions::null_version(bucket, &key).key,
+            versions::VersionRowKind::Object(version) => versions::object(bucket, &key, version).key,
+            versions::VersionRowKind::DeleteMarker(version) => versions::delete_marker(bucket, &key, version).key,
         };
         assert_eq!(rebuilt, input);
     }
 
-    if let Ok((key, upload)) = uploads::parse(input) {
+    if let Ok((key, upload)) = uploads::parse_key(input) {
         assert_eq!(uploads::row(bucket, &key, upload).key, input);
         assert!(input.starts_with(&escaped_key_prefix(bucket, &key)));
     }

@@ -6,12 +6,12 @@
 
 use crate::{keys, move_state};
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 use std::sync::Arc;
 
 /// A node's view of the fleet's routing.
-pub trait Routing: Send + Sync {
+pub trait RoutingView: Send + Sync {
     /// Whether the node has checked the routes of its accounts since it started.
     fn is_confirmed(&self) -> bool;
 
@@ -27,10 +27,10 @@ pub trait Routing: Send + Sync {
 /// Combines the index with the fleet's routing to decide whether the cell may act on an account. The default value is
 /// for a cell that belongs to no fleet.
 #[derive(Clone, Default)]
-pub struct Gate(Option<Arc<dyn Routing>>);
+pub struct OwnershipGate(Option<Arc<dyn RoutingView>>);
 
-impl Gate {
-    pub fn new(routing: Arc<dyn Routing>) -> Self {
+impl OwnershipGate {
+    pub fn new(routing: Arc<dyn RoutingView>) -> Self {
         Self(Some(routing))
     }
 
@@ -38,16 +38,16 @@ impl Gate {
         self.0.as_ref().is_none_or(|routing| routing.is_confirmed())
     }
 
-    pub fn is_outdated(&self) -> bool {
+    pub fn is_index_outdated(&self) -> bool {
         self.0.as_ref().is_some_and(|routing| routing.is_outdated())
     }
 
     /// Whether the cell owns the account, and the account is neither suspended nor deleted.
-    pub fn may_act(&self, view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-        let Presence::Serving { epoch } = move_state::load(view, account)?.presence else { return Ok(false) };
+    pub fn may_act_on_account(&self, view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
+        let AccountPresence::Serving { epoch } = move_state::load(view, account)?.presence else { return Ok(false) };
         let is_routed =
             self.0.as_ref().is_none_or(|routing| routing.is_confirmed() && !routing.is_revoked(account, epoch));
-        let is_suspended = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.suspended);
-        Ok((is_routed || account.is_reserved()) && !is_suspended && !self.is_outdated())
+        let is_suspended = keys::accounts::settings(account).get(view)?.is_some_and(|settings| settings.is_suspended);
+        Ok((is_routed || account.is_reserved()) && !is_suspended && !self.is_index_outdated())
     }
 }

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256, Sha512};
 use xxhash_rust::{xxh3::Xxh3Default, xxh64::Xxh64};
 
 /// A checksum being computed.
-pub enum Hasher {
+pub enum ChecksumHasher {
     /// The digest, and its width in bytes.
     Crc(crc_fast::Digest, usize),
     Sha1(Sha1),
@@ -20,7 +20,7 @@ pub enum Hasher {
     XxHash128(Box<Xxh3Default>),
 }
 
-impl Hasher {
+impl ChecksumHasher {
     /// Creates a hasher that has not processed any bytes.
     pub fn new(algorithm: ChecksumAlgorithm) -> Self {
         match algorithm {

@@ -6,7 +6,7 @@ use super::{
     record::{BucketId, Object},
     version::{ClientVersionId, DeleteMarker, Version, VersionId},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Reads rows from a stored state, or from a state that includes the pending changes of a command.
 pub trait RowReader {
@@ -15,7 +15,7 @@ pub trait RowReader {
     fn row<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError>;
 }
 
-impl<R: Reader> RowReader for R {
+impl<R: StateReader> RowReader for R {
     fn row<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError> {
         row.get(self)
     }
@@ -28,11 +28,11 @@ pub enum StoredVersion {
     Current(Object),
     /// An object that is not the current one.
     Noncurrent(Object),
-    Marker(Version),
+    DeleteMarker(Version),
 }
 
 /// Finds the version with the id that a client has specified.
-pub fn find(
+pub fn find_version(
     rows: &impl RowReader,
     bucket: BucketId,
     key: &str,
@@ -47,7 +47,7 @@ pub fn find(
 
     let id = match version_id {
         ClientVersionId::Id(id) => Some(id),
-        ClientVersionId::Null => rows.row(&versions::null(bucket, key))?,
+        ClientVersionId::Null => rows.row(&versions::null_version(bucket, key))?,
     };
 
     let Some(id) = id else { return Ok(None) };
@@ -66,23 +66,23 @@ pub fn find_noncurrent(
     if let Some(object) = rows.row(&versions::object(bucket, key, id))? {
         return Ok(Some(StoredVersion::Noncurrent(object)));
     }
-    let marker = rows.row(&versions::marker(bucket, key, id))?;
-    Ok(marker.map(|DeleteMarker { is_null, .. }| StoredVersion::Marker(Version { id, is_null })))
+    let marker = rows.row(&versions::delete_marker(bucket, key, id))?;
+    Ok(marker.map(|DeleteMarker { is_null, .. }| StoredVersion::DeleteMarker(Version { id, is_null })))
 }
 
 impl StoredVersion {
     pub fn version(&self) -> Version {
         match self {
             Self::Current(object) | Self::Noncurrent(object) => object.version(),
-            Self::Marker(version) => *version,
+            Self::DeleteMarker(version) => *version,
         }
     }
 
     /// The object; `None` for a delete marker.
-    pub fn object(self) -> Option<Object> {
+    pub fn into_object(self) -> Option<Object> {
         match self {
             Self::Current(object) | Self::Noncurrent(object) => Some(object),
-            Self::Marker(_) => None,
+            Self::DeleteMarker(_) => None,
         }
     }
 }

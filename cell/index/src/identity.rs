@@ -3,7 +3,7 @@
 
 use super::{
     encryption::NamedKeyId,
-    named_key::{Alias, NamedKey},
+    named_key::{KeyAlias, NamedKey},
     record::Credential,
     version::Tags,
 };
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of changes to an account's identities. Each change includes the revision that it is based on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision(pub u64);
+pub struct IdentitiesRevision(pub u64);
 
 /// A user, a group or a role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,12 +24,15 @@ pub struct Identity {
     pub id: String,
     /// Begins and ends with `/`.
     pub path: String,
-    pub created: Timestamp,
+    #[serde(rename = "created")]
+    pub created_at: Timestamp,
     pub tags: Tags,
     /// The inline policies.
-    pub policies: Vec<NamedPolicy>,
+    #[serde(rename = "policies")]
+    pub inline_policies: Vec<InlinePolicy>,
     /// The names of the attached managed policies.
-    pub attached: Vec<String>,
+    #[serde(rename = "attached")]
+    pub attached_policies: Vec<String>,
     /// The names of a user's groups.
     pub groups: Vec<String>,
     /// Set for roles only.
@@ -41,14 +44,15 @@ pub struct Identity {
 pub struct Role {
     /// The policy that determines who may assume the role, as the client sent it, but with unique ids
     /// ([`bulkhead_policy::with_ids`]). It was valid when it was stored.
-    pub trust: String,
+    #[serde(rename = "trust")]
+    pub trust_policy: String,
     pub description: Option<String>,
     /// How long a session may last.
     pub session_seconds_max: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamedPolicy {
+pub struct InlinePolicy {
     pub name: String,
     /// The policy as the client sent it. It was valid when it was stored.
     pub document: String,
@@ -62,8 +66,8 @@ pub struct ManagedPolicy {
     pub path: String,
     pub description: Option<String>,
     pub tags: Tags,
-    pub created: Timestamp,
-    pub updated: Timestamp,
+    pub created_at: Timestamp,
+    pub updated_at: Timestamp,
     /// In the order of their numbers.
     pub versions: Vec<PolicyVersion>,
     /// The number of the version that is in effect.
@@ -76,24 +80,24 @@ pub struct ManagedPolicy {
 pub struct PolicyVersion {
     pub number: u32,
     pub document: String,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
 }
 
 /// An access key of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UserKey {
+pub struct UserAccessKey {
     pub user: String,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
     /// Requests signed with an inactive key are rejected.
     pub is_active: bool,
     /// Requests signed with the key are also rejected from this time on.
-    pub expires: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
 }
 
 /// The last use of an access key, to the hour. Needs format 6.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyUse {
-    pub time: Timestamp,
+pub struct AccessKeyLastUse {
+    pub used_at: Timestamp,
     /// The region and the service that the request was signed for.
     pub region: String,
     pub service: String,
@@ -105,11 +109,11 @@ pub struct IdentityProvider {
     /// The provider's URL, as it appears in its tokens.
     pub issuer: String,
     /// The audiences of the tokens that are accepted.
-    pub clients: Vec<String>,
+    pub client_ids: Vec<String>,
     /// Stored only to be returned to clients. The certificates of issuers are verified against the machine's CAs.
     pub thumbprints: Vec<String>,
     pub tags: Tags,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
 }
 
 /// Which table an identity is in.
@@ -132,9 +136,9 @@ pub enum IdentityChange {
         name: String,
         policy: Option<ManagedPolicy>,
     },
-    Key {
-        key: AccessKeyId,
-        value: Option<(Credential, UserKey)>,
+    AccessKey {
+        key_id: AccessKeyId,
+        value: Option<(Credential, UserAccessKey)>,
     },
     /// The name is the URL without `https://`. Needs format 8.
     Provider {
@@ -149,7 +153,7 @@ pub enum IdentityChange {
     /// Needs format 10.
     Alias {
         name: String,
-        alias: Option<Alias>,
+        alias: Option<KeyAlias>,
     },
     /// Needs format 14.
     Queue {
@@ -166,5 +170,5 @@ pub enum IdentityChange {
     /// Also revokes the share links that the session has created.
     RevokeSessionAndLinks(AccessKeyId),
     /// Imposes restrictions that cannot be derived from the changed rows.
-    Restrict(Vec<Restriction>),
+    AddRestrictions(Vec<Restriction>),
 }

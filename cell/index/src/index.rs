@@ -4,14 +4,14 @@
 //! indicate whether a command may have been executed.
 
 use super::{
-    command::{Command, CommandResponse, Envelope, Outcome},
+    command::{Command, CommandEnvelope, CommandResponse, Outcome},
     epochs::{BlobLease, OpenRequest, UploadEpochs},
     format,
-    notification::Cause,
+    notification::EventCause,
     record::{UploadEpoch, UploadId},
     view::IndexView,
 };
-use crate::gate::Gate;
+use crate::gate::OwnershipGate;
 use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
 use bulkhead_raft_store::{ProposeError, ReadError, Replica, SharedState};
 use bulkhead_service::Env;
@@ -27,7 +27,7 @@ pub enum SubmitError {
     NotExecuted(String),
     /// The command may have been executed, or may still be executed later.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
     #[error("the command is {bytes} bytes, which exceeds the log entry limit of {max} bytes")]
     TooLarge { bytes: usize, max: usize },
 }
@@ -36,7 +36,7 @@ impl From<ProposeError> for SubmitError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotExecuted(reason) => Self::NotExecuted(reason),
-            ProposeError::Unknown(reason) => Self::Unknown(reason),
+            ProposeError::OutcomeUnknown(reason) => Self::OutcomeUnknown(reason),
             ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
         }
     }
@@ -44,9 +44,9 @@ impl From<ProposeError> for SubmitError {
 
 /// Fields of a client's request that its command carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RequestOrigin {
+pub struct RequestMetadata {
     /// The request's id. A retried request returns the recorded outcome.
-    pub request: Option<RequestId>,
+    pub request_id: Option<RequestId>,
     /// The account's epoch as the router knows it.
     pub routed_epoch: Option<(AccountId, Epoch)>,
 }
@@ -58,7 +58,7 @@ pub struct IndexHandle {
     env: Env,
     node: NodeId,
     epochs: Arc<UploadEpochs>,
-    gate: Gate,
+    gate: OwnershipGate,
     /// The last state of a node that was expelled from its Raft group. If set, all reads return this state.
     expelled_state: Option<SharedState>,
 }
@@ -67,11 +67,11 @@ impl IndexHandle {
     /// Creates a handle for `node` that uses the node's replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
         let epochs = Arc::new(UploadEpochs::new(&env.rng));
-        Self { replica, env, node, epochs, gate: Gate::default(), expelled_state: None }
+        Self { replica, env, node, epochs, gate: OwnershipGate::default(), expelled_state: None }
     }
 
     #[must_use]
-    pub fn with_gate(self, gate: Gate) -> Self {
+    pub fn with_gate(self, gate: OwnershipGate) -> Self {
         Self { gate, ..self }
     }
 
@@ -84,7 +84,7 @@ impl IndexHandle {
         Ok(Self { expelled_state: Some(self.replica.expelled_state().await?), ..self.clone() })
     }
 
-    pub fn gate(&self) -> &Gate {
+    pub fn ownership_gate(&self) -> &OwnershipGate {
         &self.gate
     }
 
@@ -95,7 +95,7 @@ impl IndexHandle {
     /// Fails in the same cases as [`IndexHandle::submit`].
     pub async fn execute(
         &self,
-        origin: RequestOrigin,
+        origin: RequestMetadata,
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, SubmitError> {
@@ -109,13 +109,23 @@ impl IndexHandle {
     /// Fails in the same cases as [`IndexHandle::submit`].
     pub async fn execute_with_cause(
         &self,
-        origin: RequestOrigin,
-        cause: Option<Cause>,
+        origin: RequestMetadata,
+        cause: Option<EventCause>,
         command: Command,
         deadline: Instant,
     ) -> Result<Outcome, SubmitError> {
-        let RequestOrigin { request, routed_epoch } = origin;
-        self.submit(Envelope { time: self.time()?, request, routed_epoch, cause, command }, deadline).await
+        let RequestMetadata { request_id: request, routed_epoch } = origin;
+        self.submit(
+            CommandEnvelope {
+                proposed_at: self.time()?,
+                request_id: request,
+                routed_epoch,
+                request_details: cause,
+                command,
+            },
+            deadline,
+        )
+        .await
     }
 
     /// Returns the timestamp for a command. Fails if this node's clock is unconfirmed and the index has no time yet,
@@ -123,10 +133,10 @@ impl IndexHandle {
     fn time(&self) -> Result<Timestamp, SubmitError> {
         let clock = &self.env.clock;
         if !clock.is_unconfirmed() {
-            return Ok(clock.wall());
+            return Ok(clock.wall_time());
         }
 
-        match self.local().time() {
+        match self.local_view().last_command_time() {
             Ok(index_time) if index_time > Timestamp::default() => Ok(Timestamp::default()),
             Ok(_) => Err(SubmitError::NotExecuted("the time of the cell is not known yet".into())),
             Err(error) => Err(SubmitError::NotExecuted(error.to_string())),
@@ -137,34 +147,34 @@ impl IndexHandle {
     ///
     /// # Errors
     /// The [`SubmitError`] indicates whether the command may have been executed.
-    pub async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Outcome, SubmitError> {
+    pub async fn submit(&self, envelope: CommandEnvelope, deadline: Instant) -> Result<Outcome, SubmitError> {
         let outcome = self.replica.propose(Self::encode(&envelope), deadline).await?;
         Self::decode(&outcome)
     }
 
     // `encode` and `decode` are separate functions to reduce compile time. Inside the `async fn`, the serialization
     // code for all commands and outcomes would be compiled in every crate that awaits it.
-    fn encode(envelope: &Envelope) -> Bytes {
+    fn encode(envelope: &CommandEnvelope) -> Bytes {
         format::encode(envelope).into()
     }
 
     fn decode(outcome: &[u8]) -> Result<Outcome, SubmitError> {
-        format::decode(outcome).map_err(|error| SubmitError::Unknown(error.to_string()))
+        format::decode(outcome).map_err(|error| SubmitError::OutcomeUnknown(error.to_string()))
     }
 
     /// Returns a view that includes every write that any node acknowledged before this call.
     ///
     /// # Errors
     /// Fails if no leader confirms the view before `deadline`.
-    pub async fn read(&self, deadline: Instant) -> Result<IndexView, ReadError> {
+    pub async fn linearizable_view(&self, deadline: Instant) -> Result<IndexView, ReadError> {
         if self.expelled_state.is_some() {
-            return Ok(self.local());
+            return Ok(self.local_view());
         }
-        Ok(IndexView::new(self.replica.view(deadline).await?))
+        Ok(IndexView::new(self.replica.linearizable_view(deadline).await?))
     }
 
     /// Returns this node's own state, which may be stale. Used for credentials and metrics.
-    pub fn local(&self) -> IndexView {
+    pub fn local_view(&self) -> IndexView {
         IndexView::new(self.expelled_state.clone().map_or_else(|| self.replica.local_view(), Into::into))
     }
 
@@ -173,16 +183,16 @@ impl IndexHandle {
     ///
     /// # Errors
     /// Fails in the same cases as [`IndexHandle::submit`].
-    pub async fn rotate_epoch(&self, deadline: Instant) -> Result<(), SubmitError> {
+    pub async fn rotate_upload_epoch(&self, deadline: Instant) -> Result<(), SubmitError> {
         self.epochs.rotate(self.env.clock.now(), |open_request| self.propose_epoch(open_request, deadline)).await
     }
 
     /// Allocates a blob id that is never reused. Its epoch stays open while the lease is held, for at most
-    /// [`bulkhead_cell_limits::EPOCH_LIFETIME`]. Opens an upload epoch if there is none.
+    /// [`bulkhead_cell_limits::UPLOAD_EPOCH_LIFETIME`]. Opens an upload epoch if there is none.
     ///
     /// # Errors
     /// Fails like [`IndexHandle::submit`] if an epoch must be opened and cannot be.
-    pub async fn lease_blob(&self, deadline: Instant) -> Result<BlobLease, SubmitError> {
+    pub async fn lease_blob_id(&self, deadline: Instant) -> Result<BlobLease, SubmitError> {
         self.epochs.lease(self.env.clock.now(), |open_request| self.propose_epoch(open_request, deadline)).await
     }
 
@@ -198,7 +208,7 @@ impl IndexHandle {
 
     /// Generates an id for a multipart upload that starts now.
     pub fn upload_id(&self) -> UploadId {
-        UploadId::generate(self.env.clock.wall(), self.env.rng.u64())
+        UploadId::generate(self.env.clock.wall_time(), self.env.rng.u64())
     }
 
     /// The underlying replica, which is used to form the Raft group and to read its status.
@@ -209,13 +219,15 @@ impl IndexHandle {
     async fn propose_epoch(&self, open_request: OpenRequest, deadline: Instant) -> Result<UploadEpoch, SubmitError> {
         let node = self.node;
         let command = match open_request {
-            OpenRequest::First => Command::OpenEpoch { node },
-            OpenRequest::Next { to, keep } => Command::RotateEpoch { node, to, keep },
+            OpenRequest::First => Command::OpenUploadEpoch { node },
+            OpenRequest::Next { to, keep } => Command::RotateUploadEpoch { node, close_up_to: to, keep_open: keep },
         };
 
-        match self.execute(RequestOrigin::default(), command, deadline).await? {
+        match self.execute(RequestMetadata::default(), command, deadline).await? {
             Ok(CommandResponse::EpochOpened { epoch }) => Ok(epoch),
-            other => Err(SubmitError::Unknown(format!("opening an upload epoch had the unexpected outcome {other:?}"))),
+            other => Err(SubmitError::OutcomeUnknown(format!(
+                "opening an upload epoch had the unexpected outcome {other:?}"
+            ))),
         }
     }
 }

@@ -5,8 +5,8 @@
 
 use super::{
     command::Command,
-    identity::KeyUse,
-    index::{IndexHandle, RequestOrigin},
+    identity::AccessKeyLastUse,
+    index::{IndexHandle, RequestMetadata},
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, KEY_USE_RESOLUTION, KEY_USES_MAX};
 use bulkhead_model::AccessKeyId;
@@ -17,12 +17,12 @@ use std::{collections::HashMap, sync::Arc};
 
 /// Buffers the uses of access keys that have not been written to the index yet. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct KeyUseBuffer(Arc<Mutex<HashMap<AccessKeyId, KeyUse>>>);
+pub struct KeyUseBuffer(Arc<Mutex<HashMap<AccessKeyId, AccessKeyLastUse>>>);
 
 impl KeyUseBuffer {
     /// Records in memory that a key has signed a valid request. If the buffer is full, a new key is ignored until a
     /// later request.
-    pub fn record_use(&self, key: &AccessKeyId, last_use: KeyUse) {
+    pub fn record_use(&self, key: &AccessKeyId, last_use: AccessKeyLastUse) {
         let mut uses = self.0.lock();
         if uses.len() < KEY_USES_MAX || uses.contains_key(key) {
             uses.insert(key.clone(), last_use);
@@ -32,16 +32,16 @@ impl KeyUseBuffer {
     /// Empties the buffer, and returns the command that stores its uses. Omits the keys whose last use in `index` is
     /// recent enough.
     fn take_command(&self, index: &IndexHandle) -> Result<Option<Command>, StoreError> {
-        let view = index.local();
+        let view = index.local_view();
         let mut uses = Vec::new();
         for (key, last_use) in std::mem::take(&mut *self.0.lock()) {
-            let stored_use = view.key_use(&key)?;
-            if stored_use.is_none_or(|stored_use| last_use.time >= stored_use.time.plus(KEY_USE_RESOLUTION)) {
+            let stored_use = view.access_key_last_use(&key)?;
+            if stored_use.is_none_or(|stored_use| last_use.used_at >= stored_use.used_at.plus(KEY_USE_RESOLUTION)) {
                 uses.push((key, last_use));
             }
         }
 
-        Ok((!uses.is_empty()).then_some(Command::RecordKeyUses { uses }))
+        Ok((!uses.is_empty()).then_some(Command::RecordAccessKeyUses { uses }))
     }
 
     /// Writes the buffered uses to the index. If that fails, they are discarded, because the key's next request records
@@ -53,7 +53,7 @@ impl KeyUseBuffer {
             Err(error) => return tracing::error!(%error, "the last uses of access keys cannot be read"),
         };
 
-        match index.execute(RequestOrigin::default(), command, env.clock.now() + COMMIT_TIMEOUT).await {
+        match index.execute(RequestMetadata::default(), command, env.clock.now() + COMMIT_TIMEOUT).await {
             Ok(Ok(_)) => {}
             Ok(Err(rejection)) => tracing::warn!(refusal = %rejection, "the last uses of access keys were refused"),
             Err(error) => tracing::info!(%error, "the last uses of access keys were not recorded"),

@@ -11,28 +11,29 @@ pub struct Lifecycle {
     /// Assigned by the state machine when the configuration is stored. No two configurations of a bucket have the same
     /// revision.
     pub revision: u64,
-    pub rules: Vec<Rule>,
-    pub transition_minimum: TransitionMinimum,
+    pub rules: Vec<LifecycleRule>,
+    pub transition_min_size: TransitionMinSize,
     /// The ids of the rules that a restore or failover has reactivated. They delete nothing until they are confirmed.
-    pub paused: BTreeSet<String>,
+    pub paused_rule_ids: BTreeSet<String>,
 }
 
 /// `x-amz-transition-default-minimum-object-size`: which transitions skip small objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TransitionMinimum {
+pub enum TransitionMinSize {
     #[default]
-    All128K,
+    #[serde(rename = "All128K")]
+    AllClasses128K,
     VariesByClass,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "crate::format::StoredRule", into = "crate::format::StoredRule")]
-pub struct Rule {
+pub struct LifecycleRule {
     pub id: String,
     pub is_enabled: bool,
-    pub filter: Filter,
+    pub filter: ObjectFilter,
     pub expiration: Option<Expiration>,
-    pub noncurrent: Option<NoncurrentExpiration>,
+    pub noncurrent_expiration: Option<NoncurrentExpiration>,
     /// Aborts uploads this many days after they were initiated.
     pub abort_uploads_days: Option<u32>,
     /// Storage class transitions. A rule that has any requires data format 14.
@@ -41,8 +42,9 @@ pub struct Rule {
 
 /// Selects the objects to which a rule applies. An empty filter selects all objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Filter {
-    pub form: FilterForm,
+pub struct ObjectFilter {
+    #[serde(rename = "form")]
+    pub xml_form: FilterXmlForm,
     pub prefix: Option<String>,
     pub tags: Tags,
     /// Size bounds in bytes. Both are exclusive.
@@ -52,7 +54,7 @@ pub struct Filter {
 
 /// The XML form in which the client sent the filter, so that the same form can be returned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FilterForm {
+pub enum FilterXmlForm {
     /// `<Filter>` with at most one condition.
     #[default]
     Single,
@@ -80,7 +82,7 @@ pub struct NoncurrentExpiration {
     /// Days after a newer version was written.
     pub days: u32,
     /// The number of newest noncurrent objects to retain. Delete markers are not counted.
-    pub keep: Option<u32>,
+    pub versions_to_keep: Option<u32>,
 }
 
 /// The properties of an object that a filter tests. Tags are read only if a rule needs them.
@@ -91,15 +93,15 @@ pub struct FilterInput<'o> {
     pub tags: &'o [(String, String)],
 }
 
-impl Filter {
-    pub fn selects(&self, input: &FilterInput<'_>) -> bool {
-        self.selects_key(input.key)
+impl ObjectFilter {
+    pub fn matches(&self, input: &FilterInput<'_>) -> bool {
+        self.matches_key(input.key)
             && self.larger_than.is_none_or(|bound| input.len > bound)
             && self.smaller_than.is_none_or(|bound| input.len < bound)
             && self.tags.iter().all(|tag| input.tags.contains(tag))
     }
 
-    pub fn selects_key(&self, key: &str) -> bool {
+    pub fn matches_key(&self, key: &str) -> bool {
         self.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 
@@ -111,21 +113,21 @@ impl Filter {
 
 /// The length of a day: 24 hours, except in tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Day(Duration);
+pub struct DayLength(Duration);
 
-impl Default for Day {
+impl Default for DayLength {
     fn default() -> Self {
         Self(Duration::from_secs(24 * 60 * 60))
     }
 }
 
-impl Day {
+impl DayLength {
     /// Creates a day of the given length, but at least one second.
     pub fn with_length(length: Duration) -> Self {
         Self(length.max(Duration::from_secs(1)))
     }
 
-    pub fn length(self) -> Duration {
+    pub fn duration(self) -> Duration {
         self.0
     }
 
@@ -147,25 +149,31 @@ impl Day {
 }
 
 impl Lifecycle {
-    pub(crate) fn is_active(&self, rule: &Rule) -> bool {
-        rule.is_enabled && !self.paused.contains(&rule.id)
+    pub(crate) fn is_active(&self, rule: &LifecycleRule) -> bool {
+        rule.is_enabled && !self.paused_rule_ids.contains(&rule.id)
     }
 
-    fn active_rules(&self) -> impl Iterator<Item = &Rule> {
+    fn active_rules(&self) -> impl Iterator<Item = &LifecycleRule> {
         self.rules.iter().filter(|rule| self.is_active(rule))
     }
 
     /// Returns the ids of the rules that replacing `current` with this configuration would activate: those that are
     /// enabled here, but are missing, different, disabled or paused in `current`.
     pub fn newly_active_rules(&self, current: Option<&Self>) -> BTreeSet<String> {
-        let is_active = |rule: &Rule| current.is_some_and(|current| current.active_rules().any(|other| other == rule));
+        let is_active =
+            |rule: &LifecycleRule| current.is_some_and(|current| current.active_rules().any(|other| other == rule));
         self.rules.iter().filter(|rule| rule.is_enabled && !is_active(rule)).map(|rule| rule.id.clone()).collect()
     }
 
     /// Returns when a current object expires, and the rule that expires it. If several rules match, the earliest expiry
     /// applies.
-    pub fn expiry(&self, input: &FilterInput<'_>, written_at: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
-        let expires_at = |rule: &Rule| match rule.expiration? {
+    pub fn expiry(
+        &self,
+        input: &FilterInput<'_>,
+        written_at: Timestamp,
+        day: DayLength,
+    ) -> Option<(Timestamp, &LifecycleRule)> {
+        let expires_at = |rule: &LifecycleRule| match rule.expiration? {
             Expiration::Days(days) => Some(day.end_after_days(written_at, days)),
             Expiration::Date(date) => Some(date),
             Expiration::ExpiredDeleteMarkers | Expiration::Never => None,
@@ -173,7 +181,7 @@ impl Lifecycle {
 
         let expirations = self
             .active_rules()
-            .filter(|rule| rule.filter.selects(input))
+            .filter(|rule| rule.filter.matches(input))
             .filter_map(|rule| Some((expires_at(rule)?, rule)));
         expirations.min_by_key(|(expires_at, _)| *expires_at)
     }
@@ -186,17 +194,18 @@ impl Lifecycle {
         input: &FilterInput<'_>,
         newer_count: Option<u32>,
         replaced_at: Timestamp,
-        day: Day,
-    ) -> Option<(Timestamp, &Rule)> {
-        let expires_at = |rule: &Rule| {
+        day: DayLength,
+    ) -> Option<(Timestamp, &LifecycleRule)> {
+        let expires_at = |rule: &LifecycleRule| {
             let is_kept = |keep_count| newer_count.is_some_and(|newer_count| newer_count < keep_count);
-            let expiration = rule.noncurrent.filter(|expiration| !expiration.keep.is_some_and(is_kept))?;
+            let expiration =
+                rule.noncurrent_expiration.filter(|expiration| !expiration.versions_to_keep.is_some_and(is_kept))?;
             Some(day.end_after_days(replaced_at, expiration.days))
         };
 
         let expirations = self
             .active_rules()
-            .filter(|rule| rule.filter.selects(input))
+            .filter(|rule| rule.filter.matches(input))
             .filter_map(|rule| Some((expires_at(rule)?, rule)));
         expirations.min_by_key(|(expires_at, _)| *expires_at)
     }
@@ -204,15 +213,20 @@ impl Lifecycle {
     /// Returns when a delete marker without older versions is removed, and the rule that removes it.
     /// `ExpiredDeleteMarkers` removes it immediately. Other rules remove it when an object of the same age would
     /// expire.
-    pub fn marker_expiry(&self, key: &str, written_at: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
-        let expires_at = |rule: &Rule| match rule.expiration? {
+    pub fn delete_marker_expiry(
+        &self,
+        key: &str,
+        written_at: Timestamp,
+        day: DayLength,
+    ) -> Option<(Timestamp, &LifecycleRule)> {
+        let expires_at = |rule: &LifecycleRule| match rule.expiration? {
             Expiration::Days(days) => Some(day.end_after_days(written_at, days)),
             Expiration::Date(date) => Some(date),
             Expiration::ExpiredDeleteMarkers => Some(written_at),
             Expiration::Never => None,
         };
 
-        let matches_key = |rule: &&Rule| !rule.filter.tests_size_or_tags() && rule.filter.selects_key(key);
+        let matches_key = |rule: &&LifecycleRule| !rule.filter.tests_size_or_tags() && rule.filter.matches_key(key);
         self.active_rules()
             .filter(matches_key)
             .filter_map(|rule| Some((expires_at(rule)?, rule)))
@@ -220,9 +234,14 @@ impl Lifecycle {
     }
 
     /// Returns when an incomplete multipart upload is aborted, and the rule that aborts it.
-    pub fn upload_expiry(&self, key: &str, initiated_at: Timestamp, day: Day) -> Option<(Timestamp, &Rule)> {
-        let matches_key = |rule: &&Rule| !rule.filter.tests_size_or_tags() && rule.filter.selects_key(key);
-        let expires_at = |rule: &Rule| Some(day.end_after_days(initiated_at, rule.abort_uploads_days?));
+    pub fn upload_expiry(
+        &self,
+        key: &str,
+        initiated_at: Timestamp,
+        day: DayLength,
+    ) -> Option<(Timestamp, &LifecycleRule)> {
+        let matches_key = |rule: &&LifecycleRule| !rule.filter.tests_size_or_tags() && rule.filter.matches_key(key);
+        let expires_at = |rule: &LifecycleRule| Some(day.end_after_days(initiated_at, rule.abort_uploads_days?));
         self.active_rules()
             .filter(matches_key)
             .filter_map(|rule| Some((expires_at(rule)?, rule)))
@@ -232,11 +251,11 @@ impl Lifecycle {
     /// Whether any active expiration rule matches the object. `is_current` selects between the rules for current and
     /// for noncurrent versions.
     pub fn has_matching_expiration(&self, input: &FilterInput<'_>, is_current: bool) -> bool {
-        let has_expiration = |rule: &Rule| match is_current {
+        let has_expiration = |rule: &LifecycleRule| match is_current {
             true => matches!(rule.expiration, Some(Expiration::Days(_) | Expiration::Date(_))),
-            false => rule.noncurrent.is_some(),
+            false => rule.noncurrent_expiration.is_some(),
         };
-        self.active_rules().any(|rule| has_expiration(rule) && rule.filter.selects(input))
+        self.active_rules().any(|rule| has_expiration(rule) && rule.filter.matches(input))
     }
 
     /// Whether any active rule tests tags.
@@ -252,21 +271,26 @@ mod tests {
     const HOUR_MS: u64 = 60 * 60 * 1000;
     const DAY_MS: u64 = 24 * HOUR_MS;
 
-    fn rule(id: &str, prefix: &str, expiration: Option<Expiration>) -> Rule {
-        let filter = Filter { prefix: Some(prefix.into()), ..Filter::default() };
-        Rule {
+    fn rule(id: &str, prefix: &str, expiration: Option<Expiration>) -> LifecycleRule {
+        let filter = ObjectFilter { prefix: Some(prefix.into()), ..ObjectFilter::default() };
+        LifecycleRule {
             id: id.into(),
             is_enabled: true,
             filter,
             expiration,
-            noncurrent: None,
+            noncurrent_expiration: None,
             abort_uploads_days: None,
             transitions: Vec::new(),
         }
     }
 
-    fn lifecycle_with(rules: Vec<Rule>) -> Lifecycle {
-        Lifecycle { revision: 1, rules, transition_minimum: TransitionMinimum::default(), paused: BTreeSet::new() }
+    fn lifecycle_with(rules: Vec<LifecycleRule>) -> Lifecycle {
+        Lifecycle {
+            revision: 1,
+            rules,
+            transition_min_size: TransitionMinSize::default(),
+            paused_rule_ids: BTreeSet::new(),
+        }
     }
 
     fn input(key: &str) -> FilterInput<'_> {
@@ -275,7 +299,7 @@ mod tests {
 
     #[test]
     fn expiry_days_round_up_to_midnight() {
-        let day = Day::default();
+        let day = DayLength::default();
         for (written_at, days, expected) in
             [(10 * HOUR_MS, 3, 4 * DAY_MS), (0, 3, 3 * DAY_MS), (DAY_MS - 1, 0, DAY_MS), (DAY_MS + 1, 1, 3 * DAY_MS)]
         {
@@ -286,12 +310,15 @@ mod tests {
             );
         }
 
-        assert_eq!(Day::with_length(Duration::from_secs(2)).end_after_days(Timestamp(3_000), 2), Timestamp(8_000));
+        assert_eq!(
+            DayLength::with_length(Duration::from_secs(2)).end_after_days(Timestamp(3_000), 2),
+            Timestamp(8_000)
+        );
     }
 
     #[test]
     fn earliest_enabled_matching_rule_determines_expiry() {
-        let disabled_rule = Rule { is_enabled: false, ..rule("off", "", Some(Expiration::Days(0))) };
+        let disabled_rule = LifecycleRule { is_enabled: false, ..rule("off", "", Some(Expiration::Days(0))) };
         let date = Expiration::Date(Timestamp(5 * DAY_MS));
         let rules = lifecycle_with(vec![
             rule("ten", "", Some(Expiration::Days(10))),
@@ -302,7 +329,7 @@ mod tests {
 
         let expiry = |key| {
             rules
-                .expiry(&input(key), Timestamp(HOUR_MS), Day::default())
+                .expiry(&input(key), Timestamp(HOUR_MS), DayLength::default())
                 .map(|(expires_at, rule)| (expires_at.0 / DAY_MS, rule.id.as_str()))
         };
 
@@ -314,17 +341,23 @@ mod tests {
     fn filter_requires_all_tags_and_size_within_bounds() {
         let tag = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let tags = vec![tag("a", "1"), tag("b", "2")];
-        let filter = Filter { tags: tags.clone(), larger_than: Some(5), smaller_than: Some(10), ..Filter::default() };
-        let selects = |len, tags: &[(String, String)]| filter.selects(&FilterInput { key: "k", len, tags });
+        let filter = ObjectFilter {
+            tags: tags.clone(),
+            larger_than: Some(5),
+            smaller_than: Some(10),
+            ..ObjectFilter::default()
+        };
+        let selects = |len, tags: &[(String, String)]| filter.matches(&FilterInput { key: "k", len, tags });
         assert!(selects(6, &tags) && selects(9, &tags));
         assert!(!selects(5, &tags) && !selects(10, &tags) && !selects(6, &tags[..1]));
     }
 
     #[test]
     fn noncurrent_expiry_counts_from_replacement_and_keeps_newest() {
-        let noncurrent = Some(NoncurrentExpiration { days: 2, keep: Some(1) });
-        let rules = lifecycle_with(vec![Rule { noncurrent, ..rule("r", "", None) }]);
-        let expiry = |newer_count| rules.noncurrent_expiry(&input("k"), newer_count, Timestamp(DAY_MS), Day::default());
+        let noncurrent = Some(NoncurrentExpiration { days: 2, versions_to_keep: Some(1) });
+        let rules = lifecycle_with(vec![LifecycleRule { noncurrent_expiration: noncurrent, ..rule("r", "", None) }]);
+        let expiry =
+            |newer_count| rules.noncurrent_expiry(&input("k"), newer_count, Timestamp(DAY_MS), DayLength::default());
         assert!(expiry(Some(0)).is_none());
         for newer_count in [Some(1), None] {
             assert_eq!(
@@ -340,7 +373,7 @@ mod tests {
         let written_at = Timestamp(HOUR_MS);
         let expires_at = |expiration| {
             lifecycle_with(vec![rule("r", "", Some(expiration))])
-                .marker_expiry("k", written_at, Day::default())
+                .delete_marker_expiry("k", written_at, DayLength::default())
                 .map(|(expires_at, _)| expires_at)
         };
         assert_eq!(expires_at(Expiration::ExpiredDeleteMarkers), Some(written_at));

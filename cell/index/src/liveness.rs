@@ -1,21 +1,21 @@
 //! Decides, from one state of the index, whether bytes in the chunk store are referenced, may still become referenced,
 //! or can be freed. Each blob is written during an upload epoch, a period that belongs to one node.
 //!
-//! Invariant: bytes that are [`Verdict::Free`] in one state are not referenced in any later state. Their epoch is
-//! closed in that state and therefore in all later ones, and a new reference requires an open epoch. A decision based
-//! on a stale state may therefore keep garbage, but never frees live data. The same applies to the full copies of an
-//! erasure-coded blob, because a blob never returns to an earlier coding phase.
+//! Invariant: bytes that are [`GcVerdict::Collectable`] in one state are not referenced in any later state. Their epoch
+//! is closed in that state and therefore in all later ones, and a new reference requires an open epoch. A decision
+//! based on a stale state may therefore keep garbage, but never frees live data. The same applies to the full copies of
+//! an erasure-coded blob, because a blob never returns to an earlier coding phase.
 
 use super::{
     bookkeeping::BlobState,
-    coding::{CodedBlob, Phase},
+    coding::{CodedBlob, CodingPhase},
     format,
     keys::{self, entry_with_prefix},
     record::{BlobId, Segment, UploadEpoch},
     view::IndexView,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 /// Returns whether `epoch` is closed, so that its blobs cannot get their first reference any more. `last_epoch` is the
@@ -26,36 +26,38 @@ pub fn is_closed(epoch: UploadEpoch, last_epoch: u64, is_open: bool) -> bool {
 
 /// Whether a blob's bytes must be kept or can be freed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum GcVerdict {
     /// An object or a part references the bytes.
-    Needed,
+    Referenced,
     /// Not referenced, but a reference can still be added, or the grace period has not passed.
-    Kept,
+    NotYetCollectable,
     /// Not referenced, and never will be.
-    Free,
+    Collectable,
 }
 
 /// The verdicts on the full copies and on the erasure-coded shards of one blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdicts {
-    pub copies: Verdict,
-    pub shards: Verdict,
+    pub copies: GcVerdict,
+    pub shards: GcVerdict,
 }
 
 impl Verdicts {
     /// Combines the verdict on a blob with its erasure coding state. Both must come from the same state of the index.
-    pub fn new(blob_verdict: Verdict, coded: Option<CodedBlob>) -> Self {
+    pub fn new(blob_verdict: GcVerdict, coded: Option<CodedBlob>) -> Self {
         match coded.map(|coded| coded.phase) {
             // Keep the shards of a referenced blob that is not marked as coded yet. A node may be writing them, and may
             // already have verified some.
-            None if blob_verdict == Verdict::Needed => Self { copies: blob_verdict, shards: Verdict::Kept },
-            None | Some(Phase::Coded) => Self { copies: blob_verdict, shards: blob_verdict },
-            Some(Phase::ShardsOnly) => Self { copies: Verdict::Free, shards: blob_verdict },
+            None if blob_verdict == GcVerdict::Referenced => {
+                Self { copies: blob_verdict, shards: GcVerdict::NotYetCollectable }
+            }
+            None | Some(CodingPhase::CopiesAndShards) => Self { copies: blob_verdict, shards: blob_verdict },
+            Some(CodingPhase::ShardsOnly) => Self { copies: GcVerdict::Collectable, shards: blob_verdict },
         }
     }
 
     /// The verdict on one record of the chunk store.
-    pub fn for_record(self, is_shard: bool) -> Verdict {
+    pub fn for_record(self, is_shard: bool) -> GcVerdict {
         if is_shard { self.shards } else { self.copies }
     }
 }
@@ -75,27 +77,28 @@ pub struct BlobLiveness<R> {
     last_epoch: u64,
     open_epochs: BTreeSet<UploadEpoch>,
     /// The upload epochs whose unreferenced blobs are kept after a recovery of the cell. See
-    /// [`KeptEpochs`](crate::cell_recovery::KeptEpochs).
+    /// [`GcProtectedEpochs`](crate::cell_recovery::GcProtectedEpochs).
     kept_epochs: Range<u64>,
     grace_period: Duration,
     has_coding: bool,
 }
 
-impl<R: Reader> BlobLiveness<R> {
+impl<R: StateReader> BlobLiveness<R> {
     /// Reads the state in `view`. Released bytes are kept for `grace_period`, measured in the index's own time, which
     /// never decreases.
     pub fn new(view: IndexView<R>, grace_period: Duration) -> Result<Self, StoreError> {
-        let cell = keys::meta::cell().get(view.reader())?.unwrap_or_default();
-        let open_epochs = view.open_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();
+        let cell = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
+        let open_epochs = view.open_upload_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();
         let has_coding = keys::coding::usage().get(view.reader())?.is_some();
-        let kept_record =
-            keys::meta::kept_epochs().get(view.reader())?.filter(|kept_record| cell.time < kept_record.until);
+        let kept_record = keys::meta::kept_epochs()
+            .get(view.reader())?
+            .filter(|kept_record| cell.last_applied_at < kept_record.expires_at);
         let kept_epochs = kept_record.map_or(0..0, |kept_record| kept_record.epochs);
 
         Ok(Self {
             view,
-            now: cell.time,
-            last_epoch: cell.last_epoch,
+            now: cell.last_applied_at,
+            last_epoch: cell.last_upload_epoch,
             open_epochs,
             kept_epochs,
             grace_period,
@@ -125,10 +128,10 @@ impl<R: Reader> BlobLiveness<R> {
     }
 
     /// The verdict on a blob as a whole. [`Self::verdicts`] distinguishes its copies from its shards.
-    pub fn verdict(&self, blob: BlobId) -> Result<Verdict, StoreError> {
-        let kept_if = |is_kept| if is_kept { Verdict::Kept } else { Verdict::Free };
+    pub fn verdict(&self, blob: BlobId) -> Result<GcVerdict, StoreError> {
+        let kept_if = |is_kept| if is_kept { GcVerdict::NotYetCollectable } else { GcVerdict::Collectable };
         Ok(match self.state(blob)? {
-            Some(BlobState::Referenced { .. }) => Verdict::Needed,
+            Some(BlobState::Referenced { .. }) => GcVerdict::Referenced,
             Some(BlobState::Released { at }) => {
                 kept_if(!self.is_closed(blob.epoch) || !self.is_past_grace(at, Duration::ZERO))
             }
@@ -138,12 +141,12 @@ impl<R: Reader> BlobLiveness<R> {
 
     /// The verdicts on the copies and the shards of a blob.
     pub fn verdicts(&self, blob: BlobId) -> Result<Verdicts, StoreError> {
-        Ok(Verdicts::new(self.verdict(blob)?, self.coding(blob)?))
+        Ok(Verdicts::new(self.verdict(blob)?, self.coded_blob(blob)?))
     }
 
     /// The scheme and phase of a blob, or `None` if it is not coded.
-    pub fn coding(&self, blob: BlobId) -> Result<Option<CodedBlob>, StoreError> {
-        if self.has_coding { keys::coding::blob(blob).get(self.view.reader()) } else { Ok(None) }
+    pub fn coded_blob(&self, blob: BlobId) -> Result<Option<CodedBlob>, StoreError> {
+        if self.has_coding { keys::coding::coded_blob(blob).get(self.view.reader()) } else { Ok(None) }
     }
 
     /// The recorded state of a blob.

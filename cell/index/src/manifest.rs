@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range};
 
 /// Maps a blob's id to its origin: the id under which the blob was encrypted, if that differs. See
-/// [`Encryption::origins`](crate::encryption::Encryption::origins).
-pub type Origins = BTreeMap<BlobId, BlobId>;
+/// [`Encryption::origin_blob_ids`](crate::encryption::Encryption::origin_blob_ids).
+pub type OriginBlobIds = BTreeMap<BlobId, BlobId>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// For each segment, the number of deduplicated pieces that its blob contains, or 0 if the blob is not a pack (a
     /// blob of deduplicated pieces).
-    pub pieces: Vec<u32>,
+    pub piece_counts: Vec<u32>,
     pub runs: Vec<Run<u32>>,
 }
 
 /// Consecutive plaintext bytes of a blob. A stored run identifies the blob by the position of its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run<S = Source> {
+pub struct Run<S = SourceBlob> {
     /// `None` if the run consists only of zeros, which are not stored.
     pub source: Option<S>,
     pub offset: u64,
@@ -34,12 +34,12 @@ pub struct Run<S = Source> {
 
 /// A blob, with all information needed to read it except the encryption key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
+pub struct SourceBlob {
     pub segment: Segment,
     /// The id under which the blob was encrypted.
-    pub origin: BlobId,
-    /// See [`Manifest::pieces`].
-    pub pieces: u32,
+    pub origin_blob_id: BlobId,
+    /// See [`Manifest::piece_counts`].
+    pub piece_count: u32,
 }
 
 impl<S: PartialEq> Run<S> {
@@ -55,7 +55,7 @@ impl<S: PartialEq> Run<S> {
 /// Whether the segments and the manifest describe exactly `len` bytes. The state machine checks this for every new
 /// record, and readers rely on it.
 pub fn is_valid(segments: &[Segment], manifest: Option<&Manifest>, len: u64) -> bool {
-    let Some(Manifest { pieces, runs }) = manifest else {
+    let Some(Manifest { piece_counts: pieces, runs }) = manifest else {
         return segments.iter().try_fold(0u64, |sum, segment| sum.checked_add(segment.len)) == Some(len);
     };
     let is_within_segment = |run: &Run<u32>| {
@@ -69,14 +69,18 @@ pub fn is_valid(segments: &[Segment], manifest: Option<&Manifest>, len: u64) -> 
 }
 
 /// Returns the runs that make up the byte range `range` of a [valid](is_valid) record.
-pub fn runs(segments: &[Segment], manifest: Option<&Manifest>, origins: &Origins, range: Range<u64>) -> Vec<Run> {
+pub fn runs(segments: &[Segment], manifest: Option<&Manifest>, origins: &OriginBlobIds, range: Range<u64>) -> Vec<Run> {
     let whole_segments =
         (0..).zip(segments).map(|(index, segment)| Run { source: Some(index), offset: 0, len: segment.len });
     let manifest_runs = manifest.into_iter().flat_map(|manifest| manifest.runs.iter().copied());
     let resolve = |index: u32| {
         let segment = segments[index as usize];
-        let pieces = manifest.map_or(0, |manifest| manifest.pieces[index as usize]);
-        Source { segment, origin: origins.get(&segment.blob).copied().unwrap_or(segment.blob), pieces }
+        let pieces = manifest.map_or(0, |manifest| manifest.piece_counts[index as usize]);
+        SourceBlob {
+            segment,
+            origin_blob_id: origins.get(&segment.blob).copied().unwrap_or(segment.blob),
+            piece_count: pieces,
+        }
     };
 
     let mut selected_runs = Vec::new();
@@ -103,20 +107,23 @@ impl Object {
     /// has no runs.
     pub fn runs(&self, range: Range<u64>) -> Vec<Run> {
         let Layout::Segments(segments) = &self.layout else { return Vec::new() };
-        let origins = self.encryption.as_ref().map(|encryption| &encryption.origins);
-        runs(segments, self.manifest.as_deref(), origins.unwrap_or(&Origins::new()), range)
+        let origins = self.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
+        runs(segments, self.manifest.as_deref(), origins.unwrap_or(&OriginBlobIds::new()), range)
     }
 }
 
 impl Part {
     /// Estimates how many bytes the part's segments and runs add to its record: see [`weight`].
     pub fn weight(&self) -> u32 {
-        weight(self.segments.len(), self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()))
+        estimated_metadata_size(
+            self.segments.len(),
+            self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()),
+        )
     }
 }
 
 /// Estimates how many bytes larger a record with this many segments and runs is than a record with a single blob.
-pub fn weight(segments: usize, runs: usize) -> u32 {
+pub fn estimated_metadata_size(segments: usize, runs: usize) -> u32 {
     let bytes = segments.saturating_sub(1) * SEGMENT_WEIGHT as usize + runs.saturating_sub(1) * RUN_WEIGHT as usize;
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
@@ -128,7 +135,7 @@ pub struct AssembledLayout {
     pub segments: Vec<Segment>,
     /// `None` if the segments alone describe the bytes.
     pub manifest: Option<Box<Manifest>>,
-    pub origins: Origins,
+    pub origin_blob_ids: OriginBlobIds,
 }
 
 impl FromIterator<Run> for AssembledLayout {
@@ -138,9 +145,9 @@ impl FromIterator<Run> for AssembledLayout {
         let mut pieces = Vec::new();
         let mut runs = Vec::new();
         for Run { source, offset, len } in input_runs {
-            let source = source.map(|Source { segment, origin, pieces: piece_count }| {
+            let source = source.map(|SourceBlob { segment, origin_blob_id: origin, piece_count }| {
                 *positions.entry(segment.blob).or_insert_with(|| {
-                    layout.origins.extend((origin != segment.blob).then_some((segment.blob, origin)));
+                    layout.origin_blob_ids.extend((origin != segment.blob).then_some((segment.blob, origin)));
                     layout.segments.push(segment);
                     pieces.push(piece_count);
                     u32::try_from(pieces.len() - 1)
@@ -157,7 +164,8 @@ impl FromIterator<Run> for AssembledLayout {
             len: segment.len,
         });
 
-        let manifest = whole_segments.ne(runs.iter().copied()).then(|| Box::new(Manifest { pieces, runs }));
+        let manifest =
+            whole_segments.ne(runs.iter().copied()).then(|| Box::new(Manifest { piece_counts: pieces, runs }));
         Self { manifest, ..layout }
     }
 }
@@ -165,6 +173,9 @@ impl FromIterator<Run> for AssembledLayout {
 impl AssembledLayout {
     /// Estimates how many bytes the segments and runs add to the record: see [`weight`].
     pub fn weight(&self) -> u32 {
-        weight(self.segments.len(), self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()))
+        estimated_metadata_size(
+            self.segments.len(),
+            self.manifest.as_ref().map_or(self.segments.len(), |manifest| manifest.runs.len()),
+        )
     }
 }

@@ -15,9 +15,9 @@ use super::{
 use crate::format;
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::usage::{BucketUsageReport, PeriodUsage, Sizes, Traffic},
+    api::usage::{BucketUsageReport, DataSize, PeriodUsage, Traffic},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -39,30 +39,30 @@ impl Hour {
 
 /// The cumulative storage usage of a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meter {
+pub struct StorageMeter {
     /// Bytes times milliseconds.
     pub byte_ms: u128,
     /// The time of the last change.
-    pub last_change: Timestamp,
-    /// The number of noncurrent versions and delete markers among the rows that [`VersionsCounted`] covers.
-    pub versions: u64,
+    pub last_changed_at: Timestamp,
+    /// The number of noncurrent versions and delete markers among the rows that [`VersionCountProgress`] covers.
+    pub noncurrent_versions: u64,
 }
 
-impl Meter {
+impl StorageMeter {
     /// Returns the cumulative byte-milliseconds at `time`, given that the bucket has stored `bytes` since its last
     /// change. Time before `metering_started_at` is not counted.
     pub fn byte_ms_at(&self, time: Timestamp, bytes: u64, metering_started_at: Timestamp) -> u128 {
-        let elapsed_ms = time.0.saturating_sub(self.last_change.max(metering_started_at).0);
+        let elapsed_ms = time.0.saturating_sub(self.last_changed_at.max(metering_started_at).0);
         self.byte_ms.saturating_add(u128::from(bytes) * u128::from(elapsed_ms))
     }
 }
 
-/// The progress of the initial count of noncurrent versions: either the rows of the family `versions` before a key have
-/// been counted, or all of them.
+/// The progress of the initial count of noncurrent versions: either the rows of the family `noncurrent_versions` before
+/// a key have been counted, or all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VersionsCounted {
-    Before(Vec<u8>),
-    All,
+pub enum VersionCountProgress {
+    CountedBefore(Vec<u8>),
+    Complete,
 }
 
 /// The state of a bucket at the start of an hour in which it changed.
@@ -71,12 +71,12 @@ pub struct MeteredHour {
     pub byte_ms: u128,
     pub usage: Usage,
     pub uploads: u64,
-    pub versions: u64,
+    pub noncurrent_versions: u64,
 }
 
 /// The name of a bucket that has metering rows. The bucket may have been deleted since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MeteredBucket(pub String);
+pub struct MeteredBucketName(pub String);
 
 /// The number of requests and the bytes transferred in one hour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub struct MeteredTraffic {
     /// The number of requests of each class, indexed by [`bulkhead_s3::Class::index`].
     pub requests: [u64; 4],
     pub errors: u64,
-    pub faults: u64,
+    pub server_errors: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
@@ -94,7 +94,7 @@ pub enum MeterCommand {
     /// Starts to meter the storage of buckets.
     Start,
     /// Adds requests that a node has served. Bucket id 0 is used for requests without a bucket.
-    Traffic { hour: Hour, rows: Vec<(AccountId, BucketId, MeteredTraffic)> },
+    AddTraffic { hour: Hour, rows: Vec<(AccountId, BucketId, MeteredTraffic)> },
     /// Deletes a batch of rows for hours before `before`, starting at the key `from`.
     Expire { before: Hour, from: Vec<u8> },
     /// Counts another batch of the noncurrent versions that existed before the cell started to count them.
@@ -112,25 +112,29 @@ struct UsageSample {
 
 /// Returns the usage of each bucket of an account in each period between two consecutive `bounds`. Deleted buckets are
 /// included.
-pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<Vec<BucketUsageReport>, StoreError> {
+pub fn usage(
+    view: &dyn StateReader,
+    account: AccountId,
+    bounds: &[Hour],
+) -> Result<Vec<BucketUsageReport>, StoreError> {
     Ok(usage_page(view, account, bounds, BucketId(0), usize::MAX)?.0)
 }
 
 /// Like [`usage`], for at most `max` buckets starting at `from`. Also returns the start of the next page.
 pub fn usage_page(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     bounds: &[Hour],
     from: BucketId,
     max: usize,
 ) -> Result<(Vec<BucketUsageReport>, Option<BucketId>), StoreError> {
-    let cell = keys::meta::cell().get(view)?.unwrap_or_default();
+    let cell = keys::meta::cell_state().get(view)?.unwrap_or_default();
     let mut names: BTreeMap<BucketId, String> = BTreeMap::new();
     let prefix = metering::account_prefix(metering::BUCKET_NAME, account);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::bucket_name(account, from).key)?;
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &prefix).filter(|_| names.len() <= max) {
-        names.insert(metering::parse_bucket(rest)?, format::decode::<MeteredBucket>(value)?.0);
+        names.insert(metering::parse_bucket(rest)?, format::decode::<MeteredBucketName>(value)?.0);
         cursor.advance()?;
     }
 
@@ -138,7 +142,7 @@ pub fn usage_page(
     let mut sizes = BTreeMap::new();
     for (name, bucket) in copy::buckets(view, account)? {
         let Some(state) = keys::buckets::state(bucket.id).get(view)? else { continue };
-        let id = state.metered_as.unwrap_or(bucket.id);
+        let id = state.metering_bucket_id.unwrap_or(bucket.id);
         names.insert(id, name);
         sizes.insert(id, bucket_sizes(view, bucket.id, state.usage)?);
         states.insert(id, state);
@@ -149,8 +153,14 @@ pub fn usage_page(
     let mut used_buckets = Vec::new();
     let mut names = names.split_off(&from).into_iter();
     for (bucket, name) in names.by_ref().take(max) {
-        let samples =
-            usage_samples(view, account, (bucket, states.get(&bucket)), bounds, metering_started_at, cell.time)?;
+        let samples = usage_samples(
+            view,
+            account,
+            (bucket, states.get(&bucket)),
+            bounds,
+            metering_started_at,
+            cell.last_applied_at,
+        )?;
         let traffic = traffic(view, account, bucket, bounds)?;
         let periods = bounds.windows(2).zip(samples.windows(2)).zip(traffic).map(|((bounds, samples), traffic)| {
             let byte_ms = samples[1].byte_ms.saturating_sub(samples[0].byte_ms);
@@ -161,7 +171,7 @@ pub fn usage_page(
                 bytes: samples[1].usage.bytes,
                 objects: samples[1].usage.objects,
                 uploads: samples[1].uploads,
-                versions: samples[1].versions,
+                noncurrent_versions: samples[1].versions,
                 traffic,
             }
         });
@@ -171,7 +181,7 @@ pub fn usage_page(
             used_buckets.push(BucketUsageReport {
                 bucket: (!name.is_empty()).then_some(name),
                 periods,
-                current: sizes.remove(&bucket),
+                current_size: sizes.remove(&bucket),
             });
         }
     }
@@ -180,22 +190,22 @@ pub fn usage_page(
 }
 
 /// Returns the logical size of a bucket with this `usage`, and its stored size after deduplication.
-pub fn bucket_sizes(view: &dyn Reader, bucket: BucketId, usage: Usage) -> Result<Sizes, StoreError> {
+pub fn bucket_sizes(view: &dyn StateReader, bucket: BucketId, usage: Usage) -> Result<DataSize, StoreError> {
     let savings = keys::sharing::bucket_savings(bucket).get(view)?;
-    Ok(Sizes { logical_bytes: usage.bytes, stored_bytes: sharing::stored_size(usage.bytes, savings) })
+    Ok(DataSize { logical_bytes: usage.bytes, stored_bytes: sharing::stored_size(usage.bytes, savings) })
 }
 
 /// Returns the logical size of an account, and its stored size after deduplication. Returns `None` if the cell does not
 /// have the account.
-pub fn account_sizes(view: &dyn Reader, account: AccountId) -> Result<Option<Sizes>, StoreError> {
+pub fn account_sizes(view: &dyn StateReader, account: AccountId) -> Result<Option<DataSize>, StoreError> {
     let savings = keys::sharing::account_savings(account).get(view)?;
     let bytes = keys::accounts::totals(account).get(view)?.map(|totals| totals.usage.bytes);
-    Ok(bytes.map(|bytes| Sizes { logical_bytes: bytes, stored_bytes: sharing::stored_size(bytes, savings) }))
+    Ok(bytes.map(|bytes| DataSize { logical_bytes: bytes, stored_bytes: sharing::stored_size(bytes, savings) }))
 }
 
 /// Returns a bucket's usage at the start of each of these hours, or at `now` if that is earlier.
 fn usage_samples(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     (bucket, state): (BucketId, Option<&BucketState>),
     hours: &[Hour],
@@ -234,12 +244,17 @@ fn usage_samples(
                     byte_ms,
                     usage: next_hour.usage,
                     uploads: next_hour.uploads,
-                    versions: next_hour.versions,
+                    versions: next_hour.noncurrent_versions,
                 }
             }
             (None, Some(state)) => {
-                let byte_ms = state.metered.byte_ms_at(time, state.usage.bytes, metering_started_at);
-                UsageSample { byte_ms, usage: state.usage, uploads: state.uploads, versions: state.metered.versions }
+                let byte_ms = state.storage_meter.byte_ms_at(time, state.usage.bytes, metering_started_at);
+                UsageSample {
+                    byte_ms,
+                    usage: state.usage,
+                    uploads: state.upload_count,
+                    versions: state.storage_meter.noncurrent_versions,
+                }
             }
             // The bucket was deleted, and its last row contains the final total.
             (None, None) => UsageSample { usage: Usage::default(), uploads: 0, versions: 0, ..last_sample },
@@ -253,7 +268,7 @@ fn usage_samples(
 
 /// Returns the bucket's request totals for each period between two consecutive `bounds`.
 fn traffic(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     bucket: BucketId,
     bounds: &[Hour],
@@ -273,9 +288,14 @@ fn traffic(
             break;
         };
 
-        let MeteredTraffic { requests: [reads, writes, lists, deletes], errors, faults, bytes_in, bytes_out } =
-            format::decode(value)?;
-        sum.add(&Traffic { reads, writes, lists, deletes, errors, faults, bytes_in, bytes_out });
+        let MeteredTraffic {
+            requests: [reads, writes, lists, deletes],
+            errors,
+            server_errors: faults,
+            bytes_in,
+            bytes_out,
+        } = format::decode(value)?;
+        sum.add(&Traffic { reads, writes, lists, deletes, errors, server_errors: faults, bytes_in, bytes_out });
         cursor.advance()?;
     }
 

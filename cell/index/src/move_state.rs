@@ -16,9 +16,9 @@ use super::{
     record::{BlobId, Bucket, BucketId},
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    Order, Presence,
+    AccountPresence, PresenceOrder,
     call::OrderParams,
     discard::{DiscardProof, RESTORE_FEED_CONSUMER},
 };
@@ -26,22 +26,22 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The epoch of an account that the cell does not serve.
-pub const NOT_SERVED: Epoch = Epoch(0);
+pub const UNSERVED_EPOCH: Epoch = Epoch(0);
 
 /// The state of an account that has taken part in a move. The row outlives the account, so that delayed move commands
 /// are rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveState {
-    pub presence: Presence,
+    pub presence: AccountPresence,
     /// The number of pages that the copy has imported.
-    pub step: u64,
+    pub import_step: u64,
     pub position: CopyPosition,
     /// Reservations of bucket names (claims) up to this id cannot create buckets, because the cell that previously
     /// served the account may have released them.
-    pub fenced_claims: ClaimId,
+    pub last_fenced_claim: ClaimId,
     /// The number of the first entry that was added to the account's change feed after this cell started to serve the
     /// account.
-    pub served_from: u64,
+    pub first_served_feed_entry: u64,
     /// When the metering of the account's usage started, if it started in another cell.
     pub metered_since: Option<Timestamp>,
 }
@@ -57,38 +57,40 @@ impl MoveState {
     /// Combines an account's stored move state, if it has one, with the epoch in its record. The record's epoch takes
     /// precedence while the cell serves the account.
     pub fn resolve(stored_state: Option<Self>, epoch: Option<Epoch>) -> Self {
-        let serving_presence = epoch.map(|epoch| Presence::Serving { epoch });
+        let serving_presence = epoch.map(|epoch| AccountPresence::Serving { epoch });
         match stored_state {
-            Some(stored_state) if stored_state.presence.is_withheld() => stored_state,
+            Some(stored_state) if stored_state.presence.is_stored_but_not_served() => stored_state,
             Some(stored_state) => Self { presence: serving_presence.unwrap_or(stored_state.presence), ..stored_state },
             None => Self {
-                presence: serving_presence.unwrap_or(Presence::Absent { after: NOT_SERVED }),
-                step: 0,
+                presence: serving_presence.unwrap_or(AccountPresence::Absent { after: UNSERVED_EPOCH }),
+                import_step: 0,
                 position: CopyPosition::default(),
-                fenced_claims: ClaimId(0),
-                served_from: 0,
+                last_fenced_claim: ClaimId(0),
+                first_served_feed_entry: 0,
                 metered_since: None,
             },
         }
     }
 }
 
-pub fn load(view: &dyn Reader, account: AccountId) -> Result<MoveState, StoreError> {
+pub fn load(view: &dyn StateReader, account: AccountId) -> Result<MoveState, StoreError> {
     let epoch = keys::accounts::record(account).get(view)?.map(|record| record.epoch);
     Ok(MoveState::resolve(keys::meta::move_state(account).get(view)?, epoch))
 }
 
 /// Whether the cell has rows of the account that it must neither serve nor change, because the account is fenced or is
 /// a copy.
-pub fn is_withheld(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(keys::meta::move_state(account).get(view)?.is_some_and(|move_state| move_state.presence.is_withheld()))
+pub fn is_fenced_or_copy(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(keys::meta::move_state(account)
+        .get(view)?
+        .is_some_and(|move_state| move_state.presence.is_stored_but_not_served()))
 }
 
 /// How far a copy has read the account's data in the source cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyPosition {
     /// The next entry of the change feed, and the next row within that entry. `None` before the first page.
-    pub feed: Option<(u64, u32)>,
+    pub feed_position: Option<(u64, u32)>,
     pub scan: ScanProgress,
 }
 
@@ -116,55 +118,55 @@ pub enum ScanProgress {
 /// The commands that perform this cell's part of a move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveCommand {
-    Order {
+    ChangePresence {
         account: AccountId,
-        order: Order,
+        order: PresenceOrder,
         parameters: OrderParams,
     },
     /// Registers a consumer of the account's change feed, unless it is already registered.
-    Follow {
+    AddFeedConsumer {
         account: AccountId,
-        follower: String,
+        feed_consumer: String,
     },
     /// Imports a page into a copy. Does nothing if the copy has already imported this step.
     Import {
         account: AccountId,
         first_epoch: Epoch,
-        step: u64,
+        import_step: u64,
         page: Box<ImportPage>,
     },
     /// Performs only the incremental cleanup that is part of every command, which deletes some rows of discarded
     /// buckets. Also deletes the change feed entries that no consumer needs.
     Sweep,
     // The following commands require format 13 or later.
-    /// Like `Follow`, but the consumer is never removed, even if it stops reporting its position.
-    Pin {
+    /// Like `AddFeedConsumer`, but the consumer is never removed, even if it stops reporting its position.
+    AddPinnedFeedConsumer {
         account: AccountId,
-        follower: String,
+        feed_consumer: String,
     },
-    /// Deletes a copy if it has imported exactly `step` pages. Unlike the order `Discard`, this allows a new copy to
-    /// start at the same epoch.
+    /// Deletes a copy if it has imported exactly `expected_import_step` pages. Unlike the order `Discard`, this allows
+    /// a new copy to start at the same epoch.
     DeleteCopy {
         account: AccountId,
-        step: u64,
+        expected_import_step: u64,
     },
-    /// Records the account's [`KeyRegion`], unless it has one or is not served here.
+    /// Records the account's [`KmsKeyRegion`], unless it has one or is not served here.
     RecordKeyRegion {
         account: AccountId,
         region: String,
     },
     // The following commands require format 14 or later.
-    /// Like `Order`, but deletes a copy only if `proof` shows that this is safe.
-    OrderWithProof {
+    /// Like `PresenceOrder`, but deletes a copy only if `proof` shows that this is safe.
+    ChangePresenceWithProof {
         account: AccountId,
-        order: Order,
+        order: PresenceOrder,
         parameters: OrderParams,
         proof: DiscardProof,
     },
     /// Like `DeleteCopy`, but deletes the copy only if `proof` shows that this is safe.
     DeleteCopyWithProof {
         account: AccountId,
-        step: u64,
+        expected_import_step: u64,
         proof: DiscardProof,
     },
     /// Like `Import`, but rows may reference any live, encrypted blob of the account. Rejected if such a blob has been
@@ -173,41 +175,41 @@ pub enum MoveCommand {
     ImportShared {
         account: AccountId,
         first_epoch: Epoch,
-        step: u64,
+        import_step: u64,
         page: Box<ImportPage>,
     },
     /// Stores the cell's private key, unless the cell already has one.
-    CreatePrivateKey(PrivateKey),
-    /// Like `ImportShared`, but rejected unless the copy is at the preceding step and at position `from`. The step
-    /// alone is ambiguous, because a rebuilt copy reuses its step numbers.
+    CreatePrivateKey(TransferPrivateKey),
+    /// Like `ImportShared`, but rejected unless the copy is at the preceding step and at position `expected_position`.
+    /// The step alone is ambiguous, because a rebuilt copy reuses its step numbers.
     ImportAtPosition {
         account: AccountId,
         first_epoch: Epoch,
-        step: u64,
-        from: Box<CopyPosition>,
+        import_step: u64,
+        expected_position: Box<CopyPosition>,
         page: Box<ImportPage>,
     },
     /// Advances the copy's step number to the start of a new [series](bulkhead_transfer::series), so that pages from
     /// earlier import jobs are no longer accepted. Does nothing unless the cell has this copy.
-    StartSeries {
+    StartImportSeries {
         account: AccountId,
         first_epoch: Epoch,
     },
     // The following commands require format 15 or later.
-    /// Switches a standby to the cell to which its account has moved. The standby continues at entry `served_from` of
-    /// that cell's change feed. Applies only if the standby is at this step.
-    ChangeSource {
+    /// Switches a standby to the cell to which its account has moved. The standby continues at entry
+    /// `first_served_feed_entry` of that cell's change feed. Applies only if the standby is at this step.
+    ChangeStandbySource {
         account: AccountId,
-        step: u64,
-        follower: String,
-        served_from: u64,
+        expected_import_step: u64,
+        feed_consumer: String,
+        first_served_feed_entry: u64,
     },
 }
 
 /// The region in the ARNs of an account's KMS keys. It must not change, because policies and buckets store those ARNs.
 /// Only an account that may leave its region has this row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyRegion(pub String);
+pub struct KmsKeyRegion(pub String);
 
 /// A page of an account's rows, all read from the same snapshot of the source cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,23 +217,23 @@ pub struct ImportPage {
     /// The position of the copy after this page.
     pub position: CopyPosition,
     /// The time of the source's index.
-    pub time: Timestamp,
+    pub source_time: Timestamp,
     pub metered_since: Timestamp,
     /// The source's last bucket id. The target assigns higher ids, so that the ids in the account's usage stay unique.
-    pub last_bucket: u64,
+    pub last_bucket_id: u64,
     /// Rows of the account itself, and of its access keys.
     pub rows: Vec<RowChange>,
     pub buckets: Vec<BucketPage>,
     /// The bodies of the page's inline objects.
-    pub bodies: Vec<(BlobId, Bytes)>,
+    pub inline_bodies: Vec<(BlobId, Bytes)>,
 }
 
 impl ImportPage {
     /// Returns the data format that each row requires. A deleted row can require one too, because older builds reject
     /// any change to a row type that they do not recognize.
-    pub fn formats(&self) -> impl Iterator<Item = u8> {
+    pub fn required_formats(&self) -> impl Iterator<Item = u8> {
         let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
-        rows.filter_map(|RowChange { family, key, value }| {
+        rows.filter_map(|RowChange { family_index: family, key, value }| {
             let is_format_14_row_type = (*family == keys::accounts::FAMILY.index
                 && AccountTag::of(key).is_some_and(AccountTag::is_queue_row))
                 || (*family == keys::buckets::FAMILY.index
@@ -245,19 +247,19 @@ impl ImportPage {
 pub struct BucketPage {
     pub name: String,
     /// `None` if the account has no bucket of this name.
-    pub head: Option<BucketHead>,
+    pub bucket_metadata: Option<BucketMetadata>,
     /// Settings, objects, versions, uploads and parts, with the source's bucket id in their keys.
     pub rows: Vec<RowChange>,
 }
 
 /// A bucket, and those of its counters that cannot be derived from its rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BucketHead {
+pub struct BucketMetadata {
     pub bucket: Bucket,
-    pub last_version: u64,
-    pub last_lifecycle: u64,
-    /// See [`super::bookkeeping::BucketState::metered_as`].
-    pub metered_as: BucketId,
+    pub last_version_number: u64,
+    pub last_lifecycle_revision: u64,
+    /// See [`super::bookkeeping::BucketState::metering_bucket_id`].
+    pub metering_bucket_id: BucketId,
     /// The bucket's cumulative usage in bytes times milliseconds, and the time up to which it is counted.
     pub metered_usage: (u128, Timestamp),
 }
@@ -275,9 +277,9 @@ impl std::fmt::Debug for AccountSecret {
 
 /// The cell's X25519 private key for transfers between cells, encrypted with the cell's key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrivateKey(pub Vec<u8>);
+pub struct TransferPrivateKey(pub Vec<u8>);
 
-impl std::fmt::Debug for PrivateKey {
+impl std::fmt::Debug for TransferPrivateKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("PrivateKey(<redacted>)")
     }

@@ -3,7 +3,7 @@
 
 use super::{
     encryption::{KeyKind, NamedKeyId},
-    lifecycle::Day,
+    lifecycle::DayLength,
     record::Object,
     version::{RetentionMode, Tags},
 };
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedKey {
     pub id: NamedKeyId,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
     pub description: String,
     pub state: KeyState,
     /// The key policy as the client sent it, with the unique ids of its users and roles added by
@@ -22,11 +22,11 @@ pub struct NamedKey {
     pub policy: String,
     pub tags: Tags,
     /// `None` while automatic rotation is off.
-    pub rotation: Option<Rotation>,
-    pub rotations_on_demand: u32,
+    pub rotation: Option<KeyRotation>,
+    pub on_demand_rotation_count: u32,
     /// The secret of each version, wrapped by the account's key. The last one encrypts new objects. No version is
     /// deleted before the key itself.
-    pub versions: Vec<Bytes>,
+    pub wrapped_versions: Vec<Bytes>,
 }
 
 /// ```text
@@ -37,21 +37,21 @@ pub struct NamedKey {
 pub enum KeyState {
     Enabled,
     Disabled,
-    PendingDeletion(Deletion),
+    PendingDeletion(KeyDeletionSchedule),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deletion {
+pub struct KeyDeletionSchedule {
     /// The end of the waiting period.
     pub waiting_ends_at: Timestamp,
     /// The length of the waiting period.
-    pub days: u32,
+    pub waiting_days: u32,
     /// The latest known end of a `COMPLIANCE` retention period among the object versions that are encrypted with this
     /// key. The key must not be destroyed before then, and such a period can never be shortened.
     pub locked_until: Option<Timestamp>,
 }
 
-impl Deletion {
+impl KeyDeletionSchedule {
     /// The earliest time at which the key may be destroyed.
     pub fn due_at(self) -> Timestamp {
         self.locked_until.map_or(self.waiting_ends_at, |until| until.max(self.waiting_ends_at))
@@ -59,39 +59,39 @@ impl Deletion {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rotation {
-    pub days: u32,
+pub struct KeyRotation {
+    pub period_days: u32,
     /// When rotation was enabled, or when the last automatic rotation happened.
-    pub since: Timestamp,
+    pub period_started_at: Timestamp,
 }
 
-impl Rotation {
-    pub fn next_due_at(self, day: Day) -> Timestamp {
-        self.since.plus(day.length() * self.days)
+impl KeyRotation {
+    pub fn next_due_at(self, day: DayLength) -> Timestamp {
+        self.period_started_at.plus(day.duration() * self.period_days)
     }
 }
 
 /// An alternative name for a KMS key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Alias {
+pub struct KeyAlias {
     /// Begins with `alias/`.
     pub name: String,
-    pub key: NamedKeyId,
-    pub created: Timestamp,
-    pub updated: Timestamp,
+    pub key_id: NamedKeyId,
+    pub created_at: Timestamp,
+    pub updated_at: Timestamp,
 }
 
 impl Object {
     /// Returns the KMS key that encrypts this version, and the end of the version's `COMPLIANCE` retention. Returns
     /// `None` unless the version has both.
-    pub fn locked_key(&self) -> Option<(NamedKeyId, Timestamp)> {
+    pub fn compliance_locked_key(&self) -> Option<(NamedKeyId, Timestamp)> {
         let retention = self.attributes.retention.filter(|retention| retention.mode == RetentionMode::Compliance)?;
-        Some((self.named_key()?, retention.until))
+        Some((self.named_key_id()?, retention.until))
     }
 
-    pub fn named_key(&self) -> Option<NamedKeyId> {
-        match &self.encryption.as_ref()?.kind {
-            KeyKind::Named(key_use) => Some(key_use.key),
+    pub fn named_key_id(&self) -> Option<NamedKeyId> {
+        match &self.encryption.as_ref()?.key_kind {
+            KeyKind::Named(key_use) => Some(key_use.key_id),
             KeyKind::Account | KeyKind::Customer { .. } => None,
         }
     }

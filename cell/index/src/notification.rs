@@ -1,7 +1,7 @@
 //! Bucket notifications: rules, listeners and events. All of these records require data format 14.
 
 use crate::{
-    queue::{Destination, QueueId},
+    queue::{MessageDestination, QueueId},
     record::{BucketId, Etag, Object, UploadId},
     version::{ClientVersionId, Tags, Version},
 };
@@ -50,13 +50,13 @@ kinds! {
 
 /// Selects events by their type and key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Filter {
+pub struct EventFilter {
     pub kinds: Vec<Kind>,
     pub prefix: String,
     pub suffix: String,
 }
 
-impl Filter {
+impl EventFilter {
     pub fn selects(&self, event: &ObjectEvent) -> bool {
         self.kinds.contains(&event.kind) && event.key.starts_with(&self.prefix) && event.key.ends_with(&self.suffix)
     }
@@ -71,13 +71,13 @@ impl Filter {
 
 /// The rules of a bucket. No two of them overlap.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notifications(pub Vec<Rule>);
+pub struct NotificationRules(pub Vec<NotificationRule>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct NotificationRule {
     pub id: String,
-    pub destination: Destination,
-    pub filter: Filter,
+    pub destination: MessageDestination,
+    pub filter: EventFilter,
     pub original: OriginalRule,
 }
 
@@ -99,19 +99,19 @@ pub struct Listeners(pub Vec<Listener>);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
     pub id: QueueId,
-    pub filter: Filter,
-    pub expires: Timestamp,
+    pub filter: EventFilter,
+    pub expires_at: Timestamp,
 }
 
 /// The name of a listener's queue.
-pub fn listener_queue(id: QueueId) -> String {
+pub fn listener_queue_name(id: QueueId) -> String {
     format!("listener/{:016x}", id.0)
 }
 
 /// Commands that open, renew and close a listener. Each of them is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListenCommand {
-    Open(BucketId, Filter),
+    Open(BucketId, EventFilter),
     /// Extends the listener's expiry time. Rejected if the listener has already been removed, because it may have
     /// missed events.
     Renew,
@@ -120,34 +120,34 @@ pub enum ListenCommand {
 
 /// The client's request that led to a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cause {
-    pub verb: Verb,
+pub struct EventCause {
+    pub verb: RequestVerb,
     /// The value of `aws:userid`.
     pub principal: String,
-    pub address: Option<IpAddr>,
+    pub source_ip: Option<IpAddr>,
     /// The request id that the client sees, in big-endian order. It can differ from the ids of the commands that the
     /// request submits.
-    pub request: [u8; 16],
+    pub request_id: [u8; 16],
 }
 
 /// Distinguishes the S3 calls that submit the same command but produce different event types, such as PutObject,
 /// PostObject and CopyObject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verb {
+pub enum RequestVerb {
     Plain,
     Post,
     Copy,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct BucketEvent {
     pub time: Timestamp,
     pub sequencer: u64,
     pub bucket: String,
     /// The id of the rule. Empty for a listener.
-    pub rule: String,
+    pub rule_id: String,
     /// `None` if the cell made the change itself.
-    pub cause: Option<Cause>,
+    pub cause: Option<EventCause>,
     /// `None` in the test event that is sent when a notification rule is configured.
     pub object: Option<ObjectEvent>,
 }
@@ -159,19 +159,19 @@ pub struct ObjectEvent {
     pub key: String,
     pub version: Option<ClientVersionId>,
     /// The size and ETag of the object or part.
-    pub content: Option<(u64, Etag)>,
+    pub size_and_etag: Option<(u64, Etag)>,
     pub upload: Option<UploadId>,
-    pub part: Option<u16>,
+    pub part_number: Option<u16>,
 }
 
 impl ObjectEvent {
     pub fn for_version(kind: Kind, key: &str, version: Option<ClientVersionId>) -> Self {
-        Self { kind, key: key.to_owned(), version, content: None, upload: None, part: None }
+        Self { kind, key: key.to_owned(), version, size_and_etag: None, upload: None, part_number: None }
     }
 
     pub fn for_object(kind: Kind, key: &str, object: &Object) -> Self {
         Self {
-            content: Some((object.len, object.etag)),
+            size_and_etag: Some((object.len, object.etag)),
             ..Self::for_version(kind, key, object.version.map(Version::client_version_id))
         }
     }

@@ -12,52 +12,52 @@ use super::{
 };
 use bulkhead_cell_limits::undo::TAG_RECORDS_MAX;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Cursor, Family, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
 
 /// A bucket at a point in time that its account's undo log covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PastBucket {
+pub struct PointInTimeBucket {
     pub account: AccountId,
     pub name: String,
     /// The id of the account's current bucket of this name.
     pub id: Option<BucketId>,
-    pub time: Timestamp,
+    pub as_of: Timestamp,
 }
 
-impl PastBucket {
+impl PointInTimeBucket {
     /// Returns the most recent tags of `past_object`: those that it has now, or those that it had when it was deleted.
     /// Returns `None` if they cannot be determined.
     pub fn latest_tags(
         &self,
-        view: &impl Reader,
+        view: &impl StateReader,
         bucket: &Bucket,
         key: &str,
         past_object: &Object,
     ) -> Result<Option<Tags>, StoreError> {
         let is_same = |other: &Object| (other.version(), other.etag) == (past_object.version(), past_object.etag);
-        let current_object = history::find(view, bucket.id, key, past_object.version().client_version_id())?
-            .and_then(StoredVersion::object);
+        let current_object = history::find_version(view, bucket.id, key, past_object.version().client_version_id())?
+            .and_then(StoredVersion::into_object);
         if let Some(current_object) = current_object.filter(is_same) {
             return Ok(Some(current_object.attributes.tags));
         }
 
         // The undo log does not record changes to noncurrent versions, so it cannot provide the tags in a versioned
         // bucket. If the bucket was created later, its predecessor of the same name may have been versioned.
-        if bucket.mode.versioning != Versioning::Never || bucket.created > self.time {
+        if bucket.mode.versioning != Versioning::Never || bucket.created_at > self.as_of {
             return Ok(None);
         }
 
         // A recovery may have lost changes to tags. The tenant could repeat those changes only for objects that still
         // existed, so the logged tags of a deleted object may be outdated.
-        if restrictions::had_outdated_tags(view, self.account, &self.name, self.time)? {
+        if restrictions::had_outdated_tags(view, self.account, &self.name, self.as_of)? {
             return Ok(None);
         }
 
         let item = UndoItem { bucket: &self.name, kind: OBJECT_KIND, key };
         let mut records = view.cursor(keys::replays::FAMILY);
         let item_prefix = keys::undo::item_prefix(self.account, item);
-        records.seek(&keys::undo::previous_value(self.account, item, Timestamp(self.time.0.saturating_add(1))).key)?;
+        records.seek(&keys::undo::previous_value(self.account, item, Timestamp(self.as_of.0.saturating_add(1))).key)?;
 
         let mut tags = None;
         for _ in 0..TAG_RECORDS_MAX {
@@ -83,7 +83,7 @@ pub struct KeyComparison {
 
 /// Iterates in key order over all keys that have a current object or an undo record.
 pub struct ComparisonCursor<'w> {
-    bucket: &'w PastBucket,
+    bucket: &'w PointInTimeBucket,
     current_objects: Box<dyn Cursor + 'w>,
     records: Box<dyn Cursor + 'w>,
     /// The key prefixes of the bucket's rows for `current_objects` and for `records`.
@@ -95,7 +95,7 @@ pub struct ComparisonCursor<'w> {
 
 impl<'w> ComparisonCursor<'w> {
     /// Creates a cursor that yields nothing until [`ComparisonCursor::seek`] is called.
-    pub fn new(view: &'w dyn Reader, bucket: &'w PastBucket) -> Self {
+    pub fn new(view: &'w dyn StateReader, bucket: &'w PointInTimeBucket) -> Self {
         Self {
             bucket,
             current_objects: view.cursor(objects::FAMILY),
@@ -134,7 +134,7 @@ impl<'w> ComparisonCursor<'w> {
             (None, None) => return Ok(None),
         };
 
-        let PastBucket { account, name, time: at, .. } = self.bucket;
+        let PointInTimeBucket { account, name, as_of: at, .. } = self.bucket;
         let past_value = match &current_value {
             Some(current_value) if self.record_key.as_ref() != Some(&key) => {
                 undo::existed_at(current_value, *at)?.then(|| current_value.clone())
@@ -156,29 +156,29 @@ impl<'w> ComparisonCursor<'w> {
 
 /// A view of the index in which one bucket has the objects that it had at an earlier time. Cursors over objects see no
 /// other bucket.
-pub struct PastView<'p> {
-    pub view: &'p dyn Reader,
-    pub bucket: &'p PastBucket,
+pub struct PointInTimeView<'p> {
+    pub view: &'p dyn StateReader,
+    pub bucket: &'p PointInTimeBucket,
 }
 
-impl PastView<'_> {
+impl PointInTimeView<'_> {
     /// Extracts the object key from a row key, if the row is an object of this bucket.
-    fn object_key<'k>(&self, family: Family, row: &'k [u8]) -> Option<&'k [u8]> {
+    fn object_key<'k>(&self, family: StateColumnFamily, row: &'k [u8]) -> Option<&'k [u8]> {
         row.strip_prefix(&self.bucket.id.filter(|_| family == objects::FAMILY)?.0.to_be_bytes())
     }
 }
 
-impl Reader for PastView<'_> {
-    fn get(&self, family: Family, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for PointInTimeView<'_> {
+    fn get(&self, family: StateColumnFamily, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let current_value = self.view.get(family, row)?;
         let Some(key) = self.object_key(family, row) else { return Ok(current_value) };
-        let PastBucket { account, name, time: at, .. } = self.bucket;
+        let PointInTimeBucket { account, name, as_of: at, .. } = self.bucket;
         let key = objects::parse_key(key)?;
         let item = UndoItem { bucket: name, kind: OBJECT_KIND, key: &key };
         undo::value_at(&mut *self.view.cursor(keys::replays::FAMILY), (*account, item), *at, current_value.as_deref())
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         if family != objects::FAMILY {
             return self.view.cursor(family);
         }
@@ -191,7 +191,7 @@ impl Reader for PastView<'_> {
 }
 
 struct PastObjectCursor<'p> {
-    past_view: &'p PastView<'p>,
+    past_view: &'p PointInTimeView<'p>,
     comparisons: ComparisonCursor<'p>,
     entry: Option<(Vec<u8>, Bytes)>,
 }

@@ -4,12 +4,12 @@
 
 use super::{
     encryption::{BucketEncryption, Encryption},
-    manifest::{Manifest, Origins},
+    manifest::{Manifest, OriginBlobIds},
     version::{BucketMode, Version, VersionAttributes},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{Quota, Stats},
+    api::control_plane::{Quota, ResourceAmounts},
 };
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
@@ -162,7 +162,7 @@ pub struct ContentHeaders {
     pub website_redirect_location: Option<String>,
     /// `x-amz-meta-` names (lower case, without the prefix) and values, in the order of their names. The [storage
     /// class](crate::storage_class) may follow them, so read them with [`ContentHeaders::user_metadata`].
-    pub user_entries: Vec<(String, String)>,
+    pub metadata_entries: Vec<(String, String)>,
 }
 
 /// One part of a completed multipart object, for `partNumber` reads.
@@ -178,7 +178,7 @@ pub struct PartSummary {
 pub struct ObjectHead {
     pub len: u64,
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub checksum: Option<Checksum>,
 }
 
@@ -187,7 +187,7 @@ pub struct ObjectHead {
 pub struct Object {
     pub len: u64,
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub checksum: Option<Checksum>,
     pub headers: ContentHeaders,
     pub layout: Layout,
@@ -200,7 +200,7 @@ pub struct Object {
     /// plaintext.
     pub encryption: Option<Encryption>,
     /// `None` unless a replication rule has selected the version, or it is a replica.
-    pub replication: Option<super::replication::Status>,
+    pub replication_status: Option<super::replication::ReplicationStatus>,
     pub manifest: Option<Box<Manifest>>,
 }
 
@@ -213,7 +213,7 @@ pub struct Account {
 
 /// The rate limits of an account. Limits that are not set use the cell's defaults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LimitsRecord {
+pub struct RateLimitsRecord {
     pub limits: AccountLimits,
     /// The control plane increments this with each change. It is 0 if no limits have been set.
     pub version: u64,
@@ -221,29 +221,29 @@ pub struct LimitsRecord {
 
 /// An account's quota, reservation, suspension and disabled keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct AccountSettingsRecord {
     /// The quota for the total size of objects and parts.
-    pub bytes: Option<u64>,
-    pub objects: Option<u64>,
-    pub buckets: Option<u64>,
+    pub bytes_max: Option<u64>,
+    pub objects_max: Option<u64>,
+    pub buckets_max: Option<u64>,
     /// Whether all requests of the account are rejected.
-    pub suspended: bool,
+    pub is_suspended: bool,
     /// Requests signed with these keys are rejected.
     pub disabled_keys: Vec<AccessKeyId>,
     /// The control plane increments this with each change. It is 0 if no settings have been stored.
     pub version: u64,
-    /// The capacity that the cell reserves for the account. See [`Settings::reservation`].
-    pub reserved: Option<Stats>,
+    /// The capacity that the cell reserves for the account. See [`AccountSettingsRecord::reservation`].
+    pub reserved_capacity: Option<ResourceAmounts>,
 }
 
-impl Settings {
+impl AccountSettingsRecord {
     /// Returns the capacity that the cell reserves for the account. If the control plane has not set a reservation, a
     /// custom quota serves as one. A quota that equals `default_quota`, which every new account gets, reserves nothing.
-    pub fn reservation(&self, default_quota: &Quota) -> Stats {
+    pub fn reservation(&self, default_quota: &Quota) -> ResourceAmounts {
         let custom_quota = |quota: Option<u64>, default| quota.filter(|_| quota != default).unwrap_or(0);
-        let bytes = custom_quota(self.bytes, default_quota.bytes);
-        let objects = custom_quota(self.objects, default_quota.objects);
-        self.reserved.unwrap_or(Stats { bytes, objects, ..Stats::default() })
+        let bytes = custom_quota(self.bytes_max, default_quota.bytes);
+        let objects = custom_quota(self.objects_max, default_quota.objects);
+        self.reserved_capacity.unwrap_or(ResourceAmounts { bytes, objects, ..ResourceAmounts::default() })
     }
 }
 
@@ -251,7 +251,7 @@ impl Settings {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     pub account: AccountId,
-    pub sealed_secret: Vec<u8>,
+    pub encrypted_secret: Vec<u8>,
 }
 
 impl std::fmt::Debug for Credential {
@@ -264,8 +264,8 @@ impl std::fmt::Debug for Credential {
 pub struct Bucket {
     pub id: BucketId,
     pub owner: AccountId,
-    pub created: Timestamp,
-    pub claim: ClaimId,
+    pub created_at: Timestamp,
+    pub claim_id: ClaimId,
     /// The location that the client requested in `CreateBucketConfiguration`. `None` means `us-east-1`.
     pub location: Option<String>,
     pub mode: BucketMode,
@@ -281,7 +281,7 @@ pub struct Usage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
-    pub initiated: Timestamp,
+    pub initiated_at: Timestamp,
     pub headers: ContentHeaders,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// The attributes that the completed object will have.
@@ -290,7 +290,7 @@ pub struct Upload {
     pub encryption: Option<Encryption>,
     /// The total [weight](super::manifest::weight) (estimated metadata size) of the parts that reference existing
     /// blobs, including parts that were later replaced.
-    pub weight: u32,
+    pub shared_parts_metadata_size: u32,
 }
 
 /// An uploaded part. Even a small part is stored in the chunk store and never in the index, so that completing an
@@ -300,19 +300,19 @@ pub struct Part {
     pub len: u64,
     pub etag: Etag,
     /// Set by the state machine, which ignores the value in the command.
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     /// If the upload specifies a checksum algorithm, this checksum uses it.
     pub checksum: Option<Checksum>,
     /// Empty when `len` is 0.
     pub segments: Vec<Segment>,
     pub manifest: Option<Box<Manifest>>,
     /// The ids under which the part's blobs were encrypted, in addition to those that its upload records.
-    pub origins: Origins,
+    pub origin_blob_ids: OriginBlobIds,
 }
 
 /// An open upload epoch: the node that writes blobs in it, and the time at which it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpenEpoch {
+pub struct OpenUploadEpoch {
     pub node: NodeId,
-    pub opened: Timestamp,
+    pub opened_at: Timestamp,
 }

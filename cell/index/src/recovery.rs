@@ -2,34 +2,34 @@
 //! text that the control plane has stored, and tombstones of deleted items. Also lists the cell's copies of accounts.
 
 use super::{
-    feed::PINNED,
-    format, holdings,
+    feed::CONSUMER_NEVER_EXPIRES,
+    format, inventory,
     keys::{self, entry_with_prefix},
     move_state::{MoveState, ScanProgress},
 };
 use bulkhead_model::{
     AccountId,
     api::{
-        cell::{CopyKind, HeldConfiguration, HeldCopy},
+        cell::{CopyKind, StoredConfiguration, StoredCopy},
         control_plane::Quota,
     },
     tombstone::Tombstone,
 };
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::{Presence, backup, call};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::{AccountPresence, backup, call};
 use serde::{Deserialize, Serialize};
 
 /// Text that the control plane stores in the cell. The control plane does so only when all nodes can read data format
 /// 14, so the cell starts to write tombstones once this row exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FleetNotes(pub String);
+pub struct FleetRecoveryNotes(pub String);
 
 /// A tombstone is kept permanently, even after its account is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredTombstone(pub Tombstone);
 
 /// Up to `max` tombstones whose paths come after `after`, in the order of their paths.
-pub fn tombstones(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<Tombstone>, StoreError> {
+pub fn tombstones(view: &dyn StateReader, after: &str, max: usize) -> Result<Vec<Tombstone>, StoreError> {
     let mut cursor = view.cursor(keys::meta::FAMILY);
     let mut listed_tombstones = Vec::new();
     cursor.seek(&keys::meta::tombstone(&format!("{after}\0")).key)?;
@@ -45,12 +45,12 @@ pub fn tombstones(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<Tomb
 
 /// Returns up to `max` accounts that the cell stores but does not serve, in id order after `after`. Each is either a
 /// copy, or was fenced when it started to move away.
-pub fn copies(
-    view: &dyn Reader,
+pub fn unserved_accounts(
+    view: &dyn StateReader,
     default_quota: &Quota,
     after: Option<AccountId>,
     max: usize,
-) -> Result<Vec<HeldCopy>, StoreError> {
+) -> Result<Vec<StoredCopy>, StoreError> {
     let mut listed_copies = Vec::new();
     for_each_move_state(view, |account, move_state| {
         if Some(account) > after {
@@ -62,15 +62,15 @@ pub fn copies(
 }
 
 fn describe_copy(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     default_quota: &Quota,
     account: AccountId,
     move_state: &MoveState,
-) -> Result<Option<HeldCopy>, StoreError> {
+) -> Result<Option<StoredCopy>, StoreError> {
     let (epoch, is_fenced) = match move_state.presence {
-        Presence::Copy { start_epoch: first_epoch } => (first_epoch, false),
-        Presence::Fenced { epoch } => (epoch, true),
-        Presence::Absent { .. } | Presence::Serving { .. } => return Ok(None),
+        AccountPresence::Copy { start_epoch: first_epoch } => (first_epoch, false),
+        AccountPresence::Fenced { epoch } => (epoch, true),
+        AccountPresence::Absent { .. } | AccountPresence::Serving { .. } => return Ok(None),
     };
 
     let Some(mut record) = keys::accounts::record(account).get(view)? else { return Ok(None) };
@@ -78,9 +78,9 @@ fn describe_copy(
     // A copy's change feed has its source cell as a consumer, so that the account can move back there. That consumer
     // identifies the source.
     let consumers = keys::feeds::feed(account).get(view)?.map(|feed| feed.consumers).unwrap_or_default();
-    let source = consumers
-        .iter()
-        .find_map(|consumer| Some((call::feed_consumer_cell(&consumer.name)?, consumer.last_reported_at == PINNED)));
+    let source = consumers.iter().find_map(|consumer| {
+        Some((call::feed_consumer_cell(&consumer.name)?, consumer.last_reported_at == CONSUMER_NEVER_EXPIRES))
+    });
 
     let (kind, source_cell) = match source {
         _ if is_fenced => (CopyKind::Fenced, None),
@@ -91,8 +91,8 @@ fn describe_copy(
     };
 
     let is_complete = is_fenced || move_state.position.scan == ScanProgress::Done;
-    Ok(Some(HeldCopy {
-        account: holdings::describe_account(view, default_quota, account, record)?,
+    Ok(Some(StoredCopy {
+        account: inventory::describe_account(view, default_quota, account, record)?,
         kind,
         source_cell,
         is_complete,
@@ -101,7 +101,7 @@ fn describe_copy(
 
 /// Calls `visit` for each account that has taken part in a move. Stops early if `visit` returns false.
 pub(super) fn for_each_move_state(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     mut visit: impl FnMut(AccountId, MoveState) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
     let mut cursor = view.cursor(keys::meta::FAMILY);
@@ -119,7 +119,7 @@ pub(super) fn for_each_move_state(
     Ok(())
 }
 
-pub fn configuration(view: &dyn Reader) -> Result<HeldConfiguration, StoreError> {
+pub fn configuration(view: &dyn StateReader) -> Result<StoredConfiguration, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
     let mut backed_up_accounts = Vec::new();
     cursor.seek(&keys::feeds::FEED_PREFIX)?;
@@ -130,9 +130,9 @@ pub fn configuration(view: &dyn Reader) -> Result<HeldConfiguration, StoreError>
         cursor.advance()?;
     }
 
-    Ok(HeldConfiguration {
-        fleet_config_text: keys::meta::fleet_notes().get(view)?.map(|FleetNotes(text)| text),
-        undo_days: keys::meta::cell().get(view)?.unwrap_or_default().undo.days,
-        backed_up: backed_up_accounts,
+    Ok(StoredConfiguration {
+        fleet_config_text: keys::meta::fleet_recovery_notes().get(view)?.map(|FleetRecoveryNotes(text)| text),
+        undo_days: keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.default_days,
+        backed_up_accounts,
     })
 }

@@ -1,11 +1,11 @@
 //! Commands that replace mostly unused blobs with smaller ones, and that add packs (blobs of deduplicated data) from
 //! other cells to the fingerprint index. All functions are pure.
 //!
-//! A [`Replacement`] relates two immutable blobs. It therefore remains valid even if the node that proposed it had an
-//! outdated view of the index.
+//! A [`BlobReplacement`] relates two immutable blobs. It therefore remains valid even if the node that proposed it had
+//! an outdated view of the index.
 
 use super::{
-    manifest::{Run, Source},
+    manifest::{Run, SourceBlob},
     record::{BlobId, BucketId, Layout, Object, Segment},
     version::VersionId,
 };
@@ -19,17 +19,17 @@ pub type ReferencingVersion = (BucketId, String, VersionId);
 pub enum PackCommand {
     /// Makes versions reference the replacements of their blobs. Skips versions that no longer exist, and is
     /// idempotent.
-    Relocate { replacements: BTreeMap<BlobId, Replacement>, holders: Vec<ReferencingVersion> },
+    Relocate { replacements: BTreeMap<BlobId, BlobReplacement>, referencing_versions: Vec<ReferencingVersion> },
     /// Adds packs to the fingerprint index under the given fingerprint prefixes, unless they are already indexed or
     /// have been released.
-    Index(BTreeMap<BlobId, Vec<u64>>),
+    IndexFingerprints(BTreeMap<BlobId, Vec<u64>>),
 }
 
 /// A new blob that consists of some ranges of an old one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
-    pub kept_ranges: Ranges,
-    pub new_blob: Source,
+pub struct BlobReplacement {
+    pub kept_ranges: ByteRanges,
+    pub new_blob: SourceBlob,
     pub fingerprint_prefixes: Vec<u64>,
 }
 
@@ -37,13 +37,13 @@ pub struct Replacement {
 /// replacement has kept. A backup may contain only such an ancestor, and not the blob itself. Each compaction at least
 /// halves the blob, so the list is short.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ancestry(pub Vec<(Source, Ranges)>);
+pub struct BlobAncestry(pub Vec<(SourceBlob, ByteRanges)>);
 
-impl Ancestry {
+impl BlobAncestry {
     /// Returns each ancestor, with the byte ranges in it that correspond to `range` in the current blob.
-    pub fn locate(&self, range: Range<u64>) -> Vec<(Source, Vec<Range<u64>>)> {
+    pub fn locate(&self, range: Range<u64>) -> Vec<(SourceBlob, Vec<Range<u64>>)> {
         let mut ranges = Vec::from([range]);
-        let locate_in_ancestor = |(source, kept_ranges): &(Source, Ranges)| {
+        let locate_in_ancestor = |(source, kept_ranges): &(SourceBlob, ByteRanges)| {
             ranges = ranges.iter().flat_map(|range| kept_ranges.select(range)).collect();
             (*source, ranges.clone())
         };
@@ -53,9 +53,9 @@ impl Ancestry {
 
 /// Byte ranges in ascending order. They neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ranges(Vec<Range<u64>>);
+pub struct ByteRanges(Vec<Range<u64>>);
 
-impl Ranges {
+impl ByteRanges {
     /// Adds a range, and returns how many of its bytes are new.
     pub fn add(&mut self, new: Range<u64>) -> u64 {
         let first_index = self.0.partition_point(|range| range.end < new.start);
@@ -85,7 +85,7 @@ impl Ranges {
         self.0.get(next_index).is_some_and(|range| range.start < other.end)
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.0.iter().map(|range| range.end - range.start).sum()
     }
 
@@ -94,7 +94,7 @@ impl Ranges {
     }
 }
 
-impl Replacement {
+impl BlobReplacement {
     /// Returns the offset of each run in the new blob, or `None` if the new blob does not contain all of their bytes.
     fn offsets(&self, runs: &[&mut Run<u32>]) -> Option<Vec<u64>> {
         let kept_ranges = self.kept_ranges.as_slice();
@@ -113,7 +113,7 @@ impl Replacement {
 
 /// Makes the object reference the replacements of its blobs. A blob is replaced only if its replacement contains all
 /// the bytes that the object uses. Returns the segments that were replaced.
-pub fn relocate(object: &mut Object, replacements: &BTreeMap<BlobId, Replacement>) -> Vec<Segment> {
+pub fn relocate(object: &mut Object, replacements: &BTreeMap<BlobId, BlobReplacement>) -> Vec<Segment> {
     let Object { layout: Layout::Segments(segments), manifest: Some(manifest), encryption: Some(encryption), .. } =
         object
     else {
@@ -126,12 +126,12 @@ pub fn relocate(object: &mut Object, replacements: &BTreeMap<BlobId, Replacement
         let runs: Vec<_> = manifest.runs.iter_mut().filter(|run| run.source == Some(index)).collect();
         let Some(offsets) = replacement.offsets(&runs) else { continue };
         runs.into_iter().zip(offsets).for_each(|(run, offset)| run.offset = offset);
-        manifest.pieces[index as usize] = replacement.new_blob.pieces;
+        manifest.piece_counts[index as usize] = replacement.new_blob.piece_count;
         replaced_segments.push(std::mem::replace(segment, replacement.new_blob.segment));
     }
 
     for old in replaced_segments.iter().filter(|old| !segments.contains(old)) {
-        encryption.origins.remove(&old.blob);
+        encryption.origin_blob_ids.remove(&old.blob);
     }
     replaced_segments
 }
@@ -139,7 +139,7 @@ pub fn relocate(object: &mut Object, replacements: &BTreeMap<BlobId, Replacement
 /// Whether two records of a key reference the same bytes, or did so before a relocation.
 pub fn has_same_bytes(first: &Object, second: &Object) -> bool {
     let write_identity =
-        |object: &Object| object.manifest.as_ref().map(|_| (object.modified, object.version, object.etag));
+        |object: &Object| object.manifest.as_ref().map(|_| (object.modified_at, object.version, object.etag));
     (&first.layout, &first.manifest) == (&second.layout, &second.manifest)
         || write_identity(first).is_some_and(|first_identity| write_identity(second) == Some(first_identity))
 }
@@ -150,10 +150,15 @@ mod tests {
 
     #[test]
     fn range_is_located_through_two_rewrites() {
-        let source =
-            Source { segment: Segment { blob: 1.into(), len: 1, chunk_bytes: 1 }, origin: 1.into(), pieces: 0 };
-        let ancestry =
-            Ancestry(vec![(source, Ranges(vec![5..15, 30..40])), (source, Ranges(vec![100..110, 200..300]))]);
+        let source = SourceBlob {
+            segment: Segment { blob: 1.into(), len: 1, chunk_bytes: 1 },
+            origin_blob_id: 1.into(),
+            piece_count: 0,
+        };
+        let ancestry = BlobAncestry(vec![
+            (source, ByteRanges(vec![5..15, 30..40])),
+            (source, ByteRanges(vec![100..110, 200..300])),
+        ]);
         assert_eq!(
             ancestry.locate(2..13),
             [(source, vec![7..15, 30..33]), (source, vec![107..110, 200..205, 220..223])]

@@ -6,9 +6,9 @@
 
 use super::{
     format::REPLICAS_MIN_FORMAT,
-    lifecycle::{Filter, FilterInput},
+    lifecycle::{FilterInput, ObjectFilter},
     record::BucketId,
-    sharing::References,
+    sharing::BlobReferences,
     storage_class::StorageClass,
     version::{Tags, VersionAttributes, VersionId},
 };
@@ -19,55 +19,55 @@ use std::collections::BTreeMap;
 
 /// The replication configuration of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replication {
+pub struct ReplicationConfig {
     /// The ARN of the role whose permissions are used for replication.
-    pub role: String,
-    pub rules: Vec<Rule>,
+    pub role_arn: String,
+    pub rules: Vec<ReplicationRule>,
 }
 
 /// A replication rule. Options that the client omitted are `None`, so that the rule can be returned as it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct ReplicationRule {
     pub id: String,
     pub priority: Option<u32>,
     pub is_enabled: bool,
-    pub filter: Filter,
+    pub filter: ObjectFilter,
     /// Whether delete markers are replicated. Rules in version 1 of S3's replication schema do not specify this, and
     /// always replicate them.
-    pub replicates_markers: Option<bool>,
+    pub replicates_delete_markers: Option<bool>,
     /// Whether objects with SSE-KMS are replicated.
     pub replicates_kms_objects: Option<bool>,
     /// Whether the rule explicitly disables two options: first the replication of changes to replicas, and second the
     /// replication of existing objects.
     pub disabled_options: (bool, bool),
-    pub destination: Destination,
+    pub destination: ReplicationDestination,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Destination {
+pub struct ReplicationDestination {
     pub bucket: String,
     /// The account that must own the destination bucket.
-    pub account: Option<AccountId>,
+    pub expected_owner: Option<AccountId>,
     /// The KMS key that encrypts the replicas of SSE-KMS objects.
-    pub key: Option<String>,
+    pub kms_key: Option<String>,
     /// The storage class of replicas. `None` keeps the class of the source.
     #[serde(with = "crate::storage_class::numbered")]
-    pub class: Option<StorageClass>,
+    pub storage_class: Option<StorageClass>,
     /// Whether the rule has `AccessControlTranslation`. This has no effect, because the destination's owner always owns
     /// the replicas.
     pub overrides_owner: bool,
 }
 
-impl Destination {
+impl ReplicationDestination {
     /// Returns the oldest data format in which this destination can be stored.
     pub fn min_format(&self) -> u8 {
-        self.class.unwrap_or_default().min_format().max(REPLICAS_MIN_FORMAT)
+        self.storage_class.unwrap_or_default().min_format().max(REPLICAS_MIN_FORMAT)
     }
 }
 
 /// `x-amz-replication-status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Status {
+pub enum ReplicationStatus {
     Pending,
     Completed,
     /// A destination has rejected the version. Replication will be retried.
@@ -75,7 +75,7 @@ pub enum Status {
     Replica,
     /// A replica whose legal hold was copied from its source, so the source may also remove the hold. Requires data
     /// format 14.
-    HeldReplica,
+    ReplicaWithSourceLegalHold,
     /// A replica whose owner has changed its tags. `source_tags` is a digest of the source's tags at that time. A
     /// source may resend an unchanged version, so the owner's tags are overwritten only if the source's tags no longer
     /// match the digest. Requires data format 15.
@@ -85,17 +85,17 @@ pub enum Status {
     },
 }
 
-impl Status {
+impl ReplicationStatus {
     pub fn for_replica(is_held_by_source: bool, source_tags_digest: Option<u64>) -> Self {
         match source_tags_digest {
             Some(source_tags) => Self::RetaggedReplica { source_tags, is_held_by_source },
-            None if is_held_by_source => Self::HeldReplica,
+            None if is_held_by_source => Self::ReplicaWithSourceLegalHold,
             None => Self::Replica,
         }
     }
 
-    pub fn is_held_by_source(self) -> bool {
-        matches!(self, Self::HeldReplica | Self::RetaggedReplica { is_held_by_source: true, .. })
+    pub fn has_source_legal_hold(self) -> bool {
+        matches!(self, Self::ReplicaWithSourceLegalHold | Self::RetaggedReplica { is_held_by_source: true, .. })
     }
 
     /// The digest of the source's tags, if the replica's owner has replaced them.
@@ -109,12 +109,12 @@ impl Status {
             Self::Pending => "PENDING",
             Self::Completed => "COMPLETED",
             Self::Failed => "FAILED",
-            Self::Replica | Self::HeldReplica | Self::RetaggedReplica { .. } => "REPLICA",
+            Self::Replica | Self::ReplicaWithSourceLegalHold | Self::RetaggedReplica { .. } => "REPLICA",
         }
     }
 
     pub fn is_replica(self) -> bool {
-        matches!(self, Self::Replica | Self::HeldReplica | Self::RetaggedReplica { .. })
+        matches!(self, Self::Replica | Self::ReplicaWithSourceLegalHold | Self::RetaggedReplica { .. })
     }
 
     /// Whether any destination is still missing the version.
@@ -127,27 +127,29 @@ impl Status {
 #[derive(Debug, Clone, Copy)]
 pub enum ReplicationCandidate<'s> {
     Object { filter_input: FilterInput<'s>, has_named_key: bool },
-    Marker { key: &'s str },
+    DeleteMarker { key: &'s str },
 }
 
 impl<'s> ReplicationCandidate<'s> {
-    pub fn object(key: &'s str, object: &'s super::record::Object) -> Self {
-        let kind = object.encryption.as_ref().map(|encryption| &encryption.kind);
-        let filter_input = FilterInput { key, len: object.len, tags: &object.attributes.tags };
+    pub fn for_object(key: &'s str, for_object: &'s super::record::Object) -> Self {
+        let kind = for_object.encryption.as_ref().map(|encryption| &encryption.key_kind);
+        let filter_input = FilterInput { key, len: for_object.len, tags: &for_object.attributes.tags };
         Self::Object { filter_input, has_named_key: matches!(kind, Some(super::encryption::KeyKind::Named(_))) }
     }
 }
 
-impl Replication {
+impl ReplicationConfig {
     /// Returns the destinations of a version. For each destination bucket, the matching rule with the highest priority
     /// applies.
-    pub fn destinations(&self, candidate: ReplicationCandidate<'_>) -> Vec<&Destination> {
-        let matches = |rule: &&Rule| match &candidate {
-            ReplicationCandidate::Object { filter_input, .. } => rule.filter.selects(filter_input),
-            ReplicationCandidate::Marker { key } => !rule.filter.tests_size_or_tags() && rule.filter.selects_key(key),
+    pub fn destinations(&self, candidate: ReplicationCandidate<'_>) -> Vec<&ReplicationDestination> {
+        let matches = |rule: &&ReplicationRule| match &candidate {
+            ReplicationCandidate::Object { filter_input, .. } => rule.filter.matches(filter_input),
+            ReplicationCandidate::DeleteMarker { key } => {
+                !rule.filter.tests_size_or_tags() && rule.filter.matches_key(key)
+            }
         };
 
-        let mut rule_by_bucket = BTreeMap::<&str, &Rule>::new();
+        let mut rule_by_bucket = BTreeMap::<&str, &ReplicationRule>::new();
         for rule in self.rules.iter().filter(|rule| rule.is_enabled).filter(matches) {
             let best_rule = rule_by_bucket.entry(&rule.destination.bucket).or_insert(rule);
             if rule.priority > best_rule.priority {
@@ -155,11 +157,11 @@ impl Replication {
             }
         }
 
-        let replicates = |rule: &&Rule| match candidate {
+        let replicates = |rule: &&ReplicationRule| match candidate {
             ReplicationCandidate::Object { has_named_key, .. } => {
                 !has_named_key || rule.replicates_kms_objects == Some(true)
             }
-            ReplicationCandidate::Marker { .. } => rule.replicates_markers != Some(false),
+            ReplicationCandidate::DeleteMarker { .. } => rule.replicates_delete_markers != Some(false),
         };
 
         rule_by_bucket.into_values().filter(replicates).map(|rule| &rule.destination).collect()
@@ -171,23 +173,23 @@ pub fn tags_digest(tags: &Tags) -> u64 {
 }
 
 /// Returns a hash of a version's mutable attributes, which changes when its tags or locks change.
-pub fn revision(attributes: &VersionAttributes) -> u64 {
+pub fn attributes_hash(attributes: &VersionAttributes) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&postcard::to_stdvec(attributes).expect("attributes can always be serialized"))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicationCommand {
     /// Stores a version that was created in another bucket or cell.
-    Receive { bucket: BucketId, key: String, version: IncomingVersion },
+    StoreVersion { bucket: BucketId, key: String, version: IncomingVersion },
     /// Sets the status of versions, unless their revision has changed in the meantime.
-    UpdateStatus { bucket: BucketId, versions: Vec<StatusUpdate> },
+    UpdateStatus { bucket: BucketId, versions: Vec<ReplicationStatusUpdate> },
     // The following commands require format 14 or later.
     /// Creates the account's hidden bucket, unless it already exists. The bucket holds writes that had not reached the
     /// standby before a failover: see [`super::unsent`].
     CreateUnsentBucket { account: bulkhead_model::AccountId },
     /// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has
     /// it.
-    MergeUnsent { bucket: BucketId, id: String },
+    MergeUnsent { bucket: BucketId, unsent_key: String },
     /// Increments the account's [`LatestReplicationJob`], which invalidates the credentials of earlier jobs.
     StartJob { account: AccountId },
 }
@@ -207,7 +209,7 @@ pub enum IncomingVersion {
         object: Bytes,
         body: Option<Bytes>,
     },
-    Marker(VersionId),
+    DeleteMarker(VersionId),
     /// An object from a backup. It becomes a new version, unless the key has been written since the restore started at
     /// `started_at`.
     Restored {
@@ -216,7 +218,7 @@ pub enum IncomingVersion {
         started_at: Timestamp,
     },
     /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Needs format 14.
-    ReplicaKeepingHold {
+    ReplicaKeepingLegalHold {
         object: Bytes,
         body: Option<Bytes>,
     },
@@ -229,7 +231,7 @@ pub enum IncomingVersion {
     /// Like `Restored`, for an encrypted object that can reference existing blobs of its account. Needs format 14.
     RestoredShared {
         object: Bytes,
-        references: References,
+        references: BlobReferences,
         started_at: Timestamp,
     },
     /// Like `Restored`, or like `RestoredShared` if it has `references`. Keeps the object's legal hold, and its
@@ -237,15 +239,15 @@ pub enum IncomingVersion {
     RestoredWithLocks {
         object: Bytes,
         body: Option<Bytes>,
-        references: Option<References>,
+        references: Option<BlobReferences>,
         started_at: Timestamp,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatusUpdate {
+pub struct ReplicationStatusUpdate {
     pub key: String,
     pub version: VersionId,
-    pub revision: u64,
-    pub status: Option<Status>,
+    pub attributes_hash: u64,
+    pub status: Option<ReplicationStatus>,
 }

@@ -9,20 +9,20 @@ use crate::{
     copy, keys,
     list::lockable::{self, ScanPosition},
     record::BucketId,
-    replication::{ReplicationCandidate, Status},
+    replication::{ReplicationCandidate, ReplicationStatus},
     restrictions::{self, replication_history::ReplicationHistory},
     version::VersionId,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{CLOCK_MARGIN, DELIVERY_PERIODS_MAX, RESEND_VERSIONS_PER_CALL};
+use bulkhead_cell_limits::moves::{CROSS_CELL_CLOCK_SKEW_MAX, DELIVERY_PERIODS_MAX, RESEND_VERSIONS_PER_CALL};
 use bulkhead_model::{AccountId, Timestamp, api::cell::ResendReplicas};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A summary of when one account has replicated versions to one destination bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeliverySummary {
+pub struct ReplicationSummary {
     /// The time of the destination's latest data loss for which all affected versions have been queued again.
     pub resent_until: Timestamp,
     /// Sorted so that both fields of [`Period`] ascend.
@@ -37,7 +37,7 @@ struct Period {
     oldest_written_at: Timestamp,
 }
 
-impl DeliverySummary {
+impl ReplicationSummary {
     pub fn add(&mut self, written_at: Timestamp, now: Timestamp) {
         self.periods.retain(|period| period.oldest_written_at < written_at);
         if self.periods.last().is_none_or(|last| last.end < now) {
@@ -68,7 +68,7 @@ impl DeliverySummary {
 
 /// A command that marks replicated versions as pending, so that they are replicated again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resend {
+pub struct ResendVersions {
     pub destination: String,
     pub versions: Vec<(BucketId, String, VersionId)>,
     /// The new value for the summary's `resent_until`. Only the last page of a scan sets it.
@@ -76,15 +76,16 @@ pub struct Resend {
 }
 
 /// Returns the next command and the position at which to continue, or `None` if all losses have already been handled.
-pub fn plan<R: Reader>(
+pub fn plan<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     ResendReplicas { destination, mut losses, after }: ResendReplicas,
-) -> Result<Option<(Resend, Option<ScanPosition>)>, StoreError> {
-    let deliveries = keys::restrictions::deliveries(account, &destination).get(view.reader())?.unwrap_or_default();
+) -> Result<Option<(ResendVersions, Option<ScanPosition>)>, StoreError> {
+    let deliveries =
+        keys::restrictions::replication_summary(account, &destination).get(view.reader())?.unwrap_or_default();
     losses.retain(|loss| loss.at > deliveries.resent_until);
     let Some(since) = losses.iter().map(|loss| loss.since).min() else { return Ok(None) };
-    let since = since.minus(CLOCK_MARGIN);
+    let since = since.minus(CROSS_CELL_CLOCK_SKEW_MAX);
     // Deliveries before data format 15 are not in the summary, so always resend at least the versions that were written
     // during the lost period.
     let oldest_written_at =
@@ -109,14 +110,14 @@ pub fn plan<R: Reader>(
         RESEND_VERSIONS_PER_CALL,
         |bucket, key, version, object| {
             let (status, replication_candidate) = match object {
-                Some(object) => (object.replication, ReplicationCandidate::object(key, object)),
+                Some(object) => (object.replication_status, ReplicationCandidate::for_object(key, object)),
                 None => {
-                    let marker = keys::versions::marker(bucket, key, version).get(view.reader())?;
-                    (marker.and_then(|marker| marker.replication), ReplicationCandidate::Marker { key })
+                    let marker = keys::versions::delete_marker(bucket, key, version).get(view.reader())?;
+                    (marker.and_then(|marker| marker.replication_status), ReplicationCandidate::DeleteMarker { key })
                 }
             };
 
-            if status == Some(Status::Completed)
+            if status == Some(ReplicationStatus::Completed)
                 && version.written_at() >= oldest_written_at
                 && sources[&bucket]
                     .original_destinations(replication_candidate, version.written_at())
@@ -131,7 +132,7 @@ pub fn plan<R: Reader>(
     )?;
 
     let resent_until = losses.iter().map(|loss| loss.at).max().filter(|_| next_position.is_none());
-    Ok(Some((Resend { destination, versions, resent_until }, next_position)))
+    Ok(Some((ResendVersions { destination, versions, resent_until }, next_position)))
 }
 
 #[cfg(test)]
@@ -141,7 +142,7 @@ mod tests {
     #[test]
     fn summary_covers_lost_period_and_at_most_twice_as_much() {
         let now = 100_000;
-        let mut deliveries = DeliverySummary::default();
+        let mut deliveries = ReplicationSummary::default();
         (1..=now).for_each(|time_ms| deliveries.add(Timestamp(time_ms), Timestamp(time_ms)));
 
         assert_eq!(deliveries.periods.len(), DELIVERY_PERIODS_MAX);

@@ -12,14 +12,14 @@ use super::{
         tags::{AccountTag, BucketTag},
     },
     lifecycle::Lifecycle,
-    past::{ComparisonCursor, KeyComparison, PastBucket},
+    past::{ComparisonCursor, KeyComparison, PointInTimeBucket},
     record::{Bucket, Object},
     relocation,
     undo::{self, IDENTITY_KINDS, UndoItem},
 };
 use bulkhead_cell_limits::undo::{COMPARED_PER_PAGE, IDENTITIES_PER_PAGE, REWOUND_PER_PAGE};
-use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::Effect};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::RewindEffect};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::call::OrderParams;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 /// The time to rewind to, and the part of the account that is rewound.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindScope {
-    pub at: Timestamp,
+    pub target_time: Timestamp,
     /// `None` selects the whole account.
     pub bucket: Option<String>,
     /// If a prefix is set, bucket settings are not rewound.
@@ -38,23 +38,23 @@ pub struct RewindScope {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewind {
     pub id: u32,
-    pub target: RewindScope,
+    pub scope: RewindScope,
     /// The start time. All changes that the rewind makes have later times. An item that is changed after this time is
     /// skipped.
     pub started_at: Timestamp,
     pub ended_at: Option<Timestamp>,
-    pub step: u64,
+    pub applied_page_count: u64,
     pub position: RewindPosition,
     pub counts: RewindItemCounts,
     pub failures: Vec<String>,
     /// Whether the rewind pauses the lifecycle rules that it restores, replicates its deletions, and keeps the current
     /// replication rules. [`RewindCommand::Begin`] sets this. Rewinds that were started with data format 12 do none of
     /// these things.
-    pub has_safeguards: bool,
+    pub has_data_loss_safeguards: bool,
     pub is_cancelled: bool,
     /// The account's managed KMS key, which exists without a row in the index. Any other key without a row has been
     /// destroyed, so the objects that it encrypted are skipped.
-    pub managed_key: Option<NamedKeyId>,
+    pub managed_key_id: Option<NamedKeyId>,
 }
 
 /// Commands that return an account to an earlier state. All require data format 14. `day_ms` is the length of a day,
@@ -63,14 +63,14 @@ pub struct Rewind {
 pub enum RewindCommand {
     /// Starts a rewind, and restarts the waiting periods of KMS keys that are pending deletion. Does nothing if the
     /// last rewind has this id.
-    Begin { account: AccountId, id: u32, target: RewindScope, day_ms: u64, managed_key: Option<NamedKeyId> },
+    Begin { account: AccountId, id: u32, scope: RewindScope, day_ms: u64, managed_key_id: Option<NamedKeyId> },
     /// Stops the rewind with this id, if it is running. Changes that were already made are kept.
     Cancel { account: AccountId, id: u32 },
-    /// Activates a copy that may be missing changes, as the `Activate` step of a move does. Also pauses the copy's
+    /// Activates a copy that may be missing changes, as the `ActivateCopy` step of a move does. Also pauses the copy's
     /// lifecycle rules and restarts its pending key deletions.
-    Activate { account: AccountId, first_epoch: Epoch, epoch: Epoch, parameters: OrderParams, day_ms: u64 },
+    ActivateCopy { account: AccountId, first_epoch: Epoch, epoch: Epoch, parameters: OrderParams, day_ms: u64 },
     /// Resumes the paused lifecycle rules of the account, or of one bucket.
-    ConfirmRules { account: AccountId, bucket: Option<String> },
+    ConfirmLifecycleRules { account: AccountId, bucket: Option<String> },
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,13 +103,13 @@ pub enum RewindPosition {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindPage {
-    pub work: PageWork,
-    pub compared: u64,
-    pub next: RewindPosition,
+    pub work: RewindWork,
+    pub compared_count: u64,
+    pub next_position: RewindPosition,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PageWork {
+pub enum RewindWork {
     /// The identities to rewind, each given by its kind and name.
     Identities(Vec<(u8, String)>),
     /// Rewinds a bucket's settings. If `claim` holds a reservation of the bucket's name, the deleted bucket is
@@ -123,18 +123,18 @@ pub enum PageWork {
         keys: Vec<String>,
     },
     /// Records the reason why an item cannot be restored.
-    Fail(String),
+    RecordFailure(String),
     Nothing,
 }
 
 /// A page, and the effect that it would have on each of its items.
-pub struct PlannedPage {
+pub struct PlannedRewindPage {
     pub page: RewindPage,
-    pub effects: Vec<Effect>,
+    pub effects: Vec<RewindEffect>,
 }
 
 impl RewindScope {
-    pub fn start(&self) -> RewindPosition {
+    pub fn start_position(&self) -> RewindPosition {
         match &self.bucket {
             Some(name) => RewindPosition::Bucket { from: name.clone() },
             None => RewindPosition::Identities { kind: 0, from: String::new() },
@@ -150,18 +150,22 @@ impl RewindPosition {
     }
 }
 
-fn rewind_effect<T>(earlier: Option<T>, current: Option<T>, is_same: impl FnOnce(T, T) -> bool) -> Option<Effect> {
+fn rewind_effect<T>(
+    earlier: Option<T>,
+    current: Option<T>,
+    is_same: impl FnOnce(T, T) -> bool,
+) -> Option<RewindEffect> {
     match (earlier, current) {
-        (Some(earlier), Some(current)) => (!is_same(earlier, current)).then_some(Effect::Revert),
-        (Some(_), None) => Some(Effect::BringBack),
-        (None, Some(_)) => Some(Effect::Delete),
+        (Some(earlier), Some(current)) => (!is_same(earlier, current)).then_some(RewindEffect::Revert),
+        (Some(_), None) => Some(RewindEffect::BringBack),
+        (None, Some(_)) => Some(RewindEffect::Delete),
         (None, None) => None,
     }
 }
 
 /// Returns the change that restores a key's earlier object. Dates, version ids and locks are never restored, so they
 /// are not compared.
-pub fn object_effect(earlier: Option<&Object>, current: Option<&Object>) -> Option<Effect> {
+pub fn object_effect(earlier: Option<&Object>, current: Option<&Object>) -> Option<RewindEffect> {
     rewind_effect(earlier, current, |earlier, current| {
         relocation::has_same_bytes(earlier, current)
             && earlier.etag == current.etag
@@ -175,8 +179,8 @@ pub fn object_effect(earlier: Option<&Object>, current: Option<&Object>) -> Opti
 ///
 /// # Errors
 /// Fails if the store cannot be read, as do the functions below.
-pub fn identity_values(
-    view: &dyn Reader,
+pub fn past_and_current_identity(
+    view: &dyn StateReader,
     account: AccountId,
     (kind, name): (u8, &str),
     time: Timestamp,
@@ -187,8 +191,8 @@ pub fn identity_values(
 }
 
 /// Returns the account's bucket `name` as it was at `time`, and as it is now.
-pub fn bucket_states(
-    view: &dyn Reader,
+pub fn past_and_current_bucket(
+    view: &dyn StateReader,
     account: AccountId,
     name: &str,
     time: Timestamp,
@@ -203,8 +207,8 @@ pub fn bucket_states(
 /// Returns the bucket settings that have changed, each with its earlier value. Versioning and object lock are never
 /// rewound.
 pub fn changed_settings(
-    view: &dyn Reader,
-    past_bucket: &PastBucket,
+    view: &dyn StateReader,
+    past_bucket: &PointInTimeBucket,
 ) -> Result<Vec<(BucketTag, Option<Bytes>)>, StoreError> {
     let mut records = view.cursor(keys::replays::FAMILY);
     let mut differences = Vec::new();
@@ -216,7 +220,8 @@ pub fn changed_settings(
             .flatten();
 
         let item = UndoItem { bucket: &past_bucket.name, kind: kind as u8, key: "" };
-        let earlier = undo::value_at(&mut *records, (past_bucket.account, item), past_bucket.time, current.as_deref())?;
+        let earlier =
+            undo::value_at(&mut *records, (past_bucket.account, item), past_bucket.as_of, current.as_deref())?;
         let is_same = match (kind, &earlier, &current) {
             (BucketTag::ByName, Some(earlier), Some(current)) => {
                 format::decode::<Bucket>(earlier)?.encryption == format::decode::<Bucket>(current)?.encryption
@@ -224,7 +229,7 @@ pub fn changed_settings(
             (BucketTag::Lifecycle, Some(earlier), Some(current)) => {
                 let earlier: Lifecycle = format::decode(earlier)?;
                 let current: Lifecycle = format::decode(current)?;
-                (earlier.rules, earlier.transition_minimum) == (current.rules, current.transition_minimum)
+                (earlier.rules, earlier.transition_min_size) == (current.rules, current.transition_min_size)
             }
             _ => earlier == current,
         };
@@ -245,14 +250,14 @@ pub struct RuleChanges {
 }
 
 pub fn rule_changes(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     name: &str,
     time: Timestamp,
 ) -> Result<RuleChanges, StoreError> {
     let id = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account).map(|bucket| bucket.id);
     let mut changes = RuleChanges::default();
-    for (kind, earlier) in changed_settings(view, &PastBucket { account, name: name.into(), id, time })? {
+    for (kind, earlier) in changed_settings(view, &PointInTimeBucket { account, name: name.into(), id, as_of: time })? {
         changes.replication_differs |= kind == BucketTag::Replication && id.is_some();
         if let (BucketTag::Lifecycle, Some(earlier)) = (kind, earlier) {
             let current = id.map(|id| buckets::lifecycle(id).get(view)).transpose()?.flatten();
@@ -264,16 +269,18 @@ pub fn rule_changes(
 }
 
 /// Plans the page that starts at `from`.
-pub fn plan(
-    view: &dyn Reader,
+pub fn plan_page(
+    view: &dyn StateReader,
     account: AccountId,
     target: &RewindScope,
     from: &RewindPosition,
-) -> Result<PlannedPage, StoreError> {
-    let empty_page =
-        |next| PlannedPage { page: RewindPage { work: PageWork::Nothing, compared: 0, next }, effects: Vec::new() };
+) -> Result<PlannedRewindPage, StoreError> {
+    let empty_page = |next| PlannedRewindPage {
+        page: RewindPage { work: RewindWork::Nothing, compared_count: 0, next_position: next },
+        effects: Vec::new(),
+    };
     match from {
-        RewindPosition::Identities { kind, from } => plan_identities(view, account, target.at, (*kind, from)),
+        RewindPosition::Identities { kind, from } => plan_identities(view, account, target.target_time, (*kind, from)),
         RewindPosition::Bucket { from } => {
             let name = next_bucket(view, account, from)?;
             let Some(name) =
@@ -284,31 +291,44 @@ pub fn plan(
 
             let next =
                 RewindPosition::Objects { bucket: name.clone(), from: target.prefix.clone().unwrap_or_default() };
-            let effect = match bucket_states(view, account, &name, target.at)? {
+            let effect = match past_and_current_bucket(view, account, &name, target.target_time)? {
                 [None, None] => return Ok(empty_page(RewindPosition::after_bucket(&name))),
-                [Some(_), None] => Effect::BringBack,
+                [Some(_), None] => RewindEffect::BringBack,
                 [Some(_), Some(current)] if target.prefix.is_none() => {
-                    let past_bucket = PastBucket { account, name: name.clone(), id: Some(current.id), time: target.at };
+                    let past_bucket = PointInTimeBucket {
+                        account,
+                        name: name.clone(),
+                        id: Some(current.id),
+                        as_of: target.target_time,
+                    };
                     if changed_settings(view, &past_bucket)?
                         .iter()
                         .all(|(kind, _)| matches!(kind, BucketTag::Replication | BucketTag::Notifications))
                     {
                         return Ok(empty_page(next));
                     }
-                    Effect::Revert
+                    RewindEffect::Revert
                 }
                 [_, Some(_)] => return Ok(empty_page(next)),
             };
 
-            Ok(PlannedPage {
-                page: RewindPage { work: PageWork::Bucket { name, claim: None }, compared: 0, next },
+            Ok(PlannedRewindPage {
+                page: RewindPage {
+                    work: RewindWork::Bucket { name, claim: None },
+                    compared_count: 0,
+                    next_position: next,
+                },
                 effects: vec![effect],
             })
         }
         RewindPosition::Objects { bucket: name, from } => {
-            let [_, current] = bucket_states(view, account, name, target.at)?;
-            let past_bucket =
-                PastBucket { account, name: name.clone(), id: current.map(|current| current.id), time: target.at };
+            let [_, current] = past_and_current_bucket(view, account, name, target.target_time)?;
+            let past_bucket = PointInTimeBucket {
+                account,
+                name: name.clone(),
+                id: current.map(|current| current.id),
+                as_of: target.target_time,
+            };
             plan_objects(view, &past_bucket, target.prefix.as_deref().unwrap_or_default(), from)
         }
         RewindPosition::Done => Ok(empty_page(RewindPosition::Done)),
@@ -316,7 +336,7 @@ pub fn plan(
 }
 
 /// Returns the first bucket, starting at the name `from`, that the account owns or has undo records for.
-pub fn next_bucket(view: &dyn Reader, account: AccountId, from: &str) -> Result<Option<String>, StoreError> {
+pub fn next_bucket(view: &dyn StateReader, account: AccountId, from: &str) -> Result<Option<String>, StoreError> {
     // Skip the hidden bucket of unsent writes from a failover, which is not rewound.
     let from = from.max(super::unsent::NAME_AFTER_HIDDEN_BUCKETS);
     let mut bucket_cursor = view.cursor(buckets::FAMILY);
@@ -336,11 +356,11 @@ pub fn next_bucket(view: &dyn Reader, account: AccountId, from: &str) -> Result<
 }
 
 fn plan_identities(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     time: Timestamp,
     (first_kind, from): (u8, &str),
-) -> Result<PlannedPage, StoreError> {
+) -> Result<PlannedRewindPage, StoreError> {
     let mut records = view.cursor(keys::replays::FAMILY);
     let mut items = Vec::new();
     let mut effects = Vec::new();
@@ -359,7 +379,7 @@ fn plan_identities(
 
             remaining_comparisons -= 1;
             records.seek(&keys::undo::seek_key(&kind_prefix, format!("{name}\0").as_bytes()))?;
-            let [earlier, current] = identity_values(view, account, (kind, &name), time)?;
+            let [earlier, current] = past_and_current_identity(view, account, (kind, &name), time)?;
             if let Some(effect) = rewind_effect(earlier, current, |earlier, current| earlier == current) {
                 items.push((kind, name));
                 effects.push(effect);
@@ -367,15 +387,18 @@ fn plan_identities(
         }
     }
 
-    Ok(PlannedPage { page: RewindPage { work: PageWork::Identities(items), compared: 0, next }, effects })
+    Ok(PlannedRewindPage {
+        page: RewindPage { work: RewindWork::Identities(items), compared_count: 0, next_position: next },
+        effects,
+    })
 }
 
 fn plan_objects(
-    view: &dyn Reader,
-    past_bucket: &PastBucket,
+    view: &dyn StateReader,
+    past_bucket: &PointInTimeBucket,
     prefix: &str,
     from: &str,
-) -> Result<PlannedPage, StoreError> {
+) -> Result<PlannedRewindPage, StoreError> {
     let mut comparison_cursor = ComparisonCursor::new(view, past_bucket);
     let mut keys = Vec::new();
     let mut effects = Vec::new();
@@ -407,11 +430,11 @@ fn plan_objects(
         }
     }
 
-    Ok(PlannedPage {
+    Ok(PlannedRewindPage {
         page: RewindPage {
-            work: PageWork::Objects { bucket: past_bucket.name.clone(), keys },
-            compared: compared_count,
-            next,
+            work: RewindWork::Objects { bucket: past_bucket.name.clone(), keys },
+            compared_count,
+            next_position: next,
         },
         effects,
     })

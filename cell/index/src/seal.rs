@@ -10,7 +10,7 @@ use aes_gcm::{
     aead::{Aead, Payload},
 };
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
@@ -69,7 +69,7 @@ impl CellKey {
 
     /// Derives the secret of a user's access key. The secret depends only on the key's id, so every retry of a request
     /// that creates the key returns the same secret.
-    pub fn user_key_secret(&self, key: &AccessKeyId) -> String {
+    pub fn derive_user_key_secret(&self, key: &AccessKeyId) -> String {
         const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
         let bytes = (0..3_u8).flat_map(|part| hmac(&self.derivation_key, &[key.as_str().as_bytes(), &[part]].concat()));
         let bytes: Vec<u8> = bytes.collect();
@@ -84,7 +84,7 @@ impl CellKey {
     ///
     /// # Errors
     /// Fails if the store cannot be read, or the stored secret cannot be decrypted.
-    pub fn account_secret(&self, view: &dyn Reader, account: AccountId) -> Result<[u8; 32], StoreError> {
+    pub fn account_secret(&self, view: &dyn StateReader, account: AccountId) -> Result<[u8; 32], StoreError> {
         let Some(stored_secret) = keys::accounts::secret(account).get(view)? else {
             return Ok(hmac(&self.derivation_key, format!("secret of account {account}").as_bytes()));
         };
@@ -94,26 +94,26 @@ impl CellKey {
     }
 
     pub fn seal_account_secret(&self, rng: &Rng, account: AccountId, secret: &[u8; 32]) -> AccountSecret {
-        AccountSecret(self.seal_bytes(rng, secret, account.to_string().as_bytes()))
+        AccountSecret(self.encrypt_bytes(rng, secret, account.to_string().as_bytes()))
     }
 
     /// # Errors
     /// Returns [`SealError`] if the secret was not sealed for this account with this key.
     pub fn open_account_secret(&self, account: AccountId, sealed: &AccountSecret) -> Result<[u8; 32], SealError> {
-        self.open_bytes(&sealed.0, account.to_string().as_bytes())?.try_into().map_err(|_| SealError::NotAuthentic)
+        self.decrypt_bytes(&sealed.0, account.to_string().as_bytes())?.try_into().map_err(|_| SealError::NotAuthentic)
     }
 
     /// Encrypts the secret of an access key.
-    pub fn seal(&self, rng: &Rng, account: AccountId, key: &AccessKeyId, secret: &str) -> Credential {
+    pub fn encrypt_secret(&self, rng: &Rng, account: AccountId, key: &AccessKeyId, secret: &str) -> Credential {
         Credential {
             account,
-            sealed_secret: self.seal_bytes(rng, secret.as_bytes(), &key_associated_data(account, key)),
+            encrypted_secret: self.encrypt_bytes(rng, secret.as_bytes(), &key_associated_data(account, key)),
         }
     }
 
     /// Encrypts bytes. Decrypting them requires the same `associated_data`. Nonces are random, which is safe for up to
     /// 2³² messages under one key.
-    pub fn seal_bytes(&self, rng: &Rng, bytes: &[u8], associated_data: &[u8]) -> Vec<u8> {
+    pub fn encrypt_bytes(&self, rng: &Rng, bytes: &[u8], associated_data: &[u8]) -> Vec<u8> {
         let mut nonce = [0; NONCE_BYTES];
         rng.fill(&mut nonce);
         let payload = Payload { msg: bytes, aad: associated_data };
@@ -121,11 +121,11 @@ impl CellKey {
         [&nonce[..], &sealed].concat()
     }
 
-    /// Decrypts the output of [`CellKey::seal_bytes`].
+    /// Decrypts the output of [`CellKey::encrypt_bytes`].
     ///
     /// # Errors
     /// Returns [`SealError`] if the bytes were not sealed with this key and this `associated_data`.
-    pub fn open_bytes(&self, sealed: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, SealError> {
+    pub fn decrypt_bytes(&self, sealed: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, SealError> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_BYTES>().ok_or(SealError::TooShort)?;
         let payload = Payload { msg: sealed, aad: associated_data };
         self.cipher.decrypt(&Nonce::from(*nonce), payload).map_err(|_| SealError::NotAuthentic)
@@ -135,8 +135,8 @@ impl CellKey {
     ///
     /// # Errors
     /// Returns [`SealError`] if the record was not sealed for this access key with this key.
-    pub fn open(&self, key: &AccessKeyId, credential: &Credential) -> Result<String, SealError> {
-        let secret = self.open_bytes(&credential.sealed_secret, &key_associated_data(credential.account, key))?;
+    pub fn decrypt_secret(&self, key: &AccessKeyId, credential: &Credential) -> Result<String, SealError> {
+        let secret = self.decrypt_bytes(&credential.encrypted_secret, &key_associated_data(credential.account, key))?;
         String::from_utf8(secret).map_err(|_| SealError::NotText)
     }
 }
@@ -165,14 +165,14 @@ mod tests {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let access_key = key("AAAAAAAAAAAAAAAAAAAA");
         let other_access_key = key("BBBBBBBBBBBBBBBBBBBB");
-        let sealed = cell_key.seal(&rng, account, &access_key, "secret");
-        assert_eq!(cell_key.open(&access_key, &sealed), Ok("secret".to_owned()));
-        assert!(!sealed.sealed_secret.windows(6).any(|window| window == b"secret"));
-        assert_eq!(cell_key.open(&other_access_key, &sealed), Err(SealError::NotAuthentic));
-        assert_eq!(CellKey::new([8; 32]).open(&access_key, &sealed), Err(SealError::NotAuthentic));
+        let sealed = cell_key.encrypt_secret(&rng, account, &access_key, "secret");
+        assert_eq!(cell_key.decrypt_secret(&access_key, &sealed), Ok("secret".to_owned()));
+        assert!(!sealed.encrypted_secret.windows(6).any(|window| window == b"secret"));
+        assert_eq!(cell_key.decrypt_secret(&other_access_key, &sealed), Err(SealError::NotAuthentic));
+        assert_eq!(CellKey::new([8; 32]).decrypt_secret(&access_key, &sealed), Err(SealError::NotAuthentic));
 
         let other_account = Credential { account: AccountId::new(AccountId::FIRST + 1).expect("in range"), ..sealed };
-        assert_eq!(cell_key.open(&access_key, &other_account), Err(SealError::NotAuthentic));
+        assert_eq!(cell_key.decrypt_secret(&access_key, &other_account), Err(SealError::NotAuthentic));
     }
 
     #[test]
@@ -181,7 +181,10 @@ mod tests {
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let access_key = key("AAAAAAAAAAAAAAAAAAAA");
-        assert_ne!(cell_key.seal(&rng, account, &access_key, "s"), cell_key.seal(&rng, account, &access_key, "s"));
+        assert_ne!(
+            cell_key.encrypt_secret(&rng, account, &access_key, "s"),
+            cell_key.encrypt_secret(&rng, account, &access_key, "s")
+        );
     }
 
     #[test]
@@ -195,9 +198,12 @@ mod tests {
         let key = |random| AccessKeyId::for_user(AccountId::new(AccountId::FIRST).expect("in range"), random);
         let cell_key = CellKey::new([1; 32]);
         let other_cell_key = CellKey::new([2; 32]);
-        let secret = cell_key.user_key_secret(&key(1));
+        let secret = cell_key.derive_user_key_secret(&key(1));
         assert!(secret.len() == 40 && secret.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{secret}");
-        assert_eq!(cell_key.user_key_secret(&key(1)), secret);
-        assert!(cell_key.user_key_secret(&key(2)) != secret && other_cell_key.user_key_secret(&key(1)) != secret);
+        assert_eq!(cell_key.derive_user_key_secret(&key(1)), secret);
+        assert!(
+            cell_key.derive_user_key_secret(&key(2)) != secret
+                && other_cell_key.derive_user_key_secret(&key(1)) != secret
+        );
     }
 }

@@ -6,13 +6,13 @@
 
 use super::{
     bookkeeping::BlobState,
-    command::{Condition, PutObject},
+    command::{PutObject, WriteCondition},
     keys::{self, inline},
-    manifest::{Manifest, Source},
+    manifest::{Manifest, SourceBlob},
     record::{BlobId, BucketId, Etag, Part, Segment, UploadId},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,12 +25,12 @@ pub struct Deduplication;
 pub struct SharedBlob {
     pub account: AccountId,
     /// The id under which the blob was encrypted.
-    pub origin: BlobId,
+    pub origin_blob_id: BlobId,
     /// The plaintext sizes, as in a [`Segment`]. An inline body has `chunk_bytes` 0.
     pub len: u64,
     pub chunk_bytes: u32,
-    /// See [`Manifest::pieces`].
-    pub pieces: u32,
+    /// See [`Manifest::piece_counts`].
+    pub piece_count: u32,
     /// The fingerprint prefixes under which the pack is listed in this cell's fingerprint index. Empty if it has not
     /// been indexed here.
     pub fingerprint_prefixes: Vec<u64>,
@@ -39,55 +39,70 @@ pub struct SharedBlob {
 }
 
 impl SharedBlob {
-    pub fn source(&self, blob: BlobId) -> Source {
-        let Self { origin, len, chunk_bytes, pieces, .. } = *self;
-        Source { segment: Segment { blob, len, chunk_bytes }, origin, pieces }
+    pub fn to_source_blob(&self, blob: BlobId) -> SourceBlob {
+        let Self { origin_blob_id: origin, len, chunk_bytes, piece_count: pieces, .. } = *self;
+        SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: origin, piece_count: pieces }
     }
 }
 
 /// The space that sharing saves in a bucket or account: its logical size, minus the size of the distinct blobs that it
 /// references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Savings {
+pub struct DedupSavings {
     pub account: AccountId,
     /// Negative if the unused bytes of packs outweigh the sharing.
     pub bytes: i64,
     /// The number of versions and parts that have a manifest.
-    pub manifests: u64,
+    pub manifest_count: u64,
 }
 
 /// The stored size of a bucket or account with this logical size.
-pub fn stored_size(logical_bytes: u64, savings: Option<Savings>) -> u64 {
+pub fn stored_size(logical_bytes: u64, savings: Option<DedupSavings>) -> u64 {
     logical_bytes.saturating_add_signed(-savings.map_or(0, |savings| savings.bytes))
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CellSharing {
+pub struct CellSharingState {
     /// Whether the cell has ever had a [`SharedBlob`] or a manifest.
     pub is_used: bool,
     /// The sum of all accounts' savings, in bytes.
-    pub saved: i64,
+    pub saved_bytes: i64,
 }
 
 /// Describes where the blobs of a new record come from. Every blob that is not new must already be referenced by the
 /// same account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct References {
+pub struct BlobReferences {
     /// The blobs that were newly written for this record, each with the [fingerprint
     /// prefixes](SharedBlob::fingerprint_prefixes) under which to index it.
-    pub new: BTreeMap<BlobId, Vec<u64>>,
+    pub new_blobs: BTreeMap<BlobId, Vec<u64>>,
     /// For a copy, the bucket of the source object. It is needed because a body that is stored in the index does not
     /// record its bucket.
-    pub source: Option<BucketId>,
+    pub source_bucket: Option<BucketId>,
 }
 
 /// Writes that can reference existing blobs. Each is rejected with `NotShareable` if such a blob has been released in
 /// the meantime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ShareCommand {
-    PutObject { put: Box<PutObject>, manifest: Option<Box<Manifest>>, references: References },
-    PutPart { bucket: BucketId, key: String, upload: UploadId, number: u16, part: Box<Part>, references: References },
-    CopyObjects { bucket: BucketId, condition: Condition, copies: Vec<ObjectCopy> },
+pub enum SharedWriteCommand {
+    PutObject {
+        put: Box<PutObject>,
+        manifest: Option<Box<Manifest>>,
+        references: BlobReferences,
+    },
+    PutPart {
+        bucket: BucketId,
+        key: String,
+        upload: UploadId,
+        number: u16,
+        part: Box<Part>,
+        references: BlobReferences,
+    },
+    CopyObjects {
+        bucket: BucketId,
+        condition: WriteCondition,
+        copies: Vec<ObjectCopy>,
+    },
 }
 
 /// Copies the current object at `from`, which must have this ETag and date.
@@ -96,12 +111,16 @@ pub struct ObjectCopy {
     pub from: String,
     pub to: String,
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
 }
 
 /// Returns the record of a blob, if the account can still reference the blob.
-pub fn live_shared_blob(view: &dyn Reader, account: AccountId, blob: BlobId) -> Result<Option<SharedBlob>, StoreError> {
-    let shared_blob = keys::sharing::blob(blob).get(view)?.filter(|shared_blob| shared_blob.account == account);
+pub fn live_shared_blob(
+    view: &dyn StateReader,
+    account: AccountId,
+    blob: BlobId,
+) -> Result<Option<SharedBlob>, StoreError> {
+    let shared_blob = keys::sharing::shared_blob(blob).get(view)?.filter(|shared_blob| shared_blob.account == account);
     let is_live = match &shared_blob {
         Some(SharedBlob { chunk_bytes: 0, .. }) => view.get(inline::FAMILY, &inline::key(blob))?.is_some(),
         Some(_) => matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Referenced { .. })),
@@ -112,10 +131,10 @@ pub fn live_shared_blob(view: &dyn Reader, account: AccountId, blob: BlobId) -> 
 
 /// Returns a live pack that probably has a piece with this fingerprint prefix.
 pub fn find_pack_by_fingerprint(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     prefix: u64,
-) -> Result<Option<Source>, StoreError> {
+) -> Result<Option<SourceBlob>, StoreError> {
     let Some(blob) = keys::sharing::pack_by_fingerprint(account, prefix).get(view)? else { return Ok(None) };
-    Ok(live_shared_blob(view, account, blob)?.map(|shared_blob| shared_blob.source(blob)))
+    Ok(live_shared_blob(view, account, blob)?.map(|shared_blob| shared_blob.to_source_blob(blob)))
 }

@@ -94,23 +94,23 @@ impl StorageClass {
 }
 
 impl ContentHeaders {
-    pub fn class(&self) -> StorageClass {
-        let entry = self.user_entries.last().filter(|(name, _)| name == CLASS_ENTRY);
+    pub fn storage_class(&self) -> StorageClass {
+        let entry = self.metadata_entries.last().filter(|(name, _)| name == CLASS_ENTRY);
         entry.and_then(|(_, class)| StorageClass::from_name(class)).unwrap_or_default()
     }
 
     #[must_use]
-    pub fn with_class(mut self, class: StorageClass) -> Self {
-        self.user_entries.retain(|(name, _)| name != CLASS_ENTRY);
+    pub fn with_storage_class(mut self, class: StorageClass) -> Self {
+        self.metadata_entries.retain(|(name, _)| name != CLASS_ENTRY);
         if class != StorageClass::Standard {
-            self.user_entries.push((CLASS_ENTRY.to_owned(), class.name().to_owned()));
+            self.metadata_entries.push((CLASS_ENTRY.to_owned(), class.name().to_owned()));
         }
         self
     }
 
     /// The `x-amz-meta-` entries that the client has sent.
     pub fn user_metadata(&self) -> impl Iterator<Item = &(String, String)> {
-        self.user_entries.iter().filter(|(name, _)| name != CLASS_ENTRY)
+        self.metadata_entries.iter().filter(|(name, _)| name != CLASS_ENTRY)
     }
 }
 
@@ -120,7 +120,7 @@ impl Object {
     pub fn has_same_headers_as(&self, earlier: &Self) -> bool {
         self.headers == earlier.headers
             || (self.version() == earlier.version()
-                && self.headers.clone().with_class(earlier.headers.class()) == earlier.headers)
+                && self.headers.clone().with_storage_class(earlier.headers.storage_class()) == earlier.headers)
     }
 }
 

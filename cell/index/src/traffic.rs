@@ -4,7 +4,7 @@
 
 use super::{
     command::Command,
-    index::{IndexHandle, RequestOrigin, SubmitError},
+    index::{IndexHandle, RequestMetadata, SubmitError},
     metering::{Hour, MeterCommand, MeteredTraffic},
     record::BucketId,
     view::IndexView,
@@ -15,7 +15,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{AccountId, RequestId};
 use bulkhead_raft_store::StoreError;
-use bulkhead_s3::Class;
+use bulkhead_s3::CallClass;
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{
@@ -26,7 +26,7 @@ use std::{
 /// The properties of a served request that are metered.
 #[derive(Debug, Clone, Copy)]
 pub struct ServedRequest {
-    pub class: Class,
+    pub class: CallClass,
     pub has_failed: bool,
     /// Whether the failure was caused by the cell.
     pub is_server_error: bool,
@@ -122,7 +122,7 @@ impl MeteredTraffic {
         let ServedRequest { class, has_failed, is_server_error: is_fault, bytes_in, bytes_out } = request;
         self.requests[class.index()] += 1;
         self.errors += u64::from(*has_failed);
-        self.faults += u64::from(*is_fault);
+        self.server_errors += u64::from(*is_fault);
         self.bytes_in = self.bytes_in.saturating_add(*bytes_in);
         self.bytes_out = self.bytes_out.saturating_add(*bytes_out);
     }
@@ -135,12 +135,12 @@ struct UnconfirmedReports(VecDeque<(RequestId, Command)>);
 impl UnconfirmedReports {
     async fn send(&mut self, recorder: &TrafficRecorder, index: &IndexHandle, env: &Env) -> Result<(), SubmitError> {
         for (hour, traffic) in recorder.take() {
-            let rows = attribute_to_owners(&index.local(), traffic);
+            let rows = attribute_to_owners(&index.local_view(), traffic);
             let rows: Vec<_> = rows.map_err(|error| SubmitError::NotExecuted(error.to_string()))?.into_iter().collect();
             for rows in rows.chunks(TRAFFIC_ROWS_PER_COMMAND) {
                 let rows =
                     rows.iter().map(|((account, bucket), traffic_sum)| (*account, *bucket, *traffic_sum)).collect();
-                let command = Command::Meter(MeterCommand::Traffic { hour, rows });
+                let command = Command::Meter(MeterCommand::AddTraffic { hour, rows });
                 self.0.push_back((RequestId(env.rng.u128()), command));
             }
         }
@@ -151,7 +151,7 @@ impl UnconfirmedReports {
         }
 
         while let Some((request, command)) = self.0.front() {
-            let origin = RequestOrigin { request: Some(*request), routed_epoch: None };
+            let origin = RequestMetadata { request_id: Some(*request), routed_epoch: None };
             let outcome = index.execute(origin, command.clone(), env.clock.now() + COMMIT_TIMEOUT).await?;
             if let Err(rejection) = outcome {
                 tracing::warn!(refusal = %rejection, "a report of usage was refused");
@@ -172,7 +172,7 @@ fn attribute_to_owners(
         accounts.into_iter().map(|(account, traffic_sum)| ((account, BucketId(0)), traffic_sum)).collect();
     for (name, traffic_sum) in buckets {
         if let Some(bucket) = view.bucket(&name)? {
-            let metered_as = view.bucket_state(bucket.id)?.and_then(|state| state.metered_as);
+            let metered_as = view.bucket_state(bucket.id)?.and_then(|state| state.metering_bucket_id);
             rows.insert((bucket.owner, metered_as.unwrap_or(bucket.id)), traffic_sum);
         }
     }
@@ -187,8 +187,13 @@ mod tests {
     #[test]
     fn requests_for_nonexistent_buckets_do_not_displace_real_ones() {
         let recorder = TrafficRecorder::default();
-        let failed_request =
-            ServedRequest { class: Class::Read, has_failed: true, is_server_error: false, bytes_in: 0, bytes_out: 0 };
+        let failed_request = ServedRequest {
+            class: CallClass::Read,
+            has_failed: true,
+            is_server_error: false,
+            bytes_in: 0,
+            bytes_out: 0,
+        };
         (0..100_000).for_each(|n| recorder.record(Hour(1), Some(&n.to_string()), None, failed_request));
         recorder.record(Hour(1), Some("real"), None, ServedRequest { has_failed: false, ..failed_request });
         let buckets = &recorder.take()[0].1.buckets;

@@ -11,19 +11,19 @@ use super::{
     keys::{buckets, entry_with_prefix, named_keys, objects},
     named_key::NamedKey,
     record::{Bucket, BucketId, Object},
-    replication::Status,
+    replication::ReplicationStatus,
     restrictions::{self, grants},
     version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 
 const HIDDEN_BUCKET_PREFIX: &str = ".unsent-";
 /// A string that sorts after the names of hidden buckets, and before all valid bucket names.
 pub const NAME_AFTER_HIDDEN_BUCKETS: &str = "/";
 
-pub fn is_hidden(bucket: &str) -> bool {
+pub fn is_hidden_bucket(bucket: &str) -> bool {
     bucket.starts_with(HIDDEN_BUCKET_PREFIX)
 }
 
@@ -34,13 +34,13 @@ pub fn bucket_name(account: AccountId, created: Timestamp, number: u64) -> Strin
 }
 
 /// The account's hidden bucket. It exists only while it has versions.
-pub fn hidden_bucket(view: &dyn Reader, account: AccountId) -> Result<Option<Bucket>, StoreError> {
+pub fn hidden_bucket(view: &dyn StateReader, account: AccountId) -> Result<Option<Bucket>, StoreError> {
     let mut cursor = view.cursor(buckets::FAMILY);
     cursor.seek(&buckets::by_owner(account, HIDDEN_BUCKET_PREFIX).key)?;
     let name = entry_with_prefix(&*cursor, &buckets::owner_prefix(account))
         .map(|(name, _)| buckets::parse_name(name))
         .transpose()?;
-    name.filter(|name| is_hidden(name)).map_or(Ok(None), |name| buckets::by_name(&name).get(view))
+    name.filter(|name| is_hidden_bucket(name)).map_or(Ok(None), |name| buckets::by_name(&name).get(view))
 }
 
 /// The bucket and key to which an unsent version belongs.
@@ -48,57 +48,63 @@ pub fn hidden_bucket(view: &dyn Reader, account: AccountId) -> Result<Option<Buc
 pub struct UnsentVersion {
     pub bucket: String,
     pub key: String,
-    pub origin: UnsentOrigin,
+    pub metadata: UnsentMetadata,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnsentOrigin {
+pub struct UnsentMetadata {
     pub version: Version,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     /// The time of the failover, or `None` if it is unknown. Merging the version into its bucket never replaces an
     /// object that was written at or after this time.
     pub failed_over_at: Option<Timestamp>,
     /// Whether the version was stored with SSE-S3, because its KMS key was missing from the account.
-    pub has_lost_key: bool,
+    pub has_lost_kms_key: bool,
     /// The replication status, if the version is a replica.
-    pub replica: Option<Status>,
+    pub replica_status: Option<ReplicationStatus>,
 }
 
-impl UnsentOrigin {
+impl UnsentMetadata {
     /// Whether the unsent version has a legal hold that the bucket's owner placed, while the hold on `current` was only
     /// copied from its replication source. The owner's hold then takes precedence.
-    pub fn takes_over_hold(&self, has_hold: bool, current: &Object) -> bool {
-        let is_held_by_source = |status: Option<Status>| status.is_some_and(|status| status.is_held_by_source());
-        has_hold && !is_held_by_source(self.replica) && is_held_by_source(current.replication)
+    pub fn overrides_source_legal_hold(&self, has_hold: bool, current: &Object) -> bool {
+        let is_held_by_source =
+            |status: Option<ReplicationStatus>| status.is_some_and(|status| status.has_source_legal_hold());
+        has_hold && !is_held_by_source(self.replica_status) && is_held_by_source(current.replication_status)
     }
 }
 
-impl Record for UnsentOrigin {
+impl Record for UnsentMetadata {
     const TYPE_NAME: &'static str = "the origin of a kept version";
     const NEWEST_FORMAT: u8 = format::V15;
 
     fn version(&self) -> u8 {
-        if let Some(Status::RetaggedReplica { .. }) = self.replica { format::V15 } else { format::V14 }
+        if let Some(ReplicationStatus::RetaggedReplica { .. }) = self.replica_status {
+            format::V15
+        } else {
+            format::V14
+        }
     }
 }
 
 impl UnsentVersion {
     /// Returns the version's key in the hidden bucket: `bucket/key/`, followed by the version id and the encoded
-    /// [`UnsentOrigin`], both in hex.
-    pub fn id(&self) -> String {
-        self.prefix() + &hex::encode(format::encode(&self.origin))
+    /// [`UnsentMetadata`], both in hex.
+    pub fn hidden_bucket_key(&self) -> String {
+        self.prefix() + &hex::encode(format::encode(&self.metadata))
     }
 
     pub fn parse(id: &str) -> Option<Self> {
         let (bucket, rest) = id.split_once('/')?;
         let (key, digits) = rest.rsplit_once('/')?;
         let origin = format::decode(&hex::decode(digits.get(32..)?).ok()?).ok()?;
-        Some(Self { bucket: bucket.to_owned(), key: key.to_owned(), origin }).filter(|unsent| unsent.id() == id)
+        Some(Self { bucket: bucket.to_owned(), key: key.to_owned(), metadata: origin })
+            .filter(|unsent| unsent.hidden_bucket_key() == id)
     }
 
-    /// The part of [`Self::id`] that does not depend on the failover.
+    /// The part of [`Self::hidden_bucket_key`] that does not depend on the failover.
     fn prefix(&self) -> String {
-        format!("{}/{}/{:032x}", self.bucket, self.key, self.origin.version.id.0)
+        format!("{}/{}/{:032x}", self.bucket, self.key, self.metadata.version.id.0)
     }
 }
 
@@ -111,14 +117,14 @@ pub fn find_version(
 ) -> Result<Option<Object>, StoreError> {
     match rows.row(&objects::row(bucket, key))?.filter(|current| current.version().id == id) {
         Some(current) => Ok(Some(current)),
-        None => Ok(history::find_noncurrent(rows, bucket, key, id)?.and_then(StoredVersion::object)),
+        None => Ok(history::find_noncurrent(rows, bucket, key, id)?.and_then(StoredVersion::into_object)),
     }
 }
 
 /// Returns the objects that may be this version: the one in its original bucket, and those already in the hidden
 /// bucket.
 pub fn find_candidates(
-    view: &impl Reader,
+    view: &impl StateReader,
     account: AccountId,
     unsent: &UnsentVersion,
 ) -> Result<Vec<Object>, StoreError> {
@@ -126,7 +132,7 @@ pub fn find_candidates(
     if let Some(original_bucket) =
         buckets::by_name(&unsent.bucket).get(view)?.filter(|original_bucket| original_bucket.owner == account)
     {
-        candidates.extend(find_version(view, original_bucket.id, &unsent.key, unsent.origin.version.id)?);
+        candidates.extend(find_version(view, original_bucket.id, &unsent.key, unsent.metadata.version.id)?);
     }
 
     if let Some(hidden_bucket_record) = hidden_bucket(view, account)? {
@@ -148,24 +154,24 @@ pub fn find_candidates(
 
 /// Whether a KMS key from another cell is missing from the account and should be saved. A key that was deliberately
 /// deleted does not count as missing, unless its deletion had been cancelled.
-pub fn is_key_missing(view: &dyn Reader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
-    let deletion = restrictions::entry(view, account, &grants::key_deletion(key))?;
+pub fn is_kms_key_missing(view: &dyn StateReader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
+    let deletion = restrictions::load_state(view, account, &grants::key_deletion_restriction(key))?;
     Ok(deletion.is_none_or(|entry| entry.is_lifted) && named_keys::key(account, key.id).get(view)?.is_none())
 }
 
 /// The retention and the legal hold of a version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Locks {
+pub struct VersionLocks {
     /// `None` once the retention period has ended.
     pub retention: Option<Retention>,
-    pub legal_hold: bool,
+    pub has_legal_hold: bool,
 }
 
-impl Locks {
+impl VersionLocks {
     pub fn from_attributes(attributes: &VersionAttributes, now: Timestamp) -> Self {
         Self {
             retention: attributes.retention.filter(|retention| retention.until > now),
-            legal_hold: attributes.legal_hold,
+            has_legal_hold: attributes.has_legal_hold,
         }
     }
 
@@ -175,14 +181,15 @@ impl Locks {
 
     /// Whether these locks protect at least as long and as strictly as `other`.
     pub fn covers(self, other: Self) -> bool {
-        (self.legal_hold || !other.legal_hold) && outlasts(self.retention, other.retention)
+        (self.has_legal_hold || !other.has_legal_hold) && outlasts(self.retention, other.retention)
     }
 
     /// Returns the weakest locks that cover both, or `None` if one retention is longer and the other has a stricter
     /// mode.
     pub fn union(self, other: Self) -> Option<Self> {
-        let legal_hold = self.legal_hold || other.legal_hold;
-        let candidates = [self.retention, other.retention].map(|retention| Self { retention, legal_hold });
+        let legal_hold = self.has_legal_hold || other.has_legal_hold;
+        let candidates =
+            [self.retention, other.retention].map(|retention| Self { retention, has_legal_hold: legal_hold });
         candidates.into_iter().find(|locks| locks.covers(self) && locks.covers(other))
     }
 }

@@ -67,7 +67,7 @@ pub enum ClientVersionId {
 pub struct VersionAttributes {
     pub tags: Tags,
     pub retention: Option<Retention>,
-    pub legal_hold: bool,
+    pub has_legal_hold: bool,
     /// The grants of the ACL.
     pub acl: Grants,
 }
@@ -89,7 +89,7 @@ pub enum RetentionMode {
 
 impl Object {
     pub fn version(&self) -> Version {
-        self.version.unwrap_or_else(|| Version::before_versioning(self.modified))
+        self.version.unwrap_or_else(|| Version::before_versioning(self.modified_at))
     }
 }
 
@@ -98,7 +98,7 @@ impl Object {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketMode {
     pub versioning: Versioning,
-    pub object_lock: Option<ObjectLock>,
+    pub object_lock: Option<ObjectLockConfig>,
     /// Whether the bucket has lifecycle rules.
     pub has_lifecycle: bool,
 }
@@ -115,20 +115,21 @@ pub enum Versioning {
 /// The object lock configuration of a bucket, which allows versions to have retention periods and legal holds. Once
 /// enabled, it cannot be disabled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ObjectLock {
+pub struct ObjectLockConfig {
     /// The retention for new objects that do not specify one.
-    pub default: Option<DefaultRetention>,
+    #[serde(rename = "default")]
+    pub default_retention: Option<DefaultRetention>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefaultRetention {
     pub mode: RetentionMode,
-    pub period: Period,
+    pub period: RetentionPeriod,
 }
 
 /// A length of time in the unit that the client chose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Period {
+pub enum RetentionPeriod {
     Days(u32),
     Years(u32),
 }
@@ -139,8 +140,8 @@ impl DefaultRetention {
     /// The retention of an object written at `time`, in whole seconds.
     pub fn starting_at(self, time: Timestamp) -> Retention {
         let days = match self.period {
-            Period::Days(days) => u64::from(days),
-            Period::Years(years) => u64::from(years) * 365,
+            RetentionPeriod::Days(days) => u64::from(days),
+            RetentionPeriod::Years(years) => u64::from(years) * 365,
         };
         Retention::new(self.mode, Timestamp(time.0.saturating_add(days.saturating_mul(DAY_MS))))
     }
@@ -159,5 +160,5 @@ impl Retention {
 pub struct DeleteMarker {
     pub is_null: bool,
     /// The replication status. Before data format 15, this is `None` once the marker has been replicated.
-    pub replication: Option<super::replication::Status>,
+    pub replication_status: Option<super::replication::ReplicationStatus>,
 }

@@ -8,7 +8,9 @@ use super::{
     encryption::{AccountKey, NamedKeyId, RootKeys},
     format,
     history::{self, StoredVersion},
-    identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey},
+    identity::{
+        AccessKeyLastUse, IdentitiesRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
+    },
     keys::{self, entry_with_prefix},
     lifecycle::Lifecycle,
     list::{
@@ -16,45 +18,45 @@ use super::{
         UploadsPage, UploadsQuery, VersionCursor, VersionsPage, VersionsQuery, list_buckets, list_objects, list_parts,
         list_uploads, list_versions,
     },
-    logging::Logging,
-    named_key::{Alias, NamedKey},
-    past::{PastBucket, PastView},
+    logging::LoggingConfig,
+    named_key::{KeyAlias, NamedKey},
+    past::{PointInTimeBucket, PointInTimeView},
     record::{
-        Account, BlobId, Bucket, BucketId, Credential, LimitsRecord, Object, OpenEpoch, Part, Settings, Upload,
-        UploadEpoch, UploadId, Usage,
+        Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Credential, Object, OpenUploadEpoch, Part,
+        RateLimitsRecord, Upload, UploadEpoch, UploadId, Usage,
     },
     version::{ClientVersionId, Tags, Versioning},
-    website::Website,
+    website::WebsiteConfig,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch, FleetId, Timestamp,
     api::{
         cell::{CellUsage, StorageAmount},
-        control_plane::{Quota, Stats},
+        control_plane::{Quota, ResourceAmounts},
     },
 };
-use bulkhead_raft_store::{Reader, StoreError, View};
+use bulkhead_raft_store::{StateReader, StoreError, View};
 use bytes::Bytes;
 
 /// A consistent snapshot of the index.
 pub struct IndexView<R = View> {
     reader: R,
     /// The bucket whose objects are shown as they were at a past time.
-    past_bucket: Option<Box<PastBucket>>,
+    past_bucket: Option<Box<PointInTimeBucket>>,
 }
 
-impl<R: Reader> IndexView<R> {
+impl<R: StateReader> IndexView<R> {
     pub fn new(reader: R) -> Self {
         Self { reader, past_bucket: None }
     }
 
     /// Returns a view that shows this bucket's objects and listings as they were at the bucket's past time.
-    pub fn with_past(self, bucket: PastBucket) -> Self {
+    pub fn at_point_in_time(self, bucket: PointInTimeBucket) -> Self {
         Self { past_bucket: Some(Box::new(bucket)), ..self }
     }
 
     /// Returns the past state in which this view shows a bucket, or `None` if it shows the current state.
-    pub fn past_bucket(&self, bucket: BucketId) -> Option<&PastBucket> {
+    pub fn past_bucket(&self, bucket: BucketId) -> Option<&PointInTimeBucket> {
         self.past_bucket.as_deref().filter(|past_bucket| past_bucket.id == Some(bucket))
     }
 
@@ -70,23 +72,26 @@ impl<R: Reader> IndexView<R> {
 
     /// Returns the account's epoch, a counter that increases when the account changes cells, or `None` if this cell
     /// does not serve the account. The caller compares it with the epoch that the router sent.
-    pub fn epoch(&self, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-        Ok(self.account(account)?.map(|record| record.epoch).filter(|epoch| *epoch != super::move_state::NOT_SERVED))
+    pub fn account_epoch(&self, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+        Ok(self
+            .account(account)?
+            .map(|record| record.epoch)
+            .filter(|epoch| *epoch != super::move_state::UNSERVED_EPOCH))
     }
 
     /// Whether the cell has rows of the account that it must not serve, because they are a copy or because a move has
     /// fenced (blocked) the account here.
-    pub fn is_withheld(&self, account: AccountId) -> Result<bool, StoreError> {
-        super::move_state::is_withheld(&self.reader, account)
+    pub fn is_fenced_or_copy(&self, account: AccountId) -> Result<bool, StoreError> {
+        super::move_state::is_fenced_or_copy(&self.reader, account)
     }
 
     /// Returns the rate limits of an account. The record is empty if none are set or the account does not exist.
-    pub fn account_limits(&self, account: AccountId) -> Result<LimitsRecord, StoreError> {
-        Ok(keys::accounts::limits(account).get(&self.reader)?.unwrap_or_default())
+    pub fn account_rate_limits(&self, account: AccountId) -> Result<RateLimitsRecord, StoreError> {
+        Ok(keys::accounts::rate_limits(account).get(&self.reader)?.unwrap_or_default())
     }
 
     /// An account's quota, suspension and disabled keys.
-    pub fn account_settings(&self, account: AccountId) -> Result<Settings, StoreError> {
+    pub fn account_settings(&self, account: AccountId) -> Result<AccountSettingsRecord, StoreError> {
         Ok(keys::accounts::settings(account).get(&self.reader)?.unwrap_or_default())
     }
 
@@ -126,18 +131,18 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The last recorded use of an access key.
-    pub fn key_use(&self, key: &AccessKeyId) -> Result<Option<KeyUse>, StoreError> {
-        keys::identities::key_use(key).get(&self.reader)
+    pub fn access_key_last_use(&self, key: &AccessKeyId) -> Result<Option<AccessKeyLastUse>, StoreError> {
+        keys::identities::access_key_last_use(key).get(&self.reader)
     }
 
     /// Returns the bucket with this name. The internal buckets that hold writes recovered after a failover are never
     /// returned.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
-        Ok(keys::buckets::by_name(name).get(&self.reader)?.filter(|_| !super::unsent::is_hidden(name)))
+        Ok(keys::buckets::by_name(name).get(&self.reader)?.filter(|_| !super::unsent::is_hidden_bucket(name)))
     }
 
     /// A bucket's access logging configuration.
-    pub fn logging(&self, bucket: BucketId) -> Result<Option<Logging>, StoreError> {
+    pub fn logging(&self, bucket: BucketId) -> Result<Option<LoggingConfig>, StoreError> {
         keys::buckets::logging(bucket).get(&self.reader)
     }
 
@@ -160,7 +165,7 @@ impl<R: Reader> IndexView<R> {
         version_id: Option<ClientVersionId>,
     ) -> Result<Option<StoredVersion>, StoreError> {
         if let Some(version_id) = version_id {
-            return history::find(&self.reader, bucket.id, key, version_id);
+            return history::find_version(&self.reader, bucket.id, key, version_id);
         }
         if let Some(object) = self.object(bucket.id, key)? {
             return Ok(Some(StoredVersion::Current(object)));
@@ -171,8 +176,8 @@ impl<R: Reader> IndexView<R> {
 
         let version_cursor = VersionCursor::new(&self.reader, bucket.id, StartPosition::Prefix(key))?;
         match version_cursor.entry() {
-            Some((entry_key, true, EncodedVersion::Marker(version))) if entry_key == key => {
-                Ok(Some(StoredVersion::Marker(version)))
+            Some((entry_key, true, EncodedVersion::DeleteMarker(version))) if entry_key == key => {
+                Ok(Some(StoredVersion::DeleteMarker(version)))
             }
             Some(_) | None => Ok(None),
         }
@@ -199,12 +204,12 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// A bucket's website configuration.
-    pub fn website(&self, bucket: BucketId) -> Result<Option<Website>, StoreError> {
+    pub fn website(&self, bucket: BucketId) -> Result<Option<WebsiteConfig>, StoreError> {
         keys::buckets::website(bucket).get(&self.reader)
     }
 
     /// Returns a counter that increases with each change to an account's users, groups and policies.
-    pub fn identities_revision(&self, account: AccountId) -> Result<Revision, StoreError> {
+    pub fn identities_revision(&self, account: AccountId) -> Result<IdentitiesRevision, StoreError> {
         Ok(keys::identities::revision(account).get(&self.reader)?.unwrap_or_default())
     }
 
@@ -244,12 +249,12 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Returns an alias of a KMS key.
-    pub fn alias(&self, account: AccountId, name: &str) -> Result<Option<Alias>, StoreError> {
+    pub fn key_alias(&self, account: AccountId, name: &str) -> Result<Option<KeyAlias>, StoreError> {
         keys::named_keys::alias(account, name).get(&self.reader)
     }
 
     /// All aliases of an account, in the order of their names.
-    pub fn aliases(&self, account: AccountId) -> Result<Vec<Alias>, StoreError> {
+    pub fn key_aliases(&self, account: AccountId) -> Result<Vec<KeyAlias>, StoreError> {
         self.values_with_prefix(&keys::named_keys::alias_prefix(account))
     }
 
@@ -266,12 +271,12 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The user of an access key; `None` for a key of the root user.
-    pub fn user_key(&self, key: &AccessKeyId) -> Result<Option<UserKey>, StoreError> {
-        keys::identities::user_key(key).get(&self.reader)
+    pub fn user_access_key(&self, key: &AccessKeyId) -> Result<Option<UserAccessKey>, StoreError> {
+        keys::identities::user_access_key(key).get(&self.reader)
     }
 
     /// The access keys of all users of an account.
-    pub fn user_keys(&self, account: AccountId) -> Result<Vec<(AccessKeyId, UserKey)>, StoreError> {
+    pub fn user_access_keys(&self, account: AccountId) -> Result<Vec<(AccessKeyId, UserAccessKey)>, StoreError> {
         let prefix = keys::credentials::account_prefix(account);
         let mut cursor = self.reader.cursor(keys::credentials::FAMILY);
         cursor.seek(&prefix)?;
@@ -279,7 +284,7 @@ impl<R: Reader> IndexView<R> {
         let mut user_keys = Vec::new();
         while let Some((rest, _)) = entry_with_prefix(&*cursor, &prefix) {
             let key = keys::credentials::parse_access_key(rest)?;
-            if let Some(user_key) = self.user_key(&key)? {
+            if let Some(user_key) = self.user_access_key(&key)? {
                 user_keys.push((key, user_key));
             }
             cursor.advance()?;
@@ -346,12 +351,12 @@ impl<R: Reader> IndexView<R> {
 
     /// Whether this upload epoch, a period in which one node writes blobs, is open. A blob can get its first reference
     /// only while its epoch is open.
-    pub fn is_epoch_open(&self, epoch: UploadEpoch) -> Result<bool, StoreError> {
-        Ok(keys::meta::epoch(epoch).get(&self.reader)?.is_some())
+    pub fn is_upload_epoch_open(&self, epoch: UploadEpoch) -> Result<bool, StoreError> {
+        Ok(keys::meta::open_epoch(epoch).get(&self.reader)?.is_some())
     }
 
     /// All open upload epochs, oldest first: at most a few hundred per node.
-    pub fn open_epochs(&self) -> Result<Vec<(UploadEpoch, OpenEpoch)>, StoreError> {
+    pub fn open_upload_epochs(&self) -> Result<Vec<(UploadEpoch, OpenUploadEpoch)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::meta::FAMILY);
         cursor.seek(&keys::meta::EPOCH_PREFIX)?;
         let mut epochs = Vec::new();
@@ -363,33 +368,33 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The fleet that the cell belongs to; `None` until it has joined one.
-    pub fn fleet(&self) -> Result<Option<FleetId>, StoreError> {
-        Ok(keys::meta::fleet().get(&self.reader)?.map(|StoredFleetId(fleet)| fleet))
+    pub fn fleet_id(&self) -> Result<Option<FleetId>, StoreError> {
+        Ok(keys::meta::fleet_id().get(&self.reader)?.map(|StoredFleetId(fleet)| fleet))
     }
 
     /// The cell's usage.
     pub fn cell_usage(&self) -> Result<CellUsage, StoreError> {
-        let cell = keys::meta::cell().get(&self.reader)?.unwrap_or_default();
+        let cell = keys::meta::cell_state().get(&self.reader)?.unwrap_or_default();
         let Usage { bytes, objects } = cell.usage;
         let stored_bytes = Some(cell.stored_bytes()).filter(|stored_size| *stored_size != bytes);
         Ok(CellUsage {
             bytes,
             stored_bytes,
             objects,
-            accounts: cell.accounts,
-            buckets: cell.buckets,
+            accounts: cell.account_count,
+            buckets: cell.bucket_count,
             ..CellUsage::default()
         })
     }
 
     /// The total capacity that accounts have reserved but do not use yet. `default_quota` is the quota that every new
     /// account gets. Reads every account.
-    pub fn reserved_unused(&self, default_quota: &Quota) -> Result<StorageAmount, StoreError> {
+    pub fn unused_reserved_capacity(&self, default_quota: &Quota) -> Result<StorageAmount, StoreError> {
         let mut cursor = self.reader.cursor(keys::accounts::FAMILY);
         cursor.seek(&keys::accounts::settings_prefix())?;
         let mut sum = StorageAmount::default();
         while let Some((account, settings)) = keys::accounts::settings_at(&*cursor)? {
-            let Stats { bytes, objects, .. } = settings.reservation(default_quota);
+            let ResourceAmounts { bytes, objects, .. } = settings.reservation(default_quota);
             if bytes > 0 || objects > 0 {
                 let usage = self.account_totals(account)?.usage;
                 sum.bytes = sum.bytes.saturating_add(bytes.saturating_sub(usage.bytes));
@@ -402,7 +407,7 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Returns the buckets of the internal accounts that test the cell before it accepts tenants.
-    pub fn reserved_buckets(&self) -> Result<Vec<(AccountId, String)>, StoreError> {
+    pub fn internal_account_buckets(&self) -> Result<Vec<(AccountId, String)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::buckets::FAMILY);
         cursor.seek(&keys::buckets::first_reserved_owner_key())?;
         let mut buckets = Vec::new();
@@ -426,13 +431,13 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Returns the time of the most recent command, or 0 if none has been applied.
-    pub fn time(&self) -> Result<Timestamp, StoreError> {
-        Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().time)
+    pub fn last_command_time(&self) -> Result<Timestamp, StoreError> {
+        Ok(keys::meta::cell_state().get(&self.reader)?.unwrap_or_default().last_applied_at)
     }
 
-    /// Returns the number of ticks so far. A tick is a replicated unit of time: see `bulkhead_cell_jobs::ticks`.
-    pub fn ticks(&self) -> Result<u64, StoreError> {
-        Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().ticks)
+    /// Returns the number of ticks so far. A tick is a replicated unit of time: see `bulkhead_cell_jobs::tick_count`.
+    pub fn tick_count(&self) -> Result<u64, StoreError> {
+        Ok(keys::meta::cell_state().get(&self.reader)?.unwrap_or_default().tick_count)
     }
 
     /// Returns up to `max` of the oldest undelivered messages to the control plane, each with its sequence number.
@@ -456,9 +461,9 @@ impl<R: Reader> IndexView<R> {
         self.read_bucket(bucket, |reader| list_objects(reader, bucket, query))
     }
 
-    fn read_bucket<T>(&self, id: BucketId, read: impl FnOnce(&dyn Reader) -> T) -> T {
+    fn read_bucket<T>(&self, id: BucketId, read: impl FnOnce(&dyn StateReader) -> T) -> T {
         match self.past_bucket(id) {
-            Some(bucket) => read(&PastView { view: &self.reader, bucket }),
+            Some(bucket) => read(&PointInTimeView { view: &self.reader, bucket }),
             None => read(&self.reader),
         }
     }

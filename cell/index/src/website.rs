@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// How the bucket's website responds to requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Website {
+pub enum WebsiteConfig {
     Pages(WebsitePages),
     /// Every request is redirected to another host.
     RedirectAll {
@@ -16,20 +16,20 @@ pub enum Website {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebsitePages {
     /// The name of the object that is served for a directory, such as `index.html`.
-    pub index: String,
+    pub index_document: String,
     /// The key of the page for errors.
-    pub error: Option<String>,
+    pub error_document: Option<String>,
     /// The first rule that matches a request redirects it.
-    pub rules: Vec<RoutingRule>,
+    pub routing_rules: Vec<RoutingRule>,
 }
 
 /// Redirects requests that meet all its conditions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutingRule {
     /// Matches requests whose object key starts with this prefix.
-    pub prefix: Option<String>,
+    pub if_key_prefix: Option<String>,
     /// Matches requests that would get this HTTP status without the redirect.
-    pub status: Option<u16>,
+    pub if_status: Option<u16>,
     pub redirect: Redirect,
 }
 
@@ -40,7 +40,7 @@ pub struct Redirect {
     pub host: Option<String>,
     /// The status of the response; 301 if not set.
     pub status: Option<u16>,
-    pub key: Option<KeyReplacement>,
+    pub key_replacement: Option<KeyReplacement>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

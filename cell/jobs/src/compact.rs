@@ -3,14 +3,16 @@
 //! prefills a spare extent file for later writes.
 
 use super::{
-    Context, Job, Progress,
-    per_disk::{DiskJob, PerDisk},
+    Job, JobContext, JobProgress,
+    per_disk::{DiskJob, PerDiskWorkers},
     read_blocking,
-    survey::{CopyStatus, Survey},
+    survey::{ChunkSurvey, CopyStatus},
 };
 use async_trait::async_trait;
-use bulkhead_cell_chunks::{ChunkId, CompactionBudget, DiskStore, Outcome, ReferenceChecker, TrashReport, pace::Class};
-use bulkhead_cell_index::liveness::{BlobLiveness, Verdict};
+use bulkhead_cell_chunks::{
+    ChunkId, CompactionBudget, CompactionOutcome, DiskStore, ReferenceChecker, TrashReport, pace::IoClass,
+};
+use bulkhead_cell_index::liveness::{BlobLiveness, GcVerdict};
 use bulkhead_cell_limits::{
     COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT,
     COMPACTION_STEP_BYTES, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TIGHT_FREE_PERCENT, TIGHT_LIVE_PERCENT,
@@ -21,22 +23,24 @@ use std::{sync::Arc, time::Duration};
 
 /// Checks with the index, and with the nodes that should have a chunk, whether a record is still needed before its
 /// extent is permanently removed.
-struct IndexReferenceChecker(Context);
+struct IndexReferenceChecker(JobContext);
 
 #[async_trait]
 impl ReferenceChecker for IndexReferenceChecker {
     /// Returns all chunks except those that the index reports as free, which can never be referenced again, and those
     /// that other nodes store instead of this one.
     async fn needed_chunks(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String> {
-        let Context { index, chunks, env, grace, .. } = &self.0;
-        let view = index.read(env.clock.now() + TRASH_CHECK_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let JobContext { index, chunks, env, grace_period: grace, .. } = &self.0;
+        let view =
+            index.linearizable_view(env.clock.now() + TRASH_CHECK_TIMEOUT).await.map_err(|error| error.to_string())?;
         let ids = ids.to_vec();
         let grace = *grace;
         let needed = read_blocking(&env.tasks, move || {
             let blob_liveness = BlobLiveness::new(view, grace)?;
             let mut needed = Vec::new();
             for id in ids {
-                if blob_liveness.verdicts(id.blob.into())?.for_record(id.as_shard().is_some()) != Verdict::Free {
+                if blob_liveness.verdicts(id.blob.into())?.for_record(id.as_shard().is_some()) != GcVerdict::Collectable
+                {
                     needed.push(id);
                 }
             }
@@ -46,10 +50,10 @@ impl ReferenceChecker for IndexReferenceChecker {
         let needed = needed.await.map_err(|error| error.to_string())?;
         let (mut needed_here, placed_elsewhere): (Vec<_>, Vec<_>) =
             needed.into_iter().partition(|chunk| chunks.is_placed_here(*chunk));
-        let survey = Survey::query(chunks, placed_elsewhere.iter().copied().collect(), &env.clock).await;
+        let survey = ChunkSurvey::query(chunks, placed_elsewhere.iter().copied().collect(), &env.clock).await;
         for chunk in placed_elsewhere {
-            match survey.copy_status(chunk, &chunks.replicas_of(chunk)) {
-                CopyStatus::All | CopyStatus::Enough => {}
+            match survey.copy_status(chunk, &chunks.replica_nodes(chunk)) {
+                CopyStatus::AllPresent | CopyStatus::Enough => {}
                 // The chunk belongs on other nodes, but they are not known to have enough copies. Keep it; the next
                 // census frees it if that is safe.
                 CopyStatus::TooFew | CopyStatus::Unknown => needed_here.push(chunk),
@@ -61,30 +65,30 @@ impl ReferenceChecker for IndexReferenceChecker {
 }
 
 pub struct Compaction {
-    cx: Context,
-    disks: PerDisk<DiskCompaction>,
+    cx: JobContext,
+    disks: PerDiskWorkers<DiskCompaction>,
 }
 
 impl Compaction {
-    pub fn new(cx: Context) -> Self {
-        Self { disks: PerDisk::new(Arc::clone(cx.chunks.local()), cx.env.clock.clone()), cx }
+    pub fn new(cx: JobContext) -> Self {
+        Self { disks: PerDiskWorkers::new(Arc::clone(cx.chunks.local_store()), cx.env.clock.clone()), cx }
     }
 }
 
 struct DiskCompaction {
-    cx: Context,
+    cx: JobContext,
     disk: Arc<DiskStore>,
 }
 
 impl DiskCompaction {
     /// Prefills a spare extent while there is no tenant traffic. Returns the pause before the next step.
     async fn prefill(&self) -> Duration {
-        let store = self.cx.chunks.local();
+        let store = self.cx.chunks.local_store();
         let tenant_load = &self.cx.tenant_load;
         if store.extent_bytes() < PREFILLED_EXTENT_BYTES_MIN {
             return COMPACTION_INTERVAL;
         }
-        repeat_while_idle(|| tenant_load.is_node_busy(), || self.disk.prefill()).await
+        repeat_while_idle(|| tenant_load.is_node_busy(), || self.disk.prefill_spare_extent()).await
     }
 }
 
@@ -111,22 +115,22 @@ impl Job for Compaction {
         self.disks.step(|disk| DiskCompaction { cx: self.cx.clone(), disk }).await
     }
 
-    fn progress(&self) -> Progress {
-        let removal_stats = self.cx.stats.snapshot().removal_stats;
+    fn progress(&self) -> JobProgress {
+        let removal_stats = self.cx.stats.snapshot().trash_removal;
         [("removed extents", removal_stats.extents), ("removed bytes", removal_stats.bytes)].into()
     }
 }
 
 impl DiskJob for DiskCompaction {
     async fn step(&mut self) -> Result<Duration, String> {
-        let Context { chunks, stats, tenant_load, settings, .. } = &self.cx;
+        let JobContext { chunks, stats, tenant_load, settings, .. } = &self.cx;
         let pace = settings.choice(&COMPACTION, None, None);
         let free_percent = free_percent(&self.disk);
         let (bytes_per_second, class) = rate_and_class(pace, tenant_load.is_node_saturated(), free_percent);
         let live_percent = if free_percent < TIGHT_FREE_PERCENT { TIGHT_LIVE_PERCENT } else { COMPACTION_LIVE_PERCENT };
-        let budget = CompactionBudget { bytes: COMPACTION_STEP_BYTES, bytes_per_second };
+        let budget = CompactionBudget { bytes_max: COMPACTION_STEP_BYTES, bytes_per_second_max: bytes_per_second };
         let result = self.disk.compact_with(budget, class, live_percent).await;
-        for chunk in &result.damaged {
+        for chunk in &result.damaged_chunks {
             tracing::error!(%chunk, "a chunk is damaged on this disk; queued for repair");
             chunks.report_missing_locally(*chunk);
         }
@@ -135,11 +139,13 @@ impl DiskJob for DiskCompaction {
         stats.record_trash_removal(&trash_report);
         log_emptied_trash(&trash_report);
         match result.outcome {
-            Outcome::Sealed(_) | Outcome::Partial(_) | Outcome::Trashed(_) => Ok(Duration::ZERO),
-            Outcome::NothingToCompact => Ok(self.prefill().await),
+            CompactionOutcome::Sealed(_) | CompactionOutcome::BudgetExhausted(_) | CompactionOutcome::Trashed(_) => {
+                Ok(Duration::ZERO)
+            }
+            CompactionOutcome::NothingToCompact => Ok(self.prefill().await),
             // Compaction cannot proceed until space is freed, so wait before the next step.
-            Outcome::TrashFull | Outcome::Full => Ok(COMPACTION_INTERVAL),
-            Outcome::Failed { reason } => Err(reason),
+            CompactionOutcome::TrashFull | CompactionOutcome::DiskFull => Ok(COMPACTION_INTERVAL),
+            CompactionOutcome::Failed { reason } => Err(reason),
         }
     }
 }
@@ -157,12 +163,12 @@ fn free_percent(disk: &DiskStore) -> u64 {
 }
 
 /// Returns the maximum rate and the I/O class of compaction at the pace `gentle`, `normal` or `eager`.
-fn rate_and_class(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, Class) {
+fn rate_and_class(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, IoClass) {
     let is_slow = pace == "gentle" || (is_saturated && free_percent >= URGENT_FREE_PERCENT);
     let is_urgent = pace == "eager" || free_percent < URGENT_FREE_PERCENT;
     (
         if is_slow { COMPACTION_BYTES_PER_SECOND_BUSY } else { COMPACTION_BYTES_PER_SECOND_MAX },
-        if is_urgent { Class::Urgent } else { Class::Background },
+        if is_urgent { IoClass::Urgent } else { IoClass::Background },
     )
 }
 
@@ -178,8 +184,14 @@ fn log_emptied_trash(trash_report: &TrashReport) {
         tracing::warn!(why = reason, "an extent stays in trash");
     }
 
-    if trash_report.extents > 0 {
-        let TrashReport { extents, bytes, dead_records: dead, moved_records: moved, .. } = *trash_report;
+    if trash_report.removed_extents > 0 {
+        let TrashReport {
+            removed_extents: extents,
+            reclaimed_bytes: bytes,
+            dead_records: dead,
+            moved_records: moved,
+            ..
+        } = *trash_report;
         tracing::info!(extents, bytes, dead, moved, "trash was emptied");
     }
 }
@@ -187,7 +199,7 @@ fn log_emptied_trash(trash_report: &TrashReport) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::settings::Kind;
+    use bulkhead_model::settings::SettingKind;
     use std::{cell::Cell, future::ready};
 
     #[tokio::test]
@@ -201,7 +213,7 @@ mod tests {
     fn compaction_paces_differ_and_never_fall_below_the_floor() {
         let min_rate = COMPACTION_BYTES_PER_SECOND_BUSY;
         let max_rate = COMPACTION_BYTES_PER_SECOND_MAX;
-        let Kind::Choice { options: choices, default } = COMPACTION.kind else {
+        let SettingKind::Choice { options: choices, default } = COMPACTION.kind else {
             panic!("the compaction setting must be a choice")
         };
         assert_eq!((choices, default), (&["gentle", "normal", "eager"][..], "normal"));
@@ -209,7 +221,7 @@ mod tests {
         let rates_and_classes = ["gentle", "normal", "eager"].map(|pace| rate_and_class(pace, false, 50));
         assert_eq!(
             rates_and_classes,
-            [(min_rate, Class::Background), (max_rate, Class::Background), (max_rate, Class::Urgent)]
+            [(min_rate, IoClass::Background), (max_rate, IoClass::Background), (max_rate, IoClass::Urgent)]
         );
 
         assert!(
@@ -219,7 +231,7 @@ mod tests {
 
         assert_eq!(
             rate_and_class("normal", true, URGENT_FREE_PERCENT - 1),
-            (max_rate, Class::Urgent),
+            (max_rate, IoClass::Urgent),
             "compaction runs at full speed if the disk is nearly full"
         );
     }

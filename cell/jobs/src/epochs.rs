@@ -2,9 +2,9 @@
 //! every few minutes, so that the old ones drain and are closed. A blob that is unreferenced when its epoch closes can
 //! never be referenced, so it is garbage.
 
-use super::{Job, Progress};
+use super::{Job, JobProgress};
 use bulkhead_cell_index::index::{IndexHandle, SubmitError};
-use bulkhead_cell_limits::{EPOCH_ROTATION, EPOCH_TIMEOUT};
+use bulkhead_cell_limits::{EPOCH_ROTATION_INTERVAL, EPOCH_TIMEOUT};
 use bulkhead_service::Env;
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ impl Job for EpochRotation {
     async fn step(&mut self) -> Result<Duration, SubmitError> {
         // Wait until the index is ready, because no upload needs an epoch before then. The wait fails only if Raft has
         // stopped, in which case the node is shutting down.
-        let mut status = self.index.replica().watch();
-        if status.wait_for(|status| status.ready).await.is_ok() {
-            self.index.rotate_epoch(self.env.clock.now() + EPOCH_TIMEOUT).await?;
+        let mut status = self.index.replica().watch_status();
+        if status.wait_for(|status| status.is_ready).await.is_ok() {
+            self.index.rotate_upload_epoch(self.env.clock.now() + EPOCH_TIMEOUT).await?;
         }
-        Ok(EPOCH_ROTATION + self.env.rng.jitter(Duration::from_secs(1)))
+        Ok(EPOCH_ROTATION_INTERVAL + self.env.rng.jitter(Duration::from_secs(1)))
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("open", self.index.open_epoch_count() as u64)].into()
     }
 }

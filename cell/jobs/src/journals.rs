@@ -29,9 +29,9 @@ impl Job for JournalMaintenance {
             let access = &journals.access_logs.journal;
             // Each operation runs even if another fails.
             let results = [
-                journals.access_logs.refresh(&index.local()).map_err(io::Error::other),
+                journals.access_logs.refresh_logged_buckets(&index.local_view()).map_err(io::Error::other),
                 changes.trim(bytes_max).map(drop),
-                access.trim(UNDELIVERED_BYTES_MAX).map(|bytes| access.count_lost(bytes)),
+                access.trim(UNDELIVERED_BYTES_MAX).map(|bytes| access.record_lost_bytes(bytes)),
                 changes.sync(),
                 access.sync(),
             ];
@@ -39,7 +39,7 @@ impl Job for JournalMaintenance {
             results.into_iter().collect::<io::Result<()>>()
         };
 
-        self.tasks.blocking(maintain).await.map_err(io::Error::other)??;
+        self.tasks.run_blocking_work(maintain).await.map_err(io::Error::other)??;
         Ok(JOURNAL_SYNC_INTERVAL)
     }
 }

@@ -1,4 +1,4 @@
-//! The background jobs of a node, one per module. The [`Runner`] runs them, and `bulkhead cell jobs` lists them.
+//! The background jobs of a node, one per module. The [`JobRunner`] runs them, and `bulkhead cell jobs` lists them.
 
 pub mod census;
 pub mod coding;
@@ -33,18 +33,18 @@ pub mod undo;
 pub mod usage;
 pub mod webhooks;
 
-use bulkhead_cell_admission::Admission;
+use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    day::DayLength,
-    index::{IndexHandle, RequestOrigin, SubmitError},
+    day::DayLengthSource,
+    index::{IndexHandle, RequestMetadata, SubmitError},
 };
-use bulkhead_cell_limits::USED_PERCENT_MAX;
+use bulkhead_cell_limits::TENANT_LOAD_PERCENT_MAX;
 use bulkhead_cell_ops::{NodeContext, journal::Journals};
-use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawBudget};
+use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawSpaceBudget};
 use bulkhead_raft_store::{ReadError, StoreError};
-pub use bulkhead_service::jobs::{Job, Progress, Runner};
+pub use bulkhead_service::jobs::{Job, JobProgress, JobRunner};
 use bulkhead_service::{Env, env::Tasks, settings::LiveSettings};
 use pace::TenantLoad;
 use stats::JobStats;
@@ -53,7 +53,7 @@ use tokio::time::Instant;
 
 /// The shared handles of the jobs that maintain a node's data. Cheap to clone.
 #[derive(Clone)]
-pub struct Context {
+pub struct JobContext {
     pub index: IndexHandle,
     pub chunks: ChunkStore,
     pub stats: Arc<JobStats>,
@@ -61,38 +61,38 @@ pub struct Context {
     pub settings: LiveSettings,
     pub env: Env,
     /// The grace period: how long unreferenced chunks are kept so that running reads can finish.
-    pub grace: Duration,
+    pub grace_period: Duration,
 }
 
 /// The jobs that maintain a node's data, with their settings.
-pub struct Jobs {
-    pub cx: Context,
+pub struct MaintenanceJobs {
+    pub cx: JobContext,
     pub node: NodeId,
     /// The length of a day for lifecycle rules.
-    pub day_length: DayLength,
+    pub day_length: DayLengthSource,
     /// The scrub job reads and verifies every stored byte within this period.
     pub scrub_period: Duration,
     /// The file in which older builds save the progress of scrub. Each disk's progress and the list of damaged chunks
     /// are saved next to it.
-    pub scrub_file: PathBuf,
+    pub legacy_scrub_file: PathBuf,
     /// Pause between two censuses.
     pub census_interval: Duration,
     /// Accounts whose data are to be deleted.
     pub purge_requests: purge::PurgeRequests,
     pub capacity: Capacity,
     /// `None` in a replicated cell.
-    pub raw_budget: Option<RawBudget>,
+    pub raw_budget: Option<RawSpaceBudget>,
 }
 
-impl Jobs {
+impl MaintenanceJobs {
     /// Starts all the jobs.
-    pub fn start(self, runner: &Runner) {
+    pub fn start(self, runner: &JobRunner) {
         let Self {
             cx,
             node,
             day_length,
             scrub_period,
-            scrub_file,
+            legacy_scrub_file: scrub_file,
             census_interval,
             purge_requests,
             capacity,
@@ -126,9 +126,9 @@ pub fn start_request_jobs(
     cell: &NodeContext,
     key_source: (PathBuf, [u8; 32]),
     census_interval: Duration,
-    runner: &Runner,
+    runner: &JobRunner,
 ) {
-    let NodeContext { index, name_client, keyring, env, .. } = cell.clone();
+    let NodeContext { index, control_plane_client: name_client, keyring, env, .. } = cell.clone();
     runner.start(usage::UsageMetering::new(cell.traffic.clone(), index.clone(), env.clone()));
     runner.start(key_uses::KeyUseRecorder { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
     runner.start(rewind::RewindJob::new(index.clone(), name_client.clone(), env.clone()));
@@ -148,15 +148,15 @@ pub fn start_request_jobs(
 }
 
 /// Starts the jobs that maintain the node's request journals and deliver access logs.
-pub fn start_journal_jobs(cell: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &Runner) {
+pub fn start_journal_jobs(cell: &NodeContext, journals: &Arc<Journals>, region: &str, runner: &JobRunner) {
     let NodeContext { index, settings, env, .. } = cell.clone();
     runner.start(journals::JournalMaintenance { journals: Arc::clone(journals), index, settings, tasks: env.tasks });
     runner.start(log_delivery::LogDelivery::new(cell.clone(), Arc::clone(journals), region.to_owned()));
 }
 
 /// Creates a job runner. Jobs that set `YIELDS` slow down while tenant requests use most of the node's capacity.
-pub fn create_runner(admission: Admission, env: Env) -> Runner {
-    Runner::new(env).yielding_while(move || admission.utilisation() > USED_PERCENT_MAX)
+pub fn create_runner(admission: AdmissionGate, env: Env) -> JobRunner {
+    JobRunner::new(env).yielding_while(move || admission.utilisation_percent() > TENANT_LOAD_PERCENT_MAX)
 }
 
 /// Why a job failed to read or change the index.
@@ -174,7 +174,7 @@ pub enum IndexError {
 
 /// Executes a command on the index.
 async fn execute(index: &IndexHandle, command: Command, deadline: Instant) -> Result<CommandResponse, IndexError> {
-    Ok(index.execute(RequestOrigin::default(), command, deadline).await??)
+    Ok(index.execute(RequestMetadata::default(), command, deadline).await??)
 }
 
 /// Runs a longer read of the index on a thread where it does not delay requests.
@@ -182,7 +182,7 @@ async fn read_blocking<T: Send + 'static>(
     tasks: &Tasks,
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    match tasks.blocking(work).await {
+    match tasks.run_blocking_work(work).await {
         Ok(result) => result,
         Err(error) => Err(StoreError::Store(format!("the read did not finish: {error}"))),
     }

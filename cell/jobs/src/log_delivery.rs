@@ -4,20 +4,20 @@
 //! A journal file is deleted when all its objects are stored. Their keys depend only on the file, so a retry after a
 //! crash creates no duplicates.
 
-use crate::{Job, Progress};
-use bulkhead_cell_index::{command::Rejection, date::log_key_dates, logging::KeyFormat, move_state};
+use crate::{Job, JobProgress};
+use bulkhead_cell_index::{command::Rejection, date::log_key_dates, logging::LogKeyFormat, move_state};
 use bulkhead_cell_limits::journals::DELIVERY_POLL_INTERVAL;
 use bulkhead_cell_ops::{
     NodeContext, OpError,
     journal::{
         Journals,
-        access::AccessEntry,
+        access::AccessLogEntry,
         files::{Journal, JournalFile},
     },
     logging::{LogObject, deliver},
 };
 use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_SECONDS};
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
@@ -68,7 +68,12 @@ impl LogDelivery {
         work: impl FnOnce(&Journal) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let journals = Arc::clone(&self.journals);
-        self.cell.env.tasks.blocking(move || work(&journals.access_logs.journal)).await.map_err(io::Error::other)?
+        self.cell
+            .env
+            .tasks
+            .run_blocking_work(move || work(&journals.access_logs.journal))
+            .await
+            .map_err(io::Error::other)?
     }
 
     /// Stores a log object. If the target bucket rejects the object, it is dropped as in S3, so that other tenants'
@@ -82,17 +87,17 @@ impl LogDelivery {
             Err(
                 error @ (OpError::AccessDenied(_)
                 | OpError::Rejected(
-                    Rejection::NoSuchBucket | Rejection::NoSuchAccount | Rejection::AccountFull { .. },
+                    Rejection::NoSuchBucket | Rejection::NoSuchAccount | Rejection::AccountQuotaExceeded { .. },
                 )),
             ) => {
                 tracing::warn!(%account, bucket, %error, "dropping access logs because the target bucket rejects them");
                 self.rejected_objects += 1;
-                self.journals.access_logs.journal.count_lost(bytes as u64);
+                self.journals.access_logs.journal.record_lost_bytes(bytes as u64);
             }
-            Err(OpError::Rejected(Rejection::Moved { .. })) if self.has_moved_away(account)? => {
+            Err(OpError::Rejected(Rejection::AccountMoved { .. })) if self.has_moved_away(account)? => {
                 tracing::warn!(%account, bucket, "access logs are dropped: their account has moved to another cell");
                 self.rejected_objects += 1;
-                self.journals.access_logs.journal.count_lost(bytes as u64);
+                self.journals.access_logs.journal.record_lost_bytes(bytes as u64);
             }
             Err(error) => return Err(error),
         }
@@ -103,8 +108,8 @@ impl LogDelivery {
     /// Returns whether another cell serves the account now. An account that is only fenced (blocked during a move) does
     /// not count, because this cell may serve it again.
     fn has_moved_away(&self, account: AccountId) -> Result<bool, OpError> {
-        let presence = move_state::load(self.cell.index.local().reader(), account)?.presence;
-        Ok(matches!(presence, Presence::Copy { .. } | Presence::Absent { .. }))
+        let presence = move_state::load(self.cell.index.local_view().reader(), account)?.presence;
+        Ok(matches!(presence, AccountPresence::Copy { .. } | AccountPresence::Absent { .. }))
     }
 }
 
@@ -120,7 +125,7 @@ impl Job for LogDelivery {
             if self.sealed_at.is_some_and(|sealed_at| now < sealed_at + Duration::from_secs(interval_seconds)) {
                 return Ok(DELIVERY_POLL_INTERVAL);
             }
-            (self.files, self.sealed_at) = (self.with_journal(Journal::seal).await?.into(), Some(now));
+            (self.files, self.sealed_at) = (self.with_journal(Journal::seal_and_list_files).await?.into(), Some(now));
             self.journals.access_logs.reset_quotas();
             return Ok(Duration::ZERO);
         };
@@ -146,7 +151,7 @@ impl Job for LogDelivery {
         Ok(Duration::ZERO)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [
             ("files_waiting", self.files.len() as u64),
             ("delivered", self.delivered_objects),
@@ -160,8 +165,8 @@ impl Job for LogDelivery {
 fn build_log_objects(journal: &Journal, text: &str, region: &str) -> Vec<LogObject> {
     let mut groups: BTreeMap<_, (Timestamp, String)> = BTreeMap::new();
     for entry in text.lines() {
-        let Ok(AccessEntry { at, owner, bucket, logging, line }) = serde_json::from_str(entry) else {
-            journal.count_lost(entry.len() as u64);
+        let Ok(AccessLogEntry { at, owner, bucket, logging, line }) = serde_json::from_str(entry) else {
+            journal.record_lost_bytes(entry.len() as u64);
             continue;
         };
         let (last_entry_at, lines) = groups.entry((owner, bucket, logging, at.0 / DAY_MS)).or_default();
@@ -170,14 +175,14 @@ fn build_log_objects(journal: &Journal, text: &str, region: &str) -> Vec<LogObje
     }
 
     let objects = groups.into_iter().map(|((owner, source, logging, day), (last_entry_at, lines))| {
-        let format = logging.key_format.unwrap_or(KeyFormat::Simple);
+        let format = logging.key_format.unwrap_or(LogKeyFormat::Simple);
         let (day, time) =
-            log_key_dates(if format == KeyFormat::ByEventTime { Timestamp(day * DAY_MS) } else { last_entry_at });
+            log_key_dates(if format == LogKeyFormat::ByEventTime { Timestamp(day * DAY_MS) } else { last_entry_at });
         let partition =
-            if format == KeyFormat::Simple { String::new() } else { format!("{owner}/{region}/{source}/{day}/") };
+            if format == LogKeyFormat::Simple { String::new() } else { format!("{owner}/{region}/{source}/{day}/") };
         let content_hash = hex::encode_upper(&blake3::hash(lines.as_bytes()).as_bytes()[..8]);
         let key = format!("{}{partition}{time}-{content_hash}", logging.prefix);
-        LogObject { owner, source, target: logging.target, key, lines: lines.into() }
+        LogObject { owner, source, target: logging.target_bucket, key, lines: lines.into() }
     });
 
     objects.collect()

@@ -4,7 +4,7 @@
 //! The leader scans all versions, bucket by bucket. The progress is not stored: a new leader starts again, and skips
 //! the versions that are already encrypted.
 
-use crate::{Job, Progress, pace::duration_at_rate};
+use crate::{Job, JobProgress, pace::duration_at_rate};
 use bulkhead_cell_index::{
     format,
     keys::{buckets, entry_with_prefix},
@@ -18,8 +18,8 @@ use bulkhead_cell_limits::encryption::{
     OLD_OBJECTS_POLL_INTERVAL,
 };
 use bulkhead_cell_ops::{NodeContext, OpError, encrypt_object};
-use bulkhead_model::{settings::ENCRYPT_OLD_OBJECTS, text::count};
-use bulkhead_raft_store::{Reader as _, StoreError};
+use bulkhead_model::{settings::ENCRYPT_OLD_OBJECTS, text::format_count};
+use bulkhead_raft_store::{StateReader as _, StoreError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -67,7 +67,7 @@ impl Pass {
 
         let bucket: Bucket = format::decode(bucket)?;
         // Skip the buckets of an account that this cell does not serve. The cell that serves the account encrypts them.
-        if view.is_withheld(bucket.owner)? {
+        if view.is_fenced_or_copy(bucket.owner)? {
             self.bucket.push(0);
             return Ok(ScanResult::NoneInThisStep);
         }
@@ -90,7 +90,7 @@ impl Pass {
                     let object: Object = format::decode(object)?;
                     (object.version(), object.encryption.is_none())
                 }
-                EncodedVersion::Marker(version) => (version, false),
+                EncodedVersion::DeleteMarker(version) => (version, false),
             };
 
             self.last_examined = Some((key.to_owned(), version.id));
@@ -120,7 +120,7 @@ impl OldObjectEncryption {
     pub async fn advance(&mut self) -> Result<Option<Duration>, OpError> {
         let (scan_result, attempts) = match self.pass.retry.take() {
             Some(retry) => retry,
-            None => (self.pass.scan_next(&self.cell.index.local())?, 0),
+            None => (self.pass.scan_next(&self.cell.index.local_view())?, 0),
         };
 
         match scan_result {
@@ -165,7 +165,7 @@ impl Job for OldObjectEncryption {
         Ok(self.advance().await?.unwrap_or(OLD_OBJECTS_POLL_INTERVAL))
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let activity = match self.last_pass {
             _ if !self.is_enabled() => {
                 format!("off; enable with `bulkhead setting set {} true`", ENCRYPT_OLD_OBJECTS.name)
@@ -174,10 +174,10 @@ impl Job for OldObjectEncryption {
                 format!("bucket {}", String::from_utf8_lossy(&self.pass.bucket).trim_end_matches('\0'))
             }
             Some((_, 0)) => "the last pass left no object unencrypted".to_owned(),
-            Some((_, failed)) => format!("the last pass could not encrypt {}", count(failed, "version")),
+            Some((_, failed)) => format!("the last pass could not encrypt {}", format_count(failed, "version")),
             None => String::new(),
         };
 
-        Progress { activity, counts: vec![("encrypted", self.encrypted_versions), ("bytes", self.encrypted_bytes)] }
+        JobProgress { activity, counts: vec![("encrypted", self.encrypted_versions), ("bytes", self.encrypted_bytes)] }
     }
 }

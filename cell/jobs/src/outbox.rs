@@ -4,10 +4,10 @@
 //! A message may be sent twice, by an old leader and a new one, so all messages are idempotent. No tenant request waits
 //! for the delivery.
 
-use super::{IndexError, Job, Progress, execute};
+use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{bookkeeping::OutboxMessage, command::Command, index::IndexHandle};
 use bulkhead_cell_limits::{OUTBOX_BATCH, OUTBOX_INTERVAL, OUTBOX_MESSAGE_TIMEOUT};
-use bulkhead_cell_ops::names::{NameClient, ReleaseError};
+use bulkhead_cell_ops::names::{ControlPlaneClient, ReleaseError};
 use bulkhead_service::Env;
 use std::time::Duration;
 
@@ -22,13 +22,13 @@ pub enum OutboxError {
 
 pub struct Outbox {
     index: IndexHandle,
-    name_client: NameClient,
+    name_client: ControlPlaneClient,
     env: Env,
     delivered: u64,
 }
 
 impl Outbox {
-    pub fn new(index: IndexHandle, name_client: NameClient, env: Env) -> Self {
+    pub fn new(index: IndexHandle, name_client: ControlPlaneClient, env: Env) -> Self {
         Self { index, name_client, env, delivered: 0 }
     }
 }
@@ -44,10 +44,12 @@ impl Job for Outbox {
             return Ok(OUTBOX_INTERVAL);
         }
 
-        for (sequence, message) in self.index.local().outbox_messages(OUTBOX_BATCH).map_err(IndexError::from)? {
+        for (sequence, message) in self.index.local_view().outbox_messages(OUTBOX_BATCH).map_err(IndexError::from)? {
             let deadline = self.env.clock.now() + OUTBOX_MESSAGE_TIMEOUT;
             match message {
-                OutboxMessage::ReleaseName { name, claim } => self.name_client.release(&name, claim, deadline).await?,
+                OutboxMessage::ReleaseName { name, claim } => {
+                    self.name_client.release_bucket_name(&name, claim, deadline).await?
+                }
             }
             execute(&self.index, Command::AcknowledgeOutbox { sequence }, deadline).await?;
             self.delivered += 1;
@@ -56,7 +58,7 @@ impl Job for Outbox {
         Ok(OUTBOX_INTERVAL)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("delivered", self.delivered)].into()
     }
 }

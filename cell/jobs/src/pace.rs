@@ -2,9 +2,9 @@
 //!
 //! Each disk also has a rate limiter of its own, in [`bulkhead_cell_chunks::pace`].
 
-use bulkhead_cell_admission::Admission;
+use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
-use bulkhead_cell_limits::{BUSY_OPERATIONS_PER_SECOND, BUSY_SAMPLE_INTERVAL, USED_PERCENT_MAX};
+use bulkhead_cell_limits::{BUSY_OPERATIONS_PER_SECOND, BUSY_SAMPLE_INTERVAL, TENANT_LOAD_PERCENT_MAX};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -13,32 +13,32 @@ use tokio::time::Instant;
 /// How much tenants use this node. Cheap to clone.
 #[derive(Clone)]
 pub struct TenantLoad {
-    admission: Admission,
+    admission: AdmissionGate,
     chunks: ChunkStore,
     clock: Clock,
     activity: Arc<Mutex<DiskActivity>>,
 }
 
 impl TenantLoad {
-    pub fn new(admission: Admission, chunks: ChunkStore, clock: Clock) -> Self {
-        let activity = Arc::new(Mutex::new(DiskActivity::new(clock.now(), chunks.operation_count())));
+    pub fn new(admission: AdmissionGate, chunks: ChunkStore, clock: Clock) -> Self {
+        let activity = Arc::new(Mutex::new(DiskActivity::new(clock.now(), chunks.foreground_operation_count())));
         Self { admission, chunks, clock, activity }
     }
 
     /// Returns whether tenant requests are keeping this node's disks busy.
     fn is_disk_busy(&self) -> bool {
-        self.activity.lock().is_busy(self.clock.now(), self.chunks.operation_count())
+        self.activity.lock().is_busy(self.clock.now(), self.chunks.foreground_operation_count())
     }
 
     /// Returns whether tenant requests are keeping the disks busy, or are using much of the node's admission capacity.
     pub fn is_node_busy(&self) -> bool {
-        self.is_disk_busy() || self.admission.utilisation() > USED_PERCENT_MAX
+        self.is_disk_busy() || self.admission.utilisation_percent() > TENANT_LOAD_PERCENT_MAX
     }
 
     /// Whether tenants' requests queue for admission. The cause may be the CPU or the network, which disk pacing does
     /// not detect.
     pub fn is_node_saturated(&self) -> bool {
-        self.admission.utilisation() >= 100
+        self.admission.utilisation_percent() >= 100
     }
 }
 

@@ -32,13 +32,13 @@ enum State<J> {
 
 /// A worker for each disk in service. Workers run only during [`Self::step`], so the job must call it again without a
 /// pause, even after an error.
-pub struct PerDisk<J> {
+pub struct PerDiskWorkers<J> {
     local_store: Arc<LocalStore>,
     clock: Clock,
     workers: Vec<Worker<J>>,
 }
 
-impl<J: DiskJob> PerDisk<J> {
+impl<J: DiskJob> PerDiskWorkers<J> {
     pub fn new(local_store: Arc<LocalStore>, clock: Clock) -> Self {
         Self { local_store, clock, workers: Vec::new() }
     }

@@ -4,7 +4,7 @@
 //! If that node fails, the control plane uses another, which continues with the remaining data. No progress is stored.
 //! Locked versions are kept, and all others are deleted.
 
-use super::{Context, IndexError, Job, Progress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, Outcome, Rejection},
     format,
@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, DELETE_COMMAND_KEYS_MAX, PURGE_POLL_INTERVAL, PURGE_REQUEST_TTL};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -91,13 +91,13 @@ pub struct PurgeProgress {
 impl PurgeProgress {
     /// Returns the next command, which deletes a page of versions, or the bucket once it is empty. Returns `None` at
     /// the end. Only a suspended account is purged, since it receives no writes.
-    fn next_command<R: Reader>(
+    fn next_command<R: StateReader>(
         &mut self,
         view: &IndexView<R>,
         account: AccountId,
     ) -> Result<Option<Command>, StoreError> {
         let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
-        let buckets = if view.account_settings(account)?.suspended {
+        let buckets = if view.account_settings(account)?.is_suspended {
             view.list_buckets(account, &query)?.buckets
         } else {
             vec![]
@@ -151,7 +151,8 @@ impl PurgeProgress {
             Err(rejection) => return Err(rejection),
         };
 
-        let locked = results.iter().filter(|result| matches!(result, Err(Rejection::Locked { .. }))).count() as u64;
+        let locked =
+            results.iter().filter(|result| matches!(result, Err(Rejection::ObjectLocked { .. }))).count() as u64;
         self.deleted_versions += results.iter().filter(|result| result.is_ok()).count() as u64;
         self.locked_versions += locked;
         if locked > 0 || self.resume_after.is_some() {
@@ -162,7 +163,7 @@ impl PurgeProgress {
 }
 
 /// Versions of a bucket to delete with one command, each with its id.
-fn read_page<R: Reader>(
+fn read_page<R: StateReader>(
     view: &IndexView<R>,
     bucket: BucketId,
     start_position: StartPosition<'_>,
@@ -172,7 +173,7 @@ fn read_page<R: Reader>(
     while let Some((key, _, encoded_version)) = cursor.entry().filter(|_| page.len() < DELETE_COMMAND_KEYS_MAX) {
         let version = match encoded_version {
             EncodedVersion::Current(value) => format::decode::<Object>(value)?.version(),
-            EncodedVersion::Noncurrent(version, _) | EncodedVersion::Marker(version) => version,
+            EncodedVersion::Noncurrent(version, _) | EncodedVersion::DeleteMarker(version) => version,
         };
         let object =
             DeleteObject { key: key.to_owned(), version: Some(version.client_version_id()), ..DeleteObject::default() };
@@ -185,13 +186,13 @@ fn read_page<R: Reader>(
 
 /// Purges accounts in round-robin order, one page per step.
 pub struct PurgeJob {
-    cx: Context,
+    cx: JobContext,
     purge_requests: PurgeRequests,
     last_account: Option<AccountId>,
 }
 
 impl PurgeJob {
-    pub fn new(cx: Context, purge_requests: PurgeRequests) -> Self {
+    pub fn new(cx: JobContext, purge_requests: PurgeRequests) -> Self {
         Self { cx, purge_requests, last_account: None }
     }
 }
@@ -209,7 +210,7 @@ impl Job for PurgeJob {
         };
         self.last_account = Some(account);
 
-        let view = index.read(clock.now() + COMMIT_TIMEOUT).await?;
+        let view = index.linearizable_view(clock.now() + COMMIT_TIMEOUT).await?;
         let read = read_blocking(&self.cx.env.tasks, move || Ok((progress.next_command(&view, account)?, progress)));
         let (command, mut progress) = read.await?;
         if let Some(command) = command {
@@ -224,7 +225,7 @@ impl Job for PurgeJob {
         Ok(Duration::ZERO)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let requests = self.purge_requests.0.lock();
         let sum = |field: fn(&PurgeProgress) -> u64| requests.values().map(|request| field(&request.progress)).sum();
         let deleted = sum(|progress| progress.deleted_versions);
@@ -238,15 +239,15 @@ mod tests {
     use super::*;
     use bulkhead_cell_index::{
         command::{BucketChange, PutObject},
-        record::Settings,
-        testing::{TestIndex, account, create_upload, delete, upload},
+        record::AccountSettingsRecord,
+        testing::{TestIndex, account, create_upload, delete_objects, upload_id},
         version::{Retention, RetentionMode, VersionAttributes},
     };
     use bulkhead_model::Timestamp;
     use bulkhead_service::env::Clock;
 
     fn suspend(test_index: &mut TestIndex, suspended: bool, version: u64) {
-        let settings = Settings { suspended, version, ..Settings::default() };
+        let settings = AccountSettingsRecord { is_suspended: suspended, version, ..AccountSettingsRecord::default() };
         test_index.run_ok(Command::PutSettings { account: account(1), settings });
     }
 
@@ -265,31 +266,32 @@ mod tests {
     }
 
     fn versioned_bucket(test_index: &mut TestIndex, name: &str) -> BucketId {
-        let bucket = test_index.bucket(name, 1);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
+        let bucket = test_index.create_bucket(name, 1);
+        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
+        {
             test_index.run_ok(Command::ChangeBucket { bucket, change });
         }
         bucket
     }
 
     fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, attributes: VersionAttributes) {
-        let put = test_index.inline_put(bucket, key, 1, 5);
+        let put = test_index.build_inline_put(bucket, key, 1, 5);
         test_index.run_ok(Command::PutObject(PutObject { attributes, ..put }));
     }
 
     #[test]
     fn purge_empties_the_account_and_leaves_other_accounts_intact() {
         let mut test_index = TestIndex::new();
-        let unversioned_bucket = test_index.bucket("plain", 1);
+        let unversioned_bucket = test_index.create_bucket("plain", 1);
         let history_bucket = versioned_bucket(&mut test_index, "history");
-        let other_account_bucket = test_index.bucket("o", 2);
+        let other_account_bucket = test_index.create_bucket("o", 2);
         for n in 0..2 * DELETE_COMMAND_KEYS_MAX + 10 {
             put(&mut test_index, unversioned_bucket, &format!("{n}"), VersionAttributes::default());
             put(&mut test_index, history_bucket, &format!("{}", n / 3), VersionAttributes::default());
         }
 
-        test_index.run_ok(delete(history_bucket, &["7"]));
-        test_index.run_ok(create_upload(unversioned_bucket, "up", upload(1)));
+        test_index.run_ok(delete_objects(history_bucket, &["7"]));
+        test_index.run_ok(create_upload(unversioned_bucket, "up", upload_id(1)));
         put(&mut test_index, other_account_bucket, "k", VersionAttributes::default());
 
         let progress_while_active = purge(&mut test_index);
@@ -303,7 +305,7 @@ mod tests {
         let versions = 2 * (2 * DELETE_COMMAND_KEYS_MAX as u64 + 10) + 1;
         let final_progress = purge(&mut test_index);
         assert_eq!((final_progress.deleted_versions, final_progress.locked_versions), (versions, 0));
-        assert_eq!(test_index.view().account_totals(account(1)).expect("in-memory read").buckets, 0);
+        assert_eq!(test_index.view().account_totals(account(1)).expect("in-memory read").bucket_count, 0);
         assert_eq!(test_index.view().account_totals(account(2)).expect("in-memory read").usage.objects, 1);
     }
 
@@ -325,10 +327,10 @@ mod tests {
         suspend(&mut test_index, true, 1);
         assert_eq!(purge(&mut test_index).locked_versions, 3);
         let totals = test_index.view().account_totals(account(1)).expect("in-memory read");
-        assert_eq!((totals.buckets, totals.usage.objects), (1, 3));
+        assert_eq!((totals.bucket_count, totals.usage.objects), (1, 3));
         test_index.time = Timestamp(until.0 + 1);
         assert_eq!(purge(&mut test_index).locked_versions, 0);
-        assert_eq!(test_index.view().account_totals(account(1)).expect("in-memory read").buckets, 0);
+        assert_eq!(test_index.view().account_totals(account(1)).expect("in-memory read").bucket_count, 0);
     }
 
     #[test]

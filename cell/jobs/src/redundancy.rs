@@ -31,7 +31,7 @@ pub(crate) struct LossCounters {
 impl LossCounters {
     pub fn from_store(chunks: &ChunkStore) -> Self {
         Self {
-            disk_changes: chunks.local().loss_event_count(),
+            disk_changes: chunks.local_store().loss_event_count(),
             dropped_repairs: chunks.repair_queue().dropped_local_count(),
         }
     }
@@ -51,14 +51,14 @@ pub(crate) struct BlockedShards {
 #[derive(Debug, Default)]
 pub(crate) struct RedundancyState {
     /// The values of the loss counters at the last census that queued every missing copy.
-    pub queued_as_of: Option<LossCounters>,
+    pub counters_when_fully_queued: Option<LossCounters>,
     /// The missing bytes that the running census has counted but not queued yet, with the loss counters that they
     /// reflect.
     pub unqueued: Option<(LossCounters, u64)>,
     /// The blocked shards according to the last complete census.
-    pub blocked: Option<BlockedShards>,
+    pub blocked_shards: Option<BlockedShards>,
     /// The blocked shards that the running census has found so far.
-    pub blocked_so_far: Option<BlockedShards>,
+    pub blocked_shards_so_far: Option<BlockedShards>,
     /// The mean length of the queued chunks in the current round.
     pub mean_chunk_bytes: Option<u64>,
     pub single_copy_chunks: u64,
@@ -69,7 +69,7 @@ pub(crate) struct RedundancyState {
 impl RedundancyState {
     /// Counts a blocked shard that the running census has found.
     pub fn count_blocked(&mut self, shard: ChunkId, bytes: u64) {
-        let blocked = self.blocked_so_far.get_or_insert(BlockedShards { shards: 0, bytes: 0, example: shard });
+        let blocked = self.blocked_shards_so_far.get_or_insert(BlockedShards { shards: 0, bytes: 0, example: shard });
         blocked.shards += 1;
         blocked.bytes += bytes;
     }
@@ -78,8 +78,8 @@ impl RedundancyState {
     /// examined the shard.
     pub fn mark_blocked(&mut self, shard: ChunkId, bytes: u64) {
         let blocked = BlockedShards { shards: 1, bytes, example: shard };
-        self.blocked.get_or_insert(blocked);
-        self.blocked_so_far.get_or_insert(blocked);
+        self.blocked_shards.get_or_insert(blocked);
+        self.blocked_shards_so_far.get_or_insert(blocked);
     }
 
     pub fn record_repair(&mut self, bytes: u32, now: Instant) {
@@ -106,7 +106,8 @@ impl JobStats {
     /// Returns the number of copies and shards that this node is missing. After a change of nodes or disks, returns
     /// `None` until a census has found all of them.
     pub fn missing_copies(&self, chunks: &ChunkStore) -> Option<u64> {
-        let are_all_queued = self.redundancy.lock().queued_as_of == Some(LossCounters::from_store(chunks));
+        let are_all_queued =
+            self.redundancy.lock().counters_when_fully_queued == Some(LossCounters::from_store(chunks));
         (are_all_queued && self.has_census_for(chunks.topology().as_ref())).then(|| self.known_missing_count(chunks))
     }
 
@@ -114,7 +115,8 @@ impl JobStats {
     pub fn known_missing_count(&self, chunks: &ChunkStore) -> u64 {
         // Hold the lock during both reads, because shards move between the queue and the count.
         let redundancy = self.redundancy.lock();
-        chunks.repair_queue().missing_local_count() as u64 + redundancy.blocked.map_or(0, |blocked| blocked.shards)
+        chunks.repair_queue().missing_local_count() as u64
+            + redundancy.blocked_shards.map_or(0, |blocked| blocked.shards)
     }
 
     /// Estimates when this node will hold all its copies.
@@ -123,8 +125,10 @@ impl JobStats {
         let loss_counters = LossCounters::from_store(chunks);
         let mut redundancy = self.redundancy.lock();
         let queued_count = chunks.repair_queue().missing_local_count() as u64;
-        let blocked = if missing_count.is_some() { redundancy.blocked } else { redundancy.blocked_so_far };
-        let queued_bytes = queued_count * redundancy.mean_chunk_bytes.unwrap_or(chunks.local().chunk_bytes().into());
+        let blocked =
+            if missing_count.is_some() { redundancy.blocked_shards } else { redundancy.blocked_shards_so_far };
+        let queued_bytes =
+            queued_count * redundancy.mean_chunk_bytes.unwrap_or(chunks.local_store().chunk_bytes().into());
         let found_bytes = queued_bytes + blocked.map_or(0, |blocked| blocked.bytes);
 
         let bytes_left = if missing_count.is_some() {

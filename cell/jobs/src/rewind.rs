@@ -6,19 +6,19 @@ use bulkhead_cell_index::{
     command::{Command, Rejection},
     index::IndexHandle,
     keys::{self, entry_with_prefix},
-    rewind::{self, PageWork, PlannedPage, Rewind, RewindPage, RewindPosition},
+    rewind::{self, PlannedRewindPage, Rewind, RewindPage, RewindPosition, RewindWork},
     undo::UndoCommand,
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, undo::REWIND_POLL_INTERVAL};
-use bulkhead_cell_ops::names::{ClaimError, NameClient};
-use bulkhead_model::{AccountId, Timestamp, api::cell::Effect};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_cell_ops::names::{ClaimError, ControlPlaneClient};
+use bulkhead_model::{AccountId, Timestamp, api::cell::RewindEffect};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::Env;
 use std::time::Duration;
 
 pub struct RewindJob {
     index: IndexHandle,
-    name_client: NameClient,
+    name_client: ControlPlaneClient,
     env: Env,
     last_account: Option<AccountId>,
 }
@@ -35,16 +35,17 @@ pub enum RewindError {
 
 /// The next account after `last_account` with a running rewind, or else the first.
 fn next_running_rewind(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     last_account: Option<AccountId>,
 ) -> Result<Option<(AccountId, Rewind)>, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    let after = last_account.map(|last_account| [keys::undo::rewinding(last_account).key, vec![0]].concat());
+    let after =
+        last_account.map(|last_account| [keys::undo::running_rewind_marker(last_account).key, vec![0]].concat());
     for from in after.into_iter().chain([keys::undo::REWINDING_PREFIX.into()]) {
         cursor.seek(&from)?;
         if let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::undo::REWINDING_PREFIX) {
             let account = keys::undo::parse_account(rest)?;
-            return Ok(keys::undo::rewind(account).get(view)?.map(|rewind| (account, rewind)));
+            return Ok(keys::undo::latest_rewind(account).get(view)?.map(|rewind| (account, rewind)));
         }
     }
 
@@ -55,12 +56,14 @@ fn next_running_rewind(
 /// rules. If the page would revert the settings of an existing bucket whose rules have changed, it is replaced with a
 /// page that reports a failure.
 fn without_rule_changes(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     target_time: Timestamp,
-    planned_page: PlannedPage,
-) -> Result<PlannedPage, StoreError> {
-    let (PageWork::Bucket { name, .. }, [Effect::Revert]) = (&planned_page.page.work, &planned_page.effects[..]) else {
+    planned_page: PlannedRewindPage,
+) -> Result<PlannedRewindPage, StoreError> {
+    let (RewindWork::Bucket { name, .. }, [RewindEffect::Revert]) =
+        (&planned_page.page.work, &planned_page.effects[..])
+    else {
         return Ok(planned_page);
     };
     let changes = rewind::rule_changes(view, account, name, target_time)?;
@@ -68,15 +71,15 @@ fn without_rule_changes(
         return Ok(planned_page);
     }
 
-    let work = PageWork::Fail(format!(
+    let work = RewindWork::RecordFailure(format!(
         "the settings of bucket {name}: its lifecycle or replication rules have changed; retry the rewind after all \
          nodes in the cell are upgraded"
     ));
-    Ok(PlannedPage { page: RewindPage { work, ..planned_page.page }, effects: Vec::new() })
+    Ok(PlannedRewindPage { page: RewindPage { work, ..planned_page.page }, effects: Vec::new() })
 }
 
 impl RewindJob {
-    pub fn new(index: IndexHandle, name_client: NameClient, env: Env) -> Self {
+    pub fn new(index: IndexHandle, name_client: ControlPlaneClient, env: Env) -> Self {
         Self { index, name_client, env, last_account: None }
     }
 
@@ -85,21 +88,29 @@ impl RewindJob {
     async fn add_claim(
         &self,
         account: AccountId,
-        PlannedPage { page, effects }: PlannedPage,
+        PlannedRewindPage { page, effects }: PlannedRewindPage,
     ) -> Result<RewindPage, RewindError> {
-        let (PageWork::Bucket { name, .. }, [Effect::BringBack]) = (&page.work, &effects[..]) else { return Ok(page) };
-        let reason = match self.name_client.claim(name, account, self.env.clock.now() + COMMIT_TIMEOUT).await {
+        let (RewindWork::Bucket { name, .. }, [RewindEffect::BringBack]) = (&page.work, &effects[..]) else {
+            return Ok(page);
+        };
+        let reason = match self
+            .name_client
+            .claim_bucket_name(name, account, self.env.clock.now() + COMMIT_TIMEOUT)
+            .await
+        {
             Ok(claim) => {
-                return Ok(RewindPage { work: PageWork::Bucket { name: name.clone(), claim: Some(claim) }, ..page });
+                return Ok(RewindPage { work: RewindWork::Bucket { name: name.clone(), claim: Some(claim) }, ..page });
             }
-            Err(ClaimError::Taken) => "the name now belongs to another account, or this account is suspended".into(),
+            Err(ClaimError::NameTaken) => {
+                "the name now belongs to another account, or this account is suspended".into()
+            }
             Err(ClaimError::Invalid(reason)) => reason,
             Err(error @ ClaimError::Unavailable(_)) => return Err(RewindError::Claim(error)),
         };
 
         Ok(RewindPage {
-            work: PageWork::Fail(format!("bucket {name}: {reason}")),
-            next: RewindPosition::after_bucket(name),
+            work: RewindWork::RecordFailure(format!("bucket {name}: {reason}")),
+            next_position: RewindPosition::after_bucket(name),
             ..page
         })
     }
@@ -110,14 +121,19 @@ impl Job for RewindJob {
     type Error = RewindError;
 
     async fn step(&mut self) -> Result<Duration, RewindError> {
-        let view = self.index.local();
+        let view = self.index.local_view();
         let running_rewind = if self.index.replica().is_leader() {
             next_running_rewind(view.reader(), self.last_account)?
         } else {
             None
         };
 
-        let Some((account, Rewind { id, step, target, position, has_safeguards: is_guarded, .. })) = running_rewind
+        let Some((
+            account,
+            Rewind {
+                id, applied_page_count: step, scope: target, position, has_data_loss_safeguards: is_guarded, ..
+            },
+        )) = running_rewind
         else {
             return Ok(REWIND_POLL_INTERVAL);
         };
@@ -125,17 +141,17 @@ impl Job for RewindJob {
         self.last_account = Some(account);
         let started_at = self.env.clock.now();
         let planned_page = read_blocking(&self.env.tasks, move || {
-            let planned_page = rewind::plan(view.reader(), account, &target, &position)?;
+            let planned_page = rewind::plan_page(view.reader(), account, &target, &position)?;
             if is_guarded {
                 Ok(planned_page)
             } else {
-                without_rule_changes(view.reader(), account, target.at, planned_page)
+                without_rule_changes(view.reader(), account, target.target_time, planned_page)
             }
         });
 
         let page = self.add_claim(account, planned_page.await?).await?;
         let execute_page = |page| {
-            let command = Command::Undo(UndoCommand::Rewind { account, id, step, page });
+            let command = Command::Undo(UndoCommand::ApplyRewindPage { account, id, expected_page_count: step, page });
             execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT)
         };
 
@@ -144,9 +160,9 @@ impl Job for RewindJob {
             Ok(_) | Err(IndexError::Rejected(Rejection::NoSuchBucket)) => {}
             Err(IndexError::Rejected(rejection)) if rejection.is_final() => {
                 execute_page(RewindPage {
-                    work: PageWork::Fail(format!("all remaining changes: {rejection}")),
-                    compared: 0,
-                    next: RewindPosition::Done,
+                    work: RewindWork::RecordFailure(format!("all remaining changes: {rejection}")),
+                    compared_count: 0,
+                    next_position: RewindPosition::Done,
                 })
                 .await?;
             }

@@ -3,12 +3,12 @@
 //! Sizes are scaled down by 256 to save memory: a chunk takes as long as 1 MiB takes at 128 MiB/s.
 
 use bulkhead_cell_chunks::{
-    ChunkId, ChunkStore, Directories, LocalConfig, LocalStore, Opener, Topology,
-    disk::{FaultyDisk, IoSimulator, SlowDisk, Speed},
-    remote::Loopback,
+    ChunkDirectories, ChunkId, ChunkStore, DiskFactory, LocalStore, LocalStoreConfig, Topology,
+    disk::{DiskSpeed, FaultyDisk, IoSimulator, SlowDisk},
+    remote::LoopbackTransport,
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
-use bulkhead_service::{Env, env::SimulatedDelay};
+use bulkhead_service::{Env, env::SimulatedDiskDelay};
 use futures::StreamExt as _;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 pub const DISKS: usize = 6;
 /// With its header and CRC, a chunk fills one page, so that consecutive records are adjacent.
 pub const CHUNK_LEN: u32 = 4_028;
-pub const SPEED: Speed = Speed { bytes_per_second: 512 << 10, seek_time: Duration::from_millis(8) };
+pub const DISK_SPEED: DiskSpeed = DiskSpeed { bytes_per_second: 512 << 10, seek_time: Duration::from_millis(8) };
 
-pub struct SlowCell {
+pub struct SlowDiskCell {
     pub env: Env,
     pub stores: Vec<ChunkStore>,
     /// The simulators of each node's disks, which control their speed and can make them hang.
@@ -33,18 +33,18 @@ pub fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-impl SlowCell {
+impl SlowDiskCell {
     /// Starts a cell that holds the chunks numbered from 0 to `chunk_count - 1`.
     pub async fn start(chunk_count: u64) -> Self {
         let Env { clock, rng, .. } = Env::for_tests(1);
-        let env = Env::simulated(clock, rng.clone(), SimulatedDelay::new(rng, Duration::ZERO));
+        let env = Env::simulated(clock, rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO));
         let members = [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(|(node, az)| Member {
             node: NodeId(node),
             az: az.parse().expect("a label"),
-            peer: ([127, 0, 0, 1], 1).into(),
+            peer_address: ([127, 0, 0, 1], 1).into(),
         });
 
-        let loopback = Arc::new(Loopback::default());
+        let loopback = Arc::new(LoopbackTransport::default());
         let mut cell = Self { env, stores: Vec::new(), io_simulators: Vec::new() };
         for member in &members {
             let io_simulators: Vec<_> = (0..DISKS).map(|_| IoSimulator::new(&cell.env)).collect();
@@ -53,15 +53,15 @@ impl SlowCell {
                 Arc::new(SlowDisk::new(Arc::new(FaultyDisk::new(1, 1 << 40)), io_simulator.clone()))
             };
             let disks: BTreeMap<_, _> = paths.iter().cloned().zip(io_simulators.iter().map(slow_disk)).collect();
-            let opener: Opener = Arc::new(move |path| disks[path].clone());
+            let opener: DiskFactory = Arc::new(move |path| disks[path].clone());
             let directories =
-                Directories { first: paths[0].clone(), additional: paths[1..].to_vec(), writes_to_first: true };
-            let config = LocalConfig { node: member.node, extent_bytes: 1 << 20, chunk_bytes: CHUNK_LEN };
+                ChunkDirectories { first: paths[0].clone(), additional: paths[1..].to_vec(), writes_to_first: true };
+            let config = LocalStoreConfig { node: member.node, extent_bytes: 1 << 20, chunk_bytes: CHUNK_LEN };
             let local = LocalStore::open_disks(config, directories, opener, &cell.env).await.expect("opens");
             let store = ChunkStore::new(local, loopback.clone(), cell.env.clone());
             store.set_topology(Topology::new(members.to_vec()));
-            loopback.add(member.node, Arc::clone(store.local()));
-            io_simulators.iter().for_each(|io_simulator| io_simulator.set_speed(Some(SPEED)));
+            loopback.add(member.node, Arc::clone(store.local_store()));
+            io_simulators.iter().for_each(|io_simulator| io_simulator.set_speed(Some(DISK_SPEED)));
             cell.stores.push(store);
             cell.io_simulators.push(io_simulators);
         }
@@ -71,7 +71,10 @@ impl SlowCell {
             .for_each_concurrent(48, |number| cell.put(0, chunk_id(number)))
             .await;
 
-        cell.wait_until(|| cell.stores.iter().all(|store| store.local().stats().chunks as u64 == chunk_count)).await;
+        cell.wait_until(|| {
+            cell.stores.iter().all(|store| store.local_store().stats().chunk_count as u64 == chunk_count)
+        })
+        .await;
         cell
     }
 

@@ -41,7 +41,8 @@ impl Job for StartupReserve {
 
     async fn step(&mut self) -> io::Result<Duration> {
         let mut startup_reserve = self.clone();
-        let resize_task = self.tasks.blocking(move || startup_reserve.resize().map(|()| startup_reserve.activity));
+        let resize_task =
+            self.tasks.run_blocking_work(move || startup_reserve.resize().map(|()| startup_reserve.activity));
         self.activity = resize_task.await.map_err(io::Error::other)??;
 
         Ok(if self.index.is_some() { STARTUP_RESERVE_RESIZE_INTERVAL } else { STARTUP_RESERVE_POLL_INTERVAL })

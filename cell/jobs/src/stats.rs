@@ -3,7 +3,7 @@
 use crate::redundancy::RedundancyState;
 pub use crate::redundancy::RepairEstimate;
 use bulkhead_cell_chunks::{FreedStats, Topology, TrashReport};
-use bulkhead_model::{NodeId, Timestamp, api::cell::QueueSurvey, erasure::Scheme};
+use bulkhead_model::{NodeId, Timestamp, api::cell::QueueSurvey, erasure::ErasureScheme};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -17,9 +17,9 @@ pub struct JobStatsSnapshot {
     /// Chunks that are no longer needed, and whose space compaction will reclaim.
     pub freed: FreedStats,
     /// Extents that were deleted from the trash after it was proven that this node no longer needs their records.
-    pub removal_stats: RemovalStats,
+    pub trash_removal: RemovalStats,
     /// The result of the last complete scan of the index's queues.
-    pub queues: Option<QueueSurvey>,
+    pub queue_survey: Option<QueueSurvey>,
 }
 
 /// The census: the comparison of this node's chunks with the index.
@@ -30,9 +30,9 @@ pub struct CensusStats {
     /// When the last complete census ended.
     pub ended_at: Option<Timestamp>,
     /// The numbers of chunks that the running census, or else the last one, has checked, freed and found missing.
-    pub chunks: u64,
-    pub freed: u64,
-    pub missing: u64,
+    pub chunks_checked: u64,
+    pub chunks_freed: u64,
+    pub chunks_missing: u64,
 }
 
 /// Scrub: the verification of all chunks.
@@ -54,8 +54,8 @@ pub struct ScrubStats {
 /// Repair: the recreation of missing copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RepairStats {
-    pub copies: u64,
-    pub bytes: u64,
+    pub copies_repaired: u64,
+    pub bytes_repaired: u64,
     /// The number of queued chunks of which no node has an intact copy, as of the last round.
     pub chunks_without_source: u64,
 }
@@ -72,14 +72,14 @@ pub struct RemovalStats {
     pub moved_records: u64,
     /// Records that turned out to be needed, so that their extents were put back into use. A value above 0 indicates a
     /// fault.
-    pub rescued_records: u64,
+    pub reinstated_records: u64,
 }
 
 /// Shared by the jobs and the admin API.
 #[derive(Default)]
 pub struct JobStats {
     /// The cell's erasure coding scheme. Never set in a replicated cell.
-    pub scheme: OnceLock<Scheme>,
+    pub coding_scheme: OnceLock<ErasureScheme>,
     current: Mutex<JobStatsSnapshot>,
     /// The cell's nodes when the last complete census started.
     census_topology: Mutex<Option<Arc<Topology>>>,
@@ -96,18 +96,18 @@ impl JobStats {
 
     pub fn record_freed(&self, freed: FreedStats) {
         let total = &mut self.current.lock().freed;
-        total.chunks += freed.chunks;
+        total.chunk_count += freed.chunk_count;
         total.bytes += freed.bytes;
     }
 
     pub fn record_trash_removal(&self, trash_report: &TrashReport) {
-        let removal_stats = &mut self.current.lock().removal_stats;
-        removal_stats.extents += trash_report.extents as u64;
-        removal_stats.bytes += trash_report.bytes;
+        let removal_stats = &mut self.current.lock().trash_removal;
+        removal_stats.extents += trash_report.removed_extents as u64;
+        removal_stats.bytes += trash_report.reclaimed_bytes;
         removal_stats.dead_records += trash_report.dead_records as u64;
         removal_stats.dead_bytes += trash_report.dead_bytes;
         removal_stats.moved_records += trash_report.moved_records as u64;
-        removal_stats.rescued_records += trash_report.restored_records as u64;
+        removal_stats.reinstated_records += trash_report.restored_records as u64;
     }
 
     pub fn record_census_start(&self, started_at: Timestamp) {
@@ -118,9 +118,9 @@ impl JobStats {
 
     pub fn record_census_page(&self, chunks: usize, freed: usize, missing: usize) {
         let census = &mut self.current.lock().census;
-        census.chunks += chunks as u64;
-        census.freed += freed as u64;
-        census.missing += missing as u64;
+        census.chunks_checked += chunks as u64;
+        census.chunks_freed += freed as u64;
+        census.chunks_missing += missing as u64;
         if missing > 0 {
             self.missing_copies_queued.notify_waiters();
         }
@@ -154,12 +154,12 @@ impl JobStats {
     pub fn record_repair(&self, bytes: u32) {
         metrics::counter!("bulkhead_chunk_copies_repaired_total").increment(1);
         let repair = &mut self.current.lock().repair;
-        repair.copies += 1;
-        repair.bytes += u64::from(bytes);
+        repair.copies_repaired += 1;
+        repair.bytes_repaired += u64::from(bytes);
     }
 
     pub fn record_queue_survey(&self, survey: QueueSurvey) {
-        self.current.lock().queues = Some(survey);
+        self.current.lock().queue_survey = Some(survey);
     }
 
     pub fn set_chunks_without_source(&self, chunks: u64) {

@@ -1,7 +1,7 @@
 //! Queries the nodes for the chunks and shards that they store, and computes the redundancy of a chunk from their
 //! responses.
 
-use bulkhead_cell_chunks::{ChunkId, ChunkStore, Topology, replicate::COPIES_NEEDED};
+use bulkhead_cell_chunks::{ChunkId, ChunkStore, Topology, replicate::WRITE_QUORUM};
 use bulkhead_cell_limits::{CHUNK_QUERY_IDS_MAX, SURVEY_TIMEOUT};
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_service::env::Clock;
@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// The chunks that each node stores. A node that did not respond has no entry.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct ChunkSurvey {
     pub stored: BTreeMap<NodeId, HashSet<ChunkId>>,
 }
 
-impl Survey {
+impl ChunkSurvey {
     /// Queries the nodes that should have these chunks.
     pub async fn query(store: &ChunkStore, chunks: BTreeSet<ChunkId>, clock: &Clock) -> Self {
         let mut queries = BTreeMap::new();
         for chunk in chunks {
-            for member in store.replicas_of(chunk) {
+            for member in store.replica_nodes(chunk) {
                 queries.entry(member.node).or_insert_with(|| (member, Vec::new())).1.push(chunk);
             }
         }
@@ -26,7 +26,7 @@ impl Survey {
     }
 
     /// Like [`Self::query`], but for each shard also queries all other shards of the same chunk (its siblings), which
-    /// [`Self::margin`] needs.
+    /// [`Self::redundancy_margin`] needs.
     pub async fn query_with_siblings(store: &ChunkStore, topology: &Topology, ids: &[ChunkId], clock: &Clock) -> Self {
         let mut queries = BTreeMap::new();
         for first in ids.iter().copied().map(first_sibling).collect::<BTreeSet<_>>() {
@@ -59,15 +59,15 @@ impl Survey {
     }
 
     /// Whether a node has a chunk; `None` if the node did not respond.
-    pub fn has(&self, node: NodeId, chunk: ChunkId) -> Option<bool> {
+    pub fn node_has_chunk(&self, node: NodeId, chunk: ChunkId) -> Option<bool> {
         self.stored.get(&node).map(|stored| stored.contains(&chunk))
     }
 
     /// Compares the known copies of a chunk with the nodes that should have one. A shard has only one such node.
     pub fn copy_status(&self, chunk: ChunkId, replicas: &[Member]) -> CopyStatus {
-        let responses = || replicas.iter().map(|member| self.has(member.node, chunk));
+        let responses = || replicas.iter().map(|member| self.node_has_chunk(member.node, chunk));
         let present_count = responses().filter(|response| *response == Some(true)).count();
-        let required_count = if chunk.as_shard().is_some() { 1 } else { COPIES_NEEDED };
+        let required_count = if chunk.as_shard().is_some() { 1 } else { WRITE_QUORUM };
         if present_count < required_count {
             return if responses().any(|response| response.is_none()) {
                 CopyStatus::Unknown
@@ -76,52 +76,55 @@ impl Survey {
             };
         }
 
-        if present_count == replicas.len() { CopyStatus::All } else { CopyStatus::Enough }
+        if present_count == replicas.len() { CopyStatus::AllPresent } else { CopyStatus::Enough }
     }
 
     /// Returns how many more copies the chunk can lose or, given the id of a shard, how many more shards.
-    pub fn margin(&self, id: ChunkId, topology: &Topology) -> Margin {
+    pub fn redundancy_margin(&self, id: ChunkId, topology: &Topology) -> RedundancyMargin {
         let responses: Vec<_> =
-            placements(topology, id).into_iter().map(|(id, member)| self.has(member.node, id)).collect();
+            placements(topology, id).into_iter().map(|(id, member)| self.node_has_chunk(member.node, id)).collect();
         let present_count = responses.iter().filter(|response| **response == Some(true)).count();
         let required_count = id.as_shard().map_or(1, |shard| shard.scheme.data_shards());
-        Margin { spare: present_count.checked_sub(required_count), is_certain: !responses.contains(&None) }
+        RedundancyMargin {
+            tolerable_losses: present_count.checked_sub(required_count),
+            is_certain: !responses.contains(&None),
+        }
     }
 }
 
 /// Maps all shards of a chunk to the first one. The id of a whole chunk is returned unchanged.
 pub fn first_sibling(id: ChunkId) -> ChunkId {
-    id.as_shard().map_or(id, |shard| id.shard(shard.scheme, 0))
+    id.as_shard().map_or(id, |shard| id.shard_id(shard.scheme, 0))
 }
 
 /// All copies of a chunk, or all shards of a shard's chunk, with their nodes.
 fn placements(topology: &Topology, id: ChunkId) -> Vec<(ChunkId, &Member)> {
     match id.as_shard() {
-        Some(shard) => id.shards(shard.scheme).zip(topology.shard_holders(shard.chunk, shard.scheme)).collect(),
-        None => topology.replicas(id).into_iter().map(|member| (id, member)).collect(),
+        Some(shard) => id.shard_ids(shard.scheme).zip(topology.shard_nodes(shard.chunk_id, shard.scheme)).collect(),
+        None => topology.replica_nodes(id).into_iter().map(|member| (id, member)).collect(),
     }
 }
 
 /// How close a chunk is to being lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Margin {
+pub struct RedundancyMargin {
     /// How many more copies or shards may be lost; `None` if too few were found to read the chunk.
-    pub spare: Option<usize>,
+    pub tolerable_losses: Option<usize>,
     /// Whether all nodes responded. Otherwise the margin may be larger.
     pub is_certain: bool,
 }
 
-impl Margin {
+impl RedundancyMargin {
     /// The chunk has no redundancy left, so the next failure makes it unreadable.
-    pub const ZERO: Self = Self { spare: Some(0), is_certain: true };
+    pub const ZERO: Self = Self { tolerable_losses: Some(0), is_certain: true };
     /// The disks in service do not have enough copies or shards to read the chunk.
-    pub const UNREADABLE: Self = Self { spare: None, is_certain: true };
+    pub const UNREADABLE: Self = Self { tolerable_losses: None, is_certain: true };
 }
 
 /// The copies of a chunk, compared with those that it should have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyStatus {
-    All,
+    AllPresent,
     /// Enough to acknowledge a write. Repair makes the others.
     Enough,
     TooFew,
@@ -139,18 +142,18 @@ mod tests {
         let member = |(node, az): (u64, &str)| Member {
             node: NodeId(node),
             az: az.parse().expect("a label"),
-            peer: ([127, 0, 0, 1], 1).into(),
+            peer_address: ([127, 0, 0, 1], 1).into(),
         };
 
         let replicas = [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member);
         let copies = |responses: &[(u64, bool)]| {
             let stored = |is_stored| if is_stored { HashSet::from([chunk]) } else { HashSet::new() };
             let stored = responses.iter().map(|(node, is_stored)| (NodeId(*node), stored(*is_stored))).collect();
-            Survey { stored }.copy_status(chunk, &replicas)
+            ChunkSurvey { stored }.copy_status(chunk, &replicas)
         };
 
         for (responses, expected) in [
-            (&[(1, true), (2, true), (3, true)][..], CopyStatus::All),
+            (&[(1, true), (2, true), (3, true)][..], CopyStatus::AllPresent),
             (&[(1, true), (2, true), (3, false)], CopyStatus::Enough),
             (&[(1, true), (2, true)], CopyStatus::Enough),
             (&[(1, true), (2, false), (4, true)], CopyStatus::Unknown),
@@ -160,6 +163,10 @@ mod tests {
             assert_eq!(copies(responses), expected, "{responses:?}");
         }
 
-        assert_eq!(Survey::default().copy_status(chunk, &[]), CopyStatus::TooFew, "the cell's nodes are not known");
+        assert_eq!(
+            ChunkSurvey::default().copy_status(chunk, &[]),
+            CopyStatus::TooFew,
+            "the cell's nodes are not known"
+        );
     }
 }

@@ -3,7 +3,7 @@
 //! Every index command deletes a few such rows as a side effect. This job proposes commands that do nothing else, so
 //! that an idle cell reclaims its space too.
 
-use super::{IndexError, Job, Progress, execute};
+use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
     command::Command, feed, format::MOVES_MIN_FORMAT, index::IndexHandle, keys, move_state::MoveCommand,
 };
@@ -34,14 +34,14 @@ impl Job for Sweep {
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let has_work = {
-            let view = self.index.local();
-            let cell = keys::meta::cell().get(view.reader())?.unwrap_or_default();
-            self.deleted_buckets = cell.deleted_buckets;
-            cell.deleted_buckets > 0 || cell.feeds > 0 && feed::has_unneeded_entries(view.reader())?
+            let view = self.index.local_view();
+            let cell = keys::meta::cell_state().get(view.reader())?.unwrap_or_default();
+            self.deleted_buckets = cell.deleted_bucket_count;
+            cell.deleted_bucket_count > 0 || cell.feed_count > 0 && feed::has_unneeded_entries(view.reader())?
         };
 
         let replica = self.index.replica();
-        if !has_work || !replica.is_leader() || replica.version() < MOVES_MIN_FORMAT {
+        if !has_work || !replica.is_leader() || replica.format_version() < MOVES_MIN_FORMAT {
             return Ok(SWEEP_POLL_INTERVAL);
         }
 
@@ -49,7 +49,7 @@ impl Job for Sweep {
         Ok(SWEEP_PAUSE)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("buckets_left", self.deleted_buckets)].into()
     }
 }

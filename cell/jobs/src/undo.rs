@@ -1,7 +1,7 @@
 //! Limits the undo logs, which keep the previous values of recently changed data, to their configured number of days
 //! and to the capacity that tenants leave unused. Runs only on the leader.
 
-use super::{Context, IndexError, Job, Progress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::Command,
     format::UNDO_MIN_FORMAT,
@@ -17,7 +17,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{
     blueprint::Capacity,
-    raw_space::{RawBudget, RawUsage},
+    raw_space::{RawSpaceBudget, RawSpaceUsage},
     settings::UNDO_DAYS,
 };
 use futures::future::try_join_all;
@@ -25,9 +25,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub struct UndoLogMaintenance {
-    cx: Context,
+    cx: JobContext,
     capacity: Capacity,
-    raw_budget: Option<RawBudget>,
+    raw_budget: Option<RawSpaceBudget>,
     size: UndoSize,
     /// When to scan all logs again, unless the cell fills up first.
     next_scan_at: Instant,
@@ -36,7 +36,7 @@ pub struct UndoLogMaintenance {
 }
 
 impl UndoLogMaintenance {
-    pub fn new(cx: Context, capacity: Capacity, raw_budget: Option<RawBudget>) -> Self {
+    pub fn new(cx: JobContext, capacity: Capacity, raw_budget: Option<RawSpaceBudget>) -> Self {
         Self { next_scan_at: cx.env.clock.now(), cx, capacity, raw_budget, size: UndoSize::default(), disk_limit: None }
     }
 
@@ -50,12 +50,12 @@ impl Job for UndoLogMaintenance {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let Context { index, settings, chunks, env, grace, .. } = &self.cx;
+        let JobContext { index, settings, chunks, env, grace_period: grace, .. } = &self.cx;
         let disk_limit = self.disk_limit.take();
-        let cell = keys::meta::cell().get(index.local().reader())?.unwrap_or_default();
-        self.size = cell.undo.size;
+        let cell = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
+        self.size = cell.undo_logs.size;
         metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.size.bytes as f64);
-        if !index.replica().is_leader() || index.replica().version() < UNDO_MIN_FORMAT {
+        if !index.replica().is_leader() || index.replica().format_version() < UNDO_MIN_FORMAT {
             return Ok(UNDO_POLL_INTERVAL);
         }
 
@@ -65,12 +65,15 @@ impl Job for UndoLogMaintenance {
 
         // Update the default only if the setting is explicitly set. A missing setting may have been lost in a recovery
         // of the control plane's directory, and falling back to the built-in default could delete undo logs.
-        if settings.is_set(&UNDO_DAYS) && days != cell.undo.days && version > cell.undo.settings_version {
-            self.execute_command(UndoCommand::SetDefault { days, settings_version: version }).await?;
+        if settings.is_set(&UNDO_DAYS)
+            && days != cell.undo_logs.default_days
+            && version > cell.undo_logs.settings_version
+        {
+            self.execute_command(UndoCommand::SetDefaultDays { days, settings_version: version }).await?;
             self.next_scan_at = env.clock.now();
         }
 
-        let overhead = index.local().replication_overhead(self.raw_budget)?.unwrap_or(0);
+        let overhead = index.local_view().replication_overhead(self.raw_budget)?.unwrap_or(0);
         let mut limit = UndoSize {
             bytes: self.capacity.bytes.saturating_sub(cell.stored_bytes() + overhead),
             records: self.capacity.objects.saturating_sub(cell.usage.objects),
@@ -78,28 +81,29 @@ impl Job for UndoLogMaintenance {
 
         let shortage_bytes = match chunks.bytes_to_free() {
             Some(shortage_bytes) if self.raw_budget.is_some() => {
-                shortage_after_dropping_copies(shortage_bytes, index.local().raw_usage()?)
+                shortage_after_dropping_copies(shortage_bytes, index.local_view().raw_usage()?)
             }
             shortage_bytes => shortage_bytes,
         };
 
         let shortage = shortage_bytes.map(|shortage_bytes| DiskShortage {
-            bytes: shortage_bytes.saturating_add(chunks.local().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
-            delay: *grace + RECLAIM_DELAY_AFTER_GRACE,
+            bytes_to_free: shortage_bytes
+                .saturating_add(chunks.local_store().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
+            reclaim_delay: *grace + RECLAIM_DELAY_AFTER_GRACE,
         });
 
         let is_over_limit = shortage.is_some() || self.size.excess_over(limit) != UndoSize::default();
-        if cell.undo == undo::CellUndo::default() || !is_over_limit && env.clock.now() < self.next_scan_at {
+        if cell.undo_logs == undo::CellUndoState::default() || !is_over_limit && env.clock.now() < self.next_scan_at {
             return Ok(UNDO_POLL_INTERVAL);
         }
 
-        let view = index.read(env.clock.now() + COMMIT_TIMEOUT).await?;
+        let view = index.linearizable_view(env.clock.now() + COMMIT_TIMEOUT).await?;
         let concurrency = (self.capacity.puts_per_second / PUTS_PER_EXPIRY_COMMAND).clamp(1, EXPIRY_COMMANDS_MAX);
         let plan_task = read_blocking(&env.tasks, move || {
             let reader = view.reader();
-            let now = view.time()?;
+            let now = view.last_command_time()?;
             let disk_limit = match shortage {
-                Some(shortage) => undo::disk_limit(reader, now, shortage, disk_limit)?,
+                Some(shortage) => undo::bytes_max_during_shortage(reader, now, shortage, disk_limit)?,
                 None => None,
             };
             limit.bytes = limit.bytes.min(disk_limit.unwrap_or(u64::MAX));
@@ -123,15 +127,15 @@ impl Job for UndoLogMaintenance {
         Ok(Duration::ZERO)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("bytes", self.size.bytes), ("records", self.size.records)].into()
     }
 }
 
 /// Returns the shortage that remains once erasure-coded blobs have dropped their full copies. Dropping them frees space
 /// as quickly as shortening a log would. `shortage_bytes` and `usage` both count one copy of each blob.
-fn shortage_after_dropping_copies(shortage_bytes: u64, usage: RawUsage) -> Option<u64> {
-    shortage_bytes.checked_sub(usage.coded).filter(|rest| *rest > 0)
+fn shortage_after_dropping_copies(shortage_bytes: u64, usage: RawSpaceUsage) -> Option<u64> {
+    shortage_bytes.checked_sub(usage.copies_and_shards).filter(|rest| *rest > 0)
 }
 
 #[cfg(test)]
@@ -140,7 +144,12 @@ mod tests {
 
     #[test]
     fn copies_that_will_be_dropped_do_not_shorten_undo_logs() {
-        let usage = RawUsage { coded: 100, awaiting_coding: 500, shards_only: 900, ..RawUsage::default() };
+        let usage = RawSpaceUsage {
+            copies_and_shards: 100,
+            awaiting_coding: 500,
+            shards_only: 900,
+            ..RawSpaceUsage::default()
+        };
         assert_eq!(
             [60, 100, 130].map(|shortage_bytes| shortage_after_dropping_copies(shortage_bytes, usage)),
             [None, None, Some(30)]

@@ -1,13 +1,13 @@
 //! Meters the usage of accounts: starts metering, reports the requests that this node has served, and deletes old usage
 //! data.
 
-use super::{IndexError, Job, Progress, execute};
+use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
     format::USAGE_MIN_FORMAT,
     index::IndexHandle,
     keys,
-    metering::{Hour, MeterCommand, VersionsCounted},
+    metering::{Hour, MeterCommand, VersionCountProgress},
     traffic::TrafficRecorder,
 };
 use bulkhead_cell_limits::{
@@ -46,7 +46,7 @@ impl UsageMetering {
         let mut next = Some(Vec::new());
         while let Some(from) = next {
             next = match self.execute_command(MeterCommand::Expire { before, from }).await? {
-                CommandResponse::ExpiryProgress { from } => from,
+                CommandResponse::ExpiryProgress { resume_key: from } => from,
                 _ => None,
             };
         }
@@ -61,19 +61,19 @@ impl Job for UsageMetering {
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
         // Keep the request counts in memory until all nodes can read the format of usage records.
-        if self.index.replica().version() < USAGE_MIN_FORMAT {
+        if self.index.replica().format_version() < USAGE_MIN_FORMAT {
             return Ok(FORMAT_POLL_INTERVAL);
         }
 
-        let cell = keys::meta::cell().get(self.index.local().reader())?.unwrap_or_default();
-        let count_state = keys::meta::versions_counted().get(self.index.local().reader())?;
+        let cell = keys::meta::cell_state().get(self.index.local_view().reader())?.unwrap_or_default();
+        let count_state = keys::meta::version_count_progress().get(self.index.local_view().reader())?;
         let mut pause = TRAFFIC_REPORT_INTERVAL;
         if self.index.replica().is_leader() {
             if cell.metering_started_at == Timestamp::default() {
                 self.execute_command(MeterCommand::Start).await?;
             }
 
-            if count_state != Some(VersionsCounted::All)
+            if count_state != Some(VersionCountProgress::Complete)
                 && self.execute_command(MeterCommand::CountVersions).await?
                     == (CommandResponse::DigestProgress { is_complete: false })
             {
@@ -82,7 +82,7 @@ impl Job for UsageMetering {
 
             let now = self.env.clock.now();
             if self.last_expiry_at.is_none_or(|last| now.saturating_duration_since(last) >= USAGE_EXPIRY_INTERVAL) {
-                self.expire(cell.time).await?;
+                self.expire(cell.last_applied_at).await?;
                 self.last_expiry_at = Some(now);
             }
         }
@@ -93,7 +93,7 @@ impl Job for UsageMetering {
         Ok(pause)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("reports_waiting", self.unconfirmed_reports as u64)].into()
     }
 }

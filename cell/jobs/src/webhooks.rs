@@ -3,7 +3,7 @@
 //! The job never waits for a worker, so a slow endpoint occupies only its own worker. Keeps no durable state; the next
 //! leader continues from the queues.
 
-use super::{Job, Progress, read_blocking};
+use super::{Job, JobProgress, read_blocking};
 use bulkhead_cell_index::{
     command::Rejection,
     queue::{QueueId, command::QueueRejection, read},
@@ -69,7 +69,9 @@ impl WebhookDispatcher {
                     self.delivery_stats.last_failure = last_failure.or(self.delivery_stats.last_failure.take());
                 }
                 // The account has moved to another cell, or the subscription was confirmed or deleted.
-                Err(OpError::Rejected(Rejection::Moved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue))) => {}
+                Err(OpError::Rejected(
+                    Rejection::AccountMoved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue),
+                )) => {}
                 Err(error) => {
                     self.waiting.insert(webhook.clone(), self.cell.env.clock.now() + WORKER_TIME_SLICE);
                     outcome = Err(error);
@@ -85,23 +87,24 @@ impl WebhookDispatcher {
     async fn scan(&mut self) -> Result<(), OpError> {
         let index = self.cell.index.clone();
         let after = self.last_scanned.take();
-        let now = self.cell.env.clock.wall();
-        if read::backlogs(index.local().reader(), after, 1)?.is_empty() {
+        let now = self.cell.env.clock.wall_time();
+        if read::backlogs(index.local_view().reader(), after, 1)?.is_empty() {
             return Ok(());
         }
 
         let (due_webhooks, last_queue) = read_blocking(&self.cell.env.tasks, move || {
-            let view = index.local();
+            let view = index.local_view();
             let mut due_webhooks = Vec::new();
             let page = read::backlogs(view.reader(), after, SCANNED_QUEUES_MAX)?;
-            let now = now.max(view.time()?);
+            let now = now.max(view.last_command_time()?);
             let last_queue = page.get(SCANNED_QUEUES_MAX - 1).map(|(account, id, _)| (*account, *id));
 
             for (account, id, backlog) in page {
-                if let Some(name) = backlog.name.filter(|name| backlog.messages > 0 && webhook::is_webhook_queue(name))
-                    && index.gate().may_act(view.reader(), account)?
+                if let Some(name) =
+                    backlog.queue_name.filter(|name| backlog.messages > 0 && webhook::is_webhook_queue(name))
+                    && index.ownership_gate().may_act_on_account(view.reader(), account)?
                     && !is_paused(view.reader(), account, ConfigItemKind::Queue, &name)?
-                    && read::has_visible(view.reader(), (account, id), backlog.head.0, now)?
+                    && read::has_visible_message(view.reader(), (account, id), backlog.schedule_start.0, now)?
                 {
                     due_webhooks.push((account, name));
                 }
@@ -131,7 +134,7 @@ impl WebhookDispatcher {
             }
 
             let sender = self.sender.clone();
-            let stopping = tasks.stopping();
+            let stopping = tasks.stop_token();
             let (result_sender, worker) = oneshot::channel();
             self.workers.insert((account, queue.clone()), worker);
             tasks.spawn("webhook", async move {
@@ -168,11 +171,11 @@ impl Job for WebhookDispatcher {
         outcome.map(|()| SCAN_INTERVAL)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let DeliveryStats { delivered, failed, last_failure } = &self.delivery_stats;
         let active = self.workers.len() as u64;
         let waiting = self.waiting.len() as u64;
-        Progress {
+        JobProgress {
             activity: last_failure
                 .as_ref()
                 .map(|failure| format!("last failed attempt: {failure}"))

@@ -3,7 +3,7 @@
 //! Work is measured in units: one unit is the cost of a 4 KiB GET. A stage is a step of a request that is admitted
 //! separately, such as a chunk write.
 
-use super::{CHUNK_BYTES_MAX, FILL_TIMEOUT, READ_SLICE_BYTES};
+use super::{CHUNK_BYTES_MAX, CHUNK_FILL_TIMEOUT, READ_SLICE_BYTES};
 use bulkhead_raft_store::limits::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 pub const DELETE_KEYS_MAX: usize = 1_000;
 /// A request that exceeds a limit is rejected before its signature is verified. One in this many such requests is
 /// verified anyway, and is counted this many times in its account's statistics.
-pub const EARLY_REJECTION_SAMPLE: u64 = 8;
+pub const EARLY_REJECTIONS_PER_SAMPLE: u64 = 8;
 /// The cost of opening a view of the index and making one lookup. Costs are in units of a 4 KiB GET.
 pub const COST_VIEW: u64 = 1;
 /// The cost of a commit. A 4 KiB PUT takes 0.30 ms of CPU, and its share of an fdatasync on three nodes.
@@ -34,9 +34,9 @@ pub const DOCUMENT_BYTES_PER_DELETED_KEY: u64 = 64;
 pub const DOCUMENT_BYTES_PER_PART: u64 = 100;
 /// The maximum number of units of the concurrency limit that one stage holds, which equals the cost of writing 480 KiB.
 /// Larger stages, such as a chunk of 4 MiB, are capped at this, so that other work still fits under the smallest limit.
-pub const COST_HELD_MAX: u64 = 15;
+pub const STAGE_UNITS_MAX: u64 = 15;
 /// The number of admission queues: see `admit::queue`.
-pub const QUEUES: usize = 128;
+pub const ADMISSION_QUEUE_COUNT: usize = 128;
 /// The number of admission queues that are assigned to each account (shuffle sharding).
 pub const QUEUES_PER_ACCOUNT: usize = 8;
 /// The number of accounts whose queue assignments are cached. Those of other accounts are recomputed.
@@ -46,20 +46,22 @@ pub const SHUFFLE_SHARDS_CACHED_MAX: usize = 4_096;
 pub const QUEUE_LENGTH_MAX: usize = 64;
 /// The maximum number of new requests in all queues. Stages of requests that have already started have a separate limit
 /// of the same size.
-pub const QUEUED_MAX: usize = 2_048;
-const _: () = assert!(QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX * 4 <= QUEUED_MAX, "one account fills at most a quarter");
+pub const QUEUED_REQUESTS_MAX: usize = 2_048;
+const _: () =
+    assert!(QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX * 4 <= QUEUED_REQUESTS_MAX, "one account fills at most a quarter");
 /// The units that are admitted from a queue in one round of the round robin: four small writes.
 pub const QUEUE_QUANTUM: u64 = 16;
 /// The scheduling weight of an account that has no service plan. Twice the weight gives twice the share.
-pub const WEIGHT_NORMAL: u32 = 100;
-/// The initial concurrency limit of a node, in units. It then adapts between [`LIMIT_MIN`] and [`LIMIT_MAX`].
-pub const LIMIT_INITIAL: u64 = 256;
+pub const DEFAULT_SCHEDULING_WEIGHT: u32 = 100;
+/// The initial concurrency limit of a node, in units. It then adapts between [`CONCURRENCY_LIMIT_MIN`] and
+/// [`CONCURRENCY_LIMIT_MAX`].
+pub const CONCURRENCY_LIMIT_INITIAL: u64 = 256;
 /// The lowest concurrency limit, which allows 5 commits. Where three nodes share a core, more commits would only wait
 /// for each other.
-pub const LIMIT_MIN: u64 = 20;
-pub const LIMIT_MAX: u64 = 16_384;
+pub const CONCURRENCY_LIMIT_MIN: u64 = 20;
+pub const CONCURRENCY_LIMIT_MAX: u64 = 16_384;
 const _: () = assert!(
-    COST_HELD_MAX * 100 <= LIMIT_MIN * ACCOUNT_SHARE_PERCENT,
+    STAGE_UNITS_MAX * 100 <= CONCURRENCY_LIMIT_MIN * ACCOUNT_SHARE_PERCENT,
     "any single stage must fit within an account's share"
 );
 /// The largest share of the concurrency limit that one account may hold, so that other accounts are admitted
@@ -103,17 +105,19 @@ const _: () = assert!(
 /// How long a request may wait for admission before it is rejected. This must outlast an election, because requests
 /// that wait for a leader keep their units and block the queue. An election starts 1.7 to 2.2 s after the leader's last
 /// message, and writes resume within 3 s of its crash.
-pub const QUEUE_AGE_MAX: Duration = Duration::from_secs(4);
+pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(4);
 /// The maximum wait for a later stage of a request that has already been partly executed.
-pub const STAGE_AGE_MAX: Duration = Duration::from_secs(10);
-const _: () = assert!(QUEUE_AGE_MAX.as_millis() > 3_000, "queued requests must outlast an election");
+pub const STAGE_WAIT_MAX: Duration = Duration::from_secs(10);
+const _: () = assert!(QUEUE_WAIT_MAX.as_millis() > 3_000, "queued requests must outlast an election");
 /// While only one account waits, its requests may wait until this long before their deadlines. That leaves time for the
 /// work itself.
 pub const SOLE_WAITER_DEADLINE_MARGIN: Duration = Duration::from_secs(2);
-const _: () =
-    assert!(QUEUE_AGE_MAX.as_millis() < STAGE_AGE_MAX.as_millis(), "a started request may wait longer than a new one");
+const _: () = assert!(
+    QUEUE_WAIT_MAX.as_millis() < STAGE_WAIT_MAX.as_millis(),
+    "a started request may wait longer than a new one"
+);
 /// The queue counts as a standing queue, as in CoDel, once several accounts have been waiting continuously for this
-/// long although work kept completing. Requests that have waited for [`STANDING_QUEUE_AGE_MAX`] are then rejected.
+/// long although work kept completing. Requests that have waited for [`STANDING_QUEUE_WAIT_MAX`] are then rejected.
 pub const QUEUE_STANDING_AFTER: Duration = Duration::from_millis(400);
 /// If no work completes for longer than this, for example during an election, the period counts as a gap. After a gap,
 /// the queue gets a grace period of the same length to drain.
@@ -123,8 +127,8 @@ pub const QUEUE_GAP_GRACE_MAX: Duration = Duration::from_secs(1);
 /// A grace period is granted only once in this time, because a node with more gaps is overloaded.
 pub const QUEUE_GAP_GRACE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest wait in a standing queue.
-pub const STANDING_QUEUE_AGE_MAX: Duration = Duration::from_millis(50);
-const _: () = assert!(STANDING_QUEUE_AGE_MAX.as_millis() < QUEUE_STANDING_AFTER.as_millis());
+pub const STANDING_QUEUE_WAIT_MAX: Duration = Duration::from_millis(50);
+const _: () = assert!(STANDING_QUEUE_WAIT_MAX.as_millis() < QUEUE_STANDING_AFTER.as_millis());
 /// The queue stops counting as standing only after no account has waited for this long. The delay is needed because
 /// rejecting all late requests at once empties the queue only for a moment.
 pub const QUEUE_STANDING_ENDS_AFTER: Duration = Duration::from_millis(100);
@@ -132,7 +136,7 @@ pub const QUEUE_STANDING_ENDS_AFTER: Duration = Duration::from_millis(100);
 /// of their clients wait for a response before they send more.
 pub const STANDING_QUEUE_EXEMPT_REQUESTS: usize = 8;
 /// How long a request waits for its client before it releases the units that it holds.
-pub const PARK_AFTER: Duration = Duration::from_millis(20);
+pub const RELEASE_UNITS_AFTER: Duration = Duration::from_millis(20);
 /// The number of accounts in the statistics of waiting and rejected requests.
 pub const TOP_ACCOUNTS: usize = 64;
 /// The period that those statistics cover.
@@ -147,7 +151,7 @@ pub const LIMIT_BURST: Duration = Duration::from_secs(1);
 pub const PACE_FREE_BYTES: u64 = 256 << 10;
 /// The minimum rate at which a body is read, in bytes per second. At this rate a chunk fills before its timeout.
 pub const PACE_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
-const _: () = assert!(PACE_BYTES_PER_SECOND_MIN * FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
+const _: () = assert!(PACE_BYTES_PER_SECOND_MIN * CHUNK_FILL_TIMEOUT.as_secs() > CHUNK_BYTES_MAX as u64);
 /// The shortest pause between two reads of a rate-limited body. Shorter pauses are skipped, because they are not worth
 /// a timer.
 pub const PACE_DELAY_MIN: Duration = Duration::from_millis(5);
@@ -173,7 +177,7 @@ pub const DEMANDS_PER_REPORT: usize = 256;
 /// The maximum size of a report of demands.
 pub const REPORT_BYTES_MAX: usize = 32 << 10;
 /// Bytes per second that count as one unit of demand.
-pub const DEMAND_BYTES: u64 = 1 << 10;
+pub const BYTES_PER_DEMAND_UNIT: u64 = 1 << 10;
 /// The longest `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// A node reports the outcomes of requests for this many intervals of this length.

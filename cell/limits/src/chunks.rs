@@ -9,8 +9,8 @@ pub const CHUNK_BYTES_MAX: u32 = (16 << 20) + (4 << 10);
 /// Chunks in the queue of the disk's writer. Further callers wait outside the queue.
 pub const CHUNK_WRITES_QUEUED_MAX: usize = 1_024;
 /// Bytes of the chunks that are queued or being written.
-pub const CHUNK_WRITE_BYTES_MAX: usize = 64 << 20;
-const _: () = assert!(CHUNK_BYTES_MAX as usize <= CHUNK_WRITE_BYTES_MAX);
+pub const PENDING_WRITE_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(CHUNK_BYTES_MAX as usize <= PENDING_WRITE_BYTES_MAX);
 /// The maximum number of bytes that are written before one fdatasync, so that the first chunk of a batch does not wait
 /// long for the last.
 pub const CHUNK_BATCH_BYTES_MAX: usize = 16 << 20;
@@ -43,7 +43,7 @@ pub const OPEN_EXTENT_DEAD_FRACTION: u64 = 8;
 /// The open extent is also compacted when its dead records exceed both this size and all live data of the disk.
 pub const OPEN_EXTENT_DEAD_BYTES_MIN: u64 = 2 << 20;
 /// An open extent preallocates the live bytes of its disk divided by this number, but at least the minimum.
-pub const EXTENT_GROWTH_FRACTION: u64 = 4;
+pub const EXTENT_GROWTH_DIVISOR: u64 = 4;
 pub const EXTENT_GROWTH_BYTES_MIN: u64 = 1 << 20;
 /// The payload bytes that compaction copies per sync. An ordinary write may have to wait for that sync.
 pub const COMPACTION_BATCH_BYTES: u64 = 4 << 20;
@@ -54,7 +54,7 @@ pub const COMPACTION_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
 pub const TRASH_EXTENTS_MAX: usize = 4;
 /// Spares (files of removed extents that are kept for reuse) may take up to the free space above the reserve divided by
 /// this number.
-pub const SPARES_FRACTION: u64 = 32;
+pub const SPARE_EXTENT_SPACE_DIVISOR: u64 = 32;
 /// A spare file is prefilled with zeros after tenants have filled an extent within this time. With slower writes, the
 /// gain would not be worth the wear on the disk.
 pub const PREFILL_AFTER_BURST_MAX: Duration = Duration::from_secs(120);
@@ -71,7 +71,7 @@ pub const TRASH_CHECK_BATCH_MAX: usize = 1_000;
 /// its preallocated space until the node restarts.
 pub const EXTENT_FAILURES_MAX: u32 = 8;
 /// The interval between health checks of each disk. The `_TICKS` limits below count these intervals.
-pub const DISK_TICK: Duration = Duration::from_secs(1);
+pub const DISK_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Ticks without progress after which new chunks avoid a disk.
 pub const DISK_STALLED_TICKS: u64 = 2;
 /// Ticks without progress after which a disk is taken out of service. A drive retries a bad sector for about 7 seconds.
@@ -96,7 +96,7 @@ const _: () = assert!(CHUNK_BYTES_MAX as usize <= THIRD_COPY_BYTES_MAX);
 /// repair.
 pub const THIRD_COPY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for one chunk on one replica, whatever the deadline of the request.
-pub const COPY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+pub const REPLICA_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// How long a read waits for one replica before it also asks the next (hedged request).
 pub const READ_HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// How long repair waits for a shard before it also reads the remaining ones.

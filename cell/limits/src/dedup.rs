@@ -6,13 +6,13 @@
 use super::{RAFT_ENTRY_BYTES_MAX, READ_AHEAD_SLICES, READ_SLICE_BYTES};
 
 /// A pack accepts no further piece once it has this size.
-pub const PACK_BYTES: u64 = 16 << 20;
+pub const PACK_TARGET_BYTES: u64 = 16 << 20;
 /// The fingerprint index has hints for the first and the second-to-last piece of a pack, and one more for every this
 /// many bytes.
 pub const HINT_INTERVAL_BYTES: u64 = 512 << 10;
 /// The number of bytes of a body that are looked up together as one batch. If any piece of a batch has a hint, all its
 /// pieces are compared with that hint's pack.
-pub const BATCH_BYTES: u32 = 2 << 20;
+pub const LOOKUP_BATCH_BYTES: u32 = 2 << 20;
 /// Limits fragmentation. A batch that matches more than `BATCH_PACKS_MAX` packs uses only [`BATCH_PACKS_KEPT`] of them,
 /// and stores the other pieces again.
 pub const BATCH_PACKS_MAX: usize = 8;
@@ -36,4 +36,4 @@ pub const UPLOAD_WEIGHT_MAX: u32 = 1_536 << 10;
 
 /// An object with short runs is read in smaller slices, and more of them at a time.
 pub const SHORT_SLICE_BYTES: u32 = 256 << 10;
-pub const SHORT_SLICES_AHEAD: usize = READ_AHEAD_SLICES * (READ_SLICE_BYTES / SHORT_SLICE_BYTES) as usize;
+pub const READ_AHEAD_SHORT_SLICES: usize = READ_AHEAD_SLICES * (READ_SLICE_BYTES / SHORT_SLICE_BYTES) as usize;

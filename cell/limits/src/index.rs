@@ -1,6 +1,6 @@
 //! Bounds of the index, and of the background jobs that only change it.
 
-use super::{EPOCH_ROTATION, RAFT_ENTRY_BYTES_MAX};
+use super::{EPOCH_ROTATION_INTERVAL, RAFT_ENTRY_BYTES_MAX};
 use std::time::Duration;
 
 /// The smallest part, except for the last of an upload: 5 MiB, as in S3.
@@ -10,26 +10,27 @@ pub const OBJECT_BYTES_MAX: u64 = 5 << 40;
 /// Buckets of one account.
 pub const BUCKETS_PER_ACCOUNT_MAX: u64 = 1_000;
 /// Access keys of one account. Deleting an account deletes them all in one command.
-pub const KEYS_PER_ACCOUNT_MAX: u64 = 100;
+pub const ACCESS_KEYS_PER_ACCOUNT_MAX: u64 = 100;
 /// Uploads in progress of one account.
 pub const UPLOADS_PER_ACCOUNT_MAX: u64 = 100_000;
 /// The maximum number of leftover rows of a deleted bucket's uploads that one command deletes.
 pub const DROPPED_ROWS_PER_COMMAND: usize = 64;
 /// The minimum time between two ticks, measured by a monotonic clock. Ticks are a replicated counter that measures time
 /// for expiry: see `bulkhead_cell_jobs::ticks`.
-pub const TICK: Duration = Duration::from_secs(60);
+pub const TICK_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between checks whether a tick is due.
 pub const TICK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of complete ticks for which the outcome of a write is kept, so that a retry returns the same outcome.
 /// This is at least 15 minutes.
 pub const OUTCOME_RETENTION_TICKS: u64 = 15;
-const _: () = assert!(OUTCOME_RETENTION_TICKS * TICK.as_secs() >= 10 * 60, "a request may be retried for ten minutes");
+const _: () =
+    assert!(OUTCOME_RETENTION_TICKS * TICK_INTERVAL.as_secs() >= 10 * 60, "a request may be retried for ten minutes");
 /// Recorded outcomes that one command expires: more than one, so that the table shrinks after a burst.
 pub const OUTCOMES_EXPIRED_PER_COMMAND: usize = 4;
 /// Recorded outcomes that a tick expires, so that the table also shrinks without writes.
 pub const OUTCOMES_EXPIRED_PER_TICK: usize = 4_096;
-/// The limit of recorded outcomes before format 14. Later formats use `Capacity::outcomes_max`. At the limit, writes
-/// are throttled, since expiring an outcome early could execute a request twice.
+/// The limit of recorded outcomes before format 14. Later formats use `Capacity::recorded_outcomes_max`. At the limit,
+/// writes are throttled, since expiring an outcome early could execute a request twice.
 pub const LEGACY_OUTCOMES_MAX: u64 = 4_000_000;
 /// How often a node records when access keys were last used. A new use is recorded only if it is [`KEY_USE_RESOLUTION`]
 /// later than the recorded one, and for at most [`KEY_USES_MAX`] keys.
@@ -38,11 +39,12 @@ pub const KEY_USE_RESOLUTION: Duration = Duration::from_secs(60 * 60);
 pub const KEY_USES_MAX: usize = 4_096;
 /// How long an upload may write under one upload epoch (a period to which a node's new blobs belong). After that, the
 /// epoch is closed and the upload is rejected.
-pub const EPOCH_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+pub const UPLOAD_EPOCH_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// The maximum number of open epochs of one node: one per rotation during the maximum lifetime of an epoch, plus a
 /// margin for rotation commands whose outcome was unknown.
-pub const EPOCHS_PER_NODE_MAX: usize = 320;
-const _: () = assert!(EPOCH_LIFETIME.as_secs() < EPOCHS_PER_NODE_MAX as u64 * EPOCH_ROTATION.as_secs());
+pub const UPLOAD_EPOCHS_PER_NODE_MAX: usize = 320;
+const _: () =
+    assert!(UPLOAD_EPOCH_LIFETIME.as_secs() < UPLOAD_EPOCHS_PER_NODE_MAX as u64 * EPOCH_ROTATION_INTERVAL.as_secs());
 /// Garbage rows that one command deletes. This many fit in one Raft entry.
 pub const GARBAGE_ROWS_PER_COMMAND: usize = 512;
 const _: () = assert!(GARBAGE_ROWS_PER_COMMAND * 32 <= RAFT_ENTRY_BYTES_MAX);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Background jobs that can be deferred wait while tenants use more than this percentage of the node's concurrency
 /// limit.
-pub const USED_PERCENT_MAX: u64 = 25;
+pub const TENANT_LOAD_PERCENT_MAX: u64 = 25;
 /// How long a node keeps purging an account after the last request for it. It checks for requests every
 /// [`PURGE_POLL_INTERVAL`].
 pub const PURGE_REQUEST_TTL: Duration = Duration::from_secs(60);
@@ -21,11 +21,11 @@ pub const OUTBOX_BATCH: usize = 32;
 pub const OUTBOX_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two upload epochs of a node. Bytes that were never referenced can be freed only after their epoch
 /// is closed.
-pub const EPOCH_ROTATION: Duration = Duration::from_secs(5 * 60);
+pub const EPOCH_ROTATION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Timeout for opening an epoch.
 pub const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the leader waits beyond [`super::EPOCH_LIFETIME`] before it closes an epoch that its node has not closed.
-/// If the node has left the cell, the leader waits only this long after the epoch was opened.
+/// How long the leader waits beyond [`super::UPLOAD_EPOCH_LIFETIME`] before it closes an epoch that its node has not
+/// closed. If the node has left the cell, the leader waits only this long after the epoch was opened.
 pub const EPOCH_ABSENT_MAX: Duration = Duration::from_secs(60 * 60);
 /// Interval between passes over the garbage.
 pub const GARBAGE_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,11 +36,11 @@ pub const GARBAGE_ROW_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// Timeout for one command of the garbage job.
 pub const GARBAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Local chunks that the census compares with the index at once.
-pub const CENSUS_LOCAL_CHUNKS: usize = 1_024;
+pub const CENSUS_PAGE_LOCAL_CHUNKS: usize = 1_024;
 /// Blobs of the index that the census compares at once.
-pub const CENSUS_BLOBS: usize = 1_024;
+pub const CENSUS_PAGE_BLOBS: usize = 1_024;
 /// The maximum number of chunks, of the blobs that were read from the index, that the census compares at once.
-pub const CENSUS_CHUNKS: u64 = 4_096;
+pub const CENSUS_PAGE_CHUNKS: u64 = 4_096;
 /// Timeout for a linearizable view for the census.
 pub const CENSUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after each page of the census.
@@ -49,10 +49,10 @@ pub const CENSUS_PAUSE: Duration = Duration::from_millis(5);
 pub const CENSUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The census pauses while this node lacks this many copies. The rest of the repair queue is for copies that readers
 /// find missing.
-pub const REPAIRS_CENSUS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
+pub const CENSUS_QUEUED_REPAIRS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
 /// The maximum number of chunks without a reachable copy that stay in the repair queue. More of them would keep the
 /// census from queueing repairable chunks.
-pub const REPAIRS_WITHOUT_SOURCE_MAX: usize = REPAIRS_CENSUS_MAX / 8 * 7;
+pub const REPAIRS_WITHOUT_SOURCE_MAX: usize = CENSUS_QUEUED_REPAIRS_MAX / 8 * 7;
 /// While the census pauses, chunks with one copy left are queued until this node lacks this many copies.
 pub const REPAIRS_URGENT_MAX: usize = REPAIRS_QUEUED_MAX / 4 * 3;
 /// Interval between adjustments of a disk's pace.
@@ -114,7 +114,7 @@ pub const LIFECYCLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a leader waits for a follower to start a pass, so that the leader is free for tenants' writes.
 pub const LIFECYCLE_LEADER_WAIT: Duration = Duration::from_secs(15 * 60);
 /// Due versions in one page of a lifecycle pass: as many as one command deletes.
-pub const EXPIRED_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
+pub const EXPIRATIONS_PER_PAGE: usize = DELETE_COMMAND_KEYS_MAX;
 /// A page also ends once its transitions rewrite this many bytes of records. One object can have ten thousand parts.
 pub const TRANSITIONED_BYTES_PER_PAGE: usize = 256 << 10;
 /// Timeout for one command of a pass.

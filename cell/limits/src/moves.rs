@@ -53,20 +53,20 @@ pub const ARRIVALS_MAX: usize = 256;
 pub const ARRIVALS_PER_ACCOUNT_MAX: usize = 64;
 /// The maximum number of pages and batches among one account's arrivals. It is large enough that two workers that copy
 /// the same account do not evict each other's entries.
-pub const PAGE_ARRIVALS_MAX: usize = 2 * (bulkhead_transfer::limits::BATCHES_PER_RUN + 1);
+pub const PAGE_ARRIVALS_PER_ACCOUNT_MAX: usize = 2 * (bulkhead_transfer::limits::BATCHES_PER_RUN_MAX + 1);
 /// Destination buckets in the replication rules of one bucket.
 pub const DESTINATIONS_MAX: usize = 16;
-/// Replication queues that a cell lists at once. One response has at most [`QUEUED_MAX`] versions, and includes no more
-/// after [`QUEUED_BYTES`].
-pub const QUEUES_MAX: usize = 4_096;
-pub const QUEUED_MAX: usize = 128;
-pub const QUEUED_BYTES: usize = 2 << 20;
+/// Replication queues that a cell lists at once. One response has at most [`QUEUED_VERSIONS_PER_CALL`] versions, and
+/// includes no more after [`QUEUED_BYTES_PER_CALL`].
+pub const LISTED_QUEUES_MAX: usize = 4_096;
+pub const QUEUED_VERSIONS_PER_CALL: usize = 128;
+pub const QUEUED_BYTES_PER_CALL: usize = 2 << 20;
 /// Replicating accounts in one response, and the destination buckets that are listed for each.
 pub const SOURCES_PER_CALL: usize = 512;
 pub const LISTED_DESTINATIONS_MAX: usize = 256;
 /// A response includes no further change feed entry once it lists this many unsent changes (writes that had not reached
 /// the standby before a failover).
-pub const UNSENT_PER_CALL: usize = 256;
+pub const UNSENT_CHANGES_PER_CALL: usize = 256;
 /// Queue messages that a node remembers having recovered after a failover, at 56 bytes each. A forgotten message may be
 /// delivered again.
 pub const RECOVERED_MESSAGES_REMEMBERED_MAX: usize = 250_000;
@@ -79,8 +79,8 @@ pub const CLOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of commands that one call executes to compute bucket digests (checksums of a bucket's rows).
 pub const DIGEST_COMMANDS_PER_CALL: usize = 8;
 /// The maximum number of rows, and of chunk bytes, that one call reads when it inspects (verifies) an account's data.
-pub const INSPECTED_ROWS: usize = 256;
-pub const INSPECTED_BYTES: u64 = 16 << 20;
+pub const INSPECTED_ROWS_MAX: usize = 256;
+pub const INSPECTED_BYTES_MAX: u64 = 16 << 20;
 /// Shared blobs of all accounts that one call of an inspection examines.
 pub const INSPECTED_SHARED_BLOBS: usize = 65_536;
 /// How long a transfer waits for a lost chunk to be repaired or found unrecoverable, and how often it reads the chunk
@@ -117,4 +117,4 @@ pub const DELIVERY_PERIODS_MAX: usize = 64;
 /// The versions that one call examines for lost replicas. With their keys, they must fit into a command.
 pub const RESEND_VERSIONS_PER_CALL: usize = 500;
 /// An upper bound on the difference between the clocks of two cells.
-pub const CLOCK_MARGIN: Duration = Duration::from_secs(60);
+pub const CROSS_CELL_CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);

@@ -21,14 +21,15 @@ pub const SURVEY_ENTRY_BYTES: usize = 128;
 pub const SURVEY_CANDIDATE_BYTES: usize = 896;
 /// A batch accepts no further blob once it has this many blobs, used bytes or ranges. A blob with more ranges is not
 /// rewritten.
-pub const BATCH_BLOBS: usize = 64;
-pub const BATCH_USED_BYTES: u64 = 128 << 20;
-pub const BATCH_RANGES: usize = 10_000;
+pub const BATCH_BLOBS_MAX: usize = 64;
+pub const BATCH_USED_BYTES_MAX: u64 = 128 << 20;
+pub const BATCH_RANGES_MAX: usize = 10_000;
 /// Versions that one command relocates.
-pub const HOLDERS_PER_COMMAND: usize = 64;
+pub const RELOCATED_VERSIONS_PER_COMMAND: usize = 64;
 // A command must fit into a Raft entry. The last blob can double the number of ranges in a batch, and the packs' tables
 // of contents can double it again.
-const _: () = assert!(BATCH_RANGES * 4 * 16 + HOLDERS_PER_COMMAND * (KEY_BYTES_MAX + 256) <= RAFT_ENTRY_BYTES_MAX);
+const _: () =
+    assert!(BATCH_RANGES_MAX * 4 * 16 + RELOCATED_VERSIONS_PER_COMMAND * (KEY_BYTES_MAX + 256) <= RAFT_ENTRY_BYTES_MAX);
 /// Attempts to commit a command, and the pause between them. They outlast an election.
 pub const COMMIT_ATTEMPTS: u32 = 10;
 pub const COMMIT_RETRY_PAUSE: Duration = Duration::from_secs(1);

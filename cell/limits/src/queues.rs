@@ -8,7 +8,7 @@ pub const MESSAGE_BYTES_MAX: usize = 256 << 10;
 const _: () =
     assert!(PAGE_BYTES_MAX + 2 * MESSAGE_BYTES_MAX <= RAFT_ENTRY_BYTES_MAX, "a message must fit in a transfer page");
 /// Messages in one request, as in SQS.
-pub const BATCH_MAX: usize = 10;
+pub const BATCH_MESSAGES_MAX: usize = 10;
 /// The maximum numbers of queues and topics of one account. The internal queues of webhooks and of event listeners
 /// count too.
 pub const QUEUES_PER_ACCOUNT_MAX: usize = 1_000;
@@ -30,8 +30,8 @@ pub const ACCOUNT_SHARE_DIVISOR: u64 = 4;
 pub const EVENT_QUOTA_FACTOR: u64 = 2;
 
 /// A command stops once it has examined this many messages, or this many bytes of messages.
-pub const EXAMINED_MAX: usize = 256;
-pub const EXAMINED_BYTES: usize = 1 << 20;
+pub const EXAMINED_MESSAGES_MAX: usize = 256;
+pub const EXAMINED_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of invisible (delayed or in-flight) messages that are counted for a queue's attributes.
 pub const HIDDEN_COUNTED_MAX: u64 = 120_000;
 

@@ -47,7 +47,7 @@ pub const INLINE_POLICIES_CHARACTERS_MAX: usize = 10 * 1024;
 /// Attempts to apply a change of identities when concurrent changes conflict with it.
 pub const IDENTITY_CHANGE_ATTEMPTS: usize = 5;
 /// Size of a request to IAM or STS.
-pub const QUERY_BYTES_MAX: usize = 64 * 1024;
+pub const IAM_REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Bytes and fields of a POST form that precede its file.
 pub const FORM_BYTES_MAX: usize = 64 * 1024;
 pub const FORM_FIELDS_MAX: usize = 200;
@@ -106,9 +106,9 @@ pub const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
 /// would be cut off.
 pub const BUDGET_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of a memory budget that is reserved for small bodies is the budget divided by this number.
-pub const BUDGET_SMALL_FRACTION: u64 = 8;
+pub const SMALL_BODY_RESERVE_DIVISOR: u64 = 8;
 /// How long a client may take to fill one chunk while other requests wait for memory. If none wait, it may take longer.
-pub const FILL_TIMEOUT: Duration = Duration::from_secs(10);
+pub const CHUNK_FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest piece that is hashed on an async thread: about 100 µs of MD5.
 pub const HASH_INLINE_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a thread hashes before it yields to others: about 400 µs.

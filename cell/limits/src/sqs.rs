@@ -1,6 +1,6 @@
 //! Bounds of requests to SQS. Unless stated otherwise, they are those of AWS.
 
-use super::queues::{BATCH_MAX, MESSAGE_BYTES_MAX, WAIT_MAX};
+use super::queues::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, WAIT_MAX};
 use std::ops::RangeInclusive;
 
 /// Our own bounds on the values in one request to SQS or SNS, and on their nesting.
@@ -16,13 +16,13 @@ pub const NUMBER_DIGITS_MAX: usize = 38;
 /// Our own bound on `AWSTraceHeader`, which does not count towards the size of a message.
 pub const TRACE_HEADER_BYTES_MAX: usize = 1 << 10;
 
-pub const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
-pub const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=12 * 3600;
-pub const RETENTION_SECONDS: RangeInclusive<u32> = 60..=14 * 24 * 3600;
-pub const WAIT_SECONDS: RangeInclusive<u32> = 0..=WAIT_MAX.as_secs() as u32;
-pub const KEY_REUSE_SECONDS: RangeInclusive<u32> = 60..=24 * 3600;
+pub const DELAY_SECONDS_RANGE: RangeInclusive<u32> = 0..=900;
+pub const VISIBILITY_SECONDS_RANGE: RangeInclusive<u32> = 0..=12 * 3600;
+pub const RETENTION_SECONDS_RANGE: RangeInclusive<u32> = 60..=14 * 24 * 3600;
+pub const WAIT_SECONDS_RANGE: RangeInclusive<u32> = 0..=WAIT_MAX.as_secs() as u32;
+pub const KEY_REUSE_SECONDS_RANGE: RangeInclusive<u32> = 60..=24 * 3600;
 pub const MESSAGE_BYTES: RangeInclusive<u32> = 1 << 10..=MESSAGE_BYTES_MAX as u32;
-pub const RECEIVED_MESSAGES: RangeInclusive<u32> = 1..=BATCH_MAX as u32;
+pub const RECEIVED_MESSAGES: RangeInclusive<u32> = 1..=BATCH_MESSAGES_MAX as u32;
 pub const LISTED_QUEUES: RangeInclusive<u32> = 1..=1_000;
 
 /// `maxReceiveCount` in a redrive policy.

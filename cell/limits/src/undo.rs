@@ -1,7 +1,7 @@
 //! Bounds of undo logs, which keep the previous values of recently changed data, and of rewinds, which use them to
 //! return an account to an earlier time.
 
-use super::{EPOCH_ROTATION, GARBAGE_ROW_RETENTION};
+use super::{EPOCH_ROTATION_INTERVAL, GARBAGE_ROW_RETENTION};
 use bulkhead_model::names::KEY_BYTES_MAX;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub const CLEAR_COMMANDS_PER_CALL: usize = 16;
 pub const SHORTAGE_MARGIN_FRACTION: u64 = 3;
 /// Time after the grace period for the upload epochs of released blobs to close, and for garbage collection and
 /// compaction to run.
-pub const RECLAIM_DELAY_AFTER_GRACE: Duration = EPOCH_ROTATION.saturating_add(GARBAGE_ROW_RETENTION);
+pub const RECLAIM_DELAY_AFTER_GRACE: Duration = EPOCH_ROTATION_INTERVAL.saturating_add(GARBAGE_ROW_RETENTION);
 
 /// Records that a point-in-time read follows to find the last tags of a deleted object. With more records, the tags are
 /// unknown.
@@ -43,7 +43,7 @@ pub const LISTED_FOLDERS_MAX: usize = 16;
 
 /// The maximum number of index seeks for one page of a listing of deleted objects. The search of one folder gives up
 /// after the same number.
-pub const DELETED_SEEKS_MAX: u64 = 4_000;
+pub const DELETED_LISTING_SEEKS_MAX: u64 = 4_000;
 /// Records of a key that are read one by one before the last record is found by bisection.
 pub const DELETED_LINEAR_SEEKS: usize = 8;
 /// The number of most recent undo records of a deleted key that are searched for a readable object.

@@ -1,6 +1,6 @@
 //! AbortMultipartUpload: deletes an upload and frees its parts.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected_result, uploads};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected_response_error, uploads};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
     record::UploadId,
@@ -11,18 +11,18 @@ use bulkhead_s3::Call;
 pub struct Request {
     pub bucket: String,
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
 }
 
 /// # Errors
 /// Fails with `NoSuchUpload` if the upload does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
-    let Request { bucket, key, upload } = request;
+    let Request { bucket, key, upload_id: upload } = request;
     let resource = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
-    let target = bucket::for_write(cell, caller, Call::AbortMultipartUpload, resource).await?;
-    let command = |bucket| Command::AbortUpload { bucket, key: key.clone(), upload };
+    let target = bucket::authorise_write(cell, caller, Call::AbortMultipartUpload, resource).await?;
+    let command = |bucket| Command::AbortUpload { bucket, key: key.clone(), upload_id: upload };
     match target.execute(cell, caller, caller.request_id, caller.deadline, command).await? {
         CommandResponse::Ok => Ok(()),
-        other => Err(unexpected_result(&other)),
+        other => Err(unexpected_response_error(&other)),
     }
 }

@@ -3,13 +3,13 @@
 
 use super::{
     Caller, NodeContext, OpError,
-    encryption::{KeyError, Secret, UnwrappedKey},
+    encryption::{RootKeyError, Secret, UnwrappedAccountKey},
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    encryption::{AccountKey, AccountKeyId, KeyCommand, NamedKeyId},
+    encryption::{AccountKey, AccountKeyCommand, AccountKeyId, NamedKeyId},
     format::ENCRYPTION_MIN_FORMAT,
-    index::RequestOrigin,
+    index::RequestMetadata,
     view::IndexView,
 };
 use bulkhead_cell_limits::encryption::KEY_CREATION_ATTEMPTS;
@@ -20,13 +20,13 @@ use std::sync::Arc;
 impl NodeContext {
     /// Whether all nodes of the cell can read encrypted objects, as far as this node knows.
     pub fn supports_encryption(&self) -> bool {
-        self.index.replica().version() >= ENCRYPTION_MIN_FORMAT
+        self.index.replica().format_version() >= ENCRYPTION_MIN_FORMAT
     }
 
     /// Returns the region in the ARNs of an account's KMS keys. It is the region of the account's first cell and never
     /// changes, so a possibly stale local view is sufficient.
-    pub fn key_region(&self, account: AccountId) -> Arc<str> {
-        match bulkhead_cell_index::keys::accounts::key_region(account).get(self.index.local().reader()) {
+    pub fn kms_key_region(&self, account: AccountId) -> Arc<str> {
+        match bulkhead_cell_index::keys::accounts::key_region(account).get(self.index.local_view().reader()) {
             Ok(Some(stored_region)) => stored_region.0.into(),
             Ok(None) => Arc::clone(&self.region),
             Err(error) => {
@@ -40,11 +40,17 @@ impl NodeContext {
     /// because the index rejects a write whose data was encrypted with another key.
     ///
     /// # Errors
-    /// Returns [`OpError::KeyUnavailable`] if the key cannot be unwrapped, or the error of the command if the key must
-    /// be created.
-    pub async fn account_key(&self, caller: &Caller, account: AccountId) -> Result<UnwrappedKey, OpError> {
-        let wrapped_key = self.index.local().account_key(account)?;
-        if let Some(key) = wrapped_key.as_ref().and_then(|wrapped_key| self.keyring.cached(account, wrapped_key.id)) {
+    /// Returns [`OpError::AccountKeyUnavailable`] if the key cannot be unwrapped, or the error of the command if the
+    /// key must be created.
+    pub async fn get_or_create_account_key(
+        &self,
+        caller: &Caller,
+        account: AccountId,
+    ) -> Result<UnwrappedAccountKey, OpError> {
+        let wrapped_key = self.index.local_view().account_key(account)?;
+        if let Some(key) =
+            wrapped_key.as_ref().and_then(|wrapped_key| self.keyring.cached_account_key(account, wrapped_key.id))
+        {
             return Ok(key);
         }
         match wrapped_key {
@@ -56,22 +62,22 @@ impl NodeContext {
     /// The id of the account's managed KMS key; `None` if the account has never encrypted anything.
     ///
     /// # Errors
-    /// Returns [`OpError::KeyUnavailable`] if the account's key cannot be unwrapped.
+    /// Returns [`OpError::AccountKeyUnavailable`] if the account's key cannot be unwrapped.
     pub async fn managed_key_id(&self, account: AccountId) -> Result<Option<NamedKeyId>, OpError> {
-        let Some(wrapped_key) = self.index.local().account_key(account)? else { return Ok(None) };
-        Ok(Some(super::kms::usage::managed_key(&self.unwrap_key(account, &wrapped_key).await?).key))
+        let Some(wrapped_key) = self.index.local_view().account_key(account)? else { return Ok(None) };
+        Ok(Some(super::kms::usage::managed_key(&self.unwrap_key(account, &wrapped_key).await?).key_id))
     }
 
-    async fn unwrap_key(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<UnwrappedKey, OpError> {
-        self.keyring.open(account, wrapped_key).await.map_err(|error| self.key_unavailable_error(error))
+    async fn unwrap_key(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<UnwrappedAccountKey, OpError> {
+        self.keyring.unwrap_account_key(account, wrapped_key).await.map_err(|error| self.key_unavailable_error(error))
     }
 
     /// Creates the account's key. Several requests may do so at once. The first command wins, and all requests read its
     /// key back.
-    async fn create_key(&self, caller: &Caller, account: AccountId) -> Result<UnwrappedKey, OpError> {
+    async fn create_key(&self, caller: &Caller, account: AccountId) -> Result<UnwrappedAccountKey, OpError> {
         for _ in 0..KEY_CREATION_ATTEMPTS {
             let (wrapped_key, roots) = {
-                let view = self.view(caller).await?;
+                let view = self.linearizable_view(caller).await?;
                 (view.account_key(account)?, view.root_keys()?)
             };
 
@@ -83,13 +89,13 @@ impl NodeContext {
             let secret = Secret::random(&self.env.rng);
             let key = self
                 .keyring
-                .wrap(&self.env.rng, &root, account, &secret)
+                .wrap_account_key(&self.env.rng, &root, account, &secret)
                 .await
                 .map_err(|error| self.key_unavailable_error(error))?;
 
-            let command = Command::Key(KeyCommand::Create { account, key });
+            let command = Command::EncryptionKey(AccountKeyCommand::Create { account, key });
             let outcome = self.index.execute(
-                RequestOrigin { request: None, routed_epoch: caller.routed_epoch },
+                RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch },
                 command,
                 caller.deadline,
             );
@@ -97,7 +103,7 @@ impl NodeContext {
             // Report `NotExecuted` even if the outcome of this command is unknown, because the caller's own write has
             // not started.
             match outcome.await.map_err(|error| OpError::NotExecuted(error.to_string()))? {
-                Ok(_) | Err(Rejection::KeysChanged) => {}
+                Ok(_) | Err(Rejection::EncryptionKeysChanged) => {}
                 Err(rejection) => return Err(rejection.into()),
             }
         }
@@ -107,24 +113,24 @@ impl NodeContext {
 
     /// Converts a key error for the tenant, who learns only that the key cannot be used. The job for root keys reports
     /// the reason to operators.
-    fn key_unavailable_error(&self, error: KeyError) -> OpError {
+    fn key_unavailable_error(&self, error: RootKeyError) -> OpError {
         self.keyring.record_failure(error.clone());
         match error {
             // This node lacks the root key, but other nodes have it, so the request can be retried there.
-            KeyError::Missing(_) => OpError::NotExecuted(error.to_string()),
-            KeyError::Unusable { .. } => OpError::KeyUnavailable,
+            RootKeyError::Missing(_) => OpError::NotExecuted(error.to_string()),
+            RootKeyError::Unusable { .. } => OpError::AccountKeyUnavailable,
         }
     }
 
     /// Returns the key that encrypted an object or an upload in `view`.
-    pub(super) async fn stored_key(
+    pub(super) async fn account_key_by_id(
         &self,
         caller: &Caller,
         view: &IndexView,
         account: AccountId,
         id: AccountKeyId,
-    ) -> Result<UnwrappedKey, OpError> {
-        if let Some(key) = self.keyring.cached(account, id) {
+    ) -> Result<UnwrappedAccountKey, OpError> {
+        if let Some(key) = self.keyring.cached_account_key(account, id) {
             return Ok(key);
         }
         let wrapped_key = view.account_key(account)?.filter(|wrapped_key| wrapped_key.id == id);
@@ -140,7 +146,7 @@ impl NodeContext {
 /// call.
 fn await_key_operation<'c>(
     caller: &'c Caller,
-    work: impl Future<Output = Result<UnwrappedKey, OpError>> + Send + 'c,
-) -> BoxFuture<'c, Result<UnwrappedKey, OpError>> {
-    Box::pin(caller.before_commit(work))
+    work: impl Future<Output = Result<UnwrappedAccountKey, OpError>> + Send + 'c,
+) -> BoxFuture<'c, Result<UnwrappedAccountKey, OpError>> {
+    Box::pin(caller.await_then_admit_commit(work))
 }

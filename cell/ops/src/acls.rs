@@ -4,13 +4,13 @@
 
 use super::{Caller, OpError, authorise::Resource};
 use bulkhead_cell_index::{
-    access::{BucketAccess, Grants, Ownership, Permission},
+    access::{BucketAccess, Grants, ObjectOwnership, Permission},
     history::StoredVersion,
     record::Bucket,
     restrictions::{ConfigItemKind, is_paused_for_bucket},
     view::IndexView,
 };
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 
 /// Which ACL applies to an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ fn required_permission(action: &str) -> Option<(AclScope, Permission)> {
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub(super) fn allows<R: Reader>(
+pub(super) fn allows<R: StateReader>(
     view: &IndexView<R>,
     access: &BucketAccess,
     caller: &Caller,
@@ -49,27 +49,27 @@ pub(super) fn allows<R: Reader>(
     bucket: &Bucket,
     resource: Resource<'_>,
 ) -> Result<bool, OpError> {
-    if access.ownership == Ownership::Enforced {
+    if access.ownership == ObjectOwnership::BucketOwnerEnforced {
         return Ok(false);
     }
 
     let Some((scope, permission)) = required_permission(action) else { return Ok(false) };
     let grants = match (scope, resource.key) {
-        (AclScope::Bucket, _) => access.grants.clone(),
+        (AclScope::Bucket, _) => access.acl_grants.clone(),
         (AclScope::Object, Some(key)) => {
-            match view.version(bucket, key, resource.version)?.and_then(StoredVersion::object) {
+            match view.version(bucket, key, resource.version)?.and_then(StoredVersion::into_object) {
                 Some(_) if is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectAcls)? => Grants::new(),
                 Some(object) => object.attributes.acl,
                 // The object does not exist. Use the bucket's grants, so that a caller who may list the bucket gets
                 // `NoSuchKey` instead of `AccessDenied`.
-                None if permission == Permission::Read => access.grants.clone(),
+                None if permission == Permission::Read => access.acl_grants.clone(),
                 None => Grants::new(),
             }
         }
         (AclScope::Object, None) => return Ok(false),
     };
 
-    let ignores_public = access.block.is_some_and(|block| block.ignore_public_acls);
+    let ignores_public = access.public_access_block.is_some_and(|block| block.ignore_public_acls);
     Ok(grants.iter().any(|grant| {
         let covers_permission = grant.permission == permission || grant.permission == Permission::FullControl;
         covers_permission
@@ -84,11 +84,12 @@ pub(super) fn allows<R: Reader>(
 /// Returns [`OpError::AclsDisabled`] if ACLs are disabled, and [`OpError::AccessDenied`] if the bucket blocks public
 /// ACLs.
 pub(super) fn check_grants(access: &BucketAccess, grants: &Grants) -> Result<(), OpError> {
-    if access.ownership == Ownership::Enforced {
+    if access.ownership == ObjectOwnership::BucketOwnerEnforced {
         return Err(OpError::AclsDisabled);
     }
 
-    if access.block.is_some_and(|block| block.block_public_acls) && grants.iter().any(|grant| grant.grantee.is_public())
+    if access.public_access_block.is_some_and(|block| block.block_public_acls)
+        && grants.iter().any(|grant| grant.grantee.is_public())
     {
         let reason = "Public ACLs are blocked by the bucket's BlockPublicAcls setting.";
         return Err(OpError::AccessDenied(Some(reason.into())));

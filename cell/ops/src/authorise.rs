@@ -9,7 +9,7 @@ use super::{
     version_id,
 };
 use bulkhead_cell_index::{
-    access::{BucketAccess, Grants, Ownership},
+    access::{BucketAccess, Grants, ObjectOwnership},
     command::Rejection,
     encryption::{Encryption, KeyKind, UploadEncryptionHeaders},
     history::StoredVersion,
@@ -20,9 +20,10 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
-    Decision, Key, Policies, Policy, Reason, StatementRef, TagOwner, ValueList, Values, decide, may_assume,
+    ConditionValueList, Decision, DecisionReason, Key, Policies, Policy, StatementRef, TagOwner, Values, decide,
+    may_assume_role,
 };
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 
@@ -35,26 +36,26 @@ pub struct Resource<'r> {
     /// The version that the request specifies.
     pub version: Option<ClientVersionId>,
     /// The multipart upload that the call adds a part to, or completes.
-    pub upload: Option<UploadId>,
+    pub upload_id: Option<UploadId>,
     /// Whether the call is on a multipart upload that the caller initiated.
     pub is_own_upload: bool,
 }
 
 impl<'r> From<&'r String> for Resource<'r> {
     fn from(bucket: &'r String) -> Self {
-        Self { bucket, key: None, version: None, upload: None, is_own_upload: false }
+        Self { bucket, key: None, version: None, upload_id: None, is_own_upload: false }
     }
 }
 
 impl<'r> From<(&'r String, &'r String)> for Resource<'r> {
     fn from((bucket, key): (&'r String, &'r String)) -> Self {
-        Self { bucket, key: Some(key), version: None, upload: None, is_own_upload: false }
+        Self { bucket, key: Some(key), version: None, upload_id: None, is_own_upload: false }
     }
 }
 
 impl<'r> From<(&'r String, &'r String, Option<ClientVersionId>)> for Resource<'r> {
     fn from((bucket, key, version): (&'r String, &'r String, Option<ClientVersionId>)) -> Self {
-        Self { bucket, key: Some(key), version, upload: None, is_own_upload: false }
+        Self { bucket, key: Some(key), version, upload_id: None, is_own_upload: false }
     }
 }
 
@@ -72,22 +73,22 @@ impl Resource<'_> {
 pub enum AccessVerdict {
     /// Allowed: the caller is the root user of the bucket's owner or delivers its logs, and no policy applies to this
     /// request.
-    Root,
+    AllowedAsRoot,
     /// Denied: only the bucket's owner and its users may read and change the bucket's policy.
-    OwnerOnly,
+    DeniedOwnerOnly,
     /// Denied: the bucket is closed to other accounts and to unsigned requests. See [`is_open_to_caller`].
-    Closed,
+    DeniedToOutsiders,
     /// Allowed by an ACL.
-    Acl,
-    Policies(Decision),
+    AllowedByAcl,
+    DecidedByPolicies(Decision),
 }
 
 impl AccessVerdict {
     pub fn is_allowed(&self) -> bool {
         match self {
-            Self::Root | Self::Acl => true,
-            Self::OwnerOnly | Self::Closed => false,
-            Self::Policies(decision) => decision.allowed,
+            Self::AllowedAsRoot | Self::AllowedByAcl => true,
+            Self::DeniedOwnerOnly | Self::DeniedToOutsiders => false,
+            Self::DecidedByPolicies(decision) => decision.allowed,
         }
     }
 }
@@ -136,13 +137,13 @@ pub fn authorise_action(
 ) -> Result<(), OpError> {
     reject_if_not_served(view, caller, bucket)?;
     match evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? {
-        AccessVerdict::Root | AccessVerdict::Acl => Ok(()),
+        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl => Ok(()),
         // The caller who initiated an upload needs no permission for it. Only an explicit Deny applies.
-        AccessVerdict::Policies(decision) if resource.is_own_upload && !decision.is_explicit_deny() => Ok(()),
-        AccessVerdict::Policies(decision) => {
+        AccessVerdict::DecidedByPolicies(decision) if resource.is_own_upload && !decision.is_explicit_deny() => Ok(()),
+        AccessVerdict::DecidedByPolicies(decision) => {
             bucket_decision_to_result(view, &decision, caller, action, bucket, resource)
         }
-        verdict @ (AccessVerdict::OwnerOnly | AccessVerdict::Closed) => {
+        verdict @ (AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders) => {
             let identity = &caller.requester.identity;
             tracing::debug!(caller = ?identity, owner = %bucket.owner, action, ?verdict, "denied");
             Err(access_denied(None))
@@ -160,11 +161,11 @@ pub(super) fn reject_if_denied(
     resource: Resource<'_>,
 ) -> Result<(), OpError> {
     match evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? {
-        AccessVerdict::Policies(decision) if decision.is_explicit_deny() => {
+        AccessVerdict::DecidedByPolicies(decision) if decision.is_explicit_deny() => {
             bucket_decision_to_result(view, &decision, caller, action, bucket, resource)
         }
-        AccessVerdict::Root | AccessVerdict::Acl | AccessVerdict::Policies(_) => Ok(()),
-        AccessVerdict::OwnerOnly | AccessVerdict::Closed => Err(access_denied(None)),
+        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl | AccessVerdict::DecidedByPolicies(_) => Ok(()),
+        AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders => Err(access_denied(None)),
     }
 }
 
@@ -175,10 +176,10 @@ pub(super) fn reject_if_denied(
 /// of the account that the request was sent to, but the bucket may belong to another account.
 fn reject_if_not_served(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
     let checked_account = caller.routed_epoch.map_or(caller.account, |(account, _)| account);
-    if bucket.owner != checked_account && view.is_withheld(bucket.owner)? {
+    if bucket.owner != checked_account && view.is_fenced_or_copy(bucket.owner)? {
         return Err(OpError::Overloaded(bulkhead_model::rejection::Reason::AccountMoves));
     }
-    if !caller.belongs_to(bucket.owner) && view.account_settings(bucket.owner)?.suspended {
+    if !caller.belongs_to(bucket.owner) && view.account_settings(bucket.owner)?.is_suspended {
         return Err(access_denied(None));
     }
     Ok(())
@@ -188,7 +189,7 @@ fn reject_if_not_served(view: &IndexView, caller: &Caller, bucket: &Bucket) -> R
 ///
 /// # Errors
 /// Fails if the index or a policy cannot be read.
-pub fn evaluate<R: Reader>(
+pub fn evaluate<R: StateReader>(
     view: &IndexView<R>,
     access: &BucketAccess,
     caller: &Caller,
@@ -200,22 +201,23 @@ pub fn evaluate<R: Reader>(
     // to everyone.
     let is_policy_action = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"].contains(&action);
     if caller.is_root_of(bucket.owner) && (access.policy.is_none() || is_policy_action) {
-        return Ok(AccessVerdict::Root);
+        return Ok(AccessVerdict::AllowedAsRoot);
     }
 
     // Access to the bucket's policy cannot be granted to another account.
     if is_policy_action && !caller.belongs_to(bucket.owner) {
-        return Ok(AccessVerdict::OwnerOnly);
+        return Ok(AccessVerdict::DeniedOwnerOnly);
     }
     if !is_open_to_caller(access, caller, bucket, resource.bucket) {
-        return Ok(AccessVerdict::Closed);
+        return Ok(AccessVerdict::DeniedToOutsiders);
     }
 
     let policy =
         access.policy.as_deref().map(|text| caller.requester.policy_cache.bucket_policy(text, resource.bucket));
     let policy = policy.transpose()?;
-    let identity_policies: Vec<&Policy> = caller.requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
-    let policies = caller.requester.caller_policies.with_resource(&identity_policies, policy.as_deref());
+    let identity_policies: Vec<&Policy> =
+        caller.requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
+    let policies = caller.requester.caller_policies.with_resource_policy(&identity_policies, policy.as_deref());
     let applicable_policies = identity_policies.iter().copied().chain(policies.session).chain(policies.resource);
     let needs_tags = applicable_policies.into_iter().any(Policy::needs_object_tags);
     let tags = if needs_tags { object_tags(view, bucket, resource)? } else { None };
@@ -228,19 +230,20 @@ pub fn evaluate<R: Reader>(
 
     // The caller is the service that delivers access logs. PutBucketLogging has already checked the permission to write
     // to this bucket, so only an explicit Deny stops the delivery.
-    if decision.reason == Reason::NotAllowedByResource
+    if decision.reason == DecisionReason::NotAllowedByResource
         && matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_))
     {
-        return Ok(AccessVerdict::Root);
+        return Ok(AccessVerdict::AllowedAsRoot);
     }
 
-    if decision.reason != Reason::NotAllowedByResource || !acls::allows(view, access, caller, action, bucket, resource)?
+    if decision.reason != DecisionReason::NotAllowedByResource
+        || !acls::allows(view, access, caller, action, bucket, resource)?
     {
-        return Ok(AccessVerdict::Policies(decision));
+        return Ok(AccessVerdict::DecidedByPolicies(decision));
     }
 
     let bulkhead_policy::Caller::Authenticated(identity) = &caller.requester.identity else {
-        return Ok(AccessVerdict::Acl);
+        return Ok(AccessVerdict::AllowedByAcl);
     };
 
     // Users of another account also need an identity policy that allows the action, as they would for a resource of
@@ -251,10 +254,14 @@ pub fn evaluate<R: Reader>(
         &arn,
         identity.account(),
         facts,
-        caller.requester.caller_policies.with_resource(&identity_policies, None),
+        caller.requester.caller_policies.with_resource_policy(&identity_policies, None),
     );
 
-    Ok(if identity_decision.allowed { AccessVerdict::Acl } else { AccessVerdict::Policies(identity_decision) })
+    Ok(if identity_decision.allowed {
+        AccessVerdict::AllowedByAcl
+    } else {
+        AccessVerdict::DecidedByPolicies(identity_decision)
+    })
 }
 
 /// Checks that `caller` may perform an action in its own account that does not concern one of its buckets.
@@ -263,29 +270,30 @@ pub fn evaluate<R: Reader>(
 /// Returns [`OpError::AccessDenied`] if the action is not allowed.
 pub fn authorise_in_account(caller: &Caller, action: &str, arn: &str) -> Result<(), OpError> {
     match evaluate_in_account(caller, action, arn) {
-        AccessVerdict::Policies(decision) => {
+        AccessVerdict::DecidedByPolicies(decision) => {
             decision_to_result(&decision, caller, action, caller.account, || arn.to_owned())
         }
-        AccessVerdict::Root | AccessVerdict::Acl => Ok(()),
-        AccessVerdict::OwnerOnly | AccessVerdict::Closed => Err(access_denied(None)),
+        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl => Ok(()),
+        AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders => Err(access_denied(None)),
     }
 }
 
 /// Like [`authorise_in_account`], but returns the decision with its reason.
 pub fn evaluate_in_account(caller: &Caller, action: &str, arn: &str) -> AccessVerdict {
     if caller.is_root_of(caller.account) {
-        return AccessVerdict::Root;
+        return AccessVerdict::AllowedAsRoot;
     }
 
-    let identity_policies: Vec<&Policy> = caller.requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
+    let identity_policies: Vec<&Policy> =
+        caller.requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
     let facts = ResourceFacts { owner: caller.account, tags: Some(&[]), version: None, upload: None };
-    AccessVerdict::Policies(decide_for(
+    AccessVerdict::DecidedByPolicies(decide_for(
         caller,
         action,
         arn,
         caller.account,
         facts,
-        caller.requester.caller_policies.with_resource(&identity_policies, None),
+        caller.requester.caller_policies.with_resource_policy(&identity_policies, None),
     ))
 }
 
@@ -294,16 +302,26 @@ pub fn evaluate_in_account(caller: &Caller, action: &str, arn: &str) -> AccessVe
 ///
 /// # Errors
 /// Returns [`OpError::AccessDenied`] if the caller may not assume the role.
-pub fn authorise_role(caller: &Caller, action: &str, arn: &str, trust: Option<&str>) -> Result<(), OpError> {
+pub fn authorise_assume_role(caller: &Caller, action: &str, arn: &str, trust: Option<&str>) -> Result<(), OpError> {
     let invalid_policy =
         |error: bulkhead_policy::InvalidPolicy| OpError::Internal(format!("the policy of {arn}: {error}"));
-    let trust = trust.map(Policy::for_trust).transpose().map_err(invalid_policy)?;
-    let identity_policies: Vec<&Policy> = caller.requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
+    let trust = trust.map(Policy::for_role_trust).transpose().map_err(invalid_policy)?;
+    let identity_policies: Vec<&Policy> =
+        caller.requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
     let identity = &caller.requester.identity;
     let owner = caller.account;
     let values = RequestValues { caller, facts: ResourceFacts { owner, tags: Some(&[]), version: None, upload: None } };
-    let request = bulkhead_policy::Request { caller: identity, action, resource: arn, owner, values: &values };
-    if may_assume(&request, caller.requester.caller_policies.with_resource(&identity_policies, trust.as_ref())) {
+    let request = bulkhead_policy::AccessRequest {
+        caller: identity,
+        action,
+        resource: arn,
+        resource_owner: owner,
+        condition_values: &values,
+    };
+    if may_assume_role(
+        &request,
+        caller.requester.caller_policies.with_resource_policy(&identity_policies, trust.as_ref()),
+    ) {
         return Ok(());
     }
 
@@ -312,14 +330,15 @@ pub fn authorise_role(caller: &Caller, action: &str, arn: &str, trust: Option<&s
     };
     let principal_arn = identity.arn();
     let message = format!("User: {principal_arn} is not authorized to perform: {action} on resource: {arn}");
-    let identity_decision = decide(&request, caller.requester.caller_policies.with_resource(&identity_policies, None));
+    let identity_decision =
+        decide(&request, caller.requester.caller_policies.with_resource_policy(&identity_policies, None));
 
-    let explanation = if identity_decision.is_explicit_deny() || identity_decision.reason == Reason::NotAllowedBySession
-    {
-        denial::explain(caller, action, arn, owner, &identity_decision.reason)
-    } else {
-        denial::explain_trust(caller, action)
-    };
+    let explanation =
+        if identity_decision.is_explicit_deny() || identity_decision.reason == DecisionReason::NotAllowedBySession {
+            denial::explain(caller, action, arn, owner, &identity_decision.reason)
+        } else {
+            denial::explain_trust(caller, action)
+        };
 
     Err(access_denied(Some(Denial { message, explanation })))
 }
@@ -339,15 +358,15 @@ impl ResourceFacts<'_> {
     /// Returns the value that the header for `key` had in the request that initiated the upload. The upload's later
     /// calls do not repeat the header.
     fn declared_value(&self, key: &Key) -> Option<&str> {
-        let Encryption { kind, requested: declared_headers, .. } = self.upload?;
+        let Encryption { key_kind: kind, request_headers: declared_headers, .. } = self.upload?;
         match (key, declared_headers, kind) {
-            (Key::Encryption, UploadEncryptionHeaders::Algorithm, KeyKind::Account) => Some("AES256"),
+            (Key::Encryption, UploadEncryptionHeaders::AlgorithmOnly, KeyKind::Account) => Some("AES256"),
             (
                 Key::Encryption,
-                UploadEncryptionHeaders::Algorithm | UploadEncryptionHeaders::Key(_),
+                UploadEncryptionHeaders::AlgorithmOnly | UploadEncryptionHeaders::AlgorithmAndKey(_),
                 KeyKind::Named(_),
             ) => Some("aws:kms"),
-            (Key::KmsKeyId, UploadEncryptionHeaders::Key(name), _) => Some(name),
+            (Key::KmsKeyId, UploadEncryptionHeaders::AlgorithmAndKey(name), _) => Some(name),
             _ => None,
         }
     }
@@ -364,7 +383,13 @@ fn decide_for(
 ) -> Decision {
     let identity = &caller.requester.identity;
     let values = RequestValues { caller, facts };
-    let request = bulkhead_policy::Request { caller: identity, action, resource: arn, owner, values: &values };
+    let request = bulkhead_policy::AccessRequest {
+        caller: identity,
+        action,
+        resource: arn,
+        resource_owner: owner,
+        condition_values: &values,
+    };
     decide(&request, policies)
 }
 
@@ -386,13 +411,13 @@ fn decision_to_result(
     let bulkhead_policy::Caller::Authenticated(identity) = identity else { return Err(access_denied(None)) };
     let reason = match decision.reason {
         _ if identity.account() != owner => return Err(access_denied(None)),
-        Reason::Statement(StatementRef { policy: None, .. }) => {
+        DecisionReason::Statement(StatementRef { identity_policy_index: None, .. }) => {
             "with an explicit deny in a resource-based policy".to_owned()
         }
-        Reason::Statement(_) => "with an explicit deny in an identity-based policy".to_owned(),
-        Reason::DeniedBySession => "with an explicit deny in a session policy".to_owned(),
-        Reason::NotAllowedBySession => format!("because no session policy allows the {action} action"),
-        Reason::Owner | Reason::NotAllowedByIdentity | Reason::NotAllowedByResource => {
+        DecisionReason::Statement(_) => "with an explicit deny in an identity-based policy".to_owned(),
+        DecisionReason::DeniedBySession => "with an explicit deny in a session policy".to_owned(),
+        DecisionReason::NotAllowedBySession => format!("because no session policy allows the {action} action"),
+        DecisionReason::AccountRoot | DecisionReason::NotAllowedByIdentity | DecisionReason::NotAllowedByResource => {
             format!("because no identity-based policy allows the {action} action")
         }
     };
@@ -441,9 +466,9 @@ fn policies_test_object(
     let policy =
         access.policy.as_deref().map(|text| requester.policy_cache.bucket_policy(text, resource.bucket)).transpose()?;
     let any_policy_refers_to =
-        |predicate: fn(&Key) -> bool| requester.caller_policies.any_refers_to(policy.as_deref(), predicate);
+        |predicate: fn(&Key) -> bool| requester.caller_policies.any_uses_condition_key(policy.as_deref(), predicate);
     Ok(any_policy_refers_to(|key| matches!(key, Key::ExistingObjectTag(_)))
-        || (resource.upload.is_some() && any_policy_refers_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId))))
+        || (resource.upload_id.is_some() && any_policy_refers_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId))))
 }
 
 /// Returns whether a bucket's policy or ACLs could allow the caller any action. A bucket with a public policy is closed
@@ -456,8 +481,8 @@ pub fn is_open_to_caller(access: &BucketAccess, caller: &Caller, bucket: &Bucket
         return true;
     }
 
-    let Some(text) = &access.policy else { return access.ownership != Ownership::Enforced };
-    let is_restricted = access.block.is_some_and(|block| block.restrict_public_buckets);
+    let Some(text) = &access.policy else { return access.ownership != ObjectOwnership::BucketOwnerEnforced };
+    let is_restricted = access.public_access_block.is_some_and(|block| block.restrict_public_buckets);
     !is_restricted || caller.requester.policy_cache.bucket_policy(text, name).is_ok_and(|policy| !policy.is_public())
 }
 
@@ -475,7 +500,7 @@ pub fn authorise_attributes(
     for (is_requested, call) in [
         (!attributes.tags.is_empty(), Call::PutObjectTagging),
         (attributes.retention.is_some(), Call::PutObjectRetention),
-        (attributes.legal_hold, Call::PutObjectLegalHold),
+        (attributes.has_legal_hold, Call::PutObjectLegalHold),
         (!attributes.acl.is_empty(), Call::PutObjectAcl),
     ] {
         if is_requested {
@@ -496,10 +521,10 @@ pub fn authorise_acl(view: &IndexView, grants: &Grants, bucket: &Bucket) -> Resu
 
 /// Replaces a not-found error with `AccessDenied` if the caller may not list the bucket, so that the caller cannot
 /// learn which objects exist.
-pub fn hide_absence(view: &IndexView, caller: &Caller, bucket: &Bucket, name: &String, error: OpError) -> OpError {
+pub fn mask_not_found(view: &IndexView, caller: &Caller, bucket: &Bucket, name: &String, error: OpError) -> OpError {
     let reveals_absence = matches!(
         error,
-        OpError::Rejected(Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsMarker { .. })
+        OpError::Rejected(Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker { .. })
     );
 
     if !reveals_absence {
@@ -524,7 +549,7 @@ fn access_denied(reason: Option<Denial>) -> OpError {
 }
 
 /// The latest tags of the object, even in a point-in-time view. `None` if they are unknown.
-fn object_tags<R: Reader>(
+fn object_tags<R: StateReader>(
     view: &IndexView<R>,
     bucket: &Bucket,
     resource: Resource<'_>,
@@ -532,7 +557,7 @@ fn object_tags<R: Reader>(
     let Some(key) = resource.key else { return Ok(Some(Tags::new())) };
     Ok(
         match (
-            view.version(bucket, key, resource.version)?.and_then(StoredVersion::object),
+            view.version(bucket, key, resource.version)?.and_then(StoredVersion::into_object),
             view.past_bucket(bucket.id),
         ) {
             (Some(_), _) if is_paused_for_bucket(view.reader(), bucket.id, ConfigItemKind::ObjectTags)? => None,
@@ -544,7 +569,7 @@ fn object_tags<R: Reader>(
 }
 
 /// The version that a request selects, by its id or by a past time.
-fn selected_version<R: Reader>(
+fn selected_version<R: StateReader>(
     view: &IndexView<R>,
     bucket: &Bucket,
     resource: Resource<'_>,
@@ -554,7 +579,7 @@ fn selected_version<R: Reader>(
 }
 
 /// The caller, with the tags of the bucket if a policy refers to them.
-fn with_bucket_tags<'c, R: Reader>(
+fn with_bucket_tags<'c, R: StateReader>(
     view: &IndexView<R>,
     caller: &'c Caller,
     bucket: &Bucket,
@@ -563,21 +588,23 @@ fn with_bucket_tags<'c, R: Reader>(
     if !caller
         .requester
         .caller_policies
-        .any_refers_to(policy, |key| matches!(key, Key::Tag(TagOwner::Resource | TagOwner::Bucket, _)))
+        .any_uses_condition_key(policy, |key| matches!(key, Key::Tag(TagOwner::Resource | TagOwner::Bucket, _)))
     {
         return Ok(Cow::Borrowed(caller));
     }
-    Ok(Cow::Owned(caller.with_values(ValueList::default().with_tags(TagOwner::Bucket, &view.bucket_tags(bucket.id)?))))
+    Ok(Cow::Owned(caller.with_condition_values(
+        ConditionValueList::default().with_tags(TagOwner::Bucket, &view.bucket_tags(bucket.id)?),
+    )))
 }
 
 /// Returns the encryption of the multipart upload that a call continues. If the upload no longer exists, as for a
 /// retried CompleteMultipartUpload, returns that of the object.
-fn encryption_of_upload<R: Reader>(
+fn encryption_of_upload<R: StateReader>(
     view: &IndexView<R>,
     bucket: &Bucket,
     resource: Resource<'_>,
 ) -> Result<Option<Encryption>, OpError> {
-    let (Some(key), Some(upload)) = (resource.key, resource.upload) else { return Ok(None) };
+    let (Some(key), Some(upload)) = (resource.key, resource.upload_id) else { return Ok(None) };
     Ok(match view.upload(bucket.id, key, upload)? {
         Some(upload) => upload.encryption,
         None => view.object(bucket.id, key)?.and_then(|object| object.encryption),
@@ -621,7 +648,7 @@ mod tests {
     use crate::{caller::Requester, policies::PolicyCache};
     use bulkhead_cell_index::{access::PublicAccessBlock, record::BucketId, version::BucketMode};
     use bulkhead_model::{ClaimId, RequestId, Timestamp};
-    use bulkhead_policy::{Identity, NoValues};
+    use bulkhead_policy::{Identity, NoConditionValues};
 
     fn account(n: u64) -> AccountId {
         AccountId::new(AccountId::FIRST + n).expect("in range")
@@ -631,7 +658,7 @@ mod tests {
         let requester = Requester {
             identity,
             caller_policies: Default::default(),
-            values: Box::new(NoValues),
+            condition_values: Box::new(NoConditionValues),
             policy_cache: PolicyCache::default(),
         };
 
@@ -658,8 +685,8 @@ mod tests {
         let bucket = Bucket {
             id: BucketId(1),
             owner: account(0),
-            created: Timestamp(1),
-            claim: ClaimId(1),
+            created_at: Timestamp(1),
+            claim_id: ClaimId(1),
             location: None,
             mode: BucketMode::default(),
             encryption: Default::default(),
@@ -682,7 +709,7 @@ mod tests {
             (public_policy, None, true),
             (single_account_policy, blocked, true),
         ] {
-            let access = BucketAccess { policy, block, ..BucketAccess::default() };
+            let access = BucketAccess { policy, public_access_block: block, ..BucketAccess::default() };
             assert!(is_open_to_caller(&access, &caller(root(0)), &bucket, "b"), "the owner: {access:?}");
             for outsider in [root(1), bulkhead_policy::Caller::Anonymous] {
                 assert_eq!(

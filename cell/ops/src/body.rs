@@ -29,10 +29,10 @@ pub enum BodyError {
     TooSmall { min: u64 },
     /// The body is that of a copy, whose source cannot be read.
     #[error("the copy source cannot be read: {0}")]
-    Unreadable(String),
+    CopySourceUnreadable(String),
     /// The body belongs to a copy, and admission control rejected a further read of its source.
     #[error("the copy source is temporarily unavailable: {0}")]
-    Rejected(Reason),
+    CopyReadRejected(Reason),
 }
 
 /// A request's body, with the length and digests that the client declares.
@@ -40,7 +40,7 @@ pub struct Body {
     pub stream: BodyStream,
     /// Bytes after decoding (`x-amz-decoded-content-length`, else `Content-Length`).
     pub len: Option<u64>,
-    pub declared: DeclaredDigests,
+    pub declared_digests: DeclaredDigests,
 }
 
 /// The digests that the client declares. All are verified before the object or part is committed.
@@ -56,7 +56,7 @@ pub struct DeclaredDigests {
 /// A checksum to compute, store and return, and the value to compare it with.
 pub struct DeclaredChecksum {
     pub algorithm: ChecksumAlgorithm,
-    pub value: ChecksumValue,
+    pub expected: ExpectedChecksum,
 }
 
 /// Returns the trailer's checksum as raw bytes, or `None` if the trailer has none. Called once, after the stream has
@@ -64,7 +64,7 @@ pub struct DeclaredChecksum {
 pub type Trailer = Box<dyn FnOnce() -> Option<Vec<u8>> + Send>;
 
 /// Where the client supplies a checksum's value.
-pub enum ChecksumValue {
+pub enum ExpectedChecksum {
     /// The client specifies at most the algorithm. The checksum is computed and stored, but not compared.
     Undeclared,
     /// In a header, raw bytes.
@@ -74,8 +74,8 @@ pub enum ChecksumValue {
 
 impl DeclaredChecksum {
     /// A checksum to compute and store, without a value to compare it with.
-    pub fn undeclared(algorithm: ChecksumAlgorithm) -> Self {
-        Self { algorithm, value: ChecksumValue::Undeclared }
+    pub fn without_expected_value(algorithm: ChecksumAlgorithm) -> Self {
+        Self { algorithm, expected: ExpectedChecksum::Undeclared }
     }
 }
 
@@ -85,7 +85,7 @@ impl Body {
         Self {
             len: Some(bytes.len() as u64),
             stream: Box::pin(futures::stream::iter([Ok(bytes)])),
-            declared: DeclaredDigests::default(),
+            declared_digests: DeclaredDigests::default(),
         }
     }
 }

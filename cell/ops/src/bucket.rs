@@ -12,7 +12,7 @@ use super::{
 };
 use bulkhead_cell_index::{
     access::Grants,
-    command::{Command, CommandResponse, Condition, EtagMatch, Rejection},
+    command::{Command, CommandResponse, EtagMatch, Rejection, WriteCondition},
     history::StoredVersion,
     record::{Bucket, BucketId, UploadId},
     version::{ClientVersionId, VersionAttributes, Versioning},
@@ -71,7 +71,8 @@ fn may_only_create(
     if action != "s3:PutObject" || caller.belongs_to(bucket.owner) {
         return Ok(false);
     }
-    Ok(evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)? == AccessVerdict::Acl)
+    Ok(evaluate(view, &view.bucket_access(bucket.id)?, caller, action, bucket, resource)?
+        == AccessVerdict::AllowedByAcl)
 }
 
 /// Returns whether a new object would replace a noncurrent null version, such as one below a delete marker. This needs
@@ -85,14 +86,14 @@ fn replaces_hidden_version(view: &IndexView, bucket: &Bucket, key: Option<&str>)
 ///
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
-pub async fn for_write<'r>(
+pub async fn authorise_write<'r>(
     cell: &NodeContext,
     caller: &Caller,
     call: Call,
     resource: impl Into<Resource<'r>>,
 ) -> Result<WriteTarget, OpError> {
     let resource = resource.into();
-    let Resource { bucket: name, key, version, upload, is_own_upload } = resource;
+    let Resource { bucket: name, key, version, upload_id: upload, is_own_upload } = resource;
     let target = |bucket, is_fresh, may_only_create| {
         let name = name.to_owned();
         let key = key.map(str::to_owned);
@@ -100,7 +101,7 @@ pub async fn for_write<'r>(
     };
 
     let locally_authorised_bucket = {
-        let view = cell.index.local();
+        let view = cell.index.local_view();
         // The objects of DeleteObjects are authorised individually and only once, so only the root user may use a stale
         // view.
         let accepts_stale_view = |bucket: &Bucket| call != Call::DeleteObjects || caller.is_root_of(bucket.owner);
@@ -115,7 +116,7 @@ pub async fn for_write<'r>(
         return Ok(target(bucket, false, false));
     }
 
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = find_authorised(&view, caller, call, resource)?;
     let may_only_create = may_only_create(&view, caller, call, &bucket, resource)?;
     if may_only_create && replaces_hidden_version(&view, &bucket, key)? {
@@ -128,7 +129,7 @@ impl WriteTarget {
     /// Submits the command that `command` builds for the bucket's id, and submits it once more if that id was stale.
     ///
     /// # Errors
-    /// Returns the command's rejection, or [`OpError::Unknown`] if it may have been executed.
+    /// Returns the command's rejection, or [`OpError::OutcomeUnknown`] if it may have been executed.
     pub async fn execute(
         &self,
         cell: &NodeContext,
@@ -138,13 +139,13 @@ impl WriteTarget {
         command: impl Fn(BucketId) -> Command,
     ) -> Result<CommandResponse, OpError> {
         let first_result = cell.execute(caller, request_id, command(self.bucket.id), deadline).await;
-        let first_result = first_result.map_err(|error| self.translate_error(error));
+        let first_result = first_result.map_err(|error| self.translate_condition_error(error));
         if self.is_fresh || !matches!(first_result, Err(OpError::Rejected(Rejection::NoSuchBucket))) {
             return first_result;
         }
 
         let caller = Caller { deadline, ..caller.clone() };
-        let view = cell.view(&caller).await?;
+        let view = cell.linearizable_view(&caller).await?;
         let current = self.find_authorised(&view, &caller)?;
 
         // The bucket was recreated. Do not write to it if it now belongs to another account, or if the caller may now
@@ -159,7 +160,7 @@ impl WriteTarget {
     /// The bucket, object or version that the call is made on.
     pub fn resource(&self) -> Resource<'_> {
         let Self { version, upload, is_own_upload, .. } = *self;
-        Resource { bucket: &self.name, key: self.key.as_deref(), version, upload, is_own_upload }
+        Resource { bucket: &self.name, key: self.key.as_deref(), version, upload_id: upload, is_own_upload }
     }
 
     /// The object that the call writes.
@@ -170,13 +171,13 @@ impl WriteTarget {
     /// Returns the condition under which the caller may write an object: the `requested` condition, plus the
     /// requirement that the object does not exist if the caller may only create objects. The state machine evaluates it
     /// together with the write, so no concurrent write can intervene.
-    pub fn condition(&self, requested: &Condition) -> Condition {
+    pub fn effective_condition(&self, requested: &WriteCondition) -> WriteCondition {
         let if_none_match = if self.may_only_create { Some(EtagMatch::Any) } else { requested.if_none_match.clone() };
-        Condition { if_none_match, if_match: requested.if_match.clone() }
+        WriteCondition { if_none_match, if_match: requested.if_match.clone() }
     }
 
-    /// Translates the error of a command that used [`Self::condition`].
-    pub fn translate_error(&self, error: OpError) -> OpError {
+    /// Translates the error of a command that used [`Self::effective_condition`].
+    pub fn translate_condition_error(&self, error: OpError) -> OpError {
         match error {
             OpError::Rejected(Rejection::PreconditionFailed) if self.may_only_create => OpError::AccessDenied(None),
             other => other,
@@ -233,13 +234,13 @@ impl WriteTarget {
         caller: &Caller,
         check: impl Fn(&IndexView) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
-        if check(&cell.index.local()).is_ok() { Ok(()) } else { check(&cell.view(caller).await?) }
+        if check(&cell.index.local_view()).is_ok() { Ok(()) } else { check(&cell.linearizable_view(caller).await?) }
     }
 
     /// Returns the bucket of the same name in `view`.
     ///
     /// # Errors
-    /// Fails in the same cases as [`for_write`].
+    /// Fails in the same cases as [`authorise_write`].
     pub fn find_authorised(&self, view: &IndexView, caller: &Caller) -> Result<Bucket, OpError> {
         find_authorised(view, caller, self.call, self.resource())
     }

@@ -6,11 +6,11 @@ use bulkhead_cell_index::{
     encryption::BucketEncryption,
     keys,
     lifecycle::Lifecycle,
-    logging::Logging,
-    notification::Notifications,
-    replication::Replication,
+    logging::LoggingConfig,
+    notification::NotificationRules,
+    replication::ReplicationConfig,
     version::{BucketMode, Tags},
-    website::Website,
+    website::WebsiteConfig,
 };
 use bulkhead_model::AccountId;
 use bulkhead_s3::Call;
@@ -24,18 +24,18 @@ pub struct Response {
     pub tags: Tags,
     pub lifecycle: Option<Lifecycle>,
     pub access: BucketAccess,
-    pub logging: Option<Logging>,
-    pub replication: Option<Replication>,
-    pub notifications: Notifications,
+    pub logging: Option<LoggingConfig>,
+    pub replication: Option<ReplicationConfig>,
+    pub notifications: NotificationRules,
     pub cors: CorsRules,
-    pub website: Option<Website>,
+    pub website: Option<WebsiteConfig>,
     pub deduplicates: bool,
 }
 
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &String) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = bucket::find_authorised(&view, caller, call, bucket)?;
     Ok(Response {
         owner: bucket.owner,

@@ -5,12 +5,12 @@
 //! copy or a socket's queue. The share for a whole chunk is taken before its first byte arrives, so requests cannot
 //! deadlock on half-filled chunks. Part of the budget is reserved for small bodies, so that large, slow ones do not
 //! block them. A client that fills its share slowly loses it once other requests wait for memory
-//! ([`Budget::wait_for_reclaim`]).
+//! ([`MemoryBudget::wait_until_share_must_yield`]).
 
 use super::OpError;
 use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, BUDGET_RESPONSE_TIMEOUT, BUDGET_SMALL_FRACTION, BUDGET_TIMEOUT, FILL_TIMEOUT,
-    INLINE_BYTES_MAX,
+    ACCOUNT_SHARE_PERCENT, BUDGET_RESPONSE_TIMEOUT, BUDGET_TIMEOUT, CHUNK_FILL_TIMEOUT, INLINE_BYTES_MAX,
+    SMALL_BODY_RESERVE_DIVISOR,
 };
 use bulkhead_model::{AccountId, rejection::Reason};
 use bytes::Bytes;
@@ -31,23 +31,23 @@ use tokio::{
 
 /// The memory budgets for request bodies and for response bodies. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Budgets {
-    pub incoming: Budget,
-    pub outgoing: Budget,
+pub struct MemoryBudgets {
+    pub incoming: MemoryBudget,
+    pub outgoing: MemoryBudget,
 }
 
-impl Budgets {
+impl MemoryBudgets {
     /// Divides `bytes` between incoming and outgoing bodies.
     pub fn new(bytes: u64) -> Self {
         let half = bytes / 2;
-        let outgoing = Budget { timeout: BUDGET_RESPONSE_TIMEOUT, ..Budget::new(half) };
-        Self { incoming: Budget::new(half), outgoing }
+        let outgoing = MemoryBudget { timeout: BUDGET_RESPONSE_TIMEOUT, ..MemoryBudget::new(half) };
+        Self { incoming: MemoryBudget::new(half), outgoing }
     }
 }
 
 /// A limit on bytes held at once.
 #[derive(Debug, Clone)]
-pub struct Budget {
+pub struct MemoryBudget {
     shared: Arc<Pool>,
     /// Reserved for bodies up to [`INLINE_BYTES_MAX`]. When it is used up, they take from `shared`.
     small_reserve: Arc<Semaphore>,
@@ -119,10 +119,10 @@ impl Pool {
     }
 }
 
-impl Budget {
+impl MemoryBudget {
     /// A budget of `bytes`, part of it reserved for small bodies.
     pub fn new(bytes: u64) -> Self {
-        let reserve_bytes = bytes / BUDGET_SMALL_FRACTION;
+        let reserve_bytes = bytes / SMALL_BODY_RESERVE_DIVISOR;
         Self::with_reserve(bytes - reserve_bytes, reserve_bytes)
     }
 
@@ -162,7 +162,7 @@ impl Budget {
     /// # Errors
     /// Returns [`OpError::SlowDown`] if no share is available within [`BUDGET_TIMEOUT`], or within
     /// [`BUDGET_RESPONSE_TIMEOUT`] for a response body.
-    pub async fn take(&self, bytes: u32) -> Result<BudgetShare, OpError> {
+    pub async fn acquire(&self, bytes: u32) -> Result<BudgetShare, OpError> {
         if bytes as usize <= INLINE_BYTES_MAX
             && let Ok(permit) = self.small_reserve.clone().try_acquire_many_owned(bytes)
         {
@@ -180,9 +180,9 @@ impl Budget {
         timeout(self.timeout, acquire).await.map_err(|_| OpError::SlowDown(Reason::BodyMemory))
     }
 
-    /// Like [`Budget::take`], but takes no more than one account can ever get.
-    pub async fn take_up_to(&self, bytes: u64) -> Result<BudgetShare, OpError> {
-        self.take(u32::try_from(bytes.min(self.account_bytes_max as u64)).unwrap_or(u32::MAX)).await
+    /// Like [`MemoryBudget::acquire`], but takes no more than one account can ever get.
+    pub async fn acquire_up_to(&self, bytes: u64) -> Result<BudgetShare, OpError> {
+        self.acquire(u32::try_from(bytes.min(self.account_bytes_max as u64)).unwrap_or(u32::MAX)).await
     }
 
     /// Free bytes.
@@ -190,10 +190,10 @@ impl Budget {
         self.shared.free.available_permits() + self.small_reserve.available_permits()
     }
 
-    /// Returns when a share taken at the time of this call must be given up: after [`FILL_TIMEOUT`], once a request
-    /// waits for the node's memory or for the same account's pool.
-    pub async fn wait_for_reclaim(&self) {
-        sleep(FILL_TIMEOUT).await;
+    /// Returns when a share taken at the time of this call must be given up: after [`CHUNK_FILL_TIMEOUT`], once a
+    /// request waits for the node's memory or for the same account's pool.
+    pub async fn wait_until_share_must_yield(&self) {
+        sleep(CHUNK_FILL_TIMEOUT).await;
         match &self.account_pool {
             Some(account_pool) => tokio::select! {
                 () = account_pool.wait_for_contention() => {}
@@ -206,7 +206,7 @@ impl Budget {
 
 impl BudgetShare {
     /// Ties the share to `bytes`. The share returns to the budget when the last clone of the result is dropped.
-    pub fn hold<T: AsRef<[u8]> + Send + 'static>(self, bytes: T) -> Bytes {
+    pub fn attach_to<T: AsRef<[u8]> + Send + 'static>(self, bytes: T) -> Bytes {
         Bytes::from_owner(HeldBytes { bytes, _share: self })
     }
 
@@ -241,8 +241,8 @@ mod tests {
 
     #[tokio::test]
     async fn share_is_released_with_the_last_clone_of_its_bytes() {
-        let budget = Budget::new(10);
-        let bytes = budget.take(7).await.expect("free").hold(vec![1, 2, 3]);
+        let budget = MemoryBudget::new(10);
+        let bytes = budget.acquire(7).await.expect("free").attach_to(vec![1, 2, 3]);
         let slice = bytes.slice(1..);
         drop(bytes);
         assert_eq!(budget.free_bytes(), 3);
@@ -255,15 +255,16 @@ mod tests {
     async fn small_body_gets_memory_when_large_bodies_exhaust_their_pool() {
         let chunk_bytes = 4 << 20;
         let mut shares = Vec::new();
-        let budget = Budget::new(64 << 20);
-        while let Ok(share) = budget.take(chunk_bytes).await {
+        let budget = MemoryBudget::new(64 << 20);
+        while let Ok(share) = budget.acquire(chunk_bytes).await {
             shares.push(share);
         }
 
         assert!(shares.len() >= 13);
         for _ in 0..100 {
-            shares
-                .push(budget.take(INLINE_BYTES_MAX as u32).await.expect("the reserve for small bodies is still free"));
+            shares.push(
+                budget.acquire(INLINE_BYTES_MAX as u32).await.expect("the reserve for small bodies is still free"),
+            );
         }
     }
 
@@ -272,21 +273,21 @@ mod tests {
         let account = |n| AccountId::new(AccountId::FIRST + n).expect("in range");
         let chunk_bytes = 4 << 20;
         let mut shares = Vec::new();
-        let budget = Budget::new(64 << 20);
+        let budget = MemoryBudget::new(64 << 20);
         let busy_account_budget = budget.for_account(account(1));
         let quiet_account_budget = budget.for_account(account(2));
-        while let Ok(share) = budget.for_account(account(1)).take(chunk_bytes).await {
+        while let Ok(share) = budget.for_account(account(1)).acquire(chunk_bytes).await {
             shares.push(share);
         }
 
         drop(busy_account_budget);
-        shares.push(quiet_account_budget.take(chunk_bytes).await.expect("memory remains for other accounts"));
-        let mut reclaim = pin!(quiet_account_budget.wait_for_reclaim());
-        let keep_taking = async { while budget.for_account(account(1)).take(chunk_bytes).await.is_err() {} };
+        shares.push(quiet_account_budget.acquire(chunk_bytes).await.expect("memory remains for other accounts"));
+        let mut reclaim = pin!(quiet_account_budget.wait_until_share_must_yield());
+        let keep_taking = async { while budget.for_account(account(1)).acquire(chunk_bytes).await.is_err() {} };
         tokio::select! {
             () = &mut reclaim => panic!("a share was reclaimed although only another account is at its limit"),
             () = keep_taking => panic!("an account got more than its limit"),
-            () = sleep(FILL_TIMEOUT * 10) => {}
+            () = sleep(CHUNK_FILL_TIMEOUT * 10) => {}
         }
 
         drop(shares);
@@ -295,25 +296,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slowly_filled_share_is_reclaimed_once_others_wait() {
-        let budget = Budget::new(10);
-        let _share = budget.take(9).await.expect("free");
-        let mut reclaim = pin!(budget.wait_for_reclaim());
+        let budget = MemoryBudget::new(10);
+        let _share = budget.acquire(9).await.expect("free");
+        let mut reclaim = pin!(budget.wait_until_share_must_yield());
         assert!(
-            timeout(FILL_TIMEOUT * 10, &mut reclaim).await.is_err(),
+            timeout(CHUNK_FILL_TIMEOUT * 10, &mut reclaim).await.is_err(),
             "no reclaim is requested while no request waits"
         );
 
-        let (_, result) = tokio::join!(reclaim, budget.take(4));
+        let (_, result) = tokio::join!(reclaim, budget.acquire(4));
         assert!(result.is_err(), "the share is still held, so the waiter times out");
-        let mut early_reclaim = pin!(budget.wait_for_reclaim());
-        let (early_result, _) = tokio::join!(timeout(BUDGET_TIMEOUT, &mut early_reclaim), budget.take(4));
+        let mut early_reclaim = pin!(budget.wait_until_share_must_yield());
+        let (early_result, _) = tokio::join!(timeout(BUDGET_TIMEOUT, &mut early_reclaim), budget.acquire(4));
         assert!(early_result.is_err(), "a new share is not reclaimed before the fill timeout");
     }
 
     #[tokio::test]
     async fn waiting_too_long_returns_slow_down() {
-        let budget = Budget { timeout: Duration::from_millis(1), ..Budget::new(10) };
-        let _share = budget.take(7).await.expect("free");
-        assert!(matches!(budget.take(4).await, Err(OpError::SlowDown(_))));
+        let budget = MemoryBudget { timeout: Duration::from_millis(1), ..MemoryBudget::new(10) };
+        let _share = budget.acquire(7).await.expect("free");
+        assert!(matches!(budget.acquire(4).await, Err(OpError::SlowDown(_))));
     }
 }

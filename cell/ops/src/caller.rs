@@ -1,10 +1,10 @@
 //! The caller of an API call, and the call's deadline. The S3 layer creates a [`Caller`] after verifying the signature,
 //! and the operations in this crate trust it.
 
-use super::{OpError, denial::PolicySource, identities::attributes::Attributes, policies::PolicyCache};
-use bulkhead_cell_admission::{AdmittedRequest, HeldUnits, cost::Cost};
+use super::{OpError, denial::PolicySource, identities::attributes::CallerAttributes, policies::PolicyCache};
+use bulkhead_cell_admission::{AdmissionPermit, AdmittedRequest, cost::Cost};
 use bulkhead_model::{AccountId, Epoch, RequestId};
-use bulkhead_policy::{Identity, Key, NoValues, Policies, Policy, ValueList, Values};
+use bulkhead_policy::{ConditionValueList, Identity, Key, NoConditionValues, Policies, Policy, Values};
 use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 use tokio::time::Instant;
@@ -13,12 +13,12 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Default)]
 pub struct CallerPolicies {
     /// The policies of a user and its groups, or of a role.
-    pub identity: Arc<[Arc<Policy>]>,
+    pub identity_policies: Arc<[Arc<Policy>]>,
     /// The policy that limits a session of a role.
-    pub session: Option<Arc<Policy>>,
-    pub attributes: Arc<Attributes>,
-    /// The names of the policies in `identity`, in the same order. Empty if they are not known.
-    pub sources: Arc<[PolicySource]>,
+    pub session_policy: Option<Arc<Policy>>,
+    pub attributes: Arc<CallerAttributes>,
+    /// The names of the policies in `identity_policies`, in the same order. Empty if they are not known.
+    pub policy_sources: Arc<[PolicySource]>,
     /// Whether denials come with an [explanation](super::denial).
     pub explains_denials: bool,
 }
@@ -26,17 +26,23 @@ pub struct CallerPolicies {
 impl CallerPolicies {
     /// Returns whether one of these policies, or the resource's policy, refers to a condition key that `predicate`
     /// accepts.
-    pub(super) fn any_refers_to(&self, resource: Option<&Policy>, predicate: fn(&Key) -> bool) -> bool {
-        self.identity.iter().chain(&self.session).map(Arc::as_ref).chain(resource).flat_map(Policy::keys).any(predicate)
+    pub(super) fn any_uses_condition_key(&self, resource: Option<&Policy>, predicate: fn(&Key) -> bool) -> bool {
+        self.identity_policies
+            .iter()
+            .chain(&self.session_policy)
+            .map(Arc::as_ref)
+            .chain(resource)
+            .flat_map(Policy::condition_keys)
+            .any(predicate)
     }
 
     /// Returns all policies that apply to a request, including the resource's policy.
-    pub(super) fn with_resource<'p>(
+    pub(super) fn with_resource_policy<'p>(
         &'p self,
         identity: &'p [&'p Policy],
         resource: Option<&'p Policy>,
     ) -> Policies<'p> {
-        Policies { identity, session: self.session.as_deref(), resource }
+        Policies { identity, session: self.session_policy.as_deref(), resource }
     }
 }
 
@@ -45,7 +51,7 @@ pub struct Requester {
     pub identity: bulkhead_policy::Caller,
     pub caller_policies: CallerPolicies,
     /// The values of the policy condition keys that come from the request itself.
-    pub values: Box<dyn Values + Send + Sync>,
+    pub condition_values: Box<dyn Values + Send + Sync>,
     pub policy_cache: PolicyCache,
 }
 
@@ -56,7 +62,7 @@ impl Requester {
         Self {
             identity,
             caller_policies: CallerPolicies::default(),
-            values: Box::new(NoValues),
+            condition_values: Box::new(NoConditionValues),
             policy_cache: PolicyCache::default(),
         }
     }
@@ -66,9 +72,9 @@ impl Values for Requester {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let caller_values = self
             .identity
-            .value(key)
+            .condition_value(key)
             .map_or_else(|| self.caller_policies.attributes.get(key), |value| vec![value.into()]);
-        if caller_values.is_empty() { self.values.get(key) } else { caller_values }
+        if caller_values.is_empty() { self.condition_values.get(key) } else { caller_values }
     }
 
     fn is_unknown(&self, key: &Key) -> bool {
@@ -77,12 +83,12 @@ impl Values for Requester {
 }
 
 /// The condition key values of a request, with additional values that override them for one decision.
-struct AddedValues(ValueList, Arc<Requester>);
+struct AddedValues(ConditionValueList, Arc<Requester>);
 
 impl Values for AddedValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let added = self.0.get(key);
-        if added.is_empty() { self.1.values.get(key) } else { added }
+        if added.is_empty() { self.1.condition_values.get(key) } else { added }
     }
 }
 
@@ -129,13 +135,13 @@ impl Caller {
 
     /// The same caller, with additional values for condition keys.
     #[must_use]
-    pub fn with_values(&self, added: ValueList) -> Self {
+    pub fn with_condition_values(&self, added: ConditionValueList) -> Self {
         let Requester { identity, caller_policies, policy_cache, .. } = &*self.requester;
         let values = Box::new(AddedValues(added, Arc::clone(&self.requester)));
         let requester = Requester {
             identity: identity.clone(),
             caller_policies: caller_policies.clone(),
-            values,
+            condition_values: values,
             policy_cache: policy_cache.clone(),
         };
 
@@ -157,29 +163,32 @@ impl Caller {
     ///
     /// # Errors
     /// Returns [`OpError::Overloaded`] if admission control rejects the stage.
-    pub(super) async fn stage(&self, cost: Cost) -> Result<Option<HeldUnits>, OpError> {
+    pub(super) async fn admit_stage(&self, cost: Cost) -> Result<Option<AdmissionPermit>, OpError> {
         match &self.admission {
-            Some(admitted) => Ok(Some(admitted.stage(cost).await?)),
+            Some(admitted) => Ok(Some(admitted.admit_stage(cost).await?)),
             None => Ok(None),
         }
     }
 
     /// Releases the call's share of the concurrency limit until its next stage.
-    pub(super) fn park(&self) {
+    pub(super) fn release_units(&self) {
         if let Some(admitted) = &self.admission {
-            admitted.park();
+            admitted.release_permit();
         }
     }
 
     /// Awaits the client's body or another server's response, then admits the commit that follows. If `work` lasts
-    /// longer than [`PARK_AFTER`](bulkhead_cell_limits::PARK_AFTER), the call releases its share of the concurrency
-    /// limit meanwhile.
+    /// longer than [`RELEASE_UNITS_AFTER`](bulkhead_cell_limits::RELEASE_UNITS_AFTER), the call releases its share of
+    /// the concurrency limit meanwhile.
     ///
     /// # Errors
     /// Returns the error of `work`, or [`OpError::Overloaded`] if admission control rejects the commit.
-    pub(super) async fn before_commit<T>(&self, work: impl Future<Output = Result<T, OpError>>) -> Result<T, OpError> {
+    pub(super) async fn await_then_admit_commit<T>(
+        &self,
+        work: impl Future<Output = Result<T, OpError>>,
+    ) -> Result<T, OpError> {
         match &self.admission {
-            Some(admitted) => admitted.before_commit(work).await,
+            Some(admitted) => admitted.await_input_before_commit(work).await,
             None => work.await,
         }
     }

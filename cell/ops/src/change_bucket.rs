@@ -1,7 +1,8 @@
 //! Changes a setting of a bucket: PutBucketVersioning and similar calls.
 
 use super::{
-    Caller, NodeContext, OpError, bucket, context::unexpected_result, logging, notifications, replication, upgrade,
+    Caller, NodeContext, OpError, bucket, context::unexpected_response_error, logging, notifications, replication,
+    upgrade,
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse},
@@ -20,7 +21,7 @@ pub struct Request {
 /// Fails with `NoSuchBucket`, `BucketMode` or [`OpError::AclsDisabled`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { call, bucket, change } = request;
-    let target = bucket::for_write(cell, caller, call, &bucket).await?;
+    let target = bucket::authorise_write(cell, caller, call, &bucket).await?;
     if let BucketChange::Acl(grants) = &change {
         target.check_acl(cell, caller, grants).await?;
     }
@@ -32,20 +33,20 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     if matches!(change, BucketChange::Encryption { .. }) {
-        upgrade::require_format(cell, caller, change.format(), "Server-side encryption").await?;
+        upgrade::require_format(cell, caller, change.required_format(), "Server-side encryption").await?;
     } else if matches!(change, BucketChange::Deduplication { .. }) {
-        upgrade::require_format(cell, caller, change.format(), "Deduplication").await?;
-    } else if change.format() >= V14 {
-        upgrade::require_format(cell, caller, change.format(), "This bucket configuration").await?;
+        upgrade::require_format(cell, caller, change.required_format(), "Deduplication").await?;
+    } else if change.required_format() >= V14 {
+        upgrade::require_format(cell, caller, change.required_format(), "This bucket configuration").await?;
     }
 
-    if let BucketChange::Notifications { rules, sends_test } = &change {
+    if let BucketChange::Notifications { rules, sends_test_event: sends_test } = &change {
         notifications::check_destinations(cell, caller, (target.bucket.owner, &bucket), &rules.0, *sends_test).await?;
     }
 
     let command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };
     match target.execute(cell, caller, caller.request_id, caller.deadline, command).await? {
         CommandResponse::Ok => Ok(()),
-        other => Err(unexpected_result(&other)),
+        other => Err(unexpected_response_error(&other)),
     }
 }

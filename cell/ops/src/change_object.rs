@@ -1,7 +1,7 @@
 //! Changes the tags, locks or ACL of an object's version: PutObjectTagging, PutObjectRetention, PutObjectLegalHold and
 //! PutObjectAcl. RestoreObject is also handled here, so that it produces its event notifications.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected_result, retention, upgrade};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected_response_error, retention, upgrade};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, ObjectChange},
     format::V14,
@@ -26,12 +26,12 @@ pub struct Request {
 /// `NoSuchKey`, `NoSuchVersion`, `IsMarker`, `NoObjectLock` or `Locked`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Option<VersionId>, OpError> {
     let Request { call, bucket, key, version, change } = request;
-    let target = bucket::for_write(cell, caller, call, (&bucket, &key, version)).await?;
+    let target = bucket::authorise_write(cell, caller, call, (&bucket, &key, version)).await?;
     if let ObjectChange::Retention { retention, bypass_governance: bypass } = &change {
         if *bypass {
             target.check_bypass(cell, caller).await?;
         }
-        retention::check(cell, caller, *retention).await?;
+        retention::check_date_in_future(cell, caller, *retention).await?;
     }
 
     if let ObjectChange::Acl(grants) = &change {
@@ -44,6 +44,6 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };
     match target.execute(cell, caller, caller.request_id, caller.deadline, command).await?.split_version() {
         (CommandResponse::Ok, version) => Ok(version),
-        (other, _) => Err(unexpected_result(&other)),
+        (other, _) => Err(unexpected_response_error(&other)),
     }
 }

@@ -2,7 +2,7 @@
 
 use bulkhead_cell_index::record::{ChecksumAlgorithm, ChecksumKind};
 
-pub const ALL: [ChecksumAlgorithm; 10] = [
+pub const ALGORITHMS: [ChecksumAlgorithm; 10] = [
     ChecksumAlgorithm::Crc32,
     ChecksumAlgorithm::Crc32c,
     ChecksumAlgorithm::Crc64Nvme,
@@ -16,7 +16,7 @@ pub const ALL: [ChecksumAlgorithm; 10] = [
 ];
 
 /// The algorithm's name in S3's headers and documents.
-pub fn name(algorithm: ChecksumAlgorithm) -> &'static str {
+pub fn algorithm_name(algorithm: ChecksumAlgorithm) -> &'static str {
     match algorithm {
         ChecksumAlgorithm::Crc32 => "CRC32",
         ChecksumAlgorithm::Crc32c => "CRC32C",
@@ -62,7 +62,7 @@ pub fn supports_kind(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::hasher::Hasher;
+    use bulkhead_cell_index::hasher::ChecksumHasher;
 
     /// Check values from the catalogue of CRC algorithms, the FIPS and RFC that define the hashes, and xxHash's
     /// documentation.
@@ -79,19 +79,24 @@ mod tests {
             (ChecksumAlgorithm::XxHash3, "abc", "78af5f94892f3950"),
             (ChecksumAlgorithm::XxHash128, "abc", "06b05ab6733a618578af5f94892f3950"),
         ] {
-            let mut hasher = Hasher::new(algorithm);
+            let mut hasher = ChecksumHasher::new(algorithm);
             let (head, tail) = text.split_at(2);
             hasher.update(head.as_bytes());
             hasher.update(tail.as_bytes());
-            assert_eq!(hex::encode(hasher.finish()), expected, "{}", name(algorithm));
+            assert_eq!(hex::encode(hasher.finish()), expected, "{}", algorithm_name(algorithm));
         }
     }
 
     #[test]
     fn every_algorithm_has_a_default_kind_and_its_declared_length() {
-        for algorithm in ALL {
+        for algorithm in ALGORITHMS {
             assert!(supports_kind(algorithm, default_kind(algorithm)));
-            assert_eq!(Hasher::new(algorithm).finish().len(), value_len(algorithm), "{}", name(algorithm));
+            assert_eq!(
+                ChecksumHasher::new(algorithm).finish().len(),
+                value_len(algorithm),
+                "{}",
+                algorithm_name(algorithm)
+            );
         }
     }
 }

@@ -4,14 +4,14 @@
 use super::{
     Caller, NodeContext, OpError,
     bucket::{self, WriteTarget},
-    context::unexpected_result,
+    context::unexpected_response_error,
     data_keys::{RequestedEncryption, ResponseEncryption, check_customer_key, check_matches_upload},
-    error::Digest,
+    error::DigestKind,
     read::Expiry,
     uploads,
 };
 use bulkhead_cell_index::{
-    command::{Command, CommandResponse, CompleteUpload, Condition, ListedPart, Rejection},
+    command::{Command, CommandResponse, CompleteUpload, ListedPart, Rejection, WriteCondition},
     lifecycle::FilterInput,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Object, UploadId},
     version::{ClientVersionId, Tags, VersionId},
@@ -23,16 +23,16 @@ use bulkhead_s3::Call;
 pub struct Request {
     pub bucket: String,
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     /// The parts in the order in which the client listed them.
     pub parts: Vec<RequestedPart>,
-    pub condition: Condition,
+    pub condition: WriteCondition,
     /// The client's checksum of the whole object: raw bytes, without the `-<parts>` of a composite one.
     pub checksum: Option<(ChecksumAlgorithm, Vec<u8>)>,
     /// `x-amz-checksum-type`. If present, it must match the upload's type.
-    pub kind: Option<ChecksumKind>,
+    pub checksum_kind: Option<ChecksumKind>,
     /// `x-amz-mp-object-size`.
-    pub len: Option<u64>,
+    pub expected_len: Option<u64>,
     pub encryption: RequestedEncryption,
 }
 
@@ -64,11 +64,12 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         return Err(OpError::MalformedXml("the list must have 1 to 10,000 parts"));
     }
 
-    let resource = uploads::resource_for_write((&request.bucket, &request.key), request.upload);
-    let target = bucket::for_write(cell, caller, Call::CompleteMultipartUpload, resource).await?;
-    let (checked_parts, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload).await {
+    let resource = uploads::resource_for_write((&request.bucket, &request.key), request.upload_id);
+    let target = bucket::authorise_write(cell, caller, Call::CompleteMultipartUpload, resource).await?;
+    let (checked_parts, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload_id).await
+    {
         Ok(upload) => {
-            let view = cell.index.local();
+            let view = cell.index.local_view();
             let stored_encryption = upload.encryption.as_ref();
             check_matches_upload(&request.encryption, stored_encryption)?;
 
@@ -86,7 +87,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         // Either the upload is unknown, or this is a retry of the request that completed it. Submit the command anyway,
         // because the state machine returns the recorded outcome for a retry.
         Err(OpError::Rejected(Rejection::NoSuchUpload)) => {
-            let existing = cell.index.local().object(target.bucket.id, &request.key)?;
+            let existing = cell.index.local_view().object(target.bucket.id, &request.key)?;
             let listed_parts = convert_parts(&request.parts, None)?;
             (
                 CheckedParts { listed_parts, checksum: None, tags: Tags::new() },
@@ -100,11 +101,11 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         Command::CompleteUpload(CompleteUpload {
             bucket,
             key: request.key.clone(),
-            upload: request.upload,
-            condition: target.condition(&request.condition),
+            upload_id: request.upload_id,
+            condition: target.effective_condition(&request.condition),
             listed_parts: checked_parts.listed_parts.clone(),
-            checksum: checked_parts.checksum.clone(),
-            len: request.len,
+            declared_checksum: checked_parts.checksum.clone(),
+            declared_len: request.expected_len,
         })
     };
 
@@ -116,13 +117,13 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         }
         Ok((CommandResponse::UploadCompleted { etag, checksum, len, .. }, version)) => {
             let filter_input = FilterInput { key: &request.key, len, tags: &checked_parts.tags };
-            let view = cell.index.local();
-            let now = cell.env.clock.wall();
-            let expiry = Expiry::for_object(&view, &target.bucket, &filter_input, now, cell.day_length.day())?;
+            let view = cell.index.local_view();
+            let now = cell.env.clock.wall_time();
+            let expiry = Expiry::for_object(&view, &target.bucket, &filter_input, now, cell.day_length.day_length())?;
             let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption.as_ref());
             Ok(Response { etag, len, checksum, version, expiry, encryption })
         }
-        Ok((other, _)) => Err(unexpected_result(&other)),
+        Ok((other, _)) => Err(unexpected_response_error(&other)),
         Err(OpError::Rejected(Rejection::NoSuchUpload)) => {
             let response = find_completed_object(cell, caller, &target, &request, &checked_parts.listed_parts).await?;
             response.ok_or_else(|| Rejection::NoSuchUpload.into())
@@ -142,7 +143,7 @@ async fn find_completed_object(
     request: &Request,
     listed_parts: &[ListedPart],
 ) -> Result<Option<Response>, OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = target.find_authorised(&view, caller)?;
     let object = view.object(bucket.id, &request.key)?;
     let expected_etag = Etag::from_parts(listed_parts.iter().map(|part| part.md5));
@@ -151,8 +152,8 @@ async fn find_completed_object(
             object.checksum.as_ref().is_none_or(|stored| stored.algorithm != *algorithm || stored.value == *value)
         };
         object.etag == expected_etag
-            && object.modified.plus(CLOCK_SKEW_MAX) >= request.upload.initiated_at()
-            && request.len.is_none_or(|len| len == object.len)
+            && object.modified_at.plus(CLOCK_SKEW_MAX) >= request.upload_id.initiated_at()
+            && request.expected_len.is_none_or(|len| len == object.len)
             && request.checksum.as_ref().is_none_or(matches_checksum)
     };
 
@@ -183,7 +184,7 @@ fn check_parts(
     upload_checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
 ) -> Result<CheckedParts, OpError> {
     let (algorithm, kind) = upload_checksum.unzip();
-    if request.kind.is_some() && request.kind != kind {
+    if request.checksum_kind.is_some() && request.checksum_kind != kind {
         return Err(OpError::InvalidRequest(match kind {
             None => {
                 "The upload was created using the null checksum mode. The complete request must use the same checksum \
@@ -203,7 +204,7 @@ fn check_parts(
     let checksum = match (&request.checksum, algorithm) {
         (None, _) => None,
         (Some((declared, value)), Some(algorithm)) if *declared == algorithm => Some(value.clone()),
-        (Some(_), Some(algorithm)) => return Err(OpError::BadDigest(Digest::Checksum(algorithm))),
+        (Some(_), Some(algorithm)) => return Err(OpError::BadDigest(DigestKind::Checksum(algorithm))),
         // Reject the checksum instead of ignoring it, which could hide corruption. It cannot be verified, because the
         // parts have no checksums.
         (Some(_), None) => return Err(OpError::InvalidRequest("The upload was created without a checksum algorithm.")),
@@ -244,12 +245,12 @@ mod tests {
         Request {
             bucket: "b".into(),
             key: "k".into(),
-            upload: UploadId(1),
+            upload_id: UploadId(1),
             parts: vec![part],
-            condition: Condition::default(),
+            condition: WriteCondition::default(),
             checksum: None,
-            kind: None,
-            len: None,
+            checksum_kind: None,
+            expected_len: None,
             encryption: RequestedEncryption::default(),
         }
     }
@@ -279,7 +280,7 @@ mod tests {
     fn object_checksum_must_match_the_upload_algorithm_and_kind() {
         let check = |algorithm, kind, upload| {
             let checksum = Some((algorithm, vec![8]));
-            check_parts(&Request { checksum, kind, ..request(part(Some((CRC32, vec![9])))) }, upload)
+            check_parts(&Request { checksum, checksum_kind: kind, ..request(part(Some((CRC32, vec![9])))) }, upload)
         };
 
         let full_object = Some((CRC32, ChecksumKind::FullObject));
@@ -289,7 +290,7 @@ mod tests {
 
         let other_algorithm_result = check(ChecksumAlgorithm::Sha1, None, full_object);
         assert!(
-            matches!(other_algorithm_result, Err(OpError::BadDigest(Digest::Checksum(CRC32)))),
+            matches!(other_algorithm_result, Err(OpError::BadDigest(DigestKind::Checksum(CRC32)))),
             "{other_algorithm_result:?}"
         );
 

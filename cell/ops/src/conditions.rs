@@ -31,7 +31,7 @@ impl ReadConditions {
         match &self.if_range {
             None => true,
             Some(IfRange::Etag(etag_match)) => matches(etag_match, etag),
-            Some(IfRange::Unmodified(since)) => modified.seconds() == since.seconds(),
+            Some(IfRange::Unmodified(since)) => modified.unix_seconds() == since.unix_seconds(),
         }
     }
 }
@@ -67,13 +67,13 @@ pub enum ConditionResult {
 /// Evaluates the conditions against an object's ETag and modification time. An `If-Modified-Since` later than both
 /// `now` and the modification time is ignored, since the object may still change before that date.
 pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, now: Timestamp) -> ConditionResult {
-    let modified = modified.seconds();
+    let modified = modified.unix_seconds();
     if let Some(etag_match) = &conditions.if_match {
         if !matches(etag_match, etag) {
             return ConditionResult::Failed(ReadCondition::IfMatch);
         }
     } else if let Some(since) = conditions.if_unmodified_since
-        && modified > since.seconds()
+        && modified > since.unix_seconds()
     {
         return ConditionResult::Failed(ReadCondition::IfUnmodifiedSince);
     }
@@ -83,8 +83,8 @@ pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, n
             return ConditionResult::NotModified(ReadCondition::IfNoneMatch);
         }
     } else if let Some(since) = conditions.if_modified_since
-        && modified <= since.seconds()
-        && since.seconds() <= modified.max(now.seconds())
+        && modified <= since.unix_seconds()
+        && since.unix_seconds() <= modified.max(now.unix_seconds())
     {
         return ConditionResult::NotModified(ReadCondition::IfModifiedSince);
     }

@@ -2,20 +2,21 @@
 //! index.
 
 use super::{
-    Caller, OpError, bucket::RESUBMIT_BIT, budget::Budgets, encryption::Keyring, faults::FaultInjector,
-    grantees::CanonicalIds, initiator::InitiatorTagger, journal::Journals, md5_pool::Md5Pool, names::NameClient,
-    outcomes::RequestOutcomes, queues::Waiters, streamed::StreamedUploads, upload_body::ChunkingPolicy,
+    Caller, OpError, bucket::RESUBMIT_BIT, budget::MemoryBudgets, encryption::Keyring, faults::FaultInjector,
+    grantees::CanonicalIds, initiator::InitiatorTagger, journal::Journals, md5_pool::Md5Pool,
+    names::ControlPlaneClient, outcomes::RequestOutcomes, queues::LongPollWaiters, streamed::StreamedUploads,
+    upload_body::ChunkingPolicy,
 };
-use bulkhead_cell_admission::Admission;
+use bulkhead_cell_admission::AdmissionGate;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    day::DayLength,
+    day::DayLengthSource,
     format::{MOVES_MIN_FORMAT, V14},
-    index::{IndexHandle, RequestOrigin},
+    index::{IndexHandle, RequestMetadata},
     key_uses::KeyUseBuffer,
     keys::replays,
-    move_state::NOT_SERVED,
+    move_state::UNSERVED_EPOCH,
     record::UploadId,
     seal::CellKey,
     traffic::TrafficRecorder,
@@ -24,8 +25,8 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT};
 use bulkhead_model::{
     AccountId, Epoch, RequestId,
-    blueprint::{Capacity, Sizes},
-    raw_space::RawBudget,
+    blueprint::{Capacity, NodeSizes},
+    raw_space::RawSpaceBudget,
 };
 use bulkhead_service::{Env, settings::LiveSettings};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ use tokio::time::Instant;
 pub struct NodeContext {
     pub index: IndexHandle,
     pub chunks: ChunkStore,
-    pub name_client: NameClient,
+    pub control_plane_client: ControlPlaneClient,
     pub keyring: Keyring,
     /// The cell's region.
     pub region: Arc<str>,
@@ -44,25 +45,25 @@ pub struct NodeContext {
     /// machine enforces the quotas.
     pub capacity: Capacity,
     /// `None` in a replicated cell.
-    pub raw_budget: Option<RawBudget>,
+    pub raw_budget: Option<RawSpaceBudget>,
     pub env: Env,
-    pub budgets: Budgets,
+    pub budgets: MemoryBudgets,
     pub md5_pool: Md5Pool,
     /// Admission queue and concurrency limit.
-    pub admission: Admission,
+    pub admission: AdmissionGate,
     /// Inline and chunk sizes of object bodies.
     pub chunking: ChunkingPolicy,
     /// Tracks whether the cell is being certified (load tested), and injects faults during the test. `None` on a node
     /// that cannot be certified.
     pub injector: Option<FaultInjector>,
     /// The length of a day for lifecycle rules.
-    pub day_length: DayLength,
+    pub day_length: DayLengthSource,
     pub settings: LiveSettings,
     /// Records which access keys were used.
     pub key_uses: KeyUseBuffer,
     /// Counts the requests that were served.
     pub traffic: TrafficRecorder,
-    pub outcomes: RequestOutcomes,
+    pub request_outcomes: RequestOutcomes,
     /// `None` on a simulated node, which has no files.
     pub journals: Option<Arc<Journals>>,
     pub cell_key: CellKey,
@@ -70,7 +71,7 @@ pub struct NodeContext {
     /// uploads use a per-account tagger.
     pub initiator_tagger: InitiatorTagger,
     pub streamed_uploads: StreamedUploads,
-    pub waiters: Waiters,
+    pub long_poll_waiters: LongPollWaiters,
     /// Finds the accounts that ACLs refer to.
     pub canonical_ids: CanonicalIds,
 }
@@ -79,39 +80,43 @@ impl NodeContext {
     pub fn new(
         index: IndexHandle,
         chunks: ChunkStore,
-        name_client: NameClient,
+        name_client: ControlPlaneClient,
         keyring: Keyring,
         env: Env,
-        sizes: &Sizes,
+        sizes: &NodeSizes,
     ) -> Self {
         let chunking =
             ChunkingPolicy { inline_bytes_max: Some(sizes.inline_bytes_max), chunk_bytes: sizes.chunk_bytes };
-        let budgets = Budgets::new(sizes.body_budget_bytes);
-        let admission = Admission::new(env.clock.clone(), true);
+        let budgets = MemoryBudgets::new(sizes.body_budget_bytes);
+        let admission = AdmissionGate::new(env.clock.clone(), true);
         Self {
             index,
             chunks,
-            name_client,
+            control_plane_client: name_client,
             keyring,
             region: "us-east-1".into(),
             capacity: Capacity::storage_only(0, 0, 0),
             raw_budget: None,
-            md5_pool: if env.tasks.simulated().is_some() { Md5Pool::for_simulation() } else { Md5Pool::default() },
+            md5_pool: if env.tasks.simulated_disk_delay().is_some() {
+                Md5Pool::for_simulation()
+            } else {
+                Md5Pool::default()
+            },
             env,
             budgets,
             admission,
             chunking,
             injector: None,
-            day_length: DayLength::default(),
+            day_length: DayLengthSource::default(),
             settings: LiveSettings::default(),
             key_uses: KeyUseBuffer::default(),
             traffic: TrafficRecorder::default(),
-            outcomes: RequestOutcomes::default(),
+            request_outcomes: RequestOutcomes::default(),
             journals: None,
             cell_key: CellKey::new([0; 32]),
             initiator_tagger: InitiatorTagger::default(),
             streamed_uploads: StreamedUploads::default(),
-            waiters: Waiters::default(),
+            long_poll_waiters: LongPollWaiters::default(),
             canonical_ids: CanonicalIds::default(),
         }
     }
@@ -124,7 +129,7 @@ impl NodeContext {
         Self { capacity, ..self }
     }
 
-    pub fn with_raw_budget(self, raw_budget: Option<RawBudget>) -> Self {
+    pub fn with_raw_budget(self, raw_budget: Option<RawSpaceBudget>) -> Self {
         Self { raw_budget, ..self }
     }
 
@@ -134,28 +139,28 @@ impl NodeContext {
     /// Fails if the index cannot be read.
     pub fn has_inline_capacity(&self) -> Result<bool, OpError> {
         let Some(limit) = self.capacity.inline_bytes else { return Ok(true) };
-        Ok(self.index.local().inline_bytes()? < limit)
+        Ok(self.index.local_view().inline_bytes()? < limit)
     }
 
     /// Replaces the admission control.
-    pub fn with_admission(self, admission: Admission) -> Self {
+    pub fn with_admission(self, admission: AdmissionGate) -> Self {
         Self { admission, ..self }
     }
 
     /// Replaces the settings, and the length of a day that they specify.
-    pub fn with_settings(self, settings: LiveSettings, day_length: DayLength) -> Self {
+    pub fn with_settings(self, settings: LiveSettings, day_length: DayLengthSource) -> Self {
         Self { settings, day_length, ..self }
     }
 
     /// Sets the cell's key, from which the secrets of accounts are derived.
-    pub fn with_key(self, cell_key: &[u8; 32]) -> Self {
+    pub fn with_cell_key(self, cell_key: &[u8; 32]) -> Self {
         Self { cell_key: CellKey::new(*cell_key), initiator_tagger: InitiatorTagger::new(cell_key), ..self }
     }
 
     /// Returns whether all nodes of the cell support account moves, and therefore per-account secrets, as far as this
     /// node knows.
     pub(super) fn supports_moves(&self) -> bool {
-        self.index.replica().version() >= MOVES_MIN_FORMAT
+        self.index.replica().format_version() >= MOVES_MIN_FORMAT
     }
 
     /// A new id for an upload that `caller` initiates in a bucket of `owner`.
@@ -181,7 +186,7 @@ impl NodeContext {
     }
 
     fn initiator_tagger_for(&self, owner: AccountId) -> Result<InitiatorTagger, OpError> {
-        Ok(InitiatorTagger::new(&self.cell_key.account_secret(self.index.local().reader(), owner)?))
+        Ok(InitiatorTagger::new(&self.cell_key.account_secret(self.index.local_view().reader(), owner)?))
     }
 
     /// Adds the fault injector, which also tracks the certification state.
@@ -212,54 +217,60 @@ impl NodeContext {
         command: Command,
         deadline: Instant,
     ) -> Result<CommandResponse, OpError> {
-        let origin = RequestOrigin { request: Some(request_id), routed_epoch: caller.routed_epoch };
+        let origin = RequestMetadata { request_id: Some(request_id), routed_epoch: caller.routed_epoch };
         // Attach the details of the request for event notifications even if the bucket seems to have no notification
         // rules, since the node's local view of the rules may be stale.
-        let needs_cause = command.can_produce_events() && self.index.replica().version() >= V14;
+        let needs_cause = command.can_produce_events() && self.index.replica().format_version() >= V14;
         let cause = if needs_cause { super::notifications::event_cause(caller) } else { None };
         let rejection = match self.index.execute_with_cause(origin, cause, command, deadline).await? {
             Ok(result) => return Ok(result),
             Err(rejection) => rejection,
         };
 
-        if let Rejection::EpochClosed { blob } = &rejection {
+        if let Rejection::UploadEpochClosed { blob } = &rejection {
             self.index.on_epoch_closed(blob.epoch);
         }
         Err(rejection.into())
     }
 
-    /// A linearizable view of the index. Fails with `Moved` if the account's epoch is not the one that the router sent.
-    pub(super) async fn view(&self, caller: &Caller) -> Result<IndexView, OpError> {
+    /// A linearizable view of the index. Fails with `AccountMoved` if the account's epoch is not the one that the
+    /// router sent.
+    pub(super) async fn linearizable_view(&self, caller: &Caller) -> Result<IndexView, OpError> {
         if let Some(route) = caller.routed_epoch {
             return self.view_as_routed(route, caller.request_id, caller.deadline).await;
         }
-        let view = self.index.read(caller.deadline).await?;
-        if view.is_withheld(caller.account)? { Err(Rejection::Moved { current: NOT_SERVED }.into()) } else { Ok(view) }
+        let view = self.index.linearizable_view(caller.deadline).await?;
+        if view.is_fenced_or_copy(caller.account)? {
+            Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into())
+        } else {
+            Ok(view)
+        }
     }
 
-    /// Like [`Self::view`], for a request that a router has sent to an account at an epoch.
+    /// Like [`Self::linearizable_view`], for a request that a router has sent to an account at an epoch.
     ///
     /// # Errors
-    /// Fails with `Moved` if the epoch differs, unless the request has already been executed here. Such a request must
-    /// get its recorded outcome, because after `Moved` the account's new cell would execute it again.
+    /// Fails with `AccountMoved` if the epoch differs, unless the request has already been executed here. Such a
+    /// request must get its recorded outcome, because after `AccountMoved` the account's new cell would execute it
+    /// again.
     pub async fn view_as_routed(
         &self,
         (account, epoch): (AccountId, Epoch),
         request_id: RequestId,
         deadline: Instant,
     ) -> Result<IndexView, OpError> {
-        let view = self.index.read(deadline).await?;
+        let view = self.index.linearizable_view(deadline).await?;
         let record = view.account(account)?;
-        let current_epoch = record.as_ref().map_or(NOT_SERVED, |record| record.epoch);
+        let current_epoch = record.as_ref().map_or(UNSERVED_EPOCH, |record| record.epoch);
         if current_epoch == epoch {
             return Ok(view);
         }
 
         match (replays::by_request(request_id).get(view.reader())?, record) {
-            (None, _) => Err(Rejection::Moved { current: current_epoch }.into()),
+            (None, _) => Err(Rejection::AccountMoved { current: current_epoch }.into()),
             (Some(_), Some(_)) => Ok(view),
             (Some(_), None) => {
-                Err(OpError::Unknown("the account has left the cell since the request was executed".into()))
+                Err(OpError::OutcomeUnknown("the account has left the cell since the request was executed".into()))
             }
         }
     }
@@ -281,8 +292,8 @@ pub(super) fn recorded_outcome(
 }
 
 /// The error for a command that returned another command's result.
-pub(super) fn unexpected_result(result: &CommandResponse) -> OpError {
-    OpError::Unknown(format!("unexpected result from the index: {result:?}"))
+pub(super) fn unexpected_response_error(result: &CommandResponse) -> OpError {
+    OpError::OutcomeUnknown(format!("unexpected result from the index: {result:?}"))
 }
 
 /// Runs a possibly slow read of the index on the blocking pool.
@@ -290,7 +301,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     cell: &NodeContext,
     work: impl FnOnce() -> Result<T, OpError> + Send + 'static,
 ) -> Result<T, OpError> {
-    match cell.env.tasks.blocking(work).await {
+    match cell.env.tasks.run_blocking_work(work).await {
         Ok(result) => result,
         Err(error) => Err(OpError::Internal(format!("the read of the index was aborted: {error}"))),
     }

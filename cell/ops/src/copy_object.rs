@@ -4,20 +4,20 @@
 use super::{
     Caller, NodeContext, OpError, bucket,
     conditions::{self, ConditionResult, ReadConditions},
-    context::{recorded_outcome, unexpected_result},
+    context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, CustomerKey, ObjectLocation, RequestedEncryption, ResponseEncryption},
     put_object::{self, NewObject},
     read::{self, Expiry},
     retention,
-    staged_data::{CopySource, Destination},
+    staged_data::{CopySource, ObjectWriter},
     upgrade, validate,
 };
 use bulkhead_cell_index::{
-    command::{Command, CommandResponse, Condition, Rejection},
+    command::{Command, CommandResponse, Rejection, WriteCondition},
     format::V15,
     history::StoredVersion,
     record::{Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Etag},
-    restrictions::{RestrictCommand, may_have_unsent, must_record_copy},
+    restrictions::{RestrictionCommand, may_have_unsent_writes, must_record_copy},
     version::{ClientVersionId, Tags, VersionAttributes, VersionId, Versioning},
     view::IndexView,
 };
@@ -34,7 +34,7 @@ pub(super) const SOURCE_TOO_LARGE_MESSAGE: &str =
 
 /// The object to copy, and the conditions on it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Source {
+pub struct SourceObject {
     pub bucket: String,
     pub key: String,
     /// `None` selects the current version.
@@ -53,10 +53,10 @@ pub enum MetadataDirective {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
-    pub source: Source,
+    pub source: SourceObject,
     pub bucket: String,
     pub key: String,
-    pub directive: MetadataDirective,
+    pub metadata_directive: MetadataDirective,
     /// The request's headers. With [`MetadataDirective::Copy`], only the website redirect and the storage class are
     /// used.
     pub headers: ContentHeaders,
@@ -65,7 +65,7 @@ pub struct Request {
     /// The checksum algorithm of the new object. `None` selects the source's algorithm.
     pub checksum: Option<ChecksumAlgorithm>,
     /// Write condition on the destination.
-    pub condition: Condition,
+    pub condition: WriteCondition,
     /// The new object's tags; `None` copies those of the source.
     pub tags: Option<Tags>,
     /// The retention and legal hold of the new object, which are never copied from the source. Any tags in this value
@@ -97,7 +97,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         mut source,
         bucket,
         key,
-        directive,
+        metadata_directive: directive,
         headers,
         has_storage_class,
         checksum,
@@ -107,9 +107,9 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         encryption,
     } = request;
 
-    validate::key(&key)?;
-    validate::headers(&headers)?;
-    upgrade::require_storage_class(cell, caller, headers.class()).await?;
+    validate::check_key(&key)?;
+    validate::check_headers(&headers)?;
+    upgrade::require_storage_class(cell, caller, headers.storage_class()).await?;
 
     let is_self_copy = source.bucket == bucket && source.key == key;
     let changes_object = directive == MetadataDirective::Replace
@@ -123,17 +123,22 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         return Err(OpError::InvalidRequest(SELF_COPY_MESSAGE));
     }
 
-    let target = bucket::for_write(cell, caller, Call::CopyObject, (&bucket, &key)).await?;
-    let view = cell.view(caller).await?;
+    let target = bucket::authorise_write(cell, caller, Call::CopyObject, (&bucket, &key)).await?;
+    let view = cell.linearizable_view(caller).await?;
     let outcome = recorded_outcome(&view, caller)?;
     if let Some(outcome) = outcome.filter(|outcome| !matches!(outcome, Err(Rejection::NoSuchBucket))) {
-        let output = outcome.map_err(|rejection| target.translate_error(rejection.into()))?;
+        let output = outcome.map_err(|rejection| target.translate_condition_error(rejection.into()))?;
         return response_for_retry(cell, &view, &target.find_authorised(&view, caller)?, &key, output);
     }
 
-    retention::check(cell, caller, lock.retention).await?;
-    let view =
-        super::point_in_time::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
+    retention::check_date_in_future(cell, caller, lock.retention).await?;
+    let view = super::point_in_time::resolve_alias(
+        cell,
+        view,
+        caller,
+        &mut source.bucket,
+        Some((&source.key, source.version)),
+    )?;
     let (copy_source, source_version) = open_source(cell, &view, caller, &source).await?;
     let object = &copy_source.object;
     if object.len > PART_BYTES_MAX {
@@ -159,18 +164,25 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let attributes = VersionAttributes { tags: tags.unwrap_or_else(|| object.attributes.tags.clone()), ..lock };
     target.check_attributes(cell, caller, &attributes).await?;
     let len = object.len;
-    let selected_key = data_keys::select(cell, caller, &target, &encryption, true).await?;
-    let destination = Destination { cell, caller, target: &target, key: selected_key.key.as_ref(), part: None };
-    let stored_body = destination.copy(view, copy_source, 0..len, algorithm).await?;
-
-    let put_object::Response { etag, modified, checksum, version, expiry, encryption, .. } = put_object::commit_object(
+    let selected_key = data_keys::select_for_write(cell, caller, &target, &encryption, true).await?;
+    let destination = ObjectWriter {
         cell,
         caller,
-        &target,
-        stored_body,
-        NewObject { key, headers, condition, attributes, selected_key },
-    )
-    .await?;
+        target: &target,
+        data_key: selected_key.key.as_ref(),
+        part_number_and_weight: None,
+    };
+    let stored_body = destination.copy(view, copy_source, 0..len, algorithm).await?;
+
+    let put_object::Response { etag, modified_at: modified, checksum, version, expiry, encryption, .. } =
+        put_object::commit_object(
+            cell,
+            caller,
+            &target,
+            stored_body,
+            NewObject { key, headers, condition, attributes, selected_key },
+        )
+        .await?;
 
     Ok(Response { etag, modified, checksum, version, source_version, expiry, encryption })
 }
@@ -181,13 +193,13 @@ pub(super) async fn record_copy(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
-    source: &Source,
+    source: &SourceObject,
     target: &bucket::WriteTarget,
 ) -> Result<(), OpError> {
     let owner = target.bucket.owner;
     let destination = target.resource().bucket;
     if source.bucket != destination && must_record_copy(view.reader(), owner, &source.bucket, destination)? {
-        let command = RestrictCommand::RecordCopy { source: source.bucket.clone(), destination: destination.into() };
+        let command = RestrictionCommand::RecordCopy { source: source.bucket.clone(), destination: destination.into() };
         cell.execute(caller, caller.nth_request_id(1), Command::Restrict(owner, command), caller.deadline).await?;
     }
     Ok(())
@@ -203,8 +215,8 @@ async fn record_retagging(
     target: &bucket::WriteTarget,
 ) -> Result<(), OpError> {
     let owner = target.bucket.owner;
-    if cell.index.replica().version() >= V15 && may_have_unsent(view.reader(), owner)? {
-        let command = RestrictCommand::RecordRetagging { bucket: target.resource().bucket.into() };
+    if cell.index.replica().format_version() >= V15 && may_have_unsent_writes(view.reader(), owner)? {
+        let command = RestrictionCommand::RecordRetagging { bucket: target.resource().bucket.into() };
         cell.execute(caller, caller.nth_request_id(1), Command::Restrict(owner, command), caller.deadline).await?;
     }
     Ok(())
@@ -220,8 +232,10 @@ fn response_for_retry(
     output: CommandResponse,
 ) -> Result<Response, OpError> {
     let (output, version) = output.split_version();
-    let CommandResponse::ObjectPut { etag, modified } = output else { return Err(unexpected_result(&output)) };
-    let object = view.version(bucket, key, version.map(ClientVersionId::Id))?.and_then(StoredVersion::object);
+    let CommandResponse::ObjectPut { etag, modified_at: modified } = output else {
+        return Err(unexpected_response_error(&output));
+    };
+    let object = view.version(bucket, key, version.map(ClientVersionId::Id))?.and_then(StoredVersion::into_object);
     let object = object.filter(|object| object.etag == etag);
     let encryption = ResponseEncryption::from_stored(
         cell,
@@ -239,11 +253,11 @@ pub(super) async fn open_source(
     cell: &NodeContext,
     view: &IndexView,
     caller: &Caller,
-    source: &Source,
+    source: &SourceObject,
 ) -> Result<(CopySource, Option<ClientVersionId>), OpError> {
     let bucket = bucket::find_authorised(view, caller, Call::GetObject, (&source.bucket, &source.key, source.version))?;
-    let object = match read::find(view, &bucket, &source.key, source.version) {
-        Err(OpError::Rejected(Rejection::IsMarker { is_current: false, .. })) => {
+    let object = match read::find_version(view, &bucket, &source.key, source.version) {
+        Err(OpError::Rejected(Rejection::IsDeleteMarker { is_current: false, .. })) => {
             return Err(OpError::InvalidRequest(DELETE_MARKER_SOURCE_MESSAGE));
         }
         result => result?.object,
@@ -255,7 +269,7 @@ pub(super) async fn open_source(
     let data_key =
         data_keys::load_for_object(cell, caller, view, location_and_encryption, source.customer_key.as_ref()).await?;
 
-    match conditions::evaluate(&source.conditions, &object.etag, object.modified, cell.env.clock.wall()) {
+    match conditions::evaluate(&source.conditions, &object.etag, object.modified_at, cell.env.clock.wall_time()) {
         ConditionResult::Proceed => Ok((CopySource { bucket, object, key: data_key }, version)),
         ConditionResult::NotModified(condition) | ConditionResult::Failed(condition) => {
             Err(OpError::ReadConditionFailed(condition))
@@ -266,7 +280,7 @@ pub(super) async fn open_source(
 /// Returns the headers for the COPY directive: the source's headers, except that the website redirect and the storage
 /// class come from the request.
 pub fn copied_headers(source: &ContentHeaders, requested: ContentHeaders) -> ContentHeaders {
-    let source = source.clone().with_class(requested.class());
+    let source = source.clone().with_storage_class(requested.storage_class());
     ContentHeaders { website_redirect_location: requested.website_redirect_location, ..source }
 }
 

@@ -11,18 +11,18 @@
 use super::{
     Caller, NodeContext, OpError, acls,
     authorise::authorise_in_account,
-    context::unexpected_result,
+    context::unexpected_response_error,
     names::{ClaimError, ReleaseError},
 };
 use bulkhead_cell_index::{
-    access::{BucketAccess, Ownership},
+    access::{BucketAccess, ObjectOwnership},
     command::{BucketChange, Command, CommandResponse, Rejection},
-    index::RequestOrigin,
+    index::RequestMetadata,
     move_state,
 };
 use bulkhead_model::{ClaimId, names, settings::BUCKETS_WITH_ACLS};
 use bulkhead_s3::Call;
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 
 /// The claim id for a bucket whose name was not claimed at the control plane. Real claim ids begin at 1.
 pub const UNCLAIMED: ClaimId = ClaimId(0);
@@ -33,29 +33,32 @@ pub struct Request {
     /// The location that the client requested. `None` means `us-east-1`.
     pub location: Option<String>,
     /// Settings of the new bucket.
-    pub changes: Vec<BucketChange>,
+    pub initial_settings: Vec<BucketChange>,
 }
 
 /// # Errors
 /// Returns `BucketAlreadyExists` if another account owns the name, `BucketAlreadyOwnedByYou` if the caller owns it,
-/// [`OpError::NamesUnavailable`] if the control plane is unreachable, and [`OpError::AclsDisabled`] if an ACL is
+/// [`OpError::ControlPlaneUnavailable`] if the control plane is unreachable, and [`OpError::AclsDisabled`] if an ACL is
 /// requested for a bucket with ACLs disabled.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
-    let Request { bucket: name, location, mut changes } = request;
+    let Request { bucket: name, location, initial_settings: mut changes } = request;
     names::check_bucket_name(&name).map_err(|error| OpError::InvalidBucketName(error.to_string()))?;
-    let calls = changes.iter().map(BucketChange::call).chain([Call::CreateBucket]);
+    let calls = changes.iter().map(BucketChange::s3_call).chain([Call::CreateBucket]);
     for call in calls {
         authorise_in_account(caller, call.permission(), &format!("arn:aws:s3:::{name}"))?;
     }
     if cell.settings.is_on(&BUCKETS_WITH_ACLS, None, None) {
-        changes.splice(..0, [BucketChange::Ownership(Ownership::Preferred), BucketChange::PublicAccessBlock(None)]);
+        changes.splice(
+            ..0,
+            [BucketChange::Ownership(ObjectOwnership::BucketOwnerPreferred), BucketChange::PublicAccessBlock(None)],
+        );
     }
 
     check_acl(&changes)?;
     let owner = caller.account;
     let mut request_id = caller.request_id;
     if cell.is_certifying() != owner.is_reserved() || owner == bulkhead_model::AccountId::PROBE {
-        return Err(OpError::NamesUnavailable(
+        return Err(OpError::ControlPlaneUnavailable(
             "the cell is being certified, or the account is reserved for certification".into(),
         ));
     }
@@ -64,14 +67,16 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         let command = Command::CreateBucket { name, owner, claim: UNCLAIMED, location, changes };
         return match cell.execute(caller, request_id, command, caller.deadline).await? {
             CommandResponse::BucketCreated { .. } => Ok(()),
-            other => Err(unexpected_result(&other)),
+            other => Err(unexpected_response_error(&other)),
         };
     }
 
     for is_last_attempt in [false, true] {
-        let claim_future = async { cell.name_client.claim(&name, owner, caller.deadline).await.map_err(OpError::from) };
-        caller.park();
-        let claim = caller.before_commit(claim_future).await?;
+        let claim_future = async {
+            cell.control_plane_client.claim_bucket_name(&name, owner, caller.deadline).await.map_err(OpError::from)
+        };
+        caller.release_units();
+        let claim = caller.await_then_admit_commit(claim_future).await?;
         let location = location.clone();
         let changes = changes.clone();
         let command = Command::CreateBucket { name: name.clone(), owner, claim, location, changes };
@@ -82,19 +87,23 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 
         match create_future.await {
             Ok(CommandResponse::BucketCreated { .. }) => return Ok(()),
-            Ok(other) => return Err(unexpected_result(&other)),
+            Ok(other) => return Err(unexpected_response_error(&other)),
             // The control plane fenced the claim before the commit arrived. Release the claim, and retry once with a
             // new one.
             Err(OpError::Rejected(Rejection::ClaimFenced)) if !is_last_attempt => {
-                let release_future =
-                    async { cell.name_client.release(&name, claim, caller.deadline).await.map_err(OpError::from) };
-                caller.park();
-                caller.before_commit(release_future).await?;
+                let release_future = async {
+                    cell.control_plane_client
+                        .release_bucket_name(&name, claim, caller.deadline)
+                        .await
+                        .map_err(OpError::from)
+                };
+                caller.release_units();
+                caller.await_then_admit_commit(release_future).await?;
                 request_id = caller.nth_request_id(1);
             }
             Err(OpError::Rejected(rejection)) => {
                 if should_release_name(&rejection) {
-                    caller.park();
+                    caller.release_units();
                     if let Err(error) = release_unused_name(cell, caller, &name, claim).await {
                         tracing::info!(name, %error, "cannot release the name of a refused bucket; the control plane \
                             will");
@@ -115,20 +124,20 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 async fn check_may_replace_bucket(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
     // Check the local state first, to avoid a linearizable read. It may be stale, but any conflicting bucket is old
     // enough to appear in it.
-    if cell.index.local().bucket(name)?.is_none_or(|existing| existing.owner == caller.account) {
+    if cell.index.local_view().bucket(name)?.is_none_or(|existing| existing.owner == caller.account) {
         return Ok(());
     }
 
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let Some(existing_bucket) = view.bucket(name)?.filter(|existing| existing.owner != caller.account) else {
         return Ok(());
     };
     match move_state::load(view.reader(), existing_bucket.owner)?.presence {
-        Presence::Serving { .. } => Err(Rejection::BucketAlreadyExists.into()),
-        Presence::Fenced { .. } => {
-            Err(OpError::NamesUnavailable("an earlier bucket of this name is still being removed".into()))
+        AccountPresence::Serving { .. } => Err(Rejection::BucketAlreadyExists.into()),
+        AccountPresence::Fenced { .. } => {
+            Err(OpError::ControlPlaneUnavailable("an earlier bucket of this name is still being removed".into()))
         }
-        Presence::Copy { .. } | Presence::Absent { .. } => Ok(()),
+        AccountPresence::Copy { .. } | AccountPresence::Absent { .. } => Ok(()),
     }
 }
 
@@ -138,7 +147,7 @@ fn check_acl(changes: &[BucketChange]) -> Result<(), OpError> {
     for change in changes {
         match change {
             BucketChange::Ownership(ownership) => access.ownership = *ownership,
-            BucketChange::PublicAccessBlock(block) => access.block = *block,
+            BucketChange::PublicAccessBlock(block) => access.public_access_block = *block,
             BucketChange::Acl(grants) => acls::check_grants(&access, grants)?,
             _ => {}
         }
@@ -150,7 +159,7 @@ fn check_acl(changes: &[BucketChange]) -> Result<(), OpError> {
 /// Whether to release the name after this rejection. The name is not released if the bucket exists, the account has
 /// moved to another cell, or the claim is already fenced.
 fn should_release_name(rejection: &Rejection) -> bool {
-    !matches!(rejection, Rejection::BucketAlreadyOwnedByYou | Rejection::Moved { .. } | Rejection::ClaimFenced)
+    !matches!(rejection, Rejection::BucketAlreadyOwnedByYou | Rejection::AccountMoved { .. } | Rejection::ClaimFenced)
 }
 
 /// Releases a name for which no bucket was created. The claim is fenced first, because a concurrent CreateBucket of the
@@ -161,31 +170,35 @@ async fn release_unused_name(cell: &NodeContext, caller: &Caller, name: &str, cl
     // recorded outcome.
     match cell
         .index
-        .execute(RequestOrigin { request: None, routed_epoch: caller.routed_epoch }, settle_command, caller.deadline)
+        .execute(
+            RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch },
+            settle_command,
+            caller.deadline,
+        )
         .await??
     {
-        CommandResponse::ClaimSettled { exists: true } => Ok(()),
-        CommandResponse::ClaimSettled { exists: false } => {
-            Ok(cell.name_client.release(name, claim, caller.deadline).await?)
+        CommandResponse::ClaimSettled { bucket_exists: true } => Ok(()),
+        CommandResponse::ClaimSettled { bucket_exists: false } => {
+            Ok(cell.control_plane_client.release_bucket_name(name, claim, caller.deadline).await?)
         }
-        other => Err(unexpected_result(&other)),
+        other => Err(unexpected_response_error(&other)),
     }
 }
 
 impl From<ClaimError> for OpError {
     fn from(error: ClaimError) -> Self {
         match error {
-            ClaimError::Taken => Rejection::BucketAlreadyExists.into(),
+            ClaimError::NameTaken => Rejection::BucketAlreadyExists.into(),
             ClaimError::Invalid(reason) => Self::InvalidBucketName(reason),
             // If the claim succeeded despite the error, the control plane settles it later, because no bucket was
             // created.
-            ClaimError::Unavailable(reason) => Self::NamesUnavailable(reason),
+            ClaimError::Unavailable(reason) => Self::ControlPlaneUnavailable(reason),
         }
     }
 }
 
 impl From<ReleaseError> for OpError {
     fn from(error: ReleaseError) -> Self {
-        Self::NamesUnavailable(error.to_string())
+        Self::ControlPlaneUnavailable(error.to_string())
     }
 }

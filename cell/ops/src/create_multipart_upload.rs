@@ -2,7 +2,7 @@
 
 use super::{
     Caller, NodeContext, OpError, bucket, checksum,
-    context::unexpected_result,
+    context::unexpected_response_error,
     data_keys::{self, RequestedEncryption, ResponseEncryption},
     read::Expiry,
     retention, upgrade, validate,
@@ -20,9 +20,9 @@ pub struct Request {
     pub bucket: String,
     pub key: String,
     pub headers: ContentHeaders,
-    pub algorithm: Option<ChecksumAlgorithm>,
-    /// The checksum type (`x-amz-checksum-type`). Valid only together with `algorithm`.
-    pub kind: Option<ChecksumKind>,
+    pub checksum_algorithm: Option<ChecksumAlgorithm>,
+    /// The checksum type (`x-amz-checksum-type`). Valid only together with `checksum_algorithm`.
+    pub checksum_kind: Option<ChecksumKind>,
     /// The tags, retention and legal hold of the completed object.
     pub attributes: VersionAttributes,
     pub encryption: RequestedEncryption,
@@ -30,7 +30,7 @@ pub struct Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// When a lifecycle rule aborts the upload.
     pub expiry: Option<Expiry>,
@@ -41,42 +41,59 @@ pub struct Response {
 /// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::InvalidRequest`] if the algorithm does not
 /// support the checksum kind.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, headers, algorithm, kind, attributes, encryption: requested_encryption } = request;
-    validate::key(&key)?;
-    validate::headers(&headers)?;
-    upgrade::require_storage_class(cell, caller, headers.class()).await?;
+    let Request {
+        bucket,
+        key,
+        headers,
+        checksum_algorithm: algorithm,
+        checksum_kind: kind,
+        attributes,
+        encryption: requested_encryption,
+    } = request;
+    validate::check_key(&key)?;
+    validate::check_headers(&headers)?;
+    upgrade::require_storage_class(cell, caller, headers.storage_class()).await?;
 
     let checksum = resolve_checksum_type(algorithm, kind)?;
-    let target = bucket::for_write(cell, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
+    let target = bucket::authorise_write(cell, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
     target.check_attributes(cell, caller, &attributes).await?;
-    retention::check(cell, caller, attributes.retention).await?;
+    retention::check_date_in_future(cell, caller, attributes.retention).await?;
 
-    let selected_key = data_keys::select(cell, caller, &target, &requested_encryption, true).await?;
-    let encryption =
-        selected_key.key.map(|key| Encryption { requested: requested_encryption.declared_headers(), ..key.encryption });
+    let selected_key = data_keys::select_for_write(cell, caller, &target, &requested_encryption, true).await?;
+    let encryption = selected_key
+        .key
+        .map(|key| Encryption { request_headers: requested_encryption.declared_headers(), ..key.encryption });
     let upload = cell.new_upload_id(target.bucket.owner, &caller.requester.identity)?;
     let build_command = |bucket| {
         let key = key.clone();
         let headers = headers.clone();
         let attributes = attributes.clone();
-        Command::CreateUpload { bucket, key, upload, headers, checksum, attributes, encryption: encryption.clone() }
+        Command::CreateUpload {
+            bucket,
+            key,
+            upload_id: upload,
+            headers,
+            checksum,
+            attributes,
+            encryption: encryption.clone(),
+        }
     };
 
     match target.execute(cell, caller, caller.request_id, caller.deadline, build_command).await? {
-        CommandResponse::UploadCreated { upload } => {
+        CommandResponse::UploadCreated { upload_id: upload } => {
             let rules = match target.bucket.mode.has_lifecycle {
-                true => cell.index.local().lifecycle(target.bucket.id)?,
+                true => cell.index.local_view().lifecycle(target.bucket.id)?,
                 false => None,
             };
 
             let expiry = rules
                 .as_ref()
-                .and_then(|rules| rules.upload_expiry(&key, upload.initiated_at(), cell.day_length.day()));
-            let expiry = expiry.map(|(expires_at, rule)| Expiry { expires_at, rule: rule.id.clone() });
+                .and_then(|rules| rules.upload_expiry(&key, upload.initiated_at(), cell.day_length.day_length()));
+            let expiry = expiry.map(|(expires_at, rule)| Expiry { expires_at, rule_id: rule.id.clone() });
             let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption.as_ref());
-            Ok(Response { upload, checksum, expiry, encryption })
+            Ok(Response { upload_id: upload, checksum, expiry, encryption })
         }
-        other => Err(unexpected_result(&other)),
+        other => Err(unexpected_response_error(&other)),
     }
 }
 

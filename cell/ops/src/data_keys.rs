@@ -6,12 +6,12 @@
 use super::{
     Caller, NodeContext, OpError,
     bucket::WriteTarget,
-    encryption::{Secret, UnwrappedKey, blocks::BlobCipher},
-    kms::usage::{self, MANAGED_ALIAS, Purpose, UsageContext},
+    encryption::{Secret, UnwrappedAccountKey, blocks::BlobCipher},
+    kms::usage::{self, KeyPurpose, MANAGED_KEY_ALIAS, UsageContext},
 };
 use bulkhead_cell_index::{
     encryption::{
-        BucketEncryption, DefaultKey, Encryption, EncryptionContext, KeyKind, NamedKeyUse, UploadEncryptionHeaders,
+        BucketEncryption, DefaultKey, Encryption, EncryptionContext, KeyKind, NamedKeyRef, UploadEncryptionHeaders,
     },
     record::{BlobId, Etag},
     view::IndexView,
@@ -20,45 +20,47 @@ use bulkhead_model::AccountId;
 use std::fmt;
 
 /// The entry that S3 adds to every encryption context.
-pub const CONTEXT_ARN: &str = "aws:s3:arn";
+pub const ARN_CONTEXT_KEY: &str = "aws:s3:arn";
 
 /// The encryption that a client requests for a new object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestedEncryption {
     /// `None` selects the bucket's default.
     pub method: Option<EncryptionMethod>,
-    /// Whether to use an S3 Bucket Key; see [`NamedKeyUse::bucket_key`]. `None` selects the bucket's default.
+    /// Whether to use an S3 Bucket Key; see [`NamedKeyRef::uses_bucket_key`]. `None` selects the bucket's default.
     pub bucket_key: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EncryptionMethod {
-    Account,
+    SseS3,
     /// SSE-KMS. `key` is an id, an alias or an ARN; `None` selects the account's managed key.
-    Named {
+    SseKms {
         key: Option<String>,
         context: EncryptionContext,
     },
-    Customer(CustomerKey),
+    SseC(CustomerKey),
 }
 
 impl RequestedEncryption {
     /// The customer's key, if the request has one.
     pub fn customer_key(&self) -> Option<&CustomerKey> {
         match &self.method {
-            Some(EncryptionMethod::Customer(key)) => Some(key),
-            Some(EncryptionMethod::Account | EncryptionMethod::Named { .. }) | None => None,
+            Some(EncryptionMethod::SseC(key)) => Some(key),
+            Some(EncryptionMethod::SseS3 | EncryptionMethod::SseKms { .. }) | None => None,
         }
     }
 
     /// Returns the encryption headers that a multipart upload stores for policy evaluation.
     pub(super) fn declared_headers(&self) -> UploadEncryptionHeaders {
         match &self.method {
-            Some(EncryptionMethod::Named { key: Some(key), .. }) => UploadEncryptionHeaders::Key(key.clone()),
-            Some(EncryptionMethod::Account | EncryptionMethod::Named { key: None, .. }) => {
-                UploadEncryptionHeaders::Algorithm
+            Some(EncryptionMethod::SseKms { key: Some(key), .. }) => {
+                UploadEncryptionHeaders::AlgorithmAndKey(key.clone())
             }
-            Some(EncryptionMethod::Customer(_)) | None => UploadEncryptionHeaders::Unspecified,
+            Some(EncryptionMethod::SseS3 | EncryptionMethod::SseKms { key: None, .. }) => {
+                UploadEncryptionHeaders::AlgorithmOnly
+            }
+            Some(EncryptionMethod::SseC(_)) | None => UploadEncryptionHeaders::Unspecified,
         }
     }
 }
@@ -76,22 +78,22 @@ impl fmt::Debug for CustomerKey {
 /// The encryption of an object, as reported in a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResponseEncryption {
-    Account,
-    Named { arn: String, context: EncryptionContext, bucket_key: bool },
-    Customer,
+    SseS3,
+    SseKms { arn: String, context: EncryptionContext, bucket_key: bool },
+    SseC,
 }
 
 impl ResponseEncryption {
     /// Returns `None` for an object that is not encrypted.
     pub(super) fn from_stored(cell: &NodeContext, owner: AccountId, encryption: Option<&Encryption>) -> Option<Self> {
-        Some(match &encryption?.kind {
-            KeyKind::Account => Self::Account,
-            KeyKind::Named(key_use) => Self::Named {
-                arn: key_use.key.arn(&cell.key_region(owner), owner),
+        Some(match &encryption?.key_kind {
+            KeyKind::Account => Self::SseS3,
+            KeyKind::Named(key_use) => Self::SseKms {
+                arn: key_use.key_id.arn(&cell.kms_key_region(owner), owner),
                 context: key_use.context.clone(),
-                bucket_key: key_use.bucket_key,
+                bucket_key: key_use.uses_bucket_key,
             },
-            KeyKind::Customer { .. } => Self::Customer,
+            KeyKind::Customer { .. } => Self::SseC,
         })
     }
 }
@@ -106,13 +108,13 @@ pub struct DataKey {
 
 impl DataKey {
     /// Returns the data key for SSE-S3.
-    pub(super) fn from_account_key(key: UnwrappedKey) -> Self {
+    pub(super) fn from_account_key(key: UnwrappedAccountKey) -> Self {
         Self { encryption: Encryption::new(key.id, KeyKind::Account), secret: key.secret }
     }
 
-    fn from_customer_key(account_key: &UnwrappedKey, key: &CustomerKey) -> Self {
+    fn from_customer_key(account_key: &UnwrappedAccountKey, key: &CustomerKey) -> Self {
         let secret = account_key.secret.derive("customer key", &key.0);
-        let kind = KeyKind::Customer { check: secret.derive_bytes("check", &[]) };
+        let kind = KeyKind::Customer { key_check_value: secret.derive_bytes("check", &[]) };
         Self { encryption: Encryption::new(account_key.id, kind), secret }
     }
 
@@ -126,13 +128,13 @@ impl DataKey {
     }
 
     pub(super) fn cipher(&self, blob: BlobId) -> BlobCipher {
-        BlobCipher::new(&self.secret, self.encryption.origin(blob))
+        BlobCipher::new(&self.secret, self.encryption.origin_blob_id(blob))
     }
 
     /// Returns the ETag of a body with this MD5. As in S3, the ETag equals the MD5 only with SSE-S3, because a listing
     /// must not reveal the content of an object whose key the caller lacks.
     pub(super) fn etag(&self, md5: Etag) -> Etag {
-        match self.encryption.kind {
+        match self.encryption.key_kind {
             KeyKind::Account => md5,
             KeyKind::Named(_) | KeyKind::Customer { .. } => {
                 Etag { md5: self.secret.derive_bytes("etag", &md5.md5), ..md5 }
@@ -150,7 +152,7 @@ pub struct ObjectLocation<'p> {
 }
 
 impl ObjectLocation<'_> {
-    /// The value of [`CONTEXT_ARN`]: the ARN of the object, or that of the bucket for a bucket key.
+    /// The value of [`ARN_CONTEXT_KEY`]: the ARN of the object, or that of the bucket for a bucket key.
     pub(super) fn arn(self, bucket_key: bool) -> String {
         let Self { bucket, key, .. } = self;
         if bucket_key { format!("arn:aws:s3:::{bucket}") } else { format!("arn:aws:s3:::{bucket}/{key}") }
@@ -173,8 +175,9 @@ pub(super) struct SelectedKey {
 /// the bucket's current settings instead.
 ///
 /// # Errors
-/// Fails with [`OpError::NotUpgraded`], [`OpError::Kms`], [`OpError::AccessDenied`] or [`OpError::KeyUnavailable`].
-pub(super) async fn select(
+/// Fails with [`OpError::UpgradeRequired`], [`OpError::Kms`], [`OpError::AccessDenied`] or
+/// [`OpError::AccountKeyUnavailable`].
+pub(super) async fn select_for_write(
     cell: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
@@ -184,13 +187,13 @@ pub(super) async fn select(
     // As in S3, access logs use SSE-S3 regardless of the bucket's default.
     let is_access_log = matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_));
     let uses_account_key = match requested.method {
-        Some(EncryptionMethod::Account) => true,
+        Some(EncryptionMethod::SseS3) => true,
         None => is_access_log || !(target.bucket.encryption.has_default_key() || is_costly_to_retry),
-        Some(EncryptionMethod::Named { .. } | EncryptionMethod::Customer(_)) => false,
+        Some(EncryptionMethod::SseKms { .. } | EncryptionMethod::SseC(_)) => false,
     };
 
     if uses_account_key && cell.supports_encryption() {
-        let key = DataKey::from_account_key(cell.account_key(caller, target.bucket.owner).await?);
+        let key = DataKey::from_account_key(cell.get_or_create_account_key(caller, target.bucket.owner).await?);
         return Ok(SelectedKey {
             key: Some(key),
             assumes_no_default_key: requested.method.is_none() && !is_access_log,
@@ -199,30 +202,30 @@ pub(super) async fn select(
 
     // Obtain a linearizable view before checking again, so that a lagging node catches up and sees whether the cell has
     // enabled encryption.
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     if !cell.supports_encryption() {
         return match requested.method {
-            Some(_) => Err(OpError::NotUpgraded("Server-side encryption")),
+            Some(_) => Err(OpError::UpgradeRequired("Server-side encryption")),
             None => Ok(SelectedKey { key: None, assumes_no_default_key: false }),
         };
     }
 
     let bucket_encryption = target.find_authorised(&view, caller)?.encryption;
-    let account_key = cell.account_key(caller, target.bucket.owner).await?;
+    let account_key = cell.get_or_create_account_key(caller, target.bucket.owner).await?;
     let key = match effective_method(requested, &bucket_encryption) {
-        EncryptionMethod::Account => DataKey::from_account_key(account_key),
-        EncryptionMethod::Customer(key) if bucket_encryption.allows_customer_keys => {
+        EncryptionMethod::SseS3 => DataKey::from_account_key(account_key),
+        EncryptionMethod::SseC(key) if bucket_encryption.allows_customer_keys => {
             DataKey::from_customer_key(&account_key, &key)
         }
-        EncryptionMethod::Customer(_) => return Err(OpError::AccessDenied(Some(SSE_C_BLOCKED_MESSAGE.into()))),
-        EncryptionMethod::Named { key, context } => {
-            let bucket_key = requested.bucket_key.unwrap_or(bucket_encryption.default.bucket_key);
-            let key = key.as_deref().unwrap_or(MANAGED_ALIAS);
+        EncryptionMethod::SseC(_) => return Err(OpError::AccessDenied(Some(SSE_C_BLOCKED_MESSAGE.into()))),
+        EncryptionMethod::SseKms { key, context } => {
+            let bucket_key = requested.bucket_key.unwrap_or(bucket_encryption.default.uses_bucket_key);
+            let key = key.as_deref().unwrap_or(MANAGED_KEY_ALIAS);
             for_named_key(
                 cell,
                 caller,
                 (&view, &account_key),
-                (target.location(), Purpose::Object),
+                (target.location(), KeyPurpose::Object),
                 (key, context, bucket_key),
             )?
         }
@@ -235,22 +238,23 @@ pub(super) async fn select(
 pub(super) fn for_named_key(
     cell: &NodeContext,
     caller: &Caller,
-    (view, account_key): (&IndexView, &UnwrappedKey),
-    (location, purpose): (ObjectLocation<'_>, Purpose),
+    (view, account_key): (&IndexView, &UnwrappedAccountKey),
+    (location, purpose): (ObjectLocation<'_>, KeyPurpose),
     (name, context, bucket_key): (&str, EncryptionContext, bool),
 ) -> Result<DataKey, OpError> {
     if let Some(arn) =
-        context.get(CONTEXT_ARN).filter(|arn| **arn != location.arn(false) && **arn != location.arn(bucket_key))
+        context.get(ARN_CONTEXT_KEY).filter(|arn| **arn != location.arn(false) && **arn != location.arn(bucket_key))
     {
         let reason = "the value in the encryption context must be the ARN of the object; correct it or leave it out";
-        return Err(OpError::InvalidArgument { name: CONTEXT_ARN, value: arn.clone(), reason });
+        return Err(OpError::InvalidArgument { name: ARN_CONTEXT_KEY, value: arn.clone(), reason });
     }
 
     let usage_context =
         usage_context(cell, caller, view, account_key, context_with_arn(&context, location, bucket_key))?;
     let key_version = usage::key_for_encryption(&usage_context, name, purpose)?;
     let secret = bind_to_context(&key_version.secret, &context);
-    let key_use = NamedKeyUse { key: key_version.key, version: key_version.version, context, bucket_key };
+    let key_use =
+        NamedKeyRef { key_id: key_version.key_id, version: key_version.version, context, uses_bucket_key: bucket_key };
     Ok(DataKey { encryption: Encryption::new(account_key.id, KeyKind::Named(Box::new(key_use))), secret })
 }
 
@@ -261,7 +265,7 @@ pub(super) fn for_named_key(
 /// Fails if the index cannot be read.
 pub fn secret_for_backup(
     view: &IndexView,
-    account_key: &UnwrappedKey,
+    account_key: &UnwrappedAccountKey,
     kind: &KeyKind,
 ) -> Result<Option<Secret>, OpError> {
     let key_use = match kind {
@@ -271,9 +275,9 @@ pub fn secret_for_backup(
     };
 
     let managed_key = usage::managed_key(account_key);
-    let secret = match view.named_key(account_key.account, key_use.key)? {
-        Some(key) => account_key.open_version(&key, key_use.version).ok(),
-        None => (managed_key.key == key_use.key).then_some(managed_key.secret),
+    let secret = match view.named_key(account_key.account, key_use.key_id)? {
+        Some(key) => account_key.unwrap_named_key_version(&key, key_use.version).ok(),
+        None => (managed_key.key_id == key_use.key_id).then_some(managed_key.secret),
     };
     Ok(secret.map(|secret| bind_to_context(&secret, &key_use.context)))
 }
@@ -284,21 +288,22 @@ pub fn secret_for_backup(
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn replacement_key(
+pub fn reencryption_key(
     view: &IndexView,
-    (deposed_key, current_key): (&UnwrappedKey, &UnwrappedKey),
+    (deposed_key, current_key): (&UnwrappedAccountKey, &UnwrappedAccountKey),
     kind: &KeyKind,
 ) -> Result<DataKey, OpError> {
     let KeyKind::Named(key_use) = kind else { return Ok(DataKey::from_account_key(current_key.clone())) };
-    let key_id = if key_use.key == usage::managed_key(deposed_key).key {
-        usage::managed_key(current_key).key
+    let key_id = if key_use.key_id == usage::managed_key(deposed_key).key_id {
+        usage::managed_key(current_key).key_id
     } else {
-        key_use.key
+        key_use.key_id
     };
 
-    let version_count = view.named_key(current_key.account, key_id)?.map_or(1, |named_key| named_key.versions.len());
+    let version_count =
+        view.named_key(current_key.account, key_id)?.map_or(1, |named_key| named_key.wrapped_versions.len());
     let version = u32::try_from(version_count.saturating_sub(1)).unwrap_or(u32::MAX);
-    let kind = KeyKind::Named(Box::new(NamedKeyUse { key: key_id, version, ..NamedKeyUse::clone(key_use) }));
+    let kind = KeyKind::Named(Box::new(NamedKeyRef { key_id, version, ..NamedKeyRef::clone(key_use) }));
     Ok(match secret_for_backup(view, current_key, &kind)? {
         Some(secret) => DataKey { encryption: Encryption::new(current_key.id, kind), secret },
         None => DataKey::from_account_key(current_key.clone()),
@@ -311,8 +316,8 @@ const SSE_C_BLOCKED_MESSAGE: &str = "This bucket has blocked upload requests tha
 
 fn effective_method(requested: &RequestedEncryption, bucket_encryption: &BucketEncryption) -> EncryptionMethod {
     requested.method.clone().unwrap_or_else(|| match &bucket_encryption.default.key {
-        DefaultKey::Account => EncryptionMethod::Account,
-        DefaultKey::Named(key) => EncryptionMethod::Named { key: key.clone(), context: EncryptionContext::new() },
+        DefaultKey::Account => EncryptionMethod::SseS3,
+        DefaultKey::Named(key) => EncryptionMethod::SseKms { key: key.clone(), context: EncryptionContext::new() },
     })
 }
 
@@ -329,19 +334,19 @@ pub(super) async fn load_for_object(
 ) -> Result<Option<DataKey>, OpError> {
     let customer_secret = check_customer_key(cell, caller, view, (location.owner, encryption), customer_key).await?;
     let Some(encryption) = encryption else { return Ok(None) };
-    let account_key = cell.stored_key(caller, view, location.owner, encryption.account_key).await?;
-    let secret = match (&encryption.kind, customer_secret) {
+    let account_key = cell.account_key_by_id(caller, view, location.owner, encryption.account_key_id).await?;
+    let secret = match (&encryption.key_kind, customer_secret) {
         (KeyKind::Named(key_use), _) => {
             let usage_context = usage_context(
                 cell,
                 caller,
                 view,
                 &account_key,
-                context_with_arn(&key_use.context, location, key_use.bucket_key),
+                context_with_arn(&key_use.context, location, key_use.uses_bucket_key),
             )?;
 
             bind_to_context(
-                &usage::secret_for_decryption(&usage_context, key_use.key, key_use.version)?,
+                &usage::secret_for_decryption(&usage_context, key_use.key_id, key_use.version)?,
                 &key_use.context,
             )
         }
@@ -356,7 +361,7 @@ pub(super) async fn load_for_object(
 /// Returns the object's secret for SSE-C.
 ///
 /// # Errors
-/// Fails with [`OpError::InvalidRequest`] or [`OpError::KeyUnavailable`].
+/// Fails with [`OpError::InvalidRequest`] or [`OpError::AccountKeyUnavailable`].
 pub(super) async fn check_customer_key(
     cell: &NodeContext,
     caller: &Caller,
@@ -364,7 +369,7 @@ pub(super) async fn check_customer_key(
     (owner, encryption): (AccountId, Option<&Encryption>),
     customer_key: Option<&CustomerKey>,
 ) -> Result<Option<Secret>, OpError> {
-    let customer_encryption = encryption.filter(|encryption| matches!(encryption.kind, KeyKind::Customer { .. }));
+    let customer_encryption = encryption.filter(|encryption| matches!(encryption.key_kind, KeyKind::Customer { .. }));
     let (encryption, customer_key) = match (customer_encryption, customer_key) {
         (None, None) => return Ok(None),
         (None, Some(_)) => return Err(OpError::InvalidRequest(NOT_APPLICABLE_MESSAGE)),
@@ -372,9 +377,11 @@ pub(super) async fn check_customer_key(
         (Some(encryption), Some(customer_key)) => (encryption, customer_key),
     };
 
-    let key =
-        DataKey::from_customer_key(&cell.stored_key(caller, view, owner, encryption.account_key).await?, customer_key);
-    if key.encryption.kind == encryption.kind {
+    let key = DataKey::from_customer_key(
+        &cell.account_key_by_id(caller, view, owner, encryption.account_key_id).await?,
+        customer_key,
+    );
+    if key.encryption.key_kind == encryption.key_kind {
         Ok(Some(key.secret))
     } else {
         Err(OpError::InvalidRequest(WRONG_KEY_MESSAGE))
@@ -395,20 +402,18 @@ pub(super) fn check_matches_upload(
     requested: &RequestedEncryption,
     upload: Option<&Encryption>,
 ) -> Result<(), OpError> {
-    match (&requested.method, upload.map(|upload| &upload.kind)) {
-        (None | Some(EncryptionMethod::Customer(_)), _) | (Some(EncryptionMethod::Account), Some(KeyKind::Account)) => {
-            Ok(())
-        }
-        (Some(EncryptionMethod::Named { key, context }), Some(KeyKind::Named(key_use)))
+    match (&requested.method, upload.map(|upload| &upload.key_kind)) {
+        (None | Some(EncryptionMethod::SseC(_)), _) | (Some(EncryptionMethod::SseS3), Some(KeyKind::Account)) => Ok(()),
+        (Some(EncryptionMethod::SseKms { key, context }), Some(KeyKind::Named(key_use)))
             if (context.is_empty() || *context == key_use.context)
                 && key.as_ref().is_none_or(|key| {
-                    key.ends_with(&key_use.key.to_string())
-                        || upload.is_some_and(|upload| upload.requested == requested.declared_headers())
+                    key.ends_with(&key_use.key_id.to_string())
+                        || upload.is_some_and(|upload| upload.request_headers == requested.declared_headers())
                 }) =>
         {
             Ok(())
         }
-        (Some(EncryptionMethod::Account | EncryptionMethod::Named { .. }), _) => {
+        (Some(EncryptionMethod::SseS3 | EncryptionMethod::SseKms { .. }), _) => {
             Err(OpError::InvalidRequest(WRONG_KEY_MESSAGE))
         }
     }
@@ -418,7 +423,7 @@ fn usage_context<'u>(
     cell: &'u NodeContext,
     caller: &'u Caller,
     view: &'u IndexView,
-    account_key: &'u UnwrappedKey,
+    account_key: &'u UnwrappedAccountKey,
     context: EncryptionContext,
 ) -> Result<UsageContext<'u>, OpError> {
     if caller.requester.identity == bulkhead_policy::Caller::Anonymous {
@@ -426,7 +431,7 @@ fn usage_context<'u>(
             "Requests specifying Server Side Encryption with AWS KMS managed keys require AWS Signature Version 4.",
         ));
     }
-    Ok(UsageContext { view, caller, region: cell.key_region(account_key.account), account_key, context })
+    Ok(UsageContext { view, caller, region: cell.kms_key_region(account_key.account), account_key, context })
 }
 
 /// Returns the encryption context for policy evaluation. The object's actual ARN replaces any ARN that the client
@@ -437,7 +442,7 @@ fn context_with_arn(
     bucket_key: bool,
 ) -> EncryptionContext {
     let mut context = client_context.clone();
-    context.insert(CONTEXT_ARN.to_owned(), location.arn(bucket_key));
+    context.insert(ARN_CONTEXT_KEY.to_owned(), location.arn(bucket_key));
     context
 }
 

@@ -3,7 +3,7 @@
 
 use super::{
     Caller, NodeContext, OpError, bucket,
-    context::{recorded_outcome, unexpected_result},
+    context::{recorded_outcome, unexpected_response_error},
 };
 use bulkhead_cell_index::command::{Command, CommandResponse};
 use bulkhead_s3::Call;
@@ -16,7 +16,7 @@ pub struct Request {
 /// # Errors
 /// Fails with `NoSuchBucket` or `BucketNotEmpty`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     if let Some(outcome) = recorded_outcome(&view, caller)? {
         return Ok(outcome.map(drop)?);
     }
@@ -25,6 +25,6 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let command = Command::DeleteBucket { bucket, name: request.bucket };
     match cell.execute(caller, caller.request_id, command, caller.deadline).await? {
         CommandResponse::BucketDeleted => Ok(()),
-        other => Err(unexpected_result(&other)),
+        other => Err(unexpected_response_error(&other)),
     }
 }

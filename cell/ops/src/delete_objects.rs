@@ -4,7 +4,7 @@ use super::{
     Caller, NodeContext, OpError,
     authorise::{Resource, authorise, authorise_action},
     bucket::{self, WriteTarget},
-    context::unexpected_result,
+    context::unexpected_response_error,
     validate,
 };
 use bulkhead_cell_index::{
@@ -54,10 +54,10 @@ pub(super) async fn delete(
     request: Request,
 ) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
     for object in &request.objects {
-        validate::key(&object.key)?;
+        validate::check_key(&object.key)?;
     }
 
-    let target = bucket::for_write(cell, caller, Call::DeleteObjects, &request.bucket).await?;
+    let target = bucket::authorise_write(cell, caller, Call::DeleteObjects, &request.bucket).await?;
     let mut denial_errors = find_denials(cell, caller, &target.bucket, &request).await?;
     if denial_errors.is_empty() {
         return execute(cell, caller, &target, &request.objects, request.bypass_governance).await;
@@ -103,8 +103,8 @@ async fn find_denials(
             .collect::<BTreeMap<_, _>>()
     };
 
-    let denial_errors = check(&cell.index.local());
-    if denial_errors.is_empty() { Ok(denial_errors) } else { Ok(check(&cell.view(caller).await?)) }
+    let denial_errors = check(&cell.index.local_view());
+    if denial_errors.is_empty() { Ok(denial_errors) } else { Ok(check(&cell.linearizable_view(caller).await?)) }
 }
 
 /// Deletes the objects in batches of [`DELETE_COMMAND_KEYS_MAX`], so that a command fits in a Raft entry even with the
@@ -118,7 +118,7 @@ async fn execute(
 ) -> Result<Vec<Result<DeleteResult, OpError>>, OpError> {
     // Before the cell's data format reaches version 4, no bucket has versioning. A deletion of the `null` version is
     // then sent without a version, so that nodes of older builds can decode the command.
-    let predates_versioning = cell.index.replica().version() < VERSIONING_MIN_FORMAT;
+    let predates_versioning = cell.index.replica().format_version() < VERSIONING_MIN_FORMAT;
     let to_compatible_form = |mut object: DeleteObject| {
         object.version = object.version.filter(|version| !predates_versioning || *version != ClientVersionId::Null);
         object
@@ -138,11 +138,11 @@ async fn execute(
                 outcomes
                     .extend(batch.iter().zip(delete_results).map(|(object, result)| client_outcome(object, result)));
             }
-            Ok(other) => return Err(unexpected_result(&other)),
+            Ok(other) => return Err(unexpected_response_error(&other)),
             Err(error) if batch_index == 0 => return Err(error),
             // The account moved to another cell after earlier batches were executed. The router can redirect only a
             // whole request, so these keys get a retryable error.
-            Err(OpError::Rejected(Rejection::Moved { .. })) => {
+            Err(OpError::Rejected(Rejection::AccountMoved { .. })) => {
                 outcomes.extend(batch.iter().map(|_| Err(OpError::Overloaded(Reason::AccountMoves))));
             }
             Err(error) => outcomes.extend(batch.iter().map(|_| Err(error.clone()))),

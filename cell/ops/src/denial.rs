@@ -8,7 +8,7 @@ use bulkhead_model::{
     AccountId,
     api::cell::{AccessReason, DecidingStatement, PolicyHolder},
 };
-use bulkhead_policy::{Identity, Reason, StatementRef};
+use bulkhead_policy::{DecisionReason, Identity, StatementRef};
 
 /// The explanation for every denied request on a resource of another account.
 pub const OTHER_ACCOUNT_EXPLANATION: &str =
@@ -46,7 +46,7 @@ pub fn describe_statement(
     sources: &[PolicySource],
     resource: PolicyHolder,
 ) -> AccessReason {
-    let source = position.policy.and_then(|index| sources.get(index));
+    let source = position.identity_policy_index.and_then(|index| sources.get(index));
     AccessReason::Statement(DecidingStatement {
         allows,
         holder: source.map_or(resource, |source| source.holder.clone()),
@@ -58,9 +58,15 @@ pub fn describe_statement(
 }
 
 /// Explains why policies denied `action` on a resource of `owner`. `None` unless the caller asked for the reason.
-pub(crate) fn explain(caller: &Caller, action: &str, arn: &str, owner: AccountId, reason: &Reason) -> Option<String> {
+pub(crate) fn explain(
+    caller: &Caller,
+    action: &str,
+    arn: &str,
+    owner: AccountId,
+    reason: &DecisionReason,
+) -> Option<String> {
     let identity = identity_if_explaining(caller)?;
-    let sources = &caller.requester.caller_policies.sources;
+    let sources = &caller.requester.caller_policies.policy_sources;
     if identity.account() != owner {
         return Some(OTHER_ACCOUNT_EXPLANATION.into());
     }
@@ -72,15 +78,19 @@ pub(crate) fn explain(caller: &Caller, action: &str, arn: &str, owner: AccountId
 
     let describe_missing_statement = |holder| AccessReason::NoStatement { missing_in: Some(holder) }.to_string();
     let text = match reason {
-        Reason::Statement(position) if position.policy.is_none_or(|index| index < sources.len()) => {
+        DecisionReason::Statement(position)
+            if position.identity_policy_index.is_none_or(|index| index < sources.len()) =>
+        {
             describe_statement(false, position, sources, resource).to_string()
         }
         // A statement that is not among the caller's policies belongs to the session policy. This happens for a
         // federated user that the root user created, whose session policy also serves as its identity policy.
-        Reason::Statement(_) | Reason::DeniedBySession => "a statement of the session policy denies it".into(),
-        Reason::NotAllowedBySession => "no statement allows it; add one to the session policy".into(),
-        Reason::NotAllowedByResource => describe_missing_statement(resource),
-        Reason::NotAllowedByIdentity | Reason::Owner => match identity {
+        DecisionReason::Statement(_) | DecisionReason::DeniedBySession => {
+            "a statement of the session policy denies it".into()
+        }
+        DecisionReason::NotAllowedBySession => "no statement allows it; add one to the session policy".into(),
+        DecisionReason::NotAllowedByResource => describe_missing_statement(resource),
+        DecisionReason::NotAllowedByIdentity | DecisionReason::AccountRoot => match identity {
             Identity::User { name, .. } => describe_missing_statement(PolicyHolder::User(name.clone())),
             Identity::Session { role, .. } => describe_missing_statement(PolicyHolder::Role(role.clone())),
             Identity::Root(_) => describe_missing_statement(resource),

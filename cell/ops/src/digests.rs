@@ -3,12 +3,12 @@
 
 use super::{
     OpError,
-    body::{BodyError, ChecksumValue, DeclaredChecksum, DeclaredDigests},
-    error::Digest,
+    body::{BodyError, DeclaredChecksum, DeclaredDigests, ExpectedChecksum},
+    error::DigestKind,
     md5_pool::Md5Pool,
 };
 use bulkhead_cell_index::{
-    hasher::Hasher,
+    hasher::ChecksumHasher,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag},
 };
 use bulkhead_cell_limits::HASH_STEP_BYTES;
@@ -35,7 +35,7 @@ pub struct BodyHasher<'a> {
     state: State,
     /// The requested checksum, if it is a CRC. A CRC is about as fast as copying the bytes, so it is computed on the
     /// calling thread.
-    crc: Option<Box<(ChecksumAlgorithm, Hasher)>>,
+    crc: Option<Box<(ChecksumAlgorithm, ChecksumHasher)>>,
 }
 
 enum State {
@@ -47,7 +47,7 @@ enum State {
 /// would delay other bodies.
 struct ExtraHashers {
     sha256: Option<sha2::Sha256>,
-    checksum: Option<(ChecksumAlgorithm, Hasher)>,
+    checksum: Option<(ChecksumAlgorithm, ChecksumHasher)>,
 }
 
 impl ExtraHashers {
@@ -76,8 +76,8 @@ impl ExtraHashers {
 impl<'a> BodyHasher<'a> {
     /// Starts MD5, the checksum `algorithm` and, if `needs_sha256` is set, SHA-256.
     pub fn new(pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, needs_sha256: bool) -> Self {
-        let mut checksum = algorithm.map(|algorithm| (algorithm, Hasher::new(algorithm)));
-        let crc = checksum.take_if(|(_, hasher)| matches!(hasher, Hasher::Crc(..))).map(Box::new);
+        let mut checksum = algorithm.map(|algorithm| (algorithm, ChecksumHasher::new(algorithm)));
+        let crc = checksum.take_if(|(_, hasher)| matches!(hasher, ChecksumHasher::Crc(..))).map(Box::new);
         let extra_hashers = (needs_sha256 || checksum.is_some())
             .then(|| Box::new(ExtraHashers { sha256: needs_sha256.then(sha2::Sha256::new), checksum }));
         Self { pool, state: State::Idle(Md5::default(), extra_hashers), crc }
@@ -87,7 +87,7 @@ impl<'a> BodyHasher<'a> {
     ///
     /// # Errors
     /// Fails if the process is shutting down.
-    pub async fn add(self, bytes: Bytes) -> Result<Self, OpError> {
+    pub async fn update(self, bytes: Bytes) -> Result<Self, OpError> {
         let Self { pool, state, mut crc } = self;
         if let Some((_, hasher)) = crc.as_deref_mut() {
             hasher.update(&bytes);
@@ -145,19 +145,19 @@ fn hashing_error(reason: impl std::fmt::Display) -> OpError {
 /// # Errors
 /// Returns [`OpError::BadDigest`] for the first digest that differs, and [`BodyError::Malformed`] if a declared
 /// checksum is missing from the trailer.
-pub fn compare(declared: DeclaredDigests, digests: &BodyDigests) -> Result<(), OpError> {
+pub fn verify_declared(declared: DeclaredDigests, digests: &BodyDigests) -> Result<(), OpError> {
     if declared.md5.is_some_and(|md5| md5 != digests.etag.md5) {
-        return Err(OpError::BadDigest(Digest::ContentMd5));
+        return Err(OpError::BadDigest(DigestKind::ContentMd5));
     }
     if declared.sha256.is_some() && declared.sha256 != digests.sha256 {
-        return Err(OpError::BadDigest(Digest::ContentSha256));
+        return Err(OpError::BadDigest(DigestKind::ContentSha256));
     }
 
-    let Some(DeclaredChecksum { algorithm, value }) = declared.checksum else { return Ok(()) };
+    let Some(DeclaredChecksum { algorithm, expected: value }) = declared.checksum else { return Ok(()) };
     let value = match value {
-        ChecksumValue::Undeclared => return Ok(()),
-        ChecksumValue::Header(value) => value,
-        ChecksumValue::Trailer(read_trailer) => read_trailer()
+        ExpectedChecksum::Undeclared => return Ok(()),
+        ExpectedChecksum::Header(value) => value,
+        ExpectedChecksum::Trailer(read_trailer) => read_trailer()
             .ok_or_else(|| BodyError::Malformed("the declared checksum is missing from the trailer".into()))?,
     };
 
@@ -165,6 +165,6 @@ pub fn compare(declared: DeclaredDigests, digests: &BodyDigests) -> Result<(), O
     if computed.is_some_and(|computed| computed.algorithm == algorithm && computed.value == value) {
         Ok(())
     } else {
-        Err(OpError::BadDigest(Digest::Checksum(algorithm)))
+        Err(OpError::BadDigest(DigestKind::Checksum(algorithm)))
     }
 }

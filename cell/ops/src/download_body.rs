@@ -5,7 +5,7 @@
 //! The first slice is read before the response starts, so an unreadable object produces an error response. A later
 //! failure aborts the connection, which is the only remaining way to notify the client.
 
-use super::{OpError, budget::Budget};
+use super::{OpError, budget::MemoryBudget};
 use bulkhead_service::env::Tasks;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -34,7 +34,12 @@ pub fn from_bytes(bytes: Bytes) -> ReadStream {
 ///
 /// # Errors
 /// Fails if the first slice cannot be read.
-pub async fn open<P, F>(slices: P, read_ahead: usize, budget: Budget, tasks: &Tasks) -> Result<ReadStream, OpError>
+pub async fn open<P, F>(
+    slices: P,
+    read_ahead: usize,
+    budget: MemoryBudget,
+    tasks: &Tasks,
+) -> Result<ReadStream, OpError>
 where
     P: Iterator<Item = (u32, F)> + Send + 'static,
     F: Future<Output = Result<Vec<Bytes>, OpError>> + Send + 'static,
@@ -46,7 +51,7 @@ where
         async move {
             // Memory is reserved here, in slice order, and not in the tasks. Otherwise a later slice could reserve the
             // remaining memory and block an earlier one.
-            let memory_share = budget.take(len).await?;
+            let memory_share = budget.acquire(len).await?;
             let mut read = Box::pin(read);
 
             // The first slice is often the only one. Poll its read once here, to avoid spawning a task if the data is
@@ -73,11 +78,11 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{encryption::blocks::ChunkPosition, range::Slice};
-    use bulkhead_cell_admission::{Admission, AdmissionRequest, AdmittedRequest, Priority, cost::Cost};
-    use bulkhead_cell_limits::{READ_AHEAD_SLICES, WEIGHT_NORMAL};
+    use crate::{encryption::blocks::ChunkPosition, range::ChunkSlice};
+    use bulkhead_cell_admission::{AdmissionGate, AdmissionRequest, AdmittedRequest, Priority, cost::Cost};
+    use bulkhead_cell_limits::{DEFAULT_SCHEDULING_WEIGHT, READ_AHEAD_SLICES};
     use bulkhead_model::AccountId;
-    use bulkhead_s3::Class;
+    use bulkhead_s3::CallClass;
     use bulkhead_service::Env;
     use futures::TryFutureExt as _;
     use std::{
@@ -90,18 +95,18 @@ mod tests {
     use tokio::{task::yield_now, time::timeout};
 
     async fn open<F: Future<Output = Result<Bytes, OpError>> + Send + 'static>(
-        slices: impl Iterator<Item = Slice> + Send + 'static,
-        budget: Budget,
+        slices: impl Iterator<Item = ChunkSlice> + Send + 'static,
+        budget: MemoryBudget,
         tasks: &Tasks,
-        fetch: impl Fn(Slice) -> F + Send + 'static,
+        fetch: impl Fn(ChunkSlice) -> F + Send + 'static,
     ) -> Result<ReadStream, OpError> {
         let reads =
             slices.map(move |slice| (slice.range.end - slice.range.start, fetch(slice).map_ok(|bytes| vec![bytes])));
         super::open(reads, READ_AHEAD_SLICES, budget, tasks).await
     }
 
-    fn slices(count: u32) -> impl Iterator<Item = Slice> {
-        (0..count).map(|index| Slice {
+    fn slices(count: u32) -> impl Iterator<Item = ChunkSlice> {
+        (0..count).map(|index| ChunkSlice {
             blob: 1.into(),
             chunk: ChunkPosition { index, len: 10, is_last: false },
             range: 0..10,
@@ -109,7 +114,7 @@ mod tests {
     }
 
     /// Returns the test content of a slice: ten bytes that each equal the slice's index.
-    fn bytes(slice: &Slice) -> Bytes {
+    fn bytes(slice: &ChunkSlice) -> Bytes {
         vec![u8::try_from(slice.chunk.index).expect("the slice index fits in a byte"); 10].into()
     }
 
@@ -117,12 +122,12 @@ mod tests {
     async fn slices_arrive_in_order_with_bounded_read_ahead() {
         let fetch_count = Arc::new(AtomicU32::new(0));
         let counter = fetch_count.clone();
-        let fetch = move |slice: Slice| {
+        let fetch = move |slice: ChunkSlice| {
             counter.fetch_add(1, Ordering::SeqCst);
             async move { Ok(bytes(&slice)) }
         };
 
-        let budget = Budget::new(1_000);
+        let budget = MemoryBudget::new(1_000);
         let mut body = open(slices(20), budget.clone(), &Tasks::default(), fetch).await.expect("readable");
         for read_count in 1..=20 {
             let slice = body.next().await.expect("twenty slices").expect("readable");
@@ -138,7 +143,7 @@ mod tests {
     #[tokio::test]
     async fn slice_holds_memory_until_all_its_parts_are_dropped() {
         let parts = vec![Bytes::from("ab"), Bytes::from("c")];
-        let budget = Budget::without_reserve(100);
+        let budget = MemoryBudget::without_reserve(100);
         let reads = std::iter::once((3, ready(Ok(parts.clone()))));
         let body = super::open(reads, 1, budget.clone(), &Tasks::default()).await.expect("readable");
         let mut received_parts: Vec<Bytes> = body.try_collect().await.expect("readable");
@@ -152,14 +157,14 @@ mod tests {
     #[tokio::test]
     async fn unreadable_first_slice_fails_open_and_later_slice_fails_stream() {
         let fetch_failing_at = |bad_index: u32| {
-            move |slice: Slice| {
+            move |slice: ChunkSlice| {
                 let is_readable = slice.chunk.index != bad_index;
                 ready(if is_readable { Ok(bytes(&slice)) } else { Err(OpError::Internal("no copy".into())) })
             }
         };
 
         let tasks = Tasks::default();
-        let budget = Budget::new(100);
+        let budget = MemoryBudget::new(100);
         assert!(matches!(
             open(slices(3), budget.clone(), &tasks, fetch_failing_at(0)).await,
             Err(OpError::Internal(_))
@@ -171,13 +176,13 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn reader_holding_previous_slice_does_not_deadlock() {
-        let fetch = |slice: Slice| async move {
+        let fetch = |slice: ChunkSlice| async move {
             yield_now().await;
             Ok::<Bytes, OpError>(bytes(&slice))
         };
 
         for _ in 0..20 {
-            let budget = Budget::without_reserve(READ_AHEAD_SLICES as u64 * 10);
+            let budget = MemoryBudget::without_reserve(READ_AHEAD_SLICES as u64 * 10);
             let mut body = open(slices(200), budget, &Tasks::default(), fetch).await.expect("readable");
             let mut previous_slice = None;
             while let Some(slice) = body.next().await {
@@ -189,21 +194,21 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_client_holds_no_share_of_concurrency_limit() {
-        let admission = Admission::new(Env::for_tests(1).clock, true);
+        let admission = AdmissionGate::new(Env::for_tests(1).clock, true);
         let request = AdmissionRequest {
             account: AccountId::new(AccountId::FIRST).expect("in range"),
-            weight: WEIGHT_NORMAL,
-            class: Class::Read,
+            weight: DEFAULT_SCHEDULING_WEIGHT,
+            class: CallClass::Read,
             cost: Cost::from_units(1),
-            priority: Priority::New,
+            priority: Priority::NewRequest,
             deadline: admission.now() + Duration::from_secs(60),
         };
 
-        let admitted = AdmittedRequest::enter(&admission, request).await.expect("the request is admitted");
-        let fetch = move |slice: Slice| {
+        let admitted = AdmittedRequest::admit(&admission, request).await.expect("the request is admitted");
+        let fetch = move |slice: ChunkSlice| {
             let admitted = Arc::clone(&admitted);
             async move {
-                let _permit = admitted.stage(Cost::from_units(8)).await?;
+                let _permit = admitted.admit_stage(Cost::from_units(8)).await?;
                 for _ in 0..10 * slice.chunk.index {
                     yield_now().await;
                 }
@@ -211,9 +216,9 @@ mod tests {
             }
         };
 
-        let body = open(slices(3), Budget::new(100), &Tasks::default(), fetch).await.expect("readable");
+        let body = open(slices(3), MemoryBudget::new(100), &Tasks::default(), fetch).await.expect("readable");
         let wait_for_release = async {
-            while admission.load().held_units > 0 {
+            while admission.load().units_in_use > 0 {
                 yield_now().await;
             }
         };
@@ -226,8 +231,9 @@ mod tests {
 
     #[tokio::test]
     async fn empty_input_yields_empty_body() {
-        let fetch = |slice: Slice| ready(Ok(bytes(&slice)));
-        let body = open(slices(0), Budget::new(100), &Tasks::default(), fetch).await.expect("an empty body opens");
+        let fetch = |slice: ChunkSlice| ready(Ok(bytes(&slice)));
+        let body =
+            open(slices(0), MemoryBudget::new(100), &Tasks::default(), fetch).await.expect("an empty body opens");
         assert_eq!(body.count().await, 0);
         assert_eq!(from_bytes(Bytes::new()).count().await, 0);
     }

@@ -7,7 +7,7 @@ use super::{
     Caller, NodeContext, OpError, Requester,
     body::{Body, DeclaredDigests},
     data_keys::DataKey,
-    store::{self, Content, StoredBody},
+    store::{self, ObjectData, StoredBody},
     upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_index::{
@@ -32,10 +32,10 @@ pub async fn run(
     version: ClientVersionId,
 ) -> Result<Option<u64>, OpError> {
     let caller = internal_caller(cell, bucket.owner);
-    let view = cell.view(&caller).await?;
-    let existing = view.version(bucket, key, Some(version))?.and_then(StoredVersion::object);
+    let view = cell.linearizable_view(&caller).await?;
+    let existing = view.version(bucket, key, Some(version))?.and_then(StoredVersion::into_object);
     let Some(old_object) = existing.filter(|object| object.encryption.is_none()) else { return Ok(None) };
-    let data_key = DataKey::from_account_key(cell.account_key(&caller, bucket.owner).await?);
+    let data_key = DataKey::from_account_key(cell.get_or_create_account_key(&caller, bucket.owner).await?);
 
     // `stored_bodies` holds the leases that protect the new blobs from garbage collection, so it must live until the
     // command's outcome is known.
@@ -59,9 +59,9 @@ pub async fn run(
         bucket: bucket.id,
         key: key.to_owned(),
         version,
-        replaces: old_object.layout.first_blob(),
+        expected_first_blob: old_object.layout.first_blob(),
         layout,
-        body: stored_bodies.first().and_then(|stored_body| stored_body.body.inline.clone()),
+        body: stored_bodies.first().and_then(|stored_body| stored_body.body.inline_data.clone()),
         encryption: data_key.encryption,
     }));
 
@@ -83,7 +83,7 @@ async fn store_inline(
     let stored_body =
         store::store_body(cell, caller, caller.account, chunking, Some(key), Body::from_bytes(plaintext.clone()))
             .await?;
-    let encrypted = stored_body.body.inline.clone().unwrap_or_default();
+    let encrypted = stored_body.body.inline_data.clone().unwrap_or_default();
     require_copy_matches(store::decrypt_inline(key, stored_body.lease.blob(), len.into(), encrypted)? == plaintext)?;
     Ok(stored_body)
 }
@@ -102,11 +102,12 @@ async fn store_segments(
         let caller = internal_caller(cell, owner);
         let len = segment.len;
         let read = |segment, key| {
-            let content = Content { layout: Layout::Segments(vec![segment]), manifest: None, len, key };
-            store::read_for_copy(cell, &caller, cell.index.local(), content, 0..len)
+            let content = ObjectData { layout: Layout::Segments(vec![segment]), manifest: None, len, data_key: key };
+            store::read_for_copy(cell, &caller, cell.index.local_view(), content, 0..len)
         };
 
-        let body = Body { stream: read(*segment, None).await?, len: Some(len), declared: DeclaredDigests::default() };
+        let body =
+            Body { stream: read(*segment, None).await?, len: Some(len), declared_digests: DeclaredDigests::default() };
         let stored_body = store::store_body(cell, &caller, owner, chunking, Some(key), body).await?;
         let read_back = read(stored_body.segment(), Some(key.clone())).await?;
         let md5 = read_back.try_fold(Md5::new(), async |md5, piece| Ok(md5.chain_update(piece))).await?.finalize();

@@ -5,7 +5,7 @@
 
 use super::{
     body::BodyError, conditions::ReadCondition, denial::Denial, identities::IdentityError, kms::KmsError,
-    read::ObjectHead,
+    read::ObjectMetadata,
 };
 use bulkhead_cell_admission::AdmissionError;
 use bulkhead_cell_index::{command::Rejection, index::SubmitError, record::ChecksumAlgorithm};
@@ -15,8 +15,9 @@ use bulkhead_raft_store::{ReadError, StoreError};
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpError {
-    /// The index rejected the command, or the call determined beforehand that it would. `EpochClosed` and `KeysChanged`
-    /// are reported as [`OpError::NotExecuted`] instead, and `TooManyRecentRequests` as [`OpError::SlowDown`].
+    /// The index rejected the command, or the call determined beforehand that it would. `UploadEpochClosed` and
+    /// `EncryptionKeysChanged` are reported as [`OpError::NotExecuted`] instead, and `TooManyRecentRequests` as
+    /// [`OpError::SlowDown`].
     #[error(transparent)]
     Rejected(Rejection),
     /// Access was denied. Includes the reason if the caller is allowed to see it.
@@ -37,13 +38,13 @@ pub enum OpError {
     /// Vault cannot unwrap the account's key. Not executed. The router must not try another node, which would use the
     /// same Vault.
     #[error("the account's key cannot be unwrapped")]
-    KeyUnavailable,
+    AccountKeyUnavailable,
     /// The given feature is available only once all nodes of the cell run a build that supports it.
     #[error("{0} is not available until all nodes of the cell are upgraded.")]
-    NotUpgraded(&'static str),
+    UpgradeRequired(&'static str),
     /// The client's cached copy is current. The response is `304` with these headers.
     #[error("not modified")]
-    NotModified(Box<ObjectHead>),
+    NotModified(Box<ObjectMetadata>),
     /// A condition of a read, or on a copy's source, does not hold.
     #[error("the condition {0} does not hold")]
     ReadConditionFailed(ReadCondition),
@@ -53,7 +54,7 @@ pub enum OpError {
     #[error("the object has no part {number}, only {parts} parts")]
     InvalidPartNumber { number: u16, parts: u32 },
     #[error("{0} does not match the bytes received")]
-    BadDigest(Digest),
+    BadDigest(DigestKind),
     #[error("the body ended after {received} of {declared} bytes")]
     IncompleteBody { declared: u64, received: u64 },
     #[error("the body is longer than the {declared} bytes declared")]
@@ -79,13 +80,13 @@ pub enum OpError {
     InvalidRequest(&'static str),
     /// The bucket name is a point-in-time alias for a time that the undo log does not cover.
     #[error("{0}")]
-    NoSuchMoment(String),
+    PointInTimeUnavailable(String),
     /// A list in the request is empty or longer than the schema allows.
     #[error("{0}")]
     MalformedXml(&'static str),
     /// The control plane, which assigns bucket names, cannot be reached. Not executed.
     #[error("bucket names cannot be claimed now: {0}")]
-    NamesUnavailable(String),
+    ControlPlaneUnavailable(String),
     /// The control plane or the cell of a replication destination cannot be reached. Not executed.
     #[error("a replication destination cannot be checked now: {0}")]
     DestinationUnavailable(String),
@@ -109,7 +110,7 @@ pub enum OpError {
     NoQuorum,
     /// A write that may have been executed, or may still be.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
     /// A fault in the cell, such as a chunk without an intact copy. A write that fails with this was not executed.
     #[error("internal: {0}")]
     Internal(String),
@@ -117,18 +118,18 @@ pub enum OpError {
 
 /// A digest that the client declared for its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Digest {
+pub enum DigestKind {
     ContentMd5,
     ContentSha256,
     Checksum(ChecksumAlgorithm),
 }
 
-impl std::fmt::Display for Digest {
+impl std::fmt::Display for DigestKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::ContentMd5 => f.write_str("Content-MD5"),
             Self::ContentSha256 => f.write_str("x-amz-content-sha256"),
-            Self::Checksum(algorithm) => write!(f, "the {} checksum", super::checksum::name(*algorithm)),
+            Self::Checksum(algorithm) => write!(f, "the {} checksum", super::checksum::algorithm_name(*algorithm)),
         }
     }
 }
@@ -138,7 +139,9 @@ impl From<Rejection> for OpError {
         match rejection {
             // The upload epoch was closed (because the node restarted or the epoch was open too long), or the data was
             // encrypted with the wrong key. In both cases the index committed nothing.
-            Rejection::EpochClosed { .. } | Rejection::KeysChanged => Self::NotExecuted(rejection.to_string()),
+            Rejection::UploadEpochClosed { .. } | Rejection::EncryptionKeysChanged => {
+                Self::NotExecuted(rejection.to_string())
+            }
             Rejection::TooManyRecentRequests { .. } => Self::SlowDown(Reason::RecordedOutcomes),
             other => Self::Rejected(other),
         }
@@ -149,8 +152,8 @@ impl From<AdmissionError> for OpError {
     fn from(error: AdmissionError) -> Self {
         Self::Overloaded(match error {
             AdmissionError::QueueFull => Reason::QueueFull,
-            AdmissionError::TooOld => Reason::QueueTime,
-            AdmissionError::Deadline => Reason::Deadline,
+            AdmissionError::QueuedTooLong => Reason::QueueTime,
+            AdmissionError::DeadlineExceeded => Reason::Deadline,
         })
     }
 }
@@ -158,7 +161,7 @@ impl From<AdmissionError> for OpError {
 impl From<BodyError> for OpError {
     fn from(error: BodyError) -> Self {
         match error {
-            BodyError::Rejected(reason) => Self::Overloaded(reason),
+            BodyError::CopyReadRejected(reason) => Self::Overloaded(reason),
             error => Self::Body(error),
         }
     }
@@ -182,7 +185,7 @@ impl From<SubmitError> for OpError {
     fn from(error: SubmitError) -> Self {
         match error {
             SubmitError::NotExecuted(reason) => Self::NotExecuted(reason),
-            SubmitError::Unknown(reason) => Self::Unknown(reason),
+            SubmitError::OutcomeUnknown(reason) => Self::OutcomeUnknown(reason),
             SubmitError::TooLarge { .. } => Self::Internal(error.to_string()),
         }
     }

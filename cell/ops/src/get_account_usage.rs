@@ -14,7 +14,7 @@ use bulkhead_cell_limits::{
     usage::{TENANT_BUCKET_HOURS_MAX, TENANT_BUCKETS_MAX},
 };
 use bulkhead_model::{
-    AccountId, Limits, Timestamp,
+    AccountId, EffectiveLimits, Timestamp,
     api::usage::{BucketUsageReport, QueueUsage},
 };
 use bulkhead_s3::Call;
@@ -42,7 +42,7 @@ pub struct Response {
     /// The account's size after deduplication.
     pub stored_bytes: u64,
     pub queues: Option<QueueUsage>,
-    pub limits: Limits,
+    pub limits: EffectiveLimits,
     /// The start time of each period, followed by the end time of the last period.
     pub bounds: Vec<Timestamp>,
     pub history: Vec<BucketUsageReport>,
@@ -59,7 +59,12 @@ pub struct QuotaUsage {
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] if the caller lacks permission.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request, limits: Limits) -> Result<Response, OpError> {
+pub async fn run(
+    cell: &NodeContext,
+    caller: &Caller,
+    request: Request,
+    limits: EffectiveLimits,
+) -> Result<Response, OpError> {
     authorise_in_account(caller, Call::GetAccountUsage.permission(), "arn:aws:s3:::*")?;
     if request.page_size() > 0 {
         // The history contains bucket names, so also require the permission to list buckets. `s3:Get*` alone must not
@@ -67,26 +72,26 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request, limits: 
         authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
     }
 
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let account = caller.account;
     let queues = queue::usage::for_account(view.reader(), &cell.capacity, account)?;
-    let period_bounds = request.period_bounds(Hour::containing(cell.env.clock.wall()));
+    let period_bounds = request.period_bounds(Hour::containing(cell.env.clock.wall_time()));
     run_blocking(cell, move || {
         let totals = view.account_totals(account)?;
         let quota = view.account_settings(account)?;
-        let buckets_max = quota.buckets.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
+        let buckets_max = quota.buckets_max.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
         let (mut history, next_bucket) = match request.page_size() {
             0 => (Vec::new(), None),
             max => metering::usage_page(view.reader(), account, &period_bounds, request.from, max)?,
         };
 
-        history.retain(|bucket_usage| !bucket_usage.bucket.as_deref().is_some_and(unsent::is_hidden));
+        history.retain(|bucket_usage| !bucket_usage.bucket.as_deref().is_some_and(unsent::is_hidden_bucket));
         Ok(Response {
             account_id: account,
             display_name: Owner::load(&view, account)?.display_name,
-            bytes: QuotaUsage { used: totals.usage.bytes, quota: quota.bytes },
-            objects: QuotaUsage { used: totals.usage.objects, quota: quota.objects },
-            buckets: QuotaUsage { used: totals.buckets, quota: Some(buckets_max) },
+            bytes: QuotaUsage { used: totals.usage.bytes, quota: quota.bytes_max },
+            objects: QuotaUsage { used: totals.usage.objects, quota: quota.objects_max },
+            buckets: QuotaUsage { used: totals.bucket_count, quota: Some(buckets_max) },
             stored_bytes: metering::account_sizes(view.reader(), account)?
                 .ok_or(Rejection::NoSuchAccount)?
                 .stored_bytes,

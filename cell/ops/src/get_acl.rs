@@ -2,11 +2,11 @@
 
 use super::{
     Caller, NodeContext, OpError, Owner,
-    authorise::{Resource, hide_absence},
+    authorise::{Resource, mask_not_found},
     bucket, grantees, read,
 };
 use bulkhead_cell_index::{
-    access::{Grants, Ownership},
+    access::{Grants, ObjectOwnership},
     command::Rejection,
     version::ClientVersionId,
 };
@@ -31,10 +31,10 @@ pub struct Response {
 }
 
 /// # Errors
-/// Fails with `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion` or `IsMarker`.
+/// Fails with `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion` or `IsDeleteMarker`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket: name, object } = request;
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let (call, resource) = match &object {
         None => (Call::GetBucketAcl, Resource::from(&name)),
         Some((key, version)) => (Call::GetObjectAcl, Resource::from((&name, key, *version))),
@@ -44,19 +44,19 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let owner = Owner::load(&view, bucket.owner)?;
     let access = view.bucket_access(bucket.id)?;
     let grants = match &object {
-        None => access.grants,
-        Some((key, version)) => match read::find(&view, &bucket, key, *version) {
+        None => access.acl_grants,
+        Some((key, version)) => match read::find_version(&view, &bucket, key, *version) {
             Ok(stored_object) => stored_object.object.attributes.acl,
             // A delete marker has no ACL. Return the error for a request that specifies the marker's version, even if
             // this request did not.
-            Err(OpError::Rejected(Rejection::IsMarker { version, .. })) => {
-                return Err(Rejection::IsMarker { version, is_current: false }.into());
+            Err(OpError::Rejected(Rejection::IsDeleteMarker { version, .. })) => {
+                return Err(Rejection::IsDeleteMarker { version, is_current: false }.into());
             }
-            Err(error) => return Err(hide_absence(&view, caller, &bucket, &name, error)),
+            Err(error) => return Err(mask_not_found(&view, caller, &bucket, &name, error)),
         },
     };
 
-    let grants = if access.ownership == Ownership::Enforced { Grants::new() } else { grants };
+    let grants = if access.ownership == ObjectOwnership::BucketOwnerEnforced { Grants::new() } else { grants };
     let display_names = grantees::display_names(cell, &grants).await?;
     Ok(Response { owner, grants, display_names })
 }

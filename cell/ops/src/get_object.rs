@@ -5,15 +5,15 @@
 
 use super::{
     Caller, NodeContext, OpError,
-    authorise::hide_absence,
+    authorise::mask_not_found,
     bucket,
     conditions::ReadConditions,
     data_keys::{self, CustomerKey, ObjectLocation},
     download_body::ReadStream,
     point_in_time,
     range::RangeSpec,
-    read::{self, ObjectHead, Selection},
-    store::{self, Content},
+    read::{self, ObjectMetadata, ReadSelection},
+    store::{self, ObjectData},
 };
 use bulkhead_cell_index::version::ClientVersionId;
 use bulkhead_s3::Call;
@@ -33,7 +33,7 @@ pub struct Request {
 }
 
 pub struct Response {
-    pub head: ObjectHead,
+    pub metadata: ObjectMetadata,
     /// The object's byte range that the body contains. `None` if neither a range nor a part was requested.
     pub range: Option<Range<u64>>,
     /// The length of the body in bytes.
@@ -47,10 +47,16 @@ pub struct Response {
 /// encryption key cannot be used.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
-    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut bucket, Some((&key, version)))?;
+    let view = point_in_time::resolve_alias(
+        cell,
+        cell.linearizable_view(caller).await?,
+        caller,
+        &mut bucket,
+        Some((&key, version)),
+    )?;
     let bucket_record = bucket::find_authorised(&view, caller, Call::GetObject, (&bucket, &key, version))?;
-    let stored_object = read::find(&view, &bucket_record, &key, version)
-        .map_err(|error| hide_absence(&view, caller, &bucket_record, &bucket, error))?;
+    let stored_object = read::find_version(&view, &bucket_record, &key, version)
+        .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     let location_and_encryption = (
         ObjectLocation { owner: bucket_record.owner, bucket: &bucket, key: &key },
         stored_object.object.encryption.as_ref(),
@@ -58,12 +64,12 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 
     let data_key =
         data_keys::load_for_object(cell, caller, &view, location_and_encryption, customer_key.as_ref()).await?;
-    let Selection { mut head, range, bytes } =
-        read::select(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall())?;
+    let ReadSelection { metadata: mut head, partial_range: range, byte_range: bytes } =
+        read::select_bytes(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall_time())?;
     head.fill_from_bucket(cell, &view, &bucket_record, &stored_object)?;
     head.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
 
     let len = bytes.end - bytes.start;
-    let body = store::read(cell, caller, &view, Content::from_object(stored_object.object, data_key), bytes).await?;
-    Ok(Response { head, range, len, body })
+    let body = store::read(cell, caller, &view, ObjectData::from_object(stored_object.object, data_key), bytes).await?;
+    Ok(Response { metadata: head, range, len, body })
 }

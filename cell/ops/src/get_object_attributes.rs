@@ -2,10 +2,10 @@
 
 use super::{
     Caller, NodeContext, OpError,
-    authorise::{authorise, hide_absence},
+    authorise::{authorise, mask_not_found},
     bucket,
     data_keys::{CustomerKey, check_customer_key},
-    read::{self, ObjectHead},
+    read::{self, ObjectMetadata},
 };
 use bulkhead_cell_index::{record::PartSummary, version::ClientVersionId};
 use bulkhead_cell_limits::LIST_KEYS_MAX;
@@ -25,7 +25,7 @@ pub struct Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    pub head: ObjectHead,
+    pub head: ObjectMetadata,
     /// In ascending order; empty unless the object is multipart.
     pub parts: Vec<PartSummary>,
     /// The number of the last part on this page, if more pages follow.
@@ -35,19 +35,19 @@ pub struct Response {
 /// # Errors
 /// Fails with `NoSuchBucket` or `NoSuchKey`.
 pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let object = Some((request.key.as_str(), request.version));
-    let view = super::point_in_time::resolve(cell, view, caller, &mut request.bucket, object)?;
+    let view = super::point_in_time::resolve_alias(cell, view, caller, &mut request.bucket, object)?;
     let resource = (&request.bucket, &request.key, request.version);
     let bucket = bucket::find_authorised(&view, caller, Call::GetObjectAttributes, resource)?;
     authorise(&view, caller, Call::GetObject, &bucket, resource.into())?;
 
-    let stored_object = read::find(&view, &bucket, &request.key, request.version)
-        .map_err(|error| hide_absence(&view, caller, &bucket, &request.bucket, error))?;
+    let stored_object = read::find_version(&view, &bucket, &request.key, request.version)
+        .map_err(|error| mask_not_found(&view, caller, &bucket, &request.bucket, error))?;
     let owner_and_encryption = (bucket.owner, stored_object.object.encryption.as_ref());
     check_customer_key(cell, caller, &view, owner_and_encryption, request.customer_key.as_ref()).await?;
 
-    let mut head = ObjectHead::from(&stored_object.object);
+    let mut head = ObjectMetadata::from(&stored_object.object);
     head.fill_from_bucket(cell, &view, &bucket, &stored_object)?;
     let mut parts: Vec<_> =
         stored_object.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();

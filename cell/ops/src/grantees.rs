@@ -3,7 +3,7 @@
 use super::{NodeContext, OpError, context::run_blocking};
 use bulkhead_cell_index::{
     access::{Grantee, Grants},
-    holdings,
+    inventory,
 };
 use bulkhead_cell_limits::CANONICAL_IDS_SCAN_INTERVAL;
 use bulkhead_model::AccountId;
@@ -47,21 +47,21 @@ impl CanonicalIds {
 pub(super) async fn display_names(cell: &NodeContext, grants: &Grants) -> Result<HashMap<String, String>, OpError> {
     let ids = grants.iter().filter_map(|grant| match &grant.grantee {
         Grantee::Account(id) => Some(id.clone()),
-        Grantee::Everyone | Grantee::AnyAccount => None,
+        Grantee::AllUsers | Grantee::AuthenticatedUsers => None,
     });
 
     let ids: Vec<String> = ids.collect();
     let canonical_ids = &cell.canonical_ids;
     if ids.iter().any(|id| canonical_ids.find(id).is_none()) && canonical_ids.try_start_scan(cell.env.clock.now()) {
-        let view = cell.index.local();
-        let accounts = run_blocking(cell, move || Ok(holdings::canonical_ids(view.reader())?)).await?;
+        let view = cell.index.local_view();
+        let accounts = run_blocking(cell, move || Ok(inventory::canonical_ids(view.reader())?)).await?;
         canonical_ids.0.lock().accounts = accounts;
     }
 
     let mut names = HashMap::new();
     for id in ids {
         let Some(account) = canonical_ids.find(&id) else { continue };
-        if let Some(record) = cell.index.local().account(account)? {
+        if let Some(record) = cell.index.local_view().account(account)? {
             names.insert(id, record.display_name);
         }
     }

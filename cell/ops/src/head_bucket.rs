@@ -3,7 +3,7 @@
 
 use super::{Caller, NodeContext, OpError, bucket, point_in_time};
 use bulkhead_cell_index::{metering, record::Usage};
-use bulkhead_model::{AccountId, api::usage::Sizes};
+use bulkhead_model::{AccountId, api::usage::DataSize};
 use bulkhead_s3::Call;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,14 +19,15 @@ pub struct Response {
     pub location: Option<String>,
     pub owner: AccountId,
     /// The bucket's bytes and objects. Returned only to the account that owns the bucket.
-    pub usage: Option<(Usage, Sizes)>,
+    pub usage: Option<(Usage, DataSize)>,
 }
 
 /// # Errors
 /// Returns `NoSuchBucket` if the bucket does not exist, and [`OpError::AccessDenied`] if the caller may not make the
 /// call.
 pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
-    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
+    let view =
+        point_in_time::resolve_alias(cell, cell.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
     let bucket = bucket::find_authorised(&view, caller, request.call, &request.bucket)?;
     let usage = view.bucket_usage(bucket.id)?.filter(|_| caller.belongs_to(bucket.owner));
     let sizes = usage.map(|usage| metering::bucket_sizes(view.reader(), bucket.id, usage)).transpose()?;

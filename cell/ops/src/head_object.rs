@@ -2,12 +2,12 @@
 
 use super::{
     Caller, NodeContext, OpError,
-    authorise::hide_absence,
+    authorise::mask_not_found,
     bucket,
     data_keys::check_customer_key,
     get_object::Request,
     point_in_time,
-    read::{self, ObjectHead, Selection},
+    read::{self, ObjectMetadata, ReadSelection},
 };
 use bulkhead_cell_index::record::Bucket;
 use bulkhead_s3::Call;
@@ -15,7 +15,7 @@ use std::ops::Range;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    pub head: ObjectHead,
+    pub metadata: ObjectMetadata,
     /// The byte range that a GET would send. `None` if neither a range nor a part was requested.
     pub range: Option<Range<u64>>,
     /// The number of bytes that a GET would send.
@@ -36,17 +36,23 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 /// Fails like [`run`].
 pub async fn run_as(cell: &NodeContext, caller: &Caller, call: Call, request: Request) -> Result<Response, OpError> {
     let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
-    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut bucket, Some((&key, version)))?;
+    let view = point_in_time::resolve_alias(
+        cell,
+        cell.linearizable_view(caller).await?,
+        caller,
+        &mut bucket,
+        Some((&key, version)),
+    )?;
     let bucket_record = bucket::find_authorised(&view, caller, call, (&bucket, &key, version))?;
-    let stored_object = read::find(&view, &bucket_record, &key, version)
-        .map_err(|error| hide_absence(&view, caller, &bucket_record, &bucket, error))?;
+    let stored_object = read::find_version(&view, &bucket_record, &key, version)
+        .map_err(|error| mask_not_found(&view, caller, &bucket_record, &bucket, error))?;
     if call == Call::HeadObject {
         let owner_and_encryption = (bucket_record.owner, stored_object.object.encryption.as_ref());
         check_customer_key(cell, caller, &view, owner_and_encryption, customer_key.as_ref()).await?;
     }
 
-    let Selection { mut head, range, bytes } =
-        read::select(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall())?;
+    let ReadSelection { metadata: mut head, partial_range: range, byte_range: bytes } =
+        read::select_bytes(&stored_object.object, &conditions, range, part_number, cell.env.clock.wall_time())?;
     head.fill_from_bucket(cell, &view, &bucket_record, &stored_object)?;
 
     // Only HeadObject needs its attributes filtered. Every other call reads one specific attribute and has already been
@@ -54,5 +60,5 @@ pub async fn run_as(cell: &NodeContext, caller: &Caller, call: Call, request: Re
     if call == Call::HeadObject {
         head.hide_unreadable_attributes(&view, caller, &bucket_record, (&bucket, &key, version).into())?;
     }
-    Ok(Response { head, range, len: bytes.end - bytes.start, bucket: bucket_record })
+    Ok(Response { metadata: head, range, len: bytes.end - bytes.start, bucket: bucket_record })
 }

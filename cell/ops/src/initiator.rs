@@ -35,12 +35,12 @@ impl InitiatorTagger {
     fn compute_tag(&self, upload: UploadId, caller: &Caller) -> u128 {
         let caller_id = match caller {
             Caller::Anonymous => "anonymous".to_owned(),
-            Caller::Service(_) => bulkhead_policy::LOG_DELIVERY.to_owned(),
+            Caller::Service(_) => bulkhead_policy::LOG_DELIVERY_PRINCIPAL.to_owned(),
             // Web identities only assume roles and never start uploads.
-            Caller::Web(web) => web.provider.clone(),
+            Caller::WebIdentity(web) => web.provider_arn.clone(),
             // Use the unique user id and not the name, so that a new user with the same name does not count as the
             // initiator.
-            Caller::Authenticated(identity) => caller.value(&Key::UserId).unwrap_or_else(|| identity.arn()),
+            Caller::Authenticated(identity) => caller.condition_value(&Key::UserId).unwrap_or_else(|| identity.arn()),
         };
 
         let [a, b, c, d, ..] = mac(&self.0, &[&(upload.0 & !TAG_MASK).to_be_bytes(), caller_id.as_bytes()]);

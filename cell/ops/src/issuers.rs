@@ -1,41 +1,41 @@
 //! Verifies OpenID Connect tokens from tenants' identity providers. Signing keys are fetched only from hosts that the
 //! operator allows.
 
-pub use bulkhead_oidc::{Claims, Token, TokenError, check_host_allowed};
+pub use bulkhead_oidc::{Claims, IdentityToken, TokenError, check_host_allowed};
 
 use crate::identities::attributes::SessionTags;
-use bulkhead_cell_limits::{QUERY_BYTES_MAX, REQUEST_TIMEOUT};
+use bulkhead_cell_limits::{IAM_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 use bulkhead_model::{AccountId, settings::IDENTITY_PROVIDERS};
 use bulkhead_oidc::{
-    AllowedHosts, Verifier,
+    AllowedHosts, TokenVerifier,
     limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT},
 };
 use bulkhead_service::{Env, settings::LiveSettings};
 use tokio::time::Instant;
 
 const _: () = assert!(
-    IDENTITY_TOKEN_BYTES_MAX * 2 < QUERY_BYTES_MAX,
+    IDENTITY_TOKEN_BYTES_MAX * 2 < IAM_REQUEST_BYTES_MAX,
     "an identity token and a session policy must fit in one request"
 );
 const _: () = assert!(ISSUER_FETCH_TIMEOUT.as_secs() * 2 <= REQUEST_TIMEOUT.as_secs());
 
-/// A [`Verifier`] that contacts only the hosts that are currently listed in the setting [`IDENTITY_PROVIDERS`].
+/// A [`TokenVerifier`] that contacts only the hosts that are currently listed in the setting [`IDENTITY_PROVIDERS`].
 pub struct Issuers {
-    verifier: Verifier,
+    verifier: TokenVerifier,
     settings: LiveSettings,
 }
 
 impl Issuers {
     pub fn new(env: Env, settings: LiveSettings) -> Self {
-        Self { verifier: Verifier::new(env), settings }
+        Self { verifier: TokenVerifier::new(env), settings }
     }
 
     /// Verifies the signature of a token whose issuer the account trusts.
     ///
     /// # Errors
-    /// Fails like [`Verifier::verify`].
-    pub async fn verify(&self, account: AccountId, token: &Token, deadline: Instant) -> Result<(), TokenError> {
-        let hosts = AllowedHosts::Listed(self.settings.hosts(&IDENTITY_PROVIDERS));
+    /// Fails like [`TokenVerifier::verify`].
+    pub async fn verify(&self, account: AccountId, token: &IdentityToken, deadline: Instant) -> Result<(), TokenError> {
+        let hosts = AllowedHosts::Listed(self.settings.allowed_hosts(&IDENTITY_PROVIDERS));
         self.verifier.verify(Some(account), &hosts, token, deadline).await
     }
 }

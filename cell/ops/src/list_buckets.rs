@@ -12,17 +12,17 @@ use bulkhead_s3::Call;
 pub struct Request {
     pub prefix: Option<String>,
     /// The last name of the previous page.
-    pub after: Option<String>,
+    pub start_after: Option<String>,
     /// Maximum number of buckets; no limit if absent.
-    pub max: Option<usize>,
+    pub entries_max: Option<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub owner: Owner,
     pub buckets: Vec<Entry>,
-    /// [`Request::after`] for the next page; `None` if this is the last.
-    pub next: Option<String>,
+    /// [`Request::start_after`] for the next page; `None` if this is the last.
+    pub next_marker: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,16 +37,17 @@ pub struct Entry {
 /// Fails if the index cannot be read in time.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let owner = Owner::load(&view, caller.account)?;
-    let Request { prefix, after, max } = request;
+    let Request { prefix, start_after: after, entries_max: max } = request;
     let query = BucketsQuery {
         prefix: prefix.as_deref().unwrap_or_default(),
         after: after.as_deref().max(Some(bulkhead_cell_index::unsent::NAME_AFTER_HIDDEN_BUCKETS)),
         max_buckets: max.unwrap_or(usize::MAX),
     };
 
-    let BucketsPage { buckets, next } = view.list_buckets(caller.account, &query)?;
-    let entry = |(name, bucket): (String, Bucket)| Entry { name, created: bucket.created, location: bucket.location };
-    Ok(Response { owner, buckets: buckets.into_iter().map(entry).collect(), next })
+    let BucketsPage { buckets, next_marker: next } = view.list_buckets(caller.account, &query)?;
+    let entry =
+        |(name, bucket): (String, Bucket)| Entry { name, created: bucket.created_at, location: bucket.location };
+    Ok(Response { owner, buckets: buckets.into_iter().map(entry).collect(), next_marker: next })
 }

@@ -12,7 +12,7 @@ use bulkhead_cell_index::{
         ListQuery,
         deleted::{DeletedObject, list_deleted},
     },
-    past::PastBucket,
+    past::PointInTimeBucket,
     undo,
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
@@ -25,7 +25,7 @@ pub struct Response {
     pub window: Option<Window>,
     pub objects: Vec<Entry>,
     pub prefixes: Vec<String>,
-    /// [`Request::after`] for the next page; `None` if this is the last.
+    /// [`Request::start_after`] for the next page; `None` if this is the last.
     pub next: Option<String>,
 }
 
@@ -52,8 +52,8 @@ pub struct Entry {
 /// # Errors
 /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
-    let Request { bucket: name, prefix, delimiter, after, max } = request;
+    let view = cell.linearizable_view(caller).await?;
+    let Request { bucket: name, prefix, delimiter, start_after: after, entries_max: max } = request;
     bucket::find_authorised(&view, caller, Call::ListDeletedObjects, &name)?;
 
     let live_bucket = bucket::find_authorised(&view, caller, Call::ListObjectsV2, &name)?;
@@ -62,9 +62,10 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     let Some(undo_window) = undo::window(view.reader(), live_bucket.owner)? else { return Ok(Response::default()) };
-    let latest = cell.env.clock.wall();
-    let window = Window { days: undo_window.days, earliest: undo_window.earliest(latest), latest };
-    let bucket = PastBucket { account: live_bucket.owner, name, id: Some(live_bucket.id), time: window.earliest };
+    let latest = cell.env.clock.wall_time();
+    let window = Window { days: undo_window.days, earliest: undo_window.earliest_time(latest), latest };
+    let bucket =
+        PointInTimeBucket { account: live_bucket.owner, name, id: Some(live_bucket.id), as_of: window.earliest };
     run_blocking(cell, move || {
         let delimiter = delimiter.as_deref();
         let after = after.as_deref();
@@ -78,7 +79,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         };
 
         let objects = page.objects.into_iter().map(entry).collect();
-        Ok(Response { window: Some(window), objects, prefixes: page.common_prefixes, next: page.next })
+        Ok(Response { window: Some(window), objects, prefixes: page.common_prefixes, next: page.next_marker })
     })
     .await
 }

@@ -21,7 +21,7 @@ pub struct Request {
     /// of the key.
     pub after: Option<(String, Option<UploadId>)>,
     /// The maximum number of uploads and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
-    pub max: usize,
+    pub entries_max: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Response {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     pub initiated: Timestamp,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     pub class: StorageClass,
@@ -46,7 +46,7 @@ pub struct Entry {
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = bucket::find_authorised(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
     let page = run_blocking(cell, move || {
@@ -55,17 +55,23 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
             delimiter: request.delimiter.as_deref(),
             key_marker: request.after.as_ref().map(|(key, _)| key.as_str()),
             upload_id_marker: request.after.as_ref().and_then(|(_, upload)| *upload),
-            max_uploads: request.max.min(LIST_KEYS_MAX),
+            max_uploads: request.entries_max.min(LIST_KEYS_MAX),
         };
         Ok(view.list_uploads(bucket.id, &query)?)
     });
 
-    let UploadsPage { uploads, common_prefixes, next, visited_entries } = page.await?;
+    let UploadsPage { uploads, common_prefixes, next_marker: next, visited_entries } = page.await?;
     metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
-    let next = next.map(|UploadMarker { key, upload }| (key, upload));
+    let next = next.map(|UploadMarker { key, upload_id: upload }| (key, upload));
     Ok(Response { uploads: uploads.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
 }
 
-fn entry(ListedUpload { key, upload, record }: ListedUpload) -> Entry {
-    Entry { key, upload, initiated: record.initiated, checksum: record.checksum, class: record.headers.class() }
+fn entry(ListedUpload { key, upload_id: upload, record }: ListedUpload) -> Entry {
+    Entry {
+        key,
+        upload_id: upload,
+        initiated: record.initiated_at,
+        checksum: record.checksum,
+        class: record.headers.storage_class(),
+    }
 }

@@ -32,7 +32,7 @@ pub struct Response {
 /// # Errors
 /// Fails with `NoSuchBucket` if the bucket does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = bucket::find_authorised(&view, caller, Call::ListObjectVersions, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 

@@ -17,19 +17,19 @@ pub struct Request {
     pub prefix: String,
     /// Never `Some("")`.
     pub delimiter: Option<String>,
-    /// The listing starts after this key, which comes from `marker`, `start-after`, or [`Response::next`] of the
+    /// The listing starts after this key, which comes from `marker`, `start-after`, or [`Response::next_marker`] of the
     /// previous page. If the value is a common prefix, all keys that begin with it are skipped.
-    pub after: Option<String>,
+    pub start_after: Option<String>,
     /// The maximum number of keys and common prefixes combined, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
-    pub max: usize,
+    pub entries_max: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub objects: Vec<Entry>,
-    pub prefixes: Vec<String>,
+    pub common_prefixes: Vec<String>,
     /// The last key or common prefix of this page, if more pages follow.
-    pub next: Option<String>,
+    pub next_marker: Option<String>,
     pub owner: Owner,
 }
 
@@ -56,7 +56,8 @@ pub(super) async fn list(
     call: Call,
     mut request: Request,
 ) -> Result<Response, OpError> {
-    let view = point_in_time::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
+    let view =
+        point_in_time::resolve_alias(cell, cell.linearizable_view(caller).await?, caller, &mut request.bucket, None)?;
     let bucket = bucket::find_authorised(&view, caller, call, &request.bucket)?;
     let owner = Owner::load(&view, bucket.owner)?;
 
@@ -65,19 +66,19 @@ pub(super) async fn list(
         let query = ListQuery {
             prefix: &request.prefix,
             delimiter: request.delimiter.as_deref(),
-            after: request.after.as_deref(),
-            max_keys: request.max.min(LIST_KEYS_MAX),
+            after: request.start_after.as_deref(),
+            max_keys: request.entries_max.min(LIST_KEYS_MAX),
         };
         Ok(view.list_objects(bucket.id, &query)?)
     });
 
-    let ListPage { objects, common_prefixes, next, visited_entries } = page.await?;
+    let ListPage { objects, common_prefixes, next_marker: next, visited_entries } = page.await?;
     metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(visited_entries);
     tracing::debug!(touched = visited_entries, objects = objects.len(), prefixes = common_prefixes.len(), "listed");
-    Ok(Response { objects: objects.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
+    Ok(Response { objects: objects.into_iter().map(entry).collect(), common_prefixes, next_marker: next, owner })
 }
 
-pub(super) fn entry(ListedObject { key, head, class }: ListedObject) -> Entry {
-    let ObjectHead { len, etag, modified, checksum } = head;
+pub(super) fn entry(ListedObject { key, head, storage_class: class }: ListedObject) -> Entry {
+    let ObjectHead { len, etag, modified_at: modified, checksum } = head;
     Entry { key, len, etag, modified, checksum: checksum.map(|checksum| (checksum.algorithm, checksum.kind)), class }
 }

@@ -20,11 +20,11 @@ use bulkhead_s3::Call;
 pub struct Request {
     pub bucket: String,
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     /// Only parts with a greater number are listed. Use 0 to list all parts.
-    pub after: u16,
+    pub start_after: u16,
     /// Capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
-    pub max: usize,
+    pub entries_max: usize,
     /// The SSE-C key. It is optional, but is verified if present.
     pub customer_key: Option<CustomerKey>,
 }
@@ -33,7 +33,7 @@ pub struct Request {
 pub struct Response {
     pub parts: Vec<Entry>,
     /// The number of the last part on this page, if more pages follow.
-    pub next: Option<u16>,
+    pub next_marker: Option<u16>,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     pub class: StorageClass,
     pub owner: Owner,
@@ -51,8 +51,8 @@ pub struct Entry {
 /// # Errors
 /// Fails with `NoSuchUpload` if the upload does not exist.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, upload, after, max, customer_key } = request;
-    let view = cell.view(caller).await?;
+    let Request { bucket, key, upload_id: upload, start_after: after, entries_max: max, customer_key } = request;
+    let view = cell.linearizable_view(caller).await?;
     let resource = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
     let bucket = bucket::find_authorised(&view, caller, Call::ListParts, resource)?;
     let owner = Owner::load(&view, bucket.owner)?;
@@ -62,17 +62,17 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
 
     let page = run_blocking(cell, move || {
-        let query = PartsQuery { key: &key, upload, after, max_parts: max.min(LIST_KEYS_MAX) };
+        let query = PartsQuery { key: &key, upload_id: upload, after, max_parts: max.min(LIST_KEYS_MAX) };
         Ok(view.list_parts(bucket.id, &query)?)
     });
 
     let PartsPage { parts, next } = page.await?;
     let checksum = record.checksum;
-    let class = record.headers.class();
-    Ok(Response { parts: parts.into_iter().map(entry).collect(), next, checksum, class, owner })
+    let class = record.headers.storage_class();
+    Ok(Response { parts: parts.into_iter().map(entry).collect(), next_marker: next, checksum, class, owner })
 }
 
 fn entry((number, part): (u16, Part)) -> Entry {
-    let Part { len, etag, modified, checksum, .. } = part;
+    let Part { len, etag, modified_at: modified, checksum, .. } = part;
     Entry { number, len, etag, modified, checksum }
 }

@@ -7,13 +7,13 @@ use super::{
     put_object,
 };
 use bulkhead_cell_index::{
-    command::{Condition, EtagMatch, Rejection},
-    date::document_date,
-    logging::Logging,
+    command::{EtagMatch, Rejection, WriteCondition},
+    date::xml_date,
+    logging::LoggingConfig,
     record::ContentHeaders,
 };
 use bulkhead_model::{AccountId, RequestId};
-use bulkhead_policy::{Key, LOG_DELIVERY, ValueList};
+use bulkhead_policy::{ConditionValueList, Key, LOG_DELIVERY_PRINCIPAL};
 use bulkhead_s3::Call;
 use bytes::Bytes;
 
@@ -34,18 +34,18 @@ pub(super) async fn check_target(
     caller: &Caller,
     owner: AccountId,
     source: &str,
-    logging: &Logging,
+    logging: &LoggingConfig,
 ) -> Result<(), OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let missing_error = OpError::InvalidLogTarget(
         "The target bucket does not exist, or is not owned by the owner of the source bucket.",
     );
-    let target = view.bucket(&logging.target)?.filter(|target| target.owner == owner).ok_or(missing_error)?;
+    let target = view.bucket(&logging.target_bucket)?.filter(|target| target.owner == owner).ok_or(missing_error)?;
     if target.mode.object_lock.is_some() {
         return Err(OpError::InvalidLogTarget("A bucket with object lock cannot be the target for access logs."));
     }
 
-    let resource = (&logging.target, &logging.prefix).into();
+    let resource = (&logging.target_bucket, &logging.prefix).into();
     let access = view.bucket_access(target.id)?;
     match evaluate(
         &view,
@@ -55,9 +55,11 @@ pub(super) async fn check_target(
         &target,
         resource,
     )? {
-        AccessVerdict::Policies(decision) if decision.allowed => Ok(()),
-        AccessVerdict::Root | AccessVerdict::Acl => authorise(&view, caller, Call::PutObject, &target, resource),
-        AccessVerdict::Policies(_) | AccessVerdict::OwnerOnly | AccessVerdict::Closed => {
+        AccessVerdict::DecidedByPolicies(decision) if decision.allowed => Ok(()),
+        AccessVerdict::AllowedAsRoot | AccessVerdict::AllowedByAcl => {
+            authorise(&view, caller, Call::PutObject, &target, resource)
+        }
+        AccessVerdict::DecidedByPolicies(_) | AccessVerdict::DeniedOwnerOnly | AccessVerdict::DeniedToOutsiders => {
             Err(OpError::InvalidLogTarget(
                 "The policy of the target bucket denies s3:PutObject to logging.s3.amazonaws.com.",
             ))
@@ -73,7 +75,7 @@ pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpErro
     let LogObject { owner, source, target, key, lines } = object;
     let request = put_object::Request {
         headers: ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() },
-        condition: Condition { if_match: None, if_none_match: Some(EtagMatch::Any) },
+        condition: WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) },
         ..put_object::Request::new(target, key, Body::from_bytes(lines))
     };
 
@@ -87,8 +89,9 @@ pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpErro
 fn delivery_caller(cell: &NodeContext, account: AccountId, source: &str) -> Caller {
     let requester = Requester {
         identity: bulkhead_policy::Caller::Service(account),
-        values: Box::new(
-            service_condition_values(cell, source, Some(LOG_DELIVERY)).with(&Key::ObjectCreationOperation, [true]),
+        condition_values: Box::new(
+            service_condition_values(cell, source, Some(LOG_DELIVERY_PRINCIPAL))
+                .with(&Key::ObjectCreationOperation, [true]),
         ),
         ..Requester::root(account)
     };
@@ -97,13 +100,13 @@ fn delivery_caller(cell: &NodeContext, account: AccountId, source: &str) -> Call
 
 /// Returns the values of policy condition keys for a request that the cell makes on behalf of the bucket `source`.
 /// `service` is the service principal, or `None` if the cell acts as a role.
-pub(super) fn service_condition_values(cell: &NodeContext, source: &str, service: Option<&str>) -> ValueList {
-    let now = cell.env.clock.wall();
-    ValueList::default()
+pub(super) fn service_condition_values(cell: &NodeContext, source: &str, service: Option<&str>) -> ConditionValueList {
+    let now = cell.env.clock.wall_time();
+    ConditionValueList::default()
         .with(&Key::SourceArn, [format!("arn:aws:s3:::{source}")])
         .with(&Key::SecureTransport, [true])
-        .with(&Key::CurrentTime, [document_date(now)])
-        .with(&Key::EpochTime, [now.seconds()])
+        .with(&Key::CurrentTime, [xml_date(now)])
+        .with(&Key::EpochTime, [now.unix_seconds()])
         .with(&Key::RequestedRegion, [&cell.region])
         .with(&Key::PrincipalServiceName, service)
         .with(&Key::PrincipalServiceNamesList, service)

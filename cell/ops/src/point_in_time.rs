@@ -10,7 +10,7 @@ use super::{
     bucket,
 };
 use bulkhead_cell_index::{
-    command::Rejection, date, past::PastBucket, undo, version::ClientVersionId, view::IndexView,
+    command::Rejection, date, past::PointInTimeBucket, undo, version::ClientVersionId, view::IndexView,
 };
 use bulkhead_cell_limits::undo::LISTED_FOLDERS_MAX;
 use bulkhead_model::Timestamp;
@@ -22,12 +22,15 @@ use std::{borrow::Cow, sync::Arc};
 pub(super) fn parse_alias(name: &str) -> Option<(&str, Timestamp)> {
     let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
     let time = time.to_ascii_uppercase();
-    Some((bucket, date::parse_basic(&time).or_else(|| date::parse_basic_exact(&time))?))
+    Some((bucket, date::parse_amz_date(&time).or_else(|| date::parse_basic_exact(&time))?))
 }
 
 /// Returns the alias of a bucket at the given time.
 pub fn alias(bucket: &str, timestamp: Timestamp) -> String {
-    format!("{bucket}-{}-s3alias", date::exact_date(timestamp).replace(['-', ':', '.'], "").to_ascii_lowercase())
+    format!(
+        "{bucket}-{}-s3alias",
+        date::xml_date_with_millis(timestamp).replace(['-', ':', '.'], "").to_ascii_lowercase()
+    )
 }
 
 /// If `name` is a point-in-time alias, replaces it with the real bucket name and returns a view of that time. Otherwise
@@ -36,8 +39,8 @@ pub fn alias(bucket: &str, timestamp: Timestamp) -> String {
 /// A point-in-time view contains deleted objects, so reading it also requires the permissions for old versions.
 ///
 /// # Errors
-/// Fails with `NoSuchBucket`, [`OpError::AccessDenied`] or [`OpError::NoSuchMoment`].
-pub fn resolve(
+/// Fails with `NoSuchBucket`, [`OpError::AccessDenied`] or [`OpError::PointInTimeUnavailable`].
+pub fn resolve_alias(
     cell: &NodeContext,
     view: IndexView,
     caller: &Caller,
@@ -53,15 +56,17 @@ pub fn resolve(
         None => drop(bucket::find_authorised(&view, caller, Call::ListObjectVersions, &*name)?),
     }
 
-    if let Some(reason) = undo::rejection_reason(view.reader(), live_bucket.owner, timestamp, cell.env.clock.wall())? {
-        return Err(OpError::NoSuchMoment(reason));
+    if let Some(reason) =
+        undo::rejection_reason(view.reader(), live_bucket.owner, timestamp, cell.env.clock.wall_time())?
+    {
+        return Err(OpError::PointInTimeUnavailable(reason));
     }
 
-    let view = view.with_past(PastBucket {
+    let view = view.at_point_in_time(PointInTimeBucket {
         account: live_bucket.owner,
         name: name.clone(),
         id: Some(live_bucket.id),
-        time: timestamp,
+        as_of: timestamp,
     });
 
     match object {
@@ -91,7 +96,7 @@ fn authorise_listing(view: &IndexView, caller: &Caller, name: &String, key: &str
         let requester = Arc::new(Requester {
             identity: original_requester.identity.clone(),
             caller_policies: original_requester.caller_policies.clone(),
-            values: Box::new(ListingValues {
+            condition_values: Box::new(ListingValues {
                 original_requester: Arc::clone(original_requester),
                 prefix: prefix.map(str::to_owned),
                 delimiter,
@@ -120,7 +125,7 @@ impl Values for ListingValues {
         match key {
             Key::Prefix => self.prefix.iter().map(Cow::from).collect(),
             Key::Delimiter => self.delimiter.into_iter().map(Cow::from).collect(),
-            other => self.original_requester.values.get(other),
+            other => self.original_requester.condition_values.get(other),
         }
     }
 }

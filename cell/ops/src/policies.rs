@@ -3,7 +3,7 @@
 use super::OpError;
 use bulkhead_cell_limits::PARSED_POLICY_BYTES_MAX;
 use bulkhead_policy::{InvalidPolicy, Policy};
-use bulkhead_s3::messaging::Service;
+use bulkhead_s3::messaging::MessagingService;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 
@@ -15,22 +15,24 @@ pub struct PolicyCache(Arc<Mutex<CacheState>>);
 /// to parse such a policy, and would reject every caller that it applies to.
 ///
 /// # Errors
-/// Fails with [`OpError::NotUpgraded`].
-pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
+/// Fails with [`OpError::UpgradeRequired`].
+pub fn check_supported_by_format(policy: &Policy, format: u8) -> Result<(), OpError> {
     if policy.uses_kms() && format < bulkhead_cell_index::format::ENCRYPTION_MIN_FORMAT {
-        return Err(OpError::NotUpgraded("A policy that refers to KMS"));
+        return Err(OpError::UpgradeRequired("A policy that refers to KMS"));
     }
     if policy.uses_replication() && format < bulkhead_cell_index::format::REPLICAS_MIN_FORMAT {
-        return Err(OpError::NotUpgraded("A policy that refers to replication"));
+        return Err(OpError::UpgradeRequired("A policy that refers to replication"));
     }
     if policy.needs_format_15() && format < bulkhead_cell_index::format::V15 {
-        return Err(OpError::NotUpgraded("A policy with sts:RevokeSession"));
+        return Err(OpError::UpgradeRequired("A policy with sts:RevokeSession"));
     }
     if policy.needs_format_14() && format < bulkhead_cell_index::format::V14 {
-        return Err(OpError::NotUpgraded("A policy that refers to SQS, SNS or an action that AWS does not have"));
+        return Err(OpError::UpgradeRequired("A policy that refers to SQS, SNS or an action that AWS does not have"));
     }
-    if let Some(key) = policy.keys().find(|key| key.is_extended() && format < bulkhead_cell_index::format::V14) {
-        return Err(OpError::NotUpgraded(key.name()));
+    if let Some(key) =
+        policy.condition_keys().find(|key| key.is_extended() && format < bulkhead_cell_index::format::V14)
+    {
+        return Err(OpError::UpgradeRequired(key.name()));
     }
     Ok(())
 }
@@ -63,14 +65,14 @@ impl PolicyCache {
     /// # Errors
     /// Fails if the text is not a valid policy.
     pub fn key_policy(&self, text: &str) -> Result<Arc<Policy>, OpError> {
-        self.get_or_parse(text, Policy::for_key)
+        self.get_or_parse(text, Policy::for_kms_key)
     }
 
     /// Parses the stored policy of a queue or a topic.
     ///
     /// # Errors
     /// Fails if the text is not a valid policy.
-    pub fn messaging_policy(&self, text: &str, service: Service) -> Result<Arc<Policy>, OpError> {
+    pub fn messaging_policy(&self, text: &str, service: MessagingService) -> Result<Arc<Policy>, OpError> {
         self.get_or_parse(text, |text| Policy::for_messaging(text, service))
     }
 
@@ -114,7 +116,7 @@ mod tests {
             let text = format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
             let policy = Policy::for_identity(&text).expect("valid");
             assert_eq!(
-                [13, 14].map(|format| check_readable(&policy, format).is_ok()),
+                [13, 14].map(|format| check_supported_by_format(&policy, format).is_ok()),
                 [is_readable_before_v14, true],
                 "{action}"
             );

@@ -4,22 +4,22 @@ use super::{
     Caller, NodeContext, OpError,
     body::Body,
     bucket::{self, WriteTarget},
-    context::{recorded_outcome, unexpected_result},
+    context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, RequestedEncryption, ResponseEncryption, SelectedKey},
     read::Expiry,
     retention,
-    staged_data::{Destination, SharedData, StagedData},
+    staged_data::{ObjectWriter, SharedData, StagedData},
     upgrade,
     upload_body::VerifiedBody,
     validate,
 };
 use bulkhead_cell_index::{
     apply::condition,
-    command::{self, Command, CommandResponse, Condition},
+    command::{self, Command, CommandResponse, WriteCondition},
     encryption::Encryption,
     lifecycle::FilterInput,
     record::{Checksum, ContentHeaders, Etag},
-    sharing::ShareCommand,
+    sharing::SharedWriteCommand,
     version::{VersionAttributes, VersionId},
 };
 use bulkhead_cell_limits::EARLY_CHECK_BYTES_MIN;
@@ -30,7 +30,7 @@ pub struct Request {
     pub bucket: String,
     pub key: String,
     pub headers: ContentHeaders,
-    pub condition: Condition,
+    pub condition: WriteCondition,
     pub attributes: VersionAttributes,
     pub encryption: RequestedEncryption,
     pub body: Body,
@@ -47,7 +47,7 @@ impl Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub len: u64,
     pub checksum: Option<Checksum>,
     /// Set if the bucket has versioning enabled.
@@ -57,25 +57,32 @@ pub struct Response {
 }
 
 /// # Errors
-/// After an error the object has not been stored, unless the error is [`OpError::Unknown`].
+/// After an error the object has not been stored, unless the error is [`OpError::OutcomeUnknown`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket, key, headers, condition, attributes, encryption, body } = request;
-    validate::key(&key)?;
-    validate::headers(&headers)?;
-    upgrade::require_storage_class(cell, caller, headers.class()).await?;
+    validate::check_key(&key)?;
+    validate::check_headers(&headers)?;
+    upgrade::require_storage_class(cell, caller, headers.storage_class()).await?;
 
-    let target = bucket::for_write(cell, caller, Call::PutObject, (&bucket, &key)).await?;
+    let target = bucket::authorise_write(cell, caller, Call::PutObject, (&bucket, &key)).await?;
     target.check_attributes(cell, caller, &attributes).await?;
-    retention::check(cell, caller, attributes.retention).await?;
+    retention::check_date_in_future(cell, caller, attributes.retention).await?;
 
     let is_large = body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN);
     if is_large {
         check_condition_early(cell, caller, &target, &condition).await?;
     }
 
-    let selected_key = data_keys::select(cell, caller, &target, &encryption, is_large).await?;
-    let stored_body =
-        Destination { cell, caller, target: &target, key: selected_key.key.as_ref(), part: None }.store(body).await?;
+    let selected_key = data_keys::select_for_write(cell, caller, &target, &encryption, is_large).await?;
+    let stored_body = ObjectWriter {
+        cell,
+        caller,
+        target: &target,
+        data_key: selected_key.key.as_ref(),
+        part_number_and_weight: None,
+    }
+    .store(body)
+    .await?;
     let new_object = NewObject { key, headers, condition, attributes, selected_key };
     commit_object(cell, caller, &target, stored_body, new_object).await
 }
@@ -84,7 +91,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 pub(super) struct NewObject {
     pub key: String,
     pub headers: ContentHeaders,
-    pub condition: Condition,
+    pub condition: WriteCondition,
     pub attributes: VersionAttributes,
     /// The key that encrypted the object's data.
     pub selected_key: SelectedKey,
@@ -104,40 +111,46 @@ pub(super) async fn commit_object(
         let put = command::PutObject {
             bucket,
             key: new_object.key.clone(),
-            condition: target.condition(&new_object.condition),
+            condition: target.effective_condition(&new_object.condition),
             len,
             etag,
             checksum: checksum.clone(),
             headers: new_object.headers.clone(),
             layout: layout.clone(),
-            body: body.inline.clone(),
+            body: body.inline_data.clone(),
             attributes: new_object.attributes.clone(),
             encryption: encryption.cloned(),
-            assumes_no_default_key: new_object.selected_key.assumes_no_default_key,
+            assumes_no_default_kms_key: new_object.selected_key.assumes_no_default_key,
         };
 
         let Some(SharedData { manifest, origins, references }) = shared.clone() else { return Command::PutObject(put) };
-        let encryption = put.encryption.map(|encryption| Encryption { origins, ..encryption });
+        let encryption = put.encryption.map(|encryption| Encryption { origin_blob_ids: origins, ..encryption });
         let put = Box::new(command::PutObject { body: None, encryption, ..put });
-        Command::Share(ShareCommand::PutObject { put, manifest, references })
+        Command::ShareBlobs(SharedWriteCommand::PutObject { put, manifest, references })
     };
 
-    let destination = Destination { cell, caller, target, key: new_object.selected_key.key.as_ref(), part: None };
+    let destination = ObjectWriter {
+        cell,
+        caller,
+        target,
+        data_key: new_object.selected_key.key.as_ref(),
+        part_number_and_weight: None,
+    };
     match destination.commit(stored_body, build_command).await?.split_version() {
-        (CommandResponse::ObjectPut { etag, modified }, version) => {
+        (CommandResponse::ObjectPut { etag, modified_at: modified }, version) => {
             let filter_input = FilterInput { key: &new_object.key, len, tags: &new_object.attributes.tags };
             let expiry = Expiry::for_object(
-                &cell.index.local(),
+                &cell.index.local_view(),
                 &target.bucket,
                 &filter_input,
                 modified,
-                cell.day_length.day(),
+                cell.day_length.day_length(),
             )?;
 
             let encryption = ResponseEncryption::from_stored(cell, target.bucket.owner, encryption);
-            Ok(Response { etag, modified, len, checksum, version, expiry, encryption })
+            Ok(Response { etag, modified_at: modified, len, checksum, version, expiry, encryption })
         }
-        (other, _) => Err(unexpected_result(&other)),
+        (other, _) => Err(unexpected_response_error(&other)),
     }
 }
 
@@ -149,14 +162,14 @@ async fn check_condition_early(
     cell: &NodeContext,
     caller: &Caller,
     target: &WriteTarget,
-    condition: &Condition,
+    condition: &WriteCondition,
 ) -> Result<(), OpError> {
-    let condition = target.condition(condition);
-    if condition == Condition::default() {
+    let condition = target.effective_condition(condition);
+    if condition == WriteCondition::default() {
         return Ok(());
     }
 
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     if recorded_outcome(&view, caller)?.is_some() {
         return Ok(());
     }
@@ -164,5 +177,5 @@ async fn check_condition_early(
     let bucket = target.find_authorised(&view, caller)?;
     let current = view.object(bucket.id, target.resource().key.unwrap_or_default())?;
     let result = condition::check(&condition, current.map(|object| object.etag));
-    result.map_err(|rejection| target.translate_error(rejection.into()))
+    result.map_err(|rejection| target.translate_condition_error(rejection.into()))
 }

@@ -33,7 +33,7 @@ pub fn resolve(spec: RangeSpec, len: u64) -> Result<Range<u64>, OpError> {
 
 /// Part of one chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Slice {
+pub struct ChunkSlice {
     pub blob: BlobId,
     pub chunk: ChunkPosition,
     /// The plaintext range within the chunk. Never empty.
@@ -47,7 +47,7 @@ pub fn chunk_id(blob: BlobId, index: u32) -> ChunkId {
 /// Iterates in order over the slices of a range that spans consecutive segments (the blobs of an object). The slices
 /// are computed lazily, because the largest object has more than a million chunks.
 #[derive(Debug, Clone)]
-pub struct Slices {
+pub struct ChunkSlices {
     segments: std::vec::IntoIter<Segment>,
     current: Option<Segment>,
     /// Position in the current segment.
@@ -57,7 +57,7 @@ pub struct Slices {
     slice_bytes_max: u32,
 }
 
-impl Slices {
+impl ChunkSlices {
     /// Returns the slices of `range`. Each lies within one chunk and is at most `slice_bytes_max` bytes long, which
     /// must be at least 1. Any part of `range` beyond the last segment is ignored.
     pub fn new(segments: Vec<Segment>, range: Range<u64>, slice_bytes_max: u32) -> Self {
@@ -75,10 +75,10 @@ impl Slices {
     }
 }
 
-impl Iterator for Slices {
-    type Item = Slice;
+impl Iterator for ChunkSlices {
+    type Item = ChunkSlice;
 
-    fn next(&mut self) -> Option<Slice> {
+    fn next(&mut self) -> Option<ChunkSlice> {
         let segment = self.current.filter(|_| self.remaining_bytes > 0)?;
         let chunk_bytes = u64::from(segment.chunk_bytes);
         let index = self.offset / chunk_bytes;
@@ -103,7 +103,7 @@ impl Iterator for Slices {
             is_last: bytes_from_chunk_start <= chunk_bytes,
         };
 
-        Some(Slice { blob: segment.blob, chunk, range: to_u32(start)..to_u32(start + len) })
+        Some(ChunkSlice { blob: segment.blob, chunk, range: to_u32(start)..to_u32(start + len) })
     }
 }
 
@@ -169,7 +169,7 @@ mod tests {
             let start = start.min(end);
             let expected = &object_bytes[start as usize..end as usize];
             let mut actual = vec![];
-            for slice in Slices::new(segments, start..end, slice_bytes_max) {
+            for slice in ChunkSlices::new(segments, start..end, slice_bytes_max) {
                 prop_assert!(!slice.range.is_empty() && slice.range.len() <= slice_bytes_max as usize);
                 prop_assert!(slice.range.end <= chunk_bytes);
                 actual.extend(slice.range.map(|offset| (slice.blob.number, slice.chunk.index, offset)));

@@ -17,9 +17,9 @@ impl NodeContext {
     /// [`Rejection::CellFull`].
     pub fn check_raw_space(&self, kind: WriteKind, len: u64) -> Result<(), OpError> {
         let Some(budget) = self.raw_budget.filter(|_| len > 0) else { return Ok(()) };
-        let view = self.index.local();
+        let view = self.index.local_view();
         let usage = view.raw_usage()?;
-        if budget.admits(usage, kind, len) {
+        if budget.has_room_for(usage, kind, len) {
             return Ok(());
         }
 
@@ -27,7 +27,7 @@ impl NodeContext {
         let max = self.capacity.bytes;
         // Report a full cell only if the write would not fit even after erasure coding has caught up. Otherwise return
         // a retryable error, even above the cell's capacity, because a full cell still accepts overwrites.
-        if used.saturating_add(len) > max && !budget.admits(usage.after_coding(), kind, len) {
+        if used.saturating_add(len) > max && !budget.has_room_for(usage.after_coding(), kind, len) {
             return Err(Rejection::CellFull { dimension: CapacityDimension::Bytes, used, max }.into());
         }
         Err(OpError::Overloaded(Reason::CodingBehind))
@@ -42,7 +42,8 @@ impl NodeContext {
         len: u64,
     ) -> Result<(), OpError> {
         let Err(error) = self.check_raw_space(kind, len) else { return Ok(()) };
-        let is_exempt = caller.account == AccountId::PROBE || recorded_outcome(&self.index.local(), caller)?.is_some();
+        let is_exempt =
+            caller.account == AccountId::PROBE || recorded_outcome(&self.index.local_view(), caller)?.is_some();
         if is_exempt { Ok(()) } else { Err(error) }
     }
 }

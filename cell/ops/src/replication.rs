@@ -3,14 +3,14 @@
 
 use super::{
     Caller, NodeContext, OpError, Requester,
-    authorise::{authorise_action, authorise_in_account, authorise_role, reject_if_denied},
+    authorise::{authorise_action, authorise_assume_role, authorise_in_account, reject_if_denied},
     caller::CallerPolicies,
     data_keys::{self, DataKey, ObjectLocation},
     identities::{
         self,
-        attributes::{Attributes, UnknownAttributes},
+        attributes::{CallerAttributes, UnknownAttributes},
     },
-    kms::usage::Purpose,
+    kms::usage::KeyPurpose,
     logging::service_condition_values,
     policies::PolicyCache,
     replication_locks,
@@ -23,13 +23,13 @@ use bulkhead_cell_index::{
     identity::IdentityKind,
     keys,
     record::{Bucket, Object},
-    replication::Destination,
+    replication::ReplicationDestination,
     restrictions,
     version::{ClientVersionId, Versioning},
     view::IndexView,
 };
 use bulkhead_model::{AccountId, RequestId, api::control_plane::CheckDestination};
-use bulkhead_policy::{Identity, Key, REPLICATION, TagOwner, ValueList};
+use bulkhead_policy::{ConditionValueList, Identity, Key, REPLICATION_PRINCIPAL, TagOwner};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub(super) async fn check_change(
         _ => return Ok(true),
     };
 
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
     let Some(rules) = rules else {
         return match (change, keys::buckets::replication(bucket.id).get(view.reader())?.is_some()) {
@@ -63,8 +63,8 @@ pub(super) async fn check_change(
         };
     };
 
-    if cell.index.replica().version() < REPLICAS_MIN_FORMAT {
-        return Err(OpError::NotUpgraded("Replication"));
+    if cell.index.replica().format_version() < REPLICAS_MIN_FORMAT {
+        return Err(OpError::UpgradeRequired("Replication"));
     }
 
     if bucket.mode.versioning != Versioning::Enabled {
@@ -77,15 +77,16 @@ pub(super) async fn check_change(
         return Err(OpError::AccessDenied(None));
     }
 
-    let role = view.identity(bucket.owner, IdentityKind::Role, rules.role.rsplit('/').next().unwrap_or_default())?;
-    let pass_role_values = ValueList::default()
-        .with(&Key::PassedToService, [REPLICATION])
+    let role =
+        view.identity(bucket.owner, IdentityKind::Role, rules.role_arn.rsplit('/').next().unwrap_or_default())?;
+    let pass_role_values = ConditionValueList::default()
+        .with(&Key::PassedToService, [REPLICATION_PRINCIPAL])
         .with(&Key::AssociatedResourceArn, [format!("arn:aws:s3:::{name}")])
         .with_tags(TagOwner::Identity, &role.map(|role| role.tags).unwrap_or_default());
 
-    authorise_in_account(&caller.with_values(pass_role_values), "iam:PassRole", &rules.role)?;
-    Role::assume(cell, &view, (name, &bucket), &rules.role)?;
-    for Destination { bucket: destination, .. } in rules.rules.iter().map(|rule| &rule.destination) {
+    authorise_in_account(&caller.with_condition_values(pass_role_values), "iam:PassRole", &rules.role_arn)?;
+    ReplicationRole::assume(cell, &view, (name, &bucket), &rules.role_arn)?;
+    for ReplicationDestination { bucket: destination, .. } in rules.rules.iter().map(|rule| &rule.destination) {
         if destination == name {
             return Err(OpError::InvalidRequest("Destination bucket cannot be the same as the source bucket."));
         }
@@ -107,7 +108,7 @@ pub(super) async fn check_change(
 
 /// Checks that all replication destinations have Object Lock, before Object Lock is enabled on the source bucket.
 async fn check_enabling_object_lock(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = view.bucket(name)?.ok_or(Rejection::NoSuchBucket)?;
     match keys::buckets::replication(bucket.id).get(view.reader())? {
         Some(rules) if bucket.mode.object_lock.is_none() => {
@@ -119,7 +120,7 @@ async fn check_enabling_object_lock(cell: &NodeContext, caller: &Caller, name: &
 
 /// The replication role, in the form that is sent to the destination's cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Role {
+pub struct ReplicationRole {
     pub account: AccountId,
     path: String,
     name: String,
@@ -129,7 +130,7 @@ pub struct Role {
     pub source: String,
 }
 
-impl Role {
+impl ReplicationRole {
     /// Loads the role with this ARN from the bucket's account.
     ///
     /// # Errors
@@ -148,12 +149,17 @@ impl Role {
         let role = role.ok_or(OpError::InvalidRequest(INVALID_ROLE_MESSAGE))?;
         let service_caller =
             build_caller(cell, account, source, bulkhead_policy::Caller::Service(account), CallerPolicies::default());
-        let values =
-            ValueList::default().with_tags(TagOwner::Identity, &role.tags).with(&Key::RoleSessionName, [SESSION_NAME]);
-        let service_caller = service_caller.with_values(values);
+        let values = ConditionValueList::default()
+            .with_tags(TagOwner::Identity, &role.tags)
+            .with(&Key::RoleSessionName, [SESSION_NAME]);
+        let service_caller = service_caller.with_condition_values(values);
 
-        match authorise_role(&service_caller, "sts:AssumeRole", arn, role.role.as_ref().map(|role| role.trust.as_str()))
-        {
+        match authorise_assume_role(
+            &service_caller,
+            "sts:AssumeRole",
+            arn,
+            role.role.as_ref().map(|role| role.trust_policy.as_str()),
+        ) {
             Err(OpError::AccessDenied(_)) => return Err(OpError::InvalidRequest(INVALID_ROLE_MESSAGE)),
             result => result?,
         }
@@ -176,7 +182,7 @@ impl Role {
     ///
     /// # Errors
     /// Fails if a policy cannot be read.
-    pub fn caller(&self, cell: &NodeContext, owner: AccountId) -> Result<Caller, OpError> {
+    pub fn to_caller(&self, cell: &NodeContext, owner: AccountId) -> Result<Caller, OpError> {
         let parsed_policies = PolicyCache::default();
         let identity =
             self.policies.iter().map(|policy| parsed_policies.identity_policy(policy)).collect::<Result<_, _>>()?;
@@ -199,18 +205,18 @@ impl Role {
             owner,
             &self.source,
             session,
-            CallerPolicies { identity, attributes, ..CallerPolicies::default() },
+            CallerPolicies { identity_policies: identity, attributes, ..CallerPolicies::default() },
         ))
     }
 
     /// Returns the attributes of the role's session. The role's tags are available only in the cell that serves its
     /// account, and are marked as unknown in any other cell.
-    fn attributes(&self, cell: &NodeContext) -> Result<Attributes, OpError> {
-        let view = cell.index.local();
-        let session = Attributes { issued: Some(cell.env.clock.wall()), ..Attributes::default() };
+    fn attributes(&self, cell: &NodeContext) -> Result<CallerAttributes, OpError> {
+        let view = cell.index.local_view();
+        let session = CallerAttributes { issued_at: Some(cell.env.clock.wall_time()), ..CallerAttributes::default() };
         Ok(match view.identity(self.account, IdentityKind::Role, &self.name)?.filter(|role| role.id == self.id) {
-            Some(role) if !view.is_withheld(self.account)? => Attributes { tags: role.tags, ..session },
-            Some(_) | None => Attributes { unknown: UnknownAttributes::Tags, ..session },
+            Some(role) if !view.is_fenced_or_copy(self.account)? => CallerAttributes { tags: role.tags, ..session },
+            Some(_) | None => CallerAttributes { unknown: UnknownAttributes::Tags, ..session },
         })
     }
 }
@@ -222,9 +228,14 @@ fn build_caller(
     identity: bulkhead_policy::Caller,
     caller_policies: CallerPolicies,
 ) -> Caller {
-    let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION);
+    let service = matches!(identity, bulkhead_policy::Caller::Service(_)).then_some(REPLICATION_PRINCIPAL);
     let values = Box::new(service_condition_values(cell, source, service));
-    let requester = Arc::new(Requester { identity, caller_policies, values, policy_cache: PolicyCache::default() });
+    let requester = Arc::new(Requester {
+        identity,
+        caller_policies,
+        condition_values: values,
+        policy_cache: PolicyCache::default(),
+    });
     let request_id = RequestId(cell.env.rng.u128());
     let deadline = cell.commit_deadline();
     Caller { account, requester, request_id, routed_epoch: None, deadline, admission: None, call: None }
@@ -258,7 +269,7 @@ pub async fn authorise_source_read(
     for (is_present, action) in [
         (!object.attributes.tags.is_empty(), "s3:GetObjectVersionTagging"),
         (object.attributes.retention.is_some(), "s3:GetObjectRetention"),
-        (object.attributes.legal_hold, "s3:GetObjectLegalHold"),
+        (object.attributes.has_legal_hold, "s3:GetObjectLegalHold"),
     ] {
         if is_present {
             reject_if_denied(view, role, action, bucket, resource)?;
@@ -266,7 +277,7 @@ pub async fn authorise_source_read(
     }
 
     let encryption =
-        object.encryption.as_ref().filter(|encryption| !matches!(encryption.kind, KeyKind::Customer { .. }));
+        object.encryption.as_ref().filter(|encryption| !matches!(encryption.key_kind, KeyKind::Customer { .. }));
     data_keys::load_for_object(
         cell,
         role,
@@ -284,7 +295,7 @@ pub async fn authorise_source_read(
 /// Fails with [`OpError::AccessDenied`], [`OpError::InvalidRequest`] or `NoSuchBucket`.
 pub fn authorise_destination_write(
     (view, role): (&IndexView, &Caller),
-    (destination, key): (&Destination, &String),
+    (destination, key): (&ReplicationDestination, &String),
     object: Option<&Object>,
 ) -> Result<Bucket, OpError> {
     let bucket = view
@@ -292,7 +303,7 @@ pub fn authorise_destination_write(
         .filter(|bucket| bucket.owner == role.account)
         .ok_or(Rejection::NoSuchBucket)?;
 
-    if destination.account.is_some_and(|expected| expected != bucket.owner) {
+    if destination.expected_owner.is_some_and(|expected| expected != bucket.owner) {
         return Err(OpError::InvalidRequest(
             "The destination bucket is not owned by the account specified in the rule.",
         ));
@@ -302,8 +313,9 @@ pub fn authorise_destination_write(
     let resource = (&destination.bucket, key, None::<ClientVersionId>).into();
     authorise_action(view, role, action, &bucket, resource)?;
     if let Some(object) = object {
-        let replica =
-            view.version(&bucket, key, Some(object.version().client_version_id()))?.and_then(StoredVersion::object);
+        let replica = view
+            .version(&bucket, key, Some(object.version().client_version_id()))?
+            .and_then(StoredVersion::into_object);
         if object.attributes.tags != replica.map(|replica| replica.attributes.tags).unwrap_or_default() {
             reject_if_denied(view, role, "s3:ReplicateTags", &bucket, resource)?;
         }
@@ -326,28 +338,28 @@ pub fn authorise_destination_write(
 pub async fn replica_key(
     cell: &NodeContext,
     (view, role): (&IndexView, &Caller),
-    (bucket, destination, key): (&Bucket, &Destination, &str),
+    (bucket, destination, key): (&Bucket, &ReplicationDestination, &str),
     object: &Object,
 ) -> Result<Option<DataKey>, OpError> {
     let Some(encryption) = &object.encryption else { return Ok(None) };
-    let account_key = cell.account_key(role, bucket.owner).await?;
-    let is_same_account_key = account_key.id == encryption.account_key;
-    match (&encryption.kind, &destination.key) {
+    let account_key = cell.get_or_create_account_key(role, bucket.owner).await?;
+    let is_same_account_key = account_key.id == encryption.account_key_id;
+    match (&encryption.key_kind, &destination.kms_key) {
         (KeyKind::Account, _) => Ok((!is_same_account_key).then(|| DataKey::from_account_key(account_key))),
         (KeyKind::Customer { .. }, _) if is_same_account_key && bucket.encryption.allows_customer_keys => Ok(None),
         (KeyKind::Named(key_use), Some(key_name)) => {
             let location = ObjectLocation { owner: bucket.owner, bucket: &destination.bucket, key };
             let mut context = key_use.context.clone();
-            if let Some(arn) = context.get_mut(data_keys::CONTEXT_ARN) {
-                *arn = location.arn(key_use.bucket_key);
+            if let Some(arn) = context.get_mut(data_keys::ARN_CONTEXT_KEY) {
+                *arn = location.arn(key_use.uses_bucket_key);
             }
 
             data_keys::for_named_key(
                 cell,
                 role,
                 (view, &account_key),
-                (location, Purpose::Replica),
-                (key_name, context, key_use.bucket_key),
+                (location, KeyPurpose::Replica),
+                (key_name, context, key_use.uses_bucket_key),
             )
             .map(Some)
         }

@@ -3,9 +3,9 @@
 //! A bucket of another account may be in any cell, so the control plane forwards the check to that cell. The cell
 //! reveals the setting only to a role that the bucket's policy allows to replicate.
 
-use super::{Caller, NodeContext, OpError, authorise::authorise_action, replication::Role};
+use super::{Caller, NodeContext, OpError, authorise::authorise_action, replication::ReplicationRole};
 use bulkhead_cell_index::{
-    command::Rejection, identity::IdentityKind, move_state::NOT_SERVED, replication::Replication,
+    command::Rejection, identity::IdentityKind, move_state::UNSERVED_EPOCH, replication::ReplicationConfig,
     version::ClientVersionId, view::IndexView,
 };
 use bulkhead_model::{AccountId, api::control_plane::CheckDestination};
@@ -17,9 +17,9 @@ pub(super) async fn check(
     caller: &Caller,
     view: &IndexView,
     (source, account): (&str, AccountId),
-    rules: &Replication,
+    rules: &ReplicationConfig,
 ) -> Result<(), OpError> {
-    let role = view.identity(account, IdentityKind::Role, rules.role.rsplit('/').next().unwrap_or_default())?;
+    let role = view.identity(account, IdentityKind::Role, rules.role_arn.rsplit('/').next().unwrap_or_default())?;
     let enabled_rules = rules.rules.iter().filter(|rule| rule.is_enabled);
     let destinations: BTreeMap<_, _> =
         enabled_rules.map(|rule| (&rule.destination.bucket, &rule.filter.prefix)).collect();
@@ -37,7 +37,7 @@ pub(super) async fn check(
                     role_id: role.id.clone(),
                 };
 
-                cell.name_client
+                cell.control_plane_client
                     .lacks_object_lock(&request, caller.deadline)
                     .await
                     .map_err(OpError::DestinationUnavailable)?
@@ -68,11 +68,11 @@ pub fn is_missing_object_lock(
     request: &CheckDestination,
 ) -> Result<bool, OpError> {
     let Some(bucket) = view.bucket(&request.bucket)? else { return Ok(false) };
-    if view.is_withheld(bucket.owner)? {
-        return Err(Rejection::Moved { current: NOT_SERVED }.into());
+    if view.is_fenced_or_copy(bucket.owner)? {
+        return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
     }
 
-    let role = Role::unrestricted(request).caller(cell, bucket.owner)?;
+    let role = ReplicationRole::unrestricted(request).to_caller(cell, bucket.owner)?;
     let resource = (&request.bucket, &request.prefix, None::<ClientVersionId>).into();
     match authorise_action(view, &role, "s3:ReplicateObject", &bucket, resource) {
         Ok(()) => Ok(bucket.mode.object_lock.is_none()),

@@ -11,8 +11,8 @@ use super::{
     data_keys::DataKey,
     dedup,
     digests::BodyHasher,
-    range::{Slices, chunk_id},
-    store::{self, Blobs, Content, StoredBody},
+    range::{ChunkSlices, chunk_id},
+    store::{self, AccountBlobStore, ObjectData, StoredBody},
     upload_body::{ChunkingPolicy, VerifiedBody},
 };
 use bulkhead_cell_index::{
@@ -20,9 +20,9 @@ use bulkhead_cell_index::{
     encryption::KeyKind,
     epochs::BlobLease,
     format::V14,
-    manifest::{AssembledLayout, Manifest, Origins, Run},
+    manifest::{AssembledLayout, Manifest, OriginBlobIds, Run},
     record::{Bucket, BucketId, ChecksumAlgorithm, Layout, Object},
-    sharing::References,
+    sharing::BlobReferences,
     view::IndexView,
 };
 use bulkhead_cell_limits::{
@@ -44,8 +44,8 @@ pub(super) struct StagedData {
 #[derive(Clone)]
 pub(super) struct SharedData {
     pub manifest: Option<Box<Manifest>>,
-    pub origins: Origins,
-    pub references: References,
+    pub origins: OriginBlobIds,
+    pub references: BlobReferences,
 }
 
 impl From<StoredBody> for StagedData {
@@ -63,25 +63,25 @@ pub(super) struct CopySource {
 
 /// The object or part that a request writes.
 #[derive(Clone, Copy)]
-pub(super) struct Destination<'d> {
+pub(super) struct ObjectWriter<'d> {
     pub cell: &'d NodeContext,
     pub caller: &'d Caller,
     pub target: &'d WriteTarget,
-    pub key: Option<&'d DataKey>,
+    pub data_key: Option<&'d DataKey>,
     /// For a part: the part number, and the total weight of the upload's parts so far.
-    pub part: Option<(u16, u32)>,
+    pub part_number_and_weight: Option<(u16, u32)>,
 }
 
-impl Destination<'_> {
+impl ObjectWriter<'_> {
     /// Stores a body, and deduplicates it if the bucket has deduplication enabled.
     pub async fn store(self, body: Body) -> Result<StagedData, OpError> {
-        let Self { cell, caller, target, key, .. } = self;
+        let Self { cell, caller, target, data_key: key, .. } = self;
         let should_deduplicate = self.should_deduplicate(body.len)?;
         let Some(key) = key.filter(|_| should_deduplicate) else { return self.store_as_single_blob(body).await };
         store::check_disk_space(cell)?;
-        let blobs = Blobs::new(cell, caller, target.bucket.owner, key.secret());
+        let blobs = AccountBlobStore::new(cell, caller, target.bucket.owner, key.secret());
         let previous_runs = self.previous_runs()?;
-        caller.before_commit(dedup::store(&blobs, body, previous_runs, self.weight_max())).await
+        caller.await_then_admit_commit(dedup::store(&blobs, body, previous_runs, self.weight_max())).await
     }
 
     /// Copies bytes `range` of an object, by reference if possible.
@@ -99,24 +99,26 @@ impl Destination<'_> {
         let shared_layout = self.share_by_reference(&copy_source, range.clone())?;
         let CopySource { object, key, .. } = copy_source;
         let Some((layout, shared)) = shared_layout else {
-            let stream = store::read_for_copy(cell, caller, view, Content::from_object(object, key), range).await?;
-            let declared_digests =
-                DeclaredDigests { checksum: algorithm.map(DeclaredChecksum::undeclared), ..DeclaredDigests::default() };
-            return self.store(Body { stream, len: Some(len), declared: declared_digests }).await;
+            let stream = store::read_for_copy(cell, caller, view, ObjectData::from_object(object, key), range).await?;
+            let declared_digests = DeclaredDigests {
+                checksum: algorithm.map(DeclaredChecksum::without_expected_value),
+                ..DeclaredDigests::default()
+            };
+            return self.store(Body { stream, len: Some(len), declared_digests }).await;
         };
 
         let inline = if let Layout::Inline(blob) = layout { Some(view.inline_body(blob)?) } else { None };
         let checksum = object.checksum.clone().filter(|checksum| Some(checksum.algorithm) == algorithm);
-        let mut body = VerifiedBody { len, etag: object.etag, checksum, inline };
+        let mut body = VerifiedBody { len, etag: object.etag, checksum, inline_data: inline };
 
         // As in S3, a copy has the MD5 of its bytes as its ETag. The MD5 is not recorded for a range or a multipart
         // object, so it must be computed.
         if len < object.len || body.etag.parts.is_some() || body.checksum.is_some() != algorithm.is_some() {
-            let stream = store::read_for_copy(cell, caller, view, Content::from_object(object, key), range).await?;
+            let stream = store::read_for_copy(cell, caller, view, ObjectData::from_object(object, key), range).await?;
             let hashing =
-                stream.err_into().try_fold(BodyHasher::new(&cell.md5_pool, algorithm, false), BodyHasher::add);
-            let body_digests = caller.before_commit(hashing.boxed()).await?.finish().await?;
-            body.etag = self.key.map_or(body_digests.etag, |key| key.etag(body_digests.etag));
+                stream.err_into().try_fold(BodyHasher::new(&cell.md5_pool, algorithm, false), BodyHasher::update);
+            let body_digests = caller.await_then_admit_commit(hashing.boxed()).await?.finish().await?;
+            body.etag = self.data_key.map_or(body_digests.etag, |key| key.etag(body_digests.etag));
             body.checksum = body_digests.checksum;
         }
 
@@ -133,12 +135,12 @@ impl Destination<'_> {
         let Self { cell, caller, target, .. } = self;
         let first_command = |bucket| build_command(&staged_data, bucket);
         match target.execute(cell, caller, caller.request_id, cell.commit_deadline(), first_command).await {
-            Err(OpError::Rejected(Rejection::NotShareable)) => {}
+            Err(OpError::Rejected(Rejection::BlobNotShareable)) => {}
             outcome => return outcome,
         }
 
         let caller = &Caller { deadline: cell.commit_deadline(), ..caller.clone() };
-        let unshared_data = Destination { caller, ..self }.unshare(staged_data).boxed().await?;
+        let unshared_data = ObjectWriter { caller, ..self }.unshare(staged_data).boxed().await?;
         target
             .execute(cell, caller, caller.request_id, cell.commit_deadline(), |bucket| {
                 build_command(&unshared_data, bucket)
@@ -152,18 +154,18 @@ impl Destination<'_> {
         let Self { cell, caller, .. } = self;
         let StagedData { body, layout, shared, leases: _leases } = staged_data;
         let (SharedData { manifest, origins, .. }, mut key) =
-            shared.zip(self.key.cloned()).ok_or(Rejection::NotShareable)?;
-        key.encryption.origins = origins;
+            shared.zip(self.data_key.cloned()).ok_or(Rejection::BlobNotShareable)?;
+        key.encryption.origin_blob_ids = origins;
 
-        let VerifiedBody { len, etag, checksum, inline } = body;
+        let VerifiedBody { len, etag, checksum, inline_data: inline } = body;
         let plaintext_body = match (layout, inline) {
             (Layout::Inline(blob), Some(ciphertext)) => {
                 Body::from_bytes(store::decrypt_inline(&key, blob, len, ciphertext)?)
             }
             (layout, _) => {
-                let content = Content { layout, manifest, len, key: Some(key) };
-                let stream = store::read_for_copy(cell, caller, cell.index.local(), content, 0..len).await?;
-                Body { stream, len: Some(len), declared: DeclaredDigests::default() }
+                let content = ObjectData { layout, manifest, len, data_key: Some(key) };
+                let stream = store::read_for_copy(cell, caller, cell.index.local_view(), content, 0..len).await?;
+                Body { stream, len: Some(len), declared_digests: DeclaredDigests::default() }
             }
         };
 
@@ -174,7 +176,7 @@ impl Destination<'_> {
     }
 
     async fn store_as_single_blob(self, body: Body) -> Result<StagedData, OpError> {
-        let Self { cell, caller, target, key, part } = self;
+        let Self { cell, caller, target, data_key: key, part_number_and_weight: part } = self;
         let may_inline = part.is_none() && cell.has_inline_capacity()?;
         let chunking =
             ChunkingPolicy { inline_bytes_max: cell.chunking.inline_bytes_max.filter(|_| may_inline), ..cell.chunking };
@@ -182,14 +184,15 @@ impl Destination<'_> {
     }
 
     fn weight_max(self) -> u32 {
-        WRITE_WEIGHT_MAX.min(UPLOAD_WEIGHT_MAX.saturating_sub(self.part.map_or(0, |(_, weight)| weight)))
+        WRITE_WEIGHT_MAX
+            .min(UPLOAD_WEIGHT_MAX.saturating_sub(self.part_number_and_weight.map_or(0, |(_, weight)| weight)))
     }
 
     /// Whether to deduplicate the write. Uploads by other accounts are never deduplicated, because their speed would
     /// reveal which data the bucket's owner already has. Archive manifests are also excluded, because one damaged
     /// shared chunk would make all similar archives unreadable.
     fn should_deduplicate(self, len: Option<u64>) -> Result<bool, OpError> {
-        Ok(dedup::should_deduplicate(self.cell, &self.target.bucket, self.key, len)?
+        Ok(dedup::should_deduplicate(self.cell, &self.target.bucket, self.data_key, len)?
             && self.caller.belongs_to(self.target.bucket.owner)
             && !self.target.location().key.ends_with(bulkhead_pieces::MANIFEST_SUFFIX)
             && dedup::min_manifest_bytes(len) < self.weight_max())
@@ -198,9 +201,9 @@ impl Destination<'_> {
     /// Returns the runs of the object that currently has the destination key, or, when writing a part, the runs of that
     /// object's part with the same number. Returns no runs if the object has no manifest.
     fn previous_runs(self) -> Result<Vec<Run>, OpError> {
-        let object = self.cell.index.local().object(self.target.bucket.id, self.target.location().key)?;
+        let object = self.cell.index.local_view().object(self.target.bucket.id, self.target.location().key)?;
         let Some(object) = object.filter(|object| object.manifest.is_some()) else { return Ok(Vec::new()) };
-        let Some((number, _)) = self.part else { return Ok(object.runs(0..PART_BYTES_MAX)) };
+        let Some((number, _)) = self.part_number_and_weight else { return Ok(object.runs(0..PART_BYTES_MAX)) };
         let offset_of_part =
             |part_number| object.parts.iter().filter(|part| part.number < part_number).map(|part| part.len).sum();
         Ok(object.runs(offset_of_part(number)..offset_of_part(number + 1)))
@@ -213,8 +216,8 @@ impl Destination<'_> {
         range: Range<u64>,
     ) -> Result<Option<(Layout, SharedData)>, OpError> {
         let CopySource { bucket, object, key } = copy_source;
-        let Some((source_key, destination_key)) = key.as_ref().zip(self.key) else { return Ok(None) };
-        let is_upgraded = self.cell.index.replica().version() >= V14;
+        let Some((source_key, destination_key)) = key.as_ref().zip(self.data_key) else { return Ok(None) };
+        let is_upgraded = self.cell.index.replica().format_version() >= V14;
         if !is_upgraded
             || range.is_empty()
             || bucket.owner != self.target.bucket.owner
@@ -223,17 +226,18 @@ impl Destination<'_> {
             return Ok(None);
         }
 
-        let references = References { source: Some(bucket.id), ..References::default() };
+        let references = BlobReferences { source_bucket: Some(bucket.id), ..BlobReferences::default() };
         if let Layout::Inline(_) = object.layout {
-            let shared = SharedData { manifest: None, origins: source_key.encryption.origins.clone(), references };
-            return Ok(self.part.is_none().then(|| (object.layout.clone(), shared)));
+            let shared =
+                SharedData { manifest: None, origins: source_key.encryption.origin_blob_ids.clone(), references };
+            return Ok(self.part_number_and_weight.is_none().then(|| (object.layout.clone(), shared)));
         }
 
         let len = range.end - range.start;
         let runs = object.runs(range);
         // Tenants deduplicate existing objects by copying them. If deduplication applies and the source is not yet
         // stored in packs (blobs of deduplicated pieces), copy the bytes instead of sharing them.
-        let is_packed = runs.iter().filter_map(|run| run.source).all(|source| source.pieces > 0);
+        let is_packed = runs.iter().filter_map(|run| run.source).all(|source| source.piece_count > 0);
 
         // A source that may be damaged is read instead of shared, so that the copy fails and does not replace an intact
         // object.
@@ -245,8 +249,8 @@ impl Destination<'_> {
         // A layout with a manifest may use only a small part of each blob. Allow it only with SSE-S3, because only then
         // can the cell rewrite such blobs to reclaim the space.
         let is_allowed = assembly.weight() <= self.weight_max()
-            && (assembly.manifest.is_none() || destination_key.encryption.kind == KeyKind::Account);
-        let AssembledLayout { segments, manifest, origins } = assembly;
+            && (assembly.manifest.is_none() || destination_key.encryption.key_kind == KeyKind::Account);
+        let AssembledLayout { segments, manifest, origin_blob_ids: origins } = assembly;
         Ok(is_allowed.then_some((Layout::Segments(segments), SharedData { manifest, origins, references })))
     }
 }
@@ -254,7 +258,7 @@ impl Destination<'_> {
 /// Whether a chunk of the run is lost, or is damaged on this node and not yet repaired.
 pub(super) fn may_be_lost(cell: &NodeContext, run: &Run) -> bool {
     let segments = run.source.map(|source| source.segment).into_iter().collect();
-    Slices::new(segments, run.offset..run.offset + run.len, u32::MAX)
+    ChunkSlices::new(segments, run.offset..run.offset + run.len, u32::MAX)
         .map(|slice| chunk_id(slice.blob, slice.chunk.index))
-        .any(|chunk| cell.chunks.repair_queue().is_lost(chunk) || cell.chunks.local().is_damaged(chunk))
+        .any(|chunk| cell.chunks.repair_queue().is_lost(chunk) || cell.chunks.local_store().is_damaged(chunk))
 }

@@ -4,27 +4,27 @@
 use super::{
     Caller, NodeContext, OpError,
     body::{Body, BodyError, BodyStream},
-    budget::Budget,
+    budget::MemoryBudget,
     data_keys::DataKey,
     download_body::{self, ReadStream},
     encryption::{
         DecryptionError, Secret,
         blocks::{BlobCipher, ChunkPosition},
     },
-    range::{Slice, Slices, chunk_id},
+    range::{ChunkSlice, ChunkSlices, chunk_id},
     upload_body::{ChunkingPolicy, VerifiedBody, ingest},
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_chunks::{ChunkId, GetError, PutError};
 use bulkhead_cell_index::{
     epochs::BlobLease,
-    manifest::{self, Manifest, Run, Source},
+    manifest::{self, Manifest, Run, SourceBlob},
     record::{BlobId, Layout, Object, Segment},
     view::IndexView,
 };
 use bulkhead_cell_limits::{
     CHUNK_BYTES_MAX, READ_AHEAD_SLICES, READ_SLICE_BYTES,
-    dedup::{SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD},
+    dedup::{READ_AHEAD_SHORT_SLICES, SHORT_SLICE_BYTES},
 };
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ impl StoredBody {
 
     /// Returns the layout of an object that consists of this body alone.
     pub fn layout(&self) -> Layout {
-        match &self.body.inline {
+        match &self.body.inline_data {
             Some(_) => Layout::Inline(self.lease.blob()),
             None => Layout::Segments(vec![self.segment()]),
         }
@@ -55,23 +55,23 @@ impl StoredBody {
 }
 
 /// The location and the encryption key of an object's data.
-pub(super) struct Content {
+pub(super) struct ObjectData {
     pub layout: Layout,
     pub manifest: Option<Box<Manifest>>,
     pub len: u64,
     /// `None` if the data is not encrypted.
-    pub key: Option<DataKey>,
+    pub data_key: Option<DataKey>,
 }
 
-impl Content {
+impl ObjectData {
     pub fn from_object(object: Object, key: Option<DataKey>) -> Self {
-        Self { layout: object.layout, manifest: object.manifest, len: object.len, key }
+        Self { layout: object.layout, manifest: object.manifest, len: object.len, data_key: key }
     }
 }
 
 /// Reads and writes encrypted blobs of one account.
 #[derive(Clone)]
-pub struct Blobs {
+pub struct AccountBlobStore {
     pub cell: NodeContext,
     pub caller: Caller,
     pub account: AccountId,
@@ -79,7 +79,7 @@ pub struct Blobs {
     pub secret: Secret,
 }
 
-impl Blobs {
+impl AccountBlobStore {
     pub fn new(cell: &NodeContext, caller: &Caller, account: AccountId, secret: &Secret) -> Self {
         Self { cell: cell.clone(), caller: caller.clone(), account, secret: secret.clone() }
     }
@@ -88,13 +88,15 @@ impl Blobs {
     ///
     /// # Errors
     /// Fails if the range is outside the blob, or a chunk cannot be read or decrypted.
-    pub async fn read(&self, source: Source, range: Range<u64>) -> Result<Vec<Bytes>, OpError> {
+    pub async fn read(&self, source: SourceBlob, range: Range<u64>) -> Result<Vec<Bytes>, OpError> {
         if range.end > source.segment.len {
             return Err(OpError::Internal(format!("bytes {range:?} are outside {:?}", source.segment)));
         }
         let mut buffers = Vec::new();
-        for slice in Slices::new(vec![source.segment], range, READ_SLICE_BYTES) {
-            buffers.extend(read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin)), &slice).await?);
+        for slice in ChunkSlices::new(vec![source.segment], range, READ_SLICE_BYTES) {
+            buffers.extend(
+                read_slice(&self.cell, &self.caller, Some((&self.secret, source.origin_blob_id)), &slice).await?,
+            );
         }
         Ok(buffers)
     }
@@ -116,7 +118,7 @@ pub(super) fn put_chunk<'a>(
     Box::pin(async move {
         let blob_bytes = u64::from(id.index) * u64::from(cell.chunking.chunk_bytes) + bytes.len() as u64;
         cell.check_raw_space_for_request(caller, WriteKind::InProgress, blob_bytes)?;
-        let _permit = caller.stage(Cost::for_write(bytes.len() as u64)).await?;
+        let _permit = caller.admit_stage(Cost::for_write(bytes.len() as u64)).await?;
         tokio::select! {
             biased;
             put = cell.chunks.put(id, account, bytes, cell.chunk_deadline()) => Ok(put?),
@@ -142,13 +144,14 @@ pub(super) fn store_body<'a>(
             cell.check_raw_space_for_request(caller, WriteKind::New, len)?;
         }
 
-        let lease = cell.index.lease_blob(caller.deadline).await?;
+        let lease = cell.index.lease_blob_id(caller.deadline).await?;
         let blob = lease.blob();
         let store = |index, bytes| put_chunk(cell, caller, account, chunk_id(blob, index), bytes);
         let budget = cell.budgets.incoming.for_account(caller.account);
         let cipher = key.map(|key| Box::new(key.cipher(blob)));
-        let mut body =
-            caller.before_commit(ingest(body, chunking, cipher.as_deref(), &budget, &cell.md5_pool, store)).await?;
+        let mut body = caller
+            .await_then_admit_commit(ingest(body, chunking, cipher.as_deref(), &budget, &cell.md5_pool, store))
+            .await?;
         body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
         Ok(StoredBody { lease, body, chunk_bytes: chunking.chunk_bytes })
     })
@@ -159,7 +162,7 @@ pub(super) async fn read(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
-    content: Content,
+    content: ObjectData,
     range: Range<u64>,
 ) -> Result<ReadStream, OpError> {
     read_with_budget(cell, caller, view, content, range, cell.budgets.outgoing.for_account(caller.account)).await
@@ -171,15 +174,15 @@ pub(super) async fn read_for_copy(
     cell: &NodeContext,
     caller: &Caller,
     view: IndexView,
-    content: Content,
+    content: ObjectData,
     range: Range<u64>,
 ) -> Result<BodyStream, OpError> {
-    let budget = Budget::without_reserve(u64::from(READ_SLICE_BYTES) * READ_AHEAD_SLICES as u64);
+    let budget = MemoryBudget::without_reserve(u64::from(READ_SLICE_BYTES) * READ_AHEAD_SLICES as u64);
     let stream = read_with_budget(cell, caller, &view, content, range, budget).await?;
     Ok(stream
         .map_err(|fault| match fault.0 {
-            OpError::Overloaded(reason) | OpError::SlowDown(reason) => BodyError::Rejected(reason),
-            error => BodyError::Unreadable(error.to_string()),
+            OpError::Overloaded(reason) | OpError::SlowDown(reason) => BodyError::CopyReadRejected(reason),
+            error => BodyError::CopySourceUnreadable(error.to_string()),
         })
         .boxed())
 }
@@ -188,12 +191,12 @@ fn read_with_budget<'a>(
     cell: &'a NodeContext,
     caller: &'a Caller,
     view: &'a IndexView,
-    content: Content,
+    content: ObjectData,
     range: Range<u64>,
-    budget: Budget,
+    budget: MemoryBudget,
 ) -> BoxFuture<'a, Result<ReadStream, OpError>> {
     Box::pin(async move {
-        let Content { layout, manifest, len, key } = content;
+        let ObjectData { layout, manifest, len, data_key: key } = content;
         let segments = match layout {
             Layout::Inline(blob) => {
                 let mut body = view.inline_body(blob)?;
@@ -207,14 +210,14 @@ fn read_with_budget<'a>(
         };
 
         // Release the request's admission units, because the first slice may have to wait for memory.
-        caller.park();
-        let (secret, origins) = key.map(|key| (key.secret().clone(), key.encryption.origins)).unzip();
+        caller.release_units();
+        let (secret, origins) = key.map(|key| (key.secret().clone(), key.encryption.origin_blob_ids)).unzip();
         let runs = manifest::runs(&segments, manifest.as_deref(), &origins.unwrap_or_default(), range.clone());
         let has_short_runs =
             manifest.is_some() && (range.end - range.start) / u64::from(READ_SLICE_BYTES / 2) < runs.len() as u64;
 
         let (slice_bytes, read_ahead) = if has_short_runs {
-            (SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD)
+            (SHORT_SLICE_BYTES, READ_AHEAD_SHORT_SLICES)
         } else {
             (READ_SLICE_BYTES, READ_AHEAD_SLICES)
         };
@@ -222,9 +225,12 @@ fn read_with_budget<'a>(
         let slices = runs.into_iter().flat_map(move |Run { source, offset, len }| {
             // A run without a source consists of zeros. It is sliced like a blob, but never read.
             let zeros = Segment { blob: 0.into(), len, chunk_bytes: slice_bytes };
-            let slices =
-                Slices::new(vec![source.map_or(zeros, |source| source.segment)], offset..offset + len, slice_bytes);
-            slices.map(move |slice| (slice, source.map(|source| source.origin)))
+            let slices = ChunkSlices::new(
+                vec![source.map_or(zeros, |source| source.segment)],
+                offset..offset + len,
+                slice_bytes,
+            );
+            slices.map(move |slice| (slice, source.map(|source| source.origin_blob_id)))
         });
 
         let read_context = Arc::new((cell.clone(), caller.clone(), secret));
@@ -238,7 +244,7 @@ fn read_with_budget<'a>(
                         read_slice(cell, caller, secret.as_ref().map(|secret| (secret, origin)), &slice).await
                     }
                     None => caller
-                        .stage(Cost::for_read(len.into()))
+                        .admit_stage(Cost::for_read(len.into()))
                         .await
                         .map(|_permit| vec![Bytes::from(vec![0_u8; len as usize])]),
                 }
@@ -257,10 +263,10 @@ async fn read_slice(
     cell: &NodeContext,
     caller: &Caller,
     key: Option<(&Secret, BlobId)>,
-    slice: &Slice,
+    slice: &ChunkSlice,
 ) -> Result<Vec<Bytes>, OpError> {
-    let Slice { blob, chunk, range } = slice;
-    let _permit = caller.stage(Cost::for_read(u64::from(range.end - range.start))).await?;
+    let ChunkSlice { blob, chunk, range } = slice;
+    let _permit = caller.admit_stage(Cost::for_read(u64::from(range.end - range.start))).await?;
     let id = chunk_id(*blob, chunk.index);
     let get = |stored_range| cell.chunks.get_parts(id, stored_range, cell.chunk_deadline());
     let Some((secret, origin)) = key else { return Ok(get(range.clone()).await?) };
@@ -282,9 +288,9 @@ pub async fn decrypt_from_other_copies(
     cell: &NodeContext,
     owner: AccountId,
     (secret, origin): (&Secret, BlobId),
-    slice: &Slice,
+    slice: &ChunkSlice,
 ) -> Option<Bytes> {
-    let Slice { blob, chunk, range } = slice;
+    let ChunkSlice { blob, chunk, range } = slice;
     let id = chunk_id(*blob, chunk.index);
     let cipher = BlobCipher::new(secret, origin);
 
@@ -299,7 +305,7 @@ pub async fn decrypt_from_other_copies(
 }
 
 /// Repairs the chunk of `slice` from a copy that decrypts completely. If the repair fails, the next read tries again.
-async fn repair_chunk(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &Slice) {
+async fn repair_chunk(cell: &NodeContext, owner: AccountId, cipher: &BlobCipher, slice: &ChunkSlice) {
     let id = chunk_id(slice.blob, slice.chunk.index);
     let full_range = 0..slice.chunk.len;
     let deadline = cell.chunk_deadline();
@@ -334,8 +340,8 @@ impl From<PutError> for OpError {
     fn from(error: PutError) -> Self {
         match error {
             PutError::DiskFull => Self::DiskFull,
-            PutError::NotEnoughReplicas { .. } | PutError::Deadline => Self::NotExecuted(error.to_string()),
-            PutError::Size { .. } | PutError::Conflict => Self::Internal(error.to_string()),
+            PutError::NotEnoughReplicas { .. } | PutError::DeadlineExceeded => Self::NotExecuted(error.to_string()),
+            PutError::InvalidSize { .. } | PutError::ContentConflict => Self::Internal(error.to_string()),
         }
     }
 }
@@ -343,8 +349,8 @@ impl From<PutError> for OpError {
 impl From<GetError> for OpError {
     fn from(error: GetError) -> Self {
         match error {
-            GetError::Unavailable { .. } | GetError::Deadline => Self::NotExecuted(error.to_string()),
-            GetError::Missing { .. } | GetError::Range { .. } => Self::Internal(error.to_string()),
+            GetError::Unavailable { .. } | GetError::DeadlineExceeded => Self::NotExecuted(error.to_string()),
+            GetError::Missing { .. } | GetError::InvalidRange { .. } => Self::Internal(error.to_string()),
         }
     }
 }

@@ -10,13 +10,13 @@ pub(super) async fn require_format(
     format: u8,
     feature: &'static str,
 ) -> Result<(), OpError> {
-    let is_upgraded = || cell.index.replica().version() >= format;
+    let is_upgraded = || cell.index.replica().format_version() >= format;
     if !is_upgraded() {
         // This node's replica may be behind. Taking a linearizable view makes it catch up before the version is checked
         // again.
-        cell.view(caller).await?;
+        cell.linearizable_view(caller).await?;
     }
-    if is_upgraded() { Ok(()) } else { Err(OpError::NotUpgraded(feature)) }
+    if is_upgraded() { Ok(()) } else { Err(OpError::UpgradeRequired(feature)) }
 }
 
 pub(super) async fn require_storage_class(

@@ -4,16 +4,16 @@ use super::{
     Caller, NodeContext, OpError,
     body::{Body, DeclaredChecksum},
     bucket::{self, WriteTarget},
-    context::unexpected_result,
+    context::unexpected_response_error,
     data_keys::{DataKey, RequestedEncryption, ResponseEncryption},
-    staged_data::{Destination, SharedData, StagedData},
+    staged_data::{ObjectWriter, SharedData, StagedData},
     upload_body::VerifiedBody,
     uploads, validate,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
     record::{self, Checksum, Etag, Layout, Upload, UploadId},
-    sharing::ShareCommand,
+    sharing::SharedWriteCommand,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_s3::Call;
@@ -21,9 +21,9 @@ use bulkhead_s3::Call;
 pub struct Request {
     pub bucket: String,
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     /// 1 to [`bulkhead_cell_limits::PART_NUMBER_MAX`].
-    pub number: u16,
+    pub part_number: u16,
     pub encryption: RequestedEncryption,
     pub body: Body,
 }
@@ -31,7 +31,7 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     pub checksum: Option<Checksum>,
     pub encryption: Option<ResponseEncryption>,
 }
@@ -40,14 +40,15 @@ pub struct Response {
 /// Fails with `NoSuchUpload` if the upload does not exist, and with [`OpError::InvalidRequest`] if the checksum
 /// algorithm differs from the upload's.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, upload, number, encryption, mut body } = request;
-    validate::key(&key)?;
-    validate::part_number(number)?;
+    let Request { bucket, key, upload_id: upload, part_number: number, encryption, mut body } = request;
+    validate::check_key(&key)?;
+    validate::check_part_number(number)?;
 
     let target =
-        bucket::for_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload)).await?;
+        bucket::authorise_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload))
+            .await?;
     let record = uploads::find(cell, caller, &target, &key, upload).await?;
-    body.declared.checksum = part_checksum(&record, body.declared.checksum)?;
+    body.declared_digests.checksum = part_checksum(&record, body.declared_digests.checksum)?;
 
     let data_key = uploads::data_key(cell, caller, &target, &record, &encryption).await?;
     let part = Part { key, upload, number, record, data_key };
@@ -70,14 +71,20 @@ impl Part {
         cell: &'d NodeContext,
         caller: &'d Caller,
         target: &'d WriteTarget,
-    ) -> Destination<'d> {
-        Destination { cell, caller, target, key: self.data_key.as_ref(), part: Some((self.number, self.record.weight)) }
+    ) -> ObjectWriter<'d> {
+        ObjectWriter {
+            cell,
+            caller,
+            target,
+            data_key: self.data_key.as_ref(),
+            part_number_and_weight: Some((self.number, self.record.shared_parts_metadata_size)),
+        }
     }
 }
 
 /// Commits `staged_data` to the index as the content of `part`. UploadPartCopy also uses this function.
 pub(super) async fn commit(
-    destination: Destination<'_>,
+    destination: ObjectWriter<'_>,
     part: &Part,
     staged_data: StagedData,
 ) -> Result<Response, OpError> {
@@ -95,17 +102,20 @@ pub(super) async fn commit(
         let key = key.clone();
         let checksum = checksum.clone().filter(|_| record.checksum.is_some());
         let (modified, manifest, origins) = Default::default();
-        let part = record::Part { len, etag, modified, checksum, segments, manifest, origins };
+        let part =
+            record::Part { len, etag, modified_at: modified, checksum, segments, manifest, origin_blob_ids: origins };
         let Some(SharedData { manifest, origins, references }) = shared.clone() else {
-            return Command::PutPart { bucket, key, upload, number, part };
+            return Command::PutPart { bucket, key, upload_id: upload, part_number: number, part };
         };
-        let part = Box::new(record::Part { manifest, origins, ..part });
-        Command::Share(ShareCommand::PutPart { bucket, key, upload, number, part, references })
+        let part = Box::new(record::Part { manifest, origin_blob_ids: origins, ..part });
+        Command::ShareBlobs(SharedWriteCommand::PutPart { bucket, key, upload, number, part, references })
     };
 
     match destination.commit(staged_data, build_command).await? {
-        CommandResponse::PartPut { modified } => Ok(Response { etag, modified, checksum, encryption }),
-        other => Err(unexpected_result(&other)),
+        CommandResponse::PartPut { modified_at: modified } => {
+            Ok(Response { etag, modified_at: modified, checksum, encryption })
+        }
+        other => Err(unexpected_response_error(&other)),
     }
 }
 
@@ -117,7 +127,7 @@ fn part_checksum(upload: &Upload, declared: Option<DeclaredChecksum>) -> Result<
         (Some((algorithm, _)), Some(declared)) if declared.algorithm != algorithm => {
             Err(OpError::InvalidRequest("The part's checksum algorithm differs from the upload's."))
         }
-        (Some((algorithm, _)), None) => Ok(Some(DeclaredChecksum::undeclared(algorithm))),
+        (Some((algorithm, _)), None) => Ok(Some(DeclaredChecksum::without_expected_value(algorithm))),
         (Some(_) | None, declared) => Ok(declared),
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Caller, NodeContext, OpError, bucket,
     context::recorded_outcome,
-    copy_object::{SOURCE_TOO_LARGE_MESSAGE, Source, open_source, record_copy},
+    copy_object::{SOURCE_TOO_LARGE_MESSAGE, SourceObject, open_source, record_copy},
     data_keys::{RequestedEncryption, ResponseEncryption},
     upload_part::{Part, Response, commit},
     uploads, validate,
@@ -20,13 +20,13 @@ use std::ops::Range;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    pub source: Source,
+    pub source: SourceObject,
     /// `x-amz-copy-source-range`: first and last byte, both included; must lie within the source.
-    pub range: Option<(u64, u64)>,
+    pub source_range: Option<(u64, u64)>,
     pub bucket: String,
     pub key: String,
-    pub upload: UploadId,
-    pub number: u16,
+    pub upload_id: UploadId,
+    pub part_number: u16,
     pub encryption: RequestedEncryption,
 }
 
@@ -40,26 +40,33 @@ pub async fn run(
     caller: &Caller,
     request: Request,
 ) -> Result<(Response, Option<ClientVersionId>), OpError> {
-    let Request { mut source, range, bucket, key, upload, number, encryption } = request;
-    validate::key(&key)?;
-    validate::part_number(number)?;
+    let Request { mut source, source_range: range, bucket, key, upload_id: upload, part_number: number, encryption } =
+        request;
+    validate::check_key(&key)?;
+    validate::check_part_number(number)?;
 
     let target =
-        bucket::for_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload)).await?;
+        bucket::authorise_write(cell, caller, Call::UploadPart, uploads::resource_for_write((&bucket, &key), upload))
+            .await?;
     let record = uploads::find(cell, caller, &target, &key, upload).await?;
     let data_key = uploads::data_key(cell, caller, &target, &record, &encryption).await?;
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let part = Part { key, upload, number, record, data_key };
 
-    if let Some(Ok(CommandResponse::PartPut { modified })) = recorded_outcome(&view, caller)?
+    if let Some(Ok(CommandResponse::PartPut { modified_at: modified })) = recorded_outcome(&view, caller)?
         && let Some(response) = replay_response(cell, &view, &target.find_authorised(&view, caller)?, &part)?
-        && response.modified == modified
+        && response.modified_at == modified
     {
         return Ok((response, None));
     }
 
-    let view =
-        super::point_in_time::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
+    let view = super::point_in_time::resolve_alias(
+        cell,
+        view,
+        caller,
+        &mut source.bucket,
+        Some((&source.key, source.version)),
+    )?;
     let (copy_source, copied_version) = open_source(cell, &view, caller, &source).await?;
     record_copy(cell, caller, &view, &source, &target).await?;
 
@@ -85,9 +92,9 @@ fn replay_response(
 ) -> Result<Option<Response>, OpError> {
     let stored_part = view.part(bucket.id, &part.key, part.upload, part.number)?;
     let encryption = ResponseEncryption::from_stored(cell, bucket.owner, part.record.encryption.as_ref());
-    Ok(stored_part.map(|record::Part { etag, modified, checksum, .. }| Response {
+    Ok(stored_part.map(|record::Part { etag, modified_at: modified, checksum, .. }| Response {
         etag,
-        modified,
+        modified_at: modified,
         checksum,
         encryption,
     }))

@@ -28,7 +28,8 @@ pub fn resource<'r>(
     (bucket, key): (&'r String, &'r String),
     upload: UploadId,
 ) -> Result<Resource<'r>, OpError> {
-    let bucket_record = cell.index.local().bucket(bucket)?.filter(|_| *caller != bulkhead_policy::Caller::Anonymous);
+    let bucket_record =
+        cell.index.local_view().bucket(bucket)?.filter(|_| *caller != bulkhead_policy::Caller::Anonymous);
     let is_own_upload =
         bucket_record.map_or(Ok(false), |bucket_record| cell.is_initiator(bucket_record.owner, upload, caller))?;
     Ok(Resource { is_own_upload, ..Resource::from((bucket, key)) })
@@ -36,7 +37,7 @@ pub fn resource<'r>(
 
 /// Returns the resource against which a call that adds a part or completes the upload is authorised.
 pub fn resource_for_write<'r>((bucket, key): (&'r String, &'r String), upload: UploadId) -> Resource<'r> {
-    Resource { upload: Some(upload), ..Resource::from((bucket, key)) }
+    Resource { upload_id: Some(upload), ..Resource::from((bucket, key)) }
 }
 
 /// Returns the data key of an upload's parts, or `None` if the upload started before encryption was enabled.
@@ -56,8 +57,8 @@ pub(super) async fn data_key(
     // Read a tenant-managed KMS key from a linearizable view, because it may just have been disabled. The account key
     // never changes, so the local view is sufficient for it.
     let uses_named_key =
-        stored_encryption.is_some_and(|stored_encryption| matches!(stored_encryption.kind, KeyKind::Named(_)));
-    let view = if uses_named_key { cell.view(caller).await? } else { cell.index.local() };
+        stored_encryption.is_some_and(|stored_encryption| matches!(stored_encryption.key_kind, KeyKind::Named(_)));
+    let view = if uses_named_key { cell.linearizable_view(caller).await? } else { cell.index.local_view() };
 
     data_keys::load_for_object(
         cell,
@@ -84,11 +85,11 @@ pub(super) async fn find(
     if target.may_only_create && !cell.is_initiator(target.bucket.owner, upload, &caller.requester.identity)? {
         return Err(OpError::AccessDenied(None));
     }
-    if let Some(record) = cell.index.local().upload(target.bucket.id, key, upload)? {
+    if let Some(record) = cell.index.local_view().upload(target.bucket.id, key, upload)? {
         return Ok(record);
     }
 
-    let view = cell.view(caller).await?;
+    let view = cell.linearizable_view(caller).await?;
     let bucket = target.find_authorised(&view, caller)?;
     Ok(view.upload(bucket.id, key, upload)?.ok_or(Rejection::NoSuchUpload)?)
 }

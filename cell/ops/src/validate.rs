@@ -9,14 +9,14 @@ use bulkhead_model::names::KEY_BYTES_MAX;
 ///
 /// # Errors
 /// Fails with [`OpError::KeyTooLong`] if it is too long, and with [`OpError::InvalidArgument`] if it is empty.
-pub fn key(key: &str) -> Result<(), OpError> {
-    let len = key.len();
+pub fn check_key(check_key: &str) -> Result<(), OpError> {
+    let len = check_key.len();
     let max = KEY_BYTES_MAX;
     if len > max {
         return Err(OpError::KeyTooLong { len, max });
     }
 
-    if key.is_empty() {
+    if check_key.is_empty() {
         return Err(OpError::InvalidArgument {
             name: "key",
             value: String::new(),
@@ -32,17 +32,17 @@ pub fn key(key: &str) -> Result<(), OpError> {
 ///
 /// # Errors
 /// Fails with [`OpError::InvalidRedirect`], [`OpError::MetadataTooLarge`] or [`OpError::InvalidRequest`].
-pub fn headers(headers: &ContentHeaders) -> Result<(), OpError> {
+pub fn check_headers(check_headers: &ContentHeaders) -> Result<(), OpError> {
     let is_invalid_redirect =
         |location: &&String| !["/", "http://", "https://"].iter().any(|prefix| location.starts_with(prefix));
-    if let Some(location) = headers.website_redirect_location.as_ref().filter(is_invalid_redirect) {
+    if let Some(location) = check_headers.website_redirect_location.as_ref().filter(is_invalid_redirect) {
         return Err(OpError::InvalidRedirect(location.clone()));
     }
-    if headers.user_metadata().count() > USER_METADATA_ENTRIES_MAX {
+    if check_headers.user_metadata().count() > USER_METADATA_ENTRIES_MAX {
         return Err(OpError::InvalidRequest("An object can have at most 64 user metadata entries."));
     }
 
-    let len = headers.user_metadata().map(|(name, value)| name.len() + value.len()).sum();
+    let len = check_headers.user_metadata().map(|(name, value)| name.len() + value.len()).sum();
     let max = USER_METADATA_BYTES_MAX;
     if len > max { Err(OpError::MetadataTooLarge { len, max }) } else { Ok(()) }
 }
@@ -51,7 +51,7 @@ pub fn headers(headers: &ContentHeaders) -> Result<(), OpError> {
 ///
 /// # Errors
 /// Fails with [`OpError::InvalidArgument`] otherwise.
-pub fn part_number(number: u16) -> Result<(), OpError> {
+pub fn check_part_number(number: u16) -> Result<(), OpError> {
     if (1..=PART_NUMBER_MAX).contains(&number) {
         return Ok(());
     }
@@ -65,16 +65,16 @@ mod tests {
 
     #[test]
     fn keys_are_measured_in_bytes() {
-        assert!(key(&"ü".repeat(512)).is_ok());
-        assert!(matches!(key(&"ü".repeat(513)), Err(OpError::KeyTooLong { len: 1026, max: 1024 })));
-        assert!(matches!(key(""), Err(OpError::InvalidArgument { .. })));
+        assert!(check_key(&"ü".repeat(512)).is_ok());
+        assert!(matches!(check_key(&"ü".repeat(513)), Err(OpError::KeyTooLong { len: 1026, max: 1024 })));
+        assert!(matches!(check_key(""), Err(OpError::InvalidArgument { .. })));
     }
 
     #[test]
     fn user_metadata_count_and_size_are_limited() {
         let validate_metadata = |entries: usize, value: &str| {
             let user = (0..entries).map(|n| (n.to_string(), value.to_owned())).collect();
-            super::headers(&ContentHeaders { user_entries: user, ..ContentHeaders::default() })
+            super::check_headers(&ContentHeaders { metadata_entries: user, ..ContentHeaders::default() })
         };
         assert!(validate_metadata(USER_METADATA_ENTRIES_MAX, "").is_ok());
         assert!(matches!(validate_metadata(USER_METADATA_ENTRIES_MAX + 1, ""), Err(OpError::InvalidRequest(_))));
@@ -88,14 +88,14 @@ mod tests {
         {
             let headers =
                 ContentHeaders { website_redirect_location: Some(location.into()), ..ContentHeaders::default() };
-            assert_eq!(super::headers(&headers).is_ok(), is_valid, "{location}");
+            assert_eq!(super::check_headers(&headers).is_ok(), is_valid, "{location}");
         }
     }
 
     #[test]
     fn parts_are_numbered_from_1_to_10_000() {
         for (number, is_valid) in [(0, false), (1, true), (10_000, true), (10_001, false)] {
-            assert_eq!(part_number(number).is_ok(), is_valid, "{number}");
+            assert_eq!(check_part_number(number).is_ok(), is_valid, "{number}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Writes lines of S3's server access log to the node's journal, for requests to buckets that have logging enabled.
 
-use super::{changes::Subject, context::Context, error::Code};
+use super::{changes::AffectedResources, context::RequestContext, error::Code};
 use bulkhead_cell_index::date::log_date;
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
-use bulkhead_cell_ops::journal::access::{AccessEntry, AccessLogs};
+use bulkhead_cell_ops::journal::access::{AccessLogEntry, AccessLogs};
 use bulkhead_model::{AccountId, Timestamp, headers};
 use bulkhead_policy::{Caller, Identity};
 use bulkhead_raft_store::StoreError;
@@ -20,19 +20,19 @@ const SECRET_PARAMETER_SUFFIXES: [&str; 3] = ["signature", "security-token", "cu
 /// The prefix of the operation name in the line for each object of a batch.
 const BATCH_OPERATION_PREFIX: &str = "BATCH";
 
-pub fn record(cx: &Context, logs: &AccessLogs) -> Result<(), StoreError> {
+pub fn record(cx: &RequestContext, logs: &AccessLogs) -> Result<(), StoreError> {
     let Some(name) = cx.head.address.bucket.as_deref().filter(|name| logs.is_logged(name)) else { return Ok(()) };
     // Throttled requests are not logged, so that rejecting a flood of requests stays cheap.
-    if cx.response_state.code == Some(Code::SlowDown) {
+    if cx.response_state.error_code == Some(Code::SlowDown) {
         return Ok(());
     }
 
-    let view = cx.cell().index.local();
+    let view = cx.cell().index.local_view();
     let Some(bucket) = view.bucket(name)? else { return Ok(()) };
     let Some(logging) = view.logging(bucket.id)? else { return Ok(()) };
-    let now = cx.cell().env.clock.wall();
+    let now = cx.cell().env.clock.wall_time();
     let owner = bucket.owner;
-    let mut entry = AccessEntry { at: now, owner, bucket: name.to_owned(), logging, line: String::new() };
+    let mut entry = AccessLogEntry { at: now, owner, bucket: name.to_owned(), logging, line: String::new() };
     let mut append = |operation: &str, key: Option<&str>, code| {
         entry.line = format_line(cx, now, owner, operation, key, code);
         logs.append(&entry);
@@ -41,11 +41,13 @@ pub fn record(cx: &Context, logs: &AccessLogs) -> Result<(), StoreError> {
     append(&operation_name(cx), cx.head.address.key.as_deref(), None);
     let verb = cx.identified_call.map_or("", |(call, _)| call.name().trim_end_matches("Objects"));
     let item_operation = || format!("{BATCH_OPERATION_PREFIX}.{}.OBJECT", verb.to_uppercase());
-    match &cx.subject {
-        _ if cx.response_state.code.is_some() => {}
-        Subject::Objects(keys) => keys.iter().for_each(|key| append(&item_operation(), Some(key), None)),
-        Subject::Batch(items) => items.iter().for_each(|(key, code)| append(&item_operation(), Some(key), *code)),
-        Subject::Address | Subject::Identities { .. } | Subject::Shared(_) => {}
+    match &cx.affected_resources {
+        _ if cx.response_state.error_code.is_some() => {}
+        AffectedResources::Objects(keys) => keys.iter().for_each(|key| append(&item_operation(), Some(key), None)),
+        AffectedResources::ArchiveBatch(items) => {
+            items.iter().for_each(|(key, code)| append(&item_operation(), Some(key), *code))
+        }
+        AffectedResources::RequestAddress | AffectedResources::Identities { .. } | AffectedResources::Shared(_) => {}
     }
 
     Ok(())
@@ -53,7 +55,7 @@ pub fn record(cx: &Context, logs: &AccessLogs) -> Result<(), StoreError> {
 
 /// Formats one log line. `code` is the error of one object of a batch.
 fn format_line(
-    cx: &Context,
+    cx: &RequestContext,
     now: Timestamp,
     owner: AccountId,
     operation: &str,
@@ -71,10 +73,10 @@ fn format_line(
     let elapsed = cx.cell().env.clock.now().saturating_duration_since(cx.started_at);
     let requester = match &cx.identity {
         Caller::Authenticated(Identity::Root(account)) => Some(account.canonical_id()),
-        Caller::Authenticated(_) | Caller::Anonymous | Caller::Web(_) | Caller::Service(_) => cx.caller_arn(),
+        Caller::Authenticated(_) | Caller::Anonymous | Caller::WebIdentity(_) | Caller::Service(_) => cx.caller_arn(),
     };
 
-    let object_len = match cx.identified_call.filter(|_| response_state.code.is_none()) {
+    let object_len = match cx.identified_call.filter(|_| response_state.error_code.is_none()) {
         Some((Call::PutObject | Call::UploadPart, _)) => {
             let decoded_len =
                 head.query.get(bulkhead_pieces::delta::QUERY_PARAMETER).or(header("x-amz-decoded-content-length"));
@@ -91,21 +93,22 @@ fn format_line(
         None => ("-", "-"),
     };
 
-    let tls_version =
-        header(headers::TLS).filter(|version| version.parse::<f64>().is_ok()).map(|version| format!("TLSv{version}"));
+    let tls_version = header(headers::TLS_VERSION)
+        .filter(|version| version.parse::<f64>().is_ok())
+        .map(|version| format!("TLSv{version}"));
     let fields = [
         owner.canonical_id(),
         cx.bucket(),
         format!("[{}]", log_date(now.minus(elapsed))),
-        unquoted(header(headers::CLIENT)),
+        unquoted(header(headers::CLIENT_IP)),
         unquoted(requester.as_deref()),
-        cx.id.to_string(),
+        cx.request_id.to_string(),
         unquoted(Some(operation)),
         encode_field(key, KEY_ESCAPES),
         quoted(Some(&format!("{} {} HTTP/1.1", head.method, without_secrets(&head.uri)))),
         code.map_or(response_state.status, Code::status).as_str().to_owned(),
-        unquoted(code.or(response_state.code).map(Code::name)),
-        format_bytes(if matches!(cx.subject, Subject::Batch(_)) && key.is_some() {
+        unquoted(code.or(response_state.error_code).map(Code::name)),
+        format_bytes(if matches!(cx.affected_resources, AffectedResources::ArchiveBatch(_)) && key.is_some() {
             0
         } else {
             response_state.bytes_sent
@@ -148,13 +151,13 @@ fn without_secrets(uri: &Uri) -> String {
 }
 
 /// S3's name of the operation, such as `REST.GET.OBJECT`.
-fn operation_name(cx: &Context) -> String {
+fn operation_name(cx: &RequestContext) -> String {
     let method = &cx.head.method;
     if cx.head.is_for_website() {
         return format!("WEBSITE.{method}.OBJECT");
     }
 
-    let Some(call) = cx.identified_call.map(|(call, _)| call).or_else(|| cx.head.call().ok()) else {
+    let Some(call) = cx.identified_call.map(|(call, _)| call).or_else(|| cx.head.identify_call().ok()) else {
         return format!("REST.{method}.{}", if method == http::Method::OPTIONS { "PREFLIGHT" } else { "UNKNOWN" });
     };
     let resource = match call {

@@ -11,7 +11,7 @@ use bulkhead_cell_admission::rates::Permit;
 use bulkhead_cell_limits::{DISCARD_TIMEOUT, DISCARDED_BODY_BYTES_MAX, DOCUMENT_BYTES_MAX, DOCUMENT_TIMEOUT};
 use bulkhead_cell_ops::{
     body::{Body, BodyError, BodyStream},
-    budget::Budget,
+    budget::MemoryBudget,
 };
 use bulkhead_service::http::{BodyError as ConnectionError, BoxError};
 use bytes::Bytes;
@@ -28,15 +28,15 @@ use std::{
 };
 
 /// A body as it comes from the connection.
-pub type Incoming = BoxBody<Bytes, BoxError>;
+pub type IncomingBody = BoxBody<Bytes, BoxError>;
 
 /// Counts the bytes of a request and its response, and charges them to the account.
-pub struct Meter {
+pub struct TrafficMeter {
     permit: Permit,
     received_bytes: AtomicU64,
 }
 
-impl Meter {
+impl TrafficMeter {
     pub fn new(permit: Permit) -> Self {
         Self { permit, received_bytes: AtomicU64::new(0) }
     }
@@ -80,7 +80,7 @@ pub fn is_discardable(headers: &HeaderMap) -> bool {
 }
 
 /// Reads and discards the rest of a body, since the connection can be used again only after the body's end.
-pub async fn discard(mut body: Incoming) {
+pub async fn discard(mut body: IncomingBody) {
     let mut drain = pin!(async { while let Some(Ok(_)) = body.frame().await {} });
     // The body has usually arrived with the headers, so poll once before setting up a timer.
     if drain.as_mut().now_or_never().is_none() {
@@ -91,7 +91,7 @@ pub async fn discard(mut body: Incoming) {
 
 /// Returns the data frames of a body, metered and paced to the account's rate limit. Read timeouts are enforced by the
 /// connection, not here.
-fn frames(body: Incoming, meter: Arc<Meter>) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
+fn frames(body: IncomingBody, meter: Arc<TrafficMeter>) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
     futures::stream::unfold(Some(body), move |body| {
         let meter = Arc::clone(&meter);
         async move {
@@ -131,10 +131,10 @@ fn to_body_error(error: &BoxError) -> BodyError {
 /// # Errors
 /// Fails if the body is too large, incomplete or too slow, or does not match the headers.
 pub async fn read_document(
-    body: Option<Incoming>,
-    meter: Arc<Meter>,
+    body: Option<IncomingBody>,
+    meter: Arc<TrafficMeter>,
     declaration: &BodyDeclaration,
-    budget: &Budget,
+    budget: &MemoryBudget,
 ) -> Result<Bytes, Error> {
     if declaration.framing != Framing::Plain {
         return Err(Error::new(Code::NotImplemented, "An XML body cannot be sent as aws-chunked."));
@@ -151,7 +151,7 @@ pub async fn read_document(
         return Err(Error::new(Code::MaxMessageLengthExceeded, message));
     };
 
-    let share = budget.take(len).await?;
+    let share = budget.acquire(len).await?;
     let mut document = Vec::with_capacity(len as usize);
     let read_frames = async {
         let mut frames = pin!(frames(body, meter));
@@ -164,11 +164,11 @@ pub async fn read_document(
 
     tokio::select! {
         read = tokio::time::timeout(DOCUMENT_TIMEOUT, read_frames) => read.map_err(|_| BodyError::TooSlow)??,
-        () = budget.wait_for_reclaim() => return Err(BodyError::TooSlow.into()),
+        () = budget.wait_until_share_must_yield() => return Err(BodyError::TooSlow.into()),
     }
 
     declaration.verify_document(&document)?;
-    Ok(share.hold(document))
+    Ok(share.attach_to(document))
 }
 
 /// Returns the body as decoded object data, with the length and digests that the headers and the trailer declare.
@@ -177,8 +177,8 @@ pub async fn read_document(
 /// # Errors
 /// Fails with `InvalidRequest` if the body's chunks cannot be verified.
 pub fn object_body(
-    body: Option<Incoming>,
-    meter: Arc<Meter>,
+    body: Option<IncomingBody>,
+    meter: Arc<TrafficMeter>,
     declaration: BodyDeclaration,
     signing: Option<(SigningKey, String)>,
 ) -> Result<Body, Error> {
@@ -236,7 +236,7 @@ where
     let stream = futures::stream::try_unfold(Some(initial_state), |state| async move {
         let Some(mut state) = state else { return Ok(None) };
         loop {
-            if let Some(payload) = state.decoder.next(&mut state.input)? {
+            if let Some(payload) = state.decoder.next_payload(&mut state.input)? {
                 return Ok(Some((payload, Some(state))));
             }
 
@@ -265,8 +265,8 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_admission::rates::{Dimension, Limiter};
-    use bulkhead_model::{AccountId, Limits};
+    use bulkhead_cell_admission::rates::{LimitDimension, RateLimiter};
+    use bulkhead_model::{AccountId, EffectiveLimits};
     use bulkhead_service::env::Clock;
     use http_body::Frame;
     use http_body_util::StreamBody;
@@ -275,17 +275,17 @@ mod tests {
     async fn large_body_is_paced_to_account_rate_limit() {
         const FRAME_BYTES: usize = 64 << 10;
         const FRAME_COUNT: usize = 128;
-        let limits = Limits { bytes_in: 4 << 20, ..Limits::default() };
+        let limits = EffectiveLimits { bytes_in: 4 << 20, ..EffectiveLimits::default() };
         let clock = Clock::system();
-        let limiter = Limiter::new(Arc::new(move |_| limits), clock.clone());
+        let limiter = RateLimiter::new(Arc::new(move |_| limits), clock.clone());
         let body = (0..FRAME_COUNT).map(|_| Ok::<_, BoxError>(Frame::data(Bytes::from_static(&[0; FRAME_BYTES]))));
         let body = BodyExt::boxed(StreamBody::new(futures::stream::iter(body)));
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let permit = limiter
-            .enter(account, Dimension::Writes, (FRAME_COUNT * FRAME_BYTES) as u64)
+            .admit(account, LimitDimension::Writes, (FRAME_COUNT * FRAME_BYTES) as u64)
             .expect("the account is within its rate limit");
         let started_at = clock.now();
-        let results: Vec<_> = frames(body, Arc::new(Meter::new(permit))).collect().await;
+        let results: Vec<_> = frames(body, Arc::new(TrafficMeter::new(permit))).collect().await;
         assert!(results.len() == FRAME_COUNT && results.iter().all(Result::is_ok));
 
         let elapsed_ms = started_at.elapsed().as_millis();

@@ -3,15 +3,15 @@
 use super::{
     body::TrailerSlot,
     error::{Code, Error},
-    head::{Head, invalid_header},
+    head::{RequestHead, invalid_header},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_cell_index::{hasher::Hasher, record::ChecksumAlgorithm};
+use bulkhead_cell_index::{hasher::ChecksumHasher, record::ChecksumAlgorithm};
 use bulkhead_cell_ops::{
     OpError,
-    body::{Body, BodyStream, ChecksumValue, DeclaredChecksum, DeclaredDigests as OpsDeclaredDigests},
+    body::{Body, BodyStream, DeclaredChecksum, DeclaredDigests as OpsDeclaredDigests, ExpectedChecksum},
     checksum,
-    error::Digest,
+    error::DigestKind,
 };
 use md5::{Digest as _, Md5};
 use sha2::Sha256;
@@ -55,7 +55,7 @@ impl BodyDeclaration {
     ///
     /// # Errors
     /// Fails if a header is malformed, or if two headers contradict each other.
-    pub fn read(head: &Head) -> Result<Self, Error> {
+    pub fn from_headers(head: &RequestHead) -> Result<Self, Error> {
         let declaration = Self::read_without_checksum(head)?;
         let checksum = declared_checksum(head, declaration.framing != Framing::Plain)?;
         Ok(Self { checksum, ..declaration })
@@ -65,12 +65,12 @@ impl BodyDeclaration {
     /// not the request body.
     ///
     /// # Errors
-    /// Fails in the same cases as [`BodyDeclaration::read`].
-    pub fn read_without_checksum(head: &Head) -> Result<Self, Error> {
-        let content_sha256 = head.text("x-amz-content-sha256")?;
+    /// Fails in the same cases as [`BodyDeclaration::from_headers`].
+    pub fn read_without_checksum(head: &RequestHead) -> Result<Self, Error> {
+        let content_sha256 = head.header_text("x-amz-content-sha256")?;
         let framing = parse_framing(content_sha256)?;
         let length_header = if framing == Framing::Plain { "content-length" } else { "x-amz-decoded-content-length" };
-        let md5 = match head.text("content-md5")? {
+        let md5 = match head.header_text("content-md5")? {
             None => None,
             Some(value) => {
                 Some(decode_base64(value).and_then(|bytes| bytes.try_into().ok()).ok_or(Code::InvalidDigest)?)
@@ -124,17 +124,17 @@ impl BodyDeclaration {
             return Err(OpError::IncompleteBody { declared: declared_len, received: received_len });
         }
         if self.sha256.is_some_and(|expected| expected[..] != Sha256::digest(document)[..]) {
-            return Err(OpError::BadDigest(Digest::ContentSha256));
+            return Err(OpError::BadDigest(DigestKind::ContentSha256));
         }
         if self.md5.is_some_and(|expected| expected[..] != Md5::digest(document)[..]) {
-            return Err(OpError::BadDigest(Digest::ContentMd5));
+            return Err(OpError::BadDigest(DigestKind::ContentMd5));
         }
 
         if let Some((algorithm, ChecksumSource::Header(expected))) = &self.checksum {
-            let mut hasher = Hasher::new(*algorithm);
+            let mut hasher = ChecksumHasher::new(*algorithm);
             hasher.update(document);
             if hasher.finish() != *expected {
-                return Err(OpError::BadDigest(Digest::Checksum(*algorithm)));
+                return Err(OpError::BadDigest(DigestKind::Checksum(*algorithm)));
             }
         }
 
@@ -146,10 +146,10 @@ impl BodyDeclaration {
     pub fn into_body(self, stream: BodyStream, trailer_slot: TrailerSlot) -> Body {
         let checksum = self.checksum.map(|(algorithm, source)| DeclaredChecksum {
             algorithm,
-            value: match source {
-                ChecksumSource::Computed => ChecksumValue::Undeclared,
-                ChecksumSource::Header(value) => ChecksumValue::Header(value),
-                ChecksumSource::Trailer(name) => ChecksumValue::Trailer(Box::new(move || {
+            expected: match source {
+                ChecksumSource::Computed => ExpectedChecksum::Undeclared,
+                ChecksumSource::Header(value) => ExpectedChecksum::Header(value),
+                ChecksumSource::Trailer(name) => ExpectedChecksum::Trailer(Box::new(move || {
                     let trailers = trailer_slot.lock().take()?;
                     let (_, value) = trailers.into_iter().find(|(trailer, _)| *trailer == name)?;
                     decode_base64(&value)
@@ -157,7 +157,11 @@ impl BodyDeclaration {
             },
         });
 
-        Body { stream, len: self.len, declared: OpsDeclaredDigests { md5: self.md5, sha256: self.sha256, checksum } }
+        Body {
+            stream,
+            len: self.len,
+            declared_digests: OpsDeclaredDigests { md5: self.md5, sha256: self.sha256, checksum },
+        }
     }
 }
 
@@ -175,9 +179,12 @@ fn parse_framing(content_sha256: Option<&str>) -> Result<Framing, Error> {
 }
 
 /// Returns the single checksum that the headers contain or announce as a trailer.
-fn declared_checksum(head: &Head, is_chunked: bool) -> Result<Option<(ChecksumAlgorithm, ChecksumSource)>, Error> {
+fn declared_checksum(
+    head: &RequestHead,
+    is_chunked: bool,
+) -> Result<Option<(ChecksumAlgorithm, ChecksumSource)>, Error> {
     let mut checksum = checksum_header(head)?.map(|(algorithm, value)| (algorithm, ChecksumSource::Header(value)));
-    for name in head.text("x-amz-trailer")?.into_iter().flat_map(|names| names.split(',')) {
+    for name in head.header_text("x-amz-trailer")?.into_iter().flat_map(|names| names.split(',')) {
         let name = name.trim().to_ascii_lowercase();
         let invalid_request = |message| Error::new(Code::InvalidRequest, message);
         let Some(algorithm) = name.strip_prefix(CHECKSUM_HEADER_PREFIX).and_then(parse_algorithm) else {
@@ -192,7 +199,7 @@ fn declared_checksum(head: &Head, is_chunked: bool) -> Result<Option<(ChecksumAl
     }
 
     const ALGORITHM_HEADER: &str = "x-amz-sdk-checksum-algorithm";
-    let Some(requested_algorithm) = head.text(ALGORITHM_HEADER)? else { return Ok(checksum) };
+    let Some(requested_algorithm) = head.header_text(ALGORITHM_HEADER)? else { return Ok(checksum) };
     let requested_algorithm = parse_algorithm(requested_algorithm).ok_or_else(|| invalid_header(ALGORITHM_HEADER))?;
     match checksum {
         None => Ok(Some((requested_algorithm, ChecksumSource::Computed))),
@@ -210,7 +217,7 @@ const MULTIPLE_CHECKSUMS_MESSAGE: &str =
 ///
 /// # Errors
 /// Fails with `InvalidRequest` if the checksum is malformed or uses an unknown algorithm, or if there are several.
-pub fn checksum_header(head: &Head) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
+pub fn checksum_header(head: &RequestHead) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
     let mut checksum = None;
     for (name, value) in &head.headers {
         let Some(kind) = name.as_str().strip_prefix(CHECKSUM_HEADER_PREFIX) else { continue };
@@ -234,7 +241,7 @@ pub fn checksum_header(head: &Head) -> Result<Option<(ChecksumAlgorithm, Vec<u8>
 
 /// Parses the name of a checksum algorithm, ignoring case.
 pub fn parse_algorithm(name: &str) -> Option<ChecksumAlgorithm> {
-    checksum::ALL.into_iter().find(|candidate| checksum::name(*candidate).eq_ignore_ascii_case(name))
+    checksum::ALGORITHMS.into_iter().find(|candidate| checksum::algorithm_name(*candidate).eq_ignore_ascii_case(name))
 }
 
 /// Decodes a checksum from base64, without the `-<parts>` of a composite one. `None` if it is malformed or has the
@@ -251,10 +258,10 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     fn read(headers: &[(&str, &str)]) -> Result<BodyDeclaration, Error> {
-        BodyDeclaration::read(&head("PUT", "/b/k", headers))
+        BodyDeclaration::from_headers(&test_head("PUT", "/b/k", headers))
     }
 
     #[test]
@@ -274,17 +281,18 @@ mod tests {
             declaration.verify_document(b"abcd"),
             Err(OpError::IncompleteBody { declared: 3, received: 4 })
         ));
-        assert!(matches!(declaration.verify_document(b"abd"), Err(OpError::BadDigest(Digest::ContentSha256))));
+        assert!(matches!(declaration.verify_document(b"abd"), Err(OpError::BadDigest(DigestKind::ContentSha256))));
     }
 
     #[test]
     fn each_digest_is_verified_independently() {
-        let header = |algorithm| format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::name(algorithm).to_lowercase());
-        let mut cases = vec![("content-md5".to_owned(), "kAFQmDzST7DWlj99KOF/cg==".to_owned(), Digest::ContentMd5)];
-        for algorithm in checksum::ALL {
-            let mut hasher = Hasher::new(algorithm);
+        let header =
+            |algorithm| format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::algorithm_name(algorithm).to_lowercase());
+        let mut cases = vec![("content-md5".to_owned(), "kAFQmDzST7DWlj99KOF/cg==".to_owned(), DigestKind::ContentMd5)];
+        for algorithm in checksum::ALGORITHMS {
+            let mut hasher = ChecksumHasher::new(algorithm);
             hasher.update(b"abc");
-            cases.push((header(algorithm), BASE64.encode(hasher.finish()), Digest::Checksum(algorithm)));
+            cases.push((header(algorithm), BASE64.encode(hasher.finish()), DigestKind::Checksum(algorithm)));
         }
 
         for (name, value, digest) in cases {

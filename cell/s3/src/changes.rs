@@ -1,10 +1,10 @@
 //! Records requests that changed something, or may have done so, in the node's change journal, which is used for
 //! auditing.
 
-use super::{context::Context, error::Code, query::Form, reply::is_cell_failure};
+use super::{context::RequestContext, error::Code, query::Form, reply::is_cell_failure};
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
 use bulkhead_cell_ops::{identities::purpose::SharedObject, journal::changes::ChangeJournal};
-use bulkhead_model::{AccountId, api::audit::Change, headers, settings::AUDIT_OBJECT_KEYS};
+use bulkhead_model::{AccountId, api::audit::AuditedChange, headers, settings::AUDIT_OBJECT_KEYS};
 
 /// The IAM and STS parameters that identify the changed resource. None of them is secret.
 const RESOURCE_PARAMETERS: [&str; 13] = [
@@ -24,30 +24,30 @@ const RESOURCE_PARAMETERS: [&str; 13] = [
 ];
 
 /// The resources that a request affects.
-pub enum Subject {
+pub enum AffectedResources {
     /// The bucket or object in the request's address.
-    Address,
+    RequestAddress,
     /// The objects that DeleteObjects deletes.
     Objects(Vec<String>),
     /// The keys in a batch of Bulkhead's archive protocol, each with its error code if it failed.
-    Batch(Vec<(String, Option<Code>)>),
+    ArchiveBatch(Vec<(String, Option<Code>)>),
     /// An IAM or KMS action that changes something, or an STS action that issues credentials.
     Identities { action: String, resource_names: String },
     /// The object for which GetShareCredentials issues credentials.
     Shared(SharedObject),
 }
 
-impl Subject {
+impl AffectedResources {
     pub fn from_query(form: &Form) -> Self {
         let action = form.action();
         if action == "GetShareCredentials" {
             // If the object is invalid, the request fails and is not recorded, so the fallback has no effect.
-            return form.shared_object().map_or(Self::Address, Self::Shared);
+            return form.shared_object().map_or(Self::RequestAddress, Self::Shared);
         }
 
         let issues_credentials = action.ends_with("Token") || action == "GetSignInSession";
         if action.starts_with("List") || (action.starts_with("Get") && !issues_credentials) {
-            return Self::Address;
+            return Self::RequestAddress;
         }
 
         let resource_names: Vec<_> =
@@ -59,35 +59,38 @@ impl Subject {
     }
 }
 
-pub fn record(cx: &Context, change_journal: &ChangeJournal) {
+pub fn record(cx: &RequestContext, change_journal: &ChangeJournal) {
     let Some((call, _)) = cx.identified_call.filter(|(call, _)| call.class().is_mutation()) else { return };
-    let is_uncertain = cx.response_state.is_uncertain && cx.admission.is_some();
-    let account = cx.route.map(|(account, _)| account).or(cx.account).filter(|account| *account != AccountId::PROBE);
+    let is_uncertain = cx.response_state.is_outcome_unknown && cx.admission.is_some();
+    let account =
+        cx.routed_epoch.map(|(account, _)| account).or(cx.account).filter(|account| *account != AccountId::PROBE);
     let Some(account) = account.filter(|_| is_uncertain || cx.response_state.status.as_u16() < 400) else { return };
-    let (action, target) = match &cx.subject {
-        Subject::Identities { action, resource_names: names } => (action.clone(), names.clone()),
-        Subject::Shared(object) => ("GetShareCredentials".to_owned(), object.real_bucket().to_owned()),
-        Subject::Address if !call.belongs_to_service("s3") => return,
-        Subject::Address | Subject::Objects(_) | Subject::Batch(_) => (call.name().to_owned(), cx.bucket()),
+    let (action, target) = match &cx.affected_resources {
+        AffectedResources::Identities { action, resource_names: names } => (action.clone(), names.clone()),
+        AffectedResources::Shared(object) => ("GetShareCredentials".to_owned(), object.real_bucket().to_owned()),
+        AffectedResources::RequestAddress if !call.belongs_to_service("s3") => return,
+        AffectedResources::RequestAddress | AffectedResources::Objects(_) | AffectedResources::ArchiveBatch(_) => {
+            (call.name().to_owned(), cx.bucket())
+        }
     };
 
-    let change = Change {
-        at: cx.cell().env.clock.wall(),
-        request_id: cx.id.to_string(),
+    let change = AuditedChange {
+        at: cx.cell().env.clock.wall_time(),
+        request_id: cx.request_id.to_string(),
         account,
         caller: cx.caller_arn().unwrap_or_else(|| "anonymous".into()),
-        person: cx.person.clone().or_else(|| cx.web_identity.as_ref().map(|web| web.audit_subject())),
+        oidc_identity: cx.audit_subject.clone().or_else(|| cx.web_identity.as_ref().map(|web| web.audit_subject())),
         access_key_id: cx.access_key_id.clone(),
-        address: cx.head.headers.get(headers::CLIENT).and_then(|value| value.to_str().ok()).map(str::to_owned),
+        address: cx.head.headers.get(headers::CLIENT_IP).and_then(|value| value.to_str().ok()).map(str::to_owned),
         action,
         target,
         object: None,
         object_hash: None,
-        uncertain: is_uncertain,
+        is_outcome_unknown: is_uncertain,
     };
 
     let logs_object_keys = cx.cell().settings.is_on(&AUDIT_OBJECT_KEYS, None, None);
-    let object_change = |key: &String, change: Change| Change {
+    let object_change = |key: &String, change: AuditedChange| AuditedChange {
         object: logs_object_keys.then(|| key.clone()),
         object_hash: Some(change_journal.hash_object_key(key)),
         ..change
@@ -95,21 +98,26 @@ pub fn record(cx: &Context, change_journal: &ChangeJournal) {
 
     // Entries are written immediately. If they were buffered, a process crash would lose the entries of acknowledged
     // requests.
-    match (&cx.subject, &cx.head.address.key) {
-        (Subject::Batch(items), _) => {
+    match (&cx.affected_resources, &cx.head.address.key) {
+        (AffectedResources::ArchiveBatch(items), _) => {
             let entries = items.iter().filter(|(_, code)| code.is_none_or(is_cell_failure));
-            let item_change =
-                |code: &Option<Code>| Change { uncertain: is_uncertain || code.is_some(), ..change.clone() };
+            let item_change = |code: &Option<Code>| AuditedChange {
+                is_outcome_unknown: is_uncertain || code.is_some(),
+                ..change.clone()
+            };
             change_journal
                 .journal
                 .append_all(change.at, entries.map(|(key, code)| object_change(key, item_change(code))));
         }
-        (Subject::Objects(keys), _) => {
+        (AffectedResources::Objects(keys), _) => {
             change_journal.journal.append_all(change.at, keys.iter().map(|key| object_change(key, change.clone())));
         }
-        (Subject::Shared(SharedObject { key, .. }), _) | (Subject::Address | Subject::Identities { .. }, Some(key)) => {
+        (AffectedResources::Shared(SharedObject { key, .. }), _)
+        | (AffectedResources::RequestAddress | AffectedResources::Identities { .. }, Some(key)) => {
             change_journal.journal.append(change.at, &object_change(key, change));
         }
-        (Subject::Address | Subject::Identities { .. }, None) => change_journal.journal.append(change.at, &change),
+        (AffectedResources::RequestAddress | AffectedResources::Identities { .. }, None) => {
+            change_journal.journal.append(change.at, &change)
+        }
     }
 }

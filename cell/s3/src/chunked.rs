@@ -90,7 +90,7 @@ impl Decoder {
     ///
     /// # Errors
     /// Fails if the framing is malformed or a signature does not match.
-    pub fn next(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, BodyError> {
+    pub fn next_payload(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, BodyError> {
         while !input.is_empty() {
             match self.state {
                 State::Payload { remaining } => {
@@ -250,8 +250,8 @@ fn malformed(reason: &str) -> BodyError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::signature::{Scope, SigningKeyCache};
-    use bulkhead_cell_index::date::parse_basic;
+    use crate::signature::{CredentialScope, SigningKeyCache};
+    use bulkhead_cell_index::date::parse_amz_date;
     use proptest::prelude::*;
 
     /// Feeds `encoded` to the decoder in pieces of `piece_bytes` bytes.
@@ -259,7 +259,7 @@ mod tests {
         let mut payload = Vec::new();
         for piece in encoded.chunks(piece_bytes) {
             let mut input = Bytes::copy_from_slice(piece);
-            while let Some(bytes) = decoder.next(&mut input)? {
+            while let Some(bytes) = decoder.next_payload(&mut input)? {
                 payload.extend_from_slice(&bytes);
             }
         }
@@ -323,10 +323,11 @@ mod tests {
     /// Returns the signature chain of the example in S3's documentation, "Signature calculations for the Authorization
     /// header: multiple chunks".
     fn documented_chain() -> SignatureChain {
-        let scope = Scope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
-        let date = parse_basic("20130524T000000Z").expect("a date");
+        let scope =
+            CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
+        let date = parse_amz_date("20130524T000000Z").expect("a date");
         let key = SigningKey::new(
-            SigningKeyCache::default().get("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", &scope),
+            SigningKeyCache::default().get_or_derive("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", &scope),
             &scope,
             date,
         );

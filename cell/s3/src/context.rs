@@ -5,15 +5,15 @@
 
 use super::{
     S3Api, access_log,
-    body::{Incoming, Meter, object_body},
+    body::{IncomingBody, TrafficMeter, object_body},
     body_declaration::BodyDeclaration,
-    changes::{self, Subject},
-    copies::CopyHalf,
+    changes::{self, AffectedResources},
+    copies::CrossCellCopySide,
     error::{Code, Error},
     form::Form,
-    head::Head,
+    head::RequestHead,
     signature::SigningKey,
-    values::RequestValues,
+    values::RequestConditionValues,
 };
 use bulkhead_cell_admission::{AdmittedRequest, poison::InFlightGuard};
 use bulkhead_cell_index::{command::Rejection, metering::Hour, traffic::ServedRequest};
@@ -38,24 +38,24 @@ use std::{
 use tokio::time::Instant;
 use tracing::Span;
 
-pub struct Context {
+pub struct RequestContext {
     pub api: Arc<S3Api>,
-    /// Shared with the [`RequestValues`] that supply condition keys to policies.
-    pub head: Arc<Head>,
-    pub id: RequestId,
+    /// Shared with the [`RequestConditionValues`] that supply condition keys to policies.
+    pub head: Arc<RequestHead>,
+    pub request_id: RequestId,
     pub started_at: Instant,
     /// The time that earlier attempts of this long poll have already waited.
     pub waited: Duration,
     pub deadline: Instant,
     /// The account and its epoch (a counter that increases when the account changes cells) according to the router.
     /// `None` without a router.
-    pub route: Option<(AccountId, Epoch)>,
+    pub routed_epoch: Option<(AccountId, Epoch)>,
     /// Whether the router reports that an earlier attempt of this write may have been executed.
     pub is_retry: bool,
     /// The account that owns the access key, according to the router. That account may be served by another cell.
     pub key_account: Option<AccountId>,
     /// Set if the request is the source half or the target half of a copy between cells.
-    pub copy_half: Option<CopyHalf>,
+    pub cross_cell_copy_side: Option<CrossCellCopySide>,
     pub span: Span,
     /// The call, and the time at which authentication finished.
     pub identified_call: Option<(Call, Instant)>,
@@ -70,13 +70,13 @@ pub struct Context {
     pub web_identity: Option<Arc<WebIdentity>>,
     /// The session whose credentials signed the request, if this cell serves its account.
     pub session: Option<Arc<Session>>,
-    /// The person who uses the credentials, for audit records (see [`Session::person`]). If another cell serves the
-    /// signer's account, the value comes from that cell's attestation of the signer.
-    pub person: Option<String>,
+    /// The person who uses the credentials, for audit records (see [`Session::audit_subject`]). If another cell serves
+    /// the signer's account, the value comes from that cell's attestation of the signer.
+    pub audit_subject: Option<String>,
     /// The session tags in the identity token of the request.
-    pub token_tags: Option<SessionTags>,
+    pub identity_token_tags: Option<SessionTags>,
     /// The caller's identity and policies together with the request's condition values. Set by the first call to
-    /// [`Context::caller`].
+    /// [`RequestContext::caller`].
     requester: OnceLock<Arc<Requester>>,
     /// The account that the request counts against: the account whose key signed it, or the bucket's owner.
     pub account: Option<AccountId>,
@@ -87,28 +87,28 @@ pub struct Context {
     /// sample of requests that were rejected early. See [`super::protection`].
     pub sample_weight: u64,
     /// Counts the request's bytes. Set once the request has passed the account's limits.
-    pub meter: Option<Arc<Meter>>,
+    pub meter: Option<Arc<TrafficMeter>>,
     /// The request's share of the node's concurrency limit.
     pub admission: Option<Arc<AdmittedRequest>>,
     /// Marks the request as in flight, so that it can be identified and quarantined if it crashes the node.
-    pub in_flight: Option<InFlightGuard>,
+    pub in_flight_guard: Option<InFlightGuard>,
     /// Counts the request as a running upload, which a move waits for before it blocks the account in this cell.
     pub streamed_upload: Option<bulkhead_cell_ops::streamed::StreamedUpload>,
     /// The body, until it is read.
-    pub body: Option<Incoming>,
+    pub body: Option<IncomingBody>,
     /// The form fields of a PostObject request.
     pub form: Option<Form>,
     /// The XML body of a call that takes one.
-    pub document: Bytes,
+    pub xml_body: Bytes,
     pub response_state: ResponseState,
     /// The objects or identities that the request changes, for the journals.
-    pub subject: Subject,
+    pub affected_resources: AffectedResources,
 }
 
 /// The state of the response so far.
 pub struct ResponseState {
     pub status: StatusCode,
-    pub code: Option<Code>,
+    pub error_code: Option<Code>,
     pub reason: Option<Reason>,
     /// When the head of the response was ready.
     pub ready_at: Instant,
@@ -118,7 +118,7 @@ pub struct ResponseState {
     /// The size of the whole object, if the response reports it.
     pub object_len: Option<u64>,
     /// Set if the request may have been executed although it got no response or failed inside the cell.
-    pub is_uncertain: bool,
+    pub is_outcome_unknown: bool,
 }
 
 /// How a response ended.
@@ -134,9 +134,9 @@ pub enum ResponseEnd {
 /// The status that is logged for a request whose client disconnected before the response. It is never sent to a client.
 const STATUS_CLIENT_DISCONNECTED: u16 = 499;
 
-impl Context {
+impl RequestContext {
     /// Creates the context of a request, using the request id, deadline and routing headers that the router adds.
-    pub fn new(api: Arc<S3Api>, parts: Parts, body: Option<Incoming>) -> Self {
+    pub fn new(api: Arc<S3Api>, parts: Parts, body: Option<IncomingBody>) -> Self {
         let env = &api.cell.env;
         let started_at = env.clock.now();
         let request_headers = &parts.headers;
@@ -144,18 +144,20 @@ impl Context {
         let span = tracing::info_span!("s3", request_id = %id);
         trace_context::set_parent(&span, request_headers);
 
-        let timeout = parse_header(request_headers, headers::DEADLINE).map_or(REQUEST_TIMEOUT, Duration::from_millis);
+        let timeout =
+            parse_header(request_headers, headers::DEADLINE_MS).map_or(REQUEST_TIMEOUT, Duration::from_millis);
         let status = StatusCode::from_u16(STATUS_CLIENT_DISCONNECTED).expect("three digits");
         Self {
-            id,
+            request_id: id,
             started_at,
-            waited: Duration::from_millis(parse_header(request_headers, headers::WAITED).unwrap_or_default()),
+            waited: Duration::from_millis(parse_header(request_headers, headers::WAITED_MS).unwrap_or_default()),
             deadline: started_at + timeout.min(REQUEST_TIMEOUT_MAX),
-            route: parse_header(request_headers, headers::ACCOUNT).zip(parse_header(request_headers, headers::EPOCH)),
-            is_retry: request_headers.contains_key(headers::INDETERMINATE),
+            routed_epoch: parse_header(request_headers, headers::ACCOUNT)
+                .zip(parse_header(request_headers, headers::EPOCH)),
+            is_retry: request_headers.contains_key(headers::RETRY_OF_UNKNOWN_OUTCOME),
             key_account: parse_header(request_headers, headers::SIGNER),
             span,
-            copy_half: None,
+            cross_cell_copy_side: None,
             identified_call: None,
             access_key_id: None,
             identity: bulkhead_policy::Caller::Anonymous,
@@ -163,31 +165,31 @@ impl Context {
             explains_denials: false,
             web_identity: None,
             session: None,
-            person: None,
-            token_tags: None,
+            audit_subject: None,
+            identity_token_tags: None,
             requester: OnceLock::new(),
             account: None,
             chunk_signing: None,
             sample_weight: 1,
             meter: None,
             admission: None,
-            in_flight: None,
+            in_flight_guard: None,
             streamed_upload: None,
             body,
             form: None,
-            subject: Subject::Address,
-            document: Bytes::new(),
+            affected_resources: AffectedResources::RequestAddress,
+            xml_body: Bytes::new(),
             response_state: ResponseState {
                 status,
-                code: None,
+                error_code: None,
                 reason: None,
                 ready_at: started_at,
                 bytes_sent: 0,
                 end: ResponseEnd::Disconnected,
                 object_len: None,
-                is_uncertain: true,
+                is_outcome_unknown: true,
             },
-            head: Arc::new(Head::new(parts)),
+            head: Arc::new(RequestHead::new(parts)),
             api,
         }
     }
@@ -202,7 +204,7 @@ impl Context {
 
     /// # Errors
     /// Fails with `InternalError` if the request has not passed the account's limits yet.
-    pub fn meter(&self) -> Result<Arc<Meter>, Error> {
+    pub fn meter(&self) -> Result<Arc<TrafficMeter>, Error> {
         Ok(Arc::clone(self.meter.as_ref().ok_or(Code::InternalError)?))
     }
 
@@ -223,7 +225,7 @@ impl Context {
     }
 
     fn build_caller(&self, requester: Arc<Requester>, account: AccountId) -> Caller {
-        let Self { id, deadline, route, .. } = *self;
+        let Self { request_id: id, deadline, routed_epoch: route, .. } = *self;
         let call = self.identified_call.map(|(call, _)| call);
         Caller {
             account,
@@ -238,16 +240,16 @@ impl Context {
 
     fn build_requester(&self) -> Requester {
         let head = Arc::clone(&self.head);
-        let document = self.document.clone();
+        let document = self.xml_body.clone();
         let form_algorithm = self.form.as_ref().and_then(Form::algorithm);
-        let time = self.cell().env.clock.wall();
+        let time = self.cell().env.clock.wall_time();
         let web_identity = self.web_identity.clone();
 
-        let values = RequestValues {
+        let values = RequestConditionValues {
             head,
-            document,
+            xml_body: document,
             time,
-            form_algorithm,
+            post_signature_algorithm: form_algorithm,
             web_identity,
             region: Arc::clone(&self.cell().region),
         };
@@ -255,8 +257,8 @@ impl Context {
         Requester {
             identity: self.identity.clone(),
             caller_policies: CallerPolicies { explains_denials: self.explains_denials, ..self.policies.clone() },
-            values: Box::new(values),
-            policy_cache: self.api.policies.clone(),
+            condition_values: Box::new(values),
+            policy_cache: self.api.policy_cache.clone(),
         }
     }
 
@@ -272,7 +274,7 @@ impl Context {
     ///
     /// # Errors
     /// Fails with `InternalError` once the head is shared.
-    pub fn head_mut(&mut self) -> Result<&mut Head, Error> {
+    pub fn head_mut(&mut self) -> Result<&mut RequestHead, Error> {
         Ok(Arc::get_mut(&mut self.head).ok_or(Code::InternalError)?)
     }
 
@@ -280,7 +282,7 @@ impl Context {
     pub fn caller_arn(&self) -> Option<String> {
         match &self.identity {
             bulkhead_policy::Caller::Authenticated(identity) => Some(identity.arn()),
-            bulkhead_policy::Caller::Web(web_identity) => Some(web_identity.provider.clone()),
+            bulkhead_policy::Caller::WebIdentity(web_identity) => Some(web_identity.provider_arn.clone()),
             bulkhead_policy::Caller::Anonymous | bulkhead_policy::Caller::Service(_) => None,
         }
     }
@@ -304,7 +306,7 @@ impl Context {
     ///
     /// # Errors
     /// Fails if the declared length is missing or too large.
-    pub fn object_body(&mut self, mut declaration: BodyDeclaration) -> Result<Body, Error> {
+    pub fn take_object_body(&mut self, mut declaration: BodyDeclaration) -> Result<Body, Error> {
         let len = declaration.len.or(self.body.is_none().then_some(0)).ok_or(Code::MissingContentLength)?;
         if len > PART_BYTES_MAX {
             return Err(OpError::Rejected(Rejection::EntityTooLarge { len, max: PART_BYTES_MAX }).into());
@@ -319,7 +321,7 @@ impl Context {
     pub fn record_panic(&self) -> Error {
         metrics::counter!("bulkhead_s3_panics_total").increment(1);
         tracing::error!(
-            request_id = %self.id,
+            request_id = %self.request_id,
             account = self.account.map(tracing::field::display),
             operation = self.operation(),
             "a request panicked, and was answered with 500"
@@ -335,7 +337,7 @@ impl Context {
     /// Counts the request's outcome for `bulkhead health`. Probes, unauthenticated requests and expected errors, such
     /// as an exceeded account limit, are left out.
     fn count_outcome(&self) {
-        let ResponseState { status, code, reason, end, .. } = self.response_state;
+        let ResponseState { status, error_code: code, reason, end, .. } = self.response_state;
         let is_expected = matches!(reason, Some(Reason::AccountLimit | Reason::AccountMoves))
             || matches!(status.as_u16(), STATUS_CLIENT_DISCONNECTED | 501);
         if is_expected || self.account.is_none_or(|account| account == AccountId::PROBE) {
@@ -357,12 +359,12 @@ impl Context {
             _ => RequestGroup::Others,
         };
 
-        cell.outcomes.record(cell.env.clock.wall(), group, has_failed.then_some(error_name));
+        cell.request_outcomes.record(cell.env.clock.wall_time(), group, has_failed.then_some(error_name));
     }
 
     fn record(&mut self) {
         let _entered = self.span.enter();
-        let ResponseState { status, code, reason, ready_at, bytes_sent, end, .. } = self.response_state;
+        let ResponseState { status, error_code: code, reason, ready_at, bytes_sent, end, .. } = self.response_state;
         let operation = self.operation();
         let now = self.api.cell.env.clock.now();
         let total = now - self.started_at;
@@ -392,10 +394,10 @@ impl Context {
 
             let cell = &self.api.cell;
             let bucket = self.head.address.bucket.as_deref();
-            cell.traffic.record(Hour::containing(cell.env.clock.wall()), bucket, self.account, served_request);
+            cell.traffic.record(Hour::containing(cell.env.clock.wall_time()), bucket, self.account, served_request);
         }
 
-        if let Some(in_flight) = self.in_flight.take().filter(|_| succeeded) {
+        if let Some(in_flight) = self.in_flight_guard.take().filter(|_| succeeded) {
             in_flight.mark_executed();
         }
 
@@ -403,7 +405,7 @@ impl Context {
             ($level:ident) => {
                 tracing::$level!(
                     event = "request",
-                    request_id = %self.id,
+                    request_id = %self.request_id,
                     trace_id = trace_context::trace_id(&self.span),
                     account = self.account.map(tracing::field::display),
                     bucket = self.account.and(self.head.address.bucket.as_deref()),
@@ -428,7 +430,7 @@ impl Context {
         match (
             status.is_server_error() || end == ResponseEnd::Failed,
             is_subject_to_sampling,
-            self.id.0.is_multiple_of(REQUEST_EVENT_SAMPLE),
+            self.request_id.0.is_multiple_of(REQUEST_EVENT_SAMPLE),
         ) {
             (true, false, _) => log_request!(warn),
             (false, false, _) | (_, true, true) => log_request!(info),
@@ -437,14 +439,15 @@ impl Context {
     }
 }
 
-impl Drop for Context {
+impl Drop for RequestContext {
     fn drop(&mut self) {
         self.record();
         self.count_outcome();
         if let Some(journals) = &self.cell().journals {
             changes::record(self, &journals.change_journal);
             if let Err(error) = access_log::record(self, &journals.access_logs) {
-                tracing::error!(request_id = %self.id, %error, "the request is missing in its bucket's access log");
+                tracing::error!(request_id = %self.request_id, %error, "the request is missing in its bucket's access \
+                    log");
             }
         }
     }

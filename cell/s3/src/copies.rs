@@ -7,21 +7,21 @@
 use super::{
     body_declaration::BodyDeclaration,
     calls::{self, parse_source_name},
-    context::Context,
+    context::RequestContext,
     encryption::{CUSTOMER_KEY_HEADERS, SOURCE_CUSTOMER_KEY_HEADERS, WRITE_ONLY_HEADERS},
     error::{Code, Error},
-    head::{Head, invalid_header},
+    head::{RequestHead, invalid_header},
     reply::Reply,
 };
 use bulkhead_cell_ops::{body::Body, version_id};
-use bulkhead_model::headers::{COPY, SOURCE_PREFIX};
-use bulkhead_s3::{Address, Call, Query};
+use bulkhead_model::headers::{COPY_SOURCE_PREFIX, CROSS_CELL_COPY};
+use bulkhead_s3::{BucketAndKey, Call, Query};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The half of a copy between cells that a request performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CopyHalf {
+pub enum CrossCellCopySide {
     Source,
     /// `len` is the length of the body that the router added. The client signed a request without a body.
     Target {
@@ -29,13 +29,13 @@ pub enum CopyHalf {
     },
 }
 
-impl CopyHalf {
+impl CrossCellCopySide {
     /// Parses the router's copy header. For the target half, resets `Content-Length` to the zero that the client sent.
     ///
     /// # Errors
     /// Fails if the header has an unknown value.
-    pub fn read(head: &mut Head) -> Result<Option<Self>, Error> {
-        match head.text(COPY)? {
+    pub fn read(head: &mut RequestHead) -> Result<Option<Self>, Error> {
+        match head.header_text(CROSS_CELL_COPY)? {
             None => Ok(None),
             Some("source") => Ok(Some(Self::Source)),
             Some("target") => {
@@ -43,7 +43,7 @@ impl CopyHalf {
                 head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
                 Ok(Some(Self::Target { len }))
             }
-            Some(_) => Err(invalid_header(COPY)),
+            Some(_) => Err(invalid_header(CROSS_CELL_COPY)),
         }
     }
 }
@@ -62,10 +62,10 @@ const SOURCE_HEADER_MAP: [(&str, &str); 9] = [
 ];
 
 /// Rewrites the head of a copy request into a GET request for the source object.
-pub fn rewrite_as_source_read(head: &mut Head) -> Result<(), Error> {
-    let (bucket, key, version) = parse_source_name(head.text("x-amz-copy-source")?.unwrap_or_default())?;
+pub fn rewrite_as_source_read(head: &mut RequestHead) -> Result<(), Error> {
+    let (bucket, key, version) = parse_source_name(head.header_text("x-amz-copy-source")?.unwrap_or_default())?;
     head.method = Method::GET;
-    head.address = Address { bucket: Some(bucket), key: Some(key) };
+    head.address = BucketAndKey { bucket: Some(bucket), key: Some(key) };
 
     let query = version.map(|version| format!("versionId={}", version_id::format(version)));
     head.query = Query::parse(&query.unwrap_or_default());
@@ -84,35 +84,36 @@ pub fn rewrite_as_source_read(head: &mut Head) -> Result<(), Error> {
 }
 
 /// Responds with the source object, and with its tags if they are copied too.
-pub async fn serve_source(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn serve_source(cx: &mut RequestContext) -> Result<Reply, Error> {
     let reply = calls::dispatch(Call::GetObject, cx).await.map_err(|error| match error.code {
         Code::NotModified => Code::PreconditionFailed.into(),
         _ => error,
     })?;
 
     let replaces_tags =
-        cx.head.text("x-amz-tagging-directive")?.is_some_and(|text| text.eq_ignore_ascii_case("REPLACE"));
+        cx.head.header_text("x-amz-tagging-directive")?.is_some_and(|text| text.eq_ignore_ascii_case("REPLACE"));
     // If the object has tags to copy, look them up as GetObjectTagging, so that the copy fails if the caller may not
     // read them. The GetObject response would silently omit them.
-    if replaces_tags || calls::head_object_for_call(cx, Call::GetObject).await?.head.attributes.tags.is_empty() {
+    if replaces_tags || calls::head_object_for_call(cx, Call::GetObject).await?.metadata.attributes.tags.is_empty() {
         return Ok(reply);
     }
 
-    let tags = calls::head_object_for_call(cx, Call::GetObjectTagging).await?.head.attributes.tags;
+    let tags = calls::head_object_for_call(cx, Call::GetObjectTagging).await?.metadata.attributes.tags;
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
     let pairs: Vec<_> = tags.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value))).collect();
     Ok(reply.with_header(HeaderName::from_static("x-amz-tagging"), pairs.join("&")))
 }
 
 /// Extracts the source cell's response headers, which the router has added to the request with a prefix.
-pub fn source_response_head(head: &Head) -> Head {
-    let strip_prefix = |name: &HeaderName| name.as_str().strip_prefix(SOURCE_PREFIX).and_then(|name| name.parse().ok());
+pub fn source_response_head(head: &RequestHead) -> RequestHead {
+    let strip_prefix =
+        |name: &HeaderName| name.as_str().strip_prefix(COPY_SOURCE_PREFIX).and_then(|name| name.parse().ok());
     let headers: HeaderMap =
         head.headers.iter().filter_map(|(name, value)| Some((strip_prefix(name)?, value.clone()))).collect();
-    Head {
+    RequestHead {
         method: head.method.clone(),
         uri: head.uri.clone(),
-        address: Address::default(),
+        address: BucketAndKey::default(),
         bucket_is_in_host: false,
         query: Query::default(),
         headers,
@@ -120,21 +121,21 @@ pub fn source_response_head(head: &Head) -> Head {
 }
 
 /// Returns the source object's data, which arrives as the request body.
-pub fn source_body(cx: &mut Context, len: u64) -> Result<Body, Error> {
+pub fn source_body(cx: &mut RequestContext, len: u64) -> Result<Body, Error> {
     let mut body_head = source_response_head(&cx.head);
     body_head.headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, HeaderValue::from(len))]);
     cx.chunk_signing = None;
-    cx.object_body(BodyDeclaration::read(&body_head)?.with_default_checksum())
+    cx.take_object_body(BodyDeclaration::from_headers(&body_head)?.with_default_checksum())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     #[test]
     fn copy_request_is_rewritten_as_source_read() {
-        let mut copy_head = head(
+        let mut copy_head = test_head(
             "PUT",
             "/to/k?partNumber=1&uploadId=2",
             &[
@@ -146,10 +147,10 @@ mod tests {
         );
 
         rewrite_as_source_read(&mut copy_head).expect("valid");
-        assert_eq!(copy_head.address, Address { bucket: Some("from".into()), key: Some("a b".into()) });
+        assert_eq!(copy_head.address, BucketAndKey { bucket: Some("from".into()), key: Some("a b".into()) });
         assert_eq!((copy_head.query.get("versionId"), copy_head.query.get("partNumber")), (Some("null"), None));
 
-        let text = |name| copy_head.text(name).expect("the header is valid text");
+        let text = |name| copy_head.header_text(name).expect("the header is valid text");
         assert_eq!(
             (text("range"), text("x-amz-expected-bucket-owner"), text("if-none-match")),
             (Some("bytes=0-9"), None, None)
@@ -158,11 +159,14 @@ mod tests {
 
     #[test]
     fn target_half_restores_signed_content_length_of_zero() {
-        let mut copy_head =
-            head("PUT", "/to/k", &[(COPY, "target"), ("content-length", "7"), ("x-bulkhead-source-etag", "e")]);
-        assert_eq!(CopyHalf::read(&mut copy_head).expect("valid"), Some(CopyHalf::Target { len: 7 }));
-        assert_eq!(copy_head.text("content-length").expect("text"), Some("0"));
-        assert_eq!(source_response_head(&copy_head).text("etag").expect("text"), Some("e"));
-        assert!(CopyHalf::read(&mut head("PUT", "/to/k", &[(COPY, "both")])).is_err());
+        let mut copy_head = test_head(
+            "PUT",
+            "/to/k",
+            &[(CROSS_CELL_COPY, "target"), ("content-length", "7"), ("x-bulkhead-source-etag", "e")],
+        );
+        assert_eq!(CrossCellCopySide::read(&mut copy_head).expect("valid"), Some(CrossCellCopySide::Target { len: 7 }));
+        assert_eq!(copy_head.header_text("content-length").expect("text"), Some("0"));
+        assert_eq!(source_response_head(&copy_head).header_text("etag").expect("text"), Some("e"));
+        assert!(CrossCellCopySide::read(&mut test_head("PUT", "/to/k", &[(CROSS_CELL_COPY, "both")])).is_err());
     }
 }

@@ -4,9 +4,9 @@
 
 use super::{
     S3Api,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     reply::Reply,
 };
 use bulkhead_cell_index::{
@@ -24,21 +24,21 @@ impl S3Api {
     ///
     /// # Errors
     /// Fails with `AccessForbidden` if no rule allows the request.
-    pub(super) async fn preflight(&self, cx: &Context) -> Result<Reply, Error> {
+    pub(super) async fn preflight(&self, cx: &RequestContext) -> Result<Reply, Error> {
         let head = &cx.head;
         if head.address.bucket.is_none() {
             return preflight_reply(head, &[]);
         }
         // Use a linearizable read, because the local index may not yet have a rule change that has already been
         // acknowledged to the bucket's owner.
-        let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
+        let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
         preflight_reply(head, &bucket_rules(&view, head)?)
     }
 
     /// Returns the CORS headers for the response to a cross-origin request. The result is empty if no rule matches.
-    pub(super) fn cors_headers(&self, head: &Head) -> HeaderMap {
+    pub(super) fn cors_headers(&self, head: &RequestHead) -> HeaderMap {
         let Some(origin) = header_text(head, header::ORIGIN.as_str()) else { return HeaderMap::new() };
-        let rules = bucket_rules(&self.cell.index.local(), head).unwrap_or_else(|error| {
+        let rules = bucket_rules(&self.cell.index.local_view(), head).unwrap_or_else(|error| {
             tracing::warn!(%error, "CORS rules cannot be read");
             CorsRules::new()
         });
@@ -48,12 +48,12 @@ impl S3Api {
 }
 
 /// The rules of the request's bucket.
-fn bucket_rules(view: &IndexView, head: &Head) -> Result<CorsRules, OpError> {
+fn bucket_rules(view: &IndexView, head: &RequestHead) -> Result<CorsRules, OpError> {
     let bucket = head.address.bucket.as_deref().map(|name| view.bucket(name)).transpose()?.flatten();
     Ok(bucket.map(|bucket| view.cors(bucket.id)).transpose()?.unwrap_or_default())
 }
 
-fn preflight_reply(head: &Head, rules: &[CorsRule]) -> Result<Reply, Error> {
+fn preflight_reply(head: &RequestHead, rules: &[CorsRule]) -> Result<Reply, Error> {
     let Some(origin) = header_text(head, header::ORIGIN.as_str()) else { return Err(Code::BadRequest.into()) };
     if rules.is_empty() {
         return Err(Code::AccessForbidden.into());
@@ -67,8 +67,9 @@ fn preflight_reply(head: &Head, rules: &[CorsRule]) -> Result<Reply, Error> {
     let requested_headers: Vec<String> = names.collect();
 
     let rule = rules.iter().find(|rule| {
-        let allows =
-            |name: &String| rule.headers.iter().any(|allowed| matches_pattern(&allowed.to_ascii_lowercase(), name));
+        let allows = |name: &String| {
+            rule.allowed_headers.iter().any(|allowed| matches_pattern(&allowed.to_ascii_lowercase(), name))
+        };
         rule_matches(rule, origin, method) && requested_headers.iter().all(allows)
     });
 
@@ -88,7 +89,7 @@ fn preflight_reply(head: &Head, rules: &[CorsRule]) -> Result<Reply, Error> {
     })
 }
 
-fn header_text<'h>(head: &'h Head, name: &str) -> Option<&'h str> {
+fn header_text<'h>(head: &'h RequestHead, name: &str) -> Option<&'h str> {
     head.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
@@ -103,14 +104,14 @@ fn matches_pattern(pattern: &str, text: &str) -> bool {
 }
 
 fn rule_matches(rule: &CorsRule, origin: &str, method: &str) -> bool {
-    rule.origins.iter().any(|allowed| matches_pattern(allowed, origin))
-        && rule.methods.iter().any(|allowed| allowed == method)
+    rule.allowed_origins.iter().any(|allowed| matches_pattern(allowed, origin))
+        && rule.allowed_methods.iter().any(|allowed| allowed == method)
 }
 
 /// Returns the response headers for a matching rule. A rule that allows any origin returns `*` and does not allow
 /// credentials.
 fn response_headers(rule: &CorsRule, origin: &str) -> HeaderMap {
-    let allows_any_origin = rule.origins.iter().any(|allowed| allowed == "*");
+    let allows_any_origin = rule.allowed_origins.iter().any(|allowed| allowed == "*");
     let mut headers = HeaderMap::new();
     let mut put = |name: HeaderName, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
@@ -119,14 +120,14 @@ fn response_headers(rule: &CorsRule, origin: &str) -> HeaderMap {
     };
 
     put(header::ACCESS_CONTROL_ALLOW_ORIGIN, if allows_any_origin { "*" } else { origin }.to_owned());
-    put(header::ACCESS_CONTROL_ALLOW_METHODS, rule.methods.join(", "));
+    put(header::ACCESS_CONTROL_ALLOW_METHODS, rule.allowed_methods.join(", "));
     if !allows_any_origin {
         put(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true".to_owned());
     }
     if !rule.exposed_headers.is_empty() {
         put(header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.exposed_headers.join(", "));
     }
-    if let Some(seconds) = rule.max_age {
+    if let Some(seconds) = rule.max_age_seconds {
         put(header::ACCESS_CONTROL_MAX_AGE, seconds.to_string());
     }
 
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     fn rule(origin: &str) -> CorsRule {
-        CorsRule { origins: vec![origin.into()], methods: vec!["GET".into()], ..CorsRule::default() }
+        CorsRule { allowed_origins: vec![origin.into()], allowed_methods: vec!["GET".into()], ..CorsRule::default() }
     }
 
     #[test]

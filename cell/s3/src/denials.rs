@@ -1,9 +1,9 @@
 //! Sends the reason for `AccessDenied` to clients that ask for it with `x-explain-denial: true`.
 
 use super::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     signature::RequestSignature,
 };
 use bulkhead_cell_limits::DENIAL_REASON_BYTES_MAX;
@@ -18,7 +18,7 @@ const REASON_ENCODE_SET: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Whether the client requested an explanation. The header must be signed, so that the holder of a presigned URL cannot
 /// learn about the signer's policies.
-pub fn is_explanation_requested(signature: &RequestSignature, head: &Head) -> bool {
+pub fn is_explanation_requested(signature: &RequestSignature, head: &RequestHead) -> bool {
     signature.covers(EXPLAIN_HEADER)
         && head.headers.get(EXPLAIN_HEADER).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
@@ -36,7 +36,7 @@ pub fn denial_error(denial: Option<Denial>) -> Error {
 
 /// Adds `x-denial-reason`. If the denial did not come from a policy, the header repeats the error message, because
 /// responses to HEAD have no body.
-pub fn explain_in_header(cx: &Context, error: Error) -> Error {
+pub fn explain_in_header(cx: &RequestContext, error: Error) -> Error {
     if !cx.explains_denials || error.code != Code::AccessDenied {
         return error;
     }
@@ -46,7 +46,7 @@ pub fn explain_in_header(cx: &Context, error: Error) -> Error {
 }
 
 /// Appends the reason to the message, for an error that concerns one item of a batch.
-pub fn explain_in_message(cx: &Context, mut error: Error) -> Error {
+pub fn explain_in_message(cx: &RequestContext, mut error: Error) -> Error {
     if let Some(reason) = error.explanation.as_deref().filter(|_| cx.explains_denials) {
         error.message = format!("{} ({})", error.message, truncate(reason)).into();
     }

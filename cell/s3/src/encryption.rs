@@ -2,14 +2,14 @@
 
 use super::{
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     reply::Reply,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::encryption::EncryptionContext;
 use bulkhead_cell_limits::encryption::{CONTEXT_BYTES_MAX, KEY_NAME_BYTES_MAX};
 use bulkhead_cell_ops::data_keys::{
-    CONTEXT_ARN, CustomerKey, EncryptionMethod, RequestedEncryption, ResponseEncryption,
+    ARN_CONTEXT_KEY, CustomerKey, EncryptionMethod, RequestedEncryption, ResponseEncryption,
 };
 use bulkhead_model::headers;
 use bulkhead_s3::Call;
@@ -64,7 +64,7 @@ const READ_CALLS: [Call; 4] = [Call::GetObject, Call::HeadObject, Call::GetObjec
 ///
 /// # Errors
 /// Fails with an S3 error that identifies the header.
-pub fn check_header_names(call: Call, head: &Head) -> Result<(), Error> {
+pub fn check_header_names(call: Call, head: &RequestHead) -> Result<(), Error> {
     if !WRITE_CALLS.contains(&call) && !READ_CALLS.contains(&call) {
         return Ok(());
     }
@@ -95,17 +95,17 @@ pub fn check_header_names(call: Call, head: &Head) -> Result<(), Error> {
 ///
 /// # Errors
 /// Fails if a header is malformed, or if two headers contradict each other.
-pub fn parse_requested(head: &Head) -> Result<RequestedEncryption, Error> {
-    let algorithm = head.text(ALGORITHM_HEADER)?;
-    let key = head.text(KEY_ID_HEADER)?;
-    let context = head.text(CONTEXT_HEADER)?;
-    let method = match (algorithm, CUSTOMER_KEY_HEADERS.read(head)?) {
+pub fn parse_requested(head: &RequestHead) -> Result<RequestedEncryption, Error> {
+    let algorithm = head.header_text(ALGORITHM_HEADER)?;
+    let key = head.header_text(KEY_ID_HEADER)?;
+    let context = head.header_text(CONTEXT_HEADER)?;
+    let method = match (algorithm, CUSTOMER_KEY_HEADERS.parse_key(head)?) {
         (Some(_), Some(_)) => {
             let message = "Server Side Encryption with Customer provided key is incompatible with the encryption \
                 method specified";
             return Err(invalid_argument(message));
         }
-        (Some(name), None) if is_kms(name)? => Some(EncryptionMethod::Named {
+        (Some(name), None) if is_kms(name)? => Some(EncryptionMethod::SseKms {
             key: key.map(parse_key_name).transpose()?,
             context: context.map(parse_encryption_context).transpose()?.unwrap_or_default(),
         }),
@@ -114,11 +114,11 @@ pub fn parse_requested(head: &Head) -> Result<RequestedEncryption, Error> {
                 x-amz-server-side-encryption : aws:kms";
             return Err(invalid_argument(message));
         }
-        (Some(_), None) => Some(EncryptionMethod::Account),
-        (None, customer_key) => customer_key.map(EncryptionMethod::Customer),
+        (Some(_), None) => Some(EncryptionMethod::SseS3),
+        (None, customer_key) => customer_key.map(EncryptionMethod::SseC),
     };
 
-    let bucket_key = head.text(BUCKET_KEY_HEADER)?.map(|text| text.to_ascii_lowercase().parse()).transpose();
+    let bucket_key = head.header_text(BUCKET_KEY_HEADER)?.map(|text| text.to_ascii_lowercase().parse()).transpose();
     Ok(RequestedEncryption {
         method,
         bucket_key: bucket_key.map_err(|_| invalid_argument(format!("{BUCKET_KEY_HEADER} must be true or false.")))?,
@@ -165,8 +165,10 @@ pub fn parse_encryption_context(text: &str) -> Result<EncryptionContext, Error> 
 
     // Policies match context keys case-insensitively. Reject other spellings of the ARN key that S3 adds, so that a
     // client cannot supply a value that a policy would mistake for it.
-    if context.keys().any(|name| name != CONTEXT_ARN && name.eq_ignore_ascii_case(CONTEXT_ARN)) {
-        return Err(invalid_argument(format!("The header '{CONTEXT_HEADER}' must spell {CONTEXT_ARN} in lower case.")));
+    if context.keys().any(|name| name != ARN_CONTEXT_KEY && name.eq_ignore_ascii_case(ARN_CONTEXT_KEY)) {
+        return Err(invalid_argument(format!(
+            "The header '{CONTEXT_HEADER}' must spell {ARN_CONTEXT_KEY} in lower case."
+        )));
     }
     Ok(context)
 }
@@ -180,20 +182,21 @@ impl CustomerHeaders {
     ///
     /// # Errors
     /// Fails if a header is missing or invalid, or if the key was sent over a network without TLS.
-    pub fn read(&self, head: &Head) -> Result<Option<CustomerKey>, Error> {
+    pub fn parse_key(&self, head: &RequestHead) -> Result<Option<CustomerKey>, Error> {
         let requirement_error = |requirement: &str| {
             invalid_argument(format!(
                 "Requests specifying Server Side Encryption with Customer provided keys must {requirement}."
             ))
         };
 
-        let (algorithm, key, md5) = match (head.text(self.algorithm)?, head.text(self.key)?, head.text(self.md5)?) {
-            (None, None, None) => return Ok(None),
-            (None, ..) => return Err(requirement_error("provide a valid encryption algorithm")),
-            (_, None, _) => return Err(requirement_error("provide an appropriate secret key")),
-            (.., None) => return Err(requirement_error("provide the client calculated MD5 of the secret key")),
-            (Some(algorithm), Some(key), Some(md5)) => (algorithm, key, md5),
-        };
+        let (algorithm, key, md5) =
+            match (head.header_text(self.algorithm)?, head.header_text(self.key)?, head.header_text(self.md5)?) {
+                (None, None, None) => return Ok(None),
+                (None, ..) => return Err(requirement_error("provide a valid encryption algorithm")),
+                (_, None, _) => return Err(requirement_error("provide an appropriate secret key")),
+                (.., None) => return Err(requirement_error("provide the client calculated MD5 of the secret key")),
+                (Some(algorithm), Some(key), Some(md5)) => (algorithm, key, md5),
+            };
 
         if algorithm != AES256 {
             return Err(Code::InvalidEncryptionAlgorithmError.into());
@@ -217,15 +220,19 @@ impl CustomerHeaders {
 }
 
 /// Whether the request came over TLS, or from the router's own machine.
-fn is_secure(head: &Head) -> Result<bool, Error> {
+fn is_secure(head: &RequestHead) -> Result<bool, Error> {
     let is_local = |client: &str| client.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
-    Ok(head.headers.contains_key(headers::TLS) || head.text(headers::CLIENT)?.is_none_or(is_local))
+    Ok(head.headers.contains_key(headers::TLS_VERSION) || head.header_text(headers::CLIENT_IP)?.is_none_or(is_local))
 }
 
 /// Adds the headers that describe an object's encryption to the response to a write.
-pub fn with_encryption_headers(mut reply: Reply, encryption: Option<&ResponseEncryption>, request: &Head) -> Reply {
+pub fn with_encryption_headers(
+    mut reply: Reply,
+    encryption: Option<&ResponseEncryption>,
+    request: &RequestHead,
+) -> Reply {
     insert_headers(&mut reply.headers, encryption, request);
-    if let Some(ResponseEncryption::Named { context, .. }) = encryption
+    if let Some(ResponseEncryption::SseKms { context, .. }) = encryption
         && !context.is_empty()
     {
         let json = serde_json::to_vec(context).expect("a map of strings can be serialised");
@@ -236,12 +243,16 @@ pub fn with_encryption_headers(mut reply: Reply, encryption: Option<&ResponseEnc
 
 /// Inserts the headers that describe an object's encryption, except for the encryption context, which reads do not
 /// return.
-pub fn insert_headers(response_headers: &mut HeaderMap, encryption: Option<&ResponseEncryption>, request: &Head) {
+pub fn insert_headers(
+    response_headers: &mut HeaderMap,
+    encryption: Option<&ResponseEncryption>,
+    request: &RequestHead,
+) {
     let static_value = HeaderValue::from_static;
     match encryption {
         None => {}
-        Some(ResponseEncryption::Account) => drop(response_headers.insert(ALGORITHM_HEADER, static_value(AES256))),
-        Some(ResponseEncryption::Named { arn, bucket_key, .. }) => {
+        Some(ResponseEncryption::SseS3) => drop(response_headers.insert(ALGORITHM_HEADER, static_value(AES256))),
+        Some(ResponseEncryption::SseKms { arn, bucket_key, .. }) => {
             response_headers.insert(ALGORITHM_HEADER, static_value(KMS));
             response_headers
                 .extend(HeaderValue::try_from(arn).map(|arn| (http::HeaderName::from_static(KEY_ID_HEADER), arn)));
@@ -249,7 +260,7 @@ pub fn insert_headers(response_headers: &mut HeaderMap, encryption: Option<&Resp
                 response_headers.insert(BUCKET_KEY_HEADER, static_value("true"));
             }
         }
-        Some(ResponseEncryption::Customer) => {
+        Some(ResponseEncryption::SseC) => {
             response_headers.insert(CUSTOMER_KEY_HEADERS.algorithm, static_value(AES256));
             if let Some(md5) = request.headers.get(CUSTOMER_KEY_HEADERS.md5) {
                 response_headers.insert(CUSTOMER_KEY_HEADERS.md5, md5.clone());
@@ -265,11 +276,11 @@ fn invalid_argument(message: impl Into<std::borrow::Cow<'static, str>>) -> Error
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     #[test]
     fn algorithm_header_is_rejected_on_reads_and_ignored_on_deletes() {
-        let request = head("GET", "/b/k", &[(ALGORITHM_HEADER, AES256)]);
+        let request = test_head("GET", "/b/k", &[(ALGORITHM_HEADER, AES256)]);
         for (call, is_accepted) in [(Call::GetObject, false), (Call::HeadObject, false), (Call::DeleteObject, true)] {
             assert_eq!(check_header_names(call, &request).is_ok(), is_accepted, "{}", call.name());
         }
@@ -287,8 +298,9 @@ mod tests {
                 (CUSTOMER_KEY_HEADERS.md5, &md5),
             ];
 
-            request_headers.extend([(headers::CLIENT, client)].into_iter().chain(tls.then_some((headers::TLS, "1.3"))));
-            let result = CUSTOMER_KEY_HEADERS.read(&head("PUT", "/b/k", &request_headers));
+            request_headers
+                .extend([(headers::CLIENT_IP, client)].into_iter().chain(tls.then_some((headers::TLS_VERSION, "1.3"))));
+            let result = CUSTOMER_KEY_HEADERS.parse_key(&test_head("PUT", "/b/k", &request_headers));
             assert_eq!(result.as_ref().ok(), is_accepted.then_some(&Some(CustomerKey([1; 32]))), "{client} {tls}");
             assert!(result.err().is_none_or(|error| error.message.contains("secure connection")));
         }

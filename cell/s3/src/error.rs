@@ -5,14 +5,14 @@
 
 use super::headers::{DELETE_MARKER, VERSION_ID};
 use bulkhead_cell_index::{
-    command::{CapacityDimension, ModeConflict, Rejection},
+    command::{BucketModeConflict, CapacityDimension, Rejection},
     date::http_date,
     queue::command::QueueRejection,
     version::Version,
 };
 use bulkhead_cell_ops::{
-    OpError, body::BodyError, checksum, error::Digest, etag, identities::IdentityError, issuers::TokenError,
-    kms::KmsError, read::ObjectHead, version_id,
+    OpError, body::BodyError, checksum, error::DigestKind, etag, identities::IdentityError, issuers::TokenError,
+    kms::KmsError, read::ObjectMetadata, version_id,
 };
 use bulkhead_model::{Timestamp, headers, rejection::Reason, text};
 use http::{HeaderName, HeaderValue, StatusCode, header};
@@ -157,8 +157,8 @@ codes! {
 pub struct Error {
     pub code: Code,
     /// The SQS or SNS name of the error, if it has a specific one. Otherwise
-    /// [`bulkhead_s3::messaging::Service::error_name`] translates `code`.
-    pub name: Option<&'static str>,
+    /// [`bulkhead_s3::messaging::MessagingService::error_name`] translates `code`.
+    pub messaging_error_name: Option<&'static str>,
     pub message: Cow<'static, str>,
     pub headers: Vec<(HeaderName, HeaderValue)>,
     /// Set if the request is rejected because of load or a lack of space.
@@ -169,7 +169,14 @@ pub struct Error {
 
 impl Error {
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, name: None, message: message.into(), headers: Vec::new(), reason: None, explanation: None }
+        Self {
+            code,
+            messaging_error_name: None,
+            message: message.into(),
+            headers: Vec::new(),
+            reason: None,
+            explanation: None,
+        }
     }
 
     /// Adds a header. An invalid value is omitted, because clients do not depend on these headers.
@@ -189,7 +196,7 @@ impl Error {
 
     /// Marks the request as not executed, so that the router may try another node.
     #[must_use]
-    pub fn not_executed(self) -> Self {
+    pub fn mark_not_executed(self) -> Self {
         self.with_header(HeaderName::from_static(headers::NOT_EXECUTED), "1")
     }
 
@@ -200,15 +207,15 @@ impl Error {
 
     /// Tells the client after how many seconds to retry.
     #[must_use]
-    pub fn retry_after(self, seconds: u64) -> Self {
+    pub fn with_retry_after(self, seconds: u64) -> Self {
         self.with_header(header::RETRY_AFTER, HeaderValue::from(seconds))
     }
 
-    /// Sets [`headers::REJECTED`], which tells the router to count this rejection as `request_count` rejected requests
-    /// of the account.
+    /// Sets [`headers::REJECTED_COUNT`], which tells the router to count this rejection as `request_count` rejected
+    /// requests of the account.
     #[must_use]
     pub fn with_rejection_count(self, request_count: u64) -> Self {
-        self.with_header(HeaderName::from_static(headers::REJECTED), HeaderValue::from(request_count))
+        self.with_header(HeaderName::from_static(headers::REJECTED_COUNT), HeaderValue::from(request_count))
     }
 }
 
@@ -229,7 +236,7 @@ impl From<TokenError> for Error {
         let code = match error {
             TokenError::Invalid(_) => Code::InvalidIdentityToken,
             TokenError::Expired(_) => Code::ExpiredTokenException,
-            TokenError::Unreachable(_) => Code::IDPCommunicationError,
+            TokenError::IssuerUnreachable(_) => Code::IDPCommunicationError,
         };
         Self::new(code, error.to_string())
     }
@@ -250,13 +257,13 @@ impl From<OpError> for Error {
             OpError::Identity(error) => from_identity_error(error),
             OpError::Kms(error) => from_kms_error(error),
             OpError::Messaging { code, message } => {
-                Self { name: Some(code), ..Self::new(Code::InvalidArgument, message.clone()) }
+                Self { messaging_error_name: Some(code), ..Self::new(Code::InvalidArgument, message.clone()) }
             }
-            OpError::KeyUnavailable => {
+            OpError::AccountKeyUnavailable => {
                 let message = "The account's encryption key cannot be used at the moment. Please try again.";
-                Self::new(Code::SlowDown, message).with_reason(Reason::KeyUnavailable).retry_after(5)
+                Self::new(Code::SlowDown, message).with_reason(Reason::KeyUnavailable).with_retry_after(5)
             }
-            OpError::NotUpgraded(_) => Self::new(Code::NotImplemented, error.to_string()),
+            OpError::UpgradeRequired(_) => Self::new(Code::NotImplemented, error.to_string()),
             OpError::NotModified(head) => not_modified(head),
             OpError::ReadConditionFailed(condition) => {
                 Self::new(Code::PreconditionFailed, format!("{}: {condition}", Code::PreconditionFailed.message()))
@@ -281,33 +288,35 @@ impl From<OpError> for Error {
             OpError::InvalidLogTarget(reason) => Self::new(Code::InvalidTargetBucketForLogging, *reason),
             OpError::InvalidRedirect(_) => Code::InvalidRedirectLocation.into(),
             OpError::InvalidRequest(reason) => Self::new(Code::InvalidRequest, *reason),
-            OpError::NoSuchMoment(reason) => {
+            OpError::PointInTimeUnavailable(reason) => {
                 Self::new(Code::InvalidRequest, format!("The bucket cannot be viewed at the requested time: {reason}."))
             }
-            OpError::MalformedXml(reason) => super::xml::malformed(reason),
+            OpError::MalformedXml(reason) => super::xml::malformed_xml(reason),
             OpError::DestinationUnavailable(_) => {
                 let message = "The replication destination cannot be checked at the moment. Please try again.";
-                Self::new(Code::ServiceUnavailable, message).retry_after(1)
+                Self::new(Code::ServiceUnavailable, message).with_retry_after(1)
             }
-            OpError::NamesUnavailable(_) => {
+            OpError::ControlPlaneUnavailable(_) => {
                 let message = "Buckets cannot be created at the moment. Please try again.";
-                Self::new(Code::ServiceUnavailable, message).retry_after(1)
+                Self::new(Code::ServiceUnavailable, message).with_retry_after(1)
             }
-            OpError::SlowDown(reason) => Self::from(Code::SlowDown).with_reason(*reason).retry_after(1).not_executed(),
-            // Do not set `not_executed`, which would make the router retry. Retries for a moving account would use up
-            // the retry budget that all accounts share.
+            OpError::SlowDown(reason) => {
+                Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1).mark_not_executed()
+            }
+            // Do not set `mark_not_executed`, which would make the router retry. Retries for a moving account would use
+            // up the retry budget that all accounts share.
             OpError::Overloaded(reason @ Reason::AccountMoves) => {
                 let header_name = HeaderName::from_static(headers::MOVING);
-                Self::from(Code::SlowDown).with_reason(*reason).retry_after(1).with_header(header_name, "1")
+                Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1).with_header(header_name, "1")
             }
-            OpError::Overloaded(reason) => Self::from(Code::SlowDown).with_reason(*reason).retry_after(1),
+            OpError::Overloaded(reason) => Self::from(Code::SlowDown).with_reason(*reason).with_retry_after(1),
             OpError::DiskFull => disk_full(),
-            OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).retry_after(1).not_executed(),
+            OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed(),
             OpError::NoQuorum => no_quorum(),
-            OpError::Unknown(_) => {
+            OpError::OutcomeUnknown(_) => {
                 let message = "The outcome of the request is not known. It may have succeeded.";
                 let header_name = HeaderName::from_static(headers::OUTCOME_UNKNOWN);
-                Self::new(Code::ServiceUnavailable, message).retry_after(1).with_header(header_name, "1")
+                Self::new(Code::ServiceUnavailable, message).with_retry_after(1).with_header(header_name, "1")
             }
             OpError::Internal(_) => Code::InternalError.into(),
         }
@@ -321,13 +330,13 @@ pub fn no_quorum() -> Error {
     let header_name = HeaderName::from_static(headers::NO_QUORUM);
     Error::new(Code::ServiceUnavailable, message)
         .with_reason(Reason::NoQuorum)
-        .retry_after(1)
+        .with_retry_after(1)
         .with_header(header_name, "1")
-        .not_executed()
+        .mark_not_executed()
 }
 
-/// Returns the error for full disks. `not_executed` is not set, because the whole cell is full and other nodes would
-/// reject the request too.
+/// Returns the error for full disks. `mark_not_executed` is not set, because the whole cell is full and other nodes
+/// would reject the request too.
 fn disk_full() -> Error {
     Error::new(
         Code::SlowDown,
@@ -335,7 +344,7 @@ fn disk_full() -> Error {
          read, list and delete objects.",
     )
     .with_reason(Reason::DiskFull)
-    .retry_after(30)
+    .with_retry_after(30)
 }
 
 fn acls_disabled() -> Error {
@@ -372,10 +381,10 @@ fn from_kms_error(error: &KmsError) -> Error {
 }
 
 /// Builds the `304 Not Modified` response, with the headers that a cache needs to revalidate its copy.
-fn not_modified(head: &ObjectHead) -> Error {
+fn not_modified(head: &ObjectMetadata) -> Error {
     let error = Error::from(Code::NotModified)
         .with_header(header::ETAG, format!("\"{}\"", etag::format(&head.etag)))
-        .with_header(header::LAST_MODIFIED, http_date(head.modified));
+        .with_header(header::LAST_MODIFIED, http_date(head.modified_at));
     let cache_headers =
         [(header::CACHE_CONTROL, &head.headers.cache_control), (header::EXPIRES, &head.headers.expires)];
     let cache_headers = cache_headers.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
@@ -384,20 +393,20 @@ fn not_modified(head: &ObjectHead) -> Error {
 
 fn from_rejection(rejection: &Rejection) -> Error {
     let code = match rejection {
-        Rejection::Moved { current } => {
+        Rejection::AccountMoved { current } => {
             return Error::from(Code::Moved).with_header(HeaderName::from_static(headers::MOVED), current.to_string());
         }
         Rejection::NoSuchAccount => Code::AccessDenied,
         // Only admin API commands produce these rejections.
         Rejection::AccountNotEmpty { .. }
         | Rejection::KeyOfAnotherAccount
-        | Rejection::TooManyKeys { .. }
-        | Rejection::OtherFleet { .. }
+        | Rejection::TooManyAccessKeys { .. }
+        | Rejection::BelongsToOtherFleet { .. }
         | Rejection::TooManyFeeds { .. }
         | Rejection::TooManyFeedConsumers { .. }
         | Rejection::NoChangeFeed
         | Rejection::ImportOutOfOrder { .. }
-        | Rejection::Presence(_)
+        | Rejection::UnexpectedPresence(_)
         | Rejection::ClockBehind
         | Rejection::RewindInProgress
         | Rejection::OutsideUndoLog
@@ -411,12 +420,12 @@ fn from_rejection(rejection: &Rejection) -> Error {
         Rejection::BucketNotEmpty => Code::BucketNotEmpty,
         Rejection::NoSuchKey => Code::NoSuchKey,
         Rejection::PreconditionFailed => Code::PreconditionFailed,
-        Rejection::EpochClosed { .. }
-        | Rejection::NotShareable
+        Rejection::UploadEpochClosed { .. }
+        | Rejection::BlobNotShareable
         | Rejection::TooManyRecentRequests { .. }
         | Rejection::IdentitiesChanged
-        | Rejection::KeysChanged => {
-            return Error::from(Code::ServiceUnavailable).retry_after(1).not_executed();
+        | Rejection::EncryptionKeysChanged => {
+            return Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed();
         }
         Rejection::NoSuchUpload => Code::NoSuchUpload,
         Rejection::InvalidPart { number } => {
@@ -431,17 +440,19 @@ fn from_rejection(rejection: &Rejection) -> Error {
         // Return 507, which clients do not retry, because a retry could not succeed.
         Rejection::CellFull { dimension, used, max } => return cell_full(*dimension, *used, *max),
         // Return `QuotaExceeded`, as other S3-compatible stores do.
-        Rejection::AccountFull { dimension, used, max } => return over_quota(*dimension, *used, *max),
+        Rejection::AccountQuotaExceeded { dimension, used, max } => return over_quota(*dimension, *used, *max),
         Rejection::TooManyBuckets { .. } => return with_details(Code::TooManyBuckets, rejection),
         Rejection::TooManyDeletes { .. } => return with_details(Code::MalformedXML, rejection),
-        Rejection::Locked { until } => return object_locked(*until),
+        Rejection::ObjectLocked { until } => return object_locked(*until),
         Rejection::NoSuchVersion => Code::NoSuchVersion,
         Rejection::TooManyTags { .. } => return Error::new(Code::BadRequest, rejection.to_string()),
-        Rejection::NoObjectLock => {
+        Rejection::ObjectLockNotEnabled => {
             return Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
         }
-        Rejection::BucketMode(conflict) => return Error::new(Code::InvalidBucketState, conflict_message(*conflict)),
-        Rejection::IsMarker { version, is_current } => return delete_marker(*version, *is_current),
+        Rejection::BucketModeConflict(conflict) => {
+            return Error::new(Code::InvalidBucketState, conflict_message(*conflict));
+        }
+        Rejection::IsDeleteMarker { version, is_current } => return delete_marker(*version, *is_current),
         Rejection::TooManyUploads { .. } => {
             return Error::new(Code::InvalidRequest, format!("There are too many uploads in progress: {rejection}"));
         }
@@ -469,15 +480,15 @@ fn from_queue_rejection(rejection: QueueRejection) -> Error {
                 "The cell has no room for more messages. Contact your operator.",
             );
         }
-        QueueRejection::AccountFull { used, max } => {
+        QueueRejection::AccountQuotaExceeded { used, max } => {
             let usage = format_usage(CapacityDimension::Bytes, used, max);
             let message =
                 format!("The account's queues have reached their quota ({usage}). Delete messages or purge a queue.");
-            return Error { name: Some("OverLimit"), ..Error::new(Code::QuotaExceeded, message) };
+            return Error { messaging_error_name: Some("OverLimit"), ..Error::new(Code::QuotaExceeded, message) };
         }
     };
 
-    Error { name: Some(name), ..Error::new(Code::InvalidArgument, message) }
+    Error { messaging_error_name: Some(name), ..Error::new(Code::InvalidArgument, message) }
 }
 
 fn object_locked(until: Option<Timestamp>) -> Error {
@@ -489,12 +500,12 @@ fn object_locked(until: Option<Timestamp>) -> Error {
     )
 }
 
-fn conflict_message(conflict: ModeConflict) -> &'static str {
+fn conflict_message(conflict: BucketModeConflict) -> &'static str {
     match conflict {
-        ModeConflict::LockWithoutVersioning => {
+        BucketModeConflict::LockWithoutVersioning => {
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         }
-        ModeConflict::SuspendedUnderLock => {
+        BucketModeConflict::SuspendedUnderLock => {
             "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
         }
     }
@@ -516,12 +527,12 @@ fn with_details(code: Code, rejection: &Rejection) -> Error {
     Error::new(code, format!("{}: {rejection}", code.message()))
 }
 
-fn bad_digest(digest: Digest) -> Error {
+fn bad_digest(digest: DigestKind) -> Error {
     match digest {
-        Digest::ContentMd5 => Code::BadDigest.into(),
-        Digest::ContentSha256 => Code::XAmzContentSHA256Mismatch.into(),
-        Digest::Checksum(algorithm) => {
-            let name = checksum::name(algorithm);
+        DigestKind::ContentMd5 => Code::BadDigest.into(),
+        DigestKind::ContentSha256 => Code::XAmzContentSHA256Mismatch.into(),
+        DigestKind::Checksum(algorithm) => {
+            let name = checksum::algorithm_name(algorithm);
             Error::new(Code::BadDigest, format!("The {name} you specified did not match the calculated checksum."))
         }
     }
@@ -538,8 +549,8 @@ fn from_body_error(error: &BodyError) -> Error {
             Error::new(Code::InvalidRequest, format!("The aws-chunked body is malformed: {reason}."))
         }
         // The source of a copy could not be read.
-        BodyError::Unreadable(_) => Code::InternalError.into(),
-        BodyError::Rejected(reason) => OpError::Overloaded(*reason).into(),
+        BodyError::CopySourceUnreadable(_) => Code::InternalError.into(),
+        BodyError::CopyReadRejected(reason) => OpError::Overloaded(*reason).into(),
         BodyError::TooSlow => Code::RequestTimeout.into(),
         BodyError::TooLarge { .. } => {
             Error::new(Code::EntityTooLarge, format!("{}: {error}", Code::EntityTooLarge.message()))
@@ -564,7 +575,7 @@ fn over_quota(dimension: CapacityDimension, used: u64, max: u64) -> Error {
 
 fn format_usage(dimension: CapacityDimension, used: u64, max: u64) -> String {
     match dimension {
-        CapacityDimension::Bytes => format!("{} of {} used", text::bytes(used), text::bytes(max)),
+        CapacityDimension::Bytes => format!("{} of {} used", text::format_bytes(used), text::format_bytes(max)),
         CapacityDimension::Objects | CapacityDimension::Accounts => format!("{used} of {max} {dimension} used"),
     }
 }
@@ -593,21 +604,21 @@ mod tests {
             // that all accounts share, and full disks affect every node of the cell.
             (OpError::Overloaded(Reason::QueueFull), false, false),
             (OpError::DiskFull, false, false),
-            (OpError::Unknown(String::new()), false, true),
+            (OpError::OutcomeUnknown(String::new()), false, true),
             (OpError::Internal(String::new()), false, false),
         ] {
             assert_eq!(has_header(error.clone(), headers::NOT_EXECUTED), is_not_executed, "{error}");
             assert_eq!(has_header(error.clone(), headers::OUTCOME_UNKNOWN), is_outcome_unknown, "{error}");
         }
 
-        let moved_error = Error::from(OpError::from(Rejection::Moved { current: Epoch(3) }));
+        let moved_error = Error::from(OpError::from(Rejection::AccountMoved { current: Epoch(3) }));
         assert_eq!(moved_error.code.status().as_u16(), 421);
         assert_eq!(moved_error.headers, [(HeaderName::from_static(headers::MOVED), HeaderValue::from_static("3"))]);
     }
 
     #[test]
     fn checksum_mismatch_reports_algorithm() {
-        let error = Error::from(OpError::BadDigest(Digest::Checksum(ChecksumAlgorithm::Crc32)));
+        let error = Error::from(OpError::BadDigest(DigestKind::Checksum(ChecksumAlgorithm::Crc32)));
         assert_eq!((error.code.name(), error.code.status().as_u16()), ("BadDigest", 400));
         assert!(error.message.starts_with("The CRC32 you specified"));
     }

@@ -13,12 +13,12 @@ use super::{
     body_declaration::BodyDeclaration,
     calls::{locks, tags},
     chunked::{Decoder, SignatureChain, Trailers},
-    head::Head,
+    head::RequestHead,
     headers::content_headers,
-    signature::{RequestSignature, Scope, SigningKey, SigningKeyCache},
-    values::RequestValues,
+    signature::{CredentialScope, RequestSignature, SigningKey, SigningKeyCache},
+    values::RequestConditionValues,
 };
-use bulkhead_cell_index::date::parse_basic;
+use bulkhead_cell_index::date::parse_amz_date;
 use bulkhead_cell_ops::body::BodyError;
 use bulkhead_model::Timestamp;
 use bulkhead_policy::{Key, Values as _};
@@ -32,12 +32,12 @@ const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 /// The input is an HTTP request. Its head is parsed and its signature is checked.
 pub fn heads(input: &[u8]) {
     let Some((parts, document)) = bulkhead_fuzzing::parse_request(input) else { return };
-    let mut head = Head::new(parts);
+    let mut head = RequestHead::new(parts);
     if head.parse_address(&["s3.test".to_owned()]).is_err() {
         return;
     }
 
-    let signature = RequestSignature::read(&head.headers, &head.query);
+    let signature = RequestSignature::parse(&head.headers, &head.query);
     if head.add_headers_from_query().is_err() {
         return;
     }
@@ -45,20 +45,27 @@ pub fn heads(input: &[u8]) {
         check_signature(&signature, &mut head);
     }
 
-    let _ = (head.call(), BodyDeclaration::read(&head), content_headers(&head), tags::from_header(&head));
-    let _ = (locks::from_headers(&head), locks::bypass_governance(&head));
+    let _ =
+        (head.identify_call(), BodyDeclaration::from_headers(&head), content_headers(&head), tags::from_header(&head));
+    let _ = (locks::from_headers(&head), locks::requests_governance_bypass(&head));
     let document = Bytes::copy_from_slice(document);
     let head = Arc::new(head);
     let time = Timestamp(1_369_353_600_000);
-    let values =
-        RequestValues { head, document, time, form_algorithm: None, web_identity: None, region: "us-east-1".into() };
+    let values = RequestConditionValues {
+        head,
+        xml_body: document,
+        time,
+        post_signature_algorithm: None,
+        web_identity: None,
+        region: "us-east-1".into(),
+    };
     Key::names().filter_map(|name| Key::parse(&name)).for_each(|key| drop(values.get(&key)));
 }
 
 /// Asserts that a valid signature becomes invalid if the secret or the HTTP method changes.
-fn check_signature(signature: &RequestSignature, head: &mut Head) {
+fn check_signature(signature: &RequestSignature, head: &mut RequestHead) {
     let _ = signature.check_time(Timestamp(1_369_353_600_000));
-    let is_valid = |secret, head: &Head| signature.verify(secret, &SigningKeyCache::default(), head).is_ok();
+    let is_valid = |secret, head: &RequestHead| signature.verify(secret, &SigningKeyCache::default(), head).is_ok();
     if is_valid(SECRET, head) {
         assert!(!is_valid("another", head), "the signature is valid with a different secret");
         let method = std::mem::replace(&mut head.method, Method::PATCH);
@@ -91,7 +98,7 @@ fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(V
     let mut payload = Vec::new();
     for piece in encoded.chunks(piece_bytes.max(1)) {
         let mut input = Bytes::copy_from_slice(piece);
-        while let Some(bytes) = decoder.next(&mut input)? {
+        while let Some(bytes) = decoder.next_payload(&mut input)? {
             payload.extend_from_slice(&bytes);
         }
     }
@@ -100,8 +107,8 @@ fn decode(mut decoder: Decoder, encoded: &[u8], piece_bytes: usize) -> Result<(V
 
 /// Returns the signature chain with which the seed inputs are signed.
 fn signature_chain() -> SignatureChain {
-    let scope = Scope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
-    let date = parse_basic("20130524T000000Z").expect("a date");
+    let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request").expect("well formed");
+    let date = parse_amz_date("20130524T000000Z").expect("a date");
     SignatureChain { key: SigningKey::new([0; 32], &scope, date), previous_signature: "0".repeat(64) }
 }
 

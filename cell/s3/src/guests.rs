@@ -6,7 +6,7 @@
 
 use super::{
     S3Api,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
 };
 use bulkhead_cell_index::{command::Rejection, version::ClientVersionId, view::IndexView};
@@ -23,7 +23,7 @@ impl S3Api {
     ///
     /// # Errors
     /// Fails with `AccessDenied` or `NoSuchBucket`.
-    pub(super) async fn accept_anonymous(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+    pub(super) async fn accept_anonymous(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         if cx.head.query.iter().any(|(name, _)| name.starts_with("response-")) {
             let message = "Request specific response headers cannot be used for anonymous GET requests.";
             return Err(Error::new(Code::InvalidRequest, message));
@@ -36,14 +36,14 @@ impl S3Api {
     ///
     /// # Errors
     /// Fails with `AccessDenied` or `NoSuchBucket`.
-    pub(super) async fn accept_guest(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+    pub(super) async fn accept_guest(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         let Some(bucket_name) = cx.head.address.bucket.clone().filter(|_| call.messaging_service().is_none()) else {
             return Err(Code::AccessDenied.into());
         };
-        let owner = match authorise_guest(&self.cell.index.local(), cx, call, &bucket_name) {
+        let owner = match authorise_guest(&self.cell.index.local_view(), cx, call, &bucket_name) {
             // Check again on a linearizable view, because the local view may not yet have a policy that was just set.
             Err(OpError::AccessDenied(_) | OpError::Rejected(_)) => {
-                let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
+                let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
                 authorise_guest(&view, cx, call, &bucket_name)?
             }
             result => result?,
@@ -55,7 +55,12 @@ impl S3Api {
 }
 
 /// Checks that the guest may make this call on the bucket, and returns the bucket's owner.
-fn authorise_guest(view: &IndexView, cx: &Context, call: Call, bucket_name: &String) -> Result<AccountId, OpError> {
+fn authorise_guest(
+    view: &IndexView,
+    cx: &RequestContext,
+    call: Call,
+    bucket_name: &String,
+) -> Result<AccountId, OpError> {
     let bucket = view.bucket(bucket_name)?.ok_or(Rejection::NoSuchBucket)?;
     let wildcard_key = "*".to_owned();
     let (call, resource) = match (call, &cx.head.address.key) {
@@ -82,9 +87,9 @@ fn authorise_guest(view: &IndexView, cx: &Context, call: Call, bucket_name: &Str
     };
 
     authorise(view, &cx.caller_for_account(bucket.owner), call, &bucket, resource)?;
-    if view.account_settings(bucket.owner)?.suspended { Err(OpError::AccessDenied(None)) } else { Ok(bucket.owner) }
+    if view.account_settings(bucket.owner)?.is_suspended { Err(OpError::AccessDenied(None)) } else { Ok(bucket.owner) }
 }
 
-fn requested_version(cx: &Context) -> Option<ClientVersionId> {
+fn requested_version(cx: &RequestContext) -> Option<ClientVersionId> {
     cx.head.query.get("versionId").and_then(version_id::parse)
 }

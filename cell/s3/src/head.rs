@@ -3,20 +3,20 @@
 use super::error::{Code, Error};
 use bulkhead_model::headers;
 use bulkhead_s3::{
-    Address, Call, Query, ResourceKind,
-    address::{bucket_in_api_host, bucket_in_host, without_port},
+    BucketAndKey, Call, Query, ResourceKind,
+    address::{bucket_in_cell_endpoint_host, bucket_in_host, without_port},
     call::UnknownCall,
     messaging,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header, request::Parts};
 
-/// The head of a request. [`Head::parse_address`] fills in the address, and [`Head::add_headers_from_query`] adds the
-/// headers that were sent as query parameters.
+/// The head of a request. [`RequestHead::parse_address`] fills in the address, and
+/// [`RequestHead::add_headers_from_query`] adds the headers that were sent as query parameters.
 #[derive(Debug)]
-pub struct Head {
+pub struct RequestHead {
     pub method: Method,
     pub uri: Uri,
-    pub address: Address,
+    pub address: BucketAndKey,
     pub bucket_is_in_host: bool,
     pub query: Query,
     pub headers: HeaderMap,
@@ -26,17 +26,17 @@ pub struct Head {
 const SIGNATURE_PARAMETERS: &[&str] =
     &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-expires", "x-amz-signedheaders", "x-amz-signature"];
 
-impl Head {
+impl RequestHead {
     pub fn new(parts: Parts) -> Self {
         let Parts { method, uri, headers, .. } = parts;
-        let address = Address::default();
+        let address = BucketAndKey::default();
         let query = Query::parse(uri.query().unwrap_or_default());
         Self { method, uri, address, bucket_is_in_host: false, query, headers }
     }
 
     /// Whether the request is for a page of a bucket's website, and not a call of the S3 API.
     pub fn is_for_website(&self) -> bool {
-        self.headers.contains_key(headers::WEBSITE)
+        self.headers.contains_key(headers::WEBSITE_BUCKET)
     }
 
     /// Parses the address, which is empty for SQS and SNS. The bucket may come from the path, from a host name below
@@ -50,18 +50,18 @@ impl Head {
         }
 
         let host = self.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let website_bucket = self.headers.get(headers::WEBSITE).and_then(|bucket| bucket.to_str().ok());
+        let website_bucket = self.headers.get(headers::WEBSITE_BUCKET).and_then(|bucket| bucket.to_str().ok());
         let host_bucket = if self.headers.contains_key(headers::ACCOUNT_HOST) {
             let target =
                 self.uri.path_and_query().and_then(|path| path.as_str().strip_prefix(headers::ACCOUNT_HOST_PREFIX));
             self.uri = target.and_then(|target| target.parse().ok()).ok_or(Code::InvalidURI)?;
-            bucket_in_api_host(without_port(host), domains)
+            bucket_in_cell_endpoint_host(without_port(host), domains)
         } else {
             website_bucket.or_else(|| bucket_in_host(without_port(host), domains))
         };
 
         self.bucket_is_in_host = host_bucket.is_some();
-        self.address = Address::parse(host_bucket, self.uri.path()).map_err(|_| Code::InvalidURI)?;
+        self.address = BucketAndKey::parse(host_bucket, self.uri.path()).map_err(|_| Code::InvalidURI)?;
         if self.address.key.is_some() && self.address.bucket.is_none() {
             return Err(Code::InvalidBucketName.into());
         }
@@ -97,12 +97,12 @@ impl Head {
     ///
     /// # Errors
     /// Fails with the appropriate S3 error if the request matches no call.
-    pub fn call(&self) -> Result<Call, Error> {
+    pub fn identify_call(&self) -> Result<Call, Error> {
         if let Some(call) = self.messaging_call() {
             return Ok(call);
         }
 
-        let result = Call::find(&self.method, ResourceKind::from_address(&self.address), &self.query, |name| {
+        let result = Call::find(&self.method, ResourceKind::from_bucket_and_key(&self.address), &self.query, |name| {
             self.headers.contains_key(name)
         });
         result.map_err(|error| match error {
@@ -127,14 +127,14 @@ impl Head {
     }
 
     fn messaging_call(&self) -> Option<Call> {
-        messaging::find(&self.method, &self.uri, &self.headers, &self.query).filter(|_| !self.is_for_website())
+        messaging::find_call(&self.method, &self.uri, &self.headers, &self.query).filter(|_| !self.is_for_website())
     }
 
     /// Returns a header's value, or `None` if it is absent or empty.
     ///
     /// # Errors
     /// Fails with `InvalidRequest` if the header is repeated or is not visible ASCII.
-    pub fn text(&self, name: &'static str) -> Result<Option<&str>, Error> {
+    pub fn header_text(&self, name: &'static str) -> Result<Option<&str>, Error> {
         let mut values = self.headers.get_all(name).iter();
         match (values.next(), values.next()) {
             (None, _) => Ok(None),
@@ -151,7 +151,7 @@ impl Head {
     /// # Errors
     /// Fails with `InvalidRequest` if the value cannot be parsed.
     pub fn parse_header<T: std::str::FromStr>(&self, name: &'static str) -> Result<Option<T>, Error> {
-        self.text(name)?.map(|text| text.parse().map_err(|_| invalid_header(name))).transpose()
+        self.header_text(name)?.map(|text| text.parse().map_err(|_| invalid_header(name))).transpose()
     }
 }
 
@@ -166,10 +166,10 @@ pub mod tests {
     use http::Request;
 
     /// Builds a request head for tests, and parses its address.
-    pub fn head(method: &str, target: &str, headers: &[(&str, &str)]) -> Head {
+    pub fn test_head(method: &str, target: &str, headers: &[(&str, &str)]) -> RequestHead {
         let request = Request::builder().method(method).uri(target).header("host", "photos.s3.test:9000");
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
-        let mut head = Head::new(request.body(()).expect("a request").into_parts().0);
+        let mut head = RequestHead::new(request.body(()).expect("a request").into_parts().0);
         head.parse_address(&[]).expect("well formed");
         head
     }
@@ -178,9 +178,9 @@ pub mod tests {
     fn query_parameters_become_headers_except_checksum_and_signature() {
         let query = "/b/k?x-amz-meta-a=1&X-Amz-Acl=private&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32\
                      &X-Amz-Date=1&partNumber=1";
-        let mut head = head("GET", query, &[("x-amz-meta-a", "2")]);
+        let mut head = test_head("GET", query, &[("x-amz-meta-a", "2")]);
         head.add_headers_from_query().expect("valid");
-        let text = |name| head.text(name).expect("valid");
+        let text = |name| head.header_text(name).expect("valid");
         assert_eq!((text("x-amz-meta-a"), text("x-amz-acl")), (Some("2"), Some("private")));
         assert_eq!(head.headers.len(), 3);
     }
@@ -194,7 +194,11 @@ pub mod tests {
             ("GET", "/b?list-type=3", Code::InvalidArgument),
             ("PUT", "/b/k?append", Code::NotImplemented),
         ] {
-            assert_eq!(head(method, target, &[]).call().expect_err("refused").code, code, "{method} {target}");
+            assert_eq!(
+                test_head(method, target, &[]).identify_call().expect_err("refused").code,
+                code,
+                "{method} {target}"
+            );
         }
     }
 }

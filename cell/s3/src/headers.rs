@@ -5,19 +5,19 @@ use super::{
     calls::locks::mode_name,
     encryption,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     reply::Reply,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
-    date::{document_date, http_date},
+    date::{http_date, xml_date},
     record::{Checksum, ChecksumKind, ContentHeaders},
     storage_class::StorageClass,
     version::{ClientVersionId, VersionAttributes, VersionId},
 };
 use bulkhead_cell_ops::{
     checksum, etag,
-    read::{Expiry, ObjectHead},
+    read::{Expiry, ObjectMetadata},
     version_id,
 };
 use bulkhead_model::Timestamp;
@@ -53,8 +53,8 @@ const RESPONSE_OVERRIDES: [(&str, HeaderName); 6] = [
 ///
 /// # Errors
 /// Fails if a header is repeated or is not text, or if the storage class is unknown.
-pub fn content_headers(head: &Head) -> Result<ContentHeaders, Error> {
-    let ascii_header = |name: &'static str| head.text(name).map(|value| value.map(str::to_owned));
+pub fn content_headers(head: &RequestHead) -> Result<ContentHeaders, Error> {
+    let ascii_header = |name: &'static str| head.header_text(name).map(|value| value.map(str::to_owned));
     // Some headers may hold any UTF-8, such as a file name.
     let utf8_header = |name: &'static str| {
         let text = head.headers.get(name).map(|value| std::str::from_utf8(value.as_bytes()));
@@ -69,18 +69,18 @@ pub fn content_headers(head: &Head) -> Result<ContentHeaders, Error> {
         cache_control: ascii_header("cache-control")?,
         expires: utf8_header("expires")?,
         website_redirect_location: ascii_header(WEBSITE_REDIRECT)?,
-        user_entries: user_metadata(&head.headers)?,
+        metadata_entries: user_metadata(&head.headers)?,
     };
 
-    Ok(headers.with_class(storage_class(head)?))
+    Ok(headers.with_storage_class(storage_class(head)?))
 }
 
 /// Returns the storage class of a request. `STANDARD` is the default, and is accepted in lower case too.
 ///
 /// # Errors
 /// Fails with `InvalidStorageClass` if the class is unknown.
-pub fn storage_class(head: &Head) -> Result<StorageClass, Error> {
-    let name = head.text(STORAGE_CLASS)?.filter(|name| !name.eq_ignore_ascii_case("STANDARD"));
+pub fn storage_class(head: &RequestHead) -> Result<StorageClass, Error> {
+    let name = head.header_text(STORAGE_CLASS)?.filter(|name| !name.eq_ignore_ascii_case("STANDARD"));
     name.map_or(Ok(StorageClass::Standard), parse_storage_class)
 }
 
@@ -143,14 +143,14 @@ pub struct OptionalHeaders {
 /// # Errors
 /// Fails if an override in the query is not a valid header value.
 pub fn object_headers(
-    object: &ObjectHead,
+    object: &ObjectMetadata,
     optional_headers: OptionalHeaders,
-    request: &Head,
+    request: &RequestHead,
 ) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::with_capacity(16);
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     insert_header(&mut headers, header::ETAG, &format!("\"{}\"", etag::format(&object.etag)))?;
-    insert_header(&mut headers, header::LAST_MODIFIED, &http_date(object.modified))?;
+    insert_header(&mut headers, header::LAST_MODIFIED, &http_date(object.modified_at))?;
 
     let stored_headers = &object.headers;
     insert_header(
@@ -172,11 +172,11 @@ pub fn object_headers(
         }
     }
 
-    if stored_headers.class() != StorageClass::Standard {
-        insert_header(&mut headers, HeaderName::from_static(STORAGE_CLASS), stored_headers.class().name())?;
+    if stored_headers.storage_class() != StorageClass::Standard {
+        insert_header(&mut headers, HeaderName::from_static(STORAGE_CLASS), stored_headers.storage_class().name())?;
     }
 
-    if stored_headers.class().is_archival() {
+    if stored_headers.storage_class().is_archival() {
         let status = format!(r#"ongoing-request="false", expiry-date="{}""#, http_date(RESTORED_UNTIL));
         insert_header(&mut headers, HeaderName::from_static("x-amz-restore"), &status)?;
     }
@@ -186,12 +186,16 @@ pub fn object_headers(
         insert_header(&mut headers, name, &encode_rfc2047(value))?;
     }
 
-    if let Some(parts) = object.parts.filter(|_| optional_headers.is_part_request) {
+    if let Some(parts) = object.part_count.filter(|_| optional_headers.is_part_request) {
         headers.insert(PARTS_COUNT, parts.into());
     }
 
     if let Some(checksum) = object.checksum.as_ref().filter(|_| optional_headers.include_checksum) {
-        insert_checksum_header(&mut headers, checksum, object.parts.filter(|_| !optional_headers.is_part_request))?;
+        insert_checksum_header(
+            &mut headers,
+            checksum,
+            object.part_count.filter(|_| !optional_headers.is_part_request),
+        )?;
         headers.insert(CHECKSUM_TYPE, HeaderValue::from_static(checksum_type_name(checksum.kind)));
     }
 
@@ -200,7 +204,7 @@ pub fn object_headers(
     if let Some(version) = object.version {
         insert_header(&mut headers, VERSION_ID, &version_id::format(version))?;
     }
-    if let Some(status) = object.replication {
+    if let Some(status) = object.replication_status {
         insert_header(&mut headers, HeaderName::from_static("x-amz-replication-status"), status.name())?;
     }
     if let Some(expiry) = &object.expiry {
@@ -224,11 +228,11 @@ fn insert_attribute_headers(headers: &mut HeaderMap, attributes: &VersionAttribu
 
     if let Some(retention) = attributes.retention {
         insert_header(headers, HeaderName::from_static("x-amz-object-lock-mode"), mode_name(retention.mode))?;
-        let until = document_date(retention.until);
+        let until = xml_date(retention.until);
         insert_header(headers, HeaderName::from_static("x-amz-object-lock-retain-until-date"), &until)?;
     }
 
-    if attributes.legal_hold {
+    if attributes.has_legal_hold {
         insert_header(headers, HeaderName::from_static("x-amz-object-lock-legal-hold"), "ON")?;
     }
     Ok(())
@@ -249,7 +253,7 @@ fn expiration_header_value(expiry: &Expiry) -> String {
     format!(
         "expiry-date=\"{}\", rule-id=\"{}\"",
         http_date(expiry.expires_at),
-        percent_encoding::utf8_percent_encode(&expiry.rule, RULE_ID_ENCODE_SET)
+        percent_encoding::utf8_percent_encode(&expiry.rule_id, RULE_ID_ENCODE_SET)
     )
 }
 
@@ -261,7 +265,7 @@ const RULE_ID_ENCODE_SET: &percent_encoding::AsciiSet = &percent_encoding::CONTR
 /// # Errors
 /// Does not fail in practice, because base64 text is always a valid header value.
 pub fn insert_checksum_header(headers: &mut HeaderMap, checksum: &Checksum, parts: Option<u32>) -> Result<(), Error> {
-    let name = format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::name(checksum.algorithm).to_ascii_lowercase());
+    let name = format!("{CHECKSUM_HEADER_PREFIX}{}", checksum::algorithm_name(checksum.algorithm).to_ascii_lowercase());
     let name = HeaderName::try_from(name).map_err(|_| Code::InternalError)?;
     insert_header(headers, name, &checksum_text(checksum, parts))
 }
@@ -293,25 +297,25 @@ fn insert_header(headers: &mut HeaderMap, name: HeaderName, value: &str) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head as request_head;
+    use crate::head::tests::test_head as request_head;
     use bulkhead_cell_index::record::{ChecksumAlgorithm, Etag};
 
     fn value(text: &'static str) -> HeaderValue {
         HeaderValue::from_static(text)
     }
 
-    fn object_head(headers: ContentHeaders) -> ObjectHead {
+    fn object_head(headers: ContentHeaders) -> ObjectMetadata {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::Composite, value: vec![0, 0, 0, 1] };
         let etag = Etag { md5: [0xab; 16], parts: Some(2) };
-        ObjectHead {
-            replication: None,
+        ObjectMetadata {
+            replication_status: None,
             len: 5,
             etag,
-            modified: Timestamp(784_111_777_000),
+            modified_at: Timestamp(784_111_777_000),
             checksum: Some(checksum),
             headers,
-            parts: Some(2),
+            part_count: Some(2),
             version: None,
             attributes: VersionAttributes::default(),
             expiry: None,
@@ -319,7 +323,7 @@ mod tests {
         }
     }
 
-    fn response_headers(object: &ObjectHead, optional_headers: OptionalHeaders, uri: &'static str) -> HeaderMap {
+    fn response_headers(object: &ObjectMetadata, optional_headers: OptionalHeaders, uri: &'static str) -> HeaderMap {
         object_headers(object, optional_headers, &request_head("GET", uri, &[])).expect("valid")
     }
 
@@ -343,7 +347,10 @@ mod tests {
 
         let stored_headers = content_headers(&put_request).expect("the headers are valid");
         assert_eq!(stored_headers.content_encoding.as_deref(), Some("gzip"));
-        assert_eq!(stored_headers.user_entries, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
+        assert_eq!(
+            stored_headers.metadata_entries,
+            [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]
+        );
 
         let returned_headers = response_headers(&object_head(stored_headers), OptionalHeaders::default(), "/b/k");
         for name in put_request.headers.keys().filter(|name| ![header::CONTENT_ENCODING, header::HOST].contains(name)) {

@@ -4,7 +4,7 @@
 
 use super::{
     error::Error,
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
     xml::DECLARATION,
 };
 use bulkhead_cell_limits::{RESPONSE_DELAY_MAX, RESPONSE_KEEPALIVE_INTERVAL};
@@ -47,7 +47,7 @@ pub async fn respond_with_keepalive(
     let work = work.instrument(Span::current()).boxed();
     let keep_alive =
         KeepAliveBody { work, has_started: false, filler_timer: Box::pin(sleep(RESPONSE_KEEPALIVE_INTERVAL)) };
-    Ok(Reply { content: Content::Deferred(keep_alive), ..Reply::document(String::new()) })
+    Ok(Reply { content: ReplyContent::Deferred(keep_alive), ..Reply::xml(String::new()) })
 }
 
 impl KeepAliveBody {
@@ -75,27 +75,27 @@ pub fn strip_declaration(document: Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{error::Code, xml::Xml};
+    use crate::{error::Code, xml::XmlWriter};
     use std::{future::poll_fn, time::Duration};
 
     /// Returns the response to work that takes `seconds`.
     async fn reply_after(seconds: u64, outcome: Result<(), Code>) -> Result<Reply, Error> {
         respond_with_keepalive(async move {
             sleep(Duration::from_secs(seconds)).await;
-            outcome.map(|()| Reply::document(Xml::in_namespace("Result", None, |_| {}))).map_err(Error::from)
+            outcome.map(|()| Reply::xml(XmlWriter::document_in_namespace("Result", None, |_| {}))).map_err(Error::from)
         })
         .await
     }
 
     /// Returns the text sent while the work was running, and the outcome: a document or an error.
     async fn read_to_end(reply: Reply) -> (String, Result<Bytes, Code>) {
-        let Content::Deferred(mut keep_alive) = reply.content else { panic!("expected a deferred response") };
+        let ReplyContent::Deferred(mut keep_alive) = reply.content else { panic!("expected a deferred response") };
         let mut filler_text = String::new();
         loop {
             match poll_fn(|cx| keep_alive.poll_next(cx)).await {
                 KeepAliveEvent::Filler(text) => filler_text.push_str(text),
                 KeepAliveEvent::Finished(Err(error)) => return (filler_text, Err(error.code)),
-                KeepAliveEvent::Finished(Ok(Reply { content: Content::Buffered(document), .. })) => {
+                KeepAliveEvent::Finished(Ok(Reply { content: ReplyContent::Buffered(document), .. })) => {
                     return (filler_text, Ok(document));
                 }
                 KeepAliveEvent::Finished(Ok(_)) => panic!("expected a buffered document"),
@@ -106,7 +106,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn fast_response_is_sent_unchanged() {
         let reply = reply_after(19, Ok(())).await.expect("the work succeeds");
-        assert!(matches!(reply.content, Content::Buffered(_)));
+        assert!(matches!(reply.content, ReplyContent::Buffered(_)));
         assert_eq!(reply_after(19, Err(Code::NoSuchKey)).await.err().map(|error| error.code), Some(Code::NoSuchKey));
     }
 

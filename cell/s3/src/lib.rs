@@ -46,29 +46,29 @@ mod web_identity;
 mod website;
 mod xml;
 
-pub use protection::Protection;
+pub use protection::RequestGuards;
 pub use reply::ResponseBody;
 pub use vouchers::VoucherKey;
 
-use body::{Incoming, discard, is_discardable, read_document};
+use body::{IncomingBody, discard, is_discardable, read_document};
 use body_declaration::BodyDeclaration;
-use bulkhead_cell_index::{identity::KeyUse, seal::CellKey};
+use bulkhead_cell_index::{identity::AccessKeyLastUse, seal::CellKey};
 use bulkhead_cell_limits::{CACHED_REGION_BYTES_MAX, CONCURRENT_QUERY_READS_MAX, queue_requests::UNVERIFIED_BYTES_MAX};
-use bulkhead_cell_ops::{NodeContext, budget::Budget, issuers::Issuers, policies::PolicyCache};
+use bulkhead_cell_ops::{NodeContext, budget::MemoryBudget, issuers::Issuers, policies::PolicyCache};
 use bulkhead_model::{AccountId, CellId, NodeId, headers::VOUCHER_REQUEST};
-use bulkhead_s3::{Body, Call};
+use bulkhead_s3::{BodyKind, Call};
 #[cfg(debug_assertions)]
 use bulkhead_service::flaw::{self, InjectedError};
 use bulkhead_service::http::BoxError;
 use bytes::Bytes;
-use context::Context;
-use copies::CopyHalf;
+use context::RequestContext;
+use copies::CrossCellCopySide;
 use error::{Code, Error};
 use futures::{FutureExt, future::BoxFuture};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use reply::{NodeHeaders, Reply};
-use shares::Share;
+use shares::ShareScope;
 use signature::{
     RequestSignature,
     keys::{Keys, RequestCredentials, Signer},
@@ -97,18 +97,18 @@ pub struct NodeIdentity {
 
 /// The S3 API as a `tower` service, to be given to the accept loop. Cheap to clone.
 #[derive(Clone)]
-pub struct Service(Arc<S3Api>);
+pub struct S3Service(Arc<S3Api>);
 
 /// The state that all requests share.
 struct S3Api {
     cell: NodeContext,
-    keys: Keys,
-    protection: Protection,
+    access_keys: Keys,
+    protection: RequestGuards,
     /// The region that this cell reports.
     region: String,
     domains: Vec<String>,
     node_headers: NodeHeaders,
-    policies: PolicyCache,
+    policy_cache: PolicyCache,
     fleet_key: VoucherKey,
     issuers: Issuers,
     /// Limits how many bodies of IAM, STS and KMS requests are read concurrently.
@@ -117,37 +117,37 @@ struct S3Api {
     form_permits: Arc<Semaphore>,
     /// The memory budget for the bodies of SQS and SNS requests, which must be read before their signatures can be
     /// verified.
-    unverified_budget: Budget,
+    unverified_budget: MemoryBudget,
 }
 
 /// Builds the S3 API of a node. `cell_key` decrypts the secrets of access keys. `fleet_key` decrypts vouchers, in which
 /// other cells attest to the identity of a signer.
-pub fn service(
+pub fn build_service(
     cell: NodeContext,
     cell_key: CellKey,
     fleet_key: VoucherKey,
-    protection: Protection,
+    protection: RequestGuards,
     identity: &NodeIdentity,
-) -> Service {
+) -> S3Service {
     let domains = identity.domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
     let policies = PolicyCache::default();
-    Service(Arc::new(S3Api {
-        keys: Keys::new(cell.index.clone(), cell_key, policies.clone()),
+    S3Service(Arc::new(S3Api {
+        access_keys: Keys::new(cell.index.clone(), cell_key, policies.clone()),
         node_headers: NodeHeaders::new(&identity.cell, identity.node),
         region: identity.region.clone(),
         issuers: Issuers::new(cell.env.clone(), cell.settings.clone()),
         cell,
         protection,
         domains,
-        policies,
+        policy_cache: policies,
         fleet_key,
         query_permits: Arc::new(Semaphore::new(CONCURRENT_QUERY_READS_MAX)),
         form_permits: Arc::new(Semaphore::new(CONCURRENT_QUERY_READS_MAX)),
-        unverified_budget: Budget::new(UNVERIFIED_BYTES_MAX),
+        unverified_budget: MemoryBudget::new(UNVERIFIED_BYTES_MAX),
     }))
 }
 
-impl<B> tower::Service<Request<B>> for Service
+impl<B> tower::Service<Request<B>> for S3Service
 where
     B: http_body::Body<Data = Bytes> + Send + Sync + 'static,
     B::Error: Into<BoxError>,
@@ -167,13 +167,13 @@ where
     }
 }
 
-impl Service {
+impl S3Service {
     /// Starts handling a request. This function is not generic over the body type, so that the request handling code is
     /// compiled once in this crate and not in each caller.
     fn respond(
         &self,
         head: http::request::Parts,
-        body: Option<Incoming>,
+        body: Option<IncomingBody>,
     ) -> BoxFuture<'static, Result<Response<ResponseBody>, Infallible>> {
         let api = Arc::clone(&self.0);
         Box::pin(async move { Ok(api.serve(head, body).await) })
@@ -181,8 +181,8 @@ impl Service {
 }
 
 impl S3Api {
-    async fn serve(self: Arc<Self>, head: http::request::Parts, body: Option<Incoming>) -> Response<ResponseBody> {
-        let mut cx = Box::new(Context::new(Arc::clone(&self), head, body));
+    async fn serve(self: Arc<Self>, head: http::request::Parts, body: Option<IncomingBody>) -> Response<ResponseBody> {
+        let mut cx = Box::new(RequestContext::new(Arc::clone(&self), head, body));
         let span = cx.span.clone();
         // A panic fails only its own request.
         let outcome = AssertUnwindSafe(self.run(&mut cx).instrument(span)).catch_unwind().await;
@@ -210,10 +210,10 @@ impl S3Api {
     }
 
     /// Handles a request. The order of all the steps is defined here.
-    async fn run(&self, cx: &mut Context) -> Result<Reply, Error> {
+    async fn run(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
         self.require_quorum()?;
-        if self.cell.index.gate().is_outdated() {
-            return Err(Error::from(Code::ServiceUnavailable).retry_after(1).not_executed());
+        if self.cell.index.ownership_gate().is_index_outdated() {
+            return Err(Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed());
         }
 
         #[cfg(debug_assertions)]
@@ -229,7 +229,7 @@ impl S3Api {
 
         self.check_route_before_body(cx).await?;
         cx.head_mut()?.parse_address(&self.domains)?;
-        cx.copy_half = CopyHalf::read(cx.head_mut()?)?;
+        cx.cross_cell_copy_side = CrossCellCopySide::read(cx.head_mut()?)?;
         if cx.head.method == Method::OPTIONS {
             return self.preflight(cx).await;
         }
@@ -237,9 +237,9 @@ impl S3Api {
             return self.serve_website(cx).await;
         }
 
-        let mut signature = RequestSignature::read(&cx.head.headers, &cx.head.query)?;
+        let mut signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?;
         cx.head_mut()?.add_headers_from_query()?;
-        let mut call = cx.head.call()?;
+        let mut call = cx.head.identify_call()?;
         if call == Call::PostObject && signature.is_none() {
             signature = form::read(cx).await?;
         }
@@ -252,7 +252,7 @@ impl S3Api {
 
         let call = match signature {
             Some(signature) => self.authenticate(cx, call, signature).await?,
-            None if call.is_identity_query() => {
+            None if call.is_iam_or_sts() => {
                 self.authenticate_web_identity(cx).await?;
                 call
             }
@@ -269,14 +269,14 @@ impl S3Api {
         unsupported_headers::check(call, &cx.head, |bucket| self.bucket_owner(bucket))?;
         self.admit(cx, call).await?;
         self.record_in_flight(cx, call)?;
-        if call.body() == Body::Document {
+        if call.body_kind() == BodyKind::Document {
             self.receive_document(cx, call).await?;
         }
 
-        let reply = match cx.copy_half {
-            Some(CopyHalf::Source) => copies::serve_source(cx).await,
+        let reply = match cx.cross_cell_copy_side {
+            Some(CrossCellCopySide::Source) => copies::serve_source(cx).await,
             None if call.is_long_poll() => messaging::handle_long_poll(call, cx).await,
-            Some(CopyHalf::Target { .. }) | None => calls::dispatch(call, cx).await,
+            Some(CrossCellCopySide::Target { .. }) | None => calls::dispatch(call, cx).await,
         };
 
         // If the quorum was lost during the request and the request was not executed, report the lost quorum instead.
@@ -287,7 +287,7 @@ impl S3Api {
     /// make.
     async fn prepare_verification(
         &self,
-        cx: &mut Context,
+        cx: &mut RequestContext,
         call: Call,
         signature: &RequestSignature,
     ) -> Result<Call, Error> {
@@ -319,13 +319,18 @@ impl S3Api {
 
     /// Verifies the signature and records the signer in `cx`. Returns the call to make, which is GetObject for the
     /// source half of a copy between cells.
-    async fn authenticate(&self, cx: &mut Context, call: Call, signature: RequestSignature) -> Result<Call, Error> {
+    async fn authenticate(
+        &self,
+        cx: &mut RequestContext,
+        call: Call,
+        signature: RequestSignature,
+    ) -> Result<Call, Error> {
         let clock = &self.cell.env.clock;
-        signature.check_time(clock.wall()).map_err(|error| {
+        signature.check_time(clock.wall_time()).map_err(|error| {
             // A node whose clock may be wrong cannot validate the request's date, so the router should try another
             // node.
             if clock.is_unconfirmed() {
-                Error::from(Code::ServiceUnavailable).retry_after(1).not_executed()
+                Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed()
             } else {
                 error
             }
@@ -338,8 +343,8 @@ impl S3Api {
 
         self.reject_early(cx, call, &signature.access_key)?;
         let (signer, secret) = self.signer(cx, &signature.access_key).await?;
-        let signing_key = signature.verify(&secret, &signer.derived_key, &cx.head)?;
-        let share = signer.session.as_deref().and_then(Share::from_session);
+        let signing_key = signature.verify(&secret, &signer.signing_key_cache, &cx.head)?;
+        let share = signer.session.as_deref().and_then(ShareScope::from_session);
         cx.explains_denials = share.is_none() && denials::is_explanation_requested(&signature, &cx.head);
         self.check_signer(cx, signer.credential.account)?;
 
@@ -348,9 +353,10 @@ impl S3Api {
             signer.is_use_recorded.store(true, Ordering::Relaxed);
             let region = signature.scope().map_or(self.region.as_str(), |scope| &scope.region);
             let region = region.chars().take(CACHED_REGION_BYTES_MAX).collect();
-            self.cell
-                .key_uses
-                .record_use(key, KeyUse { time: clock.wall(), region, service: signature.service().to_owned() });
+            self.cell.key_uses.record_use(
+                key,
+                AccessKeyLastUse { used_at: clock.wall_time(), region, service: signature.service().to_owned() },
+            );
         }
 
         cx.chunk_signing = signing_key.map(|key| (key, signature.signature));
@@ -359,30 +365,33 @@ impl S3Api {
         cx.policies = signer.policies.clone();
         cx.web_identity = signer.web_identity.clone();
         cx.session = signer.session.clone();
-        cx.person = signer.session.as_ref().and_then(|session| session.person.clone());
+        cx.audit_subject = signer.session.as_ref().and_then(|session| session.audit_subject.clone());
         share.map_or(Ok(()), |share| share.check(cx, call))?;
         rewrite_if_copy_source(cx, call)
     }
 
     /// Looks up the signer and the secret key of the request's credentials.
-    async fn signer(&self, cx: &Context, access_key: &str) -> Result<(Arc<Signer>, String), Error> {
-        let credentials =
-            RequestCredentials { key: access_key, token: cx.head.text(SECURITY_TOKEN)?, account: cx.key_account };
-        self.keys.find(credentials, self.cell.env.clock.wall(), cx.started_at, cx.deadline).await
+    async fn signer(&self, cx: &RequestContext, access_key: &str) -> Result<(Arc<Signer>, String), Error> {
+        let credentials = RequestCredentials {
+            key: access_key,
+            session_token: cx.head.header_text(SECURITY_TOKEN)?,
+            account: cx.key_account,
+        };
+        self.access_keys.find(credentials, self.cell.env.clock.wall_time(), cx.started_at, cx.deadline).await
     }
 
     /// The owner of a bucket according to this node's local view, which may be stale.
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
-        self.cell.index.local().bucket(bucket).ok()?.map(|bucket| bucket.owner)
+        self.cell.index.local_view().bucket(bucket).ok()?.map(|bucket| bucket.owner)
     }
 
     /// Reads the request's XML body. If the client sends it slowly, the request gives up its share of the concurrency
     /// limit and is admitted again.
-    async fn receive_document(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+    async fn receive_document(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         let read_declaration = if call == Call::CompleteMultipartUpload {
             BodyDeclaration::read_without_checksum
         } else {
-            BodyDeclaration::read
+            BodyDeclaration::from_headers
         };
 
         let declaration = read_declaration(&cx.head)?;
@@ -393,7 +402,7 @@ impl S3Api {
 
         let budget = self.cell.budgets.incoming.for_account(cx.account()?);
         let read_future = read_document(cx.body.take(), cx.meter()?, &declaration, &budget);
-        cx.document = match &cx.admission {
+        cx.xml_body = match &cx.admission {
             Some(admitted) => admitted.read_document(read_future).await?,
             None => read_future.await?,
         };
@@ -403,8 +412,8 @@ impl S3Api {
 
 /// Rewrites the source half of a copy between cells into a read of the source. This must follow authentication, because
 /// the signature covers the client's original head.
-fn rewrite_if_copy_source(cx: &mut Context, call: Call) -> Result<Call, Error> {
-    if cx.copy_half != Some(CopyHalf::Source) {
+fn rewrite_if_copy_source(cx: &mut RequestContext, call: Call) -> Result<Call, Error> {
+    if cx.cross_cell_copy_side != Some(CrossCellCopySide::Source) {
         return Ok(call);
     }
     copies::rewrite_as_source_read(cx.head_mut()?)?;

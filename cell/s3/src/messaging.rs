@@ -2,17 +2,17 @@
 
 use super::{
     S3Api, calls,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     query,
     reply::Reply,
 };
 use bulkhead_cell_limits::queue_requests::WAITER_SUSPICION_DURATION;
-use bulkhead_cell_ops::{OpError, sns::Topics};
+use bulkhead_cell_ops::{OpError, sns::SnsOps};
 use bulkhead_model::AccountId;
 use bulkhead_s3::{
     Call,
-    messaging::{BODY_BYTES_MAX, account_in_arn, is_receive, topic_to_confirm},
+    messaging::{BODY_BYTES_MAX, account_in_arn, is_sqs_receive, topic_to_confirm},
 };
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ impl S3Api {
     /// can send an access key id of `account` and could otherwise exhaust its upload budget.
     pub(super) async fn read_messaging_request(
         &self,
-        cx: &mut Context,
+        cx: &mut RequestContext,
         call: Call,
         account: AccountId,
     ) -> Result<Call, Error> {
@@ -38,24 +38,29 @@ impl S3Api {
             return Err(Error::new(Code::MaxMessageLengthExceeded, message));
         }
 
-        let reservation = self.unverified_budget.for_account(account).take(len).await?;
-        let body = query::read_body(cx, len as usize, |bytes| reservation.hold(bytes)).await?;
-        Ok(if call == Call::Sqs && is_receive(&cx.head.uri, &cx.head.headers, &body) { Call::SqsReceive } else { call })
+        let reservation = self.unverified_budget.for_account(account).acquire(len).await?;
+        let body = query::read_body(cx, len as usize, |bytes| reservation.attach_to(bytes)).await?;
+        Ok(if call == Call::Sqs && is_sqs_receive(&cx.head.uri, &cx.head.headers, &body) {
+            Call::SqsReceive
+        } else {
+            call
+        })
     }
 
     /// Accepts an unsigned SNS request if it confirms a subscription through its `SubscribeURL`. A request with a body
     /// is rejected, because the body could specify another action.
-    pub(super) async fn accept_subscription_confirmation(&self, cx: &mut Context) -> Result<(), Error> {
+    pub(super) async fn accept_subscription_confirmation(&self, cx: &mut RequestContext) -> Result<(), Error> {
         let topic = topic_to_confirm(&cx.head.query).filter(|_| cx.body.is_none()).ok_or(Code::AccessDenied)?;
-        let matches_route = |account: &AccountId| cx.route.is_none_or(|(routed_account, _)| routed_account == *account);
+        let matches_route =
+            |account: &AccountId| cx.routed_epoch.is_none_or(|(routed_account, _)| routed_account == *account);
         let account = account_in_arn(topic).filter(matches_route).ok_or(Code::AccessDenied)?;
-        if self.cell.index.local().account_settings(account).map_err(OpError::from)?.suspended {
+        if self.cell.index.local_view().account_settings(account).map_err(OpError::from)?.is_suspended {
             return Err(Code::AccessDenied.into());
         }
 
         // The token is checked here, because otherwise an unauthenticated client could use up the account's rate
         // limits.
-        let topics = Topics { cell: &self.cell, caller: &cx.caller_for_account(account) };
+        let topics = SnsOps { cell: &self.cell, caller: &cx.caller_for_account(account) };
         topics.check_token(topic, cx.head.query.get("Token").unwrap_or_default()).await?;
         cx.account = Some(account);
         Ok(())
@@ -65,9 +70,9 @@ impl S3Api {
 /// Handles a [long poll](Call::is_long_poll). The request does not count towards the account's concurrency limit while
 /// it waits. After a short time it is also no longer marked as in flight, so that it is not quarantined as a possible
 /// cause if the node crashes.
-pub async fn handle_long_poll(call: Call, cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle_long_poll(call: Call, cx: &mut RequestContext) -> Result<Reply, Error> {
     cx.meter()?.park();
-    let in_flight = cx.in_flight.take();
+    let in_flight = cx.in_flight_guard.take();
     let mut handler_future = calls::dispatch(call, cx);
     let early_reply = timeout(WAITER_SUSPICION_DURATION, &mut handler_future).await.ok().transpose()?;
     in_flight.into_iter().for_each(|record| record.mark_executed());

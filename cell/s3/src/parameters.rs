@@ -1,20 +1,20 @@
 //! The parameters of an SQS or SNS request, as a tree that is the same for form encoding and for JSON.
 //!
 //! A form describes the tree with dotted names, such as `Tags.member.1.Key`. An action removes each parameter that it
-//! reads, and [`Parameters::finish`] rejects the rest, so that none is ignored. Errors use the SQS error names and
-//! never quote a value.
+//! reads, and [`Parameters::reject_unused`] rejects the rest, so that none is ignored. Errors use the SQS error names
+//! and never quote a value.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::version::Tags;
 use bulkhead_cell_limits::{
-    queues::BATCH_MAX,
+    queues::BATCH_MESSAGES_MAX,
     sqs::{NAME_BYTES_MAX, PARAMETER_DEPTH_MAX, PARAMETERS_MAX},
 };
 use bulkhead_cell_ops::{
     OpError,
     queues::{
         attributes::{invalid_parameter, is_valid_name},
-        content::Attribute,
+        content::MessageAttribute,
     },
 };
 use bulkhead_s3::query;
@@ -76,7 +76,7 @@ impl Parameters {
 
     /// Returns `json_name` or `form_name`, depending on the request's encoding. Some SQS lists and maps have different
     /// names in the two encodings.
-    pub fn protocol_name(&self, json_name: &'static str, form_name: &'static str) -> &'static str {
+    pub fn name_for_encoding(&self, json_name: &'static str, form_name: &'static str) -> &'static str {
         if self.is_json { json_name } else { form_name }
     }
 
@@ -86,15 +86,15 @@ impl Parameters {
     }
 
     /// Removes and returns a string parameter. An empty string counts as absent.
-    pub fn text(&mut self, name: &str) -> Result<Option<String>, OpError> {
+    pub fn take_string(&mut self, name: &str) -> Result<Option<String>, OpError> {
         Ok(Some(self.take(name).into_text(name)?).filter(|text| !text.is_empty()))
     }
 
-    pub fn required(&mut self, name: &str) -> Result<String, OpError> {
-        self.text(name)?.ok_or_else(|| missing_parameter(name))
+    pub fn take_required(&mut self, name: &str) -> Result<String, OpError> {
+        self.take_string(name)?.ok_or_else(|| missing_parameter(name))
     }
 
-    pub fn number(&mut self, name: &str, allowed: RangeInclusive<u32>) -> Result<Option<u32>, OpError> {
+    pub fn take_number(&mut self, name: &str, allowed: RangeInclusive<u32>) -> Result<Option<u32>, OpError> {
         let invalid_error = || {
             invalid_parameter(format!(
                 "The parameter {name} must be an integer from {} to {}.",
@@ -103,19 +103,19 @@ impl Parameters {
             ))
         };
 
-        self.text(name)?
+        self.take_string(name)?
             .map(|text| text.parse().ok().filter(|number| allowed.contains(number)).ok_or_else(invalid_error))
             .transpose()
     }
 
     /// Removes and returns a list of strings, as in `TagKeys.member.1`.
-    pub fn list(&mut self, name: &str) -> Result<Vec<String>, OpError> {
+    pub fn take_list(&mut self, name: &str) -> Result<Vec<String>, OpError> {
         self.members(name).into_iter().map(|member| member.into_text(name)).collect()
     }
 
     /// Removes and returns a map of strings, sorted by key. `entry_field_names` are the names of an entry's key and
     /// value in form encoding, as in `Attributes.entry.1.key`.
-    pub fn map(&mut self, name: &str, entry_field_names: [&str; 2]) -> Result<Tags, OpError> {
+    pub fn take_map(&mut self, name: &str, entry_field_names: [&str; 2]) -> Result<Tags, OpError> {
         self.entries(name, entry_field_names)?
             .into_iter()
             .map(|(key, value)| Ok((key, value.into_text(name)?)))
@@ -124,45 +124,48 @@ impl Parameters {
 
     /// Removes and returns the attributes of a message, as in `MessageAttributes.entry.1.Value.DataType`. The caller
     /// must validate them.
-    pub fn message_attributes(&mut self, name: &str) -> Result<BTreeMap<String, Attribute>, OpError> {
+    pub fn take_message_attributes(&mut self, name: &str) -> Result<BTreeMap<String, MessageAttribute>, OpError> {
         let parse_attribute = |(name, mut fields): (String, Self)| {
             let invalid_error = |reason| invalid_parameter(format!("The message attribute {name} {reason}."));
-            let attribute =
-                Attribute { data_type: fields.text("DataType")?.unwrap_or_default(), value: Default::default() };
-            let value = match (attribute.is_binary(), fields.text("StringValue")?, fields.text("BinaryValue")?) {
-                (false, text, None) => text.unwrap_or_default().into_bytes(),
-                (true, None, text) => {
-                    STANDARD.decode(text.unwrap_or_default()).map_err(|_| invalid_error("is not valid Base64"))?
-                }
-                _ => {
-                    return Err(invalid_error(
-                        "must have a BinaryValue if its type is Binary, and otherwise a StringValue",
-                    ));
-                }
+            let attribute = MessageAttribute {
+                data_type: fields.take_string("DataType")?.unwrap_or_default(),
+                value: Default::default(),
             };
+            let value =
+                match (attribute.is_binary(), fields.take_string("StringValue")?, fields.take_string("BinaryValue")?) {
+                    (false, text, None) => text.unwrap_or_default().into_bytes(),
+                    (true, None, text) => {
+                        STANDARD.decode(text.unwrap_or_default()).map_err(|_| invalid_error("is not valid Base64"))?
+                    }
+                    _ => {
+                        return Err(invalid_error(
+                            "must have a BinaryValue if its type is Binary, and otherwise a StringValue",
+                        ));
+                    }
+                };
 
-            fields.finish()?;
-            Ok((name, Attribute { value: value.into(), ..attribute }))
+            fields.reject_unused()?;
+            Ok((name, MessageAttribute { value: value.into(), ..attribute }))
         };
 
         self.entries(name, ["Name", "Value"])?.into_iter().map(parse_attribute).collect()
     }
 
-    /// Removes and returns the entries of a batch with their ids. The caller must call `finish` on each entry. The
-    /// error names for an invalid batch are the same in SQS and SNS.
-    pub fn batch(&mut self, name: &str) -> Result<Vec<(String, Self)>, OpError> {
+    /// Removes and returns the entries of a batch with their ids. The caller must call `reject_unused` on each entry.
+    /// The error names for an invalid batch are the same in SQS and SNS.
+    pub fn take_batch(&mut self, name: &str) -> Result<Vec<(String, Self)>, OpError> {
         let members = self.members(name);
         let mut entries = Vec::<(String, Self)>::new();
-        if !(1..=BATCH_MAX).contains(&members.len()) {
+        if !(1..=BATCH_MESSAGES_MAX).contains(&members.len()) {
             let code = if members.is_empty() { "EmptyBatchRequest" } else { "TooManyEntriesInBatchRequest" };
             return Err(messaging_error(
                 code,
-                format!("The batch has {} entries and must have 1 to {BATCH_MAX}.", members.len()),
+                format!("The batch has {} entries and must have 1 to {BATCH_MESSAGES_MAX}.", members.len()),
             ));
         }
 
         for mut member in members {
-            let Some(id) = member.text("Id")?.filter(|id| is_valid_name(id)) else {
+            let Some(id) = member.take_string("Id")?.filter(|id| is_valid_name(id)) else {
                 let message = format!(
                     "The Id of a batch entry must be 1 to {NAME_BYTES_MAX} letters, digits, hyphens or underscores."
                 );
@@ -183,7 +186,7 @@ impl Parameters {
     }
 
     /// Rejects any non-empty parameter that has not been read.
-    pub fn finish(&self) -> Result<(), OpError> {
+    pub fn reject_unused(&self) -> Result<(), OpError> {
         match self.fields.iter().find(|(_, value)| !value.is_empty()) {
             Some((name, _)) => {
                 Err(invalid_parameter(format!("The parameter {name} is not supported by this action, or is repeated.")))
@@ -212,7 +215,7 @@ impl Parameters {
         } else {
             let parse_entry = |mut member: Self| {
                 let entry = (member.take(key_field).into_text(name)?, member.take(value_field));
-                member.finish().map(|()| entry)
+                member.reject_unused().map(|()| entry)
             };
             self.members(name).into_iter().map(parse_entry).collect::<Result<_, _>>()?
         };

@@ -7,33 +7,33 @@
 //! before its signature is verified ([`S3Api::reject_early`]).
 //!
 //! Only verified requests count against an account. Someone who knows only a key's id can learn that the account is
-//! over a limit, but cannot push it over. One in [`EARLY_REJECTION_SAMPLE`] of the requests that would be rejected is
-//! verified anyway, and is counted on behalf of all of them.
+//! over a limit, but cannot push it over. One in [`EARLY_REJECTIONS_PER_SAMPLE`] of the requests that would be rejected
+//! is verified anyway, and is counted on behalf of all of them.
 
 use super::{
     S3Api,
-    body::Meter,
-    context::Context,
+    body::TrafficMeter,
+    context::RequestContext,
     error::{Code, Error},
 };
 use bulkhead_cell_admission::{
     AdmissionRequest, AdmittedRequest, Priority,
     cost::{Cost, DeclaredSize},
-    poison::{self, Quarantine, Scope, Shape},
-    rates::{Dimension, LimitError, LimitExceeded, Limiter},
+    poison::{self, EnforcementScope, Quarantine, RequestShape},
+    rates::{LimitDimension, LimitError, LimitExceeded, RateLimiter},
 };
 use bulkhead_cell_index::date::http_date;
-use bulkhead_cell_limits::{DOCUMENT_BYTES_MAX, EARLY_REJECTION_SAMPLE, PART_BYTES_MAX};
+use bulkhead_cell_limits::{DOCUMENT_BYTES_MAX, EARLY_REJECTIONS_PER_SAMPLE, PART_BYTES_MAX};
 use bulkhead_cell_ops::OpError;
 use bulkhead_model::{AccountId, rejection::Reason};
-use bulkhead_s3::{Body, Call, Work};
+use bulkhead_s3::{BodyKind, Call, WorkKind};
 use bulkhead_service::fail_point::FailPoint;
 use std::{sync::Arc, time::Duration};
 
 /// The account limits and the quarantine of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Protection {
-    pub limiter: Limiter,
+pub struct RequestGuards {
+    pub limiter: RateLimiter,
     pub quarantine: Quarantine,
 }
 
@@ -44,20 +44,20 @@ const POISON_HEADER: &str = "x-amz-meta-bulkhead-poison";
 impl S3Api {
     /// Rejects a request before its signature is verified if the limits or queues of the key's account would reject it
     /// anyway.
-    pub(super) fn reject_early(&self, cx: &mut Context, call: Call, access_key: &str) -> Result<(), Error> {
+    pub(super) fn reject_early(&self, cx: &mut RequestContext, call: Call, access_key: &str) -> Result<(), Error> {
         // Never reject a retry here. An earlier attempt may have been executed, and the client must learn its outcome.
         if cx.is_retry {
             return Ok(());
         }
 
-        let Some(account) = self.keys.cached_account(access_key, cx.started_at) else { return Ok(()) };
+        let Some(account) = self.access_keys.cached_account(access_key, cx.started_at) else { return Ok(()) };
         let limit_result = self.protection.limiter.reject_early(account, call.class().into()).map_err(slow_down_error);
         let check_admission = || self.cell.admission.reject_early(account, cx.deadline).map_err(Error::from);
         let Err(error) = limit_result.and_then(|()| check_admission()) else { return Ok(()) };
 
         // Request ids are random, so this is a random sample.
-        if cx.id.0.is_multiple_of(EARLY_REJECTION_SAMPLE.into()) {
-            cx.sample_weight = EARLY_REJECTION_SAMPLE;
+        if cx.request_id.0.is_multiple_of(EARLY_REJECTIONS_PER_SAMPLE.into()) {
+            cx.sample_weight = EARLY_REJECTIONS_PER_SAMPLE;
             return Ok(());
         }
 
@@ -66,9 +66,9 @@ impl S3Api {
     }
 
     /// Counts the request against its account's limits, or rejects it.
-    pub(super) fn apply_limits(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+    pub(super) fn apply_limits(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         let account = cx.account()?;
-        let class = Dimension::from(call.class());
+        let class = LimitDimension::from(call.class());
         let header_length = |name| cx.head.parse_header::<u64>(name).ok().flatten();
 
         // Cap the size that the account is charged for. A longer body is rejected later without being read.
@@ -77,19 +77,19 @@ impl S3Api {
         let result = if cx.is_retry {
             limiter.admit_retry(account, class, body_bytes)
         } else {
-            limiter.enter(account, class, body_bytes)
+            limiter.admit(account, class, body_bytes)
         };
 
         let permit = result.map_err(|error| self.reject_over_limit(account, class, error, cx.sample_weight))?;
-        cx.meter = Some(Arc::new(Meter::new(permit)));
+        cx.meter = Some(Arc::new(TrafficMeter::new(permit)));
         Ok(())
     }
 
     /// Counts each item of a batch as a request, or rejects the batch. [`Self::apply_limits`] has already counted the
     /// first item.
-    pub(super) fn limit_batch(&self, cx: &Context, item_count: u64) -> Result<(), Error> {
+    pub(super) fn limit_batch(&self, cx: &RequestContext, item_count: u64) -> Result<(), Error> {
         let account = cx.account()?;
-        let class = Dimension::from(cx.call()?.class());
+        let class = LimitDimension::from(cx.call()?.class());
         let result =
             self.protection.limiter.charge_batch_items(account, class, item_count.saturating_sub(1), cx.is_retry);
         result.map_err(|error| self.reject_over_limit(account, class, error, 1))
@@ -97,7 +97,13 @@ impl S3Api {
 
     /// Records `request_count` rejections and returns the error. The count is more than one if this request was sampled
     /// to stand for requests that were rejected early.
-    fn reject_over_limit(&self, account: AccountId, class: Dimension, error: LimitError, request_count: u64) -> Error {
+    fn reject_over_limit(
+        &self,
+        account: AccountId,
+        class: LimitDimension,
+        error: LimitError,
+        request_count: u64,
+    ) -> Error {
         let limit_name = match error {
             LimitError::LimitExceeded(LimitExceeded { dimension, .. }) => dimension.limit().name(),
             LimitError::TooManyAccounts => "accounts_active",
@@ -113,15 +119,15 @@ impl S3Api {
     }
 
     /// Waits for admission. The request's body has not been read yet, so a rejection is cheap.
-    pub(super) async fn admit(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
+    pub(super) async fn admit(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
         let account = cx.account()?;
         let class = call.class();
         let request_count = cx.sample_weight;
-        let cost = Cost::for_request(call.work(), &declared_size(cx, call, self.cell.chunking.chunk_bytes.into()));
-        let priority = if cx.is_retry { Priority::Early } else { Priority::New };
+        let cost = Cost::for_request(call.work_kind(), &declared_size(cx, call, self.cell.chunking.chunk_bytes.into()));
+        let priority = if cx.is_retry { Priority::EarlyStage } else { Priority::NewRequest };
         let request =
             AdmissionRequest { account, weight: cx.meter()?.weight(), class, cost, priority, deadline: cx.deadline };
-        let admitted = AdmittedRequest::enter(&self.cell.admission, request).await.map_err(|error| {
+        let admitted = AdmittedRequest::admit(&self.cell.admission, request).await.map_err(|error| {
             self.cell.admission.count_early_rejections(account, class, error, request_count - 1);
             Error::from(OpError::from(error)).with_rejection_count(request_count)
         })?;
@@ -132,19 +138,19 @@ impl S3Api {
 
     /// Records the request as in flight, or rejects it because similar requests have crashed nodes. This is the last
     /// check, because a request that is rejected for another reason is harmless and need not be recorded.
-    pub(super) fn record_in_flight(&self, cx: &mut Context, call: Call) -> Result<(), Error> {
-        let shape = Shape::for_request(cx.account()?, call.name(), &cx.head.uri, &cx.head.headers);
+    pub(super) fn record_in_flight(&self, cx: &mut RequestContext, call: Call) -> Result<(), Error> {
+        let shape = RequestShape::for_request(cx.account()?, call.name(), &cx.head.uri, &cx.head.headers);
         let in_flight = self.protection.quarantine.enter(&shape).map_err(|shape_record| {
             let scope = match shape_record.scope {
-                Scope::ThisNode => "node",
-                Scope::Serialized => "alone",
-                Scope::Cell => "cell",
+                EnforcementScope::ThisNode => "node",
+                EnforcementScope::OneAtATime => "alone",
+                EnforcementScope::Cell => "cell",
             };
             metrics::counter!("bulkhead_quarantine_refusals_total", "scope" => scope).increment(1);
             quarantine_error(&shape_record)
         })?;
 
-        cx.in_flight = Some(in_flight);
+        cx.in_flight_guard = Some(in_flight);
         if cx.head.headers.contains_key(POISON_HEADER) {
             FailPoint::PoisonRequest.hit();
         }
@@ -155,23 +161,23 @@ impl S3Api {
 /// Returns an upper bound of the request's size, based on its headers and query. Object data is counted only up to one
 /// chunk, because each later chunk is admitted separately. Malformed values are treated as absent here and are rejected
 /// later.
-fn declared_size(cx: &Context, call: Call, chunk_bytes: u64) -> DeclaredSize {
+fn declared_size(cx: &RequestContext, call: Call, chunk_bytes: u64) -> DeclaredSize {
     let header_length = |name| cx.head.parse_header::<u64>(name).ok().flatten();
-    let body_bytes = match call.body() {
-        Body::Nothing => None,
-        Body::Document => Some(header_length("content-length").unwrap_or(DOCUMENT_BYTES_MAX as u64)),
-        Body::Bytes => header_length("x-amz-decoded-content-length").or_else(|| header_length("content-length")),
+    let body_bytes = match call.body_kind() {
+        BodyKind::Nothing => None,
+        BodyKind::Document => Some(header_length("content-length").unwrap_or(DOCUMENT_BYTES_MAX as u64)),
+        BodyKind::Bytes => header_length("x-amz-decoded-content-length").or_else(|| header_length("content-length")),
     };
 
-    let page_size = match call.work() {
+    let page_size = match call.work_kind() {
         // Ignore the requested page size, because these calls can scan as much for a short page as for a full one.
-        Work::Page(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
-        Work::Page(parameter) => cx.head.query.get(parameter).and_then(|page_size| page_size.parse().ok()),
-        Work::Lookup | Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach => None,
+        WorkKind::Page(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
+        WorkKind::Page(parameter) => cx.head.query.get(parameter).and_then(|page_size| page_size.parse().ok()),
+        WorkKind::Lookup | WorkKind::Commit | WorkKind::Store | WorkKind::Assemble | WorkKind::DeleteEach => None,
     };
 
     DeclaredSize {
-        body_bytes: body_bytes.map(|len| if call.body() == Body::Bytes { len.min(chunk_bytes) } else { len }),
+        body_bytes: body_bytes.map(|len| if call.body_kind() == BodyKind::Bytes { len.min(chunk_bytes) } else { len }),
         max_keys: page_size,
     }
 }
@@ -186,9 +192,11 @@ fn slow_down_error(error: LimitError) -> Error {
                 format!("{} The account is over its limit {limit} ({}).", Code::SlowDown.message(), limit.unit());
             Error::new(Code::SlowDown, message)
                 .with_reason(Reason::AccountLimit)
-                .retry_after(seconds_rounded_up(retry_after))
+                .with_retry_after(seconds_rounded_up(retry_after))
         }
-        LimitError::TooManyAccounts => Error::from(Code::SlowDown).with_reason(Reason::ActiveAccounts).retry_after(1),
+        LimitError::TooManyAccounts => {
+            Error::from(Code::SlowDown).with_reason(Reason::ActiveAccounts).with_retry_after(1)
+        }
     }
 }
 
@@ -202,15 +210,15 @@ fn seconds_rounded_up(wait: Duration) -> u64 {
 /// retry.
 fn quarantine_error(quarantined_shape: &poison::QuarantinedShape) -> Error {
     match quarantined_shape.scope {
-        Scope::ThisNode | Scope::Serialized => {
-            Error::from(Code::ServiceUnavailable).with_reason(Reason::Quarantined).not_executed()
+        EnforcementScope::ThisNode | EnforcementScope::OneAtATime => {
+            Error::from(Code::ServiceUnavailable).with_reason(Reason::Quarantined).mark_not_executed()
         }
-        Scope::Cell => Error::new(
+        EnforcementScope::Cell => Error::new(
             Code::RequestQuarantined,
             format!(
                 "{} The quarantine expires at {} (shape {:016x}).",
                 Code::RequestQuarantined.message(),
-                http_date(quarantined_shape.until),
+                http_date(quarantined_shape.expires_at),
                 quarantined_shape.hash
             ),
         )
@@ -225,10 +233,11 @@ mod tests {
 
     #[test]
     fn limit_rejection_has_retry_after_and_is_not_rerouted() {
-        let limit_exceeded = LimitExceeded { dimension: Dimension::Writes, retry_after: Duration::from_millis(1_200) };
+        let limit_exceeded =
+            LimitExceeded { dimension: LimitDimension::Writes, retry_after: Duration::from_millis(1_200) };
         let error = slow_down_error(LimitError::LimitExceeded(limit_exceeded));
         assert_eq!((error.code, error.is_not_executed()), (Code::SlowDown, false));
-        assert_eq!(error.headers, Error::from(Code::SlowDown).retry_after(2).headers);
+        assert_eq!(error.headers, Error::from(Code::SlowDown).with_retry_after(2).headers);
         assert!(error.message.contains("write_requests"), "{}", error.message);
     }
 
@@ -239,16 +248,17 @@ mod tests {
             account: AccountId::new(AccountId::FIRST).expect("in range"),
             operation: "PutObject".into(),
             crash_count: 2,
-            until: Timestamp(1_750_000_000_000),
+            expires_at: Timestamp(1_750_000_000_000),
             scope,
         };
 
-        for node_error in [Scope::ThisNode, Scope::Serialized].map(|scope| quarantine_error(&quarantined_shape(scope)))
+        for node_error in [EnforcementScope::ThisNode, EnforcementScope::OneAtATime]
+            .map(|scope| quarantine_error(&quarantined_shape(scope)))
         {
             assert_eq!((node_error.code, node_error.is_not_executed()), (Code::ServiceUnavailable, true));
         }
 
-        let cell_error = quarantine_error(&quarantined_shape(Scope::Cell));
+        let cell_error = quarantine_error(&quarantined_shape(EnforcementScope::Cell));
         assert_eq!((cell_error.code, cell_error.is_not_executed()), (Code::RequestQuarantined, false));
     }
 }

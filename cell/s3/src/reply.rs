@@ -2,12 +2,12 @@
 //! allows none.
 
 use super::{
-    context::{Context, ResponseEnd, ResponseState},
+    context::{RequestContext, ResponseEnd, ResponseState},
     denials,
     error::{Code, Error},
     keepalive::{KeepAliveBody, KeepAliveEvent, strip_declaration},
     kms, query, sns, sqs,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_ops::download_body::ReadStream;
 use bulkhead_model::{CellId, NodeId, headers};
@@ -27,10 +27,10 @@ use std::{
 pub struct Reply {
     pub status: StatusCode,
     pub headers: HeaderMap,
-    pub content: Content,
+    pub content: ReplyContent,
 }
 
-pub enum Content {
+pub enum ReplyContent {
     Buffered(Bytes),
     Stream(ReadStream),
     Deferred(KeepAliveBody),
@@ -39,12 +39,12 @@ pub enum Content {
 impl Reply {
     /// A response without headers or body.
     pub fn empty(status: StatusCode) -> Self {
-        Self { status, headers: HeaderMap::new(), content: Content::Buffered(Bytes::new()) }
+        Self { status, headers: HeaderMap::new(), content: ReplyContent::Buffered(Bytes::new()) }
     }
 
     /// `200` with an XML body.
-    pub fn document(text: String) -> Self {
-        let reply = Self { content: Content::Buffered(text.into()), ..Self::empty(StatusCode::OK) };
+    pub fn xml(text: String) -> Self {
+        let reply = Self { content: ReplyContent::Buffered(text.into()), ..Self::empty(StatusCode::OK) };
         reply.with_header(header::CONTENT_TYPE, "application/xml")
     }
 
@@ -84,8 +84,8 @@ impl NodeHeaders {
 }
 
 /// Builds the HTTP response. The request is logged and counted later, when the response body is dropped.
-pub fn build_response(mut cx: Box<Context>, outcome: Result<Reply, Error>) -> Response<ResponseBody> {
-    let id = cx.id.to_string();
+pub fn build_response(mut cx: Box<RequestContext>, outcome: Result<Reply, Error>) -> Response<ResponseBody> {
+    let id = cx.request_id.to_string();
     let is_head = cx.head.method == Method::HEAD;
     let reason = outcome.as_ref().err().and_then(|error| error.reason);
     if let Some(reason) = reason {
@@ -109,15 +109,15 @@ pub fn build_response(mut cx: Box<Context>, outcome: Result<Reply, Error>) -> Re
     let content_length = headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
     let total_len =
         headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()?.rsplit_once('/')?.1.parse().ok());
-    let is_uncertain = is_failure || matches!(content, Content::Deferred(_));
+    let is_uncertain = is_failure || matches!(content, ReplyContent::Deferred(_));
 
     cx.response_state = ResponseState {
         status,
-        code,
+        error_code: code,
         reason,
         ready_at: now,
         object_len: total_len.or(content_length),
-        is_uncertain,
+        is_outcome_unknown: is_uncertain,
         ..cx.response_state
     };
 
@@ -137,13 +137,13 @@ pub fn build_response(mut cx: Box<Context>, outcome: Result<Reply, Error>) -> Re
     let mut response = Response::new(());
     *response.status_mut() = status;
     if code.is_none() && matches!(cx.identified_call, Some((Call::ListenBucketNotification, _))) {
-        response.extensions_mut().insert(bulkhead_service::http::Pausable);
+        response.extensions_mut().insert(bulkhead_service::http::AllowReadPauses);
     }
 
     *response.headers_mut() = headers;
     response.headers_mut().extend(node_headers.map(|(name, value)| (HeaderName::from_static(name), value)));
     if cx.identity == Caller::Anonymous {
-        response.headers_mut().insert(headers::UNVERIFIED, HeaderValue::from_static("1"));
+        response.headers_mut().insert(headers::SIGNATURE_UNVERIFIED, HeaderValue::from_static("1"));
     }
     if cx.head.method != Method::OPTIONS && cx.head.headers.contains_key(header::ORIGIN) {
         response.headers_mut().extend(cx.api.cors_headers(&cx.head));
@@ -151,17 +151,17 @@ pub fn build_response(mut cx: Box<Context>, outcome: Result<Reply, Error>) -> Re
 
     let remaining_bytes = match &content {
         _ if is_head => Some(0),
-        Content::Buffered(bytes) => Some(bytes.len() as u64),
-        Content::Stream(_) | Content::Deferred(_) => content_length,
+        ReplyContent::Buffered(bytes) => Some(bytes.len() as u64),
+        ReplyContent::Stream(_) | ReplyContent::Deferred(_) => content_length,
     };
 
     response.map(|()| ResponseBody { content, remaining_bytes, cx })
 }
 
 /// Formats an error in the protocol of the request's service.
-fn service_error_reply(cx: &Context, error: Error, id: &str) -> Reply {
-    match cx.head.call() {
-        Ok(call) if call.is_identity_query() => query::error_reply(error, id),
+fn service_error_reply(cx: &RequestContext, error: Error, id: &str) -> Reply {
+    match cx.head.identify_call() {
+        Ok(call) if call.is_iam_or_sts() => query::error_reply(error, id),
         Ok(Call::KeyManagement) => kms::error_reply(error, id),
         Ok(Call::Sqs) => sqs::error_reply(error, &cx.head, id),
         Ok(Call::Sns) => sns::error_reply(error, id),
@@ -177,7 +177,7 @@ fn error_reply(error: Error, body_fields: Option<(&str, &str, &str)>) -> Reply {
     let Error { code, message, headers, .. } = error;
     let mut reply = match body_fields {
         None => Reply::empty(code.status()),
-        Some((path, request_id, host_id)) => Reply::document(Xml::in_namespace("Error", None, |xml| {
+        Some((path, request_id, host_id)) => Reply::xml(XmlWriter::document_in_namespace("Error", None, |xml| {
             xml.text("Code", code.name());
             xml.sanitized_text("Message", &message);
             xml.sanitized_text("Resource", path);
@@ -199,11 +199,11 @@ pub fn is_cell_failure(code: Code) -> bool {
 
 /// The body of a response.
 pub struct ResponseBody {
-    content: Content,
+    content: ReplyContent,
     /// The number of bytes left to send, if known. It is used to detect a complete response, because the connection
     /// stops polling once it has sent a body of known length.
     remaining_bytes: Option<u64>,
-    cx: Box<Context>,
+    cx: Box<RequestContext>,
 }
 
 impl ResponseBody {
@@ -211,21 +211,25 @@ impl ResponseBody {
     /// request is logged with the error's status, although the client has already received a success status.
     fn apply_late_outcome(&mut self, outcome: Result<Reply, Error>) {
         let cx = &mut self.cx;
-        cx.response_state.is_uncertain =
+        cx.response_state.is_outcome_unknown =
             outcome.as_ref().is_err_and(|error| is_cell_failure(error.code) && !error.is_not_executed());
 
         let reply = outcome.unwrap_or_else(|error| {
             let code = error.code;
-            cx.response_state =
-                ResponseState { status: code.status(), code: Some(code), reason: error.reason, ..cx.response_state };
+            cx.response_state = ResponseState {
+                status: code.status(),
+                error_code: Some(code),
+                reason: error.reason,
+                ..cx.response_state
+            };
             if is_cell_failure(code) {
                 cx.api.cell.admission.record_completed(true);
             }
-            error_reply(error, Some((cx.head.uri.path(), &cx.id.to_string(), &cx.api.node_headers.host_id)))
+            error_reply(error, Some((cx.head.uri.path(), &cx.request_id.to_string(), &cx.api.node_headers.host_id)))
         });
 
         self.content = match reply.content {
-            Content::Buffered(document) => Content::Buffered(strip_declaration(document)),
+            ReplyContent::Buffered(document) => ReplyContent::Buffered(strip_declaration(document)),
             other => other,
         };
         self.remaining_bytes = self.size_hint().exact();
@@ -241,10 +245,10 @@ impl Body for ResponseBody {
         task_cx: &mut task::Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let poll_result = match &mut self.content {
-            Content::Buffered(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Content::Buffered(bytes) => Poll::Ready(Some(Ok(std::mem::take(bytes)))),
-            Content::Stream(stream) => stream.poll_next_unpin(task_cx),
-            Content::Deferred(keep_alive_body) => match ready!(keep_alive_body.poll_next(task_cx)) {
+            ReplyContent::Buffered(bytes) if bytes.is_empty() => Poll::Ready(None),
+            ReplyContent::Buffered(bytes) => Poll::Ready(Some(Ok(std::mem::take(bytes)))),
+            ReplyContent::Stream(stream) => stream.poll_next_unpin(task_cx),
+            ReplyContent::Deferred(keep_alive_body) => match ready!(keep_alive_body.poll_next(task_cx)) {
                 KeepAliveEvent::Filler(text) => Poll::Ready(Some(Ok(Bytes::from_static(text.as_bytes())))),
                 KeepAliveEvent::Finished(outcome) => {
                     self.apply_late_outcome(outcome);
@@ -277,13 +281,13 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(&self.content, Content::Buffered(bytes) if bytes.is_empty())
+        matches!(&self.content, ReplyContent::Buffered(bytes) if bytes.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Content::Stream(_) | Content::Deferred(_) => {
+            ReplyContent::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            ReplyContent::Stream(_) | ReplyContent::Deferred(_) => {
                 self.remaining_bytes.map_or_else(SizeHint::default, SizeHint::with_exact)
             }
         }
@@ -303,13 +307,13 @@ mod tests {
     use super::*;
 
     fn body_text(reply: &Reply) -> String {
-        let Content::Buffered(bytes) = &reply.content else { panic!("an error response must be buffered") };
+        let ReplyContent::Buffered(bytes) = &reply.content else { panic!("an error response must be buffered") };
         String::from_utf8(bytes.to_vec()).expect("UTF-8")
     }
 
     #[test]
     fn error_body_matches_s3_format() {
-        let error = Error::new(Code::NoSuchKey, "no <such> key").retry_after(3);
+        let error = Error::new(Code::NoSuchKey, "no <such> key").with_retry_after(3);
         let reply = error_reply(error, Some(("/bucket/a&b'c", "AB", "c1/1")));
         assert_eq!((reply.status.as_u16(), &reply.headers["retry-after"]), (404, &HeaderValue::from_static("3")));
         assert_eq!(

@@ -6,11 +6,11 @@
 //! bucket policy can grant a session more than its session policy does.
 
 use super::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
 };
 use bulkhead_cell_ops::identities::{
-    purpose::{Purpose, SharedObject},
+    purpose::{SessionPurpose, SharedObject},
     sessions::Session,
 };
 use bulkhead_model::Timestamp;
@@ -22,18 +22,18 @@ use serde::{Deserialize, Serialize};
 /// The encoding must not change, because this type is part of a voucher: the signed statement with which one cell
 /// confirms a caller's identity to another cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
+pub struct ShareScope {
     pub object: SharedObject,
     /// A cached voucher can outlive the credentials, so the bucket's cell checks their expiry too.
     pub expires: Timestamp,
 }
 
-impl Share {
+impl ShareScope {
     /// Returns the limits of a session from GetShareCredentials, or `None` for any other session.
     pub fn from_session(session: &Session) -> Option<Self> {
         match &session.purpose {
-            Purpose::Share(object) => Some(Self { object: object.clone(), expires: session.expires }),
-            Purpose::General | Purpose::SignIn => None,
+            SessionPurpose::ShareLink(object) => Some(Self { object: object.clone(), expires: session.expires_at }),
+            SessionPurpose::General | SessionPurpose::ConsoleSignIn => None,
         }
     }
 
@@ -42,12 +42,12 @@ impl Share {
     ///
     /// # Errors
     /// Fails with `ExpiredToken`, or with `AccessDenied` for anything but a read of the shared object.
-    pub fn check(&self, cx: &Context, call: Call) -> Result<(), Error> {
-        if self.expires <= cx.cell().env.clock.wall() {
+    pub fn check(&self, cx: &RequestContext, call: Call) -> Result<(), Error> {
+        if self.expires <= cx.cell().env.clock.wall_time() {
             return Err(Code::ExpiredToken.into());
         }
 
-        let is_read = matches!(call, Call::GetObject | Call::HeadObject) && cx.copy_half.is_none();
+        let is_read = matches!(call, Call::GetObject | Call::HeadObject) && cx.cross_cell_copy_side.is_none();
         let is_shared_object = cx.bucket() == self.object.bucket
             && cx.key() == self.object.key
             && cx.head.query.get("versionId") == self.object.version.as_deref();

@@ -4,7 +4,7 @@ use super::{
     calls::parse_source_name,
     encryption,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     headers::storage_class,
 };
 use bulkhead_model::AccountId;
@@ -50,7 +50,7 @@ const COMMON_HEADERS: &[&str] = &["x-amz-checksum-mode", "x-amz-content-sha256",
 ///
 /// # Errors
 /// Fails with an S3 error that identifies the header.
-pub fn check(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
+pub fn check(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
     if head.headers.keys().any(|name| name.as_str().starts_with("x-amz-") && !COMMON_HEADERS.contains(&name.as_str())) {
         check_amz(call, head, owner_of)?;
     }
@@ -58,7 +58,7 @@ pub fn check(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
 }
 
 /// Checks the headers whose names begin with `x-amz-`.
-fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
+fn check_amz(call: Call, head: &RequestHead, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
     let is_unsupported = |name: &str| {
         UNSUPPORTED_HEADERS
             .iter()
@@ -78,7 +78,7 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
     }
 
     for (name, allowed) in RESTRICTED_VALUES {
-        if let Some(value) = head.text(name)?
+        if let Some(value) = head.header_text(name)?
             && !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
         {
             let message = format!("The header {name} is implemented for {} only.", allowed.join(", "));
@@ -88,7 +88,7 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
 
     storage_class(head)?;
     let source_bucket = head
-        .text("x-amz-copy-source")?
+        .header_text("x-amz-copy-source")?
         .and_then(|source_bucket| parse_source_name(source_bucket).ok())
         .map(|(bucket, ..)| bucket);
 
@@ -96,7 +96,7 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
         ("x-amz-expected-bucket-owner", head.address.bucket.as_ref()),
         ("x-amz-source-expected-bucket-owner", source_bucket.as_ref()),
     ] {
-        if let (Some(expected), Some(bucket)) = (head.text(name)?, bucket)
+        if let (Some(expected), Some(bucket)) = (head.header_text(name)?, bucket)
             && owner_of(bucket).is_some_and(|owner| owner.to_string() != expected)
         {
             return Err(Code::AccessDenied.into());
@@ -107,7 +107,7 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
 }
 
 /// Rejects conditional headers that a write would not evaluate, so that they are never silently ignored.
-fn check_conditions(call: Call, head: &Head) -> Result<(), Error> {
+fn check_conditions(call: Call, head: &RequestHead) -> Result<(), Error> {
     if !call.class().is_mutation() {
         return Ok(());
     }
@@ -130,7 +130,7 @@ fn check_conditions(call: Call, head: &Head) -> Result<(), Error> {
         }
     }
 
-    match head.text("if-none-match")? {
+    match head.header_text("if-none-match")? {
         None | Some("*") => Ok(()),
         Some(_) => not_implemented("If-None-Match supports only the value * on writes.".into()),
     }
@@ -139,11 +139,11 @@ fn check_conditions(call: Call, head: &Head) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     fn error_code(call: Call, name: &str, value: &str) -> Option<Code> {
         let owner = AccountId::new(AccountId::FIRST).ok();
-        check(call, &head("PUT", "/b/k", &[(name, value)]), |_| owner).err().map(|error| error.code)
+        check(call, &test_head("PUT", "/b/k", &[(name, value)]), |_| owner).err().map(|error| error.code)
     }
 
     #[test]

@@ -2,16 +2,16 @@
 
 use super::{
     calls::{locks, tags},
-    head::Head,
+    head::RequestHead,
     xml::Element,
 };
 use bulkhead_cell_index::{
-    date::{document_date, parse_basic},
+    date::{parse_amz_date, xml_date},
     version::{Tags, VersionAttributes},
 };
 use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_model::{Timestamp, headers};
-use bulkhead_policy::{Key, TagOwner, ValueList, Values, WebIdentity};
+use bulkhead_policy::{ConditionValueList, Key, TagOwner, Values, WebIdentity};
 use bulkhead_s3::Call;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
@@ -19,20 +19,20 @@ use std::{borrow::Cow, sync::Arc};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Supplies the condition values of a request. `document` is the request's XML body, which has already been read.
-pub struct RequestValues {
-    pub head: Arc<Head>,
-    pub document: Bytes,
+/// Supplies the condition values of a request. `xml_body` is the request's XML body, which has already been read.
+pub struct RequestConditionValues {
+    pub head: Arc<RequestHead>,
+    pub xml_body: Bytes,
     pub time: Timestamp,
     /// The signature algorithm, if the request is a browser POST upload.
-    pub form_algorithm: Option<&'static str>,
+    pub post_signature_algorithm: Option<&'static str>,
     /// The caller's claims from an identity provider.
     pub web_identity: Option<Arc<WebIdentity>>,
     /// The cell's region. The region in the signature is not used, because the client can choose it freely.
     pub region: Arc<str>,
 }
 
-impl RequestValues {
+impl RequestConditionValues {
     fn header(&self, name: &str) -> Option<Cow<'_, str>> {
         self.head.headers.get(name).and_then(|value| value.to_str().ok()).map(Cow::Borrowed)
     }
@@ -44,10 +44,10 @@ impl RequestValues {
     /// Returns the tags that the request sets on an object. Malformed tags are treated as absent here, and the
     /// request's handler rejects them later.
     fn tags(&self) -> Tags {
-        let document_tags = || tags::read(&self.document, tags::TagTarget::Object).unwrap_or_default();
+        let document_tags = || tags::parse_document(&self.xml_body, tags::TagTarget::Object).unwrap_or_default();
         // A copy keeps the source's tags unless the tagging directive is `REPLACE`.
         let directive = self.header("x-amz-tagging-directive");
-        let is_copy = || self.head.call().is_ok_and(|call| call == Call::CopyObject);
+        let is_copy = || self.head.identify_call().is_ok_and(|call| call == Call::CopyObject);
         if self.head.headers.contains_key("x-amz-copy-source")
             && is_copy()
             && !directive.is_some_and(|directive| directive.eq_ignore_ascii_case("REPLACE"))
@@ -64,21 +64,21 @@ impl RequestValues {
 
     /// Returns the tags that the request sets on a bucket or removes from it. Returns `None` for a malformed document,
     /// which the request's handler rejects later.
-    fn bucket_tags(&self) -> Option<ValueList> {
+    fn bucket_tags(&self) -> Option<ConditionValueList> {
         // Read the same tag lists as the handler does: all of them for CreateBucket, and only the first for other
         // calls.
-        let (root, list, max_lists) = match self.head.call().ok()? {
+        let (root, list, max_lists) = match self.head.identify_call().ok()? {
             Call::CreateBucket => ("CreateBucketConfiguration", "Tags", usize::MAX),
             Call::TagResource => ("TagResourceRequest", "Tags", 1),
             Call::PutBucketTagging => ("Tagging", "TagSet", 1),
             Call::UntagResource => {
                 let removed_keys = self.head.query.iter().filter(|(name, _)| *name == "tagKeys").map(|(_, key)| key);
-                return Some(ValueList::default().with(&Key::TagKeys, removed_keys));
+                return Some(ConditionValueList::default().with(&Key::TagKeys, removed_keys));
             }
             _ => return None,
         };
 
-        let document = Element::parse(&self.document, root).ok()?;
+        let document = Element::parse(&self.xml_body, root).ok()?;
         let tags: Result<Tags, _> = document
             .children_named(list)
             .take(max_lists)
@@ -86,7 +86,7 @@ impl RequestValues {
             .map(tags::parse_tag)
             .collect();
 
-        Some(ValueList::default().with_tags(TagOwner::Request, &tags.ok()?))
+        Some(ConditionValueList::default().with_tags(TagOwner::Request, &tags.ok()?))
     }
 
     /// The retention and legal hold that the request gives an object.
@@ -97,15 +97,15 @@ impl RequestValues {
         }
 
         VersionAttributes {
-            retention: locks::parse_retention(&self.document).ok().flatten(),
-            legal_hold: locks::parse_legal_hold(&self.document).unwrap_or(false),
+            retention: locks::parse_retention(&self.xml_body).ok().flatten(),
+            has_legal_hold: locks::parse_legal_hold(&self.xml_body).unwrap_or(false),
             ..VersionAttributes::default()
         }
     }
 
     /// Returns the authentication type and the signature algorithm of the request.
     fn signature(&self) -> Option<(&'static str, &'static str)> {
-        if let Some(algorithm) = self.form_algorithm {
+        if let Some(algorithm) = self.post_signature_algorithm {
             Some(("POST", algorithm))
         } else if self.head.headers.contains_key("authorization") {
             Some(("REST-HEADER", "AWS4-HMAC-SHA256"))
@@ -120,15 +120,17 @@ impl RequestValues {
         let text = |text: &str| Some(Cow::Owned(text.to_owned()));
         let number = |number: u64| Some(Cow::Owned(number.to_string()));
         match key {
-            Key::SourceIp => self.header(headers::CLIENT),
-            Key::SecureTransport => text(if self.head.headers.contains_key(headers::TLS) { "true" } else { "false" }),
+            Key::SourceIp => self.header(headers::CLIENT_IP),
+            Key::SecureTransport => {
+                text(if self.head.headers.contains_key(headers::TLS_VERSION) { "true" } else { "false" })
+            }
             // A value that is not a number means that a proxy did not report the TLS version.
-            Key::TlsVersion => self.header(headers::TLS).filter(|version| version.parse::<f64>().is_ok()),
-            Key::CurrentTime => text(&document_date(self.time)),
-            Key::EpochTime => number(self.time.seconds()),
+            Key::TlsVersion => self.header(headers::TLS_VERSION).filter(|version| version.parse::<f64>().is_ok()),
+            Key::CurrentTime => text(&xml_date(self.time)),
+            Key::EpochTime => number(self.time.unix_seconds()),
             Key::RequestedRegion => text(&self.region),
-            Key::FederatedProvider => text(&self.web_identity.as_ref()?.provider),
-            Key::ObjectCreationOperation => match self.head.call().ok()? {
+            Key::FederatedProvider => text(&self.web_identity.as_ref()?.provider_arn),
+            Key::ObjectCreationOperation => match self.head.identify_call().ok()? {
                 Call::PutObject | Call::PostObject | Call::CopyObject | Call::CompleteMultipartUpload => text("true"),
                 Call::PutObjects | Call::CopyObjects => text("true"),
                 Call::CreateMultipartUpload | Call::UploadPart | Call::UploadPartCopy => text("false"),
@@ -142,27 +144,27 @@ impl RequestValues {
             Key::Delimiter => self.parameter("delimiter"),
             Key::MaxKeys => self.parameter("max-keys").or_else(|| {
                 let is_listing = matches!(
-                    self.head.call(),
+                    self.head.identify_call(),
                     Ok(Call::ListObjects | Call::ListObjectsV2 | Call::ListObjectVersions | Call::ListDeletedObjects)
                 );
                 if is_listing { number(LIST_KEYS_MAX as u64) } else { None }
             }),
             Key::LocationConstraint => {
-                let document = Element::parse(&self.document, "CreateBucketConfiguration").ok()?;
-                text(document.get("LocationConstraint").ok()??)
+                let document = Element::parse(&self.xml_body, "CreateBucketConfiguration").ok()?;
+                text(document.child_text("LocationConstraint").ok()??)
             }
             Key::LockMode => text(locks::mode_name(self.locks().retention?.mode)),
-            Key::LockUntil => text(&document_date(self.locks().retention?.until)),
+            Key::LockUntil => text(&xml_date(self.locks().retention?.until)),
             Key::LockDays => number(self.locks().retention?.until.0.saturating_sub(self.time.0).div_ceil(DAY_MS)),
             Key::LegalHold => self.header("x-amz-object-lock-legal-hold").or_else(|| {
-                let is_on = locks::parse_legal_hold(&self.document).ok()?;
+                let is_on = locks::parse_legal_hold(&self.xml_body).ok()?;
                 text(if is_on { "ON" } else { "OFF" })
             }),
             Key::AuthType => text(self.signature()?.0),
             Key::SignatureVersion => text(self.signature()?.1),
             Key::SignatureAge => {
                 let signing_date = self.header("x-amz-date").or_else(|| self.parameter("X-Amz-Date"))?;
-                number(self.time.0.saturating_sub(parse_basic(&signing_date)?.0))
+                number(self.time.0.saturating_sub(parse_amz_date(&signing_date)?.0))
             }
             // Policies specify the source without the leading slash that clients may send.
             Key::CopySource => {
@@ -174,7 +176,7 @@ impl RequestValues {
     }
 }
 
-impl Values for RequestValues {
+impl Values for RequestConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
             Key::RequestObjectTagKeys => self.tags().into_iter().map(|(key, _)| key.into()).collect(),
@@ -200,7 +202,7 @@ impl Values for RequestValues {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     #[test]
     fn condition_keys_resolve_to_request_values() {
@@ -218,11 +220,11 @@ mod tests {
             ("authorization", "x"),
         ];
 
-        let values = RequestValues {
-            head: Arc::new(head("PUT", "/b/k?prefix=a%2Fb&versionId=1", &request_headers)),
-            document: Bytes::new(),
-            time: parse_basic("20260101T000002Z").expect("a date"),
-            form_algorithm: None,
+        let values = RequestConditionValues {
+            head: Arc::new(test_head("PUT", "/b/k?prefix=a%2Fb&versionId=1", &request_headers)),
+            xml_body: Bytes::new(),
+            time: parse_amz_date("20260101T000002Z").expect("a date"),
+            post_signature_algorithm: None,
             web_identity: None,
             region: "r".into(),
         };
@@ -245,7 +247,10 @@ mod tests {
         }
 
         assert_eq!(values.get(&Key::RequestObjectTagKeys), ["team", "a"]);
-        let values = RequestValues { head: Arc::new(head("GET", "/b/k", &[("x-bulkhead-tls", "unknown")])), ..values };
+        let values = RequestConditionValues {
+            head: Arc::new(test_head("GET", "/b/k", &[("x-bulkhead-tls", "unknown")])),
+            ..values
+        };
         assert_eq!(values.get(&Key::SecureTransport), ["true"]);
         assert!(values.get(&Key::TlsVersion).is_empty(), "the proxy did not report the TLS version");
         assert!(values.get(&Key::Referer).is_empty() && values.get(&Key::LegalHold).is_empty());
@@ -258,9 +263,9 @@ mod tests {
             ("/b/k", &[]),
             ("/b?uploads", &[]),
         ] {
-            let values = RequestValues {
-                head: Arc::new(head("GET", target, &[])),
-                document: Bytes::new(),
+            let values = RequestConditionValues {
+                head: Arc::new(test_head("GET", target, &[])),
+                xml_body: Bytes::new(),
                 web_identity: None,
                 region: "r".into(),
                 ..values

@@ -10,19 +10,19 @@
 
 use super::{
     S3Api,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
     rewrite_if_copy_source,
-    shares::Share,
-    signature::{RequestSignature, Scope},
+    shares::ShareScope,
+    signature::{CredentialScope, RequestSignature},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use bulkhead_cell_index::seal::CellKey;
 use bulkhead_cell_limits::VOUCHER_LIFETIME;
 use bulkhead_cell_ops::{
     caller::CallerPolicies,
-    identities::attributes::{Attributes, UnknownAttributes},
+    identities::attributes::{CallerAttributes, UnknownAttributes},
 };
 use bulkhead_model::{Timestamp, headers};
 use bulkhead_policy::{Caller, Identity, Policy, WebIdentity};
@@ -37,7 +37,7 @@ use std::sync::Arc;
 /// The first byte of a voucher, which identifies its format. An incompatible change to [`Voucher`] needs a new number.
 /// Appending fields is compatible, because builds ignore trailing bytes that they do not know.
 const FORMAT: u8 = 1;
-/// The format that has a [`Share`] before the other fields. Older builds reject it, which is intended because they
+/// The format that has a [`ShareScope`] before the other fields. Older builds reject it, which is intended because they
 /// would not enforce the share.
 const FORMAT_WITH_SHARE: u8 = 2;
 /// Associated data that prevents a voucher from being mistaken for other data encrypted with the same key.
@@ -69,16 +69,16 @@ pub(super) struct Voucher {
     /// The holder's attributes for policy conditions, such as tags. They are encoded separately, after the fields
     /// above. `None` if an older build created the voucher, or if the attributes made the voucher too long.
     #[serde(skip)]
-    attributes: Option<(Attributes, Option<WebIdentity>)>,
+    attributes: Option<(CallerAttributes, Option<WebIdentity>)>,
     /// The user behind a session, for the audit trail. It is encoded after the attributes, and is omitted if they are.
     #[serde(skip)]
     person: Option<String>,
     #[serde(skip)]
-    share: Option<Share>,
+    share: Option<ShareScope>,
 }
 
-fn scope_fields(scope: &Scope) -> [String; 4] {
-    let Scope { access_key, date, region, service } = scope.clone();
+fn scope_fields(scope: &CredentialScope) -> [String; 4] {
+    let CredentialScope { access_key, date, region, service } = scope.clone();
     [access_key, date, region, service]
 }
 
@@ -101,13 +101,13 @@ impl Voucher {
             }
         }
 
-        BASE64.encode(key.0.seal_bytes(rng, &bytes, ASSOCIATED_DATA))
+        BASE64.encode(key.0.encrypt_bytes(rng, &bytes, ASSOCIATED_DATA))
     }
 
     /// Decrypts a voucher for `scope`. Returns `None` if the text is not a voucher for that scope or if the voucher has
     /// expired.
-    fn open(text: &[u8], key: &VoucherKey, scope: &Scope, now: Timestamp) -> Option<Self> {
-        let bytes = key.0.open_bytes(&BASE64.decode(text).ok()?, ASSOCIATED_DATA).ok()?;
+    fn open(text: &[u8], key: &VoucherKey, scope: &CredentialScope, now: Timestamp) -> Option<Self> {
+        let bytes = key.0.decrypt_bytes(&BASE64.decode(text).ok()?, ASSOCIATED_DATA).ok()?;
         let (share, bytes) = match bytes.split_first()? {
             (&FORMAT, bytes) => (None, bytes),
             (&FORMAT_WITH_SHARE, bytes) => {
@@ -138,10 +138,10 @@ impl Voucher {
 pub fn fuzz(input: &[u8]) {
     let key = VoucherKey(CellKey::new([1; 32]));
     let rng = Rng::from_seed(1);
-    let scope = Scope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope");
+    let scope = CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope");
     let open = |text: &str| Voucher::open(text.as_bytes(), &key, &scope, Timestamp(0));
     assert!(std::str::from_utf8(input).ok().and_then(open).is_none(), "a forged voucher was accepted");
-    if let Some(voucher) = open(&BASE64.encode(key.0.seal_bytes(&rng, input, ASSOCIATED_DATA))) {
+    if let Some(voucher) = open(&BASE64.encode(key.0.encrypt_bytes(&rng, input, ASSOCIATED_DATA))) {
         assert_eq!(open(&voucher.seal(&key, &rng)), Some(voucher));
     }
 }
@@ -152,9 +152,12 @@ impl S3Api {
     /// # Errors
     /// Fails if this cell would reject requests signed with the key, or if the holder's policies are too long for a
     /// voucher.
-    pub(super) async fn issue_voucher(&self, cx: &mut Context) -> Result<Reply, Error> {
-        let scope =
-            cx.head.text(headers::VOUCHER_REQUEST)?.and_then(Scope::parse).ok_or(Code::AuthorizationHeaderMalformed)?;
+    pub(super) async fn issue_voucher(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
+        let scope = cx
+            .head
+            .header_text(headers::VOUCHER_REQUEST)?
+            .and_then(CredentialScope::parse)
+            .ok_or(Code::AuthorizationHeaderMalformed)?;
         self.check_route(cx).await?;
 
         let (signer, secret) = self.signer(cx, &scope.access_key).await?;
@@ -162,13 +165,16 @@ impl S3Api {
         let document = |policy: &Arc<Policy>| policy.document().to_owned();
         let mut voucher = Voucher {
             scope: scope_fields(&scope),
-            signing_key: signer.derived_key.get(&secret, &scope),
-            expires: self.cell.env.clock.wall().plus(VOUCHER_LIFETIME),
-            policies: signer.policies.identity.iter().map(document).collect(),
-            session_policy: signer.policies.session.as_ref().map(document),
-            attributes: Some((Attributes::clone(&signer.policies.attributes), signer.web_identity.as_deref().cloned())),
-            person: signer.session.as_ref().and_then(|session| session.person.clone()),
-            share: signer.session.as_deref().and_then(Share::from_session),
+            signing_key: signer.signing_key_cache.get_or_derive(&secret, &scope),
+            expires: self.cell.env.clock.wall_time().plus(VOUCHER_LIFETIME),
+            policies: signer.policies.identity_policies.iter().map(document).collect(),
+            session_policy: signer.policies.session_policy.as_ref().map(document),
+            attributes: Some((
+                CallerAttributes::clone(&signer.policies.attributes),
+                signer.web_identity.as_deref().cloned(),
+            )),
+            person: signer.session.as_ref().and_then(|session| session.audit_subject.clone()),
+            share: signer.session.as_deref().and_then(ShareScope::from_session),
             holder,
         };
 
@@ -189,7 +195,7 @@ impl S3Api {
             return Err(Error::new(Code::AccessDenied, message));
         }
 
-        Ok(Reply { content: Content::Buffered(text.into()), ..Reply::empty(StatusCode::OK) })
+        Ok(Reply { content: ReplyContent::Buffered(text.into()), ..Reply::empty(StatusCode::OK) })
     }
 
     /// Returns the voucher attached to a request. Returns `None` if there is none, or if this cell serves the signer's
@@ -197,11 +203,11 @@ impl S3Api {
     ///
     /// # Errors
     /// Fails if the voucher is not valid.
-    pub(super) fn voucher(&self, cx: &Context, signature: &RequestSignature) -> Result<Option<Voucher>, Error> {
+    pub(super) fn voucher(&self, cx: &RequestContext, signature: &RequestSignature) -> Result<Option<Voucher>, Error> {
         let (Some(text), Some(scope)) = (cx.head.headers.get(headers::VOUCHER), signature.scope()) else {
             return Ok(None);
         };
-        let decrypted_voucher = Voucher::open(text.as_bytes(), &self.fleet_key, scope, self.cell.env.clock.wall());
+        let decrypted_voucher = Voucher::open(text.as_bytes(), &self.fleet_key, scope, self.cell.env.clock.wall_time());
         let Some(voucher) = decrypted_voucher else {
             tracing::warn!(
                 access_key = scope.access_key,
@@ -211,8 +217,12 @@ impl S3Api {
             return Err(Error::new(Code::AccessDenied, message));
         };
 
-        let local_epoch =
-            self.cell.index.local().epoch(voucher.holder.account()).map_err(bulkhead_cell_ops::OpError::from)?;
+        let local_epoch = self
+            .cell
+            .index
+            .local_view()
+            .account_epoch(voucher.holder.account())
+            .map_err(bulkhead_cell_ops::OpError::from)?;
         Ok(local_epoch.is_none().then_some(voucher))
     }
 
@@ -223,7 +233,7 @@ impl S3Api {
     /// Fails if the signature is not valid, or if the bucket does not grant access to the signer.
     pub(super) async fn accept_with_voucher(
         &self,
-        cx: &mut Context,
+        cx: &mut RequestContext,
         call: Call,
         signature: &RequestSignature,
         voucher: Voucher,
@@ -233,19 +243,20 @@ impl S3Api {
         cx.chunk_signing = Some((key, signature.signature.clone()));
         cx.explains_denials = voucher.share.is_none() && super::denials::is_explanation_requested(signature, &cx.head);
 
-        let parse_policy = |document: &String| self.policies.identity_policy(document);
+        let parse_policy = |document: &String| self.policy_cache.identity_policy(document);
         let is_role = matches!(voucher.holder, Identity::Session { .. });
         let unknown_attributes =
             if is_role { UnknownAttributes::Everything } else { UnknownAttributes::TagsAndIssueTime };
-        let (attributes, web_identity) =
-            voucher.attributes.unwrap_or((Attributes { unknown: unknown_attributes, ..Attributes::default() }, None));
+        let (attributes, web_identity) = voucher
+            .attributes
+            .unwrap_or((CallerAttributes { unknown: unknown_attributes, ..CallerAttributes::default() }, None));
         cx.web_identity = web_identity.map(Arc::new);
-        cx.person = voucher.person;
+        cx.audit_subject = voucher.person;
 
         cx.policies = CallerPolicies {
             attributes: Arc::new(attributes),
-            identity: voucher.policies.iter().map(parse_policy).collect::<Result<_, _>>()?,
-            session: voucher.session_policy.as_ref().map(parse_policy).transpose()?,
+            identity_policies: voucher.policies.iter().map(parse_policy).collect::<Result<_, _>>()?,
+            session_policy: voucher.session_policy.as_ref().map(parse_policy).transpose()?,
             ..CallerPolicies::default()
         };
 
@@ -266,8 +277,8 @@ mod tests {
         VoucherKey::new(&Token::new(&letter.repeat(32)).expect("long enough"))
     }
 
-    fn scope() -> Scope {
-        Scope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope")
+    fn scope() -> CredentialScope {
+        CredentialScope::parse("AKIAIOSFODNN7EXAMPLE/20261120/us-east-1/s3/aws4_request").expect("a scope")
     }
 
     fn voucher(holder: Identity) -> Voucher {
@@ -298,20 +309,23 @@ mod tests {
         assert_eq!(open("a", &scope, 9), None, "the voucher has expired");
         assert_eq!(open("b", &scope, 8), None, "the voucher is from another fleet");
 
-        let other_scope = Scope { date: "20261121".into(), ..scope.clone() };
+        let other_scope = CredentialScope { date: "20261121".into(), ..scope.clone() };
         assert_eq!(open("a", &other_scope, 8), None, "the voucher is for another day");
     }
 
     #[test]
     fn attributes_follow_the_fields_that_older_builds_read() {
         let old = voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range")));
-        let attributes =
-            Attributes { tags: vec![("k".into(), "v".into())], issued: Some(Timestamp(7)), ..Attributes::default() };
+        let attributes = CallerAttributes {
+            tags: vec![("k".into(), "v".into())],
+            issued_at: Some(Timestamp(7)),
+            ..CallerAttributes::default()
+        };
         let new = Voucher { attributes: Some((attributes, None)), ..old.clone() };
         let text = new.seal(&fleet_key("a"), &Rng::from_seed(1));
         let bytes = fleet_key("a")
             .0
-            .open_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
+            .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
             .expect("of this fleet");
 
         assert_eq!(postcard::take_from_bytes(&bytes[1..]), Ok((old, &b"\x01\x01k\x01v\0\0\0\x01\x07\0"[..])));
@@ -320,13 +334,14 @@ mod tests {
 
     #[test]
     fn share_voucher_uses_format_that_older_builds_reject() {
-        let share = Some(Share { object: SharedObject::new("bkt", "k", None).expect("valid"), expires: Timestamp(5) });
+        let share =
+            Some(ShareScope { object: SharedObject::new("bkt", "k", None).expect("valid"), expires: Timestamp(5) });
         let share_voucher =
             Voucher { share, ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range"))) };
         let text = share_voucher.seal(&fleet_key("a"), &Rng::from_seed(1));
         let bytes = fleet_key("a")
             .0
-            .open_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
+            .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
             .expect("of this fleet");
 
         assert!(bytes.starts_with(b"\x02\x03bkt\x01k\0\x05"));
@@ -350,12 +365,13 @@ mod tests {
         // Older builds write vouchers without the role id. The last assertion checks that they can also decode a new
         // voucher.
         let bytes = postcard::to_extend(&role_voucher(None), vec![FORMAT]).expect("plain data");
-        let old_format_text = BASE64.encode(fleet_key("a").0.seal_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));
+        let old_format_text =
+            BASE64.encode(fleet_key("a").0.encrypt_bytes(&Rng::from_seed(1), &bytes, ASSOCIATED_DATA));
         assert_eq!(open(&old_format_text), Some(role_voucher(None)));
 
         let bytes = fleet_key("a")
             .0
-            .open_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
+            .decrypt_bytes(&BASE64.decode(&text).expect("base64"), ASSOCIATED_DATA)
             .expect("of this fleet");
         assert_eq!(postcard::from_bytes::<Voucher>(&bytes[1..]), Ok(role_voucher(None)));
     }

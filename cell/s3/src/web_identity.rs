@@ -5,7 +5,7 @@
 
 use super::{
     S3Api,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     query::{self, Form},
 };
@@ -13,7 +13,7 @@ use bulkhead_cell_index::identity::IdentityProvider;
 use bulkhead_cell_ops::{
     OpError,
     identities::providers::{provider_arn, provider_name},
-    issuers::{Token, TokenError, session_tags},
+    issuers::{IdentityToken, TokenError, session_tags},
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Caller, WebIdentity};
@@ -26,30 +26,30 @@ impl S3Api {
     /// # Errors
     /// Fails with `AccessDenied` for actions that require a signature, and with a specific error if the token is not
     /// valid.
-    pub(super) async fn authenticate_web_identity(&self, cx: &mut Context) -> Result<(), Error> {
+    pub(super) async fn authenticate_web_identity(&self, cx: &mut RequestContext) -> Result<(), Error> {
         let document = query::read_form(cx).await?;
         let form = Form::parse(&cx.head.uri, &document, Caller::Anonymous, None)?;
         let action = Action::find(form.action()).filter(|action| action.is_implemented && !action.needs_signature());
         let action = action.ok_or(Code::AccessDenied)?;
-        let token = Token::parse(form.required("WebIdentityToken")?)?;
+        let token = IdentityToken::parse(form.required("WebIdentityToken")?)?;
         let account =
             action.account_from_parameters(|name| form.get(name)).and_then(|account| account.parse::<AccountId>().ok());
         let account = account.ok_or(Code::AccessDenied)?;
         let provider = self.provider(cx, account, &token.claims.issuer).await?;
-        let audience = token.claims.matching_audience(&provider.clients)?.to_owned();
+        let audience = token.claims.matching_audience(&provider.client_ids)?.to_owned();
         let clock = &self.cell.env.clock;
 
-        token.claims.check_time(clock.wall()).map_err(|error| {
+        token.claims.check_validity_period(clock.wall_time()).map_err(|error| {
             // As with signatures, a node whose clock may be wrong tells the router to try another node.
             if clock.is_unconfirmed() {
-                Error::from(Code::ServiceUnavailable).retry_after(1).not_executed()
+                Error::from(Code::ServiceUnavailable).with_retry_after(1).mark_not_executed()
             } else {
                 error.into()
             }
         })?;
 
         self.issuers.verify(account, &token, cx.deadline).await?;
-        cx.token_tags = Some(session_tags(&token.claims)?);
+        cx.identity_token_tags = Some(session_tags(&token.claims)?);
 
         let mut claims: Vec<_> = token.claims.string_claims().map(|(name, values)| (name.to_owned(), values)).collect();
         // As in STS, `aud` becomes the client for which the token was issued, and `oaud` holds the token's original
@@ -60,27 +60,27 @@ impl S3Api {
 
         claims.push(("aud".to_owned(), vec![audience]));
         let web_identity =
-            Arc::new(WebIdentity { provider: provider_arn(account, provider_name(&provider.issuer)), claims });
-        cx.identity = Caller::Web(Arc::clone(&web_identity));
+            Arc::new(WebIdentity { provider_arn: provider_arn(account, provider_name(&provider.issuer)), claims });
+        cx.identity = Caller::WebIdentity(Arc::clone(&web_identity));
         cx.account = Some(account);
         cx.web_identity = Some(web_identity);
         Ok(())
     }
 
     /// Returns the account's identity provider whose URL is `issuer`.
-    async fn provider(&self, cx: &Context, account: AccountId, issuer: &str) -> Result<IdentityProvider, Error> {
-        let local_view = self.cell.index.local();
+    async fn provider(&self, cx: &RequestContext, account: AccountId, issuer: &str) -> Result<IdentityProvider, Error> {
+        let local_view = self.cell.index.local_view();
         let name = provider_name(issuer);
         let candidate = match local_view.identity_provider(account, name).map_err(OpError::from)? {
             // The node's local view may not yet have a provider that was just created.
             None => {
-                let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
+                let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
                 view.identity_provider(account, name).map_err(OpError::from)?
             }
             candidate => candidate,
         };
 
-        if local_view.account_settings(account).map_err(OpError::from)?.suspended {
+        if local_view.account_settings(account).map_err(OpError::from)?.is_suspended {
             return Err(Error::new(Code::AccessDenied, "The account is suspended"));
         }
 

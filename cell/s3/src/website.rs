@@ -6,16 +6,16 @@
 use super::{
     S3Api,
     calls::page,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     headers::WEBSITE_REDIRECT,
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
 };
 use bulkhead_cell_index::{
     command::Rejection,
     record::Bucket,
     view::IndexView,
-    website::{KeyReplacement, Protocol, Redirect, RoutingRule, Website, WebsitePages},
+    website::{KeyReplacement, Protocol, Redirect, RoutingRule, WebsiteConfig, WebsitePages},
 };
 use bulkhead_cell_ops::OpError;
 use bulkhead_model::headers;
@@ -28,7 +28,7 @@ const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').r
 
 impl S3Api {
     /// Handles a request for a website page.
-    pub(super) async fn serve_website(&self, cx: &mut Context) -> Result<Reply, Error> {
+    pub(super) async fn serve_website(&self, cx: &mut RequestContext) -> Result<Reply, Error> {
         let call = match cx.head.method {
             Method::GET => Call::GetObject,
             Method::HEAD => Call::HeadObject,
@@ -46,21 +46,21 @@ impl S3Api {
         self.apply_limits(cx, call)?;
 
         let pages = match website {
-            Website::RedirectAll { host, protocol } => {
+            WebsiteConfig::RedirectAll { host, protocol } => {
                 let redirect_all = Redirect { host: Some(host), protocol, ..Redirect::default() };
                 return Ok(redirect_reply(cx, &redirect_all, None, &path));
             }
-            Website::Pages(pages) => pages,
+            WebsiteConfig::Pages(pages) => pages,
         };
 
         if let Some(rule) = first_matching_rule(&pages, &path, None) {
-            return Ok(redirect_reply(cx, &rule.redirect, rule.prefix.as_deref(), &path));
+            return Ok(redirect_reply(cx, &rule.redirect, rule.if_key_prefix.as_deref(), &path));
         }
 
         self.admit(cx, call).await?;
         self.record_in_flight(cx, call)?;
         let is_directory = path.is_empty() || path.ends_with('/');
-        let key = if is_directory { format!("{path}{}", pages.index) } else { path.clone() };
+        let key = if is_directory { format!("{path}{}", pages.index_document) } else { path.clone() };
         let reply = match page::serve_object(cx, key, page::PageChoice::Client).await {
             Ok(reply) => reply,
             Err(error) if is_missing_or_forbidden(&error) => return missing_page_reply(cx, &pages, &path, error).await,
@@ -74,17 +74,17 @@ impl S3Api {
     }
 
     /// The request's bucket and its website.
-    async fn website(&self, cx: &Context) -> Result<(Bucket, Website), Error> {
+    async fn website(&self, cx: &RequestContext) -> Result<(Bucket, WebsiteConfig), Error> {
         // Use a linearizable read, because the local index may not yet have a configuration change that was already
         // acknowledged to the owner.
-        let view = self.cell.index.read(cx.deadline).await.map_err(OpError::from)?;
+        let view = self.cell.index.linearizable_view(cx.deadline).await.map_err(OpError::from)?;
         find_website(&view, &cx.bucket())
     }
 }
 
-fn find_website(view: &IndexView, name: &str) -> Result<(Bucket, Website), Error> {
+fn find_website(view: &IndexView, name: &str) -> Result<(Bucket, WebsiteConfig), Error> {
     let bucket = view.bucket(name).map_err(OpError::from)?.ok_or(OpError::from(Rejection::NoSuchBucket))?;
-    if view.account_settings(bucket.owner).map_err(OpError::from)?.suspended {
+    if view.account_settings(bucket.owner).map_err(OpError::from)?.is_suspended {
         return Err(Code::AccessDenied.into());
     }
     let website = view.website(bucket.id).map_err(OpError::from)?;
@@ -97,7 +97,7 @@ fn is_missing_or_forbidden(error: &Error) -> bool {
 }
 
 /// Reads an index or error document. Returns `None` if it is missing or not public.
-async fn find_page(cx: &Context, key: String) -> Result<Option<Reply>, Error> {
+async fn find_page(cx: &RequestContext, key: String) -> Result<Option<Reply>, Error> {
     match page::serve_object(cx, key, page::PageChoice::Website).await {
         Ok(reply) => Ok(Some(reply)),
         Err(error) if is_missing_or_forbidden(&error) => Ok(None),
@@ -107,20 +107,25 @@ async fn find_page(cx: &Context, key: String) -> Result<Option<Reply>, Error> {
 
 /// Builds the response for a page that is missing or not public: a redirect, the error document, or a default error
 /// page.
-async fn missing_page_reply(cx: &Context, pages: &WebsitePages, path: &str, error: Error) -> Result<Reply, Error> {
+async fn missing_page_reply(
+    cx: &RequestContext,
+    pages: &WebsitePages,
+    path: &str,
+    error: Error,
+) -> Result<Reply, Error> {
     let status = error.code.status();
     if let Some(rule) = first_matching_rule(pages, path, Some(status)) {
-        return Ok(redirect_reply(cx, &rule.redirect, rule.prefix.as_deref(), path));
+        return Ok(redirect_reply(cx, &rule.redirect, rule.if_key_prefix.as_deref(), path));
     }
 
     let is_directory = path.is_empty() || path.ends_with('/');
     // The client may have omitted the trailing slash of a directory.
-    if !is_directory && find_page(cx, format!("{path}/{}", pages.index)).await?.is_some() {
+    if !is_directory && find_page(cx, format!("{path}/{}", pages.index_document)).await?.is_some() {
         let location = format!("/{}/", utf8_percent_encode(path, PATH_ENCODE_SET));
         return Ok(Reply::empty(StatusCode::FOUND).with_header(header::LOCATION, location));
     }
 
-    if let Some(key) = &pages.error
+    if let Some(key) = &pages.error_document
         && let Some(reply) = find_page(cx, key.clone()).await?
     {
         return Ok(Reply { status, ..reply });
@@ -134,7 +139,7 @@ async fn missing_page_reply(cx: &Context, pages: &WebsitePages, path: &str, erro
          {message}</p></body></html>\n"
     );
 
-    let reply = Reply { content: Content::Buffered(text.into()), ..Reply::empty(status) };
+    let reply = Reply { content: ReplyContent::Buffered(text.into()), ..Reply::empty(status) };
     Ok(reply.with_header(header::CONTENT_TYPE, "text/html; charset=utf-8"))
 }
 
@@ -142,15 +147,15 @@ async fn missing_page_reply(cx: &Context, pages: &WebsitePages, path: &str, erro
 /// read.
 fn first_matching_rule<'p>(pages: &'p WebsitePages, key: &str, status: Option<StatusCode>) -> Option<&'p RoutingRule> {
     let status = status.map(|status| status.as_u16());
-    pages.rules.iter().find(|rule| {
-        rule.status == status && rule.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_str()))
+    pages.routing_rules.iter().find(|rule| {
+        rule.if_status == status && rule.if_key_prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_str()))
     })
 }
 
 /// Builds the redirect for `key`. `prefix` is the rule's key prefix, which the redirect may replace.
-fn redirect_reply(cx: &Context, target: &Redirect, prefix: Option<&str>, key: &str) -> Reply {
+fn redirect_reply(cx: &RequestContext, target: &Redirect, prefix: Option<&str>, key: &str) -> Reply {
     let request_host = cx.head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let is_tls = cx.head.headers.contains_key(headers::TLS);
+    let is_tls = cx.head.headers.contains_key(headers::TLS_VERSION);
     let protocol = target.protocol.unwrap_or(if is_tls { Protocol::Https } else { Protocol::Http });
     let location = location(protocol, target.host.as_deref().unwrap_or(request_host), &new_key(target, prefix, key));
     let status = target.status.and_then(|status| StatusCode::from_u16(status).ok());
@@ -158,7 +163,7 @@ fn redirect_reply(cx: &Context, target: &Redirect, prefix: Option<&str>, key: &s
 }
 
 fn new_key(target: &Redirect, prefix: Option<&str>, key: &str) -> String {
-    match &target.key {
+    match &target.key_replacement {
         None => key.to_owned(),
         Some(KeyReplacement::Whole(key)) => key.clone(),
         Some(KeyReplacement::Prefix(new_prefix)) => {
@@ -177,7 +182,11 @@ mod tests {
     use super::*;
 
     fn rule(prefix: Option<&str>, status: Option<u16>, key: Option<KeyReplacement>) -> RoutingRule {
-        RoutingRule { prefix: prefix.map(str::to_owned), status, redirect: Redirect { key, ..Redirect::default() } }
+        RoutingRule {
+            if_key_prefix: prefix.map(str::to_owned),
+            if_status: status,
+            redirect: Redirect { key_replacement: key, ..Redirect::default() },
+        }
     }
 
     #[test]
@@ -189,7 +198,7 @@ mod tests {
             rule(None, Some(403), replace_prefix("login/")),
         ];
 
-        let pages = WebsitePages { index: "index.html".into(), error: None, rules };
+        let pages = WebsitePages { index_document: "index.html".into(), error_document: None, routing_rules: rules };
         for (key, status, expected) in [
             ("docs/a b", None, Some("documents/a b")),
             ("doc", None, None),
@@ -199,7 +208,7 @@ mod tests {
             ("new/a", Some(StatusCode::FORBIDDEN), Some("login/new/a")),
         ] {
             let result = first_matching_rule(&pages, key, status)
-                .map(|rule| new_key(&rule.redirect, rule.prefix.as_deref(), key));
+                .map(|rule| new_key(&rule.redirect, rule.if_key_prefix.as_deref(), key));
             assert_eq!(result.as_deref(), expected, "{key} {status:?}");
         }
 

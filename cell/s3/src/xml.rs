@@ -24,12 +24,12 @@ impl Element {
     /// Fails with `MalformedXML` if the document is not valid. As in S3, that includes characters that XML does not
     /// allow, because a stored value with such characters could not be read back.
     pub fn parse(document: &[u8], root: &str) -> Result<Self, Error> {
-        let unexpected_document_error = || malformed("not the expected document");
+        let unexpected_document_error = || malformed_xml("not the expected document");
         let text = std::str::from_utf8(document).map_err(|_| unexpected_document_error())?;
-        let mut forbidden_character = text.chars().find(|c| !is_allowed(*c));
+        let mut forbidden_character = text.chars().find(|c| !is_xml_char(*c));
         let element = if forbidden_character.is_none() { Self::read(text, &mut forbidden_character) } else { None };
         match forbidden_character {
-            Some(character) => Err(malformed(&format!(
+            Some(character) => Err(malformed_xml(&format!(
                 "it contains the character U+{:04X}, which XML 1.0 does not allow. A key with this character can be \
                  specified only in a URL",
                 u32::from(character)
@@ -59,7 +59,7 @@ impl Element {
                 Event::Text(part) => text.push_str(&part.xml10_content()),
                 Event::CData(part) => text.push_str(&part.xml10_content()),
                 Event::GeneralRef(entity) => match entity.resolve_char_ref().ok()? {
-                    Some(character) if !is_allowed(character) => {
+                    Some(character) if !is_xml_char(character) => {
                         *forbidden_character = Some(character);
                         return None;
                     }
@@ -81,11 +81,11 @@ impl Element {
     ///
     /// # Errors
     /// Fails with `MalformedXML` if there is more than one such child.
-    pub fn get(&self, name: &str) -> Result<Option<&str>, Error> {
+    pub fn child_text(&self, name: &str) -> Result<Option<&str>, Error> {
         let mut matches = self.children_named(name);
         match (matches.next(), matches.next()) {
             (element, None) => Ok(element.map(|child| child.text.as_str())),
-            (_, Some(_)) => Err(malformed(&format!("{name} is repeated"))),
+            (_, Some(_)) => Err(malformed_xml(&format!("{name} is repeated"))),
         }
     }
 
@@ -96,23 +96,23 @@ impl Element {
 
     /// # Errors
     /// Fails with `MalformedXML` if a child's name is not in `names`, because that child would otherwise be ignored.
-    pub fn allow_only(&self, names: &[&str]) -> Result<(), Error> {
+    pub fn reject_unknown_children(&self, names: &[&str]) -> Result<(), Error> {
         match self.children.iter().find(|child| !names.contains(&child.name.as_str())) {
             None => Ok(()),
             Some(unknown_child) => {
-                Err(malformed(&format!("{} must not contain the element {}", self.name, unknown_child.name)))
+                Err(malformed_xml(&format!("{} must not contain the element {}", self.name, unknown_child.name)))
             }
         }
     }
 }
 
 /// Whether XML 1.0 allows this character, either literally or as a character reference.
-pub fn is_allowed(character: char) -> bool {
+pub fn is_xml_char(character: char) -> bool {
     !matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
 }
 
 /// S3's error for a malformed document, with the reason.
-pub fn malformed(reason: &str) -> Error {
+pub fn malformed_xml(reason: &str) -> Error {
     Error::new(Code::MalformedXML, format!("{}: {reason}", Code::MalformedXML.message()))
 }
 
@@ -121,23 +121,23 @@ pub const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// A document being written.
 #[derive(Debug, Default)]
-pub struct Xml(String);
+pub struct XmlWriter(String);
 
-impl Xml {
+impl XmlWriter {
     /// Writes a complete document in the S3 namespace. `write` fills the outermost element.
     pub fn document(root: &str, write: impl FnOnce(&mut Self)) -> String {
-        Self::in_namespace(root, Some(NAMESPACE), write)
+        Self::document_in_namespace(root, Some(NAMESPACE), write)
     }
 
     /// Writes a whole document in the given namespace, or in none.
-    pub fn in_namespace(root: &str, namespace: Option<&str>, write: impl FnOnce(&mut Self)) -> String {
+    pub fn document_in_namespace(root: &str, namespace: Option<&str>, write: impl FnOnce(&mut Self)) -> String {
         let mut xml = Self(DECLARATION.to_owned());
         let attribute = namespace.map(|namespace| format!(" xmlns=\"{namespace}\"")).unwrap_or_default();
         xml.element(root, &attribute, write);
         xml.0
     }
 
-    /// Writes a fragment of a document, for use with [`Xml::raw`].
+    /// Writes a fragment of a document, for use with [`XmlWriter::raw`].
     pub fn fragment(write: impl FnOnce(&mut Self)) -> String {
         let mut xml = Self::default();
         write(&mut xml);
@@ -157,19 +157,19 @@ impl Xml {
     }
 
     /// Writes an element that contains other elements.
-    pub fn group(&mut self, name: &str, write: impl FnOnce(&mut Self)) {
+    pub fn parent_element(&mut self, name: &str, write: impl FnOnce(&mut Self)) {
         self.element(name, "", write);
     }
 
     /// Writes an element that contains text.
     pub fn text(&mut self, name: &str, text: &str) {
-        self.group(name, |xml| xml.escape(text));
+        self.parent_element(name, |xml| xml.escape(text));
     }
 
     /// Writes an element with human-readable text. Characters that XML does not allow are replaced, so that every
     /// client can parse the document.
     pub fn sanitized_text(&mut self, name: &str, text: &str) {
-        self.text(name, &text.replace(|c| !is_allowed(c), "\u{fffd}"));
+        self.text(name, &text.replace(|c| !is_xml_char(c), "\u{fffd}"));
     }
 
     /// Writes an element with text, unless `text` is `None`.
@@ -181,7 +181,7 @@ impl Xml {
 
     /// Writes an element that contains a number or a boolean.
     pub fn value(&mut self, name: &str, value: impl std::fmt::Display) {
-        self.group(name, |xml| write!(xml.0, "{value}").expect("writing to a String cannot fail"));
+        self.parent_element(name, |xml| write!(xml.0, "{value}").expect("writing to a String cannot fail"));
     }
 
     fn append(&mut self, parts: &[&str]) {
@@ -220,9 +220,12 @@ mod tests {
         let text = "<?xml version='1.0'?><!-- a --><s:Delete xmlns:s=\"x\">\n \
             <Object><Key>&#128512;&amp;<![CDATA[<b>]]>&#13;</Key></Object><Quiet/></s:Delete>\n";
         let parsed = Element::parse(text.as_bytes(), "Delete").expect("well formed");
-        assert_eq!(parsed.children[0].get("Key").expect("one"), Some("😀&<b>\r"));
-        assert_eq!(parsed.get("Quiet").expect("one"), Some(""));
-        assert!(parsed.allow_only(&["Object", "Quiet"]).is_ok() && parsed.allow_only(&["Object"]).is_err());
+        assert_eq!(parsed.children[0].child_text("Key").expect("one"), Some("😀&<b>\r"));
+        assert_eq!(parsed.child_text("Quiet").expect("one"), Some(""));
+        assert!(
+            parsed.reject_unknown_children(&["Object", "Quiet"]).is_ok()
+                && parsed.reject_unknown_children(&["Object"]).is_err()
+        );
     }
 
     #[test]
@@ -237,7 +240,7 @@ mod tests {
         }
 
         let repeated = Element::parse(b"<Delete><Key>a</Key><Key>b</Key></Delete>", "Delete").expect("well formed");
-        assert!(repeated.get("Key").is_err());
+        assert!(repeated.child_text("Key").is_err());
     }
 
     #[test]
@@ -253,16 +256,16 @@ mod tests {
             );
         }
 
-        let document = Xml::document("Error", |xml| xml.sanitized_text("Message", "no \u{1} <a>\n"));
+        let document = XmlWriter::document("Error", |xml| xml.sanitized_text("Message", "no \u{1} <a>\n"));
         assert!(document.contains("<Message>no \u{fffd} &lt;a&gt;&#xa;</Message>"), "{document}");
     }
 
     #[test]
     fn written_text_round_trips() {
         let key = "a&b <c> \"d\" é \r\n\t\u{1}";
-        let document = Xml::document("Result", |xml| {
+        let document = XmlWriter::document("Result", |xml| {
             xml.text("Key", key);
-            xml.group("Contents", |xml| xml.value("Size", 5));
+            xml.parent_element("Contents", |xml| xml.value("Size", 5));
         });
 
         assert!(
@@ -271,6 +274,6 @@ mod tests {
 
         // Remove the key's last character before parsing, because XML 1.0 does not allow it.
         let parsed = Element::parse(document.replace("&#x1;", "").as_bytes(), "Result").expect("well formed");
-        assert_eq!(parsed.get("Key").expect("one"), Some(&key[..key.len() - 1]));
+        assert_eq!(parsed.child_text("Key").expect("one"), Some(&key[..key.len() - 1]));
     }
 }

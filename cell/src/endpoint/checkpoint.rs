@@ -39,7 +39,7 @@ impl AwaitedCheckpoint {
             return false;
         }
 
-        match cell_recovery::outdated_checkpoint(self.index.local().reader(), Timestamp(checkpoint_time)) {
+        match cell_recovery::outdated_checkpoint(self.index.local_view().reader(), Timestamp(checkpoint_time)) {
             Ok(None) => self.is_reached.store(true, Relaxed),
             Ok(Some(_)) => {}
             Err(error) => tracing::error!(%error, "cannot read the last checkpoint"),
@@ -53,11 +53,12 @@ impl AwaitedCheckpoint {
         if !self.is_missing() && self.is_reached.load(Relaxed) {
             return;
         }
-        if let Ok(Some(fleet)) = self.index.local().fleet() {
-            client.join_fleet(fleet);
+        if let Ok(Some(fleet)) = self.index.local_view().fleet_id() {
+            client.set_fleet_id(fleet);
         }
 
-        let request = |server| client.json(Method::POST, server, CHECKPOINT_PATH, Some(&self.lookup), LOOKUP_TIMEOUT);
+        let request =
+            |server| client.call_json(Method::POST, server, CHECKPOINT_PATH, Some(&self.lookup), LOOKUP_TIMEOUT);
         let mut replies: FuturesUnordered<_> = control_plane.iter().copied().map(request).collect();
         while let Some(reply) = replies.next().await {
             match reply {

@@ -107,7 +107,7 @@ impl RouteChecks {
                 continue;
             }
 
-            let catch_up = async |timeout| index.read(self.clock.now() + timeout).await.is_ok();
+            let catch_up = async |timeout| index.linearizable_view(self.clock.now() + timeout).await.is_ok();
             let (reply, mut is_index_current) =
                 futures::future::join(routes.look_up(accounts.clone()), catch_up(LOOKUP_TIMEOUT)).await;
             if !is_index_current && reply == LookupFreshness::None {

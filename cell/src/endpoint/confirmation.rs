@@ -8,7 +8,7 @@
 use super::{PublicEndpoint, known_routes::KnownRoutes, routes::Routes};
 use crate::config::Config;
 use axum::{Json, middleware::from_fn_with_state, routing::get};
-use bulkhead_cell_index::{gate::Routing as _, index::IndexHandle};
+use bulkhead_cell_index::{gate::RoutingView as _, index::IndexHandle};
 use bulkhead_cell_limits::endpoint::{DISCOVERY_INTERVAL, DISCOVERY_RETRY_INTERVAL, LOOKUP_TIMEOUT};
 use bulkhead_service::{
     auth::{self, Token},
@@ -48,7 +48,7 @@ pub struct RouteConfirmer {
 
 impl RouteConfirmer {
     pub fn new(config: &Config, routes: Arc<Routes>, index: IndexHandle, transport: &TransportSecurity) -> Self {
-        let peers = Client::new(Some(&config.peer_token), transport.client());
+        let peers = Client::new(Some(&config.peer_token), transport.client_config());
         let confirmation =
             Self { routes, index, peer_client: peers, override_file: config.file.data.join(OVERRIDE_FILE) };
         // Remove any file left over from an earlier outage, because it does not apply to this one.
@@ -71,14 +71,16 @@ impl RouteConfirmer {
                 );
             }
 
-            clock.pause(DISCOVERY_RETRY_INTERVAL).await;
+            clock.sleep_coarse(DISCOVERY_RETRY_INTERVAL).await;
         }
     }
 
     async fn query_peers(&self) -> bool {
-        let request =
-            |peer| self.peer_client.json::<(), Option<KnownRoutes>>(Method::GET, peer, PEER_PATH, None, LOOKUP_TIMEOUT);
-        let calls: Vec<_> = self.index.replica().status().members.iter().map(|member| request(member.peer)).collect();
+        let request = |peer| {
+            self.peer_client.call_json::<(), Option<KnownRoutes>>(Method::GET, peer, PEER_PATH, None, LOOKUP_TIMEOUT)
+        };
+        let calls: Vec<_> =
+            self.index.replica().status().members.iter().map(|member| request(member.peer_address)).collect();
         // Peers that do not respond are ignored.
         let peer_routes: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
 

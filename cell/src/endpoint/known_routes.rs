@@ -69,7 +69,7 @@ impl KnownRoutes {
     /// Applies the result of a lookup of `accounts`.
     pub fn update(&mut self, accounts: &[AccountId], routes: &CellRoutes, now: Instant) {
         for account in accounts {
-            match (self.revoked.get(account), routes.elsewhere.get(account)) {
+            match (self.revoked.get(account), routes.accounts_not_routed_here.get(account)) {
                 (Some(existing), _) if existing.version > routes.version => {}
                 // Keep the entry if only the table's version has changed, which avoids a write to disk.
                 (Some(existing), Some(epoch)) if existing.epoch == *epoch => {}
@@ -113,7 +113,7 @@ mod tests {
 
         known_routes.update(
             &[account],
-            &CellRoutes { elsewhere: [(account, Some(Epoch(3)))].into(), ..local_routes(7) },
+            &CellRoutes { accounts_not_routed_here: [(account, Some(Epoch(3)))].into(), ..local_routes(7) },
             now,
         );
 
@@ -124,7 +124,11 @@ mod tests {
         known_routes.update(&[], &local_routes(8), now);
         assert!(known_routes.is_revoked(account, Epoch(2)));
         assert!(!known_routes.is_revoked(account, Epoch(4)), "the account has moved back");
-        known_routes.update(&[account], &CellRoutes { elsewhere: [(account, None)].into(), ..local_routes(8) }, now);
+        known_routes.update(
+            &[account],
+            &CellRoutes { accounts_not_routed_here: [(account, None)].into(), ..local_routes(8) },
+            now,
+        );
         assert!(known_routes.is_revoked(account, Epoch(4)), "the account was written off");
         known_routes.update(&[account], &local_routes(9), now);
         assert_eq!(known_routes, KnownRoutes::default());

@@ -4,11 +4,13 @@ use super::{
     checks::RouteChecks,
     routes::{LookupFreshness, Routes},
 };
-use bulkhead_cell_index::{feed::PINNED, gate::Routing as _, index::IndexHandle, keys, view::IndexView};
+use bulkhead_cell_index::{
+    feed::CONSUMER_NEVER_EXPIRES, gate::RoutingView as _, index::IndexHandle, keys, view::IndexView,
+};
 use bulkhead_cell_limits::endpoint::CACHE_ENTRIES_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
-use bulkhead_raft_store::{Status, StoreError};
-use bulkhead_router::endpoint::Locality;
+use bulkhead_raft_store::{RaftStatus, StoreError};
+use bulkhead_router::endpoint::LocalAccountLookup;
 use bulkhead_service::env::Clock;
 use bulkhead_transfer::call::feed_consumer_cell;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -24,7 +26,7 @@ pub struct LocalAccounts {
     clock: Clock,
     routes: Arc<Routes>,
     checks: Arc<RouteChecks>,
-    status: watch::Receiver<Status>,
+    status: watch::Receiver<RaftStatus>,
     applied_position: watch::Receiver<u64>,
     buckets: Cache<String, AccountId>,
     keys: Cache<AccessKeyId, AccountId>,
@@ -33,7 +35,7 @@ pub struct LocalAccounts {
 
 impl LocalAccounts {
     pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, checks: Arc<RouteChecks>) -> Self {
-        let status = index.replica().watch();
+        let status = index.replica().watch_status();
         let applied_position = index.replica().watch_applied();
         let (buckets, keys, epochs) = Default::default();
         Self { index, clock, routes, checks, status, applied_position, buckets, keys, epochs }
@@ -50,7 +52,7 @@ impl LocalAccounts {
             return Some(*value);
         }
 
-        let value = read(&self.index.local()).unwrap_or_else(|error| {
+        let value = read(&self.index.local_view()).unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the index; relaying the request");
             None
         })?;
@@ -68,7 +70,7 @@ impl LocalAccounts {
         self.cached(&self.epochs, &account, |view| {
             // Reserved accounts are internal, for the cell's certification load test, and must not be reachable by
             // clients.
-            if account.is_reserved() || has_standby(view, account)? { Ok(None) } else { view.epoch(account) }
+            if account.is_reserved() || has_standby(view, account)? { Ok(None) } else { view.account_epoch(account) }
         })
     }
 }
@@ -77,11 +79,12 @@ impl LocalAccounts {
 /// cell and is pinned. A pinned consumer never expires, and is kept even if the feed overflows.
 fn has_standby(view: &IndexView, account: AccountId) -> Result<bool, StoreError> {
     let mut feed_consumers = keys::feeds::feed(account).get(view.reader())?.into_iter().flat_map(|feed| feed.consumers);
-    Ok(feed_consumers
-        .any(|consumer| consumer.last_reported_at == PINNED && feed_consumer_cell(&consumer.name).is_some()))
+    Ok(feed_consumers.any(|consumer| {
+        consumer.last_reported_at == CONSUMER_NEVER_EXPIRES && feed_consumer_cell(&consumer.name).is_some()
+    }))
 }
 
-impl Locality for LocalAccounts {
+impl LocalAccountLookup for LocalAccounts {
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
         self.cached(&self.buckets, bucket, |view| Ok(view.bucket(bucket)?.map(|bucket| bucket.owner)))
     }
@@ -102,7 +105,7 @@ impl Locality for LocalAccounts {
     }
 
     fn is_ready(&self) -> bool {
-        self.status.borrow().ready && !self.index.replica().is_quorum_lost() && !self.clock.is_unconfirmed()
+        self.status.borrow().is_ready && !self.index.replica().is_quorum_lost() && !self.clock.is_unconfirmed()
     }
 
     fn pending_wait(&self, account: AccountId) -> Option<BoxFuture<'_, ()>> {

@@ -20,14 +20,14 @@ mod locality;
 mod routes;
 mod status;
 
-use crate::config::{Config, File};
+use crate::config::{Config, ConfigFile};
 use bulkhead_cell_limits::endpoint::LISTEN_RETRY_INTERVAL;
 use bulkhead_cell_ops::NodeContext;
 use bulkhead_model::{
     api::{control_plane::TlsCertificate, endpoint::EndpointStatus},
     routing::NodeRoute,
 };
-use bulkhead_router::endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostNode};
+use bulkhead_router::endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostingNode};
 use bulkhead_service::{
     Env,
     health::ReadinessCheck,
@@ -44,7 +44,7 @@ use tokio::sync::Notify;
 
 /// The public listeners of a node. A node without `[endpoint]` has none, but still reports its status.
 pub struct PublicEndpoint {
-    config: File,
+    config: ConfigFile,
     readiness_check: ReadinessCheck,
     routes: Arc<Routes>,
     state: Mutex<State>,
@@ -84,7 +84,7 @@ impl PublicEndpoint {
         self: &Arc<Self>,
         config: &Config,
         cell: NodeContext,
-        s3: bulkhead_cell_s3::Service,
+        s3: bulkhead_cell_s3::S3Service,
         transport: &TransportSecurity,
     ) -> axum::Router {
         let admin = self.admin_routes(config.admin_token.clone());
@@ -94,15 +94,15 @@ impl PublicEndpoint {
         let checks = Arc::new(RouteChecks::new(env.clock.clone()));
         let locality = LocalAccounts::new(index.clone(), env.clock.clone(), Arc::clone(&routes), Arc::clone(&checks));
 
-        let host = HostNode {
+        let host = HostingNode {
             env: env.clone(),
             cell: self.config.cell.clone(),
-            node: NodeRoute { node: self.config.node, az: self.config.az.clone(), s3: self.config.s3 },
+            node: NodeRoute { node: self.config.node, az: self.config.az.clone(), s3_address: self.config.s3 },
             domains: self.config.domains.clone(),
             settings,
             transport: transport.clone(),
-            token: config.control_plane_token.clone(),
-            locality: Arc::new(locality),
+            machine_token: config.control_plane_token.clone(),
+            local_accounts: Arc::new(locality),
         };
 
         let endpoint = Endpoint::new(host, &options, s3);
@@ -116,7 +116,7 @@ impl PublicEndpoint {
             let clock = env.clock.clone();
             spawn(&env, "endpoint listeners", async move {
                 while !public_endpoint.state.lock().is_stopping && !public_endpoint.listen(&endpoint, &options).await {
-                    clock.pause(LISTEN_RETRY_INTERVAL).await;
+                    clock.sleep_coarse(LISTEN_RETRY_INTERVAL).await;
                 }
             });
         }
@@ -204,5 +204,5 @@ impl PublicEndpoint {
 
 /// Runs `work` until the node stops.
 fn spawn(env: &Env, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-    env.tasks.spawn(name, env.tasks.stopping().run_until_cancelled_owned(work).map(drop));
+    env.tasks.spawn(name, env.tasks.stop_token().run_until_cancelled_owned(work).map(drop));
 }

@@ -3,10 +3,9 @@
 use super::{checkpoint::AwaitedCheckpoint, confirmation::RouteConfirmer, known_routes::KnownRoutes, spawn};
 use crate::config::Config;
 use bulkhead_cell_index::{
-    gate::{Gate, Routing},
-    holdings,
+    gate::{OwnershipGate, RoutingView},
     index::IndexHandle,
-    keys,
+    inventory, keys,
 };
 use bulkhead_cell_limits::endpoint::{
     DISCOVERY_INTERVAL, DISCOVERY_RETRY_INTERVAL, DISCOVERY_TIMEOUT, LOOKUP_ACCOUNTS_MAX, LOOKUP_HEDGE_DELAY,
@@ -18,7 +17,7 @@ use bulkhead_model::{
 };
 use bulkhead_service::{
     Env,
-    client::{Client, ClientError, Endpoints},
+    client::{Client, ClientError, FailoverClient},
     tls::TransportSecurity,
 };
 use futures::{StreamExt as _, stream::FuturesUnordered};
@@ -73,10 +72,10 @@ pub struct Routes {
 /// Whether the cell belongs to a fleet, judging by the fleet metadata (notes) in its index. Every control plane that
 /// can confirm routes also writes this metadata to its cells.
 fn is_in_fleet(index: &IndexHandle) -> bool {
-    !matches!(keys::meta::fleet_notes().get(index.local().reader()), Ok(None))
+    !matches!(keys::meta::fleet_recovery_notes().get(index.local_view().reader()), Ok(None))
 }
 
-impl Routing for Routes {
+impl RoutingView for Routes {
     fn is_confirmed(&self) -> bool {
         self.started_outside_fleet || self.is_confirmed.load(Relaxed)
     }
@@ -106,7 +105,7 @@ impl Routes {
             spawn(env, "route confirmation", confirmation.run(env.clock.clone()));
         }
         spawn(env, "route discovery", Arc::clone(&routes).discover(index.clone(), config.file.endpoint.is_some()));
-        (Arc::clone(&routes), index.with_gate(Gate::new(routes)))
+        (Arc::clone(&routes), index.with_gate(OwnershipGate::new(routes)))
     }
 
     fn open(config: &Config, index: &IndexHandle, transport: &TransportSecurity, env: Env) -> Self {
@@ -120,7 +119,7 @@ impl Routes {
             cell: config.file.cell.clone(),
             node: config.file.node,
             data_dir: config.file.data.clone(),
-            client: Client::new(Some(&config.control_plane_token), transport.client()),
+            client: Client::new(Some(&config.control_plane_token), transport.client_config()),
             control_plane: config.file.control_plane.clone(),
             configured_routers,
             first_router_index: AtomicUsize::new(usize::try_from(env.rng.below(1 << 16)).unwrap_or(0)),
@@ -210,7 +209,7 @@ impl Routes {
     }
 
     async fn query(&self, server: SocketAddr, lookup: &RouteLookup) -> Result<CellRoutes, ClientError> {
-        let call = || self.client.json(Method::POST, server, LOOKUP_PATH, Some(lookup), LOOKUP_TIMEOUT);
+        let call = || self.client.call_json(Method::POST, server, LOOKUP_PATH, Some(lookup), LOOKUP_TIMEOUT);
         match call().await {
             // Retry once, because the server may have closed the connection while this process was paused.
             Err(ClientError::ConnectionLost(_)) => call().await,
@@ -238,7 +237,7 @@ impl Routes {
 
         let known_routes = self.known_routes.borrow().clone();
         let data_dir = self.data_dir.clone();
-        match self.env.tasks.blocking(move || known_routes.save(&data_dir).map(|()| known_routes)).await {
+        match self.env.tasks.run_blocking_work(move || known_routes.save(&data_dir).map(|()| known_routes)).await {
             Ok(Ok(known_routes)) => *saved_routes = known_routes,
             Ok(Err(error)) => tracing::error!(%error, "cannot save the endpoint's routes"),
             Err(error) => tracing::error!(%error, "saving the endpoint's routes did not finish"),
@@ -249,10 +248,10 @@ impl Routes {
     /// all of the cell's accounts, including idle ones.
     async fn discover(self: Arc<Self>, index: IndexHandle, has_endpoint: bool) {
         while !has_endpoint && !is_in_fleet(&index) {
-            self.env.clock.pause(DISCOVERY_RETRY_INTERVAL).await;
+            self.env.clock.sleep_coarse(DISCOVERY_RETRY_INTERVAL).await;
         }
 
-        let control_plane = Endpoints::new(self.client.clone(), &self.control_plane);
+        let control_plane = FailoverClient::new(self.client.clone(), &self.control_plane);
         let mut recheck_freshness = LookupFreshness::None;
         let mut last_round_at = self.env.clock.now();
         loop {
@@ -270,7 +269,7 @@ impl Routes {
 
             let was_paused = self.env.clock.now() > last_round_at + DISCOVERY_INTERVAL * 2;
             recheck_freshness = if was_paused { LookupFreshness::None } else { recheck_freshness.min(reply) };
-            if reply != LookupFreshness::None && index.replica().status().ready {
+            if reply != LookupFreshness::None && index.replica().status().is_ready {
                 match self.recheck_account_routes(&index, reply > recheck_freshness).await {
                     Ok(worst_reply) => recheck_freshness = worst_reply.min(reply),
                     Err(error) => tracing::debug!(%error, "cannot check the routes of idle accounts; will retry"),
@@ -282,16 +281,17 @@ impl Routes {
                 || self.routers().is_empty()
                 || (recheck_freshness == LookupFreshness::None && reply != LookupFreshness::None);
             let pause = if is_urgent { DISCOVERY_RETRY_INTERVAL } else { DISCOVERY_INTERVAL };
-            self.env.clock.pause(pause / 2 + self.env.rng.jitter(pause)).await;
+            self.env.clock.sleep_coarse(pause / 2 + self.env.rng.jitter(pause)).await;
         }
     }
 
-    async fn list_routers(&self, control_plane: &Endpoints, index: &IndexHandle) -> anyhow::Result<()> {
-        if let Some(fleet) = index.local().fleet()? {
-            self.client.join_fleet(fleet);
+    async fn list_routers(&self, control_plane: &FailoverClient, index: &IndexHandle) -> anyhow::Result<()> {
+        if let Some(fleet) = index.local_view().fleet_id()? {
+            self.client.set_fleet_id(fleet);
         }
         let lookup = RouteLookup { cell: self.cell.clone(), accounts: Vec::new() };
-        let routes = control_plane.json_idempotent(Method::POST, LOOKUP_PATH, Some(&lookup), DISCOVERY_TIMEOUT).await?;
+        let routes =
+            control_plane.call_json_idempotent(Method::POST, LOOKUP_PATH, Some(&lookup), DISCOVERY_TIMEOUT).await?;
         self.apply(&lookup, &routes).await;
         Ok(())
     }
@@ -305,8 +305,8 @@ impl Routes {
             return Ok(worst_reply);
         }
 
-        let view = index.read(self.env.clock.now() + DISCOVERY_TIMEOUT).await?;
-        let local_accounts = self.env.tasks.blocking(move || holdings::account_ids(view.reader())).await??;
+        let view = index.linearizable_view(self.env.clock.now() + DISCOVERY_TIMEOUT).await?;
+        let local_accounts = self.env.tasks.run_blocking_work(move || inventory::account_ids(view.reader())).await??;
         let (revoked, departed_accounts): (Vec<_>, Vec<_>) =
             revoked.into_iter().partition(|id| local_accounts.binary_search(id).is_ok());
         let accounts = if check_all { local_accounts } else { revoked };

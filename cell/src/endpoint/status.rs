@@ -44,7 +44,7 @@ impl PublicEndpoint {
             self.relay_test_requested.notified().await;
             let error = routes.test_routers().await;
             self.state.lock().relay_error = error;
-            clock.pause(RELAY_TEST_INTERVAL).await;
+            clock.sleep_coarse(RELAY_TEST_INTERVAL).await;
         }
     }
 
@@ -52,13 +52,13 @@ impl PublicEndpoint {
     /// address.
     pub fn with_status(
         self: &Arc<Self>,
-        mut s3: bulkhead_cell_s3::Service,
+        mut s3: bulkhead_cell_s3::S3Service,
         token: Token,
     ) -> impl Handler<Either<bulkhead_cell_s3::ResponseBody, axum::body::Body>> + use<> {
         let endpoint = Arc::clone(self);
         tower::service_fn(move |request: Request<RequestBody>| {
             // Without the token, the path may be an object key in a virtual-hosted-style request.
-            if request.uri().path() == STATUS_PATH && token.is_presented(request.headers()) {
+            if request.uri().path() == STATUS_PATH && token.is_presented_in(request.headers()) {
                 return ok(Json(endpoint.status()).into_response().map(Either::Right)).boxed().right_future();
             }
             s3.call(request).map_ok(|response| response.map(Either::Left)).left_future()

@@ -9,10 +9,10 @@ use axum::{
     Json,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_router::console::{Area, ProviderConfig};
+use bulkhead_router::console::{ConsoleArea, OidcProviderConfig};
 use bulkhead_service::{
     env::Clock,
-    http::{Peer, RequestBody},
+    http::{ClientAddress, RequestBody},
 };
 use percent_encoding::percent_decode_str;
 use provider::Provider;
@@ -30,7 +30,7 @@ pub struct Summary<'a> {
     issuer: &'a str,
     client_id: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    only: &'a Option<Area>,
+    only: &'a Option<ConsoleArea>,
 }
 
 /// The values that a client needs to start the code flow.
@@ -43,7 +43,7 @@ struct CodeFlowParameters<'a> {
 }
 
 impl Providers {
-    pub fn new(configs: &[ProviderConfig], clock: Clock) -> Result<Self, StartError> {
+    pub fn new(configs: &[OidcProviderConfig], clock: Clock) -> Result<Self, StartError> {
         Ok(Self {
             providers: configs.iter().map(|config| Provider::new(config, clock.clone())).collect::<Result<_, _>>()?,
             limiter: ConcurrencyLimiter::new(
@@ -57,19 +57,24 @@ impl Providers {
     pub fn summaries(&self) -> Vec<Summary<'_>> {
         let configs = self.providers.iter().map(|provider| &provider.config);
         configs
-            .map(|ProviderConfig { name, issuer, client_id, only, .. }| Summary { name, issuer, client_id, only })
+            .map(|OidcProviderConfig { name, issuer, client_id, only, .. }| Summary { name, issuer, client_id, only })
             .collect()
     }
 
     pub async fn describe(&self, encoded_name: &str) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
         let authorization_endpoint = provider.metadata().await?.authorization_endpoint;
-        let ProviderConfig { issuer, client_id, scopes, .. } = &provider.config;
+        let OidcProviderConfig { issuer, client_id, scopes, .. } = &provider.config;
         Ok(Json(CodeFlowParameters { issuer, client_id, authorization_endpoint, scopes }).into_response())
     }
 
     /// Exchanges an authorization code or a refresh token for an ID token.
-    pub async fn redeem(&self, encoded_name: &str, peer: Peer, body: RequestBody) -> Result<Response, ConsoleError> {
+    pub async fn redeem(
+        &self,
+        encoded_name: &str,
+        peer: ClientAddress,
+        body: RequestBody,
+    ) -> Result<Response, ConsoleError> {
         let provider = self.find(encoded_name)?;
         let grant = serde_json::from_slice(&read_body(body, limits::FORM_BYTES_MAX).await?).map_err(|_| {
             ConsoleError::invalid(

@@ -3,8 +3,8 @@
 use crate::{StartError, error::ConsoleError, limits};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bulkhead_model::text::without_bom;
-use bulkhead_router::console::{Origin, ProviderConfig};
-use bulkhead_s3_client::RESERVED;
+use bulkhead_router::console::{OidcProviderConfig, Origin};
+use bulkhead_s3_client::QUERY_ENCODE_SET;
 use bulkhead_service::{client::ExternalClient, config::ConfigError, env::Clock, tls};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
@@ -14,7 +14,7 @@ use std::{fmt::Display, fs, path::Path};
 use tokio::{sync::Mutex, time::Instant};
 
 pub struct Provider {
-    pub config: ProviderConfig,
+    pub config: OidcProviderConfig,
     secret: Option<String>,
     client: ExternalClient,
     clock: Clock,
@@ -60,11 +60,13 @@ struct TokenErrorResponse {
 }
 
 impl Provider {
-    pub fn new(config: &ProviderConfig, clock: Clock) -> Result<Self, StartError> {
+    pub fn new(config: &OidcProviderConfig, clock: Clock) -> Result<Self, StartError> {
         Ok(Self {
             config: config.clone(),
             secret: config.client_secret_file.as_deref().map(read_secret).transpose()?,
-            client: ExternalClient::new(is_https(&config.issuer).then(tls::with_system_roots).transpose()?),
+            client: ExternalClient::new(
+                is_https(&config.issuer).then(tls::client_config_with_system_roots).transpose()?,
+            ),
             clock,
             cache: Mutex::default(),
         })
@@ -146,7 +148,7 @@ impl Provider {
         let methods = &metadata.token_endpoint_auth_methods_supported;
         match self.secret.as_deref() {
             Some(secret) if methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic") => {
-                let [user, password] = [client_id, secret].map(|text| utf8_percent_encode(text, RESERVED));
+                let [user, password] = [client_id, secret].map(|text| utf8_percent_encode(text, QUERY_ENCODE_SET));
                 let credentials = BASE64_STANDARD.encode(format!("{user}:{password}"));
                 request = request.header(header::AUTHORIZATION, format!("Basic {credentials}"));
             }

@@ -1,6 +1,6 @@
 //! Writes an uncompressed zip file, one object at a time and no faster than the client reads it.
 
-use super::{bucket::Bucket, names::Entry};
+use super::{bucket::BucketClient, names::Entry};
 use crate::{concurrency::Permit, error::ConsoleError, limits};
 use bytes::Bytes;
 use futures::{
@@ -43,7 +43,11 @@ impl Write for &Buffer {
 
 /// Returns the bytes of the zip file. The stream drives the writer, so dropping it stops the work and releases
 /// `permit`.
-pub fn stream(bucket: Bucket, entries: Vec<Entry>, permit: Permit) -> BoxStream<'static, Result<Bytes, ConsoleError>> {
+pub fn stream(
+    bucket: BucketClient,
+    entries: Vec<Entry>,
+    permit: Permit,
+) -> BoxStream<'static, Result<Bytes, ConsoleError>> {
     let (sender, chunks) = mpsc::channel(0);
     let writer = stream::once(async move {
         let _permit = permit;
@@ -52,7 +56,11 @@ pub fn stream(bucket: Bucket, entries: Vec<Entry>, permit: Permit) -> BoxStream<
     stream::select(chunks.map(Ok), writer.filter_map(|result| ready(result.err().map(Err)))).boxed()
 }
 
-async fn write(bucket: &Bucket, entries: Vec<Entry>, mut sender: mpsc::Sender<Bytes>) -> Result<(), ConsoleError> {
+async fn write(
+    bucket: &BucketClient,
+    entries: Vec<Entry>,
+    mut sender: mpsc::Sender<Bytes>,
+) -> Result<(), ConsoleError> {
     let buffer = Buffer::default();
     let mut zip = ZipArchiveWriter::new(&buffer);
     for Entry { name, object } in entries {

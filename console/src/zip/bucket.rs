@@ -17,7 +17,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 /// Cells accept this region in signatures, whatever their own region is.
 const SIGNING_REGION: &str = "us-east-1";
 
-pub struct Bucket {
+pub struct BucketClient {
     env: Env,
     s3: S3Handler,
     signer: Signer,
@@ -33,7 +33,7 @@ pub struct Object {
     pub modified: OffsetDateTime,
 }
 
-impl Bucket {
+impl BucketClient {
     pub(super) fn new(env: Env, s3: S3Handler, form: &Form, caller: Parts) -> Self {
         let signer = Signer {
             region: SIGNING_REGION.into(),
@@ -77,7 +77,7 @@ impl Bucket {
         Err(ConsoleError::invalid(format!(
             "a zip file is limited to {} objects and {} of names; download a smaller folder, or use an S3 client",
             limits::ZIP_OBJECTS_MAX,
-            text::bytes(limits::ZIP_KEY_BYTES_MAX as u64)
+            text::format_bytes(limits::ZIP_KEY_BYTES_MAX as u64)
         )))
     }
 
@@ -106,14 +106,14 @@ impl Bucket {
 
     fn request(&self, unsigned: &S3Request) -> Result<Request, ConsoleError> {
         let unsigned = unsigned.clone().session_token(Some(self.session_token.clone()));
-        let signed_headers = unsigned.signed_headers(&self.signer, HOST, self.env.clock.wall());
-        let target = unsigned.target();
+        let signed_headers = unsigned.signed_headers(&self.signer, HOST, self.env.clock.wall_time());
+        let target = unsigned.path_and_query();
         let mut request = Request::new(RequestBody::from_response(Empty::new(), STALL_TIMEOUT, self.env.clock.clone()));
         *request.uri_mut() =
             target.parse().map_err(|_| ConsoleError::invalid("the bucket name or prefix is too long"))?;
         *request.headers_mut() =
             signed_headers.map_err(|_| ConsoleError::invalid("the credentials contain invalid characters"))?;
-        request.headers_mut().extend(headers::select(&self.caller.headers, &["user-agent"]));
+        request.headers_mut().extend(headers::copy_named(&self.caller.headers, &["user-agent"]));
         *request.extensions_mut() = self.caller.extensions.clone();
         Ok(request)
     }

@@ -9,16 +9,16 @@ mod names;
 #[cfg(test)]
 mod tests;
 
-use crate::{S3Handler, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, peer, read_body};
+use crate::{S3Handler, client_peer, concurrency::ConcurrencyLimiter, error::ConsoleError, headers, limits, read_body};
 use axum::{body::Body, response::Response};
-use bucket::Bucket;
-use bulkhead_s3_client::RESERVED;
+use bucket::BucketClient;
+use bulkhead_s3_client::QUERY_ENCODE_SET;
 use bulkhead_service::{Env, http::RequestBody};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Version, header, request::Parts};
 use percent_encoding::utf8_percent_encode;
 
-pub struct Downloads {
+pub struct ZipDownloads {
     env: Env,
     s3: S3Handler,
     limiter: ConcurrencyLimiter,
@@ -32,7 +32,7 @@ struct Form {
     prefix: String,
 }
 
-impl Downloads {
+impl ZipDownloads {
     pub fn new(env: Env, s3: S3Handler) -> Self {
         Self {
             env,
@@ -42,7 +42,7 @@ impl Downloads {
     }
 
     pub async fn start(&self, head: Parts, body: RequestBody) -> Result<Response, ConsoleError> {
-        if matches!(headers::text(&head.headers, "sec-fetch-site"), "cross-site" | "same-site") {
+        if matches!(headers::value_or_empty(&head.headers, "sec-fetch-site"), "cross-site" | "same-site") {
             return Err(ConsoleError::forbidden(
                 "the request came from another site; start the download in the console",
             ));
@@ -56,15 +56,15 @@ impl Downloads {
         }
 
         let form = Form::parse(&read_body(body, limits::FORM_BYTES_MAX).await?)?;
-        let permit = self.limiter.acquire(peer(&head))?;
-        let bucket = Bucket::new(self.env.clone(), self.s3.clone(), &form, head);
+        let permit = self.limiter.acquire(client_peer(&head))?;
+        let bucket = BucketClient::new(self.env.clone(), self.s3.clone(), &form, head);
         let objects = bucket.list(&form.prefix).await?;
         if objects.is_empty() {
             return Err(ConsoleError::not_found("the folder contains no objects"));
         }
 
         let folder = form.folder().to_owned();
-        let entries = self.env.tasks.blocking(move || names::assign(&folder, objects));
+        let entries = self.env.tasks.run_blocking_work(move || names::assign(&folder, objects));
         let mut chunks = archive::stream(bucket, entries.await.map_err(ConsoleError::internal)?, permit);
         let first_chunk = chunks.try_next().await?;
         let remaining_chunks = chunks.inspect_err(|error| tracing::info!(%error, "aborted a zip download"));
@@ -102,6 +102,9 @@ impl Form {
 
     fn content_disposition(&self) -> String {
         let name = self.folder().rsplit('/').find(|segment| !segment.is_empty()).unwrap_or(&self.bucket);
-        format!("attachment; filename*=UTF-8''{}.zip", utf8_percent_encode(&names::safe_segment(name), RESERVED))
+        format!(
+            "attachment; filename*=UTF-8''{}.zip",
+            utf8_percent_encode(&names::safe_segment(name), QUERY_ENCODE_SET)
+        )
     }
 }

@@ -1,7 +1,7 @@
 //! Tests zip downloads against a scripted S3 handler, to cover failures and sizes that are expensive to produce in a
 //! real fleet.
 
-use super::Downloads;
+use super::ZipDownloads;
 use crate::{S3Handler, error::ConsoleError, limits};
 use axum::{
     body::{Body, to_bytes},
@@ -9,7 +9,7 @@ use axum::{
 };
 use bulkhead_service::{
     Env,
-    http::{Peer, RequestBody},
+    http::{ClientAddress, RequestBody},
     limits::STALL_TIMEOUT,
 };
 use futures::{FutureExt as _, future::ready, stream};
@@ -18,14 +18,15 @@ use http_body_util::Full;
 use parking_lot::Mutex;
 use std::{iter::repeat_with, ops::Range, sync::Arc};
 
-fn downloads(responses: impl IntoIterator<Item = Response, IntoIter: Send + 'static>) -> Downloads {
+fn downloads(responses: impl IntoIterator<Item = Response, IntoIter: Send + 'static>) -> ZipDownloads {
     let responses = Mutex::new(responses.into_iter());
     let s3: S3Handler = Arc::new(move |_| ready(responses.lock().next().expect("a scripted response")).boxed());
-    Downloads::new(Env::for_tests(1), s3)
+    ZipDownloads::new(Env::for_tests(1), s3)
 }
 
-async fn start(downloads: &Downloads) -> Result<Response, ConsoleError> {
-    let request = Request::post("/api/zip").extension(Peer(([127, 0, 0, 1], 1).into())).body(()).expect("valid");
+async fn start(downloads: &ZipDownloads) -> Result<Response, ConsoleError> {
+    let request =
+        Request::post("/api/zip").extension(ClientAddress(([127, 0, 0, 1], 1).into())).body(()).expect("valid");
     let form = Full::from("access_key_id=a&secret_access_key=b&session_token=c&bucket=photos");
     let body = RequestBody::from_response(form, STALL_TIMEOUT, downloads.env.clock.clone());
     downloads.start(request.into_parts().0, body).await
@@ -46,7 +47,7 @@ fn slow_down() -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, "<Error><Code>SlowDown</Code></Error>").into_response()
 }
 
-async fn count_entries(downloads: &Downloads) -> u64 {
+async fn count_entries(downloads: &ZipDownloads) -> u64 {
     let zip = to_bytes(start(downloads).await.expect("accepted").into_body(), usize::MAX).await.expect("complete");
     rawzip::ZipArchive::from_slice(&zip).expect("a zip file").entries_hint()
 }

@@ -9,9 +9,9 @@ use bulkhead_hosting::{
     error::HostError,
     host_dir::HostDir,
     limits::CLOCK_SKEW_MAX,
-    protocol::{JoinRequirements, Machine, Roles, ports},
+    protocol::{HostRoles, JoinRequirements, MachineHardware, ports},
 };
-use bulkhead_model::text::{self, bytes};
+use bulkhead_model::text::{self, format_bytes};
 use bulkhead_service::{build, env::Clock};
 use serde::Serialize;
 use std::{
@@ -80,7 +80,7 @@ impl fmt::Display for CheckResult {
 #[derive(Debug, Clone, Serialize)]
 pub struct CheckReport {
     pub lines: Vec<CheckResult>,
-    pub machine: Machine,
+    pub machine: MachineHardware,
 }
 
 impl CheckReport {
@@ -98,7 +98,7 @@ impl CheckReport {
 pub struct HostPlacement<'a> {
     /// The address, and the host name or text from which it was resolved.
     pub address: Option<(IpAddr, &'a str)>,
-    pub roles: Roles,
+    pub roles: HostRoles,
     /// The control plane's requirements for joining, and by how many milliseconds the control plane's clock is ahead of
     /// this machine's.
     pub requirements: Option<(&'a JoinRequirements, i64)>,
@@ -112,7 +112,8 @@ pub fn run(host_dir: &HostDir, placement: HostPlacement<'_>, clock: &Clock) -> R
     let id = machine::id();
     let cores = machine::cores();
     let memory_bytes = machine::memory_bytes();
-    let mut machine = Machine { id, cores, memory_bytes, syncs_per_second: u64::MAX, write_bytes_per_second: u64::MAX };
+    let mut machine =
+        MachineHardware { id, cores, memory_bytes, syncs_per_second: u64::MAX, write_bytes_per_second: u64::MAX };
     let mut results = vec![check_memory(&machine)];
     results.extend(placement.address.map(check_address));
 
@@ -149,13 +150,13 @@ pub fn run(host_dir: &HostDir, placement: HostPlacement<'_>, clock: &Clock) -> R
     Ok(CheckReport { lines: results, machine })
 }
 
-fn check_memory(machine: &Machine) -> CheckResult {
+fn check_memory(machine: &MachineHardware) -> CheckResult {
     let total_bytes = machine.memory_bytes;
-    CheckResult::ok("memory", format!("{}, {}", bytes(total_bytes), text::count(machine.cores, "core")))
+    CheckResult::ok("memory", format!("{}, {}", format_bytes(total_bytes), text::format_count(machine.cores, "core")))
         .fail_if(
             total_bytes < MEMORY_BYTES_MIN,
             "nodes would run out of memory",
-            format!("provide at least {} of memory", bytes(MEMORY_BYTES_MIN)),
+            format!("provide at least {} of memory", format_bytes(MEMORY_BYTES_MIN)),
         )
         .warn_if(
             total_bytes < MEMORY_BYTES_ADVISED,
@@ -182,7 +183,7 @@ fn check_address((ip, specified_address): (IpAddr, &str)) -> CheckResult {
         .fail_if(TcpListener::bind((ip, 0)).is_err(), "this machine does not have that address", remedy)
 }
 
-fn check_ports(roles: Roles) -> CheckResult {
+fn check_ports(roles: HostRoles) -> CheckResult {
     let mut required_ports = ports::NODES.concat();
     required_ports.extend([ports::ENDPOINT, ports::ENDPOINT_TLS]);
     required_ports.extend([ports::S3, ports::ROUTER_ADMIN].into_iter().filter(|_| roles.router));
@@ -211,7 +212,7 @@ fn check_ports(roles: Roles) -> CheckResult {
     }
 }
 
-fn check_disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<CheckResult> {
+fn check_disk(dir: &Path, mounts: &str, machine: &mut MachineHardware, clock: &Clock) -> Vec<CheckResult> {
     let dir_name = dir.display();
     let canonical = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let (mount_point, fs_type) = machine::file_system(mounts, &canonical).unwrap_or(("/", "unknown"));
@@ -236,7 +237,7 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) ->
     ];
 
     let free_bytes = machine::free_bytes(dir).unwrap_or(0);
-    results.push(CheckResult::ok("disk", format!("{dir_name} has {} free", bytes(free_bytes))).fail_if(
+    results.push(CheckResult::ok("disk", format!("{dir_name} has {} free", format_bytes(free_bytes))).fail_if(
         free_bytes < DISK_BYTES_MIN,
         "a node needs 8 GiB for its data files, log and reserve, even when it is nearly empty",
         format!("free some space, or {mount_advice} on {dir_name}"),
@@ -255,7 +256,7 @@ fn check_disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) ->
                 "fdatasync",
                 format!(
                     "{dir_name} sustains {syncs_per_second} syncs/s and writes {}/s",
-                    bytes(write_bytes_per_second)
+                    format_bytes(write_bytes_per_second)
                 ),
             )
             .fail_if(
@@ -285,7 +286,7 @@ fn check_clock(ahead_ms: i64) -> CheckResult {
         "clock",
         format!(
             "{} {direction} the control plane's clock",
-            text::duration(std::time::Duration::from_millis(ahead_ms.unsigned_abs()))
+            text::format_duration(std::time::Duration::from_millis(ahead_ms.unsigned_abs()))
         ),
     )
     .fail_if(
@@ -296,7 +297,7 @@ fn check_clock(ahead_ms: i64) -> CheckResult {
 }
 
 fn check_build(fleet_build: &str) -> CheckResult {
-    let own_build = build::current();
+    let own_build = build::current_build();
     if own_build == fleet_build {
         return CheckResult::ok("build", own_build);
     }

@@ -4,16 +4,16 @@
 use super::report;
 use bulkhead_hosting::{
     builds::{self, PendingInstall},
-    error::{HostError, with_path},
-    files::replace,
+    error::{HostError, io_error_at},
+    files::write_atomically,
     host_dir::{self, HostDir},
     limits::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
-    protocol::{Duty, HostReport, Orders, ReportResponse, ports},
+    protocol::{HostMode, HostOrders, HostReport, ReportResponse, ports},
     readiness::is_ready,
 };
 use bulkhead_model::{Timestamp, text};
 use bulkhead_service::{
-    client::{Client, ClientError, full},
+    client::{Client, ClientError, full_body},
     tls::x509,
 };
 use futures::future::join_all;
@@ -41,7 +41,9 @@ impl ControlPlaneClient {
         on_response: impl FnOnce(ReportResponse),
     ) -> Option<Result<(), String>> {
         let nodes: Vec<_> = addresses.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
-        let call = |address| self.client.json(Method::POST, address, "/v1/host/report", Some(report), report::TIMEOUT);
+        let call = |address| {
+            self.client.call_json(Method::POST, address, "/v1/host/report", Some(report), report::LONG_POLL_TIMEOUT)
+        };
         let result = report::send_to_all(&nodes, call, is_outdated, on_response).await?;
         Some(result.map_err(|error| match error {
             ClientError::Rejected { status: StatusCode::UNAUTHORIZED, .. } => {
@@ -55,9 +57,9 @@ impl ControlPlaneClient {
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn save(&self, response: &ReportResponse, current_orders: Option<&Orders>) -> Result<(), HostError> {
+    pub fn save(&self, response: &ReportResponse, current_orders: Option<&HostOrders>) -> Result<(), HostError> {
         if let Some(certificate) = &response.certificate {
-            replace(&self.host_dir.tls().certificate, certificate)?;
+            write_atomically(&self.host_dir.tls().certificate, certificate)?;
             tracing::info!("renewed the host's TLS certificate");
         }
         if current_orders == Some(&response.orders) { Ok(()) } else { self.host_dir.save_orders(&response.orders) }
@@ -78,8 +80,8 @@ impl ControlPlaneClient {
     ///
     /// # Errors
     /// Fails if no node has a build, or if it cannot be written to disk.
-    pub async fn fetch_ordered_builds(&self, orders: &Orders) -> Result<(), HostError> {
-        if orders.duty == Duty::Leave {
+    pub async fn fetch_ordered_builds(&self, orders: &HostOrders) -> Result<(), HostError> {
+        if orders.mode == HostMode::Leave {
             return Ok(());
         }
 
@@ -87,7 +89,7 @@ impl ControlPlaneClient {
             .builds
             .by_process
             .values()
-            .chain([&orders.build])
+            .chain([&orders.default_build])
             .chain(&orders.builds.next_build)
             .map(String::as_str)
             .collect();
@@ -144,17 +146,17 @@ impl ControlPlaneClient {
     ) -> Result<(), HostError> {
         let build_error = |reason: String| HostError::Build { build: build.into(), reason };
         let path = format!("{path}/{build}");
-        let request = self.client.request(Method::GET, source, &path, full(""));
-        let response = async { self.client.open(request?, CALL_TIMEOUT).await };
+        let request = self.client.build_request(Method::GET, source, &path, full_body(""));
+        let response = async { self.client.open_stream(request?, CALL_TIMEOUT).await };
         let mut body = response.await.map_err(|error| build_error(error.to_string()))?.into_body();
         let mut remaining_bytes = BUILD_BYTES_MAX;
 
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|error| build_error(error.to_string()))?.into_data() else { continue };
             remaining_bytes = remaining_bytes.checked_sub(data.len()).ok_or_else(|| {
-                build_error(format!("the program is larger than {}", text::bytes(BUILD_BYTES_MAX as u64)))
+                build_error(format!("the program is larger than {}", text::format_bytes(BUILD_BYTES_MAX as u64)))
             })?;
-            download.program.write_all(&data).map_err(with_path(&self.host_dir.file("builds")))?;
+            download.program.write_all(&data).map_err(io_error_at(&self.host_dir.file_path("builds")))?;
         }
 
         download.finish()

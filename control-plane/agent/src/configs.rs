@@ -6,10 +6,13 @@ use bulkhead_hosting::{
     error::HostError,
     files::{NodeConfig, Telemetry, to_toml},
     host_dir::{self, HostDir, HostIdentity},
-    limits::RESTORE_DAYS,
-    process::{ProcessSpec, addresses, path_to_string},
-    protocol::{CONTROL_PLANE, FleetSecret, NodeRef, NodeSetup, Orders, ROUTER, WORKER, WorkerSetup, ports},
-    run_file::Role,
+    limits::DEFAULT_UNDELETE_DAYS,
+    process::{ProcessSpec, listener_addresses, path_to_string},
+    protocol::{
+        CONTROL_PLANE_PROCESS, FleetSecret, HostOrders, NodeRef, NodeSetup, ROUTER_PROCESS, WORKER_PROCESS,
+        WorkerSetup, ports,
+    },
+    run_file::ProcessRole,
 };
 use bulkhead_model::NodeId;
 use std::{
@@ -31,14 +34,14 @@ pub struct Service {
 }
 
 /// Builds the services of one host.
-pub struct Configs<'a> {
+pub struct ConfigGenerator<'a> {
     pub host_dir: &'a HostDir,
     pub identity: &'a HostIdentity,
-    pub orders: &'a Orders,
-    pub overrides: &'a Path,
+    pub orders: &'a HostOrders,
+    pub overrides_dir: &'a Path,
 }
 
-impl Configs<'_> {
+impl ConfigGenerator<'_> {
     fn own_address(&self, port: u16) -> SocketAddr {
         SocketAddr::new(self.identity.address, port)
     }
@@ -56,7 +59,7 @@ impl Configs<'_> {
     }
 
     fn file(&self, name: &str) -> String {
-        path_to_string(&self.host_dir.file(name))
+        path_to_string(&self.host_dir.file_path(name))
     }
 
     fn secret(&self, secret: FleetSecret) -> String {
@@ -78,17 +81,17 @@ impl Configs<'_> {
         let config = toml! {
             node = (node.0 as i64)
             az = (identity.az.as_str())
-            data = (self.file(CONTROL_PLANE))
+            data = (self.file(CONTROL_PLANE_PROCESS))
             api = (api.to_string())
             peer = (peer.to_string())
             apis = (to_strings(&apis))
             token_file = (self.secret(FleetSecret::AdminToken))
             machine_token_file = (self.secret(FleetSecret::MachineToken))
             peer_token_file = (self.secret(FleetSecret::PeerToken))
-            restore_days = (RESTORE_DAYS as i64)
+            restore_days = (DEFAULT_UNDELETE_DAYS as i64)
             [provision.hosts]
             dir = (path_to_string(&self.host_dir.dir))
-            binaries = (path_to_string(&builds::dir(self.host_dir, self.orders.build_of(CONTROL_PLANE))?))
+            binaries = (path_to_string(&builds::dir(self.host_dir, self.orders.build_of(CONTROL_PLANE_PROCESS))?))
             enrolment = (self.own_address(ports::ENROLMENT).to_string())
             region = (identity.region.as_str())
             domains = (identity.domains.clone())
@@ -100,11 +103,11 @@ impl Configs<'_> {
 
         let spec = ProcessSpec {
             node,
-            addresses: addresses([("api", api), ("peer", peer)]),
-            ..self.base_spec(Role::ControlPlane)
+            addresses: listener_addresses([("api", api), ("peer", peer)]),
+            ..self.base_spec(ProcessRole::ControlPlane)
         };
 
-        self.service("control-plane", spec, self.host_dir.file("control-plane.toml"), config, api)
+        self.service("control-plane", spec, self.host_dir.file_path("control-plane.toml"), config, api)
     }
 
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
@@ -112,7 +115,7 @@ impl Configs<'_> {
         let s3 = self.wildcard_address(ports::S3);
         let admin = self.own_address(ports::ROUTER_ADMIN);
         let config = toml! {
-            data = (self.file(ROUTER))
+            data = (self.file(ROUTER_PROCESS))
             s3 = (s3.to_string())
             admin = (admin.to_string())
             control_plane = (to_strings(&self.api_addresses()))
@@ -121,13 +124,13 @@ impl Configs<'_> {
         };
 
         let spec = ProcessSpec {
-            name: ROUTER.into(),
-            addresses: addresses([("s3", s3), ("admin", admin)]),
-            log: self.host_dir.file("router.log"),
-            ..self.base_spec(Role::Router)
+            name: ROUTER_PROCESS.into(),
+            addresses: listener_addresses([("s3", s3), ("admin", admin)]),
+            log_file: self.host_dir.file_path("router.log"),
+            ..self.base_spec(ProcessRole::Router)
         };
 
-        self.service("router", spec, self.host_dir.file("router.toml"), config, admin)
+        self.service("router", spec, self.host_dir.file_path("router.toml"), config, admin)
     }
 
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
@@ -142,20 +145,20 @@ impl Configs<'_> {
 
         // If the overrides of this host's control-plane node declare a region for its workers, this worker uses that
         // region too, unless the orders specify one.
-        let control_plane_overrides = read_table(&self.overrides.join("control-plane.toml"))?;
+        let control_plane_overrides = read_table(&self.overrides_dir.join("control-plane.toml"))?;
         let declared_region = control_plane_overrides.and_then(|config| config.get("workers")?.get("region").cloned());
         config.extend(
             setup.region.clone().map(Value::from).or(declared_region).map(|region| ("region".to_owned(), region)),
         );
 
         let spec = ProcessSpec {
-            name: WORKER.into(),
-            addresses: addresses([("admin", admin)]),
-            log: self.host_dir.file("worker.log"),
-            ..self.base_spec(Role::Worker)
+            name: WORKER_PROCESS.into(),
+            addresses: listener_addresses([("admin", admin)]),
+            log_file: self.host_dir.file_path("worker.log"),
+            ..self.base_spec(ProcessRole::Worker)
         };
 
-        self.service("worker", spec, self.host_dir.file("worker.toml"), config, admin)
+        self.service("worker", spec, self.host_dir.file_path("worker.toml"), config, admin)
     }
 
     pub fn node(&self, node_ref: &NodeRef, setup: &NodeSetup) -> Result<Service, HostError> {
@@ -187,9 +190,9 @@ impl Configs<'_> {
             name: node_ref.name(),
             cell: Some(node_ref.cell.clone()),
             node: node.node,
-            addresses: addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
-            log: dir.join("log"),
-            ..self.base_spec(Role::Cell)
+            addresses: listener_addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
+            log_file: dir.join("log"),
+            ..self.base_spec(ProcessRole::Cell)
         };
 
         self.service("cell", spec, dir.join("config.toml"), config.expect("it has string keys"), node.admin)
@@ -197,16 +200,16 @@ impl Configs<'_> {
 
     /// Returns a specification with the fields that all processes share. The name and log default to those of the
     /// control plane.
-    fn base_spec(&self, role: Role) -> ProcessSpec {
+    fn base_spec(&self, role: ProcessRole) -> ProcessSpec {
         ProcessSpec {
-            name: CONTROL_PLANE.into(),
+            name: CONTROL_PLANE_PROCESS.into(),
             role,
             cell: None,
             az: Some(self.identity.az.clone()),
             node: NodeId(1),
             argv: Vec::new(),
-            addresses: addresses([]),
-            log: self.host_dir.file("control-plane.log"),
+            addresses: listener_addresses([]),
+            log_file: self.host_dir.file_path("control-plane.log"),
         }
     }
 
@@ -219,7 +222,7 @@ impl Configs<'_> {
         admin: SocketAddr,
     ) -> Result<Service, HostError> {
         config.insert("tls".into(), Value::try_from(self.host_dir.tls()).expect("it has string keys"));
-        let file = self.overrides.join(format!("{kind}.toml"));
+        let file = self.overrides_dir.join(format!("{kind}.toml"));
         let overrides = read_table(&file)?;
         let is_overridden = overrides.is_some();
         overlay(&mut config, overrides.unwrap_or_default());

@@ -37,7 +37,8 @@ fn is_rotational(device: u64) -> Option<bool> {
 
 /// Whether two configurations are equal, apart from the disks that are mounted in the host's directory.
 pub(super) fn is_same_config(host_dir: &HostDir, running: &str, desired: &str) -> bool {
-    let is_mount = |disk: &Value| disk.as_str().is_some_and(|dir| Path::new(dir).starts_with(host_dir.file("disks")));
+    let is_mount =
+        |disk: &Value| disk.as_str().is_some_and(|dir| Path::new(dir).starts_with(host_dir.file_path("disks")));
     let without_mounts = |text: &str| {
         let mut config = text.parse::<Table>().ok()?;
         config.entry("disks").or_insert(Value::Array(Vec::new())).as_array_mut()?.retain(|disk| !is_mount(disk));

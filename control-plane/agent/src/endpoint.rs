@@ -4,13 +4,13 @@
 //! Unless the operator configures otherwise, an endpoint is never more exposed than the routers: it uses the same
 //! listen addresses, certificates and redirect, and stays off where those are unknown or cannot be used.
 
-use super::configs::{Configs, overlay, read_table};
+use super::configs::{ConfigGenerator, overlay, read_table};
 use bulkhead_hosting::{
     error::HostError,
     files::to_toml,
     host_dir::HostDir,
     process::path_to_string,
-    protocol::{ROUTER, ports},
+    protocol::{ROUTER_PROCESS, ports},
 };
 use std::{net::SocketAddr, path::Path};
 use toml::{Table, Value};
@@ -30,19 +30,19 @@ pub enum DesiredEndpoint {
 
 /// Whether this host's router serves only plain HTTP, on all addresses. `None` if its configuration cannot be read.
 pub fn router_is_unrestricted(host_dir: &HostDir) -> Option<bool> {
-    read_table(&host_dir.file(ROUTER_CONFIG)).ok()?.as_ref().map(is_unrestricted)
+    read_table(&host_dir.file_path(ROUTER_CONFIG)).ok()?.as_ref().map(is_unrestricted)
 }
 
-impl Configs<'_> {
+impl ConfigGenerator<'_> {
     /// Computes the desired endpoint of the host's node.
     ///
     /// # Errors
     /// Fails if a file cannot be read or parsed.
     pub fn endpoint(&self) -> Result<DesiredEndpoint, HostError> {
-        let file = self.overrides.join(OVERRIDES_FILE);
+        let file = self.overrides_dir.join(OVERRIDES_FILE);
         let mut overrides = read_table(&file)?.unwrap_or_default();
         let is_forced = match overrides.remove("enabled") {
-            None if self.identity.opens_endpoint => false,
+            None if self.identity.serves_cell_endpoint => false,
             Some(Value::Boolean(true)) => true,
             None | Some(Value::Boolean(false)) => return Ok(DesiredEndpoint::Off),
             Some(_) => return Err(HostError::Invalid { file, reason: "enabled must be true or false".into() }),
@@ -71,9 +71,9 @@ impl Configs<'_> {
     /// router has validated it.
     fn router_settings(&self) -> Result<Option<Table>, HostError> {
         if self.orders.router {
-            return read_table(&self.host_dir.file(ROUTER_CONFIG));
+            return read_table(&self.host_dir.file_path(ROUTER_CONFIG));
         }
-        let mut router = read_table(&self.overrides.join(ROUTER_CONFIG))?.unwrap_or_default();
+        let mut router = read_table(&self.overrides_dir.join(ROUTER_CONFIG))?.unwrap_or_default();
         router.entry("s3").or_insert_with(|| self.wildcard_address(ports::S3).to_string().into());
         Ok(Some(router))
     }
@@ -91,8 +91,10 @@ impl Configs<'_> {
                 let is_missing = |file: &str| matches!(Path::new(file).try_exists(), Ok(false));
                 certificates.retain(|files| !files.get("key").and_then(Value::as_str).is_some_and(is_missing));
             } else if s3_tls.contains_key("acme") {
-                let data =
-                    router.get("data").and_then(Value::as_str).map_or_else(|| self.host_dir.file(ROUTER), Into::into);
+                let data = router
+                    .get("data")
+                    .and_then(Value::as_str)
+                    .map_or_else(|| self.host_dir.file_path(ROUTER_PROCESS), Into::into);
                 let files =
                     ["certificate", "key"].map(|key| (key.into(), path_to_string(&data.join("acme.pem")).into()));
                 certificates.push(Table::from_iter(files).into());

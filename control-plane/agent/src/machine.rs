@@ -1,7 +1,7 @@
 //! Facts about this machine, and a short measurement of a disk.
 
 use crate::limits::{DISK_TEST_BYTES, DISK_TEST_DURATION};
-use bulkhead_hosting::error::{HostError, with_path};
+use bulkhead_hosting::error::{HostError, io_error_at};
 use bulkhead_service::env::{Clock, Rng};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -43,7 +43,7 @@ pub fn memory_bytes() -> u64 {
 ///
 /// # Errors
 /// Fails if there is no route.
-pub fn address_towards(destination: IpAddr) -> io::Result<IpAddr> {
+pub fn source_address_for(destination: IpAddr) -> io::Result<IpAddr> {
     let wildcard_address: IpAddr = if destination.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
     let socket = UdpSocket::bind(SocketAddr::new(wildcard_address, 0))?;
     socket.connect(SocketAddr::new(destination, 1))?;
@@ -55,7 +55,7 @@ pub fn address_towards(destination: IpAddr) -> io::Result<IpAddr> {
 /// # Errors
 /// Fails if the directory does not exist.
 pub fn free_bytes(dir: &Path) -> Result<u64, HostError> {
-    let stat = rustix::fs::statvfs(dir).map_err(io::Error::from).map_err(with_path(dir))?;
+    let stat = rustix::fs::statvfs(dir).map_err(io::Error::from).map_err(io_error_at(dir))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
@@ -103,5 +103,5 @@ pub fn measure(dir: &Path, clock: &Clock) -> Result<(u64, u64), HostError> {
         Ok((syncs_per_second(&bytes[..4 << 10])?, write_bytes_per_second))
     };
 
-    run_measurement().map_err(with_path(dir))
+    run_measurement().map_err(io_error_at(dir))
 }

@@ -6,14 +6,14 @@ use anyhow::Context as _;
 use bulkhead_hosting::{
     files::create_private_dir,
     host_dir::{self, HostDir},
-    limits::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
-    protocol::{HasMeasurements as _, HostReport, Orders, ReportResponse},
+    limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_INTERVAL},
+    protocol::{HasMeasurements as _, HostOrders, HostReport, ReportResponse},
 };
 use bulkhead_service::{
     Env,
     client::Client,
     config, health, open_files, shutdown,
-    telemetry::{self, Format, Identity, TelemetryConfig},
+    telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig},
     tls::TransportSecurity,
 };
 use clap::Parser;
@@ -43,13 +43,13 @@ pub struct Arguments {
 /// Runs the program with the arguments of this process.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    shutdown::exit_code("bulkhead-host", run(Arguments::parse()).await)
+    shutdown::report_exit("bulkhead-host", run(Arguments::parse()).await)
 }
 
 /// State shared between the loops.
 #[derive(Default)]
 struct SharedState {
-    orders: Option<Orders>,
+    orders: Option<HostOrders>,
     /// The latest report, or `None` until the agent has run its first reconciliation pass.
     report: Option<HostReport>,
     fetch_error: Option<String>,
@@ -58,14 +58,15 @@ struct SharedState {
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let host_dir = HostDir::new(&arguments.data)?;
     let env = Env::system();
-    let logging = TelemetryConfig { format: Format::Text, ..TelemetryConfig::default() };
+    let logging = TelemetryConfig { format: LogFormat::Text, ..TelemetryConfig::default() };
     if let Some(config) = arguments.supervise {
         let _lock = create_private_dir(&host_dir.dir).map_err(anyhow::Error::from).and_then(|()| lock(&host_dir))?;
-        let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels: Vec::new() })?;
+        let _telemetry =
+            telemetry::init(&env, &logging, &ProcessIdentity { service: "bulkhead-host", labels: Vec::new() })?;
         return supervisor::run(host_dir, config, env).await;
     }
 
-    let identity = host_dir.identity()?.with_context(|| {
+    let identity = host_dir.load_identity()?.with_context(|| {
         format!(
             "{} is not a host's data directory. Check that its disk is mounted. To set up a new machine, run `bulkhead \
              init` or the command that `bulkhead host invite` prints",
@@ -75,21 +76,21 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
     let _lock = lock(&host_dir)?;
     let labels = vec![("host", identity.name.to_string())];
-    let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels })?;
-    open_files::raise()?;
+    let _telemetry = telemetry::init(&env, &logging, &ProcessIdentity { service: "bulkhead-host", labels })?;
+    open_files::raise_open_file_limit()?;
 
     let transport = TransportSecurity::open(Some(&host_dir.tls()), &[], &env)?;
     let control_plane_client = ControlPlaneClient {
-        client: Client::new(Some(&config::read_token(&host_dir.token_file())?), transport.client()),
+        client: Client::new(Some(&config::read_token(&host_dir.token_file())?), transport.client_config()),
         host_dir: host_dir.clone(),
     };
 
-    let shared = Mutex::new(SharedState { orders: host_dir.orders()?, ..SharedState::default() });
+    let shared = Mutex::new(SharedState { orders: host_dir.load_orders()?, ..SharedState::default() });
     let initial_nodes = identity.control_plane.clone();
     let agent = Agent::new(host_dir, identity, arguments.overrides, env.clone());
     health::notify_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = apply_loop(agent, Client::new(None, transport.client()), &shared) => Ok(()),
+        () = apply_loop(agent, Client::new(None, transport.client_config()), &shared) => Ok(()),
         () = report_loop(&control_plane_client, &initial_nodes, &shared) => Ok(()),
         () = fetch_loop(&control_plane_client, &shared) => Ok(()),
         requested = shutdown::wait_for_signal() => Ok(requested?),
@@ -98,7 +99,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 fn lock(host_dir: &HostDir) -> anyhow::Result<File> {
     let dir = host_dir.dir.display();
-    let lock = File::create(host_dir.file("agent.lock")).with_context(|| format!("cannot write to {dir}"))?;
+    let lock = File::create(host_dir.file_path("agent.lock")).with_context(|| format!("cannot write to {dir}"))?;
     lock.try_lock().with_context(|| format!("another agent is already running in {dir}"))?;
     Ok(lock)
 }
@@ -116,7 +117,7 @@ async fn apply_loop(mut agent: Agent, client: Client, shared: &Mutex<SharedState
         for error in pass.report.errors.iter().filter(|error| !previous_report.errors.contains(error)) {
             tracing::warn!("{error}");
         }
-        sleep(AGENT_INTERVAL).await;
+        sleep(RECONCILE_INTERVAL).await;
     }
 }
 
@@ -139,14 +140,14 @@ async fn report_loop(control_plane_client: &ControlPlaneClient, initial_nodes: &
 
         let outgoing_report = HostReport {
             certificate_expires_at: control_plane_client.certificate_expires_at(),
-            known_tag: orders_tag.clone(),
+            last_orders_tag: orders_tag.clone(),
             ..report.clone()
         };
 
-        let is_outdated = || current_report().is_some_and(|latest| latest.differs_from(&report));
+        let is_outdated = || current_report().is_some_and(|latest| latest.differs_ignoring_measurements(&report));
         let on_response = |response: ReportResponse| match control_plane_client.save(&response, current_orders.as_ref())
         {
-            Ok(()) => (shared.lock().orders, orders_tag) = (Some(response.orders), response.tag),
+            Ok(()) => (shared.lock().orders, orders_tag) = (Some(response.orders), response.orders_tag),
             Err(error) => tracing::error!(%error, "cannot save the new desired state, so it was not applied"),
         };
 
@@ -182,7 +183,7 @@ async fn fetch_loop(control_plane_client: &ControlPlaneClient, shared: &Mutex<Sh
             None => None,
         };
 
-        let pause = if error.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL };
+        let pause = if error.is_some() { DOWNLOAD_RETRY_PAUSE } else { REPORT_INTERVAL };
         shared.lock().fetch_error = error;
         sleep(pause).await;
     }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The timeout of a long-polling call, whose response the control plane may delay.
-pub const TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(CALL_TIMEOUT);
+pub const LONG_POLL_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(CALL_TIMEOUT);
 
 /// Calls all nodes and passes the first response to `on_response`. Any node's response will do: it comes from a
 /// linearizable read, so it is never older than a response from an earlier call of this function.

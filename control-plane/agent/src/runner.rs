@@ -1,12 +1,12 @@
 //! Applies a host's orders (its desired state) and reports which processes are running. Each pass inspects the machine,
 //! so the agent can resume after a crash.
 //!
-//! A running process is restarted only when the control plane permits the host to restart ([`Duty::Restart`]) or when a
-//! rollout reaches the process. A node that is missing from the orders keeps running, because the directory may have
-//! been recovered from an older snapshot.
+//! A running process is restarted only when the control plane permits the host to restart
+//! ([`HostMode::RestartOutdated`]) or when a rollout reaches the process. A node that is missing from the orders keeps
+//! running, because the directory may have been recovered from an older snapshot.
 
 use super::{
-    configs::{Configs, Service},
+    configs::{ConfigGenerator, Service},
     disks,
     endpoint::{self, DesiredEndpoint},
     machine,
@@ -15,17 +15,17 @@ use crate::limits::LOG_BYTES_MAX;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
     builds, endpoint_file,
-    error::{HostError, with_path},
-    files::{create_private_dir, replace, write_if_missing},
+    error::{HostError, io_error_at},
+    files::{create_private_dir, write_atomically, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
     limits::CONFIG_CHECK_TIMEOUT,
-    process::{HoldPolicy, Processes, StopMode, log_tail},
+    process::{OperatorStopPolicy, ProcessManager, StopMode, log_tail},
     protocol::{
-        CONTROL_PLANE, Duty, HostReport, NodeAction, NodeRef, NodeSetup, Orders, ProcessReport, ROUTER, WORKER,
-        WorkerSetup,
+        CONTROL_PLANE_PROCESS, HostMode, HostOrders, HostReport, NodeAction, NodeRef, NodeSetup, ProcessReport,
+        ROUTER_PROCESS, WORKER_PROCESS, WorkerSetup,
     },
     restarts::RestartBackoff,
-    run_file::{Role, RunFile},
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_service::{Env, build};
 use std::{
@@ -41,7 +41,7 @@ pub struct Agent {
     host_dir: HostDir,
     identity: HostIdentity,
     overrides: PathBuf,
-    processes: Processes,
+    processes: ProcessManager,
     restart_backoff: RestartBackoff,
     /// The latest configuration checks, by process name and override file.
     config_checks: BTreeMap<(String, PathBuf), CheckedConfig>,
@@ -83,7 +83,7 @@ impl Agent {
 
     /// Brings the machine one step closer to its orders. Failures are added to the report and do not block the other
     /// steps.
-    pub async fn reconcile(&mut self, orders: Option<&Orders>) -> PassResult {
+    pub async fn reconcile(&mut self, orders: Option<&HostOrders>) -> PassResult {
         let mut pass = PassResult::default();
         pass.report.control_plane = orders.map(|orders| orders.control_plane.clone()).unwrap_or_default();
         if let Some(orders) = orders
@@ -98,13 +98,15 @@ impl Agent {
         pass
     }
 
-    async fn apply_orders(&mut self, orders: &Orders, pass: &mut PassResult) -> Result<(), HostError> {
-        let is_drained = matches!(&orders.duty, Duty::StopUntilReboot { boot } if *boot == machine::boot_id());
-        if is_drained || orders.duty == Duty::Leave {
+    async fn apply_orders(&mut self, orders: &HostOrders, pass: &mut PassResult) -> Result<(), HostError> {
+        let is_drained =
+            matches!(&orders.mode, HostMode::StopUntilReboot { boot_id: boot } if *boot == machine::boot_id());
+        if is_drained || orders.mode == HostMode::Leave {
             // If this host runs the fleet's only control-plane node, keep that node running during a drain, because
             // nothing else could order the host to resume.
-            let keeps_running =
-                |name: &str| is_drained && name == CONTROL_PLANE && orders.control_plane == [self.identity.address];
+            let keeps_running = |name: &str| {
+                is_drained && name == CONTROL_PLANE_PROCESS && orders.control_plane == [self.identity.address]
+            };
             let (processes_to_keep, processes_to_stop): (Vec<_>, Vec<_>) =
                 self.processes.list()?.into_iter().partition(|run_file| keeps_running(&run_file.name));
             let stops = processes_to_stop.iter().map(|run_file| self.stop(&run_file.name));
@@ -114,25 +116,28 @@ impl Agent {
             return Ok(());
         }
 
-        builds::set_on_trial(&self.host_dir, orders.builds.on_trial.as_deref())?;
+        builds::set_on_trial(&self.host_dir, orders.builds.trial_build.as_deref())?;
         let orders = &self.with_running_builds(orders)?;
         let host_dir = self.host_dir.clone();
         let identity = self.identity.clone();
         let overrides = self.overrides.clone();
-        let configs = Configs { host_dir: &host_dir, identity: &identity, orders, overrides: &overrides };
+        let configs = ConfigGenerator { host_dir: &host_dir, identity: &identity, orders, overrides_dir: &overrides };
         let mut services = Vec::new();
         let mut are_nodes_stopped = true;
 
         if let Some(node) = orders.control_plane_node {
             services.push((
-                CONTROL_PLANE.to_owned(),
+                CONTROL_PLANE_PROCESS.to_owned(),
                 self.prepare_control_plane().and_then(|()| configs.control_plane(node)),
             ));
         }
 
-        services.extend(orders.router.then(|| (ROUTER.to_owned(), configs.router())));
+        services.extend(orders.router.then(|| (ROUTER_PROCESS.to_owned(), configs.router())));
         if let Some(setup) = &orders.worker {
-            services.push((WORKER.to_owned(), self.prepare_worker(orders, setup).and_then(|()| configs.worker(setup))));
+            services.push((
+                WORKER_PROCESS.to_owned(),
+                self.prepare_worker(orders, setup).and_then(|()| configs.worker(setup)),
+            ));
         }
 
         for order in &orders.nodes {
@@ -153,7 +158,8 @@ impl Agent {
 
         let mut managed_names = Vec::new();
         for (name, service) in services {
-            let may_restart = orders.duty == Duty::Restart || orders.builds.restartable_process.as_ref() == Some(&name);
+            let may_restart =
+                orders.mode == HostMode::RestartOutdated || orders.builds.restartable_process.as_ref() == Some(&name);
             let result = match service {
                 Ok(service) => self.ensure_running(&configs, &service, may_restart, pass).await,
                 Err(error) => Err(error),
@@ -178,9 +184,9 @@ impl Agent {
 
     /// Returns a copy of the orders in which each running process keeps its current build, unless a rollout has reached
     /// that process. Otherwise a directory that was recovered from an older snapshot could downgrade processes.
-    fn with_running_builds(&self, orders: &Orders) -> Result<Orders, HostError> {
+    fn with_running_builds(&self, orders: &HostOrders) -> Result<HostOrders, HostError> {
         let mut orders = orders.clone();
-        for run_file in self.processes.list()?.into_iter().filter(RunFile::is_alive) {
+        for run_file in self.processes.list()?.into_iter().filter(ProcessRecord::is_alive) {
             if let Some(build) = run_file
                 .program_dir_name()
                 .filter(|_| orders.builds.restartable_process.as_ref() != Some(&run_file.name))
@@ -195,7 +201,7 @@ impl Agent {
     /// Starts a service that is not running, or restarts an outdated service if that is allowed.
     async fn ensure_running(
         &mut self,
-        configs: &Configs<'_>,
+        configs: &ConfigGenerator<'_>,
         service: &Service,
         may_restart: bool,
         pass: &mut PassResult,
@@ -245,27 +251,29 @@ impl Agent {
                 tracing::info!(name, "restarting the process with a new build or configuration");
                 self.stop(name).await?;
             }
-            Some(run_file) if run_file.held => {
+            Some(run_file) if run_file.is_stopped_by_operator => {
                 pass.report
                     .errors
                     .push(format!("{name} was stopped manually; run `bulkhead node start {name}` on the host"));
                 return Ok(());
             }
-            Some(run_file) if run_file.argv == service.spec.argv && !self.restart_backoff.may_start(name, now) => {
+            Some(run_file) if run_file.argv == service.spec.argv && !self.restart_backoff.poll_restart(name, now) => {
                 if self.restart_backoff.is_crash_looping(name) {
-                    pass.report.errors.push(format!("{name} keeps exiting; last output: {}", log_tail(&run_file.log)));
+                    pass.report
+                        .errors
+                        .push(format!("{name} keeps exiting; last output: {}", log_tail(&run_file.log_file)));
                 }
                 return Ok(());
             }
             Some(_) | None => {}
         }
 
-        replace(&service.config_file, &service.config)?;
+        write_atomically(&service.config_file, &service.config)?;
         if let Some(change) = endpoint {
             endpoint_file::write(&service.config_file, change.config.as_deref())?;
         }
 
-        self.processes.start(&service.spec, HoldPolicy::Respect)?;
+        self.processes.start(&service.spec, OperatorStopPolicy::Respect)?;
         tracing::info!(name, "started the process");
         Ok(())
     }
@@ -273,10 +281,10 @@ impl Agent {
     /// Returns `None` if the service is not a node, or its endpoint file is up to date.
     async fn endpoint_change(
         &mut self,
-        configs: &Configs<'_>,
+        configs: &ConfigGenerator<'_>,
         service: &Service,
     ) -> Result<Option<EndpointChange>, HostError> {
-        if service.spec.role != Role::Cell {
+        if service.spec.role != ProcessRole::Cell {
             return Ok(None);
         }
 
@@ -292,7 +300,7 @@ impl Agent {
         }
 
         let file = self.overrides.join(endpoint::OVERRIDES_FILE);
-        let is_overridden = file.try_exists().map_err(with_path(&file))?;
+        let is_overridden = file.try_exists().map_err(io_error_at(&file))?;
         if is_overridden {
             self.check_config(service, config.as_deref(), &file).await?;
         }
@@ -300,7 +308,8 @@ impl Agent {
         // Do not restart the node just to add its first endpoint during an upgrade. The rollout restarts the node
         // anyway, and a second restart would disturb the rollout.
         let orders = configs.orders;
-        let is_upgrading = orders.builds.on_trial.is_some() || orders.build_of(&service.spec.name) != build::current();
+        let is_upgrading =
+            orders.builds.trial_build.is_some() || orders.build_of(&service.spec.name) != build::current_build();
         Ok(Some(EndpointChange { config, needs_restart: current.is_some() || is_overridden || !is_upgrading }))
     }
 
@@ -318,12 +327,12 @@ impl Agent {
         if !self.config_checks.get(&key).is_some_and(is_still_valid) {
             let proposed_file = service.config_file.with_extension("proposed.toml");
             endpoint_file::write(&proposed_file, endpoint)?;
-            replace(&proposed_file, &service.config)?;
+            write_atomically(&proposed_file, &service.config)?;
 
             let mut command = tokio::process::Command::new(&argv[0]);
             command.arg("--config").arg(&proposed_file).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
             let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-            let output = output.map_err(std::io::Error::other).flatten().map_err(with_path(Path::new(&argv[0])))?;
+            let output = output.map_err(std::io::Error::other).flatten().map_err(io_error_at(Path::new(&argv[0])))?;
             let errors = String::from_utf8_lossy(&output.stderr);
             let has_heading = errors.trim().contains('\n');
             let errors = errors.lines().skip(has_heading.into()).map(str::trim).collect::<Vec<_>>().join("; ");
@@ -335,12 +344,12 @@ impl Agent {
         errors.map_or(Ok(()), |(reason, _)| Err(HostError::Invalid { file: file.into(), reason }))
     }
 
-    fn restart_if_exited(&mut self, run_file: RunFile) -> Result<(), HostError> {
+    fn restart_if_exited(&mut self, run_file: ProcessRecord) -> Result<(), HostError> {
         let now = self.env.clock.now();
         if run_file.is_alive() {
             self.restart_backoff.record_alive(&run_file.name, now);
-        } else if !run_file.held && self.restart_backoff.may_start(&run_file.name, now) {
-            self.processes.restart_unless_held(run_file)?;
+        } else if !run_file.is_stopped_by_operator && self.restart_backoff.poll_restart(&run_file.name, now) {
+            self.processes.restart_unless_stopped(run_file)?;
         }
         Ok(())
     }
@@ -348,8 +357,8 @@ impl Agent {
     /// Stops a process and removes its run file, which records how the process was started.
     async fn stop(&self, name: &str) -> Result<(), HostError> {
         if let Some(run_file) = self.processes.find(name)? {
-            run_file.stop_mode(StopMode::Graceful, &self.env.clock).await?;
-            self.processes.forget(name)?;
+            run_file.stop(StopMode::Graceful, &self.env.clock).await?;
+            self.processes.remove_record(name)?;
         }
         Ok(())
     }
@@ -357,20 +366,20 @@ impl Agent {
     /// Sets a control-plane node that has no data yet to join the other nodes and copy their database, unless another
     /// bootstrap mode was set.
     fn prepare_control_plane(&self) -> Result<(), HostError> {
-        let data_dir = self.host_dir.file(CONTROL_PLANE);
+        let data_dir = self.host_dir.file_path(CONTROL_PLANE_PROCESS);
         let to_host_error =
             |error: bootstrap::BootstrapError| HostError::Invalid { file: data_dir.clone(), reason: error.to_string() };
-        match BootstrapMode::check(&data_dir) {
+        match BootstrapMode::check_can_start(&data_dir) {
             Err(bootstrap::BootstrapError::NoData { .. }) => BootstrapMode::Join.save(&data_dir).map_err(to_host_error),
             result => result.map_err(to_host_error),
         }
     }
 
-    fn prepare_worker(&self, orders: &Orders, setup: &WorkerSetup) -> Result<(), HostError> {
+    fn prepare_worker(&self, orders: &HostOrders, setup: &WorkerSetup) -> Result<(), HostError> {
         if host_dir::read_text(&self.host_dir.worker_token_file())?.as_ref() != Some(&setup.token.0) {
-            replace(&self.host_dir.worker_token_file(), &setup.token.0)?;
+            write_atomically(&self.host_dir.worker_token_file(), &setup.token.0)?;
         }
-        let build_dir = builds::dir(&self.host_dir, orders.build_of(WORKER))?;
+        let build_dir = builds::dir(&self.host_dir, orders.build_of(WORKER_PROCESS))?;
         if build_dir.is_dir() { builds::link_program_names(&build_dir) } else { Ok(()) }
     }
 
@@ -379,7 +388,7 @@ impl Agent {
     fn has_node_dir(&self, node: &NodeRef) -> Result<bool, HostError> {
         let file = self.host_dir.node_dir(node).join("node.json");
         match host_dir::read_json::<NodeRef>(&file)? {
-            Some(existing) if existing.cell_created != node.cell_created => Err(HostError::Invalid {
+            Some(existing) if existing.cell_created_at != node.cell_created_at => Err(HostError::Invalid {
                 file,
                 reason: "the data belongs to another cell with the same name and was not changed".into(),
             }),
@@ -396,7 +405,7 @@ impl Agent {
 
         write_if_missing(&dir.join("blueprint.toml"), || setup.blueprint.clone())?;
         for (name, secret) in
-            [("admin.token", &setup.admin_token), ("peer.token", &setup.peer_token), ("cell.key", &setup.key)]
+            [("admin.token", &setup.admin_token), ("peer.token", &setup.peer_token), ("cell.key", &setup.cell_key)]
         {
             write_if_missing(&dir.join(name), || secret.0.clone())?;
         }
@@ -422,11 +431,16 @@ impl Agent {
 
             let remove = move || {
                 dirs.iter().try_for_each(|dir| {
-                    host_dir::not_found_as_none(fs::remove_dir_all(dir)).map(drop).map_err(with_path(dir))
+                    host_dir::not_found_as_none(fs::remove_dir_all(dir)).map(drop).map_err(io_error_at(dir))
                 })
             };
 
-            self.env.tasks.blocking(remove).await.map_err(std::io::Error::other).map_err(with_path(&node_dir))??;
+            self.env
+                .tasks
+                .run_blocking_work(remove)
+                .await
+                .map_err(std::io::Error::other)
+                .map_err(io_error_at(&node_dir))??;
             tracing::info!(name = node.name(), "removed the node and its data");
         }
 
@@ -435,26 +449,26 @@ impl Agent {
 
     fn fill_report(&self, report: &mut HostReport) -> Result<(), HostError> {
         let outdated_processes = std::mem::take(&mut report.processes);
-        report.boot = machine::boot_id();
+        report.boot_id = machine::boot_id();
         report.router_is_unrestricted = endpoint::router_is_unrestricted(&self.host_dir);
         report.nodes = self.host_dir.nodes()?;
         for run_file in self.processes.list()? {
             let is_outdated = outdated_processes.iter().any(|process| process.name == run_file.name);
             report.processes.push(ProcessReport {
                 running: run_file.inspect_running(),
-                started_with: run_file.program_dir_name().map(str::to_owned),
-                is_held: run_file.held,
+                last_started_build: run_file.program_dir_name().map(str::to_owned),
+                is_stopped_by_operator: run_file.is_stopped_by_operator,
                 is_ready: false,
                 is_outdated,
                 name: run_file.name,
             });
 
-            report.errors.extend(rotate_log(&run_file.log).err().map(|error| error.to_string()));
+            report.errors.extend(rotate_log(&run_file.log_file).err().map(|error| error.to_string()));
         }
 
         // The version is set only after the nodes and processes are listed, because the control plane treats anything
         // that is missing from a report with this version as removed.
-        report.version = self.applied_version;
+        report.orders_version = self.applied_version;
         report.builds = builds::list(&self.host_dir)?;
         report.disks = disks::report(&self.host_dir)?;
         report.free_bytes = report.disks.iter().map(|disk| disk.free_bytes).sum();
@@ -472,5 +486,5 @@ fn rotate_log(log: &Path) -> Result<(), HostError> {
         }
         Ok(())
     };
-    rotate().map_err(with_path(log))
+    rotate().map_err(io_error_at(log))
 }

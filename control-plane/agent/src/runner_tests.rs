@@ -4,7 +4,10 @@ use super::runner::Agent;
 use bulkhead_api::CellNode;
 use bulkhead_hosting::{
     host_dir::{HostDir, HostIdentity},
-    protocol::{Builds, Duty, HostReport, NodeAction, NodeOrder, NodeRef, NodeSetup, Orders, Secret, WorkerSetup},
+    protocol::{
+        BuildAssignments, HostMode, HostOrders, HostReport, NodeAction, NodeOrder, NodeRef, NodeSetup, Secret,
+        WorkerSetup,
+    },
 };
 use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_service::Env;
@@ -19,7 +22,7 @@ const PROGRAM: &str = r#"#!/bin/sh
 struct TestHost {
     agent: Agent,
     host_dir: HostDir,
-    builds: Builds,
+    builds: BuildAssignments,
     router: bool,
     worker: Option<WorkerSetup>,
     routers_are_unrestricted: Option<bool>,
@@ -35,8 +38,8 @@ impl TestHost {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let host_dir = HostDir::new(dir.path()).expect("absolute");
         for build in ["builds/1", "builds/2"] {
-            let program = host_dir.file(build).join("bulkhead-cell");
-            fs::create_dir_all(host_dir.file(build)).expect("writable");
+            let program = host_dir.file_path(build).join("bulkhead-cell");
+            fs::create_dir_all(host_dir.file_path(build)).expect("writable");
             fs::write(&program, PROGRAM).expect("writable");
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("ours");
         }
@@ -48,13 +51,13 @@ impl TestHost {
             control_plane: Vec::new(),
             region: "r".into(),
             domains: Vec::new(),
-            opens_endpoint,
+            serves_cell_endpoint: opens_endpoint,
         };
 
         Self {
-            agent: Agent::new(host_dir.clone(), identity, host_dir.file("host.d"), Env::system()),
+            agent: Agent::new(host_dir.clone(), identity, host_dir.file_path("host.d"), Env::system()),
             host_dir,
-            builds: Builds::default(),
+            builds: BuildAssignments::default(),
             router: false,
             worker: None,
             routers_are_unrestricted: None,
@@ -62,14 +65,14 @@ impl TestHost {
         }
     }
 
-    async fn apply_orders(&mut self, duty: Duty, build: &str, nodes: &[(NodeRef, NodeAction)]) -> HostReport {
+    async fn apply_orders(&mut self, duty: HostMode, build: &str, nodes: &[(NodeRef, NodeAction)]) -> HostReport {
         let nodes = nodes.iter().cloned().map(|(node, action)| NodeOrder { node, action }).collect();
         let control_plane = Vec::new();
         let build = build.into();
-        let orders = Orders {
+        let orders = HostOrders {
             version: 1,
-            duty,
-            build,
+            mode: duty,
+            default_build: build,
             builds: self.builds.clone(),
             control_plane,
             control_plane_node: None,
@@ -86,24 +89,24 @@ impl TestHost {
     /// can fail briefly with `ETXTBSY`.
     async fn start_node(&mut self) -> u32 {
         for _ in 0..3_000 {
-            self.apply_orders(Duty::Serve, "1", &[run_order()]).await;
+            self.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
             match self.pid() {
                 Some(pid) => return pid,
-                None => tokio::time::sleep(bulkhead_hosting::limits::POLL_PAUSE).await,
+                None => tokio::time::sleep(bulkhead_hosting::limits::POLL_INTERVAL).await,
             }
         }
         panic!("the node does not start")
     }
 
     fn write(&self, file: &str, text: &str) {
-        fs::create_dir_all(self.host_dir.file("host.d")).expect("writable");
-        fs::write(self.host_dir.file(file), text).expect("writable");
+        fs::create_dir_all(self.host_dir.file_path("host.d")).expect("writable");
+        fs::write(self.host_dir.file_path(file), text).expect("writable");
     }
 
     /// Permits the host to restart its processes, and returns the node's `[endpoint]` table.
     async fn endpoint(&mut self) -> Option<toml::Value> {
-        self.apply_orders(Duty::Restart, "1", &[run_order()]).await;
-        let text = fs::read_to_string(self.host_dir.file("nodes/c1-1/config.endpoint.toml")).ok()?;
+        self.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
+        let text = fs::read_to_string(self.host_dir.file_path("nodes/c1-1/config.endpoint.toml")).ok()?;
         text.parse::<toml::Table>().expect("valid").remove("endpoint")
     }
 
@@ -125,7 +128,7 @@ fn node(cell: &str, number: u8) -> NodeRef {
     let az = "az-a".parse().expect("a label");
     let node = CellNode { node: NodeId(number.into()), az, s3: address, admin: address, peer: address };
 
-    NodeRef { cell: cell.parse().expect("a label"), cell_created: Timestamp(5), node }
+    NodeRef { cell: cell.parse().expect("a label"), cell_created_at: Timestamp(5), node }
 }
 
 fn run_order() -> (NodeRef, NodeAction) {
@@ -137,7 +140,7 @@ fn run_order() -> (NodeRef, NodeAction) {
         blueprint,
         admin_token: secret(),
         peer_token: secret(),
-        key: secret(),
+        cell_key: secret(),
         is_certifying: false,
     };
 
@@ -147,40 +150,42 @@ fn run_order() -> (NodeRef, NodeAction) {
 #[tokio::test]
 async fn mounting_or_losing_a_disk_does_not_restart_the_node() {
     let mut host = TestHost::new();
-    let mount = host.host_dir.file("disks/2");
-    fs::create_dir(host.host_dir.file("disks")).expect("writable");
+    let mount = host.host_dir.file_path("disks/2");
+    fs::create_dir(host.host_dir.file_path("disks")).expect("writable");
 
     let original_pid = host.start_node().await;
     // A link to another file system looks like a mount, and needs no privileges.
     let other_file_system = tempfile::tempdir_in("/dev/shm").expect("a temporary directory");
     std::os::unix::fs::symlink(other_file_system.path(), &mount).expect("writable");
 
-    let report = host.apply_orders(Duty::Restart, "1", &[run_order()]).await;
+    let report = host.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
     assert_eq!((host.pid(), report.disks.len()), (Some(original_pid), 2));
 
-    host.apply_orders(Duty::Leave, "1", &[]).await;
+    host.apply_orders(HostMode::Leave, "1", &[]).await;
     let restarted_pid = host.start_node().await;
     assert!(
-        fs::read_to_string(host.host_dir.file("nodes/c1-1/config.toml")).expect("written").contains("disks/2/c1-1")
+        fs::read_to_string(host.host_dir.file_path("nodes/c1-1/config.toml"))
+            .expect("written")
+            .contains("disks/2/c1-1")
     );
 
     fs::remove_file(&mount).expect("writable");
-    let report = host.apply_orders(Duty::Restart, "1", &[run_order()]).await;
+    let report = host.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
     assert_eq!((host.pid(), report.disks.len()), (Some(restarted_pid), 1));
-    host.apply_orders(Duty::Leave, "1", &[]).await;
+    host.apply_orders(HostMode::Leave, "1", &[]).await;
 }
 
 #[tokio::test]
 async fn node_is_removed_only_by_an_order_for_that_node_and_cell() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;
-    let unlisted_report = host.apply_orders(Duty::Serve, "1", &[]).await;
+    let unlisted_report = host.apply_orders(HostMode::Serve, "1", &[]).await;
     assert_eq!((host.pid(), unlisted_report.nodes), (Some(pid), vec![node("c1", 1)]));
 
-    let same_name_node = NodeRef { cell_created: Timestamp(4), ..node("c1", 1) };
-    let report = host.apply_orders(Duty::Serve, "1", &[(same_name_node, NodeAction::Remove)]).await;
+    let same_name_node = NodeRef { cell_created_at: Timestamp(4), ..node("c1", 1) };
+    let report = host.apply_orders(HostMode::Serve, "1", &[(same_name_node, NodeAction::Remove)]).await;
     assert!(host.pid() == Some(pid) && report.errors[0].contains("another cell"), "{report:?}");
-    host.apply_orders(Duty::Serve, "1", &[(node("c1", 1), NodeAction::Remove)]).await;
+    host.apply_orders(HostMode::Serve, "1", &[(node("c1", 1), NodeAction::Remove)]).await;
     assert!(host.pid().is_none() && !host.host_dir.node_dir(&node("c1", 1)).exists());
 }
 
@@ -188,16 +193,16 @@ async fn node_is_removed_only_by_an_order_for_that_node_and_cell() {
 async fn running_process_restarts_only_when_host_is_permitted() {
     let mut host = TestHost::new();
     let pid = host.start_node().await;
-    host.apply_orders(Duty::Restart, "2", &[run_order()]).await;
+    host.apply_orders(HostMode::RestartOutdated, "2", &[run_order()]).await;
     assert_eq!(host.pid(), Some(pid), "only a rollout changes its build");
 
     let (node, NodeAction::Run(setup)) = run_order() else { panic!("expected NodeAction::Run") };
     let changed_orders = [(node, NodeAction::Run(Box::new(NodeSetup { region: "another".into(), ..*setup })))];
-    let report = host.apply_orders(Duty::Serve, "1", &changed_orders).await;
+    let report = host.apply_orders(HostMode::Serve, "1", &changed_orders).await;
     assert!(host.pid() == Some(pid) && report.processes[0].is_outdated, "{report:?}");
-    host.apply_orders(Duty::Restart, "1", &changed_orders).await;
+    host.apply_orders(HostMode::RestartOutdated, "1", &changed_orders).await;
     assert_ne!(host.pid(), Some(pid));
-    assert!(host.apply_orders(Duty::Leave, "", &[]).await.processes.is_empty());
+    assert!(host.apply_orders(HostMode::Leave, "", &[]).await.processes.is_empty());
 }
 
 #[tokio::test]
@@ -206,20 +211,27 @@ async fn rollout_restarts_only_its_target_and_marks_build_on_trial() {
     let pid = host.start_node().await;
     let process_builds = [("c1-1".into(), "2".into())].into();
     let on_trial = Some("2".into());
-    host.builds =
-        Builds { by_process: process_builds, restartable_process: Some("router".into()), next_build: None, on_trial };
-    host.apply_orders(Duty::Serve, "1", &[run_order()]).await;
+    host.builds = BuildAssignments {
+        by_process: process_builds,
+        restartable_process: Some("router".into()),
+        next_build: None,
+        trial_build: on_trial,
+    };
+    host.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
     assert_eq!(host.pid(), Some(pid));
 
-    let missing_build = Builds { restartable_process: Some("c1-1".into()), ..Builds::default() };
+    let missing_build = BuildAssignments { restartable_process: Some("c1-1".into()), ..BuildAssignments::default() };
     let builds = std::mem::replace(&mut host.builds, missing_build);
-    let report = host.apply_orders(Duty::Serve, "3", &[run_order()]).await;
+    let report = host.apply_orders(HostMode::Serve, "3", &[run_order()]).await;
     assert!(host.pid() == Some(pid) && report.errors[0].contains("not been downloaded"), "{report:?}");
-    host.builds = Builds { restartable_process: Some("c1-1".into()), ..builds };
-    host.apply_orders(Duty::Serve, "1", &[run_order()]).await;
+    host.builds = BuildAssignments { restartable_process: Some("c1-1".into()), ..builds };
+    host.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
     assert_ne!(host.pid(), Some(pid));
-    assert_eq!(["1", "2"].map(|build| host.host_dir.file(&format!("builds/{build}/on-trial")).exists()), [false, true]);
-    host.apply_orders(Duty::Leave, "", &[]).await;
+    assert_eq!(
+        ["1", "2"].map(|build| host.host_dir.file_path(&format!("builds/{build}/on-trial")).exists()),
+        [false, true]
+    );
+    host.apply_orders(HostMode::Leave, "", &[]).await;
 }
 
 #[tokio::test]
@@ -242,8 +254,8 @@ async fn endpoint_is_never_more_exposed_than_router() {
     assert_eq!(endpoint["advertise"], "10.0.0.1".into());
     assert_eq!(endpoint["tls"]["listen"], "0.0.0.0:9006".into());
     assert_eq!(endpoint["tls"]["redirect"], true.into());
-    assert_eq!(endpoint["tls"]["certificates"][0]["key"].as_str(), host.host_dir.file("router/acme.pem").to_str());
-    assert_eq!(host.apply_orders(Duty::Serve, "1", &[run_order()]).await.router_is_unrestricted, Some(false));
+    assert_eq!(endpoint["tls"]["certificates"][0]["key"].as_str(), host.host_dir.file_path("router/acme.pem").to_str());
+    assert_eq!(host.apply_orders(HostMode::Serve, "1", &[run_order()]).await.router_is_unrestricted, Some(false));
 
     for unusable in ["s3 = '127.0.0.1:9000'", "s3 = '0.0.0.0:9000'\nconsole.listen = '0.0.0.0:9005'"] {
         host.write("router.toml", unusable);
@@ -260,7 +272,7 @@ async fn endpoint_is_never_more_exposed_than_router() {
     assert_eq!(host.endpoint().await, None, "only routers receive the ACME certificate");
     host.write("host.d/router.toml", &acme.replace("acme = {}", "certificates = [{ key = '/missing' }]"));
     assert_eq!(host.endpoint().await, None, "the certificate is not on this host");
-    host.apply_orders(Duty::Leave, "", &[]).await;
+    host.apply_orders(HostMode::Leave, "", &[]).await;
 }
 
 #[tokio::test]
@@ -271,7 +283,7 @@ async fn upgraded_host_opens_no_port_until_operator_enables_it() {
     assert_eq!(host.endpoint().await, None);
     host.write("host.d/endpoint.toml", "enabled = true");
     assert!(host.endpoint().await.is_some());
-    host.apply_orders(Duty::Leave, "", &[]).await;
+    host.apply_orders(HostMode::Leave, "", &[]).await;
 }
 
 #[tokio::test]
@@ -283,37 +295,37 @@ async fn neither_an_upgrade_nor_an_invalid_endpoint_file_interrupts_a_node() {
     let pid = host.start_node().await;
     for invalid in ["not TOML", "enabled = 'no'", "colour = 1"] {
         host.write("host.d/endpoint.toml", invalid);
-        let report = host.apply_orders(Duty::Restart, "1", &[run_order()]).await;
+        let report = host.apply_orders(HostMode::RestartOutdated, "1", &[run_order()]).await;
         assert!(host.pid() == Some(pid) && report.errors[0].contains("endpoint.toml"), "{report:?}");
     }
 
-    fs::remove_file(host.host_dir.file("host.d/endpoint.toml")).expect("written");
+    fs::remove_file(host.host_dir.file_path("host.d/endpoint.toml")).expect("written");
     assert_eq!((host.endpoint().await, host.pid()), (None, Some(pid)), "the node still runs an older build");
-    host.builds = Builds {
+    host.builds = BuildAssignments {
         by_process: [("c1-1".into(), "2".into())].into(),
         restartable_process: Some("c1-1".into()),
-        ..Builds::default()
+        ..BuildAssignments::default()
     };
 
     assert_eq!(host.endpoint().await.expect("on")["listen"], "0.0.0.0:9005".into());
     host.write("host.d/endpoint.toml", "enabled = false");
     assert_eq!(host.endpoint().await, None);
-    host.apply_orders(Duty::Leave, "", &[]).await;
+    host.apply_orders(HostMode::Leave, "", &[]).await;
 }
 
 #[tokio::test]
 async fn worker_starts_in_host_region_with_build_installed_by_older_agent() {
     let mut host = TestHost::new();
     host.start_node().await;
-    std::os::unix::fs::symlink("bulkhead-cell", host.host_dir.file("builds/1/bulkhead")).expect("writable");
+    std::os::unix::fs::symlink("bulkhead-cell", host.host_dir.file_path("builds/1/bulkhead")).expect("writable");
     host.write("host.d/control-plane.toml", "workers.region = 'eu'");
     host.worker = Some(WorkerSetup { region: None, token: Secret("secret".into()) });
 
-    let report = host.apply_orders(Duty::Serve, "1", &[run_order()]).await;
-    host.apply_orders(Duty::Leave, "", &[]).await;
+    let report = host.apply_orders(HostMode::Serve, "1", &[run_order()]).await;
+    host.apply_orders(HostMode::Leave, "", &[]).await;
     assert!(report.process("worker").is_some() && report.errors.is_empty(), "{report:?}");
 
-    let text = fs::read_to_string(host.host_dir.file("worker.toml")).expect("written");
+    let text = fs::read_to_string(host.host_dir.file_path("worker.toml")).expect("written");
     let config: bulkhead_worker::Config = toml::from_str(&text).expect("valid");
     assert_eq!((config.name.as_str(), config.region.as_deref()), ("h1", Some("eu")));
     assert_eq!(fs::read_to_string(config.token_file).expect("written"), "secret");

@@ -10,11 +10,11 @@ use bulkhead_hosting::{
     builds,
     error::HostError,
     host_dir::{self, HostDir},
-    limits::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
-    process::{HoldPolicy, ProcessSpec, Processes, StopMode},
-    protocol::{HasMeasurements as _, Server, ServerOrders, ServerReport},
+    limits::{DOWNLOAD_RETRY_PAUSE, RECONCILE_INTERVAL, REPORT_INTERVAL},
+    process::{OperatorStopPolicy, ProcessManager, ProcessSpec, StopMode},
+    protocol::{HasMeasurements as _, ServerOrders, ServerReport, SupervisedServer},
     restarts::RestartBackoff,
-    run_file::Role,
+    run_file::ProcessRole,
 };
 use bulkhead_model::{CellId, HostName, NodeId};
 use bulkhead_service::{
@@ -58,14 +58,14 @@ struct ServerConfig {
 }
 
 impl ServerConfig {
-    fn server(&self) -> Option<Server> {
+    fn server(&self) -> Option<SupervisedServer> {
         if let Some(name) = self.name.clone() {
-            return Some(Server::Worker { name, admin: self.admin? });
+            return Some(SupervisedServer::Worker { name, admin: self.admin? });
         }
         Some(match (&self.cell, self.api) {
-            (Some(cell), _) => Server::Node { cell: cell.clone(), node: self.node? },
-            (None, Some(api)) => Server::ControlPlane { node: self.node?, api },
-            (None, None) => Server::Router { admin: self.admin?, s3: self.s3? },
+            (Some(cell), _) => SupervisedServer::Node { cell: cell.clone(), node: self.node? },
+            (None, Some(api)) => SupervisedServer::ControlPlane { node: self.node?, api },
+            (None, None) => SupervisedServer::Router { admin: self.admin?, s3: self.s3? },
         })
     }
 }
@@ -79,11 +79,11 @@ impl Validate for ServerConfig {
 }
 
 struct Supervisor {
-    server: Server,
+    server: SupervisedServer,
     config_file: PathBuf,
     control_plane: Vec<SocketAddr>,
     control_plane_client: ControlPlaneClient,
-    processes: Processes,
+    processes: ProcessManager,
     /// `None` until the control plane has responded for the first time.
     orders: Mutex<Option<ServerOrders>>,
     env: Env,
@@ -109,11 +109,14 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
     };
 
     anyhow::ensure!(!control_plane.is_empty(), "no control plane address is configured");
-    builds::install_own(&host_dir, builds::open_own_program()?)?;
+    builds::install_running_program(&host_dir, builds::open_running_program()?)?;
     let supervisor = Supervisor {
-        orders: Mutex::new(host_dir::read_json(&host_dir.file(ORDERS_FILE))?),
-        processes: Processes::supervised(host_dir.file("run")),
-        control_plane_client: ControlPlaneClient { client: Client::new(Some(&token), transport.client()), host_dir },
+        orders: Mutex::new(host_dir::read_json(&host_dir.file_path(ORDERS_FILE))?),
+        processes: ProcessManager::supervised(host_dir.file_path("run")),
+        control_plane_client: ControlPlaneClient {
+            client: Client::new(Some(&token), transport.client_config()),
+            host_dir,
+        },
         server,
         config_file,
         control_plane,
@@ -128,7 +131,7 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
     }
 
     if supervisor.processes.find(PROCESS_NAME)?.is_some() {
-        supervisor.processes.stop_mode(PROCESS_NAME, StopMode::Graceful, &supervisor.env.clock).await?;
+        supervisor.processes.stop(PROCESS_NAME, StopMode::Graceful, &supervisor.env.clock).await?;
     }
     Ok(())
 }
@@ -139,7 +142,7 @@ pub async fn run(host_dir: HostDir, config_file: PathBuf, env: Env) -> anyhow::R
 fn with_previous_build(orders: ServerOrders, previous: Option<&ServerOrders>) -> ServerOrders {
     previous.filter(|_| orders.build.is_none()).map_or(orders, |previous| ServerOrders {
         build: previous.build.clone(),
-        on_trial: previous.on_trial.clone(),
+        trial_build: previous.trial_build.clone(),
         ..ServerOrders::default()
     })
 }
@@ -158,7 +161,7 @@ impl Supervisor {
         let mut last_error = None;
         loop {
             warn_once(&mut last_error, self.reconcile(&mut restart_backoff).await.err().map(|error| error.to_string()));
-            sleep(AGENT_INTERVAL).await;
+            sleep(RECONCILE_INTERVAL).await;
         }
     }
 
@@ -169,7 +172,7 @@ impl Supervisor {
         let Some(orders) = self.orders.lock().clone() else { return Ok(()) };
         let host_dir = &self.control_plane_client.host_dir;
         let now = self.env.clock.now();
-        let build = orders.build.as_deref().unwrap_or(build::current());
+        let build = orders.build.as_deref().unwrap_or(build::current_build());
         let dir = builds::dir(host_dir, build)?;
 
         if !dir.is_dir() {
@@ -179,7 +182,7 @@ impl Supervisor {
             });
         }
 
-        builds::set_on_trial(host_dir, orders.on_trial.as_deref())?;
+        builds::set_on_trial(host_dir, orders.trial_build.as_deref())?;
         match self.processes.find(PROCESS_NAME)? {
             Some(run_file) if run_file.is_alive() => {
                 restart_backoff.record_alive(PROCESS_NAME, now);
@@ -187,27 +190,27 @@ impl Supervisor {
                     return Ok(());
                 }
                 tracing::info!(build, "restarting the server with a different build");
-                run_file.stop_mode(StopMode::Graceful, &self.env.clock).await?;
+                run_file.stop(StopMode::Graceful, &self.env.clock).await?;
             }
             Some(run_file)
                 if run_file.program_dir_name() == Some(build)
-                    && !run_file.held
-                    && !restart_backoff.may_start(PROCESS_NAME, now) =>
+                    && !run_file.is_stopped_by_operator
+                    && !restart_backoff.poll_restart(PROCESS_NAME, now) =>
             {
                 return Ok(());
             }
             Some(_) | None => {}
         }
 
-        Ok(self.processes.start(&self.spec(&dir), HoldPolicy::Override).map(drop)?)
+        Ok(self.processes.start(&self.spec(&dir), OperatorStopPolicy::Override).map(drop)?)
     }
 
     fn spec(&self, build_dir: &Path) -> ProcessSpec {
         let (role, program) = match self.server {
-            Server::Node { .. } => (Role::Cell, "bulkhead-cell"),
-            Server::Router { .. } => (Role::Router, "bulkhead-router"),
-            Server::Worker { .. } => (Role::Worker, "bulkhead-worker"),
-            Server::ControlPlane { .. } => (Role::ControlPlane, "bulkhead-control-plane"),
+            SupervisedServer::Node { .. } => (ProcessRole::Cell, "bulkhead-cell"),
+            SupervisedServer::Router { .. } => (ProcessRole::Router, "bulkhead-router"),
+            SupervisedServer::Worker { .. } => (ProcessRole::Worker, "bulkhead-worker"),
+            SupervisedServer::ControlPlane { .. } => (ProcessRole::ControlPlane, "bulkhead-control-plane"),
         };
 
         let argv = [&build_dir.join(program), Path::new("--config"), &self.config_file];
@@ -219,7 +222,7 @@ impl Supervisor {
             node: NodeId(0),
             argv: argv.map(|word| word.to_string_lossy().into_owned()).into(),
             addresses: BTreeMap::new(),
-            log: PathBuf::new(),
+            log_file: PathBuf::new(),
         }
     }
 
@@ -242,10 +245,10 @@ impl Supervisor {
         Ok(ServerReport {
             server: self.server.clone(),
             running: run_file.as_ref().and_then(|run_file| run_file.inspect_running()),
-            started_with: run_file.as_ref().and_then(|run_file| run_file.program_dir_name()).map(str::to_owned),
-            stopped: run_file.and_then(|run_file| run_file.stopped),
+            last_started_build: run_file.as_ref().and_then(|run_file| run_file.program_dir_name()).map(str::to_owned),
+            last_stopped_instance: run_file.and_then(|run_file| run_file.last_stopped_instance),
             builds: builds::list(host_dir)?,
-            known_tag: None,
+            last_orders_tag: None,
         })
     }
 
@@ -253,29 +256,29 @@ impl Supervisor {
     /// orders that were saved.
     async fn report(&self, tag: &mut Option<String>) -> anyhow::Result<()> {
         let report = self.build_report()?;
-        let outgoing_report = ServerReport { known_tag: tag.clone(), ..report.clone() };
+        let outgoing_report = ServerReport { last_orders_tag: tag.clone(), ..report.clone() };
         let call = |address| {
-            self.control_plane_client.client.json(
+            self.control_plane_client.client.call_json(
                 Method::POST,
                 address,
                 "/v1/servers/report",
                 Some(&outgoing_report),
-                report::TIMEOUT,
+                report::LONG_POLL_TIMEOUT,
             )
         };
 
-        let is_outdated = || self.build_report().map_or(true, |latest| latest.differs_from(&report));
+        let is_outdated = || self.build_report().map_or(true, |latest| latest.differs_ignoring_measurements(&report));
         let mut save_result = Ok(());
         let on_response = |mut orders: ServerOrders| {
-            let new_tag = orders.tag.take();
+            let new_tag = orders.orders_tag.take();
             save_result = self.save(orders).map(|()| *tag = new_tag);
         };
 
         if let Some(Err(error)) = report::send_to_all(&self.control_plane, call, is_outdated, on_response).await {
             // Start without orders in two cases: the control plane is too old to send any (404), or this is a
             // control-plane node, which may be the first and have no other node to ask.
-            let may_start_without_orders =
-                matches!(self.server, Server::ControlPlane { .. }) || error.status() == Some(StatusCode::NOT_FOUND);
+            let may_start_without_orders = matches!(self.server, SupervisedServer::ControlPlane { .. })
+                || error.status() == Some(StatusCode::NOT_FOUND);
             if !may_start_without_orders || self.orders.lock().is_some() {
                 return Err(error.into());
             }
@@ -290,7 +293,7 @@ impl Supervisor {
         let previous = self.orders.lock().clone();
         let orders = with_previous_build(orders, previous.as_ref());
         if previous.as_ref() != Some(&orders) {
-            host_dir::write_json(&host_dir.file(ORDERS_FILE), &orders)?;
+            host_dir::write_json(&host_dir.file_path(ORDERS_FILE), &orders)?;
             *self.orders.lock() = Some(orders);
         }
         Ok(())
@@ -301,14 +304,14 @@ impl Supervisor {
         loop {
             let ServerOrders { build, next_build: next, .. } = self.orders.lock().clone().unwrap_or_default();
             let required_builds: Vec<&str> =
-                [build::current()].into_iter().chain(build.as_deref()).chain(next.as_deref()).collect();
+                [build::current_build()].into_iter().chain(build.as_deref()).chain(next.as_deref()).collect();
             let result = self
                 .control_plane_client
                 .fetch_builds(&required_builds, &self.control_plane, "/v1/servers/builds")
                 .await;
 
             warn_once(&mut last_error, result.err().map(|error| error.to_string()));
-            sleep(if last_error.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL }).await;
+            sleep(if last_error.is_some() { DOWNLOAD_RETRY_PAUSE } else { REPORT_INTERVAL }).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, Timestamp,
-    api::control_plane::{AccountState, Dimension, Quota, Reservation},
+    api::control_plane::{AccountState, Quota, Reservation, ResourceKind},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub struct CreateAccount {
     pub reserve: Reservation,
     /// Bytes or objects listed here have no quota, not even the cell's default.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unlimited: Vec<Dimension>,
+    pub unlimited: Vec<ResourceKind>,
     /// The regions in which the account's data may be stored. If empty, the fleet's home region is used. If the fleet
     /// has no cells there, the only region that has cells is used.
     #[serde(default)]
@@ -70,7 +70,8 @@ pub struct Account {
     pub limits: AccountLimits,
     /// Whether the cell has applied the limits.
     #[serde(default)]
-    pub limits_in_force: bool,
+    #[serde(rename = "limits_in_force")]
+    pub limits_applied: bool,
     #[serde(default)]
     pub quota: Quota,
     /// The capacity that the cell reserves for the account.
@@ -131,7 +132,8 @@ pub struct KeyOwner {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Key {
+#[schemars(rename = "Key")]
+pub struct AccessKeyInfo {
     pub access_key_id: AccessKeyId,
     pub account_id: AccountId,
     pub created_at: Timestamp,

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct BackupTarget {
     /// A directory, `https://HOST/BUCKET[/PREFIX]` or `https://BUCKET.HOST[/PREFIX]?style=virtual`.
-    pub to: String,
+    #[serde(rename = "to")]
+    pub location: String,
     /// File containing the backup encryption key, as 64 hex digits.
     pub key_file: String,
     /// File that contains the store's access key or specifies a role.
@@ -24,15 +25,18 @@ pub struct BackupTarget {
     /// backed up only if this region is one of them.
     pub region: Option<String>,
     /// Whether to use compliance mode instead of governance mode, if the bucket has Object Lock.
-    pub compliance: bool,
+    #[serde(rename = "compliance")]
+    pub use_compliance_mode: bool,
     #[serde(rename = "every_hours")]
     pub interval_hours: u32,
     /// The number of days after which a new chain is started with a full backup.
-    pub full_days: u32,
+    #[serde(rename = "full_days")]
+    pub full_interval_days: u32,
     /// The minimum number of days for which each backup is kept.
     pub keep_days: u32,
     /// The number of days between drills. 0 disables drills.
-    pub drill_days: u32,
+    #[serde(rename = "drill_days")]
+    pub drill_interval_days: u32,
     /// The cell in which drills run. If omitted, the cell with the most free capacity is used.
     pub drill_cell: Option<CellId>,
 }
@@ -53,7 +57,8 @@ pub struct BackupPoint {
     pub at: Timestamp,
     pub chain: String,
     /// The number of the last index in the chain that is needed to restore this point.
-    pub index: u32,
+    #[serde(rename = "index")]
+    pub last_index_number: u32,
     pub cell: CellId,
     pub objects: u64,
     pub bytes: u64,
@@ -64,21 +69,25 @@ pub struct BackupPoint {
 
 /// The backup status of one account, as recorded in the directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AccountBackup {
+#[schemars(rename = "AccountBackup")]
+pub struct AccountBackupStatus {
     pub account_id: AccountId,
-    pub last: Option<BackupPoint>,
-    pub due: Timestamp,
+    #[serde(rename = "last")]
+    pub last_point: Option<BackupPoint>,
+    #[serde(rename = "due")]
+    pub due_at: Timestamp,
     /// The reason that the last attempt failed.
     #[serde(rename = "why")]
     pub last_error: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Backups {
+#[schemars(rename = "Backups")]
+pub struct BackupOverview {
     pub target: Option<BackupTarget>,
     /// The scopes in which new accounts are also backed up.
     pub scopes: Vec<BackupScope>,
-    pub accounts: Vec<AccountBackup>,
+    pub accounts: Vec<AccountBackupStatus>,
     pub last_good_drill: Option<BackupRestore>,
     /// The reason that this fleet can restore from the target but not write to it. Present only in the response to
     /// setting the target.
@@ -94,7 +103,8 @@ pub struct StoredBackups {
     /// The restore points, oldest first.
     pub points: Vec<BackupPoint>,
     /// Files that cannot be read.
-    pub damaged: Vec<String>,
+    #[serde(rename = "damaged")]
+    pub damaged_files: Vec<String>,
     /// The account's name, if this fleet or a backup has it.
     #[serde(default)]
     pub display_name: Option<String>,

@@ -10,7 +10,8 @@ pub struct CellRecoveryPlan {
     /// The node with the newest surviving index.
     pub source: NodeId,
     /// The time of the last change in that index. Later changes may be missing.
-    pub last_change: Timestamp,
+    #[serde(rename = "last_change")]
+    pub last_change_at: Timestamp,
     /// The nodes that do not respond or have lost their index. They can never rejoin the cell.
     pub expelled: Vec<NodeId>,
 }
@@ -20,7 +21,8 @@ pub struct CellRecoveryPlan {
 pub struct CellRecovery {
     pub at: Timestamp,
     /// Changes between this time and `at` may be missing.
-    pub last_change: Timestamp,
+    #[serde(rename = "last_change")]
+    pub last_change_at: Timestamp,
     /// Whether all accounts have been checked.
     pub is_finished: bool,
     /// The expelled nodes that have not been replaced yet.

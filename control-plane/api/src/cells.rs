@@ -5,7 +5,7 @@ use bulkhead_model::{
     Az, CellId, NodeId, Timestamp,
     api::{
         cell::{NodeJobs, NodeLoad, NodeStorage, QuarantinedRequest},
-        control_plane::Stats,
+        control_plane::ResourceAmounts,
     },
 };
 use schemars::JsonSchema;
@@ -36,7 +36,7 @@ pub struct Cell {
     /// The slots and votes of the nodes, as the cell last reported them. Empty if the cell has not reported yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<bulkhead_model::api::cell::MemberRole>,
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<NodeReplacement>,
     pub accounts: u64,
     pub created_at: Timestamp,
     /// When `state` was entered.
@@ -46,7 +46,7 @@ pub struct Cell {
     pub region: String,
     /// The capacity that its blueprint declares.
     #[serde(default)]
-    pub capacity: Stats,
+    pub capacity: ResourceAmounts,
     #[serde(default)]
     pub certificate: CellCertificate,
     /// If the cell is down, the reason and the recommended action.
@@ -64,14 +64,17 @@ pub struct Cell {
 
 /// The replacement of a node by a new one in the same AZ. Node ids are never reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Replacement {
+#[schemars(rename = "Replacement")]
+pub struct NodeReplacement {
     pub old: NodeId,
     pub new: NodeId,
     /// `None` until the new node's addresses are planned.
-    pub planned: Option<CellNode>,
+    #[serde(rename = "planned")]
+    pub planned_node: Option<CellNode>,
     pub step: ReplaceStep,
     /// When `step` was entered.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub step_entered_at: Timestamp,
 }
 
 /// The current step of a node replacement.
@@ -126,7 +129,8 @@ pub enum CellState {
     /// The cell's processes are being stopped and its directories removed.
     Dismantling {
         /// The cell was never active, so its name may be used again.
-        forget: bool,
+        #[serde(rename = "forget")]
+        release_name: bool,
     },
     /// The cell no longer exists, and its name is never reused.
     Retired,
@@ -169,7 +173,8 @@ pub struct NodeQuarantine {
     pub node: NodeId,
     #[serde(rename = "refused")]
     pub quarantined: Vec<QuarantinedRequest>,
-    pub unreachable: Option<String>,
+    #[serde(rename = "unreachable")]
+    pub unreachable_reason: Option<String>,
 }
 
 /// One node's storage report, or the reason that the node did not respond.
@@ -177,9 +182,11 @@ pub struct NodeQuarantine {
 pub struct CellNodeStorage {
     pub node: NodeId,
     pub storage: Option<NodeStorage>,
-    pub unreachable: Option<String>,
+    #[serde(rename = "unreachable")]
+    pub unreachable_reason: Option<String>,
     /// The operations for which this node's disk is much slower than the disks of most nodes in the cell.
-    pub slow: Vec<String>,
+    #[serde(rename = "slow")]
+    pub slow_operations: Vec<String>,
 }
 
 /// The tenant load of a cell, by node.
@@ -193,7 +200,8 @@ pub struct CellLoad {
 pub struct CellNodeLoad {
     pub node: NodeId,
     pub load: Option<NodeLoad>,
-    pub unreachable: Option<String>,
+    #[serde(rename = "unreachable")]
+    pub unreachable_reason: Option<String>,
 }
 
 /// The background jobs of one node, or the reason that the node did not respond.
@@ -201,7 +209,8 @@ pub struct CellNodeLoad {
 pub struct CellNodeJobs {
     pub node: NodeId,
     pub jobs: Option<NodeJobs>,
-    pub unreachable: Option<String>,
+    #[serde(rename = "unreachable")]
+    pub unreachable_reason: Option<String>,
 }
 
 impl fmt::Display for ClosedBy {

@@ -7,7 +7,7 @@
 
 use bulkhead_model::{
     CellId, Timestamp,
-    certification::{Phase, Profile},
+    certification::{CertificationProfile, Phase},
 };
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 /// The metrics that must stay within a tolerance band around those of the blueprint's reference certificate:
 /// throughput, and median latency at the declared capacity. Tail latency is not included, because it has its own
 /// objective, and because two runs on one machine differ by more than any useful band.
-pub const BANDED_METRICS: [(Phase, &str); 4] = [
+pub const TOLERANCE_METRICS: [(Phase, &str); 4] = [
     (Phase::Ramp, "knee_per_second"),
     (Phase::Hold, "done_per_second"),
     (Phase::Hold, "put_p50_us"),
@@ -34,14 +34,14 @@ pub const BANDED_METRICS: [(Phase, &str); 4] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Certificate {
-    pub statement: Statement,
+    pub statement: CertificateStatement,
     pub signature: Signature,
 }
 
 /// The content that is signed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Statement {
+pub struct CertificateStatement {
     /// The format version. This build writes [`CERTIFICATE_VERSION`].
     pub version: u32,
     pub blueprint: String,
@@ -49,8 +49,8 @@ pub struct Statement {
     /// The build of the cell's program.
     pub build: String,
     pub cell: CellId,
-    pub machine: Machine,
-    pub profile: Profile,
+    pub machine: MachineInfo,
+    pub profile: CertificationProfile,
     pub issued: Timestamp,
     pub expires: Timestamp,
     pub phases: Vec<PhaseMeasurements>,
@@ -60,7 +60,7 @@ pub struct Statement {
 /// The machine that the cell ran on, as reported by the load test.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Machine {
+pub struct MachineInfo {
     pub cpus: u64,
     pub cpu_model: String,
     pub memory_bytes: u64,
@@ -76,7 +76,7 @@ pub struct PhaseMeasurements {
     pub phase: Phase,
     /// The start of the phase, relative to the start of the certification.
     #[serde(rename = "began_ms")]
-    pub started_ms: u64,
+    pub start_offset_ms: u64,
     #[serde(rename = "lasted_ms")]
     pub duration_ms: u64,
     /// The measurements by name. Each name ends with its unit.
@@ -140,26 +140,26 @@ pub enum ParseError {
 
 /// The values that a certificate must match to be valid.
 #[derive(Debug, Clone, Copy)]
-pub struct Expectations<'a> {
+pub struct ExpectedCertificate<'a> {
     pub blueprint_hash: &'a str,
     pub build: &'a str,
     pub now: Timestamp,
     /// The trusted key.
-    pub key: &'a VerifyingKey,
+    pub trusted_key: &'a VerifyingKey,
     /// The cell that the certificate must be for. `None` accepts any cell.
     pub cell: Option<&'a CellId>,
     /// The least thorough profile that is accepted.
-    pub profile: Profile,
+    pub profile_min: CertificationProfile,
     /// The certificate to compare the measurements with. `None` for a blueprint's first cell.
-    pub reference: Option<Reference<'a>>,
+    pub reference: Option<ReferenceCertificate<'a>>,
 }
 
 /// The certificate that a blueprint's cells are compared with.
 #[derive(Debug, Clone, Copy)]
-pub struct Reference<'a> {
-    pub statement: &'a Statement,
+pub struct ReferenceCertificate<'a> {
+    pub statement: &'a CertificateStatement,
     /// The permitted deviation in either direction, in percent.
-    pub band_percent: u64,
+    pub tolerance_percent: u64,
 }
 
 /// The reason that a certificate is not valid.
@@ -171,9 +171,9 @@ pub enum VerifyError {
     OtherKey { actual: VerifyingKey, expected: VerifyingKey },
     #[error("it was tampered with: the signature does not match the contents")]
     Tampered,
-    #[error("its issue time is {} in the future; check the clocks", bulkhead_model::text::duration(Duration::from_millis(*ahead_ms)))]
+    #[error("its issue time is {} in the future; check the clocks", bulkhead_model::text::format_duration(Duration::from_millis(*ahead_ms)))]
     NotYetIssued { ahead_ms: u64 },
-    #[error("it expired {} ago", bulkhead_model::text::duration(Duration::from_millis(*ago_ms)))]
+    #[error("it expired {} ago", bulkhead_model::text::format_duration(Duration::from_millis(*ago_ms)))]
     Expired { ago_ms: u64 },
     #[error("it was issued for another blueprint, {actual_name} ({actual}); expected {expected}")]
     OtherBlueprint { actual_name: String, actual: String, expected: String },
@@ -182,9 +182,9 @@ pub enum VerifyError {
     #[error("it was issued for another cell, {actual}; expected {expected}")]
     OtherCell { actual: CellId, expected: CellId },
     #[error("its profile is {actual}, but {expected} is required")]
-    OtherProfile { actual: Profile, expected: Profile },
+    OtherProfile { actual: CertificationProfile, expected: CertificationProfile },
     #[error("no checks ran in phase {phase}")]
-    Incomplete { phase: Phase },
+    MissingPhase { phase: Phase },
     #[error("it failed in phase {phase}: {quantity} is {actual}, but must be {threshold}")]
     Failed { phase: Phase, quantity: String, actual: u64, threshold: Threshold },
     #[error(
@@ -199,23 +199,23 @@ pub enum VerifyError {
 /// # Errors
 /// Returns the first check that fails. The signature is checked before the content, because nothing in a forged
 /// document can be trusted.
-pub fn verify(certificate: &Certificate, expected: &Expectations<'_>) -> Result<(), VerifyError> {
+pub fn verify(certificate: &Certificate, expected: &ExpectedCertificate<'_>) -> Result<(), VerifyError> {
     let Certificate { statement, signature } = certificate;
     if statement.version != CERTIFICATE_VERSION {
         return Err(VerifyError::Version { actual: statement.version });
     }
-    if signature.key != *expected.key {
-        return Err(VerifyError::OtherKey { actual: signature.key, expected: *expected.key });
+    if signature.key != *expected.trusted_key {
+        return Err(VerifyError::OtherKey { actual: signature.key, expected: *expected.trusted_key });
     }
 
     let bytes = hex::decode(&signature.ed25519).map_err(|_| VerifyError::Tampered)?;
-    let key = UnparsedPublicKey::new(&ED25519, expected.key.0);
+    let key = UnparsedPublicKey::new(&ED25519, expected.trusted_key.0);
     key.verify(&statement.canonical_bytes(), &bytes).map_err(|_| VerifyError::Tampered)?;
     check_applicability(statement, expected)?;
     statement.check_criteria()?;
 
     match &expected.reference {
-        Some(reference) => match band_violations(statement, reference).into_iter().next() {
+        Some(reference) => match tolerance_violations(statement, reference).into_iter().next() {
             Some(violation) => Err(violation),
             None => Ok(()),
         },
@@ -224,7 +224,10 @@ pub fn verify(certificate: &Certificate, expected: &Expectations<'_>) -> Result<
 }
 
 /// Checks time, blueprint, build, cell and profile.
-fn check_applicability(statement: &Statement, expected: &Expectations<'_>) -> Result<(), VerifyError> {
+fn check_applicability(
+    statement: &CertificateStatement,
+    expected: &ExpectedCertificate<'_>,
+) -> Result<(), VerifyError> {
     let issued_at = statement.issued;
     let expires_at = statement.expires;
     let now = expected.now;
@@ -249,17 +252,20 @@ fn check_applicability(statement: &Statement, expected: &Expectations<'_>) -> Re
     if let Some(cell) = expected.cell.filter(|cell| **cell != statement.cell) {
         return Err(VerifyError::OtherCell { actual: statement.cell.clone(), expected: cell.clone() });
     }
-    if statement.profile < expected.profile {
-        return Err(VerifyError::OtherProfile { actual: statement.profile, expected: expected.profile });
+    if statement.profile < expected.profile_min {
+        return Err(VerifyError::OtherProfile { actual: statement.profile, expected: expected.profile_min });
     }
     Ok(())
 }
 
-/// Returns an error for each metric of [`BANDED_METRICS`] that is missing or lies outside the band around the
+/// Returns an error for each metric of [`TOLERANCE_METRICS`] that is missing or lies outside the band around the
 /// reference. Metrics that are missing from the reference are skipped.
-pub fn band_violations(statement: &Statement, reference: &Reference<'_>) -> Vec<VerifyError> {
-    let band_percent = reference.band_percent;
-    let violations = BANDED_METRICS.into_iter().filter_map(|(phase, metric)| {
+pub fn tolerance_violations(
+    statement: &CertificateStatement,
+    reference: &ReferenceCertificate<'_>,
+) -> Vec<VerifyError> {
+    let band_percent = reference.tolerance_percent;
+    let violations = TOLERANCE_METRICS.into_iter().filter_map(|(phase, metric)| {
         let measured = statement.measurement(phase, metric);
         let reference_value = reference.statement.measurement(phase, metric)?;
         let tolerance = reference_value.saturating_mul(band_percent) / 100;
@@ -281,7 +287,7 @@ pub fn band_violations(statement: &Statement, reference: &Reference<'_>) -> Vec<
     violations.collect()
 }
 
-impl Statement {
+impl CertificateStatement {
     /// The bytes that are signed.
     fn canonical_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a statement has only string keys and plain values")
@@ -299,7 +305,7 @@ impl Statement {
     pub fn check_criteria(&self) -> Result<(), VerifyError> {
         for phase in Phase::ALL {
             if !self.criteria.iter().any(|criterion| criterion.phase == phase) {
-                return Err(VerifyError::Incomplete { phase });
+                return Err(VerifyError::MissingPhase { phase });
             }
         }
         let failed_criterion =

@@ -9,14 +9,14 @@ fn key() -> SigningKey {
     SigningKey::from_seed(&[7; 32])
 }
 
-fn statement() -> Statement {
+fn statement() -> CertificateStatement {
     let mut phases: Vec<PhaseMeasurements> = Vec::new();
-    for (phase, metric) in BANDED_METRICS {
+    for (phase, metric) in TOLERANCE_METRICS {
         match phases.iter_mut().find(|existing| existing.phase == phase) {
             Some(existing) => drop(existing.measurements.insert(metric.into(), 1_000)),
             None => phases.push(PhaseMeasurements {
                 phase,
-                started_ms: 5,
+                start_offset_ms: 5,
                 duration_ms: 7,
                 measurements: BTreeMap::from([(metric.into(), 1_000)]),
             }),
@@ -24,20 +24,20 @@ fn statement() -> Statement {
     }
 
     let criteria = Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0)));
-    Statement {
+    CertificateStatement {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),
         blueprint_hash: "h1".into(),
         build: "0.1.0".into(),
         cell: "c1".parse().expect("a label"),
-        machine: Machine {
+        machine: MachineInfo {
             cpus: 2,
             cpu_model: "some".into(),
             memory_bytes: 1 << 33,
             kernel: "6.1".into(),
             shared_with_load_test: true,
         },
-        profile: Profile::Quick,
+        profile: CertificationProfile::Quick,
         issued: NOW.minus(DAY),
         expires: NOW.plus(DAY),
         phases,
@@ -49,15 +49,15 @@ fn statement() -> Statement {
 fn verify_with<'a>(
     certificate: &Certificate,
     key: &'a VerifyingKey,
-    change: impl FnOnce(&mut Expectations<'a>),
+    change: impl FnOnce(&mut ExpectedCertificate<'a>),
 ) -> Result<(), VerifyError> {
-    let mut expected = Expectations {
+    let mut expected = ExpectedCertificate {
         blueprint_hash: "h1",
         build: "0.1.0",
         now: NOW,
-        key,
+        trusted_key: key,
         cell: None,
-        profile: Profile::Quick,
+        profile_min: CertificationProfile::Quick,
         reference: None,
     };
 
@@ -65,7 +65,7 @@ fn verify_with<'a>(
     verify(certificate, &expected)
 }
 
-fn sign_modified(change: impl FnOnce(&mut Statement)) -> Certificate {
+fn sign_modified(change: impl FnOnce(&mut CertificateStatement)) -> Certificate {
     let mut statement = statement();
     change(&mut statement);
     statement.sign(&key())
@@ -144,7 +144,7 @@ fn mismatched_certificate_error_reports_the_mismatch() {
     );
 
     assert_eq!(
-        text(verify_with(&valid, &key().verifying_key(), |expected| expected.profile = Profile::Full)),
+        text(verify_with(&valid, &key().verifying_key(), |expected| expected.profile_min = CertificationProfile::Full)),
         "its profile is quick, but full is required"
     );
 
@@ -168,7 +168,7 @@ fn unmet_criterion_is_rejected_despite_recorded_verdict() {
 fn missing_phase_is_rejected() {
     for phase in Phase::ALL {
         let incomplete = sign_modified(|statement| statement.criteria.retain(|criterion| criterion.phase != phase));
-        assert_eq!(verify_with(&incomplete, &key().verifying_key(), |_| ()), Err(VerifyError::Incomplete { phase }));
+        assert_eq!(verify_with(&incomplete, &key().verifying_key(), |_| ()), Err(VerifyError::MissingPhase { phase }));
     }
 }
 
@@ -182,7 +182,7 @@ fn measurements_must_be_within_band_of_reference() {
             }
         });
         verify_with(&certificate, &key().verifying_key(), |expected| {
-            expected.reference = Some(Reference { statement: &reference, band_percent: 10 });
+            expected.reference = Some(ReferenceCertificate { statement: &reference, tolerance_percent: 10 });
         })
     };
 
@@ -204,7 +204,7 @@ fn measurements_must_be_within_band_of_reference() {
 
     let unmeasured = sign_modified(|statement| statement.phases.clear());
     let result = verify_with(&unmeasured, &key().verifying_key(), |expected| {
-        expected.reference = Some(Reference { statement: &reference, band_percent: 10 });
+        expected.reference = Some(ReferenceCertificate { statement: &reference, tolerance_percent: 10 });
     });
     assert!(matches!(result, Err(VerifyError::OutsideBand { actual: 0, .. })), "{result:?}");
 }

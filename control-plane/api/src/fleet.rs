@@ -1,7 +1,7 @@
 //! Usage and capacity of cells, placement of accounts, and the control plane's next planned action.
 
 use crate::CellState;
-use bulkhead_model::{AccountId, CellId, Timestamp, api::control_plane::Dimension};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::control_plane::ResourceKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,8 @@ pub enum CellCertificate {
     /// The cell has no certificate, and the control plane's configuration does not require one. This is for tests, and
     /// applies only to cells of the blueprint `dev`.
     Waived,
-    Held {
+    #[serde(rename = "held")]
+    Issued {
         build: String,
         /// The hex SHA-256 of the document that `GET /v1/cells/{cell}/certificate` returns.
         digest: String,
@@ -30,7 +31,8 @@ pub enum CellCertificate {
 pub struct PlacementCandidate {
     pub cell: CellId,
     /// The dimension with the least headroom, and that headroom in thousandths of the soft limit.
-    pub scarcest: Dimension,
+    #[serde(rename = "scarcest")]
+    pub scarcest_dimension: ResourceKind,
     pub free_permille: u64,
     /// Why the cell was ruled out, if it was.
     #[serde(rename = "refused")]
@@ -67,7 +69,8 @@ pub struct PlacementExplanation {
 
 /// An overview of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Fleet {
+#[schemars(rename = "Fleet")]
+pub struct FleetOverview {
     pub cells: Vec<FleetCell>,
     /// The lowest headroom of any region.
     pub headroom_percent: u64,
@@ -109,9 +112,10 @@ pub struct FleetCell {
     /// The build that the cell's nodes run. `None` if no node has responded recently.
     pub build: Option<String>,
     /// Ready nodes, out of `nodes`.
-    pub ready: u64,
+    #[serde(rename = "ready")]
+    pub ready_nodes: u64,
     pub nodes: u64,
-    pub dimensions: Vec<FleetDimension>,
+    pub dimensions: Vec<DimensionUsage>,
     /// Whether a drain is moving the cell's accounts to other cells.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drain_running: bool,
@@ -122,8 +126,9 @@ pub struct FleetCell {
 
 /// The usage and capacity of one cell in one dimension, such as bytes or objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct FleetDimension {
-    pub dimension: Dimension,
+#[schemars(rename = "FleetDimension")]
+pub struct DimensionUsage {
+    pub dimension: ResourceKind,
     /// Reservations plus the usage outside them. For requests, the larger of the reserved and the measured rate.
     pub used: u64,
     pub capacity: u64,

@@ -6,20 +6,22 @@ use serde::{Deserialize, Serialize};
 
 /// All problems that the control plane has detected, the most severe first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Health {
+#[schemars(rename = "Health")]
+pub struct HealthReport {
     /// The time of the last health check.
     pub at: Timestamp,
     /// A summary of the checked components, such as `6 nodes of 2 cells`.
     #[serde(rename = "asked")]
-    pub checked: String,
+    pub checked_summary: String,
     pub problems: Vec<Problem>,
     /// How many accounts have a backup, such as `3 of 4 accounts are backed up`. Empty if the control plane runs an
     /// older build.
     #[serde(default)]
-    pub backups: String,
+    #[serde(rename = "backups")]
+    pub backup_summary: String,
 }
 
-impl Health {
+impl HealthReport {
     /// The worst severity; `None` when there is no problem.
     pub fn worst_severity(&self) -> Option<Severity> {
         self.problems.iter().map(|problem| problem.severity).max()

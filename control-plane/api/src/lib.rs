@@ -29,32 +29,32 @@ mod unsent;
 mod write_off;
 
 pub use accounts::{
-    Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Key, KeyOwner,
+    AccessKeyInfo, Account, Bucket, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, KeyOwner,
 };
 pub use backups::{
-    AccountBackup, BackupPoint, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget,
-    Backups, RestoreKind, RestoreOutcome, StoredBackups,
+    AccountBackupStatus, BackupOverview, BackupPoint, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope,
+    BackupTarget, RestoreKind, RestoreOutcome, StoredBackups,
 };
 pub use cell_recovery::{BlockedAccount, CellRecovery, CellRecoveryPlan};
 pub use cells::{
     Cell, CellLoad, CellNode, CellNodeJobs, CellNodeLoad, CellNodeStorage, CellState, CellStorage, ClosedBy,
-    NodeQuarantine, ReplaceStep, Replacement, StampCell,
+    NodeQuarantine, NodeReplacement, ReplaceStep, StampCell,
 };
 pub use dns::{DnsName, DnsPage};
 pub use fleet::{
-    BlueprintHeadroom, CellCertificate, Fleet, FleetCell, FleetDimension, PlacementCandidate, PlacementDecision,
-    PlacementExplanation,
+    BlueprintHeadroom, CellCertificate, DimensionUsage, FleetCell, FleetOverview, PlacementCandidate,
+    PlacementDecision, PlacementExplanation,
 };
-pub use moves::{AccountMove, KeptCopy, MoveProgress, MoveRequest, MoveState, Moves, ProposedMove};
+pub use moves::{AccountMove, KeptCopy, MoveOverview, MoveProgress, MoveRequest, MoveState, ProposedMove};
 pub use operations::{
     AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Operation, OperationKind, OperationState,
-    OperationStep, Recovery, Role, Token,
+    OperationStep, RecoveryStatus, Role, TokenInfo,
 };
 pub use settings::{
-    ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, SettingTarget, UpdatedCell,
+    ConfiguredValues, PastValues, RollBackSetting, SetSetting, Setting, SettingRollout, SettingTarget, UpdatedCell,
 };
 pub use standbys::{AddStandby, Failover, FailoverRequest, SetRegions, Standby, StandbyState, SyncPoint};
-pub use status::{MetricsTarget, Status};
+pub use status::{ControlPlaneStatus, MetricsTarget};
 pub use tls::{ExpiringTlsCertificate, TlsStatus};
 pub use unsent::{
     AbandonedVersions, AwaitedCell, ListUnsentRequest, MergeUnsentRequest, ReadUnsentRequest, UnsentBytes,

@@ -48,7 +48,8 @@ pub struct AccountMove {
     #[serde(rename = "began_at")]
     pub started_at: Timestamp,
     /// When `state` was entered.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub state_entered_at: Timestamp,
     #[serde(rename = "by")]
     pub requested_by: String,
     /// `null` after the move has finished, or if a cell does not respond.
@@ -82,16 +83,19 @@ pub struct KeptCopy {
     pub account_id: AccountId,
     pub cell: CellId,
     /// After this time, the account is inspected and the copy is deleted.
-    pub until: Timestamp,
+    #[serde(rename = "until")]
+    pub kept_until: Timestamp,
     /// Whether the copy still receives the account's changes, so that the move can be undone.
-    pub follows: bool,
+    #[serde(rename = "follows")]
+    pub is_following: bool,
     /// The reason that the copy no longer receives changes, or has not been deleted.
     #[serde(rename = "why")]
     pub reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Moves {
+#[schemars(rename = "Moves")]
+pub struct MoveOverview {
     /// All moves in progress, and the most recently finished ones.
     pub moves: Vec<AccountMove>,
     pub copies: Vec<KeptCopy>,

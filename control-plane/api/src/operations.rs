@@ -97,7 +97,8 @@ pub struct CreatedToken {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Token {
+#[schemars(rename = "Token")]
+pub struct TokenInfo {
     pub name: String,
     pub role: Role,
     pub created_at: Timestamp,
@@ -146,14 +147,16 @@ pub struct AuditEntry {
 
 /// The progress of recovering the control plane's directory from the cells.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Recovery {
+#[schemars(rename = "Recovery")]
+pub struct RecoveryStatus {
     pub fleet: Option<FleetId>,
     /// Whether the directory has all the data that the cells hold. Until then, no bucket, account or cell can be
     /// created.
     #[serde(rename = "whole")]
     pub is_complete: bool,
     /// The conditions that the recovery is waiting for.
-    pub waits_for: Vec<String>,
+    #[serde(rename = "waits_for")]
+    pub blockers: Vec<String>,
     /// Names, keys and addresses that two accounts claim. An operator must resolve these conflicts.
     pub conflicts: Vec<String>,
     /// The cells that have neither responded nor been written off. While there are any, nothing is deleted and no name

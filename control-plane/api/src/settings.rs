@@ -2,7 +2,7 @@
 
 use bulkhead_model::{
     CellId, Timestamp,
-    settings::{SettingValue, Share, Value},
+    settings::{PercentOverride, SettingValue, Value},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub struct SetSetting {
     pub value: Option<Value>,
     /// Fractions of the accounts that get a different value.
     #[serde(default)]
-    pub shares: Vec<Share>,
+    pub shares: Vec<PercentOverride>,
     #[serde(default)]
     pub target: SettingTarget,
     /// The version of the setting that this change is based on. Critical settings require it.
@@ -56,14 +56,15 @@ pub struct Setting {
     #[serde(rename = "about")]
     pub description: String,
     /// The allowed values.
-    pub allowed: String,
+    #[serde(rename = "allowed")]
+    pub allowed_values: String,
     pub default: Value,
     pub critical: bool,
     /// The version of the last change, or 0 if the setting has never been changed.
     pub version: u64,
     #[serde(flatten)]
     pub values: ConfiguredValues,
-    pub rollout: Option<Rollout>,
+    pub rollout: Option<SettingRollout>,
     /// Earlier values, oldest first. A rollback restores the last entry.
     pub history: Vec<PastValues>,
     /// A description of how the setting got its current values.
@@ -84,10 +85,12 @@ pub struct ConfiguredValues {
 
 /// A change that is being rolled out in waves of cells.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Rollout {
+#[schemars(rename = "Rollout")]
+pub struct SettingRollout {
     pub target: SettingTarget,
     /// `None` removes the target's value.
-    pub to: Option<SettingValue>,
+    #[serde(rename = "to")]
+    pub new_value: Option<SettingValue>,
     /// The cells that have the change, in the order in which they received it.
     #[serde(rename = "reached")]
     pub updated_cells: Vec<UpdatedCell>,
@@ -96,7 +99,8 @@ pub struct Rollout {
     pub remaining: Vec<CellId>,
     pub bake_seconds: u64,
     /// When the last step was taken.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub last_step_at: Timestamp,
     #[serde(rename = "by")]
     pub author: String,
 }
@@ -106,7 +110,8 @@ pub struct Rollout {
 pub struct UpdatedCell {
     pub cell: CellId,
     /// The number of nodes that were ready when the cell received the change.
-    pub ready: u64,
+    #[serde(rename = "ready")]
+    pub ready_nodes: u64,
 }
 
 /// The values of a setting before a change.
@@ -114,7 +119,8 @@ pub struct UpdatedCell {
 pub struct PastValues {
     #[serde(rename = "said")]
     pub values: ConfiguredValues,
-    pub until: Timestamp,
+    #[serde(rename = "until")]
+    pub replaced_at: Timestamp,
     /// The author of the change.
     #[serde(rename = "by")]
     pub author: String,

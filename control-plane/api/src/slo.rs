@@ -20,11 +20,11 @@ pub struct CellSlo {
     /// The last recorded probe; `null` if there was none.
     pub probed_at: Option<Timestamp>,
     /// The budget for failed requests.
-    pub availability: Budget,
+    pub availability: ErrorBudget,
     /// The budget for successful requests that took longer than the blueprint's p99.
-    pub latency: Budget,
+    pub latency: ErrorBudget,
     /// The breaches, oldest first.
-    pub breaches: Vec<Breach>,
+    pub breaches: Vec<SloBreach>,
 }
 
 /// The availability of an account's own requests. Only requests that reached its cell are counted.
@@ -32,14 +32,16 @@ pub struct CellSlo {
 pub struct AccountSlo {
     pub account_id: AccountId,
     pub display_name: String,
-    pub availability: Budget,
+    pub availability: ErrorBudget,
 }
 
 /// The error budget of one objective.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Budget {
+#[schemars(rename = "Budget")]
+pub struct ErrorBudget {
     /// The fraction of requests that may miss the objective by failing or being too slow.
-    pub allowed: f64,
+    #[serde(rename = "allowed")]
+    pub allowed_fraction: f64,
     pub requests: u64,
     pub bad: u64,
     /// The remaining fraction of the budget: 1 if it is unused, negative if it is exceeded, and `null` if there were no
@@ -48,11 +50,11 @@ pub struct Budget {
     pub remaining: Option<f64>,
 }
 
-impl Budget {
+impl ErrorBudget {
     pub fn new(allowed_per_million: u64, requests: u64, bad: u64) -> Self {
         let allowed = allowed_per_million as f64 / 1e6;
         Self {
-            allowed,
+            allowed_fraction: allowed,
             requests,
             bad,
             remaining: (requests > 0).then(|| 1.0 - bad as f64 / (allowed * requests as f64)),
@@ -62,7 +64,8 @@ impl Budget {
 
 /// A period in which every round of probes had a failed or slow request. The directory stores this type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Breach {
+#[schemars(rename = "Breach")]
+pub struct SloBreach {
     pub from: Timestamp,
     pub to: Timestamp,
     pub failed: u64,

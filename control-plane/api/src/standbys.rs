@@ -45,7 +45,8 @@ pub struct Standby {
     pub lag_changes: Option<u64>,
     /// The age of the oldest missing change.
     pub lag_ms: Option<u64>,
-    pub in_sync: Option<SyncPoint>,
+    #[serde(rename = "in_sync")]
+    pub last_sync_point: Option<SyncPoint>,
     /// The reason that the standby is not receiving changes.
     #[serde(rename = "why")]
     pub stalled_reason: Option<String>,
@@ -57,7 +58,8 @@ pub struct Standby {
 #[schemars(rename = "InSync")]
 pub struct SyncPoint {
     /// The position of the next entry in the account's change feed at that time. Both sides had all earlier entries.
-    pub position: u64,
+    #[serde(rename = "position")]
+    pub feed_position: u64,
     pub at: Timestamp,
 }
 
@@ -81,9 +83,11 @@ pub struct Failover {
     pub to: CellId,
     pub at: Timestamp,
     /// No change made before this point was lost.
-    pub in_sync: Option<SyncPoint>,
+    #[serde(rename = "in_sync")]
+    pub last_sync_point: Option<SyncPoint>,
     /// The number of changes that were not copied. `null` until the deposed cell is back online.
-    pub unsent: Option<u64>,
+    #[serde(rename = "unsent")]
+    pub unsent_count: Option<u64>,
     /// The reason that the list of changes is incomplete.
     #[serde(rename = "why")]
     pub incomplete_reason: Option<String>,

@@ -14,7 +14,8 @@ pub struct MetricsTarget {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Status {
+#[schemars(rename = "Status")]
+pub struct ControlPlaneStatus {
     pub build: String,
     pub node: NodeId,
     pub leader: Option<NodeId>,
@@ -32,12 +33,14 @@ pub struct Status {
     pub unavailable_reason: Option<String>,
     /// Whether cells of the blueprint `dev` accept accounts without a certificate. This configuration is for tests.
     #[serde(default)]
-    pub uncertified: bool,
+    #[serde(rename = "uncertified")]
+    pub certification_waived: bool,
     /// The TLS certificates of the fleet's processes. `None` if none are used, or if the node runs an older build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
     /// The number of days for which an account that was deleted with its data can be undeleted. 0 if undeleting is
     /// disabled.
     #[serde(default)]
-    pub restore_days: u64,
+    #[serde(rename = "restore_days")]
+    pub undelete_days: u64,
 }

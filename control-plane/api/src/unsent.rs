@@ -1,18 +1,19 @@
 //! API types for unsent versions, which a cell acknowledged but had not copied to the standby before a failover. They
 //! are kept with their account until they are merged or expire.
 
-use bulkhead_model::{CellId, api::control_plane::KeptVersion};
+use bulkhead_model::{CellId, api::control_plane::KeptUnsentVersion};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "KeptVersions")]
 pub struct UnsentVersions {
-    pub versions: Vec<KeptVersion>,
+    pub versions: Vec<KeptUnsentVersion>,
     /// Whether more versions follow the last one.
     pub has_more: bool,
     /// Cells that lost the account in a failover and may still have unsent versions that are not listed here.
-    pub awaited: Vec<AwaitedCell>,
+    #[serde(rename = "awaited")]
+    pub awaited_cells: Vec<AwaitedCell>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -79,5 +80,6 @@ pub struct AbandonedVersions {
     pub versions: Vec<String>,
     /// The number of additional versions that are not listed.
     #[serde(default)]
-    pub unlisted: usize,
+    #[serde(rename = "unlisted")]
+    pub unlisted_count: usize,
 }

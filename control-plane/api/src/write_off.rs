@@ -20,7 +20,8 @@ pub struct WriteOffImpact {
     #[serde(rename = "held")]
     pub last_reported_storage: Option<StorageAmount>,
     /// The accounts with the most buckets. There may be more than are listed here.
-    pub largest: Vec<AffectedAccount>,
+    #[serde(rename = "largest")]
+    pub largest_accounts: Vec<AffectedAccount>,
     /// Copies of the cell's accounts in other cells. They survive the write-off, and an account can fail over to a
     /// complete copy.
     #[serde(default)]
@@ -33,7 +34,8 @@ pub struct AffectedCopy {
     pub account_id: AccountId,
     pub cell: CellId,
     /// Whether the copy is complete and was still receiving its account's changes.
-    pub follows: bool,
+    #[serde(rename = "follows")]
+    pub is_following: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -57,9 +57,10 @@ impl FromStr for ConditionValue {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let Self::Explain(arguments) = self;
-        let explanation =
-            api.send(accounts::EXPLAIN_ACCESS.with_ids(&arguments.account), &arguments.into_request()).await?;
-        Ok(Output::new(api.with_names(&format_explanation(&explanation)).await, &explanation))
+        let explanation = api
+            .call_with_body(accounts::EXPLAIN_ACCESS.with_ids(&arguments.account), &arguments.into_request())
+            .await?;
+        Ok(Output::new(api.add_account_names(&format_explanation(&explanation)).await, &explanation))
     }
 }
 

@@ -4,15 +4,15 @@ use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
     amount, moves,
-    operation::{self, Wait},
-    output::{key_value_lines, table, time},
+    operation::{self, WaitOption},
+    output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
     standby, timers,
 };
 use crate::{
     account_limits::{self, StorageUsage},
     endpoints::{accounts, membership},
-    names::label,
+    names::account_label,
     rewind,
 };
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, MoveRequest, PlacementExplanation};
@@ -22,7 +22,7 @@ use bulkhead_model::{
         cell::SetUndoDays,
         control_plane::{AccountState, Quota, Reservation},
     },
-    text::count,
+    text::format_count,
 };
 use clap::{ArgGroup, Subcommand};
 
@@ -122,7 +122,7 @@ pub enum Command {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// List, cancel or undo moves.
     ///
@@ -194,7 +194,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Undelete an account with its data, keys, users and settings.
     #[command(after_help = "Example: bulkhead account undelete team-a")]
@@ -262,28 +262,30 @@ impl Command {
                     anti_affinity_group: apart,
                 };
 
-                let new_account = api.send(accounts::CREATE, &request).await?;
+                let new_account = api.call_with_body(accounts::CREATE, &request).await?;
                 let warning = account_limits::quota_warning(api, &new_account.cell, &request.quota).await;
                 Ok(Output::formatted(created_text, &new_account)
                     .append_text(&duplicate_name_warning(api, &new_account).await)
                     .append_text(&warning))
             }
-            Self::List => Ok(Output::formatted(list_text, &api.accounts().await?)),
+            Self::List => Ok(Output::formatted(list_text, &api.list_accounts().await?)),
             Self::Show { account } => show(api, &api.call(accounts::SHOW.with_ids(&account)).await?, json).await,
             Self::Limits { account, limits } => {
                 let current = api.call(accounts::SHOW.with_ids(&account)).await?;
-                let account =
-                    api.send(accounts::SET_LIMITS.with_ids(&account), &limits.apply_to(current.limits)).await?;
+                let account = api
+                    .call_with_body(accounts::SET_LIMITS.with_ids(&account), &limits.apply_to(current.limits))
+                    .await?;
                 Ok(Output::formatted(show_text, &account))
             }
             Self::Explain { account } => {
-                let explanation = api.call(accounts::EXPLAIN.with_ids(&account)).await?;
-                let name = api.names([explanation.account_id]).await.label_for(explanation.account_id);
+                let explanation = api.call(accounts::EXPLAIN_PLACEMENT.with_ids(&account)).await?;
+                let name = api.account_names([explanation.account_id]).await.label_for(explanation.account_id);
                 Ok(Output::new(explain_text(name, &explanation), &explanation))
             }
             Self::Quota { account, quota } => {
                 let current = api.call(accounts::SHOW.with_ids(&account)).await?;
-                let account = api.send(accounts::SET_QUOTA.with_ids(&account), &quota.apply_to(current.quota)).await?;
+                let account =
+                    api.call_with_body(accounts::SET_QUOTA.with_ids(&account), &quota.apply_to(current.quota)).await?;
                 let warning = account_limits::quota_warning(api, &account.cell, &account.quota).await;
                 Ok(show(api, &account, json).await?.append_text(&warning))
             }
@@ -296,7 +298,7 @@ impl Command {
                 };
 
                 account_output(
-                    api.send(accounts::SET_RESERVATION.with_ids(&account), &reservation)
+                    api.call_with_body(accounts::SET_RESERVATION.with_ids(&account), &reservation)
                         .await
                         .map_err(strip_reserve_flag_prefix)?,
                 )
@@ -314,7 +316,7 @@ impl Command {
             Self::Delete { account, purge: false, yes: confirmation, .. } => {
                 confirmation.confirm(&format!("This permanently deletes account {account} and its access keys."))?;
                 api.call(accounts::DELETE.with_ids(&account)).await?;
-                Ok(Output::done(format!("Deleted account {account}.")))
+                Ok(Output::message(format!("Deleted account {account}.")))
             }
             Self::Undelete { account } => account_output(api.call(accounts::UNDELETE.with_ids(&account)).await?),
             Self::Rewind { account, options } | Self::Restore { account, options } => {
@@ -355,7 +357,7 @@ async fn purge(
     api: &Connection,
     account: &AccountRef,
     skip_undelete_period: bool,
-    (confirmation, wait): (Confirmation, Wait),
+    (confirmation, wait): (Confirmation, WaitOption),
 ) -> Result<Output, CliError> {
     if confirmation.will_prompt() {
         confirmation.confirm(&purge_confirmation_text(api, account, skip_undelete_period).await?)?;
@@ -363,7 +365,7 @@ async fn purge(
     let operation =
         api.call(accounts::PURGE.with_ids(account).with_query("now", skip_undelete_period.then_some(true))).await?;
     let result = operation::watch(api, operation, wait, "").await?;
-    Ok(Output::new(api.with_names(&operation::format_after_watch(&result)).await, &result))
+    Ok(Output::new(api.add_account_names(&operation::format_after_watch(&result)).await, &result))
 }
 
 /// Returns the confirmation prompt for a purge, which describes the account and states whether it can be undeleted.
@@ -374,12 +376,12 @@ async fn purge_confirmation_text(
 ) -> Result<String, CliError> {
     let details = api.call(accounts::SHOW.with_ids(&account)).await?;
     let status = api.call(membership::STATUS).await?;
-    let undelete_note = match status.restore_days {
+    let undelete_note = match status.undelete_days {
         0 => "It cannot be undeleted.".to_owned(),
         _ if skip_undelete_period => "Because of --now, it cannot be undeleted.".to_owned(),
         days => format!(
             "You have {} to undo this with `bulkhead account undelete {}`.",
-            count(days, "day"),
+            format_count(days, "day"),
             details.account_id
         ),
     };
@@ -406,8 +408,12 @@ fn explain_text(account_label: String, explanation: &PlacementExplanation) -> St
         return format!("{summary}\nNo placement details were recorded for this account.\n");
     };
     let format_row = |candidate: &bulkhead_api::PlacementCandidate| {
-        let headroom =
-            format!("{}.{}% of {}", candidate.free_permille / 10, candidate.free_permille % 10, candidate.scarcest);
+        let headroom = format!(
+            "{}.{}% of {}",
+            candidate.free_permille / 10,
+            candidate.free_permille % 10,
+            candidate.scarcest_dimension
+        );
         let verdict = match &candidate.rejection_reason {
             Some(reason) => reason.clone(),
             None if candidate.cell == explanation.cell => "chosen: most free capacity".into(),
@@ -417,8 +423,8 @@ fn explain_text(account_label: String, explanation: &PlacementExplanation) -> St
     };
 
     let rows = placement.candidates.iter().map(format_row);
-    let mut text = format!("{summary}\nPlaced at {}. Candidate cells:\n", time(placement.at));
-    text.push_str(&table(["cell", "free (scarcest resource)", "result"], rows, "None."));
+    let mut text = format!("{summary}\nPlaced at {}. Candidate cells:\n", format_time(placement.at));
+    text.push_str(&render_table(["cell", "free (scarcest resource)", "result"], rows, "None."));
     for (cell, reason) in &placement.excluded {
         text.push_str(&format!("{cell} was excluded: {reason}\n"));
     }
@@ -439,7 +445,7 @@ async fn duplicate_name_warning(api: &Connection, new_account: &CreatedAccount) 
 
 fn created_text(new_account: &CreatedAccount) -> String {
     let summary = key_value_lines(&[
-        ("account", label(&new_account.display_name, new_account.account_id)),
+        ("account", account_label(&new_account.display_name, new_account.account_id)),
         ("email", new_account.email.clone()),
         ("cell", new_account.cell.to_string()),
         ("endpoint", endpoint_text(&new_account.endpoints)),
@@ -464,13 +470,13 @@ fn list_text(accounts: &[Account]) -> String {
             account.email.clone(),
             account.cell.to_string(),
             state_text(account),
-            time(account.created_at),
+            format_time(account.created_at),
         ]
     };
 
     let empty_message =
         "There are no accounts yet; create one with `bulkhead account create --name NAME --email EMAIL`.";
-    table(["id", "name", "email", "cell", "state", "created"], accounts.iter().map(format_row), empty_message)
+    render_table(["id", "name", "email", "cell", "state", "created"], accounts.iter().map(format_row), empty_message)
 }
 
 fn show_text(account: &Account) -> String {
@@ -480,13 +486,13 @@ fn show_text(account: &Account) -> String {
 fn format_details(account: &Account, storage_usage: StorageUsage) -> String {
     let [storage, objects, buckets] = storage_usage.format_with_quota(account);
     key_value_lines(&[
-        ("account", label(&account.display_name, account.account_id)),
+        ("account", account_label(&account.display_name, account.account_id)),
         ("email", account.email.clone()),
         ("cell", format!("{} (epoch {})", account.cell, account.epoch)),
         ("endpoint", endpoint_text(&account.endpoints)),
         ("state", state_text(account)),
         ("canonical id", account.canonical_id.clone()),
-        ("created", time(account.created_at)),
+        ("created", format_time(account.created_at)),
         ("limits", account_limits::limits_text(account)),
         ("storage", storage),
         ("objects", objects),
@@ -505,7 +511,8 @@ fn state_text(account: &Account) -> String {
         AccountState::Deleted => "deleted",
     };
 
-    let undelete_note =
-        account.restorable_until.map(|undelete_note| format!(", can be undeleted until {}", time(undelete_note)));
+    let undelete_note = account
+        .restorable_until
+        .map(|undelete_note| format!(", can be undeleted until {}", format_time(undelete_note)));
     state.to_owned() + &undelete_note.unwrap_or_default()
 }

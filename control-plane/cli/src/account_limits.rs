@@ -6,9 +6,9 @@ use crate::{
 };
 use bulkhead_api::Account;
 use bulkhead_model::{
-    AccountId, AccountLimits, CellId, Limit,
-    api::control_plane::{Dimension, Quota, Reservation},
-    text::{bytes, count},
+    AccountId, AccountLimits, CellId, LimitKind,
+    api::control_plane::{Quota, Reservation, ResourceKind},
+    text::{format_bytes, format_count},
 };
 use clap::Args;
 use std::{str::FromStr, time::Duration};
@@ -64,7 +64,7 @@ impl FromStr for LimitValue {
 impl LimitOptions {
     /// Returns `limits` with the specified options applied.
     pub fn apply_to(&self, mut limits: AccountLimits) -> AccountLimits {
-        for limit in Limit::ALL {
+        for limit in LimitKind::ALL {
             if let Some(LimitValue(value)) = self.get(limit) {
                 limits.set(limit, value);
             }
@@ -72,16 +72,16 @@ impl LimitOptions {
         limits
     }
 
-    fn get(&self, limit: Limit) -> Option<LimitValue> {
+    fn get(&self, limit: LimitKind) -> Option<LimitValue> {
         match limit {
-            Limit::ReadRequests => self.read_requests,
-            Limit::WriteRequests => self.write_requests,
-            Limit::ListRequests => self.list_requests,
-            Limit::DeleteRequests => self.delete_requests,
-            Limit::BytesIn => self.bytes_in,
-            Limit::BytesOut => self.bytes_out,
-            Limit::ConcurrentRequests => self.concurrent_requests,
-            Limit::Weight => self.weight,
+            LimitKind::ReadRequests => self.read_requests,
+            LimitKind::WriteRequests => self.write_requests,
+            LimitKind::ListRequests => self.list_requests,
+            LimitKind::DeleteRequests => self.delete_requests,
+            LimitKind::BytesIn => self.bytes_in,
+            LimitKind::BytesOut => self.bytes_out,
+            LimitKind::ConcurrentRequests => self.concurrent_requests,
+            LimitKind::Weight => self.weight,
         }
     }
 }
@@ -118,8 +118,8 @@ impl FromStr for QuotaValue {
 impl QuotaOptions {
     /// Returns the dimensions for which the user specified `none`. A new account has no quota for them, not even its
     /// cell's default.
-    pub fn unlimited_dimensions(&self) -> Vec<Dimension> {
-        let options = [(Dimension::Bytes, self.bytes), (Dimension::Objects, self.objects)];
+    pub fn unlimited_dimensions(&self) -> Vec<ResourceKind> {
+        let options = [(ResourceKind::Bytes, self.bytes), (ResourceKind::Objects, self.objects)];
         options
             .into_iter()
             .filter(|(_, option)| *option == Some(QuotaValue(None)))
@@ -175,7 +175,7 @@ impl StorageUsage {
         else {
             return Self::Unavailable;
         };
-        let latest = report.accounts.first().and_then(|usage| usage.sum().pop());
+        let latest = report.accounts.first().and_then(|usage| usage.totals_by_period().pop());
         let (size, objects) = latest.map_or((0, 0), |period| (period.bytes, period.objects));
         Self::Known { size, objects }
     }
@@ -185,11 +185,11 @@ impl StorageUsage {
         let [size, objects] = match self {
             Self::NotRequested => [String::new(), String::new()],
             Self::Unavailable => ["usage unavailable, "; 2].map(str::to_owned),
-            Self::Known { size, objects } => [format!("{} used, ", bytes(size)), format!("{objects} used, ")],
+            Self::Known { size, objects } => [format!("{} used, ", format_bytes(size)), format!("{objects} used, ")],
         };
 
         [
-            (size, account.quota.bytes.map(bytes)),
+            (size, account.quota.bytes.map(format_bytes)),
             (objects, account.quota.objects.map(|quota| quota.to_string())),
             (format!("{} used, ", account.buckets), account.quota.buckets.map(|quota| quota.to_string())),
         ]
@@ -218,8 +218,8 @@ pub async fn quota_warning(api: &Connection, cell: &CellId, quota: &Quota) -> St
         )
     };
 
-    warning(quota.bytes, cell_details.capacity.bytes, bytes)
-        + &warning(quota.objects, cell_details.capacity.objects, |objects| count(objects, "object"))
+    warning(quota.bytes, cell_details.capacity.bytes, format_bytes)
+        + &warning(quota.objects, cell_details.capacity.objects, |objects| format_count(objects, "object"))
 }
 
 /// Formats a reservation, such as `100 requests/s, 1.0 GiB`.
@@ -227,18 +227,18 @@ pub fn reserved_text(reserved: &Reservation) -> String {
     let [requests, size, objects] =
         [reserved.requests, reserved.bytes, reserved.objects].map(|amount| amount.filter(|amount| *amount > 0));
     list_or_none([
-        requests.map(|rate| count(rate, "request") + "/s"),
-        size.map(bytes),
-        objects.map(|objects| count(objects, "object")),
+        requests.map(|rate| format_count(rate, "request") + "/s"),
+        size.map(format_bytes),
+        objects.map(|objects| format_count(objects, "object")),
     ])
 }
 
 /// Formats a quota, such as `1.0 GiB, 2 buckets`.
 pub fn quota_text(quota: &Quota) -> String {
     list_or_none([
-        quota.bytes.map(bytes),
-        quota.objects.map(|objects| count(objects, "object")),
-        quota.buckets.map(|buckets| count(buckets, "bucket")),
+        quota.bytes.map(format_bytes),
+        quota.objects.map(|objects| format_count(objects, "object")),
+        quota.buckets.map(|buckets| format_count(buckets, "bucket")),
     ])
 }
 
@@ -249,22 +249,25 @@ fn list_or_none(parts: [Option<String>; 3]) -> String {
 
 /// Formats an account's limits, such as `write-requests 50/s, otherwise cell defaults`.
 pub fn limits_text(account: &Account) -> String {
-    let format_limit = |limit: Limit| {
+    let format_limit = |limit: LimitKind| {
         let value = account.limits.get(limit)?;
         let value = match limit {
-            Limit::ReadRequests | Limit::WriteRequests | Limit::ListRequests | Limit::DeleteRequests => {
+            LimitKind::ReadRequests
+            | LimitKind::WriteRequests
+            | LimitKind::ListRequests
+            | LimitKind::DeleteRequests => {
                 format!("{value}/s")
             }
-            Limit::BytesIn | Limit::BytesOut => format!("{}/s", bytes(value)),
-            Limit::ConcurrentRequests | Limit::Weight => value.to_string(),
+            LimitKind::BytesIn | LimitKind::BytesOut => format!("{}/s", format_bytes(value)),
+            LimitKind::ConcurrentRequests | LimitKind::Weight => value.to_string(),
         };
 
         Some(format!("{} {value}", limit.to_string().replace('_', "-")))
     };
 
-    let mut parts: Vec<String> = Limit::ALL.into_iter().filter_map(format_limit).collect();
+    let mut parts: Vec<String> = LimitKind::ALL.into_iter().filter_map(format_limit).collect();
     parts.push(if parts.is_empty() { "cell defaults" } else { "otherwise cell defaults" }.to_owned());
-    parts.join(", ") + if account.limits_in_force { "" } else { " (the cell has not confirmed them yet)" }
+    parts.join(", ") + if account.limits_applied { "" } else { " (the cell has not confirmed them yet)" }
 }
 
 #[cfg(test)]
@@ -278,7 +281,7 @@ mod tests {
         assert_eq!(options(None, quota_value("7")).unlimited_dimensions(), []);
         assert_eq!(
             options(quota_value("none"), quota_value("none")).unlimited_dimensions(),
-            [Dimension::Bytes, Dimension::Objects]
+            [ResourceKind::Bytes, ResourceKind::Objects]
         );
     }
 

@@ -2,17 +2,17 @@
 
 use crate::{
     CliError, Output,
-    output::{table, time},
+    output::{format_time, render_table},
     prompt::Confirmation,
-    tenant::{S3Options, Session, print_rows},
+    tenant::{S3Options, TenantSession, print_rows},
 };
 use bulkhead_archive::{
-    self as archive, Archive, Change, Error, Scope, Url,
-    manifest::{Entry, Totals},
+    self as archive, Archive, Change, DeleteScope, Error, S3Url,
+    manifest::{FileTotals, ManifestEntry},
 };
 use bulkhead_model::{
     Timestamp,
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -32,13 +32,13 @@ pub enum Command {
         target: Target,
         /// Archive in the same bucket to compare with. Default: the latest one under the same parent prefix.
         #[arg(long, value_name = "URL")]
-        previous: Option<Url>,
+        previous: Option<S3Url>,
     },
     /// List archives, or the files of one archive.
     #[command(after_help = "Example: bulkhead archive list s3://backups")]
     List {
         /// Where to look, as `s3://BUCKET[/PREFIX]`.
-        url: Url,
+        url: S3Url,
         /// List the files of the archive at this URL.
         #[arg(long)]
         files: bool,
@@ -92,7 +92,7 @@ pub enum Command {
 #[derive(Debug, Args)]
 pub struct Target {
     /// The archive, as `s3://BUCKET/NAME`.
-    url: Url,
+    url: S3Url,
     #[command(flatten)]
     s3: S3Options,
 }
@@ -114,13 +114,13 @@ impl Command {
             Self::Verify(Target { url, s3 }) => s3.run(url, Some("Verifying"), verify).await,
             Self::Delete { target: Target { url, s3 }, unfinished, force, yes: confirmation } => {
                 let scope = match (unfinished, force) {
-                    (_, true) => Scope::Forced,
-                    (true, false) => Scope::Unfinished,
-                    (false, false) => Scope::Listed,
+                    (_, true) => DeleteScope::Forced,
+                    (true, false) => DeleteScope::Unfinished,
+                    (false, false) => DeleteScope::Listed,
                 };
 
                 let deleted_objects_text =
-                    if scope == Scope::Listed { "its files" } else { "every object under its prefix" };
+                    if scope == DeleteScope::Listed { "its files" } else { "every object under its prefix" };
                 confirmation.confirm(&format!("This deletes the archive {url} and {deleted_objects_text}."))?;
                 s3.run(url, Some("Deleting"), move |session| delete(session, scope)).await
             }
@@ -128,29 +128,30 @@ impl Command {
     }
 }
 
-fn open(session: &Session) -> Result<Archive<'_>, Error> {
+fn open(session: &TenantSession) -> Result<Archive<'_>, Error> {
     Archive::open(&session.bucket, &session.url.path)
 }
 
-fn format_totals(totals: Totals) -> String {
-    format!("{} ({})", count(totals.files, "file"), bytes(totals.bytes))
+fn format_totals(totals: FileTotals) -> String {
+    format!("{} ({})", format_count(totals.files, "file"), format_bytes(totals.bytes))
 }
 
-fn create(session: &Session, directory: &Path, previous: Option<&Url>) -> Result<Output, Error> {
-    let Session { bucket, url, .. } = session;
+fn create(session: &TenantSession, directory: &Path, previous: Option<&S3Url>) -> Result<Output, Error> {
+    let TenantSession { bucket, url, .. } = session;
     if previous.is_some_and(|previous| previous.bucket != url.bucket) {
         return Err(Error::Usage(format!("--previous must be an archive in the bucket {}", url.bucket)));
     }
 
     let result = archive::create(bucket, directory, &url.path, previous.map(|previous| &*previous.path))?;
-    let mut text = format!("Created {url} with {}. Sent {}.\n", format_totals(result.totals), bytes(result.sent_bytes));
+    let mut text =
+        format!("Created {url} with {}. Sent {}.\n", format_totals(result.totals), format_bytes(result.sent_bytes));
     if let Some(previous) = &result.previous {
-        text += &format!("{} had not changed since {previous}.\n", count(result.unchanged_files, "file"));
+        text += &format!("{} had not changed since {previous}.\n", format_count(result.unchanged_files, "file"));
     }
     Ok(session.output(text, result))
 }
 
-fn list(session: &Session) -> Result<Output, Error> {
+fn list(session: &TenantSession) -> Result<Output, Error> {
     #[derive(Serialize)]
     struct Row {
         url: String,
@@ -158,7 +159,7 @@ fn list(session: &Session) -> Result<Output, Error> {
         started: String,
         directory: String,
         #[serde(flatten)]
-        totals: Option<Totals>,
+        totals: Option<FileTotals>,
     }
 
     let rows = archive::list(&session.bucket, &session.url.path)?.into_iter().map(|(url, header, is_damaged)| Row {
@@ -169,7 +170,7 @@ fn list(session: &Session) -> Result<Output, Error> {
             Some(summary) if summary.problem_count > 0 => "incomplete",
             Some(_) => "complete",
         },
-        started: time(header.started),
+        started: format_time(header.started_at),
         directory: header.directory.to_string(),
         totals: header.summary.map(|summary| summary.totals),
     });
@@ -186,43 +187,46 @@ fn list(session: &Session) -> Result<Output, Error> {
     });
 
     let empty_message = format!("There are no archives in {}.", session.url);
-    Ok(Output::new(table(["archive", "started", "state", "contents", "directory"], table_rows, &empty_message), &rows))
+    Ok(Output::new(
+        render_table(["archive", "started", "state", "contents", "directory"], table_rows, &empty_message),
+        &rows,
+    ))
 }
 
-fn list_files(session: &Session, json: bool) -> Result<Output, Error> {
-    let format_entry = |entry: &Entry| {
-        let modified = time(Timestamp(u64::try_from(entry.mtime.0).unwrap_or(0).saturating_mul(1_000)));
-        let target = entry.target.as_ref().map(|target| format!(" -> {target}")).unwrap_or_default();
-        format!("{:04o}  {:>10}  {modified}  {}{target}", entry.mode, bytes(entry.size), entry.path)
+fn list_files(session: &TenantSession, json: bool) -> Result<Output, Error> {
+    let format_entry = |entry: &ManifestEntry| {
+        let modified = format_time(Timestamp(u64::try_from(entry.mtime.0).unwrap_or(0).saturating_mul(1_000)));
+        let target = entry.symlink_target.as_ref().map(|target| format!(" -> {target}")).unwrap_or_default();
+        format!("{:04o}  {:>10}  {modified}  {}{target}", entry.mode, format_bytes(entry.size), entry.path)
     };
     let archive = open(session)?;
     let mut entries = archive.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.path.0.is_empty()));
     print_rows(json, format_entry, |print| entries.try_for_each(|entry| print(entry?)))
 }
 
-fn restore(session: &Session, directory: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Output, Error> {
+fn restore(session: &TenantSession, directory: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Output, Error> {
     let totals = archive::restore(&open(session)?, directory, paths, overwrite)?;
     Ok(session.output(format!("Restored {} to {}.\n", format_totals(totals), directory.display()), totals))
 }
 
-fn diff(session: &Session, other: &Path, json: bool) -> Result<Output, Error> {
+fn diff(session: &TenantSession, other: &Path, json: bool) -> Result<Output, Error> {
     let old = open(session)?;
     let format_change = |change: &Change| format!("{:8}  {}", change.change, change.path);
     let Some(url) = other.to_str().filter(|other| other.starts_with("s3://")) else {
         return print_rows(json, format_change, |print| archive::diff_directory(&old, other, print));
     };
-    let url: Url = url.parse().map_err(|error| Error::Usage(format!("{url}: {error}")))?;
+    let url: S3Url = url.parse().map_err(|error| Error::Usage(format!("{url}: {error}")))?;
     let bucket = session.bucket.with_bucket_name(&url.bucket);
     let new = Archive::open(&bucket, &url.path)?;
     print_rows(json, format_change, |print| archive::diff_archives(&old, &new, print))
 }
 
-fn verify(session: &Session) -> Result<Output, Error> {
+fn verify(session: &TenantSession) -> Result<Output, Error> {
     let totals = open(session)?.verify()?;
     Ok(session.output(format!("Verified {} in {}.\n", format_totals(totals), session.url), totals))
 }
 
-fn delete(session: &Session, scope: Scope) -> Result<Output, Error> {
+fn delete(session: &TenantSession, scope: DeleteScope) -> Result<Output, Error> {
     let result = archive::delete(&session.bucket, &session.url.path, scope)?;
     let mut text = format!("Deleted {}.\n", session.url);
     if result.versions_remain {

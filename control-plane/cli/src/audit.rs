@@ -3,13 +3,13 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    output::{table, time},
+    output::{format_time, render_table},
 };
 use crate::{endpoints::access, names::mentioned_accounts};
 use bulkhead_api::AuditEntry;
 use bulkhead_control_plane::{directory::caller::INTERNAL_CALLER, limits::AUDIT_ENTRIES_PER_RESPONSE};
-use bulkhead_model::api::audit::{Change, FoundChanges};
-use bulkhead_model::text::{bytes, count};
+use bulkhead_model::api::audit::{AuditQueryResult, AuditedChange};
+use bulkhead_model::text::{format_bytes, format_count};
 use clap::Args;
 use serde_json::Value;
 
@@ -75,8 +75,9 @@ impl Audit {
         let mut hidden_count = 0;
         let mut after = self.after;
         loop {
-            let page =
-                api.call(access::AUDIT.target().with_query("after", Some(after)).with_queries(&self.query())).await?;
+            let page = api
+                .call(access::AUDIT_LOG.without_ids().with_query("after", Some(after)).with_queries(&self.query()))
+                .await?;
             let is_last_page = page.len() < AUDIT_ENTRIES_PER_RESPONSE;
             for entry in page {
                 after = entry.sequence;
@@ -99,8 +100,10 @@ impl Audit {
 
     pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         if self.requests || self.bucket.is_some() || self.object.is_some() {
-            let result = api.call(access::REQUESTS.target().with_queries(&self.query())).await?;
-            return Ok(Output::formatted(requests_text, &result).with_exit_status((!result.gaps.is_empty()).into()));
+            let result = api.call(access::LIST_TENANT_CHANGES.without_ids().with_queries(&self.query())).await?;
+            return Ok(
+                Output::formatted(requests_text, &result).with_exit_status((!result.gap_reasons.is_empty()).into())
+            );
         }
 
         let (entries, hidden_count) =
@@ -110,19 +113,19 @@ impl Audit {
         }
 
         let accounts: Vec<_> = entries.iter().flat_map(|entry| mentioned_accounts(&entry.target)).collect();
-        let names = api.names(accounts).await;
+        let names = api.account_names(accounts).await;
         let format_row = |entry: &AuditEntry| {
             [
                 entry.sequence.to_string(),
-                time(entry.at),
+                format_time(entry.at),
                 entry.author.clone(),
                 action_name(entry),
-                names.insert_into(&entry.target),
+                names.annotate(&entry.target),
                 changed_fields(entry),
             ]
         };
 
-        let mut text = table(
+        let mut text = render_table(
             ["entry", "time", "who", "what", "target", "changed"],
             entries.iter().map(format_row),
             "No matching entries. To see changes made by tenants, add --requests.",
@@ -131,7 +134,7 @@ impl Audit {
         if hidden_count > 0 {
             text.push_str(&format!(
                 "{} hidden. To show everything, add --all.\n",
-                count(hidden_count, "internal step")
+                format_count(hidden_count, "internal step")
             ));
         }
 
@@ -187,21 +190,21 @@ fn action_name(entry: &AuditEntry) -> String {
     words
 }
 
-fn requests_text(result: &FoundChanges) -> String {
-    let format_row = |change: &Change| {
+fn requests_text(result: &AuditQueryResult) -> String {
+    let format_row = |change: &AuditedChange| {
         let object = match (&change.object, &change.object_hash) {
             (Some(key), _) => format!("/{key}"),
             (None, Some(hash)) => format!("/(key {hash})"),
             (None, None) => String::new(),
         };
 
-        let person = change.person.as_ref().map(|person| format!(" ({})", person.escape_debug()));
+        let person = change.oidc_identity.as_ref().map(|person| format!(" ({})", person.escape_debug()));
         [
-            time(change.at),
+            format_time(change.at),
             format!("{}{}", change.caller, person.unwrap_or_default()),
             change.access_key_id.as_ref().map_or("-", |key| key.as_str()).to_owned(),
             change.address.clone().unwrap_or_else(|| "-".into()),
-            format!("{}{}", change.action, if change.uncertain { " (outcome unknown)" } else { "" }),
+            format!("{}{}", change.action, if change.is_outcome_unknown { " (outcome unknown)" } else { "" }),
             // Tenants choose these names, so escape them to keep control characters from reaching the operator's
             // terminal.
             format!("{}{object}", change.target).escape_debug().to_string(),
@@ -210,13 +213,13 @@ fn requests_text(result: &FoundChanges) -> String {
 
     let rows = result.changes.iter().map(format_row);
     let empty_message = "No matching requests.";
-    let mut text = table(["time", "who", "access key id", "address", "what", "target"], rows, empty_message);
-    if let Some(before) = result.more_before {
-        let exact_time = time(before).replace('Z', &format!(".{:03}Z", before.0 % 1_000));
+    let mut text = render_table(["time", "who", "access key id", "address", "what", "target"], rows, empty_message);
+    if let Some(before) = result.next_page_before {
+        let exact_time = format_time(before).replace('Z', &format!(".{:03}Z", before.0 % 1_000));
         text.push_str(&format!("For earlier requests, add --to {exact_time}\n"));
     }
 
-    text.extend(result.gaps.iter().map(|gap| format!("INCOMPLETE  {gap}\n")));
+    text.extend(result.gap_reasons.iter().map(|gap| format!("INCOMPLETE  {gap}\n")));
     text
 }
 
@@ -232,7 +235,7 @@ fn describe_field(name: &str, before: Option<&Value>, after: &Value) -> Vec<Stri
     let before = before.unwrap_or(&Value::Null);
     let changed_values = after.as_object().into_iter().flatten().filter(|(flag, value)| before[flag] != **value);
     let format_value = |flag: &str, value: &Value| match value.as_u64() {
-        Some(size) if flag.starts_with("bytes") => bytes(size),
+        Some(size) if flag.starts_with("bytes") => format_bytes(size),
         None if value.is_null() => unset_text.to_owned(),
         Some(_) | None => value.to_string(),
     };

@@ -7,23 +7,24 @@ use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
     backup_selection::{self, list_stored_backups},
-    operation::Wait,
-    output::{key_value_lines, table, time},
+    operation::WaitOption,
+    output::{format_time, key_value_lines, render_table},
     prompt::{Confirmation, TypedConfirmation},
     restore_report::{describe_restore, wait_and_report, watch},
 };
 use crate::{
     endpoints::{accounts, backups},
-    names::Names,
+    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
-    AccountBackup, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, Backups, RestoreKind, StoredBackups,
+    AccountBackupStatus, BackupOverview, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, RestoreKind,
+    StoredBackups,
 };
 use bulkhead_control_plane::{http::periods::parse_past_time, limits::RECONCILE_INTERVAL};
 use bulkhead_model::{
     AccountId, CellId,
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -59,7 +60,7 @@ pub enum Command {
         #[command(flatten)]
         scope: Scope,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Stop backing up accounts.
     ///
@@ -98,7 +99,7 @@ pub enum Command {
         #[arg(long, value_name = "CELL")]
         to: Option<CellId>,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Cancel a running restore or drill.
     ///
@@ -108,7 +109,7 @@ pub enum Command {
         /// Account name, email address or id.
         account: AccountRef,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Permanently delete all backups of an account.
     ///
@@ -223,14 +224,15 @@ pub struct Restore {
     #[command(flatten)]
     yes: Confirmation,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitOption,
 }
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Target(target) => {
-                Ok(backups_output(api, api.send(backups::SET_TARGET, &target.into_backup_target()?).await?).await)
+                Ok(backups_output(api, api.call_with_body(backups::SET_TARGET, &target.into_backup_target()?).await?)
+                    .await)
             }
             Self::TakeOver { yes } => {
                 let warning =
@@ -246,7 +248,7 @@ impl Command {
             }
             Self::Start { scope, wait } => start(api, &scope.resolve(api).await?, wait).await,
             Self::Stop { scope } => {
-                Ok(backups_output(api, api.send(backups::STOP, &scope.resolve(api).await?).await?).await)
+                Ok(backups_output(api, api.call_with_body(backups::STOP, &scope.resolve(api).await?).await?).await)
             }
             Self::List { account: None, stored: false } => {
                 Ok(backups_output(api, api.call(backups::LIST).await?).await)
@@ -266,24 +268,24 @@ impl Command {
                     skip_damaged: false,
                     keep_locks: false,
                 };
-                let restore = api.send(backups::START_RESTORE.with_ids(&account), &request).await?;
+                let restore = api.call_with_body(backups::START_RESTORE.with_ids(&account), &request).await?;
                 wait_and_report(api, vec![restore], String::new(), wait).await
             }
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
-                let name = api.names([account]).await.label_for(account);
+                let name = api.account_names([account]).await.label_for(account);
                 yes.confirm(&format!("This permanently deletes all backups of account {name}."), &account.to_string())?;
                 api.call(backups::DELETE_ALL.with_ids(&account)).await?;
-                Ok(Output::done(format!("Deleted all backups of account {name}.")))
+                Ok(Output::message(format!("Deleted all backups of account {name}.")))
             }
         }
     }
 }
 
-async fn backups_output(api: &Connection, overview: Backups) -> Output {
+async fn backups_output(api: &Connection, overview: BackupOverview) -> Output {
     let mut ids: Vec<_> = overview.accounts.iter().map(|backup| backup.account_id).collect();
     ids.extend(overview.last_good_drill.as_ref().map(|drill| drill.account_id));
-    let names = api.names(ids).await;
+    let names = api.account_names(ids).await;
     Output::new(list_text(&overview, &names), &overview)
 }
 
@@ -304,17 +306,17 @@ impl Target {
         };
 
         Ok(BackupTarget {
-            to: target_url(&self.to).map_or_else(|| to_absolute_path(self.to), Ok)?,
+            location: target_url(&self.to).map_or_else(|| to_absolute_path(self.to), Ok)?,
             key_file: to_absolute_path(self.key_file)?,
             credentials_file: self.credentials_file.map(to_absolute_path).transpose()?,
             ca_file: self.ca_file.map(to_absolute_path).transpose()?,
             signing_region: self.signing_region,
             region: self.region,
-            compliance: self.compliance,
+            use_compliance_mode: self.compliance,
             interval_hours: self.every_hours,
-            full_days: self.full_days,
+            full_interval_days: self.full_days,
             keep_days: self.keep_days,
-            drill_days: self.drill_days,
+            drill_interval_days: self.drill_days,
             drill_cell: self.drill_cell,
         })
     }
@@ -331,18 +333,18 @@ impl Scope {
 }
 
 /// Starts backups and waits until each one has failed or includes all changes made before the command.
-async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Output, CliError> {
+async fn start(api: &Connection, scope: &BackupScope, wait: WaitOption) -> Result<Output, CliError> {
     let clock = Clock::system();
-    let mut overview: Backups = api.send(backups::START, scope).await?;
+    let mut overview: BackupOverview = api.call_with_body(backups::START, scope).await?;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let due_by_account: BTreeMap<_, _> =
-        overview.accounts.iter().map(|backup| (backup.account_id, backup.due)).collect();
+        overview.accounts.iter().map(|backup| (backup.account_id, backup.due_at)).collect();
 
-    let is_running = |backup: &AccountBackup| {
+    let is_running = |backup: &AccountBackupStatus| {
         backup.last_error.is_none()
             && due_by_account
                 .get(&backup.account_id)
-                .is_some_and(|due| backup.last.as_ref().is_none_or(|last| last.at < *due))
+                .is_some_and(|due| backup.last_point.as_ref().is_none_or(|last| last.at < *due))
     };
 
     let mut progress = Progress::start();
@@ -362,7 +364,7 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
 
     drop(progress);
     let ids: Vec<_> = due_by_account.keys().copied().collect();
-    let names = api.names(ids.clone()).await;
+    let names = api.account_names(ids.clone()).await;
     let listed_accounts: BTreeSet<_> = overview.accounts.iter().map(|backup| backup.account_id).collect();
     for account in due_by_account.keys().filter(|account| !listed_accounts.contains(account)) {
         let name = names.label_for(*account);
@@ -373,13 +375,13 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
         || overview.accounts.iter().any(|backup| backup.last_error.is_some() || wait.wait > 0 && is_running(backup));
     let output =
         Output::new(accounts_text(&overview.accounts, &names), &overview.accounts).with_exit_status(has_failed.into());
-    super::damage::check(api, &ids, output).await
+    super::damage::fail_if_damaged(api, &ids, output).await
 }
 
 /// Returns the progress of a running backup. All nodes are queried, because only the leader knows the progress.
 async fn fetch_progress(api: &Connection, account: AccountId) -> ProgressAmount {
     let calls: Vec<_> = api
-        .each_node()
+        .per_node_connections()
         .map(|(_, node)| Box::pin(async move { node.call(backups::PROGRESS.with_ids(&account)).await }))
         .collect();
     match tokio::time::timeout(RECONCILE_INTERVAL, futures::future::select_ok(calls)).await {
@@ -389,7 +391,7 @@ async fn fetch_progress(api: &Connection, account: AccountId) -> ProgressAmount 
 }
 
 /// Cancels a restore. Fails if the restore completed first.
-async fn cancel(api: &Connection, account: &AccountRef, wait: Wait) -> Result<Output, CliError> {
+async fn cancel(api: &Connection, account: &AccountRef, wait: WaitOption) -> Result<Output, CliError> {
     let mut restores = [api.call(backups::CANCEL_RESTORE.with_ids(account)).await?];
     let names = watch(api, &mut restores, wait).await?;
     let [restore] = &restores;
@@ -406,7 +408,7 @@ impl Restore {
     async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let backup_time = self
             .at
-            .map(|text| parse_past_time("--at", &text, Clock::system().wall()))
+            .map(|text| parse_past_time("--at", &text, Clock::system().wall_time()))
             .transpose()
             .map_err(CliError::Failed)?;
 
@@ -443,7 +445,7 @@ impl Restore {
         };
 
         if let Some(account) = &self.account {
-            let restore = api.send(backups::START_RESTORE.with_ids(account), &request).await?;
+            let restore = api.call_with_body(backups::START_RESTORE.with_ids(account), &request).await?;
             return wait_and_report(api, vec![restore], String::new(), self.wait).await;
         }
 
@@ -464,7 +466,7 @@ impl Restore {
             )));
         }
 
-        let start_errors = api.with_names(&errors).await;
+        let start_errors = api.add_account_names(&errors).await;
         Ok(wait_and_report(api, restores, start_errors, self.wait).await?.append_text(&selection.notes))
     }
 }
@@ -476,7 +478,7 @@ async fn start_restore(
     account: AccountId,
     request: &BackupRestoreRequest,
 ) -> Result<BackupRestore, CliError> {
-    let error = match api.send(backups::START_RESTORE.with_ids(&account), request).await {
+    let error = match api.call_with_body(backups::START_RESTORE.with_ids(&account), request).await {
         Ok(restore) => return Ok(restore),
         Err(error) => error,
     };
@@ -488,11 +490,11 @@ async fn start_restore(
     api.call(backups::LAST_RESTORE.with_ids(&account)).await.ok().filter(is_matching_restore).ok_or(error)
 }
 
-fn list_text(overview: &Backups, names: &Names) -> String {
+fn list_text(overview: &BackupOverview, names: &AccountNames) -> String {
     let Some(target) = &overview.target else {
         return "No backup target is set. Set one with `bulkhead backup target`.\n".into();
     };
-    let BackupTarget { to, interval_hours, full_days, keep_days, .. } = target;
+    let BackupTarget { location: to, interval_hours, full_interval_days: full_days, keep_days, .. } = target;
     let format_scope = |format_scope: &BackupScope| {
         if let BackupScope::Cell(cell) = format_scope { format!("in cell {cell}") } else { "all".into() }
     };
@@ -500,11 +502,11 @@ fn list_text(overview: &Backups, names: &Names) -> String {
     let drill = overview
         .last_good_drill
         .as_ref()
-        .map(|drill| format!("{}  {}", time(drill.started_at), describe_restore(drill, names).trim_end()));
+        .map(|drill| format!("{}  {}", format_time(drill.started_at), describe_restore(drill, names).trim_end()));
 
-    let interval = count(interval_hours, "hour");
-    let full_interval = count(full_days, "day");
-    let retention = count(keep_days, "day");
+    let interval = format_count(interval_hours, "hour");
+    let full_interval = format_count(full_days, "day");
+    let retention = format_count(keep_days, "day");
     let summary = key_value_lines(&[
         ("target", to.clone()),
         ("schedule", format!("every {interval}, full backup every {full_interval}, kept for {retention}")),
@@ -518,11 +520,18 @@ fn list_text(overview: &Backups, names: &Names) -> String {
     }
 }
 
-fn accounts_text(accounts: &[AccountBackup], names: &Names) -> String {
-    let format_row = |backup: &AccountBackup| {
-        let [backup_time, objects, size, written] = backup.last.as_ref().map_or_else(
+fn accounts_text(accounts: &[AccountBackupStatus], names: &AccountNames) -> String {
+    let format_row = |backup: &AccountBackupStatus| {
+        let [backup_time, objects, size, written] = backup.last_point.as_ref().map_or_else(
             || ["none", "", "", ""].map(str::to_owned),
-            |last| [time(last.at), last.objects.to_string(), bytes(last.bytes), bytes(last.written_bytes)],
+            |last| {
+                [
+                    format_time(last.at),
+                    last.objects.to_string(),
+                    format_bytes(last.bytes),
+                    format_bytes(last.written_bytes),
+                ]
+            },
         );
 
         [
@@ -531,14 +540,14 @@ fn accounts_text(accounts: &[AccountBackup], names: &Names) -> String {
             objects,
             size,
             written,
-            time(backup.due),
+            format_time(backup.due_at),
             backup.last_error.clone().unwrap_or_default(),
         ]
     };
 
     let rows: Vec<_> = accounts.iter().map(format_row).collect();
     let empty_message = "No accounts are backed up. Run `bulkhead backup start --all`.";
-    table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, empty_message)
+    render_table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, empty_message)
 }
 
 fn stored_text(stored_backups: &[StoredBackups]) -> String {
@@ -548,16 +557,16 @@ fn stored_text(stored_backups: &[StoredBackups]) -> String {
     let rows = points.map(|(account_backups, point)| {
         [
             backup_selection::label(account_backups) + if account_backups.purged { " (purged)" } else { "" },
-            time(point.at),
+            format_time(point.at),
             point.cell.to_string(),
             point.objects.to_string(),
-            bytes(point.bytes),
-            bytes(point.written_bytes),
+            format_bytes(point.bytes),
+            format_bytes(point.written_bytes),
             point.chain.clone(),
         ]
     });
 
-    let text = table(
+    let text = render_table(
         ["account", "backup", "cell", "objects", "size", "written", "chain"],
         rows,
         "No backups found in the target.",
@@ -565,7 +574,7 @@ fn stored_text(stored_backups: &[StoredBackups]) -> String {
 
     stored_backups
         .iter()
-        .flat_map(|account_backups| &account_backups.damaged)
+        .flat_map(|account_backups| &account_backups.damaged_files)
         .fold(text, |text, damage| format!("{text}{damage}; later backups in the same chain cannot be restored.\n"))
 }
 

@@ -1,6 +1,6 @@
 //! Compares the accounts in the backup target with those in the fleet, for `bulkhead backup restore` and `take-over`.
 
-use super::{CliError, Connection, output::time, write_off};
+use super::{CliError, Connection, output::format_time, write_off};
 use crate::endpoints::{backups, cells};
 use bulkhead_api::{Cell, CellState, RestoreKind, StoredBackups};
 use bulkhead_model::{AccountId, CellId};
@@ -18,18 +18,19 @@ pub struct RestoreSelection {
 /// Formats the account's name and id. The name is taken from the backup, because the account may no longer be in the
 /// fleet.
 pub fn label(StoredBackups { account_id, display_name, .. }: &StoredBackups) -> String {
-    display_name.as_ref().map_or_else(|| account_id.to_string(), |name| crate::names::label(name, *account_id))
+    display_name.as_ref().map_or_else(|| account_id.to_string(), |name| crate::names::account_label(name, *account_id))
 }
 
 /// Lists the backups of all accounts in the target.
 pub async fn list_stored_backups(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
-    api.all_pages(|| backups::LIST_STORED.target(), |account_backups| account_backups.account_id).await
+    api.fetch_all_pages(|| backups::LIST_STORED.without_ids(), |account_backups| account_backups.account_id).await
 }
 
 /// Returns a warning line for each account that another fleet has backed up since the account was restored here, as
 /// happens after a restore rehearsal.
 pub async fn outdated_account_warnings(api: &Connection) -> Result<String, CliError> {
-    let backed_up_accounts = api.call(backups::LIST).await?.accounts.into_iter().filter(|backup| backup.last.is_some());
+    let backed_up_accounts =
+        api.call(backups::LIST).await?.accounts.into_iter().filter(|backup| backup.last_point.is_some());
     let backed_up_accounts: Vec<_> = backed_up_accounts.map(|backup| backup.account_id).collect();
 
     let mut lines = String::new();
@@ -54,7 +55,7 @@ pub async fn outdated_account_warnings(api: &Connection) -> Result<String, CliEr
                  purge the account and restore it again before you start backups. The purge deletes everything that \
                  was written to the account in this fleet, so download that first.\n",
                 label(account_backups),
-                time(backup_time)
+                format_time(backup_time)
             );
         }
     }
@@ -113,13 +114,13 @@ pub async fn select(api: &Connection, only_cell: Option<&CellId>) -> Result<Rest
 /// Returns whether the account's last backup was made in the cell. Also returns true if all its backups are damaged,
 /// because the cell is then unknown.
 fn may_have_been_in(account_backups: &StoredBackups, cell: &CellId) -> bool {
-    account_backups.points.last().map_or(!account_backups.damaged.is_empty(), |last| last.cell == *cell)
+    account_backups.points.last().map_or(!account_backups.damaged_files.is_empty(), |last| last.cell == *cell)
 }
 
 fn classify<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> RestoreSelection {
     let mut selection = RestoreSelection::default();
     for account_backups in candidates {
-        let StoredBackups { account_id, points, damaged, purged, cell, .. } = account_backups;
+        let StoredBackups { account_id, points, damaged_files: damaged, purged, cell, .. } = account_backups;
         let account = format!("Account {}", label(account_backups));
         if let Some(cell) = cell {
             selection.notes += &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
@@ -151,7 +152,7 @@ mod tests {
         let point = BackupPoint {
             at: backup_time,
             chain,
-            index: 0,
+            last_index_number: 0,
             cell: cell.clone(),
             objects: 0,
             bytes: 0,
@@ -161,7 +162,7 @@ mod tests {
         let make_backups = |n, name: &str| StoredBackups {
             account_id: AccountId::new(AccountId::FIRST + n).expect("in range"),
             points: vec![point.clone()],
-            damaged: Vec::new(),
+            damaged_files: Vec::new(),
             display_name: Some(name.into()),
             purged: false,
             cell: None,

@@ -2,8 +2,8 @@
 //! capacity. Only `fit` needs the control plane.
 
 use super::{
-    CliError, Output, Settings,
-    output::{key_value_lines, table},
+    CliError, GlobalOptions, Output,
+    output::{key_value_lines, render_table},
 };
 use crate::endpoints::hosts;
 use bulkhead_control_plane::{
@@ -14,8 +14,8 @@ use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     Blueprint, CellId,
     blueprint::{NODES_PER_AZ_MAX, Redundancy},
-    erasure::{Erasure, Scheme},
-    text::{bytes, count},
+    erasure::{ErasureConfig, ErasureScheme},
+    text::{format_bytes, format_count},
 };
 use clap::Subcommand;
 use serde::Serialize;
@@ -63,13 +63,13 @@ pub enum Command {
         nodes_per_az: Option<u32>,
         /// Use erasure coding with this scheme: 5+4, 9+6 or 4+2-no-az-margin [default: three copies].
         #[arg(long, value_name = "SCHEME", value_parser = parse_scheme)]
-        erasure: Option<Scheme>,
+        erasure: Option<ErasureScheme>,
     },
 }
 
-fn parse_scheme(name: &str) -> Result<Scheme, String> {
-    let scheme = Scheme::ALL.into_iter().find(|scheme| scheme.name() == name);
-    scheme.ok_or_else(|| format!("expected one of {}", Scheme::ALL.map(Scheme::name).join(", ")))
+fn parse_scheme(name: &str) -> Result<ErasureScheme, String> {
+    let scheme = ErasureScheme::ALL.into_iter().find(|scheme| scheme.name() == name);
+    scheme.ok_or_else(|| format!("expected one of {}", ErasureScheme::ALL.map(ErasureScheme::name).join(", ")))
 }
 
 #[derive(Serialize)]
@@ -93,8 +93,8 @@ impl<'a> BlueprintSummary<'a> {
     fn new(blueprint: &'a Blueprint) -> Self {
         let repair_times = blueprint.repair_times();
         let sizing = Sizing {
-            raw_per_usable: blueprint.raw_per_usable(),
-            node_disk_bytes: blueprint.disk_space(),
+            raw_per_usable: blueprint.raw_to_usable_ratio(),
+            node_disk_bytes: blueprint.disk_space_bytes(),
             node_memory_bytes: blueprint.memory_bytes(),
             disk_repair_seconds: repair_times.disk.as_secs(),
             node_repair_seconds: repair_times.node.as_secs(),
@@ -107,12 +107,12 @@ impl<'a> BlueprintSummary<'a> {
 impl Command {
     /// # Errors
     /// Fails if the file cannot be read or is not a valid blueprint.
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::Fit { name, nodes_per_az, erasure } => {
                 let hosts = settings.connect()?.call(hosts::LIST).await?;
-                let blueprint =
-                    fit::propose_with(name.as_str(), &hosts, nodes_per_az, erasure).map_err(CliError::Failed)?;
+                let blueprint = fit::propose_blueprint_with_scheme(name.as_str(), &hosts, nodes_per_az, erasure)
+                    .map_err(CliError::Failed)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
                 Ok(Output::new(text, &BlueprintSummary::new(&blueprint)))
@@ -125,13 +125,13 @@ impl Command {
                     [
                         blueprint.name.clone(),
                         nodes_text(blueprint),
-                        bytes(capacity.bytes),
+                        format_bytes(capacity.bytes),
                         capacity.accounts.to_string(),
                     ]
                 };
 
                 Ok(Output::new(
-                    table(["name", "nodes", "storage", "accounts"], blueprints.iter().map(format_row), ""),
+                    render_table(["name", "nodes", "storage", "accounts"], blueprints.iter().map(format_row), ""),
                     &blueprints,
                 ))
             }
@@ -142,7 +142,7 @@ impl Command {
             }
             Self::Canonical { file } => {
                 let blueprint = read(&file)?;
-                let canonical = format!("{}\n", blueprint.canonical());
+                let canonical = format!("{}\n", blueprint.canonical_json());
                 Ok(Output::new(canonical, &BlueprintSummary::new(&blueprint)))
             }
             Self::Print { file } => {
@@ -191,47 +191,54 @@ fn read_source(file: &Path) -> Result<String, CliError> {
 }
 
 fn nodes_text(blueprint: &Blueprint) -> String {
-    format!("{} in {}", blueprint.node_count(), count(blueprint.topology.azs.len(), "AZ"))
+    format!("{} in {}", blueprint.node_count(), format_count(blueprint.topology.azs.len(), "AZ"))
 }
 
 fn format_rounded_up(time: Duration) -> String {
     match time.as_secs().div_ceil(60) {
-        minutes @ ..180 => count(minutes, "minute"),
-        minutes => count(minutes.div_ceil(60), "hour"),
+        minutes @ ..180 => format_count(minutes, "minute"),
+        minutes => format_count(minutes.div_ceil(60), "hour"),
     }
 }
 
 fn machine_text(blueprint: &Blueprint) -> String {
     match (&blueprint.machine, blueprint.hardware.disks) {
         (Some(machine), _) => {
-            format!("{} with {}, {} IOPS", machine.instance_type, bytes(machine.volume.bytes), machine.volume.iops)
+            format!(
+                "{} with {}, {} IOPS",
+                machine.instance_type,
+                format_bytes(machine.volume.bytes),
+                machine.volume.iops
+            )
         }
         (None, Some(disks)) => {
             let index_disk_text =
-                blueprint.hardware.index_disk_bytes.map(|size| format!(" and an index disk of {}", bytes(size)));
+                blueprint.hardware.index_disk_bytes.map(|size| format!(" and an index disk of {}", format_bytes(size)));
             format!(
                 "hosts with {} of {}{}",
-                count(disks.count, "disk"),
-                bytes(disks.bytes),
+                format_count(disks.count, "disk"),
+                format_bytes(disks.bytes),
                 index_disk_text.unwrap_or_default()
             )
         }
-        (None, None) if blueprint.data_disks() > 1 => {
-            let disk_count = u64::from(blueprint.data_disks());
+        (None, None) if blueprint.data_disk_count() > 1 => {
+            let disk_count = u64::from(blueprint.data_disk_count());
             format!(
                 "local processes, or hosts with {disk_count} disks of {}",
-                bytes(blueprint.disk_space() / disk_count)
+                format_bytes(blueprint.disk_space_bytes() / disk_count)
             )
         }
-        (None, None) => format!("local processes, or hosts with {} of free disk space", bytes(blueprint.disk_space())),
+        (None, None) => {
+            format!("local processes, or hosts with {} of free disk space", format_bytes(blueprint.disk_space_bytes()))
+        }
     }
 }
 
 fn redundancy_row(blueprint: &Blueprint) -> (&'static str, String) {
     match blueprint.redundancy {
         Redundancy::Replicate { copies } => ("copies", copies.to_string()),
-        Redundancy::Erasure(Erasure { scheme, after_seconds, blob_bytes_min }) => {
-            let size = bytes(blob_bytes_min);
+        Redundancy::Erasure(ErasureConfig { scheme, after_seconds, blob_bytes_min }) => {
+            let size = format_bytes(blob_bytes_min);
             let age = format_rounded_up(Duration::from_secs(after_seconds));
             ("coding", format!("{scheme} for objects of {size} or more, after {age}; otherwise 3 copies"))
         }
@@ -241,15 +248,15 @@ fn redundancy_row(blueprint: &Blueprint) -> (&'static str, String) {
 pub fn format_blueprint(blueprint: &Blueprint) -> String {
     let capacity = &blueprint.capacity;
     let repair_times = blueprint.repair_times();
-    let disk_rate = bytes(repair_times.disk_bytes_per_second);
-    let network_rate = bytes(repair_times.network_bytes_per_second);
+    let disk_rate = format_bytes(repair_times.disk_bytes_per_second);
+    let network_rate = format_bytes(repair_times.network_bytes_per_second);
     key_value_lines(&[
         ("name", blueprint.name.clone()),
         ("hash", blueprint.hash()),
         ("nodes", nodes_text(blueprint)),
-        ("voters", blueprint.voters().to_string()),
+        ("voters", blueprint.voter_count().to_string()),
         redundancy_row(blueprint),
-        ("storage", bytes(capacity.bytes)),
+        ("storage", format_bytes(capacity.bytes)),
         ("objects", capacity.objects.to_string()),
         ("accounts", capacity.accounts.to_string()),
         (
@@ -258,12 +265,12 @@ pub fn format_blueprint(blueprint: &Blueprint) -> String {
                 "{} PUTs, {} GETs, {}",
                 capacity.puts_per_second,
                 capacity.gets_per_second,
-                bytes(capacity.bytes_per_second)
+                format_bytes(capacity.bytes_per_second)
             ),
         ),
         ("machine", machine_text(blueprint)),
-        ("raw disk", format!("{:.1} TB per usable TB", blueprint.raw_per_usable())),
-        ("memory", format!("{} per node", bytes(blueprint.memory_bytes()))),
+        ("raw disk", format!("{:.1} TB per usable TB", blueprint.raw_to_usable_ratio())),
+        ("memory", format!("{} per node", format_bytes(blueprint.memory_bytes()))),
         (
             "disk repair",
             format!("about {} at half load, assuming {disk_rate}/s per disk", format_rounded_up(repair_times.disk)),
@@ -283,7 +290,7 @@ mod tests {
     use super::*;
     use clap::Parser as _;
 
-    fn settings() -> Settings {
+    fn settings() -> GlobalOptions {
         crate::Arguments::parse_from(["bulkhead", "status"]).settings
     }
 

@@ -2,8 +2,8 @@
 
 use super::{
     CliError, Connection, Output, cell_recovery, damage, fleet, jobs, lifecycle, load, moves,
-    operation::{self, Wait},
-    output::{key_value_lines, table, time},
+    operation::{self, WaitOption},
+    output::{format_time, key_value_lines, render_table},
     prompt::{Confirmation, TypedConfirmation},
     quarantine, replace, storage, write_off,
 };
@@ -34,7 +34,7 @@ pub enum Command {
         #[arg(long)]
         region: Option<String>,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Retry stamping a cell after a failure.
     #[command(after_help = "Example: bulkhead cell resume c3")]
@@ -42,7 +42,7 @@ pub enum Command {
         /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Remove a cell that failed or is still being stamped.
     ///
@@ -54,7 +54,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// List all cells.
     #[command(after_help = "Example: bulkhead cell list")]
@@ -115,7 +115,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Remove a drained cell.
     ///
@@ -127,7 +127,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Permanently remove a lost cell and its accounts.
     ///
@@ -146,7 +146,7 @@ pub enum Command {
         #[command(flatten)]
         name: TypedConfirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Recover a cell that has lost most of its voters from the newest surviving index.
     ///
@@ -162,7 +162,7 @@ pub enum Command {
         #[command(flatten)]
         name: TypedConfirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// List the accounts and buckets that were written off with a cell.
     #[command(after_help = "Example: bulkhead cell written-off c1")]
@@ -172,7 +172,7 @@ pub enum Command {
     },
     /// Replace a node (same as `bulkhead node replace`).
     #[command(after_help = "Example: bulkhead cell replace-node c1-2")]
-    ReplaceNode(replace::Replace),
+    ReplaceNode(replace::ReplaceNodeCommand),
     /// Show the load on each node and the most throttled accounts.
     #[command(after_help = "Example: bulkhead cell load c1")]
     Load {
@@ -225,7 +225,7 @@ impl Command {
             Self::Stamp { name, blueprint, region, wait } => {
                 let (blueprint, blueprint_text) = super::blueprint::resolve(&blueprint)?;
                 let started_operation = api
-                    .send(cells::STAMP, &StampCell { name: name.clone(), blueprint, region, blueprint_text })
+                    .call_with_body(cells::STAMP, &StampCell { name: name.clone(), blueprint, region, blueprint_text })
                     .await?;
                 wait_until_stamped(api, &name, started_operation, wait).await
             }
@@ -297,7 +297,7 @@ pub async fn wait_until_stamped(
     api: &Connection,
     cell: &CellId,
     started_operation: Operation,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<Output, CliError> {
     let hint = format!(
         "\nResume with `bulkhead cell resume {cell}`, or remove the cell with `bulkhead cell teardown {cell}`."
@@ -311,7 +311,7 @@ async fn remove_cell(
     cell: &CellId,
     endpoint: Endpoint<(), Operation, 1>,
     confirmation: Confirmation,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<Output, CliError> {
     if confirmation.will_prompt() {
         let details = api.call(cells::SHOW.with_ids(&cell)).await?;
@@ -333,13 +333,17 @@ fn list_text(cells: &[Cell]) -> String {
             fleet::format_certificate(&cell.certificate),
             cell.nodes.len().to_string(),
             cell.accounts.to_string(),
-            time(cell.created_at),
+            format_time(cell.created_at),
         ]
     };
 
     let rows = cells.iter().map(format_row);
     let empty_message = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
-    table(["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"], rows, empty_message)
+    render_table(
+        ["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"],
+        rows,
+        empty_message,
+    )
 }
 
 /// Formats one cell and its nodes.
@@ -352,7 +356,7 @@ pub fn show_text(cell: &Cell) -> String {
         ("certificate", fleet::format_certificate(&cell.certificate)),
         ("accounts", cell.accounts.to_string()),
         ("accepts accounts", cell.closed_reason.clone().map_or_else(|| "yes".into(), |reason| format!("no: {reason}"))),
-        ("created", time(cell.created_at)),
+        ("created", format_time(cell.created_at)),
     ];
 
     if let CellState::Failed { why: reason } = &cell.state {
@@ -377,16 +381,16 @@ fn nodes_text(cell: &Cell) -> String {
     });
 
     if cell.roles.is_empty() || cell.nodes.iter().skip(1).all(|node| node.az != cell.nodes[0].az) {
-        return table(["node", "az", "s3", "admin", "peer"], rows, "The cell has no nodes.");
+        return render_table(["node", "az", "s3", "admin", "peer"], rows, "The cell has no nodes.");
     }
 
     let rows = rows.zip(&cell.nodes).map(|([name, az, s3, admin, peer], node)| {
         let (slot, role) = match cell.roles.iter().find(|role| role.node == node.node) {
-            Some(role) => (role.slot.to_string(), if role.votes { "voter" } else { "learner" }),
+            Some(role) => (role.slot.to_string(), if role.is_voter { "voter" } else { "learner" }),
             None => ("-".into(), "-"),
         };
         [name, az, s3, admin, peer, slot, role.into()]
     });
 
-    table(["node", "az", "s3", "admin", "peer", "slot", "role"], rows, "")
+    render_table(["node", "az", "s3", "admin", "peer", "slot", "role"], rows, "")
 }

@@ -1,7 +1,7 @@
 //! `bulkhead cell recover`: rebuilds the Raft group of a cell that has lost its majority, from the newest surviving
 //! copy of its index (the metadata database).
 
-use super::{CliError, Connection, Output, operation::Wait, output::time, prompt::TypedConfirmation};
+use super::{CliError, Connection, Output, operation::WaitOption, output::format_time, prompt::TypedConfirmation};
 use crate::endpoints::{self, cell_recovery};
 use bulkhead_api::{CellRecovery, CellRecoveryPlan};
 use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
@@ -19,15 +19,15 @@ pub async fn run(
     cell: &CellId,
     accepted_accounts: &[AccountId],
     confirmation: TypedConfirmation,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<Output, CliError> {
     for account in accepted_accounts {
-        api.send(cell_recovery::ACCEPT.with_ids(&cell), account).await?;
+        api.call_with_body(cell_recovery::ACCEPT_INCOMPLETE_ACCOUNT.with_ids(&cell), account).await?;
     }
 
     if let Some(plan) = find_plan(api, cell, Duration::from_secs(wait.wait)).await? {
         confirmation.confirm(&confirmation_text(cell, &plan), cell.as_str())?;
-        let plan = api.send(cell_recovery::START.with_ids(&cell), &plan).await?;
+        let plan = api.call_with_body(cell_recovery::START.with_ids(&cell), &plan).await?;
         if wait.wait == 0 {
             return Ok(Output::new(
                 format!("Started the recovery of cell {cell}. Repeat the command for its result.\n"),
@@ -52,7 +52,7 @@ pub async fn run(
                 }
                 return Ok(Output::new(text, &recovery).with_exit_status(u8::from(!recovery.is_finished)));
             }
-            Ok(Some(_)) => wait.timed_out("the recovery", "`bulkhead control-plane jobs`"),
+            Ok(Some(_)) => wait.timeout_error("the recovery", "`bulkhead control-plane jobs`"),
             // The cell cannot respond until it has elected a leader.
             Err(error) => error,
         };
@@ -60,7 +60,7 @@ pub async fn run(
         if clock.now() >= deadline {
             return Err(timeout_error);
         }
-        clock.pause(RECONCILE_INTERVAL).await;
+        clock.sleep_coarse(RECONCILE_INTERVAL).await;
     }
 }
 
@@ -77,7 +77,7 @@ async fn find_plan(api: &Connection, cell: &CellId, timeout: Duration) -> Result
         match api.call(cell_recovery::SHOW.with_ids(&cell)).await {
             Ok(_) => return Ok(None),
             Err(error) if clock.now() >= deadline => return Err(error),
-            Err(_) => clock.pause(RECONCILE_INTERVAL).await,
+            Err(_) => clock.sleep_coarse(RECONCILE_INTERVAL).await,
         }
     }
 }
@@ -94,7 +94,7 @@ fn confirmation_text(cell: &CellId, plan: &CellRecoveryPlan) -> String {
          If one of them still has its index, start it instead. By continuing, you confirm that none of them is \
          serving clients.",
         plan.source,
-        time(plan.last_change),
+        format_time(plan.last_change_at),
         node_names(cell, &plan.expelled)
     )
 }
@@ -103,8 +103,8 @@ fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
     let mut lines = vec![
         format!(
             "Cell {cell} was recovered at {}. Changes after {} may be missing.",
-            time(recovery.at),
-            time(recovery.last_change)
+            format_time(recovery.at),
+            format_time(recovery.last_change_at)
         ),
         "The recovery has paused lifecycle rules; see `bulkhead account timers`.".to_owned(),
     ];
@@ -112,7 +112,7 @@ fn summary(cell: &CellId, recovery: &CellRecovery) -> String {
     for (account, backup_time) in &recovery.newer_backups {
         lines.push(format!(
             "Account {account} has a backup from {}, which may contain missing objects.",
-            time(*backup_time)
+            format_time(*backup_time)
         ));
     }
 

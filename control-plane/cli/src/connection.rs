@@ -10,17 +10,17 @@ use crate::{
 use bulkhead_api::Account;
 use bulkhead_control_plane::{
     http::{
-        endpoint::{Call, Target},
+        endpoint::{EndpointSpec, Target},
         openapi,
     },
-    limits::API_TIMEOUT,
+    limits::CLI_REQUEST_TIMEOUT,
     provision::local::plan::loopback,
 };
 use bulkhead_hosting::{
     host_dir::{self, HostDir},
-    process::Processes,
+    process::ProcessManager,
     protocol::ports,
-    run_file::Role,
+    run_file::ProcessRole,
 };
 use bulkhead_model::{
     AccountId,
@@ -30,7 +30,7 @@ use bulkhead_model::{
     },
 };
 use bulkhead_service::{
-    client::{Client, ClientError, full, may_try_next_address},
+    client::{Client, ClientError, full_body, may_try_next_address},
     config,
     env::{Clock, Rng},
     tls::{MutualTls, TlsConfig},
@@ -54,7 +54,7 @@ const DEFAULT_DATA_DIR: &str = ".bulkhead";
 
 /// Options that every command takes.
 #[derive(Debug, Clone, Args)]
-pub struct Settings {
+pub struct GlobalOptions {
     /// Data directory of the fleet on this machine.
     ///
     /// On a host, /var/lib/bulkhead/host is used if the default directory does not exist.
@@ -89,7 +89,7 @@ pub struct Settings {
     pub idempotency_key: Option<String>,
 }
 
-impl Settings {
+impl GlobalOptions {
     /// Replaces the default data directory with the host agent's directory if this machine has joined a fleet as a
     /// host, or is about to (`becomes_host`).
     pub fn with_host_defaults(self, becomes_host: bool) -> Self {
@@ -102,8 +102,8 @@ impl Settings {
     }
 
     /// The fleet's processes on this machine.
-    pub fn processes(&self) -> Processes {
-        Processes::new(self.data.join("run"))
+    pub fn processes(&self) -> ProcessManager {
+        ProcessManager::new(self.data.join("run"))
     }
 
     /// Returns whether an option or a local data directory selects a fleet. If so, a session saved by `bulkhead login`
@@ -140,7 +140,7 @@ impl Settings {
         };
 
         let tls = self.mutual_tls()?;
-        let client = Client::new(Some(&token), tls.as_ref().map(MutualTls::client));
+        let client = Client::new(Some(&token), tls.as_ref().map(MutualTls::client_config));
         let connection = Connection::new(client, addresses, &token_file);
         let certificates_in_use = tls.iter().flat_map(MutualTls::active_certificates).collect();
         Ok(Connection { idempotency_key: self.idempotency_key.clone(), certificates_in_use, ..connection })
@@ -180,7 +180,7 @@ impl Settings {
     /// addresses that the host has recorded.
     fn local_control_planes(&self) -> Result<Vec<SocketAddr>, CliError> {
         let host_dir = HostDir::new(&self.data)?;
-        if let Some(identity) = host_dir.identity()? {
+        if let Some(identity) = host_dir.load_identity()? {
             return Ok(host_dir
                 .control_plane(&identity)?
                 .into_iter()
@@ -189,7 +189,7 @@ impl Settings {
         }
 
         let mut run_files = self.processes().list()?;
-        run_files.retain(|run| run.role == Role::ControlPlane);
+        run_files.retain(|run| run.role == ProcessRole::ControlPlane);
         run_files.sort_by_key(|run| !run.is_alive());
 
         let api_addresses: Vec<_> = run_files.iter().filter_map(|run| run.addresses.get("api").copied()).collect();
@@ -251,7 +251,7 @@ impl Connection {
     }
 
     /// Returns a separate connection for each address.
-    pub fn each_node(&self) -> impl Iterator<Item = (SocketAddr, Self)> {
+    pub fn per_node_connections(&self) -> impl Iterator<Item = (SocketAddr, Self)> {
         let for_address = |address| Self { addresses: vec![address], preferred_index: Arc::default(), ..self.clone() };
         self.addresses.iter().map(move |address| (*address, for_address(*address)))
     }
@@ -276,7 +276,7 @@ impl Connection {
         }
     }
 
-    pub async fn send<Q: Serialize, A: DeserializeOwned>(
+    pub async fn call_with_body<Q: Serialize, A: DeserializeOwned>(
         &self,
         target: impl Into<Target<Q, A>>,
         body: &Q,
@@ -298,18 +298,18 @@ impl Connection {
     }
 
     /// Returns whether the control plane's version implements this API call, according to its OpenAPI document.
-    pub async fn supports(&self, call: &Call) -> Result<bool, CliError> {
+    pub async fn supports(&self, call: &EndpointSpec) -> Result<bool, CliError> {
         let document = self.call(openapi::DOCUMENT).await?;
         Ok(document.get("paths").is_some_and(|paths| paths.get(call.path).is_some()))
     }
 
     /// Lists all accounts, ordered by id.
-    pub async fn accounts(&self) -> Result<Vec<Account>, CliError> {
-        self.all_pages(|| accounts::LIST.target(), |account| account.account_id).await
+    pub async fn list_accounts(&self) -> Result<Vec<Account>, CliError> {
+        self.fetch_all_pages(|| accounts::LIST.without_ids(), |account| account.account_id).await
     }
 
     /// Reads a list that is paged by account id, until a page is empty.
-    pub async fn all_pages<T: DeserializeOwned>(
+    pub async fn fetch_all_pages<T: DeserializeOwned>(
         &self,
         list_target: impl Fn() -> Target<(), Vec<T>>,
         account_id_of: fn(&T) -> AccountId,
@@ -330,8 +330,9 @@ impl Connection {
         let file_error = |error: std::io::Error| CliError::Failed(format!("{}: {error}", file.display()));
         let mut last_error = ClientError::InvalidRequest("no address is configured".into());
         for address in &self.addresses {
-            let request = self.client.request(target.method.clone(), *address, &target.path, full(""));
-            match self.client.open(request.map_err(|error| self.to_cli_error(error))?, API_TIMEOUT).await {
+            let request = self.client.build_request(target.method.clone(), *address, &target.path, full_body(""));
+            match self.client.open_stream(request.map_err(|error| self.to_cli_error(error))?, CLI_REQUEST_TIMEOUT).await
+            {
                 Ok(response) => {
                     let mut body = response.into_body();
                     let mut output_file = std::fs::File::create(file).map_err(file_error)?;
@@ -355,7 +356,7 @@ impl Connection {
     fn to_cli_error(&self, error: ClientError) -> CliError {
         match &self.session {
             Some(session) => session.to_cli_error(error),
-            None => CliError::from_call(&self.addresses, &self.token_file, error),
+            None => CliError::from_client_error(&self.addresses, &self.token_file, error),
         }
     }
 
@@ -397,7 +398,7 @@ impl Connection {
         idempotency_key: &HeaderValue,
     ) -> Result<Bytes, ClientError> {
         let has_body = !body.is_empty();
-        let mut request = self.client.request(method.clone(), address, path, full(body))?;
+        let mut request = self.client.build_request(method.clone(), address, path, full_body(body))?;
         let headers = request.headers_mut();
         if has_body {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -406,7 +407,7 @@ impl Connection {
             headers.insert(IDEMPOTENCY_KEY, idempotency_key.clone());
         }
 
-        let response = self.client.call(request, API_TIMEOUT, API_RESPONSE_BYTES_MAX).await?;
+        let response = self.client.call(request, CLI_REQUEST_TIMEOUT, API_RESPONSE_BYTES_MAX).await?;
         let status = response.status();
         let body = response.into_body();
         if status.is_success() {
@@ -429,7 +430,7 @@ fn was_not_executed(error: &ClientError) -> bool {
 
 fn parse_body<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
     let text = if body.is_empty() { b"null" } else { body };
-    serde_json::from_slice(text).map_err(|error| ClientError::Malformed(error.to_string()))
+    serde_json::from_slice(text).map_err(|error| ClientError::MalformedResponse(error.to_string()))
 }
 
 #[cfg(test)]
@@ -439,7 +440,7 @@ mod tests {
     use bulkhead_control_plane::http::endpoint::Endpoint;
     use bulkhead_service::{
         Env,
-        http::{self as http_server, Options},
+        http::{self as http_server, ListenerOptions},
     };
     use http::StatusCode;
 
@@ -474,7 +475,10 @@ mod tests {
         };
 
         let serve = async |routes| {
-            http_server::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address
+            http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes)
+                .await
+                .expect("a free port")
+                .address
         };
         let partitioned = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE)).await;
         let indeterminate = serve(responding_with(StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown")).await;
@@ -499,7 +503,8 @@ mod tests {
         let env = Env::for_tests(1);
         for (status, expected) in [(StatusCode::NOT_FOUND, Some(None)), (StatusCode::SERVICE_UNAVAILABLE, None)] {
             let routes = Router::new().fallback(async move || status);
-            let server = http_server::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port");
+            let server =
+                http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes).await.expect("a free port");
             let connection = Connection::new(Client::new(None, None), vec![server.address], Path::new("token"));
 
             let result = connection.find(Endpoint::<(), u64>::get("/", "").into()).await;
@@ -516,7 +521,7 @@ mod tests {
             let [tls_ca, tls_cert, tls_key] = files.map(|file| file.map(PathBuf::from));
             let endpoint = (!endpoint.is_empty()).then(|| endpoint.to_owned());
             let data = data.clone();
-            Settings { data, endpoint, token_file: None, tls_ca, tls_cert, tls_key, idempotency_key: None }
+            GlobalOptions { data, endpoint, token_file: None, tls_ca, tls_cert, tls_key, idempotency_key: None }
         };
 
         let all_files = [Some("ca"), Some("cert"), Some("key")];

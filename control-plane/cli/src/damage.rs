@@ -10,7 +10,7 @@ pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliE
     let mut damaged = api.call(backups::DAMAGED_OBJECTS).await?;
     damaged.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
     let text = if damaged.is_empty() { "No damaged objects reported.\n".to_owned() } else { format_objects(&damaged) };
-    let text = api.with_names(&text).await;
+    let text = api.add_account_names(&text).await;
     Ok(Output::new(text, &damaged))
 }
 
@@ -22,7 +22,7 @@ pub async fn fetch_objects(
     match api.call(backups::DAMAGED_OBJECTS).await {
         // An older control plane does not have this route. Its transfers never skip damaged objects, so there is
         // nothing to report.
-        Err(CliError::Failed(_)) if !api.supports(&backups::DAMAGED_OBJECTS.call).await? => Ok(Vec::new()),
+        Err(CliError::Failed(_)) if !api.supports(&backups::DAMAGED_OBJECTS.spec).await? => Ok(Vec::new()),
         result => Ok(result?.into_iter().filter(|object| !object.is_deleted && is_selected(object)).collect()),
     }
 }
@@ -39,22 +39,22 @@ pub fn format_objects(objects: &[DamagedObject]) -> String {
 
 /// Makes the command fail if any of these transferred accounts has damaged objects, and lists the objects on standard
 /// error.
-pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> Result<Output, CliError> {
+pub async fn fail_if_damaged(api: &Connection, accounts: &[AccountId], output: Output) -> Result<Output, CliError> {
     let damaged = fetch_objects(api, |object| accounts.contains(&object.account_id)).await?;
     if damaged.is_empty() {
         return Ok(output);
     }
-    let listing = api.with_names(&format_objects(&damaged)).await;
+    let listing = api.add_account_names(&format_objects(&damaged)).await;
     eprintln!("{listing}The damaged data cannot be copied; see docs/operators/runbooks.md#data-unreadable.");
     Ok(output.with_exit_status(1))
 }
 
-/// Runs [`check`] for the accounts that moved out of a drained cell.
+/// Runs [`fail_if_damaged`] for the accounts that moved out of a drained cell.
 pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
     let overview = api.call(moves::LIST).await?;
     let completed_moves = overview
         .moves
         .iter()
         .filter(|account_move| account_move.from == *cell && account_move.state == MoveState::Done);
-    check(api, &completed_moves.map(|account_move| account_move.account_id).collect::<Vec<_>>(), output).await
+    fail_if_damaged(api, &completed_moves.map(|account_move| account_move.account_id).collect::<Vec<_>>(), output).await
 }

@@ -3,10 +3,10 @@
 use crate::{
     CliError, Output,
     output::key_value_lines,
-    tenant::{S3Options, Session},
+    tenant::{S3Options, TenantSession},
 };
-use bulkhead_archive::{Error, Url, dedup};
-use bulkhead_model::text::bytes;
+use bulkhead_archive::{Error, S3Url, dedup};
+use bulkhead_model::text::format_bytes;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +27,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead dedup estimate s3://backups/dumps/")]
     Estimate {
         /// The objects to examine, as `s3://BUCKET[/PREFIX]`.
-        url: Url,
+        url: S3Url,
         #[command(flatten)]
         s3: S3Options,
     },
@@ -37,13 +37,13 @@ pub enum Command {
 pub struct Target {
     /// The bucket, as `s3://BUCKET`.
     #[arg(value_parser = parse_bucket_url)]
-    url: Url,
+    url: S3Url,
     #[command(flatten)]
     s3: S3Options,
 }
 
-fn parse_bucket_url(text: &str) -> Result<Url, &'static str> {
-    Some(text.parse::<Url>()?)
+fn parse_bucket_url(text: &str) -> Result<S3Url, &'static str> {
+    Some(text.parse::<S3Url>()?)
         .filter(|url| url.path.is_empty())
         .ok_or("the setting applies to a whole bucket; remove the path")
 }
@@ -63,22 +63,22 @@ fn state_label(enabled: bool) -> &'static str {
     if enabled { "enabled" } else { "disabled" }
 }
 
-fn set_enabled(session: &Session, enabled: bool) -> Result<Output, Error> {
+fn set_enabled(session: &TenantSession, enabled: bool) -> Result<Output, Error> {
     dedup::set_enabled(&session.bucket, enabled)?;
-    Ok(Output::done(format!(
+    Ok(Output::message(format!(
         "Deduplication is {} for new objects in {}. Existing objects are unchanged.",
         state_label(enabled),
         session.url
     )))
 }
 
-fn status(session: &Session) -> Result<Output, Error> {
+fn status(session: &TenantSession) -> Result<Output, Error> {
     let status = dedup::status(&session.bucket)?;
     let mut rows = vec![("deduplication", state_label(status.enabled).to_owned())];
     if let Some((logical_size, stored_size)) = status.logical_bytes.zip(status.stored_bytes) {
         rows.extend([
-            ("logical", bytes(logical_size)),
-            ("stored", bytes(stored_size)),
+            ("logical", format_bytes(logical_size)),
+            ("stored", format_bytes(stored_size)),
             ("saving", format_saving(logical_size, stored_size)),
         ]);
     }
@@ -86,12 +86,12 @@ fn status(session: &Session) -> Result<Output, Error> {
     Ok(Output::new(key_value_lines(&rows), &status))
 }
 
-fn estimate(session: &Session) -> Result<Output, Error> {
+fn estimate(session: &TenantSession) -> Result<Output, Error> {
     let estimate = dedup::estimate(&session.bucket, &session.url.path)?;
     let text = key_value_lines(&[
         ("objects", estimate.objects.to_string()),
-        ("logical", bytes(estimate.logical_bytes)),
-        ("estimated stored", bytes(estimate.estimated_stored_bytes)),
+        ("logical", format_bytes(estimate.logical_bytes)),
+        ("estimated stored", format_bytes(estimate.estimated_stored_bytes)),
         ("estimated saving", format_saving(estimate.logical_bytes, estimate.estimated_stored_bytes)),
     ]);
     Ok(session.output(text, estimate))
@@ -99,5 +99,5 @@ fn estimate(session: &Session) -> Result<Output, Error> {
 
 fn format_saving(logical_size: u64, stored_size: u64) -> String {
     let saved_bytes = logical_size.saturating_sub(stored_size);
-    format!("{} ({}%)", bytes(saved_bytes), u128::from(saved_bytes) * 100 / u128::from(logical_size.max(1)))
+    format!("{} ({}%)", format_bytes(saved_bytes), u128::from(saved_bytes) * 100 / u128::from(logical_size.max(1)))
 }

@@ -1,6 +1,6 @@
 //! `bulkhead dev`: runs a complete development fleet on this machine.
 
-use super::{CliError, Output, Settings};
+use super::{CliError, GlobalOptions, Output};
 use crate::local_fleet;
 use bulkhead_service::shutdown;
 use clap::Subcommand;
@@ -26,7 +26,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::Up(options) if !options.foreground => local_fleet::up(&settings.data, options).await,
             Self::Up(options) => {
@@ -47,7 +47,7 @@ impl Command {
                 let stop_result = local_fleet::down(data_dir).await;
                 result.and(stop_result)
             }
-            Self::Console => local_fleet::console(settings).await,
+            Self::Console => local_fleet::new_console_link(settings).await,
             Self::Down => local_fleet::down(&settings.data).await,
         }
     }

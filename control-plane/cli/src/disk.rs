@@ -1,13 +1,15 @@
 //! `bulkhead disk`: lists, adds, replaces and removes the disks of running nodes.
 
-use super::{CliError, Connection, Output, output::table, prompt::Confirmation};
+use super::{CliError, Connection, Output, output::render_table, prompt::Confirmation};
 use crate::endpoints::cells;
 use bulkhead_api::CellNodeStorage;
 use bulkhead_control_plane::monitoring::rules::disks::{repair_progress, shard_disk_shortage};
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, RemoveDisk, ReplaceDisk, ShardDisks},
-    text::bytes,
+    api::cell::{
+        AddDisk, DiskLatency, NodeDisk, NodeDiskState, RemoveDisk, RepairProgress, ReplaceDisk, ShardDiskCounts,
+    },
+    text::format_bytes,
 };
 use clap::Subcommand;
 use serde::Serialize;
@@ -87,15 +89,16 @@ fn parse_node_name(name: &str) -> Result<(CellId, NodeId), &'static str> {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        if !matches!(self, Self::List { .. }) && !api.supports(&cells::ADD_DISK.call).await? {
+        if !matches!(self, Self::List { .. }) && !api.supports(&cells::ADD_DISK.spec).await? {
             return Err(CliError::Failed("the control plane's build cannot change disks; upgrade it first".into()));
         }
 
         match self {
             Self::List { name } => list(api, name.as_deref()).await,
             Self::Add { node: (cell, node), path, shared_device, reuse } => {
-                let disk =
-                    api.send(cells::ADD_DISK.with_ids(&cell, &node), &AddDisk { path, shared_device, reuse }).await?;
+                let disk = api
+                    .call_with_body(cells::ADD_DISK.with_ids(&cell, &node), &AddDisk { path, shared_device, reuse })
+                    .await?;
                 Ok(Output::new(format!("Added disk {} to node {cell}-{node}.\n", disk.path), &disk))
             }
             Self::Replace { node: (cell, node), disk, with, shared_device, lost, yes: confirmation } => {
@@ -106,7 +109,10 @@ impl Command {
 
                 let endpoint = if lost { cells::REPLACE_LOST_DISK } else { cells::REPLACE_DISK };
                 let new_disk = api
-                    .send(endpoint.with_ids(&cell, &node), &ReplaceDisk { disk, new_mount_point: with, shared_device })
+                    .call_with_body(
+                        endpoint.with_ids(&cell, &node),
+                        &ReplaceDisk { disk, new_mount_point: with, shared_device },
+                    )
                     .await?;
                 let text = format!(
                     "Replaced the disk. Node {cell}-{node} now uses {}.\n\
@@ -122,7 +128,7 @@ impl Command {
                     .confirm(&format!("This removes disk {disk} from node {cell}-{node}.{data_loss_warning}"))?;
 
                 let endpoint = if lost { cells::REMOVE_LOST_DISK } else { cells::REMOVE_DISK };
-                let removed_disk = api.send(endpoint.with_ids(&cell, &node), &RemoveDisk { disk }).await?;
+                let removed_disk = api.call_with_body(endpoint.with_ids(&cell, &node), &RemoveDisk { disk }).await?;
                 let text = format!(
                     "Removed disk {} from node {cell}-{node}.\n\
                      Keep the disk until `bulkhead health` reports no missing copies.\n",
@@ -139,20 +145,22 @@ impl Command {
 struct NodeDisks {
     node: String,
     disks: Vec<NodeDisk>,
-    redundancy: Option<Redundancy>,
+    redundancy: Option<RepairProgress>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shard_disks: Option<ShardDisks>,
+    shard_disks: Option<ShardDiskCounts>,
     /// The reason that the node's disks are not listed.
     unreachable: Option<String>,
 }
 
 impl NodeDisks {
     fn from_report(cell: &CellId, report: CellNodeStorage) -> Self {
-        let (disks, redundancy, shard_disks) =
-            report.storage.map(|storage| (storage.disks, storage.redundancy, storage.shard_disks)).unwrap_or_default();
+        let (disks, redundancy, shard_disks) = report
+            .storage
+            .map(|storage| (storage.disks, storage.repair_progress, storage.shard_disks))
+            .unwrap_or_default();
         let older_build_message =
             || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
-        let unreachable = report.unreachable.or_else(|| disks.is_empty().then(older_build_message));
+        let unreachable = report.unreachable_reason.or_else(|| disks.is_empty().then(older_build_message));
         Self { node: format!("{cell}-{}", report.node), disks, redundancy, shard_disks, unreachable }
     }
 }
@@ -196,12 +204,12 @@ fn format_disks(nodes: &[NodeDisks]) -> String {
     }
 
     let headings = ["node", "disk", "state", "size", "free", "live", "chunks", "read p99", "sync p99"];
-    let disk_table = table(headings, rows, "No disks were reported.");
+    let disk_table = render_table(headings, rows, "No disks were reported.");
     if notes.is_empty() { disk_table } else { format!("{disk_table}\n{notes}") }
 }
 
 fn disk_row(node: &str, disk: &NodeDisk) -> [String; 9] {
-    let format_size = |format_size: Option<u64>| format_size.map_or_else(|| "?".to_owned(), bytes);
+    let format_size = |format_size: Option<u64>| format_size.map_or_else(|| "?".to_owned(), format_bytes);
     let format_p99 = |latency: DiskLatency| match latency.samples {
         0 => "-".to_owned(),
         _ => format!("{:.1} ms", latency.p99_microseconds as f64 / 1e3),
@@ -213,9 +221,9 @@ fn disk_row(node: &str, disk: &NodeDisk) -> [String; 9] {
         if disk.full && disk.state == NodeDiskState::Healthy { "full" } else { disk.state.name() }.to_owned(),
         format_size(disk.total_bytes),
         format_size(disk.free_bytes),
-        bytes(disk.live_bytes),
+        format_bytes(disk.live_bytes),
         disk.chunks.to_string(),
-        format_p99(disk.read),
-        format_p99(disk.sync),
+        format_p99(disk.read_latency),
+        format_p99(disk.sync_latency),
     ]
 }

@@ -9,7 +9,7 @@ pub async fn zone(api: &Connection) -> Result<Output, CliError> {
     let mut page = api.call(routing::DNS).await?;
     let mut names = std::mem::take(&mut page.names);
     while let Some(after) = page.next {
-        page = api.call(routing::DNS.target().with_query("after", Some(after))).await?;
+        page = api.call(routing::DNS.without_ids().with_query("after", Some(after))).await?;
         names.append(&mut page.names);
     }
     Ok(Output::new(format_zone_file(&page, &names), &names))

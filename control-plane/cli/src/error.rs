@@ -101,14 +101,14 @@ impl CliError {
     }
 
     /// Converts the error of an API call to `addresses` that was made with the token in `token_file`.
-    pub fn from_call(addresses: &[impl ToString], token_file: &std::path::Path, error: ClientError) -> Self {
+    pub fn from_client_error(addresses: &[impl ToString], token_file: &std::path::Path, error: ClientError) -> Self {
         let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match error {
             ClientError::InvalidRequest(reason) | ClientError::Unreachable(reason) => {
                 Self::Unreachable { addresses, reason }
             }
-            ClientError::Untrusted(reason) => Self::Untrusted { addresses, reason },
-            ClientError::ConnectionLost(_) | ClientError::TimedOut(_) | ClientError::Malformed(_) => {
+            ClientError::CertificateRejected(reason) => Self::Untrusted { addresses, reason },
+            ClientError::ConnectionLost(_) | ClientError::TimedOut(_) | ClientError::MalformedResponse(_) => {
                 Self::OutcomeUnknown { addresses, reason: error.to_string() }
             }
             ClientError::Rejected { status: http::StatusCode::UNAUTHORIZED, .. } => {
@@ -124,7 +124,7 @@ fn replace_field_with_flag(message: String) -> String {
     let Some((field, rest)) = bulkhead_model::error_text::invalid_field(&message) else {
         return message;
     };
-    let is_limit = bulkhead_model::Limit::ALL.iter().any(|limit| limit.to_string() == field);
+    let is_limit = bulkhead_model::LimitKind::ALL.iter().any(|limit| limit.to_string() == field);
     let is_flag = is_limit || field.starts_with("reserve.") || ["from", "to", "bake_seconds"].contains(&field);
     match field.strip_prefix("quota.").or(is_flag.then_some(field)) {
         Some(flag) => format!("--{} is {rest}", flag.replace(['.', '_'], "-")),

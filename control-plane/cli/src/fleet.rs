@@ -3,13 +3,13 @@
 
 use super::{
     CliError, Connection, Output, health, moves,
-    output::{table, time},
+    output::{format_time, render_table},
 };
 use crate::endpoints::placement;
-use bulkhead_api::{BlueprintHeadroom, CellCertificate, CellState, Fleet, FleetCell, FleetDimension};
+use bulkhead_api::{BlueprintHeadroom, CellCertificate, CellState, DimensionUsage, FleetCell, FleetOverview};
 use bulkhead_control_plane::directory::rules::cell;
-use bulkhead_model::api::control_plane::Dimension;
-use bulkhead_model::text::bytes;
+use bulkhead_model::api::control_plane::ResourceKind;
+use bulkhead_model::text::format_bytes;
 
 /// Width of a usage bar, in characters.
 const BAR_WIDTH: u64 = 20;
@@ -21,7 +21,7 @@ pub async fn show(api: &Connection) -> Result<Output, CliError> {
         .append_text(&health::worst_problems_text(api).await))
 }
 
-fn format_fleet(fleet: &Fleet) -> String {
+fn format_fleet(fleet: &FleetOverview) -> String {
     let cell_row = |cell: &FleetCell| {
         [
             cell.cell.to_string(),
@@ -30,14 +30,14 @@ fn format_fleet(fleet: &Fleet) -> String {
             cell.region.clone(),
             format_certificate(&cell.certificate),
             if has_no_nodes(cell) { "-".into() } else { cell.build.clone().unwrap_or_else(|| "?".into()) },
-            if has_no_nodes(cell) { "-".into() } else { format!("{} of {}", cell.ready, cell.nodes) },
+            if has_no_nodes(cell) { "-".into() } else { format!("{} of {}", cell.ready_nodes, cell.nodes) },
             cell.next_action.clone(),
         ]
     };
 
     let rows: Vec<_> = fleet.cells.iter().map(cell_row).collect();
     let empty_message = "There are no cells yet; create one with `bulkhead cell stamp --blueprint dev --name c1`.";
-    let mut text = table(
+    let mut text = render_table(
         ["cell", "state", "blueprint", "region", "certificate", "build", "nodes ready", "next step"],
         rows,
         empty_message,
@@ -59,7 +59,7 @@ fn format_fleet(fleet: &Fleet) -> String {
 
     if !rows.is_empty() {
         text.push('\n');
-        text.push_str(&table(["cell", "resource", "usage", "", "amount"], rows, ""));
+        text.push_str(&render_table(["cell", "resource", "usage", "", "amount"], rows, ""));
         text.push_str("A cell stops accepting new accounts when its usage reaches the | mark.\n");
     }
 
@@ -76,7 +76,7 @@ fn format_fleet(fleet: &Fleet) -> String {
 
         let rows: Vec<_> = fleet.headroom.iter().map(headroom_row).collect();
         text.push('\n');
-        text.push_str(&table(["region", "blueprint", "headroom", "next step"], rows, ""));
+        text.push_str(&render_table(["region", "blueprint", "headroom", "next step"], rows, ""));
     }
 
     let floor = fleet.floor_percent.map_or_else(|| "none".to_owned(), |floor| format!("{floor}%"));
@@ -92,23 +92,23 @@ fn has_no_nodes(cell: &FleetCell) -> bool {
     cell.nodes == 0 || matches!(cell.state, CellState::Retired | CellState::Lost)
 }
 
-fn format_amounts(usage: &FleetDimension) -> String {
+fn format_amounts(usage: &DimensionUsage) -> String {
     match usage.dimension {
-        Dimension::Bytes => format!("{} of {}", bytes(usage.used), bytes(usage.capacity)),
-        Dimension::Requests => format!("{}/s of {}/s", usage.used, usage.capacity),
-        Dimension::Accounts | Dimension::Objects => format!("{} of {}", usage.used, usage.capacity),
+        ResourceKind::Bytes => format!("{} of {}", format_bytes(usage.used), format_bytes(usage.capacity)),
+        ResourceKind::Requests => format!("{}/s of {}/s", usage.used, usage.capacity),
+        ResourceKind::Accounts | ResourceKind::Objects => format!("{} of {}", usage.used, usage.capacity),
     }
 }
 
 /// Formats the cell's state as one word. A cell that cannot serve requests is shown as `DOWN`, whatever its recorded
 /// state.
 pub fn format_state(state: &CellState, down_reason: Option<&String>) -> String {
-    if down_reason.is_some() { "DOWN" } else { cell::name(state) }.to_owned()
+    if down_reason.is_some() { "DOWN" } else { cell::state_name(state) }.to_owned()
 }
 
 /// Draws a bar such as `[####    |   ]`. `#` shows the used share of the capacity, and `|` the soft limit above which
 /// the cell accepts no new accounts.
-fn usage_bar(usage: &FleetDimension) -> String {
+fn usage_bar(usage: &DimensionUsage) -> String {
     let to_column = |value: u64| {
         let unclamped_column = u128::from(value) * u128::from(BAR_WIDTH) / u128::from(usage.capacity.max(1));
         u64::try_from(unclamped_column).unwrap_or(BAR_WIDTH).min(BAR_WIDTH)
@@ -127,7 +127,7 @@ fn usage_bar(usage: &FleetDimension) -> String {
     format!("[{}]", (0..BAR_WIDTH).map(symbol).collect::<String>())
 }
 
-fn format_percent(usage: &FleetDimension) -> String {
+fn format_percent(usage: &DimensionUsage) -> String {
     format!("{}%", u128::from(usage.used) * 100 / u128::from(usage.capacity.max(1)))
 }
 
@@ -136,8 +136,8 @@ pub fn format_certificate(certificate: &CellCertificate) -> String {
     match certificate {
         CellCertificate::None => "none".into(),
         CellCertificate::Waived => "WAIVED (for tests)".into(),
-        CellCertificate::Held { digest, expires_at, .. } => {
-            format!("{} until {}", &digest[..digest.len().min(12)], time(*expires_at))
+        CellCertificate::Issued { digest, expires_at, .. } => {
+            format!("{} until {}", &digest[..digest.len().min(12)], format_time(*expires_at))
         }
     }
 }
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn bar_shows_usage_and_soft_limit() {
-        let usage = |used| FleetDimension { dimension: Dimension::Bytes, used, capacity: 100, soft_limit: 70 };
+        let usage = |used| DimensionUsage { dimension: ResourceKind::Bytes, used, capacity: 100, soft_limit: 70 };
         assert_eq!(usage_bar(&usage(0)), "[              |     ]");
         assert_eq!(usage_bar(&usage(1)), "[#             |     ]");
         assert_eq!(usage_bar(&usage(50)), "[##########    |     ]");
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn fleet_text_shows_declared_dimensions_and_next_step() {
-        let dimension = |dimension, capacity| FleetDimension { dimension, used: 1, capacity, soft_limit: capacity };
+        let dimension = |dimension, capacity| DimensionUsage { dimension, used: 1, capacity, soft_limit: capacity };
         let cell = FleetCell {
             cell: "c1".parse().expect("a valid cell name"),
             region: "eu-west".into(),
@@ -166,9 +166,9 @@ mod tests {
             down_reason: None,
             certificate: CellCertificate::Waived,
             build: Some("0.1.0".into()),
-            ready: 3,
+            ready_nodes: 3,
             nodes: 3,
-            dimensions: vec![dimension(Dimension::Accounts, 10), dimension(Dimension::Requests, 0)],
+            dimensions: vec![dimension(ResourceKind::Accounts, 10), dimension(ResourceKind::Requests, 0)],
             drain_running: false,
             next_action: "take accounts".into(),
         };
@@ -180,7 +180,7 @@ mod tests {
             next_action: "wait".into(),
         };
 
-        let mut fleet = Fleet {
+        let mut fleet = FleetOverview {
             cells: vec![cell],
             headroom_percent: 90,
             floor_percent: None,

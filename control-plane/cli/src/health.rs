@@ -1,9 +1,9 @@
 //! `bulkhead health`: lists the fleet's problems and reports their severity in the exit status.
 
-use super::{CliError, Connection, Output, output::time};
+use super::{CliError, Connection, Output, output::format_time};
 use crate::endpoints::monitoring;
-use bulkhead_api::health::{Health, Problem, Severity};
-use bulkhead_model::text::count;
+use bulkhead_api::health::{HealthReport, Problem, Severity};
+use bulkhead_model::text::format_count;
 
 /// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as
 /// "critical".
@@ -16,13 +16,13 @@ pub async fn show(api: &Connection) -> Result<Output, CliError> {
         Some(Severity::Warning) => 1,
         Some(Severity::Outage) => CRITICAL,
     };
-    Ok(Output::new(api.with_names(&format_health(&health)).await, &health).with_exit_status(exit_status))
+    Ok(Output::new(api.add_account_names(&format_health(&health)).await, &health).with_exit_status(exit_status))
 }
 
-fn format_health(health: &Health) -> String {
-    let mut summary = format!("Checked at {}: {}.\n", time(health.at), health.checked);
-    if !health.backups.is_empty() {
-        summary = format!("{summary}Backups: {}.\n", health.backups);
+fn format_health(health: &HealthReport) -> String {
+    let mut summary = format!("Checked at {}: {}.\n", format_time(health.at), health.checked_summary);
+    if !health.backup_summary.is_empty() {
+        summary = format!("{summary}Backups: {}.\n", health.backup_summary);
     }
     if health.problems.is_empty() {
         return format!("No problems found. {summary}");
@@ -33,7 +33,7 @@ fn format_health(health: &Health) -> String {
         format!(
             "{severity}  {subject}: {description}\n  since    {}\n  impact   {tenant_impact}\n  action   {help}\n  \
              runbook  docs/operators/runbooks.md#{}\n\n",
-            time(*since),
+            format_time(*since),
             kind.name()
         )
     };
@@ -45,7 +45,7 @@ fn format_health(health: &Health) -> String {
 /// Returns one line for each of the most severe problems, to append to the output of other commands.
 pub async fn worst_problems_text(api: &Connection) -> String {
     const PROBLEMS_MAX: usize = 3;
-    let health: Health = match api.call(monitoring::HEALTH).await {
+    let health: HealthReport = match api.call(monitoring::HEALTH).await {
         Ok(health) => health,
         Err(error) => return format!("\nCould not check the fleet's health: {error}\n"),
     };
@@ -55,8 +55,10 @@ pub async fn worst_problems_text(api: &Connection) -> String {
     };
     let mut text: String = health.problems.iter().take(PROBLEMS_MAX).map(format_problem).collect();
     if !text.is_empty() {
-        text =
-            format!("\n{text}{} found. Run `bulkhead health` for details.\n", count(health.problems.len(), "problem"));
+        text = format!(
+            "\n{text}{} found. Run `bulkhead health` for details.\n",
+            format_count(health.problems.len(), "problem")
+        );
     }
-    api.with_names(&text).await
+    api.add_account_names(&text).await
 }

@@ -1,13 +1,13 @@
 //! `bulkhead cell jobs` and `bulkhead control-plane jobs`: list the background jobs of each node, followed by their
 //! recent errors.
 
-use super::{output::table, storage::format_age};
+use super::{output::render_table, storage::format_age};
 use crate::{CliError, Connection, Output, endpoints::membership};
 use bulkhead_api::CellNodeJobs;
 use bulkhead_model::{
     Timestamp,
     api::cell::{JobFailure, JobState, JobStatus, NodeJobs},
-    text::duration,
+    text::format_duration,
 };
 use futures::future::join_all;
 use serde::Serialize;
@@ -26,7 +26,7 @@ struct ControlPlaneJobs {
 pub async fn list_control_plane_jobs(api: &Connection) -> Result<Output, CliError> {
     let fetch_jobs = async |(address, node): (SocketAddr, Connection)| (address, node.call(membership::JOBS).await);
     let mut nodes = Vec::new();
-    for (address, response) in join_all(api.each_node().map(fetch_jobs)).await {
+    for (address, response) in join_all(api.per_node_connections().map(fetch_jobs)).await {
         let unreachable = response.as_ref().err().map(ToString::to_string);
         nodes.push(ControlPlaneJobs { address, jobs: response.ok(), unreachable });
     }
@@ -46,14 +46,15 @@ pub fn format_cell_jobs(cell: &str, nodes: &[CellNodeJobs]) -> String {
     format_jobs(
         cell,
         &responsive_nodes,
-        nodes.iter().filter_map(|node| Some(format!("{cell}-{}: {}", node.node, node.unreachable.as_ref()?))),
+        nodes.iter().filter_map(|node| Some(format!("{cell}-{}: {}", node.node, node.unreachable_reason.as_ref()?))),
     )
 }
 
 /// Formats the job table and the errors. `group` is the first part of each node's name: the cell, or `control-plane`.
 fn format_jobs(group: &str, nodes: &[&NodeJobs], unreachable_nodes: impl Iterator<Item = String>) -> String {
     let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| job_row(group, node, job)));
-    let mut text = table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node responded.");
+    let mut text =
+        render_table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node responded.");
     let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| describe_failure(group, node, job)));
     let notes: Vec<_> = failures.chain(unreachable_nodes).collect();
     if !notes.is_empty() {
@@ -64,20 +65,21 @@ fn format_jobs(group: &str, nodes: &[&NodeJobs], unreachable_nodes: impl Iterato
 
 fn job_row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
     let state = match job.state {
-        _ if job.failures > 0 => "FAILING",
+        _ if job.consecutive_failures > 0 => "FAILING",
         JobState::Working => "running",
         JobState::Waiting => "waiting",
         JobState::Ended => "finished",
     };
 
     let next_step_text =
-        job.next_step.map_or_else(|| "-".to_owned(), |next_step_text| time_until(node.now, next_step_text));
-    let step_duration = job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| duration(Duration::from_millis(ms)));
+        job.next_step_at.map_or_else(|| "-".to_owned(), |next_step_text| time_until(node.now, next_step_text));
+    let step_duration =
+        job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| format_duration(Duration::from_millis(ms)));
     [
         format!("{group}-{}", node.node),
         job.job.clone(),
         state.to_owned(),
-        format_age(node.now, job.last_step),
+        format_age(node.now, job.last_step_at),
         step_duration,
         next_step_text,
         format_progress(job),
@@ -87,7 +89,7 @@ fn job_row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
 fn time_until(now: Timestamp, next: Timestamp) -> String {
     match next.0.saturating_sub(now.0) / 1_000 {
         0 => "now".to_owned(),
-        seconds => format!("in {}", duration(Duration::from_secs(seconds))),
+        seconds => format!("in {}", format_duration(Duration::from_secs(seconds))),
     }
 }
 
@@ -100,7 +102,7 @@ fn format_progress(job: &JobStatus) -> String {
 /// Describes the last error of a job, and whether the job is still failing.
 fn describe_failure(group: &str, node: &NodeJobs, job: &JobStatus) -> Option<String> {
     let JobFailure { at, reason } = job.last_error.as_ref()?;
-    let status = match job.failures {
+    let status = match job.consecutive_failures {
         0 => "has recovered".to_owned(),
         1 => "has failed".to_owned(),
         failures => format!("has failed {failures} times in a row"),
@@ -128,10 +130,10 @@ mod tests {
             state: JobState::Waiting,
             activity: String::new(),
             progress: [("copies".to_owned(), 7)].into(),
-            last_step: Some(ago(5)),
+            last_step_at: Some(ago(5)),
             last_step_ms: Some(12),
-            next_step: Some(Timestamp(now.0 + 3_000)),
-            failures,
+            next_step_at: Some(Timestamp(now.0 + 3_000)),
+            consecutive_failures: failures,
             last_error,
         };
 
@@ -140,10 +142,10 @@ mod tests {
         let responsive_node = CellNodeJobs {
             node: NodeId(1),
             jobs: Some(NodeJobs { node: NodeId(1), now, jobs, queues: None }),
-            unreachable: None,
+            unreachable_reason: None,
         };
 
-        let unreachable_node = CellNodeJobs { node: NodeId(2), jobs: None, unreachable: Some("refused".into()) };
+        let unreachable_node = CellNodeJobs { node: NodeId(2), jobs: None, unreachable_reason: Some("refused".into()) };
         let output = format_cell_jobs("c1", &[responsive_node, unreachable_node]);
         let lines: Vec<_> = output.lines().collect();
         assert_eq!(

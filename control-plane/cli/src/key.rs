@@ -3,11 +3,11 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    output::{key_value_lines, table, time},
+    output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
-use crate::{endpoints::accounts, names::label};
-use bulkhead_api::{CreatedKey, Key, KeyOwner};
+use crate::{endpoints::accounts, names::account_label};
+use bulkhead_api::{AccessKeyInfo, CreatedKey, KeyOwner};
 use bulkhead_model::AccessKeyId;
 use clap::Subcommand;
 
@@ -130,7 +130,7 @@ impl Command {
                      key disable`."
                 ))?;
                 api.call(accounts::DELETE_KEY.with_ids(&account, &key)).await?;
-                Ok(Output::done(format!("Deleted key {key}.")))
+                Ok(Output::message(format!("Deleted key {key}.")))
             }
         }
     }
@@ -142,7 +142,7 @@ fn owner_text(owner: &KeyOwner) -> String {
         if *disabled { "stopped".to_owned() } else { format!("active; stop it with `bulkhead key find {key} --stop`") };
     key_value_lines(&[
         ("access key id", key.to_string()),
-        ("account", label(display_name, *account)),
+        ("account", account_label(display_name, *account)),
         ("email", email.clone()),
         ("user", user.clone().unwrap_or_else(|| "the account's root user".to_owned())),
         ("state", state),
@@ -151,7 +151,7 @@ fn owner_text(owner: &KeyOwner) -> String {
 }
 
 async fn created_key_text(api: &Connection, created_key: &CreatedKey) -> String {
-    let names = api.names([created_key.account_id]).await;
+    let names = api.account_names([created_key.account_id]).await;
     let summary = key_value_lines(&[
         ("account", names.label_for(created_key.account_id)),
         ("access key id", created_key.access_key_id.to_string()),
@@ -160,9 +160,9 @@ async fn created_key_text(api: &Connection, created_key: &CreatedKey) -> String 
     format!("{summary}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
-fn list_text(account: &AccountRef, keys: &[Key]) -> String {
-    let format_state = |key: &Key| if key.disabled { "disabled" } else { "active" }.to_owned();
-    let rows = keys.iter().map(|key| [key.access_key_id.to_string(), format_state(key), time(key.created_at)]);
+fn list_text(account: &AccountRef, keys: &[AccessKeyInfo]) -> String {
+    let format_state = |key: &AccessKeyInfo| if key.disabled { "disabled" } else { "active" }.to_owned();
+    let rows = keys.iter().map(|key| [key.access_key_id.to_string(), format_state(key), format_time(key.created_at)]);
     let empty_message = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");
-    table(["access key id", "state", "created"], rows, &empty_message)
+    render_table(["access key id", "state", "created"], rows, &empty_message)
 }

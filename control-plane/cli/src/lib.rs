@@ -67,10 +67,10 @@ mod write_off;
 #[cfg(test)]
 mod tests;
 
-pub use connection::{Connection, Settings};
+pub use connection::{Connection, GlobalOptions};
 pub use error::CliError;
 pub use fleet::format_certificate;
-pub use operation::{Wait, watch};
+pub use operation::{WaitOption, watch};
 pub use output::Output;
 
 use bulkhead_service::{build, env::Clock};
@@ -95,7 +95,7 @@ const USAGE_EXIT_STATUS: u8 = 2;
 #[command(name = "bulkhead", version, verbatim_doc_comment, max_term_width = 120)]
 pub struct Arguments {
     #[command(flatten)]
-    settings: Settings,
+    settings: GlobalOptions,
     /// Print JSON instead of text.
     ///
     /// If the command fails, the last line on standard error is a JSON object with the fields `error.code` and
@@ -108,7 +108,7 @@ pub struct Arguments {
 
 impl Arguments {
     /// The exit status if the command fails.
-    pub fn failure_status(&self) -> u8 {
+    pub fn failure_exit_status(&self) -> u8 {
         if matches!(self.command, Command::Health) { health::CRITICAL } else { 1 }
     }
 }
@@ -259,7 +259,7 @@ enum Command {
 #[tokio::main]
 pub async fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    let version: &'static str = format_version(build::current()).leak();
+    let version: &'static str = format_version(build::current_build()).leak();
     let matches = help::compact(Arguments::command()).version(version).try_get_matches_from(&args);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
@@ -271,7 +271,7 @@ pub async fn main() -> ExitCode {
     };
 
     let json = arguments.json;
-    let failure_status = arguments.failure_status();
+    let failure_status = arguments.failure_exit_status();
     let settings = arguments.settings.clone();
 
     // `settings` is used to look up the names of account ids in an error message. Skip that for `login`, whose errors
@@ -279,7 +279,7 @@ pub async fn main() -> ExitCode {
     let settings = (!matches!(arguments.command, Command::Login(_))).then_some(settings);
     let error = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
-            Ok(()) => return ExitCode::from(output.status),
+            Ok(()) => return ExitCode::from(output.exit_status),
             Err(error) => CliError::Failed(format!("cannot print the result: {error}")),
         },
         Err(error) => error,
@@ -303,7 +303,7 @@ fn usage_error_json(args: &[OsString], error: &clap::Error) -> Option<String> {
 }
 
 /// Returns the text that a failed command prints on standard error.
-async fn error_report(error: &CliError, settings: Option<Settings>, json: bool) -> String {
+async fn error_report(error: &CliError, settings: Option<GlobalOptions>, json: bool) -> String {
     let mut message = error.to_string();
     if json {
         return error::json(error.code(), &message);
@@ -314,7 +314,7 @@ async fn error_report(error: &CliError, settings: Option<Settings>, json: bool) 
         && let Some(settings) = settings
         && let Ok(api) = settings.with_host_defaults(false).connect()
     {
-        message = api.with_names(&message).await;
+        message = api.add_account_names(&message).await;
     }
 
     format!("bulkhead: {message}")

@@ -3,29 +3,29 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{table, time},
+    output::{format_time, render_table},
 };
-use crate::{endpoints::cells, names::Names};
+use crate::{endpoints::cells, names::AccountNames};
 use bulkhead_model::{
     CellId, Timestamp,
     api::cell::{BucketLifecycle, CellLifecycle, LifecyclePass, RuleOutcome},
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 
 pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let lifecycle = api.call(cells::LIFECYCLE.with_ids(&cell)).await?;
     let ids: Vec<_> = lifecycle.buckets.iter().map(|bucket| bucket.account).collect();
-    let names = api.names(ids).await;
+    let names = api.account_names(ids).await;
     Ok(Output::new(format_lifecycle(cell.as_str(), &lifecycle, &names), &lifecycle))
 }
 
-fn format_lifecycle(cell: &str, lifecycle: &CellLifecycle, names: &Names) -> String {
+fn format_lifecycle(cell: &str, lifecycle: &CellLifecycle, names: &AccountNames) -> String {
     let rows = lifecycle.buckets.iter().flat_map(|bucket| bucket_rows(bucket, names));
     let headings =
         ["bucket", "account", "started", "finished", "rule", "examined", "expired", "freed", "locked", "pending"];
-    let mut text = table(headings, rows, "No bucket of this cell has lifecycle rules.");
+    let mut text = render_table(headings, rows, "No bucket of this cell has lifecycle rules.");
     if lifecycle.omitted_buckets > 0 {
-        text.push_str(&format!("Not shown: {} with rules.\n", count(lifecycle.omitted_buckets, "more bucket")));
+        text.push_str(&format!("Not shown: {} with rules.\n", format_count(lifecycle.omitted_buckets, "more bucket")));
     }
 
     let pass_summary = lifecycle.pass.as_ref().map(|last_pass| describe_pass(cell, last_pass)).unwrap_or_default();
@@ -34,8 +34,8 @@ fn format_lifecycle(cell: &str, lifecycle: &CellLifecycle, names: &Names) -> Str
 
 fn describe_pass(cell: &str, describe_pass: &LifecyclePass) -> String {
     let LifecyclePass { started_at, node, running, reported_at } = describe_pass;
-    let started_at = time(*started_at);
-    let reported_at = time(*reported_at);
+    let started_at = format_time(*started_at);
+    let reported_at = format_time(*reported_at);
     if *running {
         format!("\nA pass has been running on {cell}-{node} since {started_at} (last update: {reported_at}).\n")
     } else {
@@ -43,8 +43,8 @@ fn describe_pass(cell: &str, describe_pass: &LifecyclePass) -> String {
     }
 }
 
-fn bucket_rows(bucket: &BucketLifecycle, names: &Names) -> Vec<[String; 10]> {
-    let format_time = |timestamp: Option<Timestamp>| timestamp.map_or_else(|| "not yet".to_owned(), time);
+fn bucket_rows(bucket: &BucketLifecycle, names: &AccountNames) -> Vec<[String; 10]> {
+    let format_time = |timestamp: Option<Timestamp>| timestamp.map_or_else(|| "not yet".to_owned(), format_time);
     let full_row = |columns: [String; 6]| {
         let [rule, examined, expired, freed, locked, pending] = columns;
         let name = bucket.bucket.clone();
@@ -70,7 +70,7 @@ fn bucket_rows(bucket: &BucketLifecycle, names: &Names) -> Vec<[String; 10]> {
     let rule_columns = |outcome: &RuleOutcome| {
         let RuleOutcome { rule, examined, expired, freed_bytes, locked, remaining: pending } = outcome;
         let [examined, expired, locked, pending] = [examined, expired, locked, pending].map(ToString::to_string);
-        [rule.clone(), examined, expired, bytes(*freed_bytes), locked, pending]
+        [rule.clone(), examined, expired, format_bytes(*freed_bytes), locked, pending]
     };
 
     bucket.rules.iter().map(rule_columns).map(full_row).collect()
@@ -103,7 +103,7 @@ mod tests {
         let output = format_lifecycle(
             "c1",
             &CellLifecycle { pass: Some(pass), buckets: vec![finished_bucket, waiting_bucket], omitted_buckets: 7 },
-            &Names::default(),
+            &AccountNames::default(),
         );
 
         let lines: Vec<_> = output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn cell_without_rules_prints_empty_message() {
         assert_eq!(
-            format_lifecycle("c1", &CellLifecycle::default(), &Names::default()),
+            format_lifecycle("c1", &CellLifecycle::default(), &AccountNames::default()),
             "No bucket of this cell has lifecycle rules.\n"
         );
     }

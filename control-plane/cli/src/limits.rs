@@ -23,7 +23,7 @@ pub const DEV_READY_TIMEOUT: Duration = Duration::from_secs(120);
 pub const DEV_CERTIFICATE_DAYS: u32 = 3_650;
 /// Default validity of a CA that an operator creates, and of the certificates that it issues.
 pub const AUTHORITY_DAYS: u32 = 3_650;
-pub const CERTIFICATE_DAYS: u32 = 90;
+pub const CERTIFICATE_VALIDITY_DAYS: u32 = 90;
 /// Port at which the CLI looks for a control plane by default.
 pub const DEFAULT_API_PORT: u16 = 9002;
 /// How long `dev up` waits for another `dev up` in the same data directory.
@@ -38,7 +38,7 @@ pub const NEW_FLEET_FREE_BYTES_MIN: u64 = 2 << 30;
 /// How often progress is printed when standard error is not a terminal.
 pub const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Default validity of an invitation, the token that lets a host join the fleet.
-pub const INVITATION_SECONDS: u64 = 15 * 60;
+pub const INVITATION_VALIDITY_SECONDS: u64 = 15 * 60;
 /// How long `host join` retries if the control plane is unreachable.
 pub const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Validity of the CA that `init` creates.

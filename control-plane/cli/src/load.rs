@@ -1,10 +1,10 @@
 //! `bulkhead cell load`: shows the load on each node, followed by the most throttled accounts. Load is measured in the
 //! cost units that admission control charges for requests.
 
-use super::{CliError, Connection, Output, output::table};
-use crate::{endpoints::cells, names::Names};
+use super::{CliError, Connection, Output, output::render_table};
+use crate::{endpoints::cells, names::AccountNames};
 use bulkhead_api::{CellLoad, CellNodeLoad};
-use bulkhead_model::{AccountId, CellId, api::cell::AccountLoad, text::duration};
+use bulkhead_model::{AccountId, CellId, api::cell::AccountLoad, text::format_duration};
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 /// The number of accounts in the text output. The JSON output includes all accounts that the nodes report.
@@ -14,14 +14,14 @@ pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let load = api.call(cells::LOAD.with_ids(&cell)).await?;
     let ids: Vec<_> =
         top_accounts(&load).iter().take(ACCOUNTS_DISPLAYED_MAX).map(|account_load| account_load.account).collect();
-    let names = api.names(ids).await;
+    let names = api.account_names(ids).await;
     Ok(Output::new(format_load(cell.as_str(), &load, &names), &load))
 }
 
-fn format_load(cell: &str, load: &CellLoad, names: &Names) -> String {
+fn format_load(cell: &str, load: &CellLoad, names: &AccountNames) -> String {
     let node_rows: Vec<_> = load.nodes.iter().map(|node| node_row(cell, node)).collect();
     let headings = ["node", "isolation", "limit", "executing", "waiting", "admitted", "refused"];
-    let node_table = table(headings, node_rows, "The cell has no nodes.");
+    let node_table = render_table(headings, node_rows, "The cell has no nodes.");
     let account_rows: Vec<_> = top_accounts(load)
         .iter()
         .take(ACCOUNTS_DISPLAYED_MAX)
@@ -29,7 +29,7 @@ fn format_load(cell: &str, load: &CellLoad, names: &Names) -> String {
         .collect();
 
     let headings = ["account", "units", "time queued", "refused"];
-    let account_table = table(headings, account_rows, "No account has sent a request in the last few minutes.");
+    let account_table = render_table(headings, account_rows, "No account has sent a request in the last few minutes.");
     format!("{node_table}\n{account_table}")
 }
 
@@ -40,7 +40,7 @@ fn node_row(cell: &str, node: &CellNodeLoad) -> [String; 7] {
     };
     [
         node_name,
-        if load.isolation { "on" } else { "OFF" }.to_owned(),
+        if load.is_isolation_enabled { "on" } else { "OFF" }.to_owned(),
         load.limit_units.to_string(),
         load.used_units.to_string(),
         load.queued.to_string(),
@@ -72,8 +72,8 @@ fn top_accounts(load: &CellLoad) -> Vec<AccountLoad> {
     accounts
 }
 
-fn account_row(account_load: &AccountLoad, names: &Names) -> [String; 4] {
-    let wait_time = duration(Duration::from_millis(account_load.waited_ms));
+fn account_row(account_load: &AccountLoad, names: &AccountNames) -> [String; 4] {
+    let wait_time = format_duration(Duration::from_millis(account_load.waited_ms));
     [
         names.label_for(account_load.account),
         account_load.units.to_string(),
@@ -94,7 +94,7 @@ mod tests {
             node: NodeId(id),
             load: Some(NodeLoad {
                 node: NodeId(id),
-                isolation: id == 1,
+                is_isolation_enabled: id == 1,
                 limit_units: 512,
                 used_units: 4,
                 queued: 1,
@@ -104,14 +104,14 @@ mod tests {
                 rejected: [("too_old".to_owned(), 3), ("deadline".to_owned(), 0)].into(),
                 accounts: vec![AccountLoad { account, units: 5, waited_ms, rejected: 1 }],
             }),
-            unreachable: None,
+            unreachable_reason: None,
         };
 
-        let unreachable_node = CellNodeLoad { node: NodeId(3), load: None, unreachable: Some("refused".into()) };
+        let unreachable_node = CellNodeLoad { node: NodeId(3), load: None, unreachable_reason: Some("refused".into()) };
         let load = CellLoad { nodes: vec![node(1, 10), node(2, 20), unreachable_node] };
         assert_eq!(top_accounts(&load), [AccountLoad { account, units: 10, waited_ms: 30, rejected: 2 }]);
 
-        let output = format_load("c1", &load, &Names::default());
+        let output = format_load("c1", &load, &AccountNames::default());
         assert!(output.contains("OFF") && output.contains("too_old 3") && output.contains("unreachable"), "{output}");
         assert!(!output.contains("deadline"), "{output}");
     }

@@ -5,20 +5,20 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    operation::Wait,
-    output::{table, time},
+    operation::WaitOption,
+    output::{format_time, render_table},
     prompt::Confirmation,
 };
 use crate::{
     endpoints::{cells, moves},
-    names::Names,
+    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveRequest, MoveState, Moves, ProposedMove};
+use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveRequest, MoveState, ProposedMove};
 use bulkhead_control_plane::limits::{POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_model::{
     CellId, Timestamp,
-    text::{bytes, count, duration},
+    text::{format_bytes, format_count, format_duration},
 };
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
@@ -34,7 +34,7 @@ pub enum Command {
         /// Account name, email address or id.
         account: AccountRef,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Move an account back to its previous cell.
     ///
@@ -44,7 +44,7 @@ pub enum Command {
         /// Account name, email address or id.
         account: AccountRef,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Delete the copies kept after an account's moves.
     ///
@@ -61,7 +61,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
 }
 
@@ -71,12 +71,12 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             let listing = api.call(moves::LIST).await?;
             let mut ids: Vec<_> = listing.moves.iter().map(|entry| entry.account_id).collect();
             ids.extend(listing.copies.iter().map(|entry| entry.account_id));
-            let names = api.names(ids).await;
+            let names = api.account_names(ids).await;
             Ok(Output::new(list_text(&listing, &names), &listing))
         }
         Some(Command::Cancel { account, wait }) => {
             let cancelled_move = api.call(moves::CANCEL.with_ids(&account)).await?;
-            let names = api.names([cancelled_move.account_id]).await;
+            let names = api.account_names([cancelled_move.account_id]).await;
             let final_state = watch(api, cancelled_move, wait, &names, Progress::start()).await?;
             Ok(Output::new(describe_move(&final_state, &names), &final_state))
         }
@@ -96,13 +96,13 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
 }
 
 /// Requests the deletion of an account's kept copies, and waits until they are deleted or a deletion is blocked.
-async fn release(api: &Connection, account: &AccountRef, force: bool, wait: Wait) -> Result<Output, CliError> {
+async fn release(api: &Connection, account: &AccountRef, force: bool, wait: WaitOption) -> Result<Output, CliError> {
     let copies: Vec<KeptCopy> =
         api.call(moves::RELEASE.with_ids(account).with_query("force", force.then_some(true))).await?;
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let is_pending_deletion = |kept_copy: &KeptCopy| {
-        kept_copy.until == Timestamp::default()
+        kept_copy.kept_until == Timestamp::default()
             && copies.iter().any(|copy| (copy.account_id, &copy.cell) == (kept_copy.account_id, &kept_copy.cell))
     };
 
@@ -126,7 +126,7 @@ async fn release(api: &Connection, account: &AccountRef, force: bool, wait: Wait
     let format_line =
         |copy: &KeptCopy| format!("The copy of account {} in cell {} {state}.\n", copy.account_id, copy.cell);
     let text: String = copies.iter().map(format_line).collect();
-    let text = api.with_names(&text).await;
+    let text = api.add_account_names(&text).await;
     Ok(Output::new(text, &copies))
 }
 
@@ -134,13 +134,13 @@ pub async fn start(
     api: &Connection,
     account: &AccountRef,
     request: &MoveRequest,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<Output, CliError> {
-    wait_and_report(api, api.send(moves::START.with_ids(&account), request).await?, wait).await
+    wait_and_report(api, api.call_with_body(moves::START.with_ids(&account), request).await?, wait).await
 }
 
-async fn wait_and_report(api: &Connection, account_move: AccountMove, wait: Wait) -> Result<Output, CliError> {
-    let names = api.names([account_move.account_id]).await;
+async fn wait_and_report(api: &Connection, account_move: AccountMove, wait: WaitOption) -> Result<Output, CliError> {
+    let names = api.account_names([account_move.account_id]).await;
     let final_state = watch(api, account_move, wait, &names, Progress::start()).await?;
     if final_state.state == MoveState::Failed {
         return Err(CliError::Failed(describe_move(&final_state, &names).trim_end().to_owned()));
@@ -148,7 +148,7 @@ async fn wait_and_report(api: &Connection, account_move: AccountMove, wait: Wait
 
     let output = Output::new(describe_move(&final_state, &names), &final_state);
     if final_state.state == MoveState::Done {
-        super::damage::check(api, &[final_state.account_id], output).await
+        super::damage::fail_if_damaged(api, &[final_state.account_id], output).await
     } else {
         Ok(output)
     }
@@ -158,8 +158,8 @@ async fn wait_and_report(api: &Connection, account_move: AccountMove, wait: Wait
 pub(super) async fn watch(
     api: &Connection,
     mut account_move: AccountMove,
-    wait: Wait,
-    names: &Names,
+    wait: WaitOption,
+    names: &AccountNames,
     mut progress: Progress,
 ) -> Result<AccountMove, CliError> {
     let clock = Clock::system();
@@ -167,7 +167,7 @@ pub(super) async fn watch(
     while !matches!(account_move.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
         if clock.now() >= deadline {
             let description = format!("the move of account {}", account_move.account_id);
-            return Err(wait.timed_out(&description, "`bulkhead account moves`"));
+            return Err(wait.timeout_error(&description, "`bulkhead account moves`"));
         }
         show_progress(&mut progress, &account_move, names);
         tokio::time::sleep(POLL_PAUSE).await;
@@ -178,7 +178,7 @@ pub(super) async fn watch(
     Ok(account_move)
 }
 
-fn show_progress(progress: &mut Progress, account_move: &AccountMove, names: &Names) {
+fn show_progress(progress: &mut Progress, account_move: &AccountMove, names: &AccountNames) {
     let verb = match account_move.state {
         MoveState::Failed | MoveState::Resuming => "Stopping the move of",
         MoveState::Fencing | MoveState::Switched | MoveState::Done => "Cutting over",
@@ -211,10 +211,10 @@ fn updated_move(watched: AccountMove, latest: AccountMove) -> Result<AccountMove
 }
 
 /// Drains a cell and waits until it is empty. Prints each account that has moved or cannot move.
-pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, CliError> {
+pub async fn drain(api: &Connection, cell: &CellId, wait: WaitOption) -> Result<Cell, CliError> {
     let clock = Clock::system();
     let mut reported_reasons = BTreeMap::new();
-    let started_at = clock.wall();
+    let started_at = clock.wall_time();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let mut cell_status = api.call(moves::DRAIN.with_ids(&cell)).await?;
     let mut progress = Progress::start();
@@ -222,8 +222,8 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, 
 
     while matches!(cell_status.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
-            let remaining_accounts = count(cell_status.accounts, "account");
-            let timeout = duration(Duration::from_secs(wait.wait));
+            let remaining_accounts = format_count(cell_status.accounts, "account");
+            let timeout = format_duration(Duration::from_secs(wait.wait));
             return Err(CliError::Failed(format!(
                 "cell {cell} still has {remaining_accounts} (including copies) after {timeout}; the drain continues \
                  (see `bulkhead account moves`). It also waits for any restore into the cell"
@@ -231,21 +231,22 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, 
         }
 
         let moved_count = total.saturating_sub(cell_status.accounts);
-        progress.draw(&format!("Draining cell {cell}"), ProgressAmount::Accounts { done: moved_count, total });
+        progress
+            .update_bar_only(&format!("Draining cell {cell}"), ProgressAmount::Accounts { done: moved_count, total });
         tokio::time::sleep(RECONCILE_INTERVAL).await;
         cell_status = api.call(cells::SHOW.with_ids(&cell)).await?;
 
         let listing = api.call(moves::LIST).await?;
         for account_move in listing.moves.iter().rev() {
             let is_reportable = account_move.from == *cell
-                && account_move.since >= started_at
+                && account_move.state_entered_at >= started_at
                 && (account_move.state == MoveState::Done || account_move.reason.is_some());
             if is_reportable
                 && reported_reasons.insert(account_move.account_id, account_move.reason.clone())
                     != Some(account_move.reason.clone())
             {
-                let names = api.names([account_move.account_id]).await;
-                progress.log(account_move.since, &describe_move(account_move, &names));
+                let names = api.account_names([account_move.account_id]).await;
+                progress.log(account_move.state_entered_at, &describe_move(account_move, &names));
             }
         }
     }
@@ -271,15 +272,15 @@ pub async fn proposals_text(api: &Connection) -> String {
     };
 
     let text: String = api.call(moves::PROPOSALS).await.unwrap_or_default().iter().map(format_line).collect();
-    api.with_names(&text).await
+    api.add_account_names(&text).await
 }
 
-fn format_route(account_move: &AccountMove, names: &Names) -> String {
+fn format_route(account_move: &AccountMove, names: &AccountNames) -> String {
     let to = account_move.to.as_ref().map_or_else(|| "another cell".to_owned(), ToString::to_string);
     format!("{} from {} to {to}", names.label_for(account_move.account_id), account_move.from)
 }
 
-fn describe_move(account_move: &AccountMove, names: &Names) -> String {
+fn describe_move(account_move: &AccountMove, names: &AccountNames) -> String {
     let route = format_route(account_move, names);
     let details = format_details(account_move);
     let details = if details.is_empty() { details } else { format!(": {details}") };
@@ -295,20 +296,24 @@ fn describe_move(account_move: &AccountMove, names: &Names) -> String {
 fn format_details(account_move: &AccountMove) -> String {
     let mut parts = Vec::new();
     if let Some(progress) = &account_move.progress {
-        let objects = count(progress.objects, "object");
-        let size = bytes(progress.bytes);
+        let objects = format_count(progress.objects, "object");
+        let size = format_bytes(progress.bytes);
         parts.push(if account_move.state == MoveState::Possible && progress.objects_copied == 0 {
             format!("{objects}, {size}")
         } else {
-            format!("{} of {objects} copied ({} of {size})", progress.objects_copied, bytes(progress.bytes_copied))
+            format!(
+                "{} of {objects} copied ({} of {size})",
+                progress.objects_copied,
+                format_bytes(progress.bytes_copied)
+            )
         });
 
-        let remaining_time = duration(Duration::from_secs(progress.remaining_seconds));
+        let remaining_time = format_duration(Duration::from_secs(progress.remaining_seconds));
         parts.extend((progress.remaining_seconds > 1).then(|| format!("at least {remaining_time} to finish")));
-        parts.extend((progress.lag > 0).then(|| format!("{} behind", count(progress.lag, "change"))));
+        parts.extend((progress.lag > 0).then(|| format!("{} behind", format_count(progress.lag, "change"))));
     }
 
-    let format_pause = |ms| duration(Duration::from_millis(ms));
+    let format_pause = |ms| format_duration(Duration::from_millis(ms));
     match (account_move.state, account_move.pause_ms, account_move.expected_pause_ms) {
         (_, Some(ms), _) => parts.push(format!("requests paused for up to {}", format_pause(ms))),
         (MoveState::Copying | MoveState::Fencing, _, Some(ms)) => {
@@ -321,7 +326,7 @@ fn format_details(account_move: &AccountMove) -> String {
     parts.join("; ")
 }
 
-fn list_text(listing: &Moves, names: &Names) -> String {
+fn list_text(listing: &MoveOverview, names: &AccountNames) -> String {
     let move_row = |account_move: &AccountMove| {
         let to = account_move.to.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string);
         let state = format!("{:?}", account_move.state).to_lowercase();
@@ -330,22 +335,25 @@ fn list_text(listing: &Moves, names: &Names) -> String {
             account_move.from.to_string(),
             to,
             state,
-            time(account_move.since),
+            format_time(account_move.state_entered_at),
             format_details(account_move),
         ]
     };
 
     let empty_message = "No recent moves. Start one with `bulkhead account move ACCOUNT`.";
-    let mut text = table(
+    let mut text = render_table(
         ["account", "from", "to", "state", "since", "details"],
         listing.moves.iter().map(move_row),
         empty_message,
     );
 
     let copy_row = |kept_copy: &KeptCopy| {
-        let kept_until =
-            if kept_copy.until == Timestamp::default() { "being deleted".to_owned() } else { time(kept_copy.until) };
-        let can_undo = if kept_copy.follows { "yes" } else { "no" };
+        let kept_until = if kept_copy.kept_until == Timestamp::default() {
+            "being deleted".to_owned()
+        } else {
+            format_time(kept_copy.kept_until)
+        };
+        let can_undo = if kept_copy.is_following { "yes" } else { "no" };
         [
             names.label_for(kept_copy.account_id),
             kept_copy.cell.to_string(),
@@ -357,7 +365,7 @@ fn list_text(listing: &Moves, names: &Names) -> String {
 
     if !listing.copies.is_empty() {
         text.push('\n');
-        text.push_str(&table(
+        text.push_str(&render_table(
             ["account", "copy in", "kept until", "can undo", "details"],
             listing.copies.iter().map(copy_row),
             "",

@@ -20,12 +20,12 @@ const ID_DIGITS: usize = 12;
 
 /// A map from account ids to display names.
 #[derive(Debug, Clone, Default)]
-pub struct Names(BTreeMap<AccountId, String>);
+pub struct AccountNames(BTreeMap<AccountId, String>);
 
-impl Names {
+impl AccountNames {
     /// Returns a label such as `team-a (123456789012)`, or only the id if the name is unknown.
     pub fn label_for(&self, id: AccountId) -> String {
-        self.name(id).map_or_else(|| id.to_string(), |name| label(name, id))
+        self.name(id).map_or_else(|| id.to_string(), |name| account_label(name, id))
     }
 
     pub fn name(&self, id: AccountId) -> Option<&str> {
@@ -33,7 +33,7 @@ impl Names {
     }
 
     /// Adds the name to each `account ID` in `text`.
-    pub fn insert_into(&self, text: &str) -> String {
+    pub fn annotate(&self, text: &str) -> String {
         let mut result = text.to_owned();
         for (range, id) in find_mentions(text).into_iter().rev() {
             result.replace_range(range, &self.label_for(id));
@@ -43,7 +43,7 @@ impl Names {
 }
 
 /// Formats an account as `team-a (123456789012)`.
-pub fn label(name: &str, id: AccountId) -> String {
+pub fn account_label(name: &str, id: AccountId) -> String {
     format!("{name} ({id})")
 }
 
@@ -70,29 +70,32 @@ fn find_mentions(text: &str) -> Vec<(Range<usize>, AccountId)> {
 
 impl Connection {
     /// Looks up the names of these accounts, with a bounded number of requests and within [`TIMEOUT`].
-    pub fn names(&self, ids: impl IntoIterator<Item = AccountId>) -> futures::future::BoxFuture<'_, Names> {
+    pub fn account_names(
+        &self,
+        ids: impl IntoIterator<Item = AccountId>,
+    ) -> futures::future::BoxFuture<'_, AccountNames> {
         // Collect the ids first, so that the future is `Send` even if the iterator is not.
         let ids: BTreeSet<AccountId> = ids.into_iter().collect();
         Box::pin(async move {
-            let mut names = Names::default();
+            let mut names = AccountNames::default();
             let _timed_out = tokio::time::timeout(TIMEOUT, self.fetch_names(ids, &mut names)).await;
             names
         })
     }
 
     /// Turns `account 123456789012` into `account team-a (123456789012)`, except in commands.
-    pub async fn with_names(&self, text: &str) -> String {
-        self.names(mentioned_accounts(text)).await.insert_into(text)
+    pub async fn add_account_names(&self, text: &str) -> String {
+        self.account_names(mentioned_accounts(text)).await.annotate(text)
     }
 
-    async fn fetch_names(&self, mut unresolved_ids: BTreeSet<AccountId>, names: &mut Names) {
+    async fn fetch_names(&self, mut unresolved_ids: BTreeSet<AccountId>, names: &mut AccountNames) {
         let mut after: Option<AccountId> = None;
         for _ in 0..PAGES_MAX {
             if unresolved_ids.len() <= SINGLE_LOOKUPS_MAX {
                 break;
             }
 
-            let page = self.call(accounts::LIST.target().with_query("after", after)).await.unwrap_or_default();
+            let page = self.call(accounts::LIST.without_ids().with_query("after", after)).await.unwrap_or_default();
             let Some(last) = page.last() else { return };
             after = Some(last.account_id);
             for account in page {
@@ -117,9 +120,9 @@ mod tests {
 
     #[test]
     fn names_are_added_to_prose_but_not_to_commands() {
-        let names = Names(BTreeMap::from([("123456789012".parse().expect("an id"), "team-a".to_owned())]));
+        let names = AccountNames(BTreeMap::from([("123456789012".parse().expect("an id"), "team-a".to_owned())]));
         assert_eq!(
-            names.insert_into("Account 123456789012 is full; `x` helps account 123456789012."),
+            names.annotate("Account 123456789012 is full; `x` helps account 123456789012."),
             "Account team-a (123456789012) is full; `x` helps account team-a (123456789012)."
         );
 
@@ -131,7 +134,7 @@ mod tests {
             "account 1研究開発部",
             "account team-a (123456789012)",
         ] {
-            assert_eq!(names.insert_into(unchanged), unchanged);
+            assert_eq!(names.annotate(unchanged), unchanged);
         }
     }
 }

@@ -1,16 +1,16 @@
 //! `bulkhead node`: manages the processes on this machine through their run files, which record each process's PID and
 //! command line. Only `replace` needs the control plane.
 
-use super::{CliError, Output, Settings, control_plane, output::table};
+use super::{CliError, GlobalOptions, Output, control_plane, output::render_table};
 use crate::local_fleet::DevError;
 use bulkhead_control_plane::{config::Config, provision::local::programs};
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
     host_dir::HostDir,
-    limits::POLL_PAUSE,
-    process::{Processes, StartOutcome, StopMode, log_tail},
-    run_file::{Role, RunFile},
+    limits::POLL_INTERVAL,
+    process::{ProcessManager, StartOutcome, StopMode, log_tail},
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{config, env::Clock};
@@ -58,7 +58,7 @@ pub enum Command {
     /// Creates a node with a new number in the same availability zone and waits until its data has been copied. Run the
     /// command again to keep waiting. Requires a running control plane.
     #[command(after_help = "Example: bulkhead node replace c1-2")]
-    Replace(super::replace::Replace),
+    Replace(super::replace::ReplaceNodeCommand),
     /// Restart a process with another build.
     ///
     /// The control plane uses this command to restart itself during a rollout.
@@ -77,7 +77,7 @@ pub enum Command {
 #[derive(Debug, Serialize)]
 pub struct ProcessInfo {
     name: String,
-    role: Role,
+    role: ProcessRole,
     cell: Option<CellId>,
     az: Option<Az>,
     node: NodeId,
@@ -90,12 +90,24 @@ pub struct ProcessInfo {
     log: PathBuf,
 }
 
-impl From<RunFile> for ProcessInfo {
-    fn from(run_file: RunFile) -> Self {
+impl From<ProcessRecord> for ProcessInfo {
+    fn from(run_file: ProcessRecord) -> Self {
         let alive = run_file.is_alive();
         let pid = run_file.instance.as_ref().map(|instance| instance.pid);
-        let RunFile { name, role, cell, az, node, instance: _, argv, mut addresses, log, held, stopped: _ } = run_file;
-        if let (Role::Cell, Some(config)) = (role, argv.last()) {
+        let ProcessRecord {
+            name,
+            role,
+            cell,
+            az,
+            node,
+            instance: _,
+            argv,
+            mut addresses,
+            log_file: log,
+            is_stopped_by_operator: held,
+            last_stopped_instance: _,
+        } = run_file;
+        if let (ProcessRole::Cell, Some(config)) = (role, argv.last()) {
             addresses.extend(endpoint_file::listeners(config.as_ref()));
         }
         Self { name, role, cell, az, node, pid, alive, held, addresses, argv, log }
@@ -103,7 +115,7 @@ impl From<RunFile> for ProcessInfo {
 }
 
 impl Command {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         let processes = &settings.processes();
         match self {
             Self::List => {
@@ -113,14 +125,14 @@ impl Command {
             // On a host, let the host agent start the processes, so that they inherit its user and resource limits.
             Self::Start { names, .. } if HostDir::exists_at(&settings.data) => {
                 names.iter().try_for_each(|name| processes.release(name))?;
-                Ok(Output::done(format!("Asked the host's agent to start {}.", names.join(", "))))
+                Ok(Output::message(format!("Asked the host's agent to start {}.", names.join(", "))))
             }
             Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
             Self::Stop { names } => stop_processes(processes, names, StopMode::Graceful).await,
             Self::Kill { names } => stop_processes(processes, names, StopMode::Kill).await,
             Self::Switch { run, name, to } => {
                 match programs::switch_or_roll_back(&run, &name, &to, &Clock::system()).await? {
-                    true => Ok(Output::done(format!("Restarted {name} with {}.", to.display()))),
+                    true => Ok(Output::message(format!("Restarted {name} with {}.", to.display()))),
                     false => Err(CliError::Failed(format!(
                         "{name} exited after starting with {} and was rolled back to its previous build",
                         to.display()
@@ -129,7 +141,7 @@ impl Command {
             }
             // This arm is never reached: `lib.rs` handles `replace` itself, because it needs a connection to the
             // control plane.
-            Self::Replace(_) => Ok(Output::done("Replacing a node requires the control plane.")),
+            Self::Replace(_) => Ok(Output::message("Replacing a node requires the control plane.")),
         }
     }
 }
@@ -143,13 +155,13 @@ pub fn parse_address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
 }
 
 /// Starts processes. If one exits within `wait`, the error includes the end of its log.
-async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
+async fn start(processes: &ProcessManager, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
     let mut lines = Vec::new();
     let mut started_processes = Vec::new();
     for name in names {
         let run_file = processes.get(&name)?;
         check_data_exists(&run_file)?;
-        let is_new = processes.start_even_if_held(run_file)? == StartOutcome::Started;
+        let is_new = processes.force_start(run_file)? == StartOutcome::Started;
         started_processes.extend(is_new.then(|| processes.get(&name)).transpose()?);
         lines.push(if is_new { format!("Started {name}.") } else { format!("{name} is already running.") });
     }
@@ -157,34 +169,38 @@ async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Res
     let clock = Clock::system();
     let deadline = clock.now() + wait;
     while !started_processes.is_empty() && clock.now() < deadline {
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if let Some(exited_process) = started_processes.iter().find(|process| !process.is_alive()) {
             return Err(DevError::ProcessExited {
                 name: exited_process.name.clone(),
-                log_tail: log_tail(&exited_process.log),
+                log_tail: log_tail(&exited_process.log_file),
             }
             .into());
         }
     }
 
-    Ok(Output::done(lines.join("\n")))
+    Ok(Output::message(lines.join("\n")))
 }
 
 /// Fails if a control plane would start without its database. The process would detect this too, but would report it
 /// only in its log.
-fn check_data_exists(run_file: &RunFile) -> Result<(), CliError> {
-    let config = (run_file.role == Role::ControlPlane).then(|| control_plane::config_path(run_file)).flatten();
+fn check_data_exists(run_file: &ProcessRecord) -> Result<(), CliError> {
+    let config = (run_file.role == ProcessRole::ControlPlane).then(|| control_plane::config_path(run_file)).flatten();
     // If the configuration cannot be read, the process reports the error itself.
     match config.and_then(|file| config::load::<Config>(&file).ok()) {
-        Some(config) => Ok(BootstrapMode::check(&config.data)?),
+        Some(config) => Ok(BootstrapMode::check_can_start(&config.data)?),
         None => Ok(()),
     }
 }
 
 /// Stops the processes concurrently, so that the command can simulate a fault that affects several nodes at once.
-async fn stop_processes(processes: &Processes, names: Vec<String>, stop_mode: StopMode) -> Result<Output, CliError> {
+async fn stop_processes(
+    processes: &ProcessManager,
+    names: Vec<String>,
+    stop_mode: StopMode,
+) -> Result<Output, CliError> {
     let clock = Clock::system();
-    let terminations = names.iter().map(|name| processes.stop_mode(name, stop_mode, &clock));
+    let terminations = names.iter().map(|name| processes.stop(name, stop_mode, &clock));
     futures::future::try_join_all(terminations).await?;
 
     let verb = match stop_mode {
@@ -194,7 +210,7 @@ async fn stop_processes(processes: &Processes, names: Vec<String>, stop_mode: St
 
     let lines: Vec<_> =
         names.iter().map(|name| format!("{verb} {name}. Restart it with `bulkhead node start {name}`.")).collect();
-    Ok(Output::done(lines.join("\n")))
+    Ok(Output::message(lines.join("\n")))
 }
 
 fn list_text(process_infos: &[ProcessInfo]) -> String {
@@ -216,7 +232,7 @@ fn list_text(process_infos: &[ProcessInfo]) -> String {
         ]
     };
 
-    table(
+    render_table(
         ["name", "state", "pid", "az", "addresses"],
         process_infos.iter().map(format_row),
         "No processes found on this machine. Start a fleet with `bulkhead dev up`.",

@@ -3,17 +3,17 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{table, time},
+    output::{format_time, render_table},
 };
 use crate::{
     endpoints::{cells, operations},
     limits::WATCH_SECONDS,
-    names::Names,
+    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{CellState, Operation, OperationKind, OperationState, OperationStep};
 use bulkhead_control_plane::limits::POLL_PAUSE;
-use bulkhead_model::{AccountId, text::duration};
+use bulkhead_model::{AccountId, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
 use std::time::Duration;
@@ -37,22 +37,22 @@ pub enum Command {
         #[arg(value_parser = parse_operation_id)]
         operation: u64,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
 }
 
 /// The `--wait` option of commands that start an operation.
 #[derive(Debug, Clone, Copy, Args)]
-pub struct Wait {
+pub struct WaitOption {
     /// Seconds to wait for completion; 0 returns immediately. The operation continues in the background.
     #[arg(long, value_name = "SECONDS", default_value_t = WATCH_SECONDS)]
     pub wait: u64,
 }
 
-impl Wait {
+impl WaitOption {
     /// Returns the error for an operation that is still running when the wait times out.
-    pub(crate) fn timed_out(self, description: &str, status_command: &str) -> CliError {
-        let timeout = duration(Duration::from_secs(self.wait));
+    pub(crate) fn timeout_error(self, description: &str, status_command: &str) -> CliError {
+        let timeout = format_duration(Duration::from_secs(self.wait));
         CliError::Failed(format!(
             "{description} is still running after {timeout}, so its result is not known yet; see {status_command}"
         ))
@@ -69,12 +69,12 @@ impl Command {
             Self::List => {
                 let all_operations = api.call(operations::LIST).await?;
                 let ids: Vec<_> = all_operations.iter().filter_map(target_account).collect();
-                let names = api.names(ids).await;
+                let names = api.account_names(ids).await;
                 Ok(Output::new(list_text(&all_operations, &names), &all_operations))
             }
             Self::Show { operation } => {
                 let details = api.call(operations::SHOW.with_ids(&operation)).await?;
-                let text = api.with_names(&format_with_steps(&details)).await;
+                let text = api.add_account_names(&format_with_steps(&details)).await;
                 Ok(Output::new(text, &details))
             }
             Self::Watch { operation, wait } => {
@@ -90,7 +90,7 @@ impl Command {
 pub async fn watch(
     api: &Connection,
     initial_operation: Operation,
-    wait: Wait,
+    wait: WaitOption,
     hint: &str,
 ) -> Result<Operation, CliError> {
     let clock = Clock::system();
@@ -124,13 +124,13 @@ pub async fn watch(
                 let target = &operation.target;
                 let id = operation.id;
                 return Err(
-                    wait.timed_out(&format!("{description} {target}"), &format!("`bulkhead operation show {id}`"))
+                    wait.timeout_error(&format!("{description} {target}"), &format!("`bulkhead operation show {id}`"))
                 );
             }
             OperationState::Running => {}
         }
 
-        let elapsed = Duration::from_millis(clock.wall().0.saturating_sub(operation.started_at.0));
+        let elapsed = Duration::from_millis(clock.wall_time().0.saturating_sub(operation.started_at.0));
         let remaining_time = expected_duration.and_then(|expected_duration| expected_duration.checked_sub(elapsed));
         let amount = if shows_stages {
             cell_creation_progress(api, &operation.target, remaining_time).await
@@ -138,7 +138,7 @@ pub async fn watch(
             ProgressAmount::Unknown
         };
 
-        progress.draw(&format!("{} {}", kind_label(operation.kind), operation.target), amount);
+        progress.update_bar_only(&format!("{} {}", kind_label(operation.kind), operation.target), amount);
         tokio::time::sleep(POLL_PAUSE).await;
         operation = api.call(operations::SHOW.with_ids(&operation.id)).await?;
     }
@@ -193,7 +193,7 @@ fn state_label(state_label: &OperationState) -> &'static str {
     }
 }
 
-fn list_text(all_operations: &[Operation], names: &Names) -> String {
+fn list_text(all_operations: &[Operation], names: &AccountNames) -> String {
     let format_row = |operation: &Operation| {
         let last_step = operation.steps.last().map(|step| step.description.clone()).unwrap_or_default();
         let target = target_account(operation).map_or_else(|| operation.target.clone(), |id| names.label_for(id));
@@ -204,13 +204,13 @@ fn list_text(all_operations: &[Operation], names: &Names) -> String {
             description,
             state_label(&operation.state).into(),
             operation.requested_by.clone(),
-            time(operation.started_at),
+            format_time(operation.started_at),
             last_step,
         ]
     };
 
     let rows = all_operations.iter().rev().map(format_row);
-    table(["id", "operation", "state", "by", "started", "last step"], rows, "There are no operations yet.")
+    render_table(["id", "operation", "state", "by", "started", "last step"], rows, "There are no operations yet.")
 }
 
 /// Formats an operation after [`watch`]. Omits the steps if standard output is the same file as standard error, which
@@ -236,7 +236,7 @@ fn headline(operation: &Operation) -> String {
 fn format_with_steps(operation: &Operation) -> String {
     let mut text = headline(operation);
     for step in &operation.steps {
-        text.push_str(&format!("{}  {}\n", time(step.at), step.description));
+        text.push_str(&format!("{}  {}\n", format_time(step.at), step.description));
     }
     if let OperationState::Failed { why: reason } = &operation.state {
         text.push_str(&format!("cause: {reason}\n"));

@@ -12,14 +12,14 @@ pub struct Output {
     text: String,
     json_value: Option<serde_json::Value>,
     /// The exit status.
-    pub status: u8,
+    pub exit_status: u8,
 }
 
 impl Output {
     /// Creates an output from its text form and the value that `--json` prints.
     pub fn new(text: String, json_value: &impl Serialize) -> Self {
         let json_value = serde_json::to_value(json_value).expect("API types have string keys and plain values");
-        Self { text, json_value: Some(json_value), status: 0 }
+        Self { text, json_value: Some(json_value), exit_status: 0 }
     }
 
     /// Creates an output whose JSON is `value` and whose text is `value` formatted by `format_text`.
@@ -28,20 +28,20 @@ impl Output {
     }
 
     /// Creates an output for a command that has no data to return. The text is one sentence and the JSON is `{}`.
-    pub fn done(sentence: impl Into<String>) -> Self {
+    pub fn message(sentence: impl Into<String>) -> Self {
         let json_value = Some(serde_json::Value::Object(serde_json::Map::new()));
-        Self { text: format!("{}\n", sentence.into()), json_value, status: 0 }
+        Self { text: format!("{}\n", sentence.into()), json_value, exit_status: 0 }
     }
 
     /// Creates an empty output, for a command that has already printed its result.
-    pub fn printed() -> Self {
-        Self { text: String::new(), json_value: None, status: 0 }
+    pub fn already_printed() -> Self {
+        Self { text: String::new(), json_value: None, exit_status: 0 }
     }
 
     /// Sets the exit status.
     #[must_use]
     pub fn with_exit_status(self, status: u8) -> Self {
-        Self { status, ..self }
+        Self { exit_status: status, ..self }
     }
 
     /// Appends to the text. The JSON is unchanged.
@@ -69,7 +69,7 @@ impl Output {
 }
 
 /// Formats rows in aligned columns under upper-case headings. Returns `empty_message` if there are no rows.
-pub fn table<const N: usize>(
+pub fn render_table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
     empty_message: &str,
@@ -112,8 +112,8 @@ fn pad_column(text: &str, width: usize) -> String {
 }
 
 /// Formats a time in RFC 3339, in UTC.
-pub fn time(timestamp: Timestamp) -> String {
-    let seconds = i64::try_from(timestamp.seconds()).unwrap_or(i64::MAX);
+pub fn format_time(timestamp: Timestamp) -> String {
+    let seconds = i64::try_from(timestamp.unix_seconds()).unwrap_or(i64::MAX);
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|time| time.format(&Rfc3339).ok());
     time.unwrap_or_else(|| format!("{} ms", timestamp.0))
 }
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn wide_and_combining_characters_stay_aligned() {
         let rows = ["研究部", "cafe\u{301}"].map(|name| [name.to_owned(), "c1".to_owned()]);
-        assert_eq!(table(["name", "cell"], rows, ""), "NAME    CELL\n研究部  c1\ncafe\u{301}    c1\n");
+        assert_eq!(render_table(["name", "cell"], rows, ""), "NAME    CELL\n研究部  c1\ncafe\u{301}    c1\n");
     }
 
     #[test]

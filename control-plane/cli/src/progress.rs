@@ -3,10 +3,10 @@
 //! The caller's polling loop redraws the bar. There is no background thread, because the commands also run in
 //! deterministic simulation tests.
 
-use crate::{limits::PROGRESS_LINE_INTERVAL, output::time};
+use crate::{limits::PROGRESS_LINE_INTERVAL, output::format_time};
 use bulkhead_model::{
     Timestamp,
-    text::{bytes, duration},
+    text::{format_bytes, format_duration},
 };
 use bulkhead_service::env::Clock;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -63,8 +63,8 @@ impl ProgressAmount {
         let (amount, speed, remaining_time) = match self {
             Self::Unknown => (None, None, None),
             Self::Bytes { .. } => (
-                Some(format_amount(bytes)),
-                rate.map(|rate| format!("{}/s", bytes(rate as u64))),
+                Some(format_amount(format_bytes)),
+                rate.map(|rate| format!("{}/s", format_bytes(rate as u64))),
                 estimated_remaining_time,
             ),
             Self::Accounts { .. } => (
@@ -78,8 +78,8 @@ impl ProgressAmount {
         };
 
         let timing = match remaining_time.filter(|remaining_time| remaining_time.as_secs() > 0) {
-            Some(remaining_time) => format!("about {} left", duration(remaining_time)),
-            None => format!("{} elapsed", duration(elapsed)),
+            Some(remaining_time) => format!("about {} left", format_duration(remaining_time)),
+            None => format!("{} elapsed", format_duration(elapsed)),
         };
         [amount, speed, Some(timing)].into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
@@ -99,12 +99,12 @@ pub struct Progress {
 impl Progress {
     pub fn start() -> Self {
         let bar = std::io::stderr().is_terminal().then(ProgressBar::no_length);
-        Self { bar: bar.filter(|bar| !bar.is_hidden()), ..Self::plain() }
+        Self { bar: bar.filter(|bar| !bar.is_hidden()), ..Self::without_bar() }
     }
 
     /// Creates a display that prints lines even on a terminal. Use it for concurrent operations, whose bars would
     /// overwrite each other.
-    pub fn plain() -> Self {
+    pub fn without_bar() -> Self {
         let clock = Clock::system();
         let now = clock.now();
         Self { bar: None, clock, started_at: now, last_line_at: now, baseline: None }
@@ -116,7 +116,7 @@ impl Progress {
 
     /// Prints a line that stays above the bar.
     pub fn log(&self, at: Timestamp, line: &str) {
-        let print = || eprintln!("{}  {}", time(at), line.trim_end());
+        let print = || eprintln!("{}  {}", format_time(at), line.trim_end());
         match &self.bar {
             Some(bar) => bar.suspend(print),
             None => print(),
@@ -126,20 +126,20 @@ impl Progress {
     /// Redraws the bar, or prints a line every few seconds if there is no bar.
     pub fn update(&mut self, message: &str, amount: ProgressAmount) {
         if self.has_bar() {
-            return self.draw(message, amount);
+            return self.update_bar_only(message, amount);
         }
 
         let stats = self.sample_and_format(amount);
         let now = self.clock.now();
         if now >= self.last_line_at + PROGRESS_LINE_INTERVAL {
             self.last_line_at = now;
-            self.log(self.clock.wall(), &format!("{message} ({stats})"));
+            self.log(self.clock.wall_time(), &format!("{message} ({stats})"));
         }
     }
 
     /// Redraws the bar, and does nothing if there is none. For callers that already log each step and need no periodic
     /// lines.
-    pub fn draw(&mut self, message: &str, amount: ProgressAmount) {
+    pub fn update_bar_only(&mut self, message: &str, amount: ProgressAmount) {
         let Some(bar) = self.bar.clone() else { return };
         let (done, total) = amount.position().unwrap_or_default();
         let template = if total.is_some() { BAR_TEMPLATE } else { SPINNER_TEMPLATE };
@@ -192,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn earlier_work_does_not_count_towards_the_rate() {
-        let mut progress = Progress::plain();
+        let mut progress = Progress::without_bar();
         let started_at = progress.started_at;
         assert_eq!(progress.rate(started_at, 1_000), None);
         assert_eq!(progress.rate(started_at + Duration::from_secs(2), 1_010), Some(5.0));
@@ -202,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn bar_position_tracks_amount() {
         let bar = ProgressBar::hidden();
-        let mut progress = Progress { bar: Some(bar.clone()), ..Progress::plain() };
+        let mut progress = Progress { bar: Some(bar.clone()), ..Progress::without_bar() };
         progress.update("Moving", ProgressAmount::Unknown);
         progress.update("Moving", ProgressAmount::Bytes { done: 3, total: Some(8) });
         assert_eq!((bar.position(), bar.length()), (3, Some(8)));

@@ -70,7 +70,7 @@ impl TypedConfirmation {
 ///
 /// # Errors
 /// Fails if the answer cannot be parsed.
-pub fn read_value<T: FromStr<Err: Display> + Display>(question: &str, default: T) -> Result<T, CliError> {
+pub fn prompt_for_value<T: FromStr<Err: Display> + Display>(question: &str, default: T) -> Result<T, CliError> {
     match read_answer(&format!("{question} [{default}] "), &mut io::stdin().lock(), &mut io::stderr())?.as_str() {
         "" => Ok(default),
         input => input

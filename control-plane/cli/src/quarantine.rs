@@ -5,53 +5,53 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{table, time},
+    output::{format_time, render_table},
 };
-use crate::{endpoints::cells, names::Names};
+use crate::{endpoints::cells, names::AccountNames};
 use bulkhead_api::NodeQuarantine;
 use bulkhead_model::{CellId, api::cell::QuarantineScope};
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let nodes = api.call(cells::QUARANTINE.with_ids(&cell)).await?;
     let ids: Vec<_> = nodes.iter().flat_map(|node| &node.quarantined).map(|entry| entry.account).collect();
-    let names = api.names(ids).await;
+    let names = api.account_names(ids).await;
     Ok(Output::new(format_quarantine(cell.as_str(), &nodes, &names), &nodes))
 }
 
 pub async fn lift(api: &Connection, cell: &CellId, shape: &str) -> Result<Output, CliError> {
     api.call(cells::LIFT_QUARANTINE.with_ids(&cell, &shape)).await?;
-    Ok(Output::done(format!("Released {shape} from quarantine. Cell {cell} will accept it within seconds.")))
+    Ok(Output::message(format!("Released {shape} from quarantine. Cell {cell} will accept it within seconds.")))
 }
 
-fn format_quarantine(cell: &str, nodes: &[NodeQuarantine], names: &Names) -> String {
+fn format_quarantine(cell: &str, nodes: &[NodeQuarantine], names: &AccountNames) -> String {
     let mut rows = Vec::new();
     for node in nodes {
         rows.extend(node.quarantined.iter().map(|entry| {
             [
                 format!("{cell}-{}", node.node),
-                entry.shape.clone(),
+                entry.fingerprint.clone(),
                 names.label_for(entry.account),
                 entry.operation.clone(),
                 entry.crashes.to_string(),
                 match entry.scope {
                     QuarantineScope::Node => "this node",
-                    QuarantineScope::Alone => "none (runs one at a time)",
+                    QuarantineScope::OneAtATime => "none (runs one at a time)",
                     QuarantineScope::Cell => "the cell",
                 }
                 .to_owned(),
-                time(entry.until),
+                format_time(entry.until),
             ]
         }));
     }
 
-    let mut text = table(
+    let mut text = render_table(
         ["node", "shape", "account", "operation", "crashes", "refused by", "until"],
         rows,
         "No requests are in quarantine.",
     );
 
     for node in nodes {
-        if let Some(reason) = &node.unreachable {
+        if let Some(reason) = &node.unreachable_reason {
             text.push_str(&format!("{cell}-{} is unreachable: {reason}\n", node.node));
         }
     }
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn output_lists_rejections_per_node_and_unreachable_nodes() {
         let entry = QuarantinedRequest {
-            shape: "00c0ffee00c0ffee".into(),
+            fingerprint: "00c0ffee00c0ffee".into(),
             account: AccountId::new(123_456_789_012).expect("twelve digits"),
             operation: "PutObject".into(),
             crashes: 2,
@@ -76,11 +76,11 @@ mod tests {
         };
 
         let nodes = [
-            NodeQuarantine { node: NodeId(1), quarantined: vec![entry], unreachable: None },
-            NodeQuarantine { node: NodeId(2), quarantined: Vec::new(), unreachable: Some("no answer".into()) },
+            NodeQuarantine { node: NodeId(1), quarantined: vec![entry], unreachable_reason: None },
+            NodeQuarantine { node: NodeId(2), quarantined: Vec::new(), unreachable_reason: Some("no answer".into()) },
         ];
 
-        let text = format_quarantine("c1", &nodes, &Names::default());
+        let text = format_quarantine("c1", &nodes, &AccountNames::default());
         assert!(
             text.contains("c1-1  00c0ffee00c0ffee  123456789012  PutObject  2        the cell    2027-01-15T08:00:00Z"),
             "{text}"

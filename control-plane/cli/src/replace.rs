@@ -6,15 +6,15 @@ use crate::{
     limits::REPLACE_WAIT_SECONDS,
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_api::{ReplaceStep, Replacement};
+use bulkhead_api::{NodeReplacement, ReplaceStep};
 use bulkhead_control_plane::limits::POLL_PAUSE;
-use bulkhead_model::{CellId, NodeId, error_text::StepKind, text::duration};
+use bulkhead_model::{CellId, NodeId, error_text::StepKind, text::format_duration};
 use bulkhead_service::env::Clock;
 use clap::Args;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
-pub struct Replace {
+pub struct ReplaceNodeCommand {
     /// Node to replace, such as c1-2.
     #[arg(value_name = "NODE", value_parser = parse_node, required_unless_present = "node", conflicts_with = "node")]
     name: Option<NodeRef>,
@@ -57,7 +57,7 @@ fn parse_node(text: &str) -> Result<NodeRef, &'static str> {
     Ok(NodeRef { cell, id: number.parse().map(NodeId).map_err(|_| INVALID_NODE_MESSAGE)? })
 }
 
-impl Replace {
+impl ReplaceNodeCommand {
     fn target(&self) -> Result<(CellId, NodeId), String> {
         let NodeRef { cell, id } = self.name.as_ref().or(self.node.as_ref()).ok_or(INVALID_NODE_MESSAGE)?;
         match (cell, &self.cell) {
@@ -112,7 +112,7 @@ async fn replace_until_joined(
         cell = api.call(cells::SHOW.with_ids(cell_id)).await?;
     }
 
-    Progress::start().log(clock.wall(), &format!("A new node has taken over from {cell_id}-{node}."));
+    Progress::start().log(clock.wall_time(), &format!("A new node has taken over from {cell_id}-{node}."));
     Ok(())
 }
 
@@ -137,10 +137,10 @@ pub async fn run(
         && clock.now() < deadline
     {
         if reported_step.replace(replacement.step) != Some(replacement.step) {
-            progress.log(replacement.since, &describe_progress(cell_id, replacement));
+            progress.log(replacement.step_entered_at, &describe_progress(cell_id, replacement));
         }
 
-        progress.draw(&format!("Replacing node {cell_id}-{}", replacement.old), ProgressAmount::Unknown);
+        progress.update_bar_only(&format!("Replacing node {cell_id}-{}", replacement.old), ProgressAmount::Unknown);
         if let Some(operation_id) = cell.operation {
             let operation = api.call(operations::SHOW.with_ids(&operation_id)).await?;
             let last_problem = operation
@@ -153,7 +153,7 @@ pub async fn run(
             if let Some(message) =
                 last_problem.filter(|message| reported_problem.replace(message.clone()).as_ref() != Some(message))
             {
-                progress.log(clock.wall(), &format!("The replacement {message}"));
+                progress.log(clock.wall_time(), &format!("The replacement {message}"));
             }
         }
 
@@ -175,7 +175,7 @@ pub async fn run(
         None => format!("Replaced node {cell_id}-{node}{new_node_note}.\n"),
         Some(replacement) if wait_seconds == 0 => describe_progress(cell_id, replacement),
         Some(replacement) => {
-            let timeout = duration(Duration::from_secs(wait_seconds));
+            let timeout = format_duration(Duration::from_secs(wait_seconds));
             let state = describe_progress(cell_id, replacement);
             let hint = format!("Keep waiting with `bulkhead node replace {cell_id}-{}`.", replacement.old);
             return Err(CliError::Failed(format!("the replacement is not complete after {timeout}. {state}{hint}")));
@@ -183,13 +183,13 @@ pub async fn run(
     };
 
     let damaged_objects = damage::fetch_objects(api, |object| object.cell == *cell_id).await?;
-    let damage_report = api.with_names(&damage::format_objects(&damaged_objects)).await;
+    let damage_report = api.add_account_names(&damage::format_objects(&damaged_objects)).await;
     Ok(Output::new(text + &damage_report, &cell).with_exit_status(u8::from(!damage_report.is_empty())))
 }
 
 /// Describes the progress of a replacement in one sentence.
-pub fn describe_progress(cell: &CellId, replacement: &Replacement) -> String {
-    let Replacement { old, new, step, .. } = replacement;
+pub fn describe_progress(cell: &CellId, replacement: &NodeReplacement) -> String {
+    let NodeReplacement { old, new, step, .. } = replacement;
     let step = match step {
         ReplaceStep::Joining => "is catching up",
         ReplaceStep::Swapping => "is taking over",
@@ -206,7 +206,7 @@ mod tests {
     #[derive(Parser)]
     struct CommandLine {
         #[command(flatten)]
-        replace: Replace,
+        replace: ReplaceNodeCommand,
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Waits for restores and drills (test restores whose copy is deleted afterwards), and describes their results.
 
-use super::{CliError, Connection, Output, operation::Wait, output::time};
+use super::{CliError, Connection, Output, operation::WaitOption, output::format_time};
 use crate::{
     endpoints::{accounts, backups},
-    names::Names,
+    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{BackupRestore, RestoreKind};
@@ -11,17 +11,21 @@ use bulkhead_control_plane::limits::RECONCILE_INTERVAL;
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::AccountState,
-    text::{bytes, count, duration},
+    text::{format_bytes, format_count, format_duration},
 };
 use bulkhead_service::env::Clock;
 use std::time::Duration;
 
 /// Waits for restores to finish and shows their progress. Returns the names of their accounts.
-pub async fn watch(api: &Connection, restores: &mut [BackupRestore], wait: Wait) -> Result<Names, CliError> {
+pub async fn watch(
+    api: &Connection,
+    restores: &mut [BackupRestore],
+    wait: WaitOption,
+) -> Result<AccountNames, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let ids: Vec<_> = restores.iter().map(|restore| restore.account_id).collect();
-    let names = api.names(ids).await;
+    let names = api.account_names(ids).await;
     for restore in restores {
         let mut progress = Progress::start();
         while restore.finished_at.is_none() && clock.now() < deadline {
@@ -43,7 +47,7 @@ pub async fn watch(api: &Connection, restores: &mut [BackupRestore], wait: Wait)
     Ok(names)
 }
 
-fn show_progress(progress: &mut Progress, restore: &BackupRestore, names: &Names) {
+fn show_progress(progress: &mut Progress, restore: &BackupRestore, names: &AccountNames) {
     let account = names.label_for(restore.account_id);
     let message = match (&restore.outcome.last_error, &restore.outcome.failure_reason) {
         (Some(reason), _) => format!("Retrying the restore of {account}: {reason}"),
@@ -61,7 +65,7 @@ pub async fn wait_and_report(
     api: &Connection,
     mut restores: Vec<BackupRestore>,
     start_errors: String,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<Output, CliError> {
     let names = watch(api, &mut restores, wait).await?;
     let is_unsuccessful = |restore: &BackupRestore| {
@@ -77,7 +81,7 @@ pub async fn wait_and_report(
             && restore.outcome.failure_reason.is_none()
     };
 
-    let timer_notice = super::timers::notice(
+    let timer_notice = super::timers::paused_timers_notice(
         api,
         restores.iter().filter(is_completed_restore).map(|restore| restore.account_id).collect(),
     )
@@ -100,10 +104,11 @@ pub async fn wait_and_report(
 
     let output = Output::new(text, &restores).with_exit_status(has_failed.into());
     let account_restores = restores.iter().filter(|restore| matches!(restore.kind, RestoreKind::Account { .. }));
-    super::damage::check(api, &account_restores.map(|restore| restore.account_id).collect::<Vec<_>>(), output).await
+    super::damage::fail_if_damaged(api, &account_restores.map(|restore| restore.account_id).collect::<Vec<_>>(), output)
+        .await
 }
 
-async fn suspension_notice(api: &Connection, id: AccountId, names: &Names) -> String {
+async fn suspension_notice(api: &Connection, id: AccountId, names: &AccountNames) -> String {
     let name = names.label_for(id);
     match api.call(accounts::SHOW.with_ids(&id)).await {
         Ok(account) if account.state == AccountState::Suspended => format!(
@@ -115,7 +120,7 @@ async fn suspension_notice(api: &Connection, id: AccountId, names: &Names) -> St
     }
 }
 
-pub fn describe_restore(restore: &BackupRestore, names: &Names) -> String {
+pub fn describe_restore(restore: &BackupRestore, names: &AccountNames) -> String {
     let BackupRestore { account_id, point, kind: restore_kind, started_at, finished_at, outcome, .. } = restore;
     let account = names.label_for(*account_id);
     let format_destination = |to: &Option<CellId>| to.as_ref().map(|to| format!(" into cell {to}")).unwrap_or_default();
@@ -126,12 +131,12 @@ pub fn describe_restore(restore: &BackupRestore, names: &Names) -> String {
     };
 
     let description = format!("The {kind_label} of account {account}{destination}");
-    let amount = format!("{} ({})", count(outcome.objects, "object"), bytes(outcome.bytes));
+    let amount = format!("{} ({})", format_count(outcome.objects, "object"), format_bytes(outcome.bytes));
     let mut text = match (finished_at, &outcome.failure_reason, &outcome.last_error) {
         (Some(_), Some(reason), _) => format!("{description} has failed: {reason}\n"),
         (Some(finished_at), None, _) => {
-            let elapsed = duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0)));
-            let backup_time = time(point.at);
+            let elapsed = format_duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0)));
+            let backup_time = format_time(point.at);
             let verb = if outcome.skipped_count == 0 { success_verb } else { "Restored only" };
             format!(
                 "{verb} {amount} of account {account}{destination} in {elapsed}, from the backup of {backup_time}.\n"

@@ -6,8 +6,8 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    operation::Wait,
-    output::{key_value_lines, table, time},
+    operation::WaitOption,
+    output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
     timers,
 };
@@ -19,10 +19,10 @@ use crate::{
 use bulkhead_control_plane::http::periods::{format_with_millis, parse_past_time};
 use bulkhead_model::{
     api::cell::{
-        BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindPlanRequest, RewindStatus,
-        RewindTarget, SetUndoDays, UndoLog,
+        BeginRewind, CancelRewind, PlannedChange, RewindCounts, RewindEffect, RewindPlan, RewindPlanRequest,
+        RewindStatus, RewindTarget, SetUndoDays, UndoLogStatus,
     },
-    text::{bytes, count, duration},
+    text::{format_bytes, format_count, format_duration},
 };
 use bulkhead_service::Env;
 use clap::Args;
@@ -52,14 +52,14 @@ pub struct RewindOptions {
     #[command(flatten)]
     yes: Confirmation,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitOption,
 }
 
 /// Everything that a rewind would change.
 #[derive(Debug, Default, Serialize)]
 struct Preview {
     /// The number of changes of each kind and effect.
-    counts: BTreeMap<String, BTreeMap<Effect, u64>>,
+    counts: BTreeMap<String, BTreeMap<RewindEffect, u64>>,
     /// The first few changes of each kind and effect.
     examples: Vec<PlannedChange>,
     #[serde(rename = "compared")]
@@ -79,7 +79,7 @@ impl RewindOptions {
             return Ok(None);
         };
 
-        let target_time = parse_past_time("--at", &time_text, env.clock.wall()).map_err(CliError::Failed)?;
+        let target_time = parse_past_time("--at", &time_text, env.clock.wall_time()).map_err(CliError::Failed)?;
         let target = RewindTarget { at: target_time, bucket, prefix };
         if show || confirmation.will_prompt() {
             let preview = preview(api, account, &target).await?;
@@ -90,7 +90,8 @@ impl RewindOptions {
         }
 
         let rewind_id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
-        let mut current_log = api.send(rewind::BEGIN.with_ids(account), &BeginRewind { target, id: rewind_id }).await?;
+        let mut current_log =
+            api.call_with_body(rewind::BEGIN.with_ids(account), &BeginRewind { target, id: rewind_id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         let mut progress = Progress::start();
         loop {
@@ -104,7 +105,7 @@ impl RewindOptions {
                 return Ok(Some(report(api, account, &rewind).await.with_exit_status(is_incomplete.into())));
             }
 
-            let compared_keys = count(rewind.counts.compared, "key");
+            let compared_keys = format_count(rewind.counts.compared, "key");
             progress.update(&format!("Rewinding {account}: {compared_keys} compared"), ProgressAmount::Unknown);
             tokio::time::sleep(REWIND_POLL_INTERVAL).await;
             current_log = api.call(rewind::UNDO_LOG.with_ids(account)).await.map_err(|error| {
@@ -122,7 +123,7 @@ async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliErr
     let Some(last_rewind) = log.rewind else {
         return Err(CliError::Failed(format!("account {account} has no rewind to cancel")));
     };
-    let rewind = api.send(rewind::CANCEL.with_ids(&account), &CancelRewind { id: last_rewind.id }).await?;
+    let rewind = api.call_with_body(rewind::CANCEL.with_ids(&account), &CancelRewind { id: last_rewind.id }).await?;
     let output = report(api, account, &rewind).await;
     if rewind.cancelled {
         return Ok(output);
@@ -134,7 +135,7 @@ async fn cancel(api: &Connection, account: &AccountRef) -> Result<Output, CliErr
 /// paused or restarted.
 async fn report(api: &Connection, account: &AccountRef, rewind: &RewindStatus) -> Output {
     let timer_notice = match api.call(accounts::SHOW.with_ids(&account)).await {
-        Ok(details) => timers::notice(api, vec![details.account_id]).await,
+        Ok(details) => timers::paused_timers_notice(api, vec![details.account_id]).await,
         Err(error) => {
             format!("Could not list paused lifecycle rules: {error}. Run `bulkhead account timers {account}`.\n")
         }
@@ -146,7 +147,8 @@ async fn preview(api: &Connection, account: &AccountRef, target: &RewindTarget) 
     let mut preview = Preview::default();
     let mut request = RewindPlanRequest { target: target.clone(), from: None };
     loop {
-        let RewindPlan { changes, compared, next } = api.send(rewind::PLAN.with_ids(account), &request).await?;
+        let RewindPlan { changes, compared, next } =
+            api.call_with_body(rewind::PLAN.with_ids(account), &request).await?;
         preview.compared_keys += compared;
         for change in changes {
             let count = preview.counts.entry(change.kind.clone()).or_default().entry(change.effect).or_default();
@@ -166,9 +168,9 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
     for (kind, effects) in &preview.counts {
         for (effect, count) in effects {
             let verb = match effect {
-                Effect::BringBack => "restore",
-                Effect::Revert => "revert",
-                Effect::Delete => "delete",
+                RewindEffect::BringBack => "restore",
+                RewindEffect::Revert => "revert",
+                RewindEffect::Delete => "delete",
             };
 
             let examples = preview.examples.iter().filter(|change| (&change.kind, change.effect) == (kind, *effect));
@@ -180,11 +182,15 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
         }
     }
 
-    let changes = table(["action", "kind", "count", "names"], rows, "Nothing would change.");
-    let deletes_users = preview.counts.get("user").is_some_and(|effects| effects.contains_key(&Effect::Delete));
+    let changes = render_table(["action", "kind", "count", "names"], rows, "Nothing would change.");
+    let deletes_users = preview.counts.get("user").is_some_and(|effects| effects.contains_key(&RewindEffect::Delete));
     let warning =
         if deletes_users { "The access keys of deleted users are lost, even if you undo the rewind.\n" } else { "" };
-    format!("Rewind to {} ({} compared):\n{changes}{warning}", time(target.at), count(preview.compared_keys, "key"))
+    format!(
+        "Rewind to {} ({} compared):\n{changes}{warning}",
+        format_time(target.at),
+        format_count(preview.compared_keys, "key")
+    )
 }
 
 fn rewind_summary_rows(rewind: &RewindStatus, account: &AccountRef) -> Vec<(&'static str, String)> {
@@ -204,7 +210,10 @@ fn rewind_summary_rows(rewind: &RewindStatus, account: &AccountRef) -> Vec<(&'st
     let state = match finished_at {
         Some(finished_at) => {
             let outcome = if rewind.cancelled { "cancelled" } else { "finished" };
-            format!("{outcome} after {}", duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0))))
+            format!(
+                "{outcome} after {}",
+                format_duration(Duration::from_millis(finished_at.0.saturating_sub(started_at.0)))
+            )
         }
         None => format!(
             "running; check it with `bulkhead account undo-log {account}`, or stop it with `bulkhead account rewind \
@@ -213,9 +222,9 @@ fn rewind_summary_rows(rewind: &RewindStatus, account: &AccountRef) -> Vec<(&'st
     };
 
     let mut lines = vec![
-        ("rewind", format!("to {}{scope_flags}, {state}", time(*target_time))),
-        ("objects", format!("{restored} restored, {deleted} deleted ({} compared)", count(compared, "key"))),
-        ("bucket settings", format!("{} changed", count(buckets, "bucket"))),
+        ("rewind", format!("to {}{scope_flags}, {state}", format_time(*target_time))),
+        ("objects", format!("{restored} restored, {deleted} deleted ({} compared)", format_count(compared, "key"))),
+        ("bucket settings", format!("{} changed", format_count(buckets, "bucket"))),
         ("identities", format!("{identities} changed (users, groups, roles and policies)")),
     ];
 
@@ -248,7 +257,7 @@ pub async fn undo_log(
                 log_text(&log, account)
             ))?;
         }
-        log = api.send(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?;
+        log = api.call_with_body(rewind::SET_UNDO_DAYS.with_ids(account), &request).await?;
     }
 
     Ok(Output::new(log_text(&log, account), &log))
@@ -260,20 +269,25 @@ pub fn parse_days(text: &str) -> Result<SetUndoDays, &'static str> {
     days.map(|days| SetUndoDays { days }).map_err(|_| "expected a number of days, or `default`")
 }
 
-fn log_text(log: &UndoLog, account: &AccountRef) -> String {
+fn log_text(log: &UndoLogStatus, account: &AccountRef) -> String {
     let default_note = if log.is_default { " (default from the setting cell.undo-days)" } else { "" };
     let mut lines = vec![
-        ("retention", format!("{}{default_note}", count(log.days, "day"))),
+        ("retention", format!("{}{default_note}", format_count(log.days, "day"))),
         ("earliest rewind", log.earliest.map_or_else(|| "none (the undo log is disabled)".into(), format_with_millis)),
         (
             "size",
-            format!("{} of overwritten and deleted objects in {}", bytes(log.bytes), count(log.records, "record")),
+            format!(
+                "{} of overwritten and deleted objects in {}",
+                format_bytes(log.bytes),
+                format_count(log.records, "record")
+            ),
         ),
     ];
 
     lines.extend(
-        log.shortened_at
-            .map(|shortened_at| ("last shortened", format!("{}, because the cell was full", time(shortened_at)))),
+        log.shortened_at.map(|shortened_at| {
+            ("last shortened", format!("{}, because the cell was full", format_time(shortened_at)))
+        }),
     );
 
     lines.extend(log.rewind.iter().flat_map(|rewind| rewind_summary_rows(rewind, account)));

@@ -3,8 +3,8 @@
 use super::{
     CliError, Connection, Output,
     host::system,
-    operation::Wait,
-    output::{key_value_lines, table, time},
+    operation::WaitOption,
+    output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
 use crate::{
@@ -19,7 +19,7 @@ use bulkhead_control_plane::{
 };
 use bulkhead_hosting::{
     builds::{self, BuildInfo},
-    error::with_path,
+    error::io_error_at,
     host_dir::HostDir,
     limits::REPORT_INTERVAL,
 };
@@ -64,7 +64,7 @@ pub enum Command {
         #[arg(long)]
         finish: bool,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Show the latest rollout and the builds that are running.
     #[command(after_help = "Example: bulkhead rollout status")]
@@ -85,7 +85,7 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead rollout rollback")]
     Rollback {
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Finish the rollout and enable the build's new data formats.
     ///
@@ -95,7 +95,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
 }
 
@@ -109,17 +109,18 @@ impl Command {
 
         let status = match self {
             Self::Start { build, bake_seconds, requests, no_new_cell, finish, wait } => {
-                let program = build.map_or_else(std::env::current_exe, Ok).map_err(with_path(Path::new("bulkhead")))?;
+                let program =
+                    build.map_or_else(std::env::current_exe, Ok).map_err(io_error_at(Path::new("bulkhead")))?;
                 start(
                     api,
                     &program,
-                    RolloutPace { bake_seconds, requests, finishes_automatically: finish },
+                    RolloutPace { bake_seconds, requests_min: requests, finishes_automatically: finish },
                     !no_new_cell,
                     wait,
                 )
                 .await?
             }
-            Self::Status { wait } => watch(api, Wait { wait }).await?,
+            Self::Status { wait } => watch(api, WaitOption { wait }).await?,
             Self::Pause => api.call(rollouts::PAUSE).await?,
             Self::Resume => api.call(rollouts::RESUME).await?,
             Self::Finish { yes: confirmation, wait } => {
@@ -148,7 +149,7 @@ pub async fn start(
     build: &Path,
     pace: RolloutPace,
     certify_in_new_cell: bool,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<RolloutStatus, CliError> {
     let initial_status = api.call(rollouts::STATUS).await?;
     let host_dir = HostDir { dir: initial_status.home };
@@ -159,11 +160,12 @@ pub async fn start(
 
     let path = find_executable(&host_dir, build)?;
     let build_info = BuildInfo::query(&path).await?;
-    let program = File::open(&path).map_err(with_path(&path))?;
+    let program = File::open(&path).map_err(io_error_at(&path))?;
     system::run_as_agent_user(&host_dir, || Ok(builds::install(&host_dir, &build_info.build, program)?))?;
 
-    let is_already_deployed = initial_status.builds.len() == 1 && initial_status.builds.contains_key(&build_info.build);
-    api.send(rollouts::START, &StartRollout { about: build_info, pace, new_cell: certify_in_new_cell }).await?;
+    let is_already_deployed = initial_status.processes_by_build.len() == 1
+        && initial_status.processes_by_build.contains_key(&build_info.build);
+    api.call_with_body(rollouts::START, &StartRollout { build_info, pace, certify_in_new_cell }).await?;
     if is_already_deployed {
         eprintln!("The fleet already runs this build, so the rollout only checks it. Use --build to select another.");
     }
@@ -181,7 +183,7 @@ pub async fn start(
 fn find_executable(host_dir: &HostDir, path_or_name: &Path) -> Result<PathBuf, CliError> {
     let dirs = [
         path_or_name.to_owned(),
-        host_dir.file("builds").join(path_or_name),
+        host_dir.file_path("builds").join(path_or_name),
         Path::new(PACKAGED_BUILDS_DIR).join(path_or_name),
     ];
 
@@ -198,12 +200,12 @@ fn find_executable(host_dir: &HostDir, path_or_name: &Path) -> Result<PathBuf, C
         )));
     };
 
-    Ok(std::path::absolute(&executable).map_err(with_path(&executable))?)
+    Ok(std::path::absolute(&executable).map_err(io_error_at(&executable))?)
 }
 
 /// Follows the rollout until it finishes or the wait expires. Errors are retried, because the rollout also restarts the
 /// control plane.
-async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> {
+async fn watch(api: &Connection, wait: WaitOption) -> Result<RolloutStatus, CliError> {
     let clock = Clock::system();
     let mut last_printed = None::<OperationStep>;
     let deadline = clock.now() + Duration::from_secs(wait.wait);
@@ -219,7 +221,7 @@ async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> 
                 .position(|step| Some(step) == last_printed.as_ref())
                 .map_or(0, |index| index + 1);
             operation.steps[first_new_step..].iter().for_each(|step| progress.log(step.at, &step.description));
-            progress.draw(&rollout.progress, progress_amount(rollout));
+            progress.update_bar_only(&rollout.progress, progress_amount(rollout));
             last_printed = operation.steps.last().cloned();
         }
 
@@ -237,7 +239,7 @@ async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> 
 /// remaining waves (stages of the rollout) and the duration of the latest restart.
 fn progress_amount(rollout: &BuildRollout) -> ProgressAmount {
     let total = rollout.builds_before.values().filter(|build| **build != rollout.build).count() as u64;
-    let is_restarting = rollout.restart.as_ref().is_some_and(|restart| rollout.has_reached(&restart.process));
+    let is_restarting = rollout.restart.as_ref().is_some_and(|restart| rollout.has_updated(&restart.process));
     let done = (rollout.updated_processes.len() as u64).saturating_sub(is_restarting.into());
     let restart_seconds = total.saturating_sub(done) * rollout.restart_seconds.first().copied().unwrap_or_default();
     let remaining_time = Duration::from_secs(rollout.waves.len() as u64 * rollout.pace.bake_seconds + restart_seconds);
@@ -255,31 +257,31 @@ fn progress_amount(rollout: &BuildRollout) -> ProgressAmount {
 fn format_status(status: &RolloutStatus) -> String {
     let last_rollout =
         status.rollout.as_ref().map_or_else(|| "No rollout has been started.\n".to_owned(), describe_rollout);
-    let build_rows = status.builds.iter().map(|(build, names)| {
+    let build_rows = status.processes_by_build.iter().map(|(build, names)| {
         [build.clone(), if names.len() > 12 { format!("{} processes", names.len()) } else { names.join(", ") }]
     });
 
     let tested_build_rows =
-        status.proofs.iter().filter(|proof| status.builds.contains_key(&proof.build)).map(|proof| {
+        status.proofs.iter().filter(|proof| status.processes_by_build.contains_key(&proof.build)).map(|proof| {
             let tested_by = if proof.certificate.is_some() { "certification" } else { "rollout (not certified)" };
             [
                 proof.build.clone(),
                 proof.blueprint_hash.chars().take(12).collect(),
                 proof.cell.to_string(),
-                time(proof.proven_at),
+                format_time(proof.proven_at),
                 tested_by.into(),
             ]
         });
 
     let untested_cell_warnings = status
-        .unproven
+        .unproven_cells
         .iter()
         .map(|cell| format!("Cell {cell} runs a build that has not been tested with its blueprint.\n"));
 
     format!(
         "{last_rollout}\n{}\n{}{}",
-        table(["build", "processes"], build_rows, "No processes are running."),
-        table(
+        render_table(["build", "processes"], build_rows, "No processes are running."),
+        render_table(
             ["tested build", "blueprint", "cell", "time", "tested by"],
             tested_build_rows,
             "No running build has been tested yet."
@@ -323,7 +325,7 @@ mod tests {
     fn rollout(previous_build: &str, state: RolloutState) -> BuildRollout {
         BuildRollout {
             build: "new".into(),
-            pace: RolloutPace { bake_seconds: 60, requests: 1, finishes_automatically: false },
+            pace: RolloutPace { bake_seconds: 60, requests_min: 1, finishes_automatically: false },
             has_new_format: false,
             state,
             waves: vec![Wave::Routers],

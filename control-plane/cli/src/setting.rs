@@ -2,19 +2,19 @@
 
 use super::{
     CliError, Connection, Output,
-    operation::Wait,
-    output::{key_value_lines, table, time},
+    operation::WaitOption,
+    output::{format_time, key_value_lines, render_table},
 };
 use crate::endpoints::settings;
 use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
 use bulkhead_control_plane::{
-    limits::{BAKE_SECONDS, POLL_PAUSE},
+    limits::{BAKE_SECONDS_DEFAULT, POLL_PAUSE},
     settings::rules::values_after_change,
 };
 use bulkhead_model::{
     CellId,
-    settings::{SettingValue, Share, Value},
-    text::{count, duration},
+    settings::{PercentOverride, SettingValue, Value},
+    text::{format_count, format_duration},
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -74,15 +74,15 @@ pub struct Set {
     #[arg(long, value_name = "VERSION")]
     expected_version: Option<u64>,
     /// Seconds to monitor each wave before starting the next (10 to 86400). Use 0 to change all cells at once.
-    #[arg(long, value_name = "SECONDS", default_value_t = BAKE_SECONDS)]
+    #[arg(long, value_name = "SECONDS", default_value_t = BAKE_SECONDS_DEFAULT)]
     bake_seconds: u64,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitOption,
 }
 
 /// A `--share` option, such as `10=reads`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct ShareOption(Share);
+struct ShareOption(PercentOverride);
 
 impl FromStr for ShareOption {
     type Err = String;
@@ -91,7 +91,7 @@ impl FromStr for ShareOption {
         let parsed = text.split_once('=').and_then(|(percent, value)| Some((percent.parse().ok()?, value)));
         let (percent, value) =
             parsed.ok_or_else(|| format!("expected PERCENT=VALUE, such as 10=reads, but got {text:?}"))?;
-        Ok(Self(Share { percent, value: value.into() }))
+        Ok(Self(PercentOverride { percent, value: value.into() }))
     }
 }
 
@@ -102,7 +102,7 @@ impl Command {
                 let all_settings = api.call(settings::LIST).await?;
                 let headings = ["setting", "value", "overrides", "version", "critical", "next step"];
                 Ok(Output::new(
-                    table(headings, all_settings.iter().map(setting_row), "There are no settings."),
+                    render_table(headings, all_settings.iter().map(setting_row), "There are no settings."),
                     &all_settings,
                 ))
             }
@@ -113,12 +113,14 @@ impl Command {
                 let name = set.setting.clone();
                 let wait = set.wait;
                 let updated_setting =
-                    watch(api, api.send(settings::SET.with_ids(&name), &set.into_request()).await?, wait).await?;
+                    watch(api, api.call_with_body(settings::SET.with_ids(&name), &set.into_request()).await?, wait)
+                        .await?;
                 Ok(Output::formatted(format_setting, &updated_setting))
             }
             Self::Rollback { setting, expected_version } => {
-                let updated_setting =
-                    api.send(settings::ROLL_BACK.with_ids(&setting), &RollBackSetting { expected_version }).await?;
+                let updated_setting = api
+                    .call_with_body(settings::ROLL_BACK.with_ids(&setting), &RollBackSetting { expected_version })
+                    .await?;
                 Ok(Output::formatted(format_setting, &updated_setting))
             }
         }
@@ -145,11 +147,12 @@ impl Set {
 
 /// Waits for a change to reach every cell and prints each step on standard error. A change that is rolled back is an
 /// error.
-async fn watch(api: &Connection, initial_setting: Setting, wait: Wait) -> Result<Setting, CliError> {
+async fn watch(api: &Connection, initial_setting: Setting, wait: WaitOption) -> Result<Setting, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let Some(change) = initial_setting.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(initial_setting) };
-    let expected_values = values_after_change(initial_setting.values.clone(), &change.target, change.to.as_ref());
+    let expected_values =
+        values_after_change(initial_setting.values.clone(), &change.target, change.new_value.as_ref());
     let name = initial_setting.name.clone();
     let mut current = initial_setting;
     let mut reported_version = 0;
@@ -170,7 +173,7 @@ async fn watch(api: &Connection, initial_setting: Setting, wait: Wait) -> Result
         }
 
         if clock.now() >= deadline {
-            let timeout = duration(Duration::from_secs(wait.wait));
+            let timeout = format_duration(Duration::from_secs(wait.wait));
             let advice = format!("Check its progress with `bulkhead setting show {name}`.");
             return Err(CliError::Failed(format!(
                 "the change to {name} is still in progress after {timeout}. {advice}"
@@ -187,7 +190,7 @@ fn setting_row(setting: &Setting) -> [String; 6] {
     [
         setting.name.clone(),
         format_value(setting.values.fleet.as_ref(), &setting.default),
-        if override_count == 0 { "-".into() } else { count(override_count, "cell") },
+        if override_count == 0 { "-".into() } else { format_count(override_count, "cell") },
         setting.version.to_string(),
         if setting.critical { "yes" } else { "-" }.into(),
         setting.next_step.clone(),
@@ -196,7 +199,9 @@ fn setting_row(setting: &Setting) -> [String; 6] {
 
 /// Formats a value, followed by the values for percentages of accounts, such as `off, 10% reads`.
 fn format_value(configured: Option<&SettingValue>, default: &Value) -> String {
-    let Some(SettingValue { value, shares }) = configured else { return format!("{default} (default)") };
+    let Some(SettingValue { value, percent_overrides: shares }) = configured else {
+        return format!("{default} (default)");
+    };
     let shares = shares.iter().map(|share| format!(", {}% {}", share.percent, share.value));
     std::iter::once(value.to_string()).chain(shares).collect()
 }
@@ -206,7 +211,7 @@ fn format_setting(setting: &Setting) -> String {
     let mut rows = vec![
         ("setting", setting.name.clone()),
         ("description", setting.description.clone()),
-        ("allowed", setting.allowed.clone()),
+        ("allowed", setting.allowed_values.clone()),
         ("critical", if setting.critical { "yes; changes require --expected-version" } else { "no" }.into()),
         ("version", setting.version.to_string()),
         ("value", format_or_default(setting.values.fleet.as_ref())),
@@ -229,14 +234,14 @@ fn format_setting(setting: &Setting) -> String {
     );
 
     if let Some(rollout) = &setting.rollout {
-        let new_value = format_or_default(rollout.to.as_ref());
+        let new_value = format_or_default(rollout.new_value.as_ref());
         let updated_cells = rollout.updated_cells.len();
         let total_cells = rollout.updated_cells.len() + rollout.remaining.len();
         rows.push((
             "changing to",
             format!(
                 "{new_value} (applied to {updated_cells} of {}, started by {})",
-                count(total_cells, "cell"),
+                format_count(total_cells, "cell"),
                 rollout.author
             ),
         ));
@@ -249,7 +254,10 @@ fn format_setting(setting: &Setting) -> String {
 
     let history = setting.history.iter().rev();
     rows.extend(history.map(|entry| {
-        ("previously", format!("{}, until {}", format_or_default(entry.values.fleet.as_ref()), time(entry.until)))
+        (
+            "previously",
+            format!("{}, until {}", format_or_default(entry.values.fleet.as_ref()), format_time(entry.replaced_at)),
+        )
     }));
     key_value_lines(&rows)
 }
@@ -260,7 +268,7 @@ mod tests {
 
     #[test]
     fn share_option_accepts_only_percent_equals_value() {
-        let share = |percent, value: &str| Ok(ShareOption(Share { percent, value: value.into() }));
+        let share = |percent, value: &str| Ok(ShareOption(PercentOverride { percent, value: value.into() }));
         assert_eq!("10=reads".parse(), share(10, "reads"));
         assert_eq!("5=true".parse(), share(5, "true"));
         for invalid in ["reads", "10", "=reads", "x=reads"] {
@@ -270,7 +278,10 @@ mod tests {
 
     #[test]
     fn formatted_value_shows_shares_and_labels_defaults() {
-        let value = SettingValue { value: "off".into(), shares: vec![Share { percent: 10, value: "reads".into() }] };
+        let value = SettingValue {
+            value: "off".into(),
+            percent_overrides: vec![PercentOverride { percent: 10, value: "reads".into() }],
+        };
         assert_eq!(format_value(Some(&value), &"all".into()), "off, 10% reads");
         assert_eq!(format_value(None, &"all".into()), "all (default)");
     }

@@ -3,14 +3,14 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    output::{table, time},
+    output::{format_time, render_table},
 };
-use crate::{endpoints::monitoring, names::label};
-use bulkhead_api::slo::{Breach, Budget, SloReport};
+use crate::{endpoints::monitoring, names::account_label};
+use bulkhead_api::slo::{ErrorBudget, SloBreach, SloReport};
 
 pub async fn show(api: &Connection, account: Option<AccountRef>) -> Result<Output, CliError> {
     let report = api
-        .call(account.map_or(monitoring::SLO.target(), |account| monitoring::ACCOUNT_SLO.with_ids(&account)))
+        .call(account.map_or(monitoring::SLO.without_ids(), |account| monitoring::ACCOUNT_SLO.with_ids(&account)))
         .await?;
     Ok(Output::formatted(format_report, &report))
 }
@@ -20,7 +20,7 @@ fn format_report(report: &SloReport) -> String {
     let mut details = String::new();
     if let Some(account) = &report.account {
         rows.push(budget_row(
-            format!("requests of {}", label(&account.display_name, account.account_id)),
+            format!("requests of {}", account_label(&account.display_name, account.account_id)),
             "succeed",
             account.availability,
         ));
@@ -35,19 +35,23 @@ fn format_report(report: &SloReport) -> String {
                 "\n{cell}: not probed. Check that `probe_seconds` is above 0 and that all processes have been \
                  upgraded.\n"
             ),
-            (Some(probed_at), true) => format!("\n{cell}: no breaches (last probed at {})\n", time(probed_at)),
-            (Some(probed_at), false) => format!("\n{cell}: breaches (last probed at {})\n", time(probed_at)),
+            (Some(probed_at), true) => format!("\n{cell}: no breaches (last probed at {})\n", format_time(probed_at)),
+            (Some(probed_at), false) => format!("\n{cell}: breaches (last probed at {})\n", format_time(probed_at)),
         });
 
         details.extend(cell_report.breaches.iter().map(format_breach));
     }
 
     let headings = ["source", "objective", "actual", "requests", "bad", "budget left"];
-    let budget_table = table(headings, rows, "No cells are in service.");
-    format!("Objectives from {} to {}\n\n{budget_table}{details}", time(report.from), time(report.to))
+    let budget_table = render_table(headings, rows, "No cells are in service.");
+    format!("Objectives from {} to {}\n\n{budget_table}{details}", format_time(report.from), format_time(report.to))
 }
 
-fn budget_row(source: String, objective: &str, Budget { allowed, requests, bad, remaining }: Budget) -> [String; 6] {
+fn budget_row(
+    source: String,
+    objective: &str,
+    ErrorBudget { allowed_fraction: allowed, requests, bad, remaining }: ErrorBudget,
+) -> [String; 6] {
     let success_percent = |bad_fraction: f64| format!("{}%", ((1.0 - bad_fraction) * 1e6).round() / 1e4);
     let actual = remaining.map_or_else(|| "-".to_owned(), |_| success_percent(bad as f64 / requests as f64));
     let remaining = match remaining {
@@ -66,11 +70,11 @@ fn budget_row(source: String, objective: &str, Budget { allowed, requests, bad, 
     ]
 }
 
-fn format_breach(Breach { from, to, failed, slow, symptom, cause }: &Breach) -> String {
+fn format_breach(SloBreach { from, to, failed, slow, symptom, cause }: &SloBreach) -> String {
     let cause = cause.as_deref().unwrap_or("unknown; no health problem was reported at the time");
     format!(
         "  {} to {}: {failed} failed, {slow} slow\n    symptom  {symptom}\n    cause    {cause}\n",
-        time(*from),
-        time(*to)
+        format_time(*from),
+        format_time(*to)
     )
 }

@@ -5,13 +5,13 @@ use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
     moves,
-    operation::Wait,
-    output::{table, time},
+    operation::WaitOption,
+    output::{format_time, render_table},
     prompt::Confirmation,
 };
 use crate::{
     endpoints::{accounts, cells, recovery, standbys},
-    names::Names,
+    names::AccountNames,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_api::{
@@ -20,7 +20,7 @@ use bulkhead_api::{
 use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::CONCURRENT_ACCOUNTS};
 use bulkhead_model::{
     AccountId, CellId,
-    text::{count, duration},
+    text::{format_count, format_duration},
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -88,7 +88,7 @@ impl AccountSelection {
             return Err(CliError::Failed("no such cell or region; list them with `bulkhead fleet`".into()));
         }
 
-        let all_accounts = api.accounts().await?.into_iter();
+        let all_accounts = api.list_accounts().await?.into_iter();
         Ok(all_accounts
             .filter(|account| cells.iter().any(|cell| cell.cell == account.cell))
             .map(|account| account.account_id)
@@ -112,7 +112,7 @@ pub enum Command {
         #[arg(long, value_name = "CELL")]
         to: Option<CellId>,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Delete an account's standby.
     ///
@@ -129,7 +129,7 @@ pub enum Command {
 }
 
 pub async fn set_regions(api: &Connection, account: &AccountRef, regions: Vec<String>) -> Result<Output, CliError> {
-    let response = api.send(standbys::SET_REGIONS.with_ids(&account), &SetRegions { regions }).await?;
+    let response = api.call_with_body(standbys::SET_REGIONS.with_ids(&account), &SetRegions { regions }).await?;
     Ok(Output::new(format!("Allowed regions for account {account}: {}.\n", response.regions.join(", ")), &response))
 }
 
@@ -138,7 +138,7 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
         None => {
             let standby_list = api.call(standbys::LIST).await?;
             let ids: Vec<_> = standby_list.iter().map(|standby| standby.account_id).collect();
-            let names = api.names(ids).await;
+            let names = api.account_names(ids).await;
             Ok(Output::new(list_text(&standby_list, &names), &standby_list))
         }
         Some(Command::Add { accounts: account_selection, in_region, to, wait }) => {
@@ -151,7 +151,7 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
         Some(Command::Remove { account, cell, yes: confirmation }) => {
             confirmation.confirm(&format!("This deletes the standby of account {account} in cell {cell}."))?;
             api.call(standbys::REMOVE.with_ids(&account, &cell)).await?;
-            Ok(Output::done(format!(
+            Ok(Output::message(format!(
                 "The standby of account {account} in cell {cell} will be deleted once the account's data is verified. \
                  Check the progress with `bulkhead account standby`."
             )))
@@ -159,19 +159,24 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
     }
 }
 
-async fn add(api: &Connection, accounts: &[AccountId], request: &AddStandby, wait: Wait) -> Result<Output, CliError> {
+async fn add(
+    api: &Connection,
+    accounts: &[AccountId],
+    request: &AddStandby,
+    wait: WaitOption,
+) -> Result<Output, CliError> {
     let clock = Clock::system();
     let mut errors = String::new();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     for account in accounts {
-        match api.send(standbys::ADD.with_ids(&account), request).await {
+        match api.call_with_body(standbys::ADD.with_ids(&account), request).await {
             Err(error) if accounts.len() == 1 => return Err(error),
             Err(error) => errors.push_str(&format!("{error}\n")),
             Ok(_) => {}
         }
     }
 
-    let names = api.names(accounts.to_vec()).await;
+    let names = api.account_names(accounts.to_vec()).await;
     let mut progress = Progress::start();
     let total = accounts.len() as u64;
     loop {
@@ -195,9 +200,9 @@ async fn add(api: &Connection, accounts: &[AccountId], request: &AddStandby, wai
             }
 
             let has_failed = !errors.is_empty() || is_copying && wait.wait > 0;
-            let output = Output::new(list_text(&standby_list, &names) + &names.insert_into(&errors), &standby_list)
+            let output = Output::new(list_text(&standby_list, &names) + &names.annotate(&errors), &standby_list)
                 .with_exit_status(has_failed.into());
-            return super::damage::check(api, accounts, output).await;
+            return super::damage::fail_if_damaged(api, accounts, output).await;
         }
 
         let copying_count = standby_list.iter().filter(|standby| standby.state == StandbyState::Copying).count() as u64;
@@ -209,14 +214,15 @@ async fn add(api: &Connection, accounts: &[AccountId], request: &AddStandby, wai
     }
 }
 
-fn list_text(standby_list: &[Standby], names: &Names) -> String {
+fn list_text(standby_list: &[Standby], names: &AccountNames) -> String {
     let format_row = |standby: &Standby| {
-        let lag = standby
-            .lag_changes
-            .zip(standby.lag_ms)
-            .map(|(changes, ms)| format!("{}, {}", count(changes, "change"), duration(Duration::from_millis(ms))));
+        let lag = standby.lag_changes.zip(standby.lag_ms).map(|(changes, ms)| {
+            format!("{}, {}", format_count(changes, "change"), format_duration(Duration::from_millis(ms)))
+        });
 
-        let in_sync = standby.in_sync.map(|in_sync| format!("{} at position {}", time(in_sync.at), in_sync.position));
+        let in_sync = standby
+            .last_sync_point
+            .map(|in_sync| format!("{} at position {}", format_time(in_sync.at), in_sync.feed_position));
         [
             names.label_for(standby.account_id),
             standby.serving_cell.as_ref().map_or_else(|| "none".into(), ToString::to_string),
@@ -229,7 +235,7 @@ fn list_text(standby_list: &[Standby], names: &Names) -> String {
     };
 
     let empty_message = "No account has a standby. Add one with `bulkhead account standby add ACCOUNT --in REGION`.";
-    table(
+    render_table(
         ["account", "cell", "standby", "state", "lag", "last in sync", "details"],
         standby_list.iter().map(format_row),
         empty_message,
@@ -251,7 +257,7 @@ pub struct FailOver {
     #[command(flatten)]
     yes: Confirmation,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitOption,
 }
 
 const ISOLATED_CELL_WARNING: &str = "If the old cell is only disconnected, stop the routers and workers that can still \
@@ -275,14 +281,14 @@ struct FailoverResult {
 impl FailOver {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let accounts = self.accounts.find_with_lost(api).await?;
-        let selection_text = count(accounts.len(), "account");
+        let selection_text = format_count(accounts.len(), "account");
         self.yes.confirm(&format!(
             "This fails over {selection_text}. If the current cell is down or you use --force, writes that have not \
              reached the standby will be missing.\n{ISOLATED_CELL_WARNING}By continuing, you confirm that you have \
              done so, or that the cell is not disconnected."
         ))?;
 
-        let names = api.names(accounts.clone()).await;
+        let names = api.account_names(accounts.clone()).await;
         let results: Vec<_> = stream::iter(accounts)
             .map(|account| self.fail_over_account(api, account, &names).boxed())
             .buffered(CONCURRENT_ACCOUNTS)
@@ -306,26 +312,27 @@ impl FailOver {
             ]
         };
 
-        let text = table(["account", "served by", "details"], results.iter().map(format_row), "No accounts found.");
+        let text =
+            render_table(["account", "served by", "details"], results.iter().map(format_row), "No accounts found.");
         let is_completed_forced_failover = |result: &&FailoverResult| result.is_forced && result.is_done;
         let forced_accounts: Vec<_> =
             results.iter().filter(is_completed_forced_failover).map(|result| result.account_id).collect();
         let text = if forced_accounts.is_empty() { text } else { text + ISOLATED_CELL_WARNING };
-        let text = text + &super::timers::notice(api, forced_accounts).await;
+        let text = text + &super::timers::paused_timers_notice(api, forced_accounts).await;
         Ok(Output::new(text, &results).with_exit_status(results.iter().any(|result| result.to.is_none()).into()))
     }
 
-    async fn fail_over_account(&self, api: &Connection, account_id: AccountId, names: &Names) -> FailoverResult {
+    async fn fail_over_account(&self, api: &Connection, account_id: AccountId, names: &AccountNames) -> FailoverResult {
         let failover = async {
             let account_move = api
-                .send(
+                .call_with_body(
                     standbys::FAIL_OVER.with_ids(&account_id),
                     &FailoverRequest { to: self.to.clone(), force: self.force },
                 )
                 .await?;
 
             let warning = account_move.reason.clone().filter(|_| account_move.is_failover);
-            let result = moves::watch(api, account_move, self.wait, names, Progress::plain()).await;
+            let result = moves::watch(api, account_move, self.wait, names, Progress::without_bar()).await;
             result.map(|final_move| AccountMove { reason: final_move.reason.or(warning), ..final_move })
         };
 

@@ -2,15 +2,15 @@
 
 use super::{
     CliError, Connection, Output, health,
-    output::{key_value_lines, time},
+    output::{format_time, key_value_lines},
 };
 use crate::endpoints::membership;
 use bulkhead_api::TlsStatus;
-use bulkhead_model::{Timestamp, api::control_plane::TlsCertificate, text::count};
+use bulkhead_model::{Timestamp, api::control_plane::TlsCertificate, text::format_count};
 use bulkhead_service::{
     env::Clock,
     limits::CERTIFICATE_REPORT_INTERVAL,
-    tls::expiry::{describe, expires_soon, format_date},
+    tls::expiry::{describe_expiry, expires_soon, format_date},
 };
 
 /// The maximum number of processes that the text output lists. `--json` lists all of them.
@@ -36,7 +36,7 @@ pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
         ("routing version", format_count(status.routing_version)),
         (
             "certification",
-            if status.uncertified { "WAIVED for the dev blueprint (for tests)" } else { "required" }.into(),
+            if status.certification_waived { "WAIVED for the dev blueprint (for tests)" } else { "required" }.into(),
         ),
     ];
 
@@ -51,8 +51,11 @@ pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
 fn tls_summary(tls: &TlsStatus) -> String {
     let earliest_expiry =
         tls.first_expires_at.map(|earliest_expiry| format!("; the first expires on {}", format_date(earliest_expiry)));
-    let summary =
-        format!("certificates reported by {}{}", count(tls.processes, "process"), earliest_expiry.unwrap_or_default());
+    let summary = format!(
+        "certificates reported by {}{}",
+        format_count(tls.processes, "process"),
+        earliest_expiry.unwrap_or_default()
+    );
     if tls.unreported_nodes.is_empty() {
         summary
     } else {
@@ -75,17 +78,23 @@ fn abbreviated_list(names: &[String]) -> String {
 fn expiry_warnings(tls: Option<&TlsStatus>, own_certificates: &[TlsCertificate], now: Timestamp) -> String {
     let fleet_warnings = tls.iter().flat_map(|tls| &tls.expiring).map(|certificate| {
         let is_stale = certificate.reported_at.plus(CERTIFICATE_REPORT_INTERVAL * 5) < now;
-        let stale_note =
-            if is_stale { format!(" (last reported at {})", time(certificate.reported_at)) } else { String::new() };
+        let stale_note = if is_stale {
+            format!(" (last reported at {})", format_time(certificate.reported_at))
+        } else {
+            String::new()
+        };
         (
-            describe(certificate.purpose, &certificate.file, certificate.expires_at, now) + &stale_note,
+            describe_expiry(certificate.purpose, &certificate.file, certificate.expires_at, now) + &stale_note,
             certificate.process.clone(),
         )
     });
 
     let own_warnings = own_certificates.iter().filter(|certificate| expires_soon(certificate.expires_at, now));
     let own_warnings = own_warnings.map(|certificate| {
-        (describe(certificate.purpose, &certificate.file, certificate.expires_at, now), "this command".to_owned())
+        (
+            describe_expiry(certificate.purpose, &certificate.file, certificate.expires_at, now),
+            "this command".to_owned(),
+        )
     });
     let mut lines: Vec<(String, Vec<String>)> = Vec::new();
 
@@ -112,7 +121,7 @@ mod tests {
         let day = Duration::from_secs(86_400);
         let certificate = ExpiringTlsCertificate {
             process: "c1-2".into(),
-            purpose: TlsPurpose::Process,
+            purpose: TlsPurpose::ProcessIdentity,
             file: "/tls/node.crt".into(),
             expires_at: now.plus(day),
             reported_at: now,
@@ -137,8 +146,11 @@ mod tests {
             unreported_nodes: (4..16).map(|node| format!("c1-{node}")).collect(),
         };
 
-        let own_certificate =
-            TlsCertificate { purpose: TlsPurpose::Process, file: "operator.crt".into(), expires_at: now.plus(day * 2) };
+        let own_certificate = TlsCertificate {
+            purpose: TlsPurpose::ProcessIdentity,
+            file: "operator.crt".into(),
+            expires_at: now.plus(day * 2),
+        };
         let renewal_hint = "renew it with `bulkhead tls renew`";
         assert_eq!(
             expiry_warnings(Some(&tls), &[own_certificate], now).lines().collect::<Vec<_>>(),

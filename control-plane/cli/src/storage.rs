@@ -1,12 +1,12 @@
 //! Formats the storage section of `bulkhead cell show`: each node's chunks and disk space, the extents (append-only
 //! chunk files) with the most dead (unreferenced) bytes, and any problems.
 
-use super::output::table;
+use super::output::render_table;
 use bulkhead_api::{CellNodeStorage, CellStorage};
 use bulkhead_model::{
     CellId, Timestamp,
-    api::cell::{DiskCondition, ExtentStorage, NodeStorage},
-    text::{bytes, count, duration},
+    api::cell::{DiskCondition, ExtentStatus, NodeStorage},
+    text::{format_bytes, format_count, format_duration},
 };
 use std::{fmt::Write as _, time::Duration};
 
@@ -22,11 +22,11 @@ pub fn format_storage(cell: &CellId, storage: &CellStorage) -> String {
     let rows: Vec<_> = storage.nodes.iter().map(|node| chunks_row(cell, node)).collect();
     let headings =
         ["node", "chunks", "missing", "corrupt", "backlog", "repaired", "last scrub", "damaged", "last census"];
-    let chunks_table = table(headings, rows, "");
+    let chunks_table = render_table(headings, rows, "");
     let rows: Vec<_> = storage.nodes.iter().map(|node| space_row(cell, node)).collect();
     let headings =
         ["node", "disk", "free", "reserve", "extents", "live", "dead", "live %", "trash", "freed", "removed"];
-    let space_table = table(headings, rows, "");
+    let space_table = render_table(headings, rows, "");
     format!("{chunks_table}\n{space_table}{}{}", format_extents(cell, storage), format_problems(cell, storage))
 }
 
@@ -44,8 +44,8 @@ fn chunks_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
     [
         node_name,
         node_storage.chunks.to_string(),
-        format_missing_chunks(node_storage.missing, node_storage.redundancy.is_some()),
-        node_storage.corrupt.to_string(),
+        format_missing_chunks(node_storage.missing_copies, node_storage.repair_progress.is_some()),
+        node_storage.corrupt_chunks.to_string(),
         node_storage.repair_backlog.to_string(),
         node_storage.repaired_copies.to_string(),
         scrub_status(node_storage),
@@ -58,12 +58,12 @@ fn space_row(cell: &CellId, node: &CellNodeStorage) -> [String; 11] {
     let node_name = format!("{cell}-{}", node.node);
     let unreachable_row = [node_name.as_str(), "unreachable", "?", "?", "?", "?", "?", "?", "?", "?", "?"];
     let Some(node_storage) = &node.storage else { return unreachable_row.map(str::to_owned) };
-    let (live, dead) = node_storage.live_and_dead();
+    let (live, dead) = node_storage.live_and_dead_bytes();
     [
         node_name,
         disk_condition(node, node_storage),
-        node_storage.disk.free_bytes.map_or_else(|| "?".to_owned(), bytes),
-        bytes(node_storage.disk.reserve_bytes),
+        node_storage.disk_totals.free_bytes.map_or_else(|| "?".to_owned(), format_bytes),
+        format_bytes(node_storage.disk_totals.reserve_bytes),
         node_storage
             .disks
             .iter()
@@ -71,19 +71,19 @@ fn space_row(cell: &CellId, node: &CellNodeStorage) -> [String; 11] {
             .sum::<u64>()
             .max(node_storage.extents.len() as u64)
             .to_string(),
-        bytes(live),
-        bytes(dead),
+        format_bytes(live),
+        format_bytes(dead),
         live_percent(live, dead),
-        bytes(node_storage.trash.bytes),
-        bytes(node_storage.freed_bytes),
-        bytes(node_storage.trash.removed_bytes),
+        format_bytes(node_storage.trash.bytes),
+        format_bytes(node_storage.freed_bytes),
+        format_bytes(node_storage.trash.removed_bytes),
     ]
 }
 
 fn disk_condition(node: &CellNodeStorage, node_storage: &NodeStorage) -> String {
-    let label = match &node_storage.disk.condition {
-        DiskCondition::Healthy if node_storage.disk.full => "full",
-        DiskCondition::Healthy if !node.slow.is_empty() => "slow",
+    let label = match &node_storage.disk_totals.condition {
+        DiskCondition::Healthy if node_storage.disk_totals.full => "full",
+        DiskCondition::Healthy if !node.slow_operations.is_empty() => "slow",
         DiskCondition::Healthy => "healthy",
         DiskCondition::Suspect { .. } => "suspect",
         DiskCondition::Failed { .. } => "failed",
@@ -108,21 +108,21 @@ fn format_extents(cell: &CellId, storage: &CellStorage) -> String {
     };
 
     let mut ranked_extents: Vec<_> =
-        storage.nodes.iter().flat_map(node_extents).filter(|(_, extent)| extent.dead > 0).collect();
-    ranked_extents.sort_by_key(|(_, extent)| std::cmp::Reverse(extent.dead));
+        storage.nodes.iter().flat_map(node_extents).filter(|(_, extent)| extent.dead_bytes > 0).collect();
+    ranked_extents.sort_by_key(|(_, extent)| std::cmp::Reverse(extent.dead_bytes));
     ranked_extents.truncate(EXTENTS_DISPLAYED_MAX);
     if ranked_extents.is_empty() {
         return String::new();
     }
 
-    let format_row = |(node, extent): &(bulkhead_model::NodeId, ExtentStorage)| {
-        let ExtentStorage { extent, state, live, dead, corrupt } = extent.clone();
+    let format_row = |(node, extent): &(bulkhead_model::NodeId, ExtentStatus)| {
+        let ExtentStatus { extent, state, live_bytes: live, dead_bytes: dead, corrupt } = extent.clone();
         [
             format!("{cell}-{node}"),
             extent,
             state,
-            bytes(live),
-            bytes(dead),
+            format_bytes(live),
+            format_bytes(dead),
             live_percent(live, dead),
             corrupt.to_string(),
         ]
@@ -130,7 +130,7 @@ fn format_extents(cell: &CellId, storage: &CellStorage) -> String {
 
     format!(
         "\n{}",
-        table(
+        render_table(
             ["node", "extent", "state", "live", "dead", "live %", "corrupt"],
             ranked_extents.iter().map(format_row),
             ""
@@ -147,15 +147,15 @@ fn format_problems(cell: &CellId, storage: &CellStorage) -> String {
     };
 
     for node in &storage.nodes {
-        if let Some(reason) = &node.unreachable {
+        if let Some(reason) = &node.unreachable_reason {
             add_problem(node, format!("unreachable: {reason}"));
         }
-        for description in &node.slow {
+        for description in &node.slow_operations {
             add_problem(node, format!("disk is slow: {description}"));
         }
 
         let Some(node_storage) = &node.storage else { continue };
-        match &node_storage.disk.condition {
+        match &node_storage.disk_totals.condition {
             DiskCondition::Healthy => {}
             DiskCondition::Suspect { reason } => add_problem(node, format!("disk is suspect: {reason}")),
             DiskCondition::Failed { reason } => {
@@ -163,20 +163,23 @@ fn format_problems(cell: &CellId, storage: &CellStorage) -> String {
             }
         }
 
-        if node_storage.trash.rescued > 0 {
+        if node_storage.trash.still_needed_records > 0 {
             add_problem(
                 node,
                 format!(
                     "found {} in the trash; report this as a bug",
-                    count(node_storage.trash.rescued, "live record")
+                    format_count(node_storage.trash.still_needed_records, "live record")
                 ),
             );
         }
 
-        if node_storage.without_source > 0 {
+        if node_storage.chunks_without_source > 0 {
             add_problem(
                 node,
-                format!("{} cannot be repaired: no node has a copy", count(node_storage.without_source, "chunk")),
+                format!(
+                    "{} cannot be repaired: no node has a copy",
+                    format_count(node_storage.chunks_without_source, "chunk")
+                ),
             );
         }
     }
@@ -193,7 +196,7 @@ fn live_percent(live: u64, dead: u64) -> String {
 pub fn format_age(now: Timestamp, timestamp: Option<Timestamp>) -> String {
     let Some(timestamp) = timestamp else { return "never".to_owned() };
     let seconds = now.0.saturating_sub(timestamp.0) / 1_000;
-    format!("{} ago", duration(Duration::from_secs(seconds)))
+    format!("{} ago", format_duration(Duration::from_secs(seconds)))
 }
 
 #[cfg(test)]
@@ -202,7 +205,10 @@ mod tests {
 
     #[test]
     fn sizes_ages_and_ratios_are_short() {
-        assert_eq!([bytes(0), bytes(1_536), bytes(20 << 30)], ["0 B", "1.5 KiB", "20.0 GiB"].map(str::to_owned));
+        assert_eq!(
+            [format_bytes(0), format_bytes(1_536), format_bytes(20 << 30)],
+            ["0 B", "1.5 KiB", "20.0 GiB"].map(str::to_owned)
+        );
         assert_eq!(
             [live_percent(0, 0), live_percent(1, 2), live_percent(5, 0)],
             ["-", "33%", "100%"].map(str::to_owned)
@@ -228,8 +234,8 @@ mod tests {
         let unreachable_node = CellNodeStorage {
             node: bulkhead_model::NodeId(3),
             storage: None,
-            unreachable: Some("refused".into()),
-            slow: vec![],
+            unreachable_reason: Some("refused".into()),
+            slow_operations: vec![],
         };
 
         let output =

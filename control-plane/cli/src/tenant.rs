@@ -4,8 +4,8 @@ use crate::{
     CliError, Output,
     progress::{Progress, ProgressAmount},
 };
-use bulkhead_archive::{Bucket, Error, Monitor, Overrides, Problems, Profile, Url};
-use bulkhead_model::text::count;
+use bulkhead_archive::{BucketClient, Error, Problems, Profile, ProfileOverrides, ProgressMonitor, S3Url};
+use bulkhead_model::text::format_count;
 use bulkhead_service::Env;
 use clap::Args;
 use serde::Serialize;
@@ -40,23 +40,24 @@ impl S3Options {
     /// label. The exit status is 1 if `work` reports any non-fatal problem, such as an unreadable file.
     pub async fn run(
         self,
-        url: Url,
+        url: S3Url,
         activity: Option<&str>,
-        work: impl FnOnce(&Session) -> Result<Output, Error> + Send + 'static,
+        work: impl FnOnce(&TenantSession) -> Result<Output, Error> + Send + 'static,
     ) -> Result<Output, CliError> {
         let Self { endpoint_url, profile, region, ca_bundle } = self;
-        let profile = Profile::load(Overrides { endpoint_url, profile, region, ca_bundle })?;
-        let progress = Arc::new(Mutex::new(if activity.is_some() { Progress::start() } else { Progress::plain() }));
+        let profile = Profile::load(ProfileOverrides { endpoint_url, profile, region, ca_bundle })?;
+        let progress =
+            Arc::new(Mutex::new(if activity.is_some() { Progress::start() } else { Progress::without_bar() }));
         let env = Env::system();
         let progress_for_log = progress.clone();
         let clock = env.clock.clone();
-        let monitor = Arc::new(Monitor::new(move |line| {
-            progress_for_log.lock().unwrap_or_else(PoisonError::into_inner).log(clock.wall(), line)
+        let monitor = Arc::new(ProgressMonitor::new(move |line| {
+            progress_for_log.lock().unwrap_or_else(PoisonError::into_inner).log(clock.wall_time(), line)
         }));
         let message = activity.map(|activity| format!("{activity} {url}"));
-        let bucket = Bucket::new(profile, &url.bucket, monitor.clone(), env.clone())?;
-        let session = Session { bucket, url, monitor: monitor.clone() };
-        let mut task = pin!(env.tasks.blocking(move || work(&session)));
+        let bucket = BucketClient::new(profile, &url.bucket, monitor.clone(), env.clone())?;
+        let session = TenantSession { bucket, url, monitor: monitor.clone() };
+        let mut task = pin!(env.tasks.run_blocking_work(move || work(&session)));
 
         let output = loop {
             if let Ok(result) = tokio::time::timeout(REDRAW_INTERVAL, &mut task).await {
@@ -72,19 +73,22 @@ impl S3Options {
         Ok(match monitor.problems().problem_count {
             0 => output,
             problem_count => output
-                .append_text(&format!("The result is incomplete: see the {} above.\n", count(problem_count, "problem")))
+                .append_text(&format!(
+                    "The result is incomplete: see the {} above.\n",
+                    format_count(problem_count, "problem")
+                ))
                 .with_exit_status(1),
         })
     }
 }
 
-pub struct Session {
-    pub bucket: Bucket,
-    pub url: Url,
-    monitor: Arc<Monitor>,
+pub struct TenantSession {
+    pub bucket: BucketClient,
+    pub url: S3Url,
+    monitor: Arc<ProgressMonitor>,
 }
 
-impl Session {
+impl TenantSession {
     /// Creates an output whose JSON contains `result`, the URL, and the non-fatal problems that the command has
     /// reported.
     pub fn output<T: Serialize>(&self, text: String, result: T) -> Output {
@@ -120,7 +124,7 @@ pub fn print_rows<T: Serialize>(
     });
 
     match result.and_then(|()| Ok(out.write_all(if json { b"\n]\n" } else { b"" }).and_then(|()| out.flush())?)) {
-        Err(Error::File(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Output::printed()),
-        other => other.map(|()| Output::printed()),
+        Err(Error::File(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Output::already_printed()),
+        other => other.map(|()| Output::already_printed()),
     }
 }

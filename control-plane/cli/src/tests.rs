@@ -6,7 +6,7 @@ mod outputs;
 
 use super::{
     Arguments,
-    output::{Output, key_value_lines, table, time},
+    output::{Output, format_time, key_value_lines, render_table},
 };
 use bulkhead_model::Timestamp;
 use clap::{Command, CommandFactory as _, Parser as _};
@@ -110,10 +110,10 @@ fn invalid_id_error_lists_allowed_characters() {
 #[test]
 fn tables_are_aligned_and_empty_tables_show_a_hint() {
     let rows = [["c1".to_owned(), "active".to_owned()], ["cell-two".to_owned(), "failed".to_owned()]];
-    assert_eq!(table(["cell", "state"], rows, "none"), "CELL      STATE\nc1        active\ncell-two  failed\n");
-    assert_eq!(table(["cell"], [], "There are none."), "There are none.\n");
+    assert_eq!(render_table(["cell", "state"], rows, "none"), "CELL      STATE\nc1        active\ncell-two  failed\n");
+    assert_eq!(render_table(["cell"], [], "There are none."), "There are none.\n");
     assert_eq!(key_value_lines(&[("name", "team-a".into()), ("id", "1".into())]), "name  team-a\nid    1\n");
-    assert_eq!(time(Timestamp(1_800_000_000_123)), "2027-01-15T08:00:00Z");
+    assert_eq!(format_time(Timestamp(1_800_000_000_123)), "2027-01-15T08:00:00Z");
 }
 
 #[test]

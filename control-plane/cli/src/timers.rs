@@ -7,15 +7,15 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{table, time},
+    output::{format_time, render_table},
     prompt::Confirmation,
     standby::AccountSelection,
 };
-use crate::{endpoints::rewind, names::Names};
+use crate::{endpoints::rewind, names::AccountNames};
 use bulkhead_control_plane::limits::standbys::CONCURRENT_ACCOUNTS;
 use bulkhead_model::{
     AccountId,
-    api::cell::{ConfirmRules, PausedRules, Timers},
+    api::cell::{ConfirmRules, PausedActions, PausedRules},
 };
 use clap::Args;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -46,7 +46,7 @@ pub struct Command {
 struct AccountTimers {
     account_id: AccountId,
     #[serde(flatten)]
-    timers: Timers,
+    timers: PausedActions,
     /// The error, if the account's timers could not be fetched or resumed. `timers` is then empty.
     error: Option<String>,
 }
@@ -101,7 +101,7 @@ impl Command {
 
 /// Returns the notice that is printed after a rewind, a restore or a forced failover of these accounts. It is empty if
 /// they have no such timers.
-pub async fn notice(api: &Connection, accounts: Vec<AccountId>) -> String {
+pub async fn paused_timers_notice(api: &Connection, accounts: Vec<AccountId>) -> String {
     let account_timers = request_timers(api, accounts, None).await;
     let mut text = describe_timers(api, &account_timers).await;
     if account_timers.iter().any(|entry| entry.error.is_some()) {
@@ -131,27 +131,27 @@ async fn request_account_timers(
     account_id: AccountId,
     confirm_request: Option<&ConfirmRules>,
 ) -> AccountTimers {
-    let result: Result<Timers, CliError> = match confirm_request {
-        Some(request) => api.send(rewind::CONFIRM_RULES.with_ids(&account_id), request).await,
+    let result: Result<PausedActions, CliError> = match confirm_request {
+        Some(request) => api.call_with_body(rewind::CONFIRM_RULES.with_ids(&account_id), request).await,
         None => api.call(rewind::TIMERS.with_ids(&account_id)).await,
     };
     match result {
         Ok(timers) => AccountTimers { account_id, timers, error: None },
-        Err(error) => AccountTimers { account_id, timers: Timers::default(), error: Some(error.to_string()) },
+        Err(error) => AccountTimers { account_id, timers: PausedActions::default(), error: Some(error.to_string()) },
     }
 }
 
 async fn describe_timers(api: &Connection, account_timers: &[AccountTimers]) -> String {
     let ids: Vec<_> = account_timers
         .iter()
-        .filter(|entry| entry.error.is_some() || entry.timers != Timers::default())
+        .filter(|entry| entry.error.is_some() || entry.timers != PausedActions::default())
         .map(|entry| entry.account_id)
         .collect();
-    let names = api.names(ids).await;
+    let names = api.account_names(ids).await;
     format_timers(account_timers, &names)
 }
 
-fn format_timers(account_timers: &[AccountTimers], names: &Names) -> String {
+fn format_timers(account_timers: &[AccountTimers], names: &AccountNames) -> String {
     let mut rule_rows = Vec::new();
     let mut key_rows = Vec::new();
     let mut errors = String::new();
@@ -166,7 +166,10 @@ fn format_timers(account_timers: &[AccountTimers], names: &Names) -> String {
         );
 
         key_rows.extend(
-            timers.key_deletions.iter().map(|deletion| [account_label(), deletion.key.clone(), time(deletion.at)]),
+            timers
+                .key_deletions
+                .iter()
+                .map(|deletion| [account_label(), deletion.key.clone(), format_time(deletion.at)]),
         );
 
         errors.extend(
@@ -177,14 +180,15 @@ fn format_timers(account_timers: &[AccountTimers], names: &Names) -> String {
     }
 
     let mut text = String::new();
-    let affected_accounts: Vec<_> = account_timers.iter().filter(|entry| entry.timers != Timers::default()).collect();
+    let affected_accounts: Vec<_> =
+        account_timers.iter().filter(|entry| entry.timers != PausedActions::default()).collect();
     let account_argument =
         if let [only_entry] = affected_accounts[..] { only_entry.account_id.to_string() } else { "ACCOUNT".into() };
     let confirm_command = format!("bulkhead account timers {account_argument} --confirm");
 
     if !rule_rows.is_empty() {
         text.push_str("These lifecycle rules are paused because the tenant may have removed them since:\n");
-        text.push_str(&table(["account", "bucket", "rules"], rule_rows, ""));
+        text.push_str(&render_table(["account", "bucket", "rules"], rule_rows, ""));
         text.push_str(&format!("To resume them, run `{confirm_command}`.\n"));
     }
 
@@ -209,7 +213,7 @@ fn format_timers(account_timers: &[AccountTimers], names: &Names) -> String {
         text.push_str(
             "These KMS keys are pending deletion. The tenant can keep them with `aws kms cancel-key-deletion`:\n",
         );
-        text.push_str(&table(["account", "key", "destroyed after"], key_rows, ""));
+        text.push_str(&render_table(["account", "key", "destroyed after"], key_rows, ""));
     }
 
     if let Some(table) = resource_table(account_timers, names, |timers| &timers.paused_key_deletions) {
@@ -235,7 +239,7 @@ fn format_timers(account_timers: &[AccountTimers], names: &Names) -> String {
 /// review.
 fn access_text(
     account_timers: &[AccountTimers],
-    names: &Names,
+    names: &AccountNames,
     account_argument: &str,
     confirm_command: &str,
 ) -> String {
@@ -279,8 +283,8 @@ fn access_text(
 
 fn resource_table(
     account_timers: &[AccountTimers],
-    names: &Names,
-    select_list: fn(&Timers) -> &Vec<String>,
+    names: &AccountNames,
+    select_list: fn(&PausedActions) -> &Vec<String>,
 ) -> Option<String> {
     let mut rows = Vec::new();
     for entry in account_timers {
@@ -291,7 +295,7 @@ fn resource_table(
         );
     }
 
-    (!rows.is_empty()).then(|| table(["account", "resource"], rows, ""))
+    (!rows.is_empty()).then(|| render_table(["account", "resource"], rows, ""))
 }
 
 fn is_unsent_writes_bucket(paused_rules: &PausedRules) -> bool {

@@ -2,11 +2,11 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{key_value_lines, table, time},
+    output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
 use crate::endpoints::access;
-use bulkhead_api::{CreateToken, Role, Token};
+use bulkhead_api::{CreateToken, Role, TokenInfo};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
@@ -45,7 +45,7 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { name, role } => {
-                let created_token = api.send(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
+                let created_token = api.call_with_body(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
                 let details = key_value_lines(&[
                     ("name", created_token.name.clone()),
                     ("role", created_token.role.to_string()),
@@ -59,11 +59,12 @@ impl Command {
             }
             Self::List => {
                 let tokens = api.call(access::LIST_TOKENS).await?;
-                let format_row = |token: &Token| [token.name.clone(), token.role.to_string(), time(token.created_at)];
+                let format_row =
+                    |token: &TokenInfo| [token.name.clone(), token.role.to_string(), format_time(token.created_at)];
                 let empty_message =
                     "No tokens have been created; create one with `bulkhead token create --name NAME --role ROLE`.";
                 Ok(Output::new(
-                    table(["name", "role", "created"], tokens.iter().map(format_row), empty_message),
+                    render_table(["name", "role", "created"], tokens.iter().map(format_row), empty_message),
                     &tokens,
                 ))
             }
@@ -71,7 +72,7 @@ impl Command {
                 let target_description = if name.starts_with("sso:") { "any sessions of" } else { "token" };
                 confirmation.confirm(&format!("This permanently revokes {target_description} {name}."))?;
                 api.call(access::REVOKE_TOKEN.with_ids(&name)).await?;
-                Ok(Output::done(format!("Revoked {target_description} {name}.")))
+                Ok(Output::message(format!("Revoked {target_description} {name}.")))
             }
         }
     }

@@ -7,7 +7,7 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    output::{table, time},
+    output::{format_time, render_table},
     prompt::TypedConfirmation,
 };
 use crate::{
@@ -20,9 +20,9 @@ use bulkhead_api::{
     UnsentVersions,
 };
 use bulkhead_model::{
-    api::control_plane::{KeptVersion, UnsentChange},
+    api::control_plane::{KeptUnsentVersion, UnsentChange},
     error_text::ChangeKind,
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 use bulkhead_service::durable;
 use clap::Args;
@@ -79,7 +79,7 @@ struct UnsentListing {
     last_failover: Option<Failover>,
     /// The saved unsent versions, or `null` if the account's cell does not respond.
     #[serde(rename = "kept")]
-    saved_versions: Option<Vec<KeptVersion>>,
+    saved_versions: Option<Vec<KeptUnsentVersion>>,
     #[serde(rename = "awaited")]
     pending_cells: Vec<AwaitedCell>,
 }
@@ -88,7 +88,7 @@ struct UnsentListing {
 #[derive(Serialize)]
 struct VersionResult {
     #[serde(flatten)]
-    version: KeptVersion,
+    version: KeptUnsentVersion,
     file: Option<PathBuf>,
     #[serde(rename = "skipped")]
     skip_reason: Option<String>,
@@ -148,11 +148,15 @@ impl Unsent {
         ))
     }
 
-    async fn fetch_saved_versions(&self, api: &Connection) -> Result<(Vec<KeptVersion>, Vec<AwaitedCell>), CliError> {
-        let UnsentVersions { mut versions, mut has_more, awaited: pending_cells } =
-            api.send(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest::default()).await?;
+    async fn fetch_saved_versions(
+        &self,
+        api: &Connection,
+    ) -> Result<(Vec<KeptUnsentVersion>, Vec<AwaitedCell>), CliError> {
+        let UnsentVersions { mut versions, mut has_more, awaited_cells: pending_cells } =
+            api.call_with_body(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest::default()).await?;
         while let Some(after) = versions.last().filter(|_| has_more).map(|last| last.id.clone()) {
-            let page = api.send(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest { after }).await?;
+            let page =
+                api.call_with_body(standbys::LIST_UNSENT.with_ids(&self.account), &ListUnsentRequest { after }).await?;
             has_more = page.has_more;
             versions.extend(page.versions);
         }
@@ -183,7 +187,7 @@ impl Unsent {
 
         let (mut text, last_failover) = match last_failover {
             Ok(last_failover) => {
-                let text = api.with_names(&changes_text(&last_failover)).await;
+                let text = api.add_account_names(&changes_text(&last_failover)).await;
                 (text, Some(last_failover))
             }
             Err(error) if has_versions => (format!("The changes cannot be listed: {error}\n"), None),
@@ -207,16 +211,21 @@ impl Unsent {
         }
     }
 
-    async fn merge_version(&self, api: &Connection, version: KeptVersion) -> VersionResult {
+    async fn merge_version(&self, api: &Connection, version: KeptUnsentVersion) -> VersionResult {
         let request = MergeUnsentRequest { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
-        let result = api.send(standbys::MERGE_UNSENT.with_ids(&self.account), &request).await;
+        let result = api.call_with_body(standbys::MERGE_UNSENT.with_ids(&self.account), &request).await;
         let UnsentMergeResult { skip_reason, has_lost_grants } = result
             .unwrap_or_else(|error| UnsentMergeResult { skip_reason: Some(error.to_string()), has_lost_grants: false });
         VersionResult { version, file: None, skip_reason, has_lost_grants }
     }
 
     /// Downloads one version to a temporary file, and renames it to `file` when it is complete.
-    async fn download_version(&self, api: &Connection, version: &KeptVersion, file: &Path) -> Result<(), CliError> {
+    async fn download_version(
+        &self,
+        api: &Connection,
+        version: &KeptUnsentVersion,
+        file: &Path,
+    ) -> Result<(), CliError> {
         let file_error = |reason: io::Error| CliError::Failed(format!("{}: {reason}", file.display()));
         let partial_file = file.with_extension("partial");
         file.parent().map_or(Ok(()), fs::create_dir_all).map_err(file_error)?;
@@ -228,14 +237,15 @@ impl Unsent {
         let download = async {
             while offset < version.size {
                 let request = ReadUnsentRequest { id: version.id.clone(), offset, allow_sse_s3: self.allow_sse_s3 };
-                let UnsentBytes { base64 } = api.send(standbys::READ_UNSENT.with_ids(&self.account), &request).await?;
+                let UnsentBytes { base64 } =
+                    api.call_with_body(standbys::READ_UNSENT.with_ids(&self.account), &request).await?;
                 let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty());
                 let bytes = bytes.ok_or_else(|| CliError::Failed("the control plane returned no data".into()))?;
                 writer.write_all(&bytes).map_err(file_error)?;
                 offset += bytes.len() as u64;
             }
 
-            durable::publish(&partial_file, file).map_err(file_error)
+            durable::sync_and_rename(&partial_file, file).map_err(file_error)
         };
 
         let result = download.await;
@@ -250,8 +260,10 @@ impl Unsent {
         let warning = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
         self.confirmed.confirm(warning, &self.account.to_string())?;
         let abandon_result = api.call(standbys::ABANDON_UNSENT.with_ids(&self.account)).await?;
-        let mut text =
-            format!("Abandoned {}.\n", count(abandon_result.versions.len() + abandon_result.unlisted, "unsent write"));
+        let mut text = format!(
+            "Abandoned {}.\n",
+            format_count(abandon_result.versions.len() + abandon_result.unlisted_count, "unsent write")
+        );
         abandon_result.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
         Ok(Output::new(text, &abandon_result))
     }
@@ -259,7 +271,7 @@ impl Unsent {
 
 /// Returns the file name for a downloaded version. Tenants choose keys, so only safe characters of the key are used. A
 /// digest of the id makes the name unique.
-fn file_name(version: &KeptVersion) -> String {
+fn file_name(version: &KeptUnsentVersion) -> String {
     let sanitize = |letter: char| if letter.is_ascii_alphanumeric() || "-.".contains(letter) { letter } else { '_' };
     let key: String = version.key.chars().take(FILE_KEY_CHARS_MAX).map(sanitize).collect();
     format!("{}-{key}", hex::encode(&Sha256::digest(&version.id)[..8]))
@@ -278,24 +290,27 @@ fn report_output(verb: &str, report_output: &Report) -> Output {
             .or(saved_path)
             .or(grants_note)?;
 
-        let KeptVersion { bucket, key, version, .. } = &version_result.version;
+        let KeptUnsentVersion { bucket, key, version, .. } = &version_result.version;
         Some([bucket.clone(), key.escape_debug().to_string(), version.clone(), result])
     };
 
     let rows: Vec<_> = versions.iter().filter_map(format_row).collect();
     let mut text = String::new();
     if !rows.is_empty() {
-        text = table(["bucket", "key", "version", "result"], rows, "");
+        text = render_table(["bucket", "key", "version", "result"], rows, "");
     }
 
     let skipped_count = versions.iter().filter(|result| result.skip_reason.is_some()).count();
     text.push_str(&format!(
         "{verb} {} and skipped {skipped_count}.\n",
-        count(versions.len() - skipped_count, "version")
+        format_count(versions.len() - skipped_count, "version")
     ));
 
     if *excluded_count > 0 {
-        text.push_str(&format!("Left out {}, which you can still merge.\n", count(*excluded_count, "saved version")));
+        text.push_str(&format!(
+            "Left out {}, which you can still merge.\n",
+            format_count(*excluded_count, "saved version")
+        ));
     }
 
     text.push_str(&pending_cells_text(pending_cells));
@@ -310,33 +325,40 @@ fn pending_cells_text(pending_cells: &[AwaitedCell]) -> String {
     pending_cells.iter().map(format_line).collect()
 }
 
-fn saved_versions_text(account: &AccountRef, saved_versions: &[KeptVersion]) -> String {
+fn saved_versions_text(account: &AccountRef, saved_versions: &[KeptUnsentVersion]) -> String {
     if saved_versions.is_empty() {
         return "No unsent versions are available.\n".into();
     }
 
-    let format_row = |version: &KeptVersion| {
+    let format_row = |version: &KeptUnsentVersion| {
         let key = version.key.escape_debug().to_string();
-        let kept_until = version.kept_until.map_or_else(|| "legal hold".into(), time);
+        let kept_until = version.kept_until.map_or_else(|| "legal hold".into(), format_time);
         [
-            time(version.written_at),
+            format_time(version.written_at),
             version.bucket.clone(),
             key,
             version.version.clone(),
-            bytes(version.size),
+            format_bytes(version.size),
             kept_until,
         ]
     };
 
     format!(
         "Found {}. Merge with `bulkhead account unsent {account} --merge`, or save with --download.\n{}",
-        count(saved_versions.len(), "unsent version"),
-        table(["written", "bucket", "key", "version", "size", "kept until"], saved_versions.iter().map(format_row), "")
+        format_count(saved_versions.len(), "unsent version"),
+        render_table(
+            ["written", "bucket", "key", "version", "size", "kept until"],
+            saved_versions.iter().map(format_row),
+            ""
+        )
     )
 }
 
 /// Returns the saved versions that the failover lists among its unsent changes, or `None` if that list is incomplete.
-fn versions_in_unsent_changes(failover: &Failover, saved_versions: &[KeptVersion]) -> Option<Vec<KeptVersion>> {
+fn versions_in_unsent_changes(
+    failover: &Failover,
+    saved_versions: &[KeptUnsentVersion],
+) -> Option<Vec<KeptUnsentVersion>> {
     let mut changes_by_object = BTreeMap::<_, Vec<_>>::new();
     failover.changes.iter().for_each(|change| {
         changes_by_object.entry((change.bucket.as_ref(), change.name.as_ref())).or_default().push(change)
@@ -353,15 +375,16 @@ fn versions_in_unsent_changes(failover: &Failover, saved_versions: &[KeptVersion
         )
     });
 
-    (failover.unsent.is_some() && failover.incomplete_reason.is_none()).then(|| unsent_versions.cloned().collect())
+    (failover.unsent_count.is_some() && failover.incomplete_reason.is_none())
+        .then(|| unsent_versions.cloned().collect())
 }
 
-fn possibly_deleted_text(failover: Option<&Failover>, saved_versions: &[KeptVersion]) -> String {
+fn possibly_deleted_text(failover: Option<&Failover>, saved_versions: &[KeptUnsentVersion]) -> String {
     match failover.and_then(|failover| versions_in_unsent_changes(failover, saved_versions)) {
         Some(unsent_versions) if unsent_versions.len() < saved_versions.len() => format!(
             "The unsent changes do not account for {}, which the tenant may have deleted after the failover. A merge \
              brings all versions back unless you add --only-unsent.\n",
-            count(saved_versions.len() - unsent_versions.len(), "version")
+            format_count(saved_versions.len() - unsent_versions.len(), "version")
         ),
         None if !saved_versions.is_empty() => {
             "The list may include versions that the tenant has deleted since.\n".into()
@@ -372,11 +395,11 @@ fn possibly_deleted_text(failover: Option<&Failover>, saved_versions: &[KeptVers
 
 fn changes_text(failover: &Failover) -> String {
     let Failover { account_id, from, to, at, .. } = failover;
-    let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", time(*at));
-    let Some(unsent_count) = failover.unsent.map(|unsent_count| count(unsent_count, "change")) else {
+    let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", format_time(*at));
+    let Some(unsent_count) = failover.unsent_count.map(|unsent_count| format_count(unsent_count, "change")) else {
         text.push_str(&format!("Unsent writes can be listed once cell {from} is back.\n"));
-        if let Some(in_sync) = failover.in_sync {
-            text.push_str(&format!("All writes before {} reached the standby.\n", time(in_sync.at)));
+        if let Some(in_sync) = failover.last_sync_point {
+            text.push_str(&format!("All writes before {} reached the standby.\n", format_time(in_sync.at)));
         }
         return text;
     };
@@ -384,7 +407,7 @@ fn changes_text(failover: &Failover) -> String {
     let format_row = |change: &UnsentChange| {
         let [bucket, name, version] =
             [&change.bucket, &change.name, &change.version].map(|field| field.clone().unwrap_or_default());
-        [time(change.at), change.description.clone(), bucket, name.escape_debug().to_string(), version]
+        [format_time(change.at), change.description.clone(), bucket, name.escape_debug().to_string(), version]
     };
 
     let rows: Vec<_> = failover.changes.iter().map(format_row).collect();
@@ -396,7 +419,7 @@ fn changes_text(failover: &Failover) -> String {
     });
 
     if !rows.is_empty() {
-        text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));
+        text.push_str(&render_table(["time", "change", "bucket", "name", "version"], rows, ""));
     }
 
     if failover
@@ -434,7 +457,7 @@ mod tests {
             let version = empty_string();
             let etag = empty_string();
 
-            file_name(&KeptVersion {
+            file_name(&KeptUnsentVersion {
                 id,
                 bucket,
                 key,

@@ -3,17 +3,17 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    output::{table, time},
+    output::{format_time, render_table},
 };
 use crate::{
     endpoints::{cells, monitoring},
     limits::CONCURRENT_USAGE_FETCHES_MAX,
-    names::label,
+    names::account_label,
 };
 use bulkhead_model::{
     CellId,
     api::usage::{AccountUsageReport, Granularity, PeriodUsage, UsageReport},
-    text::bytes,
+    text::format_bytes,
 };
 use clap::{Args, ValueEnum};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -79,7 +79,7 @@ impl Column {
             Self::Bytes => usage.bytes,
             Self::Objects => usage.objects,
             Self::Requests => usage.traffic.requests(),
-            Self::Versions => usage.versions,
+            Self::Versions => usage.noncurrent_versions,
             Self::Uploads => usage.uploads,
             Self::Reads => usage.traffic.reads,
             Self::Writes => usage.traffic.writes,
@@ -122,7 +122,7 @@ impl Usage {
         let mut rows = self.rows(&report);
         rows.retain(|row| !row.usage.is_empty());
         let text = if self.csv { format_csv(&rows) } else { format_table(&rows, &report, self.buckets) };
-        Ok(Output::printed().append_text(&text))
+        Ok(Output::already_printed().append_text(&text))
     }
 
     fn rows<'a>(&self, report: &'a UsageReport) -> Vec<Row<'a>> {
@@ -134,7 +134,7 @@ impl Usage {
                     rows.extend(bucket_usage.periods.iter().map(|&usage| Row { account, bucket, usage }));
                 }
             } else {
-                rows.extend(account.sum().into_iter().map(|usage| Row { account, bucket: None, usage }));
+                rows.extend(account.totals_by_period().into_iter().map(|usage| Row { account, bucket: None, usage }));
             }
         }
 
@@ -189,17 +189,17 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
     let format_row = |Row { account, bucket, usage }: &Row<'_>| {
         let traffic = &usage.traffic;
         [
-            time(usage.from),
-            bucket.map_or_else(|| label(&account.display_name, account.account_id), str::to_owned),
-            bytes(usage.byte_hours),
-            bytes(usage.bytes),
+            format_time(usage.from),
+            bucket.map_or_else(|| account_label(&account.display_name, account.account_id), str::to_owned),
+            format_bytes(usage.byte_hours),
+            format_bytes(usage.bytes),
             usage.objects.to_string(),
-            usage.versions.to_string(),
+            usage.noncurrent_versions.to_string(),
             usage.uploads.to_string(),
             traffic.requests().to_string(),
             traffic.errors.to_string(),
-            bytes(traffic.bytes_in),
-            bytes(traffic.bytes_out),
+            format_bytes(traffic.bytes_in),
+            format_bytes(traffic.bytes_out),
         ]
     };
 
@@ -218,13 +218,14 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
         "out",
     ];
 
-    let text =
-        table(headings, rows.iter().map(format_row), "No usage in this period.") + &sizes + &queues_table(report);
+    let text = render_table(headings, rows.iter().map(format_row), "No usage in this period.")
+        + &sizes
+        + &queues_table(report);
     // If no cell has any accounts, `final_until` is not set, so omit the note about it.
     if report.accounts.is_empty() {
         return text;
     }
-    format!("{text}\nUsage up to {} is final. Later figures may still increase.\n", time(report.final_until))
+    format!("{text}\nUsage up to {} is final. Later figures may still increase.\n", format_time(report.final_until))
 }
 
 /// Formats a table of the accounts, or of the buckets, whose logical and stored sizes differ because they share data.
@@ -232,11 +233,15 @@ fn format_table(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> Stri
 fn sizes_table(report: &UsageReport, by_bucket: bool) -> String {
     let mut entries = Vec::new();
     for account in &report.accounts {
-        let name = if by_bucket { "(all buckets)".into() } else { label(&account.display_name, account.account_id) };
-        entries.extend(account.current.map(|sizes| (name, sizes)));
+        let name =
+            if by_bucket { "(all buckets)".into() } else { account_label(&account.display_name, account.account_id) };
+        entries.extend(account.current_size.map(|sizes| (name, sizes)));
         if by_bucket {
             entries.extend(
-                account.buckets.iter().filter_map(|bucket_usage| bucket_usage.bucket.clone().zip(bucket_usage.current)),
+                account
+                    .buckets
+                    .iter()
+                    .filter_map(|bucket_usage| bucket_usage.bucket.clone().zip(bucket_usage.current_size)),
             );
         }
     }
@@ -248,8 +253,10 @@ fn sizes_table(report: &UsageReport, by_bucket: bool) -> String {
 
     entries.sort_by_key(|(_, sizes)| Reverse(sizes.logical_bytes));
     let headings = [if by_bucket { "bucket" } else { "account" }, "logical", "stored"];
-    let rows = entries.into_iter().map(|(name, sizes)| [name, bytes(sizes.logical_bytes), bytes(sizes.stored_bytes)]);
-    format!("\nCurrent sizes with shared data:\n{}", table(headings, rows, ""))
+    let rows = entries
+        .into_iter()
+        .map(|(name, sizes)| [name, format_bytes(sizes.logical_bytes), format_bytes(sizes.stored_bytes)]);
+    format!("\nCurrent sizes with shared data:\n{}", render_table(headings, rows, ""))
 }
 
 /// Formats a table of the accounts that use message queues, largest first. Returns an empty string if there are none.
@@ -261,10 +268,10 @@ fn queues_table(report: &UsageReport) -> String {
 
     accounts.sort_by_key(|(_, usage)| Reverse(usage.bytes));
     let rows = accounts.iter().map(|(account, usage)| {
-        let name = label(&account.display_name, account.account_id);
-        [name, usage.messages.to_string(), bytes(usage.bytes), bytes(usage.quota_bytes)]
+        let name = account_label(&account.display_name, account.account_id);
+        [name, usage.messages.to_string(), format_bytes(usage.bytes), format_bytes(usage.quota_bytes)]
     });
-    format!("\nCurrently in queues:\n{}", table(["account", "messages", "size", "quota"], rows, ""))
+    format!("\nCurrently in queues:\n{}", render_table(["account", "messages", "size", "quota"], rows, ""))
 }
 
 /// Scripts may read columns by position, so new columns go at the end.
@@ -274,7 +281,8 @@ const CSV_HEADER: &str = "from,to,name,byte_hours,bytes,objects,versions,uploads
 fn format_csv(rows: &[Row<'_>]) -> String {
     let mut text = CSV_HEADER.to_owned();
     for Row { account, bucket, usage } in rows {
-        let PeriodUsage { from, to, byte_hours, bytes, objects, versions, uploads, traffic } = usage;
+        let PeriodUsage { from, to, byte_hours, bytes, objects, noncurrent_versions: versions, uploads, traffic } =
+            usage;
         let id = account.account_id;
         let account_name = csv_field(&account.display_name);
         let name = csv_field(&bucket.map_or_else(|| format!("{id} {}", account.display_name), str::to_owned));
@@ -294,7 +302,7 @@ fn format_csv(rows: &[Row<'_>]) -> String {
         ];
 
         let numbers = numbers.map(|number| number.to_string()).join(",");
-        text.push_str(&format!("{},{},{name},{numbers},{id},{account_name}\n", time(*from), time(*to)));
+        text.push_str(&format!("{},{},{name},{numbers},{id},{account_name}\n", format_time(*from), format_time(*to)));
     }
 
     text

@@ -3,7 +3,7 @@
 use super::{
     CliError, Connection, Output,
     account_ref::AccountRef,
-    output::{key_value_lines, table, time},
+    output::{format_time, key_value_lines, render_table},
     prompt::Confirmation,
 };
 use crate::endpoints::accounts;
@@ -93,7 +93,7 @@ impl Command {
         match self {
             Self::Create { account, user } => {
                 let created_user =
-                    api.send(accounts::CREATE_USER.with_ids(&account), &CreateUser { name: user }).await?;
+                    api.call_with_body(accounts::CREATE_USER.with_ids(&account), &CreateUser { name: user }).await?;
                 Ok(Output::new(created_user_text(&account, &created_user), &created_user))
             }
             Self::List { account } => {
@@ -103,7 +103,7 @@ impl Command {
             Self::Delete { account, user, yes: confirmation } => {
                 confirmation.confirm(&format!("This deletes user {user} of account {account}."))?;
                 api.call(accounts::DELETE_USER.with_ids(&account, &user)).await?;
-                Ok(Output::done(format!("Deleted user {user}.")))
+                Ok(Output::message(format!("Deleted user {user}.")))
             }
             Self::Key(key) => key.run(api).await,
         }
@@ -115,7 +115,8 @@ impl Key {
         match self {
             Self::Create { account, user, days } => {
                 let request = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
-                let created_key = api.send(accounts::CREATE_USER_KEY.with_ids(&account, &user), &request).await?;
+                let created_key =
+                    api.call_with_body(accounts::CREATE_USER_KEY.with_ids(&account, &user), &request).await?;
                 Ok(Output::formatted(created_key_text, &created_key))
             }
             Self::List { account, user } => {
@@ -125,7 +126,7 @@ impl Key {
             Self::Delete { account, user, key, yes: confirmation } => {
                 confirmation.confirm(&format!("This permanently deletes key {key} of user {user}."))?;
                 api.call(accounts::DELETE_USER_KEY.with_ids(&account, &user, &key)).await?;
-                Ok(Output::done(format!("Deleted key {key}.")))
+                Ok(Output::message(format!("Deleted key {key}.")))
             }
         }
     }
@@ -153,11 +154,11 @@ fn created_key_text(created_key: &CreatedUserKey) -> String {
 fn list_text(account: &AccountRef, users: &[User]) -> String {
     let format_row = |user: &User| {
         let groups = if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(", ") };
-        [user.name.clone(), groups, user.keys.len().to_string(), time(user.created_at)]
+        [user.name.clone(), groups, user.keys.len().to_string(), format_time(user.created_at)]
     };
     let empty_message =
         format!("Account {account} has no users; create one with `bulkhead user create {account} NAME`.");
-    table(["user", "groups", "keys", "created"], users.iter().map(format_row), &empty_message)
+    render_table(["user", "groups", "keys", "created"], users.iter().map(format_row), &empty_message)
 }
 
 fn keys_text(account: &AccountRef, user: &str, keys: &[UserKey]) -> String {
@@ -166,15 +167,15 @@ fn keys_text(account: &AccountRef, user: &str, keys: &[UserKey]) -> String {
         .iter()
         .map(|key| {
             let [expires, last_used] = [key.expires_at, key.last_used_at].map(time_or_never);
-            [key.access_key_id.to_string(), format_state(key), time(key.created_at), expires, last_used]
+            [key.access_key_id.to_string(), format_state(key), format_time(key.created_at), expires, last_used]
         })
         .collect();
 
     let empty_message =
         format!("User {user} has no keys; create one with `bulkhead user key create {account} {user}`.");
-    table(["access key id", "state", "created", "expires", "last used"], rows, &empty_message)
+    render_table(["access key id", "state", "created", "expires", "last used"], rows, &empty_message)
 }
 
 fn time_or_never(timestamp: Option<Timestamp>) -> String {
-    timestamp.map_or_else(|| "never".to_owned(), time)
+    timestamp.map_or_else(|| "never".to_owned(), format_time)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     CliError, Connection, Output,
-    output::{table, time},
+    output::{format_time, render_table},
     prompt::Confirmation,
 };
 use bulkhead_control_plane::transfers::workers::endpoints::{self, Worker};
@@ -31,9 +31,10 @@ impl Command {
             Self::List => {
                 let workers = api.call(endpoints::LIST).await?;
                 let format_row = |worker: &Worker| {
-                    let state =
-                        worker.down_since.map_or("running".into(), |since| format!("down since {}", time(since)));
-                    let jobs = worker.jobs.map_or("-".into(), |jobs| jobs.to_string());
+                    let state = worker
+                        .down_since
+                        .map_or("running".into(), |since| format!("down since {}", format_time(since)));
+                    let jobs = worker.job_count.map_or("-".into(), |jobs| jobs.to_string());
                     [
                         worker.name.clone(),
                         worker.region.clone(),
@@ -46,12 +47,12 @@ impl Command {
 
                 let empty_message = "No workers have connected, so the control plane transfers data itself.";
                 let headings = ["name", "region", "state", "jobs", "address", "build"];
-                Ok(Output::new(table(headings, workers.iter().map(format_row), empty_message), &workers))
+                Ok(Output::new(render_table(headings, workers.iter().map(format_row), empty_message), &workers))
             }
             Self::Remove { name, yes: confirmation } => {
                 confirmation.confirm(&format!("This removes worker {name} from the fleet."))?;
                 api.call(endpoints::REMOVE.with_ids(&name)).await?;
-                Ok(Output::done(format!("Removed worker {name}.")))
+                Ok(Output::message(format!("Removed worker {name}.")))
             }
         }
     }

@@ -3,15 +3,15 @@
 
 use super::{
     CliError, Connection, Output,
-    operation::{self, Wait},
-    output::{table, time},
+    operation::{self, WaitOption},
+    output::{format_time, render_table},
     prompt::TypedConfirmation,
 };
 use crate::endpoints::recovery;
-use bulkhead_api::{AffectedCopy, Recovery, WriteOffImpact, WrittenOffAccount};
+use bulkhead_api::{AffectedCopy, RecoveryStatus, WriteOffImpact, WrittenOffAccount};
 use bulkhead_model::{
     CellId,
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 
 const ISOLATED_CELL_WARNING: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, \
@@ -27,7 +27,7 @@ pub async fn discard_writes(
         cell.as_str(),
     )?;
     api.call(recovery::DISCARD_WRITES.with_ids(&cell)).await?;
-    Ok(Output::done(format!("Gave up the data of cell {cell}.")))
+    Ok(Output::message(format!("Gave up the data of cell {cell}.")))
 }
 
 /// Shows the data that will be lost, and writes off the cell after confirmation.
@@ -35,18 +35,18 @@ pub async fn start(
     api: &Connection,
     cell: &CellId,
     confirmation: TypedConfirmation,
-    wait: Wait,
+    wait: WaitOption,
 ) -> Result<Output, CliError> {
     let write_off_impact = api.call(recovery::WRITE_OFF_IMPACT.with_ids(&cell)).await?;
     if let Some(reason) = write_off_impact.rejection_reason {
         return Err(CliError::Failed(reason));
     }
 
-    let warning = api.with_names(&impact_text(&write_off_impact)).await;
+    let warning = api.add_account_names(&impact_text(&write_off_impact)).await;
     confirmation.confirm(&warning, cell.as_str())?;
-    let notes = api.with_names(&copies_text(&write_off_impact.copies)).await + ISOLATED_CELL_WARNING;
+    let notes = api.add_account_names(&copies_text(&write_off_impact.copies)).await + ISOLATED_CELL_WARNING;
     let write_off_operation = api.call(recovery::WRITE_OFF.with_ids(&cell)).await?;
-    let Recovery { unresponsive_cells, .. } = api.call(recovery::SHOW).await?;
+    let RecoveryStatus { unresponsive_cells, .. } = api.call(recovery::SHOW).await?;
     let other_cells: Vec<String> =
         unresponsive_cells.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
 
@@ -65,7 +65,7 @@ pub async fn start(
 }
 
 fn copies_text(copies: &[AffectedCopy]) -> String {
-    let format_line = |AffectedCopy { account_id, cell, follows: is_up_to_date }: &AffectedCopy| {
+    let format_line = |AffectedCopy { account_id, cell, is_following: is_up_to_date }: &AffectedCopy| {
         let (kind, force_flag) = if *is_up_to_date { ("a", "") } else { ("an old or incomplete", " --force") };
         format!(
             "Cell {cell} has {kind} copy of account {account_id}, so the account's bucket names stay reserved. If the \
@@ -77,7 +77,7 @@ fn copies_text(copies: &[AffectedCopy]) -> String {
 
 /// Lists the accounts that were written off with a cell.
 pub async fn fetch_accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
-    api.all_pages(|| recovery::WRITTEN_OFF.with_ids(cell), |account| account.account_id).await
+    api.fetch_all_pages(|| recovery::WRITTEN_OFF.with_ids(cell), |account| account.account_id).await
 }
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
@@ -88,14 +88,14 @@ pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
             account.account_id.to_string(),
             account.display_name.clone(),
             account.email.clone(),
-            time(account.written_off_at),
+            format_time(account.written_off_at),
             buckets,
         ]
     };
 
     let empty_message = format!("No account was written off with cell {cell}.");
     Ok(Output::new(
-        table(
+        render_table(
             ["account", "name", "email", "written off", "buckets"],
             written_off_accounts.iter().map(format_row),
             &empty_message,
@@ -111,14 +111,16 @@ fn impact_text(write_off_impact: &WriteOffImpact) -> String {
         accounts,
         buckets,
         last_reported_storage: storage,
-        largest: largest_accounts,
+        largest_accounts,
         copies,
     } = write_off_impact;
 
     let copies = copies_text(copies);
     let storage_text = storage.map_or_else(
         || "Its size is not known because it has not reported since the control plane started.".to_owned(),
-        |storage| format!("It last held {} in {}.", bytes(storage.bytes), count(storage.objects, "object")),
+        |storage| {
+            format!("It last held {} in {}.", format_bytes(storage.bytes), format_count(storage.objects, "object"))
+        },
     );
 
     let format_row = |account: &bulkhead_api::AffectedAccount| {
@@ -131,12 +133,18 @@ fn impact_text(write_off_impact: &WriteOffImpact) -> String {
     };
 
     let unlisted_count = accounts.saturating_sub(largest_accounts.len() as u64);
-    let unlisted_text =
-        if unlisted_count > 0 { format!("and {}\n", count(unlisted_count, "more account")) } else { String::new() };
-    let accounts_text =
-        table(["account", "name", "email", "buckets"], largest_accounts.iter().map(format_row), "It has no accounts.");
-    let accounts = count(accounts, "account");
-    let buckets = count(buckets, "bucket");
+    let unlisted_text = if unlisted_count > 0 {
+        format!("and {}\n", format_count(unlisted_count, "more account"))
+    } else {
+        String::new()
+    };
+    let accounts_text = render_table(
+        ["account", "name", "email", "buckets"],
+        largest_accounts.iter().map(format_row),
+        "It has no accounts.",
+    );
+    let accounts = format_count(accounts, "account");
+    let buckets = format_count(buckets, "bucket");
 
     format!(
         "This permanently writes off cell {cell} with {accounts} and {buckets}. \
@@ -163,7 +171,7 @@ mod tests {
             accounts: 3,
             buckets: 9,
             last_reported_storage: Some(StorageAmount { bytes: 4_096, objects: 2 }),
-            largest: vec![AffectedAccount { account_id, display_name, email, buckets: 7 }],
+            largest_accounts: vec![AffectedAccount { account_id, display_name, email, buckets: 7 }],
             copies: Vec::new(),
         };
 

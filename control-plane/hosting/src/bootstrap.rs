@@ -5,7 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::files::{create_private_dir, replace};
+use crate::files::{create_private_dir, write_atomically};
 use bulkhead_model::CellId;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -24,10 +24,12 @@ pub enum BootstrapMode {
     /// Joins the other nodes and copies the database from them.
     Join,
     /// Restores the database from the snapshot in the node's data directory.
-    Copy,
+    #[serde(rename = "copy")]
+    FromSnapshot,
     /// Rebuilds the database from the cells. Cell nodes on this machine are discovered automatically, and the others
     /// must be listed in `nodes`.
-    Cells { nodes: Vec<CellNodeAddress> },
+    #[serde(rename = "cells")]
+    FromCells { nodes: Vec<CellNodeAddress> },
 }
 
 /// The address of a cell's node, from which a recovery reads the cell's state.
@@ -101,7 +103,7 @@ impl BootstrapMode {
     ///
     /// # Errors
     /// Fails with [`BootstrapError::NoData`], which lists the operator's options.
-    pub fn check(data_dir: &Path) -> Result<(), BootstrapError> {
+    pub fn check_can_start(data_dir: &Path) -> Result<(), BootstrapError> {
         if database_path(data_dir).is_dir() || Self::load(data_dir)?.is_some() {
             return Ok(());
         }
@@ -119,7 +121,7 @@ impl BootstrapMode {
         }
         let file = mode_file(data_dir);
         let text = serde_json::to_string(self).expect("plain data with string keys");
-        let result = create_private_dir(data_dir).and_then(|()| replace(&file, &text));
+        let result = create_private_dir(data_dir).and_then(|()| write_atomically(&file, &text));
         result.map_err(|error| BootstrapError::File { file, reason: io::Error::other(error.to_string()) })
     }
 
@@ -149,21 +151,22 @@ mod tests {
     fn node_without_data_starts_only_with_a_bootstrap_mode() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data_dir = dir.path().join("control-plane");
-        let error = BootstrapMode::check(&data_dir).expect_err("the node has no data and no mode").to_string();
+        let error =
+            BootstrapMode::check_can_start(&data_dir).expect_err("the node has no data and no mode").to_string();
         for help in ["volume is mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
             assert!(error.contains(help), "{error}");
         }
 
         assert!(!data_dir.exists(), "a check writes nothing");
         BootstrapMode::NewFleet.save(&data_dir).expect("writable");
-        BootstrapMode::check(&data_dir).expect("a new fleet");
+        BootstrapMode::check_can_start(&data_dir).expect("a new fleet");
         assert_eq!(BootstrapMode::load(&data_dir).expect("readable"), Some(BootstrapMode::NewFleet));
         fs::create_dir(database_path(&data_dir)).expect("writable");
         for _ in 0..2 {
             BootstrapMode::clear(&data_dir).expect("removable");
         }
 
-        BootstrapMode::check(&data_dir).expect("the database exists");
+        BootstrapMode::check_can_start(&data_dir).expect("the database exists");
         let error = BootstrapMode::NewFleet
             .save(&data_dir)
             .expect_err("an existing database must not be overwritten")

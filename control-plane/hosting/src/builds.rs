@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    error::{HostError, with_path},
+    error::{HostError, io_error_at},
     host_dir::{self, HostDir},
     limits::{BUILD_NAME_LEN_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
     protocol::RunningProcess,
@@ -70,7 +70,7 @@ impl BuildInfo {
     pub fn current(newest_index_format: u8, newest_directory_format: u8) -> Self {
         let format_range = |newest| FormatRange { oldest: 1, newest };
         Self {
-            build: build::current().into(),
+            build: build::current_build().into(),
             index: format_range(newest_index_format),
             directory: format_range(newest_directory_format),
         }
@@ -84,7 +84,7 @@ impl BuildInfo {
         let mut command = tokio::process::Command::new(program);
         command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
         let output = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
-        let output = output.map_err(io::Error::other).flatten().map_err(with_path(program))?;
+        let output = output.map_err(io::Error::other).flatten().map_err(io_error_at(program))?;
         let reason = "the program does not report which formats it reads; it is not `bulkhead`, or is too old to \
             support rollouts";
         serde_json::from_slice(&output.stdout)
@@ -120,12 +120,12 @@ pub fn linker_id(build: &str) -> Option<&str> {
 /// Fails if `build` is not a valid name, or if a file cannot be read or written. The same applies to all functions
 /// below.
 pub fn dir(host_dir: &HostDir, build: &str) -> Result<PathBuf, HostError> {
-    check_name(build).map(|()| host_dir.file("builds").join(build))
+    check_name(build).map(|()| host_dir.file_path("builds").join(build))
 }
 
 /// Lists the names of the installed builds.
 pub fn list(host_dir: &HostDir) -> Result<Vec<String>, HostError> {
-    let names = host_dir::entries(&host_dir.file("builds"))?
+    let names = host_dir::sorted_dir_entries(&host_dir.file_path("builds"))?
         .into_iter()
         .filter_map(|dir| Some(dir.file_name()?.to_str()?.into()));
     Ok(names.filter(|name: &String| check_name(name).is_ok()).collect())
@@ -143,32 +143,32 @@ impl PendingInstall {
     /// Starts an installation. Returns `None` if the build is already installed.
     pub fn start(host_dir: &HostDir, build: &str) -> Result<Option<Self>, HostError> {
         let dir = dir(host_dir, build)?;
-        if dir.try_exists().map_err(with_path(&dir))? {
+        if dir.try_exists().map_err(io_error_at(&dir))? {
             return Ok(None);
         }
 
-        let temp_dir = host_dir.file("builds").join(format!("new-{build}"));
+        let temp_dir = host_dir.file_path("builds").join(format!("new-{build}"));
         let program_file = host_dir::not_found_as_none(fs::remove_dir_all(&temp_dir)).and_then(|_| {
             directory::create_durably(&temp_dir)?;
             fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(temp_dir.join("bulkhead"))
         });
-        Ok(Some(Self { program: program_file.map_err(with_path(&temp_dir))?, build: build.into(), temp_dir, dir }))
+        Ok(Some(Self { program: program_file.map_err(io_error_at(&temp_dir))?, build: build.into(), temp_dir, dir }))
     }
 
     /// Checks that the program is the expected build, and renames the temporary directory to its final name.
     pub fn finish(self) -> Result<(), HostError> {
         let Self { program, build, temp_dir, dir } = self;
-        program.sync_all().map_err(with_path(&temp_dir))?;
+        program.sync_all().map_err(io_error_at(&temp_dir))?;
         drop(program);
 
-        let actual_build = build::from_program(&temp_dir.join("bulkhead")).map_err(with_path(&temp_dir))?;
+        let actual_build = build::build_of_program(&temp_dir.join("bulkhead")).map_err(io_error_at(&temp_dir))?;
         // Compare only the linker's build ids, because the version in front of them is not read from the file.
         if linker_id(&actual_build) != linker_id(&build) {
             return Err(HostError::Build { build, reason: format!("the received program is build {actual_build}") });
         }
 
         link_program_names(&temp_dir)?;
-        durable::publish(&temp_dir, &dir).map_err(with_path(&dir))
+        durable::sync_and_rename(&temp_dir, &dir).map_err(io_error_at(&dir))
     }
 }
 
@@ -177,32 +177,32 @@ impl PendingInstall {
 pub fn link_program_names(dir: &Path) -> Result<(), HostError> {
     PROGRAM_NAMES.iter().try_for_each(|name| match symlink("bulkhead", dir.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        result => result.map_err(with_path(dir)),
+        result => result.map_err(io_error_at(dir)),
     })
 }
 
-/// Opens the running program, for [`install_own`].
-pub fn open_own_program() -> Result<File, HostError> {
+/// Opens the running program, for [`install_running_program`].
+pub fn open_running_program() -> Result<File, HostError> {
     let path = Path::new("/proc/self/exe");
-    File::open(path).map_err(with_path(path))
+    File::open(path).map_err(io_error_at(path))
 }
 
 /// Installs the running program.
-pub fn install_own(host_dir: &HostDir, program: File) -> Result<(), HostError> {
-    install(host_dir, build::current(), program)
+pub fn install_running_program(host_dir: &HostDir, program: File) -> Result<(), HostError> {
+    install(host_dir, build::current_build(), program)
 }
 
 /// Installs the program of a running process, even if its file was deleted. Returns `false` if the process has exited.
 pub fn install_running(host_dir: &HostDir, process: &RunningProcess) -> Result<bool, HostError> {
     let program = PathBuf::from(format!("/proc/{}/exe", process.instance.pid));
-    let program_file = host_dir::not_found_as_none(File::open(&program)).map_err(with_path(&program))?;
+    let program_file = host_dir::not_found_as_none(File::open(&program)).map_err(io_error_at(&program))?;
     program_file.map_or(Ok(false), |program| install(host_dir, &process.build, program).map(|()| true))
 }
 
 /// Installs a program, unless its build is already installed.
 pub fn install(host_dir: &HostDir, build: &str, mut program: File) -> Result<(), HostError> {
     let Some(mut pending_install) = PendingInstall::start(host_dir, build)? else { return Ok(()) };
-    io::copy(&mut program, &mut pending_install.program).map_err(with_path(&host_dir.file("builds")))?;
+    io::copy(&mut program, &mut pending_install.program).map_err(io_error_at(&host_dir.file_path("builds")))?;
     pending_install.finish()
 }
 
@@ -212,12 +212,12 @@ pub fn set_on_trial(host_dir: &HostDir, on_trial: Option<&str>) -> Result<(), Ho
     for build in list(host_dir)? {
         let dir = dir(host_dir, &build)?;
         let marker_file = dir.join(build::ON_TRIAL_FILE);
-        let result = match (marker_file.try_exists().map_err(with_path(&marker_file))?, on_trial == Some(&build)) {
+        let result = match (marker_file.try_exists().map_err(io_error_at(&marker_file))?, on_trial == Some(&build)) {
             (false, true) => File::create(&marker_file).and_then(|_| File::open(&dir)?.sync_all()),
             (true, false) => fs::remove_file(&marker_file),
             (true, true) | (false, false) => Ok(()),
         };
-        result.map_err(with_path(&marker_file))?;
+        result.map_err(io_error_at(&marker_file))?;
     }
 
     Ok(())
@@ -228,16 +228,17 @@ pub fn prune(host_dir: &HostDir, needed_builds: &[&str]) -> Result<(), HostError
     let mut unneeded_builds = Vec::new();
     for build in list(host_dir)?.into_iter().filter(|build| !needed_builds.contains(&build.as_str())) {
         let dir = dir(host_dir, &build)?;
-        unneeded_builds.push((dir.metadata().and_then(|metadata| metadata.modified()).map_err(with_path(&dir))?, dir));
+        unneeded_builds
+            .push((dir.metadata().and_then(|metadata| metadata.modified()).map_err(io_error_at(&dir))?, dir));
     }
 
     unneeded_builds.sort_unstable();
     unneeded_builds.iter().rev().skip(BUILDS_KEPT).try_for_each(|(_, dir)| {
         // Rename the directory first, because a partly deleted build would count as installed under its own name.
-        let trash_dir = host_dir.file("builds").join("old");
-        let result =
-            host_dir::not_found_as_none(fs::remove_dir_all(&trash_dir)).and_then(|_| durable::publish(dir, &trash_dir));
-        result.and_then(|()| fs::remove_dir_all(&trash_dir)).map_err(with_path(dir))
+        let trash_dir = host_dir.file_path("builds").join("old");
+        let result = host_dir::not_found_as_none(fs::remove_dir_all(&trash_dir))
+            .and_then(|_| durable::sync_and_rename(dir, &trash_dir));
+        result.and_then(|()| fs::remove_dir_all(&trash_dir)).map_err(io_error_at(dir))
     })
 }
 

@@ -4,7 +4,7 @@
 //! Older builds reject an `[endpoint]` table in a node's main configuration, so it is kept in a separate file to allow
 //! rollbacks.
 
-use crate::{error::HostError, files::replace};
+use crate::{error::HostError, files::write_atomically};
 use std::{
     fs, io,
     net::SocketAddr,
@@ -40,7 +40,7 @@ pub fn write(config_path: &Path, text: Option<&str>) -> Result<(), HostError> {
     }
     let file = path(config_path);
     match text {
-        Some(text) => replace(&file, text),
+        Some(text) => write_atomically(&file, text),
         None => fs::remove_file(&file).map_err(|reason| HostError::File { file, reason }),
     }
 }

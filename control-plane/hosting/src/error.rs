@@ -19,7 +19,7 @@ pub enum HostError {
 }
 
 /// Returns a function for `map_err` that adds the file's path to an I/O error.
-pub fn with_path(file: &std::path::Path) -> impl Fn(io::Error) -> HostError + use<> {
+pub fn io_error_at(file: &std::path::Path) -> impl Fn(io::Error) -> HostError + use<> {
     let file = file.to_owned();
     move |reason| HostError::File { file: file.clone(), reason }
 }

@@ -1,6 +1,6 @@
 //! Writes the private files of a machine: secrets, and the configurations of its processes.
 
-use crate::error::{HostError, with_path};
+use crate::error::{HostError, io_error_at};
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::{durable, tls::TlsConfig};
 use serde::Serialize;
@@ -53,7 +53,7 @@ pub fn to_toml<T: Serialize>(value: &T) -> String {
 /// # Errors
 /// Fails if the directory cannot be created.
 pub fn create_private_dir(dir: &Path) -> Result<(), HostError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(with_path(dir))
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_error_at(dir))
 }
 
 /// Atomically writes a file that only its owner may read, unless it exists.
@@ -61,15 +61,15 @@ pub fn create_private_dir(dir: &Path) -> Result<(), HostError> {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn write_if_missing(file: &Path, content: impl FnOnce() -> String) -> Result<(), HostError> {
-    if file.try_exists().map_err(with_path(file))? { Ok(()) } else { replace(file, &content()) }
+    if file.try_exists().map_err(io_error_at(file))? { Ok(()) } else { write_atomically(file, &content()) }
 }
 
 /// Atomically and durably writes or replaces a file that only its owner may read.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn replace(file: &Path, content: &str) -> Result<(), HostError> {
-    durable::replace(file, durable::PRIVATE_MODE, content.as_bytes()).map_err(with_path(file))
+pub fn write_atomically(file: &Path, content: &str) -> Result<(), HostError> {
+    durable::replace(file, durable::PRIVATE_MODE, content.as_bytes()).map_err(io_error_at(file))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Compares a host's disks and memory with the requirements of a blueprint's node. Performs no I/O.
 
-use crate::protocol::{HostReport, Machine};
+use crate::protocol::{HostReport, MachineHardware};
 use bulkhead_model::{
     Blueprint,
     blueprint::hardware::Hardware,
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 
 impl HostReport {
@@ -41,7 +41,7 @@ impl HostReport {
 }
 
 /// Returns why the host is too small for a node, or `None` if it is large enough.
-pub fn shortfall(machine: &Machine, report: &HostReport, blueprint: &Blueprint) -> Option<String> {
+pub fn too_small_reason(machine: &MachineHardware, report: &HostReport, blueprint: &Blueprint) -> Option<String> {
     let (disk_count, free_bytes) = report.data_disks(blueprint.has_index_disk());
     let index_disk_bytes = (!blueprint.has_index_disk()).then(|| report.index_free_bytes());
     let shard_bytes = report.shard_space(index_disk_bytes, blueprint.disks_per_node_min());
@@ -50,24 +50,24 @@ pub fn shortfall(machine: &Machine, report: &HostReport, blueprint: &Blueprint) 
     // can still find hosts for replacement nodes.
     let (index_bytes, memory_bytes) = match blueprint.hardware == Hardware::default() && blueprint.erasure().is_none() {
         true => (0, blueprint.memory_bytes_min()),
-        false => (blueprint.index_space(), blueprint.memory_bytes()),
+        false => (blueprint.index_space_bytes(), blueprint.memory_bytes()),
     };
 
     let (available, required) = if blueprint.requires_directory_format_12() && report.disks.is_empty() {
         ("an older build".into(), "a newer one".into())
-    } else if disk_count < blueprint.data_disks().into() {
-        (count(disk_count, "data disk"), blueprint.data_disks().to_string())
-    } else if free_bytes < blueprint.data_space() {
-        (format!("{} free", bytes(free_bytes)), bytes(blueprint.data_space()))
-    } else if shard_bytes < blueprint.data_space() {
+    } else if disk_count < blueprint.data_disk_count().into() {
+        (format_count(disk_count, "data disk"), blueprint.data_disk_count().to_string())
+    } else if free_bytes < blueprint.data_space_bytes() {
+        (format!("{} free", format_bytes(free_bytes)), format_bytes(blueprint.data_space_bytes()))
+    } else if shard_bytes < blueprint.data_space_bytes() {
         (
-            format!("disks of unequal sizes that can hold {} of shards", bytes(shard_bytes)),
-            bytes(blueprint.data_space()),
+            format!("disks of unequal sizes that can hold {} of shards", format_bytes(shard_bytes)),
+            format_bytes(blueprint.data_space_bytes()),
         )
     } else if report.index_free_bytes() < index_bytes {
-        (format!("{} free for the index", bytes(report.index_free_bytes())), bytes(index_bytes))
+        (format!("{} free for the index", format_bytes(report.index_free_bytes())), format_bytes(index_bytes))
     } else if machine.memory_bytes < memory_bytes {
-        (format!("{} of memory", bytes(machine.memory_bytes)), bytes(memory_bytes))
+        (format!("{} of memory", format_bytes(machine.memory_bytes)), format_bytes(memory_bytes))
     } else {
         return None;
     };

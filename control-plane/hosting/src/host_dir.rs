@@ -12,10 +12,10 @@
 //! ```
 
 use crate::{
-    error::{HostError, with_path},
+    error::{HostError, io_error_at},
     files,
-    process::Processes,
-    protocol::{FleetSecret, NodeRef, Orders},
+    process::ProcessManager,
+    protocol::{FleetSecret, HostOrders, NodeRef},
 };
 use bulkhead_model::{Az, HostName};
 use bulkhead_service::tls::TlsConfig;
@@ -43,7 +43,8 @@ pub struct HostIdentity {
     /// Whether the host's nodes serve cell endpoints (S3 listeners that bypass the routers). False if the host joined
     /// before that feature existed, because its firewall may not cover their ports.
     #[serde(default)]
-    pub opens_endpoint: bool,
+    #[serde(rename = "opens_endpoint")]
+    pub serves_cell_endpoint: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -55,7 +56,7 @@ impl HostDir {
     /// # Errors
     /// Fails if the working directory no longer exists.
     pub fn new(dir: &Path) -> Result<Self, HostError> {
-        Ok(Self { dir: std::path::absolute(dir).map_err(with_path(dir))? })
+        Ok(Self { dir: std::path::absolute(dir).map_err(io_error_at(dir))? })
     }
 
     /// Returns whether `dir` is the data directory of a host.
@@ -63,18 +64,18 @@ impl HostDir {
         dir.join("host.json").exists()
     }
 
-    pub fn file(&self, name: &str) -> PathBuf {
+    pub fn file_path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
     pub fn token_file(&self) -> PathBuf {
-        self.file("host.token")
+        self.file_path("host.token")
     }
 
     /// The token of this host's transfer worker. The file is not named `worker.token`, because a control plane on this
     /// host would accept the token in that file from any worker.
     pub fn worker_token_file(&self) -> PathBuf {
-        self.file("host-worker.token")
+        self.file_path("host-worker.token")
     }
 
     pub fn tls(&self) -> TlsConfig {
@@ -82,7 +83,7 @@ impl HostDir {
     }
 
     pub fn secret_file(&self, secret: FleetSecret) -> PathBuf {
-        self.file(match secret {
+        self.file_path(match secret {
             FleetSecret::MachineToken => "machine.token",
             FleetSecret::AcmeKey => "acme.key",
             FleetSecret::AdminToken => "admin.token",
@@ -93,41 +94,41 @@ impl HostDir {
         })
     }
 
-    pub fn processes(&self) -> Processes {
-        Processes::dedicated(self.file("run"))
+    pub fn processes(&self) -> ProcessManager {
+        ProcessManager::dedicated(self.file_path("run"))
     }
 
     pub fn node_dir(&self, node: &NodeRef) -> PathBuf {
-        self.file("nodes").join(node.name())
+        self.file_path("nodes").join(node.name())
     }
 
     /// # Errors
     /// Fails if a file cannot be read or written. The same applies to all methods below.
-    pub fn identity(&self) -> Result<Option<HostIdentity>, HostError> {
-        read_json(&self.file("host.json"))
+    pub fn load_identity(&self) -> Result<Option<HostIdentity>, HostError> {
+        read_json(&self.file_path("host.json"))
     }
 
     pub fn save_identity(&self, identity: &HostIdentity) -> Result<(), HostError> {
-        write_json(&self.file("host.json"), identity)
+        write_json(&self.file_path("host.json"), identity)
     }
 
-    pub fn orders(&self) -> Result<Option<Orders>, HostError> {
-        read_json(&self.file("orders.json"))
+    pub fn load_orders(&self) -> Result<Option<HostOrders>, HostError> {
+        read_json(&self.file_path("orders.json"))
     }
 
-    pub fn save_orders(&self, orders: &Orders) -> Result<(), HostError> {
-        write_json(&self.file("orders.json"), orders)
+    pub fn save_orders(&self, orders: &HostOrders) -> Result<(), HostError> {
+        write_json(&self.file_path("orders.json"), orders)
     }
 
     /// Returns the most recently received addresses of the control plane.
     pub fn control_plane(&self, identity: &HostIdentity) -> Result<Vec<IpAddr>, HostError> {
-        Ok(self.orders()?.map_or_else(|| identity.control_plane.clone(), |orders| orders.control_plane))
+        Ok(self.load_orders()?.map_or_else(|| identity.control_plane.clone(), |orders| orders.control_plane))
     }
 
     /// Lists the cell nodes that have a directory on this host.
     pub fn nodes(&self) -> Result<Vec<NodeRef>, HostError> {
         let mut nodes = Vec::new();
-        for dir in entries(&self.file("nodes"))? {
+        for dir in sorted_dir_entries(&self.file_path("nodes"))? {
             nodes.extend(read_json::<NodeRef>(&dir.join("node.json"))?);
         }
         Ok(nodes)
@@ -135,13 +136,13 @@ impl HostDir {
 
     /// Lists the directories in `disks/`, whether or not a disk is mounted on them.
     pub fn mount_points(&self) -> Result<Vec<PathBuf>, HostError> {
-        entries(&self.file("disks"))
+        sorted_dir_entries(&self.file_path("disks"))
     }
 
     /// Returns the additional disks that are mounted. A disk whose metadata cannot be read is omitted.
     pub fn disks(&self) -> Result<Vec<PathBuf>, HostError> {
         let device = |dir: &Path| dir.metadata().map(|metadata| metadata.dev());
-        let own_device = device(&self.dir).map_err(with_path(&self.dir))?;
+        let own_device = device(&self.dir).map_err(io_error_at(&self.dir))?;
         Ok(self
             .mount_points()?
             .into_iter()
@@ -151,10 +152,10 @@ impl HostDir {
 }
 
 /// Lists the entries of a directory, sorted by name. Returns an empty list if the directory does not exist.
-pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
+pub fn sorted_dir_entries(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
     let listing =
         fs::read_dir(dir).and_then(|read_dir| read_dir.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>());
-    let mut entries = not_found_as_none(listing).map_err(with_path(dir))?.unwrap_or_default();
+    let mut entries = not_found_as_none(listing).map_err(io_error_at(dir))?.unwrap_or_default();
     entries.sort_unstable();
     Ok(entries)
 }
@@ -169,7 +170,7 @@ pub fn not_found_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// Reads a text file without its byte order mark. Returns `None` if the file does not exist.
 pub fn read_text(file: &Path) -> Result<Option<String>, HostError> {
     not_found_as_none(fs::read_to_string(file).map(|text| text.trim_start_matches('\u{feff}').to_owned()))
-        .map_err(with_path(file))
+        .map_err(io_error_at(file))
 }
 
 pub fn read_json<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, HostError> {
@@ -178,7 +179,7 @@ pub fn read_json<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, HostErro
 }
 
 pub fn write_json<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError> {
-    files::replace(file, &serde_json::to_string_pretty(value).expect("plain data with string keys"))
+    files::write_atomically(file, &serde_json::to_string_pretty(value).expect("plain data with string keys"))
 }
 
 /// The paths of a fleet's certificates, below its data directory.
@@ -195,7 +196,7 @@ mod tests {
     fn token_file_may_start_with_byte_order_mark() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("host.token");
-        files::replace(&file, "\u{feff}h1.secret").expect("writable");
+        files::write_atomically(&file, "\u{feff}h1.secret").expect("writable");
         assert_eq!(read_text(&file).expect("readable").as_deref(), Some("h1.secret"));
     }
 }

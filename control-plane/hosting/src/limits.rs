@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// The host agent's intervals, in order: between reconciliation passes, between checks for a changed status report, and
 /// before retrying a failed download of a build.
-pub const AGENT_INTERVAL: Duration = Duration::from_millis(500);
+pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-pub const FETCH_PAUSE: Duration = Duration::from_secs(10);
+pub const DOWNLOAD_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Timeout of an HTTP request that the host agent sends.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const READINESS_BYTES_MAX: usize = 64 << 10;
@@ -37,6 +37,6 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Clocks that differ by more than this are reported as a problem. S3 rejects signatures that are 15 minutes off.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 /// The interval at which a condition is polled, such as the exit of a process.
-pub const POLL_PAUSE: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Days for which a deleted account can be undeleted in a new fleet.
-pub const RESTORE_DAYS: u64 = 7;
+pub const DEFAULT_UNDELETE_DAYS: u64 = 7;

@@ -5,8 +5,8 @@
 //! until it calls `exec`. If the parent is killed before it records the PID, the next holder of the lock finds the
 //! child by its command line.
 
-use super::run_file::{Instance, Role, RunFile};
-use crate::limits::{POLL_PAUSE, STOP_TIMEOUT};
+use super::run_file::{ProcessInstance, ProcessRecord, ProcessRole};
+use crate::limits::{POLL_INTERVAL, STOP_TIMEOUT};
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{durable, env::Clock, fail_point::FailPoint};
 use rustix::process::Signal;
@@ -44,17 +44,17 @@ pub enum ProcessError {
 #[derive(Debug, Clone)]
 pub struct ProcessSpec {
     pub name: String,
-    pub role: Role,
+    pub role: ProcessRole,
     pub cell: Option<CellId>,
     pub az: Option<Az>,
     pub node: NodeId,
     pub argv: Vec<String>,
     pub addresses: BTreeMap<String, SocketAddr>,
-    pub log: PathBuf,
+    pub log_file: PathBuf,
 }
 
 /// Builds a map from listener name to address.
-pub fn addresses<const N: usize>(listeners: [(&str, SocketAddr); N]) -> BTreeMap<String, SocketAddr> {
+pub fn listener_addresses<const N: usize>(listeners: [(&str, SocketAddr); N]) -> BTreeMap<String, SocketAddr> {
     listeners.into_iter().map(|(name, address)| (name.to_owned(), address)).collect()
 }
 
@@ -65,21 +65,33 @@ pub fn path_to_string(path: &Path) -> String {
 
 /// Whether to start a process that an operator stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HoldPolicy {
+pub enum OperatorStopPolicy {
     /// Leave the process stopped.
     Respect,
     /// Start the process anyway, because an operator requested it.
     Override,
 }
 
-impl From<RunFile> for ProcessSpec {
-    fn from(run_file: RunFile) -> Self {
-        let RunFile { name, role, cell, az, node, argv, addresses, log, instance: _, held: _, stopped: _ } = run_file;
-        Self { name, role, cell, az, node, argv, addresses, log }
+impl From<ProcessRecord> for ProcessSpec {
+    fn from(run_file: ProcessRecord) -> Self {
+        let ProcessRecord {
+            name,
+            role,
+            cell,
+            az,
+            node,
+            argv,
+            addresses,
+            log_file: log,
+            instance: _,
+            is_stopped_by_operator: _,
+            last_stopped_instance: _,
+        } = run_file;
+        Self { name, role, cell, az, node, argv, addresses, log_file: log }
     }
 }
 
-/// The result of [`Processes::start`].
+/// The result of [`ProcessManager::start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartOutcome {
     Started,
@@ -100,7 +112,7 @@ pub enum StopMode {
 
 /// Manages the processes whose run files are in one directory. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Processes {
+pub struct ProcessManager {
     run_dir: PathBuf,
     mode: Mode,
 }
@@ -113,19 +125,19 @@ enum Mode {
     Supervised,
 }
 
-impl Processes {
+impl ProcessManager {
     /// `run_dir` is the directory of the run files. It is created when the first process starts.
     pub fn new(run_dir: PathBuf) -> Self {
         Self { run_dir, mode: Mode::Shared }
     }
 
-    /// Like [`Processes::new`], for processes that may each use all cores.
+    /// Like [`ProcessManager::new`], for processes that may each use all cores.
     pub fn dedicated(run_dir: PathBuf) -> Self {
         Self { run_dir, mode: Mode::Dedicated }
     }
 
-    /// Like [`Processes::new`], for a child that inherits this process's standard output and error instead of writing
-    /// to a log file.
+    /// Like [`ProcessManager::new`], for a child that inherits this process's standard output and error instead of
+    /// writing to a log file.
     pub fn supervised(run_dir: PathBuf) -> Self {
         Self { run_dir, mode: Mode::Supervised }
     }
@@ -134,7 +146,7 @@ impl Processes {
     ///
     /// # Errors
     /// Fails if a run file cannot be read. The same applies to all methods below.
-    pub fn list(&self) -> Result<Vec<RunFile>, ProcessError> {
+    pub fn list(&self) -> Result<Vec<ProcessRecord>, ProcessError> {
         let entries = match fs::read_dir(&self.run_dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -154,12 +166,12 @@ impl Processes {
     }
 
     /// The process with this name, if there is one.
-    pub fn find(&self, name: &str) -> Result<Option<RunFile>, ProcessError> {
+    pub fn find(&self, name: &str) -> Result<Option<ProcessRecord>, ProcessError> {
         read(&self.file(name))
     }
 
     /// The process with this name, or an error that lists all names.
-    pub fn get(&self, name: &str) -> Result<RunFile, ProcessError> {
+    pub fn get(&self, name: &str) -> Result<ProcessRecord, ProcessError> {
         if let Some(run_file) = self.find(name)? {
             return Ok(run_file);
         }
@@ -169,16 +181,18 @@ impl Processes {
 
     /// Starts a detached process: in its own process group, without input, and with its output appended to its log.
     /// Must be called within a tokio runtime, which reaps the process.
-    pub fn start(&self, spec: &ProcessSpec, hold_policy: HoldPolicy) -> Result<StartOutcome, ProcessError> {
+    pub fn start(&self, spec: &ProcessSpec, hold_policy: OperatorStopPolicy) -> Result<StartOutcome, ProcessError> {
         let _lock = self.lock()?;
         let stopped_instance = match self.find(&spec.name)? {
             Some(run_file) if run_file.is_alive() => return Ok(StartOutcome::AlreadyRunning),
-            Some(run_file) if run_file.held && hold_policy == HoldPolicy::Respect => return Ok(StartOutcome::Held),
-            run_file => run_file.and_then(|run_file| run_file.stopped),
+            Some(run_file) if run_file.is_stopped_by_operator && hold_policy == OperatorStopPolicy::Respect => {
+                return Ok(StartOutcome::Held);
+            }
+            run_file => run_file.and_then(|run_file| run_file.last_stopped_instance),
         };
 
-        let ProcessSpec { name, role, cell, az, node, argv, addresses, log } = spec.clone();
-        let run_file = RunFile {
+        let ProcessSpec { name, role, cell, az, node, argv, addresses, log_file: log } = spec.clone();
+        let run_file = ProcessRecord {
             name,
             role,
             cell,
@@ -186,59 +200,61 @@ impl Processes {
             node,
             argv,
             addresses,
-            log,
+            log_file: log,
             instance: None,
-            held: false,
-            stopped: stopped_instance,
+            is_stopped_by_operator: false,
+            last_stopped_instance: stopped_instance,
         };
 
         self.save(&run_file)?;
         let instance = spawn(spec, self.mode)?;
         FailPoint::ProcessStarted.hit();
-        self.save(&RunFile { instance, ..run_file })?;
+        self.save(&ProcessRecord { instance, ..run_file })?;
         Ok(StartOutcome::Started)
     }
 
     /// Starts a process with the command line in its run file, even if an operator stopped it.
-    pub fn start_even_if_held(&self, run_file: RunFile) -> Result<StartOutcome, ProcessError> {
-        self.start(&run_file.into(), HoldPolicy::Override)
+    pub fn force_start(&self, run_file: ProcessRecord) -> Result<StartOutcome, ProcessError> {
+        self.start(&run_file.into(), OperatorStopPolicy::Override)
     }
 
     /// Restarts a process that has exited by itself.
-    pub fn restart_unless_held(&self, run_file: RunFile) -> Result<StartOutcome, ProcessError> {
-        self.start(&run_file.into(), HoldPolicy::Respect)
+    pub fn restart_unless_stopped(&self, run_file: ProcessRecord) -> Result<StartOutcome, ProcessError> {
+        self.start(&run_file.into(), OperatorStopPolicy::Respect)
     }
 
     /// Stops a process and marks it as held, so that only an operator starts it again. Returns once the process has
     /// exited.
-    pub async fn stop_mode(&self, name: &str, stop_mode: StopMode, clock: &Clock) -> Result<(), ProcessError> {
+    pub async fn stop(&self, name: &str, stop: StopMode, clock: &Clock) -> Result<(), ProcessError> {
         let run_file = {
             let _lock = self.lock()?;
             let run_file = self.get(name)?;
-            let stopped_instance = run_file.instance.clone().filter(Instance::is_alive).or(run_file.stopped);
-            let run_file = RunFile { held: true, stopped: stopped_instance, ..run_file };
+            let stopped_instance =
+                run_file.instance.clone().filter(ProcessInstance::is_alive).or(run_file.last_stopped_instance);
+            let run_file =
+                ProcessRecord { is_stopped_by_operator: true, last_stopped_instance: stopped_instance, ..run_file };
             self.save(&run_file)?;
             run_file
         };
 
-        run_file.stop_mode(stop_mode, clock).await
+        run_file.stop(stop, clock).await
     }
 
     /// Clears the held mark of a process, so that it can be restarted automatically.
     pub fn release(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;
-        self.save(&RunFile { held: false, ..self.get(name)? })
+        self.save(&ProcessRecord { is_stopped_by_operator: false, ..self.get(name)? })
     }
 
     /// Changes a process to use the program of the same name in `dir` from its next start on.
-    pub fn set_program_dir(&self, name: &str, dir: &Path) -> Result<RunFile, ProcessError> {
+    pub fn set_program_dir(&self, name: &str, dir: &Path) -> Result<ProcessRecord, ProcessError> {
         let _lock = self.lock()?;
         let run_file = self.get(name)?.with_program_in(dir);
         self.save(&run_file).map(|()| run_file)
     }
 
     /// Deletes the run file of a process that has exited, if the file exists.
-    pub fn forget(&self, name: &str) -> Result<(), ProcessError> {
+    pub fn remove_record(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;
         let file = self.file(name);
         match self.find(name)? {
@@ -252,7 +268,7 @@ impl Processes {
         self.run_dir.join(format!("{name}.json"))
     }
 
-    fn save(&self, run_file: &RunFile) -> Result<(), ProcessError> {
+    fn save(&self, run_file: &ProcessRecord) -> Result<(), ProcessError> {
         let file = self.file(&run_file.name);
         let text = serde_json::to_string_pretty(run_file)
             .map_err(|reason| ProcessError::Malformed { file: file.clone(), reason })?;
@@ -281,22 +297,22 @@ impl Processes {
     }
 }
 
-impl RunFile {
+impl ProcessRecord {
     /// Stops the process, and returns once it has exited.
     ///
     /// # Errors
     /// Fails if the process cannot be signalled or does not exit.
-    pub async fn stop_mode(&self, stop_mode: StopMode, clock: &Clock) -> Result<(), ProcessError> {
-        let first_signal = match stop_mode {
+    pub async fn stop(&self, stop: StopMode, clock: &Clock) -> Result<(), ProcessError> {
+        let first_signal = match stop {
             StopMode::Graceful => Signal::TERM,
             StopMode::Kill => Signal::KILL,
         };
 
         for signal in [first_signal, Signal::KILL] {
-            self.signal(signal)?;
+            self.send_signal(signal)?;
             let deadline = clock.now() + STOP_TIMEOUT;
             while self.is_alive() && clock.now() < deadline {
-                tokio::time::sleep(POLL_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             if !self.is_alive() {
                 return Ok(());
@@ -307,29 +323,30 @@ impl RunFile {
     }
 }
 
-fn read(file: &Path) -> Result<Option<RunFile>, ProcessError> {
+fn read(file: &Path) -> Result<Option<ProcessRecord>, ProcessError> {
     let text = match fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(reason) => return Err(ProcessError::File { file: file.to_owned(), reason }),
     };
 
-    let run_file: RunFile =
+    let run_file: ProcessRecord =
         serde_json::from_str(&text).map_err(|reason| ProcessError::Malformed { file: file.to_owned(), reason })?;
-    let instance = run_file.instance.or_else(|| Instance::find_by_command_line(&run_file.argv, &run_file.log));
-    Ok(Some(RunFile { instance, ..run_file }))
+    let instance =
+        run_file.instance.or_else(|| ProcessInstance::find_by_command_line(&run_file.argv, &run_file.log_file));
+    Ok(Some(ProcessRecord { instance, ..run_file }))
 }
 
 /// Starts a process, which may already have exited when this function returns. Returns `None` if `/proc` cannot be
 /// read.
-fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<Instance>, ProcessError> {
+fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<ProcessInstance>, ProcessError> {
     let (program, arguments) =
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
     let start_error = |reason| ProcessError::Start { name: spec.name.clone(), program: program.into(), reason };
     let mut command = Command::new(program);
     if mode != Mode::Supervised {
-        spec.log.parent().map_or(Ok(()), fs::create_dir_all).map_err(start_error)?;
-        let log = OpenOptions::new().create(true).append(true).open(&spec.log).map_err(start_error)?;
+        spec.log_file.parent().map_or(Ok(()), fs::create_dir_all).map_err(start_error)?;
+        let log = OpenOptions::new().create(true).append(true).open(&spec.log_file).map_err(start_error)?;
         command.stderr(log.try_clone().map_err(start_error)?).stdout(log);
     }
 
@@ -344,7 +361,7 @@ fn spawn(spec: &ProcessSpec, mode: Mode) -> Result<Option<Instance>, ProcessErro
     }
 
     let child = command.stdin(Stdio::null()).spawn().map_err(start_error)?;
-    Ok(child.id().and_then(Instance::from_child_pid))
+    Ok(child.id().and_then(ProcessInstance::from_child_pid))
 }
 
 /// The variable that sets the number of tokio worker threads in each process. It is inherited if set; otherwise

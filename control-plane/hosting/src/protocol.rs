@@ -6,7 +6,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::run_file::Instance;
+use crate::run_file::ProcessInstance;
 use bulkhead_api::CellNode;
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
 use schemars::JsonSchema;
@@ -39,7 +39,8 @@ pub fn node_name(cell: &CellId, node: NodeId) -> String {
 
 /// The hardware of a machine, as measured when it joined the fleet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Machine {
+#[schemars(rename = "Machine")]
+pub struct MachineHardware {
     /// A digest of `/etc/machine-id`, if it has one.
     pub id: Option<String>,
     pub cores: u64,
@@ -54,7 +55,7 @@ pub struct Machine {
 pub struct NodeRef {
     pub cell: CellId,
     #[serde(rename = "requested")]
-    pub cell_created: Timestamp,
+    pub cell_created_at: Timestamp,
     pub node: CellNode,
 }
 
@@ -68,7 +69,8 @@ impl NodeRef {
 /// The optional processes that a host runs. Any host can also be assigned a cell node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-pub struct Roles {
+#[schemars(rename = "Roles")]
+pub struct HostRoles {
     pub control_plane: bool,
     pub router: bool,
 }
@@ -98,14 +100,14 @@ pub enum FleetSecret {
 }
 
 impl FleetSecret {
-    pub fn for_roles(roles: Roles) -> &'static [Self] {
+    pub fn for_roles(roles: HostRoles) -> &'static [Self] {
         use FleetSecret::{AcmeKey, AdminToken, CaKey, CertificationKey, FleetKey, MachineToken, PeerToken};
         match roles {
-            Roles { control_plane: true, .. } => {
+            HostRoles { control_plane: true, .. } => {
                 &[MachineToken, AcmeKey, AdminToken, PeerToken, CertificationKey, FleetKey, CaKey]
             }
-            Roles { router: true, .. } => &[MachineToken, AcmeKey],
-            Roles { .. } => &[MachineToken],
+            HostRoles { router: true, .. } => &[MachineToken, AcmeKey],
+            HostRoles { .. } => &[MachineToken],
         }
     }
 }
@@ -134,7 +136,7 @@ pub struct JoinRequirementsRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JoinRequirements {
     pub az: Az,
-    pub roles: Roles,
+    pub roles: HostRoles,
     pub now: Timestamp,
     pub build: String,
     /// The address of one host in each other AZ.
@@ -154,7 +156,7 @@ pub struct EnrolRequest {
     /// A P-256 point in hex. The private key stays on the machine.
     pub public_key: String,
     pub build: String,
-    pub machine: Machine,
+    pub machine: MachineHardware,
     /// The id of the control plane node that the machine already runs, if any.
     pub runs_control_plane: Option<NodeId>,
 }
@@ -172,14 +174,17 @@ pub struct EnrolResponse {
 
 /// The processes and builds that a host should run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Orders {
+#[schemars(rename = "Orders")]
+pub struct HostOrders {
     /// Changes whenever the host's record in the control plane's database changes.
     pub version: u64,
-    pub duty: Duty,
+    #[serde(rename = "duty")]
+    pub mode: HostMode,
     /// The build of the processes that have no entry in `builds`.
-    pub build: String,
+    #[serde(rename = "build")]
+    pub default_build: String,
     #[serde(default)]
-    pub builds: Builds,
+    pub builds: BuildAssignments,
     /// The addresses of the control plane's nodes.
     pub control_plane: Vec<IpAddr>,
     /// The id of the control plane's node on this host.
@@ -200,16 +205,17 @@ pub struct WorkerSetup {
     pub token: Secret,
 }
 
-impl Orders {
+impl HostOrders {
     pub fn build_of(&self, process: &str) -> &str {
-        self.builds.by_process.get(process).unwrap_or(&self.build)
+        self.builds.by_process.get(process).unwrap_or(&self.default_build)
     }
 }
 
 /// The builds that the latest rollout has assigned to a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Builds {
+#[schemars(rename = "Builds")]
+pub struct BuildAssignments {
     /// The build of each process.
     #[serde(rename = "of")]
     pub by_process: BTreeMap<String, String>,
@@ -221,20 +227,26 @@ pub struct Builds {
     #[serde(rename = "next")]
     pub next_build: Option<String>,
     /// The build that can still be rolled back, and therefore must not write new data formats.
-    pub on_trial: Option<String>,
+    #[serde(rename = "on_trial")]
+    pub trial_build: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Duty {
+#[schemars(rename = "Duty")]
+pub enum HostMode {
     /// Start the processes that are not running, and restart nothing.
     Serve,
     /// Also restart the processes that run with a different build or configuration.
-    Restart,
+    #[serde(rename = "restart")]
+    RestartOutdated,
     /// Stop all processes until the machine has rebooted. If the control plane has only one node, that node keeps
     /// running.
     #[serde(rename = "rest")]
-    StopUntilReboot { boot: String },
+    StopUntilReboot {
+        #[serde(rename = "boot")]
+        boot_id: String,
+    },
     /// The host has been removed: stop all processes permanently.
     Leave,
 }
@@ -262,7 +274,8 @@ pub struct NodeSetup {
     pub blueprint: String,
     pub admin_token: Secret,
     pub peer_token: Secret,
-    pub key: Secret,
+    #[serde(rename = "key")]
+    pub cell_key: Secret,
     /// Whether the cell is being certified. A certification kills nodes on purpose, so restarts do not back off.
     #[serde(rename = "is_certified_now")]
     pub is_certifying: bool,
@@ -283,11 +296,13 @@ pub struct DiskReport {
 #[serde(default)]
 #[schemars(rename = "Report")]
 pub struct HostReport {
-    /// The [`Orders::version`] that was last carried out.
-    pub version: u64,
+    /// The [`HostOrders::version`] that was last carried out.
+    #[serde(rename = "version")]
+    pub orders_version: u64,
     /// The addresses of the control plane in those orders.
     pub control_plane: Vec<IpAddr>,
-    pub boot: String,
+    #[serde(rename = "boot")]
+    pub boot_id: String,
     pub builds: Vec<String>,
     /// Free bytes of all its disks.
     pub free_bytes: u64,
@@ -303,22 +318,25 @@ pub struct HostReport {
     pub errors: Vec<String>,
     /// The time at which the host's certificate expires.
     pub certificate_expires_at: Option<Timestamp>,
-    /// The `tag` of the last response that the host received. If its orders are still the same, the control plane
-    /// delays the response for up to 10 seconds (long polling).
+    /// The `orders_tag` of the last response that the host received. If its orders are still the same, the control
+    /// plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub known_tag: Option<String>,
+    #[serde(rename = "known_tag")]
+    pub last_orders_tag: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProcessReport {
-    /// [`CONTROL_PLANE`], [`ROUTER`], [`WORKER`], or a [`NodeRef::name`].
+    /// [`CONTROL_PLANE_PROCESS`], [`ROUTER_PROCESS`], [`WORKER_PROCESS`], or a [`NodeRef::name`].
     pub name: String,
     /// `None` if the process is not running.
     pub running: Option<RunningProcess>,
     /// The build with which the process was last started.
-    pub started_with: Option<String>,
+    #[serde(rename = "started_with")]
+    pub last_started_build: Option<String>,
     /// Whether an operator has stopped the process.
-    pub is_held: bool,
+    #[serde(rename = "is_held")]
+    pub is_stopped_by_operator: bool,
     pub is_ready: bool,
     /// Whether the process runs with a different build or configuration than it should.
     pub is_outdated: bool,
@@ -329,7 +347,7 @@ pub struct ProcessReport {
 #[schemars(rename = "Running")]
 pub struct RunningProcess {
     pub build: String,
-    pub instance: Instance,
+    pub instance: ProcessInstance,
     /// Resident memory, excluding mapped files.
     pub memory_bytes: u64,
 }
@@ -337,7 +355,8 @@ pub struct RunningProcess {
 /// The server that a supervisor runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Server {
+#[schemars(rename = "Server")]
+pub enum SupervisedServer {
     Node { cell: CellId, node: NodeId },
     Router { admin: SocketAddr, s3: SocketAddr },
     ControlPlane { node: NodeId, api: SocketAddr },
@@ -347,19 +366,23 @@ pub enum Server {
 /// The status that a supervisor reports to every node of the control plane.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServerReport {
-    pub server: Server,
+    pub server: SupervisedServer,
     pub running: Option<RunningProcess>,
-    pub started_with: Option<String>,
+    #[serde(rename = "started_with")]
+    pub last_started_build: Option<String>,
     /// The last instance that exited because its supervisor was stopped.
-    pub stopped: Option<Instance>,
+    #[serde(rename = "stopped")]
+    pub last_stopped_instance: Option<ProcessInstance>,
     pub builds: Vec<String>,
-    /// The `tag` of the last response that the supervisor received. If its orders are still the same, the control plane
-    /// delays the response for up to 10 seconds (long polling).
+    /// The `orders_tag` of the last response that the supervisor received. If its orders are still the same, the
+    /// control plane delays the response for up to 10 seconds (long polling).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub known_tag: Option<String>,
+    #[serde(rename = "known_tag")]
+    pub last_orders_tag: Option<String>,
 }
 
-/// The builds that the latest rollout has assigned to a supervised server. It corresponds to [`Builds`] for a host.
+/// The builds that the latest rollout has assigned to a supervised server. It corresponds to [`BuildAssignments`] for a
+/// host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServerOrders {
@@ -370,15 +393,17 @@ pub struct ServerOrders {
     pub may_restart: bool,
     #[serde(rename = "next")]
     pub next_build: Option<String>,
-    pub on_trial: Option<String>,
+    #[serde(rename = "on_trial")]
+    pub trial_build: Option<String>,
     /// Identifies these orders in the next report. Absent from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tag: Option<String>,
+    #[serde(rename = "tag")]
+    pub orders_tag: Option<String>,
 }
 
-pub const CONTROL_PLANE: &str = "control-plane";
-pub const ROUTER: &str = "router";
-pub const WORKER: &str = "worker";
+pub const CONTROL_PLANE_PROCESS: &str = "control-plane";
+pub const ROUTER_PROCESS: &str = "router";
+pub const WORKER_PROCESS: &str = "worker";
 
 impl HostReport {
     pub fn process(&self, name: &str) -> Option<&ProcessReport> {
@@ -390,12 +415,13 @@ impl HostReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Answer")]
 pub struct ReportResponse {
-    pub orders: Orders,
+    pub orders: HostOrders,
     /// A renewed TLS certificate for the host, if the current one is due for renewal.
     pub certificate: Option<String>,
     /// Identifies these orders in the next report. Absent from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tag: Option<String>,
+    #[serde(rename = "tag")]
+    pub orders_tag: Option<String>,
 }
 
 /// A host as displayed to operators.
@@ -404,15 +430,16 @@ pub struct Host {
     pub name: HostName,
     pub az: Az,
     pub address: IpAddr,
-    pub roles: Roles,
+    pub roles: HostRoles,
     pub state: HostState,
     /// The reasons why the state has not changed yet, and the orders that the host cannot carry out.
-    pub waits_for: Vec<String>,
+    #[serde(rename = "waits_for")]
+    pub blockers: Vec<String>,
     /// The builds that its processes run.
     pub build: String,
     /// The nodes that are placed on the host, except those being removed.
     pub nodes: Vec<NodeRef>,
-    pub machine: Machine,
+    pub machine: MachineHardware,
     /// `None` while the host is not reporting.
     pub report: Option<HostReport>,
 }
@@ -438,7 +465,7 @@ pub trait HasMeasurements: Clone + PartialEq {
     #[must_use]
     fn without_measurements(self) -> Self;
 
-    fn differs_from(&self, other: &Self) -> bool {
+    fn differs_ignoring_measurements(&self, other: &Self) -> bool {
         self.clone().without_measurements() != other.clone().without_measurements()
     }
 }

@@ -39,7 +39,7 @@ impl RestartBackoff {
     }
 
     /// Records that the process is dead. Returns whether to start it now.
-    pub fn may_start(&mut self, name: &str, now: Instant) -> bool {
+    pub fn poll_restart(&mut self, name: &str, now: Instant) -> bool {
         let first_crash = || CrashState { crashes: 1, restart_at: now + RESTART_PAUSE, is_restarted: false };
         let crash_state = self.crash_states.entry(name.into()).or_insert_with(first_crash);
         if crash_state.is_restarted {
@@ -68,16 +68,16 @@ mod tests {
         let mut restart_backoff = RestartBackoff::default();
         let mut now = Clock::system().now();
         for expected_seconds in [1, 2, 4, 8, 16, 30, 30] {
-            assert!(!restart_backoff.may_start("c1-1", now));
+            assert!(!restart_backoff.poll_restart("c1-1", now));
             now += Duration::from_secs(expected_seconds) - Duration::from_millis(1);
-            assert!(!restart_backoff.may_start("c1-1", now), "started before {expected_seconds} s");
+            assert!(!restart_backoff.poll_restart("c1-1", now), "started before {expected_seconds} s");
             now += Duration::from_millis(1);
-            assert!(restart_backoff.may_start("c1-1", now), "not started after {expected_seconds} s");
+            assert!(restart_backoff.poll_restart("c1-1", now), "not started after {expected_seconds} s");
         }
 
         now += RESTART_PAUSE_MAX + Duration::from_secs(1);
         restart_backoff.record_alive("c1-1", now);
-        assert!(!restart_backoff.may_start("c1-1", now));
-        assert!(restart_backoff.may_start("c1-1", now + RESTART_PAUSE));
+        assert!(!restart_backoff.poll_restart("c1-1", now));
+        assert!(restart_backoff.poll_restart("c1-1", now + RESTART_PAUSE));
     }
 }

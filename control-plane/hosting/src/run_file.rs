@@ -1,7 +1,7 @@
 //! Run files (`<data>/run/<name>.json`) record the processes that were started on this machine, one file for each.
 //!
 //! PIDs are reused, so a run file also records the boot id and the clock tick at which the process started. Together
-//! these three values form an [`Instance`]. A process is signalled only if all three match.
+//! these three values form an [`ProcessInstance`]. A process is signalled only if all three match.
 //!
 //! The file is written before the process starts. If it has no instance yet, the parent is still starting the process
 //! or was killed. The process is then found by its command line and its log.
@@ -28,7 +28,7 @@ use std::{
 /// The kind of a process. `bulkhead node list` and `dev down` use this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Role {
+pub enum ProcessRole {
     ControlPlane,
     Router,
     Dns,
@@ -40,38 +40,43 @@ pub enum Role {
 
 /// The record of a process that was started, and may have exited since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunFile {
+pub struct ProcessRecord {
     pub name: String,
-    pub role: Role,
+    pub role: ProcessRole,
     pub cell: Option<CellId>,
     pub az: Option<Az>,
     pub node: NodeId,
     /// `None` until the parent has recorded the pid.
     #[serde(flatten)]
-    pub instance: Option<Instance>,
+    pub instance: Option<ProcessInstance>,
     pub argv: Vec<String>,
     /// Addresses by listener: `s3`, `admin`, `peer`, `api`.
     pub addresses: BTreeMap<String, SocketAddr>,
     /// The file that receives the process's output.
-    pub log: PathBuf,
+    #[serde(rename = "log")]
+    pub log_file: PathBuf,
     /// Whether an operator stopped the process. If so, only an operator starts it again.
-    pub held: bool,
+    #[serde(rename = "held")]
+    pub is_stopped_by_operator: bool,
     /// The last instance that an operator has stopped. A rollout does not count its exit as a crash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stopped: Option<Instance>,
+    #[serde(rename = "stopped")]
+    pub last_stopped_instance: Option<ProcessInstance>,
 }
 
 /// Identifies one execution of a process, even if its PID is later reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Instance {
+#[schemars(rename = "Instance")]
+pub struct ProcessInstance {
     pub pid: u32,
     /// Clock ticks from boot to its start (`/proc/<pid>/stat`, field 22).
     pub start_ticks: u64,
     /// The id of the boot in which the process started.
-    pub boot: String,
+    #[serde(rename = "boot")]
+    pub boot_id: String,
 }
 
-impl Instance {
+impl ProcessInstance {
     /// Returns the process that currently has `pid`. Returns `None` if there is none, if it has exited but is not
     /// reaped yet, or if `/proc` cannot be read.
     pub fn from_pid(pid: u32) -> Option<Self> {
@@ -81,7 +86,7 @@ impl Instance {
     /// Identifies a process that was just started. If it has already exited, returns a placeholder that matches no
     /// process, so that callers can still count the exit.
     pub fn from_child_pid(pid: u32) -> Option<Self> {
-        let exited_placeholder = Self { pid, start_ticks: 0, boot: String::new() };
+        let exited_placeholder = Self { pid, start_ticks: 0, boot_id: String::new() };
         Some(Self::read(Path::new("/proc"), pid).ok()?.unwrap_or(exited_placeholder))
     }
 
@@ -92,7 +97,7 @@ impl Instance {
         };
         let boot = fs::read_to_string(proc_dir.join("sys/kernel/random/boot_id"))?.trim().to_owned();
         let thread_count = || fs::read_dir(proc_dir.join(format!("{pid}/task"))).map_or(0, Iterator::count);
-        Ok(start_ticks(&stat, thread_count).map(|start_ticks| Self { pid, start_ticks, boot }))
+        Ok(start_ticks(&stat, thread_count).map(|start_ticks| Self { pid, start_ticks, boot_id: boot }))
     }
 
     /// The process with this command line whose output goes to `log`, if there is one.
@@ -120,7 +125,7 @@ impl Instance {
     }
 }
 
-impl RunFile {
+impl ProcessRecord {
     /// Replaces the recorded program with the program of the same name in `program_dir`. Callers use this when the
     /// recorded program may be outdated or deleted.
     pub fn with_program_in(mut self, program_dir: &Path) -> Self {
@@ -149,7 +154,7 @@ impl RunFile {
         // Prefer the name of the program's directory if it refers to the same build. That name includes the version,
         // whereas only the linker's build id can be read from the program file.
         let path = fs::read_link(&program).ok()?;
-        let file_build = build::from_program(&program).ok()?;
+        let file_build = build::build_of_program(&program).ok()?;
         let installed_build = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         let installed_build = installed_build.filter(|name| {
             builds::linker_id(name).is_some() && builds::linker_id(name) == builds::linker_id(&file_build)
@@ -164,18 +169,20 @@ impl RunFile {
 
     /// Whether the process still runs.
     pub fn is_alive(&self) -> bool {
-        self.instance.as_ref().is_some_and(Instance::is_alive)
+        self.instance.as_ref().is_some_and(ProcessInstance::is_alive)
     }
 
     /// Sends a signal, but only if the process is certainly still running.
     ///
     /// # Errors
     /// Fails if the operating system rejects the signal.
-    pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
-        let live_instance =
-            self.instance.as_ref().filter(|instance| Instance::from_pid(instance.pid).as_ref() == Some(instance));
+    pub fn send_signal(&self, send_signal: Signal) -> Result<(), ProcessError> {
+        let live_instance = self
+            .instance
+            .as_ref()
+            .filter(|instance| ProcessInstance::from_pid(instance.pid).as_ref() == Some(instance));
         match live_instance.and_then(|instance| i32::try_from(instance.pid).ok()).and_then(Pid::from_raw) {
-            Some(pid) => match kill_process(pid, signal) {
+            Some(pid) => match kill_process(pid, send_signal) {
                 // The process exited after the check above.
                 Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
                 Err(reason) => Err(ProcessError::Signal { name: self.name.clone(), reason: reason.into() }),
@@ -224,7 +231,7 @@ mod tests {
 
     #[test]
     fn moved_program_is_started_from_new_directory() {
-        let run_file: RunFile = serde_json::from_str(
+        let run_file: ProcessRecord = serde_json::from_str(
             r#"{"name":"c1-1","role":"cell","cell":"c1","az":"az-a","node":1,"argv":["/old/bulkhead-cell","--config","c"],"addresses":{},"log":"l","held":false}"#,
         )
         .expect("a run file");
@@ -233,24 +240,24 @@ mod tests {
 
     #[test]
     fn reused_pid_is_not_mistaken_for_the_process() {
-        let instance = Instance::from_pid(std::process::id()).expect("this process runs");
+        let instance = ProcessInstance::from_pid(std::process::id()).expect("this process runs");
         assert!(instance.is_alive());
-        let stale_instance = Instance { start_ticks: instance.start_ticks - 1, ..instance.clone() };
-        let before_reboot = Instance { boot: "another".into(), ..instance };
+        let stale_instance = ProcessInstance { start_ticks: instance.start_ticks - 1, ..instance.clone() };
+        let before_reboot = ProcessInstance { boot_id: "another".into(), ..instance };
         assert!(!stale_instance.is_alive() && !before_reboot.is_alive());
     }
 
     #[test]
     fn child_that_has_already_exited_is_still_recorded() {
         let exited_instance =
-            Instance::from_child_pid(u32::MAX).expect("`dev up` counts the exits of a node by its instances");
+            ProcessInstance::from_child_pid(u32::MAX).expect("`dev up` counts the exits of a node by its instances");
         assert!(!exited_instance.is_alive());
     }
 
     #[test]
     fn process_with_unreadable_state_counts_as_running() {
         let proc_dir = tempfile::tempdir().expect("a directory");
-        let instance = Instance::from_pid(std::process::id()).expect("runs");
+        let instance = ProcessInstance::from_pid(std::process::id()).expect("runs");
         assert!(!instance.may_be_running(proc_dir.path()));
         fs::create_dir_all(proc_dir.path().join(format!("{}/stat", instance.pid))).expect("writable");
         assert!(instance.may_be_running(proc_dir.path()));

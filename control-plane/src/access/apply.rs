@@ -3,7 +3,7 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         read,
         record::TokenRecord,
@@ -13,7 +13,7 @@ use crate::{
 use bulkhead_api::Role;
 
 /// Stores a new token.
-pub fn create(changes: &mut ChangeSet<'_>, name: String, role: Role, digest: String) -> Decision {
+pub fn create(changes: &mut ChangeSet<'_>, name: String, role: Role, digest: String) -> ApplyResult {
     if read::token(changes.view, &name)?.is_some() {
         return Err(Rejection::TokenExists(name).into());
     }
@@ -23,13 +23,13 @@ pub fn create(changes: &mut ChangeSet<'_>, name: String, role: Role, digest: Str
         return Err(Rejection::TooManyTokens { tokens: token_count, max: TOKENS_MAX }.into());
     }
 
-    let created_at = changes.time();
+    let created_at = changes.command_time();
     changes.put_token(&name, &TokenRecord { role, digest, created: created_at })?;
     Ok(CommandResult::Ok)
 }
 
 /// Deletes a token: requests that carry it are no longer authenticated.
-pub fn revoke(changes: &mut ChangeSet<'_>, name: String) -> Decision {
+pub fn revoke(changes: &mut ChangeSet<'_>, name: String) -> ApplyResult {
     if read::token(changes.view, &name)?.is_none() {
         return Err(Rejection::NoSuchToken(name).into());
     }

@@ -1,11 +1,11 @@
 //! Token, session and audit endpoints, shared by the server and the command line.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_api::{AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Token};
-use bulkhead_model::api::audit::FoundChanges;
+use bulkhead_api::{AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, TokenInfo};
+use bulkhead_model::api::audit::AuditQueryResult;
 
-pub const REQUESTS: Endpoint<(), FoundChanges> =
-    Endpoint::get("/v1/audit/requests", "List the most recent changes made by tenants.").query(&[
+pub const LIST_TENANT_CHANGES: Endpoint<(), AuditQueryResult> =
+    Endpoint::get("/v1/audit/requests", "List the most recent changes made by tenants.").with_query_params(&[
         ("who", "a part of the caller's ARN, its access key id, or its address"),
         ("what", "only actions whose name contains this text"),
         ("account", "only changes in this account"),
@@ -14,8 +14,8 @@ pub const REQUESTS: Endpoint<(), FoundChanges> =
         ("from", "start date or time in UTC"),
         ("to", "end date or time in UTC (exclusive)"),
     ]);
-pub const AUDIT: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The audit log, oldest entry first.")
-    .query(&[
+pub const AUDIT_LOG: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The audit log, oldest entry first.")
+    .with_query_params(&[
         ("after", "only entries after this sequence number"),
         ("before", "only entries before this sequence number"),
         ("newest_first", "if true, start with the newest entry"),
@@ -29,12 +29,15 @@ pub const AUDIT: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The
 pub const CREATE_SESSION: Endpoint<CreateSession, CreatedSession> =
     Endpoint::post_read_only("/v1/sessions", "Exchange a token or an ID token for a short-lived session.")
         .allow_anonymous()
-        .status(201);
+        .with_status(201);
 pub const SIGN_OUT: Endpoint<(), ()> =
     Endpoint::post_read_only("/v1/sessions/sign-out", "Revoke the session that makes this call.");
 pub const CREATE_TOKEN: Endpoint<CreateToken, CreatedToken> =
-    Endpoint::post("/v1/tokens", "Create a token. It is shown only once.").require_admin().no_sessions().status(201);
-pub const LIST_TOKENS: Endpoint<(), Vec<Token>> =
+    Endpoint::post("/v1/tokens", "Create a token. It is shown only once.")
+        .require_admin()
+        .no_sessions()
+        .with_status(201);
+pub const LIST_TOKENS: Endpoint<(), Vec<TokenInfo>> =
     Endpoint::get("/v1/tokens", "List the names and roles of all tokens.").require_admin();
 pub const REVOKE_TOKEN: Endpoint<(), (), 1> =
     Endpoint::delete("/v1/tokens/{token}", "Revoke a token, or the sessions of a person (`sso:NAME`).").require_admin();

@@ -1,7 +1,7 @@
 //! The command that adds restrictions (records of withdrawn access) to the directory. Its stored format must not
 //! change.
 
-use crate::directory::{command::CommandSet, format::V13};
+use crate::directory::{command::DirectoryCommand, format::V13};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub struct MergeRestrictions {
     pub needs_delivery: bool,
 }
 
-impl CommandSet for MergeRestrictions {
+impl DirectoryCommand for MergeRestrictions {
     const TAG: Option<u32> = Some(67);
 
     fn version(&self) -> u8 {

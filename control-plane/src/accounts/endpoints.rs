@@ -2,7 +2,7 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{
-    Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, Key, KeyOwner, Operation,
+    AccessKeyInfo, Account, CreateAccount, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, KeyOwner, Operation,
     PlacementExplanation,
 };
 use bulkhead_model::{
@@ -16,17 +16,18 @@ use std::collections::BTreeMap;
 
 pub const CREATE: Endpoint<CreateAccount, CreatedAccount> =
     Endpoint::post("/v1/accounts", "Create an account and its first access key. The secret is shown only once.")
-        .status(201);
+        .with_status(201);
 pub const LIST: Endpoint<(), Vec<Account>> =
-    Endpoint::get("/v1/accounts", "List accounts by id, up to 1,000 at a time.").query(&[
+    Endpoint::get("/v1/accounts", "List accounts by id, up to 1,000 at a time.").with_query_params(&[
         ("after", "start the list after this account id"),
         ("search", "only accounts whose name or email address contains this text, or whose id or cell equals it"),
         ("limit", "maximum number of accounts"),
     ]);
 pub const SHOW: Endpoint<(), Account, 1> = Endpoint::get("/v1/accounts/{account}", "Get an account.");
 pub const URLS: Endpoint<(), Vec<String>, 1> =
-    Endpoint::get("/v1/accounts/{account}/endpoints", "List the URLs of the account's cell endpoint.").allow_machines();
-pub const EXPLAIN: Endpoint<(), PlacementExplanation, 1> =
+    Endpoint::get("/v1/accounts/{account}/endpoints", "List the URLs of the account's cell endpoint.")
+        .allow_machine_token();
+pub const EXPLAIN_PLACEMENT: Endpoint<(), PlacementExplanation, 1> =
     Endpoint::get("/v1/accounts/{account}/explain", "Explain why the account was placed in its cell.");
 pub const SET_LIMITS: Endpoint<AccountLimits, Account, 1> =
     Endpoint::put("/v1/accounts/{account}/limits", "Replace the account's request limits.");
@@ -47,23 +48,25 @@ pub const PURGE: Endpoint<(), Operation, 1> = Endpoint::post(
     "Delete the account with all its data. Refused while object lock protects any of it.",
 )
 .require_admin()
-.status(202)
-.query(&[("now", "if true, purge the data immediately, so that the account cannot be undeleted")]);
+.with_status(202)
+.with_query_params(&[("now", "if true, purge the data immediately, so that the account cannot be undeleted")]);
 pub const UNDELETE: Endpoint<(), Account, 1> =
     Endpoint::post("/v1/accounts/{account}/restore", "Undelete an account, with all its data.");
 pub const CREATE_KEY: Endpoint<(), CreatedKey, 1> =
-    Endpoint::post("/v1/accounts/{account}/keys", "Create another key. The secret is shown only once.").status(201);
+    Endpoint::post("/v1/accounts/{account}/keys", "Create another key. The secret is shown only once.")
+        .with_status(201);
 pub const FIND_KEY: Endpoint<(), KeyOwner, 1> = Endpoint::get("/v1/keys/{key}", "Find the owner of an access key.");
-pub const LIST_KEYS: Endpoint<(), Vec<Key>, 1> =
+pub const LIST_KEYS: Endpoint<(), Vec<AccessKeyInfo>, 1> =
     Endpoint::get("/v1/accounts/{account}/keys", "List the account's access keys, without secrets.");
 pub const DELETE_KEY: Endpoint<(), (), 2> =
     Endpoint::delete("/v1/accounts/{account}/keys/{key}", "Delete a key; requests signed with it are refused.");
-pub const DISABLE_KEY: Endpoint<(), Vec<Key>, 2> =
+pub const DISABLE_KEY: Endpoint<(), Vec<AccessKeyInfo>, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/disable", "Disable an access key.");
-pub const ENABLE_KEY: Endpoint<(), Vec<Key>, 2> =
+pub const ENABLE_KEY: Endpoint<(), Vec<AccessKeyInfo>, 2> =
     Endpoint::post("/v1/accounts/{account}/keys/{key}/enable", "Enable a disabled key.");
 pub const ROTATE_KEY: Endpoint<(), CreatedKey, 2> =
-    Endpoint::post("/v1/accounts/{account}/keys/{key}/rotate", "Create a new key, and disable this one.").status(201);
+    Endpoint::post("/v1/accounts/{account}/keys/{key}/rotate", "Create a new key, and disable this one.")
+        .with_status(201);
 pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoint::post_read_only(
     "/v1/accounts/{account}/access",
     "Check whether a request would be allowed, and explain why.",
@@ -71,7 +74,7 @@ pub const EXPLAIN_ACCESS: Endpoint<ExplainAccess, AccessExplanation, 1> = Endpoi
 pub const LIST_USERS: Endpoint<(), Vec<User>, 1> =
     Endpoint::get("/v1/accounts/{account}/users", "List the account's users and their keys.");
 pub const CREATE_USER: Endpoint<CreateUser, User, 1> =
-    Endpoint::post("/v1/accounts/{account}/users", "Create a user with no permissions.").status(201);
+    Endpoint::post("/v1/accounts/{account}/users", "Create a user with no permissions.").with_status(201);
 pub const DELETE_USER: Endpoint<(), (), 2> = Endpoint::delete(
     "/v1/accounts/{account}/users/{user}",
     "Delete a user. The user must have no keys, policies or groups.",
@@ -80,7 +83,7 @@ pub const LIST_USER_KEYS: Endpoint<(), Vec<UserKey>, 2> =
     Endpoint::get("/v1/accounts/{account}/users/{user}/keys", "List a user's access keys, without secrets.");
 pub const CREATE_USER_KEY: Endpoint<CreateUserKey, CreatedUserKey, 2> =
     Endpoint::post("/v1/accounts/{account}/users/{user}/keys", "Create a key. The secret is shown only once.")
-        .status(201);
+        .with_status(201);
 pub const DELETE_USER_KEY: Endpoint<(), (), 3> =
     Endpoint::delete("/v1/accounts/{account}/users/{user}/keys/{key}", "Delete a user's key.");
 pub const PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = Endpoint::post_read_only(
@@ -88,4 +91,4 @@ pub const PRINCIPAL_IDS: Endpoint<Vec<String>, BTreeMap<String, String>, 1> = En
     "Get the unique ids of users and roles by their ARNs.",
 )
 .require_admin()
-.allow_machines();
+.allow_machine_token();

@@ -1,11 +1,11 @@
 //! Reads pending deletions of accounts.
 
-use super::record::Deletion;
+use super::record::SoftDeletion;
 use crate::directory::{keys, read::get};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Returns the deadline and previous state of a deleted account, or `None` if the account is not deleted.
-pub fn deletion(view: &dyn Reader, id: AccountId) -> Result<Option<Deletion>, StoreError> {
+pub fn deletion(view: &dyn StateReader, id: AccountId) -> Result<Option<SoftDeletion>, StoreError> {
     get(view, keys::DELETIONS, &keys::account(id))
 }

@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 
 /// The information that is needed to undelete an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deletion {
+pub struct SoftDeletion {
     /// The time until which the account's data is kept.
-    pub until: Timestamp,
+    #[serde(rename = "until")]
+    pub restorable_until: Timestamp,
     /// The state to which the account is undeleted.
     #[serde(rename = "was")]
     pub previous_state: AccountState,
 }
 
-records! { V7; Deletion => "deletion"; }
+records! { V7; SoftDeletion => "deletion"; }

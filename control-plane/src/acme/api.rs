@@ -5,8 +5,8 @@ use crate::{
     context::Context,
     directory::format::V12,
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
         routes::Routes,
     },
     limits::{ACME_ID_BYTES_MAX, ACME_STATE_BYTES_MAX},
@@ -19,20 +19,20 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::STATE, state).add(endpoints::REPLACE, replace)
 }
 
-async fn state(State(cx): State<Context>, Id(id): Id<String>) -> Reply<AcmeState> {
+async fn state(State(cx): State<Context>, PathId(id): PathId<String>) -> ApiResult<AcmeState> {
     require_ready(&cx).await?;
-    Ok(Json(AcmeState { sealed: read::encrypted_state(&cx.directory.view().await?, &id)? }))
+    Ok(Json(AcmeState { encrypted_state: read::encrypted_state(&cx.directory.linearizable_view().await?, &id)? }))
 }
 
 async fn replace(
     State(cx): State<Context>,
-    Id(id): Id<String>,
-    Body(ReplaceAcmeState { expected, sealed: encrypted_state }): Body<ReplaceAcmeState>,
-) -> Result<StatusCode, Failure> {
+    PathId(id): PathId<String>,
+    JsonBody(ReplaceAcmeState { expected, encrypted_state }): JsonBody<ReplaceAcmeState>,
+) -> Result<StatusCode, HttpError> {
     if id.len() > ACME_ID_BYTES_MAX
         || expected.iter().chain([&encrypted_state]).any(|state| state.len() > ACME_STATE_BYTES_MAX)
     {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "an ACME state is limited to {ACME_STATE_BYTES_MAX} bytes, and its id to {ACME_ID_BYTES_MAX}"
         )));
     }
@@ -44,10 +44,10 @@ async fn replace(
 
 /// Fails if the directory (the control plane's database) cannot serve ACME states yet. While it is importing a
 /// snapshot, it must not report a state as missing, because a router would then order another certificate.
-async fn require_ready(cx: &Context) -> Result<(), Failure> {
+async fn require_ready(cx: &Context) -> Result<(), HttpError> {
     cx.require_trusted_directory().await?;
-    if cx.directory.replica().version() < V12 {
-        return Err(Failure::unavailable(
+    if cx.directory.raft_replica().format_version() < V12 {
+        return Err(HttpError::unavailable(
             "routers cannot share certificates until every control plane node is upgraded",
         ));
     }

@@ -3,14 +3,14 @@
 use super::{command::AcmeCommand, read, record::AcmeRecord};
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys,
     },
     limits::ACME_STATES_MAX,
 };
 
-pub fn run(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> ApplyResult {
     let AcmeCommand::ReplaceAcmeState { id, expected, sealed: encrypted_state } = command;
     let current = read::encrypted_state(changes.view, &id)?;
     if current != expected && current.as_ref() != Some(&encrypted_state) {
@@ -30,7 +30,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: AcmeCommand) -> Decision {
         }
     }
 
-    let record = AcmeRecord { encrypted_state, written_at: changes.time() };
+    let record = AcmeRecord { encrypted_state, written_at: changes.command_time() };
     changes.put(keys::META, keys::acme(&id), &record);
     Ok(CommandResult::Ok)
 }

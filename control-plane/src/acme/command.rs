@@ -1,6 +1,6 @@
 //! Directory commands for ACME certificates. Their stored formats must not change.
 
-use crate::directory::{command::CommandSet, format::V12};
+use crate::directory::{command::DirectoryCommand, format::V12};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub enum AcmeCommand {
     },
 }
 
-impl CommandSet for AcmeCommand {
+impl DirectoryCommand for AcmeCommand {
     const TAG: Option<u32> = Some(65);
 
     fn version(&self) -> u8 {

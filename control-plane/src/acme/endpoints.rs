@@ -6,9 +6,9 @@ use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
 pub const STATE: Endpoint<(), AcmeState, 1> =
     Endpoint::get("/v1/acme/{id}", "Get the routers' encrypted state of an ACME certificate.")
         .require_admin()
-        .allow_machines();
+        .allow_machine_token();
 pub const REPLACE: Endpoint<ReplaceAcmeState, (), 1> =
     Endpoint::put("/v1/acme/{id}", "Replace the state of an ACME certificate, unless it has changed.")
         .require_admin()
-        .allow_machines()
-        .status(204);
+        .allow_machine_token()
+        .with_status(204);

@@ -13,8 +13,8 @@ use crate::{
         rules::cell::is_routed,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Body, Params},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody, QueryParams},
         routes::Routes,
     },
     transfers::standbys::command::StandbyCommand,
@@ -27,14 +27,14 @@ use bulkhead_api::Bucket;
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
-        cell::{ClaimSettled, SettleClaim},
+        cell::{ClaimOutcome, SettleClaim},
         control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
     },
     names,
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_raft_store::Reader;
-use bulkhead_worker::backups::archive::Archive;
+use bulkhead_raft_store::StateReader;
+use bulkhead_worker::backups::archive::BackupRepository;
 use http::StatusCode;
 use serde::Deserialize;
 
@@ -46,43 +46,45 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::CHECK_DESTINATION, check_destination)
 }
 
-pub async fn claim(State(cx): State<Context>, Body(request): Body<ClaimBucket>) -> Reply<ClaimResponse> {
-    names::check_bucket_name(&request.bucket).map_err(Failure::invalid)?;
+pub async fn claim(State(cx): State<Context>, JsonBody(request): JsonBody<ClaimBucket>) -> ApiResult<ClaimResponse> {
+    names::check_bucket_name(&request.bucket).map_err(HttpError::bad_request)?;
     cx.require_directory_not_on_hold().await?;
     check_not_held_by_written_off_copy(&cx.directory.local_view(), &request.bucket, request.account)?;
     check_not_reserved(&cx, &request).await?;
 
     let command = Command::ClaimBucket { bucket: request.bucket, account: request.account };
     match cx.directory.propose(command).await? {
-        CommandResult::Claimed { claim } => Ok(Json(ClaimResponse { claim })),
+        CommandResult::BucketClaimed { claim } => Ok(Json(ClaimResponse { claim })),
         CommandResult::Ok
         | CommandResult::AccountPlaced { .. }
-        | CommandResult::Operation { .. }
-        | CommandResult::Setting { .. }
-        | CommandResult::First
-        | CommandResult::Again { .. } => Err(Failure::failed("the directory returned an unexpected result")),
+        | CommandResult::OperationStarted { .. }
+        | CommandResult::SettingChanged { .. }
+        | CommandResult::NewRequest
+        | CommandResult::DuplicateRequest { .. } => {
+            Err(HttpError::failed("the directory returned an unexpected result"))
+        }
     }
 }
 
-pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> Reply<Bucket> {
-    let record = read::bucket(&cx.directory.view().await?, &bucket)?;
-    let record = record.ok_or_else(|| Failure::not_found("no account owns this bucket name"))?;
+pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> ApiResult<Bucket> {
+    let record = read::bucket(&cx.directory.linearizable_view().await?, &bucket)?;
+    let record = record.ok_or_else(|| HttpError::not_found("no account owns this bucket name"))?;
     Ok(Json(Bucket { bucket, account: record.account, claim: record.claim, committed: record.committed }))
 }
 
 async fn check_destination(
     State(cx): State<Context>,
-    Body(request): Body<CheckDestination>,
-) -> Reply<DestinationCheckResult> {
+    JsonBody(request): JsonBody<CheckDestination>,
+) -> ApiResult<DestinationCheckResult> {
     cx.require_directory_not_on_hold().await?;
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let owner = read::bucket(&view, &request.bucket)?.map(|bucket| read::account(&view, bucket.account)).transpose()?;
-    let owner = owner.flatten().ok_or_else(|| Failure::not_found("no account owns this bucket name"))?;
+    let owner = owner.flatten().ok_or_else(|| HttpError::not_found("no account owns this bucket name"))?;
     drop(view);
 
-    match cx.cells.check_destination(&owner.cell, &request).await {
+    match cx.cell_admin.check_destination(&owner.cell, &request).await {
         Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
-            Err(Failure::not_found(format!("cell {} runs a build without this check", owner.cell)))
+            Err(HttpError::not_found(format!("cell {} runs a build without this check", owner.cell)))
         }
         result => Ok(Json(result?)),
     }
@@ -97,21 +99,21 @@ pub struct ReleaseQuery {
 pub async fn release(
     State(cx): State<Context>,
     Path(bucket): Path<String>,
-    Params(ReleaseQuery { claim }): Params<ReleaseQuery>,
-) -> Result<StatusCode, Failure> {
-    let claim: ClaimId = extract::id(&claim)?;
+    QueryParams(ReleaseQuery { claim }): QueryParams<ReleaseQuery>,
+) -> Result<StatusCode, HttpError> {
+    let claim: ClaimId = extract::parse_id(&claim)?;
     // Do not release names while the directory (the control plane's database) is being recovered. It may be outdated,
     // and could mistake a cell that lost the account in a failover for the account's current cell. The calling cell
     // retries later.
-    if read::is_on_hold(&cx.directory.view().await?)? {
-        return Err(Failure::unavailable("bucket names cannot be released while the directory is being recovered"));
+    if read::is_on_hold(&cx.directory.linearizable_view().await?)? {
+        return Err(HttpError::unavailable("bucket names cannot be released while the directory is being recovered"));
     }
 
     if let Some((account, account_record, has_copies)) = find_owner(&cx, &bucket, claim).await? {
         // Confirm with the account's current cell that the bucket does not exist. The caller may be a cell that no
         // longer serves the account, after a failover or after it was declared lost.
         let request = SettleClaim { bucket: bucket.clone(), account, claim };
-        if cx.cells.settle_claim(&account_record.cell, &request).await? == ClaimSettled::Exists {
+        if cx.cell_admin.settle_claim(&account_record.cell, &request).await? == ClaimOutcome::BucketExists {
             return Ok(StatusCode::NO_CONTENT);
         }
 
@@ -127,7 +129,7 @@ pub async fn release(
 
         // Keep the name reserved if the account has lost writes that another copy still has. The bucket may have been
         // empty, and thus deletable, only because of that loss.
-        let has_losses = has_copies && unsent::has_unsaved_losses(&cx.directory.view().await?, account)?;
+        let has_losses = has_copies && unsent::has_unsaved_losses(&cx.directory.linearizable_view().await?, account)?;
         if has_losses && !matches!(unsent::cell_with_lost_writes(&cx, account).await, Ok(None)) {
             cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
         }
@@ -138,30 +140,34 @@ pub async fn release(
 }
 
 /// Returns the bucket's owner, and whether that account has copies in other cells.
-async fn find_owner(cx: &Context, bucket: &str, claim: ClaimId) -> Result<Option<(AccountId, Account, bool)>, Failure> {
-    let view = cx.directory.view().await?;
+async fn find_owner(
+    cx: &Context,
+    bucket: &str,
+    claim: ClaimId,
+) -> Result<Option<(AccountId, Account, bool)>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
     let Some(account) =
         read::bucket(&view, bucket)?.filter(|record| record.claim == claim).map(|record| record.account)
     else {
         return Ok(None);
     };
 
-    let has_copies =
-        !read::moves::copies(&view, account)?.is_empty() || read::moves::running_move(&view, account)?.is_some();
+    let has_copies = !read::moves::account_copies(&view, account)?.is_empty()
+        || read::moves::running_move(&view, account)?.is_some();
     Ok(read::account(&view, account)?.map(|record| (account, record, has_copies)))
 }
 
 /// Rejects a bucket name of a written-off account (one whose cell was declared lost) while a copy of that account
 /// exists. A new bucket with that name would replace the bucket in the copy.
 pub(super) fn check_not_held_by_written_off_copy(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     name: &str,
     claimant: AccountId,
-) -> Result<(), Failure> {
+) -> Result<(), HttpError> {
     for ((account, _), _) in read::moves::all_copies(view)? {
         let had_name = view.get(keys::WRITTEN_OFF, &keys::written_off_bucket(account, name))?.is_some();
         if had_name && account != claimant && read::account(view, account)?.is_none() {
-            return Err(Failure::conflict("the bucket name belongs to a written-off account that still has a copy"));
+            return Err(HttpError::conflict("the bucket name belongs to a written-off account that still has a copy"));
         }
     }
     Ok(())
@@ -169,18 +175,18 @@ pub(super) fn check_not_held_by_written_off_copy(
 
 /// Rejects a claim of a name that belonged to another account's lost bucket, as long as that bucket can still be
 /// recovered from another cell or a backup.
-async fn check_not_reserved(cx: &Context, request: &ClaimBucket) -> Result<(), Failure> {
+async fn check_not_reserved(cx: &Context, request: &ClaimBucket) -> Result<(), HttpError> {
     let view = cx.directory.local_view();
     let owner = read::tombstones::lost_bucket_owner(&view, &request.bucket)?;
     let Some(account) = owner.filter(|owner| *owner != request.account) else { return Ok(()) };
 
     let has_returned_cell = match read::written_off_account(&view, account)? {
-        Some(record) => cx.cells.returned_nodes(&record.cell)?.is_some(),
+        Some(record) => cx.cell_admin.reachable_written_off_nodes(&record.cell)?.is_some(),
         None => false,
     };
 
     if has_returned_cell || unsent::cell_with_lost_writes(cx, account).await?.is_some() {
-        return Err(Failure::conflict(
+        return Err(HttpError::conflict(
             "the bucket name belongs to an account whose data in another cell may still include the bucket",
         ));
     }
@@ -193,11 +199,11 @@ async fn check_not_reserved(cx: &Context, request: &ClaimBucket) -> Result<(), F
 
     // Also keep the name during a restore, which recreates the account before its buckets.
     let may_be_restored = is_lost || read::backups::running_restore(&view, account)?.is_some();
-    let Some(target) = read::backups::plan(&view)?.target.filter(|_| may_be_restored) else { return Ok(()) };
+    let Some(target) = read::backups::backup_plan(&view)?.target.filter(|_| may_be_restored) else { return Ok(()) };
     drop(view);
 
-    if Archive::open(target, &cx.env).await?.chains(account).await?.is_empty() {
+    if BackupRepository::open(target, &cx.env).await?.list_chains(account).await?.is_empty() {
         return Ok(());
     }
-    Err(Failure::conflict("the bucket name belongs to a written-off account that still has a backup"))
+    Err(HttpError::conflict("the bucket name belongs to a written-off account that still has a backup"))
 }

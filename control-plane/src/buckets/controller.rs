@@ -1,26 +1,26 @@
 //! Resolves bucket names that were claimed but never confirmed: queries the cell, then commits the claim or releases
 //! the name.
 //!
-//! The cell fences the claim (rejects any later use of it) before it responds with `Absent`, so the name can be
+//! The cell fences the claim (rejects any later use of it) before it responds with `BucketAbsent`, so the name can be
 //! released even if the request that was creating the bucket continues later.
 
 use crate::{
-    cell_client::{CellError, Cells},
+    cell_client::{CellAdminClient, CellError},
     context::{
         Context,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{
         Directory, DirectoryError,
         command::Command,
         keys::PendingItem,
         read,
-        record::{Account, Bucket},
+        record::{Account, BucketRecord},
     },
     limits::PENDING_CLAIM_TIMEOUT,
 };
 use bulkhead_model::{
-    api::cell::{ClaimSettled, SettleClaim},
+    api::cell::{ClaimOutcome, SettleClaim},
     tombstone::DeletedResource,
 };
 use futures::FutureExt as _;
@@ -42,15 +42,15 @@ impl ClaimReconciler {
 impl PerCellController for ClaimReconciler {
     const NAME: &'static str = "bucket names";
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
-        let now = self.cx.env.clock.wall();
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
+        let now = self.cx.env.clock.wall_time();
         let cutoff = if std::mem::take(&mut self.is_first_round) { now } else { now.minus(PENDING_CLAIM_TIMEOUT) };
-        let pending_items = self.cx.directory.local_pending()?;
+        let pending_items = self.cx.directory.local_pending_items()?;
         let view = self.cx.directory.local_view();
         let mut claims_by_cell = BTreeMap::<_, Vec<_>>::new();
 
         for item in pending_items {
-            if let PendingItem::Bucket(name) = item
+            if let PendingItem::BucketClaim(name) = item
                 && let Some(bucket) =
                     read::bucket(&view, &name)?.filter(|bucket| !bucket.committed && bucket.claimed_at <= cutoff)
                 && let Some(owner) = read::account(&view, bucket.account)?
@@ -72,10 +72,10 @@ impl PerCellController for ClaimReconciler {
 
 /// Settles the claims of one cell. Failures are retried in a later round, as are all remaining claims if the cell does
 /// not respond.
-async fn settle_all(cx: Context, claims: Vec<(String, Bucket)>) -> Result<(), DirectoryError> {
+async fn settle_all(cx: Context, claims: Vec<(String, BucketRecord)>) -> Result<(), DirectoryError> {
     for (name, bucket) in claims {
         let Some(owner) = read::account(&cx.directory.local_view(), bucket.account)? else { continue };
-        if let Err(error) = settle(&cx.directory, &cx.cells, &owner, name.clone(), bucket).await {
+        if let Err(error) = settle(&cx.directory, &cx.cell_admin, &owner, name.clone(), bucket).await {
             tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
             if error.unresponsive_cell().is_some() {
                 break;
@@ -88,27 +88,28 @@ async fn settle_all(cx: Context, claims: Vec<(String, Bucket)>) -> Result<(), Di
 
 async fn settle(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     owner: &Account,
     bucket: String,
-    record: Bucket,
+    record: BucketRecord,
 ) -> Result<(), CellError> {
     let request = SettleClaim { bucket: bucket.clone(), account: record.account, claim: record.claim };
     let outcome = cells.settle_claim(&owner.cell, &request).await?;
     // Discard the response if the account has moved in the meantime (its epoch has changed), because its previous cell
     // no longer has its buckets.
-    let current_owner = read::account(&directory.view().await?, record.account).map_err(DirectoryError::from)?;
+    let current_owner =
+        read::account(&directory.linearizable_view().await?, record.account).map_err(DirectoryError::from)?;
     if current_owner.is_none_or(|current_owner| current_owner.epoch != owner.epoch) {
         return Ok(());
     }
 
     let command = match outcome {
-        ClaimSettled::Exists => Command::CommitBucket { bucket, claim: record.claim },
-        ClaimSettled::Absent => {
+        ClaimOutcome::BucketExists => Command::CommitBucket { bucket, claim: record.claim },
+        ClaimOutcome::BucketAbsent => {
             // The bucket may have existed and just been deleted. Import its tombstone (deletion record) from the cell,
             // or a failover would bring the bucket back.
             let deleted_bucket = DeletedResource::Bucket { name: bucket.clone(), claim: record.claim };
-            let mut tombstones = cells.held_tombstones(&owner.cell).await?;
+            let mut tombstones = cells.stored_tombstones(&owner.cell).await?;
             tombstones.retain(|tombstone| tombstone.account == record.account && tombstone.resource == deleted_bucket);
             directory.add_tombstones(tombstones).await?;
             Command::ReleaseBucket { bucket, claim: record.claim }

@@ -6,14 +6,14 @@ use bulkhead_model::api::control_plane::{CheckDestination, ClaimBucket, ClaimRes
 
 /// Restricted to admins, because manually reassigning a name makes its owner's data unreachable.
 pub const CLAIM: Endpoint<ClaimBucket, ClaimResponse> =
-    Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").require_admin().allow_machines();
+    Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").require_admin().allow_machine_token();
 pub const SHOW: Endpoint<(), Bucket, 1> =
-    Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").allow_machines();
+    Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").allow_machine_token();
 pub const CHECK_DESTINATION: Endpoint<CheckDestination, DestinationCheckResult> =
     Endpoint::post_read_only("/v1/destinations/check", "Check whether a replication destination lacks Object Lock.")
         .require_admin()
-        .allow_machines();
+        .allow_machine_token();
 pub const RELEASE: Endpoint<(), (), 1> = Endpoint::delete("/v1/buckets/{bucket}", "Release a bucket name.")
     .require_admin()
-    .allow_machines()
-    .query(&[("claim", "the claim's id")]);
+    .allow_machine_token()
+    .with_query_params(&[("claim", "the claim's id")]);

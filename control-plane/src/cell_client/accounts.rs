@@ -1,6 +1,6 @@
 //! Calls that send accounts and their keys to a cell.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
     api::{
@@ -10,7 +10,7 @@ use bulkhead_model::{
 };
 use http::{Method, StatusCode};
 
-impl Cells {
+impl CellAdminClient {
     /// Creates or updates an account.
     ///
     /// # Errors
@@ -23,7 +23,7 @@ impl Cells {
         document: &AccountDocument,
     ) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/document");
-        match self.on_any_node(cell, Method::PUT, &path, Some(document)).await {
+        match self.call_any_node(cell, Method::PUT, &path, Some(document)).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
                 self.put_in_parts(cell, account, document).await
             }
@@ -44,10 +44,10 @@ impl Cells {
             self.delete_key(cell, account, key).await?;
         }
         if document.state == AccountState::Creating {
-            self.on_any_node::<_, ()>(cell, Method::PUT, &path, Some(&document.account())).await?;
+            self.call_any_node::<_, ()>(cell, Method::PUT, &path, Some(&document.account())).await?;
         }
         if document.version.limits > 0 {
-            self.on_any_node::<_, ()>(cell, Method::PUT, &format!("{path}/limits"), Some(&document.limits())).await?;
+            self.call_any_node::<_, ()>(cell, Method::PUT, &format!("{path}/limits"), Some(&document.limits())).await?;
         }
         if document.version.settings > 0 {
             self.put_settings(cell, account, &document.settings()).await?;
@@ -63,14 +63,14 @@ impl Cells {
     /// own.
     async fn put_settings(&self, cell: &CellId, account: AccountId, body: &PutSettings) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/settings");
-        match self.on_any_node(cell, Method::PUT, &path, Some(body)).await {
+        match self.call_any_node(cell, Method::PUT, &path, Some(body)).await {
             // A node of an older build rejects the `reserved` and `purging` fields, so retry without them. Such a node
             // treats the quota as reserved anyway, and cannot purge the account itself.
             Err(CellError::Rejected { status: StatusCode::BAD_REQUEST, .. })
                 if body.reserved.is_some() || body.purging =>
             {
                 let body = PutSettings { reserved: None, purging: false, ..body.clone() };
-                self.on_any_node(cell, Method::PUT, &path, Some(&body)).await
+                self.call_any_node(cell, Method::PUT, &path, Some(&body)).await
             }
             result => result,
         }
@@ -79,13 +79,13 @@ impl Cells {
     /// Deletes an account without buckets. Succeeds if there is no such account.
     pub async fn delete_account(&self, cell: &CellId, account: AccountId) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}");
-        ignore_not_found(self.on_any_node(cell, Method::DELETE, &path, None::<&()>).await)
+        ignore_not_found(self.call_any_node(cell, Method::DELETE, &path, None::<&()>).await)
     }
 
     /// Returns the secret key of the account that the control plane uses for synthetic health-check requests. The cell
     /// creates the account if necessary.
-    pub async fn probe_key(&self, cell: &CellId) -> Result<PutKey, CellError> {
-        self.on_first_node(cell, Method::POST, "/admin/v1/probe", None::<()>).await
+    pub async fn probe_account_key(&self, cell: &CellId) -> Result<PutKey, CellError> {
+        self.race_all_nodes(cell, Method::POST, "/admin/v1/probe", None::<()>).await
     }
 
     /// Creates a key in the cell, with its secret.
@@ -96,13 +96,13 @@ impl Cells {
         key: &AccessKeyId,
         body: &PutKey,
     ) -> Result<(), CellError> {
-        self.on_any_node(cell, Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(body)).await
+        self.call_any_node(cell, Method::PUT, &format!("/admin/v1/accounts/{account}/keys/{key}"), Some(body)).await
     }
 
     /// Deletes a key. Succeeds if there is no such key.
     pub async fn delete_key(&self, cell: &CellId, account: AccountId, key: &AccessKeyId) -> Result<(), CellError> {
         let path = format!("/admin/v1/accounts/{account}/keys/{key}");
-        ignore_not_found(self.on_any_node(cell, Method::DELETE, &path, None::<&()>).await)
+        ignore_not_found(self.call_any_node(cell, Method::DELETE, &path, None::<&()>).await)
     }
 }
 

@@ -1,31 +1,37 @@
 //! Calls that recover a cell after it has lost most of the voters of its Raft group, which replicates its index
 //! (metadata database).
 
-use super::{CellError, Cells, restrictions::default_if_unsupported};
+use super::{CellAdminClient, CellError, restrictions::default_if_unsupported};
 use bulkhead_model::{
     AccountId, CellId, NodeId,
     api::cell::{
-        AccountDocument, Checkpoint, HeldRestrictions, IndexCopy, IndexRecovery, RecoverIndex, UncheckedAccount,
+        AccountDocument, AccountRestrictions, IndexCopy, IndexRecovery, RecoverIndex, RollbackCheckpoint,
+        UncheckedAccount,
     },
 };
 use http::Method;
 use std::net::SocketAddr;
 
-impl Cells {
+impl CellAdminClient {
     /// Returns the state of one node's copy of the index.
     ///
     /// # Errors
     /// Fails if the node or cell does not confirm. The same applies to all calls below.
     pub async fn index_copy(&self, cell: &CellId, node: SocketAddr) -> Result<IndexCopy, CellError> {
-        self.on_node(cell, node, Method::GET, "/admin/v1/recovery/index", None::<&()>).await
+        self.call_node(cell, node, Method::GET, "/admin/v1/recovery/index", None::<&()>).await
     }
 
-    pub async fn expel(&self, cell: &CellId, node: SocketAddr, expelled_nodes: &[NodeId]) -> Result<(), CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/recovery/expel", Some(&expelled_nodes)).await
+    pub async fn expel_nodes(
+        &self,
+        cell: &CellId,
+        node: SocketAddr,
+        expelled_nodes: &[NodeId],
+    ) -> Result<(), CellError> {
+        self.call_node(cell, node, Method::POST, "/admin/v1/recovery/expel", Some(&expelled_nodes)).await
     }
 
     pub async fn readmit(&self, cell: &CellId, node: SocketAddr) -> Result<(), CellError> {
-        self.on_node(cell, node, Method::DELETE, "/admin/v1/recovery/expel", None::<&()>).await
+        self.call_node(cell, node, Method::DELETE, "/admin/v1/recovery/expel", None::<&()>).await
     }
 
     /// Returns a page of the restrictions (records of withdrawn access) in one node's copy of the index.
@@ -34,24 +40,24 @@ impl Cells {
         cell: &CellId,
         node: SocketAddr,
         after: Option<AccountId>,
-    ) -> Result<Vec<HeldRestrictions>, CellError> {
+    ) -> Result<Vec<AccountRestrictions>, CellError> {
         let query = after.map(|after| format!("?after={after}")).unwrap_or_default();
-        self.on_node(cell, node, Method::GET, &format!("/admin/v1/recovery/restrictions{query}"), None::<&()>).await
+        self.call_node(cell, node, Method::GET, &format!("/admin/v1/recovery/restrictions{query}"), None::<&()>).await
     }
 
     pub async fn recover_index(&self, cell: &CellId, node: SocketAddr, body: &RecoverIndex) -> Result<(), CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/recovery", Some(body)).await
+        self.call_node(cell, node, Method::POST, "/admin/v1/recovery", Some(body)).await
     }
 
     /// Writes a checkpoint to the cell: a timestamp that later reveals whether the cell was started from older disks.
     /// Returns false if the cell's format is too old to support checkpoints.
-    pub async fn write_checkpoint(&self, cell: &CellId, checkpoint: &Checkpoint) -> Result<bool, CellError> {
-        let result = self.on_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(checkpoint)).await;
+    pub async fn write_checkpoint(&self, cell: &CellId, checkpoint: &RollbackCheckpoint) -> Result<bool, CellError> {
+        let result = self.call_any_node(cell, Method::PUT, "/admin/v1/recovery/checkpoint", Some(checkpoint)).await;
         default_if_unsupported(result.map(|()| true))
     }
 
     pub async fn latest_recovery(&self, cell: &CellId) -> Result<Option<IndexRecovery>, CellError> {
-        default_if_unsupported(self.on_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
+        default_if_unsupported(self.call_any_node(cell, Method::GET, "/admin/v1/recovery", None::<&()>).await)
     }
 
     pub async fn unchecked_accounts(&self, cell: &CellId) -> Result<Vec<UncheckedAccount>, CellError> {
@@ -64,14 +70,14 @@ impl Cells {
         account: AccountId,
         document: &AccountDocument,
     ) -> Result<(), CellError> {
-        self.on_any_node(cell, Method::PUT, &format!("/admin/v1/recovery/accounts/{account}"), Some(document)).await
+        self.call_any_node(cell, Method::PUT, &format!("/admin/v1/recovery/accounts/{account}"), Some(document)).await
     }
 
     pub async fn mark_checked(&self, cell: &CellId, account: AccountId) -> Result<(), CellError> {
-        self.on_any_node(cell, Method::DELETE, &format!("/admin/v1/recovery/accounts/{account}"), None::<&()>).await
+        self.call_any_node(cell, Method::DELETE, &format!("/admin/v1/recovery/accounts/{account}"), None::<&()>).await
     }
 
     pub async fn finish_recovery(&self, cell: &CellId) -> Result<(), CellError> {
-        self.on_any_node(cell, Method::POST, "/admin/v1/recovery/finish", None::<&()>).await
+        self.call_any_node(cell, Method::POST, "/admin/v1/recovery/finish", None::<&()>).await
     }
 }

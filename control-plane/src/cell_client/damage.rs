@@ -1,6 +1,6 @@
 //! Calls that list a cell's lost chunks (damaged on all nodes) and temporarily unavailable chunks.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use crate::directory::{DirectoryError, read, rules::cell};
 use bulkhead_api::CellNode;
 use bulkhead_model::{CellId, api::control_plane::DamagedObject};
@@ -8,7 +8,7 @@ use bulkhead_transfer::damage::{LOST_CHUNKS_PATH, LostChunk, UNAVAILABLE_CHUNKS_
 use futures::future::join_all;
 use std::collections::BTreeMap;
 
-impl Cells {
+impl CellAdminClient {
     /// Returns the lost chunks that the nodes of a cell report, sorted by id, with one entry for each object that uses
     /// a chunk. A chunk is unrecoverable only if every node that reports it marks it as unrecoverable. A node that does
     /// not respond is skipped.

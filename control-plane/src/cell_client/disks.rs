@@ -1,6 +1,6 @@
 //! Changes the disks of a node, and finds slow disks by comparing their latency with the cell's median.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use crate::limits::{SLOW_DISK_FLOOR_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};
 use bulkhead_api::CellNodeStorage;
 use bulkhead_model::{
@@ -13,9 +13,9 @@ use bulkhead_model::{
 use http::Method;
 use std::net::SocketAddr;
 
-impl Cells {
+impl CellAdminClient {
     pub async fn add_disk(&self, cell: &CellId, node: SocketAddr, body: &AddDisk) -> Result<NodeDisk, CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/disks", Some(body)).await
+        self.call_node(cell, node, Method::POST, "/admin/v1/disks", Some(body)).await
     }
 
     pub async fn scrub(
@@ -24,11 +24,11 @@ impl Cells {
         node: SocketAddr,
         body: &ScrubRequest,
     ) -> Result<ScrubProgress, CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/scrub", Some(body)).await
+        self.call_node(cell, node, Method::POST, "/admin/v1/scrub", Some(body)).await
     }
 
     pub async fn remove_disk(&self, cell: &CellId, node: SocketAddr, body: &RemoveDisk) -> Result<NodeDisk, CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/disks/remove", Some(body)).await
+        self.call_node(cell, node, Method::POST, "/admin/v1/disks/remove", Some(body)).await
     }
 
     pub async fn replace_disk(
@@ -37,7 +37,7 @@ impl Cells {
         node: SocketAddr,
         body: &ReplaceDisk,
     ) -> Result<NodeDisk, CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/disks/replace", Some(body)).await
+        self.call_node(cell, node, Method::POST, "/admin/v1/disks/replace", Some(body)).await
     }
 }
 
@@ -57,11 +57,14 @@ pub fn compare_disk_latencies(mut responses: Vec<NodeStorageResponse>) -> Vec<Ce
     }
 
     let disks: Vec<_> =
-        responses.iter().filter_map(|response| response.storage.as_ref().ok()).map(|node| &node.disk).collect();
-    let median_sync_latency = median_p99(&disks, |disk| disk.sync);
-    let median_read_latency = median_p99(&disks, |disk| disk.read);
+        responses.iter().filter_map(|response| response.storage.as_ref().ok()).map(|node| &node.disk_totals).collect();
+    let median_sync_latency = median_p99(&disks, |disk| disk.sync_latency);
+    let median_read_latency = median_p99(&disks, |disk| disk.read_latency);
     let slowness_reasons = |node: &NodeStorage| {
-        let latencies = [("fsync", node.disk.sync, median_sync_latency), ("read", node.disk.read, median_read_latency)];
+        let latencies = [
+            ("fsync", node.disk_totals.sync_latency, median_sync_latency),
+            ("read", node.disk_totals.read_latency, median_read_latency),
+        ];
         latencies
             .into_iter()
             .filter_map(|(operation, latency, median)| slowness_reason(operation, latency, median))
@@ -70,20 +73,20 @@ pub fn compare_disk_latencies(mut responses: Vec<NodeStorageResponse>) -> Vec<Ce
 
     let nodes = responses.iter().map(|response| CellNodeStorage {
         node: response.node,
-        slow: response.storage.as_ref().map(slowness_reasons).unwrap_or_default(),
+        slow_operations: response.storage.as_ref().map(slowness_reasons).unwrap_or_default(),
         storage: response.storage.as_ref().ok().cloned(),
-        unreachable: response.storage.as_ref().err().cloned(),
+        unreachable_reason: response.storage.as_ref().err().cloned(),
     });
 
     nodes.collect()
 }
 
 fn mark_slow(disks: Vec<&mut NodeDisk>) {
-    let median_sync_latency = median_p99(&disks, |disk| disk.sync);
-    let median_read_latency = median_p99(&disks, |disk| disk.read);
+    let median_sync_latency = median_p99(&disks, |disk| disk.sync_latency);
+    let median_read_latency = median_p99(&disks, |disk| disk.read_latency);
     for disk in disks {
-        if let Some(reason) = slowness_reason("fsync", disk.sync, median_sync_latency)
-            .or_else(|| slowness_reason("read", disk.read, median_read_latency))
+        if let Some(reason) = slowness_reason("fsync", disk.sync_latency, median_sync_latency)
+            .or_else(|| slowness_reason("read", disk.read_latency, median_read_latency))
         {
             disk.state = NodeDiskState::Slow;
             disk.reason = Some(reason);
@@ -117,18 +120,18 @@ pub(crate) mod tests {
     use super::*;
     use bulkhead_model::{
         Timestamp,
-        api::cell::{CensusStorage, DiskCondition, DiskStorage, ScrubStorage, TrashStorage},
+        api::cell::{CensusStatus, DiskCondition, DiskStatus, ScrubStatus, TrashStatus},
     };
 
     pub fn node_response(node: u64, samples: u64, p99_milliseconds: u64) -> NodeStorageResponse {
         let sync = DiskLatency { samples, p99_microseconds: p99_milliseconds * 1_000 };
-        let disk = DiskStorage {
+        let disk = DiskStatus {
             condition: DiskCondition::Healthy,
             full: false,
             free_bytes: None,
             reserve_bytes: 0,
-            sync,
-            read: DiskLatency::default(),
+            sync_latency: sync,
+            read_latency: DiskLatency::default(),
         };
 
         let storage = NodeStorage {
@@ -136,25 +139,25 @@ pub(crate) mod tests {
             az: "az-a".parse().expect("a valid AZ name"),
             now: Timestamp(0),
             machine_clock: None,
-            disk,
+            disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,
-            redundancy: None,
+            repair_progress: None,
             coding: None,
             chunks: 0,
             extents: vec![],
-            trash: TrashStorage::default(),
-            missing: 0,
-            corrupt: 0,
+            trash: TrashStatus::default(),
+            missing_copies: 0,
+            corrupt_chunks: 0,
             repair_backlog: 0,
-            without_source: 0,
+            chunks_without_source: 0,
             repaired_copies: 0,
             repaired_bytes: 0,
             freed_chunks: 0,
             freed_bytes: 0,
-            open_epochs: 0,
-            census: CensusStorage::default(),
-            scrub: ScrubStorage::default(),
+            open_upload_epochs: 0,
+            census: CensusStatus::default(),
+            scrub: ScrubStatus::default(),
         };
 
         NodeStorageResponse { node: NodeId(node), storage: Ok(storage) }
@@ -163,7 +166,7 @@ pub(crate) mod tests {
     fn slow_nodes(responses: Vec<NodeStorageResponse>) -> Vec<u64> {
         compare_disk_latencies(responses)
             .into_iter()
-            .filter(|node| !node.slow.is_empty())
+            .filter(|node| !node.slow_operations.is_empty())
             .map(|node| node.node.0)
             .collect()
     }
@@ -173,7 +176,7 @@ pub(crate) mod tests {
         let node = |(node, data_ms): (u64, u64)| {
             let disk = |has_index, milliseconds: u64| {
                 let read = DiskLatency { samples: 500, p99_microseconds: milliseconds * 1_000 };
-                NodeDisk { has_index, read, state: NodeDiskState::Healthy, ..NodeDisk::default() }
+                NodeDisk { has_index, read_latency: read, state: NodeDiskState::Healthy, ..NodeDisk::default() }
             };
             let mut response = node_response(node, 0, 0);
             response.storage.as_mut().expect("the node reported its storage").disks =
@@ -216,7 +219,7 @@ pub(crate) mod tests {
         let unreachable_node = NodeStorageResponse { node: NodeId(1), storage: Err("refused".into()) };
         let nodes =
             compare_disk_latencies(vec![unreachable_node, node_response(2, 500, 1), node_response(3, 500, 900)]);
-        assert_eq!(nodes[0].unreachable.as_deref(), Some("refused"));
-        assert!(nodes.iter().all(|node| node.slow.is_empty()));
+        assert_eq!(nodes[0].unreachable_reason.as_deref(), Some("refused"));
+        assert!(nodes.iter().all(|node| node.slow_operations.is_empty()));
     }
 }

@@ -1,6 +1,6 @@
 //! Queries nodes for the status of their cell endpoints, the listeners to which clients connect directly.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     CellId,
     api::endpoint::{EndpointStatus, STATUS_PATH},
@@ -8,13 +8,13 @@ use bulkhead_model::{
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
-impl Cells {
+impl CellAdminClient {
     /// Returns the status of one node's endpoint, or `None` if its build has no endpoints.
     ///
     /// # Errors
     /// Fails if the node does not respond.
-    pub async fn endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<EndpointStatus>, CellError> {
-        match self.on_node(cell, node, Method::GET, STATUS_PATH, None::<&()>).await {
+    pub async fn endpoint_status(&self, cell: &CellId, node: SocketAddr) -> Result<Option<EndpointStatus>, CellError> {
+        match self.call_node(cell, node, Method::GET, STATUS_PATH, None::<&()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             status => status.map(Some),
         }
@@ -24,8 +24,8 @@ impl Cells {
     ///
     /// # Errors
     /// Fails if the node does not respond.
-    pub async fn plain_endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<SocketAddr>, CellError> {
-        let status = self.endpoint(cell, node).await?;
+    pub async fn plain_http_endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<SocketAddr>, CellError> {
+        let status = self.endpoint_status(cell, node).await?;
         Ok(status.filter(|status| status.ready && !status.redirects).and_then(|status| status.http))
     }
 }

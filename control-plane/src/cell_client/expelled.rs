@@ -1,25 +1,25 @@
 //! Reads from expelled nodes: nodes that a cell recovery has excluded, and that may hold writes which the cell has
 //! lost. They are addressed individually, and never as part of their cell.
 
-use super::{CellError, Cells, tickets::Access};
+use super::{CellAdminClient, CellError, tickets::TransferAccess};
 use bulkhead_model::{AccountId, CellId, NodeId, Timestamp};
 use bulkhead_transfer::{
     CellClient,
-    call::Failure,
+    call::TransferFailure,
     ticket::{PublicKey, Ticket},
     unsent_writes::{EXPELLED_INDEX_PATH, EXPELLED_KEY_PATH, ExpelledIndex},
 };
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
-impl Cells {
+impl CellAdminClient {
     /// Returns a summary of an expelled node's index, or `None` if the node's build cannot send its writes.
     ///
     /// # Errors
     /// Fails if the node has left the cell or does not respond. The same applies to all calls below.
     pub async fn expelled_index(&self, cell: &CellId, node: NodeId) -> Result<Option<ExpelledIndex>, CellError> {
         let address = self.address_of(cell, node)?;
-        match self.on_node(cell, address, Method::GET, EXPELLED_INDEX_PATH, None::<&()>).await {
+        match self.call_node(cell, address, Method::GET, EXPELLED_INDEX_PATH, None::<&()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             result => result.map(Some),
         }
@@ -33,7 +33,7 @@ impl Cells {
         account: AccountId,
     ) -> Result<CellClient, CellError> {
         let address = self.address_of(cell, node)?;
-        Ok(CellClient::new(cell.clone(), account, self.client(cell).await?, &[address]).with_expelled_node(node))
+        Ok(CellClient::new(cell.clone(), account, self.admin_client(cell).await?, &[address]).with_expelled_node(node))
     }
 
     /// Returns transfer clients for an expelled node and for the cell that receives its writes. Each side encrypts
@@ -42,12 +42,12 @@ impl Cells {
         &self,
         cell: &CellId,
         node: NodeId,
-        target_access: &Access,
-    ) -> Result<Vec<CellClient>, Failure> {
+        target_access: &TransferAccess,
+    ) -> Result<Vec<CellClient>, TransferFailure> {
         let target_key =
             self.public_key(&target_access.cell).await?.ok_or_else(|| not_upgraded_error(&target_access.cell))?;
         let source = self.expelled_node_client(cell, node, target_access.account).await.map_err(transient_failure)?;
-        let target = self.paired_client(&target_access.cell, target_access.account, None).await?;
+        let target = self.transfer_client_for_peer(&target_access.cell, target_access.account, None).await?;
         Ok(vec![source.with_peer_key(target_key), target.with_peer_key(self.expelled_key(cell, node).await?)])
     }
 
@@ -56,9 +56,9 @@ impl Cells {
         &self,
         cell: &CellId,
         node: NodeId,
-        target_access: &Access,
+        target_access: &TransferAccess,
         expires_at: Timestamp,
-    ) -> Result<Ticket, Failure> {
+    ) -> Result<Ticket, TransferFailure> {
         let peer_key = self.expelled_key(cell, node).await?;
         self.ticket_with_peer(target_access, peer_key, expires_at)
             .await?
@@ -72,16 +72,16 @@ impl Cells {
     }
 
     /// Fetches the public key of an expelled node. It is not cached, because it changes when the node restarts.
-    async fn expelled_key(&self, cell: &CellId, node: NodeId) -> Result<PublicKey, Failure> {
+    async fn expelled_key(&self, cell: &CellId, node: NodeId) -> Result<PublicKey, TransferFailure> {
         let address = self.address_of(cell, node).map_err(transient_failure)?;
-        self.on_node(cell, address, Method::GET, EXPELLED_KEY_PATH, None::<&()>).await.map_err(transient_failure)
+        self.call_node(cell, address, Method::GET, EXPELLED_KEY_PATH, None::<&()>).await.map_err(transient_failure)
     }
 }
 
-fn not_upgraded_error(cell: &CellId) -> Failure {
-    Failure::Transient(format!("cell {cell} cannot receive the writes until all of its nodes are upgraded"))
+fn not_upgraded_error(cell: &CellId) -> TransferFailure {
+    TransferFailure::Transient(format!("cell {cell} cannot receive the writes until all of its nodes are upgraded"))
 }
 
-fn transient_failure(error: CellError) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: CellError) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }

@@ -26,11 +26,12 @@ use bulkhead_model::api::control_plane::{CheckDestination, DestinationCheckResul
 use bulkhead_model::{
     AccountId, CellId, Epoch, FleetId, NodeId, RequestId, Timestamp,
     api::{
-        audit::{FindChanges, FoundChanges},
+        audit::{AuditQuery, AuditQueryResult},
         cell::{
-            AccessExplanation, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, ChangeUsers, ClaimSettled,
-            ExplainAccess, FindLocks, FormGroup, HeldAccount, HeldBucket, JoinFleet, Member, NodeJobs, NodeLoad,
-            NodeReplica, NodeStatus, SettleClaim, User, UserChange, UserChangeResult, Voters,
+            AccessExplanation, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle, ChangeUsers,
+            ClaimOutcome, ExplainAccess, FindLocks, FormRaftGroup, IndexReplicaStatus, JoinFleet, Member, NodeJobs,
+            NodeLoad, NodeStatus, SetMembers, SettleClaim, StoredAccount, StoredBucket, User, UserChange,
+            UserChangeResult,
         },
         error::OTHER_FLEET,
         usage::{AccountUsageReport, UsageRequest},
@@ -60,10 +61,10 @@ pub enum CellError {
     Unreachable { cell: CellId, reason: String },
     /// The call was not executed, because a TLS certificate was rejected.
     #[error("cell {cell} cannot be reached: {reason}")]
-    Untrusted { cell: CellId, reason: String },
+    TlsRejected { cell: CellId, reason: String },
     /// The call may have been executed, or may still be.
     #[error("cell {cell} did not confirm in time: {reason}")]
-    Unknown {
+    OutcomeUnknown {
         cell: CellId,
         reason: String,
         /// No node responded at all.
@@ -81,7 +82,7 @@ pub enum CellError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error("cannot get the cell's admin token: {0}")]
-    Token(#[from] TokenError),
+    AdminToken(#[from] TokenError),
 }
 
 impl CellError {
@@ -94,9 +95,9 @@ impl CellError {
     pub fn unresponsive_cell(&self) -> Option<&CellId> {
         match self {
             Self::Unreachable { cell, .. }
-            | Self::Untrusted { cell, .. }
-            | Self::Unknown { cell, no_response: true, .. } => Some(cell),
-            Self::Unknown { .. } | Self::Rejected { .. } | Self::Directory(_) | Self::Token(_) => None,
+            | Self::TlsRejected { cell, .. }
+            | Self::OutcomeUnknown { cell, no_response: true, .. } => Some(cell),
+            Self::OutcomeUnknown { .. } | Self::Rejected { .. } | Self::Directory(_) | Self::AdminToken(_) => None,
         }
     }
 }
@@ -106,7 +107,7 @@ type CellIdentity = (Timestamp, Option<FleetId>);
 
 /// Client for all cells. Cheap to clone.
 #[derive(Clone)]
-pub struct Cells {
+pub struct CellAdminClient {
     directory: Directory,
     tokens: CellTokens,
     transport: TransportSecurity,
@@ -123,7 +124,7 @@ pub struct Cells {
     keys: Arc<Mutex<HashMap<CellId, tickets::CachedKeys>>>,
 }
 
-impl Cells {
+impl CellAdminClient {
     /// Creates a client that gets node addresses from the directory and tokens from the provisioner, and sends calls
     /// over `transport`.
     pub fn new(directory: Directory, tokens: CellTokens, transport: TransportSecurity, env: Env) -> Self {
@@ -141,12 +142,12 @@ impl Cells {
 
     /// Fetches a cell's admin token for later calls, unless it is cached.
     pub async fn fetch_token(&self, cell: &CellId) -> Result<(), CellError> {
-        self.client(cell).await.map(drop)
+        self.admin_client(cell).await.map(drop)
     }
 
     /// Returns a client for the nodes' S3 listeners. It sends no admin token, because S3 requests are signed.
     pub fn s3_client(&self) -> Client {
-        Client::new(None, self.transport.client())
+        Client::new(None, self.transport.client_config())
     }
 
     /// Removes the cached state of a deleted cell.
@@ -161,14 +162,19 @@ impl Cells {
     /// # Errors
     /// Fails with a [`CellError`] that indicates whether the call may have been executed. The same applies to all calls
     /// below.
-    pub async fn purge(&self, cell: &CellId, account: AccountId, epoch: Epoch) -> Result<AccountPurge, CellError> {
+    pub async fn purge(
+        &self,
+        cell: &CellId,
+        account: AccountId,
+        epoch: Epoch,
+    ) -> Result<AccountPurgeStatus, CellError> {
         let path = format!("/admin/v1/accounts/{account}/purge?epoch={epoch}");
-        self.on_any_node(cell, Method::POST, &path, None::<&()>).await
+        self.call_any_node(cell, Method::POST, &path, None::<&()>).await
     }
 
     /// Returns an account's current storage usage.
-    pub async fn usage(&self, cell: &CellId, account: AccountId) -> Result<AccountUsage, CellError> {
-        self.on_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}"), None::<&()>).await
+    pub async fn account_usage(&self, cell: &CellId, account: AccountId) -> Result<AccountUsage, CellError> {
+        self.call_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}"), None::<&()>).await
     }
 
     /// Returns an account's usage over time.
@@ -178,7 +184,7 @@ impl Cells {
         account: AccountId,
         query: &UsageRequest,
     ) -> Result<AccountUsageReport, CellError> {
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/usage"), Some(query)).await
+        self.call_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/usage"), Some(query)).await
     }
 
     /// Returns one page of the usage over time of a cell's accounts.
@@ -189,7 +195,7 @@ impl Cells {
         query: &UsageRequest,
     ) -> Result<Vec<AccountUsageReport>, CellError> {
         let after_query = after.map(|after_query| format!("?after={after_query}")).unwrap_or_default();
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/usage{after_query}"), Some(query)).await
+        self.call_any_node(cell, Method::POST, &format!("/admin/v1/usage{after_query}"), Some(query)).await
     }
 
     pub async fn check_destination(
@@ -197,33 +203,33 @@ impl Cells {
         cell: &CellId,
         body: &CheckDestination,
     ) -> Result<DestinationCheckResult, CellError> {
-        self.on_any_node(cell, Method::POST, "/admin/v1/destinations/check", Some(body)).await
+        self.call_any_node(cell, Method::POST, "/admin/v1/destinations/check", Some(body)).await
     }
 
     /// Checks whether a bucket was created under a name claim. If not, the cell rejects any later use of the claim.
-    pub async fn settle_claim(&self, cell: &CellId, body: &SettleClaim) -> Result<ClaimSettled, CellError> {
-        self.on_any_node(cell, Method::POST, "/admin/v1/claims/settle", Some(body)).await
+    pub async fn settle_claim(&self, cell: &CellId, body: &SettleClaim) -> Result<ClaimOutcome, CellError> {
+        self.call_any_node(cell, Method::POST, "/admin/v1/claims/settle", Some(body)).await
     }
 
     /// Makes the cell a member of the fleet. A cell that belongs to another fleet rejects the call. All nodes are
     /// called concurrently.
     pub async fn join_fleet(&self, cell: &CellId, fleet: FleetId) -> Result<(), CellError> {
-        self.on_first_node(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
+        self.race_all_nodes(cell, Method::PUT, "/admin/v1/fleet", Some(JoinFleet { fleet })).await
     }
 
     /// Returns the first page of the cell's accounts, as reported by this node.
-    pub async fn accounts_on_node(&self, cell: &CellId, node: SocketAddr) -> Result<Vec<HeldAccount>, CellError> {
-        self.on_node(cell, node, Method::GET, "/admin/v1/holdings/accounts", None::<&()>).await
+    pub async fn accounts_on_node(&self, cell: &CellId, node: SocketAddr) -> Result<Vec<StoredAccount>, CellError> {
+        self.call_node(cell, node, Method::GET, "/admin/v1/holdings/accounts", None::<&()>).await
     }
 
     /// The accounts that the cell holds, in the order of their ids.
-    pub async fn held_accounts(&self, cell: &CellId) -> Result<Vec<HeldAccount>, CellError> {
-        self.fetch_all_pages(cell, "accounts", |entry: &HeldAccount| entry.account.to_string()).await
+    pub async fn stored_accounts(&self, cell: &CellId) -> Result<Vec<StoredAccount>, CellError> {
+        self.fetch_all_pages(cell, "accounts", |entry: &StoredAccount| entry.account_id.to_string()).await
     }
 
     /// The buckets that the cell holds, in the order of their names.
-    pub async fn held_buckets(&self, cell: &CellId) -> Result<Vec<HeldBucket>, CellError> {
-        self.fetch_all_pages(cell, "buckets", |entry: &HeldBucket| entry.bucket.clone()).await
+    pub async fn stored_buckets(&self, cell: &CellId) -> Result<Vec<StoredBucket>, CellError> {
+        self.fetch_all_pages(cell, "buckets", |entry: &StoredBucket| entry.bucket.clone()).await
     }
 
     /// Fetches all pages of one of the lists of the cell's contents. An empty page ends the list.
@@ -237,7 +243,7 @@ impl Cells {
         let mut query = String::new();
         loop {
             let path = format!("/admin/v1/holdings/{list}{query}");
-            let page: Vec<T> = self.on_any_node(cell, Method::GET, &path, None::<&()>).await?;
+            let page: Vec<T> = self.call_any_node(cell, Method::GET, &path, None::<&()>).await?;
             let Some(last) = page.last() else { return Ok(items) };
             query = format!("?after={}", cursor_of(last));
             items.extend(page);
@@ -246,17 +252,17 @@ impl Cells {
 
     /// Returns the results of the lifecycle rules in the cell's buckets.
     pub async fn lifecycle(&self, cell: &CellId) -> Result<CellLifecycle, CellError> {
-        self.on_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
+        self.call_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
     }
 
     /// Searches all versions of an account for locks. `next` of the result is set if the search did not finish within
     /// [`LOCK_SEARCH_TIMEOUT`].
-    pub async fn all_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
+    pub async fn find_object_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
         let deadline = self.env.clock.now() + LOCK_SEARCH_TIMEOUT;
         let mut locks = AccountLocks::default();
         loop {
             let body = FindLocks { after: locks.next.take() };
-            let page = match self.call_account(cell, account, (Method::POST, "locks"), Some(&body)).await {
+            let page = match self.call_account_api(cell, account, (Method::POST, "locks"), Some(&body)).await {
                 // A build that does not support this call does not support object lock either, so there are no locks.
                 Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => AccountLocks::default(),
                 page => page?,
@@ -276,23 +282,23 @@ impl Cells {
         account: AccountId,
         body: &ExplainAccess,
     ) -> Result<AccessExplanation, CellError> {
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/access"), Some(body)).await
+        self.call_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/access"), Some(body)).await
     }
 
     /// Calls `path` under the admin path of an account. The call must be idempotent.
-    pub async fn call_account<Q: Serialize, A: DeserializeOwned>(
+    pub async fn call_account_api<Q: Serialize, A: DeserializeOwned>(
         &self,
         cell: &CellId,
         account: AccountId,
         (method, path): (Method, &str),
         body: Option<&Q>,
     ) -> Result<A, CellError> {
-        self.on_any_node(cell, method, &format!("/admin/v1/accounts/{account}/{path}"), body).await
+        self.call_any_node(cell, method, &format!("/admin/v1/accounts/{account}/{path}"), body).await
     }
 
     /// The users of an account.
     pub async fn users(&self, cell: &CellId, account: AccountId) -> Result<Vec<User>, CellError> {
-        self.on_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}/users"), None::<&()>).await
+        self.call_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}/users"), None::<&()>).await
     }
 
     /// Changes the users of an account. The change is applied once, even if the call is retried on several nodes.
@@ -303,27 +309,32 @@ impl Cells {
         change: UserChange,
     ) -> Result<UserChangeResult, CellError> {
         let body = ChangeUsers { request: RequestId(self.env.rng.u128()), change };
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/users"), Some(&body)).await
+        self.call_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/users"), Some(&body)).await
     }
 
     /// Forms the cell's Raft group through one node.
-    pub async fn form_raft_group(&self, cell: &CellId, node: SocketAddr, body: &FormGroup) -> Result<(), CellError> {
-        self.on_node(cell, node, Method::POST, "/admin/v1/form", Some(body)).await
+    pub async fn form_raft_group(
+        &self,
+        cell: &CellId,
+        node: SocketAddr,
+        body: &FormRaftGroup,
+    ) -> Result<(), CellError> {
+        self.call_node(cell, node, Method::POST, "/admin/v1/form", Some(body)).await
     }
 
     /// Adds a non-voting member (learner) to the cell's Raft group, through the leader.
     pub async fn add_member(&self, cell: &CellId, leader: SocketAddr, body: &Member) -> Result<(), CellError> {
-        self.on_node(cell, leader, Method::POST, "/admin/v1/members", Some(body)).await
+        self.call_node(cell, leader, Method::POST, "/admin/v1/members", Some(body)).await
     }
 
     /// Replaces the voters, through the leader.
-    pub async fn set_voters(&self, cell: &CellId, leader: SocketAddr, body: &Voters) -> Result<(), CellError> {
-        self.on_node(cell, leader, Method::PUT, "/admin/v1/voters", Some(body)).await
+    pub async fn set_voters(&self, cell: &CellId, leader: SocketAddr, body: &SetMembers) -> Result<(), CellError> {
+        self.call_node(cell, leader, Method::PUT, "/admin/v1/voters", Some(body)).await
     }
 
     /// Returns one node's view of itself and its cell.
-    pub async fn status(&self, cell: &CellId, node: SocketAddr) -> Result<NodeStatus, CellError> {
-        self.on_node(cell, node, Method::GET, "/admin/v1/status", None::<&()>).await
+    pub async fn node_status(&self, cell: &CellId, node: SocketAddr) -> Result<NodeStatus, CellError> {
+        self.call_node(cell, node, Method::GET, "/admin/v1/status", None::<&()>).await
     }
 
     /// Checks that a cell serves requests: one of its nodes must complete a read that needs a majority. All nodes are
@@ -332,7 +343,7 @@ impl Cells {
     /// # Errors
     /// Fails with the error of one of the nodes if none completes the read.
     pub async fn check_serving(&self, cell: &CellId) -> Result<(), CellError> {
-        let client = self.client(cell).await?;
+        let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
         if nodes.is_empty() {
             return Err(CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() });
@@ -343,7 +354,8 @@ impl Cells {
             let cell = cell.clone();
             let attempt = async move {
                 let path = format!("/admin/v1/accounts/{}", AccountId::FIRST);
-                let read = client.json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_DEADLINE);
+                let read =
+                    client.call_json::<(), AccountUsage>(Method::GET, node.admin, &path, None, CELL_CALL_DEADLINE);
                 match read.await.map_err(|error| cell_error(&cell, error)) {
                     // A "no such account" error also shows that the read completed.
                     Ok(_) | Err(CellError::Rejected { .. }) => Ok(()),
@@ -358,7 +370,11 @@ impl Cells {
     }
 
     /// Returns the storage statistics of all nodes of a cell. A node that does not respond is included with its error.
-    pub async fn storage(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<NodeStorageResponse>, CellError> {
+    pub async fn storage_reports(
+        &self,
+        cell: &CellId,
+        nodes: &[CellNode],
+    ) -> Result<Vec<NodeStorageResponse>, CellError> {
         let responses = self.on_all_nodes(cell, nodes, "/admin/v1/storage").await?;
         Ok(responses.into_iter().map(|(node, storage)| NodeStorageResponse { node, storage }).collect())
     }
@@ -368,7 +384,7 @@ impl Cells {
         &self,
         cell: &CellId,
         nodes: &[CellNode],
-    ) -> Result<Vec<(NodeId, Result<NodeReplica, String>)>, CellError> {
+    ) -> Result<Vec<(NodeId, Result<IndexReplicaStatus, String>)>, CellError> {
         self.on_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
@@ -381,18 +397,18 @@ impl Cells {
             return Ok(Some(format));
         }
 
-        match self.on_first_node(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
+        match self.race_all_nodes(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-            response => response.map(|replica: NodeReplica| Some(replica.format)),
+            response => response.map(|replica: IndexReplicaStatus| Some(replica.format)),
         }
     }
 
     /// Returns the load of all nodes of a cell. A node that does not respond is included with its error.
-    pub async fn load(&self, cell: &CellId, nodes: &[CellNode]) -> Result<CellLoad, CellError> {
+    pub async fn load_report(&self, cell: &CellId, nodes: &[CellNode]) -> Result<CellLoad, CellError> {
         let responses = self.on_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
         let entries = responses.map(|(node, load)| {
             let (load, unreachable) = split_result(load);
-            CellNodeLoad { node, load, unreachable }
+            CellNodeLoad { node, load, unreachable_reason: unreachable }
         });
         Ok(CellLoad { nodes: entries.collect() })
     }
@@ -402,25 +418,25 @@ impl Cells {
         let responses = self.on_all_nodes::<NodeJobs>(cell, nodes, "/admin/v1/jobs").await?.into_iter();
         let entries = responses.map(|(node, jobs)| {
             let (jobs, unreachable) = split_result(jobs);
-            CellNodeJobs { node, jobs, unreachable }
+            CellNodeJobs { node, jobs, unreachable_reason: unreachable }
         });
         Ok(entries.collect())
     }
 
     /// Searches the journals of all nodes of a cell. A node that does not respond is reported as a gap.
-    pub async fn search_journals(&self, cell: &CellId, request: &FindChanges) -> Result<FoundChanges, CellError> {
-        let client = self.client(cell).await?;
+    pub async fn search_journals(&self, cell: &CellId, request: &AuditQuery) -> Result<AuditQueryResult, CellError> {
+        let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
-        let calls = nodes
-            .iter()
-            .map(|node| client.json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_DEADLINE));
+        let calls = nodes.iter().map(|node| {
+            client.call_json(Method::POST, node.admin, "/admin/v1/changes", Some(request), CELL_CALL_DEADLINE)
+        });
         let responses = futures::future::join_all(calls).await;
-        let mut results = FoundChanges::default();
+        let mut results = AuditQueryResult::default();
 
         for (node, response) in nodes.iter().zip(responses) {
             match response {
                 Ok(changes) => results.merge(changes),
-                Err(error) => results.gaps.push(format!("node {cell}-{} was not searched: {error}", node.node)),
+                Err(error) => results.gap_reasons.push(format!("node {cell}-{} was not searched: {error}", node.node)),
             }
         }
 
@@ -433,7 +449,7 @@ impl Cells {
         let responses = self.on_all_nodes::<Vec<_>>(cell, nodes, "/admin/v1/quarantine").await?.into_iter();
         let entries = responses.map(|(node, quarantined)| {
             let (quarantined, unreachable) = split_result(quarantined);
-            NodeQuarantine { node, quarantined: quarantined.unwrap_or_default(), unreachable }
+            NodeQuarantine { node, quarantined: quarantined.unwrap_or_default(), unreachable_reason: unreachable }
         });
         Ok(entries.collect())
     }
@@ -450,9 +466,9 @@ impl Cells {
             return Ok(Vec::new());
         }
 
-        let client = self.client(cell).await?;
+        let client = self.admin_client(cell).await?;
         let calls = nodes.iter().map(async |node| {
-            let response = client.json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_DEADLINE).await;
+            let response = client.call_json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_DEADLINE).await;
             (node.node, response.map_err(|error| error.to_string()))
         });
         Ok(futures::future::join_all(calls).await)
@@ -460,10 +476,10 @@ impl Cells {
 
     /// Makes a node accept requests with the fingerprint `shape` again. The node notifies the other nodes.
     pub async fn lift_quarantine(&self, cell: &CellId, node: SocketAddr, shape: &str) -> Result<(), CellError> {
-        self.on_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{shape}"), None::<&()>).await
+        self.call_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{shape}"), None::<&()>).await
     }
 
-    async fn client(&self, cell: &CellId) -> Result<Client, CellError> {
+    async fn admin_client(&self, cell: &CellId) -> Result<Client, CellError> {
         let created_at = self.directory.cell_created_at(cell)?.unwrap_or_default();
         let fleet = read::fleet(&self.directory.local_view()).map_err(DirectoryError::from)?.map(|fleet| fleet.id);
         if let Some((identity, client)) = self.clients.lock().get(cell)
@@ -472,9 +488,9 @@ impl Cells {
             return Ok(client.clone());
         }
 
-        let mut client = Client::new(Some(&self.tokens.admin_token(cell).await?), self.transport.client());
+        let mut client = Client::new(Some(&self.tokens.admin_token(cell).await?), self.transport.client_config());
         if let Some(fleet) = fleet {
-            client = client.with_fleet(fleet);
+            client = client.with_fleet_id(fleet);
         }
 
         self.clients.lock().insert(cell.clone(), ((created_at, fleet), client.clone()));
@@ -483,7 +499,7 @@ impl Cells {
 
     fn nodes(&self, cell: &CellId) -> Result<Vec<CellNode>, CellError> {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
-        let nodes = match self.returned_nodes(cell)? {
+        let nodes = match self.reachable_written_off_nodes(cell)? {
             Some(returned_nodes) => returned_nodes,
             None => self.without_expelled(cell, record.map(|record| record.nodes).unwrap_or_default())?,
         };
@@ -499,7 +515,7 @@ impl Cells {
     }
 
     /// Calls one node, once.
-    async fn on_node<Q: Serialize, A: DeserializeOwned>(
+    async fn call_node<Q: Serialize, A: DeserializeOwned>(
         &self,
         cell: &CellId,
         node: SocketAddr,
@@ -507,12 +523,12 @@ impl Cells {
         path: &str,
         body: Option<&Q>,
     ) -> Result<A, CellError> {
-        let client = self.client(cell).await?;
-        client.json(method, node, path, body, CELL_CALL_DEADLINE).await.map_err(|error| cell_error(cell, error))
+        let client = self.admin_client(cell).await?;
+        client.call_json(method, node, path, body, CELL_CALL_DEADLINE).await.map_err(|error| cell_error(cell, error))
     }
 
     /// Calls all nodes concurrently, and returns the first successful response.
-    async fn on_first_node<Q, A>(
+    async fn race_all_nodes<Q, A>(
         &self,
         cell: &CellId,
         method: Method,
@@ -523,20 +539,20 @@ impl Cells {
         Q: Serialize + Clone + Send + Sync,
         A: DeserializeOwned + Send,
     {
-        let client = self.client(cell).await?;
+        let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
         let call_node = |node: CellNode| {
             let client = client.clone();
             let method = method.clone();
             let body = body.clone();
-            async move { client.json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
+            async move { client.call_json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
         };
 
         first_success(cell, nodes.into_iter().map(call_node).collect()).await
     }
 
     /// Calls the nodes one after another until one responds or the deadline passes.
-    async fn on_any_node<Q, A>(
+    async fn call_any_node<Q, A>(
         &self,
         cell: &CellId,
         method: Method,
@@ -547,7 +563,7 @@ impl Cells {
         Q: Serialize + ?Sized,
         A: DeserializeOwned,
     {
-        let client = self.client(cell).await?;
+        let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
         let deadline = self.env.clock.now() + REQUEST_DEADLINE;
         let mut last_error = CellError::Unreachable { cell: cell.clone(), reason: "it has no nodes".into() };
@@ -556,7 +572,7 @@ impl Cells {
         while self.env.clock.now() < deadline && !nodes.is_empty() {
             for node in &nodes {
                 let timeout = CELL_CALL_DEADLINE.min(deadline.saturating_duration_since(self.env.clock.now()));
-                match client.json(method.clone(), node.admin, path, body, timeout).await {
+                match client.call_json(method.clone(), node.admin, path, body, timeout).await {
                     Ok(response) => {
                         self.last_responder.lock().insert(cell.clone(), node.admin);
                         return Ok(response);
@@ -565,9 +581,9 @@ impl Cells {
                 }
 
                 match &last_error {
-                    CellError::Unreachable { .. } | CellError::Untrusted { .. } => {}
-                    CellError::Unknown { .. } => maybe_executed = true,
-                    CellError::Rejected { .. } | CellError::Directory(_) | CellError::Token(_) => {
+                    CellError::Unreachable { .. } | CellError::TlsRejected { .. } => {}
+                    CellError::OutcomeUnknown { .. } => maybe_executed = true,
+                    CellError::Rejected { .. } | CellError::Directory(_) | CellError::AdminToken(_) => {
                         return Err(last_error);
                     }
                 }
@@ -578,8 +594,8 @@ impl Cells {
 
         Err(match last_error {
             // An earlier attempt may still be executed, even if the last attempt certainly was not.
-            CellError::Unreachable { cell, reason } | CellError::Untrusted { cell, reason } if maybe_executed => {
-                CellError::Unknown { cell, reason, no_response: true }
+            CellError::Unreachable { cell, reason } | CellError::TlsRejected { cell, reason } if maybe_executed => {
+                CellError::OutcomeUnknown { cell, reason, no_response: true }
             }
             other => other,
         })
@@ -625,13 +641,13 @@ fn cell_error(cell: &CellId, error: ClientError) -> CellError {
     let reason = error.to_string();
     match error {
         ClientError::InvalidRequest(_) | ClientError::Unreachable(_) => CellError::Unreachable { cell, reason },
-        ClientError::Untrusted(reason) => CellError::Untrusted { cell, reason },
+        ClientError::CertificateRejected(reason) => CellError::TlsRejected { cell, reason },
         ClientError::ConnectionLost(_) | ClientError::TimedOut(_) => {
-            CellError::Unknown { cell, reason, no_response: true }
+            CellError::OutcomeUnknown { cell, reason, no_response: true }
         }
-        ClientError::Malformed(_) => CellError::Unknown { cell, reason, no_response: false },
+        ClientError::MalformedResponse(_) => CellError::OutcomeUnknown { cell, reason, no_response: false },
         ClientError::Rejected { status, .. } if status.is_server_error() => {
-            CellError::Unknown { cell, reason, no_response: false }
+            CellError::OutcomeUnknown { cell, reason, no_response: false }
         }
         ClientError::Rejected { status, error } => {
             CellError::Rejected { cell, status, code: error.code, reason: error.message }

@@ -1,6 +1,6 @@
 //! Calls for moving accounts between cells. A cell that is *written off* has been declared permanently lost.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use crate::directory::{DirectoryError, read, record::deleted_or_lost::WriteRecoveryState, rules::cell};
 use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
@@ -8,12 +8,12 @@ use bulkhead_transfer::CellClient;
 use http::{Method, StatusCode};
 use std::net::SocketAddr;
 
-impl Cells {
+impl CellAdminClient {
     /// Returns the admin addresses of a cell's nodes, or `None` for a cell that is written off or removed.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or if the cell fails. The same applies to all calls below.
-    pub fn addresses(&self, cell_id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
+    pub fn admin_addresses(&self, cell_id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
         let record = self.directory.local_cell(cell_id)?.filter(|record| cell::should_run(&record.state));
         let nodes = record.map(|record| self.without_expelled(cell_id, record.nodes)).transpose()?;
         Ok(nodes.map(|nodes| nodes.iter().map(|node| node.admin).collect()))
@@ -21,12 +21,12 @@ impl Cells {
 
     /// Returns a transfer client for an account in a cell, or `None` if the cell is written off or removed.
     pub async fn transfer_client(&self, cell_id: &CellId, account: AccountId) -> Result<Option<CellClient>, CellError> {
-        let Some(nodes) = self.addresses(cell_id)? else { return Ok(None) };
-        Ok(Some(CellClient::new(cell_id.clone(), account, self.client(cell_id).await?, &nodes)))
+        let Some(nodes) = self.admin_addresses(cell_id)? else { return Ok(None) };
+        Ok(Some(CellClient::new(cell_id.clone(), account, self.admin_client(cell_id).await?, &nodes)))
     }
 
     /// Returns the nodes of a written-off cell that has become reachable again, while its writes are being saved.
-    pub fn returned_nodes(&self, cell_id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
+    pub fn reachable_written_off_nodes(&self, cell_id: &CellId) -> Result<Option<Vec<CellNode>>, DirectoryError> {
         let record = read::written_off_cell(&self.directory.local_view(), cell_id)?;
         Ok(record
             .filter(|record| {
@@ -39,17 +39,17 @@ impl Cells {
     /// again.
     pub fn transfer_addresses(&self, cell_id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
         let returned_addresses =
-            self.returned_nodes(cell_id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
-        Ok(self.addresses(cell_id)?.or(returned_addresses))
+            self.reachable_written_off_nodes(cell_id)?.map(|nodes| nodes.iter().map(|node| node.admin).collect());
+        Ok(self.admin_addresses(cell_id)?.or(returned_addresses))
     }
 
     /// Returns the number of messages in an account's queues. Returns `None` if the account uses no queues, the cell
     /// does not have the account, or the cell is written off.
     pub async fn queued_message_count(&self, cell_id: &CellId, account: AccountId) -> Result<Option<u64>, CellError> {
-        if self.addresses(cell_id)?.is_none() {
+        if self.admin_addresses(cell_id)?.is_none() {
             return Ok(None);
         }
-        match self.usage(cell_id, account).await {
+        match self.account_usage(cell_id, account).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             usage => Ok(usage?.messages),
         }
@@ -64,6 +64,6 @@ impl Cells {
     /// Returns the accounts that store the most data in a cell. All nodes are called concurrently, so that a cell that
     /// is down is detected quickly.
     pub async fn largest_accounts(&self, cell_id: &CellId) -> Result<Vec<LargeAccount>, CellError> {
-        self.on_first_node(cell_id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
+        self.race_all_nodes(cell_id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
     }
 }

@@ -1,12 +1,12 @@
 //! Calls that are used to rebuild a lost directory (the control plane's database) from the cells.
 
-use super::{CellError, Cells, first_success, restrictions::default_if_unsupported};
+use super::{CellAdminClient, CellError, first_success, restrictions::default_if_unsupported};
 use crate::limits::{CELL_CALL_DEADLINE, POLL_PAUSE, RECONCILE_INTERVAL};
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccountId, CellId,
-    api::cell::{HeldConfiguration, HeldCopy},
-    holdings::HoldingsSum,
+    api::cell::{StoredConfiguration, StoredCopy},
+    holdings::InventoryDigest,
     tombstone::Tombstone,
 };
 use bulkhead_service::client::{Client, ClientError};
@@ -15,14 +15,14 @@ use http::Method;
 use serde::de::IgnoredAny;
 use std::{net::SocketAddr, time::Duration};
 
-impl Cells {
+impl CellAdminClient {
     /// Returns the accounts that the cell stores but does not serve, ordered by id: copies, and accounts that are
     /// fenced (blocked because they are moving away).
     ///
     /// # Errors
     /// Fails if the cell does not respond. The same applies to all calls below.
-    pub async fn held_copies(&self, cell: &CellId) -> Result<Vec<HeldCopy>, CellError> {
-        self.fetch_all_pages(cell, "copies", |entry: &HeldCopy| entry.account.account.to_string()).await
+    pub async fn stored_copies(&self, cell: &CellId) -> Result<Vec<StoredCopy>, CellError> {
+        self.fetch_all_pages(cell, "copies", |entry: &StoredCopy| entry.account.account_id.to_string()).await
     }
 
     /// Returns the counts and a digest of the cell's accounts, keys and bucket names. All nodes are called
@@ -30,8 +30,8 @@ impl Cells {
     ///
     /// The computation takes seconds in a large cell. The call therefore waits up to `timeout`, but only for nodes that
     /// keep responding to status requests, so that a cell that is down is detected quickly.
-    pub async fn holdings(&self, cell: &CellId, timeout: Duration) -> Result<HoldingsSum, CellError> {
-        let client = self.client(cell).await?;
+    pub async fn holdings(&self, cell: &CellId, timeout: Duration) -> Result<InventoryDigest, CellError> {
+        let client = self.admin_client(cell).await?;
         let nodes = self.nodes(cell)?;
         let responses =
             nodes.into_iter().map(|node| fetch_node_holdings(client.clone(), node.admin, timeout).boxed()).collect();
@@ -39,7 +39,7 @@ impl Cells {
     }
 
     /// Returns the cell's tombstones (deletion records). A cell whose build does not support this call has none.
-    pub async fn held_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
+    pub async fn stored_tombstones(&self, cell: &CellId) -> Result<Vec<Tombstone>, CellError> {
         default_if_unsupported(self.fetch_all_pages(cell, "tombstones", Tombstone::path).await)
     }
 
@@ -49,17 +49,20 @@ impl Cells {
         let query =
             AccountId::new(account.value() - 1).map(|previous_id| format!("?after={previous_id}")).unwrap_or_default();
         let path = format!("/admin/v1/holdings/copies{query}");
-        let page: Vec<HeldCopy> =
-            default_if_unsupported(self.on_any_node(cell, Method::GET, &path, None::<&()>).await)?;
-        Ok(page.into_iter().find(|copy| copy.account.account == account).and_then(|copy| copy.source_cell))
+        let page: Vec<StoredCopy> =
+            default_if_unsupported(self.call_any_node(cell, Method::GET, &path, None::<&()>).await)?;
+        Ok(page.into_iter().find(|copy| copy.account.account_id == account).and_then(|copy| copy.source_cell))
     }
 
     /// Whether no process responds at a node's admin address.
     pub async fn is_unresponsive(&self, node: &CellNode) -> bool {
         let client = self.s3_client();
-        let result = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
+        let result = client.call_json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
         match result {
-            Ok(()) | Err(ClientError::Rejected { .. } | ClientError::Malformed(_) | ClientError::Untrusted(_)) => false,
+            Ok(())
+            | Err(
+                ClientError::Rejected { .. } | ClientError::MalformedResponse(_) | ClientError::CertificateRejected(_),
+            ) => false,
             Err(
                 ClientError::InvalidRequest(_)
                 | ClientError::Unreachable(_)
@@ -69,21 +72,28 @@ impl Cells {
         }
     }
 
-    pub async fn held_configuration(&self, cell: &CellId) -> Result<HeldConfiguration, CellError> {
-        self.on_any_node(cell, Method::GET, "/admin/v1/holdings/configuration", None::<&()>).await
+    pub async fn stored_configuration(&self, cell: &CellId) -> Result<StoredConfiguration, CellError> {
+        self.call_any_node(cell, Method::GET, "/admin/v1/holdings/configuration", None::<&()>).await
     }
 
     /// Stores data in the cell that is needed to rebuild the directory if it is lost.
     pub async fn put_notes(&self, cell: &CellId, notes: &str) -> Result<(), CellError> {
-        self.on_any_node(cell, Method::PUT, "/admin/v1/fleet/notes", Some(notes)).await
+        self.call_any_node(cell, Method::PUT, "/admin/v1/fleet/notes", Some(notes)).await
     }
 }
 
-async fn fetch_node_holdings(client: Client, node: SocketAddr, timeout: Duration) -> Result<HoldingsSum, ClientError> {
+async fn fetch_node_holdings(
+    client: Client,
+    node: SocketAddr,
+    timeout: Duration,
+) -> Result<InventoryDigest, ClientError> {
     let status_failure = async {
         tokio::time::sleep(POLL_PAUSE).await;
         loop {
-            match client.json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_DEADLINE).await {
+            match client
+                .call_json::<(), IgnoredAny>(Method::GET, node, "/admin/v1/status", None, CELL_CALL_DEADLINE)
+                .await
+            {
                 Ok(_) | Err(ClientError::Rejected { .. }) => tokio::time::sleep(RECONCILE_INTERVAL).await,
                 Err(error) => break error,
             }
@@ -92,7 +102,7 @@ async fn fetch_node_holdings(client: Client, node: SocketAddr, timeout: Duration
 
     tokio::select! {
         biased;
-        response = client.json::<(), HoldingsSum>(Method::GET, node, "/admin/v1/holdings", None, timeout) => response,
+        response = client.call_json::<(), InventoryDigest>(Method::GET, node, "/admin/v1/holdings", None, timeout) => response,
         error = status_failure => Err(error),
     }
 }
@@ -103,7 +113,7 @@ mod tests {
     use axum::{Router, routing::get};
     use bulkhead_service::{
         Env,
-        http::{Options, serve},
+        http::{ListenerOptions, serve},
     };
 
     #[tokio::test]
@@ -111,11 +121,11 @@ mod tests {
         let routes = Router::new()
             .route("/admin/v1/holdings", get(std::future::pending::<()>))
             .route("/admin/v1/status", get("not JSON"));
-        let node = serve(&Env::for_tests(1), ([127, 0, 0, 1], 0).into(), Options::new("test"), routes)
+        let node = serve(&Env::for_tests(1), ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes)
             .await
             .expect("a free port");
         let response =
             fetch_node_holdings(Client::new(None, None), node.address, crate::limits::REQUEST_DEADLINE).await;
-        assert!(matches!(response, Err(ClientError::Malformed(_))), "{response:?}");
+        assert!(matches!(response, Err(ClientError::MalformedResponse(_))), "{response:?}");
     }
 }

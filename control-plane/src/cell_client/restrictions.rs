@@ -1,22 +1,22 @@
 //! Calls that read and store an account's restrictions (records of withdrawn access). A cell with an older build has
 //! none, and cannot store any.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use bulkhead_model::{
     AccountId, CellId,
-    api::cell::{Activation, HeldRestrictions, ResendReplicas},
+    api::cell::{AccountRestrictions, ActivateCopy, ResendReplicas},
     restrictions::Restrictions,
 };
 use http::{Method, StatusCode};
 
-impl Cells {
+impl CellAdminClient {
     pub async fn restrictions(&self, cell: &CellId, account: AccountId) -> Result<Restrictions, CellError> {
-        default_if_unsupported(self.call_account(cell, account, (Method::GET, "restrictions"), None::<&()>).await)
+        default_if_unsupported(self.call_account_api(cell, account, (Method::GET, "restrictions"), None::<&()>).await)
     }
 
-    pub async fn held_restrictions(&self, cell: &CellId) -> Result<Vec<HeldRestrictions>, CellError> {
+    pub async fn stored_restrictions(&self, cell: &CellId) -> Result<Vec<AccountRestrictions>, CellError> {
         default_if_unsupported(
-            self.fetch_all_pages(cell, "restrictions", |entry: &HeldRestrictions| entry.account.to_string()).await,
+            self.fetch_all_pages(cell, "restrictions", |entry: &AccountRestrictions| entry.account.to_string()).await,
         )
     }
 
@@ -27,7 +27,7 @@ impl Cells {
         restrictions: &Restrictions,
     ) -> Result<(), CellError> {
         default_if_unsupported(
-            self.call_account(cell, account, (Method::POST, "restrictions"), Some(restrictions)).await,
+            self.call_account_api(cell, account, (Method::POST, "restrictions"), Some(restrictions)).await,
         )
     }
 
@@ -39,13 +39,13 @@ impl Cells {
         account: AccountId,
         request: &ResendReplicas,
     ) -> Result<Option<String>, CellError> {
-        default_if_unsupported(self.call_account(cell, account, (Method::POST, "resend"), Some(request)).await)
+        default_if_unsupported(self.call_account_api(cell, account, (Method::POST, "resend"), Some(request)).await)
     }
 
     /// Sends an activation request for the account. Returns false if the cell's build does not support this call.
-    pub async fn activate(&self, cell: &CellId, account: AccountId, request: &Activation) -> Result<bool, CellError> {
+    pub async fn activate(&self, cell: &CellId, account: AccountId, request: &ActivateCopy) -> Result<bool, CellError> {
         default_if_unsupported(
-            self.call_account(cell, account, (Method::POST, "activation"), Some(request)).await.map(|()| true),
+            self.call_account_api(cell, account, (Method::POST, "activation"), Some(request)).await.map(|()| true),
         )
     }
 }

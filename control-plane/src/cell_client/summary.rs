@@ -4,15 +4,15 @@
 //! Invariant: a node counts as unresponsive only after a direct call to it has failed, and until a direct call
 //! succeeds.
 
-use super::{CellError, Cells};
+use super::{CellAdminClient, CellError};
 use crate::limits::SUMMARY_TIMEOUT;
 use bulkhead_api::CellNode;
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
         cell::{
-            CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus, NodeStorage, NodeSummary, PendingAccounts,
-            RequestCounts, SUMMARY_PATH,
+            AccountsNeedingAction, CellSummary, IndexRecovery, NodeJobs, NodeLoad, NodeStatus, NodeStorage,
+            NodeSummary, RequestCounts, SUMMARY_PATH,
         },
         control_plane::DamagedObject,
         endpoint::EndpointStatus,
@@ -34,7 +34,7 @@ pub struct CellReport {
     /// The nodes, in the same order as in the cell's record.
     pub nodes: Vec<NodeObservation>,
     /// The objects with lost chunks (`damaged`), and those that are unreadable until a disk or node is available again
-    /// (`unavailable`). [`Cells::report`] leaves both lists empty for its caller to fill in.
+    /// (`unavailable`). [`CellAdminClient::report`] leaves both lists empty for its caller to fill in.
     pub damaged: Vec<DamagedObject>,
     pub unavailable: Vec<DamagedObject>,
 }
@@ -52,7 +52,7 @@ pub struct NodeObservation {
     pub index_damage: Option<String>,
     pub recovery: Option<IndexRecovery>,
     pub requests: Vec<RequestCounts>,
-    pub pending: Option<PendingAccounts>,
+    pub pending: Option<AccountsNeedingAction>,
 }
 
 impl CellReport {
@@ -62,7 +62,7 @@ impl CellReport {
 
     /// Returns whether any node that responded reports chunks of which no node has an intact copy.
     pub fn has_lost_chunks(&self) -> bool {
-        self.nodes.iter().flat_map(|entry| &entry.storage).any(|storage| storage.without_source > 0)
+        self.nodes.iter().flat_map(|entry| &entry.storage).any(|storage| storage.chunks_without_source > 0)
     }
 
     /// Returns the node's status, or `None` if the node did not respond.
@@ -71,15 +71,17 @@ impl CellReport {
     }
 
     /// The latest recovery of the cell's index that any node reports.
-    pub fn recovery(&self) -> Option<&IndexRecovery> {
+    pub fn latest_recovery(&self) -> Option<&IndexRecovery> {
         self.nodes.iter().flat_map(|entry| &entry.recovery).max_by_key(|recovery| (recovery.at, recovery.is_finished))
     }
 
     /// Returns the accounts for which the cell has work pending, as reported by the most up-to-date node (the one with
     /// the highest applied log position).
-    pub fn pending(&self) -> Option<&PendingAccounts> {
-        let reported_values =
-            self.nodes.iter().filter_map(|entry| Some((entry.status.as_ref().ok()?.applied, entry.pending.as_ref()?)));
+    pub fn pending_accounts(&self) -> Option<&AccountsNeedingAction> {
+        let reported_values = self
+            .nodes
+            .iter()
+            .filter_map(|entry| Some((entry.status.as_ref().ok()?.applied_index, entry.pending.as_ref()?)));
         reported_values.max_by_key(|(applied, _)| *applied).map(|(_, pending)| pending)
     }
 
@@ -89,7 +91,7 @@ impl CellReport {
         let reported_values = self
             .nodes
             .iter()
-            .filter_map(|entry| Some((entry.status.as_ref().ok()?.applied, entry.replication_revision?)));
+            .filter_map(|entry| Some((entry.status.as_ref().ok()?.applied_index, entry.replication_revision?)));
         reported_values.max().map(|(_, revision)| revision)
     }
 }
@@ -106,7 +108,7 @@ impl From<NodeSummary> for NodeObservation {
             index_damage,
             recovery,
             requests,
-            pending,
+            accounts_needing_action: pending,
         } = summary;
 
         let load = Some(load);
@@ -129,7 +131,7 @@ impl From<NodeSummary> for NodeObservation {
     }
 }
 
-impl Cells {
+impl CellAdminClient {
     /// Requests the cell's summary from one node, and then queries the nodes that are missing from it. `round` rotates
     /// the node that is asked for the summary, so that successive calls detect a node that its peers can reach but the
     /// control plane cannot.
@@ -141,7 +143,7 @@ impl Cells {
         previous_report: Option<&CellReport>,
     ) -> CellReport {
         let polled_at = self.env.clock.now();
-        let polled_at_wall = self.env.clock.wall();
+        let polled_at_wall = self.env.clock.wall_time();
         let (unresponsive_nodes, responsive_nodes): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| {
             previous_report.is_some_and(|previous_report| previous_report.is_unresponsive(node.node))
         });
@@ -155,7 +157,7 @@ impl Cells {
 
     async fn query_via_summary(&self, cell: &CellId, nodes: Vec<&CellNode>, round: usize) -> Vec<NodeObservation> {
         let Some(first_node) = nodes.get(round % nodes.len().max(1)) else { return Vec::new() };
-        let call = self.on_node(cell, first_node.admin, Method::GET, SUMMARY_PATH, None::<&()>);
+        let call = self.call_node(cell, first_node.admin, Method::GET, SUMMARY_PATH, None::<&()>);
         let mut summaries = match tokio::time::timeout(SUMMARY_TIMEOUT, call).await {
             Ok(Ok(CellSummary { nodes })) => nodes,
             // The node is down or runs an older build. Treat the summary as empty, so that every node is queried
@@ -184,7 +186,7 @@ impl Cells {
     async fn query_node(&self, cell: &CellId, node: &CellNode, was_unresponsive: bool) -> NodeObservation {
         let mut permit = self.direct_call_permits.try_acquire().ok().filter(|_| !was_unresponsive);
         if permit.is_none() {
-            let status = self.status(cell, node.admin).await;
+            let status = self.node_status(cell, node.admin).await;
             if status.is_err() {
                 let node = node.node;
                 let endpoint = Ok(None);
@@ -207,11 +209,11 @@ impl Cells {
         }
 
         let (status, load, storage, jobs, endpoint) = join5(
-            self.status(cell, node.admin),
-            self.on_node(cell, node.admin, Method::GET, "/admin/v1/load", None::<&()>),
-            self.on_node(cell, node.admin, Method::GET, "/admin/v1/storage", None::<&()>),
-            self.on_node(cell, node.admin, Method::GET, "/admin/v1/jobs", None::<&()>),
-            self.endpoint(cell, node.admin),
+            self.node_status(cell, node.admin),
+            self.call_node(cell, node.admin, Method::GET, "/admin/v1/load", None::<&()>),
+            self.call_node(cell, node.admin, Method::GET, "/admin/v1/storage", None::<&()>),
+            self.call_node(cell, node.admin, Method::GET, "/admin/v1/jobs", None::<&()>),
+            self.endpoint_status(cell, node.admin),
         )
         .await;
 

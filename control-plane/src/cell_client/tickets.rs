@@ -4,14 +4,14 @@
 //! Every failure here is reported as transient, so that the transfer is retried: a failure to get a key does not
 //! indicate a problem with the account's data.
 
-use super::{CellError, Cells, cell_error};
+use super::{CellAdminClient, CellError, cell_error};
 use crate::limits::{CELL_CALL_DEADLINE, OLD_FORMAT_CACHE_TTL, PUBLIC_KEY_CACHE_TTL};
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_transfer::{
     CellClient,
     backup::BackupKey,
-    call::Failure,
-    ticket::{Claims, Grant, PUBLIC_KEY_PATH, PublicKey, SealedKey, Ticket, TicketKey},
+    call::TransferFailure,
+    ticket::{PUBLIC_KEY_PATH, PublicKey, SealedBackupKey, Ticket, TicketClaims, TicketGrant, TicketKey},
 };
 use futures::{FutureExt as _, future::select_ok};
 use http::{Method, StatusCode};
@@ -20,12 +20,12 @@ use tokio::time::Instant;
 
 /// The permissions that a transfer job needs in one cell.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Access {
+pub struct TransferAccess {
     pub cell: CellId,
     pub account: AccountId,
-    pub grant: Grant,
+    pub grant: TicketGrant,
     /// The other cell of the transfer. Secrets that pass between the two cells are encrypted with their public keys.
-    pub peer: Option<CellId>,
+    pub peer_cell: Option<CellId>,
 }
 
 #[derive(Clone)]
@@ -43,16 +43,20 @@ pub(super) struct CachedKeys {
     keys: Option<CellKeys>,
 }
 
-impl Cells {
+impl CellAdminClient {
     /// Issues a ticket. Returns `None` if the format of the cell or its peer is too old to support tickets.
     ///
     /// # Errors
     /// Fails if a cell's keys are not cached and cannot be fetched. The same applies to the functions below.
-    pub async fn ticket(&self, access: &Access, expires_at: Timestamp) -> Result<Option<Ticket>, Failure> {
-        let Some((cell_keys, peer)) = self.keys_with_peer(&access.cell, access.peer.as_ref()).await? else {
+    pub async fn issue_ticket(
+        &self,
+        access: &TransferAccess,
+        expires_at: Timestamp,
+    ) -> Result<Option<Ticket>, TransferFailure> {
+        let Some((cell_keys, peer)) = self.keys_with_peer(&access.cell, access.peer_cell.as_ref()).await? else {
             return Ok(None);
         };
-        Ok(Some(cell_keys.ticket_key.issue(&Claims {
+        Ok(Some(cell_keys.ticket_key.issue(&TicketClaims {
             account: access.account,
             grant: access.grant.clone(),
             peer_key: peer,
@@ -60,36 +64,37 @@ impl Cells {
         })))
     }
 
-    /// Like [`Self::ticket`], but with an explicit public key for the peer, such as that of a single node.
+    /// Like [`Self::issue_ticket`], but with an explicit public key for the peer, such as that of a single node.
     pub(super) async fn ticket_with_peer(
         &self,
-        access: &Access,
+        access: &TransferAccess,
         peer: PublicKey,
         expires_at: Timestamp,
-    ) -> Result<Option<Ticket>, Failure> {
-        let claims = Claims { account: access.account, grant: access.grant.clone(), peer_key: Some(peer), expires_at };
+    ) -> Result<Option<Ticket>, TransferFailure> {
+        let claims =
+            TicketClaims { account: access.account, grant: access.grant.clone(), peer_key: Some(peer), expires_at };
         Ok(self.keys_with_peer(&access.cell, None).await?.map(|(cell_keys, _)| cell_keys.ticket_key.issue(&claims)))
     }
 
-    pub(super) async fn public_key(&self, cell: &CellId) -> Result<Option<PublicKey>, Failure> {
+    pub(super) async fn public_key(&self, cell: &CellId) -> Result<Option<PublicKey>, TransferFailure> {
         Ok(self.keys_with_peer(cell, None).await?.map(|(cell_keys, _)| cell_keys.public_key))
     }
 
     /// Returns a transfer client that uses the cell's admin token. The cell encrypts secrets for `peer` if both cells
     /// have public keys.
-    pub async fn paired_client(
+    pub async fn transfer_client_for_peer(
         &self,
         cell: &CellId,
         account: AccountId,
         peer: Option<&CellId>,
-    ) -> Result<CellClient, Failure> {
+    ) -> Result<CellClient, TransferFailure> {
         let nodes = self
             .transfer_addresses(cell)
             .map_err(transient_failure)?
             .ok_or_else(|| transient_failure(out_of_service(cell)))?;
 
         let cell_client =
-            CellClient::new(cell.clone(), account, self.client(cell).await.map_err(transient_failure)?, &nodes);
+            CellClient::new(cell.clone(), account, self.admin_client(cell).await.map_err(transient_failure)?, &nodes);
         if peer.is_some()
             && let Some((_, Some(peer))) = self.keys_with_peer(cell, peer).await?
         {
@@ -105,18 +110,18 @@ impl Cells {
         cell: &CellId,
         account: AccountId,
         key: &BackupKey,
-    ) -> Result<Option<SealedKey>, Failure> {
+    ) -> Result<Option<SealedBackupKey>, TransferFailure> {
         Ok(self
             .keys_with_peer(cell, None)
             .await?
-            .map(|(cell_keys, _)| cell_keys.ticket_key.seal(&self.env.rng, account, key)))
+            .map(|(cell_keys, _)| cell_keys.ticket_key.seal_backup_key(&self.env.rng, account, key)))
     }
 
     pub async fn accepts_tickets(&self, cell: &CellId) -> Result<bool, CellError> {
         Ok(self.keys_of(cell).await?.is_some())
     }
 
-    pub fn forget_keys(&self, cell: &CellId) {
+    pub fn evict_public_keys(&self, cell: &CellId) {
         self.keys.lock().remove(cell);
     }
 
@@ -124,7 +129,7 @@ impl Cells {
         &self,
         cell: &CellId,
         peer: Option<&CellId>,
-    ) -> Result<Option<(CellKeys, Option<PublicKey>)>, Failure> {
+    ) -> Result<Option<(CellKeys, Option<PublicKey>)>, TransferFailure> {
         let Some(cell_keys) = self.keys_of(cell).await.map_err(transient_failure)? else { return Ok(None) };
         let Some(peer) = peer else { return Ok(Some((cell_keys, None))) };
         Ok(self.keys_of(peer).await.map_err(transient_failure)?.map(|peer| (cell_keys, Some(peer.public_key))))
@@ -164,11 +169,13 @@ impl Cells {
     async fn fetch_keys(&self, cell: &CellId) -> Result<Option<CellKeys>, CellError> {
         let nodes =
             self.transfer_addresses(cell)?.filter(|nodes| !nodes.is_empty()).ok_or_else(|| out_of_service(cell))?;
-        let client = self.client(cell).await?;
+        let client = self.admin_client(cell).await?;
         let call_node = |node: SocketAddr| {
             let client = client.clone();
             let call = async move {
-                match client.json::<(), PublicKey>(Method::POST, node, PUBLIC_KEY_PATH, None, CELL_CALL_DEADLINE).await
+                match client
+                    .call_json::<(), PublicKey>(Method::POST, node, PUBLIC_KEY_PATH, None, CELL_CALL_DEADLINE)
+                    .await
                 {
                     Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
                     response => response.map(Some),
@@ -193,44 +200,51 @@ fn out_of_service(cell: &CellId) -> CellError {
     CellError::Unreachable { cell: cell.clone(), reason: "it is out of service".into() }
 }
 
-fn transient_failure(error: CellError) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: CellError) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{ADMIN_TOKEN, World};
+    use crate::testing::{ADMIN_TOKEN, ControlPlaneFixture};
     use bulkhead_service::auth::Token;
 
     #[tokio::test]
     async fn cached_key_is_used_during_outage_but_not_for_recreated_cell() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let cell: CellId = "c1".parse().expect("a valid cell name");
-        let cells = &world.cx.cells;
+        let cells = &world.cx.cell_admin;
         let account = AccountId::PROBE;
-        let access =
-            Access { cell: cell.clone(), account, grant: Grant::SendReplicas { job: 0 }, peer: Some(cell.clone()) };
+        let access = TransferAccess {
+            cell: cell.clone(),
+            account,
+            grant: TicketGrant::SendReplicas { job: 0 },
+            peer_cell: Some(cell.clone()),
+        };
         let verifier = TicketKey::new(&cell, &Token::new(ADMIN_TOKEN).expect("long enough"));
 
         let refreshed_peer = async |key: Option<PublicKey>, is_down: bool| {
-            world.cell.lock().public_key = key;
-            world.cell.lock().forced_status = is_down.then_some(StatusCode::SERVICE_UNAVAILABLE);
+            world.fake_cell.lock().public_key = key;
+            world.fake_cell.lock().forced_status = is_down.then_some(StatusCode::SERVICE_UNAVAILABLE);
             cells.keys.lock().values_mut().for_each(|cached| cached.refresh_at = cells.env.clock.now());
             let peer = |ticket| verifier.verify(&ticket, account, Timestamp(0)).expect("valid").peer_key;
-            cells.ticket(&access, Timestamp(1)).await.map(|ticket| ticket.and_then(peer))
+            cells.issue_ticket(&access, Timestamp(1)).await.map(|ticket| ticket.and_then(peer))
         };
 
         let [first_key, second_key] = [1, 2].map(|byte| Some(PublicKey([byte; 32])));
         assert_eq!(refreshed_peer(None, false).await, Ok(None));
-        assert!(matches!(refreshed_peer(None, true).await, Err(Failure::Transient(_))), "the format is unknown");
+        assert!(
+            matches!(refreshed_peer(None, true).await, Err(TransferFailure::Transient(_))),
+            "the format is unknown"
+        );
         assert_eq!(refreshed_peer(first_key, false).await, Ok(first_key));
         assert_eq!(refreshed_peer(second_key, true).await, Ok(first_key));
 
         // Change the cached creation time, so that the cached key appears to belong to an earlier cell with the same
         // name.
         cells.keys.lock().values_mut().for_each(|cached| cached.created_at.0 ^= 1);
-        assert!(matches!(refreshed_peer(second_key, true).await, Err(Failure::Transient(_))));
+        assert!(matches!(refreshed_peer(second_key, true).await, Err(TransferFailure::Transient(_))));
         assert_eq!(refreshed_peer(second_key, false).await, Ok(second_key));
     }
 }

@@ -4,17 +4,17 @@
 use super::{
     endpoints,
     plan::{
-        accounts::{self, CheckError, Verdict},
+        accounts::{self, AccountCheckError, AccountVerdict},
         survivors::Survey,
     },
 };
 use crate::{
-    accounts::api::identities::audit,
+    accounts::api::identities::record_audit_entry,
     context::Context,
     directory::{command::Rejection, read, record::Cell, rules::cell},
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
         routes::Routes,
     },
     limits::CONCURRENT_ACCOUNT_CHECKS,
@@ -31,57 +31,60 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PLAN, plan)
         .add(endpoints::START, start)
         .add(endpoints::SHOW, show)
-        .add(endpoints::ACCEPT, accept)
+        .add(endpoints::ACCEPT_INCOMPLETE_ACCOUNT, accept)
 }
 
-async fn cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, Failure> {
-    let record = read::cell(&cx.directory.view().await?, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
+async fn cell_in_service(cx: &Context, id: &CellId) -> Result<Cell, HttpError> {
+    let record =
+        read::cell(&cx.directory.linearizable_view().await?, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
     if !cell::should_run(&record.state) || cell::is_being_stamped(&record.state) {
-        return Err(Rejection::CellNotActive { cell: id.clone(), state: cell::name(&record.state).into() }.into());
+        return Err(Rejection::CellNotActive { cell: id.clone(), state: cell::state_name(&record.state).into() }.into());
     }
     Ok(record)
 }
 
-async fn plan(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<CellRecoveryPlan>> {
+async fn plan(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Option<CellRecoveryPlan>> {
     let cell = cell_in_service(&cx, &id).await?;
     Ok(Json(Survey::collect(&cx, &id, &cell).await?.plan()))
 }
 
 async fn start(
     State(cx): State<Context>,
-    Id(id): Id<CellId>,
-    Body(confirmed_plan): Body<CellRecoveryPlan>,
-) -> Result<(StatusCode, Json<CellRecoveryPlan>), Failure> {
+    PathId(id): PathId<CellId>,
+    JsonBody(confirmed_plan): JsonBody<CellRecoveryPlan>,
+) -> Result<(StatusCode, Json<CellRecoveryPlan>), HttpError> {
     cx.require_trusted_directory().await?;
     let cell = cell_in_service(&cx, &id).await?;
     let survey = Survey::collect(&cx, &id, &cell).await?;
     let Some(plan) = survey.plan().filter(|plan| plan.expelled == confirmed_plan.expelled) else {
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "a node of cell {id} has started or stopped meanwhile; run the command again"
         )));
     };
 
-    audit(&cx, "RecoverCell", format!("cell {id} from node {id}-{}", plan.source)).await;
+    record_audit_entry(&cx, "RecoverCell", format!("cell {id} from node {id}-{}", plan.source)).await;
     survey.recover(&cx, plan.expelled.clone()).await?;
     Ok((StatusCode::ACCEPTED, Json(plan)))
 }
 
-async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<CellRecovery>> {
+async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Option<CellRecovery>> {
     let cell = cell_in_service(&cx, &id).await?;
-    let Some(recovery) = cx.cells.latest_recovery(&id).await? else { return Ok(Json(None)) };
+    let Some(recovery) = cx.cell_admin.latest_recovery(&id).await? else { return Ok(Json(None)) };
     let blocked = if recovery.is_finished {
         Vec::new()
     } else {
-        blocked_accounts(&cx, &id).await.map_err(Failure::unavailable)?
+        blocked_accounts(&cx, &id).await.map_err(HttpError::unavailable)?
     };
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let mut newer_backups = Vec::new();
     for (account, record) in backups::read::all_backups(&view)? {
         // List the backups that were taken after the index's last change. Match on the backup's cell as well as on the
         // account's current cell, because the account may have moved since the backup.
-        if let Some(last_backup) =
-            record.backup.last.filter(|last_backup| (recovery.last_change..recovery.at).contains(&last_backup.at))
+        if let Some(last_backup) = record
+            .backup
+            .last_point
+            .filter(|last_backup| (recovery.last_change_at..recovery.at).contains(&last_backup.at))
             && (last_backup.cell == id
                 || read::account(&view, account)?.is_some_and(|account_record| account_record.cell == id))
         {
@@ -92,7 +95,7 @@ async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<Cel
     let nodes_to_replace = cell.nodes.iter().map(|node| node.node).filter(|node| recovery.expelled.contains(node));
     Ok(Json(Some(CellRecovery {
         at: recovery.at,
-        last_change: recovery.last_change,
+        last_change_at: recovery.last_change_at,
         is_finished: recovery.is_finished,
         nodes_to_replace: nodes_to_replace.collect(),
         blocked,
@@ -100,29 +103,33 @@ async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Option<Cel
     })))
 }
 
-async fn accept(State(cx): State<Context>, Id(id): Id<CellId>, Body(account): Body<AccountId>) -> Reply<AccountId> {
+async fn accept(
+    State(cx): State<Context>,
+    PathId(id): PathId<CellId>,
+    JsonBody(account): JsonBody<AccountId>,
+) -> ApiResult<AccountId> {
     cx.require_trusted_directory().await?;
     cell_in_service(&cx, &id).await?;
     let rejection =
-        || Failure::conflict(format!("the recovery of cell {id} does not list account {account} as incomplete"));
+        || HttpError::conflict(format!("the recovery of cell {id} does not list account {account} as incomplete"));
     let recovery =
-        cx.cells.latest_recovery(&id).await?.filter(|recovery| !recovery.is_finished).ok_or_else(rejection)?;
+        cx.cell_admin.latest_recovery(&id).await?.filter(|recovery| !recovery.is_finished).ok_or_else(rejection)?;
 
-    let pending_accounts = accounts::pending_accounts(&cx, &id).await.map_err(Failure::unavailable)?;
+    let pending_accounts = accounts::unchecked_accounts(&cx, &id).await.map_err(HttpError::unavailable)?;
     let unchecked_account =
         pending_accounts.iter().find(|unchecked_account| unchecked_account.account == account).ok_or_else(rejection)?;
-    let verdict = accounts::evaluate(&cx, &id, unchecked_account).await.map_err(Failure::unavailable)?;
-    let Verdict::Incomplete(epoch) = verdict else { return Err(rejection()) };
+    let verdict = accounts::evaluate(&cx, &id, unchecked_account).await.map_err(HttpError::unavailable)?;
+    let AccountVerdict::MayLackOlderData(epoch) = verdict else { return Err(rejection()) };
 
-    audit(&cx, "AcceptIncompleteAccount", format!("account {account} in cell {id}")).await;
-    accounts::serve(&cx, &id, unchecked_account, epoch, &recovery).await.map_err(Failure::unavailable)?;
+    record_audit_entry(&cx, "AcceptIncompleteAccount", format!("account {account} in cell {id}")).await;
+    accounts::return_to_service(&cx, &id, unchecked_account, epoch, &recovery).await.map_err(HttpError::unavailable)?;
     Ok(Json(account))
 }
 
 /// Returns the accounts that wait for an operator, among the first few that are still unchecked. Returns an empty list
 /// if the recovery can still process any of those by itself.
-async fn blocked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, CheckError> {
-    let mut pending_accounts = accounts::pending_accounts(cx, cell).await?;
+async fn blocked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAccount>, AccountCheckError> {
+    let mut pending_accounts = accounts::unchecked_accounts(cx, cell).await?;
     pending_accounts.truncate(CONCURRENT_ACCOUNT_CHECKS);
     let verdicts: Vec<_> =
         pending_accounts.iter().map(|unchecked_account| accounts::evaluate(cx, cell, unchecked_account)).collect();
@@ -131,12 +138,12 @@ async fn blocked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<BlockedAcco
     for (verdict, unchecked_account) in try_join_all(verdicts).await?.into_iter().zip(&pending_accounts) {
         let account_id = unchecked_account.account;
         let reason = match verdict {
-            Verdict::Blocked(reason) => reason,
-            Verdict::Incomplete(_) => format!(
+            AccountVerdict::Blocked(reason) => reason,
+            AccountVerdict::MayLackOlderData(_) => format!(
                 "it arrived after the last change of the surviving index, so its older data may be missing too. To \
                  serve what is left, run `bulkhead cell recover {cell} --accept-incomplete {account_id}`"
             ),
-            Verdict::Departing(_) | Verdict::Returning(_) => continue,
+            AccountVerdict::FinishOutboundMove(_) | AccountVerdict::CancelReturnMove(_) => continue,
             _ => return Ok(Vec::new()),
         };
 

@@ -3,7 +3,7 @@
 
 use super::command::{RecordCheckpoint, RecordExpelledWrites};
 use crate::directory::{
-    change_set::{ChangeSet, Decision},
+    change_set::{ApplyResult, ChangeSet},
     command::CommandResult,
     keys, read,
     record::deleted_or_lost::LastCheckpoint,
@@ -12,7 +12,7 @@ use crate::directory::{
 pub fn record_checkpoint(
     changes: &mut ChangeSet<'_>,
     RecordCheckpoint { cell, created, at }: RecordCheckpoint,
-) -> Decision {
+) -> ApplyResult {
     if at > read::last_checkpoint_at(changes.view, &cell)? {
         changes.put(keys::META, keys::checkpoint(&cell), &LastCheckpoint { cell_created: created, committed_at: at });
     }
@@ -22,7 +22,7 @@ pub fn record_checkpoint(
 pub fn record_expelled_writes(
     changes: &mut ChangeSet<'_>,
     RecordExpelledWrites { cell, node, record }: RecordExpelledWrites,
-) -> Decision {
+) -> ApplyResult {
     if read::has_unsaved_writes(changes.view, &cell, node)? {
         changes.put(keys::META, keys::expelled_node(&cell, node), &record);
     }

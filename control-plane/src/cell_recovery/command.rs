@@ -1,7 +1,7 @@
 //! The commands that record a cell's checkpoint (a timestamp that reveals a rollback of its disks) and the state of the
 //! nodes that a recovery has expelled from their cell. Their stored formats must not change.
 
-use crate::directory::{command::CommandSet, format::V13, record::expelled::ExpelledNode};
+use crate::directory::{command::DirectoryCommand, format::V13, record::expelled::ExpelledNode};
 use bulkhead_model::{CellId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct RecordCheckpoint {
     pub at: Timestamp,
 }
 
-impl CommandSet for RecordCheckpoint {
+impl DirectoryCommand for RecordCheckpoint {
     const TAG: Option<u32> = Some(69);
 
     fn version(&self) -> u8 {
@@ -34,7 +34,7 @@ pub struct RecordExpelledWrites {
     pub record: ExpelledNode,
 }
 
-impl CommandSet for RecordExpelledWrites {
+impl DirectoryCommand for RecordExpelledWrites {
     const TAG: Option<u32> = Some(70);
 
     fn version(&self) -> u8 {

@@ -11,10 +11,10 @@ pub const PLAN: Endpoint<(), Option<CellRecoveryPlan>, 1> = Endpoint::get(
 pub const START: Endpoint<CellRecoveryPlan, CellRecoveryPlan, 1> =
     Endpoint::post("/v1/cells/{cell}/recovery", "Recover the cell, unless the plan has changed.")
         .require_admin()
-        .status(202);
+        .with_status(202);
 pub const SHOW: Endpoint<(), Option<CellRecovery>, 1> =
     Endpoint::get("/v1/cells/{cell}/recovery", "Show the cell's latest recovery. Null if it has had none.");
-pub const ACCEPT: Endpoint<AccountId, AccountId, 1> = Endpoint::post(
+pub const ACCEPT_INCOMPLETE_ACCOUNT: Endpoint<AccountId, AccountId, 1> = Endpoint::post(
     "/v1/cells/{cell}/recovery/accept",
     "Return an account to service although the recovered cell may lack its older data.",
 )

@@ -5,19 +5,19 @@ use bulkhead_api::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Op
 use bulkhead_model::api::cell::{AddDisk, CellLifecycle, NodeDisk, RemoveDisk, ReplaceDisk};
 
 pub const STAMP: Endpoint<StampCell, Operation> =
-    Endpoint::post("/v1/cells", "Stamp a cell from a blueprint. Safe to retry.").status(202);
+    Endpoint::post("/v1/cells", "Stamp a cell from a blueprint. Safe to retry.").with_status(202);
 pub const LIST: Endpoint<(), Vec<Cell>> = Endpoint::get("/v1/cells", "List cells.");
 pub const SHOW: Endpoint<(), Cell, 1> = Endpoint::get("/v1/cells/{cell}", "Get a cell.");
 pub const RESUME: Endpoint<(), Operation, 1> =
-    Endpoint::post("/v1/cells/{cell}/resume", "Retry stamping a failed cell.").status(202);
+    Endpoint::post("/v1/cells/{cell}/resume", "Retry stamping a failed cell.").with_status(202);
 pub const TEAR_DOWN: Endpoint<(), Operation, 1> =
     Endpoint::post("/v1/cells/{cell}/teardown", "Remove a cell that has never held an account.")
         .require_admin()
-        .status(202);
+        .with_status(202);
 pub const CLOSE: Endpoint<(), Cell, 1> = Endpoint::post("/v1/cells/{cell}/close", "Close the cell to new accounts.");
 pub const OPEN: Endpoint<(), Cell, 1> = Endpoint::post("/v1/cells/{cell}/open", "Open the cell to new accounts.");
 pub const RETIRE: Endpoint<(), Operation, 1> =
-    Endpoint::post("/v1/cells/{cell}/retire", "Remove a drained cell.").require_admin().status(202);
+    Endpoint::post("/v1/cells/{cell}/retire", "Remove a drained cell.").require_admin().with_status(202);
 pub const CERTIFICATE: Endpoint<(), serde_json::Value, 1> =
     Endpoint::get("/v1/cells/{cell}/certificate", "Get the cell's signed certificate.");
 pub const TRACE: Endpoint<(), serde_json::Value, 1> = Endpoint::get(
@@ -27,7 +27,8 @@ pub const TRACE: Endpoint<(), serde_json::Value, 1> = Endpoint::get(
 pub const SET_CERTIFICATE: Endpoint<serde_json::Value, Cell, 1> =
     Endpoint::put("/v1/cells/{cell}/certificate", "Verify and store a certificate for the cell.");
 pub const REPLACE_NODE: Endpoint<(), Cell, 2> =
-    Endpoint::post("/v1/cells/{cell}/nodes/{node}/replace", "Replace a node. The new node gets a new id.").status(202);
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/replace", "Replace a node. The new node gets a new id.")
+        .with_status(202);
 pub const STORAGE: Endpoint<(), CellStorage, 1> =
     Endpoint::get("/v1/cells/{cell}/storage", "Get the storage status of each node.");
 pub const ADD_DISK: Endpoint<AddDisk, NodeDisk, 2> =
@@ -54,4 +55,4 @@ pub const LIFT_QUARANTINE: Endpoint<(), (), 2> =
 pub const REPLACE_LOST_NODE: Endpoint<(), Cell, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/replace-lost", "Replace a node that has lost its data.")
         .require_admin()
-        .status(202);
+        .with_status(202);

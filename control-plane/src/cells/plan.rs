@@ -1,9 +1,9 @@
 //! Asks the nodes of a cell whether they have all their chunks.
 
 use super::rules::disks::ChunkReport;
-use crate::cell_client::{CellError, Cells};
+use crate::cell_client::{CellAdminClient, CellError};
 use bulkhead_api::CellNode;
-use bulkhead_model::{CellId, erasure::Scheme};
+use bulkhead_model::{CellId, erasure::ErasureScheme};
 use futures::future::join_all;
 
 /// Returns one report for each node, including nodes that do not respond.
@@ -11,23 +11,24 @@ use futures::future::join_all;
 /// # Errors
 /// Fails if the cell cannot be queried.
 pub async fn fetch_chunk_reports(
-    cells: &Cells,
+    cells: &CellAdminClient,
     cell: &CellId,
     nodes: &[CellNode],
 ) -> Result<Vec<ChunkReport>, CellError> {
     // Query the status (missing copies) before the storage (chunks without a source). A chunk moves from the first
     // count to the second, so the opposite order could overlook it.
-    let statuses = join_all(nodes.iter().map(|node| cells.status(cell, node.admin))).await;
-    let responses = cells.storage(cell, nodes).await?;
+    let statuses = join_all(nodes.iter().map(|node| cells.node_status(cell, node.admin))).await;
+    let responses = cells.storage_reports(cell, nodes).await?;
     let reports = nodes.iter().zip(statuses).zip(responses).map(|((node, status), response)| {
         let storage = response.storage.ok();
         // A disk may have failed after the status call. If the storage report shows a repair in progress, a count of
         // zero missing copies is stale and is discarded.
-        let is_repairing = storage.as_ref().is_none_or(|storage| storage.redundancy.is_some());
+        let is_repairing = storage.as_ref().is_none_or(|storage| storage.repair_progress.is_some());
         let status = status.ok().filter(|status| status.ready);
         let shard_disks = storage.as_ref().filter(|_| status.is_some()).and_then(|storage| storage.shard_disks);
         let coding = storage.as_ref().and_then(|storage| storage.coding.as_ref());
-        let scheme = coding.and_then(|coding| Scheme::ALL.into_iter().find(|scheme| scheme.name() == coding.scheme));
+        let scheme =
+            coding.and_then(|coding| ErasureScheme::ALL.into_iter().find(|scheme| scheme.name() == coding.scheme));
 
         ChunkReport {
             node: node.node,
@@ -35,9 +36,9 @@ pub async fn fetch_chunk_reports(
             missing_copies: status
                 .and_then(|status| status.missing_copies)
                 .filter(|missing| *missing > 0 || !is_repairing),
-            chunks_without_source: storage.as_ref().map_or(0, |storage| storage.without_source),
+            chunks_without_source: storage.as_ref().map_or(0, |storage| storage.chunks_without_source),
             disks: storage.map(|storage| storage.disks),
-            is_settled: shard_disks.is_some_and(|disks| disks.settled),
+            is_settled: shard_disks.is_some_and(|disks| disks.is_repair_settled),
             missing_disks: shard_disks.map_or(0, |disks| disks.needed.saturating_sub(disks.writable) as usize),
             scheme,
         }

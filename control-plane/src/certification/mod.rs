@@ -13,14 +13,14 @@ use crate::{
     },
     limits::{RENEWAL_LEAD_TIME, RENEWAL_VALIDITY},
 };
-use bulkhead_api::certificate::{SigningKey, Statement, VerifyingKey};
+use bulkhead_api::certificate::{CertificateStatement, SigningKey, VerifyingKey};
 use bulkhead_model::{CellId, certification::Certification};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::{
     config::{self, ConfigError},
     env::Clock,
 };
-use gate::{AcceptedCertificate, CertificateRequirements, GateError};
+use gate::{AcceptedCertificate, CertificateRejection, CertificateRequirements};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeMap, path::PathBuf};
@@ -43,13 +43,13 @@ pub struct CertificationConfig {
 
 /// Checks certificates. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Certifier {
+pub struct CertificateVerifier {
     key: VerifyingKey,
     is_waiver_enabled: bool,
     clock: Clock,
 }
 
-impl Certifier {
+impl CertificateVerifier {
     /// Reads the key from its file.
     ///
     /// # Errors
@@ -70,19 +70,19 @@ impl Certifier {
     }
 
     /// Whether some cells need no certificate.
-    pub fn waives_any(&self) -> bool {
+    pub fn has_waivers(&self) -> bool {
         self.is_waiver_enabled
     }
 
     /// Whether cells of a blueprint need no certificate.
-    pub fn waives(&self, blueprint: &str) -> bool {
+    pub fn is_waived_for(&self, blueprint: &str) -> bool {
         self.is_waiver_enabled && WAIVABLE_BLUEPRINTS.contains(&blueprint)
     }
 
     /// Whether this is the first cell to be certified with its blueprint and `build`.
     pub fn is_first_to_be_certified(
         &self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         id: &CellId,
         cell: &Cell,
         build: &str,
@@ -91,8 +91,8 @@ impl Certifier {
         Ok(reference_statement(view, &cells, id, &cell.blueprint_hash, build)?.is_none())
     }
 
-    /// Verifies a certificate document for a cell. This reads the local replica, so call [`Directory::view`] first to
-    /// bring it up to date.
+    /// Verifies a certificate document for a cell. This reads the local replica, so call
+    /// [`Directory::linearizable_view`] first to bring it up to date.
     pub fn evaluate(
         &self,
         directory: &Directory,
@@ -101,7 +101,7 @@ impl Certifier {
         certification: &Certification,
         document: &[u8],
         build: &str,
-    ) -> Result<Result<AcceptedCertificate, GateError>, StoreError> {
+    ) -> Result<Result<AcceptedCertificate, CertificateRejection>, StoreError> {
         let cells = directory.local_cells()?;
         let reference = reference_statement(&directory.local_view(), &cells, id, &cell.blueprint_hash, build)?;
         let requirements = CertificateRequirements {
@@ -109,8 +109,8 @@ impl Certifier {
             blueprint_hash: &cell.blueprint_hash,
             certification,
             build,
-            now: self.clock.wall(),
-            key: &self.key,
+            now: self.clock.wall_time(),
+            trusted_key: &self.key,
             reference: reference.as_ref(),
         };
 
@@ -121,14 +121,14 @@ impl Certifier {
     /// is the build that the cell's nodes run, if known.
     pub fn invalid_certificate_reason(
         &self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         id: &CellId,
         cell: &Cell,
         build: Option<&str>,
     ) -> Result<Option<String>, StoreError> {
         let certificate_summary = match &cell.certificate {
             CertificateStatus::Missing => return Ok(Some("it has no certificate".into())),
-            CertificateStatus::Waived if self.waives(&cell.blueprint) => return Ok(None),
+            CertificateStatus::Waived if self.is_waived_for(&cell.blueprint) => return Ok(None),
             CertificateStatus::Waived => {
                 return Ok(Some("it has no certificate, and the configuration requires one".into()));
             }
@@ -141,15 +141,17 @@ impl Certifier {
 
         // The measurements were checked when the certificate was stored. Only the signature and the values that may
         // have changed are checked again.
-        let certification =
-            Certification { profile: bulkhead_model::certification::Profile::Quick, ..Certification::default() };
+        let certification = Certification {
+            profile: bulkhead_model::certification::CertificationProfile::Quick,
+            ..Certification::default()
+        };
         let requirements = CertificateRequirements {
             cell: id,
             blueprint_hash: &cell.blueprint_hash,
             certification: &certification,
             build: build.unwrap_or(&certificate_summary.build),
-            now: self.clock.wall(),
-            key: &self.key,
+            now: self.clock.wall_time(),
+            trusted_key: &self.key,
             reference: None,
         };
 
@@ -164,8 +166,13 @@ impl Certifier {
 
     /// Returns the command that extends an expiring or expired certificate, if the cell has tenants and therefore
     /// cannot be certified again. The caller must check that the certificate is otherwise valid.
-    pub fn renewal_command(&self, view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<Option<Command>, StoreError> {
-        let now = self.clock.wall();
+    pub fn renewal_command(
+        &self,
+        view: &dyn StateReader,
+        id: &CellId,
+        cell: &Cell,
+    ) -> Result<Option<Command>, StoreError> {
+        let now = self.clock.wall_time();
         let CertificateStatus::Certified(certificate_summary) = &cell.certificate else { return Ok(None) };
         if !has_tenants(cell) || certificate_summary.expires > now.plus(RENEWAL_LEAD_TIME) {
             return Ok(None);
@@ -180,18 +187,18 @@ impl Certifier {
 
 /// A cell with tenants cannot be certified, because certification kills nodes, breaks disks and fills the cell.
 fn has_tenants(cell: &Cell) -> bool {
-    cell.accounts > 0
+    cell.account_count > 0
 }
 
 /// Returns the reference certificate of a blueprint, which is the oldest certificate of another cell with the same
 /// blueprint and build.
 fn reference_statement(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cells: &BTreeMap<CellId, Cell>,
     id: &CellId,
     blueprint_hash: &str,
     build: &str,
-) -> Result<Option<Statement>, StoreError> {
+) -> Result<Option<CertificateStatement>, StoreError> {
     let mut oldest: Option<(bulkhead_model::Timestamp, &CellId)> = None;
     for (other_id, cell) in cells {
         let CertificateStatus::Certified(certificate_summary) = &cell.certificate else { continue };

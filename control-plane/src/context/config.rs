@@ -2,7 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::limits::{BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN, KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, MOVES_MAX};
+use crate::limits::{
+    BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN, CONCURRENT_MOVES_MAX, KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{path::PathBuf, time::Duration};
@@ -56,8 +58,8 @@ impl MovesConfig {
         if keep_days > KEEP_DAYS_MAX {
             return Err(format!("moves.keep_days is {keep_days}, but must be at most {KEEP_DAYS_MAX}"));
         }
-        if !(1..=MOVES_MAX).contains(&concurrency) {
-            return Err(format!("moves.at_once is {concurrency}, but must be from 1 to {MOVES_MAX}"));
+        if !(1..=CONCURRENT_MOVES_MAX).contains(&concurrency) {
+            return Err(format!("moves.at_once is {concurrency}, but must be from 1 to {CONCURRENT_MOVES_MAX}"));
         }
 
         if bytes_per_second < MOVE_BYTES_PER_SECOND_MIN {
@@ -69,7 +71,7 @@ impl MovesConfig {
         Ok(())
     }
 
-    pub fn keep_duration(&self) -> Duration {
+    pub fn kept_copy_retention(&self) -> Duration {
         Duration::from_secs(self.keep_days * 24 * 60 * 60)
     }
 }

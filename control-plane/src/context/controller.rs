@@ -6,7 +6,7 @@
 
 use super::Context;
 use crate::limits::{LEADERSHIP_CHECK_INTERVAL, RECONCILE_INTERVAL};
-use bulkhead_service::jobs::{Job, Progress};
+use bulkhead_service::jobs::{Job, JobProgress};
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 use tokio::sync::Notify;
 
@@ -29,7 +29,7 @@ pub trait Controller: Job {
 impl Context {
     /// Starts a controller.
     pub fn start_controller(&self, controller: impl Controller) {
-        self.jobs.start(LeaderOnlyJob { cx: self.clone(), controller, idle_reason: Some("starting") });
+        self.job_runner.start(LeaderOnlyJob { cx: self.clone(), controller, idle_reason: Some("starting") });
     }
 }
 
@@ -65,25 +65,25 @@ impl<C: Controller> Job for LeaderOnlyJob<C> {
         Ok(RECONCILE_INTERVAL)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         self.idle_reason.map_or_else(
             || self.controller.progress(),
-            |reason| Progress { activity: reason.into(), counts: Vec::new() },
+            |reason| JobProgress { activity: reason.into(), counts: Vec::new() },
         )
     }
 
     fn wake_signal(&self) -> Option<Arc<Notify>> {
-        C::WAKES_ON_CHANGE.then(|| Arc::clone(&self.cx.wake))
+        C::WAKES_ON_CHANGE.then(|| Arc::clone(&self.cx.controller_wakeup))
     }
 }
 
 /// Returns the reason that a controller is not allowed to run now, if any.
 pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static str> {
-    if !cx.directory.replica().is_leader() {
+    if !cx.directory.raft_replica().is_leader() {
         Some(NOT_LEADER)
-    } else if !matches!(cx.trust.untrusted_reason(&cx.directory), Ok(None)) {
+    } else if !matches!(cx.directory_trust.untrusted_reason(&cx.directory), Ok(None)) {
         Some("idle: the directory is being compared with the cells")
-    } else if !runs_on_hold && !matches!(cx.trust.hold_reason(&cx.directory), Ok(None)) {
+    } else if !runs_on_hold && !matches!(cx.directory_trust.hold_reason(&cx.directory), Ok(None)) {
         Some("idle: a recovery is waiting for cells")
     } else {
         None
@@ -93,13 +93,13 @@ pub(crate) fn idle_reason(cx: &Context, runs_on_hold: bool) -> Option<&'static s
 /// Runs a step while this node is the leader, checking leadership before every poll. Returns `None` if leadership was
 /// lost.
 async fn run_while_leader<T>(cx: &Context, step: impl Future<Output = T>) -> Option<T> {
-    let replica = cx.directory.replica();
+    let replica = cx.directory.raft_replica();
     let clock = &cx.env.clock;
     let mut step = pin!(step);
-    let mut leadership_check = pin!(clock.pause(LEADERSHIP_CHECK_INTERVAL));
+    let mut leadership_check = pin!(clock.sleep_coarse(LEADERSHIP_CHECK_INTERVAL));
     poll_fn(|context| {
         while leadership_check.as_mut().poll(context).is_ready() {
-            leadership_check.set(clock.pause(LEADERSHIP_CHECK_INTERVAL));
+            leadership_check.set(clock.sleep_coarse(LEADERSHIP_CHECK_INTERVAL));
         }
         if !replica.has_leader_lease() {
             tracing::warn!("lost leadership; the next leader will finish this work");
@@ -113,7 +113,7 @@ async fn run_while_leader<T>(cx: &Context, step: impl Future<Output = T>) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
 
     /// Records the calls that it receives.
     #[derive(Default)]
@@ -141,7 +141,7 @@ mod tests {
 
     #[tokio::test]
     async fn controller_reports_idle_until_directory_is_confirmed() {
-        let world = World::start_before_comparison().await;
+        let world = ControlPlaneFixture::start_before_comparison().await;
         let mut job = LeaderOnlyJob {
             cx: world.cx.clone(),
             controller: RecordingController::default(),
@@ -150,7 +150,7 @@ mod tests {
 
         assert_eq!(job.step().await, Ok(RECONCILE_INTERVAL));
         assert_eq!(job.progress().activity, "idle: the directory is being compared with the cells");
-        world.cx.trust.finish_comparison(Vec::new());
+        world.cx.directory_trust.finish_comparison(Vec::new());
         for _ in 0..2 {
             assert_eq!(job.step().await, Err("the cell does not answer"));
         }

@@ -72,7 +72,7 @@ fn is_in_domain(name: &str, domain: &str) -> bool {
 
 impl DnsConfig {
     /// Whether `bulkhead-dns` serves the zone, so that names resolve to cell endpoints.
-    pub fn is_served(&self) -> bool {
+    pub fn has_name_servers(&self) -> bool {
         !self.name_servers.is_empty()
     }
 
@@ -88,7 +88,7 @@ impl DnsConfig {
             ));
         }
 
-        match (self.is_served(), self.routers.is_empty()) {
+        match (self.has_name_servers(), self.routers.is_empty()) {
             (true, true) => self.validate_served_zone(domains),
             (true, false) => self.validate_served_zone(domains).and(self.validate_routers()),
             (false, false) => self.validate_routers(),
@@ -126,7 +126,7 @@ impl DnsConfig {
         if names.len() != router_count {
             return Err(format!(
                 "dns.routers contains duplicates: {router_count} entries, but only {}",
-                text::count(names.len(), "distinct name")
+                text::format_count(names.len(), "distinct name")
             ));
         }
 
@@ -142,12 +142,12 @@ impl DnsConfig {
     }
 
     /// The DNS name of an account.
-    pub fn name(&self, account: AccountId) -> String {
+    pub fn account_dns_name(&self, account: AccountId) -> String {
         format!("{account}.{}", self.zone)
     }
 
     /// The router addresses of an account, the preferred one first.
-    pub fn addresses(&self, account: AccountId) -> Vec<IpAddr> {
+    pub fn router_addresses(&self, account: AccountId) -> Vec<IpAddr> {
         router_shards::routers_for_account(account, &self.routers, self.routers_per_account)
             .into_iter()
             .map(|router| router.address)
@@ -176,7 +176,7 @@ mod tests {
         let three_routers = routers(&["192.0.2.1", "192.0.2.2", "192.0.2.3"]);
         let config = parse(&format!("zone = \"a.example.org\"\n{three_routers}")).expect("valid");
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        assert_eq!(config.name(account), format!("{account}.a.example.org"));
+        assert_eq!(config.account_dns_name(account), format!("{account}.a.example.org"));
 
         let assigned_routers = router_shards::routers_for_account(account, &["router-1", "router-2", "router-3"], 2);
         let expected: Vec<IpAddr> = assigned_routers
@@ -184,7 +184,7 @@ mod tests {
             .map(|name| name.replace("router-", "192.0.2.").parse().expect("an address"))
             .collect();
 
-        assert_eq!(config.addresses(account), expected);
+        assert_eq!(config.router_addresses(account), expected);
         assert_eq!(expected.len(), 2);
     }
 
@@ -192,7 +192,7 @@ mod tests {
     fn invalid_dns_config_is_rejected_with_reason() {
         let two_routers = routers(&["192.0.2.1", "192.0.2.2"]);
         let served_config = |zone: &str, server: &str| format!("zone = {zone:?}\nname_servers = [{server:?}]");
-        assert!(parse(&served_config("my-s3.example", "ns.example")).expect("valid").is_served());
+        assert!(parse(&served_config("my-s3.example", "ns.example")).expect("valid").has_name_servers());
         for (text, reason) in [
             ("zone = \"a.example\"".into(), "requires name_servers"),
             (served_config("a.s3.example", "ns.example"), "whose subdomains are buckets"),

@@ -7,15 +7,15 @@ use std::{fmt::Display, sync::Arc};
 /// A URL that may contain the placeholders `{account}` and `{cell}`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct EndpointUrl(Arc<str>);
+pub struct EndpointUrlTemplate(Arc<str>);
 
-impl EndpointUrl {
+impl EndpointUrlTemplate {
     pub fn expand(&self, account: impl Display, cell: impl Display) -> String {
         self.0.replace("{account}", &account.to_string()).replace("{cell}", &cell.to_string())
     }
 }
 
-impl TryFrom<String> for EndpointUrl {
+impl TryFrom<String> for EndpointUrlTemplate {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {

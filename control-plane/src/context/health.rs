@@ -2,12 +2,12 @@
 
 use super::config::SnapshotConfig;
 use crate::directory::{
-    changes::{CachedTable, Schedule, Tracker},
+    changes::{CachedTable, ChangeTracker, Schedule},
     format, keys,
     read::{moves::CopyId, parse_text_id},
     record::backups::RestoreRecord,
 };
-use bulkhead_api::health::Health;
+use bulkhead_api::health::HealthReport;
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use parking_lot::Mutex;
 use std::{
@@ -21,10 +21,10 @@ use tokio::time::Instant;
 pub struct HealthState {
     pub started_at: Instant,
     pub backup: Option<Arc<SnapshotConfig>>,
-    pub latest: Arc<Mutex<Option<Health>>>,
+    pub latest_report: Arc<Mutex<Option<HealthReport>>>,
     pub protection: Arc<Mutex<ProtectionIndexes>>,
     /// The retired cells whose nodes have contacted the control plane, with the time of the last contact.
-    pub returned_cells: Arc<Mutex<BTreeMap<CellId, Instant>>>,
+    pub retired_cell_contacts: Arc<Mutex<BTreeMap<CellId, Instant>>>,
     /// The cells for which this node's last attempt to write a checkpoint failed.
     pub failed_checkpoints: Arc<Mutex<BTreeMap<CellId, FailedCheckpoints>>>,
 }
@@ -41,20 +41,20 @@ impl HealthState {
         Self {
             started_at: now,
             backup: backup.map(Arc::new),
-            latest: Arc::default(),
+            latest_report: Arc::default(),
             protection: Arc::default(),
-            returned_cells: Arc::default(),
+            retired_cell_contacts: Arc::default(),
             failed_checkpoints: Arc::default(),
         }
     }
 }
 
 /// Indexes of the per-account backup, copy and restore tables. They let a health check read only the rows that have
-/// changed or have a problem. Each `Tracker` follows the changes to one table.
+/// changed or have a problem. Each `ChangeTracker` follows the changes to one table.
 pub struct ProtectionIndexes {
-    pub backups: (Tracker, BackupIndex),
-    pub copies: (Tracker, CopyIndex),
-    pub accounts: Tracker,
+    pub backups: (ChangeTracker, BackupIndex),
+    pub copies: (ChangeTracker, CopyIndex),
+    pub accounts: ChangeTracker,
     /// The accounts whose last restore or last restore drill has failed.
     pub failed_restores: [CachedTable<AccountId, ()>; 2],
 }
@@ -94,17 +94,17 @@ impl Default for ProtectionIndexes {
     fn default() -> Self {
         let failed_restore_table = |prefix| {
             CachedTable::new(
-                Tracker::new(keys::META, prefix),
+                ChangeTracker::new(keys::META, prefix),
                 |key| parse_text_id("a restore", key),
                 |value| Ok(format::decode::<RestoreRecord>(value)?.restore.outcome.failure_reason.map(drop)),
             )
         };
 
         Self {
-            backups: (Tracker::new(keys::META, keys::BACKUPS), BackupIndex::default()),
-            copies: (Tracker::new(keys::META, keys::COPIES), CopyIndex::default()),
-            accounts: Tracker::new(keys::ACCOUNTS, ""),
-            failed_restores: [keys::FINISHED_RESTORES, keys::PRESERVED_DRILLS].map(failed_restore_table),
+            backups: (ChangeTracker::new(keys::META, keys::BACKUP_PREFIX), BackupIndex::default()),
+            copies: (ChangeTracker::new(keys::META, keys::COPY_PREFIX), CopyIndex::default()),
+            accounts: ChangeTracker::new(keys::ACCOUNTS, ""),
+            failed_restores: [keys::FINISHED_RESTORE_PREFIX, keys::PRESERVED_DRILL_PREFIX].map(failed_restore_table),
         }
     }
 }

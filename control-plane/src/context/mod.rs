@@ -16,47 +16,48 @@ pub mod watch;
 pub mod workers;
 
 use crate::{
-    cell_client::Cells, certification::Certifier, directory::Directory, dispatch::Dispatcher, provision::Provisioner,
+    cell_client::CellAdminClient, certification::CertificateVerifier, directory::Directory, dispatch::Dispatcher,
+    provision::Provisioner,
 };
 use bulkhead_model::NodeId;
-use bulkhead_service::{Env, jobs::Runner};
+use bulkhead_service::{Env, jobs::JobRunner};
 use config::{HeadroomConfig, MovesConfig};
 use dns::DnsConfig;
-use endpoint_url::EndpointUrl;
+use endpoint_url::EndpointUrlTemplate;
 use health::HealthState;
 use std::{net::SocketAddr, sync::Arc};
 use tls_expiry::TlsExpiryTracker;
 use tokio::sync::Notify;
 use trust::DirectoryTrust;
-use watch::CellWatch;
+use watch::CellMonitor;
 
 /// The state of handlers and controllers. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
     pub directory: Directory,
-    pub cells: Cells,
+    pub cell_admin: CellAdminClient,
     pub dispatcher: Dispatcher,
     pub provisioner: Provisioner,
-    pub certifier: Certifier,
-    pub watch: CellWatch,
+    pub certifier: CertificateVerifier,
+    pub cell_monitor: CellMonitor,
     pub tls_expiry_tracker: TlsExpiryTracker,
-    pub headroom: HeadroomConfig,
-    pub moves: MovesConfig,
+    pub headroom_config: HeadroomConfig,
+    pub moves_config: MovesConfig,
     /// Published DNS names; `None` when the configuration has none.
-    pub dns: Option<Arc<DnsConfig>>,
-    pub endpoint_url: Option<EndpointUrl>,
+    pub dns_config: Option<Arc<DnsConfig>>,
+    pub endpoint_url: Option<EndpointUrlTemplate>,
     pub env: Env,
     /// Days for which an account that is deleted with its data can be undeleted.
-    pub restore_days: u64,
+    pub undelete_window_days: u64,
     /// The id of this control plane node.
-    pub node: NodeId,
+    pub node_id: NodeId,
     /// Wakes the controllers before their next interval.
-    pub wake: Arc<Notify>,
+    pub controller_wakeup: Arc<Notify>,
     /// The background jobs of this node.
-    pub jobs: Runner,
-    pub backups: progress::RunningBackups,
-    pub trust: DirectoryTrust,
+    pub job_runner: JobRunner,
+    pub running_backups: progress::RunningBackups,
+    pub directory_trust: DirectoryTrust,
     pub health: HealthState,
     /// The addresses at which the control plane serves its API.
-    pub apis: Vec<SocketAddr>,
+    pub api_addresses: Vec<SocketAddr>,
 }

@@ -38,7 +38,7 @@ pub fn common_build(observations: &[NodeObservation]) -> Result<String, String> 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CellHealth {
     /// The number of ready nodes in a recent observation.
-    Ready(u64),
+    ReadyNodes(u64),
     /// The number of failed requests and of all requests between the last two observations.
     Failing { failed: u64, total: u64 },
     /// The cell has not been observed recently, possibly because it was not polled.
@@ -54,13 +54,13 @@ impl CellHealth {
     /// `min_ready_nodes` nodes ready.
     pub fn rollback_reason(self, cell: &CellId, min_ready_nodes: u64) -> Option<String> {
         match self {
-            Self::Ready(ready_nodes) if ready_nodes < min_ready_nodes => Some(format!(
+            Self::ReadyNodes(ready_nodes) if ready_nodes < min_ready_nodes => Some(format!(
                 "cell {cell} has {} ready, down from {min_ready_nodes} before the change",
-                text::count(ready_nodes, "node")
+                text::format_count(ready_nodes, "node")
             )),
             Self::Failing { failed, total } => Some(format!("{failed} of {total} requests to cell {cell} failed")),
             Self::Unreachable => Some(format!("no node of cell {cell} answers")),
-            Self::Ready(_) | Self::Unknown | Self::Gone => None,
+            Self::ReadyNodes(_) | Self::Unknown | Self::Gone => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::Futures
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 /// At most one step for each cell. The steps of busy cells are dropped without being polled.
-pub type Round = Vec<(CellId, BoxFuture<'static, Result<(), DirectoryError>>)>;
+pub type CellSteps = Vec<(CellId, BoxFuture<'static, Result<(), DirectoryError>>)>;
 
 /// A controller that takes one step for each cell in every round. Start it with [`Context::start_per_cell_controller`].
 pub trait PerCellController: Send + 'static {
@@ -18,7 +18,7 @@ pub trait PerCellController: Send + 'static {
     const RUNS_ON_HOLD: bool = false;
 
     /// Plans a round. The local replica has just been confirmed to be up to date.
-    fn plan_round(&mut self) -> Result<Round, DirectoryError>;
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError>;
 
     /// See [`Controller::start_term`].
     fn start_term(&mut self) {}
@@ -51,14 +51,14 @@ impl<C: PerCellController> Job for RoundRunner<C> {
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
         let Self { cx, controller, busy_cells, running_steps } = self;
-        let mut wakeup = pin!(cx.wake.notified());
-        let mut outcome = cx.directory.view().await.and_then(|_| controller.plan_round()).map(|round| {
+        let mut wakeup = pin!(cx.controller_wakeup.notified());
+        let mut outcome = cx.directory.linearizable_view().await.and_then(|_| controller.plan_round()).map(|round| {
             for (cell, step) in round.into_iter().filter(|(cell, _)| busy_cells.insert(cell.clone())) {
                 running_steps.push(step.map(|result| (cell, result)).boxed());
             }
         });
 
-        let mut interval = pin!(cx.env.clock.pause(RECONCILE_INTERVAL));
+        let mut interval = pin!(cx.env.clock.sleep_coarse(RECONCILE_INTERVAL));
         loop {
             tokio::select! {
                 biased;
@@ -100,7 +100,7 @@ pub async fn run_once(controller: &mut impl PerCellController) -> Result<(), Dir
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
     use parking_lot::Mutex;
     use std::sync::Arc;
 
@@ -111,7 +111,7 @@ mod tests {
     impl PerCellController for RecordingController {
         const NAME: &'static str = "listing";
 
-        fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+        fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
             let step = |cell: &'static str| {
                 let started = Arc::clone(&self.0);
                 let step = async move {
@@ -127,7 +127,7 @@ mod tests {
 
     #[tokio::test]
     async fn hung_cell_delays_no_other_cell_and_runs_one_step_at_a_time() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let mut job = RoundRunner::new(world.cx.clone(), RecordingController::default());
         for _ in 0..2 {
             job.step().await.expect("readable");

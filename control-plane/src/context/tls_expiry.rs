@@ -5,7 +5,7 @@ use crate::limits::{CERTIFICATES_REPORTED_MAX, PROCESS_DOWN_AFTER, TLS_REPORT_RE
 use bulkhead_api::{ExpiringTlsCertificate, TlsStatus};
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{Process, ReportTlsCertificates, TlsCertificate},
+    api::control_plane::{FleetProcess, ReportTlsCertificates, TlsCertificate},
 };
 use bulkhead_service::{env::Clock, tls::TransportSecurity, tls::expiry};
 use parking_lot::Mutex;
@@ -18,13 +18,13 @@ use std::{
 /// The certificate reports of all processes. Cheap to clone; clones share the reports.
 #[derive(Debug, Clone)]
 pub struct TlsExpiryTracker {
-    own_process: Process,
+    own_process: FleetProcess,
     transport: TransportSecurity,
     clock: Clock,
     reports: Arc<Mutex<Reports>>,
 }
 
-type Reports = BTreeMap<Process, Report>;
+type Reports = BTreeMap<FleetProcess, Report>;
 
 /// The last report of a process.
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ struct Report {
 
 impl TlsExpiryTracker {
     /// `own_process` identifies this process. It sends no report, because its certificates are read from `transport`.
-    pub fn new(own_process: Process, transport: TransportSecurity, clock: Clock) -> Self {
+    pub fn new(own_process: FleetProcess, transport: TransportSecurity, clock: Clock) -> Self {
         Self { own_process, transport, clock, reports: Arc::default() }
     }
 
@@ -47,7 +47,7 @@ impl TlsExpiryTracker {
         certificates.truncate(CERTIFICATES_REPORTED_MAX);
 
         let mut reports = self.reports.lock();
-        let is_cell_node = matches!(process, Process::Node { .. });
+        let is_cell_node = matches!(process, FleetProcess::Node { .. });
         if !(certificates.is_empty() && is_cell_node)
             && (reports.len() < TLS_REPORTS_MAX || reports.contains_key(&process))
         {
@@ -57,7 +57,7 @@ impl TlsExpiryTracker {
 
     /// Returns the time of the last report of each router and each other control plane node. Cell nodes are omitted,
     /// because they are polled instead.
-    pub fn last_report_times(&self) -> Vec<(Process, Timestamp)> {
+    pub fn last_report_times(&self) -> Vec<(FleetProcess, Timestamp)> {
         without_cell_nodes(&self.reports.lock())
             .map(|(process, report)| (process.clone(), report.reported_at))
             .collect()
@@ -77,7 +77,7 @@ impl TlsExpiryTracker {
     /// Returns the certificate status of all processes, or `None` if they use no certificates. `nodes` lists the nodes
     /// of the cells and of the control plane. Reports from unlisted nodes are ignored but kept for a while, because the
     /// nodes of a new cell start reporting before they are listed.
-    pub fn status(&self, nodes: &BTreeSet<Process>) -> Option<TlsStatus> {
+    pub fn status(&self, nodes: &BTreeSet<FleetProcess>) -> Option<TlsStatus> {
         self.record_report(ReportTlsCertificates {
             process: self.own_process.clone(),
             certificates: self.transport.active_certificates(),
@@ -95,7 +95,8 @@ impl TlsExpiryTracker {
             TransportSecurity::Mutual(_) => nodes.iter().collect(),
         };
 
-        let is_relevant = |process: &Process| matches!(process, Process::Router { .. }) || nodes.contains(process);
+        let is_relevant =
+            |process: &FleetProcess| matches!(process, FleetProcess::Router { .. }) || nodes.contains(process);
         let with_certificates =
             reports.iter().filter(|(process, report)| is_relevant(process) && !report.certificates.is_empty());
         summarize(
@@ -108,11 +109,11 @@ impl TlsExpiryTracker {
 
 /// Returns the reports of routers and control plane nodes. A range scan skips the cell nodes, which sort first and may
 /// number thousands.
-fn without_cell_nodes(reports: &Reports) -> impl Iterator<Item = (&Process, &Report)> {
-    reports.range(Process::ControlPlane { node: bulkhead_model::NodeId(0) }..)
+fn without_cell_nodes(reports: &Reports) -> impl Iterator<Item = (&FleetProcess, &Report)> {
+    reports.range(FleetProcess::ControlPlane { node: bulkhead_model::NodeId(0) }..)
 }
 
-fn summarize(reports: &Reports, expected_processes: &BTreeSet<&Process>, now: Timestamp) -> Option<TlsStatus> {
+fn summarize(reports: &Reports, expected_processes: &BTreeSet<&FleetProcess>, now: Timestamp) -> Option<TlsStatus> {
     if reports.is_empty() && expected_processes.is_empty() {
         return None;
     }
@@ -158,17 +159,17 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
-    fn node(node: u64) -> Process {
-        Process::Node { cell: "c1".parse().expect("a label"), node: NodeId(node) }
+    fn node(node: u64) -> FleetProcess {
+        FleetProcess::Node { cell: "c1".parse().expect("a label"), node: NodeId(node) }
     }
 
-    fn control_plane() -> Process {
-        Process::ControlPlane { node: NodeId(1) }
+    fn control_plane() -> FleetProcess {
+        FleetProcess::ControlPlane { node: NodeId(1) }
     }
 
-    fn report(process: Process, days: u32) -> ReportTlsCertificates {
+    fn report(process: FleetProcess, days: u32) -> ReportTlsCertificates {
         let certificate = TlsCertificate {
-            purpose: TlsPurpose::Process,
+            purpose: TlsPurpose::ProcessIdentity,
             file: "/tls/node.crt".into(),
             expires_at: NOW.plus(DAY * days),
         };
@@ -213,8 +214,8 @@ mod tests {
 
         assert_eq!(tls_expiry_tracker.status(&nodes(&[2])), None, "the report of a replaced node is ignored");
         assert!(tls_expiry_tracker.status(&nodes(&[1])).is_some(), "the ignored report was kept");
-        tls_expiry_tracker.record_report(report(Process::Router { admin: ([10, 0, 0, 7], 9001).into() }, 12));
-        clock.set_wall(NOW.plus(DAY * 6));
+        tls_expiry_tracker.record_report(report(FleetProcess::Router { admin: ([10, 0, 0, 7], 9001).into() }, 12));
+        clock.set_wall_time(NOW.plus(DAY * 6));
 
         let status = tls_expiry_tracker.status(&BTreeSet::new()).expect("a router has a certificate");
         assert_eq!(
@@ -222,7 +223,7 @@ mod tests {
             ("router 10.0.0.7:9001", NOW)
         );
 
-        clock.set_wall(NOW.plus(DAY * 7));
+        clock.set_wall_time(NOW.plus(DAY * 7));
         assert_eq!(tls_expiry_tracker.status(&BTreeSet::new()), None, "the report of a router expires");
     }
 }

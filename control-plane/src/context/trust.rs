@@ -5,11 +5,11 @@
 
 use crate::{
     directory::{Directory, DirectoryError, read, record::fleet::Recovery},
-    limits::{DIRECTORY_DEADLINE, OPERATOR_NODES_MAX, POLL_PAUSE},
+    limits::{DIRECTORY_DEADLINE, OPERATOR_SUPPLIED_NODES_MAX, POLL_PAUSE},
 };
 use bulkhead_hosting::bootstrap::CellNodeAddress;
 use bulkhead_model::{CellId, restrictions::Restriction};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{
@@ -109,7 +109,7 @@ impl DirectoryTrust {
     }
 
     /// The conflicts that an operator must resolve: changes by revoked tokens, and names that two accounts claim.
-    pub fn conflicts(&self, view: &dyn Reader) -> Result<Vec<String>, StoreError> {
+    pub fn conflicts(&self, view: &dyn StateReader) -> Result<Vec<String>, StoreError> {
         let mut conflicts = Vec::new();
         for restriction in read::restrictions(view, None)?.imposed() {
             if let Restriction::MisusedToken(name) = restriction {
@@ -154,12 +154,12 @@ impl DirectoryTrust {
 
     pub fn add_conflict(&self, conflict: String) {
         let mut state = self.state.lock();
-        if state.conflicts.len() < crate::limits::CONFLICTS_MAX && !state.conflicts.contains(&conflict) {
+        if state.conflicts.len() < crate::limits::RECOVERY_CONFLICTS_MAX && !state.conflicts.contains(&conflict) {
             state.conflicts.push(conflict);
         }
     }
 
-    pub fn operator_nodes(&self) -> Vec<CellNodeAddress> {
+    pub fn operator_supplied_nodes(&self) -> Vec<CellNodeAddress> {
         self.state.lock().operator_nodes.clone()
     }
 
@@ -167,7 +167,7 @@ impl DirectoryTrust {
     pub fn add_operator_node(&self, node: CellNodeAddress) -> bool {
         let mut state = self.state.lock();
         state.operator_nodes.retain(|existing| existing.admin != node.admin);
-        let has_capacity = state.operator_nodes.len() < OPERATOR_NODES_MAX;
+        let has_capacity = state.operator_nodes.len() < OPERATOR_SUPPLIED_NODES_MAX;
         state.operator_nodes.extend(has_capacity.then_some(node));
         has_capacity
     }

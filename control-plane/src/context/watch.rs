@@ -6,18 +6,18 @@ use super::{
     outage::{self, NodeReport},
 };
 use crate::{
-    cell_client::{CellError, Cells, summary::CellReport},
+    cell_client::{CellAdminClient, CellError, summary::CellReport},
     directory::{record::Cell, rules::cell},
     limits::{
-        CELL_REPORT_AGE_MAX, CELL_START_WAIT, POLL_PAUSE, PROLONGED_OUTAGE_AFTER, RATE_INTERVAL_MIN, RATE_WINDOW,
-        READY_OBSERVATION_AGE_MAX, RECHECK_TIMEOUT, USAGE_AGE_MAX,
+        CELL_OBSERVATION_AGE_MAX, CELL_REPORT_AGE_MAX, CELL_START_WAIT, DOWN_CELL_RECHECK_TIMEOUT, POLL_PAUSE,
+        PROLONGED_OUTAGE_AFTER, RATE_INTERVAL_MIN, RATE_WINDOW, READY_OBSERVATION_AGE_MAX,
     },
 };
 use bulkhead_model::{
     CellId, NodeId,
     api::{
         cell::{MemberRole, NodeLoad, NodeStatus, StorageAmount},
-        control_plane::Stats,
+        control_plane::ResourceAmounts,
     },
 };
 use bulkhead_service::env::Clock;
@@ -30,7 +30,7 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CellObservation {
     pub observed_at: Instant,
-    pub stats: Stats,
+    pub stats: ResourceAmounts,
     /// The storage that accounts have reserved but not used. `None` if the cell does not report it.
     reserved_unused: Option<StorageAmount>,
     /// The build of the nodes that responded, or the list of their builds if they differ.
@@ -38,7 +38,7 @@ pub struct CellObservation {
     /// Whether all nodes responded.
     pub all_responded: bool,
     /// Number of ready nodes.
-    pub ready_nodes: u64,
+    pub ready_node_count: u64,
     roles: Vec<MemberRole>,
     /// Whether there was a recent earlier observation, from which the request rate can be calculated.
     pub has_previous: bool,
@@ -92,7 +92,7 @@ pub struct Outage {
 
 /// The observations of all cells, shared between the observers and account placement. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct CellWatch {
+pub struct CellMonitor {
     clock: Clock,
     /// The time at which this process started observing.
     started_at: Instant,
@@ -103,7 +103,7 @@ pub struct CellWatch {
     reports: Arc<Mutex<HashMap<CellId, Arc<CellReport>>>>,
 }
 
-impl CellWatch {
+impl CellMonitor {
     pub fn new(clock: Clock) -> Self {
         let started_at = clock.now();
         Self {
@@ -125,7 +125,7 @@ impl CellWatch {
     }
 
     /// The state of a cell's nodes, or `None` if the cell has not been observed recently.
-    pub fn report(&self, cell: &CellId) -> Option<Arc<CellReport>> {
+    pub fn recent_report(&self, cell: &CellId) -> Option<Arc<CellReport>> {
         self.reports
             .lock()
             .get(cell)
@@ -142,29 +142,31 @@ impl CellWatch {
     }
 
     /// The latest observation of a cell, unless it is too old.
-    pub fn latest(&self, cell: &CellId) -> Option<CellObservation> {
+    pub fn recent_observation(&self, cell: &CellId) -> Option<CellObservation> {
         let now = self.clock.now();
         self.observations
             .lock()
             .get(cell)
-            .filter(|observation| now.saturating_duration_since(observation.observed_at) < USAGE_AGE_MAX)
+            .filter(|observation| now.saturating_duration_since(observation.observed_at) < CELL_OBSERVATION_AGE_MAX)
             .cloned()
     }
 
     /// Returns the health of a cell. A cell without an observation counts as unreachable only once this process has
-    /// been running for [`USAGE_AGE_MAX`]. Until then its health is unknown.
+    /// been running for [`CELL_OBSERVATION_AGE_MAX`]. Until then its health is unknown.
     pub fn health(&self, cell: &CellId) -> CellHealth {
         let now = self.clock.now();
-        match self.latest(cell) {
+        match self.recent_observation(cell) {
             Some(observation)
                 if now.saturating_duration_since(observation.observed_at) <= READY_OBSERVATION_AGE_MAX =>
             {
                 match observation.failures {
                     Some((failed, total)) => CellHealth::Failing { failed, total },
-                    None => CellHealth::Ready(observation.ready_nodes),
+                    None => CellHealth::ReadyNodes(observation.ready_node_count),
                 }
             }
-            None if now.saturating_duration_since(self.started_at) >= USAGE_AGE_MAX => CellHealth::Unreachable,
+            None if now.saturating_duration_since(self.started_at) >= CELL_OBSERVATION_AGE_MAX => {
+                CellHealth::Unreachable
+            }
             Some(_) | None => CellHealth::Unknown,
         }
     }
@@ -174,10 +176,10 @@ impl CellWatch {
     ///
     /// The directory may have newer reservations. They may overlap with the observed usage, so the result is the larger
     /// of the observed value and the directory's total of reservations, and not their sum.
-    pub fn used_capacity(&self, id: &CellId, cell: &Cell) -> Stats {
+    pub fn used_capacity(&self, id: &CellId, cell: &Cell) -> ResourceAmounts {
         let observations = self.observations.lock();
         let Some(CellObservation { stats, reserved_unused, .. }) = observations.get(id) else {
-            return Stats::default();
+            return ResourceAmounts::default();
         };
         let unused = reserved_unused.unwrap_or_default();
         let reserved = &cell.reserved;
@@ -185,7 +187,7 @@ impl CellWatch {
         // Cap the unused amount at the total of all reservations. A cell with an older build also counts quotas as
         // reserved, and would report too much.
         let used = |reserved: u64, stored: u64, unused: u64| reserved.max(stored.saturating_add(unused.min(reserved)));
-        Stats {
+        ResourceAmounts {
             bytes: used(reserved.bytes, stats.bytes, unused.bytes),
             objects: used(reserved.objects, stats.objects, unused.objects),
             ..*stats
@@ -193,12 +195,12 @@ impl CellWatch {
     }
 
     /// Returns a cell's usage at the last observation, however old that is.
-    pub fn last_stats(&self, cell: &CellId) -> Option<Stats> {
+    pub fn last_stats(&self, cell: &CellId) -> Option<ResourceAmounts> {
         self.observations.lock().get(cell).map(|observation| observation.stats)
     }
 
     /// The slots and votes of a cell's nodes at the last observation, however old.
-    pub fn roles(&self, cell: &CellId) -> Vec<MemberRole> {
+    pub fn member_roles(&self, cell: &CellId) -> Vec<MemberRole> {
         self.observations.lock().get(cell).map(|observation| observation.roles.clone()).unwrap_or_default()
     }
 
@@ -216,7 +218,12 @@ impl CellWatch {
 
     /// Queries the selected cells again if they were down at the last observation, so that a command does not act on a
     /// past outage.
-    pub async fn recheck(&self, cells: &Cells, records: &[(CellId, Cell)], is_needed: impl Fn(&CellId) -> bool) {
+    pub async fn recheck_down_cells(
+        &self,
+        cells: &CellAdminClient,
+        records: &[(CellId, Cell)],
+        is_needed: impl Fn(&CellId) -> bool,
+    ) {
         let mut checks = Vec::new();
         for (id, cell) in records {
             if is_needed(id) && cell::is_routed(&cell.state) {
@@ -228,12 +235,12 @@ impl CellWatch {
 
     /// Clears a cell's outage if a node is serving. A cell with a majority of running voters is probably starting, so
     /// this waits up to [`CELL_START_WAIT`] for it.
-    async fn wait_for_startup(&self, cells: &Cells, id: &CellId, cell: &Cell) {
+    async fn wait_for_startup(&self, cells: &CellAdminClient, id: &CellId, cell: &Cell) {
         let deadline = self.clock.now() + CELL_START_WAIT;
         while self.outage(id).is_some() {
             let queried_at = self.clock.now();
             let nodes = join_all(cell.nodes.iter().map(|node| async move {
-                let response = tokio::time::timeout(RECHECK_TIMEOUT, cells.status(id, node.admin)).await;
+                let response = tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells.node_status(id, node.admin)).await;
                 (node.node, response.as_ref().map_or(NodeReport::Unreachable, to_node_report))
             }))
             .await;
@@ -243,8 +250,8 @@ impl CellWatch {
                 return;
             }
 
-            let roles = self.roles(id);
-            let voters = nodes.iter().filter(|(node, _)| roles.iter().all(|role| role.node != *node || role.votes));
+            let roles = self.member_roles(id);
+            let voters = nodes.iter().filter(|(node, _)| roles.iter().all(|role| role.node != *node || role.is_voter));
             let running_voters =
                 voters.clone().filter(|(_, report)| matches!(report, NodeReport::WaitingFor(_))).count();
             if 2 * running_voters <= voters.count() || self.clock.now() >= deadline {
@@ -281,11 +288,11 @@ impl CellWatch {
     }
 
     /// Queries all nodes of a cell directly, and stores the observation.
-    pub async fn observe(&self, cells: &Cells, id: &CellId, cell: &Cell) {
+    pub async fn observe(&self, cells: &CellAdminClient, id: &CellId, cell: &Cell) {
         let queried_at = self.clock.now();
         // Query all nodes concurrently, so that nodes that hang time out together.
-        let responses = join_all(cell.nodes.iter().map(|node| cells.status(id, node.admin)));
-        let (responses, load) = tokio::join!(responses, cells.load(id, &cell.nodes));
+        let responses = join_all(cell.nodes.iter().map(|node| cells.node_status(id, node.admin)));
+        let (responses, load) = tokio::join!(responses, cells.load_report(id, &cell.nodes));
         let responses: Vec<_> = cell.nodes.iter().map(|node| node.node).zip(&responses).collect();
         let loads = load.iter().flat_map(|load| &load.nodes);
         let counters = loads.filter_map(|entry| Some((entry.node, entry.load.as_ref()?.into()))).collect();
@@ -311,7 +318,9 @@ impl CellWatch {
         min_interval: Duration,
     ) {
         // If the admin token could not be loaded, no node was queried, so the errors do not indicate an outage.
-        if !responses.iter().any(|(_, response)| matches!(response, Err(CellError::Token(_) | CellError::Directory(_))))
+        if !responses
+            .iter()
+            .any(|(_, response)| matches!(response, Err(CellError::AdminToken(_) | CellError::Directory(_))))
         {
             let node_reports = responses.iter().map(|(node, response)| (*node, to_node_report(response)));
             self.update_outage(id, &node_reports.collect::<Vec<_>>(), queried_at);
@@ -322,7 +331,7 @@ impl CellWatch {
             return;
         }
 
-        let previous = self.latest(id);
+        let previous = self.recent_observation(id);
         let now = self.clock.now();
         let average = previous.as_ref().and_then(|previous| update_average_rate(previous, &counters, now));
         let failures = previous.as_ref().and_then(|previous| {
@@ -332,10 +341,11 @@ impl CellWatch {
 
         let requests_per_second = average.map_or(0, |average| average.admissions_per_1000_seconds / 1_000);
         // The node with the highest applied index has the most recent usage.
-        let latest_status = statuses.iter().max_by_key(|status| status.applied);
+        let latest_status = statuses.iter().max_by_key(|status| status.applied_index);
         let (usage, roles) = latest_status.map(|status| (status.usage, status.roles.clone())).unwrap_or_default();
         let bytes = usage.occupied_bytes().saturating_add(usage.replication_overhead.unwrap_or(0));
-        let stats = Stats { accounts: usage.accounts, bytes, objects: usage.objects, requests: requests_per_second };
+        let stats =
+            ResourceAmounts { accounts: usage.accounts, bytes, objects: usage.objects, requests: requests_per_second };
         let builds: Vec<NodeObservation> =
             statuses.iter().map(|status| NodeObservation::Ready { build: status.build.clone() }).collect();
         let ready_nodes = statuses.iter().filter(|status| status.ready).count() as u64;
@@ -351,7 +361,7 @@ impl CellWatch {
             reserved_unused,
             build,
             all_responded,
-            ready_nodes,
+            ready_node_count: ready_nodes,
             roles,
             has_previous,
             failures,
@@ -365,15 +375,15 @@ impl CellWatch {
 
 fn to_node_report(response: &Result<NodeStatus, CellError>) -> NodeReport {
     match response {
-        Ok(status) if status.serves.unwrap_or(status.ready) => NodeReport::Serving,
-        Ok(status) => NodeReport::WaitingFor(status.waits_for.clone()),
-        Err(CellError::Untrusted { reason, .. }) => NodeReport::Untrusted(reason.clone()),
+        Ok(status) if status.is_serving.unwrap_or(status.ready) => NodeReport::Serving,
+        Ok(status) => NodeReport::WaitingFor(status.readiness_blockers.clone()),
+        Err(CellError::TlsRejected { reason, .. }) => NodeReport::Untrusted(reason.clone()),
         Err(
             CellError::Unreachable { .. }
-            | CellError::Unknown { .. }
+            | CellError::OutcomeUnknown { .. }
             | CellError::Rejected { .. }
             | CellError::Directory(_)
-            | CellError::Token(_),
+            | CellError::AdminToken(_),
         ) => NodeReport::Unreachable,
     }
 }
@@ -427,10 +437,10 @@ fn admission_rate(previous: &CellObservation, counters: &HashMap<NodeId, Request
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::USAGE_INTERVAL;
+    use crate::limits::CELL_OBSERVATION_INTERVAL;
 
     fn observation_at(observed_at: Instant, average: Option<AverageRate>) -> CellObservation {
-        let stats = Stats::default();
+        let stats = ResourceAmounts::default();
         let build = Ok(String::new());
         let counters = admission_counters(100, 1_000);
         let all_responded = true;
@@ -442,7 +452,7 @@ mod tests {
             reserved_unused: None,
             build,
             all_responded,
-            ready_nodes: 2,
+            ready_node_count: 2,
             roles: Vec::new(),
             has_previous,
             failures: None,
@@ -458,7 +468,7 @@ mod tests {
 
     #[test]
     fn stale_observation_does_not_restore_outage() {
-        let watch = CellWatch::new(Clock::system());
+        let watch = CellMonitor::new(Clock::system());
         let cell = "c1".parse().expect("a label");
         for (second, report, is_down) in
             [(1, NodeReport::Serving, false), (0, NodeReport::Unreachable, false), (2, NodeReport::Unreachable, true)]
@@ -493,7 +503,7 @@ mod tests {
     fn average_rate_damps_short_peak_and_follows_sustained_load() {
         let now = Clock::system().now();
         let busy_counters = admission_counters(1_100, 2_000);
-        let later = now + USAGE_INTERVAL;
+        let later = now + CELL_OBSERVATION_INTERVAL;
         let next_average =
             |previous, counters| update_average_rate(&observation_at(now, previous), counters, later).expect("a rate");
         let quiet = AverageRate { admissions_per_1000_seconds: 0, window: RATE_WINDOW };
@@ -521,14 +531,14 @@ mod tests {
         let now = Clock::system().now();
         let busy_counters = admission_counters(1_100, 2_000);
         let idle_counters = admission_counters(100, 1_000);
-        let later = now + USAGE_INTERVAL;
+        let later = now + CELL_OBSERVATION_INTERVAL;
         let first = update_average_rate(&observation_at(now, None), &busy_counters, later);
 
         assert_eq!(
             first,
             Some(AverageRate {
-                admissions_per_1000_seconds: 2_000_000 / USAGE_INTERVAL.as_secs(),
-                window: USAGE_INTERVAL
+                admissions_per_1000_seconds: 2_000_000 / CELL_OBSERVATION_INTERVAL.as_secs(),
+                window: CELL_OBSERVATION_INTERVAL
             })
         );
 
@@ -536,8 +546,8 @@ mod tests {
         assert_eq!(
             next,
             Some(AverageRate {
-                admissions_per_1000_seconds: 1_000_000 / USAGE_INTERVAL.as_secs(),
-                window: USAGE_INTERVAL * 2
+                admissions_per_1000_seconds: 1_000_000 / CELL_OBSERVATION_INTERVAL.as_secs(),
+                window: CELL_OBSERVATION_INTERVAL * 2
             })
         );
     }

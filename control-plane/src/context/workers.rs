@@ -8,7 +8,7 @@ use crate::{
 };
 use bulkhead_service::{
     env::Clock,
-    jobs::{Job, Progress},
+    jobs::{Job, JobProgress},
 };
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use std::{
@@ -61,11 +61,11 @@ impl<P: WorkerPool> Job for PoolController<P> {
         for work in due_work.iter().flatten() {
             self.workers.start(work.clone(), |work| self.pool.worker(self.cx.clone(), work));
         }
-        self.workers.run(&self.cx.env.clock, &self.cx.wake, RECONCILE_INTERVAL).await?;
+        self.workers.run(&self.cx.env.clock, &self.cx.controller_wakeup, RECONCILE_INTERVAL).await?;
         due_work.map(|_| Duration::ZERO).map_err(|error| error.to_string())
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("workers", self.workers.active_work.len() as u64)].into()
     }
 }
@@ -143,7 +143,7 @@ impl<W: Ord + Clone + Debug + Send + 'static> Workers<W> {
                 }
             }
             () = wake.notified() => {}
-            () = clock.pause(interval) => {}
+            () = clock.sleep_coarse(interval) => {}
         }
 
         self.last_failure.take_if(|(failed_at, _)| clock.now() - *failed_at > WORKER_FAILURE_REPORT_DURATION);

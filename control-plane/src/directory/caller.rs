@@ -20,11 +20,11 @@ tokio::task_local! {
 }
 
 /// Runs `work` on behalf of `caller`.
-pub async fn scope<F: Future>(caller: Caller, work: F) -> F::Output {
+pub async fn run_as<F: Future>(caller: Caller, work: F) -> F::Output {
     CALLER.scope(caller, work).await
 }
 
 /// The current caller's name, or [`INTERNAL_CALLER`] outside of a request.
-pub fn name() -> String {
+pub fn current_name() -> String {
     CALLER.try_with(|caller| caller.name.clone()).unwrap_or_else(|_| INTERNAL_CALLER.to_owned())
 }

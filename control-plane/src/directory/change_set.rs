@@ -6,24 +6,25 @@
 //! entries.
 
 use super::{
-    command::{CommandResult, CommandSet, Envelope, Rejection, recovery::ImportedRow},
+    command::{CommandEnvelope, CommandResult, DirectoryCommand, Rejection, recovery::ImportedRow},
     format::{self, Record},
     keys, read,
     record::{
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        IdempotentRequest, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
+        DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
+        TokenRecord,
         deleted_or_lost::WrittenOffAccount,
-        fleet::{Fleet, Hold},
+        fleet::{FleetRecord, RecoveryHold},
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
-        rollout::{BuildRollout, Proofs},
+        rollout::{BuildProofs, BuildRollout},
         setting::SettingsVersion,
     },
 };
-use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENCY_KEYS_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
+use crate::limits::{AUDIT_KEPT, IDEMPOTENCY_KEYS_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT, ROUTING_CHANGES_KEPT};
 use bulkhead_api::{OperationKind, OperationState, OperationStep, Role};
 use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName, Timestamp, api::control_plane::AccountState, routing};
-use bulkhead_raft_store::{Family, Mutation, Reader, StoreError};
+use bulkhead_raft_store::{Mutation, StateColumnFamily, StateReader, StoreError};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -39,13 +40,13 @@ pub enum ApplyError {
 }
 
 /// The result of applying a command, or of one step that may reject it.
-pub type Decision<T = CommandResult> = Result<T, ApplyError>;
+pub type ApplyResult<T = CommandResult> = Result<T, ApplyError>;
 
 pub struct ChangeSet<'a> {
-    pub view: &'a dyn Reader,
-    pub meta: Meta,
+    pub view: &'a dyn StateReader,
+    pub meta: DirectoryMeta,
     /// The newest format that all members of the Raft group can read.
-    pub format: u8,
+    pub format_version: u8,
     /// Whether the command only copies existing state from cells or a snapshot. Such a command does not add or remove
     /// restrictions as a side effect.
     pub is_import: bool,
@@ -58,17 +59,21 @@ pub struct ChangeSet<'a> {
 
 impl<'a> ChangeSet<'a> {
     /// Starts a command. Its time is never earlier than that of a previous command.
-    pub fn new(view: &'a dyn Reader, format: u8, envelope: &Envelope<impl CommandSet>) -> Result<Self, StoreError> {
+    pub fn new(
+        view: &'a dyn StateReader,
+        format: u8,
+        envelope: &CommandEnvelope<impl DirectoryCommand>,
+    ) -> Result<Self, StoreError> {
         let mut meta = read::meta(view)?;
         let counters = read::counters(view)?;
-        meta.time = meta.time.max(envelope.time);
+        meta.last_command_at = meta.last_command_at.max(envelope.time);
 
         let caller = envelope.caller.clone();
         let action = envelope.command.name();
         Ok(Self {
             view,
             meta,
-            format,
+            format_version: format,
             is_import: false,
             counters,
             initial_counters: counters,
@@ -79,8 +84,8 @@ impl<'a> ChangeSet<'a> {
     }
 
     /// The time of the command.
-    pub fn time(&self) -> Timestamp {
-        self.meta.time
+    pub fn command_time(&self) -> Timestamp {
+        self.meta.last_command_at
     }
 
     /// Returns the caller's name, which is empty for commands of format 1.
@@ -95,12 +100,12 @@ impl<'a> ChangeSet<'a> {
     }
 
     /// Reads an account, or rejects the command if there is none.
-    pub fn require_account(&self, id: AccountId) -> Decision<Account> {
+    pub fn require_account(&self, id: AccountId) -> ApplyResult<Account> {
         Ok(read::account(self.view, id)?.ok_or(Rejection::NoSuchAccount(id))?)
     }
 
     /// Reads an account, or rejects the command unless the account is active.
-    pub fn require_active_account(&self, id: AccountId) -> Decision<Account> {
+    pub fn require_active_account(&self, id: AccountId) -> ApplyResult<Account> {
         let account = self.require_account(id)?;
         if account.state != AccountState::Active {
             return Err(Rejection::AccountNotActive { account: id, state: account.state }.into());
@@ -109,7 +114,7 @@ impl<'a> ChangeSet<'a> {
     }
 
     /// Reads a cell, or rejects the command if there is none.
-    pub fn require_cell(&self, id: &CellId) -> Decision<Cell> {
+    pub fn require_cell(&self, id: &CellId) -> ApplyResult<Cell> {
         Ok(read::cell(self.view, id)?.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
     }
 
@@ -117,22 +122,22 @@ impl<'a> ChangeSet<'a> {
         &self.mutations
     }
 
-    pub fn put<T: Record>(&mut self, family: Family, key: Vec<u8>, value: &T) {
+    pub fn put<T: Record>(&mut self, family: StateColumnFamily, key: Vec<u8>, value: &T) {
         self.mutations.push(Mutation::Put { family, key, value: format::encode(value) });
     }
 
-    pub fn delete(&mut self, family: Family, key: Vec<u8>) {
+    pub fn delete(&mut self, family: StateColumnFamily, key: Vec<u8>) {
         self.mutations.push(Mutation::Delete { family, key });
     }
 
     pub fn put_account(&mut self, id: AccountId, record: &Account) -> Result<(), StoreError> {
-        self.audit(format!("account {id}"), read::account(self.view, id)?.as_ref(), Some(record));
+        self.audit_change(format!("account {id}"), read::account(self.view, id)?.as_ref(), Some(record));
         self.put(keys::ACCOUNTS, keys::account(id), record);
         Ok(())
     }
 
     pub fn delete_account(&mut self, id: AccountId) -> Result<(), StoreError> {
-        self.audit(format!("account {id}"), read::account(self.view, id)?.as_ref(), None);
+        self.audit_change(format!("account {id}"), read::account(self.view, id)?.as_ref(), None);
         self.delete(keys::ACCOUNTS, keys::account(id));
         Ok(())
     }
@@ -151,27 +156,27 @@ impl<'a> ChangeSet<'a> {
     }
 
     pub fn put_email(&mut self, normalized_email: &str, account: AccountId) {
-        self.put(keys::EMAILS, normalized_email.into(), &EmailHolder(account));
+        self.put(keys::EMAILS, normalized_email.into(), &EmailOwner(account));
     }
 
     pub fn delete_email(&mut self, normalized_email: &str) {
         self.delete(keys::EMAILS, normalized_email.into());
     }
 
-    pub fn put_key(&mut self, id: &AccessKeyId, record: &Key) -> Result<(), StoreError> {
-        self.audit(format!("key {id}"), read::key(self.view, id)?.as_ref(), Some(record));
-        self.put(keys::KEYS, keys::key(id), record);
+    pub fn put_key(&mut self, id: &AccessKeyId, record: &AccessKeyRecord) -> Result<(), StoreError> {
+        self.audit_change(format!("key {id}"), read::access_key(self.view, id)?.as_ref(), Some(record));
+        self.put(keys::ACCESS_KEYS, keys::access_key(id), record);
         Ok(())
     }
 
     pub fn delete_key(&mut self, id: &AccessKeyId) -> Result<(), StoreError> {
-        self.audit(format!("key {id}"), read::key(self.view, id)?.as_ref(), None);
-        self.delete(keys::KEYS, keys::key(id));
+        self.audit_change(format!("key {id}"), read::access_key(self.view, id)?.as_ref(), None);
+        self.delete(keys::ACCESS_KEYS, keys::access_key(id));
         Ok(())
     }
 
     pub fn put_cell(&mut self, id: &CellId, record: &Cell) -> Result<(), StoreError> {
-        self.audit(format!("cell {id}"), read::cell(self.view, id)?.as_ref(), Some(record));
+        self.audit_change(format!("cell {id}"), read::cell(self.view, id)?.as_ref(), Some(record));
         self.put(keys::CELLS, keys::cell(id), record);
         Ok(())
     }
@@ -183,7 +188,7 @@ impl<'a> ChangeSet<'a> {
     }
 
     pub fn delete_cell(&mut self, id: &CellId) -> Result<(), StoreError> {
-        self.audit(format!("cell {id}"), read::cell(self.view, id)?.as_ref(), None);
+        self.audit_change(format!("cell {id}"), read::cell(self.view, id)?.as_ref(), None);
         self.delete(keys::CELLS, keys::cell(id));
         self.delete(keys::CERTIFICATES, keys::cell(id));
         self.delete(keys::META, keys::probe_results(id));
@@ -193,7 +198,7 @@ impl<'a> ChangeSet<'a> {
     /// Stores a move that has started or has advanced by a step.
     pub fn put_move(&mut self, id: AccountId, record: &MoveRecord) -> Result<(), StoreError> {
         let before = read::moves::running_move(self.view, id)?.map(|before| before.state);
-        self.audit(format!("move of account {id}"), before.as_ref(), Some(&record.state));
+        self.audit_change(format!("move of account {id}"), before.as_ref(), Some(&record.state));
         self.put_move_unaudited(id, record);
         Ok(())
     }
@@ -214,33 +219,37 @@ impl<'a> ChangeSet<'a> {
 
     /// Stores or deletes the record of an account's copy in a cell. Only changes of its state are audited.
     pub fn put_copy(&mut self, id: AccountId, cell: &CellId, record: Option<&CopyRecord>) -> Result<(), StoreError> {
-        let before = read::moves::copy(self.view, id, cell)?.map(|before| before.state);
+        let before = read::moves::account_copy(self.view, id, cell)?.map(|before| before.state);
         let kind = if record.is_some_and(|record| record.standby.is_some()) { "standby" } else { "copy" };
-        self.audit(
+        self.audit_change(
             format!("{kind} of account {id} in cell {cell}"),
             before.as_ref(),
             record.map(|record| &record.state),
         );
 
-        self.put_or_delete(keys::copy(id, cell), record);
+        self.put_or_delete_meta(keys::account_copy(id, cell), record);
         Ok(())
     }
 
     pub fn put_drain(&mut self, cell: &CellId, record: Option<&Drain>) -> Result<(), StoreError> {
-        self.audit(format!("drain of cell {cell}"), read::moves::drain(self.view, cell)?.as_ref(), record);
-        self.put_or_delete(keys::drain(cell), record);
+        self.audit_change(format!("drain of cell {cell}"), read::moves::drain(self.view, cell)?.as_ref(), record);
+        self.put_or_delete_meta(keys::drain(cell), record);
         Ok(())
     }
 
     pub fn put_host(&mut self, name: &HostName, record: &HostRecord) -> Result<(), StoreError> {
         let before = read::hosts::host(self.view, name)?;
-        self.audit(format!("host {name}"), before.map(redact_token).as_ref(), Some(&redact_token(record.clone())));
+        self.audit_change(
+            format!("host {name}"),
+            before.map(redact_token).as_ref(),
+            Some(&redact_token(record.clone())),
+        );
         self.put(keys::META, keys::host(name), record);
         Ok(())
     }
 
     pub fn remove_host(&mut self, name: &HostName, record: &HostRecord) {
-        self.audit(format!("host {name}"), Some(&redact_token(record.clone())), None);
+        self.audit_change(format!("host {name}"), Some(&redact_token(record.clone())), None);
         self.delete(keys::META, keys::host(name));
         self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
     }
@@ -249,12 +258,12 @@ impl<'a> ChangeSet<'a> {
         self.put(keys::META, keys::ROLLOUT_KEY.into(), record);
     }
 
-    pub fn put_proofs(&mut self, proofs: &Proofs) {
-        self.put(keys::META, keys::PROOFS_KEY.into(), proofs);
+    pub fn put_proofs(&mut self, proofs: &BuildProofs) {
+        self.put(keys::META, keys::BUILD_PROOFS_KEY.into(), proofs);
     }
 
     /// Stores or deletes a record of [`keys::META`], without an audit entry.
-    pub fn put_or_delete<T: Record>(&mut self, key: Vec<u8>, record: Option<&T>) {
+    pub fn put_or_delete_meta<T: Record>(&mut self, key: Vec<u8>, record: Option<&T>) {
         match record {
             Some(record) => self.put(keys::META, key, record),
             None => self.delete(keys::META, key),
@@ -269,7 +278,7 @@ impl<'a> ChangeSet<'a> {
         self.put(keys::BLUEPRINTS, hash.into(), &BlueprintRecord { text });
     }
 
-    pub fn put_bucket(&mut self, name: &str, record: &Bucket) {
+    pub fn put_bucket(&mut self, name: &str, record: &BucketRecord) {
         self.put(keys::BUCKETS, name.into(), record);
     }
 
@@ -287,35 +296,35 @@ impl<'a> ChangeSet<'a> {
 
     pub fn put_token(&mut self, name: &str, record: &TokenRecord) -> Result<(), StoreError> {
         let before = read::token(self.view, name)?.map(|before| before.role);
-        self.audit(format!("token {name}"), before.as_ref(), Some(&record.role));
+        self.audit_change(format!("token {name}"), before.as_ref(), Some(&record.role));
         self.put(keys::TOKENS, name.into(), record);
         Ok(())
     }
 
     pub fn delete_token(&mut self, name: &str) -> Result<(), StoreError> {
         let role = read::token(self.view, name)?.map(|record| record.role);
-        self.audit(format!("token {name}"), role.as_ref(), None);
+        self.audit_change(format!("token {name}"), role.as_ref(), None);
         self.delete(keys::TOKENS, name.into());
         Ok(())
     }
 
     pub fn revoke_initial_token(&mut self, digest: &str) {
-        self.audit("token admin".into(), Some(&Role::Admin), None);
+        self.audit_change("token admin".into(), Some(&Role::Admin), None);
         self.put(keys::META, keys::revoked_token(digest), &());
     }
 
     /// Stores the identity of the fleet.
-    pub fn put_fleet(&mut self, fleet: &Fleet) -> Result<(), StoreError> {
-        self.audit("fleet".into(), read::fleet(self.view)?.as_ref(), Some(fleet));
+    pub fn put_fleet(&mut self, fleet: &FleetRecord) -> Result<(), StoreError> {
+        self.audit_change("fleet".into(), read::fleet(self.view)?.as_ref(), Some(fleet));
         self.put(keys::META, keys::FLEET_KEY.into(), fleet);
         Ok(())
     }
 
     /// Stores a row of a snapshot of the directory.
-    pub fn import(&mut self, family: Family, row: ImportedRow) -> Result<(), StoreError> {
+    pub fn import(&mut self, family: StateColumnFamily, row: ImportedRow) -> Result<(), StoreError> {
         if family == keys::META && row.key == keys::META_KEY {
-            let meta: Meta = format::decode(&row.value)?;
-            self.meta = Meta { time: self.meta.time.max(meta.time), ..meta };
+            let meta: DirectoryMeta = format::decode(&row.value)?;
+            self.meta = DirectoryMeta { last_command_at: self.meta.last_command_at.max(meta.last_command_at), ..meta };
             return Ok(());
         }
         self.mutations.push(Mutation::Put { family, key: row.key, value: row.value });
@@ -340,19 +349,19 @@ impl<'a> ChangeSet<'a> {
 
     /// Publishes a change to routers under the next version, and deletes the change that falls out of the retention
     /// window.
-    pub fn publish(&mut self, change: &routing::Change) {
+    pub fn publish_routing_change(&mut self, change: &routing::RoutingChange) {
         self.meta.routing_version += 1;
         let version = self.meta.routing_version;
-        self.put(keys::CHANGES, keys::change(version), &PublishedChange(change.clone()));
-        if let Some(expired) = version.checked_sub(CHANGES_KEPT).filter(|&expired| expired > 0) {
-            self.delete(keys::CHANGES, keys::change(expired));
+        self.put(keys::ROUTING_CHANGES, keys::routing_change(version), &RoutingChangeRecord(change.clone()));
+        if let Some(expired) = version.checked_sub(ROUTING_CHANGES_KEPT).filter(|&expired| expired > 0) {
+            self.delete(keys::ROUTING_CHANGES, keys::routing_change(expired));
         }
     }
 
     /// Deletes all stored routing changes.
     pub fn clear_changes(&mut self) -> Result<(), StoreError> {
-        for key in read::scan(self.view, keys::CHANGES, &[], usize::MAX, |key, _| Ok(key.to_vec()))? {
-            self.delete(keys::CHANGES, key);
+        for key in read::scan(self.view, keys::ROUTING_CHANGES, &[], usize::MAX, |key, _| Ok(key.to_vec()))? {
+            self.delete(keys::ROUTING_CHANGES, key);
         }
         Ok(())
     }
@@ -382,16 +391,16 @@ impl<'a> ChangeSet<'a> {
     ) -> Result<u64, StoreError> {
         self.counters.last_operation += 1;
         let number = self.counters.last_operation;
-        let now = self.time();
+        let now = self.command_time();
         let steps = vec![OperationStep { at: now, description: step.into() }];
         let record = OperationRecord { kind, target, state, steps, started_at: now, started_by: self.caller() };
-        self.put(keys::OPERATIONS, keys::number(number), &record);
+        self.put(keys::OPERATIONS, keys::numbered_record(number), &record);
 
         if let Some(expired) = number.checked_sub(OPERATIONS_KEPT).filter(|&expired| expired > 0) {
             let is_finished =
                 read::operation(self.view, expired)?.is_some_and(|old| old.state != OperationState::Running);
             if is_finished {
-                self.delete(keys::OPERATIONS, keys::number(expired));
+                self.delete(keys::OPERATIONS, keys::numbered_record(expired));
             }
         }
 
@@ -414,60 +423,60 @@ impl<'a> ChangeSet<'a> {
             if record.steps.len() >= OPERATION_STEPS_MAX {
                 record.steps.remove(1);
             }
-            record.steps.push(OperationStep { at: self.time(), description });
+            record.steps.push(OperationStep { at: self.command_time(), description });
         }
 
         record.state = state;
-        self.put(keys::OPERATIONS, keys::number(number), &record);
+        self.put(keys::OPERATIONS, keys::numbered_record(number), &record);
         Ok(())
     }
 
     /// Stores a new request under its idempotency key, and deletes the request that falls out of the retention window.
     pub fn start_idempotent_request(&mut self, key: String, request_digest: String) -> Result<(), StoreError> {
-        self.counters.last_idempotent += 1;
-        let number = self.counters.last_idempotent;
+        self.counters.idempotent_request_count += 1;
+        let number = self.counters.idempotent_request_count;
         self.put_idempotent_request(
             &key,
-            &IdempotentRequest { request_digest, started_at: self.time(), response: None },
+            &IdempotentRequest { request_digest, started_at: self.command_time(), response: None },
         );
 
-        self.put(keys::IDEMPOTENT, keys::idempotent_number(number), &IdempotencyKey(key));
+        self.put(keys::IDEMPOTENT_REQUESTS, keys::idempotent_number(number), &IdempotencyKey(key));
         if let Some(expired) = number.checked_sub(IDEMPOTENCY_KEYS_KEPT).filter(|&expired| expired > 0) {
             if let Some(old) = read::idempotency_key_by_number(self.view, expired)? {
                 self.delete_idempotent_request(&old);
             }
-            self.delete(keys::IDEMPOTENT, keys::idempotent_number(expired));
+            self.delete(keys::IDEMPOTENT_REQUESTS, keys::idempotent_number(expired));
         }
 
         Ok(())
     }
 
     pub fn put_idempotent_request(&mut self, key: &str, record: &IdempotentRequest) {
-        self.put(keys::IDEMPOTENT, keys::idempotent(key), record);
+        self.put(keys::IDEMPOTENT_REQUESTS, keys::idempotent_request(key), record);
     }
 
     pub fn delete_idempotent_request(&mut self, key: &str) {
-        self.delete(keys::IDEMPOTENT, keys::idempotent(key));
+        self.delete(keys::IDEMPOTENT_REQUESTS, keys::idempotent_request(key));
     }
 
-    pub fn audit<T: Serialize + PartialEq>(&mut self, target: String, before: Option<&T>, after: Option<&T>) {
+    pub fn audit_change<T: Serialize + PartialEq>(&mut self, target: String, before: Option<&T>, after: Option<&T>) {
         let to_json = |record: &T| serde_json::to_string(record).expect("records have string keys and plain values");
         if before != after {
             self.add_audit(target, before.map(to_json), after.map(to_json));
         }
     }
 
-    pub fn put_hold(&mut self, hold: Option<&Hold>) -> Result<(), StoreError> {
-        self.audit("hold of the recovery".into(), read::hold(self.view)?.as_ref(), hold);
-        self.put_or_delete(keys::HOLD_KEY.into(), hold);
+    pub fn put_hold(&mut self, hold: Option<&RecoveryHold>) -> Result<(), StoreError> {
+        self.audit_change("hold of the recovery".into(), read::recovery_hold(self.view)?.as_ref(), hold);
+        self.put_or_delete_meta(keys::HOLD_KEY.into(), hold);
         Ok(())
     }
 
     /// Puts the directory on hold, which blocks deletions, until an operator has reviewed the changes that a revoked
     /// token made. Routers continue to receive the routing table.
     pub fn hold_for_review(&mut self) -> Result<(), StoreError> {
-        if read::hold(self.view)?.is_none() {
-            self.put_hold(Some(&Hold { awaited_cells: BTreeSet::new() }))?;
+        if read::recovery_hold(self.view)?.is_none() {
+            self.put_hold(Some(&RecoveryHold { awaited_cells: BTreeSet::new() }))?;
         }
         Ok(())
     }
@@ -487,11 +496,11 @@ impl<'a> ChangeSet<'a> {
         let Some(caller) = self.caller.clone() else { return };
         self.counters.last_audit += 1;
         let number = self.counters.last_audit;
-        let now = self.time();
+        let now = self.command_time();
         let record = AuditRecord { at: now, caller, action: self.action.clone(), target, before, after };
-        self.put(keys::AUDIT, keys::number(number), &record);
+        self.put(keys::AUDIT, keys::numbered_record(number), &record);
         if let Some(expired) = number.checked_sub(AUDIT_KEPT).filter(|&expired| expired > 0) {
-            self.delete(keys::AUDIT, keys::number(expired));
+            self.delete(keys::AUDIT, keys::numbered_record(expired));
         }
     }
 

@@ -4,24 +4,25 @@
 use super::{
     command::{CommandResult, Rejection},
     record::{
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        IdempotentRequest, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        backups::{BackupPlan, ScheduleChanged, TargetChanged},
+        AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
+        DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
+        TokenRecord,
+        backups::{BackupPlan, ScheduleChangedAt, TargetChangedAt},
         deleted_or_lost::{
-            LastCheckpoint, ReservedName, StoredRestrictions, StoredTombstone, WrittenOffAccount, WrittenOffCell,
+            LastCheckpoint, ReservedBucketName, StoredRestrictions, StoredTombstone, WrittenOffAccount, WrittenOffCell,
         },
-        fleet::{Fleet, Hold},
-        generation::Generation,
+        fleet::{FleetRecord, RecoveryHold},
+        generation::VersionGeneration,
         hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
-        rollout::{BuildRollout, Proofs},
+        rollout::{BuildProofs, BuildRollout},
         setting::SettingsVersion,
     },
 };
 use bulkhead_api::CellState;
 use bulkhead_model::api::control_plane::AccountState;
 pub use bulkhead_raft_store::record::{Record, decode, encode};
-use bulkhead_raft_store::{later_fields, records};
+use bulkhead_raft_store::{fields_added_later, records};
 
 /// The initial format.
 pub const V1: u8 = 1;
@@ -56,10 +57,10 @@ pub const NEWEST: u8 = V13;
 
 records! {
     V1;
-    EmailHolder => "email",
-    Bucket => "bucket",
-    Meta => "meta",
-    PublishedChange => "change";
+    EmailOwner => "email",
+    BucketRecord => "bucket",
+    DirectoryMeta => "meta",
+    RoutingChangeRecord => "change";
     V2;
     IdempotencyKey => "idempotency key",
     CertificateRecord => "certificate",
@@ -73,7 +74,7 @@ records! {
     V4;
     BlueprintRecord => "blueprint";
     V7;
-    Fleet => "fleet",
+    FleetRecord => "fleet",
     WrittenOffAccount => "written-off account";
     V9;
     Drain => "drain";
@@ -81,69 +82,69 @@ records! {
     HostRecord => "host",
     RemovedHost => "removed host",
     BuildRollout => "rollout",
-    Proofs => "proofs of builds";
+    BuildProofs => "proofs of builds";
     V11;
     FailoverRecord => "failover",
     BackupPlan => "plan of backups";
     V12;
-    Generation => "generation",
-    Hold => "hold of a recovery",
+    VersionGeneration => "generation",
+    RecoveryHold => "hold of a recovery",
     StoredTombstone => "tombstone";
     V13;
     StoredRestrictions => "restrictions",
     LastCheckpoint => "a checkpoint",
     WrittenOffCell => "written-off cell",
-    TargetChanged => "time of the backup target",
-    ScheduleChanged => "last stop of backups",
-    ReservedName => "reserved bucket name";
+    TargetChangedAt => "time of the backup target",
+    ScheduleChangedAt => "last stop of backups",
+    ReservedBucketName => "reserved bucket name";
 }
 
 impl Record for MoveRecord {
     const TYPE_NAME: &'static str = "move";
     const NEWEST_FORMAT: u8 = V11;
 
-    later_fields! { |_| V9; purpose: V11 }
+    fields_added_later! { |_| V9; purpose: V11 }
 }
 
 impl Record for CopyRecord {
     const TYPE_NAME: &'static str = "copy of an account";
     const NEWEST_FORMAT: u8 = V11;
 
-    later_fields! { |_| V9; standby: V11 }
+    fields_added_later! { |_| V9; standby: V11 }
 }
 
 impl Record for Account {
     const TYPE_NAME: &'static str = "account";
     const NEWEST_FORMAT: u8 = V7;
 
-    later_fields! { |account| match account.state {
+    fields_added_later! { |account| match account.state {
             AccountState::Creating | AccountState::Active | AccountState::Deleting => V1,
             AccountState::Suspended | AccountState::Purging => V2,
             AccountState::Deleted => V7,
         };
         quota: V2,
         reserved: V2,
-        regions: V2,
+        allowed_regions: V2,
         anti_affinity_group: V2,
         placement: V2,
-        operation: V2,
+        last_operation_id: V2,
         settings_version: V2,
-        settings_in_cell: V2,
+        confirmed_settings_version: V2,
     }
 }
 
-impl Record for Key {
+impl Record for AccessKeyRecord {
     const TYPE_NAME: &'static str = "key";
     const NEWEST_FORMAT: u8 = V2;
 
-    later_fields! { |_| V1; disabled: V2 }
+    fields_added_later! { |_| V1; disabled: V2 }
 }
 
 impl Record for Cell {
     const TYPE_NAME: &'static str = "cell";
     const NEWEST_FORMAT: u8 = V7;
 
-    later_fields! { |cell| match cell.state {
+    fields_added_later! { |cell| match cell.state {
             CellState::Provisioning | CellState::Forming | CellState::Active | CellState::Failed { .. } => V1,
             CellState::Requested
             | CellState::Certifying
@@ -157,7 +158,7 @@ impl Record for Cell {
         declared_capacity: V2,
         reserved: V2,
         certificate: V2,
-        operation: V2,
+        last_operation_id: V2,
     }
 }
 
@@ -167,9 +168,9 @@ impl Record for CommandResult {
 
     fn version(&self) -> u8 {
         match self {
-            Self::Ok | Self::AccountPlaced { .. } | Self::Claimed { .. } => V1,
-            Self::Operation { .. } | Self::First | Self::Again { .. } => V2,
-            Self::Setting { .. } => V3,
+            Self::Ok | Self::AccountPlaced { .. } | Self::BucketClaimed { .. } => V1,
+            Self::OperationStarted { .. } | Self::NewRequest | Self::DuplicateRequest { .. } => V2,
+            Self::SettingChanged { .. } => V3,
         }
     }
 }
@@ -183,7 +184,7 @@ impl Record for Rejection {
             Self::AccountIdTaken(_)
             | Self::KeyIdTaken
             | Self::EmailTaken { .. }
-            | Self::NoRoom
+            | Self::NoCellHasCapacity
             | Self::NoSuchAccount(_)
             | Self::AccountNotActive { .. }
             | Self::AccountNotDeleting { .. }
@@ -195,36 +196,37 @@ impl Record for Rejection {
             | Self::NoSuchCell(_)
             | Self::CellExists { .. }
             | Self::TooManyCells { .. }
-            | Self::IllegalCellMove { .. }
-            | Self::CellPlanned(_)
+            | Self::InvalidCellTransition { .. }
+            | Self::CellAlreadyPlanned(_)
             | Self::CellNotActive { .. }
             | Self::NoSuchNode { .. }
             | Self::ReplacementUnderWay { .. }
             | Self::NoSuchReplacement { .. }
             | Self::BucketTaken
             | Self::TooManyBuckets { .. } => V1,
-            Self::CellMoved { .. }
+            Self::CellStateChanged { .. }
             | Self::CellHasAccounts { .. }
-            | Self::CellCannot { .. }
-            | Self::CellUnvouched { .. }
+            | Self::WrongCellState { .. }
+            | Self::CellNotCertified { .. }
             | Self::NoCellFits { .. }
             | Self::NoSuchOperation(_)
             | Self::TokenExists(_)
             | Self::NoSuchToken(_)
             | Self::TooManyTokens { .. }
             | Self::IdempotencyMismatch(_)
-            | Self::IllegalAccountMove { .. } => V2,
-            Self::SettingStale { .. }
-            | Self::SettingUnderWay { .. }
+            | Self::InvalidAccountTransition { .. } => V2,
+            Self::SettingVersionMismatch { .. }
+            | Self::SettingRolloutInProgress { .. }
             | Self::NoRollout(_)
             | Self::NothingToRollBack(_)
-            | Self::TooManyTargets { .. } => V3,
-            Self::FleetKnown(_) | Self::NotRecovering | Self::CannotReserve { .. } | Self::AccountNotDeleted { .. } => {
-                V7
-            }
+            | Self::TooManySettingOverrides { .. } => V3,
+            Self::FleetIdAlreadySet(_)
+            | Self::NotRecovering
+            | Self::CannotReserve { .. }
+            | Self::AccountNotDeleted { .. } => V7,
             Self::CannotMove { .. } => V9,
-            Self::NoSuchHost(_) | Self::Host { .. } | Self::Rollout { .. } => V10,
-            Self::Standby { .. } | Self::Backup { .. } => V11,
+            Self::NoSuchHost(_) | Self::HostConflict { .. } | Self::RolloutConflict { .. } => V10,
+            Self::StandbyConflict { .. } | Self::BackupConflict { .. } => V11,
             Self::Conflict { .. } => V12,
         }
     }
@@ -237,11 +239,11 @@ mod tests {
 
     #[test]
     fn truncated_overlong_or_newer_record_is_rejected() {
-        let valid = encode(&EmailHolder(AccountId::new(AccountId::FIRST).expect("in range")));
+        let valid = encode(&EmailOwner(AccountId::new(AccountId::FIRST).expect("in range")));
         let longer = [valid.as_slice(), &[0]].concat();
         let newer = [&[3], &valid[1..]].concat();
         for invalid in [&[][..], &valid[..2], &longer, &newer] {
-            assert!(decode::<EmailHolder>(invalid).is_err(), "{invalid:?}");
+            assert!(decode::<EmailOwner>(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{
     caller,
-    changes::{AccountWatch, CachedTable, Listeners, Tracker},
-    command::{CommandResult, DisasterCommand, Outcome, Proposal, Rejection},
+    changes::{AccountWatch, CachedTable, ChangeListeners, ChangeTracker},
+    command::{CommandOutcome, CommandResult, DisasterCommand, Proposal, Rejection},
     format, keys, read,
     record::Cell,
 };
@@ -23,7 +23,7 @@ pub enum DirectoryError {
     Unavailable(String),
     /// The command may have been executed, or may be executed later.
     #[error("the directory did not confirm in time: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
     /// The command was rejected and changed nothing. Retrying it would not help.
     #[error(transparent)]
     Rejected(#[from] Rejection),
@@ -37,7 +37,7 @@ pub struct Directory {
     replica: Replica,
     env: Env,
     change_notify: Arc<Notify>,
-    pub(super) listeners: Arc<Listeners>,
+    pub(super) listeners: Arc<ChangeListeners>,
     cells: Arc<Mutex<CachedTable<CellId, Cell>>>,
     pending: Arc<Mutex<CachedTable<keys::PendingItem, ()>>>,
 }
@@ -45,15 +45,16 @@ pub struct Directory {
 impl Directory {
     /// Wraps a replica whose machine is [`crate::machine::DirectoryMachine`].
     pub fn new(replica: Replica, env: Env) -> Self {
-        let listeners = Arc::<Listeners>::default();
-        replica.add_observer(Arc::<Listeners>::clone(&listeners));
+        let listeners = Arc::<ChangeListeners>::default();
+        replica.add_observer(Arc::<ChangeListeners>::clone(&listeners));
         let cells = CachedTable::new(
-            Tracker::new(keys::CELLS, ""),
+            ChangeTracker::new(keys::CELLS, ""),
             |key| read::parse_text_id("cell", key),
             |value| Ok(Some(format::decode(value)?)),
         );
 
-        let pending = CachedTable::new(Tracker::new(keys::PENDING, ""), read::parse_pending_key, |_| Ok(Some(())));
+        let pending =
+            CachedTable::new(ChangeTracker::new(keys::PENDING, ""), read::parse_pending_key, |_| Ok(Some(())));
         let cells = Arc::new(Mutex::new(cells));
         let pending = Arc::new(Mutex::new(pending));
         Self { replica, env, change_notify: Arc::default(), listeners, cells, pending }
@@ -63,13 +64,13 @@ impl Directory {
     /// timeout.
     pub async fn supports_format(&self, version: u8) -> bool {
         self.wait_for_format(version, self.env.clock.now() + FORMAT_VERSION_TIMEOUT).await;
-        self.replica.version() >= version
+        self.replica.format_version() >= version
     }
 
     /// Waits until the group's format version is at least `version`. A new group, or one whose last member was just
     /// upgraded, reaches it within a second.
     async fn wait_for_format(&self, version: u8, deadline: Instant) {
-        while self.replica.version() < version && self.env.clock.now() < deadline {
+        while self.replica.format_version() < version && self.env.clock.now() < deadline {
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
@@ -85,18 +86,18 @@ impl Directory {
 
     async fn replicate(&self, command: Proposal) -> Result<CommandResult, DirectoryError> {
         let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
-        self.wait_for_format(command.version, deadline).await;
-        let caller = (self.replica.version() >= format::V2).then(caller::name);
-        let envelope = command.encode(self.env.clock.wall(), caller);
+        self.wait_for_format(command.format_version, deadline).await;
+        let caller = (self.replica.format_version() >= format::V2).then(caller::current_name);
+        let envelope = command.encode(self.env.clock.wall_time(), caller);
         let outcome = match self.replica.propose(envelope.into(), deadline).await {
             Ok(outcome) => outcome,
             Err(ProposeError::NotExecuted(reason)) => return Err(DirectoryError::Unavailable(reason)),
-            Err(ProposeError::Unknown(reason)) => return Err(DirectoryError::Unknown(reason)),
+            Err(ProposeError::OutcomeUnknown(reason)) => return Err(DirectoryError::OutcomeUnknown(reason)),
             Err(error @ ProposeError::TooLarge { .. }) => return Err(DirectoryError::Unavailable(error.to_string())),
         };
 
         self.change_notify.notify_waiters();
-        format::decode::<Outcome>(&outcome).map_err(StoreError::from)?.map_err(DirectoryError::Rejected)
+        format::decode::<CommandOutcome>(&outcome).map_err(StoreError::from)?.map_err(DirectoryError::Rejected)
     }
 
     /// Records deletions as tombstones. Does nothing as long as some control plane node runs a build that cannot read
@@ -105,7 +106,7 @@ impl Directory {
     /// # Errors
     /// Fails in the same cases as [`Directory::propose`].
     pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
-        if !tombstones.is_empty() && self.replica.version() >= format::V12 {
+        if !tombstones.is_empty() && self.replica.format_version() >= format::V12 {
             self.propose(DisasterCommand::AddTombstones(tombstones)).await?;
         }
         Ok(())
@@ -115,9 +116,9 @@ impl Directory {
     ///
     /// # Errors
     /// Returns [`DirectoryError::Unavailable`] if no leader confirms the view in time.
-    pub async fn view(&self) -> Result<View, DirectoryError> {
+    pub async fn linearizable_view(&self) -> Result<View, DirectoryError> {
         let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
-        self.replica.view(deadline).await.map_err(|error| DirectoryError::Unavailable(error.to_string()))
+        self.replica.linearizable_view(deadline).await.map_err(|error| DirectoryError::Unavailable(error.to_string()))
     }
 
     /// Returns a view of the local replica, which may be stale.
@@ -131,7 +132,7 @@ impl Directory {
         &self,
         read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let outcome = self.env.tasks.blocking(read).await;
+        let outcome = self.env.tasks.run_blocking_work(read).await;
         outcome.map_err(|error| StoreError::Store(format!("the read did not finish: {error}")))?
     }
 
@@ -152,19 +153,19 @@ impl Directory {
 
     /// Returns the items that controllers must still complete, from the local replica. They are cached, because a scan
     /// would have to skip over many recently deleted entries.
-    pub fn local_pending(&self) -> Result<Vec<keys::PendingItem>, StoreError> {
+    pub fn local_pending_items(&self) -> Result<Vec<keys::PendingItem>, StoreError> {
         Ok(self.pending.lock().get(self)?.keys().cloned().collect())
     }
 
     /// Watches an account's record, deletion, move, copies, failovers, backups, restores and tombstones. Also watches
     /// the nodes, state and drain of every cell, the backup plan and the hold. Create the watch before reading any of
     /// them.
-    pub fn watch(&self, account: AccountId) -> AccountWatch {
+    pub fn watch_account(&self, account: AccountId) -> AccountWatch {
         AccountWatch::new(Arc::clone(&self.listeners), account)
     }
 
     /// Returns the Raft replica, from which callers read its status.
-    pub fn replica(&self) -> &Replica {
+    pub fn raft_replica(&self) -> &Replica {
         &self.replica
     }
 

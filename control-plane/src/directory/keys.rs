@@ -1,75 +1,75 @@
 //! The keyspace of the directory: each column family with its keys and values.
 
 use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName};
-use bulkhead_raft_store::Family;
+use bulkhead_raft_store::StateColumnFamily;
 
 /// Account id (8 bytes, big-endian) → [`super::record::Account`].
-pub const ACCOUNTS: Family = family(0, "accounts");
+pub const ACCOUNTS: StateColumnFamily = family(0, "accounts");
 /// Email address in its normalised form → account id.
-pub const EMAILS: Family = family(1, "emails");
-/// Access key id → [`super::record::Key`].
-pub const KEYS: Family = family(2, "keys");
-/// Bucket name → [`super::record::Bucket`].
-pub const BUCKETS: Family = family(3, "buckets");
+pub const EMAILS: StateColumnFamily = family(1, "emails");
+/// Access key id → [`super::record::AccessKeyRecord`].
+pub const ACCESS_KEYS: StateColumnFamily = family(2, "keys");
+/// Bucket name → [`super::record::BucketClaim`].
+pub const BUCKETS: StateColumnFamily = family(3, "buckets");
 /// Cell id → [`super::record::Cell`].
-pub const CELLS: Family = family(4, "cells");
-/// Routing version (8 bytes, big-endian) → routing change; the last [`crate::limits::CHANGES_KEPT`] of them.
-pub const CHANGES: Family = family(5, "changes");
+pub const CELLS: StateColumnFamily = family(4, "cells");
+/// Routing version (8 bytes, big-endian) → routing change; the last [`crate::limits::ROUTING_CHANGES_KEPT`] of them.
+pub const ROUTING_CHANGES: StateColumnFamily = family(5, "changes");
 /// Miscellaneous records:
-/// - [`META_KEY`] → [`super::record::Meta`]
+/// - [`META_KEY`] → [`super::record::DirectoryMeta`]
 /// - [`COUNTERS_KEY`] → [`super::record::Counters`]
 /// - [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`]
 /// - [`FLEET_KEY`] → [`super::record::fleet::Fleet`]
 /// - [`revoked_token`] → nothing
 /// - [`probe_results`] → the cell's record in [`crate::monitoring::record`]
 /// - [`running_move`] and [`finished_move`] → [`super::record::moves::MoveRecord`]
-/// - [`copy`] → [`super::record::moves::CopyRecord`]
+/// - [`account_copy`] → [`super::record::moves::CopyRecord`]
 /// - [`drain`] → [`super::record::moves::Drain`]
 /// - [`host`], [`invitation`] and [`removed_host`] → the records of [`super::record::hosts`]
-pub const META: Family = family(6, "meta");
+pub const META: StateColumnFamily = family(6, "meta");
 /// Item that a controller must finish ([`PendingItem`]) → nothing. The entry exists exactly as long as the item is
 /// pending.
-pub const PENDING: Family = family(7, "unsettled");
+pub const PENDING: StateColumnFamily = family(7, "unsettled");
 
 /// Cell id → [`super::record::CertificateRecord`].
-pub const CERTIFICATES: Family = family(8, "certificates");
+pub const CERTIFICATES: StateColumnFamily = family(8, "certificates");
 /// Name of an anti-affinity group, a zero byte, cell id → nothing: the group has an account in that cell.
-pub const ANTI_AFFINITY: Family = family(9, "apart");
+pub const ANTI_AFFINITY: StateColumnFamily = family(9, "apart");
 /// Number (8 bytes, big-endian) → [`super::record::OperationRecord`].
-pub const OPERATIONS: Family = family(10, "operations");
+pub const OPERATIONS: StateColumnFamily = family(10, "operations");
 /// Number (8 bytes, big-endian) → [`super::record::AuditRecord`]; the last [`crate::limits::AUDIT_KEPT`] of them.
-pub const AUDIT: Family = family(11, "audit");
+pub const AUDIT: StateColumnFamily = family(11, "audit");
 /// Name → [`super::record::TokenRecord`].
-pub const TOKENS: Family = family(12, "tokens");
+pub const TOKENS: StateColumnFamily = family(12, "tokens");
 /// Two kinds of rows, for the last [`crate::limits::IDEMPOTENCY_KEYS_KEPT`] requests:
 /// - the byte `k` and an idempotency key → [`super::record::IdempotentRequest`]
 /// - the byte `n` and a sequence number (8 bytes, big-endian) → the idempotency key, which is used to delete the oldest
 ///   request
-pub const IDEMPOTENT: Family = family(13, "idempotent");
+pub const IDEMPOTENT_REQUESTS: StateColumnFamily = family(13, "idempotent");
 
 /// Name → [`crate::settings::record::SettingRecord`].
-pub const SETTINGS: Family = family(14, "settings");
+pub const SETTINGS: StateColumnFamily = family(14, "settings");
 
 /// Hash → [`super::record::BlueprintRecord`].
-pub const BLUEPRINTS: Family = family(15, "blueprints");
+pub const BLUEPRINTS: StateColumnFamily = family(15, "blueprints");
 
-/// Account id (8 bytes, big-endian) → [`crate::accounts::record::Deletion`]. The entry exists exactly while the account
-/// is deleted and can be undeleted.
-pub const DELETIONS: Family = family(16, "deletions");
+/// Account id (8 bytes, big-endian) → [`crate::accounts::record::SoftDeletion`]. The entry exists exactly while the
+/// account is deleted and can be undeleted.
+pub const DELETIONS: StateColumnFamily = family(16, "deletions");
 
 /// Accounts that were lost with their cell. There are two kinds of rows:
 /// - account id (8 bytes, big-endian) → [`super::record::deleted_or_lost::WrittenOffAccount`]
 /// - account id and a bucket name → nothing: the account owned that bucket
-pub const WRITTEN_OFF: Family = family(17, "written-off");
+pub const WRITTEN_OFF: StateColumnFamily = family(17, "written-off");
 
 /// All families, each at its index.
-pub const FAMILIES: &[Family] = &[
+pub const FAMILIES: &[StateColumnFamily] = &[
     ACCOUNTS,
     EMAILS,
-    KEYS,
+    ACCESS_KEYS,
     BUCKETS,
     CELLS,
-    CHANGES,
+    ROUTING_CHANGES,
     META,
     PENDING,
     CERTIFICATES,
@@ -77,14 +77,14 @@ pub const FAMILIES: &[Family] = &[
     OPERATIONS,
     AUDIT,
     TOKENS,
-    IDEMPOTENT,
+    IDEMPOTENT_REQUESTS,
     SETTINGS,
     BLUEPRINTS,
     DELETIONS,
     WRITTEN_OFF,
 ];
 
-/// Key of [`super::record::Meta`] in [`META`].
+/// Key of [`super::record::DirectoryMeta`] in [`META`].
 pub const META_KEY: &[u8] = b"meta";
 /// Key of [`super::record::Counters`] in [`META`].
 pub const COUNTERS_KEY: &[u8] = b"counters";
@@ -92,58 +92,58 @@ pub const COUNTERS_KEY: &[u8] = b"counters";
 pub const SETTINGS_KEY: &[u8] = b"settings";
 /// Key of [`super::record::fleet::Fleet`] in [`META`].
 pub const FLEET_KEY: &[u8] = b"fleet";
-/// The key of [`super::record::generation::Generation`] in [`META`].
+/// The key of [`super::record::generation::VersionGeneration`] in [`META`].
 pub const GENERATION_KEY: &[u8] = b"generation";
-/// Key of [`super::record::fleet::Hold`] in [`META`].
+/// Key of [`super::record::fleet::RecoveryHold`] in [`META`].
 pub const HOLD_KEY: &[u8] = b"hold";
 /// Prefix of the keys of [`tombstone`].
-pub const TOMBSTONES: &str = "tombstone/";
+pub const TOMBSTONE_PREFIX: &str = "tombstone/";
 /// The keys in [`META`] of the records of [`super::record::rollout`].
 pub const ROLLOUT_KEY: &[u8] = b"rollout";
-pub const PROOFS_KEY: &[u8] = b"proofs";
+pub const BUILD_PROOFS_KEY: &[u8] = b"proofs";
 /// Prefix of the keys of [`revoked_token`].
-pub const REVOKED_TOKENS: &str = "revoked/";
+pub const REVOKED_TOKEN_PREFIX: &str = "revoked/";
 /// Prefix of the keys of [`probe_results`].
 pub const PROBE_RESULTS: &str = "probed/";
-/// Prefixes of the keys of [`running_move`], [`finished_move`], [`copy`] and [`drain`].
+/// Prefixes of the keys of [`running_move`], [`finished_move`], [`account_copy`] and [`drain`].
 pub const RUNNING_MOVES: &str = "moving/";
 pub const FINISHED_MOVES: &str = "moved/";
-pub const COPIES: &str = "copy/";
-pub const DRAINS: &str = "drain/";
+pub const COPY_PREFIX: &str = "copy/";
+pub const DRAIN_PREFIX: &str = "drain/";
 /// Prefix of the keys of `lost_standby`. Since version 13.
 pub const LOST_STANDBYS: &str = "lost-standby/";
 pub const RESERVED_NAMES: &str = "reserved-name/";
 pub const ACCOUNT_RESTRICTIONS: &str = "restrictions/";
 pub const WRITTEN_OFF_CELLS: &str = "written-off-cell/";
 /// Prefixes of the keys of [`failover`] and [`unsent_writes`].
-pub const FAILOVERS: &str = "failover/";
+pub const FAILOVER_PREFIX: &str = "failover/";
 pub const UNSENT_WRITES: &str = "unsent/";
 /// The key in [`META`] of the backup plan. The prefixes that follow are for [`account_record`]: an account's backups,
 /// its running restore, and its last finished restore.
 pub const BACKUP_PLAN_KEY: &[u8] = b"backups";
-pub const BACKUPS: &str = "backup/";
-pub const RUNNING_RESTORES: &str = "restoring/";
-pub const FINISHED_RESTORES: &str = "restored/";
-/// The key in [`META`] of [`super::record::backups::TargetChanged`].
-pub const TARGET_CHANGED_KEY: &[u8] = b"target-changed";
-/// The keys in [`META`] of [`super::record::backups::ScheduleChanged`].
+pub const BACKUP_PREFIX: &str = "backup/";
+pub const RUNNING_RESTORE_PREFIX: &str = "restoring/";
+pub const FINISHED_RESTORE_PREFIX: &str = "restored/";
+/// The key in [`META`] of [`super::record::backups::TargetChangedAt`].
+pub const BACKUP_TARGET_CHANGED_KEY: &[u8] = b"target-changed";
+/// The keys in [`META`] of [`super::record::backups::ScheduleChangedAt`].
 pub const BACKUPS_STARTED_KEY: &[u8] = b"started-backups";
 pub const BACKUPS_STOPPED_KEY: &[u8] = b"stopped-backups";
 /// Prefix of the key that preserves an account's last restore drill after a real restore has overwritten it in
-/// [`FINISHED_RESTORES`]. Since version 12.
-pub const PRESERVED_DRILLS: &str = "drilled/";
+/// [`FINISHED_RESTORE_PREFIX`]. Since version 12.
+pub const PRESERVED_DRILL_PREFIX: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
-pub const HOSTS: &str = "host/";
+pub const HOST_PREFIX: &str = "host/";
 pub const INVITATIONS: &str = "invitation/";
-pub const REMOVED_HOSTS: &str = "removed-host/";
+pub const REMOVED_HOST_PREFIX: &str = "removed-host/";
 /// Prefix of the keys of [`acme`]. Since version 12.
 pub const ACME: &str = "acme/";
 /// Prefix of the keys of [`worker`]. Since version 12.
-pub const WORKERS: &str = "worker/";
+pub const WORKER_PREFIX: &str = "worker/";
 pub const STALLED_REPLICATION_KEY: &[u8] = b"stalled-replication";
 
-const fn family(index: u8, name: &'static str) -> Family {
-    Family { index, name, has_large_values: false }
+const fn family(index: u8, name: &'static str) -> StateColumnFamily {
+    StateColumnFamily { index, name, has_large_values: false }
 }
 
 /// Key of an account.
@@ -162,8 +162,8 @@ pub fn restrictions(account: Option<AccountId>) -> Vec<u8> {
     account.map_or_else(|| "restrictions".into(), |account| format!("{ACCOUNT_RESTRICTIONS}{account}").into())
 }
 
-/// Key of `super::record::deleted_or_lost::ReservedName` in `META`.
-pub fn reserved_name(bucket: &str) -> Vec<u8> {
+/// Key of `super::record::deleted_or_lost::ReservedBucketName` in `META`.
+pub fn reserved_bucket_name(bucket: &str) -> Vec<u8> {
     format!("{RESERVED_NAMES}{bucket}").into()
 }
 
@@ -188,8 +188,8 @@ pub fn expelled_node(cell: &CellId, node: bulkhead_model::NodeId) -> Vec<u8> {
 }
 
 /// Key of an access key.
-pub fn key(key: &AccessKeyId) -> Vec<u8> {
-    key.as_str().into()
+pub fn access_key(access_key: &AccessKeyId) -> Vec<u8> {
+    access_key.as_str().into()
 }
 
 /// Key of a cell.
@@ -199,7 +199,7 @@ pub fn cell(cell: &CellId) -> Vec<u8> {
 
 /// Key in [`META`] that marks the configuration's admin token with this digest as revoked.
 pub fn revoked_token(digest: &str) -> Vec<u8> {
-    format!("{REVOKED_TOKENS}{digest}").into()
+    format!("{REVOKED_TOKEN_PREFIX}{digest}").into()
 }
 
 /// Key in [`META`] of the results of a cell's probes.
@@ -228,13 +228,13 @@ pub fn finished_move(account: AccountId) -> Vec<u8> {
 }
 
 /// Key in [`META`] of an account's copy in a cell.
-pub fn copy(account: AccountId, cell: &CellId) -> Vec<u8> {
-    format!("{COPIES}{account}/{cell}").into()
+pub fn account_copy(account: AccountId, cell: &CellId) -> Vec<u8> {
+    format!("{COPY_PREFIX}{account}/{cell}").into()
 }
 
 /// Key in [`META`] of an account's last failover from a cell.
 pub fn failover(account: AccountId, from: &CellId) -> Vec<u8> {
-    format!("{FAILOVERS}{account}/{from}").into()
+    format!("{FAILOVER_PREFIX}{account}/{from}").into()
 }
 
 /// Key in [`META`] of one page of the writes that were unsent at this failover.
@@ -249,12 +249,12 @@ pub fn account_record(prefix: &str, account: AccountId) -> Vec<u8> {
 
 /// Key in [`META`] of the [`super::record::deleted_or_lost::StoredTombstone`] with this path.
 pub fn tombstone(path: &str) -> Vec<u8> {
-    format!("{TOMBSTONES}{path}").into()
+    format!("{TOMBSTONE_PREFIX}{path}").into()
 }
 
 /// Key in [`META`] of a cell's drain.
 pub fn drain(cell: &CellId) -> Vec<u8> {
-    format!("{DRAINS}{cell}").into()
+    format!("{DRAIN_PREFIX}{cell}").into()
 }
 
 /// Key in [`META`] of the state of an ACME certificate.
@@ -264,12 +264,12 @@ pub fn acme(id: &str) -> Vec<u8> {
 
 /// Key in [`META`] of a transfer worker.
 pub fn worker(name: &str) -> Vec<u8> {
-    format!("{WORKERS}{name}").into()
+    format!("{WORKER_PREFIX}{name}").into()
 }
 
 /// Key in [`META`] of a host.
 pub fn host(name: &HostName) -> Vec<u8> {
-    format!("{HOSTS}{name}").into()
+    format!("{HOST_PREFIX}{name}").into()
 }
 
 /// Key in [`META`] of the worker role of a host. Since version 12.
@@ -284,21 +284,21 @@ pub fn invitation(digest: &str) -> Vec<u8> {
 
 /// Key in [`META`] of a removed host, by the digest of its token.
 pub fn removed_host(digest: &str) -> Vec<u8> {
-    format!("{REMOVED_HOSTS}{digest}").into()
+    format!("{REMOVED_HOST_PREFIX}{digest}").into()
 }
 
 /// Key of a routing change.
-pub fn change(version: u64) -> Vec<u8> {
+pub fn routing_change(version: u64) -> Vec<u8> {
     version.to_be_bytes().to_vec()
 }
 
 /// Key of a numbered record, such as an operation or an audit entry.
-pub fn number(number: u64) -> Vec<u8> {
-    number.to_be_bytes().to_vec()
+pub fn numbered_record(numbered_record: u64) -> Vec<u8> {
+    numbered_record.to_be_bytes().to_vec()
 }
 
 /// Key of an idempotent request.
-pub fn idempotent(key: &str) -> Vec<u8> {
+pub fn idempotent_request(key: &str) -> Vec<u8> {
     [b"k", key.as_bytes()].concat()
 }
 
@@ -318,9 +318,9 @@ pub enum PendingItem {
     /// An account that is being created or deleted.
     Account(AccountId),
     /// An access key that is being created or deleted.
-    Key(AccessKeyId),
+    AccessKey(AccessKeyId),
     /// A bucket name that was claimed, and that the cell has not confirmed yet.
-    Bucket(String),
+    BucketClaim(String),
     /// The account's limits were changed, and the cell has not confirmed the change.
     Limits(AccountId),
     /// The account's quota, suspension or disabled keys were changed, and the cell has not confirmed the change.
@@ -332,8 +332,8 @@ impl PendingItem {
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Account(account) => format!("a{account}").into(),
-            Self::Key(key) => format!("k{key}").into(),
-            Self::Bucket(bucket) => format!("b{bucket}").into(),
+            Self::AccessKey(key) => format!("k{key}").into(),
+            Self::BucketClaim(bucket) => format!("b{bucket}").into(),
             Self::Limits(account) => format!("l{account}").into(),
             Self::Settings(account) => format!("s{account}").into(),
         }
@@ -345,8 +345,8 @@ impl PendingItem {
         let (kind, id) = text.split_at_checked(1)?;
         match kind {
             "a" => id.parse().ok().map(Self::Account),
-            "k" => id.parse().ok().map(Self::Key),
-            "b" => Some(Self::Bucket(id.into())),
+            "k" => id.parse().ok().map(Self::AccessKey),
+            "b" => Some(Self::BucketClaim(id.into())),
             "l" => id.parse().ok().map(Self::Limits),
             "s" => id.parse().ok().map(Self::Settings),
             _ => None,
@@ -371,8 +371,8 @@ mod tests {
         let key = "BKAAAAAAAAAAAAAAAAAA".parse().expect("an access key id");
         let items = [
             PendingItem::Account(account),
-            PendingItem::Key(key),
-            PendingItem::Bucket("abc".into()),
+            PendingItem::AccessKey(key),
+            PendingItem::BucketClaim("abc".into()),
             PendingItem::Limits(account),
             PendingItem::Settings(account),
         ];

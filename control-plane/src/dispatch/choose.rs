@@ -2,20 +2,20 @@
 //!
 //! Invariant: the worker is in one of the account's allowed regions.
 
-use super::connections::{Connection, State};
+use super::connections::{ConnectionTable, WorkerConnection};
 use bulkhead_model::AccountId;
 use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 /// Where the control plane runs.
 #[derive(Debug, Clone)]
-pub struct Site {
+pub struct ControlPlaneLocation {
     /// The region of this node, and so of its built-in worker.
     pub node_region: String,
     /// The region of any cell or worker that has no region configured.
     pub default_region: String,
     /// Whether all cells run on the control plane's machine, regardless of their region names.
-    pub is_local: bool,
+    pub is_single_machine: bool,
 }
 
 /// The regions and nodes that the directory records for a job. The job is restarted when they change.
@@ -27,14 +27,15 @@ pub(super) struct JobRoute {
     pub cells: Vec<(String, Vec<SocketAddr>)>,
 }
 
-impl Site {
+impl ControlPlaneLocation {
     /// Whether a worker with this configured region may handle the account's data.
     pub(super) fn allows(&self, route: &JobRoute, region: Option<&String>) -> bool {
-        region.is_none() && self.is_local || route.allowed_regions.contains(region.unwrap_or(&self.default_region))
+        region.is_none() && self.is_single_machine
+            || route.allowed_regions.contains(region.unwrap_or(&self.default_region))
     }
 
     pub(super) fn allows_built_in(&self, route: &JobRoute) -> bool {
-        self.is_local || route.allowed_regions.contains(&self.node_region)
+        self.is_single_machine || route.allowed_regions.contains(&self.node_region)
     }
 
     /// Chooses a worker, preferring the region of the target cell, then that of the source cell. Within a region,
@@ -42,15 +43,15 @@ impl Site {
     pub(super) fn choose(
         &self,
         route: &JobRoute,
-        state: &State,
+        state: &ConnectionTable,
         declined: &DeclinedWorkers,
-    ) -> Option<Arc<Connection>> {
-        let is_eligible = |worker: &&Arc<Connection>| {
+    ) -> Option<Arc<WorkerConnection>> {
+        let is_eligible = |worker: &&Arc<WorkerConnection>| {
             self.allows(route, worker.record.region.as_ref())
                 && declined.get(&worker.name).is_none_or(|(connection, _)| *connection != worker.id)
         };
 
-        let rank = |worker: &&Arc<Connection>| {
+        let rank = |worker: &&Arc<WorkerConnection>| {
             let region = worker.record.region.as_ref().unwrap_or(&self.default_region);
             let hash: [u8; 32] = Sha256::digest(format!("{} {}", worker.name, route.account)).into();
             (route.cells.iter().rposition(|(cell_region, _)| cell_region == region), hash)

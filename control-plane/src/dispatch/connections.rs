@@ -7,7 +7,7 @@ use crate::{
 };
 use bulkhead_service::Env;
 use bulkhead_worker::{
-    limits::workers::DOWN_AFTER,
+    limits::workers::WORKER_DOWN_TIMEOUT,
     messages::{JobOrder, JobReports, JobState, WorkerPoll},
 };
 use parking_lot::Mutex;
@@ -20,21 +20,21 @@ use tokio::{
     time::Instant,
 };
 
-pub struct Connections {
+pub struct WorkerConnections {
     env: Env,
-    state: watch::Sender<State>,
+    state: watch::Sender<ConnectionTable>,
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    pub workers: BTreeMap<String, Arc<Connection>>,
+pub(super) struct ConnectionTable {
+    pub workers: BTreeMap<String, Arc<WorkerConnection>>,
     /// Whether this node has been leader for long enough that every running worker has connected.
     pub is_connect_period_over: bool,
 }
 
 /// The connection of one worker process. It consists of successive long polls, through which the worker receives its
 /// orders.
-pub struct Connection {
+pub struct WorkerConnection {
     pub id: u64,
     pub name: String,
     pub record: WorkerRecord,
@@ -53,20 +53,20 @@ struct Queue {
     jobs: BTreeMap<u64, watch::Sender<Option<JobState>>>,
 }
 
-impl Connections {
+impl WorkerConnections {
     pub fn new(env: Env) -> Self {
         Self { env, state: watch::Sender::default() }
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<State> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<ConnectionTable> {
         self.state.subscribe()
     }
 
-    pub fn get(&self, name: &str) -> Option<Arc<Connection>> {
+    pub fn get(&self, name: &str) -> Option<Arc<WorkerConnection>> {
         self.state.borrow().workers.get(name).cloned()
     }
 
-    pub fn all(&self) -> Vec<Arc<Connection>> {
+    pub fn all(&self) -> Vec<Arc<WorkerConnection>> {
         self.state.borrow().workers.values().cloned().collect()
     }
 
@@ -74,8 +74,15 @@ impl Connections {
     ///
     /// # Errors
     /// Returns the reason why the worker is rejected.
-    pub fn accept(&self, name: &str, poll: WorkerPoll) -> Result<Arc<Connection>, String> {
-        let WorkerPoll { region, admin, build, instance, connection, received } = poll;
+    pub fn accept_poll(&self, name: &str, poll: WorkerPoll) -> Result<Arc<WorkerConnection>, String> {
+        let WorkerPoll {
+            region,
+            admin,
+            build,
+            instance_id: instance,
+            connection_id: connection,
+            received_order_count: received,
+        } = poll;
         let last_poll = self.env.clock.now();
         let replaced_instance = match self.get(name) {
             Some(existing) if Some(existing.id) == connection => {
@@ -93,10 +100,10 @@ impl Connections {
             None => None,
         };
 
-        let new = Arc::new(Connection {
+        let new = Arc::new(WorkerConnection {
             id: self.env.rng.u64(),
             name: name.to_owned(),
-            record: WorkerRecord { region, admin, build, down_since: None },
+            record: WorkerRecord { region, admin_address: admin, build, down_since: None },
             instance,
             replaced_instance,
             queue: Mutex::new(Queue {
@@ -114,14 +121,14 @@ impl Connections {
 
     /// Disconnects unresponsive workers. Returns whether this node has been leader for long enough that a worker
     /// without a connection can be considered down.
-    pub fn sweep(&self, leader_since: Instant) -> bool {
+    pub fn disconnect_unresponsive(&self, leader_since: Instant) -> bool {
         let now = self.env.clock.now();
-        let is_connect_period_over = now >= leader_since + DOWN_AFTER;
+        let is_connect_period_over = now >= leader_since + WORKER_DOWN_TIMEOUT;
         self.state.send_if_modified(|state| {
             let before = (state.workers.len(), state.is_connect_period_over);
             state.workers.retain(|_, connection| {
                 let queue = connection.queue.lock();
-                now < queue.last_poll + DOWN_AFTER && queue.orders.len() < ORDERS_QUEUED_MAX
+                now < queue.last_poll + WORKER_DOWN_TIMEOUT && queue.orders.len() < ORDERS_QUEUED_MAX
             });
             state.is_connect_period_over = is_connect_period_over;
             before != (state.workers.len(), is_connect_period_over)
@@ -132,11 +139,11 @@ impl Connections {
 
     /// Forgets all workers without stopping their jobs.
     pub fn clear(&self) {
-        self.state.send_replace(State::default());
+        self.state.send_replace(ConnectionTable::default());
     }
 }
 
-impl Connection {
+impl WorkerConnection {
     fn acknowledge(&self, received: u64, now: Instant) {
         let mut queue = self.queue.lock();
         queue.last_poll = now;
@@ -185,7 +192,7 @@ impl Connection {
 
 /// A guard for the assignment of a job to a worker. Dropping it tells the worker to stop the job.
 pub(super) struct Assignment<'c> {
-    connection: &'c Connection,
+    connection: &'c WorkerConnection,
     job: u64,
 }
 

@@ -12,20 +12,20 @@ mod supervise;
 #[cfg(test)]
 mod tests;
 
-pub use choose::Site;
+pub use choose::ControlPlaneLocation;
 
 use crate::{
-    cell_client::{Cells, tickets::Access},
+    cell_client::{CellAdminClient, tickets::TransferAccess},
     directory::Directory,
 };
 use bulkhead_model::AccountId;
 use bulkhead_service::Env;
-use bulkhead_transfer::{Window, call::Failure, response::CodedFailure};
+use bulkhead_transfer::{InFlightWindow, call::TransferFailure, response::CodedFailure};
 use bulkhead_worker::{
     execute::{self, TaskKind},
     task::Task,
 };
-use connections::Connections;
+use connections::WorkerConnections;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use std::{marker::PhantomData, sync::Arc};
@@ -33,26 +33,40 @@ use supervise::Supervisor;
 use tokio::sync::watch;
 
 /// The prefix of the error of a job that cannot run, because no worker is in the account's allowed regions.
-pub const NO_WORKER_PREFIX: &str = "no transfer worker is running in the account's allowed regions";
+pub const NO_WORKER_ERROR_PREFIX: &str = "no transfer worker is running in the account's allowed regions";
 
 /// Starts transfer jobs on workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Dispatcher {
-    pub connections: Arc<Connections>,
+    pub connections: Arc<WorkerConnections>,
     directory: Directory,
-    cells: Cells,
-    site: Arc<Site>,
+    cells: CellAdminClient,
+    site: Arc<ControlPlaneLocation>,
     /// Limits the data in flight. It is shared by all jobs of the built-in worker.
-    window: Window,
+    window: InFlightWindow,
     bytes_per_second: u64,
     env: Env,
 }
 
 impl Dispatcher {
     /// `bytes_per_second` limits each job.
-    pub fn new(directory: Directory, cells: Cells, site: Site, bytes_per_second: u64, env: Env) -> Self {
-        let connections = Arc::new(Connections::new(env.clone()));
-        Self { connections, directory, cells, site: Arc::new(site), window: Window::default(), bytes_per_second, env }
+    pub fn new(
+        directory: Directory,
+        cells: CellAdminClient,
+        site: ControlPlaneLocation,
+        bytes_per_second: u64,
+        env: Env,
+    ) -> Self {
+        let connections = Arc::new(WorkerConnections::new(env.clone()));
+        Self {
+            connections,
+            directory,
+            cells,
+            site: Arc::new(site),
+            window: InFlightWindow::default(),
+            bytes_per_second,
+            env,
+        }
     }
 
     /// The number of connected worker processes.
@@ -62,7 +76,7 @@ impl Dispatcher {
 
     /// Creates a job that handles the data of `account`. Workers in the region of the last cell in `accesses` are
     /// preferred.
-    pub fn job<T: Task>(&self, account: AccountId, accesses: Vec<Access>, task: T) -> Job<T> {
+    pub fn create_job<T: Task>(&self, account: AccountId, accesses: Vec<TransferAccess>, task: T) -> Job<T> {
         let (progress, reports) = watch::channel(String::new());
         let task = execute::encode(&task);
         let dispatcher = self.clone();
@@ -83,7 +97,7 @@ pub struct Job<T> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Update<R> {
+pub enum JobUpdate<R> {
     Progress(R),
     Done(R),
 }
@@ -92,7 +106,7 @@ impl<T: Task> Job<T> {
     /// Runs the job only on the built-in worker, in the leader's process. Required if the task contains a key that
     /// could not be encrypted for transport because its cell runs an older build.
     #[must_use]
-    pub fn built_in_only(mut self) -> Self {
+    pub fn require_built_in_worker(mut self) -> Self {
         Arc::make_mut(&mut self.supervisor).is_built_in_only = true;
         self
     }
@@ -101,25 +115,26 @@ impl<T: Task> Job<T> {
     /// during this call: its permissions to call cells (tickets) are renewed, and a failed worker is replaced.
     ///
     /// # Errors
-    /// Returns the task's own failure, or [`Failure::Transient`] if no worker can run it.
-    pub async fn next(&mut self) -> Result<Update<T::Report>, Failure> {
+    /// Returns the task's own failure, or [`TransferFailure::Transient`] if no worker can run it.
+    pub async fn next_update(&mut self) -> Result<JobUpdate<T::Report>, TransferFailure> {
         Ok(self.next_with_code().await?)
     }
 
-    async fn next_with_code(&mut self) -> Result<Update<T::Report>, CodedFailure> {
+    async fn next_with_code(&mut self) -> Result<JobUpdate<T::Report>, CodedFailure> {
         let decode = |report: &str| {
-            let to_parse_error = |error| Failure::Transient(format!("cannot read the worker's report: {error}")).into();
+            let to_parse_error =
+                |error| TransferFailure::Transient(format!("cannot read the worker's report: {error}")).into();
             serde_json::from_str(report).map_err(to_parse_error)
         };
 
         let future = self.future.get_mut().get_or_insert_with(|| Arc::clone(&self.supervisor).run().boxed());
         tokio::select! {
             biased;
-            Ok(()) = self.reports.changed() => decode(&self.reports.borrow_and_update()).map(Update::Progress),
+            Ok(()) = self.reports.changed() => decode(&self.reports.borrow_and_update()).map(JobUpdate::Progress),
             result = future => {
                 *self.future.get_mut() = None;
                 self.reports.mark_unchanged();
-                decode(&result?).map(Update::Done)
+                decode(&result?).map(JobUpdate::Done)
             }
         }
     }
@@ -127,18 +142,19 @@ impl<T: Task> Job<T> {
     /// Runs the task to completion, ignoring progress.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Job::next`].
-    pub async fn finish(self) -> Result<T::Report, Failure> {
+    /// Fails in the same cases as [`Job::next_update`].
+    pub async fn run_to_completion(self) -> Result<T::Report, TransferFailure> {
         Ok(self.finish_with_code().await?)
     }
 
-    /// Like [`Job::finish`], but the error includes a code, so that the caller can detect that no worker is available.
+    /// Like [`Job::run_to_completion`], but the error includes a code, so that the caller can detect that no worker is
+    /// available.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Job::next`].
+    /// Fails in the same cases as [`Job::next_update`].
     pub async fn finish_with_code(mut self) -> Result<T::Report, CodedFailure> {
         loop {
-            if let Update::Done(report) = self.next_with_code().await? {
+            if let JobUpdate::Done(report) = self.next_with_code().await? {
                 return Ok(report);
             }
         }

@@ -2,21 +2,21 @@
 //! temporary permissions to call cells).
 
 use super::{
-    Dispatcher, NO_WORKER_PREFIX,
+    Dispatcher, NO_WORKER_ERROR_PREFIX,
     choose::{DeclinedWorkers, JobRoute},
-    connections::{Connection, State},
+    connections::{ConnectionTable, WorkerConnection},
 };
 use crate::{
-    cell_client::tickets::Access,
+    cell_client::tickets::TransferAccess,
     directory::{AccountWatch, read, rules::cell},
     limits::workers::TICKET_RETRY_PAUSE,
 };
-use bulkhead_model::{AccountId, CellId, NodeId, error_text::ErrorCode};
-use bulkhead_transfer::{CellClient, Throttle, call::Failure, response::CodedFailure, ticket::Grant};
+use bulkhead_model::{AccountId, CellId, NodeId, error_text::TransferErrorCode};
+use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure, response::CodedFailure, ticket::TicketGrant};
 use bulkhead_worker::{
-    execute::{Reporter, TaskKind},
+    execute::{JobStateReporter, TaskKind},
     limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL},
-    messages::{JobCell, JobOrder, JobState},
+    messages::{CellAccess, JobOrder, JobState},
     task::TaskError,
 };
 use std::{convert::Infallible, sync::Arc};
@@ -26,7 +26,7 @@ use tokio::{sync::watch, time::sleep};
 pub(super) struct Supervisor {
     pub dispatcher: Dispatcher,
     pub account: AccountId,
-    pub accesses: Vec<Access>,
+    pub accesses: Vec<TransferAccess>,
     pub kind: TaskKind,
     pub task: String,
     pub is_built_in_only: bool,
@@ -35,7 +35,7 @@ pub(super) struct Supervisor {
 
 /// Where a job runs.
 enum JobLocation {
-    Worker(Arc<Connection>),
+    Worker(Arc<WorkerConnection>),
     BuiltIn,
     /// A cell's build does not accept tickets, so only the leader's built-in worker can access it.
     BuiltInUntilUpgraded,
@@ -45,18 +45,19 @@ enum JobLocation {
 
 struct Watches {
     directory: AccountWatch,
-    workers: watch::Receiver<State>,
+    workers: watch::Receiver<ConnectionTable>,
 }
 
-fn transient_failure(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: impl ToString) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }
 
 impl Supervisor {
     /// Returns the task's final report.
     pub async fn run(self: Arc<Self>) -> Result<String, CodedFailure> {
         let Dispatcher { directory, connections, .. } = &self.dispatcher;
-        let mut watches = Watches { directory: directory.watch(self.account), workers: connections.subscribe() };
+        let mut watches =
+            Watches { directory: directory.watch_account(self.account), workers: connections.subscribe() };
         let mut declined = DeclinedWorkers::new();
         loop {
             let route = self.route()?;
@@ -86,25 +87,23 @@ impl Supervisor {
         }
     }
 
-    fn route(&self) -> Result<JobRoute, Failure> {
+    fn route(&self) -> Result<JobRoute, TransferFailure> {
         let view = self.dispatcher.directory.local_view();
         let mut cells = Vec::new();
-        for Access { cell: id, grant, .. } in &self.accesses {
-            let returned_nodes = self
-                .dispatcher
-                .cells
-                .returned_nodes(id)
-                .map_err(transient_failure)?
-                .filter(|_| matches!(grant, Grant::SendUnsent | Grant::Export { .. } | Grant::RepairDamaged));
+        for TransferAccess { cell: id, grant, .. } in &self.accesses {
+            let returned_nodes =
+                self.dispatcher.cells.reachable_written_off_nodes(id).map_err(transient_failure)?.filter(|_| {
+                    matches!(grant, TicketGrant::SendUnsent | TicketGrant::Export { .. } | TicketGrant::RepairDamaged)
+                });
 
             let record = read::cell(&view, id)
                 .map_err(transient_failure)?
                 .filter(|record| cell::should_run(&record.state) || returned_nodes.is_some());
             let record =
                 record.ok_or_else(|| transient_failure("the cell has been removed or written off").in_cell(id))?;
-            let region = record.region(&self.dispatcher.site.default_region).to_owned();
+            let region = record.region_or(&self.dispatcher.site.default_region).to_owned();
 
-            let addresses = if let Grant::SendExpelled { node: expelled_node } = grant {
+            let addresses = if let TicketGrant::SendExpelled { node: expelled_node } = grant {
                 vec![self.dispatcher.cells.address_of(id, *expelled_node).map_err(transient_failure)?]
             } else {
                 let members = || self.dispatcher.cells.without_expelled(id, record.nodes).map_err(transient_failure);
@@ -116,7 +115,7 @@ impl Supervisor {
 
         // An account that is being restored, or was recovered from its cell, has no recorded regions.
         let recorded_regions =
-            read::account(&view, self.account).map_err(transient_failure)?.map(|account| account.regions);
+            read::account(&view, self.account).map_err(transient_failure)?.map(|account| account.allowed_regions);
         let cell_regions = || cells.iter().map(|(region, _)| region.clone()).collect();
         let mut allowed_regions = recorded_regions.filter(|regions| !regions.is_empty()).unwrap_or_else(cell_regions);
         allowed_regions.dedup();
@@ -125,12 +124,12 @@ impl Supervisor {
 
     /// Issues a ticket for each cell of the job. Returns `None` if a cell's build does not support tickets, or the job
     /// must run on the built-in worker.
-    async fn issue_tickets(&self, route: &JobRoute) -> Result<Option<Vec<JobCell>>, Failure> {
+    async fn issue_tickets(&self, route: &JobRoute) -> Result<Option<Vec<CellAccess>>, TransferFailure> {
         if self.is_built_in_only {
             return Ok(None);
         }
 
-        let expires = self.dispatcher.env.clock.wall().plus(TICKET_LIFETIME);
+        let expires = self.dispatcher.env.clock.wall_time().plus(TICKET_LIFETIME);
         let mut cells = Vec::new();
         for (access, (_, nodes)) in self.accesses.iter().zip(&route.cells) {
             let client = &self.dispatcher.cells;
@@ -138,11 +137,11 @@ impl Supervisor {
                 Some((cell, node, target_access)) if target_access == access => {
                     Some(client.ticket_from_expelled(cell, node, target_access, expires).await?)
                 }
-                Some(_) | None => client.ticket(access, expires).await.map_err(transient_failure)?,
+                Some(_) | None => client.issue_ticket(access, expires).await.map_err(transient_failure)?,
             };
 
             let Some(ticket) = ticket else { return Ok(None) };
-            cells.push(JobCell { cell: access.cell.clone(), account: access.account, nodes: nodes.clone(), ticket });
+            cells.push(CellAccess { cell: access.cell.clone(), account: access.account, nodes: nodes.clone(), ticket });
         }
 
         Ok(Some(cells))
@@ -178,9 +177,9 @@ impl Supervisor {
                 transient_failure(format!("worker {name} cannot run the job: {reason}")).into()
             }
             None => CodedFailure {
-                code: ErrorCode::NoWorker,
+                code: TransferErrorCode::NoWorker,
                 failure: transient_failure(format!(
-                    "{NO_WORKER_PREFIX} ({}); start one there",
+                    "{NO_WORKER_ERROR_PREFIX} ({}); start one there",
                     route.allowed_regions.join(", ")
                 )),
             },
@@ -196,7 +195,7 @@ impl Supervisor {
         watches: &mut Watches,
         declined: &DeclinedWorkers,
     ) -> Result<(), CodedFailure> {
-        let is_pinned = !self.kind.runs_unattended;
+        let is_pinned = !self.kind.runs_without_leader;
         while self.route()? == *route {
             let is_current = match location {
                 JobLocation::BuiltInUntilUpgraded => {
@@ -232,7 +231,7 @@ impl Supervisor {
     async fn attempt(
         &self,
         (route, location): (&JobRoute, &JobLocation),
-        cells: Vec<JobCell>,
+        cells: Vec<CellAccess>,
     ) -> Result<String, TaskError> {
         let Dispatcher { env, window, bytes_per_second, .. } = &self.dispatcher;
         let (sender, states) = watch::channel(None);
@@ -244,7 +243,7 @@ impl Supervisor {
                 let job = env.rng.u64();
                 let kind = self.kind.name.to_owned();
                 let _assignment = worker.assign(job, sender);
-                let sent_at = Some(env.clock.wall());
+                let sent_at = Some(env.clock.wall_time());
                 worker.send(JobOrder::Start { job, kind, task, cells, bytes_per_second: *bytes_per_second, sent_at });
 
                 tokio::select! {
@@ -256,7 +255,7 @@ impl Supervisor {
             JobLocation::BuiltIn | JobLocation::BuiltInUntilUpgraded => {
                 self.count_job("built-in");
                 let links = self.built_in_links(location).await?;
-                let reporter: Reporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
+                let reporter: JobStateReporter = Arc::new(move |state| drop(sender.send_replace(Some(state))));
                 let throttle = Throttle::new(env.clock.clone(), *bytes_per_second, window);
                 let _task_guard = self.kind.spawn(task, links, throttle, env, reporter);
                 self.forward_reports(states).await
@@ -264,17 +263,17 @@ impl Supervisor {
         }
     }
 
-    async fn built_in_links(&self, location: &JobLocation) -> Result<Vec<CellClient>, Failure> {
+    async fn built_in_links(&self, location: &JobLocation) -> Result<Vec<CellClient>, TransferFailure> {
         if let Some((cell, node, target_access)) = self.expelled_source() {
             return self.dispatcher.cells.clients_for_expelled_transfer(cell, node, target_access).await;
         }
 
         let mut links = Vec::new();
-        for Access { cell, account, peer, .. } in &self.accesses {
+        for TransferAccess { cell, account, peer_cell: peer, .. } in &self.accesses {
             // Decide once, from `location`, whether secrets are encrypted for the peer cell. A cell may finish its
             // upgrade during this loop, and both links must use the same key.
             let peer = peer.as_ref().filter(|_| matches!(location, JobLocation::BuiltIn));
-            let link = self.dispatcher.cells.paired_client(cell, *account, peer).await;
+            let link = self.dispatcher.cells.transfer_client_for_peer(cell, *account, peer).await;
             links.push(link.map_err(transient_failure)?);
         }
 
@@ -283,8 +282,8 @@ impl Supervisor {
 
     /// Returns the cell and id of the expelled node that the job reads from, and the access to the cell that receives
     /// the node's writes.
-    fn expelled_source(&self) -> Option<(&CellId, NodeId, &Access)> {
-        let [Access { cell, grant: Grant::SendExpelled { node: expelled_node }, .. }, target_access] =
+    fn expelled_source(&self) -> Option<(&CellId, NodeId, &TransferAccess)> {
+        let [TransferAccess { cell, grant: TicketGrant::SendExpelled { node: expelled_node }, .. }, target_access] =
             &self.accesses[..]
         else {
             return None;
@@ -309,7 +308,7 @@ impl Supervisor {
         Err(transient_failure("the control plane is stopping").into())
     }
 
-    async fn renew_tickets(&self, route: &JobRoute, worker: &Connection, job: u64) -> Infallible {
+    async fn renew_tickets(&self, route: &JobRoute, worker: &WorkerConnection, job: u64) -> Infallible {
         let mut pause = TICKET_RENEWAL_INTERVAL;
         loop {
             sleep(pause).await;

@@ -2,11 +2,11 @@
 //! runs it.
 
 use crate::{
-    cell_client::tickets::Access,
-    dispatch::{Job, Update, connections::Connections},
-    http::access::Tokens,
-    routing::publisher::Publisher,
-    testing::{self, ADMIN_TOKEN, MACHINE_TOKEN, World},
+    cell_client::tickets::TransferAccess,
+    dispatch::{Job, JobUpdate, connections::WorkerConnections},
+    http::access::ConfiguredTokens,
+    routing::publisher::RoutingPublisher,
+    testing::{self, ADMIN_TOKEN, ControlPlaneFixture, MACHINE_TOKEN},
     transfers::workers::endpoints,
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -14,18 +14,18 @@ use bulkhead_service::{
     Env,
     auth::Token,
     client::Client,
-    http::{Options, serve},
+    http::{ListenerOptions, serve},
     telemetry::Metrics,
 };
 use bulkhead_transfer::{
-    call::Failure,
-    ticket::{Grant, PublicKey},
+    call::TransferFailure,
+    ticket::{PublicKey, TicketGrant},
 };
 use bulkhead_worker::{
     Config, Worker,
-    backups::task::BackUp,
+    backups::task::WriteBackup,
     execute::TaskKind,
-    limits::workers::{CLOCK_AHEAD_MAX, DOWN_AFTER},
+    limits::workers::{CLOCK_AHEAD_MAX, WORKER_DOWN_TIMEOUT},
     messages::WorkerPoll,
     task::{Task, TaskContext, TaskError},
 };
@@ -45,11 +45,11 @@ struct IdentifyWorker;
 impl Task for IdentifyWorker {
     const KIND: &'static str = "locate";
     const RUNS_UNATTENDED: bool = true;
-    const STORES_DATES: bool = BackUp::STORES_DATES;
+    const STORES_DATES: bool = WriteBackup::STORES_DATES;
     type Report = u64;
 
     fn run(self, task_context: TaskContext<u64>) -> BoxFuture<'static, Result<u64, TaskError>> {
-        (task_context.report)(task_context.env.clock.wall().0);
+        (task_context.report_progress)(task_context.env.clock.wall_time().0);
         std::future::pending().boxed()
     }
 }
@@ -59,33 +59,41 @@ fn loopback() -> SocketAddr {
 }
 
 fn poll_request(instance: u64, connection: Option<u64>) -> WorkerPoll {
-    WorkerPoll { region: None, admin: loopback(), build: "b".into(), instance, connection, received: 0 }
+    WorkerPoll {
+        region: None,
+        admin: loopback(),
+        build: "b".into(),
+        instance_id: instance,
+        connection_id: connection,
+        received_order_count: 0,
+    }
 }
 
 /// A fleet with cell `c1` in the control plane's region, and `c2` in `eu`.
 struct Fleet {
-    world: World,
+    world: ControlPlaneFixture,
     api: SocketAddr,
 }
 
 impl Fleet {
     async fn start() -> Self {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         world.add_cell("c2", "eu", 100).await;
-        world.cell.lock().public_key = Some(PublicKey([1; 32]));
+        world.fake_cell.lock().public_key = Some(PublicKey([1; 32]));
 
         let worker_file = world.dir.path().join("worker.token");
         std::fs::write(&worker_file, TOKEN).expect("writable");
-        let tokens = Tokens { worker_file, ..testing::tokens(&world.cx.env) };
-        let routes = crate::server::router(world.cx.clone(), Arc::new(Publisher::new()), tokens);
-        let api = serve(&world.cx.env, loopback(), Options::new("api"), routes).await.expect("a free port").address;
+        let tokens = ConfiguredTokens { worker_token_file: worker_file, ..testing::test_tokens(&world.cx.env) };
+        let routes = crate::server::build_api_router(world.cx.clone(), Arc::new(RoutingPublisher::new()), tokens);
+        let api =
+            serve(&world.cx.env, loopback(), ListenerOptions::new("api"), routes).await.expect("a free port").address;
         Self { world, api }
     }
 
     async fn add_worker(&self, number: u64, region: &str, kinds: &'static [TaskKind]) {
         let env = Env::for_tests(number + 1);
         let name = format!("w{number}");
-        env.clock.set_wall(Timestamp(number));
+        env.clock.set_wall_time(Timestamp(number));
 
         let config = Config {
             name: name.clone(),
@@ -110,17 +118,17 @@ impl Fleet {
 
     fn job(&self, cells: &[&str]) -> Job<IdentifyWorker> {
         let account = AccountId::PROBE;
-        let access = |cell: &&str| Access {
+        let access = |cell: &&str| TransferAccess {
             cell: cell.parse().expect("a label"),
             account,
-            grant: Grant::ReadDamaged,
-            peer: None,
+            grant: TicketGrant::ReadDamaged,
+            peer_cell: None,
         };
-        self.world.cx.dispatcher.job(account, cells.iter().map(access).collect(), IdentifyWorker)
+        self.world.cx.dispatcher.create_job(account, cells.iter().map(access).collect(), IdentifyWorker)
     }
 
-    fn built_in_worker_update(&self) -> Result<Update<u64>, Failure> {
-        Ok(Update::Progress(self.world.cx.env.clock.wall().0))
+    fn built_in_worker_update(&self) -> Result<JobUpdate<u64>, TransferFailure> {
+        Ok(JobUpdate::Progress(self.world.cx.env.clock.wall_time().0))
     }
 }
 
@@ -128,16 +136,19 @@ impl Fleet {
 async fn job_runs_in_allowed_region_and_prefers_target_region() {
     let fleet = Fleet::start().await;
     let mut job = fleet.job(&["c1", "c2"]);
-    assert_eq!(job.next().await, fleet.built_in_worker_update());
+    assert_eq!(job.next_update().await, fleet.built_in_worker_update());
     fleet.add_worker(1, "us-east-1", KINDS).await;
-    assert_eq!(timeout(TIMEOUT, job.next()).await, Ok(Ok(Update::Progress(1))));
+    assert_eq!(timeout(TIMEOUT, job.next_update()).await, Ok(Ok(JobUpdate::Progress(1))));
 
-    let result = fleet.job(&["c2"]).next().await;
-    assert!(matches!(&result, Err(Failure::Transient(reason)) if reason.contains("regions (eu)")), "{result:?}");
+    let result = fleet.job(&["c2"]).next_update().await;
+    assert!(
+        matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("regions (eu)")),
+        "{result:?}"
+    );
     fleet.add_worker(2, "eu", KINDS).await;
-    assert_eq!(fleet.job(&["c2", "c1"]).next().await, Ok(Update::Progress(1)));
-    assert_eq!(fleet.job(&["c1", "c2"]).next().await, Ok(Update::Progress(2)));
-    assert_eq!(fleet.job(&["c1"]).built_in_only().next().await, fleet.built_in_worker_update());
+    assert_eq!(fleet.job(&["c2", "c1"]).next_update().await, Ok(JobUpdate::Progress(1)));
+    assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(2)));
+    assert_eq!(fleet.job(&["c1"]).require_built_in_worker().next_update().await, fleet.built_in_worker_update());
 }
 
 #[tokio::test]
@@ -145,20 +156,26 @@ async fn declined_job_is_assigned_to_another_worker() {
     let fleet = Fleet::start().await;
     fleet.add_worker(1, "us-east-1", KINDS).await;
     fleet.add_worker(2, "eu", &[]).await;
-    assert_eq!(fleet.job(&["c1", "c2"]).next().await, Ok(Update::Progress(1)));
-    let result = fleet.job(&["c2"]).next().await;
-    assert!(matches!(&result, Err(Failure::Transient(reason)) if reason.contains("does not support")), "{result:?}");
+    assert_eq!(fleet.job(&["c1", "c2"]).next_update().await, Ok(JobUpdate::Progress(1)));
+    let result = fleet.job(&["c2"]).next_update().await;
+    assert!(
+        matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("does not support")),
+        "{result:?}"
+    );
 }
 
 #[tokio::test]
 async fn worker_with_fast_clock_declines_jobs_that_store_dates() {
     let fleet = Fleet::start().await;
-    let latest_allowed_ms = fleet.world.cx.env.clock.wall().plus(CLOCK_AHEAD_MAX).0;
+    let latest_allowed_ms = fleet.world.cx.env.clock.wall_time().plus(CLOCK_AHEAD_MAX).0;
     fleet.add_worker(latest_allowed_ms + 1, "eu", KINDS).await;
-    let result = fleet.job(&["c2"]).next().await;
-    assert!(matches!(&result, Err(Failure::Transient(reason)) if reason.contains("clock is ahead")), "{result:?}");
+    let result = fleet.job(&["c2"]).next_update().await;
+    assert!(
+        matches!(&result, Err(TransferFailure::Transient(reason)) if reason.contains("clock is ahead")),
+        "{result:?}"
+    );
     fleet.add_worker(latest_allowed_ms, "eu", KINDS).await;
-    assert_eq!(fleet.job(&["c2"]).next().await, Ok(Update::Progress(latest_allowed_ms)));
+    assert_eq!(fleet.job(&["c2"]).next_update().await, Ok(JobUpdate::Progress(latest_allowed_ms)));
 }
 
 #[tokio::test]
@@ -167,7 +184,7 @@ async fn worker_token_is_required_for_jobs_and_rejected_elsewhere() {
     let rejection_status = async |token: &str, path: &str| {
         let client = Client::new(Some(&Token::new(token).expect("long enough")), None);
         let response: Result<serde_json::Value, _> =
-            client.json(http::Method::POST, fleet.api, path, Some(&poll_request(1, None)), TIMEOUT).await;
+            client.call_json(http::Method::POST, fleet.api, path, Some(&poll_request(1, None)), TIMEOUT).await;
         response.err().map(|error| error.status().expect("an answer").as_u16())
     };
 
@@ -194,16 +211,16 @@ async fn worker_token_is_required_for_jobs_and_rejected_elsewhere() {
 #[tokio::test(start_paused = true)]
 async fn restarted_worker_is_replaced_and_unreachable_worker_is_disconnected() {
     let env = Env::for_tests(1);
-    let connections = Connections::new(env.clone());
+    let connections = WorkerConnections::new(env.clone());
     let started_at = env.clock.now();
     let accept = |instance, connection| {
-        connections.accept("w1", poll_request(instance, connection)).map(|worker| worker.id).ok()
+        connections.accept_poll("w1", poll_request(instance, connection)).map(|worker| worker.id).ok()
     };
     let first = accept(1, None);
     let second = accept(2, None);
     assert!(second.is_some() && second != first);
     assert_eq!((accept(1, first), accept(2, second)), (None, second));
-    assert!(!connections.sweep(started_at) && connections.get("w1").is_some());
-    advance(DOWN_AFTER).await;
-    assert!(connections.sweep(started_at) && connections.get("w1").is_none());
+    assert!(!connections.disconnect_unresponsive(started_at) && connections.get("w1").is_some());
+    advance(WORKER_DOWN_TIMEOUT).await;
+    assert!(connections.disconnect_unresponsive(started_at) && connections.get("w1").is_none());
 }

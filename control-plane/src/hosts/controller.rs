@@ -4,7 +4,7 @@ use crate::{
     cells::{plan::fetch_chunk_reports, rules::disks::can_stop_az},
     context::{Context, controller::Controller},
     directory::{
-        changes::Tracker,
+        changes::ChangeTracker,
         command::{hosts::HostCommand, workers::WorkerCommand},
         keys, read,
         record::Cell,
@@ -13,14 +13,14 @@ use crate::{
     provision::{
         ProvisionError,
         hosts::{
-            Hosts,
-            restart_permits::{FleetState, PermitDecision, is_ready},
-            rules::{CONTROL_PLANE_NODES, ObservedHost},
+            HostProvisioner,
+            restart_permits::{FleetState, PermitDecision, is_process_ready},
+            rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost},
         },
     },
 };
 use bulkhead_hosting::{
-    protocol::{CONTROL_PLANE, ROUTER, ports},
+    protocol::{CONTROL_PLANE_PROCESS, ROUTER_PROCESS, ports},
     readiness,
 };
 use bulkhead_model::{CellId, NodeId, api::cell::Member};
@@ -32,15 +32,15 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 /// The controller of hosts.
 pub struct HostController {
     cx: Context,
-    hosts: Arc<Hosts>,
+    hosts: Arc<HostProvisioner>,
     /// The version of the in-memory host index and the report change counter at the last pass that found nothing to do.
     idle_revision: Option<(u64, u64)>,
-    worker_tracker: Tracker,
+    worker_tracker: ChangeTracker,
 }
 
 impl HostController {
-    pub fn new(cx: Context, hosts: Arc<Hosts>) -> Self {
-        Self { cx, hosts, idle_revision: None, worker_tracker: Tracker::new(keys::META, keys::WORKERS) }
+    pub fn new(cx: Context, hosts: Arc<HostProvisioner>) -> Self {
+        Self { cx, hosts, idle_revision: None, worker_tracker: ChangeTracker::new(keys::META, keys::WORKER_PREFIX) }
     }
 }
 
@@ -52,11 +52,11 @@ impl Job for HostController {
         let cx = &self.cx;
         let hosts = &*self.hosts;
         // Wait until the local replica is up to date, so that the in-memory host index includes every committed change.
-        drop(cx.directory.view().await?);
+        drop(cx.directory.linearizable_view().await?);
 
         let index = hosts.index()?;
         let control_planes: Vec<_> = index.control_planes.iter().map(|host| hosts.with_report(host)).collect();
-        if let Err(error) = sync_membership(cx.directory.replica(), &control_planes).await {
+        if let Err(error) = sync_membership(cx.directory.raft_replica(), &control_planes).await {
             tracing::info!(%error, "could not update the control plane's members to match its hosts yet");
         }
 
@@ -78,14 +78,15 @@ impl Controller for HostController {
 
 /// Removes the transfer workers of removed hosts once they are down. Removing one earlier is pointless, because a
 /// connected worker would be recorded again.
-async fn remove_orphaned_workers(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
+async fn remove_orphaned_workers(cx: &Context, hosts: &HostProvisioner) -> Result<(), ProvisionError> {
     let view = cx.directory.local_view();
     let workers = read::workers::all(&view)?;
     let removed_hosts = read::hosts::removed_hosts(&view)?;
     drop(view);
     for (name, worker) in workers {
-        let was_removed =
-            removed_hosts.iter().any(|(_, host)| worker.admin == SocketAddr::new(host.address, ports::WORKER_ADMIN));
+        let was_removed = removed_hosts
+            .iter()
+            .any(|(_, host)| worker.admin_address == SocketAddr::new(host.address, ports::WORKER_ADMIN));
         if worker.down_since.is_some() && was_removed && hosts.worker_token(&name)?.is_none() {
             cx.directory.propose(WorkerCommand::RemoveWorker { name }).await?;
         }
@@ -96,21 +97,21 @@ async fn remove_orphaned_workers(cx: &Context, hosts: &Hosts) -> Result<(), Prov
 
 /// Advances the restart permit (the permission to stop a host's processes) of at most one host. Returns true if there
 /// is nothing to do until a record or a report changes.
-async fn advance_restart_permits(cx: &Context, hosts: &Hosts) -> Result<bool, ProvisionError> {
+async fn advance_restart_permits(cx: &Context, hosts: &HostProvisioner) -> Result<bool, ProvisionError> {
     let directory = &cx.directory;
-    let view = directory.view().await?;
-    let all_hosts = hosts.with_reports(&view)?;
+    let view = directory.linearizable_view().await?;
+    let all_hosts = hosts.observed_hosts(&view)?;
     let cells = read::cells(&view)?;
-    let is_rollout_restarting = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
+    let is_rollout_restarting = read::last_rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
-    hosts.forget_removed(&all_hosts).await?;
+    hosts.forget_removed_nodes(&all_hosts).await?;
 
-    let fleet = FleetState::new(&all_hosts, &cells, directory.replica().status().members.len());
+    let fleet = FleetState::new(&all_hosts, &cells, directory.raft_replica().status().members.len());
     // Change only one host per pass, because the next decision depends on this change.
     let mut next_permit = None;
     let mut hosts_needed_for_data = Vec::new();
     for host in &all_hosts {
-        let PermitDecision::ChangeTo(to) = fleet.decide(host) else { continue };
+        let PermitDecision::ChangeTo(to) = fleet.decide_permit(host) else { continue };
         let is_stopping = to.is_out_of_service() && !host.record.restart_permit.is_out_of_service();
         if is_stopping && let Some(cell) = cell_needing_host(cx, host, &cells).await {
             hosts_needed_for_data.push((host.name.clone(), cell));
@@ -120,7 +121,7 @@ async fn advance_restart_permits(cx: &Context, hosts: &Hosts) -> Result<bool, Pr
         }
     }
 
-    *hosts.needed_for_data.lock() = hosts_needed_for_data;
+    *hosts.hosts_needed_for_data.lock() = hosts_needed_for_data;
     if let Some((host, to)) = next_permit.filter(|(host, to)| {
         !is_rollout_restarting || host.record.restart_permit.is_out_of_service() || !to.is_out_of_service()
     }) {
@@ -129,13 +130,13 @@ async fn advance_restart_permits(cx: &Context, hosts: &Hosts) -> Result<bool, Pr
         directory.propose(command).await?;
     }
 
-    Ok(all_hosts.iter().all(|host| fleet.decide(host) == PermitDecision::NoChange))
+    Ok(all_hosts.iter().all(|host| fleet.decide_permit(host) == PermitDecision::NoChange))
 }
 
 /// Returns whether the processes that must take over a host's work are ready. They are queried directly, because the
 /// last report of a machine that has just failed is still considered current.
 async fn peers_are_ready(cx: &Context, host: &ObservedHost, all_hosts: &[ObservedHost]) -> bool {
-    let client = cx.cells.s3_client();
+    let client = cx.cell_admin.s3_client();
     !join_all(peer_addresses(host, all_hosts).into_iter().map(|admin| readiness::is_ready(&client, admin)))
         .await
         .contains(&false)
@@ -149,16 +150,18 @@ fn peer_addresses(host: &ObservedHost, all_hosts: &[ObservedHost]) -> Vec<Socket
             .running_nodes()
             .filter(|node| host.record.running_nodes().any(|own_node| own_node.cell == node.cell));
 
-        peer_addresses
-            .extend(nodes_in_same_cells.filter(|node| is_ready(other, &node.name())).map(|node| node.node.admin));
-        if host.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE) {
+        peer_addresses.extend(
+            nodes_in_same_cells.filter(|node| is_process_ready(other, &node.name())).map(|node| node.node.admin),
+        );
+        if host.record.control_plane_node_id.is_some() && is_process_ready(other, CONTROL_PLANE_PROCESS) {
             peer_addresses.push(SocketAddr::new(other.record.address, ports::API));
         }
     }
 
     // A router in the same AZ can also take over.
-    let routers =
-        all_hosts.iter().filter(|other| host.record.router && other.name != host.name && is_ready(other, ROUTER));
+    let routers = all_hosts
+        .iter()
+        .filter(|other| host.record.runs_router && other.name != host.name && is_process_ready(other, ROUTER_PROCESS));
     peer_addresses.extend(routers.map(|other| SocketAddr::new(other.record.address, ports::ROUTER_ADMIN)));
     peer_addresses
 }
@@ -167,7 +170,7 @@ fn peer_addresses(host: &ObservedHost, all_hosts: &[ObservedHost]) -> Vec<Socket
 /// that the host's whole AZ stops, because all hosts of one AZ can be drained at the same time.
 async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, Cell)]) -> Option<CellId> {
     for (id, cell) in cells {
-        if !host.record.running_nodes().any(|node| node.cell == *id && is_ready(host, &node.name())) {
+        if !host.record.running_nodes().any(|node| node.cell == *id && is_process_ready(host, &node.name())) {
             continue;
         }
 
@@ -179,7 +182,7 @@ async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, 
             }
         };
 
-        match fetch_chunk_reports(&cx.cells, id, &cell.nodes).await {
+        match fetch_chunk_reports(&cx.cell_admin, id, &cell.nodes).await {
             Ok(reports) if can_stop_az(scheme, &host.record.az, &reports) => continue,
             Ok(_) => {}
             Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether data is missing"),
@@ -195,11 +198,11 @@ async fn cell_needing_host(cx: &Context, host: &ObservedHost, cells: &[(CellId, 
 /// change to a set of three, because two voters cannot tolerate a failure.
 async fn sync_membership(replica: &Replica, all_hosts: &[ObservedHost]) -> Result<(), MembershipError> {
     let desired: Vec<(&ObservedHost, NodeId)> =
-        all_hosts.iter().filter_map(|host| Some((host, host.record.control_plane?))).collect();
+        all_hosts.iter().filter_map(|host| Some((host, host.record.control_plane_node_id?))).collect();
     let raft_status = replica.status();
     let desired_ids = desired.iter().map(|(_, node)| *node).collect::<Vec<_>>();
     let contains = |members: &[Member], node: NodeId| members.iter().any(|member| member.node == node);
-    let has_all_members = desired.len() == CONTROL_PLANE_NODES;
+    let has_all_members = desired.len() == CONTROL_PLANE_NODE_COUNT;
     let remaining_voters: Vec<NodeId> =
         desired_ids.iter().copied().filter(|node| contains(&raft_status.members, *node)).collect();
     let has_removed_members =
@@ -214,18 +217,18 @@ async fn sync_membership(replica: &Replica, all_hosts: &[ObservedHost]) -> Resul
         let is_running = host
             .report
             .as_ref()
-            .and_then(|report| report.process(CONTROL_PLANE))
+            .and_then(|report| report.process(CONTROL_PLANE_PROCESS))
             .is_some_and(|process| process.running.is_some());
 
         if is_running && !contains(&raft_status.members, *node) && !contains(&raft_status.learners, *node) {
             let peer = SocketAddr::new(host.record.address, ports::PEER);
-            replica.add_learner(&Member { node: *node, az: host.record.az.clone(), peer }).await?;
+            replica.add_learner(&Member { node: *node, az: host.record.az.clone(), peer_address: peer }).await?;
         }
     }
 
     if has_all_members
         && remaining_voters != desired_ids
-        && desired.iter().all(|(host, _)| is_ready(host, CONTROL_PLANE))
+        && desired.iter().all(|(host, _)| is_process_ready(host, CONTROL_PLANE_PROCESS))
     {
         tracing::info!(ids = ?desired_ids, "changing the control plane's voters");
         replica.set_voters(&desired_ids).await?;
@@ -237,15 +240,15 @@ async fn sync_membership(replica: &Replica, all_hosts: &[ObservedHost]) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{hosts::apply::tests::serving_hosts, provision::blueprints::built_in, testing::World};
+    use crate::{hosts::apply::tests::serving_hosts, provision::blueprints::built_in, testing::ControlPlaneFixture};
     use bulkhead_model::Blueprint;
 
     #[tokio::test]
     async fn serving_host_is_needed_while_other_azs_are_missing_shards() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let mut host = serving_hosts().0.remove(0);
         let id: CellId = "c1".parse().expect("a label");
-        let mut cells = [(id.clone(), world.record("c1"))];
+        let mut cells = [(id.clone(), world.cell_record("c1"))];
         let coded_blueprint = built_in("dev-coded").expect("built in");
         std::fs::write(world.dir.path().join("dev-coded.toml"), coded_blueprint).expect("writable");
         cells[0].1.blueprint = "dev-coded".into();
@@ -259,8 +262,8 @@ mod tests {
     fn other_routers_are_checked_before_router_stops() {
         let (mut all_hosts, _) = serving_hosts();
         for host in &mut all_hosts {
-            host.record.router = true;
-            host.report.iter_mut().for_each(|report| report.processes[0].name = ROUTER.into());
+            host.record.runs_router = true;
+            host.report.iter_mut().for_each(|report| report.processes[0].name = ROUTER_PROCESS.into());
         }
 
         all_hosts[2].record.az = all_hosts[0].record.az.clone();
@@ -273,7 +276,7 @@ mod tests {
             "a router that is known to be down is not waited for"
         );
 
-        all_hosts[0].record.router = false;
+        all_hosts[0].record.runs_router = false;
         assert!(peer_addresses(&all_hosts[0], &all_hosts).is_empty());
     }
 }

@@ -4,8 +4,8 @@
 
 use crate::{directory::record::hosts::WorkerRole, http::endpoint::Endpoint};
 use bulkhead_hosting::protocol::{
-    EnrolRequest, EnrolResponse, Host, HostReport, InviteResponse, JoinRequirements, JoinRequirementsRequest,
-    ReportResponse, Roles, ServerOrders, ServerReport,
+    EnrolRequest, EnrolResponse, Host, HostReport, HostRoles, InviteResponse, JoinRequirements,
+    JoinRequirementsRequest, ReportResponse, ServerOrders, ServerReport,
 };
 use bulkhead_model::Az;
 use schemars::JsonSchema;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub const INVITE: Endpoint<InviteRequest, InviteResponse> =
     Endpoint::post("/v1/invitations", "Invite a machine to become a host. The token is shown only once.")
         .require_admin()
-        .status(201);
+        .with_status(201);
 pub const LIST: Endpoint<(), Vec<Host>> = Endpoint::get("/v1/hosts", "List hosts.");
 pub const SHOW: Endpoint<(), Host, 1> = Endpoint::get("/v1/hosts/{host}", "Get a host.");
 pub const REMOVE: Endpoint<(), (), 1> =
@@ -32,12 +32,12 @@ pub const BUILD: Endpoint<(), (), 1> =
 pub const SERVER_REPORT: Endpoint<ServerReport, ServerOrders> =
     Endpoint::post_read_only("/v1/servers/report", "Report a supervisor's status and get the build to run.")
         .require_admin()
-        .allow_machines()
+        .allow_machine_token()
         .allow_workers();
 pub const SERVER_BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.")
         .require_admin()
-        .allow_machines()
+        .allow_machine_token()
         .allow_workers();
 
 // The enrolment listener serves the next two endpoints. It checks the invitation in the body instead of a token.
@@ -51,9 +51,10 @@ pub const ENROL: Endpoint<EnrolRequest, EnrolResponse> = Endpoint::post("/v1/enr
 pub struct InviteRequest {
     pub az: Az,
     #[serde(default)]
-    pub roles: Roles,
+    pub roles: HostRoles,
     /// How long the token is valid.
-    pub seconds: u64,
+    #[serde(rename = "seconds")]
+    pub lifetime_seconds: u64,
     /// Also run a transfer worker. Control plane hosts always run one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<WorkerRole>,

@@ -4,26 +4,26 @@ use crate::{
     context::Context,
     directory::{read, record::hosts::DesiredState},
     provision::hosts::{
-        Hosts,
+        HostProvisioner,
         restart_permits::{FleetState, PermitDecision},
     },
 };
 use bulkhead_hosting::protocol::{Host, HostState};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeSet;
 
 /// All hosts as operators see them.
-pub fn describe_hosts(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
-    let all_hosts = hosts.with_reports(view)?;
+pub fn describe_hosts(cx: &Context, hosts: &HostProvisioner, view: &dyn StateReader) -> Result<Vec<Host>, StoreError> {
+    let all_hosts = hosts.observed_hosts(view)?;
     let cells = read::cells(view)?;
-    let fleet = FleetState::new(&all_hosts, &cells, cx.directory.replica().status().members.len());
+    let fleet = FleetState::new(&all_hosts, &cells, cx.directory.raft_replica().status().members.len());
     let descriptions = all_hosts.iter().map(|host| {
         let record = host.record.clone();
         let report = host.report.clone();
-        let wait_reason = match fleet.decide(host) {
+        let wait_reason = match fleet.decide_permit(host) {
             PermitDecision::Wait(condition) => Some(format!("waiting for {condition}")),
             PermitDecision::ChangeTo(_) => {
-                let needed_hosts = hosts.needed_for_data.lock();
+                let needed_hosts = hosts.hosts_needed_for_data.lock();
                 let entry = needed_hosts.iter().find(|(name, _)| *name == host.name);
                 entry.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to repair their missing data"))
             }
@@ -36,7 +36,7 @@ pub fn describe_hosts(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<
             name: host.name.clone(),
             roles: record.roles(),
             state: fleet.state(host),
-            waits_for: wait_reason.into_iter().chain(report.iter().flat_map(|report| report.errors.clone())).collect(),
+            blockers: wait_reason.into_iter().chain(report.iter().flat_map(|report| report.errors.clone())).collect(),
             nodes: record
                 .nodes
                 .into_iter()
@@ -56,7 +56,7 @@ pub fn describe_hosts(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<
 
 /// Returns the hosts that are not serving or that report a problem. Reads all hosts only after one has changed or has
 /// stopped reporting.
-pub fn hosts_with_problems(cx: &Context, hosts: &Hosts) -> Result<Vec<Host>, StoreError> {
+pub fn hosts_with_problems(cx: &Context, hosts: &HostProvisioner) -> Result<Vec<Host>, StoreError> {
     let revision = (hosts.index()?.version, hosts.reports.change_count(), hosts.reports.reporting_count());
     if let Some((_, cached)) =
         hosts.hosts_needing_attention.lock().as_ref().filter(|(cached_revision, _)| *cached_revision == revision)
@@ -65,7 +65,7 @@ pub fn hosts_with_problems(cx: &Context, hosts: &Hosts) -> Result<Vec<Host>, Sto
     }
 
     let mut all_hosts = describe_hosts(cx, hosts, &cx.directory.local_view())?;
-    all_hosts.retain(|host| host.state != HostState::Serving || !host.waits_for.is_empty());
+    all_hosts.retain(|host| host.state != HostState::Serving || !host.blockers.is_empty());
     *hosts.hosts_needing_attention.lock() = Some((revision, all_hosts.clone()));
     Ok(all_hosts)
 }

@@ -5,13 +5,13 @@ use crate::directory::{
     keys,
     read::{get, parse_text_id, scan_prefix},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-pub fn invitation(view: &dyn Reader, digest: &str) -> Result<Option<Invitation>, StoreError> {
+pub fn invitation(view: &dyn StateReader, digest: &str) -> Result<Option<Invitation>, StoreError> {
     get(view, keys::META, &keys::invitation(digest))
 }
 
 /// Returns all invitations, each with the digest of its token.
-pub fn invitations(view: &dyn Reader) -> Result<Vec<(String, Invitation)>, StoreError> {
+pub fn invitations(view: &dyn StateReader) -> Result<Vec<(String, Invitation)>, StoreError> {
     scan_prefix(view, keys::INVITATIONS, |key_suffix| parse_text_id("an invitation", key_suffix))
 }

@@ -5,15 +5,15 @@ use crate::directory::{
     format::{Record, V10, V12},
     record::hosts::WorkerRole,
 };
-use bulkhead_hosting::protocol::Roles;
+use bulkhead_hosting::protocol::HostRoles;
 use bulkhead_model::{Az, Timestamp};
-use bulkhead_raft_store::later_fields;
+use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     pub az: Az,
-    pub roles: Roles,
+    pub roles: HostRoles,
     pub expires: Timestamp,
     /// The token digest of the host that has used the invitation.
     pub used_by: Option<String>,
@@ -24,5 +24,5 @@ impl Record for Invitation {
     const TYPE_NAME: &'static str = "invitation";
     const NEWEST_FORMAT: u8 = V12;
 
-    later_fields! { |_| V10; worker: V12 }
+    fields_added_later! { |_| V10; worker: V12 }
 }

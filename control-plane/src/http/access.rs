@@ -1,9 +1,9 @@
 //! Authentication and authorisation: tokens, roles, and the caller's name for the audit log.
 
 use super::{
-    error::Failure,
+    error::HttpError,
     idempotency,
-    sessions::{self, Sessions, sso::PERSON_PREFIX},
+    sessions::{self, Sessions, sso::SSO_CALLER_PREFIX},
 };
 use crate::directory::{
     Directory,
@@ -35,7 +35,7 @@ const REMOVED_HOST_CALLER: &str = "a removed host";
 pub struct Access {
     pub role: Role,
     /// Whether routers and cells may also make the call, with the machine token.
-    pub allows_machines: bool,
+    pub allows_machine_token: bool,
     /// Whether the workers' token is accepted too.
     pub allows_workers: bool,
     /// Whether the call is for hosts only.
@@ -53,7 +53,7 @@ impl Access {
     /// Allows every operator.
     pub const READ: Self = Self {
         role: Role::ReadOnly,
-        allows_machines: false,
+        allows_machine_token: false,
         allows_workers: false,
         is_hosts_only: false,
         mutates: false,
@@ -63,33 +63,33 @@ impl Access {
 }
 
 /// The tokens from the configuration.
-pub struct Tokens {
+pub struct ConfiguredTokens {
     /// The admin token, which authorises every call.
     pub admin: Token,
     /// The token of routers and cells. It authorises the calls for routing, buckets, settings and status.
     pub machine: Token,
     /// The file with the token of transfer workers. The file need not exist.
-    pub worker_file: std::path::PathBuf,
+    pub worker_token_file: std::path::PathBuf,
     /// Issues and checks the tokens of sessions.
     pub sessions: Sessions,
 }
 
 /// Authenticates callers by the tokens of the configuration and of the directory.
 pub struct Authenticator {
-    pub tokens: Tokens,
+    pub tokens: ConfiguredTokens,
     pub directory: Directory,
 }
 
 impl Authenticator {
     /// Returns this fleet's id, if it is known. Rejects a router or cell that sends another fleet's id, because the two
     /// fleets could otherwise claim each other's bucket names.
-    fn check_fleet(&self, request_headers: &HeaderMap) -> Result<Option<FleetId>, Failure> {
+    fn check_fleet(&self, request_headers: &HeaderMap) -> Result<Option<FleetId>, HttpError> {
         let own_fleet = read::fleet(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
         let claimed_fleet =
             request_headers.get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
         match (own_fleet.map(|own_fleet| own_fleet.id), claimed_fleet) {
             (Some(own_fleet), Some(claimed_fleet)) if claimed_fleet != Some(own_fleet) => {
-                Err(Failure::other_fleet(own_fleet))
+                Err(HttpError::other_fleet(own_fleet))
             }
             (own_fleet, _) => Ok(own_fleet),
         }
@@ -101,42 +101,44 @@ impl Authenticator {
     }
 
     /// Issues a session in exchange for the request's permanent operator token.
-    pub fn exchange_token(&self, headers: &HeaderMap) -> Result<CreatedSession, Failure> {
+    pub fn exchange_token(&self, headers: &HeaderMap) -> Result<CreatedSession, HttpError> {
         let caller = self.authenticate(headers, Access { allows_sessions: false, ..Access::READ })?;
-        Ok(self.tokens.sessions.for_token(caller, &digest(bearer_token(headers)?.as_bytes())))
+        Ok(self.tokens.sessions.for_token(caller, &token_digest(bearer_token(headers)?.as_bytes())))
     }
 
     /// Authenticates a host. A host's token starts with the host's name.
-    fn authenticate_host(&self, headers: &HeaderMap) -> Result<Caller, Failure> {
+    fn authenticate_host(&self, headers: &HeaderMap) -> Result<Caller, HttpError> {
         let token = bearer_token(headers)?;
-        let parsed = token.split_once('.').and_then(|(name, _)| Some((name.parse().ok()?, digest(token.as_bytes()))));
-        let (name, digest) = parsed.ok_or_else(Failure::unauthorized)?;
+        let parsed =
+            token.split_once('.').and_then(|(name, _)| Some((name.parse().ok()?, token_digest(token.as_bytes()))));
+        let (name, digest) = parsed.ok_or_else(HttpError::unauthorized)?;
         let view = self.directory.local_view();
         let name = match read::hosts::host(&view, &name)? {
-            Some(_) if read::is_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
+            Some(_) if read::is_admin_token_revoked(&view, &digest)? => REMOVED_HOST_CALLER.into(),
             Some(host) if auth::constant_time_eq(host.token_digest.as_bytes(), digest.as_bytes()) => {
                 format!("{HOST_CALLER_PREFIX}{name}")
             }
             Some(_) | None => read::hosts::removed_host(&view, &digest)?
                 .map(|_| REMOVED_HOST_CALLER.into())
-                .ok_or_else(Failure::unauthorized)?,
+                .ok_or_else(HttpError::unauthorized)?,
         };
 
         Ok(Caller { name, role: Role::ReadOnly })
     }
 
-    fn authenticate(&self, headers: &HeaderMap, access: Access) -> Result<Caller, Failure> {
+    fn authenticate(&self, headers: &HeaderMap, access: Access) -> Result<Caller, HttpError> {
         if access.is_hosts_only {
             return self.authenticate_host(headers);
         }
 
         // Every token is compared in full, so that the response time reveals nothing about them.
-        let is_admin = self.tokens.admin.is_presented(headers);
-        let is_machine = self.tokens.machine.is_presented(headers);
+        let is_admin = self.tokens.admin.is_presented_in(headers);
+        let is_machine = self.tokens.machine.is_presented_in(headers);
         let caller = |name: &str, role| Caller { name: name.to_owned(), role };
         if is_admin {
-            if read::is_revoked(&self.directory.local_view(), &digest(self.tokens.admin.as_bytes()))? {
-                return Err(Failure::forbidden(
+            if read::is_admin_token_revoked(&self.directory.local_view(), &token_digest(self.tokens.admin.as_bytes()))?
+            {
+                return Err(HttpError::forbidden(
                     "the first admin token is revoked; specify another with --token-file, or write a new token to the \
                      control plane's token_file and restart the control plane",
                 ));
@@ -145,18 +147,18 @@ impl Authenticator {
         }
 
         if is_machine {
-            return if access.allows_machines {
+            return if access.allows_machine_token {
                 Ok(caller(MACHINE_CALLER, Role::ReadOnly))
             } else {
-                Err(Failure::unauthorized())
+                Err(HttpError::unauthorized())
             };
         }
 
         // The file of the worker token does not exist in a fleet without workers, so a read error only means that the
         // token does not match.
         if access.allows_workers
-            && bulkhead_service::config::read_token(&self.tokens.worker_file)
-                .is_ok_and(|token| token.is_presented(headers))
+            && bulkhead_service::config::read_token(&self.tokens.worker_token_file)
+                .is_ok_and(|token| token.is_presented_in(headers))
         {
             return Ok(caller(WORKER_CALLER, Role::ReadOnly));
         }
@@ -170,8 +172,8 @@ impl Authenticator {
 
         if authenticated.role < access.role {
             let Caller { name, role } = authenticated;
-            let kind = if name.starts_with(PERSON_PREFIX) { "user" } else { "token" };
-            return Err(Failure::forbidden(format!(
+            let kind = if name.starts_with(SSO_CALLER_PREFIX) { "user" } else { "token" };
+            return Err(HttpError::forbidden(format!(
                 "this request requires role {}, but {kind} {name} has role {role}",
                 access.role
             )));
@@ -180,42 +182,44 @@ impl Authenticator {
         Ok(authenticated)
     }
 
-    fn authenticate_stored_token(&self, token: &str) -> Result<Caller, Failure> {
-        let digest = digest(token.as_bytes());
+    fn authenticate_stored_token(&self, token: &str) -> Result<Caller, HttpError> {
+        let digest = token_digest(token.as_bytes());
         let matched = read::tokens(&self.directory.local_view())?.into_iter().fold(None, |matched, (name, record)| {
             let is_match = auth::constant_time_eq(record.digest.as_bytes(), digest.as_bytes());
             if is_match { Some(Caller { name, role: record.role }) } else { matched }
         });
-        matched.ok_or_else(Failure::unauthorized)
+        matched.ok_or_else(HttpError::unauthorized)
     }
 
-    fn authenticate_session(&self, token: &str, access: Access) -> Result<Caller, Failure> {
+    fn authenticate_session(&self, token: &str, access: Access) -> Result<Caller, HttpError> {
         let revocations = read::restrictions(&self.directory.local_view(), None)?;
         let caller = self.tokens.sessions.authenticate(token, &revocations, |name| self.token_digest(name))?;
         if !access.allows_sessions {
-            return Err(Failure::forbidden("a session cannot create tokens or other sessions; use a permanent token"));
+            return Err(HttpError::forbidden(
+                "a session cannot create tokens or other sessions; use a permanent token",
+            ));
         }
         Ok(caller)
     }
 
     /// The digest of the token with this name, unless it is revoked.
-    fn token_digest(&self, name: &str) -> Result<Option<String>, Failure> {
+    fn token_digest(&self, name: &str) -> Result<Option<String>, HttpError> {
         let view = self.directory.local_view();
         if name == INITIAL_TOKEN_NAME {
-            let digest = digest(self.tokens.admin.as_bytes());
-            return Ok((!read::is_revoked(&view, &digest)?).then_some(digest));
+            let digest = token_digest(self.tokens.admin.as_bytes());
+            return Ok((!read::is_admin_token_revoked(&view, &digest)?).then_some(digest));
         }
         Ok(read::token(&view, name)?.map(|record| record.digest))
     }
 }
 
-pub fn bearer_token(headers: &HeaderMap) -> Result<&str, Failure> {
+pub fn bearer_token(headers: &HeaderMap) -> Result<&str, HttpError> {
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    token.ok_or_else(Failure::unauthorized)
+    token.ok_or_else(HttpError::unauthorized)
 }
 
 /// The stored form of a token: hex SHA-256.
-pub fn digest(token: &[u8]) -> String {
+pub fn token_digest(token: &[u8]) -> String {
     hex::encode(Sha256::digest(token))
 }
 
@@ -237,7 +241,7 @@ pub async fn guard(
             Err(failure) => return failure.into_response(),
         };
 
-    let mut response = caller::scope(caller.clone(), async {
+    let mut response = caller::run_as(caller.clone(), async {
         if access.mutates {
             idempotency::run_once(&authenticator.directory, &caller, request, next).await
         } else {

@@ -10,13 +10,13 @@ use std::{fmt::Display, marker::PhantomData};
 /// An API call whose request body is a `Q`, whose response is an `A`, and whose path has `IDS` parameters. The type
 /// `()` means that there is no JSON body.
 pub struct Endpoint<Q, A, const IDS: usize = 0> {
-    pub call: Call,
+    pub spec: EndpointSpec,
     types: PhantomData<fn(Q) -> A>,
 }
 
 /// The parts of an [`Endpoint`] that do not depend on its types.
 #[derive(Clone)]
-pub struct Call {
+pub struct EndpointSpec {
     pub method: Method,
     pub path: &'static str,
     pub summary: &'static str,
@@ -32,7 +32,7 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
         assert!(count_parameters(path) == IDS, "the path has another number of parameters than the type");
         let role = if mutates { Role::Operator } else { Role::ReadOnly };
         let access = Access { role, mutates, ..Access::READ };
-        Self { call: Call { method, path, summary, access, query: &[], status: 200 }, types: PhantomData }
+        Self { spec: EndpointSpec { method, path, summary, access, query: &[], status: 200 }, types: PhantomData }
     }
 
     pub const fn get(path: &'static str, summary: &'static str) -> Self {
@@ -53,52 +53,52 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
     }
 
     pub const fn delete(path: &'static str, summary: &'static str) -> Self {
-        Self::new(Method::DELETE, true, path, summary).status(204)
+        Self::new(Method::DELETE, true, path, summary).with_status(204)
     }
 
     /// Requires the admin role.
     pub const fn require_admin(mut self) -> Self {
-        self.call.access.role = Role::Admin;
+        self.spec.access.role = Role::Admin;
         self
     }
 
     /// Allows routers and cells too.
-    pub const fn allow_machines(mut self) -> Self {
-        self.call.access.allows_machines = true;
+    pub const fn allow_machine_token(mut self) -> Self {
+        self.spec.access.allows_machine_token = true;
         self
     }
 
     /// Also allows transfer workers.
     pub const fn allow_workers(mut self) -> Self {
-        self.call.access.allows_workers = true;
+        self.spec.access.allows_workers = true;
         self
     }
 
     /// Allows only hosts.
     pub const fn hosts_only(mut self) -> Self {
-        self.call.access.is_hosts_only = true;
+        self.spec.access.is_hosts_only = true;
         self
     }
 
     /// Requires a permanent token.
     pub const fn no_sessions(mut self) -> Self {
-        self.call.access.allows_sessions = false;
+        self.spec.access.allows_sessions = false;
         self
     }
 
     /// Allows everyone. The handler must authenticate the caller.
     pub const fn allow_anonymous(mut self) -> Self {
-        self.call.access.allows_anonymous = true;
+        self.spec.access.allows_anonymous = true;
         self
     }
 
-    pub const fn query(mut self, query: &'static [(&'static str, &'static str)]) -> Self {
-        self.call.query = query;
+    pub const fn with_query_params(mut self, with_query_params: &'static [(&'static str, &'static str)]) -> Self {
+        self.spec.query = with_query_params;
         self
     }
 
-    pub const fn status(mut self, status: u16) -> Self {
-        self.call.status = status;
+    pub const fn with_status(mut self, with_status: u16) -> Self {
+        self.spec.status = with_status;
         self
     }
 
@@ -108,8 +108,8 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
             Some(id) => percent_encode(id),
             None => part.to_owned(),
         };
-        let path = self.call.path.split('/').map(fill_segment).collect::<Vec<_>>().join("/");
-        Target { method: self.call.method, path, types: PhantomData }
+        let path = self.spec.path.split('/').map(fill_segment).collect::<Vec<_>>().join("/");
+        Target { method: self.spec.method, path, types: PhantomData }
     }
 }
 
@@ -129,7 +129,7 @@ const fn count_parameters(path: &str) -> usize {
 }
 
 impl<Q, A> Endpoint<Q, A> {
-    pub fn target(self) -> Target<Q, A> {
+    pub fn without_ids(self) -> Target<Q, A> {
         self.fill_path([])
     }
 }
@@ -180,7 +180,7 @@ impl<Q, A> Target<Q, A> {
 
 impl<Q, A> From<Endpoint<Q, A>> for Target<Q, A> {
     fn from(endpoint: Endpoint<Q, A>) -> Self {
-        endpoint.target()
+        endpoint.without_ids()
     }
 }
 

@@ -17,16 +17,16 @@ use bulkhead_model::{
 use http::StatusCode;
 
 /// The result of a handler that responds with JSON.
-pub type Reply<T> = Result<Json<T>, Failure>;
+pub type ApiResult<T> = Result<Json<T>, HttpError>;
 
 /// An error response.
 #[derive(Debug)]
-pub struct Failure {
+pub struct HttpError {
     status: StatusCode,
     error: ApiError,
 }
 
-impl Failure {
+impl HttpError {
     fn new(status: StatusCode, code: &str, message: impl ToString) -> Self {
         Self { status, error: ApiError::new(code, message.to_string()) }
     }
@@ -36,7 +36,7 @@ impl Failure {
     }
 
     /// The request is malformed.
-    pub fn invalid(message: impl ToString) -> Self {
+    pub fn bad_request(message: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", message)
     }
 
@@ -44,7 +44,7 @@ impl Failure {
         Self::unauthenticated("send a valid token as Authorization: Bearer <token>")
     }
 
-    /// Like [`Failure::unauthorized`], but with the reason that the credentials were rejected.
+    /// Like [`HttpError::unauthorized`], but with the reason that the credentials were rejected.
     pub fn unauthenticated(message: impl ToString) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
@@ -77,7 +77,7 @@ impl Failure {
     }
 
     /// The request is well-formed but cannot be accepted.
-    pub fn rejected(message: impl ToString) -> Self {
+    pub fn unprocessable(message: impl ToString) -> Self {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "refused", message)
     }
 
@@ -106,48 +106,48 @@ impl Failure {
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         (self.status, Json(self.error)).into_response()
     }
 }
 
-impl From<InvalidAccount> for Failure {
+impl From<InvalidAccount> for HttpError {
     fn from(error: InvalidAccount) -> Self {
-        Self::invalid(error)
+        Self::bad_request(error)
     }
 }
 
-impl From<bulkhead_raft_store::StoreError> for Failure {
+impl From<bulkhead_raft_store::StoreError> for HttpError {
     fn from(error: bulkhead_raft_store::StoreError) -> Self {
         Self::internal(error)
     }
 }
 
-impl From<ProvisionError> for Failure {
+impl From<ProvisionError> for HttpError {
     fn from(error: ProvisionError) -> Self {
         Self::internal(error)
     }
 }
 
-impl From<LimitError> for Failure {
+impl From<LimitError> for HttpError {
     fn from(error: LimitError) -> Self {
-        Self::invalid(error)
+        Self::bad_request(error)
     }
 }
 
-impl From<DirectoryError> for Failure {
+impl From<DirectoryError> for HttpError {
     fn from(error: DirectoryError) -> Self {
         match error {
             DirectoryError::Unavailable(_) => Self::unavailable(error),
-            DirectoryError::Unknown(_) => Self::outcome_unknown(error),
+            DirectoryError::OutcomeUnknown(_) => Self::outcome_unknown(error),
             DirectoryError::Rejected(rejection) => rejection.into(),
             DirectoryError::Store(error) => Self::internal(error),
         }
     }
 }
 
-impl From<Rejection> for Failure {
+impl From<Rejection> for HttpError {
     fn from(rejection: Rejection) -> Self {
         let (status, code) = match &rejection {
             Rejection::NoSuchAccount(_)
@@ -167,55 +167,55 @@ impl From<Rejection> for Failure {
             | Rejection::AccountNotEmpty { .. }
             | Rejection::KeyNotDeleting(_)
             | Rejection::CellExists { .. }
-            | Rejection::IllegalCellMove { .. }
-            | Rejection::CellPlanned(_)
+            | Rejection::InvalidCellTransition { .. }
+            | Rejection::CellAlreadyPlanned(_)
             | Rejection::CellNotActive { .. }
             | Rejection::ReplacementUnderWay { .. }
             | Rejection::NoSuchReplacement { .. }
-            | Rejection::CellMoved { .. }
+            | Rejection::CellStateChanged { .. }
             | Rejection::CellHasAccounts { .. }
-            | Rejection::CellCannot { .. }
-            | Rejection::CellUnvouched { .. }
+            | Rejection::WrongCellState { .. }
+            | Rejection::CellNotCertified { .. }
             | Rejection::TokenExists(_)
-            | Rejection::IllegalAccountMove { .. }
-            | Rejection::SettingStale { .. }
-            | Rejection::SettingUnderWay { .. }
+            | Rejection::InvalidAccountTransition { .. }
+            | Rejection::SettingVersionMismatch { .. }
+            | Rejection::SettingRolloutInProgress { .. }
             | Rejection::NoRollout(_)
             | Rejection::NothingToRollBack(_)
-            | Rejection::FleetKnown(_)
+            | Rejection::FleetIdAlreadySet(_)
             | Rejection::NotRecovering
             | Rejection::CannotMove { .. }
-            | Rejection::Host { .. }
-            | Rejection::Rollout { .. }
-            | Rejection::Standby { .. }
-            | Rejection::Backup { .. }
+            | Rejection::HostConflict { .. }
+            | Rejection::RolloutConflict { .. }
+            | Rejection::StandbyConflict { .. }
+            | Rejection::BackupConflict { .. }
             | Rejection::Conflict { .. }
             | Rejection::BucketTaken => (StatusCode::CONFLICT, "conflict"),
             Rejection::TooManyKeys { .. }
             | Rejection::TooManyCells { .. }
             | Rejection::TooManyTokens { .. }
-            | Rejection::TooManyTargets { .. }
+            | Rejection::TooManySettingOverrides { .. }
             | Rejection::TooManyBuckets { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "limit"),
             Rejection::CannotReserve { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "refused"),
             Rejection::IdempotencyMismatch(_) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_mismatch"),
-            Rejection::NoRoom | Rejection::NoCellFits { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_room"),
+            Rejection::NoCellHasCapacity | Rejection::NoCellFits { .. } => (StatusCode::SERVICE_UNAVAILABLE, "no_room"),
         };
 
         let mut failure = Self::new(status, code, &rejection);
-        if let Rejection::SettingStale { version, .. } = rejection {
+        if let Rejection::SettingVersionMismatch { version, .. } = rejection {
             failure.error.current_version = Some(version);
         }
         failure
     }
 }
 
-impl From<CellError> for Failure {
+impl From<CellError> for HttpError {
     fn from(error: CellError) -> Self {
         match error {
-            CellError::Unreachable { .. } | CellError::Untrusted { .. } => Self::unavailable(error),
-            CellError::Unknown { .. } => Self::outcome_unknown(error),
+            CellError::Unreachable { .. } | CellError::TlsRejected { .. } => Self::unavailable(error),
+            CellError::OutcomeUnknown { .. } => Self::outcome_unknown(error),
             CellError::Rejected { status: StatusCode::CONFLICT, .. } => Self::conflict(error),
-            CellError::Rejected { .. } | CellError::Token(_) => Self::internal(error),
+            CellError::Rejected { .. } | CellError::AdminToken(_) => Self::internal(error),
             CellError::Directory(error) => error.into(),
         }
     }

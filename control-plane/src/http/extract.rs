@@ -1,6 +1,6 @@
 //! Extraction of bodies and ids from requests, with errors in this API's format, and a tracing span for each request.
 
-use super::error::Failure;
+use super::error::HttpError;
 use axum::{
     extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Request},
     middleware::Next,
@@ -15,45 +15,45 @@ use std::{fmt::Display, str::FromStr};
 use tracing::Instrument as _;
 
 /// A JSON body.
-pub struct Body<T>(pub T);
+pub struct JsonBody<T>(pub T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
-    type Rejection = Failure;
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
-        let body = Bytes::from_request(request, state).await.map_err(Failure::invalid)?;
+    async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
+        let body = Bytes::from_request(request, state).await.map_err(HttpError::bad_request)?;
         serde_json::from_slice(&body)
             .map(Self)
-            .map_err(|error| Failure::invalid(format!("invalid request body: {error}")))
+            .map_err(|error| HttpError::bad_request(format!("invalid request body: {error}")))
     }
 }
 
 /// The query parameters.
-pub struct Params<T>(pub T);
+pub struct QueryParams<T>(pub T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
-    type Rejection = Failure;
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T> {
+    type Rejection = HttpError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
-        Query::from_request_parts(parts, state).await.map(|Query(query)| Self(query)).map_err(Failure::invalid)
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpError> {
+        Query::from_request_parts(parts, state).await.map(|Query(query)| Self(query)).map_err(HttpError::bad_request)
     }
 }
 
 /// The id in a path that has one parameter.
-pub struct Id<T>(pub T);
+pub struct PathId<T>(pub T);
 
-impl<S: Send + Sync, T: FromStr<Err: Display>> FromRequestParts<S> for Id<T> {
+impl<S: Send + Sync, T: FromStr<Err: Display>> FromRequestParts<S> for PathId<T> {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
         let text = Path::<String>::from_request_parts(parts, state).await.map_err(|error| error.into_response())?;
-        id(&text).map(Self).map_err(Failure::into_response)
+        parse_id(&text).map(Self).map_err(HttpError::into_response)
     }
 }
 
 /// Parses an id from a path or query.
-pub fn id<T: FromStr<Err: Display>>(text: &str) -> Result<T, Failure> {
-    text.parse().map_err(|error: T::Err| Failure::invalid(error))
+pub fn parse_id<T: FromStr<Err: Display>>(text: &str) -> Result<T, HttpError> {
+    text.parse().map_err(|error: T::Err| HttpError::bad_request(error))
 }
 
 /// Gives each request a span that continues the caller's trace, and counts the response.

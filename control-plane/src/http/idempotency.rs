@@ -4,7 +4,7 @@
 //! Responses that report no change or an unknown outcome are not stored, because every call is also safe to retry
 //! without a key.
 
-use super::error::Failure;
+use super::error::HttpError;
 use crate::{
     directory::{
         Directory, DirectoryError,
@@ -44,13 +44,13 @@ async fn run_with_key(
     key: HeaderValue,
     request: Request,
     next: Next,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     let key = key.to_str().ok().filter(|key| (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&key.len()));
     let invalid_key_message =
         format!("{IDEMPOTENCY_KEY} must be 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
-    let key = format!("{}/{}", caller.name, key.ok_or_else(|| Failure::invalid(invalid_key_message))?);
+    let key = format!("{}/{}", caller.name, key.ok_or_else(|| HttpError::bad_request(invalid_key_message))?);
     let (parts, content) = request.into_parts();
-    let content = body::to_bytes(content, BODY_BYTES_MAX).await.map_err(Failure::invalid)?;
+    let content = body::to_bytes(content, BODY_BYTES_MAX).await.map_err(HttpError::bad_request)?;
     let mut hash = Sha256::new();
     for part in [parts.method.as_str().as_bytes(), parts.uri.to_string().as_bytes(), &content] {
         hash.update((part.len() as u64).to_be_bytes());
@@ -59,26 +59,26 @@ async fn run_with_key(
 
     let begin_command = Command::BeginIdempotent { key: key.clone(), request: hex::encode(hash.finalize()) };
     match directory.propose(begin_command).await? {
-        CommandResult::Again { response: Some(response) } => return replay_response(response),
-        CommandResult::Again { response: None } => {
+        CommandResult::DuplicateRequest { response: Some(response) } => return replay_response(response),
+        CommandResult::DuplicateRequest { response: None } => {
             let problem = "a request with this key is in progress, or its outcome is unknown";
-            return Err(Failure::conflict(format!("{problem}: check the result, and use another key")));
+            return Err(HttpError::conflict(format!("{problem}: check the result, and use another key")));
         }
-        CommandResult::First
+        CommandResult::NewRequest
         | CommandResult::Ok
         | CommandResult::AccountPlaced { .. }
-        | CommandResult::Claimed { .. }
-        | CommandResult::Operation { .. }
-        | CommandResult::Setting { .. } => {}
+        | CommandResult::BucketClaimed { .. }
+        | CommandResult::OperationStarted { .. }
+        | CommandResult::SettingChanged { .. } => {}
     }
 
     let response = next.run(Request::from_parts(parts, Body::from(content))).await;
     store_response(directory, key, response).await
 }
 
-async fn store_response(directory: &Directory, key: String, response: Response) -> Result<Response, Failure> {
+async fn store_response(directory: &Directory, key: String, response: Response) -> Result<Response, HttpError> {
     let (parts, content) = response.into_parts();
-    let content = body::to_bytes(content, usize::MAX).await.map_err(|error| Failure::failed(error.to_string()))?;
+    let content = body::to_bytes(content, usize::MAX).await.map_err(|error| HttpError::failed(error.to_string()))?;
     // Conflicts are not stored, because a retry must see the state at the time of the retry.
     let is_transient = parts.status.is_server_error() || parts.status == StatusCode::CONFLICT;
     let should_store = !is_transient && content.len() <= IDEMPOTENT_RESPONSE_BYTES_MAX;
@@ -88,7 +88,7 @@ async fn store_response(directory: &Directory, key: String, response: Response) 
     match directory.propose(Command::FinishIdempotent { key, response: stored }).await {
         Ok(_) => {}
         // The request was executed, so its response is returned even if it could not be stored.
-        Err(error @ (DirectoryError::Unavailable(_) | DirectoryError::Unknown(_))) => {
+        Err(error @ (DirectoryError::Unavailable(_) | DirectoryError::OutcomeUnknown(_))) => {
             tracing::warn!(%error, "a response could not be stored under its idempotency key");
         }
         Err(error) => return Err(error.into()),
@@ -97,8 +97,8 @@ async fn store_response(directory: &Directory, key: String, response: Response) 
     Ok(Response::from_parts(parts, Body::from(content)))
 }
 
-fn replay_response(response: StoredResponse) -> Result<Response, Failure> {
-    let status = StatusCode::from_u16(response.status).map_err(|error| Failure::failed(error.to_string()))?;
+fn replay_response(response: StoredResponse) -> Result<Response, HttpError> {
+    let status = StatusCode::from_u16(response.status).map_err(|error| HttpError::failed(error.to_string()))?;
     let mut response = (status, response.body).into_response();
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));

@@ -1,6 +1,6 @@
 //! Resolves an account's name or email address in a URL to its id before the request is routed.
 
-use super::{access::Authenticator, error::Failure};
+use super::{access::Authenticator, error::HttpError};
 use crate::directory::{Directory, read, rules::account::normalize_email};
 use axum::{
     extract::Request,
@@ -41,8 +41,8 @@ pub async fn explain_unknown_account(request: Request, next: Next) -> Response {
     }
 }
 
-pub fn account_not_found(name: &str) -> Failure {
-    Failure::not_found(format!(
+pub fn account_not_found(name: &str) -> HttpError {
+    HttpError::not_found(format!(
         "account {name:?} not found; list accounts with `bulkhead account list`, and use the id if several share a name"
     ))
 }
@@ -62,7 +62,7 @@ fn rewrite_uri(uri: &Uri, find: impl Fn(&str) -> Option<AccountId>) -> Option<Ur
 }
 
 /// Returns the account that a parameter identifies by id, email address or name.
-pub fn resolve(directory: &Directory, name: &str) -> Result<AccountId, Failure> {
+pub fn resolve_account(directory: &Directory, name: &str) -> Result<AccountId, HttpError> {
     name.parse().or_else(|_| find(directory, name)?.ok_or_else(|| account_not_found(name)))
 }
 
@@ -70,7 +70,7 @@ pub fn resolve(directory: &Directory, name: &str) -> Result<AccountId, Failure> 
 pub fn find(directory: &Directory, name: &str) -> Result<Option<AccountId>, StoreError> {
     let view = directory.local_view();
     if name.contains('@') {
-        return read::email(&view, &normalize_email(name));
+        return read::account_id_by_email(&view, &normalize_email(name));
     }
     let mut matches = Vec::new();
     read::for_each_account(&view, |id, account| matches.extend((account.display_name == name).then_some(id)))?;

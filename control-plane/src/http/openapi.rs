@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::{
-    endpoint::{Call, Endpoint},
+    endpoint::{Endpoint, EndpointSpec},
     routes::CallDescription,
 };
 use bulkhead_api::Role;
@@ -30,7 +30,7 @@ pub fn document(calls: &[CallDescription]) -> Value {
             "summary": call.summary,
             "operationId": operation_id(call),
             "security": [{ "token": [] }],
-            "x-role": if call.access.is_hosts_only { "host".to_owned() } else if call.access.allows_machines { "machine".to_owned() } else { call.access.role.to_string() },
+            "x-role": if call.access.is_hosts_only { "host".to_owned() } else if call.access.allows_machine_token { "machine".to_owned() } else { call.access.role.to_string() },
             "parameters": parameters(call),
         });
 
@@ -81,13 +81,13 @@ pub fn document(calls: &[CallDescription]) -> Value {
     })
 }
 
-fn operation_id(call: &Call) -> String {
+fn operation_id(call: &EndpointSpec) -> String {
     let words = call.path.split(['/', '{', '}', '-', '_', '.']).filter(|word| !word.is_empty() && *word != "v1");
     let words = std::iter::once(call.method.as_str().to_lowercase()).chain(words.map(str::to_owned));
     words.collect::<Vec<_>>().join("_")
 }
 
-fn parameters(call: &Call) -> Vec<Value> {
+fn parameters(call: &EndpointSpec) -> Vec<Value> {
     let string_schema = json!({ "type": "string" });
     let path_parameters = call.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let path_parameters =

@@ -3,7 +3,7 @@
 
 use super::{
     access::{self, Authenticator},
-    endpoint::{Call, Endpoint},
+    endpoint::{Endpoint, EndpointSpec},
 };
 use crate::context::Context;
 use axum::{
@@ -20,7 +20,7 @@ type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
 
 /// A call with the schemas of its body and its response.
 pub struct CallDescription {
-    pub call: Call,
+    pub call: EndpointSpec,
     pub body: Option<MakeSchema>,
     pub response: Option<MakeSchema>,
 }
@@ -52,7 +52,7 @@ impl Routes {
     /// Adds a handler, wrapped in the middleware that authorises its caller.
     pub fn add<Q: JsonSchema + 'static, A: JsonSchema + 'static, const IDS: usize, T: 'static>(
         mut self,
-        Endpoint { call, .. }: Endpoint<Q, A, IDS>,
+        Endpoint { spec: call, .. }: Endpoint<Q, A, IDS>,
         handler: impl Handler<T, Arc<Context>>,
     ) -> Self {
         let filter = MethodFilter::try_from(call.method.clone()).expect("the API uses only ordinary methods");

@@ -24,4 +24,4 @@ pub const STORED_ACCOUNTS_PER_RESPONSE: usize = 16;
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A restored account's epoch is this much higher than that of its backup, because the account may have moved since the
 /// backup.
-pub const EPOCHS_SKIPPED: u64 = 1_000;
+pub const EPOCHS_SKIPPED_ON_RESTORE: u64 = 1_000;

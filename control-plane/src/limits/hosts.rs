@@ -20,14 +20,14 @@ pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
 
 /// How long a host's certificate is valid. It is renewed when [`CERTIFICATE_RENEWAL_MARGIN`] remains, so a fleet may be
 /// switched off for that long.
-pub const CERTIFICATE_DAYS: u32 = 365;
+pub const CERTIFICATE_VALIDITY_DAYS: u32 = 365;
 pub const CERTIFICATE_RENEWAL_MARGIN: Duration = Duration::from_secs(275 * 24 * 60 * 60);
 
 /// How often the control plane checks whether a host's orders have changed while it holds that host's long poll.
 pub const ORDERS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A control plane node that has run for this long has received a report from every host, because hosts retried while
 /// it was down.
-pub const ALL_REPORTED_AFTER: Duration = Duration::from_secs(6);
+pub const REPORT_GRACE_PERIOD: Duration = Duration::from_secs(6);
 /// A host that has not reported for this long is considered unreachable.
 pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(16);
 const _: () = assert!(

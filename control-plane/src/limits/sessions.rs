@@ -4,7 +4,7 @@ use bulkhead_oidc::limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT};
 use std::time::Duration;
 
 /// Default and maximum lifetime of a session.
-pub const SESSION_MINUTES: u64 = 8 * 60;
+pub const SESSION_LIFETIME_MINUTES: u64 = 8 * 60;
 pub const SESSION_MINUTES_MAX: u64 = 24 * 60;
 /// The maximum number of groups that a session records as the reason for its role.
 pub const SESSION_GROUPS_MAX: usize = 8;

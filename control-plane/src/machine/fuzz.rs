@@ -1,21 +1,22 @@
 //! The fuzz target for records and commands of the directory.
 
 use crate::{
-    accounts::record::Deletion,
+    accounts::record::SoftDeletion,
     acme::{command::AcmeCommand, record::AcmeRecord},
     directory::{
-        command::{DisasterCommand, Envelope, Outcome, hosts::HostCommand, workers::WorkerCommand},
+        command::{CommandEnvelope, CommandOutcome, DisasterCommand, hosts::HostCommand, workers::WorkerCommand},
         format::{Record, decode, encode},
         record::{
-            Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
-            IdempotencyKey, IdempotentRequest, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+            AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
+            DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, RoutingChangeRecord,
+            TokenRecord,
             backups::{BackupPlan, RestoreRecord},
             deleted_or_lost::WrittenOffAccount,
-            fleet::Fleet,
-            generation::Generation,
+            fleet::FleetRecord,
+            generation::VersionGeneration,
             hosts::{HostRecord, RemovedHost},
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
-            rollout::{BuildRollout, Proofs},
+            rollout::{BuildProofs, BuildRollout},
             setting::SettingsVersion,
             workers::{StalledReplication, WorkerRecord},
         },
@@ -26,7 +27,7 @@ use crate::{
     transfers::{
         backups::{command::BackupCommand, record::BackupRecord},
         moves::command::MoveCommand,
-        standbys::{command::StandbyCommand, record::UnsentPage},
+        standbys::{command::StandbyCommand, record::UnsentChangePage},
     },
 };
 
@@ -37,11 +38,11 @@ macro_rules! try_each {
 /// Decodes the input as each kind of record.
 pub fn directory_records(input: &[u8]) {
     try_each! { input:
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, Generation, IdempotencyKey, IdempotentRequest, Key,
-        Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOffAccount, MoveRecord, CopyRecord, Drain,
-        HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
-        Envelope<MoveCommand>, Envelope<HostCommand>, Envelope<RolloutCommand>, Envelope<StandbyCommand>, Envelope<BackupCommand>, Envelope<DisasterCommand>,
-        AcmeRecord, Envelope<AcmeCommand>, WorkerRecord, StalledReplication, Envelope<WorkerCommand>,
+        Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters, SoftDeletion, EmailOwner, CommandEnvelope, FleetRecord, VersionGeneration, IdempotencyKey, IdempotentRequest, AccessKeyRecord,
+        DirectoryMeta, OperationRecord, CommandOutcome, SettingRecord, RoutingChangeRecord, SettingsVersion, TokenRecord, WrittenOffAccount, MoveRecord, CopyRecord, Drain,
+        HostRecord, Invitation, RemovedHost, BuildRollout, BuildProofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentChangePage,
+        CommandEnvelope<MoveCommand>, CommandEnvelope<HostCommand>, CommandEnvelope<RolloutCommand>, CommandEnvelope<StandbyCommand>, CommandEnvelope<BackupCommand>, CommandEnvelope<DisasterCommand>,
+        AcmeRecord, CommandEnvelope<AcmeCommand>, WorkerRecord, StalledReplication, CommandEnvelope<WorkerCommand>,
     }
 }
 

@@ -28,10 +28,10 @@ use crate::{
     },
     directory::{
         apply::{generation, idempotent, operations, tombstones},
-        change_set::{ApplyError, ChangeSet, Decision},
+        change_set::{ApplyError, ApplyResult, ChangeSet},
         command::{
-            self, Command, CommandResult, CommandSet, DisasterCommand, Envelope, Outcome, hosts::HostCommand,
-            workers::WorkerCommand,
+            self, Command, CommandEnvelope, CommandOutcome, CommandResult, DirectoryCommand, DisasterCommand,
+            hosts::HostCommand, workers::WorkerCommand,
         },
         format, keys,
     },
@@ -49,14 +49,14 @@ use crate::{
         standbys::{self, command::StandbyCommand},
     },
 };
-use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, StoreError};
+use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};
 
 /// The directory as a state machine for `bulkhead-raft-store`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DirectoryMachine;
 
-impl Machine for DirectoryMachine {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for DirectoryMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
         keys::FAMILIES
     }
 
@@ -72,12 +72,12 @@ impl Machine for DirectoryMachine {
         bulkhead_service::build::is_on_trial()
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.apply_at_version(format::NEWEST, view, command)
     }
 
-    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
-        match command::tag(command) {
+    fn apply_at_version(&self, version: u8, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+        match command::command_tag(command) {
             RestoreConfiguration::TAG => decode_and_apply(version, view, command, configuration::restore),
             MergeRestrictions::TAG => decode_and_apply(version, view, command, apply::restrictions::merge),
             RecordCheckpoint::TAG => decode_and_apply(version, view, command, cell_recovery::apply::record_checkpoint),
@@ -97,15 +97,15 @@ impl Machine for DirectoryMachine {
     }
 }
 
-fn decode_and_apply<C: CommandSet>(
+fn decode_and_apply<C: DirectoryCommand>(
     version: u8,
-    view: &dyn Reader,
+    view: &dyn StateReader,
     command: &[u8],
-    decide: fn(&mut ChangeSet<'_>, C) -> Decision,
+    decide: fn(&mut ChangeSet<'_>, C) -> ApplyResult,
 ) -> Result<ApplyOutput, StoreError> {
-    let envelope: Envelope<C> = format::decode(command)?;
+    let envelope: CommandEnvelope<C> = format::decode(command)?;
     let mut changes = ChangeSet::new(view, version, &envelope)?;
-    let (outcome, mutations): (Outcome, _) = match decide(&mut changes, envelope.command) {
+    let (outcome, mutations): (CommandOutcome, _) = match decide(&mut changes, envelope.command) {
         Ok(result) => {
             apply::restrictions::derive_from_mutations(&mut changes)?;
             (Ok(result), changes.into_mutations())
@@ -117,7 +117,7 @@ fn decode_and_apply<C: CommandSet>(
     Ok(ApplyOutput { mutations, outcome: format::encode(&outcome).into() })
 }
 
-fn apply_disaster_command(changes: &mut ChangeSet<'_>, command: DisasterCommand) -> Decision {
+fn apply_disaster_command(changes: &mut ChangeSet<'_>, command: DisasterCommand) -> ApplyResult {
     match command {
         DisasterCommand::BeginGeneration => generation::start(changes),
         DisasterCommand::ReplaceLostNode { cell, node } => replacements::start_lost(changes, cell, node),
@@ -134,7 +134,7 @@ fn apply_disaster_command(changes: &mut ChangeSet<'_>, command: DisasterCommand)
     }
 }
 
-fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> Decision {
+fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> ApplyResult {
     match command {
         Command::CreateAccount(create) => accounts::apply::create(changes, create),
         Command::ActivateAccount { account, key } => accounts::apply::activate(changes, account, key),
@@ -170,13 +170,13 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> Decision {
             lifecycle::certify(changes, cell, certificate_summary, document)
         }
         Command::WaiveCertificate { cell, expected_since } => lifecycle::waive(changes, cell, expected_since),
-        Command::DismantleCell { cell, forget } => lifecycle::dismantle(changes, cell, forget),
+        Command::DismantleCell { cell, delete_record: forget } => lifecycle::dismantle(changes, cell, forget),
         Command::ForgetCell { cell } => lifecycle::forget(changes, cell),
         Command::PlaceAccount(request) => place_account(changes, request, &[], None),
-        Command::PlaceAccountWithin { placement: request, defaults } => {
+        Command::PlaceAccountWithin { placement: request, default_quotas: defaults } => {
             place_account(changes, request, &defaults, None)
         }
-        Command::PlaceAccountReserving { placement: request, defaults, reserved } => {
+        Command::PlaceAccountReserving { placement: request, default_quotas: defaults, reserved } => {
             place_account(changes, request, &defaults, Some(reserved))
         }
         Command::CapRequests { account, limits } => reservations::cap_requests(changes, account, limits),
@@ -219,7 +219,7 @@ fn apply_command(changes: &mut ChangeSet<'_>, command: Command) -> Decision {
 }
 
 /// Applies a change that is never rejected.
-fn apply_infallible(change: impl FnOnce()) -> Decision {
+fn apply_infallible(change: impl FnOnce()) -> ApplyResult {
     change();
     Ok(CommandResult::Ok)
 }

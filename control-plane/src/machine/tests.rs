@@ -3,30 +3,30 @@
 use super::DirectoryMachine;
 use crate::{
     directory::{
-        command::{Command, CommandResult, CreateAccount, Outcome, Proposal, Rejection},
+        command::{Command, CommandOutcome, CommandResult, CreateAccount, Proposal, Rejection},
         format,
         keys::{self, PendingItem},
         read,
         record::Cell,
     },
-    limits::{CHANGES_KEPT, CLAIMS_PER_ACCOUNT_MAX, KEYS_PER_ACCOUNT_MAX},
+    limits::{BUCKET_CLAIMS_PER_ACCOUNT_MAX, KEYS_PER_ACCOUNT_MAX, ROUTING_CHANGES_KEPT},
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp, api::control_plane::AccountState,
 };
-use bulkhead_raft_store::{Machine as _, MemoryStore};
+use bulkhead_raft_store::{MemoryStore, StateMachine as _};
 
 /// A directory without consensus: commands are applied in order.
 #[derive(Default)]
-pub struct Fleet {
+pub struct DirectoryFixture {
     pub store: MemoryStore,
     pub time: Timestamp,
     /// The caller. `None`, as in version 1, unless a test sets it.
     pub caller: Option<String>,
 }
 
-impl Fleet {
+impl DirectoryFixture {
     /// A fleet with these active cells, each for `capacity` accounts.
     pub fn with_cells(names: &[&str], capacity: u64) -> Self {
         Self::default().add_cells(names, capacity)
@@ -36,9 +36,9 @@ impl Fleet {
     pub fn add_cells(mut self, names: &[&str], capacity: u64) -> Self {
         for name in names {
             self.apply_ok(stamp(name, "h1", capacity));
-            self.apply_ok(Command::PlanCell { cell: cell(name), nodes: vec![node()] });
-            self.apply_ok(Command::MoveCell { cell: cell(name), to: CellState::Forming });
-            self.apply_ok(Command::MoveCell { cell: cell(name), to: CellState::Active });
+            self.apply_ok(Command::PlanCell { cell: cell_id(name), nodes: vec![node()] });
+            self.apply_ok(Command::MoveCell { cell: cell_id(name), to: CellState::Forming });
+            self.apply_ok(Command::MoveCell { cell: cell_id(name), to: CellState::Active });
         }
         self
     }
@@ -46,14 +46,14 @@ impl Fleet {
     /// Adds an active account with one key.
     pub fn with_account(mut self, n: u64) -> Self {
         self.create_account(n, &["c1"]).expect("the cell has capacity");
-        self.apply_ok(Command::ActivateAccount { account: account(n), key: key(n) });
+        self.apply_ok(Command::ActivateAccount { account: account_id(n), key: key_id(n) });
         self
     }
 
-    pub fn apply(&mut self, command: impl Into<Proposal>) -> Outcome {
+    pub fn apply(&mut self, command: impl Into<Proposal>) -> CommandOutcome {
         let envelope = command.into().encode(self.time, self.caller.clone());
         let apply_output = DirectoryMachine.apply(&self.store, &envelope).expect("a readable directory");
-        let outcome: Outcome = format::decode(&apply_output.outcome).expect("an outcome");
+        let outcome: CommandOutcome = format::decode(&apply_output.outcome).expect("an outcome");
         assert!(outcome.is_ok() || apply_output.mutations.is_empty(), "a rejected command changes nothing");
         self.store.write(apply_output.mutations);
         outcome
@@ -65,53 +65,53 @@ impl Fleet {
         assert!(outcome.is_ok(), "{outcome:?}");
     }
 
-    pub fn create_account(&mut self, n: u64, candidates: &[&str]) -> Outcome {
+    pub fn create_account(&mut self, n: u64, candidates: &[&str]) -> CommandOutcome {
         self.apply(Command::CreateAccount(new_account(n, candidates)))
     }
 
-    fn claim(&mut self, bucket: &str, n: u64) -> Outcome {
-        self.apply(Command::ClaimBucket { bucket: bucket.into(), account: account(n) })
+    fn claim(&mut self, bucket: &str, n: u64) -> CommandOutcome {
+        self.apply(Command::ClaimBucket { bucket: bucket.into(), account: account_id(n) })
     }
 
     fn state_of(&self, n: u64) -> Option<AccountState> {
-        read::account(&self.store, account(n)).expect("readable").map(|record| record.state)
+        read::account(&self.store, account_id(n)).expect("readable").map(|record| record.state)
     }
 
-    pub fn cell(&self, name: &str) -> Cell {
-        read::cell(&self.store, &cell(name)).expect("readable").expect("the cell exists")
+    pub fn cell_record(&self, name: &str) -> Cell {
+        read::cell(&self.store, &cell_id(name)).expect("readable").expect("the cell exists")
     }
 
     /// Moves a cell from its current state to another.
-    pub fn advance_cell(&mut self, name: &str, to: CellState) -> Outcome {
-        let expected_since = self.cell(name).since;
-        self.apply(Command::AdvanceCell { cell: cell(name), expected_since, to, note: "n".into() })
+    pub fn advance_cell(&mut self, name: &str, to: CellState) -> CommandOutcome {
+        let expected_since = self.cell_record(name).state_entered_at;
+        self.apply(Command::AdvanceCell { cell: cell_id(name), expected_since, to, note: "n".into() })
     }
 
     fn pending(&self) -> Vec<PendingItem> {
-        read::pending(&self.store, &[], 100).expect("readable")
+        read::pending_items(&self.store, &[], 100).expect("readable")
     }
 }
 
-pub fn account(n: u64) -> AccountId {
+pub fn account_id(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
 }
 
 pub fn new_account(n: u64, candidates: &[&str]) -> CreateAccount {
     CreateAccount {
-        account: account(n),
+        account: account_id(n),
         display_name: format!("Account {n}"),
         email: format!("A{n}@example.com"),
-        candidates: candidates.iter().map(|name| cell(name)).collect(),
-        key: key(n),
+        candidates: candidates.iter().map(|name| cell_id(name)).collect(),
+        key: key_id(n),
         limits: AccountLimits::default(),
     }
 }
 
-pub fn key(n: u64) -> AccessKeyId {
+pub fn key_id(n: u64) -> AccessKeyId {
     format!("BK{n:018}").parse().expect("20 characters")
 }
 
-pub fn cell(name: &str) -> CellId {
+pub fn cell_id(name: &str) -> CellId {
     name.parse().expect("a label")
 }
 
@@ -121,112 +121,116 @@ pub fn node() -> CellNode {
 }
 
 fn stamp(name: &str, hash: &str, capacity: u64) -> Command {
-    Command::StampCell { cell: cell(name), blueprint: "dev".into(), blueprint_hash: hash.into(), capacity }
+    Command::StampCell { cell: cell_id(name), blueprint: "dev".into(), blueprint_hash: hash.into(), capacity }
 }
 
 #[test]
 fn account_is_placed_by_headroom_and_activated_once_cell_confirms() {
-    let mut fleet = Fleet::with_cells(&["c1", "c2"], 10);
-    let placed = |name| Ok(CommandResult::AccountPlaced { cell: cell(name), epoch: Epoch(1) });
+    let mut fleet = DirectoryFixture::with_cells(&["c1", "c2"], 10);
+    let placed = |name| Ok(CommandResult::AccountPlaced { cell: cell_id(name), epoch: Epoch(1) });
     assert_eq!(fleet.create_account(1, &["c2", "c1"]), placed("c2"));
     assert_eq!(fleet.create_account(2, &["c2", "c1"]), placed("c1"));
     assert_eq!(fleet.state_of(1), Some(AccountState::Creating));
-    assert_eq!(fleet.pending(), [PendingItem::Account(account(1)), PendingItem::Account(account(2))]);
-    fleet.apply_ok(Command::ActivateAccount { account: account(1), key: key(1) });
-    fleet.apply_ok(Command::ActivateAccount { account: account(1), key: key(1) });
+    assert_eq!(fleet.pending(), [PendingItem::Account(account_id(1)), PendingItem::Account(account_id(2))]);
+    fleet.apply_ok(Command::ActivateAccount { account: account_id(1), key: key_id(1) });
+    fleet.apply_ok(Command::ActivateAccount { account: account_id(1), key: key_id(1) });
     assert_eq!(fleet.state_of(1), Some(AccountState::Active));
-    assert_eq!(fleet.pending(), [PendingItem::Account(account(2))]);
+    assert_eq!(fleet.pending(), [PendingItem::Account(account_id(2))]);
 }
 
 #[test]
 fn full_or_unfinished_cell_accepts_no_account() {
-    let mut fleet = Fleet::with_cells(&["c1"], 2);
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 2);
     fleet.apply_ok(stamp("c2", "h1", 100));
     assert!(fleet.create_account(1, &["c1", "c2"]).is_ok());
-    assert_eq!(fleet.create_account(2, &["c1", "c2"]), Err(Rejection::NoRoom));
+    assert_eq!(fleet.create_account(2, &["c1", "c2"]), Err(Rejection::NoCellHasCapacity));
 }
 
 #[test]
 fn ids_and_emails_are_unique_ignoring_case() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1);
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1);
     let create = |n: u64, email: &str, key_number: u64| {
-        Command::CreateAccount(CreateAccount { email: email.into(), key: key(key_number), ..new_account(n, &["c1"]) })
+        Command::CreateAccount(CreateAccount {
+            email: email.into(),
+            key: key_id(key_number),
+            ..new_account(n, &["c1"])
+        })
     };
-    let email_taken = Rejection::EmailTaken { account: account(1), state: AccountState::Active };
+    let email_taken = Rejection::EmailTaken { account: account_id(1), state: AccountState::Active };
     assert_eq!(fleet.apply(create(2, "a1@EXAMPLE.com", 2)), Err(email_taken));
-    assert_eq!(fleet.apply(create(1, "b@example.com", 2)), Err(Rejection::AccountIdTaken(account(1))));
+    assert_eq!(fleet.apply(create(1, "b@example.com", 2)), Err(Rejection::AccountIdTaken(account_id(1))));
     assert_eq!(fleet.apply(create(2, "b@example.com", 1)), Err(Rejection::KeyIdTaken));
 }
 
 #[test]
 fn deleted_account_leaves_no_records_and_frees_capacity_and_email() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100);
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100);
     let before = fleet.store.clone();
     fleet = fleet.with_account(1);
-    fleet.apply_ok(Command::CreateKey { account: account(1), key: key(7) });
-    fleet.apply_ok(Command::BeginDeleteAccount { account: account(1) });
+    fleet.apply_ok(Command::CreateKey { account: account_id(1), key: key_id(7) });
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account_id(1) });
     assert_eq!(fleet.state_of(1), Some(AccountState::Deleting));
-    fleet.apply_ok(Command::ForgetAccount { account: account(1) });
-    fleet.apply_ok(Command::ForgetAccount { account: account(1) });
-    for family in [keys::ACCOUNTS, keys::EMAILS, keys::KEYS, keys::PENDING] {
+    fleet.apply_ok(Command::ForgetAccount { account: account_id(1) });
+    fleet.apply_ok(Command::ForgetAccount { account: account_id(1) });
+    for family in [keys::ACCOUNTS, keys::EMAILS, keys::ACCESS_KEYS, keys::PENDING] {
         assert_eq!(fleet.store.len(family), before.len(family), "{}", family.name);
     }
 
-    assert_eq!(fleet.cell("c1").accounts, 0);
+    assert_eq!(fleet.cell_record("c1").account_count, 0);
     assert!(fleet.create_account(2, &["c1"]).is_ok());
 }
 
 #[test]
 fn buckets_block_account_deletion_and_deletion_blocks_claims() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1);
-    assert_eq!(fleet.claim("photos", 1), Ok(CommandResult::Claimed { claim: ClaimId(1) }));
-    let delete = Command::BeginDeleteAccount { account: account(1) };
-    assert_eq!(fleet.apply(delete.clone()), Err(Rejection::AccountNotEmpty { account: account(1), buckets: 1 }));
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1);
+    assert_eq!(fleet.claim("photos", 1), Ok(CommandResult::BucketClaimed { claim: ClaimId(1) }));
+    let delete = Command::BeginDeleteAccount { account: account_id(1) };
+    assert_eq!(fleet.apply(delete.clone()), Err(Rejection::AccountNotEmpty { account: account_id(1), buckets: 1 }));
     fleet.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(1) });
     fleet.apply_ok(delete);
-    let rejection = Rejection::AccountNotActive { account: account(1), state: AccountState::Deleting };
+    let rejection = Rejection::AccountNotActive { account: account_id(1), state: AccountState::Deleting };
     assert_eq!(fleet.claim("photos", 1), Err(rejection));
 }
 
 #[test]
 fn forget_and_activate_are_rejected_in_wrong_account_state() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1);
-    let forget = Command::ForgetAccount { account: account(1) };
-    let in_use = Rejection::AccountNotDeleting { account: account(1), state: AccountState::Active };
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1);
+    let forget = Command::ForgetAccount { account: account_id(1) };
+    let in_use = Rejection::AccountNotDeleting { account: account_id(1), state: AccountState::Active };
     assert_eq!(fleet.apply(forget), Err(in_use));
     assert!(fleet.create_account(2, &["c1"]).is_ok());
-    fleet.apply_ok(Command::BeginDeleteAccount { account: account(2) });
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account_id(2) });
 
-    let late_activation = fleet.apply(Command::ActivateAccount { account: account(2), key: key(2) });
+    let late_activation = fleet.apply(Command::ActivateAccount { account: account_id(2), key: key_id(2) });
     assert_eq!(
         late_activation,
-        Err(Rejection::AccountNotActive { account: account(2), state: AccountState::Deleting })
+        Err(Rejection::AccountNotActive { account: account_id(2), state: AccountState::Deleting })
     );
 }
 
 #[test]
 fn keys_are_bounded_and_belong_to_one_account() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1).with_account(2);
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1).with_account(2);
     for n in 1..KEYS_PER_ACCOUNT_MAX as u64 {
-        fleet.apply_ok(Command::CreateKey { account: account(1), key: key(100 + n) });
+        fleet.apply_ok(Command::CreateKey { account: account_id(1), key: key_id(100 + n) });
     }
 
     let max = KEYS_PER_ACCOUNT_MAX as u64;
-    let outcome = fleet.apply(Command::CreateKey { account: account(1), key: key(200) });
-    assert_eq!(outcome, Err(Rejection::TooManyKeys { account: account(1), keys: max, max }));
+    let outcome = fleet.apply(Command::CreateKey { account: account_id(1), key: key_id(200) });
+    assert_eq!(outcome, Err(Rejection::TooManyKeys { account: account_id(1), keys: max, max }));
 
-    let wrong_account_outcome = fleet.apply(Command::BeginDeleteKey { account: account(2), key: key(101) });
-    assert_eq!(wrong_account_outcome, Err(Rejection::NoSuchKey { account: account(2), key: key(101) }));
-    fleet.apply_ok(Command::BeginDeleteKey { account: account(1), key: key(101) });
-    assert_eq!(fleet.apply(Command::ActivateKey { key: key(101) }), Err(Rejection::KeyGone(key(101))));
-    fleet.apply_ok(Command::ForgetKey { key: key(101) });
-    fleet.apply_ok(Command::CreateKey { account: account(1), key: key(200) });
+    let wrong_account_outcome = fleet.apply(Command::BeginDeleteKey { account: account_id(2), key: key_id(101) });
+    assert_eq!(wrong_account_outcome, Err(Rejection::NoSuchKey { account: account_id(2), key: key_id(101) }));
+    fleet.apply_ok(Command::BeginDeleteKey { account: account_id(1), key: key_id(101) });
+    assert_eq!(fleet.apply(Command::ActivateKey { key: key_id(101) }), Err(Rejection::KeyGone(key_id(101))));
+    fleet.apply_ok(Command::ForgetKey { key: key_id(101) });
+    fleet.apply_ok(Command::CreateKey { account: account_id(1), key: key_id(200) });
 }
 
 #[test]
 fn claim_is_idempotent_exclusive_and_its_id_is_never_reused() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1).with_account(2);
-    let claimed = |n| Ok(CommandResult::Claimed { claim: ClaimId(n) });
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1).with_account(2);
+    let claimed = |n| Ok(CommandResult::BucketClaimed { claim: ClaimId(n) });
     assert_eq!(fleet.claim("photos", 1), claimed(1));
     assert_eq!(fleet.claim("photos", 1), claimed(1));
     assert_eq!(fleet.claim("photos", 2), Err(Rejection::BucketTaken));
@@ -239,55 +243,55 @@ fn claim_is_idempotent_exclusive_and_its_id_is_never_reused() {
     fleet.apply_ok(Command::CommitBucket { bucket: "photos".into(), claim: ClaimId(1) });
 
     let record = read::bucket(&fleet.store, "photos").expect("readable").expect("claimed");
-    assert_eq!((record.account, record.claim, record.committed), (account(2), ClaimId(2), false));
+    assert_eq!((record.account, record.claim, record.committed), (account_id(2), ClaimId(2), false));
 }
 
 #[test]
 fn bucket_names_of_one_account_are_bounded() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1);
-    for n in 0..CLAIMS_PER_ACCOUNT_MAX {
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1);
+    for n in 0..BUCKET_CLAIMS_PER_ACCOUNT_MAX {
         assert!(fleet.claim(&format!("bucket-{n}"), 1).is_ok());
     }
-    let max = CLAIMS_PER_ACCOUNT_MAX;
-    assert_eq!(fleet.claim("more", 1), Err(Rejection::TooManyBuckets { account: account(1), buckets: max, max }));
+    let max = BUCKET_CLAIMS_PER_ACCOUNT_MAX;
+    assert_eq!(fleet.claim("more", 1), Err(Rejection::TooManyBuckets { account: account_id(1), buckets: max, max }));
 }
 
 #[test]
 fn cell_keeps_blueprint_and_addresses_and_failed_stamp_can_be_retried() {
-    let mut fleet = Fleet::default();
+    let mut fleet = DirectoryFixture::default();
     fleet.apply_ok(stamp("c1", "h1", 10));
     fleet.apply_ok(stamp("c1", "h1", 10));
     assert!(matches!(fleet.apply(stamp("c1", "h2", 10)), Err(Rejection::CellExists { .. })));
-    fleet.apply_ok(Command::PlanCell { cell: cell("c1"), nodes: vec![node()] });
+    fleet.apply_ok(Command::PlanCell { cell: cell_id("c1"), nodes: vec![node()] });
 
     let other_node = CellNode { node: NodeId(2), ..node() };
-    let replanned = fleet.apply(Command::PlanCell { cell: cell("c1"), nodes: vec![other_node] });
-    assert_eq!(replanned, Err(Rejection::CellPlanned(cell("c1"))));
-    fleet.apply_ok(Command::MoveCell { cell: cell("c1"), to: CellState::Failed { why: "no disk".into() } });
-    assert!(fleet.apply(Command::MoveCell { cell: cell("c1"), to: CellState::Active }).is_err());
+    let replanned = fleet.apply(Command::PlanCell { cell: cell_id("c1"), nodes: vec![other_node] });
+    assert_eq!(replanned, Err(Rejection::CellAlreadyPlanned(cell_id("c1"))));
+    fleet.apply_ok(Command::MoveCell { cell: cell_id("c1"), to: CellState::Failed { why: "no disk".into() } });
+    assert!(fleet.apply(Command::MoveCell { cell: cell_id("c1"), to: CellState::Active }).is_err());
     fleet.apply_ok(stamp("c1", "h1", 10));
 
-    let record = fleet.cell("c1");
+    let record = fleet.cell_record("c1");
     assert_eq!((record.state, record.nodes), (CellState::Provisioning, vec![node()]));
 }
 
 #[test]
 fn feed_keeps_only_latest_changes() {
-    let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1);
-    for n in 0..CHANGES_KEPT {
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(1);
+    for n in 0..ROUTING_CHANGES_KEPT {
         let claim = ClaimId(n + 1);
-        assert_eq!(fleet.claim("photos", 1), Ok(CommandResult::Claimed { claim }));
+        assert_eq!(fleet.claim("photos", 1), Ok(CommandResult::BucketClaimed { claim }));
         fleet.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim });
     }
-    assert_eq!(fleet.store.len(keys::CHANGES) as u64, CHANGES_KEPT);
+    assert_eq!(fleet.store.len(keys::ROUTING_CHANGES) as u64, ROUTING_CHANGES_KEPT);
 }
 
 #[test]
 fn time_never_goes_back() {
-    let mut fleet = Fleet { time: Timestamp(1_000), ..Fleet::default() };
+    let mut fleet = DirectoryFixture { time: Timestamp(1_000), ..DirectoryFixture::default() };
     fleet.apply_ok(stamp("c1", "h1", 10));
     fleet.time = Timestamp(10);
     fleet.apply_ok(stamp("c2", "h1", 10));
-    let second_cell = fleet.cell("c2");
+    let second_cell = fleet.cell_record("c2");
     assert_eq!(second_cell.created, Timestamp(1_000));
 }

@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     directory::{read, rules::cell},
     http::{
-        error::{Failure, Reply},
+        error::{ApiResult, HttpError},
         extract,
         routes::Routes,
     },
@@ -15,12 +15,12 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::Status;
+use bulkhead_api::ControlPlaneStatus;
 use bulkhead_model::{
     NodeId,
     api::{
         cell::{Member, NodeJobs},
-        control_plane::Process,
+        control_plane::FleetProcess,
     },
 };
 use bulkhead_service::build;
@@ -29,15 +29,15 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, get_status).add(endpoints::JOBS, jobs)
 }
 
-pub async fn get_status(State(cx): State<Context>) -> Reply<Status> {
+pub async fn get_status(State(cx): State<Context>) -> ApiResult<ControlPlaneStatus> {
     let view = cx.directory.local_view();
     let meta = read::meta(&view)?;
-    let replica = cx.directory.replica();
+    let replica = cx.directory.raft_replica();
     let raft_status = replica.status();
 
     // Omit the counts if this node has no data or cannot reach a majority, because they could be zero or too low.
-    let unknown_reason = if raft_status.wiped {
-        Some(format!("node {} has lost its data; run `bulkhead control-plane replace-node {}`", cx.node, cx.node))
+    let unknown_reason = if raft_status.is_wiped {
+        Some(format!("node {} has lost its data; run `bulkhead control-plane replace-node {}`", cx.node_id, cx.node_id))
     } else if raft_status.members.is_empty() {
         Some("this node has no directory yet".to_owned())
     } else {
@@ -49,22 +49,22 @@ pub async fn get_status(State(cx): State<Context>) -> Reply<Status> {
     let running_cells =
         cells.iter().filter(|(_, cell)| cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state));
     let nodes = running_cells.flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
-    let nodes = nodes.map(|(cell, node)| Process::Node { cell, node });
-    let control_plane = raft_status.members.iter().map(|member| Process::ControlPlane { node: member.node });
+    let nodes = nodes.map(|(cell, node)| FleetProcess::Node { cell, node });
+    let control_plane = raft_status.members.iter().map(|member| FleetProcess::ControlPlane { node: member.node });
 
-    Ok(Json(Status {
-        build: build::current().into(),
-        node: cx.node,
+    Ok(Json(ControlPlaneStatus {
+        build: build::current_build().into(),
+        node: cx.node_id,
         leader: raft_status.leader,
         nodes: raft_status.members.iter().map(|member| member.node).collect(),
-        accounts: if_known(meta.accounts),
-        buckets: if_known(meta.buckets),
-        cells: if_known(meta.cells),
+        accounts: if_known(meta.account_count),
+        buckets: if_known(meta.bucket_count),
+        cells: if_known(meta.cell_count),
         routing_version: if_known(meta.routing_version),
-        uncertified: cx.certifier.waives_any(),
+        certification_waived: cx.certifier.has_waivers(),
         unavailable_reason: unknown_reason,
         tls: cx.tls_expiry_tracker.status(&nodes.chain(control_plane).collect()),
-        restore_days: cx.restore_days,
+        undelete_days: cx.undelete_window_days,
     }))
 }
 
@@ -72,21 +72,21 @@ pub async fn get_status(State(cx): State<Context>) -> Reply<Status> {
 pub async fn replace_node(
     State(cx): State<Context>,
     Path(old): Path<u64>,
-    extract::Body(new): extract::Body<Member>,
-) -> Reply<Status> {
-    let replica = cx.directory.replica();
+    extract::JsonBody(new): extract::JsonBody<Member>,
+) -> ApiResult<ControlPlaneStatus> {
+    let replica = cx.directory.raft_replica();
     let old = NodeId(old);
     if !replica.is_leader() {
-        return Err(Failure::unavailable(
+        return Err(HttpError::unavailable(
             "this node is not the control plane's leader; send the request to another node",
         ));
     }
 
-    if old == cx.node {
-        return Err(Failure::conflict(format!("node {old} is the control plane's leader, so it is not lost")));
+    if old == cx.node_id {
+        return Err(HttpError::conflict(format!("node {old} is the control plane's leader, so it is not lost")));
     }
 
-    let to_failure = |error: bulkhead_raft_store::MembershipError| Failure::unavailable(error);
+    let to_failure = |error: bulkhead_raft_store::MembershipError| HttpError::unavailable(error);
     let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
     let remaining_voters: Vec<NodeId> =
         voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
@@ -101,7 +101,7 @@ pub async fn replace_node(
         // Remove the old node first, because the new one may have the same address.
         replica.set_voters(&remaining_voters).await.map_err(to_failure)?;
     } else if !is_retry {
-        return Err(Failure::not_found(format!("the control plane has no node {old}")));
+        return Err(HttpError::not_found(format!("the control plane has no node {old}")));
     }
 
     replica.add_learner(&new).await.map_err(to_failure)?;
@@ -110,5 +110,5 @@ pub async fn replace_node(
 }
 
 async fn jobs(State(cx): State<Context>) -> Json<NodeJobs> {
-    Json(NodeJobs { node: cx.node, now: cx.env.clock.wall(), jobs: cx.jobs.list(), queues: None })
+    Json(NodeJobs { node: cx.node_id, now: cx.env.clock.wall_time(), jobs: cx.job_runner.list(), queues: None })
 }

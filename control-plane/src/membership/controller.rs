@@ -35,7 +35,7 @@ impl Job for FormGroup {
             }
             self.is_finished = true;
         } else if let Some(voters) = &self.voters {
-            self.replica.form(voters).await?;
+            self.replica.form_group(voters).await?;
         }
 
         Ok(RECONCILE_INTERVAL)

@@ -1,13 +1,13 @@
 //! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_api::Status;
+use bulkhead_api::ControlPlaneStatus;
 use bulkhead_model::api::cell::{Member, NodeJobs};
 
-pub const REPLACE_NODE: Endpoint<Member, Status, 1> =
+pub const REPLACE_NODE: Endpoint<Member, ControlPlaneStatus, 1> =
     Endpoint::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.")
         .require_admin();
-pub const STATUS: Endpoint<(), Status> =
-    Endpoint::get("/v1/status", "Get the status of this control plane node.").allow_machines();
+pub const STATUS: Endpoint<(), ControlPlaneStatus> =
+    Endpoint::get("/v1/status", "Get the status of this control plane node.").allow_machine_token();
 pub const JOBS: Endpoint<(), NodeJobs> =
     Endpoint::get("/v1/jobs", "List the background jobs of this control plane node.");

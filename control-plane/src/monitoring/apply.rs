@@ -2,15 +2,15 @@
 
 use super::read::probe_history;
 use crate::directory::{
-    change_set::{ChangeSet, Decision},
+    change_set::{ApplyResult, ChangeSet},
     command::{CommandResult, probes::ProbeResults},
     keys,
 };
 use bulkhead_model::CellId;
 
-pub fn record_probes(changes: &mut ChangeSet<'_>, cell: &CellId, results: ProbeResults) -> Decision {
+pub fn record_probes(changes: &mut ChangeSet<'_>, cell: &CellId, results: ProbeResults) -> ApplyResult {
     let mut history = probe_history(changes.view, cell)?;
-    history.add(changes.time(), results);
+    history.add(changes.command_time(), results);
     changes.put(keys::META, keys::probe_results(cell), &history);
     Ok(CommandResult::Ok)
 }

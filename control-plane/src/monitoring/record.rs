@@ -6,9 +6,9 @@ use crate::{
         command::probes::{ProbeCounts, ProbeResults},
         format::V8,
     },
-    limits::{BREACHES_MAX, PROBE_FAILURE_REPORT_AFTER, PROBE_RESULT_AGE_MAX, SLO_DAYS},
+    limits::{PROBE_FAILURE_REPORT_AFTER, PROBE_RESULT_AGE_MAX, SLO_BREACHES_MAX, SLO_DAYS},
 };
-use bulkhead_api::slo::{Breach, Budget, CellSlo};
+use bulkhead_api::slo::{CellSlo, ErrorBudget, SloBreach};
 use bulkhead_model::{CellId, Timestamp, certification::Slo, error_text::ProblemSubject};
 use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub struct ProbeHistory {
     pub recorded_at: Timestamp,
     /// The counts of each day, keyed by days since 1970.
     pub days: BTreeMap<u64, ProbeCounts>,
-    pub breaches: Vec<Breach>,
+    pub breaches: Vec<SloBreach>,
     /// The time since which every round has had a failure.
     #[serde(rename = "failing")]
     pub failing_since: Option<Timestamp>,
@@ -41,7 +41,7 @@ impl ProbeHistory {
         let is_failing = failed > 0 || (symptom.is_some() && slow == 0);
         match (symptom, open_breach) {
             (None, _) => {}
-            (Some(symptom), None) => self.breaches.push(Breach { from: now, to: now, failed, slow, symptom, cause }),
+            (Some(symptom), None) => self.breaches.push(SloBreach { from: now, to: now, failed, slow, symptom, cause }),
             (Some(symptom), Some(open_breach)) => {
                 if failed > 0 && open_breach.failed == 0 {
                     open_breach.symptom = symptom;
@@ -67,29 +67,29 @@ impl ProbeHistory {
     fn prune(&mut self, cutoff: Timestamp) {
         self.days.retain(|day, _| day * DAY_MS >= cutoff.0);
         self.breaches.retain(|breach| breach.to >= cutoff);
-        if self.breaches.len() > BREACHES_MAX {
+        if self.breaches.len() > SLO_BREACHES_MAX {
             let smallest =
-                (0..BREACHES_MAX).min_by_key(|index| (self.breaches[*index].failed, self.breaches[*index].slow));
+                (0..SLO_BREACHES_MAX).min_by_key(|index| (self.breaches[*index].failed, self.breaches[*index].slow));
             self.breaches.remove(smallest.unwrap_or(0));
         }
     }
 
     /// Returns the current breach, if requests have been failing for at least [`PROBE_FAILURE_REPORT_AFTER`].
-    pub fn outage(&self, now: Timestamp) -> Option<&Breach> {
+    pub fn current_outage(&self, now: Timestamp) -> Option<&SloBreach> {
         let is_sustained = self.failing_since?.plus(PROBE_FAILURE_REPORT_AFTER) <= self.recorded_at
             && now <= self.recorded_at.plus(PROBE_RESULT_AGE_MAX);
         self.breaches.last().filter(|_| is_sustained)
     }
 
-    pub fn report(mut self, cell: CellId, objectives: &Slo, now: Timestamp) -> CellSlo {
+    pub fn into_slo_report(mut self, cell: CellId, objectives: &Slo, now: Timestamp) -> CellSlo {
         self.prune(window_start(now));
         let ProbeCounts { requests, failed, slow } =
             self.days.into_values().fold(ProbeCounts::default(), ProbeCounts::plus);
         CellSlo {
             cell,
             probed_at: (requests > 0).then_some(self.recorded_at),
-            availability: Budget::new(objectives.failures_allowed(), requests, failed),
-            latency: Budget::new(SLOW_PER_MILLION, requests.saturating_sub(failed), slow),
+            availability: ErrorBudget::new(objectives.failures_per_million_max(), requests, failed),
+            latency: ErrorBudget::new(SLOW_PER_MILLION, requests.saturating_sub(failed), slow),
             breaches: self.breaches,
         }
     }

@@ -9,8 +9,8 @@ use crate::{
         record::OperationRecord,
     },
     http::{
-        error::{Failure, Reply},
-        extract::Id,
+        error::{ApiResult, HttpError},
+        extract::PathId,
         routes::Routes,
     },
     limits::AUDIT_ENTRIES_PER_RESPONSE,
@@ -20,29 +20,30 @@ use bulkhead_api::Operation;
 use http::StatusCode;
 
 /// A response with status 202 and the operation that the request has started.
-pub type Accepted = (StatusCode, Json<Operation>);
+pub type AcceptedResponse = (StatusCode, Json<Operation>);
 
 pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::LIST, list).add(endpoints::SHOW, show)
 }
 
-pub async fn list(State(cx): State<Context>) -> Reply<Vec<Operation>> {
-    let operations = read::operations(&cx.directory.view().await?, AUDIT_ENTRIES_PER_RESPONSE)?;
+pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<Operation>> {
+    let operations = read::recent_operations(&cx.directory.linearizable_view().await?, AUDIT_ENTRIES_PER_RESPONSE)?;
     Ok(Json(operations.into_iter().map(|(id, record)| to_api_operation(id, record)).collect()))
 }
 
-pub async fn show(State(cx): State<Context>, Id(id): Id<u64>) -> Reply<Operation> {
-    let record = read::operation(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchOperation(id))?;
+pub async fn show(State(cx): State<Context>, PathId(id): PathId<u64>) -> ApiResult<Operation> {
+    let record =
+        read::operation(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchOperation(id))?;
     Ok(Json(to_api_operation(id, record)))
 }
 
 /// Builds the response to a request that started an operation.
-pub async fn accepted(cx: &Context, result: CommandResult) -> Result<Accepted, Failure> {
-    let CommandResult::Operation { operation } = result else {
-        return Err(Failure::failed("the directory returned an unexpected result"));
+pub async fn accepted_response(cx: &Context, result: CommandResult) -> Result<AcceptedResponse, HttpError> {
+    let CommandResult::OperationStarted { operation } = result else {
+        return Err(HttpError::failed("the directory returned an unexpected result"));
     };
-    cx.wake.notify_waiters();
-    let record = read::operation(&cx.directory.view().await?, operation)?;
+    cx.controller_wakeup.notify_waiters();
+    let record = read::operation(&cx.directory.linearizable_view().await?, operation)?;
     let record = record.ok_or(Rejection::NoSuchOperation(operation))?;
     Ok((StatusCode::ACCEPTED, Json(to_api_operation(operation, record))))
 }

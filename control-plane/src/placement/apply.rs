@@ -3,17 +3,17 @@
 
 use super::rules::headroom;
 use crate::directory::{
-    change_set::{ChangeSet, Decision},
-    command::{Candidate, CommandResult, PlaceAccount, Rejection},
+    change_set::{ApplyResult, ChangeSet},
+    command::{CandidateCell, CommandResult, PlaceAccount, Rejection},
     keys::PendingItem,
     read,
-    record::{self, Account, Cell, Key, KeyState},
+    record::{self, AccessKeyRecord, Account, Cell, KeyState},
     rules::{account, load},
 };
 use bulkhead_api::{PlacementCandidate, PlacementDecision};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
-    api::control_plane::{AccountState, Quota, Stats},
+    api::control_plane::{AccountState, Quota, ResourceAmounts},
 };
 use bulkhead_raft_store::StoreError;
 
@@ -25,16 +25,16 @@ pub fn place_account(
     set: &mut ChangeSet<'_>,
     command: PlaceAccount,
     default_quotas: &[Quota],
-    reserved: Option<Stats>,
-) -> Decision {
+    reserved: Option<ResourceAmounts>,
+) -> ApplyResult {
     let normalized_email = account::normalize_email(&command.email);
     check_unused(set, &normalized_email, command.account, &command.key)?;
     // Commands from format 7 on have `reserved`, and their regions are not checked here. The proposer has already done
     // so, because only it knows the region of a cell that was created in format 1.
     let regions: &[String] = if reserved.is_some() { &[] } else { &command.regions };
-    let has_reservation = reserved.is_some_and(|reserved| reserved != Stats::default());
+    let has_reservation = reserved.is_some_and(|reserved| reserved != ResourceAmounts::default());
     let reserved = reserved.unwrap_or_else(|| record::legacy_reservation(&command.limits, &command.quota));
-    let requested = Stats { accounts: 1, ..reserved };
+    let requested = ResourceAmounts { accounts: 1, ..reserved };
     let mut evaluations = Vec::new();
     for candidate in &command.candidates {
         evaluations.push(evaluate_candidate(set, &command, regions, candidate, requested)?);
@@ -43,23 +43,24 @@ pub fn place_account(
     let mut eligible: Vec<&EvaluatedCell> =
         evaluations.iter().filter(|evaluation| evaluation.placement_candidate.rejection_reason.is_none()).collect();
     let loads: Vec<_> = eligible.iter().map(|evaluation| evaluation.load).collect();
-    let Some(chosen) = headroom::choose(&loads, requested).map(|position| eligible.swap_remove(position)) else {
+    let Some(chosen) = headroom::choose_cell(&loads, requested).map(|position| eligible.swap_remove(position)) else {
         return Err(Rejection::NoCellFits { reason: explain_no_fit(&evaluations, &command.excluded_cells) }.into());
     };
     let cell = chosen.placement_candidate.cell.clone();
     let mut cell_record = chosen.cell.clone();
     let position = command.candidates.iter().position(|candidate| candidate.cell == cell);
     let quota = command.quota.or(position.and_then(|index| default_quotas.get(index)).copied().unwrap_or_default());
-    cell_record.accounts += 1;
-    cell_record.reserved = cell_record.reserved.zip(reserved, u64::saturating_add);
+    cell_record.account_count += 1;
+    cell_record.reserved = cell_record.reserved.zip_with(reserved, u64::saturating_add);
     set.put_cell_reservation(&cell, &cell_record);
     if let Some(group) = &command.anti_affinity_group {
         set.put_anti_affinity(group, &cell);
     }
 
     set.put_email(&normalized_email, command.account);
-    let created_at = set.time();
-    let key = Key { account: command.account, state: KeyState::Creating, created: created_at, disabled: false };
+    let created_at = set.command_time();
+    let key =
+        AccessKeyRecord { account: command.account, state: KeyState::Creating, created: created_at, disabled: false };
     set.put_key(&command.key, &key)?;
 
     let considered = evaluations.into_iter().map(|evaluation| evaluation.placement_candidate).collect();
@@ -69,7 +70,7 @@ pub fn place_account(
         limits_version: u64::from(!command.limits.is_default()),
         quota,
         reserved,
-        regions: command.regions,
+        allowed_regions: command.regions,
         anti_affinity_group: command.anti_affinity_group,
         placement: Some(PlacementDecision { at: created_at, candidates: considered, excluded: command.excluded_cells }),
         settings_version: u64::from(has_reservation || !quota.is_default()),
@@ -78,13 +79,13 @@ pub fn place_account(
 
     set.put_account(command.account, &record)?;
     set.mark_pending(&PendingItem::Account(command.account));
-    set.meta.accounts += 1;
+    set.meta.account_count += 1;
     Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
 }
 
 struct EvaluatedCell {
     cell: Cell,
-    load: load::Load,
+    load: load::CapacityUsage,
     placement_candidate: PlacementCandidate,
 }
 
@@ -92,8 +93,8 @@ fn evaluate_candidate(
     set: &ChangeSet<'_>,
     command: &PlaceAccount,
     regions: &[String],
-    candidate: &Candidate,
-    requested: Stats,
+    candidate: &CandidateCell,
+    requested: ResourceAmounts,
 ) -> Result<EvaluatedCell, StoreError> {
     let id = &candidate.cell;
     let Some(cell) = read::cell(set.view, id)? else {
@@ -102,7 +103,7 @@ fn evaluate_candidate(
     let load = cell.load(candidate.usage);
 
     let group_conflict = match &command.anti_affinity_group {
-        Some(group) => read::has_group_member(set.view, group, id)?
+        Some(group) => read::has_anti_affinity_member(set.view, group, id)?
             .then(|| format!("it already has an account in anti-affinity group {group}")),
         None => None,
     };
@@ -110,16 +111,16 @@ fn evaluate_candidate(
     let is_wrong_region = !regions.is_empty() && !regions.contains(&cell.region);
     let region_conflict = is_wrong_region.then(|| format!("it is in {}", cell.region));
     let rejection_reason = cell
-        .closed_reason(set.time())
+        .closed_reason(set.command_time())
         .or(region_conflict)
         .or(group_conflict)
         .or_else(|| load.rejection_reason(requested));
 
-    let scarcest = load.scarcest();
+    let scarcest = load.scarcest_dimension();
     let placement_candidate = PlacementCandidate {
         cell: id.clone(),
-        scarcest: scarcest.dimension,
-        free_permille: scarcest.permille(),
+        scarcest_dimension: scarcest.dimension,
+        free_permille: scarcest.free_permille(),
         rejection_reason,
     };
 
@@ -140,14 +141,18 @@ fn explain_no_fit(evaluations: &[EvaluatedCell], excluded_cells: &[(CellId, Stri
 }
 
 /// Replaces the capacity that is reserved for an account in its cell.
-pub fn reserve(set: &mut ChangeSet<'_>, record: &mut Account, requested: Stats) -> Result<(), StoreError> {
+pub fn set_reservation(
+    set: &mut ChangeSet<'_>,
+    record: &mut Account,
+    requested: ResourceAmounts,
+) -> Result<(), StoreError> {
     if !set.has_caller() || requested == record.reserved {
         return Ok(());
     }
 
     if let Some(mut cell) = read::cell(set.view, &record.cell)? {
-        let reserved_by_others = cell.reserved.zip(record.reserved, u64::saturating_sub);
-        cell.reserved = reserved_by_others.zip(requested, u64::saturating_add);
+        let reserved_by_others = cell.reserved.zip_with(record.reserved, u64::saturating_sub);
+        cell.reserved = reserved_by_others.zip_with(requested, u64::saturating_add);
         set.put_cell_reservation(&record.cell, &cell);
     }
 
@@ -156,8 +161,8 @@ pub fn reserve(set: &mut ChangeSet<'_>, record: &mut Account, requested: Stats) 
 }
 
 /// Rejects a new account whose email address, id or key id is already in use.
-pub fn check_unused(set: &ChangeSet<'_>, normalized_email: &str, id: AccountId, key: &AccessKeyId) -> Decision<()> {
-    if let Some(holder) = read::email(set.view, normalized_email)? {
+pub fn check_unused(set: &ChangeSet<'_>, normalized_email: &str, id: AccountId, key: &AccessKeyId) -> ApplyResult<()> {
+    if let Some(holder) = read::account_id_by_email(set.view, normalized_email)? {
         let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
         return Err(Rejection::EmailTaken { account: holder, state }.into());
     }
@@ -166,7 +171,7 @@ pub fn check_unused(set: &ChangeSet<'_>, normalized_email: &str, id: AccountId, 
     if read::account(set.view, id)?.is_some() || read::written_off_account(set.view, id)?.is_some() {
         return Err(Rejection::AccountIdTaken(id).into());
     }
-    if read::key(set.view, key)?.is_some() {
+    if read::access_key(set.view, key)?.is_some() {
         return Err(Rejection::KeyIdTaken.into());
     }
     Ok(())

@@ -4,9 +4,9 @@
 use super::{ProvisionError, local::files::blueprint_file};
 use crate::directory::{read, record::Cell, rules::cell};
 use bulkhead_api::CellState;
-use bulkhead_hosting::files::{create_private_dir, replace, to_toml};
+use bulkhead_hosting::files::{create_private_dir, to_toml, write_atomically};
 use bulkhead_model::{Blueprint, CellId};
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -29,14 +29,14 @@ pub fn built_in(name: &str) -> Option<&'static str> {
 
 /// Loads the cells' own copies of blueprints, and the blueprints from which new cells are stamped.
 #[derive(Debug, Clone)]
-pub struct Blueprints {
+pub struct BlueprintStore {
     /// Contains a subdirectory for each cell, which holds the cell's copy.
     cells_dir: PathBuf,
     /// Contains a file for each blueprint. If `None`, the built-in blueprints are used.
     source_dir: Option<PathBuf>,
 }
 
-impl Blueprints {
+impl BlueprintStore {
     pub fn new(cells_dir: PathBuf, source_dir: Option<PathBuf>) -> Self {
         Self { cells_dir, source_dir }
     }
@@ -73,11 +73,11 @@ impl Blueprints {
     /// with one blueprint name are alike, so a changed blueprint needs another name.
     ///
     /// # Errors
-    /// Fails like [`Blueprints::for_cell`] if the directory, read through `view`, does not have the blueprint.
-    pub fn in_use(
+    /// Fails like [`BlueprintStore::for_cell`] if the directory, read through `view`, does not have the blueprint.
+    pub fn find_in_use(
         &self,
         name: &str,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         cells: &[(CellId, Cell)],
     ) -> Result<Option<Blueprint>, ProvisionError> {
         let is_live = |cell: &Cell| match &cell.state {
@@ -95,7 +95,7 @@ impl Blueprints {
     }
 
     /// The blueprint with this hash: a cell's own copy, or one of the files. `None` when it is not on this machine.
-    pub fn with_hash(&self, cell: &CellId, hash: &str) -> Option<Blueprint> {
+    pub fn find_by_hash(&self, cell: &CellId, hash: &str) -> Option<Blueprint> {
         let cell_copy = parse(&blueprint_file(&self.cells_dir, cell)).ok();
         let files = self.names().into_iter().filter_map(|name| self.load_current(&name).ok());
         cell_copy.into_iter().chain(files).find(|blueprint| blueprint.hash() == hash)
@@ -123,7 +123,7 @@ impl Blueprints {
         Ok(blueprint)
     }
 
-    /// Like [`Blueprints::load_current`], for stamping a cell.
+    /// Like [`BlueprintStore::load_current`], for stamping a cell.
     ///
     /// # Errors
     /// Also fails if no cell could meet the capacity and objectives that the blueprint declares.
@@ -152,7 +152,7 @@ impl Blueprints {
         self.save_copy_text(cell, &to_toml(blueprint))
     }
 
-    /// Like [`Blueprints::save_copy`], but takes the text of an earlier copy.
+    /// Like [`BlueprintStore::save_copy`], but takes the text of an earlier copy.
     ///
     /// # Errors
     /// Fails if the copy cannot be written.
@@ -162,7 +162,7 @@ impl Blueprints {
             return Ok(());
         }
         create_private_dir(&self.cells_dir.join(cell.as_str()))?;
-        Ok(replace(&cell_copy, text)?)
+        Ok(write_atomically(&cell_copy, text)?)
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
         fs::write(&file, BLUEPRINT).expect("writable");
 
         let cell = "c1".parse().expect("a label");
-        let blueprints = Blueprints::new(dir.path().join("cells"), Some(dir.path().into()));
+        let blueprints = BlueprintStore::new(dir.path().join("cells"), Some(dir.path().into()));
         let original = blueprints.load_current("dev").expect("valid");
         blueprints.save_copy(&cell, &original).expect("writable");
         fs::write(&file, BLUEPRINT.replace("accounts = 1000", "accounts = 999")).expect("writable");
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn built_in_blueprints_are_used_without_directory() {
-        let blueprints = Blueprints::new("/nowhere".into(), None);
+        let blueprints = BlueprintStore::new("/nowhere".into(), None);
         for name in blueprints.names() {
             assert_eq!(blueprints.load_current(&name).map(|blueprint| blueprint.name).ok(), Some(name));
         }

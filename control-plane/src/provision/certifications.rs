@@ -12,10 +12,13 @@ use crate::{
 };
 use bulkhead_hosting::{
     files::create_private_dir,
-    process::{HoldPolicy, ProcessError, ProcessSpec, Processes, StartOutcome, StopMode, addresses, path_to_string},
-    run_file::Role,
+    process::{
+        OperatorStopPolicy, ProcessError, ProcessManager, ProcessSpec, StartOutcome, StopMode, listener_addresses,
+        path_to_string,
+    },
+    run_file::ProcessRole,
 };
-use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile, text};
+use bulkhead_model::{CellId, NodeId, Timestamp, certification::CertificationProfile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
 use std::{
     fs, io,
@@ -75,8 +78,8 @@ impl Certifications {
     /// # Errors
     /// Fails if the run file or the certificate cannot be read.
     pub fn attempt_state(&self, id: &CellId, cell: &Cell) -> Result<AttemptState, ProvisionError> {
-        let dir = self.attempt_dir(id, cell.since);
-        let Some(run_file) = Processes::new(dir.clone()).find(NAME)? else { return Ok(AttemptState::NotStarted) };
+        let dir = self.attempt_dir(id, cell.state_entered_at);
+        let Some(run_file) = ProcessManager::new(dir.clone()).find(NAME)? else { return Ok(AttemptState::NotStarted) };
         if run_file.is_alive() {
             return Ok(AttemptState::Running);
         }
@@ -87,13 +90,15 @@ impl Certifications {
             Ok(metadata) if metadata.len() > CERTIFICATE_BYTES_MAX as u64 => Ok(AttemptState::Failed(format!(
                 "{} is too large: {}, but the limit is {}",
                 file.display(),
-                text::bytes(metadata.len()),
-                text::bytes(CERTIFICATE_BYTES_MAX as u64)
+                text::format_bytes(metadata.len()),
+                text::format_bytes(CERTIFICATE_BYTES_MAX as u64)
             ))),
             Ok(_) => Ok(AttemptState::Certified(
                 fs::read_to_string(&file).map_err(|reason| ProvisionError::File { file, reason })?,
             )),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(AttemptState::Failed(log_tail(&run_file.log))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(AttemptState::Failed(log_tail(&run_file.log_file)))
+            }
             Err(reason) => Err(ProvisionError::File { file, reason }),
         }
     }
@@ -134,11 +139,11 @@ impl Certifications {
         &self,
         id: &CellId,
         cell: &Cell,
-        profile: Profile,
+        profile: CertificationProfile,
         is_first: bool,
         clock: &Clock,
     ) -> Result<StartOutcome, ProvisionError> {
-        let dir = self.attempt_dir(id, cell.since);
+        let dir = self.attempt_dir(id, cell.state_entered_at);
         self.delete_attempts(id, Some(&dir), clock).await?;
         create_private_dir(&dir)?;
 
@@ -165,16 +170,16 @@ impl Certifications {
 
         let spec = ProcessSpec {
             name: NAME.into(),
-            role: Role::Certification,
+            role: ProcessRole::Certification,
             cell: Some(id.clone()),
             az: None,
             node: NodeId(0),
             argv: argv.collect(),
-            addresses: addresses([]),
-            log: dir.join("log"),
+            addresses: listener_addresses([]),
+            log_file: dir.join("log"),
         };
 
-        Ok(Processes::new(dir).start(&spec, HoldPolicy::Respect)?)
+        Ok(ProcessManager::new(dir).start(&spec, OperatorStopPolicy::Respect)?)
     }
 
     /// Stops all attempts of a cell except the one in the directory `except`, and deletes their files.
@@ -191,9 +196,9 @@ impl Certifications {
             if except == Some(dir.as_path()) {
                 continue;
             }
-            let processes = Processes::new(dir.clone());
+            let processes = ProcessManager::new(dir.clone());
             if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
-                processes.stop_mode(NAME, StopMode::Kill, clock).await?;
+                processes.stop(NAME, StopMode::Kill, clock).await?;
             }
             fs::remove_dir_all(&dir).map_err(|reason| ProvisionError::File { file: dir, reason })?;
         }
@@ -215,9 +220,9 @@ impl Certifications {
     /// Fails if a process does not exit.
     pub async fn stop(&self, id: &CellId, clock: &Clock) -> Result<(), ProvisionError> {
         for dir in list_subdirectories(&self.certification_dir(id))? {
-            let processes = Processes::new(dir);
+            let processes = ProcessManager::new(dir);
             if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
-                processes.stop_mode(NAME, StopMode::Kill, clock).await?;
+                processes.stop(NAME, StopMode::Kill, clock).await?;
             }
         }
         Ok(())
@@ -237,9 +242,9 @@ pub async fn stop_all(cells_dir: &Path, clock: &Clock) -> Result<usize, ProcessE
 
     for cell_dir in list_dirs(cells_dir)? {
         for attempt_dir in list_dirs(&cell_dir.join(NAME))? {
-            let processes = Processes::new(attempt_dir.clone());
+            let processes = ProcessManager::new(attempt_dir.clone());
             if processes.find(NAME)?.is_some_and(|run_file| run_file.is_alive()) {
-                processes.stop_mode(NAME, StopMode::Kill, clock).await?;
+                processes.stop(NAME, StopMode::Kill, clock).await?;
                 // Delete the attempt's files, so that the interruption is not mistaken for a failure of the cell and a
                 // new attempt is started later.
                 fs::remove_dir_all(&attempt_dir).map_err(|reason| ProcessError::File { file: attempt_dir, reason })?;

@@ -5,7 +5,7 @@ use super::ProvisionError;
 use crate::{
     directory::{
         Directory,
-        changes::{CachedTable, Tracker},
+        changes::{CachedTable, ChangeTracker},
         format, keys, read,
         record::{Cell, rollout::BuildRollout},
     },
@@ -26,7 +26,7 @@ use tokio::{
 
 /// Returns a hash that identifies the orders, like an ETag. Machines only echo this tag, so they need not know every
 /// field of the orders.
-pub fn tag(orders: &impl Serialize) -> String {
+pub fn orders_etag(orders: &impl Serialize) -> String {
     hex::encode(Sha256::digest(serde_json::to_vec(orders).expect("plain data with string keys")))
 }
 
@@ -49,13 +49,13 @@ type Inputs<S> = (S, Option<Arc<BuildRollout>>, Arc<BTreeMap<CellId, ()>>);
 impl<S: PartialEq> LongPoll<S> {
     pub fn new(directory: Directory) -> Self {
         let rollout = CachedTable::new(
-            Tracker::new(keys::META, str::from_utf8(keys::ROLLOUT_KEY).expect("ASCII")),
+            ChangeTracker::new(keys::META, str::from_utf8(keys::ROLLOUT_KEY).expect("ASCII")),
             |_| Ok(()),
             |value| Ok(Some(Arc::new(BuildRollout { progress: String::new(), version: 0, ..format::decode(value)? }))),
         );
 
         let certifying_cells = CachedTable::new(
-            Tracker::new(keys::CELLS, ""),
+            ChangeTracker::new(keys::CELLS, ""),
             |key| read::parse_text_id("cell", key),
             |value| Ok((format::decode::<Cell>(value)?.state == CellState::Certifying).then_some(())),
         );

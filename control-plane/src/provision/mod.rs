@@ -17,14 +17,14 @@ pub mod terraform;
 pub mod tokens;
 
 use crate::directory::{Directory, DirectoryError, read, record::Cell};
-use blueprints::Blueprints;
+use blueprints::BlueprintStore;
 use bulkhead_api::CellNode;
 use bulkhead_hosting::{error::HostError, process::ProcessError, protocol::FleetSecret};
 use bulkhead_model::{Blueprint, CellId, blueprint::BlueprintError};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::Certifications;
-use hosts::{Hosts, HostsConfig};
+use hosts::{HostProvisioner, HostsConfig};
 use local::{
     LocalConfig, LocalProvisioner,
     files::{self, FleetNodeSettings},
@@ -34,7 +34,7 @@ use rollouts::RolloutProvisioner;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
-use terraform::{Terraform, TerraformConfig, TerraformError, programs::Supervisors};
+use terraform::{TerraformConfig, TerraformError, TerraformProvisioner, programs::Supervisors};
 use tokens::{CellTokens, TokenError};
 
 /// How the nodes of cells are provisioned: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
@@ -94,18 +94,18 @@ pub enum ProvisionError {
 /// Provisions, certifies and removes cells. Cheap to clone.
 #[derive(Clone)]
 pub struct Provisioner {
-    pub blueprints: Blueprints,
+    pub blueprints: BlueprintStore,
     pub certifications: Certifications,
-    pub nodes: Arc<dyn NodeProvisioner>,
+    pub node_provisioner: Arc<dyn NodeProvisioner>,
     directory: Directory,
     tokens: CellTokens,
     /// Contains a subdirectory for each cell.
     cells_dir: PathBuf,
     region: String,
     local: Option<Arc<LocalProvisioner>>,
-    hosts: Option<Arc<Hosts>>,
+    hosts: Option<Arc<HostProvisioner>>,
     supervisors: Option<Arc<Supervisors>>,
-    pub rollouts: Arc<dyn RolloutProvisioner>,
+    pub rollout_provisioner: Arc<dyn RolloutProvisioner>,
 }
 
 impl Provisioner {
@@ -121,7 +121,7 @@ impl Provisioner {
         env: &Env,
     ) -> Self {
         let (cells_dir, region, binaries, tokens) = match config {
-            ProvisionConfig::Local(LocalConfig { dir, region, binaries, .. }) => {
+            ProvisionConfig::Local(LocalConfig { cells_dir: dir, region, binaries_dir: binaries, .. }) => {
                 (dir.clone(), region, binaries, CellTokens::Files { cells_dir: dir.clone() })
             }
             ProvisionConfig::Terraform(TerraformConfig { dir, region, binaries, admin_token, .. }) => (
@@ -130,7 +130,7 @@ impl Provisioner {
                 binaries,
                 CellTokens::Command { argv: admin_token.clone(), cells_dir: dir.clone() },
             ),
-            ProvisionConfig::Hosts(config @ HostsConfig { dir, region, binaries, .. }) => {
+            ProvisionConfig::Hosts(config @ HostsConfig { dir, region, binaries_dir: binaries, .. }) => {
                 let cells_dir = dir.join("cells");
                 let fleet_key_file = config.host_dir().secret_file(FleetSecret::FleetKey);
                 (cells_dir.clone(), region, binaries, CellTokens::Derived { key_file: fleet_key_file, cells_dir })
@@ -145,7 +145,7 @@ impl Provisioner {
             tokens.clone(),
         );
 
-        let blueprints = Blueprints::new(cells_dir.clone(), blueprints_dir);
+        let blueprints = BlueprintStore::new(cells_dir.clone(), blueprints_dir);
         let mut local = None;
         let mut hosts = None;
         let mut supervisors = None;
@@ -156,13 +156,14 @@ impl Provisioner {
                 (provisioner.clone(), provisioner.clone())
             }
             ProvisionConfig::Terraform(config) => {
-                let terraform = Terraform::new(config.clone(), blueprints.clone(), env.clone());
+                let terraform = TerraformProvisioner::new(config.clone(), blueprints.clone(), env.clone());
                 let new_supervisors =
                     Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
                 (Arc::new(terraform), supervisors.insert(Arc::new(new_supervisors)).clone())
             }
             ProvisionConfig::Hosts(config) => {
-                let provisioner = Hosts::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
+                let provisioner =
+                    HostProvisioner::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
                 let provisioner = hosts.insert(Arc::new(provisioner));
                 (provisioner.clone(), provisioner.clone())
             }
@@ -173,7 +174,7 @@ impl Provisioner {
         Self {
             blueprints,
             certifications,
-            nodes,
+            node_provisioner: nodes,
             directory,
             tokens,
             cells_dir,
@@ -181,7 +182,7 @@ impl Provisioner {
             local,
             hosts,
             supervisors,
-            rollouts,
+            rollout_provisioner: rollouts,
         }
     }
 
@@ -189,18 +190,20 @@ impl Provisioner {
     #[must_use]
     pub fn with_simulation(self, simulation: Option<(Arc<dyn NodeProvisioner>, Arc<dyn RolloutProvisioner>)>) -> Self {
         match simulation {
-            Some((nodes, rollouts)) => Self { nodes, rollouts, local: None, ..self },
+            Some((nodes, rollouts)) => {
+                Self { node_provisioner: nodes, rollout_provisioner: rollouts, local: None, ..self }
+            }
             None => self,
         }
     }
 
     /// The default region of cells.
-    pub fn region(&self) -> &str {
+    pub fn default_region(&self) -> &str {
         &self.region
     }
 
     /// Returns the source of the cells' admin tokens.
-    pub fn tokens(&self) -> CellTokens {
+    pub fn cell_tokens(&self) -> CellTokens {
         self.tokens.clone()
     }
 
@@ -219,12 +222,12 @@ impl Provisioner {
 
     /// Returns the request time that is recorded in a cell's directory on this machine. It distinguishes cells of the
     /// same name: only the cell whose record has this time may change or remove those files.
-    pub fn requested_at(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
+    pub fn cell_requested_at(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
         files::requested_at(&self.cells_dir.join(id.as_str()))
     }
 
     /// The local provisioner, if nodes are processes of this machine.
-    pub fn local(&self) -> Option<&LocalProvisioner> {
+    pub fn local_provisioner(&self) -> Option<&LocalProvisioner> {
         self.local.as_deref()
     }
 
@@ -234,7 +237,7 @@ impl Provisioner {
     }
 
     /// The hosts, if nodes run on them.
-    pub fn hosts(&self) -> Option<&Arc<Hosts>> {
+    pub fn host_provisioner(&self) -> Option<&Arc<HostProvisioner>> {
         self.hosts.as_ref()
     }
 
@@ -242,25 +245,25 @@ impl Provisioner {
     ///
     /// # Errors
     /// Fails if there are not enough ports or hosts, or if Terraform failed.
-    pub async fn plan(
+    pub async fn plan_nodes(
         &self,
         target: CellRef<'_>,
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let blueprint = self.blueprint(target.id, target.cell)?;
+        let blueprint = self.blueprint(target.id, target.record)?;
         // Save a copy of the blueprint before Terraform creates anything. The same blueprint is needed to destroy the
         // machines, and the original file may change.
         self.blueprints.save_copy(target.id, &blueprint)?;
-        self.nodes.plan(target, &blueprint, used_ports).await
+        self.node_provisioner.plan(target, &blueprint, used_ports).await
     }
 
     /// Writes the files that these nodes and the cell's certification need, unless they exist.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn prepare(&self, target: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        self.blueprints.save_copy(target.id, &self.blueprint(target.id, target.cell)?)?;
-        self.nodes.prepare(target, nodes)
+    pub fn prepare_files(&self, target: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        self.blueprints.save_copy(target.id, &self.blueprint(target.id, target.record)?)?;
+        self.node_provisioner.prepare(target, nodes)
     }
 
     /// Removes the processes or machines of a cell, then its files. Safe to retry.
@@ -270,11 +273,11 @@ impl Provisioner {
     pub async fn dismantle(&self, target: CellRef<'_>, clock: &Clock) -> Result<Progress<()>, ProvisionError> {
         let cell_dir = self.cells_dir.join(target.id.as_str());
         if self.local.is_some() {
-            files::claim_cell_dir(&cell_dir, target.cell.created, false)?;
+            files::claim_cell_dir(&cell_dir, target.record.created, false)?;
         }
 
         self.certifications.delete_attempts(target.id, None, clock).await?;
-        if let pending @ Progress::Pending(_) = self.nodes.dismantle(target).await? {
+        if let pending @ Progress::Pending(_) = self.node_provisioner.dismantle(target).await? {
             return Ok(pending);
         }
 

@@ -28,14 +28,14 @@ impl<T> Progress<T> {
 #[derive(Debug, Clone, Copy)]
 pub struct CellRef<'a> {
     pub id: &'a CellId,
-    pub cell: &'a Cell,
+    pub record: &'a Cell,
 }
 
 impl CellRef<'_> {
     /// Whether a node is a member of the cell, or about to become one.
     pub fn has_node(&self, node: NodeId) -> bool {
-        let new_node = self.cell.replacement.as_ref().map(|replacement| replacement.new);
-        new_node == Some(node) || self.cell.nodes.iter().any(|member| member.node == node)
+        let new_node = self.record.replacement.as_ref().map(|replacement| replacement.new);
+        new_node == Some(node) || self.record.nodes.iter().any(|member| member.node == node)
     }
 }
 
@@ -65,7 +65,7 @@ pub trait NodeProvisioner: Send + Sync {
     fn prepare(&self, target: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError>;
 
     /// Ensures that a node is running, unless it was retired or an operator stopped it.
-    async fn keep_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError>;
+    async fn ensure_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError>;
 
     /// Whether a node that is being replaced may still be running. `is_responding` is true if it has just responded to
     /// the control plane.

@@ -1,7 +1,7 @@
 //! The last report of each machine. Machines report to every node of the control plane, so reports are kept in memory
 //! only.
 
-use crate::limits::hosts::{ALL_REPORTED_AFTER, HOSTS_MAX, UNREACHABLE_AFTER};
+use crate::limits::hosts::{HOSTS_MAX, REPORT_GRACE_PERIOD, UNREACHABLE_AFTER};
 use bulkhead_hosting::protocol::HasMeasurements;
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-pub struct Reports<Name, Report> {
+pub struct LatestReports<Name, Report> {
     latest: Mutex<BTreeMap<Name, (Instant, Report)>>,
     /// How long the report of a machine that has stopped reporting is retained.
     retention: Duration,
@@ -21,7 +21,7 @@ pub struct Reports<Name, Report> {
     clock: Clock,
 }
 
-impl<Name: Ord + Clone, Report: HasMeasurements> Reports<Name, Report> {
+impl<Name: Ord + Clone, Report: HasMeasurements> LatestReports<Name, Report> {
     pub fn new(retention: Duration, clock: Clock) -> Self {
         Self { latest: Mutex::default(), change_count: AtomicU64::new(0), retention, started_at: clock.now(), clock }
     }
@@ -38,7 +38,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> Reports<Name, Report> {
         }
 
         if latest.get(&name).is_none_or(|(received_at, previous)| {
-            now >= *received_at + UNREACHABLE_AFTER || previous.differs_from(&report)
+            now >= *received_at + UNREACHABLE_AFTER || previous.differs_ignoring_measurements(&report)
         }) {
             self.change_count.fetch_add(1, Ordering::SeqCst);
         }
@@ -60,7 +60,7 @@ impl<Name: Ord + Clone, Report: HasMeasurements> Reports<Name, Report> {
 
     /// Whether this process has been running long enough that a machine without a report counts as unreachable.
     pub fn is_report_grace_period_over(&self) -> bool {
-        self.clock.now() >= self.started_at + ALL_REPORTED_AFTER
+        self.clock.now() >= self.started_at + REPORT_GRACE_PERIOD
     }
 
     /// Returns the machine's latest report, or `None` if the machine is unreachable.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bulkhead_api::CellNode;
 use bulkhead_hosting::{
     protocol::{RunningProcess, node_name},
-    run_file::Instance,
+    run_file::ProcessInstance,
 };
 use bulkhead_model::{CellId, NodeId};
 use std::{net::SocketAddr, path::PathBuf};
@@ -45,20 +45,20 @@ pub enum ProcessGroup {
 pub struct Process {
     pub name: String,
     pub group: ProcessGroup,
-    pub node: NodeId,
-    pub admin: SocketAddr,
-    pub s3: Option<SocketAddr>,
+    pub node_id: NodeId,
+    pub admin_address: SocketAddr,
+    pub s3_address: Option<SocketAddr>,
     /// `None` if the process is not running.
     pub running: Option<RunningProcess>,
     /// The installed build with which the process was last started.
-    pub started_with: Option<String>,
+    pub started_with_build: Option<String>,
     /// The most recent instance of this process that an operator stopped, if the provisioner knows it.
-    pub stopped: Option<Instance>,
+    pub stopped_instance: Option<ProcessInstance>,
     /// Whether an operator has stopped the process, or its host is drained or not reporting. If so, its exit does not
     /// count as a crash.
     pub is_expected_down: bool,
     /// Whether the process's machine has the build of the rollout.
-    pub has_build: bool,
+    pub has_rollout_build: bool,
     pub is_ready: bool,
     /// Whether a node has all the chunk replicas that it should have.
     pub has_all_chunk_replicas: bool,
@@ -77,14 +77,14 @@ impl Process {
         Self {
             name,
             group,
-            node,
-            admin,
-            s3,
+            node_id: node,
+            admin_address: admin,
+            s3_address: s3,
             running: None,
-            started_with: None,
-            stopped: None,
+            started_with_build: None,
+            stopped_instance: None,
             is_expected_down: true,
-            has_build: false,
+            has_rollout_build: false,
             is_ready: false,
             has_all_chunk_replicas: false,
             is_leader: false,

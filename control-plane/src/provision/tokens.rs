@@ -2,7 +2,7 @@
 //! command.
 
 use crate::limits::TOKEN_COMMAND_TIMEOUT;
-use bulkhead_hosting::files::{create_private_dir, replace};
+use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::{CellId, text};
 use bulkhead_service::{
     auth::Token,
@@ -69,7 +69,7 @@ impl CellTokens {
         };
 
         let file = token_path(cells_dir, cell);
-        let result = create_private_dir(&cells_dir.join(cell.as_str())).and_then(|()| replace(&file, &text));
+        let result = create_private_dir(&cells_dir.join(cell.as_str())).and_then(|()| write_atomically(&file, &text));
         result.map_err(|reason| TokenError::WriteFailed(reason.to_string()))?;
         Ok(file)
     }
@@ -111,8 +111,8 @@ async fn run_token_command(argv: &[String], cell: &CellId) -> Result<String, Tok
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
 
     let result = timeout(TOKEN_COMMAND_TIMEOUT, command.output()).await;
-    let output =
-        result.map_err(|_| command_error(format!("timed out after {}", text::duration(TOKEN_COMMAND_TIMEOUT))))?;
+    let output = result
+        .map_err(|_| command_error(format!("timed out after {}", text::format_duration(TOKEN_COMMAND_TIMEOUT))))?;
     let output = output.map_err(|reason| command_error(reason.to_string()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());

@@ -2,7 +2,7 @@
 //! cell stores. The command's encoding must not change.
 
 use crate::directory::{
-    command::CommandSet,
+    command::DirectoryCommand,
     format::V13,
     record::{Cell, deleted_or_lost::WrittenOffCell, rollout::BuildRollout},
 };
@@ -27,17 +27,19 @@ pub struct SavedWriteOff {
 /// Restores the records from the recovery notes that are newer than the directory's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreConfiguration {
-    pub noted_at: Timestamp,
+    #[serde(rename = "noted_at")]
+    pub saved_at: Timestamp,
     pub settings: Vec<SavedSetting>,
     /// The names of buckets that were lost in a write-off, each with the account for which the name is reserved.
     pub reserved_names: Vec<(String, AccountId)>,
     /// The last rollout, which decides which build a process runs.
     pub rollout: Option<BuildRollout>,
     /// The written-off cells, whose nodes may come back online with writes that must be saved.
-    pub written_off: Vec<SavedWriteOff>,
+    #[serde(rename = "written_off")]
+    pub written_off_cells: Vec<SavedWriteOff>,
 }
 
-impl CommandSet for RestoreConfiguration {
+impl DirectoryCommand for RestoreConfiguration {
     const TAG: Option<u32> = Some(68);
 
     fn version(&self) -> u8 {

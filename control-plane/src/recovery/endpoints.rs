@@ -1,7 +1,7 @@
 //! API endpoints for recovery and write-offs, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_api::{Operation, Recovery, WriteOffImpact, WrittenOffAccount};
+use bulkhead_api::{Operation, RecoveryStatus, WriteOffImpact, WrittenOffAccount};
 use bulkhead_hosting::bootstrap::CellNodeAddress;
 
 pub const WRITE_OFF_IMPACT: Endpoint<(), WriteOffImpact, 1> =
@@ -11,21 +11,21 @@ pub const WRITE_OFF: Endpoint<(), Operation, 1> = Endpoint::post(
     "Write off a lost cell and its accounts. Fails if a running node still has data.",
 )
 .require_admin()
-.status(202);
+.with_status(202);
 pub const WRITTEN_OFF: Endpoint<(), Vec<WrittenOffAccount>, 1> =
     Endpoint::get("/v1/cells/{cell}/written-off", "List the accounts that were written off with the cell.")
-        .query(&[("after", "start listing after this account id")]);
+        .with_query_params(&[("after", "start listing after this account id")]);
 pub const SNAPSHOT: Endpoint<(), ()> =
     Endpoint::get("/v1/backup", "Download a snapshot of the directory for `bulkhead control-plane recover`.")
         .require_admin();
-pub const SHOW: Endpoint<(), Recovery> =
+pub const SHOW: Endpoint<(), RecoveryStatus> =
     Endpoint::get("/v1/recovery", "Show the status of the directory recovery, including conflicts.");
-pub const FINISH: Endpoint<(), Recovery> = Endpoint::post(
+pub const FINISH: Endpoint<(), RecoveryStatus> = Endpoint::post(
     "/v1/recovery/finish",
     "Publish the routing table and allow failovers while some cells are unreachable.",
 )
 .require_admin();
-pub const ADD_NODE: Endpoint<CellNodeAddress, Recovery> =
+pub const ADD_NODE: Endpoint<CellNodeAddress, RecoveryStatus> =
     Endpoint::post("/v1/recovery/nodes", "Add the address of a node that the recovery cannot find.").require_admin();
 pub const DISCARD_WRITES: Endpoint<(), (), 1> =
     Endpoint::delete("/v1/cells/{cell}/unsent", "Give up the data of a written-off cell that has returned.")

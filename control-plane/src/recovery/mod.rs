@@ -16,4 +16,4 @@ pub mod read;
 pub mod rules;
 pub mod snapshot;
 
-pub use controller::Reconciler;
+pub use controller::DirectoryReconciler;

@@ -2,11 +2,11 @@
 
 use crate::directory::{
     format, keys,
-    read::{key_after, parse_account_key, parse_text_id, scan},
-    record::{Bucket, Key, deleted_or_lost::WrittenOffAccount},
+    read::{account_key_after, parse_account_key, parse_text_id, scan},
+    record::{AccessKeyRecord, BucketRecord, deleted_or_lost::WrittenOffAccount},
 };
 use bulkhead_model::{AccessKeyId, AccountId, CellId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::{fs, path::Path, time::Duration};
 
 /// The age of the newest snapshot in `dir`, if any.
@@ -29,8 +29,11 @@ pub const SNAPSHOT_PREFIX: &str = "directory-";
 pub const SNAPSHOT_SUFFIX: &str = ".copy";
 
 /// Calls `visit` with every access key.
-pub fn for_each_key(view: &dyn Reader, mut visit: impl FnMut(AccessKeyId, Key)) -> Result<(), StoreError> {
-    let result = scan(view, keys::KEYS, &[], usize::MAX, |key, value| {
+pub fn for_each_key(
+    view: &dyn StateReader,
+    mut visit: impl FnMut(AccessKeyId, AccessKeyRecord),
+) -> Result<(), StoreError> {
+    let result = scan(view, keys::ACCESS_KEYS, &[], usize::MAX, |key, value| {
         visit(parse_text_id("access key", key)?, format::decode(value)?);
         Ok(())
     });
@@ -38,10 +41,14 @@ pub fn for_each_key(view: &dyn Reader, mut visit: impl FnMut(AccessKeyId, Key)) 
 }
 
 /// Up to `max` bucket names after `after`, with their accounts.
-pub fn bucket_owners_after(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<(String, AccountId)>, StoreError> {
+pub fn bucket_owners_after(
+    view: &dyn StateReader,
+    after: &str,
+    max: usize,
+) -> Result<Vec<(String, AccountId)>, StoreError> {
     let from = [after.as_bytes(), &[0]].concat();
     scan(view, keys::BUCKETS, &from, max, |key, value| {
-        let Bucket { account, .. } = format::decode(value)?;
+        let BucketRecord { account, .. } = format::decode(value)?;
         Ok((parse_text_id("bucket", key)?, account))
     })
 }
@@ -49,7 +56,7 @@ pub fn bucket_owners_after(view: &dyn Reader, after: &str, max: usize) -> Result
 /// Lists a cell's written-off accounts and their bucket names, by id, starting after `after`. Stops once it has
 /// `accounts_max` accounts or at least `names_max` names.
 pub fn written_off_accounts(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cell: &CellId,
     after: Option<AccountId>,
     (accounts_max, names_max): (usize, usize),
@@ -57,7 +64,7 @@ pub fn written_off_accounts(
     let mut accounts = Vec::<(AccountId, WrittenOffAccount, Vec<String>)>::new();
     let mut name_count = 0;
     let mut cursor = view.cursor(keys::WRITTEN_OFF);
-    cursor.seek(&key_after(after))?;
+    cursor.seek(&account_key_after(after))?;
     while let Some((key, value)) = cursor.entry() {
         let (account, name) = key.split_at(key.len().min(size_of::<u64>()));
         let account = parse_account_key(account)?;
@@ -80,7 +87,7 @@ pub fn written_off_accounts(
             accounts.push((account, record, Vec::new()));
             cursor.advance()?;
         } else {
-            cursor.seek(&key_after(Some(account)))?;
+            cursor.seek(&account_key_after(Some(account)))?;
         }
     }
 

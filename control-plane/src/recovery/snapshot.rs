@@ -16,7 +16,7 @@ use crate::directory::{
     read,
 };
 use bulkhead_model::{FleetId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -71,7 +71,12 @@ pub enum SnapshotError {
 ///
 /// # Errors
 /// Fails if the state cannot be read or the snapshot cannot be written.
-pub fn write(view: &dyn Reader, build: &str, taken_at: Timestamp, writer: &mut dyn Write) -> Result<(), SnapshotError> {
+pub fn write(
+    view: &dyn StateReader,
+    build: &str,
+    taken_at: Timestamp,
+    writer: &mut dyn Write,
+) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
     // Declare format 7 unless there are records of version 8, so that older builds can read the snapshot.
     let kind = KIND.to_owned();
@@ -83,7 +88,9 @@ pub fn write(view: &dyn Reader, build: &str, taken_at: Timestamp, writer: &mut d
     sink.write_all(format!("{line}\n").as_bytes()).map_err(file_error)?;
 
     let mut count = 0_u64;
-    for family in FAMILIES.iter().filter(|family| **family != keys::CHANGES && **family != keys::IDEMPOTENT) {
+    for family in
+        FAMILIES.iter().filter(|family| **family != keys::ROUTING_CHANGES && **family != keys::IDEMPOTENT_REQUESTS)
+    {
         let mut cursor = view.cursor(*family);
         cursor.seek(&[])?;
         while let Some((key, value)) = cursor.entry() {
@@ -100,9 +107,9 @@ pub fn write(view: &dyn Reader, build: &str, taken_at: Timestamp, writer: &mut d
     writer.write_all(&hash).and_then(|()| writer.flush()).map_err(file_error)
 }
 
-fn has_version_8_records(view: &dyn Reader) -> Result<bool, StoreError> {
+fn has_version_8_records(view: &dyn StateReader) -> Result<bool, StoreError> {
     let mut cursor = view.cursor(keys::META);
-    for prefix in [keys::PROBE_RESULTS, keys::REVOKED_TOKENS].map(str::as_bytes) {
+    for prefix in [keys::PROBE_RESULTS, keys::REVOKED_TOKEN_PREFIX].map(str::as_bytes) {
         cursor.seek(prefix)?;
         if cursor.entry().is_some_and(|(key, _)| key.starts_with(prefix)) {
             return Ok(true);
@@ -321,12 +328,12 @@ mod tests {
     use super::*;
     use crate::{
         directory::command::{Command, RecoveryStep},
-        machine::tests::Fleet,
+        machine::tests::DirectoryFixture,
     };
     use std::fs;
 
     fn write_snapshot() -> (tempfile::TempDir, PathBuf, Vec<u8>) {
-        let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
+        let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
         fleet.apply_ok(Command::Recover(RecoveryStep::Found { fleet: FleetId(7) }));
         let mut bytes = Vec::new();
         write(&fleet.store, "0.1.0", Timestamp(5), &mut bytes).expect("written");
@@ -351,7 +358,7 @@ mod tests {
         let rows: Vec<ImportedRow> =
             snapshot.batches(1).expect("readable").flat_map(|batch| batch.expect("whole")).collect();
         assert!(rows.iter().any(|row| row.family == keys::ACCOUNTS.index));
-        assert!(rows.iter().all(|row| row.family != keys::CHANGES.index), "routers fetch the whole table");
+        assert!(rows.iter().all(|row| row.family != keys::ROUTING_CHANGES.index), "routers fetch the whole table");
     }
 
     #[test]

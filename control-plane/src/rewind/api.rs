@@ -3,18 +3,18 @@
 
 use super::endpoints;
 use crate::{
-    accounts::api::identities::{audit, resolve_account_cell, to_failure},
+    accounts::api::identities::{record_audit_entry, resolve_account_cell, to_failure},
     context::Context,
     directory::rules::cell::format_time,
-    http::{error::Reply, extract::Body, routes::Routes},
+    http::{error::ApiResult, extract::JsonBody, routes::Routes},
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays,
-    Timers, UndoLog,
+    BeginRewind, CancelRewind, ConfirmRules, PausedActions, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget,
+    SetUndoDays, UndoLogStatus,
 };
 use http::Method;
 
@@ -29,45 +29,55 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PLAN, plan)
 }
 
-async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Reply<UndoLog> {
+async fn show(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cells.call_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(to_failure)
+    cx.cell_admin
+        .call_account_api(&cell, account, (Method::GET, "undo-log"), None::<&()>)
+        .await
+        .map(Json)
+        .map_err(to_failure)
 }
 
 async fn set_days(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(days): Body<SetUndoDays>,
-) -> Reply<UndoLog> {
+    JsonBody(days): JsonBody<SetUndoDays>,
+) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let log: UndoLog =
-        cx.cells.call_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(to_failure)?;
-    audit(&cx, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
+    let log: UndoLogStatus = cx
+        .cell_admin
+        .call_account_api(&cell, account, (Method::PUT, "undo-log"), Some(&days))
+        .await
+        .map_err(to_failure)?;
+    record_audit_entry(&cx, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
     Ok(Json(log))
 }
 
 async fn start(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(request): Body<BeginRewind>,
-) -> Reply<UndoLog> {
+    JsonBody(request): JsonBody<BeginRewind>,
+) -> ApiResult<UndoLogStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    let log =
-        cx.cells.call_account(&cell, account, (Method::POST, "restores"), Some(&request)).await.map_err(to_failure)?;
+    let log = cx
+        .cell_admin
+        .call_account_api(&cell, account, (Method::POST, "restores"), Some(&request))
+        .await
+        .map_err(to_failure)?;
     let RewindTarget { at, bucket, .. } = request.target;
     let scope = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
-    audit(&cx, "RestoreToMoment", format!("{scope} at {} of account {account}", format_time(at))).await;
+    record_audit_entry(&cx, "RestoreToMoment", format!("{scope} at {} of account {account}", format_time(at))).await;
     Ok(Json(log))
 }
 
 async fn plan(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(request): Body<RewindPlanRequest>,
-) -> Reply<RewindPlan> {
+    JsonBody(request): JsonBody<RewindPlanRequest>,
+) -> ApiResult<RewindPlan> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cells
-        .call_account(&cell, account, (Method::POST, "restores/plan"), Some(&request))
+    cx.cell_admin
+        .call_account_api(&cell, account, (Method::POST, "restores/plan"), Some(&request))
         .await
         .map(Json)
         .map_err(to_failure)
@@ -76,17 +86,17 @@ async fn plan(
 async fn cancel(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(request): Body<CancelRewind>,
-) -> Reply<RewindStatus> {
+    JsonBody(request): JsonBody<CancelRewind>,
+) -> ApiResult<RewindStatus> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     let rewind: RewindStatus = cx
-        .cells
-        .call_account(&cell, account, (Method::POST, "restores/cancel"), Some(&request))
+        .cell_admin
+        .call_account_api(&cell, account, (Method::POST, "restores/cancel"), Some(&request))
         .await
         .map_err(to_failure)?;
 
     if rewind.cancelled {
-        audit(
+        record_audit_entry(
             &cx,
             "CancelRestoreToMoment",
             format!("restore to {} of account {account}", format_time(rewind.target.at)),
@@ -97,27 +107,31 @@ async fn cancel(
     Ok(Json(rewind))
 }
 
-async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> Reply<Timers> {
+async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<PausedActions> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cells.call_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(to_failure)
+    cx.cell_admin
+        .call_account_api(&cell, account, (Method::GET, "timers"), None::<&()>)
+        .await
+        .map(Json)
+        .map_err(to_failure)
 }
 
 async fn confirm_rules(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(request): Body<ConfirmRules>,
-) -> Reply<Timers> {
+    JsonBody(request): JsonBody<ConfirmRules>,
+) -> ApiResult<PausedActions> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
     let timers = cx
-        .cells
-        .call_account(&cell, account, (Method::POST, "timers/confirm"), Some(&request))
+        .cell_admin
+        .call_account_api(&cell, account, (Method::POST, "timers/confirm"), Some(&request))
         .await
         .map_err(to_failure)?;
 
     let scope = request.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
-    audit(&cx, "ConfirmLifecycleRules", format!("{scope} of account {account}")).await;
+    record_audit_entry(&cx, "ConfirmLifecycleRules", format!("{scope} of account {account}")).await;
     if request.restore_access {
-        audit(&cx, "RestoreWithdrawnAccess", format!("{scope} of account {account}")).await;
+        record_audit_entry(&cx, "RestoreWithdrawnAccess", format!("{scope} of account {account}")).await;
     }
     Ok(Json(timers))
 }

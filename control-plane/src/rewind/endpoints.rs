@@ -2,7 +2,8 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::cell::{
-    BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindPlanRequest, RewindStatus, SetUndoDays, Timers, UndoLog,
+    BeginRewind, CancelRewind, ConfirmRules, PausedActions, RewindPlan, RewindPlanRequest, RewindStatus, SetUndoDays,
+    UndoLogStatus,
 };
 
 pub const CANCEL: Endpoint<CancelRewind, RewindStatus, 1> = Endpoint::post(
@@ -10,18 +11,18 @@ pub const CANCEL: Endpoint<CancelRewind, RewindStatus, 1> = Endpoint::post(
     "Cancel a rewind. Changes that it has already made are kept.",
 )
 .require_admin();
-pub const TIMERS: Endpoint<(), Timers, 1> =
+pub const TIMERS: Endpoint<(), PausedActions, 1> =
     Endpoint::get("/v1/accounts/{account}/timers", "List paused lifecycle rules and KMS keys pending deletion.");
-pub const CONFIRM_RULES: Endpoint<ConfirmRules, Timers, 1> =
+pub const CONFIRM_RULES: Endpoint<ConfirmRules, PausedActions, 1> =
     Endpoint::post("/v1/accounts/{account}/timers/confirm", "Resume paused lifecycle rules.").require_admin();
-pub const UNDO_LOG: Endpoint<(), UndoLog, 1> =
+pub const UNDO_LOG: Endpoint<(), UndoLogStatus, 1> =
     Endpoint::get("/v1/accounts/{account}/undo-log", "Show the undo log's time range and size, and the latest rewind.");
-pub const SET_UNDO_DAYS: Endpoint<SetUndoDays, UndoLog, 1> = Endpoint::put(
+pub const SET_UNDO_DAYS: Endpoint<SetUndoDays, UndoLogStatus, 1> = Endpoint::put(
     "/v1/accounts/{account}/undo-log",
     "Set the undo log's retention in days. Lowering it permanently deletes older records.",
 )
 .require_admin();
-pub const BEGIN: Endpoint<BeginRewind, UndoLog, 1> =
+pub const BEGIN: Endpoint<BeginRewind, UndoLogStatus, 1> =
     Endpoint::post("/v1/accounts/{account}/restores", "Rewind the account, a bucket or a prefix to an earlier time.")
         .require_admin();
 /// Requires the admin role, because a plan lists the keys of tenants' objects.

@@ -16,13 +16,13 @@ use crate::{
         },
     },
     http::{
-        error::{Failure, Reply},
-        extract::Body,
+        error::{ApiResult, HttpError},
+        extract::JsonBody,
         routes::Routes,
     },
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE, RECORD_BYTES_MAX, RECORD_BYTES_MAX_V11,
-        hosts::ALL_REPORTED_AFTER,
+        hosts::REPORT_GRACE_PERIOD,
         rollouts::{RECORD_PERCENT_MAX, UPDATED_PROCESS_BYTES, WAVE_REQUESTS_MAX},
     },
     provision::rollouts::{Process, ProcessGroup},
@@ -49,11 +49,12 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 /// Streams the executable of a build to a machine that downloads it.
-pub async fn download_program(cx: &Context, build: &str) -> Result<axum::body::Body, Failure> {
-    let dir = builds::dir(&HostDir { dir: cx.provisioner.rollouts.home() }, build).map_err(Failure::invalid)?;
+pub async fn download_program(cx: &Context, build: &str) -> Result<axum::body::Body, HttpError> {
+    let dir = builds::dir(&HostDir { dir: cx.provisioner.rollout_provisioner.home() }, build)
+        .map_err(HttpError::bad_request)?;
     let program = tokio::fs::File::open(dir.join("bulkhead")).await;
     let program = program.map_err(|reason| {
-        Failure::not_found(format!("build {build} not found on control-plane-{}: {reason}", cx.node))
+        HttpError::not_found(format!("build {build} not found on control-plane-{}: {reason}", cx.node_id))
     })?;
     Ok(axum::body::Body::from_stream(ReaderStream::with_capacity(program, 256 << 10)))
 }
@@ -62,9 +63,9 @@ fn running_builds(processes: &[Process]) -> impl Iterator<Item = (&Process, &Str
     processes.iter().filter_map(|process| Some((process, &process.running.as_ref()?.build)))
 }
 
-async fn status(State(cx): State<Context>) -> Reply<RolloutStatus> {
-    let provisioner = &*cx.provisioner.rollouts;
-    let view = cx.directory.view().await?;
+async fn status(State(cx): State<Context>) -> ApiResult<RolloutStatus> {
+    let provisioner = &*cx.provisioner.rollout_provisioner;
+    let view = cx.directory.linearizable_view().await?;
     let cells = read::cells(&view)?;
     let proofs = read::proven_builds(&view)?;
     let processes = list_processes(provisioner, &cells, "")?;
@@ -88,30 +89,30 @@ async fn status(State(cx): State<Context>) -> Reply<RolloutStatus> {
 
     let unproven = cells.iter().filter(is_unproven).map(|(id, _)| id.clone()).collect();
     Ok(Json(RolloutStatus {
-        rollout: read::rollout(&view)?,
-        builds,
+        rollout: read::last_rollout(&view)?,
+        processes_by_build: builds,
         proofs: proofs.0,
-        unproven,
+        unproven_cells: unproven,
         home: provisioner.home(),
     }))
 }
 
-async fn propose_command(State(cx): State<Context>, command: RolloutCommand) -> Reply<RolloutStatus> {
+async fn propose_command(State(cx): State<Context>, command: RolloutCommand) -> ApiResult<RolloutStatus> {
     cx.directory.propose(command).await?;
-    cx.wake.notify_waiters();
+    cx.controller_wakeup.notify_waiters();
     status(State(cx)).await
 }
 
 async fn start(
     State(cx): State<Context>,
-    Body(StartRollout { about: build_info, pace, new_cell }): Body<StartRollout>,
-) -> Result<(StatusCode, Json<RolloutStatus>), Failure> {
-    builds::check_name(&build_info.build).map_err(Failure::invalid)?;
-    if pace.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&pace.requests) {
-        return Err(Failure::invalid(format!(
+    JsonBody(StartRollout { build_info, pace, certify_in_new_cell: new_cell }): JsonBody<StartRollout>,
+) -> Result<(StatusCode, Json<RolloutStatus>), HttpError> {
+    builds::check_name(&build_info.build).map_err(HttpError::bad_request)?;
+    if pace.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&pace.requests_min) {
+        return Err(HttpError::bad_request(format!(
             "a wave must last at most {BAKE_SECONDS_MAX} seconds and require 1 to {WAVE_REQUESTS_MAX} requests; got {} \
              and {}",
-            pace.bake_seconds, pace.requests
+            pace.bake_seconds, pace.requests_min
         )));
     }
 
@@ -119,21 +120,21 @@ async fn start(
     // Wait for format 10, which rollouts require. A control plane that was just upgraded by hand switches to it after
     // about a second.
     let deadline = cx.env.clock.now() + CELL_CALL_DEADLINE;
-    while cx.directory.replica().version() < format::V10 && cx.env.clock.now() < deadline {
+    while cx.directory.raft_replica().format_version() < format::V10 && cx.env.clock.now() < deadline {
         tokio::time::sleep(POLL_PAUSE).await;
     }
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let cells = read::cells(&view)?;
     let proofs = read::proven_builds(&view)?;
-    let last_rollout = read::rollout(&view)?;
+    let last_rollout = read::last_rollout(&view)?;
     drop(view);
 
     let processes = wait_for_build(&cx, &cells, &build_info.build).await?;
     let has_new_format = has_new_format(&cx, &build_info, &cells).await?;
     let mut trial_cell_names = (last_rollout.map_or(0, |last_rollout| last_rollout.version) + 1..)
         .map(|number| format!("trial-{number}").parse());
-    let waves = rules::plan(&cells, |cell| {
+    let waves = rules::plan_waves(&cells, |cell| {
         let is_certified =
             proofs.find(&build_info.build, &cell.blueprint_hash).is_some_and(|proof| proof.certificate.is_some());
         let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
@@ -158,12 +159,12 @@ async fn start(
         build: build_info.build,
     };
 
-    check_size(&rollout, &processes, cx.directory.replica().version())?;
+    check_size(&rollout, &processes, cx.directory.raft_replica().format_version())?;
     Ok((StatusCode::ACCEPTED, propose_command(State(cx), RolloutCommand::StartRollout(Box::new(rollout))).await?))
 }
 
 /// Rejects a rollout whose record would outgrow a Raft entry before every process is upgraded.
-fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), Failure> {
+fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u8) -> Result<(), HttpError> {
     let max_bytes = if directory_format >= format::V12 { RECORD_BYTES_MAX } else { RECORD_BYTES_MAX_V11 };
     let max_bytes = max_bytes * RECORD_PERCENT_MAX / 100;
     let count = processes.len();
@@ -172,7 +173,7 @@ fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u
 
     if needed_bytes > max_bytes {
         let supported_count = count * max_bytes / needed_bytes;
-        return Err(Failure::rejected(format!(
+        return Err(HttpError::unprocessable(format!(
             "a rollout supports about {supported_count} processes, but the fleet has {count}"
         )));
     }
@@ -181,21 +182,23 @@ fn check_size(rollout: &BuildRollout, processes: &[Process], directory_format: u
 }
 
 /// Waits until a machine of the control plane has reported that it has the build, and returns all processes.
-async fn wait_for_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
-    let provisioner = &*cx.provisioner.rollouts;
-    let deadline = cx.env.clock.now() + ALL_REPORTED_AFTER;
+async fn wait_for_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, HttpError> {
+    let provisioner = &*cx.provisioner.rollout_provisioner;
+    let deadline = cx.env.clock.now() + REPORT_GRACE_PERIOD;
     loop {
         let is_grace_period_over = provisioner.is_report_grace_period_over();
         let fleet_processes = list_processes(provisioner, cells, build)?;
         if is_grace_period_over
-            && fleet_processes.iter().any(|process| process.group == ProcessGroup::ControlPlane && process.has_build)
+            && fleet_processes
+                .iter()
+                .any(|process| process.group == ProcessGroup::ControlPlane && process.has_rollout_build)
         {
             return Ok(fleet_processes);
         }
 
         if is_grace_period_over && cx.env.clock.now() >= deadline {
             let reason = "is not installed; run `bulkhead rollout start --build PATH` on a control plane machine";
-            return Err(Failure::not_found(format!("build {build} {reason}")));
+            return Err(HttpError::not_found(format!("build {build} {reason}")));
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
@@ -213,18 +216,20 @@ fn most_common_build(processes: &[Process]) -> Option<String> {
 ///
 /// # Errors
 /// Fails if the build cannot read the format that the directory or a cell writes, or if a cell does not respond.
-async fn has_new_format(cx: &Context, build_info: &BuildInfo, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
+async fn has_new_format(cx: &Context, build_info: &BuildInfo, cells: &[(CellId, Cell)]) -> Result<bool, HttpError> {
     let check = |owner: &str, readable_formats: FormatRange, written_format: u8| {
-        readable_formats.is_newer_than(written_format).map_err(|reason| Failure::rejected(format!("{owner} {reason}")))
+        readable_formats
+            .is_newer_than(written_format)
+            .map_err(|reason| HttpError::unprocessable(format!("{owner} {reason}")))
     };
-    let mut is_newer = check("the control plane", build_info.directory, cx.directory.replica().version())?;
-    let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::participates(cell)).collect();
-    let formats = join_all(cells.iter().map(|(id, cell)| cx.cells.index_format(id, &cell.nodes))).await;
+    let mut is_newer = check("the control plane", build_info.directory, cx.directory.raft_replica().format_version())?;
+    let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::takes_part_in_rollouts(cell)).collect();
+    let formats = join_all(cells.iter().map(|(id, cell)| cx.cell_admin.index_format(id, &cell.nodes))).await;
 
     for ((id, _), format) in cells.iter().zip(formats) {
         let format = format.map_err(|error| {
             let reason = "so it is not known whether the build can read its data; start its nodes, or write it off";
-            Failure::rejected(format!("cell {id} is unreachable ({error}), {reason}"))
+            HttpError::unprocessable(format!("cell {id} is unreachable ({error}), {reason}"))
         })?;
         is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), build_info.index, format))?;
     }
@@ -242,9 +247,9 @@ mod tests {
         },
         limits::IMPORT_BYTES_PER_COMMAND,
         recovery::snapshot::{self, DirectorySnapshot},
-        testing::World,
+        testing::ControlPlaneFixture,
     };
-    use bulkhead_hosting::run_file::Instance;
+    use bulkhead_hosting::run_file::ProcessInstance;
     use bulkhead_model::{FleetId, NodeId, Timestamp};
 
     fn rollout_with_processes(count: usize) -> (BuildRollout, Vec<Process>) {
@@ -253,7 +258,7 @@ mod tests {
         let fleet_processes: Vec<_> = (0..count).map(process).collect();
         let builds_before =
             fleet_processes.iter().map(|process| (process.name.clone(), "0.1.0+078f2ff431dd".into())).collect();
-        (BuildRollout { builds_before, ..rules::tests::rollout(Vec::new()) }, fleet_processes)
+        (BuildRollout { builds_before, ..rules::tests::sample_rollout(Vec::new()) }, fleet_processes)
     }
 
     #[test]
@@ -269,16 +274,17 @@ mod tests {
 
     #[tokio::test]
     async fn largest_rollout_is_stored_and_recovered_from_a_snapshot() {
-        let old = World::start().await;
-        let new = World::start().await;
+        let old = ControlPlaneFixture::start().await;
+        let new = ControlPlaneFixture::start().await;
         let fleet = FleetId(1);
-        let stored =
-            |world: &World| read::rollout(&world.cx.directory.local_view()).expect("readable").expect("started");
+        let stored = |world: &ControlPlaneFixture| {
+            read::last_rollout(&world.cx.directory.local_view()).expect("readable").expect("started")
+        };
         let (rollout, fleet_processes) = rollout_with_processes(28_000);
         old.propose(Command::Recover(RecoveryStep::Found { fleet })).await;
         old.propose(RolloutCommand::StartRollout(Box::new(rollout))).await;
 
-        let instance = Some(Instance { pid: 1 << 22, start_ticks: 1 << 35, boot: "b".repeat(36) });
+        let instance = Some(ProcessInstance { pid: 1 << 22, start_ticks: 1 << 35, boot_id: "b".repeat(36) });
         let updated_processes = fleet_processes
             .into_iter()
             .map(|process| UpdatedProcess { process: process.name, instance: instance.clone() })
@@ -307,12 +313,12 @@ mod tests {
 
     #[tokio::test]
     async fn cell_that_fails_to_report_format_is_not_treated_as_old() {
-        let world = World::start().await;
-        let cells = [("c1".parse().expect("a label"), world.record("c1"))];
+        let world = ControlPlaneFixture::start().await;
+        let cells = [("c1".parse().expect("a label"), world.cell_record("c1"))];
         let build_info = BuildInfo::current(1, crate::directory::format::NEWEST);
-        world.cell.lock().is_old_build = true;
+        world.fake_cell.lock().is_old_build = true;
         assert!(has_new_format(&world.cx, &build_info, &cells).await.is_ok_and(|is_newer| is_newer));
-        world.cell.lock().is_old_build = false;
+        world.fake_cell.lock().is_old_build = false;
         assert!(has_new_format(&world.cx, &build_info, &cells).await.is_err());
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::{
     directory::{
-        command::CommandSet,
+        command::DirectoryCommand,
         format::{V10, V12, encode},
-        record::rollout::{BuildRollout, Proof},
+        record::rollout::{BuildProof, BuildRollout},
     },
     limits::RECORD_BYTES_MAX_V11,
 };
@@ -22,10 +22,10 @@ pub enum RolloutCommand {
     ResumeRollout,
     RollBackRollout,
     FinishRollout,
-    ProveBuild(Proof),
+    ProveBuild(BuildProof),
 }
 
-impl CommandSet for RolloutCommand {
+impl DirectoryCommand for RolloutCommand {
     const TAG: Option<u32> = Some(61);
 
     fn version(&self) -> u8 {

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    directory::record::rollout::{BuildRollout, Proof, RolloutPace},
+    directory::record::rollout::{BuildProof, BuildRollout, RolloutPace},
     http::endpoint::Endpoint,
 };
 use bulkhead_hosting::builds::BuildInfo;
@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 pub const STATUS: Endpoint<(), RolloutStatus> =
     Endpoint::get("/v1/rollout", "Get the latest rollout and the running builds.");
 pub const START: Endpoint<StartRollout, RolloutStatus> =
-    Endpoint::post("/v1/rollout", "Upgrade all processes to a build, in waves.").require_admin().status(202);
+    Endpoint::post("/v1/rollout", "Upgrade all processes to a build, in waves.").require_admin().with_status(202);
 pub const PAUSE: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/pause", "Pause the rollout.");
 pub const RESUME: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/resume", "Resume a paused rollout.");
 pub const ROLL_BACK: Endpoint<(), RolloutStatus> =
@@ -28,10 +28,12 @@ pub const FINISH: Endpoint<(), RolloutStatus> =
 #[serde(deny_unknown_fields)]
 pub struct StartRollout {
     /// The output of the build's `bulkhead about`. The executable must be in `builds/` on a control plane machine.
-    pub about: BuildInfo,
+    #[serde(rename = "about")]
+    pub build_info: BuildInfo,
     pub pace: RolloutPace,
     /// Certify the build in a new cell first, unless it is certified for the blueprint.
-    pub new_cell: bool,
+    #[serde(rename = "new_cell")]
+    pub certify_in_new_cell: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -39,10 +41,12 @@ pub struct RolloutStatus {
     /// The last rollout.
     pub rollout: Option<BuildRollout>,
     /// The running processes, grouped by build.
-    pub builds: BTreeMap<String, Vec<String>>,
-    pub proofs: Vec<Proof>,
+    #[serde(rename = "builds")]
+    pub processes_by_build: BTreeMap<String, Vec<String>>,
+    pub proofs: Vec<BuildProof>,
     /// The cells whose build has not been tested with their blueprint.
-    pub unproven: Vec<CellId>,
+    #[serde(rename = "unproven")]
+    pub unproven_cells: Vec<CellId>,
     /// The directory that contains `builds/` on the responding machine.
     pub home: PathBuf,
 }

@@ -23,9 +23,9 @@ pub fn list_processes(
     let mut fleet_processes = provisioner.processes(build)?;
     let cells: BTreeMap<_, _> = cells.iter().map(|(id, cell)| (id, cell)).collect();
     fleet_processes.retain(|process| match &process.group {
-        ProcessGroup::Cell(id) => cells
-            .get(id)
-            .is_some_and(|cell| rules::participates(cell) && cell.nodes.iter().any(|node| node.node == process.node)),
+        ProcessGroup::Cell(id) => cells.get(id).is_some_and(|cell| {
+            rules::takes_part_in_rollouts(cell) && cell.nodes.iter().any(|node| node.node == process.node_id)
+        }),
         ProcessGroup::Routers | ProcessGroup::ControlPlane | ProcessGroup::Workers => true,
     });
 

@@ -18,7 +18,7 @@ use crate::{
 };
 use bulkhead_model::{
     CellId,
-    comparison::{Kind, RequestStats},
+    comparison::{RequestKind, RequestStats},
     probe,
 };
 use bulkhead_service::{Env, client::Client};
@@ -30,7 +30,7 @@ use std::net::SocketAddr;
 /// The key prefix of a rollout's test objects.
 const PREFIX: &str = "rollout-";
 
-/// An object that is written, read, listed and deleted, in the order of [`Kind::ALL`].
+/// An object that is written, read, listed and deleted, in the order of [`RequestKind::ALL`].
 pub struct TestObject {
     bucket: String,
     key: String,
@@ -42,24 +42,24 @@ impl TestObject {
         Self { bucket: bucket.into(), key: key.into(), content: content.into() }
     }
 
-    pub fn request(&self, kind: Kind) -> Request {
+    pub fn request(&self, kind: RequestKind) -> Request {
         let Self { bucket, key, content } = self;
         match kind {
-            Kind::Write => Request::new(Method::PUT, bucket, key).body(content.clone()),
-            Kind::Read => Request::new(Method::GET, bucket, key),
-            Kind::List => Request::new(Method::GET, bucket, "").query("list-type", "2").query("prefix", key),
-            Kind::Delete => Request::new(Method::DELETE, bucket, key),
+            RequestKind::Write => Request::new(Method::PUT, bucket, key).body(content.clone()),
+            RequestKind::Read => Request::new(Method::GET, bucket, key),
+            RequestKind::List => Request::new(Method::GET, bucket, "").query("list-type", "2").query("prefix", key),
+            RequestKind::Delete => Request::new(Method::DELETE, bucket, key),
         }
     }
 
     /// Whether the body of a successful response matches the data that was written.
-    pub fn is_correct(&self, kind: Kind, response: &[u8]) -> bool {
+    pub fn is_correct(&self, kind: RequestKind, response: &[u8]) -> bool {
         match kind {
-            Kind::Read => self.content == response,
-            Kind::List => {
+            RequestKind::Read => self.content == response,
+            RequestKind::List => {
                 Listing::parse(response).is_some_and(|page| page.entries.iter().any(|entry| entry.key == self.key))
             }
-            Kind::Write | Kind::Delete => true,
+            RequestKind::Write | RequestKind::Delete => true,
         }
     }
 }
@@ -67,7 +67,7 @@ impl TestObject {
 /// Whether a request to a cell endpoint gets any response, even an error.
 pub async fn is_responding(client: &Client, signer: &Signer, address: SocketAddr, bucket: &str, env: &Env) -> bool {
     let request = Request::new(Method::HEAD, bucket, "");
-    request.send(signer, client, address, env.clock.wall(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
+    request.send(signer, client, address, env.clock.wall_time(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
 }
 
 pub struct SyntheticLoad {
@@ -85,16 +85,16 @@ impl SyntheticLoad {
     /// # Errors
     /// Fails if the cell does not return its probe key.
     pub async fn new(cx: &Context, cell: &CellId) -> Result<Option<Self>, CellError> {
-        let signer = match cx.cells.probe_key(cell).await {
+        let signer = match cx.cell_admin.probe_account_key(cell).await {
             Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
             key => Signer::for_probes(key?.secret_access_key),
         };
 
         Ok(Some(Self {
-            client: cx.cells.s3_client(),
+            client: cx.cell_admin.s3_client(),
             plain_client: Client::new(None, None),
             signer,
-            bucket: probe::bucket(cell),
+            bucket: probe::bucket_name(cell),
             env: cx.env.clone(),
         }))
     }
@@ -108,7 +108,7 @@ impl SyntheticLoad {
         let mut stats_by_process = vec![RequestStats::default(); processes.len()];
         for bytes in LOAD_OBJECT_BYTES.into_iter().cycle().take(LOAD_ROUNDS_MAX) {
             let rounds = processes.iter().zip(&mut stats_by_process).filter_map(|(process, stats)| {
-                Some(self.run_round(&process.name, self.client_for(process), process.s3?, bytes, stats))
+                Some(self.run_round(&process.name, self.client_for(process), process.s3_address?, bytes, stats))
             });
             try_join_all(rounds).await?;
             if self.env.clock.now() >= deadline {
@@ -140,17 +140,20 @@ impl SyntheticLoad {
 
     /// Deletes one page of the objects whose deletion failed in earlier waves. The next wave deletes the rest.
     pub async fn clean_up(&self, process: &Process) {
-        let Some(address) = process.s3 else { return };
+        let Some(address) = process.s3_address else { return };
         let send = async |object: &TestObject, kind| {
-            let now = self.env.clock.wall();
+            let now = self.env.clock.wall_time();
             object.request(kind).send(&self.signer, self.client_for(process), address, now, PROBE_TIMEOUT).await
         };
 
         let object = |key| TestObject::new(&self.bucket, key, String::new());
-        let Ok(listing) = send(&object(PREFIX), Kind::List).await else { return };
+        let Ok(listing) = send(&object(PREFIX), RequestKind::List).await else { return };
         let Some(listing) = Listing::parse(listing.body()) else { return };
         for entry in &listing.entries {
-            if !send(&object(&entry.key), Kind::Delete).await.is_ok_and(|response| response.status().is_success()) {
+            if !send(&object(&entry.key), RequestKind::Delete)
+                .await
+                .is_ok_and(|response| response.status().is_success())
+            {
                 return;
             }
         }
@@ -170,17 +173,17 @@ impl SyntheticLoad {
         let object = TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1));
         let mut is_written = false;
 
-        for kind in Kind::ALL {
-            if matches!(kind, Kind::Read | Kind::List) && !is_written {
+        for kind in RequestKind::ALL {
+            if matches!(kind, RequestKind::Read | RequestKind::List) && !is_written {
                 continue;
             }
 
             let started_at = clock.now();
             let request = object.request(kind);
-            let response = request.send(&self.signer, client, address, clock.wall(), PROBE_TIMEOUT);
+            let response = request.send(&self.signer, client, address, clock.wall_time(), PROBE_TIMEOUT);
             let response = match response.await {
                 Ok(response) if response.status().is_success() => response.into_body(),
-                Ok(response) if response.status() == StatusCode::NOT_FOUND && kind == Kind::Read => {
+                Ok(response) if response.status() == StatusCode::NOT_FOUND && kind == RequestKind::Read => {
                     return Err(format!("{name} could not find an object that it had just written"));
                 }
                 Ok(response) if responses::parse_error(response.body()).code == "SlowDown" => continue,
@@ -191,7 +194,7 @@ impl SyntheticLoad {
             };
 
             stats.record(kind, clock.now() - started_at);
-            is_written |= kind == Kind::Write;
+            is_written |= kind == RequestKind::Write;
             if !object.is_correct(kind, &response) {
                 return Err(format!("{name} returned incorrect data for {}", kind.plural_name()));
             }

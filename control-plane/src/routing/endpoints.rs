@@ -5,7 +5,7 @@ use bulkhead_api::DnsPage;
 use bulkhead_model::{
     RoutingTable, Timestamp,
     api::{
-        control_plane::{Changes, DnsZone},
+        control_plane::{DnsZone, RoutingChanges},
         endpoint::{CHECKPOINT_PATH, CellRoutes, CheckpointLookup, LOOKUP_PATH, RouteLookup},
     },
     routing::TableDigest,
@@ -13,25 +13,25 @@ use bulkhead_model::{
 
 pub const DNS: Endpoint<(), DnsPage> =
     Endpoint::get("/v1/dns", "List the DNS names of accounts and their router addresses, up to 1,000 at a time.")
-        .query(&[("after", "start the list after this account id")]);
+        .with_query_params(&[("after", "start the list after this account id")]);
 pub const DNS_ZONE: Endpoint<(), DnsZone> =
-    Endpoint::get("/v1/dns/zone", "Get the zone that bulkhead-dns serves.").allow_machines();
+    Endpoint::get("/v1/dns/zone", "Get the zone that bulkhead-dns serves.").allow_machine_token();
 pub const TABLE: Endpoint<(), RoutingTable> =
-    Endpoint::get("/v1/routing", "Get the whole routing table.").allow_machines();
+    Endpoint::get("/v1/routing", "Get the whole routing table.").allow_machine_token();
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::post_read_only(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.")
-        .allow_machines();
+        .allow_machine_token();
 pub const CHECKPOINT: Endpoint<CheckpointLookup, Timestamp> =
     Endpoint::post_read_only(CHECKPOINT_PATH, "Get the checkpoint that a node needs before it serves requests.")
-        .allow_machines();
-pub const CHANGES: Endpoint<(), Changes> =
+        .allow_machine_token();
+pub const CHANGES: Endpoint<(), RoutingChanges> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
-        .allow_machines()
-        .query(&[
+        .allow_machine_token()
+        .with_query_params(&[
             ("after", "the version that the caller already has"),
             ("partial", "`true` if the last response had `is_partial` set"),
         ]);
 pub const DIGEST: Endpoint<(), TableDigest> =
     Endpoint::get("/v1/routing/digest", "Get the digest of the routing table and its latest changes.")
-        .allow_machines()
-        .query(&[("after", "the version that the caller already has")]);
+        .allow_machine_token()
+        .with_query_params(&[("after", "the version that the caller already has")]);

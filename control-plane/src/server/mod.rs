@@ -11,14 +11,14 @@ use crate::{
     context::Context,
     hosts,
     http::{
-        access::{Authenticator, Tokens, digest},
-        error::Failure,
+        access::{Authenticator, ConfiguredTokens, token_digest},
+        error::HttpError,
         extract, names, openapi,
         routes::Routes,
     },
     limits::BODY_BYTES_MAX,
     membership, monitoring, operations, placement, recovery, rewind, rollouts,
-    routing::{self, publisher::Publisher},
+    routing::{self, publisher::RoutingPublisher},
     settings,
     transfers::{backups, failovers, moves, standbys, workers},
 };
@@ -51,17 +51,17 @@ const ROUTE_MODULES: &[fn(Routes) -> Routes] = &[
 ];
 
 /// Builds the router with all routes, each behind the authorization check for its caller.
-pub fn router(cx: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router {
-    let initial_admin_token = InitialToken { digest: digest(tokens.admin.as_bytes()) };
+pub fn build_api_router(cx: Context, publisher: Arc<RoutingPublisher>, tokens: ConfiguredTokens) -> Router {
+    let initial_admin_token = InitialToken { digest: token_digest(tokens.admin.as_bytes()) };
     let authenticator = Arc::new(Authenticator { tokens, directory: cx.directory.clone() });
     let (router, endpoints) =
         ROUTE_MODULES.iter().fold(Routes::new(Arc::clone(&authenticator)), |routes, add| add(routes)).finish();
     let document = Arc::new(openapi::document(&endpoints));
 
     let service = router
-        .route(openapi::DOCUMENT.call.path, axum::routing::get(async move || Json(document.as_ref().clone())))
-        .fallback(async || Failure::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
-        .method_not_allowed_fallback(async || Failure::method_not_allowed())
+        .route(openapi::DOCUMENT.spec.path, axum::routing::get(async move || Json(document.as_ref().clone())))
+        .fallback(async || HttpError::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
+        .method_not_allowed_fallback(async || HttpError::method_not_allowed())
         // The layers are listed outermost first. Separate calls would box every layer, and each request would copy the
         // boxes.
         .layer((

@@ -4,11 +4,11 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use crate::{
-    certification::gate::tests::{signed_document, statement},
+    certification::gate::tests::{passing_statement, signed_document},
     context::dns::{DnsConfig, PublishedRouter},
-    testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, MACHINE_TOKEN, World},
+    testing::{ADMIN_TOKEN, BLUEPRINT, BUILD, ControlPlaneFixture, MACHINE_TOKEN},
 };
-use bulkhead_api::{CellState, ClosedBy, DnsName, DnsPage, certificate::Statement};
+use bulkhead_api::{CellState, ClosedBy, DnsName, DnsPage, certificate::CertificateStatement};
 use bulkhead_model::Blueprint;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -26,17 +26,17 @@ fn message(response: &Value) -> &str {
     response["message"].as_str().unwrap_or_default()
 }
 
-async fn create_account(world: &World, name: &str, extra_fields: Value) -> (StatusCode, Value) {
-    world.call(Method::POST, "/v1/accounts", account_body(name, extra_fields)).await
+async fn create_account(world: &ControlPlaneFixture, name: &str, extra_fields: Value) -> (StatusCode, Value) {
+    world.call_api(Method::POST, "/v1/accounts", account_body(name, extra_fields)).await
 }
 
 #[tokio::test]
 async fn roles_limit_access_and_revoked_token_has_none() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let mut tokens = Vec::new();
     for role in ["read-only", "operator"] {
         let body = json!({ "name": role, "role": role });
-        let (status, created) = world.call(Method::POST, "/v1/tokens", Some(body)).await;
+        let (status, created) = world.call_api(Method::POST, "/v1/tokens", Some(body)).await;
         assert_eq!(status, StatusCode::CREATED, "{created}");
         tokens.push(created["token"].as_str().expect("shown once").to_owned());
     }
@@ -54,34 +54,36 @@ async fn roles_limit_access_and_revoked_token_has_none() {
 
     for (token, method, path, expected) in cases {
         let body = account_body("ada", Value::Null).filter(|_| path == "/v1/accounts" && method == Method::POST);
-        let (status, response) = world.call_as(Some(token.as_str()), method.clone(), path, body).await;
+        let (status, response) = world.call_api_as(Some(token.as_str()), method.clone(), path, body).await;
         assert_eq!(status, expected, "{method} {path}: {response}");
         if status == StatusCode::FORBIDDEN {
             assert!(message(&response).starts_with("this request requires role "), "{response}");
         }
     }
 
-    assert_eq!(world.call(Method::DELETE, "/v1/tokens/operator", None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.call_api(Method::DELETE, "/v1/tokens/operator", None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
-        world.call_as(Some(operator.as_str()), Method::GET, "/v1/accounts", None).await.0,
+        world.call_api_as(Some(operator.as_str()), Method::GET, "/v1/accounts", None).await.0,
         StatusCode::UNAUTHORIZED
     );
 
-    let (_, token_list) = world.call(Method::GET, "/v1/tokens", None).await;
+    let (_, token_list) = world.call_api(Method::GET, "/v1/tokens", None).await;
     assert!(!token_list.to_string().contains(reader.as_str()) && token_list[0]["role"] == "read-only", "{token_list}");
 }
 
 #[tokio::test]
 async fn audit_log_records_every_change_with_actor_and_no_secrets() {
-    let world = World::start().await;
-    let (_, token) = world.call(Method::POST, "/v1/tokens", Some(json!({ "name": "ci", "role": "operator" }))).await;
+    let world = ControlPlaneFixture::start().await;
+    let (_, token) =
+        world.call_api(Method::POST, "/v1/tokens", Some(json!({ "name": "ci", "role": "operator" }))).await;
     let token = token["token"].as_str().expect("shown once");
-    let (_, created) = world.call_as(Some(token), Method::POST, "/v1/accounts", account_body("ada", Value::Null)).await;
+    let (_, created) =
+        world.call_api_as(Some(token), Method::POST, "/v1/accounts", account_body("ada", Value::Null)).await;
     let id = created["account_id"].as_str().expect("an id");
     let limits = Some(json!({ "write_requests": 7 }));
-    world.call_as(Some(token), Method::PUT, &format!("/v1/accounts/{id}/limits"), limits).await;
+    world.call_api_as(Some(token), Method::PUT, &format!("/v1/accounts/{id}/limits"), limits).await;
 
-    let (_, log) = world.call(Method::GET, "/v1/audit", None).await;
+    let (_, log) = world.call_api(Method::GET, "/v1/audit", None).await;
     let entries = log.as_array().expect("entries");
     let entry_for = |target: &str, action: &str| {
         let entry = entries.iter().find(|entry| entry["target"] == target && entry["what"] == action);
@@ -102,7 +104,7 @@ async fn audit_log_records_every_change_with_actor_and_no_secrets() {
     }
 
     let matching_actions = async |filter: &str| {
-        let (status, response) = world.call(Method::GET, &format!("/v1/audit?{filter}"), None).await;
+        let (status, response) = world.call_api(Method::GET, &format!("/v1/audit?{filter}"), None).await;
         assert_eq!(status, StatusCode::OK, "{response}");
         response.as_array().expect("entries").iter().map(|entry| entry["what"].to_string()).collect::<Vec<_>>()
     };
@@ -114,16 +116,16 @@ async fn audit_log_records_every_change_with_actor_and_no_secrets() {
     }
 
     let last_sequence = entries.last().expect("entries")["sequence"].as_u64().expect("a number");
-    let (_, empty_page) = world.call(Method::GET, &format!("/v1/audit?after={last_sequence}"), None).await;
+    let (_, empty_page) = world.call_api(Method::GET, &format!("/v1/audit?after={last_sequence}"), None).await;
     assert_eq!(empty_page, json!([]));
 }
 
 #[tokio::test]
 async fn idempotent_write_runs_once_and_replays_response_without_secret() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let send = async |key: &str, name: &str| {
         let body = account_body(name, Value::Null);
-        world.call_with(ADMIN_TOKEN, &[("idempotency-key", key)], Method::POST, "/v1/accounts", body).await
+        world.call_api_with_headers(ADMIN_TOKEN, &[("idempotency-key", key)], Method::POST, "/v1/accounts", body).await
     };
 
     let (status, first) = send("k1", "ada").await;
@@ -140,16 +142,16 @@ async fn idempotent_write_runs_once_and_replays_response_without_secret() {
 
     let (status, _) = send("", "carl").await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
-    let (_, accounts) = world.call(Method::GET, "/v1/accounts", None).await;
+    let (_, accounts) = world.call_api(Method::GET, "/v1/accounts", None).await;
     assert_eq!(accounts.as_array().map(Vec::len), Some(1));
 }
 
 #[tokio::test]
 async fn unexecuted_request_can_be_retried_with_same_idempotency_key() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let send = async || {
         let body = account_body("ada", Value::Null);
-        world.call_with(ADMIN_TOKEN, &[("idempotency-key", "k1")], Method::POST, "/v1/accounts", body).await
+        world.call_api_with_headers(ADMIN_TOKEN, &[("idempotency-key", "k1")], Method::POST, "/v1/accounts", body).await
     };
 
     world.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
@@ -160,8 +162,8 @@ async fn unexecuted_request_can_be_retried_with_same_idempotency_key() {
 
 #[tokio::test]
 async fn openapi_document_describes_every_route_with_role_and_types() {
-    let world = World::start().await;
-    let (status, document) = world.call_as(None, Method::GET, "/v1/openapi.json", None).await;
+    let world = ControlPlaneFixture::start().await;
+    let (status, document) = world.call_api_as(None, Method::GET, "/v1/openapi.json", None).await;
     assert_eq!(status, StatusCode::OK);
 
     let paths = document["paths"].as_object().expect("paths");
@@ -172,7 +174,7 @@ async fn openapi_document_describes_every_route_with_role_and_types() {
             // Every documented path exists: a caller without a token gets 401, not 404.
             let concrete_path = path.replace(['{', '}'], "");
             let method = method.to_uppercase().parse::<Method>().expect("a method");
-            let (status, _) = world.call_as(None, method.clone(), &concrete_path, None).await;
+            let (status, _) = world.call_api_as(None, method.clone(), &concrete_path, None).await;
             assert_eq!(status, StatusCode::UNAUTHORIZED, "{method} {path}");
             assert!(operation["summary"].as_str().is_some_and(|summary| summary.ends_with('.')), "{path}");
             assert!(operation["x-role"].is_string() && operation["responses"]["default"].is_object(), "{path}");
@@ -195,26 +197,30 @@ async fn openapi_document_describes_every_route_with_role_and_types() {
 
 #[tokio::test]
 async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
     let cell = "c1".parse().expect("a label");
-    let now = world.cx.env.clock.wall();
-    let valid_statement = || statement(&cell, &hash, BUILD, now);
-    let tampered = signed_document(Statement { build: "0.0.9".into(), ..valid_statement() }).replace("0.0.9", BUILD);
+    let now = world.cx.env.clock.wall_time();
+    let valid_statement = || passing_statement(&cell, &hash, BUILD, now);
+    let tampered =
+        signed_document(CertificateStatement { build: "0.0.9".into(), ..valid_statement() }).replace("0.0.9", BUILD);
     let expires_at = now.plus(Duration::from_secs(1));
 
     let cases = [
-        (signed_document(Statement { expires: expires_at, ..valid_statement() }), "expired"),
+        (signed_document(CertificateStatement { expires: expires_at, ..valid_statement() }), "expired"),
         (tampered, "tampered with"),
-        (signed_document(Statement { build: "0.0.9".into(), ..valid_statement() }), "another build, 0.0.9"),
-        (signed_document(Statement { cell: "c9".parse().expect("a label"), ..valid_statement() }), "another cell, c9"),
+        (signed_document(CertificateStatement { build: "0.0.9".into(), ..valid_statement() }), "another build, 0.0.9"),
+        (
+            signed_document(CertificateStatement { cell: "c9".parse().expect("a label"), ..valid_statement() }),
+            "another cell, c9",
+        ),
     ];
 
     for (document, reason) in cases {
         // Store the certificate without validation, to test that it is checked again when an account is placed.
         world.certify("c1", &document).await;
         world.advance_clock(Duration::from_secs(2));
-        world.cx.watch.observe(&world.cx.cells, &cell, &world.record("c1")).await;
+        world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record("c1")).await;
 
         let (status, response) = create_account(&world, "ada", Value::Null).await;
         assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
@@ -222,24 +228,24 @@ async fn cell_with_invalid_certificate_rejects_accounts_with_reason() {
 
         // The API rejects the certificate too.
         let document: Value = serde_json::from_str(&document).expect("JSON");
-        let (status, response) = world.call(Method::PUT, "/v1/cells/c1/certificate", Some(document)).await;
+        let (status, response) = world.call_api(Method::PUT, "/v1/cells/c1/certificate", Some(document)).await;
         assert_eq!((status, &response["code"]), (StatusCode::UNPROCESSABLE_ENTITY, &json!("refused")), "{response}");
         assert!(message(&response).contains(reason), "{response}");
     }
 
     let valid_document: Value = serde_json::from_str(&signed_document(valid_statement())).expect("JSON");
-    let (status, response) = world.call(Method::PUT, "/v1/cells/c1/certificate", Some(valid_document)).await;
+    let (status, response) = world.call_api(Method::PUT, "/v1/cells/c1/certificate", Some(valid_document)).await;
     assert_eq!((status, &response["refuses"]), (StatusCode::OK, &Value::Null), "{response}");
     assert_eq!(create_account(&world, "ada", Value::Null).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn stamp_retry_may_omit_region_but_not_change_it() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let stamp = async |extra_fields: Value| {
         let mut body = json!({ "name": "c3", "blueprint": "dev" });
         body.as_object_mut().expect("fields").extend(extra_fields.as_object().cloned().unwrap_or_default());
-        world.call(Method::POST, "/v1/cells", Some(body)).await
+        world.call_api(Method::POST, "/v1/cells", Some(body)).await
     };
 
     let (status, operation) = stamp(json!({ "region": "eu-west" })).await;
@@ -253,10 +259,10 @@ async fn stamp_retry_may_omit_region_but_not_change_it() {
 
 #[tokio::test]
 async fn next_cell_uses_blueprint_of_existing_cells_even_if_file_changed() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let stamp = async || {
         let body = json!({ "name": "c3", "blueprint": "dev" });
-        world.call(Method::POST, "/v1/cells", Some(body)).await
+        world.call_api(Method::POST, "/v1/cells", Some(body)).await
     };
 
     let file = world.dir.path().join("dev.toml");
@@ -267,18 +273,18 @@ async fn next_cell_uses_blueprint_of_existing_cells_even_if_file_changed() {
     let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
     world.cx.provisioner.blueprints.save_copy(&"c1".parse().expect("a label"), &blueprint).expect("writable");
     assert_eq!(stamp().await.0, StatusCode::ACCEPTED);
-    assert_eq!(world.record("c3").blueprint_hash, blueprint.hash());
+    assert_eq!(world.cell_record("c3").blueprint_hash, blueprint.hash());
 }
 
 #[tokio::test]
 async fn placement_respects_constraints_and_records_reasons() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     world.add_cell("c2", "eu-west", 100).await;
     let (status, eu_account) = create_account(&world, "eu", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
     assert_eq!((status, &eu_account["cell"]), (StatusCode::CREATED, &json!("c2")));
 
     let path = format!("/v1/accounts/{}/explain", eu_account["account_id"].as_str().expect("an id"));
-    let (_, explanation) = world.call(Method::GET, &path, None).await;
+    let (_, explanation) = world.call_api(Method::GET, &path, None).await;
     assert_eq!(explanation["placed"]["considered"][0]["cell"], "c2", "{explanation}");
     assert_eq!(explanation["placed"]["left_out"], json!([["c1", "it is in us-east-1"]]));
 
@@ -294,7 +300,7 @@ async fn placement_respects_constraints_and_records_reasons() {
 
     // Deleting an account lets another account of the group use its cell.
     let path = format!("/v1/accounts/{}", eu_account["account_id"].as_str().expect("an id"));
-    assert_eq!(world.call(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.call_api(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
         create_account(&world, "eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await.0,
         StatusCode::CREATED
@@ -303,7 +309,7 @@ async fn placement_respects_constraints_and_records_reasons() {
 
 #[tokio::test]
 async fn new_account_gets_default_quota_without_reservation() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let gib = 1_u64 << 30;
     let default_quota = (Some(5_u64 << 30), Some(500_000_u64));
     let cases = [
@@ -316,23 +322,23 @@ async fn new_account_gets_default_quota_without_reservation() {
     ];
 
     for (index, (body, (bytes, objects), reserved_bytes)) in cases.into_iter().enumerate() {
-        let reserved_before = world.record("c1").reserved.bytes;
+        let reserved_before = world.cell_record("c1").reserved.bytes;
         let (status, created) = create_account(&world, &format!("a{index}"), body).await;
         assert_eq!(status, StatusCode::CREATED, "{created}");
 
         let quota = json!({ "bytes": bytes, "objects": objects, "buckets": null });
         assert_eq!(created["quota"], quota, "{index}");
         let id = created["account_id"].as_str().expect("an id");
-        let (_, response) = world.call(Method::GET, &format!("/v1/accounts/{id}"), None).await;
+        let (_, response) = world.call_api(Method::GET, &format!("/v1/accounts/{id}"), None).await;
         assert_eq!((&response["quota"], &response["limits_in_force"]), (&quota, &json!(true)));
 
         let cell_settings =
-            world.cell.lock().settings.get(&id.parse().expect("an id")).map(|cell_settings| cell_settings.quota);
+            world.fake_cell.lock().settings.get(&id.parse().expect("an id")).map(|cell_settings| cell_settings.quota);
         assert_eq!(
             cell_settings.map(|cell_settings| (cell_settings.bytes, cell_settings.objects)),
             (bytes.or(objects).is_some()).then_some((bytes, objects))
         );
-        assert_eq!(world.record("c1").reserved.bytes - reserved_before, reserved_bytes, "{index}");
+        assert_eq!(world.cell_record("c1").reserved.bytes - reserved_before, reserved_bytes, "{index}");
     }
 
     let (status, response) =
@@ -342,7 +348,7 @@ async fn new_account_gets_default_quota_without_reservation() {
 
 #[tokio::test]
 async fn limit_changes_reserve_nothing_and_lower_quota_shrinks_reservation() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let (_, created) = create_account(&world, "ada", json!({ "quota": { "bytes": 1_000 } })).await;
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
     for (setting, value, bytes) in [
@@ -351,25 +357,26 @@ async fn limit_changes_reserve_nothing_and_lower_quota_shrinks_reservation() {
         ("quota", json!({ "bytes": 400, "objects": 9 }), 400),
         ("quota", json!({}), 400),
     ] {
-        let (status, response) = world.call(Method::PUT, &format!("{path}/{setting}"), Some(value)).await;
+        let (status, response) = world.call_api(Method::PUT, &format!("{path}/{setting}"), Some(value)).await;
         assert_eq!(status, StatusCode::OK, "{response}");
         let reserved = json!({ "requests": 0, "bytes": bytes, "objects": 0 });
-        assert_eq!((&response["reserved"], world.record("c1").reserved.bytes), (&reserved, bytes), "{setting}");
+        assert_eq!((&response["reserved"], world.cell_record("c1").reserved.bytes), (&reserved, bytes), "{setting}");
     }
 }
 
 #[tokio::test]
 async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let (_, created) = create_account(&world, "ada", json!({ "quota": { "bytes": 1000 } })).await;
     let id = created["account_id"].as_str().expect("an id");
     let key = created["access_key_id"].as_str().expect("a key");
     let account = id.parse().expect("an id");
-    let cell_settings = || world.cell.lock().settings.get(&account).cloned().expect("the cell received the settings");
+    let cell_settings =
+        || world.fake_cell.lock().settings.get(&account).cloned().expect("the cell received the settings");
     assert_eq!((cell_settings().version, cell_settings().quota.bytes), (1, Some(1000)));
 
     let call = async |method: Method, path: &str, body: Option<Value>| {
-        let (status, response) = world.call(method, &format!("/v1/accounts/{id}{path}"), body).await;
+        let (status, response) = world.call_api(method, &format!("/v1/accounts/{id}{path}"), body).await;
         (status, response)
     };
 
@@ -381,11 +388,11 @@ async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
     assert_eq!((&keys[0]["disabled"], cell_settings().disabled_keys.len()), (&json!(true), 1));
     let (status, rotated) = call(Method::POST, &format!("/keys/{key}/rotate"), None).await;
     assert_eq!(status, StatusCode::CREATED, "{rotated}");
-    world.cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    world.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
 
     let (status, response) = call(Method::PUT, "/quota", Some(json!({ "objects": 5 }))).await;
     assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("outcome_unknown")));
-    world.cell.lock().forced_status = None;
+    world.fake_cell.lock().forced_status = None;
 
     let mut reconciler = crate::accounts::controller::AccountReconciler(world.cx.clone());
     crate::context::rounds::run_once(&mut reconciler).await.expect("readable");
@@ -396,7 +403,7 @@ async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
 
     assert_eq!(call(Method::GET, "", None).await.1["limits_in_force"], true);
     assert_eq!(call(Method::POST, "/purge", None).await.0, StatusCode::ACCEPTED);
-    let (_, log) = world.call(Method::GET, "/v1/audit", None).await;
+    let (_, log) = world.call_api(Method::GET, "/v1/audit", None).await;
     let account_entries =
         log.as_array().expect("entries").iter().filter(|entry| entry["target"] == format!("account {id}"));
     let actions =
@@ -411,9 +418,9 @@ async fn account_settings_reach_cell_and_missed_ones_are_redelivered() {
 
 #[tokio::test]
 async fn only_cell_without_accounts_can_be_retired() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let (_, created) = create_account(&world, "ada", Value::Null).await;
-    let call = async |path: &str| world.call(Method::POST, &format!("/v1/cells/c1/{path}"), None).await;
+    let call = async |path: &str| world.call_api(Method::POST, &format!("/v1/cells/c1/{path}"), None).await;
     assert_eq!(
         call("drain").await.1["state"],
         json!({ "closed": { "by": "operator" } }),
@@ -428,14 +435,14 @@ async fn only_cell_without_accounts_can_be_retired() {
 
     assert_eq!(call("open").await.1["state"], "active");
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
-    assert_eq!(world.call(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.call_api(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
 
     let (status, response) = call("retire").await;
     assert_eq!(status, StatusCode::CONFLICT);
     assert!(message(&response).contains("it is active") || message(&response).contains("is active"), "{response}");
     assert_eq!(call("drain").await.1["state"], "draining");
 
-    let (_, table) = world.call(Method::GET, "/v1/routing", None).await;
+    let (_, table) = world.call_api(Method::GET, "/v1/routing", None).await;
     assert_eq!(create_account(&world, "bob", Value::Null).await.0, StatusCode::SERVICE_UNAVAILABLE);
     let (status, operation) = call("retire").await;
     assert_eq!((status, &operation["kind"]), (StatusCode::ACCEPTED, &json!("dismantle_cell")), "{table}");
@@ -443,8 +450,8 @@ async fn only_cell_without_accounts_can_be_retired() {
 
 #[tokio::test]
 async fn each_account_has_dns_name_for_its_subset_of_routers() {
-    let mut world = World::start().await;
-    let (status, response) = world.call(Method::GET, "/v1/dns", None).await;
+    let mut world = ControlPlaneFixture::start().await;
+    let (status, response) = world.call_api(Method::GET, "/v1/dns", None).await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert!(message(&response).contains("no [dns]"), "{response}");
 
@@ -466,22 +473,22 @@ async fn each_account_has_dns_name_for_its_subset_of_routers() {
     }
 
     accounts.sort_unstable();
-    let (status, page) = world.call(Method::GET, "/v1/dns", None).await;
+    let (status, page) = world.call_api(Method::GET, "/v1/dns", None).await;
     assert_eq!(status, StatusCode::OK, "{page}");
 
     let page: DnsPage = serde_json::from_value(page).expect("a page");
     let expected = accounts.iter().map(|account| DnsName {
         account: *account,
         name: format!("{account}.a.example.org"),
-        addresses: dns.addresses(*account),
+        addresses: dns.router_addresses(*account),
     });
 
     assert_eq!(page.names, expected.collect::<Vec<_>>());
     assert_eq!(page.next, None, "there are no more");
-    let (_, next_page) = world.call(Method::GET, &format!("/v1/dns?after={}", accounts[0]), None).await;
+    let (_, next_page) = world.call_api(Method::GET, &format!("/v1/dns?after={}", accounts[0]), None).await;
     assert_eq!(next_page["names"].as_array().map(Vec::len), Some(1));
     for (after, expected_ids) in [(accounts[0], json!([accounts[1]])), (accounts[1], json!([]))] {
-        let (_, next_page) = world.call(Method::GET, &format!("/v1/accounts?after={after}"), None).await;
+        let (_, next_page) = world.call_api(Method::GET, &format!("/v1/accounts?after={after}"), None).await;
         let ids: Vec<&Value> = next_page.as_array().expect("a page").iter().map(|entry| &entry["account_id"]).collect();
         assert_eq!(json!(ids), expected_ids, "the account list is paginated too");
     }
@@ -489,22 +496,22 @@ async fn each_account_has_dns_name_for_its_subset_of_routers() {
 
 #[tokio::test]
 async fn only_admin_or_machine_can_release_bucket_name() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let token_json = json!({ "name": "ci", "role": "operator" });
-    let (_, token_json) = world.call(Method::POST, "/v1/tokens", Some(token_json)).await;
+    let (_, token_json) = world.call_api(Method::POST, "/v1/tokens", Some(token_json)).await;
     let operator = token_json["token"].as_str().expect("a token");
     let release_path = "/v1/buckets/photos?claim=1";
-    let (status, response) = world.call_as(Some(operator), Method::DELETE, release_path, None).await;
+    let (status, response) = world.call_api_as(Some(operator), Method::DELETE, release_path, None).await;
     assert_eq!(status, StatusCode::FORBIDDEN, "{response}");
 
-    let (status, _) = world.call_as(Some(MACHINE_TOKEN), Method::DELETE, release_path, None).await;
+    let (status, _) = world.call_api_as(Some(MACHINE_TOKEN), Method::DELETE, release_path, None).await;
     assert_ne!(status, StatusCode::FORBIDDEN);
 }
 
 #[tokio::test]
 async fn excessive_reservation_is_rejected_with_allowed_maximum() {
     const GIB: u64 = 1 << 30;
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let (status, response) = create_account(&world, "eve", json!({ "quota": { "bytes": 11 * GIB } })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{response}");
     assert!(message(&response).contains("one account can reserve at most 10.0 GiB"), "{response}");
@@ -513,7 +520,7 @@ async fn excessive_reservation_is_rejected_with_allowed_maximum() {
     let (_, bob) = create_account(&world, "bob", json!({ "unlimited": ["bytes"] })).await;
     let put_setting = async |account: &Value, setting: &str, value: Value| {
         let path = format!("/v1/accounts/{}/{setting}", account["account_id"].as_str().expect("an id"));
-        world.call(Method::PUT, &path, Some(value)).await
+        world.call_api(Method::PUT, &path, Some(value)).await
     };
 
     let reserve =
@@ -533,52 +540,56 @@ async fn excessive_reservation_is_rejected_with_allowed_maximum() {
     assert!(message(&response).contains("one account can reserve at most 10.0 GiB"), "{response}");
     assert_eq!(reserve(&bob, 10 * GIB).await.0, StatusCode::OK);
     assert_eq!(reserve(&ada, 9 * GIB).await.0, StatusCode::OK, "lowering a reservation always succeeds");
-    assert_eq!(world.record("c1").reserved.bytes, 19 * GIB);
+    assert_eq!(world.cell_record("c1").reserved.bytes, 19 * GIB);
 }
 
 #[tokio::test]
 async fn oversized_quota_is_rejected_and_reserves_nothing() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let (_, created) = create_account(&world, "ada", Value::Null).await;
     let path = format!("/v1/accounts/{}/quota", created["account_id"].as_str().expect("an id"));
-    let reserved_before = world.record("c1").reserved;
-    let (status, response) = world.call(Method::PUT, &path, Some(json!({ "bytes": u64::MAX }))).await;
+    let reserved_before = world.cell_record("c1").reserved;
+    let (status, response) = world.call_api(Method::PUT, &path, Some(json!({ "bytes": u64::MAX }))).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
     assert!(message(&response).contains("quota.bytes is 16.0 EiB, but must be at most"), "{response}");
-    assert_eq!(world.record("c1").reserved, reserved_before);
+    assert_eq!(world.cell_record("c1").reserved, reserved_before);
 }
 
 #[tokio::test]
 async fn initial_admin_token_is_listed_until_another_admin_revokes_it() {
-    let world = World::start().await;
-    assert_eq!(world.call(Method::GET, "/v1/tokens", None).await.1[0]["name"], "admin");
-    assert_eq!(world.call(Method::DELETE, "/v1/tokens/admin", None).await.0, StatusCode::CONFLICT);
+    let world = ControlPlaneFixture::start().await;
+    assert_eq!(world.call_api(Method::GET, "/v1/tokens", None).await.1[0]["name"], "admin");
+    assert_eq!(world.call_api(Method::DELETE, "/v1/tokens/admin", None).await.0, StatusCode::CONFLICT);
 
     let (_, created_token) =
-        world.call(Method::POST, "/v1/tokens", Some(json!({ "name": "ada", "role": "admin" }))).await;
+        world.call_api(Method::POST, "/v1/tokens", Some(json!({ "name": "ada", "role": "admin" }))).await;
     let ada_token = created_token["token"].as_str();
-    assert_eq!(world.call_as(ada_token, Method::DELETE, "/v1/tokens/admin", None).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(world.call(Method::GET, "/v1/accounts", None).await.0, StatusCode::FORBIDDEN);
-    assert_eq!(world.call_as(ada_token, Method::GET, "/v1/tokens", None).await.1.as_array().map(Vec::len), Some(1));
+    assert_eq!(world.call_api_as(ada_token, Method::DELETE, "/v1/tokens/admin", None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.call_api(Method::GET, "/v1/accounts", None).await.0, StatusCode::FORBIDDEN);
+    assert_eq!(world.call_api_as(ada_token, Method::GET, "/v1/tokens", None).await.1.as_array().map(Vec::len), Some(1));
 
-    let (_, log) = world.call_as(ada_token, Method::GET, "/v1/audit?what=token%20revoke", None).await;
+    let (_, log) = world.call_api_as(ada_token, Method::GET, "/v1/audit?what=token%20revoke", None).await;
     assert_eq!((&log[0]["who"], &log[0]["target"]), (&json!("ada"), &json!("token admin")));
 }
 
 #[tokio::test]
 async fn cell_with_older_build_gets_same_account_in_separate_calls() {
     for is_old_build in [false, true] {
-        let world = World::start().await;
-        world.cell.lock().is_old_build = is_old_build;
+        let world = ControlPlaneFixture::start().await;
+        world.fake_cell.lock().is_old_build = is_old_build;
         let body = json!({ "name": "Ada", "email": "a@example.com", "limits": { "write_requests": 5 }, "quota": { "bytes": 9 } });
-        let (_, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, created) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let keys_path = format!("/v1/accounts/{}/keys", created["account_id"].as_str().expect("an id"));
-        let (_, second_key) = world.call(Method::POST, &keys_path, None).await;
+        let (_, second_key) = world.call_api(Method::POST, &keys_path, None).await;
         world
-            .call(Method::DELETE, &format!("{keys_path}/{}", created["access_key_id"].as_str().expect("an id")), None)
+            .call_api(
+                Method::DELETE,
+                &format!("{keys_path}/{}", created["access_key_id"].as_str().expect("an id")),
+                None,
+            )
             .await;
 
-        let cell = world.cell.lock();
+        let cell = world.fake_cell.lock();
         let account = cell.accounts.first().expect("it was created");
         assert_eq!(
             (cell.limits[account].limits.write_requests, cell.settings[account].quota.bytes),

@@ -2,17 +2,17 @@
 
 use crate::{
     directory::{keys::FAMILIES, read},
-    testing::{MACHINE_TOKEN, World, tokens},
+    testing::{ControlPlaneFixture, MACHINE_TOKEN, test_tokens},
 };
 use bulkhead_model::{
-    api::control_plane::{Process, TlsCertificate, TlsPurpose},
+    api::control_plane::{FleetProcess, TlsCertificate, TlsPurpose},
     routing::binary,
 };
-use bulkhead_raft_store::Reader as _;
+use bulkhead_raft_store::StateReader as _;
 use bulkhead_service::{
     auth::Token,
-    client::{Client, Endpoints},
-    http::{Options, serve},
+    client::{Client, FailoverClient},
+    http::{ListenerOptions, serve},
     tls,
 };
 use http::{Method, StatusCode};
@@ -31,16 +31,16 @@ fn code(body: &Value) -> &str {
     body["code"].as_str().unwrap_or_default()
 }
 
-async fn create_account(world: &World) -> String {
-    let (status, created) = world.call(Method::POST, "/v1/accounts", account_body()).await;
+async fn create_account(world: &ControlPlaneFixture) -> String {
+    let (status, created) = world.call_api(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
     created["account_id"].as_str().expect("an id").to_owned()
 }
 
 #[tokio::test]
 async fn account_secret_is_stored_only_in_its_cell() {
-    let world = World::start().await;
-    let (status, created) = world.call(Method::POST, "/v1/accounts", account_body()).await;
+    let world = ControlPlaneFixture::start().await;
+    let (status, created) = world.call_api(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
 
     let mut fields: Vec<_> = created.as_object().expect("an object").keys().map(String::as_str).collect();
@@ -50,7 +50,7 @@ async fn account_secret_is_stored_only_in_its_cell() {
     assert_eq!(fields, expected);
 
     let secret = created["secret_access_key"].as_str().expect("a secret");
-    assert_eq!(world.cell.lock().keys.values().collect::<Vec<_>>(), [secret]);
+    assert_eq!(world.fake_cell.lock().keys.values().collect::<Vec<_>>(), [secret]);
     let view = world.cx.directory.local_view();
     for &family in FAMILIES {
         let mut cursor = view.cursor(family);
@@ -62,7 +62,7 @@ async fn account_secret_is_stored_only_in_its_cell() {
         }
     }
 
-    let (_, list_response) = world.call(Method::GET, "/v1/accounts", None).await;
+    let (_, list_response) = world.call_api(Method::GET, "/v1/accounts", None).await;
     assert_eq!(
         (&list_response[0]["account_id"], &list_response[0]["state"]),
         (&created["account_id"], &Value::from("active"))
@@ -71,22 +71,23 @@ async fn account_secret_is_stored_only_in_its_cell() {
 
 #[tokio::test]
 async fn routing_feed_delivers_account_key_and_bucket() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let account = create_account(&world).await;
     let claim = Some(json(&format!(r#"{{ "bucket": "photos", "account": "{account}" }}"#)));
-    let (status, claim_response) = world.call_as(Some(MACHINE_TOKEN), Method::POST, "/v1/buckets", claim).await;
+    let (status, claim_response) = world.call_api_as(Some(MACHINE_TOKEN), Method::POST, "/v1/buckets", claim).await;
     assert_eq!((status, &claim_response), (StatusCode::OK, &json(r#"{ "claim": 1 }"#)));
 
     let mut table = bulkhead_model::RoutingTable::default();
     while table.buckets.is_empty() {
         let path = format!("/v1/routing/changes?after={}", table.version);
-        let (status, body) = world.call_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
+        let (status, body) = world.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
         assert_eq!((status, &body["reset"]), (StatusCode::OK, &Value::from(false)));
-        let changes: bulkhead_model::api::control_plane::Changes = serde_json::from_value(body).expect("changes");
+        let changes: bulkhead_model::api::control_plane::RoutingChanges =
+            serde_json::from_value(body).expect("changes");
         changes.changes.into_iter().for_each(|change| table.apply(change));
     }
 
-    let (_, full_table) = world.call_as(Some(MACHINE_TOKEN), Method::GET, "/v1/routing", None).await;
+    let (_, full_table) = world.call_api_as(Some(MACHINE_TOKEN), Method::GET, "/v1/routing", None).await;
     assert_eq!(serde_json::from_value::<bulkhead_model::RoutingTable>(full_table).expect("a table"), table);
     assert_eq!((table.accounts.len(), table.keys.len(), table.cells.len()), (1, 1, 1));
 
@@ -98,19 +99,19 @@ async fn routing_feed_delivers_account_key_and_bucket() {
 
 #[tokio::test]
 async fn feed_responds_on_change_and_resets_future_version() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let version = read::meta(&world.cx.directory.local_view()).expect("readable").routing_version;
     let path = format!("/v1/routing/changes?after={version}");
-    let long_poll = world.call(Method::GET, &path, None);
+    let long_poll = world.call_api(Method::GET, &path, None);
     let (response, _account) = tokio::join!(long_poll, create_account(&world));
     assert!(!response.1["changes"].as_array().expect("changes").is_empty());
-    let (_, future_response) = world.call(Method::GET, "/v1/routing/changes?after=999999", None).await;
+    let (_, future_response) = world.call_api(Method::GET, "/v1/routing/changes?after=999999", None).await;
     assert_eq!(future_response, json(r#"{ "reset": true, "changes": [] }"#));
 }
 
 #[tokio::test]
 async fn each_token_grants_only_its_endpoints() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let cases = [
         (None, "/v1/accounts", StatusCode::UNAUTHORIZED),
         (None, "/v1/routing", StatusCode::UNAUTHORIZED),
@@ -121,29 +122,30 @@ async fn each_token_grants_only_its_endpoints() {
     ];
 
     for (token, path, expected) in cases {
-        let (status, _) = world.call_as(token, Method::GET, path, None).await;
+        let (status, _) = world.call_api_as(token, Method::GET, path, None).await;
         assert_eq!(status, expected, "{path} with {token:?}");
     }
 }
 
 #[tokio::test]
 async fn status_lists_expiring_certificates_that_processes_report() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let env = &world.cx.env;
     let token = |text| Token::new(text).expect("long enough");
-    let routes = super::router(world.cx.clone(), Default::default(), tokens(env));
+    let routes = super::build_api_router(world.cx.clone(), Default::default(), test_tokens(env));
     let address = "127.0.0.1:0".parse().expect("an address");
-    let server = serve(env, address, Options::new("api"), routes).await.expect("a free port");
-    let (_, initial_status) = world.call(Method::GET, "/v1/status", None).await;
+    let server = serve(env, address, ListenerOptions::new("api"), routes).await.expect("a free port");
+    let (_, initial_status) = world.call_api(Method::GET, "/v1/status", None).await;
     assert!(initial_status["tls"].is_null(), "no process has reported certificates: {initial_status}");
 
     let expires_at = env.clock.machine_time().plus(Duration::from_hours(24));
-    let certificates = || vec![TlsCertificate { purpose: TlsPurpose::Clients, file: "/tls/s3.crt".into(), expires_at }];
-    let router = Process::Router { admin: "0.0.0.0:9001".parse().expect("an address") };
-    let endpoints = Endpoints::new(Client::new(Some(&token(MACHINE_TOKEN)), None), &[server.address]);
+    let certificates =
+        || vec![TlsCertificate { purpose: TlsPurpose::S3Clients, file: "/tls/s3.crt".into(), expires_at }];
+    let router = FleetProcess::Router { admin: "0.0.0.0:9001".parse().expect("an address") };
+    let endpoints = FailoverClient::new(Client::new(Some(&token(MACHINE_TOKEN)), None), &[server.address]);
     let wait_for_report = async {
         loop {
-            let (_, status) = world.call(Method::GET, "/v1/status", None).await;
+            let (_, status) = world.call_api(Method::GET, "/v1/status", None).await;
             if !status["tls"].is_null() {
                 return status["tls"].clone();
             }
@@ -152,7 +154,7 @@ async fn status_lists_expiring_certificates_that_processes_report() {
     };
 
     let status = tokio::select! {
-        () = tls::report(router, None, certificates, endpoints, env.clone()) => panic!("reporting continues until the process stops"),
+        () = tls::report_until_stopped(router, None, certificates, endpoints, env.clone()) => panic!("reporting continues until the process stops"),
         status = tokio::time::timeout(Duration::from_secs(30), wait_for_report) => status.expect("a report"),
     };
 
@@ -163,16 +165,16 @@ async fn status_lists_expiring_certificates_that_processes_report() {
         (&json(r#""router 127.0.0.1:9001""#), &json(r#""/tls/s3.crt""#))
     );
 
-    let (_, targets) = world.call(Method::GET, "/v1/targets", None).await;
+    let (_, targets) = world.call_api(Method::GET, "/v1/targets", None).await;
     let targets = targets.as_array().expect("a list");
     assert!(targets.contains(&json(r#"{ "targets": ["127.0.0.1:9001"], "labels": { "role": "router" } }"#)));
     let cells: Vec<_> = targets.iter().filter(|target| target["labels"]["cell"] == "c1").collect();
-    assert_eq!(cells.len(), world.record("c1").nodes.len(), "{targets:?}");
+    assert_eq!(cells.len(), world.cell_record("c1").nodes.len(), "{targets:?}");
 }
 
 #[tokio::test]
 async fn rejections_explain_valid_input() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     create_account(&world).await;
     let email = |email: &str| Some(json(&format!(r#"{{ "name": "x", "email": "{email}" }}"#)));
     let cases = [
@@ -214,7 +216,7 @@ async fn rejections_explain_valid_input() {
     ];
 
     for (method, path, body, expected, reason) in cases {
-        let (status, response) = world.call(method.clone(), path, body).await;
+        let (status, response) = world.call_api(method.clone(), path, body).await;
         assert_eq!(status, expected, "{method} {path}: {response}");
         assert!(
             response["message"].as_str().is_some_and(|message| message.contains(reason)),
@@ -225,82 +227,83 @@ async fn rejections_explain_valid_input() {
 
 #[tokio::test]
 async fn bucket_name_belongs_to_first_claimant_until_released() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let first = create_account(&world).await;
     let (_, second) =
-        world.call(Method::POST, "/v1/accounts", Some(json(r#"{ "name": "B", "email": "b@example.com" }"#))).await;
+        world.call_api(Method::POST, "/v1/accounts", Some(json(r#"{ "name": "B", "email": "b@example.com" }"#))).await;
     let claim = |account: &Value| Some(json(&format!(r#"{{ "bucket": "photos", "account": {account} }}"#)));
-    let (_, claim_response) = world.call(Method::POST, "/v1/buckets", claim(&Value::from(first.clone()))).await;
+    let (_, claim_response) = world.call_api(Method::POST, "/v1/buckets", claim(&Value::from(first.clone()))).await;
     assert_eq!(claim_response, json(r#"{ "claim": 1 }"#));
 
-    let (status, response) = world.call(Method::POST, "/v1/buckets", claim(&second["account_id"])).await;
+    let (status, response) = world.call_api(Method::POST, "/v1/buckets", claim(&second["account_id"])).await;
     assert_eq!((status, code(&response)), (StatusCode::CONFLICT, "conflict"));
     let account_path = format!("/v1/accounts/{first}");
-    assert_eq!(world.call(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
+    assert_eq!(world.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
 
     let release_path = "/v1/buckets/photos?claim=1";
-    assert_eq!(world.call(Method::DELETE, release_path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.call_api(Method::DELETE, release_path, None).await.0, StatusCode::NO_CONTENT);
     assert_eq!(
-        world.call(Method::POST, "/v1/buckets", claim(&second["account_id"])).await.1,
+        world.call_api(Method::POST, "/v1/buckets", claim(&second["account_id"])).await.1,
         json(r#"{ "claim": 2 }"#)
     );
 
-    assert_eq!(world.call(Method::DELETE, &account_path, None).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(world.cell.lock().accounts.len(), 1);
+    assert_eq!(world.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.fake_cell.lock().accounts.len(), 1);
 }
 
 #[tokio::test]
 async fn keys_are_created_and_deleted_with_secrets_only_in_cell() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let path = format!("/v1/accounts/{}/keys", create_account(&world).await);
-    let (status, created) = world.call(Method::POST, &path, None).await;
+    let (status, created) = world.call_api(Method::POST, &path, None).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
 
-    let (_, list_response) = world.call(Method::GET, &path, None).await;
+    let (_, list_response) = world.call_api(Method::GET, &path, None).await;
     assert_eq!(list_response.as_array().expect("keys").len(), 2);
     assert!(!list_response.to_string().contains("secret"));
 
     let key_path = format!("{path}/{}", created["access_key_id"].as_str().expect("an id"));
-    assert_eq!(world.call(Method::DELETE, &key_path, None).await.0, StatusCode::NO_CONTENT);
-    assert_eq!(world.cell.lock().keys.len(), 1);
-    assert_eq!(world.call(Method::DELETE, &key_path, None).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(world.call_api(Method::DELETE, &key_path, None).await.0, StatusCode::NO_CONTENT);
+    assert_eq!(world.fake_cell.lock().keys.len(), 1);
+    assert_eq!(world.call_api(Method::DELETE, &key_path, None).await.0, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
 async fn account_creation_that_fails_in_cell_is_undone() {
-    let world = World::start().await;
-    world.cell.lock().forced_status = Some(StatusCode::BAD_REQUEST);
-    let (status, response) = world.call(Method::POST, "/v1/accounts", account_body()).await;
+    let world = ControlPlaneFixture::start().await;
+    world.fake_cell.lock().forced_status = Some(StatusCode::BAD_REQUEST);
+    let (status, response) = world.call_api(Method::POST, "/v1/accounts", account_body()).await;
     assert_eq!((status, code(&response)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
 
-    let (_, list_response) = world.call(Method::GET, "/v1/accounts", None).await;
+    let (_, list_response) = world.call_api(Method::GET, "/v1/accounts", None).await;
     assert_eq!(list_response[0]["state"], Value::from("deleting"));
     let mut reconciler = crate::accounts::controller::AccountReconciler(world.cx.clone());
     let reconciliation = crate::context::rounds::run_once(&mut reconciler);
-    world.cell.lock().forced_status = None;
+    world.fake_cell.lock().forced_status = None;
     reconciliation.await.expect("readable");
-    assert_eq!(world.call(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));
+    assert_eq!(world.call_api(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));
     world.advance_clock(Duration::from_secs(1));
     create_account(&world).await;
 }
 
 #[tokio::test]
 async fn limits_are_set_at_creation_and_later_and_reach_the_cell() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let body = json(r#"{ "name": "Ada", "email": "ada@example.com", "limits": { "write_requests": 50 } }"#);
-    let (status, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+    let (status, created) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
     assert_eq!(status, StatusCode::CREATED, "{created}");
 
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
-    let (_, account) = world.call(Method::GET, &path, None).await;
+    let (_, account) = world.call_api(Method::GET, &path, None).await;
     assert_eq!((&account["limits"]["write_requests"], &account["limits_in_force"]), (&50.into(), &true.into()));
 
-    let cell_limits =
-        |world: &World| world.cell.lock().limits.values().next().copied().expect("the cell received the limits");
+    let cell_limits = |world: &ControlPlaneFixture| {
+        world.fake_cell.lock().limits.values().next().copied().expect("the cell received the limits")
+    };
     assert_eq!((cell_limits(&world).version, cell_limits(&world).limits.write_requests), (1, Some(50)));
 
     let limits_path = format!("{path}/limits");
-    let (status, account) = world.call(Method::PUT, &limits_path, Some(json(r#"{ "list_requests": 7 }"#))).await;
+    let (status, account) = world.call_api(Method::PUT, &limits_path, Some(json(r#"{ "list_requests": 7 }"#))).await;
     assert_eq!((status, &account["limits"]["list_requests"]), (StatusCode::OK, &7.into()), "{account}");
     assert_eq!(
         (cell_limits(&world).version, cell_limits(&world).limits.write_requests),
@@ -308,20 +311,20 @@ async fn limits_are_set_at_creation_and_later_and_reach_the_cell() {
         "an update replaces all limits"
     );
 
-    let (status, response) = world.call(Method::PUT, &limits_path, Some(json(r#"{ "bytes_in": 1 }"#))).await;
+    let (status, response) = world.call_api(Method::PUT, &limits_path, Some(json(r#"{ "bytes_in": 1 }"#))).await;
     assert_eq!((status, code(&response)), (StatusCode::BAD_REQUEST, "invalid"));
-    world.cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
-    let (status, response) = world.call(Method::PUT, &limits_path, Some(json(r#"{ "weight": 20 }"#))).await;
+    world.fake_cell.lock().forced_status = Some(StatusCode::FORBIDDEN);
+    let (status, response) = world.call_api(Method::PUT, &limits_path, Some(json(r#"{ "weight": 20 }"#))).await;
     assert_eq!((status, code(&response)), (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"));
-    let (_, account) = world.call(Method::GET, &path, None).await;
+    let (_, account) = world.call_api(Method::GET, &path, None).await;
     assert_eq!((&account["limits"]["weight"], &account["limits_in_force"]), (&20.into(), &false.into()));
 }
 
 #[tokio::test]
 async fn cell_jobs_are_listed_by_node() {
-    let world = World::start().await;
-    let (status, body) = world.call(Method::GET, "/v1/cells/c1/jobs", None).await;
+    let world = ControlPlaneFixture::start().await;
+    let (status, body) = world.call_api(Method::GET, "/v1/cells/c1/jobs", None).await;
     assert_eq!(status, StatusCode::OK, "{body}");
     assert_eq!(body[0]["jobs"]["now"], json("5"), "{body}");
-    assert_eq!(world.call(Method::GET, "/v1/cells/c9/jobs", None).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(world.call_api(Method::GET, "/v1/cells/c9/jobs", None).await.0, StatusCode::NOT_FOUND);
 }

@@ -16,12 +16,12 @@ use crate::{
         read,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Body, Params},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody, QueryParams},
         routes::Routes,
     },
-    limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN, LONG_POLL_CELLS_MIN},
-    routing::publisher::Publisher,
+    limits::{BAKE_SECONDS_DEFAULT, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN, LONG_POLL_CELLS_MIN},
+    routing::publisher::RoutingPublisher,
 };
 use axum::{
     Extension, Json,
@@ -31,7 +31,7 @@ use bulkhead_api::{RollBackSetting, SetSetting, Setting, SettingTarget};
 use bulkhead_model::{
     CellId,
     api::control_plane::ProcessSettings,
-    settings::{self, ALL_SETTINGS, Reader, Rule, SettingValue},
+    settings::{self, ALL_SETTINGS, SettingReader, SettingRule, SettingValue},
 };
 use bulkhead_raft_store::View;
 use bulkhead_service::limits::SETTINGS_LONG_POLL_WAIT;
@@ -48,52 +48,53 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::FOR_MACHINES, settings_for_process)
 }
 
-pub async fn list(State(cx): State<Context>) -> Reply<Vec<Setting>> {
-    let view = cx.directory.view().await?;
+pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<Setting>> {
+    let view = cx.directory.linearizable_view().await?;
     ALL_SETTINGS.into_iter().map(|setting| describe_setting(&cx, &view, setting)).collect::<Result<_, _>>().map(Json)
 }
 
-pub async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Setting> {
+pub async fn show(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Setting> {
     let setting = find_setting(&name)?;
-    describe_setting(&cx, &cx.directory.view().await?, setting).map(Json)
+    describe_setting(&cx, &cx.directory.linearizable_view().await?, setting).map(Json)
 }
 
 pub async fn set(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
     Path(name): Path<String>,
-    Body(request): Body<SetSetting>,
-) -> Result<(StatusCode, Json<Setting>), Failure> {
+    JsonBody(request): JsonBody<SetSetting>,
+) -> Result<(StatusCode, Json<Setting>), HttpError> {
     let setting = find_setting(&name)?;
     let SetSetting { value, shares, target, expected_version, bake_seconds } = request;
     let new_value = match value {
-        Some(value) => Some(SettingValue { value, shares }),
+        Some(value) => Some(SettingValue { value, percent_overrides: shares }),
         None if shares.is_empty() => None,
         None => {
-            return Err(Failure::invalid(format!(
+            return Err(HttpError::bad_request(format!(
                 "setting {name} for a share of accounts also requires a value for all other accounts"
             )));
         }
     };
 
     if let Some(value) = &new_value {
-        setting.check(value).map_err(Failure::invalid)?;
+        setting.check(value).map_err(HttpError::bad_request)?;
     }
     if matches!(&target, SettingTarget::Wave(cells) if cells.is_empty()) {
-        return Err(Failure::invalid("a wave needs at least one cell"));
+        return Err(HttpError::bad_request("a wave needs at least one cell"));
     }
 
-    let bake_seconds = bake_seconds.unwrap_or(BAKE_SECONDS);
+    let bake_seconds = bake_seconds.unwrap_or(BAKE_SECONDS_DEFAULT);
     if bake_seconds != 0 && !(BAKE_SECONDS_MIN..=BAKE_SECONDS_MAX).contains(&bake_seconds) {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "bake_seconds is {bake_seconds}, but must be {BAKE_SECONDS_MIN} to {BAKE_SECONDS_MAX}, or 0 to change all \
              at once"
         )));
     }
 
     if setting.requires_base_version && expected_version.is_none() {
-        let version = super::read::setting(&cx.directory.view().await?, &name)?.unwrap_or_default().version;
-        return Err(Failure::rejected(format!(
+        let version =
+            super::read::setting(&cx.directory.linearizable_view().await?, &name)?.unwrap_or_default().version;
+        return Err(HttpError::unprocessable(format!(
             "{name} is critical, so the change requires --expected-version (expected_version in the API); it is at \
              version {version}"
         )));
@@ -107,10 +108,10 @@ pub async fn set(
 
 pub async fn roll_back(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
     Path(name): Path<String>,
-    Body(RollBackSetting { expected_version }): Body<RollBackSetting>,
-) -> Reply<Setting> {
+    JsonBody(RollBackSetting { expected_version }): JsonBody<RollBackSetting>,
+) -> ApiResult<Setting> {
     let setting = find_setting(&name)?;
     publisher.begin_generation(&cx.directory).await?;
     cx.directory.propose(Command::RollBackSetting { setting: name, expected_version, reason: None }).await?;
@@ -118,34 +119,35 @@ pub async fn roll_back(
 }
 
 /// Wakes the controllers, and returns the setting.
-async fn wake_and_describe(cx: &Context, setting: &settings::Setting) -> Reply<Setting> {
-    cx.wake.notify_waiters();
-    describe_setting(cx, &cx.directory.view().await?, setting).map(Json)
+async fn wake_and_describe(cx: &Context, setting: &settings::Setting) -> ApiResult<Setting> {
+    cx.controller_wakeup.notify_waiters();
+    describe_setting(cx, &cx.directory.linearizable_view().await?, setting).map(Json)
 }
 
-fn find_setting(name: &str) -> Result<&'static settings::Setting, Failure> {
+fn find_setting(name: &str) -> Result<&'static settings::Setting, HttpError> {
     settings::find_setting(name).ok_or_else(|| {
         let names: Vec<&str> = ALL_SETTINGS.into_iter().map(|setting| setting.name).collect();
-        Failure::not_found(format!("setting {name:?} not found; available settings: {}", names.join(", ")))
+        HttpError::not_found(format!("setting {name:?} not found; available settings: {}", names.join(", ")))
     })
 }
 
-fn describe_setting(cx: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, Failure> {
+fn describe_setting(cx: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, HttpError> {
     let record = super::read::setting(view, setting.name)?.unwrap_or_default();
     let SettingRecord { version, configured, rollout, history, note } = record;
     let next = match &rollout {
         None => "nothing".to_owned(),
         Some(rollout) => {
             let cells: std::collections::HashMap<CellId, _> = read::cells(view)?.into_iter().collect();
-            next_step(rollout, cx.env.clock.wall(), |id| cell_health(cells.get(id), id, &cx.watch)).to_string()
+            next_step(rollout, cx.env.clock.wall_time(), |id| cell_health(cells.get(id), id, &cx.cell_monitor))
+                .to_string()
         }
     };
 
     Ok(Setting {
         name: setting.name.to_owned(),
         description: setting.description.to_owned(),
-        allowed: setting.kind.to_string(),
-        default: setting.kind.default(),
+        allowed_values: setting.kind.to_string(),
+        default: setting.kind.default_value(),
         critical: setting.requires_base_version,
         version,
         values: configured,
@@ -170,12 +172,12 @@ pub struct SettingsQuery {
 /// versions older than the one they have.
 pub async fn settings_for_process(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
-    Params(SettingsQuery { known_version, cell, wait }): Params<SettingsQuery>,
-) -> Reply<ProcessSettings> {
-    let cell: Option<CellId> = cell.as_deref().map(extract::id).transpose()?;
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
+    QueryParams(SettingsQuery { known_version, cell, wait }): QueryParams<SettingsQuery>,
+) -> ApiResult<ProcessSettings> {
+    let cell: Option<CellId> = cell.as_deref().map(extract::parse_id).transpose()?;
     if wait {
-        let stopping = cx.env.tasks.stopping();
+        let stopping = cx.env.tasks.stop_token();
         stopping
             .run_until_cancelled(tokio::time::timeout(
                 SETTINGS_LONG_POLL_WAIT,
@@ -185,7 +187,7 @@ pub async fn settings_for_process(
     }
 
     let view = cx.directory.local_view();
-    let long_poll = read::meta(&view)?.cells >= LONG_POLL_CELLS_MIN;
+    let long_poll = read::meta(&view)?.cell_count >= LONG_POLL_CELLS_MIN;
     let version = read::generation(&view)?.published_version(read::settings_version(&view)?);
     let unchanged = ProcessSettings { version, long_poll, ..ProcessSettings::default() };
 
@@ -193,28 +195,32 @@ pub async fn settings_for_process(
     // all. The recovery restores `cell.undo-days` only at its end, and until then the directory's value could make a
     // cell delete undo logs.
     let is_held_back = cell.is_some() && read::is_on_hold(&view)?;
-    let has_update =
-        if is_held_back { cx.trust.untrusted_reason(&cx.directory)?.is_none() } else { version != known_version };
+    let has_update = if is_held_back {
+        cx.directory_trust.untrusted_reason(&cx.directory)?.is_none()
+    } else {
+        version != known_version
+    };
     if !has_update {
         return Ok(Json(unchanged));
     }
 
     // Nodes also get the routers' settings, which apply to their cell endpoints.
     let is_relevant = |name: &str| {
-        settings::find_setting(name).is_some_and(|setting| cell.is_some() || setting.reader == Reader::Routers)
+        settings::find_setting(name).is_some_and(|setting| cell.is_some() || setting.read_by == SettingReader::Routers)
     };
     let records = super::read::settings(&view)?.into_iter().filter(|(name, _)| is_relevant(name));
 
     let rule = |record: &SettingRecord| match &cell {
-        Some(cell) => {
-            Rule { fleet: rules::value_for_cell(&record.configured, record.rollout.as_ref(), cell), ..Rule::default() }
-        }
+        Some(cell) => SettingRule {
+            fleet: rules::value_for_cell(&record.configured, record.rollout.as_ref(), cell),
+            ..SettingRule::default()
+        },
         None => rules::fleet_rule(&record.configured, record.rollout.as_ref()),
     };
 
     let rules = Some(records.map(|(name, record)| (name, rule(&record))).collect());
     Ok(Json(if is_held_back {
-        ProcessSettings { held_back: rules, ..unchanged }
+        ProcessSettings { rules_during_recovery: rules, ..unchanged }
     } else {
         ProcessSettings { rules, ..unchanged }
     }))

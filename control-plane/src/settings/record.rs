@@ -1,7 +1,7 @@
 //! A setting as the directory stores it.
 
 use crate::directory::format::V3;
-use bulkhead_api::{ConfiguredValues, PastValues, Rollout};
+use bulkhead_api::{ConfiguredValues, PastValues, SettingRollout};
 use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub struct SettingRecord {
     /// The configured values, without a rollout in progress.
     #[serde(rename = "said")]
     pub configured: ConfiguredValues,
-    pub rollout: Option<Rollout>,
+    pub rollout: Option<SettingRollout>,
     /// The earlier configured values; the last [`crate::limits::SETTING_HISTORY_KEPT`], oldest first.
     pub history: Vec<PastValues>,
     /// A human-readable description of the last change.

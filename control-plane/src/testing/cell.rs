@@ -1,7 +1,7 @@
 //! A cell whose admin API is simulated.
 
 use super::{BUILD, SharedFakeCell, loopback};
-use crate::recovery::rules::compare::CellHoldings;
+use crate::recovery::rules::compare::CellContents;
 use axum::{
     Router,
     extract::{Path, State},
@@ -9,16 +9,17 @@ use axum::{
     routing::{get, post, put},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, Epoch, Limits, NodeId, Timestamp,
+    AccessKeyId, AccountId, EffectiveLimits, Epoch, NodeId, Timestamp,
     api::{
         cell::{
-            AccessExplanation, AccountDocument, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, CellUsage,
-            ChangeUsers, ClaimSettled, ExplainAccess, FindLocks, HeldAccount, HeldBucket, Member, NodeJobs, NodeLoad,
-            NodeReplica, NodeStatus, PutAccount, PutKey, PutLimits, PutSettings, SettleClaim, User, UserChangeResult,
+            AccessExplanation, AccountDocument, AccountLocks, AccountPurgeStatus, AccountUsage, CellLifecycle,
+            CellUsage, ChangeUsers, ClaimOutcome, ExplainAccess, FindLocks, IndexReplicaStatus, Member, NodeJobs,
+            NodeLoad, NodeStatus, PutAccount, PutKey, PutLimits, PutSettings, SettleClaim, StoredAccount, StoredBucket,
+            User, UserChangeResult,
         },
         error::ApiError,
     },
-    holdings::{HoldingsHasher, HoldingsSum},
+    holdings::{InventoryDigest, InventoryHasher},
     tombstone::Tombstone,
 };
 use bulkhead_transfer::{
@@ -37,7 +38,7 @@ pub struct FakeCell {
     pub limits: BTreeMap<AccountId, PutLimits>,
     pub settings: BTreeMap<AccountId, PutSettings>,
     /// Usage that the cell reports, in addition to that of its accounts.
-    pub usage: CellUsage,
+    pub extra_usage: CellUsage,
     /// Bytes that accounts store.
     pub stored_bytes: BTreeMap<AccountId, u64>,
     /// Build that the cell reports; [`BUILD`] by default.
@@ -51,7 +52,7 @@ pub struct FakeCell {
     pub locks: AccountLocks,
     pub lifecycle: CellLifecycle,
     /// The purge progress reported for every account. `None` if the cell does not support the call.
-    pub purge: Option<AccountPurge>,
+    pub purge: Option<AccountPurgeStatus>,
     /// The response to `ExplainAccess` requests. `None` if the cell does not support the call.
     pub access: Option<Result<AccessExplanation, (StatusCode, ApiError)>>,
     /// The `ExplainAccess` requests that the cell has received.
@@ -61,13 +62,13 @@ pub struct FakeCell {
     pub change_users_requests: Vec<ChangeUsers>,
     pub change_users_response: Option<UserChangeResult>,
     /// The cell's node reports that it is not ready.
-    pub unready: bool,
+    pub is_unready: bool,
     /// The cell has just lost its majority, and its nodes have not noticed yet.
     pub has_lost_quorum: bool,
     /// Failed requests that the cell reports.
     pub failed_requests: u64,
     /// The accounts and buckets that the cell contains. `None` if its build cannot list them.
-    pub holdings: Option<CellHoldings>,
+    pub inventory: Option<CellContents>,
     /// How long the next checksum of the holdings takes to compute. The clock is advanced artificially, which requires
     /// a single-threaded runtime.
     pub checksum_delay: std::time::Duration,
@@ -82,7 +83,7 @@ pub struct FakeCell {
     /// `None` if the cell is too old for tickets.
     pub public_key: Option<PublicKey>,
     /// Handles transfer calls. `None` if the cell does not support them.
-    pub transfers: Option<fn(&Call) -> Bytes>,
+    pub transfer_handler: Option<fn(&Call) -> Bytes>,
 }
 
 pub fn routes(cell: SharedFakeCell) -> Router {
@@ -125,10 +126,10 @@ fn apply_change(cell: &SharedFakeCell, change: impl FnOnce(&mut FakeCell)) -> St
 
 /// Reports the replica's format. Responds with 404 if the cell simulates an old build, and otherwise with 503 unless
 /// the test has set a format.
-async fn replica(State(cell): State<SharedFakeCell>) -> Result<axum::Json<NodeReplica>, StatusCode> {
+async fn replica(State(cell): State<SharedFakeCell>) -> Result<axum::Json<IndexReplicaStatus>, StatusCode> {
     let cell = cell.lock();
     let failure = if cell.is_old_build { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(axum::Json(NodeReplica { format: cell.format.ok_or(failure)?, digests: BTreeMap::new() }))
+    Ok(axum::Json(IndexReplicaStatus { format: cell.format.ok_or(failure)?, digests: BTreeMap::new() }))
 }
 
 async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<PublicKey>, StatusCode> {
@@ -136,7 +137,7 @@ async fn public_key(State(cell): State<SharedFakeCell>) -> Result<axum::Json<Pub
     cell.forced_status.map_or(cell.public_key.map(axum::Json).ok_or(StatusCode::NOT_FOUND), Err)
 }
 
-async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<HoldingsSum>, StatusCode> {
+async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<InventoryDigest>, StatusCode> {
     let delay = std::mem::take(&mut cell.lock().checksum_delay);
     // Advance the clock in small steps, so that other calls can finish before their deadlines.
     for _ in 0..delay.as_millis() {
@@ -150,11 +151,11 @@ async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<Holdi
         return Err(status);
     }
 
-    let holdings = cell.holdings.as_ref().ok_or(StatusCode::NOT_FOUND)?;
-    let mut hasher = HoldingsHasher::default();
+    let holdings = cell.inventory.as_ref().ok_or(StatusCode::NOT_FOUND)?;
+    let mut hasher = InventoryHasher::default();
     for account in &holdings.accounts {
-        hasher.add_account(account.account, account.epoch, account.limits_version, account.settings_version);
-        account.keys.iter().for_each(|key| hasher.add_key(key, account.account));
+        hasher.add_account(account.account_id, account.epoch, account.limits_version, account.settings_version);
+        account.keys.iter().for_each(|key| hasher.add_key(key, account.account_id));
     }
 
     holdings.buckets.iter().for_each(|bucket| hasher.add_bucket(&bucket.bucket, bucket.account, bucket.claim));
@@ -162,13 +163,13 @@ async fn holdings(State(cell): State<SharedFakeCell>) -> Result<axum::Json<Holdi
 }
 
 /// Returns all accounts in the first page, and an empty second page.
-async fn held_accounts(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<HeldAccount>> {
-    let accounts = cell.lock().holdings.as_ref().map(|holdings| holdings.accounts.clone()).unwrap_or_default();
+async fn held_accounts(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<StoredAccount>> {
+    let accounts = cell.lock().inventory.as_ref().map(|holdings| holdings.accounts.clone()).unwrap_or_default();
     axum::Json(if uri.query().is_none() { accounts } else { Vec::new() })
 }
 
-async fn held_buckets(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<HeldBucket>> {
-    let buckets = cell.lock().holdings.as_ref().map(|holdings| holdings.buckets.clone()).unwrap_or_default();
+async fn held_buckets(State(cell): State<SharedFakeCell>, uri: http::Uri) -> axum::Json<Vec<StoredBucket>> {
+    let buckets = cell.lock().inventory.as_ref().map(|holdings| holdings.buckets.clone()).unwrap_or_default();
     axum::Json(if uri.query().is_none() { buckets } else { Vec::new() })
 }
 
@@ -189,7 +190,7 @@ async fn show_account(
         buckets: 0,
         objects: 0,
         bytes: cell.stored_bytes.get(&account).copied().unwrap_or_default(),
-        limits: Limits::default(),
+        limits: EffectiveLimits::default(),
         limits_version: 0,
         messages: None,
     }))
@@ -253,34 +254,34 @@ async fn status(State(cell): State<SharedFakeCell>) -> axum::Json<NodeStatus> {
         az: "az-a".parse().expect("a label"),
         blueprint_hash: String::new(),
         build: cell.build.clone().unwrap_or_else(|| BUILD.into()),
-        ready: !cell.unready,
-        serves: None,
-        waits_for: if cell.unready { vec!["a majority".into()] } else { Vec::new() },
+        ready: !cell.is_unready,
+        is_serving: None,
+        readiness_blockers: if cell.is_unready { vec!["a majority".into()] } else { Vec::new() },
         leader: Some(NodeId(1)),
         term: 1,
-        applied: u64::from(!cell.is_empty),
+        applied_index: u64::from(!cell.is_empty),
         members: if cell.is_empty { Vec::new() } else { vec![member()] },
         learners: Vec::new(),
         roles: Vec::new(),
-        wiped: false,
+        is_wiped: false,
         missing_copies: Some(0),
-        usage: cell.usage,
+        usage: cell.extra_usage,
         fleet: None,
         region: None,
-        s3: None,
+        s3_address: None,
     })
 }
 
 fn member() -> Member {
-    Member { node: NodeId(1), az: "az-a".parse().expect("a label"), peer: loopback() }
+    Member { node: NodeId(1), az: "az-a".parse().expect("a label"), peer_address: loopback() }
 }
 
-async fn purge(State(cell): State<SharedFakeCell>) -> Result<axum::Json<AccountPurge>, StatusCode> {
+async fn purge(State(cell): State<SharedFakeCell>) -> Result<axum::Json<AccountPurgeStatus>, StatusCode> {
     cell.lock().purge.clone().map(axum::Json).ok_or(StatusCode::NOT_FOUND)
 }
 
 async fn transfer(State(cell): State<SharedFakeCell>, body: Bytes) -> Result<Bytes, StatusCode> {
-    let handler = cell.lock().transfers.ok_or(StatusCode::NOT_FOUND)?;
+    let handler = cell.lock().transfer_handler.ok_or(StatusCode::NOT_FOUND)?;
     Ok(handler(&call::decode(&body).expect("a call")))
 }
 
@@ -291,7 +292,7 @@ async fn jobs() -> axum::Json<NodeJobs> {
 async fn load(State(cell): State<SharedFakeCell>) -> axum::Json<NodeLoad> {
     axum::Json(NodeLoad {
         node: NodeId(1),
-        isolation: true,
+        is_isolation_enabled: true,
         limit_units: 1,
         used_units: 0,
         queued: 0,
@@ -375,12 +376,12 @@ async fn tombstones(
 async fn settle(
     State(cell): State<SharedFakeCell>,
     axum::Json(request): axum::Json<SettleClaim>,
-) -> Result<axum::Json<ClaimSettled>, StatusCode> {
+) -> Result<axum::Json<ClaimOutcome>, StatusCode> {
     let mut cell = cell.lock();
     if let Some(status) = cell.forced_status {
         return Err(status);
     }
     let exists = cell.buckets.contains(&request.bucket);
     cell.settle_requests.push(request);
-    Ok(axum::Json(if exists { ClaimSettled::Exists } else { ClaimSettled::Absent }))
+    Ok(axum::Json(if exists { ClaimOutcome::BucketExists } else { ClaimOutcome::BucketAbsent }))
 }

@@ -5,7 +5,7 @@
 use super::fleet::{Fleet, Provisioning, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_agent::runner::Agent;
-use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
+use bulkhead_api::{CellNode, CellState, NodeReplacement, ReplaceStep};
 use bulkhead_control_plane::{
     directory::{
         Directory,
@@ -22,11 +22,11 @@ use bulkhead_control_plane::{
 };
 use bulkhead_hosting::{
     host_dir::{HostDir, HostIdentity},
-    protocol::{FleetSecret, Machine, Roles},
+    protocol::{FleetSecret, HostRoles, MachineHardware},
 };
 use bulkhead_model::{
     Blueprint, CellId, HostName, NodeId,
-    api::{cell::Member, control_plane::Stats},
+    api::{cell::Member, control_plane::ResourceAmounts},
 };
 use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::Env;
@@ -72,12 +72,12 @@ impl Fixture {
         )?;
 
         let env = Env::system();
-        let member = Member { node: NodeId(1), az: "az-a".parse()?, peer: "127.0.0.1:0".parse()? };
+        let member = Member { node: NodeId(1), az: "az-a".parse()?, peer_address: "127.0.0.1:0".parse()? };
         let replica = ReplicaConfig {
             dir: fleet.path("directory"),
-            node: member.node,
+            node_id: member.node,
             az: member.az.clone(),
-            peer_address: member.peer,
+            peer_address: member.peer_address,
             cache_bytes: 1 << 20,
             resources: Default::default(),
             checkpoint_log_bytes: 1 << 24,
@@ -86,7 +86,7 @@ impl Fixture {
         };
 
         let replica = Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?;
-        replica.form(&[member]).await?;
+        replica.form_group(&[member]).await?;
         let directory = Directory::new(replica, env.clone());
         let mut config: toml::Table = fs::read_to_string(fleet.path("control-plane-0.toml"))?.parse()?;
         if kind == ProvisionerKind::Hosts {
@@ -113,7 +113,8 @@ impl Fixture {
         let config: ProvisionConfig = config["provision"].clone().try_into()?;
         let machine_token_file = fleet.path("machine");
         let rng = env.rng.clone();
-        let fleet_node_settings = FleetNodeSettings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
+        let fleet_node_settings =
+            FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
         let provisioner = Provisioner::new(
             &config,
             fleet_node_settings,
@@ -143,9 +144,9 @@ impl Fixture {
             address,
             token_digest: digest.clone(),
             public_key: String::new(),
-            machine: Machine { memory_bytes: 1 << 40, ..Machine::default() },
-            control_plane: None,
-            router: false,
+            machine: MachineHardware { memory_bytes: 1 << 40, ..MachineHardware::default() },
+            control_plane_node_id: None,
+            runs_router: false,
             build: BUILD.into(),
             restart_permit: RestartPermit::None,
             nodes: Vec::new(),
@@ -155,11 +156,12 @@ impl Fixture {
         let invite = HostCommand::InviteHost {
             digest: digest.clone(),
             az: az.clone(),
-            roles: Roles::default(),
+            roles: HostRoles::default(),
             lifetime_seconds: 3_600,
         };
 
-        self.wait_until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
+        self.wait_until("the directory has a leader", async || Ok(self.directory.linearizable_view().await.ok()))
+            .await?;
         for command in
             [invite, HostCommand::EnrolHost { invitation: digest, name: name.clone(), record: Box::new(record) }]
         {
@@ -167,8 +169,8 @@ impl Fixture {
         }
 
         let host_dir = HostDir::new(&self.fleet.path(name.as_str()))?;
-        fs::create_dir_all(host_dir.file("builds"))?;
-        symlink(self.fleet.path("bin"), host_dir.file("builds").join(BUILD))?;
+        fs::create_dir_all(host_dir.file_path("builds"))?;
+        symlink(self.fleet.path("bin"), host_dir.file_path("builds").join(BUILD))?;
 
         let identity = HostIdentity {
             name: name.clone(),
@@ -177,18 +179,18 @@ impl Fixture {
             control_plane: Vec::new(),
             region: "r".into(),
             domains: Vec::new(),
-            opens_endpoint: true,
+            serves_cell_endpoint: true,
         };
 
         let mut agent = Agent::new(host_dir, identity, self.fleet.path("no-overrides"), self.env.clone());
-        let hosts = Arc::clone(self.provisioner.hosts().context("hosts")?);
+        let hosts = Arc::clone(self.provisioner.host_provisioner().context("hosts")?);
         let directory = self.directory.clone();
-        let shutdown_token = self.env.tasks.stopping();
+        let shutdown_token = self.env.tasks.stop_token();
         self.env.tasks.spawn("agent", async move {
             while shutdown_token.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
                 let view = directory.local_view();
                 let record = read::hosts::host(&view, &name).expect("readable").expect("enrolled");
-                let orders = hosts.orders(&view, &name, &record).expect("readable");
+                let orders = hosts.build_orders(&view, &name, &record).expect("readable");
                 let mut report = agent.reconcile(Some(&orders)).await.report;
                 report.free_bytes = 1 << 50;
                 hosts.reports.record(name.clone(), report);
@@ -229,9 +231,9 @@ impl Fixture {
 
     async fn start(&self, cell_ref: CellRef<'_>, nodes: &[CellNode]) -> anyhow::Result<()> {
         let start = async || {
-            self.provisioner.prepare(cell_ref, nodes)?;
+            self.provisioner.prepare_files(cell_ref, nodes)?;
             for node in nodes {
-                self.provisioner.nodes.keep_running(cell_ref, node).await?;
+                self.provisioner.node_provisioner.ensure_running(cell_ref, node).await?;
             }
             Ok(nodes.iter().all(|node| self.is_running(node)).then_some(()))
         };
@@ -240,12 +242,13 @@ impl Fixture {
 
     async fn run_lifecycle(&self) -> anyhow::Result<()> {
         let id: CellId = "t2".parse()?;
-        let nodes = &self.provisioner.nodes;
+        let nodes = &self.provisioner.node_provisioner;
         let blueprint = Blueprint::parse(&fs::read_to_string(self.fleet.path("blueprints/dev.toml"))?)?;
         let name = blueprint.name.clone();
         let blueprint_hash = blueprint.hash();
-        let capacity = Stats::default();
-        self.wait_until("the directory has a leader", async || Ok(self.directory.view().await.ok())).await?;
+        let capacity = ResourceAmounts::default();
+        self.wait_until("the directory has a leader", async || Ok(self.directory.linearizable_view().await.ok()))
+            .await?;
 
         self.directory
             .propose(Command::RequestCell {
@@ -257,10 +260,11 @@ impl Fixture {
             })
             .await?;
 
-        let mut cell = read::cell(&self.directory.view().await?, &id)?.context("requested")?;
+        let mut cell = read::cell(&self.directory.linearizable_view().await?, &id)?.context("requested")?;
 
-        let plan =
-            async || Ok(if_done(self.provisioner.plan(CellRef { id: &id, cell: &cell }, &BTreeSet::new()).await?));
+        let plan = async || {
+            Ok(if_done(self.provisioner.plan_nodes(CellRef { id: &id, record: &cell }, &BTreeSet::new()).await?))
+        };
         let planned_nodes = self.wait_until("it is planned", plan).await?;
         ensure!(
             self.wait_until("it is planned again", plan).await? == planned_nodes,
@@ -270,21 +274,21 @@ impl Fixture {
         let layout: Vec<_> = planned_nodes.iter().map(|node| (node.node.0, node.az.as_str())).collect();
         ensure!(layout == [(1, "az-a"), (2, "az-b"), (3, "az-c")], "{planned_nodes:?}");
         cell.nodes = planned_nodes;
-        cell.last_node = NodeId(3);
+        cell.last_node_id = NodeId(3);
         cell.state = CellState::Active;
-        self.start(CellRef { id: &id, cell: &cell }, &cell.nodes).await?;
+        self.start(CellRef { id: &id, record: &cell }, &cell.nodes).await?;
 
         let old_node = cell.nodes[0].clone();
         let new_node_id = NodeId(4);
-        cell.replacement = Some(Replacement {
+        cell.replacement = Some(NodeReplacement {
             old: old_node.node,
             new: new_node_id,
-            planned: None,
+            planned_node: None,
             step: ReplaceStep::Joining,
-            since: cell.since,
+            step_entered_at: cell.state_entered_at,
         });
 
-        let cell_ref = CellRef { id: &id, cell: &cell };
+        let cell_ref = CellRef { id: &id, record: &cell };
         let used_ports =
             cell.nodes.iter().flat_map(|node| [node.s3, node.admin, node.peer]).map(|address| address.port()).collect();
         let new_node = self
@@ -298,8 +302,8 @@ impl Fixture {
             "{new_node:?} is not a valid replacement for {old_node:?}"
         );
 
-        cell.replacement.iter_mut().for_each(|replacement| replacement.planned = Some(new_node.clone()));
-        let cell_ref = CellRef { id: &id, cell: &cell };
+        cell.replacement.iter_mut().for_each(|replacement| replacement.planned_node = Some(new_node.clone()));
+        let cell_ref = CellRef { id: &id, record: &cell };
         self.start(cell_ref, std::slice::from_ref(&new_node)).await?;
         ensure!(
             self.is_running(&old_node) && nodes.may_be_running(cell_ref, old_node.node, false)?,
@@ -308,7 +312,7 @@ impl Fixture {
 
         let retire = async || {
             nodes.retire(cell_ref, old_node.node).await?;
-            nodes.keep_running(cell_ref, &old_node).await?;
+            nodes.ensure_running(cell_ref, &old_node).await?;
             Ok((!nodes.may_be_running(cell_ref, old_node.node, false)?).then_some(()))
         };
 
@@ -316,13 +320,13 @@ impl Fixture {
         ensure!(!self.is_running(&old_node), "the retired node is still running");
 
         cell.nodes[0] = new_node;
-        self.release_and_remove(CellRef { id: &id, cell: &cell }, old_node.node).await
+        self.release_and_remove(CellRef { id: &id, record: &cell }, old_node.node).await
     }
 
     /// Releases the node that was replaced, and removes the cell.
     async fn release_and_remove(&self, cell_ref: CellRef<'_>, old_node: NodeId) -> anyhow::Result<()> {
-        let cell = cell_ref.cell;
-        let nodes = &self.provisioner.nodes;
+        let cell = cell_ref.record;
+        let nodes = &self.provisioner.node_provisioner;
         self.wait_until("the old node is released", async || Ok(if_done(nodes.release(cell_ref, old_node).await?)))
             .await?;
         ensure!(cell.nodes.iter().all(|node| self.is_running(node)), "releasing the old node stopped another node");

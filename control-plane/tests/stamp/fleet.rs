@@ -2,12 +2,12 @@
 
 use super::load_test::REJECT_MARKER_FILE;
 use anyhow::Context as _;
-use bulkhead_api::{Cell, CellState, Operation, StampCell, Status};
+use bulkhead_api::{Cell, CellState, ControlPlaneStatus, Operation, StampCell};
 use bulkhead_hosting::bootstrap::BootstrapMode;
 use bulkhead_model::NodeId;
 use bulkhead_service::{
     auth::Token,
-    client::{Client, ClientError, Endpoints},
+    client::{Client, ClientError, FailoverClient},
     env::Clock,
 };
 use http::{Method, StatusCode};
@@ -52,7 +52,7 @@ pub struct Fleet {
     /// The API address of each control plane node.
     apis: Vec<SocketAddr>,
     client: Client,
-    endpoints: Endpoints,
+    endpoints: FailoverClient,
     clock: Clock,
     /// The control plane processes that were started and not killed, by node index.
     children: BTreeMap<usize, Child>,
@@ -137,7 +137,7 @@ impl Fleet {
         }
 
         let client = Client::new(Some(&Token::new(TOKEN)?), None);
-        let endpoints = Endpoints::new(client.clone(), &apis);
+        let endpoints = FailoverClient::new(client.clone(), &apis);
         Ok(Self {
             dir,
             apis,
@@ -150,13 +150,13 @@ impl Fleet {
     }
 
     /// Returns a client that calls any node of the control plane.
-    pub fn endpoints(&self) -> Endpoints {
+    pub fn api_client(&self) -> FailoverClient {
         self.endpoints.clone()
     }
 
     /// Returns a separate client for each node of the control plane.
-    pub fn node_endpoints(&self) -> impl Iterator<Item = Endpoints> {
-        self.apis.iter().map(|api| Endpoints::new(self.client.clone(), &[*api]))
+    pub fn node_endpoints(&self) -> impl Iterator<Item = FailoverClient> {
+        self.apis.iter().map(|api| FailoverClient::new(self.client.clone(), &[*api]))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -165,7 +165,7 @@ impl Fleet {
 
     /// Starts the control plane nodes that are not running, and waits until all nodes report a leader. If `fail_point`
     /// is set, the nodes abort there.
-    pub async fn start(&mut self, fail_point: Option<&str>) -> anyhow::Result<()> {
+    pub async fn start_control_plane(&mut self, fail_point: Option<&str>) -> anyhow::Result<()> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path("control-plane.log"))?;
         for index in 0..self.apis.len() {
             if self.children.contains_key(&index) {
@@ -187,7 +187,8 @@ impl Fleet {
         loop {
             let mut all_have_leader = true;
             for node in self.node_endpoints() {
-                let status: Result<Status, _> = node.json(Method::GET, "/v1/status", None::<&()>, CALL_TIMEOUT).await;
+                let status: Result<ControlPlaneStatus, _> =
+                    node.call_json(Method::GET, "/v1/status", None::<&()>, CALL_TIMEOUT).await;
                 all_have_leader &= status.is_ok_and(|status| status.leader.is_some());
             }
 
@@ -202,7 +203,7 @@ impl Fleet {
     }
 
     /// Kills all running control plane nodes with SIGKILL.
-    pub fn kill(&mut self) -> anyhow::Result<()> {
+    pub fn kill_control_plane(&mut self) -> anyhow::Result<()> {
         for (_, mut child) in std::mem::take(&mut self.children) {
             child.kill()?;
             child.wait()?;
@@ -214,7 +215,7 @@ impl Fleet {
     pub async fn kill_leader(&mut self) -> anyhow::Result<NodeId> {
         let deadline = self.clock.now() + TIMEOUT;
         let leader = loop {
-            let status: Result<Status, _> = self.send(Method::GET, "/v1/status").await;
+            let status: Result<ControlPlaneStatus, _> = self.send(Method::GET, "/v1/status").await;
             if let Some(leader) = status.ok().and_then(|status| status.leader) {
                 break leader;
             }
@@ -250,17 +251,17 @@ impl Fleet {
     }
 
     async fn send<A: serde::de::DeserializeOwned>(&self, method: Method, path: &str) -> Result<A, ClientError> {
-        self.endpoints.json(method, path, None::<&()>, CALL_TIMEOUT).await
+        self.endpoints.call_json(method, path, None::<&()>, CALL_TIMEOUT).await
     }
 
     pub async fn request_stamp(&self, cell: &str) -> anyhow::Result<Operation> {
         let request = StampCell { name: cell.parse()?, blueprint: "dev".into(), region: None, blueprint_text: None };
-        Ok(self.endpoints.json(Method::POST, "/v1/cells", Some(&request), CALL_TIMEOUT).await?)
+        Ok(self.endpoints.call_json(Method::POST, "/v1/cells", Some(&request), CALL_TIMEOUT).await?)
     }
 
     /// Requests an action on a cell. A lost connection is not an error, because the action may trigger the control
     /// plane's fail point.
-    pub async fn cell_action(&self, cell: &str, action: &str) -> anyhow::Result<()> {
+    pub async fn request_cell_action(&self, cell: &str, action: &str) -> anyhow::Result<()> {
         let response: Result<serde_json::Value, _> =
             self.send(Method::POST, &format!("/v1/cells/{cell}/{action}")).await;
         match response {
@@ -434,7 +435,7 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        if self.kill().is_err() {
+        if self.kill_control_plane().is_err() {
             eprintln!("the control plane could not be killed");
         }
         // Cell nodes are separate processes, and would outlive a failed test.

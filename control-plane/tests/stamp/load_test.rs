@@ -1,10 +1,12 @@
 //! A fake load test that either passes every cell or produces no result.
 
 use anyhow::Context as _;
-use bulkhead_api::certificate::{CERTIFICATE_VERSION, Criterion, Machine, SigningKey, Statement, Threshold};
+use bulkhead_api::certificate::{
+    CERTIFICATE_VERSION, CertificateStatement, Criterion, MachineInfo, SigningKey, Threshold,
+};
 use bulkhead_model::{
     Blueprint, Timestamp,
-    certification::{Phase, Profile},
+    certification::{CertificationProfile, Phase},
 };
 use bulkhead_service::build;
 use std::{
@@ -34,20 +36,20 @@ pub fn run() -> anyhow::Result<()> {
     let blueprint = Blueprint::parse(&fs::read_to_string(&blueprint)?)?;
     let issued_at: Timestamp = SystemTime::UNIX_EPOCH.elapsed().map(|now| Timestamp(now.as_millis() as u64))?;
     let criteria = Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0)));
-    let statement = Statement {
+    let statement = CertificateStatement {
         version: CERTIFICATE_VERSION,
         blueprint: blueprint.name.clone(),
         blueprint_hash: blueprint.hash(),
-        build: build::current().into(),
+        build: build::current_build().into(),
         cell: option("--cell")?.parse()?,
-        machine: Machine {
+        machine: MachineInfo {
             cpus: 1,
             cpu_model: "none".into(),
             memory_bytes: 1,
             kernel: "none".into(),
             shared_with_load_test: true,
         },
-        profile: Profile::Quick,
+        profile: CertificationProfile::Quick,
         issued: issued_at,
         expires: issued_at.plus(Duration::from_secs(3_600)),
         phases: Vec::new(),

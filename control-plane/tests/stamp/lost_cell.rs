@@ -31,23 +31,23 @@ pub async fn run() -> anyhow::Result<u64> {
 /// Destroys a cell, and writes it off with a control plane that aborts after step number `crash_step`. Returns whether
 /// it aborted.
 async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Result<bool> {
-    fleet.start(None).await?;
+    fleet.start_control_plane(None).await?;
     fleet.request_stamp(cell).await?;
     fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
 
     // Every round uses the same names, which checks that the previous write-off released them.
     create_account_with_buckets(fleet).await?;
-    let early_error = fleet.cell_action(cell, "write-off").await.err().context("its nodes are alive")?;
+    let early_error = fleet.request_cell_action(cell, "write-off").await.err().context("its nodes are alive")?;
     anyhow::ensure!(format!("{early_error:#}").contains("is running and still has data"), "{early_error:#}");
-    fleet.kill()?;
+    fleet.kill_control_plane()?;
     std::fs::remove_dir_all(fleet.path("cells").join(cell))?;
     fleet.kill_nodes(cell);
-    fleet.start(Some(&format!("cell-step-recorded:{crash_step}"))).await?;
-    fleet.cell_action(cell, "write-off").await?;
+    fleet.start_control_plane(Some(&format!("cell-step-recorded:{crash_step}"))).await?;
+    fleet.request_cell_action(cell, "write-off").await?;
 
     let has_crashed = match fleet.wait_for_state_or_crash(cell, |state| *state == CellState::Retired).await? {
         WaitOutcome::ControlPlaneDied => {
-            fleet.start(None).await?;
+            fleet.start_control_plane(None).await?;
             fleet.wait_for_state(cell, |state| *state == CellState::Retired).await?;
             true
         }
@@ -57,7 +57,7 @@ async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Re
     fleet.check_removed(cell)?;
     let path = format!("/v1/cells/{cell}/written-off");
     let accounts: Vec<WrittenOffAccount> =
-        fleet.endpoints().json(Method::GET, &path, None::<&()>, CALL_TIMEOUT).await?;
+        fleet.api_client().call_json(Method::GET, &path, None::<&()>, CALL_TIMEOUT).await?;
     let emails_and_buckets: Vec<_> =
         accounts.iter().map(|account| (account.email.as_str(), account.buckets.clone())).collect();
     anyhow::ensure!(
@@ -65,7 +65,7 @@ async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Re
         "{emails_and_buckets:?}"
     );
 
-    fleet.kill()?;
+    fleet.kill_control_plane()?;
     println!(
         "killed after step {crash_step}: {}",
         if has_crashed { "written off all the same" } else { "there is no such step" }
@@ -75,7 +75,7 @@ async fn write_off(fleet: &mut Fleet, cell: &str, crash_step: u64) -> anyhow::Re
 
 /// Creates an account with bucket names.
 async fn create_account_with_buckets(fleet: &Fleet) -> anyhow::Result<()> {
-    let api = fleet.endpoints();
+    let api = fleet.api_client();
     let email = "ada@example.com".to_owned();
     let request = CreateAccount {
         name: "Ada".into(),
@@ -88,10 +88,10 @@ async fn create_account_with_buckets(fleet: &Fleet) -> anyhow::Result<()> {
         anti_affinity_group: None,
     };
 
-    let created: CreatedAccount = api.json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT).await?;
+    let created: CreatedAccount = api.call_json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT).await?;
     for bucket in BUCKETS {
         let request = ClaimBucket { bucket: bucket.into(), account: created.account_id };
-        let _: ClaimResponse = api.json(Method::POST, "/v1/buckets", Some(&request), CALL_TIMEOUT).await?;
+        let _: ClaimResponse = api.call_json(Method::POST, "/v1/buckets", Some(&request), CALL_TIMEOUT).await?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use bulkhead_model::{
     AccountId, AccountLimits,
     api::control_plane::{ClaimBucket, ClaimResponse, Quota, Reservation},
 };
-use bulkhead_service::{client::Endpoints, env::Clock};
+use bulkhead_service::{client::FailoverClient, env::Clock};
 use http::Method;
 use std::{cell::RefCell, time::Duration};
 use tokio::time::Instant;
@@ -35,7 +35,7 @@ struct Workload {
 /// Runs the test, and returns the longest interval in which no bucket name could be claimed.
 pub async fn run() -> anyhow::Result<Duration> {
     let mut fleet = Fleet::new(3, Provisioning::Local)?;
-    fleet.start(None).await?;
+    fleet.start_control_plane(None).await?;
     fleet.request_stamp("c1").await?;
     fleet.wait_for_state("c1", |state| *state == CellState::Active).await?;
     anyhow::ensure!(
@@ -47,7 +47,7 @@ pub async fn run() -> anyhow::Result<Duration> {
     for (round, kill_state) in KILL_STATES.iter().enumerate() {
         workload.borrow_mut().should_stop = false;
         workload.borrow_mut().last_claim_at = None;
-        let api = fleet.endpoints();
+        let api = fleet.api_client();
         let (result, ()) = futures::future::join(
             lose_leader(&mut fleet, round, kill_state, &workload),
             run_workload(&api, round, &workload),
@@ -55,12 +55,12 @@ pub async fn run() -> anyhow::Result<Duration> {
         .await;
 
         result?;
-        fleet.start(None).await?;
+        fleet.start_control_plane(None).await?;
     }
 
     let workload = workload.into_inner();
     for node in fleet.node_endpoints() {
-        let accounts: Vec<Account> = node.json(Method::GET, "/v1/accounts", None::<&()>, CALL_TIMEOUT).await?;
+        let accounts: Vec<Account> = node.call_json(Method::GET, "/v1/accounts", None::<&()>, CALL_TIMEOUT).await?;
         for account in &workload.accounts {
             anyhow::ensure!(
                 accounts.iter().any(|listed_account| listed_account.account_id == *account),
@@ -70,7 +70,7 @@ pub async fn run() -> anyhow::Result<Duration> {
 
         for (name, account) in &workload.names {
             let bucket: Bucket =
-                node.json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL_TIMEOUT).await?;
+                node.call_json(Method::GET, &format!("/v1/buckets/{name}"), None::<&()>, CALL_TIMEOUT).await?;
             anyhow::ensure!(bucket.account == *account, "{name} is another account's");
         }
     }
@@ -123,7 +123,7 @@ async fn wait_for_more_claims(workload: &RefCell<Workload>) -> anyhow::Result<()
 
 /// Creates accounts and claims bucket names until `should_stop` is set. A failed request is not recorded, although it
 /// may have taken effect.
-async fn run_workload(api: &Endpoints, round: usize, workload: &RefCell<Workload>) {
+async fn run_workload(api: &FailoverClient, round: usize, workload: &RefCell<Workload>) {
     let clock = Clock::system();
     for number in 0.. {
         if workload.borrow().should_stop {
@@ -137,7 +137,7 @@ async fn run_workload(api: &Endpoints, round: usize, workload: &RefCell<Workload
             let request = ClaimBucket { bucket: bucket.clone(), account };
             // Retry the claim in the same way as a cell does.
             let result: Result<ClaimResponse, _> =
-                api.json_idempotent(Method::POST, "/v1/buckets", Some(&request), CALL_TIMEOUT).await;
+                api.call_json_idempotent(Method::POST, "/v1/buckets", Some(&request), CALL_TIMEOUT).await;
 
             if result.is_ok() {
                 let mut workload = workload.borrow_mut();
@@ -153,7 +153,7 @@ async fn run_workload(api: &Endpoints, round: usize, workload: &RefCell<Workload
     }
 }
 
-async fn create_account(api: &Endpoints, name: &str) -> anyhow::Result<AccountId> {
+async fn create_account(api: &FailoverClient, name: &str) -> anyhow::Result<AccountId> {
     let request = CreateAccount {
         name: name.into(),
         email: format!("{name}@example.com"),
@@ -166,7 +166,7 @@ async fn create_account(api: &Endpoints, name: &str) -> anyhow::Result<AccountId
     };
 
     let created: CreatedAccount = api
-        .json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT)
+        .call_json(Method::POST, "/v1/accounts", Some(&request), CALL_TIMEOUT)
         .await
         .with_context(|| format!("account {name}"))?;
     Ok(created.account_id)

@@ -112,11 +112,11 @@ async fn crash_at_each_hit(fail_point: &str) -> anyhow::Result<u64> {
 /// Stamps a cell with a control plane that aborts at hit number `crash_hit` of a fail point, and then restarts the
 /// control plane. Returns whether it aborted.
 async fn stamp_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str, crash_hit: u64) -> anyhow::Result<bool> {
-    fleet.start(Some(&format!("{fail_point}:{crash_hit}"))).await?;
+    fleet.start_control_plane(Some(&format!("{fail_point}:{crash_hit}"))).await?;
     fleet.request_stamp(cell).await?;
     let has_crashed = match fleet.wait_for_state_or_crash(cell, |state| *state == CellState::Active).await? {
         WaitOutcome::ControlPlaneDied => {
-            fleet.start(None).await?;
+            fleet.start_control_plane(None).await?;
             fleet.wait_for_state(cell, |state| *state == CellState::Active).await?;
             true
         }
@@ -127,15 +127,15 @@ async fn stamp_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str, crash
     let (_, steps) = fleet.last_operation(cell).await?;
     anyhow::ensure!(steps.last().is_some_and(|step| step.starts_with("certified")), "{cell}: {steps:?}");
     if !has_crashed {
-        fleet.kill()?;
-        fleet.start(None).await?;
+        fleet.kill_control_plane()?;
+        fleet.start_control_plane(None).await?;
     }
 
-    fleet.cell_action(cell, "drain").await?;
-    fleet.cell_action(cell, "retire").await?;
+    fleet.request_cell_action(cell, "drain").await?;
+    fleet.request_cell_action(cell, "retire").await?;
     fleet.wait_for_state(cell, |state| *state == CellState::Retired).await?;
     fleet.check_removed(cell)?;
-    fleet.kill()?;
+    fleet.kill_control_plane()?;
     println!(
         "killed at {fail_point}:{crash_hit}: {}",
         if has_crashed { "resumed to the same end" } else { "there is no such step" }
@@ -146,16 +146,16 @@ async fn stamp_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str, crash
 /// Makes a stamp fail, and tears the cell down with a control plane that aborts during the teardown.
 async fn tear_down_with_crash(fleet: &mut Fleet, cell: &str, fail_point: &str) -> anyhow::Result<()> {
     fleet.reject_certificates(true)?;
-    fleet.start(None).await?;
+    fleet.start_control_plane(None).await?;
     fleet.request_stamp(cell).await?;
     fleet.wait_for_state(cell, |state| matches!(state, CellState::Failed { .. })).await?;
-    fleet.kill()?;
-    fleet.start(Some(&format!("{fail_point}:1"))).await?;
-    fleet.cell_action(cell, "teardown").await?;
+    fleet.kill_control_plane()?;
+    fleet.start_control_plane(Some(&format!("{fail_point}:1"))).await?;
+    fleet.request_cell_action(cell, "teardown").await?;
     fleet.wait_for_crash().await?;
-    fleet.start(None).await?;
+    fleet.start_control_plane(None).await?;
     fleet.wait_for_removal(cell).await?;
     fleet.check_removed(cell)?;
-    fleet.kill()?;
+    fleet.kill_control_plane()?;
     fleet.reject_certificates(false)
 }

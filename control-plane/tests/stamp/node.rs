@@ -9,7 +9,7 @@ use axum::{
 };
 use bulkhead_model::{
     Az, CellId, NodeId,
-    api::cell::{CellUsage, ClaimSettled, NodeLoad, NodeStatus},
+    api::cell::{CellUsage, ClaimOutcome, NodeLoad, NodeStatus},
 };
 use bulkhead_service::{Env, build};
 use serde::Deserialize;
@@ -65,7 +65,7 @@ async fn serve(listener: tokio::net::TcpListener, config: Config) -> anyhow::Res
         .route("/admin/v1/load", get(load))
         // Accept every change to an account, and report that every claimed bucket exists.
         .route("/admin/v1/accounts/{*what}", put(no_content).delete(no_content))
-        .route("/admin/v1/claims/settle", post(async || Json(ClaimSettled::Exists)))
+        .route("/admin/v1/claims/settle", post(async || Json(ClaimOutcome::BucketExists)))
         .with_state(config);
 
     Ok(axum::serve(listener, routes).await?)
@@ -87,29 +87,29 @@ async fn status(State(config): State<Config>) -> Json<NodeStatus> {
         node: config.node,
         az: config.az,
         blueprint_hash: String::new(),
-        build: build::current().into(),
+        build: build::current_build().into(),
         ready: is_ready,
-        serves: None,
-        waits_for: if is_ready { Vec::new() } else { vec!["a leader".into()] },
+        is_serving: None,
+        readiness_blockers: if is_ready { Vec::new() } else { vec!["a leader".into()] },
         leader: None,
         term: 0,
-        applied: u64::from(is_ready),
+        applied_index: u64::from(is_ready),
         members: Vec::new(),
         learners: Vec::new(),
         roles: Vec::new(),
-        wiped: false,
+        is_wiped: false,
         missing_copies: None,
         usage: CellUsage::default(),
         fleet: None,
         region: None,
-        s3: None,
+        s3_address: None,
     })
 }
 
 async fn load(State(config): State<Config>) -> Json<NodeLoad> {
     Json(NodeLoad {
         node: config.node,
-        isolation: true,
+        is_isolation_enabled: true,
         limit_units: 1,
         used_units: 0,
         queued: 0,

@@ -41,7 +41,7 @@ pub async fn run() -> anyhow::Result<()> {
     let read_ledger = || fs::read_to_string(&ledger).unwrap_or_default();
 
     write_variables("it is a test")?;
-    fleet.start(None).await?;
+    fleet.start_control_plane(None).await?;
     fleet.request_stamp("t1").await?;
 
     let reason = fleet.wait_for_failure("t1").await?;
@@ -52,10 +52,10 @@ pub async fn run() -> anyhow::Result<()> {
     let blueprint = fleet.path("blueprints/dev.toml");
     let changed_blueprint = fs::read_to_string(&blueprint)?.replace("accounts = 1000", "accounts = 999");
     fs::write(&blueprint, changed_blueprint)?;
-    fleet.cell_action("t1", "resume").await?;
+    fleet.request_cell_action("t1", "resume").await?;
     fleet.wait_until("terraform has made a node", || read_ledger().contains("made")).await?;
-    fleet.kill()?;
-    fleet.start(None).await?;
+    fleet.kill_control_plane()?;
+    fleet.start_control_plane(None).await?;
     fleet.wait_for_state("t1", |state| *state == CellState::Active).await?;
 
     let (_, steps) = fleet.last_operation("t1").await?;
@@ -64,12 +64,12 @@ pub async fn run() -> anyhow::Result<()> {
     created_nodes.sort();
     anyhow::ensure!(created_nodes == ["made 1", "made 2", "made 3"], "the created nodes are {created_nodes:?}");
 
-    fleet.cell_action("t1", "drain").await?;
-    fleet.cell_action("t1", "retire").await?;
+    fleet.request_cell_action("t1", "drain").await?;
+    fleet.request_cell_action("t1", "retire").await?;
     fleet.wait_for_state("t1", |state| *state == CellState::Retired).await?;
     let destroyed_count = read_ledger().lines().filter(|line| line.starts_with("gone")).count();
     anyhow::ensure!(destroyed_count == 3, "{destroyed_count} of three nodes were destroyed");
     anyhow::ensure!(!fleet.path("cells/t1").exists(), "the cell's files were not removed");
-    fleet.kill().context("the control plane")?;
+    fleet.kill_control_plane().context("the control plane")?;
     conformance::run(ProvisionerKind::Terraform).await
 }

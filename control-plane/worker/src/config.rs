@@ -5,7 +5,7 @@
 use crate::limits::workers::LABEL_BYTES_MAX;
 use bulkhead_model::HostName;
 use bulkhead_service::{
-    config::{Documented, Validate},
+    config::{DocumentedConfig, Validate},
     telemetry::TelemetryConfig,
     tls::{TlsConfig, check_plain_http_allowed},
 };
@@ -39,7 +39,7 @@ pub struct Config {
     pub plain_http: bool,
 }
 
-impl Documented for Config {
+impl DocumentedConfig for Config {
     const SAMPLES: &[&str] = &[r#"
 name = "worker-1"
 region = "us-east-1"

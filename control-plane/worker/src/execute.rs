@@ -5,7 +5,7 @@ use super::{
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_service::Env;
-use bulkhead_transfer::{CellClient, Throttle, call::Failure};
+use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::Serialize;
 use std::{
@@ -20,20 +20,20 @@ use tokio_util::sync::DropGuard;
 type TaskFuture = BoxFuture<'static, Result<String, TaskError>>;
 
 /// Receives each new state of a job.
-pub type Reporter = Arc<dyn Fn(JobState) + Send + Sync>;
+pub type JobStateReporter = Arc<dyn Fn(JobState) + Send + Sync>;
 
 /// A type of task.
 #[derive(Clone, Copy)]
 pub struct TaskKind {
     pub name: &'static str,
-    pub runs_unattended: bool,
+    pub runs_without_leader: bool,
     pub stores_dates: bool,
     run: fn(String, TaskContext<String>) -> TaskFuture,
 }
 
 impl TaskKind {
     pub const fn for_task<T: Task>() -> Self {
-        Self { name: T::KIND, runs_unattended: T::RUNS_UNATTENDED, stores_dates: T::STORES_DATES, run: run::<T> }
+        Self { name: T::KIND, runs_without_leader: T::RUNS_UNATTENDED, stores_dates: T::STORES_DATES, run: run::<T> }
     }
 
     /// Runs the task in the background until the returned guard is dropped or the process stops.
@@ -43,16 +43,18 @@ impl TaskKind {
         cell_clients: Vec<CellClient>,
         throttle: Throttle,
         env: &Env,
-        reporter: Reporter,
+        reporter: JobStateReporter,
     ) -> DropGuard {
         let progress_reporter = Arc::clone(&reporter);
         let sequence = AtomicU64::new(0);
         let report = move |report| {
             progress_reporter(JobState::Running { sequence: sequence.fetch_add(1, Ordering::Relaxed), report });
         };
-        let task_future =
-            (self.run)(task, TaskContext { cell_clients, throttle, env: env.clone(), report: Arc::new(report) });
-        let stop_token = env.tasks.stopping().child_token();
+        let task_future = (self.run)(
+            task,
+            TaskContext { cell_clients, throttle, env: env.clone(), report_progress: Arc::new(report) },
+        );
+        let stop_token = env.tasks.stop_token().child_token();
         let guard = stop_token.clone().drop_guard();
 
         env.tasks.spawn(self.name, async move {
@@ -72,16 +74,19 @@ impl TaskKind {
 
 /// Returns the state of a job that its worker could not finish.
 pub fn interrupted_state(reason: &str) -> JobState {
-    JobState::Failed(Failure::Transient(reason.into()).into())
+    JobState::Failed(TransferFailure::Transient(reason.into()).into())
 }
 
-fn run<T: Task>(task: String, TaskContext { cell_clients, throttle, env, report }: TaskContext<String>) -> TaskFuture {
+fn run<T: Task>(
+    task: String,
+    TaskContext { cell_clients, throttle, env, report_progress: report }: TaskContext<String>,
+) -> TaskFuture {
     Box::pin(async move {
         // Omit the parser's message, because it could quote an encryption key from the task.
         let to_parse_error = |_| TaskError::Declined("the worker's build cannot read the job".into());
         let task: T = serde_json::from_str(&task).map_err(to_parse_error)?;
         let report = Arc::new(move |progress: T::Report| report(encode(&progress)));
-        Ok(encode(&task.run(TaskContext { cell_clients, throttle, env, report }).await?))
+        Ok(encode(&task.run(TaskContext { cell_clients, throttle, env, report_progress: report }).await?))
     })
 }
 

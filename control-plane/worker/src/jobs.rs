@@ -1,27 +1,28 @@
 //! Tracks the running jobs of a transfer worker, and queues their reports for the control plane.
 
 use crate::{
-    execute::{Reporter, TaskKind, interrupted_state},
+    execute::{JobStateReporter, TaskKind, interrupted_state},
     limits::workers::{
-        CLOCK_AHEAD_MAX, REPORT_BATCH_BYTES, REPORT_BYTES_MAX, REPORTS_PER_BATCH, TICKET_LIFETIME, UNATTENDED_AFTER,
+        CLOCK_AHEAD_MAX, LEADER_CONTACT_TIMEOUT, REPORT_BATCH_BYTES, REPORT_BYTES_MAX, REPORTS_PER_BATCH,
+        TICKET_LIFETIME,
     },
-    messages::{JobCell, JobOrder, JobReports, JobState},
+    messages::{CellAccess, JobOrder, JobReports, JobState},
     task::TaskError,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, client::Client};
-use bulkhead_transfer::{CellClient, Throttle, Window};
+use bulkhead_transfer::{CellClient, InFlightWindow, Throttle};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::DropGuard;
 
-pub struct Jobs {
+pub struct RunningJobs {
     kinds: &'static [TaskKind],
     /// The HTTP client for calls to cells. It has no token, because each job authenticates with its own tickets
     /// (temporary permissions).
     client: Client,
-    transfer_window: Window,
+    transfer_window: InFlightWindow,
     env: Env,
     state: Mutex<State>,
     report_queued: Notify,
@@ -44,7 +45,7 @@ struct RunningJob {
     _task: DropGuard,
 }
 
-impl Jobs {
+impl RunningJobs {
     pub fn new(kinds: &'static [TaskKind], client: Client, env: Env) -> Arc<Self> {
         let (window, state, report_queued) = Default::default();
         Arc::new(Self { kinds, client, transfer_window: window, env, state, report_queued })
@@ -56,7 +57,7 @@ impl Jobs {
 
     /// Applies the orders in the leader's response to a poll. If the response starts a new connection, all running jobs
     /// are stopped first.
-    pub fn apply(self: &Arc<Self>, is_new_connection: bool, orders: Vec<JobOrder>) {
+    pub fn apply_orders(self: &Arc<Self>, is_new_connection: bool, orders: Vec<JobOrder>) {
         let mut state = self.state.lock();
         let now = self.env.clock.now();
         if is_new_connection {
@@ -98,7 +99,9 @@ impl Jobs {
     fn check_job(&self, name: &str, sent_at: Option<Timestamp>) -> Result<TaskKind, String> {
         let kind = self.kinds.iter().find(|kind| kind.name == name);
         let kind = kind.ok_or_else(|| format!("the worker's build does not support {name} jobs"))?;
-        if kind.stores_dates && sent_at.is_some_and(|sent_at| self.env.clock.wall() > sent_at.plus(CLOCK_AHEAD_MAX)) {
+        if kind.stores_dates
+            && sent_at.is_some_and(|sent_at| self.env.clock.wall_time() > sent_at.plus(CLOCK_AHEAD_MAX))
+        {
             return Err("the worker's clock is ahead of the control plane's; synchronize the clocks".into());
         }
         Ok(*kind)
@@ -108,15 +111,15 @@ impl Jobs {
         self: &Arc<Self>,
         job_id: u64,
         (kind, task): (TaskKind, String),
-        cells: Vec<JobCell>,
+        cells: Vec<CellAccess>,
         bytes_per_second: u64,
     ) -> RunningJob {
-        let new_cell_client = |JobCell { cell, account, nodes, ticket }| {
+        let new_cell_client = |CellAccess { cell, account, nodes, ticket }| {
             CellClient::with_ticket(cell, account, self.client.clone(), &nodes, ticket)
         };
         let cell_clients: Vec<_> = cells.into_iter().map(new_cell_client).collect();
         let jobs = Arc::clone(self);
-        let reporter: Reporter = Arc::new(move |state| jobs.record_state(job_id, state));
+        let reporter: JobStateReporter = Arc::new(move |state| jobs.record_state(job_id, state));
         let throttle = Throttle::new(self.env.clock.clone(), bytes_per_second, &self.transfer_window);
         let task = kind.spawn(task, cell_clients.clone(), throttle, &self.env, reporter);
         RunningJob { kind, cell_clients, renewed_at: self.env.clock.now(), _task: task }
@@ -149,9 +152,9 @@ impl Jobs {
     pub fn stop_expired_jobs(&self) {
         let state = self.state.lock();
         let now = self.env.clock.now();
-        let is_connected = state.last_contact.is_some_and(|last_contact| now < last_contact + UNATTENDED_AFTER);
+        let is_connected = state.last_contact.is_some_and(|last_contact| now < last_contact + LEADER_CONTACT_TIMEOUT);
         let can_continue =
-            |job: &RunningJob| now < job.renewed_at + TICKET_LIFETIME && (is_connected || job.kind.runs_unattended);
+            |job: &RunningJob| now < job.renewed_at + TICKET_LIFETIME && (is_connected || job.kind.runs_without_leader);
         let expired_job_ids: Vec<_> =
             state.running_jobs.iter().filter(|(_, job)| !can_continue(job)).map(|(id, _)| *id).collect();
         metrics::gauge!("bulkhead_worker_connected").set(u8::from(is_connected));
@@ -166,7 +169,8 @@ impl Jobs {
         }
     }
 
-    /// Waits for queued reports and returns a batch. The reports stay queued until [`Jobs::mark_sent`] is called.
+    /// Waits for queued reports and returns a batch. The reports stay queued until [`RunningJobs::mark_sent`] is
+    /// called.
     pub async fn next_report_batch(&self) -> JobReports {
         while self.state.lock().queued_reports.is_empty() {
             self.report_queued.notified().await;

@@ -2,8 +2,8 @@
 
 use crate::{
     execute::TaskKind,
-    jobs::Jobs,
-    limits::workers::{TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL, UNATTENDED_AFTER},
+    jobs::RunningJobs,
+    limits::workers::{LEADER_CONTACT_TIMEOUT, TICKET_LIFETIME, TICKET_RENEWAL_INTERVAL},
     messages::{JobOrder, JobState},
     task::{Task, TaskContext, TaskError},
 };
@@ -24,14 +24,14 @@ impl<const UNATTENDED: bool> Task for EndlessTask<UNATTENDED> {
     type Report = ();
 
     fn run(self, run: TaskContext<()>) -> BoxFuture<'static, Result<(), TaskError>> {
-        (run.report)(());
+        (run.report_progress)(());
         std::future::pending().boxed()
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_unattended_jobs_run_without_leader_until_tickets_expire() {
-    let jobs = Jobs::new(KINDS, Client::new(None, None), Env::for_tests(1));
+    let jobs = RunningJobs::new(KINDS, Client::new(None, None), Env::for_tests(1));
     let start_order = |(job, kind): (u64, &str)| JobOrder::Start {
         job,
         kind: kind.into(),
@@ -48,10 +48,10 @@ async fn only_unattended_jobs_run_without_leader_until_tickets_expire() {
         Vec::from_iter(reports.filter(|(_, state)| matches!(state, JobState::Failed(_))).map(|(job, _)| job))
     };
 
-    jobs.apply(true, [(1, "attended"), (2, "unattended"), (3, "unattended")].map(start_order).into());
-    assert_eq!(stopped_jobs_after(UNATTENDED_AFTER).await, [1]);
+    jobs.apply_orders(true, [(1, "attended"), (2, "unattended"), (3, "unattended")].map(start_order).into());
+    assert_eq!(stopped_jobs_after(LEADER_CONTACT_TIMEOUT).await, [1]);
     assert_eq!(stopped_jobs_after(TICKET_RENEWAL_INTERVAL).await, [1]);
-    jobs.apply(false, vec![JobOrder::Renew { job: 3, cells: Vec::new() }]);
+    jobs.apply_orders(false, vec![JobOrder::Renew { job: 3, cells: Vec::new() }]);
     assert_eq!(stopped_jobs_after(TICKET_LIFETIME - TICKET_RENEWAL_INTERVAL).await, [1, 2]);
     assert_eq!(stopped_jobs_after(TICKET_RENEWAL_INTERVAL).await, [1, 2, 3]);
 }

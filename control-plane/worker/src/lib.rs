@@ -25,22 +25,22 @@ use crate::{
     execute::TaskKind,
     limits::{
         SHUTDOWN_TIMEOUT,
-        workers::{POLL_WAIT, RECONNECT_PAUSE, REQUEST_TIMEOUT},
+        workers::{LONG_POLL_TIMEOUT, RECONNECT_PAUSE, REQUEST_TIMEOUT},
     },
     messages::{POLL_PATH, REPORT_PATH, WorkerOrders, WorkerPoll},
 };
 use bulkhead_service::{
     Env,
-    client::{Client, ClientError, Endpoints},
+    client::{Client, ClientError, FailoverClient},
     config::{ConfigError, read_token},
     health,
-    http::{self, Options, ServerHandle},
+    http::{self, ListenerOptions, ServerHandle},
     shutdown,
     telemetry::Metrics,
     tls::{TlsError, TransportSecurity},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use jobs::Jobs;
+use jobs::RunningJobs;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::sleep;
@@ -83,18 +83,19 @@ impl Worker {
         let token = read_token(&config.token_file)?;
         let address = config.admin;
         let transport = TransportSecurity::open(config.tls.as_ref(), &[address], &env)?;
-        let jobs = Jobs::new(kinds, Client::new(None, transport.client()), env.clone());
+        let jobs = RunningJobs::new(kinds, Client::new(None, transport.client_config()), env.clone());
         let readiness_jobs = Arc::clone(&jobs);
         let readiness_check: health::ReadinessCheck =
             Arc::new(move || Vec::from_iter((!readiness_jobs.has_connected()).then(|| "the control plane".to_owned())));
         let routes = health::routes(metrics, Arc::clone(&readiness_check));
-        let admin = http::serve(&env, address, Options::new("admin").with_transport_security(&transport), routes).await;
+        let admin =
+            http::serve(&env, address, ListenerOptions::new("admin").with_transport_security(&transport), routes).await;
         let admin = admin.map_err(|reason| StartError::Listen { address, reason })?;
         env.tasks.spawn("tell systemd", health::notify_systemd(readiness_check));
 
-        let nodes = Endpoints::new(Client::new(Some(&token), transport.client()), &config.control_plane);
+        let nodes = FailoverClient::new(Client::new(Some(&token), transport.client_config()), &config.control_plane);
         let leader = LeaderClient { nodes, config: Config { admin: admin.address, ..config }, jobs };
-        let shutdown_token = env.tasks.stopping();
+        let shutdown_token = env.tasks.stop_token();
         let instance_id = env.rng.u64();
         env.tasks.spawn("follow the control plane", async move {
             tokio::select! {
@@ -116,9 +117,9 @@ impl Worker {
 
 /// The worker's side of its connection to the leader.
 struct LeaderClient {
-    nodes: Endpoints,
+    nodes: FailoverClient,
     config: Config,
-    jobs: Arc<Jobs>,
+    jobs: Arc<RunningJobs>,
 }
 
 impl LeaderClient {
@@ -127,23 +128,25 @@ impl LeaderClient {
         let timeout = self.config.control_plane.iter().map(|_| REQUEST_TIMEOUT).sum();
         // The worker's name has been validated, so it needs no URL escaping.
         let path = route.replace("{name}", &self.config.name);
-        self.nodes.json_idempotent(::http::Method::POST, &path, Some(body), timeout).await
+        self.nodes.call_json_idempotent(::http::Method::POST, &path, Some(body), timeout).await
     }
 
     async fn poll_loop(&self, instance_id: u64) {
         let Config { region, admin, .. } = self.config.clone();
-        let build = bulkhead_service::build::current().to_owned();
-        let mut poll = WorkerPoll { region, admin, build, instance: instance_id, connection: None, received: 0 };
+        let build = bulkhead_service::build::current_build().to_owned();
+        let mut poll = WorkerPoll { region, admin, build, instance_id, connection_id: None, received_order_count: 0 };
         let mut last_logged_status = None;
         loop {
             match self.call::<_, WorkerOrders>(POLL_PATH, &poll).await {
                 Ok(response) => {
-                    let is_new_connection = poll.connection.replace(response.connection) != Some(response.connection);
+                    let is_new_connection =
+                        poll.connection_id.replace(response.connection_id) != Some(response.connection_id);
                     if last_logged_status.take().is_some() || is_new_connection {
                         tracing::info!("connected to the control plane");
                     }
-                    poll.received = response.orders.len() as u64 + if is_new_connection { 0 } else { poll.received };
-                    self.jobs.apply(is_new_connection, response.orders);
+                    poll.received_order_count =
+                        response.orders.len() as u64 + if is_new_connection { 0 } else { poll.received_order_count };
+                    self.jobs.apply_orders(is_new_connection, response.orders);
                 }
                 Err(error) => {
                     if last_logged_status.replace(error.status()) != Some(error.status()) {
@@ -171,7 +174,7 @@ impl LeaderClient {
     async fn expiry_loop(&self) {
         loop {
             self.jobs.stop_expired_jobs();
-            sleep(POLL_WAIT).await;
+            sleep(LONG_POLL_TIMEOUT).await;
         }
     }
 }

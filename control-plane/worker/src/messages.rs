@@ -21,16 +21,21 @@ pub struct WorkerPoll {
     pub admin: SocketAddr,
     pub build: String,
     /// A random number that identifies the worker's process.
-    pub instance: u64,
-    /// The connection ID from the leader's last response. `received` is the number of orders received with that ID.
-    pub connection: Option<u64>,
-    pub received: u64,
+    #[serde(rename = "instance")]
+    pub instance_id: u64,
+    /// The connection ID from the leader's last response. `received_order_count` is the number of orders received with
+    /// that ID.
+    #[serde(rename = "connection")]
+    pub connection_id: Option<u64>,
+    #[serde(rename = "received")]
+    pub received_order_count: u64,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct WorkerOrders {
     /// Identifies the connection. If it differs from the ID in the poll, the worker must stop all its jobs.
-    pub connection: u64,
+    #[serde(rename = "connection")]
+    pub connection_id: u64,
     /// The orders that follow those already received.
     pub orders: Vec<JobOrder>,
 }
@@ -42,14 +47,14 @@ pub enum JobOrder {
         job: u64,
         kind: String,
         task: String,
-        cells: Vec<JobCell>,
+        cells: Vec<CellAccess>,
         bytes_per_second: u64,
         #[serde(rename = "sent")]
         sent_at: Option<Timestamp>,
     },
     Renew {
         job: u64,
-        cells: Vec<JobCell>,
+        cells: Vec<CellAccess>,
     },
     Stop {
         job: u64,
@@ -57,7 +62,8 @@ pub enum JobOrder {
 }
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-pub struct JobCell {
+#[schemars(rename = "JobCell")]
+pub struct CellAccess {
     pub cell: CellId,
     pub account: AccountId,
     pub nodes: Vec<SocketAddr>,

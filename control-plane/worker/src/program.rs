@@ -4,24 +4,24 @@ use super::{Config, Worker};
 use anyhow::Context as _;
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,
-    telemetry::{self, Identity},
+    telemetry::{self, ProcessIdentity},
 };
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
 
 /// Run a transfer worker, which copies data for moves, standbys, backups and replication.
 #[derive(Parser)]
-#[command(name = "bulkhead-worker", version = bulkhead_service::build::current())]
+#[command(name = "bulkhead-worker", version = bulkhead_service::build::current_build())]
 pub struct Arguments {
     #[command(flatten)]
-    config: config::Arguments,
+    config: config::ConfigArguments,
 }
 
 /// Runs the program with the arguments of this process.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    match Arguments::parse().config.file::<Config>() {
-        Ok(file) => shutdown::exit_code("bulkhead-worker", run(file).await),
+    match Arguments::parse().config.config_file_or_exit::<Config>() {
+        Ok(file) => shutdown::report_exit("bulkhead-worker", run(file).await),
         Err(exit_code) => exit_code,
     }
 }
@@ -29,9 +29,9 @@ pub async fn main() -> ExitCode {
 async fn run(file: &Path) -> anyhow::Result<()> {
     let config: Config = config::load(file)?;
     let env = Env::system();
-    let identity = Identity { service: "bulkhead-worker", labels: vec![("worker", config.name.clone())] };
+    let identity = ProcessIdentity { service: "bulkhead-worker", labels: vec![("worker", config.name.clone())] };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
-    open_files::raise()?;
+    open_files::raise_open_file_limit()?;
     fail_point::arm(config.admin.ip().is_loopback())?;
 
     let worker = Worker::start(config, env, telemetry.metrics()).await?;

@@ -2,7 +2,7 @@
 //! a transfer worker.
 
 use bulkhead_service::Env;
-use bulkhead_transfer::{CellClient, Throttle, call::Failure};
+use bulkhead_transfer::{CellClient, Throttle, call::TransferFailure};
 use futures::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct TaskContext<R> {
     pub throttle: Throttle,
     pub env: Env,
     /// Sends progress to the control plane without waiting.
-    pub report: Arc<dyn Fn(R) + Send + Sync>,
+    pub report_progress: Arc<dyn Fn(R) + Send + Sync>,
 }
 
 impl<R> TaskContext<R> {
@@ -51,7 +51,7 @@ impl<R> TaskContext<R> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, serde::Deserialize, thiserror::Error)]
 pub enum TaskError {
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] TransferFailure),
     /// This worker cannot run the job. Another worker may be able to, for example because it can reach the backup
     /// target.
     #[error("{0}")]

@@ -7,14 +7,14 @@ use crate::{
     replication,
     standbys::task::{CopyUnsent, UpdateStandby},
 };
-use bulkhead_transfer::copier::CopyAccount;
+use bulkhead_transfer::copier::CopyAccountJob;
 
 pub const KINDS: &[TaskKind] = &[
-    TaskKind::for_task::<CopyAccount>(),
+    TaskKind::for_task::<CopyAccountJob>(),
     TaskKind::for_task::<UpdateKeptCopy>(),
     TaskKind::for_task::<UpdateStandby>(),
     TaskKind::for_task::<CopyUnsent>(),
-    TaskKind::for_task::<backups::task::BackUp>(),
+    TaskKind::for_task::<backups::task::WriteBackup>(),
     TaskKind::for_task::<backups::task::VerifyChain>(),
     TaskKind::for_task::<backups::task::RestoreAccount>(),
     TaskKind::for_task::<backups::task::RestoreObjects>(),

@@ -6,7 +6,7 @@
 use crate::{
     Result,
     limits::ACL_BYTES_MAX,
-    manifest::{Entry, Kind},
+    manifest::{EntryKind, ManifestEntry},
 };
 use rustix::{
     fs::{self, XattrFlags},
@@ -67,12 +67,12 @@ impl Acl {
 
 /// Reads the ACLs of the file `name` in the directory `file_or_dir`, and stores them in `entry`. If `name` is empty,
 /// reads those of `file_or_dir` itself.
-pub fn read(file_or_dir: &File, name: &[u8], entry: &mut Entry) -> Result<()> {
+pub fn read(file_or_dir: &File, name: &[u8], entry: &mut ManifestEntry) -> Result<()> {
     entry.acl = get(file_or_dir, name, ACCESS_ATTRIBUTE)?;
     if let Some(acl) = &entry.acl {
         entry.mode = acl.narrow(entry.mode);
     }
-    if entry.kind == Kind::Directory {
+    if entry.kind == EntryKind::Directory {
         entry.default_acl = get(file_or_dir, name, DEFAULT_ATTRIBUTE)?;
     }
     Ok(())
@@ -96,8 +96,8 @@ fn get(file_or_dir: &File, name: &[u8], attribute: &str) -> Result<Option<Acl>> 
 }
 
 /// Removes the ACLs that a file has inherited from its directory.
-pub fn clear(file: &File, kind: Kind) -> Result<()> {
-    let default_attribute = (kind == Kind::Directory).then_some(DEFAULT_ATTRIBUTE);
+pub fn clear(file: &File, kind: EntryKind) -> Result<()> {
+    let default_attribute = (kind == EntryKind::Directory).then_some(DEFAULT_ATTRIBUTE);
     for attribute in default_attribute.into_iter().chain([ACCESS_ATTRIBUTE]) {
         match fs::fremovexattr(file, attribute) {
             Err(Errno::NODATA | Errno::NOTSUP) => {}
@@ -108,7 +108,7 @@ pub fn clear(file: &File, kind: Kind) -> Result<()> {
 }
 
 /// Sets the entry's ACLs, and with them the file's original permission bits.
-pub fn write(file: &File, entry: &Entry) -> Result<(), Errno> {
+pub fn write(file: &File, entry: &ManifestEntry) -> Result<(), Errno> {
     for (attribute, acl) in [(ACCESS_ATTRIBUTE, &entry.acl), (DEFAULT_ATTRIBUTE, &entry.default_acl)] {
         if let Some(Acl(value)) = acl {
             fs::fsetxattr(file, attribute, value, XattrFlags::empty())?;

@@ -1,19 +1,19 @@
 //! Finds archives (directories stored in a bucket by `bulkhead archive`), and reads their manifests and files.
 
 use crate::{
-    Bucket, Error, RawPath, Result,
+    BucketClient, Error, RawPath, Result,
     bucket::etag,
     limits::{ARCHIVES_LISTED_MAX, HEADER_BYTES_MAX},
-    manifest::{self, Entry, Header, Kind, Summary, Totals},
+    manifest::{self, EntryKind, FileTotals, ManifestEntry, ManifestHeader, Summary},
     names::{ArchiveName, MANIFEST_SUFFIX},
     objects::Sink,
     pipeline::{batches, process_in_order},
 };
-use bulkhead_model::text::count;
+use bulkhead_model::text::format_count;
 use bulkhead_pieces::{
     frame::Encoding,
     limits::BATCH_BYTES_MAX,
-    messages::{FetchedObject, GetObjects, Outcomes},
+    messages::{BatchOutcomes, FetchedObject, GetObjects},
 };
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -25,48 +25,48 @@ use std::{
 
 /// The header and object metadata of an archive's manifest, which lists the archive's files. The archive may be
 /// unfinished.
-pub(crate) struct ManifestHead {
+pub(crate) struct ManifestMetadata {
     pub name: ArchiveName,
-    pub header: Header,
+    pub header: ManifestHeader,
     pub header_len: u64,
     pub etag: String,
     size: u64,
 }
 
-impl ManifestHead {
-    pub fn find(bucket: &Bucket, name: &ArchiveName) -> Result<Option<Self>> {
+impl ManifestMetadata {
+    pub fn find(bucket: &BucketClient, name: &ArchiveName) -> Result<Option<Self>> {
         let (response, size) = match bucket.get_range(&name.manifest_key(), 0..HEADER_BYTES_MAX) {
             Err(error) if error.has_code(&["NoSuchKey"]) => return Ok(None),
             Err(error) if error.has_code(&["InvalidRange"]) => {
-                return Err(Error::Manifest("the object is empty".into()));
+                return Err(Error::InvalidManifest("the object is empty".into()));
             }
             other => other.map_err(|error| error.with_manifest_advice(bucket.url(&name.0)))?,
         };
 
-        let (header, header_len) = Header::parse(response.body())?;
+        let (header, header_len) = ManifestHeader::parse(response.body())?;
         Ok(Some(Self { name: name.clone(), header, header_len, etag: etag(&response)?, size }))
     }
 
-    pub fn get(bucket: &Bucket, name: &str) -> Result<Self> {
-        Self::find(bucket, &ArchiveName::new(name)?)?.ok_or_else(|| Error::NoArchive(bucket.url(name)))
+    pub fn get(bucket: &BucketClient, name: &str) -> Result<Self> {
+        Self::find(bucket, &ArchiveName::new(name)?)?.ok_or_else(|| Error::NoSuchArchive(bucket.url(name)))
     }
 }
 
 /// A finished archive.
 pub struct Archive<'b> {
-    pub(crate) bucket: &'b Bucket,
-    pub(crate) head: ManifestHead,
+    pub(crate) bucket: &'b BucketClient,
+    pub(crate) manifest: ManifestMetadata,
     pub(crate) summary: Summary,
     /// A temporary copy of the manifest's lines after the header.
     manifest_lines: File,
 }
 
 impl<'b> Archive<'b> {
-    pub fn open(bucket: &'b Bucket, name: &str) -> Result<Self> {
-        Self::load(bucket, ManifestHead::get(bucket, name)?)
+    pub fn open(bucket: &'b BucketClient, name: &str) -> Result<Self> {
+        Self::load(bucket, ManifestMetadata::get(bucket, name)?)
     }
 
-    pub(crate) fn load(bucket: &'b Bucket, head: ManifestHead) -> Result<Self> {
+    pub(crate) fn load(bucket: &'b BucketClient, head: ManifestMetadata) -> Result<Self> {
         let Some(summary) = head.header.summary.clone() else {
             return Err(Error::Conflict(format!(
                 "the archive {0} is unfinished; run `bulkhead archive create` again to finish it, or `bulkhead archive \
@@ -84,26 +84,26 @@ impl<'b> Archive<'b> {
 
         download_result.map_err(|error| error.with_manifest_advice(bucket.url(&head.name.0)))?;
         manifest::check_digest(&summary, digest)?;
-        Ok(Self { bucket, head, summary, manifest_lines })
+        Ok(Self { bucket, manifest: head, summary, manifest_lines })
     }
 
     /// Iterates over the manifest's entries. Only one of these iterators can be used at a time.
-    pub fn entries(&self) -> Result<impl Iterator<Item = Result<Entry>>> {
+    pub fn entries(&self) -> Result<impl Iterator<Item = Result<ManifestEntry>>> {
         (&self.manifest_lines).rewind().map_err(Error::TempFile)?;
-        Ok(manifest::entries(BufReader::new(&self.manifest_lines)))
+        Ok(manifest::parse_entries(BufReader::new(&self.manifest_lines)))
     }
 
-    pub(crate) fn files(&self) -> Result<impl Iterator<Item = Result<Entry>>> {
-        Ok(self.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.kind != Kind::File)))
+    pub(crate) fn files(&self) -> Result<impl Iterator<Item = Result<ManifestEntry>>> {
+        Ok(self.entries()?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.kind != EntryKind::File)))
     }
 
     /// Returns whether every file in the manifest has an object with a matching ETag. Lists the objects without reading
     /// them.
     fn has_all_files(&self) -> Result<bool> {
-        let name = &self.head.name;
-        let expected = self.files()?.map(|file| file.map(|file| (name.key(&file.path), file.etag)));
+        let name = &self.manifest.name;
+        let expected = self.files()?.map(|file| file.map(|file| (name.object_key(&file.path), file.etag)));
         let mut expected = expected.collect::<Result<BTreeMap<_, _>>>()?;
-        for object in self.bucket.listing(&name.prefix()).items() {
+        for object in self.bucket.list_objects_request(&name.prefix()).paginate() {
             let object = object?;
             if expected.remove(&object.key).is_some_and(|etag| !may_be_same(&object.e_tag, &etag)) {
                 return Ok(false);
@@ -114,19 +114,19 @@ impl<'b> Archive<'b> {
     }
 
     /// Downloads every file and checks its hash. Returns the totals of the intact files.
-    pub fn verify(&self) -> Result<Totals> {
+    pub fn verify(&self) -> Result<FileTotals> {
         let monitor = &self.bucket.monitor;
-        let mut totals = Totals::default();
+        let mut totals = FileTotals::default();
         self.report_unarchived_paths(|_| true)?;
         monitor.total_bytes.add(self.summary.totals.bytes);
 
-        let check = |files: Vec<Entry>| {
+        let check = |files: Vec<ManifestEntry>| {
             let prefetched = self.prefetch(files.iter())?;
             let mut intact_files = Vec::new();
             for file in files {
                 intact_files.extend(
                     monitor
-                        .report_file_error(&file.path, self.read(&file, &prefetched, &mut |_| Ok(())))?
+                        .report_file_error(&file.path, self.read_file(&file, &prefetched, &mut |_| Ok(())))?
                         .map(|()| file),
                 );
             }
@@ -144,7 +144,7 @@ impl<'b> Archive<'b> {
     /// Reports a problem for each selected path that `create` could not read, and warns of files that changed while
     /// they were archived.
     pub(crate) fn report_unarchived_paths(&self, is_selected: impl Fn(&RawPath) -> bool) -> Result<()> {
-        let Summary { problem_count, unreadable, .. } = &self.summary;
+        let Summary { problem_count, unreadable_paths: unreadable, .. } = &self.summary;
         let monitor = &self.bucket.monitor;
         if *problem_count == 0 {
             return Ok(());
@@ -172,31 +172,39 @@ impl<'b> Archive<'b> {
         if unlisted_count > 0 {
             let message = format!(
                 "the archive lacks {} that it does not list, because reading failed when it was created",
-                count(unlisted_count, "path")
+                format_count(unlisted_count, "path")
             );
-            monitor.report_problem(&self.bucket.url(&self.head.name.0), &message);
+            monitor.report_problem(&self.bucket.url(&self.manifest.name.0), &message);
         }
 
         Ok(())
     }
 
     /// Fetches the small files of a batch in one request, and returns their contents by key. Files that fail are
-    /// omitted; [`Self::read`] downloads them separately and reports any error.
-    pub(crate) fn prefetch<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Result<BTreeMap<String, Bytes>> {
-        let small_files = entries.filter(|entry| entry.kind == Kind::File && entry.size <= BATCH_BYTES_MAX as u64);
-        let request = GetObjects { keys: small_files.map(|file| self.head.name.key(&file.path)).collect() };
+    /// omitted; [`Self::read_file`] downloads them separately and reports any error.
+    pub(crate) fn prefetch<'e>(
+        &self,
+        entries: impl Iterator<Item = &'e ManifestEntry>,
+    ) -> Result<BTreeMap<String, Bytes>> {
+        let small_files = entries.filter(|entry| entry.kind == EntryKind::File && entry.size <= BATCH_BYTES_MAX as u64);
+        let request = GetObjects { keys: small_files.map(|file| self.manifest.name.object_key(&file.path)).collect() };
         if request.keys.len() < 2 {
             return Ok(BTreeMap::new());
         }
-        let Outcomes::<FetchedObject> { items } =
-            self.bucket.post("bulkhead-get", &request, Encoding::Plain).send_and_decode()?;
+        let BatchOutcomes::<FetchedObject> { items } =
+            self.bucket.extension_request("bulkhead-get", &request, Encoding::Plain).send_and_decode()?;
         Ok(request.keys.into_iter().zip(items).filter_map(|(key, item)| Some((key, item.ok()?.bytes))).collect())
     }
 
     /// Passes a file's contents to `sink`. The hash is checked at the end, so the bytes can be trusted only if this
     /// function succeeds.
-    pub(crate) fn read(&self, file: &Entry, prefetched: &BTreeMap<String, Bytes>, sink: Sink<'_>) -> Result<()> {
-        let key = self.head.name.key(&file.path);
+    pub(crate) fn read_file(
+        &self,
+        file: &ManifestEntry,
+        prefetched: &BTreeMap<String, Bytes>,
+        sink: Sink<'_>,
+    ) -> Result<()> {
+        let key = self.manifest.name.object_key(&file.path);
         let mut hasher = blake3::Hasher::new();
         let mut receive = |bytes: &[u8]| {
             hasher.update(bytes);
@@ -221,17 +229,17 @@ impl<'b> Archive<'b> {
 /// the archives that it finds.
 ///
 /// The boolean is true if a file is missing or was replaced, or the list of files is damaged.
-pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>> {
+pub fn list(bucket: &BucketClient, prefix: &str) -> Result<Vec<(String, ManifestHeader, bool)>> {
     let mut names = BTreeSet::new();
     let mut archives = Vec::new();
     search(bucket, prefix, &mut names)?;
 
     let inspect = |name: ArchiveName| -> Result<_> {
-        let Some(head) = ManifestHead::find(bucket, &name)? else { return Ok(None) };
+        let Some(head) = ManifestMetadata::find(bucket, &name)? else { return Ok(None) };
         let header = head.header.clone();
         let is_damaged = header.summary.is_some()
             && match Archive::load(bucket, head).and_then(|archive| archive.has_all_files()) {
-                Err(Error::Manifest(_)) => true,
+                Err(Error::InvalidManifest(_)) => true,
                 other => !other?,
             };
         Ok(Some((header, is_damaged)))
@@ -240,7 +248,7 @@ pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>
     let read = |name: String| Ok((bucket.url(&name), inspect(ArchiveName(name))));
     process_in_order(names.into_iter().map(Ok), read, |(url, head)| {
         match head {
-            Err(error @ Error::Manifest(_)) => bucket.monitor.report_problem(&url, &error),
+            Err(error @ Error::InvalidManifest(_)) => bucket.monitor.report_problem(&url, &error),
             head => archives.extend(
                 bucket
                     .monitor
@@ -253,7 +261,7 @@ pub fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<(String, Header, bool)>
         Ok(())
     })?;
 
-    archives.sort_by_key(|(_, header, _)| header.started);
+    archives.sort_by_key(|(_, header, _)| header.started_at);
     Ok(archives)
 }
 
@@ -263,8 +271,8 @@ fn may_be_same(etag: &str, other: &str) -> bool {
     etag == other || etag.contains('-') || other.contains('-')
 }
 
-fn search(bucket: &Bucket, prefix: &str, names: &mut BTreeSet<String>) -> Result<()> {
-    for page in bucket.listing(prefix).query("delimiter", "/").pages() {
+fn search(bucket: &BucketClient, prefix: &str, names: &mut BTreeSet<String>) -> Result<()> {
+    for page in bucket.list_objects_request(prefix).query("delimiter", "/").pages() {
         let page = page?;
         names.extend(
             page.entries

@@ -1,7 +1,7 @@
 //! Signs, sends and retries the requests to one bucket.
 
 use crate::{
-    Error, Monitor, Profile, Result,
+    Error, Profile, ProgressMonitor, Result,
     credentials::Credentials,
     limits::{
         ATTEMPTS_MAX, ATTEMPTS_WHILE_UNAVAILABLE_MAX, REQUEST_TIMEOUT, RESPONSE_BYTES_MAX, RETRY_PAUSE_MAX,
@@ -30,9 +30,9 @@ use std::sync::{
 use tokio::runtime::Handle;
 
 #[derive(Clone)]
-pub struct Bucket {
+pub struct BucketClient {
     pub(crate) name: String,
-    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) monitor: Arc<ProgressMonitor>,
     pub(crate) env: Env,
     /// Locked while a file is transferred in parallel parts. Only one such transfer runs at a time, to limit memory
     /// use.
@@ -45,10 +45,15 @@ pub struct Bucket {
     has_responded: Arc<AtomicBool>,
 }
 
-impl Bucket {
+impl BucketClient {
     /// Creates a client for the bucket. Sends no request.
-    pub fn new(profile: Profile, name: &str, monitor: Arc<Monitor>, env: Env) -> Result<Self> {
-        let roots = || profile.ca_bundle.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
+    pub fn new(profile: Profile, name: &str, monitor: Arc<ProgressMonitor>, env: Env) -> Result<Self> {
+        let roots = || {
+            profile
+                .ca_bundle
+                .as_deref()
+                .map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
+        };
         let roots = profile.origin.starts_with("https:").then(roots).transpose();
         let client = ExternalClient::new(roots.map_err(|error| Error::Usage(error.to_string()))?);
         let (large_transfer_lock, has_responded) = Default::default();
@@ -68,18 +73,18 @@ impl Bucket {
     }
 
     /// Starts building a request. An empty key addresses the bucket itself.
-    pub(crate) fn call<'c>(&'c self, method: Method, key: &'c str) -> RequestBuilder<'c> {
+    pub(crate) fn request<'c>(&'c self, method: Method, key: &'c str) -> RequestBuilder<'c> {
         RequestBuilder { bucket: self, key, request: Request::new(method, &self.name, key) }
     }
 
     /// Builds a `POST` for one of Bulkhead's extensions to S3. `operation` is the query parameter that selects it.
-    pub(crate) fn post(
+    pub(crate) fn extension_request(
         &self,
         operation: &'static str,
         message: &impl Serialize,
         encoding: Encoding,
     ) -> RequestBuilder<'_> {
-        self.call(Method::POST, "").query(operation, "").body(frame::encode(message, encoding))
+        self.request(Method::POST, "").query(operation, "").body(frame::encode(message, encoding))
     }
 
     pub(crate) fn back_off(&self, attempts: u32) {
@@ -90,7 +95,7 @@ impl Bucket {
 
 #[derive(Clone)]
 pub(crate) struct RequestBuilder<'c> {
-    bucket: &'c Bucket,
+    bucket: &'c BucketClient,
     key: &'c str,
     request: Request,
 }
@@ -105,7 +110,7 @@ impl RequestBuilder<'_> {
     }
 
     /// Requires that the object has this ETag, or with `None` that no object exists.
-    pub fn if_etag(self, etag: Option<&str>) -> Self {
+    pub fn require_etag(self, etag: Option<&str>) -> Self {
         match etag {
             Some(etag) => self.header("if-match", format!("\"{etag}\"")),
             None => self.header("if-none-match", "*".into()),
@@ -125,13 +130,13 @@ impl RequestBuilder<'_> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let response = self.attempt(self.bucket.profile.credentials.get(self.bucket.env.clock.wall())?);
+            let response = self.attempt(self.bucket.profile.credentials.get(self.bucket.env.clock.wall_time())?);
             let has_responded = self.bucket.has_responded.fetch_or(response.is_ok(), Relaxed);
             let max_attempts = match &response {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => ATTEMPTS_WHILE_UNAVAILABLE_MAX,
                 Ok(response) if responses::is_retryable(response.status(), response.body()) => ATTEMPTS_MAX,
                 Err(ClientError::Unreachable(_)) if has_responded => ATTEMPTS_WHILE_UNAVAILABLE_MAX,
-                Ok(_) | Err(ClientError::Untrusted(_) | ClientError::InvalidRequest(_)) => 1,
+                Ok(_) | Err(ClientError::CertificateRejected(_) | ClientError::InvalidRequest(_)) => 1,
                 Err(_) => ATTEMPTS_MAX,
             };
 
@@ -171,11 +176,11 @@ impl RequestBuilder<'_> {
     }
 
     fn attempt(&self, credentials: Credentials) -> Result<Response<Bytes>, ClientError> {
-        let Bucket { profile, client, runtime, env, monitor, .. } = self.bucket;
+        let BucketClient { profile, client, runtime, env, monitor, .. } = self.bucket;
         let Credentials { access_key_id, secret_access_key, session_token } = credentials;
         let signer = Signer { region: profile.region.clone(), access_key_id, secret_access_key };
         let unsigned = self.request.clone().session_token(session_token);
-        let mut request = unsigned.sign(&signer, &profile.origin, env.clock.wall())?;
+        let mut request = unsigned.sign(&signer, &profile.origin, env.clock.wall_time())?;
 
         let body_len = request.body().len();
         if !request.method().is_safe() {

@@ -1,13 +1,13 @@
 //! Reads and changes a bucket's deduplication setting, and estimates its effect.
 
 use crate::{
-    Bucket, Result,
+    BucketClient, Result,
     bucket::{header, md5},
     limits::{INLINE_BYTES_MAX, SAMPLE_PIECES_MAX},
     pipeline::{batches, process_in_order},
 };
 use bulkhead_pieces::{FingerprintKey, cut, is_zeros};
-use bulkhead_s3_client::responses::Entry as ResponseEntry;
+use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
 use http::Method;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use std::collections::HashMap;
 
 const ROOT_ELEMENT: &str = "DeduplicationConfiguration";
 
-pub fn set_enabled(bucket: &Bucket, enabled: bool) -> Result<()> {
+pub fn set_enabled(bucket: &BucketClient, enabled: bool) -> Result<()> {
     let body =
         format!("<{ROOT_ELEMENT}><Status>{}</Status></{ROOT_ELEMENT}>", if enabled { "Enabled" } else { "Disabled" });
     // Read the setting first to check that the server supports it. A server that ignores the parameter would treat the
@@ -25,7 +25,7 @@ pub fn set_enabled(bucket: &Bucket, enabled: bool) -> Result<()> {
         .or_else(|error| if error.has_code(&["AccessDenied"]) { Ok(()) } else { Err(error) })?;
 
     bucket
-        .call(Method::PUT, "")
+        .request(Method::PUT, "")
         .query("deduplication", "")
         .content_md5(md5(body.as_bytes()))
         .body(body)
@@ -33,14 +33,14 @@ pub fn set_enabled(bucket: &Bucket, enabled: bool) -> Result<()> {
         .map(drop)
 }
 
-pub(crate) fn is_enabled(bucket: &Bucket) -> Result<bool> {
+pub(crate) fn is_enabled(bucket: &BucketClient) -> Result<bool> {
     #[derive(Deserialize)]
     struct Configuration {
         #[serde(rename = "Status", default)]
         status: String,
     }
     let Configuration { status } =
-        bucket.call(Method::GET, "").query("deduplication", "").send_and_parse_xml(ROOT_ELEMENT)?;
+        bucket.request(Method::GET, "").query("deduplication", "").send_and_parse_xml(ROOT_ELEMENT)?;
     Ok(status == "Enabled")
 }
 
@@ -52,9 +52,9 @@ pub struct Status {
     pub stored_bytes: Option<u64>,
 }
 
-pub fn status(bucket: &Bucket) -> Result<Status> {
+pub fn status(bucket: &BucketClient) -> Result<Status> {
     let enabled = is_enabled(bucket)?;
-    let response = bucket.call(Method::HEAD, "").send()?;
+    let response = bucket.request(Method::HEAD, "").send()?;
     let size = |name| header(&response, name)?.parse().ok();
     Ok(Status {
         enabled,
@@ -73,7 +73,7 @@ pub struct Estimate {
 /// Estimates the stored size after deduplication, by downloading the current objects under `prefix` and counting their
 /// distinct pieces (content-defined units of deduplication). Objects that cannot be deduplicated or read count with
 /// their full size.
-pub fn estimate(bucket: &Bucket, prefix: &str) -> Result<Estimate> {
+pub fn estimate(bucket: &BucketClient, prefix: &str) -> Result<Estimate> {
     let sample = Mutex::default();
     let mut total = Estimate::default();
     let scan_all = |objects: Vec<ResponseEntry>| {
@@ -87,23 +87,32 @@ pub fn estimate(bucket: &Bucket, prefix: &str) -> Result<Estimate> {
         objects.iter().map(sizes).collect::<Result<Vec<_>>>()
     };
 
-    process_in_order(batches(bucket.listing(prefix).items(), |object| object.size), scan_all, |sizes| {
-        for (size, unscanned_bytes) in sizes {
-            total.objects += 1;
-            total.logical_bytes += size;
-            total.estimated_stored_bytes += unscanned_bytes;
-        }
-        Ok(())
-    })?;
+    process_in_order(
+        batches(bucket.list_objects_request(prefix).paginate(), |object| object.size),
+        scan_all,
+        |sizes| {
+            for (size, unscanned_bytes) in sizes {
+                total.objects += 1;
+                total.logical_bytes += size;
+                total.estimated_stored_bytes += unscanned_bytes;
+            }
+            Ok(())
+        },
+    )?;
 
     total.estimated_stored_bytes =
         total.logical_bytes.min(total.estimated_stored_bytes + sample.lock().estimated_bytes());
     Ok(total)
 }
 
-fn scan(bucket: &Bucket, object: &ResponseEntry, sample: &Mutex<PieceSample>, scanned_bytes: &mut u64) -> Result<()> {
+fn scan(
+    bucket: &BucketClient,
+    object: &ResponseEntry,
+    sample: &Mutex<PieceSample>,
+    scanned_bytes: &mut u64,
+) -> Result<()> {
     if object.size <= INLINE_BYTES_MAX
-        || header(&bucket.call(Method::HEAD, &object.key).send()?, "x-amz-server-side-encryption")
+        || header(&bucket.request(Method::HEAD, &object.key).send()?, "x-amz-server-side-encryption")
             .is_some_and(|kind| kind != "AES256")
     {
         return Ok(());
@@ -114,7 +123,7 @@ fn scan(bucket: &Bucket, object: &ResponseEntry, sample: &Mutex<PieceSample>, sc
         bucket.monitor.done_bytes.add(bytes.len() as u64);
         data.extend_from_slice(bytes);
         let mut consumed_bytes = 0;
-        for piece in cut(&data, *scanned_bytes + data.len() as u64 == object.size) {
+        for piece in split_into_pieces(&data, *scanned_bytes + data.len() as u64 == object.size) {
             consumed_bytes += piece.len();
             if !is_zeros(piece) {
                 let hash = FingerprintKey([0; 32]).fingerprint(piece).prefix();

@@ -4,15 +4,15 @@
 //! The archive manifest is deleted last, so that an interrupted deletion can be run again.
 
 use crate::{
-    Archive, Bucket, Error, RawPath, Result,
-    archive::ManifestHead,
+    Archive, BucketClient, Error, RawPath, Result,
+    archive::ManifestMetadata,
     bucket::{header, md5},
     create::claim,
-    manifest::Entry,
+    manifest::ManifestEntry,
     names::ArchiveName,
     pipeline::{batches, process_in_order},
 };
-use bulkhead_s3_client::responses::{Entry as Listed, S3Error};
+use bulkhead_s3_client::responses::{ListingEntry as Listed, S3Error};
 use http::Method;
 use quick_xml::escape::escape;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ pub struct DeleteReport {
 
 /// The objects that a deletion may remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum DeleteScope {
     /// The objects that the archive manifest lists.
     Listed,
     /// Everything under the prefix of an unfinished archive.
@@ -37,28 +37,31 @@ pub enum Scope {
     Forced,
 }
 
-pub fn delete(bucket: &Bucket, name: &str, scope: Scope) -> Result<DeleteReport> {
+pub fn delete(bucket: &BucketClient, name: &str, scope: DeleteScope) -> Result<DeleteReport> {
     let archive_name = ArchiveName::new(name)?;
     let etag = match scope {
-        Scope::Listed => remove_listed(&Archive::open(bucket, name)?)?,
-        Scope::Unfinished => {
-            let head = ManifestHead::get(bucket, name)?;
+        DeleteScope::Listed => remove_listed(&Archive::open(bucket, name)?)?,
+        DeleteScope::Unfinished => {
+            let head = ManifestMetadata::get(bucket, name)?;
             if head.header.summary.is_some() {
                 let url = bucket.url(&archive_name.0);
                 return Err(Error::Conflict(format!("the archive {url} is finished; to delete it, omit --unfinished")));
             }
             remove_prefix(bucket, &archive_name, head.header.directory, &head.etag)?
         }
-        Scope::Forced => {
-            let etag = bucket.etag(&archive_name.manifest_key())?.ok_or_else(|| Error::NoArchive(bucket.url(name)))?;
+        DeleteScope::Forced => {
+            let etag = bucket
+                .fetch_etag(&archive_name.manifest_key())?
+                .ok_or_else(|| Error::NoSuchArchive(bucket.url(name)))?;
             remove_prefix(bucket, &archive_name, RawPath::default(), &etag)?
         }
     };
 
-    let versions_remain = match bucket.call(Method::DELETE, &archive_name.manifest_key()).if_etag(Some(&etag)).send() {
-        Err(error) if error.has_code(&["NoSuchKey"]) => false,
-        response => header(&response?, "x-amz-delete-marker") == Some("true"),
-    };
+    let versions_remain =
+        match bucket.request(Method::DELETE, &archive_name.manifest_key()).require_etag(Some(&etag)).send() {
+            Err(error) if error.has_code(&["NoSuchKey"]) => false,
+            response => header(&response?, "x-amz-delete-marker") == Some("true"),
+        };
     Ok(DeleteReport { versions_remain, other_objects_remain: !bucket.is_prefix_empty(&archive_name.prefix())? })
 }
 
@@ -72,13 +75,13 @@ fn remove_listed(archive: &Archive<'_>) -> Result<String> {
     let mut files = archive.files()?;
     files.by_ref().take(1).try_for_each(|first| remove_files(archive, &[first?]))?;
     process_in_order(batches(files, |_| 0), |batch| remove_files(archive, &batch), Ok)?;
-    Ok(archive.head.etag.clone())
+    Ok(archive.manifest.etag.clone())
 }
 
 /// Deletes the files' objects. An object with another ETag is deleted too if it still has the file's contents.
-fn remove_files(archive: &Archive<'_>, files: &[Entry]) -> Result<()> {
+fn remove_files(archive: &Archive<'_>, files: &[ManifestEntry]) -> Result<()> {
     let bucket = archive.bucket;
-    let object_key = |file: &Entry| archive.head.name.key(&file.path);
+    let object_key = |file: &ManifestEntry| archive.manifest.name.object_key(&file.path);
     let replaced_keys = remove(bucket, files.iter().map(|file| (object_key(file), file.etag.clone())))?;
 
     for file in files {
@@ -94,9 +97,9 @@ fn remove_files(archive: &Archive<'_>, files: &[Entry]) -> Result<()> {
 }
 
 /// The current ETag of a file's object, if the object still has the file's contents.
-fn etag_if_unchanged(archive: &Archive<'_>, file: &Entry, key: &str) -> Result<Option<String>> {
-    let compare = |etag| archive.read(file, &BTreeMap::new(), &mut |_| Ok(())).map(|()| etag);
-    match archive.bucket.etag(key).and_then(compare) {
+fn etag_if_unchanged(archive: &Archive<'_>, file: &ManifestEntry, key: &str) -> Result<Option<String>> {
+    let compare = |etag| archive.read_file(file, &BTreeMap::new(), &mut |_| Ok(())).map(|()| etag);
+    match archive.bucket.fetch_etag(key).and_then(compare) {
         Err(Error::ContentMismatch | Error::Rejected { status: 404 | 416, .. }) => Ok(None),
         other => other,
     }
@@ -104,7 +107,7 @@ fn etag_if_unchanged(archive: &Archive<'_>, file: &Entry, key: &str) -> Result<O
 
 /// Deletes all objects under the archive's prefix. Returns the ETag of the claim (a header-only manifest) that has
 /// replaced the archive manifest.
-fn remove_prefix(bucket: &Bucket, name: &ArchiveName, directory: RawPath, etag: &str) -> Result<String> {
+fn remove_prefix(bucket: &BucketClient, name: &ArchiveName, directory: RawPath, etag: &str) -> Result<String> {
     // Take over the claim first, so that a `create` that is still running cannot finish an archive whose files were
     // deleted.
     let claim = claim::write_claim(bucket, name, directory, Some(etag))?;
@@ -114,7 +117,7 @@ fn remove_prefix(bucket: &Bucket, name: &ArchiveName, directory: RawPath, etag: 
         bucket.monitor.done_bytes.add(objects.iter().map(|object| object.size).sum());
         remove(bucket, objects.into_iter().map(|object| (object.key, object.e_tag))).map(drop)
     };
-    process_in_order(batches(bucket.listing(&name.prefix()).items(), |_| 0), remove_batch, Ok)?;
+    process_in_order(batches(bucket.list_objects_request(&name.prefix()).paginate(), |_| 0), remove_batch, Ok)?;
     Ok(claim.etag)
 }
 
@@ -125,11 +128,11 @@ struct DeleteResult {
 }
 
 /// Deletes the objects with these keys and ETags in one request. Returns the keys of those that have another ETag.
-fn remove(bucket: &Bucket, objects: impl IntoIterator<Item = (String, String)>) -> Result<BTreeSet<String>> {
+fn remove(bucket: &BucketClient, objects: impl IntoIterator<Item = (String, String)>) -> Result<BTreeSet<String>> {
     let element =
         |(key, etag): (String, String)| format!("<Object><Key>{}</Key><ETag>\"{etag}\"</ETag></Object>", escape(&key));
     let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", objects.into_iter().map(element).collect::<String>());
-    let call = bucket.call(Method::POST, "").query("delete", "").content_md5(md5(body.as_bytes())).body(body);
+    let call = bucket.request(Method::POST, "").query("delete", "").content_md5(md5(body.as_bytes())).body(body);
     let DeleteResult { errors } = call.send_and_parse_xml("DeleteResult")?;
 
     let mut replaced_keys = BTreeSet::new();

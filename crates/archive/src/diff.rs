@@ -2,8 +2,8 @@
 
 use crate::{
     Archive, RawPath, Result,
-    manifest::{Entry, Kind, join_by_path},
-    tree::{Tree, is_unchanged},
+    manifest::{EntryKind, ManifestEntry, join_by_path},
+    tree::{DirectoryTree, is_unchanged},
 };
 use serde::Serialize;
 use std::path::Path;
@@ -22,17 +22,17 @@ pub fn diff_archives(old: &Archive<'_>, new: &Archive<'_>, report: ReportFn<'_>)
 }
 
 pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: ReportFn<'_>) -> Result<()> {
-    let mut tree = Tree::open(directory)?;
+    let mut tree = DirectoryTree::open(directory)?;
     let monitor = &archive.bucket.monitor;
     for pair in join_by_path(archive.entries()?, tree.walk(monitor)) {
         let mut pair = pair?;
         if let (Some(old), Some(new)) = &mut pair
-            && (new.kind, new.size) == (Kind::File, old.size)
+            && (new.kind, new.size) == (EntryKind::File, old.size)
         {
-            let hash = if is_unchanged(old, new, archive.head.header.started) {
+            let hash = if is_unchanged(old, new, archive.manifest.header.started_at) {
                 Ok(old.blake3.clone())
             } else {
-                tree.hash(&new.path)
+                tree.hash_file(&new.path)
             };
             let Some(hash) = monitor.report_file_error(&new.path, hash)? else { continue };
             new.blake3 = hash;
@@ -44,17 +44,19 @@ pub fn diff_directory(archive: &Archive<'_>, directory: &Path, report: ReportFn<
     Ok(())
 }
 
-fn compare(pair: (Option<Entry>, Option<Entry>)) -> Option<Change> {
+fn compare(pair: (Option<ManifestEntry>, Option<ManifestEntry>)) -> Option<Change> {
     // A directory's mtime is ignored, because it only reflects changes to its entries.
-    let metadata = |entry: &Entry| {
-        let mtime = (entry.kind != Kind::Directory).then_some(entry.mtime);
+    let metadata = |entry: &ManifestEntry| {
+        let mtime = (entry.kind != EntryKind::Directory).then_some(entry.mtime);
         (entry.mode, entry.uid, entry.gid, mtime, entry.acl.clone(), entry.default_acl.clone())
     };
 
     let (entry, change) = match pair {
         (None, new) => (new?, "added"),
         (Some(old), None) => (old, "removed"),
-        (Some(old), Some(new)) if (old.kind, &old.blake3, &old.target) != (new.kind, &new.blake3, &new.target) => {
+        (Some(old), Some(new))
+            if (old.kind, &old.blake3, &old.symlink_target) != (new.kind, &new.blake3, &new.symlink_target) =>
+        {
             (new, "modified")
         }
         (Some(old), Some(new)) if metadata(&old) != metadata(&new) && !new.path.0.is_empty() => (new, "metadata"),

@@ -14,7 +14,7 @@ pub enum Error {
     #[error("{0}")]
     Conflict(String),
     #[error("{0} is not an archive; `bulkhead archive list` shows the archives of a bucket")]
-    NoArchive(String),
+    NoSuchArchive(String),
     #[error("{request} failed: {source}; check the connection to {endpoint}")]
     Connection { request: String, endpoint: String, source: Box<ClientError> },
     #[error("{request} failed with {status} {code}: {message}")]
@@ -22,7 +22,7 @@ pub enum Error {
     #[error("the server sent an invalid {0}; check that the endpoint is a Bulkhead fleet that supports deduplication")]
     InvalidResponse(&'static str),
     #[error("the archive manifest is invalid: {0}")]
-    Manifest(String),
+    InvalidManifest(String),
     #[error(
         "cannot read the manifest of {url}: {source}. If the manifest is damaged, download the files with `aws s3 cp \
          --recursive {url}/ DIRECTORY`, or delete the archive with `bulkhead archive delete --force`"
@@ -67,13 +67,13 @@ impl Error {
             Self::Rejected { status, .. } => *status != 503 && !self.has_code(&["ExpiredToken", "InvalidAccessKeyId"]),
             // The server closes the connection if it finds damage after the response has started.
             Self::Connection { source, .. } => {
-                matches!(**source, ClientError::ConnectionLost(_) | ClientError::Malformed(_))
+                matches!(**source, ClientError::ConnectionLost(_) | ClientError::MalformedResponse(_))
             }
             Self::Usage(_)
             | Self::Conflict(_)
-            | Self::NoArchive(_)
+            | Self::NoSuchArchive(_)
             | Self::InvalidResponse(_)
-            | Self::Manifest(_)
+            | Self::InvalidManifest(_)
             | Self::Directory { .. }
             | Self::TempFile(_) => false,
         }
@@ -84,14 +84,14 @@ impl Error {
         match self {
             Self::Usage(_) => "usage",
             Self::UnreadableManifest { source, .. } => source.code(),
-            Self::Connection { source, .. } if source.certainly_not_sent() => "unreachable",
+            Self::Connection { source, .. } if source.is_certainly_unsent() => "unreachable",
             Self::Connection { .. } => "no_response",
             Self::Rejected { status: 403, .. } => "unauthorized",
             Self::Rejected { .. }
             | Self::Conflict(_)
-            | Self::NoArchive(_)
+            | Self::NoSuchArchive(_)
             | Self::InvalidResponse(_)
-            | Self::Manifest(_)
+            | Self::InvalidManifest(_)
             | Self::ContentMismatch
             | Self::Directory { .. }
             | Self::TempFile(_)

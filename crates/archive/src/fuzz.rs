@@ -2,7 +2,7 @@
 
 use crate::{
     limits::KEY_BYTES_MAX,
-    manifest::{self, Entry, Header, Kind},
+    manifest::{self, EntryKind, ManifestEntry, ManifestHeader},
     names::{ArchiveName, MANIFEST_SUFFIX},
 };
 use std::{
@@ -16,21 +16,22 @@ pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("archive_manifests", archiv
 
 /// Checks that every accepted entry is inside a directory of the archive, has a unique key, and survives a round trip.
 fn archive_manifest(input: &[u8]) {
-    let Ok((_, len)) = Header::parse(input) else { return };
+    let Ok((_, len)) = ManifestHeader::parse(input) else { return };
     let mut directories = BTreeSet::new();
     let mut keys = BTreeSet::new();
-    for entry in manifest::entries(&input[len as usize..]).map_while(Result::ok) {
+    for entry in manifest::parse_entries(&input[len as usize..]).map_while(Result::ok) {
         let path = Path::new(OsStr::from_bytes(&entry.path.0));
         assert!(path.components().all(|component| matches!(component, Component::Normal(_))));
         assert!(path.parent().is_none_or(|parent| directories.contains(parent)));
-        if entry.kind == Kind::Directory {
+        if entry.kind == EntryKind::Directory {
             directories.insert(path.to_owned());
         }
 
-        let key = ArchiveName("name".into()).key(&entry.path);
+        let key = ArchiveName("name".into()).object_key(&entry.path);
         assert!(key.len() <= KEY_BYTES_MAX && !key.ends_with(MANIFEST_SUFFIX) && keys.insert(key));
-        let reparsed: Entry = serde_json::from_slice(&manifest::encode_line(&entry)).expect("a written entry is valid");
-        assert_eq!(reparsed, Entry { line_range: 0..0, ..entry });
+        let reparsed: ManifestEntry =
+            serde_json::from_slice(&manifest::encode_line(&entry)).expect("a written entry is valid");
+        assert_eq!(reparsed, ManifestEntry { line_range: 0..0, ..entry });
     }
 }
 
@@ -42,8 +43,8 @@ fn fuzz_corpus_does_not_crash_parsers() {
 #[test]
 fn format_1_round_trips_unchanged() {
     let golden = include_bytes!("../../../tests/fuzz/seeds/archive_manifests/format-1");
-    let (header, len) = Header::parse(golden).expect("a header");
-    let entries =
-        manifest::entries(&golden[len as usize..]).flat_map(|entry| manifest::encode_line(&entry.expect("an entry")));
+    let (header, len) = ManifestHeader::parse(golden).expect("a header");
+    let entries = manifest::parse_entries(&golden[len as usize..])
+        .flat_map(|entry| manifest::encode_line(&entry.expect("an entry")));
     assert_eq!(manifest::encode_line(&header).into_iter().chain(entries).collect::<Vec<_>>(), golden);
 }

@@ -27,12 +27,12 @@ mod restore;
 mod tree;
 
 pub use archive::{Archive, list};
-pub use bucket::Bucket;
+pub use bucket::BucketClient;
 pub use create::{CreateReport, create};
-pub use delete::{DeleteReport, Scope, delete};
+pub use delete::{DeleteReport, DeleteScope, delete};
 pub use diff::{Change, diff_archives, diff_directory};
 pub use error::{Error, Result};
-pub use monitor::{Monitor, Problems};
-pub use names::{RawPath, Url};
-pub use profile::{Overrides, Profile};
+pub use monitor::{Problems, ProgressMonitor};
+pub use names::{RawPath, S3Url};
+pub use profile::{Profile, ProfileOverrides};
 pub use restore::restore;

@@ -1,5 +1,5 @@
-//! The archive manifest: a [`Header`] and the [entries](Entry) in the byte order of their paths, each as one line of
-//! JSON.
+//! The archive manifest: a [`ManifestHeader`] and the [entries](ManifestEntry) in the byte order of their paths, each
+//! as one line of JSON.
 //!
 //! Any client that can write to the bucket can write an archive manifest, so readers treat it as untrusted input.
 
@@ -21,11 +21,12 @@ use std::{
 pub(crate) const FORMAT: u32 = 1;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Header {
+pub struct ManifestHeader {
     pub bulkhead_archive: u32,
     /// Random for each run of `create`.
     pub id: String,
-    pub started: Timestamp,
+    #[serde(rename = "started")]
+    pub started_at: Timestamp,
     pub directory: RawPath,
     /// Whether the entries record their ACLs. Earlier clients did not record them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -37,12 +38,13 @@ pub struct Header {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Summary {
     #[serde(flatten)]
-    pub totals: Totals,
+    pub totals: FileTotals,
     /// The number of files that could not be read, or that changed while they were read.
     pub problem_count: u64,
     /// The first paths that could not be read, as many as fit in the header.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unreadable: Vec<RawPath>,
+    #[serde(rename = "unreadable")]
+    pub unreadable_paths: Vec<RawPath>,
     /// The digest of all lines after the header.
     pub sha256: String,
     /// The relative key and the ETag of the first file. A deletion of the archive removes this file first.
@@ -52,19 +54,19 @@ pub struct Summary {
 
 /// The number and total size of regular files.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Totals {
+pub struct FileTotals {
     pub files: u64,
     pub bytes: u64,
 }
 
-impl Totals {
-    pub(crate) fn add(&mut self, entry: &Entry) {
-        self.files += u64::from(entry.kind == Kind::File);
+impl FileTotals {
+    pub(crate) fn add(&mut self, entry: &ManifestEntry) {
+        self.files += u64::from(entry.kind == EntryKind::File);
         self.bytes = self.bytes.saturating_add(entry.size);
     }
 }
 
-impl Header {
+impl ManifestHeader {
     /// Parses the first line of `bytes`, and returns its length too.
     pub(crate) fn parse(bytes: &[u8]) -> Result<(Self, u64)> {
         let line = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -78,7 +80,7 @@ impl Header {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum EntryKind {
     #[default]
     File,
     Directory,
@@ -87,10 +89,10 @@ pub enum Kind {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ManifestEntry {
     /// Empty for the top directory. The paths of other directories end with a slash.
     pub path: RawPath,
-    pub kind: Kind,
+    pub kind: EntryKind,
     /// The permission bits. If the file has an ACL, they are reduced to those that are safe to restore without it.
     pub mode: u32,
     pub uid: u32,
@@ -113,7 +115,8 @@ pub struct Entry {
     pub hard_link_id: Option<(u64, u64)>,
     /// The target of a symbolic link.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<RawPath>,
+    #[serde(rename = "target")]
+    pub symlink_target: Option<RawPath>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) acl: Option<Acl>,
     /// The ACL that new files in a directory inherit.
@@ -124,22 +127,22 @@ pub struct Entry {
     pub(crate) line_range: Range<u64>,
 }
 
-impl Entry {
+impl ManifestEntry {
     /// Whether the file changed while it was read.
     pub(crate) fn changed_while_read(&self) -> bool {
-        self.kind == Kind::File && self.inode_and_ctime.is_none()
+        self.kind == EntryKind::File && self.inode_and_ctime.is_none()
     }
 
     fn is_valid_after(&self, previous_path: Option<&RawPath>) -> bool {
         let Self { path, kind, .. } = self;
         let is_in_order = match previous_path {
-            None => path.0.is_empty() && *kind == Kind::Directory,
+            None => path.0.is_empty() && *kind == EntryKind::Directory,
             // In sorted order, the previous entry is the parent or is below the parent.
             Some(previous_path) => {
                 previous_path < path
-                    && previous_path.0.starts_with(path.split().0)
-                    && is_relative(path.trimmed())
-                    && path.0.ends_with(b"/") == (*kind == Kind::Directory)
+                    && previous_path.0.starts_with(path.split_parent_and_name().0)
+                    && is_relative(path.without_trailing_slash())
+                    && path.0.ends_with(b"/") == (*kind == EntryKind::Directory)
             }
         };
 
@@ -150,8 +153,8 @@ impl Entry {
             && self.mode <= 0o7777
             && self.mtime.1 < 1_000_000_000
             && self.uid.max(self.gid) < u32::MAX
-            && self.target.is_some() == (*kind == Kind::Symlink)
-            && if *kind == Kind::File { has_valid_etag } else { self.size == 0 && self.hard_link_id.is_none() }
+            && self.symlink_target.is_some() == (*kind == EntryKind::Symlink)
+            && if *kind == EntryKind::File { has_valid_etag } else { self.size == 0 && self.hard_link_id.is_none() }
     }
 }
 
@@ -162,7 +165,7 @@ pub(crate) fn encode_line(value: &impl Serialize) -> Vec<u8> {
 }
 
 fn invalid(reason: impl ToString) -> Error {
-    Error::Manifest(reason.to_string())
+    Error::InvalidManifest(reason.to_string())
 }
 
 pub(crate) fn check_digest(summary: &Summary, lines_digest: Sha256) -> Result<()> {
@@ -171,7 +174,7 @@ pub(crate) fn check_digest(summary: &Summary, lines_digest: Sha256) -> Result<()
 }
 
 /// Parses the lines after the header. Every path is relative, and follows the entry of its parent directory.
-pub(crate) fn entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<Entry>> {
+pub(crate) fn parse_entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<ManifestEntry>> {
     let mut line = Vec::new();
     let mut previous_path = None;
     let mut offset = 0;
@@ -182,7 +185,8 @@ pub(crate) fn entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<En
             return Ok(None);
         }
 
-        let entry = Entry { line_range: offset..offset + len, ..serde_json::from_slice(&line).map_err(invalid)? };
+        let entry =
+            ManifestEntry { line_range: offset..offset + len, ..serde_json::from_slice(&line).map_err(invalid)? };
         if !entry.is_valid_after(previous_path.as_ref()) {
             return Err(invalid(format!("the entry \"{}\" is unsafe, out of order or malformed", entry.path)));
         }
@@ -197,9 +201,9 @@ pub(crate) fn entries(mut lines: impl BufRead) -> impl Iterator<Item = Result<En
 
 /// Pairs the entries of two sorted streams by path.
 pub(crate) fn join_by_path(
-    old: impl Iterator<Item = Result<Entry>>,
-    new: impl Iterator<Item = Result<Entry>>,
-) -> impl Iterator<Item = Result<(Option<Entry>, Option<Entry>)>> {
+    old: impl Iterator<Item = Result<ManifestEntry>>,
+    new: impl Iterator<Item = Result<ManifestEntry>>,
+) -> impl Iterator<Item = Result<(Option<ManifestEntry>, Option<ManifestEntry>)>> {
     let mut old = old.fuse().peekable();
     let mut new = new.fuse().peekable();
     std::iter::from_fn(move || {

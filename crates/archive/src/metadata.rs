@@ -1,7 +1,7 @@
 //! Restores the owner, permissions and mtime of a file. A restored file is never accessible to more users than the
 //! original.
 
-use crate::{Archive, Result, acl, manifest::Entry};
+use crate::{Archive, Result, acl, manifest::ManifestEntry};
 use rustix::{
     fs::{self, AtFlags, Gid, Mode, Timespec, Timestamps, UTIME_OMIT, Uid},
     io::Errno,
@@ -21,18 +21,18 @@ impl<'a> MetadataRestorer<'a> {
     }
 
     /// Whether an existing file has all the metadata that this process can restore.
-    pub fn matches(&self, existing: &Entry, entry: &Entry) -> bool {
+    pub fn matches(&self, existing: &ManifestEntry, entry: &ManifestEntry) -> bool {
         let acl = entry.acl.as_ref().filter(|_| existing.gid == entry.gid);
         (existing.mtime, existing.mode, existing.acl.as_ref())
             == (entry.mtime, safe_mode(entry, existing.uid, existing.gid), acl)
             && (!self.is_root || (existing.uid, existing.gid) == (entry.uid, entry.gid))
     }
 
-    pub fn restore(&self, file: &File, entry: &Entry) -> Result<()> {
+    pub fn restore(&self, file: &File, entry: &ManifestEntry) -> Result<()> {
         let (uid, gid) = self.set_owner(file, entry)?;
 
         // Remove any inherited ACL first, because setting the mode could enable the permissions that it grants.
-        if self.archive.head.header.has_acls {
+        if self.archive.manifest.header.has_acls {
             acl::clear(file, entry.kind)?;
         }
         fs::fchmod(file, Mode::from_raw_mode(safe_mode(entry, uid, gid)))?;
@@ -47,7 +47,7 @@ impl<'a> MetadataRestorer<'a> {
         Ok(fs::futimens(file, &times(entry))?)
     }
 
-    pub fn restore_symlink(&self, parent: &File, name: &str, entry: &Entry) -> Result<()> {
+    pub fn restore_symlink(&self, parent: &File, name: &str, entry: &ManifestEntry) -> Result<()> {
         if self.is_root {
             let uid = Uid::from_raw(entry.uid);
             let gid = Gid::from_raw(entry.gid);
@@ -63,7 +63,7 @@ impl<'a> MetadataRestorer<'a> {
 
     /// Returns the resulting owner and group. Users other than root can set only the group, and only to one of their
     /// own.
-    fn set_owner(&self, file: &File, entry: &Entry) -> Result<(u32, u32)> {
+    fn set_owner(&self, file: &File, entry: &ManifestEntry) -> Result<(u32, u32)> {
         let existing = file.metadata()?;
         let uid = if self.is_root { entry.uid } else { existing.uid() };
         if (existing.uid(), existing.gid()) == (uid, entry.gid) {
@@ -81,7 +81,7 @@ impl<'a> MetadataRestorer<'a> {
 
     /// Reports a failure to set an owner or ACL as a problem. The restored file is kept, because such failures are
     /// expected in a container that maps only some user ids.
-    fn report_failure(&self, entry: &Entry, attribute: &str, result: Result<(), Errno>) {
+    fn report_failure(&self, entry: &ManifestEntry, attribute: &str, result: Result<(), Errno>) {
         if let Err(error) = result {
             self.archive.bucket.monitor.report_problem(&entry.path, &format!("cannot set the {attribute}: {error}"));
         }
@@ -89,7 +89,7 @@ impl<'a> MetadataRestorer<'a> {
 }
 
 /// Returns the entry's mode, without the permissions that would grant more access with this owner and group.
-fn safe_mode(entry: &Entry, uid: u32, gid: u32) -> u32 {
+fn safe_mode(entry: &ManifestEntry, uid: u32, gid: u32) -> u32 {
     let mut mode = entry.mode;
     if (uid, gid) != (entry.uid, entry.gid) {
         mode &= !SET_ID_BITS;
@@ -105,7 +105,7 @@ fn safe_mode(entry: &Entry, uid: u32, gid: u32) -> u32 {
     mode
 }
 
-fn times(entry: &Entry) -> Timestamps {
+fn times(entry: &ManifestEntry) -> Timestamps {
     let last_modification = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.into() };
     Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification }
 }

@@ -43,7 +43,7 @@ struct Problem {
     is_file_stored: bool,
 }
 
-pub struct Monitor {
+pub struct ProgressMonitor {
     /// The bytes of files that have been processed, and their total. The total is an estimate, or 0 if unknown.
     pub done_bytes: Counter,
     pub total_bytes: Counter,
@@ -53,7 +53,7 @@ pub struct Monitor {
     print: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-impl Monitor {
+impl ProgressMonitor {
     pub fn new(print: impl Fn(&str) + Send + Sync + 'static) -> Self {
         let (done_bytes, total_bytes, sent_bytes, problems) = Default::default();
         Self { done_bytes, total_bytes, sent_bytes, problems, print: Box::new(print) }

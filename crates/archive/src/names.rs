@@ -17,12 +17,12 @@ const RESERVED: &str = ".bulkhead-";
 
 /// `s3://BUCKET[/PATH]`.
 #[derive(Debug, Clone)]
-pub struct Url {
+pub struct S3Url {
     pub bucket: String,
     pub path: String,
 }
 
-impl FromStr for Url {
+impl FromStr for S3Url {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -34,7 +34,7 @@ impl FromStr for Url {
     }
 }
 
-impl fmt::Display for Url {
+impl fmt::Display for S3Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "s3://{}{}{}", self.bucket, if self.path.is_empty() { "" } else { "/" }, self.path)
     }
@@ -64,7 +64,7 @@ impl ArchiveName {
         format!("{}/", self.0)
     }
 
-    pub fn key(&self, path: &RawPath) -> String {
+    pub fn object_key(&self, path: &RawPath) -> String {
         self.prefix() + &self.relative_key(path)
     }
 
@@ -94,19 +94,19 @@ pub struct RawPath(pub Vec<u8>);
 
 impl RawPath {
     /// The path without a directory's final slash.
-    pub(crate) fn trimmed(&self) -> &[u8] {
+    pub(crate) fn without_trailing_slash(&self) -> &[u8] {
         self.0.strip_suffix(b"/").unwrap_or(&self.0)
     }
 
     /// The parent directory with its final slash, and the last component.
-    pub(crate) fn split(&self) -> (&[u8], &[u8]) {
-        let path = self.trimmed();
+    pub(crate) fn split_parent_and_name(&self) -> (&[u8], &[u8]) {
+        let path = self.without_trailing_slash();
         path.split_at(path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
     }
 
     /// Whether `other` is this path or below it.
     pub(crate) fn contains(&self, other: &Self) -> bool {
-        self.0.is_empty() || matches!(other.0.strip_prefix(self.trimmed()), Some([] | [b'/', ..]))
+        self.0.is_empty() || matches!(other.0.strip_prefix(self.without_trailing_slash()), Some([] | [b'/', ..]))
     }
 }
 

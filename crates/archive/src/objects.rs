@@ -1,12 +1,12 @@
 //! Lists and reads objects with ordinary S3 calls.
 
 use crate::{
-    Bucket, Error, Result,
+    BucketClient, Error, Result,
     bucket::{RequestBuilder, etag, header},
     limits::PART_BYTES,
     pipeline::process_in_order,
 };
-use bulkhead_s3_client::responses::{Entry as ResponseEntry, Listing};
+use bulkhead_s3_client::responses::{Listing, ListingEntry as ResponseEntry};
 use bytes::Bytes;
 use http::{Method, Response};
 use std::ops::Range;
@@ -14,10 +14,10 @@ use std::ops::Range;
 /// Receives the bytes of an object in order.
 pub type Sink<'s> = &'s mut dyn FnMut(&[u8]) -> Result<()>;
 
-impl Bucket {
+impl BucketClient {
     /// Returns the ETag of an object, or `None` if the object does not exist.
-    pub(crate) fn etag(&self, key: &str) -> Result<Option<String>> {
-        match self.call(Method::HEAD, key).send() {
+    pub(crate) fn fetch_etag(&self, key: &str) -> Result<Option<String>> {
+        match self.request(Method::HEAD, key).send() {
             Err(Error::Rejected { status: 404, .. }) => Ok(None),
             response => etag(&response?).map(Some),
         }
@@ -25,7 +25,7 @@ impl Bucket {
 
     /// Reads a byte range of an object. Also returns the size of the whole object.
     pub(crate) fn get_range(&self, key: &str, Range { start, end }: Range<u64>) -> Result<(Response<Bytes>, u64)> {
-        let response = self.call(Method::GET, key).header("range", format!("bytes={start}-{}", end - 1)).send()?;
+        let response = self.request(Method::GET, key).header("range", format!("bytes={start}-{}", end - 1)).send()?;
         let size = header(&response, "content-range").and_then(|range| range.rsplit_once('/')?.1.parse().ok());
         Ok((response, size.ok_or(Error::InvalidResponse("Content-Range"))?))
     }
@@ -33,7 +33,7 @@ impl Bucket {
     /// Passes an object's bytes from offset `start` to its end to `sink`. Fails unless the object is `size` bytes long.
     pub(crate) fn download(&self, key: &str, start: u64, size: u64, sink: Sink<'_>) -> Result<()> {
         if size == 0 {
-            let is_empty = header(&self.call(Method::HEAD, key).send()?, "content-length") == Some("0");
+            let is_empty = header(&self.request(Method::HEAD, key).send()?, "content-length") == Some("0");
             return if is_empty { Ok(()) } else { Err(Error::ContentMismatch) };
         }
 
@@ -45,21 +45,21 @@ impl Bucket {
         process_in_order((start..size).step_by(PART_BYTES as usize).map(Ok), read, |bytes| sink(&bytes))
     }
 
-    pub(crate) fn listing(&self, prefix: &str) -> RequestBuilder<'_> {
-        self.call(Method::GET, "").query("list-type", 2).query("encoding-type", "url").query("prefix", prefix)
+    pub(crate) fn list_objects_request(&self, prefix: &str) -> RequestBuilder<'_> {
+        self.request(Method::GET, "").query("list-type", 2).query("encoding-type", "url").query("prefix", prefix)
     }
 
     pub(crate) fn is_prefix_empty(&self, prefix: &str) -> Result<bool> {
-        Ok(self.listing(prefix).query("max-keys", 1).items().next().transpose()?.is_none())
+        Ok(self.list_objects_request(prefix).query("max-keys", 1).paginate().next().transpose()?.is_none())
     }
 
     /// Builds a request that lists the unfinished multipart uploads under `prefix`.
-    pub(crate) fn uploads(&self, prefix: &str) -> RequestBuilder<'_> {
-        self.call(Method::GET, "").query("uploads", "").query("encoding-type", "url").query("prefix", prefix)
+    pub(crate) fn list_uploads_request(&self, prefix: &str) -> RequestBuilder<'_> {
+        self.request(Method::GET, "").query("uploads", "").query("encoding-type", "url").query("prefix", prefix)
     }
 
     pub(crate) fn abort_upload(&self, key: &str, upload_id: &str) -> Result<()> {
-        match self.call(Method::DELETE, key).query("uploadId", upload_id).send() {
+        match self.request(Method::DELETE, key).query("uploadId", upload_id).send() {
             Err(error) if !error.has_code(&["NoSuchUpload"]) => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -68,7 +68,7 @@ impl Bucket {
 
 impl RequestBuilder<'_> {
     /// One page of objects, uploads or parts, with decoded keys and unquoted ETags.
-    pub fn page(&self) -> Result<Listing> {
+    pub fn fetch_page(&self) -> Result<Listing> {
         let mut page = Listing::parse(self.send()?.body()).ok_or(Error::InvalidResponse("listing"))?;
         page.entries.iter_mut().for_each(|file| file.e_tag.retain(|c| c != '"'));
         for key in page.entries.iter_mut().map(|file| &mut file.key).chain(&mut page.prefixes) {
@@ -81,7 +81,7 @@ impl RequestBuilder<'_> {
         let mut next = Some(self);
         std::iter::from_fn(move || {
             let call = next.take()?;
-            Some(call.page().and_then(|page| {
+            Some(call.fetch_page().and_then(|page| {
                 next = match (&page.next_token, page.entries.last()) {
                     _ if !page.is_truncated => None,
                     (Some(token), _) => Some(call.query("continuation-token", token)),
@@ -99,7 +99,7 @@ impl RequestBuilder<'_> {
         })
     }
 
-    pub fn items(self) -> impl Iterator<Item = Result<ResponseEntry>> {
+    pub fn paginate(self) -> impl Iterator<Item = Result<ResponseEntry>> {
         self.pages().flat_map(|page| {
             page.map_or_else(|error| vec![Err(error)], |page| page.entries.into_iter().map(Ok).collect())
         })

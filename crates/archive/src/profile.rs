@@ -12,7 +12,7 @@ use std::{fs, io, path::PathBuf};
 
 /// Command-line options, which take precedence over environment variables and profiles.
 #[derive(Debug, Clone, Default)]
-pub struct Overrides {
+pub struct ProfileOverrides {
     pub endpoint_url: Option<String>,
     pub profile: Option<String>,
     pub region: Option<String>,
@@ -28,7 +28,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    pub fn load(overrides: Overrides) -> Result<Self> {
+    pub fn load(overrides: ProfileOverrides) -> Result<Self> {
         let config = load_ini("AWS_CONFIG_FILE", "config")?;
         let credentials = load_ini("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
         let name = overrides.profile.clone().or_else(|| env_var("AWS_PROFILE")).unwrap_or_else(|| "default".into());

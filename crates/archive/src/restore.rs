@@ -1,8 +1,8 @@
 //! Restores an archive into a directory.
 //!
-//! Nothing outside the target is written: [`Tree`] follows no symbolic links, and existing files, which may have hard
-//! links elsewhere, are replaced and never modified. A file is renamed to its final name only after its hash has been
-//! verified.
+//! Nothing outside the target is written: [`DirectoryTree`] follows no symbolic links, and existing files, which may
+//! have hard links elsewhere, are replaced and never modified. A file is renamed to its final name only after its hash
+//! has been verified.
 //!
 //! Each batch has three steps. Directories are created in order, files are written in parallel, and then hard links and
 //! directories are completed in order.
@@ -10,10 +10,10 @@
 use crate::{
     Archive, Error, RawPath, Result,
     limits::HOLE_BYTES,
-    manifest::{Entry, Kind, Totals},
+    manifest::{EntryKind, FileTotals, ManifestEntry},
     metadata::MetadataRestorer,
     pipeline::{batches, process_in_order},
-    tree::{READ_FLAGS, Tree},
+    tree::{DirectoryTree, READ_FLAGS},
 };
 use bulkhead_pieces::is_zeros;
 use bytes::Bytes;
@@ -32,7 +32,7 @@ use tempfile::TempDir;
 
 /// Restores `paths` and everything below them, or the whole archive if there are none. Returns the totals of the
 /// restored files.
-pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrite: bool) -> Result<Totals> {
+pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrite: bool) -> Result<FileTotals> {
     let paths: Vec<_> =
         if paths.is_empty() { vec![RawPath::default()] } else { paths.iter().map(|path| normalise(path)).collect() };
     let is_selected =
@@ -49,7 +49,7 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
     for entry in selected_entries()? {
         let entry = entry?;
         monitor.total_bytes.add(entry.size);
-        missing_paths.retain(|path| path.0 != entry.path.trimmed());
+        missing_paths.retain(|path| path.0 != entry.path.without_trailing_slash());
     }
 
     archive.report_unarchived_paths(is_selected)?;
@@ -60,12 +60,12 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
     }
 
     let is_new = prepare_target(target, overwrite)?;
-    let tree = Tree::open(target)?;
+    let tree = DirectoryTree::open(target)?;
     let link_groups_dir = tempfile::tempdir().map_err(Error::TempFile)?;
     let restorer = Restorer { archive, link_groups_dir, overwrite, metadata_restorer: MetadataRestorer::new(archive) };
     let mut planning_tree = tree.clone();
     let mut finishing_tree = tree.clone();
-    let mut totals = Totals::default();
+    let mut totals = FileTotals::default();
     let mut open_directories = Vec::new();
 
     // Skip the top directory's entry if the target already existed, so that it keeps its own mode and owner.
@@ -77,7 +77,7 @@ pub fn restore(archive: &Archive<'_>, target: &Path, paths: &[PathBuf], overwrit
         |batch| {
             for (entry, step) in batch {
                 restorer.finish_directories(&mut finishing_tree, &mut open_directories, Some(&entry.path))?;
-                if entry.kind == Kind::Directory {
+                if entry.kind == EntryKind::Directory {
                     open_directories.push(entry);
                 } else if monitor
                     .report_file_error(&entry.path, restorer.link(&mut finishing_tree, &entry, step))?
@@ -136,8 +136,8 @@ struct Restorer<'a> {
 }
 
 impl Restorer<'_> {
-    fn plan(&self, tree: &mut Tree, entry: Entry) -> Result<Option<(Entry, Step)>> {
-        if entry.kind == Kind::Directory {
+    fn plan(&self, tree: &mut DirectoryTree, entry: ManifestEntry) -> Result<Option<(ManifestEntry, Step)>> {
+        if entry.kind == EntryKind::Directory {
             let result = self.archive.bucket.monitor.report_file_error(&entry.path, make_directory(tree, &entry))?;
             return Ok(result.map(|()| (entry, Step::Done)));
         }
@@ -149,13 +149,17 @@ impl Restorer<'_> {
         }
     }
 
-    fn link_group_file(&self, entry: &Entry) -> Option<PathBuf> {
+    fn link_group_file(&self, entry: &ManifestEntry) -> Option<PathBuf> {
         let identity = format!("{:?}", (entry.hard_link_id?, &entry.blake3, entry.mode, entry.uid, entry.gid));
         Some(self.link_groups_dir.path().join(blake3::hash(identity.as_bytes()).to_string()))
     }
 
     /// Writes the files of a batch, and returns the entries that did not fail.
-    fn write_all(&self, mut tree: Tree, mut batch: Vec<(Entry, Step)>) -> Result<Vec<(Entry, Step)>> {
+    fn write_all(
+        &self,
+        mut tree: DirectoryTree,
+        mut batch: Vec<(ManifestEntry, Step)>,
+    ) -> Result<Vec<(ManifestEntry, Step)>> {
         let monitor = &self.archive.bucket.monitor;
         let mut written = Vec::new();
         for (entry, step) in &mut batch {
@@ -180,22 +184,27 @@ impl Restorer<'_> {
 
     /// Whether the file already exists with the right contents and metadata. A file that cannot be compared is restored
     /// again.
-    fn is_present(&self, tree: &mut Tree, entry: &Entry) -> bool {
-        (entry.kind, entry.hard_link_id) == (Kind::File, None)
-            && tree.file(&entry.path).is_ok_and(|(_, existing)| {
+    fn is_present(&self, tree: &mut DirectoryTree, entry: &ManifestEntry) -> bool {
+        (entry.kind, entry.hard_link_id) == (EntryKind::File, None)
+            && tree.open_file(&entry.path).is_ok_and(|(_, existing)| {
                 existing.size == entry.size && self.metadata_restorer.matches(&existing, entry)
             })
-            && tree.hash(&entry.path).is_ok_and(|hash| hash == entry.blake3)
+            && tree.hash_file(&entry.path).is_ok_and(|hash| hash == entry.blake3)
     }
 
-    fn write(&self, tree: &mut Tree, entry: &Entry, prefetched: &BTreeMap<String, Bytes>) -> Result<()> {
+    fn write(
+        &self,
+        tree: &mut DirectoryTree,
+        entry: &ManifestEntry,
+        prefetched: &BTreeMap<String, Bytes>,
+    ) -> Result<()> {
         self.replace(tree, &entry.path, |parent, name| {
-            if let Some(target) = &entry.target {
+            if let Some(target) = &entry.symlink_target {
                 fs::symlinkat(&target.0[..], parent, name)?;
                 return self.metadata_restorer.restore_symlink(parent, name, entry);
             }
 
-            if entry.kind == Kind::Fifo {
+            if entry.kind == EntryKind::Fifo {
                 fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR, 0)?;
                 return self
                     .metadata_restorer
@@ -205,7 +214,7 @@ impl Restorer<'_> {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let file = File::from(fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
             let mut offset = 0;
-            self.archive.read(entry, prefetched, &mut |bytes| {
+            self.archive.read_file(entry, prefetched, &mut |bytes| {
                 for block in bytes.chunks(HOLE_BYTES) {
                     let end = offset + block.len() as u64;
                     if end == entry.size || !is_zeros(block) {
@@ -221,8 +230,13 @@ impl Restorer<'_> {
     }
 
     /// Calls `create` with a temporary name in the parent directory, and renames the result.
-    fn replace(&self, tree: &mut Tree, path: &RawPath, create: impl FnOnce(&File, &str) -> Result<()>) -> Result<()> {
-        let (parent, name) = path.split();
+    fn replace(
+        &self,
+        tree: &mut DirectoryTree,
+        path: &RawPath,
+        create: impl FnOnce(&File, &str) -> Result<()>,
+    ) -> Result<()> {
+        let (parent, name) = path.split_parent_and_name();
         // Derive the temporary name from the archive and the file name, so that a repeated restore finds and removes
         // the files that an interrupted one left.
         let hash = blake3::hash(&[self.archive.summary.sha256.as_bytes(), name].concat());
@@ -247,7 +261,7 @@ impl Restorer<'_> {
 
     /// Creates a hard link to an earlier member of the file's link group, or records the file as the group's first
     /// member.
-    fn link(&self, tree: &mut Tree, entry: &Entry, step: Step) -> Result<()> {
+    fn link(&self, tree: &mut DirectoryTree, entry: &ManifestEntry, step: Step) -> Result<()> {
         let Some(group_file) = self.link_group_file(entry) else { return Ok(()) };
         let first_member = RawPath(std::fs::read(&group_file).map_err(Error::TempFile)?);
         if first_member.0.is_empty() {
@@ -257,8 +271,8 @@ impl Restorer<'_> {
             return std::fs::write(group_file, &entry.path.0).map_err(Error::TempFile);
         }
 
-        let directory = tree.directory(first_member.split().0)?;
-        let source = first_member.split().1;
+        let directory = tree.directory(first_member.split_parent_and_name().0)?;
+        let source = first_member.split_parent_and_name().1;
         self.archive.bucket.monitor.done_bytes.add(entry.size);
         self.replace(tree, &entry.path, |parent, name| {
             Ok(fs::linkat(directory, source, parent, name, AtFlags::empty())?)
@@ -269,8 +283,8 @@ impl Restorer<'_> {
     /// contain `next_path`.
     fn finish_directories(
         &self,
-        tree: &mut Tree,
-        open_directories: &mut Vec<Entry>,
+        tree: &mut DirectoryTree,
+        open_directories: &mut Vec<ManifestEntry>,
         next_path: Option<&RawPath>,
     ) -> Result<()> {
         while let Some(entry) =
@@ -285,8 +299,8 @@ impl Restorer<'_> {
 }
 
 /// Creates a directory. It stays writable for its owner until its contents are complete.
-fn make_directory(tree: &mut Tree, entry: &Entry) -> Result<()> {
-    let (parent, name) = entry.path.split();
+fn make_directory(tree: &mut DirectoryTree, entry: &ManifestEntry) -> Result<()> {
+    let (parent, name) = entry.path.split_parent_and_name();
     let parent = tree.directory(parent)?;
     if name.is_empty() {
         return Ok(fs::fchmod(parent, Mode::RWXU)?);

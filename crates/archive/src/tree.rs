@@ -2,9 +2,9 @@
 //! cannot leave the tree and can exceed `PATH_MAX`.
 
 use crate::{
-    Error, Monitor, RawPath, Result, acl,
+    Error, ProgressMonitor, RawPath, Result, acl,
     limits::{COARSE_CTIME_RESOLUTION_MS, FINE_CTIME_RESOLUTION_MS, PATH_BYTES_MAX, SORTED_NAMES_MAX},
-    manifest::{Entry, Kind},
+    manifest::{EntryKind, ManifestEntry},
 };
 use bulkhead_model::Timestamp;
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, StatxFlags};
@@ -15,13 +15,13 @@ pub const READ_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFla
 
 /// An open directory tree. Each thread uses its own clone.
 #[derive(Clone)]
-pub struct Tree {
+pub struct DirectoryTree {
     root: Arc<File>,
     /// The path and handle of the most recently opened directory.
     last_directory: (Vec<u8>, Arc<File>),
 }
 
-impl Tree {
+impl DirectoryTree {
     pub fn open(path: &Path) -> Result<Self> {
         let root = fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
         let root =
@@ -46,30 +46,30 @@ impl Tree {
     }
 
     /// Opens a regular file, and returns its current metadata.
-    pub fn file(&mut self, path: &RawPath) -> Result<(File, Entry)> {
-        let (parent, name) = path.split();
+    pub fn open_file(&mut self, path: &RawPath) -> Result<(File, ManifestEntry)> {
+        let (parent, name) = path.split_parent_and_name();
         let file = File::from(fs::openat(self.directory(parent)?, name, READ_FLAGS, Mode::empty())?);
         let entry =
-            read_entry(&file, b"", path)?.filter(|entry| entry.kind == Kind::File).ok_or_else(replaced_error)?;
+            read_entry(&file, b"", path)?.filter(|entry| entry.kind == EntryKind::File).ok_or_else(replaced_error)?;
         Ok((file, entry))
     }
 
-    pub fn hash(&mut self, path: &RawPath) -> Result<String> {
-        Ok(blake3::Hasher::new().update_reader(self.file(path)?.0)?.finalize().to_string())
+    pub fn hash_file(&mut self, path: &RawPath) -> Result<String> {
+        Ok(blake3::Hasher::new().update_reader(self.open_file(path)?.0)?.finalize().to_string())
     }
 
     /// The entries of the tree in the order of an archive manifest. Unreadable ones are reported as problems.
-    pub fn walk<'m>(&self, monitor: &'m Monitor) -> impl Iterator<Item = Result<Entry>> + use<'m> {
+    pub fn walk<'m>(&self, monitor: &'m ProgressMonitor) -> impl Iterator<Item = Result<ManifestEntry>> + use<'m> {
         let top = DirectoryCursor { path: RawPath::default(), names: vec![Vec::new()], resume_after: None };
         let mut walk = Walk { tree: self.clone(), levels: vec![top], monitor };
         std::iter::from_fn(move || walk.advance().transpose())
     }
 
-    fn entry(&mut self, path: &RawPath) -> Result<Option<Entry>> {
+    fn entry(&mut self, path: &RawPath) -> Result<Option<ManifestEntry>> {
         if path.0.len() > PATH_BYTES_MAX {
             return Err(rustix::io::Errno::NAMETOOLONG.into());
         }
-        let (parent, name) = path.split();
+        let (parent, name) = path.split_parent_and_name();
         read_entry(&*self.directory(parent)?, name, path)
     }
 
@@ -109,15 +109,15 @@ fn replaced_error() -> Error {
 
 /// Reads the metadata of `name` in the directory `file_or_dir`, or of `file_or_dir` itself if `name` is empty. Returns
 /// `None` for sockets and devices.
-pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Option<Entry>> {
+pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Option<ManifestEntry>> {
     let stat = fs::statx(file_or_dir, name, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
-    let mut entry = Entry {
+    let mut entry = ManifestEntry {
         path: path.clone(),
         mode: u32::from(stat.stx_mode) & 0o7777,
         uid: stat.stx_uid,
         gid: stat.stx_gid,
         mtime: (stat.stx_mtime.tv_sec, stat.stx_mtime.tv_nsec),
-        ..Entry::default()
+        ..ManifestEntry::default()
     };
 
     let kind = FileType::from_raw_mode(stat.stx_mode.into());
@@ -125,14 +125,14 @@ pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Opt
         return Err(replaced_error());
     }
     if kind == FileType::Directory {
-        entry.kind = Kind::Directory;
+        entry.kind = EntryKind::Directory;
     }
     if matches!(kind, FileType::RegularFile | FileType::Directory | FileType::Fifo) {
         acl::read(file_or_dir, name, &mut entry)?;
     }
 
     Ok(Some(match kind {
-        FileType::RegularFile => Entry {
+        FileType::RegularFile => ManifestEntry {
             size: stat.stx_size,
             inode_and_ctime: Some((stat.stx_ino, stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec)),
             hard_link_id: (stat.stx_nlink > 1)
@@ -140,10 +140,10 @@ pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Opt
             ..entry
         },
         FileType::Directory => entry,
-        FileType::Fifo => Entry { kind: Kind::Fifo, ..entry },
-        FileType::Symlink => Entry {
-            kind: Kind::Symlink,
-            target: Some(RawPath(fs::readlinkat(file_or_dir, name, [])?.into_bytes())),
+        FileType::Fifo => ManifestEntry { kind: EntryKind::Fifo, ..entry },
+        FileType::Symlink => ManifestEntry {
+            kind: EntryKind::Symlink,
+            symlink_target: Some(RawPath(fs::readlinkat(file_or_dir, name, [])?.into_bytes())),
             ..entry
         },
         _ => return Ok(None),
@@ -152,7 +152,7 @@ pub fn read_entry(file_or_dir: &File, name: &[u8], path: &RawPath) -> Result<Opt
 
 /// Whether the metadata proves that a file is unchanged since the archive that started at `archived_at`. A ctime too
 /// close to that time proves nothing, because a second change could have kept the same ctime.
-pub fn is_unchanged(old: &Entry, new: &Entry, archived_at: Timestamp) -> bool {
+pub fn is_unchanged(old: &ManifestEntry, new: &ManifestEntry, archived_at: Timestamp) -> bool {
     let is_older_than_archive = |(_, seconds, nanos): (u64, i64, u32)| {
         let resolution_ms = if nanos == 0 { COARSE_CTIME_RESOLUTION_MS } else { FINE_CTIME_RESOLUTION_MS };
         i128::from(seconds) * 1_000 + i128::from(nanos / 1_000_000) + i128::from(resolution_ms)
@@ -163,9 +163,9 @@ pub fn is_unchanged(old: &Entry, new: &Entry, archived_at: Timestamp) -> bool {
 }
 
 struct Walk<'m> {
-    tree: Tree,
+    tree: DirectoryTree,
     levels: Vec<DirectoryCursor>,
-    monitor: &'m Monitor,
+    monitor: &'m ProgressMonitor,
 }
 
 struct DirectoryCursor {
@@ -175,13 +175,13 @@ struct DirectoryCursor {
 }
 
 impl Walk<'_> {
-    fn advance(&mut self) -> Result<Option<Entry>> {
+    fn advance(&mut self) -> Result<Option<ManifestEntry>> {
         while let Some(level) = self.levels.last_mut() {
             if let Some(name) = level.names.pop() {
                 let path = RawPath([&level.path.0[..], &name].concat());
                 match self.monitor.report_file_error(&path, self.tree.entry(&path))? {
                     Some(Some(entry)) => {
-                        if entry.kind == Kind::Directory {
+                        if entry.kind == EntryKind::Directory {
                             self.levels.push(DirectoryCursor {
                                 path,
                                 names: Vec::new(),
@@ -223,8 +223,9 @@ mod tests {
             if path.ends_with('/') { std::fs::create_dir(full_path) } else { std::fs::write(full_path, "") }?;
         }
 
-        let monitor = Monitor::new(|problem| panic!("{problem}"));
-        let walked_paths = Tree::open(top.path())?.walk(&monitor).skip(1).map(|entry| Ok(entry?.path.to_string()));
+        let monitor = ProgressMonitor::new(|problem| panic!("{problem}"));
+        let walked_paths =
+            DirectoryTree::open(top.path())?.walk(&monitor).skip(1).map(|entry| Ok(entry?.path.to_string()));
         assert_eq!(walked_paths.collect::<Result<Vec<_>>>()?, paths);
         Ok(())
     }
@@ -234,7 +235,7 @@ mod tests {
         for (nanos, archived_at, expected) in
             [(1, 9_010, false), (1, 9_100, true), (0, 10_900, false), (0, 11_100, true)]
         {
-            let file = Entry { inode_and_ctime: Some((1, 9, nanos)), ..Entry::default() };
+            let file = ManifestEntry { inode_and_ctime: Some((1, 9, nanos)), ..ManifestEntry::default() };
             assert_eq!(is_unchanged(&file, &file, Timestamp(archived_at)), expected, "{nanos} {archived_at}");
         }
     }

@@ -14,7 +14,7 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{limit} is {value}, but must be {min} to {max}: {reason}")]
 pub struct LimitError {
-    pub limit: Limit,
+    pub limit: LimitKind,
     pub value: u64,
     pub min: u64,
     pub max: u64,
@@ -23,7 +23,7 @@ pub struct LimitError {
 
 /// One of an account's limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Limit {
+pub enum LimitKind {
     ReadRequests,
     WriteRequests,
     ListRequests,
@@ -34,7 +34,7 @@ pub enum Limit {
     Weight,
 }
 
-impl Limit {
+impl LimitKind {
     /// All limits.
     pub const ALL: [Self; 8] = [
         Self::ReadRequests,
@@ -88,7 +88,7 @@ impl Limit {
     }
 }
 
-impl fmt::Display for Limit {
+impl fmt::Display for LimitKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -118,13 +118,13 @@ pub struct AccountLimits {
 
 impl AccountLimits {
     /// The value of one limit, if it is set.
-    pub fn get(&self, limit: Limit) -> Option<u64> {
+    pub fn get(&self, limit: LimitKind) -> Option<u64> {
         let mut limits = *self;
         *limits.field_mut(limit)
     }
 
     /// Sets a limit; `None` restores the cell's default.
-    pub fn set(&mut self, limit: Limit, value: Option<u64>) {
+    pub fn set(&mut self, limit: LimitKind, value: Option<u64>) {
         *self.field_mut(limit) = value;
     }
 
@@ -138,13 +138,13 @@ impl AccountLimits {
     /// # Errors
     /// Returns the first limit that is out of bounds.
     pub fn validate(&self) -> Result<(), LimitError> {
-        Limit::ALL.into_iter().try_for_each(|limit| self.get(limit).map_or(Ok(()), |value| check(limit, value)))
+        LimitKind::ALL.into_iter().try_for_each(|limit| self.get(limit).map_or(Ok(()), |value| check(limit, value)))
     }
 
     /// These limits, with `defaults` for those that are not set.
-    pub fn with_defaults(&self, defaults: &Limits) -> Limits {
+    pub fn with_defaults(&self, defaults: &EffectiveLimits) -> EffectiveLimits {
         let mut limits = *defaults;
-        for limit in Limit::ALL {
+        for limit in LimitKind::ALL {
             if let Some(value) = self.get(limit) {
                 *limits.field_mut(limit) = value;
             }
@@ -152,25 +152,25 @@ impl AccountLimits {
         limits
     }
 
-    fn field_mut(&mut self, limit: Limit) -> &mut Option<u64> {
+    fn field_mut(&mut self, limit: LimitKind) -> &mut Option<u64> {
         match limit {
-            Limit::ReadRequests => &mut self.read_requests,
-            Limit::WriteRequests => &mut self.write_requests,
-            Limit::ListRequests => &mut self.list_requests,
-            Limit::DeleteRequests => &mut self.delete_requests,
-            Limit::BytesIn => &mut self.bytes_in,
-            Limit::BytesOut => &mut self.bytes_out,
-            Limit::ConcurrentRequests => &mut self.concurrent_requests,
-            Limit::Weight => &mut self.weight,
+            LimitKind::ReadRequests => &mut self.read_requests,
+            LimitKind::WriteRequests => &mut self.write_requests,
+            LimitKind::ListRequests => &mut self.list_requests,
+            LimitKind::DeleteRequests => &mut self.delete_requests,
+            LimitKind::BytesIn => &mut self.bytes_in,
+            LimitKind::BytesOut => &mut self.bytes_out,
+            LimitKind::ConcurrentRequests => &mut self.concurrent_requests,
+            LimitKind::Weight => &mut self.weight,
         }
     }
 }
 
-impl From<Limits> for AccountLimits {
+impl From<EffectiveLimits> for AccountLimits {
     /// Sets every limit.
-    fn from(limits: Limits) -> Self {
+    fn from(limits: EffectiveLimits) -> Self {
         let mut account_limits = Self::default();
-        Limit::ALL.into_iter().for_each(|limit| account_limits.set(limit, Some(limits.get(limit))));
+        LimitKind::ALL.into_iter().for_each(|limit| account_limits.set(limit, Some(limits.get(limit))));
         account_limits
     }
 }
@@ -178,7 +178,8 @@ impl From<Limits> for AccountLimits {
 /// The effective limits of an account. A blueprint uses this type for a cell's default limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Limits {
+#[schemars(rename = "Limits")]
+pub struct EffectiveLimits {
     pub read_requests: u64,
     pub write_requests: u64,
     pub list_requests: u64,
@@ -189,7 +190,7 @@ pub struct Limits {
     pub weight: u64,
 }
 
-impl Default for Limits {
+impl Default for EffectiveLimits {
     /// The defaults exceed what a small cell can serve, so that one account may use all of an idle cell.
     fn default() -> Self {
         Self {
@@ -205,18 +206,18 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl EffectiveLimits {
     /// Returns the maximum value of each limit, which no cell can reach. The weight keeps its default.
     pub fn unlimited() -> Self {
         let mut limits = Self::default();
-        for limit in Limit::ALL.into_iter().filter(|limit| *limit != Limit::Weight) {
+        for limit in LimitKind::ALL.into_iter().filter(|limit| *limit != LimitKind::Weight) {
             *limits.field_mut(limit) = limit.bounds().1;
         }
         limits
     }
 
     /// The value of one limit.
-    pub fn get(&self, limit: Limit) -> u64 {
+    pub fn get(&self, limit: LimitKind) -> u64 {
         let mut limits = *self;
         *limits.field_mut(limit)
     }
@@ -226,24 +227,24 @@ impl Limits {
     /// # Errors
     /// Returns the first limit that is out of bounds.
     pub fn validate(&self) -> Result<(), LimitError> {
-        Limit::ALL.into_iter().try_for_each(|limit| check(limit, self.get(limit)))
+        LimitKind::ALL.into_iter().try_for_each(|limit| check(limit, self.get(limit)))
     }
 
-    fn field_mut(&mut self, limit: Limit) -> &mut u64 {
+    fn field_mut(&mut self, limit: LimitKind) -> &mut u64 {
         match limit {
-            Limit::ReadRequests => &mut self.read_requests,
-            Limit::WriteRequests => &mut self.write_requests,
-            Limit::ListRequests => &mut self.list_requests,
-            Limit::DeleteRequests => &mut self.delete_requests,
-            Limit::BytesIn => &mut self.bytes_in,
-            Limit::BytesOut => &mut self.bytes_out,
-            Limit::ConcurrentRequests => &mut self.concurrent_requests,
-            Limit::Weight => &mut self.weight,
+            LimitKind::ReadRequests => &mut self.read_requests,
+            LimitKind::WriteRequests => &mut self.write_requests,
+            LimitKind::ListRequests => &mut self.list_requests,
+            LimitKind::DeleteRequests => &mut self.delete_requests,
+            LimitKind::BytesIn => &mut self.bytes_in,
+            LimitKind::BytesOut => &mut self.bytes_out,
+            LimitKind::ConcurrentRequests => &mut self.concurrent_requests,
+            LimitKind::Weight => &mut self.weight,
         }
     }
 }
 
-fn check(limit: Limit, value: u64) -> Result<(), LimitError> {
+fn check(limit: LimitKind, value: u64) -> Result<(), LimitError> {
     let (min, max, reason) = limit.bounds();
     if (min..=max).contains(&value) { Ok(()) } else { Err(LimitError { limit, value, min, max, reason }) }
 }
@@ -254,19 +255,22 @@ mod tests {
 
     #[test]
     fn unlimited_values_are_within_bounds() {
-        assert_eq!(AccountLimits::from(Limits::unlimited()).validate(), Ok(()));
-        assert_eq!(AccountLimits::from(Limits::unlimited()).with_defaults(&Limits::default()), Limits::unlimited());
+        assert_eq!(AccountLimits::from(EffectiveLimits::unlimited()).validate(), Ok(()));
+        assert_eq!(
+            AccountLimits::from(EffectiveLimits::unlimited()).with_defaults(&EffectiveLimits::default()),
+            EffectiveLimits::unlimited()
+        );
     }
 
     #[test]
     fn unset_limit_uses_cell_default() {
         let mut account_limits = AccountLimits::default();
         assert!(account_limits.is_default());
-        account_limits.set(Limit::WriteRequests, Some(50));
-        let limits = account_limits.with_defaults(&Limits::default());
-        assert_eq!((limits.write_requests, limits.read_requests), (50, Limits::default().read_requests));
-        account_limits.set(Limit::WriteRequests, None);
-        assert_eq!(account_limits.with_defaults(&Limits::default()), Limits::default());
+        account_limits.set(LimitKind::WriteRequests, Some(50));
+        let limits = account_limits.with_defaults(&EffectiveLimits::default());
+        assert_eq!((limits.write_requests, limits.read_requests), (50, EffectiveLimits::default().read_requests));
+        account_limits.set(LimitKind::WriteRequests, None);
+        assert_eq!(account_limits.with_defaults(&EffectiveLimits::default()), EffectiveLimits::default());
     }
 
     #[test]
@@ -279,7 +283,7 @@ mod tests {
              transfer more than the maximum"
         );
 
-        for limit in Limit::ALL {
+        for limit in LimitKind::ALL {
             for invalid_value in [0, u64::MAX] {
                 let mut account_limits = AccountLimits::default();
                 account_limits.set(limit, Some(invalid_value));
@@ -287,17 +291,17 @@ mod tests {
             }
         }
 
-        assert_eq!(Limits::default().validate(), Ok(()));
+        assert_eq!(EffectiveLimits::default().validate(), Ok(()));
     }
 
     #[test]
     fn every_limit_has_its_own_field_and_name() {
-        for limit in Limit::ALL {
+        for limit in LimitKind::ALL {
             let mut account_limits = AccountLimits::default();
             account_limits.set(limit, Some(7));
             let json = serde_json::to_value(account_limits).expect("serializable");
             assert_eq!(json[limit.name()], 7, "{limit}");
-            assert_eq!(Limit::ALL.iter().filter(|other| account_limits.get(**other).is_some()).count(), 1);
+            assert_eq!(LimitKind::ALL.iter().filter(|other| account_limits.get(**other).is_some()).count(), 1);
         }
     }
 }

@@ -54,12 +54,12 @@ mod tests {
     fn canonical_with_size(number: u64, size: &str) -> Result<String, String> {
         let text = AWS_SMALL_BLUEPRINT.replace(&format!("= {number} "), &format!("= {size:?} "));
         assert_ne!(text, AWS_SMALL_BLUEPRINT);
-        Blueprint::parse(&text).map(|blueprint| blueprint.canonical()).map_err(|error| error.to_string())
+        Blueprint::parse(&text).map(|blueprint| blueprint.canonical_json()).map_err(|error| error.to_string())
     }
 
     #[test]
     fn size_with_unit_has_same_canonical_form_as_number() {
-        let expected = Blueprint::parse(AWS_SMALL_BLUEPRINT).expect("valid").canonical();
+        let expected = Blueprint::parse(AWS_SMALL_BLUEPRINT).expect("valid").canonical_json();
         for (number, size) in [
             (6 << 40, "6TiB"),
             (4 << 40, "4 tib"),

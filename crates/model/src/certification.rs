@@ -26,7 +26,7 @@ pub struct Slo {
 
 impl Slo {
     /// How many of a million requests may fail: by default 1,000, which is an availability of 99.9%.
-    pub fn failures_allowed(&self) -> u64 {
+    pub fn failures_per_million_max(&self) -> u64 {
         self.failed_per_million.unwrap_or(1_000)
     }
 }
@@ -34,7 +34,7 @@ impl Slo {
 /// How thorough a certification run is. Each profile covers everything that the previous profiles test.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Profile {
+pub enum CertificationProfile {
     /// Runs every phase for a second or two. Tests correctness, but gives little information about performance.
     #[default]
     Quick,
@@ -42,7 +42,7 @@ pub enum Profile {
     Full,
 }
 
-impl fmt::Display for Profile {
+impl fmt::Display for CertificationProfile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Quick => "quick",
@@ -126,7 +126,7 @@ impl fmt::Display for Phase {
 /// The durations of a profile's phases, and how full the cell is during them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Timetable {
+pub struct PhaseSchedule {
     /// The fill level, in thousandths of the declared bytes. At least [`Certification::keys_min`] objects are always
     /// written.
     pub fill_permille: u64,
@@ -146,7 +146,7 @@ pub struct Timetable {
     pub full_ms: u64,
 }
 
-impl Timetable {
+impl PhaseSchedule {
     /// A second or two for each phase; 20 s in total, with the time between phases.
     pub const QUICK: Self = Self {
         fill_permille: 0,
@@ -200,7 +200,7 @@ impl Timetable {
     }
 }
 
-impl Default for Timetable {
+impl Default for PhaseSchedule {
     fn default() -> Self {
         Self::FULL
     }
@@ -211,7 +211,7 @@ impl Default for Timetable {
 #[serde(deny_unknown_fields, default)]
 pub struct Certification {
     /// The least thorough profile after which a cell may take tenants.
-    pub profile: Profile,
+    pub profile: CertificationProfile,
     /// How long a certificate is valid, in days.
     pub valid_days: u64,
     /// The minimum number of objects in the working set.
@@ -233,17 +233,18 @@ pub struct Certification {
     /// The longest allowed time without an acknowledged write after a leader was killed, in milliseconds.
     pub failover_gap_ms: u64,
     /// Allowed difference from the results of the reference certificate, in percent either way.
-    pub band_percent: u64,
+    #[serde(rename = "band_percent")]
+    pub tolerance_percent: u64,
     /// Durations of the quick profile.
-    pub quick: Timetable,
+    pub quick: PhaseSchedule,
     /// Durations of the full profile.
-    pub full: Timetable,
+    pub full: PhaseSchedule,
 }
 
 impl Default for Certification {
     fn default() -> Self {
         Self {
-            profile: Profile::Full,
+            profile: CertificationProfile::Full,
             valid_days: 90,
             keys_min: 200,
             overload_percent: 150,
@@ -253,9 +254,9 @@ impl Default for Certification {
             degraded_percent: 200,
             neighbour_percent: 150,
             failover_gap_ms: 3_000,
-            band_percent: 10,
-            quick: Timetable::QUICK,
-            full: Timetable::FULL,
+            tolerance_percent: 10,
+            quick: PhaseSchedule::QUICK,
+            full: PhaseSchedule::FULL,
         }
     }
 }
@@ -271,10 +272,10 @@ pub(crate) struct BoundedParameter {
 
 impl Certification {
     /// The durations of a profile.
-    pub fn timetable(&self, profile: Profile) -> &Timetable {
+    pub fn phase_schedule(&self, profile: CertificationProfile) -> &PhaseSchedule {
         match profile {
-            Profile::Quick => &self.quick,
-            Profile::Full => &self.full,
+            CertificationProfile::Quick => &self.quick,
+            CertificationProfile::Full => &self.full,
         }
     }
 
@@ -329,7 +330,7 @@ impl Certification {
             ),
             bound(
                 "certification.band_percent",
-                self.band_percent,
+                self.tolerance_percent,
                 1,
                 100,
                 "results may differ from the reference by at most a factor of two",
@@ -362,7 +363,7 @@ mod tests {
 
     #[test]
     fn quick_profile_phases_total_at_most_16_seconds() {
-        let total_ms: u64 = Phase::ALL.into_iter().map(|phase| Timetable::QUICK.duration_ms(phase)).sum();
+        let total_ms: u64 = Phase::ALL.into_iter().map(|phase| PhaseSchedule::QUICK.duration_ms(phase)).sum();
         assert!(total_ms <= 16_000, "{total_ms} ms");
     }
 

@@ -11,14 +11,14 @@ const FIRST_BUCKET_SECONDS: f64 = 0.000_5;
 
 /// The kind of a request. Only requests of the same kind are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum RequestKind {
     Write,
     Read,
     List,
     Delete,
 }
 
-impl Kind {
+impl RequestKind {
     pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::List, Self::Delete];
 
     pub fn plural_name(self) -> &'static str {
@@ -36,7 +36,7 @@ impl Kind {
 pub struct RequestStats {
     pub errors: u64,
     /// The number of successful requests, by kind and histogram bucket.
-    latencies: [[u64; HISTOGRAM_BUCKETS]; Kind::ALL.len()],
+    latencies: [[u64; HISTOGRAM_BUCKETS]; RequestKind::ALL.len()],
 }
 
 /// The upper bound of a histogram bucket, in seconds.
@@ -45,18 +45,18 @@ pub fn bucket_upper_bound(bucket: usize) -> f64 {
 }
 
 impl RequestStats {
-    pub fn record(&mut self, kind: Kind, elapsed: Duration) {
+    pub fn record(&mut self, kind: RequestKind, elapsed: Duration) {
         let bucket =
             (0..HISTOGRAM_BUCKETS - 1).take_while(|bucket| bucket_upper_bound(*bucket) < elapsed.as_secs_f64()).count();
         self.latencies[kind as usize][bucket] += 1;
     }
 
-    pub fn latencies(&self, kind: Kind) -> &[u64; HISTOGRAM_BUCKETS] {
+    pub fn latencies(&self, kind: RequestKind) -> &[u64; HISTOGRAM_BUCKETS] {
         &self.latencies[kind as usize]
     }
 
     /// The number of successful requests of a kind.
-    pub fn success_count(&self, kind: Kind) -> u64 {
+    pub fn success_count(&self, kind: RequestKind) -> u64 {
         self.latencies(kind).iter().sum()
     }
 
@@ -95,9 +95,12 @@ mod tests {
     #[test]
     fn since_returns_delta_and_counts_from_zero_after_restart() {
         let mut first = RequestStats::default();
-        first.record(Kind::Read, Duration::from_millis(3));
-        first.record(Kind::Read, Duration::MAX);
-        assert_eq!((first.latencies(Kind::Read)[6], first.latencies(Kind::Read)[HISTOGRAM_BUCKETS - 1]), (1, 1));
+        first.record(RequestKind::Read, Duration::from_millis(3));
+        first.record(RequestKind::Read, Duration::MAX);
+        assert_eq!(
+            (first.latencies(RequestKind::Read)[6], first.latencies(RequestKind::Read)[HISTOGRAM_BUCKETS - 1]),
+            (1, 1)
+        );
 
         let restarted = RequestStats { errors: 1, ..RequestStats::default() };
         let mut later = first.clone();

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// How many data shards and parity shards a chunk has. Each AZ stores a third of the shards.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Scheme {
+pub enum ErasureScheme {
     /// Survives the loss of an AZ and one more disk, or of any four disks.
     #[default]
     #[serde(rename = "5+4")]
@@ -18,7 +18,7 @@ pub enum Scheme {
     FourPlusTwo,
 }
 
-impl Scheme {
+impl ErasureScheme {
     pub const ALL: [Self; 3] = [Self::FivePlusFour, Self::NinePlusSix, Self::FourPlusTwo];
 
     /// Identifies the scheme in shard ids and in the index. These numbers are stored and must never change.
@@ -80,7 +80,7 @@ impl Scheme {
     }
 }
 
-impl fmt::Display for Scheme {
+impl fmt::Display for ErasureScheme {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.pad(self.name())
     }
@@ -89,16 +89,16 @@ impl fmt::Display for Scheme {
 /// The `[redundancy.erasure]` section of a blueprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Erasure {
-    pub scheme: Scheme,
+pub struct ErasureConfig {
+    pub scheme: ErasureScheme,
     /// The age in seconds at which a blob is erasure-coded. Until then it has three copies.
     pub after_seconds: u64,
     /// Smaller blobs stay replicated.
     pub blob_bytes_min: u64,
 }
 
-impl Default for Erasure {
+impl Default for ErasureConfig {
     fn default() -> Self {
-        Self { scheme: Scheme::default(), after_seconds: 24 * 60 * 60, blob_bytes_min: 1 << 20 }
+        Self { scheme: ErasureScheme::default(), after_seconds: 24 * 60 * 60, blob_bytes_min: 1 << 20 }
     }
 }

@@ -12,43 +12,43 @@ pub const UNDECODABLE: &str = "a message of the move cannot be read";
 /// The second half is postcard's error for an unknown enum variant. Older builds also send this text for a call with an
 /// invalid value, but not for a truncated call.
 pub const UNKNOWN_CALL: &str = "a message of the move cannot be read: Serde Deserialization Error";
-/// The text of [`ErrorCode::Overtaken`].
+/// The text of [`TransferErrorCode::CopyChanged`].
 pub const COPY_CHANGED_MESSAGE: &str = "another transfer has changed the copy";
-/// The text of [`ErrorCode::TicketRevoked`].
+/// The text of [`TransferErrorCode::TicketRevoked`].
 pub const TICKET_REVOKED: &str = "the ticket was revoked because a newer job has begun";
 
 /// The cause of a failed transfer, for the causes that a caller acts on. The numbers are sent between processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
-pub enum ErrorCode {
+pub enum TransferErrorCode {
     /// Any other cause, including codes that only newer builds know.
     Other = 0,
     /// The node's build does not have this call.
     UnknownCall = 1,
     /// Another transfer has changed the account's copy since the page that is being imported was exported.
-    Overtaken = 2,
+    CopyChanged = 2,
     TicketRevoked = 3,
     /// No transfer worker runs in the account's allowed regions.
     NoWorker = 4,
 }
 
-impl ErrorCode {
+impl TransferErrorCode {
     /// Translates a failure that arrived without a code. Its text may have a prefix, such as the name of the cell.
     pub fn from_text(text: &str) -> Self {
         let codes = [
             (UNKNOWN_CALL, Self::UnknownCall),
-            (COPY_CHANGED_MESSAGE, Self::Overtaken),
+            (COPY_CHANGED_MESSAGE, Self::CopyChanged),
             (TICKET_REVOKED, Self::TicketRevoked),
         ];
         codes.into_iter().find(|(suffix, _)| text.ends_with(suffix)).map_or(Self::Other, |(_, code)| code)
     }
 }
 
-impl From<u8> for ErrorCode {
+impl From<u8> for TransferErrorCode {
     fn from(number: u8) -> Self {
         match number {
             1 => Self::UnknownCall,
-            2 => Self::Overtaken,
+            2 => Self::CopyChanged,
             3 => Self::TicketRevoked,
             4 => Self::NoWorker,
             _ => Self::Other,
@@ -56,21 +56,21 @@ impl From<u8> for ErrorCode {
     }
 }
 
-impl From<ErrorCode> for u8 {
-    fn from(code: ErrorCode) -> Self {
+impl From<TransferErrorCode> for u8 {
+    fn from(code: TransferErrorCode) -> Self {
         code as Self
     }
 }
 
 /// The prefix of the error recorded for an account's copy that is kept until an operator decides what to do with it.
-pub const DECISION_NEEDED: &str = "a decision is needed";
+pub const DECISION_NEEDED_PREFIX: &str = "a decision is needed";
 /// Part of the recorded reason for keeping the copy in a cell that lost the account in a failover. It appears once all
 /// writes that had not reached the standby have been attempted, and some have failed.
 pub const CANNOT_BE_COPIED: &str = "cannot be copied";
 
 /// Whether the reason in a copy's record asks for an operator's decision.
 pub fn needs_decision(reason: &str) -> bool {
-    reason.starts_with(DECISION_NEEDED)
+    reason.starts_with(DECISION_NEEDED_PREFIX)
 }
 
 /// Whether the reason in a copy's record reports that the remaining unsent writes cannot be copied.
@@ -175,14 +175,20 @@ mod tests {
     #[test]
     fn failures_of_older_builds_are_translated() {
         for (text, code) in [
-            ("a message of the move cannot be read: Serde Deserialization Error", ErrorCode::UnknownCall),
-            ("another transfer has changed the copy", ErrorCode::Overtaken),
-            ("cell c1: the ticket was revoked because a newer job has begun", ErrorCode::TicketRevoked),
-            ("a message of the move cannot be read: Hit the end of buffer, expected more data", ErrorCode::Other),
-            ("bucket/another transfer has changed the copy: cannot decrypt the object's chunks", ErrorCode::Other),
-            ("", ErrorCode::Other),
+            ("a message of the move cannot be read: Serde Deserialization Error", TransferErrorCode::UnknownCall),
+            ("another transfer has changed the copy", TransferErrorCode::CopyChanged),
+            ("cell c1: the ticket was revoked because a newer job has begun", TransferErrorCode::TicketRevoked),
+            (
+                "a message of the move cannot be read: Hit the end of buffer, expected more data",
+                TransferErrorCode::Other,
+            ),
+            (
+                "bucket/another transfer has changed the copy: cannot decrypt the object's chunks",
+                TransferErrorCode::Other,
+            ),
+            ("", TransferErrorCode::Other),
         ] {
-            assert_eq!(ErrorCode::from_text(text), code, "{text}");
+            assert_eq!(TransferErrorCode::from_text(text), code, "{text}");
         }
     }
 
@@ -194,13 +200,13 @@ mod tests {
 
     #[test]
     fn codes_keep_their_numbers_and_unknown_numbers_mean_other() {
-        use ErrorCode::{NoWorker, Other, Overtaken, TicketRevoked, UnknownCall};
+        use TransferErrorCode::{CopyChanged, NoWorker, Other, TicketRevoked, UnknownCall};
 
-        for (number, code) in (0..).zip([Other, UnknownCall, Overtaken, TicketRevoked, NoWorker]) {
+        for (number, code) in (0..).zip([Other, UnknownCall, CopyChanged, TicketRevoked, NoWorker]) {
             assert_eq!(u8::from(code), number);
-            assert_eq!(ErrorCode::from(number), code);
+            assert_eq!(TransferErrorCode::from(number), code);
         }
-        assert_eq!(ErrorCode::from(200), Other);
+        assert_eq!(TransferErrorCode::from(200), Other);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use crate::ClaimId;
 
 /// Whether `claim` may create the bucket if all claims up to `fence` were abandoned.
-pub fn admits(fence: Option<ClaimId>, claim: ClaimId) -> bool {
+pub fn allows_claim(fence: Option<ClaimId>, claim: ClaimId) -> bool {
     fence.is_none_or(|fence| claim > fence)
 }
 
@@ -21,9 +21,9 @@ mod tests {
 
     #[test]
     fn claims_up_to_the_fence_are_rejected() {
-        assert!(admits(None, ClaimId(1)));
+        assert!(allows_claim(None, ClaimId(1)));
         for (claim, admitted) in [(4, false), (5, false), (6, true)] {
-            assert_eq!(admits(Some(ClaimId(5)), ClaimId(claim)), admitted, "{claim}");
+            assert_eq!(allows_claim(Some(ClaimId(5)), ClaimId(claim)), admitted, "{claim}");
         }
     }
 

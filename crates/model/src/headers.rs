@@ -8,10 +8,10 @@ pub const ACCOUNT: &str = "x-bulkhead-account";
 /// The account that owns the request's access key according to the routing table. It is only a hint.
 pub const SIGNER: &str = "x-bulkhead-signer";
 /// The client's IP address as seen by the router.
-pub const CLIENT: &str = "x-bulkhead-client";
+pub const CLIENT_IP: &str = "x-bulkhead-client";
 /// The TLS version of the client's connection, such as `1.3`, or `unknown` if a proxy reports TLS without a version.
 /// Absent if the client uses plain HTTP.
-pub const TLS: &str = "x-bulkhead-tls";
+pub const TLS_VERSION: &str = "x-bulkhead-tls";
 /// Present if the client connected directly to a cell's endpoint with the host `BUCKET.ACCOUNT.zone`.
 pub const ACCOUNT_HOST: &str = "x-bulkhead-account-host";
 /// Precedes the path of a request with [`ACCOUNT_HOST`]. A node that does not support that header rejects this prefix,
@@ -21,7 +21,7 @@ pub const ACCOUNT_HOST_PREFIX: &str = "/%FF";
 /// uploads to finish.
 pub const VIA_ENDPOINT: &str = "x-bulkhead-via-endpoint";
 /// The bucket whose website the request is for. Absent for calls of the S3 API.
-pub const WEBSITE: &str = "x-bulkhead-website";
+pub const WEBSITE_BUCKET: &str = "x-bulkhead-website";
 /// Set by the router to request a [`VOUCHER`] from the signer's cell. The value is the SigV4 credential scope of the
 /// request, which is routed to another cell.
 pub const VOUCHER_REQUEST: &str = "x-bulkhead-vouch";
@@ -31,10 +31,10 @@ pub const VOUCHER: &str = "x-bulkhead-voucher";
 /// The maximum length of a voucher. It must fit into a request's header section together with the client's own headers.
 pub const VOUCHER_CHARACTERS_MAX: usize = 16 << 10;
 /// Set by the router on the two requests of a cross-cell copy. With `source`, the cell responds with the source object.
-/// With `target`, the request's body is that object, whose headers are included with [`SOURCE_PREFIX`].
-pub const COPY: &str = "x-bulkhead-copy";
+/// With `target`, the request's body is that object, whose headers are included with [`COPY_SOURCE_PREFIX`].
+pub const CROSS_CELL_COPY: &str = "x-bulkhead-copy";
 /// The prefix added to the header names of the source object.
-pub const SOURCE_PREFIX: &str = "x-bulkhead-source-";
+pub const COPY_SOURCE_PREFIX: &str = "x-bulkhead-source-";
 /// The account's routing epoch, in decimal, according to the table from which the router chose this cell.
 pub const EPOCH: &str = "x-bulkhead-epoch";
 /// Set by a cell on `421`: the cell does not serve the account under the epoch in the request. The value is the cell's
@@ -52,30 +52,30 @@ pub const NO_QUORUM: &str = "x-bulkhead-no-quorum";
 /// Set by a cell when it rejects a request that exceeds the account's limits. The cell verifies only a sample of such
 /// requests, and the value is the number of rejected requests that this response represents. `0` means that the
 /// signature was not verified. The default is 1.
-pub const REJECTED: &str = "x-bulkhead-refused";
+pub const REJECTED_COUNT: &str = "x-bulkhead-refused";
 /// Set by a cell on an error when it does not know whether it executed the request. The router may send the request
 /// again under the same [`REQUEST_ID`], by which the cell recognises a request that it already executed.
 pub const OUTCOME_UNKNOWN: &str = "x-bulkhead-outcome-unknown";
 /// Set by the router when it retries a write that an earlier attempt may have executed. The cell admits the retry
 /// before new requests and regardless of the account's limits, because a rejection would leave the outcome permanently
 /// unknown.
-pub const INDETERMINATE: &str = "x-bulkhead-unsettled";
+pub const RETRY_OF_UNKNOWN_OUTCOME: &str = "x-bulkhead-unsettled";
 /// Set by a cell if it has not verified the request's signature, because the request is unsigned or was rejected before
 /// verification. The response must not be attributed to the account that the request refers to.
-pub const UNVERIFIED: &str = "x-bulkhead-unverified";
+pub const SIGNATURE_UNVERIFIED: &str = "x-bulkhead-unverified";
 /// The fleet of the sender, in calls between the control plane, its cells and its routers. A receiver in another fleet
 /// rejects the call.
 pub const FLEET: &str = "x-bulkhead-fleet";
 /// Milliseconds the sender will still wait. Absent means the receiver's default.
-pub const DEADLINE: &str = "x-bulkhead-deadline-ms";
+pub const DEADLINE_MS: &str = "x-bulkhead-deadline-ms";
 /// Milliseconds since the router received a long-polling request for messages. A retry waits only for the remaining
 /// time.
-pub const WAITED: &str = "x-bulkhead-waited-ms";
+pub const WAITED_MS: &str = "x-bulkhead-waited-ms";
 /// Set by a cell on every response: the id and Raft role of the responding node (`"7 leader"`, `"7 follower"`).
 pub const NODE: &str = "x-bulkhead-node";
 /// The id of one client request, 32 hex digits. A cell executes a write once per id.
 pub const REQUEST_ID: &str = "x-request-id";
-/// Set by a cell on HeadBucket. See [`Sizes`](crate::api::usage::Sizes).
+/// Set by a cell on HeadBucket. See [`Sizes`](crate::api::usage::DataSize).
 pub const LOGICAL_BYTES: &str = "x-bulkhead-logical-bytes";
 pub const STORED_BYTES: &str = "x-bulkhead-stored-bytes";
 /// Set by a cell on GetBucketLifecycleConfiguration: one digit for each rule, which is 1 if the rule is paused.

@@ -11,7 +11,8 @@ use sha2::{Digest as _, Sha256};
 
 /// Counts and digest of what a cell holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HoldingsSum {
+#[schemars(rename = "HoldingsSum")]
+pub struct InventoryDigest {
     pub accounts: u64,
     pub keys: u64,
     pub buckets: u64,
@@ -22,10 +23,10 @@ pub struct HoldingsSum {
     pub last_claim: ClaimId,
 }
 
-impl HoldingsSum {
+impl InventoryDigest {
     /// The summary of an empty cell.
     pub fn empty() -> Self {
-        HoldingsHasher::default().finish()
+        InventoryHasher::default().finish()
     }
 
     /// Whether both summarize the same accounts, keys and buckets.
@@ -35,9 +36,9 @@ impl HoldingsSum {
     }
 }
 
-/// Computes a [`HoldingsSum`] incrementally.
+/// Computes a [`InventoryDigest`] incrementally.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct HoldingsHasher {
+pub struct InventoryHasher {
     accounts: u64,
     keys: u64,
     buckets: u64,
@@ -45,7 +46,7 @@ pub struct HoldingsHasher {
     last_claim: ClaimId,
 }
 
-impl HoldingsHasher {
+impl InventoryHasher {
     /// Adds an account. The versions of its limits and settings are part of the digest, because a control plane with
     /// older versions would send changes that the cell ignores.
     pub fn add_account(&mut self, account: AccountId, epoch: Epoch, limits_version: u64, settings_version: u64) {
@@ -70,9 +71,9 @@ impl HoldingsHasher {
         self.last_claim = self.last_claim.max(claim);
     }
 
-    pub fn finish(&self) -> HoldingsSum {
+    pub fn finish(&self) -> InventoryDigest {
         let Self { accounts, keys, buckets, sum, last_claim } = *self;
-        HoldingsSum { accounts, keys, buckets, digest: format!("{sum:032x}"), last_claim }
+        InventoryDigest { accounts, keys, buckets, digest: format!("{sum:032x}"), last_claim }
     }
 
     fn add_row(&mut self, row: &str) {
@@ -90,7 +91,7 @@ mod tests {
     fn digest_ignores_order_and_depends_on_every_field() {
         let account = |n| AccountId::new(AccountId::FIRST + n).expect("in range");
         let sum = |buckets: &[(&str, u64, u64)]| {
-            let mut hasher = HoldingsHasher::default();
+            let mut hasher = InventoryHasher::default();
             buckets.iter().for_each(|(name, owner, claim)| hasher.add_bucket(name, account(*owner), ClaimId(*claim)));
             hasher.finish()
         };

@@ -31,9 +31,9 @@ pub mod text;
 pub mod timestamp;
 pub mod tombstone;
 
-pub use account_limits::{AccountLimits, Limit, Limits};
+pub use account_limits::{AccountLimits, EffectiveLimits, LimitKind};
 pub use blueprint::Blueprint;
 pub use ids::{AccessKeyId, AccountId, Az, CellId, ClaimId, Epoch, FleetId, HostName, NodeId, RequestId};
-pub use network::Network;
+pub use network::IpNetwork;
 pub use routing::RoutingTable;
 pub use timestamp::Timestamp;

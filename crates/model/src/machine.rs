@@ -82,7 +82,7 @@ impl Volume {
         blueprint.check_range(
             "machine.volume.bytes",
             self.bytes,
-            blueprint.disk_space(),
+            blueprint.disk_space_bytes(),
             bytes_max,
             "the volume must hold a node's share of the data, the largest possible index and room for compaction",
         )?;

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 /// A range such as `192.0.2.0/24`, or one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
+pub struct IpNetwork {
     base: IpAddr,
     prefix_len: u32,
 }
 
-impl Network {
+impl IpNetwork {
     /// Parses an address with an optional prefix length.
     pub fn parse(text: &str) -> Option<Self> {
         let (address, prefix_len) = match text.split_once('/') {
@@ -39,7 +39,7 @@ impl Network {
     }
 
     /// Whether the range is so large that S3 considers a policy that allows it to be public.
-    pub fn is_broad(self) -> bool {
+    pub fn is_considered_public(self) -> bool {
         self.prefix_len < if self.base.is_ipv4() { 8 } else { 32 }
     }
 }
@@ -65,12 +65,12 @@ mod tests {
             ("2001:db8::/32", "2001:db9::1", false),
             ("::/0", "192.0.3.7", false),
         ] {
-            let range = Network::parse(network).expect(network);
+            let range = IpNetwork::parse(network).expect(network);
             assert_eq!(range.contains(address.parse().expect(address)), expected, "{network} {address}");
         }
 
         for invalid in ["192.0.2.0/33", "192.0.2", "192.0.2.0/x", ""] {
-            assert_eq!(Network::parse(invalid), None, "{invalid}");
+            assert_eq!(IpNetwork::parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -7,17 +7,17 @@
 use crate::{AccessKeyId, CellId, Epoch};
 
 /// The probe account's access key id. It cannot collide with a tenant's key id, which never contains a 0.
-pub const KEY: &str = "BKPROBE0000000000000";
+pub const ACCESS_KEY_ID: &str = "BKPROBE0000000000000";
 /// The probe account's epoch is constant, because the account never moves.
 pub const EPOCH: Epoch = Epoch(1);
 /// S3 reserves names that begin with `sthree-`, so no tenant's bucket has this prefix.
 const BUCKET_PREFIX: &str = "sthree-probe-";
 
-pub fn key() -> AccessKeyId {
-    KEY.parse().expect("the key id has 20 uppercase letters and digits")
+pub fn access_key_id() -> AccessKeyId {
+    ACCESS_KEY_ID.parse().expect("the key id has 20 uppercase letters and digits")
 }
 
-pub fn bucket(cell: &CellId) -> String {
+pub fn bucket_name(cell: &CellId) -> String {
     format!("{BUCKET_PREFIX}{cell}")
 }
 

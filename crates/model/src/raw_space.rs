@@ -8,31 +8,31 @@
 //! Each kind of write may use its own part and all parts to the left of it. Transfers are therefore blocked before
 //! tenant writes are, and no write is admitted into the space that the coder needs to make progress.
 
-use crate::erasure::Scheme;
+use crate::erasure::ErasureScheme;
 
 const COPIES: u64 = 3;
 /// The largest PUT or part.
 const BLOB_BYTES_MAX: u64 = 5 << 30;
 
-/// The bytes in a cell's chunk store, by stage of erasure coding. Except in `garbage_raw`, each blob counts once, with
-/// its length before replication or coding.
+/// The bytes in a cell's chunk store, by stage of erasure coding. Except in `garbage_raw_bytes`, each blob counts once,
+/// with its length before replication or coding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RawUsage {
+pub struct RawSpaceUsage {
     /// Blobs that are too small to be coded.
     pub replicated: u64,
     /// Blobs that have copies and will be coded.
     pub awaiting_coding: u64,
     /// Blobs that have both copies and shards.
-    pub coded: u64,
+    pub copies_and_shards: u64,
     pub shards_only: u64,
     /// All copies and shards of deleted blobs that have not been freed yet, in raw bytes.
-    pub garbage_raw: u64,
+    pub garbage_raw_bytes: u64,
 }
 
-impl RawUsage {
+impl RawSpaceUsage {
     /// The usage once coding and garbage collection have finished.
     pub fn after_coding(self) -> Self {
-        let shards_only = self.awaiting_coding + self.coded + self.shards_only;
+        let shards_only = self.awaiting_coding + self.copies_and_shards + self.shards_only;
         Self { replicated: self.replicated, shards_only, ..Self::default() }
     }
 }
@@ -48,15 +48,15 @@ pub enum WriteKind {
 
 /// The limits on the raw bytes of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RawBudget {
-    scheme: Scheme,
+pub struct RawSpaceBudget {
+    scheme: ErasureScheme,
     capacity: u64,
     largest_blob: u64,
 }
 
-impl RawBudget {
+impl RawSpaceBudget {
     /// Creates the budget for a cell. `capacity` is the blueprint's `capacity.bytes`.
-    pub fn new(scheme: Scheme, capacity: u64) -> Self {
+    pub fn new(scheme: ErasureScheme, capacity: u64) -> Self {
         Self { scheme, capacity, largest_blob: capacity.min(BLOB_BYTES_MAX) }
     }
 
@@ -65,43 +65,43 @@ impl RawBudget {
         Self { largest_blob, ..self }
     }
 
-    pub fn scheme(&self) -> Scheme {
+    pub fn scheme(&self) -> ErasureScheme {
         self.scheme
     }
 
     /// The raw bytes that the disks must be able to hold.
-    pub fn total(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.limit(WriteKind::InProgress) + self.coder_reserve()
     }
 
     /// The raw bytes of all copies and shards.
-    pub fn used(&self, usage: RawUsage) -> u64 {
-        COPIES * (usage.replicated + usage.awaiting_coding + usage.coded)
-            + self.scheme.raw_bytes(usage.coded + usage.shards_only)
-            + usage.garbage_raw
+    pub fn used(&self, usage: RawSpaceUsage) -> u64 {
+        COPIES * (usage.replicated + usage.awaiting_coding + usage.copies_and_shards)
+            + self.scheme.raw_bytes(usage.copies_and_shards + usage.shards_only)
+            + usage.garbage_raw_bytes
     }
 
     /// Whether three copies of `len` more bytes fit now.
-    pub fn admits(&self, usage: RawUsage, kind: WriteKind, len: u64) -> bool {
+    pub fn has_room_for(&self, usage: RawSpaceUsage, kind: WriteKind, len: u64) -> bool {
         self.used_outside_coder_reserve(usage).saturating_add(len.saturating_mul(COPIES)) <= self.limit(kind)
     }
 
     /// Whether the coder may add the shards of `len` bytes. If not, it must wait until copies have been freed.
-    pub fn may_code(&self, usage: RawUsage, len: u64) -> bool {
-        usage.coded == 0
-            || self.scheme.raw_bytes(usage.coded + len) <= self.coder_reserve()
+    pub fn may_code(&self, usage: RawSpaceUsage, len: u64) -> bool {
+        usage.copies_and_shards == 0
+            || self.scheme.raw_bytes(usage.copies_and_shards + len) <= self.coder_reserve()
             || self.used(usage) + self.scheme.raw_bytes(len) <= self.limit(WriteKind::Transfer) + self.coder_reserve()
     }
 
     /// Whether blobs should be coded regardless of their age, because there would soon be no space for their shards in
     /// addition to their copies.
-    pub fn is_low_on_space(&self, usage: RawUsage) -> bool {
+    pub fn is_low_on_space(&self, usage: RawSpaceUsage) -> bool {
         self.used(usage) + self.scheme.raw_bytes(usage.awaiting_coding) > self.scheme.raw_bytes(self.capacity)
     }
 
     /// Returns how much of `capacity.bytes` small blobs use in addition to their length, because they keep three copies
     /// instead of being coded.
-    pub fn replication_overhead(&self, usage: RawUsage) -> u64 {
+    pub fn replication_overhead(&self, usage: RawSpaceUsage) -> u64 {
         usage.replicated * COPIES * self.scheme.data_shards() as u64 / self.scheme.total_shards() as u64
             - usage.replicated
     }
@@ -122,8 +122,8 @@ impl RawBudget {
         (self.capacity / 100 * 3 / 2).max(self.scheme.raw_bytes(self.largest_blob))
     }
 
-    fn used_outside_coder_reserve(&self, usage: RawUsage) -> u64 {
-        self.used(usage) - self.scheme.raw_bytes(usage.coded).min(self.coder_reserve())
+    fn used_outside_coder_reserve(&self, usage: RawSpaceUsage) -> u64 {
+        self.used(usage) - self.scheme.raw_bytes(usage.copies_and_shards).min(self.coder_reserve())
     }
 }
 
@@ -134,13 +134,13 @@ mod tests {
     #[test]
     fn fast_transfer_fills_cell_without_overfilling_or_blocking_tenants() {
         const BLOB_BYTES: u64 = BLOB_BYTES_MAX;
-        for (scheme, blobs) in Scheme::ALL.into_iter().flat_map(|scheme| [(scheme, 10), (scheme, 5_000)]) {
-            let budget = RawBudget::new(scheme, blobs * BLOB_BYTES);
-            let mut usage = RawUsage::default();
+        for (scheme, blobs) in ErasureScheme::ALL.into_iter().flat_map(|scheme| [(scheme, 10), (scheme, 5_000)]) {
+            let budget = RawSpaceBudget::new(scheme, blobs * BLOB_BYTES);
+            let mut usage = RawSpaceUsage::default();
             // Each iteration simulates one grace period, after which the copies of coded blobs are freed.
             while usage.shards_only < budget.capacity {
                 while usage.shards_only + usage.awaiting_coding < budget.capacity {
-                    if !budget.admits(usage, WriteKind::Transfer, BLOB_BYTES) {
+                    if !budget.has_room_for(usage, WriteKind::Transfer, BLOB_BYTES) {
                         assert!(budget.is_low_on_space(usage), "the transfer would wait for blobs to age: {usage:?}");
                         break;
                     }
@@ -149,21 +149,21 @@ mod tests {
 
                 while usage.awaiting_coding > 0 && budget.may_code(usage, BLOB_BYTES) {
                     usage.awaiting_coding -= BLOB_BYTES;
-                    usage.coded += BLOB_BYTES;
+                    usage.copies_and_shards += BLOB_BYTES;
                 }
 
-                assert!(usage.coded > 0, "{scheme} makes no progress: {usage:?}");
-                assert!(budget.used(usage) <= budget.total(), "{scheme} overfills: {usage:?}");
-                assert!(budget.admits(usage, WriteKind::New, 1 << 20), "{scheme} blocks tenants: {usage:?}");
-                usage.shards_only += usage.coded;
-                usage.coded = 0;
+                assert!(usage.copies_and_shards > 0, "{scheme} makes no progress: {usage:?}");
+                assert!(budget.used(usage) <= budget.total_bytes(), "{scheme} overfills: {usage:?}");
+                assert!(budget.has_room_for(usage, WriteKind::New, 1 << 20), "{scheme} blocks tenants: {usage:?}");
+                usage.shards_only += usage.copies_and_shards;
+                usage.copies_and_shards = 0;
             }
         }
     }
 
     #[test]
     fn small_blobs_fill_a_cell_at_three_fifths_of_its_capacity() {
-        let usage = RawUsage { replicated: 600, ..RawUsage::default() };
-        assert_eq!(RawBudget::new(Scheme::FivePlusFour, 1_000).replication_overhead(usage), 400);
+        let usage = RawSpaceUsage { replicated: 600, ..RawSpaceUsage::default() };
+        assert_eq!(RawSpaceBudget::new(ErasureScheme::FivePlusFour, 1_000).replication_overhead(usage), 400);
     }
 }

@@ -114,7 +114,7 @@ pub enum Restriction {
 impl Restriction {
     /// Returns the entry that records that objects were copied between two buckets while the account was missing
     /// changes.
-    pub fn for_copy(source: &str, destination: &str, epoch: Epoch) -> Self {
+    pub fn for_object_copy(source: &str, destination: &str, epoch: Epoch) -> Self {
         Self::Denial { scope: format!("bucket {source} copies"), description: format!("{destination} {}", epoch.0) }
     }
 
@@ -124,12 +124,12 @@ impl Restriction {
     }
 
     /// Whether the entry records a loss of data instead of a withdrawal of access.
-    pub fn is_loss(&self) -> bool {
+    pub fn is_data_loss(&self) -> bool {
         matches!(self, Self::LostReplicas(_) | Self::LostChanges { .. })
     }
 
     /// Whether the account must serve no requests while the entry is in force.
-    pub fn closes_account(&self) -> bool {
+    pub fn blocks_all_requests(&self) -> bool {
         matches!(self, Self::Suspension | Self::Deletion)
     }
 
@@ -164,7 +164,8 @@ impl Restriction {
 /// elsewhere in the meantime.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RestrictionState {
-    pub imposed: Timestamp,
+    #[serde(rename = "imposed")]
+    pub imposed_at: Timestamp,
     pub is_lifted: bool,
 }
 
@@ -213,17 +214,17 @@ impl Restrictions {
 
     /// Returns when access was last restricted. Entries that record data loss or a newer backup are ignored.
     pub fn last_imposed_at(&self) -> Timestamp {
-        let revocations = self
-            .entries()
-            .filter(|(restriction, _)| !restriction.is_loss() && !matches!(restriction, Restriction::NewerBackup(_)));
-        revocations.map(|(_, entry)| entry.imposed).max().unwrap_or_default()
+        let revocations = self.entries().filter(|(restriction, _)| {
+            !restriction.is_data_loss() && !matches!(restriction, Restriction::NewerBackup(_))
+        });
+        revocations.map(|(_, entry)| entry.imposed_at).max().unwrap_or_default()
     }
 
     /// Imposes a restriction. The new entry supersedes the existing one even if the clock has gone backwards.
     pub fn impose(&mut self, restriction: Restriction, now: Timestamp) {
         let previous = self.get(&restriction).max(self.get(&Restriction::Forgotten)).unwrap_or_default();
-        let imposed_at = now.max(Timestamp(previous.imposed.0 + 1));
-        self.0.insert(restriction, RestrictionState { imposed: imposed_at, is_lifted: false });
+        let imposed_at = now.max(Timestamp(previous.imposed_at.0 + 1));
+        self.0.insert(restriction, RestrictionState { imposed_at, is_lifted: false });
     }
 
     pub fn lift(&mut self, restriction: Restriction) {
@@ -261,14 +262,14 @@ impl Restrictions {
         let merged = base.merge(self);
         let is_in_lost_period = |time: Timestamp| {
             base.entries().any(|(restriction, loss)| {
-                matches!(restriction, Restriction::LostReplicas(since) if (*since..=loss.imposed).contains(&time))
+                matches!(restriction, Restriction::LostReplicas(since) if (*since..=loss.imposed_at).contains(&time))
             })
         };
 
         let dropped = self.clone().filter(|restriction, entry| {
             let is_dropped =
                 restriction.evictable_bytes().is_some() && base.get(restriction).or(merged.get(restriction)).is_none();
-            is_dropped && !entry.is_lifted && is_in_lost_period(entry.imposed)
+            is_dropped && !entry.is_lifted && is_in_lost_period(entry.imposed_at)
         });
 
         let mut missing = self.newer_than(base);
@@ -297,7 +298,7 @@ impl Restrictions {
     }
 
     #[must_use]
-    pub fn with_hints_as_denials(&self) -> Self {
+    pub fn with_indirect_denials_as_direct(&self) -> Self {
         let mut result = self.clone();
         for (restriction, entry) in self.entries() {
             if let Restriction::Hint { scope, description } = restriction {
@@ -319,7 +320,7 @@ impl Restrictions {
         for (restriction, entry) in self.entries() {
             if let Restriction::Hint { scope, .. } = restriction {
                 let kind = scope.rsplit_once(':').map(|(_, kind)| kind.to_owned());
-                by_kind.entry(kind).or_default().push((entry.imposed, restriction.clone()));
+                by_kind.entry(kind).or_default().push((entry.imposed_at, restriction.clone()));
             }
         }
 
@@ -335,7 +336,7 @@ impl Restrictions {
         self.trim_hints();
 
         let sizes =
-            self.entries().filter_map(|(restriction, entry)| Some((entry.imposed, restriction.evictable_bytes()?)));
+            self.entries().filter_map(|(restriction, entry)| Some((entry.imposed_at, restriction.evictable_bytes()?)));
         let mut sizes: Vec<_> = sizes.collect();
         sizes.sort_unstable();
 
@@ -344,25 +345,25 @@ impl Restrictions {
             total += bytes;
             if total > EVICTABLE_BYTES_MAX {
                 let forgotten = self.0.entry(Restriction::Forgotten).or_default();
-                forgotten.imposed = forgotten.imposed.max(imposed_at);
+                forgotten.imposed_at = forgotten.imposed_at.max(imposed_at);
                 break;
             }
         }
 
-        let forgotten_until = self.get(&Restriction::Forgotten).map(|entry| entry.imposed);
+        let forgotten_until = self.get(&Restriction::Forgotten).map(|entry| entry.imposed_at);
         let last_imposed_at = self.last_imposed_at();
         self.0.retain(|restriction, entry| {
-            let is_forgotten = restriction.evictable_bytes().is_some() && Some(entry.imposed) <= forgotten_until;
+            let is_forgotten = restriction.evictable_bytes().is_some() && Some(entry.imposed_at) <= forgotten_until;
             let can_expire = restriction.is_session() || matches!(restriction, Restriction::Links(_));
-            let has_expired = can_expire && entry.imposed.plus(SESSION_RETENTION) < last_imposed_at;
+            let has_expired = can_expire && entry.imposed_at.plus(SESSION_RETENTION) < last_imposed_at;
             !is_forgotten && !has_expired
         });
     }
 
     /// The number of revoked sessions that may still be unexpired.
-    pub fn revoked_sessions(&self, now: Timestamp) -> usize {
+    pub fn revoked_session_count(&self, now: Timestamp) -> usize {
         let sessions = self.entries().filter(|(restriction, _)| restriction.is_session());
-        sessions.filter(|(_, entry)| now <= entry.imposed.plus(SESSION_RETENTION)).count()
+        sessions.filter(|(_, entry)| now <= entry.imposed_at.plus(SESSION_RETENTION)).count()
     }
 }
 
@@ -417,7 +418,7 @@ mod tests {
         let bounded = Restrictions::default().merge(&unbounded);
 
         assert_eq!(bounded.entries().count() as u64, capacity + 2);
-        assert_eq!(bounded.get(&Restriction::Forgotten).map(|entry| entry.imposed), Some(Timestamp(10)));
+        assert_eq!(bounded.get(&Restriction::Forgotten).map(|entry| entry.imposed_at), Some(Timestamp(10)));
         assert_eq!(bounded.is_imposed(&Restriction::Suspension), Some(true));
         assert!(unbounded.newer_than(&bounded).is_empty(), "copies must converge");
     }

@@ -1,7 +1,8 @@
 //! The routing table, which maps accounts to cells, and buckets and access keys to accounts.
 //!
-//! The control plane publishes it as a full [`RoutingTable`] and as a feed of [`Change`]s. A router that applies every
-//! change up to version *v* has exactly the table that the control plane had at *v*. The table contains no secrets.
+//! The control plane publishes it as a full [`RoutingTable`] and as a feed of [`RoutingChange`]s. A router that applies
+//! every change up to version *v* has exactly the table that the control plane had at *v*. The table contains no
+//! secrets.
 //!
 //! The table is copied for each publication, even with a million accounts, so copies share unchanged data ([`packed`]).
 //! JSON is used for display and for small tables. Routers fetch and save the [`binary`] form.
@@ -36,13 +37,15 @@ pub struct NodeRoute {
     pub node: NodeId,
     pub az: Az,
     /// Its S3 address.
-    pub s3: SocketAddr,
+    #[serde(rename = "s3")]
+    pub s3_address: SocketAddr,
 }
 
 /// One change of the table. Applying it more than once has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Change {
+#[schemars(rename = "Change")]
+pub enum RoutingChange {
     Cell { cell: CellId, nodes: Vec<NodeRoute> },
     CellGone { cell: CellId },
     Account { account: AccountId, home: AccountRoute },
@@ -55,9 +58,10 @@ pub enum Change {
 
 /// A change and the version of the table that includes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Versioned {
+#[schemars(rename = "Versioned")]
+pub struct VersionedChange {
     pub version: u64,
-    pub change: Change,
+    pub change: RoutingChange,
 }
 
 /// The whole table at one version.
@@ -78,12 +82,12 @@ pub struct TableDigest {
     /// The digest of the table's entries at that version, in hex.
     pub digest: String,
     /// The changes after the caller's version that the control plane still has. Some may be missing.
-    pub changes: Vec<Versioned>,
+    pub changes: Vec<VersionedChange>,
 }
 
 impl TableDigest {
     /// Applies the changes to `local`. Returns the result if its digest matches that of the control plane's table.
-    pub fn reproduce(self, local: &RoutingTable) -> Option<RoutingTable> {
+    pub fn apply_and_verify(self, local: &RoutingTable) -> Option<RoutingTable> {
         let mut table = local.clone();
         table.apply_all(self.changes);
         table.version = self.version;
@@ -100,30 +104,30 @@ impl RoutingTable {
     }
 
     /// Applies one change of the feed. Changes at or below the table's version are already in it and are skipped.
-    pub fn apply(&mut self, change: Versioned) {
+    pub fn apply(&mut self, change: VersionedChange) {
         self.apply_all([change]);
     }
 
     /// Applies changes of the feed in order. One call with many changes costs much less than one call for each.
-    pub fn apply_all(&mut self, changes: impl IntoIterator<Item = Versioned>) {
+    pub fn apply_all(&mut self, changes: impl IntoIterator<Item = VersionedChange>) {
         let mut accounts = Edits::default();
         let mut buckets = Edits::default();
         let mut keys = Edits::default();
-        for Versioned { version, change } in changes {
+        for VersionedChange { version, change } in changes {
             if version <= self.version {
                 continue;
             }
 
             self.version = version;
             match change {
-                Change::Cell { cell, nodes } => drop(self.cells.insert(cell, nodes)),
-                Change::CellGone { cell } => drop(self.cells.remove(&cell)),
-                Change::Account { account, home } => accounts.put(&account, &home),
-                Change::AccountGone { account } => accounts.remove(&account),
-                Change::Bucket { bucket, account } => buckets.put(&bucket, &account),
-                Change::BucketGone { bucket } => buckets.remove(&bucket),
-                Change::Key { key, account } => keys.put(&key, &account),
-                Change::KeyGone { key } => keys.remove(&key),
+                RoutingChange::Cell { cell, nodes } => drop(self.cells.insert(cell, nodes)),
+                RoutingChange::CellGone { cell } => drop(self.cells.remove(&cell)),
+                RoutingChange::Account { account, home } => accounts.put(&account, &home),
+                RoutingChange::AccountGone { account } => accounts.remove(&account),
+                RoutingChange::Bucket { bucket, account } => buckets.put(&bucket, &account),
+                RoutingChange::BucketGone { bucket } => buckets.remove(&bucket),
+                RoutingChange::Key { key, account } => keys.put(&key, &account),
+                RoutingChange::KeyGone { key } => keys.remove(&key),
             }
         }
 
@@ -155,8 +159,8 @@ mod tests {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    fn bucket_change(version: u64, n: u64) -> Versioned {
-        Versioned { version, change: Change::Bucket { bucket: "b".into(), account: account(n) } }
+    fn bucket_change(version: u64, n: u64) -> VersionedChange {
+        VersionedChange { version, change: RoutingChange::Bucket { bucket: "b".into(), account: account(n) } }
     }
 
     #[test]
@@ -171,14 +175,14 @@ mod tests {
     fn table_round_trips_through_json() {
         let mut table = RoutingTable::default();
         table.apply(bucket_change(1, 1));
-        table.apply(Versioned {
+        table.apply(VersionedChange {
             version: 2,
-            change: Change::Cell {
+            change: RoutingChange::Cell {
                 cell: "c1".parse().expect("label"),
                 nodes: vec![NodeRoute {
                     node: NodeId(1),
                     az: "az-a".parse().expect("label"),
-                    s3: "127.0.0.1:9000".parse().expect("address"),
+                    s3_address: "127.0.0.1:9000".parse().expect("address"),
                 }],
             },
         });

@@ -13,10 +13,10 @@ mod value;
 
 pub use definitions::{
     ACCESS_LOG_SECONDS, ALL_SETTINGS, AUDIT_BYTES, AUDIT_OBJECT_KEYS, BUCKETS_WITH_ACLS, CODING, COMPACTION,
-    COMPARE_NODES, ENCRYPT_OLD_OBJECTS, HEDGED_REQUESTS, IDENTITY_PROVIDERS, Kind, LIFECYCLE_DAY, REPAIR_RATE,
-    RETRY_PERCENT, Reader, Setting, THROTTLE, UNDO_DAYS, WEBHOOK_HOSTS, find_setting,
+    COMPARE_NODES, ENCRYPT_OLD_OBJECTS, HEDGED_REQUESTS, IDENTITY_PROVIDERS, LIFECYCLE_DAY, REPAIR_RATE, RETRY_PERCENT,
+    Setting, SettingKind, SettingReader, THROTTLE, UNDO_DAYS, WEBHOOK_HOSTS, find_setting,
 };
-pub use hosts::{Host, Hosts};
+pub use hosts::{Host, HostAllowlist};
 pub use value::Value;
 
 use crate::{AccountId, CellId};
@@ -37,14 +37,16 @@ pub struct SettingValue {
     /// For accounts that are in no share.
     pub value: Value,
     #[serde(default)]
-    pub shares: Vec<Share>,
+    #[serde(rename = "shares")]
+    pub percent_overrides: Vec<PercentOverride>,
 }
 
 /// A value for a percentage of the accounts. The accounts are selected by a hash of the setting's name and the account
 /// id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Share {
+#[schemars(rename = "Share")]
+pub struct PercentOverride {
     /// 1 to 100; the shares of a value add up to at most 100.
     pub percent: u64,
     pub value: Value,
@@ -52,7 +54,8 @@ pub struct Share {
 
 /// The values of one setting: the fleet's, and those of cells that differ. `None` is the setting's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Rule {
+#[schemars(rename = "Rule")]
+pub struct SettingRule {
     pub fleet: Option<SettingValue>,
     #[serde(default)]
     pub cells: BTreeMap<CellId, Option<SettingValue>>,
@@ -64,7 +67,7 @@ pub struct Settings {
     /// Increases with each change of any setting.
     pub version: u64,
     /// The rule of each setting, by the setting's name. Names that this build does not know are ignored.
-    pub rules: BTreeMap<String, Rule>,
+    pub rules: BTreeMap<String, SettingRule>,
 }
 
 /// The reason why a value is rejected.
@@ -87,7 +90,9 @@ impl Setting {
     /// [`InvalidSetting`] describes the allowed values.
     pub fn check(&self, configured: &SettingValue) -> Result<(), InvalidSetting> {
         let setting = self.name;
-        for value in std::iter::once(&configured.value).chain(configured.shares.iter().map(|share| &share.value)) {
+        for value in
+            std::iter::once(&configured.value).chain(configured.percent_overrides.iter().map(|share| &share.value))
+        {
             if !self.kind.allows(value) {
                 let actual = value.to_string();
                 let allowed = self.kind.to_string();
@@ -95,15 +100,15 @@ impl Setting {
             }
         }
 
-        if !configured.shares.is_empty() && !self.per_account {
+        if !configured.percent_overrides.is_empty() && !self.allows_percent_overrides {
             return Err(InvalidSetting::Shares { setting });
         }
-        if configured.shares.len() > SHARES_MAX {
-            return Err(InvalidSetting::TooManyShares { setting, count: configured.shares.len() });
+        if configured.percent_overrides.len() > SHARES_MAX {
+            return Err(InvalidSetting::TooManyShares { setting, count: configured.percent_overrides.len() });
         }
 
         let mut sum = 0_u64;
-        for percent in configured.shares.iter().map(|share| share.percent) {
+        for percent in configured.percent_overrides.iter().map(|share| share.percent) {
             sum = sum.saturating_add(percent);
             if percent == 0 || sum > TOTAL_PERCENT {
                 return Err(InvalidSetting::Percent { setting, percent });
@@ -117,15 +122,15 @@ impl Setting {
 impl SettingValue {
     /// One value for all accounts.
     pub fn for_all_accounts(value: Value) -> Self {
-        Self { value, shares: Vec::new() }
+        Self { value, percent_overrides: Vec::new() }
     }
 
     /// Returns the value of the account's share, or the base value if the account is in no share.
     fn for_account(&self, setting: &str, account: Option<AccountId>) -> &Value {
-        let Some(account) = account.filter(|_| !self.shares.is_empty()) else { return &self.value };
+        let Some(account) = account.filter(|_| !self.percent_overrides.is_empty()) else { return &self.value };
         let percentile = account_percentile(setting, account);
         let mut end = 0;
-        let mut share_ends = self.shares.iter().map(|share| {
+        let mut share_ends = self.percent_overrides.iter().map(|share| {
             end += share.percent;
             (end, &share.value)
         });
@@ -168,10 +173,10 @@ impl Settings {
 
     /// The effective value for an account in a cell, or the base value if no account is given. An invalid value is
     /// replaced by the default.
-    pub fn effective(&self, setting: &Setting, cell: Option<&CellId>, account: Option<AccountId>) -> Value {
+    pub fn effective_value(&self, setting: &Setting, cell: Option<&CellId>, account: Option<AccountId>) -> Value {
         let configured =
             self.configured_value(setting, cell).map(|configured| configured.for_account(setting.name, account));
-        configured.filter(|value| setting.kind.allows(value)).cloned().unwrap_or_else(|| setting.kind.default())
+        configured.filter(|value| setting.kind.allows(value)).cloned().unwrap_or_else(|| setting.kind.default_value())
     }
 
     /// Whether a setting has a configured value, as opposed to its default.

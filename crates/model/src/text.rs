@@ -4,24 +4,24 @@ use bytesize::ByteSize;
 use std::{fmt::Display, time::Duration};
 
 /// A size with a binary unit, such as `10.6 MiB`.
-pub fn bytes(bytes: u64) -> String {
-    ByteSize(bytes).display().iec().to_string()
+pub fn format_bytes(format_bytes: u64) -> String {
+    ByteSize(format_bytes).display().iec().to_string()
 }
 
 /// A duration in its two largest units, such as `3m 20s`. Milliseconds appear only below one second.
-pub fn duration(duration: Duration) -> String {
-    let rounded = match duration.as_secs() {
-        0 => Duration::from_millis(duration.subsec_millis().into()),
+pub fn format_duration(format_duration: Duration) -> String {
+    let rounded = match format_duration.as_secs() {
+        0 => Duration::from_millis(format_duration.subsec_millis().into()),
         seconds @ 1..3_600 => Duration::from_secs(seconds),
         seconds @ 3_600..172_800 => Duration::from_secs(seconds / 60 * 60),
         // Format days here, because `humantime` would switch to months of 30.44 days.
-        seconds => return count(seconds / 86_400, "day"),
+        seconds => return format_count(seconds / 86_400, "day"),
     };
     humantime::format_duration(rounded).to_string().split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
 /// A number and a noun with a regular plural, such as `1 router` or `2 kept copies`.
-pub fn count(number: impl Display, noun: &str) -> String {
+pub fn format_count(number: impl Display, noun: &str) -> String {
     let number = number.to_string();
     match noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u'])) {
         _ if number == "1" => format!("1 {noun}"),
@@ -47,8 +47,9 @@ mod tests {
 
     #[test]
     fn sizes_and_durations_have_units() {
-        assert_eq!([0, 1_536, 20 << 30].map(bytes), ["0 B", "1.5 KiB", "20.0 GiB"]);
-        let formatted = [52, 1_900, 200_000, 7_205_000, 45 * 86_400_000].map(|ms| duration(Duration::from_millis(ms)));
+        assert_eq!([0, 1_536, 20 << 30].map(format_bytes), ["0 B", "1.5 KiB", "20.0 GiB"]);
+        let formatted =
+            [52, 1_900, 200_000, 7_205_000, 45 * 86_400_000].map(|ms| format_duration(Duration::from_millis(ms)));
         assert_eq!(formatted, ["52ms", "1s", "3m 20s", "2h", "45 days"]);
     }
 
@@ -62,8 +63,8 @@ mod tests {
 
     #[test]
     fn nouns_agree_with_their_number() {
-        assert_eq!([count(1, "copy"), count(0, "router")], ["1 copy", "0 routers"]);
-        let plurals = ["copy", "key", "process", "breach"].map(|noun| count(2, noun));
+        assert_eq!([format_count(1, "copy"), format_count(0, "router")], ["1 copy", "0 routers"]);
+        let plurals = ["copy", "key", "process", "breach"].map(|noun| format_count(2, noun));
         assert_eq!(plurals, ["2 copies", "2 keys", "2 processes", "2 breaches"]);
     }
 }

@@ -25,7 +25,7 @@ impl Timestamp {
     }
 
     /// Whole seconds since the epoch: the resolution of HTTP dates, and so of `If-Modified-Since`.
-    pub fn seconds(self) -> u64 {
+    pub fn unix_seconds(self) -> u64 {
         self.0 / 1000
     }
 }

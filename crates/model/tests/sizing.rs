@@ -49,8 +49,8 @@ fn impossible_hardware_and_voters_do_not_parse() {
         assert!(error.contains(reason), "{error}");
     }
 
-    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2\nvoters = 3").voters(), 3);
-    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2").voters(), 5);
+    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2\nvoters = 3").voter_count(), 3);
+    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2").voter_count(), 5);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn derived_limits_have_minimums_and_scale_with_blueprint() {
             blueprint.index_background_bytes_per_second(),
             blueprint.peer_buffer_bytes(),
         ];
-        (blueprint.capacity.outcomes_max(), blueprint.index_threads(), bytes.map(|bytes| bytes / MIB))
+        (blueprint.capacity.recorded_outcomes_max(), blueprint.index_threads(), bytes.map(|bytes| bytes / MIB))
     };
 
     assert_eq!(limits(&Blueprint::parse(DEV).expect("valid")), (4_000_000, 2, [64, 128, 64]));
@@ -72,7 +72,7 @@ fn derived_limits_have_minimums_and_scale_with_blueprint() {
 #[test]
 fn estimates_depend_on_hardware() {
     let dense = Blueprint::parse(DENSE).expect("valid");
-    assert_eq!(format!("{:.1}", dense.raw_per_usable()), "3.6");
+    assert_eq!(format!("{:.1}", dense.raw_to_usable_ratio()), "3.6");
     let repair_hours = |blueprint: &Blueprint| {
         [blueprint.repair_times().disk, blueprint.repair_times().node].map(|time| time.as_secs() / 3600)
     };
@@ -87,14 +87,14 @@ fn estimates_depend_on_hardware() {
 #[test]
 fn small_disk_includes_free_space_reserve() {
     let dev = Blueprint::parse(DEV).expect("valid");
-    assert_eq!(dev.disk_space() - dev.index_space(), dev.capacity.bytes * 100 / 70);
+    assert_eq!(dev.disk_space_bytes() - dev.index_space_bytes(), dev.capacity.bytes * 100 / 70);
 }
 
 #[test]
 fn coded_cell_needs_at_most_2_2_raw_bytes_per_usable_byte() {
     let coded = Blueprint::parse(CODED).expect("valid");
-    assert!(coded.raw_per_usable() <= 2.2 && coded.memory_bytes() <= 125 << 30);
-    assert_eq!(Blueprint::parse_canonical(&coded.canonical()).expect("valid"), coded);
+    assert!(coded.raw_to_usable_ratio() <= 2.2 && coded.memory_bytes() <= 125 << 30);
+    assert_eq!(Blueprint::parse_canonical(&coded.canonical_json()).expect("valid"), coded);
     let larger = Blueprint::parse(&CODED.replace("327TB", "329TB")).expect("valid");
     assert!(larger.check_feasible().is_err(), "the space for uncoded data must fit too");
 }

@@ -7,7 +7,7 @@ use crate::{
 };
 use bulkhead_service::{
     Env,
-    buffers::Buffers,
+    buffers::BufferSizePolicy,
     client::{self, ClientError, Connector, Pool},
     tls,
 };
@@ -53,7 +53,7 @@ pub async fn fetch_issuer_keys(env: &Env, hosts: &AllowedHosts, issuer: &str) ->
         // its host may belong to another party.
         Err(rejection) if discovery.jwks_uri.ends_with(KUBERNETES_KEYS_PATH) => {
             let keys = fetch_key_set(&pool, hosts, &format!("{base}{KUBERNETES_KEYS_PATH}")).await;
-            keys.map_err(|error| TokenError::Unreachable(format!("{error} {rejection}")))
+            keys.map_err(|error| TokenError::IssuerUnreachable(format!("{error} {rejection}")))
         }
         Err(rejection) => Err(rejection),
     }
@@ -61,17 +61,16 @@ pub async fn fetch_issuer_keys(env: &Env, hosts: &AllowedHosts, issuer: &str) ->
 
 async fn pool_for(env: &Env, url: &str) -> Result<Pool<client::Body>, TokenError> {
     let tls = if url.starts_with("https://") {
-        let roots = env.tasks.blocking(tls::with_system_roots).await;
+        let roots = env.tasks.run_blocking_work(tls::client_config_with_system_roots).await;
         let roots = roots.map_err(|error| error.to_string()).and_then(|roots| roots.map_err(|error| error.to_string()));
-        Some(
-            roots
-                .map_err(|reason| TokenError::Unreachable(format!("TLS certificates cannot be verified: {reason}.")))?,
-        )
+        Some(roots.map_err(|reason| {
+            TokenError::IssuerUnreachable(format!("TLS certificates cannot be verified: {reason}."))
+        })?)
     } else {
         None
     };
 
-    Ok(Pool::new(Connector::external(tls), Some(Buffers::uniform(ISSUER_HEAD_BYTES_MAX))))
+    Ok(Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(ISSUER_HEAD_BYTES_MAX))))
 }
 
 async fn fetch_key_set(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<IssuerKeys, TokenError> {
@@ -82,7 +81,7 @@ async fn fetch_key_set(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &st
 async fn get(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<Bytes, TokenError> {
     hosts.check(url)?;
     let invalid_url = || provider_error(url, format_args!("is not a valid URL"));
-    let mut request = Request::new(client::full(Bytes::new()));
+    let mut request = Request::new(client::full_body(Bytes::new()));
     *request.uri_mut() = url.parse::<Uri>().map_err(|_| invalid_url())?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(ACCEPTED_TYPES));
 
@@ -113,5 +112,5 @@ fn read_body(body: client::ResponseBody<client::Body>) -> BoxFuture<'static, Opt
 }
 
 fn provider_error(url: &str, reason: std::fmt::Arguments<'_>) -> TokenError {
-    TokenError::Unreachable(format!("The identity provider cannot be used: {url} {reason}."))
+    TokenError::IssuerUnreachable(format!("The identity provider cannot be used: {url} {reason}."))
 }

@@ -1,7 +1,7 @@
 //! Fuzz targets for the tokens of identity providers and the key sets that issuers publish. Discovery documents are not
 //! fuzzed, because they are parsed only by serde.
 
-use super::{Token, keys::IssuerKeys};
+use super::{IdentityToken, keys::IssuerKeys};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::Timestamp;
 
@@ -12,28 +12,32 @@ const NOW: Timestamp = Timestamp(1_000_000_000);
 /// The input has the header, claims and signature on separate lines. They are not base64-encoded, because mutations of
 /// encoded input would rarely get past the decoder.
 pub fn tokens(input: &[u8]) {
-    let _ = std::str::from_utf8(input).map(Token::parse);
+    let _ = std::str::from_utf8(input).map(IdentityToken::parse);
     let parts: Vec<String> = input.splitn(3, |byte| *byte == b'\n').map(|part| BASE64.encode(part)).collect();
     let text = parts.join(".");
-    let Ok(token) = Token::parse(&text) else { return };
+    let Ok(token) = IdentityToken::parse(&text) else { return };
     assert_eq!(format!("{}.{}", token.signing_input, BASE64.encode(&token.signature)), text);
 
     let claims = &token.claims;
     assert!(claims.matching_audience(&[]).is_err() && !claims.subject.is_empty());
     assert!(claims.string_claims().all(|(_, texts)| !texts.is_empty()));
 
-    let _ = (claims.check_time(NOW), claims.check_time(Timestamp(0)), claims.check_time(Timestamp(u64::MAX)));
-    assert!(!IssuerKeys::default().verify(&token), "an empty key set verified a token");
+    let _ = (
+        claims.check_validity_period(NOW),
+        claims.check_validity_period(Timestamp(0)),
+        claims.check_validity_period(Timestamp(u64::MAX)),
+    );
+    assert!(!IssuerKeys::default().is_signature_valid(&token), "an empty key set verified a token");
 }
 
 /// The input is an issuer's key set. The seed corpus contains the key that signed the test token.
 pub fn issuer_keys(input: &[u8]) {
     let Ok(keys) = IssuerKeys::parse(input) else { return };
-    let token = Token::parse(include_str!("token.txt").trim_end()).expect("a token");
-    let is_valid = keys.verify(&token);
+    let token = IdentityToken::parse(include_str!("token.txt").trim_end()).expect("a token");
+    let is_valid = keys.is_signature_valid(&token);
     assert!(!is_valid || keys.has_key_for(&token));
-    let tampered = Token { signing_input: format!("{}A", token.signing_input), ..token };
-    assert!(!keys.verify(&tampered), "a tampered token was verified");
+    let tampered = IdentityToken { signing_input: format!("{}A", token.signing_input), ..token };
+    assert!(!keys.is_signature_valid(&tampered), "a tampered token was verified");
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Restricts the hosts from which an identity provider's keys may be fetched.
 
 use crate::TokenError;
-use bulkhead_model::settings::{Host, Hosts, IDENTITY_PROVIDERS};
+use bulkhead_model::settings::{Host, HostAllowlist, IDENTITY_PROVIDERS};
 
 /// Restricts the URLs of an issuer's discovery document and keys.
 #[derive(Debug, Clone)]
 pub enum AllowedHosts {
     /// For issuers that tenants choose: the hosts in the setting [`IDENTITY_PROVIDERS`].
-    Listed(Hosts),
+    Listed(HostAllowlist),
     /// For an issuer that an operator has configured: any host over HTTPS, and loopback over HTTP.
     AnySecure,
 }
@@ -20,9 +20,11 @@ impl AllowedHosts {
     pub fn check(&self, url: &str) -> Result<(), TokenError> {
         match self {
             Self::Listed(hosts) => check_host_allowed(hosts, url),
-            // Parsing the host as a `Hosts` list checks the scheme, because `Hosts` accepts plain HTTP only for
-            // loopback addresses.
-            Self::AnySecure if Host::from_url(url).is_some_and(|host| Hosts::parse(&host.to_string()).is_some()) => {
+            // Parsing the host as a `HostAllowlist` list checks the scheme, because `HostAllowlist` accepts plain HTTP
+            // only for loopback addresses.
+            Self::AnySecure
+                if Host::from_url(url).is_some_and(|host| HostAllowlist::parse(&host.to_string()).is_some()) =>
+            {
                 Ok(())
             }
             Self::AnySecure => Err(not_https_error(url)),
@@ -34,7 +36,7 @@ impl AllowedHosts {
 ///
 /// # Errors
 /// If the host is not allowed. The message reports the host and the setting.
-pub fn check_host_allowed(hosts: &Hosts, url: &str) -> Result<(), TokenError> {
+pub fn check_host_allowed(hosts: &HostAllowlist, url: &str) -> Result<(), TokenError> {
     let host = Host::from_url(url).ok_or_else(|| not_https_error(url))?;
     if hosts.contains(&host) {
         return Ok(());

@@ -2,7 +2,7 @@
 
 use crate::{
     limits::ISSUER_KEYS_MAX,
-    token::{Algorithm, Token},
+    token::{Algorithm, IdentityToken},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ring::signature::{
@@ -66,19 +66,19 @@ impl IssuerKeys {
     }
 
     /// Finds the key that a token refers to. A token without a key id is accepted only if exactly one key matches.
-    fn find(&self, token: &Token) -> Option<&Key> {
+    fn find(&self, token: &IdentityToken) -> Option<&Key> {
         let mut candidates = self.0.iter().filter(|key| key.matches(token));
         let first = candidates.next()?;
         (token.key_id.is_some() || candidates.next().is_none()).then_some(first)
     }
 
     /// Whether there is a key for this token.
-    pub fn has_key_for(&self, token: &Token) -> bool {
+    pub fn has_key_for(&self, token: &IdentityToken) -> bool {
         self.find(token).is_some()
     }
 
     /// Whether the token was signed by one of the issuer's keys.
-    pub fn verify(&self, token: &Token) -> bool {
+    pub fn is_signature_valid(&self, token: &IdentityToken) -> bool {
         self.find(token).is_some_and(|key| key.has_signed(token))
     }
 }
@@ -105,7 +105,7 @@ impl Key {
         is_for_signatures.then_some(Self { id: kid, algorithm: alg, material })
     }
 
-    fn matches(&self, token: &Token) -> bool {
+    fn matches(&self, token: &IdentityToken) -> bool {
         let id_matches = token.key_id.is_none() || token.key_id == self.id;
         let algorithm_matches =
             self.algorithm.as_deref().is_none_or(|name| Algorithm::parse(name) == Some(token.algorithm));
@@ -120,7 +120,7 @@ impl Key {
         id_matches && algorithm_matches && type_matches
     }
 
-    fn has_signed(&self, token: &Token) -> bool {
+    fn has_signed(&self, token: &IdentityToken) -> bool {
         let text = token.signing_input.as_bytes();
         let signature = token.signature.as_slice();
         let result = match &self.material {

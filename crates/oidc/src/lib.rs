@@ -1,7 +1,7 @@
 //! Verifies OpenID Connect ID tokens: those of tenants in cells, and those of operators in the control plane.
 //!
-//! [`Token::parse`] reads a token and [`Verifier`] checks its signature. The caller decides which issuer it trusts, and
-//! checks the time and the audience with [`Claims`].
+//! [`IdentityToken::parse`] reads a token and [`TokenVerifier`] checks its signature. The caller decides which issuer
+//! it trusts, and checks the time and the audience with [`Claims`].
 
 mod fetch;
 #[cfg(any(test, fuzzing))]
@@ -13,8 +13,8 @@ mod token;
 mod verifier;
 
 pub use hosts::{AllowedHosts, check_host_allowed};
-pub use token::{Claims, Token};
-pub use verifier::Verifier;
+pub use token::{Claims, IdentityToken};
+pub use verifier::TokenVerifier;
 
 /// The reason why a token is rejected. The messages are returned to clients.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,5 +25,5 @@ pub enum TokenError {
     Expired(String),
     /// The issuer's keys cannot be fetched at the moment.
     #[error("{0}")]
-    Unreachable(String),
+    IssuerUnreachable(String),
 }

@@ -45,7 +45,7 @@ struct Header {
 
 /// A token whose signature is not verified yet.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Token {
+pub struct IdentityToken {
     pub algorithm: Algorithm,
     /// The id of the key that signed it.
     pub key_id: Option<String>,
@@ -55,7 +55,7 @@ pub struct Token {
     pub claims: Claims,
 }
 
-impl Token {
+impl IdentityToken {
     /// Parses a JWT without verifying its signature.
     ///
     /// # Errors
@@ -148,8 +148,8 @@ impl Claims {
     ///
     /// # Errors
     /// [`TokenError::Expired`] if the token has expired, and `Invalid` if it is not valid yet.
-    pub fn check_time(&self, now: Timestamp) -> Result<(), TokenError> {
-        let now = now.seconds();
+    pub fn check_validity_period(&self, now: Timestamp) -> Result<(), TokenError> {
+        let now = now.unix_seconds();
         if self.expires_at <= now {
             return Err(TokenError::Expired(format_time(self.expires_at)));
         }

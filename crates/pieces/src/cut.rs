@@ -11,7 +11,7 @@ pub const PIECE_BYTES_MAX: usize = 256 << 10;
 
 /// Returns the pieces of `data`, in order. Unless `data` is the end of its stream, the last piece is omitted, and the
 /// caller must prepend those bytes to the next data.
-pub fn cut(data: &[u8], is_end: bool) -> impl Iterator<Item = &[u8]> {
+pub fn split_into_pieces(data: &[u8], is_end: bool) -> impl Iterator<Item = &[u8]> {
     // Use normalization level 2. Level 1 finds too few boundaries in repetitive data such as database dumps, and level
     // 3 takes too long to resynchronize after the start of a multipart upload's part.
     FastCDC::with_level(data, PIECE_BYTES_MIN, PIECE_BYTES_TARGET, PIECE_BYTES_MAX, Normalization::Level2)
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn boundaries_and_fingerprints_match_golden_values() {
-        let lengths: Vec<_> = cut(&data(), true).map(<[u8]>::len).collect();
+        let lengths: Vec<_> = split_into_pieces(&data(), true).map(<[u8]>::len).collect();
         let prefix = FingerprintKey([1; 32]).fingerprint(b"piece").prefix();
         assert_eq!(
             (lengths, prefix),
@@ -79,9 +79,9 @@ mod tests {
     fn boundaries_do_not_depend_on_how_the_data_arrives() {
         let data = data();
         for split in (0..data.len()).step_by(9_973) {
-            let first: Vec<_> = cut(&data[..split], false).collect();
-            let rest = cut(&data[first.concat().len()..], true);
-            assert!(first.into_iter().chain(rest).eq(cut(&data, true)), "split at {split}");
+            let first: Vec<_> = split_into_pieces(&data[..split], false).collect();
+            let rest = split_into_pieces(&data[first.concat().len()..], true);
+            assert!(first.into_iter().chain(rest).eq(split_into_pieces(&data, true)), "split at {split}");
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Delta uploads, which describe an object as literal bytes, zeros and references to pieces (deduplication units) that
 //! are already stored. The body of a PutObject or UploadPart with `?bulkhead-delta=LENGTH` has one frame for each
-//! [`Step`].
+//! [`DeltaStep`].
 
 use crate::{
     Fingerprint,
-    frame::{self, Encoding, at_most},
+    frame::{self, Encoding, deserialize_at_most},
     limits::{LITERAL_BYTES_MAX, PIECES_MAX},
     messages::{ObjectName, Piece},
 };
@@ -16,7 +16,7 @@ pub const QUERY_PARAMETER: &str = "bulkhead-delta";
 
 /// One instruction of a delta, which produces the next bytes of the decoded body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum DeltaStep {
     Literal(BytesMut),
     Zeros(u64),
     Reference(Reference),
@@ -28,7 +28,7 @@ pub struct Reference {
     pub source: ObjectName,
     pub offset: u64,
     /// The length and fingerprint of each piece.
-    #[serde(deserialize_with = "at_most::<PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_MAX, _, _>")]
     pub pieces: Vec<(u32, Fingerprint)>,
 }
 
@@ -43,7 +43,7 @@ impl Reference {
     }
 }
 
-impl Step {
+impl DeltaStep {
     pub fn decoded_len(&self) -> u64 {
         match self {
             Self::Literal(bytes) => bytes.len() as u64,
@@ -57,39 +57,39 @@ impl Step {
 #[derive(Debug, Default)]
 pub struct DeltaWriter {
     frames: Vec<u8>,
-    last_step: Option<Step>,
+    last_step: Option<DeltaStep>,
 }
 
 impl DeltaWriter {
-    pub fn literal(&mut self, bytes: &[u8]) {
+    pub fn push_literal(&mut self, bytes: &[u8]) {
         for bytes in bytes.chunks(LITERAL_BYTES_MAX) {
             match &mut self.last_step {
-                Some(Step::Literal(last)) if last.len() + bytes.len() <= LITERAL_BYTES_MAX => {
+                Some(DeltaStep::Literal(last)) if last.len() + bytes.len() <= LITERAL_BYTES_MAX => {
                     last.extend_from_slice(bytes);
                 }
-                Some(_) | None => self.start_step(Some(Step::Literal(bytes.into()))),
+                Some(_) | None => self.start_step(Some(DeltaStep::Literal(bytes.into()))),
             }
         }
     }
 
     pub fn zeros(&mut self, len: u64) {
         match &mut self.last_step {
-            Some(Step::Zeros(last)) => *last += len,
-            Some(_) | None => self.start_step(Some(Step::Zeros(len))),
+            Some(DeltaStep::Zeros(last)) => *last += len,
+            Some(_) | None => self.start_step(Some(DeltaStep::Zeros(len))),
         }
     }
 
     /// Adds a reference to a piece of the object `source`.
-    pub fn reference(&mut self, source: &ObjectName, Piece { offset, len, fingerprint }: Piece) {
+    pub fn push_reference(&mut self, source: &ObjectName, Piece { offset, len, fingerprint }: Piece) {
         match &mut self.last_step {
-            Some(Step::Reference(last))
+            Some(DeltaStep::Reference(last))
                 if last.source == *source && last.end() == offset && last.pieces.len() < PIECES_MAX =>
             {
                 last.pieces.push((len, fingerprint));
             }
             Some(_) | None => {
                 let reference = Reference { source: source.clone(), offset, pieces: vec![(len, fingerprint)] };
-                self.start_step(Some(Step::Reference(reference)));
+                self.start_step(Some(DeltaStep::Reference(reference)));
             }
         }
     }
@@ -104,9 +104,9 @@ impl DeltaWriter {
         self.frames
     }
 
-    fn start_step(&mut self, next: Option<Step>) {
+    fn start_step(&mut self, next: Option<DeltaStep>) {
         if let Some(step) = std::mem::replace(&mut self.last_step, next) {
-            let encoding = if matches!(step, Step::Literal(_)) { Encoding::Zstd } else { Encoding::Plain };
+            let encoding = if matches!(step, DeltaStep::Literal(_)) { Encoding::Zstd } else { Encoding::Plain };
             self.frames.extend(frame::encode(&step, encoding));
         }
     }

@@ -11,9 +11,9 @@ const PROBES: u64 = 8;
 
 /// The default filter has no bits and matches every fingerprint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Filter(Bytes);
+pub struct BloomFilter(Bytes);
 
-impl Filter {
+impl BloomFilter {
     /// Builds a filter from these [prefixes](Fingerprint::prefix).
     pub fn from_hints(hints: &[u64]) -> Self {
         let len = (hints.len() * BYTES_PER_HINT).max(BYTES_MIN);
@@ -50,11 +50,12 @@ mod tests {
         let fingerprints: Vec<_> =
             (0..21_000u32).map(|n| FingerprintKey([7; 32]).fingerprint(&n.to_be_bytes())).collect();
         let (hints, others) = fingerprints.split_at(1_000);
-        let filter = Filter::from_hints(&hints.iter().map(|hint| hint.prefix()).collect::<Vec<_>>());
+        let filter = BloomFilter::from_hints(&hints.iter().map(|hint| hint.prefix()).collect::<Vec<_>>());
         assert!(hints.iter().all(|hint| filter.may_contain(*hint)));
         assert!(others.iter().filter(|other| filter.may_contain(**other)).count() < 40);
         assert!(
-            Filter::default().may_contain(fingerprints[0]) && !Filter::from_hints(&[]).may_contain(fingerprints[0])
+            BloomFilter::default().may_contain(fingerprints[0])
+                && !BloomFilter::from_hints(&[]).may_contain(fingerprints[0])
         );
     }
 }

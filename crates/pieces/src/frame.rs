@@ -35,13 +35,13 @@ pub enum FrameError {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Header {
+pub struct FrameHeader {
     pub encoding: Encoding,
     pub payload_len: usize,
     pub message_len: usize,
 }
 
-impl Header {
+impl FrameHeader {
     /// Reads the header at the start of `frame`.
     ///
     /// # Errors
@@ -103,14 +103,14 @@ pub fn encode<T: Serialize>(message: &T, encoding: Encoding) -> Vec<u8> {
 /// Decodes a body that consists of one frame.
 ///
 /// # Errors
-/// The same as [`Header::read`] and [`Header::decode`].
+/// The same as [`FrameHeader::read`] and [`FrameHeader::decode`].
 pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
-    Header::read(frame, MESSAGE_BYTES_MAX)?.decode(&frame[HEADER_BYTES..])
+    FrameHeader::read(frame, MESSAGE_BYTES_MAX)?.decode(&frame[HEADER_BYTES..])
 }
 
 /// Deserializes a list of at most `MAX` items. An item can take far more memory than its encoding, so the size of a
 /// frame is not a sufficient bound.
-pub(crate) fn at_most<'de, const MAX: usize, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub(crate) fn deserialize_at_most<'de, const MAX: usize, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
     struct BoundedListVisitor<T>(usize, PhantomData<T>);

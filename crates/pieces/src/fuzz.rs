@@ -2,11 +2,11 @@
 
 use crate::{
     Fingerprint,
-    delta::Step,
+    delta::DeltaStep,
     frame::{self, Encoding},
     messages::{
-        CopyObjects, CopyOutcome, FetchedObject, FindPieces, FoundPieces, GetObjects, Outcomes, PieceFilter, PieceList,
-        PutObjects,
+        BatchOutcomes, CopyObjects, CopyOutcome, FetchedObject, FindPieces, FoundPieces, GetObjects, PieceFilter,
+        PieceList, PutObjects,
     },
 };
 use bulkhead_fuzzing::Target;
@@ -20,14 +20,14 @@ fn frames(input: &[u8]) {
     let payload = input.get(frame::HEADER_BYTES..).unwrap_or_default();
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes();
     for input in [input, &[&[0][..], &len, &len, payload].concat()] {
-        let _ = round_trip::<Step>(input).map(|step| step.decoded_len());
+        let _ = round_trip::<DeltaStep>(input).map(|step| step.decoded_len());
         let _ = round_trip::<PieceFilter>(input).map(|message| message.filter.may_contain(Fingerprint([0xff; 16])));
         round_trip::<PieceList>(input);
         round_trip::<FindPieces>(input);
         round_trip::<FoundPieces>(input);
         round_trip::<PutObjects>(input);
         round_trip::<GetObjects>(input);
-        round_trip::<Outcomes<FetchedObject>>(input);
+        round_trip::<BatchOutcomes<FetchedObject>>(input);
         round_trip::<CopyObjects>(input);
         round_trip::<CopyOutcome>(input);
     }

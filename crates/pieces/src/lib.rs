@@ -11,7 +11,7 @@ pub mod fuzz;
 pub mod limits;
 pub mod messages;
 
-pub use cut::{Fingerprint, FingerprintKey, PIECE_BYTES_MAX, PIECE_BYTES_MIN, cut, is_zeros};
+pub use cut::{Fingerprint, FingerprintKey, PIECE_BYTES_MAX, PIECE_BYTES_MIN, is_zeros, split_into_pieces};
 
 /// The key of an archive manifest ends with this. Cells do not deduplicate such objects.
 pub const MANIFEST_SUFFIX: &str = ".bulkhead-archive";

@@ -14,9 +14,9 @@ pub const PAGE_PIECES_MAX: usize = 16_384;
 pub const LITERAL_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a step without its literal bytes.
 pub const STEP_OVERHEAD_BYTES_MAX: usize = 32 << 10;
-/// A delta may have this many steps, and one more for each [`BYTES_PER_STEP`] of its decoded length.
-pub const BASE_STEPS_MAX: u64 = 16;
-pub const BYTES_PER_STEP: u64 = 8 << 10;
+/// A delta may have this many steps, and one more for each [`BYTES_PER_DELTA_STEP`] of its decoded length.
+pub const BASE_DELTA_STEPS_MAX: u64 = 16;
+pub const BYTES_PER_DELTA_STEP: u64 = 8 << 10;
 /// The maximum number of hints (indexed fingerprints) in a Bloom filter. They cover about 500 GiB of unique data, and
 /// take 2 MiB.
 pub const FILTER_HINTS_MAX: usize = 1 << 20;

@@ -3,8 +3,8 @@
 
 use crate::{
     Fingerprint,
-    filter::Filter,
-    frame::at_most,
+    filter::BloomFilter,
+    frame::deserialize_at_most,
     limits::{BATCH_ITEMS_MAX, PAGE_PIECES_MAX, PIECES_MAX},
 };
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub struct PieceList {
     pub key: [u8; 32],
     pub etag: String,
     /// The pieces in order. Zeros and bytes that are not deduplicated are omitted.
-    #[serde(deserialize_with = "at_most::<PAGE_PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PAGE_PIECES_MAX, _, _>")]
     pub pieces: Vec<Piece>,
     /// The offset of the next page.
     pub next: Option<u64>,
@@ -44,35 +44,35 @@ pub struct PieceList {
 pub struct PieceFilter {
     /// The account's [`FingerprintKey`](crate::FingerprintKey).
     pub key: [u8; 32],
-    pub filter: Filter,
+    pub filter: BloomFilter,
 }
 
 /// `POST /BUCKET?bulkhead-find`. The response is [`FoundPieces`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindPieces {
-    #[serde(deserialize_with = "at_most::<PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_MAX, _, _>")]
     pub fingerprints: Vec<Fingerprint>,
 }
 
 /// The objects that contain some of the requested pieces. Pieces that are not listed were not found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPieces {
-    #[serde(deserialize_with = "at_most::<PIECES_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<PIECES_MAX, _, _>")]
     pub objects: Vec<(ObjectName, Vec<Piece>)>,
 }
 
-/// `POST /BUCKET?bulkhead-put`. The response is [`Outcomes`] with ETags.
+/// `POST /BUCKET?bulkhead-put`. The response is [`BatchOutcomes`] with ETags.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutObjects {
     /// Keys and contents.
-    #[serde(deserialize_with = "at_most::<BATCH_ITEMS_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
     pub objects: Vec<(String, Bytes)>,
 }
 
-/// `POST /BUCKET?bulkhead-get`. The response is [`Outcomes`] of [`FetchedObject`].
+/// `POST /BUCKET?bulkhead-get`. The response is [`BatchOutcomes`] of [`FetchedObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetObjects {
-    #[serde(deserialize_with = "at_most::<BATCH_ITEMS_MAX, _, _>")]
+    #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
     pub keys: Vec<String>,
 }
 
@@ -86,9 +86,11 @@ pub struct FetchedObject {
 /// [`CopyOutcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyObjects {
-    pub from: String,
-    pub to: String,
-    #[serde(deserialize_with = "at_most::<BATCH_ITEMS_MAX, _, _>")]
+    #[serde(rename = "from")]
+    pub source_prefix: String,
+    #[serde(rename = "to")]
+    pub target_prefix: String,
+    #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
     pub names: Vec<String>,
     /// The [`etags_digest`] that the sources must have.
     pub digest: [u8; 32],
@@ -96,9 +98,11 @@ pub struct CopyObjects {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyOutcome {
-    All,
+    #[serde(rename = "All")]
+    AllCopied,
     /// No object was copied. Lists the ETag of each source that can be copied, and the error of each one that cannot.
-    Nothing(Outcomes<String>),
+    #[serde(rename = "Nothing")]
+    NoneCopied(BatchOutcomes<String>),
 }
 
 /// The SHA-256 of the ETags, each followed by a line feed.
@@ -110,8 +114,8 @@ pub fn etags_digest(etags: impl IntoIterator<Item = impl AsRef<str>>) -> [u8; 32
 /// One outcome for each item of a batch, in the same order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: Deserialize<'de>"))]
-pub struct Outcomes<T> {
-    #[serde(deserialize_with = "at_most::<BATCH_ITEMS_MAX, _, _>")]
+pub struct BatchOutcomes<T> {
+    #[serde(deserialize_with = "deserialize_at_most::<BATCH_ITEMS_MAX, _, _>")]
     pub items: Vec<Result<T, Failure>>,
 }
 

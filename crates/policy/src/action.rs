@@ -1,14 +1,14 @@
 //! The actions that can appear in IAM policies.
 
 use crate::{
-    key::NoValues,
-    pattern::{Pattern, Syntax},
+    key::NoConditionValues,
+    pattern::{Pattern, PatternSyntax},
 };
 use bulkhead_s3::{
     Call, ResourceKind,
     actions::{ACTIONS as IDENTITY_ACTIONS, STS_EXTENSIONS},
     kms::ACTIONS as KMS_ACTIONS,
-    messaging::Service,
+    messaging::MessagingService,
 };
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -42,7 +42,7 @@ const EXTENSIONS: [Call; 5] = [
 
 /// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
+pub enum ActionTarget {
     /// The action has no specific resource, so only `*` matches.
     Account,
     Bucket,
@@ -50,22 +50,22 @@ pub enum Target {
     /// A user, group, role or policy.
     Identity,
     /// A KMS key or alias.
-    Key,
+    KmsKey,
     /// A queue or a topic.
-    Messaging(Service),
+    Messaging(MessagingService),
 }
 
 /// All actions with their targets, sorted by name.
-static ACTIONS: LazyLock<Vec<(&'static str, Target)>> = LazyLock::new(|| {
+static ACTIONS: LazyLock<Vec<(&'static str, ActionTarget)>> = LazyLock::new(|| {
     let action_of_call = |call: &Call| {
         let target = match call.resource_kind() {
             // The resource is a bucket, although its ARN appears in the request path where an object key would.
-            _ if call.permission().ends_with("Resource") => Target::Bucket,
+            _ if call.permission().ends_with("Resource") => ActionTarget::Bucket,
             // The deduplication filter covers all buckets of the account, although the request refers to one bucket.
-            _ if *call == Call::GetPieceFilter => Target::Account,
-            ResourceKind::Account => Target::Account,
-            ResourceKind::Bucket => Target::Bucket,
-            ResourceKind::Object => Target::Object,
+            _ if *call == Call::GetPieceFilter => ActionTarget::Account,
+            ResourceKind::Account => ActionTarget::Account,
+            ResourceKind::Bucket => ActionTarget::Bucket,
+            ResourceKind::Object => ActionTarget::Object,
         };
 
         (call.permission(), target)
@@ -76,22 +76,24 @@ static ACTIONS: LazyLock<Vec<(&'static str, Target)>> = LazyLock::new(|| {
         // If calls with the same action have different targets, prefer the object. DeleteObjects and POST forms address
         // the bucket, but act on objects.
         let existing = targets.entry(action).or_insert(target);
-        if target == Target::Object {
+        if target == ActionTarget::Object {
             *existing = target;
         }
     }
 
-    targets.extend(ACTIONS_WITHOUT_CALL.into_iter().chain(REPLICATION_ACTIONS).map(|action| (action, Target::Object)));
-    targets.extend(IDENTITY_ACTIONS.iter().map(|action| (action.permission, Target::Identity)));
-    targets.extend(KMS_ACTIONS.iter().map(|action| (action.permission, Target::Key)));
-    for service in [Service::Sqs, Service::Sns] {
-        targets.extend(service.permissions().map(|action| (action, Target::Messaging(service))));
+    targets.extend(
+        ACTIONS_WITHOUT_CALL.into_iter().chain(REPLICATION_ACTIONS).map(|action| (action, ActionTarget::Object)),
+    );
+    targets.extend(IDENTITY_ACTIONS.iter().map(|action| (action.permission, ActionTarget::Identity)));
+    targets.extend(KMS_ACTIONS.iter().map(|action| (action.permission, ActionTarget::KmsKey)));
+    for service in [MessagingService::Sqs, MessagingService::Sns] {
+        targets.extend(service.permissions().map(|action| (action, ActionTarget::Messaging(service))));
     }
     targets.into_iter().collect()
 });
 
 /// Looks up an action by name, ignoring case. Returns its canonical name and its target.
-pub fn find_action(name: &str) -> Option<(&'static str, Target)> {
+pub fn find_action(name: &str) -> Option<(&'static str, ActionTarget)> {
     ACTIONS.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name)).copied()
 }
 
@@ -128,7 +130,8 @@ impl Actions {
         let mut needs_format_15 = false;
 
         for name in names {
-            let pattern = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
+            let pattern =
+                Pattern::parse(&name.to_ascii_lowercase(), PatternSyntax { wildcards: true, variables: false })?;
             let mut matched = false;
             let mut is_only_kms = true;
             let mut is_only_replication = true;
@@ -136,13 +139,13 @@ impl Actions {
             let mut is_only_format_15 = true;
 
             for (is_member, (action, target)) in members.iter_mut().zip(ACTIONS.iter()) {
-                if pattern.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
+                if pattern.matches(&action.to_ascii_lowercase(), &NoConditionValues) == Some(true) {
                     *is_member = true;
                     matched = true;
                     is_only_format_15 &= *action == "sts:RevokeSession";
-                    is_only_kms &= *target == Target::Key;
+                    is_only_kms &= *target == ActionTarget::KmsKey;
                     is_only_replication &= REPLICATION_ACTIONS.contains(action);
-                    is_only_format_14 &= matches!(target, Target::Messaging(_))
+                    is_only_format_14 &= matches!(target, ActionTarget::Messaging(_))
                         || STS_EXTENSIONS.contains(action)
                         || EXTENSIONS.iter().any(|call| call.permission() == *action);
                 }
@@ -171,7 +174,7 @@ impl Actions {
     }
 
     /// The actions with their targets.
-    pub fn iter(&self) -> impl Iterator<Item = (&'static str, Target)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&'static str, ActionTarget)> {
         ACTIONS.iter().zip(&self.members).filter_map(|(action, is_member)| is_member.then_some(*action))
     }
 }
@@ -212,11 +215,11 @@ mod tests {
     #[test]
     fn each_action_has_one_target() {
         let target = |name| parse_actions(&[name]).expect("known").iter().next().map(|(_, target)| target);
-        assert_eq!(target("s3:DeleteObject"), Some(Target::Object));
-        assert_eq!(target("s3:ListBucket"), Some(Target::Bucket));
-        assert_eq!(target("s3:TagResource"), Some(Target::Bucket));
-        assert_eq!(target("s3:ListAllMyBuckets"), Some(Target::Account));
-        assert_eq!(find_action("S3:getobject"), Some(("s3:GetObject", Target::Object)));
+        assert_eq!(target("s3:DeleteObject"), Some(ActionTarget::Object));
+        assert_eq!(target("s3:ListBucket"), Some(ActionTarget::Bucket));
+        assert_eq!(target("s3:TagResource"), Some(ActionTarget::Bucket));
+        assert_eq!(target("s3:ListAllMyBuckets"), Some(ActionTarget::Account));
+        assert_eq!(find_action("S3:getobject"), Some(("s3:GetObject", ActionTarget::Object)));
         assert_eq!(find_action("s3:Get*"), None);
     }
 }

@@ -1,11 +1,11 @@
 //! The conditions of a policy statement. Each has an operator, a condition key, and the values to compare with.
 
 use crate::{
-    key::{Key, Kind, Values},
-    operator::{Operator, Quantifier, Test},
-    pattern::{Pattern, Syntax},
+    key::{Key, ValueType, Values},
+    operator::{ConditionTest, Operator, Quantifier},
+    pattern::{Pattern, PatternSyntax},
 };
-use bulkhead_model::Network;
+use bulkhead_model::IpNetwork;
 use std::{borrow::Cow, net::IpAddr};
 use time::{Date, OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
@@ -24,7 +24,7 @@ enum Operand {
     Number(f64),
     Date(OffsetDateTime),
     Bool(bool),
-    Network(Network),
+    Network(IpNetwork),
     /// The parts of an ARN. Wildcards match within each part separately.
     Arn(Vec<Pattern>),
 }
@@ -49,7 +49,10 @@ impl Condition {
             return Err(format!("unknown condition key {name}; supported keys: {}", supported.join(", ")));
         };
 
-        if key.kind() == Kind::Texts && parsed_operator.quantifier.is_none() && parsed_operator.test != Test::Null {
+        if key.kind() == ValueType::TextList
+            && parsed_operator.quantifier.is_none()
+            && parsed_operator.test != ConditionTest::Null
+        {
             return Err(format!(
                 "{operator} needs the prefix ForAllValues: or ForAnyValue: because {name} has multiple values"
             ));
@@ -74,7 +77,7 @@ impl Condition {
             Operand::Arn(parts) => parts,
             Operand::Number(_) | Operand::Date(_) | Operand::Bool(_) | Operand::Network(_) => &[],
         });
-        patterns.flat_map(Pattern::keys).chain([&self.key])
+        patterns.flat_map(Pattern::condition_keys).chain([&self.key])
     }
 
     pub fn key(&self) -> &Key {
@@ -87,14 +90,17 @@ impl Condition {
         !negated
             && !if_exists
             && quantifier.is_none()
-            && matches!(test, Test::Equals | Test::Like | Test::Address | Test::Arn)
+            && matches!(
+                test,
+                ConditionTest::Equals | ConditionTest::Like | ConditionTest::IpAddress | ConditionTest::Arn
+            )
     }
 
     /// Whether every value is fixed: no wildcards, no variables, and no broad ranges of addresses.
     pub fn is_narrow(&self) -> bool {
         self.operands.iter().all(|operand| match operand {
             Operand::Text(pattern) => !pattern.has_wildcard_or_variable(),
-            Operand::Network(network) => !network.is_broad(),
+            Operand::Network(network) => !network.is_considered_public(),
             Operand::Arn(parts) => parts.iter().take(5).all(|part| !part.has_wildcard_or_variable()),
             Operand::Number(_) | Operand::Date(_) | Operand::Bool(_) => true,
         })
@@ -109,7 +115,7 @@ impl Condition {
 
         let actual = values.get(&self.key);
         let Operator { test, negated, if_exists, quantifier } = self.operator;
-        if test == Test::Null {
+        if test == ConditionTest::Null {
             return self.operands.contains(&Operand::Bool(actual.is_empty()));
         }
 
@@ -152,57 +158,59 @@ impl Condition {
 }
 
 /// Whether a test makes sense for values of this kind.
-fn is_applicable(test: Test, kind: Kind) -> bool {
+fn is_applicable(test: ConditionTest, kind: ValueType) -> bool {
     match test {
-        Test::Equals | Test::EqualsIgnoreCase | Test::Like | Test::Null => true,
-        Test::Number(_) => kind == Kind::Number,
-        Test::Date(_) => kind == Kind::Date,
-        Test::Bool => kind == Kind::Bool,
-        Test::Address => kind == Kind::Address,
-        Test::Arn => kind == Kind::Arn,
+        ConditionTest::Equals | ConditionTest::EqualsIgnoreCase | ConditionTest::Like | ConditionTest::Null => true,
+        ConditionTest::Number(_) => kind == ValueType::Number,
+        ConditionTest::Date(_) => kind == ValueType::Date,
+        ConditionTest::Bool => kind == ValueType::Bool,
+        ConditionTest::IpAddress => kind == ValueType::IpAddress,
+        ConditionTest::Arn => kind == ValueType::Arn,
     }
 }
 
-fn parse_operand(test: Test, value: &str, allow_variables: bool) -> Result<Operand, String> {
-    let text = |wildcards| Pattern::parse(value, Syntax { wildcards, variables: allow_variables });
+fn parse_operand(test: ConditionTest, value: &str, allow_variables: bool) -> Result<Operand, String> {
+    let text = |wildcards| Pattern::parse(value, PatternSyntax { wildcards, variables: allow_variables });
     match test {
-        Test::Equals => text(false).map(Operand::Text),
-        Test::EqualsIgnoreCase => {
-            Pattern::parse(&value.to_lowercase(), Syntax { wildcards: false, variables: allow_variables })
+        ConditionTest::Equals => text(false).map(Operand::Text),
+        ConditionTest::EqualsIgnoreCase => {
+            Pattern::parse(&value.to_lowercase(), PatternSyntax { wildcards: false, variables: allow_variables })
                 .map(Operand::Text)
         }
-        Test::Like => text(true).map(Operand::Text),
-        Test::Number(_) => value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is not a number")),
-        Test::Date(_) => parse_date(value)
+        ConditionTest::Like => text(true).map(Operand::Text),
+        ConditionTest::Number(_) => {
+            value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is not a number"))
+        }
+        ConditionTest::Date(_) => parse_date(value)
             .map(Operand::Date)
             .ok_or_else(|| format!("{value:?} is not a date such as 2026-01-31T00:00:00Z or a Unix timestamp")),
-        Test::Bool | Test::Null => match value.to_ascii_lowercase().as_str() {
+        ConditionTest::Bool | ConditionTest::Null => match value.to_ascii_lowercase().as_str() {
             "true" => Ok(Operand::Bool(true)),
             "false" => Ok(Operand::Bool(false)),
             _ => Err(format!("{value:?} must be true or false")),
         },
-        Test::Address => Network::parse(value)
+        ConditionTest::IpAddress => IpNetwork::parse(value)
             .map(Operand::Network)
             .ok_or_else(|| format!("{value:?} is not an IP address or a CIDR range such as 192.0.2.0/24")),
-        Test::Arn => {
+        ConditionTest::Arn => {
             let parts: Vec<_> = value.splitn(6, ':').collect();
             if value != "*" && parts.len() != 6 {
                 return Err(format!("{value:?} is not an ARN (six parts separated by colons)"));
             }
-            let syntax = Syntax { wildcards: true, variables: allow_variables };
+            let syntax = PatternSyntax { wildcards: true, variables: allow_variables };
             let patterns = parts.into_iter().map(|part| Pattern::parse(part, syntax)).collect::<Result<_, _>>()?;
             Ok(Operand::Arn(patterns))
         }
     }
 }
 
-fn operand_matches(test: Test, operand: &Operand, value: &str, values: &dyn Values) -> Option<bool> {
+fn operand_matches(test: ConditionTest, operand: &Operand, value: &str, values: &dyn Values) -> Option<bool> {
     match (test, operand) {
-        (Test::EqualsIgnoreCase, Operand::Text(pattern)) => {
+        (ConditionTest::EqualsIgnoreCase, Operand::Text(pattern)) => {
             pattern.matches(&value.to_lowercase(), &LowercaseValues(values))
         }
         (_, Operand::Text(pattern)) => pattern.matches(value, values),
-        (Test::Number(order), Operand::Number(operand_value)) => {
+        (ConditionTest::Number(order), Operand::Number(operand_value)) => {
             let actual: Option<f64> = value.parse().ok();
             Some(
                 actual
@@ -210,7 +218,7 @@ fn operand_matches(test: Test, operand: &Operand, value: &str, values: &dyn Valu
                     .is_some_and(|ordering| order.holds(ordering)),
             )
         }
-        (Test::Date(order), Operand::Date(operand_value)) => {
+        (ConditionTest::Date(order), Operand::Date(operand_value)) => {
             Some(parse_date(value).is_some_and(|actual| order.holds(actual.cmp(operand_value))))
         }
         (_, Operand::Bool(operand_value)) => {

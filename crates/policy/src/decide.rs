@@ -12,15 +12,15 @@ use crate::{
 use bulkhead_model::AccountId;
 
 /// The properties of a request that policies are evaluated against.
-pub struct Request<'r> {
+pub struct AccessRequest<'r> {
     pub caller: &'r Caller,
     /// The IAM action, such as `s3:GetObject`.
     pub action: &'r str,
     /// The ARN of the bucket, the object or the user.
     pub resource: &'r str,
     /// The account that the resource belongs to.
-    pub owner: AccountId,
-    pub values: &'r dyn Values,
+    pub resource_owner: AccountId,
+    pub condition_values: &'r dyn Values,
 }
 
 /// The policies that apply to a request.
@@ -39,7 +39,7 @@ pub struct Policies<'p> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatementRef {
     /// The index in [`Policies::identity`], or `None` for the resource's policy.
-    pub policy: Option<usize>,
+    pub identity_policy_index: Option<usize>,
     /// The index of the statement in the policy, from 0.
     pub statement: usize,
     pub sid: Option<String>,
@@ -47,10 +47,10 @@ pub struct StatementRef {
 
 /// The reason for a decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reason {
+pub enum DecisionReason {
     Statement(StatementRef),
     /// The account's root user needs no policy to access the account's own resources.
-    Owner,
+    AccountRoot,
     /// No policy of the caller allows the action.
     NotAllowedByIdentity,
     /// The policy of the session does not allow the action.
@@ -64,18 +64,18 @@ pub enum Reason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     pub allowed: bool,
-    pub reason: Reason,
+    pub reason: DecisionReason,
 }
 
 impl Decision {
     /// Whether a statement denies the request, as opposed to none allowing it.
     pub fn is_explicit_deny(&self) -> bool {
-        !self.allowed && matches!(self.reason, Reason::Statement(_) | Reason::DeniedBySession)
+        !self.allowed && matches!(self.reason, DecisionReason::Statement(_) | DecisionReason::DeniedBySession)
     }
 }
 
 /// Decides whether a request is allowed.
-pub fn decide(request: &Request<'_>, policies: Policies<'_>) -> Decision {
+pub fn decide(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     earlier_tags::evaluate(request, |request| decide_once(request, policies), stricter)
 }
 
@@ -83,7 +83,7 @@ fn stricter(a: Decision, b: Decision) -> Decision {
     if b.is_explicit_deny() || a.allowed && !b.allowed { b } else { a }
 }
 
-fn decide_once(request: &Request<'_>, policies: Policies<'_>) -> Decision {
+fn decide_once(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
     let identity_policies = policies.identity.iter().enumerate().map(|(index, policy)| (Some(index), *policy));
     let resource_policy = policies.resource.map(|policy| (None, policy));
     if let Some((statement_ref, _)) = identity_policies
@@ -91,67 +91,71 @@ fn decide_once(request: &Request<'_>, policies: Policies<'_>) -> Decision {
         .chain(resource_policy)
         .find_map(|(policy_index, policy)| find_statement(request, policy_index, policy, Effect::Deny))
     {
-        return Decision { allowed: false, reason: Reason::Statement(statement_ref) };
+        return Decision { allowed: false, reason: DecisionReason::Statement(statement_ref) };
     }
 
     if is_blocked_by_session(request, policies) {
         let is_denied =
             policies.session.is_some_and(|session| find_statement(request, None, session, Effect::Deny).is_some());
-        return make_decision(None, if is_denied { Reason::DeniedBySession } else { Reason::NotAllowedBySession });
+        return make_decision(
+            None,
+            if is_denied { DecisionReason::DeniedBySession } else { DecisionReason::NotAllowedBySession },
+        );
     }
 
     let resource_grant =
         resource_policy.and_then(|(policy_index, policy)| find_statement(request, policy_index, policy, Effect::Allow));
     let Caller::Authenticated(identity) = request.caller else {
         return make_decision(
-            resource_grant.map(|(statement_ref, _)| Reason::Statement(statement_ref)),
-            Reason::NotAllowedByResource,
+            resource_grant.map(|(statement_ref, _)| DecisionReason::Statement(statement_ref)),
+            DecisionReason::NotAllowedByResource,
         );
     };
 
     let identity_grant = match identity {
-        Identity::Root(_) => Some(Reason::Owner),
+        Identity::Root(_) => Some(DecisionReason::AccountRoot),
         _ => identity_policies
             .clone()
             .find_map(|(policy_index, policy)| find_statement(request, policy_index, policy, Effect::Allow))
-            .map(|(statement_ref, _)| Reason::Statement(statement_ref)),
+            .map(|(statement_ref, _)| DecisionReason::Statement(statement_ref)),
     };
 
-    if identity.account() == request.owner {
+    if identity.account() == request.resource_owner {
         let direct_grant = resource_grant.filter(|(_, principal_match)| *principal_match >= PrincipalMatch::Direct);
-        let direct_grant = direct_grant.map(|(statement_ref, _)| Reason::Statement(statement_ref));
-        return make_decision(identity_grant.or(direct_grant), Reason::NotAllowedByIdentity);
+        let direct_grant = direct_grant.map(|(statement_ref, _)| DecisionReason::Statement(statement_ref));
+        return make_decision(identity_grant.or(direct_grant), DecisionReason::NotAllowedByIdentity);
     }
 
     match resource_grant {
-        None => make_decision(None, Reason::NotAllowedByResource),
-        Some((statement_ref, _)) => {
-            make_decision(identity_grant.and(Some(Reason::Statement(statement_ref))), Reason::NotAllowedByIdentity)
-        }
+        None => make_decision(None, DecisionReason::NotAllowedByResource),
+        Some((statement_ref, _)) => make_decision(
+            identity_grant.and(Some(DecisionReason::Statement(statement_ref))),
+            DecisionReason::NotAllowedByIdentity,
+        ),
     }
 }
 
 /// Decides a request for a KMS key. Unlike a bucket, a key is inaccessible even to its own account, including the root
 /// user, unless its key policy allows the request. A key policy that specifies the account as principal delegates the
 /// decision to the account's identity policies.
-pub fn decide_for_key(request: &Request<'_>, policies: Policies<'_>) -> Decision {
-    let decide = |request: &Request<'_>| {
+pub fn decide_for_kms_key(request: &AccessRequest<'_>, policies: Policies<'_>) -> Decision {
+    let decide = |request: &AccessRequest<'_>| {
         let decision = decide_once(request, policies);
         let is_granted =
             || policies.resource.is_some_and(|policy| find_statement(request, None, policy, Effect::Allow).is_some());
         let is_denied = decision.is_explicit_deny();
-        if is_denied || is_granted() { decision } else { make_decision(None, Reason::NotAllowedByResource) }
+        if is_denied || is_granted() { decision } else { make_decision(None, DecisionReason::NotAllowedByResource) }
     };
     earlier_tags::evaluate(request, decide, stricter)
 }
 
 /// Decides whether the caller may assume a role. `policies.resource` is the role's trust policy. If it specifies only
 /// the caller's account, the caller's identity policies must also allow the action.
-pub fn may_assume(request: &Request<'_>, policies: Policies<'_>) -> bool {
+pub fn may_assume_role(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
     earlier_tags::evaluate(request, |request| is_trusted(request, policies), bool::min)
 }
 
-fn is_trusted(request: &Request<'_>, policies: Policies<'_>) -> bool {
+fn is_trusted(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
     let Some(trust_policy) = policies.resource else { return false };
     let identity_has =
         |effect| policies.identity.iter().any(|policy| find_statement(request, None, policy, effect).is_some());
@@ -167,15 +171,15 @@ fn is_trusted(request: &Request<'_>, policies: Policies<'_>) -> bool {
 }
 
 /// Whether the caller's session policy rejects the request. Returns false if there is no session policy.
-fn is_blocked_by_session(request: &Request<'_>, policies: Policies<'_>) -> bool {
+fn is_blocked_by_session(request: &AccessRequest<'_>, policies: Policies<'_>) -> bool {
     let Some(session) = policies.session else { return false };
     let session_has = |effect| find_statement(request, None, session, effect).is_some();
     session_has(Effect::Deny) || !(session_has(Effect::Allow) || grants_to_session(request, policies.resource))
 }
 
 /// Whether the policy of a resource in the caller's own account explicitly grants the request to this session.
-fn grants_to_session(request: &Request<'_>, policy: Option<&Policy>) -> bool {
-    let Request { caller, action, resource, owner, values } = request;
+fn grants_to_session(request: &AccessRequest<'_>, policy: Option<&Policy>) -> bool {
+    let AccessRequest { caller, action, resource, resource_owner: owner, condition_values: values } = request;
     let allows = |statement: &Statement| {
         statement.effect == Effect::Allow
             && statement.match_request(caller, action, resource, *values) == PrincipalMatch::Session
@@ -183,18 +187,18 @@ fn grants_to_session(request: &Request<'_>, policy: Option<&Policy>) -> bool {
     caller.account() == Some(*owner) && policy.is_some_and(|policy| policy.statements.iter().any(allows))
 }
 
-fn make_decision(allow_reason: Option<Reason>, deny_reason: Reason) -> Decision {
+fn make_decision(allow_reason: Option<DecisionReason>, deny_reason: DecisionReason) -> Decision {
     Decision { allowed: allow_reason.is_some(), reason: allow_reason.unwrap_or(deny_reason) }
 }
 
 /// Finds the applicable statement with this effect whose principal matches the caller most specifically.
 fn find_statement(
-    request: &Request<'_>,
+    request: &AccessRequest<'_>,
     policy_index: Option<usize>,
     policy: &Policy,
     effect: Effect,
 ) -> Option<(StatementRef, PrincipalMatch)> {
-    let Request { caller, action, resource, values, .. } = request;
+    let AccessRequest { caller, action, resource, condition_values: values, .. } = request;
     let mut best = None;
     for (index, statement) in policy.statements.iter().enumerate().filter(|(_, statement)| statement.effect == effect) {
         let principal_match = statement.match_request(caller, action, resource, *values);
@@ -202,7 +206,7 @@ fn find_statement(
             && best.as_ref().is_none_or(|(_, best_match)| principal_match > *best_match)
         {
             best = Some((
-                StatementRef { policy: policy_index, statement: index, sid: statement.sid.clone() },
+                StatementRef { identity_policy_index: policy_index, statement: index, sid: statement.sid.clone() },
                 principal_match,
             ));
         }

@@ -5,7 +5,7 @@
 //! grant additional access.
 
 use crate::{
-    decide::Request,
+    decide::AccessRequest,
     key::{Key, TagOwner, Values},
 };
 use std::{borrow::Cow, cell::Cell};
@@ -22,7 +22,7 @@ pub const UNKNOWN: &str = "bulkhead:unknown";
 pub const ALIASES: &str = "bulkhead:earlier-aliases";
 
 /// If `key` is the key of a tag that holds an earlier value, returns the key of the original tag.
-pub fn original_key(key: &str) -> Option<&str> {
+pub fn original_tag_key(key: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| {
         let (start, rest) = key.split_at_checked(prefix.len())?;
         start.eq_ignore_ascii_case(prefix).then_some(rest)
@@ -30,19 +30,23 @@ pub fn original_key(key: &str) -> Option<&str> {
 }
 
 /// Whether setting or removing the tag `key` also replaces the tag `stored_key`.
-pub fn replaces(key: &str, stored_key: &str) -> bool {
-    stored_key == key || original_key(stored_key) == Some(key)
+pub fn replaces_tag(key: &str, stored_key: &str) -> bool {
+    stored_key == key || original_tag_key(stored_key) == Some(key)
 }
 
 /// Decides with the current tags and with any earlier ones, and returns the strictest result.
-pub(crate) fn evaluate<T>(request: &Request<'_>, decide: impl Fn(&Request<'_>) -> T, stricter: fn(T, T) -> T) -> T {
-    let mut tags = TagOverlay { values: request.values, prefix: None, has_earlier: Cell::new(false) };
-    let mut result = decide(&Request { values: &tags, ..*request });
+pub(crate) fn evaluate<T>(
+    request: &AccessRequest<'_>,
+    decide: impl Fn(&AccessRequest<'_>) -> T,
+    stricter: fn(T, T) -> T,
+) -> T {
+    let mut tags = TagOverlay { values: request.condition_values, prefix: None, has_earlier: Cell::new(false) };
+    let mut result = decide(&AccessRequest { condition_values: &tags, ..*request });
 
     if tags.has_earlier.get() {
         for prefix in PREFIXES {
             tags.prefix = Some(prefix);
-            result = stricter(result, decide(&Request { values: &tags, ..*request }));
+            result = stricter(result, decide(&AccessRequest { condition_values: &tags, ..*request }));
         }
     }
     result
@@ -77,8 +81,8 @@ impl TagOverlay<'_> {
             // Changing an earlier value requires the permission to change the tag itself.
             Key::TagKeys => {
                 let keys = self.values.get(key);
-                let originals = keys.iter().map(|key| original_key(key).unwrap_or(key).to_owned().into());
-                keys.iter().any(|key| original_key(key).is_some()).then(|| originals.collect())
+                let originals = keys.iter().map(|key| original_tag_key(key).unwrap_or(key).to_owned().into());
+                keys.iter().any(|key| original_tag_key(key).is_some()).then(|| originals.collect())
             }
             _ => None,
         }

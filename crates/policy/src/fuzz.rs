@@ -1,12 +1,13 @@
 //! Fuzz targets for parsing and evaluating policies, and for wildcard patterns.
 
 use crate::{
-    Caller, Identity, Key, Kind, NoValues, Policies, Policy, Request, Values, decide, decide_for_key, may_assume,
-    pattern::{Pattern, Syntax},
+    AccessRequest, Caller, Identity, Key, NoConditionValues, Policies, Policy, ValueType, Values, decide,
+    decide_for_kms_key, may_assume_role,
+    pattern::{Pattern, PatternSyntax},
 };
 use bulkhead_fuzzing::Target;
 use bulkhead_model::AccountId;
-use bulkhead_s3::messaging::Service;
+use bulkhead_s3::messaging::MessagingService;
 use std::borrow::Cow;
 
 pub const TARGETS: [Target; 2] = [("policies", policies), ("patterns", patterns)];
@@ -22,13 +23,13 @@ struct AllKeysPresent;
 impl Values for AllKeysPresent {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let values: &[&str] = match key.kind() {
-            Kind::Text => &["a"],
-            Kind::Texts => &["a", "b"],
-            Kind::Number => &["10"],
-            Kind::Date => &["2026-01-31T00:00:00Z"],
-            Kind::Bool => &["true"],
-            Kind::Address => &["192.0.2.1"],
-            Kind::Arn => &["arn:aws:iam::100000000000:user/bob"],
+            ValueType::Text => &["a"],
+            ValueType::TextList => &["a", "b"],
+            ValueType::Number => &["10"],
+            ValueType::Date => &["2026-01-31T00:00:00Z"],
+            ValueType::Bool => &["true"],
+            ValueType::IpAddress => &["192.0.2.1"],
+            ValueType::Arn => &["arn:aws:iam::100000000000:user/bob"],
         };
 
         values.iter().map(|value| (*value).into()).collect()
@@ -40,11 +41,12 @@ fn policies(input: &[u8]) {
     let parsed = [
         Policy::for_identity(document),
         Policy::for_bucket(document, "photos"),
-        Policy::for_trust(document),
-        Policy::for_key(document),
+        Policy::for_role_trust(document),
+        Policy::for_kms_key(document),
     ];
 
-    let messaging_policies = [Service::Sqs, Service::Sns].map(|service| Policy::for_messaging(document, service));
+    let messaging_policies =
+        [MessagingService::Sqs, MessagingService::Sns].map(|service| Policy::for_messaging(document, service));
     for policy in parsed.iter().chain(&messaging_policies).flatten() {
         assert_eq!(policy.document(), document);
         let _ = (policy.is_public(), policy.needs_object_tags(), policy.uses_kms());
@@ -57,31 +59,37 @@ fn policies(input: &[u8]) {
 
     let account = AccountId::new(AccountId::FIRST).expect("in range");
     let bob = Identity::User { account, path: "/".into(), name: "bob".into(), id: "AIDA".into() };
-    for values in [&AllKeysPresent as &dyn Values, &NoValues] {
+    for values in [&AllKeysPresent as &dyn Values, &NoConditionValues] {
         for caller in
             [Caller::Anonymous, Caller::Authenticated(Identity::Root(account)), Caller::Authenticated(bob.clone())]
         {
             let resource = "arn:aws:s3:::photos/a";
-            let request = Request { caller: &caller, action: "s3:GetObject", resource, owner: account, values };
+            let request = AccessRequest {
+                caller: &caller,
+                action: "s3:GetObject",
+                resource,
+                resource_owner: account,
+                condition_values: values,
+            };
             if let Some(policy) = identity {
                 check_identity_policy(policy, &request);
             }
 
             decide(&request, Policies { identity: &[], session: None, resource: bucket });
             let resource = "arn:aws:iam::100000000000:role/reader";
-            let request = Request { action: "sts:AssumeRole", resource, ..request };
-            may_assume(&request, Policies { identity: &[], session: None, resource: trust });
+            let request = AccessRequest { action: "sts:AssumeRole", resource, ..request };
+            may_assume_role(&request, Policies { identity: &[], session: None, resource: trust });
 
             let resource = "arn:aws:kms:us-east-1:100000000000:key/a";
-            let request = Request { action: "kms:Decrypt", resource, ..request };
+            let request = AccessRequest { action: "kms:Decrypt", resource, ..request };
             let decision =
-                decide_for_key(&request, Policies { identity: identity.as_slice(), session: None, resource: key });
+                decide_for_kms_key(&request, Policies { identity: identity.as_slice(), session: None, resource: key });
             assert!(key.is_some() || !decision.allowed, "a KMS key without a policy allowed a request");
         }
     }
 }
 
-fn check_identity_policy(policy: &Policy, request: &Request<'_>) {
+fn check_identity_policy(policy: &Policy, request: &AccessRequest<'_>) {
     let allowed =
         |identity: &[&Policy], session| decide(request, Policies { identity, session, resource: None }).allowed;
     let denial = Policy::for_identity(DENY_ALL).expect("a policy");
@@ -101,7 +109,7 @@ fn patterns(input: &[u8]) {
     let Some((pattern, text)) = std::str::from_utf8(input).ok().and_then(|input| input.split_once('\n')) else {
         return;
     };
-    let _ = Pattern::parse(pattern, Syntax { wildcards: true, variables: true })
+    let _ = Pattern::parse(pattern, PatternSyntax { wildcards: true, variables: true })
         .map(|parsed| parsed.matches(text, &AllKeysPresent));
     let tokens: Vec<char> = pattern.chars().collect();
     let characters: Vec<char> = text.chars().collect();
@@ -123,9 +131,9 @@ fn patterns(input: &[u8]) {
         }
     }
 
-    let parsed = Pattern::parse(pattern, Syntax { wildcards: true, variables: false })
+    let parsed = Pattern::parse(pattern, PatternSyntax { wildcards: true, variables: false })
         .expect("any text is a valid pattern without variables");
-    assert_eq!(parsed.matches(text, &NoValues), matched.last().copied());
+    assert_eq!(parsed.matches(text, &NoConditionValues), matched.last().copied());
 }
 
 #[cfg(test)]

@@ -14,7 +14,10 @@ use std::ops::Range;
 ///
 /// # Errors
 /// Returns any error from `lookup_id`.
-pub fn with_ids<E>(document: &str, mut lookup_id: impl FnMut(&str) -> Result<Option<String>, E>) -> Result<String, E> {
+pub fn add_principal_ids<E>(
+    document: &str,
+    mut lookup_id: impl FnMut(&str) -> Result<Option<String>, E>,
+) -> Result<String, E> {
     let mut changes = Vec::new();
     for (range, name) in find_aws_principals(document) {
         if matches!(Principal::parse(&name), Ok(Principal::Arn(_) | Principal::Id(_)))
@@ -28,12 +31,12 @@ pub fn with_ids<E>(document: &str, mut lookup_id: impl FnMut(&str) -> Result<Opt
     Ok(apply_replacements(document, changes))
 }
 
-/// Reverses [`with_ids`] before a policy is returned to a client. `display_name` receives the ARN and the id of each
-/// pair, and returns the name to display.
+/// Reverses [`add_principal_ids`] before a policy is returned to a client. `display_name` receives the ARN and the id
+/// of each pair, and returns the name to display.
 ///
 /// # Errors
 /// Returns any error from `display_name`.
-pub fn with_arns<E>(
+pub fn strip_principal_ids<E>(
     document: &str,
     mut display_name: impl FnMut(&str, &str) -> Result<String, E>,
 ) -> Result<String, E> {
@@ -105,7 +108,7 @@ mod tests {
         );
 
         let lookup_id = |arn: &str| Ok::<_, Infallible>((arn == BOB).then(|| "AIDA1".to_owned()));
-        let stored = with_ids(&original, lookup_id).expect("no errors");
+        let stored = add_principal_ids(&original, lookup_id).expect("no errors");
         let pair = format!(r#"["{BOB}","{BOB} AIDA1"]"#);
         assert_eq!(stored.matches(&pair).count(), 2, "{stored}");
         assert!(stored.contains(&format!(r#"{{"AWS" : {pair}}}, "Condition""#)), "{stored}");
@@ -116,7 +119,10 @@ mod tests {
             Ok::<_, Infallible>(arn.to_owned())
         };
 
-        assert_eq!(with_arns(&stored, display_name), Ok(original));
-        assert_eq!(with_arns(&stored, |_, id| Ok::<_, Infallible>(id.into())), Ok(stored.replace(&pair, r#""AIDA1""#)));
+        assert_eq!(strip_principal_ids(&stored, display_name), Ok(original));
+        assert_eq!(
+            strip_principal_ids(&stored, |_, id| Ok::<_, Infallible>(id.into())),
+            Ok(stored.replace(&pair, r#""AIDA1""#))
+        );
     }
 }

@@ -5,14 +5,14 @@ use std::{borrow::Cow, net::IpAddr};
 
 /// The type of a key's values, which determines the operators that can be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueType {
     Text,
     /// Several strings. Only operators with `ForAllValues:` or `ForAnyValue:` apply.
-    Texts,
+    TextList,
     Number,
     Date,
     Bool,
-    Address,
+    IpAddress,
     Arn,
 }
 
@@ -63,7 +63,7 @@ macro_rules! keys {
         }
 
         /// The condition keys that have fixed names, with their names and kinds.
-        static KEYS: &[(&str, Key, Kind)] = &[$(($name, Key::$key, Kind::$kind),)+ $(($later_name, Key::$later, Kind::$later_kind)),+];
+        static KEYS: &[(&str, Key, ValueType)] = &[$(($name, Key::$key, ValueType::$kind),)+ $(($later_name, Key::$later, ValueType::$later_kind)),+];
 
         impl Key {
             /// Whether the key was added with cell format 14. Older builds cannot read a policy that has it.
@@ -75,7 +75,7 @@ macro_rules! keys {
 }
 
 keys! {
-    SourceIp: "aws:SourceIp", Address;
+    SourceIp: "aws:SourceIp", IpAddress;
     /// The bucket or topic for which a service acts, and its owner.
     SourceArn: "aws:SourceArn", Arn;
     SourceAccount: "aws:SourceAccount", Text;
@@ -106,7 +106,7 @@ keys! {
     LegalHold: "s3:object-lock-legal-hold", Text;
     IfMatch: "s3:if-match", Text;
     IfNoneMatch: "s3:if-none-match", Text;
-    RequestObjectTagKeys: "s3:RequestObjectTagKeys", Texts;
+    RequestObjectTagKeys: "s3:RequestObjectTagKeys", TextList;
     /// `REST-HEADER`, `REST-QUERY-STRING` or `POST`.
     AuthType: "s3:authType", Text;
     SignatureVersion: "s3:signatureversion", Text;
@@ -125,7 +125,7 @@ keys! {
     /// `s3.REGION.amazonaws.com` when S3 uses a key for the caller.
     ViaService: "kms:ViaService", Text;
     CallerAccount: "kms:CallerAccount", Text;
-    EncryptionContextKeys: "kms:EncryptionContextKeys", Texts;
+    EncryptionContextKeys: "kms:EncryptionContextKeys", TextList;
     /// Never present in a request, because KMS grants are not supported. It is accepted because key policies generated
     /// by the AWS console use it.
     GrantIsForAwsResource: "kms:GrantIsForAWSResource", Bool;
@@ -133,7 +133,7 @@ keys! {
     @extended
     PrincipalIsAwsService: "aws:PrincipalIsAWSService", Bool;
     PrincipalServiceName: "aws:PrincipalServiceName", Text;
-    PrincipalServiceNamesList: "aws:PrincipalServiceNamesList", Texts;
+    PrincipalServiceNamesList: "aws:PrincipalServiceNamesList", TextList;
     FederatedProvider: "aws:FederatedProvider", Arn;
     TokenIssueTime: "aws:TokenIssueTime", Date;
     SourceIdentity: "aws:SourceIdentity", Text;
@@ -141,9 +141,9 @@ keys! {
     MultiFactorAuthAge: "aws:MultiFactorAuthAge", Number;
     GlobalResourceAccount: "aws:ResourceAccount", Text;
     RequestedRegion: "aws:RequestedRegion", Text;
-    TagKeys: "aws:TagKeys", Texts;
+    TagKeys: "aws:TagKeys", TextList;
     ViaAwsService: "aws:ViaAWSService", Bool;
-    CalledVia: "aws:CalledVia", Texts;
+    CalledVia: "aws:CalledVia", TextList;
     CalledViaFirst: "aws:CalledViaFirst", Text;
     CalledViaLast: "aws:CalledViaLast", Text;
     ObjectCreationOperation: "s3:ObjectCreationOperation", Bool;
@@ -158,9 +158,9 @@ keys! {
     ExternalId: "sts:ExternalId", Text;
     RoleSessionName: "sts:RoleSessionName", Text;
     RequestedSourceIdentity: "sts:SourceIdentity", Text;
-    TransitiveTagKeys: "sts:TransitiveTagKeys", Texts;
+    TransitiveTagKeys: "sts:TransitiveTagKeys", TextList;
     RequestAlias: "kms:RequestAlias", Text;
-    ResourceAliases: "kms:ResourceAliases", Texts;
+    ResourceAliases: "kms:ResourceAliases", TextList;
     Spec: "kms:KeySpec", Text;
     CustomerMasterKeySpec: "kms:CustomerMasterKeySpec", Text;
     Usage: "kms:KeyUsage", Text;
@@ -218,9 +218,9 @@ impl Key {
         is_host.then(|| Self::Claim { issuer: issuer.to_owned(), claim: claim.to_owned() })
     }
 
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ValueType {
         let entry = KEYS.iter().find(|(_, key, _)| key == self);
-        entry.map_or(Kind::Text, |(_, _, kind)| *kind)
+        entry.map_or(ValueType::Text, |(_, _, kind)| *kind)
     }
 
     /// Checks that the value is valid for this key.
@@ -229,12 +229,12 @@ impl Key {
     /// A message that describes the allowed values.
     pub fn check(&self, value: &str) -> Result<(), String> {
         let (is_valid, allowed) = match self.kind() {
-            Kind::Text | Kind::Texts => (true, "any text"),
-            Kind::Number => (value.parse::<f64>().is_ok(), "a number"),
-            Kind::Date => (parse_date(value).is_some(), "a date such as 2026-01-31T00:00:00Z"),
-            Kind::Bool => (matches!(value, "true" | "false"), "true or false"),
-            Kind::Address => (value.parse::<IpAddr>().is_ok(), "an IP address"),
-            Kind::Arn => (value.starts_with("arn:") && value.splitn(6, ':').count() == 6, "an ARN"),
+            ValueType::Text | ValueType::TextList => (true, "any text"),
+            ValueType::Number => (value.parse::<f64>().is_ok(), "a number"),
+            ValueType::Date => (parse_date(value).is_some(), "a date such as 2026-01-31T00:00:00Z"),
+            ValueType::Bool => (matches!(value, "true" | "false"), "true or false"),
+            ValueType::IpAddress => (value.parse::<IpAddr>().is_ok(), "an IP address"),
+            ValueType::Arn => (value.starts_with("arn:") && value.splitn(6, ':').count() == 6, "an ARN"),
         };
 
         if is_valid { Ok(()) } else { Err(format!("{} is {value:?} and must be {allowed}", self.name())) }
@@ -267,8 +267,8 @@ impl Key {
 
 /// Supplies a request's values for condition keys.
 pub trait Values {
-    /// The values of this key: none if the request does not have it, and several for a key of [`Kind::Texts`] or tags
-    /// whose keys differ only in case.
+    /// The values of this key: none if the request does not have it, and several for a key of [`ValueType::TextList`]
+    /// or tags whose keys differ only in case.
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>>;
 
     /// Whether the key may have a value that cannot be determined. A condition on such a key holds in a Deny and fails
@@ -280,9 +280,9 @@ pub trait Values {
 
 /// A list of condition key values that is collected before policies are evaluated.
 #[derive(Debug, Clone, Default)]
-pub struct ValueList(Vec<(Key, String)>);
+pub struct ConditionValueList(Vec<(Key, String)>);
 
-impl ValueList {
+impl ConditionValueList {
     #[must_use]
     pub fn with(mut self, key: &Key, values: impl IntoIterator<Item = impl ToString>) -> Self {
         self.0.extend(values.into_iter().map(|value| (key.clone(), value.to_string())));
@@ -301,7 +301,7 @@ impl ValueList {
     }
 }
 
-impl Values for ValueList {
+impl Values for ConditionValueList {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         self.0.iter().filter(|(candidate, _)| candidate == key).map(|(_, value)| value.into()).collect()
     }
@@ -309,9 +309,9 @@ impl Values for ValueList {
 
 /// A request without any values.
 #[derive(Debug, Clone, Copy)]
-pub struct NoValues;
+pub struct NoConditionValues;
 
-impl Values for NoValues {
+impl Values for NoConditionValues {
     fn get(&self, _: &Key) -> Vec<Cow<'_, str>> {
         Vec::new()
     }
@@ -332,7 +332,10 @@ mod tests {
         assert_eq!(Key::parse("token.example.org/a/b:sub"), claim("token.example.org/a/b"));
         assert_eq!(Key::parse("127.0.0.1:8080:sub"), claim("127.0.0.1:8080"));
         assert_eq!((Key::parse("ec2:ResourceTag/a.b:c"), Key::parse("ec2:SourceInstanceARN")), (None, None));
-        assert_eq!((Key::MaxKeys.kind(), Key::RequestObjectTag("a".into()).kind()), (Kind::Number, Kind::Text));
+        assert_eq!(
+            (Key::MaxKeys.kind(), Key::RequestObjectTag("a".into()).kind()),
+            (ValueType::Number, ValueType::Text)
+        );
     }
 
     #[test]

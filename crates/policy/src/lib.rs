@@ -18,12 +18,14 @@ mod principal;
 mod resource;
 mod web_identity;
 
-pub use action::{Target, action_names, find_action};
+pub use action::{ActionTarget, action_names, find_action};
 pub use condition::parse_date;
-pub use decide::{Decision, Policies, Reason, Request, StatementRef, decide, decide_for_key, may_assume};
-pub use ids::{with_arns, with_ids};
-pub use key::{Key, Kind, NoValues, TagOwner, ValueList, Values};
-pub use operator::{Comparison, Operator, Quantifier, Test};
+pub use decide::{
+    AccessRequest, Decision, DecisionReason, Policies, StatementRef, decide, decide_for_kms_key, may_assume_role,
+};
+pub use ids::{add_principal_ids, strip_principal_ids};
+pub use key::{ConditionValueList, Key, NoConditionValues, TagOwner, ValueType, Values};
+pub use operator::{Comparison, ConditionTest, Operator, Quantifier};
 pub use policy::{Effect, InvalidPolicy, Policy};
-pub use principal::{Caller, Identity, LOG_DELIVERY, Notifier, REPLICATION};
+pub use principal::{Caller, Identity, LOG_DELIVERY_PRINCIPAL, NotifyingService, REPLICATION_PRINCIPAL};
 pub use web_identity::WebIdentity;

@@ -2,14 +2,14 @@
 
 /// What an operator compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Test {
+pub enum ConditionTest {
     Equals,
     EqualsIgnoreCase,
     Like,
     Number(Comparison),
     Date(Comparison),
     Bool,
-    Address,
+    IpAddress,
     Arn,
     /// Whether the request lacks the key.
     Null,
@@ -47,7 +47,7 @@ pub enum Quantifier {
 /// An operator with its prefix and suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operator {
-    pub test: Test,
+    pub test: ConditionTest,
     /// `Not…`: holds if no value in the policy passes the test.
     pub negated: bool,
     /// `…IfExists`: holds if the request lacks the key.
@@ -55,36 +55,36 @@ pub struct Operator {
     pub quantifier: Option<Quantifier>,
 }
 
-const OPERATORS: [(&str, Test, bool); 26] = {
+const OPERATORS: [(&str, ConditionTest, bool); 26] = {
     use Comparison::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual};
     [
-        ("StringEquals", Test::Equals, false),
-        ("StringNotEquals", Test::Equals, true),
-        ("StringEqualsIgnoreCase", Test::EqualsIgnoreCase, false),
-        ("StringNotEqualsIgnoreCase", Test::EqualsIgnoreCase, true),
-        ("StringLike", Test::Like, false),
-        ("StringNotLike", Test::Like, true),
-        ("NumericEquals", Test::Number(Equal), false),
-        ("NumericNotEquals", Test::Number(Equal), true),
-        ("NumericLessThan", Test::Number(Less), false),
-        ("NumericLessThanEquals", Test::Number(LessOrEqual), false),
-        ("NumericGreaterThan", Test::Number(Greater), false),
-        ("NumericGreaterThanEquals", Test::Number(GreaterOrEqual), false),
-        ("DateEquals", Test::Date(Equal), false),
-        ("DateNotEquals", Test::Date(Equal), true),
-        ("DateLessThan", Test::Date(Less), false),
-        ("DateLessThanEquals", Test::Date(LessOrEqual), false),
-        ("DateGreaterThan", Test::Date(Greater), false),
-        ("DateGreaterThanEquals", Test::Date(GreaterOrEqual), false),
-        ("Bool", Test::Bool, false),
-        ("IpAddress", Test::Address, false),
-        ("NotIpAddress", Test::Address, true),
+        ("StringEquals", ConditionTest::Equals, false),
+        ("StringNotEquals", ConditionTest::Equals, true),
+        ("StringEqualsIgnoreCase", ConditionTest::EqualsIgnoreCase, false),
+        ("StringNotEqualsIgnoreCase", ConditionTest::EqualsIgnoreCase, true),
+        ("StringLike", ConditionTest::Like, false),
+        ("StringNotLike", ConditionTest::Like, true),
+        ("NumericEquals", ConditionTest::Number(Equal), false),
+        ("NumericNotEquals", ConditionTest::Number(Equal), true),
+        ("NumericLessThan", ConditionTest::Number(Less), false),
+        ("NumericLessThanEquals", ConditionTest::Number(LessOrEqual), false),
+        ("NumericGreaterThan", ConditionTest::Number(Greater), false),
+        ("NumericGreaterThanEquals", ConditionTest::Number(GreaterOrEqual), false),
+        ("DateEquals", ConditionTest::Date(Equal), false),
+        ("DateNotEquals", ConditionTest::Date(Equal), true),
+        ("DateLessThan", ConditionTest::Date(Less), false),
+        ("DateLessThanEquals", ConditionTest::Date(LessOrEqual), false),
+        ("DateGreaterThan", ConditionTest::Date(Greater), false),
+        ("DateGreaterThanEquals", ConditionTest::Date(GreaterOrEqual), false),
+        ("Bool", ConditionTest::Bool, false),
+        ("IpAddress", ConditionTest::IpAddress, false),
+        ("NotIpAddress", ConditionTest::IpAddress, true),
         // `ArnEquals` and `ArnLike` behave identically: both match each part of an ARN with wildcards.
-        ("ArnEquals", Test::Arn, false),
-        ("ArnLike", Test::Arn, false),
-        ("ArnNotEquals", Test::Arn, true),
-        ("ArnNotLike", Test::Arn, true),
-        ("Null", Test::Null, false),
+        ("ArnEquals", ConditionTest::Arn, false),
+        ("ArnLike", ConditionTest::Arn, false),
+        ("ArnNotEquals", ConditionTest::Arn, true),
+        ("ArnNotLike", ConditionTest::Arn, true),
+        ("Null", ConditionTest::Null, false),
     ]
 };
 
@@ -106,7 +106,7 @@ impl Operator {
 
         let (_, test, negated) = OPERATORS.into_iter().find(|(candidate, ..)| candidate.eq_ignore_ascii_case(rest))?;
         // `Null` already tests whether the key exists, so it cannot have the `IfExists` suffix.
-        (test != Test::Null || !if_exists).then_some(Self { test, negated, if_exists, quantifier })
+        (test != ConditionTest::Null || !if_exists).then_some(Self { test, negated, if_exists, quantifier })
     }
 
     /// The names of all operators, for messages.
@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn prefixes_and_suffixes_are_parsed() {
-        let expected = Operator { test: Test::Like, negated: true, if_exists: true, quantifier: Some(Quantifier::Any) };
+        let expected =
+            Operator { test: ConditionTest::Like, negated: true, if_exists: true, quantifier: Some(Quantifier::Any) };
         assert_eq!(Operator::parse("ForAnyValue:StringNotLikeIfExists"), Some(expected));
         assert!(Operator::parse("numericlessthan").is_some());
         for invalid in ["StringMatches", "ForSomeValue:Bool", "NullIfExists", "IfExists", ""] {

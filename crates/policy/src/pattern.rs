@@ -1,6 +1,6 @@
 //! Text with wildcards and policy variables, such as `arn:aws:s3:::home/${aws:username}/*`.
 
-use crate::key::{Key, Kind, Values};
+use crate::key::{Key, ValueType, Values};
 
 /// `*` matches any text and `?` any character. `${aws:username}` is replaced by the request's value, in which `*` and
 /// `?` match only themselves.
@@ -25,7 +25,7 @@ enum Token {
 
 /// Which special syntax is enabled in a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Syntax {
+pub struct PatternSyntax {
     pub wildcards: bool,
     /// Policies with the version `2008-10-17` do not support variables.
     pub variables: bool,
@@ -36,7 +36,7 @@ impl Pattern {
     ///
     /// # Errors
     /// Returns the reason why `text` is not a valid pattern.
-    pub fn parse(text: &str, syntax: Syntax) -> Result<Self, String> {
+    pub fn parse(text: &str, syntax: PatternSyntax) -> Result<Self, String> {
         let mut tokens = Vec::with_capacity(text.len());
         let mut rest = text;
         while let Some(first) = rest.chars().next() {
@@ -83,7 +83,7 @@ impl Pattern {
     }
 
     /// The condition keys that the pattern's variables refer to.
-    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub fn condition_keys(&self) -> impl Iterator<Item = &Key> {
         self.tokens.iter().filter_map(|token| match token {
             Token::Variable { key, .. } => Some(key),
             Token::Char(_) | Token::AnyChar | Token::AnyString => None,
@@ -122,7 +122,7 @@ fn variable_token(inner: &str) -> Result<Token, String> {
     };
 
     match Key::parse(name) {
-        Some(key) if key.kind() != Kind::Texts => Ok(Token::Variable { key, default }),
+        Some(key) if key.kind() != ValueType::TextList => Ok(Token::Variable { key, default }),
         Some(_) => Err(format!("{name} has several values and cannot be a variable")),
         None => Err(format!("unknown policy variable {name}")),
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     fn matches(pattern: &str, text: &str) -> Option<bool> {
-        let syntax = Syntax { wildcards: true, variables: true };
+        let syntax = PatternSyntax { wildcards: true, variables: true };
         Pattern::parse(pattern, syntax).expect("a pattern").matches(text, &UsernameOnly)
     }
 
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn invalid_pattern_is_rejected_with_reason() {
-        let syntax = Syntax { wildcards: true, variables: true };
+        let syntax = PatternSyntax { wildcards: true, variables: true };
         for (text, expected_text) in
             [("${aws:username", "without a }"), ("${aws:nobody}", "aws:nobody"), ("${aws:username, x}", "quotes")]
         {
@@ -209,7 +209,7 @@ mod tests {
             assert!(reason.contains(expected_text), "{reason}");
         }
 
-        let literal = Pattern::parse("${x", Syntax { wildcards: false, variables: false }).expect("all literal");
+        let literal = Pattern::parse("${x", PatternSyntax { wildcards: false, variables: false }).expect("all literal");
         assert_eq!((literal.literal_prefix().as_str(), literal.has_wildcard_or_variable()), ("${x", false));
     }
 }

@@ -1,15 +1,17 @@
 //! Parses IAM policies into statements, and checks what each kind of policy may contain.
 
 use crate::{
-    action::{Actions, Target},
+    action::{ActionTarget, Actions},
     condition::Condition,
     document::{self, Document, Principals, StringList},
     ids::id_from_pair,
     key::{Key, Values},
-    principal::{Caller, LOG_DELIVERY, Notifier, Principal, PrincipalMatch, REPLICATION, exempts},
+    principal::{
+        Caller, LOG_DELIVERY_PRINCIPAL, NotifyingService, Principal, PrincipalMatch, REPLICATION_PRINCIPAL, exempts,
+    },
     resource::Resource,
 };
-use bulkhead_s3::messaging::Service;
+use bulkhead_s3::messaging::MessagingService;
 
 /// The reason why a document is not a valid policy of its kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +42,7 @@ enum PolicyKind<'a> {
     /// A KMS key.
     Key,
     /// A queue or a topic.
-    Messaging(Service),
+    Messaging(MessagingService),
 }
 
 /// A list of principals or resources. If `inverted` is set, as in `NotResource`, it matches everything except the
@@ -84,7 +86,7 @@ impl Policy {
     ///
     /// # Errors
     /// The same as [`Self::for_identity`].
-    pub fn for_trust(document: &str) -> Result<Self, InvalidPolicy> {
+    pub fn for_role_trust(document: &str) -> Result<Self, InvalidPolicy> {
         Self::parse(document, PolicyKind::Trust)
     }
 
@@ -92,15 +94,15 @@ impl Policy {
     ///
     /// # Errors
     /// The same as [`Self::for_identity`], and if the policy refers to actions or resources of other services.
-    pub fn for_key(document: &str) -> Result<Self, InvalidPolicy> {
+    pub fn for_kms_key(document: &str) -> Result<Self, InvalidPolicy> {
         Self::parse(document, PolicyKind::Key)
     }
 
     /// Parses the policy of a queue or a topic.
     ///
     /// # Errors
-    /// The same as [`Self::for_key`].
-    pub fn for_messaging(document: &str, service: Service) -> Result<Self, InvalidPolicy> {
+    /// The same as [`Self::for_kms_key`].
+    pub fn for_messaging(document: &str, service: MessagingService) -> Result<Self, InvalidPolicy> {
         // Serde would also accept a JSON array for a struct, but AddPermission could not edit such a policy.
         if !document.trim_start().starts_with('{') {
             return Err(InvalidPolicy("the policy must be a JSON object".into()));
@@ -141,7 +143,7 @@ impl Policy {
     ///
     /// # Errors
     /// The first statement that breaks the rule.
-    pub fn check_new(&self) -> Result<(), InvalidPolicy> {
+    pub fn check_rules_for_new_policy(&self) -> Result<(), InvalidPolicy> {
         let misuses_not_principal = |statement: &Statement| {
             let is_inverted = statement.principals.as_ref().is_some_and(|principals| principals.inverted);
             is_inverted && (statement.effect == Effect::Allow || statement.resources.is_none())
@@ -161,11 +163,11 @@ impl Policy {
 
     /// Whether a condition or a variable refers to the object's existing tags.
     pub fn needs_object_tags(&self) -> bool {
-        self.keys().any(|key| matches!(key, Key::ExistingObjectTag(_)))
+        self.condition_keys().any(|key| matches!(key, Key::ExistingObjectTag(_)))
     }
 
     /// The keys that conditions and variables refer to.
-    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub fn condition_keys(&self) -> impl Iterator<Item = &Key> {
         self.statements.iter().flat_map(Statement::keys)
     }
 
@@ -264,15 +266,18 @@ impl Statement {
         let action_names = if inverted { &[][..] } else { &names };
         match (policy_kind, &resources) {
             (PolicyKind::Bucket(bucket), Some(resources)) => check_for_bucket(bucket, action_names, resources)?,
-            (PolicyKind::Key, Some(resources)) => {
-                check_for_target(Target::Key, action_names, resources, ["key", "a KMS action, such as kms:Decrypt"])?
-            }
+            (PolicyKind::Key, Some(resources)) => check_for_target(
+                ActionTarget::KmsKey,
+                action_names,
+                resources,
+                ["key", "a KMS action, such as kms:Decrypt"],
+            )?,
             (PolicyKind::Messaging(service), Some(resources)) => {
                 let error_terms = match service {
-                    Service::Sqs => ["queue", "an SQS action, such as sqs:SendMessage"],
-                    Service::Sns => ["topic", "an SNS action, such as sns:Publish"],
+                    MessagingService::Sqs => ["queue", "an SQS action, such as sqs:SendMessage"],
+                    MessagingService::Sns => ["topic", "an SNS action, such as sns:Publish"],
                 };
-                check_for_target(Target::Messaging(service), action_names, resources, error_terms)?;
+                check_for_target(ActionTarget::Messaging(service), action_names, resources, error_terms)?;
             }
             (PolicyKind::Identity | PolicyKind::Trust, _) | (_, None) => {}
         }
@@ -296,7 +301,7 @@ impl Statement {
 
         let is_notifier = |principal: &Principal| match (principal, caller) {
             (Principal::Notifier(service), Caller::Service(_)) => {
-                values.get(&Key::PrincipalServiceName) == [service.name()]
+                values.get(&Key::PrincipalServiceName) == [service.principal_name()]
             }
             _ => false,
         };
@@ -411,24 +416,29 @@ fn parse_principals(principals: Principals, policy_kind: PolicyKind<'_>) -> Resu
             }
             "CanonicalUser" => parsed.extend(names.into_iter().map(Principal::Canonical)),
             "Service" if matches!(policy_kind, PolicyKind::Messaging(_)) => {
-                let notifiers = [Notifier::S3, Notifier::Sns];
-                let supported = notifiers.map(Notifier::name).join(" and ");
+                let notifiers = [NotifyingService::S3, NotifyingService::Sns];
+                let supported = notifiers.map(NotifyingService::principal_name).join(" and ");
                 for name in names {
-                    let service = notifiers.into_iter().find(|service| service.name() == name).map(Principal::Notifier);
+                    let service =
+                        notifiers.into_iter().find(|service| service.principal_name() == name).map(Principal::Notifier);
                     parsed.push(service.ok_or_else(|| {
                         format!("unsupported service {name:?}; this policy supports only {supported}")
                     })?);
                 }
             }
-            "Service" if !is_trust => match names.iter().find(|name| *name != LOG_DELIVERY) {
+            "Service" if !is_trust => match names.iter().find(|name| *name != LOG_DELIVERY_PRINCIPAL) {
                 Some(other) => {
-                    return Err(format!("unsupported service {other:?}; this policy supports only {LOG_DELIVERY}"));
+                    return Err(format!(
+                        "unsupported service {other:?}; this policy supports only {LOG_DELIVERY_PRINCIPAL}"
+                    ));
                 }
                 None => parsed.extend(names.first().map(|_| Principal::LogDelivery)),
             },
-            "Service" => match names.iter().find(|name| *name != REPLICATION) {
+            "Service" => match names.iter().find(|name| *name != REPLICATION_PRINCIPAL) {
                 Some(other) => {
-                    return Err(format!("unsupported service {other:?}; this policy supports only {REPLICATION}"));
+                    return Err(format!(
+                        "unsupported service {other:?}; this policy supports only {REPLICATION_PRINCIPAL}"
+                    ));
                 }
                 None => parsed.extend(names.first().map(|_| Principal::Replication)),
             },
@@ -477,7 +487,7 @@ fn check_for_bucket(bucket: &str, actions: &[String], resources: &MatchList<Reso
 
 /// Checks that the policy of a key, queue or topic refers only to that kind of resource.
 fn check_for_target(
-    expected_target: Target,
+    expected_target: ActionTarget,
     actions: &[String],
     resources: &MatchList<Resource>,
     [noun, expected_action]: [&str; 2],

@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The service principal of access log delivery.
-pub const LOG_DELIVERY: &str = "logging.s3.amazonaws.com";
+pub const LOG_DELIVERY_PRINCIPAL: &str = "logging.s3.amazonaws.com";
 /// The service principal of bucket replication, as it appears in a role's trust policy.
-pub const REPLICATION: &str = "s3.amazonaws.com";
+pub const REPLICATION_PRINCIPAL: &str = "s3.amazonaws.com";
 
 /// A service that sends messages to queues and topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Notifier {
+pub enum NotifyingService {
     S3,
     Sns,
 }
 
-impl Notifier {
+impl NotifyingService {
     /// The name of the service principal.
-    pub fn name(self) -> &'static str {
+    pub fn principal_name(self) -> &'static str {
         match self {
             Self::S3 => "s3.amazonaws.com",
             Self::Sns => "sns.amazonaws.com",
@@ -32,7 +32,7 @@ impl Notifier {
 pub enum Caller {
     Anonymous,
     /// The holder of an identity provider's token, who may only assume roles.
-    Web(Arc<WebIdentity>),
+    WebIdentity(Arc<WebIdentity>),
     Authenticated(Identity),
     /// The cell itself, acting on behalf of this account to deliver access logs or messages, or to assume a replication
     /// role.
@@ -42,13 +42,13 @@ pub enum Caller {
 impl Caller {
     pub fn account(&self) -> Option<AccountId> {
         match self {
-            Self::Anonymous | Self::Web(_) | Self::Service(_) => None,
+            Self::Anonymous | Self::WebIdentity(_) | Self::Service(_) => None,
             Self::Authenticated(identity) => Some(identity.account()),
         }
     }
 
     /// The caller's value of a condition key such as `aws:username`.
-    pub fn value(&self, key: &Key) -> Option<String> {
+    pub fn condition_value(&self, key: &Key) -> Option<String> {
         let identity = match (self, key) {
             (_, Key::ViaAwsService) | (Self::Authenticated(_), Key::PrincipalIsAwsService) => {
                 return Some("false".into());
@@ -58,7 +58,7 @@ impl Caller {
             (Self::Anonymous, Key::UserId) => return Some("anonymous".into()),
             (Self::Anonymous, Key::PrincipalType) => return Some("Anonymous".into()),
             (Self::Service(account), Key::SourceAccount) => return Some(account.to_string()),
-            (Self::Anonymous | Self::Web(_) | Self::Service(_), _) => return None,
+            (Self::Anonymous | Self::WebIdentity(_) | Self::Service(_), _) => return None,
         };
 
         match (key, identity) {
@@ -172,12 +172,12 @@ pub enum Principal {
     Id(String),
     /// Callers with a token of the identity provider with this ARN.
     Provider(String),
-    /// The service [`LOG_DELIVERY`].
+    /// The service [`LOG_DELIVERY_PRINCIPAL`].
     LogDelivery,
-    /// The service [`REPLICATION`].
+    /// The service [`REPLICATION_PRINCIPAL`].
     Replication,
     /// Matches a [`Caller::Service`] whose request has this `aws:PrincipalServiceName`.
-    Notifier(Notifier),
+    Notifier(NotifyingService),
 }
 
 impl Principal {
@@ -236,11 +236,13 @@ impl Principal {
 
         let identity = match caller {
             Caller::Authenticated(identity) => identity,
-            Caller::Web(web) if *self == Self::Provider(web.provider.clone()) => return PrincipalMatch::Direct,
+            Caller::WebIdentity(web) if *self == Self::Provider(web.provider_arn.clone()) => {
+                return PrincipalMatch::Direct;
+            }
             Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => {
                 return PrincipalMatch::Direct;
             }
-            Caller::Anonymous | Caller::Web(_) | Caller::Service(_) => return PrincipalMatch::No,
+            Caller::Anonymous | Caller::WebIdentity(_) | Caller::Service(_) => return PrincipalMatch::No,
         };
 
         match identity {
@@ -371,7 +373,7 @@ mod tests {
             session: "s1".into(),
         });
 
-        assert_eq!(session.value(&Key::UserId).as_deref(), Some("AROA1:s1"));
+        assert_eq!(session.condition_value(&Key::UserId).as_deref(), Some("AROA1:s1"));
         for (name, expected) in [
             ("arn:aws:iam::100000000000:role/app/reader", PrincipalMatch::Direct),
             ("arn:aws:iam::100000000000:role/old AROA1", PrincipalMatch::Direct),
@@ -389,7 +391,7 @@ mod tests {
     fn federated_user_and_web_identity_match_their_own_arns() {
         let federated = Caller::Authenticated(Identity::Federated { account: account(0), name: "page".into() });
         let provider = "arn:aws:iam::100000000000:oidc-provider/token.example.org".to_owned();
-        let web = Caller::Web(Arc::new(WebIdentity { provider: provider.clone(), claims: Vec::new() }));
+        let web = Caller::WebIdentity(Arc::new(WebIdentity { provider_arn: provider.clone(), claims: Vec::new() }));
         for (principal, expected_for_user, expected_for_web) in [
             (
                 Principal::parse("arn:aws:sts::100000000000:federated-user/page"),

@@ -1,11 +1,11 @@
 //! The resources of a policy statement: ARN patterns, and the kinds of resource that they match.
 
 use crate::{
-    action::Target,
+    action::ActionTarget,
     key::{Key, Values},
-    pattern::{Pattern, Syntax},
+    pattern::{Pattern, PatternSyntax},
 };
-use bulkhead_s3::messaging::Service;
+use bulkhead_s3::messaging::MessagingService;
 
 const S3_ARN_PREFIX: &str = "arn:aws:s3:::";
 const IDENTITY_ARN_PREFIXES: [&str; 2] = ["arn:aws:iam::", "arn:aws:sts::"];
@@ -29,7 +29,7 @@ enum Kind {
     Identity,
     /// KMS keys or their aliases.
     Key,
-    Messaging(Service),
+    Messaging(MessagingService),
 }
 
 impl Resource {
@@ -38,8 +38,8 @@ impl Resource {
     /// # Errors
     /// Returns the reason why `text` is not a valid resource.
     pub fn parse(text: &str, allow_variables: bool) -> Result<Self, String> {
-        let pattern = Pattern::parse(text, Syntax { wildcards: true, variables: allow_variables })?;
-        let has_service_prefix = |service: &Service| text.starts_with(&format!("arn:aws:{}:", service.name()));
+        let pattern = Pattern::parse(text, PatternSyntax { wildcards: true, variables: allow_variables })?;
+        let has_service_prefix = |service: &MessagingService| text.starts_with(&format!("arn:aws:{}:", service.name()));
         let kind = if text == "*" {
             Kind::Any
         } else if let Some(path) = text.strip_prefix(S3_ARN_PREFIX) {
@@ -60,7 +60,9 @@ impl Resource {
                 ));
             }
             Kind::Key
-        } else if let Some(service) = [Service::Sqs, Service::Sns].into_iter().find(has_service_prefix) {
+        } else if let Some(service) =
+            [MessagingService::Sqs, MessagingService::Sns].into_iter().find(has_service_prefix)
+        {
             if !pattern.has_wildcard_or_variable() && text.split(':').count() < 6 {
                 return Err(format!("{text} does not have the form arn:aws:{}:REGION:ACCOUNT:NAME", service.name()));
             }
@@ -78,7 +80,7 @@ impl Resource {
 
     /// The condition keys that the resource's variables refer to.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.pattern.keys()
+        self.pattern.condition_keys()
     }
 
     /// Whether the ARN begins with the text before the first wildcard or variable.
@@ -94,15 +96,15 @@ impl Resource {
     }
 
     /// Whether actions with this target can be allowed on the resource.
-    pub fn supports_target(&self, target: Target) -> bool {
+    pub fn supports_target(&self, target: ActionTarget) -> bool {
         match self.kind {
             Kind::Any => true,
-            Kind::Bucket => target == Target::Bucket,
-            Kind::Object => target == Target::Object,
-            Kind::BucketAndObjects => matches!(target, Target::Bucket | Target::Object),
-            Kind::Identity => target == Target::Identity,
-            Kind::Key => target == Target::Key,
-            Kind::Messaging(service) => target == Target::Messaging(service),
+            Kind::Bucket => target == ActionTarget::Bucket,
+            Kind::Object => target == ActionTarget::Object,
+            Kind::BucketAndObjects => matches!(target, ActionTarget::Bucket | ActionTarget::Object),
+            Kind::Identity => target == ActionTarget::Identity,
+            Kind::Key => target == ActionTarget::KmsKey,
+            Kind::Messaging(service) => target == ActionTarget::Messaging(service),
         }
     }
 

@@ -8,7 +8,8 @@ use std::borrow::Cow;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebIdentity {
     /// The ARN of the provider, which ends with its URL without `https://`.
-    pub provider: String,
+    #[serde(rename = "provider")]
+    pub provider_arn: String,
     /// The claims by name. Some have several values.
     pub claims: Vec<(String, Vec<String>)>,
 }
@@ -27,7 +28,7 @@ impl WebIdentity {
 
     /// The provider's URL without its scheme.
     fn issuer(&self) -> &str {
-        self.provider.split_once("oidc-provider/").map_or("", |(_, issuer)| issuer)
+        self.provider_arn.split_once("oidc-provider/").map_or("", |(_, issuer)| issuer)
     }
 
     /// Identifies the token's subject in the audit trail: `iss=id.example.org sub=4711 email=analyst@example.org`.
@@ -58,6 +59,6 @@ impl WebIdentity {
     #[must_use]
     pub fn for_session(&self) -> Self {
         let claims = self.claims.iter().filter(|(name, _)| SESSION_CLAIMS.contains(&name.as_str()));
-        Self { provider: self.provider.clone(), claims: claims.cloned().collect() }
+        Self { provider_arn: self.provider_arn.clone(), claims: claims.cloned().collect() }
     }
 }

@@ -5,7 +5,10 @@
 //! account `OWNER`.
 
 use bulkhead_model::AccountId;
-use bulkhead_policy::{Caller, Identity, Key, NoValues, Policies, Policy, Reason, Request, Values, decide, may_assume};
+use bulkhead_policy::{
+    AccessRequest, Caller, DecisionReason, Identity, Key, NoConditionValues, Policies, Policy, Values, decide,
+    may_assume_role,
+};
 use proptest::prelude::*;
 use std::borrow::Cow;
 
@@ -91,10 +94,10 @@ fn bucket_policy(example: &Example, case: &TestCase) -> Option<Policy> {
     Some(Policy::for_bucket(&policy, bucket).unwrap_or_else(|error| panic!("{}: {error}", example.description)))
 }
 
-fn evaluate(case: &TestCase, identity: &[&Policy], resource: Option<&Policy>) -> (bool, Reason) {
+fn evaluate(case: &TestCase, identity: &[&Policy], resource: Option<&Policy>) -> (bool, DecisionReason) {
     let TestCase { caller, action, resource: arn, .. } = case;
     let owner = OWNER.parse().expect("an account");
-    let request = Request { caller, action, resource: arn, owner, values: case };
+    let request = AccessRequest { caller, action, resource: arn, resource_owner: owner, condition_values: case };
     let decision = decide(&request, Policies { identity, session: None, resource });
     (decision.allowed, decision.reason)
 }
@@ -179,7 +182,13 @@ fn session_is_limited_by_its_session_policy() {
     ] {
         let case = parse_case(&format!("{OWNER}:role/r/s1 {line}: no"));
         let TestCase { caller, action, resource, .. } = &case;
-        let request = Request { caller, action, resource, owner: OWNER.parse().expect("an account"), values: &case };
+        let request = AccessRequest {
+            caller,
+            action,
+            resource,
+            resource_owner: OWNER.parse().expect("an account"),
+            condition_values: &case,
+        };
         for bucket in [None, Some(&bucket)] {
             let decision = decide(&request, Policies { identity: &[role], session: Some(session), resource: bucket });
             assert_eq!(decision.allowed, expected, "{line}: {:?}", decision.reason);
@@ -206,7 +215,13 @@ fn session_policy_does_not_limit_direct_bucket_grant_to_session() {
             r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"arn:aws:{name}"}},"Action":"s3:*","Resource":"arn:aws:s3:::b/*"}}}}"#
         );
         let bucket = Policy::for_bucket(&bucket, "b").expect("valid");
-        let request = Request { caller, action, resource, owner: owner.parse().expect("an account"), values: &case };
+        let request = AccessRequest {
+            caller,
+            action,
+            resource,
+            resource_owner: owner.parse().expect("an account"),
+            condition_values: &case,
+        };
         let decision = decide(&request, Policies { identity: &[], session: Some(session), resource: Some(&bucket) });
         assert_eq!(decision.allowed, expected, "{name} {owner}: {:?}", decision.reason);
     }
@@ -235,7 +250,7 @@ fn role_can_be_assumed_only_by_trusted_principals() {
         ("100000000000:root", bob, None, false),
         ("100000000001:root", account, None, false),
     ] {
-        let trust = Policy::for_trust(&trust(trusted_principal)).expect("valid");
+        let trust = Policy::for_role_trust(&trust(trusted_principal)).expect("valid");
         assert_eq!(
             can_assume(caller_text, identity_policy, Some(&trust)),
             expected,
@@ -247,8 +262,12 @@ fn role_can_be_assumed_only_by_trusted_principals() {
     // A new policy with `NotPrincipal` is rejected, and a stored one trusts only the caller's account.
     let not_principal_policy = statement("Allow", r#","NotPrincipal":{"AWS":"arn:aws:iam::100000000000:user/eve"}"#);
     let not_principal_policy =
-        Policy::for_trust(&not_principal_policy).expect("policies stored by older builds still parse");
-    assert!(not_principal_policy.check_new().is_err_and(|error| error.to_string().contains("NotPrincipal")));
+        Policy::for_role_trust(&not_principal_policy).expect("policies stored by older builds still parse");
+    assert!(
+        not_principal_policy
+            .check_rules_for_new_policy()
+            .is_err_and(|error| error.to_string().contains("NotPrincipal"))
+    );
 
     for (caller_text, identity_policy, expected) in [
         ("100000000000:user/bob", None, false),
@@ -263,8 +282,13 @@ fn role_can_be_assumed_only_by_trusted_principals() {
 fn can_assume(caller_text: &str, identity_policy: Option<&Policy>, trust: Option<&Policy>) -> bool {
     let owner = "100000000000".parse().expect("an account");
     let resource = "arn:aws:iam::100000000000:role/r";
-    let request =
-        Request { caller: &parse_caller(caller_text), action: "sts:AssumeRole", resource, owner, values: &NoValues };
+    let request = AccessRequest {
+        caller: &parse_caller(caller_text),
+        action: "sts:AssumeRole",
+        resource,
+        resource_owner: owner,
+        condition_values: &NoConditionValues,
+    };
     let identity_policies: Vec<&Policy> = identity_policy.into_iter().collect();
-    may_assume(&request, Policies { identity: &identity_policies, session: None, resource: trust })
+    may_assume_role(&request, Policies { identity: &identity_policies, session: None, resource: trust })
 }

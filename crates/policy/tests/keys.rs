@@ -1,7 +1,7 @@
 //! Tests of KMS key policies, and of KMS actions and resources in other policies.
 
 use bulkhead_model::AccountId;
-use bulkhead_policy::{Caller, Identity, NoValues, Policies, Policy, Request, decide_for_key};
+use bulkhead_policy::{AccessRequest, Caller, Identity, NoConditionValues, Policies, Policy, decide_for_kms_key};
 
 const OWNER: u64 = AccountId::FIRST;
 const KEY: &str = "arn:aws:kms:us-east-1:100000000000:key/a";
@@ -26,14 +26,20 @@ fn statement(effect: &str, principal: &str) -> String {
 /// Returns whether `caller` may decrypt under a key policy made of `statements`. `identity_effect` is the effect of the
 /// caller's identity policy, if it has one.
 fn allows(statements: &[String], caller: &Caller, identity_effect: Option<&str>) -> bool {
-    let key_policy = Policy::for_key(&format!(r#"{{"Statement":[{}]}}"#, statements.join(","))).expect("valid");
+    let key_policy = Policy::for_kms_key(&format!(r#"{{"Statement":[{}]}}"#, statements.join(","))).expect("valid");
     let identity_policy = identity_effect.map(|effect| {
         let text = format!(r#"{{"Statement":{{"Effect":"{effect}","Action":"kms:Decrypt","Resource":"{KEY}"}}}}"#);
         Policy::for_identity(&text).expect("valid")
     });
 
-    let request = Request { caller, action: "kms:Decrypt", resource: KEY, owner: account(OWNER), values: &NoValues };
-    decide_for_key(
+    let request = AccessRequest {
+        caller,
+        action: "kms:Decrypt",
+        resource: KEY,
+        resource_owner: account(OWNER),
+        condition_values: &NoConditionValues,
+    };
+    decide_for_kms_key(
         &request,
         Policies { identity: identity_policy.as_ref().as_slice(), session: None, resource: Some(&key_policy) },
     )
@@ -80,7 +86,7 @@ fn key_policy_must_allow_use_of_the_key() {
 #[test]
 fn key_policy_accepts_only_kms_actions_and_resources() {
     let parse = |action: &str, resource: &str| {
-        Policy::for_key(&format!(
+        Policy::for_kms_key(&format!(
             r#"{{"Statement":{{"Effect":"Allow","Principal":"*","Action":"{action}","Resource":"{resource}"}}}}"#
         ))
     };

@@ -8,11 +8,11 @@ use crate::{
     digests,
     limits::{APPLY_BYTES_MAX, APPLY_ENTRIES_MAX, APPLY_INLINE_BYTES_MAX, APPLY_INLINE_ENTRIES_MAX},
     log::payload_bytes,
-    machine::{Machine, StoreError},
+    machine::{StateMachine, StoreError},
     snapshot::{Checkpoints, StoredCheckpoint},
     store::{Overlay, StallPolicy, Store},
     types::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
-    version::{self, RaiseVersion},
+    version::{self, RaiseFormatVersion},
 };
 use bulkhead_service::{env::Tasks, fail_point::FailPoint};
 use futures::{Stream, StreamExt};
@@ -24,9 +24,9 @@ use openraft::{
 use std::{io, sync::Arc};
 
 /// The state store as openraft's state machine.
-pub(crate) struct StateMachine {
+pub(crate) struct StateMachineAdapter {
     pub store: Arc<Store>,
-    pub machine: Arc<dyn Machine>,
+    pub machine: Arc<dyn StateMachine>,
     pub checkpoints: Arc<Checkpoints>,
     pub tasks: Tasks,
 }
@@ -38,14 +38,14 @@ pub(crate) struct CheckpointBuilder {
     tasks: Tasks,
 }
 
-impl StateMachine {
+impl StateMachineAdapter {
     /// Applies a batch. A small batch is applied on the current thread, because waking another thread costs more than
     /// the work, unless the store has to wait for its disk.
     async fn apply_batch(&self, batch: Vec<Entry>) -> io::Result<Vec<Outcome>> {
         let bytes: usize = batch.iter().map(|entry| payload_bytes(&entry.payload)).sum();
         let is_small = batch.len() <= APPLY_INLINE_ENTRIES_MAX && bytes <= APPLY_INLINE_BYTES_MAX;
         // Simulations never apply inline, so that every write runs as a blocking task and takes simulated time.
-        if is_small && self.tasks.simulated().is_none() {
+        if is_small && self.tasks.simulated_disk_delay().is_none() {
             let maybe_outcomes =
                 apply_batch(&self.store, &*self.machine, &batch, StallPolicy::Reject).map_err(io::Error::other)?;
             if let Some(outcomes) = maybe_outcomes {
@@ -61,14 +61,14 @@ impl StateMachine {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for StateMachine {
+impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     type SnapshotData = Arc<StoredCheckpoint>;
     type SnapshotBuilder = CheckpointBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let store = Arc::clone(&self.store);
-        let state = run_blocking(&self.tasks, move || store.database().applied()).await?;
-        Ok((state.last, state.membership))
+        let state = run_blocking(&self.tasks, move || store.database().applied_state()).await?;
+        Ok((state.last_log_id, state.membership))
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
@@ -111,8 +111,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let last_log_id = meta.last_log_id;
         let newest_format = self.machine.newest_format();
         run_blocking(&self.tasks, move || {
-            version::check_readable(checkpoint.applied().version, newest_format)?;
-            let database = store.replace(&checkpoint.database(), last_log_id.as_ref())?;
+            version::check_readable(checkpoint.applied_state().format_version, newest_format)?;
+            let database = store.install_checkpoint(&checkpoint.database_dir(), last_log_id.as_ref())?;
             checkpoints.take(&database, store.families()).map(drop)
         })
         .await
@@ -135,7 +135,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             let checkpoint = checkpoints.take(&store.database(), store.families())?;
             // Once this function returns, the log may be purged up to this entry. Syncing the state now means that log
             // writes do not have to wait for that sync during the purge.
-            checkpoint.applied().last.as_ref().map_or(Ok(()), |last| store.make_durable(last))?;
+            checkpoint.applied_state().last_log_id.as_ref().map_or(Ok(()), |last| store.make_durable(last))?;
             Ok(checkpoint)
         };
 
@@ -172,7 +172,7 @@ where
 /// if nothing was written because the store would have to wait and `stall_policy` forbids that.
 pub(crate) fn apply_batch(
     store: &Store,
-    machine: &dyn Machine,
+    machine: &dyn StateMachine,
     entries: &[Entry],
     stall_policy: StallPolicy,
 ) -> Result<Option<Vec<Outcome>>, StoreError> {
@@ -192,21 +192,23 @@ pub(crate) fn apply_batch(
                 membership = Some(StoredMembership::new(Some(entry.log_id), new_membership.clone()));
                 Outcome::default()
             }
-            EntryPayload::Normal(command) if let Some(raise_command) = RaiseVersion::decode(&command.0)? => {
+            EntryPayload::Normal(command) if let Some(raise_command) = RaiseFormatVersion::decode(&command.0)? => {
                 let current_membership = match &membership {
                     Some(new_membership) => StoredMembership::clone(new_membership),
-                    None => database.applied()?.membership,
+                    None => database.applied_state()?.membership,
                 };
 
-                let new_version = raise_command
-                    .resulting_version(store.version(), current_membership.membership().nodes().map(|(id, _)| *id));
+                let new_version = raise_command.resulting_version(
+                    store.format_version(),
+                    current_membership.membership().nodes().map(|(id, _)| *id),
+                );
                 version::check_readable(new_version, machine.newest_format())?;
                 version = Some(new_version.max(version.unwrap_or_default()));
                 Outcome::default()
             }
             EntryPayload::Normal(command) => {
                 let apply_output =
-                    machine.apply_at_version(version.unwrap_or(store.version()), &overlay, &command.0)?;
+                    machine.apply_at_version(version.unwrap_or(store.format_version()), &overlay, &command.0)?;
                 *digest = digests::entry_digest(&apply_output.mutations);
                 overlay.add(apply_output.mutations);
                 Outcome(apply_output.outcome)
@@ -215,7 +217,7 @@ pub(crate) fn apply_batch(
     }
 
     // Write only the final value of each row, because nearly every command changes the same few counter rows.
-    let mut write_batch = database.batch();
+    let mut write_batch = database.new_batch();
     for (family, keys) in overlay.deleted_ranges() {
         database.delete_range(&mut write_batch, *family, keys)?;
     }
@@ -255,7 +257,7 @@ async fn run_blocking<T: Send + 'static>(
     tasks: &Tasks,
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> io::Result<T> {
-    tasks.blocking(work).await.map_err(io::Error::other)?.map_err(io::Error::other)
+    tasks.run_blocking_work(work).await.map_err(io::Error::other)?.map_err(io::Error::other)
 }
 
 fn count_as_f64(n: usize) -> f64 {

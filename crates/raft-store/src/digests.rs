@@ -62,14 +62,14 @@ impl Digests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Family;
+    use crate::machine::StateColumnFamily;
 
     #[test]
     fn partial_blocks_are_skipped_and_changed_value_changes_its_block() {
         let digests_of = |first: u64, altered_index: u64| {
             let mut digests = Digests::default();
             for index in first..3 * DIGEST_ENTRIES + 1 {
-                let family = Family { index: 0, name: "keys", has_large_values: false };
+                let family = StateColumnFamily { index: 0, name: "keys", has_large_values: false };
                 let value = vec![u8::from(index == altered_index)];
                 digests.add(index, entry_digest(&[Mutation::Put { family, key: index.to_be_bytes().into(), value }]));
             }

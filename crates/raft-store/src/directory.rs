@@ -5,15 +5,15 @@ use crate::{
     identity,
     limits::LOG_FILE_BYTES_MAX,
     log::LogStore,
-    machine::Machine,
+    machine::StateMachine,
     medium::{Log, StorageMedium},
     memory::MemoryLog,
-    network::Peers,
+    network::PeerRpc,
     open::open_error,
     rebuild::Rebuild,
     snapshot::Checkpoints,
     store::{OpenMode, Store, files},
-    types::{LogId, Vote, position},
+    types::{LogId, Vote, position_after},
 };
 use bulkhead_service::{Env, directory};
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
@@ -40,12 +40,12 @@ impl DataDirectory {
     /// incarnation is written last, when everything else in the directory is on stable storage.
     pub async fn open(
         config: &ReplicaConfig,
-        machine: &dyn Machine,
-        peers: &Peers,
+        machine: &dyn StateMachine,
+        peers: &PeerRpc,
         env: &Env,
         medium: StorageMedium,
     ) -> Result<Self, OpenError> {
-        let ReplicaConfig { node, resources, .. } = *config;
+        let ReplicaConfig { node_id: node, resources, .. } = *config;
         let state_dir = config.dir.join("state");
         run_blocking(env, &config.dir, |dir| directory::create_durably(dir).map_err(open_error("the directory")))
             .await?;
@@ -87,7 +87,7 @@ impl DataDirectory {
         .await?;
 
         opened_store.get_or_init(|| Arc::clone(&store));
-        reject_newer_format(store.version(), newest_format, &config.dir)?;
+        reject_newer_format(store.format_version(), newest_format, &config.dir)?;
 
         let log_end = reconcile_log_and_state(&mut log, &store, &checkpoints).await?;
         let incarnation = match incarnation {
@@ -104,7 +104,7 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&Path) -> Result<T, OpenError> + Send + 'static,
 ) -> Result<T, OpenError> {
     let dir = dir.to_owned();
-    env.tasks.blocking(move || work(&dir)).await.map_err(open_error("the disk"))?
+    env.tasks.run_blocking_work(move || work(&dir)).await.map_err(open_error("the disk"))?
 }
 
 /// Opens the log. Purges fail until `store` is set, because a purge must first sync the state store.
@@ -142,15 +142,17 @@ fn reject_newer_format(version: u8, newest_format: u8, dir: &Path) -> Result<(),
 /// Takes a checkpoint if necessary, because peers that need purged entries must find a checkpoint that extends to the
 /// start of the log.
 async fn reconcile_log_and_state(log: &mut Log, store: &Store, checkpoints: &Checkpoints) -> Result<u64, OpenError> {
-    let applied = store.database().applied().map_err(open_error("the state"))?.last;
+    let applied = store.database().applied_state().map_err(open_error("the state"))?.last_log_id;
     if let Some(applied) = applied {
         drop_superseded_entries(log, applied).await.map_err(open_error("the log"))?;
     }
 
     let state = log.get_log_state().await.map_err(open_error("the log"))?;
-    let log_end = position(state.last_log_id.as_ref());
+    let log_end = position_after(state.last_log_id.as_ref());
     let checkpoint_position = checkpoints.current().map_or(0, |checkpoint| checkpoint.position());
-    if checkpoint_position < position(state.last_purged_log_id.as_ref()) || log_end < position(applied.as_ref()) {
+    if checkpoint_position < position_after(state.last_purged_log_id.as_ref())
+        || log_end < position_after(applied.as_ref())
+    {
         checkpoints.take(&store.database(), store.families()).map_err(open_error("a checkpoint"))?;
     }
     Ok(log_end)

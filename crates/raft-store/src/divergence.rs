@@ -6,7 +6,7 @@
 
 use crate::{
     limits::{DIGEST_COMPARISON_INTERVAL, STATE_HEALTH_TIMEOUT},
-    network::{PeerServer, Peers, path},
+    network::{PeerRpc, PeerServer, path},
 };
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -20,10 +20,10 @@ pub(crate) fn comparable_digests(server: &PeerServer) -> BlockDigests {
 }
 
 /// Periodically compares this node's digests with those of its peers, until the task is cancelled.
-pub(crate) async fn run(server: Arc<PeerServer>, peers: Peers) {
+pub(crate) async fn run(server: Arc<PeerServer>, peers: PeerRpc) {
     let mut last_compared = BlockDigests::new();
     loop {
-        server.leader_ops.env.clock.pause(DIGEST_COMPARISON_INTERVAL).await;
+        server.leader_ops.env.clock.sleep_coarse(DIGEST_COMPARISON_INTERVAL).await;
         let database = server.leader_ops.format_gate.store.database();
         let own_digests = comparable_digests(&server);
         if own_digests == last_compared {
@@ -33,15 +33,23 @@ pub(crate) async fn run(server: Arc<PeerServer>, peers: Peers) {
         let membership = Arc::clone(&server.raft.metrics().borrow_watched().membership_config);
         let mut calls = Vec::new();
         for (&id, peer) in membership.membership().nodes() {
-            if id != server.node {
-                calls.push(peers.query::<(), BlockDigests>(id, peer, path::DIGESTS, &(), STATE_HEALTH_TIMEOUT));
+            if id != server.node_id {
+                calls.push(peers.send_and_decode::<(), BlockDigests>(
+                    id,
+                    peer,
+                    path::DIGESTS,
+                    &(),
+                    STATE_HEALTH_TIMEOUT,
+                ));
             }
         }
 
         // Treat a node that does not respond as having no digests.
         let peer_digests: Vec<_> = join_all(calls).await.into_iter().map(Result::unwrap_or_default).collect();
 
-        if let Some((block, damage_record)) = contradicted_block(&own_digests, &peer_digests).zip(database.damage()) {
+        if let Some((block, damage_record)) =
+            contradicted_block(&own_digests, &peer_digests).zip(database.damage_record())
+        {
             damage_record.set(&format!("the entries up to {block} had a different result on most other nodes"));
         }
         if peer_digests.iter().all(|other| other.keys().next_back() >= own_digests.keys().next_back()) {

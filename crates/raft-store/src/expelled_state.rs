@@ -6,10 +6,10 @@
 
 use crate::{
     handle::{ReadError, Replica},
-    machine::{Machine, StoreError},
+    machine::{StateMachine, StoreError},
     store::{AppliedState, Overlay, OwnedOverlay, SharedState},
-    types::{Entry, position},
-    version::{self, RaiseVersion},
+    types::{Entry, position_after},
+    version::{self, RaiseFormatVersion},
 };
 use futures::future::BoxFuture;
 use openraft::{
@@ -39,26 +39,32 @@ impl Replica {
             }
 
             let store = Arc::clone(&self.inner.store);
-            let read_state =
-                move || Ok::<_, StoreError>((store.database().applied()?, store.view(), store.database().applied()?));
+            let read_state = move || {
+                Ok::<_, StoreError>((
+                    store.database().applied_state()?,
+                    store.view(),
+                    store.database().applied_state()?,
+                ))
+            };
             let tasks = &self.inner.env.tasks;
             let (applied, view, applied_after) =
-                tasks.blocking(read_state).await.map_err(read_error)?.map_err(read_error)?;
+                tasks.run_blocking_work(read_state).await.map_err(read_error)?.map_err(read_error)?;
             if applied != applied_after {
                 return Err(read_error("this node is still applying its log"));
             }
 
-            let entries = self.entries_from(position(applied.last.as_ref())).await?;
+            let entries = self.entries_from(position_after(applied.last_log_id.as_ref())).await?;
             let machine = Arc::clone(&self.inner.format_gate.machine);
             let build = move || OwnedOverlay::build(view, |overlay| apply(overlay, &*machine, &applied, &entries));
-            let state: SharedState = Arc::new(tasks.blocking(build).await.map_err(read_error)?.map_err(read_error)?);
+            let state: SharedState =
+                Arc::new(tasks.run_blocking_work(build).await.map_err(read_error)?.map_err(read_error)?);
             Ok(state)
         })
     }
 
     async fn entries_from(&self, start: u64) -> Result<Vec<Entry>, ReadError> {
         let mut log = self.inner.log.clone();
-        let end = position(log.get_log_state().await.map_err(read_error)?.last_log_id.as_ref());
+        let end = position_after(log.get_log_state().await.map_err(read_error)?.last_log_id.as_ref());
         if end <= start {
             return Ok(Vec::new());
         }
@@ -73,17 +79,17 @@ impl Replica {
 
 fn apply(
     overlay: &mut Overlay<'_>,
-    machine: &dyn Machine,
+    machine: &dyn StateMachine,
     applied: &AppliedState,
     entries: &[Entry],
 ) -> Result<(), StoreError> {
-    let mut version = applied.version;
+    let mut version = applied.format_version;
     let mut membership = applied.membership.membership();
     for entry in entries {
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(new) => membership = new,
-            EntryPayload::Normal(command) if let Some(raise_command) = RaiseVersion::decode(&command.0)? => {
+            EntryPayload::Normal(command) if let Some(raise_command) = RaiseFormatVersion::decode(&command.0)? => {
                 version = version.max(raise_command.resulting_version(version, membership.nodes().map(|(id, _)| *id)));
                 version::check_readable(version, machine.newest_format())?;
             }

@@ -10,7 +10,7 @@ use crate::{
     reports,
     snapshot::frames::{CheckpointHeader, PREFIX_BYTES},
     types::TypeConfig,
-    version::RaiseVersion,
+    version::RaiseFormatVersion,
 };
 use bulkhead_fuzzing::Target;
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest};
@@ -25,8 +25,8 @@ fn log_records(input: &[u8]) {
     check_record::<LogKey>(input);
     check_record::<LogVote>(input);
     check_record::<LogPayload>(input);
-    if let Ok(Some(raise_command)) = RaiseVersion::decode(input) {
-        assert_eq!(RaiseVersion::decode(&raise_command.encode()).ok(), Some(Some(raise_command)));
+    if let Ok(Some(raise_command)) = RaiseFormatVersion::decode(input) {
+        assert_eq!(RaiseFormatVersion::decode(&raise_command.encode()).ok(), Some(Some(raise_command)));
     }
 }
 
@@ -47,7 +47,7 @@ fn check_record<T: Encode + Decode>(input: &[u8]) {
 /// Parses the input as a length prefix followed by a checkpoint header.
 fn checkpoint_headers(input: &[u8]) {
     let Some((prefix, header)) = input.split_first_chunk::<PREFIX_BYTES>() else { return };
-    let _ = CheckpointHeader::length(*prefix);
+    let _ = CheckpointHeader::len_from_prefix(*prefix);
     if let Ok(header) = CheckpointHeader::decode(header) {
         let bytes = header.encode().expect("a decoded header can be encoded again");
         assert_eq!(CheckpointHeader::decode(&bytes[PREFIX_BYTES..]).ok(), Some(header));
@@ -62,7 +62,7 @@ fn node_messages(input: &[u8]) {
     check_message::<TransferLeaderRequest<TypeConfig>>(input);
     check_message::<SnapshotResponse<TypeConfig>>(input);
     check_message::<ProposeResponse>(input);
-    check_message::<reports::EncodedParts>(input);
+    check_message::<reports::ExchangePayloads>(input);
     check_message::<reports::ReportResponse>(input);
 }
 

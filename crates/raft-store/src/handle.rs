@@ -4,17 +4,19 @@
 //! This module must treat the stored data as opaque.
 
 use crate::{
-    limits::{ELECTION_MAX, LEADER_RETRY_DELAY, RAFT_ENTRY_BYTES_MAX, SMALL_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
-    machine::{Machine, Observer},
+    limits::{
+        ELECTION_TIMEOUT_MAX, LEADER_RETRY_DELAY, LEGACY_ENTRY_BYTES_MAX, RAFT_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT,
+    },
+    machine::{StateMachine, StateObserver},
     medium::{Backend, StorageMedium},
-    membership::{MembershipChange, MembershipError, successors},
+    membership::{MembershipChange, MembershipError, leader_candidates},
     memory::MemoryDisk,
     network,
     open::{self, ReplicaInner, SharedInner},
-    propose::{Leader, leader},
-    quorum::NO_QUORUM,
-    reports::{ReportPart, Reporter},
-    resources::Resources,
+    propose::{Leader, current_leader},
+    quorum::NO_QUORUM_MESSAGE,
+    reports::{PeerStatusExchange, Reporter},
+    resources::ResourceLimits,
     slots::Slot,
     store::View,
     watch::status_from_metrics,
@@ -35,13 +37,13 @@ use tokio::{
 pub struct ReplicaConfig {
     /// The data directory. Holds `log/`, `state/`, `checkpoints/` and `incoming/`.
     pub dir: PathBuf,
-    pub node: NodeId,
+    pub node_id: NodeId,
     pub az: Az,
     /// The address at which this node serves its peers.
     pub peer_address: SocketAddr,
     /// The size of RocksDB's block cache, in bytes.
     pub cache_bytes: u64,
-    pub resources: Resources,
+    pub resources: ResourceLimits,
     /// A checkpoint is taken, and the log purged, after this many bytes of log. Each entry after the last checkpoint
     /// takes about 100 bytes of memory.
     pub checkpoint_log_bytes: u64,
@@ -65,7 +67,7 @@ pub enum ProposeError {
     NotExecuted(String),
     /// The command may have been executed, or may be executed later.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    OutcomeUnknown(String),
     #[error("the command is {bytes} bytes, which exceeds the log entry limit of {max} bytes")]
     TooLarge { bytes: usize, max: usize },
 }
@@ -78,15 +80,15 @@ pub struct ReadError(pub String);
 /// Why the group was not formed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the group was not formed: {0}")]
-pub struct FormError(pub String);
+pub struct FormGroupError(pub String);
 
 /// The status of the Raft group as this node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct RaftStatus {
     pub leader: Option<NodeId>,
     pub term: u64,
     /// The number of entries that this node has applied since the group was formed.
-    pub applied: u64,
+    pub applied_entries: u64,
     /// The nodes that hold a slot (a permanent position in the group), with or without a vote. Empty before the group
     /// is formed.
     pub members: Vec<Member>,
@@ -97,10 +99,10 @@ pub struct Status {
     /// The slot of each member. While a voter is replaced, the old and the new node have the same one.
     pub slots: BTreeMap<NodeId, Slot>,
     /// This node has caught up with what was committed before it started, and knows a leader.
-    pub ready: bool,
+    pub is_ready: bool,
     /// This node has lost its data or was expelled by a recovery. It does not participate in the group and must be
     /// replaced.
-    pub wiped: bool,
+    pub is_wiped: bool,
     /// Why consensus has stopped on this node, for example a disk error.
     pub failed: Option<String>,
 }
@@ -123,10 +125,10 @@ impl Replica {
     /// Fails if the directory cannot be read or holds another node's state.
     pub fn open(
         config: ReplicaConfig,
-        machine: Arc<dyn Machine>,
+        machine: Arc<dyn StateMachine>,
         env: Env,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
-        let client = Client::new(config.peer_token.as_ref(), config.transport_security.client());
+        let client = Client::new(config.peer_token.as_ref(), config.transport_security.client_config());
         Self::open_with_backend(Backend { medium: StorageMedium::Files, client }, config, machine, env)
     }
 
@@ -137,7 +139,7 @@ impl Replica {
     /// Fails in the same cases as [`Replica::open`].
     pub fn open_simulated(
         config: ReplicaConfig,
-        machine: Arc<dyn Machine>,
+        machine: Arc<dyn StateMachine>,
         env: Env,
         disk: &MemoryDisk,
         client: Client,
@@ -149,7 +151,7 @@ impl Replica {
     fn open_with_backend(
         backend: Backend,
         config: ReplicaConfig,
-        machine: Arc<dyn Machine>,
+        machine: Arc<dyn StateMachine>,
         env: Env,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
         async move { Ok(Self { inner: SharedInner::new(open::open(config, machine, env, backend).await?) }) }.boxed()
@@ -164,21 +166,21 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the group exists with other members, or this node is not among `members`.
-    pub fn form<'a>(&'a self, members: &'a [Member]) -> BoxFuture<'a, Result<(), FormError>> {
-        self.form_with_voters(members, members.len())
+    pub fn form_group<'a>(&'a self, members: &'a [Member]) -> BoxFuture<'a, Result<(), FormGroupError>> {
+        self.form_group_with_voters(members, members.len())
     }
 
-    /// Like [`Replica::form`], but only `voter_count` of the members vote, spread over the AZs. Call it on the first
-    /// member, and retry on the leader after a failure. All members vote if each has its own AZ, or if the build of any
-    /// member does not support slots.
+    /// Like [`Replica::form_group`], but only `voter_count` of the members vote, spread over the AZs. Call it on the
+    /// first member, and retry on the leader after a failure. All members vote if each has its own AZ, or if the build
+    /// of any member does not support slots.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Replica::form`], and if the members without a vote could not be added.
-    pub fn form_with_voters<'a>(
+    /// Fails in the same cases as [`Replica::form_group`], and if the members without a vote could not be added.
+    pub fn form_group_with_voters<'a>(
         &'a self,
         members: &'a [Member],
         voter_count: usize,
-    ) -> BoxFuture<'a, Result<(), FormError>> {
+    ) -> BoxFuture<'a, Result<(), FormGroupError>> {
         Box::pin(async move { self.membership().form(members, voter_count).await })
     }
 
@@ -186,7 +188,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if consensus has stopped.
-    pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormError>> {
+    pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormGroupError>> {
         Box::pin(async move { Ok(!self.membership().current_members().await?.members.is_empty()) })
     }
 
@@ -207,7 +209,7 @@ impl Replica {
 
             let gate = &self.inner.format_gate;
             let allows_large = gate.machine.allows_large_commands(gate.machine.format_of(&command));
-            let max_bytes = if allows_large { RAFT_ENTRY_BYTES_MAX } else { SMALL_ENTRY_BYTES_MAX };
+            let max_bytes = if allows_large { RAFT_ENTRY_BYTES_MAX } else { LEGACY_ENTRY_BYTES_MAX };
             if command.len() > max_bytes {
                 return Err(ProposeError::TooLarge { bytes: command.len(), max: max_bytes });
             }
@@ -224,12 +226,12 @@ impl Replica {
     /// # Errors
     /// Fails if no leader confirms the index before `deadline`. Fails within two seconds if the quorum is lost.
     #[tracing::instrument(name = "raft.view", level = "debug", skip_all)]
-    pub fn view(&self, deadline: Instant) -> BoxFuture<'_, Result<View, ReadError>> {
+    pub fn linearizable_view(&self, deadline: Instant) -> BoxFuture<'_, Result<View, ReadError>> {
         Box::pin(async move {
             tokio::select! {
                 biased;
                 view = self.confirmed_view(deadline) => view,
-                () = self.inner.proposals.quorum.wait_until_lost() => Err(ReadError(NO_QUORUM.into())),
+                () = self.inner.proposals.quorum.wait_until_lost() => Err(ReadError(NO_QUORUM_MESSAGE.into())),
             }
         })
     }
@@ -270,7 +272,7 @@ impl Replica {
     }
 
     /// Reports every later change of this node's state to `observer`.
-    pub fn add_observer(&self, observer: Arc<dyn Observer>) {
+    pub fn add_observer(&self, observer: Arc<dyn StateObserver>) {
         self.inner.store.observers.write().push(observer);
     }
 
@@ -296,8 +298,8 @@ impl Replica {
     }
 
     /// Returns the status of the group as this node sees it.
-    pub fn status(&self) -> Status {
-        let is_ready = self.inner.status.borrow().ready;
+    pub fn status(&self) -> RaftStatus {
+        let is_ready = self.inner.status.borrow().is_ready;
         let raft_metrics = self.inner.raft.metrics().borrow_watched().clone();
         status_from_metrics(&raft_metrics, is_ready, self.inner.server.is_wiped())
     }
@@ -308,14 +310,14 @@ impl Replica {
     }
 
     /// Subscribes to the status.
-    pub fn watch(&self) -> watch::Receiver<Status> {
+    pub fn watch_status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.status.clone()
     }
 
     /// Resolves when consensus has stopped on this node or its state must be rebuilt, and returns the reason. The
     /// process must then exit and restart from the data on stable storage.
-    pub async fn wait_for_exit(&self) -> String {
-        let mut status = self.watch();
+    pub async fn wait_for_fatal_error(&self) -> String {
+        let mut status = self.watch_status();
         let failure = async move { status.wait_for(|status| status.failed.is_some()).await.ok()?.failed.clone() };
         // The caller is usually the main thread. Waiting in a task avoids waking that thread for every status change.
         let result = self.inner.restart.run_until_cancelled(self.inner.env.tasks.run_in_task(failure)).await;
@@ -330,8 +332,8 @@ impl Replica {
 
     /// Waits until this node is ready to serve. Returns whether it was ready by `deadline`.
     pub async fn wait_ready(&self, deadline: Instant) -> bool {
-        let mut status = self.watch();
-        matches!(time::timeout_at(deadline, status.wait_for(|status| status.ready)).await, Ok(Ok(_)))
+        let mut status = self.watch_status();
+        matches!(time::timeout_at(deadline, status.wait_for(|status| status.is_ready)).await, Ok(Ok(_)))
     }
 
     /// While the quorum is lost, describes which nodes this node is waiting for and what an operator can do. Otherwise
@@ -347,25 +349,26 @@ impl Replica {
     /// Returns whether this node believes that it is the leader. A partitioned node may be wrong: see
     /// [`Replica::has_leader_lease`].
     pub fn is_leader(&self) -> bool {
-        matches!(leader(&self.inner.raft, self.inner.node.0), Leader::ThisNode)
+        matches!(current_leader(&self.inner.raft, self.inner.node_id.0), Leader::ThisNode)
     }
 
     /// Returns whether this node is the leader, has not started a leadership transfer, and has heard from a majority
-    /// within [`ELECTION_MAX`]. In that case no other node can have been elected since, unless a follower restarted
-    /// meanwhile. Work that must not run on two nodes at once runs only while this is true.
+    /// within [`ELECTION_TIMEOUT_MAX`]. In that case no other node can have been elected since, unless a follower
+    /// restarted meanwhile. Work that must not run on two nodes at once runs only while this is true.
     pub fn has_leader_lease(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_only_voter = metrics.membership_config.membership().voter_ids().count() == 1;
-        let has_recent_quorum = metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < ELECTION_MAX);
-        let is_leader = metrics.current_leader == Some(self.inner.node.0)
+        let has_recent_quorum =
+            metrics.last_quorum_acked.is_some_and(|acked_at| acked_at.elapsed() < ELECTION_TIMEOUT_MAX);
+        let is_leader = metrics.current_leader == Some(self.inner.node_id.0)
             && self.inner.peers.may_act_as_leader(metrics.current_term);
         is_leader && (is_only_voter || has_recent_quorum)
     }
 
     /// Returns the number of syncs of the log since it was opened. Concurrent proposals share a sync.
     pub fn log_syncs(&self) -> u64 {
-        self.inner.log.syncs()
+        self.inner.log.sync_count()
     }
 
     /// Adds a learner: a member without a vote. Returns when the change is committed; the node catches up afterwards.
@@ -404,7 +407,7 @@ impl Replica {
             let mut successor = None;
             while self.is_leader() && self.status().voters.len() > 1 {
                 if successor.is_none() {
-                    successor = successors(&self.inner.raft.metrics().borrow_watched()).first().copied();
+                    successor = leader_candidates(&self.inner.raft.metrics().borrow_watched()).first().copied();
                     if let Some(successor) = successor {
                         self.transfer_leader(NodeId(successor)).await?;
                     }
@@ -423,8 +426,8 @@ impl Replica {
     }
 
     /// Returns the group's format version, as applied on this node. Commands in newer formats are rejected.
-    pub fn version(&self) -> u8 {
-        self.inner.store.version()
+    pub fn format_version(&self) -> u8 {
+        self.inner.store.format_version()
     }
 
     /// Returns digests of the mutations of the latest blocks of entries, keyed by the last index of each block.
@@ -435,35 +438,35 @@ impl Replica {
 
     /// Registers a source of data for the status reports that the nodes exchange once a second. Must be called before
     /// [`Replica::peer_api`].
-    pub fn add_report_part(&self, part: Arc<dyn ReportPart>) {
+    pub fn add_peer_status_exchange(&self, part: Arc<dyn PeerStatusExchange>) {
         self.inner.server.reports.add(part);
     }
 
     /// Sends a report to the other members now, and returns when they have responded or timed out.
-    pub fn report_now(&self) -> BoxFuture<'_, ()> {
+    pub fn exchange_status_now(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let ReplicaInner { raft, node, server: peer_server, peers, env, .. } = &*self.inner;
+            let ReplicaInner { raft, node_id: node, server: peer_server, peers, env, .. } = &*self.inner;
             let raft = raft.clone();
             let peers = peers.clone();
             let clock = env.clock.clone();
             let reports = Arc::clone(&peer_server.reports);
-            Reporter { raft, node: node.0, peers, reports, clock }.run_round().await;
+            Reporter { raft, node_id: node.0, peers, reports, clock }.run_round().await;
         })
     }
 
     /// Subscribes to the wall clocks of the other members that responded in the last round of reports. The value
     /// changes with each round.
-    pub fn clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
-        self.inner.server.reports.clocks.subscribe()
+    pub fn watch_peer_clocks(&self) -> watch::Receiver<Vec<Timestamp>> {
+        self.inner.server.reports.peer_clocks.subscribe()
     }
 
     fn membership(&self) -> MembershipChange<'_> {
-        let ReplicaInner { raft, node, server: peer_server, format_gate: gate, peers, env, .. } = &*self.inner;
+        let ReplicaInner { raft, node_id: node, server: peer_server, format_gate: gate, peers, env, .. } = &*self.inner;
         MembershipChange {
             raft,
             identity: gate.identity(node.0, peer_server.incarnation, env.clock.machine_time()),
             peers,
-            version: gate.store.version(),
+            version: gate.store.format_version(),
             machine: &*gate.machine,
             env,
         }
@@ -472,7 +475,7 @@ impl Replica {
     /// Stops this replica. All acknowledged commands stay durable.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.inner.stop.cancel();
+            self.inner.stop_token.cancel();
             if let Err(error) = self.inner.raft.shutdown().await {
                 tracing::error!(%error, "consensus did not stop cleanly");
             }

@@ -26,7 +26,7 @@ const NODE_FILE: &str = "NODE";
 
 /// The identity that a node reports to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     pub node: u64,
     #[serde(rename = "life")]
     pub incarnation: u64,
@@ -83,7 +83,7 @@ pub(crate) fn load_incarnation(dir: &Path, node: NodeId) -> Result<Option<u64>, 
         return Err(OpenError(format!("{} belongs to node {stored_node}, not {node}", dir.display())));
     }
 
-    let log_files = files::children(&dir.join("log")).unwrap_or_default();
+    let log_files = files::list_dir(&dir.join("log")).unwrap_or_default();
     if !dir.join("state").join("CURRENT").exists() || !log_files.iter().any(|file| file.extension().is_some()) {
         let reason = "has lost this node's log or state: replace the node under a new id";
         return Err(OpenError(format!("{} {reason}", dir.display())));

@@ -47,12 +47,14 @@ mod version;
 mod voters;
 mod watch;
 
-pub use handle::{FormError, OpenError, ProposeError, ReadError, Replica, ReplicaConfig, Status};
-pub use machine::{ApplyOutput, Cursor, Family, Machine, Mutation, Observer, Reader, StoreError};
+pub use handle::{FormGroupError, OpenError, ProposeError, RaftStatus, ReadError, Replica, ReplicaConfig};
+pub use machine::{
+    ApplyOutput, Cursor, Mutation, StateColumnFamily, StateMachine, StateObserver, StateReader, StoreError,
+};
 pub use membership::MembershipError;
 pub use memory::{MemoryDisk, MemoryStore};
-pub use reports::ReportPart;
-pub use resources::Resources;
+pub use reports::PeerStatusExchange;
+pub use resources::ResourceLimits;
 pub use slots::Slot;
 pub use store::SharedState;
 pub use store::View;

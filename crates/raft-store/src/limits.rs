@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const RAFT_ENTRY_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 /// The largest command that all builds accept. See
 /// [`Machine::allows_large_commands`](crate::Machine::allows_large_commands).
-pub const SMALL_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
+pub const LEGACY_ENTRY_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 /// The maximum number of entries in one append to a follower.
 pub const APPEND_ENTRIES_MAX: u64 = 1024;
 /// The byte limit of one append. The entry that reaches the limit is the last one included.
@@ -63,10 +63,10 @@ pub const OLD_LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// A follower starts an election 1.7 to 2.2 s after it last heard from the leader: the
-/// leader's lease ([`ELECTION_MAX`]) plus a random time between this and [`ELECTION_MAX`].
-pub const ELECTION_MIN: Duration = Duration::from_millis(600);
-/// See [`ELECTION_MIN`].
-pub const ELECTION_MAX: Duration = Duration::from_millis(1100);
+/// leader's lease ([`ELECTION_TIMEOUT_MAX`]) plus a random time between this and [`ELECTION_TIMEOUT_MAX`].
+pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(600);
+/// See [`ELECTION_TIMEOUT_MIN`].
+pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(1100);
 /// Time between two heartbeats. openraft derives their timeout from it.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader whose lease expired without a quorum alternates between pausing its heartbeats and sending them, each for
@@ -204,7 +204,7 @@ pub const CHECKPOINT_FILES_MAX: usize = 100_000;
 /// Checkpoint data is read and sent in blocks of this many bytes.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 256 << 10;
 /// The maximum bytes in one call of a resumable transfer. A checkpoint that is no larger is sent in one request.
-pub const CHECKPOINT_CALL_BYTES: u64 = 1 << 20;
+pub const CHECKPOINT_CALL_BYTES_MAX: u64 = 1 << 20;
 /// Files that a resumable transfer sends concurrently.
 pub const CHECKPOINT_CONCURRENT_FILES: usize = 4;
 /// The maximum number of passes over the files of one checkpoint. Each restart of the receiver requires another pass.
@@ -219,11 +219,13 @@ pub const CHECKPOINT_FREE_BYTES_MIN: u64 = 64 << 20;
 pub const CHECKPOINT_HEADER_BYTES_MAX: usize = 16 << 20;
 
 const _: () = assert!(APPLY_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
-const _: () =
-    assert!(HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_MAX.as_millis(), "lost heartbeats must cause no election");
-const _: () = assert!(ELECTION_MAX.as_millis() * 2 <= 2_500, "writes resume within 3 s of a leader's death");
 const _: () = assert!(
-    QUORUM_LOST_HEARTBEAT_PAUSE.as_millis() >= ELECTION_MAX.as_millis() * 2,
+    HEARTBEAT_INTERVAL.as_millis() * 4 <= ELECTION_TIMEOUT_MAX.as_millis(),
+    "lost heartbeats must cause no election"
+);
+const _: () = assert!(ELECTION_TIMEOUT_MAX.as_millis() * 2 <= 2_500, "writes resume within 3 s of a leader's death");
+const _: () = assert!(
+    QUORUM_LOST_HEARTBEAT_PAUSE.as_millis() >= ELECTION_TIMEOUT_MAX.as_millis() * 2,
     "the pause must be longer than an election"
 );
 const _: () = assert!(

@@ -1,6 +1,6 @@
 //! The state machine that a user of this crate supplies: pure functions over ordered column families.
 //!
-//! The machine never sees openraft or RocksDB. It reads through a [`Reader`], returns
+//! The machine never sees openraft or RocksDB. It reads through a [`StateReader`], returns
 //! [`Mutation`]s, and must give the same result on every replica: no clock, no randomness, no I/O.
 
 use bytes::Bytes;
@@ -8,8 +8,8 @@ use std::ops::Range;
 
 /// A column family: a separate ordered map from keys to values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Family {
-    /// The family's position in [`Machine::families`].
+pub struct StateColumnFamily {
+    /// The family's position in [`StateMachine::families`].
     pub index: u8,
     pub name: &'static str,
     /// Whether large values are kept outside the sorted files (RocksDB blob files).
@@ -20,17 +20,17 @@ pub struct Family {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mutation {
     Put {
-        family: Family,
+        family: StateColumnFamily,
         key: Vec<u8>,
         value: Vec<u8>,
     },
     Delete {
-        family: Family,
+        family: StateColumnFamily,
         key: Vec<u8>,
     },
     /// Takes constant time, but slows reads until RocksDB has compacted the range. For rare deletions of many rows.
     DeleteRange {
-        family: Family,
+        family: StateColumnFamily,
         keys: Range<Vec<u8>>,
     },
 }
@@ -45,19 +45,19 @@ pub enum StoreError {
 }
 
 /// Reads one consistent state.
-pub trait Reader {
+pub trait StateReader {
     /// Returns the value of a key.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
     /// Returns a cursor, which is not positioned on an entry until the first seek.
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_>;
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_>;
 
     /// Returns a cursor that may stop at `end`, to avoid stepping over deleted entries beyond it. It may still return
     /// entries from `end` on, which the caller must ignore.
-    fn cursor_before(&self, family: Family, _end: &[u8]) -> Box<dyn Cursor + '_> {
+    fn cursor_with_upper_bound(&self, family: StateColumnFamily, _end: &[u8]) -> Box<dyn Cursor + '_> {
         self.cursor(family)
     }
 }
@@ -81,9 +81,9 @@ pub trait Cursor {
 }
 
 /// The state machine: decides what each command does.
-pub trait Machine: Send + Sync + 'static {
+pub trait StateMachine: Send + Sync + 'static {
     /// All column families, ordered by `index`.
-    fn families(&self) -> &'static [Family];
+    fn families(&self) -> &'static [StateColumnFamily];
 
     /// The newest format of commands and stored values that this build reads. It reads all older ones too.
     fn newest_format(&self) -> u8 {
@@ -97,7 +97,7 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Returns whether every build that can read `format` accepts commands larger than
-    /// [`SMALL_ENTRY_BYTES_MAX`](crate::limits::SMALL_ENTRY_BYTES_MAX).
+    /// [`LEGACY_ENTRY_BYTES_MAX`](crate::limits::LEGACY_ENTRY_BYTES_MAX).
     fn allows_large_commands(&self, _format: u8) -> bool {
         false
     }
@@ -119,23 +119,28 @@ pub trait Machine: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails only if the state or the command cannot be read at all; the node then stops rather than diverge.
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError>;
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError>;
 
-    /// Like [`Machine::apply`], but also receives the group's format version at this point of the log. Implement this
-    /// to change a decision only after every member has been upgraded.
+    /// Like [`StateMachine::apply`], but also receives the group's format version at this point of the log. Implement
+    /// this to change a decision only after every member has been upgraded.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Machine::apply`].
-    fn apply_at_version(&self, _version: u8, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    /// Fails in the same cases as [`StateMachine::apply`].
+    fn apply_at_version(
+        &self,
+        _version: u8,
+        view: &dyn StateReader,
+        command: &[u8],
+    ) -> Result<ApplyOutput, StoreError> {
         self.apply(view, command)
     }
 }
 
 /// Receives notifications of the rows that have changed on this node. It is called after the write and before any task
 /// that waits for the write continues, so it must be quick.
-pub trait Observer: Send + Sync + 'static {
+pub trait StateObserver: Send + Sync + 'static {
     /// Receives the changed rows of one batch, each with its new value or `None` if it was deleted.
-    fn on_rows_written(&self, rows: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>);
+    fn on_rows_written(&self, rows: &mut dyn Iterator<Item = (StateColumnFamily, &[u8], Option<&[u8]>)>);
 
     /// Called when any row may have changed, because a checkpoint was installed or a range was deleted.
     fn on_state_replaced(&self);

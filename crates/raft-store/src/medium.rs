@@ -45,9 +45,9 @@ impl Log {
     }
 
     /// Returns the number of syncs since the log was opened.
-    pub fn syncs(&self) -> u64 {
+    pub fn sync_count(&self) -> u64 {
         match self {
-            Self::Files(log) => log.syncs(),
+            Self::Files(log) => log.sync_count(),
             Self::Memory(log) => log.syncs(),
         }
     }

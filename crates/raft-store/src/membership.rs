@@ -4,12 +4,12 @@
 //! [`crate::version`]). A slot is a member's permanent position in the group, which its replacement inherits.
 
 use crate::{
-    handle::FormError,
-    identity::Identity,
+    handle::FormGroupError,
+    identity::NodeIdentity,
     limits::{DEFAULT_PROPOSAL_TIMEOUT, IDENTITY_TIMEOUT, LEADER_RETRY_DELAY},
-    machine::Machine,
-    network::Peers,
-    slots::{self, Slot, Succession},
+    machine::StateMachine,
+    network::PeerRpc,
+    slots::{self, ReplacementPlan, Slot},
     types::{Peer, Raft, StoredMembership, TypeConfig, to_member},
 };
 use bulkhead_model::{NodeId, api::cell::Member};
@@ -52,7 +52,7 @@ impl Members {
 
 /// Returns the voters that could take over leadership: those that, as far as the leader knows, have all committed
 /// entries. A transfer to any other voter would fail and leave the group without a leader until the next election.
-pub(crate) fn successors(leader_metrics: &RaftMetrics<TypeConfig>) -> Vec<u64> {
+pub(crate) fn leader_candidates(leader_metrics: &RaftMetrics<TypeConfig>) -> Vec<u64> {
     let voters: BTreeSet<u64> = leader_metrics.membership_config.membership().voter_ids().collect();
     let progress = leader_metrics.replication.iter().flatten();
     let caught_up = progress.filter(|(id, caught_up)| {
@@ -65,25 +65,25 @@ pub(crate) fn successors(leader_metrics: &RaftMetrics<TypeConfig>) -> Vec<u64> {
 pub(crate) struct MembershipChange<'a> {
     pub raft: &'a Raft,
     /// This node's identity.
-    pub identity: Identity,
-    pub peers: &'a Peers,
+    pub identity: NodeIdentity,
+    pub peers: &'a PeerRpc,
     /// The group's format version.
     pub version: u8,
-    pub machine: &'a dyn Machine,
+    pub machine: &'a dyn StateMachine,
     pub env: &'a Env,
 }
 
 impl MembershipChange<'_> {
     /// Forms the group from new nodes. openraft starts a group with voters only, so the other members are added
     /// afterwards.
-    pub async fn form(&self, members: &[Member], voter_count: usize) -> Result<(), FormError> {
+    pub async fn form(&self, members: &[Member], voter_count: usize) -> Result<(), FormGroupError> {
         let desired_members: BTreeMap<NodeId, &Member> = members.iter().map(|member| (member.node, member)).collect();
         let node = NodeId(self.identity.node);
         if desired_members.len() != members.len() {
-            return Err(FormError("a node is listed twice".into()));
+            return Err(FormGroupError("a node is listed twice".into()));
         }
         if !desired_members.contains_key(&node) {
-            return Err(FormError(format!("node {node} received the request but is not in the member list")));
+            return Err(FormGroupError(format!("node {node} received the request but is not in the member list")));
         }
 
         let voters = slots::initial_voters(members, voter_count);
@@ -91,14 +91,14 @@ impl MembershipChange<'_> {
             voters.len() < members.len() && slots::has_duplicate_az(members.iter().map(|member| &member.az));
         let existing_slots = self.current_members().await?.slots;
         let is_half_formed =
-            has_learners && existing_slots == voters.iter().map(|id| (NodeId(*id), Slot::Even(*id))).collect();
+            has_learners && existing_slots == voters.iter().map(|id| (NodeId(*id), Slot::EvenSpread(*id))).collect();
         if !existing_slots.is_empty() && !is_half_formed {
             return self.check_same_members(&desired_members).await;
         }
 
         let identity_results =
             futures::future::join_all(members.iter().map(|member| self.fetch_identity(member))).await;
-        let identities = identity_results.into_iter().collect::<Result<Vec<_>, _>>().map_err(FormError)?;
+        let identities = identity_results.into_iter().collect::<Result<Vec<_>, _>>().map_err(FormGroupError)?;
         let has_slots =
             has_learners && identities.iter().all(|identity| self.machine.allows_slots(identity.newest_format));
 
@@ -106,7 +106,7 @@ impl MembershipChange<'_> {
             (
                 identity.node,
                 Peer {
-                    slot: has_slots.then_some(Slot::Even(identity.node)),
+                    slot: has_slots.then_some(Slot::EvenSpread(identity.node)),
                     ..Peer::from_member(member, identity.incarnation)
                 },
             )
@@ -119,7 +119,7 @@ impl MembershipChange<'_> {
                 Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                     return self.check_same_members(&desired_members).await;
                 }
-                Err(error) => return Err(FormError(error.to_string())),
+                Err(error) => return Err(FormGroupError(error.to_string())),
             }
         }
 
@@ -127,7 +127,7 @@ impl MembershipChange<'_> {
     }
 
     /// Waits for the first election, and adds all members without a vote in one log entry.
-    async fn add_first_learners(&self, learners: BTreeMap<u64, Peer>) -> Result<(), FormError> {
+    async fn add_first_learners(&self, learners: BTreeMap<u64, Peer>) -> Result<(), FormGroupError> {
         let add_learners = async {
             while self.raft.metrics().borrow_watched().last_applied.is_none() {
                 time::sleep(LEADER_RETRY_DELAY).await;
@@ -141,10 +141,10 @@ impl MembershipChange<'_> {
             Err(error) => error.to_string(),
         };
 
-        Err(FormError(format!("the learners could not be added ({reason}); repeat the request on the leader")))
+        Err(FormGroupError(format!("the learners could not be added ({reason}); repeat the request on the leader")))
     }
 
-    async fn check_same_members(&self, desired_members: &BTreeMap<NodeId, &Member>) -> Result<(), FormError> {
+    async fn check_same_members(&self, desired_members: &BTreeMap<NodeId, &Member>) -> Result<(), FormGroupError> {
         let existing_members = self.current_members().await?.members;
         if existing_members.len() == desired_members.len()
             && existing_members.iter().all(|member| desired_members.get(&member.node) == Some(&member))
@@ -152,19 +152,19 @@ impl MembershipChange<'_> {
             return Ok(());
         }
         let ids: Vec<_> = existing_members.iter().map(|member| member.node.0).collect();
-        Err(FormError(format!("the group already exists with other members: {ids:?}")))
+        Err(FormGroupError(format!("the group already exists with other members: {ids:?}")))
     }
 
     /// Returns the current members. Reads openraft's state directly, because its metrics may not yet show that the
     /// group was formed.
-    pub async fn current_members(&self) -> Result<Members, FormError> {
+    pub async fn current_members(&self) -> Result<Members, FormGroupError> {
         let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective())).await;
-        Ok(Members::from_stored(&*membership.map_err(|error| FormError(error.to_string()))?))
+        Ok(Members::from_stored(&*membership.map_err(|error| FormGroupError(error.to_string()))?))
     }
 
     /// Requests the identity of a node that is to become a member. Retries for a while, because the node may still be
     /// starting.
-    async fn fetch_identity(&self, member: &Member) -> Result<Identity, String> {
+    async fn fetch_identity(&self, member: &Member) -> Result<NodeIdentity, String> {
         if member.node.0 == self.identity.node {
             return Ok(self.identity);
         }
@@ -172,7 +172,7 @@ impl MembershipChange<'_> {
         let deadline = self.env.clock.now() + IDENTITY_TIMEOUT;
         let identity = loop {
             let now = self.env.clock.now();
-            match self.peers.fetch_identity(member.peer, deadline.saturating_duration_since(now)).await {
+            match self.peers.fetch_identity(member.peer_address, deadline.saturating_duration_since(now)).await {
                 Ok(identity) => break identity,
                 Err(error) if now + LEADER_RETRY_DELAY >= deadline => {
                     return Err(format!("node {} did not report its identity: {error}", member.node));
@@ -182,7 +182,10 @@ impl MembershipChange<'_> {
         };
 
         if identity.node != member.node.0 {
-            return Err(format!("found node {} at {}, but expected node {}", identity.node, member.peer, member.node));
+            return Err(format!(
+                "found node {} at {}, but expected node {}",
+                identity.node, member.peer_address, member.node
+            ));
         }
 
         if identity.newest_format < self.version {
@@ -229,8 +232,8 @@ impl MembershipChange<'_> {
         let precondition = succession
             .is_some()
             .then(|| Precondition::LastMembershipLogId { last_membership_log_id: *stored.log_id() });
-        let Succession { replacements, voters } =
-            succession.unwrap_or_else(|| Succession { replacements: BTreeMap::new(), voters: ids.clone() });
+        let ReplacementPlan { replacements, voters } =
+            succession.unwrap_or_else(|| ReplacementPlan { replacements: BTreeMap::new(), voters: ids.clone() });
         let current_voters: BTreeSet<u64> = group.voter_ids().collect();
         if current_voters.difference(&voters).any(|id| ids.contains(id)) {
             return Err(MembershipError("a learner is being promoted".into()));
@@ -245,7 +248,7 @@ impl MembershipChange<'_> {
         if metrics.current_leader == Some(metrics.id) && !ids.contains(&metrics.id) && !current_voters.is_disjoint(&ids)
         {
             let leader = self.identity.node;
-            let Some(successor) = successors(&metrics).into_iter().find(|id| ids.contains(id)) else {
+            let Some(successor) = leader_candidates(&metrics).into_iter().find(|id| ids.contains(id)) else {
                 let reason = "no remaining voter has all committed entries yet";
                 return Err(MembershipError(format!(
                     "node {leader} must transfer leadership before it is removed: {reason}"
@@ -271,7 +274,7 @@ impl MembershipChange<'_> {
         &self,
         stored: &StoredMembership,
         next_members: &BTreeSet<u64>,
-    ) -> Result<Option<Succession>, MembershipError> {
+    ) -> Result<Option<ReplacementPlan>, MembershipError> {
         let group = stored.membership();
         let has_learners = slots::assigned_slots(group).len() > group.voter_ids().count();
         let requires_slots = has_learners || slots::was_formed_with_slots(group);
@@ -283,7 +286,7 @@ impl MembershipChange<'_> {
             return Err(MembershipError(format!("node {id} is not in the group; add it first")));
         }
 
-        let succession = slots::plan_succession(group, next_members);
+        let succession = slots::plan_replacements(group, next_members);
         // A group that was formed without slots may change its size, so it is not an error if its slots cannot be
         // matched to the new members.
         if requires_slots { succession.map(Some).map_err(MembershipError) } else { Ok(succession.ok()) }

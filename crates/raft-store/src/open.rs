@@ -1,20 +1,20 @@
 //! Opens a replica: its data directory, consensus and background tasks.
 
 use crate::{
-    apply::StateMachine,
+    apply::StateMachineAdapter,
     directory::DataDirectory,
     divergence,
     expulsion::Expulsions,
-    handle::{OpenError, ReplicaConfig, Status},
+    handle::{OpenError, RaftStatus, ReplicaConfig},
     limits::{
-        APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_TIMEOUT, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN,
-        HEARTBEAT_INTERVAL, PURGE_ENTRIES_MIN, QUORUM_LOST_HEARTBEAT_PAUSE, READ_ROUND_TIMEOUT,
+        APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_TIMEOUT, CONSENSUS_QUEUE_MAX, ELECTION_TIMEOUT_MAX,
+        ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL, PURGE_ENTRIES_MIN, QUORUM_LOST_HEARTBEAT_PAUSE, READ_ROUND_TIMEOUT,
     },
-    machine::Machine,
+    machine::StateMachine,
     medium::{Backend, Log},
-    network::{NetworkFactory, PeerServer, Peers, path},
-    propose::{Leader, LeaderOps, Proposals, leader},
-    quorum::Quorum,
+    network::{NetworkFactory, PeerRpc, PeerServer, path},
+    propose::{Leader, LeaderOps, Proposer, current_leader},
+    quorum::QuorumTracker,
     read_index::FollowerVote,
     reads::{self, ReadIndexResult, ReadQueue},
     rebuild,
@@ -22,7 +22,7 @@ use crate::{
     scrub,
     slow_leader::LatencyProber,
     store::Store,
-    transfers::Transfers,
+    transfers::LogPins,
     types::Raft,
     version::{FormatGate, VersionRaiser},
     watch::Watcher,
@@ -62,21 +62,21 @@ impl Deref for SharedInner {
 
 /// The state that all clones of a handle share.
 pub(crate) struct ReplicaInner {
-    pub node: NodeId,
+    pub node_id: NodeId,
     pub raft: Raft,
     pub store: Arc<Store>,
     pub log: Log,
-    pub proposals: Arc<Proposals>,
+    pub proposals: Arc<Proposer>,
     pub read_queue: ReadQueue,
     pub server: Arc<PeerServer>,
-    pub status: watch::Receiver<Status>,
+    pub status: watch::Receiver<RaftStatus>,
     pub token: Option<Token>,
     pub env: Env,
-    pub stop: CancellationToken,
+    pub stop_token: CancellationToken,
     /// Cancelled when the node should restart to rebuild its state.
     pub restart: CancellationToken,
     pub format_gate: FormatGate,
-    pub peers: Peers,
+    pub peers: PeerRpc,
     /// Locks the data directory against other processes.
     _lock: File,
 }
@@ -84,39 +84,43 @@ pub(crate) struct ReplicaInner {
 /// Opens the files, and starts consensus and the background tasks.
 pub(crate) async fn open(
     config: ReplicaConfig,
-    machine: Arc<dyn Machine>,
+    machine: Arc<dyn StateMachine>,
     env: Env,
     backend: Backend,
 ) -> Result<ReplicaInner, OpenError> {
-    let expulsions = Expulsions::load(&config.dir, config.node.0).map_err(open_error("the EXPELLED file"))?;
-    let peers = Peers::new(backend.client, expulsions);
+    let expulsions = Expulsions::load(&config.dir, config.node_id.0).map_err(open_error("the EXPELLED file"))?;
+    let peers = PeerRpc::new(backend.client, expulsions);
     let DataDirectory { store, checkpoints, log, log_end, incarnation, has_failed_to_rebuild, lock } =
         DataDirectory::open(&config, &*machine, &peers, &env, backend.medium).await?;
 
-    let node = config.node.0;
-    let transfers = Arc::new(Transfers::new(env.clock.clone(), config.resources.pinned_entries_max));
-    let factory =
-        NetworkFactory { node, peers: peers.clone(), tasks: env.tasks.clone(), transfers: Arc::clone(&transfers) };
+    let node = config.node_id.0;
+    let transfers = Arc::new(LogPins::new(env.clock.clone(), config.resources.pinned_entries_max));
+    let factory = NetworkFactory {
+        node_id: node,
+        peers: peers.clone(),
+        tasks: env.tasks.clone(),
+        log_pins: Arc::clone(&transfers),
+    };
     let format_gate = FormatGate { store: Arc::clone(&store), machine: Arc::clone(&machine) };
     let machine_store = Arc::clone(&store);
     let machine_checkpoints = Arc::clone(&checkpoints);
     let tasks = env.tasks.clone();
-    let state_machine = StateMachine { store: machine_store, machine, checkpoints: machine_checkpoints, tasks };
+    let state_machine = StateMachineAdapter { store: machine_store, machine, checkpoints: machine_checkpoints, tasks };
     let raft_settings = Arc::new(raft_config().validate().map_err(open_error("openraft's settings"))?);
     let raft =
         Raft::new(node, raft_settings, factory, log.clone(), state_machine).await.map_err(open_error("consensus"))?;
 
-    let stop = env.tasks.stopping().child_token();
+    let stop = env.tasks.stop_token().child_token();
     let leader_ops = LeaderOps { raft: raft.clone(), env: env.clone(), format_gate: format_gate.clone() };
-    let quorum = Arc::<Quorum>::default();
-    let proposals = Arc::new(Proposals::new(node, leader_ops.clone(), peers.clone(), Arc::clone(&quorum)));
+    let quorum = Arc::<QuorumTracker>::default();
+    let proposals = Arc::new(Proposer::new(node, leader_ops.clone(), peers.clone(), Arc::clone(&quorum)));
     let server = PeerServer {
-        node,
+        node_id: node,
         incarnation,
         raft: raft.clone(),
         leader_ops,
         checkpoints,
-        transfers: Arc::clone(&transfers),
+        log_pins: Arc::clone(&transfers),
         latencies: Arc::default(),
         reports: Arc::default(),
         expulsions: Arc::clone(&peers.expulsions),
@@ -126,7 +130,7 @@ pub(crate) async fn open(
 
     let server = Arc::new(server);
     let restart = start_damage_checks(&server, peers.clone(), has_failed_to_rebuild, &stop);
-    let (status_sender, status) = watch::channel(Status::default());
+    let (status_sender, status) = watch::channel(RaftStatus::default());
     let watcher = Watcher {
         raft: raft.clone(),
         log: log.clone(),
@@ -143,7 +147,7 @@ pub(crate) async fn open(
     start_peer_tasks(&server, &peers, log.clone(), quorum, &stop);
     let read_queue = start_reads(&env, Arc::clone(&proposals), stop.clone());
     Ok(ReplicaInner {
-        node: config.node,
+        node_id: config.node_id,
         raft,
         store,
         log,
@@ -153,7 +157,7 @@ pub(crate) async fn open(
         status,
         token: config.peer_token,
         env,
-        stop,
+        stop_token: stop,
         restart,
         format_gate,
         peers,
@@ -165,12 +169,12 @@ pub(crate) async fn open(
 /// rebuild its state.
 fn start_damage_checks(
     server: &Arc<PeerServer>,
-    peers: Peers,
+    peers: PeerRpc,
     has_failed_to_rebuild: bool,
     stop: &CancellationToken,
 ) -> CancellationToken {
     let restart = CancellationToken::new();
-    if server.leader_ops.format_gate.store.database().damage().is_none() {
+    if server.leader_ops.format_gate.store.database().damage_record().is_none() {
         return restart;
     }
     let tasks = &server.leader_ops.env.tasks;
@@ -192,8 +196,8 @@ fn raft_config() -> openraft::Config {
     let to_millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: "bulkhead".into(),
-        election_timeout_min: to_millis(ELECTION_MIN),
-        election_timeout_max: to_millis(ELECTION_MAX),
+        election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN),
+        election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX),
         heartbeat_interval: to_millis(HEARTBEAT_INTERVAL),
         quorum_loss_probe_interval: Some(to_millis(QUORUM_LOST_HEARTBEAT_PAUSE)),
         install_snapshot_timeout: to_millis(CHECKPOINT_TRANSFER_TIMEOUT),
@@ -215,13 +219,20 @@ fn raft_config() -> openraft::Config {
 }
 
 /// Starts the tasks that send reports to the other members, raise the group's version, and probe latencies.
-fn start_peer_tasks(server: &PeerServer, peers: &Peers, log: Log, quorum: Arc<Quorum>, stop: &CancellationToken) {
+fn start_peer_tasks(
+    server: &PeerServer,
+    peers: &PeerRpc,
+    log: Log,
+    quorum: Arc<QuorumTracker>,
+    stop: &CancellationToken,
+) {
     let LeaderOps { raft, env, format_gate } = &server.leader_ops;
-    let node = server.node;
+    let node = server.node_id;
     let reports = Arc::clone(&server.reports);
-    let formats = reports.formats.subscribe();
+    let formats = reports.peer_formats.subscribe();
 
-    let reporter = Reporter { raft: raft.clone(), node, peers: peers.clone(), reports, clock: env.clock.clone() };
+    let reporter =
+        Reporter { raft: raft.clone(), node_id: node, peers: peers.clone(), reports, clock: env.clock.clone() };
     env.tasks.spawn("replica.reports", reporter.run(stop.clone()));
 
     let raiser =
@@ -243,7 +254,7 @@ fn start_peer_tasks(server: &PeerServer, peers: &Peers, log: Log, quorum: Arc<Qu
 }
 
 /// Starts the one task that runs read-index rounds.
-fn start_reads(env: &Env, proposals: Arc<Proposals>, stop: CancellationToken) -> ReadQueue {
+fn start_reads(env: &Env, proposals: Arc<Proposer>, stop: CancellationToken) -> ReadQueue {
     let (read_queue, rounds) = reads::queue();
     env.tasks.spawn("replica.reads", async move {
         stop.run_until_cancelled(rounds.run(|| confirm_read_index(&proposals))).await;
@@ -252,17 +263,17 @@ fn start_reads(env: &Env, proposals: Arc<Proposals>, stop: CancellationToken) ->
 }
 
 /// Confirms the read index: locally if this node is the leader, otherwise on the leader.
-async fn confirm_read_index(proposals: &Proposals) -> ReadIndexResult {
+async fn confirm_read_index(proposals: &Proposer) -> ReadIndexResult {
     let confirm = async {
-        match leader(&proposals.leader_ops.raft, proposals.node) {
+        match current_leader(&proposals.leader_ops.raft, proposals.node_id) {
             Leader::ThisNode => proposals.own_read_index().await,
             Leader::Other(id, peer) => {
                 let vote = proposals.leader_ops.raft.with_raft_state(|state| *state.vote_ref()).await;
                 let follower =
-                    FollowerVote { node: proposals.node, vote: vote.map_err(|stopped| stopped.to_string())? };
+                    FollowerVote { node: proposals.node_id, vote: vote.map_err(|stopped| stopped.to_string())? };
                 tokio::select! {
                     biased;
-                    response = proposals.peers.query(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
+                    response = proposals.peers.send_and_decode(id, &peer, path::READ_INDEX, &follower, READ_ROUND_TIMEOUT) => {
                         response.map_err(|error| format!("node {id}: {error}"))
                     }
                     () = proposals.wait_until_replaced(id) => Err(format!("node {id} did not answer and is no longer \

@@ -1,13 +1,13 @@
 //! Proposes commands, locally or through the leader, and reports whether a failed command may have been executed.
 //!
 //! Invariant: [`ProposeError::NotExecuted`] is returned only if no log can hold the command: it was not sent, or the
-//! node that received it did not append it. Every other failure is [`ProposeError::Unknown`].
+//! node that received it did not append it. Every other failure is [`ProposeError::OutcomeUnknown`].
 
 use crate::{
     handle::ProposeError,
     limits::{LEADER_RETRY_DELAY, OLD_LEADER_GRACE, OLD_LEADER_RESPONSE_TIMEOUT, PROPOSALS_MAX},
-    network::{CallError, Peers, ProposeResponse, path},
-    quorum::{NO_QUORUM, Quorum},
+    network::{CallError, PeerRpc, ProposeResponse, path},
+    quorum::{NO_QUORUM_MESSAGE, QuorumTracker},
     types::{Command, Peer, Raft},
     version::FormatGate,
 };
@@ -33,7 +33,7 @@ pub(crate) enum Leader {
 }
 
 /// Returns the current leader as seen by `node`.
-pub(crate) fn leader(raft: &Raft, node: u64) -> Leader {
+pub(crate) fn current_leader(raft: &Raft, node: u64) -> Leader {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     match metrics.current_leader {
@@ -68,8 +68,8 @@ impl LeaderOps {
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
                 Err(ProposeError::NotExecuted(format!("this node is not the leader: {to}")))
             }
-            Ok(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
-            Err(_) => Err(ProposeError::Unknown("not committed and applied within the deadline".into())),
+            Ok(Err(error)) => Err(ProposeError::OutcomeUnknown(error.to_string())),
+            Err(_) => Err(ProposeError::OutcomeUnknown("not committed and applied within the deadline".into())),
         }
     }
 
@@ -78,27 +78,27 @@ impl LeaderOps {
         match self.propose(command, self.env.clock.now() + timeout).await {
             Ok(outcome) => ProposeResponse::Outcome(outcome),
             Err(ProposeError::NotExecuted(reason)) => ProposeResponse::NotExecuted(reason),
-            Err(ProposeError::Unknown(reason)) => ProposeResponse::Unknown(reason),
+            Err(ProposeError::OutcomeUnknown(reason)) => ProposeResponse::Unknown(reason),
             Err(error @ ProposeError::TooLarge { .. }) => ProposeResponse::NotExecuted(error.to_string()),
         }
     }
 }
 
 /// Proposes commands on any node, and forwards them to the leader if necessary.
-pub(crate) struct Proposals {
-    pub node: u64,
+pub(crate) struct Proposer {
+    pub node_id: u64,
     pub leader_ops: LeaderOps,
-    pub peers: Peers,
-    pub quorum: Arc<Quorum>,
+    pub peers: PeerRpc,
+    pub quorum: Arc<QuorumTracker>,
     /// A rotating index that selects which follower this leader asks to confirm its leadership for a read.
     pub next_follower: AtomicUsize,
     permits: Arc<Semaphore>,
 }
 
-impl Proposals {
-    pub fn new(node: u64, leader_ops: LeaderOps, peers: Peers, quorum: Arc<Quorum>) -> Self {
+impl Proposer {
+    pub fn new(node: u64, leader_ops: LeaderOps, peers: PeerRpc, quorum: Arc<QuorumTracker>) -> Self {
         let permits = Arc::new(Semaphore::new(PROPOSALS_MAX));
-        Self { node, leader_ops, peers, quorum, next_follower: AtomicUsize::new(0), permits }
+        Self { node_id: node, leader_ops, peers, quorum, next_follower: AtomicUsize::new(0), permits }
     }
 
     /// Proposes a command and returns its outcome. Retries until the deadline while no leader is known, or if the
@@ -111,7 +111,7 @@ impl Proposals {
         let mut quorum_lost = pin!(self.quorum.wait_until_lost());
         loop {
             if self.quorum.is_lost() {
-                return Err(ProposeError::NotExecuted(NO_QUORUM.into()));
+                return Err(ProposeError::NotExecuted(NO_QUORUM_MESSAGE.into()));
             }
 
             let outcome = tokio::select! {
@@ -119,13 +119,13 @@ impl Proposals {
                 outcome = self.attempt(command.clone(), deadline) => outcome,
                 // The outcome is unknown: the command may already be in a log, and may be committed when the other
                 // nodes return.
-                () = quorum_lost.as_mut() => return Err(ProposeError::Unknown(NO_QUORUM.into())),
+                () = quorum_lost.as_mut() => return Err(ProposeError::OutcomeUnknown(NO_QUORUM_MESSAGE.into())),
             };
 
             match outcome {
                 Err(ProposeError::NotExecuted(_)) if self.env().clock.now() < deadline => tokio::select! {
                     biased;
-                    () = quorum_lost.as_mut() => return Err(ProposeError::NotExecuted(NO_QUORUM.into())),
+                    () = quorum_lost.as_mut() => return Err(ProposeError::NotExecuted(NO_QUORUM_MESSAGE.into())),
                     () = self.wait_for_leader_change(deadline) => {}
                 },
                 Ok(_) | Err(_) => return outcome,
@@ -135,7 +135,7 @@ impl Proposals {
 
     /// Proposes once, to the leader that this node knows.
     async fn attempt(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
-        match leader(&self.leader_ops.raft, self.node) {
+        match current_leader(&self.leader_ops.raft, self.node_id) {
             Leader::ThisNode => self.leader_ops.propose(command, deadline).await,
             Leader::Other(id, peer) => self.forward(id, &peer, command, deadline).await,
             Leader::Unknown => Err(ProposeError::NotExecuted("no leader is known".into())),
@@ -181,7 +181,8 @@ impl Proposals {
             return Err(ProposeError::NotExecuted("the deadline has passed".into()));
         }
 
-        let request = self.peers.send::<ProposeResponse>(id, peer, path::PROPOSE, client::full(command), remaining);
+        let request =
+            self.peers.send::<ProposeResponse>(id, peer, path::PROPOSE, client::full_body(command), remaining);
         // Keep waiting for a replaced leader while it responds to probes. If it only transferred leadership because it
         // is slow, it will still report the outcome.
         let leader_unresponsive = async {
@@ -193,14 +194,15 @@ impl Proposals {
             biased;
             response = request => response,
             _ = leader_unresponsive => {
-                return Err(ProposeError::Unknown(format!("node {id} did not answer and is no longer the leader")));
+                return Err(ProposeError::OutcomeUnknown(format!("node {id} did not answer and is no longer the \
+                    leader")));
             }
         };
 
         match response {
             Ok(ProposeResponse::Outcome(outcome)) => Ok(outcome),
             Ok(ProposeResponse::NotExecuted(reason)) => Err(ProposeError::NotExecuted(reason)),
-            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::Unknown(reason)),
+            Ok(ProposeResponse::Unknown(reason)) => Err(ProposeError::OutcomeUnknown(reason)),
             Err(error) => Err(classify_forward_error(id, &error)),
         }
     }
@@ -210,8 +212,8 @@ impl Proposals {
 fn classify_forward_error(leader: u64, error: &CallError) -> ProposeError {
     let text = format!("node {leader}: {error}");
     match error {
-        CallError::Transport(transport) if transport.certainly_not_sent() => ProposeError::NotExecuted(text),
-        CallError::Transport(_) | CallError::Rejected(_) | CallError::Wire(_) => ProposeError::Unknown(text),
+        CallError::Transport(transport) if transport.is_certainly_unsent() => ProposeError::NotExecuted(text),
+        CallError::Transport(_) | CallError::Rejected(_) | CallError::Wire(_) => ProposeError::OutcomeUnknown(text),
     }
 }
 

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// The error of requests while the quorum is lost.
-pub(crate) const NO_QUORUM: &str = "most nodes of the group do not answer";
+pub(crate) const NO_QUORUM_MESSAGE: &str = "most nodes of the group do not answer";
 
 /// The state of the quorum as this node sees it. The quorum counts as present until probes have failed.
 #[derive(Debug, Default)]
-pub(crate) struct Quorum {
+pub(crate) struct QuorumTracker {
     /// The number of consecutive probe rounds in which no majority responded.
     missed_rounds: Mutex<u32>,
     lost: watch::Sender<bool>,
@@ -23,7 +23,7 @@ pub(crate) struct Quorum {
     missed_rounds_by_node: watch::Sender<BTreeMap<u64, u32>>,
 }
 
-impl Quorum {
+impl QuorumTracker {
     /// Whether the quorum is lost.
     pub fn is_lost(&self) -> bool {
         *self.lost.borrow()
@@ -105,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     async fn has_waiters_is_true_while_a_request_waits() {
-        let quorum = Quorum::default();
+        let quorum = QuorumTracker::default();
         let mut request = Box::pin(quorum.wait_until_lost());
         assert!(futures::poll!(&mut request).is_pending() && quorum.has_waiters());
         drop(request);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn single_round_without_majority_does_not_lose_quorum() {
-        let quorum = Quorum::default();
+        let quorum = QuorumTracker::default();
         let voters = [set(&[1, 2, 3])];
         let is_lost_after = |responding: &[u64]| {
             quorum.record_round(&voters, &set(responding));

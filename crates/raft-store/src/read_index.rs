@@ -9,10 +9,10 @@
 use crate::{
     limits::FOLLOWER_CONFIRM_TIMEOUT,
     network::path,
-    propose::{LeaderOps, Proposals},
+    propose::{LeaderOps, Proposer},
     quorum::is_majority,
     reads::ReadIndexResult,
-    types::{LogId, Vote, position},
+    types::{LogId, Vote, position_after},
 };
 use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ impl LeaderOps {
                 let voters = state.membership_state.effective().membership().get_joint_config();
                 let committed = state.local_committed();
                 is_leadership_confirmed(&follower, leader, state.vote_ref(), committed, voters)
-                    .then(|| position(committed))
+                    .then(|| position_after(committed))
             });
 
             if let Some(index) = confirmed_index.await.map_err(|stopped| stopped.to_string())? {
@@ -45,11 +45,11 @@ impl LeaderOps {
 
         let linearizer =
             self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|error| error.to_string())?;
-        Ok(position(Some(linearizer.read_log_id().log_id())))
+        Ok(position_after(Some(linearizer.read_log_id().log_id())))
     }
 }
 
-impl Proposals {
+impl Proposer {
     /// Returns the read index, if this node is the leader.
     pub async fn own_read_index(&self) -> ReadIndexResult {
         let follower = self.fetch_follower_vote().await;
@@ -65,14 +65,14 @@ impl Proposals {
             let metrics = metrics.borrow_watched();
             let membership = metrics.membership_config.membership();
             let forms_majority =
-                |id: &u64| is_majority(membership.get_joint_config(), &BTreeSet::from([self.node, *id]));
+                |id: &u64| is_majority(membership.get_joint_config(), &BTreeSet::from([self.node_id, *id]));
             let followers: Vec<u64> =
-                membership.voter_ids().filter(|id| *id != self.node).filter(forms_majority).collect();
+                membership.voter_ids().filter(|id| *id != self.node_id).filter(forms_majority).collect();
             let node = *followers.get(follower_index % followers.len().max(1))?;
             (node, membership.get_node(&node)?.clone())
         };
 
-        let vote = self.peers.query(node, &peer, path::CURRENT_VOTE, &(), FOLLOWER_CONFIRM_TIMEOUT).await;
+        let vote = self.peers.send_and_decode(node, &peer, path::CURRENT_VOTE, &(), FOLLOWER_CONFIRM_TIMEOUT).await;
         if vote.is_err() {
             self.next_follower.store(follower_index.wrapping_add(1), Ordering::Relaxed);
         }

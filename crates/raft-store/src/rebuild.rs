@@ -8,15 +8,15 @@
 use crate::{
     limits::{DAMAGE_CHECK_INTERVAL, REBUILD_RETRY_DELAY, STATE_HEALTH_TIMEOUT},
     medium::Log,
-    membership::successors,
-    network::{PeerServer, Peers, path, wire},
+    membership::leader_candidates,
+    network::{PeerRpc, PeerServer, path, wire},
     quorum::is_majority,
     snapshot::{self, Checkpoints, StoredCheckpoint, run_blocking},
     store::{
         DamageRecord, Store, files,
         verify::{VerifyPurpose, verify},
     },
-    types::{Membership, Peer, position},
+    types::{Membership, Peer, position_after},
     version,
 };
 use bulkhead_service::Env;
@@ -57,12 +57,12 @@ impl StateHealth {
 }
 
 /// Returns the health of the states of the other nodes that respond.
-async fn fetch_peer_health(node: u64, group: &Membership, peers: &Peers) -> BTreeMap<u64, StateHealth> {
+async fn fetch_peer_health(node: u64, group: &Membership, peers: &PeerRpc) -> BTreeMap<u64, StateHealth> {
     let mut calls = Vec::new();
     for (&id, peer) in group.nodes() {
         if id != node {
             calls.push(async move {
-                Some((id, peers.query(id, peer, path::STATE_HEALTH, &(), STATE_HEALTH_TIMEOUT).await.ok()?))
+                Some((id, peers.send_and_decode(id, peer, path::STATE_HEALTH, &(), STATE_HEALTH_TIMEOUT).await.ok()?))
             });
         }
     }
@@ -79,11 +79,11 @@ fn may_restart(node: u64, log_start: u64, voters: &[BTreeSet<u64>], peer_health:
 }
 
 /// Returns when the state is damaged and the node should restart. Until then, a damaged leader tries to step down.
-pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &Peers, has_failed_to_rebuild: bool) {
+pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &PeerRpc, has_failed_to_rebuild: bool) {
     let clock = &server.leader_ops.env.clock;
     let mut retry_at = has_failed_to_rebuild.then(|| clock.now() + REBUILD_RETRY_DELAY);
     loop {
-        clock.pause(DAMAGE_CHECK_INTERVAL).await;
+        clock.sleep_coarse(DAMAGE_CHECK_INTERVAL).await;
         let is_damaged = server.leader_ops.format_gate.store.damage().is_some();
         metrics::gauge!("bulkhead_replica_damaged").set(u8::from(is_damaged));
         if !is_damaged {
@@ -92,9 +92,9 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &Peers
 
         let metrics = server.raft.metrics().borrow_watched().clone();
         let group = metrics.membership_config.membership();
-        let peer_health = fetch_peer_health(server.node, group, peers).await;
+        let peer_health = fetch_peer_health(server.node_id, group, peers).await;
         let is_safe = |peer_health: &_| {
-            may_restart(server.node, position(metrics.purged.as_ref()), group.get_joint_config(), peer_health)
+            may_restart(server.node_id, position_after(metrics.purged.as_ref()), group.get_joint_config(), peer_health)
         };
 
         if retry_at.is_none_or(|retry_at| clock.now() >= retry_at) && is_safe(&peer_health) {
@@ -106,14 +106,14 @@ pub(crate) async fn wait_until_restart_needed(server: &PeerServer, peers: &Peers
 
             // If two nodes decide at the same time, at least one sees the other's flag when it queries its peers again.
             server.is_restarting.store(true, Ordering::SeqCst);
-            if is_safe(&fetch_peer_health(server.node, group, peers).await) {
+            if is_safe(&fetch_peer_health(server.node_id, group, peers).await) {
                 return;
             }
             server.is_restarting.store(false, Ordering::SeqCst);
         }
 
         let is_intact = |id: &u64| peer_health.get(id).is_some_and(|other| !other.is_damaged);
-        let successor = successors(&metrics).into_iter().find(is_intact);
+        let successor = leader_candidates(&metrics).into_iter().find(is_intact);
         if let Some(successor) = successor
             && let Err(error) = server.raft.trigger().transfer_leader(successor).await
         {
@@ -128,9 +128,9 @@ async fn prepare_restart(server: &PeerServer) -> io::Result<()> {
     let database = server.leader_ops.format_gate.store.database();
     let checkpoints = Arc::clone(&server.checkpoints);
     let check = move || {
-        database.damage().map_or(Ok(()), DamageRecord::persist)?;
+        database.damage_record().map_or(Ok(()), DamageRecord::persist)?;
         let Some(checkpoint) = checkpoints.current() else { return Ok(()) };
-        let files = files::children(&checkpoint.database())?;
+        let files = files::list_dir(&checkpoint.database_dir())?;
         checkpoints.require_space(files.iter().map(|file| Ok(file.metadata()?.len())).sum::<io::Result<_>>()?)
     };
 
@@ -144,7 +144,7 @@ pub(crate) struct Rebuild<'a> {
     pub newest_format: u8,
     pub log: Log,
     pub checkpoints: &'a Arc<Checkpoints>,
-    pub peers: &'a Peers,
+    pub peers: &'a PeerRpc,
     pub env: &'a Env,
 }
 
@@ -152,7 +152,7 @@ impl Rebuild<'_> {
     /// Returns whether a copy was attempted and failed. The store is unchanged unless a copy has passed verification.
     pub async fn run(mut self) -> io::Result<bool> {
         let group = self.last_membership().await?;
-        let log_start = position(self.log.get_log_state().await?.last_purged_log_id.as_ref());
+        let log_start = position_after(self.log.get_log_state().await?.last_purged_log_id.as_ref());
         let mut sources = Vec::from_iter(fetch_peer_health(self.node, &group, self.peers).await);
         sources.retain(|(_, source)| source.can_be_source(log_start));
         sources.sort_by_key(|(_, source)| std::cmp::Reverse(source.applied));
@@ -174,7 +174,7 @@ impl Rebuild<'_> {
     async fn last_membership(&mut self) -> io::Result<Membership> {
         let checkpoint = self.checkpoints.current();
         let from = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.position());
-        let mut group = checkpoint.map(|checkpoint| checkpoint.applied().membership.membership().clone());
+        let mut group = checkpoint.map(|checkpoint| checkpoint.applied_state().membership.membership().clone());
 
         let mut entries = pin!(self.log.entries_stream(from..).await);
         while let Some(entry) = entries.try_next().await? {
@@ -195,24 +195,24 @@ impl Rebuild<'_> {
     async fn download(&self, source: u64, peer: &Peer, log_start: u64) -> io::Result<Arc<StoredCheckpoint>> {
         let body = self.peers.download_state(source, peer).await.map_err(io::Error::other)?;
         let stream = StreamReader::new(body.map_err(io::Error::other).boxed_unsync().into_data_stream());
-        let (_, copy) = snapshot::receive(self.checkpoints, &self.env.tasks, stream).await?;
+        let (_, copy) = snapshot::receive_checkpoint(self.checkpoints, &self.env.tasks, stream).await?;
         if copy.position() < log_start {
             return Err(io::Error::other("the copy ends before this node's log begins"));
         }
 
-        version::check_readable(copy.applied().version, self.newest_format).map_err(io::Error::other)?;
-        verify(copy.database(), VerifyPurpose::Installation, self.env).await.map_err(io::Error::other)?;
+        version::check_readable(copy.applied_state().format_version, self.newest_format).map_err(io::Error::other)?;
+        verify(copy.database_dir(), VerifyPurpose::Installation, self.env).await.map_err(io::Error::other)?;
         Ok(copy)
     }
 
     async fn install(self, copy: Arc<StoredCheckpoint>) -> io::Result<()> {
         let checkpoints = Arc::clone(self.checkpoints);
         let install = move || {
-            let members = wire::encode(copy.applied().membership.membership()).map_err(io::Error::other)?;
+            let members = wire::encode(copy.applied_state().membership.membership()).map_err(io::Error::other)?;
             files::replace(&self.dir.join(MEMBERS_FILE), &members)?;
             // The checkpoint shares the damaged files, and openraft would install it if it were ahead of the copy.
             checkpoints.delete_current()?;
-            Store::replace_closed(&self.dir, &copy.database()).map_err(io::Error::other)
+            Store::replace_closed(&self.dir, &copy.database_dir()).map_err(io::Error::other)
         };
 
         run_blocking(&self.env.tasks, install).await?;

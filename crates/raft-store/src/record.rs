@@ -18,9 +18,9 @@ pub enum FormatError {
     #[error("{type_name} has no bytes, not even a format version")]
     Empty { type_name: &'static str },
     #[error("{type_name} has format version {found}; this build reads {newest_supported}")]
-    Version { type_name: &'static str, found: u8, newest_supported: u8 },
+    UnsupportedVersion { type_name: &'static str, found: u8, newest_supported: u8 },
     #[error("{type_name} does not decode: {error}")]
-    Body { type_name: &'static str, error: postcard::Error },
+    MalformedBody { type_name: &'static str, error: postcard::Error },
     #[error("{type_name} has {bytes} unexpected trailing bytes")]
     Trailing { type_name: &'static str, bytes: usize },
 }
@@ -29,8 +29,8 @@ impl FormatError {
     fn type_name(&self) -> &'static str {
         match self {
             Self::Empty { type_name }
-            | Self::Version { type_name, .. }
-            | Self::Body { type_name, .. }
+            | Self::UnsupportedVersion { type_name, .. }
+            | Self::MalformedBody { type_name, .. }
             | Self::Trailing { type_name, .. } => type_name,
         }
     }
@@ -57,14 +57,14 @@ pub trait Record: Serialize + DeserializeOwned {
     }
 
     /// Returns the number of trailing bytes that `format` omits, because they belong to fields that were added in later
-    /// formats. See [`later_fields!`](crate::later_fields).
+    /// formats. See [`fields_added_later!`](crate::fields_added_later).
     fn omitted_bytes(_format: u8) -> usize {
         0
     }
 
     /// Appends the value in `format`, which must be able to express it.
     fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
-        let mut bytes = append(self, bytes);
+        let mut bytes = append_unversioned(self, bytes);
         bytes.truncate(bytes.len() - Self::omitted_bytes(format));
         bytes
     }
@@ -84,7 +84,7 @@ pub trait Record: Serialize + DeserializeOwned {
 ///
 /// The first argument is a function that returns the oldest format that can express the other fields.
 #[macro_export]
-macro_rules! later_fields {
+macro_rules! fields_added_later {
     ($others:expr; $($($field:ident).+: $format:expr),+ $(,)?) => {
         fn version(&self) -> u8 {
             let others: fn(&Self) -> u8 = $others;
@@ -143,7 +143,7 @@ pub fn encode<T: Record>(record: &T) -> Vec<u8> {
 pub fn decode<T: Record>(bytes: &[u8]) -> Result<T, FormatError> {
     let (&version, body) = bytes.split_first().ok_or(FormatError::Empty { type_name: T::TYPE_NAME })?;
     if !(V1..=T::NEWEST_FORMAT).contains(&version) {
-        return Err(FormatError::Version {
+        return Err(FormatError::UnsupportedVersion {
             type_name: T::TYPE_NAME,
             found: version,
             newest_supported: T::NEWEST_FORMAT,
@@ -151,7 +151,7 @@ pub fn decode<T: Record>(bytes: &[u8]) -> Result<T, FormatError> {
     }
 
     let (record, trailing_bytes) =
-        T::read(version, body).map_err(|error| FormatError::Body { type_name: T::TYPE_NAME, error })?;
+        T::read(version, body).map_err(|error| FormatError::MalformedBody { type_name: T::TYPE_NAME, error })?;
     if trailing_bytes > 0 && !T::IS_PREFIX {
         return Err(FormatError::Trailing { type_name: T::TYPE_NAME, bytes: trailing_bytes });
     }
@@ -159,7 +159,7 @@ pub fn decode<T: Record>(bytes: &[u8]) -> Result<T, FormatError> {
 }
 
 /// Appends the plain encoding of a value, without a version.
-pub fn append<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
+pub fn append_unversioned<T: Serialize>(value: &T, bytes: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("serializing plain data into a Vec cannot fail")
 }
 
@@ -250,7 +250,7 @@ mod tests {
         const TYPE_NAME: &'static str = "a record";
         const NEWEST_FORMAT: u8 = 3;
 
-        later_fields! { |_| V1; added_in_v2: 2, added_in_v3: 3 }
+        fields_added_later! { |_| V1; added_in_v2: 2, added_in_v3: 3 }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::{
     slots,
     snapshot::run_blocking,
     types::{Command, Entry, LogId, Membership, Peer, Vote},
-    version::RaiseVersion,
+    version::RaiseFormatVersion,
 };
 use bulkhead_model::{
     NodeId,
@@ -90,7 +90,7 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if this node has no data or knows a later term, or if `members` do not fit the group's slots.
-    pub fn recover(
+    pub fn recover_as_sole_voter(
         &self,
         term: u64,
         members: Vec<Member>,
@@ -105,7 +105,7 @@ impl Replica {
             let stored = raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
             let group = stored.await.map_err(membership_error)?.membership().clone();
 
-            let raise_command = RaiseVersion {
+            let raise_command = RaiseFormatVersion {
                 to: self.inner.format_gate.machine.format_of(&command),
                 members: group.nodes().map(|(id, _)| *id).collect(),
             };
@@ -113,7 +113,7 @@ impl Replica {
             let payloads = [
                 EntryPayload::Normal(Command(raise_command.encode().into())),
                 EntryPayload::Normal(Command(command)),
-                EntryPayload::Membership(with_only_voter(&group, self.inner.node.0, &members)?),
+                EntryPayload::Membership(with_only_voter(&group, self.inner.node_id.0, &members)?),
             ];
 
             let vote = Vote::new_committed(term, RECOVERY_LEADER);
@@ -140,7 +140,7 @@ fn with_only_voter(group: &Membership, voter: u64, members: &[Member]) -> Result
 
     let member_ids: BTreeSet<_> = members.iter().map(|member| member.node.0).collect();
     let extended = Membership::new(group.get_joint_config().clone(), nodes.clone()).map_err(membership_error)?;
-    nodes.extend(slots::plan_succession(&extended, &member_ids).map_err(membership_error)?.replacements);
+    nodes.extend(slots::plan_replacements(&extended, &member_ids).map_err(membership_error)?.replacements);
     nodes.retain(|id, peer| member_ids.contains(id) || peer.slot.is_none());
     Membership::new(vec![[voter].into()], nodes).map_err(membership_error)
 }

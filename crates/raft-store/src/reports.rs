@@ -4,13 +4,13 @@
 //! any *parts*: extra payloads that the user of this crate has registered. This module must treat the parts as opaque.
 
 use crate::{
-    identity::Identity,
+    identity::NodeIdentity,
     limits::{REPORT_INTERVAL, REPORT_INTERVAL_WITHOUT_PEERS, REPORT_TIMEOUT},
-    network::{Peers, path, wire},
+    network::{PeerRpc, path, wire},
     types::{Peer, Raft},
 };
 use bulkhead_model::{NodeId, Timestamp};
-use bulkhead_service::{client::full, env::Clock};
+use bulkhead_service::{client::full_body, env::Clock};
 use bytes::Bytes;
 use futures::future::join_all;
 use http::{Method, StatusCode};
@@ -22,8 +22,8 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// An extra payload in the status reports, which the user of a replica registers with
-/// [`Replica::add_report_part`](crate::Replica::add_report_part).
-pub trait ReportPart: Send + Sync + 'static {
+/// [`Replica::add_peer_status_exchange`](crate::Replica::add_peer_status_exchange).
+pub trait PeerStatusExchange: Send + Sync + 'static {
     /// Identifies the part. Nodes whose builds predate combined reports have a separate call for it, with this method
     /// and path.
     fn route(&self) -> (Method, &'static str);
@@ -45,32 +45,32 @@ pub trait ReportPart: Send + Sync + 'static {
 }
 
 /// The encoded parts of a report, each with its path.
-pub(crate) type EncodedParts = Vec<(String, Vec<u8>)>;
+pub(crate) type ExchangePayloads = Vec<(String, Vec<u8>)>;
 
 /// The response to a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReportResponse {
-    identity: Identity,
-    parts: EncodedParts,
+    identity: NodeIdentity,
+    parts: ExchangePayloads,
 }
 
 /// The parts that this node reports, and the latest values received from the other members.
 #[derive(Default)]
 pub(crate) struct Reports {
-    parts: RwLock<Vec<Arc<dyn ReportPart>>>,
+    parts: RwLock<Vec<Arc<dyn PeerStatusExchange>>>,
     /// The clocks of the other members that responded in the last round.
-    pub clocks: watch::Sender<Vec<Timestamp>>,
+    pub peer_clocks: watch::Sender<Vec<Timestamp>>,
     /// The newest format that each of the other members can read; `None` if it did not respond.
-    pub formats: watch::Sender<Vec<(u64, Option<u8>)>>,
+    pub peer_formats: watch::Sender<Vec<(u64, Option<u8>)>>,
 }
 
 impl Reports {
-    pub fn add(&self, part: Arc<dyn ReportPart>) {
+    pub fn add(&self, part: Arc<dyn PeerStatusExchange>) {
         self.parts.write().push(part);
     }
 
     /// Returns the response to another member's report. Parts that this build does not know are omitted.
-    pub fn respond(&self, identity: Identity, requests: &EncodedParts) -> ReportResponse {
+    pub fn respond(&self, identity: NodeIdentity, requests: &ExchangePayloads) -> ReportResponse {
         let responses =
             requests.iter().filter_map(|(path, request)| Some((path.clone(), self.part(path)?.respond(request)?)));
         ReportResponse { identity, parts: responses.collect() }
@@ -83,7 +83,7 @@ impl Reports {
     }
 
     /// Returns the part that has this path.
-    pub fn part(&self, path: &str) -> Option<Arc<dyn ReportPart>> {
+    pub fn part(&self, path: &str) -> Option<Arc<dyn PeerStatusExchange>> {
         self.parts.read().iter().find(|part| part.route().1 == path).cloned()
     }
 }
@@ -101,8 +101,8 @@ impl Drop for ClearPartsOnDrop {
 /// Sends reports to the other members.
 pub(crate) struct Reporter {
     pub raft: Raft,
-    pub node: u64,
-    pub peers: Peers,
+    pub node_id: u64,
+    pub peers: PeerRpc,
     pub reports: Arc<Reports>,
     pub clock: Clock,
 }
@@ -120,17 +120,17 @@ impl Reporter {
             // Poll more often while this node has no peers, so that it receives the other members' clocks soon after it
             // joins a group.
             let interval = if self.run_round().await == 0 { REPORT_INTERVAL_WITHOUT_PEERS } else { REPORT_INTERVAL };
-            self.clock.pause((started_at + interval).saturating_duration_since(self.clock.now())).await;
+            self.clock.sleep_coarse((started_at + interval).saturating_duration_since(self.clock.now())).await;
         }
     }
 
     /// Queries all other members once, and passes the responses to the parts. Returns the number of other members.
     pub async fn run_round(&self) -> usize {
         let config = self.raft.metrics().borrow_watched().membership_config.clone();
-        let others: Vec<_> = config.membership().nodes().filter(|(id, _)| **id != self.node).collect();
+        let others: Vec<_> = config.membership().nodes().filter(|(id, _)| **id != self.node_id).collect();
         let parts = self.reports.parts.read().clone();
         let requested_at = self.clock.now();
-        let requests: EncodedParts =
+        let requests: ExchangePayloads =
             parts.iter().map(|part| (part.route().1.to_owned(), part.build_request(others.len() + 1))).collect();
         let body = wire::encode(&requests).expect("strings and bytes always encode");
         let query_peer = async |(id, peer): &(&u64, &Peer)| (**id, self.query_peer(**id, peer, &body, &requests).await);
@@ -147,15 +147,21 @@ impl Reporter {
 
         let identities =
             || responses.iter().map(|(id, response)| (*id, response.as_ref().map(|response| response.identity)));
-        self.reports.clocks.send_replace(identities().filter_map(|(_, identity)| Some(identity?.clock)).collect());
-        self.reports.formats.send_replace(
+        self.reports.peer_clocks.send_replace(identities().filter_map(|(_, identity)| Some(identity?.clock)).collect());
+        self.reports.peer_formats.send_replace(
             identities().map(|(id, identity)| (id, identity.map(|identity| identity.newest_format))).collect(),
         );
         others.len()
     }
 
-    async fn query_peer(&self, id: u64, peer: &Peer, body: &Bytes, requests: &EncodedParts) -> Option<ReportResponse> {
-        let response = self.peers.post(id, peer, path::REPORT, full(body.clone()), REPORT_TIMEOUT).await.ok()?;
+    async fn query_peer(
+        &self,
+        id: u64,
+        peer: &Peer,
+        body: &Bytes,
+        requests: &ExchangePayloads,
+    ) -> Option<ReportResponse> {
+        let response = self.peers.post(id, peer, path::REPORT, full_body(body.clone()), REPORT_TIMEOUT).await.ok()?;
         match response.status() {
             StatusCode::OK => wire::decode(response.body()).ok(),
             StatusCode::NOT_FOUND => self.query_legacy_peer(id, peer, requests).await,
@@ -165,7 +171,7 @@ impl Reporter {
 
     /// Queries a node whose build predates combined reports and has a separate call for each part. Upgrades replace the
     /// nodes one by one, so this is needed for as long as upgrades from such a build are supported.
-    async fn query_legacy_peer(&self, id: u64, peer: &Peer, requests: &EncodedParts) -> Option<ReportResponse> {
+    async fn query_legacy_peer(&self, id: u64, peer: &Peer, requests: &ExchangePayloads) -> Option<ReportResponse> {
         let identity = self.peers.fetch_identity(peer.addr, REPORT_TIMEOUT).await.ok();
         let identity = identity.filter(|identity| (identity.node, identity.incarnation) == (id, peer.incarnation))?;
         let query_part = async |(path, request): &(String, Vec<u8>)| {

@@ -9,7 +9,7 @@ use bulkhead_model::Blueprint;
 
 /// Limits that depend on the size of a group. The default suits small groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Resources {
+pub struct ResourceLimits {
     /// RocksDB's threads for flushes and compactions.
     pub threads: u32,
     /// The size of all memtables together.
@@ -23,7 +23,7 @@ pub struct Resources {
     pub pinned_entries_max: u64,
 }
 
-impl Default for Resources {
+impl Default for ResourceLimits {
     fn default() -> Self {
         Self {
             threads: BACKGROUND_THREADS,
@@ -35,7 +35,7 @@ impl Default for Resources {
     }
 }
 
-impl Resources {
+impl ResourceLimits {
     /// Returns the resources for the index of a cell with this blueprint. No value is lower than its default.
     pub fn from_blueprint(blueprint: &Blueprint) -> Self {
         let capacity = &blueprint.capacity;

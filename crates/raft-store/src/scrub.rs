@@ -16,7 +16,7 @@ use tokio::time::timeout;
 pub(crate) async fn run(server: Arc<PeerServer>) {
     let mut pause = SCRUB_DELAY;
     loop {
-        let is_requested = timeout(pause, server.transfers.scrub_requested.notified()).await.is_ok();
+        let is_requested = timeout(pause, server.log_pins.scrub_requested.notified()).await.is_ok();
         pause = match scrub(&server, is_requested).await {
             Ok(()) => SCRUB_INTERVAL,
             Err(error) => {
@@ -33,7 +33,7 @@ async fn scrub(server: &PeerServer, includes_checkpoint: bool) -> io::Result<()>
     // Verify the current checkpoint too. It is sent to followers, and may contain files that compaction has since
     // removed from the live state.
     if includes_checkpoint && let Some(checkpoint) = server.checkpoints.current() {
-        verify_checkpoint(server, checkpoint.database(), &database).await?;
+        verify_checkpoint(server, checkpoint.database_dir(), &database).await?;
     }
     if store.damage().is_some() {
         return Ok(());
@@ -44,14 +44,14 @@ async fn scrub(server: &PeerServer, includes_checkpoint: bool) -> io::Result<()>
     let families = store.families();
     let take_checkpoint = move || checkpoints.take_temporary(&source, families).map_err(io::Error::other);
     let checkpoint = run_blocking(&server.leader_ops.env.tasks, take_checkpoint).await?;
-    verify_checkpoint(server, checkpoint.database(), &database).await?;
+    verify_checkpoint(server, checkpoint.database_dir(), &database).await?;
     metrics::counter!("bulkhead_replica_scrubs_total").increment(1);
     Ok(())
 }
 
 /// Records any damage in `checkpoint` as damage of `database`.
 async fn verify_checkpoint(server: &PeerServer, checkpoint: PathBuf, database: &Database) -> io::Result<()> {
-    let Some(damage_record) = database.damage() else { return Ok(()) };
+    let Some(damage_record) = database.damage_record() else { return Ok(()) };
     match verify(checkpoint, VerifyPurpose::Scrub, &server.leader_ops.env).await {
         Err(VerifyError::Damaged(reason)) => damage_record.set(&reason),
         result => result.map_err(io::Error::other)?,

@@ -13,29 +13,31 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Slot {
     /// The group was formed without slots: all members vote, and data is placed on a hash ring.
-    Ring(u64),
+    #[serde(rename = "Ring")]
+    HashRing(u64),
     /// The group was formed with slots, and data is spread evenly over them.
-    Even(u64),
+    #[serde(rename = "Even")]
+    EvenSpread(u64),
 }
 
 impl Slot {
     pub fn number(self) -> u64 {
         match self {
-            Self::Ring(number) | Self::Even(number) => number,
+            Self::HashRing(number) | Self::EvenSpread(number) => number,
         }
     }
 }
 
 /// The slot of every node that has finished joining. While a voter is replaced, two nodes have the same slot.
 pub(crate) fn assigned_slots(group: &Membership) -> BTreeMap<u64, Slot> {
-    let default_slots = group.voter_ids().map(|id| (id, Slot::Ring(id)));
+    let default_slots = group.voter_ids().map(|id| (id, Slot::HashRing(id)));
     let mut slots: BTreeMap<_, _> = default_slots.collect();
     slots.extend(group.nodes().filter_map(|(id, peer)| Some((*id, peer.slot?))));
     slots
 }
 
 pub(crate) fn was_formed_with_slots(group: &Membership) -> bool {
-    group.nodes().any(|(_, peer)| matches!(peer.slot, Some(Slot::Even(_))))
+    group.nodes().any(|(_, peer)| matches!(peer.slot, Some(Slot::EvenSpread(_))))
 }
 
 /// Returns whether any AZ occurs more than once.
@@ -53,7 +55,7 @@ pub(crate) fn initial_voters(members: &[Member], count: usize) -> BTreeSet<u64> 
 
 /// The result of passing on the slots of the nodes that leave.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Succession {
+pub(crate) struct ReplacementPlan {
     /// The new nodes, with the slots that they inherit.
     pub replacements: BTreeMap<u64, Peer>,
     pub voters: BTreeSet<u64>,
@@ -63,7 +65,7 @@ pub(crate) struct Succession {
 ///
 /// # Errors
 /// Fails unless every slot ends up with exactly one node, and every node with a slot.
-pub(crate) fn plan_succession(group: &Membership, next_members: &BTreeSet<u64>) -> Result<Succession, String> {
+pub(crate) fn plan_replacements(group: &Membership, next_members: &BTreeSet<u64>) -> Result<ReplacementPlan, String> {
     let previous_slots = assigned_slots(group);
     let mut holders = BTreeMap::new();
     for (id, slot) in previous_slots.iter().filter(|(id, _)| next_members.contains(id)) {
@@ -94,5 +96,5 @@ pub(crate) fn plan_succession(group: &Membership, next_members: &BTreeSet<u64>) 
     if !was_formed_with_slots(group) {
         voters.extend(replacements.keys());
     }
-    Ok(Succession { replacements, voters })
+    Ok(ReplacementPlan { replacements, voters })
 }

@@ -18,10 +18,10 @@ use crate::{
         SLOW_LEADER_COOLDOWN, SLOW_LEADER_ROUNDS,
     },
     medium::Log,
-    membership::successors,
-    network::{Peers, path},
-    propose::{Leader, leader},
-    quorum::Quorum,
+    membership::leader_candidates,
+    network::{PeerRpc, path},
+    propose::{Leader, current_leader},
+    quorum::QuorumTracker,
     types::Raft,
 };
 use bulkhead_service::env::Clock;
@@ -96,9 +96,9 @@ pub(crate) struct LatencyProber {
     pub raft: Raft,
     pub node: u64,
     pub log: Log,
-    pub peers: Peers,
+    pub peers: PeerRpc,
     pub latencies: Arc<Latencies>,
-    pub quorum: Arc<Quorum>,
+    pub quorum: Arc<QuorumTracker>,
     pub clock: Clock,
     pub stop: CancellationToken,
 }
@@ -109,7 +109,7 @@ impl LatencyProber {
         let mut appended_bytes = self.log.appended_bytes();
         let mut policy = HandoverPolicy::default();
         let mut skips = 0;
-        while self.stop.run_until_cancelled(self.clock.pause(LATENCY_PROBE_INTERVAL)).await.is_some() {
+        while self.stop.run_until_cancelled(self.clock.sleep_coarse(LATENCY_PROBE_INTERVAL)).await.is_some() {
             let previous_bytes = std::mem::replace(&mut appended_bytes, self.log.appended_bytes());
             if skips < LATENCY_SKIPS_MAX
                 && previous_bytes == appended_bytes
@@ -126,9 +126,9 @@ impl LatencyProber {
             let (reports, ()) =
                 futures::future::join(self.probe_voters(), self.measure_sync(previous_bytes != appended_bytes)).await;
 
-            let successor = match leader(&self.raft, self.node) {
+            let successor = match current_leader(&self.raft, self.node) {
                 Leader::ThisNode => {
-                    choose_successor(self.node, &reports, &successors(&self.raft.metrics().borrow_watched()))
+                    choose_successor(self.node, &reports, &leader_candidates(&self.raft.metrics().borrow_watched()))
                 }
                 Leader::Other(..) | Leader::Unknown => None,
             };
@@ -153,7 +153,7 @@ impl LatencyProber {
         let probes = members.filter(|(id, _)| **id != self.node).map(|(&id, peer)| async move {
             let started_at = self.clock.now();
             let report: Option<LatencyReport> =
-                self.peers.query(id, peer, path::LATENCY, &(), LATENCY_TIMEOUT).await.ok();
+                self.peers.send_and_decode(id, peer, path::LATENCY, &(), LATENCY_TIMEOUT).await.ok();
             (id, self.clock.now().saturating_duration_since(started_at), report)
         });
 

@@ -19,14 +19,14 @@ use tokio::{sync::Notify, time::Instant};
 
 /// The pins that followers have on the log.
 #[derive(Debug)]
-pub(crate) struct Transfers {
+pub(crate) struct LogPins {
     clock: Clock,
     pinned_entries_max: u64,
     /// The pins, keyed by transfer number. Numbers are not reused.
     pins: Mutex<BTreeMap<u64, LogPin>>,
     next_number: AtomicU64,
     /// Entries before this position are no longer sent to followers, so that they can be purged. See
-    /// [`Transfers::is_cut_off`].
+    /// [`LogPins::is_cut_off`].
     cutoff: AtomicU64,
     /// Notified to request a scrub of this node's state, when a peer may have found damage in a checkpoint from this
     /// node.
@@ -57,13 +57,13 @@ pub(crate) struct LogUsage {
     pub matched: BTreeMap<u64, u64>,
 }
 
-/// A transfer in progress. Dropping it before [`TransferGuard::mark_installed`] releases the log.
-pub(crate) struct TransferGuard {
-    transfers: Arc<Transfers>,
+/// A transfer in progress. Dropping it before [`LogPinGuard::mark_installed`] releases the log.
+pub(crate) struct LogPinGuard {
+    transfers: Arc<LogPins>,
     number: u64,
 }
 
-impl Transfers {
+impl LogPins {
     pub fn new(clock: Clock, pinned_entries_max: u64) -> Self {
         Self {
             clock,
@@ -76,12 +76,12 @@ impl Transfers {
     }
 
     /// Registers the transfer of a checkpoint that covers the entries before `position`.
-    pub fn start(self: &Arc<Self>, target: u64, position: u64) -> TransferGuard {
+    pub fn start(self: &Arc<Self>, target: u64, position: u64) -> LogPinGuard {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         self.pins
             .lock()
             .insert(number, LogPin { target, position, last_progress_at: self.clock.now(), is_installed: false });
-        TransferGuard { transfers: Arc::clone(self), number }
+        LogPinGuard { transfers: Arc::clone(self), number }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -137,7 +137,7 @@ impl Transfers {
     }
 }
 
-impl TransferGuard {
+impl LogPinGuard {
     /// Whether the log after the checkpoint is still kept.
     pub fn is_pinned(&self) -> bool {
         self.transfers.pins.lock().contains_key(&self.number)
@@ -155,7 +155,7 @@ impl TransferGuard {
     }
 }
 
-impl Drop for TransferGuard {
+impl Drop for LogPinGuard {
     fn drop(&mut self) {
         self.transfers.pins.lock().retain(|number, pin| *number != self.number || pin.is_installed);
     }
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn log_is_kept_while_a_follower_makes_progress() {
-        let transfers = Arc::new(Transfers::new(Clock::system(), 10_000));
+        let transfers = Arc::new(LogPins::new(Clock::system(), 10_000));
         let guard = transfers.start(2, 100);
         for _ in 0..5 {
             advance(TRANSFER_STALL_MAX / 2).await;
@@ -198,7 +198,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn log_is_released_after_a_stall_or_when_disk_or_memory_is_low() {
-        let transfers = Arc::new(Transfers::new(Clock::system(), 10_000));
+        let transfers = Arc::new(LogPins::new(Clock::system(), 10_000));
         for usage in [LogUsage { is_disk_low: true, ..log_usage(0) }, LogUsage { end: 10_101, ..log_usage(0) }] {
             let old = transfers.start(2, 100);
             let newest = transfers.start(3, 9_000);

@@ -21,7 +21,7 @@ openraft::declare_raft_types!(
 );
 
 /// The openraft instance of one node.
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::apply::StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, crate::apply::StateMachineAdapter>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
@@ -111,17 +111,17 @@ impl Default for Peer {
 impl Peer {
     /// Creates a peer from a member and the incarnation of its data directory.
     pub fn from_member(member: &Member, incarnation: u64) -> Self {
-        Self { addr: member.peer, az: member.az.clone(), incarnation, slot: None }
+        Self { addr: member.peer_address, az: member.az.clone(), incarnation, slot: None }
     }
 }
 
 /// Converts a peer to the public [`Member`] type.
 pub(crate) fn to_member(id: u64, peer: &Peer) -> Member {
-    Member { node: NodeId(id), az: peer.az.clone(), peer: peer.addr }
+    Member { node: NodeId(id), az: peer.az.clone(), peer_address: peer.addr }
 }
 
 /// The number of log entries up to and including `id`: 0 for `None`, 1 for the first entry. So an empty log compares
 /// below every entry.
-pub(crate) fn position(id: Option<&LogId>) -> u64 {
+pub(crate) fn position_after(id: Option<&LogId>) -> u64 {
     id.map_or(0, |id| id.index() + 1)
 }

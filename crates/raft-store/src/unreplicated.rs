@@ -4,25 +4,25 @@
 
 use crate::{
     apply::apply_batch,
-    machine::{Machine, StoreError},
+    machine::{StateMachine, StoreError},
     medium::StorageMedium,
-    resources::Resources,
+    resources::ResourceLimits,
     snapshot::Checkpoints,
     store::{OpenMode, StallPolicy, Store, View},
     types::{Command, Entry, LogId},
-    version::RaiseVersion,
+    version::RaiseFormatVersion,
 };
 use bytes::Bytes;
 use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
 use rocksdb::{PerfContext, PerfMetric};
 use std::{path::Path, sync::Arc};
 
-pub use crate::store::StoreMemory;
+pub use crate::store::StoreMemoryUsage;
 
 /// A state store that applies commands directly, without a log or peers.
 pub struct UnreplicatedStore {
     store: Store,
-    machine: Arc<dyn Machine>,
+    machine: Arc<dyn StateMachine>,
     checkpoints: Checkpoints,
     checkpoint_log_bytes: u64,
     /// Bytes of commands since the last checkpoint.
@@ -36,9 +36,9 @@ impl UnreplicatedStore {
     /// Fails if the state cannot be opened.
     pub fn open(
         dir: &Path,
-        machine: Arc<dyn Machine>,
+        machine: Arc<dyn StateMachine>,
         cache_bytes: usize,
-        resources: Resources,
+        resources: ResourceLimits,
         checkpoint_log_bytes: u64,
     ) -> Result<Self, StoreError> {
         let store = Store::open(
@@ -58,7 +58,12 @@ impl UnreplicatedStore {
     /// # Errors
     /// Fails if the state cannot be read or written.
     pub fn apply(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Result<Vec<Bytes>, StoreError> {
-        let log_id = self.store.database().applied()?.last.unwrap_or(LogId::new(LeaderId { term: 1, node_id: 1 }, 0));
+        let log_id = self
+            .store
+            .database()
+            .applied_state()?
+            .last_log_id
+            .unwrap_or(LogId::new(LeaderId { term: 1, node_id: 1 }, 0));
         let to_entry = |command: Bytes| {
             self.log_bytes += command.len() as u64;
             Entry { log_id, payload: EntryPayload::Normal(Command(command)) }
@@ -74,7 +79,7 @@ impl UnreplicatedStore {
 
     /// Returns the command that raises the format version of a state without members. The command has an empty result.
     pub fn raise_version_command(to: u8) -> Bytes {
-        RaiseVersion { to, members: Default::default() }.encode().into()
+        RaiseFormatVersion { to, members: Default::default() }.encode().into()
     }
 
     /// Takes a checkpoint.
@@ -103,7 +108,7 @@ impl UnreplicatedStore {
     ///
     /// # Errors
     /// Fails if RocksDB does not report its memory usage.
-    pub fn memory_usage(&self) -> Result<StoreMemory, StoreError> {
+    pub fn memory_usage(&self) -> Result<StoreMemoryUsage, StoreError> {
         self.store.database().memory_usage()
     }
 }

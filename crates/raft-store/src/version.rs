@@ -1,15 +1,15 @@
 //! The Raft group's format version: the newest data format that all of its members can read.
 //!
-//! The version starts at [`BASE_VERSION`] and never decreases. It is raised by a log entry, and only to a format that
-//! every member reports that it can read. The leader rejects commands in newer formats, so no member ever receives a
-//! command that it cannot read. A node whose build cannot read the group's version does not start, cannot be added to
+//! The version starts at [`BASE_FORMAT_VERSION`] and never decreases. It is raised by a log entry, and only to a format
+//! that every member reports that it can read. The leader rejects commands in newer formats, so no member ever receives
+//! a command that it cannot read. A node whose build cannot read the group's version does not start, cannot be added to
 //! the group, and does not install the group's checkpoints. This module must not depend on the contents of the formats.
 
 use crate::{
-    identity::Identity,
+    identity::NodeIdentity,
     limits::DEFAULT_PROPOSAL_TIMEOUT,
-    machine::{Machine, StoreError},
-    propose::{Leader, leader},
+    machine::{StateMachine, StoreError},
+    propose::{Leader, current_leader},
     store::Store,
     types::{Command, Raft},
 };
@@ -20,7 +20,7 @@ use tokio::{sync::watch, time};
 use tokio_util::sync::CancellationToken;
 
 /// The first format version.
-pub(crate) const BASE_VERSION: u8 = 1;
+pub(crate) const BASE_FORMAT_VERSION: u8 = 1;
 /// The first byte of this crate's internal commands. No command of a state machine starts with it.
 const INTERNAL_COMMAND_TAG: u8 = 0;
 /// The format version of this crate's own commands.
@@ -28,13 +28,13 @@ const INTERNAL_FORMAT_V1: u8 = 1;
 
 /// The command that raises the version. It has no effect if the group has gained a member that is not in `members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RaiseVersion {
+pub(crate) struct RaiseFormatVersion {
     pub to: u8,
     /// The members that reported their formats. A member that joined later may not be able to read the format.
     pub members: BTreeSet<u64>,
 }
 
-impl RaiseVersion {
+impl RaiseFormatVersion {
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![INTERNAL_COMMAND_TAG, INTERNAL_FORMAT_V1])
             .expect("serializing integers into a Vec cannot fail")
@@ -74,14 +74,14 @@ pub(crate) fn check_readable(version: u8, newest_format: u8) -> Result<(), Store
 #[derive(Clone)]
 pub(crate) struct FormatGate {
     pub store: Arc<Store>,
-    pub machine: Arc<dyn Machine>,
+    pub machine: Arc<dyn StateMachine>,
 }
 
 impl FormatGate {
     /// Returns the reason why a command is rejected, or `None` if it may be proposed.
     pub fn rejection_reason(&self, command: &[u8]) -> Option<String> {
         let format = self.machine.format_of(command);
-        let version = self.store.version();
+        let version = self.store.format_version();
         if command.first() == Some(&INTERNAL_COMMAND_TAG) || format == INTERNAL_COMMAND_TAG {
             return Some("a command begins with its format, which is never 0".into());
         }
@@ -90,8 +90,8 @@ impl FormatGate {
     }
 
     /// The identity that this node reports to its peers.
-    pub fn identity(&self, node: u64, incarnation: u64, clock: Timestamp) -> Identity {
-        Identity { node, incarnation, newest_format: self.machine.newest_format(), clock }
+    pub fn identity(&self, node: u64, incarnation: u64, clock: Timestamp) -> NodeIdentity {
+        NodeIdentity { node, incarnation, newest_format: self.machine.newest_format(), clock }
     }
 }
 
@@ -111,9 +111,9 @@ impl VersionRaiser {
         while let Some(Ok(())) = self.stop.run_until_cancelled(self.formats.changed()).await {
             let mut member_formats = self.formats.borrow_and_update().clone();
             member_formats.push((self.node, Some(self.format_gate.machine.newest_format())));
-            let current = self.format_gate.store.version();
+            let current = self.format_gate.store.format_version();
             if self.format_gate.machine.newest_format() <= current
-                || !matches!(leader(&self.raft, self.node), Leader::ThisNode)
+                || !matches!(current_leader(&self.raft, self.node), Leader::ThisNode)
             {
                 continue;
             }
@@ -136,15 +136,15 @@ impl VersionRaiser {
 
 /// A build that is on trial (can still be rolled back) may raise only the version of a new group, which has no earlier
 /// build to roll back to.
-fn may_raise(current: u8, machine: &dyn Machine) -> bool {
-    current == BASE_VERSION || !machine.is_on_trial()
+fn may_raise(current: u8, machine: &dyn StateMachine) -> bool {
+    current == BASE_FORMAT_VERSION || !machine.is_on_trial()
 }
 
 /// Returns the command to propose, if every member can read a format above `current`.
-fn plan_raise(current: u8, newest_format: u8, member_formats: &[(u64, Option<u8>)]) -> Option<RaiseVersion> {
+fn plan_raise(current: u8, newest_format: u8, member_formats: &[(u64, Option<u8>)]) -> Option<RaiseFormatVersion> {
     let common_format = member_formats.iter().map(|(_, format)| format.unwrap_or(0)).min()?;
     let to = common_format.min(newest_format);
-    (to > current).then(|| RaiseVersion { to, members: member_formats.iter().map(|(id, _)| *id).collect() })
+    (to > current).then(|| RaiseFormatVersion { to, members: member_formats.iter().map(|(id, _)| *id).collect() })
 }
 
 #[cfg(test)]
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn raise_command_encoding_is_stable() {
-        let raise_command = RaiseVersion { to: 2, members: BTreeSet::from([1, 300]) };
+        let raise_command = RaiseFormatVersion { to: 2, members: BTreeSet::from([1, 300]) };
         assert_eq!(raise_command.encode(), [0, 1, 2, 2, 1, 0xAC, 2]);
-        assert_eq!(RaiseVersion::decode(&raise_command.encode()).ok(), Some(Some(raise_command)));
-        assert_eq!(RaiseVersion::decode(b"\x01machine's").ok(), Some(None));
-        assert!(RaiseVersion::decode(&[0, 9]).is_err());
+        assert_eq!(RaiseFormatVersion::decode(&raise_command.encode()).ok(), Some(Some(raise_command)));
+        assert_eq!(RaiseFormatVersion::decode(b"\x01machine's").ok(), Some(None));
+        assert!(RaiseFormatVersion::decode(&[0, 9]).is_err());
     }
 
     #[test]
@@ -179,25 +179,25 @@ mod tests {
     #[test]
     fn build_on_trial_raises_only_the_version_of_a_new_group() {
         struct TrialMachine(bool);
-        impl Machine for TrialMachine {
-            fn families(&self) -> &'static [crate::Family] {
+        impl StateMachine for TrialMachine {
+            fn families(&self) -> &'static [crate::StateColumnFamily] {
                 &[]
             }
             fn is_on_trial(&self) -> bool {
                 self.0
             }
-            fn apply(&self, _: &dyn crate::Reader, _: &[u8]) -> Result<crate::ApplyOutput, StoreError> {
+            fn apply(&self, _: &dyn crate::StateReader, _: &[u8]) -> Result<crate::ApplyOutput, StoreError> {
                 Err(StoreError::Store("nothing is applied".into()))
             }
         }
 
-        assert!(may_raise(BASE_VERSION, &TrialMachine(true)) && may_raise(7, &TrialMachine(false)));
+        assert!(may_raise(BASE_FORMAT_VERSION, &TrialMachine(true)) && may_raise(7, &TrialMachine(false)));
         assert!(!may_raise(7, &TrialMachine(true)));
     }
 
     #[test]
     fn raise_is_ignored_if_a_member_joined_since() {
-        let raise_command = RaiseVersion { to: 2, members: BTreeSet::from([1, 2, 3]) };
+        let raise_command = RaiseFormatVersion { to: 2, members: BTreeSet::from([1, 2, 3]) };
         assert_eq!(raise_command.resulting_version(1, [1, 2, 3]), 2);
         assert_eq!(raise_command.resulting_version(1, [1, 3]), 2, "a member has left");
         assert_eq!(raise_command.resulting_version(1, [1, 2, 3, 4]), 1, "a member has joined");

@@ -19,10 +19,10 @@ impl Replica {
     /// Runs until the replica stops.
     pub fn maintain_voters(self, voter_count: usize, min_version: u8) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut report_rounds = self.inner.server.reports.formats.subscribe();
+            let mut report_rounds = self.inner.server.reports.peer_formats.subscribe();
             let mut missed_rounds = BTreeMap::new();
             let mut committed = None;
-            while let Some(Ok(())) = self.inner.stop.run_until_cancelled(report_rounds.changed()).await {
+            while let Some(Ok(())) = self.inner.stop_token.run_until_cancelled(report_rounds.changed()).await {
                 let count_missed_rounds = |&(node, format): &(u64, Option<u8>)| match format {
                     Some(_) => (node, 0),
                     None => (node, missed_rounds.get(&node).map_or(1, |rounds| rounds + 1)),
@@ -30,7 +30,7 @@ impl Replica {
                 missed_rounds = report_rounds.borrow_and_update().iter().map(count_missed_rounds).collect();
 
                 if self.has_leader_lease()
-                    && self.version() >= min_version
+                    && self.format_version() >= min_version
                     && let Err(error) = self.promote(voter_count, &missed_rounds, committed).await
                 {
                     tracing::warn!(%error, "cannot promote a learner");

@@ -3,7 +3,7 @@
 //! Decisions are pure functions; one task acts on them when openraft's metrics change.
 
 use crate::{
-    handle::Status,
+    handle::RaftStatus,
     limits::{
         GAUGE_UPDATE_INTERVAL, LOG_CHECKPOINTS_KEPT, LOG_FREE_BYTES_MIN, LOG_SAMPLE_INTERVAL, METRICS_POLL_INTERVAL_MIN,
     },
@@ -12,8 +12,8 @@ use crate::{
     network::PeerServer,
     retain::Retention,
     snapshot::run_blocking,
-    transfers::{LogUsage, Transfers},
-    types::{Raft, TypeConfig, position},
+    transfers::{LogPins, LogUsage},
+    types::{Raft, TypeConfig, position_after},
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
@@ -47,9 +47,9 @@ pub(crate) struct Watcher {
     /// See [`has_recovered`].
     pub initial_log_end: u64,
     pub checkpoint_log_bytes: u64,
-    pub status: watch::Sender<Status>,
+    pub status: watch::Sender<RaftStatus>,
     pub server: Arc<PeerServer>,
-    pub transfers: Arc<Transfers>,
+    pub transfers: Arc<LogPins>,
     pub stop: CancellationToken,
     pub clock: Clock,
 }
@@ -86,14 +86,14 @@ impl Watcher {
             // otherwise the log that grew meanwhile would not be purged.
             let is_checkpoint_overdue = checkpoint_request.is_some_and(|(requested_at, requested_position)| {
                 now >= requested_at + LOG_SAMPLE_INTERVAL
-                    && position(raft_metrics.snapshot.as_ref()) < requested_position
+                    && position_after(raft_metrics.snapshot.as_ref()) < requested_position
             });
 
             if is_checkpoint_overdue
                 || checkpoint_is_due(appended_bytes, appended_at_last_checkpoint, self.checkpoint_log_bytes)
             {
                 appended_at_last_checkpoint = appended_bytes;
-                checkpoint_request = Some((now, position(raft_metrics.last_applied.as_ref())));
+                checkpoint_request = Some((now, position_after(raft_metrics.last_applied.as_ref())));
                 if let Err(error) = self.raft.trigger().snapshot().await {
                     tracing::warn!(%error, "no checkpoint is taken: consensus has stopped");
                 }
@@ -101,7 +101,7 @@ impl Watcher {
 
             let end = raft_metrics.last_log_index.map_or(0, |index| index + 1);
             if retention.record_sample(now, end, appended_bytes) {
-                let applied = position(raft_metrics.last_applied.as_ref());
+                let applied = position_after(raft_metrics.last_applied.as_ref());
                 self.server.checkpoints.discard_obsolete(applied, &self.server.leader_ops.env.tasks);
                 let purge_to = self
                     .transfers
@@ -131,25 +131,25 @@ impl Watcher {
             }
         }
 
-        self.status.send_modify(|status| status.ready = false);
+        self.status.send_modify(|status| status.is_ready = false);
     }
 
     /// Collects the values that decide how far the log may be purged. `purged_to` is the position up to which a purge
     /// has already been requested.
     async fn log_usage(&self, raft_metrics: &RaftMetrics<TypeConfig>, purgeable: u64, purged_to: u64) -> LogUsage {
-        let start = position(raft_metrics.purged.as_ref());
+        let start = position_after(raft_metrics.purged.as_ref());
         let is_pinned = !self.transfers.is_idle() || start < purged_to;
         LogUsage {
             start,
             end: raft_metrics.last_log_index.map_or(0, |index| index + 1),
             purgeable,
-            checkpoint: position(raft_metrics.snapshot.as_ref()),
+            checkpoint: position_after(raft_metrics.snapshot.as_ref()),
             is_disk_low: is_pinned && matches!(self.log, Log::Files(_)) && self.is_disk_low().await,
             matched: raft_metrics
                 .replication
                 .iter()
                 .flatten()
-                .map(|(id, last_matched)| (*id, position(last_matched.as_ref())))
+                .map(|(id, last_matched)| (*id, position_after(last_matched.as_ref())))
                 .collect(),
         }
     }
@@ -170,21 +170,22 @@ impl Watcher {
 
     fn is_recovered(&self, raft_metrics: &RaftMetrics<TypeConfig>) -> bool {
         let log_end = raft_metrics.last_log_index.map_or(0, |index| index + 1);
-        let committed = position(raft_metrics.cluster_committed.as_ref());
-        let applied = position(raft_metrics.last_applied.as_ref());
+        let committed = position_after(raft_metrics.cluster_committed.as_ref());
+        let applied = position_after(raft_metrics.last_applied.as_ref());
         has_recovered(self.initial_log_end, log_end, committed, applied)
     }
 
     fn update_gauges(&self, raft_metrics: &RaftMetrics<TypeConfig>) {
         metrics::gauge!("bulkhead_replica_term").set(raft_metrics.current_term as f64);
-        metrics::gauge!("bulkhead_replica_applied_entries").set(position(raft_metrics.last_applied.as_ref()) as f64);
+        metrics::gauge!("bulkhead_replica_applied_entries")
+            .set(position_after(raft_metrics.last_applied.as_ref()) as f64);
         metrics::gauge!("bulkhead_replica_leads").set(if raft_metrics.current_leader == Some(raft_metrics.id) {
             1.0
         } else {
             0.0
         });
 
-        metrics::gauge!("bulkhead_replica_log_syncs").set(self.log.syncs() as f64);
+        metrics::gauge!("bulkhead_replica_log_syncs").set(self.log.sync_count() as f64);
         metrics::gauge!("bulkhead_replica_log_bytes").set(self.log.disk_bytes() as f64);
     }
 }
@@ -194,21 +195,21 @@ pub(crate) fn status_from_metrics(
     raft_metrics: &RaftMetrics<TypeConfig>,
     has_caught_up: bool,
     is_wiped: bool,
-) -> Status {
+) -> RaftStatus {
     let Members { members, learners, voters, slots } = Members::from_stored(&raft_metrics.membership_config);
-    Status {
+    RaftStatus {
         leader: raft_metrics.current_leader.map(NodeId),
         term: raft_metrics.current_term,
-        applied: position(raft_metrics.last_applied.as_ref()),
+        applied_entries: position_after(raft_metrics.last_applied.as_ref()),
         members,
         learners,
         voters,
         slots,
-        ready: has_caught_up
+        is_ready: has_caught_up
             && raft_metrics.current_leader.is_some()
             && raft_metrics.running_state.is_ok()
             && !is_wiped,
-        wiped: is_wiped,
+        is_wiped,
         failed: raft_metrics.running_state.as_ref().err().map(ToString::to_string),
     }
 }

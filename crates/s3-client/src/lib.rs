@@ -10,4 +10,4 @@ pub use signer::{CanonicalRequest, Signer, SigningKey};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 /// The characters that Signature Version 4 requires to be percent-encoded in a query.
-pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub const QUERY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

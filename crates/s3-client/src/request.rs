@@ -1,14 +1,14 @@
 //! Builds requests whose path and query are encoded and sorted as Signature Version 4 requires.
 
-use crate::{RESERVED, Signer};
+use crate::{QUERY_ENCODE_SET, Signer};
 use bulkhead_model::Timestamp;
-use bulkhead_service::client::{Client, ClientError, full};
+use bulkhead_service::client::{Client, ClientError, full_body};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+const RESERVED_IN_PATH: &AsciiSet = &QUERY_ENCODE_SET.remove(b'/');
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// A request that is not signed yet. Callers sign it again for each retry.
@@ -76,7 +76,7 @@ impl Request {
     }
 
     /// Returns the request target: the encoded path followed by the query.
-    pub fn target(&self) -> String {
+    pub fn path_and_query(&self) -> String {
         if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query_string()) }
     }
 
@@ -88,7 +88,13 @@ impl Request {
         let mut headers = self.headers.clone();
         headers.push(("host", host.to_owned()));
 
-        signer.sign_for(self.service, (&self.method, &self.path, &self.query_string()), &headers, &self.body, now)
+        signer.sign_for_service(
+            self.service,
+            (&self.method, &self.path, &self.query_string()),
+            &headers,
+            &self.body,
+            now,
+        )
     }
 
     /// The signed request for the store at `origin`, such as `https://s3.example.org`.
@@ -99,7 +105,7 @@ impl Request {
         let invalid_request = |reason: String| ClientError::InvalidRequest(reason);
         let (_, host) = origin.split_once("://").ok_or_else(|| invalid_request(format!("{origin} has no scheme")))?;
 
-        let builder = http::Request::builder().method(&self.method).uri(format!("{origin}{}", self.target()));
+        let builder = http::Request::builder().method(&self.method).uri(format!("{origin}{}", self.path_and_query()));
         let mut request = builder.body(self.body.clone()).map_err(|error| invalid_request(error.to_string()))?;
         *request.headers_mut() = self.signed_headers(signer, host, now)?;
 
@@ -119,7 +125,8 @@ impl Request {
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
         let headers = self.signed_headers(signer, &to.to_string(), now)?;
-        let mut request = client.request(self.method.clone(), to, &self.target(), full(self.body.clone()))?;
+        let mut request =
+            client.build_request(self.method.clone(), to, &self.path_and_query(), full_body(self.body.clone()))?;
         request.headers_mut().extend(headers);
 
         client.call(request, timeout, RESPONSE_BYTES_MAX).await
@@ -131,7 +138,7 @@ impl Request {
 }
 
 fn encode(text: &str) -> String {
-    utf8_percent_encode(text, RESERVED).to_string()
+    utf8_percent_encode(text, QUERY_ENCODE_SET).to_string()
 }
 
 #[cfg(test)]
@@ -147,7 +154,7 @@ mod tests {
             ("b", "/a b+%?/../ü~/", "/b//a%20b%2B%25%3F/../%C3%BC~/"),
             ("b/k?acl", "", "/b%2Fk%3Facl"),
         ] {
-            assert_eq!(Request::new(Method::GET, bucket, key).target(), expected);
+            assert_eq!(Request::new(Method::GET, bucket, key).path_and_query(), expected);
         }
     }
 
@@ -155,7 +162,7 @@ mod tests {
     fn query_is_encoded_and_sorted_by_name() {
         let request = Request::new(Method::GET, "b", "").query("a-b", "x/y &=").query("versions", "").query("a", "1");
 
-        assert_eq!(request.target(), "/b?a=1&a-b=x%2Fy%20%26%3D&versions=");
+        assert_eq!(request.path_and_query(), "/b?a=1&a-b=x%2Fy%20%26%3D&versions=");
         assert_eq!(request.valueless_parameters().collect::<Vec<_>>(), ["versions"]);
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 #[derive(Default)]
 pub struct Listing {
     /// Objects, versions and delete markers, uploads, or parts.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<ListingEntry>,
     pub prefixes: Vec<String>,
     pub is_truncated: bool,
     pub next_token: Option<String>,
@@ -18,7 +18,7 @@ pub struct Listing {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct Entry {
+pub struct ListingEntry {
     pub key: String,
     pub version_id: String,
     pub e_tag: String,
@@ -39,10 +39,10 @@ struct Children {
 #[derive(Deserialize)]
 enum Child {
     #[serde(alias = "Upload", alias = "Part")]
-    Contents(Entry),
-    Version(Entry),
-    DeleteMarker(Entry),
-    CommonPrefixes(Entry),
+    Contents(ListingEntry),
+    Version(ListingEntry),
+    DeleteMarker(ListingEntry),
+    CommonPrefixes(ListingEntry),
     IsTruncated(bool),
     NextContinuationToken(String),
     #[serde(other)]

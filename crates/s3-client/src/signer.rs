@@ -19,7 +19,7 @@ pub struct Signer {
 impl Signer {
     /// Returns the signer for the account that is used to probe a cell.
     pub fn for_probes(secret_access_key: String) -> Self {
-        Self { region: "us-east-1".into(), access_key_id: probe::KEY.into(), secret_access_key }
+        Self { region: "us-east-1".into(), access_key_id: probe::ACCESS_KEY_ID.into(), secret_access_key }
     }
 
     /// The key that signs requests to `service`, such as `s3` or `kms`, at this time.
@@ -40,7 +40,7 @@ impl Signer {
     ///
     /// # Errors
     /// Fails if a header or the access key id contains a character that HTTP does not allow.
-    pub fn sign_for(
+    pub fn sign_for_service(
         &self,
         service: &str,
         (method, path, query): (&Method, &str, &str),
@@ -131,7 +131,7 @@ fn hmac(key: &[u8], message: &str) -> Vec<u8> {
 }
 
 fn amz_date(now: Timestamp) -> String {
-    let seconds = i64::try_from(now.seconds()).unwrap_or(0);
+    let seconds = i64::try_from(now.unix_seconds()).unwrap_or(0);
     let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let format = format_description!("[year][month][day]T[hour][minute][second]Z");
     time.format(format).expect("the format uses only components that every timestamp has")

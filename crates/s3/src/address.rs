@@ -7,7 +7,7 @@ const ACCOUNT_DIGITS: usize = 12;
 /// The bucket and key of a request. The bucket is in the host name (virtual-hosted style) or first in the path (path
 /// style).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Address {
+pub struct BucketAndKey {
     /// `None` for calls that address the account, such as ListBuckets.
     pub bucket: Option<String>,
     pub key: Option<String>,
@@ -15,17 +15,17 @@ pub struct Address {
 
 /// The path is not UTF-8 once it is decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct InvalidAddress;
+pub struct InvalidBucketOrKey;
 
-impl Address {
+impl BucketAndKey {
     /// Parses `path` as it was sent, percent-encoded. `host_bucket` is the bucket in the host name, if there is one.
     ///
     /// # Errors
-    /// Returns [`InvalidAddress`] if the decoded path is not UTF-8.
-    pub fn parse(host_bucket: Option<&str>, path: &str) -> Result<Self, InvalidAddress> {
+    /// Returns [`InvalidBucketOrKey`] if the decoded path is not UTF-8.
+    pub fn parse(host_bucket: Option<&str>, path: &str) -> Result<Self, InvalidBucketOrKey> {
         let decode = |text: &str| match percent_decode_str(text).decode_utf8() {
             Ok(text) => Ok(Some(text.into_owned()).filter(|text| !text.is_empty())),
-            Err(_) => Err(InvalidAddress),
+            Err(_) => Err(InvalidBucketOrKey),
         };
 
         let path = path.strip_prefix('/').unwrap_or(path);
@@ -51,7 +51,7 @@ pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> 
 ///
 /// The second form is recognised by the account ID alone. If it depended on a configured zone, a process without that
 /// setting would mistake the first part of the key for the bucket.
-pub fn bucket_in_api_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
+pub fn bucket_in_cell_endpoint_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
     let is_domain = || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
     bucket_in_host(host, domains).or_else(|| labels_before_account_id(host).filter(|_| !is_domain()))
 }
@@ -105,10 +105,11 @@ mod tests {
             ("store.123456789012.corp", "/photos/a", Some("photos"), Some("a")),
             ("store.12345678901.corp", "/photos/a", Some("photos"), Some("a")),
         ] {
-            let address = Address::parse(bucket_in_api_host(without_port(host), &domains), path).expect("UTF-8");
+            let address =
+                BucketAndKey::parse(bucket_in_cell_endpoint_host(without_port(host), &domains), path).expect("UTF-8");
             assert_eq!((address.bucket.as_deref(), address.key.as_deref()), (bucket, key), "{host} {path}");
         }
 
-        assert_eq!(Address::parse(None, "/photos/%ff"), Err(InvalidAddress));
+        assert_eq!(BucketAndKey::parse(None, "/photos/%ff"), Err(InvalidBucketOrKey));
     }
 }

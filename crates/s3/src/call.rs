@@ -1,7 +1,7 @@
 //! Determines which S3 API operation ([`Call`]) a request makes, and looks up its properties in the table of calls. A
 //! *selector* is a query parameter or header that distinguishes calls with the same method and path.
 
-use crate::{Address, Query, messaging::Service};
+use crate::{BucketAndKey, Query, messaging::MessagingService};
 use http::Method;
 
 /// The kind of resource that a call acts on, as determined by its path.
@@ -13,26 +13,26 @@ pub enum ResourceKind {
 }
 
 impl ResourceKind {
-    pub fn from_address(address: &Address) -> Self {
+    pub fn from_bucket_and_key(address: &BucketAndKey) -> Self {
         match address {
-            Address { bucket: None, .. } => Self::Account,
-            Address { key: None, .. } => Self::Bucket,
-            Address { .. } => Self::Object,
+            BucketAndKey { bucket: None, .. } => Self::Account,
+            BucketAndKey { key: None, .. } => Self::Bucket,
+            BucketAndKey { .. } => Self::Object,
         }
     }
 }
 
 /// The class of a call, for limits, fair queueing and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Class {
+pub enum CallClass {
     Read,
     Write,
     List,
     Delete,
 }
 
-impl Class {
-    /// Every class, in the order of [`Class::index`].
+impl CallClass {
+    /// Every class, in the order of [`CallClass::index`].
     pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::List, Self::Delete];
 
     /// The name in metrics and messages.
@@ -45,7 +45,7 @@ impl Class {
         }
     }
 
-    /// Returns the position of the class in [`Class::ALL`].
+    /// Returns the position of the class in [`CallClass::ALL`].
     pub fn index(self) -> usize {
         self as usize
     }
@@ -58,7 +58,7 @@ impl Class {
 
 /// The work that a call causes in the cell, apart from transferring the bytes of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Work {
+pub enum WorkKind {
     /// One record is looked up.
     Lookup,
     /// One page of a listing is read. The value is the name of the query parameter that sets the page size.
@@ -75,7 +75,7 @@ pub enum Work {
 
 /// The body of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Body {
+pub enum BodyKind {
     Nothing,
     /// An XML document, which is read completely before the call starts.
     Document,
@@ -88,9 +88,9 @@ struct Row {
     name: &'static str,
     method: Method,
     resource_kind: ResourceKind,
-    class: Class,
-    work: Work,
-    body: Body,
+    class: CallClass,
+    work: WorkKind,
+    body: BodyKind,
     selectors: &'static [&'static str],
     permission: &'static str,
     is_implemented: bool,
@@ -107,14 +107,14 @@ macro_rules! rows {
         }
 
         static ROWS: [Row; Call::ALL.len()] = {
-            use Work::{Assemble, Commit, DeleteEach, Lookup, Page, Store};
+            use WorkKind::{Assemble, Commit, DeleteEach, Lookup, Page, Store};
             [$(Row {
                 name: stringify!($name),
                 method: Method::$method,
                 resource_kind: ResourceKind::$resource_kind,
-                class: Class::$class,
+                class: CallClass::$class,
                 work: $work,
-                body: Body::$body,
+                body: BodyKind::$body,
                 selectors: &[$($selector),*],
                 permission: $permission,
                 // The names are compared as bytes, because strings cannot be compared in a `static` initializer.
@@ -206,15 +206,15 @@ impl Call {
         self.row().selectors
     }
 
-    pub fn class(self) -> Class {
+    pub fn class(self) -> CallClass {
         self.row().class
     }
 
-    pub fn work(self) -> Work {
+    pub fn work_kind(self) -> WorkKind {
         self.row().work
     }
 
-    pub fn body(self) -> Body {
+    pub fn body_kind(self) -> BodyKind {
         self.row().body
     }
 
@@ -243,15 +243,15 @@ impl Call {
     }
 
     /// Returns whether the call is an IAM or STS action. These have their own format of responses and errors.
-    pub fn is_identity_query(self) -> bool {
+    pub fn is_iam_or_sts(self) -> bool {
         matches!(self, Self::IdentityQuery | Self::IdentityQueryInUrl)
     }
 
     /// Returns the service of an SQS or SNS call. [`crate::messaging_service::find`] selects those calls.
-    pub fn messaging_service(self) -> Option<Service> {
+    pub fn messaging_service(self) -> Option<MessagingService> {
         match self {
-            Self::Sqs | Self::SqsReceive => Some(Service::Sqs),
-            Self::Sns => Some(Service::Sns),
+            Self::Sqs | Self::SqsReceive => Some(MessagingService::Sqs),
+            Self::Sns => Some(MessagingService::Sns),
             _ => None,
         }
     }
@@ -271,9 +271,9 @@ impl Call {
     /// Returns whether requests that are signed for `service` can make this call.
     pub fn belongs_to_service(self, service: &str) -> bool {
         match service {
-            "iam" | "sts" => self.is_identity_query(),
+            "iam" | "sts" => self.is_iam_or_sts(),
             crate::kms::SERVICE => self == Self::KeyManagement,
-            "s3" => !self.is_identity_query() && self != Self::KeyManagement && self.messaging_service().is_none(),
+            "s3" => !self.is_iam_or_sts() && self != Self::KeyManagement && self.messaging_service().is_none(),
             _ => self.messaging_service().is_some_and(|call_service| call_service.name() == service),
         }
     }
@@ -401,14 +401,16 @@ mod tests {
         for call in Call::ALL {
             let class = call.class();
             let name = call.name();
-            let is_mutating_work =
-                matches!(call.work(), Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach);
+            let is_mutating_work = matches!(
+                call.work_kind(),
+                WorkKind::Commit | WorkKind::Store | WorkKind::Assemble | WorkKind::DeleteEach
+            );
             assert_eq!(class.is_mutation(), is_mutating_work, "{name}");
-            assert_eq!(class == Class::List, matches!(call.work(), Work::Page(_)), "{name}");
-            assert_eq!(call.work() == Work::Store, call.body() == Body::Bytes, "{name}");
+            assert_eq!(class == CallClass::List, matches!(call.work_kind(), WorkKind::Page(_)), "{name}");
+            assert_eq!(call.work_kind() == WorkKind::Store, call.body_kind() == BodyKind::Bytes, "{name}");
             assert!(call.permission().contains(':'), "{name}");
         }
 
-        assert!(Class::ALL.iter().enumerate().all(|(index, class)| class.index() == index));
+        assert!(CallClass::ALL.iter().enumerate().all(|(index, class)| class.index() == index));
     }
 }

@@ -1,8 +1,8 @@
 //! The fuzz target for the parsers of request addresses and queries.
 
 use crate::{
-    Address, Call, Query, ResourceKind,
-    address::{bucket_in_api_host, without_port},
+    BucketAndKey, Call, Query, ResourceKind,
+    address::{bucket_in_cell_endpoint_host, without_port},
     messaging,
 };
 use bulkhead_fuzzing::Target;
@@ -21,28 +21,29 @@ fn addresses(input: &[u8]) {
     let path = next_line();
     let query = next_line();
     let domains = ["localhost".to_owned(), "s3.example.com".to_owned()];
-    let host_bucket = bucket_in_api_host(without_port(host), &domains);
-    let Ok(address) = Address::parse(host_bucket, path) else { return };
+    let host_bucket = bucket_in_cell_endpoint_host(without_port(host), &domains);
+    let Ok(address) = BucketAndKey::parse(host_bucket, path) else { return };
 
     if host_bucket.is_none() {
         let encode = |part: &Option<String>| {
             utf8_percent_encode(part.as_deref().unwrap_or_default(), NON_ALPHANUMERIC).to_string()
         };
         let encoded_path = format!("/{}/{}", encode(&address.bucket), encode(&address.key));
-        assert_eq!(Address::parse(None, &encoded_path).as_ref(), Ok(&address), "{encoded_path}");
+        assert_eq!(BucketAndKey::parse(None, &encoded_path).as_ref(), Ok(&address), "{encoded_path}");
     }
 
     let Ok(method) = Method::from_bytes(method.as_bytes()) else { return };
     if let (Ok(uri), Ok(authorization)) = (format!("{path}?{query}").parse(), next_line().parse()) {
         for headers in [HeaderMap::new(), HeaderMap::from_iter([(header::AUTHORIZATION, authorization)])] {
-            let call = messaging::find(&method, &uri, &headers, &Query::parse(query));
+            let call = messaging::find_call(&method, &uri, &headers, &Query::parse(query));
             assert!(call.is_none_or(|call| !call.belongs_to_service("s3")));
-            messaging::is_receive(&uri, &headers, input);
+            messaging::is_sqs_receive(&uri, &headers, input);
         }
     }
 
-    if let Ok(call) = Call::find(&method, ResourceKind::from_address(&address), &Query::parse(query), |_| false) {
-        assert_eq!(call.resource_kind(), ResourceKind::from_address(&address), "{}", call.name());
+    if let Ok(call) = Call::find(&method, ResourceKind::from_bucket_and_key(&address), &Query::parse(query), |_| false)
+    {
+        assert_eq!(call.resource_kind(), ResourceKind::from_bucket_and_key(&address), "{}", call.name());
     }
 }
 

@@ -15,6 +15,6 @@ pub mod query;
 mod table;
 
 pub use actions::Action;
-pub use address::{Address, InvalidAddress};
-pub use call::{Body, Call, Class, ResourceKind, Work};
+pub use address::{BucketAndKey, InvalidBucketOrKey};
+pub use call::{BodyKind, Call, CallClass, ResourceKind, WorkKind};
 pub use query::Query;

@@ -15,12 +15,12 @@ pub const QUERY_ERROR_HEADER: &str = "x-amzn-query-error";
 pub const BODY_BYTES_MAX: usize = (6 * 256 + 64) << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Service {
+pub enum MessagingService {
     Sqs,
     Sns,
 }
 
-impl Service {
+impl MessagingService {
     /// The name in signatures, ARNs and permissions.
     pub fn name(self) -> &'static str {
         match self {
@@ -29,7 +29,7 @@ impl Service {
         }
     }
 
-    pub fn namespace(self) -> &'static str {
+    pub fn xml_namespace(self) -> &'static str {
         match self {
             Self::Sqs => "http://queue.amazonaws.com/doc/2012-11-05/",
             Self::Sns => "http://sns.amazonaws.com/doc/2010-03-31/",
@@ -79,7 +79,7 @@ impl Service {
 
 /// Returns the call if the request is for SQS or SNS. The decision is based on the service name in the signature,
 /// because the path of a queue URL looks like a bucket and a key.
-pub fn find(method: &Method, uri: &Uri, headers: &HeaderMap, query: &Query) -> Option<Call> {
+pub fn find_call(method: &Method, uri: &Uri, headers: &HeaderMap, query: &Query) -> Option<Call> {
     if ![Method::GET, Method::POST].contains(method) {
         return None;
     }
@@ -105,7 +105,7 @@ pub fn json_action(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Whether a request to SQS is [`Call::SqsReceive`].
-pub fn is_receive(uri: &Uri, headers: &HeaderMap, body: &[u8]) -> bool {
+pub fn is_sqs_receive(uri: &Uri, headers: &HeaderMap, body: &[u8]) -> bool {
     const ACTION: &str = "ReceiveMessage";
     let mut fields = crate::query::parameters(uri.query().unwrap_or_default(), body);
     match json_action(headers) {

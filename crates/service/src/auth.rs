@@ -27,7 +27,7 @@ impl Token {
     }
 
     /// The value of the `Authorization` header that presents this token, marked as sensitive.
-    pub fn header(&self) -> HeaderValue {
+    pub fn authorization_header(&self) -> HeaderValue {
         let mut value = HeaderValue::try_from(format!("Bearer {}", self.0)).expect("a token is visible ASCII");
         value.set_sensitive(true);
         value
@@ -39,7 +39,7 @@ impl Token {
     }
 
     /// Whether these headers present this token. Compares in constant time.
-    pub fn is_presented(&self, headers: &HeaderMap) -> bool {
+    pub fn is_presented_in(&self, headers: &HeaderMap) -> bool {
         let presented = headers.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         presented.is_some_and(|presented| constant_time_eq(presented, self.0.as_bytes()))
     }
@@ -66,7 +66,8 @@ pub async fn require_token(
     next: Next,
 ) -> axum::response::Response {
     // Compares every token, so that the timing does not reveal which one nearly matched.
-    let is_authorized = tokens.iter().fold(false, |has_match, token| has_match | token.is_presented(request.headers()));
+    let is_authorized =
+        tokens.iter().fold(false, |has_match, token| has_match | token.is_presented_in(request.headers()));
     if is_authorized { next.run(request).await } else { unauthorized() }
 }
 
@@ -111,6 +112,6 @@ mod tests {
 
     #[test]
     fn token_is_never_printed() {
-        assert!(!format!("{:?} {:?}", token("a"), token("a").header()).contains("aaa"));
+        assert!(!format!("{:?} {:?}", token("a"), token("a").authorization_header()).contains("aaa"));
     }
 }

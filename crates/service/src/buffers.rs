@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Assigns buffer sizes to the connections of a listener or a pool. Cheap to clone; clones share the limit on large
 /// buffers.
 #[derive(Debug, Clone)]
-pub struct Buffers {
+pub struct BufferSizePolicy {
     default_bytes: usize,
     large_permits: Arc<Semaphore>,
 }
@@ -25,10 +25,10 @@ pub(crate) struct Buffer {
     _large_permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Buffers {
+impl BufferSizePolicy {
     /// Gives large buffers to at most [`LARGE_BUFFERS_MAX`] connections at a time, and [`CONNECTION_BUFFER_BYTES`] to
     /// the others.
-    pub fn with_some_large() -> Self {
+    pub fn with_limited_large_buffers() -> Self {
         Self { default_bytes: CONNECTION_BUFFER_BYTES, large_permits: Arc::new(Semaphore::new(LARGE_BUFFERS_MAX)) }
     }
 
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn number_of_large_buffers_is_limited() {
-        let buffers = Buffers::with_some_large();
+        let buffers = BufferSizePolicy::with_limited_large_buffers();
         let mut large_buffers: Vec<Buffer> = (0..LARGE_BUFFERS_MAX).map(|_| buffers.clone().acquire()).collect();
         assert!(large_buffers.iter().all(|buffer| buffer.bytes == LARGE_BUFFER_BYTES));
         assert_eq!(buffers.acquire().bytes, CONNECTION_BUFFER_BYTES);

@@ -12,11 +12,11 @@ const BUILD_ID_SECTION: &str = ".note.gnu.build-id";
 const BUILD_ID_DIGITS: usize = 12;
 
 /// The build of the running program, such as `0.1.0+078f2ff431dd`.
-pub fn current() -> &'static str {
+pub fn current_build() -> &'static str {
     static CURRENT: OnceLock<String> = OnceLock::new();
     // Read `/proc/self/exe` rather than the program's path, because another build may have been installed at that path
     // by now.
-    CURRENT.get_or_init(|| from_program(Path::new("/proc/self/exe")).unwrap_or_else(|_| format_build(&[])))
+    CURRENT.get_or_init(|| build_of_program(Path::new("/proc/self/exe")).unwrap_or_else(|_| format_build(&[])))
 }
 
 /// The marker file, next to a program, which indicates that a rollout may still roll its build back.
@@ -33,7 +33,7 @@ pub fn is_on_trial() -> bool {
 ///
 /// # Errors
 /// Fails if the file cannot be read or is not a program.
-pub fn from_program(program: &Path) -> io::Result<String> {
+pub fn build_of_program(program: &Path) -> io::Result<String> {
     let mut program = ElfStream::<AnyEndian, _>::open_stream(File::open(program)?).map_err(io::Error::other)?;
     let section = program.section_header_by_name(BUILD_ID_SECTION).map_err(io::Error::other)?.copied();
     let Some(section) = section else { return Ok(format_build(&[])) };
@@ -59,7 +59,7 @@ mod tests {
     fn different_build_id_is_a_different_build() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let program_bytes = std::fs::read("/proc/self/exe").expect("this program");
-        let (version, id) = super::current().split_once('+').expect("tests are linked with an id");
+        let (version, id) = super::current_build().split_once('+').expect("tests are linked with an id");
         assert_eq!((version, id.len()), (env!("CARGO_PKG_VERSION"), BUILD_ID_DIGITS));
 
         let id = hex::decode(id).expect("hex digits");
@@ -67,14 +67,16 @@ mod tests {
         let rebuilt = [&program_bytes[..offset], &[!program_bytes[offset]], &program_bytes[offset + 1..]].concat();
         let file = dir.path().join("program");
         std::fs::write(&file, &program_bytes).expect("writable");
-        assert_eq!(from_program(&file).expect("a program"), super::current());
+        assert_eq!(build_of_program(&file).expect("a program"), super::current_build());
         std::fs::write(&file, rebuilt).expect("writable");
-        assert_ne!(from_program(&file).expect("a program"), super::current());
+        assert_ne!(build_of_program(&file).expect("a program"), super::current_build());
     }
 
     #[test]
     fn non_elf_file_is_rejected_and_build_without_id_is_the_version() {
-        assert!(from_program(Path::new("/nowhere")).is_err() && from_program(Path::new("/etc/hostname")).is_err());
+        assert!(
+            build_of_program(Path::new("/nowhere")).is_err() && build_of_program(Path::new("/etc/hostname")).is_err()
+        );
         assert_eq!(format_build(&[]), env!("CARGO_PKG_VERSION"));
     }
 }

@@ -99,7 +99,7 @@ fn remove_if_present(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the file or directory cannot be synced or renamed.
-pub fn publish(temporary: &Path, path: &Path) -> io::Result<()> {
+pub fn sync_and_rename(temporary: &Path, path: &Path) -> io::Result<()> {
     File::open(temporary)?.sync_all()?;
     fs::rename(temporary, path)?;
     sync_parent(path)

@@ -48,7 +48,7 @@ impl Env {
     }
 
     /// Returns an environment for simulations. It uses no other threads, and blocking work takes simulated time.
-    pub fn simulated(clock: Clock, rng: Rng, delay: SimulatedDelay) -> Self {
+    pub fn simulated(clock: Clock, rng: Rng, delay: SimulatedDiskDelay) -> Self {
         Self { clock, rng, tasks: Tasks { blocking: Blocking::Simulated(delay), ..Tasks::default() } }
     }
 }
@@ -61,7 +61,7 @@ pub struct Clock {
     agreed_time: Arc<Mutex<Option<(Timestamp, Instant)>>>,
     /// Whether this node has peers but has not yet agreed on the time with them.
     is_unconfirmed: Arc<AtomicBool>,
-    /// The origin of the timer grid of [`Clock::pause`], which is set at its first use.
+    /// The origin of the timer grid of [`Clock::sleep_coarse`], which is set at its first use.
     grid_origin: Arc<OnceLock<Instant>>,
 }
 
@@ -75,7 +75,7 @@ impl Clock {
         Self { manual_time, agreed_time: Arc::default(), is_unconfirmed: Arc::default(), grid_origin: Arc::default() }
     }
 
-    /// Returns a clock whose wall time stays at `start` until [`Clock::set_wall`] changes it.
+    /// Returns a clock whose wall time stays at `start` until [`Clock::set_wall_time`] changes it.
     pub fn manual(start: Timestamp) -> Self {
         Self::new(Some(Arc::new(Mutex::new(start))))
     }
@@ -89,7 +89,7 @@ impl Clock {
     /// Sleeps between two rounds of periodic work. The end of the sleep is rounded to the nearest multiple of
     /// [`TIMER_GRID`], so that periodic tasks wake up together: waking a thread costs more than most of their work. A
     /// duration shorter than [`TIMER_GRID`] is not rounded.
-    pub fn pause(&self, duration: Duration) -> Sleep {
+    pub fn sleep_coarse(&self, duration: Duration) -> Sleep {
         let now = self.now();
         if duration < TIMER_GRID {
             return sleep_until(now + duration);
@@ -102,7 +102,7 @@ impl Clock {
 
     /// Returns the wall time, for timestamps. This is the agreed time, advanced by the monotonic clock, or the
     /// machine's clock if no time was agreed. It may jump.
-    pub fn wall(&self) -> Timestamp {
+    pub fn wall_time(&self) -> Timestamp {
         let agreed_time = *self.agreed_time.lock();
         match agreed_time {
             Some((time, set_at)) => time.plus(self.now().saturating_duration_since(set_at)),
@@ -133,13 +133,13 @@ impl Clock {
             Some(manual_time) => *manual_time.lock(),
             None => {
                 let system_time: Timestamp = std::time::SystemTime::now().into();
-                Timestamp(system_time.0.saturating_add_signed(crate::faults::injected().clock_offset_ms()))
+                Timestamp(system_time.0.saturating_add_signed(crate::faults::injected_faults().clock_offset_ms()))
             }
         }
     }
 
     /// Moves a manual wall clock, forwards or back. Does nothing to the machine's clock.
-    pub fn set_wall(&self, to: Timestamp) {
+    pub fn set_wall_time(&self, to: Timestamp) {
         if let Some(manual_time) = &self.manual_time {
             *manual_time.lock() = to;
         }
@@ -193,12 +193,12 @@ impl Rng {
 
 /// The disk latency in a simulation. Cheap to clone; clones share the setting.
 #[derive(Debug, Clone)]
-pub struct SimulatedDelay {
+pub struct SimulatedDiskDelay {
     rng: Rng,
     max_delay: Arc<Mutex<Duration>>,
 }
 
-impl SimulatedDelay {
+impl SimulatedDiskDelay {
     /// Creates a delay of up to `max_delay` for each blocking operation.
     pub fn new(rng: Rng, max_delay: Duration) -> Self {
         Self { rng, max_delay: Arc::new(Mutex::new(max_delay)) }
@@ -223,7 +223,7 @@ enum Blocking {
     #[default]
     Threads,
     /// In the calling task, after a simulated delay. Threads would finish in a different order in every run.
-    Simulated(SimulatedDelay),
+    Simulated(SimulatedDiskDelay),
 }
 
 /// Blocking work with its type and that of its result erased.
@@ -268,7 +268,7 @@ impl Tasks {
     ///
     /// # Errors
     /// Fails if the work panics, or the process is stopping.
-    pub async fn blocking<T, F>(&self, work: F) -> Result<T, BlockingError>
+    pub async fn run_blocking_work<T, F>(&self, work: F) -> Result<T, BlockingError>
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
@@ -305,7 +305,7 @@ impl Tasks {
 
     /// Returns the disk delay of a simulation, or `None` outside of one. In a simulation, components with a thread of
     /// their own run as tasks instead.
-    pub fn simulated(&self) -> Option<&SimulatedDelay> {
+    pub fn simulated_disk_delay(&self) -> Option<&SimulatedDiskDelay> {
         match &self.blocking {
             Blocking::Threads => None,
             Blocking::Simulated(delay) => Some(delay),
@@ -313,13 +313,13 @@ impl Tasks {
     }
 
     /// Returns a token that is cancelled when the process is asked to stop. Long-running work should select on it.
-    pub fn stopping(&self) -> CancellationToken {
+    pub fn stop_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
     /// Returns a token that is cancelled before the stop token, when the servers begin to drain. Long-polling requests
     /// end at that point.
-    pub fn draining(&self) -> CancellationToken {
+    pub fn drain_token(&self) -> CancellationToken {
         self.drain.clone()
     }
 
@@ -345,18 +345,18 @@ mod tests {
     #[test]
     fn manual_clock_moves_only_when_set() {
         let clock = Clock::manual(Timestamp(5));
-        assert_eq!(clock.wall(), Timestamp(5));
-        clock.set_wall(Timestamp(3));
-        assert_eq!(clock.wall(), Timestamp(3));
+        assert_eq!(clock.wall_time(), Timestamp(5));
+        clock.set_wall_time(Timestamp(3));
+        assert_eq!(clock.wall_time(), Timestamp(3));
     }
 
     #[test]
     fn agreed_time_advances_regardless_of_machine_clock() {
         let clock = Clock::manual(Timestamp(5));
         clock.set_agreed_time(Timestamp(1_000_000));
-        clock.set_wall(Timestamp(7));
+        clock.set_wall_time(Timestamp(7));
         assert_eq!(clock.machine_time(), Timestamp(7));
-        assert!((1_000_000..1_060_000).contains(&clock.wall().0), "{:?}", clock.wall());
+        assert!((1_000_000..1_060_000).contains(&clock.wall_time().0), "{:?}", clock.wall_time());
     }
 
     #[test]
@@ -378,7 +378,7 @@ mod tests {
             [(0, 1_000, 1_000), (30, 1_000, 1_000), (400, 500, 1_000), (0, 250, 750), (0, 20, 450)]
         {
             tokio::time::advance(ms(advance_ms)).await;
-            assert_eq!(clock.clone().pause(ms(pause_ms)).deadline() - origin, ms(expected_end_ms));
+            assert_eq!(clock.clone().sleep_coarse(ms(pause_ms)).deadline() - origin, ms(expected_end_ms));
         }
     }
 
@@ -392,11 +392,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn simulated_blocking_work_takes_time_and_uses_no_thread() {
         let rng = Rng::from_seed(1);
-        let env =
-            Env::simulated(Clock::manual(Timestamp(5)), rng.clone(), SimulatedDelay::new(rng, Duration::from_secs(9)));
+        let env = Env::simulated(
+            Clock::manual(Timestamp(5)),
+            rng.clone(),
+            SimulatedDiskDelay::new(rng, Duration::from_secs(9)),
+        );
         let started_at = env.clock.now();
         let caller_thread = std::thread::current().id();
-        let work_thread = env.tasks.blocking(move || std::thread::current().id()).await.expect("done");
+        let work_thread = env.tasks.run_blocking_work(move || std::thread::current().id()).await.expect("done");
         assert_eq!(work_thread, caller_thread);
         assert!(env.clock.now() > started_at, "simulated time did not advance");
     }
@@ -422,7 +425,7 @@ mod tests {
     #[tokio::test]
     async fn shutdown_waits_for_work_that_observes_the_token() {
         let tasks = Tasks::default();
-        let stopping = tasks.stopping();
+        let stopping = tasks.stop_token();
         tasks.spawn("heeds", async move { stopping.cancelled().await });
         assert!(tasks.shutdown(Duration::from_secs(5)).await);
     }

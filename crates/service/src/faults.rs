@@ -25,7 +25,7 @@ pub struct Faults {
 static FAULTS: Faults = Faults::none();
 
 /// The faults of this process.
-pub fn injected() -> &'static Faults {
+pub fn injected_faults() -> &'static Faults {
     &FAULTS
 }
 

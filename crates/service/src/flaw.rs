@@ -69,7 +69,7 @@ pub fn arm(is_allowed: bool) -> Result<(), FlawError> {
             Some(_) | None => return Err(FlawError(text.to_string())),
         };
 
-        if build == build::current() {
+        if build == build::current_build() {
             ACTIVE_FLAW.get_or_init(|| flaw);
         }
     }

@@ -29,8 +29,8 @@ pub trait Job: Send + 'static {
     fn step(&mut self) -> impl Future<Output = Result<Duration, Self::Error>> + Send;
 
     /// Returns the job's current activity and progress. Called after each step.
-    fn progress(&self) -> Progress {
-        Progress::default()
+    fn progress(&self) -> JobProgress {
+        JobProgress::default()
     }
 
     /// Returns a notification that ends the pause early. A notification that arrives during a step ends the following
@@ -47,12 +47,12 @@ pub trait Job: Send + 'static {
 
 /// A job's current activity and its progress counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct JobProgress {
     pub activity: String,
     pub counts: Vec<(&'static str, u64)>,
 }
 
-impl<const N: usize> From<[(&'static str, u64); N]> for Progress {
+impl<const N: usize> From<[(&'static str, u64); N]> for JobProgress {
     fn from(counts: [(&'static str, u64); N]) -> Self {
         Self { activity: String::new(), counts: counts.into() }
     }
@@ -60,13 +60,13 @@ impl<const N: usize> From<[(&'static str, u64); N]> for Progress {
 
 /// Starts jobs and tracks their status. Cheap to clone.
 #[derive(Clone)]
-pub struct Runner {
+pub struct JobRunner {
     is_busy: Arc<dyn Fn() -> bool + Send + Sync>,
     env: Env,
     jobs: Arc<Mutex<BTreeMap<&'static str, JobStatus>>>,
 }
 
-impl Runner {
+impl JobRunner {
     pub fn new(env: Env) -> Self {
         Self { is_busy: Arc::new(|| false), env, jobs: Arc::default() }
     }
@@ -84,16 +84,16 @@ impl Runner {
             state: JobState::Waiting,
             activity: String::new(),
             progress: BTreeMap::new(),
-            last_step: None,
+            last_step_at: None,
             last_step_ms: None,
-            next_step: None,
-            failures: 0,
+            next_step_at: None,
+            consecutive_failures: 0,
             last_error: None,
         };
 
         self.jobs.lock().insert(J::NAME, status);
         let this = self.clone();
-        let stopping = self.env.tasks.stopping();
+        let stopping = self.env.tasks.stop_token();
         self.env.tasks.spawn(J::NAME, async move {
             stopping.run_until_cancelled(this.run_job(job)).await;
         });
@@ -112,7 +112,7 @@ impl Runner {
             let pause = self.step(&mut job).await;
             tokio::select! {
                 biased;
-                () = self.env.clock.pause(pause) => {}
+                () = self.env.clock.sleep_coarse(pause) => {}
                 Some(()) = notified => {}
             }
         }
@@ -124,24 +124,24 @@ impl Runner {
         let started_at = self.env.clock.now();
         self.update_status(J::NAME, |status| {
             status.state = JobState::Working;
-            status.last_step = Some(clock.wall());
-            status.next_step = None;
+            status.last_step_at = Some(clock.wall_time());
+            status.next_step_at = None;
         });
 
         let outcome = job.step().await;
         let elapsed = clock.now().saturating_duration_since(started_at);
         let pause = match outcome {
             Ok(pause) => {
-                self.update_status(J::NAME, |status| status.failures = 0);
+                self.update_status(J::NAME, |status| status.consecutive_failures = 0);
                 if J::YIELDS_TO_TRAFFIC && (self.is_busy)() { pause.max(elapsed) } else { pause }
             }
             Err(error) => self.record_failure(J::NAME, &error).min(J::RETRY_MAX),
         };
 
-        let Progress { activity, counts } = job.progress();
+        let JobProgress { activity, counts } = job.progress();
         self.update_status(J::NAME, |status| {
             status.state = JobState::Waiting;
-            status.next_step = Some(clock.wall().plus(pause));
+            status.next_step_at = Some(clock.wall_time().plus(pause));
             status.last_step_ms = u64::try_from(elapsed.as_millis()).ok();
             status.activity = activity;
             status.progress = counts.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
@@ -152,12 +152,12 @@ impl Runner {
 
     /// Records a failure. Returns the pause before the next attempt.
     fn record_failure(&self, job: &'static str, error: &dyn Display) -> Duration {
-        let now = self.env.clock.wall();
+        let now = self.env.clock.wall_time();
         let reason = error.to_string();
         let failures = self.update_status(job, |status| {
-            status.failures = status.failures.saturating_add(1);
+            status.consecutive_failures = status.consecutive_failures.saturating_add(1);
             status.last_error = Some(JobFailure { at: now, reason: reason.clone() });
-            status.failures
+            status.consecutive_failures
         });
 
         metrics::counter!("bulkhead_job_failures_total", "job" => job).increment(1);
@@ -185,20 +185,20 @@ fn backoff(failures: u32, env: &Env) -> Duration {
 
 /// Marks a job as ended when its task exits, whether at shutdown, on completion or because of a panic.
 struct ExitGuard<'r> {
-    runner: &'r Runner,
+    runner: &'r JobRunner,
     job: &'static str,
 }
 
 impl Drop for ExitGuard<'_> {
     fn drop(&mut self) {
-        let now = self.runner.env.clock.wall();
+        let now = self.runner.env.clock.wall_time();
         self.runner.update_status(self.job, |status| {
             status.state = JobState::Ended;
-            status.next_step = None;
+            status.next_step_at = None;
             if std::thread::panicking() {
                 let reason =
                     "the job panicked; check the node's log, then restart the node to resume the job".to_owned();
-                status.failures = status.failures.saturating_add(1);
+                status.consecutive_failures = status.consecutive_failures.saturating_add(1);
                 status.last_error = Some(JobFailure { at: now, reason });
             }
         });
@@ -233,16 +233,16 @@ mod tests {
             }
         }
 
-        fn progress(&self) -> Progress {
+        fn progress(&self) -> JobProgress {
             [("left", self.0.len() as u64)].into()
         }
     }
 
-    fn runner() -> Runner {
-        Runner::new(Env::for_tests(1))
+    fn runner() -> JobRunner {
+        JobRunner::new(Env::for_tests(1))
     }
 
-    fn only_job_status(runner: &Runner) -> JobStatus {
+    fn only_job_status(runner: &JobRunner) -> JobStatus {
         runner.list().pop().expect("a job was started")
     }
 
@@ -255,19 +255,22 @@ mod tests {
 
         let status = only_job_status(&runner);
         let reason = status.last_error.as_ref().map(|error| error.reason.as_str());
-        assert_eq!((status.state, status.failures, reason), (JobState::Waiting, 1, Some("the disk is gone")));
+        assert_eq!(
+            (status.state, status.consecutive_failures, reason),
+            (JobState::Waiting, 1, Some("the disk is gone"))
+        );
         assert_eq!(status.progress, [("left".to_owned(), 1)].into());
         sleep(JOB_RETRY_DELAY_MAX).await;
 
         let status_after_retry = only_job_status(&runner);
         assert_eq!(
-            (status_after_retry.state, status_after_retry.failures, status_after_retry.last_error),
+            (status_after_retry.state, status_after_retry.consecutive_failures, status_after_retry.last_error),
             (JobState::Waiting, 0, status.last_error)
         );
 
         assert_eq!(
-            status_after_retry.next_step,
-            status_after_retry.last_step.map(|started_at| started_at.plus(minute))
+            status_after_retry.next_step_at,
+            status_after_retry.last_step_at.map(|started_at| started_at.plus(minute))
         );
     }
 
@@ -277,7 +280,7 @@ mod tests {
         runner.start(ScriptedJob([ScriptedStep::Panic].into()));
         tokio::task::yield_now().await;
         let status = only_job_status(&runner);
-        assert_eq!((status.state, status.failures), (JobState::Ended, 1));
+        assert_eq!((status.state, status.consecutive_failures), (JobState::Ended, 1));
         assert!(status.last_error.is_some_and(|error| error.reason.contains("panicked")));
     }
 

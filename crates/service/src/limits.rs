@@ -8,11 +8,11 @@ pub const CONNECTIONS_MAX: usize = 4096;
 pub const LISTEN_BACKLOG: u32 = 4096;
 /// The maximum size of a request line and its headers. S3 allows 8 KiB of headers; presigned URLs and proxies need
 /// more.
-pub const HEAD_BYTES_MAX: usize = 32 << 10;
+pub const REQUEST_HEAD_BYTES_MAX: usize = 32 << 10;
 /// The buffer size of a connection in each direction. A buffer never shrinks, so clients can make a server hold this
 /// much for every connection.
 pub const CONNECTION_BUFFER_BYTES: usize = 64 << 10;
-const _: () = assert!(HEAD_BYTES_MAX * 2 <= CONNECTION_BUFFER_BYTES);
+const _: () = assert!(REQUEST_HEAD_BYTES_MAX * 2 <= CONNECTION_BUFFER_BYTES);
 /// The size of a large connection buffer, and the number of connections per listener or pool that can have one at a
 /// time.
 pub const LARGE_BUFFER_BYTES: usize = 256 << 10;
@@ -39,8 +39,8 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum time without progress while waiting for a request body, or for the client to read a response.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Replaces [`STALL_TIMEOUT`] for a response that is [`Pausable`](crate::http::Pausable).
-pub const PAUSE_TIMEOUT: Duration = Duration::from_hours(1);
+/// Replaces [`STALL_TIMEOUT`] for a response that is [`AllowReadPauses`](crate::http::AllowReadPauses).
+pub const READ_PAUSE_TIMEOUT: Duration = Duration::from_hours(1);
 /// The minimum transfer rate in each direction, measured over the time spent waiting for the client. Slower clients are
 /// disconnected after [`SLOW_CLIENT_GRACE`]. 1 KiB/s is a tenth of the rate of the slowest links, and bounds how long a
 /// client holds resources per byte.
@@ -94,7 +94,7 @@ pub const POOL_CONSECUTIVE_POLLS_MAX: usize = 4;
 /// instead.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// The largest error response that is read to obtain its reason.
-pub const REJECTION_BYTES_MAX: usize = 64 << 10;
+pub const ERROR_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// The maximum memory that is reserved up front for the declared length of a response. Growing the buffer instead would
 /// copy its bytes again.
 pub const RESPONSE_RESERVE_BYTES_MAX: u64 = 8 << 20;

@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 ///
 /// # Errors
 /// Fails if the system rejects the new limit.
-pub fn raise() -> std::io::Result<()> {
+pub fn raise_open_file_limit() -> std::io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
@@ -36,7 +36,7 @@ mod tests {
         // Lowers the limit by only one, so that other tests in this process are not affected.
         let current = Some(hard_limit.map_or(1 << 20, |hard_limit| hard_limit - 1));
         setrlimit(Resource::Nofile, Rlimit { current, maximum: hard_limit }).expect("lowered");
-        raise().expect("raised");
+        raise_open_file_limit().expect("raised");
         assert_eq!(getrlimit(Resource::Nofile).current, hard_limit);
     }
 }

@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Prints the reason why a program failed, on one line, and returns its exit code. An error returned from `main` would
 /// be followed by a backtrace, which would push the message out of the last lines of a log.
-pub fn exit_code<E: Display>(program: &str, outcome: Result<(), E>) -> ExitCode {
+pub fn report_exit<E: Display>(program: &str, outcome: Result<(), E>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -36,7 +36,7 @@ pub async fn wait_for_signal() -> std::io::Result<()> {
 
 /// Drains the servers one after the other, then stops all tasks. Returns whether the tasks finished within `timeout`.
 pub async fn drain(env: &Env, servers: Vec<ServerHandle>, timeout: Duration) -> bool {
-    env.tasks.draining().cancel();
+    env.tasks.drain_token().cancel();
     for server in servers {
         server.stop().await;
     }

@@ -4,7 +4,7 @@
 //! belong to that simulated machine. Production code never enters one.
 
 use crate::{
-    client::{Dial, DialedStream},
+    client::{DialedStream, Dialer},
     env::Clock,
 };
 use futures::future::BoxFuture;
@@ -14,7 +14,7 @@ use std::{cell::RefCell, net::SocketAddr, sync::Arc};
 pub type Acceptor = Arc<dyn Fn(Box<dyn DialedStream>, SocketAddr) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The network and the clock of a simulated machine.
-pub trait Machine: Dial {
+pub trait Machine: Dialer {
     fn listen(&self, address: SocketAddr, acceptor: Acceptor);
 
     fn clock(&self) -> Clock;

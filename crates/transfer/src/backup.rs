@@ -2,8 +2,8 @@
 //! (an opaque batch of index rows), plus a catalogue of objects that can be read without knowing the index format.
 
 use crate::{
-    call::{AccountDigests, Blob, ExportedPage, Receipt, default_if_missing},
-    ticket::SealedKey,
+    call::{AccountDigests, Blob, ExportedPage, ImportReceipt, default_if_missing},
+    ticket::SealedBackupKey,
 };
 use bulkhead_model::{ClaimId, Timestamp};
 use bytes::Bytes;
@@ -39,7 +39,8 @@ pub struct BackupPage {
     #[serde(rename = "proof")]
     pub digests: Option<AccountDigests>,
     /// The bodies of inline objects, each with the blob id under which it was encrypted.
-    pub bodies: Vec<(u128, Bytes)>,
+    #[serde(rename = "bodies")]
+    pub inline_bodies: Vec<(u128, Bytes)>,
     /// All blobs that the page references.
     pub blobs: Vec<Blob>,
     pub catalogue: Catalogue,
@@ -71,9 +72,11 @@ pub struct CatalogueObject {
     pub size: u64,
     pub modified: Timestamp,
     pub etag: String,
-    pub key: ObjectEncryptionKey,
+    #[serde(rename = "key")]
+    pub encryption_key: ObjectEncryptionKey,
     /// If the object is stored inline, the blob id under which its body was encrypted.
-    pub body: Option<String>,
+    #[serde(rename = "body")]
+    pub inline_blob_id: Option<String>,
     pub blobs: Vec<CatalogueBlob>,
     /// The object's record from the cell's index, with its headers and tags.
     pub record: String,
@@ -101,7 +104,8 @@ pub enum ObjectEncryptionKey {
 pub struct CatalogueBlob {
     pub id: String,
     /// The id under which it was encrypted.
-    pub origin: String,
+    #[serde(rename = "origin")]
+    pub origin_id: String,
     pub len: u64,
     pub chunk_bytes: u32,
 }
@@ -112,34 +116,37 @@ pub struct RestoreObject {
     pub bucket: String,
     pub key: String,
     pub object: CatalogueObject,
-    pub body: Option<Bytes>,
+    #[serde(rename = "body")]
+    pub inline_body: Option<Bytes>,
     /// The start of the restore. A key that was written or deleted since then is not changed.
     #[serde(rename = "began")]
     pub started_at: Timestamp,
-    /// The `next` value of the previous [`ObjectRestore::Intact`] response, or 0. Only cells interpret it.
+    /// The `next` value of the previous [`RestoreObjectOutcome::Intact`] response, or 0. Only cells interpret it.
     #[serde(rename = "verified")]
     pub verify_cursor: u64,
-    /// Decrypts [`CatalogueObject::key`] if the account has lost its own key. This must remain the last field, because
-    /// older builds neither send nor read it.
+    /// Decrypts [`CatalogueObject::encryption_key`] if the account has lost its own key. This must remain the last
+    /// field, because older builds neither send nor read it.
     #[serde(deserialize_with = "default_if_missing")]
-    pub secrets: Option<SealedKey>,
+    #[serde(rename = "secrets")]
+    pub sealed_backup_key: Option<SealedBackupKey>,
 }
 
 /// Calls that restore objects with their retention periods and legal holds. They are separate calls because an older
 /// build would ignore an additional field in [`RestoreObject`] and silently drop the locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LockCall {
+pub enum ObjectLockCall {
     /// Fails unless the cell can restore locks into this bucket.
     Check { bucket: String },
-    /// Returns [`ObjectRestore`]. An existing object counts as intact only if its locks cover those in the backup.
+    /// Returns [`RestoreObjectOutcome`]. An existing object counts as intact only if its locks cover those in the
+    /// backup.
     Restore(Box<RestoreObject>),
 }
 
 /// The response to [`RestoreObject`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ObjectRestore {
+pub enum RestoreObjectOutcome {
     /// The object is being stored.
-    Storing(Receipt),
+    Storing(ImportReceipt),
     /// The cell has verified another `bytes` bytes of the object that it already has. If `next` is set, the caller
     /// repeats the call with that value. Otherwise the current object is readable and has the same ETag, headers and
     /// tags.
@@ -149,11 +156,11 @@ pub enum ObjectRestore {
 }
 
 /// Formats a blob id as it is stored in backups.
-pub fn hex_id(id: u128) -> String {
+pub fn format_blob_id(id: u128) -> String {
     format!("{id:032x}")
 }
 
-pub fn parse_id(text: &str) -> Option<u128> {
+pub fn parse_blob_id(text: &str) -> Option<u128> {
     u128::from_str_radix(text, 16).ok()
 }
 

@@ -1,12 +1,12 @@
 //! Calls that pipeline the transfer of an account between cells. Each carries several consecutive pages (opaque batches
 //! of index rows), and their chunks can be stored before the preceding pages are imported.
 
-use crate::call::{Blob, ExportedPage, Receipt};
+use crate::call::{Blob, ExportedPage, ImportReceipt};
 use bulkhead_model::Epoch;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Returns the [`Batch`] after `position`.
+/// Returns the [`PageBatch`] after `position`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPages {
     #[serde(rename = "follower")]
@@ -17,11 +17,12 @@ pub struct ExportPages {
     pub committed_position: Bytes,
     pub pages_max: u32,
     /// No further page is added to the batch once its blobs reach this size.
-    pub blob_bytes: u64,
+    #[serde(rename = "blob_bytes")]
+    pub blob_bytes_max: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
+pub struct PageBatch {
     /// Never empty.
     pub pages: Vec<ExportedPage>,
     pub has_blobs: bool,
@@ -54,7 +55,8 @@ pub struct StagedBlobs {
 pub struct ImportPages {
     #[serde(rename = "began")]
     pub start_epoch: Epoch,
-    pub step: u64,
+    #[serde(rename = "step")]
+    pub expected_import_step: u64,
     pub position: Bytes,
     pub pages: Vec<Bytes>,
     /// The [`StagedBlobs::import_id`] under which chunks were sent in advance. The node requests any blob that was not
@@ -68,5 +70,5 @@ pub struct ImportedPages {
     /// The number of pages that the node accepted, or 0 if the copy is at another position.
     pub count: usize,
     /// The last accepted page may still need chunks.
-    pub receipt: Receipt,
+    pub receipt: ImportReceipt,
 }

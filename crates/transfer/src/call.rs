@@ -8,13 +8,13 @@
 //! types.
 
 use crate::{
-    Order, Presence,
+    AccountPresence, PresenceOrder,
     backup::{BackupKey, CatalogueObject},
     discard::DiscardProof,
     limits::{CONCURRENT_CHUNK_BYTES, CONCURRENT_CHUNKS},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::HeldAccount, error_text::UNDECODABLE,
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::StoredAccount, error_text::UNDECODABLE,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -37,10 +37,10 @@ pub fn feed_consumer_cell(feed_consumer: &str) -> Option<CellId> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// Returns [`Status`].
+    /// Returns [`AccountStatus`].
     Status,
-    /// Changes the account's [`Presence`], its state in this cell. Returns [`Status`].
-    Order(Order, OrderParams),
+    /// Changes the account's [`AccountPresence`], its state in this cell. Returns [`AccountStatus`].
+    Order(PresenceOrder, OrderParams),
     /// Starts retaining the account's change feed for a consumer, unless it is already retained.
     Follow {
         #[serde(rename = "follower")]
@@ -59,7 +59,7 @@ pub enum Call {
         feed_consumer: String,
         position: Bytes,
     },
-    /// Returns [`Receipt`].
+    /// Returns [`ImportReceipt`].
     Import {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -72,7 +72,7 @@ pub enum Call {
         index: u32,
         len: u32,
     },
-    /// Stores a chunk of the blob at index `blob` in a [`Receipt::NeedsChunks`] that this node returned.
+    /// Stores a chunk of the blob at index `blob` in a [`ImportReceipt::NeedsChunks`] that this node returned.
     WriteChunk {
         #[serde(rename = "import")]
         import_id: u64,
@@ -80,7 +80,7 @@ pub enum Call {
         index: u32,
         chunk: Chunk,
     },
-    /// Imports the page whose chunks were written to this node. Returns [`Status`].
+    /// Imports the page whose chunks were written to this node. Returns [`AccountStatus`].
     Commit {
         #[serde(rename = "import")]
         import_id: u64,
@@ -111,7 +111,7 @@ pub enum Call {
         #[serde(rename = "follower")]
         feed_consumer: String,
     },
-    /// Deletes the copy if it is at this step. A new copy may start at the same epoch. Returns [`Status`].
+    /// Deletes the copy if it is at this step. A new copy may start at the same epoch. Returns [`AccountStatus`].
     #[serde(rename = "Forget")]
     ResetCopy {
         step: u64,
@@ -123,16 +123,16 @@ pub enum Call {
         feed_consumer: String,
         position: Bytes,
     },
-    /// Returns [`Lag`].
+    /// Returns [`CopyLag`].
     Lag {
         position: Bytes,
     },
     /// Tests that the cell accepts writes: stores a chunk that nothing references, and reads it back. Returns
     /// [`Chunk`].
     Canary(Chunk),
-    /// Returns [`Holdings`].
+    /// Returns [`CellInventory`].
     Holdings,
-    /// Deletes buckets and access keys from a copy. Returns [`Status`].
+    /// Deletes buckets and access keys from a copy. Returns [`AccountStatus`].
     Drop {
         buckets: Vec<String>,
         keys: Vec<AccessKeyId>,
@@ -163,7 +163,7 @@ pub enum Call {
         key: BackupKey,
     },
     /// Makes an object from a backup the current version, unless its key was written at `restore_started_at` or later.
-    /// Returns [`Receipt`].
+    /// Returns [`ImportReceipt`].
     #[serde(rename = "PutBack")]
     LegacyRestoreObject {
         bucket: String,
@@ -176,16 +176,16 @@ pub enum Call {
     /// Pins the region in the ARNs of the account's KMS keys, so that a move does not change them. `Pin` also does
     /// this.
     KeepRegion,
-    /// Returns the account's non-empty [`crate::replication::Queue`]s. For [`AccountId::PROBE`], and in older builds,
-    /// returns those of all accounts.
+    /// Returns the account's non-empty [`crate::replication::ReplicationQueue`]s. For [`AccountId::PROBE`], and in
+    /// older builds, returns those of all accounts.
     Queues,
     /// Returns the next versions in a queue, each as a [`crate::replication::QueuedVersion`].
     #[serde(rename = "Queued")]
     ReadQueue {
-        queue: crate::replication::Queue,
+        queue: crate::replication::ReplicationQueue,
         after: Bytes,
     },
-    /// Stores a replica. Returns [`Receipt`].
+    /// Stores a replica. Returns [`ImportReceipt`].
     Deliver {
         replica: Bytes,
     },
@@ -197,8 +197,8 @@ pub enum Call {
     /// Transfers the account's undo log.
     Undo(crate::undo::UndoCall),
     Damage(crate::damage::DamageCall),
-    /// The `Activate` order for a copy that may be missing changes. See [`crate::CellClient::activate_outdated`].
-    /// Returns [`Status`].
+    /// The `Activate` order for a copy that may be missing changes. See [`crate::CellClient::activate_outdated_copy`].
+    /// Returns [`AccountStatus`].
     ActivateOutdated {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -206,13 +206,13 @@ pub enum Call {
         #[serde(rename = "terms")]
         params: OrderParams,
     },
-    /// Replaces `LegacyRestoreObject`. Returns [`crate::backup::ObjectRestore`].
+    /// Replaces `LegacyRestoreObject`. Returns [`crate::backup::RestoreObjectOutcome`].
     RestoreObject(Box<crate::backup::RestoreObject>),
-    /// Like `Order`, with the proof that is required to delete a copy. From index format 14 on, `Order` and `ResetCopy`
-    /// delete only copies that are incomplete or were restored from a backup.
+    /// Like `PresenceOrder`, with the proof that is required to delete a copy. From index format 14 on, `PresenceOrder`
+    /// and `ResetCopy` delete only copies that are incomplete or were restored from a backup.
     #[serde(rename = "ProvenOrder")]
     OrderWithProof {
-        order: Order,
+        order: PresenceOrder,
         #[serde(rename = "terms")]
         params: OrderParams,
         proof: DiscardProof,
@@ -226,7 +226,7 @@ pub enum Call {
     /// Returns false if the cell has a copy that cannot be deleted with [`DiscardProof::Provisional`].
     IsProvisional,
     /// Stores, lists, merges or reads versions that were not sent to the standby before a failover.
-    Rescue(crate::unsent_writes::Call),
+    Rescue(crate::unsent_writes::UnsentWriteCall),
     /// Replaces `ReadChunk` for a [flattened](Blob::FIRST_FLATTENED_ID) blob of a replica. Returns [`Chunk`].
     ReadFlattened {
         replica: Bytes,
@@ -244,7 +244,7 @@ pub enum Call {
         position: Bytes,
         #[serde(rename = "stored")]
         committed_position: Bytes,
-        key: crate::ticket::SealedKey,
+        key: crate::ticket::SealedBackupKey,
     },
     /// Like `Restore`, with a key that the caller cannot decrypt.
     RestoreSealed {
@@ -255,18 +255,18 @@ pub enum Call {
         bodies: Vec<(u128, Bytes)>,
         #[serde(rename = "lost")]
         lost_blobs: Vec<u128>,
-        key: crate::ticket::SealedKey,
+        key: crate::ticket::SealedBackupKey,
     },
     ExportPages(crate::batch::ExportPages),
     Stage(crate::batch::StagePages),
     ImportPages(crate::batch::ImportPages),
     /// Starts a new [series](crate::series) of steps if the cell has this copy, so that imports from earlier jobs are
-    /// rejected. Returns [`Status`].
+    /// rejected. Returns [`AccountStatus`].
     BeginSeries {
         #[serde(rename = "began")]
         start_epoch: Epoch,
     },
-    /// Returns the next [`crate::replication::Sources`] of the cell, or none at the end.
+    /// Returns the next [`crate::replication::ReplicationSources`] of the cell, or none at the end.
     ReplicationSources {
         after: Option<AccountId>,
     },
@@ -278,7 +278,7 @@ pub enum Call {
         #[serde(rename = "terms")]
         params: OrderParams,
     },
-    Locks(crate::backup::LockCall),
+    Locks(crate::backup::ObjectLockCall),
 }
 
 impl Call {
@@ -344,17 +344,18 @@ impl Call {
 
 /// How far a copy is behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lag {
+pub struct CopyLag {
     /// The number of feed entries that the copy is missing.
     pub changes: u64,
     /// The time of the oldest missing entry.
-    pub oldest: Option<Timestamp>,
+    #[serde(rename = "oldest")]
+    pub oldest_change_at: Option<Timestamp>,
 }
 
 /// The records of an account or copy that the control plane's directory also stores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holdings {
-    pub account: HeldAccount,
+pub struct CellInventory {
+    pub account: StoredAccount,
     pub buckets: Vec<(String, ClaimId)>,
 }
 
@@ -365,7 +366,7 @@ pub struct UnsentChanges {
     pub next: Option<Bytes>,
 }
 
-/// The parameters of an [`Order`]. They are written to the Raft logs of cells, so the format is frozen.
+/// The parameters of an [`PresenceOrder`]. They are written to the Raft logs of cells, so the format is frozen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderParams {
     /// For `Prepare`: the name under which the source cell will consume the target's change feed, to keep its copy up
@@ -383,10 +384,11 @@ pub struct OrderParams {
 
 /// The state of an account in one cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
-    pub presence: Presence,
+pub struct AccountStatus {
+    pub presence: AccountPresence,
     /// The copy's import step, which increases with each imported page.
-    pub step: u64,
+    #[serde(rename = "step")]
+    pub import_step: u64,
     /// The copy's position. Opaque outside cells.
     pub position: Bytes,
     /// The next entry of the source's change feed that the copy needs. `None` before the copy's first page.
@@ -415,9 +417,9 @@ pub struct ExportedPage {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Receipt {
+pub enum ImportReceipt {
     /// The page or object was stored, or another page was already imported for this step.
-    Imported(Status),
+    Imported(AccountStatus),
     /// The node waits for the chunks of these blobs, and then for [`Call::Commit`].
     #[serde(rename = "Needs")]
     NeedsChunks {
@@ -479,7 +481,7 @@ impl Chunk {
 pub struct AccountDigests {
     /// Backups store this field under its old name, so the serialized name must not change.
     #[serde(rename = "standing")]
-    pub presence: Presence,
+    pub presence: AccountPresence,
     /// The digest of everything but buckets.
     pub account: Digest,
     pub buckets: BTreeMap<String, Digest>,
@@ -499,7 +501,7 @@ impl AccountDigests {
     }
 
     /// The first difference between an account and its copy.
-    pub fn difference(&self, copy: &Self) -> Option<String> {
+    pub fn first_difference(&self, copy: &Self) -> Option<String> {
         let rows = |digest: Option<&Digest>| digest.map_or(0, |digest| digest.rows);
         let describe_difference = |subject: &str, original_digest, copy_digest| {
             let original_rows = rows(original_digest);
@@ -524,7 +526,7 @@ impl AccountDigests {
 
 /// Why a call or a step of a move failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Failure {
+pub enum TransferFailure {
     /// A retry may succeed.
     #[error("{0}")]
     Transient(String),
@@ -535,9 +537,9 @@ pub enum Failure {
 
 /// Text contained in the permanent failure of an import that is too large for an erasure-coded cell. The existing copy
 /// remains valid.
-pub const NO_RAW_SPACE: &str = "not enough raw space";
+pub const NO_RAW_SPACE_MESSAGE: &str = "not enough raw space";
 
-impl Failure {
+impl TransferFailure {
     /// Prefixes the message with the cell in which the failure occurred.
     pub fn in_cell(self, cell: &CellId) -> Self {
         match self {
@@ -565,7 +567,7 @@ pub(crate) fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserializ
 ///
 /// # Errors
 /// Fails if the bytes are not a valid message of this type, for example because they come from a newer build.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransferFailure> {
     postcard::from_bytes(bytes)
-        .map_err(|error| Failure::Permanent(format!("{UNDECODABLE} because it is malformed: {error}")))
+        .map_err(|error| TransferFailure::Permanent(format!("{UNDECODABLE} because it is malformed: {error}")))
 }

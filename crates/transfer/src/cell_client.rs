@@ -1,16 +1,16 @@
 //! Sends calls about one account to the nodes of one cell.
 
 use crate::{
-    Order,
-    call::{self, Call, Chunk, Failure, OrderParams, Status},
+    PresenceOrder,
+    call::{self, AccountStatus, Call, Chunk, OrderParams, TransferFailure},
     damage::{LOST_CHUNKS_PATH, LostChunk},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
     response::{self, CodedFailure},
-    ticket::{EXPELLED_HEADER, PEER_HEADER, PublicKey, Ticket},
+    ticket::{EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket},
 };
-use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLog, error_text::ErrorCode};
+use bulkhead_model::{AccountId, CellId, Epoch, NodeId, api::cell::UndoLogStatus, error_text::TransferErrorCode};
 use bulkhead_service::{
-    client::{Client, Endpoints, full},
+    client::{Client, FailoverClient, full_body},
     fail_point::FailPoint,
 };
 use futures::{TryFutureExt as _, future::join_all};
@@ -92,7 +92,7 @@ impl CellClient {
         Self { current_node: Arc::new(self.current_node.load(Ordering::Relaxed).into()), ..self.clone() }
     }
 
-    /// Returns a fork that starts with the node at this index in the results of [`Self::call_all`].
+    /// Returns a fork that starts with the node at this index in the results of [`Self::call_all_nodes`].
     pub(crate) fn fork_at(&self, node: usize) -> Self {
         Self { current_node: Arc::new(node.into()), ..self.clone() }
     }
@@ -106,65 +106,70 @@ impl CellClient {
     ///
     /// # Errors
     /// Returns the failure of the last node that was tried, as do the other calls.
-    pub async fn status(&self) -> Result<Status, Failure> {
+    pub async fn status(&self) -> Result<AccountStatus, TransferFailure> {
         Ok(self.call_any_node(&Call::Status, ORDER_TIMEOUT).await?)
     }
 
-    pub async fn order(&self, order: Order, params: OrderParams) -> Result<Status, Failure> {
-        Ok(self.call_any_node(&Call::Order(order, params), ORDER_TIMEOUT).await?)
+    pub async fn send_order(
+        &self,
+        send_order: PresenceOrder,
+        params: OrderParams,
+    ) -> Result<AccountStatus, TransferFailure> {
+        Ok(self.call_any_node(&Call::Order(send_order, params), ORDER_TIMEOUT).await?)
     }
 
     /// Activates a copy that may be missing changes, such as a restored backup or the standby of a lost cell. In the
     /// same step, the cell pauses the account's lifecycle rules and restarts the waiting periods of its pending key
     /// deletions. A cell with nodes of an older build only activates the copy.
-    pub async fn activate_outdated(
+    pub async fn activate_outdated_copy(
         &self,
         start_epoch: Epoch,
         epoch: Epoch,
         params: OrderParams,
-    ) -> Result<Status, Failure> {
+    ) -> Result<AccountStatus, TransferFailure> {
         let call = Call::ActivateOutdated { start_epoch, epoch, params: params.clone() };
         match none_if_unsupported(self.call_any_node(&call, ORDER_TIMEOUT).await)? {
             Some(status) => Ok(status),
-            None => self.order(Order::Activate { start_epoch, epoch }, params).await,
+            None => self.send_order(PresenceOrder::Activate { start_epoch, epoch }, params).await,
         }
     }
 
     /// Sends [`Call::BeginReplication`]. Returns `None` if the node does not know the call, and so has revoked nothing.
-    pub async fn begin_replication(&self) -> Result<Option<u64>, Failure> {
+    pub async fn begin_replication(&self) -> Result<Option<u64>, TransferFailure> {
         none_if_unsupported(self.call_any_node(&Call::BeginReplication, ORDER_TIMEOUT).await)
     }
 
     /// Reads the chunk of a blob that has this index and length.
-    pub async fn read_chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, Failure> {
+    pub async fn read_chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, TransferFailure> {
         self.call(&Call::ReadChunk { blob, index, len }).await
     }
 
     /// The account's undo log as reported by the admin API. `None` if the cell does not serve the account, or its build
     /// has no undo logs.
-    pub(crate) async fn undo_log(&self) -> Result<Option<UndoLog>, Failure> {
-        let nodes = Endpoints::new(self.client.clone(), &self.nodes);
+    pub(crate) async fn undo_log(&self) -> Result<Option<UndoLogStatus>, TransferFailure> {
+        let nodes = FailoverClient::new(self.client.clone(), &self.nodes);
         let path = format!("/admin/v1/accounts/{}/undo-log", self.account);
-        match nodes.json(Method::GET, &path, None::<&()>, ORDER_TIMEOUT).await {
+        match nodes.call_json(Method::GET, &path, None::<&()>, ORDER_TIMEOUT).await {
             Ok(log) => Ok(Some(log)),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
-            Err(error) => Err(Failure::Transient(error.to_string()).in_cell(&self.cell)),
+            Err(error) => Err(TransferFailure::Transient(error.to_string()).in_cell(&self.cell)),
         }
     }
 
     /// Returns the account's lost chunks according to the node that responded last. Returns an empty list for builds
     /// without this call, because they never skip chunks.
-    pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, Failure> {
+    pub(crate) async fn lost_chunks(&self) -> Result<Vec<LostChunk>, TransferFailure> {
         let node = self.nodes[self.current_node.load(Ordering::Relaxed) % self.nodes.len()];
-        match self.client.json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await {
+        match self.client.call_json::<(), Vec<LostChunk>>(Method::GET, node, LOST_CHUNKS_PATH, None, CALL_TIMEOUT).await
+        {
             Ok(chunks) => Ok(chunks.into_iter().filter(|chunk| chunk.object.account_id == self.account).collect()),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Vec::new()),
-            Err(error) => Err(Failure::Transient(error.to_string()).in_cell(&self.cell)),
+            Err(error) => Err(TransferFailure::Transient(error.to_string()).in_cell(&self.cell)),
         }
     }
 
     /// Tries the nodes in turn, each at most once, until one responds.
-    pub async fn call<A: DeserializeOwned>(&self, call: &Call) -> Result<A, Failure> {
+    pub async fn call<A: DeserializeOwned>(&self, call: &Call) -> Result<A, TransferFailure> {
         Ok(self.call_with_code(call).await?)
     }
 
@@ -174,7 +179,7 @@ impl CellClient {
     }
 
     /// Like [`Self::call`], but returns `None` if the node's build does not have the call.
-    pub async fn call_if_supported<A: DeserializeOwned>(&self, call: &Call) -> Result<Option<A>, Failure> {
+    pub async fn call_if_supported<A: DeserializeOwned>(&self, call: &Call) -> Result<Option<A>, TransferFailure> {
         none_if_unsupported(self.call_with_code(call).await)
     }
 
@@ -184,7 +189,11 @@ impl CellClient {
     }
 
     /// Calls all nodes concurrently.
-    pub async fn call_all<A: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Vec<Result<A, Failure>> {
+    pub async fn call_all_nodes<A: DeserializeOwned>(
+        &self,
+        call: &Call,
+        timeout: Duration,
+    ) -> Vec<Result<A, TransferFailure>> {
         join_all((0..self.nodes.len()).map(|node| self.send(node, call, timeout).err_into())).await
     }
 
@@ -195,7 +204,7 @@ impl CellClient {
             // Advance first, so that a hung node is skipped next time even if the caller cancels this call.
             self.current_node.store(node.wrapping_add(1), Ordering::Relaxed);
             match self.send(node, call, timeout).await {
-                Err(CodedFailure { failure: Failure::Transient(_), .. }) if remaining_nodes > 1 => {
+                Err(CodedFailure { failure: TransferFailure::Transient(_), .. }) if remaining_nodes > 1 => {
                     (node, remaining_nodes) = (node.wrapping_add(1), remaining_nodes - 1)
                 }
                 response => {
@@ -209,39 +218,48 @@ impl CellClient {
     async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, timeout: Duration) -> Result<A, CodedFailure> {
         let attempt = async {
             let address = node.checked_rem(self.nodes.len()).map(|index| self.nodes[index]);
-            let address = address.ok_or_else(|| Failure::Permanent("the cell has no nodes".into()))?;
-            let request =
-                self.client.request(Method::POST, address, &call::path(self.account), full(call::encode(call)));
-            let mut request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
+            let address = address.ok_or_else(|| TransferFailure::Permanent("the cell has no nodes".into()))?;
+            let request = self.client.build_request(
+                Method::POST,
+                address,
+                &call::path(self.account),
+                full_body(call::encode(call)),
+            );
+            let mut request = request.map_err(|error| TransferFailure::Permanent(error.to_string()))?;
             if let Some(ticket) = &self.ticket {
-                request.headers_mut().insert(AUTHORIZATION, ticket.lock().header().map_err(Failure::from)?);
+                request
+                    .headers_mut()
+                    .insert(AUTHORIZATION, ticket.lock().authorization_header().map_err(TransferFailure::from)?);
             }
 
             if let Some(PublicKey(peer_key)) = self.peer_key {
                 request
                     .headers_mut()
-                    .insert(PEER_HEADER, HeaderValue::try_from(hex::encode(peer_key)).expect("hex digits"));
+                    .insert(PEER_KEY_HEADER, HeaderValue::try_from(hex::encode(peer_key)).expect("hex digits"));
             }
 
             if let Some(NodeId(node_id)) = self.expelled_node {
-                request.headers_mut().insert(EXPELLED_HEADER, node_id.into());
+                request.headers_mut().insert(EXPELLED_NODE_HEADER, node_id.into());
             }
 
             let response = self.client.call(request, timeout, MESSAGE_BYTES_MAX).await;
-            let response = response.map_err(|error| Failure::Transient(error.to_string()))?;
+            let response = response.map_err(|error| TransferFailure::Transient(error.to_string()))?;
             if self.ticket.is_some() && !matches!(call, Call::Status) {
                 FailPoint::WorkerCall.hit();
             }
 
             match response.status() {
                 StatusCode::OK => response::decode(response.body()).unwrap_or_else(|error| {
-                    Err(Failure::Transient(format!("the answer of {address} cannot be decoded: {error}")).into())
+                    Err(TransferFailure::Transient(format!("the answer of {address} cannot be decoded: {error}"))
+                        .into())
                 }),
                 StatusCode::NOT_FOUND => {
-                    Err(Failure::Permanent("the cell's build does not support moves; upgrade its nodes".into()).into())
+                    Err(TransferFailure::Permanent("the cell's build does not support moves; upgrade its nodes".into())
+                        .into())
                 }
                 status => {
-                    Err(Failure::Transient(format!("{status}: {}", String::from_utf8_lossy(response.body()))).into())
+                    Err(TransferFailure::Transient(format!("{status}: {}", String::from_utf8_lossy(response.body())))
+                        .into())
                 }
             }
         };
@@ -252,9 +270,9 @@ impl CellClient {
     }
 }
 
-fn none_if_unsupported<A>(response: Result<A, CodedFailure>) -> Result<Option<A>, Failure> {
+fn none_if_unsupported<A>(response: Result<A, CodedFailure>) -> Result<Option<A>, TransferFailure> {
     match response {
-        Err(CodedFailure { code: ErrorCode::UnknownCall, .. }) => Ok(None),
+        Err(CodedFailure { code: TransferErrorCode::UnknownCall, .. }) => Ok(None),
         response => Ok(Some(response?)),
     }
 }

@@ -5,14 +5,14 @@
 //! [`crate::Mover`] verifies the result.
 
 use crate::{
-    CellClient, Presence, Throttle,
-    call::{Call, Failure, Status},
+    AccountPresence, CellClient, Throttle,
+    call::{AccountStatus, Call, TransferFailure},
     limits::{
         CUTOVER_THRESHOLD_INITIAL, CUTOVER_THRESHOLD_MAX, FENCE_POLL_INTERVAL, FENCE_WAIT_TIMEOUT,
         READY_ROUND_INTERVAL_MIN, ROUND_RETRY_PAUSE,
     },
-    series::{self, Interruption, Series},
-    transfer::{self, RunOutcome},
+    series::{self, ImportSeries, RoundError},
+    transfer::{self, CopyPagesOutcome},
     undo::UndoCopier,
 };
 use bulkhead_model::Epoch;
@@ -23,8 +23,8 @@ use std::time::Duration;
 
 /// The job for one cutover attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyAccount {
-    pub series: Series,
+pub struct CopyAccountJob {
+    pub series: ImportSeries,
     /// The epoch at which the source will be fenced.
     pub epoch: Epoch,
     /// Whether the initial copy of the rows is complete.
@@ -33,8 +33,8 @@ pub struct CopyAccount {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    pub stage: Stage,
+pub struct CopyProgress {
+    pub stage: CopyStage,
     #[serde(rename = "has_rows")]
     pub has_initial_copy: bool,
     /// The duration of the last catch-up round.
@@ -43,18 +43,19 @@ pub struct Progress {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum CopyStage {
     #[default]
     Copying,
     /// The last round failed for this reason.
     Stalled(String),
     /// The digests are complete, and the worker is waiting for the fence.
-    Ready,
+    #[serde(rename = "Ready")]
+    AwaitingFence,
     /// The copy is up to date with the fenced source.
     Complete,
 }
 
-impl CopyAccount {
+impl CopyAccountJob {
     /// Runs the job until the copy is complete.
     ///
     /// # Errors
@@ -63,8 +64,8 @@ impl CopyAccount {
         self,
         (source, target): (&CellClient, &CellClient),
         throttle: &Throttle,
-        report: &(dyn Fn(Progress) + Send + Sync),
-    ) -> Result<Progress, Failure> {
+        report: &(dyn Fn(CopyProgress) + Send + Sync),
+    ) -> Result<CopyProgress, TransferFailure> {
         let mut copier = Copier {
             job: self,
             source,
@@ -81,31 +82,32 @@ impl CopyAccount {
         loop {
             match copier.run_round().await {
                 Ok(true) => break,
-                Ok(false) => report(copier.progress(Stage::Copying)),
-                Err(Interruption::Retry(reason)) => {
-                    report(copier.progress(Stage::Stalled(reason)));
+                Ok(false) => report(copier.progress(CopyStage::Copying)),
+                Err(RoundError::Retry(reason)) => {
+                    report(copier.progress(CopyStage::Stalled(reason)));
                     copier.copy_status = None;
                     tokio::time::sleep(ROUND_RETRY_PAUSE).await;
                 }
-                Err(Interruption::Stop(failure)) => return Err(failure),
+                Err(RoundError::Stop(failure)) => return Err(failure),
             }
         }
 
-        report(copier.progress(Stage::Ready));
-        let timeout_error =
-            |_| Failure::Transient(format!("the cutover did not happen within {} s", FENCE_WAIT_TIMEOUT.as_secs()));
+        report(copier.progress(CopyStage::AwaitingFence));
+        let timeout_error = |_| {
+            TransferFailure::Transient(format!("the cutover did not happen within {} s", FENCE_WAIT_TIMEOUT.as_secs()))
+        };
         tokio::time::timeout(FENCE_WAIT_TIMEOUT, copier.cut_over()).await.map_err(timeout_error)??;
-        Ok(copier.progress(Stage::Complete))
+        Ok(copier.progress(CopyStage::Complete))
     }
 }
 
 struct Copier<'a> {
-    job: CopyAccount,
+    job: CopyAccountJob,
     source: &'a CellClient,
     target: &'a CellClient,
     throttle: &'a Throttle,
     /// The last known status of the copy. `None` initially and after a failure.
-    copy_status: Option<Status>,
+    copy_status: Option<AccountStatus>,
     undo: UndoCopier,
     /// Whether either cell was busy with tenant requests during the last page.
     is_busy: bool,
@@ -116,26 +118,26 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    fn progress(&self, stage: Stage) -> Progress {
-        Progress { stage, has_initial_copy: self.job.has_initial_copy, round_duration: self.round_duration }
+    fn progress(&self, stage: CopyStage) -> CopyProgress {
+        CopyProgress { stage, has_initial_copy: self.job.has_initial_copy, round_duration: self.round_duration }
     }
 
-    async fn copy_rows(&mut self, throttle: &Throttle) -> Result<RunOutcome, Interruption> {
+    async fn copy_rows(&mut self, throttle: &Throttle) -> Result<CopyPagesOutcome, RoundError> {
         let status = self.job.series.checked_status(self.target, self.copy_status.take()).await?;
-        let step = status.step;
+        let step = status.import_step;
         let run_outcome =
             transfer::copy_pages((self.source, self.target), self.job.series.start_epoch, status, throttle).await;
-        let run_outcome = series::confirm_failure(run_outcome, self.target, step).await?;
+        let run_outcome = series::downgrade_failure_if_stale(run_outcome, self.target, step).await?;
         self.copy_status = Some(run_outcome.status.clone());
         Ok(run_outcome)
     }
 
     /// Transfers some pages. Returns whether the source can be fenced.
-    async fn run_round(&mut self) -> Result<bool, Interruption> {
+    async fn run_round(&mut self) -> Result<bool, RoundError> {
         let source = self.source;
         let target = self.target;
         let throttle = self.throttle;
-        let CopyAccount { series, has_initial_copy, .. } = self.job;
+        let CopyAccountJob { series, has_initial_copy, .. } = self.job;
         if self.copy_status.is_none() {
             // Find a responsive node first. Status calls have a short timeout, so they skip a hung node quickly.
             source.status().await?;
@@ -189,9 +191,9 @@ impl Copier<'_> {
 
     /// Keeps the copy up to date without a rate limit until the source is fenced, and then copies the remaining
     /// changes.
-    async fn cut_over(&mut self) -> Result<(), Interruption> {
-        let throttle = self.throttle.urgent();
-        let fenced = Presence::Fenced { epoch: self.job.epoch };
+    async fn cut_over(&mut self) -> Result<(), RoundError> {
+        let throttle = self.throttle.for_cutover();
+        let fenced = AccountPresence::Fenced { epoch: self.job.epoch };
         let interval = (self.cutover_threshold * 4).clamp(READY_ROUND_INTERVAL_MIN, CUTOVER_THRESHOLD_MAX);
         let mut next_round_at = throttle.clock.now() + interval;
         while self.source.status().await?.presence != fenced {
@@ -207,7 +209,7 @@ impl Copier<'_> {
         self.catch_up(&throttle).await
     }
 
-    async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), Interruption> {
+    async fn catch_up(&mut self, throttle: &Throttle) -> Result<(), RoundError> {
         while !self.undo.copy_page((self.source, self.target), self.job.series.start_epoch, throttle).await? {}
         while !self.copy_rows(throttle).await?.has_caught_up {}
         Ok(())

@@ -28,12 +28,13 @@ pub struct LostChunk {
     pub id: (u128, u32),
     pub object: DamagedObject,
     /// The name by which the chunk can be found in another cell or a backup, or `None` if it has none.
-    pub name: Option<ChunkName>,
+    #[serde(rename = "name")]
+    pub portable_name: Option<PortableChunkName>,
 }
 
 /// Identifies the stored bytes of a chunk in every cell and backup of its account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChunkName {
+pub struct PortableChunkName {
     pub bucket: String,
     pub key: String,
     /// Distinguishes the blob from all other blobs that were stored under the object's key. Only cells interpret it.
@@ -42,7 +43,7 @@ pub struct ChunkName {
     pub len: u32,
 }
 
-impl ChunkName {
+impl PortableChunkName {
     /// Whether another cell or a backup may store the chunk as an inline body, which is at most 64 KiB plus encryption
     /// overhead.
     pub fn may_be_inline(&self) -> bool {
@@ -55,18 +56,18 @@ impl ChunkName {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DamageCall {
     /// Returns the chunk, or `None` if the cell certainly has no intact copy.
-    Read(ChunkName),
+    Read(PortableChunkName),
     /// Returns, for each name, the id of its blob in this page (batch of metadata) of a backup, or `None`.
-    FindInPage { page: Bytes, names: Vec<ChunkName> },
+    FindInPage { page: Bytes, names: Vec<PortableChunkName> },
     /// Stores a lost chunk again under its old id.
-    Write { id: (u128, u32), name: ChunkName, chunk: Chunk },
+    Write { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
     /// Reports the result of a search for intact copies to one node, which keeps it in memory.
     #[serde(rename = "Searched")]
     ReportSearch { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
     /// Returns for each name the id to look up among the inline bodies that a backup stores beside this page.
-    FindBodies { page: Bytes, names: Vec<ChunkName> },
+    FindBodies { page: Bytes, names: Vec<PortableChunkName> },
     /// Returns whether [`Self::Read`] would return the chunk.
-    Has(ChunkName),
+    Has(PortableChunkName),
     /// Like [`Call::Inspect`](crate::call::Call::Inspect), but returns an [`Inspection`].
     Inspect { from: Option<Bytes> },
     /// Decrypts the next part of a copy and verifies its checksums. Returns the same as
@@ -77,7 +78,7 @@ pub enum DamageCall {
     Ancestors { id: (u128, u32) },
     /// Extracts the bytes of the lost chunk `id` from a chunk of an ancestor. Returns them encrypted with the cell's
     /// key.
-    Extract { id: (u128, u32), name: ChunkName, chunk: Chunk },
+    Extract { id: (u128, u32), name: PortableChunkName, chunk: Chunk },
     /// Rebuilds and stores a lost chunk from the results of [`Self::Extract`] for all chunks of one ancestor.
     Reassemble { id: (u128, u32), extracts: Vec<Chunk> },
 }
@@ -89,17 +90,18 @@ pub struct Inspection {
     pub next: Option<Bytes>,
     pub bytes: u64,
     /// The unrecoverable chunks, each with its id and name as in [`LostChunk`].
-    pub skipped: Vec<((u128, u32), Option<ChunkName>)>,
+    #[serde(rename = "skipped")]
+    pub unrecoverable_chunks: Vec<((u128, u32), Option<PortableChunkName>)>,
 }
 
 impl Chunk {
     /// A placeholder for an unrecoverable chunk. Its checksum is deliberately wrong, so that older builds reject it.
-    pub fn skipped() -> Self {
+    pub fn unrecoverable_placeholder() -> Self {
         Self { bytes: Bytes::new(), checksum: 0 }
     }
 
-    /// Whether this is the placeholder from [`Self::skipped`]. A real chunk is never empty.
-    pub fn is_skipped(&self) -> bool {
+    /// Whether this is the placeholder from [`Self::unrecoverable_placeholder`]. A real chunk is never empty.
+    pub fn is_unrecoverable_placeholder(&self) -> bool {
         self.bytes.is_empty()
     }
 }

@@ -4,9 +4,9 @@
 //! therefore reads all chunks before a complete copy is deleted.
 
 use crate::{
-    CellClient, Order, Presence, Throttle,
-    call::{Call, Failure, OrderParams, Status},
-    damage::{ChunkName, DamageCall},
+    AccountPresence, CellClient, PresenceOrder, Throttle,
+    call::{AccountStatus, Call, OrderParams, TransferFailure},
+    damage::{DamageCall, PortableChunkName},
     kept_copy,
     limits::ORDER_TIMEOUT,
 };
@@ -34,30 +34,30 @@ pub enum DiscardProof {
 
 /// The progress of verifying that the cell that serves an account can read all of its data.
 #[derive(Debug, Default)]
-pub struct Verification {
+pub struct DataVerification {
     /// The cell and epoch in which `next_position` is valid.
     serving_cell: Option<(CellId, Epoch)>,
     next_position: Option<Bytes>,
 }
 
-impl Verification {
+impl DataVerification {
     /// Reads the next part of the account in the `serving` cell. Once all of it is verified, returns the proof for
     /// deleting `copy` and resets the progress.
     ///
     /// # Errors
-    /// [`Failure::Transient`] if that cell does not serve the account, or cannot read a chunk or decrypt the account's
-    /// key. The progress is kept.
+    /// [`TransferFailure::Transient`] if that cell does not serve the account, or cannot read a chunk or decrypt the
+    /// account's key. The progress is kept.
     pub async fn advance(
         &mut self,
         serving: &CellClient,
         copy: &CellClient,
         throttle: &Throttle,
-    ) -> Result<Option<DiscardProof>, Failure> {
+    ) -> Result<Option<DiscardProof>, TransferFailure> {
         let result = self.verify_next(serving, copy, throttle).await;
         result.map_err(|reason| {
             let copy = &copy.cell;
             let serving = &serving.cell;
-            Failure::Transient(format!(
+            TransferFailure::Transient(format!(
                 "the copy in cell {copy} is kept until cell {serving} has verified all of the account's data: {reason}"
             ))
         })
@@ -68,7 +68,7 @@ impl Verification {
         serving: &CellClient,
         copy: &CellClient,
         throttle: &Throttle,
-    ) -> Result<Option<DiscardProof>, Failure> {
+    ) -> Result<Option<DiscardProof>, TransferFailure> {
         let epoch = served_epoch(serving).await?;
         let serving_cell = Some((serving.cell.clone(), epoch));
         if self.serving_cell != serving_cell {
@@ -80,8 +80,8 @@ impl Verification {
             *self = Self { serving_cell, next_position: None };
         }
 
-        let inspection = kept_copy::inspect(serving, self.next_position.clone(), throttle).await?;
-        for (id, name) in inspection.skipped {
+        let inspection = kept_copy::inspect_next_part(serving, self.next_position.clone(), throttle).await?;
+        for (id, name) in inspection.unrecoverable_chunks {
             ensure_copy_cannot_repair(serving, copy, id, name).await?;
         }
 
@@ -107,10 +107,12 @@ async fn ensure_copy_cannot_repair(
     serving: &CellClient,
     copy: &CellClient,
     id: (u128, u32),
-    name: Option<ChunkName>,
-) -> Result<(), Failure> {
+    name: Option<PortableChunkName>,
+) -> Result<(), TransferFailure> {
     let Some(name) = name else {
-        return Err(Failure::Transient("an unfinished upload is damaged, and the copy may have its data".into()));
+        return Err(TransferFailure::Transient(
+            "an unfinished upload is damaged, and the copy may have its data".into(),
+        ));
     };
     if !copy.call::<bool>(&Call::Damage(DamageCall::Has(name))).await? {
         return Ok(());
@@ -119,19 +121,19 @@ async fn ensure_copy_cannot_repair(
     // Clear the chunk's unrecoverable state, which starts a new search for it. Nodes that miss this call receive it in
     // the next attempt.
     let reset_call = DamageCall::ReportSearch { repaired: vec![id], unrecoverable: Vec::new() };
-    serving.call_all::<()>(&Call::Damage(reset_call), ORDER_TIMEOUT).await;
-    Err(Failure::Transient("a damaged object is being repaired from the copy".into()))
+    serving.call_all_nodes::<()>(&Call::Damage(reset_call), ORDER_TIMEOUT).await;
+    Err(TransferFailure::Transient("a damaged object is being repaired from the copy".into()))
 }
 
 /// The epoch at which a cell serves the account.
 ///
 /// # Errors
 /// If the cell does not serve the account, or does not respond.
-pub async fn served_epoch(serving: &CellClient) -> Result<Epoch, Failure> {
+pub async fn served_epoch(serving: &CellClient) -> Result<Epoch, TransferFailure> {
     match serving.status().await?.presence {
-        Presence::Serving { epoch } => Ok(epoch),
-        other @ (Presence::Absent { .. } | Presence::Fenced { .. } | Presence::Copy { .. }) => {
-            Err(Failure::Transient(other.to_string()).in_cell(&serving.cell))
+        AccountPresence::Serving { epoch } => Ok(epoch),
+        other @ (AccountPresence::Absent { .. } | AccountPresence::Fenced { .. } | AccountPresence::Copy { .. }) => {
+            Err(TransferFailure::Transient(other.to_string()).in_cell(&serving.cell))
         }
     }
 }
@@ -140,25 +142,35 @@ pub async fn served_epoch(serving: &CellClient) -> Result<Epoch, Failure> {
 ///
 /// # Errors
 /// Fails if the cell rejects the proof, or does not confirm the deletion.
-pub async fn delete_up_to(copy: &CellClient, start_epoch: Epoch, proof: DiscardProof) -> Result<(), Failure> {
-    let order = Order::Discard { start_epoch };
+pub async fn delete_copy_up_to_epoch(
+    copy: &CellClient,
+    start_epoch: Epoch,
+    proof: DiscardProof,
+) -> Result<(), TransferFailure> {
+    let order = PresenceOrder::Discard { start_epoch };
     let call_with_proof = Call::OrderWithProof { order, params: OrderParams::default(), proof };
     send_with_fallback(copy, &call_with_proof, &Call::Order(order, OrderParams::default())).await.map(drop)
 }
 
 /// Deletes any copy that the cell has. A new copy can start at the same epoch.
-pub async fn reset_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), Failure> {
-    let step = copy.status().await?.step;
+pub async fn reset_copy(copy: &CellClient, proof: DiscardProof) -> Result<(), TransferFailure> {
+    let step = copy.status().await?.import_step;
     match send_with_fallback(copy, &Call::ResetCopyWithProof { step, proof }, &Call::ResetCopy { step }).await?.presence
     {
-        Presence::Copy { .. } => Err(Failure::Transient("the copy is still being written".into()).in_cell(&copy.cell)),
-        Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. } => Ok(()),
+        AccountPresence::Copy { .. } => {
+            Err(TransferFailure::Transient("the copy is still being written".into()).in_cell(&copy.cell))
+        }
+        AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => Ok(()),
     }
 }
 
 /// Sends `call_with_proof`, and falls back to `legacy_call` for cells before index format 14, which support only that.
 /// Newer cells treat `legacy_call` as [`DiscardProof::Provisional`], so the fallback cannot override their rejection.
-async fn send_with_fallback(copy: &CellClient, call_with_proof: &Call, legacy_call: &Call) -> Result<Status, Failure> {
+async fn send_with_fallback(
+    copy: &CellClient,
+    call_with_proof: &Call,
+    legacy_call: &Call,
+) -> Result<AccountStatus, TransferFailure> {
     match copy.call(call_with_proof).await {
         Ok(status) => Ok(status),
         Err(_) => copy.call(legacy_call).await,

@@ -3,9 +3,9 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{Call, Failure},
+    call::{Call, TransferFailure},
     damage::{DamageCall, Inspection},
-    series::{self, Interruption, Series},
+    series::{self, ImportSeries, RoundError},
     transfer,
 };
 use bytes::Bytes;
@@ -13,18 +13,18 @@ use bytes::Bytes;
 /// Transfers some pages from the cell that serves the account to the copy. Returns whether the copy has caught up.
 ///
 /// # Errors
-/// Stops with [`Failure::Permanent`] if the copy can no longer follow the change feed.
-pub async fn update(
+/// Stops with [`TransferFailure::Permanent`] if the copy can no longer follow the change feed.
+pub async fn update_kept_copy(
     serving: &CellClient,
     copy: &CellClient,
-    series: Series,
+    series: ImportSeries,
     throttle: &Throttle,
-) -> Result<bool, Interruption> {
+) -> Result<bool, RoundError> {
     let started_at = throttle.clock.now();
     let status = series.checked_status(copy, None).await?;
-    let step = status.step;
+    let step = status.import_step;
     let run_outcome = transfer::copy_pages((serving, copy), series.start_epoch, status, throttle).await;
-    let run_outcome = series::confirm_failure(run_outcome, copy, step).await?;
+    let run_outcome = series::downgrade_failure_if_stale(run_outcome, copy, step).await?;
     if run_outcome.is_busy && !run_outcome.has_caught_up {
         throttle.yield_to_tenants(throttle.clock.now() - started_at).await;
     }
@@ -35,7 +35,11 @@ pub async fn update(
 ///
 /// # Errors
 /// If any data cannot be read.
-pub async fn inspect(serving: &CellClient, from: Option<Bytes>, throttle: &Throttle) -> Result<Inspection, Failure> {
+pub async fn inspect_next_part(
+    serving: &CellClient,
+    from: Option<Bytes>,
+    throttle: &Throttle,
+) -> Result<Inspection, TransferFailure> {
     let started_at = throttle.clock.now();
     let inspection = match serving.call_if_supported(&Call::Damage(DamageCall::Inspect { from: from.clone() })).await? {
         Some(inspection) => inspection,
@@ -43,8 +47,9 @@ pub async fn inspect(serving: &CellClient, from: Option<Bytes>, throttle: &Throt
         // includes all of them.
         None => {
             let (next, bytes) = serving.call(&Call::Inspect { from }).await?;
-            let skipped = serving.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.name)).collect();
-            Inspection { next, bytes, skipped }
+            let skipped =
+                serving.lost_chunks().await?.into_iter().map(|chunk| (chunk.id, chunk.portable_name)).collect();
+            Inspection { next, bytes, unrecoverable_chunks: skipped }
         }
     };
 

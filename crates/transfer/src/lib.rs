@@ -2,8 +2,8 @@
 //!
 //! Cells never connect to each other, so a transfer worker relays all data ([`copier`]) while a [`Mover`] in the
 //! control plane makes the decisions. Neither has durable state: the control plane's directory stores the [`Move`],
-//! each cell stores the account's [`Presence`], and the target stores the copy's progress. A mover can therefore crash
-//! at any point, and two can safely run at once.
+//! each cell stores the account's [`AccountPresence`], and the target stores the copy's progress. A mover can therefore
+//! crash at any point, and two can safely run at once.
 //!
 //! Invariants: at most one cell serves an account, and this never depends on a clock. This crate must treat pages
 //! (batches of index rows) as opaque.
@@ -31,9 +31,9 @@ pub mod undo;
 pub mod unsent_writes;
 
 pub use cell_client::CellClient;
-pub use mover::{Directory, Mover, ProgressStream, Workers};
-pub use state::{Event, Move, Step};
-pub use throttle::{Throttle, Window};
+pub use mover::{MoveDirectory, Mover, ProgressStream, TransferWorkers};
+pub use state::{Move, MoveEvent, MoveStep};
+pub use throttle::{InFlightWindow, Throttle};
 pub use transfer::complete_import;
 
-pub use presence::{Order, Presence};
+pub use presence::{AccountPresence, PresenceOrder};

@@ -37,7 +37,7 @@ pub const RATE_BURST: Duration = Duration::from_millis(50);
 /// The maximum number of pages in one call.
 pub const BATCH_PAGES_MAX: u32 = 16;
 /// The maximum number of batches in memory per run, and of multi-page batches per worker.
-pub const BATCHES_PER_RUN: usize = 4;
+pub const BATCHES_PER_RUN_MAX: usize = 4;
 pub const BATCHES_PER_WORKER: u32 = 32;
 /// The number of backups that one worker writes concurrently. Each holds a pack file and an index file in memory.
 pub const BACKUPS_PER_WORKER: u32 = 4;

@@ -3,15 +3,15 @@
 //! *fenced*, which means that it stops serving the account.
 
 use crate::{
-    CellClient, Event, Move, Order, Presence, Step, Throttle,
-    call::{AccountDigests, Call, Failure, OrderParams},
-    copier::{CopyAccount, Progress, Stage},
-    discard::{self, Verification},
+    AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceOrder, Throttle,
+    call::{AccountDigests, Call, OrderParams, TransferFailure},
+    copier::{CopyAccountJob, CopyProgress, CopyStage},
+    discard::{self, DataVerification},
     limits::{
         CUTOVER_ATTEMPTS_MAX, CUTOVER_THRESHOLD_MAX, CUTOVER_TIMEOUT_MIN, CUTOVER_TIMEOUT_ROUNDS,
         ENDPOINT_UPLOAD_DRAIN_TIMEOUT, UPLOAD_DRAIN_TIMEOUT,
     },
-    series::Series,
+    series::ImportSeries,
     undo::UndoCopier,
 };
 use bulkhead_model::{ClaimId, Epoch};
@@ -26,26 +26,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Access to the directory's record of one account's move.
-pub trait Directory: Send + Sync {
-    /// Records an event if [`Move::after`] allows it, and returns the resulting state of the move. In the same step,
-    /// the account's cell and epoch are set from [`Move::route_to_publish`], and routers are notified.
-    fn record(&self, observed_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>>;
+pub trait MoveDirectory: Send + Sync {
+    /// Records an event if [`Move::apply_event`] allows it, and returns the resulting state of the move. In the same
+    /// step, the account's cell and epoch are set from [`Move::route_to_publish`], and routers are notified.
+    fn record(&self, observed_epoch: Epoch, event: MoveEvent) -> BoxFuture<'_, Result<Move, TransferFailure>>;
 }
 
 /// A stream of a job's progress reports, ending with its result. Dropping the stream stops the job, but not necessarily
 /// immediately.
-pub type ProgressStream = BoxStream<'static, Result<Progress, Failure>>;
+pub type ProgressStream = BoxStream<'static, Result<CopyProgress, TransferFailure>>;
 
 /// The transfer workers that copy the data of one account's move.
-pub trait Workers: Send + Sync {
+pub trait TransferWorkers: Send + Sync {
     /// Starts the job that copies the account.
     ///
     /// # Errors
     /// Fails if `state` is no longer the current state of the move.
-    fn start(&self, state: &Move, job: CopyAccount) -> Result<ProgressStream, Failure>;
+    fn start(&self, state: &Move, job: CopyAccountJob) -> Result<ProgressStream, TransferFailure>;
 
     /// Returns clients for the source and the target. Each cell encrypts exported secrets for the other's key.
-    fn paired_clients<'a>(&'a self, state: &'a Move) -> BoxFuture<'a, Result<(CellClient, CellClient), Failure>>;
+    fn paired_clients<'a>(
+        &'a self,
+        state: &'a Move,
+    ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>>;
 
     /// Hands the account's standbys over to the target. Called when the target already serves the account and the
     /// source still has its change feed.
@@ -60,11 +63,11 @@ pub struct Mover {
     source: Option<CellClient>,
     target: Option<CellClient>,
     throttle: Throttle,
-    workers: Box<dyn Workers>,
+    workers: Box<dyn TransferWorkers>,
     /// The running job and its epoch. `None` until this mover has prepared both cells, and after a failure.
     job: Option<(Epoch, ProgressStream)>,
     /// The last report of a job.
-    progress: Progress,
+    progress: CopyProgress,
     undo: UndoCopier,
     /// Whether the check that the account could be moved back has passed.
     is_move_back_checked: bool,
@@ -73,7 +76,7 @@ pub struct Mover {
     /// How long requests were paused. Set once the target serves the account.
     pause_duration: Option<Duration>,
     /// The progress of verifying the source's data before an earlier copy in the target is deleted.
-    verification: Verification,
+    verification: DataVerification,
 }
 
 impl Mover {
@@ -81,7 +84,7 @@ impl Mover {
         source: Option<CellClient>,
         target: Option<CellClient>,
         throttle: Throttle,
-        workers: Box<dyn Workers>,
+        workers: Box<dyn TransferWorkers>,
     ) -> Self {
         Self {
             source,
@@ -89,12 +92,12 @@ impl Mover {
             throttle,
             workers,
             job: None,
-            progress: Progress::default(),
+            progress: CopyProgress::default(),
             undo: UndoCopier::default(),
             is_move_back_checked: false,
             blocked_since: None,
             pause_duration: None,
-            verification: Verification::default(),
+            verification: DataVerification::default(),
         }
     }
 
@@ -111,24 +114,25 @@ impl Mover {
     ///
     /// # Errors
     /// If the step should be retried. A permanent failure is recorded in the directory instead of being returned.
-    pub async fn advance(&mut self, state: &Move, directory: &dyn Directory) -> Result<Move, Failure> {
+    pub async fn advance(&mut self, state: &Move, directory: &dyn MoveDirectory) -> Result<Move, TransferFailure> {
         self.job.take_if(|(epoch, _)| *epoch != state.epoch);
-        let abort = |fatal_error| directory.record(state.epoch, Event::Abort { fatal_error });
+        let abort = |fatal_error| directory.record(state.epoch, MoveEvent::Abort { fatal_error });
         let next_state = match &state.step {
-            Step::Copying => match self.copy(state).await {
+            MoveStep::Copying => match self.copy(state).await {
                 Ok(false) => return Ok(state.clone()),
-                Ok(true) => directory.record(state.epoch, Event::Fence).await,
-                Err(Failure::Permanent(reason)) => abort(Some(reason)).await,
+                Ok(true) => directory.record(state.epoch, MoveEvent::Fence).await,
+                Err(TransferFailure::Permanent(reason)) => abort(Some(reason)).await,
                 Err(transient) => Err(transient),
             },
-            Step::Fencing => {
+            MoveStep::Fencing => {
                 let timeout = cutover_timeout(self.progress.round_duration);
-                let timeout_error =
-                    || Failure::Transient(format!("the copy did not catch up within {} ms", timeout.as_millis()));
+                let timeout_error = || {
+                    TransferFailure::Transient(format!("the copy did not catch up within {} ms", timeout.as_millis()))
+                };
                 match tokio::time::timeout(timeout, self.fence(state)).await.unwrap_or_else(|_| Err(timeout_error())) {
-                    Ok(()) => directory.record(state.epoch, Event::Switch).await,
-                    Err(Failure::Permanent(reason)) => abort(Some(reason)).await,
-                    Err(Failure::Transient(reason)) => {
+                    Ok(()) => directory.record(state.epoch, MoveEvent::Switch).await,
+                    Err(TransferFailure::Permanent(reason)) => abort(Some(reason)).await,
+                    Err(TransferFailure::Transient(reason)) => {
                         tracing::warn!(from = %state.from, to = %state.to, why = reason, "cutover failed and will be \
                             retried; the source cell resumes serving the account");
                         let is_last_attempt = state.aborted_cutovers() + 1 >= CUTOVER_ATTEMPTS_MAX;
@@ -139,70 +143,80 @@ impl Mover {
                     }
                 }
             }
-            Step::Switched { last_claim_id } => {
+            MoveStep::Switched { last_claim_id } => {
                 self.hand_over(state, *last_claim_id).await?;
                 let pause_ms = self.pause_duration.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
-                directory.record(state.epoch, Event::Finish { pause_ms }).await
+                directory.record(state.epoch, MoveEvent::Finish { pause_ms }).await
             }
-            Step::Resuming { .. } => {
+            MoveStep::Resuming { .. } => {
                 self.blocked_since = None;
                 if let Some(source) = &self.source {
-                    source.order(Order::Resume { epoch: state.epoch }, OrderParams::default()).await?;
+                    source.send_order(PresenceOrder::Resume { epoch: state.epoch }, OrderParams::default()).await?;
                 }
                 FailPoint::MoveStep.hit();
-                directory.record(state.epoch, Event::Resumed).await
+                directory.record(state.epoch, MoveEvent::Resumed).await
             }
-            Step::Done { .. } | Step::Failed { .. } => return Ok(state.clone()),
+            MoveStep::Done { .. } | MoveStep::Failed { .. } => return Ok(state.clone()),
         }?;
 
         FailPoint::MoveStep.hit();
         Ok(next_state)
     }
 
-    fn clients(&self, state: &Move) -> Result<(CellClient, CellClient), Failure> {
+    fn clients(&self, state: &Move) -> Result<(CellClient, CellClient), TransferFailure> {
         let client = |client: &Option<CellClient>, cell| {
-            client.clone().ok_or_else(|| Failure::Permanent("the cell has been written off".into()).in_cell(cell))
+            client
+                .clone()
+                .ok_or_else(|| TransferFailure::Permanent("the cell has been written off".into()).in_cell(cell))
         };
         Ok((client(&self.source, &state.from)?, client(&self.target, &state.to)?))
     }
 
     /// Performs one step of deleting an earlier copy in the target that this move cannot reuse. Returns true once no
     /// such copy exists.
-    async fn clear_target(&mut self, source: &CellClient, target: &CellClient, state: &Move) -> Result<bool, Failure> {
-        let Presence::Copy { start_epoch } = target.status().await?.presence else { return Ok(true) };
+    async fn clear_target(
+        &mut self,
+        source: &CellClient,
+        target: &CellClient,
+        state: &Move,
+    ) -> Result<bool, TransferFailure> {
+        let AccountPresence::Copy { start_epoch } = target.status().await?.presence else { return Ok(true) };
         if start_epoch >= state.start_epoch || state.kept_copy == Some(start_epoch) {
             return Ok(true);
         }
         let Some(proof) = self.verification.advance(source, target, &self.throttle).await? else { return Ok(false) };
-        discard::delete_up_to(target, start_epoch, proof).await?;
+        discard::delete_copy_up_to_epoch(target, start_epoch, proof).await?;
         Ok(true)
     }
 
-    fn start_job(&mut self, state: &Move, series: Series) -> Result<ProgressStream, Failure> {
-        self.progress.stage = Stage::Copying;
-        self.workers
-            .start(state, CopyAccount { series, epoch: state.epoch, has_initial_copy: self.progress.has_initial_copy })
+    fn start_job(&mut self, state: &Move, series: ImportSeries) -> Result<ProgressStream, TransferFailure> {
+        self.progress.stage = CopyStage::Copying;
+        self.workers.start(
+            state,
+            CopyAccountJob { series, epoch: state.epoch, has_initial_copy: self.progress.has_initial_copy },
+        )
     }
 
     /// Whether the job is ready for the cutover. The copy may already be complete if the directory was restored to a
     /// state before the fence.
     fn is_ready(&self) -> bool {
-        matches!(self.progress.stage, Stage::Ready | Stage::Complete)
+        matches!(self.progress.stage, CopyStage::AwaitingFence | CopyStage::Complete)
     }
 
     /// Waits for the job's next report. Cancel-safe.
-    async fn receive(&mut self, job: &mut ProgressStream) -> Result<(), Failure> {
-        let ended_error = || Err(Failure::Transient("the worker's job ended unexpectedly".into()));
+    async fn receive(&mut self, job: &mut ProgressStream) -> Result<(), TransferFailure> {
+        let ended_error = || Err(TransferFailure::Transient("the worker's job ended unexpectedly".into()));
         let report = job.next().await.unwrap_or_else(ended_error)?;
-        self.progress = Progress { round_duration: report.round_duration.or(self.progress.round_duration), ..report };
+        self.progress =
+            CopyProgress { round_duration: report.round_duration.or(self.progress.round_duration), ..report };
         match &self.progress.stage {
-            Stage::Stalled(reason) => Err(Failure::Transient(reason.clone())),
-            Stage::Copying | Stage::Ready | Stage::Complete => Ok(()),
+            CopyStage::Stalled(reason) => Err(TransferFailure::Transient(reason.clone())),
+            CopyStage::Copying | CopyStage::AwaitingFence | CopyStage::Complete => Ok(()),
         }
     }
 
     /// Starts the job if necessary, and handles one report. Returns whether the source can be fenced.
-    async fn copy(&mut self, state: &Move) -> Result<bool, Failure> {
+    async fn copy(&mut self, state: &Move) -> Result<bool, TransferFailure> {
         let (source, target) = self.clients(state)?;
         let mut job = match self.job.take() {
             Some((_, job)) => job,
@@ -226,7 +240,7 @@ impl Mover {
             // skip a hung node.
             try_join(source.status(), target.status()).await?;
             can_fence = self.drain_endpoints(&source, state.epoch).await;
-            if self.progress.stage == Stage::Ready {
+            if self.progress.stage == CopyStage::AwaitingFence {
                 self.receive(&mut job).now_or_never().transpose()?;
             }
         } else {
@@ -242,7 +256,9 @@ impl Mover {
     async fn drain_endpoints(&mut self, source: &CellClient, epoch: Epoch) -> bool {
         let since = *self.blocked_since.get_or_insert(self.throttle.clock.now());
         let mut has_uploads = false;
-        for reply in source.call_all::<bool>(&Call::AwaitEndpointUploads { epoch }, UPLOAD_DRAIN_TIMEOUT * 4).await {
+        for reply in
+            source.call_all_nodes::<bool>(&Call::AwaitEndpointUploads { epoch }, UPLOAD_DRAIN_TIMEOUT * 4).await
+        {
             match reply {
                 Ok(is_uploading) => has_uploads |= is_uploading,
                 // The node is down or has an older build. Continue, because the fence is safe without this wait.
@@ -254,18 +270,19 @@ impl Mover {
     }
 
     /// Fences the source, waits for the last changes, and verifies that the copy matches the account.
-    async fn fence(&mut self, state: &Move) -> Result<(), Failure> {
+    async fn fence(&mut self, state: &Move) -> Result<(), TransferFailure> {
         let (source, target) = self.clients(state)?;
         let mut job = match self.job.take() {
             Some((_, job)) => job,
             None => {
                 let status = target.status().await?;
-                self.start_job(state, Series::from_status(state.start_epoch, &status))?
+                self.start_job(state, ImportSeries::from_status(state.start_epoch, &status))?
             }
         };
 
         self.blocked_since.get_or_insert(self.throttle.clock.now());
-        for result in source.call_all::<()>(&Call::AwaitUploads { epoch: state.epoch }, UPLOAD_DRAIN_TIMEOUT * 2).await
+        for result in
+            source.call_all_nodes::<()>(&Call::AwaitUploads { epoch: state.epoch }, UPLOAD_DRAIN_TIMEOUT * 2).await
         {
             // A failure is harmless: the fence aborts the uploads on that node, and their clients retry them.
             if let Err(error) = result {
@@ -273,9 +290,9 @@ impl Mover {
             }
         }
 
-        source.order(Order::Fence { epoch: state.epoch }, OrderParams::default()).await?;
+        source.send_order(PresenceOrder::Fence { epoch: state.epoch }, OrderParams::default()).await?;
         FailPoint::MoveFenced.hit();
-        while self.progress.stage != Stage::Complete {
+        while self.progress.stage != CopyStage::Complete {
             self.receive(&mut job).await?;
         }
 
@@ -290,25 +307,30 @@ impl Mover {
         .await?;
 
         if (source_digests.presence, target_digests.presence)
-            != (Presence::Fenced { epoch: state.epoch }, Presence::Copy { start_epoch: state.start_epoch })
+            != (
+                AccountPresence::Fenced { epoch: state.epoch },
+                AccountPresence::Copy { start_epoch: state.start_epoch },
+            )
         {
-            return Err(Failure::Transient(format!(
+            return Err(TransferFailure::Transient(format!(
                 "unexpected state during cutover (source: {}; target: {})",
                 source_digests.presence, target_digests.presence
             )));
         }
 
         FailPoint::MoveStep.hit();
-        source_digests.difference(&target_digests).map_or(Ok(()), |difference| Err(Failure::Permanent(difference)))
+        source_digests
+            .first_difference(&target_digests)
+            .map_or(Ok(()), |difference| Err(TransferFailure::Permanent(difference)))
     }
 
     /// Activates the target, and only then turns the source's data into a kept copy, which allows a move back.
-    async fn hand_over(&mut self, state: &Move, last_claim_id: ClaimId) -> Result<(), Failure> {
+    async fn hand_over(&mut self, state: &Move, last_claim_id: ClaimId) -> Result<(), TransferFailure> {
         let mut first_served_entry = 0;
         if let Some(target) = &self.target {
-            let activate = Order::Activate { start_epoch: state.start_epoch, epoch: state.current_owner().1 };
+            let activate = PresenceOrder::Activate { start_epoch: state.start_epoch, epoch: state.current_owner().1 };
             first_served_entry = target
-                .order(activate, OrderParams { last_claim_id, ..OrderParams::default() })
+                .send_order(activate, OrderParams { last_claim_id, ..OrderParams::default() })
                 .await?
                 .first_served_entry;
         }
@@ -323,15 +345,17 @@ impl Mover {
             let keep = async {
                 self.undo.keep(source).await?;
                 source
-                    .order(
-                        Order::Keep { epoch: state.epoch },
+                    .send_order(
+                        PresenceOrder::Keep { epoch: state.epoch },
                         OrderParams { first_served_entry, ..OrderParams::default() },
                     )
                     .await
             };
 
             if let Err(failure) = keep.await {
-                if let Presence::Serving { .. } | Presence::Fenced { .. } = source.status().await?.presence {
+                if let AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } =
+                    source.status().await?.presence
+                {
                     return Err(failure);
                 }
                 // The source no longer has the account, so the move can finish. This can happen if it was recovered
@@ -353,10 +377,10 @@ fn cutover_timeout(round_duration: Option<Duration>) -> Duration {
 }
 
 /// Creates the copy in the target, and enables the source's change feed before the first page is read.
-async fn prepare(source: &CellClient, target: &CellClient, state: &Move) -> Result<Series, Failure> {
-    let order = Order::Prepare { start_epoch: state.start_epoch, kept_copy: state.kept_copy };
+async fn prepare(source: &CellClient, target: &CellClient, state: &Move) -> Result<ImportSeries, TransferFailure> {
+    let order = PresenceOrder::Prepare { start_epoch: state.start_epoch, kept_copy: state.kept_copy };
     let status = target
-        .order(order, OrderParams { feed_consumer: source.feed_consumer_name(), ..OrderParams::default() })
+        .send_order(order, OrderParams { feed_consumer: source.feed_consumer_name(), ..OrderParams::default() })
         .await?;
 
     // Register the feed consumer only before its first read. If it has expired since, registering it again would hide
@@ -366,11 +390,11 @@ async fn prepare(source: &CellClient, target: &CellClient, state: &Move) -> Resu
     }
 
     FailPoint::MoveStep.hit();
-    Series::begin(target, state.start_epoch).await
+    ImportSeries::begin(target, state.start_epoch).await
 }
 
 /// Checks that the account could be moved back.
-async fn check_move_back((source, target): (CellClient, CellClient)) -> Result<(), Failure> {
+async fn check_move_back((source, target): (CellClient, CellClient)) -> Result<(), TransferFailure> {
     let page: Bytes = target.call(&Call::Sample).await?;
     source.call(&Call::VerifySample { page }).await
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// The state of an account in one cell. It is stored by cells, so the format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum Presence {
+pub enum AccountPresence {
     /// The cell does not have the account. Moves that started at or before epoch `after` can no longer bring it to this
     /// cell.
     #[error("the cell does not have the account")]
@@ -37,7 +37,7 @@ pub enum Presence {
 
 /// A command that changes an account's presence. It is written to the Raft logs of cells, so the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Order {
+pub enum PresenceOrder {
     /// The target starts a copy. It reuses the copy identified by `kept_copy` if that exists, and otherwise starts
     /// empty.
     Prepare {
@@ -65,62 +65,62 @@ pub enum Order {
     },
 }
 
-impl Presence {
+impl AccountPresence {
     /// The presence after an order, which is unchanged if the order was already applied. `None` if the order is
     /// rejected.
-    pub fn after(self, order: Order) -> Option<Self> {
-        use Presence::{Absent, Copy, Fenced, Serving};
+    pub fn apply_order(self, order: PresenceOrder) -> Option<Self> {
+        use AccountPresence::{Absent, Copy, Fenced, Serving};
         let unchanged_if = |is_done: bool| is_done.then_some(self);
         match (order, self) {
-            (Order::Prepare { start_epoch, .. }, Copy { start_epoch: current_epoch }) => {
+            (PresenceOrder::Prepare { start_epoch, .. }, Copy { start_epoch: current_epoch }) => {
                 (current_epoch <= start_epoch).then_some(Copy { start_epoch })
             }
             // A cell that was never told the outcome of an earlier move is still fenced, and can be the target of a
             // later one.
-            (Order::Prepare { start_epoch, .. }, Absent { after: last_epoch } | Fenced { epoch: last_epoch }) => {
-                (last_epoch < start_epoch).then_some(Copy { start_epoch })
-            }
-            (Order::Prepare { .. }, Serving { .. }) => None,
+            (
+                PresenceOrder::Prepare { start_epoch, .. },
+                Absent { after: last_epoch } | Fenced { epoch: last_epoch },
+            ) => (last_epoch < start_epoch).then_some(Copy { start_epoch }),
+            (PresenceOrder::Prepare { .. }, Serving { .. }) => None,
 
-            (Order::Fence { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
+            (PresenceOrder::Fence { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
                 (current_epoch == epoch).then_some(Fenced { epoch })
             }
-            (Order::Fence { .. }, Absent { .. } | Copy { .. }) => None,
+            (PresenceOrder::Fence { .. }, Absent { .. } | Copy { .. }) => None,
 
-            (Order::Resume { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
+            (PresenceOrder::Resume { epoch }, Serving { epoch: current_epoch } | Fenced { epoch: current_epoch }) => {
                 Some(if current_epoch < epoch { Serving { epoch } } else { self })
             }
             // The account was deleted, so there is nothing to resume.
-            (Order::Resume { .. }, Absent { .. }) => Some(self),
-            (Order::Resume { .. }, Copy { .. }) => None,
+            (PresenceOrder::Resume { .. }, Absent { .. }) => Some(self),
+            (PresenceOrder::Resume { .. }, Copy { .. }) => None,
 
-            (Order::Activate { start_epoch, epoch }, Copy { start_epoch: current_epoch }) => {
+            (PresenceOrder::Activate { start_epoch, epoch }, Copy { start_epoch: current_epoch }) => {
                 (current_epoch == start_epoch).then_some(Serving { epoch })
             }
             (
-                Order::Activate { epoch, .. },
+                PresenceOrder::Activate { epoch, .. },
                 Serving { epoch: current_epoch } | Fenced { epoch: current_epoch } | Absent { after: current_epoch },
             ) => unchanged_if(current_epoch >= epoch),
 
-            (Order::Keep { epoch }, Fenced { epoch: current_epoch }) => {
+            (PresenceOrder::Keep { epoch }, Fenced { epoch: current_epoch }) => {
                 (current_epoch == epoch).then_some(Copy { start_epoch: epoch })
             }
-            (Order::Keep { epoch }, Copy { start_epoch: current_epoch } | Absent { after: current_epoch }) => {
+            (PresenceOrder::Keep { epoch }, Copy { start_epoch: current_epoch } | Absent { after: current_epoch }) => {
                 unchanged_if(current_epoch >= epoch)
             }
-            (Order::Keep { .. }, Serving { .. }) => None,
+            (PresenceOrder::Keep { .. }, Serving { .. }) => None,
 
-            (Order::Discard { start_epoch }, Copy { start_epoch: current_epoch } | Absent { after: current_epoch })
-                if current_epoch <= start_epoch =>
-            {
-                Some(Absent { after: start_epoch })
-            }
-            (Order::Discard { .. }, Absent { .. } | Serving { .. } | Fenced { .. } | Copy { .. }) => Some(self),
+            (
+                PresenceOrder::Discard { start_epoch },
+                Copy { start_epoch: current_epoch } | Absent { after: current_epoch },
+            ) if current_epoch <= start_epoch => Some(Absent { after: start_epoch }),
+            (PresenceOrder::Discard { .. }, Absent { .. } | Serving { .. } | Fenced { .. } | Copy { .. }) => Some(self),
         }
     }
 
     /// Whether the cell has rows of the account that it must not serve.
-    pub fn is_withheld(self) -> bool {
+    pub fn is_stored_but_not_served(self) -> bool {
         match self {
             Self::Fenced { .. } | Self::Copy { .. } => true,
             Self::Absent { .. } | Self::Serving { .. } => false,

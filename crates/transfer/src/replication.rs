@@ -2,7 +2,7 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{self, Blob, Call, Failure},
+    call::{self, Blob, Call, TransferFailure},
     transfer,
 };
 use bulkhead_model::AccountId;
@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The accounts of a cell that have replication rules or queued versions, each with the destination buckets of its
 /// rules.
-pub type Sources = BTreeMap<AccountId, BTreeSet<String>>;
+pub type ReplicationSources = BTreeMap<AccountId, BTreeSet<String>>;
 
 /// A digest with which the control plane detects whether its list of sources is current.
-pub fn revision(sources: &Sources) -> u64 {
+pub fn sources_digest(sources: &ReplicationSources) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&call::encode(sources))
 }
 
@@ -24,13 +24,13 @@ pub fn revision(sources: &Sources) -> u64 {
 ///
 /// # Errors
 /// Fails if a call to the cell fails.
-pub async fn list_sources(cell: &CellClient) -> Result<Sources, Failure> {
-    let mut sources = Sources::new();
+pub async fn list_sources(cell: &CellClient) -> Result<ReplicationSources, TransferFailure> {
+    let mut sources = ReplicationSources::new();
     loop {
         let after = sources.keys().next_back().copied();
-        match cell.call_if_supported::<Sources>(&Call::ReplicationSources { after }).await? {
+        match cell.call_if_supported::<ReplicationSources>(&Call::ReplicationSources { after }).await? {
             None => {
-                let queues: Vec<Queue> = cell.call(&Call::Queues).await?;
+                let queues: Vec<ReplicationQueue> = cell.call(&Call::Queues).await?;
                 return Ok(queues.into_iter().map(|queue| (queue.account, BTreeSet::new())).collect());
             }
             Some(page) if page.keys().next_back().copied() <= after => return Ok(sources),
@@ -41,10 +41,12 @@ pub async fn list_sources(cell: &CellClient) -> Result<Sources, Failure> {
 
 /// Identifies a replication queue. Each bucket has one queue of pending versions and one of failed versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Queue {
+pub struct ReplicationQueue {
     pub account: AccountId,
-    pub bucket: u64,
-    pub has_failed: bool,
+    #[serde(rename = "bucket")]
+    pub bucket_id: u64,
+    #[serde(rename = "has_failed")]
+    pub is_failed_queue: bool,
 }
 
 /// A version in a queue.
@@ -56,7 +58,7 @@ pub struct QueuedVersion {
     /// Changes whenever the version's tags or locks change.
     pub revision: u64,
     /// Each destination bucket with the replica to deliver to it, or the reason why the version cannot be read.
-    pub replicas: Result<Vec<(String, Bytes)>, Failure>,
+    pub replicas: Result<Vec<(String, Bytes)>, TransferFailure>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,11 +66,11 @@ pub struct VersionOutcome {
     #[serde(rename = "place")]
     pub position: Bytes,
     pub revision: u64,
-    pub outcome: Outcome,
+    pub outcome: ReplicationOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum ReplicationOutcome {
     Completed,
     Failed,
     /// No rule selects the version any more.
@@ -78,13 +80,13 @@ pub enum Outcome {
 /// Transfers one replica, with its chunks. Safe to retry.
 ///
 /// # Errors
-/// [`Failure::Permanent`] if the destination rejects it.
+/// [`TransferFailure::Permanent`] if the destination rejects it.
 pub async fn deliver(
     source: &CellClient,
     target: &CellClient,
     replica: Bytes,
     throttle: &Throttle,
-) -> Result<(), Failure> {
+) -> Result<(), TransferFailure> {
     let source = &source.fork();
     let target = target.fork();
     let replica = &replica;
@@ -98,6 +100,6 @@ pub async fn deliver(
         }
     };
 
-    transfer::relay(receipt, (Some(&source.cell), &target), throttle, read).await?;
+    transfer::complete_import_from(receipt, (Some(&source.cell), &target), throttle, read).await?;
     Ok(())
 }

@@ -1,37 +1,37 @@
 //! The responses to calls, and the error codes in them.
 //!
-//! A response is a `Result<_, Failure>` in postcard. A failure is followed by one byte with its [`ErrorCode`]. Older
-//! builds neither send nor read that byte.
+//! A response is a `Result<_, Failure>` in postcard. A failure is followed by one byte with its [`TransferErrorCode`].
+//! Older builds neither send nor read that byte.
 
-use crate::call::{self, Call, Failure};
-use bulkhead_model::error_text::{ErrorCode, UNKNOWN_CALL};
+use crate::call::{self, Call, TransferFailure};
+use bulkhead_model::error_text::{TransferErrorCode, UNKNOWN_CALL};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The leading bytes that identify a call: its variant, and the inner variant of calls such as [`Call::Damage`].
 const CALL_TAG_BYTES: usize = 2;
 
-/// A failure with its cause. [`Failure`] itself cannot hold the code, because its encoding is frozen.
+/// A failure with its cause. [`TransferFailure`] itself cannot hold the code, because its encoding is frozen.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{failure}")]
 pub struct CodedFailure {
-    pub code: ErrorCode,
-    pub failure: Failure,
+    pub code: TransferErrorCode,
+    pub failure: TransferFailure,
 }
 
 impl CodedFailure {
     pub fn unknown_call() -> Self {
-        Self { code: ErrorCode::UnknownCall, failure: Failure::Permanent(UNKNOWN_CALL.into()) }
+        Self { code: TransferErrorCode::UnknownCall, failure: TransferFailure::Permanent(UNKNOWN_CALL.into()) }
     }
 }
 
-impl From<Failure> for CodedFailure {
-    fn from(failure: Failure) -> Self {
-        Self { code: ErrorCode::Other, failure }
+impl From<TransferFailure> for CodedFailure {
+    fn from(failure: TransferFailure) -> Self {
+        Self { code: TransferErrorCode::Other, failure }
     }
 }
 
-impl From<CodedFailure> for Failure {
+impl From<CodedFailure> for TransferFailure {
     fn from(coded: CodedFailure) -> Self {
         coded.failure
     }
@@ -40,7 +40,7 @@ impl From<CodedFailure> for Failure {
 /// Decodes the body of a request.
 ///
 /// # Errors
-/// [`ErrorCode::UnknownCall`] only if this build lacks the call, and not if a known call is malformed.
+/// [`TransferErrorCode::UnknownCall`] only if this build lacks the call, and not if a known call is malformed.
 pub fn decode_call(body: &[u8]) -> Result<Call, CodedFailure> {
     call::decode(body).map_err(|failure| {
         // Decode only the tag. For a known call, that either succeeds or fails because the fields are missing.
@@ -53,17 +53,18 @@ pub fn decode_call(body: &[u8]) -> Result<Call, CodedFailure> {
 
 pub fn encode<T: Serialize>(response: Result<T, CodedFailure>) -> Bytes {
     match response {
-        Ok(value) => call::encode(&Ok::<T, Failure>(value)),
-        Err(CodedFailure { code, failure }) => call::encode(&(Err::<T, Failure>(failure), code)),
+        Ok(value) => call::encode(&Ok::<T, TransferFailure>(value)),
+        Err(CodedFailure { code, failure }) => call::encode(&(Err::<T, TransferFailure>(failure), code)),
     }
 }
 
 /// Decodes a response. The outer error means that the body is not a valid response to this call.
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> postcard::Result<Result<T, CodedFailure>> {
-    let (response, rest) = postcard::take_from_bytes::<Result<T, Failure>>(body)?;
+    let (response, rest) = postcard::take_from_bytes::<Result<T, TransferFailure>>(body)?;
 
     Ok(response.map_err(|failure| {
-        let code = rest.first().map_or_else(|| ErrorCode::from_text(&failure.to_string()), |&number| number.into());
+        let code =
+            rest.first().map_or_else(|| TransferErrorCode::from_text(&failure.to_string()), |&number| number.into());
         CodedFailure { code, failure }
     }))
 }
@@ -76,14 +77,16 @@ mod tests {
     /// A variant number that no enum has.
     const UNKNOWN_TAG: u8 = 127;
 
-    fn code_in(body: &[u8]) -> ErrorCode {
+    fn code_in(body: &[u8]) -> TransferErrorCode {
         decode::<()>(body).expect("a response").expect_err("a failure").code
     }
 
     /// The response of an older build to a request that it cannot decode.
     fn older_response(request: &[u8]) -> Bytes {
         let error = postcard::from_bytes::<Call>(request).expect_err("the request cannot be decoded");
-        call::encode(&Err::<(), _>(Failure::Permanent(format!("a message of the move cannot be read: {error}"))))
+        call::encode(&Err::<(), _>(TransferFailure::Permanent(format!(
+            "a message of the move cannot be read: {error}"
+        ))))
     }
 
     fn current_response(request: &[u8]) -> Bytes {
@@ -98,10 +101,10 @@ mod tests {
             let older = older_response(request);
             let current = current_response(request);
 
-            assert_eq!(code_in(&older), ErrorCode::UnknownCall, "{request:?}");
-            assert_eq!(code_in(&current), ErrorCode::UnknownCall, "{request:?}");
+            assert_eq!(code_in(&older), TransferErrorCode::UnknownCall, "{request:?}");
+            assert_eq!(code_in(&current), TransferErrorCode::UnknownCall, "{request:?}");
             // An older caller must decode the same failure from both responses.
-            assert_eq!(call::decode::<Result<(), Failure>>(&current), call::decode(&older));
+            assert_eq!(call::decode::<Result<(), TransferFailure>>(&current), call::decode(&older));
         }
     }
 
@@ -110,8 +113,8 @@ mod tests {
         let request = call::encode(&Call::Follow { feed_consumer: "copy in c1".into() });
 
         for len in 0..request.len() {
-            assert_eq!(code_in(&older_response(&request[..len])), ErrorCode::Other, "{len} bytes");
-            assert_eq!(code_in(&current_response(&request[..len])), ErrorCode::Other, "{len} bytes");
+            assert_eq!(code_in(&older_response(&request[..len])), TransferErrorCode::Other, "{len} bytes");
+            assert_eq!(code_in(&current_response(&request[..len])), TransferErrorCode::Other, "{len} bytes");
         }
     }
 
@@ -121,21 +124,24 @@ mod tests {
         let with_invalid_key = call::encode(&(drop_tag, Vec::<String>::new(), vec!["?"]));
 
         assert_eq!(postcard::from_bytes::<Call>(&with_invalid_key), Err(postcard::Error::SerdeDeCustom));
-        assert_eq!(code_in(&current_response(&with_invalid_key)), ErrorCode::Other);
+        assert_eq!(code_in(&current_response(&with_invalid_key)), TransferErrorCode::Other);
     }
 
     #[test]
     fn undecodable_payload_is_not_an_unknown_call_even_without_its_code() {
-        let text = call::decode::<Failure>(&[UNKNOWN_TAG]).expect_err("no such variant").to_string();
+        let text = call::decode::<TransferFailure>(&[UNKNOWN_TAG]).expect_err("no such variant").to_string();
 
-        assert_eq!(ErrorCode::from_text(&text), ErrorCode::Other);
+        assert_eq!(TransferErrorCode::from_text(&text), TransferErrorCode::Other);
         assert!(text.starts_with("a message of the move cannot be read"), "older builds match this: {text}");
     }
 
     #[test]
     fn code_takes_precedence_over_the_text() {
-        let reworded = CodedFailure { code: ErrorCode::Overtaken, failure: Failure::Transient("new wording".into()) };
-        let lookalike = CodedFailure::from(Failure::Permanent(UNKNOWN_CALL.into()));
+        let reworded = CodedFailure {
+            code: TransferErrorCode::CopyChanged,
+            failure: TransferFailure::Transient("new wording".into()),
+        };
+        let lookalike = CodedFailure::from(TransferFailure::Permanent(UNKNOWN_CALL.into()));
 
         for failure in [reworded, lookalike] {
             assert_eq!(decode::<()>(&encode::<()>(Err(failure.clone()))), Ok(Err(failure)));

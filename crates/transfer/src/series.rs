@@ -5,8 +5,8 @@
 //! transit are rejected. A worker stops as soon as it sees a series other than its own.
 
 use crate::{
-    CellClient, Presence,
-    call::{Call, Failure, Status},
+    AccountPresence, CellClient,
+    call::{AccountStatus, Call, TransferFailure},
     limits::SERIES_STEP_BITS,
 };
 use bulkhead_model::{Epoch, Timestamp};
@@ -14,16 +14,16 @@ use serde::{Deserialize, Serialize};
 
 /// The range of step numbers that one job may import into one copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Series {
-    /// The epoch that identifies the copy. See [`Presence::Copy`].
+pub struct ImportSeries {
+    /// The epoch that identifies the copy. See [`AccountPresence::Copy`].
     #[serde(rename = "began")]
     pub start_epoch: Epoch,
     number: u64,
 }
 
-impl Series {
-    pub fn from_status(start_epoch: Epoch, status: &Status) -> Self {
-        Self { start_epoch, number: status.step >> SERIES_STEP_BITS }
+impl ImportSeries {
+    pub fn from_status(start_epoch: Epoch, status: &AccountStatus) -> Self {
+        Self { start_epoch, number: status.import_step >> SERIES_STEP_BITS }
     }
 
     /// Starts a new series for the copy that was started at `start_epoch`, which stops all earlier jobs. A cell before
@@ -31,7 +31,7 @@ impl Series {
     ///
     /// # Errors
     /// Fails if the cell does not confirm the call.
-    pub async fn begin(copy: &CellClient, start_epoch: Epoch) -> Result<Self, Failure> {
+    pub async fn begin(copy: &CellClient, start_epoch: Epoch) -> Result<Self, TransferFailure> {
         let status = match copy.call_if_supported(&Call::BeginSeries { start_epoch }).await? {
             Some(status) => status,
             None => copy.status().await?,
@@ -49,12 +49,12 @@ impl Series {
     ///
     /// # Errors
     /// Fails permanently if the copy no longer exists, and transiently if another series has started.
-    pub fn check(self, copy: &CellClient, status: &Status) -> Result<(), Failure> {
-        if status.presence != (Presence::Copy { start_epoch: self.start_epoch }) {
-            return Err(Failure::Permanent(status.presence.to_string()).in_cell(&copy.cell));
+    pub fn check(self, copy: &CellClient, status: &AccountStatus) -> Result<(), TransferFailure> {
+        if status.presence != (AccountPresence::Copy { start_epoch: self.start_epoch }) {
+            return Err(TransferFailure::Permanent(status.presence.to_string()).in_cell(&copy.cell));
         }
         if Self::from_status(self.start_epoch, status) != self {
-            return Err(Failure::Transient("another job has taken over the copy".into()).in_cell(&copy.cell));
+            return Err(TransferFailure::Transient("another job has taken over the copy".into()).in_cell(&copy.cell));
         }
         Ok(())
     }
@@ -62,49 +62,57 @@ impl Series {
     /// Checks the cached status of the copy, or else reads and checks the current one.
     ///
     /// # Errors
-    /// [`Interruption::Stop`] if this series is no longer current.
-    pub async fn checked_status(self, copy: &CellClient, cached: Option<Status>) -> Result<Status, Interruption> {
+    /// [`RoundError::Stop`] if this series is no longer current.
+    pub async fn checked_status(
+        self,
+        copy: &CellClient,
+        cached: Option<AccountStatus>,
+    ) -> Result<AccountStatus, RoundError> {
         let status = match cached {
             Some(status) => status,
             None => copy.status().await?,
         };
-        self.check(copy, &status).map_err(Interruption::Stop)?;
+        self.check(copy, &status).map_err(RoundError::Stop)?;
         Ok(status)
     }
 }
 
 /// Why a round of a job failed, and whether the worker may retry it without the control plane.
 #[derive(Debug)]
-pub enum Interruption {
+pub enum RoundError {
     Retry(String),
-    Stop(Failure),
+    Stop(TransferFailure),
 }
 
-impl From<Failure> for Interruption {
-    fn from(failure: Failure) -> Self {
+impl From<TransferFailure> for RoundError {
+    fn from(failure: TransferFailure) -> Self {
         match failure {
-            Failure::Transient(reason) => Self::Retry(reason),
-            Failure::Permanent(_) => Self::Stop(failure),
+            TransferFailure::Transient(reason) => Self::Retry(reason),
+            TransferFailure::Permanent(_) => Self::Stop(failure),
         }
     }
 }
 
-impl From<Interruption> for Failure {
-    fn from(interruption: Interruption) -> Self {
+impl From<RoundError> for TransferFailure {
+    fn from(interruption: RoundError) -> Self {
         match interruption {
-            Interruption::Retry(reason) => Self::Transient(reason),
-            Interruption::Stop(failure) => failure,
+            RoundError::Retry(reason) => Self::Transient(reason),
+            RoundError::Stop(failure) => failure,
         }
     }
 }
 
 /// Downgrades a permanent failure to a transient one if the copy is no longer at `step`. In that case another worker
 /// has advanced the copy, which may have let the source trim the change feed entries that this worker requested.
-pub(crate) async fn confirm_failure<T>(
-    outcome: Result<T, Failure>,
+pub(crate) async fn downgrade_failure_if_stale<T>(
+    outcome: Result<T, TransferFailure>,
     copy: &CellClient,
     step: u64,
-) -> Result<T, Failure> {
-    let Err(Failure::Permanent(reason)) = outcome else { return outcome };
-    Err(if copy.status().await?.step == step { Failure::Permanent(reason) } else { Failure::Transient(reason) })
+) -> Result<T, TransferFailure> {
+    let Err(TransferFailure::Permanent(reason)) = outcome else { return outcome };
+    Err(if copy.status().await?.import_step == step {
+        TransferFailure::Permanent(reason)
+    } else {
+        TransferFailure::Transient(reason)
+    })
 }

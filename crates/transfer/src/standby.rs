@@ -1,8 +1,8 @@
 //! Updates and verifies a standby, which is a permanent copy of an account in another region.
 
 use crate::{
-    CellClient, Order, Presence, Throttle,
-    call::{self, AccountDigests, Call, Chunk, ExportedPage, Failure, OrderParams, Status},
+    AccountPresence, CellClient, PresenceOrder, Throttle,
+    call::{self, AccountDigests, AccountStatus, Call, Chunk, ExportedPage, OrderParams, TransferFailure},
     discard::{self, DiscardProof},
     series, transfer,
 };
@@ -14,14 +14,18 @@ use serde::{Deserialize, Serialize};
 ///
 /// # Errors
 /// Fails if a cell does not confirm a call.
-pub async fn prepare(primary: &CellClient, copy: &CellClient, start_epoch: Epoch) -> Result<Status, Failure> {
+pub async fn prepare(
+    primary: &CellClient,
+    copy: &CellClient,
+    start_epoch: Epoch,
+) -> Result<AccountStatus, TransferFailure> {
     let kept_copy = match copy.status().await?.presence {
-        Presence::Copy { start_epoch: existing_epoch } => Some(existing_epoch),
-        Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. } => None,
+        AccountPresence::Copy { start_epoch: existing_epoch } => Some(existing_epoch),
+        AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => None,
     };
 
     let params = OrderParams { feed_consumer: primary.feed_consumer_name(), ..OrderParams::default() };
-    let status = copy.order(Order::Prepare { start_epoch, kept_copy }, params).await?;
+    let status = copy.send_order(PresenceOrder::Prepare { start_epoch, kept_copy }, params).await?;
     // The copy needs its own change feed to maintain digests and to allow a failback.
     copy.call::<()>(&Call::Pin { feed_consumer: primary.feed_consumer_name() }).await?;
 
@@ -34,7 +38,7 @@ pub async fn prepare(primary: &CellClient, copy: &CellClient, start_epoch: Epoch
 }
 
 /// Deletes a copy that is incomplete or was restored from a backup. Any other copy is kept.
-pub async fn delete_provisional_copy(copy: &CellClient) -> Result<(), Failure> {
+pub async fn delete_provisional_copy(copy: &CellClient) -> Result<(), TransferFailure> {
     if copy.call(&Call::IsProvisional).await == Ok(false) {
         return Ok(());
     }
@@ -44,7 +48,7 @@ pub async fn delete_provisional_copy(copy: &CellClient) -> Result<(), Failure> {
 /// The digests of an account and its standby at the same position. Each is hashed, so that the size does not depend on
 /// the number of buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Digests {
+pub struct StandbyDigests {
     #[serde(rename = "home")]
     primary: [u8; 16],
     copy: [u8; 16],
@@ -52,39 +56,39 @@ pub struct Digests {
     detail: Option<String>,
 }
 
-impl Digests {
+impl StandbyDigests {
     pub fn new(primary: &AccountDigests, copy: &AccountDigests) -> Self {
         let hash = |account_digests: &AccountDigests| {
             xxhash_rust::xxh3::xxh3_128(&call::encode(&(account_digests.account, &account_digests.buckets)))
                 .to_be_bytes()
         };
-        Self { primary: hash(primary), copy: hash(copy), detail: primary.difference(copy) }
+        Self { primary: hash(primary), copy: hash(copy), detail: primary.first_difference(copy) }
     }
 
-    pub fn difference(&self) -> Option<&str> {
+    pub fn first_difference(&self) -> Option<&str> {
         (self.primary != self.copy).then(|| self.detail.as_deref().unwrap_or("the checksums differ"))
     }
 }
 
 /// The state of the standby after some pages were transferred.
 pub struct UpdateOutcome {
-    pub status: Status,
+    pub status: AccountStatus,
     pub has_caught_up: bool,
-    pub digests: Option<Digests>,
+    pub digests: Option<StandbyDigests>,
 }
 
 /// Transfers some pages. If `should_verify` is set and the copy is then up to date, also reads the digests of both
 /// cells.
 ///
 /// # Errors
-/// [`Failure::Permanent`] if the feed no longer has the entries that the copy needs.
+/// [`TransferFailure::Permanent`] if the feed no longer has the entries that the copy needs.
 pub async fn update(
     (primary, copy): (&CellClient, &CellClient),
     start_epoch: Epoch,
-    status: Status,
+    status: AccountStatus,
     should_verify: bool,
     throttle: &Throttle,
-) -> Result<UpdateOutcome, Failure> {
+) -> Result<UpdateOutcome, TransferFailure> {
     let started_at = throttle.clock.now();
     let position = status.position.clone();
     let response = if should_verify {
@@ -97,11 +101,11 @@ pub async fn update(
     };
 
     let (exported, account_digests): (ExportedPage, Option<AccountDigests>) =
-        series::confirm_failure(response, copy, status.step).await?;
+        series::downgrade_failure_if_stale(response, copy, status.import_step).await?;
     // Treat import failures as transient, so that the standby is kept. A standby that accepts no more pages, for
     // example in a full cell, is still better than none.
     let run_outcome = transfer::copy_from_exported((primary, copy), start_epoch, status, exported, throttle).await;
-    let run_outcome = run_outcome.map_err(|failure| Failure::Transient(failure.to_string()))?;
+    let run_outcome = run_outcome.map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
     let mut outcome =
         UpdateOutcome { status: run_outcome.status, has_caught_up: run_outcome.has_caught_up, digests: None };
 
@@ -113,12 +117,12 @@ pub async fn update(
         && primary.call::<bool>(&Call::AdvanceDigests).await? & copy.call::<bool>(&Call::AdvanceDigests).await?
     {
         let Some(account_digests) = account_digests else { return Ok(outcome) };
-        let digests = Digests::new(&account_digests, &copy.call(&Call::GetDigests).await?);
+        let digests = StandbyDigests::new(&account_digests, &copy.call(&Call::GetDigests).await?);
         // Discard the digests if another worker has imported a page in the meantime, because they would be from
         // different positions.
         let current_status = copy.status().await?;
-        outcome.digests = ((current_status.presence, current_status.step)
-            == (outcome.status.presence, outcome.status.step))
+        outcome.digests = ((current_status.presence, current_status.import_step)
+            == (outcome.status.presence, outcome.status.import_step))
             .then_some(digests);
         outcome.status = current_status;
     }
@@ -127,10 +131,10 @@ pub async fn update(
 }
 
 /// Writes a test chunk and reads it back, to check that even an idle standby can accept writes.
-pub async fn check_canary_write(copy: &CellClient, test_chunk: Chunk) -> Result<(), Failure> {
+pub async fn check_canary_write(copy: &CellClient, test_chunk: Chunk) -> Result<(), TransferFailure> {
     if copy.call::<Chunk>(&Call::Canary(test_chunk.clone())).await? == test_chunk {
         return Ok(());
     }
-    Err(Failure::Transient("a test write to the standby was read back with different contents".into())
+    Err(TransferFailure::Transient("a test write to the standby was read back with different contents".into())
         .in_cell(&copy.cell))
 }

@@ -26,11 +26,11 @@ pub struct Move {
     /// copy.
     #[serde(rename = "keeps")]
     pub kept_copy: Option<Epoch>,
-    pub step: Step,
+    pub step: MoveStep,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Step {
+pub enum MoveStep {
     /// The source serves the account while the target's copy catches up.
     Copying,
     /// The cutover has started, and the source may already be fenced.
@@ -57,7 +57,7 @@ pub enum Step {
 
 /// An input to the state machine. It is written to the directory's Raft log, so the format is frozen.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Event {
+pub enum MoveEvent {
     /// The source is about to be fenced.
     Fence,
     /// Commits the cutover: the source is fenced and the target matches it.
@@ -77,28 +77,40 @@ pub enum Event {
 impl Move {
     /// A move of an account that `from` serves at `epoch`.
     pub fn new(from: CellId, to: CellId, epoch: Epoch, kept_copy: Option<Epoch>) -> Self {
-        Self { from, to, start_epoch: epoch, epoch, kept_copy, step: Step::Copying }
+        Self { from, to, start_epoch: epoch, epoch, kept_copy, step: MoveStep::Copying }
     }
 
     /// Applies an event from a caller that last saw `observed_epoch`. Returns `None` if the event is stale or invalid.
     /// `last_claim_id` is the latest claim of a bucket name.
-    pub fn after(&self, observed_epoch: Epoch, event: Event, last_claim_id: ClaimId) -> Option<Self> {
+    pub fn apply_event(&self, observed_epoch: Epoch, event: MoveEvent, last_claim_id: ClaimId) -> Option<Self> {
         if observed_epoch != self.epoch {
             return None;
         }
 
         let mut epoch = self.epoch;
         let step = match (event, &self.step) {
-            (Event::Fence, Step::Copying) => Step::Fencing,
-            (Event::Switch, Step::Fencing) => Step::Switched { last_claim_id },
-            (Event::Abort { fatal_error }, Step::Copying | Step::Fencing | Step::Resuming { fatal_error: None }) => {
+            (MoveEvent::Fence, MoveStep::Copying) => MoveStep::Fencing,
+            (MoveEvent::Switch, MoveStep::Fencing) => MoveStep::Switched { last_claim_id },
+            (
+                MoveEvent::Abort { fatal_error },
+                MoveStep::Copying | MoveStep::Fencing | MoveStep::Resuming { fatal_error: None },
+            ) => {
                 epoch = Epoch(epoch.0 + 2);
-                Step::Resuming { fatal_error }
+                MoveStep::Resuming { fatal_error }
             }
-            (Event::Resumed, Step::Resuming { fatal_error: None }) => Step::Copying,
-            (Event::Resumed, Step::Resuming { fatal_error: Some(reason) }) => Step::Failed { reason: reason.clone() },
-            (Event::Finish { pause_ms }, Step::Switched { .. }) => Step::Done { pause_ms },
-            (Event::Fence | Event::Switch | Event::Abort { .. } | Event::Resumed | Event::Finish { .. }, _) => {
+            (MoveEvent::Resumed, MoveStep::Resuming { fatal_error: None }) => MoveStep::Copying,
+            (MoveEvent::Resumed, MoveStep::Resuming { fatal_error: Some(reason) }) => {
+                MoveStep::Failed { reason: reason.clone() }
+            }
+            (MoveEvent::Finish { pause_ms }, MoveStep::Switched { .. }) => MoveStep::Done { pause_ms },
+            (
+                MoveEvent::Fence
+                | MoveEvent::Switch
+                | MoveEvent::Abort { .. }
+                | MoveEvent::Resumed
+                | MoveEvent::Finish { .. },
+                _,
+            ) => {
                 return None;
             }
         };
@@ -109,19 +121,21 @@ impl Move {
     /// The cell that the account belongs to, and its epoch there.
     pub fn current_owner(&self) -> (&CellId, Epoch) {
         match self.step {
-            Step::Switched { .. } | Step::Done { .. } => (&self.to, Epoch(self.epoch.0 + 1)),
-            Step::Copying | Step::Fencing | Step::Resuming { .. } | Step::Failed { .. } => (&self.from, self.epoch),
+            MoveStep::Switched { .. } | MoveStep::Done { .. } => (&self.to, Epoch(self.epoch.0 + 1)),
+            MoveStep::Copying | MoveStep::Fencing | MoveStep::Resuming { .. } | MoveStep::Failed { .. } => {
+                (&self.from, self.epoch)
+            }
         }
     }
 
     /// The cell and epoch to publish to routers, or `None` to keep the current route. An unfenced source serves its old
     /// epoch until it receives the new one, so the new epoch is published only after that.
     pub fn route_to_publish(&self) -> Option<(&CellId, Epoch)> {
-        (!matches!(self.step, Step::Resuming { .. })).then(|| self.current_owner())
+        (!matches!(self.step, MoveStep::Resuming { .. })).then(|| self.current_owner())
     }
 
     pub fn is_finished(&self) -> bool {
-        matches!(self.step, Step::Done { .. } | Step::Failed { .. })
+        matches!(self.step, MoveStep::Done { .. } | MoveStep::Failed { .. })
     }
 
     /// The number of aborted cutovers.

@@ -28,12 +28,12 @@ use tokio::{
 pub struct Throttle {
     pub clock: Clock,
     pub bytes_per_second: u64,
-    pub window: Window,
+    pub window: InFlightWindow,
 }
 
 /// The budgets of bytes in flight that the jobs of a worker share. [`Throttle::new`] derives a job's window from them.
 #[derive(Debug, Clone, Default)]
-pub struct Window {
+pub struct InFlightWindow {
     budgets: Arc<Mutex<BTreeMap<Budget, Weak<Semaphore>>>>,
     job: Arc<JobState>,
 }
@@ -91,7 +91,7 @@ impl FlowControl {
     }
 }
 
-impl Window {
+impl InFlightWindow {
     fn budget(&self, budget: Budget) -> Arc<Semaphore> {
         let mut budgets = self.budgets.lock();
         if let Some(existing) = budgets.get(&budget).and_then(Weak::upgrade) {
@@ -147,16 +147,24 @@ impl Window {
 
 impl Throttle {
     /// Creates the throttle for a new job.
-    pub fn new(clock: Clock, bytes_per_second: u64, window: &Window) -> Self {
-        Self { clock, bytes_per_second, window: Window { budgets: Arc::clone(&window.budgets), job: Arc::default() } }
+    pub fn new(clock: Clock, bytes_per_second: u64, window: &InFlightWindow) -> Self {
+        Self {
+            clock,
+            bytes_per_second,
+            window: InFlightWindow { budgets: Arc::clone(&window.budgets), job: Arc::default() },
+        }
     }
 
     /// Returns a throttle for a cutover, during which the account's requests wait. It is not slowed down by other jobs
     /// or busy cells.
-    pub fn urgent(&self) -> Self {
+    pub fn for_cutover(&self) -> Self {
         let flow = FlowControl { limit: JOB_WINDOW_BYTES, ..FlowControl::default() };
         let job = Arc::new(JobState { flow: flow.into(), is_urgent: true, ..JobState::default() });
-        Self { clock: self.clock.clone(), bytes_per_second: u64::MAX, window: Window { job, ..Window::default() } }
+        Self {
+            clock: self.clock.clone(),
+            bytes_per_second: u64::MAX,
+            window: InFlightWindow { job, ..InFlightWindow::default() },
+        }
     }
 
     /// The minimum time for transferring `bytes`.

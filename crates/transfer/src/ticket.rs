@@ -7,9 +7,9 @@
 //! a change feed, or declares data lost.
 
 use crate::{
-    backup::{BackupKey, LockCall},
+    backup::{BackupKey, ObjectLockCall},
     batch::{ExportPages, ImportPages, StagePages},
-    call::{self, Call, Failure},
+    call::{self, Call, TransferFailure},
     damage::DamageCall,
     undo::UndoCall,
     unsent_writes,
@@ -27,9 +27,9 @@ use std::fmt;
 /// A `POST` to this path returns the cell's [`PublicKey`] as JSON, or `404` if the cell's format is older than tickets.
 pub const PUBLIC_KEY_PATH: &str = "/admin/v1/public-key";
 /// Carries the peer's [`PublicKey`], in hex, on a call with the admin token. Ignored on a call with a ticket.
-pub const PEER_HEADER: &str = "x-bulkhead-peer-key";
-/// Carries a node id on a call with the admin token, which then has only the rights of [`Grant::SendExpelled`].
-pub const EXPELLED_HEADER: &str = "x-bulkhead-expelled-node";
+pub const PEER_KEY_HEADER: &str = "x-bulkhead-peer-key";
+/// Carries a node id on a call with the admin token, which then has only the rights of [`TicketGrant::SendExpelled`].
+pub const EXPELLED_NODE_HEADER: &str = "x-bulkhead-expelled-node";
 const SCHEME: &str = "Ticket ";
 
 /// A cell's X25519 public key, with which other cells encrypt secrets for it.
@@ -44,7 +44,7 @@ impl PublicKey {
 /// The permissions that one kind of job has in either its source or its target cell. Add new variants only at the end,
 /// because cells running other builds decode them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Grant {
+pub enum TicketGrant {
     Export {
         #[serde(rename = "follower")]
         feed_consumer: String,
@@ -81,7 +81,7 @@ pub enum Grant {
     },
 }
 
-impl Grant {
+impl TicketGrant {
     /// Whether the grant permits a call. The match has no wildcard arm, so that each new call needs an explicit
     /// decision. The cell also checks that the ids in a call belong to the ticket's account.
     pub fn allows(&self, call: &Call) -> bool {
@@ -128,11 +128,11 @@ impl Grant {
             }
             Call::Deliver { .. } => *self == Self::ReceiveReplicas,
             Call::Rescue(
-                unsent_writes::Call::Candidates { .. }
-                | unsent_writes::Call::Read { .. }
-                | unsent_writes::Call::ReadFlattened { .. },
+                unsent_writes::UnsentWriteCall::Candidates { .. }
+                | unsent_writes::UnsentWriteCall::Read { .. }
+                | unsent_writes::UnsentWriteCall::ReadFlattened { .. },
             ) => sends_unsent,
-            Call::Rescue(unsent_writes::Call::Missing(_) | unsent_writes::Call::Store { .. }) => {
+            Call::Rescue(unsent_writes::UnsentWriteCall::Missing(_) | unsent_writes::UnsentWriteCall::Store { .. }) => {
                 *self == Self::ReceiveUnsent
             }
             Call::Damage(call) => self.allows_damage_call(call),
@@ -164,19 +164,19 @@ impl Grant {
             | Call::LegacyRestoreObject { .. }
             | Call::Undo(UndoCall::Keep { .. } | UndoCall::IsComplete { .. })
             | Call::Rescue(
-                unsent_writes::Call::List { .. }
-                | unsent_writes::Call::Merge { .. }
-                | unsent_writes::Call::Download { .. },
+                unsent_writes::UnsentWriteCall::List { .. }
+                | unsent_writes::UnsentWriteCall::Merge { .. }
+                | unsent_writes::UnsentWriteCall::Download { .. },
             ) => false,
         }
     }
 
-    fn allows_lock_call(&self, call: &LockCall) -> bool {
+    fn allows_lock_call(&self, call: &ObjectLockCall) -> bool {
         match call {
-            LockCall::Restore(object) => {
+            ObjectLockCall::Restore(object) => {
                 matches!(self, Self::RestoreLockedObjects { bucket } if *bucket == object.bucket)
             }
-            LockCall::Check { .. } => false,
+            ObjectLockCall::Check { .. } => false,
         }
     }
 
@@ -199,9 +199,9 @@ impl Grant {
 
 /// The contents of a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claims {
+pub struct TicketClaims {
     pub account: AccountId,
-    pub grant: Grant,
+    pub grant: TicketGrant,
     /// The public key of the other cell in the transfer, for which secrets are encrypted or from which they come.
     #[serde(rename = "peer")]
     pub peer_key: Option<PublicKey>,
@@ -209,7 +209,7 @@ pub struct Claims {
     pub expires_at: Timestamp,
 }
 
-/// [`Claims`] and their HMAC, in hex.
+/// [`TicketClaims`] and their HMAC, in hex.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket(String);
 
@@ -223,7 +223,7 @@ impl Ticket {
     ///
     /// # Errors
     /// If the ticket contains characters that are invalid in a header.
-    pub fn header(&self) -> Result<HeaderValue, TicketError> {
+    pub fn authorization_header(&self) -> Result<HeaderValue, TicketError> {
         let mut value = HeaderValue::try_from(format!("{SCHEME}{}", self.0)).map_err(|_| TicketError::Invalid)?;
         value.set_sensitive(true);
         Ok(value)
@@ -238,7 +238,7 @@ impl fmt::Debug for Ticket {
 
 /// A [`BackupKey`] encrypted for one account in one cell. A worker can neither decrypt nor forge it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedKey {
+pub struct SealedBackupKey {
     nonce: [u8; NONCE_LEN],
     bytes: Vec<u8>,
 }
@@ -264,7 +264,7 @@ pub enum TicketError {
 
 /// A rejected ticket does not indicate a problem with the data, so it must not permanently fail a move, a standby or a
 /// replica.
-impl From<TicketError> for Failure {
+impl From<TicketError> for TransferFailure {
     fn from(error: TicketError) -> Self {
         Self::Transient(error.to_string())
     }
@@ -287,7 +287,7 @@ impl TicketKey {
         }
     }
 
-    pub fn issue(&self, claims: &Claims) -> Ticket {
+    pub fn issue(&self, claims: &TicketClaims) -> Ticket {
         let claims = call::encode(claims);
         Ticket(hex::encode(&claims) + &hex::encode(hmac::sign(&self.signing_key, &claims)))
     }
@@ -296,12 +296,12 @@ impl TicketKey {
     ///
     /// # Errors
     /// Fails unless the ticket was issued with this key for this account, and has not expired.
-    pub fn verify(&self, ticket: &Ticket, account: AccountId, now: Timestamp) -> Result<Claims, TicketError> {
+    pub fn verify(&self, ticket: &Ticket, account: AccountId, now: Timestamp) -> Result<TicketClaims, TicketError> {
         let bytes = hex::decode(&ticket.0).map_err(|_| TicketError::Invalid)?;
         let (claims, tag) = bytes.split_last_chunk::<32>().ok_or(TicketError::Invalid)?;
         hmac::verify(&self.signing_key, claims, tag).map_err(|_| TicketError::Invalid)?;
 
-        let claims: Claims = call::decode(claims).map_err(|_| TicketError::Invalid)?;
+        let claims: TicketClaims = call::decode(claims).map_err(|_| TicketError::Invalid)?;
         if claims.account != account {
             return Err(TicketError::OtherAccount);
         }
@@ -313,21 +313,21 @@ impl TicketKey {
 
     /// Encrypts a backup key for an account. The cell's public key is not used, because a worker could then seal a key
     /// of its own choice.
-    pub fn seal(&self, rng: &Rng, account: AccountId, key: &BackupKey) -> SealedKey {
+    pub fn seal_backup_key(&self, rng: &Rng, account: AccountId, key: &BackupKey) -> SealedBackupKey {
         let mut nonce = [0; NONCE_LEN];
         let mut bytes = key.0.to_vec();
         rng.fill(&mut nonce);
         self.sealing_key
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), associated_data(account), &mut bytes)
             .expect("a short message");
-        SealedKey { nonce, bytes }
+        SealedBackupKey { nonce, bytes }
     }
 
     /// Decrypts a sealed backup key.
     ///
     /// # Errors
     /// Fails if the key was not sealed for this cell and account.
-    pub fn open(&self, account: AccountId, mut sealed: SealedKey) -> Result<BackupKey, TicketError> {
+    pub fn open(&self, account: AccountId, mut sealed: SealedBackupKey) -> Result<BackupKey, TicketError> {
         let nonce = Nonce::assume_unique_for_key(sealed.nonce);
         let plaintext = self.sealing_key.open_in_place(nonce, associated_data(account), &mut sealed.bytes).ok();
         plaintext.and_then(|key| <[u8; 32]>::try_from(&*key).ok()).map(BackupKey).ok_or(TicketError::NotAuthentic)

@@ -5,7 +5,7 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{Call, Failure},
+    call::{Call, TransferFailure},
     limits::UNDO_PAGES_PER_ROUND,
     transfer,
 };
@@ -22,7 +22,7 @@ pub enum UndoCall {
     Status,
     /// Returns [`ExportedUndoPage`]: the next records for a copy at this position.
     Export { position: Bytes },
-    /// Returns [`crate::call::Receipt`]. A page that does not continue the copy's log is ignored.
+    /// Returns [`crate::call::ImportReceipt`]. A page that does not continue the copy's log is ignored.
     Import {
         #[serde(rename = "began")]
         start_epoch: Epoch,
@@ -64,7 +64,7 @@ pub(crate) struct UndoCopier {
 impl UndoCopier {
     /// Reads the copy's position. Fails permanently if the move would lose records, because a cell runs a build that
     /// cannot move them.
-    pub async fn prepare(&mut self, source: &CellClient, target: &CellClient) -> Result<(), Failure> {
+    pub async fn prepare(&mut self, source: &CellClient, target: &CellClient) -> Result<(), TransferFailure> {
         let (source_status, target_status) = try_join(fetch_status(source), fetch_status(target)).await?;
         let is_supported = |status: &Option<UndoStatus>| status.as_ref().is_some_and(|status| status.is_supported);
         let unsupported_cell =
@@ -88,7 +88,7 @@ impl UndoCopier {
             "some nodes of cell {} run a build that cannot move undo logs; upgrade them",
             unsupported_cell.cell
         );
-        Err(with_hint(source, Failure::Permanent(reason)))
+        Err(with_hint(source, TransferFailure::Permanent(reason)))
     }
 
     /// Transfers up to [`UNDO_PAGES_PER_ROUND`] pages, so that the copying of rows is not starved. Returns whether the
@@ -98,7 +98,7 @@ impl UndoCopier {
         cells: (&CellClient, &CellClient),
         start_epoch: Epoch,
         throttle: &Throttle,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TransferFailure> {
         for _ in 0..UNDO_PAGES_PER_ROUND {
             if self.copy_page(cells, start_epoch, throttle).await? {
                 return Ok(true);
@@ -113,7 +113,7 @@ impl UndoCopier {
         cells: (&CellClient, &CellClient),
         start_epoch: Epoch,
         throttle: &Throttle,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TransferFailure> {
         let (source, target) = cells;
         if self.position.is_none() {
             self.prepare(source, target).await?;
@@ -128,7 +128,7 @@ impl UndoCopier {
 
         let import = async {
             let receipt = target.call(&Call::Undo(UndoCall::Import { start_epoch, page })).await?;
-            transfer::relay(receipt, (Some(&source.cell), target), throttle, |blob, chunk| {
+            transfer::complete_import_from(receipt, (Some(&source.cell), target), throttle, |blob, chunk| {
                 source.read_chunk(blob.id, chunk)
             })
             .await
@@ -143,29 +143,29 @@ impl UndoCopier {
 
     /// Checks that the copy has all records of the fenced source. This is a separate check, because the account's
     /// digests do not cover the undo log.
-    pub async fn verify(&mut self, source: &CellClient, target: &CellClient) -> Result<(), Failure> {
+    pub async fn verify(&mut self, source: &CellClient, target: &CellClient) -> Result<(), TransferFailure> {
         self.prepare(source, target).await?;
         let Some(position) = self.position.clone() else { return Ok(()) };
         if source.call(&Call::Undo(UndoCall::IsComplete { position })).await? {
             return Ok(());
         }
-        Err(Failure::Transient("the copy lacks the last records of the undo log".into()).in_cell(&target.cell))
+        Err(TransferFailure::Transient("the copy lacks the last records of the undo log".into()).in_cell(&target.cell))
     }
 
     /// Tells the source to keep its log for a move back. Does nothing if the position is unknown because the move was
     /// resumed after a crash; a move back then copies the whole log.
-    pub async fn keep(&self, source: &CellClient) -> Result<(), Failure> {
+    pub async fn keep(&self, source: &CellClient) -> Result<(), TransferFailure> {
         let Some(position) = self.position.clone() else { return Ok(()) };
         source.call(&Call::Undo(UndoCall::Keep { position })).await
     }
 }
 
 /// Returns `None` if the cell's build does not support the call.
-async fn fetch_status(cell: &CellClient) -> Result<Option<UndoStatus>, Failure> {
+async fn fetch_status(cell: &CellClient) -> Result<Option<UndoStatus>, TransferFailure> {
     cell.call_if_supported(&Call::Undo(UndoCall::Status)).await
 }
 
-fn with_hint(source: &CellClient, failure: Failure) -> Failure {
+fn with_hint(source: &CellClient, failure: TransferFailure) -> TransferFailure {
     let text = format!(
         "the undo log cannot be copied: {failure}. To delete the log and move without it, run `bulkhead account \
          undo-log {} --days 0`",
@@ -173,7 +173,7 @@ fn with_hint(source: &CellClient, failure: Failure) -> Failure {
     );
 
     match failure {
-        Failure::Transient(_) => Failure::Transient(text),
-        Failure::Permanent(_) => Failure::Permanent(text),
+        TransferFailure::Transient(_) => TransferFailure::Transient(text),
+        TransferFailure::Permanent(_) => TransferFailure::Permanent(text),
     }
 }

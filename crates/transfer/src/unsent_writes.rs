@@ -7,7 +7,7 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{self, Blob, Failure, default_if_missing},
+    call::{self, Blob, TransferFailure, default_if_missing},
     limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_COPIES},
     transfer,
 };
@@ -27,23 +27,24 @@ pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
 pub struct ExpelledIndex {
     /// The accounts that were served or fenced.
     pub accounts: Vec<AccountId>,
-    pub last_change: Timestamp,
+    #[serde(rename = "last_change")]
+    pub last_changed_at: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Call {
-    /// Sent to the deposed cell, which lost the account in the failover. Returns [`Candidates`].
+pub enum UnsentWriteCall {
+    /// Sent to the deposed cell, which lost the account in the failover. Returns [`CandidatePage`].
     Candidates {
         from: SearchCursor,
         #[serde(rename = "failed_over")]
         failed_over_at: Option<Timestamp>,
     },
-    /// Sent to the serving cell. Returns the [`Candidate`]s that it does not have, or has with weaker locks.
+    /// Sent to the serving cell. Returns the [`UnsentCandidate`]s that it does not have, or has with weaker locks.
     #[serde(rename = "Lacking")]
-    Missing(Vec<Candidate>),
-    /// Sent to the deposed cell. Returns the input to [`Call::Store`] for the candidate with this summary.
+    Missing(Vec<UnsentCandidate>),
+    /// Sent to the deposed cell. Returns the input to [`UnsentWriteCall::Store`] for the candidate with this summary.
     Read { summary: Bytes },
-    /// Sent to the serving cell. Returns [`call::Receipt`].
+    /// Sent to the serving cell. Returns [`call::ImportReceipt`].
     Store { version: Bytes },
     /// Returns the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
     List { after: String },
@@ -57,12 +58,12 @@ pub enum Call {
         allow_sse_s3: bool,
     },
     /// Sent to the deposed cell. Returns a [`call::Chunk`] of a [flattened](Blob::FIRST_FLATTENED_ID) blob of the
-    /// version that [`Call::Read`] returned.
+    /// version that [`UnsentWriteCall::Read`] returned.
     ReadFlattened { summary: Bytes, version: Bytes, blob: u128, index: u32 },
 }
 
-impl From<Call> for call::Call {
-    fn from(call: Call) -> Self {
+impl From<UnsentWriteCall> for call::Call {
+    fn from(call: UnsentWriteCall) -> Self {
         Self::Rescue(call)
     }
 }
@@ -94,20 +95,20 @@ pub enum SearchCursor {
 }
 
 impl SearchCursor {
-    pub const ALL: Self = Self::All { bucket: String::new(), after: None };
+    pub const FULL_SCAN: Self = Self::All { bucket: String::new(), after: None };
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Candidates {
+pub struct CandidatePage {
     #[serde(rename = "found")]
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<UnsentCandidate>,
     /// `None` at the end.
     pub next: Option<SearchCursor>,
 }
 
 /// A version or message that may not have been sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Candidate {
+pub struct UnsentCandidate {
     /// Describes the candidate to the operator.
     pub name: String,
     pub is_locked: bool,
@@ -117,8 +118,8 @@ pub struct Candidate {
 
 /// One search for the unsent writes of an account that the deposed cell no longer serves.
 pub struct UnsentWriteSearch<'l> {
-    pub deposed: &'l CellClient,
-    pub serving: &'l CellClient,
+    pub deposed_cell: &'l CellClient,
+    pub serving_cell: &'l CellClient,
     /// The position of the search, or `None` once it is complete.
     pub cursor: Option<SearchCursor>,
     /// The time of the failover, if it is known.
@@ -130,14 +131,14 @@ impl UnsentWriteSearch<'_> {
     ///
     /// # Errors
     /// If a cell does not respond.
-    pub async fn next_missing(&mut self) -> Result<Option<Vec<Candidate>>, Failure> {
+    pub async fn next_missing(&mut self) -> Result<Option<Vec<UnsentCandidate>>, TransferFailure> {
         let Some(from) = self.cursor.clone() else { return Ok(None) };
-        let request = Call::Candidates { from, failed_over_at: self.failed_over_at };
-        let Candidates { candidates, next } = self.deposed.call(&request.into()).await?;
+        let request = UnsentWriteCall::Candidates { from, failed_over_at: self.failed_over_at };
+        let CandidatePage { candidates, next } = self.deposed_cell.call(&request.into()).await?;
         let missing = if candidates.is_empty() {
             candidates
         } else {
-            self.serving.call(&Call::Missing(candidates).into()).await?
+            self.serving_cell.call(&UnsentWriteCall::Missing(candidates).into()).await?
         };
 
         self.cursor = next;
@@ -148,15 +149,19 @@ impl UnsentWriteSearch<'_> {
     ///
     /// # Errors
     /// If the cell does not respond.
-    pub async fn unconfirmed(&self, candidates: Vec<Candidate>) -> Result<Vec<Candidate>, Failure> {
-        let mut missing: Vec<Candidate> = self.serving.call(&Call::Missing(candidates).into()).await?;
+    pub async fn find_missing_on_all_nodes(
+        &self,
+        candidates: Vec<UnsentCandidate>,
+    ) -> Result<Vec<UnsentCandidate>, TransferFailure> {
+        let mut missing: Vec<UnsentCandidate> =
+            self.serving_cell.call(&UnsentWriteCall::Missing(candidates).into()).await?;
         if missing.is_empty() {
             return Ok(missing);
         }
 
         // Ask every node, because a message that has already been consumed is known only to the node that stored it.
-        let call = Call::Missing(missing.clone()).into();
-        for response in self.serving.call_all::<Vec<Candidate>>(&call, CALL_TIMEOUT).await {
+        let call = UnsentWriteCall::Missing(missing.clone()).into();
+        for response in self.serving_cell.call_all_nodes::<Vec<UnsentCandidate>>(&call, CALL_TIMEOUT).await {
             match response {
                 Ok(missing_on_node) => missing.retain(|candidate| missing_on_node.contains(candidate)),
                 Err(error) => tracing::debug!(%error, "a node did not confirm unsent writes"),
@@ -171,10 +176,10 @@ impl UnsentWriteSearch<'_> {
     ///
     /// # Errors
     /// If a cell does not respond.
-    pub async fn copy_page(mut self, throttle: &Throttle) -> Result<Option<(u64, String)>, Failure> {
+    pub async fn copy_page(mut self, throttle: &Throttle) -> Result<Option<(u64, String)>, TransferFailure> {
         let missing = self.next_missing().await?.unwrap_or_default();
         let mut failures = None;
-        let clients = (self.deposed, self.serving);
+        let clients = (self.deposed_cell, self.serving_cell);
         let copies: Vec<_> = missing.into_iter().map(|candidate| copy(clients, candidate, throttle).boxed()).collect();
         let outcomes: Vec<_> = stream::iter(copies).buffered(CONCURRENT_UNSENT_COPIES).collect().await;
         for reason in outcomes.into_iter().filter_map(Result::err) {
@@ -186,15 +191,15 @@ impl UnsentWriteSearch<'_> {
 
 async fn copy(
     (deposed, serving): (&CellClient, &CellClient),
-    candidate: Candidate,
+    candidate: UnsentCandidate,
     throttle: &Throttle,
 ) -> Result<(), String> {
     let deposed = deposed.fork();
     let serving = serving.fork();
-    let Candidate { name, summary, .. } = candidate;
+    let UnsentCandidate { name, summary, .. } = candidate;
     let attempt = async {
-        let version: Bytes = deposed.call(&Call::Read { summary: summary.clone() }.into()).await?;
-        let receipt = serving.call(&Call::Store { version: version.clone() }.into()).await?;
+        let version: Bytes = deposed.call(&UnsentWriteCall::Read { summary: summary.clone() }.into()).await?;
+        let receipt = serving.call(&UnsentWriteCall::Store { version: version.clone() }.into()).await?;
         let read = |blob: Blob, (index, len): (u32, u32)| {
             let deposed = &deposed;
             let summary = summary.clone();
@@ -202,14 +207,14 @@ async fn copy(
             async move {
                 match blob.id {
                     blob @ Blob::FIRST_FLATTENED_ID.. => {
-                        deposed.call(&Call::ReadFlattened { summary, version, blob, index }.into()).await
+                        deposed.call(&UnsentWriteCall::ReadFlattened { summary, version, blob, index }.into()).await
                     }
                     blob => deposed.read_chunk(blob, (index, len)).await,
                 }
             }
         };
 
-        transfer::relay(receipt, (Some(&deposed.cell), &serving), throttle, read).await
+        transfer::complete_import_from(receipt, (Some(&deposed.cell), &serving), throttle, read).await
     };
 
     attempt.await.map(drop).map_err(|failure| format!("{name}: {failure}"))

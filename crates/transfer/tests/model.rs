@@ -7,7 +7,7 @@
 //! cell.
 
 use bulkhead_model::{ClaimId, Epoch};
-use bulkhead_transfer::{Event, Move, Order, Presence, Step};
+use bulkhead_transfer::{AccountPresence, Move, MoveEvent, MoveStep, PresenceOrder};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
 
@@ -82,7 +82,7 @@ struct State {
     /// Every route that was published. A router may hold any of them.
     routes: Vec<Route>,
     writes: [WriteState; 2],
-    presences: [Presence; 2],
+    presences: [AccountPresence; 2],
     data: [Data; 2],
     /// The keys that have changed in the source since its change feed was enabled.
     feed: Option<Vec<usize>>,
@@ -120,13 +120,13 @@ enum Action {
 struct MoveModel(Option<Bug>);
 
 impl State {
-    fn order(&mut self, cell: usize, order: Order) -> Option<()> {
-        self.presences[cell] = self.presences[cell].after(order)?;
+    fn order(&mut self, cell: usize, order: PresenceOrder) -> Option<()> {
+        self.presences[cell] = self.presences[cell].apply_order(order)?;
         Some(())
     }
 
-    fn record(&mut self, observed_epoch: Epoch, event: Event) -> Option<Call> {
-        self.directory = self.directory.after(observed_epoch, event, ClaimId(0))?;
+    fn record(&mut self, observed_epoch: Epoch, event: MoveEvent) -> Option<Call> {
+        self.directory = self.directory.apply_event(observed_epoch, event, ClaimId(0))?;
         if let Some((cell, epoch)) = self.directory.route_to_publish() {
             let route = (usize::from(*cell == self.directory.to), epoch);
             self.routes.extend(Some(route).filter(|route| self.routes.last() != Some(route)));
@@ -138,16 +138,16 @@ impl State {
     fn first_call(&self) -> Option<Call> {
         let epoch = self.directory.epoch;
         match self.directory.step {
-            Step::Copying => Some(Call::Prepare(epoch)),
-            Step::Fencing => Some(Call::Fence(epoch)),
-            Step::Switched { .. } => Some(Call::Activate(epoch)),
-            Step::Resuming { .. } => Some(Call::Resume(epoch)),
-            Step::Done { .. } | Step::Failed { .. } => None,
+            MoveStep::Copying => Some(Call::Prepare(epoch)),
+            MoveStep::Fencing => Some(Call::Fence(epoch)),
+            MoveStep::Switched { .. } => Some(Call::Activate(epoch)),
+            MoveStep::Resuming { .. } => Some(Call::Resume(epoch)),
+            MoveStep::Done { .. } | MoveStep::Failed { .. } => None,
         }
     }
 
     fn serves(&self, (cell, epoch): Route) -> bool {
-        self.presences[cell] == Presence::Serving { epoch }
+        self.presences[cell] == AccountPresence::Serving { epoch }
     }
 
     fn end_position(&self) -> Position {
@@ -161,7 +161,11 @@ impl State {
         let changed = self.feed.iter().flatten().skip(from.feed).copied();
         changed.chain((from.scan..KEYS).take(1)).for_each(|key| rows[key] = Some(self.data[SOURCE][key]));
         let to = Position { scan: KEYS.min(from.scan + 1), ..self.end_position() };
-        (to != from && !matches!(self.presences[SOURCE], Presence::Copy { .. })).then_some(Page { from, to, rows })
+        (to != from && !matches!(self.presences[SOURCE], AccountPresence::Copy { .. })).then_some(Page {
+            from,
+            to,
+            rows,
+        })
     }
 }
 
@@ -172,28 +176,30 @@ impl MoveModel {
 
     /// Executes a call, and returns the one that its mover makes next.
     fn execute(&self, state: &mut State, call: Call) -> Option<Call> {
-        let activate = |epoch: Epoch| Order::Activate { start_epoch: START_EPOCH, epoch: Epoch(epoch.0 + 1) };
+        let activate = |epoch: Epoch| PresenceOrder::Activate { start_epoch: START_EPOCH, epoch: Epoch(epoch.0 + 1) };
         match call {
             Call::Prepare(epoch) => state
-                .order(TARGET, Order::Prepare { start_epoch: START_EPOCH, kept_copy: None })
+                .order(TARGET, PresenceOrder::Prepare { start_epoch: START_EPOCH, kept_copy: None })
                 .map(|()| Call::Follow(epoch)),
             Call::Follow(epoch) => {
                 state.feed.get_or_insert_default();
                 Some(Call::RecordFence(epoch))
             }
-            Call::RecordFence(epoch) => state.record(epoch, Event::Fence),
-            Call::Fence(epoch) => state.order(SOURCE, Order::Fence { epoch }).map(|()| Call::DigestSource(epoch)),
+            Call::RecordFence(epoch) => state.record(epoch, MoveEvent::Fence),
+            Call::Fence(epoch) => {
+                state.order(SOURCE, PresenceOrder::Fence { epoch }).map(|()| Call::DigestSource(epoch))
+            }
             Call::DigestSource(_) if state.position != state.end_position() => Some(call),
-            Call::DigestSource(epoch) => (state.presences[SOURCE] == Presence::Fenced { epoch })
+            Call::DigestSource(epoch) => (state.presences[SOURCE] == AccountPresence::Fenced { epoch })
                 .then_some(Call::DigestTarget(epoch, state.data[SOURCE])),
             Call::DigestTarget(epoch, source_data) => {
-                if state.presences[TARGET] != (Presence::Copy { start_epoch: START_EPOCH })
+                if state.presences[TARGET] != (AccountPresence::Copy { start_epoch: START_EPOCH })
                     || state.data[TARGET] != source_data
                 {
                     // Record the mismatch only if this mover is current. A stale mover may see any difference, and the
                     // directory ignores it.
                     state.has_digest_mismatch |=
-                        (state.directory.epoch, &state.directory.step) == (epoch, &Step::Fencing);
+                        (state.directory.epoch, &state.directory.step) == (epoch, &MoveStep::Fencing);
                     return None;
                 }
 
@@ -202,22 +208,22 @@ impl MoveModel {
                 }
                 Some(Call::Switch(epoch))
             }
-            Call::Switch(epoch) => state.record(epoch, Event::Switch),
+            Call::Switch(epoch) => state.record(epoch, MoveEvent::Switch),
             Call::Activate(epoch) => state.order(TARGET, activate(epoch)).map(|()| Call::Keep(epoch)),
-            Call::Keep(epoch) => state.order(SOURCE, Order::Keep { epoch }).map(|()| Call::Finish(epoch)),
-            Call::Finish(epoch) => state.record(epoch, Event::Finish { pause_ms: None }),
+            Call::Keep(epoch) => state.order(SOURCE, PresenceOrder::Keep { epoch }).map(|()| Call::Finish(epoch)),
+            Call::Finish(epoch) => state.record(epoch, MoveEvent::Finish { pause_ms: None }),
             // The second abort fails the whole move.
             Call::Abort(epoch) => {
-                state.record(epoch, Event::Abort { fatal_error: (epoch > START_EPOCH).then(String::new) })
+                state.record(epoch, MoveEvent::Abort { fatal_error: (epoch > START_EPOCH).then(String::new) })
             }
-            Call::Resume(epoch) => state.order(SOURCE, Order::Resume { epoch }).map(|()| Call::Resumed(epoch)),
-            Call::Resumed(epoch) => state.record(epoch, Event::Resumed),
+            Call::Resume(epoch) => state.order(SOURCE, PresenceOrder::Resume { epoch }).map(|()| Call::Resumed(epoch)),
+            Call::Resumed(epoch) => state.record(epoch, MoveEvent::Resumed),
         }
     }
 
     fn import(&self, state: &mut State, page: Page) {
         let is_next = page.from == state.position;
-        if state.presences[TARGET] == (Presence::Copy { start_epoch: START_EPOCH })
+        if state.presences[TARGET] == (AccountPresence::Copy { start_epoch: START_EPOCH })
             && (is_next || self.has_bug(Bug::CopyOverwritesNewerRecords))
         {
             (0..KEYS).for_each(|key| state.data[TARGET][key] = page.rows[key].unwrap_or(state.data[TARGET][key]));
@@ -238,7 +244,7 @@ impl MoveModel {
     /// Whether a cell serves a read that arrives by this route.
     fn serves_read(&self, state: &State, route @ (cell, epoch): Route) -> bool {
         state.serves(route)
-            || self.has_bug(Bug::FenceStopsOnlyWrites) && state.presences[cell] == Presence::Fenced { epoch }
+            || self.has_bug(Bug::FenceStopsOnlyWrites) && state.presences[cell] == AccountPresence::Fenced { epoch }
     }
 
     /// Runs one new mover to completion without faults.
@@ -266,7 +272,7 @@ impl Model for MoveModel {
             directory: Move::new(from, to, START_EPOCH, None),
             routes: vec![(SOURCE, START_EPOCH)],
             writes: [WriteState::Unsent; 2],
-            presences: [Presence::Serving { epoch: START_EPOCH }, Presence::Absent { after: Epoch(0) }],
+            presences: [AccountPresence::Serving { epoch: START_EPOCH }, AccountPresence::Absent { after: Epoch(0) }],
             data: [[0; KEYS]; 2],
             feed: None,
             position: Position::default(),
@@ -328,8 +334,8 @@ impl Model for MoveModel {
             Action::Send(client, route) => state.writes[client] = WriteState::Admitted(route),
             Action::Apply(client) => self.apply(&mut state, client)?,
             Action::Timer => {
-                let Presence::Fenced { epoch } = state.presences[SOURCE] else { return None };
-                state.presences[SOURCE] = Presence::Serving { epoch };
+                let AccountPresence::Fenced { epoch } = state.presences[SOURCE] else { return None };
+                state.presences[SOURCE] = AccountPresence::Serving { epoch };
             }
         }
 
@@ -341,7 +347,7 @@ impl Model for MoveModel {
     fn properties(&self) -> Vec<Property<Self>> {
         let always = vec![
             Property::<Self>::always("at most one cell takes writes", |_, state| {
-                !state.presences.iter().all(|presence| matches!(presence, Presence::Serving { .. }))
+                !state.presences.iter().all(|presence| matches!(presence, AccountPresence::Serving { .. }))
             }),
             Property::<Self>::always("every read returns the last write", |model, state| {
                 state
@@ -369,7 +375,7 @@ impl Model for MoveModel {
                 state.serves((TARGET, Epoch(4))) && state.writes == [SOURCE, TARGET].map(WriteState::Applied)
             }),
             Property::<Self>::sometimes("the move is given up", |_, state| {
-                matches!(state.directory.step, Step::Failed { .. })
+                matches!(state.directory.step, MoveStep::Failed { .. })
             }),
         ];
 

@@ -38,11 +38,11 @@ enum Command {
     /// Crash nodes and verify every object
     ///
     /// Crashes happen both at random times and at predefined points in the code.
-    Crash(rounds::Options),
+    Crash(rounds::RoundOptions),
     /// Partition the network and verify every object (requires root)
     ///
     /// Includes links that fail in only one direction.
-    Partition(rounds::Options),
+    Partition(rounds::RoundOptions),
     /// Simulate power failures and verify every object
     ///
     /// Data that was not synced to disk is lost or partially written.

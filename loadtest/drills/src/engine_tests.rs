@@ -2,9 +2,9 @@
 
 use crate::fake::{Defect, FakeStore};
 use bulkhead_loadtest::{
-    client::{Credentials, Target},
+    client::{Credentials, S3Target},
     clock,
-    load::{Account, Engine, Phase, Report, Workload},
+    load::{LoadAccount, LoadEngine, LoadPhase, LoadReport, Workload},
     null_server::{self, Stall},
 };
 use std::{sync::Arc, time::Duration};
@@ -21,12 +21,12 @@ fn workload(rate: u32, operations_toml: &str) -> Workload {
 const READS_AND_WRITES: &str =
     "{ kind = \"get\", weight = 6 }, { kind = \"put\", weight = 3 }, { kind = \"delete\", weight = 1 }";
 
-async fn run_workload(target: Arc<Target>, workload: Workload, duration_ms: u64) -> Report {
-    let accounts = vec![Account { target, bucket: "b".into() }];
-    let engine = Engine::prepare(workload, accounts, 7).await.expect("the initial objects are written");
+async fn run_workload(target: Arc<S3Target>, workload: Workload, duration_ms: u64) -> LoadReport {
+    let accounts = vec![LoadAccount { target, bucket: "b".into() }];
+    let engine = LoadEngine::prepare(workload, accounts, 7).await.expect("the initial objects are written");
     let phases = [
-        Phase::new("first", Duration::from_millis(duration_ms / 2), 1.0),
-        Phase::new("second", Duration::from_millis(duration_ms / 2), 0.5),
+        LoadPhase::new("first", Duration::from_millis(duration_ms / 2), 1.0),
+        LoadPhase::new("second", Duration::from_millis(duration_ms / 2), 0.5),
     ];
     engine.run(&phases, |_| ()).await.expect("the workload runs")
 }
@@ -38,8 +38,8 @@ async fn correct_store_has_no_violations_and_all_requests_are_counted() {
     assert_eq!(report.wrong_responses, Vec::<String>::new());
     for phase in &report.phases {
         let group = &phase.groups["all"];
-        assert_eq!(group.total.done + group.total.shed + group.total.failed(), group.offered, "{group:?}");
-        assert!(group.total.done > 0);
+        assert_eq!(group.total.succeeded + group.total.shed + group.total.failed(), group.offered, "{group:?}");
+        assert!(group.total.succeeded > 0);
     }
 
     let offered = |phase: usize| report.phases[phase].groups["all"].offered as f64;
@@ -52,14 +52,14 @@ async fn correct_store_has_no_violations_and_all_requests_are_counted() {
 
     // Compare only some fields, because floating-point numbers may not survive a JSON round trip exactly.
     let json = serde_json::to_string(&report).expect("encodes");
-    let decoded: Report = serde_json::from_str(&json).expect("decodes");
+    let decoded: LoadReport = serde_json::from_str(&json).expect("decodes");
     assert_eq!(
         (decoded.ticks.len(), decoded.seed, decoded.wrong_responses),
         (report.ticks.len(), report.seed, Vec::new())
     );
 
-    assert_eq!(decoded.phases[1].groups["all"].total.done, report.phases[1].groups["all"].total.done);
-    assert!(report.text().contains("second"));
+    assert_eq!(decoded.phases[1].groups["all"].total.succeeded, report.phases[1].groups["all"].total.succeeded);
+    assert!(report.to_text_table().contains("second"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,12 +74,12 @@ async fn lost_writes_stale_reads_and_corruption_are_detected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn server_stall_appears_fully_in_latency_percentiles() {
     let (listener, address) = null_server::listen(0).await.expect("a loopback port is free");
-    let stall = Stall { from: clock::now() + Duration::from_millis(1_500), duration: Duration::from_secs(1) };
+    let stall = Stall { starts_at: clock::now() + Duration::from_millis(1_500), duration: Duration::from_secs(1) };
     let mut server = JoinSet::new();
     server.spawn(null_server::serve(listener, Some(stall)));
 
     let credentials = Credentials { access_key_id: "A".into(), secret_access_key: "s".into(), region: "r".into() };
-    let target = Arc::new(Target::new(&format!("http://{address}"), credentials).expect("the endpoint is valid"));
+    let target = Arc::new(S3Target::new(&format!("http://{address}"), credentials).expect("the endpoint is valid"));
     let report = run_workload(target, workload(200, "{ kind = \"get\", weight = 1 }"), 8_000).await;
     let latency = report.phases[0].groups["all"].total.latency;
 

@@ -1,7 +1,7 @@
 //! An in-memory store that implements as much of S3 as the scenarios need. It can have one defect, to show that the
 //! scenarios pass with a correct store and fail with a defective one.
 
-use bulkhead_loadtest::client::{Credentials, Target};
+use bulkhead_loadtest::client::{Credentials, S3Target};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -50,7 +50,7 @@ struct Store {
 
 /// A running store.
 pub struct FakeStore {
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     _server: JoinSet<()>,
 }
 
@@ -61,7 +61,7 @@ impl FakeStore {
         let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
         let credentials =
             Credentials { access_key_id: "A".into(), secret_access_key: "s".into(), region: "us-east-1".into() };
-        let target = Arc::new(Target::new(&endpoint, credentials).expect("the endpoint is valid"));
+        let target = Arc::new(S3Target::new(&endpoint, credentials).expect("the endpoint is valid"));
         let store = Arc::new(Mutex::new(Store::default()));
         let mut server = JoinSet::new();
 

@@ -37,7 +37,7 @@ pub const PARTITION_GAP_MAX: Duration = Duration::from_secs(15);
 pub const ROUNDS_PER_CLUSTER: usize = 40;
 /// The garbage collection grace period, and the scrub and census intervals, of a private cluster with
 /// `fast_background_jobs`. They are the shortest that a blueprint allows.
-pub const FAST_GRACE_SECONDS: u64 = 10;
+pub const FAST_GC_GRACE_SECONDS: u64 = 10;
 pub const FAST_SCRUB_SECONDS: u64 = 60;
 pub const FAST_CENSUS_SECONDS: u64 = 10;
 /// The interval between polls of a cell's status. Each poll runs a command that queries every node.
@@ -58,9 +58,9 @@ pub const REWIND_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// which it was written has closed, which takes 5 to 10 minutes. Compaction runs after that.
 pub const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(25 * 60);
 /// Concurrent clients that write, read or delete a set of objects.
-pub const OBJECT_CLIENTS: usize = 4;
+pub const OBJECT_CLIENT_COUNT: usize = 4;
 /// Time within which one object must be written, read or deleted, including retries.
-pub const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
+pub const OBJECT_OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for which a node with a damaged index is observed before it is replaced.
 pub const DAMAGED_NODE_WATCH_DURATION: Duration = Duration::from_secs(20);
 /// Disk space that must stay free on this machine: enough for the logs, checkpoints and preallocated extents of two
@@ -71,7 +71,7 @@ pub const MACHINE_FREE_BYTES_MIN: u64 = 4 << 30;
 pub const CLIENT_PAUSE: Duration = Duration::from_millis(150);
 /// A cell or disk counts as full after this many consecutive rejections per client, and as recovered after this many
 /// consecutive successful writes.
-pub const REJECTIONS_IN_A_ROW: u32 = 5;
+pub const REJECTIONS_UNTIL_FULL: u32 = 5;
 /// Interval between progress messages of slow steps.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of requests that a continuous latency probe records.

@@ -4,7 +4,7 @@
 use crate::faults::{ClusterOptions, PrivateCluster};
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::{Credentials, Target},
+    client::{Credentials, S3Target},
     clock,
     fleet::{Cluster, binaries_dir},
 };
@@ -38,9 +38,9 @@ pub struct ServiceOptions {
 
 /// The service under test.
 #[derive(Debug)]
-pub struct TestSite {
+pub struct ServiceUnderTest {
     /// The router, with the account's credentials.
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     /// The local cluster. It has no processes if the service runs elsewhere.
     pub cluster: Cluster,
     /// Stopped when dropped.
@@ -52,7 +52,7 @@ pub struct TestSite {
 pub struct NewAccount {
     pub id: AccountId,
     /// The router, with this account's credentials.
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     /// The cell in which it was placed.
     pub cell: CellId,
 }
@@ -62,31 +62,31 @@ impl ServiceOptions {
     ///
     /// # Errors
     /// Reports a missing setting and where it was looked for.
-    pub async fn open(&self) -> anyhow::Result<TestSite> {
+    pub async fn connect_or_start(&self) -> anyhow::Result<ServiceUnderTest> {
         self.open_with(ClusterOptions::default()).await
     }
 
-    /// Like [`Self::open`], but a private cluster is started with the given options.
+    /// Like [`Self::connect_or_start`], but a private cluster is started with the given options.
     ///
     /// # Errors
-    /// See [`Self::open`].
-    pub async fn open_with(&self, cluster_options: ClusterOptions) -> anyhow::Result<TestSite> {
+    /// See [`Self::connect_or_start`].
+    pub async fn open_with(&self, cluster_options: ClusterOptions) -> anyhow::Result<ServiceUnderTest> {
         let binaries = binaries_dir()?;
         if self.private_cluster {
-            return TestSite::from_private_cluster(PrivateCluster::start(&binaries, cluster_options).await?);
+            return ServiceUnderTest::from_private_cluster(PrivateCluster::start(&binaries, cluster_options).await?);
         }
         let settings = Settings { explicit_settings: self.explicit_settings(), file: self.data.join("dev.env") };
         let cluster = Cluster::new(binaries.join("bulkhead"), self.data.clone());
-        Ok(TestSite { target: settings.target()?, cluster, private_cluster: None })
+        Ok(ServiceUnderTest { target: settings.target()?, cluster, private_cluster: None })
     }
 
     /// Starts a private cluster with the given options.
     ///
     /// # Errors
     /// Fails without `--private-cluster`, or if the cluster does not start.
-    pub async fn open_private(&self, cluster_options: ClusterOptions) -> anyhow::Result<TestSite> {
+    pub async fn start_private_cluster(&self, cluster_options: ClusterOptions) -> anyhow::Result<ServiceUnderTest> {
         anyhow::ensure!(self.private_cluster, "this test needs its own cluster: add --private-cluster");
-        TestSite::from_private_cluster(PrivateCluster::start(&binaries_dir()?, cluster_options).await?)
+        ServiceUnderTest::from_private_cluster(PrivateCluster::start(&binaries_dir()?, cluster_options).await?)
     }
 
     fn explicit_settings(&self) -> BTreeMap<String, String> {
@@ -101,7 +101,7 @@ impl ServiceOptions {
     }
 }
 
-impl TestSite {
+impl ServiceUnderTest {
     /// Uses a private cluster, with its first account, as the service under test.
     ///
     /// # Errors
@@ -120,15 +120,15 @@ impl TestSite {
     ///
     /// # Errors
     /// Fails if there is no local cluster with a control plane.
-    pub async fn new_account(&self, name: &str) -> anyhow::Result<(Arc<Target>, CellId)> {
+    pub async fn create_account_target(&self, name: &str) -> anyhow::Result<(Arc<S3Target>, CellId)> {
         let NewAccount { target, cell, .. } = self.create_account(name).await?;
         Ok((target, cell))
     }
 
-    /// Like [`Self::new_account`], but also returns the account's id.
+    /// Like [`Self::create_account_target`], but also returns the account's id.
     ///
     /// # Errors
-    /// See [`Self::new_account`].
+    /// See [`Self::create_account_target`].
     pub async fn create_account(&self, name: &str) -> anyhow::Result<NewAccount> {
         let account = self.cluster.create_account(&format!("{name}-{}", clock::unix_millis())).await?;
         let credentials = Credentials {
@@ -146,8 +146,8 @@ impl TestSite {
     }
 
     /// The last lines of all logs of a private cluster, for failure reports.
-    pub fn logs(&self) -> String {
-        self.private_cluster.as_ref().map(|private_cluster| private_cluster.fleet().logs()).unwrap_or_default()
+    pub fn log_tails(&self) -> String {
+        self.private_cluster.as_ref().map(|private_cluster| private_cluster.fleet().log_tails()).unwrap_or_default()
     }
 }
 
@@ -155,7 +155,7 @@ impl TestSite {
 ///
 /// # Errors
 /// Fails if a setting is missing.
-pub fn read_dev_env(file: &Path) -> anyhow::Result<Arc<Target>> {
+pub fn read_dev_env(file: &Path) -> anyhow::Result<Arc<S3Target>> {
     Settings { explicit_settings: BTreeMap::new(), file: file.to_owned() }.target()
 }
 
@@ -166,7 +166,7 @@ struct Settings {
 }
 
 impl Settings {
-    fn target(&self) -> anyhow::Result<Arc<Target>> {
+    fn target(&self) -> anyhow::Result<Arc<S3Target>> {
         let file_settings = read_assignments(&self.file);
         let setting = |name: &str| {
             let value = self.explicit_settings.get(name).or_else(|| file_settings.get(name)).cloned();
@@ -180,7 +180,7 @@ impl Settings {
             region: setting("AWS_REGION").unwrap_or_else(|_| "us-east-1".to_owned()),
         };
 
-        Ok(Arc::new(Target::new(&setting("AWS_ENDPOINT_URL")?, credentials)?))
+        Ok(Arc::new(S3Target::new(&setting("AWS_ENDPOINT_URL")?, credentials)?))
     }
 }
 

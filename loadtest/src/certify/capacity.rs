@@ -2,11 +2,11 @@
 
 use super::{cell_under_test::TestAccount, filling, run::CertificationRun, trace::PhaseTrace};
 use crate::{
-    client::{Outcome, PayloadHash, Put, Rejection, Session},
+    client::{Outcome, PayloadSigning, PutRequest, Rejection, Session},
     load::VerifyReport,
 };
 use bulkhead_api::certificate::Threshold;
-use bulkhead_model::api::faults::Ballast;
+use bulkhead_model::api::faults::SimulatedUsage;
 use std::time::Duration;
 
 /// The capacity that is left free in the cell while its limits are tested. Ballast (simulated usage) fills the rest.
@@ -42,17 +42,17 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
     let capacity = run.tested_cell.blueprint.capacity.clone();
     for (limit_name, free_objects) in [("objects", FREE_OBJECTS), ("bytes", FREE_BYTES / OBJECT_BYTES)] {
         // Queries the leader, because followers may not have applied the last acknowledged writes yet.
-        let usage = run.tested_cell.leader().await?.admin.status().await?.usage;
+        let usage = run.tested_cell.leader().await?.admin_client.status().await?.usage;
         let ballast = if limit_name == "objects" {
-            Ballast { objects: capacity.objects.saturating_sub(usage.objects + free_objects), bytes: 0 }
+            SimulatedUsage { objects: capacity.objects.saturating_sub(usage.objects + free_objects), bytes: 0 }
         } else {
-            Ballast { bytes: capacity.bytes.saturating_sub(usage.bytes + FREE_BYTES), objects: 0 }
+            SimulatedUsage { bytes: capacity.bytes.saturating_sub(usage.bytes + FREE_BYTES), objects: 0 }
         };
 
-        run.tested_cell.call_any_node(async |admin| admin.set_ballast(ballast).await).await?;
+        run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(ballast).await).await?;
         run.record_event(trace, format!("{limit_name} limited to room for {free_objects} more objects"));
         let fill_result = fill(&account, limit_name, free_objects).await;
-        run.tested_cell.call_any_node(async |admin| admin.set_ballast(Ballast::default()).await).await?;
+        run.tested_cell.call_any_node(async |admin| admin.set_simulated_usage(SimulatedUsage::default()).await).await?;
         run.record_event(trace, "limit lifted");
 
         let fill_result = fill_result?;
@@ -66,7 +66,7 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
             ("unclear_refusals", fill_result.unexpected_errors.len() as u64, Threshold::AtMost(0)),
             ("taken_after_deletion", fill_result.accepted_after_delete, Threshold::AtLeast(OBJECTS_TO_DELETE)),
         ] {
-            trace.record(&format!("{limit_name}_{name}"), value, threshold);
+            trace.add_stat_and_criterion(&format!("{limit_name}_{name}"), value, threshold);
         }
     }
 
@@ -74,7 +74,7 @@ pub async fn test_full_cell(run: &mut CertificationRun<'_>, trace: &mut PhaseTra
 }
 
 async fn fill(account: &TestAccount, limit_name: &str, free_objects: u64) -> anyhow::Result<FillResult> {
-    let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
     let mut fill_result = FillResult::default();
     let key_name = |number: u64| format!("{limit_name}/{number:04}");
     for number in 0..free_objects + WRITES_OVER_LIMIT {
@@ -84,7 +84,7 @@ async fn fill(account: &TestAccount, limit_name: &str, free_objects: u64) -> any
     }
 
     for number in 0..OBJECTS_TO_DELETE.min(fill_result.accepted) {
-        session.delete(&account.bucket, &key_name(number)).await.required("deleting from a full cell")?;
+        session.delete(&account.bucket, &key_name(number)).await.require_ok("deleting from a full cell")?;
     }
 
     for number in 0..OBJECTS_TO_DELETE {
@@ -97,7 +97,7 @@ async fn fill(account: &TestAccount, limit_name: &str, free_objects: u64) -> any
 }
 
 async fn put(session: &mut Session, account: &TestAccount, key: &str) -> Outcome<()> {
-    let put = Put::generated(&account.bucket, key, 1, OBJECT_BYTES);
+    let put = PutRequest::with_generated_content(&account.bucket, key, 1, OBJECT_BYTES);
     session.put(&put).await.map(drop)
 }
 
@@ -122,7 +122,7 @@ fn is_cell_full(rejection: &Rejection) -> bool {
 /// Reads every key that was written, and checks that it has the acknowledged content.
 pub async fn verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let mut total = VerifyReport::default();
-    for engine in std::iter::once(&run.main).chain(&run.other_loads) {
+    for engine in std::iter::once(&run.main).chain(&run.phase_engines) {
         let report = engine.verify().await?;
         total.keys += report.keys;
         total.bytes += report.bytes;
@@ -146,7 +146,7 @@ pub async fn verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> a
 
     for name in ["keys_wrong", "keys_unreadable"] {
         let value = trace.stats.get(name).copied().unwrap_or(0);
-        trace.require(name, value, Threshold::AtMost(0));
+        trace.add_criterion(name, value, Threshold::AtMost(0));
     }
 
     trace.notes.extend(total.examples);
@@ -163,7 +163,7 @@ mod tests {
             status,
             code: code.into(),
             message: String::new(),
-            retry_after: None,
+            retry_after_seconds: None,
             not_executed: false,
         };
 

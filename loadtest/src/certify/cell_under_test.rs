@@ -1,5 +1,5 @@
 //! The cell under test: its nodes, the accounts that load it, and the temporary permission to inject faults (a
-//! [`Mark`]).
+//! [`FaultPermit`]).
 //!
 //! Load goes directly to the nodes, so that a cell can be tested before routers know it. The test accounts have
 //! reserved ids that the control plane never assigns. Afterwards the cell is clean: it has no accounts, buckets, faults
@@ -8,19 +8,19 @@
 use super::key::secure_rng;
 use crate::{
     admin::{AdminClient, CallError},
-    client::{Credentials, ListQuery, Outcome, PayloadHash, Session, Target, create_first_bucket},
+    client::{Credentials, ListQuery, Outcome, PayloadSigning, S3Target, Session, create_first_bucket},
     clock,
-    fleet::{Cluster, Role},
-    limits::{ACCOUNT_ATTEMPTS_MAX, POLL_INTERVAL, RESTART_TIMEOUT, VERIFY_TIMEOUT},
-    load::Account,
-    tls::{Tls, TlsFiles},
+    fleet::{Cluster, ProcessRole},
+    limits::{ACCOUNT_PLACEMENT_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, POLL_INTERVAL, RESTART_TIMEOUT},
+    load::LoadAccount,
+    tls::{TlsClient, TlsFiles},
 };
 use anyhow::Context as _;
 use bulkhead_model::{
-    AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, Epoch, Limits, NodeId,
+    AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, EffectiveLimits, Epoch, NodeId,
     api::{
         cell::{NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
-        faults::{Ballast, Fault, LeftoverBucket, Mark, Purpose},
+        faults::{Fault, FaultPermit, FaultPurpose, LeftoverBucket, SimulatedUsage},
     },
 };
 use parking_lot::Mutex;
@@ -44,8 +44,8 @@ const REGION: &str = "us-east-1";
 pub struct Node {
     pub id: NodeId,
     pub az: Az,
-    pub s3: SocketAddr,
-    pub admin: AdminClient,
+    pub s3_address: SocketAddr,
+    pub admin_client: AdminClient,
     /// The process name for `bulkhead node start`. `None` for a node on another machine, where the node is restarted
     /// automatically.
     pub name: Option<String>,
@@ -59,7 +59,7 @@ pub struct CellUnderTest {
     pub build: String,
     pub nodes: Vec<Node>,
     /// The client's certificate, if the nodes use mutual TLS.
-    tls: Option<Tls>,
+    tls: Option<TlsClient>,
     /// The local fleet that the cell belongs to, if it is on this machine.
     cluster: Option<Cluster>,
     /// The accounts that the run has created.
@@ -77,14 +77,14 @@ pub struct CellUnderTest {
 pub struct TestAccount {
     pub id: AccountId,
     key: AccessKeyId,
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     pub bucket: String,
 }
 
 impl TestAccount {
     /// The account in the form that the load engine needs.
-    pub fn account(&self) -> Account {
-        Account { target: self.target.clone(), bucket: self.bucket.clone() }
+    pub fn to_load_account(&self) -> LoadAccount {
+        LoadAccount { target: self.target.clone(), bucket: self.bucket.clone() }
     }
 }
 
@@ -105,8 +105,8 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if the cell's processes or files cannot be found, or a node does not respond.
-    pub async fn local(cluster: &Cluster, cell: &CellId) -> anyhow::Result<Self> {
-        let processes = cluster.processes(Role::Cell, Some(cell)).await?;
+    pub async fn connect_local(cluster: &Cluster, cell: &CellId) -> anyhow::Result<Self> {
+        let processes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
         let first_node = processes
             .first()
             .with_context(|| format!("there is no cell {cell} in {}", cluster.data_dir().display()))?;
@@ -129,7 +129,7 @@ impl CellUnderTest {
             |file: &PathBuf| std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
         let token = read(&remote_cell.admin_token_file)?;
         let blueprint = Blueprint::parse(&read(&remote_cell.blueprint)?)?;
-        let tls = remote_cell.tls.as_ref().map(Tls::open).transpose()?;
+        let tls = remote_cell.tls.as_ref().map(TlsClient::load).transpose()?;
         let addresses = remote_cell.nodes.iter().map(|(s3, admin)| (*s3, *admin, None)).collect();
         Self::connect(&remote_cell.cell, blueprint, addresses, (&token, tls), None).await
     }
@@ -138,7 +138,7 @@ impl CellUnderTest {
         cell: &CellId,
         blueprint: Blueprint,
         addresses: Vec<(SocketAddr, SocketAddr, Option<String>)>,
-        (token, tls): (&str, Option<Tls>),
+        (token, tls): (&str, Option<TlsClient>),
         cluster: Option<Cluster>,
     ) -> anyhow::Result<Self> {
         let mut nodes = Vec::new();
@@ -158,7 +158,7 @@ impl CellUnderTest {
 
             let build = build.get_or_insert_with(|| status.build.clone());
             anyhow::ensure!(*build == status.build, "nodes run different builds, {build} and {}", status.build);
-            nodes.push(Node { id: status.node, az: status.az, s3, admin, name });
+            nodes.push(Node { id: status.node, az: status.az, s3_address: s3, admin_client: admin, name });
         }
 
         let expected = blueprint.node_count() as usize;
@@ -188,16 +188,18 @@ impl CellUnderTest {
     /// # Errors
     /// Fails if a node rejects the permission, which it does if the cell holds a tenant's bucket.
     pub async fn allow_faults(&self, duration: Duration) -> anyhow::Result<()> {
-        let permission =
-            Mark { purpose: Purpose::Certify, seconds: duration.as_secs() + FAULT_PERMISSION_SLACK_SECONDS };
+        let permission = FaultPermit {
+            purpose: FaultPurpose::Certify,
+            seconds: duration.as_secs() + FAULT_PERMISSION_SLACK_SECONDS,
+        };
         for node in &self.nodes {
-            let result = node.admin.allow_faults(&permission).await;
+            let result = node.admin_client.allow_faults(&permission).await;
             result.with_context(|| format!("node {} must not be certified", node.id))?;
         }
 
         self.remove_leftovers().await?;
         let baseline_chunks =
-            self.storage().await?.iter().map(|node| (node.node, node.chunks + node.freed_chunks)).collect();
+            self.storage_reports().await?.iter().map(|node| (node.node, node.chunks + node.freed_chunks)).collect();
         *self.baseline_chunks.lock() = baseline_chunks;
         Ok(())
     }
@@ -211,7 +213,7 @@ impl CellUnderTest {
     /// Removes the faults, ballast (simulated usage) and accounts that an earlier run has left.
     async fn remove_leftovers(&self) -> anyhow::Result<()> {
         self.clear_faults().await;
-        self.call_any_node(async |admin| admin.set_ballast(Ballast::default()).await).await?;
+        self.call_any_node(async |admin| admin.set_simulated_usage(SimulatedUsage::default()).await).await?;
         let leftovers = self.call_any_node(async |admin| admin.leftover_buckets().await).await?;
         if leftovers.is_empty() {
             return Ok(());
@@ -225,14 +227,14 @@ impl CellUnderTest {
         self.remove_test_accounts().await?;
         // Wait for copies that were still being made when the earlier run was killed, so that this run does not count
         // them as missing.
-        let is_repaired = clock::wait_until(VERIFY_TIMEOUT, async || {
+        let is_repaired = clock::wait_until(AVAILABILITY_TIMEOUT, async || {
             let statuses = self.statuses().await;
             statuses.len() == self.nodes.len() && statuses.iter().all(|(_, status)| status.missing_copies == Some(0))
         });
 
         anyhow::ensure!(
             is_repaired.await,
-            "copies are still missing {VERIFY_TIMEOUT:?} after the leftovers of an earlier run were removed"
+            "copies are still missing {AVAILABILITY_TIMEOUT:?} after the leftovers of an earlier run were removed"
         );
         Ok(())
     }
@@ -259,20 +261,20 @@ impl CellUnderTest {
         };
 
         let key: AccessKeyId = credentials.access_key_id.parse().context("twenty characters")?;
-        self.set_limits(id, Limits::unlimited().into()).await?;
+        self.set_limits(id, EffectiveLimits::unlimited().into()).await?;
         let secret = PutKey { secret_access_key: credentials.secret_access_key.clone() };
         self.call_any_node(async |admin| admin.put_key(id, &key, &secret).await)
             .await
             .context("giving an account its key")?;
 
-        let addresses: Vec<SocketAddr> = self.nodes.iter().map(|node| node.s3).collect();
-        let target = Arc::new(Target::for_nodes(&addresses, credentials)?.with_tls(self.tls.clone()));
+        let addresses: Vec<SocketAddr> = self.nodes.iter().map(|node| node.s3_address).collect();
+        let target = Arc::new(S3Target::for_nodes(&addresses, credentials)?.with_tls(self.tls.clone()));
         Ok(TestAccount { id, key, target, bucket })
     }
 
     async fn put_account(&self, name: &str) -> anyhow::Result<AccountId> {
         let mut last_error = None;
-        for _ in 0..ACCOUNT_ATTEMPTS_MAX {
+        for _ in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
             let id = AccountId::new(secure_rng().random_range(AccountId::FIRST_RESERVED..AccountId::PROBE.value()))?;
             if !self.attempted_ids.lock().insert(id) {
                 continue;
@@ -302,7 +304,7 @@ impl CellUnderTest {
         self.call_any_node(async |admin| admin.put_limits(account, &put).await).await
     }
 
-    /// Retries a call on one node after another until it succeeds, for at most [`VERIFY_TIMEOUT`].
+    /// Retries a call on one node after another until it succeeds, for at most [`AVAILABILITY_TIMEOUT`].
     ///
     /// # Errors
     /// Returns the last error after the timeout. An error that a retry cannot fix is returned immediately.
@@ -310,11 +312,11 @@ impl CellUnderTest {
         &self,
         call: impl AsyncFn(&AdminClient) -> Result<T, CallError>,
     ) -> anyhow::Result<T> {
-        let deadline = clock::now() + VERIFY_TIMEOUT;
+        let deadline = clock::now() + AVAILABILITY_TIMEOUT;
         loop {
             let mut last_error = None;
             for node in &self.nodes {
-                match call(&node.admin).await {
+                match call(&node.admin_client).await {
                     Ok(value) => return Ok(value),
                     Err(CallError::Rejected(error)) if error.code == "conflict" || error.code == "invalid" => {
                         return Err(CallError::Rejected(error).into());
@@ -334,7 +336,7 @@ impl CellUnderTest {
     pub async fn statuses(&self) -> Vec<(Node, NodeStatus)> {
         let mut statuses = Vec::new();
         for node in &self.nodes {
-            if let Ok(status) = node.admin.status().await {
+            if let Ok(status) = node.admin_client.status().await {
                 statuses.push((node.clone(), status));
             }
         }
@@ -345,10 +347,10 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if a node does not respond.
-    pub async fn storage(&self) -> anyhow::Result<Vec<NodeStorage>> {
+    pub async fn storage_reports(&self) -> anyhow::Result<Vec<NodeStorage>> {
         let mut reports = Vec::new();
         for node in &self.nodes {
-            reports.push(node.admin.storage().await?);
+            reports.push(node.admin_client.storage_report().await?);
         }
         Ok(reports)
     }
@@ -356,9 +358,9 @@ impl CellUnderTest {
     /// Returns the leader of the cell.
     ///
     /// # Errors
-    /// Fails if there is no leader within [`VERIFY_TIMEOUT`].
+    /// Fails if there is no leader within [`AVAILABILITY_TIMEOUT`].
     pub async fn leader(&self) -> anyhow::Result<Node> {
-        let leader = clock::retry(VERIFY_TIMEOUT, async || {
+        let leader = clock::retry(AVAILABILITY_TIMEOUT, async || {
             self.statuses().await.into_iter().find(|(node, status)| status.leader == Some(node.id)).ok_or(())
         });
         leader.await.ok().map(|(node, _)| node).with_context(|| format!("cell {} has no leader", self.cell))
@@ -371,15 +373,15 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if the node does not allow fault injection, or does not respond.
-    pub async fn fault(&self, node: &Node, fault: &Fault) -> anyhow::Result<()> {
-        let context = || format!("node {}: {fault:?}", node.id);
-        match (&self.cluster, &node.name, fault) {
+    pub async fn inject_fault(&self, node: &Node, inject_fault: &Fault) -> anyhow::Result<()> {
+        let context = || format!("node {}: {inject_fault:?}", node.id);
+        match (&self.cluster, &node.name, inject_fault) {
             (Some(cluster), Some(name), Fault::Kill) => {
-                let fault_status = node.admin.fault_status().await.with_context(context)?;
+                let fault_status = node.admin_client.fault_status().await.with_context(context)?;
                 anyhow::ensure!(fault_status.purpose.is_some(), "node {} is not marked: refusing to kill it", node.id);
                 cluster.kill(&[name]).await.with_context(context)
             }
-            _ => node.admin.inject_fault(fault).await.with_context(context),
+            _ => node.admin_client.inject_fault(inject_fault).await.with_context(context),
         }
     }
 
@@ -391,7 +393,7 @@ impl CellUnderTest {
         if let (Some(cluster), Some(name)) = (&self.cluster, &node.name) {
             cluster.start(name).await?;
         }
-        node.admin.wait_until_ready(RESTART_TIMEOUT).await
+        node.admin_client.wait_until_ready(RESTART_TIMEOUT).await
     }
 
     /// Starts a killed node if it is local, and waits until it has a leader and has caught up with the log entries that
@@ -399,17 +401,17 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if the node has not caught up within [`RESTART_TIMEOUT`].
-    pub async fn rejoin(&self, node: &Node) -> anyhow::Result<()> {
+    pub async fn restart_and_catch_up(&self, node: &Node) -> anyhow::Result<()> {
         let statuses = self.statuses().await;
         let target_index =
-            statuses.iter().filter(|(other, _)| other.id != node.id).map(|(_, status)| status.applied).max();
+            statuses.iter().filter(|(other, _)| other.id != node.id).map(|(_, status)| status.applied_index).max();
         if let (Some(cluster), Some(name)) = (&self.cluster, &node.name) {
             cluster.start(name).await?;
         }
 
         let caught_up = clock::wait_until(RESTART_TIMEOUT, async || {
-            let status = node.admin.status().await;
-            status.is_ok_and(|status| status.leader.is_some() && Some(status.applied) >= target_index)
+            let status = node.admin_client.status().await;
+            status.is_ok_and(|status| status.leader.is_some() && Some(status.applied_index) >= target_index)
         });
 
         anyhow::ensure!(caught_up.await, "node {} has not caught up after {RESTART_TIMEOUT:?}", node.id);
@@ -424,7 +426,10 @@ impl CellUnderTest {
         self.clear_faults().await;
         self.remove_test_accounts().await?;
         for node in &self.nodes {
-            node.admin.disallow_faults().await.with_context(|| format!("ending the mark of node {}", node.id))?;
+            node.admin_client
+                .disallow_faults()
+                .await
+                .with_context(|| format!("ending the mark of node {}", node.id))?;
         }
         let usage = self.call_any_node(async |admin| admin.status().await).await?.usage;
         anyhow::ensure!(usage.objects == 0 && usage.buckets == 0, "the cell is not empty after the run: {usage:?}");
@@ -435,7 +440,7 @@ impl CellUnderTest {
     async fn clear_faults(&self) {
         for node in &self.nodes {
             // A node that is not running has no faults, and its permission expires by itself.
-            let _result = self.fault(node, &Fault::ClearAll).await;
+            let _result = self.inject_fault(node, &Fault::ClearAll).await;
         }
     }
 
@@ -454,22 +459,22 @@ impl CellUnderTest {
 
 /// Deletes a bucket and its objects.
 async fn remove_bucket(test_account: &TestAccount) -> anyhow::Result<()> {
-    let mut session = Session::new(test_account.target.clone(), PayloadHash::Unsigned);
-    let mut deadline = clock::now() + VERIFY_TIMEOUT;
+    let mut session = Session::new(test_account.target.clone(), PayloadSigning::Unsigned);
+    let mut deadline = clock::now() + AVAILABILITY_TIMEOUT;
     loop {
         let query = ListQuery { bucket: &test_account.bucket, ..ListQuery::default() };
         let page = match session.list_page(&query, None).await {
             Outcome::Rejected(rejection) if rejection.code == "NoSuchBucket" => return Ok(()),
-            outcome => outcome.required("listing what is left")?,
+            outcome => outcome.require_ok("listing what is left")?,
         };
 
         if page.objects.is_empty() {
-            return session.delete_bucket(&test_account.bucket).await.required("deleting the bucket");
+            return session.delete_bucket(&test_account.bucket).await.require_ok("deleting the bucket");
         }
 
         let keys: Vec<String> = page.objects.into_iter().map(|object| object.key).collect();
-        match session.delete_all(&test_account.bucket, &keys).await.required("deleting") {
-            Ok(0) => deadline = clock::now() + VERIFY_TIMEOUT,
+        match session.delete_all(&test_account.bucket, &keys).await.require_ok("deleting") {
+            Ok(0) => deadline = clock::now() + AVAILABILITY_TIMEOUT,
             Ok(remaining) if clock::now() >= deadline => anyhow::bail!("{remaining} objects cannot be deleted"),
             Err(error) if clock::now() >= deadline => return Err(error),
             Ok(_) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,

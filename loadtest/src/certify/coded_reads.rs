@@ -9,16 +9,16 @@
 
 use super::{
     cell_under_test::Node,
-    large_objects::{LargeObjects, SLOW_DOWN},
+    large_objects::{LargeObjects, SLOW_DOWN_ERROR},
     run::CertificationRun,
     trace::PhaseTrace,
 };
-use crate::driver::Sample;
+use crate::driver::WindowStats;
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{
     Blueprint,
     api::faults::Fault,
-    certification::{Phase, Timetable},
+    certification::{Phase, PhaseSchedule},
     text,
 };
 use futures::future::try_join_all;
@@ -36,68 +36,74 @@ pub async fn run(run: &CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::
     tested_cell.wait_until_healthy().await?;
 
     let size = erasure.blob_bytes_min.max(blueprint.sizes.chunk_bytes.into());
-    let usage = tested_cell.leader().await?.admin.status().await?.usage;
+    let usage = tested_cell.leader().await?.admin_client.status().await?.usage;
     let capacity = &blueprint.capacity;
 
     // The sample needs capacity for both its copies and its shards.
     let objects_that_fit =
         (capacity.bytes.saturating_sub(usage.bytes) / size).min(capacity.objects.saturating_sub(usage.objects));
     let count = (sample_bytes(blueprint, &run.timetable) / size).max(OBJECTS_MIN).min(objects_that_fit / 8).max(1);
-    let shard_bytes_before = tested_cell.bytes_with_shards().await?;
+    let shard_bytes_before = tested_cell.erasure_coded_bytes().await?;
     let objects = LargeObjects::write(tested_cell, count, size).await?;
     objects.erasure_code(tested_cell, shard_bytes_before).await?;
-    trace.stats.insert("coded_sample_bytes".into(), objects.bytes());
+    trace.stats.insert("coded_sample_bytes".into(), objects.total_bytes());
 
-    let (lost_nodes, remaining_nodes) = tested_cell.split_off_az().await?;
-    try_join_all(lost_nodes.iter().map(|node| tested_cell.fault(node, &Fault::Kill))).await?;
-    run.record_event(trace, format!("an AZ is down, and {} of coded data are read", text::bytes(objects.bytes())));
+    let (lost_nodes, remaining_nodes) = tested_cell.split_nodes_by_follower_az().await?;
+    try_join_all(lost_nodes.iter().map(|node| tested_cell.inject_fault(node, &Fault::Kill))).await?;
+    run.record_event(
+        trace,
+        format!("an AZ is down, and {} of coded data are read", text::format_bytes(objects.total_bytes())),
+    );
 
     let reconstructions_before = count_reconstructions(&remaining_nodes).await?;
     objects.wait_until_served(&remaining_nodes).await?;
-    let clients = remaining_nodes.len() * blueprint.data_disks().max(2) as usize;
-    let reads = objects.saturate(&remaining_nodes, clients, run.phase_duration(Phase::AzLoss)).await;
+    let clients = remaining_nodes.len() * blueprint.data_disk_count().max(2) as usize;
+    let reads = objects.read_at_full_speed(&remaining_nodes, clients, run.phase_duration(Phase::AzLoss)).await;
     record_read_results(blueprint, &reads, trace);
     objects.verify(&remaining_nodes).await?;
 
     // Every AZ holds a data shard of every chunk, so reading each object must have required at least one
     // reconstruction.
     let reconstruction_count = count_reconstructions(&remaining_nodes).await?.saturating_sub(reconstructions_before);
-    trace.record("coded_chunks_reconstructed", reconstruction_count, Threshold::AtLeast(count));
-    try_join_all(lost_nodes.iter().map(|node| tested_cell.rejoin(node))).await?;
+    trace.add_stat_and_criterion("coded_chunks_reconstructed", reconstruction_count, Threshold::AtLeast(count));
+    try_join_all(lost_nodes.iter().map(|node| tested_cell.restart_and_catch_up(node))).await?;
     run.record_event(trace, "the AZ is back");
     Ok(())
 }
 
-fn sample_bytes(blueprint: &Blueprint, timetable: &Timetable) -> u64 {
+fn sample_bytes(blueprint: &Blueprint, timetable: &PhaseSchedule) -> u64 {
     let capacity = &blueprint.capacity;
     (capacity.bytes / 1_000 * timetable.fill_permille).min(capacity.bytes_per_second * SAMPLE_SECONDS_MAX)
 }
 
 async fn count_reconstructions(nodes: &[Node]) -> anyhow::Result<u64> {
-    Ok(try_join_all(nodes.iter().map(|node| node.admin.counter(RECONSTRUCTIONS_METRIC))).await?.into_iter().sum())
+    Ok(try_join_all(nodes.iter().map(|node| node.admin_client.counter(RECONSTRUCTIONS_METRIC)))
+        .await?
+        .into_iter()
+        .sum())
 }
 
 /// Requires the read rate to reach the GETs' share of the declared bytes per second. `503 SlowDown` is allowed, because
 /// the clients saturate the cell.
-fn record_read_results(blueprint: &Blueprint, reads: &Sample, trace: &mut PhaseTrace) {
+fn record_read_results(blueprint: &Blueprint, reads: &WindowStats, trace: &mut PhaseTrace) {
     let capacity = &blueprint.capacity;
     let get_share = capacity.gets_per_second as f64 / (capacity.gets_per_second + capacity.puts_per_second) as f64;
     let declared_rate = (capacity.bytes_per_second as f64 * get_share) as u64;
     let rate = (reads.bytes as f64 / reads.seconds) as u64;
-    trace.record("coded_read_bytes_per_second", rate, Threshold::AtLeast(declared_rate));
+    trace.add_stat_and_criterion("coded_read_bytes_per_second", rate, Threshold::AtLeast(declared_rate));
     trace.stats.insert("coded_get_p99_us".into(), reads.latency.quantile_micros(0.99));
 
     let failed_reads =
-        reads.errors.iter().filter(|(error, _)| error.as_str() != SLOW_DOWN).map(|(_, count)| count).sum();
-    trace.record("coded_reads_failed", failed_reads, Threshold::AtMost(0));
-    trace.notes.push(format!("read coded data at {}/s with an AZ down", text::bytes(rate)));
+        reads.errors.iter().filter(|(error, _)| error.as_str() != SLOW_DOWN_ERROR).map(|(_, count)| count).sum();
+    trace.add_stat_and_criterion("coded_reads_failed", failed_reads, Threshold::AtMost(0));
+    trace.notes.push(format!("read coded data at {}/s with an AZ down", text::format_bytes(rate)));
     trace.notes.extend(reads.errors.iter().map(|(error, count)| format!("coded reads: {count} times {error}")));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::WRONG_BYTES;
+    use crate::driver::WRONG_BYTES_ERROR;
 
     #[test]
     fn slow_failed_or_wrong_reads_of_coded_data_fail_certification() {
@@ -108,7 +114,8 @@ mod tests {
         capacity.bytes_per_second = 400;
 
         let failed_criteria = |bytes, error: &str| -> Vec<String> {
-            let reads = Sample { bytes, seconds: 2.0, errors: [(error.to_owned(), 1)].into(), ..Sample::empty() };
+            let reads =
+                WindowStats { bytes, seconds: 2.0, errors: [(error.to_owned(), 1)].into(), ..WindowStats::empty() };
             let mut trace = PhaseTrace::new(Phase::Verify, 0);
             record_read_results(&blueprint, &reads, &mut trace);
             trace
@@ -119,9 +126,9 @@ mod tests {
                 .collect()
         };
 
-        assert!(failed_criteria(600, SLOW_DOWN).is_empty());
-        assert_eq!(failed_criteria(599, SLOW_DOWN), ["coded_read_bytes_per_second"]);
+        assert!(failed_criteria(600, SLOW_DOWN_ERROR).is_empty());
+        assert_eq!(failed_criteria(599, SLOW_DOWN_ERROR), ["coded_read_bytes_per_second"]);
         assert_eq!(failed_criteria(600, "500 InternalError"), ["coded_reads_failed"]);
-        assert_eq!(failed_criteria(600, WRONG_BYTES), ["coded_reads_failed"]);
+        assert_eq!(failed_criteria(600, WRONG_BYTES_ERROR), ["coded_reads_failed"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Pure functions that compute the stats of a certification phase and compare them with the blueprint's objectives.
 
-use crate::load::{GroupResult, Kind, KindResult, PhaseResult, Report};
+use crate::load::{GroupResult, LoadReport, PhaseResult, RequestKind, RequestStats};
 use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{Blueprint, certification::Phase};
 use std::collections::BTreeMap;
@@ -9,23 +9,24 @@ use std::collections::BTreeMap;
 pub type Stats = BTreeMap<String, u64>;
 
 /// The kinds of requests that have objectives in a blueprint.
-const KINDS: [(Kind, &str); 3] = [(Kind::Put, "put"), (Kind::Get, "get"), (Kind::List, "list")];
+const KINDS: [(RequestKind, &str); 3] =
+    [(RequestKind::Put, "put"), (RequestKind::Get, "get"), (RequestKind::List, "list")];
 
 /// Returns the stats of one group, for all kinds of requests.
-pub fn stats(result: &PhaseResult, group: &str) -> Stats {
+pub fn stats_of_group(result: &PhaseResult, group: &str) -> Stats {
     let Some(group_result) = result.groups.get(group) else { return Stats::new() };
     let per_second = |count: u64| (count as f64 / result.seconds.max(f64::MIN_POSITIVE)).round() as u64;
     let mut stats = Stats::from([
         // Exclude requests that were never sent because the load generator had no suitable key for them.
-        ("offered_per_second".to_owned(), per_second(group_result.offered - group_result.total.without_key)),
-        ("done_per_second".to_owned(), per_second(group_result.total.done)),
+        ("offered_per_second".to_owned(), per_second(group_result.offered - group_result.total.skipped_without_key)),
+        ("done_per_second".to_owned(), per_second(group_result.total.succeeded)),
         ("bytes_per_second".to_owned(), per_second(group_result.total.bytes)),
         ("refused".to_owned(), group_result.total.shed),
         ("failed".to_owned(), group_result.total.failed()),
     ]);
 
     for (kind, name) in KINDS {
-        let Some(kind_result) = group_result.kinds.get(&kind).filter(|kind_result| kind_result.done > 0) else {
+        let Some(kind_result) = group_result.kinds.get(&kind).filter(|kind_result| kind_result.succeeded > 0) else {
             continue;
         };
         let latency = kind_result.latency;
@@ -65,19 +66,19 @@ pub fn keeps_up(blueprint: &Blueprint, stats: &Stats, percent: u64) -> bool {
 const SERVED_PERCENT_MIN: u64 = 95;
 
 /// Returns the criterion that no request failed. `503 SlowDown` does not count as a failure.
-pub fn no_failures(phase: Phase, stats: &Stats) -> Criterion {
+pub fn no_failures_criterion(phase: Phase, stats: &Stats) -> Criterion {
     Criterion::new(phase, "failed", stats.get("failed").copied().unwrap_or(0), Threshold::AtMost(0))
 }
 
 /// Returns the criterion that no response was wrong, meaning impossible for a correct store.
-pub fn no_wrong_responses(phase: Phase, count: usize) -> Criterion {
+pub fn no_wrong_responses_criterion(phase: Phase, count: usize) -> Criterion {
     Criterion::new(phase, "wrong_answers", count as u64, Threshold::AtMost(0))
 }
 
 /// Returns the milliseconds from the start of phase `phase_index` until the objectives were met for the rest of the
 /// phase, rounded up to whole ticks (sampling intervals). If they were never met, returns the phase's duration plus
 /// one.
-pub fn recovered_after_ms(blueprint: &Blueprint, report: &Report, phase_index: usize) -> u64 {
+pub fn recovered_after_ms(blueprint: &Blueprint, report: &LoadReport, phase_index: usize) -> u64 {
     let slo = &blueprint.slo;
     let max_p99_ms = slo.put_p99_ms.max(slo.get_p99_ms).max(slo.list_p99_ms) as f64;
     let ticks: Vec<_> = report.ticks.iter().filter(|tick| tick.phase == phase_index).collect();
@@ -90,53 +91,55 @@ pub fn recovered_after_ms(blueprint: &Blueprint, report: &Report, phase_index: u
 }
 
 /// Returns the number of wrong responses in a run.
-pub fn count_wrong_responses(report: &Report) -> usize {
+pub fn count_wrong_responses(report: &LoadReport) -> usize {
     report.wrong_responses.len()
 }
 
 /// The number of failed requests, over all groups.
 pub fn failed_requests(result: &PhaseResult) -> u64 {
-    result.groups.values().map(|group: &GroupResult| KindResult::failed(&group.total)).sum()
+    result.groups.values().map(|group: &GroupResult| RequestStats::failed(&group.total)).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::{ClientStats, Quantiles, TickResult};
+    use crate::load::{ClientStats, LatencyQuantiles, TickResult};
 
     fn dev_blueprint() -> Blueprint {
         Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid")
     }
 
-    fn kind_result(done: u64, p99_ms: f64) -> KindResult {
-        KindResult {
-            done,
+    fn kind_result(done: u64, p99_ms: f64) -> RequestStats {
+        RequestStats {
+            succeeded: done,
             per_second: 0.0,
             bytes: done * 4_096,
             shed: 3,
             unsent: 0,
-            without_key: 0,
+            skipped_without_key: 0,
             failures: BTreeMap::new(),
-            latency: Quantiles { p99_ms, ..Quantiles::default() },
+            latency: LatencyQuantiles { p99_ms, ..LatencyQuantiles::default() },
         }
     }
 
     fn phase_result(put_p99_ms: f64, done: u64) -> PhaseResult {
-        let kinds =
-            BTreeMap::from([(Kind::Put, kind_result(done / 2, put_p99_ms)), (Kind::Get, kind_result(done / 2, 1.0))]);
+        let kinds = BTreeMap::from([
+            (RequestKind::Put, kind_result(done / 2, put_p99_ms)),
+            (RequestKind::Get, kind_result(done / 2, 1.0)),
+        ]);
         let group = GroupResult { offered: 200, total: kind_result(done, put_p99_ms), kinds };
         PhaseResult { name: "x".into(), seconds: 2.0, scale: 1.0, groups: BTreeMap::from([("g".into(), group)]) }
     }
 
     #[test]
     fn group_stats_have_units_and_omit_unused_request_kinds() {
-        let group_stats = stats(&phase_result(12.5, 200), "g");
+        let group_stats = stats_of_group(&phase_result(12.5, 200), "g");
         assert_eq!(
             (group_stats["offered_per_second"], group_stats["done_per_second"], group_stats["refused"]),
             (100, 100, 3)
         );
         assert_eq!((group_stats["put_p99_us"], group_stats.get("list_p99_us")), (12_500, None));
-        assert!(stats(&phase_result(1.0, 2), "none").is_empty());
+        assert!(stats_of_group(&phase_result(1.0, 2), "none").is_empty());
     }
 
     #[test]
@@ -144,19 +147,19 @@ mod tests {
         let dev = dev_blueprint();
         let max_p99_ms = dev.slo.put_p99_ms as f64;
         let passes = |p99, percent| {
-            let stats = stats(&phase_result(p99, 200), "g");
+            let stats = stats_of_group(&phase_result(p99, 200), "g");
             objectives(&dev, Phase::Hold, &stats, percent).iter().all(|criterion| criterion.passed)
         };
 
         assert!(passes(max_p99_ms, 100) && !passes(max_p99_ms + 0.001, 100) && passes(max_p99_ms * 2.0, 200));
-        assert!(keeps_up(&dev, &stats(&phase_result(1.0, 190), "g"), 100));
-        assert!(!keeps_up(&dev, &stats(&phase_result(1.0, 188), "g"), 100), "too few requests were served");
+        assert!(keeps_up(&dev, &stats_of_group(&phase_result(1.0, 190), "g"), 100));
+        assert!(!keeps_up(&dev, &stats_of_group(&phase_result(1.0, 188), "g"), 100), "too few requests were served");
     }
 
     #[test]
     fn recovery_time_ends_at_last_bad_tick_or_exceeds_phase() {
         let dev = dev_blueprint();
-        let report = |bad_ticks: u32| Report {
+        let report = |bad_ticks: u32| LoadReport {
             workload: String::new(),
             seed: 1,
             phases: Vec::new(),
@@ -169,7 +172,7 @@ mod tests {
                     ..TickResult::default()
                 })
                 .collect(),
-            client: ClientStats::default(),
+            client_stats: ClientStats::default(),
             wrong_responses: Vec::new(),
             uncertain_keys: 0,
         };

@@ -5,10 +5,10 @@
 //! phase.
 
 use super::{
-    cell_under_test::CellUnderTest, criteria, load_phases::TENANTS_GROUP, rebuild::Rebuild, run::CertificationRun,
+    cell_under_test::CellUnderTest, criteria, load_phases::TENANTS_GROUP, rebuild::RebuildStats, run::CertificationRun,
     trace::PhaseTrace, workloads,
 };
-use crate::load::{Account, Engine};
+use crate::load::{LoadAccount, LoadEngine};
 use anyhow::Context as _;
 use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{
@@ -16,7 +16,7 @@ use bulkhead_model::{
         cell::{NodeDisk, NodeDiskState},
         faults::Fault,
     },
-    certification::Profile,
+    certification::CertificationProfile,
     text,
 };
 use std::sync::Arc;
@@ -46,21 +46,24 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
 async fn lose_and_verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let tested_cell = run.tested_cell;
     let node = tested_cell.nodes.last().context("a cell has nodes")?;
-    if node.admin.storage().await?.disks.is_empty() {
+    if node.admin_client.storage_report().await?.disks.is_empty() {
         trace.notes.push(format!("the loss of a disk was not tested: build {} does not support it", tested_cell.build));
         return Ok(());
     }
 
     // Let repairs from earlier phases finish first, so that they do not count towards the measured rate.
     tested_cell.wait_until_healthy().await?;
-    let before = node.admin.storage().await?.disks;
+    let before = node.admin_client.storage_report().await?.disks;
 
     // A node prefers its own copy, so reading through this node checks the repaired chunks.
     let test_account = tested_cell.create_account("disk-loss").await?;
-    let account = Account { target: Arc::new(test_account.target.with_address(node.s3)), bucket: test_account.bucket };
+    let account = LoadAccount {
+        target: Arc::new(test_account.target.with_address(node.s3_address)),
+        bucket: test_account.bucket,
+    };
     let sample_engine =
-        Engine::prepare(workloads::disk_loss_sample(&tested_cell.blueprint, run.profile), vec![account], 7).await?;
-    let after = node.admin.storage().await?.disks;
+        LoadEngine::prepare(workloads::disk_loss_sample(&tested_cell.blueprint, run.profile), vec![account], 7).await?;
+    let after = node.admin_client.storage_report().await?.disks;
     let (disk, new_chunks) = choose_disk(&before, &after).context("the node reports no disks")?;
     if needs_new_disk(tested_cell).await? {
         trace.notes.push("the loss of a disk was not tested: the nodes have no spare disk for its shards".into());
@@ -69,23 +72,29 @@ async fn lose_and_verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace)
 
     run.record_event(trace, format!("disk {} of node {} is lost", disk.path, node.id));
     let started_at = run.elapsed_ms();
-    let rebuild =
-        tested_cell.lose_disk(node, &disk.path, &run.main, run.scale(run.declared_rate() * LOAD_SHARE)).await?;
+    let rebuild = tested_cell
+        .fail_disk_and_measure_rebuild(
+            node,
+            &disk.path,
+            &run.main,
+            run.scale_for_rate(run.declared_rate() * LOAD_SHARE),
+        )
+        .await?;
     run.record_event(trace, "the lost chunks are repaired");
     trace.add_report(&rebuild.load_report, started_at, |_| true);
     record_repair_results(run, trace, &rebuild, new_chunks)?;
 
     let verification = sample_engine.verify().await?;
-    let storage = node.admin.storage().await?;
-    trace.record("keys_wrong", verification.wrong, Threshold::AtMost(0));
-    trace.record("keys_unreadable", verification.unreadable, Threshold::AtMost(0));
+    let storage = node.admin_client.storage_report().await?;
+    trace.add_stat_and_criterion("keys_wrong", verification.wrong, Threshold::AtMost(0));
+    trace.add_stat_and_criterion("keys_unreadable", verification.unreadable, Threshold::AtMost(0));
 
     // A read of a damaged copy succeeds through another node, but marks the disk as suspect.
     let suspect_disks = storage.disks.iter().filter(|disk| disk.state == NodeDiskState::Suspect).count();
-    trace.record("disks_with_errors", suspect_disks as u64, Threshold::AtMost(0));
-    trace.record("chunks_lost", storage.without_source, Threshold::AtMost(0));
+    trace.add_stat_and_criterion("disks_with_errors", suspect_disks as u64, Threshold::AtMost(0));
+    trace.add_stat_and_criterion("chunks_lost", storage.chunks_without_source, Threshold::AtMost(0));
     trace.notes.extend(verification.examples);
-    tested_cell.fault(node, &Fault::ClearAll).await?;
+    tested_cell.inject_fault(node, &Fault::ClearAll).await?;
     tested_cell.wait_until_healthy().await
 }
 
@@ -94,7 +103,7 @@ async fn lose_and_verify(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace)
 /// is needed.
 async fn needs_new_disk(tested_cell: &CellUnderTest) -> anyhow::Result<bool> {
     let blueprint = &tested_cell.blueprint;
-    if blueprint.data_disks() == 1 || blueprint.data_disks() > blueprint.disks_per_node_min() {
+    if blueprint.data_disk_count() == 1 || blueprint.data_disk_count() > blueprint.disks_per_node_min() {
         return Ok(false);
     }
     let coding = tested_cell.coding().await?;
@@ -105,26 +114,37 @@ async fn needs_new_disk(tested_cell: &CellUnderTest) -> anyhow::Result<bool> {
 fn record_repair_results(
     run: &CertificationRun<'_>,
     trace: &mut PhaseTrace,
-    rebuild: &Rebuild,
+    rebuild: &RebuildStats,
     new_chunks: u64,
 ) -> anyhow::Result<()> {
-    trace.stats = criteria::stats(rebuild.load_report.phases.first().context("a load has a phase")?, TENANTS_GROUP);
+    trace.stats =
+        criteria::stats_of_group(rebuild.load_report.phases.first().context("a load has a phase")?, TENANTS_GROUP);
     match run.profile {
-        Profile::Quick => run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent),
-        Profile::Full => {
+        CertificationProfile::Quick => {
+            run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent)
+        }
+        CertificationProfile::Full => {
             run.require_objectives(trace, 100);
-            trace.require("refused", trace.stats.get("refused").copied().unwrap_or(0), Threshold::AtMost(0));
+            trace.add_criterion("refused", trace.stats.get("refused").copied().unwrap_or(0), Threshold::AtMost(0));
         }
     }
 
     super::run::require_no_wrong_responses(trace, &rebuild.load_report);
-    trace.record("repaired_chunks", rebuild.chunks, Threshold::AtLeast((new_chunks * REPAIRED_PERCENT / 100).max(1)));
+    trace.add_stat_and_criterion(
+        "repaired_chunks",
+        rebuild.chunks,
+        Threshold::AtLeast((new_chunks * REPAIRED_PERCENT / 100).max(1)),
+    );
     trace.stats.insert("repaired_bytes".into(), rebuild.bytes);
     trace.stats.insert("repair_ms".into(), rebuild.elapsed.as_millis() as u64);
 
     let rate = rebuild.bytes_per_second() as u64;
     trace.stats.insert("repair_bytes_per_second".into(), rate);
-    trace.notes.push(format!("lost a disk and repaired {} at {}/s", text::bytes(rebuild.bytes), text::bytes(rate)));
+    trace.notes.push(format!(
+        "lost a disk and repaired {} at {}/s",
+        text::format_bytes(rebuild.bytes),
+        text::format_bytes(rate)
+    ));
     Ok(())
 }
 

@@ -5,19 +5,19 @@ use super::{
     criteria,
     load_phases::TENANTS_GROUP,
     run::{CertificationRun, require_no_wrong_responses},
-    trace::{Event, PhaseTrace},
+    trace::{PhaseTrace, TraceEvent},
 };
 use crate::{
-    client::{Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
     clock,
     limits::{PROBE_DEADLINE, PROBE_INTERVAL, PROBE_TIMEOUT},
-    load::Phase as LoadPhase,
+    load::LoadPhase,
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{
     api::faults::Fault,
-    certification::{Phase, Profile},
+    certification::{CertificationProfile, Phase},
 };
 use futures::future::try_join_all;
 use std::{
@@ -41,7 +41,7 @@ const REJOIN_MS_MAX: u64 = 60_000;
 /// leader loss. The full profile kills the leader's AZ.
 pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let leader = run.tested_cell.leader().await?;
-    let kills_leader = run.profile == Profile::Full;
+    let kills_leader = run.profile == CertificationProfile::Full;
     let node_in_lost_az = run
         .tested_cell
         .nodes
@@ -57,7 +57,7 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
         FOLLOWER_TAKEOVER_TIME * run.tested_cell.blueprint.topology.nodes_per_az
     };
 
-    let scale = run.scale(run.declared_rate());
+    let scale = run.scale_for_rate(run.declared_rate());
     let load_phases = [
         LoadPhase::new("az_loss_takeover", KILL_DELAY + takeover_time, scale),
         LoadPhase::new("az_loss", run.phase_duration(Phase::AzLoss), scale),
@@ -67,33 +67,33 @@ pub async fn az_loss(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
     let tested_cell = run.tested_cell;
     let progress_display = &mut run.progress_display;
     let engine = &run.main;
-    let load_future = engine.run(&load_phases, |progress| progress_display.tick(progress));
+    let load_future = engine.run(&load_phases, |progress| progress_display.print_tick(progress));
 
     let (report, killed_at) = tokio::join!(load_future, async {
         tokio::time::sleep(KILL_DELAY).await;
-        try_join_all(lost_nodes.iter().map(|node| tested_cell.fault(node, &Fault::Kill))).await?;
+        try_join_all(lost_nodes.iter().map(|node| tested_cell.inject_fault(node, &Fault::Kill))).await?;
         anyhow::Ok(clock::now())
     });
 
     let report = report?;
     let killed_at = killed_at?;
-    trace.events.push(Event {
+    trace.events.push(TraceEvent {
         at_ms: elapsed_ms_at(run, killed_at),
         description: format!("AZ {} is gone", node_in_lost_az.az),
     });
 
     trace.add_report(&report, started_ms, |_| true);
     let [takeover, degraded] = report.phases.as_slice() else { anyhow::bail!("two stretches were asked for") };
-    trace.stats = criteria::stats(degraded, TENANTS_GROUP);
+    trace.stats = criteria::stats_of_group(degraded, TENANTS_GROUP);
     trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(takeover));
     run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent);
     require_no_wrong_responses(trace, &report);
 
     let rejoin_started_at = clock::now();
-    try_join_all(lost_nodes.iter().map(|node| run.tested_cell.rejoin(node))).await?;
+    try_join_all(lost_nodes.iter().map(|node| run.tested_cell.restart_and_catch_up(node))).await?;
     let elapsed_ms = u64::try_from((clock::now() - rejoin_started_at).as_millis()).unwrap_or(u64::MAX);
     run.record_event(trace, format!("AZ {} is back", node_in_lost_az.az));
-    trace.record("rejoin_ms", elapsed_ms, Threshold::AtMost(REJOIN_MS_MAX));
+    trace.add_stat_and_criterion("rejoin_ms", elapsed_ms, Threshold::AtMost(REJOIN_MS_MAX));
     Ok(())
 }
 
@@ -105,24 +105,24 @@ pub async fn failover(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) ->
     let mut wrong_responses = 0;
     for _ in 0..run.timetable.failovers {
         let leader = run.tested_cell.leader().await?;
-        let load_phase = LoadPhase::new(trace.phase.name(), duration, run.scale(run.declared_rate()));
+        let load_phase = LoadPhase::new(trace.phase.name(), duration, run.scale_for_rate(run.declared_rate()));
         let started_ms = run.elapsed_ms();
         let tested_cell = run.tested_cell;
         let progress_display = &mut run.progress_display;
         let engine = &run.main;
         let load_phases = [load_phase];
-        let load_future = engine.run(&load_phases, |progress| progress_display.tick(progress));
+        let load_future = engine.run(&load_phases, |progress| progress_display.print_tick(progress));
 
         let (report, gap) = tokio::join!(load_future, async {
             tokio::time::sleep(KILL_DELAY).await;
-            tested_cell.fault(&leader, &Fault::Kill).await?;
+            tested_cell.inject_fault(&leader, &Fault::Kill).await?;
             let killed_at = clock::now();
             anyhow::Ok((killed_at, measure_write_gap(&account.target, &account.bucket, killed_at, duration).await))
         });
 
         let report = report?;
         let (killed_at, gap) = gap?;
-        trace.events.push(Event {
+        trace.events.push(TraceEvent {
             at_ms: elapsed_ms_at(run, killed_at),
             description: format!("leader {} is killed", leader.id),
         });
@@ -130,33 +130,34 @@ pub async fn failover(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) ->
         trace.add_report(&report, started_ms, |_| true);
         wrong_responses += criteria::count_wrong_responses(&report);
         if trace.stats.is_empty() {
-            trace.stats = criteria::stats(report.phases.first().context("a stretch was asked for")?, TENANTS_GROUP);
+            trace.stats =
+                criteria::stats_of_group(report.phases.first().context("a stretch was asked for")?, TENANTS_GROUP);
         }
 
         longest_gap_ms = longest_gap_ms.max(u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
-        run.tested_cell.rejoin(&leader).await?;
+        run.tested_cell.restart_and_catch_up(&leader).await?;
         run.record_event(trace, format!("node {} is back", leader.id));
     }
 
     let max_gap_ms = run.tested_cell.blueprint.certification.failover_gap_ms;
-    trace.record("write_gap_ms", longest_gap_ms, Threshold::AtMost(max_gap_ms));
-    trace.criteria.push(criteria::no_wrong_responses(Phase::Failover, wrong_responses));
+    trace.add_stat_and_criterion("write_gap_ms", longest_gap_ms, Threshold::AtMost(max_gap_ms));
+    trace.criteria.push(criteria::no_wrong_responses_criterion(Phase::Failover, wrong_responses));
     Ok(())
 }
 
 /// Returns the longest time between two acknowledged writes after `killed_at`. Measures for `duration`, and then until
 /// a write is acknowledged, but for no longer than [`PROBE_DEADLINE`].
-async fn measure_write_gap(target: &Arc<Target>, bucket: &str, killed_at: Instant, duration: Duration) -> Duration {
+async fn measure_write_gap(target: &Arc<S3Target>, bucket: &str, killed_at: Instant, duration: Duration) -> Duration {
     let end = killed_at + duration;
     let deadline = killed_at + PROBE_DEADLINE;
     let mut last_ack_at = killed_at;
     let mut longest_gap = Duration::ZERO;
     let mut version = 0_u64;
-    let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PROBE_TIMEOUT);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(PROBE_TIMEOUT);
 
     loop {
         version += 1;
-        let put = Put::generated(bucket, "probe", version, 64);
+        let put = PutRequest::with_generated_content(bucket, "probe", version, 64);
         let is_acknowledged = matches!(session.put(&put).await, Outcome::Ok(_));
         let now = clock::now();
         if is_acknowledged {
@@ -175,28 +176,28 @@ async fn measure_write_gap(target: &Arc<Target>, bucket: &str, killed_at: Instan
 /// Slows down the flushes of one voter: a follower in a quick run, the leader in a full one.
 pub async fn slow_disk(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let leader = run.tested_cell.leader().await?;
-    let use_leader = run.profile == Profile::Full;
-    let status = leader.admin.status().await?;
-    let mut voters = run.tested_cell.nodes.iter().filter(|node| status.votes(node.id));
+    let use_leader = run.profile == CertificationProfile::Full;
+    let status = leader.admin_client.status().await?;
+    let mut voters = run.tested_cell.nodes.iter().filter(|node| status.is_voter(node.id));
     let slow_node =
         voters.find(|node| (node.id == leader.id) == use_leader).context("a cell has several voters")?.clone();
     let ms = u64::try_from(SLOW_FLUSH.as_millis()).unwrap_or(u64::MAX);
-    run.tested_cell.fault(&slow_node, &Fault::SlowDisk { ms }).await?;
+    run.tested_cell.inject_fault(&slow_node, &Fault::SlowDisk { ms }).await?;
     run.record_event(trace, format!("every flush of node {} takes {ms} ms longer", slow_node.id));
 
-    let scale = run.scale(run.declared_rate());
+    let scale = run.scale_for_rate(run.declared_rate());
     let handover = use_leader.then(|| LoadPhase::new("slow_disk_takeover", LEADER_HANDOVER_TIME, scale));
     let load_phases: Vec<LoadPhase> =
         handover.into_iter().chain([LoadPhase::new("slow_disk", run.phase_duration(Phase::SlowDisk), scale)]).collect();
     let started_ms = run.elapsed_ms();
     let progress_display = &mut run.progress_display;
-    let result = run.main.run(&load_phases, |progress| progress_display.tick(progress)).await;
-    run.tested_cell.fault(&slow_node, &Fault::ClearAll).await?;
+    let result = run.main.run(&load_phases, |progress| progress_display.print_tick(progress)).await;
+    run.tested_cell.inject_fault(&slow_node, &Fault::ClearAll).await?;
     run.record_event(trace, format!("node {} flushes as before", slow_node.id));
 
     let report = result?;
     trace.add_report(&report, started_ms, |_| true);
-    trace.stats = criteria::stats(report.phases.last().context("a stretch was asked for")?, TENANTS_GROUP);
+    trace.stats = criteria::stats_of_group(report.phases.last().context("a stretch was asked for")?, TENANTS_GROUP);
     if let [takeover, _] = report.phases.as_slice() {
         trace.stats.insert("failed_in_takeover".into(), criteria::failed_requests(takeover));
     }

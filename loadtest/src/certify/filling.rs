@@ -8,11 +8,11 @@ use super::{
     cell_under_test::TestAccount, criteria, load_phases::TENANTS_GROUP, run::CertificationRun, trace::PhaseTrace,
 };
 use crate::{
-    client::{ListQuery, Outcome, PayloadHash, Session},
+    client::{ListQuery, Outcome, PayloadSigning, Session},
     clock,
     limits::CELL_FILL_CONNECTIONS,
-    load::Report,
-    workload::Content,
+    load::LoadReport,
+    workload::ObjectContent,
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
@@ -48,7 +48,7 @@ struct FillResult {
 pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let time_limit = run.fill_time_limit;
     let account = run.tested_cell.create_account("filling").await?;
-    let usage = run.tested_cell.leader().await?.admin.status().await?.usage;
+    let usage = run.tested_cell.leader().await?.admin_client.status().await?.usage;
     let target_objects = objects_that_fit(&run.tested_cell.blueprint.capacity, &usage);
     run.record_event(trace, format!("writing {target_objects} real objects, for at most {} s", time_limit.as_secs()));
 
@@ -59,8 +59,8 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     );
     let (listed_count, wrong_objects) = list_and_verify_sample(&account, fill_result.objects).await?;
 
-    let report: Report = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::Full)).await?;
-    trace.stats.extend(criteria::stats(report.phases.first().context("a load has a phase")?, TENANTS_GROUP));
+    let report: LoadReport = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::Full)).await?;
+    trace.stats.extend(criteria::stats_of_group(report.phases.first().context("a load has a phase")?, TENANTS_GROUP));
     let (first_rate, last_rate) = first_and_last_rates(&fill_result.writes_per_second);
     for (name, value) in [
         ("real_objects", fill_result.objects),
@@ -77,7 +77,7 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
         ("real_objects_listed", listed_count, Threshold::AtLeast(fill_result.objects)),
         ("real_objects_wrong", wrong_objects, Threshold::AtMost(0)),
     ] {
-        trace.record(name, value, threshold);
+        trace.add_stat_and_criterion(name, value, threshold);
     }
 
     run.require_objectives(trace, 100);
@@ -119,7 +119,7 @@ async fn write(
     target_objects: u64,
     (started_at, time_limit): (Instant, Duration),
 ) -> anyhow::Result<Vec<u64>> {
-    let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
     let mut per_second = Vec::new();
     while clock::now() - started_at < time_limit {
         let number = next_number.fetch_add(1, Ordering::Relaxed);
@@ -128,7 +128,7 @@ async fn write(
         }
 
         let (key, content) = object(number);
-        session.ensure_object(&account.bucket, &key, 1, content).await.required(&format!("writing {key}"))?;
+        session.ensure_object(&account.bucket, &key, 1, content).await.require_ok(&format!("writing {key}"))?;
         let second = (clock::now() - started_at).as_secs() as usize;
         per_second.resize(per_second.len().max(second + 1), 0);
         per_second[second] += 1;
@@ -140,20 +140,20 @@ async fn write(
 /// An odd number with irregular bits. It scatters the keys, as if they came from many clients.
 const KEY_HASH_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
-fn object(number: u64) -> (String, Content) {
+fn object(number: u64) -> (String, ObjectContent) {
     let key = format!("real/{:016x}", number.wrapping_mul(KEY_HASH_MULTIPLIER));
-    let content = Content::new(&key, 1, OBJECT_BYTES);
+    let content = ObjectContent::new(&key, 1, OBJECT_BYTES);
     (key, content)
 }
 
 /// Returns the number of listed objects, and the number of missing or corrupt objects in an evenly spread sample.
 async fn list_and_verify_sample(account: &TestAccount, object_count: u64) -> anyhow::Result<(u64, u64)> {
-    let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
     let query = ListQuery { bucket: &account.bucket, ..ListQuery::default() };
     let mut listed_count = 0;
     let mut token = None;
     loop {
-        let page = session.list_page(&query, token.as_deref()).await.required("listing the full cell")?;
+        let page = session.list_page(&query, token.as_deref()).await.require_ok("listing the full cell")?;
         listed_count += page.objects.len() as u64;
         token = page.next_token;
         if token.is_none() {
@@ -165,7 +165,7 @@ async fn list_and_verify_sample(account: &TestAccount, object_count: u64) -> any
     for number in (0..object_count).step_by(usize::try_from(object_count / SAMPLE_OBJECTS)?.max(1)) {
         let (key, content) = object(number);
         let is_intact = match session.get(&account.bucket, &key).await {
-            Outcome::Ok(download) => download.verify(content, 0).await.required(&key)?.is_ok(),
+            Outcome::Ok(download) => download.verify(content, 0).await.require_ok(&key)?.is_ok(),
             Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => false,
         };
         wrong_objects += u64::from(!is_intact);

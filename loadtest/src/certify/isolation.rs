@@ -8,12 +8,12 @@ use super::{
     trace::PhaseTrace,
     workloads,
 };
-use crate::load::Phase as LoadPhase;
+use crate::load::LoadPhase;
 use anyhow::Context as _;
 use bulkhead_api::certificate::{Criterion, Threshold};
 use bulkhead_model::{
     AccountLimits, Blueprint,
-    certification::{Phase, Profile},
+    certification::{CertificationProfile, Phase},
 };
 use std::time::Duration;
 
@@ -39,11 +39,11 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     let load_phases =
         [LoadPhase::new("alone", duration, 1.0).only_group(QUIET_GROUP), LoadPhase::new("beside", duration, 1.0)];
     let started_ms = run.elapsed_ms();
-    let report = engine.run(&load_phases, |progress| run.progress_display.tick(progress)).await?;
+    let report = engine.run(&load_phases, |progress| run.progress_display.print_tick(progress)).await?;
     trace.add_report(&report, started_ms, |_| true);
 
     let noise_started_ms = started_ms + u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    trace.events.push(super::trace::Event {
+    trace.events.push(super::trace::TraceEvent {
         at_ms: noise_started_ms,
         description: format!("an account with a limit of {limit} writes/s sends ten times as many"),
     });
@@ -51,9 +51,9 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     let [baseline_result, with_noise_result] = report.phases.as_slice() else {
         anyhow::bail!("two stretches were asked for")
     };
-    let baseline = criteria::stats(baseline_result, QUIET_GROUP);
-    let with_noise = criteria::stats(with_noise_result, QUIET_GROUP);
-    let noisy_stats = criteria::stats(with_noise_result, NOISY_GROUP);
+    let baseline = criteria::stats_of_group(baseline_result, QUIET_GROUP);
+    let with_noise = criteria::stats_of_group(with_noise_result, QUIET_GROUP);
+    let noisy_stats = criteria::stats_of_group(with_noise_result, NOISY_GROUP);
     let seconds = duration.as_secs_f64();
 
     trace.criteria.extend(isolation_criteria(
@@ -64,13 +64,13 @@ pub async fn run(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyh
     ));
 
     trace.stats = merge_stats(&baseline, with_noise, &noisy_stats);
-    run.other_loads.push(engine);
+    run.phase_engines.push(engine);
     let mut wrong_responses = criteria::count_wrong_responses(&report);
-    if run.profile == Profile::Full {
+    if run.profile == CertificationProfile::Full {
         wrong_responses += overload_without_limit(run, trace, duration).await?;
     }
 
-    trace.criteria.push(criteria::no_wrong_responses(Phase::Isolation, wrong_responses));
+    trace.criteria.push(criteria::no_wrong_responses_criterion(Phase::Isolation, wrong_responses));
     Ok(())
 }
 
@@ -87,15 +87,16 @@ async fn overload_without_limit(
     run.record_event(trace, format!("an account without a limit sends {per_second:.0} requests/s"));
 
     let started_ms = run.elapsed_ms();
-    let report =
-        engine.run(&[LoadPhase::new("crowded", duration, 1.0)], |progress| run.progress_display.tick(progress)).await?;
+    let report = engine
+        .run(&[LoadPhase::new("crowded", duration, 1.0)], |progress| run.progress_display.print_tick(progress))
+        .await?;
     trace.add_report(&report, started_ms, |_| true);
 
-    let quiet = criteria::stats(report.phases.first().context("a run has its stretch")?, QUIET_GROUP);
+    let quiet = criteria::stats_of_group(report.phases.first().context("a run has its stretch")?, QUIET_GROUP);
     trace.criteria.extend(quiet_account_criteria(&quiet, duration.as_secs_f64()));
     let prefixed_stats = quiet.into_iter().map(|(name, value)| (format!("crowded_{name}"), value));
     trace.stats.extend(prefixed_stats);
-    run.other_loads.push(engine);
+    run.phase_engines.push(engine);
     Ok(criteria::count_wrong_responses(&report))
 }
 
@@ -120,7 +121,7 @@ fn isolation_criteria(
 ) -> Vec<Criterion> {
     let slo = &blueprint.slo;
     let percent = blueprint.certification.neighbour_percent;
-    let mut criteria = vec![criteria::no_failures(Phase::Isolation, with_noise)];
+    let mut criteria = vec![criteria::no_failures_criterion(Phase::Isolation, with_noise)];
     for (name, objective) in [("put_p99_us", slo.put_p99_ms), ("get_p99_us", slo.get_p99_ms)] {
         let (Some(before), Some(after)) = (baseline.get(name), with_noise.get(name)) else { continue };
         let maximum = (before * percent / 100).max(objective * 1_000);

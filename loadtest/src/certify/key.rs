@@ -53,7 +53,7 @@ pub(super) fn secure_rng() -> StdRng {
 ///
 /// # Errors
 /// Fails if the argument is neither a key nor a file that contains one.
-pub fn read_public(key: &str) -> anyhow::Result<VerifyingKey> {
+pub fn read_public_key(key: &str) -> anyhow::Result<VerifyingKey> {
     if let Ok(key) = key.parse() {
         return Ok(key);
     }
@@ -94,14 +94,14 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let public_key_file = public_key_path(&file);
         let public_path = public_key_file.to_str().expect("the path is UTF-8");
-        assert_eq!(read_public(public_path).expect("the public key file is valid"), created.verifying_key());
+        assert_eq!(read_public_key(public_path).expect("the public key file is valid"), created.verifying_key());
         assert_eq!(
-            read_public(&created.verifying_key().to_string()).expect("hex digits are accepted directly"),
+            read_public_key(&created.verifying_key().to_string()).expect("hex digits are accepted directly"),
             created.verifying_key()
         );
 
         assert!(
-            read_public(file.to_str().expect("the path is UTF-8")).is_ok_and(|key| key != created.verifying_key()),
+            read_public_key(file.to_str().expect("the path is UTF-8")).is_ok_and(|key| key != created.verifying_key()),
             "the secret key file must not parse as the matching public key"
         );
     }

@@ -2,12 +2,12 @@
 
 use super::cell_under_test::{CellUnderTest, Node};
 use crate::{
-    client::{Call, PayloadHash, Session},
+    client::{PayloadSigning, RawRequest, Session},
     clock,
-    driver::{RunTiming, Sample, StepResult, Worker, closed_loop},
-    limits::{FILL_CONNECTIONS, POLL_INTERVAL, RESPONSE_BYTES_MAX, VERIFY_TIMEOUT},
-    load::Account,
-    workload::Content,
+    driver::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
+    limits::{AVAILABILITY_TIMEOUT, FILL_CONNECTIONS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
+    load::LoadAccount,
+    workload::ObjectContent,
 };
 use anyhow::Context as _;
 use bulkhead_model::{api::cell::CodingStats, text};
@@ -27,12 +27,12 @@ pub(super) const CODING_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The error of a read that was rejected because of overload.
-pub const SLOW_DOWN: &str = "503 SlowDown";
+pub const SLOW_DOWN_ERROR: &str = "503 SlowDown";
 
 /// Objects of equal size in an account of their own.
 #[derive(Clone)]
 pub struct LargeObjects {
-    account: Account,
+    account: LoadAccount,
     count: u64,
     size: u64,
     /// The number of the next object to read. All readers share this counter and cycle through the objects together, so
@@ -43,29 +43,29 @@ pub struct LargeObjects {
 impl LargeObjects {
     pub async fn write(tested_cell: &CellUnderTest, count: u64, size: u64) -> anyhow::Result<Self> {
         let objects = Self {
-            account: tested_cell.create_account("large").await?.account(),
+            account: tested_cell.create_account("large").await?.to_load_account(),
             count,
             size,
             next_number: Arc::default(),
         };
 
         let writes = objects.for_each(&tested_cell.nodes, async |session, key| {
-            session.ensure_object(&objects.account.bucket, key, 1, objects.content(key)).await.required(key)
+            session.ensure_object(&objects.account.bucket, key, 1, objects.content(key)).await.require_ok(key)
         });
         writes.await?;
         Ok(objects)
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.count * self.size
     }
 
     /// Changes the storage class, so that the objects are coded immediately, and waits for their shards.
     ///
-    /// `shard_bytes_before` is the result of [`CellUnderTest::bytes_with_shards`] before the objects were written.
+    /// `shard_bytes_before` is the result of [`CellUnderTest::erasure_coded_bytes`] before the objects were written.
     pub async fn erasure_code(&self, tested_cell: &CellUnderTest, shard_bytes_before: u64) -> anyhow::Result<()> {
         let class_changes = self.for_each(&tested_cell.nodes, async |session, key| {
-            clock::retry(VERIFY_TIMEOUT, async || self.change_class(session, key).await).await
+            clock::retry(AVAILABILITY_TIMEOUT, async || self.change_class(session, key).await).await
         });
         class_changes.await?;
 
@@ -73,10 +73,10 @@ impl LargeObjects {
         let mut max_coded_bytes = 0;
         let mut progressed_at = started_at;
         loop {
-            let coded_bytes = tested_cell.bytes_with_shards().await?.saturating_sub(shard_bytes_before);
+            let coded_bytes = tested_cell.erasure_coded_bytes().await?.saturating_sub(shard_bytes_before);
             let now = clock::now();
             // The coded total may include other objects, so also require that no object is still overdue for coding.
-            if coded_bytes >= self.bytes() && tested_cell.coding().await?.overdue_seconds == 0 {
+            if coded_bytes >= self.total_bytes() && tested_cell.coding().await?.overdue_seconds == 0 {
                 return Ok(());
             }
 
@@ -88,8 +88,8 @@ impl LargeObjects {
             anyhow::ensure!(
                 now - progressed_at < STALL_TIMEOUT && now - started_at < CODING_TIMEOUT,
                 "coding did not finish: {} of {} were coded after {} s; check the nodes' logs",
-                text::bytes(coded_bytes),
-                text::bytes(self.bytes()),
+                text::format_bytes(coded_bytes),
+                text::format_bytes(self.total_bytes()),
                 (now - started_at).as_secs()
             );
 
@@ -98,12 +98,12 @@ impl LargeObjects {
     }
 
     async fn change_class(&self, session: &mut Session, key: &str) -> anyhow::Result<()> {
-        let call = Call::new(Method::PUT, &self.account.bucket, key)
-            .header("x-amz-copy-source", format!("{}/{key}", self.account.bucket))
-            .header("x-amz-metadata-directive", "REPLACE")
-            .header("x-amz-storage-class", "STANDARD_IA");
+        let call = RawRequest::new(Method::PUT, &self.account.bucket, key)
+            .with_header("x-amz-copy-source", format!("{}/{key}", self.account.bucket))
+            .with_header("x-amz-metadata-directive", "REPLACE")
+            .with_header("x-amz-storage-class", "STANDARD_IA");
 
-        let body = session.call(call).await.required(key)?.read(RESPONSE_BYTES_MAX).await.required(key)?;
+        let body = session.send(call).await.require_ok(key)?.read_body(RESPONSE_BYTES_MAX).await.require_ok(key)?;
         // CopyObject can fail after it has sent status 200, so check the body too.
         let body = String::from_utf8_lossy(&body);
         anyhow::ensure!(body.contains("<CopyObjectResult"), "could not change the storage class of {key}: {body}");
@@ -111,10 +111,10 @@ impl LargeObjects {
     }
 
     /// Reads and compares objects through `nodes` as fast as `clients` can.
-    pub async fn saturate(&self, nodes: &[Node], clients: usize, window: Duration) -> Sample {
+    pub async fn read_at_full_speed(&self, nodes: &[Node], clients: usize, window: Duration) -> WindowStats {
         let reader = |node: &Node| Reader { objects: self.clone(), session: self.session(node) };
         let readers = nodes.iter().cycle().take(clients).map(reader).collect();
-        closed_loop(readers, RunTiming { ramp_up: window / 4, window }, || ()).await
+        run_closed_loop(readers, RunTiming { ramp_up: window / 4, measuring_window: window }, || ()).await
     }
 
     /// Reads and compares every object through `nodes`.
@@ -132,8 +132,8 @@ impl LargeObjects {
 
     /// Reads and compares one object. Retries after an error, but not after wrong bytes.
     async fn verify_one(&self, session: &mut Session, key: &str) -> anyhow::Result<()> {
-        let read = clock::retry(VERIFY_TIMEOUT, async || {
-            session.get_verified(&self.account.bucket, key, self.content(key)).await.required(key)
+        let read = clock::retry(AVAILABILITY_TIMEOUT, async || {
+            session.get_verified(&self.account.bucket, key, self.content(key)).await.require_ok(key)
         });
         read.await?.map(drop).map_err(|mismatch| anyhow::anyhow!("{key} has wrong bytes: {mismatch}"))
     }
@@ -156,11 +156,11 @@ impl LargeObjects {
     }
 
     fn session(&self, node: &Node) -> Session {
-        Session::new(Arc::new(self.account.target.with_address(node.s3)), PayloadHash::Unsigned)
+        Session::new(Arc::new(self.account.target.with_address(node.s3_address)), PayloadSigning::Unsigned)
     }
 
-    fn content(&self, key: &str) -> Content {
-        Content::new(key, 1, self.size)
+    fn content(&self, key: &str) -> ObjectContent {
+        ObjectContent::new(key, 1, self.size)
     }
 }
 
@@ -173,13 +173,14 @@ struct Reader {
     session: Session,
 }
 
-impl Worker for Reader {
-    async fn step(&mut self) -> StepResult {
+impl LoadWorker for Reader {
+    async fn step(&mut self) -> OperationResult {
         let objects = &self.objects;
         let key = key(objects.next_number.fetch_add(1, Ordering::Relaxed) % objects.count);
-        let step_result =
-            StepResult::from(self.session.get_verified(&objects.account.bucket, &key, objects.content(&key)).await);
-        if step_result.error.as_deref() == Some(SLOW_DOWN) {
+        let step_result = OperationResult::from(
+            self.session.get_verified(&objects.account.bucket, &key, objects.content(&key)).await,
+        );
+        if step_result.error.as_deref() == Some(SLOW_DOWN_ERROR) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         step_result
@@ -189,17 +190,23 @@ impl Worker for Reader {
 impl CellUnderTest {
     /// The progress of coding in the whole cell.
     pub async fn coding(&self) -> anyhow::Result<CodingStats> {
-        self.leader().await?.admin.storage().await?.coding.context("the cell does not report erasure coding")
+        self.leader()
+            .await?
+            .admin_client
+            .storage_report()
+            .await?
+            .coding
+            .context("the cell does not report erasure coding")
     }
 
     /// Returns the bytes of object data that have been erasure-coded, whether or not their replicated copies still
     /// exist.
-    pub async fn bytes_with_shards(&self) -> anyhow::Result<u64> {
+    pub async fn erasure_coded_bytes(&self) -> anyhow::Result<u64> {
         self.coding().await.map(|coding| coding.coded_bytes + coding.shards_only_bytes)
     }
 
     /// Splits the nodes into two groups: those of one AZ that does not contain the leader, and all others.
-    pub async fn split_off_az(&self) -> anyhow::Result<(Vec<Node>, Vec<Node>)> {
+    pub async fn split_nodes_by_follower_az(&self) -> anyhow::Result<(Vec<Node>, Vec<Node>)> {
         let leader = self.leader().await?;
         let non_leader_az_node = self.nodes.iter().find(|node| node.az != leader.az).context("a cell has three AZs")?;
         Ok(self.nodes.iter().cloned().partition(|node| node.az == non_leader_az_node.az))

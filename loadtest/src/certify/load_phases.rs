@@ -3,17 +3,17 @@
 use super::{
     criteria,
     run::{CertificationRun, prepare_engine, require_no_wrong_responses},
-    trace::{PhaseTrace, Step},
+    trace::{PhaseTrace, RampStep},
     workloads,
 };
 use crate::{
     clock,
     limits::{COPIES_TIMEOUT, OVERLOAD_CONNECTIONS_MAX},
-    load::{Phase as LoadPhase, PhaseResult},
+    load::{LoadPhase, PhaseResult},
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
-use bulkhead_model::certification::{Phase, Profile};
+use bulkhead_model::certification::{CertificationProfile, Phase};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The load of the warm-up, as a share of the declared rate.
@@ -44,15 +44,15 @@ fn first_phase(phases: &[PhaseResult]) -> anyhow::Result<&PhaseResult> {
 pub async fn warm_up(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let report =
         run.run_main_load(trace, run.declared_rate() * WARM_UP_SHARE, run.phase_duration(Phase::WarmUp)).await?;
-    trace.stats = criteria::stats(first_phase(&report.phases)?, TENANTS_GROUP);
+    trace.stats = criteria::stats_of_group(first_phase(&report.phases)?, TENANTS_GROUP);
 
     let usage = run.tested_cell.call_any_node(async |admin| admin.status().await).await?.usage;
     trace.stats.insert("objects".into(), usage.objects);
     trace.stats.insert("bytes".into(), usage.bytes);
 
     let expected_objects = run.main.key_count();
-    trace.require("objects", usage.objects, Threshold::AtLeast(expected_objects));
-    trace.criteria.push(criteria::no_failures(Phase::WarmUp, &trace.stats));
+    trace.add_criterion("objects", usage.objects, Threshold::AtLeast(expected_objects));
+    trace.criteria.push(criteria::no_failures_criterion(Phase::WarmUp, &trace.stats));
     require_no_wrong_responses(trace, &report);
     Ok(())
 }
@@ -60,7 +60,7 @@ pub async fn warm_up(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> 
 /// Raises the load step by step until the cell no longer keeps up. Records the highest load that the cell sustained as
 /// `knee_per_second`.
 pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
-    let is_quick = run.profile == Profile::Quick;
+    let is_quick = run.profile == CertificationProfile::Quick;
     let (steps, step_factor) = if is_quick { (STEPS_QUICK, STEP_FACTOR_QUICK) } else { (STEPS, STEP_FACTOR) };
     let duration = run.phase_duration(Phase::Ramp) / steps;
     let mut offered_rate = run.declared_rate();
@@ -69,12 +69,12 @@ pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
 
     for _ in 0..steps {
         let report = run.run_main_load(trace, offered_rate, duration).await?;
-        let step_stats = criteria::stats(first_phase(&report.phases)?, TENANTS_GROUP);
+        let step_stats = criteria::stats_of_group(first_phase(&report.phases)?, TENANTS_GROUP);
         let kept_up = criteria::keeps_up(&run.tested_cell.blueprint, &step_stats, 100);
         let stat = |name: &str| step_stats.get(name).copied().unwrap_or(0) as f64;
         let p99 = ["put_p99_us", "get_p99_us", "list_p99_us"].map(stat).into_iter().fold(0.0, f64::max);
 
-        trace.steps.push(Step {
+        trace.steps.push(RampStep {
             offered_per_second: offered_rate,
             done_per_second: stat("done_per_second"),
             p99_ms: p99 / 1_000.0,
@@ -92,29 +92,33 @@ pub async fn ramp(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
 
     run.max_sustained_rate = run.max_sustained_rate.max(max_sustained_rate);
     let declared_rate = run.declared_rate() as u64;
-    trace.record("knee_per_second", max_sustained_rate.round() as u64, Threshold::AtLeast(declared_rate));
-    trace.criteria.push(criteria::no_wrong_responses(Phase::Ramp, wrong_responses));
+    trace.add_stat_and_criterion(
+        "knee_per_second",
+        max_sustained_rate.round() as u64,
+        Threshold::AtLeast(declared_rate),
+    );
+    trace.criteria.push(criteria::no_wrong_responses_criterion(Phase::Ramp, wrong_responses));
     Ok(())
 }
 
 /// Holds the declared load, and checks the objectives.
 pub async fn hold(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let report = run.run_main_load(trace, run.declared_rate(), run.phase_duration(Phase::Hold)).await?;
-    trace.stats = criteria::stats(first_phase(&report.phases)?, TENANTS_GROUP);
-    let client = &report.client;
+    trace.stats = criteria::stats_of_group(first_phase(&report.phases)?, TENANTS_GROUP);
+    let client = &report.client_stats;
     trace.stats.insert("client_cpu_permille".into(), (client.cpu_share * 1_000.0) as u64);
-    trace.stats.insert("client_late_p99_us".into(), (client.late_p99_ms * 1_000.0) as u64);
+    trace.stats.insert("client_late_p99_us".into(), (client.scheduling_delay_p99_ms * 1_000.0) as u64);
     run.require_objectives(trace, 100);
 
     let rejected = trace.stats.get("refused").copied().unwrap_or(0);
-    trace.require("refused", rejected, Threshold::AtMost(0));
-    if run.profile == Profile::Full {
-        let was_client_bottleneck = u64::from(client.bottleneck().is_some());
-        trace.require("load_test_was_the_bottleneck", was_client_bottleneck, Threshold::AtMost(0));
+    trace.add_criterion("refused", rejected, Threshold::AtMost(0));
+    if run.profile == CertificationProfile::Full {
+        let was_client_bottleneck = u64::from(client.bottleneck_reason().is_some());
+        trace.add_criterion("load_test_was_the_bottleneck", was_client_bottleneck, Threshold::AtMost(0));
     }
 
     let missing = copies_missing(run).await?;
-    trace.record("copies_missing", missing, Threshold::AtMost(0));
+    trace.add_stat_and_criterion("copies_missing", missing, Threshold::AtMost(0));
     require_no_wrong_responses(trace, &report);
     Ok(())
 }
@@ -125,7 +129,7 @@ pub async fn hold(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) -> any
 async fn copies_missing(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
     let mut missing = 0;
     clock::wait_until(COPIES_TIMEOUT, async || {
-        let Ok(nodes) = run.tested_cell.storage().await else { return false };
+        let Ok(nodes) = run.tested_cell.storage_reports().await else { return false };
         let mut chunks_by_az = BTreeMap::new();
         for node in &nodes {
             *chunks_by_az.entry(&node.az).or_insert(0) += run.tested_cell.chunks_received(node);
@@ -133,13 +137,13 @@ async fn copies_missing(run: &CertificationRun<'_>) -> anyhow::Result<u64> {
 
         let max_chunks = chunks_by_az.values().copied().max().unwrap_or(0);
         let az_deficit = chunks_by_az.values().map(|chunks| max_chunks - chunks).sum();
-        let reported_missing = nodes.iter().map(|node| node.missing + node.corrupt).sum();
+        let reported_missing = nodes.iter().map(|node| node.missing_copies + node.corrupt_chunks).sum();
         missing = u64::max(az_deficit, reported_missing);
         missing == 0
     })
     .await;
 
-    run.tested_cell.storage().await.map(|_| missing)
+    run.tested_cell.storage_reports().await.map(|_| missing)
 }
 
 /// Overloads the cell by the blueprint's factor, then at once lowers the load below the declared one and measures the
@@ -155,7 +159,7 @@ pub async fn overload(
     let recovery_duration = run.phase_duration(Phase::Recovery);
     let percent = |percent: u64| percent as f64 / 100.0;
     let load_phase = |phase: Phase, duration: Duration, per_second: f64| {
-        LoadPhase::new(phase.name(), duration, run.scale(per_second))
+        LoadPhase::new(phase.name(), duration, run.scale_for_rate(per_second))
     };
     let offered_rate = run.max_sustained_rate.max(declared_rate) * percent(certification.overload_percent);
     let connections = (offered_rate * CONNECTIONS_PER_REQUEST_RATE / f64::from(workloads::ACCOUNTS)) as u16;
@@ -170,7 +174,7 @@ pub async fn overload(
         .run_with_connections(
             connections.clamp(OVERLOAD_CONNECTIONS_MIN, OVERLOAD_CONNECTIONS_MAX),
             &load_phases,
-            |progress| run.progress_display.tick(progress),
+            |progress| run.progress_display.print_tick(progress),
         )
         .await?;
 
@@ -184,30 +188,30 @@ pub async fn overload(
         anyhow::bail!("two stretches were asked for")
     };
 
-    trace.stats = criteria::stats(overload_result, TENANTS_GROUP);
+    trace.stats = criteria::stats_of_group(overload_result, TENANTS_GROUP);
     // Counts only responses that arrived during the overload.
     let served_count: u64 = report.ticks.iter().filter(|tick| tick.phase == 0).map(|tick| tick.completed).sum();
     let goodput = (served_count as f64 / overload_duration.as_secs_f64()) as u64;
     let min_goodput = (declared_rate * percent(certification.goodput_percent)) as u64;
-    trace.record("answered_per_second", goodput, Threshold::AtLeast(min_goodput));
-    trace.criteria.push(criteria::no_failures(Phase::Overload, &trace.stats));
+    trace.add_stat_and_criterion("answered_per_second", goodput, Threshold::AtLeast(min_goodput));
+    trace.criteria.push(criteria::no_failures_criterion(Phase::Overload, &trace.stats));
 
-    if run.profile == Profile::Full {
+    if run.profile == CertificationProfile::Full {
         // Check latency only in the full profile. Some queueing is allowed, and a quick phase is too short to show
         // whether the queue keeps growing.
         for name in ["put_p99_us", "get_p99_us"] {
             let measured = trace.stats.get(name).copied().unwrap_or(0);
-            trace.require(name, measured, Threshold::AtMost(OVERLOAD_P99_US_MAX));
+            trace.add_criterion(name, measured, Threshold::AtMost(OVERLOAD_P99_US_MAX));
         }
     }
 
     require_no_wrong_responses(trace, &report);
 
-    recovery_trace.stats = criteria::stats(recovery_result, TENANTS_GROUP);
+    recovery_trace.stats = criteria::stats_of_group(recovery_result, TENANTS_GROUP);
     let measured = criteria::recovered_after_ms(&run.tested_cell.blueprint, &report, 1);
     let max_recovery_ms = (certification.recovery_seconds * 1_000).min(recovery_trace.duration_ms);
-    recovery_trace.record("recovered_after_ms", measured, Threshold::AtMost(max_recovery_ms));
-    recovery_trace.criteria.push(criteria::no_failures(Phase::Recovery, &recovery_trace.stats));
+    recovery_trace.add_stat_and_criterion("recovered_after_ms", measured, Threshold::AtMost(max_recovery_ms));
+    recovery_trace.criteria.push(criteria::no_failures_criterion(Phase::Recovery, &recovery_trace.stats));
     Ok(())
 }
 
@@ -218,11 +222,11 @@ pub async fn background(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) 
         prepare_engine(run.tested_cell, workloads::churn(blueprint, CHURN_KEYS), &run.timetable, 5).await?;
     let load_phase = LoadPhase::new(trace.phase.name(), run.phase_duration(Phase::Background), 1.0);
     let started_ms = run.elapsed_ms();
-    let report = churn.run(&[load_phase], |progress| run.progress_display.tick(progress)).await?;
+    let report = churn.run(&[load_phase], |progress| run.progress_display.print_tick(progress)).await?;
     trace.add_report(&report, started_ms, |_| true);
-    trace.stats = criteria::stats(first_phase(&report.phases)?, "churning");
+    trace.stats = criteria::stats_of_group(first_phase(&report.phases)?, "churning");
 
-    let storage = run.tested_cell.storage().await?;
+    let storage = run.tested_cell.storage_reports().await?;
     let sum = |field: fn(&bulkhead_model::api::cell::NodeStorage) -> u64| storage.iter().map(field).sum::<u64>();
     let freed_chunks = sum(|node| node.freed_chunks);
     let scrubbed_chunks = sum(|node| node.scrub.read);
@@ -231,13 +235,13 @@ pub async fn background(run: &mut CertificationRun<'_>, trace: &mut PhaseTrace) 
     trace.stats.insert("compacted_extents".into(), sum(|node| node.trash.removed_extents + node.trash.extents));
     run.require_objectives(trace, run.tested_cell.blueprint.certification.degraded_percent);
 
-    if run.profile == Profile::Full {
+    if run.profile == CertificationProfile::Full {
         // The quick profile skips this check, because its phase ends before the grace period for which deleted chunks
         // are kept.
-        trace.require("freed_chunks", freed_chunks, Threshold::AtLeast(1));
+        trace.add_criterion("freed_chunks", freed_chunks, Threshold::AtLeast(1));
     }
 
     require_no_wrong_responses(trace, &report);
-    run.other_loads.push(churn);
+    run.phase_engines.push(churn);
     Ok(())
 }

@@ -25,19 +25,21 @@ mod trace;
 mod workloads;
 
 pub use cell_under_test::{CellUnderTest, Node};
-pub use key::{read_or_create, read_public};
-pub use large_objects::{LargeObjects, SLOW_DOWN};
+pub use key::{read_or_create, read_public_key};
+pub use large_objects::{LargeObjects, SLOW_DOWN_ERROR};
 pub use options::{CertifyArgs, InjectedDefect};
-pub use rebuild::Rebuild;
-pub use run::declared_load;
-pub use trace::{Event, PhaseTrace, Step, Tick, Trace};
+pub use rebuild::RebuildStats;
+pub use run::prepare_declared_load;
+pub use trace::{CertificationTrace, PhaseTrace, RampStep, Tick, TraceEvent};
 
 use crate::{clock, html, load::ProgressDisplay, machine};
 use anyhow::Context as _;
-use bulkhead_api::certificate::{CERTIFICATE_VERSION, Certificate, Machine, PhaseMeasurements, Statement, VerifyError};
+use bulkhead_api::certificate::{
+    CERTIFICATE_VERSION, Certificate, CertificateStatement, MachineInfo, PhaseMeasurements, VerifyError,
+};
 use bulkhead_model::{
     Timestamp,
-    certification::{Phase, Profile},
+    certification::{CertificationProfile, Phase},
 };
 use run::CertificationRun;
 use std::{path::Path, time::Duration};
@@ -60,9 +62,10 @@ pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
 
     let signing_key = read_or_create(&args.signing_key())?;
     let issued_at = Timestamp(clock::unix_millis());
-    let timetable = tested_cell.blueprint.certification.timetable(args.profile());
+    let timetable = tested_cell.blueprint.certification.phase_schedule(args.profile());
     let total_ms: u64 = Phase::ALL.into_iter().map(|phase| timetable.duration_ms(phase)).sum();
-    let repair_timeout = if args.profile() == Profile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
+    let repair_timeout =
+        if args.profile() == CertificationProfile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
     let coding_timeout = tested_cell.blueprint.erasure().map_or(Duration::ZERO, |_| large_objects::CODING_TIMEOUT);
 
     // The time limit of the fill counts three times, because its objects are written, listed and finally deleted.
@@ -87,7 +90,7 @@ pub async fn run(args: &CertifyArgs) -> anyhow::Result<()> {
     };
 
     let certificate = build_statement(args.profile(), tested_cell, issued_at, &phases).sign(&signing_key);
-    let trace = Trace { certificate, phases };
+    let trace = CertificationTrace { certificate, phases };
     write_results(&args.out, &trace)?;
     println!("{}", format_summary(&trace, &args.out));
     match trace.certificate.statement.check_criteria() {
@@ -116,27 +119,27 @@ async fn run_phases(args: &CertifyArgs, tested_cell: &CellUnderTest) -> anyhow::
 }
 
 fn build_statement(
-    profile: Profile,
+    profile: CertificationProfile,
     tested_cell: &CellUnderTest,
     issued_at: Timestamp,
     phases: &[PhaseTrace],
-) -> Statement {
+) -> CertificateStatement {
     let days = tested_cell.blueprint.certification.valid_days;
     let stats = phases.iter().map(|trace| PhaseMeasurements {
         phase: trace.phase,
-        started_ms: trace.started_ms,
+        start_offset_ms: trace.started_ms,
         duration_ms: trace.duration_ms,
         measurements: trace.stats.clone(),
     });
 
-    Statement {
+    CertificateStatement {
         version: CERTIFICATE_VERSION,
         blueprint: tested_cell.blueprint.name.clone(),
         blueprint_hash: tested_cell.blueprint.hash(),
         build: tested_cell.build.clone(),
         cell: tested_cell.cell.clone(),
-        machine: Machine {
-            cpus: machine::cores() as u64,
+        machine: MachineInfo {
+            cpus: machine::core_count() as u64,
             cpu_model: machine::cpu_model().unwrap_or_else(|| "unknown".into()),
             memory_bytes: machine::memory_bytes().unwrap_or(0),
             kernel: machine::kernel().unwrap_or_else(|| "unknown".into()),
@@ -151,7 +154,7 @@ fn build_statement(
 }
 
 /// Writes certificate, report and trace to one directory.
-fn write_results(directory: &Path, trace: &Trace) -> anyhow::Result<()> {
+fn write_results(directory: &Path, trace: &CertificationTrace) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     for (name, text) in [
         ("certificate.json", trace.certificate.to_json()),
@@ -165,13 +168,13 @@ fn write_results(directory: &Path, trace: &Trace) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn format_summary(trace: &Trace, directory: &Path) -> String {
+fn format_summary(trace: &CertificationTrace, directory: &Path) -> String {
     let Certificate { statement, signature } = &trace.certificate;
     let failed_count = statement.criteria.iter().filter(|criterion| !criterion.passed).count();
     let seconds: u64 = trace.phases.iter().map(|phase| phase.started_ms + phase.duration_ms).max().unwrap_or(0) / 1_000;
     let outcome = match statement.check_criteria() {
         Ok(()) => "certified".to_owned(),
-        Err(VerifyError::Incomplete { phase }) => format!("not certified: phase {phase} was not run"),
+        Err(VerifyError::MissingPhase { phase }) => format!("not certified: phase {phase} was not run"),
         Err(_) => format!("not certified: {failed_count} criteria of {} are not met", statement.criteria.len()),
     };
 

@@ -7,12 +7,12 @@ use super::{
 };
 use crate::{
     fleet::{Cluster, TemporaryFleet, binaries_dir},
-    limits::{CLUSTER_FREE_BYTES, FILL_DURATION_MAX},
+    limits::{CLUSTER_FREE_BYTES_MIN, FILL_DURATION_MAX},
     load::ProgressMode,
     tls::TlsOptions,
 };
 use anyhow::Context as _;
-use bulkhead_model::{CellId, api::faults::Fault, certification::Profile};
+use bulkhead_model::{CellId, api::faults::Fault, certification::CertificationProfile};
 use clap::{Args, ValueEnum};
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -82,7 +82,7 @@ pub enum InjectedDefect {
     UnfairQueue,
 }
 
-/// The command-line form of [`Profile`].
+/// The command-line form of [`CertificationProfile`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 enum ProfileName {
     #[default]
@@ -99,7 +99,7 @@ pub struct TestEnvironment {
 impl TestEnvironment {
     /// Returns the last lines of each log of the temporary fleet, if there is one.
     pub fn logs(&self) -> String {
-        self.temporary_fleet.as_ref().map(TemporaryFleet::logs).unwrap_or_default()
+        self.temporary_fleet.as_ref().map(TemporaryFleet::log_tails).unwrap_or_default()
     }
 }
 
@@ -114,9 +114,9 @@ impl CertifyArgs {
             blueprint.isolation.enabled = self.broken != Some(InjectedDefect::NoAdmission);
 
             let binaries = binaries_dir()?;
-            let directory = TemporaryFleet::create_directory(&binaries, CLUSTER_FREE_BYTES)?;
+            let directory = TemporaryFleet::create_directory(&binaries, CLUSTER_FREE_BYTES_MIN)?;
             let temporary_fleet = TemporaryFleet::start(&binaries, directory, &blueprint, &[]).await?;
-            let tested_cell = CellUnderTest::local(temporary_fleet.cluster(), &self.cell).await?;
+            let tested_cell = CellUnderTest::connect_local(temporary_fleet.cluster(), &self.cell).await?;
             return Ok(TestEnvironment { tested_cell, temporary_fleet: Some(temporary_fleet) });
         }
 
@@ -131,7 +131,7 @@ impl CertifyArgs {
                 };
                 CellUnderTest::remote(&remote_cell).await?
             }
-            _ => CellUnderTest::local(&self.fleet()?, &self.cell).await?,
+            _ => CellUnderTest::connect_local(&self.fleet()?, &self.cell).await?,
         };
 
         Ok(TestEnvironment { tested_cell, temporary_fleet: None })
@@ -141,18 +141,18 @@ impl CertifyArgs {
         Ok(Cluster::new(binaries_dir()?.join("bulkhead"), self.data.clone()))
     }
 
-    pub(super) fn profile(&self) -> Profile {
+    pub(super) fn profile(&self) -> CertificationProfile {
         match self.profile {
-            ProfileName::Quick => Profile::Quick,
-            ProfileName::Full => Profile::Full,
+            ProfileName::Quick => CertificationProfile::Quick,
+            ProfileName::Full => CertificationProfile::Full,
         }
     }
 
     /// Returns the time limit for filling the cell with real objects. Zero skips the fill.
     pub(super) fn fill_time_limit(&self) -> Duration {
         let default = match self.profile() {
-            Profile::Quick => Duration::ZERO,
-            Profile::Full => FILL_DURATION_MAX,
+            CertificationProfile::Quick => Duration::ZERO,
+            CertificationProfile::Full => FILL_DURATION_MAX,
         };
         self.fill_seconds.map_or(default, Duration::from_secs)
     }
@@ -176,17 +176,17 @@ impl CertifyArgs {
             None | Some(InjectedDefect::NoAdmission) => Ok(()),
             Some(InjectedDefect::SlowFsync) => {
                 for node in &tested_cell.nodes {
-                    tested_cell.fault(node, &Fault::SlowDisk { ms: SLOW_FLUSH_MS }).await?;
+                    tested_cell.inject_fault(node, &Fault::SlowDisk { ms: SLOW_FLUSH_MS }).await?;
                 }
                 Ok(())
             }
             Some(InjectedDefect::DropsChunks) => {
                 let node = tested_cell.nodes.last().context("a cell has nodes")?;
-                tested_cell.fault(node, &Fault::DropChunks { drop: true }).await
+                tested_cell.inject_fault(node, &Fault::DropChunks { drop: true }).await
             }
             Some(InjectedDefect::UnfairQueue) => {
                 for node in &tested_cell.nodes {
-                    tested_cell.fault(node, &Fault::UnfairQueue { unfair: true }).await?;
+                    tested_cell.inject_fault(node, &Fault::UnfairQueue { unfair: true }).await?;
                 }
                 Ok(())
             }
@@ -206,7 +206,7 @@ impl CertifyArgs {
             reference::compare_with_certificate(file, tested_cell, phases)?;
         }
         if let Some(cell) = &self.reference_cell {
-            let reference_cell = CellUnderTest::local(&self.fleet()?, cell).await?;
+            let reference_cell = CellUnderTest::connect_local(&self.fleet()?, cell).await?;
             reference::compare_with_cell(tested_cell, &reference_cell, self.profile(), phases).await?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use super::cell_under_test::{CellUnderTest, Node};
 use crate::{
     clock,
-    load::{Engine, Phase as LoadPhase, Report},
+    load::{LoadEngine, LoadPhase, LoadReport},
 };
 use anyhow::Context as _;
 use bulkhead_model::api::faults::Fault;
@@ -16,16 +16,16 @@ pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The measurements of the repair of a lost disk.
-pub struct Rebuild {
+pub struct RebuildStats {
     pub chunks: u64,
     pub bytes: u64,
     /// The time from the loss until no node is missing a copy.
     pub elapsed: Duration,
     /// The results of the load during that time.
-    pub load_report: Report,
+    pub load_report: LoadReport,
 }
 
-impl Rebuild {
+impl RebuildStats {
     pub fn bytes_per_second(&self) -> f64 {
         self.bytes as f64 / self.elapsed.as_secs_f64()
     }
@@ -37,10 +37,16 @@ impl CellUnderTest {
     ///
     /// # Errors
     /// Fails if the node rejects the fault, or the repair does not finish.
-    pub async fn lose_disk(&self, node: &Node, path: &str, engine: &Engine, scale: f64) -> anyhow::Result<Rebuild> {
+    pub async fn fail_disk_and_measure_rebuild(
+        &self,
+        node: &Node,
+        path: &str,
+        engine: &LoadEngine,
+        scale: f64,
+    ) -> anyhow::Result<RebuildStats> {
         let (chunks_before, bytes_before) = self.repair_totals().await?;
         let started_at = clock::now();
-        self.fault(node, &Fault::LoseDisk { path: path.into() }).await?;
+        self.inject_fault(node, &Fault::LoseDisk { path: path.into() }).await?;
 
         let load_phases = [LoadPhase::new("disk_loss", REPAIR_TIMEOUT, scale)];
         let is_finished = Cell::new(false);
@@ -61,7 +67,7 @@ impl CellUnderTest {
             repair_result.with_context(|| format!("repairing disk {path} of node {}", node.id))?;
         let chunks = chunks.saturating_sub(chunks_before);
         let bytes = bytes.saturating_sub(bytes_before);
-        Ok(Rebuild { chunks, bytes, elapsed, load_report: load_report? })
+        Ok(RebuildStats { chunks, bytes, elapsed, load_report: load_report? })
     }
 
     /// Waits until every disk is in service and every node has all its chunks.
@@ -70,7 +76,7 @@ impl CellUnderTest {
     /// Fails if a disk does not return to service, or repair does not finish.
     pub async fn wait_until_healthy(&self) -> anyhow::Result<()> {
         let wait_for_disks = clock::retry(STALL_TIMEOUT, async || {
-            for node in self.storage().await? {
+            for node in self.storage_reports().await? {
                 if let Some(disk) = node.disks.iter().find(|disk| !disk.state.is_in_service()) {
                     anyhow::bail!("disk {} of node {} is {}", disk.path, node.node, disk.state.name());
                 }
@@ -105,7 +111,7 @@ impl CellUnderTest {
     /// Returns a node that is missing copies, or has not counted them yet.
     async fn incomplete_node(&self) -> anyhow::Result<Option<&Node>> {
         for node in &self.nodes {
-            if node.admin.status().await?.missing_copies != Some(0) {
+            if node.admin_client.status().await?.missing_copies != Some(0) {
                 return Ok(Some(node));
             }
         }
@@ -114,7 +120,7 @@ impl CellUnderTest {
 
     /// Returns the chunks and bytes that repair has copied, summed over all nodes.
     async fn repair_totals(&self) -> anyhow::Result<(u64, u64)> {
-        let nodes = self.storage().await?;
+        let nodes = self.storage_reports().await?;
         Ok((nodes.iter().map(|node| node.repaired_copies).sum(), nodes.iter().map(|node| node.repaired_bytes).sum()))
     }
 }

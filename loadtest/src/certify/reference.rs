@@ -5,19 +5,19 @@
 //! come from different times, and the state of the machine may have changed in between.
 
 use super::{PhaseTrace, cell_under_test::CellUnderTest};
-use crate::compare::{self, Case, Side, WindowOptions};
+use crate::compare::{self, BenchmarkCase, ComparedService, WindowOptions};
 use anyhow::Context as _;
-use bulkhead_api::certificate::{BANDED_METRICS, Certificate, Threshold};
-use bulkhead_model::certification::{Phase, Profile};
+use bulkhead_api::certificate::{Certificate, TOLERANCE_METRICS, Threshold};
+use bulkhead_model::certification::{CertificationProfile, Phase};
 use std::{path::Path, time::Duration};
 
 /// The loads that are measured alternately: small objects, with enough clients to saturate a cell.
-const CASES: [(Case, &str); 2] = [
-    (Case::Put { bytes: 4 << 10, clients: 16 }, "reference_put"),
-    (Case::Get { bytes: 4 << 10, clients: 16 }, "reference_get"),
+const CASES: [(BenchmarkCase, &str); 2] = [
+    (BenchmarkCase::Put { bytes: 4 << 10, clients: 16 }, "reference_put"),
+    (BenchmarkCase::Get { bytes: 4 << 10, clients: 16 }, "reference_get"),
 ];
 
-/// Adds criteria that compare each measurement in [`BANDED_METRICS`] with the reference certificate.
+/// Adds criteria that compare each measurement in [`TOLERANCE_METRICS`] with the reference certificate.
 ///
 /// # Errors
 /// Fails if the file is not a certificate, or belongs to another blueprint.
@@ -31,8 +31,8 @@ pub fn compare_with_certificate(
     let hash = tested_cell.blueprint.hash();
     anyhow::ensure!(reference.blueprint_hash == hash, "the reference has blueprint {}", reference.blueprint_hash);
 
-    let band_percent = tested_cell.blueprint.certification.band_percent;
-    for (phase, stat_name) in BANDED_METRICS {
+    let band_percent = tested_cell.blueprint.certification.tolerance_percent;
+    for (phase, stat_name) in TOLERANCE_METRICS {
         let Some(reference_value) = reference.measurement(phase, stat_name) else { continue };
         require_within_band(
             phases,
@@ -58,8 +58,8 @@ fn require_within_band(
     let Some(trace) = phases.iter_mut().find(|trace| trace.phase == phase) else { return };
     let measured = trace.stats.get(stat_name).copied().unwrap_or(0);
     let tolerance = reference_value * band_percent / 100;
-    trace.require(criterion_name, measured, Threshold::AtLeast(reference_value.saturating_sub(tolerance)));
-    trace.require(criterion_name, measured, Threshold::AtMost(reference_value.saturating_add(tolerance)));
+    trace.add_criterion(criterion_name, measured, Threshold::AtLeast(reference_value.saturating_sub(tolerance)));
+    trace.add_criterion(criterion_name, measured, Threshold::AtMost(reference_value.saturating_add(tolerance)));
 }
 
 /// Measures both cells alternately. Their rates must not differ by more than the blueprint's `band_percent`.
@@ -69,7 +69,7 @@ fn require_within_band(
 pub async fn compare_with_cell(
     tested_cell: &CellUnderTest,
     reference_cell: &CellUnderTest,
-    profile: Profile,
+    profile: CertificationProfile,
     phases: &mut [PhaseTrace],
 ) -> anyhow::Result<()> {
     anyhow::ensure!(
@@ -88,30 +88,30 @@ pub async fn compare_with_cell(
 async fn measure_both(
     tested_cell: &CellUnderTest,
     reference_cell: &CellUnderTest,
-    profile: Profile,
+    profile: CertificationProfile,
     phases: &mut [PhaseTrace],
 ) -> anyhow::Result<()> {
-    let seconds = if profile == Profile::Quick { 0.5 } else { 4.0 };
+    let seconds = if profile == CertificationProfile::Quick { 0.5 } else { 4.0 };
     let window_options = WindowOptions {
         duration: Duration::from_secs_f64(seconds),
         rounds: 2,
         pause: Duration::from_millis(100),
-        delete_keys: 0,
+        deletes_per_window: 0,
     };
 
     let [tested_account, reference_account] =
         [tested_cell.create_account("compared").await?, reference_cell.create_account("compared").await?];
-    let side = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| Side {
+    let side = |cell: &CellUnderTest, account: &super::cell_under_test::TestAccount| ComparedService {
         name: cell.cell.to_string(),
         target: account.target.clone(),
         bucket: account.bucket.clone(),
-        pids: Vec::new(),
+        server_pids: Vec::new(),
         data_dir: None,
     };
 
     let a = side(tested_cell, &tested_account);
     let b = side(reference_cell, &reference_account);
-    let band_percent = tested_cell.blueprint.certification.band_percent;
+    let band_percent = tested_cell.blueprint.certification.tolerance_percent;
     for (case, name) in CASES {
         let comparison = compare::compare(case, [&a, &b], window_options).await?;
         let ratio = comparison.ratio.with_context(|| format!("{case}: one measurement served no request"))?;
@@ -125,8 +125,8 @@ async fn measure_both(
 
         let label = format!("{name}_ratio_permille");
         let measured = permille(ratio.ratio);
-        trace.require(&label, measured, Threshold::AtLeast(1_000 - band_percent * 10));
-        trace.require(&label, measured, Threshold::AtMost(1_000 + band_percent * 10));
+        trace.add_criterion(&label, measured, Threshold::AtLeast(1_000 - band_percent * 10));
+        trace.add_criterion(&label, measured, Threshold::AtMost(1_000 + band_percent * 10));
     }
 
     Ok(())

@@ -4,16 +4,16 @@ use super::{
     capacity,
     cell_under_test::{CellUnderTest, TestAccount},
     coded_reads, criteria, disk_loss, faults, isolation, load_phases,
-    trace::{Event, PhaseTrace},
+    trace::{PhaseTrace, TraceEvent},
     workloads,
 };
 use crate::{
     clock,
-    load::{Engine, Phase as LoadPhase, ProgressDisplay, Report, Workload},
+    load::{LoadEngine, LoadPhase, LoadReport, ProgressDisplay, Workload},
 };
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
-use bulkhead_model::certification::{Phase, Profile, Timetable};
+use bulkhead_model::certification::{CertificationProfile, Phase, PhaseSchedule};
 use std::time::{Duration, Instant};
 
 /// The name of a criterion that is added to every phase. It fails if the phase ended with an error, regardless of the
@@ -26,19 +26,19 @@ const COARSE_TICK: Duration = Duration::from_secs(1);
 /// The state that all phases share.
 pub struct CertificationRun<'a> {
     pub tested_cell: &'a CellUnderTest,
-    pub profile: Profile,
-    pub timetable: Timetable,
+    pub profile: CertificationProfile,
+    pub timetable: PhaseSchedule,
     pub started_at: Instant,
     pub progress_display: ProgressDisplay,
     pub phases: Vec<PhaseTrace>,
     /// The tenant load. At scale 1 it equals the declared load.
-    pub main: Engine,
+    pub main: LoadEngine,
     /// The highest rate that met the objectives, in requests per second. It is at least the declared rate.
     pub max_sustained_rate: f64,
     /// The time limit for filling the cell with real objects. Zero skips the fill.
     pub fill_time_limit: Duration,
     /// The loads of individual phases. Their keys are also verified at the end.
-    pub other_loads: Vec<Engine>,
+    pub phase_engines: Vec<LoadEngine>,
 }
 
 impl<'a> CertificationRun<'a> {
@@ -48,11 +48,11 @@ impl<'a> CertificationRun<'a> {
     /// Fails if the cell rejects an account or an object.
     pub async fn prepare(
         tested_cell: &'a CellUnderTest,
-        profile: Profile,
+        profile: CertificationProfile,
         progress_display: ProgressDisplay,
         seed: u64,
     ) -> anyhow::Result<Self> {
-        let timetable = *tested_cell.blueprint.certification.timetable(profile);
+        let timetable = *tested_cell.blueprint.certification.phase_schedule(profile);
         let started_at = clock::now();
         let workload = workloads::declared(&tested_cell.blueprint, &timetable);
         let (main_load, _) = prepare_engine(tested_cell, workload, &timetable, seed).await?;
@@ -71,7 +71,7 @@ impl<'a> CertificationRun<'a> {
             main: main_load,
             max_sustained_rate,
             fill_time_limit,
-            other_loads,
+            phase_engines: other_loads,
         })
     }
 
@@ -135,7 +135,7 @@ impl<'a> CertificationRun<'a> {
             trace.notes.push(format!("{error:#}"));
         }
         let completed = u64::from(error.is_none());
-        trace.require(COMPLETED, completed, Threshold::AtLeast(1));
+        trace.add_criterion(COMPLETED, completed, Threshold::AtLeast(1));
     }
 
     fn add_phase_trace(&mut self, trace: PhaseTrace) {
@@ -189,7 +189,7 @@ impl<'a> CertificationRun<'a> {
     }
 
     /// The scale of the main load for a rate in requests per second.
-    pub fn scale(&self, per_second: f64) -> f64 {
+    pub fn scale_for_rate(&self, per_second: f64) -> f64 {
         per_second / self.main.rate()
     }
 
@@ -207,10 +207,10 @@ impl<'a> CertificationRun<'a> {
         trace: &mut PhaseTrace,
         per_second: f64,
         duration: Duration,
-    ) -> anyhow::Result<Report> {
-        let load_phase = LoadPhase::new(trace.phase.name(), duration, self.scale(per_second));
+    ) -> anyhow::Result<LoadReport> {
+        let load_phase = LoadPhase::new(trace.phase.name(), duration, self.scale_for_rate(per_second));
         let started_ms = self.elapsed_ms();
-        let report = self.main.run(&[load_phase], |progress| self.progress_display.tick(progress)).await?;
+        let report = self.main.run(&[load_phase], |progress| self.progress_display.print_tick(progress)).await?;
         trace.add_report(&report, started_ms, |_| true);
         Ok(report)
     }
@@ -218,21 +218,21 @@ impl<'a> CertificationRun<'a> {
     /// Adds the criteria that latencies are within `percent` of the objectives and that no request failed.
     pub fn require_objectives(&self, trace: &mut PhaseTrace, percent: u64) {
         trace.criteria.extend(criteria::objectives(&self.tested_cell.blueprint, trace.phase, &trace.stats, percent));
-        trace.criteria.push(criteria::no_failures(trace.phase, &trace.stats));
+        trace.criteria.push(criteria::no_failures_criterion(trace.phase, &trace.stats));
     }
 
     /// Records a change to the cell in the trace.
     pub fn record_event(&self, trace: &mut PhaseTrace, description: impl Into<String>) {
-        trace.events.push(Event { at_ms: self.elapsed_ms(), description: description.into() });
+        trace.events.push(TraceEvent { at_ms: self.elapsed_ms(), description: description.into() });
     }
 
     /// Restarts nodes that do not respond, and clears all faults.
     async fn restore_cell(&self) -> anyhow::Result<()> {
         for node in &self.tested_cell.nodes {
-            if node.admin.status().await.is_err() {
+            if node.admin_client.status().await.is_err() {
                 self.tested_cell.restart(node).await?;
             }
-            self.tested_cell.fault(node, &bulkhead_model::api::faults::Fault::ClearAll).await?;
+            self.tested_cell.inject_fault(node, &bulkhead_model::api::faults::Fault::ClearAll).await?;
         }
         Ok(())
     }
@@ -245,9 +245,9 @@ impl<'a> CertificationRun<'a> {
 pub async fn prepare_engine(
     tested_cell: &CellUnderTest,
     workload: Workload,
-    timetable: &Timetable,
+    timetable: &PhaseSchedule,
     seed: u64,
-) -> anyhow::Result<(Engine, Vec<TestAccount>)> {
+) -> anyhow::Result<(LoadEngine, Vec<TestAccount>)> {
     let mut test_accounts = Vec::new();
     for group in &workload.groups {
         for _ in 0..group.accounts {
@@ -255,22 +255,22 @@ pub async fn prepare_engine(
         }
     }
 
-    let accounts = test_accounts.iter().map(TestAccount::account).collect();
-    let engine = Engine::prepare(workload, accounts, seed).await.context("filling the accounts")?;
+    let accounts = test_accounts.iter().map(TestAccount::to_load_account).collect();
+    let engine = LoadEngine::prepare(workload, accounts, seed).await.context("filling the accounts")?;
     let use_fine_ticks = timetable.hold_ms < 20_000;
     Ok((engine.with_tick(if use_fine_ticks { FINE_TICK } else { COARSE_TICK }), test_accounts))
 }
 
 /// Prepares the blueprint's declared load, for use outside a certification.
-pub async fn declared_load(tested_cell: &CellUnderTest) -> anyhow::Result<Engine> {
-    let timetable = tested_cell.blueprint.certification.timetable(Profile::Quick);
+pub async fn prepare_declared_load(tested_cell: &CellUnderTest) -> anyhow::Result<LoadEngine> {
+    let timetable = tested_cell.blueprint.certification.phase_schedule(CertificationProfile::Quick);
     Ok(prepare_engine(tested_cell, workloads::declared(&tested_cell.blueprint, timetable), timetable, super::SEED)
         .await?
         .0)
 }
 
 /// Adds the criterion that no response was wrong.
-pub fn require_no_wrong_responses(trace: &mut PhaseTrace, report: &Report) {
-    let criterion = criteria::no_wrong_responses(trace.phase, criteria::count_wrong_responses(report));
+pub fn require_no_wrong_responses(trace: &mut PhaseTrace, report: &LoadReport) {
+    let criterion = criteria::no_wrong_responses_criterion(trace.phase, criteria::count_wrong_responses(report));
     trace.criteria.push(criterion);
 }

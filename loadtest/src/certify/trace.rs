@@ -1,14 +1,14 @@
 //! The trace of a certification: everything that was measured, for the report and for diagnosis.
 
 use super::criteria::Stats;
-use crate::load::{ClientStats, Report, TickResult};
+use crate::load::{ClientStats, LoadReport, TickResult};
 use bulkhead_api::certificate::{Certificate, Criterion, Threshold};
 use bulkhead_model::certification::Phase;
 use serde::{Deserialize, Serialize};
 
 /// The trace of a whole run, with its certificate.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Trace {
+pub struct CertificationTrace {
     pub certificate: Certificate,
     pub phases: Vec<PhaseTrace>,
 }
@@ -28,9 +28,9 @@ pub struct PhaseTrace {
     /// The stats of each sampling interval, in chronological order.
     pub ticks: Vec<Tick>,
     /// Records of when faults were injected and cleared.
-    pub events: Vec<Event>,
+    pub events: Vec<TraceEvent>,
     /// The steps of the ramp phase, which raises the load until the cell no longer keeps up. Empty in other phases.
-    pub steps: Vec<Step>,
+    pub steps: Vec<RampStep>,
     pub client: Option<ClientStats>,
     pub notes: Vec<String>,
 }
@@ -48,7 +48,7 @@ pub struct Tick {
 
 /// A change that the run made to the cell, such as a fault.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Event {
+pub struct TraceEvent {
     pub at_ms: u64,
     #[serde(rename = "what")]
     pub description: String,
@@ -56,7 +56,7 @@ pub struct Event {
 
 /// One load level of the ramp phase.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Step {
+pub struct RampStep {
     pub offered_per_second: f64,
     pub done_per_second: f64,
     pub p99_ms: f64,
@@ -81,32 +81,32 @@ impl PhaseTrace {
     }
 
     /// Adds a criterion to this phase.
-    pub fn require(&mut self, name: &str, measured: u64, threshold: Threshold) {
+    pub fn add_criterion(&mut self, name: &str, measured: u64, threshold: Threshold) {
         self.criteria.push(Criterion::new(self.phase, name, measured, threshold));
     }
 
     /// Adds a measurement, and a criterion for it.
-    pub fn record(&mut self, name: &str, measured: u64, threshold: Threshold) {
+    pub fn add_stat_and_criterion(&mut self, name: &str, measured: u64, threshold: Threshold) {
         self.stats.insert(name.into(), measured);
-        self.require(name, measured, threshold);
+        self.add_criterion(name, measured, threshold);
     }
 
     /// Adds the ticks and notes of a load report that started at `started_ms`. Only load phases whose number satisfies
     /// `includes_phase` are added.
-    pub fn add_report(&mut self, report: &Report, started_ms: u64, includes_phase: impl Fn(usize) -> bool) {
+    pub fn add_report(&mut self, report: &LoadReport, started_ms: u64, includes_phase: impl Fn(usize) -> bool) {
         let tick_ms = report.tick_seconds * 1_000.0;
         let per_second = |count: u64| count as f64 / report.tick_seconds.max(f64::MIN_POSITIVE);
         let ticks = report.ticks.iter().filter(|tick| includes_phase(tick.phase));
         self.ticks.extend(ticks.map(|tick: &TickResult| Tick {
             at_ms: started_ms + (f64::from(tick.tick_number) * tick_ms) as u64,
-            done_per_second: per_second(tick.done),
+            done_per_second: per_second(tick.succeeded),
             shed_per_second: per_second(tick.shed),
             failed_per_second: per_second(tick.failed),
             p50_ms: tick.p50_ms,
             p99_ms: tick.p99_ms,
         }));
 
-        self.client = Some(report.client);
+        self.client = Some(report.client_stats);
         for (number, phase) in report.phases.iter().enumerate().filter(|(number, _)| includes_phase(*number)) {
             for (error, count) in phase.groups.values().flat_map(|group| &group.total.failures) {
                 self.notes.push(format!("{} ({number}): {count} times {error}", phase.name));
@@ -117,7 +117,7 @@ impl PhaseTrace {
             }
         }
 
-        if let Some(reason) = report.client.bottleneck() {
+        if let Some(reason) = report.client_stats.bottleneck_reason() {
             self.notes.push(format!("the load test was the bottleneck: {reason}"));
         }
         for wrong_response in &report.wrong_responses {

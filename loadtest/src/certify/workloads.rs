@@ -2,12 +2,15 @@
 
 use crate::{
     limits::OVERLOAD_CONNECTIONS_MAX,
-    load::{Arrivals, Group, Kind, Operation, Popularity, Size, Sizes, Workload},
+    load::{
+        AccountGroup, ArrivalPattern, ByteSize, KeyPopularity, RequestKind, SizeDistribution, WeightedOperation,
+        Workload,
+    },
 };
 use bulkhead_model::{
     Blueprint,
-    certification::{Profile, Timetable},
-    erasure::Erasure,
+    certification::{CertificationProfile, PhaseSchedule},
+    erasure::ErasureConfig,
 };
 
 /// The two object sizes: small objects are stored in the index, large ones as chunks. They are mixed so that the load
@@ -38,12 +41,12 @@ const FULL_SAMPLE_BYTES: u64 = 256 << 20;
 const RUN_SECONDS_MAX: u64 = 6 * 60 * 60;
 
 /// Returns a workload with the request rates that the blueprint declares, spread over several accounts.
-pub fn declared(blueprint: &Blueprint, timetable: &Timetable) -> Workload {
+pub fn declared(blueprint: &Blueprint, timetable: &PhaseSchedule) -> Workload {
     let capacity = &blueprint.capacity;
     let operations = vec![
-        operation(Kind::Put, capacity.puts_per_second),
-        operation(Kind::Get, capacity.gets_per_second),
-        operation(Kind::List, capacity.lists_per_second),
+        operation(RequestKind::Put, capacity.puts_per_second),
+        operation(RequestKind::Get, capacity.gets_per_second),
+        operation(RequestKind::List, capacity.lists_per_second),
     ];
 
     let sizes = sizes(blueprint);
@@ -51,14 +54,14 @@ pub fn declared(blueprint: &Blueprint, timetable: &Timetable) -> Workload {
     let rate = capacity.requests_per_second() as f64 / f64::from(ACCOUNTS);
     Workload {
         name: "declared capacity".into(),
-        groups: vec![Group {
+        groups: vec![AccountGroup {
             name: "tenants".into(),
             accounts: ACCOUNTS,
             rate,
-            arrivals: Arrivals::Poisson,
+            arrivals: ArrivalPattern::Poisson,
             connections: CONNECTIONS,
             keys: keys.div_ceil(ACCOUNTS),
-            popularity: Popularity::Zipf(0.9),
+            popularity: KeyPopularity::Zipf(0.9),
             sizes,
             operations,
         }],
@@ -68,20 +71,20 @@ pub fn declared(blueprint: &Blueprint, timetable: &Timetable) -> Workload {
 /// Returns a workload of overwrites and deletions, which gives garbage collection work to do.
 pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
     let capacity = &blueprint.capacity;
-    let mut workload = declared(blueprint, &Timetable { fill_permille: 0, ..Timetable::QUICK });
+    let mut workload = declared(blueprint, &PhaseSchedule { fill_permille: 0, ..PhaseSchedule::QUICK });
     let group = &mut workload.groups[0];
     workload.name = "churn".into();
     group.name = "churning".into();
     group.accounts = 1;
     group.keys = keys;
-    group.popularity = Popularity::Uniform;
+    group.popularity = KeyPopularity::Uniform;
     group.rate = capacity.requests_per_second() as f64;
     group.connections = CONNECTIONS * ACCOUNTS as u16;
 
     group.operations = vec![
-        operation(Kind::Put, capacity.puts_per_second.div_ceil(2)),
-        operation(Kind::Delete, capacity.puts_per_second / 2 + 1),
-        operation(Kind::Get, capacity.gets_per_second),
+        operation(RequestKind::Put, capacity.puts_per_second.div_ceil(2)),
+        operation(RequestKind::Delete, capacity.puts_per_second / 2 + 1),
+        operation(RequestKind::Get, capacity.gets_per_second),
     ];
 
     workload
@@ -89,10 +92,10 @@ pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
 
 /// Returns a workload of one account that puts enough chunks on every disk to measure its repair, but uses at most a
 /// twentieth of the cell's capacity.
-pub fn disk_loss_sample(blueprint: &Blueprint, profile: Profile) -> Workload {
+pub fn disk_loss_sample(blueprint: &Blueprint, profile: CertificationProfile) -> Workload {
     let (size, objects_per_disk) = match profile {
-        Profile::Quick => (SAMPLE_OBJECT_BYTES_MIN, QUICK_SAMPLE_OBJECTS),
-        Profile::Full => {
+        CertificationProfile::Quick => (SAMPLE_OBJECT_BYTES_MIN, QUICK_SAMPLE_OBJECTS),
+        CertificationProfile::Full => {
             // Keep the objects too small to be erasure-coded, because coding would change the number of chunks to
             // repair.
             let uncoded_bytes_max = coded_during_run(blueprint).map_or(u64::MAX, |erasure| erasure.blob_bytes_min / 2);
@@ -102,19 +105,19 @@ pub fn disk_loss_sample(blueprint: &Blueprint, profile: Profile) -> Workload {
         }
     };
 
-    let target_objects = objects_per_disk * u64::from(blueprint.data_disks() * blueprint.topology.nodes_per_az);
+    let target_objects = objects_per_disk * u64::from(blueprint.data_disk_count() * blueprint.topology.nodes_per_az);
     let max_objects = (blueprint.capacity.bytes / size).min(blueprint.capacity.objects) / 20;
-    let mut workload = declared(blueprint, &Timetable::QUICK);
+    let mut workload = declared(blueprint, &PhaseSchedule::QUICK);
     let group = &mut workload.groups[0];
     group.accounts = 1;
     group.keys = target_objects.min(max_objects).max(1) as u32;
-    group.sizes = Sizes::Fixed(Size(size));
+    group.sizes = SizeDistribution::Fixed(ByteSize(size));
     workload
 }
 
 /// Returns the blueprint's erasure coding settings if their delay is so short that ordinary objects may be coded during
 /// a certification run.
-pub fn coded_during_run(blueprint: &Blueprint) -> Option<Erasure> {
+pub fn coded_during_run(blueprint: &Blueprint) -> Option<ErasureConfig> {
     blueprint.erasure().filter(|erasure| erasure.after_seconds < RUN_SECONDS_MAX)
 }
 
@@ -124,7 +127,7 @@ pub fn neighbours(blueprint: &Blueprint) -> (Workload, u64) {
     // Each node allows a burst of at least one request, however small its share of the limit. A limit below the number
     // of nodes would therefore appear to be exceeded.
     let limit = ((capacity.puts_per_second as f64 * NOISY_SHARE) as u64).max(blueprint.node_count().into());
-    let mut workload = declared(blueprint, &Timetable { fill_permille: 0, ..Timetable::QUICK });
+    let mut workload = declared(blueprint, &PhaseSchedule { fill_permille: 0, ..PhaseSchedule::QUICK });
     workload.name = "neighbours".into();
 
     let quiet = &mut workload.groups[0];
@@ -133,15 +136,15 @@ pub fn neighbours(blueprint: &Blueprint) -> (Workload, u64) {
     quiet.rate = capacity.requests_per_second() as f64 * QUIET_SHARE / 2.0;
     quiet.keys = 25;
 
-    let noisy = Group {
+    let noisy = AccountGroup {
         name: "noisy".into(),
         accounts: 1,
         rate: limit as f64 * NOISY_RATE_FACTOR,
         connections: NOISY_CONNECTIONS,
         keys: 200,
-        popularity: Popularity::Uniform,
-        sizes: Sizes::Fixed(Size(SMALL_OBJECT_BYTES)),
-        operations: vec![operation(Kind::Put, 1)],
+        popularity: KeyPopularity::Uniform,
+        sizes: SizeDistribution::Fixed(ByteSize(SMALL_OBJECT_BYTES)),
+        operations: vec![operation(RequestKind::Put, 1)],
         ..quiet.clone()
     };
 
@@ -164,40 +167,40 @@ pub fn with_unlimited_neighbour(blueprint: &Blueprint, per_second: f64) -> Workl
     workload
 }
 
-fn operation(kind: Kind, per_second: u64) -> Operation {
-    Operation { kind, weight: per_second as f64 }
+fn operation(kind: RequestKind, per_second: u64) -> WeightedOperation {
+    WeightedOperation { kind, weight: per_second as f64 }
 }
 
 /// Object sizes with which the declared PUTs and GETs transfer the declared bytes per second.
-fn sizes(blueprint: &Blueprint) -> Sizes {
+fn sizes(blueprint: &Blueprint) -> SizeDistribution {
     let capacity = &blueprint.capacity;
     let transfers_per_second = (capacity.puts_per_second + capacity.gets_per_second).max(1);
     let mean_size = capacity.bytes_per_second as f64 / transfers_per_second as f64;
     if mean_size <= SMALL_OBJECT_BYTES as f64 {
-        return Sizes::Fixed(Size((mean_size as u64).max(1)));
+        return SizeDistribution::Fixed(ByteSize((mean_size as u64).max(1)));
     }
     if mean_size >= LARGE_OBJECT_BYTES as f64 {
-        return Sizes::Fixed(Size(mean_size as u64));
+        return SizeDistribution::Fixed(ByteSize(mean_size as u64));
     }
 
     let large_share = (mean_size - SMALL_OBJECT_BYTES as f64) / (LARGE_OBJECT_BYTES - SMALL_OBJECT_BYTES) as f64;
-    Sizes::Histogram(vec![
-        (Size(SMALL_OBJECT_BYTES), 1.0 - large_share),
-        (Size(LARGE_OBJECT_BYTES), large_share.max(1e-6)),
+    SizeDistribution::Histogram(vec![
+        (ByteSize(SMALL_OBJECT_BYTES), 1.0 - large_share),
+        (ByteSize(LARGE_OBJECT_BYTES), large_share.max(1e-6)),
     ])
 }
 
-fn mean_size(sizes: &Sizes) -> f64 {
+fn mean_size(sizes: &SizeDistribution) -> f64 {
     match sizes {
-        Sizes::Fixed(size) => size.0 as f64,
-        Sizes::LogUniform(low, high) => (low.0 + high.0) as f64 / 2.0,
-        Sizes::Histogram(parts) => parts.iter().map(|(size, weight)| size.0 as f64 * weight).sum(),
+        SizeDistribution::Fixed(size) => size.0 as f64,
+        SizeDistribution::LogUniform(low, high) => (low.0 + high.0) as f64 / 2.0,
+        SizeDistribution::Histogram(parts) => parts.iter().map(|(size, weight)| size.0 as f64 * weight).sum(),
     }
 }
 
 /// Returns the number of keys that fills the cell to the level of `timetable`, capped at a third of its object
 /// capacity.
-fn key_count(blueprint: &Blueprint, timetable: &Timetable, mean_object_bytes: f64) -> u32 {
+fn key_count(blueprint: &Blueprint, timetable: &PhaseSchedule, mean_object_bytes: f64) -> u32 {
     let capacity = &blueprint.capacity;
     let target_keys = capacity.bytes as f64 * timetable.fill_permille as f64 / 1_000.0 / mean_object_bytes.max(1.0);
     let max_keys = (capacity.objects / 3).max(1) as f64;
@@ -219,7 +222,7 @@ mod tests {
     #[test]
     fn workload_matches_declared_capacity() {
         let dev = dev_blueprint();
-        let workload = declared(&dev_blueprint(), &Timetable::QUICK);
+        let workload = declared(&dev_blueprint(), &PhaseSchedule::QUICK);
         assert!((rate(&workload) - dev.capacity.requests_per_second() as f64).abs() < 1e-6);
         let group = &workload.groups[0];
         let weights: f64 = group.operations.iter().map(|operation| operation.weight).sum();
@@ -237,15 +240,16 @@ mod tests {
     #[test]
     fn key_count_grows_with_fill_level_up_to_object_limit() {
         let dev = dev_blueprint();
-        let keys_at =
-            |permille| declared(&dev, &Timetable { fill_permille: permille, ..Timetable::QUICK }).groups[0].keys;
+        let keys_at = |permille| {
+            declared(&dev, &PhaseSchedule { fill_permille: permille, ..PhaseSchedule::QUICK }).groups[0].keys
+        };
         assert_eq!(u64::from(keys_at(0) * ACCOUNTS), dev.certification.keys_min);
         assert!(keys_at(100) > keys_at(10));
 
         let mut tiny = dev.clone();
         tiny.capacity.objects = 90;
         assert_eq!(
-            declared(&tiny, &Timetable { fill_permille: 900, ..Timetable::QUICK }).groups[0].keys * ACCOUNTS,
+            declared(&tiny, &PhaseSchedule { fill_permille: 900, ..PhaseSchedule::QUICK }).groups[0].keys * ACCOUNTS,
             32
         );
     }

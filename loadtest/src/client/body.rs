@@ -1,6 +1,6 @@
 //! A request's body, generated while it is sent.
 
-use crate::{limits::BODY_BUFFER_BYTES, workload::Content};
+use crate::{limits::BODY_BUFFER_BYTES, workload::ObjectContent};
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 use std::{
@@ -16,7 +16,7 @@ pub enum Payload {
     Bytes(Bytes),
     /// The bytes `from..to` of `content`.
     Generated {
-        content: Content,
+        content: ObjectContent,
         from: u64,
         to: u64,
     },
@@ -24,7 +24,7 @@ pub enum Payload {
 
 impl Payload {
     /// All of `content`.
-    pub fn from_content(content: Content) -> Self {
+    pub fn from_content(content: ObjectContent) -> Self {
         Self::Generated { content, from: 0, to: content.len() }
     }
 

@@ -1,14 +1,14 @@
 //! S3 bucket operations of the load test's client: create, list and delete.
 
 use super::{
-    call::Call,
+    call::RawRequest,
     outcome::Outcome,
-    session::{Session, Target},
-    sign::PayloadHash,
+    session::{S3Target, Session},
+    sign::PayloadSigning,
 };
 use crate::{
     clock,
-    limits::{RESPONSE_BYTES_MAX, VERIFY_TIMEOUT},
+    limits::{AVAILABILITY_TIMEOUT, RESPONSE_BYTES_MAX},
 };
 use http::Method;
 use serde::Deserialize;
@@ -37,9 +37,10 @@ struct Bucket {
 ///
 /// # Errors
 /// Returns the last error if no attempt succeeded in time.
-pub async fn create_first_bucket(target: &Arc<Target>, bucket: &str) -> anyhow::Result<()> {
-    let mut session = Session::new(target.clone(), PayloadHash::Signed);
-    clock::retry(VERIFY_TIMEOUT, async || session.ensure_bucket(bucket).await.required("creating a bucket")).await
+pub async fn create_first_bucket(target: &Arc<S3Target>, bucket: &str) -> anyhow::Result<()> {
+    let mut session = Session::new(target.clone(), PayloadSigning::Signed);
+    clock::retry(AVAILABILITY_TIMEOUT, async || session.ensure_bucket(bucket).await.require_ok("creating a bucket"))
+        .await
 }
 
 impl Session {
@@ -54,18 +55,22 @@ impl Session {
     /// The names of the account's buckets.
     pub async fn list_buckets(&mut self) -> Outcome<Vec<String>> {
         let document = self
-            .call_xml::<ListBucketsResponse>("ListBuckets", Call::new(Method::GET, "", ""), RESPONSE_BYTES_MAX)
+            .send_and_parse_xml::<ListBucketsResponse>(
+                "ListBuckets",
+                RawRequest::new(Method::GET, "", ""),
+                RESPONSE_BYTES_MAX,
+            )
             .await;
         document.map(|response| response.buckets.bucket.into_iter().map(|bucket| bucket.name).collect())
     }
 
     /// Creates a bucket.
     pub async fn create_bucket(&mut self, bucket: &str) -> Outcome<()> {
-        self.call(Call::new(Method::PUT, bucket, "")).await.map(|_| ())
+        self.send(RawRequest::new(Method::PUT, bucket, "")).await.map(|_| ())
     }
 
     /// Deletes an empty bucket.
     pub async fn delete_bucket(&mut self, bucket: &str) -> Outcome<()> {
-        self.call(Call::new(Method::DELETE, bucket, "")).await.map(|_| ())
+        self.send(RawRequest::new(Method::DELETE, bucket, "")).await.map(|_| ())
     }
 }

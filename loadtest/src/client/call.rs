@@ -17,7 +17,7 @@ const PATH_UNRESERVED: &AsciiSet = &UNRESERVED.remove(b'/');
 
 /// A request to one bucket or object, path style.
 #[derive(Debug)]
-pub struct Call<'a> {
+pub struct RawRequest<'a> {
     /// The service named in the signature.
     pub service: &'static str,
     pub method: Method,
@@ -32,27 +32,27 @@ pub struct Call<'a> {
     pub payload: Payload,
 }
 
-impl<'a> Call<'a> {
+impl<'a> RawRequest<'a> {
     /// A request without query, headers or body.
     pub fn new(method: Method, bucket: &'a str, key: &'a str) -> Self {
         Self { service: "s3", method, bucket, key, query: Vec::new(), headers: Vec::new(), payload: Payload::Empty }
     }
 
     /// Adds a query parameter. Parameters must be added in the order of their names.
-    pub fn query(mut self, name: &'static str, value: impl Into<String>) -> Self {
+    pub fn with_query(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.query.push((name, value.into()));
         self
     }
 
     /// Adds a header.
-    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+    pub fn with_header(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
     }
 
     /// Sets the body.
-    pub fn payload(mut self, payload: Payload) -> Self {
-        self.payload = payload;
+    pub fn with_payload(mut self, with_payload: Payload) -> Self {
+        self.payload = with_payload;
         self
     }
 
@@ -75,7 +75,7 @@ impl<'a> Call<'a> {
 
 /// A successful response whose body has not been read yet.
 #[derive(Debug)]
-pub struct CallResponse {
+pub struct RawResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     body: Incoming,
@@ -83,7 +83,7 @@ pub struct CallResponse {
     timeout: Duration,
 }
 
-impl CallResponse {
+impl RawResponse {
     pub(super) fn new(response: http::Response<Incoming>, timeout: Duration) -> Self {
         let (head, body) = response.into_parts();
         Self { status: head.status, headers: head.headers, body, timeout }
@@ -111,7 +111,7 @@ impl CallResponse {
     }
 
     /// The whole body. More than `limit` bytes are an error.
-    pub fn read(mut self, limit: usize) -> BoxFuture<'static, Outcome<Bytes>> {
+    pub fn read_body(mut self, limit: usize) -> BoxFuture<'static, Outcome<Bytes>> {
         Box::pin(async move {
             let mut buffer = BytesMut::new();
             loop {

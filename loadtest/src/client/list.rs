@@ -1,7 +1,7 @@
 //! Sends ListObjectsV2 requests and parses their responses.
 
 use super::{
-    call::Call,
+    call::RawRequest,
     outcome::{Outcome, ResponseError},
     session::Session,
 };
@@ -50,30 +50,30 @@ pub struct FullListing {
 impl Session {
     /// Fetches one page: the first, or the one after the page that returned `token`.
     pub async fn list_page(&mut self, query: &ListQuery<'_>, token: Option<&str>) -> Outcome<Page> {
-        let mut call = Call::new(Method::GET, query.bucket, "");
+        let mut call = RawRequest::new(Method::GET, query.bucket, "");
         if let Some(token) = token {
-            call = call.query("continuation-token", token);
+            call = call.with_query("continuation-token", token);
         }
         if let Some(delimiter) = query.delimiter {
-            call = call.query("delimiter", delimiter);
+            call = call.with_query("delimiter", delimiter);
         }
 
-        call = call.query("encoding-type", "url").query("list-type", "2");
+        call = call.with_query("encoding-type", "url").with_query("list-type", "2");
         if let Some(max_keys) = query.max_keys {
-            call = call.query("max-keys", max_keys.to_string());
+            call = call.with_query("max-keys", max_keys.to_string());
         }
 
-        call = call.query("prefix", query.prefix);
-        self.call(call)
+        call = call.with_query("prefix", query.prefix);
+        self.send(call)
             .await
-            .and_then(async |response| response.read(RESPONSE_BYTES_MAX).await)
+            .and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await)
             .await
             .and_then(async |body| parse(&body))
             .await
     }
 
     /// Fetches all pages.
-    pub async fn list(&mut self, query: &ListQuery<'_>) -> Outcome<FullListing> {
+    pub async fn list_all(&mut self, query: &ListQuery<'_>) -> Outcome<FullListing> {
         let mut listing = FullListing::default();
         let mut token = None;
         loop {
@@ -173,7 +173,7 @@ mod tests {
             <IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>
             <Contents><Key>a%2Fb+c</Key><Size>3</Size><ETag>&quot;e&quot;</ETag></Contents>
             <CommonPrefixes><Prefix>p%2F</Prefix></CommonPrefixes></ListBucketResult>"#;
-        let page = parse(body).required("parse").expect("well formed");
+        let page = parse(body).require_ok("parse").expect("well formed");
         assert_eq!(page.objects, [ListedObject { key: "a/b c".into(), size: 3, etag: "\"e\"".into() }]);
         assert_eq!((page.prefixes, page.next_token), (vec!["p/".to_owned()], Some("t".to_owned())));
     }

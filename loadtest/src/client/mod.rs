@@ -21,12 +21,12 @@ mod transport;
 
 pub use body::Payload;
 pub use bucket::create_first_bucket;
-pub use call::{Call, CallResponse};
+pub use call::{RawRequest, RawResponse};
 pub use list::{FullListing, ListQuery, ListedObject, Page};
-pub use multipart::{Part, Upload};
-pub use object::{Condition, Download, Put, PutResponse};
+pub use multipart::{MultipartUpload, Part};
+pub use object::{GetResponse, PutRequest, PutResponse, WriteCondition};
 pub use outcome::{Outcome, Rejection, ResponseError};
 pub use queue::Message;
-pub use session::{Credentials, Session, Target, TargetError};
-pub use sign::PayloadHash;
+pub use session::{Credentials, S3Target, Session, TargetError};
+pub use sign::PayloadSigning;
 pub use transport::{ByteStream, CustomNetwork};

@@ -2,12 +2,12 @@
 
 use super::{
     body::Payload,
-    call::Call,
-    object::{Condition, PutResponse, parse_put_response},
+    call::RawRequest,
+    object::{PutResponse, WriteCondition, parse_put_response},
     outcome::Outcome,
     session::Session,
 };
-use crate::{limits::ERROR_BYTES_MAX, workload::Content};
+use crate::{limits::ERROR_BODY_BYTES_MAX, workload::ObjectContent};
 use bytes::Bytes;
 use http::Method;
 use serde::Deserialize;
@@ -15,7 +15,7 @@ use std::{fmt::Write as _, ops::Range};
 
 /// A multipart upload in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Upload {
+pub struct MultipartUpload {
     pub bucket: String,
     pub key: String,
     pub id: String,
@@ -43,35 +43,37 @@ struct CompleteUploadResponse {
 impl Session {
     /// Starts a multipart upload. `version` is stored in the object's metadata, so that a reader knows which bytes to
     /// expect.
-    pub async fn create_upload(&mut self, bucket: &str, key: &str, version: u64) -> Outcome<Upload> {
-        let call =
-            Call::new(Method::POST, bucket, key).query("uploads", "").header("x-amz-meta-version", version.to_string());
-        let outcome = self.call_xml::<CreateUploadResponse>("CreateMultipartUpload", call, ERROR_BYTES_MAX).await;
-        outcome.map(|response| Upload { bucket: bucket.into(), key: key.into(), id: response.upload_id })
+    pub async fn create_upload(&mut self, bucket: &str, key: &str, version: u64) -> Outcome<MultipartUpload> {
+        let call = RawRequest::new(Method::POST, bucket, key)
+            .with_query("uploads", "")
+            .with_header("x-amz-meta-version", version.to_string());
+        let outcome =
+            self.send_and_parse_xml::<CreateUploadResponse>("CreateMultipartUpload", call, ERROR_BODY_BYTES_MAX).await;
+        outcome.map(|response| MultipartUpload { bucket: bucket.into(), key: key.into(), id: response.upload_id })
     }
 
     /// Stores the bytes `range` of `content` as part `number`.
     pub async fn upload_part(
         &mut self,
-        upload: &Upload,
+        upload: &MultipartUpload,
         number: u32,
-        content: Content,
+        content: ObjectContent,
         range: Range<u64>,
     ) -> Outcome<Part> {
-        let call = Call::new(Method::PUT, &upload.bucket, &upload.key)
-            .query("partNumber", number.to_string())
-            .query("uploadId", upload.id.clone())
-            .payload(Payload::Generated { content, from: range.start, to: range.end });
-        let response = self.call(call).await.and_then(async |response| parse_put_response(&response)).await;
+        let call = RawRequest::new(Method::PUT, &upload.bucket, &upload.key)
+            .with_query("partNumber", number.to_string())
+            .with_query("uploadId", upload.id.clone())
+            .with_payload(Payload::Generated { content, from: range.start, to: range.end });
+        let response = self.send(call).await.and_then(async |response| parse_put_response(&response)).await;
         response.map(|put_response| Part { number, etag: put_response.etag })
     }
 
     /// Completes the upload with these parts, in order.
     pub async fn complete_upload(
         &mut self,
-        upload: &Upload,
+        upload: &MultipartUpload,
         parts: &[Part],
-        condition: &Condition,
+        condition: &WriteCondition,
     ) -> Outcome<PutResponse> {
         let mut body = String::from("<CompleteMultipartUpload>");
         for Part { number, etag } in parts {
@@ -80,19 +82,22 @@ impl Session {
         }
 
         body.push_str("</CompleteMultipartUpload>");
-        let call = Call::new(Method::POST, &upload.bucket, &upload.key)
-            .query("uploadId", upload.id.clone())
-            .payload(Payload::Bytes(Bytes::from(body)));
+        let call = RawRequest::new(Method::POST, &upload.bucket, &upload.key)
+            .with_query("uploadId", upload.id.clone())
+            .with_payload(Payload::Bytes(Bytes::from(body)));
         let call = condition.apply(call);
 
         // A completion may return status 200 and then report an error. Only a document with an ETag is a success.
-        let outcome = self.call_xml::<CompleteUploadResponse>("CompleteMultipartUpload", call, ERROR_BYTES_MAX).await;
+        let outcome = self
+            .send_and_parse_xml::<CompleteUploadResponse>("CompleteMultipartUpload", call, ERROR_BODY_BYTES_MAX)
+            .await;
         outcome.map(|response| PutResponse { etag: response.etag })
     }
 
     /// Aborts the upload.
-    pub async fn abort_upload(&mut self, upload: &Upload) -> Outcome<()> {
-        let call = Call::new(Method::DELETE, &upload.bucket, &upload.key).query("uploadId", upload.id.clone());
-        self.call(call).await.map(|_| ())
+    pub async fn abort_upload(&mut self, upload: &MultipartUpload) -> Outcome<()> {
+        let call =
+            RawRequest::new(Method::DELETE, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone());
+        self.send(call).await.map(|_| ())
     }
 }

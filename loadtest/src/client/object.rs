@@ -2,13 +2,13 @@
 
 use super::{
     body::Payload,
-    call::{Call, CallResponse},
+    call::{RawRequest, RawResponse},
     outcome::{Outcome, Rejection, ResponseError},
     session::Session,
 };
 use crate::{
     limits::{FILL_ATTEMPTS, POLL_INTERVAL, RESPONSE_BYTES_MAX},
-    workload::{Content, content::Mismatch},
+    workload::{ObjectContent, content::ContentMismatch},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures::future::BoxFuture;
@@ -22,7 +22,7 @@ const VERSION_HEADER: &str = "x-amz-meta-version";
 
 /// The precondition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Condition {
+pub enum WriteCondition {
     Always,
     /// `If-None-Match: *`
     Absent,
@@ -32,12 +32,12 @@ pub enum Condition {
 
 /// A PUT of one object.
 #[derive(Debug, Clone)]
-pub struct Put<'a> {
+pub struct PutRequest<'a> {
     pub bucket: &'a str,
     pub key: &'a str,
     pub version: u64,
-    pub content: Content,
-    pub condition: Condition,
+    pub content: ObjectContent,
+    pub condition: WriteCondition,
 }
 
 /// The response to a successful write.
@@ -48,40 +48,46 @@ pub struct PutResponse {
 
 /// The headers of an object, and its body that is still to be read.
 #[derive(Debug)]
-pub struct Download {
+pub struct GetResponse {
     pub etag: String,
     /// The version that the writer set, if any.
     pub version: Option<u64>,
     /// Length of the body in bytes.
     pub length: u64,
-    response: CallResponse,
+    response: RawResponse,
 }
 
-impl<'a> Put<'a> {
+impl<'a> PutRequest<'a> {
     /// An unconditional PUT of `length` bytes, generated from the key and the version.
-    pub fn generated(bucket: &'a str, key: &'a str, version: u64, length: u64) -> Self {
-        Self { bucket, key, version, content: Content::new(key, version, length), condition: Condition::Always }
+    pub fn with_generated_content(bucket: &'a str, key: &'a str, version: u64, length: u64) -> Self {
+        Self {
+            bucket,
+            key,
+            version,
+            content: ObjectContent::new(key, version, length),
+            condition: WriteCondition::Always,
+        }
     }
 }
 
-impl Condition {
-    pub(super) fn apply<'a>(&self, call: Call<'a>) -> Call<'a> {
+impl WriteCondition {
+    pub(super) fn apply<'a>(&self, call: RawRequest<'a>) -> RawRequest<'a> {
         match self {
             Self::Always => call,
-            Self::Absent => call.header("if-none-match", "*"),
-            Self::Matches(etag) => call.header("if-match", etag.clone()),
+            Self::Absent => call.with_header("if-none-match", "*"),
+            Self::Matches(etag) => call.with_header("if-match", etag.clone()),
         }
     }
 }
 
 impl Session {
     /// Writes one object in one request.
-    pub fn put<'a>(&'a mut self, put: &'a Put<'_>) -> BoxFuture<'a, Outcome<PutResponse>> {
+    pub fn put<'a>(&'a mut self, put: &'a PutRequest<'_>) -> BoxFuture<'a, Outcome<PutResponse>> {
         Box::pin(async move {
-            let call = Call::new(Method::PUT, put.bucket, put.key)
-                .header(VERSION_HEADER, put.version.to_string())
-                .payload(Payload::from_content(put.content));
-            self.call(put.condition.apply(call)).await.and_then(async |response| parse_put_response(&response)).await
+            let call = RawRequest::new(Method::PUT, put.bucket, put.key)
+                .with_header(VERSION_HEADER, put.version.to_string())
+                .with_payload(Payload::from_content(put.content));
+            self.send(put.condition.apply(call)).await.and_then(async |response| parse_put_response(&response)).await
         })
     }
 
@@ -90,8 +96,14 @@ impl Session {
     /// Retries while the service is overloaded, the outcome is unknown, or an earlier attempt is still running (`409`).
     /// The PUT uses `If-None-Match: *`, so an attempt that the server executes late cannot overwrite a newer version.
     /// It could, however, recreate an object that was deleted in the meantime.
-    pub async fn ensure_object(&mut self, bucket: &str, key: &str, version: u64, content: Content) -> Outcome<()> {
-        let put = Put { bucket, key, version, content, condition: Condition::Absent };
+    pub async fn ensure_object(
+        &mut self,
+        bucket: &str,
+        key: &str,
+        version: u64,
+        content: ObjectContent,
+    ) -> Outcome<()> {
+        let put = PutRequest { bucket, key, version, content, condition: WriteCondition::Absent };
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -111,31 +123,36 @@ impl Session {
     }
 
     /// Starts reading an object.
-    pub fn get<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<Download>> {
+    pub fn get<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<GetResponse>> {
         Box::pin(async move {
-            self.call(Call::new(Method::GET, bucket, key))
+            self.send(RawRequest::new(Method::GET, bucket, key))
                 .await
                 .and_then(async |response| parse_download(response))
                 .await
         })
     }
 
-    /// Reads an object and compares it with `expected`, as [`Download::verify`] does.
-    pub async fn get_verified(&mut self, bucket: &str, key: &str, expected: Content) -> Outcome<Result<u64, Mismatch>> {
+    /// Reads an object and compares it with `expected`, as [`GetResponse::verify`] does.
+    pub async fn get_verified(
+        &mut self,
+        bucket: &str,
+        key: &str,
+        expected: ObjectContent,
+    ) -> Outcome<Result<u64, ContentMismatch>> {
         self.get(bucket, key).await.and_then(async |download| download.verify(expected, 0).await).await
     }
 
     /// Starts reading the bytes of `range`.
-    pub async fn get_range(&mut self, bucket: &str, key: &str, range: Range<u64>) -> Outcome<Download> {
+    pub async fn get_range(&mut self, bucket: &str, key: &str, range: Range<u64>) -> Outcome<GetResponse> {
         let bytes = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
-        let call = Call::new(Method::GET, bucket, key).header("range", bytes);
-        self.call(call).await.and_then(async |response| parse_download(response)).await
+        let call = RawRequest::new(Method::GET, bucket, key).with_header("range", bytes);
+        self.send(call).await.and_then(async |response| parse_download(response)).await
     }
 
     /// Reads an object's headers.
-    pub fn head<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<Download>> {
+    pub fn head<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<GetResponse>> {
         Box::pin(async move {
-            self.call(Call::new(Method::HEAD, bucket, key))
+            self.send(RawRequest::new(Method::HEAD, bucket, key))
                 .await
                 .and_then(async |response| parse_download(response))
                 .await
@@ -144,7 +161,7 @@ impl Session {
 
     /// Deletes an object. Deleting a missing object succeeds.
     pub fn delete<'a>(&'a mut self, bucket: &'a str, key: &'a str) -> BoxFuture<'a, Outcome<()>> {
-        Box::pin(async move { self.call(Call::new(Method::DELETE, bucket, key)).await.map(|_| ()) })
+        Box::pin(async move { self.send(RawRequest::new(Method::DELETE, bucket, key)).await.map(|_| ()) })
     }
 
     /// Deletes up to 1,000 objects, as many as a page of a listing has. Returns how many could not be deleted.
@@ -152,21 +169,25 @@ impl Session {
         let objects = keys.iter().map(|key| format!("<Object><Key>{}</Key></Object>", escape(key)));
         let body = format!("<Delete><Quiet>true</Quiet>{}</Delete>", objects.collect::<String>());
         // S3 requires a checksum for this call.
-        let call = Call::new(Method::POST, bucket, "")
-            .query("delete", "")
-            .header("x-amz-checksum-sha256", STANDARD.encode(Sha256::digest(&body)))
-            .payload(Payload::Bytes(body.into()));
+        let call = RawRequest::new(Method::POST, bucket, "")
+            .with_query("delete", "")
+            .with_header("x-amz-checksum-sha256", STANDARD.encode(Sha256::digest(&body)))
+            .with_payload(Payload::Bytes(body.into()));
 
-        let body = self.call(call).await.and_then(async |response| response.read(RESPONSE_BYTES_MAX).await).await;
+        let body = self.send(call).await.and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await).await;
         // With `Quiet`, only failures are listed.
         body.map(|body| String::from_utf8_lossy(&body).matches("<Error>").count())
     }
 }
 
-impl Download {
+impl GetResponse {
     /// Reads the body to its end and compares it with `expected` from `offset` on. Returns the number of bytes or the
     /// first mismatch.
-    pub fn verify(mut self, expected: Content, offset: u64) -> BoxFuture<'static, Outcome<Result<u64, Mismatch>>> {
+    pub fn verify(
+        mut self,
+        expected: ObjectContent,
+        offset: u64,
+    ) -> BoxFuture<'static, Outcome<Result<u64, ContentMismatch>>> {
         Box::pin(async move {
             // Except for range reads, compare with the expected length. Content-Length would not reveal a truncated
             // object, because it matches the truncated body.
@@ -182,7 +203,10 @@ impl Download {
                     }
                     Outcome::Ok(None) if received_bytes == length => return Outcome::Ok(Ok(received_bytes)),
                     Outcome::Ok(None) => {
-                        return Outcome::Ok(Err(Mismatch::Length { expected: length, received: received_bytes }));
+                        return Outcome::Ok(Err(ContentMismatch::Length {
+                            expected: length,
+                            received: received_bytes,
+                        }));
                     }
                     Outcome::Rejected(rejection) => return Outcome::Rejected(rejection),
                     Outcome::Unsent(reason) => return Outcome::Unsent(reason),
@@ -193,17 +217,17 @@ impl Download {
     }
 }
 
-pub(super) fn parse_put_response(response: &CallResponse) -> Outcome<PutResponse> {
+pub(super) fn parse_put_response(response: &RawResponse) -> Outcome<PutResponse> {
     match response.header("etag") {
         Some(etag) => Outcome::Ok(PutResponse { etag: etag.to_owned() }),
         None => Outcome::Unknown(ResponseError::Malformed("a write was answered without an ETag".into())),
     }
 }
 
-fn parse_download(response: CallResponse) -> Outcome<Download> {
+fn parse_download(response: RawResponse) -> Outcome<GetResponse> {
     let numeric_header = |name| response.header(name).and_then(|text| text.parse().ok());
     let (Some(etag), Some(length)) = (response.header("etag"), numeric_header("content-length")) else {
         return Outcome::Unknown(ResponseError::Malformed("a read was answered without ETag or Content-Length".into()));
     };
-    Outcome::Ok(Download { etag: etag.to_owned(), version: numeric_header(VERSION_HEADER), length, response })
+    Outcome::Ok(GetResponse { etag: etag.to_owned(), version: numeric_header(VERSION_HEADER), length, response })
 }

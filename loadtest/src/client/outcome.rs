@@ -21,7 +21,7 @@ pub struct Rejection {
     pub code: String,
     pub message: String,
     /// Seconds after which the client should retry (`Retry-After`).
-    pub retry_after: Option<u64>,
+    pub retry_after_seconds: Option<u64>,
     /// Whether Bulkhead's response header guarantees that the request was not executed and never will be.
     pub not_executed: bool,
 }
@@ -47,7 +47,7 @@ impl Rejection {
     /// Whether the service rejected the request because of overload. This does not indicate whether the request was
     /// executed. A response to HEAD has no body with an error code, so a `503` with `Retry-After` counts too.
     pub fn is_slow_down(&self) -> bool {
-        let is_bodyless_slow_down = self.code.is_empty() && self.retry_after.is_some();
+        let is_bodyless_slow_down = self.code.is_empty() && self.retry_after_seconds.is_some();
         self.status == 503 && (self.code == "SlowDown" || is_bodyless_slow_down)
     }
 }
@@ -60,7 +60,7 @@ impl std::fmt::Display for Rejection {
 
 impl<T> Outcome<T> {
     /// The kind of failure, such as `503 SlowDown`; `None` for a success.
-    pub fn failure(&self) -> Option<String> {
+    pub fn failure_label(&self) -> Option<String> {
         match self {
             Self::Ok(_) => None,
             Self::Rejected(rejection) => Some(format!("{} {}", rejection.status, rejection.code)),
@@ -106,7 +106,7 @@ impl<T> Outcome<T> {
     ///
     /// # Errors
     /// The error includes `operation` and its outcome.
-    pub fn required(self, operation: &str) -> anyhow::Result<T> {
+    pub fn require_ok(self, operation: &str) -> anyhow::Result<T> {
         match self {
             Self::Ok(value) => Ok(value),
             Self::Rejected(rejection) => anyhow::bail!("{operation}: refused with {rejection}"),

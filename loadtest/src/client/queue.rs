@@ -2,11 +2,11 @@
 
 use super::{
     body::Payload,
-    call::Call,
+    call::RawRequest,
     outcome::{Outcome, ResponseError},
     session::Session,
 };
-use crate::limits::{MESSAGE_BATCH, RESPONSE_BYTES_MAX};
+use crate::limits::{MESSAGE_BATCH_SIZE, RESPONSE_BYTES_MAX};
 use futures::future::BoxFuture;
 use http::Method;
 use serde::{
@@ -67,7 +67,7 @@ impl Session {
         let allow = r#""Effect":"Allow","Principal":{"Service":"s3.amazonaws.com"},"Action":"sqs:SendMessage""#;
         let policy = format!(r#"{{"Version":"2012-10-17","Statement":[{{{allow},"Resource":"{arn}"}}]}}"#);
         let fields = [("QueueUrl", queue.into()), ("Attributes", Value::from_iter([("Policy", policy)]))];
-        self.call(sqs_request("SetQueueAttributes", fields)).await.map(drop)
+        self.send(sqs_request("SetQueueAttributes", fields)).await.map(drop)
     }
 
     /// Configures a bucket to send notifications about new objects. Each route is a key prefix and the ARN of a queue.
@@ -78,13 +78,15 @@ impl Session {
             format!("<QueueConfiguration>{rule}</QueueConfiguration>")
         });
         let body = format!("<NotificationConfiguration>{}</NotificationConfiguration>", rules.collect::<String>());
-        let call = Call::new(Method::PUT, bucket, "").query("notification", "").payload(Payload::Bytes(body.into()));
-        self.call(call).await.map(drop)
+        let call = RawRequest::new(Method::PUT, bucket, "")
+            .with_query("notification", "")
+            .with_payload(Payload::Bytes(body.into()));
+        self.send(call).await.map(drop)
     }
 
     /// Sends a full batch of messages with the same body. Returns how many were accepted.
     pub async fn send_messages(&mut self, queue: &str, body: &str) -> Outcome<usize> {
-        self.send_batch("SendMessageBatch", queue, "MessageBody", vec![body; MESSAGE_BATCH]).await
+        self.send_batch("SendMessageBatch", queue, "MessageBody", vec![body; MESSAGE_BATCH_SIZE]).await
     }
 
     /// Waits up to `wait_seconds` for a batch of messages, and hides them for `visibility_seconds`.
@@ -96,7 +98,7 @@ impl Session {
     ) -> BoxFuture<'_, Outcome<Vec<Message>>> {
         let fields = [
             ("QueueUrl", queue.into()),
-            ("MaxNumberOfMessages", MESSAGE_BATCH.into()),
+            ("MaxNumberOfMessages", MESSAGE_BATCH_SIZE.into()),
             ("WaitTimeSeconds", wait_seconds.into()),
             ("VisibilityTimeout", visibility_seconds.into()),
         ];
@@ -132,8 +134,8 @@ impl Session {
         action: &str,
         fields: impl IntoIterator<Item = (&'static str, Value)>,
     ) -> Outcome<T> {
-        let response = self.call(sqs_request(action, fields)).await;
-        let body = response.and_then(async |response| response.read(RESPONSE_BYTES_MAX).await).await;
+        let response = self.send(sqs_request(action, fields)).await;
+        let body = response.and_then(async |response| response.read_body(RESPONSE_BYTES_MAX).await).await;
         body.and_then(async |body| match serde_json::from_slice(&body) {
             Ok(document) => Outcome::Ok(document),
             Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{action}: {error}"))),
@@ -142,9 +144,9 @@ impl Session {
     }
 }
 
-fn sqs_request(action: &str, fields: impl IntoIterator<Item = (&'static str, Value)>) -> Call<'static> {
-    Call { service: "sqs", ..Call::new(Method::POST, "", "") }
-        .header("content-type", "application/x-amz-json-1.0")
-        .header("x-amz-target", format!("AmazonSQS.{action}"))
-        .payload(Payload::Bytes(Value::from_iter(fields).to_string().into()))
+fn sqs_request(action: &str, fields: impl IntoIterator<Item = (&'static str, Value)>) -> RawRequest<'static> {
+    RawRequest { service: "sqs", ..RawRequest::new(Method::POST, "", "") }
+        .with_header("content-type", "application/x-amz-json-1.0")
+        .with_header("x-amz-target", format!("AmazonSQS.{action}"))
+        .with_payload(Payload::Bytes(Value::from_iter(fields).to_string().into()))
 }

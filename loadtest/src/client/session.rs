@@ -2,15 +2,15 @@
 
 use super::{
     body::Payload,
-    call::{Call, CallResponse},
+    call::{RawRequest, RawResponse},
     connection::{Connection, SendResult},
     outcome::{Outcome, Rejection, ResponseError},
-    sign::{self, PayloadHash, SigningCache},
+    sign::{self, PayloadSigning, SigningCache},
     transport::{CustomNetwork, Transport},
 };
 use crate::{
-    limits::{ERROR_BYTES_MAX, REQUEST_TIMEOUT},
-    tls::Tls,
+    limits::{ERROR_BODY_BYTES_MAX, REQUEST_TIMEOUT},
+    tls::TlsClient,
 };
 use bulkhead_model::headers;
 use futures::future::BoxFuture;
@@ -41,7 +41,7 @@ impl std::fmt::Debug for Credentials {
 
 /// The address and account of requests.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct S3Target {
     address: SocketAddr,
     /// Further addresses, such as the other nodes of a cell. A session stays with one address until it cannot connect
     /// to it.
@@ -53,7 +53,7 @@ pub struct Target {
     source: Option<IpAddr>,
     /// The TLS client for nodes that require mutual TLS from routers. The load test needs it to connect to them
     /// directly.
-    tls: Option<Tls>,
+    tls: Option<TlsClient>,
 }
 
 /// Why an endpoint is invalid.
@@ -65,7 +65,7 @@ pub enum TargetError {
     Resolve(#[from] std::io::Error),
 }
 
-impl Target {
+impl S3Target {
     /// Creates a target for an endpoint such as `http://127.0.0.1:9000`.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl Target {
 
     /// Returns the same target over TLS, if `tls` is given. It is needed to connect directly to nodes that require
     /// mutual TLS from routers.
-    pub fn with_tls(self, tls: Option<Tls>) -> Self {
+    pub fn with_tls(self, tls: Option<TlsClient>) -> Self {
         Self { tls, ..self }
     }
 
@@ -145,11 +145,11 @@ impl Target {
 
 /// A client session. Opens its connection when first needed, and again after a loss.
 pub struct Session {
-    target: Arc<Target>,
+    target: Arc<S3Target>,
     transport: Transport,
     connection: Option<Connection>,
     signing_cache: SigningCache,
-    payload_hash: PayloadHash,
+    payload_hash: PayloadSigning,
     timeout: Duration,
     /// Index of the target's address in use.
     address_index: usize,
@@ -170,7 +170,7 @@ struct ErrorDocument {
 
 impl Session {
     /// Creates a session that signs bodies according to `payload_hash`, with a timeout of [`REQUEST_TIMEOUT`].
-    pub fn new(target: Arc<Target>, payload_hash: PayloadHash) -> Self {
+    pub fn new(target: Arc<S3Target>, payload_hash: PayloadSigning) -> Self {
         let transport = Transport::Network;
         let signing_cache = SigningCache::default();
         let address_index = SESSION_COUNT.fetch_add(1, Ordering::Relaxed);
@@ -198,13 +198,13 @@ impl Session {
     }
 
     /// Returns the target of the session's requests.
-    pub fn target(&self) -> &Arc<Target> {
+    pub fn target(&self) -> &Arc<S3Target> {
         &self.target
     }
 
     /// Returns the request line and headers of a signed request, including the final blank line. Tests of misbehaving
     /// clients write this text to a socket themselves. `declared_len` is the Content-Length, if any.
-    pub fn head_text(&mut self, call: Call<'_>, declared_len: Option<u64>) -> String {
+    pub fn head_text(&mut self, call: RawRequest<'_>, declared_len: Option<u64>) -> String {
         let request = self.build_request(call);
         let mut text = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri());
         for (name, value) in request.headers().iter().filter(|(name, _)| *name != "content-length") {
@@ -219,9 +219,9 @@ impl Session {
     }
 
     /// Sends one request. A status from 200 to 299 is a success; its body is still to be read.
-    pub fn call<'a>(&'a mut self, call: Call<'a>) -> BoxFuture<'a, Outcome<CallResponse>> {
+    pub fn send<'a>(&'a mut self, send: RawRequest<'a>) -> BoxFuture<'a, Outcome<RawResponse>> {
         Box::pin(async move {
-            let request = self.build_request(call);
+            let request = self.build_request(send);
             // The connection is taken out and put back only after a successful exchange, so that the rest of an earlier
             // exchange is never read as the next response.
             let connection = self.connection.take();
@@ -229,7 +229,7 @@ impl Session {
                 Err(_) => return Outcome::Unknown(ResponseError::TimedOut),
                 Ok(Outcome::Ok((connection, response))) => {
                     self.connection = Some(connection);
-                    CallResponse::new(response, self.timeout)
+                    RawResponse::new(response, self.timeout)
                 }
                 Ok(Outcome::Rejected(rejection)) => return Outcome::Rejected(rejection),
                 Ok(Outcome::Unsent(reason)) => return Outcome::Unsent(reason),
@@ -241,8 +241,13 @@ impl Session {
     }
 
     /// Sends one request and parses the XML response, which may have up to `limit` bytes.
-    pub async fn call_xml<T: DeserializeOwned>(&mut self, name: &str, call: Call<'_>, limit: usize) -> Outcome<T> {
-        let body = self.call(call).await.and_then(async |response| response.read(limit).await).await;
+    pub async fn send_and_parse_xml<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+        call: RawRequest<'_>,
+        limit: usize,
+    ) -> Outcome<T> {
+        let body = self.send(call).await.and_then(async |response| response.read_body(limit).await).await;
         body.and_then(async |body| match quick_xml::de::from_str(&String::from_utf8_lossy(&body)) {
             Ok(document) => Outcome::Ok(document),
             Err(error) => Outcome::Unknown(ResponseError::Malformed(format!("{name}: {error}"))),
@@ -288,7 +293,7 @@ impl Session {
         self.transport.open(target.address_at(self.address_index), target.source, target.tls.as_ref()).await
     }
 
-    fn build_request(&mut self, call: Call<'_>) -> Request<Payload> {
+    fn build_request(&mut self, call: RawRequest<'_>) -> Request<Payload> {
         let target = &self.target;
         let now = self.transport.wall_time();
         let signature_headers =
@@ -316,25 +321,37 @@ impl Session {
     }
 }
 
-async fn parse_rejection(response: CallResponse) -> Outcome<CallResponse> {
+async fn parse_rejection(response: RawResponse) -> Outcome<RawResponse> {
     let status = response.status;
     let retry_after = response.header("retry-after").and_then(|seconds| seconds.parse().ok());
     let not_executed = response.header(headers::NOT_EXECUTED).is_some();
     if status == StatusCode::NOT_MODIFIED {
         let code = "NotModified".into();
         let message = String::new();
-        return Outcome::Rejected(Rejection { status: 304, code, message, retry_after: None, not_executed: true });
+        return Outcome::Rejected(Rejection {
+            status: 304,
+            code,
+            message,
+            retry_after_seconds: None,
+            not_executed: true,
+        });
     }
 
     response
-        .read(ERROR_BYTES_MAX)
+        .read_body(ERROR_BODY_BYTES_MAX)
         .await
         .and_then(async |body| {
             let text = String::from_utf8_lossy(&body);
             let document: ErrorDocument =
                 serde_json::from_str(&text).or_else(|_| quick_xml::de::from_str(&text)).unwrap_or_default();
             let ErrorDocument { code, message } = document;
-            Outcome::Rejected(Rejection { status: status.as_u16(), code, message, retry_after, not_executed })
+            Outcome::Rejected(Rejection {
+                status: status.as_u16(),
+                code,
+                message,
+                retry_after_seconds: retry_after,
+                not_executed,
+            })
         })
         .await
 }

@@ -1,13 +1,13 @@
 //! AWS Signature Version 4 in the `Authorization` header.
 
-use super::{call::Call, session::Credentials};
+use super::{call::RawRequest, session::Credentials};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
 
 /// Whether the signature covers the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PayloadHash {
+pub enum PayloadSigning {
     /// The body is not part of the signature; nothing is hashed.
     Unsigned,
     /// SHA-256 of the body. Generated bodies are therefore generated twice.
@@ -39,10 +39,10 @@ pub struct SignatureHeaders {
 
 /// Signs `call` for `host` as of `now`.
 pub fn sign(
-    call: &Call<'_>,
+    call: &RawRequest<'_>,
     host: &str,
     credentials: &Credentials,
-    hash: PayloadHash,
+    hash: PayloadSigning,
     now: time::OffsetDateTime,
     cache: &mut SigningCache,
 ) -> SignatureHeaders {
@@ -54,8 +54,8 @@ pub fn sign(
     let date = cache.date.clone();
     let day = &date[..8];
     let content_sha256 = match hash {
-        PayloadHash::Unsigned => UNSIGNED.to_owned(),
-        PayloadHash::Signed => hash_body(call),
+        PayloadSigning::Unsigned => UNSIGNED.to_owned(),
+        PayloadSigning::Signed => hash_body(call),
     };
 
     let (canonical, signed_header_names) = canonical_request(call, host, &date, &content_sha256);
@@ -76,7 +76,7 @@ pub fn sign(
     SignatureHeaders { date, content_sha256, authorization }
 }
 
-fn canonical_request(call: &Call<'_>, host: &str, date: &str, content_sha256: &str) -> (String, String) {
+fn canonical_request(call: &RawRequest<'_>, host: &str, date: &str, content_sha256: &str) -> (String, String) {
     let mut headers = vec![("host", host), ("x-amz-content-sha256", content_sha256), ("x-amz-date", date)];
     headers.extend(call.headers.iter().filter(|(name, _)| name.starts_with("x-amz-")).map(|(n, v)| (*n, v.as_str())));
     headers.sort_unstable();
@@ -91,7 +91,7 @@ fn canonical_request(call: &Call<'_>, host: &str, date: &str, content_sha256: &s
     (text, signed_header_names)
 }
 
-fn hash_body(call: &Call<'_>) -> String {
+fn hash_body(call: &RawRequest<'_>) -> String {
     let mut hasher = Sha256::new();
     let mut body = call.payload.clone();
     while let Some(data) = body.next() {
@@ -132,13 +132,14 @@ mod tests {
             region: "us-east-1".into(),
         };
 
-        let mut call = Call::new(Method::GET, "", "");
+        let mut call = RawRequest::new(Method::GET, "", "");
         call.query = vec![("max-keys", "2".into()), ("prefix", "J".into())];
         call.payload = Payload::Empty;
 
         let now = time::macros::datetime!(2013-05-24 00:00:00 UTC);
         let host = "examplebucket.s3.amazonaws.com";
-        let signature_headers = sign(&call, host, &credentials, PayloadHash::Signed, now, &mut SigningCache::default());
+        let signature_headers =
+            sign(&call, host, &credentials, PayloadSigning::Signed, now, &mut SigningCache::default());
         assert!(
             signature_headers
                 .authorization

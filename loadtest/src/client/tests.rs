@@ -1,7 +1,7 @@
 //! Tests the client against a scripted server.
 
 use super::*;
-use crate::workload::Content;
+use crate::workload::ObjectContent;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -39,10 +39,13 @@ async fn start_server(replies: Vec<Reply>) -> Server {
         region: "us-east-1".into(),
     };
 
-    let target = Arc::new(Target::new(&endpoint, credentials).expect("an address and a port"));
+    let target = Arc::new(S3Target::new(&endpoint, credentials).expect("an address and a port"));
     let mut server_task = JoinSet::new();
     server_task.spawn(serve(listener, replies.into()));
-    Server { session: Session::new(target, PayloadHash::Signed).with_timeout(Duration::from_millis(500)), server_task }
+    Server {
+        session: Session::new(target, PayloadSigning::Signed).with_timeout(Duration::from_millis(500)),
+        server_task,
+    }
 }
 
 async fn serve(listener: TcpListener, mut replies: VecDeque<Reply>) -> Vec<String> {
@@ -102,14 +105,14 @@ impl Server {
     }
 }
 
-fn put(condition: Condition) -> Put<'static> {
-    Put { bucket: "b", key: "a key", version: 7, content: Content::new("a key", 7, 1000), condition }
+fn put(condition: WriteCondition) -> PutRequest<'static> {
+    PutRequest { bucket: "b", key: "a key", version: 7, content: ObjectContent::new("a key", 7, 1000), condition }
 }
 
 #[tokio::test]
 async fn put_sends_length_version_and_condition() {
     let mut server = start_server(vec![Reply::Respond(http_response("200 OK", "ETag: \"e\"\r\n", ""))]).await;
-    let response = server.session.put(&put(Condition::Absent)).await.required("put").expect("answered 200");
+    let response = server.session.put(&put(WriteCondition::Absent)).await.require_ok("put").expect("answered 200");
     assert_eq!(response.etag, "\"e\"");
 
     let request = server.received_requests().await.remove(0);
@@ -127,7 +130,7 @@ async fn error_document_becomes_rejection_with_code() {
     let body = "<?xml \
         version=\"1.0\"?><Error><Code>PreconditionFailed</Code><Message>no</Message><RequestId>x</RequestId></Error>";
     let mut server = start_server(vec![Reply::Respond(http_response("412 Precondition Failed", "", body))]).await;
-    match server.session.put(&put(Condition::Absent)).await {
+    match server.session.put(&put(WriteCondition::Absent)).await {
         Outcome::Rejected(rejection) => {
             assert_eq!(
                 (rejection.status, rejection.code.as_str(), rejection.had_no_effect()),
@@ -141,7 +144,7 @@ async fn error_document_becomes_rejection_with_code() {
 #[tokio::test]
 async fn lost_connection_leaves_outcome_unknown() {
     let mut server = start_server(vec![Reply::Hangup]).await;
-    let outcome = server.session.put(&put(Condition::Always)).await;
+    let outcome = server.session.put(&put(WriteCondition::Always)).await;
     assert!(matches!(outcome, Outcome::Unknown(ResponseError::Disconnected(_))), "{outcome:?}");
     assert_eq!(server.received_requests().await.len(), 1, "the request must not be repeated");
 }
@@ -152,9 +155,9 @@ async fn ensure_object_always_sends_if_none_match() {
     let mut server = start_server(vec![Reply::Hangup, Reply::Respond(already_exists)]).await;
     server
         .session
-        .ensure_object("b", "key", 1, Content::new("key", 1, 10))
+        .ensure_object("b", "key", 1, ObjectContent::new("key", 1, 10))
         .await
-        .required("prepare")
+        .require_ok("prepare")
         .expect("an existing object counts as success");
 
     let requests = server.received_requests().await;
@@ -170,7 +173,7 @@ async fn ensure_object_always_sends_if_none_match() {
 #[tokio::test]
 async fn timeout_leaves_outcome_unknown() {
     let mut server = start_server(vec![Reply::NoResponse]).await;
-    let outcome = server.session.put(&put(Condition::Always)).await;
+    let outcome = server.session.put(&put(WriteCondition::Always)).await;
     assert!(matches!(outcome, Outcome::Unknown(ResponseError::TimedOut)), "{outcome:?}");
 }
 
@@ -178,7 +181,7 @@ async fn timeout_leaves_outcome_unknown() {
 async fn failed_connect_is_reported_as_unsent() {
     let mut server = start_server(Vec::new()).await;
     server.server_task.join_next().await;
-    let outcome = server.session.put(&put(Condition::Always)).await;
+    let outcome = server.session.put(&put(WriteCondition::Always)).await;
     assert!(matches!(outcome, Outcome::Unsent(_)), "{outcome:?}");
 }
 
@@ -186,24 +189,24 @@ async fn failed_connect_is_reported_as_unsent() {
 async fn request_after_timeout_uses_new_connection() {
     let ok = http_response("200 OK", "ETag: \"second\"\r\n", "");
     let mut server = start_server(vec![Reply::NoResponse, Reply::Respond(ok)]).await;
-    assert!(matches!(server.session.put(&put(Condition::Always)).await, Outcome::Unknown(_)));
-    let response = server.session.put(&put(Condition::Always)).await.required("put").expect("answered 200");
+    assert!(matches!(server.session.put(&put(WriteCondition::Always)).await, Outcome::Unknown(_)));
+    let response = server.session.put(&put(WriteCondition::Always)).await.require_ok("put").expect("answered 200");
     assert_eq!(response.etag, "\"second\"");
 }
 
 #[tokio::test]
 async fn download_with_wrong_content_fails_verification() {
-    let content = Content::new("k", 1, 8);
+    let content = ObjectContent::new("k", 1, 8);
     let mut bytes = [0; 8];
     content.fill(0, &mut bytes);
 
     let text: String = bytes.iter().map(|byte| char::from(byte % 26 + b'a')).collect();
     let headers = "ETag: \"e\"\r\nx-amz-meta-version: 1\r\n";
     let mut server = start_server(vec![Reply::Respond(http_response("200 OK", headers, &text))]).await;
-    let download = server.session.get("b", "k").await.required("get").expect("answered 200");
+    let download = server.session.get("b", "k").await.require_ok("get").expect("answered 200");
     assert_eq!((download.version, download.length), (Some(1), 8));
 
-    let verification = download.verify(content, 0).await.required("reading").expect("the body is whole");
+    let verification = download.verify(content, 0).await.require_ok("reading").expect("the body is whole");
     assert!(verification.is_err(), "the wrong bytes must be detected");
 }
 
@@ -211,14 +214,14 @@ async fn download_with_wrong_content_fails_verification() {
 async fn interrupted_body_is_unknown_outcome_not_mismatch() {
     let head = "HTTP/1.1 200 OK\r\nETag: \"e\"\r\nContent-Length: 100\r\n\r\n".to_owned();
     let mut server = start_server(vec![Reply::RespondAndHangup(head)]).await;
-    let download = server.session.get("b", "k").await.required("get").expect("the head is whole");
-    let outcome = download.verify(Content::new("k", 1, 100), 0).await;
+    let download = server.session.get("b", "k").await.require_ok("get").expect("the head is whole");
+    let outcome = download.verify(ObjectContent::new("k", 1, 100), 0).await;
     assert!(matches!(outcome, Outcome::Unknown(ResponseError::Disconnected(_))), "{outcome:?}");
 }
 
 #[tokio::test]
 async fn truncated_object_is_a_mismatch() {
     let mut server = start_server(vec![Reply::Respond(http_response("200 OK", "ETag: \"e\"\r\n", ""))]).await;
-    let outcome = server.session.get_verified("b", "k", Content::new("k", 1, 100)).await;
+    let outcome = server.session.get_verified("b", "k", ObjectContent::new("k", 1, 100)).await;
     assert!(matches!(outcome, Outcome::Ok(Err(_))), "{outcome:?}");
 }

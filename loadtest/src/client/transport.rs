@@ -1,7 +1,7 @@
 //! Provides a session's network connections and wall-clock time, either from the real system or from a simulation.
 
 use super::{connection::Connection, outcome::Outcome};
-use crate::{clock, limits::CONNECT_TIMEOUT, tls::Tls};
+use crate::{clock, limits::CONNECT_TIMEOUT, tls::TlsClient};
 use futures::future::BoxFuture;
 use std::{
     io,
@@ -41,7 +41,12 @@ pub(super) enum Transport {
 impl Transport {
     /// Opens a connection. On the real network it comes from `source` and uses `tls`, if given. Connecting and the TLS
     /// handshake wait at most [`CONNECT_TIMEOUT`] each.
-    pub async fn open(&self, address: SocketAddr, source: Option<IpAddr>, tls: Option<&Tls>) -> Outcome<Connection> {
+    pub async fn open(
+        &self,
+        address: SocketAddr,
+        source: Option<IpAddr>,
+        tls: Option<&TlsClient>,
+    ) -> Outcome<Connection> {
         let unsent = |error: &dyn std::fmt::Display| Outcome::Unsent(format!("cannot connect to {address}: {error}"));
         match self {
             Self::Network => match timeout(CONNECT_TIMEOUT, dial(address, source)).await {

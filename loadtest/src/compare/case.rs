@@ -22,7 +22,7 @@ pub enum Operation {
 
 /// A measurement that runs on both services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Case {
+pub enum BenchmarkCase {
     Put { bytes: u64, clients: usize },
     Get { bytes: u64, clients: usize },
     Head { bytes: u64, clients: usize },
@@ -43,32 +43,32 @@ pub struct CaseMatrix {
 
 impl CaseMatrix {
     /// All combinations. HEAD runs with the smallest size only, since it transfers no body.
-    pub fn cases(&self) -> Vec<Case> {
+    pub fn cases(&self) -> Vec<BenchmarkCase> {
         let mut cases = Vec::new();
         for operation in &self.operations {
             match operation {
                 Operation::Put => {
-                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| Case::Put { bytes, clients }))
+                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| BenchmarkCase::Put { bytes, clients }))
                 }
                 Operation::Get => {
-                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| Case::Get { bytes, clients }))
+                    cases.extend(self.size_client_pairs().map(|(bytes, clients)| BenchmarkCase::Get { bytes, clients }))
                 }
                 Operation::Head => {
                     let smallest = self.sizes.iter().min().copied();
                     let size_client_pairs =
                         smallest.into_iter().flat_map(|bytes| self.clients.iter().map(move |c| (bytes, *c)));
-                    cases.extend(size_client_pairs.map(|(bytes, clients)| Case::Head { bytes, clients }));
+                    cases.extend(size_client_pairs.map(|(bytes, clients)| BenchmarkCase::Head { bytes, clients }));
                 }
                 Operation::Mixed => {
                     let bytes = self.mixed_bytes;
-                    cases.extend(self.clients.iter().map(|clients| Case::Mixed { bytes, clients: *clients }));
+                    cases.extend(self.clients.iter().map(|clients| BenchmarkCase::Mixed { bytes, clients: *clients }));
                 }
                 Operation::List | Operation::Prefixes => {
                     let delimiter = *operation == Operation::Prefixes;
-                    cases.extend(self.list_keys.iter().map(|keys| Case::List { keys: *keys, delimiter }));
+                    cases.extend(self.list_keys.iter().map(|keys| BenchmarkCase::List { keys: *keys, delimiter }));
                 }
                 Operation::Delete => {
-                    cases.extend(self.clients.iter().map(|clients| Case::Delete { clients: *clients }))
+                    cases.extend(self.clients.iter().map(|clients| BenchmarkCase::Delete { clients: *clients }))
                 }
             }
         }
@@ -81,7 +81,7 @@ impl CaseMatrix {
     }
 }
 
-impl Case {
+impl BenchmarkCase {
     /// Concurrent clients.
     pub fn clients(self) -> usize {
         match self {
@@ -114,7 +114,7 @@ impl Case {
     }
 }
 
-impl fmt::Display for Case {
+impl fmt::Display for BenchmarkCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
             Self::Put { bytes, clients } => format!("PUT {} x{clients}", format_size(*bytes)),
@@ -130,7 +130,7 @@ impl fmt::Display for Case {
     }
 }
 
-impl Serialize for Case {
+impl Serialize for BenchmarkCase {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }

@@ -11,10 +11,10 @@ mod side;
 mod stats;
 mod work;
 
-pub use case::{Case, CaseMatrix, Operation};
+pub use case::{BenchmarkCase, CaseMatrix, Operation};
 pub use run::{Comparison, WindowResult, compare, measure_window};
-pub use side::Side;
-pub use stats::Ratio;
+pub use side::ComparedService;
+pub use stats::RateRatio;
 
 use std::time::Duration;
 
@@ -26,5 +26,5 @@ pub struct WindowOptions {
     pub rounds: u32,
     pub pause: Duration,
     /// Keys deleted per window.
-    pub delete_keys: u64,
+    pub deletes_per_window: u64,
 }

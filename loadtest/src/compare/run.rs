@@ -3,16 +3,16 @@
 
 use super::{
     WindowOptions,
-    case::Case,
-    side::Side,
-    stats::Ratio,
+    case::BenchmarkCase,
+    side::ComparedService,
+    stats::RateRatio,
     work::{self, Client},
 };
 use crate::{
     clock,
-    driver::{Sample, Worker as _},
-    meter::Meter,
-    report::Cost,
+    driver::{LoadWorker as _, WindowStats},
+    meter::CostMeter,
+    report::ResourceCost,
 };
 use futures::future::LocalBoxFuture;
 use serde::Serialize;
@@ -29,35 +29,41 @@ use tokio::task::JoinSet;
 /// The result of one window.
 #[derive(Debug, Clone, Serialize)]
 pub struct WindowResult {
-    /// The rate of requests, keys or prefixes, depending on [`Case::unit`].
+    /// The rate of requests, keys or prefixes, depending on [`BenchmarkCase::unit`].
     pub per_second: f64,
     pub operations: u64,
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub errors: BTreeMap<String, u64>,
     #[serde(flatten)]
-    pub cost: Cost,
+    pub cost: ResourceCost,
 }
 
 /// The results of a case on both sides.
 #[derive(Debug, Clone, Serialize)]
 pub struct Comparison {
-    pub case: Case,
+    pub case: BenchmarkCase,
     pub unit: &'static str,
     pub object_bytes: Option<u64>,
-    /// The windows of each side, in the order in which they ran. Windows with the same index in `a` and `b` form a
-    /// pair.
-    pub a: Vec<WindowResult>,
-    pub b: Vec<WindowResult>,
+    /// The windows of each side, in the order in which they ran. Windows with the same index in `windows_a` and
+    /// `windows_b` form a pair.
+    #[serde(rename = "a")]
+    pub windows_a: Vec<WindowResult>,
+    #[serde(rename = "b")]
+    pub windows_b: Vec<WindowResult>,
     /// `None` if a window had no successful operation.
-    pub ratio: Option<Ratio>,
+    pub ratio: Option<RateRatio>,
 }
 
 /// Prepares the objects of a case and measures both sides in the order A B B A, repeatedly.
 ///
 /// # Errors
 /// Fails if a side cannot be prepared.
-pub async fn compare(case: Case, sides: [&Side; 2], window_options: WindowOptions) -> anyhow::Result<Comparison> {
+pub async fn compare(
+    case: BenchmarkCase,
+    sides: [&ComparedService; 2],
+    window_options: WindowOptions,
+) -> anyhow::Result<Comparison> {
     for side in sides {
         prepare(case, side).await?;
     }
@@ -72,13 +78,13 @@ pub async fn compare(case: Case, sides: [&Side; 2], window_options: WindowOption
 
     let [a, b] = results;
     let pairs: Vec<(f64, f64)> = a.iter().zip(&b).map(|(a, b)| (a.per_second, b.per_second)).collect();
-    let ratio = Ratio::from_pairs(&pairs);
-    Ok(Comparison { case, unit: case.unit(), object_bytes: case.object_bytes(), a, b, ratio })
+    let ratio = RateRatio::from_pairs(&pairs);
+    Ok(Comparison { case, unit: case.unit(), object_bytes: case.object_bytes(), windows_a: a, windows_b: b, ratio })
 }
 
-async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
+async fn prepare(case: BenchmarkCase, side: &ComparedService) -> anyhow::Result<()> {
     match case {
-        Case::Get { bytes, .. } | Case::Head { bytes, .. } | Case::Mixed { bytes, .. } => {
+        BenchmarkCase::Get { bytes, .. } | BenchmarkCase::Head { bytes, .. } | BenchmarkCase::Mixed { bytes, .. } => {
             let key_count = work::read_key_count(bytes);
             let last_key = work::read_key(bytes, key_count - 1);
             if !side.has_object(&last_key).await {
@@ -86,13 +92,13 @@ async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
             }
             Ok(())
         }
-        Case::List { keys, .. } => {
+        BenchmarkCase::List { keys, .. } => {
             if !side.has_object(&work::listed_key(keys, keys - 1)).await {
                 side.fill(keys, move |number| work::listed_key(keys, number), 0).await?;
             }
             Ok(())
         }
-        Case::Put { .. } | Case::Delete { .. } => Ok(()),
+        BenchmarkCase::Put { .. } | BenchmarkCase::Delete { .. } => Ok(()),
     }
 }
 
@@ -101,16 +107,16 @@ async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the objects to delete cannot be written.
 pub fn measure_window(
-    case: Case,
-    side: &Side,
+    case: BenchmarkCase,
+    side: &ComparedService,
     window_options: WindowOptions,
 ) -> LocalBoxFuture<'_, anyhow::Result<WindowResult>> {
     Box::pin(async move {
-        let meter = Meter::for_pids(side.pids.clone(), side.data_dir.as_deref());
-        let (sample, cost) = if let Case::Delete { clients } = case {
-            side.fill(window_options.delete_keys, work::delete_key, 64).await?;
+        let meter = CostMeter::for_pids(side.server_pids.clone(), side.data_dir.as_deref());
+        let (sample, cost) = if let BenchmarkCase::Delete { clients } = case {
+            side.fill(window_options.deletes_per_window, work::delete_key, 64).await?;
             let before = meter.read();
-            let sample = delete_all(side, case, clients, window_options.delete_keys).await?;
+            let sample = delete_all(side, case, clients, window_options.deletes_per_window).await?;
             let cost = meter.read().cost_since(&before, &sample);
             (sample, cost)
         } else {
@@ -131,7 +137,12 @@ pub fn measure_window(
 }
 
 /// Deletes each key once. The sample covers the time until the last deletion finishes.
-async fn delete_all(side: &Side, case: Case, clients: usize, key_count: u64) -> anyhow::Result<Sample> {
+async fn delete_all(
+    side: &ComparedService,
+    case: BenchmarkCase,
+    clients: usize,
+    key_count: u64,
+) -> anyhow::Result<WindowStats> {
     let next_number = Arc::new(AtomicU64::new(0));
     let started_at = clock::now();
     let mut tasks = JoinSet::new();
@@ -139,7 +150,7 @@ async fn delete_all(side: &Side, case: Case, clients: usize, key_count: u64) -> 
         let next_number = next_number.clone();
         let mut client = Client::new(side, case, 0);
         tasks.spawn(async move {
-            let mut sample = Sample::empty();
+            let mut sample = WindowStats::empty();
             loop {
                 let number = next_number.fetch_add(1, Ordering::Relaxed);
                 if number >= key_count {
@@ -152,7 +163,7 @@ async fn delete_all(side: &Side, case: Case, clients: usize, key_count: u64) -> 
         });
     }
 
-    let mut total = Sample::empty();
+    let mut total = WindowStats::empty();
     while let Some(sample) = tasks.join_next().await {
         total.add(&sample?);
     }

@@ -1,7 +1,7 @@
 //! One of the two S3 services ("sides") in a performance comparison.
 
 use crate::{
-    client::{Outcome, PayloadHash, Session, Target},
+    client::{Outcome, PayloadSigning, S3Target, Session},
     limits::COMPARE_FILL_CONNECTIONS,
     populate::populate,
 };
@@ -9,20 +9,20 @@ use std::{path::PathBuf, sync::Arc};
 
 /// A service with a bucket and the processes to measure.
 #[derive(Debug)]
-pub struct Side {
+pub struct ComparedService {
     pub name: String,
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     pub bucket: String,
     /// The ids of the service's server processes on this machine.
-    pub pids: Vec<u32>,
+    pub server_pids: Vec<u32>,
     /// The service's data directory. Flushes of its device are counted.
     pub data_dir: Option<PathBuf>,
 }
 
-impl Side {
+impl ComparedService {
     /// Whether an object exists.
     pub async fn has_object(&self, key: &str) -> bool {
-        let mut session = Session::new(self.target.clone(), PayloadHash::Unsigned);
+        let mut session = Session::new(self.target.clone(), PayloadSigning::Unsigned);
         matches!(session.head(&self.bucket, key).await, Outcome::Ok(_))
     }
 

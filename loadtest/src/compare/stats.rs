@@ -19,7 +19,7 @@ const DRIFT_MAX: f64 = 0.15;
 
 /// The ratio of A to B.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Ratio {
+pub struct RateRatio {
     /// A divided by B.
     pub ratio: f64,
     /// The 95% confidence interval; infinite with only one pair.
@@ -30,7 +30,7 @@ pub struct Ratio {
     pub drift: f64,
 }
 
-impl Ratio {
+impl RateRatio {
     /// Computes the ratio from the rates of A and B in each pair, in the order of measurement.
     pub fn from_pairs(pairs: &[(f64, f64)]) -> Option<Self> {
         if pairs.is_empty() || pairs.iter().any(|(a, b)| *a <= 0.0 || *b <= 0.0) {
@@ -94,9 +94,9 @@ mod tests {
 
     #[test]
     fn interval_is_exact_for_equal_ratios_and_widens_otherwise() {
-        let exact = Ratio::from_pairs(&[(200.0, 100.0), (100.0, 50.0), (50.0, 25.0)]).expect("rates");
+        let exact = RateRatio::from_pairs(&[(200.0, 100.0), (100.0, 50.0), (50.0, 25.0)]).expect("rates");
         assert!(is_close(exact.ratio, 2.0) && is_close(exact.low, 2.0) && is_close(exact.high, 2.0));
-        let uncertain = Ratio::from_pairs(&[(100.0, 100.0), (121.0, 100.0)]).expect("rates");
+        let uncertain = RateRatio::from_pairs(&[(100.0, 100.0), (121.0, 100.0)]).expect("rates");
         assert!(is_close(uncertain.ratio, 1.1));
         // One degree of freedom: 12.706 times the standard error of the logarithms.
         assert!(is_close(uncertain.high, 1.1 * (12.706_f64 * 1.21_f64.ln() / 2.0).exp()), "{uncertain:?}");
@@ -105,17 +105,17 @@ mod tests {
 
     #[test]
     fn one_pair_has_infinite_interval_and_zero_rate_has_no_ratio() {
-        assert_eq!(Ratio::from_pairs(&[(2.0, 1.0)]).map(|ratio| ratio.high), Some(f64::INFINITY));
-        assert_eq!(Ratio::from_pairs(&[]), None);
-        assert_eq!(Ratio::from_pairs(&[(0.0, 1.0)]), None);
+        assert_eq!(RateRatio::from_pairs(&[(2.0, 1.0)]).map(|ratio| ratio.high), Some(f64::INFINITY));
+        assert_eq!(RateRatio::from_pairs(&[]), None);
+        assert_eq!(RateRatio::from_pairs(&[(0.0, 1.0)]), None);
     }
 
     #[test]
     fn drift_is_detected_when_ratio_is_constant() {
         let pairs = [(200.0, 100.0), (200.0, 100.0), (100.0, 50.0), (100.0, 50.0)];
-        let ratio = Ratio::from_pairs(&pairs).expect("rates");
+        let ratio = RateRatio::from_pairs(&pairs).expect("rates");
         assert!(is_close(ratio.ratio, 2.0) && is_close(ratio.drift, 0.5) && ratio.has_drifted());
-        let steady = Ratio::from_pairs(&[(100.0, 50.0), (105.0, 51.0)]).expect("rates");
+        let steady = RateRatio::from_pairs(&[(100.0, 50.0), (105.0, 51.0)]).expect("rates");
         assert!(!steady.has_drifted(), "{steady:?}");
     }
 }

@@ -1,11 +1,11 @@
 //! The clients that generate load when two S3 services are compared. Each runs in a closed loop and verifies every byte
 //! that it reads.
 
-use super::{case::Case, side::Side};
+use super::{case::BenchmarkCase, side::ComparedService};
 use crate::{
-    client::{ListQuery, Outcome, PayloadHash, Put, Session},
-    driver::{StepResult, Worker},
-    workload::{Content, content::Mismatch},
+    client::{ListQuery, Outcome, PayloadSigning, PutRequest, Session},
+    driver::{LoadWorker, OperationResult},
+    workload::{ObjectContent, content::ContentMismatch},
 };
 use std::sync::Arc;
 
@@ -41,13 +41,13 @@ pub fn delete_key(number: u64) -> String {
 }
 
 /// The outcome of a request: the amount transferred, or the first mismatch of a read.
-type VerifiedOutcome = Outcome<Result<u64, Mismatch>>;
+type VerifiedOutcome = Outcome<Result<u64, ContentMismatch>>;
 
 /// A client of one side.
 pub struct Client {
     session: Session,
     bucket: String,
-    case: Case,
+    case: BenchmarkCase,
     index: u64,
     request_number: u64,
     /// Token of the next listing page.
@@ -55,9 +55,9 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(side: &Side, case: Case, index: usize) -> Self {
+    pub fn new(side: &ComparedService, case: BenchmarkCase, index: usize) -> Self {
         Self {
-            session: Session::new(Arc::clone(&side.target), PayloadHash::Unsigned),
+            session: Session::new(Arc::clone(&side.target), PayloadSigning::Unsigned),
             bucket: side.bucket.clone(),
             case,
             index: index as u64,
@@ -74,7 +74,7 @@ impl Client {
 
     async fn put(&mut self, bytes: u64) -> VerifiedOutcome {
         let key = self.write_key(bytes);
-        self.session.put(&Put::generated(&self.bucket, &key, 1, bytes)).await.map(|_| Ok(bytes))
+        self.session.put(&PutRequest::with_generated_content(&self.bucket, &key, 1, bytes)).await.map(|_| Ok(bytes))
     }
 
     fn write_key(&self, bytes: u64) -> String {
@@ -89,7 +89,7 @@ impl Client {
 
     async fn get(&mut self, bytes: u64) -> VerifiedOutcome {
         let key = self.shared_key(bytes);
-        self.session.get_verified(&self.bucket, &key, Content::new(&key, 1, bytes)).await
+        self.session.get_verified(&self.bucket, &key, ObjectContent::new(&key, 1, bytes)).await
     }
 
     async fn head(&mut self, bytes: u64) -> VerifiedOutcome {
@@ -123,16 +123,16 @@ impl Client {
     }
 }
 
-impl Worker for Client {
+impl LoadWorker for Client {
     /// For listings, the result's `bytes` field holds the number of keys or prefixes.
-    async fn step(&mut self) -> StepResult {
+    async fn step(&mut self) -> OperationResult {
         let outcome = match self.case {
-            Case::Put { bytes, .. } => self.put(bytes).await,
-            Case::Get { bytes, .. } => self.get(bytes).await,
-            Case::Head { bytes, .. } => self.head(bytes).await,
-            Case::Mixed { bytes, .. } => self.mixed(bytes).await,
-            Case::List { keys: key_count, delimiter } => self.list(key_count, delimiter).await.map(Ok),
-            Case::Delete { .. } => self.delete(&delete_key(self.index)).await,
+            BenchmarkCase::Put { bytes, .. } => self.put(bytes).await,
+            BenchmarkCase::Get { bytes, .. } => self.get(bytes).await,
+            BenchmarkCase::Head { bytes, .. } => self.head(bytes).await,
+            BenchmarkCase::Mixed { bytes, .. } => self.mixed(bytes).await,
+            BenchmarkCase::List { keys: key_count, delimiter } => self.list(key_count, delimiter).await.map(Ok),
+            BenchmarkCase::Delete { .. } => self.delete(&delete_key(self.index)).await,
         };
 
         self.request_number += 1;

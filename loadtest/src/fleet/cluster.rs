@@ -3,10 +3,10 @@
 use crate::{
     clock,
     limits::COMMAND_TIMEOUT,
-    tls::{self, Tls, TlsFiles},
+    tls::{self, TlsClient, TlsFiles},
 };
 use anyhow::Context;
-use bulkhead_api::{Cell, CellStorage, health::Health};
+use bulkhead_api::{Cell, CellStorage, health::HealthReport};
 use bulkhead_model::{AccountId, Az, CellId, NodeId, headers};
 use serde::Deserialize;
 use std::{
@@ -24,7 +24,7 @@ const FAIL_POINT_VARIABLE: &str = "BULKHEAD_FAIL_POINT";
 /// The kind of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Role {
+pub enum ProcessRole {
     ControlPlane,
     Router,
     Dns,
@@ -37,7 +37,7 @@ pub enum Role {
 pub struct ProcessInfo {
     /// The name for `bulkhead node start`.
     pub name: String,
-    pub role: Role,
+    pub role: ProcessRole,
     pub cell: Option<CellId>,
     pub az: Option<Az>,
     pub node: Option<NodeId>,
@@ -88,8 +88,8 @@ impl ProcessInfo {
     ///
     /// # Errors
     /// Fails if the configuration or a certificate file cannot be read.
-    pub fn tls(&self) -> anyhow::Result<Option<Tls>> {
-        self.tls_files()?.as_ref().map(Tls::open).transpose()
+    pub fn tls(&self) -> anyhow::Result<Option<TlsClient>> {
+        self.tls_files()?.as_ref().map(TlsClient::load).transpose()
     }
 
     /// Returns the process's certificate files, if it uses mutual TLS.
@@ -106,7 +106,8 @@ impl ProcessInfo {
     /// Fails if the process has no such listener, or its configuration cannot be read.
     pub fn listener(&self, name: &str) -> anyhow::Result<Listener> {
         // Tenants have no certificates: the listeners that serve them never use mutual TLS.
-        let is_public = matches!((self.role, name), (Role::Router, "s3" | "console") | (Role::Cell, "endpoint"));
+        let is_public =
+            matches!((self.role, name), (ProcessRole::Router, "s3" | "console") | (ProcessRole::Cell, "endpoint"));
         let tls = if is_public { None } else { self.tls()? };
         Ok(Listener { address: self.address(name)?, tls })
     }
@@ -133,17 +134,21 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the command fails or its output cannot be parsed.
-    pub async fn list(&self) -> anyhow::Result<Vec<ProcessInfo>> {
-        let text = self.command(&["node", "list", "--json"]).await?;
+    pub async fn all_processes(&self) -> anyhow::Result<Vec<ProcessInfo>> {
+        let text = self.run_cli(&["node", "list", "--json"]).await?;
         serde_json::from_str(&text).with_context(|| format!("`bulkhead node list --json` answered {text:?}"))
     }
 
     /// Lists the nodes of a cell, or all processes of another role.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Cluster::list`].
-    pub async fn processes(&self, role: Role, cell: Option<&CellId>) -> anyhow::Result<Vec<ProcessInfo>> {
-        let mut processes = self.list().await?;
+    /// Fails in the same cases as [`Cluster::all_processes`].
+    pub async fn processes_with_role(
+        &self,
+        role: ProcessRole,
+        cell: Option<&CellId>,
+    ) -> anyhow::Result<Vec<ProcessInfo>> {
+        let mut processes = self.all_processes().await?;
         processes.retain(|process| process.role == role && (cell.is_none() || process.cell.as_ref() == cell));
         Ok(processes)
     }
@@ -153,7 +158,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the command fails.
     pub async fn kill(&self, names: &[&str]) -> anyhow::Result<()> {
-        self.command(&[&["node", "kill"], names].concat()).await.map(|_| ())
+        self.run_cli(&[&["node", "kill"], names].concat()).await.map(|_| ())
     }
 
     /// Stops a process after its requests in flight have finished. It stays stopped until it is started.
@@ -161,7 +166,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the command fails.
     pub async fn stop(&self, name: &str) -> anyhow::Result<()> {
-        self.command(&["node", "stop", name]).await.map(|_| ())
+        self.run_cli(&["node", "stop", name]).await.map(|_| ())
     }
 
     /// Starts a process that is not running.
@@ -177,7 +182,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the command fails.
     pub async fn start_all(&self, names: &[&str]) -> anyhow::Result<()> {
-        self.command(&[&["node", "start", "--wait=0"], names].concat()).await.map(|_| ())
+        self.run_cli(&[&["node", "start", "--wait=0"], names].concat()).await.map(|_| ())
     }
 
     /// Starts a process that aborts when it reaches the fail point `point` for the `count`th time.
@@ -194,7 +199,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the command fails or its output cannot be parsed.
     pub async fn cell_details(&self, cell: &CellId) -> anyhow::Result<CellDetails> {
-        let text = self.command(&["cell", "show", cell.as_str(), "--json"]).await?;
+        let text = self.run_cli(&["cell", "show", cell.as_str(), "--json"]).await?;
         serde_json::from_str(&text).context("`bulkhead cell show --json` printed something else")
     }
 
@@ -222,7 +227,7 @@ impl Cluster {
         let identity_args = ["--name", name, "--email", &email];
         let quota = ["--bytes", "none", "--objects", "none"];
         let text =
-            self.command(&[&["account", "create", "--json"][..], &identity_args[..], &quota[..]].concat()).await?;
+            self.run_cli(&[&["account", "create", "--json"][..], &identity_args[..], &quota[..]].concat()).await?;
         serde_json::from_str(&text).context("`bulkhead account create --json` printed something else")
     }
 
@@ -230,17 +235,19 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the command fails.
-    pub async fn limit_account(&self, account: AccountId, options: &[&str]) -> anyhow::Result<()> {
+    pub async fn set_account_limits(&self, account: AccountId, options: &[&str]) -> anyhow::Result<()> {
         let account = account.to_string();
-        self.command(&[&["account", "limits", &account], options].concat()).await.map(|_| ())
+        self.run_cli(&[&["account", "limits", &account], options].concat()).await.map(|_| ())
     }
 
     /// Returns the leader of `cell`, if a node reports that it is the leader.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Cluster::list`].
+    /// Fails in the same cases as [`Cluster::all_processes`].
     pub async fn leader(&self, cell: &CellId) -> anyhow::Result<Option<ProcessInfo>> {
-        for process in self.processes(Role::Cell, Some(cell)).await?.into_iter().filter(|process| process.alive) {
+        for process in
+            self.processes_with_role(ProcessRole::Cell, Some(cell)).await?.into_iter().filter(|process| process.alive)
+        {
             if reports_leadership(&process.listener("s3")?).await {
                 return Ok(Some(process));
             }
@@ -261,8 +268,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails with `message` and the names of the processes that are not ready after `timeout`.
-    pub async fn expect_ready(&self, timeout: Duration, message: &str) -> anyhow::Result<()> {
-        let unready = self.unready_after(timeout).await?;
+    pub async fn wait_until_ready(&self, timeout: Duration, message: &str) -> anyhow::Result<()> {
+        let unready = self.wait_and_list_unready(timeout).await?;
         anyhow::ensure!(unready.is_empty(), "{message}: {}", unready.join(", "));
         Ok(())
     }
@@ -270,12 +277,12 @@ impl Cluster {
     /// Waits at most `timeout` until every process is ready. Returns the names of those that are not.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Cluster::list`].
-    pub async fn unready_after(&self, timeout: Duration) -> anyhow::Result<Vec<String>> {
+    /// Fails in the same cases as [`Cluster::all_processes`].
+    pub async fn wait_and_list_unready(&self, timeout: Duration) -> anyhow::Result<Vec<String>> {
         let deadline = clock::now() + timeout;
         loop {
             let mut unready = Vec::new();
-            for process in self.list().await? {
+            for process in self.all_processes().await? {
                 let health_listener = ["admin", "api"].into_iter().find(|name| process.addresses.contains_key(*name));
                 let is_ready = match health_listener {
                     Some(name) if process.alive => {
@@ -300,7 +307,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the control plane does not respond.
-    pub async fn health(&self) -> anyhow::Result<Health> {
+    pub async fn health(&self) -> anyhow::Result<HealthReport> {
         let arguments = ["health", "--json"];
         let output = self.output_within(COMMAND_TIMEOUT, &arguments, &[]).await?;
         // The exit status is ignored, because it only reflects the severity of the findings.
@@ -312,7 +319,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the command fails. The error includes its standard error output.
-    pub async fn command(&self, arguments: &[&str]) -> anyhow::Result<String> {
+    pub async fn run_cli(&self, arguments: &[&str]) -> anyhow::Result<String> {
         self.command_within(COMMAND_TIMEOUT, arguments, &[]).await
     }
 
@@ -373,7 +380,7 @@ fn is_ok(response: &str) -> bool {
 #[derive(Debug, Clone)]
 pub struct Listener {
     pub address: SocketAddr,
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsClient>,
 }
 
 impl Listener {

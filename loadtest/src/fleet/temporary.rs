@@ -90,7 +90,7 @@ impl TemporaryFleet {
         let output =
             tokio::time::timeout(UP_TIMEOUT, up_command).await.context("`bulkhead dev up` took too long")??;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        anyhow::ensure!(output.status.success(), "`bulkhead dev up` failed: {}\n{}", stderr.trim(), fleet.logs());
+        anyhow::ensure!(output.status.success(), "`bulkhead dev up` failed: {}\n{}", stderr.trim(), fleet.log_tails());
         Ok(fleet)
     }
 
@@ -105,7 +105,7 @@ impl TemporaryFleet {
     }
 
     /// The last lines of each log, for failure reports.
-    pub fn logs(&self) -> String {
+    pub fn log_tails(&self) -> String {
         const LINES: usize = 15;
         let mut text = String::new();
         for file in log_files(self.data_dir(), 4) {

@@ -26,10 +26,10 @@ pub(super) const PLOT_STYLE: &str = "svg{width:100%;height:auto;display:block;fo
 pub struct Series<'a> {
     pub name: &'a str,
     /// CSS class that sets the colour: `a`, `b`, `c` or `d`.
-    pub class: &'a str,
+    pub css_class: &'a str,
     pub points: Vec<(f64, f64)>,
     /// Draws a dot at each point, for series with few points.
-    pub dots: bool,
+    pub has_dots: bool,
     /// Points farther apart than this are not connected, because nothing was measured in between.
     pub max_gap: f64,
 }
@@ -56,9 +56,9 @@ pub struct Plot<'a> {
     pub bands: Vec<Band>,
     pub markers: Vec<Marker>,
     /// A horizontal line with its label, such as an objective.
-    pub limit: Option<(f64, String)>,
+    pub limit_line: Option<(f64, String)>,
     /// Uses a logarithmic vertical axis.
-    pub logarithmic: bool,
+    pub is_logarithmic: bool,
 }
 
 struct Scale {
@@ -131,14 +131,14 @@ impl Plot<'_> {
         let points = || self.series.iter().flat_map(|series| series.points.iter());
         let min_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::INFINITY, f64::min);
         let max_of = |coordinate: fn(&(f64, f64)) -> f64| points().map(coordinate).fold(f64::NEG_INFINITY, f64::max);
-        let limit = self.limit.as_ref().map_or(f64::NEG_INFINITY, |(position, _)| *position);
+        let limit = self.limit_line.as_ref().map_or(f64::NEG_INFINITY, |(position, _)| *position);
         let (from, to) = self
             .bands
             .iter()
             .fold((min_of(|p| p.0), max_of(|p| p.0)), |(from, to), band| (from.min(band.from), to.max(band.to)));
 
         let top = max_of(|p| p.1).max(limit);
-        let y = if self.logarithmic {
+        let y = if self.is_logarithmic {
             let bottom = points().map(|p| p.1).filter(|y| *y > 0.0).fold(f64::INFINITY, f64::min);
             let bottom = if bottom.is_finite() { bottom } else { 1.0 };
             (10_f64.powf(bottom.log10().floor()), 10_f64.powf(top.max(bottom * 10.0).log10().ceil()))
@@ -147,7 +147,7 @@ impl Plot<'_> {
         };
 
         let x = if to > from { (from, to) } else { (from - 0.5, from + 0.5) };
-        Scale { x, y, height: self.height, logarithmic: self.logarithmic }
+        Scale { x, y, height: self.height, logarithmic: self.is_logarithmic }
     }
 
     fn draw_bands(&self, svg: &mut String, scale: &Scale) {
@@ -183,7 +183,7 @@ impl Plot<'_> {
     }
 
     fn draw_axes(&self, svg: &mut String, scale: &Scale) {
-        for value in ticks(scale.y, self.logarithmic) {
+        for value in ticks(scale.y, self.is_logarithmic) {
             let y = scale.y(value);
             append(
                 svg,
@@ -227,7 +227,7 @@ impl Plot<'_> {
     }
 
     fn draw_limit(&self, svg: &mut String, scale: &Scale) {
-        let Some((position, name)) = &self.limit else { return };
+        let Some((position, name)) = &self.limit_line else { return };
         let y = scale.y(*position);
         append(
             svg,
@@ -272,7 +272,7 @@ impl Plot<'_> {
                     "<line x1=\"{x:.1}\" x2=\"{:.1}\" y1=\"12\" y2=\"12\" class=\"line {}\"/><text x=\"{:.1}\" \
                      y=\"16\" class=\"legend\">{}</text>\n",
                     x + 18.0,
-                    series.class,
+                    series.css_class,
                     x + 23.0,
                     escape(series.name)
                 ),
@@ -291,12 +291,12 @@ fn draw_series(svg: &mut String, scale: &Scale, series: &Series<'_>) {
         append(&mut path, format_args!("{}{x:.1} {y:.1}", if is_connected { " L" } else { " M" }));
     }
 
-    append(svg, format_args!("<path d=\"{path}\" class=\"line {}\"/>\n", series.class));
-    if series.dots {
+    append(svg, format_args!("<path d=\"{path}\" class=\"line {}\"/>\n", series.css_class));
+    if series.has_dots {
         for (x, y) in &points {
             append(
                 svg,
-                format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.2\" class=\"dot {}\"/>\n", series.class),
+                format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.2\" class=\"dot {}\"/>\n", series.css_class),
             );
         }
     }
@@ -355,11 +355,11 @@ mod tests {
             title: "a < b",
             x_unit: "s",
             height: 200.0,
-            series: vec![Series { name: "x", class: "a", points, dots: true, max_gap: f64::INFINITY }],
+            series: vec![Series { name: "x", css_class: "a", points, has_dots: true, max_gap: f64::INFINITY }],
             bands: vec![Band { from: 0.0, to: 5.0, name: "hold".into() }],
             markers: vec![Marker { position: 2.0, label: "killed".into() }],
-            limit: Some((50.0, "objective".into())),
-            logarithmic: false,
+            limit_line: Some((50.0, "objective".into())),
+            is_logarithmic: false,
         }
     }
 
@@ -403,7 +403,7 @@ mod tests {
     fn long_series_is_downsampled() {
         let points = (0..PLOT_POINTS_MAX * 3).map(|x| (x as f64, 1.0)).collect();
         let mut long_plot = plot(points);
-        long_plot.series[0].dots = false;
+        long_plot.series[0].has_dots = false;
         assert!(long_plot.svg().matches(" L").count() <= PLOT_POINTS_MAX);
     }
 }

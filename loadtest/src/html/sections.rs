@@ -6,14 +6,14 @@ use super::{
     plot::{Band, Marker, Plot, Series, escape},
 };
 use crate::{
-    certify::{Event, PhaseTrace, Tick, Trace},
-    load::Report,
+    certify::{CertificationTrace, PhaseTrace, Tick, TraceEvent},
+    load::LoadReport,
 };
-use bulkhead_api::certificate::{Criterion, Machine, Statement, Threshold};
+use bulkhead_api::certificate::{CertificateStatement, Criterion, MachineInfo, Threshold};
 use bulkhead_model::{Timestamp, certification::Phase};
 
 /// The report of a certification.
-pub fn render_trace(trace: &Trace) -> String {
+pub fn render_trace(trace: &CertificationTrace) -> String {
     let statement = &trace.certificate.statement;
     let mut body = header_section(statement);
     body.push_str(&overview(&trace.phases));
@@ -30,7 +30,7 @@ pub fn render_trace(trace: &Trace) -> String {
 }
 
 /// The report of a `load` run.
-pub fn render_report(report: &Report) -> String {
+pub fn render_report(report: &LoadReport) -> String {
     let mut phase = PhaseTrace::new(Phase::Hold, 0);
     phase.add_report(report, 0, |_| true);
     let mut body = format!(
@@ -61,13 +61,13 @@ pub fn render_report(report: &Report) -> String {
     let head =
         ["phase", "group", "kind", "#done/s", "#refused", "#failed", "#p50 ms", "#p99", "#p99.9", "#p99.99", "#max"];
     body.push_str(&table(&head, &rows, |_| ""));
-    if let Some(reason) = report.client.bottleneck() {
+    if let Some(reason) = report.client_stats.bottleneck_reason() {
         body.push_str(&format!("<p><strong>Not a measure of the service:</strong> {}</p>\n", escape(&reason)));
     }
     page(&format!("Load: {}", report.workload), &body)
 }
 
-fn phase_bands(report: &Report) -> Vec<Band> {
+fn phase_bands(report: &LoadReport) -> Vec<Band> {
     let mut from = 0.0;
     let band = |phase: &crate::load::PhaseResult| {
         let to = from + phase.seconds;
@@ -78,7 +78,7 @@ fn phase_bands(report: &Report) -> Vec<Band> {
     report.phases.iter().map(band).collect()
 }
 
-fn header_section(statement: &Statement) -> String {
+fn header_section(statement: &CertificateStatement) -> String {
     let criteria_result = statement.check_criteria();
     let (class, label) = if criteria_result.is_ok() { ("good", "certified") } else { ("bad", "not certified") };
     let reason = criteria_result
@@ -86,7 +86,7 @@ fn header_section(statement: &Statement) -> String {
         .map(|rejection| format!("<p>{}.</p>", escape(&rejection.to_string())))
         .unwrap_or_default();
 
-    let Machine { cpus, cpu_model, memory_bytes, kernel, shared_with_load_test } = &statement.machine;
+    let MachineInfo { cpus, cpu_model, memory_bytes, kernel, shared_with_load_test } = &statement.machine;
     let shared = if *shared_with_load_test { "; shared with the load test" } else { "" };
     let machine = format!("{cpus} × {cpu_model}, {} GiB, Linux {kernel}{shared}", memory_bytes >> 30);
     let details = [
@@ -108,7 +108,7 @@ fn header_section(statement: &Statement) -> String {
 
 fn format_timestamp(timestamp: Timestamp) -> String {
     let format = time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
-    let datetime = time::OffsetDateTime::from_unix_timestamp(i64::try_from(timestamp.seconds()).unwrap_or(0));
+    let datetime = time::OffsetDateTime::from_unix_timestamp(i64::try_from(timestamp.unix_seconds()).unwrap_or(0));
     datetime.ok().and_then(|datetime| datetime.format(format).ok()).unwrap_or_else(|| timestamp.0.to_string())
 }
 
@@ -170,17 +170,17 @@ fn highlight(phase: &PhaseTrace) -> String {
         Phase::Verify => {
             let keys = format!("{} keys, {} wrong", stat("keys"), stat("keys_wrong"));
             let Some(rate) = phase.stats.get("coded_read_bytes_per_second") else { return keys };
-            format!("{keys}; coded data read at {}/s with an AZ down", bulkhead_model::text::bytes(*rate))
+            format!("{keys}; coded data read at {}/s with an AZ down", bulkhead_model::text::format_bytes(*rate))
         }
         Phase::Overload => format!("{} answers/s", stat("answered_per_second")),
         Phase::SlowDisk => match phase.stats.get("disk_loss_repair_bytes_per_second") {
-            Some(rate) => format!("lost disk repaired at {}/s", bulkhead_model::text::bytes(*rate)),
+            Some(rate) => format!("lost disk repaired at {}/s", bulkhead_model::text::format_bytes(*rate)),
             None => String::new(),
         },
     }
 }
 
-fn criteria_section(statement: &Statement) -> String {
+fn criteria_section(statement: &CertificateStatement) -> String {
     let rows: Vec<Vec<String>> = statement.criteria.iter().map(criterion_row).collect();
     let table = table(&["phase", "what", "#found", "#must be", ""], &rows, |row| {
         if row.last().is_some_and(|verdict| verdict == "not met") { "bad" } else { "" }
@@ -237,7 +237,7 @@ fn timeline(phases: &[PhaseTrace]) -> String {
         name: phase.phase.name().replace('_', " "),
     });
 
-    let events: Vec<&Event> = phases.iter().flat_map(|phase| &phase.events).collect();
+    let events: Vec<&TraceEvent> = phases.iter().flat_map(|phase| &phase.events).collect();
     let markers =
         events.iter().map(|event| Marker { position: event.at_ms as f64 / 1_000.0, label: event.description.clone() });
     let phase_refs: Vec<&PhaseTrace> = phases.iter().collect();
@@ -265,7 +265,7 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
     let latency_markers: Vec<Marker> =
         markers.iter().map(|marker| Marker { position: marker.position, label: marker.label.clone() }).collect();
     let max_gap = max_gap(phases);
-    let series = |name, class, points| Series { name, class, points, dots: false, max_gap };
+    let series = |name, class, points| Series { name, css_class: class, points, has_dots: false, max_gap };
 
     let mut rates = vec![
         series("done", "a", line(|tick| tick.done_per_second)),
@@ -281,8 +281,8 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
         series: rates,
         bands: clone_bands(&bands),
         markers,
-        limit: None,
-        logarithmic: false,
+        limit_line: None,
+        is_logarithmic: false,
     };
 
     let latency = Plot {
@@ -292,8 +292,8 @@ fn plots(phases: &[&PhaseTrace], bands: Vec<Band>, markers: Vec<Marker>) -> Stri
         series: vec![series("p50", "a", line(|tick| tick.p50_ms)), series("p99", "c", line(|tick| tick.p99_ms))],
         bands,
         markers: latency_markers,
-        limit: None,
-        logarithmic: true,
+        limit_line: None,
+        is_logarithmic: true,
     };
 
     format!("<figure>{}</figure>\n<figure>{}</figure>\n", throughput.svg(), latency.svg())
@@ -315,13 +315,14 @@ fn knee_section(phases: &[PhaseTrace]) -> String {
     let Some(ramp) = phases.iter().find(|phase| phase.phase == Phase::Ramp && !phase.steps.is_empty()) else {
         return String::new();
     };
-    let points = |field: fn(&crate::certify::Step) -> f64| -> Vec<(f64, f64)> {
+    let points = |field: fn(&crate::certify::RampStep) -> f64| -> Vec<(f64, f64)> {
         ramp.steps.iter().map(|step| (step.offered_per_second, field(step))).collect()
     };
     let done = points(|step| step.done_per_second);
     let p99 = points(|step| step.p99_ms);
     let offered = points(|step| step.offered_per_second);
-    let series = |name, class, points, dots| Series { name, class, points, dots, max_gap: f64::INFINITY };
+    let series =
+        |name, class, points, dots| Series { name, css_class: class, points, has_dots: dots, max_gap: f64::INFINITY };
     let sustained_rates: Vec<f64> =
         ramp.steps.iter().filter(|step| step.kept_up).map(|step| step.offered_per_second).collect();
     let knee = sustained_rates
@@ -336,8 +337,8 @@ fn knee_section(phases: &[PhaseTrace]) -> String {
         series,
         bands: Vec::new(),
         markers: markers.into_iter().collect(),
-        limit: None,
-        logarithmic,
+        limit_line: None,
+        is_logarithmic: logarithmic,
     };
 
     let rates = plot(
@@ -369,7 +370,7 @@ fn phase_section(trace: &PhaseTrace) -> String {
             "<p class=\"soft\">The load test used {:.0}% of the machine's CPU and was {:.1} ms late at the 99th \
              percentile.</p>",
             client.cpu_share * 100.0,
-            client.late_p99_ms
+            client.scheduling_delay_p99_ms
         )
     });
 

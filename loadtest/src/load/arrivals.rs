@@ -7,7 +7,7 @@ use std::time::Duration;
 /// How requests are spread over time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Arrivals {
+pub enum ArrivalPattern {
     /// Independent of each other, like the requests of many users.
     #[default]
     Poisson,
@@ -15,7 +15,7 @@ pub enum Arrivals {
     Constant,
 }
 
-impl Arrivals {
+impl ArrivalPattern {
     /// The time from one request to the next, at `rate` requests per second. `rate` must be above zero.
     pub fn gap(self, rate: f64, rng: &mut impl Rng) -> Duration {
         let mean = 1.0 / rate;
@@ -33,14 +33,14 @@ mod tests {
     use super::*;
     use rand::{SeedableRng as _, rngs::StdRng};
 
-    fn gaps(arrivals: Arrivals, rate: f64) -> Vec<f64> {
+    fn gaps(arrivals: ArrivalPattern, rate: f64) -> Vec<f64> {
         let mut rng = StdRng::seed_from_u64(1);
         (0..20_000).map(|_| arrivals.gap(rate, &mut rng).as_secs_f64()).collect()
     }
 
     #[test]
     fn arrivals_match_rate_and_poisson_gaps_are_exponential() {
-        for (arrivals, deviation) in [(Arrivals::Poisson, 1.0), (Arrivals::Constant, 0.0)] {
+        for (arrivals, deviation) in [(ArrivalPattern::Poisson, 1.0), (ArrivalPattern::Constant, 0.0)] {
             let gaps = gaps(arrivals, 250.0);
             let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
             let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;

@@ -3,16 +3,19 @@
 
 use super::{
     engine::Tenant,
-    keys::{KeyStatus, Keys, PendingWrite, ReadSnapshot, WriteOutcome},
+    keys::{KeyStatus, KeyTracker, PendingWrite, ReadSnapshot, WriteOutcome},
     recorder::{Recorder, RequestResult},
-    scheduler::Queue,
-    workload::{Kind, Popularity},
+    scheduler::RequestQueue,
+    workload::{KeyPopularity, RequestKind},
 };
 use crate::{
-    client::{Condition, Download, ListQuery, Outcome, PayloadHash, Put, Rejection, ResponseError, Session, Target},
+    client::{
+        GetResponse, ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, S3Target, Session,
+        WriteCondition,
+    },
     clock,
     limits::MULTIPART_PART_BYTES,
-    workload::Content,
+    workload::ObjectContent,
 };
 use rand::{SeedableRng as _, rngs::StdRng};
 use rand_distr::{Distribution as _, Zipf};
@@ -30,16 +33,16 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(tenant: Arc<Tenant>, target: Arc<Target>, recorder: Arc<Recorder>) -> Self {
-        Self { session: Session::new(target, PayloadHash::Unsigned), tenant, recorder }
+    pub fn new(tenant: Arc<Tenant>, target: Arc<S3Target>, recorder: Arc<Recorder>) -> Self {
+        Self { session: Session::new(target, PayloadSigning::Unsigned), tenant, recorder }
     }
 
     /// Starts a task that serves requests from the queue until the run is over.
-    pub fn spawn(self, queue: Arc<Queue>, tasks: &mut JoinSet<()>) {
+    pub fn spawn(self, queue: Arc<RequestQueue>, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.run(queue));
     }
 
-    async fn run(mut self, queue: Arc<Queue>) {
+    async fn run(mut self, queue: Arc<RequestQueue>) {
         while let Some(request) = queue.next().await {
             let result = self.serve(request.kind, request.random_bits).await;
             self.recorder.record(
@@ -51,26 +54,26 @@ impl Client {
         }
     }
 
-    async fn serve(&mut self, kind: Kind, random_bits: u64) -> RequestResult {
+    async fn serve(&mut self, kind: RequestKind, random_bits: u64) -> RequestResult {
         let key = self.pick_key(random_bits);
         match kind {
-            Kind::Put => self.put(key, Condition::Always).await,
-            Kind::PutIfAbsent => self.put(key, Condition::Absent).await,
-            Kind::Get => self.get(key).await,
-            Kind::GetRange => self.get_range(key, random_bits).await,
-            Kind::Head => self.head(key).await,
-            Kind::Delete => self.delete(key).await,
-            Kind::List => self.list(key, None).await,
-            Kind::ListPrefixes => self.list(key, Some("/")).await,
-            Kind::Multipart => self.multipart(key).await,
+            RequestKind::Put => self.put(key, WriteCondition::Always).await,
+            RequestKind::PutIfAbsent => self.put(key, WriteCondition::Absent).await,
+            RequestKind::Get => self.get(key).await,
+            RequestKind::GetRange => self.get_range(key, random_bits).await,
+            RequestKind::Head => self.head(key).await,
+            RequestKind::Delete => self.delete(key).await,
+            RequestKind::List => self.list(key, None).await,
+            RequestKind::ListPrefixes => self.list(key, Some("/")).await,
+            RequestKind::Multipart => self.multipart(key).await,
         }
     }
 
     fn pick_key(&self, random_bits: u64) -> u32 {
         let count = self.tenant.keys.count();
         match self.tenant.group.popularity {
-            Popularity::Uniform => (random_bits % u64::from(count)) as u32,
-            Popularity::Zipf(exponent) => {
+            KeyPopularity::Uniform => (random_bits % u64::from(count)) as u32,
+            KeyPopularity::Zipf(exponent) => {
                 let zipf = Zipf::new(f64::from(count), exponent).expect("keys and exponent were checked");
                 // Ranks begin at 1. The multiplication spreads the most popular keys over the key space.
                 let rank = zipf.sample(&mut StdRng::seed_from_u64(random_bits)) as u64;
@@ -79,18 +82,18 @@ impl Client {
         }
     }
 
-    fn content(&self, name: &str, version: u64) -> Content {
-        self.tenant.group.sizes.content(name, version)
+    fn content(&self, name: &str, version: u64) -> ObjectContent {
+        self.tenant.group.sizes.content_for(name, version)
     }
 
-    async fn put(&mut self, preferred_key: u32, condition: Condition) -> RequestResult {
+    async fn put(&mut self, preferred_key: u32, condition: WriteCondition) -> RequestResult {
         let Some(PendingWrite { key, version, previous }) = self.tenant.keys.begin_write(preferred_key) else {
             return RequestResult::NoKey;
         };
-        let name = Keys::name(key);
+        let name = KeyTracker::name(key);
         let content = self.content(&name, version);
-        let requires_absent = condition == Condition::Absent;
-        let put = Put { bucket: &self.tenant.bucket, key: &name, version, content, condition };
+        let requires_absent = condition == WriteCondition::Absent;
+        let put = PutRequest { bucket: &self.tenant.bucket, key: &name, version, content, condition };
         let outcome = self.session.put(&put).await;
         let new_status = KeyStatus::Version(version);
 
@@ -116,16 +119,16 @@ impl Client {
         let Some(PendingWrite { key, .. }) = self.tenant.keys.begin_write(preferred_key) else {
             return RequestResult::NoKey;
         };
-        let outcome = self.session.delete(&self.tenant.bucket, &Keys::name(key)).await;
+        let outcome = self.session.delete(&self.tenant.bucket, &KeyTracker::name(key)).await;
         self.finish_write(key, KeyStatus::Absent, outcome.map(|()| 0))
     }
 
     /// Uploads a multipart object. It uses a separate key prefix, because its size differs from the size that readers
     /// expect for ordinary keys.
     async fn multipart(&mut self, key: u32) -> RequestResult {
-        let name = format!("multipart/{}", Keys::name(key));
+        let name = format!("multipart/{}", KeyTracker::name(key));
         let bucket = self.tenant.bucket.clone();
-        let content = Content::new(&name, 1, PARTS * MULTIPART_PART_BYTES);
+        let content = ObjectContent::new(&name, 1, PARTS * MULTIPART_PART_BYTES);
         let upload = match self.session.create_upload(&bucket, &name, 1).await {
             Outcome::Ok(upload) => upload,
             other => return classify(other.map(|_| 0)),
@@ -140,7 +143,7 @@ impl Client {
             }
         }
 
-        let outcome = self.session.complete_upload(&upload, &parts, &Condition::Always).await;
+        let outcome = self.session.complete_upload(&upload, &parts, &WriteCondition::Always).await;
         classify(outcome.map(|_| content.len()))
     }
 
@@ -156,7 +159,7 @@ impl Client {
     }
 
     async fn get(&mut self, key: u32) -> RequestResult {
-        let name = Keys::name(key);
+        let name = KeyTracker::name(key);
         let snapshot = self.tenant.keys.begin_read(key);
         match self.session.get(&self.tenant.bucket, &name).await {
             Outcome::Ok(download) => {
@@ -181,7 +184,7 @@ impl Client {
     }
 
     async fn get_range(&mut self, key: u32, random_bits: u64) -> RequestResult {
-        let name = Keys::name(key);
+        let name = KeyTracker::name(key);
         let snapshot = self.tenant.keys.begin_read(key);
         let Some(version) = snapshot.version() else { return self.get(key).await };
         let length = self.content(&name, version).len();
@@ -208,10 +211,10 @@ impl Client {
     }
 
     async fn head(&mut self, key: u32) -> RequestResult {
-        let name = Keys::name(key);
+        let name = KeyTracker::name(key);
         let snapshot = self.tenant.keys.begin_read(key);
         match self.session.head(&self.tenant.bucket, &name).await {
-            Outcome::Ok(Download { version, length, .. }) => {
+            Outcome::Ok(GetResponse { version, length, .. }) => {
                 let version = version.unwrap_or(0);
                 if length != self.content(&name, version).len() {
                     return RequestResult::WrongResponse(format!(
@@ -225,7 +228,7 @@ impl Client {
     }
 
     /// Evaluates a read that did not return an object.
-    fn handle_no_object(&self, key: u32, snapshot: &ReadSnapshot, outcome: Outcome<Download>) -> RequestResult {
+    fn handle_no_object(&self, key: u32, snapshot: &ReadSnapshot, outcome: Outcome<GetResponse>) -> RequestResult {
         match outcome {
             Outcome::Rejected(Rejection { status: 404, .. }) => self.check_read(key, snapshot, KeyStatus::Absent, 0),
             other => classify(other.map(|_| 0)),

@@ -3,13 +3,13 @@
 use super::{
     client::Client,
     fill,
-    keys::Keys,
+    keys::KeyTracker,
     recorder::{Recorder, RequestResult},
-    results::{ClientStats, PhaseResult, Report, TickResult},
-    scheduler::{Queue, ScheduleStats, Scheduler},
-    workload::{Group, Workload},
+    results::{ClientStats, LoadReport, PhaseResult, TickResult},
+    scheduler::{RequestQueue, ScheduleStats, Scheduler},
+    workload::{AccountGroup, Workload},
 };
-use crate::{client::Target, clock, limits::REQUEST_TIMEOUT, machine};
+use crate::{client::S3Target, clock, limits::REQUEST_TIMEOUT, machine};
 use anyhow::Context as _;
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use tokio::{task::JoinSet, time::timeout};
 
 /// A part of a run with a constant rate.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Phase {
+pub struct LoadPhase {
     pub name: String,
     pub duration: Duration,
     /// Factor for the workload's rate. Zero sends nothing.
@@ -34,7 +34,7 @@ pub struct Phase {
     pub only_group: Option<String>,
 }
 
-impl Phase {
+impl LoadPhase {
     /// A phase in which all groups send requests.
     pub fn new(name: impl Into<String>, duration: Duration, scale: f64) -> Self {
         Self { name: name.into(), duration, scale, only_group: None }
@@ -56,28 +56,28 @@ impl Phase {
 
 /// An account that sends requests: endpoint, credentials and bucket.
 #[derive(Debug, Clone)]
-pub struct Account {
-    pub target: Arc<Target>,
+pub struct LoadAccount {
+    pub target: Arc<S3Target>,
     /// Must exist, and must not be used by anything else.
     pub bucket: String,
 }
 
 /// An account with its group and the state of its keys.
 pub(super) struct Tenant {
-    pub group: Arc<Group>,
+    pub group: Arc<AccountGroup>,
     group_index: usize,
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     pub bucket: String,
-    pub keys: Keys,
+    pub keys: KeyTracker,
 }
 
 /// A workload and its accounts. The state of the keys is kept from one run to the next.
-pub struct Engine {
+pub struct LoadEngine {
     workload: Workload,
     seed: u64,
     tenants: Vec<Arc<Tenant>>,
     tick: Duration,
-    /// Connections for each source address, if [`Engine::with_source_addresses`] was called.
+    /// Connections for each source address, if [`LoadEngine::with_source_addresses`] was called.
     connections_per_source: Option<u32>,
 }
 
@@ -90,14 +90,14 @@ impl Drop for StopOnDrop {
     }
 }
 
-impl Engine {
+impl LoadEngine {
     /// Writes all keys of the accounts. `accounts` must be in the order of the groups, with as many for each group as
     /// it declares.
     ///
     /// # Errors
     /// Fails if the number of accounts is wrong, or a key cannot be written.
-    pub async fn prepare(workload: Workload, accounts: Vec<Account>, seed: u64) -> anyhow::Result<Self> {
-        let groups: Vec<Arc<Group>> = workload.groups.iter().cloned().map(Arc::new).collect();
+    pub async fn prepare(workload: Workload, accounts: Vec<LoadAccount>, seed: u64) -> anyhow::Result<Self> {
+        let groups: Vec<Arc<AccountGroup>> = workload.groups.iter().cloned().map(Arc::new).collect();
         let group_per_account =
             groups.iter().enumerate().flat_map(|(number, group)| (0..group.accounts).map(move |_| (number, group)));
         let expected_accounts: usize = groups.iter().map(|group| group.accounts as usize).sum();
@@ -109,13 +109,13 @@ impl Engine {
 
         let tenants: Vec<Arc<Tenant>> = group_per_account
             .zip(accounts)
-            .map(|((number, group), Account { target, bucket })| {
+            .map(|((number, group), LoadAccount { target, bucket })| {
                 Arc::new(Tenant {
                     group: group.clone(),
                     group_index: number,
                     target,
                     bucket,
-                    keys: Keys::new(group.keys),
+                    keys: KeyTracker::new(group.keys),
                 })
             })
             .collect();
@@ -133,7 +133,7 @@ impl Engine {
     }
 
     /// The target of connection `number`, with its source address.
-    fn target(&self, tenant: &Tenant, number: u32) -> Arc<Target> {
+    fn target(&self, tenant: &Tenant, number: u32) -> Arc<S3Target> {
         match self.connections_per_source {
             Some(connections_per_source) => {
                 Arc::new(tenant.target.with_source(source_address(number / connections_per_source.max(1))))
@@ -167,7 +167,7 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if a client panics.
-    pub async fn run(&self, phases: &[Phase], on_tick: impl FnMut(&Progress<'_>)) -> anyhow::Result<Report> {
+    pub async fn run(&self, phases: &[LoadPhase], on_tick: impl FnMut(&Progress<'_>)) -> anyhow::Result<LoadReport> {
         self.run_with_connections(0, phases, on_tick).await
     }
 
@@ -179,11 +179,11 @@ impl Engine {
     pub async fn run_with_connections(
         &self,
         connections: u16,
-        phases: &[Phase],
+        phases: &[LoadPhase],
         mut on_tick: impl FnMut(&Progress<'_>),
-    ) -> anyhow::Result<Report> {
+    ) -> anyhow::Result<LoadReport> {
         let recorders: Vec<Arc<Recorder>> = self.workload.groups.iter().map(|_| Arc::default()).collect();
-        let queues: Vec<Arc<Queue>> = self.tenants.iter().map(|_| Arc::new(Queue::new())).collect();
+        let queues: Vec<Arc<RequestQueue>> = self.tenants.iter().map(|_| Arc::new(RequestQueue::new())).collect();
         let mut clients = JoinSet::new();
         let mut connection_numbers = 0_u32..;
         for (tenant, queue) in self.tenants.iter().zip(&queues) {
@@ -214,7 +214,7 @@ impl Engine {
 
         let elapsed = started_at.elapsed();
         let cpu_share = (process_cpu_millis() - cpu_millis_before) as f64
-            / (elapsed.as_secs_f64() * 1_000.0 * machine::cores() as f64);
+            / (elapsed.as_secs_f64() * 1_000.0 * machine::core_count() as f64);
 
         // Requests that still wait for a connection after `REQUEST_TIMEOUT` are dropped as unsent. Those in flight end
         // by their own timeouts.
@@ -246,8 +246,8 @@ impl Engine {
 
     fn spawn_scheduler(
         &self,
-        phases: &[Phase],
-        queues: &[Arc<Queue>],
+        phases: &[LoadPhase],
+        queues: &[Arc<RequestQueue>],
         started_at: Instant,
         stop: &StopOnDrop,
     ) -> tokio::task::JoinHandle<ScheduleStats> {
@@ -265,11 +265,11 @@ impl Engine {
 
     fn report(
         &self,
-        phases: &[Phase],
+        phases: &[LoadPhase],
         recorders: &[Arc<Recorder>],
         schedule_stats: &ScheduleStats,
         cpu_share: f64,
-    ) -> Report {
+    ) -> LoadReport {
         let group_names = self.workload.groups.iter().map(|group| group.name.clone());
         let results: Vec<PhaseResult> = phases
             .iter()
@@ -290,17 +290,17 @@ impl Engine {
             .collect();
 
         let without_key: u64 =
-            results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.without_key).sum();
+            results.iter().flat_map(|phase| phase.groups.values()).map(|group| group.total.skipped_without_key).sum();
         let offered: u64 = schedule_stats.offered.iter().flatten().sum();
-        Report {
+        LoadReport {
             workload: self.workload.name.clone(),
             seed: self.seed,
             phases: results,
             tick_seconds: self.tick.as_secs_f64(),
             ticks: tick_results(recorders, &(..)),
-            client: ClientStats {
+            client_stats: ClientStats {
                 cpu_share,
-                late_p99_ms: schedule_stats.lateness.quantile_ms(0.99),
+                scheduling_delay_p99_ms: schedule_stats.lateness.quantile_ms(0.99),
                 late_max_ms: schedule_stats.lateness.max_ms(),
                 waited_share: schedule_stats.waited_requests as f64 / offered.max(1) as f64,
                 without_key_share: without_key as f64 / offered.max(1) as f64,
@@ -312,11 +312,11 @@ impl Engine {
 }
 
 /// The phases of a run that was stopped after `elapsed`, with their actual durations.
-fn truncate_phases(phases: &[Phase], mut elapsed: Duration) -> Vec<Phase> {
+fn truncate_phases(phases: &[LoadPhase], mut elapsed: Duration) -> Vec<LoadPhase> {
     let started_phases = phases.iter().map_while(|phase| {
         let duration = Some(elapsed).filter(|remaining| !remaining.is_zero())?.min(phase.duration);
         elapsed -= duration;
-        Some(Phase { duration, ..phase.clone() })
+        Some(LoadPhase { duration, ..phase.clone() })
     });
     started_phases.collect()
 }
@@ -329,7 +329,7 @@ fn source_address(number: u32) -> IpAddr {
 }
 
 fn process_cpu_millis() -> u64 {
-    machine::process(std::process::id()).map_or(0, |process| process.cpu_millis)
+    machine::process_stats(std::process::id()).map_or(0, |process| process.cpu_millis)
 }
 
 async fn join_clients(clients: &mut JoinSet<()>) -> anyhow::Result<()> {
@@ -355,7 +355,7 @@ fn tick_results(recorders: &[Arc<Recorder>], range: &impl RangeBounds<u32>) -> V
 
 /// The progress of a run.
 pub struct Progress<'a> {
-    phases: &'a [Phase],
+    phases: &'a [LoadPhase],
     recorders: &'a [Arc<Recorder>],
     pub elapsed: Duration,
     tick: Duration,

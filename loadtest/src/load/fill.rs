@@ -2,10 +2,10 @@
 
 use super::{
     engine::Tenant,
-    keys::{KeyStatus, Keys, PendingWrite, WriteOutcome},
+    keys::{KeyStatus, KeyTracker, PendingWrite, WriteOutcome},
 };
 use crate::{
-    client::{PayloadHash, Session},
+    client::{PayloadSigning, Session},
     driver::join_tasks,
     limits::FILL_CONNECTIONS,
 };
@@ -23,7 +23,7 @@ pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
         let tenant = tenant.clone();
         let next_key = next_key.clone();
         writers.spawn(async move {
-            let mut session = Session::new(tenant.target.clone(), PayloadHash::Unsigned);
+            let mut session = Session::new(tenant.target.clone(), PayloadSigning::Unsigned);
             loop {
                 let key = next_key.fetch_add(1, Ordering::Relaxed);
                 if key >= tenant.keys.count() {
@@ -40,9 +40,9 @@ pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
 async fn write(tenant: &Tenant, session: &mut Session, preferred_key: u32) -> anyhow::Result<()> {
     let PendingWrite { key, version, .. } =
         tenant.keys.begin_write(preferred_key).ok_or_else(|| anyhow::anyhow!("a key has two writers"))?;
-    let name = Keys::name(key);
-    let content = tenant.group.sizes.content(&name, version);
-    session.ensure_object(&tenant.bucket, &name, version, content).await.required(&format!("filling {name}"))?;
+    let name = KeyTracker::name(key);
+    let content = tenant.group.sizes.content_for(&name, version);
+    session.ensure_object(&tenant.bucket, &name, version, content).await.require_ok(&format!("filling {name}"))?;
     tenant.keys.end_write(key, WriteOutcome::Applied(KeyStatus::Version(version)));
     Ok(())
 }

@@ -72,11 +72,11 @@ impl ReadSnapshot {
 
 /// The keys of one account.
 #[derive(Debug)]
-pub struct Keys {
+pub struct KeyTracker {
     states: Vec<Mutex<KeyState>>,
 }
 
-impl Keys {
+impl KeyTracker {
     pub fn new(count: u32) -> Self {
         let absent = || {
             let unknown_writes = Vec::new();
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn read_without_concurrent_write_must_see_last_write() {
-        let keys = Keys::new(2);
+        let keys = KeyTracker::new(2);
         let PendingWrite { key, version, previous } = keys.begin_write(0).expect("the key has no write in progress");
         assert_eq!(previous, Some(KeyStatus::Absent));
 
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn key_has_one_writer_and_unknown_write_allows_either_version() {
-        let keys = Keys::new(2);
+        let keys = KeyTracker::new(2);
         let start_write = |preferred_key| {
             keys.begin_write(preferred_key).map(|pending_write| (pending_write.key, pending_write.version))
         };

@@ -20,10 +20,10 @@ mod sizes;
 mod verify;
 mod workload;
 
-pub use arrivals::Arrivals;
-pub use engine::{Account, Engine, Phase};
+pub use arrivals::ArrivalPattern;
+pub use engine::{LoadAccount, LoadEngine, LoadPhase};
 pub use progress::{ProgressDisplay, ProgressMode};
-pub use results::{ClientStats, GroupResult, KindResult, PhaseResult, Quantiles, Report, TickResult};
-pub use sizes::{Size, Sizes};
+pub use results::{ClientStats, GroupResult, LatencyQuantiles, LoadReport, PhaseResult, RequestStats, TickResult};
+pub use sizes::{ByteSize, SizeDistribution};
 pub use verify::VerifyReport;
-pub use workload::{Group, Kind, Operation, Popularity, Workload, WorkloadError};
+pub use workload::{AccountGroup, KeyPopularity, RequestKind, WeightedOperation, Workload, WorkloadError};

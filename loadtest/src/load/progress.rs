@@ -72,7 +72,7 @@ impl ProgressDisplay {
 
     /// Prints the stats of the last complete tick (sampling interval), unless the style or the time since the last line
     /// suppresses it.
-    pub fn tick(&mut self, progress: &Progress<'_>) {
+    pub fn print_tick(&mut self, progress: &Progress<'_>) {
         let elapsed_seconds = progress.elapsed.as_secs_f64();
         // `elapsed_seconds < last_shown_at` means that a new run has started.
         let is_due = match self.style {
@@ -90,7 +90,7 @@ impl ProgressDisplay {
             Style::Json => json(&ProgressLine {
                 at_seconds: elapsed_seconds,
                 phase,
-                done: last_tick.done,
+                done: last_tick.succeeded,
                 shed: last_tick.shed,
                 failed: last_tick.failed,
                 p50_ms: last_tick.p50_ms,
@@ -102,7 +102,7 @@ impl ProgressDisplay {
                 format!(
                     "{elapsed_seconds:>6.1} s  {phase:<16} {:>8.0}/s done {:>6.0} shed {:>6.0} failed   p50 {:>8.2} \
                      ms  p99 {:>8.2} ms   {:.0} s left",
-                    rate(last_tick.done),
+                    rate(last_tick.succeeded),
                     rate(last_tick.shed),
                     rate(last_tick.failed),
                     last_tick.p50_ms,

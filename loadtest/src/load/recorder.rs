@@ -2,10 +2,10 @@
 //! requests are also counted by the second in which they completed.
 
 use super::{
-    results::{GroupResult, KindResult, Quantiles, TickResult},
-    workload::Kind,
+    results::{GroupResult, LatencyQuantiles, RequestStats, TickResult},
+    workload::RequestKind,
 };
-use crate::{latency::Latencies, limits::VIOLATIONS_MAX};
+use crate::{latency::LatencyHistogram, limits::VIOLATIONS_MAX};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::RangeBounds, time::Duration};
 
@@ -51,7 +51,7 @@ impl DueTime {
 
 struct Tally {
     bytes: u64,
-    latency: Latencies,
+    latency: LatencyHistogram,
     shed: u64,
     unsent: u64,
     without_key: u64,
@@ -63,12 +63,12 @@ struct TickCounts {
     bytes: u64,
     shed: u64,
     failed: u64,
-    latency: Latencies,
+    latency: LatencyHistogram,
 }
 
 #[derive(Default)]
 struct Counts {
-    kinds: BTreeMap<(usize, Kind), Tally>,
+    kinds: BTreeMap<(usize, RequestKind), Tally>,
     ticks: BTreeMap<u32, TickCounts>,
     /// The number of successful requests by the tick in which they completed.
     completed: BTreeMap<u32, u64>,
@@ -83,12 +83,12 @@ pub struct Recorder {
 
 impl Recorder {
     /// Counts one request. `elapsed` is measured from the time when it was due.
-    pub fn record(&self, due_time: DueTime, kind: Kind, outcome: RequestResult, elapsed: Duration) {
+    pub fn record(&self, due_time: DueTime, kind: RequestKind, outcome: RequestResult, elapsed: Duration) {
         let mut counts = self.counts.lock();
         let Counts { kinds, ticks, completed } = &mut *counts;
         let tally = kinds.entry((due_time.phase, kind)).or_insert_with(|| Tally {
             bytes: 0,
-            latency: Latencies::default(),
+            latency: LatencyHistogram::default(),
             shed: 0,
             unsent: 0,
             without_key: 0,
@@ -100,7 +100,7 @@ impl Recorder {
             bytes: 0,
             shed: 0,
             failed: 0,
-            latency: Latencies::coarse(),
+            latency: LatencyHistogram::coarse(),
         });
 
         match outcome {
@@ -144,28 +144,28 @@ impl Recorder {
     /// Returns the results of a phase that ran for `duration`.
     pub fn phase(&self, phase: usize, duration: Duration, offered: u64) -> GroupResult {
         let counts = self.counts.lock();
-        let mut total_latency = Latencies::default();
+        let mut total_latency = LatencyHistogram::default();
         let mut kinds = BTreeMap::new();
         for ((_, kind), tally) in counts.kinds.iter().filter(|((phase_index, _), _)| *phase_index == phase) {
-            total_latency.add(&tally.latency);
+            total_latency.merge(&tally.latency);
             kinds.insert(*kind, kind_result(tally, &tally.latency, duration));
         }
 
-        let sum = |selector: fn(&KindResult) -> u64| kinds.values().map(selector).sum::<u64>();
+        let sum = |selector: fn(&RequestStats) -> u64| kinds.values().map(selector).sum::<u64>();
         let mut failures = BTreeMap::new();
         for (message, count) in kinds.values().flat_map(|kind| &kind.failures) {
             *failures.entry(message.clone()).or_default() += count;
         }
 
-        let total = KindResult {
-            done: sum(|kind| kind.done),
+        let total = RequestStats {
+            succeeded: sum(|kind| kind.succeeded),
             per_second: kinds.values().map(|kind| kind.per_second).sum(),
             bytes: sum(|kind| kind.bytes),
             shed: sum(|kind| kind.shed),
             unsent: sum(|kind| kind.unsent),
-            without_key: sum(|kind| kind.without_key),
+            skipped_without_key: sum(|kind| kind.skipped_without_key),
             failures,
-            latency: Quantiles::from_histogram(&total_latency),
+            latency: LatencyQuantiles::from_histogram(&total_latency),
         };
 
         GroupResult { offered, total, kinds }
@@ -177,7 +177,7 @@ impl Recorder {
         &self,
         range: &impl RangeBounds<u32>,
         rows: &mut BTreeMap<u32, TickResult>,
-        latencies: &mut BTreeMap<u32, Latencies>,
+        latencies: &mut BTreeMap<u32, LatencyHistogram>,
     ) {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         let counts = self.counts.lock();
@@ -188,28 +188,28 @@ impl Recorder {
                 ..Default::default()
             });
 
-            row.done += tick_counts.latency.count();
+            row.succeeded += tick_counts.latency.count();
             row.completed += counts.completed.get(tick_number).copied().unwrap_or_default();
             row.bytes += tick_counts.bytes;
             row.shed += tick_counts.shed;
             row.failed += tick_counts.failed;
 
-            let total_latency = latencies.entry(*tick_number).or_insert_with(Latencies::coarse);
-            total_latency.add(&tick_counts.latency);
+            let total_latency = latencies.entry(*tick_number).or_insert_with(LatencyHistogram::coarse);
+            total_latency.merge(&tick_counts.latency);
         }
     }
 }
 
-fn kind_result(tally: &Tally, latency: &Latencies, duration: Duration) -> KindResult {
-    KindResult {
-        done: latency.count(),
+fn kind_result(tally: &Tally, latency: &LatencyHistogram, duration: Duration) -> RequestStats {
+    RequestStats {
+        succeeded: latency.count(),
         per_second: latency.count() as f64 / duration.as_secs_f64().max(f64::MIN_POSITIVE),
         bytes: tally.bytes,
         shed: tally.shed,
         unsent: tally.unsent,
-        without_key: tally.without_key,
+        skipped_without_key: tally.without_key,
         failures: tally.failed.clone(),
-        latency: Quantiles::from_histogram(latency),
+        latency: LatencyQuantiles::from_histogram(latency),
     }
 }
 
@@ -222,27 +222,32 @@ mod tests {
         let recorder = Recorder::default();
         let due_time = DueTime { phase: 1, offset: Duration::from_millis(3_985), tick: Duration::from_secs(1) };
         let elapsed = Duration::from_millis(10);
-        recorder.record(due_time, Kind::Get, RequestResult::Success { bytes: 7 }, elapsed);
-        recorder.record(due_time, Kind::Put, RequestResult::Success { bytes: 1 }, elapsed * 3);
-        recorder.record(due_time, Kind::Put, RequestResult::Shed, elapsed);
-        recorder.record(due_time, Kind::Put, RequestResult::Failed("500 InternalError".into()), elapsed);
-        recorder.record(due_time, Kind::Put, RequestResult::Unsent, elapsed);
-        recorder.record(due_time, Kind::Put, RequestResult::NoKey, elapsed);
-        recorder.record(due_time, Kind::Get, RequestResult::WrongResponse("a/b: another version".into()), elapsed);
+        recorder.record(due_time, RequestKind::Get, RequestResult::Success { bytes: 7 }, elapsed);
+        recorder.record(due_time, RequestKind::Put, RequestResult::Success { bytes: 1 }, elapsed * 3);
+        recorder.record(due_time, RequestKind::Put, RequestResult::Shed, elapsed);
+        recorder.record(due_time, RequestKind::Put, RequestResult::Failed("500 InternalError".into()), elapsed);
+        recorder.record(due_time, RequestKind::Put, RequestResult::Unsent, elapsed);
+        recorder.record(due_time, RequestKind::Put, RequestResult::NoKey, elapsed);
+        recorder.record(
+            due_time,
+            RequestKind::Get,
+            RequestResult::WrongResponse("a/b: another version".into()),
+            elapsed,
+        );
 
         let result = recorder.phase(1, Duration::from_secs(2), 6);
-        assert_eq!((result.total.done, result.total.bytes, result.total.shed, result.total.unsent), (2, 8, 1, 1));
+        assert_eq!((result.total.succeeded, result.total.bytes, result.total.shed, result.total.unsent), (2, 8, 1, 1));
         assert_eq!(result.total.failures.values().sum::<u64>(), 2);
         assert_eq!(
-            (result.total.without_key, result.total.failed()),
+            (result.total.skipped_without_key, result.total.failed()),
             (1, 3),
             "a request without a free key does not count as a failure"
         );
 
-        assert!((result.kinds[&Kind::Get].latency.p50_ms - 10.0).abs() < 0.1);
+        assert!((result.kinds[&RequestKind::Get].latency.p50_ms - 10.0).abs() < 0.1);
         assert!((result.total.latency.max_ms - 30.0).abs() < 0.1);
         assert!((result.total.per_second - 1.0).abs() < 1e-9);
-        assert_eq!(recorder.phase(0, elapsed, 0).total.done, 0);
+        assert_eq!(recorder.phase(0, elapsed, 0).total.succeeded, 0);
         assert_eq!(recorder.wrong_responses().len(), 1);
 
         let mut ticks = BTreeMap::new();
@@ -250,7 +255,7 @@ mod tests {
         recorder.merge_ticks(&(..=2), &mut ticks, &mut latencies);
         assert!(ticks.is_empty());
         recorder.merge_ticks(&(..), &mut ticks, &mut latencies);
-        assert_eq!((ticks[&3].done, ticks[&3].shed, ticks[&3].failed), (2, 1, 3));
+        assert_eq!((ticks[&3].succeeded, ticks[&3].shed, ticks[&3].failed), (2, 1, 3));
         assert_eq!(latencies[&3].count(), 2);
         assert_eq!(
             ticks[&3].completed, 1,

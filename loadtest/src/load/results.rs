@@ -1,13 +1,13 @@
 //! The results of a load run, as JSON and as text.
 
-use super::workload::Kind;
-use crate::latency::Latencies;
+use super::workload::RequestKind;
+use crate::latency::LatencyHistogram;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt::Write as _};
 
 /// The results of a whole run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct LoadReport {
     pub workload: String,
     pub seed: u64,
     pub phases: Vec<PhaseResult>,
@@ -16,7 +16,8 @@ pub struct Report {
     /// The results of each tick (sampling interval). A request belongs to the tick in which it was scheduled.
     #[serde(rename = "seconds")]
     pub ticks: Vec<TickResult>,
-    pub client: ClientStats,
+    #[serde(rename = "client")]
+    pub client_stats: ClientStats,
     /// The first few responses that are impossible for a correct store.
     #[serde(rename = "wrong")]
     pub wrong_responses: Vec<String>,
@@ -40,14 +41,15 @@ pub struct PhaseResult {
 pub struct GroupResult {
     /// The number of requests that were scheduled.
     pub offered: u64,
-    pub total: KindResult,
-    pub kinds: BTreeMap<Kind, KindResult>,
+    pub total: RequestStats,
+    pub kinds: BTreeMap<RequestKind, RequestStats>,
 }
 
 /// The results of one kind of request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct KindResult {
-    pub done: u64,
+pub struct RequestStats {
+    #[serde(rename = "done")]
+    pub succeeded: u64,
     pub per_second: f64,
     pub bytes: u64,
     /// Requests rejected with `503 SlowDown`.
@@ -56,16 +58,17 @@ pub struct KindResult {
     pub unsent: u64,
     /// Never sent, since the load test had no key to write to.
     #[serde(default)]
-    pub without_key: u64,
+    #[serde(rename = "without_key")]
+    pub skipped_without_key: u64,
     /// All other errors, with their counts.
     pub failures: BTreeMap<String, u64>,
     /// Latency of successful requests, from when they were due.
-    pub latency: Quantiles,
+    pub latency: LatencyQuantiles,
 }
 
 /// Latencies in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Quantiles {
+pub struct LatencyQuantiles {
     pub p50_ms: f64,
     pub p90_ms: f64,
     pub p99_ms: f64,
@@ -81,7 +84,8 @@ pub struct TickResult {
     #[serde(rename = "second")]
     pub tick_number: u32,
     pub phase: usize,
-    pub done: u64,
+    #[serde(rename = "done")]
+    pub succeeded: u64,
     /// The successful requests that completed in this tick, regardless of when they were scheduled. Responses that
     /// arrive after the last tick with a scheduled request are not counted.
     #[serde(default)]
@@ -100,7 +104,8 @@ pub struct ClientStats {
     /// The share of the whole machine's CPU time that this program used, from 0 to 1.
     pub cpu_share: f64,
     /// How long after their scheduled time this program put requests into their queues.
-    pub late_p99_ms: f64,
+    #[serde(rename = "late_p99_ms")]
+    pub scheduling_delay_p99_ms: f64,
     pub late_max_ms: f64,
     /// Share of requests that found all connections of their account busy.
     #[serde(rename = "waited")]
@@ -119,8 +124,8 @@ const CPU_SHARE_MAX: f64 = 0.85;
 /// smaller share does not change the load noticeably.
 const WITHOUT_KEY_MAX: f64 = 0.01;
 
-impl Quantiles {
-    pub fn from_histogram(latency: &Latencies) -> Self {
+impl LatencyQuantiles {
+    pub fn from_histogram(latency: &LatencyHistogram) -> Self {
         if latency.count() == 0 {
             return Self::default();
         }
@@ -138,7 +143,7 @@ impl Quantiles {
     }
 }
 
-impl KindResult {
+impl RequestStats {
     /// Returns the number of failed requests, except those rejected with `503 SlowDown`.
     pub fn failed(&self) -> u64 {
         self.unsent + self.failures.values().sum::<u64>()
@@ -147,16 +152,16 @@ impl KindResult {
 
 impl ClientStats {
     /// Why the load test was the bottleneck, so that the results do not describe the service. `None` if it was not.
-    pub fn bottleneck(&self) -> Option<String> {
+    pub fn bottleneck_reason(&self) -> Option<String> {
         self.bottleneck_with_limit(LATE_MS_MAX)
     }
 
-    /// As [`Self::bottleneck`], with another bound for the lateness, for measurements of longer latencies.
+    /// As [`Self::bottleneck_reason`], with another bound for the lateness, for measurements of longer latencies.
     pub fn bottleneck_with_limit(&self, late_ms_max: f64) -> Option<String> {
-        if self.late_p99_ms > late_ms_max {
+        if self.scheduling_delay_p99_ms > late_ms_max {
             return Some(format!(
                 "this program was {:.1} ms late at the 99th percentile, {late_ms_max} ms are allowed",
-                self.late_p99_ms
+                self.scheduling_delay_p99_ms
             ));
         }
 
@@ -173,9 +178,9 @@ impl ClientStats {
     }
 }
 
-impl Report {
+impl LoadReport {
     /// The results as a text table.
-    pub fn text(&self) -> String {
+    pub fn to_text_table(&self) -> String {
         let mut text = format!(
             "{:<12} {:<12} {:<13} {:>9} {:>9} {:>8} {:>7} {:>7} {:>8} {:>8} {:>8} {:>8} {:>8}\n",
             "phase",
@@ -195,11 +200,11 @@ impl Report {
 
         for phase in &self.phases {
             for (name, group) in &phase.groups {
-                let mut line = |kind: &str, offered: Option<u64>, result: &KindResult| {
+                let mut line = |kind: &str, offered: Option<u64>, result: &RequestStats| {
                     let offered = offered.map(|offered| offered.to_string()).unwrap_or_default();
                     let mib_per_second =
                         result.bytes as f64 / f64::from(1 << 20) / phase.seconds.max(f64::MIN_POSITIVE);
-                    let Quantiles { p50_ms, p99_ms, p999_ms, p9999_ms, max_ms, .. } = result.latency;
+                    let LatencyQuantiles { p50_ms, p99_ms, p999_ms, p9999_ms, max_ms, .. } = result.latency;
                     let _infallible = writeln!(
                         text,
                         "{:<12} {name:<12} {kind:<13} {offered:>9} {:>9.1} {mib_per_second:>8.1} {:>7} {:>7} \
@@ -219,18 +224,18 @@ impl Report {
             }
         }
 
-        let client = &self.client;
+        let client = &self.client_stats;
         let _infallible = writeln!(
             text,
             "client: {:.0}% of the machine's CPU; requests sent {:.2} ms late at p99, {:.1} ms at most; {:.1}% of \
              requests found all connections busy",
             client.cpu_share * 100.0,
-            client.late_p99_ms,
+            client.scheduling_delay_p99_ms,
             client.late_max_ms,
             client.waited_share * 100.0
         );
 
-        if let Some(reason) = client.bottleneck() {
+        if let Some(reason) = client.bottleneck_reason() {
             let _infallible = writeln!(text, "THE LOAD TEST WAS THE BOTTLENECK: {reason}");
         }
 

@@ -2,12 +2,12 @@
 //! tokio's timers are a millisecond late, and more under load.
 
 use super::{
-    engine::Phase,
+    engine::LoadPhase,
     recorder::DueTime,
-    workload::{Group, Kind},
+    workload::{AccountGroup, RequestKind},
 };
 use crate::limits::{QUEUE_MAX, SCHEDULER_SLEEP_MAX};
-use crate::{clock, latency::Latencies, machine};
+use crate::{clock, latency::LatencyHistogram, machine};
 use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{
@@ -25,20 +25,20 @@ use tokio::sync::Semaphore;
 pub struct ScheduledRequest {
     pub due_at: Instant,
     pub due_time: DueTime,
-    pub kind: Kind,
+    pub kind: RequestKind,
     /// Random bits that choose the key.
     pub random_bits: u64,
 }
 
 /// The requests of one account that wait for a connection.
-pub struct Queue {
+pub struct RequestQueue {
     requests: Mutex<VecDeque<ScheduledRequest>>,
     ready: Semaphore,
     /// Connections that wait for requests.
     idle_connections: AtomicU64,
 }
 
-impl Queue {
+impl RequestQueue {
     pub fn new() -> Self {
         Self { requests: Mutex::default(), ready: Semaphore::new(0), idle_connections: AtomicU64::new(0) }
     }
@@ -80,19 +80,19 @@ impl Queue {
 #[derive(Debug)]
 pub struct ScheduleStats {
     /// The time from when a request was due until it was put into its queue.
-    pub lateness: Latencies,
+    pub lateness: LatencyHistogram,
     /// Requests that found no connection idle.
     pub waited_requests: u64,
     /// Requests due, by phase and group.
     pub offered: Vec<Vec<u64>>,
     /// Requests that found their queue full, by phase, group and kind.
-    pub overflowed: Vec<(DueTime, usize, Kind)>,
+    pub overflowed: Vec<(DueTime, usize, RequestKind)>,
 }
 
 /// One account's arrivals.
 struct ArrivalStream {
     group_index: usize,
-    queue: Arc<Queue>,
+    queue: Arc<RequestQueue>,
     rng: StdRng,
     /// When the next request is due, counted from the beginning of the run; `None` after the last phase.
     next_due_offset: Option<Duration>,
@@ -100,17 +100,17 @@ struct ArrivalStream {
 
 /// The schedule of a run.
 pub struct Scheduler<'a> {
-    groups: &'a [Group],
-    phases: &'a [Phase],
+    groups: &'a [AccountGroup],
+    phases: &'a [LoadPhase],
     streams: Vec<ArrivalStream>,
     tick: Duration,
 }
 
 impl<'a> Scheduler<'a> {
     pub fn new(
-        groups: &'a [Group],
-        phases: &'a [Phase],
-        accounts: impl Iterator<Item = (usize, Arc<Queue>)>,
+        groups: &'a [AccountGroup],
+        phases: &'a [LoadPhase],
+        accounts: impl Iterator<Item = (usize, Arc<RequestQueue>)>,
         seed: u64,
         tick: Duration,
     ) -> Self {
@@ -128,7 +128,7 @@ impl<'a> Scheduler<'a> {
         // Runs at a higher priority: this thread needs little CPU, and each delay here delays requests.
         let _priority = machine::HighPriorityGuard::raise();
         let mut stats = ScheduleStats {
-            lateness: Latencies::coarse(),
+            lateness: LatencyHistogram::coarse(),
             waited_requests: 0,
             offered: vec![vec![0; self.groups.len()]; self.phases.len()],
             overflowed: Vec::new(),
@@ -185,7 +185,7 @@ impl<'a> Scheduler<'a> {
 
 /// Returns the next arrival after the one at `offset`, at the rate of its phase. An arrival beyond the phase's end is
 /// drawn again from that end at the next phase's rate. This is exact for Poisson arrivals, which are memoryless.
-fn next_arrival(group: &Group, phases: &[Phase], offset: Duration, rng: &mut StdRng) -> Option<Duration> {
+fn next_arrival(group: &AccountGroup, phases: &[LoadPhase], offset: Duration, rng: &mut StdRng) -> Option<Duration> {
     let mut from = offset;
     while let Some((phase, end)) = phase_at(phases, from) {
         let rate = group.rate * phases[phase].scale_for(&group.name);
@@ -202,7 +202,7 @@ fn next_arrival(group: &Group, phases: &[Phase], offset: Duration, rng: &mut Std
 }
 
 /// The number of the phase at a time, and when that phase ends.
-fn phase_at(phases: &[Phase], offset: Duration) -> Option<(usize, Duration)> {
+fn phase_at(phases: &[LoadPhase], offset: Duration) -> Option<(usize, Duration)> {
     let mut end = Duration::ZERO;
     phases.iter().enumerate().find_map(|(number, phase)| {
         end += phase.duration;
@@ -210,7 +210,7 @@ fn phase_at(phases: &[Phase], offset: Duration) -> Option<(usize, Duration)> {
     })
 }
 
-fn random_kind(group: &Group, rng: &mut StdRng) -> Kind {
+fn random_kind(group: &AccountGroup, rng: &mut StdRng) -> RequestKind {
     let mut remaining = rng.random::<f64>() * group.operations.iter().map(|operation| operation.weight).sum::<f64>();
     for operation in &group.operations {
         if remaining < operation.weight {
@@ -218,7 +218,7 @@ fn random_kind(group: &Group, rng: &mut StdRng) -> Kind {
         }
         remaining -= operation.weight;
     }
-    group.operations.last().map_or(Kind::Get, |operation| operation.kind)
+    group.operations.last().map_or(RequestKind::Get, |operation| operation.kind)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this thread does nothing but wait for moments")]
@@ -237,8 +237,8 @@ mod tests {
     use super::*;
     use crate::load::Workload;
 
-    fn phase(seconds: u64, scale: f64) -> Phase {
-        Phase::new(format!("x{scale}"), Duration::from_secs(seconds), scale)
+    fn phase(seconds: u64, scale: f64) -> LoadPhase {
+        LoadPhase::new(format!("x{scale}"), Duration::from_secs(seconds), scale)
     }
 
     #[test]
@@ -266,12 +266,12 @@ mod tests {
     async fn requests_are_queued_when_due_and_queue_closes_after_run() {
         let mut workload = Workload::built_in("small").expect("the workload is built in");
         workload.groups[0].rate = 500.0;
-        let queue = Arc::new(Queue::new());
+        let queue = Arc::new(RequestQueue::new());
         let started_at = clock::now();
         let scheduler_queue = queue.clone();
 
         let thread = std::thread::spawn(move || {
-            let phases = [Phase::new("only", Duration::from_millis(200), 1.0)];
+            let phases = [LoadPhase::new("only", Duration::from_millis(200), 1.0)];
             Scheduler::new(&workload.groups, &phases, [(0, scheduler_queue)].into_iter(), 1, Duration::from_secs(1))
                 .run(started_at, &AtomicBool::new(false))
         });

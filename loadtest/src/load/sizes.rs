@@ -1,27 +1,27 @@
 //! Distributions of object sizes. This module does no I/O.
 
-use crate::{report::parse_size, workload::Content};
+use crate::{report::parse_size, workload::ObjectContent};
 use serde::{Deserialize, Serialize};
 
 /// A distribution of object sizes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Sizes {
+pub enum SizeDistribution {
     /// One size: `{ fixed = "4KiB" }`.
-    Fixed(Size),
+    Fixed(ByteSize),
     /// Log-uniform between two sizes, both included: `{ log_uniform = ["1KiB", "4MiB"] }`. Each doubling is equally
     /// likely.
-    LogUniform(Size, Size),
+    LogUniform(ByteSize, ByteSize),
     /// Several sizes with weights: `{ histogram = [["4KiB", 7.0], ["1MiB", 3.0]] }`.
-    Histogram(Vec<(Size, f64)>),
+    Histogram(Vec<(ByteSize, f64)>),
 }
 
 /// A number of bytes, written with a unit, such as `4KiB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Size(pub u64);
+pub struct ByteSize(pub u64);
 
-impl TryFrom<String> for Size {
+impl TryFrom<String> for ByteSize {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -29,13 +29,13 @@ impl TryFrom<String> for Size {
     }
 }
 
-impl From<Size> for String {
-    fn from(size: Size) -> Self {
+impl From<ByteSize> for String {
+    fn from(size: ByteSize) -> Self {
         crate::report::format_size(size.0)
     }
 }
 
-impl Sizes {
+impl SizeDistribution {
     /// The first error in the distribution, if there is one.
     pub fn validation_error(&self) -> Option<String> {
         match self {
@@ -54,12 +54,12 @@ impl Sizes {
     }
 
     /// The content of one version of an object. Its length is derived from key and version, so a reader can compute it.
-    pub fn content(&self, key: &str, version: u64) -> Content {
+    pub fn content_for(&self, key: &str, version: u64) -> ObjectContent {
         let mut random = [0; 8];
-        Content::new(key, version, 0).fill(0, &mut random);
+        ObjectContent::new(key, version, 0).fill(0, &mut random);
         // An f64 between 0 and 1 has 53 bits of precision.
         let random = (u64::from_le_bytes(random) >> 11) as f64 / (1_u64 << 53) as f64;
-        Content::new(key, version, self.size_at(random))
+        ObjectContent::new(key, version, self.size_at(random))
     }
 
     /// Returns the size at `quantile`, which ranges from 0 to 1.
@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn sizes_follow_distribution_and_are_deterministic() {
-        let log_uniform = Sizes::LogUniform(Size(1 << 10), Size(1 << 20));
-        let sizes: Vec<u64> = (0..4_000).map(|key| log_uniform.content(&format!("k{key}"), 1).len()).collect();
+        let log_uniform = SizeDistribution::LogUniform(ByteSize(1 << 10), ByteSize(1 << 20));
+        let sizes: Vec<u64> = (0..4_000).map(|key| log_uniform.content_for(&format!("k{key}"), 1).len()).collect();
         assert!(sizes.iter().all(|size| (1 << 10..=1 << 20).contains(size)));
 
         let small_count = sizes.iter().filter(|size| **size < 32 << 10).count();
@@ -100,19 +100,19 @@ mod tests {
             (1_800..2_200).contains(&small_count),
             "about half of the sizes should be below 32 KiB, but {small_count} of 4,000 are"
         );
-        assert_eq!(log_uniform.content("k", 7), log_uniform.content("k", 7));
+        assert_eq!(log_uniform.content_for("k", 7), log_uniform.content_for("k", 7));
 
-        let parts = Sizes::Histogram(vec![(Size(10), 3.0), (Size(1_000), 1.0)]);
-        let small = (0..4_000).filter(|key| parts.content(&format!("k{key}"), 1).len() == 10).count();
+        let parts = SizeDistribution::Histogram(vec![(ByteSize(10), 3.0), (ByteSize(1_000), 1.0)]);
+        let small = (0..4_000).filter(|key| parts.content_for(&format!("k{key}"), 1).len() == 10).count();
         assert!((2_850..3_150).contains(&small), "{small}");
     }
 
     #[test]
     fn invalid_distributions_are_reported() {
-        assert!(Sizes::LogUniform(Size(0), Size(4)).validation_error().is_some());
-        assert!(Sizes::LogUniform(Size(8), Size(4)).validation_error().is_some());
-        assert!(Sizes::Histogram(Vec::new()).validation_error().is_some());
-        assert!(Sizes::Histogram(vec![(Size(1), 0.0)]).validation_error().is_some());
-        assert!(Sizes::Fixed(Size(0)).validation_error().is_none());
+        assert!(SizeDistribution::LogUniform(ByteSize(0), ByteSize(4)).validation_error().is_some());
+        assert!(SizeDistribution::LogUniform(ByteSize(8), ByteSize(4)).validation_error().is_some());
+        assert!(SizeDistribution::Histogram(Vec::new()).validation_error().is_some());
+        assert!(SizeDistribution::Histogram(vec![(ByteSize(1), 0.0)]).validation_error().is_some());
+        assert!(SizeDistribution::Fixed(ByteSize(0)).validation_error().is_none());
     }
 }

@@ -1,13 +1,13 @@
 //! Reads every key after a run, and checks that it has the acknowledged content.
 
 use super::{
-    engine::{Engine, Tenant},
-    keys::{KeyStatus, Keys},
+    engine::{LoadEngine, Tenant},
+    keys::{KeyStatus, KeyTracker},
 };
 use crate::{
-    client::{Outcome, PayloadHash, Rejection, Session},
+    client::{Outcome, PayloadSigning, Rejection, Session},
     clock,
-    limits::{FILL_CONNECTIONS, POLL_INTERVAL, VERIFY_TIMEOUT, VIOLATIONS_MAX},
+    limits::{AVAILABILITY_TIMEOUT, FILL_CONNECTIONS, POLL_INTERVAL, VIOLATIONS_MAX},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub struct VerifyReport {
     /// Keys with a write of unknown outcome, for which several states are correct.
     #[serde(rename = "doubtful")]
     pub uncertain: u64,
-    /// Keys that could not be read within [`VERIFY_TIMEOUT`].
+    /// Keys that could not be read within [`AVAILABILITY_TIMEOUT`].
     pub unreadable: u64,
     /// Keys with a wrong object, or without one that must exist.
     pub wrong: u64,
@@ -35,7 +35,7 @@ pub struct VerifyReport {
     pub examples: Vec<String>,
 }
 
-impl Engine {
+impl LoadEngine {
     /// Reads every key of every account. No key may be written at the same time.
     ///
     /// # Errors
@@ -60,7 +60,7 @@ impl Engine {
 }
 
 async fn read_all(tenant: Arc<Tenant>, next_key: Arc<AtomicU32>, report: Arc<Mutex<VerifyReport>>) {
-    let mut session = Session::new(tenant.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(tenant.target.clone(), PayloadSigning::Unsigned);
     loop {
         let key = next_key.fetch_add(1, Ordering::Relaxed);
         if key >= tenant.keys.count() {
@@ -86,7 +86,7 @@ async fn read_all(tenant: Arc<Tenant>, next_key: Arc<AtomicU32>, report: Arc<Mut
             }
             ReadResult::Unreadable(reason) => {
                 report.unreadable += 1;
-                Some(format!("{}: {reason}", Keys::name(key)))
+                Some(format!("{}: {reason}", KeyTracker::name(key)))
             }
         };
 
@@ -104,14 +104,14 @@ enum ReadResult {
 }
 
 async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> ReadResult {
-    let name = Keys::name(key);
-    let deadline = clock::now() + VERIFY_TIMEOUT;
+    let name = KeyTracker::name(key);
+    let deadline = clock::now() + AVAILABILITY_TIMEOUT;
     loop {
         let snapshot = tenant.keys.begin_read(key);
         let reason = match session.get(&tenant.bucket, &name).await {
             Outcome::Ok(download) => {
                 let version = download.version.unwrap_or(0);
-                let content = tenant.group.sizes.content(&name, version);
+                let content = tenant.group.sizes.content_for(&name, version);
                 match download.verify(content, 0).await {
                     Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
                         let check_result = tenant.keys.end_read(key, &snapshot, KeyStatus::Version(version));
@@ -123,14 +123,14 @@ async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> ReadResult {
                     Outcome::Ok(Err(mismatch)) => {
                         return ReadResult::Wrong(format!("{name} version {version}: {mismatch}"));
                     }
-                    other => other.required("reading").err().map(|error| error.to_string()),
+                    other => other.require_ok("reading").err().map(|error| error.to_string()),
                 }
             }
             Outcome::Rejected(Rejection { status: 404, .. }) => {
                 let check_result = tenant.keys.end_read(key, &snapshot, KeyStatus::Absent);
                 return check_result.map_or_else(ReadResult::Wrong, |()| ReadResult::Absent);
             }
-            other => other.required("reading").err().map(|error| error.to_string()),
+            other => other.require_ok("reading").err().map(|error| error.to_string()),
         };
 
         if clock::now() >= deadline {

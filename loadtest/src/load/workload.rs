@@ -1,6 +1,6 @@
 //! The format of workload files, which describe accounts, request rates and kinds of requests.
 
-use super::{arrivals::Arrivals, sizes::Sizes};
+use super::{arrivals::ArrivalPattern, sizes::SizeDistribution};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -14,20 +14,20 @@ pub struct Workload {
     pub name: String,
     /// The groups of accounts. Several groups make accounts that behave differently.
     #[serde(rename = "group")]
-    pub groups: Vec<Group>,
+    pub groups: Vec<AccountGroup>,
 }
 
 /// Accounts that behave alike, each with its own bucket, keys and arrivals.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Group {
+pub struct AccountGroup {
     pub name: String,
     #[serde(default = "default_accounts")]
     pub accounts: u32,
     /// Requests per second of each account.
     pub rate: f64,
     #[serde(default)]
-    pub arrivals: Arrivals,
+    pub arrivals: ArrivalPattern,
     /// The number of connections for each account, which also limits its concurrent requests.
     #[serde(default = "default_connections")]
     pub connections: u16,
@@ -36,17 +36,17 @@ pub struct Group {
     #[serde(default = "default_keys")]
     pub keys: u32,
     #[serde(default)]
-    pub popularity: Popularity,
-    pub sizes: Sizes,
+    pub popularity: KeyPopularity,
+    pub sizes: SizeDistribution,
     #[serde(rename = "operation")]
-    pub operations: Vec<Operation>,
+    pub operations: Vec<WeightedOperation>,
 }
 
 /// A kind of request, and its share.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Operation {
-    pub kind: Kind,
+pub struct WeightedOperation {
+    pub kind: RequestKind,
     /// The share, relative to the sum of all weights of the group.
     pub weight: f64,
 }
@@ -54,7 +54,7 @@ pub struct Operation {
 /// How requests are distributed over keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Popularity {
+pub enum KeyPopularity {
     #[default]
     Uniform,
     /// A Zipf distribution with this exponent: the *n*th most popular key gets `1 / n^exponent` times as many requests
@@ -65,7 +65,7 @@ pub enum Popularity {
 /// A kind of request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum RequestKind {
     Put,
     /// A PUT with `If-None-Match: *`. `412` is a success, since the key may exist.
     PutIfAbsent,
@@ -141,7 +141,7 @@ impl Workload {
     }
 }
 
-impl Group {
+impl AccountGroup {
     fn validation_error(&self) -> Option<String> {
         if self.accounts == 0 || self.connections == 0 || self.keys == 0 {
             return Some("accounts, connections and keys must be at least 1".into());
@@ -157,15 +157,15 @@ impl Group {
         }
 
         match self.popularity {
-            Popularity::Zipf(exponent) if !(0.0..=ZIPF_MAX).contains(&exponent) => {
+            KeyPopularity::Zipf(exponent) if !(0.0..=ZIPF_MAX).contains(&exponent) => {
                 Some(format!("the exponent of zipf must be from 0 to {ZIPF_MAX}, not {exponent}"))
             }
-            Popularity::Uniform | Popularity::Zipf(_) => self.sizes.validation_error(),
+            KeyPopularity::Uniform | KeyPopularity::Zipf(_) => self.sizes.validation_error(),
         }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for RequestKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Put => "put",

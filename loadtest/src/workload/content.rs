@@ -8,21 +8,21 @@ use sha2::{Digest, Sha256};
 
 /// The bytes of one version of one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Content {
+pub struct ObjectContent {
     seed: u64,
     length: u64,
 }
 
 /// A difference between received and expected bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Mismatch {
+pub enum ContentMismatch {
     #[error("the byte at offset {offset} is wrong")]
     Byte { offset: u64 },
     #[error("the object has {received} bytes instead of {expected}")]
     Length { expected: u64, received: u64 },
 }
 
-impl Content {
+impl ObjectContent {
     /// The content of `version` of `key`, with `length` bytes.
     pub fn new(key: &str, version: u64, length: u64) -> Self {
         let digest = Sha256::new().chain_update(version.to_le_bytes()).chain_update(key).finalize();
@@ -63,12 +63,12 @@ impl Content {
     /// Compares `received`, which starts at `offset`, with the expected bytes.
     ///
     /// # Errors
-    /// Returns [`Mismatch::Byte`] with the offset of the first wrong byte, or [`Mismatch::Length`] if the bytes
-    /// continue past the end.
-    pub fn check(&self, offset: u64, received: &[u8]) -> Result<(), Mismatch> {
+    /// Returns [`ContentMismatch::Byte`] with the offset of the first wrong byte, or [`ContentMismatch::Length`] if the
+    /// bytes continue past the end.
+    pub fn check(&self, offset: u64, received: &[u8]) -> Result<(), ContentMismatch> {
         let end = offset + received.len() as u64;
         if end > self.length {
-            return Err(Mismatch::Length { expected: self.length, received: end });
+            return Err(ContentMismatch::Length { expected: self.length, received: end });
         }
 
         let mut expected = [0; 4096];
@@ -77,7 +77,7 @@ impl Content {
             self.fill(start, &mut expected[..block.len()]);
             if block != &expected[..block.len()] {
                 let inner_offset = block.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-                return Err(Mismatch::Byte { offset: start + inner_offset as u64 });
+                return Err(ContentMismatch::Byte { offset: start + inner_offset as u64 });
             }
         }
 
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn all_bytes(content: &Content) -> Vec<u8> {
+    fn all_bytes(content: &ObjectContent) -> Vec<u8> {
         let mut bytes = vec![0; content.len() as usize];
         content.fill(0, &mut bytes);
         bytes
@@ -111,7 +111,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_range_matches_full_content(offset in 0_usize..5000, length in 0_usize..5000) {
-            let content = Content::new("a/key", 3, 10_000);
+            let content = ObjectContent::new("a/key", 3, 10_000);
             let mut piece = vec![0; length];
             content.fill(offset as u64, &mut piece);
             prop_assert_eq!(&piece[..], &all_bytes(&content)[offset..offset + length]);
@@ -120,24 +120,24 @@ mod tests {
 
         #[test]
         fn corrupt_byte_is_reported_at_its_offset(position in 0_usize..10_000, flip in 1_u8..) {
-            let content = Content::new("a/key", 3, 10_000);
+            let content = ObjectContent::new("a/key", 3, 10_000);
             let mut bytes = all_bytes(&content);
             bytes[position] ^= flip;
-            prop_assert_eq!(content.check(0, &bytes), Err(Mismatch::Byte { offset: position as u64 }));
+            prop_assert_eq!(content.check(0, &bytes), Err(ContentMismatch::Byte { offset: position as u64 }));
         }
     }
 
     #[test]
     fn content_differs_by_version_and_key() {
-        let bytes = all_bytes(&Content::new("k", 1, 64));
-        for other in [Content::new("k", 2, 64), Content::new("l", 1, 64)] {
-            assert_eq!(other.check(0, &bytes), Err(Mismatch::Byte { offset: 0 }));
+        let bytes = all_bytes(&ObjectContent::new("k", 1, 64));
+        for other in [ObjectContent::new("k", 2, 64), ObjectContent::new("l", 1, 64)] {
+            assert_eq!(other.check(0, &bytes), Err(ContentMismatch::Byte { offset: 0 }));
         }
     }
 
     #[test]
     fn too_many_bytes_are_a_mismatch() {
-        let content = Content::new("k", 1, 4);
-        assert_eq!(content.check(0, &[0; 5]), Err(Mismatch::Length { expected: 4, received: 5 }));
+        let content = ObjectContent::new("k", 1, 4);
+        assert_eq!(content.check(0, &[0; 5]), Err(ContentMismatch::Length { expected: 4, received: 5 }));
     }
 }

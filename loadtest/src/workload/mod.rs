@@ -2,4 +2,4 @@
 
 pub mod content;
 
-pub use content::Content;
+pub use content::ObjectContent;

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeMap, fs};
 
-pub struct AccountKeys {
+pub struct AcmeAccountKeys {
     pub pkcs8: PrivatePkcs8KeyDer<'static>,
     key_pair: EcdsaKeyPair,
     /// The public key in the canonical form of RFC 7638.
@@ -33,7 +33,7 @@ struct Jws {
     signature: String,
 }
 
-impl AccountKeys {
+impl AcmeAccountKeys {
     pub fn read(config: &AcmeConfig) -> anyhow::Result<Self> {
         let file = config.account_key_file.display();
         let pem = fs::read(&config.account_key_file).with_context(|| format!("{file} cannot be read"))?;

@@ -3,8 +3,8 @@
 
 use super::{
     AcmeConfig,
-    account::AccountKeys,
-    responses::{Directory, retry_at, suggested_time},
+    account::AcmeAccountKeys,
+    responses::{Directory, retry_at, suggested_renewal_time},
     state::IssuedCertificate,
 };
 use crate::limits::{ACME_ARI_PAUSE_MAX, ACME_ARI_PAUSE_MIN, ACME_RESPONSE_BYTES_MAX, ACME_TIMEOUT};
@@ -40,8 +40,10 @@ pub struct CaClient {
 impl CaClient {
     pub async fn new(config: &Arc<AcmeConfig>, env: &Env) -> anyhow::Result<Self> {
         let ca_file = config.ca_file.clone();
-        let load_roots = move || ca_file.map_or_else(tls::with_system_roots, |file| tls::with_roots_in(&file));
-        let connector = Connector::external(Some(env.tasks.blocking(load_roots).await??));
+        let load_roots = move || {
+            ca_file.map_or_else(tls::client_config_with_system_roots, |file| tls::client_config_with_ca_file(&file))
+        };
+        let connector = Connector::external(Some(env.tasks.run_blocking_work(load_roots).await??));
         Ok(Self {
             config: Arc::clone(config),
             env: env.clone(),
@@ -56,7 +58,7 @@ impl CaClient {
     }
 
     /// Finds or creates the account.
-    pub async fn account(&self, keys: &Arc<AccountKeys>) -> anyhow::Result<Account> {
+    pub async fn account(&self, keys: &Arc<AcmeAccountKeys>) -> anyhow::Result<Account> {
         let adapter = HttpAdapter {
             ca: self.clone(),
             keys: Arc::clone(keys),
@@ -149,7 +151,7 @@ impl CaClient {
         let response = self.get(&format!("{}/{id}", url.trim_end_matches('/'))).await?;
         let next_query_at =
             retry_at(response.headers(), now).map_or(latest, |retry_time| retry_time.clamp(soonest, latest));
-        Ok((Some(suggested_time(response.body(), &id.serial)?), next_query_at))
+        Ok((Some(suggested_renewal_time(response.body(), &id.serial)?), next_query_at))
     }
 
     async fn directory(&self) -> anyhow::Result<Directory> {
@@ -166,7 +168,7 @@ impl CaClient {
 
     async fn send(&self, mut request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("bulkhead"));
-        let (head, body) = self.pool.request(request.map(client::full)).await?.into_parts();
+        let (head, body) = self.pool.request(request.map(client::full_body)).await?.into_parts();
         if matches!(head.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             *self.retry_at.lock() = retry_at(&head.headers, self.env.clock.machine_time());
         }
@@ -185,7 +187,7 @@ fn ari_identifier(certificate: &IssuedCertificate) -> Option<CertificateIdentifi
 #[derive(Clone)]
 struct HttpAdapter {
     ca: CaClient,
-    keys: Arc<AccountKeys>,
+    keys: Arc<AcmeAccountKeys>,
     new_account_url: String,
 }
 

@@ -5,7 +5,7 @@
 
 use super::{
     AcmeConfig,
-    state::{IssuedCertificate, State},
+    state::{CertificateState, IssuedCertificate},
 };
 use crate::limits::ACME_SELF_SIGNED_VALIDITY;
 use anyhow::Context as _;
@@ -31,7 +31,12 @@ pub struct LocalStore {
 
 impl LocalStore {
     /// Reads the state, and writes a self-signed certificate if there is nothing else to serve.
-    pub fn open(config: &AcmeConfig, id: &str, data_dir: &Path, now: Timestamp) -> anyhow::Result<(Self, State)> {
+    pub fn open(
+        config: &AcmeConfig,
+        id: &str,
+        data_dir: &Path,
+        now: Timestamp,
+    ) -> anyhow::Result<(Self, CertificateState)> {
         let heading = format!("For {} from {}, renewed at ", config.names.join(" "), config.directory);
         let local_store = Self {
             pem_file: data_dir.join("acme.pem"),
@@ -40,14 +45,15 @@ impl LocalStore {
             heading,
         };
 
-        let mut state = match read(&local_store.json_file)?.map(|text| serde_json::from_str::<(String, State)>(&text)) {
-            Some(Ok((saved_id, state))) if saved_id == id => state,
-            Some(Ok(_)) | None => State::default(),
-            Some(Err(_)) => {
-                tracing::error!(file = %local_store.json_file.display(), "ignoring a damaged ACME state");
-                State::default()
-            }
-        };
+        let mut state =
+            match read(&local_store.json_file)?.map(|text| serde_json::from_str::<(String, CertificateState)>(&text)) {
+                Some(Ok((saved_id, state))) if saved_id == id => state,
+                Some(Ok(_)) | None => CertificateState::default(),
+                Some(Err(_)) => {
+                    tracing::error!(file = %local_store.json_file.display(), "ignoring a damaged ACME state");
+                    CertificateState::default()
+                }
+            };
 
         match read(&local_store.pem_file)? {
             Some(text) => {
@@ -74,7 +80,7 @@ impl LocalStore {
         Ok((local_store, state))
     }
 
-    pub fn save(&self, state: &State) -> anyhow::Result<()> {
+    pub fn save(&self, state: &CertificateState) -> anyhow::Result<()> {
         write(&self.json_file, &serde_json::to_string(&(&self.id, state))?)?;
         let Some(certificate) = &state.certificate else { return Ok(()) };
         write(&self.pem_file, &format!("{}{}\n{}", self.heading, certificate.renew_at.0, certificate.pem))

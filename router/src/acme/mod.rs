@@ -21,24 +21,24 @@ use crate::{
     },
     routing::FleetMembership,
 };
-use account::AccountKeys;
+use account::AcmeAccountKeys;
 use anyhow::Context as _;
 use bulkhead_model::Timestamp;
-use bulkhead_service::{Env, client::Endpoints, tls::TlsFiles};
+use bulkhead_service::{Env, client::FailoverClient, tls::TlsFiles};
 use ca::CaClient;
 use local_store::LocalStore;
 use shared::SharedStore;
-use state::{Backoff, State};
+use state::{Backoff, CertificateState};
 use std::{path::Path, sync::Arc};
 
 /// Obtains the certificate for the configured names, and renews it before it expires.
 pub struct Acme {
     env: Env,
     config: Arc<AcmeConfig>,
-    keys: Arc<AccountKeys>,
+    keys: Arc<AcmeAccountKeys>,
     shared_store: SharedStore,
     local_store: LocalStore,
-    state: State,
+    state: CertificateState,
     suggestion: RenewalSuggestion,
     /// The time since which calls to the control plane have been failing.
     outage_since: Option<Timestamp>,
@@ -55,7 +55,7 @@ struct RenewalSuggestion {
 }
 
 impl RenewalSuggestion {
-    fn renew_at_for(&self, state: &State) -> Option<Timestamp> {
+    fn renew_at_for(&self, state: &CertificateState) -> Option<Timestamp> {
         self.renew_at.filter(|_| {
             state.certificate.as_ref().is_some_and(|certificate| certificate.obtained_at == self.obtained_at)
         })
@@ -70,11 +70,11 @@ impl Acme {
     pub fn open(
         config: &AcmeConfig,
         data_dir: &Path,
-        control_plane: Endpoints,
+        control_plane: FailoverClient,
         fleet: Arc<FleetMembership>,
         env: Env,
     ) -> anyhow::Result<Self> {
-        let keys = Arc::new(AccountKeys::read(config)?);
+        let keys = Arc::new(AcmeAccountKeys::read(config)?);
         let shared_store = SharedStore::new(config, &keys, control_plane, fleet);
         let (local_store, state) = LocalStore::open(config, &shared_store.id, data_dir, env.clock.machine_time())?;
         let config = Arc::new(config.clone());
@@ -95,7 +95,7 @@ impl Acme {
     /// Keeps the local certificate in sync with the one that all routers share, and renews it when it is due, until the
     /// process stops.
     pub async fn run(mut self) {
-        let stopping = self.env.tasks.stopping();
+        let stopping = self.env.tasks.stop_token();
         let renewal_loop = async {
             let mut retry_delay = ACME_RETRY_FIRST;
             let mut retry_at = self.env.clock.now();
@@ -116,7 +116,7 @@ impl Acme {
                     retry_delay = (retry_delay * 2).min(ACME_RETRY_MAX);
                 }
 
-                stopping.run_until_cancelled(self.env.clock.pause(ACME_POLL_INTERVAL)).await;
+                stopping.run_until_cancelled(self.env.clock.sleep_coarse(ACME_POLL_INTERVAL)).await;
             }
         };
 
@@ -145,7 +145,7 @@ impl Acme {
 
         if let Some(error) = self.state.backoff.error.as_ref().filter(|_| self.logged_backoff != self.state.backoff) {
             let retry_in_seconds =
-                self.state.backoff.until.seconds().saturating_sub(self.env.clock.machine_time().seconds());
+                self.state.backoff.until.unix_seconds().saturating_sub(self.env.clock.machine_time().unix_seconds());
             tracing::error!(%error, retry_in_seconds, "the CA did not issue a certificate");
             self.logged_backoff = self.state.backoff.clone();
         }
@@ -156,7 +156,7 @@ impl Acme {
     async fn save(&self) -> anyhow::Result<()> {
         let local_store = self.local_store.clone();
         let state = self.state.clone();
-        self.env.tasks.blocking(move || local_store.save(&state)).await?
+        self.env.tasks.run_blocking_work(move || local_store.save(&state)).await?
     }
 
     fn record_outage(&mut self, error: &anyhow::Error) {
@@ -226,7 +226,7 @@ impl Acme {
 
     /// Records an attempt durably. Returns whether this router should place the order.
     async fn start_order(&mut self) -> anyhow::Result<bool> {
-        let try_start = |state: &mut State| {
+        let try_start = |state: &mut CertificateState| {
             let now = self.env.clock.machine_time();
             state.is_due(self.suggestion.renew_at_for(state), now).then(|| state.start_order(now)).is_some()
         };

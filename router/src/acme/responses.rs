@@ -30,7 +30,7 @@ struct Window {
 
 /// Picks a time in the window of an ARI response. The serial number supplies the randomness, so that all routers pick
 /// the same time.
-pub fn suggested_time(body: &[u8], serial: &str) -> anyhow::Result<Timestamp> {
+pub fn suggested_renewal_time(body: &[u8], serial: &str) -> anyhow::Result<Timestamp> {
     let info: RenewalInfo = serde_json::from_slice(body).context("the renewal information is malformed")?;
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).map(|time| Timestamp::from(SystemTime::from(time)));
     let start = parse(&info.suggested_window.start)?;

@@ -5,12 +5,12 @@
 //! routers, but do not have the account key, so they can neither read the certificate's private key nor substitute
 //! another certificate.
 
-use super::{AcmeConfig, account::AccountKeys, state::State};
+use super::{AcmeConfig, account::AcmeAccountKeys, state::CertificateState};
 use crate::{limits::ACME_SHARE_TIMEOUT, routing::FleetMembership};
 use anyhow::Context as _;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bulkhead_model::api::control_plane::{AcmeState, ReplaceAcmeState};
-use bulkhead_service::{client::Endpoints, env::Rng};
+use bulkhead_service::{client::FailoverClient, env::Rng};
 use http::{Method, StatusCode};
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -22,12 +22,17 @@ pub struct SharedStore {
     /// The id of the register. It is the same for all routers with the same account key, CA and set of names.
     pub id: String,
     key: LessSafeKey,
-    control_plane: Endpoints,
+    control_plane: FailoverClient,
     fleet: Arc<FleetMembership>,
 }
 
 impl SharedStore {
-    pub fn new(config: &AcmeConfig, keys: &AccountKeys, control_plane: Endpoints, fleet: Arc<FleetMembership>) -> Self {
+    pub fn new(
+        config: &AcmeConfig,
+        keys: &AcmeAccountKeys,
+        control_plane: FailoverClient,
+        fleet: Arc<FleetMembership>,
+    ) -> Self {
         let names: BTreeSet<_> = config.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let subject = format!("{} {}", config.directory, Vec::from_iter(names).join(" "));
         let secret = hmac::Key::new(hmac::HMAC_SHA256, keys.pkcs8.secret_pkcs8_der());
@@ -40,18 +45,18 @@ impl SharedStore {
     /// the change if `change` returns false or another router stored a state first.
     pub async fn update(
         &self,
-        local: &mut State,
+        local: &mut CertificateState,
         rng: &Rng,
-        change: impl FnOnce(&mut State) -> bool,
+        change: impl FnOnce(&mut CertificateState) -> bool,
     ) -> anyhow::Result<bool> {
-        self.fleet.check_can_follow()?;
+        self.fleet.check_can_fetch_routes()?;
         let path = format!("/v1/acme/{}", self.id);
-        let AcmeState { sealed: current } =
-            self.control_plane.json_idempotent(Method::GET, &path, None::<&()>, ACME_SHARE_TIMEOUT).await?;
+        let AcmeState { encrypted_state: current } =
+            self.control_plane.call_json_idempotent(Method::GET, &path, None::<&()>, ACME_SHARE_TIMEOUT).await?;
         let stored_state = match current.as_deref().map(|sealed| self.unseal(sealed)).transpose() {
             Err(error) if local.certificate.is_some() => {
                 tracing::warn!(%error, "replacing the fleet's ACME state with this router's");
-                State::default()
+                CertificateState::default()
             }
             stored_state => stored_state?.unwrap_or_default(),
         };
@@ -63,8 +68,8 @@ impl SharedStore {
         }
 
         if new_state != stored_state {
-            let swap = ReplaceAcmeState { expected: current, sealed: self.seal(&new_state, rng)? };
-            match self.control_plane.json_idempotent(Method::PUT, &path, Some(&swap), ACME_SHARE_TIMEOUT).await {
+            let swap = ReplaceAcmeState { expected: current, encrypted_state: self.seal(&new_state, rng)? };
+            match self.control_plane.call_json_idempotent(Method::PUT, &path, Some(&swap), ACME_SHARE_TIMEOUT).await {
                 Ok(()) => {}
                 Err(error) if error.status() == Some(StatusCode::CONFLICT) => return Ok(false),
                 Err(error) => return Err(error.into()),
@@ -75,7 +80,7 @@ impl SharedStore {
         Ok(true)
     }
 
-    fn seal(&self, state: &State, rng: &Rng) -> anyhow::Result<String> {
+    fn seal(&self, state: &CertificateState, rng: &Rng) -> anyhow::Result<String> {
         let mut nonce = [0; NONCE_LEN];
         let mut bytes = serde_json::to_vec(state)?;
         rng.fill(&mut nonce);
@@ -84,11 +89,11 @@ impl SharedStore {
         Ok(URL_SAFE_NO_PAD.encode([nonce.as_slice(), bytes.as_slice()].concat()))
     }
 
-    fn unseal(&self, sealed: &str) -> anyhow::Result<State> {
+    fn unseal(&self, sealed: &str) -> anyhow::Result<CertificateState> {
         let state = URL_SAFE_NO_PAD.decode(sealed).ok().and_then(|mut bytes| {
             let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
             let plaintext = self.key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest).ok()?;
-            serde_json::from_slice::<State>(plaintext).ok()
+            serde_json::from_slice::<CertificateState>(plaintext).ok()
         });
         state.context("the ACME state in the directory is damaged, or was not written by a router")
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct CertificateState {
     #[serde(rename = "issued")]
     pub certificate: Option<IssuedCertificate>,
     pub backoff: Backoff,
@@ -62,7 +62,7 @@ impl IssuedCertificate {
     }
 }
 
-impl State {
+impl CertificateState {
     /// Keeps the newer certificate and the newer back-off, so that routers converge after an outage, or after the
     /// control plane's database was restored to an older state.
     pub fn merge(&mut self, other: Self) {
@@ -145,11 +145,11 @@ mod tests {
     #[test]
     fn fewer_than_five_failed_orders_per_hour_despite_crashes() {
         for router_crashes in [false, true] {
-            let mut state = State::default();
+            let mut state = CertificateState::default();
             let mut orders = Vec::new();
             for now in (0..day(2).0).step_by(1_000).map(Timestamp) {
                 if state.is_due(None, now) {
-                    orders.push(now.seconds());
+                    orders.push(now.unix_seconds());
                     state.start_order(now);
                     if !router_crashes {
                         state.record_failure(String::new(), None, now);
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn fast_clock_neither_blocks_nor_undoes_later_order() {
-        let mut old = State::default();
+        let mut old = CertificateState::default();
         old.record_success(certificate(400), day(400));
         assert!(old.is_due(Some(day(1)), day(1)));
 
@@ -177,13 +177,13 @@ mod tests {
 
     #[test]
     fn router_orders_alone_only_in_long_outage_near_expiry() {
-        let state = State { certificate: Some(certificate(0)), ..State::default() };
+        let state = CertificateState { certificate: Some(certificate(0)), ..CertificateState::default() };
         assert!(
             !state.may_order_without_control_plane(day(1), day(67))
                 && state.may_order_without_control_plane(day(1), day(68))
         );
 
-        for state in [state, State::default()] {
+        for state in [state, CertificateState::default()] {
             assert!(
                 !state.may_order_without_control_plane(day(99), day(99))
                     && state.may_order_without_control_plane(day(98), day(99))
@@ -197,6 +197,9 @@ mod tests {
             r#"{"issued":{"obtained_at":1,"renew_at":2,"expires_at":3,"pem":"p"},"#,
             r#""backoff":{"changed_at":4,"attempts":5,"until":6,"error":"e"}}"#
         );
-        assert_eq!(serde_json::to_string(&serde_json::from_str::<State>(text).expect("a state")).expect("JSON"), text);
+        assert_eq!(
+            serde_json::to_string(&serde_json::from_str::<CertificateState>(text).expect("a state")).expect("JSON"),
+            text
+        );
     }
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the code that `JsonSchema` derives unwraps its own literals")]
 
 use super::origin::Origin;
-use bulkhead_model::Network;
+use bulkhead_model::IpNetwork;
 use bulkhead_service::config::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
@@ -28,17 +28,18 @@ pub struct ConsoleConfig {
     /// Addresses or CIDR ranges of the clients that may use the operator pages. Default: none.
     #[serde(default, deserialize_with = "networks")]
     #[schemars(with = "Vec<String>")]
-    pub operator_networks: Vec<Network>,
+    pub operator_networks: Vec<IpNetwork>,
     /// OpenID Connect providers to offer on the sign-in page. Each has a `name`, an `issuer` and a `client_id`, and
     /// optionally `only`, `client_secret_file` and `scopes` (default: openid, profile and email).
     #[serde(default)]
-    pub providers: Vec<ProviderConfig>,
+    pub providers: Vec<OidcProviderConfig>,
 }
 
 /// An OpenID Connect provider.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ProviderConfig {
+#[schemars(rename = "ProviderConfig")]
+pub struct OidcProviderConfig {
     /// Name shown on the sign-in page.
     pub name: String,
     /// Issuer URL, exactly as it appears in the provider's tokens.
@@ -51,13 +52,14 @@ pub struct ProviderConfig {
     #[serde(default = "default_scopes")]
     pub scopes: Vec<String>,
     /// Offer this provider only for `tenant` or only for `operator` sign-in. If omitted, it is offered for both.
-    pub only: Option<Area>,
+    pub only: Option<ConsoleArea>,
 }
 
 /// The part of the console that a user signs in to.
 #[derive(Debug, Clone, Copy, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Area {
+#[schemars(rename = "Area")]
+pub enum ConsoleArea {
     Tenant,
     Operator,
 }
@@ -66,9 +68,9 @@ fn default_scopes() -> Vec<String> {
     ["openid", "profile", "email"].map(String::from).into()
 }
 
-fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Network>, D::Error> {
+fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNetwork>, D::Error> {
     let parse = |entry: &String| {
-        Network::parse(entry)
+        IpNetwork::parse(entry)
             .ok_or_else(|| D::Error::custom(format!("{entry:?} must be an IP address or a range such as 10.0.0.0/24")))
     };
     Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect()
@@ -108,7 +110,7 @@ impl Validate for ConsoleConfig {
     }
 }
 
-impl Validate for ProviderConfig {
+impl Validate for OidcProviderConfig {
     fn validate(&self) -> Result<(), String> {
         let is_allowed = |character: char| character.is_alphanumeric() || " -_.".contains(character);
         if !self.name.starts_with(char::is_alphanumeric) || !self.name.chars().all(is_allowed) {

@@ -5,7 +5,7 @@
 mod config;
 mod origin;
 
-pub use config::{Area, ConsoleConfig, ProviderConfig};
+pub use config::{ConsoleArea, ConsoleConfig, OidcProviderConfig};
 pub use origin::Origin;
 
 use crate::{Router, StartError, config::Config, phases};
@@ -13,9 +13,9 @@ use axum::{body::Body, response::Response};
 use bulkhead_model::AccountId;
 use bulkhead_service::{
     Env,
-    client::{Client, ClientError, Endpoints},
+    client::{Client, ClientError, FailoverClient},
     config::read_token,
-    http::{Options, RequestBody, ServerHandle, serve},
+    http::{ListenerOptions, RequestBody, ServerHandle, serve},
     tls::{PublicTls, TransportSecurity},
 };
 use futures::future::BoxFuture;
@@ -79,20 +79,20 @@ pub(crate) async fn start(
         async move { Ok::<_, Infallible>(response.await) }
     });
 
-    let tls = settings.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server));
+    let tls = settings.tls.then(|| Arc::clone(&certificates.expect("console.tls requires [s3_tls]").server_config));
     let address = settings.listen;
-    let listener = serve(&env, address, Options { tls, ..config.listener_options("console") }, handler).await;
+    let listener = serve(&env, address, ListenerOptions { tls, ..config.listener_options("console") }, handler).await;
     listener.map(Some).map_err(|error| StartError::Listen { address, error })
 }
 
 /// Returns a function that looks up an account's endpoints in the control plane. The console gets this function instead
 /// of the machine token, the shared secret that authenticates routers to the control plane.
 fn endpoint_lookup(config: &Config, transport: &TransportSecurity) -> Result<EndpointLookup, StartError> {
-    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport.client());
-    let control_plane = Endpoints::new(client, &config.control_plane);
+    let client = Client::new(Some(&read_token(&config.control_plane_token_file)?), transport.client_config());
+    let control_plane = FailoverClient::new(client, &config.control_plane);
     Ok(Box::new(move |account, timeout| {
         let control_plane = control_plane.clone();
         let path = format!("/v1/accounts/{account}/endpoints");
-        Box::pin(async move { control_plane.json_idempotent(Method::GET, &path, None::<&()>, timeout).await })
+        Box::pin(async move { control_plane.call_json_idempotent(Method::GET, &path, None::<&()>, timeout).await })
     }))
 }

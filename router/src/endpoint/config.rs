@@ -5,7 +5,7 @@
 use crate::{
     config::{check_connections_per_source, check_domains, connections_per_source_max},
     limits::ENDPOINT_DRAIN_SECONDS_MAX,
-    proxies::{Entries, TrustedProxies},
+    proxies::{TrustedProxies, TrustedProxiesConfig},
 };
 use bulkhead_service::tls::TlsFiles;
 use schemars::JsonSchema;
@@ -38,7 +38,7 @@ pub struct EndpointConfig {
     pub tls: Option<EndpointTls>,
     /// Proxies that are trusted to report the client's address.
     #[serde(default)]
-    #[schemars(with = "Entries")]
+    #[schemars(with = "TrustedProxiesConfig")]
     pub trusted_proxies: TrustedProxies,
 }
 

@@ -7,10 +7,10 @@
 use crate::{
     phases::{
         copy,
-        identify::{KeyClaim, RequestIdentity},
+        identify::{ClaimedKey, RequestIdentity},
     },
-    relay::Routers,
-    routing::Location,
+    relay::RelayRouters,
+    routing::Destination,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, Epoch, probe,
@@ -25,7 +25,7 @@ use std::{fmt, sync::Arc};
 ///
 /// The results may lag behind the cell's Raft log. That is safe, because the cell checks the account's epoch (a counter
 /// that increases when the account changes cells) when it executes a request.
-pub trait Locality: Send + Sync {
+pub trait LocalAccountLookup: Send + Sync {
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId>;
 
     /// Returns the account that owns an access key. May return `None` if the account id is encoded in the key id,
@@ -47,27 +47,27 @@ pub trait Locality: Send + Sync {
 pub(crate) struct LocalCell {
     pub cell: CellId,
     pub node: NodeRoute,
-    pub locality: Arc<dyn Locality>,
-    pub routers: Routers,
+    pub local_accounts: Arc<dyn LocalAccountLookup>,
+    pub routers: RelayRouters,
 }
 
 impl LocalCell {
     /// Returns where to send a request if this cell may directly serve all accounts involved: the bucket's owner, the
     /// signer and the owner of the copy source. Otherwise returns `None`.
-    pub async fn locate(&self, identity: &RequestIdentity, headers: &HeaderMap) -> Option<Location> {
-        let signer = match &identity.key {
-            KeyClaim::Claimed(key) if key.as_str() == probe::KEY => return self.locate_probe(identity),
-            KeyClaim::Claimed(key) => Some(self.locality.key_owner(key).or_else(|| key.account())?),
-            KeyClaim::Anonymous | KeyClaim::Invalid => None,
+    pub async fn locate(&self, identity: &RequestIdentity, headers: &HeaderMap) -> Option<Destination> {
+        let signer = match &identity.access_key {
+            ClaimedKey::Id(key) if key.as_str() == probe::ACCESS_KEY_ID => return self.locate_probe(identity),
+            ClaimedKey::Id(key) => Some(self.local_accounts.key_owner(key).or_else(|| key.account())?),
+            ClaimedKey::Anonymous | ClaimedKey::Invalid => None,
         };
 
         let account = match &identity.bucket {
-            Some(bucket) if !identity.creates_bucket() => self.locality.bucket_owner(bucket)?,
-            Some(_) | None => signer.or(identity.account)?,
+            Some(bucket) if !identity.creates_bucket() => self.local_accounts.bucket_owner(bucket)?,
+            Some(_) | None => signer.or(identity.resource_owner)?,
         };
 
         let source_owner = match copy::source_bucket(identity, headers) {
-            Some(bucket) => Some(self.locality.bucket_owner(bucket)?),
+            Some(bucket) => Some(self.local_accounts.bucket_owner(bucket)?),
             None => None,
         };
 
@@ -78,20 +78,20 @@ impl LocalCell {
         }
 
         let epoch = self.epoch(account).await?;
-        Some(Location { account, signer, placement: AccountRoute { cell: self.cell.clone(), epoch } })
+        Some(Destination { account, signer, placement: AccountRoute { cell: self.cell.clone(), epoch } })
     }
 
     async fn epoch(&self, account: AccountId) -> Option<Epoch> {
-        if let Some(pending_wait) = self.locality.pending_wait(account) {
+        if let Some(pending_wait) = self.local_accounts.pending_wait(account) {
             pending_wait.await;
         }
-        self.locality.epoch(account)
+        self.local_accounts.epoch(account)
     }
 
-    fn locate_probe(&self, identity: &RequestIdentity) -> Option<Location> {
+    fn locate_probe(&self, identity: &RequestIdentity) -> Option<Destination> {
         let cell = identity.bucket.as_deref().and_then(probe::cell_for_bucket).filter(|cell| *cell == self.cell)?;
         let placement = AccountRoute { cell, epoch: probe::EPOCH };
-        Some(Location { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement })
+        Some(Destination { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement })
     }
 }
 

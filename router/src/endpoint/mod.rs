@@ -1,21 +1,21 @@
 //! A cell endpoint: public S3 listeners on a cell's node, to which clients connect directly. It runs the router's
 //! request [phases](crate::phases) inside the node.
 //!
-//! The endpoint has no routing table. It asks the node's [`Locality`] whether a request involves only accounts that the
-//! cell may serve directly. Such a request goes to the node's S3 service in-process, or to another node of the cell if
-//! this one cannot serve. All other requests are relayed to a router.
+//! The endpoint has no routing table. It asks the node's [`LocalAccountLookup`] whether a request involves only
+//! accounts that the cell may serve directly. Such a request goes to the node's S3 service in-process, or to another
+//! node of the cell if this one cannot serve. All other requests are relayed to a router.
 
 mod config;
 mod locality;
 
 pub use config::{EndpointConfig, EndpointTls};
+pub use locality::LocalAccountLookup;
 pub(crate) use locality::LocalCell;
-pub use locality::Locality;
 
 use crate::{
     Domains, Router, StartError, admin,
     listeners::{self, HttpsConfig},
-    relay::Routers,
+    relay::RelayRouters,
     upstream::{Upstreams, body::AttemptBody, local::LocalNode},
 };
 use bulkhead_model::{CellId, RoutingTable, routing::NodeRoute};
@@ -34,7 +34,7 @@ use tokio::sync::OnceCell;
 use tower::Service;
 
 /// The node that an endpoint runs in.
-pub struct HostNode {
+pub struct HostingNode {
     pub env: Env,
     pub cell: CellId,
     /// The node itself, with its internal S3 address.
@@ -44,8 +44,8 @@ pub struct HostNode {
     pub settings: LiveSettings,
     pub transport: TransportSecurity,
     /// The machine token: the shared secret that authenticates relayed requests to routers.
-    pub token: Token,
-    pub locality: Arc<dyn Locality>,
+    pub machine_token: Token,
+    pub local_accounts: Arc<dyn LocalAccountLookup>,
 }
 
 /// The endpoint of one node. Cheap to clone.
@@ -67,21 +67,36 @@ pub struct EndpointListeners {
 
 impl Endpoint {
     /// Creates an endpoint in front of the node's `s3` service. It knows no routers and no other nodes yet.
-    pub fn new<S, B>(host: HostNode, config: &EndpointConfig, s3: S) -> Self
+    pub fn new<S, B>(host: HostingNode, config: &EndpointConfig, s3: S) -> Self
     where
         S: Service<Request<AttemptBody>, Response = Response<B>, Error = Infallible, Future: Send>,
         S: Clone + Send + Sync + 'static,
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let HostNode { env, cell, node, domains, settings, transport, token, locality } = host;
-        let upstreams = Upstreams::new(env.clone(), transport.client()).with_local(LocalNode::new(node.node, s3));
-        let local_cell = Arc::new(LocalCell { cell, node, locality, routers: Routers::new(&env, &transport, &token) });
+        let HostingNode {
+            env,
+            cell,
+            node,
+            domains,
+            settings,
+            transport,
+            machine_token: token,
+            local_accounts: locality,
+        } = host;
+        let upstreams =
+            Upstreams::new(env.clone(), transport.client_config()).with_local(LocalNode::new(node.node, s3));
+        let local_cell = Arc::new(LocalCell {
+            cell,
+            node,
+            local_accounts: locality,
+            routers: RelayRouters::new(&env, &transport, &token),
+        });
 
         // The S3 service normalises its domains in the same way. Both must find the same bucket in a host name.
         let s3 = domains.iter().map(|domain| domain.trim_matches('.').to_ascii_lowercase()).collect();
         let domains = Domains { s3, websites: config.website_domains.clone() };
         let router = Router::build(env, domains, RoutingTable::default(), upstreams, settings);
-        let router = Arc::new(Router { endpoint: Some(Arc::clone(&local_cell)), ..router });
+        let router = Arc::new(Router { local_cell: Some(Arc::clone(&local_cell)), ..router });
         let endpoint = Self { router, local_cell, certificates: Arc::default() };
         endpoint.set_nodes(&[]);
         endpoint
@@ -115,7 +130,8 @@ impl Endpoint {
         if let Some(EndpointTls { listen, certificates, redirect, http2 }) = &config.tls {
             let open = || std::future::ready(tls::open_public_tls(certificates, *http2, &self.router.env));
             let certificates = self.certificates.get_or_try_init(open).await?;
-            https = Some(HttpsConfig { name: "endpoint-tls", listen: *listen, certificates, redirect: *redirect });
+            https =
+                Some(HttpsConfig { name: "endpoint-tls", listen: *listen, certificates, redirects_http: *redirect });
         }
 
         let proxies = &config.trusted_proxies;

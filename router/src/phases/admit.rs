@@ -7,19 +7,19 @@
 //! The router verifies no signatures. A connection has "proved" an account's key once a cell has accepted a signed
 //! request from it.
 
-use super::{RequestCx, Role};
+use super::{RequestContext, Role};
 use crate::{
     Router,
-    error::Fault,
+    error::RouterError,
     limits,
     upstream::{
         attempt::NodeResponse,
         cell::{CellPermit, CellRejection},
-        quota::Payer,
+        quota::QuotaOwner,
     },
 };
 use bulkhead_model::{AccountId, headers, settings::THROTTLE};
-use bulkhead_service::http::{Peer, RequestBody};
+use bulkhead_service::http::{ClientAddress, RequestBody};
 use http::{HeaderMap, Method, Response, StatusCode, request::Parts};
 use http_body::Body as _;
 use std::sync::Arc;
@@ -36,12 +36,12 @@ pub struct Slots {
 ///
 /// # Errors
 /// Fails if the request is not admitted. It is then rejected at once, and never queued.
-pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCx) -> Result<(), Fault> {
+pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestContext) -> Result<(), RouterError> {
     if !is_s3_method(&head.method) {
-        return Err(Fault::MethodNotAllowed);
+        return Err(RouterError::MethodNotAllowed);
     }
     if body.size_hint().lower() > limits::BODY_BYTES_MAX {
-        return Err(Fault::TooLarge);
+        return Err(RouterError::BodyTooLarge);
     }
 
     // A relayed request is throttled by the router that receives it.
@@ -49,29 +49,30 @@ pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCx
         return Ok(());
     }
 
-    cx.payer = payer(router, cx);
+    cx.quota_owner = payer(router, cx);
     throttle(router, cx)?;
-    let is_available = cx.cell.as_ref().ok_or(Fault::UnknownCell)?.admits(router.env.clock.now());
-    if is_available { Ok(()) } else { Err(Fault::CellUnavailable) }
+    let is_available = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?.breaker_admits(router.env.clock.now());
+    if is_available { Ok(()) } else { Err(RouterError::CellUnavailable) }
 }
 
 /// Returns the party that is charged for a request: the signing account if the client's connection has proved its key,
 /// otherwise the source address.
-fn payer(router: &Router, cx: &RequestCx) -> Payer {
+fn payer(router: &Router, cx: &RequestContext) -> QuotaOwner {
     let signer = cx.location.as_ref().and_then(|location| location.signer);
     let is_proved =
         |signer: &AccountId| router.proved_connections.has_proved(cx.connection(), *signer, router.env.clock.now());
-    signer
-        .filter(is_proved)
-        .map_or(Payer::Unverified { source: Peer(cx.client).source(), claimed_account: signer }, Payer::Account)
+    signer.filter(is_proved).map_or(
+        QuotaOwner::Unverified { source: ClientAddress(cx.client_address).source_ip(), claimed_account: signer },
+        QuotaOwner::Account,
+    )
 }
 
 /// Rejects some of an account's requests in the router if its cell has recently rejected most of them. The `THROTTLE`
 /// setting can turn this off.
-fn throttle(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
+fn throttle(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
     const RANDOM_RANGE: u64 = 1 << 20;
-    let cell = cx.cell.as_ref().ok_or(Fault::UnknownCell)?;
-    let location = cx.location.as_ref().ok_or(Fault::UnknownCell)?;
+    let cell = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?;
+    let location = cx.location.as_ref().ok_or(RouterError::UnknownCell)?;
 
     // A key that is not in the routing table is invalid or new. There is no account to throttle, so the request is
     // forwarded.
@@ -82,12 +83,12 @@ fn throttle(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
 
     let class = cx.identity.class();
     let random = router.env.rng.below(RANDOM_RANGE) as f64 / RANDOM_RANGE as f64;
-    let is_proved = cx.payer == Payer::Account(signer);
+    let is_proved = cx.quota_owner == QuotaOwner::Account(signer);
     let count_status = cell.throttle().admit(signer, is_proved, class, random, router.env.clock.now());
     let Some(count_status) = count_status else {
         metrics::counter!("bulkhead_router_throttled_requests_total", "cell" => cell.id.as_str().to_owned())
             .increment(1);
-        return Err(Fault::Throttled);
+        return Err(RouterError::Throttled);
     };
 
     cx.throttle_count_status = count_status;
@@ -96,7 +97,7 @@ fn throttle(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
 
 /// Updates the account's throttle and the set of proved connections from the cell's response, which shows whether the
 /// cell accepted the request and whether it verified the signature.
-pub fn record_response(router: &Router, cx: &mut RequestCx, outcome: &Result<NodeResponse, Fault>) {
+pub fn record_response(router: &Router, cx: &mut RequestContext, outcome: &Result<NodeResponse, RouterError>) {
     let connection = cx.connection();
     // A request that holds no slots was not sent to the cell.
     let Some(slots) = &mut cx.slots else { return };
@@ -110,11 +111,11 @@ pub fn record_response(router: &Router, cx: &mut RequestCx, outcome: &Result<Nod
         .and_then(|response| rejection_weight(response.headers()));
     let is_verified =
         response.is_some_and(|response| proves_key(response.status(), response.headers(), rejected_weight));
-    let mut is_proved = cx.payer == Payer::Account(signer);
+    let mut is_proved = cx.quota_owner == QuotaOwner::Account(signer);
 
     if is_verified {
         router.proved_connections.record(connection, signer, now);
-        slots.cell.transfer_to(Payer::Account(signer));
+        slots.cell.transfer_to(QuotaOwner::Account(signer));
     } else if status == Some(StatusCode::FORBIDDEN) {
         router.proved_connections.forget(connection);
         is_proved = false;
@@ -135,37 +136,39 @@ fn proves_key(status: StatusCode, response_headers: &HeaderMap, rejected_weight:
     let requires_signature =
         status.is_success() || is_about_an_object || rejected_weight.is_some_and(|requests| requests > 0);
     // A public bucket also serves unauthenticated clients. The cell marks those responses as unverified.
-    requires_signature && !response_headers.contains_key(headers::UNVERIFIED)
+    requires_signature && !response_headers.contains_key(headers::SIGNATURE_UNVERIFIED)
 }
 
 /// Returns how many requests a rejection for overload counts for, or `None` if the rejection has another cause.
 fn rejection_weight(response_headers: &HeaderMap) -> Option<u32> {
-    let declared_weight = response_headers.get(headers::REJECTED).and_then(|value| value.to_str().ok()?.parse().ok());
+    let declared_weight =
+        response_headers.get(headers::REJECTED_COUNT).and_then(|value| value.to_str().ok()?.parse().ok());
     (!response_headers.contains_key(headers::NOT_EXECUTED)).then(|| declared_weight.unwrap_or(1))
 }
 
 /// Takes one of the router's slots and one of the cell's, after releasing any that the request already holds.
 ///
 /// # Errors
-/// Returns [`Fault::Overloaded`], [`Fault::CellFull`] or [`Fault::CellUnavailable`] if no slot is available.
-pub fn take_slots(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
+/// Returns [`RouterError::Overloaded`], [`RouterError::CellFull`] or [`RouterError::CellUnavailable`] if no slot is
+/// available.
+pub fn acquire_request_slots(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
     cx.slots = None;
-    let cell = cx.cell.as_ref().ok_or(Fault::UnknownCell)?;
+    let cell = cx.cell.as_ref().ok_or(RouterError::UnknownCell)?;
     // Takes the cell's slot first, so that requests to a full cell use no router slots that other cells need.
     let (cell_result, slots) = if cx.identity.is_long_poll() {
-        (cell.acquire_long_poll_slot(cx.payer), &router.long_poll_slots)
+        (cell.acquire_long_poll_slot(cx.quota_owner), &router.long_poll_slots)
     } else if cx.role == Role::Relay {
-        (cell.acquire_slot_ignoring_breaker(cx.payer), &router.slots)
+        (cell.acquire_slot_ignoring_breaker(cx.quota_owner), &router.slots)
     } else {
-        (cell.acquire_slot(cx.payer, router.env.clock.now()), &router.slots)
+        (cell.acquire_slot(cx.quota_owner, router.env.clock.now()), &router.slots)
     };
 
     let cell_permit = cell_result.map_err(|rejection| match rejection {
-        CellRejection::Full => Fault::CellFull,
-        CellRejection::Unavailable => Fault::CellUnavailable,
+        CellRejection::Full => RouterError::CellFull,
+        CellRejection::Unavailable => RouterError::CellUnavailable,
     })?;
 
-    let slot = Arc::clone(slots).try_acquire_owned().map_err(|_| Fault::Overloaded)?;
+    let slot = Arc::clone(slots).try_acquire_owned().map_err(|_| RouterError::Overloaded)?;
     cx.slots = Some(Slots { _router: slot, cell: cell_permit });
     Ok(())
 }
@@ -181,8 +184,10 @@ mod tests {
 
     #[test]
     fn only_response_to_verified_request_proves_key() {
-        let unverified_headers =
-            HeaderMap::from_iter([(headers::UNVERIFIED.parse().expect("a name"), HeaderValue::from_static("1"))]);
+        let unverified_headers = HeaderMap::from_iter([(
+            headers::SIGNATURE_UNVERIFIED.parse().expect("a name"),
+            HeaderValue::from_static("1"),
+        )]);
         for (status, rejected_weight, expected) in [
             (StatusCode::OK, None, true),
             (StatusCode::NOT_FOUND, None, true),

@@ -6,24 +6,24 @@
 //! is no further attempt, because the request may be crashing the nodes.
 
 use super::{
-    RequestCx,
-    forward::client_body_fault,
+    RequestContext,
+    forward::client_body_error,
     moved::{self, MoveWait},
 };
 use crate::{
     Router,
     endpoint::LocalCell,
-    error::Fault,
+    error::RouterError,
     limits, relay,
     upstream::{
-        Cell, Node,
+        UpstreamCell, UpstreamNode,
         attempt::{FailedAttempt, NodeResponse, Payload, RequestTemplate},
-        balance::Preference,
-        body::{Gate, StreamedBody},
+        balance::NodePreference,
+        body::{BodyGate, StreamedBody},
         breaker::TripReason,
         comparison, header_filter,
-        node::InFlight,
-        retry::{self, BodyState, Failure},
+        node::InFlightAttempt,
+        retry::{self, AttemptFailure, BodyState},
     },
 };
 use bulkhead_model::{
@@ -64,7 +64,7 @@ pub(super) struct RequestAttempts {
 type AttemptResult = Result<NodeResponse, FailedAttempt>;
 
 impl RequestAttempts {
-    pub(super) fn new(cx: &RequestCx, prefers_leader: bool, is_long_running: bool) -> Self {
+    pub(super) fn new(cx: &RequestContext, prefers_leader: bool, is_long_running: bool) -> Self {
         let deadline = cx.started_at + limits::REQUEST_TIMEOUT;
         let needs_body = matches!(cx.method, Method::PUT | Method::POST) && !is_long_running;
         Self {
@@ -75,7 +75,7 @@ impl RequestAttempts {
             picks_random_node: cx.identity.is_long_poll(),
             deadline,
             tried_nodes: Vec::new(),
-            may_have_executed: cx.indeterminate_at().is_some(),
+            may_have_executed: cx.maybe_executed_in().is_some(),
             lost_connections: 0,
             move_wait: None,
             has_rechecked_old_cell: false,
@@ -85,17 +85,17 @@ impl RequestAttempts {
     /// Retries until there is a response.
     ///
     /// # Errors
-    /// Fails if no attempt produced a response. Returns [`Fault::OutcomeUnknown`] if the request may have been
+    /// Fails if no attempt produced a response. Returns [`RouterError::OutcomeUnknown`] if the request may have been
     /// executed.
     pub(super) async fn run(
         mut self,
         router: &Router,
         mut template: RequestTemplate,
-        cx: &mut RequestCx,
-    ) -> Result<NodeResponse, Fault> {
+        cx: &mut RequestContext,
+    ) -> Result<NodeResponse, RouterError> {
         self.prepare(router, &mut template, cx);
         loop {
-            let cell = Arc::clone(cx.cell.as_ref().ok_or(Fault::UnknownCell)?);
+            let cell = Arc::clone(cx.cell.as_ref().ok_or(RouterError::UnknownCell)?);
             let mut outcome = match &template.payload {
                 Payload::Buffered(_) if cx.identity.is_long_poll() => {
                     Box::pin(self.attempt_long_poll(router, &cell, &mut template, cx)).await?
@@ -106,7 +106,7 @@ impl RequestAttempts {
                 }
             };
 
-            if let Some(local_cell) = &router.endpoint
+            if let Some(local_cell) = &router.local_cell
                 && self.must_relay(local_cell, &mut outcome, &template, cx).await
             {
                 drop(outcome);
@@ -117,11 +117,11 @@ impl RequestAttempts {
 
             let failed_attempt = match outcome {
                 Ok(response) => {
-                    cx.node = Some(response.guard.in_flight.route.node);
+                    cx.node_id = Some(response.guard.in_flight.route.node);
                     // This attempt was rejected before execution, but an earlier one may have been executed, so the
                     // client must not be told that nothing happened.
                     return if is_rejected_before_execution(&response) && self.may_have_written(cx) {
-                        Err(Fault::OutcomeUnknown)
+                        Err(RouterError::OutcomeUnknown)
                     } else {
                         Ok(response)
                     };
@@ -136,31 +136,31 @@ impl RequestAttempts {
 
             drop(failed_attempt);
             if self.may_have_written(cx) {
-                template.headers.insert(headers::INDETERMINATE, HeaderValue::from_static("1"));
+                template.headers.insert(headers::RETRY_OF_UNKNOWN_OUTCOME, HeaderValue::from_static("1"));
             }
 
-            if failure != Failure::Moved {
-                tokio::time::sleep(router.env.rng.jitter(retry::backoff(cx.attempts))).await;
+            if failure != AttemptFailure::AccountMoved {
+                tokio::time::sleep(router.env.rng.jitter(retry::backoff_max(cx.attempt_count))).await;
             } else if let Err(fault) = self.follow_move(router, &mut template, cx).await {
-                return Err(if self.may_have_written(cx) { Fault::OutcomeUnknown } else { fault });
+                return Err(if self.may_have_written(cx) { RouterError::OutcomeUnknown } else { fault });
             }
         }
     }
 
     /// Applies the router's settings to this request, and adds the request's share to the cell's retry budget.
-    fn prepare(&mut self, router: &Router, template: &mut RequestTemplate, cx: &mut RequestCx) {
+    fn prepare(&mut self, router: &Router, template: &mut RequestTemplate, cx: &mut RequestContext) {
         let Some(cell) = &cx.cell else { return };
-        cell.budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
+        cell.retry_budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
         let account = cx.location.as_ref().map(|location| location.account);
         cx.hedging_variant = router.settings.choice(&HEDGED_REQUESTS, Some(&cell.id), account);
-        if let Some(local_cell) = &router.endpoint {
-            self.tried_nodes.extend((!local_cell.locality.is_ready()).then_some(local_cell.node.node));
+        if let Some(local_cell) = &router.local_cell {
+            self.tried_nodes.extend((!local_cell.local_accounts.is_ready()).then_some(local_cell.node.node));
         }
 
         if !cx.identity.is_long_poll() {
             self.picks_random_node = router.settings.is_on(&COMPARE_NODES, Some(&cell.id), None);
             template.comparison_kind =
-                self.picks_random_node.then(|| comparison::request_kind(&template.method, cx.identity.call));
+                self.picks_random_node.then(|| comparison::request_kind(&template.method, cx.identity.operation));
         }
     }
 
@@ -171,16 +171,16 @@ impl RequestAttempts {
         local_cell: &LocalCell,
         outcome: &mut AttemptResult,
         template: &RequestTemplate,
-        cx: &RequestCx,
+        cx: &RequestContext,
     ) -> bool {
         match outcome {
             Ok(response) => {
                 let is_moving =
                     is_rejected_before_execution(response) && response.response.headers().contains_key(headers::MOVING);
-                is_moving && response.guard.gate.take().is_none_or(Gate::abandon)
+                is_moving && response.guard.body_gate.take().is_none_or(BodyGate::abandon)
             }
             Err(failed_attempt) if !failed_attempt.body_state.can_resend() => false,
-            Err(failed_attempt) if failed_attempt.failure == Failure::Moved => true,
+            Err(failed_attempt) if failed_attempt.failure == AttemptFailure::AccountMoved => true,
             // If the request may have been executed, keep retrying locally, because only this cell can tell its
             // outcome.
             Err(_) => !self.may_have_written(cx) && local_cell.locate(&cx.identity, &template.headers).await.is_none(),
@@ -191,12 +191,12 @@ impl RequestAttempts {
     async fn attempt_streamed(
         &mut self,
         router: &Router,
-        cell: &Arc<Cell>,
+        cell: &Arc<UpstreamCell>,
         template: &RequestTemplate,
         streamed_body: &StreamedBody,
-        cx: &mut RequestCx,
-    ) -> Result<AttemptResult, Fault> {
-        let in_flight = self.start_attempt(router, cell, false, cx).ok_or(Fault::UnknownCell)?;
+        cx: &mut RequestContext,
+    ) -> Result<AttemptResult, RouterError> {
+        let in_flight = self.start_attempt(router, cell, false, cx).ok_or(RouterError::UnknownCell)?;
         let node = Arc::clone(in_flight.node());
         let outcome = template.attempt(&router.upstreams, cell, in_flight, limits::ATTEMPT_TIMEOUT).await;
 
@@ -204,7 +204,7 @@ impl RequestAttempts {
         // an error response.
         let is_success = outcome.as_ref().is_ok_and(|response| response.response.status().is_success());
         if let Some(error) = streamed_body.take_failure().filter(|_| !is_success) {
-            return Err(client_body_fault(&error));
+            return Err(client_body_error(&error));
         }
         if let Err(failed_attempt) = &outcome {
             self.record_failure(router, cell, &node, failed_attempt);
@@ -217,22 +217,22 @@ impl RequestAttempts {
     async fn attempt_long_poll(
         &mut self,
         router: &Router,
-        cell: &Arc<Cell>,
+        cell: &Arc<UpstreamCell>,
         template: &mut RequestTemplate,
-        cx: &mut RequestCx,
-    ) -> Result<AttemptResult, Fault> {
-        let mut in_flight = self.start_attempt(router, cell, false, cx).ok_or(Fault::UnknownCell)?;
+        cx: &mut RequestContext,
+    ) -> Result<AttemptResult, RouterError> {
+        let mut in_flight = self.start_attempt(router, cell, false, cx).ok_or(RouterError::UnknownCell)?;
         in_flight.park();
         let node = Arc::clone(in_flight.node());
         let attempt_timeout = limits::LONG_POLL_ATTEMPT_TIMEOUT;
         let waited = router.env.clock.now().saturating_duration_since(cx.started_at);
-        template.headers.insert(headers::WAITED, u64::try_from(waited.as_millis()).unwrap_or(u64::MAX).into());
+        template.headers.insert(headers::WAITED_MS, u64::try_from(waited.as_millis()).unwrap_or(u64::MAX).into());
 
         let outcome = tokio::select! {
             biased;
             outcome = template.attempt(&router.upstreams, cell, in_flight, attempt_timeout) => outcome,
             _ = timeout(attempt_timeout, router.upstreams.until_unresponsive(cell, &node)) => Err(timed_out()),
-            () = wait_for_shutdown(router) => return Err(Fault::ShuttingDown),
+            () = wait_for_shutdown(router) => return Err(RouterError::ShuttingDown),
         };
 
         Ok(outcome.inspect_err(|failed_attempt| self.record_failure(router, cell, &node, failed_attempt)))
@@ -242,11 +242,11 @@ impl RequestAttempts {
     async fn attempt_buffered(
         &mut self,
         router: &Router,
-        cell: &Arc<Cell>,
+        cell: &Arc<UpstreamCell>,
         template: &RequestTemplate,
-        cx: &mut RequestCx,
-    ) -> Result<AttemptResult, Fault> {
-        let in_flight = self.start_attempt(router, cell, !self.is_long_running, cx).ok_or(Fault::UnknownCell)?;
+        cx: &mut RequestContext,
+    ) -> Result<AttemptResult, RouterError> {
+        let in_flight = self.start_attempt(router, cell, !self.is_long_running, cx).ok_or(RouterError::UnknownCell)?;
         let node = Arc::clone(in_flight.node());
         let started_at = router.env.clock.now();
         let attempt_timeout = if self.is_long_running { limits::COPY_TIMEOUT } else { limits::ATTEMPT_TIMEOUT };
@@ -318,43 +318,57 @@ impl RequestAttempts {
 
     /// Chooses a node and counts an attempt on it. If `allows_trial` is set, a read may serve as a trial request for a
     /// node whose circuit breaker is half-open.
-    fn start_attempt(&self, router: &Router, cell: &Cell, allows_trial: bool, cx: &mut RequestCx) -> Option<InFlight> {
+    fn start_attempt(
+        &self,
+        router: &Router,
+        cell: &UpstreamCell,
+        allows_trial: bool,
+        cx: &mut RequestContext,
+    ) -> Option<InFlightAttempt> {
         let is_read = self.is_read;
-        let preference = Preference {
+        let preference = NodePreference {
             prefers_local: !self.picks_random_node || cx.identity.is_long_poll(),
             prefers_leader: self.prefers_leader,
-            prefers_affinity: is_read,
+            prefers_affinity_node: is_read,
             // Only reads serve as trials, because a write does not show whether the node's reads are fast again.
-            allows_trial: allows_trial && is_read,
-            explores: self.picks_random_node || (is_read && router.env.rng.below(limits::EXPLORE_ONE_IN) == 0),
+            allows_breaker_trial: allows_trial && is_read,
+            picks_at_random: self.picks_random_node || (is_read && router.env.rng.below(limits::EXPLORE_ONE_IN) == 0),
         };
 
         let in_flight = router.upstreams.choose(cell, cx.location.as_ref()?.account, &self.tried_nodes, preference)?;
-        cx.attempts += 1;
-        cx.node = Some(in_flight.route.node);
+        cx.attempt_count += 1;
+        cx.node_id = Some(in_flight.route.node);
         Some(in_flight)
     }
 
     /// Starts a hedged request to another node while the first attempt has no response, if the budget allows it.
-    fn start_hedge(&self, router: &Router, cell: &Cell, first_node: &Node, cx: &mut RequestCx) -> Option<InFlight> {
+    fn start_hedge(
+        &self,
+        router: &Router,
+        cell: &UpstreamCell,
+        first_node: &UpstreamNode,
+        cx: &mut RequestContext,
+    ) -> Option<InFlightAttempt> {
         let now = router.env.clock.now();
         // Hedge only if the limit on lost connections would hold even if both attempts lost theirs.
         let can_afford_two_losses = self.lost_connections + 2 <= limits::LOST_CONNECTIONS_MAX;
-        let is_possible =
-            cell.nodes.len() >= 2 && cx.attempts < limits::ATTEMPTS_MAX && can_afford_two_losses && cell.admits(now);
+        let is_possible = cell.nodes.len() >= 2
+            && cx.attempt_count < limits::ATTEMPTS_MAX
+            && can_afford_two_losses
+            && cell.breaker_admits(now);
         let account = cx.location.as_ref()?.account;
         let is_read = self.is_read;
         let variant = cx.hedging_variant;
         let should_hedge = is_possible && retry::should_hedge(variant, is_read);
-        if !should_hedge || !cell.budget().spend_on_hedge(now) {
+        if !should_hedge || !cell.retry_budget().try_spend_on_hedge(now) {
             return None;
         }
 
         let mut tried_nodes = self.tried_nodes.clone();
         tried_nodes.push(first_node.route.node);
-        let preference = Preference { prefers_leader: self.prefers_leader, ..Preference::default() };
+        let preference = NodePreference { prefers_leader: self.prefers_leader, ..NodePreference::default() };
         let hedge = router.upstreams.choose(cell, account, &tried_nodes, preference)?;
-        cx.attempts += 1;
+        cx.attempt_count += 1;
         metrics::counter!("bulkhead_router_hedged_requests_total", "cell" => cell.id.as_str().to_owned(), "variant" => variant).increment(1);
         Some(hedge)
     }
@@ -363,8 +377,8 @@ impl RequestAttempts {
     fn record_outcome(
         &mut self,
         router: &Router,
-        cell: &Arc<Cell>,
-        node: &Arc<Node>,
+        cell: &Arc<UpstreamCell>,
+        node: &Arc<UpstreamNode>,
         started_at: Instant,
         template: &RequestTemplate,
         outcome: AttemptResult,
@@ -372,7 +386,7 @@ impl RequestAttempts {
         match &outcome {
             Ok(_) => self.record_latency(router, cell, node, started_at, template),
             Err(failed_attempt) => {
-                if failed_attempt.failure == Failure::TimedOut {
+                if failed_attempt.failure == AttemptFailure::TimedOut {
                     self.record_latency(router, cell, node, started_at, template);
                 }
                 self.record_failure(router, cell, node, failed_attempt);
@@ -387,8 +401,8 @@ impl RequestAttempts {
     fn record_latency(
         &self,
         router: &Router,
-        cell: &Cell,
-        node: &Node,
+        cell: &UpstreamCell,
+        node: &UpstreamNode,
         started_at: Instant,
         template: &RequestTemplate,
     ) {
@@ -399,31 +413,39 @@ impl RequestAttempts {
     }
 
     /// Updates the node's health after a failed attempt.
-    fn record_failure(&mut self, router: &Router, cell: &Arc<Cell>, node: &Arc<Node>, failed_attempt: &FailedAttempt) {
+    fn record_failure(
+        &mut self,
+        router: &Router,
+        cell: &Arc<UpstreamCell>,
+        node: &Arc<UpstreamNode>,
+        failed_attempt: &FailedAttempt,
+    ) {
         let now = router.env.clock.now();
         self.tried_nodes.push(node.route.node);
-        self.lost_connections += u32::from(failed_attempt.failure == Failure::ConnectionLost);
+        self.lost_connections += u32::from(failed_attempt.failure == AttemptFailure::ConnectionLost);
 
-        let is_body_untouched = failed_attempt.body_state == BodyState::Untouched;
+        let is_body_untouched = failed_attempt.body_state == BodyState::Unread;
         self.may_have_executed |= failed_attempt.failure.may_have_executed() && !(is_body_untouched && self.needs_body);
         match failed_attempt.failure {
             // A failure to connect proves that the node is down, so open its breaker. The cell's breaker is derived
             // from the state of all its nodes.
-            Failure::Unreachable => {
-                cell.trip(node, TripReason::Unreachable, now);
+            AttemptFailure::Unreachable => {
+                cell.trip_node_breaker(node, TripReason::Unreachable, now);
                 cell.forget_leader(node.route.node);
             }
             // The node did not request the body, but it may only be busy. Probe it instead of counting a failure.
-            Failure::TimedOut if is_body_untouched => {
+            AttemptFailure::TimedOut if is_body_untouched => {
                 router.upstreams.probe(cell, node);
                 cell.forget_leader(node.route.node);
             }
-            Failure::ConnectionLost | Failure::TimedOut | Failure::Garbled => {
+            AttemptFailure::ConnectionLost | AttemptFailure::TimedOut | AttemptFailure::InvalidResponse => {
                 cell.record_failure(node, now);
                 cell.forget_leader(node.route.node);
             }
-            Failure::Indeterminate | Failure::NotExecuted | Failure::NoQuorum => cell.forget_leader(node.route.node),
-            Failure::Moved => {}
+            AttemptFailure::Indeterminate | AttemptFailure::NotExecuted | AttemptFailure::NoQuorum => {
+                cell.forget_leader(node.route.node)
+            }
+            AttemptFailure::AccountMoved => {}
         }
 
         let cell = cell.id.as_str().to_owned();
@@ -434,27 +456,34 @@ impl RequestAttempts {
 
     /// Whether another attempt is allowed: the request can still be sent, time remains, few connections were lost, and
     /// the budget has a retry.
-    fn may_retry(&self, router: &Router, cell: &Cell, cx: &RequestCx, failed_attempt: &FailedAttempt) -> bool {
-        if failed_attempt.failure == Failure::NoQuorum && !self.may_find_quorum(router, cell, cx) {
+    fn may_retry(
+        &self,
+        router: &Router,
+        cell: &UpstreamCell,
+        cx: &RequestContext,
+        failed_attempt: &FailedAttempt,
+    ) -> bool {
+        if failed_attempt.failure == AttemptFailure::NoQuorum && !self.may_find_quorum(router, cell, cx) {
             return false;
         }
 
         let now = router.env.clock.now();
         let is_within_limits = now < self.deadline
-            && cx.attempts < limits::ATTEMPTS_MAX
+            && cx.attempt_count < limits::ATTEMPTS_MAX
             && self.lost_connections < limits::LOST_CONNECTIONS_MAX;
 
         // A retry after a move is not charged here, because `MoveWait::wait` charges it.
-        let is_charged_elsewhere = failed_attempt.is_retry_charged || failed_attempt.failure == Failure::Moved;
+        let is_charged_elsewhere =
+            failed_attempt.is_retry_charged || failed_attempt.failure == AttemptFailure::AccountMoved;
         is_within_limits
             && failed_attempt.body_state.can_resend()
-            && cell.admits(now)
-            && (is_charged_elsewhere || cx.spend_retry(cell, now))
+            && cell.breaker_admits(now)
+            && (is_charged_elsewhere || cx.try_spend_retry(cell, now))
     }
 
     /// Whether an untried node remains that may be able to reach a quorum. A loss of quorum can last much longer than
     /// an election, so each node is tried only once.
-    fn may_find_quorum(&self, router: &Router, cell: &Cell, cx: &RequestCx) -> bool {
+    fn may_find_quorum(&self, router: &Router, cell: &UpstreamCell, cx: &RequestContext) -> bool {
         cx.location
             .as_ref()
             .is_some_and(|location| router.upstreams.has_untried_node(cell, location.account, &self.tried_nodes))
@@ -465,51 +494,51 @@ impl RequestAttempts {
         &mut self,
         router: &Router,
         template: &mut RequestTemplate,
-        cx: &mut RequestCx,
-    ) -> Result<(), Fault> {
+        cx: &mut RequestContext,
+    ) -> Result<(), RouterError> {
         let move_wait = self.move_wait.get_or_insert_with(|| MoveWait::new(router.env.clock.now()));
         self.tried_nodes.clear();
         let Some(location) = move_wait.wait(router, cx).await? else { return Ok(()) };
 
         // If the old cell may have executed the request, retry there once more before following the move, because only
-        // that cell knows the outcome. The account has left it by now, so another `Moved` response means that it will
-        // never execute the request.
+        // that cell knows the outcome. The account has left it by now, so another `AccountMoved` response means that it
+        // will never execute the request.
         if self.may_have_written(cx) && !std::mem::replace(&mut self.has_rechecked_old_cell, true) {
             return Ok(());
         }
 
         self.has_rechecked_old_cell = false;
         moved::redirect_to_new_cell(router, &template.headers, cx, location)?;
-        let location = cx.location.as_ref().ok_or(Fault::UnknownCell)?;
+        let location = cx.location.as_ref().ok_or(RouterError::UnknownCell)?;
         header_filter::add_cell_headers(&mut template.headers, cx.request_id, cx.client_info(), location);
         Ok(())
     }
 
     /// Whether an attempt that got no response may have changed data.
-    fn may_have_written(&self, cx: &RequestCx) -> bool {
+    fn may_have_written(&self, cx: &RequestContext) -> bool {
         self.may_have_executed && cx.is_write()
     }
 
     /// Returns the final result when there is no further attempt. The cell's own response is used if it is valid for
     /// the request as a whole.
-    fn give_up(&self, failed_attempt: FailedAttempt, cx: &RequestCx) -> Result<NodeResponse, Fault> {
+    fn give_up(&self, failed_attempt: FailedAttempt, cx: &RequestContext) -> Result<NodeResponse, RouterError> {
         if self.may_have_written(cx) {
-            return Err(Fault::OutcomeUnknown);
+            return Err(RouterError::OutcomeUnknown);
         }
 
         match (failed_attempt.failure, failed_attempt.response) {
-            (Failure::NotExecuted | Failure::NoQuorum, Some(response)) => Ok(*response),
-            (Failure::Moved, _) => Err(Fault::Moving),
-            (Failure::Garbled, _) => Err(Fault::InvalidResponse),
+            (AttemptFailure::NotExecuted | AttemptFailure::NoQuorum, Some(response)) => Ok(*response),
+            (AttemptFailure::AccountMoved, _) => Err(RouterError::AccountMoving),
+            (AttemptFailure::InvalidResponse, _) => Err(RouterError::InvalidResponse),
             (
-                Failure::Unreachable
-                | Failure::ConnectionLost
-                | Failure::TimedOut
-                | Failure::Indeterminate
-                | Failure::NotExecuted
-                | Failure::NoQuorum,
+                AttemptFailure::Unreachable
+                | AttemptFailure::ConnectionLost
+                | AttemptFailure::TimedOut
+                | AttemptFailure::Indeterminate
+                | AttemptFailure::NotExecuted
+                | AttemptFailure::NoQuorum,
                 _,
-            ) => Err(Fault::Unreachable),
+            ) => Err(RouterError::Unreachable),
         }
     }
 }
@@ -521,13 +550,13 @@ pub(crate) fn is_rejected_before_execution(response: &NodeResponse) -> bool {
 
 /// Resolves when long polls must be ended because the process is shutting down.
 pub(crate) async fn wait_for_shutdown(router: &Router) {
-    router.env.tasks.draining().cancelled().await;
+    router.env.tasks.drain_token().cancelled().await;
     tokio::time::sleep(limits::LONG_POLL_STOP_GRACE).await;
 }
 
 fn timed_out() -> FailedAttempt {
     FailedAttempt {
-        failure: Failure::TimedOut,
+        failure: AttemptFailure::TimedOut,
         body_state: BodyState::Buffered,
         response: None,
         detail: None,

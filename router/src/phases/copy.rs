@@ -1,14 +1,14 @@
 //! Copies from a bucket that another cell serves. Cells have no connections to each other, so the router fetches the
 //! object from the source cell and sends it as the request body to the target cell.
 
-use super::{RequestCx, admit, attempts::RequestAttempts, forward, identify::RequestIdentity, locate, voucher};
+use super::{RequestContext, admit, attempts::RequestAttempts, forward, identify::RequestIdentity, locate, voucher};
 use crate::{
     Router,
-    error::Fault,
+    error::RouterError,
     limits::STREAM_STALL_TIMEOUT,
     upstream::attempt::{AttemptGuard, NodeResponse, Payload, RequestTemplate},
 };
-use bulkhead_model::headers::{COPY, SOURCE_PREFIX};
+use bulkhead_model::headers::{COPY_SOURCE_PREFIX, CROSS_CELL_COPY};
 use bulkhead_s3::Call;
 use bulkhead_service::http::RequestBody;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub struct CopySource {
     /// The source object's headers, to be passed to the target cell.
     pub headers: HeaderMap,
     /// Keeps the request to the source cell in flight until the copy has finished.
-    _guards: (AttemptGuard, Box<RequestCx>),
+    _guards: (AttemptGuard, Box<RequestContext>),
 }
 
 /// The request body for the target cell.
@@ -34,50 +34,67 @@ pub enum CopyBody {
 ///
 /// # Errors
 /// Fails if the source cell does not respond.
-pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut RequestCx) -> Result<CopyBody, Fault> {
+pub async fn run(
+    router: &Router,
+    head: &Parts,
+    body: RequestBody,
+    cx: &mut RequestContext,
+) -> Result<CopyBody, RouterError> {
     let Some(bucket) = remote_source_bucket(router, &head.headers, cx) else { return Ok(CopyBody::Ready(body)) };
     // Boxed, so that this rare step does not enlarge the future of every request.
     Box::pin(open_source(router, head, bucket, cx)).await
 }
 
-async fn open_source(router: &Router, head: &Parts, bucket: String, cx: &mut RequestCx) -> Result<CopyBody, Fault> {
-    let mut source_cx = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls), None);
-    let key = cx.identity.key.clone();
+async fn open_source(
+    router: &Router,
+    head: &Parts,
+    bucket: String,
+    cx: &mut RequestContext,
+) -> Result<CopyBody, RouterError> {
+    let mut source_cx =
+        RequestContext::new(router, Method::GET, head.uri.clone(), (cx.client_address, cx.tls_version), None);
+    let key = cx.identity.access_key.clone();
     let call = Some(Call::GetObject);
     let has_account_host = cx.identity.has_account_host;
-    source_cx.identity =
-        RequestIdentity { bucket: Some(bucket), key, call, has_account_host, ..RequestIdentity::default() };
-    source_cx.payer = cx.payer;
+    source_cx.identity = RequestIdentity {
+        bucket: Some(bucket),
+        access_key: key,
+        operation: call,
+        has_account_host,
+        ..RequestIdentity::default()
+    };
+    source_cx.quota_owner = cx.quota_owner;
     locate::run(router, &mut source_cx).await?;
     if let Some(rejection) = voucher::run(router, head, &mut source_cx).await? {
         return Ok(CopyBody::Rejected(Box::new(rejection)));
     }
 
-    admit::take_slots(router, &mut source_cx)?;
+    admit::acquire_request_slots(router, &mut source_cx)?;
     let mut headers = forward::prepare_headers(head.headers.clone(), &source_cx)?;
-    headers.insert(COPY, HeaderValue::from_static("source"));
+    headers.insert(CROSS_CELL_COPY, HeaderValue::from_static("source"));
 
     let target = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     // Keep the client's method, because the signature covers it.
     let template = RequestTemplate {
         method: head.method.clone(),
-        target,
+        path_and_query: target,
         headers,
         payload: Payload::Buffered(Bytes::new()),
         comparison_kind: None,
     };
 
     let response = RequestAttempts::new(&source_cx, false, false).run(router, template, &mut source_cx).await?;
-    source_cx.result.status = Some(response.response.status());
-    source_cx.result.is_complete = true;
+    source_cx.outcome.status = Some(response.response.status());
+    source_cx.outcome.is_complete = true;
     if !response.response.status().is_success() {
         return Ok(CopyBody::Rejected(Box::new(response)));
     }
 
     let (source_head, source_body) = response.response.into_parts();
-    let mut headers = HeaderMap::from_iter([(HeaderName::from_static(COPY), HeaderValue::from_static("target"))]);
+    let mut headers =
+        HeaderMap::from_iter([(HeaderName::from_static(CROSS_CELL_COPY), HeaderValue::from_static("target"))]);
     for (name, value) in &source_head.headers {
-        if let Ok(name) = HeaderName::try_from(format!("{SOURCE_PREFIX}{name}")) {
+        if let Ok(name) = HeaderName::try_from(format!("{COPY_SOURCE_PREFIX}{name}")) {
             headers.insert(name, value.clone());
         }
     }
@@ -87,9 +104,9 @@ async fn open_source(router: &Router, head: &Parts, bucket: String, cx: &mut Req
 }
 
 /// Returns the source bucket if it is in a different cell than the target.
-pub(super) fn remote_source_bucket(router: &Router, headers: &HeaderMap, cx: &RequestCx) -> Option<String> {
+pub(super) fn remote_source_bucket(router: &Router, headers: &HeaderMap, cx: &RequestContext) -> Option<String> {
     let bucket = source_bucket(&cx.identity, headers)?;
-    let table = router.table.load();
+    let table = router.routing_table.snapshot();
     // If the bucket is unknown, the target cell reports the error.
     let route = table.accounts.get(&table.buckets.get(bucket)?)?;
     (route.cell != cx.location.as_ref()?.placement.cell).then(|| bucket.to_owned())
@@ -97,7 +114,7 @@ pub(super) fn remote_source_bucket(router: &Router, headers: &HeaderMap, cx: &Re
 
 /// Returns the bucket that a request copies from, if it is a copy.
 pub(crate) fn source_bucket<'a>(identity: &RequestIdentity, headers: &'a HeaderMap) -> Option<&'a str> {
-    if !matches!(identity.call, Some(Call::CopyObject | Call::UploadPartCopy)) {
+    if !matches!(identity.operation, Some(Call::CopyObject | Call::UploadPartCopy)) {
         return None;
     }
     headers.get("x-amz-copy-source")?.to_str().ok().map(parse_source_bucket)

@@ -1,9 +1,9 @@
 //! Forwards the request to a node of its cell, retries if that is safe, and returns as soon as the response starts.
 
-use super::{RequestCx, Role, admit, attempts::RequestAttempts};
+use super::{RequestContext, Role, admit, attempts::RequestAttempts};
 use crate::{
     Router,
-    error::Fault,
+    error::RouterError,
     limits, relay,
     upstream::{
         attempt::{NodeResponse, Payload, RequestTemplate},
@@ -28,26 +28,37 @@ use tokio::sync::OwnedSemaphorePermit;
 /// Forwards the request.
 ///
 /// # Errors
-/// Fails if no attempt produced a response. Returns [`Fault::OutcomeUnknown`] if the request may have been executed.
-pub async fn run(router: &Router, head: Parts, body: RequestBody, cx: &mut RequestCx) -> Result<NodeResponse, Fault> {
+/// Fails if no attempt produced a response. Returns [`RouterError::OutcomeUnknown`] if the request may have been
+/// executed.
+pub async fn run(
+    router: &Router,
+    head: Parts,
+    body: RequestBody,
+    cx: &mut RequestContext,
+) -> Result<NodeResponse, RouterError> {
     // If the source object comes from another cell, the target cell receives it like an upload.
     let is_copy = head.headers.contains_key("x-amz-copy-source") && cx.copy_source.is_none();
     let prefers_leader = !is_copy && !cx.identity.is_archive_call && is_small_write(&head.method, &body);
     let expects_continue = head.headers.contains_key(header::EXPECT);
     let (payload, _reservation) = read_body(router, body, expects_continue, cx).await?;
     let form: &[u8] = if let Payload::Buffered(bytes) = &payload { bytes } else { &[] };
-    if cx.identity.call == Some(Call::Sqs) && messaging::is_receive(&head.uri, &head.headers, form) {
-        cx.identity.call = Some(Call::SqsReceive);
+    if cx.identity.operation == Some(Call::Sqs) && messaging::is_sqs_receive(&head.uri, &head.headers, form) {
+        cx.identity.operation = Some(Call::SqsReceive);
     }
 
     let target = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
-    if let Some(local_cell) = router.endpoint.as_ref().filter(|_| cx.role == Role::Relay) {
-        let template =
-            RequestTemplate { method: head.method, target, headers: head.headers, payload, comparison_kind: None };
+    if let Some(local_cell) = router.local_cell.as_ref().filter(|_| cx.role == Role::Relay) {
+        let template = RequestTemplate {
+            method: head.method,
+            path_and_query: target,
+            headers: head.headers,
+            payload,
+            comparison_kind: None,
+        };
         return Box::pin(relay::send(router, &local_cell.routers, template, None, cx)).await;
     }
 
-    admit::take_slots(router, cx)?;
+    admit::acquire_request_slots(router, cx)?;
     let is_long_running = is_copy || (cx.identity.is_archive_call && matches!(payload, Payload::Buffered(_)));
     let attempts = RequestAttempts::new(cx, prefers_leader, is_long_running);
     let mut headers = prepare_headers(head.headers, cx)?;
@@ -58,7 +69,8 @@ pub async fn run(router: &Router, head: Parts, body: RequestBody, cx: &mut Reque
         headers.remove(header::EXPECT);
     }
 
-    let template = RequestTemplate { method: head.method, target, headers, payload, comparison_kind: None };
+    let template =
+        RequestTemplate { method: head.method, path_and_query: target, headers, payload, comparison_kind: None };
     attempts.run(router, template, cx).await
 }
 
@@ -80,8 +92,8 @@ async fn read_body(
     router: &Router,
     body: RequestBody,
     expects_continue: bool,
-    cx: &mut RequestCx,
-) -> Result<(Payload, Option<BufferReservation>), Fault> {
+    cx: &mut RequestContext,
+) -> Result<(Payload, Option<BufferReservation>), RouterError> {
     if body.is_end_stream() {
         return Ok((Payload::Buffered(Bytes::new()), None));
     }
@@ -90,14 +102,14 @@ async fn read_body(
         if cx.identity.is_messaging() { messaging::BODY_BYTES_MAX as u64 } else { limits::REPLAY_BODY_BYTES_MAX };
     let small_len = body.size_hint().exact().filter(|bytes| *bytes <= max_bytes);
     if let Some(reservation) = small_len.and_then(|bytes| reserve_buffer(router, cx, bytes)) {
-        let bytes = body.collect().await.map_err(|error| client_body_fault(&error))?.to_bytes();
+        let bytes = body.collect().await.map_err(|error| client_body_error(&error))?.to_bytes();
         cx.buffered_bytes = bytes.len() as u64;
         return Ok((Payload::Buffered(bytes), Some(reservation)));
     }
 
     let prefetched =
-        if expects_continue { Ok(PrefetchedBody::untouched(body)) } else { PrefetchedBody::prefetch(body).await };
-    let streamed_body = StreamedBody::new(prefetched.map_err(|error| client_body_fault(&error))?);
+        if expects_continue { Ok(PrefetchedBody::unread(body)) } else { PrefetchedBody::prefetch(body).await };
+    let streamed_body = StreamedBody::new(prefetched.map_err(|error| client_body_error(&error))?);
     cx.streamed_body = Some(Arc::clone(&streamed_body));
     Ok((Payload::Streamed(streamed_body), None))
 }
@@ -105,8 +117,8 @@ async fn read_body(
 /// Memory reserved for a body, from both the cell's share and the router's. It is held until the response starts.
 type BufferReservation = (BufferPermit, OwnedSemaphorePermit);
 
-fn reserve_buffer(router: &Router, cx: &RequestCx, bytes: u64) -> Option<BufferReservation> {
-    let cell_share = cx.cell.as_ref()?.reserve_buffer(cx.payer, bytes)?;
+fn reserve_buffer(router: &Router, cx: &RequestContext, bytes: u64) -> Option<BufferReservation> {
+    let cell_share = cx.cell.as_ref()?.reserve_buffer(cx.quota_owner, bytes)?;
     let router_permit = Arc::clone(&router.buffered_bytes).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()?;
     Some((cell_share, router_permit))
 }
@@ -115,13 +127,13 @@ fn reserve_buffer(router: &Router, cx: &RequestCx, bytes: u64) -> Option<BufferR
 ///
 /// # Errors
 /// Fails if the cell is not known, or the host matches no website.
-pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMap, Fault> {
-    header_filter::strip_client_headers(&mut headers);
+pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestContext) -> Result<HeaderMap, RouterError> {
+    header_filter::strip_forbidden_client_headers(&mut headers);
     header_filter::add_cell_headers(
         &mut headers,
         cx.request_id,
         cx.client_info(),
-        cx.location.as_ref().ok_or(Fault::UnknownCell)?,
+        cx.location.as_ref().ok_or(RouterError::UnknownCell)?,
     );
 
     if cx.identity.has_account_host {
@@ -130,15 +142,15 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestCx) -> Result<
 
     if let Some(bucket) = cx.identity.bucket.as_ref().filter(|_| cx.identity.is_for_website) {
         let bucket = HeaderValue::try_from(bucket)
-            .map_err(|_| Fault::Malformed("The host name does not match any bucket website."))?;
-        headers.insert(headers::WEBSITE, bucket);
+            .map_err(|_| RouterError::Malformed("The host name does not match any bucket website."))?;
+        headers.insert(headers::WEBSITE_BUCKET, bucket);
     }
 
     if cx.streamed_body.is_some() && cx.is_via_endpoint() {
         headers.insert(headers::VIA_ENDPOINT, HeaderValue::from_static("1"));
     }
-    if cx.indeterminate_at().is_some() {
-        headers.insert(headers::INDETERMINATE, HeaderValue::from_static("1"));
+    if cx.maybe_executed_in().is_some() {
+        headers.insert(headers::RETRY_OF_UNKNOWN_OUTCOME, HeaderValue::from_static("1"));
     }
     if let Some(voucher) = &cx.voucher {
         headers.insert(headers::VOUCHER, voucher.clone());
@@ -154,9 +166,9 @@ pub(super) fn prepare_headers(mut headers: HeaderMap, cx: &RequestCx) -> Result<
     Ok(headers)
 }
 
-pub(crate) fn client_body_fault(error: &BodyError) -> Fault {
+pub(crate) fn client_body_error(error: &BodyError) -> RouterError {
     match error {
-        BodyError::Stalled(_) | BodyError::TooSlow => Fault::BodyStalled,
-        BodyError::ReadFailed(_) => Fault::BodyBroken,
+        BodyError::Stalled(_) | BodyError::TooSlow => RouterError::BodyStalled,
+        BodyError::ReadFailed(_) => RouterError::BodyBroken,
     }
 }

@@ -2,26 +2,26 @@
 //!
 //! The cell checks the signature. The result may only be used to choose a cell.
 
-use super::RequestCx;
-use crate::{Domains, Router, error::Fault};
+use super::RequestContext;
+use crate::{Domains, Router, error::RouterError};
 use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_s3::{
-    Address, Call, Class, Query, ResourceKind,
-    address::{bucket_in_api_host, bucket_in_host, without_port},
+    BucketAndKey, Call, CallClass, Query, ResourceKind,
+    address::{bucket_in_cell_endpoint_host, bucket_in_host, without_port},
     messaging,
 };
 use http::{HeaderMap, Method, Uri, Version, header, request::Parts};
 
-/// The bucket, access key and API operation (`call`) that a request specifies.
+/// The bucket, access key and API operation (`operation`) that a request specifies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestIdentity {
     /// `None` for calls on the account, such as ListBuckets.
     pub bucket: Option<String>,
-    pub key: KeyClaim,
+    pub access_key: ClaimedKey,
     /// The account that owns the role in an unsigned STS request, or the topic in a request to an SNS `SubscribeURL`.
-    pub account: Option<AccountId>,
+    pub resource_owner: Option<AccountId>,
     /// `None` if the request matches no S3 call. The cell will then reject it.
-    pub call: Option<Call>,
+    pub operation: Option<Call>,
     /// The request is for a page of the bucket's website.
     pub is_for_website: bool,
     /// The host is `BUCKET.ACCOUNT.zone`.
@@ -35,32 +35,32 @@ pub struct RequestIdentity {
 impl RequestIdentity {
     /// Whether this is CreateBucket, the only call on a bucket that does not go to the bucket's cell.
     pub fn creates_bucket(&self) -> bool {
-        self.call == Some(Call::CreateBucket)
+        self.operation == Some(Call::CreateBucket)
     }
 
     /// Whether the request is for SQS or SNS.
     pub fn is_messaging(&self) -> bool {
-        self.call.and_then(Call::messaging_service).is_some()
+        self.operation.and_then(Call::messaging_service).is_some()
     }
 
     /// Whether the request waits for messages. For SQS, this is known only once the body is read.
     pub fn is_long_poll(&self) -> bool {
-        self.call.is_some_and(Call::is_long_poll)
+        self.operation.is_some_and(Call::is_long_poll)
     }
 
     /// Returns the request class under which the account's limits count the request.
-    pub fn class(&self) -> Class {
-        self.call.map_or(Class::Read, Call::class)
+    pub fn class(&self) -> CallClass {
+        self.operation.map_or(CallClass::Read, Call::class)
     }
 }
 
 /// The access key a request claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum KeyClaim {
+pub enum ClaimedKey {
     /// The headers and query contain no key. A form upload has its key in its body.
     #[default]
     Anonymous,
-    Claimed(AccessKeyId),
+    Id(AccessKeyId),
     /// Text that cannot be an access key id.
     Invalid,
 }
@@ -69,7 +69,7 @@ pub enum KeyClaim {
 ///
 /// # Errors
 /// Fails in the same cases as [`identify`].
-pub fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<(), Fault> {
+pub fn run(router: &Router, head: &Parts, cx: &mut RequestContext) -> Result<(), RouterError> {
     cx.identity =
         identify(&head.method, &head.uri, head.version, &head.headers, &router.domains, cx.is_via_endpoint())?;
     Ok(())
@@ -89,41 +89,48 @@ pub fn identify(
     headers: &HeaderMap,
     domains: &Domains,
     via_endpoint: bool,
-) -> Result<RequestIdentity, Fault> {
+) -> Result<RequestIdentity, RouterError> {
     let host = host(version, headers)?;
     if uri.host().is_some_and(|uri_host| !uri_host.eq_ignore_ascii_case(host)) {
-        return Err(Fault::Malformed("The request line and the Host header specify different hosts."));
+        return Err(RouterError::Malformed("The request line and the Host header specify different hosts."));
     }
 
     if let Some(bucket) = bucket_in_host(host, &domains.websites) {
         let bucket = Some(bucket.to_ascii_lowercase());
         return Ok(RequestIdentity {
             bucket,
-            call: Some(Call::GetObject),
+            operation: Some(Call::GetObject),
             is_for_website: true,
             ..RequestIdentity::default()
         });
     }
 
     let query = Query::parse(uri.query().unwrap_or_default());
-    if let Some(call) = messaging::find(method, uri, headers, &query) {
+    if let Some(call) = messaging::find_call(method, uri, headers, &query) {
         let key = key_claim(headers, &query);
-        let topic = messaging::topic_to_confirm(&query).filter(|_| key == KeyClaim::Anonymous);
+        let topic = messaging::topic_to_confirm(&query).filter(|_| key == ClaimedKey::Anonymous);
         let is_sqs_json = call == Call::Sqs && messaging::json_action(headers).is_some();
         let account = topic.and_then(messaging::account_in_arn);
-        return Ok(RequestIdentity { call: Some(call), key, account, is_sqs_json, ..RequestIdentity::default() });
+        return Ok(RequestIdentity {
+            operation: Some(call),
+            access_key: key,
+            resource_owner: account,
+            is_sqs_json,
+            ..RequestIdentity::default()
+        });
     }
 
     let subdomain_bucket = bucket_in_host(host, &domains.s3);
-    let host_bucket = if via_endpoint { bucket_in_api_host(host, &domains.s3) } else { subdomain_bucket };
-    let address = Address::parse(host_bucket, uri.path())
-        .map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
-    let call = Call::find(method, ResourceKind::from_address(&address), &query, |name| headers.contains_key(name)).ok();
+    let host_bucket = if via_endpoint { bucket_in_cell_endpoint_host(host, &domains.s3) } else { subdomain_bucket };
+    let address = BucketAndKey::parse(host_bucket, uri.path())
+        .map_err(|_| RouterError::Malformed("The decoded path is not valid UTF-8."))?;
+    let call =
+        Call::find(method, ResourceKind::from_bucket_and_key(&address), &query, |name| headers.contains_key(name)).ok();
 
     Ok(RequestIdentity {
-        call,
+        operation: call,
         is_archive_call: call.is_some_and(|call| call.is_archive_request(&query)),
-        key: key_claim(headers, &query),
+        access_key: key_claim(headers, &query),
         bucket: address.bucket,
         has_account_host: host_bucket != subdomain_bucket,
         ..RequestIdentity::default()
@@ -132,21 +139,21 @@ pub fn identify(
 
 /// Returns the host without its port. HTTP/1.1 requires exactly one `Host` header. With several, the router and the
 /// cell could pick different ones.
-fn host(version: Version, headers: &HeaderMap) -> Result<&str, Fault> {
+fn host(version: Version, headers: &HeaderMap) -> Result<&str, RouterError> {
     let mut hosts = headers.get_all(header::HOST).iter();
     let host = match (hosts.next(), hosts.next()) {
         (Some(host), None) => {
-            host.to_str().map_err(|_| Fault::Malformed("The Host header contains invalid characters."))?
+            host.to_str().map_err(|_| RouterError::Malformed("The Host header contains invalid characters."))?
         }
         (None, _) if version < Version::HTTP_11 => "",
-        (None, _) => return Err(Fault::Malformed("The Host header is missing.")),
-        (Some(_), Some(_)) => return Err(Fault::Malformed("There is more than one Host header.")),
+        (None, _) => return Err(RouterError::Malformed("The Host header is missing.")),
+        (Some(_), Some(_)) => return Err(RouterError::Malformed("There is more than one Host header.")),
     };
 
     Ok(without_port(host))
 }
 
-fn key_claim(headers: &HeaderMap, query: &Query) -> KeyClaim {
+fn key_claim(headers: &HeaderMap, query: &Query) -> ClaimedKey {
     match headers.get(header::AUTHORIZATION) {
         Some(value) => {
             let text = value.to_str().unwrap_or_default();
@@ -157,7 +164,7 @@ fn key_claim(headers: &HeaderMap, query: &Query) -> KeyClaim {
     }
 }
 
-fn key_from_v4_header(authorization: &str) -> KeyClaim {
+fn key_from_v4_header(authorization: &str) -> ClaimedKey {
     claimed_key(credential_scope(authorization).split('/').next().unwrap_or_default())
 }
 
@@ -170,20 +177,20 @@ fn credential_scope(authorization: &str) -> &str {
 
 /// Returns the credential scope from a request's header or query, and the session token if the credentials are
 /// temporary.
-pub fn credentials(headers: &HeaderMap, query: &Query) -> Option<(String, Option<String>)> {
+pub fn credential_scope_and_token(headers: &HeaderMap, query: &Query) -> Option<(String, Option<String>)> {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let scope = header(header::AUTHORIZATION.as_str()).map(credential_scope).or(query.get("X-Amz-Credential"));
     let token = header("x-amz-security-token").or(query.get("X-Amz-Security-Token"));
     scope.filter(|scope| !scope.is_empty()).map(|scope| (scope.to_owned(), token.map(str::to_owned)))
 }
 
-fn key_from_query(query: &Query) -> KeyClaim {
+fn key_from_query(query: &Query) -> ClaimedKey {
     let scope = query.get("X-Amz-Credential").map(|scope| scope.split('/').next().unwrap_or(scope));
-    scope.or(query.get("AWSAccessKeyId")).map_or(KeyClaim::Anonymous, claimed_key)
+    scope.or(query.get("AWSAccessKeyId")).map_or(ClaimedKey::Anonymous, claimed_key)
 }
 
-fn claimed_key(text: &str) -> KeyClaim {
-    text.trim().parse().map_or(KeyClaim::Invalid, KeyClaim::Claimed)
+fn claimed_key(text: &str) -> ClaimedKey {
+    text.trim().parse().map_or(ClaimedKey::Invalid, ClaimedKey::Id)
 }
 
 #[cfg(test)]
@@ -231,7 +238,7 @@ mod tests {
 
     #[test]
     fn access_key_is_parsed_from_header_or_query() {
-        let claimed_key = KeyClaim::Claimed(AKID.parse().expect("a key id"));
+        let claimed_key = ClaimedKey::Id(AKID.parse().expect("a key id"));
         let v4 = format!(
             "AWS4-HMAC-SHA256 Credential={AKID}/20261120/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0"
         );
@@ -246,13 +253,13 @@ mod tests {
                 claimed_key.clone(),
             ),
             (format!("/b/k?AWSAccessKeyId={AKID}&Signature=x&Expires=1"), None, claimed_key),
-            ("/b/k?list-type=2".to_owned(), None, KeyClaim::Anonymous),
-            ("/b/k".to_owned(), None, KeyClaim::Anonymous),
-            ("/b/k".to_owned(), Some("AWS short:x"), KeyClaim::Invalid),
-            ("/b/k".to_owned(), Some("Bearer token"), KeyClaim::Invalid),
+            ("/b/k?list-type=2".to_owned(), None, ClaimedKey::Anonymous),
+            ("/b/k".to_owned(), None, ClaimedKey::Anonymous),
+            ("/b/k".to_owned(), Some("AWS short:x"), ClaimedKey::Invalid),
+            ("/b/k".to_owned(), Some("Bearer token"), ClaimedKey::Invalid),
         ] {
             assert_eq!(
-                identify_request(Method::GET, "localhost", &target, authorization).key,
+                identify_request(Method::GET, "localhost", &target, authorization).access_key,
                 key,
                 "{target} {authorization:?}"
             );

@@ -2,34 +2,37 @@
 //! of the routing table.
 
 use super::{
-    RequestCx,
-    identify::{KeyClaim, RequestIdentity},
+    RequestContext,
+    identify::{ClaimedKey, RequestIdentity},
 };
-use crate::{Router, endpoint::LocalCell, error::Fault, limits, routing::Location};
+use crate::{Router, endpoint::LocalCell, error::RouterError, limits, routing::Destination};
 use bulkhead_model::{AccountId, RoutingTable, probe, routing::AccountRoute};
 use http::HeaderMap;
 
 /// Locates the request. An unknown key, bucket or account may be new, so the request waits briefly for the change feed.
 ///
 /// # Errors
-/// Fails in the same cases as [`locate`]. Also returns [`Fault::StaleTable`] if the table may be outdated, and
-/// [`Fault::Overloaded`] if too many requests are waiting.
-pub async fn run(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
-    let mut location = match locate(&router.table.load(), &cx.identity) {
-        Err(fault @ (Fault::UnknownKey | Fault::UnknownBucket | Fault::UnknownRole | Fault::UnknownCell))
-            if may_be_new(&cx.identity) =>
-        {
-            let Ok(_permit) = router.unknown_lookup_slots.try_acquire() else { return Err(Fault::Overloaded) };
+/// Fails in the same cases as [`locate`]. Also returns [`RouterError::StaleTable`] if the table may be outdated, and
+/// [`RouterError::Overloaded`] if too many requests are waiting.
+pub async fn run(router: &Router, cx: &mut RequestContext) -> Result<(), RouterError> {
+    let mut location = match locate(&router.routing_table.snapshot(), &cx.identity) {
+        Err(
+            fault @ (RouterError::UnknownKey
+            | RouterError::UnknownBucket
+            | RouterError::UnknownRole
+            | RouterError::UnknownCell),
+        ) if may_be_new(&cx.identity) => {
+            let Ok(_permit) = router.unknown_lookup_slots.try_acquire() else { return Err(RouterError::Overloaded) };
             let try_locate = |table: &RoutingTable| locate(table, &cx.identity).ok();
-            let result = router.table.wait_for(limits::UNKNOWN_LOOKUP_TIMEOUT, try_locate).await;
-            result.ok_or(if router.table.is_authoritative() { fault } else { Fault::StaleTable })?
+            let result = router.routing_table.wait_for(limits::UNKNOWN_LOOKUP_TIMEOUT, try_locate).await;
+            result.ok_or(if router.routing_table.is_authoritative() { fault } else { RouterError::StaleTable })?
         }
         result => result?,
     };
 
     // If the relaying node may already have executed the request in some cell, only that cell knows the outcome, so try
     // it first.
-    if let Some(route) = cx.indeterminate_at() {
+    if let Some(route) = cx.maybe_executed_in() {
         location.placement = route.clone();
     }
     set_location(router, cx, location)
@@ -38,15 +41,19 @@ pub async fn run(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
 /// Locates a request to a cell endpoint, which goes either to the node's own cell or to a router.
 ///
 /// # Errors
-/// Returns [`Fault::Anonymous`] if the request specifies no account at all, like the health check of a load balancer.
+/// Returns [`RouterError::Anonymous`] if the request specifies no account at all, like the health check of a load
+/// balancer.
 pub(super) async fn run_in_endpoint(
     router: &Router,
     local_cell: &LocalCell,
     headers: &HeaderMap,
-    cx: &mut RequestCx,
-) -> Result<(), Fault> {
-    if matches!(cx.identity, RequestIdentity { key: KeyClaim::Anonymous, bucket: None, account: None, .. }) {
-        return Err(Fault::Anonymous);
+    cx: &mut RequestContext,
+) -> Result<(), RouterError> {
+    if matches!(
+        cx.identity,
+        RequestIdentity { access_key: ClaimedKey::Anonymous, bucket: None, resource_owner: None, .. }
+    ) {
+        return Err(RouterError::Anonymous);
     }
     match local_cell.locate(&cx.identity, headers).await {
         Some(location) => set_location(router, cx, location)?,
@@ -58,17 +65,17 @@ pub(super) async fn run_in_endpoint(
 /// Directs the request to its cell, initially or after its account has moved.
 ///
 /// # Errors
-/// Returns [`Fault::UnknownCell`] if the cell is not in the table.
-pub fn set_location(router: &Router, cx: &mut RequestCx, location: Location) -> Result<(), Fault> {
-    cx.cell = Some(router.upstreams.cell(&location.placement.cell).ok_or(Fault::UnknownCell)?);
+/// Returns [`RouterError::UnknownCell`] if the cell is not in the table.
+pub fn set_location(router: &Router, cx: &mut RequestContext, location: Destination) -> Result<(), RouterError> {
+    cx.cell = Some(router.upstreams.cell(&location.placement.cell).ok_or(RouterError::UnknownCell)?);
     cx.location = Some(location);
     Ok(())
 }
 
 fn may_be_new(identity: &RequestIdentity) -> bool {
-    match identity.key {
-        KeyClaim::Anonymous | KeyClaim::Claimed(_) => true,
-        KeyClaim::Invalid => false,
+    match identity.access_key {
+        ClaimedKey::Anonymous | ClaimedKey::Id(_) => true,
+        ClaimedKey::Invalid => false,
     }
 }
 
@@ -79,20 +86,20 @@ fn may_be_new(identity: &RequestIdentity) -> bool {
 ///
 /// # Errors
 /// Fails if neither the bucket nor the key belongs to a known account, or if the account has no cell.
-pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Location, Fault> {
-    if matches!(&identity.key, KeyClaim::Claimed(key) if key.as_str() == probe::KEY) {
+pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Destination, RouterError> {
+    if matches!(&identity.access_key, ClaimedKey::Id(key) if key.as_str() == probe::ACCESS_KEY_ID) {
         let cell =
             identity.bucket.as_deref().and_then(probe::cell_for_bucket).filter(|cell| table.cells.contains_key(cell));
-        let route = AccountRoute { cell: cell.ok_or(Fault::UnknownKey)?, epoch: probe::EPOCH };
-        return Ok(Location { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement: route });
+        let route = AccountRoute { cell: cell.ok_or(RouterError::UnknownKey)?, epoch: probe::EPOCH };
+        return Ok(Destination { account: AccountId::PROBE, signer: Some(AccountId::PROBE), placement: route });
     }
 
-    let signer = match &identity.key {
+    let signer = match &identity.access_key {
         // Users' keys are created in the cell and are not in the table. They are routed by the account in their id.
-        KeyClaim::Claimed(key) => {
+        ClaimedKey::Id(key) => {
             table.keys.get(key).or_else(|| key.account().filter(|account| table.accounts.get(account).is_some()))
         }
-        KeyClaim::Anonymous | KeyClaim::Invalid => None,
+        ClaimedKey::Anonymous | ClaimedKey::Invalid => None,
     };
 
     let owner = match &identity.bucket {
@@ -100,19 +107,19 @@ pub fn locate(table: &RoutingTable, identity: &RequestIdentity) -> Result<Locati
         Some(_) | None => None,
     };
 
-    let role_account = identity.account.filter(|account| table.accounts.get(account).is_some());
-    let account = owner.or(signer).or(role_account).ok_or(match (&identity.key, &identity.bucket) {
-        (KeyClaim::Claimed(_) | KeyClaim::Invalid, _) => Fault::UnknownKey,
-        (KeyClaim::Anonymous, Some(_)) if !identity.creates_bucket() => Fault::UnknownBucket,
+    let role_account = identity.resource_owner.filter(|account| table.accounts.get(account).is_some());
+    let account = owner.or(signer).or(role_account).ok_or(match (&identity.access_key, &identity.bucket) {
+        (ClaimedKey::Id(_) | ClaimedKey::Invalid, _) => RouterError::UnknownKey,
+        (ClaimedKey::Anonymous, Some(_)) if !identity.creates_bucket() => RouterError::UnknownBucket,
         // A load balancer that lacks the client certificate for `/readyz` checks health with a request that has no
         // bucket and no key. Fail that check until the first table is loaded.
-        (KeyClaim::Anonymous, _) if table.version == 0 => Fault::StaleTable,
-        (KeyClaim::Anonymous, _) if identity.account.is_some() => Fault::UnknownRole,
-        (KeyClaim::Anonymous, _) => Fault::Anonymous,
+        (ClaimedKey::Anonymous, _) if table.version == 0 => RouterError::StaleTable,
+        (ClaimedKey::Anonymous, _) if identity.resource_owner.is_some() => RouterError::UnknownRole,
+        (ClaimedKey::Anonymous, _) => RouterError::Anonymous,
     })?;
 
-    let route = table.accounts.get(&account).ok_or(Fault::UnknownCell)?;
-    Ok(Location { account, signer, placement: route })
+    let route = table.accounts.get(&account).ok_or(RouterError::UnknownCell)?;
+    Ok(Destination { account, signer, placement: route })
 }
 
 #[cfg(test)]
@@ -150,32 +157,32 @@ mod tests {
 
     #[test]
     fn request_goes_to_bucket_owner_otherwise_to_signer() {
-        let claimed = |letter| KeyClaim::Claimed(key(letter));
+        let claimed = |letter| ClaimedKey::Id(key(letter));
         let unknown_key = || claimed("Z");
-        let user_key = |id| KeyClaim::Claimed(AccessKeyId::for_user(account(id), 7));
+        let user_key = |id| ClaimedKey::Id(AccessKeyId::for_user(account(id), 7));
         for (bucket, key, creates_bucket, expected) in [
             (Some("owned"), claimed("A"), false, Ok((OWNER, Some(OWNER)))),
             (Some("owned"), claimed("B"), false, Ok((OWNER, Some(OTHER)))),
             (Some("owned"), unknown_key(), false, Ok((OWNER, None))),
-            (Some("owned"), KeyClaim::Anonymous, false, Ok((OWNER, None))),
+            (Some("owned"), ClaimedKey::Anonymous, false, Ok((OWNER, None))),
             (Some("owned"), claimed("B"), true, Ok((OTHER, Some(OTHER)))),
             (Some("new"), claimed("B"), true, Ok((OTHER, Some(OTHER)))),
             (Some("unknown"), claimed("B"), false, Ok((OTHER, Some(OTHER)))),
-            (Some("unknown"), unknown_key(), false, Err(Fault::UnknownKey)),
-            (Some("unknown"), KeyClaim::Invalid, false, Err(Fault::UnknownKey)),
-            (Some("unknown"), KeyClaim::Anonymous, false, Err(Fault::UnknownBucket)),
-            (Some("new"), KeyClaim::Anonymous, true, Err(Fault::Anonymous)),
+            (Some("unknown"), unknown_key(), false, Err(RouterError::UnknownKey)),
+            (Some("unknown"), ClaimedKey::Invalid, false, Err(RouterError::UnknownKey)),
+            (Some("unknown"), ClaimedKey::Anonymous, false, Err(RouterError::UnknownBucket)),
+            (Some("new"), ClaimedKey::Anonymous, true, Err(RouterError::Anonymous)),
             (None, claimed("B"), false, Ok((OTHER, Some(OTHER)))),
-            (None, unknown_key(), false, Err(Fault::UnknownKey)),
-            (None, KeyClaim::Anonymous, false, Err(Fault::Anonymous)),
-            (None, claimed("C"), false, Err(Fault::UnknownCell)),
+            (None, unknown_key(), false, Err(RouterError::UnknownKey)),
+            (None, ClaimedKey::Anonymous, false, Err(RouterError::Anonymous)),
+            (None, claimed("C"), false, Err(RouterError::UnknownCell)),
             (None, user_key(OTHER), false, Ok((OTHER, Some(OTHER)))),
-            (None, user_key(WITHOUT_CELL), false, Err(Fault::UnknownKey)),
+            (None, user_key(WITHOUT_CELL), false, Err(RouterError::UnknownKey)),
             (Some("owned"), user_key(WITHOUT_CELL), false, Ok((OWNER, None))),
         ] {
             let bucket = bucket.map(str::to_owned);
             let call = creates_bucket.then_some(Call::CreateBucket);
-            let identity = RequestIdentity { bucket, key, call, ..RequestIdentity::default() };
+            let identity = RequestIdentity { bucket, access_key: key, operation: call, ..RequestIdentity::default() };
             let result = locate(&table(), &identity)
                 .map(|location| (location.account.value(), location.signer.map(AccountId::value)));
             assert_eq!(result, expected, "{identity:?}");
@@ -185,14 +192,14 @@ mod tests {
     #[test]
     fn empty_request_reveals_whether_table_is_loaded() {
         let empty_identity = RequestIdentity::default();
-        assert_eq!(locate(&RoutingTable::default(), &empty_identity).map(drop), Err(Fault::StaleTable));
-        assert_eq!(locate(&table(), &empty_identity).map(drop), Err(Fault::Anonymous));
+        assert_eq!(locate(&RoutingTable::default(), &empty_identity).map(drop), Err(RouterError::StaleTable));
+        assert_eq!(locate(&table(), &empty_identity).map(drop), Err(RouterError::Anonymous));
     }
 
     #[test]
     fn unsigned_sts_request_goes_to_account_of_role() {
-        for (id, expected) in [(OTHER, Ok(OTHER)), (WITHOUT_CELL, Err(Fault::UnknownRole))] {
-            let identity = RequestIdentity { account: Some(account(id)), ..RequestIdentity::default() };
+        for (id, expected) in [(OTHER, Ok(OTHER)), (WITHOUT_CELL, Err(RouterError::UnknownRole))] {
+            let identity = RequestIdentity { resource_owner: Some(account(id)), ..RequestIdentity::default() };
             let result = locate(&table(), &identity);
             assert!(result.as_ref().is_ok_and(|location| location.signer.is_none()) || result.is_err());
             assert_eq!(result.map(|location| location.account.value()), expected);
@@ -206,7 +213,7 @@ mod tests {
         for (bucket, expected) in [("sthree-probe-c2", Some("c2")), ("sthree-probe-c9", None), ("owned", None)] {
             let identity = RequestIdentity {
                 bucket: Some(bucket.into()),
-                key: KeyClaim::Claimed(probe::key()),
+                access_key: ClaimedKey::Id(probe::access_key_id()),
                 ..RequestIdentity::default()
             };
 
@@ -219,7 +226,7 @@ mod tests {
 
     #[test]
     fn location_carries_account_epoch() {
-        let identity = RequestIdentity { key: KeyClaim::Claimed(key("B")), ..RequestIdentity::default() };
+        let identity = RequestIdentity { access_key: ClaimedKey::Id(key("B")), ..RequestIdentity::default() };
         let route = locate(&table(), &identity).expect("the key is in the table").placement;
         assert_eq!((route.cell.as_str(), route.epoch), ("c2", Epoch(3)));
     }

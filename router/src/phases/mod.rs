@@ -15,16 +15,17 @@ pub mod voucher;
 
 use crate::{
     Router,
-    error::Fault,
-    relay::{RelayedRequest, Routers},
-    routing::Location,
+    error::RouterError,
+    relay::{RelayRouters, RelayedRequest},
+    routing::Destination,
     upstream::{
-        Cell, attempt::NodeResponse, body::StreamedBody, header_filter::ClientInfo, quota::Payer, throttle::CountStatus,
+        UpstreamCell, attempt::NodeResponse, body::StreamedBody, header_filter::ClientInfo, quota::QuotaOwner,
+        throttle::CountStatus,
     },
 };
 use admit::Slots;
 use bulkhead_model::{NodeId, RequestId, routing::AccountRoute};
-use bulkhead_service::http::{Peer, RequestBody, TlsVersion};
+use bulkhead_service::http::{ClientAddress, RequestBody, TlsVersion};
 use copy::CopySource;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use identify::RequestIdentity;
@@ -42,10 +43,15 @@ use tracing::{Instrument as _, Span};
 pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<ResponseBody> {
     let extensions = request.extensions();
     // Every listener sets the peer address.
-    let client = extensions.get::<Peer>().copied().unwrap_or(Peer((Ipv4Addr::UNSPECIFIED, 0).into()));
+    let client = extensions.get::<ClientAddress>().copied().unwrap_or(ClientAddress((Ipv4Addr::UNSPECIFIED, 0).into()));
     let client_info = (client.0, extensions.get().copied());
-    let mut cx =
-        RequestCx::new(router, request.method().clone(), request.uri().clone(), client_info, extensions.get().cloned());
+    let mut cx = RequestContext::new(
+        router,
+        request.method().clone(),
+        request.uri().clone(),
+        client_info,
+        extensions.get().cloned(),
+    );
     let span = cx.span.clone();
 
     async {
@@ -56,11 +62,15 @@ pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<R
     .await
 }
 
-async fn run_phases(router: &Router, request: Request<RequestBody>, cx: &mut RequestCx) -> Result<NodeResponse, Fault> {
+async fn run_phases(
+    router: &Router,
+    request: Request<RequestBody>,
+    cx: &mut RequestContext,
+) -> Result<NodeResponse, RouterError> {
     let (head, body) = request.into_parts();
     identify::run(router, &head, cx)?; // Finds the bucket and the access key.
     let body = unsigned::run(router, body, cx).await?; // Finds the account of an unsigned STS request.
-    match &router.endpoint {
+    match &router.local_cell {
         None => locate::run(router, cx).await?, // Finds the account's cell and epoch.
         Some(local_cell) => locate::run_in_endpoint(router, local_cell, &head.headers, cx).await?, // Chooses this cell or a router.
     }
@@ -93,7 +103,7 @@ pub enum Role {
 /// The context of a request. The request is recorded when the context is dropped at the end of its response, whatever
 /// the outcome.
 #[derive(Debug)]
-pub struct RequestCx {
+pub struct RequestContext {
     pub request_id: RequestId,
     pub role: Role,
     /// Set in a router if a node has relayed the request.
@@ -103,14 +113,14 @@ pub struct RequestCx {
     pub uri: Uri,
     pub span: Span,
     pub identity: RequestIdentity,
-    pub location: Option<Location>,
-    pub cell: Option<Arc<Cell>>,
+    pub location: Option<Destination>,
+    pub cell: Option<Arc<UpstreamCell>>,
     /// The client's address, and the port of its connection or its proxy's.
-    pub client: SocketAddr,
+    pub client_address: SocketAddr,
     /// Set if the client speaks TLS.
-    pub tls: Option<TlsVersion>,
+    pub tls_version: Option<TlsVersion>,
     /// The party that is charged for the request.
-    pub payer: Payer,
+    pub quota_owner: QuotaOwner,
     /// A statement from the signer's cell that attests the access key. It is needed if a different cell serves the
     /// bucket.
     pub voucher: Option<HeaderValue>,
@@ -123,16 +133,16 @@ pub struct RequestCx {
     pub buffered_bytes: u64,
     /// The body, if it is streamed.
     pub streamed_body: Option<Arc<StreamedBody>>,
-    pub node: Option<NodeId>,
-    pub attempts: u32,
+    pub node_id: Option<NodeId>,
+    pub attempt_count: u32,
     /// The variant of the hedging setting (`router.second-tries`) that applies to this request, as a metric label. It
     /// is `-` until the cell is known.
     pub hedging_variant: &'static str,
-    pub result: record::Outcome,
+    pub outcome: record::Outcome,
     clock: bulkhead_service::env::Clock,
 }
 
-impl RequestCx {
+impl RequestContext {
     fn new(
         router: &Router,
         method: Method,
@@ -141,7 +151,7 @@ impl RequestCx {
         relayed: Option<Arc<RelayedRequest>>,
     ) -> Self {
         let id = relayed.as_ref().map_or_else(|| RequestId(router.env.rng.u128()), |relayed| relayed.request_id);
-        let (role, span) = match &router.endpoint {
+        let (role, span) = match &router.local_cell {
             None => (Role::Router, tracing::info_span!("request", request = %id, %method)),
             // The node's S3 service has a span for the same request.
             Some(local_cell) => (Role::Endpoint(local_cell.node.node), Span::none()),
@@ -158,33 +168,33 @@ impl RequestCx {
             identity: RequestIdentity::default(),
             location: None,
             cell: None,
-            client,
-            tls,
-            payer: Payer::Unverified { source: Peer(client).source(), claimed_account: None },
+            client_address: client,
+            tls_version: tls,
+            quota_owner: QuotaOwner::Unverified { source: ClientAddress(client).source_ip(), claimed_account: None },
             voucher: None,
             copy_source: None,
             throttle_count_status: CountStatus::Untracked,
             slots: None,
             buffered_bytes: 0,
             streamed_body: None,
-            node: None,
-            attempts: 0,
+            node_id: None,
+            attempt_count: 0,
             hedging_variant: "-",
-            result: record::Outcome::default(),
+            outcome: record::Outcome::default(),
             clock: router.env.clock.clone(),
         }
     }
 
     /// Returns the client's address and TLS version, which are passed to the cell.
     pub fn client_info(&self) -> ClientInfo {
-        ClientInfo { address: self.client.ip(), tls: self.tls }
+        ClientInfo { address: self.client_address.ip(), tls: self.tls_version }
     }
 
     /// Directs a cell endpoint's request to the routers.
-    pub(crate) fn relay_to(&mut self, routers: &Routers) {
+    pub(crate) fn relay_to(&mut self, routers: &RelayRouters) {
         self.role = Role::Relay;
-        self.cell = Some(routers.cell());
-        self.node = None;
+        self.cell = Some(routers.as_upstream_cell());
+        self.node_id = None;
     }
 
     /// Whether the client sent the request to a cell endpoint.
@@ -193,12 +203,12 @@ impl RequestCx {
     }
 
     fn connection(&self) -> Connection {
-        Connection { client: self.client, relay: self.relayed.as_ref().map(|relayed| relayed.node) }
+        Connection { client: self.client_address, relay: self.relayed.as_ref().map(|relayed| relayed.node) }
     }
 
     /// Returns the cell and epoch in which the request may already have been executed, according to the node that
     /// relayed it.
-    fn indeterminate_at(&self) -> Option<&AccountRoute> {
+    fn maybe_executed_in(&self) -> Option<&AccountRoute> {
         self.relayed.as_ref()?.indeterminate_at.as_ref()
     }
 
@@ -216,12 +226,16 @@ impl RequestCx {
 
     /// Takes a retry from the cell's budget. Hundreds of long polls fail together when their node fails, so, like
     /// hedged requests, they may use only half of the budget.
-    fn spend_retry(&self, cell: &Cell, now: Instant) -> bool {
-        if self.identity.is_long_poll() { cell.budget().spend_on_hedge(now) } else { cell.budget().spend(now) }
+    fn try_spend_retry(&self, cell: &UpstreamCell, now: Instant) -> bool {
+        if self.identity.is_long_poll() {
+            cell.retry_budget().try_spend_on_hedge(now)
+        } else {
+            cell.retry_budget().spend(now)
+        }
     }
 
     /// The status sent to the client, once there is one.
     pub fn status(&self) -> Option<StatusCode> {
-        self.result.status
+        self.outcome.status
     }
 }

@@ -5,8 +5,8 @@
 //! retry budget, because the target cell of a move may start serving the account a moment after the routers have
 //! learned of the move.
 
-use super::{RequestCx, admit, copy, locate, voucher};
-use crate::{Router, error::Fault, limits, routing::Location, upstream::retry};
+use super::{RequestContext, admit, copy, locate, voucher};
+use crate::{Router, error::RouterError, limits, routing::Destination, upstream::retry};
 use bulkhead_model::RoutingTable;
 use http::HeaderMap;
 use tokio::time::Instant;
@@ -27,10 +27,14 @@ impl MoveWait {
     /// retried.
     ///
     /// # Errors
-    /// Returns [`Fault::Moving`] after [`limits::MOVED_TIMEOUT`], and the error of [`locate::locate`] if the account no
-    /// longer exists.
-    pub(super) async fn wait(&mut self, router: &Router, cx: &RequestCx) -> Result<Option<Location>, Fault> {
-        let (cell, old) = cx.cell.as_ref().zip(cx.location.as_ref()).ok_or(Fault::UnknownCell)?;
+    /// Returns [`RouterError::AccountMoving`] after [`limits::MOVED_TIMEOUT`], and the error of [`locate::locate`] if
+    /// the account no longer exists.
+    pub(super) async fn wait(
+        &mut self,
+        router: &Router,
+        cx: &RequestContext,
+    ) -> Result<Option<Destination>, RouterError> {
+        let (cell, old) = cx.cell.as_ref().zip(cx.location.as_ref()).ok_or(RouterError::UnknownCell)?;
         let new_location = |table: &RoutingTable| match locate::locate(table, &cx.identity) {
             Ok(location) if location.placement == old.placement && location.account == old.account => None,
             result => Some(result),
@@ -41,20 +45,21 @@ impl MoveWait {
             let remaining = limits::MOVED_TIMEOUT
                 .checked_sub(waited)
                 .filter(|remaining| !remaining.is_zero())
-                .ok_or(Fault::Moving)?;
+                .ok_or(RouterError::AccountMoving)?;
 
             // The new location usually arrives through the change feed. If it is late, ask for the routing table to be
             // checked against the control plane's, in case the feed missed the change.
-            if waited >= limits::MOVED_REFETCH_AFTER && !std::mem::replace(&mut self.has_requested_refetch, true) {
-                router.table.request_refetch();
+            if waited >= limits::MOVED_TABLE_REFETCH_DELAY && !std::mem::replace(&mut self.has_requested_refetch, true)
+            {
+                router.routing_table.request_refetch();
             }
 
             self.attempts += 1;
-            let pause = retry::backoff(self.attempts).min(limits::MOVED_REFETCH_AFTER).min(remaining);
-            if let Some(result) = router.table.wait_for(pause, new_location).await {
+            let pause = retry::backoff_max(self.attempts).min(limits::MOVED_TABLE_REFETCH_DELAY).min(remaining);
+            if let Some(result) = router.routing_table.wait_for(pause, new_location).await {
                 return result.map(Some);
             }
-            if cx.spend_retry(cell, router.env.clock.now()) {
+            if cx.try_spend_retry(cell, router.env.clock.now()) {
                 return Ok(None);
             }
         }
@@ -64,19 +69,19 @@ impl MoveWait {
 /// Directs a request to the account's new location.
 ///
 /// # Errors
-/// Returns [`Fault::Moving`] if the signer or the copy source is now in a different cell than the bucket. The request
-/// then needs a voucher (an attestation of its key) or the source object from that cell, which is fetched when the
-/// client retries.
+/// Returns [`RouterError::AccountMoving`] if the signer or the copy source is now in a different cell than the bucket.
+/// The request then needs a voucher (an attestation of its key) or the source object from that cell, which is fetched
+/// when the client retries.
 pub(super) fn redirect_to_new_cell(
     router: &Router,
     headers: &HeaderMap,
-    cx: &mut RequestCx,
-    location: Location,
-) -> Result<(), Fault> {
+    cx: &mut RequestContext,
+    location: Destination,
+) -> Result<(), RouterError> {
     locate::set_location(router, cx, location)?;
     let needs_voucher = cx.voucher.is_none() && voucher::is_signer_in_other_cell(router, cx);
     if needs_voucher || cx.copy_source.is_none() && copy::remote_source_bucket(router, headers, cx).is_some() {
-        return Err(Fault::Moving);
+        return Err(RouterError::AccountMoving);
     }
-    admit::take_slots(router, cx)
+    admit::acquire_request_slots(router, cx)
 }

@@ -3,14 +3,14 @@
 //!
 //! Logs contain only ids, durations and sizes: no secrets, no object data, no keys.
 
-use super::{RequestCx, Role, response::ResponseBody};
+use super::{RequestContext, Role, response::ResponseBody};
 use crate::{
-    error::Fault,
+    error::RouterError,
     limits,
     upstream::{attempt::NodeResponse, header_filter},
 };
 use bulkhead_model::{headers, rejection::Reason};
-use bulkhead_s3::{Call, messaging::Service};
+use bulkhead_s3::{Call, messaging::MessagingService};
 use http::{HeaderValue, Response, StatusCode};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct Outcome {
     /// `None` until there is a response.
     pub status: Option<StatusCode>,
     /// The error, if the router generated the response itself.
-    pub fault: Option<Fault>,
+    pub fault: Option<RouterError>,
     /// The time from the request headers to the response headers.
     pub time_to_headers: Duration,
     /// Bytes of the response body that were sent.
@@ -51,12 +51,12 @@ impl Outcome {
 }
 
 /// Turns the outcome into the response, whose body keeps the context alive.
-pub fn run(cx: RequestCx, outcome: Result<NodeResponse, Fault>) -> Response<ResponseBody> {
+pub fn run(cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -> Response<ResponseBody> {
     // The node that relayed the request retries it if the response reports that the account is moving.
     let reports_move = cx.relayed.is_some()
         && match &outcome {
             Ok(response) => response.response.headers().contains_key(headers::MOVING),
-            Err(fault) => *fault == Fault::Moving,
+            Err(fault) => *fault == RouterError::AccountMoving,
         };
 
     let mut response = respond(cx, outcome);
@@ -66,15 +66,15 @@ pub fn run(cx: RequestCx, outcome: Result<NodeResponse, Fault>) -> Response<Resp
     response
 }
 
-fn respond(mut cx: RequestCx, outcome: Result<NodeResponse, Fault>) -> Response<ResponseBody> {
-    cx.result.time_to_headers = cx.clock.now().saturating_duration_since(cx.started_at);
+fn respond(mut cx: RequestContext, outcome: Result<NodeResponse, RouterError>) -> Response<ResponseBody> {
+    cx.outcome.time_to_headers = cx.clock.now().saturating_duration_since(cx.started_at);
     match outcome {
         Ok(NodeResponse { response, guard }) => {
             let (mut parts, incoming) = response.into_parts();
             header_filter::prepare_response_headers(&mut parts.headers, cx.request_id);
-            cx.result.status = Some(parts.status);
-            if cx.identity.call == Some(bulkhead_s3::Call::ListenBucketNotification) && parts.status.is_success() {
-                parts.extensions.insert(bulkhead_service::http::Pausable);
+            cx.outcome.status = Some(parts.status);
+            if cx.identity.operation == Some(bulkhead_s3::Call::ListenBucketNotification) && parts.status.is_success() {
+                parts.extensions.insert(bulkhead_service::http::AllowReadPauses);
             }
             Response::from_parts(parts, ResponseBody::forwarded(incoming, guard, cx))
         }
@@ -83,33 +83,33 @@ fn respond(mut cx: RequestCx, outcome: Result<NodeResponse, Fault>) -> Response<
                 metrics::counter!("bulkhead_s3_refusals_total", "reason" => reason.name()).increment(1);
             }
 
-            let response = match cx.identity.call {
-                Some(call) if call.is_identity_query() => fault.query_response(cx.request_id),
+            let response = match cx.identity.operation {
+                Some(call) if call.is_iam_or_sts() => fault.query_response(cx.request_id),
                 Some(Call::KeyManagement) => fault.kms_response(cx.request_id),
                 Some(Call::Sqs | Call::SqsReceive) => {
-                    fault.messaging_response(Service::Sqs, cx.identity.is_sqs_json, cx.request_id)
+                    fault.messaging_response(MessagingService::Sqs, cx.identity.is_sqs_json, cx.request_id)
                 }
-                Some(Call::Sns) => fault.messaging_response(Service::Sns, false, cx.request_id),
+                Some(Call::Sns) => fault.messaging_response(MessagingService::Sns, false, cx.request_id),
                 _ => fault.response(&cx.method, cx.uri.path(), cx.request_id),
             };
 
             let (parts, bytes) = response.into_parts();
-            cx.result.status = Some(parts.status);
-            cx.result.fault = Some(fault);
+            cx.outcome.status = Some(parts.status);
+            cx.outcome.fault = Some(fault);
             Response::from_parts(parts, ResponseBody::local(bytes, cx))
         }
     }
 }
 
-impl Drop for RequestCx {
+impl Drop for RequestContext {
     fn drop(&mut self) {
         let elapsed = self.clock.now().saturating_duration_since(self.started_at);
         let cell = self.location.as_ref().map_or("-", |location| location.placement.cell.as_str());
-        let status = self.result.status.map_or(0, |status| status.as_u16());
-        let outcome = self.result.name();
-        let latency = (!self.identity.is_long_poll()).then_some(self.result.time_to_headers);
+        let status = self.outcome.status.map_or(0, |status| status.as_u16());
+        let outcome = self.outcome.name();
+        let latency = (!self.identity.is_long_poll()).then_some(self.outcome.time_to_headers);
 
-        match (self.role, self.node) {
+        match (self.role, self.node_id) {
             (Role::Router, _) => count_at_router(cell, self.hedging_variant, status, outcome, latency),
             (Role::Endpoint(local_node_id), Some(node)) if node == local_node_id => {
                 count_at_endpoint("local", status, outcome, latency)
@@ -130,15 +130,15 @@ impl Drop for RequestCx {
                     account = self.location.as_ref().map(|location| location.account.value()),
                     cell,
                     epoch = self.location.as_ref().map(|location| location.placement.epoch.0),
-                    node = self.node.map(|node| node.0),
+                    node = self.node_id.map(|node| node.0),
                     status,
                     outcome,
-                    fault = self.result.fault.map(|fault| fault.s3_status_and_code().1),
-                    reason = self.result.fault.and_then(Fault::reason).map(Reason::name),
+                    fault = self.outcome.fault.map(|fault| fault.s3_status_and_code().1),
+                    reason = self.outcome.fault.and_then(RouterError::reason).map(Reason::name),
                     tries = self.attempts,
                     bytes_in = self.buffered_bytes + self.streamed_body.as_ref().map_or(0, |source| source.bytes_sent()),
-                    bytes_out = self.result.bytes,
-                    answered_us = self.result.time_to_headers.as_micros() as u64,
+                    bytes_out = self.outcome.bytes,
+                    answered_us = self.outcome.time_to_headers.as_micros() as u64,
                     took_us = elapsed.as_micros() as u64,
                     "request"
                 )
@@ -146,9 +146,9 @@ impl Drop for RequestCx {
         }
 
         // A cell endpoint leaves the log line to the node or the router that produced the response.
-        let is_logged_elsewhere = self.role != Role::Router && self.result.fault.is_none();
+        let is_logged_elsewhere = self.role != Role::Router && self.outcome.fault.is_none();
         let is_sampled = self.request_id.0.is_multiple_of(limits::REQUEST_EVENT_SAMPLE);
-        match is_logged_elsewhere || (self.result.is_routine() && !is_sampled) {
+        match is_logged_elsewhere || (self.outcome.is_routine() && !is_sampled) {
             true => log_request!(debug),
             false => log_request!(info),
         }

@@ -1,6 +1,6 @@
 //! The response body for the client, and the resources that are held until it has finished.
 
-use super::RequestCx;
+use super::RequestContext;
 use crate::{
     Router,
     limits::STREAM_STALL_TIMEOUT,
@@ -25,7 +25,7 @@ const SHUTDOWN_LINE: &[u8] = b"The stream of events has ended. ServiceUnavailabl
 pub struct ResponseBody {
     content: Content,
     /// The request is recorded when this context is dropped, at the end of the response.
-    cx: Box<RequestCx>,
+    cx: Box<RequestContext>,
     /// Resolves at shutdown. It is set only for an event stream, which would otherwise never end.
     shutdown: Option<Shared<BoxFuture<'static, ()>>>,
 }
@@ -70,26 +70,26 @@ impl StallTimer {
 
 impl ResponseBody {
     /// Creates a body that the router generated itself.
-    pub fn local(bytes: Bytes, cx: RequestCx) -> Self {
+    pub fn local(bytes: Bytes, cx: RequestContext) -> Self {
         let content = Content::Local((!bytes.is_empty()).then_some(bytes));
         Self::new(content, cx)
     }
 
     /// Creates a body that streams the cell's response.
-    pub fn forwarded(incoming: NodeBody, guard: AttemptGuard, cx: RequestCx) -> Self {
+    pub fn forwarded(incoming: NodeBody, guard: AttemptGuard, cx: RequestContext) -> Self {
         Self::new(Content::Forwarded { incoming, guard, awaits_cell: false, stall: StallTimer::default() }, cx)
     }
 
     /// Makes the body end when the router shuts down, if it is an event stream.
     #[must_use]
     pub fn until_shutdown(self, router: &Router) -> Self {
-        let is_endless = self.cx.identity.call == Some(Call::ListenBucketNotification);
-        Self { shutdown: is_endless.then(|| router.env.tasks.draining().cancelled_owned().boxed().shared()), ..self }
+        let is_endless = self.cx.identity.operation == Some(Call::ListenBucketNotification);
+        Self { shutdown: is_endless.then(|| router.env.tasks.drain_token().cancelled_owned().boxed().shared()), ..self }
     }
 
-    fn new(content: Content, cx: RequestCx) -> Self {
+    fn new(content: Content, cx: RequestContext) -> Self {
         let mut body = Self { content, cx: Box::new(cx), shutdown: None };
-        body.cx.result.is_complete = body.is_end_stream();
+        body.cx.outcome.is_complete = body.is_end_stream();
         body
     }
 }
@@ -120,7 +120,7 @@ impl Body for ResponseBody {
         };
 
         let is_finished = frame.is_none() || this.is_end_stream();
-        let result = &mut this.cx.result;
+        let result = &mut this.cx.outcome;
         result.is_complete |= is_finished;
         match &frame {
             Some(Ok(frame)) => result.bytes += frame.data_ref().map_or(0, |data| data.len() as u64),

@@ -1,10 +1,10 @@
 //! Finds the account of an STS request that has an identity token instead of a signature. The account is given in a
 //! request parameter, so the router must read the form body before it can choose a cell.
 
-use super::{RequestCx, forward::client_body_fault, identify::KeyClaim};
+use super::{RequestContext, forward::client_body_error, identify::ClaimedKey};
 use crate::{
     Router,
-    error::Fault,
+    error::RouterError,
     limits::{QUERY_BYTES_MAX, QUERY_TIMEOUT, STREAM_STALL_TIMEOUT},
 };
 use bulkhead_model::AccountId;
@@ -16,34 +16,35 @@ use tokio::time::timeout;
 /// Finds the account of an unsigned STS request. All other requests are left unchanged, and their bodies unread.
 ///
 /// # Errors
-/// Returns [`Fault::NotImplemented`] for an unimplemented action, and [`Fault::UnknownRole`] for an invalid role. Also
-/// fails if the form cannot be read.
-pub async fn run(router: &Router, body: RequestBody, cx: &mut RequestCx) -> Result<RequestBody, Fault> {
-    if cx.identity.key != KeyClaim::Anonymous || !cx.identity.call.is_some_and(Call::is_identity_query) {
+/// Returns [`RouterError::NotImplemented`] for an unimplemented action, and [`RouterError::UnknownRole`] for an invalid
+/// role. Also fails if the form cannot be read.
+pub async fn run(router: &Router, body: RequestBody, cx: &mut RequestContext) -> Result<RequestBody, RouterError> {
+    if cx.identity.access_key != ClaimedKey::Anonymous || !cx.identity.operation.is_some_and(Call::is_iam_or_sts) {
         return Ok(body);
     }
 
-    let Ok(_permit) = router.unsigned_sts_slots.try_acquire() else { return Err(Fault::Overloaded) };
+    let Ok(_permit) = router.unsigned_sts_slots.try_acquire() else { return Err(RouterError::Overloaded) };
     let collected = timeout(QUERY_TIMEOUT, Limited::new(body, QUERY_BYTES_MAX).collect()).await;
     let collected = collected
-        .map_err(|_| Fault::BodyStalled)?
-        .map_err(|error| error.downcast_ref::<BodyError>().map_or(Fault::TooLarge, client_body_fault))?;
+        .map_err(|_| RouterError::BodyStalled)?
+        .map_err(|error| error.downcast_ref::<BodyError>().map_or(RouterError::BodyTooLarge, client_body_error))?;
     let bytes = collected.to_bytes();
-    cx.identity.account = account_from_request(cx.uri.query().unwrap_or_default(), &String::from_utf8_lossy(&bytes))?;
+    cx.identity.resource_owner =
+        account_from_request(cx.uri.query().unwrap_or_default(), &String::from_utf8_lossy(&bytes))?;
     Ok(RequestBody::from_response(Full::new(bytes), STREAM_STALL_TIMEOUT, router.env.clock.clone()))
 }
 
 /// Returns the account that an unsigned action specifies in the URL or the form. Returns `None` for actions that
 /// require a signature, which are rejected as unsigned.
-fn account_from_request(query: &str, form: &str) -> Result<Option<AccountId>, Fault> {
+fn account_from_request(query: &str, form: &str) -> Result<Option<AccountId>, RouterError> {
     let fields = Query::with_form(query, form.as_bytes());
     let action = fields.get("Action").and_then(Action::find).filter(|action| !action.needs_signature());
     match action {
-        Some(action) if !action.is_implemented => Err(Fault::NotImplemented(action.name())),
+        Some(action) if !action.is_implemented => Err(RouterError::NotImplemented(action.name())),
         Some(action) => {
             let account =
                 action.account_from_parameters(|name| fields.get(name)).and_then(|account| account.parse().ok());
-            account.map(Some).ok_or(Fault::UnknownRole)
+            account.map(Some).ok_or(RouterError::UnknownRole)
         }
         None => Ok(None),
     }
@@ -58,7 +59,7 @@ mod tests {
         let role = "RoleArn=arn%3Aaws%3Aiam%3A%3A100000000000%3Arole%2Freader";
         assert_eq!(
             account_from_request("", &format!("Action=AssumeRoleWithSAML&{role}")),
-            Err(Fault::NotImplemented("AssumeRoleWithSAML"))
+            Err(RouterError::NotImplemented("AssumeRoleWithSAML"))
         );
 
         assert_eq!(
@@ -66,7 +67,10 @@ mod tests {
             Some(100_000_000_000)
         );
 
-        assert_eq!(account_from_request("RoleArn=reader", "Action=AssumeRoleWithWebIdentity"), Err(Fault::UnknownRole));
+        assert_eq!(
+            account_from_request("RoleArn=reader", "Action=AssumeRoleWithWebIdentity"),
+            Err(RouterError::UnknownRole)
+        );
         let listing_account = account_from_request(role, "Action=ListRolesForWebIdentity&AccountId=100000000001");
         assert_eq!(listing_account.ok().flatten().map(AccountId::value), Some(100_000_000_001));
         for form in ["Action=AssumeRole", "Action=CreateRocket", ""] {

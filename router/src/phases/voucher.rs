@@ -5,14 +5,14 @@
 //! longer while the signer's cell does not respond.
 
 use super::{
-    RequestCx, admit,
+    RequestContext, admit,
     attempts::RequestAttempts,
     identify::{self, RequestIdentity},
     locate,
 };
 use crate::{
     Router,
-    error::Fault,
+    error::RouterError,
     limits::{VOUCHER_AGE_MAX, VOUCHER_REFRESH_AFTER, VOUCHERS_CACHED_MAX},
     upstream::{
         attempt::{NodeResponse, Payload, RequestTemplate},
@@ -79,7 +79,7 @@ enum VoucherResponse {
 ///
 /// # Errors
 /// Fails if the signer's cell does not respond and no voucher is cached.
-pub async fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<Option<NodeResponse>, Fault> {
+pub async fn run(router: &Router, head: &Parts, cx: &mut RequestContext) -> Result<Option<NodeResponse>, RouterError> {
     if !is_signer_in_other_cell(router, cx) {
         return Ok(None);
     }
@@ -87,7 +87,7 @@ pub async fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<Op
     let query = Query::parse(head.uri.query().unwrap_or_default());
     // A SigV2 request has no credential scope, so no voucher can be fetched. Forward it anyway, and let the bucket's
     // cell reject it.
-    let Some(credentials) = identify::credentials(&head.headers, &query) else { return Ok(None) };
+    let Some(credentials) = identify::credential_scope_and_token(&head.headers, &query) else { return Ok(None) };
     let now = router.env.clock.now();
     let cached = router.vouchers.get(&credentials, now);
     if let Some((voucher, true)) = cached {
@@ -114,40 +114,45 @@ pub async fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<Op
 }
 
 /// Whether another cell serves the signer's account.
-pub(super) fn is_signer_in_other_cell(router: &Router, cx: &RequestCx) -> bool {
+pub(super) fn is_signer_in_other_cell(router: &Router, cx: &RequestContext) -> bool {
     let Some(location) = &cx.location else { return false };
     let Some(signer) = location.signer.filter(|signer| *signer != location.account) else { return false };
-    router.table.load().accounts.get(&signer).is_some_and(|route| route.cell != location.placement.cell)
+    router.routing_table.snapshot().accounts.get(&signer).is_some_and(|route| route.cell != location.placement.cell)
 }
 
 /// Requests a voucher from the signer's cell. This is a separate request, with its own line in the log.
 async fn fetch_voucher(
     router: &Router,
     (scope, token): &Credentials,
-    original_cx: &RequestCx,
-) -> Result<VoucherResponse, Fault> {
+    original_cx: &RequestContext,
+) -> Result<VoucherResponse, RouterError> {
     let sensitive_header = |text: &str| {
-        let value =
-            HeaderValue::try_from(text).map_err(|_| Fault::Malformed("The credentials contain invalid characters."));
+        let value = HeaderValue::try_from(text)
+            .map_err(|_| RouterError::Malformed("The credentials contain invalid characters."));
         value.map(|mut value| {
             value.set_sensitive(true);
             value
         })
     };
 
-    let mut cx =
-        RequestCx::new(router, Method::GET, Uri::from_static("/"), (original_cx.client, original_cx.tls), None);
-    cx.identity = RequestIdentity { key: original_cx.identity.key.clone(), ..RequestIdentity::default() };
-    cx.payer = original_cx.payer;
+    let mut cx = RequestContext::new(
+        router,
+        Method::GET,
+        Uri::from_static("/"),
+        (original_cx.client_address, original_cx.tls_version),
+        None,
+    );
+    cx.identity = RequestIdentity { access_key: original_cx.identity.access_key.clone(), ..RequestIdentity::default() };
+    cx.quota_owner = original_cx.quota_owner;
     locate::run(router, &mut cx).await?;
-    admit::take_slots(router, &mut cx)?;
+    admit::acquire_request_slots(router, &mut cx)?;
 
     let mut headers = HeaderMap::new();
     header_filter::add_cell_headers(
         &mut headers,
         cx.request_id,
         cx.client_info(),
-        cx.location.as_ref().ok_or(Fault::UnknownCell)?,
+        cx.location.as_ref().ok_or(RouterError::UnknownCell)?,
     );
 
     headers.insert(VOUCHER_REQUEST, sensitive_header(scope)?);
@@ -157,18 +162,19 @@ async fn fetch_voucher(
 
     let target = PathAndQuery::from_static("/");
     let payload = Payload::Buffered(Bytes::new());
-    let template = RequestTemplate { method: Method::GET, target, headers, payload, comparison_kind: None };
+    let template =
+        RequestTemplate { method: Method::GET, path_and_query: target, headers, payload, comparison_kind: None };
     let response = RequestAttempts::new(&cx, false, false).run(router, template, &mut cx).await?;
     let status = response.response.status();
-    cx.result.status = Some(status);
-    cx.result.is_complete = true;
+    cx.outcome.status = Some(status);
+    cx.outcome.is_complete = true;
     if status != StatusCode::OK {
         return Ok(VoucherResponse::Denied(Box::new(response)));
     }
 
     let body = Limited::new(response.response.into_body(), VOUCHER_CHARACTERS_MAX);
-    let text = body.collect().await.map_err(|_| Fault::InvalidResponse)?.to_bytes();
-    let mut voucher = HeaderValue::from_maybe_shared(text).map_err(|_| Fault::InvalidResponse)?;
+    let text = body.collect().await.map_err(|_| RouterError::InvalidResponse)?.to_bytes();
+    let mut voucher = HeaderValue::from_maybe_shared(text).map_err(|_| RouterError::InvalidResponse)?;
     voucher.set_sensitive(true);
     Ok(VoucherResponse::Granted(voucher))
 }

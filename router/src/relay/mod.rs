@@ -2,8 +2,8 @@
 //! listener.
 //!
 //! The request keeps its method, headers and body, but always goes to [`PATH`], so a client cannot reach another admin
-//! route. The original target and the client's address are in an [`Envelope`]. Routers forward only to the internal
-//! listeners of nodes, so a request is never relayed in a loop.
+//! route. The original target and the client's address are in an [`RelayEnvelope`]. Routers forward only to the
+//! internal listeners of nodes, so a request is never relayed in a loop.
 //!
 //! A write is sent with `Expect: 100-continue`. Until the router asks for the body, nothing has been executed and the
 //! node can try another router. A write without a body gets one byte of padding for this purpose.
@@ -12,7 +12,7 @@ mod routers;
 mod send;
 mod server;
 
-pub(crate) use routers::Routers;
+pub(crate) use routers::RelayRouters;
 pub(crate) use send::send;
 pub(crate) use server::{RelayedRequest, handler, listener_options};
 
@@ -44,30 +44,30 @@ const RELAYED_HEADER: &str = "x-bulkhead-relayed";
 
 /// The metadata of a relayed request that its own headers do not contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Envelope {
-    target: PathAndQuery,
+struct RelayEnvelope {
+    path_and_query: PathAndQuery,
     request_id: RequestId,
-    client: SocketAddr,
-    tls: Option<TlsVersion>,
+    client_address: SocketAddr,
+    tls_version: Option<TlsVersion>,
     /// The cell and epoch at which an earlier attempt may have executed the request.
-    indeterminate_at: Option<AccountRoute>,
+    maybe_executed_in: Option<AccountRoute>,
 }
 
-impl Envelope {
+impl RelayEnvelope {
     fn write(&self, header_map: &mut HeaderMap) {
         let mut set = |name: &'static str, text: &str| {
             header_map
                 .insert(name, HeaderValue::from_str(text).expect("targets and ids contain no control characters"));
         };
 
-        set(TARGET_HEADER, self.target.as_str());
+        set(TARGET_HEADER, self.path_and_query.as_str());
         set(headers::REQUEST_ID, &self.request_id.to_string());
-        set(CLIENT_HEADER, &self.client.to_string());
-        if let Some(TlsVersion(version)) = self.tls {
-            set(headers::TLS, version);
+        set(CLIENT_HEADER, &self.client_address.to_string());
+        if let Some(TlsVersion(version)) = self.tls_version {
+            set(headers::TLS_VERSION, version);
         }
 
-        if let Some(AccountRoute { cell, epoch }) = &self.indeterminate_at {
+        if let Some(AccountRoute { cell, epoch }) = &self.maybe_executed_in {
             set(INDETERMINATE_AT_HEADER, cell.as_str());
             set(headers::EPOCH, &epoch.0.to_string());
         }
@@ -82,7 +82,7 @@ impl Envelope {
             None => None,
         };
 
-        let tls = header_map.get(headers::TLS).map(|version| match version.as_bytes() {
+        let tls = header_map.get(headers::TLS_VERSION).map(|version| match version.as_bytes() {
             b"1.2" => TlsVersion("1.2"),
             b"1.3" => TlsVersion("1.3"),
             _ => TlsVersion::UNKNOWN,
@@ -90,11 +90,11 @@ impl Envelope {
 
         let target = PathAndQuery::try_from(header_map.get(TARGET_HEADER)?.as_bytes()).ok()?;
         Some(Self {
-            target,
+            path_and_query: target,
             request_id: parse(header_map, headers::REQUEST_ID)?,
-            client: parse(header_map, CLIENT_HEADER)?,
-            tls,
-            indeterminate_at,
+            client_address: parse(header_map, CLIENT_HEADER)?,
+            tls_version: tls,
+            maybe_executed_in: indeterminate_at,
         })
     }
 }

@@ -4,20 +4,22 @@
 //! write that a router has accepted is never sent to another router: if the account moved in between, the new cell
 //! would execute the write again.
 
-use super::{ACCEPTS_STALE_HEADER, Envelope, PATH, RELAYED_HEADER, Routers, STALE_TABLE_STATUS, TOKEN_HEADER, pad};
+use super::{
+    ACCEPTS_STALE_HEADER, PATH, RELAYED_HEADER, RelayEnvelope, RelayRouters, STALE_TABLE_STATUS, TOKEN_HEADER, pad,
+};
 use crate::{
     Router,
-    error::Fault,
+    error::RouterError,
     limits,
-    phases::{RequestCx, admit, attempts, forward::client_body_fault},
+    phases::{RequestContext, admit, attempts, forward::client_body_error},
     upstream::{
-        Cell, Node,
+        UpstreamCell, UpstreamNode,
         attempt::{self, AttemptGuard, NodeResponse, Payload, RequestTemplate},
         body::{PrefetchedBody, StreamedBody},
         breaker::TripReason,
         header_filter,
-        node::InFlight,
-        retry::{self, Failure},
+        node::InFlightAttempt,
+        retry::{self, AttemptFailure},
     },
 };
 use bulkhead_model::{headers, routing::AccountRoute};
@@ -31,27 +33,33 @@ use tokio::time::sleep;
 /// Relays a request. `indeterminate_at` is the cell and epoch at which a local attempt may have executed it.
 ///
 /// # Errors
-/// Fails if no router responds. Returns [`Fault::OutcomeUnknown`] if the request may have been executed.
+/// Fails if no router responds. Returns [`RouterError::OutcomeUnknown`] if the request may have been executed.
 pub(crate) async fn send(
     router: &Router,
-    routers: &Routers,
+    routers: &RelayRouters,
     mut template: RequestTemplate,
     indeterminate_at: Option<AccountRoute>,
-    cx: &mut RequestCx,
-) -> Result<NodeResponse, Fault> {
+    cx: &mut RequestContext,
+) -> Result<NodeResponse, RouterError> {
     let is_indeterminate = indeterminate_at.is_some();
-    let target = std::mem::replace(&mut template.target, PathAndQuery::from_static(PATH));
-    header_filter::strip_client_headers(&mut template.headers);
-    Envelope { target, request_id: cx.request_id, client: cx.client, tls: cx.tls, indeterminate_at }
-        .write(&mut template.headers);
+    let target = std::mem::replace(&mut template.path_and_query, PathAndQuery::from_static(PATH));
+    header_filter::strip_forbidden_client_headers(&mut template.headers);
+    RelayEnvelope {
+        path_and_query: target,
+        request_id: cx.request_id,
+        client_address: cx.client_address,
+        tls_version: cx.tls_version,
+        maybe_executed_in: indeterminate_at,
+    }
+    .write(&mut template.headers);
     template.headers.insert(TOKEN_HEADER, routers.token.clone());
     cx.relay_to(routers);
 
     match Relay::new(router, routers, template, cx).run(is_indeterminate, cx).await {
         Ok(response) if is_indeterminate && attempts::is_rejected_before_execution(&response) => {
-            Err(Fault::OutcomeUnknown)
+            Err(RouterError::OutcomeUnknown)
         }
-        Err(_) if is_indeterminate => Err(Fault::OutcomeUnknown),
+        Err(_) if is_indeterminate => Err(RouterError::OutcomeUnknown),
         outcome => outcome,
     }
 }
@@ -59,8 +67,8 @@ pub(crate) async fn send(
 /// The state that the attempts of one relayed request share.
 struct Relay<'a> {
     router: &'a Router,
-    routers: &'a Routers,
-    cell: Arc<Cell>,
+    routers: &'a RelayRouters,
+    cell: Arc<UpstreamCell>,
     template: RequestTemplate,
     /// The buffered body or the padding of a write. Each attempt streams it, so that it waits for `100 Continue`.
     buffered_body: Option<Bytes>,
@@ -70,7 +78,7 @@ struct Relay<'a> {
 }
 
 impl<'a> Relay<'a> {
-    fn new(router: &'a Router, routers: &'a Routers, mut template: RequestTemplate, cx: &RequestCx) -> Self {
+    fn new(router: &'a Router, routers: &'a RelayRouters, mut template: RequestTemplate, cx: &RequestContext) -> Self {
         let is_write = cx.is_write();
         let mut needs_body =
             matches!(cx.method, Method::PUT | Method::POST) && !template.headers.contains_key("x-amz-copy-source");
@@ -84,11 +92,11 @@ impl<'a> Relay<'a> {
             Payload::Buffered(_) | Payload::Streamed(_) => None,
         };
 
-        Self { router, routers, cell: routers.cell(), template, buffered_body, is_write, needs_body }
+        Self { router, routers, cell: routers.as_upstream_cell(), template, buffered_body, is_write, needs_body }
     }
 
-    async fn run(mut self, is_indeterminate: bool, cx: &mut RequestCx) -> Result<NodeResponse, Fault> {
-        admit::take_slots(self.router, cx)?;
+    async fn run(mut self, is_indeterminate: bool, cx: &mut RequestContext) -> Result<NodeResponse, RouterError> {
+        admit::acquire_request_slots(self.router, cx)?;
         let env = &self.router.env;
         let started_at = env.clock.now();
         let mut failed_routers = Vec::new();
@@ -101,12 +109,12 @@ impl<'a> Relay<'a> {
             let router_id = in_flight.route.node;
             let is_last_router = failed_routers.len() + 1 == self.cell.nodes.len();
             self.reset_body();
-            cx.attempts += 1;
+            cx.attempt_count += 1;
 
             let outcome = tokio::select! {
                 biased;
                 outcome = self.attempt(in_flight, is_last_router) => outcome,
-                () = attempts::wait_for_shutdown(self.router), if cx.identity.is_long_poll() => return Err(Fault::ShuttingDown),
+                () = attempts::wait_for_shutdown(self.router), if cx.identity.is_long_poll() => return Err(RouterError::ShuttingDown),
             };
 
             let elapsed = env.clock.now().saturating_duration_since(started_at);
@@ -119,19 +127,19 @@ impl<'a> Relay<'a> {
                         return Ok(response);
                     }
 
-                    drop(response.guard.gate.take());
+                    drop(response.guard.body_gate.take());
                     if !self.can_resend() {
-                        return Err(Fault::Moving);
+                        return Err(RouterError::AccountMoving);
                     }
 
                     drop(response);
-                    sleep(retry::backoff(attempt_number).min(limits::MOVED_REFETCH_AFTER)).await;
+                    sleep(retry::backoff_max(attempt_number).min(limits::MOVED_TABLE_REFETCH_DELAY)).await;
                 }
                 Err(failure) => {
                     self.check_retry(failure)?;
-                    if failure == Failure::ConnectionLost {
+                    if failure == AttemptFailure::ConnectionLost {
                         disconnected_routers.push(router_id);
-                    } else if failure != Failure::Moved {
+                    } else if failure != AttemptFailure::AccountMoved {
                         failed_routers.push(router_id);
                     }
 
@@ -144,7 +152,7 @@ impl<'a> Relay<'a> {
             }
         }
 
-        Err(Fault::NoRouter)
+        Err(RouterError::NoRouter)
     }
 
     /// Gives the next attempt an unread copy of the buffered body.
@@ -152,13 +160,14 @@ impl<'a> Relay<'a> {
         if let Some(bytes) = self.buffered_body.clone() {
             let clock = self.router.env.clock.clone();
             let body = RequestBody::from_response(Full::new(bytes), limits::STREAM_STALL_TIMEOUT, clock);
-            self.template.payload = Payload::Streamed(StreamedBody::new(PrefetchedBody::untouched(body)));
+            self.template.payload = Payload::Streamed(StreamedBody::new(PrefetchedBody::unread(body)));
         }
     }
 
     /// Makes one attempt. After a failure, the attempt can no longer read the body, so the caller can safely check
-    /// whether the body is untouched. Here [`Failure::Moved`] means that the router's table may be outdated.
-    async fn attempt(&self, in_flight: InFlight, is_last_router: bool) -> Result<NodeResponse, Failure> {
+    /// whether the body is untouched. Here [`AttemptFailure::AccountMoved`] means that the router's table may be
+    /// outdated.
+    async fn attempt(&self, in_flight: InFlightAttempt, is_last_router: bool) -> Result<NodeResponse, AttemptFailure> {
         let upstreams = &self.routers.upstreams;
         let (mut request, gate) = self.template.build_request(upstreams, &in_flight, limits::ATTEMPT_TIMEOUT);
         if is_last_router || self.routers.is_stale(&in_flight) {
@@ -168,20 +177,20 @@ impl<'a> Relay<'a> {
         let send_result = tokio::select! {
             biased;
             send_result = upstreams.send(&in_flight, request) => send_result.map_err(|error| attempt::classify_transport_error(&error)),
-            () = self.until_unresponsive(in_flight.node(), is_last_router) => Err((Failure::TimedOut, None)),
+            () = self.until_unresponsive(in_flight.node(), is_last_router) => Err((AttemptFailure::TimedOut, None)),
         };
 
         let (failure, detail) = match send_result {
             Ok(response) if response.headers().contains_key(RELAYED_HEADER) => {
                 upstreams.record_response(&self.cell, &in_flight);
-                return Ok(NodeResponse { response, guard: AttemptGuard { in_flight, gate } });
+                return Ok(NodeResponse { response, guard: AttemptGuard { in_flight, body_gate: gate } });
             }
             Ok(response) if response.status() == STALE_TABLE_STATUS => {
                 self.routers.mark_stale(&in_flight);
-                return Err(Failure::Moved);
+                return Err(AttemptFailure::AccountMoved);
             }
             // The router is at capacity, has no table, has a different token, or runs a build without the relay.
-            Ok(response) => (Failure::NotExecuted, Some(response.status().to_string())),
+            Ok(response) => (AttemptFailure::NotExecuted, Some(response.status().to_string())),
             Err(error) => error,
         };
 
@@ -190,8 +199,8 @@ impl<'a> Relay<'a> {
         }
 
         let now = self.router.env.clock.now();
-        if failure == Failure::Unreachable {
-            self.cell.trip(&in_flight, TripReason::Unreachable, now);
+        if failure == AttemptFailure::Unreachable {
+            self.cell.trip_node_breaker(&in_flight, TripReason::Unreachable, now);
         } else {
             self.cell.record_failure(&in_flight, now);
         }
@@ -203,7 +212,7 @@ impl<'a> Relay<'a> {
 
     /// Resolves once the router has stopped reading the body and responds to neither requests nor probes. The timeout
     /// is short if another router could take the request.
-    async fn until_unresponsive(&self, router: &Arc<Node>, is_last_router: bool) {
+    async fn until_unresponsive(&self, router: &Arc<UpstreamNode>, is_last_router: bool) {
         let upstreams = &self.routers.upstreams;
         let bytes_sent = || self.streamed_body().map_or(0, StreamedBody::bytes_sent);
         let mut unresponsive_for = Duration::ZERO;
@@ -232,22 +241,22 @@ impl<'a> Relay<'a> {
     }
 
     /// Returns the error for the client if a failed attempt must not be retried.
-    fn check_retry(&self, failure: Failure) -> Result<(), Fault> {
+    fn check_retry(&self, failure: AttemptFailure) -> Result<(), RouterError> {
         if let Some(error) = self.streamed_body().and_then(StreamedBody::take_failure) {
-            return Err(client_body_fault(&error));
+            return Err(client_body_error(&error));
         }
         if failure.may_have_executed() && self.may_have_executed() {
-            return Err(Fault::OutcomeUnknown);
+            return Err(RouterError::OutcomeUnknown);
         }
-        if self.can_resend() { Ok(()) } else { Err(Fault::NoRouter) }
+        if self.can_resend() { Ok(()) } else { Err(RouterError::NoRouter) }
     }
 
     fn may_have_executed(&self) -> bool {
-        self.is_write && !(self.needs_body && self.streamed_body().is_some_and(StreamedBody::is_untouched))
+        self.is_write && !(self.needs_body && self.streamed_body().is_some_and(StreamedBody::is_unread))
     }
 
     fn can_resend(&self) -> bool {
-        self.buffered_body.is_some() || self.streamed_body().is_none_or(StreamedBody::is_untouched)
+        self.buffered_body.is_some() || self.streamed_body().is_none_or(StreamedBody::is_unread)
     }
 
     fn streamed_body(&self) -> Option<&StreamedBody> {

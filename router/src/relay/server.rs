@@ -4,14 +4,14 @@
 //! checks and metrics stay reachable.
 
 use super::{
-    ACCEPTS_STALE_HEADER, Envelope, PADDED_HEADER, PATH, RELAYED_HEADER, STALE_TABLE_STATUS, TOKEN_HEADER, unpad,
+    ACCEPTS_STALE_HEADER, PADDED_HEADER, PATH, RELAYED_HEADER, RelayEnvelope, STALE_TABLE_STATUS, TOKEN_HEADER, unpad,
 };
 use crate::{Router, limits, phases};
 use axum::{body::Body, response::IntoResponse as _};
 use bulkhead_model::{RequestId, routing::AccountRoute};
 use bulkhead_service::{
     auth::{self, Token},
-    http::{Handler, Options, Peer, RequestBody, TlsVersion},
+    http::{ClientAddress, Handler, ListenerOptions, RequestBody, TlsVersion},
     limits::IDLE_TIMEOUT,
 };
 use futures::FutureExt as _;
@@ -41,21 +41,25 @@ pub(crate) struct RelayedRequest {
 }
 
 /// The options of the admin listener.
-pub(crate) fn listener_options() -> Options {
-    Options {
+pub(crate) fn listener_options() -> ListenerOptions {
+    ListenerOptions {
         connections_max: limits::ADMIN_CONNECTIONS_MAX,
         connections_per_source_max: limits::ADMIN_CONNECTIONS_MAX,
         stall_timeout: limits::RELAY_STALL_TIMEOUT,
         slow_client_grace: limits::RELAY_STALL_TIMEOUT,
-        ..Options::new("admin")
+        ..ListenerOptions::new("admin")
     }
 }
 
 /// Serves relayed requests, and passes all others to the `admin` routes.
 pub(crate) fn handler(router: Arc<Router>, token: &Token, admin: axum::Router) -> impl Handler<Body> + use<> {
     let slots = Arc::new(Semaphore::new(limits::RELAYED_MAX));
-    let server =
-        Arc::new(Server { router, token: token.header(), slots, idle_connections: IdleConnections::default() });
+    let server = Arc::new(Server {
+        router,
+        token: token.authorization_header(),
+        slots,
+        idle_connections: IdleConnections::default(),
+    });
     tower::service_fn(move |request: Request<RequestBody>| {
         if request.uri().path() == PATH {
             Arc::clone(&server).serve(request).map(Ok).boxed()
@@ -103,11 +107,19 @@ impl Server {
             return Err(StatusCode::UNAUTHORIZED);
         }
 
-        let Envelope { target, request_id, client, tls, indeterminate_at } =
-            Envelope::read(&head.headers).ok_or(StatusCode::BAD_REQUEST)?;
-        let slot = Arc::clone(&self.slots).try_acquire_owned().ok().filter(|_| self.router.table.load().version > 0);
+        let RelayEnvelope {
+            path_and_query: target,
+            request_id,
+            client_address: client,
+            tls_version: tls,
+            maybe_executed_in: indeterminate_at,
+        } = RelayEnvelope::read(&head.headers).ok_or(StatusCode::BAD_REQUEST)?;
+        let slot = Arc::clone(&self.slots)
+            .try_acquire_owned()
+            .ok()
+            .filter(|_| self.router.routing_table.snapshot().version > 0);
         let slot = slot.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-        if !self.router.table.is_current() && !head.headers.contains_key(ACCEPTS_STALE_HEADER) {
+        if !self.router.routing_table.is_current() && !head.headers.contains_key(ACCEPTS_STALE_HEADER) {
             return Err(STALE_TABLE_STATUS);
         }
 
@@ -121,7 +133,7 @@ impl Server {
 
         head.uri = target.into();
         // The connection's address and TLS version belong to the node, so they are replaced with the client's.
-        let Peer(node) = head.extensions.insert(Peer(client)).expect("every listener sets the peer");
+        let ClientAddress(node) = head.extensions.insert(ClientAddress(client)).expect("every listener sets the peer");
         match tls {
             Some(tls) => head.extensions.insert(tls),
             None => head.extensions.remove::<TlsVersion>(),

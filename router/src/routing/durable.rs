@@ -7,7 +7,7 @@ use std::{
 };
 
 /// Writes `parts` as the file `name` in `dir`, which is created if missing. The file is durable when this returns.
-pub(super) fn replace(dir: &Path, name: &str, parts: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
+pub(super) fn replace_file(dir: &Path, name: &str, parts: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<()> {
     if !dir.is_dir() {
         directory::create_durably(dir)?;
     }

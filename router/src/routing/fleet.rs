@@ -20,7 +20,7 @@ const FILE_NAME: &str = "fleet";
 
 /// The reason why the router does not follow a control plane.
 #[derive(Debug, thiserror::Error)]
-pub enum FleetError {
+pub enum FleetMembershipError {
     #[error(
         "it belongs to fleet {reported_fleet}, but this router belongs to fleet {own_fleet} and continues to use its \
          saved routing table. To move the router to another fleet, start it with an empty data directory"
@@ -59,12 +59,14 @@ impl FleetMembership {
     ///
     /// # Errors
     /// Fails if the file exists and cannot be read.
-    pub fn load(dir: &Path, client: Client) -> Result<Self, FleetError> {
+    pub fn load(dir: &Path, client: Client) -> Result<Self, FleetMembershipError> {
         let membership = Self { dir: dir.to_owned(), identity: Mutex::new(FleetIdentity::IdLost), client };
-        match membership.check_can_follow() {
+        match membership.check_can_fetch_routes() {
             Ok(()) => {}
-            Err(error @ FleetError::IdLost { .. }) => tracing::error!(%error, "ignoring the control plane"),
-            Err(error @ (FleetError::Mismatch { .. } | FleetError::File { .. })) => return Err(error),
+            Err(error @ FleetMembershipError::IdLost { .. }) => tracing::error!(%error, "ignoring the control plane"),
+            Err(error @ (FleetMembershipError::Mismatch { .. } | FleetMembershipError::File { .. })) => {
+                return Err(error);
+            }
         }
         Ok(membership)
     }
@@ -73,7 +75,7 @@ impl FleetMembership {
     ///
     /// # Errors
     /// Fails while the id is lost.
-    pub fn check_can_follow(&self) -> Result<(), FleetError> {
+    pub fn check_can_fetch_routes(&self) -> Result<(), FleetMembershipError> {
         let mut identity = self.identity.lock();
         let file = self.dir.join(FILE_NAME);
         if *identity == FleetIdentity::IdLost {
@@ -82,18 +84,18 @@ impl FleetMembership {
 
         match *identity {
             FleetIdentity::New => {}
-            FleetIdentity::Known(fleet) => self.client.join_fleet(fleet),
-            FleetIdentity::IdLost => return Err(FleetError::IdLost { file }),
+            FleetIdentity::Known(fleet) => self.client.set_fleet_id(fleet),
+            FleetIdentity::IdLost => return Err(FleetMembershipError::IdLost { file }),
         }
 
         Ok(())
     }
 
-    /// Runs `work`, which calls the control plane, as soon as [`Self::check_can_follow`] succeeds.
+    /// Runs `work`, which calls the control plane, as soon as [`Self::check_can_fetch_routes`] succeeds.
     pub async fn run_when_allowed(self: Arc<Self>, env: Env, work: impl Future<Output = ()>) {
-        let stopping = env.tasks.stopping();
-        while self.check_can_follow().is_err() {
-            if stopping.run_until_cancelled(env.clock.pause(SYNC_BACKOFF_MAX)).await.is_none() {
+        let stopping = env.tasks.stop_token();
+        while self.check_can_fetch_routes().is_err() {
+            if stopping.run_until_cancelled(env.clock.sleep_coarse(SYNC_BACKOFF_MAX)).await.is_none() {
                 return;
             }
         }
@@ -105,21 +107,21 @@ impl FleetMembership {
     ///
     /// # Errors
     /// Fails if the response comes from another fleet, the router's own id is lost, or the id cannot be saved.
-    pub fn check_response(&self, response_headers: &HeaderMap) -> Result<(), FleetError> {
+    pub fn check_response(&self, response_headers: &HeaderMap) -> Result<(), FleetMembershipError> {
         let reported_fleet =
             response_headers.get(headers::FLEET).and_then(|value| value.to_str().ok()?.parse::<FleetId>().ok());
         let mut identity = self.identity.lock();
         let file = self.dir.join(FILE_NAME);
         match (reported_fleet, *identity) {
-            (_, FleetIdentity::IdLost) => Err(FleetError::IdLost { file }),
+            (_, FleetIdentity::IdLost) => Err(FleetMembershipError::IdLost { file }),
             (Some(reported_fleet), FleetIdentity::Known(own_fleet)) if reported_fleet != own_fleet => {
-                Err(FleetError::Mismatch { own_fleet, reported_fleet })
+                Err(FleetMembershipError::Mismatch { own_fleet, reported_fleet })
             }
             (Some(reported_fleet), FleetIdentity::New) => {
-                let file_error = |error| FleetError::File { file, error };
-                durable::replace(&self.dir, FILE_NAME, [format!("{reported_fleet}\n")]).map_err(file_error)?;
+                let file_error = |error| FleetMembershipError::File { file, error };
+                durable::replace_file(&self.dir, FILE_NAME, [format!("{reported_fleet}\n")]).map_err(file_error)?;
                 *identity = FleetIdentity::Known(reported_fleet);
-                self.client.join_fleet(reported_fleet);
+                self.client.set_fleet_id(reported_fleet);
                 Ok(())
             }
             (Some(_), FleetIdentity::Known(_)) | (None, FleetIdentity::New | FleetIdentity::Known(_)) => Ok(()),
@@ -127,8 +129,8 @@ impl FleetMembership {
     }
 }
 
-fn read_identity(file: &Path) -> Result<FleetIdentity, FleetError> {
-    let file_error = |error| FleetError::File { file: file.to_owned(), error };
+fn read_identity(file: &Path) -> Result<FleetIdentity, FleetMembershipError> {
+    let file_error = |error| FleetMembershipError::File { file: file.to_owned(), error };
     match fs::read_to_string(file) {
         // Older builds did not sync the file, so a power cut could leave it empty, or with zeros.
         Ok(text) if text.trim().bytes().all(|byte| byte == 0) => Ok(FleetIdentity::IdLost),
@@ -146,7 +148,7 @@ fn read_identity(file: &Path) -> Result<FleetIdentity, FleetError> {
 mod tests {
     use super::*;
 
-    fn load(dir: &Path) -> Result<FleetMembership, FleetError> {
+    fn load(dir: &Path) -> Result<FleetMembership, FleetMembershipError> {
         FleetMembership::load(dir, Client::new(None, None))
     }
 
@@ -182,14 +184,14 @@ mod tests {
         for len in [0, 33] {
             fs::write(&file, vec![0; len]).expect("writable");
             let membership = load(dir.path()).expect("an empty file does not prevent startup");
-            assert!(matches!(membership.check_can_follow(), Err(FleetError::IdLost { .. })));
+            assert!(matches!(membership.check_can_fetch_routes(), Err(FleetMembershipError::IdLost { .. })));
             assert!(
                 membership.check_response(&response_headers(Some(2))).is_err()
                     && membership.check_response(&response_headers(None)).is_err()
             );
 
             fs::write(&file, format!("{}\n", FleetId(1))).expect("writable");
-            membership.check_can_follow().expect("the restored id is read");
+            membership.check_can_fetch_routes().expect("the restored id is read");
             assert!(
                 membership.check_response(&response_headers(Some(2))).is_err()
                     && membership.check_response(&response_headers(Some(1))).is_ok()
@@ -203,7 +205,7 @@ mod tests {
         fs::write(dir.path().join(FILE_NAME), "").expect("writable");
         let membership = load(dir.path()).expect("an empty file does not prevent startup");
         fs::remove_file(dir.path().join(FILE_NAME)).expect("the file exists");
-        membership.check_can_follow().expect("without the file, the router counts as new");
+        membership.check_can_fetch_routes().expect("without the file, the router counts as new");
         membership.check_response(&response_headers(Some(2))).expect("a new router joins the first fleet");
     }
 }

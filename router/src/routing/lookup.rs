@@ -1,19 +1,19 @@
 //! An admin route through which a cell endpoint checks which of its accounts are now routed to another cell. It uses
 //! the router's own table, so it works while the control plane is down.
 
-use super::Table;
+use super::SharedRoutingTable;
 use axum::{Json, middleware::from_fn_with_state, routing::post};
 use bulkhead_model::api::endpoint::{LOOKUP_PATH, RouteLookup};
 use bulkhead_service::auth::{self, Token};
 use std::sync::Arc;
 
 /// The route for the admin listener. Callers must present the machine token.
-pub fn routes(table: Arc<Table>, token: Token) -> axum::Router {
+pub fn routes(table: Arc<SharedRoutingTable>, token: Token) -> axum::Router {
     let look_up = async move |Json(lookup): Json<RouteLookup>| {
         // Read the flag before the table. The flag is set only after the up-to-date table is published, so this order
         // never reports an outdated table as current.
         let is_current = table.is_current();
-        Json(lookup.run(&table.load(), is_current))
+        Json(lookup.look_up_in(&table.snapshot(), is_current))
     };
     let tokens: Arc<[Token]> = Arc::new([token]);
     axum::Router::new().route(LOOKUP_PATH, post(look_up)).route_layer(from_fn_with_state(tokens, auth::require_token))

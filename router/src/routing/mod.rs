@@ -7,7 +7,7 @@ mod saved;
 mod sync;
 mod table;
 
-pub use fleet::{FleetError, FleetMembership};
+pub use fleet::{FleetMembership, FleetMembershipError};
 pub use saved::{SavedTableError, load, save};
 pub use sync::TableSync;
-pub use table::{Location, OlderTableError, OnPublish, Table};
+pub use table::{Destination, OlderTableError, OnPublish, SharedRoutingTable};

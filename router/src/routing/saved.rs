@@ -86,7 +86,7 @@ fn load_v1(dir: &Path) -> Result<Option<RoutingTable>, SavedTableError> {
 /// # Errors
 /// Fails if the file cannot be written. The previous file then remains.
 pub fn save(dir: &Path, table: &RoutingTable) -> Result<(), SavedTableError> {
-    durable::replace(dir, FILE_NAME, binary::encode(table))
+    durable::replace_file(dir, FILE_NAME, binary::encode(table))
         .map_err(|reason| SavedTableError::Io { file: dir.join(FILE_NAME), reason })
 }
 

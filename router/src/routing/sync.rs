@@ -3,16 +3,16 @@
 //!
 //! While the control plane is down, the table in memory stays in use.
 
-use super::{FleetError, FleetMembership, OlderTableError, Table, saved};
+use super::{FleetMembership, FleetMembershipError, OlderTableError, SharedRoutingTable, saved};
 use crate::limits;
 use bulkhead_model::{
     RoutingTable,
-    api::control_plane::{Changes, FEED_WAIT_SECONDS},
+    api::control_plane::{ROUTING_LONG_POLL_SECONDS, RoutingChanges},
     routing::{MalformedTable, TableDigest, binary},
 };
 use bulkhead_service::{
     Env,
-    client::{self, ClientError, Endpoints},
+    client::{self, ClientError, FailoverClient},
     env::BlockingError,
     limits::RESPONSE_BYTES_MAX,
 };
@@ -22,7 +22,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// The feed is a long poll that returns when there is a change. The extra seconds allow for network delays.
-const FEED_TIMEOUT: Duration = Duration::from_secs(FEED_WAIT_SECONDS + 5);
+const FEED_TIMEOUT: Duration = Duration::from_secs(ROUTING_LONG_POLL_SECONDS + 5);
 
 /// The reason why a synchronisation step failed. The task backs off after each failure.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +34,7 @@ enum SyncError {
     #[error("the control plane's routing table cannot be read: {0}")]
     Malformed(#[from] MalformedTable),
     #[error("ignoring the control plane: {0}")]
-    Fleet(#[from] FleetError),
+    Fleet(#[from] FleetMembershipError),
     #[error("cannot compute the digest of the routing table: {0}")]
     Digest(#[from] BlockingError),
 }
@@ -43,11 +43,11 @@ enum SyncError {
 #[derive(Debug, Clone)]
 pub struct TableSync {
     pub env: Env,
-    pub table: Arc<Table>,
-    pub control_plane: Endpoints,
+    pub table: Arc<SharedRoutingTable>,
+    pub control_plane: FailoverClient,
     /// Where the table is saved.
     pub data_dir: PathBuf,
-    pub fleet: Arc<FleetMembership>,
+    pub fleet_membership: Arc<FleetMembership>,
 }
 
 impl TableSync {
@@ -58,7 +58,7 @@ impl TableSync {
     }
 
     async fn follow_feed(self) {
-        let stopping = self.env.tasks.stopping();
+        let stopping = self.env.tasks.stop_token();
         let mut refetch_at = self.env.clock.now();
         let mut failures = 0;
         while !stopping.is_cancelled() {
@@ -75,7 +75,7 @@ impl TableSync {
                     self.table.set_partial(false);
                     failures += 1;
                     metrics::counter!("bulkhead_router_table_sync_failures_total").increment(1);
-                    tracing::warn!(%error, failures, version = self.table.load().version, "could not update the routing table");
+                    tracing::warn!(%error, failures, version = self.table.snapshot().version, "could not update the routing table");
 
                     let pause = self.env.rng.jitter(backoff(failures));
                     if stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
@@ -89,7 +89,7 @@ impl TableSync {
     /// Checks the whole table if that is due, else waits for the next changes. Returns whether the table is now
     /// current.
     async fn step(&self, refetch_at: &mut Instant) -> Result<bool, SyncError> {
-        self.fleet.check_can_follow()?;
+        self.fleet_membership.check_can_fetch_routes()?;
         let now = self.env.clock.now();
         if now >= *refetch_at {
             let table = tokio::time::timeout(limits::TABLE_TIMEOUT, self.latest_table()).await;
@@ -102,12 +102,12 @@ impl TableSync {
         }
 
         let partial = if self.table.is_partial() { "&partial=true" } else { "" };
-        let path = format!("/v1/routing/changes?after={}{partial}", self.table.load().version);
-        let feed = self.control_plane.json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
+        let path = format!("/v1/routing/changes?after={}{partial}", self.table.snapshot().version);
+        let feed = self.control_plane.call_json(Method::GET, &path, None::<&()>, FEED_TIMEOUT);
 
         // Leave a minimum interval since the last check, so that all the requests that are waiting for a move trigger
         // only one check.
-        let earliest_refetch_at = *refetch_at - (limits::DIGEST_CHECK_INTERVAL - limits::MOVED_REFETCH_AFTER);
+        let earliest_refetch_at = *refetch_at - (limits::DIGEST_CHECK_INTERVAL - limits::MOVED_TABLE_REFETCH_DELAY);
         let refetch_request = async {
             tokio::time::sleep_until(earliest_refetch_at).await;
             self.table.refetch_requested().await;
@@ -115,14 +115,14 @@ impl TableSync {
 
         tokio::select! {
             changes = feed => {
-                let changes: Changes = changes?;
-                if changes.reset {
+                let changes: RoutingChanges = changes?;
+                if changes.needs_full_table {
                     *refetch_at = now;
                     self.table.set_current(false);
                 }
-                self.table.apply(changes.changes);
+                self.table.apply_changes(changes.changes);
                 self.table.set_partial(changes.is_partial);
-                return Ok(!changes.reset);
+                return Ok(!changes.needs_full_table);
             }
             () = refetch_request => *refetch_at = now,
             () = tokio::time::sleep_until(*refetch_at) => {}
@@ -134,10 +134,10 @@ impl TableSync {
     /// Returns the control plane's current table. It is downloaded only if it cannot be reconstructed from the local
     /// table and the control plane's digest.
     async fn latest_table(&self) -> Result<RoutingTable, SyncError> {
-        let local_table = self.table.load();
+        let local_table = self.table.snapshot();
         if !local_table.is_empty()
             && let Some(digest) = self.fetch_digest(local_table.version).await?
-            && let Some(table) = self.env.tasks.blocking(move || digest.reproduce(&local_table)).await?
+            && let Some(table) = self.env.tasks.run_blocking_work(move || digest.apply_and_verify(&local_table)).await?
         {
             return Ok(table);
         }
@@ -154,9 +154,11 @@ impl TableSync {
             response => response?.into_parts(),
         };
 
-        self.fleet.check_response(&head.headers)?;
+        self.fleet_membership.check_response(&head.headers)?;
         let text = client::collect_body(body, RESPONSE_BYTES_MAX).await?;
-        serde_json::from_slice(&text).map(Some).map_err(|error| ClientError::Malformed(error.to_string()).into())
+        serde_json::from_slice(&text)
+            .map(Some)
+            .map_err(|error| ClientError::MalformedResponse(error.to_string()).into())
     }
 
     /// Fetches the whole table and decodes it as it arrives. Unchanged parts are shared with the current table. A
@@ -165,17 +167,18 @@ impl TableSync {
         let response =
             self.control_plane.open("/v1/routing", binary::CONTENT_TYPE, limits::CONTROL_PLANE_TIMEOUT).await?;
         let (head, mut body) = response.into_parts();
-        self.fleet.check_response(&head.headers)?;
+        self.fleet_membership.check_response(&head.headers)?;
         if head
             .headers
             .get(header::CONTENT_TYPE)
             .is_none_or(|content_type| content_type.as_bytes() != binary::CONTENT_TYPE.as_bytes())
         {
             let text = client::collect_body(body, RESPONSE_BYTES_MAX).await?;
-            return serde_json::from_slice(&text).map_err(|error| ClientError::Malformed(error.to_string()).into());
+            return serde_json::from_slice(&text)
+                .map_err(|error| ClientError::MalformedResponse(error.to_string()).into());
         }
 
-        let mut decoder = binary::Decoder::new(&self.table.load());
+        let mut decoder = binary::Decoder::new(&self.table.snapshot());
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| ClientError::ConnectionLost(error.to_string()))?;
             if let Ok(data) = frame.into_data() {
@@ -187,7 +190,7 @@ impl TableSync {
     }
 
     async fn save_on_change(self) {
-        let stopping = self.env.tasks.stopping();
+        let stopping = self.env.tasks.stop_token();
         let mut publications = self.table.watch();
         let save_loop = async {
             while publications.changed().await.is_ok() {
@@ -203,9 +206,9 @@ impl TableSync {
     }
 
     async fn save_now(&self) {
-        let table = self.table.load();
+        let table = self.table.snapshot();
         let data_dir = self.data_dir.clone();
-        match self.env.tasks.blocking(move || saved::save(&data_dir, &table)).await {
+        match self.env.tasks.run_blocking_work(move || saved::save(&data_dir, &table)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "the routing table was not saved"),
             Err(error) => tracing::error!(%error, "saving the routing table panicked or was cancelled"),

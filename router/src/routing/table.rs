@@ -4,7 +4,7 @@
 use arc_swap::ArcSwap;
 use bulkhead_model::{
     AccountId, RoutingTable,
-    routing::{AccountRoute, Versioned},
+    routing::{AccountRoute, VersionedChange},
 };
 use std::{
     sync::{
@@ -17,7 +17,7 @@ use tokio::sync::{Notify, watch};
 
 /// The account and cell to which a request is routed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Location {
+pub struct Destination {
     /// The account whose cell serves the request: the bucket's owner, or the signer.
     pub account: AccountId,
     /// The account of the access key, if the table knows the key.
@@ -40,7 +40,7 @@ pub struct OlderTableError {
 pub type OnPublish = Box<dyn Fn(&RoutingTable) + Send + Sync>;
 
 /// The routing table that all requests of a router share.
-pub struct Table {
+pub struct SharedRoutingTable {
     current: ArcSwap<RoutingTable>,
     /// Counts the tables published so far. Waiters subscribe to it to be notified of each new table.
     publications: watch::Sender<u64>,
@@ -53,7 +53,7 @@ pub struct Table {
     on_publish: OnPublish,
 }
 
-impl Table {
+impl SharedRoutingTable {
     /// Starts from a saved table, or from an empty one.
     pub fn new(saved: RoutingTable, on_publish: OnPublish) -> Self {
         on_publish(&saved);
@@ -68,7 +68,7 @@ impl Table {
     }
 
     /// Returns the current table.
-    pub fn load(&self) -> Arc<RoutingTable> {
+    pub fn snapshot(&self) -> Arc<RoutingTable> {
         self.current.load_full()
     }
 
@@ -88,7 +88,7 @@ impl Table {
     }
 
     /// Applies changes from the control plane's change feed.
-    pub fn apply(&self, changes: Vec<Versioned>) {
+    pub fn apply_changes(&self, changes: Vec<VersionedChange>) {
         if changes.is_empty() {
             return;
         }
@@ -141,7 +141,7 @@ impl Table {
         let mut publications = self.watch();
         let wait = async {
             loop {
-                if let Some(value) = lookup(&self.load()) {
+                if let Some(value) = lookup(&self.snapshot()) {
                     return Some(value);
                 }
                 publications.changed().await.ok()?;
@@ -161,33 +161,33 @@ impl Table {
     }
 }
 
-impl std::fmt::Debug for Table {
+impl std::fmt::Debug for SharedRoutingTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Table").field("version", &self.load().version).finish_non_exhaustive()
+        f.debug_struct("Table").field("version", &self.snapshot().version).finish_non_exhaustive()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::routing::Change;
+    use bulkhead_model::routing::RoutingChange;
 
-    fn bucket_change(version: u64, name: &str) -> Versioned {
+    fn bucket_change(version: u64, name: &str) -> VersionedChange {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        Versioned { version, change: Change::Bucket { bucket: name.into(), account } }
+        VersionedChange { version, change: RoutingChange::Bucket { bucket: name.into(), account } }
     }
 
-    fn new_table(saved: RoutingTable) -> Table {
-        Table::new(saved, Box::new(|_| {}))
+    fn new_table(saved: RoutingTable) -> SharedRoutingTable {
+        SharedRoutingTable::new(saved, Box::new(|_| {}))
     }
 
     #[test]
     fn older_table_never_replaces_newer() {
         let table = new_table(RoutingTable::default());
-        table.apply(vec![bucket_change(4, "new")]);
+        table.apply_changes(vec![bucket_change(4, "new")]);
         let older = table.replace(RoutingTable { version: 3, ..RoutingTable::default() });
         assert_eq!(older, Err(OlderTableError { current: 4, offered: 3 }));
-        assert!(table.load().buckets.contains_key("new"));
+        assert!(table.snapshot().buckets.contains_key("new"));
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
         let mut correct_table = RoutingTable::default();
         correct_table.apply(bucket_change(4, "lost"));
         assert_eq!(table.replace(correct_table.clone()), Ok(()));
-        assert_eq!(*table.load(), correct_table);
+        assert_eq!(*table.snapshot(), correct_table);
     }
 
     #[tokio::test]
@@ -204,8 +204,8 @@ mod tests {
         let table = new_table(RoutingTable::default());
         let waiter = table.wait_for(Duration::from_secs(10), |table| table.buckets.get("b"));
         let change = async {
-            table.apply(vec![bucket_change(1, "a")]);
-            table.apply(vec![bucket_change(2, "b")]);
+            table.apply_changes(vec![bucket_change(1, "a")]);
+            table.apply_changes(vec![bucket_change(2, "b")]);
         };
         let (account, ()) = tokio::join!(waiter, change);
         assert!(account.is_some());

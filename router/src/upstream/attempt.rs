@@ -1,16 +1,16 @@
 //! One attempt: sends a request to one node and waits until the response starts.
 
 use super::{
-    body::{AttemptBody, Gate, StreamedBody},
-    cell::Cell,
+    body::{AttemptBody, BodyGate, StreamedBody},
+    cell::UpstreamCell,
     comparison::ComparedAttempt,
     local::NodeBody,
-    node::InFlight,
+    node::InFlightAttempt,
     pool::Upstreams,
-    retry::{BodyState, Failure},
+    retry::{AttemptFailure, BodyState},
 };
 use crate::limits;
-use bulkhead_model::{comparison::Kind, headers};
+use bulkhead_model::{comparison::RequestKind, headers};
 use bulkhead_service::client;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, uri::PathAndQuery};
@@ -22,12 +22,12 @@ use tokio::time::timeout;
 #[derive(Debug)]
 pub struct RequestTemplate {
     pub method: Method,
-    pub target: PathAndQuery,
+    pub path_and_query: PathAndQuery,
     pub headers: HeaderMap,
     pub payload: Payload,
     /// The request category under which the attempts are counted when nodes are compared with each other. Set only
     /// while `router.compare-nodes` is on for the cell.
-    pub comparison_kind: Option<Kind>,
+    pub comparison_kind: Option<RequestKind>,
 }
 
 /// The body of a request.
@@ -49,15 +49,15 @@ pub struct NodeResponse {
 /// The resources that an attempt holds until its response has finished.
 #[derive(Debug)]
 pub struct AttemptGuard {
-    pub in_flight: InFlight,
+    pub in_flight: InFlightAttempt,
     /// Controls access to a streamed request body. Dropping it stops the upload once the response has finished.
-    pub gate: Option<Gate>,
+    pub body_gate: Option<BodyGate>,
 }
 
 /// An attempt without a usable response.
 #[derive(Debug)]
 pub struct FailedAttempt {
-    pub failure: Failure,
+    pub failure: AttemptFailure,
     pub body_state: BodyState,
     /// The cell's response, if there was one.
     pub response: Option<Box<NodeResponse>>,
@@ -67,7 +67,7 @@ pub struct FailedAttempt {
 }
 
 /// The result of one exchange with a node.
-type Exchange = Result<Response<NodeBody>, (Failure, Option<String>)>;
+type Exchange = Result<Response<NodeBody>, (AttemptFailure, Option<String>)>;
 
 impl RequestTemplate {
     /// Whether the request only reads.
@@ -85,8 +85,8 @@ impl RequestTemplate {
     pub async fn attempt(
         &self,
         upstreams: &Upstreams,
-        cell: &Cell,
-        in_flight: InFlight,
+        cell: &UpstreamCell,
+        in_flight: InFlightAttempt,
         timeout: Duration,
     ) -> Result<NodeResponse, FailedAttempt> {
         let (request, gate) = self.build_request(upstreams, &in_flight, timeout);
@@ -97,7 +97,7 @@ impl RequestTemplate {
 
         let exchange = match &self.payload {
             Payload::Buffered(_) => {
-                let _pending = (!in_flight.is_parked()).then(|| in_flight.expect_response(upstreams.uptime()));
+                let _pending = (!in_flight.is_parked()).then(|| in_flight.track_pending_response(upstreams.uptime()));
                 response_future.await.map_err(|error| classify_transport_error(&error))
             }
             Payload::Streamed(streamed_body) => {
@@ -106,7 +106,7 @@ impl RequestTemplate {
                 // budget allows a retry. A node that responds to other requests is merely busy.
                 let may_abandon = || {
                     is_retry_charged = !in_flight.has_responded_since(started_at)
-                        && cell.budget().spend_on_hedge(upstreams.env.clock.now());
+                        && cell.retry_budget().try_spend_on_hedge(upstreams.env.clock.now());
                     is_retry_charged
                 };
 
@@ -121,7 +121,7 @@ impl RequestTemplate {
             });
         }
 
-        let mut guard = AttemptGuard { in_flight, gate };
+        let mut guard = AttemptGuard { in_flight, body_gate: gate };
         match exchange {
             Ok(response) => {
                 guard.in_flight.record_response_size(response.body().size_hint().lower());
@@ -148,14 +148,14 @@ impl RequestTemplate {
         }
     }
 
-    /// Builds the request for one attempt. For a streamed body, also returns the [`Gate`] that holds the body back
+    /// Builds the request for one attempt. For a streamed body, also returns the [`BodyGate`] that holds the body back
     /// until the node asks for it.
     pub(crate) fn build_request(
         &self,
         upstreams: &Upstreams,
-        node: &InFlight,
+        node: &InFlightAttempt,
         timeout: Duration,
-    ) -> (Request<AttemptBody>, Option<Gate>) {
+    ) -> (Request<AttemptBody>, Option<BodyGate>) {
         let is_local = upstreams.local_service(node).is_some();
         let uri = if is_local {
             Uri::from(self.node_target())
@@ -171,7 +171,7 @@ impl RequestTemplate {
         let (body, gate) = match &self.payload {
             Payload::Buffered(bytes) => (AttemptBody::Buffered((!bytes.is_empty()).then(|| bytes.clone())), None),
             Payload::Streamed(streamed_body) => {
-                let (gate, body) = Gate::new(streamed_body);
+                let (gate, body) = BodyGate::new(streamed_body);
                 (body, Some(gate))
             }
         };
@@ -186,7 +186,7 @@ impl RequestTemplate {
         // request's head.
         let timeout = if gate.is_some() { limits::STREAM_STALL_TIMEOUT } else { timeout };
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        request.headers_mut().insert(headers::DEADLINE, HeaderValue::from(milliseconds));
+        request.headers_mut().insert(headers::DEADLINE_MS, HeaderValue::from(milliseconds));
 
         if let Some(gate) = &gate {
             // `Expect` is set even if the client did not send it, because until the node asks for the body, the request
@@ -214,23 +214,23 @@ impl RequestTemplate {
     /// `BUCKET.ACCOUNT.zone`.
     fn node_target(&self) -> PathAndQuery {
         if !self.headers.contains_key(headers::ACCOUNT_HOST) {
-            return self.target.clone();
+            return self.path_and_query.clone();
         }
         // Parsing can only fail if the result is too long. The prefix alone is then sent, which a node rejects as an
         // invalid URI.
-        let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PREFIX, self.target));
+        let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PREFIX, self.path_and_query));
         prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_HOST_PREFIX))
     }
 
     /// Stops the attempt's body and reports whether the body is still available for another attempt.
     fn stop_body(&self, guard: AttemptGuard) -> (BodyState, AttemptGuard) {
-        let AttemptGuard { in_flight, gate } = guard;
-        let body_state = match gate.map(Gate::abandon) {
+        let AttemptGuard { in_flight, body_gate: gate } = guard;
+        let body_state = match gate.map(BodyGate::abandon) {
             None => BodyState::Buffered,
-            Some(true) => BodyState::Untouched,
+            Some(true) => BodyState::Unread,
             Some(false) => BodyState::PartlySent,
         };
-        (body_state, AttemptGuard { in_flight, gate: None })
+        (body_state, AttemptGuard { in_flight, body_gate: None })
     }
 }
 
@@ -245,7 +245,7 @@ async fn await_with_progress(
     let mut response_future = pin!(response_future);
     match timeout(limits::CONTINUE_TIMEOUT, &mut response_future).await {
         Ok(result) => return result.map_err(|error| classify_transport_error(&error)),
-        Err(_) if streamed_body.is_untouched() && may_abandon() => return Err((Failure::TimedOut, None)),
+        Err(_) if streamed_body.is_unread() && may_abandon() => return Err((AttemptFailure::TimedOut, None)),
         Err(_) => {}
     }
 
@@ -253,35 +253,35 @@ async fn await_with_progress(
         let sent_before = streamed_body.bytes_sent();
         match timeout(limits::STREAM_STALL_TIMEOUT, &mut response_future).await {
             Ok(result) => return result.map_err(|error| classify_transport_error(&error)),
-            Err(_) if streamed_body.bytes_sent() == sent_before => return Err((Failure::TimedOut, None)),
+            Err(_) if streamed_body.bytes_sent() == sent_before => return Err((AttemptFailure::TimedOut, None)),
             Err(_) => {}
         }
     }
 }
 
 /// Classifies an attempt that got no response, with details for the log.
-pub(crate) fn classify_transport_error(error: &client::PoolError) -> (Failure, Option<String>) {
+pub(crate) fn classify_transport_error(error: &client::PoolError) -> (AttemptFailure, Option<String>) {
     let failure = match error {
-        client::PoolError::Unreachable(_) | client::PoolError::Untrusted(_) => Failure::Unreachable,
-        client::PoolError::ConnectionLost(error) if error.is_parse() => Failure::Garbled,
-        client::PoolError::ConnectionLost(_) => Failure::ConnectionLost,
+        client::PoolError::Unreachable(_) | client::PoolError::CertificateRejected(_) => AttemptFailure::Unreachable,
+        client::PoolError::ConnectionLost(error) if error.is_parse() => AttemptFailure::InvalidResponse,
+        client::PoolError::ConnectionLost(_) => AttemptFailure::ConnectionLost,
     };
     let cause = std::error::Error::source(error).map_or_else(String::new, |cause| format!(": {cause}"));
     (failure, Some(format!("{error}{cause}")))
 }
 
 /// Returns the failure if the cell reports that it did not execute the request, or that it does not know the outcome.
-fn classify_rejection(response: &Response<NodeBody>) -> Option<Failure> {
+fn classify_rejection(response: &Response<NodeBody>) -> Option<AttemptFailure> {
     match response.status() {
-        StatusCode::MISDIRECTED_REQUEST => Some(Failure::Moved),
+        StatusCode::MISDIRECTED_REQUEST => Some(AttemptFailure::AccountMoved),
         StatusCode::SERVICE_UNAVAILABLE if response.headers().contains_key(headers::NO_QUORUM) => {
-            Some(Failure::NoQuorum)
+            Some(AttemptFailure::NoQuorum)
         }
         StatusCode::SERVICE_UNAVAILABLE if response.headers().contains_key(headers::NOT_EXECUTED) => {
-            Some(Failure::NotExecuted)
+            Some(AttemptFailure::NotExecuted)
         }
         status if status.is_server_error() && response.headers().contains_key(headers::OUTCOME_UNKNOWN) => {
-            Some(Failure::Indeterminate)
+            Some(AttemptFailure::Indeterminate)
         }
         _ => None,
     }

@@ -24,19 +24,19 @@ pub struct Candidate {
 
 /// A request's preferences for the choice of node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Preference {
+pub struct NodePreference {
     /// Whether to prefer the node in this process, which needs no connection.
     pub prefers_local: bool,
     /// Whether to prefer the Raft leader, which saves a hop.
     pub prefers_leader: bool,
     /// Whether to prefer the node that serves the account's other reads. One Raft message confirms that all of a node's
     /// pending reads are up to date, so concentrating reads on one node reduces the number of messages.
-    pub prefers_affinity: bool,
+    pub prefers_affinity_node: bool,
     /// Whether the request may serve as a trial for a node whose circuit breaker is half-open. It must be safe to retry
     /// and have a representative latency.
-    pub allows_trial: bool,
+    pub allows_breaker_trial: bool,
     /// Whether to pick a usable node at random, so that the latency estimates of all nodes stay current.
-    pub explores: bool,
+    pub picks_at_random: bool,
 }
 
 impl Candidate {
@@ -63,12 +63,12 @@ impl Candidate {
 ///
 /// Prefers the nodes of the account's shard, then other nodes, then unhealthy nodes, and last those with an open
 /// breaker. Among equals it prefers those that have not been tried.
-pub fn choose(candidates: &[Candidate], preference: Preference, random: impl Fn(u64) -> u64) -> Option<usize> {
+pub fn choose(candidates: &[Candidate], preference: NodePreference, random: impl Fn(u64) -> u64) -> Option<usize> {
     // Check half-open nodes first. If the choice were based only on cost, a node that was once slow would never be
     // tried again.
     let find_half_open =
         || candidates.iter().position(|c| c.admits_trial && c.is_usable && !c.was_tried && c.is_in_shard);
-    if preference.allows_trial
+    if preference.allows_breaker_trial
         && let Some(index) = find_half_open()
     {
         return Some(index);
@@ -77,12 +77,12 @@ pub fn choose(candidates: &[Candidate], preference: Preference, random: impl Fn(
     let best_rank = candidates.iter().map(Candidate::rank).max()?;
     let pool: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].rank() == best_rank).collect();
     let random_index = |size: usize| usize::try_from(random(size as u64)).ok();
-    if preference.explores {
+    if preference.picks_at_random {
         return pool.get(random_index(pool.len())?).copied();
     }
 
     let is_preferred = |node: &Candidate| {
-        (preference.prefers_leader && node.is_leader) || (preference.prefers_affinity && node.has_affinity)
+        (preference.prefers_leader && node.is_leader) || (preference.prefers_affinity_node && node.has_affinity)
     };
     if let Some(preferred) = pool.iter().find(|&&index| is_preferred(&candidates[index])) {
         return Some(*preferred);
@@ -115,7 +115,7 @@ mod tests {
     };
 
     fn chosen_indices(candidates: &[Candidate], leader: bool) -> Vec<usize> {
-        let preference = Preference { prefers_leader: leader, ..Preference::default() };
+        let preference = NodePreference { prefers_leader: leader, ..NodePreference::default() };
         let rng = Rng::from_seed(1);
         let mut indices: Vec<usize> =
             (0..200).filter_map(|_| choose(candidates, preference, |bound| rng.below(bound))).collect();
@@ -165,15 +165,15 @@ mod tests {
     #[test]
     fn reads_prefer_affinity_node_when_usable() {
         let affinity_node = Candidate { has_affinity: true, in_flight: 9, ..IDLE };
-        let read = Preference { prefers_affinity: true, ..Preference::default() };
+        let read = NodePreference { prefers_affinity_node: true, ..NodePreference::default() };
         let pick = |candidates: &[Candidate], preference| choose(candidates, preference, |_| 0);
         assert_eq!(pick(&[IDLE, IDLE, affinity_node], read), Some(2));
-        assert_eq!(pick(&[IDLE, IDLE, affinity_node], Preference::default()), Some(0));
+        assert_eq!(pick(&[IDLE, IDLE, affinity_node], NodePreference::default()), Some(0));
         assert_eq!(pick(&[IDLE, IDLE, Candidate { was_tried: true, ..affinity_node }], read), Some(0));
         assert_eq!(pick(&[IDLE, IDLE, Candidate { is_usable: false, ..affinity_node }], read), Some(0));
 
         assert_eq!(
-            pick(&[IDLE, IDLE, affinity_node], Preference { explores: true, ..read }),
+            pick(&[IDLE, IDLE, affinity_node], NodePreference { picks_at_random: true, ..read }),
             Some(0),
             "exploring ignores affinity, so that other nodes are sampled"
         );
@@ -183,7 +183,7 @@ mod tests {
     fn half_open_node_gets_only_replayable_requests() {
         let half_open = Candidate { admits_trial: true, latency_seconds: 9.0, ..IDLE };
         let pick = |trial, candidates: &[Candidate]| {
-            choose(candidates, Preference { allows_trial: trial, ..Preference::default() }, |_| 0)
+            choose(candidates, NodePreference { allows_breaker_trial: trial, ..NodePreference::default() }, |_| 0)
         };
         assert_eq!(pick(true, &[IDLE, IDLE, half_open]), Some(2));
         assert_eq!(pick(false, &[IDLE, IDLE, half_open]), Some(0));
@@ -195,7 +195,7 @@ mod tests {
     fn worst_of_three_is_chosen_only_when_exploring() {
         let worst = Candidate { latency_seconds: 9.0, ..IDLE };
         assert_eq!(chosen_indices(&[IDLE, worst, IDLE], false), [0, 2]);
-        let explore = Preference { explores: true, ..Preference::default() };
+        let explore = NodePreference { picks_at_random: true, ..NodePreference::default() };
         assert_eq!(choose(&[IDLE, worst, IDLE], explore, |_| 1), Some(1));
     }
 
@@ -224,7 +224,7 @@ mod tests {
                 })
                 .collect();
             let rng = Rng::from_seed(seed);
-            let preference = Preference { prefers_local: false, prefers_leader: leader, prefers_affinity: affinity, allows_trial: trial, explores: explore };
+            let preference = NodePreference { prefers_local: false, prefers_leader: leader, prefers_affinity_node: affinity, allows_breaker_trial: trial, picks_at_random: explore };
             let index = choose(&candidates, preference, |bound| rng.below(bound)).expect("a node");
             let best_rank = candidates.iter().map(Candidate::rank).max().expect("a node");
             let half_open = candidates[index].admits_trial && candidates[index].is_usable && !candidates[index].was_tried;

@@ -36,7 +36,7 @@ pub struct PrefetchedBody {
 
 impl PrefetchedBody {
     /// Wraps a body without reading any of it.
-    pub fn untouched(rest: RequestBody) -> Self {
+    pub fn unread(rest: RequestBody) -> Self {
         Self { prefix: Bytes::new(), rest }
     }
 
@@ -108,7 +108,7 @@ impl StreamedBody {
     }
 
     /// Whether no attempt has started to read the body.
-    pub fn is_untouched(&self) -> bool {
+    pub fn is_unread(&self) -> bool {
         self.body.lock().is_some()
     }
 
@@ -136,7 +136,7 @@ enum Stage {
 
 /// Controls whether an attempt may read the streamed body. Dropping the gate abandons the attempt.
 #[derive(Debug)]
-pub struct Gate {
+pub struct BodyGate {
     streamed_body: Arc<StreamedBody>,
     gate_state: Arc<GateState>,
 }
@@ -158,7 +158,7 @@ impl GateState {
     }
 }
 
-impl Gate {
+impl BodyGate {
     /// Creates a closed gate for a new attempt, and the body that the attempt sends.
     pub fn new(streamed_body: &Arc<StreamedBody>) -> (Self, AttemptBody) {
         let gate_state = Arc::new(GateState { stage: Mutex::new(Stage::Closed), reader_waker: AtomicWaker::new() });
@@ -175,11 +175,11 @@ impl Gate {
     /// Abandons the attempt. Returns whether the body is untouched, so that another attempt can send it.
     pub fn abandon(self) -> bool {
         self.gate_state.set_stage(Stage::Abandoned);
-        self.streamed_body.is_untouched()
+        self.streamed_body.is_unread()
     }
 }
 
-impl Drop for Gate {
+impl Drop for BodyGate {
     fn drop(&mut self) {
         self.gate_state.set_stage(Stage::Abandoned);
     }
@@ -233,7 +233,7 @@ impl GatedBody {
     }
 
     fn poll_take(&mut self) -> Poll<Result<(), BoxError>> {
-        // Hold the stage lock while taking the body. `Gate::abandon` sets the stage under this lock and then checks
+        // Hold the stage lock while taking the body. `BodyGate::abandon` sets the stage under this lock and then checks
         // whether the body was taken, so the two cannot race.
         let stage = self.gate_state.stage.lock();
         match *stage {

@@ -60,7 +60,7 @@ pub struct BreakerConfig {
 
 /// The state of a breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Circuit {
+pub enum CircuitState {
     Closed {
         failures: u32,
         /// The time of the first failure, if there are any.
@@ -101,13 +101,13 @@ pub enum Event {
     },
 }
 
-impl Default for Circuit {
+impl Default for CircuitState {
     fn default() -> Self {
         Self::HEALTHY
     }
 }
 
-impl Circuit {
+impl CircuitState {
     /// Closed without failures.
     pub const HEALTHY: Self = Self::Closed { failures: 0, since: None };
 
@@ -218,13 +218,16 @@ impl Circuit {
 }
 
 /// Whether a transition is allowed.
-pub fn is_legal_transition(from: &Circuit, to: &Circuit) -> bool {
+pub fn is_legal_transition(from: &CircuitState, to: &CircuitState) -> bool {
     match (from, to) {
-        (Circuit::Closed { .. }, Circuit::Closed { .. } | Circuit::Open { .. }) => true,
-        (Circuit::Closed { .. }, Circuit::HalfOpen { .. }) => false,
-        (Circuit::Open { .. }, Circuit::Open { .. } | Circuit::HalfOpen { .. }) => true,
-        (Circuit::Open { .. }, Circuit::Closed { .. }) => false,
-        (Circuit::HalfOpen { .. }, Circuit::HalfOpen { .. } | Circuit::Open { .. } | Circuit::Closed { .. }) => true,
+        (CircuitState::Closed { .. }, CircuitState::Closed { .. } | CircuitState::Open { .. }) => true,
+        (CircuitState::Closed { .. }, CircuitState::HalfOpen { .. }) => false,
+        (CircuitState::Open { .. }, CircuitState::Open { .. } | CircuitState::HalfOpen { .. }) => true,
+        (CircuitState::Open { .. }, CircuitState::Closed { .. }) => false,
+        (
+            CircuitState::HalfOpen { .. },
+            CircuitState::HalfOpen { .. } | CircuitState::Open { .. } | CircuitState::Closed { .. },
+        ) => true,
     }
 }
 
@@ -251,20 +254,20 @@ mod tests {
         Clock::system().now()
     }
 
-    fn tripped(config: &BreakerConfig, now: Instant) -> Circuit {
-        Circuit::HEALTHY.apply(Event::Tripped(TripReason::Unreachable), config, now)
+    fn tripped(config: &BreakerConfig, now: Instant) -> CircuitState {
+        CircuitState::HEALTHY.apply(Event::Tripped(TripReason::Unreachable), config, now)
     }
 
     #[test]
     fn response_between_failures_keeps_breaker_closed() {
         let config = &NODE_BREAKER;
         let now = start_time();
-        let fail = |circuit: Circuit, times| {
+        let fail = |circuit: CircuitState, times| {
             (0..times)
                 .fold(circuit, |circuit, _| circuit.apply(Event::Failed, config, now + config.min_failure_duration))
         };
 
-        let almost_open = fail(Circuit::HEALTHY.apply(Event::Failed, config, now), config.failure_threshold - 2);
+        let almost_open = fail(CircuitState::HEALTHY.apply(Event::Failed, config, now), config.failure_threshold - 2);
         assert!(
             fail(almost_open.apply(Event::Responded, config, now), config.failure_threshold - 1).admits(config, now)
         );
@@ -275,7 +278,7 @@ mod tests {
     fn burst_of_failures_does_not_open_cell_breaker() {
         let config = &CELL_BREAKER;
         let now = start_time();
-        let burst = (0..1000).fold(Circuit::HEALTHY, |circuit, _| circuit.apply(Event::Failed, config, now));
+        let burst = (0..1000).fold(CircuitState::HEALTHY, |circuit, _| circuit.apply(Event::Failed, config, now));
         assert!(burst.admits(config, now));
         assert!(!burst.apply(Event::Failed, config, now + config.min_failure_duration).admits(config, now));
     }
@@ -302,7 +305,7 @@ mod tests {
         let config = &CELL_BREAKER;
         let started_at = start_time();
         let mut circuit = tripped(config, started_at).apply(Event::Probed { responded: true }, config, started_at);
-        let free_trials = |mut circuit: Circuit, now| {
+        let free_trials = |mut circuit: CircuitState, now| {
             let mut free_trials = 0;
             while circuit.admits(config, now) && free_trials < 10_000 {
                 circuit = circuit.apply(Event::TrialStarted, config, now);
@@ -324,7 +327,7 @@ mod tests {
 
         let midway_trials = free_trials(circuit, started_at + config.ramp_duration / 2);
         assert!(midway_trials > config.trials_initial && midway_trials < config.trials_max, "{midway_trials}");
-        assert_eq!(circuit.apply(Event::Responded, config, started_at + config.ramp_duration), Circuit::HEALTHY);
+        assert_eq!(circuit.apply(Event::Responded, config, started_at + config.ramp_duration), CircuitState::HEALTHY);
     }
 
     #[test]
@@ -337,7 +340,7 @@ mod tests {
             }
 
             let started_at = now;
-            while circuit != Circuit::HEALTHY {
+            while circuit != CircuitState::HEALTHY {
                 now += NODE_CHECK_INTERVAL;
                 circuit = circuit.apply(Event::Probed { responded: true }, config, now);
                 assert!(now - started_at <= config.ramp_duration + NODE_CHECK_INTERVAL * 8, "{circuit:?}");
@@ -354,11 +357,11 @@ mod tests {
     fn slow_responses_do_not_close_breaker_of_slow_node() {
         let config = &NODE_BREAKER;
         let now = start_time();
-        let slow = Circuit::HEALTHY.apply(Event::Tripped(TripReason::Slow), config, now);
+        let slow = CircuitState::HEALTHY.apply(Event::Tripped(TripReason::Slow), config, now);
         assert_eq!(slow.apply(Event::Responded, config, now), slow);
         let half_open = slow.apply(Event::Probed { responded: true }, config, now);
         assert_eq!(half_open.apply(Event::Probed { responded: true }, config, now), half_open);
-        let unresponsive = Circuit::HEALTHY.apply(Event::Tripped(TripReason::Unresponsive), config, now);
+        let unresponsive = CircuitState::HEALTHY.apply(Event::Tripped(TripReason::Unresponsive), config, now);
         assert_eq!(unresponsive.apply(Event::Responded, config, now).name(), "half_open");
     }
 
@@ -393,7 +396,7 @@ mod tests {
             is_cell: bool,
         ) {
             let config = if is_cell { &CELL_BREAKER } else { &NODE_BREAKER };
-            let mut circuit = Circuit::HEALTHY;
+            let mut circuit = CircuitState::HEALTHY;
             let mut now = start_time();
             for (event, elapsed) in history {
                 now += Duration::from_millis(elapsed);
@@ -403,13 +406,13 @@ mod tests {
                 let next = circuit.apply(event, config, now);
                 prop_assert!(is_legal_transition(&circuit, &next), "{circuit:?} to {next:?} by {event:?}");
                 match next {
-                    Circuit::HalfOpen { window, in_flight, .. } => {
+                    CircuitState::HalfOpen { window, in_flight, .. } => {
                         prop_assert!(window <= config.trials_max && in_flight <= config.trials_max);
                     }
-                    Circuit::Open { until, pause, .. } => {
+                    CircuitState::Open { until, pause, .. } => {
                         prop_assert!(pause <= config.pause_max && !next.admits(config, now) && until <= now + pause);
                     }
-                    Circuit::Closed { failures, .. } => prop_assert!(failures < config.failure_threshold || !config.min_failure_duration.is_zero()),
+                    CircuitState::Closed { failures, .. } => prop_assert!(failures < config.failure_threshold || !config.min_failure_duration.is_zero()),
                 }
                 circuit = next;
             }
@@ -420,7 +423,7 @@ mod tests {
             history in proptest::collection::vec((events(), 0_u64..3000), 0..100),
         ) {
             let config = &NODE_BREAKER;
-            let mut circuit = Circuit::HEALTHY;
+            let mut circuit = CircuitState::HEALTHY;
             let mut now = start_time();
             for (event, elapsed) in history {
                 now += Duration::from_millis(elapsed);
@@ -433,7 +436,7 @@ mod tests {
                 }
                 circuit = circuit.apply(Event::Responded, config, now);
             }
-            prop_assert_eq!(circuit, Circuit::HEALTHY);
+            prop_assert_eq!(circuit, CircuitState::HEALTHY);
         }
     }
 }

@@ -3,9 +3,9 @@
 //! An account can use only a part of its cell's share.
 
 use super::{
-    breaker::{Circuit, TripReason},
-    node::Node,
-    quota::{Payer, PayerQuotas, QuotaPermit},
+    breaker::{CircuitState, TripReason},
+    node::UpstreamNode,
+    quota::{PayerQuotas, QuotaOwner, QuotaPermit},
     retry::RetryBudget,
     shared_breaker::{Breaker, BreakerPermit},
     throttle::Throttle,
@@ -31,9 +31,9 @@ const NO_LEADER: u64 = u64::MAX;
 
 /// A cell to which the router forwards requests.
 #[derive(Debug)]
-pub struct Cell {
+pub struct UpstreamCell {
     pub id: CellId,
-    pub nodes: Vec<Arc<Node>>,
+    pub nodes: Vec<Arc<UpstreamNode>>,
     /// The nodes and their AZs, from which each account's shuffle shard (the subset of nodes that serves it) is chosen.
     /// Empty if each AZ has one node, so that all nodes serve every account.
     shard_candidates: Vec<(Az, NodeId)>,
@@ -86,7 +86,7 @@ pub enum CellRejection {
 
 impl CellPermit {
     /// Transfers the charge for this slot to `payer`.
-    pub fn transfer_to(&mut self, payer: Payer) {
+    pub fn transfer_to(&mut self, payer: QuotaOwner) {
         self.quota.transfer_to(payer);
     }
 }
@@ -116,8 +116,8 @@ impl SharedState {
     }
 }
 
-impl Cell {
-    pub(super) fn new(id: CellId, nodes: Vec<Arc<Node>>, shared: Arc<SharedState>) -> Self {
+impl UpstreamCell {
+    pub(super) fn new(id: CellId, nodes: Vec<Arc<UpstreamNode>>, shared: Arc<SharedState>) -> Self {
         let mut azs: Vec<&Az> = nodes.iter().map(|node| &node.route.az).collect();
         azs.sort_unstable();
         azs.dedup();
@@ -137,7 +137,7 @@ impl Cell {
     }
 
     /// The cell's retry budget.
-    pub fn budget(&self) -> &RetryBudget {
+    pub fn retry_budget(&self) -> &RetryBudget {
         &self.shared.budget
     }
 
@@ -150,7 +150,7 @@ impl Cell {
     ///
     /// # Errors
     /// Fails if no slot is free or the breaker rejects the request. The request is never queued.
-    pub fn acquire_slot(&self, payer: Payer, now: Instant) -> Result<CellPermit, CellRejection> {
+    pub fn acquire_slot(&self, payer: QuotaOwner, now: Instant) -> Result<CellPermit, CellRejection> {
         let mut permit = self.acquire_slot_ignoring_breaker(payer)?;
         permit.trial = match self.shared.breaker.try_acquire(now).ok_or(CellRejection::Unavailable)? {
             BreakerPermit::Unrestricted => None,
@@ -163,7 +163,7 @@ impl Cell {
     ///
     /// # Errors
     /// Returns [`CellRejection::Full`] if no slot is free.
-    pub fn acquire_slot_ignoring_breaker(&self, payer: Payer) -> Result<CellPermit, CellRejection> {
+    pub fn acquire_slot_ignoring_breaker(&self, payer: QuotaOwner) -> Result<CellPermit, CellRejection> {
         let quota = self.shared.slot_quotas.try_acquire(payer, 1).ok_or(CellRejection::Full)?;
         let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRejection::Full)?;
         Ok(CellPermit { _slot: slot, quota, trial: None })
@@ -174,14 +174,14 @@ impl Cell {
     ///
     /// # Errors
     /// Returns [`CellRejection::Full`] if no slot is free.
-    pub fn acquire_long_poll_slot(&self, payer: Payer) -> Result<CellPermit, CellRejection> {
+    pub fn acquire_long_poll_slot(&self, payer: QuotaOwner) -> Result<CellPermit, CellRejection> {
         let quota = self.shared.long_poll_quotas.try_acquire(payer, 1).ok_or(CellRejection::Full)?;
         let slot = Arc::clone(&self.shared.long_poll_slots).try_acquire_owned().map_err(|_| CellRejection::Full)?;
         Ok(CellPermit { _slot: slot, quota, trial: None })
     }
 
     /// Reserves memory for a body, if it fits in both the cell's share and the payer's quota.
-    pub fn reserve_buffer(&self, payer: Payer, bytes: u64) -> Option<BufferPermit> {
+    pub fn reserve_buffer(&self, payer: QuotaOwner, bytes: u64) -> Option<BufferPermit> {
         let quota = self.shared.buffer_quotas.try_acquire(payer, bytes)?;
         let permits = u32::try_from(bytes).ok()?;
         let memory_permit = Arc::clone(&self.shared.buffered_bytes).try_acquire_many_owned(permits).ok()?;
@@ -189,66 +189,69 @@ impl Cell {
     }
 
     /// Whether the cell's breaker would let a request through.
-    pub fn admits(&self, now: Instant) -> bool {
+    pub fn breaker_admits(&self, now: Instant) -> bool {
         self.shared.breaker.admits(now)
     }
 
     /// Records that a node started a response, regardless of its status.
-    pub fn record_response(&self, node: &Node, now: Instant) {
+    pub fn record_response(&self, node: &UpstreamNode, now: Instant) {
         self.report_transition(Some(node), node.breaker.record_response(now));
         self.report_transition(None, self.shared.breaker.record_response(now));
     }
 
     /// Records that an attempt ended without a response, or that a response was cut off.
-    pub fn record_failure(&self, node: &Node, now: Instant) {
+    pub fn record_failure(&self, node: &UpstreamNode, now: Instant) {
         self.report_transition(Some(node), node.breaker.record_failure(now));
         self.report_transition(None, self.shared.breaker.record_failure(now));
     }
 
     /// Opens the breaker of a node that is known to be unhealthy.
-    pub fn trip(&self, node: &Node, reason: TripReason, now: Instant) {
+    pub fn trip_node_breaker(&self, node: &UpstreamNode, reason: TripReason, now: Instant) {
         self.report_transition(Some(node), node.breaker.trip(reason, now));
     }
 
     /// Records the result of a probe.
-    pub fn record_probe(&self, node: &Node, responded: bool, now: Instant) {
+    pub fn record_probe(&self, node: &UpstreamNode, responded: bool, now: Instant) {
         self.report_transition(Some(node), node.breaker.record_probe(responded, now));
     }
 
     /// Opens the cell's breaker if the breakers of all nodes are open, and none of them for slowness. Half-opens it
     /// when a node responds again.
     pub(super) fn update_breaker(&self, now: Instant) {
-        let is_down = |node: &Arc<Node>| match node.breaker.circuit() {
-            Circuit::Open {
-                reason: TripReason::Unreachable | TripReason::Unresponsive | TripReason::Failing, ..
+        let is_down = |node: &Arc<UpstreamNode>| match node.breaker.state() {
+            CircuitState::Open {
+                reason: TripReason::Unreachable | TripReason::Unresponsive | TripReason::Failing,
+                ..
             } => true,
-            Circuit::Open { reason: TripReason::Slow, .. } | Circuit::Closed { .. } | Circuit::HalfOpen { .. } => false,
+            CircuitState::Open { reason: TripReason::Slow, .. }
+            | CircuitState::Closed { .. }
+            | CircuitState::HalfOpen { .. } => false,
         };
 
         let all_down = !self.nodes.is_empty() && self.nodes.iter().all(is_down);
         let breaker = &self.shared.breaker;
-        match breaker.circuit() {
-            Circuit::Closed { .. } if all_down => {
+        match breaker.state() {
+            CircuitState::Closed { .. } if all_down => {
                 self.report_transition(None, breaker.trip(TripReason::Unresponsive, now))
             }
-            Circuit::Open { until, .. } if now >= until => {
+            CircuitState::Open { until, .. } if now >= until => {
                 self.report_transition(None, breaker.record_probe(!all_down, now))
             }
             // Count a healthy node as a successful probe, so that the breaker closes even if the trial requests are
             // long-running or there are none.
-            Circuit::HalfOpen { .. } if !all_down => self.report_transition(None, breaker.record_probe(true, now)),
-            Circuit::Closed { .. } | Circuit::Open { .. } | Circuit::HalfOpen { .. } => {}
+            CircuitState::HalfOpen { .. } if !all_down => self.report_transition(None, breaker.record_probe(true, now)),
+            CircuitState::Closed { .. } | CircuitState::Open { .. } | CircuitState::HalfOpen { .. } => {}
         }
     }
 
     /// Logs and counts the new state of a breaker: a node's, or the cell's own.
-    fn report_transition(&self, node: Option<&Node>, change: Option<(Circuit, Circuit)>) {
+    fn report_transition(&self, node: Option<&UpstreamNode>, change: Option<(CircuitState, CircuitState)>) {
         let Some((before, after)) = change else { return };
         let cell = self.id.as_str().to_owned();
         let node_label = node.map_or_else(|| "cell".to_owned(), |node| node.route.node.to_string());
         let reason = match after {
-            Circuit::Open { reason, .. } | Circuit::HalfOpen { reason, .. } => reason.name(),
-            Circuit::Closed { .. } => "",
+            CircuitState::Open { reason, .. } | CircuitState::HalfOpen { reason, .. } => reason.name(),
+            CircuitState::Closed { .. } => "",
         };
 
         let from = before.name();
@@ -261,16 +264,16 @@ impl Cell {
         metrics::counter!("bulkhead_router_breaker_changes_total", "cell" => cell.clone(), "node" => node_label.clone(), "to" => to, "why" => reason)
             .increment(1);
         let gauge_value = match after {
-            Circuit::Closed { .. } => 0.0,
-            Circuit::HalfOpen { .. } => 0.5,
-            Circuit::Open { .. } => 1.0,
+            CircuitState::Closed { .. } => 0.0,
+            CircuitState::HalfOpen { .. } => 0.5,
+            CircuitState::Open { .. } => 1.0,
         };
 
         metrics::gauge!("bulkhead_router_breaker_open", "cell" => cell, "node" => node_label).set(gauge_value);
     }
 
     /// Resets the gauge of a breaker that no longer exists: a node's, or the cell's own.
-    pub(super) fn reset_breaker_gauge(&self, node: Option<&Node>) {
+    pub(super) fn reset_breaker_gauge(&self, node: Option<&UpstreamNode>) {
         let node = node.map_or_else(|| "cell".to_owned(), |node| node.route.node.to_string());
         let cell = self.id.as_str().to_owned();
         metrics::gauge!("bulkhead_router_breaker_open", "cell" => cell, "node" => node).set(0.0);
@@ -308,12 +311,12 @@ mod tests {
 
     const BODY_BYTES: u64 = limits::REPLAY_BODY_BYTES_MAX;
 
-    fn cell(env: &Env, name: &str) -> Cell {
-        Cell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedState::new(env)))
+    fn cell(env: &Env, name: &str) -> UpstreamCell {
+        UpstreamCell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedState::new(env)))
     }
 
-    fn account(n: u64) -> Payer {
-        Payer::Account(AccountId::new(AccountId::FIRST + n).expect("in range"))
+    fn account(n: u64) -> QuotaOwner {
+        QuotaOwner::Account(AccountId::new(AccountId::FIRST + n).expect("in range"))
     }
 
     #[tokio::test]
@@ -323,7 +326,7 @@ mod tests {
         let router_slots = Arc::new(Semaphore::new(limits::IN_FLIGHT_MAX));
         let overloaded = cell(&env, "c1");
         let healthy = cell(&env, "c2");
-        let acquire_slot = |cell: &Cell, n: u64| {
+        let acquire_slot = |cell: &UpstreamCell, n: u64| {
             Some((cell.acquire_slot(account(n % 3), now).ok()?, Arc::clone(&router_slots).try_acquire_owned().ok()?))
         };
         let hanging_permits: Vec<_> = (0..5000).filter_map(|n| acquire_slot(&overloaded, n)).collect();
@@ -396,7 +399,7 @@ mod tests {
             std::iter::from_fn(|| cell.acquire_slot(account(0), started_at).ok()).take(5000).collect();
         let closed_at = (1..=12).map(|n| started_at + limits::NODE_CHECK_INTERVAL * n).find(|now| {
             cell.update_breaker(*now);
-            cell.shared.breaker.circuit() == Circuit::HEALTHY
+            cell.shared.breaker.state() == CircuitState::HEALTHY
         });
 
         assert!(closed_at.is_some_and(|now| now >= started_at + limits::CELL_BREAKER.ramp_duration), "{closed_at:?}");

@@ -1,52 +1,52 @@
 //! Records the latency and errors of the attempts at each node, so that the nodes of a cell can be compared with each
 //! other. This is active only while `router.compare-nodes` is on for the cell.
 
-use super::{Node, retry::Failure};
-use bulkhead_model::comparison::Kind;
+use super::{UpstreamNode, retry::AttemptFailure};
+use bulkhead_model::comparison::RequestKind;
 use bulkhead_s3::Call;
 use bulkhead_service::env::Clock;
 use http::{Method, StatusCode};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-pub fn request_kind(method: &Method, call: Option<Call>) -> Kind {
+pub fn request_kind(method: &Method, call: Option<Call>) -> RequestKind {
     match *method {
-        Method::PUT | Method::POST => Kind::Write,
-        Method::DELETE => Kind::Delete,
-        _ if call.is_some_and(|call| call.name().starts_with("List")) => Kind::List,
-        _ => Kind::Read,
+        Method::PUT | Method::POST => RequestKind::Write,
+        Method::DELETE => RequestKind::Delete,
+        _ if call.is_some_and(|call| call.name().starts_with("List")) => RequestKind::List,
+        _ => RequestKind::Read,
     }
 }
 
 /// Measures one attempt. An abandoned attempt is recorded with its duration so far, because otherwise the slowest
 /// attempts would be missing.
 pub struct ComparedAttempt<'a> {
-    node: Arc<Node>,
+    node: Arc<UpstreamNode>,
     /// `None` once the attempt has ended in a way that makes its duration meaningless.
-    kind: Option<Kind>,
+    kind: Option<RequestKind>,
     started_at: Instant,
     clock: &'a Clock,
 }
 
 impl<'a> ComparedAttempt<'a> {
-    pub fn start(node: &Arc<Node>, kind: Kind, clock: &'a Clock) -> Self {
+    pub fn start(node: &Arc<UpstreamNode>, kind: RequestKind, clock: &'a Clock) -> Self {
         Self { node: Arc::clone(node), kind: Some(kind), started_at: clock.now(), clock }
     }
 
     /// Records the outcome. Rejections for overload and unimplemented calls do not count as errors.
-    pub fn finish(mut self, outcome: Result<StatusCode, Failure>) {
+    pub fn finish(mut self, outcome: Result<StatusCode, AttemptFailure>) {
         let has_failed = match outcome {
             Ok(StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_IMPLEMENTED) => false,
             Ok(status) if status.is_server_error() => true,
             Ok(_) => return,
-            Err(Failure::Moved | Failure::NotExecuted) => false,
+            Err(AttemptFailure::AccountMoved | AttemptFailure::NotExecuted) => false,
             Err(
-                Failure::Unreachable
-                | Failure::ConnectionLost
-                | Failure::TimedOut
-                | Failure::Garbled
-                | Failure::Indeterminate
-                | Failure::NoQuorum,
+                AttemptFailure::Unreachable
+                | AttemptFailure::ConnectionLost
+                | AttemptFailure::TimedOut
+                | AttemptFailure::InvalidResponse
+                | AttemptFailure::Indeterminate
+                | AttemptFailure::NoQuorum,
             ) => true,
         };
 

@@ -3,7 +3,7 @@
 //! `Host` and all headers that a client may have signed are left unchanged. Hop-by-hop headers and Bulkhead's internal
 //! ones are dropped in both directions.
 
-use crate::routing::Location;
+use crate::routing::Destination;
 use bulkhead_model::{RequestId, headers};
 use bulkhead_service::http::TlsVersion;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -24,7 +24,7 @@ const INTERNAL_PREFIX: &str = "x-bulkhead-";
 
 // Stored as `HeaderName` values, so that they need not be parsed for each request.
 static ACCOUNT: HeaderName = HeaderName::from_static(headers::ACCOUNT);
-static CLIENT: HeaderName = HeaderName::from_static(headers::CLIENT);
+static CLIENT: HeaderName = HeaderName::from_static(headers::CLIENT_IP);
 static EPOCH: HeaderName = HeaderName::from_static(headers::EPOCH);
 static REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
 static SIGNER: HeaderName = HeaderName::from_static(headers::SIGNER);
@@ -37,16 +37,16 @@ pub struct ClientInfo {
 }
 
 /// Removes the headers that a client must not send to a cell.
-pub fn strip_client_headers(header_map: &mut HeaderMap) {
+pub fn strip_forbidden_client_headers(header_map: &mut HeaderMap) {
     drop_hop_by_hop(header_map);
     drop_internal(header_map, &[]);
 }
 
 /// Adds the headers that describe the request to the cell.
-pub fn add_cell_headers(header_map: &mut HeaderMap, request_id: RequestId, client: ClientInfo, location: &Location) {
+pub fn add_cell_headers(header_map: &mut HeaderMap, request_id: RequestId, client: ClientInfo, location: &Destination) {
     header_map.insert(&CLIENT, header_value(client.address.to_canonical()));
     if let Some(TlsVersion(version)) = client.tls {
-        header_map.insert(headers::TLS, HeaderValue::from_static(version));
+        header_map.insert(headers::TLS_VERSION, HeaderValue::from_static(version));
     }
 
     header_map.insert(&REQUEST_ID, header_value(request_id));
@@ -129,7 +129,7 @@ mod tests {
             ("x-bulkhead-tls", "1.3"),
         ]);
 
-        strip_client_headers(&mut headers);
+        strip_forbidden_client_headers(&mut headers);
         let mut remaining: Vec<&str> = headers.keys().map(HeaderName::as_str).collect();
         remaining.sort_unstable();
         assert_eq!(remaining, ["authorization", "content-length", "expect", "host", "x-amz-date"]);
@@ -141,7 +141,7 @@ mod tests {
         let placement = AccountRoute { cell: "c1".parse().expect("a label"), epoch: Epoch(4) };
         let mut headers = header_map_from(&[("x-request-id", "chosen by the client")]);
         let client = ClientInfo { address: Ipv4Addr::LOCALHOST.into(), tls: Some(TlsVersion("1.3")) };
-        add_cell_headers(&mut headers, RequestId(1), client, &Location { account, signer: None, placement });
+        add_cell_headers(&mut headers, RequestId(1), client, &Destination { account, signer: None, placement });
 
         let expected = header_map_from(&[
             ("x-request-id", "00000000000000000000000000000001"),

@@ -3,7 +3,7 @@
 //! At most one node per AZ is excluded at a time. If no node is left, all are used, because a false suspicion must not
 //! make the cell unavailable.
 
-use super::breaker::Circuit;
+use super::breaker::CircuitState;
 use crate::limits;
 use bulkhead_model::Az;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy)]
 pub struct NodeCondition<'a> {
     pub az: &'a Az,
-    pub circuit: Circuit,
+    pub circuit: CircuitState,
     /// The node's breaker lets another request through.
     pub admits_request: bool,
 }
@@ -21,8 +21,8 @@ impl NodeCondition<'_> {
     /// Whether the node's breaker is half-open and admits another trial request.
     pub fn admits_trial(&self) -> bool {
         match self.circuit {
-            Circuit::HalfOpen { .. } => self.admits_request,
-            Circuit::Closed { .. } | Circuit::Open { .. } => false,
+            CircuitState::HalfOpen { .. } => self.admits_request,
+            CircuitState::Closed { .. } | CircuitState::Open { .. } => false,
         }
     }
 
@@ -33,8 +33,8 @@ impl NodeCondition<'_> {
 
     fn open_since(&self) -> Option<Instant> {
         match self.circuit {
-            Circuit::Open { since, .. } => Some(since),
-            Circuit::Closed { .. } | Circuit::HalfOpen { .. } => None,
+            CircuitState::Open { since, .. } => Some(since),
+            CircuitState::Closed { .. } | CircuitState::HalfOpen { .. } => None,
         }
     }
 }
@@ -64,7 +64,7 @@ pub struct ReadLatency {
 /// Returns the index of the slowest node if its latency is more than [`limits::SLOW_FACTOR`] times the median of its
 /// peers, and exceeds that median by more than [`limits::SLOW_MARGIN_MIN`]. Nodes with too few reads are ignored.
 pub fn find_slow_outlier(nodes: &[ReadLatency]) -> Option<usize> {
-    let has_enough_samples = |latency: &ReadLatency| latency.samples >= limits::SLOW_SAMPLES_MIN;
+    let has_enough_samples = |latency: &ReadLatency| latency.samples >= limits::SLOW_NODE_SAMPLES_MIN;
     let slowest = (0..nodes.len())
         .filter(|&index| has_enough_samples(&nodes[index]))
         .max_by(|&a, &b| nodes[a].mean_seconds.total_cmp(&nodes[b].mean_seconds))?;
@@ -103,14 +103,14 @@ mod tests {
         format!("az-{letter}").parse().expect("a label")
     }
 
-    fn open(since: Instant) -> Circuit {
-        Circuit::Open { reason: TripReason::Unresponsive, since, until: since, pause: Duration::ZERO }
+    fn open(since: Instant) -> CircuitState {
+        CircuitState::Open { reason: TripReason::Unresponsive, since, until: since, pause: Duration::ZERO }
     }
 
     #[test]
     fn at_most_one_node_per_az_is_excluded() {
         let now = Clock::system().now();
-        let healthy = Circuit::HEALTHY;
+        let healthy = CircuitState::HEALTHY;
         let earlier = open(now);
         let later = open(now + Duration::from_millis(1));
         let a = az("a");
@@ -134,8 +134,9 @@ mod tests {
 
     #[test]
     fn node_three_times_slower_than_peers_is_outlier() {
-        let latency = |millis: f64| ReadLatency { mean_seconds: millis / 1000.0, samples: limits::SLOW_SAMPLES_MIN };
-        let undersampled = |millis: f64| ReadLatency { samples: limits::SLOW_SAMPLES_MIN - 1, ..latency(millis) };
+        let latency =
+            |millis: f64| ReadLatency { mean_seconds: millis / 1000.0, samples: limits::SLOW_NODE_SAMPLES_MIN };
+        let undersampled = |millis: f64| ReadLatency { samples: limits::SLOW_NODE_SAMPLES_MIN - 1, ..latency(millis) };
         for (nodes, expected) in [
             (vec![latency(10.0), latency(10.0), latency(100.0)], Some(2)),
             (vec![latency(10.0), latency(10.0), latency(29.0)], None),

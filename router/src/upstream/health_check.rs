@@ -5,10 +5,10 @@
 //! election.
 
 use super::{
-    Node, Upstreams,
+    UpstreamNode, Upstreams,
     body::AttemptBody,
-    breaker::{Circuit, TripReason},
-    cell::Cell,
+    breaker::{CircuitState, TripReason},
+    cell::UpstreamCell,
     health,
 };
 use crate::limits;
@@ -18,9 +18,10 @@ use std::sync::Arc;
 impl Upstreams {
     /// Starts the health checks.
     pub fn start_health_checks(self: Arc<Self>) {
-        let stopping = self.env.tasks.stopping();
+        let stopping = self.env.tasks.stop_token();
         self.env.clone().tasks.spawn("judge nodes", async move {
-            while stopping.run_until_cancelled(self.env.clock.pause(limits::NODE_CHECK_INTERVAL)).await.is_some() {
+            while stopping.run_until_cancelled(self.env.clock.sleep_coarse(limits::NODE_CHECK_INTERVAL)).await.is_some()
+            {
                 for cell in self.cells.load_full().values() {
                     self.check_cell(cell);
                 }
@@ -28,11 +29,11 @@ impl Upstreams {
         });
     }
 
-    fn check_cell(self: &Arc<Self>, cell: &Arc<Cell>) {
+    fn check_cell(self: &Arc<Self>, cell: &Arc<UpstreamCell>) {
         let now = self.env.clock.now();
         let uptime = self.uptime();
         for node in &cell.nodes {
-            if node.breaker.circuit().probe_is_due(now) || node.is_unresponsive(uptime) {
+            if node.breaker.state().probe_is_due(now) || node.is_unresponsive(uptime) {
                 self.probe(cell, node);
             }
         }
@@ -42,18 +43,18 @@ impl Upstreams {
     }
 
     /// Opens the breaker of a node that several consecutive checks have found slow.
-    fn check_latency(&self, cell: &Cell) {
+    fn check_latency(&self, cell: &UpstreamCell) {
         let now = self.env.clock.now();
         let uptime = self.uptime();
         let latencies: Vec<_> = cell.nodes.iter().map(|node| node.recent_reads(uptime)).collect();
         let outlier = health::find_slow_outlier(&latencies);
         for (index, (node, latency)) in cell.nodes.iter().zip(&latencies).enumerate() {
             let is_slow = outlier == Some(index);
-            if latency.samples >= limits::SLOW_SAMPLES_MIN
+            if latency.samples >= limits::SLOW_NODE_SAMPLES_MIN
                 && node.record_latency_check(is_slow) >= limits::SLOW_CHECKS_MIN
                 && is_slow
             {
-                cell.trip(node, TripReason::Slow, now);
+                cell.trip_node_breaker(node, TripReason::Slow, now);
                 cell.forget_leader(node.route.node);
             }
         }
@@ -61,13 +62,13 @@ impl Upstreams {
 
     /// Whether the node's breaker is half-open after opening for slowness, and a read that took `seconds` is still
     /// slow.
-    pub(super) fn is_slow_again(cell: &Cell, node: &Node, seconds: f64) -> bool {
-        let Circuit::HalfOpen { reason: TripReason::Slow, .. } = node.breaker.circuit() else { return false };
+    pub(super) fn is_slow_again(cell: &UpstreamCell, node: &UpstreamNode, seconds: f64) -> bool {
+        let CircuitState::HalfOpen { reason: TripReason::Slow, .. } = node.breaker.state() else { return false };
         is_slower_than_peers(cell, node, seconds)
     }
 
     /// Probes a node, unless a probe is under way.
-    pub fn probe(self: &Arc<Self>, cell: &Arc<Cell>, node: &Arc<Node>) {
+    pub fn probe(self: &Arc<Self>, cell: &Arc<UpstreamCell>, node: &Arc<UpstreamNode>) {
         if !node.try_start_probe() {
             return;
         }
@@ -85,7 +86,7 @@ impl Upstreams {
             if responded {
                 node.record_response(upstreams.uptime());
                 let elapsed = upstreams.uptime().saturating_sub(sent_at);
-                let mut fastest = node.fastest_probe.lock();
+                let mut fastest = node.probe_latency_min.lock();
                 *fastest = Some(fastest.map_or(elapsed, |previous| previous.min(elapsed)));
             }
 
@@ -100,25 +101,25 @@ impl Upstreams {
 
     /// Resolves once the node has stopped responding. Long polls need this check, because a dead node and an empty
     /// queue both cause a long wait for the response.
-    pub async fn until_unresponsive(self: &Arc<Self>, cell: &Arc<Cell>, node: &Arc<Node>) {
+    pub async fn until_unresponsive(self: &Arc<Self>, cell: &Arc<UpstreamCell>, node: &Arc<UpstreamNode>) {
         loop {
             let interval_start = self.uptime();
             tokio::time::sleep(limits::LONG_POLL_PROBE_AFTER).await;
-            match node.breaker.circuit() {
+            match node.breaker.state() {
                 _ if node.has_responded_since(interval_start) => {}
-                Circuit::Open {
+                CircuitState::Open {
                     reason: TripReason::Unreachable | TripReason::Unresponsive | TripReason::Failing,
                     ..
                 } => return,
-                Circuit::Open { reason: TripReason::Slow, .. } | Circuit::Closed { .. } | Circuit::HalfOpen { .. } => {
-                    self.probe(cell, node)
-                }
+                CircuitState::Open { reason: TripReason::Slow, .. }
+                | CircuitState::Closed { .. }
+                | CircuitState::HalfOpen { .. } => self.probe(cell, node),
             }
         }
     }
 
     /// Builds the probe request, which is unsigned and changes nothing. Any response counts as success.
-    fn probe_request(&self, node: &Node) -> Request<AttemptBody> {
+    fn probe_request(&self, node: &UpstreamNode) -> Request<AttemptBody> {
         let uri = Uri::builder().scheme(self.scheme.clone()).authority(node.authority.clone()).path_and_query("/");
         let mut request = Request::new(AttemptBody::Buffered(None));
         *request.method_mut() = Method::HEAD;
@@ -133,7 +134,7 @@ impl Upstreams {
 /// Whether a read of this many seconds is slow compared with the node's peers. Peers without reads are ignored. The
 /// peers' undecayed means are used, because the decayed mean of an idle peer approaches zero and would make every node
 /// look slow.
-fn is_slower_than_peers(cell: &Cell, node: &Node, seconds: f64) -> bool {
+fn is_slower_than_peers(cell: &UpstreamCell, node: &UpstreamNode, seconds: f64) -> bool {
     let peers = cell.nodes.iter().filter(|peer| peer.route.node != node.route.node);
     let peer_means: Vec<f64> = peers.map(|peer| peer.mean_read_seconds()).filter(|mean| *mean > 0.0).collect();
     health::median(peer_means).is_some_and(|median| health::is_slow(seconds, median))
@@ -152,7 +153,7 @@ mod tests {
         let nodes = (1..=3).map(|id| NodeRoute {
             node: NodeId(id),
             az: format!("az-{id}").parse().expect("a label"),
-            s3: format!("127.0.0.1:{id}").parse().expect("an address"),
+            s3_address: format!("127.0.0.1:{id}").parse().expect("an address"),
         });
 
         let mut table = RoutingTable::default();
@@ -162,7 +163,7 @@ mod tests {
         let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
         let [node, peer, _] = cell.nodes.as_slice() else { panic!("three nodes") };
         assert!(!is_slower_than_peers(&cell, node, 9.0), "the peers have no latency samples yet");
-        peer.observe_read(Duration::from_millis(200), Duration::ZERO);
+        peer.record_read_latency(Duration::from_millis(200), Duration::ZERO);
         assert!(!is_slower_than_peers(&cell, node, 0.5));
         assert!(is_slower_than_peers(&cell, node, 0.7));
     }

@@ -18,6 +18,6 @@ pub mod retry;
 pub mod shared_breaker;
 pub mod throttle;
 
-pub use cell::Cell;
-pub use node::Node;
+pub use cell::UpstreamCell;
+pub use node::UpstreamNode;
 pub use pool::Upstreams;

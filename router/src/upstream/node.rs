@@ -1,7 +1,7 @@
 //! One node of a cell: its address, requests in flight, latency and health.
 
 use super::{
-    breaker::Circuit,
+    breaker::CircuitState,
     health::{NodeCondition, ReadLatency},
     latency::Latency,
     shared_breaker::{Breaker, BreakerPermit},
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 /// One node of a cell. Points in time are given as durations since the start of the router.
 #[derive(Debug)]
-pub struct Node {
+pub struct UpstreamNode {
     pub route: NodeRoute,
     pub authority: Authority,
     pub latency: Latency,
@@ -44,13 +44,13 @@ pub struct Node {
     slow_checks: AtomicU32,
     is_probing: AtomicBool,
     /// The shortest time that a probe has taken, as an estimate of the network distance to the node.
-    pub fastest_probe: Mutex<Option<Duration>>,
+    pub probe_latency_min: Mutex<Option<Duration>>,
 }
 
-impl Node {
+impl UpstreamNode {
     pub(super) fn new(route: &NodeRoute) -> Self {
         Self {
-            authority: Authority::try_from(route.s3.to_string()).expect("a socket address is an authority"),
+            authority: Authority::try_from(route.s3_address.to_string()).expect("a socket address is an authority"),
             route: route.clone(),
             latency: Latency::default(),
             breaker: Breaker::new(&limits::NODE_BREAKER),
@@ -64,17 +64,17 @@ impl Node {
             reads_since_check: AtomicU64::new(0),
             slow_checks: AtomicU32::new(0),
             is_probing: AtomicBool::new(false),
-            fastest_probe: Mutex::default(),
+            probe_latency_min: Mutex::default(),
         }
     }
 
     /// The state of the node's breaker, for comparison with its peers.
     pub fn condition(&self, now: Instant) -> NodeCondition<'_> {
-        let circuit = self.breaker.circuit();
+        let circuit = self.breaker.state();
         NodeCondition {
             az: &self.route.az,
             circuit,
-            admits_request: circuit == Circuit::HEALTHY || self.breaker.admits(now),
+            admits_request: circuit == CircuitState::HEALTHY || self.breaker.admits(now),
         }
     }
 
@@ -95,13 +95,13 @@ impl Node {
     }
 
     /// Counts an attempt as in flight until the returned guard is dropped.
-    pub(crate) fn begin_attempt(self: &Arc<Self>, breaker_permit: BreakerPermit) -> InFlight {
+    pub(crate) fn begin_attempt(self: &Arc<Self>, breaker_permit: BreakerPermit) -> InFlightAttempt {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight { node: Arc::clone(self), breaker_permit: Some(breaker_permit), load_units: 0 }
+        InFlightAttempt { node: Arc::clone(self), breaker_permit: Some(breaker_permit), load_units: 0 }
     }
 
     /// Counts a response as pending until the returned guard is dropped.
-    pub(super) fn expect_response(&self, now: Duration) -> PendingResponse<'_> {
+    pub(super) fn track_pending_response(&self, now: Duration) -> PendingResponse<'_> {
         if self.pending_responses.fetch_add(1, Ordering::Relaxed) == 0 {
             self.waiting_since_nanos.store(nanoseconds(now), Ordering::Relaxed);
         }
@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// Records how long a read took.
-    pub(super) fn observe_read(&self, elapsed: Duration, now: Duration) {
+    pub(super) fn record_read_latency(&self, elapsed: Duration, now: Duration) {
         self.read_latency.observe(elapsed.as_secs_f64(), now);
         self.reads_since_check.fetch_add(1, Ordering::Relaxed);
     }
@@ -166,15 +166,15 @@ fn nanoseconds(duration: Duration) -> u64 {
 
 /// An attempt in progress at a node.
 #[derive(Debug)]
-pub struct InFlight {
-    node: Arc<Node>,
+pub struct InFlightAttempt {
+    node: Arc<UpstreamNode>,
     /// `None` once the attempt is parked (see [`Self::park`]).
     breaker_permit: Option<BreakerPermit>,
     load_units: usize,
 }
 
-impl InFlight {
-    pub fn node(&self) -> &Arc<Node> {
+impl InFlightAttempt {
+    pub fn node(&self) -> &Arc<UpstreamNode> {
         &self.node
     }
 
@@ -200,15 +200,15 @@ impl InFlight {
     }
 }
 
-impl Deref for InFlight {
-    type Target = Node;
+impl Deref for InFlightAttempt {
+    type Target = UpstreamNode;
 
-    fn deref(&self) -> &Node {
+    fn deref(&self) -> &UpstreamNode {
         &self.node
     }
 }
 
-impl Drop for InFlight {
+impl Drop for InFlightAttempt {
     fn drop(&mut self) {
         self.park();
         self.node.load_units.fetch_sub(self.load_units, Ordering::Relaxed);
@@ -217,7 +217,7 @@ impl Drop for InFlight {
 
 /// A guard that counts a response as pending at a node.
 #[derive(Debug)]
-pub(super) struct PendingResponse<'a>(&'a Node);
+pub(super) struct PendingResponse<'a>(&'a UpstreamNode);
 
 impl Drop for PendingResponse<'_> {
     fn drop(&mut self) {
@@ -229,11 +229,11 @@ impl Drop for PendingResponse<'_> {
 mod tests {
     use super::*;
 
-    fn node() -> Node {
-        Node::new(&NodeRoute {
+    fn node() -> UpstreamNode {
+        UpstreamNode::new(&NodeRoute {
             node: bulkhead_model::NodeId(1),
             az: "az-a".parse().expect("a label"),
-            s3: "127.0.0.1:1".parse().expect("an address"),
+            s3_address: "127.0.0.1:1".parse().expect("an address"),
         })
     }
 
@@ -243,9 +243,9 @@ mod tests {
         let second = Duration::from_secs(1);
         assert!(!node.is_unresponsive(second * 100), "no response is pending");
 
-        let _pending = node.expect_response(second * 100);
+        let _pending = node.track_pending_response(second * 100);
         assert!(!node.is_unresponsive(second * 101) && node.is_unresponsive(second * 102));
-        let _second_pending = node.expect_response(second * 102);
+        let _second_pending = node.track_pending_response(second * 102);
         assert!(node.is_unresponsive(second * 102), "a further request must not reset the timer");
         node.record_response(second * 102);
         assert!(!node.is_unresponsive(second * 103));
@@ -255,7 +255,7 @@ mod tests {
     fn last_response_time_ignores_pending_requests() {
         let node = node();
         let second = Duration::from_secs(1);
-        let _pending = node.expect_response(second * 2);
+        let _pending = node.track_pending_response(second * 2);
         assert!(!node.has_responded_since(second));
         node.record_response(second * 3);
         assert!(node.has_responded_since(second * 2) && !node.has_responded_since(second * 4));

@@ -4,18 +4,18 @@
 //! changes its address.
 
 use super::{
-    balance::{self, Candidate, Preference},
+    balance::{self, Candidate, NodePreference},
     body::AttemptBody,
-    cell::{Cell, SharedState},
+    cell::{SharedState, UpstreamCell},
     health,
     local::{LocalNode, NodeBody},
-    node::{InFlight, Node},
+    node::{InFlightAttempt, UpstreamNode},
     shared_breaker::BreakerPermit,
 };
 use crate::limits;
 use arc_swap::ArcSwap;
 use bulkhead_model::{AccountId, CellId, NodeId, RoutingTable, routing::NodeRoute};
-use bulkhead_service::{Env, buffers::Buffers, client};
+use bulkhead_service::{Env, buffers::BufferSizePolicy, client};
 use http::{Request, Response};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 /// All cells, and the connections to them.
 #[derive(Debug)]
 pub struct Upstreams {
-    pub(super) cells: ArcSwap<HashMap<CellId, Arc<Cell>>>,
+    pub(super) cells: ArcSwap<HashMap<CellId, Arc<UpstreamCell>>>,
     connections: client::Pool<AttemptBody>,
     /// The node in this process. Set only in a cell endpoint, which runs inside a node.
     local: Option<LocalNode>,
@@ -44,12 +44,12 @@ impl Upstreams {
     }
 
     /// Creates a pool without cells that opens its connections with `dial` instead of over the network.
-    pub fn with_dialer(env: Env, dial: Arc<dyn client::Dial>) -> Self {
+    pub fn with_dialer(env: Env, dial: Arc<dyn client::Dialer>) -> Self {
         Self::with_connector(env, http::uri::Scheme::HTTP, client::Connector::Custom(dial))
     }
 
     fn with_connector(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
-        let connections = client::Pool::new(connector, Some(Buffers::with_some_large()));
+        let connections = client::Pool::new(connector, Some(BufferSizePolicy::with_limited_large_buffers()));
         let started_at = env.clock.now();
         Self { cells: ArcSwap::default(), connections, local: None, scheme, env, started_at }
     }
@@ -62,7 +62,7 @@ impl Upstreams {
     }
 
     /// The in-process service, if `node` is this process.
-    pub(super) fn local_service(&self, node: &Node) -> Option<&LocalNode> {
+    pub(super) fn local_service(&self, node: &UpstreamNode) -> Option<&LocalNode> {
         self.local.as_ref().filter(|local| local.id == node.route.node)
     }
 
@@ -82,21 +82,22 @@ impl Upstreams {
             let old_cell = old_cells.get(id);
             let nodes = routes.iter().map(|route| {
                 let old_node = old_cell.and_then(|cell| cell.nodes.iter().find(|node| node.route == *route));
-                old_node.map_or_else(|| Arc::new(Node::new(route)), Arc::clone)
+                old_node.map_or_else(|| Arc::new(UpstreamNode::new(route)), Arc::clone)
             });
 
             let nodes = nodes.collect();
             let shared = old_cell.map_or_else(|| Arc::new(SharedState::new(&self.env)), |cell| cell.shared());
-            let mut cell = Cell::new(id.clone(), nodes, shared);
+            let mut cell = UpstreamCell::new(id.clone(), nodes, shared);
             cell.exports_breaker_metrics = exports_breaker_metrics;
             (id.clone(), Arc::new(cell))
         });
 
         let cells: HashMap<_, _> = cells.collect();
         for (id, cell) in old_cells.iter().filter(|_| exports_breaker_metrics) {
-            let new_cell: Option<&Arc<Cell>> = cells.get(id);
-            let is_retained =
-                |node: &Node| new_cell.is_some_and(|cell| cell.nodes.iter().any(|other| other.route == node.route));
+            let new_cell: Option<&Arc<UpstreamCell>> = cells.get(id);
+            let is_retained = |node: &UpstreamNode| {
+                new_cell.is_some_and(|cell| cell.nodes.iter().any(|other| other.route == node.route))
+            };
             cell.nodes.iter().filter(|node| !is_retained(node)).for_each(|node| cell.reset_breaker_gauge(Some(node)));
             if new_cell.is_none() {
                 cell.reset_breaker_gauge(None);
@@ -107,7 +108,7 @@ impl Upstreams {
     }
 
     /// Looks up a cell by its id.
-    pub fn cell(&self, id: &CellId) -> Option<Arc<Cell>> {
+    pub fn cell(&self, id: &CellId) -> Option<Arc<UpstreamCell>> {
         self.cells.load().get(id).cloned()
     }
 
@@ -117,7 +118,7 @@ impl Upstreams {
     /// Fails if no response started.
     pub async fn send(
         &self,
-        node: &Node,
+        node: &UpstreamNode,
         request: Request<AttemptBody>,
     ) -> Result<Response<NodeBody>, client::PoolError> {
         match self.local_service(node) {
@@ -128,7 +129,7 @@ impl Upstreams {
 
     /// Chooses the node in this process, if it is healthy, has not been tried, and is in the account's shuffle shard
     /// (the subset of nodes that serves the account).
-    fn choose_local(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> Option<InFlight> {
+    fn choose_local(&self, cell: &UpstreamCell, account: AccountId, tried: &[NodeId]) -> Option<InFlightAttempt> {
         let id = self.local.as_ref().map(|local| local.id).filter(|id| !tried.contains(id))?;
         let node = cell.nodes.iter().find(|node| node.route.node == id)?;
         let is_in_shard = cell.shuffle_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
@@ -143,11 +144,11 @@ impl Upstreams {
     /// `tried` lists the nodes of earlier attempts.
     pub fn choose(
         &self,
-        cell: &Cell,
+        cell: &UpstreamCell,
         account: AccountId,
         tried: &[NodeId],
-        preference: Preference,
-    ) -> Option<InFlight> {
+        preference: NodePreference,
+    ) -> Option<InFlightAttempt> {
         if preference.prefers_local
             && let Some(local) = self.choose_local(cell, account, tried)
         {
@@ -197,7 +198,7 @@ impl Upstreams {
 
     /// The preferred node for the account's reads, or `None` while that node is busy or slow. Accounts are spread
     /// evenly over the nodes that serve them.
-    fn affinity_node(cell: &Cell, account: AccountId, candidates: &[Candidate]) -> Option<usize> {
+    fn affinity_node(cell: &UpstreamCell, account: AccountId, candidates: &[Candidate]) -> Option<usize> {
         let shard_indices: Vec<usize> = (0..candidates.len()).filter(|&index| candidates[index].is_in_shard).collect();
         let position = usize::try_from(account.value() % shard_indices.len().max(1) as u64).ok()?;
         let index = *shard_indices.get(position)?;
@@ -212,7 +213,7 @@ impl Upstreams {
     }
 
     /// Whether any node that serves the account has not been tried yet and is not known to be down.
-    pub fn has_untried_node(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> bool {
+    pub fn has_untried_node(&self, cell: &UpstreamCell, account: AccountId, tried: &[NodeId]) -> bool {
         let now = self.env.clock.now();
         let uptime = self.uptime();
         let shuffle_shard = cell.shuffle_shard(account);
@@ -225,19 +226,19 @@ impl Upstreams {
     }
 
     /// Records how long a node took to start a response.
-    pub fn record_latency(&self, cell: &Cell, node: &Node, is_read: bool, elapsed: Duration) {
+    pub fn record_latency(&self, cell: &UpstreamCell, node: &UpstreamNode, is_read: bool, elapsed: Duration) {
         let uptime = self.uptime();
         node.latency.observe(elapsed.as_secs_f64(), uptime);
         if is_read {
-            node.observe_read(elapsed, uptime);
+            node.record_read_latency(elapsed, uptime);
             if Self::is_slow_again(cell, node, elapsed.as_secs_f64()) {
-                cell.trip(node, super::breaker::TripReason::Slow, self.env.clock.now());
+                cell.trip_node_breaker(node, super::breaker::TripReason::Slow, self.env.clock.now());
             }
         }
     }
 
     /// Records that a node started a response.
-    pub(crate) fn record_response(&self, cell: &Cell, node: &Node) {
+    pub(crate) fn record_response(&self, cell: &UpstreamCell, node: &UpstreamNode) {
         node.record_response(self.uptime());
         cell.record_response(node, self.env.clock.now());
     }
@@ -254,34 +255,34 @@ mod tests {
     use http::HeaderMap;
     use std::collections::BTreeSet;
 
-    const NO_PREFERENCE: Preference = Preference {
+    const NO_PREFERENCE: NodePreference = NodePreference {
         prefers_local: false,
         prefers_leader: false,
-        prefers_affinity: false,
-        allows_trial: false,
-        explores: false,
+        prefers_affinity_node: false,
+        allows_breaker_trial: false,
+        picks_at_random: false,
     };
 
     fn account(n: u64) -> AccountId {
         AccountId::new(AccountId::FIRST + n).expect("in range")
     }
 
-    fn mark_unreachable(upstreams: &Upstreams, cell: &Cell, index: usize) {
-        cell.trip(&cell.nodes[index], TripReason::Unreachable, upstreams.env.clock.now());
+    fn mark_unreachable(upstreams: &Upstreams, cell: &UpstreamCell, index: usize) {
+        cell.trip_node_breaker(&cell.nodes[index], TripReason::Unreachable, upstreams.env.clock.now());
     }
 
     fn table(addresses: &[&str]) -> RoutingTable {
         let nodes = addresses.iter().zip(1..).map(|(address, id)| NodeRoute {
             node: NodeId(id),
             az: format!("az-{id}").parse().expect("a label"),
-            s3: address.parse().expect("an address"),
+            s3_address: address.parse().expect("an address"),
         });
         let mut table = RoutingTable::default();
         table.cells.insert("c1".parse().expect("a label"), nodes.collect());
         table
     }
 
-    fn upstreams(addresses: &[&str]) -> (Upstreams, Arc<Cell>) {
+    fn upstreams(addresses: &[&str]) -> (Upstreams, Arc<UpstreamCell>) {
         let upstreams = Upstreams::new(Env::for_tests(1), None);
         upstreams.reconcile(&table(addresses));
         let cell = upstreams.cell(&"c1".parse().expect("a label")).expect("in the table");
@@ -294,13 +295,13 @@ mod tests {
 
     #[tokio::test]
     async fn account_reads_go_to_one_node_until_it_is_busy_or_slow() {
-        const READ: Preference = Preference { prefers_affinity: true, ..NO_PREFERENCE };
+        const READ: NodePreference = NodePreference { prefers_affinity_node: true, ..NO_PREFERENCE };
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         let read = |n| upstreams.choose(&cell, account(n), &[], READ).expect("a node");
         let nodes: BTreeSet<NodeId> = (0..3).map(|n| read(n).route.node).collect();
         assert_eq!(nodes.len(), 3, "three accounts have a node each");
 
-        let mut reads: Vec<InFlight> = (0..limits::AFFINITY_LOAD_MAX).map(|_| read(0)).collect();
+        let mut reads: Vec<InFlightAttempt> = (0..limits::AFFINITY_LOAD_MAX).map(|_| read(0)).collect();
         let preferred_node = reads[0].route.node;
         assert!(reads.iter().all(|attempt| attempt.route.node == preferred_node));
         assert_ne!(read(0).route.node, preferred_node, "the preferred node has too many reads in flight");
@@ -337,7 +338,7 @@ mod tests {
         let upstreams = &upstreams;
         let cell = &cell;
         let choose_nodes = |leader| {
-            let preference = Preference { prefers_leader: leader, ..NO_PREFERENCE };
+            let preference = NodePreference { prefers_leader: leader, ..NO_PREFERENCE };
             (0..50).map(move |_| upstreams.choose(cell, account(0), &[], preference).expect("a node").route.node.0)
         };
 
@@ -354,7 +355,7 @@ mod tests {
         let nodes = (1..=9_u64).map(|id| NodeRoute {
             node: NodeId(id),
             az: format!("az-{}", id % 3).parse().expect("a label"),
-            s3: format!("127.0.0.1:{id}").parse().expect("an address"),
+            s3_address: format!("127.0.0.1:{id}").parse().expect("an address"),
         });
 
         table.cells.insert("c1".parse().expect("a label"), nodes.collect());
@@ -396,7 +397,7 @@ mod tests {
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         mark_unreachable(&upstreams, &cell, 1);
         cell.record_probe(&cell.nodes[1], true, upstreams.env.clock.now());
-        let preference = Preference { allows_trial: true, ..NO_PREFERENCE };
+        let preference = NodePreference { allows_breaker_trial: true, ..NO_PREFERENCE };
         let concurrent_attempts: Vec<_> =
             (0..50).map(|_| upstreams.choose(&cell, account(0), &[], preference).expect("a node")).collect();
         assert_eq!(concurrent_attempts.iter().filter(|attempt| attempt.route.node.0 == 2).count(), 1);
@@ -406,7 +407,7 @@ mod tests {
     async fn unresponsive_node_gets_no_requests() {
         tokio::time::pause();
         let (upstreams, cell) = upstreams(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-        let _pending = cell.nodes[1].expect_response(upstreams.uptime());
+        let _pending = cell.nodes[1].track_pending_response(upstreams.uptime());
         tokio::time::advance(limits::UNRESPONSIVE_AFTER + Duration::from_millis(1)).await;
         assert!(
             (0..50).all(|_| upstreams.choose(&cell, account(0), &[], NO_PREFERENCE).expect("a node").route.node.0 != 2)

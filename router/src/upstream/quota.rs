@@ -10,7 +10,7 @@ use std::{
 
 /// The party that is charged for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Payer {
+pub enum QuotaOwner {
     /// The signing account. Used once a cell has verified a signature of that account from the client's connection.
     Account(AccountId),
     /// The source address. Used until a cell has verified the signature, because any client can claim a key. Several
@@ -21,14 +21,14 @@ pub enum Payer {
 /// The usage of one resource by each payer. Payers with no usage have no entry.
 #[derive(Debug, Clone)]
 pub(super) struct PayerQuotas {
-    usage: Arc<Mutex<HashMap<Payer, u64>>>,
+    usage: Arc<Mutex<HashMap<QuotaOwner, u64>>>,
     max_per_payer: u64,
 }
 
 /// The amount that one request holds. It is released on drop.
 #[derive(Debug)]
 pub(super) struct QuotaPermit {
-    payer: Payer,
+    payer: QuotaOwner,
     amount: u64,
     quotas: PayerQuotas,
 }
@@ -40,7 +40,7 @@ impl PayerQuotas {
     }
 
     /// Acquires `amount` for a payer, if the payer's remaining quota is sufficient.
-    pub(super) fn try_acquire(&self, payer: Payer, amount: u64) -> Option<QuotaPermit> {
+    pub(super) fn try_acquire(&self, payer: QuotaOwner, amount: u64) -> Option<QuotaPermit> {
         let mut usage = self.usage.lock();
         let used = usage.get(&payer).copied().unwrap_or(0);
         let total = used.checked_add(amount).filter(|total| *total <= self.max_per_payer)?;
@@ -53,7 +53,7 @@ impl PayerQuotas {
 
 impl QuotaPermit {
     /// Transfers the amount to `payer`. This may exceed the payer's limit, because the amount is already in use.
-    pub(super) fn transfer_to(&mut self, payer: Payer) {
+    pub(super) fn transfer_to(&mut self, payer: QuotaOwner) {
         if payer == self.payer {
             return;
         }
@@ -73,7 +73,7 @@ impl Drop for QuotaPermit {
     }
 }
 
-fn release(usage: &mut HashMap<Payer, u64>, payer: Payer, amount: u64) {
+fn release(usage: &mut HashMap<QuotaOwner, u64>, payer: QuotaOwner, amount: u64) {
     if let Entry::Occupied(mut entry) = usage.entry(payer) {
         *entry.get_mut() = entry.get().saturating_sub(amount);
         if *entry.get() == 0 {
@@ -86,8 +86,8 @@ fn release(usage: &mut HashMap<Payer, u64>, payer: Payer, amount: u64) {
 mod tests {
     use super::*;
 
-    fn account(n: u64) -> Payer {
-        Payer::Account(AccountId::new(AccountId::FIRST + n).expect("in range"))
+    fn account(n: u64) -> QuotaOwner {
+        QuotaOwner::Account(AccountId::new(AccountId::FIRST + n).expect("in range"))
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn unverified_usage_moves_to_account_once_verified() {
         let quotas = PayerQuotas::new(10);
-        let source = Payer::Unverified { source: [192, 0, 2, 1].into(), claimed_account: None };
+        let source = QuotaOwner::Unverified { source: [192, 0, 2, 1].into(), claimed_account: None };
         let unverified_permit = quotas.try_acquire(source, 10);
         let account_permit = quotas.try_acquire(account(0), 8);
         assert!(account_permit.is_some() && quotas.try_acquire(source, 1).is_none());

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// How an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum AttemptFailure {
     /// No connection could be established, so nothing was sent.
     Unreachable,
     /// The connection broke before the response started.
@@ -18,7 +18,7 @@ pub enum Failure {
     /// The response did not start in time.
     TimedOut,
     /// The response is not valid HTTP.
-    Garbled,
+    InvalidResponse,
     /// The cell reports that it does not know whether it executed the request.
     Indeterminate,
     /// The cell reports that it did not execute the request.
@@ -27,29 +27,29 @@ pub enum Failure {
     /// does not help until it can.
     NoQuorum,
     /// The cell reports that it does not serve the account under this epoch.
-    Moved,
+    AccountMoved,
 }
 
-impl Failure {
+impl AttemptFailure {
     /// The name in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
             Self::ConnectionLost => "lost",
             Self::TimedOut => "timed_out",
-            Self::Garbled => "garbled",
+            Self::InvalidResponse => "garbled",
             Self::Indeterminate => "unsettled",
             Self::NotExecuted => "not_executed",
             Self::NoQuorum => "no_quorum",
-            Self::Moved => "moved",
+            Self::AccountMoved => "moved",
         }
     }
 
     /// Whether the request may have been executed.
     pub fn may_have_executed(self) -> bool {
         match self {
-            Self::ConnectionLost | Self::TimedOut | Self::Garbled | Self::Indeterminate => true,
-            Self::Unreachable | Self::NotExecuted | Self::NoQuorum | Self::Moved => false,
+            Self::ConnectionLost | Self::TimedOut | Self::InvalidResponse | Self::Indeterminate => true,
+            Self::Unreachable | Self::NotExecuted | Self::NoQuorum | Self::AccountMoved => false,
         }
     }
 }
@@ -61,7 +61,7 @@ pub enum BodyState {
     Buffered,
     /// The cell has received at most the head, and cannot have executed anything. The body has not been read from the
     /// client.
-    Untouched,
+    Unread,
     /// Part of the body has been sent and cannot be read again.
     PartlySent,
 }
@@ -70,14 +70,14 @@ impl BodyState {
     /// Whether the request can be sent again.
     pub fn can_resend(self) -> bool {
         match self {
-            Self::Buffered | Self::Untouched => true,
+            Self::Buffered | Self::Unread => true,
             Self::PartlySent => false,
         }
     }
 }
 
 /// The longest pause before the `retry`-th retry, counted from 1. The actual pause is random, from zero to this.
-pub fn backoff(retry: u32) -> Duration {
+pub fn backoff_max(retry: u32) -> Duration {
     limits::BACKOFF_FIRST.saturating_mul(1 << retry.clamp(1, 16).saturating_sub(1)).min(limits::BACKOFF_MAX)
 }
 
@@ -97,7 +97,7 @@ const MIN_REFILL_WINDOW: Duration = Duration::from_secs(1);
 
 /// The retry budget of a cell: a token bucket that limits the load that retries add to a failing cell.
 ///
-/// Each request earns a fraction of a retry. If requests earn less than [`limits::RETRIES_PER_SECOND_FLOOR`], the
+/// Each request earns a fraction of a retry. If requests earn less than [`limits::RETRIES_PER_SECOND_MIN`], the
 /// bucket is refilled at that minimum rate instead. If `n` requests arrive in `t` seconds, the cell therefore receives
 /// at most `n` first attempts, plus the saved retries, `n / 10`, and the minimum refill for `t`.
 ///
@@ -121,7 +121,7 @@ impl RetryBudget {
     pub fn new(now: Instant) -> Self {
         Self {
             state: Mutex::new(BudgetState {
-                available_retries: limits::RETRIES_SAVED_MAX,
+                available_retries: limits::RETRY_BUDGET_MAX,
                 refilled_at: now,
                 earned: 0.0,
             }),
@@ -132,7 +132,7 @@ impl RetryBudget {
     pub fn earn(&self, percent: u64) {
         let earned = (percent as f64 / 100.0).min(limits::RETRIES_PER_REQUEST);
         let mut state = self.state.lock();
-        state.available_retries = (state.available_retries + earned).min(limits::RETRIES_SAVED_MAX);
+        state.available_retries = (state.available_retries + earned).min(limits::RETRY_BUDGET_MAX);
         state.earned += earned;
     }
 
@@ -142,17 +142,17 @@ impl RetryBudget {
     }
 
     /// Deducts one retry for a hedged request. Returns false if too few would remain for failed attempts.
-    pub fn spend_on_hedge(&self, now: Instant) -> bool {
+    pub fn try_spend_on_hedge(&self, now: Instant) -> bool {
         self.spend_above(now, limits::RETRIES_RESERVED_FOR_FAILURES)
     }
 
     fn spend_above(&self, now: Instant, reserved_retries: f64) -> bool {
         let mut state = self.state.lock();
         let min_refill =
-            now.saturating_duration_since(state.refilled_at).as_secs_f64() * limits::RETRIES_PER_SECOND_FLOOR;
+            now.saturating_duration_since(state.refilled_at).as_secs_f64() * limits::RETRIES_PER_SECOND_MIN;
         if min_refill > state.earned {
             state.available_retries =
-                (state.available_retries + min_refill - state.earned).min(limits::RETRIES_SAVED_MAX);
+                (state.available_retries + min_refill - state.earned).min(limits::RETRY_BUDGET_MAX);
             state.refilled_at = now;
             state.earned = 0.0;
         } else if now.saturating_duration_since(state.refilled_at) >= MIN_REFILL_WINDOW {
@@ -171,7 +171,7 @@ impl RetryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::settings::{HEDGED_REQUESTS, Kind, RETRY_PERCENT};
+    use bulkhead_model::settings::{HEDGED_REQUESTS, RETRY_PERCENT, SettingKind};
     use bulkhead_service::env::Clock;
     use proptest::prelude::*;
 
@@ -183,7 +183,7 @@ mod tests {
     async fn ten_requests_earn_one_retry() {
         let now = Clock::system().now();
         let budget = RetryBudget::new(now);
-        assert_eq!(spend_all(&budget, now), limits::RETRIES_SAVED_MAX as usize);
+        assert_eq!(spend_all(&budget, now), limits::RETRY_BUDGET_MAX as usize);
         (0..100).for_each(|_| budget.earn(10));
         assert_eq!(spend_all(&budget, now), 9, "floating-point rounding leaves the tenth retry just short");
     }
@@ -195,11 +195,8 @@ mod tests {
         spend_all(&budget, now);
 
         let one_second_later = now + Duration::from_secs(1);
-        assert_eq!(spend_all(&budget, one_second_later), limits::RETRIES_PER_SECOND_FLOOR as usize);
-        assert_eq!(
-            spend_all(&budget, one_second_later + Duration::from_secs(3600)),
-            limits::RETRIES_SAVED_MAX as usize
-        );
+        assert_eq!(spend_all(&budget, one_second_later), limits::RETRIES_PER_SECOND_MIN as usize);
+        assert_eq!(spend_all(&budget, one_second_later + Duration::from_secs(3600)), limits::RETRY_BUDGET_MAX as usize);
     }
 
     #[tokio::test]
@@ -218,11 +215,11 @@ mod tests {
     fn hedging_setting_selects_which_requests_are_hedged() {
         let hedges_read_and_write = |variant| (should_hedge(variant, true), should_hedge(variant, false));
         assert_eq!(["off", "reads", "all"].map(hedges_read_and_write), [(false, false), (true, false), (true, true)]);
-        let Kind::Choice { options: choices, .. } = HEDGED_REQUESTS.kind else {
+        let SettingKind::Choice { options: choices, .. } = HEDGED_REQUESTS.kind else {
             panic!("the setting must be a choice")
         };
         assert_eq!(choices, ["off", "reads", "all"], "should_hedge must handle each variant");
-        let Kind::Number { max, .. } = RETRY_PERCENT.kind else { panic!("the setting must be a number") };
+        let SettingKind::Number { max, .. } = RETRY_PERCENT.kind else { panic!("the setting must be a number") };
         assert_eq!(max as f64 / 100.0, limits::RETRIES_PER_REQUEST, "a setting cannot raise the budget above a tenth");
     }
 
@@ -230,16 +227,16 @@ mod tests {
     fn hedging_leaves_half_of_budget_for_failed_attempts() {
         let now = Clock::system().now();
         let budget = RetryBudget::new(now);
-        let hedges = (0..1_000).filter(|_| budget.spend_on_hedge(now)).count();
-        assert_eq!(hedges as f64, limits::RETRIES_SAVED_MAX - limits::RETRIES_RESERVED_FOR_FAILURES);
+        let hedges = (0..1_000).filter(|_| budget.try_spend_on_hedge(now)).count();
+        assert_eq!(hedges as f64, limits::RETRY_BUDGET_MAX - limits::RETRIES_RESERVED_FOR_FAILURES);
         assert_eq!(spend_all(&budget, now) as f64, limits::RETRIES_RESERVED_FOR_FAILURES);
     }
 
     #[test]
     fn backoff_grows_and_is_bounded() {
-        assert_eq!(backoff(1), limits::BACKOFF_FIRST);
-        assert_eq!(backoff(3), limits::BACKOFF_FIRST * 4);
-        assert_eq!(backoff(u32::MAX), limits::BACKOFF_MAX);
+        assert_eq!(backoff_max(1), limits::BACKOFF_FIRST);
+        assert_eq!(backoff_max(3), limits::BACKOFF_FIRST * 4);
+        assert_eq!(backoff_max(u32::MAX), limits::BACKOFF_MAX);
     }
 
     proptest! {
@@ -259,7 +256,7 @@ mod tests {
                 retries += (0..requested_retries).map(|_| u32::from(budget.spend(now))).sum::<u32>();
                 let earned = f64::from(requests) * limits::RETRIES_PER_REQUEST;
                 let seconds = (now - start).as_secs_f64();
-                let bound = limits::RETRIES_SAVED_MAX + earned + seconds * limits::RETRIES_PER_SECOND_FLOOR;
+                let bound = limits::RETRY_BUDGET_MAX + earned + seconds * limits::RETRIES_PER_SECOND_MIN;
                 prop_assert!(f64::from(retries) <= bound + 1e-6, "{retries} retries of {requests} in {seconds} s");
             }
         }
@@ -282,7 +279,7 @@ mod tests {
                     retries += u32::from(budget.spend(now)) + u32::from(budget.spend(now));
                 }
             }
-            let bound = limits::RETRIES_SAVED_MAX + f64::from(requests) * limits::RETRIES_PER_REQUEST;
+            let bound = limits::RETRY_BUDGET_MAX + f64::from(requests) * limits::RETRIES_PER_REQUEST;
             prop_assert!(f64::from(retries) <= bound + 1.0, "{retries} retries of {requests} requests");
         }
     }

@@ -1,17 +1,17 @@
 //! A circuit breaker shared by many requests. Takes no lock while it is closed without failures.
 
-use super::breaker::{BreakerConfig, Circuit, Event, TripReason};
+use super::breaker::{BreakerConfig, CircuitState, Event, TripReason};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
-/// A thread-safe wrapper around the [`Circuit`] state machine.
+/// A thread-safe wrapper around the [`CircuitState`] state machine.
 #[derive(Debug)]
 pub struct Breaker {
     config: &'static BreakerConfig,
     /// Whether the breaker is closed, with no failure since the last response. It can be read without the lock.
     is_healthy: AtomicBool,
-    circuit: Mutex<Circuit>,
+    circuit: Mutex<CircuitState>,
 }
 
 /// How a request was admitted: without restriction, or as a trial of the half-open period that started at the given
@@ -29,8 +29,8 @@ impl Breaker {
     }
 
     /// The current state.
-    pub fn circuit(&self) -> Circuit {
-        if self.is_healthy.load(Ordering::Relaxed) { Circuit::HEALTHY } else { *self.circuit.lock() }
+    pub fn state(&self) -> CircuitState {
+        if self.is_healthy.load(Ordering::Relaxed) { CircuitState::HEALTHY } else { *self.circuit.lock() }
     }
 
     /// Whether a request would be let through.
@@ -70,39 +70,39 @@ impl Breaker {
     }
 
     /// Records that a response started.
-    pub fn record_response(&self, now: Instant) -> Option<(Circuit, Circuit)> {
+    pub fn record_response(&self, now: Instant) -> Option<(CircuitState, CircuitState)> {
         if self.is_healthy.load(Ordering::Relaxed) { None } else { self.apply(Event::Responded, now) }
     }
 
     /// Records an attempt without a response.
-    pub fn record_failure(&self, now: Instant) -> Option<(Circuit, Circuit)> {
+    pub fn record_failure(&self, now: Instant) -> Option<(CircuitState, CircuitState)> {
         self.apply(Event::Failed, now)
     }
 
     /// Opens the breaker at once.
-    pub fn trip(&self, reason: TripReason, now: Instant) -> Option<(Circuit, Circuit)> {
+    pub fn trip(&self, reason: TripReason, now: Instant) -> Option<(CircuitState, CircuitState)> {
         self.apply(Event::Tripped(reason), now)
     }
 
     /// Records the result of a probe.
-    pub fn record_probe(&self, responded: bool, now: Instant) -> Option<(Circuit, Circuit)> {
+    pub fn record_probe(&self, responded: bool, now: Instant) -> Option<(CircuitState, CircuitState)> {
         self.apply(Event::Probed { responded }, now)
     }
 
     /// Applies an event. Returns the old and the new state if the breaker changed between closed, open and half-open.
-    fn apply(&self, event: Event, now: Instant) -> Option<(Circuit, Circuit)> {
+    fn apply(&self, event: Event, now: Instant) -> Option<(CircuitState, CircuitState)> {
         let mut circuit = self.circuit.lock();
         let before = *circuit;
         *circuit = before.apply(event, self.config, now);
-        self.is_healthy.store(*circuit == Circuit::HEALTHY, Ordering::Relaxed);
+        self.is_healthy.store(*circuit == CircuitState::HEALTHY, Ordering::Relaxed);
         (before.name() != circuit.name()).then_some((before, *circuit))
     }
 }
 
-fn permit_for(circuit: &Circuit) -> BreakerPermit {
+fn permit_for(circuit: &CircuitState) -> BreakerPermit {
     match circuit {
-        Circuit::HalfOpen { since, .. } => BreakerPermit::Trial(*since),
-        Circuit::Closed { .. } | Circuit::Open { .. } => BreakerPermit::Unrestricted,
+        CircuitState::HalfOpen { since, .. } => BreakerPermit::Trial(*since),
+        CircuitState::Closed { .. } | CircuitState::Open { .. } => BreakerPermit::Unrestricted,
     }
 }
 

@@ -17,7 +17,7 @@
 
 use crate::limits;
 use bulkhead_model::AccountId;
-use bulkhead_s3::Class;
+use bulkhead_s3::CallClass;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use tokio::time::Instant;
@@ -66,7 +66,7 @@ pub enum CountStatus {
 /// The recent request counts of the accounts whose requests a cell has rejected.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    recent_counts: Mutex<HashMap<(AccountId, Class), RecentCounts>>,
+    recent_counts: Mutex<HashMap<(AccountId, CallClass), RecentCounts>>,
 }
 
 impl Throttle {
@@ -77,7 +77,7 @@ impl Throttle {
         &self,
         account: AccountId,
         is_authenticated: bool,
-        class: Class,
+        class: CallClass,
         random: f64,
         now: Instant,
     ) -> Option<CountStatus> {
@@ -101,7 +101,7 @@ impl Throttle {
     pub fn record_response(
         &self,
         account: AccountId,
-        class: Class,
+        class: CallClass,
         count_status: CountStatus,
         rejected_count: Option<u32>,
         now: Instant,
@@ -183,7 +183,7 @@ mod tests {
                 for _ in 0..per_millisecond {
                     let random = self.rng.below(1 << 20) as f64 / f64::from(1 << 20);
                     let Some(count_status) =
-                        self.throttle.admit(account(0), is_authenticated, Class::Write, random, self.now)
+                        self.throttle.admit(account(0), is_authenticated, CallClass::Write, random, self.now)
                     else {
                         continue;
                     };
@@ -198,7 +198,7 @@ mod tests {
                         Some(if is_verified { VERIFIES_ONE_IN } else { 0 })
                     };
 
-                    self.throttle.record_response(account(0), Class::Write, count_status, rejected_count, self.now);
+                    self.throttle.record_response(account(0), CallClass::Write, count_status, rejected_count, self.now);
                 }
             }
 
@@ -244,11 +244,11 @@ mod tests {
         let mut simulation = Simulation::new(10.0);
         simulation.send(10, 5);
         let admit = |n, class| simulation.throttle.admit(account(n), true, class, 0.0, simulation.now);
-        assert_eq!(admit(0, Class::Write), None);
-        for class in [Class::Read, Class::List, Class::Delete] {
+        assert_eq!(admit(0, CallClass::Write), None);
+        for class in [CallClass::Read, CallClass::List, CallClass::Delete] {
             assert_eq!(admit(0, class), Some(CountStatus::Untracked));
         }
-        assert_eq!(admit(1, Class::Write), Some(CountStatus::Untracked));
+        assert_eq!(admit(1, CallClass::Write), Some(CountStatus::Untracked));
     }
 
     #[test]
@@ -257,8 +257,8 @@ mod tests {
         let now = Clock::system().now();
         for _ in 0..limits::THROTTLE_FLOOR as u32 - 1 {
             let count_status =
-                throttle.admit(account(0), true, Class::Read, 0.0, now).expect("the request is admitted");
-            throttle.record_response(account(0), Class::Read, count_status, Some(1), now);
+                throttle.admit(account(0), true, CallClass::Read, 0.0, now).expect("the request is admitted");
+            throttle.record_response(account(0), CallClass::Read, count_status, Some(1), now);
         }
     }
 
@@ -268,8 +268,8 @@ mod tests {
         let now = Clock::system().now();
         let send = |rejected_count| {
             let count_status =
-                throttle.admit(account(0), true, Class::Write, 0.0, now).expect("the request is admitted");
-            throttle.record_response(account(0), Class::Write, count_status, rejected_count, now);
+                throttle.admit(account(0), true, CallClass::Write, 0.0, now).expect("the request is admitted");
+            throttle.record_response(account(0), CallClass::Write, count_status, rejected_count, now);
         };
 
         (0..1_000).for_each(|_| send(Some(0)));
@@ -283,19 +283,20 @@ mod tests {
     fn unauthenticated_requests_cannot_throttle_account() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
-        throttle.record_response(account(0), Class::Write, CountStatus::Untracked, Some(1), now);
+        throttle.record_response(account(0), CallClass::Write, CountStatus::Untracked, Some(1), now);
         for _ in 0..10_000 {
             // This client does not wait for responses, so none of its requests is ever counted.
-            assert_eq!(throttle.admit(account(0), false, Class::Write, 0.0, now), Some(CountStatus::Deferred(1.0)));
+            assert_eq!(throttle.admit(account(0), false, CallClass::Write, 0.0, now), Some(CountStatus::Deferred(1.0)));
         }
-        assert_eq!(throttle.admit(account(0), true, Class::Write, 0.0, now), Some(CountStatus::Counted));
+        assert_eq!(throttle.admit(account(0), true, CallClass::Write, 0.0, now), Some(CountStatus::Counted));
     }
 
     #[test]
     fn tracked_accounts_are_bounded_and_expired_ones_are_evicted() {
         let throttle = Throttle::default();
         let now = Clock::system().now();
-        let reject = |n, now| throttle.record_response(account(n), Class::Read, CountStatus::Untracked, Some(1), now);
+        let reject =
+            |n, now| throttle.record_response(account(n), CallClass::Read, CountStatus::Untracked, Some(1), now);
         (0..limits::THROTTLED_ACCOUNTS_MAX as u64 + 9).for_each(|n| reject(n, now));
         assert_eq!(throttle.recent_counts.lock().len(), limits::THROTTLED_ACCOUNTS_MAX);
         reject(1 << 20, now + limits::THROTTLE_HALF_LIFE * 5);

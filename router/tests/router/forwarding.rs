@@ -2,11 +2,12 @@
 //! contacting a cell.
 
 use crate::support::{
-    ControlPlane, FakeNode, Fleet, KEY, NodeAction, OTHER_KEY, account, add_cell, body_text, connect, raw_head, send,
-    send_as, send_raw, start_router, table, wait_until,
+    ACCESS_KEY_ID, FakeControlPlane, FakeNode, NodeAction, OTHER_ACCESS_KEY_ID, RouterFixture,
+    add_cell_with_other_account, body_text, build_routing_table, connect, raw_request_head, send, send_as, send_raw,
+    start_router, test_account_id, wait_until,
 };
-use bulkhead_model::{headers, routing::Change};
-use bulkhead_service::client::{Body, full};
+use bulkhead_model::{headers, routing::RoutingChange};
+use bulkhead_service::client::{Body, full_body};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -15,28 +16,28 @@ use tokio::{io::AsyncWriteExt as _, sync::Semaphore};
 
 #[tokio::test]
 async fn request_is_forwarded_unchanged_with_routing_headers() {
-    let fleet = Fleet::start(3).await;
-    let mut stream = connect(fleet.router.s3()).await;
+    let fleet = RouterFixture::start(3).await;
+    let mut stream = connect(fleet.router.s3_address()).await;
     let forged = "x-bulkhead-account: 999999999999\r\nx-bulkhead-client: 192.0.2.1\r\nx-bulkhead-tls: 1.3\r\n";
     let header_lines = "x-request-id: mine\r\nX-Amz-Meta-A: b\r\nKeep-Alive: 5\r\nContent-Length: 5\r\n";
-    let head = raw_head("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=", &[forged, header_lines].concat());
+    let head = raw_request_head("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=", &[forged, header_lines].concat());
     let response = send_raw(&mut stream, format!("{head}hello").as_bytes(), "hello").await;
     assert!(response.starts_with("HTTP/1.1 200") && !response.contains("x-bulkhead"), "{response}");
 
-    let received = fleet.received().pop().expect("one request");
+    let received = fleet.received_requests().pop().expect("one request");
     assert_eq!(
         (received.method.as_str(), received.target.as_str()),
         ("PUT", "/bucket/a%20b//c%2Fd?x-id=PutObject&empty=")
     );
 
     assert_eq!(received.header("host"), Some("localhost"));
-    assert_eq!(received.header("authorization"), Some(format!("AWS {KEY}:0").as_str()));
+    assert_eq!(received.header("authorization"), Some(format!("AWS {ACCESS_KEY_ID}:0").as_str()));
     assert_eq!(received.header("x-amz-meta-a"), Some("b"));
     assert_eq!(received.header("keep-alive"), None);
-    assert_eq!(received.header(headers::ACCOUNT), Some(account().to_string().as_str()));
-    assert_eq!(received.header(headers::SIGNER), Some(account().to_string().as_str()));
+    assert_eq!(received.header(headers::ACCOUNT), Some(test_account_id().to_string().as_str()));
+    assert_eq!(received.header(headers::SIGNER), Some(test_account_id().to_string().as_str()));
     assert_eq!(received.header(headers::EPOCH), Some("1"));
-    assert_eq!((received.header(headers::CLIENT), received.header(headers::TLS)), (Some("127.0.0.1"), None));
+    assert_eq!((received.header(headers::CLIENT_IP), received.header(headers::TLS_VERSION)), (Some("127.0.0.1"), None));
     assert_eq!(received.header(headers::REQUEST_ID).map(str::len), Some(32));
     assert_eq!(received.body_bytes, 5);
 }
@@ -45,17 +46,18 @@ async fn request_is_forwarded_unchanged_with_routing_headers() {
 async fn signer_cell_attests_key_unknown_to_bucket_cell() {
     let owner_node = FakeNode::start().await;
     let signer_node = FakeNode::start().await;
-    let mut table = table(1, ("c1", 1), &[("c1", &[&owner_node])]);
-    add_cell(&mut table, "c2", &[signer_node.address]);
-    let control_plane = ControlPlane::start(table).await;
+    let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&owner_node])]);
+    add_cell_with_other_account(&mut table, "c2", &[signer_node.address]);
+    let control_plane = FakeControlPlane::start(table).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let router = start_router(dir.path(), control_plane.address()).await;
-    let get = |target: &'static str| send_as(OTHER_KEY, router.s3(), Method::GET, target, full(""));
+    let get =
+        |target: &'static str| send_as(OTHER_ACCESS_KEY_ID, router.s3_address(), Method::GET, target, full_body(""));
 
-    signer_node.enqueue(NodeAction::Reject(StatusCode::FORBIDDEN));
+    signer_node.enqueue_action(NodeAction::Reject(StatusCode::FORBIDDEN));
     let rejection = get("/bucket/a").await;
     assert_eq!(
-        (rejection.status(), owner_node.received().len()),
+        (rejection.status(), owner_node.received_requests().len()),
         (StatusCode::FORBIDDEN, 0),
         "{}",
         body_text(&rejection)
@@ -65,9 +67,9 @@ async fn signer_cell_attests_key_unknown_to_bucket_cell() {
         assert_eq!(get(target).await.status(), StatusCode::OK);
     }
 
-    let scope = format!("{OTHER_KEY}/20261120/us-east-1/s3/aws4_request");
+    let scope = format!("{OTHER_ACCESS_KEY_ID}/20261120/us-east-1/s3/aws4_request");
     let attestation_requests: Vec<_> = signer_node
-        .received()
+        .received_requests()
         .iter()
         .map(|received| received.header(headers::VOUCHER_REQUEST).map(str::to_owned))
         .collect();
@@ -78,13 +80,16 @@ async fn signer_cell_attests_key_unknown_to_bucket_cell() {
         "a rejection must not be cached, but a voucher must be"
     );
 
-    let attestations: Vec<_> =
-        owner_node.received().iter().map(|received| received.header(headers::VOUCHER).map(str::to_owned)).collect();
+    let attestations: Vec<_> = owner_node
+        .received_requests()
+        .iter()
+        .map(|received| received.header(headers::VOUCHER).map(str::to_owned))
+        .collect();
     assert_eq!(attestations, [Some(scope.clone()), Some(scope)]);
 
-    assert_eq!(send(router.s3(), Method::GET, "/bucket/d", full("")).await.status(), StatusCode::OK);
+    assert_eq!(send(router.s3_address(), Method::GET, "/bucket/d", full_body("")).await.status(), StatusCode::OK);
     assert_eq!(
-        owner_node.received().pop().and_then(|received| received.header(headers::VOUCHER).map(str::to_owned)),
+        owner_node.received_requests().pop().and_then(|received| received.header(headers::VOUCHER).map(str::to_owned)),
         None
     );
 }
@@ -98,21 +103,24 @@ fn large_body(frame_count: usize) -> Body {
 
 #[tokio::test]
 async fn large_bodies_stream_both_ways() {
-    let fleet = Fleet::start(3).await;
-    let fixed_length = send(fleet.router.s3(), Method::PUT, "/bucket/k", full(vec![b'y'; 16 << 20])).await;
+    let fleet = RouterFixture::start(3).await;
+    let fixed_length = send(fleet.router.s3_address(), Method::PUT, "/bucket/k", full_body(vec![b'y'; 16 << 20])).await;
     assert_eq!((fixed_length.status(), fixed_length.body().len()), (StatusCode::OK, 16 << 20));
-    let chunked = send(fleet.router.s3(), Method::PUT, "/bucket/k", large_body(256)).await;
+    let chunked = send(fleet.router.s3_address(), Method::PUT, "/bucket/k", large_body(256)).await;
     assert_eq!((chunked.status(), chunked.body().len()), (StatusCode::OK, 16 << 20));
 }
 
 #[tokio::test]
 async fn client_gets_backpressure_while_cell_does_not_read() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+    fleet.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
-    let mut stream = connect(fleet.router.s3()).await;
-    stream.write_all(raw_head("PUT", "/bucket/k", "Content-Length: 67108864\r\n").as_bytes()).await.expect("connected");
+    let mut stream = connect(fleet.router.s3_address()).await;
+    stream
+        .write_all(raw_request_head("PUT", "/bucket/k", "Content-Length: 67108864\r\n").as_bytes())
+        .await
+        .expect("connected");
     let body = vec![0; 64 << 20];
     let mut bytes_sent = 0;
 
@@ -131,10 +139,10 @@ async fn client_gets_backpressure_while_cell_does_not_read() {
 
 #[tokio::test]
 async fn request_is_not_forwarded_until_its_body_starts() {
-    let fleet = Fleet::start(1).await;
-    let mut slow_stream = connect(fleet.router.s3()).await;
+    let fleet = RouterFixture::start(1).await;
+    let mut slow_stream = connect(fleet.router.s3_address()).await;
     let body = vec![b'x'; 100_000];
-    let head = raw_head("PUT", "/bucket/slow", "Content-Length: 100000\r\n");
+    let head = raw_request_head("PUT", "/bucket/slow", "Content-Length: 100000\r\n");
     slow_stream.write_all(head.as_bytes()).await.expect("connected");
     for byte in body[..100].chunks(1) {
         slow_stream.write_all(byte).await.expect("connected");
@@ -142,22 +150,22 @@ async fn request_is_not_forwarded_until_its_body_starts() {
     }
 
     assert!(
-        fleet.received().iter().all(|received| received.method == Method::GET),
+        fleet.received_requests().iter().all(|received| received.method == Method::GET),
         "the slow upload was forwarded before enough of its body had arrived"
     );
 
     let response = send_raw(&mut slow_stream, &body[100..], "\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    let put_request = fleet.received().pop().expect("the PUT");
+    let put_request = fleet.received_requests().pop().expect("the PUT");
     assert_eq!((put_request.method, put_request.body_bytes), (Method::PUT, 100_000));
 }
 
 #[tokio::test]
 async fn early_rejection_reaches_client_waiting_for_100_continue() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.enqueue_on_all(&NodeAction::Reject(StatusCode::FORBIDDEN));
-    let mut stream = connect(fleet.router.s3()).await;
-    let head = raw_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 1000000\r\n");
+    let mut stream = connect(fleet.router.s3_address()).await;
+    let head = raw_request_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 1000000\r\n");
     let response = send_raw(&mut stream, head.as_bytes(), "refused by the cell").await;
     assert!(response.starts_with("HTTP/1.1 403") && response.contains("Connection: close"), "{response}");
 }
@@ -165,15 +173,16 @@ async fn early_rejection_reaches_client_waiting_for_100_continue() {
 #[tokio::test]
 async fn client_gets_100_continue_when_body_is_needed() {
     for length in [5, 100_000] {
-        let fleet = Fleet::start(1).await;
-        let mut stream = connect(fleet.router.s3()).await;
-        let head = raw_head("PUT", "/bucket/k", &format!("Expect: 100-continue\r\nContent-Length: {length}\r\n"));
+        let fleet = RouterFixture::start(1).await;
+        let mut stream = connect(fleet.router.s3_address()).await;
+        let head =
+            raw_request_head("PUT", "/bucket/k", &format!("Expect: 100-continue\r\nContent-Length: {length}\r\n"));
         let interim_response = send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await;
         assert_eq!(interim_response, "HTTP/1.1 100 Continue\r\n\r\n", "{length}");
 
         let response = send_raw(&mut stream, &vec![b'x'; length], "\r\n\r\n").await;
         assert!(response.starts_with("HTTP/1.1 200") && !response.contains("Connection: close"), "{response}");
-        let received = fleet.received().pop().expect("one request");
+        let received = fleet.received_requests().pop().expect("one request");
         let has_expect_header = received.header("expect").is_some();
         assert_eq!(has_expect_header, length > 5, "a buffered body is sent without an Expect header");
     }
@@ -181,16 +190,16 @@ async fn client_gets_100_continue_when_body_is_needed() {
 
 #[tokio::test]
 async fn empty_put_with_expect_100_closes_connection() {
-    let fleet = Fleet::start(3).await;
-    let mut stream = connect(fleet.router.s3()).await;
-    let head = raw_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 0\r\n");
+    let fleet = RouterFixture::start(3).await;
+    let mut stream = connect(fleet.router.s3_address()).await;
+    let head = raw_request_head("PUT", "/bucket/k", "Expect: 100-continue\r\nContent-Length: 0\r\n");
     let response = send_raw(&mut stream, head.as_bytes(), "\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("Connection: close"), "{response}");
 }
 
 #[tokio::test]
 async fn unroutable_requests_get_s3_errors() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let unknown_key_header = "Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n";
     for (request, status, code) in [
         (format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{unknown_key_header}\r\n"), 403, "InvalidAccessKeyId"),
@@ -198,9 +207,9 @@ async fn unroutable_requests_get_s3_errors() {
         ("GET / HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), 403, "AccessDenied"),
         ("GET /bucket/k HTTP/1.1\r\n\r\n".to_owned(), 400, "InvalidRequest"),
         ("PATCH /bucket/k HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), 405, "MethodNotAllowed"),
-        (raw_head("PUT", "/bucket/k", "Content-Length: 9000000000\r\n"), 400, "EntityTooLarge"),
+        (raw_request_head("PUT", "/bucket/k", "Content-Length: 9000000000\r\n"), 400, "EntityTooLarge"),
     ] {
-        let response = send_raw(&mut connect(fleet.router.s3()).await, request.as_bytes(), "</Error>").await;
+        let response = send_raw(&mut connect(fleet.router.s3_address()).await, request.as_bytes(), "</Error>").await;
         let expected = format!("<Code>{code}</Code>");
         assert!(
             response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(&expected),
@@ -209,21 +218,21 @@ async fn unroutable_requests_get_s3_errors() {
         assert!(response.contains("x-amz-request-id: ") && response.contains("<RequestId>"), "{response}");
     }
 
-    assert!(fleet.received().is_empty(), "a cell got a request");
+    assert!(fleet.received_requests().is_empty(), "a cell got a request");
 }
 
 #[tokio::test]
 async fn known_bucket_routes_to_owner_and_unknown_bucket_to_signer() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     for target in ["/bucket/k", "/unheard-of/k", "/"] {
         assert_eq!(fleet.send(Method::GET, target, "").await.status(), StatusCode::OK, "{target}");
     }
-    assert_eq!(fleet.received().len(), 3);
+    assert_eq!(fleet.received_requests().len(), 3);
 }
 
 #[tokio::test]
 async fn ambiguously_framed_requests_never_reach_a_cell() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     for header_lines in [
         "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
         "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n",
@@ -234,62 +243,68 @@ async fn ambiguously_framed_requests_never_reach_a_cell() {
     ] {
         let request = format!(
             "{}0\r\n\r\nGET /bucket/smuggled HTTP/1.1\r\nHost: h\r\n\r\n",
-            raw_head("PUT", "/bucket/k", header_lines)
+            raw_request_head("PUT", "/bucket/k", header_lines)
         );
-        let response = send_raw(&mut connect(fleet.router.s3()).await, request.as_bytes(), "never").await;
+        let response = send_raw(&mut connect(fleet.router.s3_address()).await, request.as_bytes(), "never").await;
         assert!(response.starts_with("HTTP/1.1 400"), "{header_lines:?}: {response}");
     }
 
-    assert!(fleet.received().iter().all(|received| received.target != "/bucket/k"), "{:?}", fleet.received());
+    assert!(
+        fleet.received_requests().iter().all(|received| received.target != "/bucket/k"),
+        "{:?}",
+        fleet.received_requests()
+    );
 }
 
 #[tokio::test]
 async fn bad_chunk_size_is_client_error() {
-    let fleet = Fleet::start(1).await;
-    let request = format!("{}zz\r\nabc\r\n", raw_head("PUT", "/bucket/k", "Transfer-Encoding: chunked\r\n"));
-    let response = send_raw(&mut connect(fleet.router.s3()).await, request.as_bytes(), "</Error>").await;
+    let fleet = RouterFixture::start(1).await;
+    let request = format!("{}zz\r\nabc\r\n", raw_request_head("PUT", "/bucket/k", "Transfer-Encoding: chunked\r\n"));
+    let response = send_raw(&mut connect(fleet.router.s3_address()).await, request.as_bytes(), "</Error>").await;
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("IncompleteBody"), "{response}");
 }
 
 #[tokio::test]
 async fn request_waits_for_new_key_to_reach_routing_table() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let key = "AKIANEWNEWNEWNEWNEWN";
     let request = format!("GET / HTTP/1.1\r\nHost: h\r\nAuthorization: AWS {key}:0\r\n\r\n");
-    let mut stream = connect(fleet.router.s3()).await;
+    let mut stream = connect(fleet.router.s3_address()).await;
     stream.write_all(request.as_bytes()).await.expect("connected");
-    fleet.control_plane.routing_change(Change::Key { key: key.parse().expect("a key id"), account: account() });
+    fleet
+        .control_plane
+        .publish_change(RoutingChange::Key { key: key.parse().expect("a key id"), account: test_account_id() });
     let response = send_raw(&mut stream, b"", "\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[tokio::test]
 async fn router_serves_from_saved_table_while_control_plane_is_down() {
-    let Fleet { nodes, control_plane, router: first_router, dir } = Fleet::start(1).await;
+    let RouterFixture { nodes, control_plane, router: first_router, dir } = RouterFixture::start(1).await;
     let address = control_plane.address();
     assert!(first_router.stop().await);
     control_plane.stop().await;
 
     let second_router = start_router(dir.path(), address).await;
-    let response = send(second_router.s3(), Method::PUT, "/bucket/k", full("hello")).await;
+    let response = send(second_router.s3_address(), Method::PUT, "/bucket/k", full_body("hello")).await;
     assert_eq!((response.status(), body_text(&response)), (StatusCode::OK, "hello".to_owned()));
-    assert_eq!(nodes[0].received().len(), 1);
+    assert_eq!(nodes[0].received_requests().len(), 1);
 }
 
 #[tokio::test]
 async fn router_accepts_json_table_from_older_control_plane() {
-    let Fleet { nodes, control_plane, router: first_router, dir: _dir } = Fleet::start(1).await;
+    let RouterFixture { nodes, control_plane, router: first_router, dir: _dir } = RouterFixture::start(1).await;
     control_plane.simulate_old_build();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let second_router = start_router(dir.path(), control_plane.address()).await;
-    assert_eq!(*second_router.table.load(), *first_router.table.load());
-    let response = send(second_router.s3(), Method::PUT, "/bucket/k", full("hello")).await;
-    assert_eq!((response.status(), nodes[0].received().len()), (StatusCode::OK, 1));
+    assert_eq!(*second_router.routing_table.snapshot(), *first_router.routing_table.snapshot());
+    let response = send(second_router.s3_address(), Method::PUT, "/bucket/k", full_body("hello")).await;
+    assert_eq!((response.status(), nodes[0].received_requests().len()), (StatusCode::OK, 1));
 }
 
 #[tokio::test]
 async fn stale_table_returns_503_for_unknown_key_or_bucket() {
-    let Fleet { nodes, control_plane, router: first_router, dir } = Fleet::start(1).await;
+    let RouterFixture { nodes, control_plane, router: first_router, dir } = RouterFixture::start(1).await;
     let address = control_plane.address();
     assert!(first_router.stop().await);
     control_plane.stop().await;
@@ -297,26 +312,26 @@ async fn stale_table_returns_503_for_unknown_key_or_bucket() {
     let second_router = start_router(dir.path(), address).await;
     for credential in ["Authorization: AWS AKIAZZZZZZZZZZZZZZZZ:0\r\n", ""] {
         let request = format!("GET /nowhere/k HTTP/1.1\r\nHost: h\r\n{credential}\r\n");
-        let response = send_raw(&mut connect(second_router.s3()).await, request.as_bytes(), "</Error>").await;
+        let response = send_raw(&mut connect(second_router.s3_address()).await, request.as_bytes(), "</Error>").await;
         assert!(
             response.starts_with("HTTP/1.1 503") && response.contains("<Code>ServiceUnavailable</Code>"),
             "{response}"
         );
     }
 
-    assert!(nodes[0].received().is_empty());
+    assert!(nodes[0].received_requests().is_empty());
 }
 
 #[tokio::test]
 async fn stopping_router_lets_in_flight_upload_finish() {
-    let Fleet { nodes, router, .. } = Fleet::start(1).await;
+    let RouterFixture { nodes, router, .. } = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+    nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
-    let address = router.s3();
-    let upload = send(address, Method::PUT, "/bucket/k", full(vec![0; 200_000]));
+    let address = router.s3_address();
+    let upload = send(address, Method::PUT, "/bucket/k", full_body(vec![0; 200_000]));
     let stop = async {
-        wait_until(|| !nodes[0].received().is_empty()).await;
+        wait_until(|| !nodes[0].received_requests().is_empty()).await;
         let shutdown = router.stop();
         permits.add_permits(1);
         shutdown.await
@@ -328,22 +343,24 @@ async fn stopping_router_lets_in_flight_upload_finish() {
 
 #[tokio::test]
 async fn unknown_key_gets_503_while_table_is_being_replaced() {
-    let fleet = Fleet::start(1).await;
-    fleet.control_plane.reset().await;
-    let response = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3(), Method::GET, "/", full("")).await;
+    let fleet = RouterFixture::start(1).await;
+    fleet.control_plane.reset_feed().await;
+    let response = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3_address(), Method::GET, "/", full_body("")).await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE, "{}", body_text(&response));
 }
 
 #[tokio::test]
 async fn table_is_fetched_only_if_digest_differs_or_is_unsupported() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let count_fetches_after_update = async |version, epoch| {
         let fetches_before = fleet.control_plane.fetches();
-        let table = table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]);
-        fleet.control_plane.replace(table.clone());
-        fleet.router.table.request_refetch();
-        let table_update =
-            fleet.router.table.wait_for(crate::support::TIMEOUT, |router_table| (*router_table == table).then_some(()));
+        let table = build_routing_table(version, ("c1", epoch), &[("c1", &[&fleet.nodes[0]])]);
+        fleet.control_plane.replace_table(table.clone());
+        fleet.router.routing_table.request_refetch();
+        let table_update = fleet
+            .router
+            .routing_table
+            .wait_for(crate::support::TIMEOUT, |router_table| (*router_table == table).then_some(()));
         table_update.await.expect("the router has the new table");
         fleet.control_plane.fetches() - fetches_before
     };

@@ -2,13 +2,14 @@
 //! attempts that each failure causes.
 
 use crate::support::{
-    ControlPlane, FakeNode, Fleet, KEY, Misbehavior, NodeAction, OTHER_KEY, RawNode, TIMEOUT, add_cell, body_text,
-    connect, connect_from, raw_head, send, send_as, start_router, table, wait_until,
+    ACCESS_KEY_ID, FakeControlPlane, FakeNode, MisbehavingNode, Misbehavior, NodeAction, OTHER_ACCESS_KEY_ID,
+    RouterFixture, TIMEOUT, add_cell_with_other_account, body_text, build_routing_table, connect, connect_from,
+    raw_request_head, send, send_as, start_router, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::{RunningRouter, limits};
 use bulkhead_service::{
-    client::{Client, full},
+    client::{Client, full_body},
     env::Clock,
 };
 use futures::{
@@ -25,8 +26,8 @@ use tokio::{io::AsyncWriteExt as _, sync::Semaphore, time::timeout};
 struct TwoCells {
     router: RunningRouter,
     healthy_nodes: Vec<FakeNode>,
-    faulty_nodes: Vec<RawNode>,
-    _control_plane: ControlPlane,
+    faulty_nodes: Vec<MisbehavingNode>,
+    _control_plane: FakeControlPlane,
     _dir: TempDir,
 }
 
@@ -36,21 +37,25 @@ impl TwoCells {
         let mut faulty_nodes = Vec::new();
         for _ in 0..3 {
             healthy_nodes.push(FakeNode::start().await);
-            faulty_nodes.push(RawNode::start(misbehavior).await);
+            faulty_nodes.push(MisbehavingNode::start(misbehavior).await);
         }
 
         let routes: Vec<&FakeNode> = healthy_nodes.iter().collect();
-        let mut table = table(1, ("c1", 1), &[("c1", &routes)]);
-        add_cell(&mut table, "c2", &faulty_nodes.iter().map(|node| node.address).collect::<Vec<_>>());
+        let mut table = build_routing_table(1, ("c1", 1), &[("c1", &routes)]);
+        add_cell_with_other_account(
+            &mut table,
+            "c2",
+            &faulty_nodes.iter().map(|node| node.address).collect::<Vec<_>>(),
+        );
 
-        let control_plane = ControlPlane::start(table).await;
+        let control_plane = FakeControlPlane::start(table).await;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let router = start_router(dir.path(), control_plane.address()).await;
         Self { router, healthy_nodes, faulty_nodes, _control_plane: control_plane, _dir: dir }
     }
 
     async fn request(&self, key: &str, method: Method) -> (StatusCode, String) {
-        let response = send_as(key, self.router.s3(), method, "/", full("")).await;
+        let response = send_as(key, self.router.s3_address(), method, "/", full_body("")).await;
         (response.status(), body_text(&response))
     }
 }
@@ -59,13 +64,14 @@ impl TwoCells {
 async fn hanging_cell_does_not_delay_other_cells() {
     const HANGING_REQUESTS: usize = 120;
     let cells = TwoCells::start(Misbehavior::NoResponse).await;
-    let mut hanging_requests = stream::iter((0..HANGING_REQUESTS).map(|_| cells.request(OTHER_KEY, Method::GET)))
-        .buffer_unordered(HANGING_REQUESTS);
+    let mut hanging_requests =
+        stream::iter((0..HANGING_REQUESTS).map(|_| cells.request(OTHER_ACCESS_KEY_ID, Method::GET)))
+            .buffer_unordered(HANGING_REQUESTS);
     let healthy_requests = async {
-        wait_until(|| cells.faulty_nodes.iter().map(RawNode::request_count).sum::<u64>() >= 100).await;
+        wait_until(|| cells.faulty_nodes.iter().map(MisbehavingNode::request_count).sum::<u64>() >= 100).await;
         let started_at = Clock::system().now();
         for _ in 0..100 {
-            assert_eq!(cells.request(KEY, Method::GET).await.0, StatusCode::OK);
+            assert_eq!(cells.request(ACCESS_KEY_ID, Method::GET).await.0, StatusCode::OK);
         }
         started_at.elapsed()
     };
@@ -76,17 +82,17 @@ async fn hanging_cell_does_not_delay_other_cells() {
         () = async { while hanging_requests.next().await.is_some() {} } => panic!("the hanging requests ended first"),
     }
 
-    assert_eq!(cells.healthy_nodes.iter().map(|node| node.received().len()).sum::<usize>(), 100);
+    assert_eq!(cells.healthy_nodes.iter().map(|node| node.received_requests().len()).sum::<usize>(), 100);
 }
 
 #[tokio::test]
 async fn client_that_never_sends_its_body_takes_no_cell_slot() {
-    bulkhead_service::open_files::raise().expect("the open-file limit can be raised");
-    let fleet = Fleet::start(1).await;
+    bulkhead_service::open_files::raise_open_file_limit().expect("the open-file limit can be raised");
+    let fleet = RouterFixture::start(1).await;
     let mut idle_streams = Vec::new();
     for _ in 0..=limits::IN_FLIGHT_PER_ACCOUNT_MAX {
-        let mut stream = connect(fleet.router.s3()).await;
-        let head = raw_head("PUT", "/bucket/k", "Content-Length: 100000\r\n");
+        let mut stream = connect(fleet.router.s3_address()).await;
+        let head = raw_request_head("PUT", "/bucket/k", "Content-Length: 100000\r\n");
         stream.write_all(head.as_bytes()).await.expect("connected");
         idle_streams.push(stream);
     }
@@ -94,26 +100,26 @@ async fn client_that_never_sends_its_body_takes_no_cell_slot() {
     for _ in 0..100 {
         assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
     }
-    assert_eq!(fleet.received().len(), 100, "the uploads without a body must not reach a node");
+    assert_eq!(fleet.received_requests().len(), 100, "the uploads without a body must not reach a node");
 }
 
 #[tokio::test]
 async fn unauthenticated_client_takes_no_slots_of_claimed_account() {
-    bulkhead_service::open_files::raise().expect("the open-file limit can be raised");
-    let fleet = Fleet::start(1).await;
-    fleet.nodes[0].set_default_action(NodeAction::Wait(Arc::new(Semaphore::new(0))));
+    bulkhead_service::open_files::raise_open_file_limit().expect("the open-file limit can be raised");
+    let fleet = RouterFixture::start(1).await;
+    fleet.nodes[0].set_default_action(NodeAction::WaitForPermit(Arc::new(Semaphore::new(0))));
 
     let mut unauthenticated_streams = Vec::new();
     for number in 1..=limits::IN_FLIGHT_PER_ACCOUNT_MAX {
-        let mut stream = connect_from([127, 0, 0, 2], fleet.router.s3()).await;
-        stream.write_all(raw_head("GET", "/bucket/k", "").as_bytes()).await.expect("connected");
+        let mut stream = connect_from([127, 0, 0, 2], fleet.router.s3_address()).await;
+        stream.write_all(raw_request_head("GET", "/bucket/k", "").as_bytes()).await.expect("connected");
         unauthenticated_streams.push(stream);
 
         // The requests are sent in batches, because a node that is too busy to respond to the router's probes is
         // considered down.
         if number.is_multiple_of(32) || number == limits::IN_FLIGHT_PER_ACCOUNT_MAX {
             let all_forwarded = async {
-                while fleet.received().len() < unauthenticated_streams.len() {
+                while fleet.received_requests().len() < unauthenticated_streams.len() {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             };
@@ -132,14 +138,14 @@ async fn unresponsive_cell_fails_fast_without_affecting_others() {
     let cells = TwoCells::start(Misbehavior::NoResponse).await;
     // Concurrent requests reach every node. The router cannot detect that a node is down unless it sends requests to
     // it.
-    for (status, body) in join_all((0..12).map(|_| cells.request(OTHER_KEY, Method::GET))).await {
+    for (status, body) in join_all((0..12).map(|_| cells.request(OTHER_ACCESS_KEY_ID, Method::GET))).await {
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{body}");
     }
 
     let fast_rejection = async {
         loop {
             let started_at = Clock::system().now();
-            let (status, body) = cells.request(OTHER_KEY, Method::GET).await;
+            let (status, body) = cells.request(OTHER_ACCESS_KEY_ID, Method::GET).await;
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{body}");
             if body.contains("not available at the moment") && started_at.elapsed() < limits::HEDGE_DELAY_MIN {
                 return;
@@ -148,7 +154,7 @@ async fn unresponsive_cell_fails_fast_without_affecting_others() {
     };
 
     timeout(TIMEOUT * 3, fast_rejection).await.expect("the breaker opens");
-    assert_eq!(cells.request(KEY, Method::GET).await.0, StatusCode::OK);
+    assert_eq!(cells.request(ACCESS_KEY_ID, Method::GET).await.0, StatusCode::OK);
 }
 
 #[tokio::test]
@@ -162,23 +168,23 @@ async fn invalid_response_is_bounded_and_reported_as_server_error() {
         (Misbehavior::TooShort, StatusCode::OK),
     ] {
         let cells = TwoCells::start(misbehavior).await;
-        let (status, _) = cells.request(OTHER_KEY, Method::HEAD).await;
+        let (status, _) = cells.request(OTHER_ACCESS_KEY_ID, Method::HEAD).await;
         assert_eq!(status, expected, "{misbehavior:?}");
-        let bytes_sent: u64 = cells.faulty_nodes.iter().map(RawNode::bytes_sent).sum();
+        let bytes_sent: u64 = cells.faulty_nodes.iter().map(MisbehavingNode::bytes_sent).sum();
         assert!(bytes_sent < 64 << 20, "{misbehavior:?}: the router read {bytes_sent} bytes");
-        assert_eq!(cells.request(KEY, Method::GET).await.0, StatusCode::OK, "{misbehavior:?}");
+        assert_eq!(cells.request(ACCESS_KEY_ID, Method::GET).await.0, StatusCode::OK, "{misbehavior:?}");
     }
 }
 
 #[tokio::test]
 async fn endless_interim_responses_stop_when_client_disconnects() {
     let cells = TwoCells::start(Misbehavior::EndlessInterimResponses).await;
-    assert!(timeout(Duration::from_millis(500), cells.request(OTHER_KEY, Method::GET)).await.is_err());
+    assert!(timeout(Duration::from_millis(500), cells.request(OTHER_ACCESS_KEY_ID, Method::GET)).await.is_err());
     let sending_stops = async {
         let mut previous_bytes = u64::MAX;
-        while previous_bytes != cells.faulty_nodes.iter().map(RawNode::bytes_sent).sum::<u64>() {
-            previous_bytes = cells.faulty_nodes.iter().map(RawNode::bytes_sent).sum();
-            assert_eq!(cells.request(KEY, Method::GET).await.0, StatusCode::OK);
+        while previous_bytes != cells.faulty_nodes.iter().map(MisbehavingNode::bytes_sent).sum::<u64>() {
+            previous_bytes = cells.faulty_nodes.iter().map(MisbehavingNode::bytes_sent).sum();
+            assert_eq!(cells.request(ACCESS_KEY_ID, Method::GET).await.0, StatusCode::OK);
         }
     };
 
@@ -188,7 +194,7 @@ async fn endless_interim_responses_stop_when_client_disconnects() {
 #[tokio::test]
 async fn write_with_garbled_response_has_unknown_outcome() {
     let cells = TwoCells::start(Misbehavior::NotHttp).await;
-    let (status, body) = cells.request(OTHER_KEY, Method::PUT).await;
+    let (status, body) = cells.request(OTHER_ACCESS_KEY_ID, Method::PUT).await;
     assert!(
         status == StatusCode::INTERNAL_SERVER_ERROR && body.contains("<Code>InternalError</Code>"),
         "{status} {body}"
@@ -197,7 +203,7 @@ async fn write_with_garbled_response_has_unknown_outcome() {
 
 #[tokio::test]
 async fn unresponsive_node_costs_only_a_hedged_request() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes[1].stop_responding();
     for n in 0..60 {
         let started_at = Clock::system().now();
@@ -209,7 +215,7 @@ async fn unresponsive_node_costs_only_a_hedged_request() {
         );
     }
 
-    let wasted_attempts = fleet.nodes[1].received().len();
+    let wasted_attempts = fleet.nodes[1].received_requests().len();
     assert!(wasted_attempts <= 6, "{wasted_attempts} of 60 requests went to the unresponsive node");
 }
 
@@ -220,13 +226,14 @@ async fn long_copy_does_not_make_its_node_look_slow() {
     // The body is too large to be sent to the leader as a small write. Reads are unsuitable, because they would go to
     // the account's preferred node.
     let body = vec![b'x'; 20 << 10];
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.enqueue_on_all(&NodeAction::Wait(Arc::clone(&permits)));
+    fleet.enqueue_on_all(&NodeAction::WaitForPermit(Arc::clone(&permits)));
 
     let client = Client::new(None, None);
-    let mut request = client.request(Method::PUT, fleet.router.s3(), "/bucket/k", full("")).expect("a target");
-    request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {KEY}:0").parse().expect("a value"));
+    let mut request =
+        client.build_request(Method::PUT, fleet.router.s3_address(), "/bucket/k", full_body("")).expect("a target");
+    request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
     request.headers_mut().insert("x-amz-copy-source", "/bucket/other".parse().expect("a value"));
 
     let mut copy = std::pin::pin!(client.call(request, TIMEOUT, 1 << 20));
@@ -234,16 +241,19 @@ async fn long_copy_does_not_make_its_node_look_slow() {
     permits.add_permits(100);
     assert_eq!(copy.await.expect("a response").status(), StatusCode::OK);
 
-    let copy_node =
-        fleet.nodes.iter().position(|node| !node.received().is_empty()).expect("one of the nodes made the copy");
+    let copy_node = fleet
+        .nodes
+        .iter()
+        .position(|node| !node.received_requests().is_empty())
+        .expect("one of the nodes made the copy");
     // No write gets a response yet, so the nodes differ only in their requests in flight and in any latency recorded
     // for the copy.
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::Wait(Arc::clone(&permits))));
+    fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::WaitForPermit(Arc::clone(&permits))));
 
     let all_forwarded = async {
-        wait_until(|| fleet.received().len() > WRITES).await;
-        let copy_node_writes = fleet.nodes[copy_node].received().len() - 1;
+        wait_until(|| fleet.received_requests().len() > WRITES).await;
+        let copy_node_writes = fleet.nodes[copy_node].received_requests().len() - 1;
         permits.add_permits(WRITES * 4);
         copy_node_writes
     };
@@ -260,14 +270,14 @@ async fn long_copy_does_not_make_its_node_look_slow() {
 
 #[tokio::test]
 async fn rejected_hedge_with_unresponsive_node_reports_unknown_outcome() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     fleet.nodes[0].stop_responding();
     fleet.nodes[1].set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE));
 
     let first_node_reached = async {
         loop {
             let status = fleet.send(Method::PUT, "/bucket/k", "hello").await.status();
-            if !fleet.nodes[0].received().is_empty() {
+            if !fleet.nodes[0].received_requests().is_empty() {
                 return status;
             }
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "only the rejecting node was tried");
@@ -280,21 +290,22 @@ async fn rejected_hedge_with_unresponsive_node_reports_unknown_outcome() {
 
 #[tokio::test]
 async fn rejected_hedge_waits_for_attempt_still_in_progress() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     let permits = Arc::new(Semaphore::new(0));
     fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE)));
-    fleet.nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+    fleet.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
     let mut pending_put = None;
     let first_node_reached = async {
         while pending_put.is_none() {
-            let rejections_before = fleet.nodes[1].received().len();
+            let rejections_before = fleet.nodes[1].received_requests().len();
             let mut put = Box::pin(fleet.send(Method::PUT, "/bucket/k", "hello"));
             let both_reached = wait_until(|| {
-                !fleet.nodes[0].received().is_empty() && fleet.nodes[1].received().len() != rejections_before
+                !fleet.nodes[0].received_requests().is_empty()
+                    && fleet.nodes[1].received_requests().len() != rejections_before
             });
             tokio::select! {
-                response = put.as_mut() => assert!(fleet.nodes[0].received().is_empty(), "{}", response.status()),
+                response = put.as_mut() => assert!(fleet.nodes[0].received_requests().is_empty(), "{}", response.status()),
                 () = both_reached => pending_put = Some(put),
             }
         }
@@ -311,27 +322,27 @@ async fn rejected_hedge_waits_for_attempt_still_in_progress() {
     permits.add_permits(1);
     assert_eq!(put.await.status(), StatusCode::OK, "the slow node executed the write that the other node rejected");
 
-    let writes = fleet.nodes[0].received().iter().filter(|request| request.method == Method::PUT).count();
+    let writes = fleet.nodes[0].received_requests().iter().filter(|request| request.method == Method::PUT).count();
     assert_eq!(writes, 1, "the slow node received the write only once");
 }
 
 #[tokio::test]
 async fn large_upload_is_retried_if_node_never_asks_for_body() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.enqueue_on_all(&NodeAction::Wait(Arc::clone(&permits)));
+    fleet.enqueue_on_all(&NodeAction::WaitForPermit(Arc::clone(&permits)));
     let put = timeout(TIMEOUT, fleet.send(Method::PUT, "/bucket/k", vec![b'x'; 1 << 20])).await;
     assert_eq!(put.expect("a response in time").status(), StatusCode::OK);
     let body_sizes: Vec<usize> =
-        fleet.received().iter().map(|request| request.body_bytes).filter(|bytes| *bytes > 0).collect();
+        fleet.received_requests().iter().map(|request| request.body_bytes).filter(|bytes| *bytes > 0).collect();
     assert_eq!(body_sizes, [1 << 20], "the body was read once");
 }
 
 #[tokio::test]
 async fn large_upload_stays_on_busy_but_responsive_node() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+    fleet.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
     let clock = Clock::system();
     let mut put = Box::pin(fleet.send(Method::PUT, "/bucket/k", vec![b'x'; 1 << 20]));
@@ -343,21 +354,23 @@ async fn large_upload_stays_on_busy_but_responsive_node() {
 
     permits.add_permits(1);
     assert_eq!(put.await.status(), StatusCode::OK);
-    let puts = fleet.nodes[0].received().iter().filter(|request| request.method == Method::PUT).count();
+    let puts = fleet.nodes[0].received_requests().iter().filter(|request| request.method == Method::PUT).count();
     assert_eq!(puts, 1, "the upload stayed queued at the node and was not resent");
 }
 
 #[tokio::test]
 async fn router_throttles_rejected_writes_until_cell_accepts_again() {
     const REQUESTS: usize = 300;
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let node = &fleet.nodes[0];
     node.set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE));
 
     let client = Client::new(None, None);
     let put = async || {
-        let mut request = client.request(Method::PUT, fleet.router.s3(), "/bucket/k", full("hello")).expect("a target");
-        request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {KEY}:0").parse().expect("a value"));
+        let mut request = client
+            .build_request(Method::PUT, fleet.router.s3_address(), "/bucket/k", full_body("hello"))
+            .expect("a target");
+        request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
         client.call(request, TIMEOUT, 1 << 20).await.expect("a response, on a connection that stays usable")
     };
 
@@ -368,7 +381,7 @@ async fn router_throttles_rejected_writes_until_cell_accepts_again() {
         retry_after_count += usize::from(response.headers().contains_key(header::RETRY_AFTER));
     }
 
-    let forwarded = node.received().len();
+    let forwarded = node.received_requests().len();
     assert!(forwarded < REQUESTS * 2 / 3, "the node saw {forwarded} of {REQUESTS}");
     assert_eq!(retry_after_count, REQUESTS - forwarded, "every rejection by the router has a Retry-After header");
     node.set_default_action(NodeAction::Echo);
@@ -395,27 +408,28 @@ async fn attempts_are_bounded_for_every_kind_of_failure() {
         NodeAction::Indeterminate,
         NodeAction::HangUp,
         NodeAction::HangUpMidway,
-        NodeAction::Moved,
-        NodeAction::Wait(never_released),
+        NodeAction::AccountMoved,
+        NodeAction::WaitForPermit(never_released),
         NodeAction::Reject(StatusCode::INTERNAL_SERVER_ERROR),
     ] {
-        let fleet = Fleet::start(3).await;
+        let fleet = RouterFixture::start(3).await;
         fleet.nodes.iter().for_each(|node| node.set_default_action(failure.clone()));
         let started_at = Clock::system().now();
         let send_request = |n: usize| {
-            let address = fleet.router.s3();
+            let address = fleet.router.s3_address();
             let method = if n.is_multiple_of(2) { Method::GET } else { Method::PUT };
             // The client gives up early, because only the requests that the cell receives matter.
             async move {
-                let _ = timeout(Duration::from_millis(1500), send(address, method, "/bucket/k", full("hello"))).await;
+                let _ =
+                    timeout(Duration::from_millis(1500), send(address, method, "/bucket/k", full_body("hello"))).await;
             }
         };
 
         stream::iter((0..REQUESTS).map(send_request)).buffer_unordered(100).collect::<Vec<()>>().await;
         let bound = REQUESTS as f64 * (1.0 + limits::RETRIES_PER_REQUEST)
-            + limits::RETRIES_SAVED_MAX
-            + limits::RETRIES_PER_SECOND_FLOOR * started_at.elapsed().as_secs_f64();
-        let attempts = fleet.received();
+            + limits::RETRY_BUDGET_MAX
+            + limits::RETRIES_PER_SECOND_MIN * started_at.elapsed().as_secs_f64();
+        let attempts = fleet.received_requests();
         assert!(attempts.len() as f64 <= bound, "{failure:?}: {} attempts for {REQUESTS} requests", attempts.len());
 
         let mut attempts_by_request: HashMap<String, u32> = HashMap::new();
@@ -434,30 +448,31 @@ async fn attempts_are_bounded_for_every_kind_of_failure() {
 #[tokio::test]
 async fn failing_cell_gets_at_most_ten_percent_extra_attempts() {
     const REQUESTS: usize = 6_000;
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
 
     let started_at = Clock::system().now();
     let client = Client::new(None, None);
     let send_request = |_| async {
-        let mut request = client.request(Method::GET, fleet.router.s3(), "/bucket/k", full("")).expect("a target");
-        request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {KEY}:0").parse().expect("a value"));
+        let mut request =
+            client.build_request(Method::GET, fleet.router.s3_address(), "/bucket/k", full_body("")).expect("a target");
+        request.headers_mut().insert(header::AUTHORIZATION, format!("AWS {ACCESS_KEY_ID}:0").parse().expect("a value"));
         client.call(request, TIMEOUT, 1 << 20).await.expect("a response");
     };
 
     stream::iter((0..REQUESTS).map(send_request)).buffer_unordered(64).collect::<Vec<()>>().await;
     let earned_retries = REQUESTS as f64 * limits::RETRIES_PER_REQUEST
-        + limits::RETRIES_PER_SECOND_FLOOR * started_at.elapsed().as_secs_f64();
-    let attempts = fleet.received().len() as f64;
+        + limits::RETRIES_PER_SECOND_MIN * started_at.elapsed().as_secs_f64();
+    let attempts = fleet.received_requests().len() as f64;
     assert!(
-        attempts <= REQUESTS as f64 + earned_retries + limits::RETRIES_SAVED_MAX,
+        attempts <= REQUESTS as f64 + earned_retries + limits::RETRY_BUDGET_MAX,
         "{attempts} attempts for {REQUESTS} requests"
     );
 }
 
 #[tokio::test]
 async fn concurrent_requests_all_succeed_with_one_dead_node() {
-    let mut fleet = Fleet::start(3).await;
+    let mut fleet = RouterFixture::start(3).await;
     fleet.nodes.pop().expect("three nodes").stop().await;
     let responses = join_all((0..100).map(|_| fleet.send(Method::PUT, "/bucket/k", "hello"))).await;
     assert!(responses.iter().all(|response| response.status() == StatusCode::OK));

@@ -1,7 +1,7 @@
 //! Tests proxies in front of the router: which of them are trusted to report a client's address, on both listeners.
 
 use crate::{
-    support::{Fleet, any_port, connect_from, raw_head, send_raw, start_router_with},
+    support::{RouterFixture, any_port, connect_from, raw_request_head, send_raw, start_router_with},
     tls::{tls_handshake, write_certificate},
 };
 use bulkhead_model::headers;
@@ -14,7 +14,7 @@ const PROXY: [u8; 4] = [127, 0, 0, 2];
 const UNTRUSTED_PEER: [u8; 4] = [127, 0, 0, 3];
 
 struct Setup {
-    fleet: Fleet,
+    fleet: RouterFixture,
     router: RunningRouter,
     tls_files: TlsFiles,
     _dir: TempDir,
@@ -22,7 +22,7 @@ struct Setup {
 
 impl Setup {
     async fn new(proxies_toml: &str, redirect: bool) -> Self {
-        let fleet = Fleet::start(1).await;
+        let fleet = RouterFixture::start(1).await;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let tls_files = write_certificate(dir.path());
         let tls =
@@ -41,10 +41,13 @@ impl Setup {
         preamble: &str,
         extra_headers: &str,
     ) -> (String, Option<(String, String)>) {
-        let requests_before = self.fleet.received().len();
-        let request = raw_head("GET", "/bucket/k", &format!("Connection: close\r\n{extra_headers}"));
-        let address =
-            if use_tls { self.router.s3_tls().expect("the TLS listener is configured") } else { self.router.s3() };
+        let requests_before = self.fleet.received_requests().len();
+        let request = raw_request_head("GET", "/bucket/k", &format!("Connection: close\r\n{extra_headers}"));
+        let address = if use_tls {
+            self.router.s3_tls_address().expect("the TLS listener is configured")
+        } else {
+            self.router.s3_address()
+        };
         let mut stream = connect_from(source, address).await;
 
         let response = if use_tls {
@@ -57,9 +60,9 @@ impl Setup {
             send_raw(&mut stream, format!("{preamble}{request}").as_bytes(), "\r\n\r\n").await
         };
 
-        let client_info = self.fleet.received().get(requests_before).map(|received| {
+        let client_info = self.fleet.received_requests().get(requests_before).map(|received| {
             let header_value = |name| received.header(name).unwrap_or("-").to_owned();
-            (header_value(headers::CLIENT), header_value(headers::TLS))
+            (header_value(headers::CLIENT_IP), header_value(headers::TLS_VERSION))
         });
         (response, client_info)
     }

@@ -1,14 +1,14 @@
 //! Tests requests that a cell endpoint (a node's own S3 listener) cannot serve and relays to a router.
 
 use crate::support::{
-    CellEndpoint, ControlPlane, FakeNode, Misbehavior, NodeAction, RawNode, TIMEOUT, any_port, body_text, connect,
-    raw_head, send_raw, start_router, table, wait_until,
+    EndpointFixture, FakeControlPlane, FakeNode, MisbehavingNode, Misbehavior, NodeAction, TIMEOUT, any_port,
+    body_text, build_routing_table, connect, raw_request_head, send_raw, start_router, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::limits;
 use bulkhead_service::{
     Env,
-    http::{Options, RequestBody, serve},
+    http::{ListenerOptions, RequestBody, serve},
 };
 use bytes::Bytes;
 use futures::future::join_all;
@@ -22,7 +22,7 @@ use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 #[tokio::test]
 async fn relayed_request_matches_request_sent_directly_to_router() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     for (method, target, extra_headers, body) in [
         ("GET", "/foreign/../a%2Fb//é?x=%20", "Range: bytes=0-1\r\n", ""),
         ("HEAD", "/foreign/k", "", ""),
@@ -31,11 +31,11 @@ async fn relayed_request_matches_request_sent_directly_to_router() {
         ("PUT", "/foreign/k", "Content-Length: 5\r\n", "hello"),
     ] {
         let mut received = Vec::new();
-        for address in [cell.router.s3(), cell.address()] {
-            let request = raw_head(method, target, extra_headers) + body;
+        for address in [cell.router.s3_address(), cell.address()] {
+            let request = raw_request_head(method, target, extra_headers) + body;
             let response = send_raw(&mut connect(address).await, request.as_bytes(), "\r\n\r\n").await;
             assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-            let mut last_request = cell.c2.received().pop().expect("a request");
+            let mut last_request = cell.other_cell_node.received_requests().pop().expect("a request");
             last_request.headers.remove(headers::REQUEST_ID);
             received.push((last_request.method, last_request.target, last_request.headers, last_request.body_bytes));
         }
@@ -46,7 +46,7 @@ async fn relayed_request_matches_request_sent_directly_to_router() {
 
 #[tokio::test]
 async fn relay_requires_machine_token_and_reaches_no_other_admin_route() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n";
     assert!(send_raw(&mut connect(cell.address()).await, request, "</Error>").await.contains("NoSuchBucket"));
     for (token_char, status) in [("x", "401"), ("t", "200")] {
@@ -57,46 +57,46 @@ async fn relay_requires_machine_token_and_reaches_no_other_admin_route() {
             1
         );
 
-        let request = raw_head("GET", "/relay", &envelope);
-        let response = send_raw(&mut connect(cell.router.admin()).await, request.as_bytes(), "\r\n").await;
+        let request = raw_request_head("GET", "/relay", &envelope);
+        let response = send_raw(&mut connect(cell.router.admin_address()).await, request.as_bytes(), "\r\n").await;
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
     }
 }
 
 #[tokio::test]
 async fn write_during_move_reaches_new_cell_with_same_request_id() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     cell.route_to_c2().await;
-    cell.local.set_default_action(NodeAction::Moved);
+    cell.local_node.set_default_action(NodeAction::AccountMoved);
     for size in [0, 10, 1 << 20] {
         let response = cell.send(Method::PUT, "/bucket/k", vec![7; size]).await;
         assert_eq!((response.status().as_u16(), response.body().len()), (200, size));
-        let [first, second] =
-            [&*cell.local, &cell.c2].map(|node| node.received().pop().expect("the node received a request"));
+        let [first, second] = [&*cell.local_node, &cell.other_cell_node]
+            .map(|node| node.received_requests().pop().expect("the node received a request"));
         assert_eq!(first.header(headers::REQUEST_ID), second.header(headers::REQUEST_ID));
     }
 
-    assert_eq!((cell.c1.received().len(), cell.c2.received().len()), (0, 3));
+    assert_eq!((cell.c1.received_requests().len(), cell.other_cell_node.received_requests().len()), (0, 3));
 }
 
 #[tokio::test]
 async fn write_with_unknown_outcome_is_resolved_by_old_cell() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     cell.route_to_c2().await;
-    cell.local.set_default_action(NodeAction::Indeterminate);
-    cell.peer.set_default_action(NodeAction::Moved);
+    cell.local_node.set_default_action(NodeAction::Indeterminate);
+    cell.peer_node.set_default_action(NodeAction::AccountMoved);
     assert_eq!(cell.send(Method::PUT, "/bucket/k", "x").await.status(), 200);
 
-    let old_cell_request = cell.c1.received().pop().expect("the router asks the old cell");
+    let old_cell_request = cell.c1.received_requests().pop().expect("the router asks the old cell");
     assert_eq!(
-        (old_cell_request.header(headers::EPOCH), old_cell_request.header(headers::INDETERMINATE)),
+        (old_cell_request.header(headers::EPOCH), old_cell_request.header(headers::RETRY_OF_UNKNOWN_OUTCOME)),
         (Some("1"), Some("1"))
     );
-    assert!(cell.c2.received().is_empty());
+    assert!(cell.other_cell_node.received_requests().is_empty());
 
-    cell.c1.set_default_action(NodeAction::Moved);
+    cell.c1.set_default_action(NodeAction::AccountMoved);
     assert_eq!(cell.send(Method::PUT, "/bucket/k", "x").await.status(), 200);
-    assert_eq!(cell.c2.received().len(), 1);
+    assert_eq!(cell.other_cell_node.received_requests().len(), 1);
 
     cell.endpoint.set_routers(&[]);
     assert_eq!(cell.send(Method::PUT, "/bucket/k", "x").await.status(), 500);
@@ -104,10 +104,10 @@ async fn write_with_unknown_outcome_is_resolved_by_old_cell() {
 
 #[tokio::test]
 async fn request_is_retried_while_its_signer_or_copy_source_moves() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     for size in [0, 10, 1 << 20] {
-        cell.local.enqueue(NodeAction::OtherAccountMoving);
-        cell.c1.enqueue(NodeAction::OtherAccountMoving);
+        cell.local_node.enqueue_action(NodeAction::OtherAccountMoving);
+        cell.c1.enqueue_action(NodeAction::OtherAccountMoving);
         let response = cell.send(Method::PUT, "/bucket/k", vec![7; size]).await;
         assert_eq!((response.status().as_u16(), response.body().len()), (200, size));
     }
@@ -115,10 +115,10 @@ async fn request_is_retried_while_its_signer_or_copy_source_moves() {
 
 #[tokio::test]
 async fn dead_unresponsive_and_older_routers_are_skipped() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     let stopped_router = FakeNode::start().await;
     let older_router = FakeNode::start().await;
-    let unresponsive_router = RawNode::start(Misbehavior::NoResponse).await;
+    let unresponsive_router = MisbehavingNode::start(Misbehavior::NoResponse).await;
     let dead_address = stopped_router.address;
     stopped_router.stop().await;
     cell.endpoint.set_routers(&[dead_address, older_router.address]);
@@ -132,7 +132,7 @@ async fn dead_unresponsive_and_older_routers_are_skipped() {
         unresponsive_router.address,
         dead_address,
         older_router.address,
-        cell.router.admin(),
+        cell.router.admin_address(),
     ]);
 
     let sizes = [0, 10, 100_000].repeat(8);
@@ -145,25 +145,26 @@ async fn dead_unresponsive_and_older_routers_are_skipped() {
 
 #[tokio::test]
 async fn router_with_stale_table_is_used_only_as_last_resort() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     let dir = tempfile::tempdir().expect("a directory");
-    let partitioned_control_plane = ControlPlane::start(table(1, ("c1", 1), &[("c1", &[&cell.c1])])).await;
+    let partitioned_control_plane =
+        FakeControlPlane::start(build_routing_table(1, ("c1", 1), &[("c1", &[&cell.c1])])).await;
     let stale_router = start_router(dir.path(), partitioned_control_plane.address()).await;
-    partitioned_control_plane.reset().await;
-    stale_router.table.set_current(false);
+    partitioned_control_plane.reset_feed().await;
+    stale_router.routing_table.set_current(false);
     cell.route_to_c2().await;
     cell.index.has_standby.store(true, Ordering::SeqCst);
 
-    for (other_router, expected) in [(cell.router.admin(), (0, 16)), (stale_router.admin(), (16, 16))] {
-        cell.endpoint.set_routers(&[stale_router.admin(), other_router]);
+    for (other_router, expected) in [(cell.router.admin_address(), (0, 16)), (stale_router.admin_address(), (16, 16))] {
+        cell.endpoint.set_routers(&[stale_router.admin_address(), other_router]);
         join_all((0..16).map(|_| cell.send(Method::PUT, "/bucket/k", "x"))).await;
-        assert_eq!((cell.c1.received().len(), cell.c2.received().len()), expected);
+        assert_eq!((cell.c1.received_requests().len(), cell.other_cell_node.received_requests().len()), expected);
     }
 }
 
 #[tokio::test]
 async fn write_accepted_by_router_is_not_retried() {
-    let cell = CellEndpoint::start().await;
+    let cell = EndpointFixture::start().await;
     let accepted_count = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&accepted_count);
     let crashing_service = tower::service_fn(move |request: Request<RequestBody>| {
@@ -174,8 +175,9 @@ async fn write_accepted_by_router_is_not_retried() {
         }
     });
 
-    let router =
-        serve(&Env::for_tests(6), any_port(), Options::new("admin"), crashing_service).await.expect("a free port");
+    let router = serve(&Env::for_tests(6), any_port(), ListenerOptions::new("admin"), crashing_service)
+        .await
+        .expect("a free port");
     cell.endpoint.set_routers(&[router.address]);
     for (method, body, expected) in
         [(Method::PUT, "x", (500, 1)), (Method::DELETE, "", (500, 1)), (Method::GET, "", (503, 4))]
@@ -187,8 +189,8 @@ async fn write_accepted_by_router_is_not_retried() {
 
 #[tokio::test]
 async fn relayed_requests_are_bounded_and_do_not_block_local_ones() {
-    bulkhead_service::open_files::raise().expect("the open-file limit can be raised");
-    let cell = CellEndpoint::start().await;
+    bulkhead_service::open_files::raise_open_file_limit().expect("the open-file limit can be raised");
+    let cell = EndpointFixture::start().await;
     let pending_count = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&pending_count);
     let hang = async move || {
@@ -197,13 +199,14 @@ async fn relayed_requests_are_bounded_and_do_not_block_local_ones() {
     };
 
     let routes = axum::Router::new().route("/relay", axum::routing::get(hang));
-    let router = serve(&Env::for_tests(6), any_port(), Options::new("admin"), routes).await.expect("a free port");
+    let router =
+        serve(&Env::for_tests(6), any_port(), ListenerOptions::new("admin"), routes).await.expect("a free port");
     cell.endpoint.set_routers(&[router.address]);
 
     let mut clients = Vec::new();
     for count in 1..=limits::IN_FLIGHT_PER_ACCOUNT_MAX {
         let mut stream = connect(cell.address()).await;
-        stream.write_all(raw_head("GET", "/foreign/k", "").as_bytes()).await.expect("connected");
+        stream.write_all(raw_request_head("GET", "/foreign/k", "").as_bytes()).await.expect("connected");
         timeout(TIMEOUT, wait_until(|| u64::from(pending_count.load(Ordering::SeqCst)) == count))
             .await
             .expect("relayed");

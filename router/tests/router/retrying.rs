@@ -1,7 +1,8 @@
 //! Tests when the router retries a request, and when it must not.
 
 use crate::support::{
-    FakeNode, Fleet, KEY, NodeAction, TIMEOUT, account, body_text, connect, send_raw, table, wait_until,
+    ACCESS_KEY_ID, FakeNode, NodeAction, RouterFixture, TIMEOUT, body_text, build_routing_table, connect, send_raw,
+    test_account_id, wait_until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::limits;
@@ -17,9 +18,12 @@ fn large_body() -> Vec<u8> {
 }
 
 /// Asserts that all attempts had the same request id, and returns it.
-fn assert_single_request_id(fleet: &Fleet) -> String {
-    let mut ids: Vec<_> =
-        fleet.received().iter().map(|request| request.header(headers::REQUEST_ID).map(str::to_owned)).collect();
+fn assert_single_request_id(fleet: &RouterFixture) -> String {
+    let mut ids: Vec<_> = fleet
+        .received_requests()
+        .iter()
+        .map(|request| request.header(headers::REQUEST_ID).map(str::to_owned))
+        .collect();
     ids.dedup();
     assert_eq!(ids.len(), 1, "{ids:?}");
     ids.remove(0).expect("an id")
@@ -28,18 +32,18 @@ fn assert_single_request_id(fleet: &Fleet) -> String {
 #[tokio::test]
 async fn unexecuted_write_is_retried_on_another_node_with_same_id() {
     for body in [SMALL_BODY.as_bytes().to_vec(), large_body()] {
-        let fleet = Fleet::start(2).await;
+        let fleet = RouterFixture::start(2).await;
         fleet.enqueue_on_all(&NodeAction::NotExecuted);
         let response = fleet.send(Method::PUT, "/bucket/k", body.clone()).await;
         assert_eq!((response.status(), response.body().len()), (StatusCode::OK, body.len()));
-        assert_eq!(fleet.received().len(), 3, "each node rejected the write once");
+        assert_eq!(fleet.received_requests().len(), 3, "each node rejected the write once");
         assert_single_request_id(&fleet);
     }
 }
 
 #[tokio::test]
 async fn small_write_is_retried_with_same_id_after_lost_connection() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     fleet.enqueue_on_all(&NodeAction::HangUpMidway);
     let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
@@ -49,18 +53,20 @@ async fn small_write_is_retried_with_same_id_after_lost_connection() {
 #[tokio::test]
 async fn sqs_message_is_retried_as_write_even_if_large_or_in_url() {
     for (method, body) in [("POST", large_body()), ("GET", Vec::new())] {
-        let fleet = Fleet::start(1).await;
+        let fleet = RouterFixture::start(1).await;
         fleet.enqueue_on_all(&NodeAction::Indeterminate);
-        let signature = format!("Authorization: AWS4-HMAC-SHA256 Credential={KEY}/20260101/us-east-1/sqs/aws4_request");
+        let signature =
+            format!("Authorization: AWS4-HMAC-SHA256 Credential={ACCESS_KEY_ID}/20260101/us-east-1/sqs/aws4_request");
         let head = format!(
             "{method} /?Action=SendMessage HTTP/1.1\r\nHost: localhost\r\n{signature}\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
 
         let response =
-            send_raw(&mut connect(fleet.router.s3()).await, &[head.into_bytes(), body].concat(), "\r\n\r\n").await;
+            send_raw(&mut connect(fleet.router.s3_address()).await, &[head.into_bytes(), body].concat(), "\r\n\r\n")
+                .await;
         assert!(response.starts_with("HTTP/1.1 200"), "{method}");
-        assert_eq!(fleet.received()[1].header(headers::INDETERMINATE), Some("1"), "{method}");
+        assert_eq!(fleet.received_requests()[1].header(headers::RETRY_OF_UNKNOWN_OUTCOME), Some("1"), "{method}");
         assert_single_request_id(&fleet);
     }
 }
@@ -73,7 +79,7 @@ async fn rejected_retry_of_possibly_executed_write_reports_unknown_outcome() {
         (Method::PUT, StatusCode::PRECONDITION_FAILED, StatusCode::PRECONDITION_FAILED),
         (Method::GET, StatusCode::SERVICE_UNAVAILABLE, StatusCode::SERVICE_UNAVAILABLE),
     ] {
-        let fleet = Fleet::start(1).await;
+        let fleet = RouterFixture::start(1).await;
         fleet.nodes[0].set_default_action(NodeAction::Reject(rejection));
         assert_eq!(
             fleet.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(),
@@ -98,11 +104,14 @@ async fn retry_is_flagged_if_earlier_attempt_may_have_executed() {
         (Method::PUT, NodeAction::NotExecuted, false),
         (Method::GET, NodeAction::HangUpMidway, false),
     ] {
-        let fleet = Fleet::start(1).await;
+        let fleet = RouterFixture::start(1).await;
         fleet.enqueue_on_all(&action);
         assert_eq!(fleet.send(method.clone(), "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
-        let indeterminate_flags: Vec<bool> =
-            fleet.received().iter().map(|request| request.header(headers::INDETERMINATE).is_some()).collect();
+        let indeterminate_flags: Vec<bool> = fleet
+            .received_requests()
+            .iter()
+            .map(|request| request.header(headers::RETRY_OF_UNKNOWN_OUTCOME).is_some())
+            .collect();
         assert_eq!(indeterminate_flags, [false, expected], "{method} {action:?}");
     }
 }
@@ -112,10 +121,10 @@ async fn request_is_not_retried_after_two_lost_connections() {
     for (method, expected) in
         [(Method::PUT, StatusCode::INTERNAL_SERVER_ERROR), (Method::GET, StatusCode::SERVICE_UNAVAILABLE)]
     {
-        let fleet = Fleet::start(3).await;
+        let fleet = RouterFixture::start(3).await;
         fleet.enqueue_on_all(&NodeAction::HangUpMidway);
         assert_eq!(fleet.send(method, "/bucket/k", SMALL_BODY).await.status(), expected);
-        let attempts_per_node: Vec<usize> = fleet.nodes.iter().map(|node| node.received().len()).collect();
+        let attempts_per_node: Vec<usize> = fleet.nodes.iter().map(|node| node.received_requests().len()).collect();
         assert_eq!(attempts_per_node.iter().sum::<usize>(), 2, "{attempts_per_node:?}");
         assert!(attempts_per_node.iter().all(|attempts| *attempts <= 1), "{attempts_per_node:?}");
     }
@@ -123,37 +132,37 @@ async fn request_is_not_retried_after_two_lost_connections() {
 
 #[tokio::test]
 async fn partly_sent_large_write_is_not_retried_and_has_unknown_outcome() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     fleet.enqueue_on_all(&NodeAction::HangUpMidway);
     let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(body_text(&response).contains("<Code>InternalError</Code>"));
-    assert_eq!(fleet.received().len(), 1);
+    assert_eq!(fleet.received_requests().len(), 1);
 }
 
 #[tokio::test]
 async fn small_write_with_unknown_outcome_is_retried_with_same_id() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     fleet.enqueue_on_all(&NodeAction::Indeterminate);
     let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
-    assert_eq!(fleet.received().len(), 3, "each node reported an unknown outcome once");
+    assert_eq!(fleet.received_requests().len(), 3, "each node reported an unknown outcome once");
     assert_single_request_id(&fleet);
 }
 
 #[tokio::test]
 async fn large_write_with_unknown_outcome_is_not_retried_and_returns_500() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     fleet.enqueue_on_all(&NodeAction::Indeterminate);
     let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     assert!(!response.headers().contains_key(headers::OUTCOME_UNKNOWN));
-    assert_eq!(fleet.received().len(), 1);
+    assert_eq!(fleet.received_requests().len(), 1);
 }
 
 #[tokio::test]
 async fn large_write_is_retried_if_connection_is_lost_before_body() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     fleet.enqueue_on_all(&NodeAction::HangUp);
     let response = fleet.send(Method::PUT, "/bucket/k", large_body()).await;
     assert_eq!((response.status(), response.body().len()), (StatusCode::OK, 1 << 20));
@@ -161,7 +170,7 @@ async fn large_write_is_retried_if_connection_is_lost_before_body() {
 
 #[tokio::test]
 async fn upload_with_unread_body_returns_503_not_unknown_outcome() {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     fleet.nodes[0].set_default_action(NodeAction::HangUp);
     fleet.nodes[1].set_default_action(NodeAction::Reject(StatusCode::SERVICE_UNAVAILABLE));
 
@@ -169,7 +178,7 @@ async fn upload_with_unread_body_returns_503_not_unknown_outcome() {
         loop {
             let status = fleet.send(Method::PUT, "/bucket/k", large_body()).await.status();
             assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "no node has read any of the body");
-            if !fleet.nodes[0].received().is_empty() {
+            if !fleet.nodes[0].received_requests().is_empty() {
                 return;
             }
         }
@@ -182,7 +191,7 @@ async fn upload_with_unread_body_returns_503_not_unknown_outcome() {
 
 #[tokio::test]
 async fn unreachable_node_fails_no_requests() {
-    let mut fleet = Fleet::start(3).await;
+    let mut fleet = RouterFixture::start(3).await;
     fleet.nodes.pop().expect("three nodes").stop().await;
     for n in 0..20 {
         let body = if n % 2 == 0 { large_body() } else { SMALL_BODY.into() };
@@ -192,7 +201,7 @@ async fn unreachable_node_fails_no_requests() {
 
 #[tokio::test]
 async fn restarted_node_is_used_again() {
-    let mut fleet = Fleet::start(2).await;
+    let mut fleet = RouterFixture::start(2).await;
     let stopped_node = fleet.nodes.pop().expect("two nodes");
     let address = stopped_node.address;
     stopped_node.stop().await;
@@ -202,7 +211,7 @@ async fn restarted_node_is_used_again() {
 
     let restarted_node = FakeNode::start_at(address).await;
     let node_reached = async {
-        while restarted_node.received().is_empty() {
+        while restarted_node.received_requests().is_empty() {
             fleet.send(Method::GET, "/bucket/k", "").await;
         }
     };
@@ -212,11 +221,11 @@ async fn restarted_node_is_used_again() {
 
 #[tokio::test]
 async fn small_writes_succeed_across_an_election() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
     let put = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY);
     let election = async {
-        wait_until(|| fleet.received().len() >= 8).await;
+        wait_until(|| fleet.received_requests().len() >= 8).await;
         fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::Echo));
     };
 
@@ -227,12 +236,12 @@ async fn small_writes_succeed_across_an_election() {
 
 #[tokio::test]
 async fn without_quorum_each_node_is_tried_once_and_error_is_forwarded() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
     for (method, body) in
         [(Method::PUT, SMALL_BODY.as_bytes().to_vec()), (Method::PUT, large_body()), (Method::GET, vec![])]
     {
-        let attempts_before = fleet.received().len();
+        let attempts_before = fleet.received_requests().len();
         let response = fleet.send(method, "/bucket/k", body).await;
         assert_eq!(
             (response.status(), body_text(&response).as_str()),
@@ -240,7 +249,7 @@ async fn without_quorum_each_node_is_tried_once_and_error_is_forwarded() {
         );
 
         assert_eq!(
-            fleet.received().len() - attempts_before,
+            fleet.received_requests().len() - attempts_before,
             3,
             "every node is tried, because only one of them might be partitioned"
         );
@@ -249,7 +258,7 @@ async fn without_quorum_each_node_is_tried_once_and_error_is_forwarded() {
 
 #[tokio::test]
 async fn request_reaches_the_node_that_has_quorum() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes[1..].iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
     for _ in 0..10 {
         assert_eq!(fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await.status(), StatusCode::OK);
@@ -258,7 +267,7 @@ async fn request_reaches_the_node_that_has_quorum() {
 
 #[tokio::test]
 async fn write_started_before_quorum_loss_reports_unknown_outcome() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NoQuorum));
     fleet.enqueue_on_all(&NodeAction::Indeterminate);
     let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
@@ -270,7 +279,7 @@ async fn write_started_before_quorum_loss_reports_unknown_outcome() {
 #[tokio::test]
 async fn exhausted_retry_budget_returns_the_cell_error() {
     const CLIENTS: usize = 400;
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     fleet.nodes.iter().for_each(|node| node.set_default_action(NodeAction::NotExecuted));
 
     let started_at = bulkhead_service::env::Clock::system().now();
@@ -287,10 +296,10 @@ async fn exhausted_retry_budget_returns_the_cell_error() {
         assert!(!response.headers().contains_key(headers::NOT_EXECUTED));
     }
 
-    let earned_retries = limits::RETRIES_SAVED_MAX
+    let earned_retries = limits::RETRY_BUDGET_MAX
         + limits::RETRIES_PER_REQUEST * CLIENTS as f64
-        + limits::RETRIES_PER_SECOND_FLOOR * started_at.elapsed().as_secs_f64();
-    let attempts = fleet.received().len();
+        + limits::RETRIES_PER_SECOND_MIN * started_at.elapsed().as_secs_f64();
+    let attempts = fleet.received_requests().len();
     assert!(
         attempts as f64 <= CLIENTS as f64 + earned_retries + 1.0,
         "{attempts} attempts, but only {earned_retries} retries were earned"
@@ -301,33 +310,37 @@ async fn exhausted_retry_budget_returns_the_cell_error() {
 async fn ordinary_error_response_is_never_retried() {
     for status in [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::SERVICE_UNAVAILABLE, StatusCode::PRECONDITION_FAILED]
     {
-        let fleet = Fleet::start(3).await;
+        let fleet = RouterFixture::start(3).await;
         fleet.enqueue_on_all(&NodeAction::Reject(status));
         let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
         assert_eq!((response.status(), body_text(&response).as_str()), (status, "refused by the cell"));
-        assert_eq!(fleet.received().len(), 1);
+        assert_eq!(fleet.received_requests().len(), 1);
     }
 }
 
 #[tokio::test]
 async fn request_follows_moved_account() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let new_cell_node = FakeNode::start().await;
-    fleet.nodes[0].set_default_action(NodeAction::Moved);
-    fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[&fleet.nodes[0]]), ("c2", &[&new_cell_node])]));
+    fleet.nodes[0].set_default_action(NodeAction::AccountMoved);
+    fleet.control_plane.replace_table(build_routing_table(
+        2,
+        ("c2", 2),
+        &[("c1", &[&fleet.nodes[0]]), ("c2", &[&new_cell_node])],
+    ));
 
     let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     assert_eq!((response.status(), body_text(&response).as_str()), (StatusCode::OK, SMALL_BODY));
-    let request = new_cell_node.received().pop().expect("one request");
+    let request = new_cell_node.received_requests().pop().expect("one request");
     assert_eq!(request.header(headers::EPOCH), Some("2"));
-    assert_eq!(request.header(headers::ACCOUNT), Some(account().to_string().as_str()));
-    assert_eq!(request.header(headers::REQUEST_ID), fleet.received()[0].header(headers::REQUEST_ID));
+    assert_eq!(request.header(headers::ACCOUNT), Some(test_account_id().to_string().as_str()));
+    assert_eq!(request.header(headers::REQUEST_ID), fleet.received_requests()[0].header(headers::REQUEST_ID));
 }
 
 #[tokio::test]
 async fn account_that_no_cell_serves_gets_slow_down() {
-    let fleet = Fleet::start(1).await;
-    fleet.nodes[0].set_default_action(NodeAction::Moved);
+    let fleet = RouterFixture::start(1).await;
+    fleet.nodes[0].set_default_action(NodeAction::AccountMoved);
     let response = fleet.send(Method::PUT, "/bucket/k", SMALL_BODY).await;
     let body = body_text(&response);
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
@@ -336,17 +349,21 @@ async fn account_that_no_cell_serves_gets_slow_down() {
 
 #[tokio::test]
 async fn possibly_executed_write_is_resolved_at_old_cell_before_new_cell() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let old_cell_node = &fleet.nodes[0];
     let new_cell_node = FakeNode::start().await;
     let permits = Arc::new(Semaphore::new(0));
-    old_cell_node.enqueue(NodeAction::Indeterminate);
-    old_cell_node.enqueue(NodeAction::MovedAfter(Arc::clone(&permits)));
-    old_cell_node.set_default_action(NodeAction::Moved);
+    old_cell_node.enqueue_action(NodeAction::Indeterminate);
+    old_cell_node.enqueue_action(NodeAction::MovedAfter(Arc::clone(&permits)));
+    old_cell_node.set_default_action(NodeAction::AccountMoved);
 
     let move_account = async {
-        wait_until(|| old_cell_node.received().len() >= 2).await;
-        fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[old_cell_node]), ("c2", &[&new_cell_node])]));
+        wait_until(|| old_cell_node.received_requests().len() >= 2).await;
+        fleet.control_plane.replace_table(build_routing_table(
+            2,
+            ("c2", 2),
+            &[("c1", &[old_cell_node]), ("c2", &[&new_cell_node])],
+        ));
         // This read succeeds only once the router has the new table, so it serves to wait for that.
         assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
         // Simulate that the first attempt was executed after all: the old cell now returns its recorded outcome.
@@ -357,22 +374,23 @@ async fn possibly_executed_write_is_resolved_at_old_cell_before_new_cell() {
     let put_and_move = futures::future::join(fleet.send(Method::PUT, "/bucket/k", SMALL_BODY), move_account);
     let (put_response, ()) =
         tokio::time::timeout(TIMEOUT, put_and_move).await.expect("the PUT and the move both finish");
-    let new_cell_methods: Vec<_> = new_cell_node.received().into_iter().map(|request| request.method).collect();
+    let new_cell_methods: Vec<_> =
+        new_cell_node.received_requests().into_iter().map(|request| request.method).collect();
     assert_eq!((put_response.status(), new_cell_methods), (StatusCode::OK, vec![Method::GET]));
 }
 
 #[tokio::test]
 async fn disconnected_client_frees_its_cell_slot() {
-    let fleet = Fleet::start(1).await;
+    let fleet = RouterFixture::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
-    fleet.nodes[0].enqueue(NodeAction::Wait(Arc::clone(&permits)));
+    fleet.nodes[0].enqueue_action(NodeAction::WaitForPermit(Arc::clone(&permits)));
 
     // The client disconnects once its request has reached the node.
     tokio::select! {
         response = fleet.send(Method::GET, "/bucket/k", "") => panic!("the node did not wait: {}", response.status()),
-        () = wait_until(|| !fleet.received().is_empty()) => {}
+        () = wait_until(|| !fleet.received_requests().is_empty()) => {}
     }
 
     assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
-    assert_eq!(fleet.received().len(), 2, "the disconnected client's request was not retried");
+    assert_eq!(fleet.received_requests().len(), 2, "the disconnected client's request was not retried");
 }

@@ -2,21 +2,21 @@
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use crate::support::{Fleet, NodeAction, body_text, send, start_router};
+use crate::support::{NodeAction, RouterFixture, body_text, send, start_router};
 use bulkhead_model::{
-    comparison::{Kind, RequestStats},
-    settings::{COMPARE_NODES, HEDGED_REQUESTS, Rule, Setting, SettingValue, Settings, Value},
+    comparison::{RequestKind, RequestStats},
+    settings::{COMPARE_NODES, HEDGED_REQUESTS, Setting, SettingRule, SettingValue, Settings, Value},
 };
 use bulkhead_router::{RunningRouter, limits};
-use bulkhead_service::client::full;
+use bulkhead_service::client::full_body;
 use http::Method;
 use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 
 /// Starts a router that has the given setting saved on its disk.
-async fn start_router_with_setting(fleet: &Fleet, setting: &Setting, value: Value) -> RunningRouter {
-    let rule = Rule { fleet: Some(SettingValue::for_all_accounts(value)), cells: BTreeMap::new() };
+async fn start_router_with_setting(fleet: &RouterFixture, setting: &Setting, value: Value) -> RunningRouter {
+    let rule = SettingRule { fleet: Some(SettingValue::for_all_accounts(value)), cells: BTreeMap::new() };
     let settings = Settings { version: 1, rules: BTreeMap::from([(setting.name.to_owned(), rule)]) };
     let settings_json = json!({ "format": 1, "settings": settings }).to_string();
     let data_dir = fleet.dir.path().join("data");
@@ -28,28 +28,28 @@ async fn start_router_with_setting(fleet: &Fleet, setting: &Setting, value: Valu
 
 #[tokio::test]
 async fn node_comparison_spreads_reads_over_all_nodes_and_counts_them() {
-    let fleet = Fleet::start(3).await;
+    let fleet = RouterFixture::start(3).await;
     let router = start_router_with_setting(&fleet, &COMPARE_NODES, Value::Switch(true)).await;
     for _ in 0..300 {
-        send(router.s3(), Method::GET, "/bucket/k", full("")).await;
+        send(router.s3_address(), Method::GET, "/bucket/k", full_body("")).await;
     }
 
-    let response = send(router.admin(), Method::GET, "/tallies/c1", full("")).await;
+    let response = send(router.admin_address(), Method::GET, "/tallies/c1", full_body("")).await;
     let stats_by_node: BTreeMap<u64, RequestStats> =
         serde_json::from_str(&body_text(&response)).expect("valid request statistics");
-    let reads: Vec<u64> = stats_by_node.values().map(|stats| stats.success_count(Kind::Read)).collect();
+    let reads: Vec<u64> = stats_by_node.values().map(|stats| stats.success_count(RequestKind::Read)).collect();
     assert!(reads.len() == 3 && reads.iter().sum::<u64>() >= 300 && reads.iter().all(|reads| *reads > 30), "{reads:?}");
 }
 
 /// Returns how many nodes receive a write that gets no response, with this value of the hedging setting.
 async fn count_attempts(variant: &str) -> usize {
-    let fleet = Fleet::start(2).await;
+    let fleet = RouterFixture::start(2).await;
     let router = start_router_with_setting(&fleet, &HEDGED_REQUESTS, variant.into()).await;
-    fleet.enqueue_on_all(&NodeAction::Wait(Arc::new(Semaphore::new(0))));
-    let write = send(router.s3(), Method::PUT, "/bucket/k", full("hello"));
+    fleet.enqueue_on_all(&NodeAction::WaitForPermit(Arc::new(Semaphore::new(0))));
+    let write = send(router.s3_address(), Method::PUT, "/bucket/k", full_body("hello"));
     let wait_time = limits::HEDGE_DELAY_MAX + Duration::from_secs(1);
     assert!(timeout(wait_time, write).await.is_err(), "no node responds");
-    fleet.received().len()
+    fleet.received_requests().len()
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ fn terraform_copies_match_blueprints_exactly() {
             format!("bulkhead blueprint canonical blueprints/{file_stem}.toml >{}", copy.display());
         assert_eq!(
             text.trim_end(),
-            blueprint.canonical(),
+            blueprint.canonical_json(),
             "the Terraform copy is out of date; regenerate it: {regenerate_command}"
         );
 

@@ -1,25 +1,25 @@
 //! Imitates different builds of Bulkhead with the current code. They differ only in the index formats that they offer
 //! to their Raft group.
 
-use bulkhead_cell_index::apply::Index;
-use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, StoreError};
+use bulkhead_cell_index::apply::IndexStateMachine;
+use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
 
 /// The last index format from before node slots, which now determine the chunks that each node stores.
-pub const OLD_FORMAT: u8 = 13;
+pub const FORMAT_BEFORE_SLOTS: u8 = 13;
 
-pub struct Build {
-    pub index: Index,
+pub struct SimulatedBuild {
+    pub index: IndexStateMachine,
     pub newest_format: u8,
     /// Set while a rollout may still be rolled back.
     pub is_on_trial: Arc<AtomicBool>,
 }
 
 #[warn(clippy::missing_trait_methods, reason = "a default method would differ from that of the real index")]
-impl Machine for Build {
+impl StateMachine for SimulatedBuild {
     fn newest_format(&self) -> u8 {
         self.newest_format
     }
@@ -28,7 +28,7 @@ impl Machine for Build {
         self.is_on_trial.load(Ordering::Relaxed)
     }
 
-    fn families(&self) -> &'static [Family] {
+    fn families(&self) -> &'static [StateColumnFamily] {
         self.index.families()
     }
 
@@ -44,11 +44,11 @@ impl Machine for Build {
         self.index.format_of(command)
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.index.apply(view, command)
     }
 
-    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply_at_version(&self, version: u8, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.index.apply_at_version(version, view, command)
     }
 }

@@ -1,7 +1,7 @@
 //! The simulation test cases: the seeds and scenarios that `make test` runs.
 
 use crate::{
-    coding::scenarios::Scenario,
+    coding::scenarios::CodingScenario,
     faults,
     fleet::runner::{self, replay, run_scenarios},
     hardware, run_seed_range, run_seeds, spawn_seed, wait_for_seed,
@@ -16,15 +16,17 @@ const CELL_CASES: &[Case] = &[
     ("nothing_is_lost_with_several_disks_and_nine_nodes", nothing_is_lost_with_several_disks_and_nine_nodes),
     ("coding_loses_nothing_whatever_fails", erasure_coding_loses_no_data_under_faults),
     ("an_account_moves_whatever_fails", account_moves_succeed_under_faults),
-    ("coding_survives_a_crash_or_power_cut_at_each_step", || run_seed_range(Scenario::Crashes.first_seed(), 3)),
-    ("coding_leaves_nothing_of_a_deleted_blob", || run_seed_range(Scenario::Deletions.first_seed(), 1)),
-    ("coding_keeps_the_copies_until_all_shards_are_durable", || run_seed_range(Scenario::MissingDisk.first_seed(), 2)),
-    ("coding_survives_an_az_and_a_disk_or_four_disks", || run_seed_range(Scenario::Losses.first_seed(), 1)),
-    ("coding_accepts_no_wrong_shard", || run_seed_range(Scenario::WrongShard.first_seed(), 1)),
-    ("coding_that_is_behind_never_overfills_a_cell", || run_seed_range(Scenario::CoderBehind.first_seed(), 1)),
-    ("coding_follows_a_lifecycle_transition", || run_seed_range(Scenario::Transition.first_seed(), 1)),
+    ("coding_survives_a_crash_or_power_cut_at_each_step", || run_seed_range(CodingScenario::Crashes.first_seed(), 3)),
+    ("coding_leaves_nothing_of_a_deleted_blob", || run_seed_range(CodingScenario::Deletions.first_seed(), 1)),
+    ("coding_keeps_the_copies_until_all_shards_are_durable", || {
+        run_seed_range(CodingScenario::MissingDisk.first_seed(), 2)
+    }),
+    ("coding_survives_an_az_and_a_disk_or_four_disks", || run_seed_range(CodingScenario::Losses.first_seed(), 1)),
+    ("coding_accepts_no_wrong_shard", || run_seed_range(CodingScenario::WrongShard.first_seed(), 1)),
+    ("coding_that_is_behind_never_overfills_a_cell", || run_seed_range(CodingScenario::CoderBehind.first_seed(), 1)),
+    ("coding_follows_a_lifecycle_transition", || run_seed_range(CodingScenario::Transition.first_seed(), 1)),
     ("coding_survives_replacements_in_cells_of_three_and_nine", || {
-        run_seed_range(Scenario::ReplacementsOfThree.first_seed(), 2)
+        run_seed_range(CodingScenario::ReplacementsOfThree.first_seed(), 2)
     }),
 ];
 

@@ -3,11 +3,13 @@
 use crate::{
     connection::Dialer,
     host::REGION,
-    net::{CLIENTS, HostId, Network, S3_PORT, address},
-    recorder::{KEYS, Recorder},
+    net::{CLIENT_HOST, HostId, Network, S3_PORT, host_address},
+    recorder::{HistoryRecorder, OBJECT_KEYS},
     setup::BucketKind,
 };
-use bulkhead_loadtest::client::{Call, CallResponse, Credentials, Outcome, PayloadHash, Rejection, Session, Target};
+use bulkhead_loadtest::client::{
+    Credentials, Outcome, PayloadSigning, RawRequest, RawResponse, Rejection, S3Target, Session,
+};
 use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_service::Env;
 use bytes::Bytes;
@@ -44,10 +46,10 @@ pub struct Client {
     pub id: usize,
     pub env: Env,
     pub network: Network,
-    pub recorder: Arc<Recorder>,
+    pub recorder: Arc<HistoryRecorder>,
     pub bucket_kind: BucketKind,
     /// The longest pause between two operations.
-    pub think_time: Duration,
+    pub think_time_max: Duration,
     /// Two lists with one session per router: the first uses the normal timeout, and the second the client's short
     /// timeout.
     sessions: [Vec<Session>; 2],
@@ -62,11 +64,11 @@ impl Client {
         id: usize,
         env: Env,
         network: Network,
-        (recorder, bucket_kind): (Arc<Recorder>, BucketKind),
+        (recorder, bucket_kind): (Arc<HistoryRecorder>, BucketKind),
         think_time: Duration,
         routers: &[HostId],
     ) -> Self {
-        let hash = if id.is_multiple_of(2) { PayloadHash::Unsigned } else { PayloadHash::Signed };
+        let hash = if id.is_multiple_of(2) { PayloadSigning::Unsigned } else { PayloadSigning::Signed };
         let short_timeout = match id {
             4 => Duration::from_millis(2_500),
             5 => Duration::from_millis(700),
@@ -74,18 +76,18 @@ impl Client {
         };
 
         let session = |router: &HostId, timeout| {
-            let dialer = Dialer { host: CLIENTS, network: network.clone(), clock: env.clock.clone() };
+            let dialer = Dialer { host: CLIENT_HOST, network: network.clone(), clock: env.clock.clone() };
             Session::new(target(*router), hash).with_network(Arc::new(dialer)).with_timeout(timeout)
         };
 
         let sessions =
             [TIMEOUT, short_timeout].map(|timeout| routers.iter().map(|router| session(router, timeout)).collect());
         let preferred_router = id % routers.len();
-        Self { id, env, network, recorder, bucket_kind, think_time, sessions, preferred_router }
+        Self { id, env, network, recorder, bucket_kind, think_time_max: think_time, sessions, preferred_router }
     }
 
     /// Picks the session for the next request, usually to the preferred router. That router may be down.
-    pub fn session(&mut self) -> &mut Session {
+    pub fn pick_session(&mut self) -> &mut Session {
         let rng = &self.env.rng;
         let sessions = &mut self.sessions[usize::from(rng.below(SHORT_TIMEOUT_ONE_IN) == 0)];
         let uses_random_router = rng.below(8) == 0;
@@ -95,17 +97,17 @@ impl Client {
 
     /// The wall-clock time in milliseconds.
     pub fn wall_time_ms(&self) -> u64 {
-        self.env.clock.wall().0
+        self.env.clock.wall_time().0
     }
 
     /// A random key.
     pub fn random_key(&self) -> &'static str {
-        KEYS[usize::try_from(self.env.rng.below(KEYS.len() as u64)).expect("the key index fits in usize")]
+        OBJECT_KEYS[usize::try_from(self.env.rng.below(OBJECT_KEYS.len() as u64)).expect("the key index fits in usize")]
     }
 
     /// Sends one request and reads the complete response.
-    pub async fn send(&mut self, operation: &str, call: Call<'_>) -> RequestOutcome<Reply> {
-        let response = self.session().call(call).await;
+    pub async fn send(&mut self, operation: &str, call: RawRequest<'_>) -> RequestOutcome<Reply> {
+        let response = self.pick_session().send(call).await;
         let reply = match response {
             Outcome::Ok(response) => read_reply(response).await,
             Outcome::Rejected(rejection) => Outcome::Rejected(rejection),
@@ -147,7 +149,7 @@ impl Client {
     }
 
     /// The number of attempts that the client makes for a read.
-    pub fn max_attempts(&self) -> usize {
+    pub fn read_attempts_max(&self) -> usize {
         if self.is_final_reader() { ATTEMPTS_MAX } else { 1 }
     }
 
@@ -171,11 +173,11 @@ pub struct Reply {
     pub is_delete_marker: bool,
 }
 
-async fn read_reply(response: CallResponse) -> Outcome<Reply> {
+async fn read_reply(response: RawResponse) -> Outcome<Reply> {
     let modified = response.header("last-modified").and_then(parse_http_date);
     let version = response.header("x-amz-version-id").map(str::to_owned);
     let is_delete_marker = response.header("x-amz-delete-marker") == Some("true");
-    response.read(RESPONSE_BYTES_MAX).await.map(|body| Reply {
+    response.read_body(RESPONSE_BYTES_MAX).await.map(|body| Reply {
         body,
         last_modified: modified,
         version,
@@ -196,18 +198,18 @@ fn parse_http_date(text: &str) -> Option<i64> {
     Some(time::PrimitiveDateTime::parse(text, format).ok()?.assume_utc().unix_timestamp())
 }
 
-fn target(router: HostId) -> Arc<Target> {
+fn target(router: HostId) -> Arc<S3Target> {
     let credentials = Credentials {
         access_key_id: access_key().to_string(),
         secret_access_key: SECRET.to_owned(),
         region: REGION.to_owned(),
     };
-    let endpoint = format!("http://{}", address(S3_PORT, router));
-    Arc::new(Target::new(&endpoint, credentials).expect("an IP address needs no DNS lookup"))
+    let endpoint = format!("http://{}", host_address(S3_PORT, router));
+    Arc::new(S3Target::new(&endpoint, credentials).expect("an IP address needs no DNS lookup"))
 }
 
 /// The account of all clients.
-pub fn account() -> AccountId {
+pub fn test_account_id() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 

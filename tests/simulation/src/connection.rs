@@ -214,7 +214,7 @@ impl AsyncWrite for SimStream {
         let data = Bytes::copy_from_slice(&bytes[..len]);
         if self.side == Side::Caller {
             let mut network_state = self.network.0.lock();
-            if let Some(captured) = network_state.captured.get_mut(&self.connection.port) {
+            if let Some(captured) = network_state.captured_by_port.get_mut(&self.connection.port) {
                 captured.push(data.slice(..len.min(CAPTURED_BYTES)));
             }
             if let Some(tap) = &network_state.tap {
@@ -331,7 +331,7 @@ impl Dialer {
     }
 }
 
-impl service::Dial for Dialer {
+impl service::Dialer for Dialer {
     fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn service::DialedStream>>> {
         let connecting = self.open(to.port_u16());
         Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn service::DialedStream>) })
@@ -345,7 +345,7 @@ impl loadtest::CustomNetwork for Dialer {
     }
 
     fn wall_time(&self) -> time::OffsetDateTime {
-        let nanoseconds = i128::from(self.clock.wall().0) * 1_000_000;
+        let nanoseconds = i128::from(self.clock.wall_time().0) * 1_000_000;
         time::OffsetDateTime::from_unix_timestamp_nanos(nanoseconds).expect("the simulated time is in range")
     }
 }

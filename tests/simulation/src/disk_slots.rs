@@ -3,7 +3,7 @@
 
 use crate::{entropy::splitmix64, host::CrashKind};
 use bulkhead_cell_chunks::{
-    Opener,
+    DiskFactory,
     disk::{Disk as _, FaultyDisk, IoSimulator, SlowDisk},
 };
 use bulkhead_service::Env;
@@ -14,12 +14,12 @@ use std::{
 };
 
 /// The number of data disks that a new machine has. More can be added, up to `DISK_SLOT_COUNT`.
-pub const INSTALLED_DISKS: usize = 3;
+pub const INITIAL_DISK_COUNT: usize = 3;
 const DISK_SLOT_COUNT: usize = 5;
 pub const DISK_BYTES: u64 = 100 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Defect {
+pub enum DiskDefect {
     /// Every call returns an I/O error.
     Failed,
     Hung,
@@ -30,17 +30,17 @@ pub enum Defect {
 
 struct DiskSlot {
     disk: FaultyDisk,
-    defect: Option<Defect>,
+    defect: Option<DiskDefect>,
     /// Makes the disk's I/O fail or hang. Set while a process uses the disk.
     io_simulator: Option<IoSimulator>,
 }
 
 impl DiskSlot {
     fn apply_defect(&self) {
-        self.disk.set_mounted(self.defect != Some(Defect::Unmounted));
+        self.disk.set_mounted(self.defect != Some(DiskDefect::Unmounted));
         if let Some(io_simulator) = &self.io_simulator {
-            io_simulator.set_failed(self.defect == Some(Defect::Failed));
-            io_simulator.set_hung(self.defect == Some(Defect::Hung));
+            io_simulator.set_failed(self.defect == Some(DiskDefect::Failed));
+            io_simulator.set_hung(self.defect == Some(DiskDefect::Hung));
         }
     }
 }
@@ -88,19 +88,19 @@ impl DiskSlots {
         self.disk_slots.lock().iter().map(|disk_slot| disk_slot.disk.clone()).collect()
     }
 
-    pub fn defect(&self, disk_slot: usize) -> Option<Defect> {
+    pub fn defect(&self, disk_slot: usize) -> Option<DiskDefect> {
         self.disk_slots.lock()[disk_slot].defect
     }
 
     /// Whether the disk lacks the node's directory.
     pub fn is_blank(&self, disk_slot: usize) -> bool {
-        self.disk_slots.lock()[disk_slot].disk.check().is_err()
+        self.disk_slots.lock()[disk_slot].disk.check_present().is_err()
     }
 
     /// Sets the defect of a disk, or clears it with `None`.
-    pub fn set_defect(&self, disk_slot: usize, defect: Option<Defect>) {
+    pub fn set_defect(&self, disk_slot: usize, defect: Option<DiskDefect>) {
         let disk_slot = &mut self.disk_slots.lock()[disk_slot];
-        if defect == Some(Defect::Emptied) {
+        if defect == Some(DiskDefect::Emptied) {
             disk_slot.disk.delete_directory();
         }
         disk_slot.defect = defect;
@@ -108,15 +108,15 @@ impl DiskSlots {
     }
 
     /// Puts a new disk into a free slot and returns the slot, or `None` if all are in use.
-    pub fn insert(&self) -> Option<usize> {
+    pub fn add_disk(&self) -> Option<usize> {
         let disk_slot = Some(self.count()).filter(|disk_slot| *disk_slot < DISK_SLOT_COUNT)?;
         self.disk_slots.lock().push(self.new_disk(disk_slot));
         Some(disk_slot)
     }
 
     /// Exchanges a defective disk for a blank one. The old disk then fails every call, even if it was hung.
-    pub fn exchange(&self, disk_slot: usize) {
-        self.set_defect(disk_slot, Some(Defect::Failed));
+    pub fn replace_disk(&self, disk_slot: usize) {
+        self.set_defect(disk_slot, Some(DiskDefect::Failed));
         let blank_slot = self.new_disk(disk_slot);
         blank_slot.disk.delete_directory();
         self.disk_slots.lock()[disk_slot] = blank_slot;
@@ -125,17 +125,20 @@ impl DiskSlots {
     /// Applies the effects of a crash to the disks.
     pub fn crash(&self, crash_kind: CrashKind) {
         for disk_slot in self.disk_slots.lock().iter_mut() {
-            disk_slot.disk =
-                if crash_kind == CrashKind::Power { disk_slot.disk.crash() } else { disk_slot.disk.kill() };
+            disk_slot.disk = if crash_kind == CrashKind::Power {
+                disk_slot.disk.simulate_power_loss()
+            } else {
+                disk_slot.disk.simulate_process_kill()
+            };
             disk_slot.io_simulator = None;
         }
     }
 
     /// Returns the function with which one process opens its directories, or `None` if the machine has only the index
     /// disk.
-    pub fn opener(&self, index_disk: FaultyDisk, env: Env) -> Option<Opener> {
+    pub fn directory_opener(&self, index_disk: FaultyDisk, env: Env) -> Option<DiskFactory> {
         let disk_slots = Arc::clone(&self.disk_slots);
-        let opener: Opener = Arc::new(move |directory| {
+        let opener: DiskFactory = Arc::new(move |directory| {
             let Some(disk_slot) = disk_slot_of(directory) else { return Arc::new(index_disk.clone()) };
             let disk_slot = &mut disk_slots.lock()[disk_slot];
             let io_simulator = disk_slot.io_simulator.get_or_insert_with(|| IoSimulator::new(&env)).clone();

@@ -2,26 +2,26 @@
 //! or added.
 
 use crate::{
-    disk_slots::{Defect, disk_slot_of, mount_point},
+    disk_slots::{DiskDefect, disk_slot_of, mount_point},
     faults::FaultProfile,
     final_checks::absent_chunks,
     host::CrashKind,
     net::HostId,
-    world::World,
+    world::CellSimulation,
 };
 
 /// The average time between two disk events.
 const CHANGE_INTERVAL_MS: u64 = 1_200;
 
-impl World {
+impl CellSimulation {
     /// Occasionally fails, restores, replaces or adds a disk. A power cut may follow while the node reacts.
     pub fn change_disks(&mut self) {
-        if let Some((_, id)) = self.power_cut.take_if(|(due_ms, _)| *due_ms <= self.now) {
-            self.stop(id, CrashKind::Power);
+        if let Some((_, id)) = self.power_cut.take_if(|(due_ms, _)| *due_ms <= self.now_ms) {
+            self.crash_host(id, CrashKind::Power);
             self.schedule_restart(id);
         }
 
-        if self.hardware.data_disks == 0 || self.rng.below(CHANGE_INTERVAL_MS) > 0 {
+        if self.hardware.data_disk_count == 0 || self.rng.below(CHANGE_INTERVAL_MS) > 0 {
             return;
         }
 
@@ -34,8 +34,8 @@ impl World {
         };
 
         self.change_disk(id, disk_slot);
-        if self.profile != FaultProfile::Calm && self.rng.below(4) == 0 {
-            self.power_cut = Some((self.now + self.rng.below(self.pick(&[20, 2_000])), id));
+        if self.fault_profile != FaultProfile::Calm && self.rng.below(4) == 0 {
+            self.power_cut = Some((self.now_ms + self.rng.below(self.pick(&[20, 2_000])), id));
         }
     }
 
@@ -45,8 +45,8 @@ impl World {
         match disk_slots.defect(disk_slot) {
             Some(_) if destroys_data => {
                 self.network.record_event(format_args!("disk {disk_slot} of node {id} is exchanged"));
-                self.events.disks_exchanged += 1;
-                disk_slots.exchange(disk_slot);
+                self.event_counts.disks_exchanged += 1;
+                disk_slots.replace_disk(disk_slot);
                 self.reopen_disks(id);
             }
             Some(_) => {
@@ -54,22 +54,22 @@ impl World {
                 self.reopen_disks(id);
             }
             None if destroys_data => {
-                self.set_defect(id, disk_slot, Some(self.pick(&[Defect::Emptied, Defect::Failed])))
+                self.set_defect(id, disk_slot, Some(self.pick(&[DiskDefect::Emptied, DiskDefect::Failed])))
             }
             None if self.rng.below(6) == 0 => self.add_disk(id),
-            None => self.set_defect(id, disk_slot, Some(self.pick(&[Defect::Hung, Defect::Unmounted]))),
+            None => self.set_defect(id, disk_slot, Some(self.pick(&[DiskDefect::Hung, DiskDefect::Unmounted]))),
         }
     }
 
     /// Whether the simulation may destroy this disk's data. A write is acknowledged with two copies, so only one AZ may
     /// lose data. Each node's first disk is never destroyed.
     fn may_lose_data(&self, id: HostId, disk_slot: usize) -> bool {
-        self.profile != FaultProfile::Members && self.hosts[id - 1].az == self.lossy_az && disk_slot > 0
+        self.fault_profile != FaultProfile::Members && self.hosts[id - 1].az == self.lossy_az && disk_slot > 0
     }
 
-    pub fn set_defect(&mut self, id: HostId, disk_slot: usize, defect: Option<Defect>) {
+    pub fn set_defect(&mut self, id: HostId, disk_slot: usize, defect: Option<DiskDefect>) {
         self.network.record_event(format_args!("disk {disk_slot} of node {id}: {defect:?}"));
-        self.events.disk_defects += u64::from(defect.is_some());
+        self.event_counts.disk_defects += u64::from(defect.is_some());
         self.hosts[id - 1].disk_slots.set_defect(disk_slot, defect);
     }
 
@@ -82,13 +82,13 @@ impl World {
 
     fn add_disk(&mut self, id: HostId) {
         let host = &self.hosts[id - 1];
-        let (Some(machine), Some(handles)) = (&host.machine, host.handles().cloned()) else { return };
-        let Some(disk_slot) = host.disk_slots.insert() else { return };
-        self.events.disks_added += 1;
+        let (Some(machine), Some(handles)) = (&host.machine, host.node_handles().cloned()) else { return };
+        let Some(disk_slot) = host.disk_slots.add_disk() else { return };
+        self.event_counts.disks_added += 1;
 
         let network = self.network.clone();
         machine.runtime.spawn(async move {
-            let result = handles.cell.chunks.local().add_disk(&mount_point(disk_slot)).await;
+            let result = handles.context.chunks.local_store().add_disk(&mount_point(disk_slot)).await;
             network.record_event(format_args!("disk {disk_slot} of node {id} is added: {result:?}"));
         });
     }
@@ -96,18 +96,18 @@ impl World {
     /// Reopens the node's working disks that are out of service, as an operator would. Returns whether there were any.
     fn reopen_disks(&self, id: HostId) -> bool {
         let host = &self.hosts[id - 1];
-        let (Some(machine), Some(handles)) = (&host.machine, host.handles()) else { return false };
-        let mut disks = handles.cell.chunks.local().disks();
+        let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { return false };
+        let mut disks = handles.context.chunks.local_store().disks();
         disks.retain(|disk| {
             !disk.is_in_service()
                 && disk_slot_of(disk.path()).and_then(|disk_slot| host.disk_slots.defect(disk_slot)).is_none()
         });
 
         for path in disks.iter().map(|disk| disk.path().to_owned()) {
-            let chunks = handles.cell.chunks.clone();
+            let chunks = handles.context.chunks.clone();
             let network = self.network.clone();
             machine.runtime.spawn(async move {
-                let result = chunks.local().replace_disk(&path, &path).await;
+                let result = chunks.local_store().replace_disk(&path, &path).await;
                 network.record_event(format_args!("{} of node {id} is reopened: {result:?}", path.display()));
             });
         }
@@ -118,12 +118,12 @@ impl World {
     /// Checks that the running processes restore every copy while the defective disks of one AZ stay out of service.
     /// Those disks are then restored.
     pub fn recover_without_restart(&mut self) -> Result<(), String> {
-        if self.hardware.data_disks == 0 {
+        if self.hardware.data_disk_count == 0 {
             return Ok(());
         }
 
         self.end_faults();
-        self.node_ids().into_iter().for_each(|id| self.start(id));
+        self.node_ids().into_iter().for_each(|id| self.start_host(id));
         for (id, disk_slot) in self.defective_disks() {
             if !self.may_lose_data(id, disk_slot) {
                 self.set_defect(id, disk_slot, None);
@@ -131,7 +131,7 @@ impl World {
         }
 
         self.finish_repair("redundancy does not return without a restart")?;
-        self.events.disks_rebuilt += self.defective_disks().len() as u64;
+        self.event_counts.disks_rebuilt += self.defective_disks().len() as u64;
         self.defective_disks().into_iter().for_each(|(id, disk_slot)| self.set_defect(id, disk_slot, None));
         self.finish_repair("the disks do not return to service")
     }
@@ -146,10 +146,11 @@ impl World {
     /// Whether all of the node's chunks are on working disks.
     fn has_all_copies(&self, id: HostId) -> bool {
         let host = &self.hosts[id - 1];
-        let Some(handles) = host.handles() else { return false };
-        let mut disks_in_service = handles.cell.chunks.local().disks().into_iter().filter(|disk| disk.is_in_service());
+        let Some(handles) = host.node_handles() else { return false };
+        let mut disks_in_service =
+            handles.context.chunks.local_store().disks().into_iter().filter(|disk| disk.is_in_service());
         disks_in_service
             .all(|disk| disk_slot_of(disk.path()).and_then(|disk_slot| host.disk_slots.defect(disk_slot)).is_none())
-            && absent_chunks(&handles.replica, &handles.cell.chunks).is_empty()
+            && absent_chunks(&handles.replica, &handles.context.chunks).is_empty()
     }
 }

@@ -3,9 +3,9 @@
 use crate::{
     faults::{AZ_COUNT, AzNumber, BlockedDirection, Fault, PowerCutTarget, RouterIndex},
     host::{CrashKind, DISK_LATENCY_MAX, Host},
-    net::{AckKind, AckTrigger, CLIENTS, HostId, is_node},
-    replace::Replacement,
-    world::World,
+    net::{AckKind, AckTrigger, CLIENT_HOST, HostId, is_node},
+    replace::NodeReplacement,
+    world::CellSimulation,
 };
 use bulkhead_cell_chunks::disk::{self, FaultyDisk};
 use bulkhead_model::NodeId;
@@ -20,28 +20,28 @@ const NEW_LEADER_ISOLATION_MS: u64 = 2_500;
 /// The longest time until a crashed machine starts again.
 const RESTART_DELAY_MAX_MS: u64 = 1_500;
 
-impl World {
+impl CellSimulation {
     /// Chooses the next fault.
     pub fn plan_next_fault(&mut self) {
         self.next_fault = self
-            .profile
+            .fault_profile
             .next_fault(&self.rng)
-            .map(|(delay_ms, duration_ms, fault)| (self.now + delay_ms, duration_ms, fault));
+            .map(|(delay_ms, duration_ms, fault)| (self.now_ms + delay_ms, duration_ms, fault));
     }
 
     /// Ends and starts the faults that are due.
     pub fn update_faults(&mut self) {
-        while let Some(position) = self.active_faults.iter().position(|(end_ms, _)| *end_ms <= self.now) {
+        while let Some(position) = self.active_faults.iter().position(|(end_ms, _)| *end_ms <= self.now_ms) {
             let (_, fault) = self.active_faults.remove(position);
             self.network.record_event(format_args!("over: {fault:?}"));
             self.end_fault(fault);
         }
 
-        if let Some((_, duration_ms, fault)) = self.next_fault.take_if(|(start_ms, ..)| *start_ms <= self.now) {
+        if let Some((_, duration_ms, fault)) = self.next_fault.take_if(|(start_ms, ..)| *start_ms <= self.now_ms) {
             if self.active_faults.len() < CONCURRENT_FAULTS_MAX && self.begin_fault(fault) {
                 self.network.record_event(format_args!("{fault:?}"));
-                self.events.faults += 1;
-                self.active_faults.push((self.now + duration_ms, fault));
+                self.event_counts.faults += 1;
+                self.active_faults.push((self.now_ms + duration_ms, fault));
             }
             self.plan_next_fault();
         }
@@ -50,13 +50,15 @@ impl World {
     /// Starts a fault. Returns false if that is not possible now.
     fn begin_fault(&mut self, fault: Fault) -> bool {
         match fault {
-            Fault::Crash(az, crash_kind) => self.some_nodes_in(az).into_iter().for_each(|id| self.stop(id, crash_kind)),
-            Fault::CrashAll(crash_kind) => self.node_ids().into_iter().for_each(|id| self.stop(id, crash_kind)),
+            Fault::Crash(az, crash_kind) => {
+                self.some_nodes_in(az).into_iter().for_each(|id| self.crash_host(id, crash_kind))
+            }
+            Fault::CrashAll(crash_kind) => self.node_ids().into_iter().for_each(|id| self.crash_host(id, crash_kind)),
             Fault::CutAt(ack_kind, _, skip) => return self.set_trigger(ack_kind, skip),
             Fault::CutInDisk(steps) => {
                 for id in self.node_ids() {
                     let step = self.rng.below(steps);
-                    self.pick(&self.hosts[id - 1].disks()).schedule(disk::Fault::Power(step));
+                    self.pick(&self.hosts[id - 1].disks()).schedule_fault(disk::DiskFault::Power(step));
                 }
             }
             Fault::Isolate(az) => self.isolate(&self.nodes_in_az(az)),
@@ -79,17 +81,19 @@ impl World {
             Fault::Coup => return self.force_election(),
             Fault::Clock(az, skew_ms) => {
                 self.recorder.ledger().record_clock_skew(skew_ms);
-                self.hosts.iter_mut().for_each(|host| host.skew_ms = if host.az == az { skew_ms } else { 0 })
+                self.hosts.iter_mut().for_each(|host| host.clock_skew_ms = if host.az == az { skew_ms } else { 0 })
             }
             Fault::Disk(az, fault) => {
-                let az = if matches!(fault, disk::Fault::Read(_)) { self.lossy_az } else { az };
-                self.nodes_in_az(az).into_iter().for_each(|id| self.pick(&self.hosts[id - 1].disks()).schedule(fault));
+                let az = if matches!(fault, disk::DiskFault::Read(_)) { self.lossy_az } else { az };
+                self.nodes_in_az(az)
+                    .into_iter()
+                    .for_each(|id| self.pick(&self.hosts[id - 1].disks()).schedule_fault(fault));
             }
             Fault::LogSync(az) => self.nodes_in_az(az).into_iter().for_each(|id| self.hosts[id - 1].fail_log_sync()),
             Fault::Rot(bits) => {
                 let rng = Rng::from_seed(self.rng.u64());
                 self.nodes_in_az(self.lossy_az).into_iter().for_each(|id| self.hosts[id - 1].flip_bits(bits, &rng));
-                self.events.bits_flipped += bits;
+                self.event_counts.bits_flipped += bits;
             }
             Fault::Wipe(az) => return self.start_replacement(az, true),
             Fault::Replace(az) => return self.start_replacement(az, false),
@@ -100,7 +104,7 @@ impl World {
                 self.block(self.nodes_in_az(az).into_iter().flat_map(|id| direction.links(router, id)));
             }
             Fault::RouterAway(router_index, direction) => {
-                self.block(direction.links(CLIENTS, self.routers[router_index].id))
+                self.block(direction.links(CLIENT_HOST, self.routers[router_index].id))
             }
             Fault::RouterSlow(router_index, az, max_delay_ms) => {
                 let router = self.routers[router_index].id;
@@ -120,8 +124,8 @@ impl World {
 
     fn end_fault(&mut self, fault: Fault) {
         match fault {
-            Fault::Crash(az, _) => self.nodes_in_az(az).into_iter().for_each(|id| self.start(id)),
-            Fault::CrashAll(_) => self.node_ids().into_iter().for_each(|id| self.start(id)),
+            Fault::Crash(az, _) => self.nodes_in_az(az).into_iter().for_each(|id| self.start_host(id)),
+            Fault::CrashAll(_) => self.node_ids().into_iter().for_each(|id| self.start_host(id)),
             Fault::CutAt(..) => self.network.0.lock().trigger = None,
             Fault::Coup => {
                 self.network.0.lock().trigger = None;
@@ -173,19 +177,19 @@ impl World {
         for id in self.node_ids() {
             let host = &self.hosts[id - 1];
             let Some(machine) = &host.machine else { continue };
-            let crash_kind = match (host.disks().iter().any(FaultyDisk::is_dead), machine.exit_reason.get()) {
+            let crash_kind = match (host.disks().iter().any(FaultyDisk::is_invalidated), machine.exit_reason.get()) {
                 (true, _) => CrashKind::Power,
                 (false, Some(_)) => CrashKind::Kill,
                 (false, None) => continue,
             };
 
-            self.stop(id, crash_kind);
+            self.crash_host(id, crash_kind);
             self.schedule_restart(id);
         }
 
-        while let Some(position) = self.restarts.iter().position(|(position, _)| *position <= self.now) {
+        while let Some(position) = self.restarts.iter().position(|(position, _)| *position <= self.now_ms) {
             let (_, id) = self.restarts.remove(position);
-            self.start(id);
+            self.start_host(id);
         }
     }
 
@@ -209,7 +213,7 @@ impl World {
         };
 
         for id in victims.into_iter().filter(|id| is_node(*id)) {
-            self.stop(id, CrashKind::Power);
+            self.crash_host(id, CrashKind::Power);
             self.schedule_restart(id);
         }
     }
@@ -218,21 +222,21 @@ impl World {
     /// not the new one.
     fn crash_voter_and_isolate_winner(&mut self, voter: HostId, elected: HostId) {
         self.active_faults.retain(|(_, fault)| *fault != Fault::Coup);
-        self.stop(voter, CrashKind::Power);
-        self.restarts.push((self.now + 20 + self.rng.below(200), voter));
+        self.crash_host(voter, CrashKind::Power);
+        self.restarts.push((self.now_ms + 20 + self.rng.below(200), voter));
         self.end_fault(Fault::Coup);
 
         let isolation = Fault::Isolate(self.hosts[elected - 1].az);
         self.network.record_event(format_args!("node {voter} voted for {elected}: {isolation:?}"));
         self.begin_fault(isolation);
         self.active_faults
-            .push((self.now + NEW_LEADER_ISOLATION_MS + self.rng.below(NEW_LEADER_ISOLATION_MS), isolation));
+            .push((self.now_ms + NEW_LEADER_ISOLATION_MS + self.rng.below(NEW_LEADER_ISOLATION_MS), isolation));
     }
 
-    pub fn stop(&mut self, id: HostId, crash_kind: CrashKind) {
+    pub fn crash_host(&mut self, id: HostId, crash_kind: CrashKind) {
         if self.hosts[id - 1].machine.is_some() {
             self.network.record_event(format_args!("node {id} stops: {crash_kind:?}"));
-            self.events.power_cuts += u64::from(crash_kind == CrashKind::Power);
+            self.event_counts.power_cuts += u64::from(crash_kind == CrashKind::Power);
             if crash_kind == CrashKind::Power {
                 self.network.power_off(id);
             }
@@ -252,7 +256,7 @@ impl World {
     }
 
     pub fn schedule_restart(&mut self, id: HostId) {
-        self.restarts.push((self.now + 50 + self.rng.below(RESTART_DELAY_MAX_MS), id));
+        self.restarts.push((self.now_ms + 50 + self.rng.below(RESTART_DELAY_MAX_MS), id));
     }
 
     fn set_trigger(&self, ack_kind: AckKind, skip: u64) -> bool {
@@ -282,7 +286,8 @@ impl World {
 
     /// The leader. If several nodes consider themselves the leader, the one with the latest term.
     pub fn leader(&self) -> Option<HostId> {
-        let leader_handles = |id: &HostId| self.hosts[id - 1].handles().filter(|handles| handles.replica.is_leader());
+        let leader_handles =
+            |id: &HostId| self.hosts[id - 1].node_handles().filter(|handles| handles.replica.is_leader());
         let terms = self.node_ids().into_iter().filter_map(|id| Some((leader_handles(&id)?.replica.status().term, id)));
         terms.max().map(|(_, id)| id)
     }
@@ -291,7 +296,7 @@ impl World {
         let to = self.some_nodes_in(target_az).first().copied();
         let (Some(leader), Some(to)) = (self.leader(), to) else { return false };
         let host = &self.hosts[leader - 1];
-        let (Some(machine), Some(handles)) = (&host.machine, host.handles()) else { return false };
+        let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { return false };
         let to = NodeId(to as u64);
         let status = handles.replica.status();
         if leader as u64 == to.0 || !status.members.iter().any(|member| member.node == to) {
@@ -311,7 +316,7 @@ impl World {
 
         let old = self.pick(&self.nodes_in_az(az));
         if is_wiped {
-            self.stop(old, CrashKind::Power);
+            self.crash_host(old, CrashKind::Power);
             self.hosts[old - 1].wipe();
             // The old node either restarts with empty disks or never restarts.
             if self.rng.below(2) == 0 {
@@ -323,8 +328,8 @@ impl World {
 
         let new = self.add_host(az);
         self.publish_routing_table();
-        self.start(new);
-        self.replacement = Some(Replacement::new(old, new));
+        self.start_host(new);
+        self.replacement = Some(NodeReplacement::new(old, new));
         true
     }
 
@@ -349,7 +354,7 @@ impl World {
     }
 
     fn block(&self, links: impl IntoIterator<Item = (HostId, HostId)>) {
-        self.network.0.lock().blocked.extend(links);
+        self.network.0.lock().blocked_links.extend(links);
     }
 
     /// Heals the network, and cancels the faults that have not happened yet.
@@ -367,9 +372,9 @@ impl World {
     pub fn end_faults_and_restart(&mut self) {
         self.end_faults();
         for id in self.node_ids() {
-            self.stop(id, if self.rng.below(2) == 0 { CrashKind::Kill } else { CrashKind::Power });
+            self.crash_host(id, if self.rng.below(2) == 0 { CrashKind::Kill } else { CrashKind::Power });
             self.hosts[id - 1].reset_scrub_progress();
-            self.start(id);
+            self.start_host(id);
         }
         (0..self.routers.len()).for_each(|router_index| self.start_router(router_index));
         debug_assert!(self.node_ids().len() >= AZ_COUNT, "every AZ has a node");

@@ -54,7 +54,7 @@ pub enum Fault {
     Clock(AzNumber, i64),
     /// The chunk store's disk fails once. Read errors are injected only in the AZ that has bit rot, because a copy in
     /// another AZ may be the last intact one.
-    Disk(AzNumber, disk::Fault),
+    Disk(AzNumber, disk::DiskFault),
     /// The next sync of the Raft log fails.
     LogSync(AzNumber),
     /// Flips this many bits in the chunk store. This always happens in the same AZ, because a cell cannot survive bit
@@ -365,11 +365,11 @@ fn network_fault(rng: &Rng) -> Fault {
 fn disk_fault(rng: &Rng) -> Fault {
     let az = random_az(rng);
     match rng.below(8) {
-        0 => Fault::Disk(az, disk::Fault::Write(rng.below(8))),
-        1 => Fault::Disk(az, disk::Fault::Sync(rng.below(8))),
-        2 => Fault::Disk(az, disk::Fault::Directory(rng.below(3))),
-        3 => Fault::Disk(az, disk::Fault::Read(rng.below(8))),
-        4 => Fault::Disk(az, disk::Fault::WriteNoSpace(rng.below(8))),
+        0 => Fault::Disk(az, disk::DiskFault::Write(rng.below(8))),
+        1 => Fault::Disk(az, disk::DiskFault::Sync(rng.below(8))),
+        2 => Fault::Disk(az, disk::DiskFault::Directory(rng.below(3))),
+        3 => Fault::Disk(az, disk::DiskFault::Read(rng.below(8))),
+        4 => Fault::Disk(az, disk::DiskFault::WriteNoSpace(rng.below(8))),
         5 => Fault::LogSync(az),
         _ => Fault::SlowDisk(az, 10 + rng.below(900)),
     }

@@ -2,17 +2,17 @@
 //! order, and the bucket's digest must match its rows.
 
 use crate::{
-    client::{BUCKET, account},
+    client::{BUCKET, test_account_id},
     host::NodeHandles,
-    world::World,
+    world::CellSimulation,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse},
     copy,
     digest::{BucketDigest, HashSum},
     feed::{self, FeedCommand, FeedPage, RowChange},
-    index::RequestOrigin,
-    keys::{FAMILIES, tags::RowOwner},
+    index::RequestMetadata,
+    keys::{FAMILIES, tags::RowCategory},
     view::IndexView,
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
@@ -36,7 +36,7 @@ pub struct FeedBaseline {
     rows: Rows,
 }
 
-impl World {
+impl CellSimulation {
     /// Subscribes to the account's feed, and makes the index maintain a digest of its bucket.
     pub fn subscribe_to_feed(&mut self) -> Result<FeedBaseline, String> {
         self.retry_on_any_node("following the account", |handles, deadline| {
@@ -55,37 +55,37 @@ impl World {
 }
 
 async fn subscribe_to_feed(handles: NodeHandles, deadline: Instant) -> Result<FeedBaseline, OpError> {
-    let index = &handles.cell.index;
+    let index = &handles.context.index;
     let execute = async |command| {
-        let result = index.execute(RequestOrigin::default(), Command::Feed(command), deadline).await?;
+        let result = index.execute(RequestMetadata::default(), Command::Feed(command), deadline).await?;
         result.map_err(OpError::Rejected)
     };
 
-    execute(FeedCommand::AddConsumer { account: account(), consumer: "simulation".into() }).await?;
-    let bucket = index.read(deadline).await?.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
+    execute(FeedCommand::AddConsumer { account: test_account_id(), consumer: "simulation".into() }).await?;
+    let bucket = index.linearizable_view(deadline).await?.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
     while execute(FeedCommand::ExtendDigest { bucket }).await?
         != (CommandResponse::DigestProgress { is_complete: true })
     {}
 
-    let view = index.read(deadline).await?;
-    let next_entry = feed::next_entry_number(view.reader(), account())?.ok_or_else(missing_bucket_error)?;
-    Ok(FeedBaseline { subscribed_at: view.time()?, next_entry, rows: rows(&view)? })
+    let view = index.linearizable_view(deadline).await?;
+    let next_entry = feed::next_entry_number(view.reader(), test_account_id())?.ok_or_else(missing_bucket_error)?;
+    Ok(FeedBaseline { subscribed_at: view.last_command_time()?, next_entry, rows: rows(&view)? })
 }
 
 /// Replays the feed on the baseline, and returns the differences from the account's current rows and digest.
 async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) -> Result<Vec<String>, OpError> {
-    let view = handles.cell.index.read(deadline).await?;
+    let view = handles.context.index.linearizable_view(deadline).await?;
     let FeedBaseline { subscribed_at, mut next_entry, mut rows } = baseline;
     let mut violations = Vec::new();
     loop {
-        let entries = match feed::read(view.reader(), account(), next_entry, 1 << 20)? {
+        let entries = match feed::read(view.reader(), test_account_id(), next_entry, 1 << 20)? {
             FeedPage::Entries(entries) if entries.is_empty() => break,
             FeedPage::Entries(entries) => entries,
             // In some runs the clocks jump by days, so the idle subscription legitimately expires.
-            FeedPage::Behind if view.time()? >= subscribed_at.plus(FEED_CONSUMER_IDLE_TIMEOUT) => {
+            FeedPage::EntriesLost if view.last_command_time()? >= subscribed_at.plus(FEED_CONSUMER_IDLE_TIMEOUT) => {
                 return Ok(violations);
             }
-            FeedPage::Behind => return Ok(vec![format!("entry {next_entry} of the feed is gone")]),
+            FeedPage::EntriesLost => return Ok(vec![format!("entry {next_entry} of the feed is gone")]),
         };
 
         for (number, entry) in entries {
@@ -94,7 +94,7 @@ async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) 
             }
 
             next_entry = number + 1;
-            for RowChange { family, key, value } in entry.rows {
+            for RowChange { family_index: family, key, value } in entry.rows {
                 let previous = match &value {
                     Some(value) => rows.insert((family, key.clone()), value.clone()),
                     None => rows.remove(&(family, key.clone())),
@@ -114,11 +114,11 @@ async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) 
     }
 
     let bucket = view.bucket(BUCKET)?.ok_or_else(missing_bucket_error)?.id;
-    let stored_digest = feed::digest(view.reader(), bucket)?;
-    let mut computed_digest = BucketDigest { sum: HashSum::default(), rows: 0, last_row: None };
-    let settings = copy::settings(view.reader(), bucket, BUCKET)?;
-    for RowChange { family, key, value } in settings.into_iter().chain(contents(&view, bucket)?) {
-        computed_digest.change(FAMILIES[usize::from(family)], &key, None, value.as_deref())?;
+    let stored_digest = feed::bucket_digest(view.reader(), bucket)?;
+    let mut computed_digest = BucketDigest { sum: HashSum::default(), row_count: 0, hashed_up_to: None };
+    let settings = copy::bucket_setting_rows(view.reader(), bucket, BUCKET)?;
+    for RowChange { family_index: family, key, value } in settings.into_iter().chain(contents(&view, bucket)?) {
+        computed_digest.apply_row_change(FAMILIES[usize::from(family)], &key, None, value.as_deref())?;
     }
     if stored_digest.as_ref() != Some(&computed_digest) {
         violations.push(format!("the digest is {stored_digest:?}, and that of the rows is {computed_digest:?}"));
@@ -128,18 +128,24 @@ async fn check(handles: NodeHandles, baseline: FeedBaseline, deadline: Instant) 
 
 /// All index rows of the account.
 fn rows(view: &IndexView) -> Result<Rows, OpError> {
-    let mut changes = copy::account(view.reader(), account(), &[RowOwner::Tenant, RowOwner::Usage], &[], PAGE_SIZE)?;
-    changes.extend(copy::credentials(view.reader(), account())?);
-    for (name, bucket) in copy::buckets(view.reader(), account())? {
-        changes.extend(copy::settings(view.reader(), bucket.id, &name)?);
+    let mut changes = copy::account_rows(
+        view.reader(),
+        test_account_id(),
+        &[RowCategory::Tenant, RowCategory::Usage],
+        &[],
+        PAGE_SIZE,
+    )?;
+    changes.extend(copy::credential_rows(view.reader(), test_account_id())?);
+    for (name, bucket) in copy::buckets(view.reader(), test_account_id())? {
+        changes.extend(copy::bucket_setting_rows(view.reader(), bucket.id, &name)?);
         changes.extend(contents(view, bucket.id)?);
     }
-    let row = |RowChange { family, key, value }| value.map(|value| ((family, key), value));
+    let row = |RowChange { family_index: family, key, value }| value.map(|value| ((family, key), value));
     Ok(changes.into_iter().filter_map(row).collect())
 }
 
 fn contents(view: &IndexView, bucket: bulkhead_cell_index::record::BucketId) -> Result<Vec<RowChange>, OpError> {
-    Ok(copy::contents(view.reader(), bucket, None, PAGE_SIZE)?)
+    Ok(copy::bucket_content_rows(view.reader(), bucket, None, PAGE_SIZE)?)
 }
 
 fn missing_bucket_error() -> OpError {

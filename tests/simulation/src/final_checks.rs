@@ -4,15 +4,15 @@
 use crate::{
     coding::audit::has_no_eligible_disk,
     faults::FaultProfile,
-    host::{CELLS, GRACE_PERIOD, NodeHandles},
+    host::{CELL_NAMES, GRACE_PERIOD, NodeHandles},
     net::HostId,
     recount,
-    world::World,
+    world::CellSimulation,
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    coding::Phase,
+    coding::CodingPhase,
     liveness::{BlobLiveness, chunk_count},
     record::BlobId,
     view::IndexView,
@@ -33,7 +33,7 @@ struct CensusProgress {
     censuses: u32,
 }
 
-impl World {
+impl CellSimulation {
     /// Waits until the jobs have repaired everything, and then verifies every copy.
     pub fn await_repair_and_verify(&mut self) -> Result<(), String> {
         let mut progress: BTreeMap<HostId, CensusProgress> = BTreeMap::new();
@@ -46,11 +46,11 @@ impl World {
 
         for id in self.node_ids() {
             let host = &self.hosts[id - 1];
-            let (Some(machine), Some(handles)) = (&host.machine, host.handles()) else {
+            let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else {
                 return Err(format!("node {id} is down"));
             };
             let task = machine.runtime.spawn(find_bad_copies(handles.clone()));
-            for message in self.wait(task, "the check of every copy")? {
+            for message in self.run_until_finished(task, "the check of every copy")? {
                 self.recorder.record_violation(format!("node {id}: {message}"));
             }
         }
@@ -61,10 +61,10 @@ impl World {
     /// Whether a node has compared all its chunks with the index, has scrubbed them if the run has bit rot, and lacks
     /// no copy. Two censuses are required, because only the second is certain to have started after the check did.
     fn is_repaired(&self, id: HostId, progress: &mut BTreeMap<HostId, CensusProgress>) -> bool {
-        let Some(handles) = self.hosts[id - 1].handles() else { return false };
+        let Some(handles) = self.hosts[id - 1].node_handles() else { return false };
         let stats = handles.stats.snapshot();
         let progress = progress.entry(id).or_default();
-        let has_bit_rot = matches!(self.profile, FaultProfile::Disks | FaultProfile::All | FaultProfile::Long);
+        let has_bit_rot = matches!(self.fault_profile, FaultProfile::Disks | FaultProfile::All | FaultProfile::Long);
         if stats.census.ended_at != progress.last_ended_at {
             *progress = CensusProgress { last_ended_at: stats.census.ended_at, censuses: progress.censuses + 1 };
         }
@@ -76,8 +76,8 @@ impl World {
     /// Waits until all nodes of each cell have the same index.
     pub fn await_identical_indexes(&mut self) -> Result<(), String> {
         self.run_until("the nodes' indexes differ", |world| {
-            CELLS.iter().all(|cell| {
-                let rows = |id: HostId| Some(recount::rows(&world.hosts[id - 1].handles()?.replica));
+            CELL_NAMES.iter().all(|cell| {
+                let rows = |id: HostId| Some(recount::rows(&world.hosts[id - 1].node_handles()?.replica));
                 let states: Vec<_> = world.nodes_in_cell(cell).into_iter().map(rows).collect();
                 states.iter().all(|state| state.is_some() && *state == states[0])
             })
@@ -89,10 +89,10 @@ impl World {
 async fn find_bad_copies(handles: NodeHandles) -> Vec<String> {
     let mut violations = Vec::new();
     for chunk in
-        required_chunks(&handles.replica).into_iter().filter(|chunk| handles.cell.chunks.is_placed_here(*chunk))
+        required_chunks(&handles.replica).into_iter().filter(|chunk| handles.context.chunks.is_placed_here(*chunk))
     {
-        let deadline = handles.cell.env.clock.now() + TIMEOUT;
-        match handles.cell.chunks.local().verify(chunk, deadline).await {
+        let deadline = handles.context.env.clock.now() + TIMEOUT;
+        match handles.context.chunks.local_store().verify(chunk, deadline).await {
             Ok(CopyHealth::Intact { .. }) => {}
             Ok(CopyHealth::Missing) => violations.push(format!("a copy of {chunk} is missing after repair")),
             Ok(CopyHealth::Damaged { reason }) => {
@@ -108,8 +108,9 @@ async fn find_bad_copies(handles: NodeHandles) -> Vec<String> {
 /// Returns the copies and shards that belong on a node but are on none of its disks in service. Shards for which the
 /// node has no eligible disk are excluded, because they must wait for a new disk.
 pub fn absent_chunks(replica: &Replica, chunks: &ChunkStore) -> Vec<ChunkId> {
-    let is_absent =
-        |id: &ChunkId| chunks.is_placed_here(*id) && !chunks.local().has(*id) && !has_no_eligible_disk(chunks, *id);
+    let is_absent = |id: &ChunkId| {
+        chunks.is_placed_here(*id) && !chunks.local_store().has_chunk(*id) && !has_no_eligible_disk(chunks, *id)
+    };
     required_chunks(replica).into_iter().filter(is_absent).collect()
 }
 
@@ -119,12 +120,12 @@ pub fn required_chunks(replica: &Replica) -> Vec<ChunkId> {
         BlobLiveness::new(IndexView::new(replica.local_view()), GRACE_PERIOD).expect("an in-memory index cannot fail");
     let mut ids = Vec::new();
     for (blob, len, chunk_bytes) in referenced_blobs(replica) {
-        let coding = blob_liveness.coding(blob).expect("an in-memory index cannot fail");
-        if coding.as_ref().is_none_or(|row| row.phase == Phase::Coded) {
+        let coding = blob_liveness.coded_blob(blob).expect("an in-memory index cannot fail");
+        if coding.as_ref().is_none_or(|row| row.phase == CodingPhase::CopiesAndShards) {
             ids.extend(chunks_of(blob, len, chunk_bytes));
         }
         if let Some(row) = coding {
-            ids.extend(chunks_of(blob, len, chunk_bytes).flat_map(|chunk| chunk.shards(row.scheme)));
+            ids.extend(chunks_of(blob, len, chunk_bytes).flat_map(|chunk| chunk.shard_ids(row.scheme)));
         }
     }
 

@@ -1,11 +1,11 @@
 //! Chooses the number of nodes, the disks and the erasure coding for a run of the cell simulation, based on its seed.
 
 use crate::{
-    coding::scenarios::Scenario,
+    coding::scenarios::CodingScenario,
     disk_slots,
     faults::{FIRST_SEED_WITH_MOVES, PROFILE_CYCLE},
 };
-use bulkhead_model::erasure::{Erasure, Scheme};
+use bulkhead_model::erasure::{ErasureConfig, ErasureScheme};
 
 /// The first seed with several disks per node. Lower seeds are left unchanged, because mutation tests rely on them to
 /// find planted bugs.
@@ -24,10 +24,10 @@ pub struct Hardware {
     /// The cell is formed with format 13, and each node is upgraded when it first restarts.
     pub has_old_format: bool,
     /// The number of disks in addition to the index disk.
-    pub data_disks: usize,
+    pub data_disk_count: usize,
     pub has_chunks_on_index_disk: bool,
     pub inline_cap: Option<u64>,
-    pub erasure: Option<Erasure>,
+    pub erasure: Option<ErasureConfig>,
     /// The cell has the capacity for only a few objects.
     pub is_tiny: bool,
 }
@@ -37,7 +37,7 @@ impl Hardware {
         nodes_per_az: 1,
         voters: None,
         has_old_format: false,
-        data_disks: 0,
+        data_disk_count: 0,
         has_chunks_on_index_disk: true,
         inline_cap: None,
         erasure: None,
@@ -46,32 +46,37 @@ impl Hardware {
 
     /// An erasure-coded cell. Blobs are coded immediately, because most objects of a run are overwritten within a
     /// second.
-    fn coded(scheme: Scheme) -> Self {
-        let erasure = Some(Erasure { scheme, after_seconds: 0, blob_bytes_min: 16 << 10 });
-        Self { data_disks: disk_slots::INSTALLED_DISKS, has_chunks_on_index_disk: false, erasure, ..Self::SMALL }
+    fn coded(scheme: ErasureScheme) -> Self {
+        let erasure = Some(ErasureConfig { scheme, after_seconds: 0, blob_bytes_min: 16 << 10 });
+        Self {
+            data_disk_count: disk_slots::INITIAL_DISK_COUNT,
+            has_chunks_on_index_disk: false,
+            erasure,
+            ..Self::SMALL
+        }
     }
 
     /// Chooses the hardware for a seed. Among the seeds without erasure coding, every fourth pass through
     /// [`PROFILE_CYCLE`] has several disks per node, and a third of those seeds have nine nodes.
     pub fn for_seed(seed: u64) -> Self {
-        if let Some(scenario) = Scenario::for_seed(seed) {
-            let coded = Self::coded(Scheme::FivePlusFour);
-            if scenario == Scenario::ReplacementsOfNine {
+        if let Some(scenario) = CodingScenario::for_seed(seed) {
+            let coded = Self::coded(ErasureScheme::FivePlusFour);
+            if scenario == CodingScenario::ReplacementsOfNine {
                 return Self { nodes_per_az: 3, voters: Some(5), ..coded };
             }
-            let after_seconds = if scenario == Scenario::Transition { 86_400 } else { 0 };
-            let erasure = coded.erasure.map(|erasure| Erasure { after_seconds, ..erasure });
-            return Self { erasure, is_tiny: scenario == Scenario::CoderBehind, ..coded };
+            let after_seconds = if scenario == CodingScenario::Transition { 86_400 } else { 0 };
+            let erasure = coded.erasure.map(|erasure| ErasureConfig { after_seconds, ..erasure });
+            return Self { erasure, is_tiny: scenario == CodingScenario::CoderBehind, ..coded };
         }
 
         if seed % FIRST_SEED_WITH_MOVES >= FIRST_SEED_WITH_CODING {
             return match seed % 7 {
-                0 => Self { nodes_per_az: 3, voters: Some(3), ..Self::coded(Scheme::FivePlusFour) },
-                1 => Self { nodes_per_az: 2, voters: Some(3), ..Self::coded(Scheme::NinePlusSix) },
-                2 => Self::coded(Scheme::FourPlusTwo),
+                0 => Self { nodes_per_az: 3, voters: Some(3), ..Self::coded(ErasureScheme::FivePlusFour) },
+                1 => Self { nodes_per_az: 2, voters: Some(3), ..Self::coded(ErasureScheme::NinePlusSix) },
+                2 => Self::coded(ErasureScheme::FourPlusTwo),
                 // The fourth disk lets a node rebuild the shards of a disk that stays out of service.
-                3 | 4 => Self { has_chunks_on_index_disk: true, ..Self::coded(Scheme::FivePlusFour) },
-                _ => Self::coded(Scheme::FivePlusFour),
+                3 | 4 => Self { has_chunks_on_index_disk: true, ..Self::coded(ErasureScheme::FivePlusFour) },
+                _ => Self::coded(ErasureScheme::FivePlusFour),
             };
         }
 
@@ -83,7 +88,7 @@ impl Hardware {
         }
 
         let three_nodes = Self {
-            data_disks: disk_slots::INSTALLED_DISKS,
+            data_disk_count: disk_slots::INITIAL_DISK_COUNT,
             has_chunks_on_index_disk: seed % 7 < 3,
             inline_cap: (seed % 5 < 3).then_some(INLINE_CAP_BYTES),
             ..Self::SMALL

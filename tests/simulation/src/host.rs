@@ -4,42 +4,42 @@
 //! A crash drops the runtime, and so stops every task between two of its awaits.
 
 use crate::{
-    builds::{Build, OLD_FORMAT},
+    builds::{FORMAT_BEFORE_SLOTS, SimulatedBuild},
     coding::space,
     connection::ConnectionHandler,
     disk_slots::DiskSlots,
     entropy::splitmix64,
     faults::{AZ_COUNT, AzNumber},
     hardware::Hardware,
-    net::{AckKind, HostId, Network, PEER_PORT, S3_PORT, SimTransport, address},
+    net::{AckKind, HostId, Network, PEER_PORT, S3_PORT, SimTransport, host_address},
 };
 use bulkhead_cell::{clock, node};
-use bulkhead_cell_admin::moves::Moves;
+use bulkhead_cell_admin::moves::TransferService;
 use bulkhead_cell_admission::{
     poison::Quarantine,
-    rates::{Limiter, exchange::ShareExchange},
+    rates::{RateLimiter, exchange::RateShareExchange},
 };
-use bulkhead_cell_chunks::{ChunkStore, Directories, LocalStore, disk::FaultyDisk, peer};
+use bulkhead_cell_chunks::{ChunkDirectories, ChunkStore, LocalStore, disk::FaultyDisk, peer};
 use bulkhead_cell_index::{
-    apply::Index,
-    day::DayLength,
+    apply::IndexStateMachine,
+    day::DayLengthSource,
     format,
     index::IndexHandle,
-    liveness::{BlobLiveness, Verdict},
+    liveness::{BlobLiveness, GcVerdict},
     seal::CellKey,
 };
 use bulkhead_cell_jobs::{
-    Context, Jobs, pace::TenantLoad, packs::PackRewriteJob, purge::PurgeRequests, stats::JobStats,
+    JobContext, MaintenanceJobs, pace::TenantLoad, packs::PackRewriteJob, purge::PurgeRequests, stats::JobStats,
 };
-use bulkhead_cell_ops::{NodeContext, encryption::Keyring, names::NameClient};
-use bulkhead_cell_s3::Protection;
+use bulkhead_cell_ops::{NodeContext, encryption::Keyring, names::ControlPlaneClient};
+use bulkhead_cell_s3::RequestGuards;
 use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, blueprint::Redundancy, routing::NodeRoute};
 use bulkhead_raft_store::{MemoryDisk, Replica, ReplicaConfig, memory::DiskCounters};
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, Endpoints},
-    env::{Clock, Rng, SimulatedDelay},
+    client::{Client, FailoverClient},
+    env::{Clock, Rng, SimulatedDiskDelay},
     http,
 };
 use std::{
@@ -58,7 +58,7 @@ use tower::ServiceExt as _;
 const SCRUB_FILE: &str = "scrub.json";
 const BLUEPRINT: &str = include_str!("../../../blueprints/dev.toml");
 /// The cells' names, and the region in signatures. Most runs have only the first cell.
-pub const CELLS: [&str; 2] = ["c1", "c2"];
+pub const CELL_NAMES: [&str; 2] = ["c1", "c2"];
 pub const REGION: &str = "us-east-1";
 pub const TOKEN: &str = "a-token-that-only-the-simulation-knows";
 /// The wall clock at the start of a run.
@@ -81,7 +81,7 @@ pub struct RunningMachine {
     pub runtime: Runtime,
     started_at: (u64, Instant),
     pub clock: Clock,
-    pub disk_latency: SimulatedDelay,
+    pub disk_latency: SimulatedDiskDelay,
     /// Set once the node has opened its data.
     pub handles: Arc<OnceLock<NodeHandles>>,
     /// Set once the node serves S3.
@@ -94,17 +94,17 @@ pub struct RunningMachine {
 /// The components of a running node that the simulation calls.
 #[derive(Clone)]
 pub struct NodeHandles {
-    pub cell: NodeContext,
+    pub context: NodeContext,
     pub replica: Replica,
     pub router: axum::Router,
     pub stats: Arc<JobStats>,
-    s3: bulkhead_cell_s3::Service,
+    s3: bulkhead_cell_s3::S3Service,
 }
 
 impl NodeHandles {
     /// Returns a handler that serves S3 on a connection, as the node's S3 listener does.
     fn connection_handler(&self, id: HostId, network: &Network) -> ConnectionHandler {
-        let env = self.cell.env.clone();
+        let env = self.context.env.clone();
         let s3 = self.s3.clone();
         let network = network.clone();
         Arc::new(move |stream| {
@@ -126,7 +126,7 @@ impl NodeHandles {
                     }
                 });
 
-                http::serve_connection(&env, stream, address(S3_PORT, caller), &options, handler).await;
+                http::serve_connection(&env, stream, host_address(S3_PORT, caller), &options, handler).await;
             })
         })
     }
@@ -135,16 +135,20 @@ impl NodeHandles {
     /// has compared all its chunks with the index. Chunks that were never referenced are not counted, because they are
     /// not repaired, and are freed once their upload epoch closes.
     pub fn missing_copies(&self) -> Option<usize> {
-        self.stats.missing_copies(&self.cell.chunks)?;
-        let blob_liveness = BlobLiveness::new(self.cell.index.local(), GRACE_PERIOD).ok()?;
-        let missing = self.cell.chunks.repair_queue().list();
+        self.stats.missing_copies(&self.context.chunks)?;
+        let blob_liveness = BlobLiveness::new(self.context.index.local_view(), GRACE_PERIOD).ok()?;
+        let missing = self.context.chunks.repair_queue().list();
         let verdicts = missing.iter().map(|copy| {
             blob_liveness
-                .verdicts(copy.chunk.blob.into())
-                .map(|verdicts| verdicts.for_record(copy.chunk.as_shard().is_some()))
+                .verdicts(copy.chunk_id.blob.into())
+                .map(|verdicts| verdicts.for_record(copy.chunk_id.as_shard().is_some()))
         });
 
-        Some(verdicts.filter(|verdict| !matches!(verdict, Ok(Verdict::Kept | Verdict::Free))).count())
+        Some(
+            verdicts
+                .filter(|verdict| !matches!(verdict, Ok(GcVerdict::NotYetCollectable | GcVerdict::Collectable)))
+                .count(),
+        )
     }
 }
 
@@ -155,7 +159,7 @@ impl RunningMachine {
         let runtime = runtime.expect("a runtime without threads");
         let rng = Rng::from_seed(seed);
         let clock = Clock::manual(Timestamp(EPOCH_MS + now));
-        let disk_latency = SimulatedDelay::new(rng.clone(), DISK_LATENCY_MAX);
+        let disk_latency = SimulatedDiskDelay::new(rng.clone(), DISK_LATENCY_MAX);
         let env = Env::simulated(clock.clone(), rng, disk_latency.clone());
         let started_at = runtime.block_on(async { env.clock.now() });
         let (handles, connection_handler, exit_reason) = Default::default();
@@ -173,15 +177,15 @@ impl RunningMachine {
     }
 
     /// Runs all tasks until simulated millisecond `until_ms`.
-    pub fn run(&self, until_ms: u64, wall_skew_ms: i64) {
-        self.clock.set_wall(Timestamp((EPOCH_MS + until_ms).saturating_add_signed(wall_skew_ms)));
+    pub fn run_until(&self, until_ms: u64, wall_skew_ms: i64) {
+        self.clock.set_wall_time(Timestamp((EPOCH_MS + until_ms).saturating_add_signed(wall_skew_ms)));
         let deadline = self.started_at.1 + Duration::from_millis(until_ms - self.started_at.0);
         self.runtime.block_on(async move { sleep_until(deadline).await });
     }
 
-    /// Like [`RunningMachine::run`], but also polls `work`. Returns whether `work` has finished.
+    /// Like [`RunningMachine::run_until`], but also polls `work`. Returns whether `work` has finished.
     pub fn drive(&self, until_ms: u64, work: impl Future<Output = ()>) -> bool {
-        self.clock.set_wall(Timestamp(EPOCH_MS + until_ms));
+        self.clock.set_wall_time(Timestamp(EPOCH_MS + until_ms));
         let deadline = self.started_at.1 + Duration::from_millis(until_ms - self.started_at.0);
         self.runtime.block_on(async move { timeout_at(deadline, work).await.is_ok() })
     }
@@ -202,7 +206,7 @@ pub struct Host {
     hardware: Hardware,
     pub machine: Option<RunningMachine>,
     /// The offset of the machine's wall clock.
-    pub skew_ms: i64,
+    pub clock_skew_ms: i64,
     disk_latency: Duration,
     incarnation: u64,
     /// The number of copies that earlier processes have repaired.
@@ -238,10 +242,10 @@ impl Host {
             dir,
             index_disk: MemoryDisk::default(),
             chunk_disk: FaultyDisk::new(seed, DISK_BYTES),
-            disk_slots: DiskSlots::new(seed, hardware.data_disks),
+            disk_slots: DiskSlots::new(seed, hardware.data_disk_count),
             hardware,
             machine: None,
-            skew_ms: 0,
+            clock_skew_ms: 0,
             disk_latency: DISK_LATENCY_MAX,
             incarnation: 0,
             repaired_copies: 0,
@@ -249,24 +253,28 @@ impl Host {
     }
 
     /// The node, if it is up and open.
-    pub fn handles(&self) -> Option<&NodeHandles> {
+    pub fn node_handles(&self) -> Option<&NodeHandles> {
         self.machine.as_ref()?.handles.get()
     }
 
     /// The node's cell, counted from 0.
-    pub fn cell(&self) -> usize {
+    pub fn cell_index(&self) -> usize {
         (self.az - 1) / AZ_COUNT
     }
 
     /// The node as a member of the Raft group.
-    pub fn member(&self) -> Member {
+    pub fn raft_member(&self) -> Member {
         let az = blueprint().topology.azs[(self.az - 1) % AZ_COUNT].clone();
-        Member { node: NodeId(self.id as u64), az, peer: address(PEER_PORT, self.id) }
+        Member { node: NodeId(self.id as u64), az, peer_address: host_address(PEER_PORT, self.id) }
     }
 
     /// The node as an entry of the routing table.
     pub fn route(&self) -> NodeRoute {
-        NodeRoute { node: NodeId(self.id as u64), az: self.member().az, s3: address(S3_PORT, self.id) }
+        NodeRoute {
+            node: NodeId(self.id as u64),
+            az: self.raft_member().az,
+            s3_address: host_address(S3_PORT, self.id),
+        }
     }
 
     /// The disks that may hold chunks.
@@ -298,15 +306,15 @@ impl Host {
 
         let has_old_format = self.hardware.has_old_format && now == 0;
         let boot_config = BootConfig {
-            cell: self.cell(),
-            member: self.member(),
+            cell: self.cell_index(),
+            member: self.raft_member(),
             dir: self.dir.clone(),
             checkpoint_log_bytes: self.checkpoint_log_bytes,
             index_disk: self.index_disk.clone(),
             chunk_disk: self.chunk_disk.clone(),
             disk_slots: self.disk_slots.clone(),
             hardware: self.hardware,
-            newest_format: if has_old_format { OLD_FORMAT } else { format::NEWEST },
+            newest_format: if has_old_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST },
             client: Client::with_transport(
                 Arc::new(SimTransport { host: self.id, network: network.clone() }),
                 Some(&token()),
@@ -320,7 +328,7 @@ impl Host {
                     drop(connection_handler.set(node.connection_handler(id, &network)));
                     let replica = node.replica.clone();
                     drop(handles.set(node));
-                    replica.wait_for_exit().await
+                    replica.wait_for_fatal_error().await
                 }
                 Err(error) => format!("cannot open: {error}"),
             };
@@ -339,10 +347,10 @@ impl Host {
         drop(machine);
         self.disk_slots.crash(crash_kind);
         match crash_kind {
-            CrashKind::Kill => self.chunk_disk = self.chunk_disk.kill(),
+            CrashKind::Kill => self.chunk_disk = self.chunk_disk.simulate_process_kill(),
             CrashKind::Power => {
                 self.index_disk.crash(&Rng::from_seed(splitmix64(self.seed ^ self.incarnation ^ (1 << 32))));
-                self.chunk_disk = self.chunk_disk.crash();
+                self.chunk_disk = self.chunk_disk.simulate_power_loss();
             }
         }
     }
@@ -351,7 +359,7 @@ impl Host {
     pub fn wipe(&mut self) {
         self.index_disk = MemoryDisk::default();
         self.chunk_disk = FaultyDisk::new(splitmix64(self.seed ^ self.incarnation ^ (1 << 33)), DISK_BYTES);
-        self.disk_slots = DiskSlots::new(self.seed ^ self.incarnation, self.hardware.data_disks);
+        self.disk_slots = DiskSlots::new(self.seed ^ self.incarnation, self.hardware.data_disk_count);
         fs::remove_dir_all(&self.dir).expect("a temporary directory is writable");
     }
 
@@ -371,7 +379,7 @@ impl Host {
 
     /// Makes the next sync of the Raft log fail.
     pub fn fail_log_sync(&self) {
-        self.index_disk.fail_sync(Rng::from_seed(splitmix64(self.seed ^ self.incarnation ^ (1 << 34))));
+        self.index_disk.fail_next_sync(Rng::from_seed(splitmix64(self.seed ^ self.incarnation ^ (1 << 34))));
     }
 
     /// The event counts of the machine's Raft log.
@@ -396,7 +404,7 @@ impl Host {
 
 /// The number of copies that a process has repaired.
 fn copies_repaired_by(machine: &RunningMachine) -> u64 {
-    machine.handles.get().map_or(0, |handles| handles.stats.snapshot().repair.copies)
+    machine.handles.get().map_or(0, |handles| handles.stats.snapshot().repair.copies_repaired)
 }
 
 /// The secret key that all nodes of a cell share.
@@ -440,9 +448,9 @@ impl BootConfig {
         let node = self.member.node;
         let config = ReplicaConfig {
             dir: self.dir.join("index"),
-            node,
+            node_id: node,
             az: self.member.az.clone(),
-            peer_address: self.member.peer,
+            peer_address: self.member.peer_address,
             cache_bytes: sizes.index_cache_bytes,
             resources: Default::default(),
             checkpoint_log_bytes: self.checkpoint_log_bytes,
@@ -450,18 +458,20 @@ impl BootConfig {
             transport_security: Default::default(),
         };
 
-        let index = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
-        let machine = Arc::new(Build { index, newest_format: self.newest_format, is_on_trial: Arc::default() });
+        let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+        let machine =
+            Arc::new(SimulatedBuild { index, newest_format: self.newest_format, is_on_trial: Arc::default() });
         let replica = Replica::open_simulated(config, machine, env.clone(), &self.index_disk, self.client.clone());
         let replica = replica.await.map_err(|error| error.to_string())?;
         let store_config = node::chunk_store_config(node, sizes);
         let remote = Arc::new(peer::PeerClient::new(self.client.clone(), env.clock.clone()));
 
-        let local_store = match self.disk_slots.opener(self.chunk_disk.clone(), env.clone()) {
+        let local_store = match self.disk_slots.directory_opener(self.chunk_disk.clone(), env.clone()) {
             Some(opener) => {
                 let additional = self.disk_slots.mount_points();
                 let chunks_on_first = self.hardware.has_chunks_on_index_disk;
-                let directories = Directories { first: "chunks".into(), additional, writes_to_first: chunks_on_first };
+                let directories =
+                    ChunkDirectories { first: "chunks".into(), additional, writes_to_first: chunks_on_first };
                 LocalStore::open_disks(store_config, directories, opener, env).await
             }
             None => LocalStore::open(store_config, Arc::new(self.chunk_disk.clone()), env).await,
@@ -477,23 +487,27 @@ impl BootConfig {
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
 
-        let raw_budget = if self.hardware.is_tiny { space::shrink(&mut blueprint) } else { blueprint.raw_budget() };
+        let raw_budget =
+            if self.hardware.is_tiny { space::shrink(&mut blueprint) } else { blueprint.raw_space_budget() };
         let sizes = &blueprint.sizes;
         let node = self.member.node;
         let (replica, chunks) = self.open_stores(&blueprint, &env).await?;
         chunks.configure(&blueprint);
 
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
-        let name_client = NameClient::new(Endpoints::new(self.client.clone(), &[]), env.clock.clone());
+        let name_client = ControlPlaneClient::new(FailoverClient::new(self.client.clone(), &[]), env.clock.clone());
         let limits = blueprint.account_limits;
         let limits_index = index.clone();
         let limits_for_account = move |account| {
-            limits_index.local().account_limits(account).map_or(limits, |record| record.limits.with_defaults(&limits))
+            limits_index
+                .local_view()
+                .account_rate_limits(account)
+                .map_or(limits, |record| record.limits.with_defaults(&limits))
         };
-        let limiter = Limiter::new(Arc::new(limits_for_account), env.clock.clone());
+        let limiter = RateLimiter::new(Arc::new(limits_for_account), env.clock.clone());
         let tokens: Arc<[Token]> = Arc::new([token()]);
-        replica.add_report_part(Arc::new(ShareExchange { limiter: limiter.clone(), node }));
-        replica.add_report_part(Arc::new(chunks.clone()));
+        replica.add_peer_status_exchange(Arc::new(RateShareExchange { limiter: limiter.clone(), node }));
+        replica.add_peer_status_exchange(Arc::new(chunks.clone()));
 
         let router = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
         let stats = Arc::<JobStats>::default();
@@ -510,17 +524,18 @@ impl BootConfig {
             sizes,
         );
 
-        let cell = cell.with_key(&key).with_capacity(blueprint.capacity.clone()).with_raw_budget(raw_budget);
-        let router = router.merge(Moves::new(cell.clone(), &token()).routes());
-        let protection = Protection { limiter, quarantine: Quarantine::without_persistence(node, env.clock.clone()) };
+        let cell = cell.with_cell_key(&key).with_capacity(blueprint.capacity.clone()).with_raw_budget(raw_budget);
+        let router = router.merge(TransferService::new(cell.clone(), &token()).routes());
+        let protection =
+            RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, env.clock.clone()) };
         let identity = bulkhead_cell_s3::NodeIdentity {
-            cell: CELLS[self.cell].parse().expect("a label"),
+            cell: CELL_NAMES[self.cell].parse().expect("a label"),
             node,
             region: REGION.to_owned(),
             domains: Vec::new(),
         };
 
-        let s3 = bulkhead_cell_s3::service(
+        let s3 = bulkhead_cell_s3::build_service(
             cell.clone(),
             cell_key(self.cell),
             bulkhead_cell_s3::VoucherKey::new(&token()),
@@ -532,18 +547,26 @@ impl BootConfig {
         let settings = cell.settings.clone();
         let tenant_load = TenantLoad::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = bulkhead_cell_jobs::create_runner(admission, env.clone());
-        let cx = Context { index, chunks, stats: Arc::clone(&stats), tenant_load, settings, env, grace: GRACE_PERIOD };
+        let cx = JobContext {
+            index,
+            chunks,
+            stats: Arc::clone(&stats),
+            tenant_load,
+            settings,
+            env,
+            grace_period: GRACE_PERIOD,
+        };
         bulkhead_cell_jobs::coding::start(&cx, node, raw_budget, blueprint.capacity.bytes_per_second, &runner);
 
         let scrub_file = self.dir.join(SCRUB_FILE);
         let purge_requests = PurgeRequests::default();
         let capacity = blueprint.capacity.clone();
-        Jobs {
+        MaintenanceJobs {
             cx,
             node,
-            day_length: DayLength::default(),
+            day_length: DayLengthSource::default(),
             scrub_period: SCRUB_PERIOD,
-            scrub_file,
+            legacy_scrub_file: scrub_file,
             census_interval: CENSUS_INTERVAL,
             purge_requests,
             capacity,
@@ -552,6 +575,6 @@ impl BootConfig {
         .start(&runner);
 
         runner.start(PackRewriteJob::new(cell.clone(), PACK_REWRITE_INTERVAL));
-        Ok(NodeHandles { cell, replica, router, stats, s3 })
+        Ok(NodeHandles { context: cell, replica, router, stats, s3 })
     }
 }

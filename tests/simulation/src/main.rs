@@ -90,7 +90,7 @@ fn numeric_option(args: &[&str], name: &str, default: u64) -> u64 {
 
 /// Runs one seed in this process.
 fn run(seed: u64, print_trace: bool) -> Result<(), String> {
-    entropy::seed(seed);
+    entropy::set_seed(seed);
     let report = world::run(seed, print_trace);
     let operation_counts = report.operation_counts;
     let profile = report.profile;

@@ -5,23 +5,24 @@
 //! while alongside their successors, as those of a former leader do.
 
 use crate::{
-    client::account,
+    client::test_account_id,
     faults::AZ_COUNT,
-    host::{CELLS, token},
-    net::{CLIENTS, Network, PEER_PORT, SimTransport, address},
-    recorder::Recorder,
-    world::World,
+    host::{CELL_NAMES, token},
+    net::{CLIENT_HOST, Network, PEER_PORT, SimTransport, host_address},
+    recorder::HistoryRecorder,
+    world::CellSimulation,
 };
 use bulkhead_model::{CellId, ClaimId, Epoch, routing::AccountRoute};
 use bulkhead_service::{Env, client::Client, env::Rng};
 use bulkhead_transfer::{
-    CellClient, Directory, Event, Move, Mover, Presence, ProgressStream, Step, Throttle, Workers,
-    call::Failure,
-    copier::CopyAccount,
-    discard::{self, Verification},
+    AccountPresence, CellClient, Move, MoveDirectory, MoveEvent, MoveStep, Mover, ProgressStream, Throttle,
+    TransferWorkers,
+    call::TransferFailure,
+    copier::CopyAccountJob,
+    discard::{self, DataVerification},
     kept_copy,
     limits::CUTOVER_ATTEMPTS_MAX,
-    series::Series,
+    series::ImportSeries,
 };
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
@@ -44,7 +45,7 @@ struct FakeDirectory {
     state: Arc<Mutex<DirectoryState>>,
     rng: Rng,
     network: Network,
-    recorder: Arc<Recorder>,
+    recorder: Arc<HistoryRecorder>,
 }
 
 struct DirectoryState {
@@ -55,8 +56,8 @@ struct DirectoryState {
     completed_moves: u64,
 }
 
-impl Directory for FakeDirectory {
-    fn record(&self, observed_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
+impl MoveDirectory for FakeDirectory {
+    fn record(&self, observed_epoch: Epoch, event: MoveEvent) -> BoxFuture<'_, Result<Move, TransferFailure>> {
         async move {
             sleep(self.rng.jitter(Duration::from_millis(10))).await;
             let is_unavailable = self.state.lock().are_faults_active && self.rng.below(UNAVAILABLE_ONE_IN) == 0;
@@ -68,7 +69,7 @@ impl Directory for FakeDirectory {
             }
 
             let last = self.state.lock().last_move.clone().filter(|_| !is_unavailable);
-            last.ok_or_else(|| Failure::Transient("the directory is away".into()))
+            last.ok_or_else(|| TransferFailure::Transient("the directory is away".into()))
         }
         .boxed()
     }
@@ -80,8 +81,8 @@ struct DetachedWorkers {
     throttle: Throttle,
 }
 
-impl Workers for DetachedWorkers {
-    fn start(&self, current_move: &Move, job: CopyAccount) -> Result<ProgressStream, Failure> {
+impl TransferWorkers for DetachedWorkers {
+    fn start(&self, current_move: &Move, job: CopyAccountJob) -> Result<ProgressStream, TransferFailure> {
         let source = self.directory.cell_client(&current_move.from);
         let target = self.directory.cell_client(&current_move.to);
         let throttle = self.throttle.clone();
@@ -109,7 +110,7 @@ impl Workers for DetachedWorkers {
     fn paired_clients<'a>(
         &'a self,
         current_move: &'a Move,
-    ) -> BoxFuture<'a, Result<(CellClient, CellClient), Failure>> {
+    ) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>> {
         Box::pin(async move {
             Ok((self.directory.cell_client(&current_move.from), self.directory.cell_client(&current_move.to)))
         })
@@ -117,9 +118,10 @@ impl Workers for DetachedWorkers {
 }
 
 impl FakeDirectory {
-    fn apply(&self, observed_epoch: Epoch, event: Event) {
+    fn apply(&self, observed_epoch: Epoch, event: MoveEvent) {
         let state = &mut *self.state.lock();
-        let Some(next) = state.last_move.as_ref().and_then(|last| last.after(observed_epoch, event, ClaimId(1))) else {
+        let Some(next) = state.last_move.as_ref().and_then(|last| last.apply_event(observed_epoch, event, ClaimId(1)))
+        else {
             return;
         };
         self.network.record_event(format_args!("the directory has {next:?}"));
@@ -128,8 +130,8 @@ impl FakeDirectory {
         }
 
         match &next.step {
-            Step::Done { .. } => state.completed_moves += 1,
-            Step::Failed { reason } if next.aborted_cutovers() < CUTOVER_ATTEMPTS_MAX => {
+            MoveStep::Done { .. } => state.completed_moves += 1,
+            MoveStep::Failed { reason } if next.aborted_cutovers() < CUTOVER_ATTEMPTS_MAX => {
                 self.recorder.record_violation(format!("a move failed: {reason}"))
             }
             _ => {}
@@ -143,24 +145,24 @@ impl FakeDirectory {
         let state = &mut *self.state.lock();
         if state.last_move.as_ref() == finished_move && (state.are_faults_active || state.completed_moves == 0) {
             let AccountRoute { cell, epoch } = state.placement.clone();
-            let to = CELLS.into_iter().find(|name| *name != cell.as_str()).and_then(|name| name.parse().ok());
+            let to = CELL_NAMES.into_iter().find(|name| *name != cell.as_str()).and_then(|name| name.parse().ok());
             state.last_move = Some(Move::new(cell, to.expect("there are two cells"), epoch, kept_epoch));
         }
     }
 
     fn cell_client(&self, cell: &CellId) -> CellClient {
-        let first = 1 + AZ_COUNT * usize::from(cell.as_str() == CELLS[1]);
-        let nodes: Vec<_> = (first..first + AZ_COUNT).map(|id| address(PEER_PORT, id)).collect();
+        let first = 1 + AZ_COUNT * usize::from(cell.as_str() == CELL_NAMES[1]);
+        let nodes: Vec<_> = (first..first + AZ_COUNT).map(|id| host_address(PEER_PORT, id)).collect();
         let client = Client::with_transport(
-            Arc::new(SimTransport { host: CLIENTS, network: self.network.clone() }),
+            Arc::new(SimTransport { host: CLIENT_HOST, network: self.network.clone() }),
             Some(&token()),
         );
-        CellClient::new(cell.clone(), account(), client, &nodes)
+        CellClient::new(cell.clone(), test_account_id(), client, &nodes)
     }
 
     /// Moves the account repeatedly, as the control plane's leader would.
     async fn run_mover(self, env: Env) {
-        let throttle = Throttle::new(env.clock.clone(), 64 << 20, &bulkhead_transfer::Window::default());
+        let throttle = Throttle::new(env.clock.clone(), 64 << 20, &bulkhead_transfer::InFlightWindow::default());
         loop {
             let last = self.state.lock().last_move.clone();
             let Some(mut current_move) = last.clone().filter(|last| !last.is_finished()) else {
@@ -191,7 +193,7 @@ impl FakeDirectory {
     /// Updates or deletes the copy that a move has left in the source cell. Returns the copy's epoch if the next move
     /// should build on it.
     async fn maintain_kept_copy(&self, last: Option<&Move>, throttle: &Throttle) -> Option<Epoch> {
-        let last = last.filter(|last| matches!(last.step, Step::Done { .. }))?;
+        let last = last.filter(|last| matches!(last.step, MoveStep::Done { .. }))?;
         let current_cell = self.cell_client(&last.to);
         let copy = self.cell_client(&last.from);
 
@@ -212,8 +214,8 @@ async fn update_kept_copy(
     copy: &CellClient,
     epoch: Epoch,
     throttle: &Throttle,
-) -> Result<(), Failure> {
-    kept_copy::update(current_cell, copy, Series::begin(copy, epoch).await?, throttle).await?;
+) -> Result<(), TransferFailure> {
+    kept_copy::update_kept_copy(current_cell, copy, ImportSeries::begin(copy, epoch).await?, throttle).await?;
     Ok(())
 }
 
@@ -222,11 +224,11 @@ async fn verify_and_discard_copy(
     copy: &CellClient,
     epoch: Epoch,
     throttle: &Throttle,
-) -> Result<(), Failure> {
-    let mut verification = Verification::default();
+) -> Result<(), TransferFailure> {
+    let mut verification = DataVerification::default();
     loop {
         if let Some(proof) = verification.advance(current_cell, copy, throttle).await? {
-            return discard::delete_up_to(copy, epoch, proof).await;
+            return discard::delete_copy_up_to_epoch(copy, epoch, proof).await;
         }
     }
 }
@@ -238,7 +240,7 @@ pub struct Movers {
     running: Vec<(u64, JoinHandle<()>)>,
 }
 
-impl World {
+impl CellSimulation {
     pub fn begin_moves(&mut self) {
         let state = Arc::new(Mutex::new(DirectoryState {
             last_move: None,
@@ -258,20 +260,20 @@ impl World {
         let Some(Movers { directory, running }) = &mut self.movers else { return };
         let (placement, are_faults_active) = {
             let state = directory.state.lock();
-            self.events.moves = state.completed_moves;
+            self.event_counts.moves = state.completed_moves;
             (state.placement.clone(), state.are_faults_active)
         };
 
-        if running.last().is_none_or(|(expires_at, _)| *expires_at <= self.now && are_faults_active) {
+        if running.last().is_none_or(|(expires_at, _)| *expires_at <= self.now_ms && are_faults_active) {
             if let Some((expires_at, _)) = running.last_mut() {
                 *expires_at += self.rng.below(2) * self.rng.below(OVERLAP_MAX_MS);
             }
-            let mover = self.clients.runtime.spawn(directory.clone().run_mover(self.clients.env.clone()));
-            running.push((self.now + 1 + self.rng.below(LIFETIME_MAX_MS), mover));
+            let mover = self.client_machine.runtime.spawn(directory.clone().run_mover(self.client_machine.env.clone()));
+            running.push((self.now_ms + 1 + self.rng.below(LIFETIME_MAX_MS), mover));
         }
 
         while let Some(position) =
-            running[..running.len() - 1].iter().position(|(expires_at, _)| *expires_at <= self.now)
+            running[..running.len() - 1].iter().position(|(expires_at, _)| *expires_at <= self.now_ms)
         {
             running.remove(position).1.abort();
         }
@@ -292,9 +294,9 @@ impl World {
         })?;
 
         self.movers.take().into_iter().flat_map(|movers| movers.running).for_each(|(_, mover)| mover.abort());
-        for cell in CELLS {
+        for cell in CELL_NAMES {
             let cell_client = directory.cell_client(&cell.parse().expect("a label"));
-            let status_task = self.clients.runtime.spawn(async move {
+            let status_task = self.client_machine.runtime.spawn(async move {
                 loop {
                     match cell_client.status().await {
                         Ok(status) => return status.presence,
@@ -303,11 +305,13 @@ impl World {
                 }
             });
 
-            let presence = self.wait(status_task, "the question for the account's standing")?;
+            let presence = self.run_until_finished(status_task, "the question for the account's standing")?;
             let is_correct = match presence {
-                Presence::Serving { epoch } => (cell, epoch) == (self.placement.cell.as_str(), self.placement.epoch),
-                Presence::Absent { .. } | Presence::Copy { .. } => cell != self.placement.cell.as_str(),
-                Presence::Fenced { .. } => false,
+                AccountPresence::Serving { epoch } => {
+                    (cell, epoch) == (self.placement.cell.as_str(), self.placement.epoch)
+                }
+                AccountPresence::Absent { .. } | AccountPresence::Copy { .. } => cell != self.placement.cell.as_str(),
+                AccountPresence::Fenced { .. } => false,
             };
 
             if !is_correct {

@@ -7,7 +7,7 @@ use crate::{
     trace::Trace,
 };
 use bulkhead_service::{
-    client::{Body, ClientError, Transport, full},
+    client::{Body, ClientError, Transport, full_body},
     env::Rng,
 };
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use tower::ServiceExt as _;
 /// A host's number: 0 for the clients, from 1 on for nodes, above [`ROUTER_ID_BASE`] for routers.
 pub type HostId = usize;
 /// The host of all clients.
-pub const CLIENTS: HostId = 0;
+pub const CLIENT_HOST: HostId = 0;
 /// Routers have the host numbers above this one.
 pub const ROUTER_ID_BASE: HostId = 1_000;
 
@@ -37,13 +37,13 @@ pub const PEER_PORT: u16 = 6_000;
 pub const S3_PORT: u16 = 7_000;
 
 /// A host's address for one of these ports.
-pub fn address(port: u16, host: HostId) -> SocketAddr {
+pub fn host_address(port: u16, host: HostId) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port + u16::try_from(host).expect("the host number fits in a port")))
 }
 
 /// Whether the host is a node of a cell.
 pub fn is_node(host: HostId) -> bool {
-    (CLIENTS + 1..=ROUTER_ID_BASE).contains(&host)
+    (CLIENT_HOST + 1..=ROUTER_ID_BASE).contains(&host)
 }
 
 /// The kinds of acknowledgement that promise durability. A power cut right after one tests that promise.
@@ -105,12 +105,12 @@ pub type Tap = Box<dyn Fn(HostId, &[u8]) + Send>;
 
 /// The state of the network.
 pub struct NetworkState {
-    pub now: u64,
+    pub now_ms: u64,
     sequence: u64,
     rng: Rng,
     queue: BTreeMap<(u64, u64), Message>,
     /// Directions in which nothing passes.
-    pub blocked: BTreeSet<(HostId, HostId)>,
+    pub blocked_links: BTreeSet<(HostId, HostId)>,
     /// The directions that are slow, each with its maximum extra delay in milliseconds.
     pub slow_links: BTreeMap<(HostId, HostId), u64>,
     /// How many of a thousand messages are lost and break their connection.
@@ -130,7 +130,7 @@ pub struct NetworkState {
     /// Messages sent into a partition. They are held until it ends.
     held_messages: Vec<Message>,
     /// For each port that is being captured, the first bytes of every write that a caller has sent to it.
-    pub captured: BTreeMap<u16, Vec<Bytes>>,
+    pub captured_by_port: BTreeMap<u16, Vec<Bytes>>,
     pub tap: Option<Tap>,
     pub trace: Trace,
 }
@@ -142,11 +142,11 @@ pub struct Network(pub Arc<Mutex<NetworkState>>);
 impl Network {
     pub fn new(rng: Rng, trace: Trace) -> Self {
         Self(Arc::new(Mutex::new(NetworkState {
-            now: 0,
+            now_ms: 0,
             sequence: 0,
             rng,
             queue: BTreeMap::new(),
-            blocked: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
             slow_links: BTreeMap::new(),
             loss_permille: 0,
             trigger: None,
@@ -156,7 +156,7 @@ impl Network {
             powered_off: BTreeMap::new(),
             checkpoints_sent: 0,
             held_messages: Vec::new(),
-            captured: BTreeMap::new(),
+            captured_by_port: BTreeMap::new(),
             tap: None,
             trace,
         })))
@@ -164,7 +164,7 @@ impl Network {
 
     pub fn record_event(&self, event: impl std::fmt::Display) {
         let state = &mut *self.0.lock();
-        state.trace.record(state.now, event);
+        state.trace.record(state.now_ms, event);
     }
 
     /// Sends a message, or loses it.
@@ -223,9 +223,9 @@ impl Network {
     /// The next message that is due.
     pub fn pop_due(&self) -> Option<Message> {
         let state = &mut *self.0.lock();
-        let first = state.queue.first_entry().filter(|first| first.key().0 <= state.now)?;
+        let first = state.queue.first_entry().filter(|first| first.key().0 <= state.now_ms)?;
         let message = first.remove();
-        state.trace.record(state.now, format_args!("{} -> {}: {}", message.from, message.to, message.label));
+        state.trace.record(state.now_ms, format_args!("{} -> {}: {}", message.from, message.to, message.label));
         Some(message)
     }
 
@@ -234,7 +234,7 @@ impl Network {
     pub fn heal(&self) {
         let lost = {
             let state = &mut *self.0.lock();
-            state.blocked.clear();
+            state.blocked_links.clear();
             state.slow_links.clear();
             state.loss_permille = 0;
 
@@ -266,8 +266,8 @@ impl NetworkState {
             return Some(message);
         }
 
-        if self.blocked.contains(&link) {
-            self.trace.record(self.now, format_args!("into a partition: {}", message.label));
+        if self.blocked_links.contains(&link) {
+            self.trace.record(self.now_ms, format_args!("into a partition: {}", message.label));
             // On a blocked link, a connection attempt may time out. Any other message is held until the partition ends.
             match message.action {
                 MessageAction::Begin { on_host_down, .. } if self.rng.below(2) == 0 => {
@@ -296,7 +296,7 @@ impl NetworkState {
 
     /// Loses a message, and with it the connection that it belongs to.
     fn lose(&mut self, message: Message) -> Option<Message> {
-        self.trace.record(self.now, format_args!("lost: {}", message.label));
+        self.trace.record(self.now_ms, format_args!("lost: {}", message.label));
         if let Some((connection, _)) = &message.origin
             && connection.mark_data_lost()
         {
@@ -315,7 +315,7 @@ impl NetworkState {
 
     fn enqueue(&mut self, message: Message, delay_ms: u64) {
         self.sequence += 1;
-        let mut due_ms = self.now + delay_ms;
+        let mut due_ms = self.now_ms + delay_ms;
         if let Some((connection, side)) = &message.origin {
             let last_arrival_ms = self.last_arrival_ms.entry((connection.number, *side)).or_default();
             due_ms = due_ms.max(*last_arrival_ms);
@@ -348,7 +348,7 @@ impl Transport for SimTransport {
             network.call(from, Request::from_parts(head, body), sender);
             let result =
                 receiver.await.unwrap_or_else(|_| Err(ClientError::ConnectionLost("the connection broke".into())));
-            Ok(result?.map(full))
+            Ok(result?.map(full_body))
         })
     }
 }

@@ -16,7 +16,7 @@ pub const PIECE_BYTES: usize = PIECE_BYTES_MIN + 2 * WINDOW_BYTES;
 static PIECE_POOL: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let boundary_bytes = (0..1_000).find_map(|seed| {
         let data = generate_content(seed, 2 * PIECE_BYTES);
-        let boundary = cut(&data, false).next()?.len();
+        let boundary = split_into_pieces(&data, false).next()?.len();
         data.get(boundary - WINDOW_BYTES..boundary + WINDOW_BYTES).map(<[u8]>::to_vec)
     });
 
@@ -27,12 +27,15 @@ static PIECE_POOL: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     };
 
     let pieces: Vec<_> = (0..PIECE_COUNT).map(piece).collect();
-    assert!(cut(&pieces.concat(), true).all(|piece| piece.len() == PIECE_BYTES), "the boundaries have moved");
+    assert!(
+        split_into_pieces(&pieces.concat(), true).all(|piece| piece.len() == PIECE_BYTES),
+        "the boundaries have moved"
+    );
     pieces
 });
 
 /// `len` bytes of random pieces, or sometimes of zeros.
-pub fn body(seed: u64, len: usize) -> Bytes {
+pub fn generate_body(seed: u64, len: usize) -> Bytes {
     if splitmix64(seed).is_multiple_of(12) {
         return vec![0; len].into();
     }

@@ -11,11 +11,11 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 
 /// The object keys of a run. There are few, so that clients contend for them.
-pub const KEYS: [&str; 8] = ["a", "a/1", "a/2", "b", "b/x/1", "b/x/2", "c", "z"];
+pub const OBJECT_KEYS: [&str; 8] = ["a", "a/1", "a/2", "b", "b/x/1", "b/x/2", "c", "z"];
 
 /// The history of a run, shared by all clients.
 #[derive(Default)]
-pub struct Recorder(Mutex<RecorderState>);
+pub struct HistoryRecorder(Mutex<RecorderState>);
 
 #[derive(Default)]
 struct RecorderState {
@@ -56,7 +56,7 @@ pub struct OperationCounts {
     pub version_pages: u64,
 }
 
-impl Recorder {
+impl HistoryRecorder {
     /// Advances the logical clock that orders the clients' operations, and returns its new value.
     pub fn next_logical_time(&self) -> u64 {
         let mut state = self.0.lock();
@@ -146,14 +146,14 @@ impl Recorder {
         for (key, etag) in listed_objects {
             if !is_in_page(key) {
                 self.record_violation(format!("a page of a listing from {after:?} to {last:?} shows {key}"));
-            } else if !KEYS.iter().chain(&versions::KEYS).any(|valid_key| valid_key == key) {
+            } else if !OBJECT_KEYS.iter().chain(&versions::KEYS).any(|valid_key| valid_key == key) {
                 self.record_violation(format!("a listing shows {key}, which nobody ever wrote"));
             } else if self.version_of_etag(*etag).is_none() {
                 self.record_violation(format!("a listing shows {key} with {etag:?}, which nobody ever wrote"));
             }
         }
 
-        for key in KEYS.into_iter().filter(|key| is_in_page(key)) {
+        for key in OBJECT_KEYS.into_iter().filter(|key| is_in_page(key)) {
             let listed_version = listed_objects.get(key).and_then(|etag| self.version_of_etag(*etag));
             self.0.lock().histories.entry(key.to_owned()).or_default().push(Operation {
                 started_at,

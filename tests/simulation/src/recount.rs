@@ -2,13 +2,13 @@
 
 use crate::{client::BUCKET, host::NodeHandles};
 use bulkhead_cell_index::{
-    apply::Index,
+    apply::IndexStateMachine,
     list::{ListQuery, PartsQuery, UploadsQuery, VersionsQuery},
     record::Usage,
 };
 use bulkhead_cell_ops::OpError;
 use bulkhead_model::Blueprint;
-use bulkhead_raft_store::{Machine as _, Reader as _, Replica};
+use bulkhead_raft_store::{Replica, StateMachine as _, StateReader as _};
 use std::cmp::Reverse;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const PAGE_SIZE: usize = 100_000;
 /// Compares the bucket's and the cell's usage with a recount, and the objects with the newest versions. All objects
 /// must be encrypted. Returns the violations.
 pub async fn recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<String>, OpError> {
-    let view = handles.cell.index.read(deadline).await?;
+    let view = handles.context.index.linearizable_view(deadline).await?;
     let bucket = view.bucket(BUCKET)?.ok_or_else(|| OpError::Internal("the bucket is gone".into()))?.id;
     let versions =
         view.list_versions(bucket, &VersionsQuery { max_versions: PAGE_SIZE, ..Default::default() })?.versions;
@@ -28,7 +28,7 @@ pub async fn recount(handles: NodeHandles, deadline: Instant) -> Result<Vec<Stri
     let mut counted_usage = Usage { bytes, objects: versions.len() as u64 };
     let uploads = view.list_uploads(bucket, &UploadsQuery { max_uploads: PAGE_SIZE, ..Default::default() })?.uploads;
     for entry in uploads {
-        let query = PartsQuery { key: &entry.key, upload: entry.upload, after: 0, max_parts: PAGE_SIZE };
+        let query = PartsQuery { key: &entry.key, upload_id: entry.upload_id, after: 0, max_parts: PAGE_SIZE };
         counted_usage.bytes += view.list_parts(bucket, &query)?.parts.iter().map(|(_, part)| part.len).sum::<u64>();
     }
 
@@ -69,7 +69,7 @@ pub fn rows(replica: &Replica) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
     let blueprint: Blueprint = crate::host::blueprint();
     let view = replica.local_view();
     let mut rows = Vec::new();
-    for family in Index::new(blueprint.capacity).families() {
+    for family in IndexStateMachine::new(blueprint.capacity).families() {
         let mut cursor = view.cursor(*family);
         let mut result = cursor.seek(b"");
         while let (Ok(()), Some((key, value))) = (result, cursor.entry()) {

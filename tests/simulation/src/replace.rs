@@ -3,7 +3,7 @@
 use crate::{
     host::{CrashKind, NodeHandles},
     net::HostId,
-    world::World,
+    world::CellSimulation,
 };
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_model::NodeId;
@@ -23,7 +23,7 @@ enum Step {
 }
 
 /// A replacement in progress.
-pub struct Replacement {
+pub struct NodeReplacement {
     old: HostId,
     new: HostId,
     step: Step,
@@ -44,16 +44,16 @@ enum Action {
     Finish,
 }
 
-impl Replacement {
+impl NodeReplacement {
     pub fn new(old: HostId, new: HostId) -> Self {
         Self { old, new, step: Step::Joining, placement: None, pending_request: None }
     }
 }
 
-impl World {
+impl CellSimulation {
     /// Takes the next step of a replacement, if it is time.
     pub fn advance_replacement(&mut self) {
-        if !self.now.is_multiple_of(POLL_INTERVAL_MS) {
+        if !self.now_ms.is_multiple_of(POLL_INTERVAL_MS) {
             return;
         }
 
@@ -66,7 +66,7 @@ impl World {
         match self.next_action(&replacement) {
             Action::Wait => {}
             Action::Add(leader) => {
-                let member = self.hosts[replacement.new - 1].member();
+                let member = self.hosts[replacement.new - 1].raft_member();
                 let add = |handles: NodeHandles| async move { handles.replica.add_learner(&member).await.is_ok() };
                 replacement.pending_request = self.call_leader(leader, "add a learner", add);
             }
@@ -77,7 +77,7 @@ impl World {
                 replacement.pending_request = self.call_leader(leader, "set the voters", set_voters);
             }
             Action::StopOld => {
-                self.stop(replacement.old, CrashKind::Kill);
+                self.crash_host(replacement.old, CrashKind::Kill);
                 self.hosts[replacement.old - 1].is_retired = true;
                 self.publish_routing_table();
             }
@@ -90,7 +90,7 @@ impl World {
             }
             Action::Finish => {
                 self.network.record_event(format_args!("node {} has replaced {}", replacement.new, replacement.old));
-                self.events.replaced += 1;
+                self.event_counts.replaced += 1;
                 if replacement.placement.is_some() && replacement.placement != self.placement(&replacement) {
                     self.recorder
                         .record_violation(format!("replacing node {} moved chunks of other nodes", replacement.old));
@@ -102,10 +102,10 @@ impl World {
         self.replacement = Some(replacement);
     }
 
-    fn next_action(&self, replacement: &Replacement) -> Action {
+    fn next_action(&self, replacement: &NodeReplacement) -> Action {
         let Some(leader) = self.leader() else { return Action::Wait };
         let (Some(leader_node), Some(joining_node)) =
-            (self.hosts[leader - 1].handles(), self.hosts[replacement.new - 1].handles())
+            (self.hosts[leader - 1].node_handles(), self.hosts[replacement.new - 1].node_handles())
         else {
             return Action::Wait;
         };
@@ -115,9 +115,9 @@ impl World {
         let is_old_running = !self.hosts[replacement.old - 1].is_retired;
         let remaining_ids: Vec<_> = self.node_ids().into_iter().filter(|id| *id != replacement.old).collect();
         let running_nodes: Vec<&NodeHandles> =
-            remaining_ids.iter().filter_map(|id| self.hosts[id - 1].handles()).collect();
+            remaining_ids.iter().filter_map(|id| self.hosts[id - 1].node_handles()).collect();
         let are_all_ready = running_nodes.len() == self.node_count()
-            && running_nodes.iter().all(|handles| handles.replica.status().ready);
+            && running_nodes.iter().all(|handles| handles.replica.status().is_ready);
 
         match replacement.step {
             Step::Joining => {
@@ -125,7 +125,8 @@ impl World {
                 if !leader_status.learners.iter().chain(&leader_status.members).any(|member| is_new(member.node)) {
                     return Action::Add(leader);
                 }
-                let is_behind = leader_status.applied.saturating_sub(joiner_status.applied) > LAG_ENTRIES_MAX;
+                let is_behind =
+                    leader_status.applied_entries.saturating_sub(joiner_status.applied_entries) > LAG_ENTRIES_MAX;
                 if is_behind { Action::Wait } else { Action::EnterStep(Step::Swapping) }
             }
             Step::Swapping => {
@@ -149,20 +150,20 @@ impl World {
 
     /// Returns the nodes on which the leader places each of some sample chunks and shards, excluding the old and the
     /// new node.
-    fn placement(&self, replacement: &Replacement) -> Option<Vec<BTreeSet<NodeId>>> {
-        let topology = self.hosts[self.leader()? - 1].handles()?.cell.chunks.topology()?;
+    fn placement(&self, replacement: &NodeReplacement) -> Option<Vec<BTreeSet<NodeId>>> {
+        let topology = self.hosts[self.leader()? - 1].node_handles()?.context.chunks.topology()?;
         let survives = |node: &NodeId| ![replacement.old as u64, replacement.new as u64].contains(&node.0);
-        let nodes = |id| topology.replicas(id).into_iter().map(|member| member.node);
+        let nodes = |id| topology.replica_nodes(id).into_iter().map(|member| member.node);
         let chunks = (0..100).map(|blob| ChunkId { blob, index: 0 });
         let mut ids: Vec<_> = chunks.clone().collect();
         if let Some(erasure) = self.hardware.erasure {
-            ids.extend(chunks.flat_map(|chunk| chunk.shards(erasure.scheme)));
+            ids.extend(chunks.flat_map(|chunk| chunk.shard_ids(erasure.scheme)));
         }
         Some(ids.into_iter().map(|id| nodes(id).filter(survives).collect()).collect())
     }
 
     /// The members after the replacement.
-    fn desired_members(&self, replacement: &Replacement) -> BTreeSet<NodeId> {
+    fn desired_members(&self, replacement: &NodeReplacement) -> BTreeSet<NodeId> {
         let others = self.node_ids().into_iter().filter(|id| *id != replacement.old);
         others.map(|id| NodeId(id as u64)).collect()
     }
@@ -174,7 +175,7 @@ impl World {
         work: impl FnOnce(NodeHandles) -> F,
     ) -> Option<JoinHandle<()>> {
         let machine = self.hosts[leader - 1].machine.as_ref()?;
-        let handles = self.hosts[leader - 1].handles()?;
+        let handles = self.hosts[leader - 1].node_handles()?;
         let work = work(handles.clone());
         let network = self.network.clone();
         Some(machine.runtime.spawn(async move {

@@ -7,12 +7,12 @@ use crate::{
     connection::{ConnectionHandler, Dialer},
     entropy::splitmix64,
     host::RunningMachine,
-    net::{CLIENTS, HostId, Message, MessageAction, Network, S3_PORT, address},
+    net::{CLIENT_HOST, HostId, Message, MessageAction, Network, S3_PORT, host_address},
 };
 use bulkhead_model::RoutingTable;
 use bulkhead_router::{Domains, Router, upstream::Upstreams};
 use bulkhead_service::{
-    http::{Options, serve_connection},
+    http::{ListenerOptions, serve_connection},
     settings::LiveSettings,
 };
 use parking_lot::Mutex;
@@ -74,13 +74,13 @@ impl RouterHost {
         let action = MessageAction::Callback(Box::new(move || {
             // Discard the table if the router's process has stopped. The next process is sent a table when it starts.
             let Some(router) = running_router.upgrade() else { return };
-            if router.table.replace(table.clone()).is_ok() {
-                router.table.set_current(true);
+            if router.routing_table.replace(table.clone()).is_ok() {
+                router.routing_table.set_current(true);
                 *saved_table.lock() = table;
             }
         }));
 
-        network.send_after(Message { from: CLIENTS, to: self.id, label, action, origin: None }, delay_ms);
+        network.send_after(Message { from: CLIENT_HOST, to: self.id, label, action, origin: None }, delay_ms);
     }
 }
 
@@ -93,7 +93,7 @@ fn connection_handler(router: &Arc<Router>) -> ConnectionHandler {
         let handler = handler.clone();
         let caller = stream.caller();
         Box::pin(async move {
-            serve_connection(&env, stream, address(S3_PORT, caller), &Options::new("s3"), handler).await;
+            serve_connection(&env, stream, host_address(S3_PORT, caller), &ListenerOptions::new("s3"), handler).await;
         })
     })
 }

@@ -2,15 +2,15 @@
 //! routing table.
 
 use crate::{
-    client::{BUCKET, SECRET, access_key, account},
+    client::{BUCKET, SECRET, access_key, test_account_id},
     faults::{AZ_COUNT, PROFILE_CYCLE},
-    host::{CELLS, NodeHandles, cell_key},
-    sharing::{DEDUPLICATING_BUCKET, Sharing},
-    world::World,
+    host::{CELL_NAMES, NodeHandles, cell_key},
+    sharing::{DEDUPLICATING_BUCKET, DataSharingMode},
+    world::CellSimulation,
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command},
-    index::RequestOrigin,
+    index::RequestMetadata,
     record::Account,
     undo::UndoCommand,
 };
@@ -52,7 +52,7 @@ impl BucketKind {
     /// The changes that make a new bucket one of this kind.
     fn changes(self) -> &'static [BucketChange] {
         static CHANGES: [BucketChange; 2] =
-            [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }];
+            [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }];
         match self {
             Self::Plain => &[],
             Self::Versioned => &CHANGES[..1],
@@ -61,26 +61,27 @@ impl BucketKind {
     }
 }
 
-impl World {
+impl CellSimulation {
     /// Forms the Raft group of each cell.
     pub fn form_groups(&mut self) -> Result<(), String> {
         self.run_until("the nodes do not open", |world| {
             world.hosts.iter().all(|host| host.machine.as_ref().is_some_and(|machine| machine.handles.get().is_some()))
         })?;
 
-        for (cell, name) in CELLS.iter().enumerate().take(self.profile.total_azs() / AZ_COUNT) {
+        for (cell, name) in CELL_NAMES.iter().enumerate().take(self.fault_profile.total_azs() / AZ_COUNT) {
             let machine = self.hosts[cell * AZ_COUNT].machine.as_ref().ok_or("a first node is down")?;
             let handles = machine.handles.get().cloned().ok_or("a first node is not open")?;
-            let members: Vec<_> = self.nodes_in_cell(name).into_iter().map(|id| self.hosts[id - 1].member()).collect();
+            let members: Vec<_> =
+                self.nodes_in_cell(name).into_iter().map(|id| self.hosts[id - 1].raft_member()).collect();
             let voters = self.hardware.voters;
             let task = machine.runtime.spawn(async move {
                 match voters {
-                    Some(voters) => handles.replica.form_with_voters(&members, voters).await,
-                    None => handles.replica.form(&members).await,
+                    Some(voters) => handles.replica.form_group_with_voters(&members, voters).await,
+                    None => handles.replica.form_group(&members).await,
                 }
             });
 
-            self.wait(task, "the forming")?.map_err(|error| error.to_string())?;
+            self.run_until_finished(task, "the forming")?.map_err(|error| error.to_string())?;
         }
 
         Ok(())
@@ -88,10 +89,10 @@ impl World {
 
     /// Creates an account, its access key and its buckets.
     pub fn create_account(&mut self) -> Result<(), String> {
-        let account = account();
+        let account = test_account_id();
         let key = access_key();
         let record = Account { display_name: "sim".into(), email: "sim@example.org".into(), epoch: Epoch(1) };
-        let credential = cell_key(0).seal(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
+        let credential = cell_key(0).encrypt_secret(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
         let create = |name: &&str| Command::CreateBucket {
             name: (*name).into(),
             owner: account,
@@ -102,15 +103,15 @@ impl World {
 
         let mut commands = vec![Command::PutAccount { account, record }, Command::PutCredential { key, credential }];
         commands.extend([BUCKET].iter().chain(self.sharing.buckets()).map(create));
-        if self.sharing == Sharing::WithUndoLog {
+        if self.sharing == DataSharingMode::WithUndoLog {
             commands.push(Command::Undo(UndoCommand::SetDays { account, days: Some(1) }));
         }
 
         for command in commands {
-            let origin = RequestOrigin { request: Some(RequestId(self.rng.u64().into())), routed_epoch: None };
+            let origin = RequestMetadata { request_id: Some(RequestId(self.rng.u64().into())), routed_epoch: None };
             let is_accepted = self.retry_on_any_node("an account, its key or a bucket", |handles, deadline| {
                 let command = command.clone();
-                async move { Ok(handles.cell.index.execute(origin, command, deadline).await?.is_ok()) }.boxed()
+                async move { Ok(handles.context.index.execute(origin, command, deadline).await?.is_ok()) }.boxed()
             })?;
             if !is_accepted {
                 return Err("an account, its key or a bucket is refused".into());
@@ -119,7 +120,7 @@ impl World {
 
         // Wait until the cell encrypts objects: this change has no effect, but is accepted only from then on.
         self.change_bucket(BUCKET, &BucketChange::Encryption { default: None, allows_customer_keys: None })?;
-        if self.sharing != Sharing::Off {
+        if self.sharing != DataSharingMode::Off {
             self.change_bucket(DEDUPLICATING_BUCKET, &BucketChange::Deduplication { enabled: true })?;
         }
         self.bucket_kind.changes().iter().try_for_each(|change| self.change_bucket(BUCKET, change))
@@ -129,10 +130,10 @@ impl World {
     fn change_bucket(&mut self, name: &'static str, change: &'static BucketChange) -> Result<(), String> {
         let result = self.retry_on_any_node("a change of the bucket", |handles, deadline| {
             async move {
-                let bucket = handles.cell.index.read(deadline).await?.bucket(name)?;
+                let bucket = handles.context.index.linearizable_view(deadline).await?.bucket(name)?;
                 let bucket = bucket.ok_or_else(|| OpError::Internal("the bucket is gone".into()))?.id;
                 let command = Command::ChangeBucket { bucket, change: change.clone() };
-                Ok(handles.cell.index.execute(RequestOrigin::default(), command, deadline).await?)
+                Ok(handles.context.index.execute(RequestMetadata::default(), command, deadline).await?)
             }
             .boxed()
         })?;
@@ -149,11 +150,11 @@ impl World {
         for attempt in 0..ATTEMPTS_MAX {
             let ids = self.nodes_in_cell(self.placement.cell.as_str());
             let host = &self.hosts[ids[attempt % ids.len()] - 1];
-            if let (Some(machine), Some(handles)) = (&host.machine, host.handles()) {
+            if let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) {
                 let deadline = machine.runtime.block_on(async { machine.env.clock.now() }) + ATTEMPT_TIMEOUT;
                 let task = machine.runtime.spawn(work(handles.clone(), deadline));
                 // A node that stops in the meantime counts as a failed attempt.
-                if let Ok(Ok(value)) = self.wait(task, description) {
+                if let Ok(Ok(value)) = self.run_until_finished(task, description) {
                     return Ok(value);
                 }
             }
@@ -169,14 +170,14 @@ impl World {
     /// The current routing table.
     pub fn routing_table(&self) -> RoutingTable {
         let mut table = RoutingTable { version: self.table_version, ..RoutingTable::default() };
-        table.accounts.insert(account(), self.placement.clone());
+        table.accounts.insert(test_account_id(), self.placement.clone());
         for name in [BUCKET].iter().chain(self.sharing.buckets()) {
-            table.buckets.insert((*name).into(), account());
+            table.buckets.insert((*name).into(), test_account_id());
         }
 
-        table.keys.insert(access_key(), account());
+        table.keys.insert(access_key(), test_account_id());
         for host in self.hosts.iter().filter(|host| !host.is_retired) {
-            table.cells.entry(CELLS[host.cell()].parse().expect("a label")).or_default().push(host.route());
+            table.cells.entry(CELL_NAMES[host.cell_index()].parse().expect("a label")).or_default().push(host.route());
         }
         table
     }

@@ -5,11 +5,11 @@
 //! it, regardless of what happens to its source.
 
 use crate::{
-    client::{Client, Reply, RequestOutcome, account},
+    client::{Client, Reply, RequestOutcome, test_account_id},
     fleet::oracle::exemptions,
     pieces::{self, PIECE_BYTES},
     recorder, workload,
-    world::World,
+    world::CellSimulation,
 };
 use bulkhead_cell_index::{
     keys::inline,
@@ -17,9 +17,9 @@ use bulkhead_cell_index::{
     testing::{audit, sharing},
 };
 use bulkhead_cell_ops::etag;
-use bulkhead_loadtest::client::{Call, Condition, Part, Payload, Upload};
+use bulkhead_loadtest::client::{MultipartUpload, Part, Payload, RawRequest, WriteCondition};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bytes::Bytes;
 use http::Method;
 use parking_lot::Mutex;
@@ -33,13 +33,13 @@ const LIVE_OBJECTS_MAX: usize = 8;
 
 /// Whether a run has the clients that share data between objects, and whether their account keeps an undo log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sharing {
+pub enum DataSharingMode {
     Off,
     On,
     WithUndoLog,
 }
 
-impl Sharing {
+impl DataSharingMode {
     pub fn for_seed(seed: u64) -> Self {
         match seed % 9 {
             0 => Self::WithUndoLog,
@@ -61,8 +61,8 @@ struct Object {
 }
 
 impl Object {
-    fn call(&self, method: Method) -> Call<'_> {
-        Call::new(method, self.bucket, &self.key)
+    fn call(&self, method: Method) -> RawRequest<'_> {
+        RawRequest::new(method, self.bucket, &self.key)
     }
 
     fn path(&self) -> String {
@@ -79,7 +79,7 @@ struct State {
     /// The objects that were acknowledged, and whose deletion has not started.
     live_objects: Vec<Object>,
     attempted_objects: Vec<Object>,
-    open_uploads: Vec<Upload>,
+    open_uploads: Vec<MultipartUpload>,
 }
 
 fn random_index(client: &Client, count: usize) -> usize {
@@ -90,7 +90,7 @@ impl SharedObjects {
     /// Runs random operations until simulated millisecond `until_ms`.
     pub async fn run_client(self, mut client: Client, until_ms: u64) {
         let client = &mut client;
-        while client.network.0.lock().now < until_ms {
+        while client.network.0.lock().now_ms < until_ms {
             let live_objects = self.0.lock().live_objects.clone();
             match (random_index(client, 10), live_objects.get(random_index(client, live_objects.len().max(1)))) {
                 (choice, Some(object)) if choice == 0 || live_objects.len() > LIVE_OBJECTS_MAX => {
@@ -102,9 +102,11 @@ impl SharedObjects {
                 (6, Some(source)) => self.copy_range(client, source).await,
                 _ => {
                     let max_len = if random_index(client, 4) == 0 { 2 << 10 } else { 6 * PIECE_BYTES };
-                    let object =
-                        self.new_object(client, pieces::body(client.env.rng.u64(), 1 + random_index(client, max_len)));
-                    let call = object.call(Method::PUT).payload(Payload::Bytes(object.body.clone()));
+                    let object = self.new_object(
+                        client,
+                        pieces::generate_body(client.env.rng.u64(), 1 + random_index(client, max_len)),
+                    );
+                    let call = object.call(Method::PUT).with_payload(Payload::Bytes(object.body.clone()));
                     match client.send("put", call).await {
                         RequestOutcome::Succeeded(_) => self.0.lock().live_objects.push(object),
                         RequestOutcome::Rejected(reason) => {
@@ -115,7 +117,7 @@ impl SharedObjects {
                 }
             }
 
-            tokio::time::sleep(client.env.rng.jitter(2 * client.think_time)).await;
+            tokio::time::sleep(client.env.rng.jitter(2 * client.think_time_max)).await;
         }
     }
 
@@ -128,7 +130,7 @@ impl SharedObjects {
     }
 
     /// Sends a request that reads `source`, and that may be rejected only if the source has been deleted.
-    async fn send_read(&self, client: &mut Client, source: &Object, call: Call<'_>) -> RequestOutcome<Reply> {
+    async fn send_read(&self, client: &mut Client, source: &Object, call: RawRequest<'_>) -> RequestOutcome<Reply> {
         let outcome = client.send("read of a shared object", call).await;
         if let RequestOutcome::Rejected(reason) = &outcome
             && (reason.code != "NoSuchKey" || self.0.lock().live_objects.iter().any(|object| object.key == source.key))
@@ -149,8 +151,8 @@ impl SharedObjects {
 
     /// Sends a copy request, and returns whether the copy was acknowledged. The body must be checked, because S3 may
     /// report an error after status 200.
-    async fn send_copy(&self, client: &mut Client, source: &Object, call: Call<'_>) -> bool {
-        let outcome = self.send_read(client, source, call.header("x-amz-copy-source", source.path())).await;
+    async fn send_copy(&self, client: &mut Client, source: &Object, call: RawRequest<'_>) -> bool {
+        let outcome = self.send_read(client, source, call.with_header("x-amz-copy-source", source.path())).await;
         let is_done = matches!(outcome, RequestOutcome::Succeeded(reply) if reply.body.windows(6).any(|window| window == b"<ETag>"));
         client.recorder.update_counts(|counts| counts.copies += u64::from(is_done));
         is_done
@@ -159,7 +161,7 @@ impl SharedObjects {
     async fn copy(&self, client: &mut Client, source: &Object) {
         let object =
             if random_index(client, 5) == 0 { source.clone() } else { self.new_object(client, source.body.clone()) };
-        let call = object.call(Method::PUT).header("x-amz-metadata-directive", "REPLACE");
+        let call = object.call(Method::PUT).with_header("x-amz-metadata-directive", "REPLACE");
         if self.send_copy(client, source, call).await && object.key != source.key {
             self.0.lock().live_objects.push(object);
         }
@@ -171,15 +173,15 @@ impl SharedObjects {
         let first_byte = random_index(client, source.body.len());
         let last_byte = first_byte + random_index(client, source.body.len() - first_byte);
         let object = self.new_object(client, source.body.slice(first_byte..=last_byte));
-        let create_outcome = client.session().create_upload(object.bucket, &object.key, 0).await;
+        let create_outcome = client.pick_session().create_upload(object.bucket, &object.key, 0).await;
         let RequestOutcome::Succeeded(upload) = client.classify("create upload", create_outcome) else { return };
-        let call = object.call(Method::PUT).query("partNumber", "1").query("uploadId", upload.id.clone());
-        let call = call.header("x-amz-copy-source-range", format!("bytes={first_byte}-{last_byte}"));
+        let call = object.call(Method::PUT).with_query("partNumber", "1").with_query("uploadId", upload.id.clone());
+        let call = call.with_header("x-amz-copy-source-range", format!("bytes={first_byte}-{last_byte}"));
 
         if self.send_copy(client, source, call).await && random_index(client, 4) > 0 {
             let parts =
                 [Part { number: 1, etag: format!("\"{}\"", etag::format(&recorder::single_part_etag(&object.body))) }];
-            match workload::complete(client, &upload, &parts, &Condition::Always).await {
+            match workload::complete(client, &upload, &parts, &WriteCondition::Always).await {
                 RequestOutcome::Succeeded(_) => return self.0.lock().live_objects.push(object),
                 RequestOutcome::Rejected(reason) => {
                     client.recorder.record_violation(format!("{} was not completed: {reason}", object.path()))
@@ -197,7 +199,9 @@ impl SharedObjects {
         let client = &mut client;
         let open_uploads = std::mem::take(&mut self.0.lock().open_uploads);
         for upload in &open_uploads {
-            let abort = || Call::new(Method::DELETE, &upload.bucket, &upload.key).query("uploadId", upload.id.clone());
+            let abort = || {
+                RawRequest::new(Method::DELETE, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone())
+            };
             while let RequestOutcome::NotExecuted | RequestOutcome::Unknown = client.send("abort", abort()).await {
                 client.pause().await;
             }
@@ -221,21 +225,21 @@ impl SharedObjects {
 
 /// Returns the origin ids of the blobs that transfers between cells have stored more than once in an account. A blob's
 /// origin id is its id in the cell that first wrote it.
-pub fn duplicated_blobs(view: &dyn Reader, account: AccountId) -> Vec<BlobId> {
-    let mut duplicates = sharing::duplicates(view, account);
+pub fn duplicated_blobs(view: &dyn StateReader, account: AccountId) -> Vec<BlobId> {
+    let mut duplicates = sharing::duplicate_blobs(view, account);
     let is_inline =
         |blob| view.get(inline::FAMILY, &inline::key(blob)).expect("an in-memory index cannot fail").is_some();
     duplicates.retain(|origin, blobs| !exemptions::may_be_stored_twice(*origin, blobs, is_inline));
     duplicates.into_keys().collect()
 }
 
-impl World {
+impl CellSimulation {
     /// Recounts the references on every running node, and checks that no move has stored a blob twice.
-    pub fn check_references(&self) {
-        for handles in self.hosts.iter().filter_map(|host| host.handles()) {
+    pub fn check_reference_counts(&self) {
+        for handles in self.hosts.iter().filter_map(|host| host.node_handles()) {
             let view = handles.replica.local_view();
             audit::check_references(&view);
-            let duplicates = duplicated_blobs(&view, account());
+            let duplicates = duplicated_blobs(&view, test_account_id());
             if !duplicates.is_empty() {
                 self.recorder
                     .record_violation(format!("the account has grown by copies of these blobs: {duplicates:?}"));

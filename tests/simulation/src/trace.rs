@@ -28,7 +28,7 @@ impl Trace {
     }
 
     /// The number of events and their hash.
-    pub fn summary(&self) -> (u64, u64) {
+    pub fn event_count_and_hash(&self) -> (u64, u64) {
         (self.events, self.hash)
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     workload::new_content,
 };
 use bulkhead_cell_ops::etag;
-use bulkhead_loadtest::client::{Call, Payload, Rejection};
+use bulkhead_loadtest::client::{Payload, RawRequest, Rejection};
 use http::Method;
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -88,10 +88,11 @@ fn random_key(client: &Client) -> &'static str {
 async fn put(client: &mut Client, retain_until: Option<u64>) -> Option<VersionRef> {
     let key = random_key(client);
     let content = new_content(client);
-    let mut call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.recorder.content_of(content)));
+    let mut call =
+        RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(content)));
     if let Some(retain_until) = retain_until {
-        call = call.header("x-amz-object-lock-mode", "COMPLIANCE");
-        call = call.header("x-amz-object-lock-retain-until-date", format_date(retain_until));
+        call = call.with_header("x-amz-object-lock-mode", "COMPLIANCE");
+        call = call.with_header("x-amz-object-lock-retain-until-date", format_date(retain_until));
     }
 
     let started_at = client.recorder.next_logical_time();
@@ -122,7 +123,7 @@ fn expect_date_passed(client: &Client, retain_until: Option<u64>, reason: &Rejec
 async fn delete(client: &mut Client) {
     let key = random_key(client);
     let started_at = client.recorder.next_logical_time();
-    let outcome = client.send("delete", Call::new(Method::DELETE, BUCKET, key)).await;
+    let outcome = client.send("delete", RawRequest::new(Method::DELETE, BUCKET, key)).await;
     if let RequestOutcome::Rejected(reason) = &outcome {
         client.recorder.record_violation(format!("a deletion of {key} was refused: {reason}"));
     }
@@ -140,7 +141,7 @@ async fn lock(client: &mut Client) {
 
     for _ in 0..2 {
         delete_version(client, &version_ref).await;
-        tokio::time::sleep(client.env.rng.jitter(client.think_time)).await;
+        tokio::time::sleep(client.env.rng.jitter(client.think_time_max)).await;
     }
 }
 
@@ -149,11 +150,11 @@ async fn retain(client: &mut Client, version_ref: &VersionRef, retain_until: u64
     let (key, Reverse(id)) = version_ref;
     let date = format_date(retain_until);
     let document = format!("<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>");
-    let call = Call::new(Method::PUT, BUCKET, key).query("retention", "").query("versionId", id);
+    let call = RawRequest::new(Method::PUT, BUCKET, key).with_query("retention", "").with_query("versionId", id);
     client.recorder.ledger().record_lock_request(version_ref);
 
     let started_at = client.recorder.next_logical_time();
-    let outcome = client.send("lock version", call.payload(Payload::Bytes(document.into()))).await;
+    let outcome = client.send("lock version", call.with_payload(Payload::Bytes(document.into()))).await;
     let now = client.wall_time_ms();
     let result = match outcome {
         RequestOutcome::Succeeded(_) => client.recorder.ledger().record_lock(version_ref, retain_until, now),
@@ -174,7 +175,8 @@ async fn delete_version(client: &mut Client, version_ref: &VersionRef) {
     }
 
     let (key, Reverse(id)) = version_ref;
-    let outcome = client.send("delete version", Call::new(Method::DELETE, BUCKET, key).query("versionId", id)).await;
+    let outcome =
+        client.send("delete version", RawRequest::new(Method::DELETE, BUCKET, key).with_query("versionId", id)).await;
     let ended_at = client.recorder.next_logical_time();
     let now = client.wall_time_ms();
     let result = match outcome {
@@ -197,10 +199,10 @@ async fn delete_version(client: &mut Client, version_ref: &VersionRef) {
 /// Reads a version by its id. Returns whether there was a definite response.
 async fn read(client: &mut Client, version_ref: &VersionRef) -> bool {
     let (key, Reverse(id)) = version_ref;
-    for _ in 0..client.max_attempts() {
+    for _ in 0..client.read_attempts_max() {
         let started_at = client.recorder.next_logical_time();
         let observed = match client
-            .send("get version", Call::new(Method::GET, BUCKET, key).query("versionId", id))
+            .send("get version", RawRequest::new(Method::GET, BUCKET, key).with_query("versionId", id))
             .await
         {
             RequestOutcome::Succeeded(reply) => {
@@ -254,19 +256,19 @@ async fn list(client: &mut Client, after: Option<VersionRef>, max_pages: usize) 
 /// Lists and checks one page. Returns where the next page starts, if there is one. The outer `None` means that there
 /// was no response.
 async fn list_page(client: &mut Client, after: Option<&VersionRef>) -> Option<Option<VersionRef>> {
-    for _ in 0..client.max_attempts() {
-        let mut call = Call::new(Method::GET, BUCKET, "");
+    for _ in 0..client.read_attempts_max() {
+        let mut call = RawRequest::new(Method::GET, BUCKET, "");
         if let Some((key, _)) = after {
-            call = call.query("key-marker", key);
+            call = call.with_query("key-marker", key);
         }
 
-        call = call.query("max-keys", (1 + client.env.rng.below(PAGE_SIZE_MAX)).to_string());
+        call = call.with_query("max-keys", (1 + client.env.rng.below(PAGE_SIZE_MAX)).to_string());
         if let Some((_, Reverse(id))) = after {
-            call = call.query("version-id-marker", id);
+            call = call.with_query("version-id-marker", id);
         }
 
         let started_at = client.recorder.next_logical_time();
-        match client.send("list versions", call.query("versions", "")).await {
+        match client.send("list versions", call.with_query("versions", "")).await {
             RequestOutcome::Succeeded(reply) => {
                 client.recorder.update_counts(|counts| counts.version_pages += 1);
                 let page = Page::parse(client, &String::from_utf8_lossy(&reply.body));
@@ -382,7 +384,7 @@ pub async fn read_everything(client: &mut Client) {
 
     let locked_versions = client.recorder.ledger().locked_versions();
     for version_ref in locked_versions {
-        for _ in 0..client.max_attempts() {
+        for _ in 0..client.read_attempts_max() {
             delete_version(client, &version_ref).await;
             if !client.recorder.ledger().is_overdue(&version_ref, client.wall_time_ms()) {
                 break;

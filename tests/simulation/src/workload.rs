@@ -3,14 +3,14 @@
 
 use crate::{
     client::{BUCKET, Client, Reply, RequestOutcome},
-    recorder::{self, KEYS, generate_content},
+    recorder::{self, OBJECT_KEYS, generate_content},
     setup::BucketKind,
     versions::{self, record_version},
 };
 use bulkhead_cell_index::record::Etag;
 use bulkhead_cell_ops::etag;
 use bulkhead_loadtest::{
-    client::{Call, Condition, ListQuery, Part, Payload, Upload},
+    client::{ListQuery, MultipartUpload, Part, Payload, RawRequest, WriteCondition},
     oracle::{Action, Operation, Precondition},
 };
 use bytes::Bytes;
@@ -29,13 +29,13 @@ const PART_BYTES_MIN: usize = 5 << 20;
 pub async fn run_client(mut client: Client, until_ms: u64) {
     let client = &mut client;
     let mut last_read_versions: BTreeMap<&'static str, u64> = BTreeMap::new();
-    while client.network.0.lock().now < until_ms {
+    while client.network.0.lock().now_ms < until_ms {
         if client.bucket_kind != BucketKind::Plain && client.env.rng.below(3) == 0 {
             versions::run_random_operation(client).await;
         } else {
             run_object_operation(client, &mut last_read_versions).await;
         }
-        tokio::time::sleep(client.env.rng.jitter(client.think_time)).await;
+        tokio::time::sleep(client.env.rng.jitter(client.think_time_max)).await;
     }
 }
 
@@ -65,22 +65,22 @@ async fn run_object_operation(client: &mut Client, last_read_versions: &mut BTre
     }
 }
 
-fn condition(client: &Client, precondition: Precondition) -> Condition {
+fn condition(client: &Client, precondition: Precondition) -> WriteCondition {
     match precondition {
-        Precondition::Always => Condition::Always,
-        Precondition::Absent => Condition::Absent,
+        Precondition::Always => WriteCondition::Always,
+        Precondition::Absent => WriteCondition::Absent,
         Precondition::Matches(version) => {
             let etag = client.recorder.etag_of(version).expect("a version that was read was written");
-            Condition::Matches(format!("\"{}\"", etag::format(&etag)))
+            WriteCondition::Matches(format!("\"{}\"", etag::format(&etag)))
         }
     }
 }
 
-fn with_condition<'a>(condition: &Condition, call: Call<'a>) -> Call<'a> {
+fn with_condition<'a>(condition: &WriteCondition, call: RawRequest<'a>) -> RawRequest<'a> {
     match condition {
-        Condition::Always => call,
-        Condition::Absent => call.header("if-none-match", "*"),
-        Condition::Matches(etag) => call.header("if-match", etag.clone()),
+        WriteCondition::Always => call,
+        WriteCondition::Absent => call.with_header("if-none-match", "*"),
+        WriteCondition::Matches(etag) => call.with_header("if-match", etag.clone()),
     }
 }
 
@@ -121,9 +121,9 @@ fn record_write(
 
 /// Reads a key and returns its version. The outer `None` means that there was no response.
 pub async fn read(client: &mut Client, key: &'static str) -> Option<Option<u64>> {
-    for _ in 0..client.max_attempts() {
+    for _ in 0..client.read_attempts_max() {
         let started_at = client.recorder.next_logical_time();
-        let observed = match client.send("get", Call::new(Method::GET, BUCKET, key)).await {
+        let observed = match client.send("get", RawRequest::new(Method::GET, BUCKET, key)).await {
             RequestOutcome::Succeeded(reply) => {
                 let Some(version) = client.recorder.version_of_body(&reply.body) else {
                     client
@@ -168,7 +168,8 @@ pub fn new_content(client: &Client) -> u64 {
 
 async fn put(client: &mut Client, key: &'static str, precondition: Precondition) {
     let version = new_content(client);
-    let call = Call::new(Method::PUT, BUCKET, key).payload(Payload::Bytes(client.recorder.content_of(version)));
+    let call =
+        RawRequest::new(Method::PUT, BUCKET, key).with_payload(Payload::Bytes(client.recorder.content_of(version)));
     let call = with_condition(&condition(client, precondition), call);
     let started_at = client.recorder.next_logical_time();
     let outcome = client.send("put", call).await;
@@ -176,7 +177,7 @@ async fn put(client: &mut Client, key: &'static str, precondition: Precondition)
 }
 
 async fn delete(client: &mut Client, key: &'static str, precondition: Precondition) {
-    let call = with_condition(&condition(client, precondition), Call::new(Method::DELETE, BUCKET, key));
+    let call = with_condition(&condition(client, precondition), RawRequest::new(Method::DELETE, BUCKET, key));
     let started_at = client.recorder.next_logical_time();
     let outcome = client.send("delete", call).await;
     record_write(client, key, started_at, (None, precondition), &outcome);
@@ -192,7 +193,7 @@ pub async fn list(client: &mut Client) {
 
     loop {
         let started_at = client.recorder.next_logical_time();
-        let page = client.session().list_page(&query, token.as_deref()).await;
+        let page = client.pick_session().list_page(&query, token.as_deref()).await;
         let page = match client.classify("list", page) {
             RequestOutcome::Succeeded(page) => page,
             RequestOutcome::Rejected(rejection) => {
@@ -223,7 +224,7 @@ pub async fn list(client: &mut Client) {
 }
 
 async fn upload(client: &mut Client, key: &'static str) {
-    let create_outcome = client.session().create_upload(BUCKET, key, 0).await;
+    let create_outcome = client.pick_session().create_upload(BUCKET, key, 0).await;
     let upload = match client.classify("create upload", create_outcome) {
         RequestOutcome::Succeeded(upload) => upload,
         RequestOutcome::Rejected(reason) => {
@@ -248,10 +249,10 @@ async fn upload(client: &mut Client, key: &'static str) {
         let bytes = body.slice(offset..offset + part.len());
         offset += part.len();
         let etag = format!("\"{}\"", etag::format(&recorder::single_part_etag(&bytes)));
-        let call = Call::new(Method::PUT, BUCKET, key)
-            .query("partNumber", number.to_string())
-            .query("uploadId", upload.id.clone())
-            .payload(Payload::Bytes(bytes));
+        let call = RawRequest::new(Method::PUT, BUCKET, key)
+            .with_query("partNumber", number.to_string())
+            .with_query("uploadId", upload.id.clone())
+            .with_payload(Payload::Bytes(bytes));
 
         match client.send("part", call).await {
             RequestOutcome::Succeeded(_) => uploaded_parts.push(Part { number, etag }),
@@ -276,16 +277,16 @@ async fn upload(client: &mut Client, key: &'static str) {
 /// id.
 pub async fn complete(
     client: &mut Client,
-    upload: &Upload,
+    upload: &MultipartUpload,
     parts: &[Part],
-    condition: &Condition,
+    condition: &WriteCondition,
 ) -> RequestOutcome<Reply> {
     let part =
         |Part { number, etag }: &Part| format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
     let parts = parts.iter().map(part).collect::<Vec<_>>().concat();
     let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-    let call = Call::new(Method::POST, &upload.bucket, &upload.key).query("uploadId", upload.id.clone());
-    let call = with_condition(condition, call.payload(Payload::Bytes(document.into())));
+    let call = RawRequest::new(Method::POST, &upload.bucket, &upload.key).with_query("uploadId", upload.id.clone());
+    let call = with_condition(condition, call.with_payload(Payload::Bytes(document.into())));
 
     match client.send("complete", call).await {
         // S3 may report an error in the body after status 200. The outcome is then unknown.
@@ -296,9 +297,9 @@ pub async fn complete(
     }
 }
 
-async fn abort(client: &mut Client, upload: &Upload) {
+async fn abort(client: &mut Client, upload: &MultipartUpload) {
     // The result is ignored, because no client will complete the upload.
-    let _result = client.session().abort_upload(upload).await;
+    let _result = client.pick_session().abort_upload(upload).await;
 }
 
 /// Generates the parts of an upload: usually one of random size, and rarely two, of which the first has the minimum
@@ -319,7 +320,7 @@ fn random_parts(client: &Client) -> Vec<Bytes> {
 /// Reads every key twice, and lists, after all faults have ended. Then does the same for all versions.
 pub async fn read_everything(mut client: Client) {
     let client = &mut client;
-    for key in KEYS {
+    for key in OBJECT_KEYS {
         for _ in 0..2 {
             if read(client, key).await.is_none() {
                 client.recorder.record_violation(format!("{key} cannot be read although all faults have ended"));

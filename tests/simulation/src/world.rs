@@ -7,19 +7,19 @@
 
 use crate::{
     client::Client,
-    coding::scenarios::Scenario,
+    coding::scenarios::CodingScenario,
     entropy::splitmix64,
     faults::{AZ_COUNT, AzNumber, Fault, FaultProfile},
     hardware::Hardware,
-    host::{CELLS, Host, RunningMachine},
+    host::{CELL_NAMES, Host, RunningMachine},
     moves::Movers,
-    net::{CLIENTS, HostId, Message, MessageAction, Network, ROUTER_ID_BASE, is_node},
-    recorder::{OperationCounts, Recorder},
+    net::{CLIENT_HOST, HostId, Message, MessageAction, Network, ROUTER_ID_BASE, is_node},
+    recorder::{HistoryRecorder, OperationCounts},
     recount::recount,
-    replace::Replacement,
+    replace::NodeReplacement,
     router::RouterHost,
     setup::BucketKind,
-    sharing::{SharedObjects, Sharing},
+    sharing::{DataSharingMode, SharedObjects},
     trace::Trace,
     workload,
 };
@@ -32,8 +32,8 @@ use tokio::task::JoinHandle;
 /// The timeout for every wait in the simulation.
 pub const TIMEOUT_MS: u64 = 240_000;
 const CLIENT_COUNT: usize = 5;
-/// The number of additional clients in a run with [`Sharing`]. Such a run also recounts the blob references every
-/// `RECOUNT_INTERVAL_MS`.
+/// The number of additional clients in a run with [`DataSharingMode`]. Such a run also recounts the blob references
+/// every `RECOUNT_INTERVAL_MS`.
 const SHARING_CLIENT_COUNT: usize = 3;
 const RECOUNT_INTERVAL_MS: u64 = 2_000;
 const ROUTER_COUNT: usize = 2;
@@ -76,7 +76,7 @@ pub struct EventCounts {
     pub blobs_coded: u64,
 }
 
-pub struct World {
+pub struct CellSimulation {
     pub network: Network,
     /// The machines in the order of their ids, which start at 1 and are not reused.
     pub hosts: Vec<Host>,
@@ -84,14 +84,14 @@ pub struct World {
     pub routers: Vec<RouterHost>,
     /// The current version of the routing table.
     pub table_version: u64,
-    pub clients: RunningMachine,
-    pub recorder: Arc<Recorder>,
+    pub client_machine: RunningMachine,
+    pub recorder: Arc<HistoryRecorder>,
     pub rng: Rng,
-    pub profile: FaultProfile,
+    pub fault_profile: FaultProfile,
     pub bucket_kind: BucketKind,
-    pub sharing: Sharing,
+    pub sharing: DataSharingMode,
     pub hardware: Hardware,
-    pub now: u64,
+    pub now_ms: u64,
     /// The next fault: its start time, its duration, and the fault itself.
     pub next_fault: Option<(u64, u64, Fault)>,
     /// The faults in effect, and when each ends.
@@ -102,38 +102,38 @@ pub struct World {
     pub power_cut: Option<(u64, HostId)>,
     /// The leader that a [`Fault::Coup`] has isolated to force an election.
     pub isolated_leader: Option<HostId>,
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<NodeReplacement>,
     /// The account's cell and epoch, as published to the routers.
     pub placement: AccountRoute,
     pub movers: Option<Movers>,
     /// The AZ whose disks have bit rot and may lose data.
     pub lossy_az: AzNumber,
-    pub events: EventCounts,
+    pub event_counts: EventCounts,
     dir: tempfile::TempDir,
 }
 
 /// Runs one seed. If `print_trace` is set, prints every event.
 pub fn run(seed: u64, print_trace: bool) -> Report {
-    let mut world = World::new(seed, print_trace);
-    if let Err(message) = world.simulate(Scenario::for_seed(seed)) {
+    let mut world = CellSimulation::new(seed, print_trace);
+    if let Err(message) = world.simulate(CodingScenario::for_seed(seed)) {
         world.recorder.record_violation(message);
     }
 
-    let (trace_events, trace_hash) = world.network.0.lock().trace.summary();
+    let (trace_events, trace_hash) = world.network.0.lock().trace.event_count_and_hash();
     Report {
         seed,
-        profile: world.profile,
+        profile: world.fault_profile,
         bucket_kind: world.bucket_kind,
         trace_events,
         trace_hash,
-        simulated_ms: world.now,
+        simulated_ms: world.now_ms,
         operation_counts: world.recorder.counts(),
         event_counts: world.event_counts(),
         violations: world.recorder.find_violations(),
     }
 }
 
-impl World {
+impl CellSimulation {
     fn new(seed: u64, print_trace: bool) -> Self {
         let rng = Rng::from_seed(splitmix64(seed));
         // The only real files are checkpoints, and they need not be durable, so keep them in memory if possible.
@@ -143,9 +143,9 @@ impl World {
         let host_seed = rng.u64();
         let client_seed = rng.u64();
         let lossy_az = rng.below(AZ_COUNT as u64);
-        let (profile, bucket_kind, sharing) = match Scenario::for_seed(seed) {
-            Some(_) => (FaultProfile::Calm, BucketKind::Plain, Sharing::Off),
-            None => (FaultProfile::for_seed(seed), BucketKind::for_seed(seed), Sharing::for_seed(seed)),
+        let (profile, bucket_kind, sharing) = match CodingScenario::for_seed(seed) {
+            Some(_) => (FaultProfile::Calm, BucketKind::Plain, DataSharingMode::Off),
+            None => (FaultProfile::for_seed(seed), BucketKind::for_seed(seed), DataSharingMode::for_seed(seed)),
         };
 
         let mut world = Self {
@@ -154,28 +154,28 @@ impl World {
             host_seed,
             routers: Vec::new(),
             table_version: 1,
-            clients: RunningMachine::new(0, client_seed),
+            client_machine: RunningMachine::new(0, client_seed),
             recorder: Arc::default(),
             rng,
-            profile,
+            fault_profile: profile,
             bucket_kind,
             sharing,
             hardware: Hardware::for_seed(seed),
-            now: 0,
+            now_ms: 0,
             next_fault: None,
             active_faults: Vec::new(),
             restarts: Vec::new(),
             power_cut: None,
             isolated_leader: None,
             replacement: None,
-            placement: AccountRoute { cell: CELLS[0].parse().expect("a label"), epoch: Epoch(1) },
+            placement: AccountRoute { cell: CELL_NAMES[0].parse().expect("a label"), epoch: Epoch(1) },
             movers: None,
             lossy_az: 1 + usize::try_from(lossy_az).expect("the AZ number fits in usize"),
-            events: EventCounts::default(),
+            event_counts: EventCounts::default(),
             dir: dir.expect("a temporary directory"),
         };
 
-        for az in (1..=world.profile.total_azs()).cycle().take(world.node_count()) {
+        for az in (1..=world.fault_profile.total_azs()).cycle().take(world.node_count()) {
             world.add_host(az);
         }
 
@@ -184,9 +184,9 @@ impl World {
         world
     }
 
-    fn simulate(&mut self, scenario: Option<Scenario>) -> Result<(), String> {
+    fn simulate(&mut self, scenario: Option<CodingScenario>) -> Result<(), String> {
         for id in self.node_ids() {
-            self.start(id);
+            self.start_host(id);
         }
 
         self.form_groups()?;
@@ -196,53 +196,58 @@ impl World {
         }
 
         // The feed is not checked in runs with moves, because a feed ends when the account leaves its cell.
-        let feed_baseline = (self.profile != FaultProfile::Moves).then(|| self.subscribe_to_feed()).transpose()?;
-        if self.profile == FaultProfile::Moves {
+        let feed_baseline =
+            (self.fault_profile != FaultProfile::Moves).then(|| self.subscribe_to_feed()).transpose()?;
+        if self.fault_profile == FaultProfile::Moves {
             self.begin_moves();
         }
 
         (0..self.routers.len()).for_each(|router_index| self.start_router(router_index));
-        let deadline_ms = self.now + self.profile.load_duration_ms();
+        let deadline_ms = self.now_ms + self.fault_profile.load_duration_ms();
         let mut client_tasks: Vec<_> = (1..=CLIENT_COUNT)
-            .map(|id| self.clients.runtime.spawn(workload::run_client(self.client(id), deadline_ms)))
+            .map(|id| self.client_machine.runtime.spawn(workload::run_client(self.new_client(id), deadline_ms)))
             .collect();
-        let shared = (self.sharing != Sharing::Off).then(SharedObjects::default);
+        let shared = (self.sharing != DataSharingMode::Off).then(SharedObjects::default);
 
         if let Some(shared) = &shared {
-            let work =
-                |id| self.clients.runtime.spawn(shared.clone().run_client(self.client(CLIENT_COUNT + id), deadline_ms));
+            let work = |id| {
+                self.client_machine
+                    .runtime
+                    .spawn(shared.clone().run_client(self.new_client(CLIENT_COUNT + id), deadline_ms))
+            };
             client_tasks.extend((1..=SHARING_CLIENT_COUNT).map(work));
         }
 
         self.plan_next_fault();
-        while self.now < deadline_ms {
+        while self.now_ms < deadline_ms {
             self.update_faults();
             self.change_disks();
             self.step();
-            if (shared.is_some() || self.hardware.erasure.is_some()) && self.now.is_multiple_of(RECOUNT_INTERVAL_MS) {
-                self.check_references();
+            if (shared.is_some() || self.hardware.erasure.is_some()) && self.now_ms.is_multiple_of(RECOUNT_INTERVAL_MS)
+            {
+                self.check_reference_counts();
             }
         }
 
-        self.events.blobs_coded = self.coded_blobs();
+        self.event_counts.blobs_coded = self.coded_blobs();
         self.recover_without_restart()?;
         self.end_faults_and_restart();
         for client_task in client_tasks {
-            self.wait(client_task, "a client")?;
+            self.run_until_finished(client_task, "a client")?;
         }
 
         self.finish_replacement()?;
         self.finish_moves()?;
-        self.finish_coding()?;
+        self.await_coding_finished()?;
         self.await_repair_and_verify()?;
 
-        let reader = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
-        self.wait(reader, "the last reader")?;
-        self.check_references();
+        let reader = self.client_machine.runtime.spawn(workload::read_everything(self.new_client(0)));
+        self.run_until_finished(reader, "the last reader")?;
+        self.check_reference_counts();
         if let Some(shared) = shared {
-            let reader = self.clients.runtime.spawn(shared.read_and_delete(self.client(0)));
-            self.wait(reader, "the reading and deletion of the shared objects")?;
-            self.check_references();
+            let reader = self.client_machine.runtime.spawn(shared.read_and_delete(self.new_client(0)));
+            self.run_until_finished(reader, "the reading and deletion of the shared objects")?;
+            self.check_reference_counts();
         }
 
         let violations =
@@ -253,9 +258,9 @@ impl World {
         self.read_degraded()
     }
 
-    pub fn client(&self, id: usize) -> Client {
-        let env = bulkhead_service::Env { rng: Rng::from_seed(self.rng.u64()), ..self.clients.env.clone() };
-        let think_time = Duration::from_millis(self.profile.think_time_ms());
+    pub fn new_client(&self, id: usize) -> Client {
+        let env = bulkhead_service::Env { rng: Rng::from_seed(self.rng.u64()), ..self.client_machine.env.clone() };
+        let think_time = Duration::from_millis(self.fault_profile.think_time_ms());
         let routers: Vec<HostId> = self.routers.iter().map(|router| router.id).collect();
         Client::new(id, env, self.network.clone(), (Arc::clone(&self.recorder), self.bucket_kind), think_time, &routers)
     }
@@ -264,13 +269,20 @@ impl World {
     pub fn add_host(&mut self, az: AzNumber) -> HostId {
         let id = self.hosts.len() + 1;
         let dir = self.dir.path().join(id.to_string());
-        self.hosts.push(Host::new(id, az, self.host_seed, dir, self.profile.checkpoint_log_bytes(), self.hardware));
+        self.hosts.push(Host::new(
+            id,
+            az,
+            self.host_seed,
+            dir,
+            self.fault_profile.checkpoint_log_bytes(),
+            self.hardware,
+        ));
         id
     }
 
     /// The number of nodes in all cells, outside of a replacement.
     pub fn node_count(&self) -> usize {
-        self.profile.total_azs() * self.hardware.nodes_per_az
+        self.fault_profile.total_azs() * self.hardware.nodes_per_az
     }
 
     /// Picks one of the options at random. A single option consumes no random number, so that support for larger cells
@@ -286,7 +298,7 @@ impl World {
     }
 
     pub fn nodes_in_cell(&self, cell: &str) -> Vec<HostId> {
-        self.node_ids().into_iter().filter(|id| CELLS[self.hosts[id - 1].cell()] == cell).collect()
+        self.node_ids().into_iter().filter(|id| CELL_NAMES[self.hosts[id - 1].cell_index()] == cell).collect()
     }
 
     /// The nodes in an AZ, including both nodes of a replacement.
@@ -294,15 +306,15 @@ impl World {
         self.node_ids().into_iter().filter(|id| self.hosts[id - 1].az == az).collect()
     }
 
-    pub fn start(&mut self, id: HostId) {
+    pub fn start_host(&mut self, id: HostId) {
         let host = &mut self.hosts[id - 1];
         if host.machine.is_some() || host.is_retired {
             return;
         }
         self.network.record_event(format_args!("node {id} starts"));
-        self.events.starts += 1;
+        self.event_counts.starts += 1;
         self.network.power_on(id);
-        host.start(self.now, &self.network);
+        host.start(self.now_ms, &self.network);
     }
 
     pub fn start_router(&mut self, router_index: usize) {
@@ -312,16 +324,16 @@ impl World {
         }
 
         self.network.record_event(format_args!("router {} starts", router.id));
-        self.events.router_starts += 1;
+        self.event_counts.router_starts += 1;
         self.network.power_on(router.id);
-        router.start(self.now, &self.network);
+        router.start(self.now_ms, &self.network);
         self.send_routing_table(router_index);
     }
 
     /// A host's running machine, if it is up.
     fn machine(&self, id: HostId) -> Option<&RunningMachine> {
         match id {
-            CLIENTS => Some(&self.clients),
+            CLIENT_HOST => Some(&self.client_machine),
             id if is_node(id) => self.hosts[id - 1].machine.as_ref(),
             id => self.routers[id - ROUTER_ID_BASE - 1].machine.as_ref(),
         }
@@ -329,8 +341,8 @@ impl World {
 
     /// Simulates one millisecond.
     pub fn step(&mut self) {
-        self.now += 1;
-        self.network.0.lock().now = self.now;
+        self.now_ms += 1;
+        self.network.0.lock().now_ms = self.now_ms;
         while let Some(message) = self.network.pop_due() {
             match (message.action, self.machine(message.to)) {
                 (MessageAction::Begin { start, .. }, Some(machine)) => start(machine),
@@ -352,34 +364,37 @@ impl World {
 
         for host in &self.hosts {
             if let Some(machine) = &host.machine {
-                machine.run(self.now, host.skew_ms);
+                machine.run_until(self.now_ms, host.clock_skew_ms);
             }
         }
 
-        self.routers.iter().filter_map(|router| router.machine.as_ref()).for_each(|machine| machine.run(self.now, 0));
-        self.clients.run(self.now, 0);
+        self.routers
+            .iter()
+            .filter_map(|router| router.machine.as_ref())
+            .for_each(|machine| machine.run_until(self.now_ms, 0));
+        self.client_machine.run_until(self.now_ms, 0);
         self.supervise();
         self.advance_replacement();
         self.advance_moves();
     }
 
     /// Simulates until `task` finishes.
-    pub fn wait<T>(&mut self, task: JoinHandle<T>, description: &str) -> Result<T, String> {
-        let deadline_ms = self.now + TIMEOUT_MS;
+    pub fn run_until_finished<T>(&mut self, task: JoinHandle<T>, description: &str) -> Result<T, String> {
+        let deadline_ms = self.now_ms + TIMEOUT_MS;
         while !task.is_finished() {
-            if self.now >= deadline_ms {
+            if self.now_ms >= deadline_ms {
                 return Err(format!("{description} does not end within {TIMEOUT_MS} ms"));
             }
             self.step();
         }
-        self.clients.runtime.block_on(task).map_err(|error| format!("{description}: {error}"))
+        self.client_machine.runtime.block_on(task).map_err(|error| format!("{description}: {error}"))
     }
 
     /// Simulates until `is_done` returns true.
     pub fn run_until(&mut self, description: &str, mut is_done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
-        let deadline_ms = self.now + TIMEOUT_MS;
+        let deadline_ms = self.now_ms + TIMEOUT_MS;
         while !is_done(self) {
-            if self.now >= deadline_ms {
+            if self.now_ms >= deadline_ms {
                 return Err(format!("{description} within {TIMEOUT_MS} ms"));
             }
             for _ in 0..50 {
@@ -391,14 +406,14 @@ impl World {
     }
 
     fn event_counts(&self) -> EventCounts {
-        let mut events = self.events;
+        let mut events = self.event_counts;
         events.checkpoints_sent = self.network.0.lock().checkpoints_sent;
         for host in &self.hosts {
             let counts = host.log_counts();
             events.purges += counts.purges;
             events.log_records_lost += counts.lost_records;
             events.copies_repaired += host.repaired_copies();
-            let term = host.handles().map_or(0, |handles| handles.replica.status().term);
+            let term = host.node_handles().map_or(0, |handles| handles.replica.status().term);
             events.terms = events.terms.max(term);
         }
 

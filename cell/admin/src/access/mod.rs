@@ -9,7 +9,7 @@ mod query;
 mod tests;
 
 use super::{
-    Admin,
+    AdminState,
     accounts::{parse_id, parse_json},
     error::AdminError,
 };
@@ -26,39 +26,39 @@ use bulkhead_cell_ops::{
     authorise::{AccessVerdict, Resource, evaluate, evaluate_in_account},
     caller::CallerPolicies,
     denial::{self, PolicySource},
-    identities::{UserPolicy, attributes::Attributes, effective_policies},
+    identities::{UserPolicy, attributes::CallerAttributes, effective_policies},
     policies::PolicyCache,
 };
 use bulkhead_model::{
     AccountId, RequestId, Timestamp,
     api::cell::{self, AccessBlock, AccessExplanation, AccessReason, ExplainAccess, PolicyHolder},
 };
-use bulkhead_policy::{Decision, Identity, Reason};
-use bulkhead_raft_store::Reader;
-use query::{ContextValues, QueriedResource, resolve_action};
+use bulkhead_policy::{Decision, DecisionReason, Identity};
+use bulkhead_raft_store::StateReader;
+use query::{ConditionValues, QueriedResource, resolve_action};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 pub(super) async fn explain(
-    State(admin): State<Admin>,
+    State(admin): State<AdminState>,
     Path(account): Path<String>,
     body: Bytes,
 ) -> Result<Json<AccessExplanation>, AdminError> {
     let account = parse_id(&account)?;
     let query = parse_json(&body)?;
     let deadline = admin.deadline();
-    let view = admin.index.read(deadline).await?;
-    view.account(account)?.ok_or(AdminError::NotFound)?;
-    Ok(Json(evaluate_access(&view, account, &query, (admin.env.clock.wall(), deadline))?))
+    let view = admin.index.linearizable_view(deadline).await?;
+    view.account(account)?.ok_or(AdminError::NoSuchAccount)?;
+    Ok(Json(evaluate_access(&view, account, &query, (admin.env.clock.wall_time(), deadline))?))
 }
 
-fn evaluate_access<R: Reader>(
+fn evaluate_access<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     query: &ExplainAccess,
     (now, deadline): (Timestamp, Instant),
 ) -> Result<AccessExplanation, AdminError> {
-    let (context_values, version) = ContextValues::parse(&query.condition_values, now)?;
+    let (context_values, version) = ConditionValues::parse(&query.condition_values, now)?;
     let (action, target) = resolve_action(&query.action, version)?;
     let context_values = context_values.with_action_defaults(action);
     let resource = QueriedResource::find(view, action, target, query.resource.as_deref())?;
@@ -74,9 +74,9 @@ fn evaluate_access<R: Reader>(
     let identity_policies =
         policies.iter().map(|policy| parsed_policies.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
     let caller_policies = CallerPolicies {
-        identity: identity_policies,
-        sources: policies.into_iter().map(|policy| policy.source).collect(),
-        attributes: Arc::new(Attributes { tags, ..Attributes::default() }),
+        identity_policies,
+        policy_sources: policies.into_iter().map(|policy| policy.source).collect(),
+        attributes: Arc::new(CallerAttributes { tags, ..CallerAttributes::default() }),
         ..CallerPolicies::default()
     };
 
@@ -84,7 +84,7 @@ fn evaluate_access<R: Reader>(
     let requester = Arc::new(Requester {
         identity,
         caller_policies,
-        values: Box::new(context_values),
+        condition_values: Box::new(context_values),
         policy_cache: parsed_policies,
     });
 
@@ -102,7 +102,7 @@ fn evaluate_access<R: Reader>(
     let verdict = match &resource {
         QueriedResource::Account(arn) => evaluate_in_account(&caller, action, arn),
         QueriedResource::Bucket { record, name, key } => {
-            let resource = Resource { bucket: name, key: *key, version, upload: None, is_own_upload: false };
+            let resource = Resource { bucket: name, key: *key, version, upload_id: None, is_own_upload: false };
             let (verdict, is_restricted) = evaluate_in_bucket(view, &caller, action, record, resource)?;
             blocked_by.extend(is_restricted.then(|| AccessBlock::RestrictPublicBuckets((*name).to_owned())));
             verdict
@@ -115,19 +115,20 @@ fn evaluate_access<R: Reader>(
     };
 
     for account in [Some(charged_account), owner.filter(|owner| *owner != charged_account)].into_iter().flatten() {
-        if view.account_settings(account)?.suspended {
+        if view.account_settings(account)?.is_suspended {
             blocked_by.push(AccessBlock::SuspendedAccount(account));
         }
     }
 
     let allowed = verdict.is_allowed() && blocked_by.is_empty();
-    let decided_by = access_reason(verdict, &query.requester, &resource, &caller.requester.caller_policies.sources);
+    let decided_by =
+        access_reason(verdict, &query.requester, &resource, &caller.requester.caller_policies.policy_sources);
     let missing_keys = missing_keys.lock().iter().cloned().collect();
     Ok(AccessExplanation { allowed, decided_by, blocked_by, missing_condition_keys: missing_keys })
 }
 
 /// Returns the decision of the policies, and whether the bucket's public access block rejects the request regardless.
-fn evaluate_in_bucket<R: Reader>(
+fn evaluate_in_bucket<R: StateReader>(
     view: &IndexView<R>,
     caller: &Caller,
     action: &str,
@@ -136,15 +137,15 @@ fn evaluate_in_bucket<R: Reader>(
 ) -> Result<(AccessVerdict, bool), AdminError> {
     let access = view.bucket_access(bucket.id)?;
     let verdict = evaluate(view, &access, caller, action, bucket, resource)?;
-    if verdict != AccessVerdict::Closed || access.policy.is_none() {
+    if verdict != AccessVerdict::DeniedToOutsiders || access.policy.is_none() {
         return Ok((verdict, false));
     }
-    let unblocked_access = BucketAccess { block: None, ..access };
+    let unblocked_access = BucketAccess { public_access_block: None, ..access };
     Ok((evaluate(view, &unblocked_access, caller, action, bucket, resource)?, true))
 }
 
 /// Returns the caller of the request, with its policies and tags if it is a user.
-fn resolve_requester<R: Reader>(
+fn resolve_requester<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     queried_requester: &cell::Requester,
@@ -158,7 +159,7 @@ fn resolve_requester<R: Reader>(
     };
 
     let not_found = || {
-        AdminError::Missing(format!(
+        AdminError::NoSuchResource(format!(
             "user {name} not found in account {account}; list users with `bulkhead user list {account}`"
         ))
     };
@@ -188,21 +189,21 @@ fn access_reason(
     };
 
     let Decision { allowed, reason } = match verdict {
-        AccessVerdict::Root => return AccessReason::RootUser,
-        AccessVerdict::OwnerOnly => return AccessReason::OwnersPolicy,
-        AccessVerdict::Acl => return AccessReason::Acl,
-        AccessVerdict::Closed => return AccessReason::NoStatement { missing_in: bucket },
-        AccessVerdict::Policies(decision) => decision,
+        AccessVerdict::AllowedAsRoot => return AccessReason::RootUser,
+        AccessVerdict::DeniedOwnerOnly => return AccessReason::OwnerOnlyAction,
+        AccessVerdict::AllowedByAcl => return AccessReason::Acl,
+        AccessVerdict::DeniedToOutsiders => return AccessReason::NoStatement { missing_in: bucket },
+        AccessVerdict::DecidedByPolicies(decision) => decision,
     };
 
     match reason {
-        Reason::Owner => AccessReason::RootUser,
+        DecisionReason::AccountRoot => AccessReason::RootUser,
         // The session reasons cannot occur, because an access query never uses session credentials.
-        Reason::NotAllowedByIdentity | Reason::NotAllowedBySession | Reason::DeniedBySession => {
-            AccessReason::NoStatement { missing_in: user }
-        }
-        Reason::NotAllowedByResource => AccessReason::NoStatement { missing_in: bucket },
-        Reason::Statement(location) => {
+        DecisionReason::NotAllowedByIdentity
+        | DecisionReason::NotAllowedBySession
+        | DecisionReason::DeniedBySession => AccessReason::NoStatement { missing_in: user },
+        DecisionReason::NotAllowedByResource => AccessReason::NoStatement { missing_in: bucket },
+        DecisionReason::Statement(location) => {
             denial::describe_statement(allowed, &location, sources, bucket_holder(resource_name))
         }
     }

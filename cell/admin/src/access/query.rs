@@ -2,12 +2,12 @@
 //! with a message that lists the allowed ones.
 
 use super::super::error::AdminError;
-use bulkhead_cell_index::{date::document_date, record::Bucket, version::ClientVersionId, view::IndexView};
+use bulkhead_cell_index::{date::xml_date, record::Bucket, version::ClientVersionId, view::IndexView};
 use bulkhead_cell_limits::LIST_KEYS_MAX;
 use bulkhead_cell_ops::version_id;
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, Kind, TagOwner, Target, Values, action_names, find_action};
-use bulkhead_raft_store::Reader;
+use bulkhead_policy::{ActionTarget, Key, TagOwner, ValueType, Values, action_names, find_action};
+use bulkhead_raft_store::StateReader;
 use bulkhead_s3::Call;
 use parking_lot::Mutex;
 use std::{
@@ -17,11 +17,14 @@ use std::{
 };
 
 /// Looks up the action called `name`, and checks that it applies to a request for `version`.
-pub fn resolve_action(name: &str, version: Option<ClientVersionId>) -> Result<(&'static str, Target), AdminError> {
+pub fn resolve_action(
+    name: &str,
+    version: Option<ClientVersionId>,
+) -> Result<(&'static str, ActionTarget), AdminError> {
     let is_s3_action = |action: &str| action.starts_with("s3:");
     let Some((action, target)) = find_action(name).filter(|(action, _)| is_s3_action(action)) else {
         let supported_actions: Vec<_> = action_names().filter(|name| is_s3_action(name)).collect();
-        return Err(AdminError::Invalid(format!(
+        return Err(AdminError::InvalidRequest(format!(
             "unknown S3 action {name}; supported actions: {}",
             supported_actions.join(", ")
         )));
@@ -36,7 +39,7 @@ pub fn resolve_action(name: &str, version: Option<ClientVersionId>) -> Result<(&
                 "a request for a specific version requires {required_action}, not {action}; check that action instead, \
                  or omit s3:VersionId"
             );
-            Err(AdminError::Invalid(message))
+            Err(AdminError::InvalidRequest(message))
         }
     }
 }
@@ -53,10 +56,10 @@ pub enum QueriedResource<'q> {
 }
 
 impl<'q> QueriedResource<'q> {
-    pub fn find<R: Reader>(
+    pub fn find<R: StateReader>(
         view: &IndexView<R>,
         action: &str,
-        target: Target,
+        target: ActionTarget,
         resource: Option<&'q str>,
     ) -> Result<Self, AdminError> {
         let resource = resource.map(|text| text.strip_prefix("arn:aws:s3:::").unwrap_or(text));
@@ -69,46 +72,48 @@ impl<'q> QueriedResource<'q> {
         let invalid_resource = |expected_form: &str| {
             let actual_description =
                 resource.map_or_else(|| "none was specified".to_owned(), |text| format!("{text:?} was specified"));
-            Err(AdminError::Invalid(format!(
+            Err(AdminError::InvalidRequest(format!(
                 "the resource of {action} must be {expected_form}, but {actual_description}"
             )))
         };
 
         let (name, key) = match (target, bucket, key) {
-            (Target::Messaging(_), _, _) => {
-                return Err(AdminError::Invalid(format!(
+            (ActionTarget::Messaging(_), _, _) => {
+                return Err(AdminError::InvalidRequest(format!(
                     "{action} cannot be checked: queues and topics are not supported"
                 )));
             }
-            (Target::Account | Target::Identity | Target::Key, None, None) if resource.is_none() => {
+            (ActionTarget::Account | ActionTarget::Identity | ActionTarget::KmsKey, None, None)
+                if resource.is_none() =>
+            {
                 return Ok(Self::Account("arn:aws:s3:::*".into()));
             }
-            (Target::Account | Target::Identity | Target::Key, _, _) => {
+            (ActionTarget::Account | ActionTarget::Identity | ActionTarget::KmsKey, _, _) => {
                 return invalid_resource("omitted (the action applies to the account)");
             }
             // CreateBucket refers to a bucket that does not exist yet, so only its ARN is evaluated.
-            (Target::Bucket, Some(bucket), None) if action == Call::CreateBucket.permission() => {
+            (ActionTarget::Bucket, Some(bucket), None) if action == Call::CreateBucket.permission() => {
                 return Ok(Self::Account(format!("arn:aws:s3:::{bucket}")));
             }
-            (Target::Bucket, Some(bucket), None) => (bucket, None),
-            (Target::Bucket, _, _) => return invalid_resource("a bucket (BUCKET)"),
-            (Target::Object, Some(bucket), Some(key)) if !key.is_empty() => (bucket, Some(key)),
-            (Target::Object, _, _) => return invalid_resource("an object (BUCKET/KEY)"),
+            (ActionTarget::Bucket, Some(bucket), None) => (bucket, None),
+            (ActionTarget::Bucket, _, _) => return invalid_resource("a bucket (BUCKET)"),
+            (ActionTarget::Object, Some(bucket), Some(key)) if !key.is_empty() => (bucket, Some(key)),
+            (ActionTarget::Object, _, _) => return invalid_resource("an object (BUCKET/KEY)"),
         };
 
-        let not_found = || AdminError::Missing(format!("the account's cell has no bucket {name}"));
+        let not_found = || AdminError::NoSuchResource(format!("the account's cell has no bucket {name}"));
         Ok(Self::Bucket { record: view.bucket(name)?.ok_or_else(not_found)?, name, key })
     }
 }
 
 /// The condition values of the request that the query describes. The time defaults to the current time.
-pub struct ContextValues {
+pub struct ConditionValues {
     values: HashMap<Key, Vec<String>>,
     /// The condition keys that policies looked up but the query did not supply.
     pub missing_keys: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl ContextValues {
+impl ConditionValues {
     /// Parses the condition values. Also returns the version that the request specifies.
     pub fn parse(
         condition_values: &BTreeMap<String, Vec<String>>,
@@ -128,30 +133,30 @@ impl ContextValues {
                     None => format!("unknown condition key {name}; supported keys: {keys}"),
                 };
 
-                return Err(AdminError::Invalid(message));
+                return Err(AdminError::InvalidRequest(message));
             };
 
-            texts.iter().try_for_each(|text| key.check(text)).map_err(AdminError::Invalid)?;
-            let is_multivalued = key.kind() == Kind::Texts;
+            texts.iter().try_for_each(|text| key.check(text)).map_err(AdminError::InvalidRequest)?;
+            let is_multivalued = key.kind() == ValueType::TextList;
             if values.insert(key, texts.clone()).is_some() || (texts.len() != 1 && !is_multivalued) {
-                return Err(AdminError::Invalid(format!("{name} requires exactly one value")));
+                return Err(AdminError::InvalidRequest(format!("{name} requires exactly one value")));
             }
         }
 
         let version = match values.remove(&Key::VersionId).and_then(|texts| texts.into_iter().next()) {
             None => None,
             Some(text) => Some(version_id::parse(&text).ok_or_else(|| {
-                AdminError::Invalid(format!("s3:VersionId is {text:?} and must be null or 32 hex digits"))
+                AdminError::InvalidRequest(format!("s3:VersionId is {text:?} and must be null or 32 hex digits"))
             })?),
         };
 
-        values.entry(Key::CurrentTime).or_insert_with(|| vec![document_date(now)]);
-        values.entry(Key::EpochTime).or_insert_with(|| vec![now.seconds().to_string()]);
+        values.entry(Key::CurrentTime).or_insert_with(|| vec![xml_date(now)]);
+        values.entry(Key::EpochTime).or_insert_with(|| vec![now.unix_seconds().to_string()]);
         Ok((Self { values, missing_keys: Arc::default() }, version))
     }
 }
 
-impl ContextValues {
+impl ConditionValues {
     /// Adds the defaults of this action: a listing returns up to 1,000 keys unless the request sets a limit.
     pub fn with_action_defaults(mut self, action: &str) -> Self {
         if [Call::ListObjectsV2, Call::ListObjectVersions].iter().any(|call| call.permission() == action) {
@@ -161,7 +166,7 @@ impl ContextValues {
     }
 }
 
-impl Values for ContextValues {
+impl Values for ConditionValues {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         if let Some(values) = self.values.get(key) {
             return values.iter().map(|value| value.as_str().into()).collect();

@@ -4,11 +4,11 @@ use super::{query::is_request_key, *};
 use bulkhead_cell_index::{
     access::PublicAccessBlock,
     command::{BucketChange, Command},
-    identity::{self, IdentityChange, ManagedPolicy, NamedPolicy, PolicyVersion, Revision},
-    record::{BucketId, Settings},
+    identity::{self, IdentitiesRevision, IdentityChange, InlinePolicy, ManagedPolicy, PolicyVersion},
+    record::{AccountSettingsRecord, BucketId},
     testing::{TestIndex, account},
 };
-use bulkhead_policy::{Key, Kind, Policy};
+use bulkhead_policy::{Key, Policy, ValueType};
 use cell::Requester::{Anonymous, Root, User};
 
 /// A cell in which account 1 has bucket `b`, and user `bob` of group `dev`.
@@ -20,12 +20,12 @@ struct Tenant {
 impl Tenant {
     fn new() -> Self {
         let mut test_index = TestIndex::new();
-        let bucket = test_index.bucket("b", 1);
+        let bucket = test_index.create_bucket("b", 1);
         let allow = |action: &str, resource: &str| {
             format!(r#"{{"Effect":"Allow","Action":"{action}","Resource":"arn:aws:s3:::{resource}"}}"#)
         };
         let policy = |statements: &[String]| format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
-        let inline_policy = NamedPolicy { name: "own".into(), document: policy(&[allow("s3:PutObject", "b/*")]) };
+        let inline_policy = InlinePolicy { name: "own".into(), document: policy(&[allow("s3:PutObject", "b/*")]) };
         let document = policy(&[allow("s3:ListBucket", "b"), allow("s3:GetObject", "b/*")]);
 
         let managed_policy = ManagedPolicy {
@@ -34,9 +34,9 @@ impl Tenant {
             path: "/".into(),
             description: None,
             tags: Vec::new(),
-            created: Timestamp(1),
-            updated: Timestamp(1),
-            versions: vec![PolicyVersion { number: 1, document, created: Timestamp(1) }],
+            created_at: Timestamp(1),
+            updated_at: Timestamp(1),
+            versions: vec![PolicyVersion { number: 1, document, created_at: Timestamp(1) }],
             default_version: 1,
             last_version: 1,
         };
@@ -48,10 +48,10 @@ impl Tenant {
                 name: name.into(),
                 id: name.into(),
                 path: "/".into(),
-                created: Timestamp(1),
+                created_at: Timestamp(1),
                 tags: Vec::new(),
-                policies,
-                attached,
+                inline_policies: policies,
+                attached_policies: attached,
                 groups,
                 role: None,
             }),
@@ -63,7 +63,7 @@ impl Tenant {
             identity(IdentityKind::User, "bob", vec![inline_policy], Vec::new(), vec!["dev".into()]),
         ];
 
-        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: Revision(0), changes });
+        test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: IdentitiesRevision(0), changes });
         Self { test_index, bucket }
     }
 
@@ -114,7 +114,7 @@ fn deciding_statement_is_reported_with_its_policy() {
         (user(), "s3:ListAllMyBuckets", None, false, missing_in(Some(bob()))),
         (user(), "s3:CreateBucket", Some("new"), false, missing_in(Some(bob()))),
         (Anonymous, "s3:GetObject", Some("b/k"), false, missing_in(Some(bucket()))),
-        (Anonymous, "s3:GetBucketPolicy", Some("b"), false, AccessReason::OwnersPolicy),
+        (Anonymous, "s3:GetBucketPolicy", Some("b"), false, AccessReason::OwnerOnlyAction),
         (Anonymous, "s3:ListAllMyBuckets", None, false, missing_in(None)),
         (Root, "s3:DeleteBucket", Some("b"), true, AccessReason::RootUser),
     ] {
@@ -175,7 +175,7 @@ fn conditions_public_access_block_and_suspension_are_reported() {
         (false, vec!["aws:SourceIp".to_owned()])
     );
 
-    let settings = Settings { suspended: true, version: 1, ..Settings::default() };
+    let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
     tenant.test_index.run_ok(Command::PutSettings { account: account(1), settings });
     let suspended = || AccessBlock::SuspendedAccount(account(1));
     let other_account_result = tenant.explain(2, Root, ("s3:GetObject", Some("b/k")), &[("aws:SourceIp", "192.0.2.1")]);
@@ -225,13 +225,13 @@ fn invalid_query_is_rejected_with_allowed_values() {
     ] {
         let error =
             tenant.explain(1, User("bob".into()), (action, resource), condition_values.as_slice()).expect_err(action);
-        let AdminError::Invalid(message) = error else { panic!("{error}") };
+        let AdminError::InvalidRequest(message) = error else { panic!("{error}") };
         assert!(expected_text.iter().all(|part| message.contains(part)), "{message}");
     }
 
     for (user, resource, expected_text) in [("bob", "c/k", "no bucket c"), ("eve", "b/k", "user eve not found")] {
         let error = tenant.explain(1, User(user.into()), (get_action, Some(resource)), &[]).expect_err(expected_text);
-        assert!(matches!(&error, AdminError::Missing(message) if message.contains(expected_text)), "{error}");
+        assert!(matches!(&error, AdminError::NoSuchResource(message) if message.contains(expected_text)), "{error}");
     }
 }
 
@@ -240,12 +240,12 @@ fn every_request_condition_key_reaches_policies() {
     for name in Key::names() {
         let key = Key::parse(&name).expect("every listed condition key parses");
         let value = match key.kind() {
-            Kind::Text | Kind::Texts => "a",
-            Kind::Number => "1",
-            Kind::Date => "2026-01-31T00:00:00Z",
-            Kind::Bool => "true",
-            Kind::Address => "192.0.2.1",
-            Kind::Arn => "arn:aws:iam::100000000001:user/a",
+            ValueType::Text | ValueType::TextList => "a",
+            ValueType::Number => "1",
+            ValueType::Date => "2026-01-31T00:00:00Z",
+            ValueType::Bool => "true",
+            ValueType::IpAddress => "192.0.2.1",
+            ValueType::Arn => "arn:aws:iam::100000000001:user/a",
         };
 
         // Skip the keys that a query cannot set. `s3:VersionId` is skipped too, because it reaches policies through the
@@ -254,7 +254,7 @@ fn every_request_condition_key_reaches_policies() {
             continue;
         }
 
-        let (context_values, _) = ContextValues::parse(&[(name.clone(), vec![value.into()])].into(), Timestamp(1))
+        let (context_values, _) = ConditionValues::parse(&[(name.clone(), vec![value.into()])].into(), Timestamp(1))
             .expect("the value is valid for its condition key");
         let policy = format!(
             r#"{{"Statement": {{"Effect": "Allow", "Action": "s3:ListAllMyBuckets", "Resource": "*",
@@ -262,13 +262,13 @@ fn every_request_condition_key_reaches_policies() {
         );
 
         let identity_policies = [Arc::new(Policy::for_identity(&policy).expect(&name))].into();
-        let caller_policies = CallerPolicies { identity: identity_policies, ..CallerPolicies::default() };
+        let caller_policies = CallerPolicies { identity_policies, ..CallerPolicies::default() };
         let identity = Identity::User { account: account(1), path: "/".into(), name: "bob".into(), id: "1".into() };
         let identity = bulkhead_policy::Caller::Authenticated(identity);
         let requester = Requester {
             identity,
             caller_policies,
-            values: Box::new(context_values),
+            condition_values: Box::new(context_values),
             policy_cache: PolicyCache::default(),
         };
 

@@ -3,8 +3,8 @@
 //! The extent files are moved into this node's own directory on the disk, because the host agent deletes the
 //! directories of removed nodes.
 
-use super::{Outage, candidate::CandidateDisk, label::Label};
-use crate::{Admin, error::AdminError};
+use super::{DiskOutage, candidate::CandidateDisk, label::Label};
+use crate::{AdminState, error::AdminError};
 use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
 use bulkhead_model::{NodeId, api::cell::NodeDisk, text};
 use bulkhead_service::jobs::Job;
@@ -17,39 +17,39 @@ use std::{
 
 /// A background job that adopts the predecessor's data on the disks that a new node starts with. This is needed when a
 /// node is replaced on the same host.
-pub struct AdoptDisks(Admin);
+pub struct DiskAdoptionJob(AdminState);
 
-impl AdoptDisks {
-    pub fn new(admin: Admin) -> Self {
-        admin.disks.is_adopting.store(!admin.shared_mounts().is_empty(), Ordering::SeqCst);
+impl DiskAdoptionJob {
+    pub fn new(admin: AdminState) -> Self {
+        admin.disk_changes.is_adopting.store(!admin.shared_mounts().is_empty(), Ordering::SeqCst);
         Self(admin)
     }
 }
 
-impl Job for AdoptDisks {
+impl Job for DiskAdoptionJob {
     const NAME: &'static str = "disk adoption";
     type Error = io::Error;
 
     async fn step(&mut self) -> io::Result<Duration> {
         let admin = &self.0;
-        if admin.disks.is_adopting() {
-            let _change_guard = admin.disks.change_lock.lock().await;
+        if admin.disk_changes.is_adopting() {
+            let _change_guard = admin.disk_changes.change_lock.lock().await;
             let mut is_waiting = false;
             for mount in admin.shared_mounts() {
                 is_waiting |= !admin.adopt_all(mount).await.map_err(io::Error::other)?;
             }
-            admin.disks.is_adopting.store(is_waiting, Ordering::SeqCst);
+            admin.disk_changes.is_adopting.store(is_waiting, Ordering::SeqCst);
         }
 
         Ok(DISK_LABEL_INTERVAL)
     }
 }
 
-impl Admin {
+impl AdminState {
     /// Returns the mount points on which this node uses a subdirectory named after itself. Other nodes may have
     /// subdirectories there too.
     fn shared_mounts(&self) -> Vec<PathBuf> {
-        let disks = self.chunks.local().disks().into_iter().skip(1);
+        let disks = self.chunk_store.local_store().disks().into_iter().skip(1);
         let node_directories = disks.filter(|disk| disk.is_in_service() && disk.path().ends_with(self.node_name()));
         node_directories.filter_map(|disk| disk.path().parent().map(Path::to_owned)).collect()
     }
@@ -57,14 +57,14 @@ impl Admin {
     /// Adopts the predecessor's directories on `mount`. Returns false if a membership change must finish first.
     async fn adopt_all(&self, mount: PathBuf) -> Result<bool, AdminError> {
         let path = mount.to_string_lossy().into_owned();
-        let to_disk_error = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        let to_disk_error = |error: io::Error| AdminError::DiskChangeFailed(format!("cannot use {path}: {error}"));
         for (old_dir, label) in self.run_file_io(move || find_labels(&mount)).await.map_err(to_disk_error)? {
-            if label.node >= self.identity.node || !label.is_authenticated_by(&self.cell_key) {
+            if label.node >= self.properties.node || !label.is_authenticated_by(&self.cell_key) {
                 continue;
             }
 
             let slots = self.index.replica().status().slots;
-            if !slots.contains_key(&self.identity.node) || self.index.replica().voter_sets().len() > 1 {
+            if !slots.contains_key(&self.properties.node) || self.index.replica().voter_sets().len() > 1 {
                 return Ok(false);
             }
 
@@ -80,10 +80,10 @@ impl Admin {
     /// Adopts the data of the node that last used the disk at `path`. Returns `None` if the disk has no label of
     /// another node.
     pub(super) async fn adopt_disk(&self, path: &str, shared_device: bool) -> Result<Option<NodeDisk>, AdminError> {
-        let to_disk_error = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        let to_disk_error = |error: io::Error| AdminError::DiskChangeFailed(format!("cannot use {path}: {error}"));
         let mount = PathBuf::from(path);
         let labels = self.run_file_io(move || find_labels(&mount)).await.map_err(to_disk_error)?;
-        let identity = &self.identity;
+        let identity = &self.properties;
         let is_other_node = |label: &Label| label.cell == identity.cell && label.node != identity.node;
 
         // Node ids only increase, so the label with the highest id belongs to the disk's most recent owner.
@@ -100,9 +100,9 @@ impl Admin {
         label: &Label,
         shared_device: bool,
     ) -> Result<NodeDisk, AdminError> {
-        let to_disk_error = |error: io::Error| AdminError::Disk(format!("cannot use {path}: {error}"));
+        let to_disk_error = |error: io::Error| AdminError::DiskChangeFailed(format!("cannot use {path}: {error}"));
         // A linearizable read ensures that the membership checked below is current.
-        self.index.read(self.deadline()).await?;
+        self.index.linearizable_view(self.deadline()).await?;
         self.check_predecessor(label).map_err(to_disk_error)?;
         let old_name = format!("{}-{}", label.cell, label.node);
         let mount = old_dir.parent().filter(|_| old_dir.ends_with(old_name)).unwrap_or(Path::new(path));
@@ -116,18 +116,18 @@ impl Admin {
             }
         };
 
-        let local_store = self.chunks.local();
+        let local_store = self.chunk_store.local_store();
         let unmoved_file_count =
             local_store.inherit_extents(old_dir.clone(), dir.clone()).await.map_err(to_disk_error)?;
         if existing_disk.is_some() {
-            local_store.take_out_of_service(&dir, Outage::Offline)?;
+            local_store.take_out_of_service(&dir, DiskOutage::Offline)?;
         }
 
         let disk = self.open_disk(existing_disk.map(|_| dir.clone()), dir).await?;
         if unmoved_file_count > 0 {
-            return Err(AdminError::Disk(format!(
+            return Err(AdminError::DiskChangeFailed(format!(
                 "the disk was added, but {} could not be moved from {}; check the node's log, and repeat the command",
-                text::count(unmoved_file_count, "file"),
+                text::format_count(unmoved_file_count, "file"),
                 old_dir.display()
             )));
         }
@@ -156,7 +156,7 @@ impl Admin {
         };
 
         match nodes_in_az.iter().find(is_successor) {
-            Some(successor) if *successor == self.identity.node => Ok(()),
+            Some(successor) if *successor == self.properties.node => Ok(()),
             Some(successor) => reject(&format!("; add it to its successor {}-{successor}", label.cell)),
             None => reject(", which has no successor"),
         }

@@ -3,7 +3,7 @@
 //!
 //! Another cell can have the same names and chunk ids, so the label is authenticated with the cell's key.
 
-use crate::Admin;
+use crate::AdminState;
 use bulkhead_cell_chunks::DiskStore;
 use bulkhead_cell_index::seal::CellKey;
 use bulkhead_cell_limits::DISK_LABEL_INTERVAL;
@@ -33,11 +33,11 @@ pub(super) struct Label {
 
 impl Label {
     /// The label of this node's disks, or `None` while it has no slot.
-    pub fn for_this_node(admin: &Admin) -> io::Result<Option<Self>> {
-        let identity = &admin.identity;
+    pub fn for_this_node(admin: &AdminState) -> io::Result<Option<Self>> {
+        let identity = &admin.properties;
         let Some(slot) = admin.index.replica().status().slots.remove(&identity.node) else { return Ok(None) };
         let mut label = Self {
-            fleet: admin.index.local().fleet().map_err(io::Error::other)?,
+            fleet: admin.index.local_view().fleet_id().map_err(io::Error::other)?,
             cell: identity.cell.clone(),
             az: identity.az.clone(),
             slot: slot.number(),
@@ -45,7 +45,7 @@ impl Label {
             seal: String::new(),
         };
 
-        label.seal = hex::encode(admin.cell_key.seal_bytes(&admin.env.rng, &[], label.associated_data().as_bytes()));
+        label.seal = hex::encode(admin.cell_key.encrypt_bytes(&admin.env.rng, &[], label.associated_data().as_bytes()));
         Ok(Some(label))
     }
 
@@ -62,7 +62,7 @@ impl Label {
     }
 
     pub fn is_authenticated_by(&self, key: &CellKey) -> bool {
-        hex::decode(&self.seal).is_ok_and(|seal| key.open_bytes(&seal, self.associated_data().as_bytes()).is_ok())
+        hex::decode(&self.seal).is_ok_and(|seal| key.decrypt_bytes(&seal, self.associated_data().as_bytes()).is_ok())
     }
 
     /// Returns the text that `seal` authenticates. It omits the fleet id, which a new cell may not know yet.
@@ -72,25 +72,25 @@ impl Label {
 }
 
 /// A background job that writes the label to each data disk once, after the disk has entered service.
-pub struct LabelDisks {
-    admin: Admin,
+pub struct DiskLabelJob {
+    admin: AdminState,
     labelled_disks: Vec<Weak<DiskStore>>,
 }
 
-impl LabelDisks {
-    pub fn new(admin: Admin) -> Self {
+impl DiskLabelJob {
+    pub fn new(admin: AdminState) -> Self {
         Self { admin, labelled_disks: Vec::new() }
     }
 }
 
-impl Job for LabelDisks {
+impl Job for DiskLabelJob {
     const NAME: &'static str = "disk labels";
     type Error = io::Error;
 
     async fn step(&mut self) -> io::Result<Duration> {
         self.labelled_disks.retain(|disk| disk.strong_count() > 0);
         let mut result = Ok(DISK_LABEL_INTERVAL);
-        for disk in self.admin.chunks.local().disks().into_iter().skip(1) {
+        for disk in self.admin.chunk_store.local_store().disks().into_iter().skip(1) {
             let handle = Arc::downgrade(&disk);
             if !disk.is_in_service()
                 || disk.is_stalled()

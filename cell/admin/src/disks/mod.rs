@@ -8,13 +8,13 @@ mod candidate;
 mod label;
 mod saved;
 
-pub use adopt::AdoptDisks;
-pub use label::LabelDisks;
-pub use saved::SavedDisks;
+pub use adopt::DiskAdoptionJob;
+pub use label::DiskLabelJob;
+pub use saved::SavedDiskChanges;
 
-use super::{Admin, accounts::parse_json, error::AdminError, storage};
+use super::{AdminState, accounts::parse_json, error::AdminError, storage};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskChangeError, DiskStore, Outage, health::DiskState};
+use bulkhead_cell_chunks::{DiskChangeError, DiskOutage, DiskStore, health::DiskState};
 use bulkhead_model::api::cell::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, ReplaceDisk};
 use bytes::Bytes;
 use candidate::CandidateDisk;
@@ -49,29 +49,30 @@ impl DiskChanges {
     }
 }
 
-pub(super) async fn add(State(admin): State<Admin>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
+pub(super) async fn add(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
     admin.change_disks(admin.clone().add_disk(parse_json(&body)?)).await
 }
 
-pub(super) async fn replace(State(admin): State<Admin>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
+pub(super) async fn replace(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
     admin.change_disks(admin.clone().replace_disk(parse_json(&body)?)).await
 }
 
-pub(super) async fn remove(State(admin): State<Admin>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
+pub(super) async fn remove(State(admin): State<AdminState>, body: Bytes) -> Result<Json<NodeDisk>, AdminError> {
     admin.change_disks(admin.clone().remove_disk(parse_json(&body)?)).await
 }
 
-impl Admin {
+impl AdminState {
     /// Runs a disk change, and fails if another one is in progress. The change continues even if the caller
     /// disconnects.
     async fn change_disks(
         &self,
         change: impl Future<Output = Result<NodeDisk, AdminError>> + Send + 'static,
     ) -> Result<Json<NodeDisk>, AdminError> {
-        let busy_error = |_| AdminError::Disk("the node is already adding or replacing a disk; retry later".into());
-        let guard = Arc::clone(&self.disks.change_lock).try_lock_owned().map_err(busy_error)?;
+        let busy_error =
+            |_| AdminError::DiskChangeFailed("the node is already adding or replacing a disk; retry later".into());
+        let guard = Arc::clone(&self.disk_changes.change_lock).try_lock_owned().map_err(busy_error)?;
         let (result_sender, result_receiver) = oneshot::channel();
-        let stopping = self.env.tasks.stopping();
+        let stopping = self.env.tasks.stop_token();
         self.env.tasks.spawn("change disks", async move {
             let outcome = stopping.run_until_cancelled(change).await;
             drop(guard);
@@ -80,12 +81,12 @@ impl Admin {
             }
         });
 
-        result_receiver.await.ok().flatten().ok_or(AdminError::Unconfirmed)?.map(Json)
+        result_receiver.await.ok().flatten().ok_or(AdminError::ChangeUnconfirmed)?.map(Json)
     }
 
     async fn add_disk(self, AddDisk { path, shared_device, reuse }: AddDisk) -> Result<NodeDisk, AdminError> {
         if reuse
-            && self.env.tasks.simulated().is_none()
+            && self.env.tasks.simulated_disk_delay().is_none()
             && let Some(disk) = self.adopt_disk(&path, shared_device).await?
         {
             return Ok(disk);
@@ -105,26 +106,28 @@ impl Admin {
             !existing_disk.writes_enabled() || matches!(existing_disk.state(), DiskState::Failed { .. });
 
         match existing_disk.outage() {
-            Some(Outage::Failed(_) | Outage::Offline) if !self.holds_index(&existing_disk) => {}
+            Some(DiskOutage::Failed(_) | DiskOutage::Offline) if !self.holds_index(&existing_disk) => {}
             None if rejects_writes && !self.holds_index(&existing_disk) => {}
             None | Some(_) => {
                 let node = self.node_name();
                 let state = self.describe(&existing_disk).state.name();
-                return Err(AdminError::Disk(format!(
+                return Err(AdminError::DiskChangeFailed(format!(
                     "{path} is already a disk of node {node} ({state}). To replace it, use `bulkhead disk replace`"
                 )));
             }
         }
 
-        if self.env.tasks.simulated().is_none() {
+        if self.env.tasks.simulated_disk_delay().is_none() {
             let lock_file = dir.join("lock");
             self.run_file_io(move || lock_file.metadata()).await.map_err(|error| {
-                AdminError::Disk(format!("cannot find the files of {path}: {error}. Use `bulkhead disk replace`"))
+                AdminError::DiskChangeFailed(format!(
+                    "cannot find the files of {path}: {error}. Use `bulkhead disk replace`"
+                ))
             })?;
         }
 
         if existing_disk.is_in_service() {
-            self.chunks.local().take_out_of_service(&dir, Outage::Offline)?;
+            self.chunk_store.local_store().take_out_of_service(&dir, DiskOutage::Offline)?;
         }
         self.open_disk(Some(dir.clone()), dir).await
     }
@@ -133,7 +136,7 @@ impl Admin {
         let ReplaceDisk { disk, new_mount_point: new_path, shared_device } = request;
         let node = self.node_name();
         let old_disk = self.find_data_disk(&disk)?;
-        let reject = |reason| Err(AdminError::Disk(reason));
+        let reject = |reason| Err(AdminError::DiskChangeFailed(reason));
         let new_path = new_path.unwrap_or_else(|| disk.clone());
 
         let candidate = match self.find_disk(&new_path) {
@@ -161,7 +164,7 @@ impl Admin {
 
         let dir = self.check_disk(candidate).await?;
         if old_disk.is_in_service() {
-            self.chunks.local().take_out_of_service(old_disk.path(), Outage::Offline)?;
+            self.chunk_store.local_store().take_out_of_service(old_disk.path(), DiskOutage::Offline)?;
             return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old_disk) });
         }
         self.open_disk(Some(old_disk.path().to_owned()), dir).await
@@ -169,24 +172,24 @@ impl Admin {
 
     async fn remove_disk(self, RemoveDisk { disk }: RemoveDisk) -> Result<NodeDisk, AdminError> {
         let old_disk = self.find_data_disk(&disk)?;
-        let local_store = self.chunks.local();
-        let min_disks = self.identity.min_data_disks;
+        let local_store = self.chunk_store.local_store();
+        let min_disks = self.properties.min_data_disks;
         let is_last =
             !local_store.disks().iter().any(|other| other.writes_enabled() && other.path() != old_disk.path());
 
         if is_last
             || old_disk.is_in_service()
                 && old_disk.writes_enabled()
-                && local_store.shard_disks(min_disks).writable <= min_disks
+                && local_store.count_shard_disks(min_disks).writable <= min_disks
         {
             let node = self.node_name();
-            return Err(AdminError::Disk(format!(
+            return Err(AdminError::DiskChangeFailed(format!(
                 "node {node} would have too few disks without {disk}; use `bulkhead disk replace` instead"
             )));
         }
 
         if old_disk.is_in_service() {
-            local_store.take_out_of_service(old_disk.path(), Outage::Offline)?;
+            local_store.take_out_of_service(old_disk.path(), DiskOutage::Offline)?;
             return Ok(NodeDisk { state: NodeDiskState::Offline, ..self.describe(&old_disk) });
         }
 
@@ -203,7 +206,7 @@ impl Admin {
     /// Opens a new or replacement disk. The change is saved first, so that the node never writes to a disk that it
     /// would forget after a restart.
     async fn open_disk(&self, old_dir: Option<PathBuf>, new_dir: PathBuf) -> Result<NodeDisk, AdminError> {
-        let local_store = self.chunks.local();
+        let local_store = self.chunk_store.local_store();
         let previous_disks = self.load_disks().await?;
         self.save_disks(previous_disks.clone().with_disk(old_dir.clone(), new_dir.clone())).await?;
 
@@ -222,24 +225,24 @@ impl Admin {
         }
 
         tracing::info!(old = ?old_dir, new = ?new_dir, "the node's disks were changed");
-        let disk = self.find_disk(&new_dir).ok_or(AdminError::Unconfirmed)?;
+        let disk = self.find_disk(&new_dir).ok_or(AdminError::ChangeUnconfirmed)?;
         if disk.is_read_only() {
             let path = new_dir.display();
-            return Err(AdminError::Disk(format!(
+            return Err(AdminError::DiskChangeFailed(format!(
                 "{path} is read-only; the node reads its chunks, but cannot write to it"
             )));
         }
 
-        disk.is_in_service().then(|| self.describe(&disk)).ok_or(AdminError::Unconfirmed)
+        disk.is_in_service().then(|| self.describe(&disk)).ok_or(AdminError::ChangeUnconfirmed)
     }
 
-    async fn load_disks(&self) -> Result<SavedDisks, AdminError> {
-        let data_dir = self.disks.data_dir.clone();
-        self.run_file_io(move || SavedDisks::load(&data_dir)).await.map_err(AdminError::SavedDisks)
+    async fn load_disks(&self) -> Result<SavedDiskChanges, AdminError> {
+        let data_dir = self.disk_changes.data_dir.clone();
+        self.run_file_io(move || SavedDiskChanges::load(&data_dir)).await.map_err(AdminError::SavedDisks)
     }
 
-    async fn save_disks(&self, disks: SavedDisks) -> Result<(), AdminError> {
-        let data_dir = self.disks.data_dir.clone();
+    async fn save_disks(&self, disks: SavedDiskChanges) -> Result<(), AdminError> {
+        let data_dir = self.disk_changes.data_dir.clone();
         self.run_file_io(move || disks.save(&data_dir)).await.map_err(AdminError::SavedDisks)
     }
 
@@ -248,22 +251,26 @@ impl Admin {
         let mount = candidate.mount.clone();
         let dir = candidate.dir.clone();
         // Skip the checks in a simulation, where disks are not real directories.
-        if self.env.tasks.simulated().is_some() {
+        if self.env.tasks.simulated_disk_delay().is_some() {
             return Ok(mount);
         }
 
-        let disks = self.chunks.local().disks();
+        let disks = self.chunk_store.local_store().disks();
         let used_dirs: Vec<_> =
             disks.iter().filter(|disk| disk.is_in_service()).map(|disk| disk.path().to_owned()).collect();
         let result = self.run_file_io(move || candidate.check(&used_dirs)).await;
-        result.map(|()| dir).map_err(|error| AdminError::Disk(format!("cannot use {}: {error}", mount.display())))
+        result
+            .map(|()| dir)
+            .map_err(|error| AdminError::DiskChangeFailed(format!("cannot use {}: {error}", mount.display())))
     }
 
     async fn run_file_io<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        tokio::time::timeout_at(self.deadline(), self.env.tasks.blocking(work)).await?.map_err(io::Error::other)?
+        tokio::time::timeout_at(self.deadline(), self.env.tasks.run_blocking_work(work))
+            .await?
+            .map_err(io::Error::other)?
     }
 
     fn candidate_disk(&self, mount: PathBuf, shared_device: bool) -> CandidateDisk {
@@ -279,25 +286,29 @@ impl Admin {
     /// Finds a disk by its directory or its mount point.
     fn find_disk(&self, path: &(impl AsRef<Path> + ?Sized)) -> Option<Arc<DiskStore>> {
         let node_dir = path.as_ref().join(self.node_name());
-        self.chunks.local().disks().into_iter().find(|disk| [path.as_ref(), node_dir.as_path()].contains(&disk.path()))
+        self.chunk_store
+            .local_store()
+            .disks()
+            .into_iter()
+            .find(|disk| [path.as_ref(), node_dir.as_path()].contains(&disk.path()))
     }
 
     /// Finds a disk that can be removed without replacing the node.
     fn find_data_disk(&self, path: &str) -> Result<Arc<DiskStore>, AdminError> {
         let node = self.node_name();
         match self.find_disk(path) {
-            None => {
-                Err(AdminError::Missing(format!("node {node} has no disk {path}; run `bulkhead disk list {node}`")))
-            }
+            None => Err(AdminError::NoSuchResource(format!(
+                "node {node} has no disk {path}; run `bulkhead disk list {node}`"
+            ))),
             Some(disk) if self.holds_index(&disk) => {
-                Err(AdminError::Disk(format!("{path} holds the index; use `bulkhead node replace {node}`")))
+                Err(AdminError::DiskChangeFailed(format!("{path} holds the index; use `bulkhead node replace {node}`")))
             }
             Some(disk) => Ok(disk),
         }
     }
 
     fn holds_index(&self, disk: &DiskStore) -> bool {
-        self.chunks.local().disks().first().is_some_and(|first| first.path() == disk.path())
+        self.chunk_store.local_store().disks().first().is_some_and(|first| first.path() == disk.path())
     }
 
     fn describe(&self, disk: &DiskStore) -> NodeDisk {
@@ -305,12 +316,12 @@ impl Admin {
     }
 
     fn node_name(&self) -> String {
-        format!("{}-{}", self.identity.cell, self.identity.node)
+        format!("{}-{}", self.properties.cell, self.properties.node)
     }
 }
 
 impl From<DiskChangeError> for AdminError {
     fn from(error: DiskChangeError) -> Self {
-        Self::Disk(error.to_string())
+        Self::DiskChangeFailed(error.to_string())
     }
 }

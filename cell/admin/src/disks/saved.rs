@@ -15,12 +15,12 @@ use std::{
 const FILE_NAME: &str = "disks.json";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct SavedDisks {
+pub struct SavedDiskChanges {
     added: BTreeSet<PathBuf>,
     replaced: BTreeSet<PathBuf>,
 }
 
-impl SavedDisks {
+impl SavedDiskChanges {
     /// Loads the saved changes. Returns no changes if the file does not exist.
     ///
     /// # Errors

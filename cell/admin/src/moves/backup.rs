@@ -1,25 +1,26 @@
 //! Exports pages (batches of index rows) to a backup and imports them during a restore. Secrets are encrypted with the
 //! backup's key, so that another fleet can restore them.
 
-use super::{Moves, error::MoveError, export::TransferPage, secrets::TransferKey};
+use super::{TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
 use bulkhead_cell_index::{
     copy, format,
     keys::{self, objects},
     record::{BlobId, Layout, Object},
     view::IndexView,
 };
-use bulkhead_cell_ops::{data_keys::secret_for_backup, encryption::UnwrappedKey, etag};
+use bulkhead_cell_ops::{data_keys::secret_for_backup, encryption::UnwrappedAccountKey, etag};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
     backup::{
-        BackupKey, BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey, hex_id,
+        BackupKey, BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey,
+        format_blob_id,
     },
-    call::Receipt,
+    call::ImportReceipt,
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-impl Moves {
+impl TransferService {
     fn with_key(&self, key: BackupKey) -> Self {
         Self { transfer_key: TransferKey::from_bytes(key.0), ..self.clone() }
     }
@@ -30,12 +31,12 @@ impl Moves {
         feed_consumer: String,
         (position, committed_position): (&[u8], &[u8]),
         key: BackupKey,
-    ) -> Result<BackupPage, MoveError> {
+    ) -> Result<BackupPage, TransferError> {
         let backup_context = self.with_key(key);
         let mut next_page =
-            backup_context.next_page(account, feed_consumer, (position, committed_position), true).await?;
+            backup_context.export_next_page(account, feed_consumer, (position, committed_position), true).await?;
         let account_key = match next_page.view.account_key(account)? {
-            Some(wrapped_key) => Some(self.node.keyring.open(account, &wrapped_key).await?),
+            Some(wrapped_key) => Some(self.node.keyring.unwrap_account_key(account, &wrapped_key).await?),
             None => None,
         };
 
@@ -45,27 +46,28 @@ impl Moves {
             &next_page.exported_page.transfer_page,
         )?;
 
-        let bodies = std::mem::take(&mut next_page.exported_page.transfer_page.page.bodies);
+        let bodies = std::mem::take(&mut next_page.exported_page.transfer_page.page.inline_bodies);
         let bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
-        let exported = backup_context.to_exported(&next_page);
+        let exported = backup_context.to_signed_page(&next_page);
         let blobs = next_page.exported_page.blobs;
         let mut shared_blobs = BTreeSet::new();
         for blob in &blobs {
-            shared_blobs.extend(keys::sharing::blob(blob.id.into()).get(next_page.view.reader())?.map(|_| blob.id));
+            shared_blobs
+                .extend(keys::sharing::shared_blob(blob.id.into()).get(next_page.view.reader())?.map(|_| blob.id));
         }
-        Ok(BackupPage { exported, digests: next_page.digests, bodies, blobs, catalogue, shared_blobs })
+        Ok(BackupPage { exported, digests: next_page.digests, inline_bodies: bodies, blobs, catalogue, shared_blobs })
     }
 
     fn build_catalogue(
         &self,
         view: &IndexView,
-        account_key: Option<&UnwrappedKey>,
+        account_key: Option<&UnwrappedAccountKey>,
         transfer_page: &TransferPage,
-    ) -> Result<Catalogue, MoveError> {
+    ) -> Result<Catalogue, TransferError> {
         let mut buckets = Vec::new();
         for bucket in &transfer_page.page.buckets {
             let mut objects = Vec::new();
-            for row in bucket.rows.iter().filter(|row| row.family == objects::FAMILY.index) {
+            for row in bucket.rows.iter().filter(|row| row.family_index == objects::FAMILY.index) {
                 let catalogue_object = row
                     .value
                     .as_ref()
@@ -74,7 +76,7 @@ impl Moves {
                 objects.push((keys::parse_version_row(objects::FAMILY, &row.key)?.1, catalogue_object));
             }
 
-            let claim = bucket.head.as_ref().map(|head| head.bucket.claim);
+            let claim = bucket.bucket_metadata.as_ref().map(|head| head.bucket.claim_id);
             buckets.push(CatalogueBucket { name: bucket.name.clone(), claim, objects });
         }
 
@@ -84,18 +86,22 @@ impl Moves {
     fn describe_object(
         &self,
         view: &IndexView,
-        account_key: Option<&UnwrappedKey>,
+        account_key: Option<&UnwrappedAccountKey>,
         transfer_page: &TransferPage,
         record: &[u8],
-    ) -> Result<CatalogueObject, MoveError> {
+    ) -> Result<CatalogueObject, TransferError> {
         let object: Object = format::decode(record)?;
         let key = match &object.encryption {
             None => ObjectEncryptionKey::None,
             Some(encryption) => {
-                match secret_for_backup(view, account_key.ok_or(MoveError::UndecryptableSecrets)?, &encryption.kind)? {
-                    Some(secret) => {
-                        ObjectEncryptionKey::Wrapped(hex::encode(self.transfer_key.wrap(&self.node.env.rng, &secret)))
-                    }
+                match secret_for_backup(
+                    view,
+                    account_key.ok_or(TransferError::UndecryptableSecrets)?,
+                    &encryption.key_kind,
+                )? {
+                    Some(secret) => ObjectEncryptionKey::Wrapped(hex::encode(
+                        self.transfer_key.wrap_secret(&self.node.env.rng, &secret),
+                    )),
                     None => ObjectEncryptionKey::Unknown,
                 }
             }
@@ -110,25 +116,35 @@ impl Moves {
         };
 
         let (body, segments) = match &object.layout {
-            Layout::Inline(blob) => (Some(hex_id((*blob).into())), &[][..]),
+            Layout::Inline(blob) => (Some(format_blob_id((*blob).into())), &[][..]),
             Layout::Segments(segments) => (None, &segments[..]),
         };
 
         let blobs = segments.iter().map(|segment| {
-            let stored_segment = if object.encryption.is_some() { segment.encrypted() } else { *segment };
-            let id = hex_id(transfer_page.sources.get(&segment.blob).copied().unwrap_or(segment.blob).into());
+            let stored_segment = if object.encryption.is_some() { segment.with_encrypted_sizes() } else { *segment };
+            let id = format_blob_id(
+                transfer_page.source_ids_by_origin.get(&segment.blob).copied().unwrap_or(segment.blob).into(),
+            );
             CatalogueBlob {
                 id,
-                origin: hex_id(segment.blob.into()),
+                origin_id: format_blob_id(segment.blob.into()),
                 len: stored_segment.len,
                 chunk_bytes: stored_segment.chunk_bytes,
             }
         });
 
         let size = object.len;
-        let modified = object.modified;
+        let modified = object.modified_at;
         let etag = etag::format(&object.etag);
-        Ok(CatalogueObject { size, modified, etag, key, body, blobs: blobs.collect(), record: hex::encode(record) })
+        Ok(CatalogueObject {
+            size,
+            modified,
+            etag,
+            encryption_key: key,
+            inline_blob_id: body,
+            blobs: blobs.collect(),
+            record: hex::encode(record),
+        })
     }
 
     pub(super) async fn restore(
@@ -138,25 +154,28 @@ impl Moves {
         (page, bodies): (&[u8], Vec<(u128, Bytes)>),
         lost_blobs: &[u128],
         key: BackupKey,
-    ) -> Result<Receipt, MoveError> {
+    ) -> Result<ImportReceipt, TransferError> {
         let mut transfer_page: TransferPage = format::decode(page)?;
         let lost_blobs: BTreeSet<BlobId> = lost_blobs.iter().map(|id| (*id).into()).collect();
-        transfer_page.page.bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
+        transfer_page.page.inline_bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
         for row in
             transfer_page.page.buckets.iter_mut().flat_map(|bucket| &mut bucket.rows).filter(|_| !lost_blobs.is_empty())
         {
-            let layout =
-                row.value.as_ref().map(|value| copy::layout(keys::family(row.family)?, &row.key, value)).transpose()?;
+            let layout = row
+                .value
+                .as_ref()
+                .map(|value| copy::row_layout(keys::family_by_index(row.family_index)?, &row.key, value))
+                .transpose()?;
             if let Some(Layout::Segments(segments)) = layout.flatten()
-                && segments
-                    .iter()
-                    .any(|segment| transfer_page.sources.get(&segment.blob).is_some_and(|id| lost_blobs.contains(id)))
+                && segments.iter().any(|segment| {
+                    transfer_page.source_ids_by_origin.get(&segment.blob).is_some_and(|id| lost_blobs.contains(id))
+                })
             {
                 row.value = None;
             }
         }
 
         self.check_restored(&transfer_page).await?;
-        self.with_key(key).receive(account, epoch_and_step, transfer_page).await
+        self.with_key(key).import_page_by_step(account, epoch_and_step, transfer_page).await
     }
 }

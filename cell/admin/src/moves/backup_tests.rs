@@ -1,21 +1,23 @@
 //! Tests of backups and object restores, using a single-node index and three in-memory chunk stores.
 
-use super::{Moves, error::MoveError};
-use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form_group, get, open_node, wait_until};
+use super::{TransferService, error::TransferError};
+use crate::testing::{
+    BUCKET, blueprint, form_raft_group, get_object, open_chunk_stores, open_node, root_caller, wait_until,
+};
 use bulkhead_cell_chunks::{ChunkStore, disk::FaultyDisk};
 use bulkhead_cell_index::{
     command::Command,
-    encryption::stored_bytes,
+    encryption::encrypted_size,
     identity::IdentityChange,
     named_key::{KeyState, NamedKey},
     record::{Layout, Object},
     testing::{account, create_bucket, put_account},
 };
-use bulkhead_cell_limits::moves::INSPECTED_BYTES;
+use bulkhead_cell_limits::moves::INSPECTED_BYTES_MAX;
 use bulkhead_cell_ops::{
     body::Body,
     data_keys::{EncryptionMethod, RequestedEncryption},
-    kms::{NewKey, manage},
+    kms::{CreateKeyOptions, edit_keys},
     put_object,
     range::chunk_id,
 };
@@ -23,9 +25,10 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, auth::Token};
 use bulkhead_transfer::{
     backup::{
-        self, BackupKey, BackupPage, CatalogueObject, ObjectEncryptionKey, ObjectRestore, RestoreObject, parse_id,
+        self, BackupKey, BackupPage, CatalogueObject, ObjectEncryptionKey, RestoreObject, RestoreObjectOutcome,
+        parse_blob_id,
     },
-    call::{Chunk, Receipt},
+    call::{Chunk, ImportReceipt},
 };
 use bytes::Bytes;
 use std::{collections::BTreeMap, sync::Arc};
@@ -33,7 +36,7 @@ use tempfile::TempDir;
 
 /// A cell with the bucket `bucket`, and a backup of its account in memory.
 struct Fixture {
-    moves: Moves,
+    moves: TransferService,
     stores: Vec<ChunkStore>,
     objects: BTreeMap<String, CatalogueObject>,
     bodies: BTreeMap<u128, Bytes>,
@@ -47,12 +50,12 @@ impl Fixture {
         let env = Env::system();
         let blueprint = blueprint();
         let disks = [1, 2, 3].map(|seed| FaultyDisk::new(seed, 1 << 40));
-        let stores = chunk_stores(&disks, 4 << 20, stored_bytes(blueprint.sizes.chunk_bytes), &env).await;
+        let stores = open_chunk_stores(&disks, 4 << 20, encrypted_size(blueprint.sizes.chunk_bytes), &env).await;
         let node = open_node(dir.path(), blueprint, stores[0].clone(), [7; 32], env).await;
-        node.index.replica().add_report_part(Arc::new(node.keyring.clone()));
-        form_group(&node).await;
+        node.index.replica().add_peer_status_exchange(Arc::new(node.keyring.clone()));
+        form_raft_group(&node).await;
 
-        let moves = Moves::new(node, &Token::new("a-token-that-only-these-tests-know").expect("long enough"));
+        let moves = TransferService::new(node, &Token::new("a-token-that-only-these-tests-know").expect("long enough"));
         moves.execute(put_account(1, 1)).await.expect("a new account");
         moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
         Self { moves, stores, objects: BTreeMap::new(), bodies: BTreeMap::new(), chunks: BTreeMap::new(), _dir: dir }
@@ -64,11 +67,11 @@ impl Fixture {
             encryption: RequestedEncryption { method, bucket_key: None },
             ..put_object::Request::new(BUCKET.into(), "k".into(), Body::from_bytes(body.into()))
         };
-        put_object::run(&self.moves.node, &caller(&self.moves.node), request).await.expect("stored");
+        put_object::run(&self.moves.node, &root_caller(&self.moves.node), request).await.expect("stored");
     }
 
     async fn get(&self) -> Vec<u8> {
-        get(&self.moves.node, "k").await.expect("readable")
+        get_object(&self.moves.node, "k").await.expect("readable")
     }
 
     async fn current_object(&self) -> Object {
@@ -80,14 +83,14 @@ impl Fixture {
     async fn back_up(&mut self) {
         let feed_consumer = backup::feed_consumer_name("chain");
         let mut position = Bytes::new();
-        self.moves.add_permanent_consumer(account(1), feed_consumer.clone()).await.expect("pinned");
+        self.moves.add_permanent_feed_consumer(account(1), feed_consumer.clone()).await.expect("pinned");
         loop {
             let page = self
                 .moves
                 .export_backup_page(account(1), feed_consumer.clone(), (&position[..], &[][..]), BackupKey([1; 32]))
                 .await;
 
-            let BackupPage { exported, bodies, blobs, catalogue, .. } = page.expect("a page");
+            let BackupPage { exported, inline_bodies: bodies, blobs, catalogue, .. } = page.expect("a page");
             let objects = catalogue.buckets.into_iter().flat_map(|bucket| bucket.objects);
             self.objects.extend(objects.filter_map(|(key, object)| Some((key, object?))));
             self.bodies.extend(bodies);
@@ -106,38 +109,38 @@ impl Fixture {
     }
 
     /// Restores the object in a restore that starts after the object's last write. Returns the last response.
-    async fn restore(&self) -> ObjectRestore {
-        self.restore_since(Timestamp(self.current_object().await.modified.0 + 1)).await
+    async fn restore(&self) -> RestoreObjectOutcome {
+        self.restore_since(Timestamp(self.current_object().await.modified_at.0 + 1)).await
     }
 
-    async fn restore_since(&self, started_at: Timestamp) -> ObjectRestore {
+    async fn restore_since(&self, started_at: Timestamp) -> RestoreObjectOutcome {
         self.try_restore(started_at).await.expect("the restore call succeeds")
     }
 
-    async fn try_restore(&self, started_at: Timestamp) -> Result<ObjectRestore, MoveError> {
+    async fn try_restore(&self, started_at: Timestamp) -> Result<RestoreObjectOutcome, TransferError> {
         let object = self.objects["k"].clone();
-        let body = object.body.as_deref().and_then(parse_id).map(|origin| self.bodies[&origin].clone());
+        let body = object.inline_blob_id.as_deref().and_then(parse_blob_id).map(|origin| self.bodies[&origin].clone());
         let mut request = RestoreObject {
             bucket: BUCKET.into(),
             key: "k".into(),
             object,
-            body,
+            inline_body: body,
             started_at,
             verify_cursor: 0,
-            secrets: None,
+            sealed_backup_key: None,
         };
 
         loop {
             let response = self.moves.restore_object(account(1), request.clone()).await?;
-            if let ObjectRestore::Storing(Receipt::NeedsChunks { import_id: import, blobs }) = &response {
+            if let RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks { import_id: import, blobs }) = &response {
                 for (index, _) in blobs[0].chunks() {
                     let chunk = self.chunks[&(blobs[0].id, index)].clone();
                     self.moves.write_chunk(account(1), *import, (0, index), chunk).await?;
                 }
-                self.moves.commit(account(1), *import).await.expect("committed");
+                self.moves.commit_import(account(1), *import).await.expect("committed");
             }
 
-            let ObjectRestore::Intact { next: Some(next), .. } = response else { return Ok(response) };
+            let RestoreObjectOutcome::Intact { next: Some(next), .. } = response else { return Ok(response) };
             request.verify_cursor = next;
         }
     }
@@ -155,19 +158,19 @@ impl Fixture {
     }
 }
 
-fn is_skipped(response: &ObjectRestore, reason: &str) -> bool {
-    matches!(response, ObjectRestore::Skipped(message) if message.contains(reason))
+fn is_skipped(response: &RestoreObjectOutcome, reason: &str) -> bool {
+    matches!(response, RestoreObjectOutcome::Skipped(message) if message.contains(reason))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn identical_object_is_verified_and_replaced_only_if_damaged() {
     let mut fixture = Fixture::start().await;
     let chunk_bytes = u64::from(fixture.moves.node.chunking.chunk_bytes);
-    let body = vec![7; usize::try_from(INSPECTED_BYTES + chunk_bytes + 1).expect("the size fits in usize")];
+    let body = vec![7; usize::try_from(INSPECTED_BYTES_MAX + chunk_bytes + 1).expect("the size fits in usize")];
     fixture.put(body.clone(), None).await;
     fixture.back_up().await;
     let original_object = fixture.current_object().await;
-    assert!(matches!(fixture.restore().await, ObjectRestore::Intact { next: None, .. }));
+    assert!(matches!(fixture.restore().await, RestoreObjectOutcome::Intact { next: None, .. }));
     assert_eq!(fixture.current_object().await, original_object);
 
     // Damage and restore the object twice. The second time, the damaged blob comes from the first restore, so the
@@ -182,15 +185,15 @@ async fn identical_object_is_verified_and_replaced_only_if_damaged() {
         );
 
         wait_until(&fixture.moves.node.env, "all copies", || {
-            fixture.stores.iter().all(|store| store.local().has(last_chunk))
+            fixture.stores.iter().all(|store| store.local_store().has_chunk(last_chunk))
         })
         .await;
 
         for store in &fixture.stores {
-            store.local().free(&[last_chunk]);
+            store.local_store().free_chunks(&[last_chunk]);
         }
 
-        assert!(matches!(fixture.restore().await, ObjectRestore::Storing(_)));
+        assert!(matches!(fixture.restore().await, RestoreObjectOutcome::Storing(_)));
         assert!(fixture.get().await == body);
     }
 }
@@ -198,24 +201,25 @@ async fn identical_object_is_verified_and_replaced_only_if_damaged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_skips_object_with_unusable_key_or_newer_write() {
     let mut fixture = Fixture::start().await;
-    let new_key = || NewKey { description: "", policy: None, may_lock_out: false, tags: Vec::new() };
+    let new_key =
+        || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
     let node = &fixture.moves.node;
-    let key = manage(node, &caller(node), "kms:CreateKey", |keys| keys.create(new_key()))
+    let key = edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(new_key()))
         .await
         .expect("the KMS key is created");
     fixture
-        .put("old", Some(EncryptionMethod::Named { key: Some(key.id.to_string()), context: Default::default() }))
+        .put("old", Some(EncryptionMethod::SseKms { key: Some(key.id.to_string()), context: Default::default() }))
         .await;
 
     fixture.back_up().await;
-    assert!(matches!(fixture.objects["k"].key, ObjectEncryptionKey::Wrapped(_)));
+    assert!(matches!(fixture.objects["k"].encryption_key, ObjectEncryptionKey::Wrapped(_)));
 
     fixture.put("new", None).await;
     assert!(is_skipped(
-        &fixture.restore_since(fixture.current_object().await.modified).await,
+        &fixture.restore_since(fixture.current_object().await.modified_at).await,
         "after the restore began"
     ));
-    assert!(matches!(fixture.restore().await, ObjectRestore::Storing(_)));
+    assert!(matches!(fixture.restore().await, RestoreObjectOutcome::Storing(_)));
     assert_eq!(fixture.get().await, b"old");
 
     fixture.put("new", None).await;
@@ -231,20 +235,22 @@ async fn object_is_not_restored_if_its_key_version_has_another_secret() {
     let mut fixture = Fixture::start().await;
     let moves = fixture.moves.clone();
     let node = &moves.node;
-    let new_key = || NewKey { description: "", policy: None, may_lock_out: false, tags: Vec::new() };
-    let key = manage(node, &caller(node), "kms:CreateKey", |keys| keys.create(new_key())).await.expect("created");
+    let new_key =
+        || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
+    let key =
+        edit_keys(node, &root_caller(node), "kms:CreateKey", |keys| keys.create(new_key())).await.expect("created");
     let view = moves.serving_view(account(1)).await.expect("a view");
-    let account_key = moves.open_account_key(&view, account(1)).await.expect("readable").expect("created");
+    let account_key = moves.unwrap_account_key(&view, account(1)).await.expect("readable").expect("created");
 
     let with_new_secrets = || {
-        let mut key = NamedKey { versions: Vec::new(), ..key.clone() };
-        (0..2).for_each(|_| account_key.add_version(&node.env.rng, &mut key));
+        let mut key = NamedKey { wrapped_versions: Vec::new(), ..key.clone() };
+        (0..2).for_each(|_| account_key.add_named_key_version(&node.env.rng, &mut key));
         key
     };
 
     for size in [3, 100_000] {
         fixture.change_key_state(&with_new_secrets(), Some(KeyState::Enabled)).await;
-        let method = EncryptionMethod::Named { key: Some(key.id.to_string()), context: Default::default() };
+        let method = EncryptionMethod::SseKms { key: Some(key.id.to_string()), context: Default::default() };
         fixture.put(vec![7; size], Some(method)).await;
         fixture.back_up().await;
         fixture.put("new", None).await;
@@ -252,7 +258,7 @@ async fn object_is_not_restored_if_its_key_version_has_another_secret() {
 
         let result = fixture.try_restore(Timestamp(u64::MAX)).await;
 
-        assert!(matches!(result, Err(MoveError::NotAuthentic)), "{size} bytes: {result:?}");
+        assert!(matches!(result, Err(TransferError::UndecryptableChunks)), "{size} bytes: {result:?}");
         assert_eq!(fixture.get().await, b"new");
     }
 }

@@ -5,25 +5,28 @@
 //! imported, and any blob that is still missing is then requested.
 
 use super::{
-    Moves, error::MoveError, export::TransferPage, pending_imports::PendingImport, receive::ImportBase,
+    TransferService, error::TransferError, export::TransferPage, pending_imports::PendingImport, receive::ImportBase,
     secrets::MessageKind, translate,
 };
 use bulkhead_cell_index::{command::Rejection, format, move_state, record::BlobId, view::IndexView};
 use bulkhead_cell_limits::moves::{BATCH_BYTES, BATCH_TIME, STAGED_BLOBS_MAX};
 use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bulkhead_transfer::{
-    Presence,
-    batch::{Batch, ExportPages, ImportPages, ImportedPages, StagePages, StagedBlobs},
-    call::{self, Receipt},
+    AccountPresence,
+    batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
+    call::{self, ImportReceipt},
     limits::BATCH_PAGES_MAX,
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-impl Moves {
-    pub(super) async fn export_pages(&self, account: AccountId, request: ExportPages) -> Result<Batch, MoveError> {
-        let ExportPages { feed_consumer, mut position, committed_position, pages_max, blob_bytes: blob_bytes_max } =
-            request;
+impl TransferService {
+    pub(super) async fn export_pages(
+        &self,
+        account: AccountId,
+        request: ExportPages,
+    ) -> Result<PageBatch, TransferError> {
+        let ExportPages { feed_consumer, mut position, committed_position, pages_max, blob_bytes_max } = request;
         let deadline = self.node.env.clock.now() + BATCH_TIME;
         let mut pages = Vec::new();
         let mut page_bytes = 0;
@@ -31,8 +34,8 @@ impl Moves {
 
         for _ in 0..pages_max.clamp(1, BATCH_PAGES_MAX) {
             let next_page =
-                self.next_page(account, feed_consumer.clone(), (&position, &committed_position), false).await?;
-            let exported = self.to_exported(&next_page);
+                self.export_next_page(account, feed_consumer.clone(), (&position, &committed_position), false).await?;
+            let exported = self.to_signed_page(&next_page);
             page_bytes += exported.page.as_ref().map_or(0, Bytes::len);
             blob_bytes += next_page.exported_page.blobs.iter().map(|blob| blob.len).sum::<u64>();
             position = exported.position.clone();
@@ -48,17 +51,17 @@ impl Moves {
             }
         }
 
-        Ok(Batch { pages, has_blobs: blob_bytes > 0 })
+        Ok(PageBatch { pages, has_blobs: blob_bytes > 0 })
     }
 
     pub(super) async fn stage_blobs(
         &self,
         account: AccountId,
         request: StagePages,
-    ) -> Result<Option<StagedBlobs>, MoveError> {
+    ) -> Result<Option<StagedBlobs>, TransferError> {
         let StagePages { start_epoch: copy_epoch, pages, already_staged } = request;
         if self.node.chunks.is_space_scarce() {
-            return Err(MoveError::DiskFull);
+            return Err(TransferError::DiskFull);
         }
 
         let moves = self.clone();
@@ -66,18 +69,18 @@ impl Moves {
         let predict_blobs = move |view: &IndexView| {
             let presence = move_state::load(view.reader(), account)?.presence;
             let mut blobs = Vec::new();
-            if presence != (Presence::Copy { start_epoch: copy_epoch }) {
-                return Err(MoveError::from(Rejection::Presence(presence)));
+            if presence != (AccountPresence::Copy { start_epoch: copy_epoch }) {
+                return Err(TransferError::from(Rejection::UnexpectedPresence(presence)));
             }
 
-            let format_version = moves.node.index.replica().version();
+            let format_version = moves.node.index.replica().format_version();
             for page in pages.iter().take(BATCH_PAGES_MAX as usize) {
                 let transfer_page: TransferPage = format::decode(moves.transfer_key.verify(MessageKind::Page, page)?)?;
-                if transfer_page.page.formats().max() > Some(format_version) {
+                if transfer_page.page.required_formats().max() > Some(format_version) {
                     break;
                 }
 
-                let placeholders = vec![BlobId::from(0_u128); translate::max_new_ids(&transfer_page)?];
+                let placeholders = vec![BlobId::from(0_u128); translate::new_blob_ids_max(&transfer_page)?];
                 let reusable_blobs = (format_version >= format::V14).then(|| moves.reusable_blobs(account));
                 let needed_blobs =
                     translate::translate_page(view.reader(), transfer_page, placeholders, reusable_blobs)?.needed_blobs;
@@ -88,7 +91,7 @@ impl Moves {
             Ok(blobs)
         };
 
-        let (blobs, _) = self.read(predict_blobs).await?;
+        let (blobs, _) = self.query(predict_blobs).await?;
         if blobs.is_empty() {
             return Ok(None);
         }
@@ -97,14 +100,16 @@ impl Moves {
         match self.check_space(WriteKind::Transfer, uncommitted_bytes) {
             // There is no space to stage the whole batch. Skip staging instead of failing, because the pages may still
             // fit when imported one at a time.
-            Err(MoveError::CodingBehind { .. } | MoveError::NoRawSpace { .. }) => return Ok(None),
+            Err(TransferError::ErasureCodingBacklog { .. } | TransferError::InsufficientRawSpace { .. }) => {
+                return Ok(None);
+            }
             result => result?,
         }
 
         let mut leases = Vec::new();
         let mut needed_blobs = Vec::new();
         for blob in &blobs {
-            let lease = self.node.index.lease_blob(self.deadline()).await?;
+            let lease = self.node.index.lease_blob_id(self.deadline()).await?;
             needed_blobs.push((*blob, lease.blob()));
             leases.push(lease);
         }
@@ -123,8 +128,14 @@ impl Moves {
         &self,
         account: AccountId,
         request: ImportPages,
-    ) -> Result<ImportedPages, MoveError> {
-        let ImportPages { start_epoch: copy_epoch, step, position, pages, staged_import_id: staged_import } = request;
+    ) -> Result<ImportedPages, TransferError> {
+        let ImportPages {
+            start_epoch: copy_epoch,
+            expected_import_step: step,
+            position,
+            pages,
+            staged_import_id: staged_import,
+        } = request;
         let deadline = self.node.env.clock.now() + BATCH_TIME;
         let mut base_position = call::decode::<move_state::CopyPosition>(&position)?;
         let mut progress = None;
@@ -138,14 +149,14 @@ impl Moves {
             let step = step.saturating_add(count as u64);
             let receipt =
                 match self.receive_with_base(account, (copy_epoch, step), transfer_page, Some(import_base)).await {
-                    Err(MoveError::CopyPositionChanged) => break,
+                    Err(TransferError::CopyPositionChanged) => break,
                     // Report the pages that were imported, and drop the error. The caller resends the remaining pages
                     // and receives the error then.
                     Err(_) if progress.is_some() => break,
                     receipt => receipt?,
                 };
 
-            let needs_chunks = matches!(receipt, Receipt::NeedsChunks { .. });
+            let needs_chunks = matches!(receipt, ImportReceipt::NeedsChunks { .. });
             progress = Some(ImportedPages { count, receipt });
             if needs_chunks || self.node.env.clock.now() >= deadline {
                 break;
@@ -154,7 +165,7 @@ impl Moves {
 
         match progress {
             Some(progress) => Ok(progress),
-            None => Ok(ImportedPages { count: 0, receipt: Receipt::Imported(self.status(account).await?) }),
+            None => Ok(ImportedPages { count: 0, receipt: ImportReceipt::Imported(self.status(account).await?) }),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! The index maintains bucket digests incrementally as it applies commands, so the cost does not depend on the number
 //! of objects. Secrets are hashed after decryption.
 
-use super::error::MoveError;
+use super::error::TransferError;
 use bulkhead_cell_index::{
     copy,
     digest::{self, HashSum},
@@ -13,26 +13,30 @@ use bulkhead_cell_index::{
     format,
     keys::{
         accounts, credentials, queues,
-        tags::{AccountTag, CredentialTag, RowOwner},
+        tags::{AccountTag, CredentialTag, RowCategory},
         undo,
     },
-    move_state::{self, NOT_SERVED},
+    move_state::{self, UNSERVED_EPOCH},
     record::{Account, BucketId},
     seal::CellKey,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::call::{AccountDigests, Digest};
 
 /// Computes the account's digests.
 ///
 /// # Errors
 /// Fails if a rewind is running, the digest of a bucket is incomplete, or `cell_key` cannot decrypt a secret.
-pub fn compute(view: &dyn Reader, account: AccountId, cell_key: &CellKey) -> Result<AccountDigests, MoveError> {
+pub fn compute(
+    view: &dyn StateReader,
+    account: AccountId,
+    cell_key: &CellKey,
+) -> Result<AccountDigests, TransferError> {
     // Fail during a rewind, which prevents the account from moving. A rewind's progress is not transferred, so another
     // cell could not finish it.
-    if undo::rewinding(account).get(view)?.is_some() {
-        return Err(MoveError::Rewinding);
+    if undo::running_rewind_marker(account).get(view)?.is_some() {
+        return Err(TransferError::RewindInProgress);
     }
     compute_ignoring_rewind(view, account, cell_key)
 }
@@ -42,10 +46,10 @@ pub fn compute(view: &dyn Reader, account: AccountId, cell_key: &CellKey) -> Res
 /// # Errors
 /// Fails if the digest of a bucket is incomplete, or `cell_key` cannot decrypt a secret.
 pub fn compute_ignoring_rewind(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     cell_key: &CellKey,
-) -> Result<AccountDigests, MoveError> {
+) -> Result<AccountDigests, TransferError> {
     let mut sum = HashSum::default();
     let mut row_count = 0;
     let mut add = |family, key: &[u8], value: &[u8]| {
@@ -54,36 +58,41 @@ pub fn compute_ignoring_rewind(
     };
 
     add(accounts::FAMILY, &accounts::secret(account).key, &cell_key.account_secret(view, account)?);
-    for RowChange { key, value, .. } in copy::account(view, account, &[RowOwner::Tenant], &[], usize::MAX)? {
+    for RowChange { key, value, .. } in copy::account_rows(view, account, &[RowCategory::Tenant], &[], usize::MAX)? {
         let value = value.unwrap_or_default();
         match AccountTag::of(&key) {
             Some(AccountTag::Secret) => {}
             Some(AccountTag::AccountKey) => add(accounts::FAMILY, &key, &format::decode::<AccountKey>(&value)?.id.0),
             Some(AccountTag::Record) => {
-                add(accounts::FAMILY, &key, &format::encode(&Account { epoch: NOT_SERVED, ..format::decode(&value)? }));
+                add(
+                    accounts::FAMILY,
+                    &key,
+                    &format::encode(&Account { epoch: UNSERVED_EPOCH, ..format::decode(&value)? }),
+                );
             }
             Some(_) | None => add(accounts::FAMILY, &key, &value),
         }
     }
 
-    for RowChange { key: row_key, value, .. } in copy::credentials(view, account)? {
+    for RowChange { key: row_key, value, .. } in copy::credential_rows(view, account)? {
         let value = value.unwrap_or_default();
         if CredentialTag::of(&row_key) == Some(CredentialTag::Credential) {
-            let secret = cell_key.open(&credentials::parse_access_key(&row_key[1..])?, &format::decode(&value)?);
-            add(credentials::FAMILY, &row_key, secret.map_err(|_| MoveError::UndecryptableSecrets)?.as_bytes());
+            let secret =
+                cell_key.decrypt_secret(&credentials::parse_access_key(&row_key[1..])?, &format::decode(&value)?);
+            add(credentials::FAMILY, &row_key, secret.map_err(|_| TransferError::UndecryptableSecrets)?.as_bytes());
         } else {
             add(credentials::FAMILY, &row_key, &value);
         }
     }
 
     let queue_totals = queues::totals(account).get(view)?.unwrap_or_default();
-    sum.add(queue_totals.sum);
+    sum.add(queue_totals.checksum);
     row_count += queue_totals.messages;
 
     let bucket_digest =
         |(name, bucket): (String, bulkhead_cell_index::record::Bucket)| match complete_digest(view, bucket.id)? {
             Some(digest) => Ok((name, digest)),
-            None => Err(MoveError::NoDigest(name)),
+            None => Err(TransferError::DigestNotReady(name)),
         };
 
     Ok(AccountDigests {
@@ -94,7 +103,7 @@ pub fn compute_ignoring_rewind(
 }
 
 /// The account's buckets whose digests are not complete.
-pub fn buckets_without_digest(view: &dyn Reader, account: AccountId) -> Result<Vec<BucketId>, StoreError> {
+pub fn buckets_without_digest(view: &dyn StateReader, account: AccountId) -> Result<Vec<BucketId>, StoreError> {
     let mut incomplete_buckets = Vec::new();
     for (_, bucket) in copy::buckets(view, account)? {
         if complete_digest(view, bucket.id)?.is_none() {
@@ -104,7 +113,7 @@ pub fn buckets_without_digest(view: &dyn Reader, account: AccountId) -> Result<V
     Ok(incomplete_buckets)
 }
 
-fn complete_digest(view: &dyn Reader, bucket: BucketId) -> Result<Option<Digest>, StoreError> {
-    let digest = feed::digest(view, bucket)?.filter(|digest| digest.last_row.is_none());
-    Ok(digest.map(|digest| Digest { rows: digest.rows, sum: digest.sum.0 }))
+fn complete_digest(view: &dyn StateReader, bucket: BucketId) -> Result<Option<Digest>, StoreError> {
+    let digest = feed::bucket_digest(view, bucket)?.filter(|digest| digest.hashed_up_to.is_none());
+    Ok(digest.map(|digest| Digest { rows: digest.row_count, sum: digest.sum.0 }))
 }

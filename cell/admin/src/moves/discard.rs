@@ -2,7 +2,7 @@
 //! becomes a command that carries a [`DiscardProof`], the reason why the deletion loses no data. The index checks the
 //! proof when it applies the command.
 
-use super::{Moves, error::MoveError};
+use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::Command,
     format::V14,
@@ -12,26 +12,26 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
-    Order, Presence,
-    call::{OrderParams, Status},
+    AccountPresence, PresenceOrder,
+    call::{AccountStatus, OrderParams},
     discard::DiscardProof,
 };
 
-impl Moves {
+impl TransferService {
     pub(super) async fn execute_order(
         &self,
         account: AccountId,
-        (order, parameters): (Order, OrderParams),
+        (order, parameters): (PresenceOrder, OrderParams),
         proof: Option<DiscardProof>,
-    ) -> Result<Status, MoveError> {
-        if let Order::Keep { epoch } = order {
+    ) -> Result<AccountStatus, TransferError> {
+        if let PresenceOrder::Keep { epoch } = order {
             self.cancel_rewind(account, epoch).await?;
         }
 
-        let may_discard = matches!(order, Order::Prepare { .. } | Order::Discard { .. });
+        let may_discard = matches!(order, PresenceOrder::Prepare { .. } | PresenceOrder::Discard { .. });
         let command = match self.resolve_proof(proof)?.filter(|_| may_discard) {
-            Some(proof) => MoveCommand::OrderWithProof { account, order, parameters, proof },
-            None => MoveCommand::Order { account, order, parameters },
+            Some(proof) => MoveCommand::ChangePresenceWithProof { account, order, parameters, proof },
+            None => MoveCommand::ChangePresence { account, order, parameters },
         };
         self.execute_and_get_status(account, command).await
     }
@@ -39,11 +39,11 @@ impl Moves {
     /// Cancels an unfinished rewind of a fenced account, which a forced failover can leave behind. The account is about
     /// to become a copy, and a copy can neither finish a rewind nor be compared with the serving cell while one is
     /// running.
-    async fn cancel_rewind(&self, account: AccountId, epoch: Epoch) -> Result<(), MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
-        let is_fenced = move_state::load(view.reader(), account)?.presence == Presence::Fenced { epoch };
-        match keys::undo::rewind(account).get(view.reader())?.filter(|rewind| rewind.ended_at.is_none()) {
-            Some(rewind) if is_fenced && self.node.index.replica().version() >= V14 => {
+    async fn cancel_rewind(&self, account: AccountId, epoch: Epoch) -> Result<(), TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
+        let is_fenced = move_state::load(view.reader(), account)?.presence == AccountPresence::Fenced { epoch };
+        match keys::undo::latest_rewind(account).get(view.reader())?.filter(|rewind| rewind.ended_at.is_none()) {
+            Some(rewind) if is_fenced && self.node.index.replica().format_version() >= V14 => {
                 self.execute(Command::Rewind(RewindCommand::Cancel { account, id: rewind.id })).await
             }
             Some(_) | None => Ok(()),
@@ -55,30 +55,30 @@ impl Moves {
         account: AccountId,
         step: u64,
         proof: Option<DiscardProof>,
-    ) -> Result<Status, MoveError> {
+    ) -> Result<AccountStatus, TransferError> {
         let command = match self.resolve_proof(proof)? {
-            Some(proof) => MoveCommand::DeleteCopyWithProof { account, step, proof },
-            None => MoveCommand::DeleteCopy { account, step },
+            Some(proof) => MoveCommand::DeleteCopyWithProof { account, expected_import_step: step, proof },
+            None => MoveCommand::DeleteCopy { account, expected_import_step: step },
         };
         self.execute_and_get_status(account, command).await
     }
 
     /// Whether this cell's copy can be deleted without a proof from another cell or the control plane. That is the case
     /// if the copy is incomplete or was restored from a backup, or if there is no copy.
-    pub(super) async fn is_provisional(&self, account: AccountId) -> Result<bool, MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
+    pub(super) async fn is_provisional(&self, account: AccountId) -> Result<bool, TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let move_state = move_state::load(view.reader(), account)?;
         let feed = keys::feeds::feed(account).get(view.reader())?;
-        Ok(!matches!(move_state.presence, Presence::Copy { .. }) || move_state.is_provisional(feed.as_ref()))
+        Ok(!matches!(move_state.presence, AccountPresence::Copy { .. }) || move_state.is_provisional(feed.as_ref()))
     }
 
     /// Returns the proof to attach to a command. If the caller supplied none, uses [`DiscardProof::Provisional`], which
     /// the cell checks by itself. While some nodes do not support proofs, returns `None`, or fails if a proof was
     /// supplied.
-    fn resolve_proof(&self, supplied_proof: Option<DiscardProof>) -> Result<Option<DiscardProof>, MoveError> {
-        if self.node.index.replica().version() >= V14 {
+    fn resolve_proof(&self, supplied_proof: Option<DiscardProof>) -> Result<Option<DiscardProof>, TransferError> {
+        if self.node.index.replica().format_version() >= V14 {
             return Ok(Some(supplied_proof.unwrap_or(DiscardProof::Provisional)));
         }
-        supplied_proof.map_or(Ok(None), |_| Err(MoveError::OlderNodes))
+        supplied_proof.map_or(Ok(None), |_| Err(TransferError::UnsupportedByOlderNodes))
     }
 }

@@ -2,16 +2,16 @@
 
 use bulkhead_cell_chunks::{GetError, PutError};
 use bulkhead_cell_index::{command::Rejection, format::FormatError, index::SubmitError};
-use bulkhead_cell_ops::{OpError, encryption::KeyError};
-use bulkhead_model::error_text::{self, ErrorCode};
+use bulkhead_cell_ops::{OpError, encryption::RootKeyError};
+use bulkhead_model::error_text::{self, TransferErrorCode};
 use bulkhead_raft_store::{ReadError, StoreError};
 use bulkhead_service::env::BlockingError;
-use bulkhead_transfer::{call::Failure, response::CodedFailure, ticket::TicketError};
+use bulkhead_transfer::{call::TransferFailure, response::CodedFailure, ticket::TicketError};
 
 #[derive(Debug, thiserror::Error)]
-pub enum MoveError {
+pub enum TransferError {
     #[error("some nodes may be running a build that does not support this operation; check `bulkhead rollout status`")]
-    OlderNodes,
+    UnsupportedByOlderNodes,
     #[error(
         "the account uses features that this cell's storage format {0} lacks; upgrade all its nodes, and check \
          `bulkhead rollout status`"
@@ -21,13 +21,13 @@ pub enum MoveError {
         "the copy is too far behind the change feed: the account changes faster than it can be copied, copying stopped \
          for a day, or a cell was recovered from an older index"
     )]
-    BehindFeed,
+    TooFarBehindFeed,
     #[error("the clock is {0} ms behind the source cell's clock; synchronise the clocks with NTP")]
     ClockBehind(u64),
     #[error("cannot decrypt the account's secrets; check that both cells use the same control plane token")]
     UndecryptableSecrets,
     #[error("the checksum of bucket {0} is still being computed")]
-    NoDigest(String),
+    DigestNotReady(String),
     #[error("this node is no longer expecting chunks for this page")]
     NoPendingImport,
     #[error("{}", error_text::COPY_CHANGED_MESSAGE)]
@@ -41,7 +41,7 @@ pub enum MoveError {
     #[error("the node's index is older than the cell's last checkpoint")]
     OutdatedIndex,
     #[error("a rewind of the account is running")]
-    Rewinding,
+    RewindInProgress,
     #[error(
         "this cell's {local_days}-day undo log retention is shorter than the source's {source_days}-day retention; \
          raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
@@ -49,24 +49,24 @@ pub enum MoveError {
     FewerUndoDays { account: bulkhead_model::AccountId, local_days: u16, source_days: u16 },
     #[error("the disks are nearly full")]
     DiskFull,
-    #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::bytes(*len))]
-    CodingBehind { len: u64 },
+    #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::format_bytes(*len))]
+    ErasureCodingBacklog { len: u64 },
     #[error(
         "{} for three copies of {}, even after all other data is coded; free space in this cell or use another",
-        bulkhead_transfer::call::NO_RAW_SPACE,
-        bulkhead_model::text::bytes(*len)
+        bulkhead_transfer::call::NO_RAW_SPACE_MESSAGE,
+        bulkhead_model::text::format_bytes(*len)
     )]
-    NoRawSpace { len: u64 },
+    InsufficientRawSpace { len: u64 },
     #[error("an index read was aborted: {0}")]
     Aborted(#[from] BlockingError),
     #[error("cannot decrypt the object's chunks")]
-    NotAuthentic,
+    UndecryptableChunks,
     #[error(transparent)]
     Op(#[from] OpError),
     #[error(transparent)]
     Ticket(#[from] TicketError),
     #[error(transparent)]
-    Message(#[from] Failure),
+    Message(#[from] TransferFailure),
     #[error("cannot decode a page: {0}")]
     Format(#[from] FormatError),
     #[error(transparent)]
@@ -78,64 +78,64 @@ pub enum MoveError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(#[from] RootKeyError),
     #[error("cannot read a chunk: {0}")]
     Get(#[from] GetError),
     #[error("cannot store a chunk: {0}")]
     Put(#[from] PutError),
 }
 
-impl From<MoveError> for CodedFailure {
-    fn from(error: MoveError) -> Self {
-        let code = if matches!(error, MoveError::CopyPositionChanged) {
-            ErrorCode::Overtaken
-        } else if matches!(error, MoveError::Ticket(TicketError::Revoked)) {
-            ErrorCode::TicketRevoked
+impl From<TransferError> for CodedFailure {
+    fn from(error: TransferError) -> Self {
+        let code = if matches!(error, TransferError::CopyPositionChanged) {
+            TransferErrorCode::CopyChanged
+        } else if matches!(error, TransferError::Ticket(TicketError::Revoked)) {
+            TransferErrorCode::TicketRevoked
         } else {
-            ErrorCode::Other
+            TransferErrorCode::Other
         };
         Self { code, failure: error.into() }
     }
 }
 
-impl From<MoveError> for Failure {
-    fn from(error: MoveError) -> Self {
+impl From<TransferError> for TransferFailure {
+    fn from(error: TransferError) -> Self {
         let is_permanent = match &error {
-            MoveError::Message(failure) => return failure.clone(),
-            MoveError::BehindFeed
-            | MoveError::UndecryptableSecrets
-            | MoveError::Format(_)
-            | MoveError::NotAuthentic
-            | MoveError::NoRawSpace { .. } => true,
-            MoveError::Op(OpError::Rejected(rejection)) => rejection.is_final(),
-            MoveError::Op(error) => {
+            TransferError::Message(failure) => return failure.clone(),
+            TransferError::TooFarBehindFeed
+            | TransferError::UndecryptableSecrets
+            | TransferError::Format(_)
+            | TransferError::UndecryptableChunks
+            | TransferError::InsufficientRawSpace { .. } => true,
+            TransferError::Op(OpError::Rejected(rejection)) => rejection.is_final(),
+            TransferError::Op(error) => {
                 matches!(error, OpError::AccessDenied(_) | OpError::InvalidRequest(_) | OpError::Kms(_))
             }
-            MoveError::Rejected(rejection) => rejection.is_final(),
-            MoveError::Submit(error) => matches!(error, SubmitError::TooLarge { .. }),
-            MoveError::Put(error) => matches!(error, PutError::Size { .. }),
+            TransferError::Rejected(rejection) => rejection.is_final(),
+            TransferError::Submit(error) => matches!(error, SubmitError::TooLarge { .. }),
+            TransferError::Put(error) => matches!(error, PutError::InvalidSize { .. }),
             // A failed chunk read is transient, because the chunk may belong to an object that was deleted after it was
             // exported.
-            MoveError::Get(_)
-            | MoveError::Ticket(_)
-            | MoveError::OlderNodes
-            | MoveError::OutdatedIndex
-            | MoveError::OlderFormat(_)
-            | MoveError::ClockBehind(_)
-            | MoveError::NoDigest(_)
-            | MoveError::NoPendingImport
-            | MoveError::CopyPositionChanged
-            | MoveError::BadChunk(_)
-            | MoveError::TooManyImports
-            | MoveError::UncheckedAfterRecovery
-            | MoveError::Rewinding
-            | MoveError::FewerUndoDays { .. }
-            | MoveError::DiskFull
-            | MoveError::CodingBehind { .. }
-            | MoveError::Aborted(_)
-            | MoveError::Read(_)
-            | MoveError::Store(_)
-            | MoveError::Key(_) => false,
+            TransferError::Get(_)
+            | TransferError::Ticket(_)
+            | TransferError::UnsupportedByOlderNodes
+            | TransferError::OutdatedIndex
+            | TransferError::OlderFormat(_)
+            | TransferError::ClockBehind(_)
+            | TransferError::DigestNotReady(_)
+            | TransferError::NoPendingImport
+            | TransferError::CopyPositionChanged
+            | TransferError::BadChunk(_)
+            | TransferError::TooManyImports
+            | TransferError::UncheckedAfterRecovery
+            | TransferError::RewindInProgress
+            | TransferError::FewerUndoDays { .. }
+            | TransferError::DiskFull
+            | TransferError::ErasureCodingBacklog { .. }
+            | TransferError::Aborted(_)
+            | TransferError::Read(_)
+            | TransferError::Store(_)
+            | TransferError::Key(_) => false,
         };
 
         if is_permanent { Self::Permanent(error.to_string()) } else { Self::Transient(error.to_string()) }

@@ -8,7 +8,7 @@
 //! A standby may be activated after any page, so every page must leave version histories consistent. See
 //! [`super::version_rows`].
 
-use super::{error::MoveError, version_rows};
+use super::{error::TransferError, version_rows};
 use bulkhead_cell_index::{
     bookkeeping::BucketState,
     command::Rejection,
@@ -18,12 +18,12 @@ use bulkhead_cell_index::{
     format::{self, Record},
     keys::{
         self, accounts, buckets, credentials, entry_with_prefix, inline, objects, parts, queues,
-        subject::{RowSubject, subject},
-        tags::RowOwner,
+        subject::{RowSubject, row_subject},
+        tags::RowCategory,
         uploads, versions,
     },
-    metering::Meter,
-    move_state::{self, BucketHead, BucketPage, CopyPosition, ImportPage, ScanProgress},
+    metering::StorageMeter,
+    move_state::{self, BucketMetadata, BucketPage, CopyPosition, ImportPage, ScanProgress},
     queue::MessagePlacement,
     record::{BlobId, Bucket, BucketId, Layout, Object, Part, Segment, Upload},
     version::Versioning,
@@ -33,8 +33,8 @@ use bulkhead_cell_limits::moves::{
     ROW_GROWTH_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Family, Reader, StoreError};
-use bulkhead_transfer::{Presence, call::Blob};
+use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
+use bulkhead_transfer::{AccountPresence, call::Blob};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -45,7 +45,8 @@ use std::collections::BTreeMap;
 pub struct TransferPage {
     pub page: ImportPage,
     /// Maps each origin to the blob's id in the source cell's chunk store.
-    pub sources: BTreeMap<BlobId, BlobId>,
+    #[serde(rename = "sources")]
+    pub source_ids_by_origin: BTreeMap<BlobId, BlobId>,
 }
 
 impl Record for TransferPage {
@@ -75,36 +76,36 @@ pub struct ExportedPage {
 /// Exports the page after `from`. Its secrets are still encrypted with this cell's keys.
 ///
 /// # Errors
-/// Returns [`MoveError::BehindFeed`] if `feed_consumer` is not registered with the change feed, or if entries that it
-/// needs have been discarded.
-pub fn page(
-    view: &dyn Reader,
+/// Returns [`TransferError::TooFarBehindFeed`] if `feed_consumer` is not registered with the change feed, or if entries
+/// that it needs have been discarded.
+pub fn export_page(
+    view: &dyn StateReader,
     account: AccountId,
     feed_consumer: &str,
     from: CopyPosition,
-) -> Result<ExportedPage, MoveError> {
+) -> Result<ExportedPage, TransferError> {
     if keys::meta::unchecked_account(account).get(view)?.is_some() {
-        return Err(MoveError::UncheckedAfterRecovery);
+        return Err(TransferError::UncheckedAfterRecovery);
     }
 
     let move_state = move_state::load(view, account)?;
-    if let Presence::Absent { .. } | Presence::Copy { .. } = move_state.presence {
-        return Err(Rejection::Presence(move_state.presence).into());
+    if let AccountPresence::Absent { .. } | AccountPresence::Copy { .. } = move_state.presence {
+        return Err(Rejection::UnexpectedPresence(move_state.presence).into());
     }
 
-    let feed_state = keys::feeds::feed(account).get(view)?.ok_or(MoveError::BehindFeed)?;
+    let feed_state = keys::feeds::feed(account).get(view)?.ok_or(TransferError::TooFarBehindFeed)?;
     let feed_consumer = feed_state
         .consumers
         .iter()
         .find(|existing| existing.name == feed_consumer)
         .cloned()
-        .ok_or(MoveError::BehindFeed)?;
+        .ok_or(TransferError::TooFarBehindFeed)?;
 
-    let cell_record = keys::meta::cell().get(view)?.unwrap_or_default();
+    let cell_record = keys::meta::cell_state().get(view)?.unwrap_or_default();
     // If metering has not started in this cell, treat it as starting now.
     let metering_start = Some(cell_record.metering_started_at)
         .filter(|started_at| *started_at != Timestamp::default())
-        .unwrap_or(cell_record.time);
+        .unwrap_or(cell_record.last_applied_at);
 
     let mut builder = PageBuilder {
         view,
@@ -119,24 +120,24 @@ pub fn page(
     };
 
     // For the first page, start at the current end of the feed. The scan covers all earlier changes.
-    let feed_position = builder.add_changes(from.feed.unwrap_or((feed_state.next, 0)))?;
+    let feed_position = builder.add_changes(from.feed_position.unwrap_or((feed_state.next_entry, 0)))?;
     let scan = builder.scan(from.scan)?;
-    let is_last = feed_position == (feed_state.next, 0) && scan == ScanProgress::Done;
+    let is_last = feed_position == (feed_state.next_entry, 0) && scan == ScanProgress::Done;
     let PageBuilder { rows, buckets, bodies, sources, blobs, .. } = builder;
-    let to_bucket_page = |(name, (head, rows))| BucketPage { name, head, rows: to_row_changes(rows) };
+    let to_bucket_page = |(name, (head, rows))| BucketPage { name, bucket_metadata: head, rows: to_row_changes(rows) };
 
     let page = ImportPage {
-        position: CopyPosition { feed: Some(feed_position), scan },
-        time: cell_record.time,
+        position: CopyPosition { feed_position: Some(feed_position), scan },
+        source_time: cell_record.last_applied_at,
         metered_since: move_state.metered_since.unwrap_or(metering_start),
-        last_bucket: cell_record.last_bucket,
+        last_bucket_id: cell_record.last_bucket_id,
         rows: to_row_changes(rows),
         buckets: buckets.into_iter().map(to_bucket_page).collect(),
-        bodies: bodies.into_iter().collect(),
+        inline_bodies: bodies.into_iter().collect(),
     };
 
     Ok(ExportedPage {
-        transfer_page: TransferPage { page, sources },
+        transfer_page: TransferPage { page, source_ids_by_origin: sources },
         is_last,
         feed_consumer,
         blobs: blobs.into_values().collect(),
@@ -147,7 +148,7 @@ pub fn page(
 type Rows = BTreeMap<(u8, Bytes), Option<Bytes>>;
 
 fn to_row_changes(rows: Rows) -> Vec<RowChange> {
-    rows.into_iter().map(|((family, key), value)| RowChange { family, key, value }).collect()
+    rows.into_iter().map(|((family, key), value)| RowChange { family_index: family, key, value }).collect()
 }
 
 #[derive(Default)]
@@ -181,13 +182,13 @@ pub(super) fn blob_weight(has_manifest: bool, len: u64, added_bytes: u64) -> u64
 }
 
 struct PageBuilder<'v> {
-    view: &'v dyn Reader,
+    view: &'v dyn StateReader,
     account: AccountId,
     /// The time since which this cell has metered usage.
     metering_start: Timestamp,
     size: PageSize,
     rows: Rows,
-    buckets: BTreeMap<String, (Option<BucketHead>, Rows)>,
+    buckets: BTreeMap<String, (Option<BucketMetadata>, Rows)>,
     bodies: BTreeMap<BlobId, Bytes>,
     sources: BTreeMap<BlobId, BlobId>,
     blobs: BTreeMap<BlobId, Blob>,
@@ -196,9 +197,9 @@ struct PageBuilder<'v> {
 impl PageBuilder<'_> {
     /// Adds the changed rows from the feed, starting at the given entry number and row offset. Returns the position at
     /// which the next page continues.
-    fn add_changes(&mut self, (mut next_entry, mut rows_done): (u64, u32)) -> Result<(u64, u32), MoveError> {
+    fn add_changes(&mut self, (mut next_entry, mut rows_done): (u64, u32)) -> Result<(u64, u32), TransferError> {
         let FeedPage::Entries(entries) = feed::read(self.view, self.account, next_entry, PAGE_FEED_BYTES)? else {
-            return Err(MoveError::BehindFeed);
+            return Err(TransferError::TooFarBehindFeed);
         };
         for (entry_number, entry) in entries {
             // Apply the blob size limit only between feed entries. One entry can move a blob from one row to another,
@@ -237,7 +238,7 @@ impl PageBuilder<'_> {
         }
 
         for row in row_group.skip(if fits { 0 } else { related_rows.len() }) {
-            if !self.add_row_at_change(keys::family(row.family)?, &row.key, Some(row))? {
+            if !self.add_row_at_change(keys::family_by_index(row.family_index)?, &row.key, Some(row))? {
                 return Ok(false);
             }
         }
@@ -271,14 +272,14 @@ impl PageBuilder<'_> {
     fn next_scan_rows(
         &self,
         scan: &ScanProgress,
-    ) -> Result<(Vec<(Family, Bytes, Option<ScanProgress>)>, Option<ScanProgress>), StoreError> {
+    ) -> Result<(Vec<(StateColumnFamily, Bytes, Option<ScanProgress>)>, Option<ScanProgress>), StoreError> {
         let view = self.view;
         let account = self.account;
         let max_rows = PAGE_ROWS_MAX;
         Ok(match scan {
             ScanProgress::NotStarted => (Vec::new(), Some(ScanProgress::Account { after: Bytes::new() })),
             ScanProgress::Account { after } => {
-                let row_owners = [RowOwner::Tenant, RowOwner::Usage, RowOwner::Messages];
+                let row_owners = [RowCategory::Tenant, RowCategory::Usage, RowCategory::Messages];
                 let rows = copy::account_page(view, account, &row_owners, after, (max_rows, PAGE_BYTES_MAX))?;
                 let next_section = rows.is_empty().then(|| ScanProgress::AccessKeys { after: Bytes::new() });
                 let to_scan_row = |to_scan_row: RowChange| {
@@ -287,7 +288,7 @@ impl PageBuilder<'_> {
                 (rows.into_iter().map(to_scan_row).collect(), next_section)
             }
             ScanProgress::AccessKeys { after } => {
-                let ids = copy::access_keys(view, account, after, max_rows)?;
+                let ids = copy::access_key_ids(view, account, after, max_rows)?;
                 let mut rows = Vec::new();
                 for id in &ids {
                     rows.extend(credentials::row_keys(id).map(|key| (credentials::FAMILY, Bytes::from(key), None)));
@@ -310,18 +311,20 @@ impl PageBuilder<'_> {
                 let mut rows = Vec::new();
                 if after.is_none() {
                     rows.extend(
-                        copy::settings(view, bucket.id, &name)?.into_iter().map(|row| (buckets::FAMILY, row.key, None)),
+                        copy::bucket_setting_rows(view, bucket.id, &name)?
+                            .into_iter()
+                            .map(|row| (buckets::FAMILY, row.key, None)),
                     );
                 }
 
                 let after = after.map(|(family, key)| (*family, &key[..]));
-                let (contents, is_end) = copy::contents_page(view, bucket.id, after, (max_rows, PAGE_BYTES_MAX))?;
+                let (contents, is_end) = copy::bucket_content_page(view, bucket.id, after, (max_rows, PAGE_BYTES_MAX))?;
                 // Append a zero byte to get a position after this bucket and before the next one. Bucket names contain
                 // no zero byte.
                 let next_section = is_end.then(|| ScanProgress::Bucket { name: format!("{name}\0"), after: None });
-                for RowChange { family, key, .. } in contents {
+                for RowChange { family_index: family, key, .. } in contents {
                     let new_position = ScanProgress::Bucket { name: name.clone(), after: Some((family, key.clone())) };
-                    rows.push((keys::family(family)?, key, Some(new_position)));
+                    rows.push((keys::family_by_index(family)?, key, Some(new_position)));
                 }
                 (rows, next_section)
             }
@@ -330,7 +333,7 @@ impl PageBuilder<'_> {
     }
 
     /// Adds a row with its current value. Returns false if the page is full.
-    fn add_row(&mut self, family: Family, key: &Bytes) -> Result<bool, StoreError> {
+    fn add_row(&mut self, family: StateColumnFamily, key: &Bytes) -> Result<bool, StoreError> {
         self.add_row_at_change(family, key, None)
     }
 
@@ -338,12 +341,12 @@ impl PageBuilder<'_> {
     /// of the row's current value.
     fn add_row_at_change(
         &mut self,
-        family: Family,
+        family: StateColumnFamily,
         key: &Bytes,
         change: Option<&RowChange>,
     ) -> Result<bool, StoreError> {
         let mut has_versions = false;
-        let bucket = match subject(family, key)? {
+        let bucket = match row_subject(family, key)? {
             RowSubject::Cell => return Ok(true),
             RowSubject::Account(_) | RowSubject::AccessKey(_) => None,
             RowSubject::BucketByName(name) => return self.add_bucket(&name),
@@ -372,7 +375,7 @@ impl PageBuilder<'_> {
 
         let Some((id, name)) = bucket else {
             let fits = match &value {
-                Some(message) if copy::is_message(family, key) => self.reserve_space_for_message(key, message)?,
+                Some(message) if copy::is_message_row(family, key) => self.reserve_space_for_message(key, message)?,
                 _ => self.reserve_space(key.len() + value.as_ref().map_or(0, Bytes::len)),
             };
             self.rows.extend(fits.then_some((row_key, value)));
@@ -421,7 +424,7 @@ impl PageBuilder<'_> {
     /// space in every page, and the scan would never get past a large message.
     fn reserve_space_for_message(&mut self, key: &[u8], message: &[u8]) -> Result<bool, StoreError> {
         let MessagePlacement { queue, .. } = format::decode(message)?;
-        if let Some(name) = queues::backlog(self.account, queue).get(self.view)?.and_then(|backlog| backlog.name)
+        if let Some(name) = queues::backlog(self.account, queue).get(self.view)?.and_then(|backlog| backlog.queue_name)
             && !self.add_row(accounts::FAMILY, &queues::queue(self.account, &name).key.into())?
         {
             return Ok(false);
@@ -452,26 +455,26 @@ impl PageBuilder<'_> {
     fn replace_ids_with_origins(
         &mut self,
         bucket: BucketId,
-        family: Family,
+        family: StateColumnFamily,
         key: &[u8],
         value: Bytes,
     ) -> Result<Bytes, StoreError> {
         let encoded = if family == uploads::FAMILY {
             let mut upload: Upload = format::decode(&value)?;
-            upload.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
+            upload.encryption.iter_mut().for_each(|encryption| encryption.origin_blob_ids.clear());
             format::encode(&upload)
         } else if family == parts::FAMILY {
             let mut part: Part = format::decode(&value)?;
-            let (key, id) = uploads::parse(parts::upload_key(key))?;
+            let (key, id) = uploads::parse_key(parts::upload_key(key))?;
             let upload = uploads::row(bucket, &key, id).get(self.view)?;
             let mut encryption = upload.and_then(|upload| upload.encryption);
-            encryption.iter_mut().for_each(|encryption| encryption.origins.append(&mut part.origins));
+            encryption.iter_mut().for_each(|encryption| encryption.origin_blob_ids.append(&mut part.origin_blob_ids));
 
             let added_bytes =
                 part.segments.iter_mut().map(|segment| self.replace_id_with_origin(segment, encryption.as_ref())).sum();
             self.size.blob_bytes += blob_weight(part.manifest.is_some(), part.len, added_bytes);
             format::encode(&part)
-        } else if copy::is_object(family, key)? {
+        } else if copy::is_object_row(family, key)? {
             let mut object: Object = format::decode(&value)?;
             let encryption = object.encryption.as_ref();
             match &mut object.layout {
@@ -495,7 +498,7 @@ impl PageBuilder<'_> {
                 }
             }
 
-            object.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
+            object.encryption.iter_mut().for_each(|encryption| encryption.origin_blob_ids.clear());
             format::encode(&object)
         } else {
             return Ok(value);
@@ -508,7 +511,7 @@ impl PageBuilder<'_> {
     /// blob.
     fn replace_id_with_origin(&mut self, segment: &mut Segment, encryption: Option<&Encryption>) -> u64 {
         let Segment { blob: local_id, len, chunk_bytes } =
-            if encryption.is_some() { segment.encrypted() } else { *segment };
+            if encryption.is_some() { segment.with_encrypted_sizes() } else { *segment };
         segment.blob = origin(local_id, encryption);
         // If two local blobs have the same origin, send the newer one. It may have been restored to replace the older
         // one because that is damaged.
@@ -518,12 +521,12 @@ impl PageBuilder<'_> {
 }
 
 fn origin(blob: BlobId, encryption: Option<&Encryption>) -> BlobId {
-    encryption.map_or(blob, |encryption| encryption.origin(blob))
+    encryption.map_or(blob, |encryption| encryption.origin_blob_id(blob))
 }
 
 /// Returns the account's first bucket whose name sorts at or after `from`.
 pub(super) fn first_bucket_from(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     from: &str,
 ) -> Result<Option<(String, Bucket)>, StoreError> {
@@ -534,28 +537,28 @@ pub(super) fn first_bucket_from(
     Ok(buckets::by_name(&name).get(view)?.map(|bucket| (name, bucket)))
 }
 
-fn bucket_head(bucket: Bucket, state: BucketState, metering_start: Timestamp) -> BucketHead {
+fn bucket_head(bucket: Bucket, state: BucketState, metering_start: Timestamp) -> BucketMetadata {
     // No `..` here, so that adding a field forces a decision on whether to export it. Ignored fields are derived from
     // the bucket's rows.
     let BucketState {
         owner: _,
         name: _,
         usage: _,
-        uploads: _,
+        upload_count: _,
         mode: _,
-        has_default_key: _,
-        last_version,
-        last_lifecycle,
-        metered,
-        metered_as,
+        has_default_kms_key: _,
+        version_counter: last_version,
+        last_lifecycle_revision: last_lifecycle,
+        storage_meter: metered,
+        metering_bucket_id: metered_as,
     } = state;
 
-    let Meter { byte_ms, last_change: metered_until, versions: _ } = metered;
+    let StorageMeter { byte_ms, last_changed_at: metered_until, noncurrent_versions: _ } = metered;
     let metered_until = if metered_as.is_some() { metered_until } else { metered_until.max(metering_start) };
-    BucketHead {
-        last_version,
-        last_lifecycle,
-        metered_as: metered_as.unwrap_or(bucket.id),
+    BucketMetadata {
+        last_version_number: last_version,
+        last_lifecycle_revision: last_lifecycle,
+        metering_bucket_id: metered_as.unwrap_or(bucket.id),
         metered_usage: (byte_ms, metered_until),
         bucket,
     }

@@ -5,7 +5,7 @@
 //! decrypts them. The sender assembles each chunk on request and encrypts it with a key made for this transfer. The
 //! sender keeps no state, so a shared blob may be rewritten during the transfer.
 
-use super::{Moves, error::MoveError, replicas::OutgoingObject};
+use super::{TransferService, error::TransferError, replicas::OutgoingObject};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
     command::Rejection,
@@ -18,18 +18,18 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::PART_BYTES_MAX;
 use bulkhead_cell_ops::{
     encryption::{Secret, blocks::BlobCipher},
-    range::{Slice, Slices, chunk_id},
+    range::{ChunkSlice, ChunkSlices, chunk_id},
     store::decrypt_from_other_copies,
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::call::{Blob, Chunk, Failure};
+use bulkhead_transfer::call::{Blob, Chunk, TransferFailure};
 use std::ops::Range;
 
 /// The key id of flattened objects. No account has a key with this id, which forces the receiver to re-encrypt the
 /// object with its own key.
 const TRANSFER_KEY_ID: AccountKeyId = AccountKeyId([0; 8]);
 
-impl Moves {
+impl TransferService {
     /// Converts an object with a manifest into one with its own blobs. Objects with a manifest always use SSE-S3.
     pub(super) fn flatten(&self, object: Object) -> OutgoingObject {
         let segment = |number: u64| Segment {
@@ -43,40 +43,47 @@ impl Moves {
         let encryption = Some(Encryption::new(TRANSFER_KEY_ID, KeyKind::Account));
         let rng = &self.node.env.rng;
         let flattened = Object { layout: Layout::Segments(segments), manifest: None, encryption, ..object };
-        let secret = Some(self.transfer_key.wrap(rng, &Secret::random(rng)));
-        OutgoingObject { record: format::encode(&flattened).into(), source_ids: sources, body: None, secret }
+        let secret = Some(self.transfer_key.wrap_secret(rng, &Secret::random(rng)));
+        OutgoingObject {
+            encoded_record: format::encode(&flattened).into(),
+            source_blob_ids: sources,
+            inline_body: None,
+            wrapped_secret: secret,
+        }
     }
 
-    /// Assembles a chunk of a flattened version from its record in `view`. Returns [`Chunk::skipped`] if some of the
-    /// bytes are unrecoverable.
-    pub(super) async fn read_flattened(
+    /// Assembles a chunk of a flattened version from its record in `view`. Returns [`Chunk::unrecoverable_placeholder`]
+    /// if some of the bytes are unrecoverable.
+    pub(super) async fn read_flattened_chunk(
         &self,
         (view, account): (&IndexView, AccountId),
         stored_object: Option<Object>,
         outgoing_object: OutgoingObject,
         (blob, index): (u128, u32),
-    ) -> Result<Chunk, MoveError> {
-        let flattened: Object = format::decode(&outgoing_object.record)?;
+    ) -> Result<Chunk, TransferError> {
+        let flattened: Object = format::decode(&outgoing_object.encoded_record)?;
         let stored_object = stored_object
             .filter(|stored_object| (stored_object.len, stored_object.etag) == (flattened.len, flattened.etag));
-        let stored_object =
-            stored_object.ok_or_else(|| Failure::Transient("the version was deleted during its transfer".into()))?;
-        let (start, Slice { blob, chunk, .. }) =
+        let stored_object = stored_object
+            .ok_or_else(|| TransferFailure::Transient("the version was deleted during its transfer".into()))?;
+        let (start, ChunkSlice { blob, chunk, .. }) =
             locate(&flattened.layout, blob.into(), index).ok_or(Rejection::InvalidImport)?;
-        let key = self.open_account_key(view, account).await?.ok_or(Rejection::KeysChanged)?;
+        let key = self.unwrap_account_key(view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
 
         let Some(plaintext) = self
             .read_plaintext(account, &stored_object, Some(&key.secret), start..start + u64::from(chunk.len))
             .await?
         else {
-            return Ok(Chunk::skipped());
+            return Ok(Chunk::unrecoverable_placeholder());
         };
 
         let cipher = BlobCipher::new(
-            &self.transfer_key.open(&outgoing_object.secret.ok_or(MoveError::UndecryptableSecrets)?)?,
+            &self
+                .transfer_key
+                .unwrap_secret(&outgoing_object.wrapped_secret.ok_or(TransferError::UndecryptableSecrets)?)?,
             blob,
         );
-        Ok(self.node.env.tasks.blocking(move || Chunk::new(cipher.encrypt(chunk, &plaintext).into())).await?)
+        Ok(self.node.env.tasks.run_blocking_work(move || Chunk::new(cipher.encrypt(chunk, &plaintext).into())).await?)
     }
 
     /// Reads a range of an object that is not inline into memory. Returns `None` if some of the bytes are
@@ -87,7 +94,7 @@ impl Moves {
         object: &Object,
         secret: Option<&Secret>,
         range: Range<u64>,
-    ) -> Result<Option<Vec<u8>>, MoveError> {
+    ) -> Result<Option<Vec<u8>>, TransferError> {
         let chunks = &self.node.chunks;
         let mut plaintext = Vec::new();
         for Run { source, offset, len } in object.runs(range) {
@@ -96,8 +103,8 @@ impl Moves {
                 continue;
             };
 
-            for slice in Slices::new(vec![source.segment], offset..offset + len, u32::MAX) {
-                let Slice { blob, chunk, range } = &slice;
+            for slice in ChunkSlices::new(vec![source.segment], offset..offset + len, u32::MAX) {
+                let ChunkSlice { blob, chunk, range } = &slice;
                 let id = chunk_id(*blob, chunk.index);
                 let stored_range = if secret.is_some() { chunk.stored_range(range) } else { range.clone() };
                 let mut bytes = match chunks.get(id, stored_range, self.node.chunk_deadline()).await {
@@ -106,13 +113,18 @@ impl Moves {
                 };
 
                 if let Some(secret) = secret {
-                    let mut decrypted = BlobCipher::new(secret, source.origin).decrypt(*chunk, range, bytes).ok();
+                    let mut decrypted =
+                        BlobCipher::new(secret, source.origin_blob_id).decrypt(*chunk, range, bytes).ok();
                     if decrypted.is_none() {
-                        decrypted =
-                            Box::pin(decrypt_from_other_copies(&self.node, account, (secret, source.origin), &slice))
-                                .await;
+                        decrypted = Box::pin(decrypt_from_other_copies(
+                            &self.node,
+                            account,
+                            (secret, source.origin_blob_id),
+                            &slice,
+                        ))
+                        .await;
                     }
-                    bytes = decrypted.ok_or(MoveError::NotAuthentic)?;
+                    bytes = decrypted.ok_or(TransferError::UndecryptableChunks)?;
                 }
 
                 plaintext.extend_from_slice(&bytes);
@@ -124,13 +136,13 @@ impl Moves {
 }
 
 /// Returns a chunk's offset in a flattened object, and the slice that covers the whole chunk.
-fn locate(layout: &Layout, blob: BlobId, index: u32) -> Option<(u64, Slice)> {
+fn locate(layout: &Layout, blob: BlobId, index: u32) -> Option<(u64, ChunkSlice)> {
     let Layout::Segments(segments) = layout else { return None };
     let segment_index = segments.iter().position(|segment| segment.blob == blob)?;
     let (segment, blob_start) =
         (segments[segment_index], segments[..segment_index].iter().map(|segment| segment.len).sum::<u64>());
     let offset = u64::from(index) * u64::from(segment.chunk_bytes);
-    Some((blob_start + offset, Slices::new(vec![segment], offset..segment.len, u32::MAX).next()?))
+    Some((blob_start + offset, ChunkSlices::new(vec![segment], offset..segment.len, u32::MAX).next()?))
 }
 
 #[cfg(test)]

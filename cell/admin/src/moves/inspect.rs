@@ -5,7 +5,7 @@
 //! A shared blob can have thousands of references, and should be read only once. As soon as an inspection finds a blob
 //! with several references, it defers all blobs that have a [`SharedBlob`] record, and reads them in a final phase.
 
-use super::{Moves, damage::names, error::MoveError, export::first_bucket_from};
+use super::{TransferService, damage::names, error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::Rejection,
@@ -17,12 +17,12 @@ use bulkhead_cell_index::{
     undo::{self, PreviousValue},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{INSPECTED_BYTES, INSPECTED_ROWS, INSPECTED_SHARED_BLOBS, PAGE_BYTES_MAX};
+use bulkhead_cell_limits::moves::{INSPECTED_BYTES_MAX, INSPECTED_ROWS_MAX, INSPECTED_SHARED_BLOBS, PAGE_BYTES_MAX};
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader as _, StoreError};
+use bulkhead_raft_store::{StateReader as _, StoreError};
 use bulkhead_transfer::{
-    Presence,
+    AccountPresence,
     call::{self, Blob},
     damage::Inspection,
 };
@@ -56,8 +56,12 @@ struct InspectionPosition {
 /// The next chunks to read, by blob, index and length, and the position after them.
 type ReadPlan = (Vec<(BlobId, u32, u32)>, Option<InspectionPosition>);
 
-impl Moves {
-    pub(super) async fn inspect(&self, account: AccountId, from: Option<Bytes>) -> Result<Inspection, MoveError> {
+impl TransferService {
+    pub(super) async fn verify_readable(
+        &self,
+        account: AccountId,
+        from: Option<Bytes>,
+    ) -> Result<Inspection, TransferError> {
         // Older builds send a position without the `has_deferred_shared` flag, and ignore the flag when they receive
         // it. Append a zero byte, so that a missing flag decodes as false.
         let decode = |from: Bytes| call::decode::<(InspectionPosition, bool)>(&[&from[..], &[0]].concat());
@@ -65,17 +69,17 @@ impl Moves {
         let plan_reads = move |view: &IndexView| {
             Ok((plan_next_reads(view, account, from, &mut has_deferred_shared)?, has_deferred_shared))
         };
-        let (((chunks, next), has_deferred_shared), _) = self.read(plan_reads).await?;
+        let (((chunks, next), has_deferred_shared), _) = self.query(plan_reads).await?;
 
         let next = next.map(|next| call::encode(&(next, has_deferred_shared)));
-        let mut inspection = Inspection { next, bytes: 0, skipped: Vec::new() };
+        let mut inspection = Inspection { next, bytes: 0, unrecoverable_chunks: Vec::new() };
         for (blob, index, len) in chunks {
             let chunk = self.read_chunk(blob.into(), index, len).await?;
             inspection.bytes += chunk.bytes.len() as u64;
-            if chunk.is_skipped() {
+            if chunk.is_unrecoverable_placeholder() {
                 let (owner, _) =
-                    self.read(move |view| Ok(names::find_owner(view.reader(), chunk_id(blob, index))?)).await?;
-                inspection.skipped.extend(owner.map(|owner| ((blob.into(), index), owner.name)));
+                    self.query(move |view| Ok(names::find_owner(view.reader(), chunk_id(blob, index))?)).await?;
+                inspection.unrecoverable_chunks.extend(owner.map(|owner| ((blob.into(), index), owner.chunk_name)));
             }
         }
 
@@ -88,10 +92,10 @@ fn plan_next_reads(
     account: AccountId,
     from: InspectionPosition,
     has_deferred_shared: &mut bool,
-) -> Result<ReadPlan, MoveError> {
+) -> Result<ReadPlan, TransferError> {
     let presence = move_state::load(view.reader(), account)?.presence;
-    if !matches!(presence, Presence::Serving { .. } | Presence::Copy { .. }) {
-        return Err(Rejection::Presence(presence).into());
+    if !matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Copy { .. }) {
+        return Err(Rejection::UnexpectedPresence(presence).into());
     }
 
     let bucket = first_bucket_from(view.reader(), account, &from.bucket)?;
@@ -128,7 +132,7 @@ fn plan_next_reads(
             .zip(row_chunks)
             .filter(|(chunk_number, chunk)| *chunk_number >= chunks_done && !deferred_blobs.contains(&chunk.0))
         {
-            if bytes >= INSPECTED_BYTES {
+            if bytes >= INSPECTED_BYTES_MAX {
                 return Ok((
                     chunks,
                     Some(InspectionPosition {
@@ -167,11 +171,11 @@ fn defer_shared_blobs(
 ) -> Result<BTreeSet<BlobId>, StoreError> {
     let mut deferred_blobs = BTreeSet::new();
     for blob in blobs.iter().map(|blob| BlobId::from(blob.id)) {
-        if keys::sharing::blob(blob).get(view.reader())?.is_some()
+        if keys::sharing::shared_blob(blob).get(view.reader())?.is_some()
             && (*has_deferred_shared
                 || keys::undo::ref_counts(blob)
                     .get(view.reader())?
-                    .is_some_and(|ref_counts| ref_counts.rows > 1 || ref_counts.records > 1))
+                    .is_some_and(|ref_counts| ref_counts.live_refs > 1 || ref_counts.undo_refs > 1))
         {
             *has_deferred_shared = true;
             deferred_blobs.insert(blob);
@@ -192,7 +196,7 @@ fn shared_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> 
     cursor.seek(&after.map_or_else(|| prefix.to_vec(), |(_, key)| [&prefix[..], key, &[0]].concat()))?;
 
     while let Some((key_suffix, value)) = keys::entry_with_prefix(&*cursor, &prefix) {
-        if rows.len() == INSPECTED_SHARED_BLOBS || bytes >= INSPECTED_BYTES {
+        if rows.len() == INSPECTED_SHARED_BLOBS || bytes >= INSPECTED_BYTES_MAX {
             return Ok((rows, false));
         }
 
@@ -203,8 +207,8 @@ fn shared_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> 
             && sharing::live_shared_blob(view.reader(), account, blob)?.is_some();
 
         // Each blob is counted with at least a minimum size, which limits the number of blobs per call.
-        bytes += if should_read { shared_blob.len.max(INSPECTED_BYTES / INSPECTED_ROWS as u64) } else { 0 };
-        let layout = should_read.then(|| Layout::Segments(vec![shared_blob.source(blob).segment]));
+        bytes += if should_read { shared_blob.len.max(INSPECTED_BYTES_MAX / INSPECTED_ROWS_MAX as u64) } else { 0 };
+        let layout = should_read.then(|| Layout::Segments(vec![shared_blob.to_source_blob(blob).segment]));
         rows.push(((family.index, Bytes::copy_from_slice(key_suffix)), layout));
         cursor.advance()?;
     }
@@ -214,11 +218,12 @@ fn shared_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> 
 
 fn bucket_rows(view: &IndexView, bucket: BucketId, after: Option<&RowKey>) -> Result<RowPage, StoreError> {
     let after = after.map(|(family, key)| (*family, &key[..]));
-    let (rows, is_end) = copy::contents_page(view.reader(), bucket, after, (INSPECTED_ROWS, PAGE_BYTES_MAX))?;
+    let (rows, is_end) = copy::bucket_content_page(view.reader(), bucket, after, (INSPECTED_ROWS_MAX, PAGE_BYTES_MAX))?;
     let mut row_layouts = Vec::new();
     for row in rows {
-        let layout = copy::layout(keys::family(row.family)?, &row.key, &row.value.unwrap_or_default())?;
-        row_layouts.push(((row.family, row.key), layout));
+        let layout =
+            copy::row_layout(keys::family_by_index(row.family_index)?, &row.key, &row.value.unwrap_or_default())?;
+        row_layouts.push(((row.family_index, row.key), layout));
     }
     Ok((row_layouts, is_end))
 }
@@ -233,7 +238,7 @@ fn undo_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Re
 
     let mut bytes = 0;
     while let Some((key_suffix, _)) = keys::entry_with_prefix(&*cursor, &time_prefix) {
-        if rows.len() == INSPECTED_ROWS || bytes >= PAGE_BYTES_MAX {
+        if rows.len() == INSPECTED_ROWS_MAX || bytes >= PAGE_BYTES_MAX {
             return Ok((rows, false));
         }
 

@@ -3,8 +3,8 @@
 //! The private key is random and stays in the index. Deriving it from the cell key would expose it to a control plane
 //! that can derive cell keys.
 
-use super::{Moves, error::MoveError};
-use crate::{Admin, error::AdminError};
+use super::{TransferService, error::TransferError};
+use crate::{AdminState, error::AdminError};
 use axum::{
     Json,
     extract::State,
@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     command::Command,
     format::V14,
     keys,
-    move_state::{MoveCommand, PrivateKey},
+    move_state::{MoveCommand, TransferPrivateKey},
 };
 use bulkhead_cell_limits::moves::SHARED_SECRETS_MAX;
 use bulkhead_model::api::error::ApiError;
@@ -27,12 +27,12 @@ use x25519_dalek::StaticSecret;
 const ASSOCIATED_DATA: &[u8] = b"private key for transfers";
 
 /// `POST /admin/v1/public-key`
-pub(crate) async fn public_key(State(admin): State<Admin>) -> Result<Response, AdminError> {
+pub(crate) async fn public_key(State(admin): State<AdminState>) -> Result<Response, AdminError> {
     // Do a linearizable read first. A lagging node could otherwise fail the check below with an outdated storage
     // format.
-    admin.index.read(admin.deadline()).await?;
+    admin.index.linearizable_view(admin.deadline()).await?;
     admin.require_format(V14)?;
-    Ok(match admin.moves.public_key().await {
+    Ok(match admin.transfer_service.public_key().await {
         Ok(key) => Json(key).into_response(),
         Err(error) => {
             (StatusCode::SERVICE_UNAVAILABLE, Json(ApiError::new("unavailable", error.to_string()))).into_response()
@@ -40,12 +40,12 @@ pub(crate) async fn public_key(State(admin): State<Admin>) -> Result<Response, A
     })
 }
 
-impl Moves {
+impl TransferService {
     /// Returns the cell's public key, and creates the key pair if it does not exist yet.
-    pub(super) async fn public_key(&self) -> Result<PublicKey, MoveError> {
+    pub(super) async fn public_key(&self) -> Result<PublicKey, TransferError> {
         if self.private_key().await?.is_none() {
-            let sealed = self.node.cell_key.seal_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA);
-            self.execute(Command::Move(MoveCommand::CreatePrivateKey(PrivateKey(sealed)))).await?;
+            let sealed = self.node.cell_key.encrypt_bytes(&self.node.env.rng, &self.random_secret(), ASSOCIATED_DATA);
+            self.execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(sealed)))).await?;
         }
         // Read the key back instead of using the one generated above, because another node may have stored its key
         // first.
@@ -54,7 +54,7 @@ impl Moves {
     }
 
     /// Returns the secret that only this cell and `peer` can compute.
-    pub(super) async fn shared_secret(&self, peer: PublicKey) -> Result<[u8; 32], MoveError> {
+    pub(super) async fn shared_secret(&self, peer: PublicKey) -> Result<[u8; 32], TransferError> {
         if peer == PublicKey::THROWAWAY {
             return Ok(self.random_secret());
         }
@@ -90,11 +90,17 @@ impl Moves {
         (*self.expelled_key.get_or_init(|| self.random_secret())).into()
     }
 
-    async fn private_key(&self) -> Result<Option<StaticSecret>, MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
-        let Some(PrivateKey(sealed)) = keys::meta::private_key().get(view.reader())? else { return Ok(None) };
-        let key_bytes =
-            self.node.cell_key.open_bytes(&sealed, ASSOCIATED_DATA).ok().and_then(|key| <[u8; 32]>::try_from(key).ok());
+    async fn private_key(&self) -> Result<Option<StaticSecret>, TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
+        let Some(TransferPrivateKey(sealed)) = keys::meta::transfer_private_key().get(view.reader())? else {
+            return Ok(None);
+        };
+        let key_bytes = self
+            .node
+            .cell_key
+            .decrypt_bytes(&sealed, ASSOCIATED_DATA)
+            .ok()
+            .and_then(|key| <[u8; 32]>::try_from(key).ok());
         Ok(Some(key_bytes.ok_or_else(|| corrupt("this node's cell key does not decrypt it"))?.into()))
     }
 

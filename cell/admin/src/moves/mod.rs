@@ -51,7 +51,7 @@ use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     feed::FeedCommand,
     format::{self, MOVES_MIN_FORMAT, REPLICAS_MIN_FORMAT},
-    index::RequestOrigin,
+    index::RequestMetadata,
     keys,
     move_state::{self, CopyPosition, MoveCommand},
     record::BucketId,
@@ -68,13 +68,13 @@ use bulkhead_model::AccountId;
 use bulkhead_service::auth::Token;
 use bulkhead_transfer::{
     backup::RestoreObject,
-    call::{self, AccountDigests, Call, ExportedPage, Status},
+    call::{self, AccountDigests, AccountStatus, Call, ExportedPage},
     limits::MESSAGE_BYTES_MAX,
     response::{self, CodedFailure},
     ticket::{PublicKey, TicketError},
 };
 use bytes::Bytes;
-use error::MoveError;
+use error::TransferError;
 use futures::{FutureExt as _, future::join};
 use parking_lot::Mutex;
 use pending_imports::PendingImports;
@@ -89,7 +89,7 @@ use tokio::time::Instant;
 /// Serves the transfer API: moves, standbys, backups and replication. Each call gets its own clone, in which
 /// `transfer_key` and `ticket_account` are set for that caller.
 #[derive(Clone)]
-pub struct Moves {
+pub struct TransferService {
     node: NodeContext,
     transfer_key: TransferKey,
     /// The account that the caller's ticket (a transfer worker's temporary permission) covers. `None` if the caller has
@@ -98,8 +98,8 @@ pub struct Moves {
     shared_secrets: Arc<Mutex<BTreeMap<PublicKey, [u8; 32]>>>,
     exported_blobs: Arc<Mutex<tickets::ExportedBlobs>>,
     pending_imports: Arc<PendingImports>,
-    pub(crate) holder_search: Arc<damage::holders::HolderSearch>,
-    received_writes: unsent_writes::received::ReceivedWrites,
+    pub(crate) referrer_search: Arc<damage::holders::BlobReferrerSearch>,
+    received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites,
     /// The private key for transfers out of an expelled node. Created on first use.
     expelled_key: Arc<OnceLock<[u8; 32]>>,
 }
@@ -113,20 +113,20 @@ struct NextPage {
     view: IndexView,
 }
 
-impl Moves {
+impl TransferService {
     /// Creates the state of the transfer API. `fleet_token` provides the default key for encrypting secrets in transit.
     /// That key is used only by calls that present the admin token and specify no peer cell, as those of older cells
     /// and control planes do.
     pub fn new(node: NodeContext, fleet_token: &Token) -> Self {
         Self {
-            received_writes: unsent_writes::received::ReceivedWrites::default(),
+            received_unsent_writes: unsent_writes::received::ReceivedUnsentWrites::default(),
             node,
             transfer_key: TransferKey::new(fleet_token),
             ticket_account: None,
             shared_secrets: Arc::default(),
             exported_blobs: Arc::default(),
             pending_imports: Arc::default(),
-            holder_search: Arc::default(),
+            referrer_search: Arc::default(),
             expelled_key: Arc::default(),
         }
     }
@@ -150,7 +150,7 @@ impl Moves {
 
         if let Some(Extension(expelled_caller)) = caller.as_ref().filter(|caller| caller.reads_expelled_node()) {
             let response = Box::pin(moves.handle_as_expelled(expelled_caller.clone(), account, call)).await;
-            return response.unwrap_or_else(|error| encode::<()>(Err(error)));
+            return response.unwrap_or_else(|error| encode_response::<()>(Err(error)));
         }
 
         let authorised_call = match caller {
@@ -159,7 +159,7 @@ impl Moves {
         };
         match authorised_call {
             Ok(call) => Box::pin(moves.handle_call(account, call)).await,
-            Err(error) => encode::<()>(Err(error)),
+            Err(error) => encode_response::<()>(Err(error)),
         }
     }
 
@@ -167,11 +167,11 @@ impl Moves {
         #[cfg(debug_assertions)]
         bulkhead_service::flaw::delay_transfer().await;
         let min_format = if call.is_basic_move_call() { MOVES_MIN_FORMAT } else { REPLICAS_MIN_FORMAT };
-        if self.node.index.replica().version() < min_format {
-            return encode::<()>(Err(MoveError::OlderNodes));
+        if self.node.index.replica().format_version() < min_format {
+            return encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes));
         }
-        if self.node.index.gate().is_outdated() {
-            return encode::<()>(Err(MoveError::OutdatedIndex));
+        if self.node.index.ownership_gate().is_index_outdated() {
+            return encode_response::<()>(Err(TransferError::OutdatedIndex));
         }
         self.dispatch(account, call).await
     }
@@ -181,83 +181,106 @@ impl Moves {
             self.node.streamed_uploads.block_and_drain((account, epoch), entry_points, &self.node.env.clock)
         };
         match call {
-            Call::Status => encode(self.status(account).await),
-            Call::Order(order, parameters) => encode(self.execute_order(account, (order, parameters), None).await),
-            Call::Follow { feed_consumer } => encode(self.add_feed_consumer(account, feed_consumer).await),
-            Call::Unfollow { feed_consumer } => encode(self.remove_feed_consumer(account, feed_consumer).await),
-            Call::AdvanceDigests => encode(self.advance_digests(account).await),
-            Call::Export { feed_consumer, position } => {
-                encode(self.export(account, feed_consumer, &position, false).await.map(|(exported, _)| exported))
+            Call::Status => encode_response(self.status(account).await),
+            Call::Order(order, parameters) => {
+                encode_response(self.execute_order(account, (order, parameters), None).await)
             }
+            Call::Follow { feed_consumer } => encode_response(self.add_feed_consumer(account, feed_consumer).await),
+            Call::Unfollow { feed_consumer } => {
+                encode_response(self.remove_feed_consumer(account, feed_consumer).await)
+            }
+            Call::AdvanceDigests => encode_response(self.advance_digests(account).await),
+            Call::Export { feed_consumer, position } => encode_response(
+                self.export(account, feed_consumer, &position, false).await.map(|(exported, _)| exported),
+            ),
             Call::Import { start_epoch: copy_epoch, step, page } => {
-                encode(self.import(account, (copy_epoch, step), &page).await)
+                encode_response(self.import(account, (copy_epoch, step), &page).await)
             }
-            Call::ReadChunk { blob, index, len } => encode(self.read_chunk(blob, index, len).await),
+            Call::ReadChunk { blob, index, len } => encode_response(self.read_chunk(blob, index, len).await),
             Call::WriteChunk { import_id: import, blob, index, chunk } => {
-                encode(self.write_chunk(account, import, (blob, index), chunk).await)
+                encode_response(self.write_chunk(account, import, (blob, index), chunk).await)
             }
-            Call::Commit { import_id: import } => encode(self.commit(account, import).await),
-            Call::ExportPages(request) => encode(self.export_pages(account, request).await),
-            Call::Stage(stage) => encode(self.stage_blobs(account, stage).await),
-            Call::ImportPages(request) => encode(self.import_pages(account, request).await),
-            Call::Sample => encode(self.export_sample(account).await),
-            Call::VerifySample { page } => encode(self.check_sample(account, &page).await),
+            Call::Commit { import_id: import } => encode_response(self.commit_import(account, import).await),
+            Call::ExportPages(request) => encode_response(self.export_pages(account, request).await),
+            Call::Stage(stage) => encode_response(self.stage_blobs(account, stage).await),
+            Call::ImportPages(request) => encode_response(self.import_pages(account, request).await),
+            Call::Sample => encode_response(self.export_sample(account).await),
+            Call::VerifySample { page } => encode_response(self.check_sample(account, &page).await),
             Call::AwaitUploads { epoch } => {
-                encode(drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::Endpoint]).map(|_| Ok(())).await)
+                encode_response(drain_uploads(epoch, &[EntryPoint::Router, EntryPoint::Endpoint]).map(|_| Ok(())).await)
             }
             Call::AwaitEndpointUploads { epoch } => {
-                encode(Ok(join(drain_uploads(epoch, &[EntryPoint::Endpoint]), self.report_traffic()).await.0))
+                encode_response(Ok(join(drain_uploads(epoch, &[EntryPoint::Endpoint]), self.report_traffic()).await.0))
             }
-            Call::GetDigests => encode(self.compute_digests(account).await),
-            Call::Inspect { from } => {
-                encode(self.inspect(account, from).await.map(|inspection| (inspection.next, inspection.bytes)))
+            Call::GetDigests => encode_response(self.compute_digests(account).await),
+            Call::Inspect { from } => encode_response(
+                self.verify_readable(account, from).await.map(|inspection| (inspection.next, inspection.bytes)),
+            ),
+            Call::Pin { feed_consumer } => {
+                encode_response(self.add_permanent_feed_consumer(account, feed_consumer).await)
             }
-            Call::Pin { feed_consumer } => encode(self.add_permanent_consumer(account, feed_consumer).await),
-            Call::ResetCopy { step } => encode(self.delete_copy(account, step, None).await),
+            Call::ResetCopy { step } => encode_response(self.delete_copy(account, step, None).await),
             Call::OrderWithProof { order, params: parameters, proof } => {
-                encode(self.execute_order(account, (order, parameters), Some(proof)).await)
+                encode_response(self.execute_order(account, (order, parameters), Some(proof)).await)
             }
-            Call::ResetCopyWithProof { step, proof } => encode(self.delete_copy(account, step, Some(proof)).await),
-            Call::BeginSeries { start_epoch: copy_epoch } => encode(self.start_series(account, copy_epoch).await),
+            Call::ResetCopyWithProof { step, proof } => {
+                encode_response(self.delete_copy(account, step, Some(proof)).await)
+            }
+            Call::BeginSeries { start_epoch: copy_epoch } => {
+                encode_response(self.start_series(account, copy_epoch).await)
+            }
             Call::ChangeSource { step, params: parameters } => {
-                encode(self.change_source(account, step, parameters).await)
+                encode_response(self.change_source(account, step, parameters).await)
             }
-            Call::IsProvisional => encode(self.is_provisional(account).await),
+            Call::IsProvisional => encode_response(self.is_provisional(account).await),
             Call::ExportWithDigests { feed_consumer, position } => {
-                encode(self.export(account, feed_consumer, &position, true).await)
+                encode_response(self.export(account, feed_consumer, &position, true).await)
             }
-            Call::Lag { position } => encode(self.lag(account, &position).await),
-            Call::Canary(chunk) => encode(self.write_and_read_canary(account, chunk).await),
-            Call::Holdings => encode(self.holdings(account).await),
-            Call::Drop { buckets, keys } => encode(self.drop_from_copy(account, buckets, &keys).await),
-            Call::Unsent { position } => encode(self.list_unsent_changes(account, &position).await),
+            Call::Lag { position } => encode_response(self.lag(account, &position).await),
+            Call::Canary(chunk) => encode_response(self.write_and_read_canary(account, chunk).await),
+            Call::Holdings => encode_response(self.holdings(account).await),
+            Call::Drop { buckets, keys } => encode_response(self.drop_from_copy(account, buckets, &keys).await),
+            Call::Unsent { position } => encode_response(self.list_unsent_changes(account, &position).await),
             Call::Rescue(call) => Box::pin(self.handle_unsent_writes_call(account, call)).await,
-            Call::ExportBackup { feed_consumer, position, committed_position, key } => {
-                encode(self.export_backup_page(account, feed_consumer, (&position, &committed_position), key).await)
-            }
+            Call::ExportBackup { feed_consumer, position, committed_position, key } => encode_response(
+                self.export_backup_page(account, feed_consumer, (&position, &committed_position), key).await,
+            ),
             Call::Restore { start_epoch: copy_epoch, step, page, bodies, lost_blobs, key } => {
-                encode(self.restore(account, (copy_epoch, step), (&page, bodies), &lost_blobs, key).await)
+                encode_response(self.restore(account, (copy_epoch, step), (&page, bodies), &lost_blobs, key).await)
             }
-            Call::BackSealed { .. } | Call::RestoreSealed { .. } => encode::<()>(Err(TicketError::Invalid.into())),
+            Call::BackSealed { .. } | Call::RestoreSealed { .. } => {
+                encode_response::<()>(Err(TicketError::Invalid.into()))
+            }
             Call::LegacyRestoreObject { bucket, key, object, body, restore_started_at: started_at } => {
-                let request =
-                    RestoreObject { bucket, key, object: *object, body, started_at, verify_cursor: 0, secrets: None };
-                encode(self.restore_object_legacy(account, request).await)
+                let request = RestoreObject {
+                    bucket,
+                    key,
+                    object: *object,
+                    inline_body: body,
+                    started_at,
+                    verify_cursor: 0,
+                    sealed_backup_key: None,
+                };
+                encode_response(self.restore_object_legacy(account, request).await)
             }
             Call::Damage(call) => self.handle_damage_call(account, call).await,
             Call::ActivateOutdated { start_epoch: copy_epoch, epoch, params: parameters } => {
-                encode(self.activate_outdated(account, (copy_epoch, epoch), parameters).await)
+                encode_response(self.activate_outdated(account, (copy_epoch, epoch), parameters).await)
             }
-            Call::RestoreObject(request) => encode(self.restore_object(account, *request).await),
+            Call::RestoreObject(request) => encode_response(self.restore_object(account, *request).await),
             Call::Locks(call) => Box::pin(self.handle_lock_call(account, call)).await,
-            Call::KeepRegion => encode(self.record_key_region(account).await),
-            Call::BeginReplication => encode(self.start_replication(account).await),
-            Call::Queues => encode(self.list_replication_queues(account).await),
-            Call::ReplicationSources { after } => encode(self.replication_sources(after).await),
-            Call::ReadQueue { queue, after } => encode(self.list_queued(queue, after).await),
-            Call::Deliver { replica } => encode(self.deliver(account, &replica).await),
-            Call::ReadFlattened { replica, blob, index } => encode(self.read_replica(&replica, (blob, index)).await),
-            Call::Settle { bucket, versions } => encode(self.update_statuses(BucketId(bucket), versions).await),
+            Call::KeepRegion => encode_response(self.record_key_region(account).await),
+            Call::BeginReplication => encode_response(self.start_replication(account).await),
+            Call::Queues => encode_response(self.list_replication_queues(account).await),
+            Call::ReplicationSources { after } => encode_response(self.replication_sources(after).await),
+            Call::ReadQueue { queue, after } => encode_response(self.list_queued(queue, after).await),
+            Call::Deliver { replica } => encode_response(self.deliver(account, &replica).await),
+            Call::ReadFlattened { replica, blob, index } => {
+                encode_response(self.read_replica(&replica, (blob, index)).await)
+            }
+            Call::Settle { bucket, versions } => {
+                encode_response(self.update_statuses(BucketId(bucket), versions).await)
+            }
             Call::Undo(call) => self.handle_undo_call(account, call).await,
         }
     }
@@ -267,8 +290,13 @@ impl Moves {
         account: AccountId,
         epoch_and_step: (bulkhead_model::Epoch, u64),
         page: &[u8],
-    ) -> Result<call::Receipt, MoveError> {
-        self.receive(account, epoch_and_step, format::decode(self.transfer_key.verify(MessageKind::Page, page)?)?).await
+    ) -> Result<call::ImportReceipt, TransferError> {
+        self.import_page_by_step(
+            account,
+            epoch_and_step,
+            format::decode(self.transfer_key.verify(MessageKind::Page, page)?)?,
+        )
+        .await
     }
 
     /// Reports this node's recent traffic immediately, before the account is fenced for a move. Requests that are
@@ -279,63 +307,67 @@ impl Moves {
         }
     }
 
-    async fn compute_digests(&self, account: AccountId) -> Result<AccountDigests, MoveError> {
+    async fn compute_digests(&self, account: AccountId) -> Result<AccountDigests, TransferError> {
         let cell_key = self.node.cell_key.clone();
-        Ok(self.read(move |view| digests::compute(view.reader(), account, &cell_key)).await?.0)
+        Ok(self.query(move |view| digests::compute(view.reader(), account, &cell_key)).await?.0)
     }
 
     fn deadline(&self) -> Instant {
         self.node.env.clock.now() + COMMIT_TIMEOUT
     }
 
-    async fn run_command(&self, command: Command) -> Result<CommandResponse, MoveError> {
-        Ok(self.node.index.execute(RequestOrigin::default(), command, self.deadline()).await??)
+    async fn run_command(&self, command: Command) -> Result<CommandResponse, TransferError> {
+        Ok(self.node.index.execute(RequestMetadata::default(), command, self.deadline()).await??)
     }
 
-    async fn execute(&self, command: Command) -> Result<(), MoveError> {
+    async fn execute(&self, command: Command) -> Result<(), TransferError> {
         self.run_command(command).await.map(drop)
     }
 
-    async fn add_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), MoveError> {
+    async fn add_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), TransferError> {
         self.ensure_account_key(account).await?;
-        self.execute(Command::Move(MoveCommand::Follow { account, follower: feed_consumer })).await
+        self.execute(Command::Move(MoveCommand::AddFeedConsumer { account, feed_consumer })).await
     }
 
-    async fn remove_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), MoveError> {
+    async fn remove_feed_consumer(&self, account: AccountId, feed_consumer: String) -> Result<(), TransferError> {
         self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await
     }
 
     /// Executes a command, and returns the resulting status.
-    async fn execute_and_get_status(&self, account: AccountId, command: MoveCommand) -> Result<Status, MoveError> {
+    async fn execute_and_get_status(
+        &self,
+        account: AccountId,
+        command: MoveCommand,
+    ) -> Result<AccountStatus, TransferError> {
         self.execute(Command::Move(command)).await?;
         self.status(account).await
     }
 
-    /// Runs `read` on a linearizable view, on a blocking thread so that it does not delay requests. Also returns the
+    /// Runs `query` on a linearizable view, on a blocking thread so that it does not delay requests. Also returns the
     /// view.
-    async fn read<T: Send + 'static>(
+    async fn query<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&IndexView) -> Result<T, MoveError> + Send + 'static,
-    ) -> Result<(T, IndexView), MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
-        self.node.env.tasks.blocking(move || Ok((read(&view)?, view))).await?
+        read: impl FnOnce(&IndexView) -> Result<T, TransferError> + Send + 'static,
+    ) -> Result<(T, IndexView), TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
+        self.node.env.tasks.run_blocking_work(move || Ok((read(&view)?, view))).await?
     }
 
     fn is_busy(&self) -> bool {
-        self.node.admission.utilisation() > BUSY_PERCENT || self.node.admission.is_slow()
+        self.node.admission.utilisation_percent() > BUSY_PERCENT || self.node.admission.is_slow()
     }
 
-    async fn status(&self, account: AccountId) -> Result<Status, MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
+    async fn status(&self, account: AccountId) -> Result<AccountStatus, TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let move_state = move_state::load(view.reader(), account)?;
         let usage = view.account_totals(account)?.usage;
-        Ok(Status {
+        Ok(AccountStatus {
             presence: move_state.presence,
-            step: move_state.step,
+            import_step: move_state.import_step,
             position: call::encode(&move_state.position),
-            next_feed_entry: move_state.position.feed.map(|(entry, _)| entry),
-            feed_end: keys::feeds::feed(account).get(view.reader())?.map_or(0, |feed| feed.next),
-            first_served_entry: move_state.served_from,
+            next_feed_entry: move_state.position.feed_position.map(|(entry, _)| entry),
+            feed_end: keys::feeds::feed(account).get(view.reader())?.map_or(0, |feed| feed.next_entry),
+            first_served_entry: move_state.first_served_feed_entry,
             objects: usage.objects,
             bytes: usage.bytes,
             is_busy: self.is_busy(),
@@ -343,14 +375,14 @@ impl Moves {
     }
 
     /// Continues to compute the digests of the account's buckets. Returns whether all are complete.
-    async fn advance_digests(&self, account: AccountId) -> Result<bool, MoveError> {
+    async fn advance_digests(&self, account: AccountId) -> Result<bool, TransferError> {
         let (mut incomplete_buckets, _) =
-            self.read(move |view| Ok(digests::buckets_without_digest(view.reader(), account)?)).await?;
+            self.query(move |view| Ok(digests::buckets_without_digest(view.reader(), account)?)).await?;
         for _ in 0..DIGEST_COMMANDS_PER_CALL {
             let Some(&bucket) = incomplete_buckets.last() else { break };
             match self.run_command(Command::Feed(FeedCommand::ExtendDigest { bucket })).await {
                 Ok(CommandResponse::DigestProgress { is_complete: false }) => {}
-                Ok(_) | Err(MoveError::Rejected(Rejection::NoSuchBucket)) => drop(incomplete_buckets.pop()),
+                Ok(_) | Err(TransferError::Rejected(Rejection::NoSuchBucket)) => drop(incomplete_buckets.pop()),
                 Err(error) => return Err(error),
             }
         }
@@ -364,70 +396,71 @@ impl Moves {
         feed_consumer: String,
         position: &[u8],
         with_digests: bool,
-    ) -> Result<(ExportedPage, Option<AccountDigests>), MoveError> {
-        let next_page = self.next_page(account, feed_consumer, (position, position), with_digests).await?;
-        Ok((self.to_exported(&next_page), next_page.digests))
+    ) -> Result<(ExportedPage, Option<AccountDigests>), TransferError> {
+        let next_page = self.export_next_page(account, feed_consumer, (position, position), with_digests).await?;
+        Ok((self.to_signed_page(&next_page), next_page.digests))
     }
 
     /// Exports the page after `position`, with secrets encrypted for transit. `committed_position` is the position up
     /// to which the consumer has durably stored pages, so earlier feed entries may be discarded.
-    async fn next_page(
+    async fn export_next_page(
         &self,
         account: AccountId,
         feed_consumer: String,
         (position, committed_position): (&[u8], &[u8]),
         with_digests: bool,
-    ) -> Result<NextPage, MoveError> {
+    ) -> Result<NextPage, TransferError> {
         // An empty position means the beginning. A backup sends it in its first call.
         let decode_position =
             |bytes: &[u8]| if bytes.is_empty() { Ok(CopyPosition::default()) } else { call::decode(bytes) };
         let from = decode_position(position)?;
-        let next_entry = decode_position(committed_position)?.feed.map(|(entry, _)| entry);
+        let next_entry = decode_position(committed_position)?.feed_position.map(|(entry, _)| entry);
         let consumer_name = feed_consumer.clone();
         let start_position = from.clone();
         let cell_key = self.node.cell_key.clone();
 
         let read_page = move |view: &IndexView| {
-            let exported_page = export::page(view.reader(), account, &consumer_name, from)?;
+            let exported_page = export::export_page(view.reader(), account, &consumer_name, from)?;
             let digests = match (with_digests && exported_page.is_last)
                 .then(|| digests::compute_ignoring_rewind(view.reader(), account, &cell_key))
             {
-                None | Some(Err(MoveError::NoDigest(_))) => None,
+                None | Some(Err(TransferError::DigestNotReady(_))) => None,
                 Some(digests) => Some(digests?),
             };
             Ok((exported_page, digests))
         };
 
-        let ((mut exported_page, digests), view) = self.read(read_page).await?;
+        let ((mut exported_page, digests), view) = self.query(read_page).await?;
         let is_checkpoint_due = next_entry.is_some_and(|next_entry| {
-            next_entry >= exported_page.feed_consumer.next + FEED_CONSUMER_CHECKPOINT_ENTRIES
+            next_entry >= exported_page.feed_consumer.next_entry + FEED_CONSUMER_CHECKPOINT_ENTRIES
         });
         if is_checkpoint_due
-            || exported_page.feed_consumer.last_reported_at.plus(FEED_CONSUMER_CHECKPOINT_INTERVAL) <= view.time()?
+            || exported_page.feed_consumer.last_reported_at.plus(FEED_CONSUMER_CHECKPOINT_INTERVAL)
+                <= view.last_command_time()?
         {
             self.execute(Command::Feed(FeedCommand::Acknowledge {
                 account,
                 consumer: feed_consumer,
-                next: next_entry.unwrap_or(0),
+                next_entry: next_entry.unwrap_or(0),
             }))
             .await?;
         }
 
         let has_changes = exported_page.transfer_page.page.position != start_position;
         if has_changes {
-            self.record_exported_blobs(exported_page.transfer_page.sources.values().copied());
+            self.record_exported_blobs(exported_page.transfer_page.source_ids_by_origin.values().copied());
             self.encrypt_for_transit(&view, account, &mut exported_page.transfer_page.page).await?;
         }
         Ok(NextPage { exported_page, has_changes, digests, view })
     }
 
-    fn to_exported(&self, NextPage { exported_page, has_changes, .. }: &NextPage) -> ExportedPage {
+    fn to_signed_page(&self, NextPage { exported_page, has_changes, .. }: &NextPage) -> ExportedPage {
         let page = has_changes.then(|| self.transfer_key.sign(MessageKind::Page, exported_page.transfer_page.encode()));
         let position = call::encode(&exported_page.transfer_page.page.position);
         ExportedPage { page, position, is_last: exported_page.is_last, is_busy: self.is_busy() }
     }
 }
 
-fn encode<T: Serialize>(result: Result<T, MoveError>) -> Bytes {
+fn encode_response<T: Serialize>(result: Result<T, TransferError>) -> Bytes {
     response::encode(result.map_err(CodedFailure::from))
 }

@@ -1,16 +1,16 @@
 //! Imports one object into a live bucket: assigns new blob ids, re-encrypts the object if necessary, and waits for its
 //! chunks.
 
-use super::{Moves, error::MoveError, pending_imports::PendingImport};
+use super::{TransferService, error::TransferError, pending_imports::PendingImport};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::KeyKind,
     format,
     liveness::chunk_count,
-    move_state::NOT_SERVED,
+    move_state::UNSERVED_EPOCH,
     record::{BlobId, BucketId, Layout, Object, Segment},
     replication::{IncomingVersion, ReplicationCommand},
-    sharing::References,
+    sharing::BlobReferences,
     view::IndexView,
 };
 use bulkhead_cell_ops::{
@@ -21,7 +21,7 @@ use bulkhead_cell_ops::{
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::call::{Blob, Receipt};
+use bulkhead_transfer::call::{Blob, ImportReceipt};
 use bytes::Bytes;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -34,8 +34,8 @@ pub struct IncomingObject {
     pub key: String,
     pub object: Object,
     /// For each segment, the id of its blob in the source, from which the chunks are read.
-    pub source_ids: Vec<BlobId>,
-    pub body: Option<Bytes>,
+    pub source_blob_ids: Vec<BlobId>,
+    pub inline_body: Option<Bytes>,
 }
 
 /// Decrypts the chunks of an object, and encrypts them with another key. Their sizes stay the same.
@@ -52,8 +52,8 @@ impl Reencryptor {
     ///
     /// # Errors
     /// Fails if the bytes are not the specified chunk of the specified blob.
-    pub fn process_chunk(&self, (blob_index, index): (u32, u32), ciphertext: Bytes) -> Result<Bytes, MoveError> {
-        let (segment, local_id) = self.blobs.get(blob_index as usize).ok_or(MoveError::NoPendingImport)?;
+    pub fn process_chunk(&self, (blob_index, index): (u32, u32), ciphertext: Bytes) -> Result<Bytes, TransferError> {
+        let (segment, local_id) = self.blobs.get(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
         let remaining_bytes = segment.len.saturating_sub(u64::from(index) * u64::from(segment.chunk_bytes));
         let len = u32::try_from(remaining_bytes)
             .map_or(segment.chunk_bytes, |remaining_bytes| remaining_bytes.min(segment.chunk_bytes));
@@ -64,7 +64,9 @@ impl Reencryptor {
         };
 
         let cipher = BlobCipher::new(&self.old_secret, segment.blob);
-        let decrypt = |ciphertext| cipher.decrypt(position, &(0..len), ciphertext).map_err(|_| MoveError::NotAuthentic);
+        let decrypt = |ciphertext| {
+            cipher.decrypt(position, &(0..len), ciphertext).map_err(|_| TransferError::UndecryptableChunks)
+        };
         match &self.new_secret {
             Some(new_secret) => {
                 Ok(BlobCipher::new(new_secret, *local_id).encrypt(position, &decrypt(ciphertext)?).into())
@@ -74,12 +76,12 @@ impl Reencryptor {
     }
 }
 
-impl Moves {
+impl TransferService {
     /// Returns a linearizable view. Fails unless the cell serves the account.
-    pub(super) async fn serving_view(&self, account: AccountId) -> Result<IndexView, MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
-        if view.epoch(account)?.is_none_or(|epoch| epoch == NOT_SERVED) {
-            return Err(Rejection::Moved { current: NOT_SERVED }.into());
+    pub(super) async fn serving_view(&self, account: AccountId) -> Result<IndexView, TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
+        if view.account_epoch(account)?.is_none_or(|epoch| epoch == UNSERVED_EPOCH) {
+            return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
         }
         Ok(view)
     }
@@ -95,13 +97,13 @@ impl Moves {
         account: AccountId,
         kind: &KeyKind,
         blobs: Vec<(Segment, BlobId)>,
-    ) -> Result<Option<Arc<Reencryptor>>, MoveError> {
+    ) -> Result<Option<Arc<Reencryptor>>, TransferError> {
         if !matches!(kind, KeyKind::Named(named_key) if named_key.version > 0) {
             return Ok(None);
         }
 
         let view = self.serving_view(account).await?;
-        let account_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
+        let account_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
         Ok(secret_for_backup(&view, &account_key, kind)?
             .map(|old_secret| Arc::new(Reencryptor { old_secret, new_secret: None, blobs })))
     }
@@ -114,12 +116,12 @@ impl Moves {
         incoming: IncomingObject,
         rekey: Option<(Secret, DataKey)>,
         make_version: impl FnOnce(Bytes, Option<Bytes>) -> IncomingVersion,
-    ) -> Result<Receipt, MoveError> {
+    ) -> Result<ImportReceipt, TransferError> {
         if self.node.chunks.is_space_scarce() {
-            return Err(MoveError::DiskFull);
+            return Err(TransferError::DiskFull);
         }
 
-        let IncomingObject { bucket, key, mut object, source_ids, mut body } = incoming;
+        let IncomingObject { bucket, key, mut object, source_blob_ids: source_ids, inline_body: mut body } = incoming;
         let len = u32::try_from(object.len).unwrap_or(u32::MAX);
         let mut leases = Vec::new();
         let mut blobs = Vec::new();
@@ -130,7 +132,7 @@ impl Moves {
         };
 
         for segment in &mut segments {
-            let lease = self.node.index.lease_blob(self.deadline()).await?;
+            let lease = self.node.index.lease_blob_id(self.deadline()).await?;
             blobs.push((*segment, lease.blob()));
             segment.blob = lease.blob();
             leases.push(lease);
@@ -138,7 +140,7 @@ impl Moves {
 
         let needed_blobs = segments.iter().zip(source_ids).map(|(segment, source)| {
             let Segment { blob, len, chunk_bytes } =
-                if object.encryption.is_some() { segment.encrypted() } else { *segment };
+                if object.encryption.is_some() { segment.with_encrypted_sizes() } else { *segment };
             (Blob { id: source.into(), len, chunk_bytes }, blob)
         });
 
@@ -155,17 +157,18 @@ impl Moves {
             object.encryption = Some(new_key.encryption);
             reencryptor = Some(Arc::new(new_reencryptor));
         } else if let Some(encryption) = &mut object.encryption {
-            reencryptor = self.key_verifier(account, &encryption.kind, blobs.clone()).await?;
+            reencryptor = self.key_verifier(account, &encryption.key_kind, blobs.clone()).await?;
             if let Some((verifier, body)) = reencryptor.as_ref().zip(body.clone()) {
                 verifier.process_chunk((0, 0), body)?;
             }
-            encryption.origins = blobs.into_iter().map(|(segment, local_id)| (local_id, segment.blob)).collect();
+            encryption.origin_blob_ids =
+                blobs.into_iter().map(|(segment, local_id)| (local_id, segment.blob)).collect();
         }
 
         self.check_space_for_blobs(&needed_blobs)?;
         self.spill_object(account, &mut object, &mut body).await?;
         let version = make_version(format::encode(&object).into(), body);
-        let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
+        let command = Command::Replication(ReplicationCommand::StoreVersion { bucket, key, version });
         let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());
         pending_import.reencryptor = reencryptor;
         self.start_import(account, pending_import, needed_blobs).await
@@ -179,13 +182,13 @@ impl Moves {
     pub(super) async fn import_shared_object(
         &self,
         account: AccountId,
-        IncomingObject { bucket, key, mut object, source_ids, .. }: IncomingObject,
+        IncomingObject { bucket, key, mut object, source_blob_ids: source_ids, .. }: IncomingObject,
         mut local_blobs: BTreeMap<BlobId, BlobId>,
         rekey: Option<(Secret, DataKey)>,
-        make_version: impl FnOnce(Bytes, References) -> IncomingVersion,
-    ) -> Result<Receipt, MoveError> {
+        make_version: impl FnOnce(Bytes, BlobReferences) -> IncomingVersion,
+    ) -> Result<ImportReceipt, TransferError> {
         if self.node.chunks.is_space_scarce() {
-            return Err(MoveError::DiskFull);
+            return Err(TransferError::DiskFull);
         }
 
         let (segments, encryption) = match (&mut object.layout, &mut object.encryption) {
@@ -200,8 +203,8 @@ impl Moves {
         let mut imported_blobs = Vec::new();
         for (segment, source) in segments.iter_mut().zip(source_ids) {
             if let Entry::Vacant(entry) = local_blobs.entry(segment.blob) {
-                let lease = self.node.index.lease_blob(self.deadline()).await?;
-                let Segment { len, chunk_bytes, .. } = segment.encrypted();
+                let lease = self.node.index.lease_blob_id(self.deadline()).await?;
+                let Segment { len, chunk_bytes, .. } = segment.with_encrypted_sizes();
                 needed_blobs.push((Blob { id: source.into(), len, chunk_bytes }, *entry.insert(lease.blob())));
                 imported_blobs.push((*segment, lease.blob()));
                 leases.push(lease);
@@ -215,21 +218,21 @@ impl Moves {
             *encryption = new_key.encryption;
             Some(Arc::new(reencryptor))
         } else {
-            encryption.origins = local_blobs
+            encryption.origin_blob_ids = local_blobs
                 .into_iter()
                 .filter(|(origin, local_id)| origin != local_id)
                 .map(|(origin, local_id)| (local_id, origin))
                 .collect();
-            self.key_verifier(account, &encryption.kind, imported_blobs).await?
+            self.key_verifier(account, &encryption.key_kind, imported_blobs).await?
         };
 
-        let references = References {
-            new: needed_blobs.iter().map(|(_, local_id)| (*local_id, Vec::new())).collect(),
-            source: None,
+        let references = BlobReferences {
+            new_blobs: needed_blobs.iter().map(|(_, local_id)| (*local_id, Vec::new())).collect(),
+            source_bucket: None,
         };
 
         let version = make_version(format::encode(&object).into(), references);
-        let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
+        let command = Command::Replication(ReplicationCommand::StoreVersion { bucket, key, version });
         self.check_space_for_blobs(&needed_blobs)?;
 
         let mut pending_import = PendingImport::new(command, &needed_blobs, leases, self.node.env.clock.now());

@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
     sharing,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Finds the local blobs that an incoming page (a batch of index rows) can reference, so that they need not be
@@ -37,13 +37,13 @@ impl ReusableBlobs {
         }
     }
 
-    /// Returns a reusable blob, if there is one. `origin_segment` has the same meaning as in [`find`].
-    pub(super) fn get(&self, view: &dyn Reader, origin_segment: Segment) -> Result<Option<BlobId>, StoreError> {
+    /// Returns a reusable blob, if there is one. `origin_segment` has the same meaning as in [`find_blobs_by_origin`].
+    pub(super) fn get(&self, view: &dyn StateReader, origin_segment: Segment) -> Result<Option<BlobId>, StoreError> {
         if let Some(local_id) = self.page_blobs.get(&(origin_segment.blob, origin_segment.chunk_bytes == 0)) {
             return Ok(Some(*local_id));
         }
 
-        for (blob, referencing_buckets) in find(view, self.account, origin_segment)? {
+        for (blob, referencing_buckets) in find_blobs_by_origin(view, self.account, origin_segment)? {
             if self.is_intact(blob) && self.is_used_by_current_copy(view, blob, &referencing_buckets)? {
                 return Ok(Some(blob));
             }
@@ -57,7 +57,7 @@ impl ReusableBlobs {
     /// them would not test the backup's data.
     fn is_used_by_current_copy(
         &self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         blob: BlobId,
         referencing_buckets: &[BucketId],
     ) -> Result<bool, StoreError> {
@@ -66,8 +66,8 @@ impl ReusableBlobs {
                 return Ok(true);
             }
         }
-        let is_in_undo_log = keys::undo::ref_counts(blob).get(view)?.is_some_and(|ref_counts| ref_counts.records > 0);
-        Ok(is_in_undo_log && keys::undo::position(self.account).get(view)?.is_some())
+        let is_in_undo_log = keys::undo::ref_counts(blob).get(view)?.is_some_and(|ref_counts| ref_counts.undo_refs > 0);
+        Ok(is_in_undo_log && keys::undo::copy_position(self.account).get(view)?.is_some())
     }
 }
 
@@ -76,22 +76,22 @@ impl ReusableBlobs {
 ///
 /// Two kinds of blobs are not found until they are first copied within this cell: inline bodies that were written here,
 /// and blobs that arrived before format 14.
-pub(super) fn find(
-    view: &dyn Reader,
+pub(super) fn find_blobs_by_origin(
+    view: &dyn StateReader,
     account: AccountId,
     origin_segment: Segment,
 ) -> Result<Vec<(BlobId, Vec<BucketId>)>, StoreError> {
     let origin = origin_segment.blob;
     let mut blobs = Vec::new();
-    for blob in keys::sharing::origin(account, origin).get(view)?.into_iter().chain([origin]) {
+    for blob in keys::sharing::blob_by_origin(account, origin).get(view)?.into_iter().chain([origin]) {
         if let Some(shared_blob) = sharing::live_shared_blob(view, account, blob)? {
-            let is_same = shared_blob.source(shared_blob.origin).segment == origin_segment;
+            let is_same = shared_blob.to_source_blob(shared_blob.origin_blob_id).segment == origin_segment;
             blobs.extend(is_same.then(|| (blob, shared_blob.ref_counts_by_bucket.into_keys().collect())));
         } else if let Some(BlobState::Referenced { bucket, len, chunk_bytes, .. }) = keys::blobs::row(blob).get(view)?
-            && origin_segment.encrypted() == (Segment { blob, len, chunk_bytes })
+            && origin_segment.with_encrypted_sizes() == (Segment { blob, len, chunk_bytes })
         {
             let (owner, referencing_buckets) =
-                match keys::undo::ref_counts(blob).get(view)?.filter(|ref_counts| ref_counts.rows == 0) {
+                match keys::undo::ref_counts(blob).get(view)?.filter(|ref_counts| ref_counts.live_refs == 0) {
                     Some(ref_counts) => (Some(ref_counts.account), Vec::new()),
                     None => (keys::buckets::state(bucket).get(view)?.map(|state| state.owner), vec![bucket]),
                 };

@@ -3,11 +3,13 @@
 //! This state is kept only in memory. After a restart the transfer worker resends the import, and the orphaned chunks
 //! are garbage-collected.
 
-use super::{error::MoveError, objects::Reencryptor};
+use super::{error::TransferError, objects::Reencryptor};
 use bulkhead_cell_index::{command::Command, epochs::BlobLease, liveness::chunk_count, record::BlobId};
-use bulkhead_cell_limits::moves::{ARRIVAL_IDLE_TIMEOUT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX, PAGE_ARRIVALS_MAX};
+use bulkhead_cell_limits::moves::{
+    ARRIVAL_IDLE_TIMEOUT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX, PAGE_ARRIVALS_PER_ACCOUNT_MAX,
+};
 use bulkhead_model::AccountId;
-use bulkhead_transfer::call::{Blob, Failure};
+use bulkhead_transfer::call::{Blob, TransferFailure};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,21 +85,23 @@ impl PendingImports {
     ///
     /// # Errors
     /// Fails if too many imports are already pending.
-    pub fn register(&self, account: AccountId, import_id: u64, import: PendingImport) -> Result<(), MoveError> {
+    pub fn register(&self, account: AccountId, import_id: u64, import: PendingImport) -> Result<(), TransferError> {
         let mut imports = self.0.lock();
         imports.retain(|_, pending| import.last_activity_at < pending.last_activity_at + ARRIVAL_IDLE_TIMEOUT);
         // Failed transfers leave pending pages behind. At the limit, evict the account's page that has been idle
         // longest to make space for the new one.
         let pages = imports.range((account, 0)..=(account, u64::MAX)).filter(|(_, pending)| pending.is_page());
         let pages: BTreeSet<_> = pages.map(|(key, pending)| (pending.last_activity_at, *key)).collect();
-        if let Some((_, oldest_key)) = pages.first().filter(|_| import.is_page() && pages.len() >= PAGE_ARRIVALS_MAX) {
+        if let Some((_, oldest_key)) =
+            pages.first().filter(|_| import.is_page() && pages.len() >= PAGE_ARRIVALS_PER_ACCOUNT_MAX)
+        {
             imports.remove(oldest_key);
         }
 
         if imports.len() >= ARRIVALS_MAX
             || imports.range((account, 0)..=(account, u64::MAX)).count() >= ARRIVALS_PER_ACCOUNT_MAX
         {
-            return Err(MoveError::TooManyImports);
+            return Err(TransferError::TooManyImports);
         }
 
         imports.insert((account, import_id), import);
@@ -114,22 +118,22 @@ impl PendingImports {
         import_id: u64,
         (blob_index, chunk_index): (u32, u32),
         len: usize,
-    ) -> Result<(BlobId, Option<Arc<Reencryptor>>), MoveError> {
+    ) -> Result<(BlobId, Option<Arc<Reencryptor>>), TransferError> {
         self.with_import(account, import_id, |import| {
             let ExpectedBlob { source, local_id, .. } =
-                import.blobs.get(blob_index as usize).ok_or(MoveError::NoPendingImport)?;
+                import.blobs.get(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
             let remaining_bytes = source.len.saturating_sub(u64::from(chunk_index) * u64::from(source.chunk_bytes));
             let has_expected_len = len as u64 == remaining_bytes.min(source.chunk_bytes.into());
             if has_expected_len {
                 Ok((*local_id, import.reencryptor.clone()))
             } else {
-                Err(MoveError::BadChunk("the length of a chunk does not match its blob"))
+                Err(TransferError::BadChunk("the length of a chunk does not match its blob"))
             }
         })
     }
 
     /// Returns the total length of the blobs of an import.
-    pub fn total_bytes(&self, account: AccountId, import_id: u64) -> Result<u64, MoveError> {
+    pub fn total_bytes(&self, account: AccountId, import_id: u64) -> Result<u64, TransferError> {
         self.with_import(account, import_id, |import| Ok(import.total_bytes))
     }
 
@@ -140,10 +144,10 @@ impl PendingImports {
         import_id: u64,
         (blob_index, chunk_index): (u32, u32),
         now: Instant,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         self.with_import(account, import_id, |import| {
             import.last_activity_at = now;
-            let blob = import.blobs.get_mut(blob_index as usize).ok_or(MoveError::NoPendingImport)?;
+            let blob = import.blobs.get_mut(blob_index as usize).ok_or(TransferError::NoPendingImport)?;
             blob.out_of_order.extend(Some(chunk_index).filter(|index| *index >= blob.contiguous_chunks));
             while blob.out_of_order.remove(&blob.contiguous_chunks) {
                 blob.contiguous_chunks += 1;
@@ -161,24 +165,24 @@ impl PendingImports {
         import_id: u64,
         chunk_position: (u32, u32),
         now: Instant,
-    ) -> Result<BlobId, MoveError> {
+    ) -> Result<BlobId, TransferError> {
         let blob = self.with_import(account, import_id, |import| {
             if !import.is_page() {
-                return Err(Failure::Permanent("the object is damaged at its source".into()).into());
+                return Err(TransferFailure::Permanent("the object is damaged at its source".into()).into());
             }
-            Ok(import.blobs.get(chunk_position.0 as usize).ok_or(MoveError::NoPendingImport)?.local_id)
+            Ok(import.blobs.get(chunk_position.0 as usize).ok_or(TransferError::NoPendingImport)?.local_id)
         })?;
         self.record_stored(account, import_id, chunk_position, now).map(|()| blob)
     }
 
     /// Removes and returns a pending import. Fails unless all of its chunks are durable or skipped.
-    pub fn take(&self, account: AccountId, import_id: u64) -> Result<PendingImport, MoveError> {
+    pub fn take(&self, account: AccountId, import_id: u64) -> Result<PendingImport, TransferError> {
         let mut imports = self.0.lock();
-        let import = imports.get(&(account, import_id)).ok_or(MoveError::NoPendingImport)?;
+        let import = imports.get(&(account, import_id)).ok_or(TransferError::NoPendingImport)?;
         if !import.blobs.iter().all(ExpectedBlob::is_complete) {
-            return Err(MoveError::BadChunk("some chunks of the page have not been received"));
+            return Err(TransferError::BadChunk("some chunks of the page have not been received"));
         }
-        imports.remove(&(account, import_id)).ok_or(MoveError::NoPendingImport)
+        imports.remove(&(account, import_id)).ok_or(TransferError::NoPendingImport)
     }
 
     /// Removes and returns the staged blobs that are fully stored and whose ids in the source cell are in `source_ids`.
@@ -208,8 +212,8 @@ impl PendingImports {
         &self,
         account: AccountId,
         import_id: u64,
-        work: impl FnOnce(&mut PendingImport) -> Result<T, MoveError>,
-    ) -> Result<T, MoveError> {
-        work(self.0.lock().get_mut(&(account, import_id)).ok_or(MoveError::NoPendingImport)?)
+        work: impl FnOnce(&mut PendingImport) -> Result<T, TransferError>,
+    ) -> Result<T, TransferError> {
+        work(self.0.lock().get_mut(&(account, import_id)).ok_or(TransferError::NoPendingImport)?)
     }
 }

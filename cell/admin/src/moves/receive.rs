@@ -2,8 +2,8 @@
 //! that references them.
 
 use super::{
-    Moves,
-    error::MoveError,
+    TransferService,
+    error::TransferError,
     export::TransferPage,
     origins::ReusableBlobs,
     pending_imports::PendingImport,
@@ -20,8 +20,8 @@ use bulkhead_cell_limits::moves::CLOCK_WAIT_MAX;
 use bulkhead_cell_ops::{OpError, range::chunk_id};
 use bulkhead_model::{AccountId, Epoch, Timestamp, raw_space::WriteKind};
 use bulkhead_transfer::{
-    Presence,
-    call::{Blob, Chunk, Receipt, Status},
+    AccountPresence,
+    call::{AccountStatus, Blob, Chunk, ImportReceipt},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,17 +31,17 @@ pub(super) struct ImportBase {
     pub staged_import: Option<u64>,
 }
 
-impl Moves {
+impl TransferService {
     /// Imports a page that is identified only by its step (sequence number), and not by the position that it was
     /// exported from. Such pages come from backups and older builds.
-    pub(super) async fn receive(
+    pub(super) async fn import_page_by_step(
         &self,
         account: AccountId,
         epoch_and_step: (Epoch, u64),
         transfer_page: TransferPage,
-    ) -> Result<Receipt, MoveError> {
+    ) -> Result<ImportReceipt, TransferError> {
         match self.receive_with_base(account, epoch_and_step, transfer_page, None).await {
-            Err(MoveError::CopyPositionChanged) => Ok(Receipt::Imported(self.status(account).await?)),
+            Err(TransferError::CopyPositionChanged) => Ok(ImportReceipt::Imported(self.status(account).await?)),
             receipt => receipt,
         }
     }
@@ -52,16 +52,16 @@ impl Moves {
         (copy_epoch, step): (Epoch, u64),
         transfer_page: TransferPage,
         import_base: Option<ImportBase>,
-    ) -> Result<Receipt, MoveError> {
+    ) -> Result<ImportReceipt, TransferError> {
         // Reject the import, because the remaining disk space is reserved for the index, the log and the cell's
         // existing tenants.
         if self.node.chunks.is_space_scarce() {
-            return Err(MoveError::DiskFull);
+            return Err(TransferError::DiskFull);
         }
 
         let mut leases = Vec::new();
-        for _ in 0..translate::max_new_ids(&transfer_page)? {
-            leases.push(self.node.index.lease_blob(self.deadline()).await?);
+        for _ in 0..translate::new_blob_ids_max(&transfer_page)? {
+            leases.push(self.node.index.lease_blob_id(self.deadline()).await?);
         }
 
         let new_blob_ids = leases.iter().map(BlobLease::blob).collect();
@@ -69,9 +69,11 @@ impl Moves {
         let reusable_blobs = self.reusable_blobs(account);
         let mut staged_blobs = BTreeMap::new();
         if let Some(import_id) = import_base.as_ref().and_then(|import_base| import_base.staged_import) {
-            for (source, lease) in
-                self.pending_imports.claim(account, import_id, &transfer_page.sources.values().copied().collect())
-            {
+            for (source, lease) in self.pending_imports.claim(
+                account,
+                import_id,
+                &transfer_page.source_ids_by_origin.values().copied().collect(),
+            ) {
                 staged_blobs.insert(source, lease.blob());
                 leases.push(lease);
             }
@@ -79,23 +81,23 @@ impl Moves {
 
         let base_position = import_base.as_ref().map(|import_base| import_base.from.clone());
         let ((TranslatedPage { mut page, needed_blobs }, may_share), view) = self
-            .read(move |view| {
+            .query(move |view| {
                 let move_state = move_state::load(view.reader(), account)?;
-                if move_state.presence != (Presence::Copy { start_epoch: copy_epoch }) {
-                    return Err(Rejection::Presence(move_state.presence).into());
+                if move_state.presence != (AccountPresence::Copy { start_epoch: copy_epoch }) {
+                    return Err(Rejection::UnexpectedPresence(move_state.presence).into());
                 }
 
                 // Translating the page to local blob ids depends on the copy's current rows, so the copy must be
                 // exactly at the preceding step and position.
-                if move_state.step + 1 != step || base_position.is_some_and(|from| from != move_state.position) {
-                    return Err(MoveError::CopyPositionChanged);
+                if move_state.import_step + 1 != step || base_position.is_some_and(|from| from != move_state.position) {
+                    return Err(TransferError::CopyPositionChanged);
                 }
 
                 // Read the storage format after taking the view, so that it is at least as new as the format of the
                 // view's rows.
-                let format = replica.version();
-                if transfer_page.page.formats().max() > Some(format) {
-                    return Err(MoveError::OlderFormat(format));
+                let format = replica.format_version();
+                if transfer_page.page.required_formats().max() > Some(format) {
+                    return Err(TransferError::OlderFormat(format));
                 }
 
                 let may_share = format >= V14;
@@ -115,17 +117,21 @@ impl Moves {
 
         super::unsent_writes::check_bucket_conflicts(&view, account, &page)?;
         self.reencrypt_for_cell(&view, account, &mut page).await?;
-        self.await_source_time(page.time, view.time()?).await?;
+        self.await_source_time(page.source_time, view.last_command_time()?).await?;
         self.check_space_for_blobs(&needed_blobs)?;
         self.spill_page(account, &mut page).await?;
 
         let page = Box::new(page);
         let command = Command::Move(match (may_share, import_base) {
-            (true, Some(ImportBase { from, .. })) => {
-                MoveCommand::ImportAtPosition { account, first_epoch: copy_epoch, step, from: Box::new(from), page }
-            }
-            (true, None) => MoveCommand::ImportShared { account, first_epoch: copy_epoch, step, page },
-            (false, _) => MoveCommand::Import { account, first_epoch: copy_epoch, step, page },
+            (true, Some(ImportBase { from, .. })) => MoveCommand::ImportAtPosition {
+                account,
+                first_epoch: copy_epoch,
+                import_step: step,
+                expected_position: Box::new(from),
+                page,
+            },
+            (true, None) => MoveCommand::ImportShared { account, first_epoch: copy_epoch, import_step: step, page },
+            (false, _) => MoveCommand::Import { account, first_epoch: copy_epoch, import_step: step, page },
         });
 
         self.start_import(
@@ -136,17 +142,21 @@ impl Moves {
         .await
     }
 
-    pub(super) fn check_space_for_blobs(&self, needed_blobs: &[(Blob, BlobId)]) -> Result<(), MoveError> {
+    pub(super) fn check_space_for_blobs(&self, needed_blobs: &[(Blob, BlobId)]) -> Result<(), TransferError> {
         self.check_space(WriteKind::Transfer, needed_blobs.iter().map(|(blob, _)| blob.len).sum())
     }
 
     /// Checks that the cell has space for `len` bytes. In an erasure-coded cell, transfers have to wait for the coding
     /// job to free space sooner than tenants' writes do, so that they do not cause those writes to be throttled.
-    pub(super) fn check_space(&self, kind: WriteKind, len: u64) -> Result<(), MoveError> {
+    pub(super) fn check_space(&self, kind: WriteKind, len: u64) -> Result<(), TransferError> {
         match (self.node.check_raw_space(kind, len), self.node.raw_budget) {
             (Err(OpError::Overloaded(_) | OpError::Rejected(_)), Some(budget)) => {
-                let will_fit = budget.admits(self.node.index.local().raw_usage()?.after_coding(), kind, len);
-                Err(if will_fit { MoveError::CodingBehind { len } } else { MoveError::NoRawSpace { len } })
+                let will_fit = budget.has_room_for(self.node.index.local_view().raw_usage()?.after_coding(), kind, len);
+                Err(if will_fit {
+                    TransferError::ErasureCodingBacklog { len }
+                } else {
+                    TransferError::InsufficientRawSpace { len }
+                })
             }
             (result, _) => Ok(result?),
         }
@@ -164,13 +174,13 @@ impl Moves {
         account: AccountId,
         pending_import: PendingImport,
         needed_blobs: Vec<(Blob, BlobId)>,
-    ) -> Result<Receipt, MoveError> {
+    ) -> Result<ImportReceipt, TransferError> {
         if needed_blobs.is_empty() {
-            return Ok(Receipt::Imported(self.finish_import(account, pending_import).await?));
+            return Ok(ImportReceipt::Imported(self.finish_import(account, pending_import).await?));
         }
         let import_id = self.node.env.rng.u64();
         self.pending_imports.register(account, import_id, pending_import)?;
-        Ok(Receipt::NeedsChunks { import_id, blobs: needed_blobs.into_iter().map(|(blob, _)| blob).collect() })
+        Ok(ImportReceipt::NeedsChunks { import_id, blobs: needed_blobs.into_iter().map(|(blob, _)| blob).collect() })
     }
 
     /// Waits until this cell's clock has reached `source_time`, so that later commands get timestamps after those of
@@ -179,10 +189,10 @@ impl Moves {
         &self,
         source_time: Timestamp,
         index_time: Timestamp,
-    ) -> Result<(), MoveError> {
-        let behind_ms = source_time.0.saturating_sub(self.node.env.clock.wall().max(index_time).0);
+    ) -> Result<(), TransferError> {
+        let behind_ms = source_time.0.saturating_sub(self.node.env.clock.wall_time().max(index_time).0);
         if Duration::from_millis(behind_ms) > CLOCK_WAIT_MAX {
-            return Err(MoveError::ClockBehind(behind_ms));
+            return Err(TransferError::ClockBehind(behind_ms));
         }
         if behind_ms > 0 {
             tokio::time::sleep(Duration::from_millis(behind_ms)).await;
@@ -196,8 +206,8 @@ impl Moves {
         import_id: u64,
         chunk_position: (u32, u32),
         chunk: Chunk,
-    ) -> Result<(), MoveError> {
-        if chunk.is_skipped() {
+    ) -> Result<(), TransferError> {
+        if chunk.is_unrecoverable_placeholder() {
             let blob = self.pending_imports.skip(account, import_id, chunk_position, self.node.env.clock.now())?;
             self.node.chunks.record_lost(chunk_id(blob, chunk_position.1), false);
             return Ok(());
@@ -206,14 +216,18 @@ impl Moves {
         let (blob, reencryptor) =
             self.pending_imports.blob_for_chunk(account, import_id, chunk_position, chunk.bytes.len())?;
         if !chunk.is_intact() {
-            return Err(MoveError::BadChunk("a chunk was corrupted in transit"));
+            return Err(TransferError::BadChunk("a chunk was corrupted in transit"));
         }
 
         // Check the space again, because other writes may have used it up since the import started.
         self.check_space(WriteKind::InProgress, self.pending_imports.total_bytes(account, import_id)?)?;
         let bytes = match reencryptor {
             Some(reencryptor) => {
-                self.node.env.tasks.blocking(move || reencryptor.process_chunk(chunk_position, chunk.bytes)).await??
+                self.node
+                    .env
+                    .tasks
+                    .run_blocking_work(move || reencryptor.process_chunk(chunk_position, chunk.bytes))
+                    .await??
             }
             None => chunk.bytes,
         };
@@ -222,17 +236,25 @@ impl Moves {
         self.pending_imports.record_stored(account, import_id, chunk_position, self.node.env.clock.now())
     }
 
-    pub(super) async fn commit(&self, account: AccountId, import_id: u64) -> Result<Status, MoveError> {
+    pub(super) async fn commit_import(
+        &self,
+        account: AccountId,
+        import_id: u64,
+    ) -> Result<AccountStatus, TransferError> {
         self.finish_import(account, self.pending_imports.take(account, import_id)?).await
     }
 
-    async fn finish_import(&self, account: AccountId, pending_import: PendingImport) -> Result<Status, MoveError> {
+    async fn finish_import(
+        &self,
+        account: AccountId,
+        pending_import: PendingImport,
+    ) -> Result<AccountStatus, TransferError> {
         let PendingImport { command, leases: _leases, .. } = pending_import;
-        let result = self.execute(command.ok_or(MoveError::NoPendingImport)?).await;
-        if let Err(MoveError::Rejected(Rejection::ImportOutOfOrder { .. })) = result {
-            return Err(MoveError::CopyPositionChanged);
+        let result = self.execute(command.ok_or(TransferError::NoPendingImport)?).await;
+        if let Err(TransferError::Rejected(Rejection::ImportOutOfOrder { .. })) = result {
+            return Err(TransferError::CopyPositionChanged);
         }
-        if let Err(MoveError::Rejected(Rejection::EpochClosed { blob })) = &result {
+        if let Err(TransferError::Rejected(Rejection::UploadEpochClosed { blob })) = &result {
             self.node.index.on_epoch_closed(blob.epoch);
         }
 

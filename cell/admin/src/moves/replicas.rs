@@ -1,26 +1,29 @@
 //! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks
 //! permissions.
 
-use super::{Moves, error::MoveError, objects::IncomingObject, secrets::MessageKind, sources};
+use super::{TransferService, error::TransferError, objects::IncomingObject, secrets::MessageKind, sources};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     format::{self, Record},
-    gate::Gate,
+    gate::OwnershipGate,
     history::{self, StoredVersion},
     keys::{self, entry_with_prefix, replication as queues},
     record::{BlobId, Bucket, BucketId, Layout, Object},
-    replication::{self, Destination, IncomingVersion, ReplicationCandidate, ReplicationCommand, Status, StatusUpdate},
+    replication::{
+        self, IncomingVersion, ReplicationCandidate, ReplicationCommand, ReplicationDestination, ReplicationStatus,
+        ReplicationStatusUpdate,
+    },
     restrictions::{self, ConfigItemKind, replication_history::ReplicationHistory},
     version::{ClientVersionId, VersionId},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{QUEUED_BYTES, QUEUED_MAX, QUEUES_MAX};
-use bulkhead_cell_ops::replication::{self as permissions, Role};
+use bulkhead_cell_limits::moves::{LISTED_QUEUES_MAX, QUEUED_BYTES_PER_CALL, QUEUED_VERSIONS_PER_CALL};
+use bulkhead_cell_ops::replication::{self as permissions, ReplicationRole};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    call::{Chunk, Failure, Receipt},
-    replication::{Outcome, Queue, QueuedVersion, Sources, VersionOutcome},
+    call::{Chunk, ImportReceipt, TransferFailure},
+    replication::{QueuedVersion, ReplicationOutcome, ReplicationQueue, ReplicationSources, VersionOutcome},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -28,8 +31,8 @@ use serde::{Deserialize, Serialize};
 /// A version that is being replicated to one destination.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ReplicatedVersion {
-    role: Role,
-    to: Destination,
+    role: ReplicationRole,
+    to: ReplicationDestination,
     key: String,
     version: VersionId,
     /// `None` for a delete marker.
@@ -39,12 +42,15 @@ struct ReplicatedVersion {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct OutgoingObject {
     /// The encoded object record. Each blob is identified by its origin, the id under which it was encrypted.
-    pub record: Bytes,
+    #[serde(rename = "record")]
+    pub encoded_record: Bytes,
     #[serde(rename = "sources")]
-    pub source_ids: Vec<BlobId>,
-    pub body: Option<Bytes>,
+    pub source_blob_ids: Vec<BlobId>,
+    #[serde(rename = "body")]
+    pub inline_body: Option<Bytes>,
     /// The object's secret, encrypted for transit.
-    pub secret: Option<Vec<u8>>,
+    #[serde(rename = "secret")]
+    pub wrapped_secret: Option<Vec<u8>>,
 }
 
 impl Record for ReplicatedVersion {
@@ -65,18 +71,22 @@ struct SourceBucket {
 }
 
 /// Returns the non-empty replication queues of all accounts that the cell serves.
-pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
+pub fn all_replication_queues(view: &IndexView) -> Result<Vec<ReplicationQueue>, StoreError> {
     let mut cursor = view.reader().cursor(keys::replays::FAMILY);
     let mut replication_queues = Vec::new();
     cursor.seek(&queues::PREFIX)?;
     while let Some((rest, _)) =
-        entry_with_prefix(&*cursor, &queues::PREFIX).filter(|_| replication_queues.len() < QUEUES_MAX)
+        entry_with_prefix(&*cursor, &queues::PREFIX).filter(|_| replication_queues.len() < LISTED_QUEUES_MAX)
     {
         let (bucket, has_failed) = queues::parse_queue(rest)?;
         if let Some(state) = view.bucket_state(bucket)?
-            && !view.is_withheld(state.owner)?
+            && !view.is_fenced_or_copy(state.owner)?
         {
-            replication_queues.push(Queue { account: state.owner, bucket: bucket.0, has_failed });
+            replication_queues.push(ReplicationQueue {
+                account: state.owner,
+                bucket_id: bucket.0,
+                is_failed_queue: has_failed,
+            });
         }
         let Some(next) = keys::prefix_end(&queues::queue_prefix(bucket, has_failed)) else { break };
         cursor.seek(&next)?;
@@ -85,8 +95,8 @@ pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
     Ok(replication_queues)
 }
 
-fn may_send(gate: &Gate, view: &IndexView, queue: Queue) -> Result<bool, StoreError> {
-    let Some(bucket) = view.bucket_state(BucketId(queue.bucket))? else { return Ok(false) };
+fn may_send(gate: &OwnershipGate, view: &IndexView, queue: ReplicationQueue) -> Result<bool, StoreError> {
+    let Some(bucket) = view.bucket_state(BucketId(queue.bucket_id))? else { return Ok(false) };
     // Pause replication while the bucket's replication rules, object tags or object ACLs may be outdated. Replicating
     // outdated tags or ACLs could grant access in the destination.
     for kind in [ConfigItemKind::Replication, ConfigItemKind::ObjectTags, ConfigItemKind::ObjectAcls] {
@@ -95,34 +105,42 @@ fn may_send(gate: &Gate, view: &IndexView, queue: Queue) -> Result<bool, StoreEr
         }
     }
 
-    gate.may_act(view.reader(), queue.account)
+    gate.may_act_on_account(view.reader(), queue.account)
 }
 
-fn queue_positions(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
-    let prefix = queues::queue_prefix(BucketId(queue.bucket), queue.has_failed);
+fn queue_positions(view: &dyn StateReader, queue: ReplicationQueue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
+    let prefix = queues::queue_prefix(BucketId(queue.bucket_id), queue.is_failed_queue);
     let mut cursor = view.cursor(keys::replays::FAMILY);
     let mut positions = Vec::new();
     cursor.seek(&[&prefix, after, &[0]].concat())?;
-    while let Some((position, _)) = entry_with_prefix(&*cursor, &prefix).filter(|_| positions.len() < QUEUED_MAX) {
+    while let Some((position, _)) =
+        entry_with_prefix(&*cursor, &prefix).filter(|_| positions.len() < QUEUED_VERSIONS_PER_CALL)
+    {
         positions.push(Bytes::copy_from_slice(position));
         cursor.advance()?;
     }
     Ok(positions)
 }
 
-impl Moves {
+impl TransferService {
     /// Lists the replication queues whose versions may be sent now. Uses a local, possibly stale view: a worker polls
     /// continuously, so the next poll finds any queue that was missed.
-    pub(super) async fn list_replication_queues(&self, account: AccountId) -> Result<Vec<Queue>, MoveError> {
-        let view = self.node.index.local();
-        if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.has_replicated) {
+    pub(super) async fn list_replication_queues(
+        &self,
+        account: AccountId,
+    ) -> Result<Vec<ReplicationQueue>, TransferError> {
+        let view = self.node.index.local_view();
+        if !keys::meta::cell_state().get(view.reader())?.is_some_and(|cell| cell.has_used_replication) {
             return Ok(Vec::new());
         }
 
-        let gate = self.node.index.gate().clone();
+        let gate = self.node.index.ownership_gate().clone();
         let list = move || {
-            let candidate_queues =
-                if account == AccountId::PROBE { all_queues(&view) } else { sources::account_queues(&view, account) };
+            let candidate_queues = if account == AccountId::PROBE {
+                all_replication_queues(&view)
+            } else {
+                sources::account_queues(&view, account)
+            };
             let mut sendable_queues = Vec::new();
             for queue in candidate_queues? {
                 sendable_queues.extend(may_send(&gate, &view, queue)?.then_some(queue));
@@ -130,31 +148,39 @@ impl Moves {
             Ok::<_, StoreError>(sendable_queues)
         };
 
-        Ok(self.node.env.tasks.blocking(list).await??)
+        Ok(self.node.env.tasks.run_blocking_work(list).await??)
     }
 
-    pub(super) async fn start_replication(&self, account: AccountId) -> Result<u64, MoveError> {
+    pub(super) async fn start_replication(&self, account: AccountId) -> Result<u64, TransferError> {
         // Do a linearizable read first, so that the storage format checked below is current.
-        self.node.index.read(self.deadline()).await?;
-        if self.node.index.replica().version() < format::V14 {
+        self.node.index.linearizable_view(self.deadline()).await?;
+        if self.node.index.replica().format_version() < format::V14 {
             return Ok(0);
         }
-        self.execute(Command::Replica(ReplicationCommand::StartJob { account })).await?;
-        let view = self.node.index.read(self.deadline()).await?;
-        Ok(keys::meta::replication_job(account).get(view.reader())?.unwrap_or_default().0)
+        self.execute(Command::Replication(ReplicationCommand::StartJob { account })).await?;
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
+        Ok(keys::meta::latest_replication_job(account).get(view.reader())?.unwrap_or_default().0)
     }
 
-    pub(super) async fn replication_sources(&self, after: Option<AccountId>) -> Result<Sources, MoveError> {
-        Ok(self.read(move |view| Ok(sources::page(view, after)?)).await?.0)
+    pub(super) async fn replication_sources(
+        &self,
+        after: Option<AccountId>,
+    ) -> Result<ReplicationSources, TransferError> {
+        Ok(self.query(move |view| Ok(sources::page(view, after)?)).await?.0)
     }
 
-    pub(super) async fn list_queued(&self, queue: Queue, after: Bytes) -> Result<Vec<QueuedVersion>, MoveError> {
-        let (queue_positions, view) = self.read(move |view| Ok(queue_positions(view.reader(), queue, &after)?)).await?;
-        let bucket_id = BucketId(queue.bucket);
+    pub(super) async fn list_queued(
+        &self,
+        queue: ReplicationQueue,
+        after: Bytes,
+    ) -> Result<Vec<QueuedVersion>, TransferError> {
+        let (queue_positions, view) =
+            self.query(move |view| Ok(queue_positions(view.reader(), queue, &after)?)).await?;
+        let bucket_id = BucketId(queue.bucket_id);
         let state = view.bucket_state(bucket_id)?.filter(|state| state.owner == queue.account);
         let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
         let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
-        if !may_send(self.node.index.gate(), &view, queue)? {
+        if !may_send(self.node.index.ownership_gate(), &view, queue)? {
             return Ok(Vec::new());
         }
 
@@ -168,13 +194,13 @@ impl Moves {
 
         for position in queue_positions {
             let (key, version) = queues::parse_version(&position)?;
-            let object = history::find(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?
-                .and_then(StoredVersion::object);
-            let revision = object.as_ref().map_or(0, |object| replication::revision(&object.attributes));
-            let replicas = self.build_replicas(&source, (key, version), object).await.map_err(Failure::from);
+            let object = history::find_version(source.view.reader(), bucket_id, &key, ClientVersionId::Id(version))?
+                .and_then(StoredVersion::into_object);
+            let revision = object.as_ref().map_or(0, |object| replication::attributes_hash(&object.attributes));
+            let replicas = self.build_replicas(&source, (key, version), object).await.map_err(TransferFailure::from);
             bytes += replicas.iter().flatten().map(|(_, replica)| replica.len()).sum::<usize>();
             queued_versions.push(QueuedVersion { position, revision, replicas });
-            if bytes >= QUEUED_BYTES {
+            if bytes >= QUEUED_BYTES_PER_CALL {
                 break;
             }
         }
@@ -188,29 +214,30 @@ impl Moves {
         SourceBucket { view, name, bucket, rules }: &SourceBucket,
         (key, version): (String, VersionId),
         object: Option<Object>,
-    ) -> Result<Vec<(String, Bytes)>, MoveError> {
-        let replication_candidate = object
-            .as_ref()
-            .map_or(ReplicationCandidate::Marker { key: &key }, |object| ReplicationCandidate::object(&key, object));
+    ) -> Result<Vec<(String, Bytes)>, TransferError> {
+        let replication_candidate =
+            object.as_ref().map_or(ReplicationCandidate::DeleteMarker { key: &key }, |object| {
+                ReplicationCandidate::for_object(&key, object)
+            });
         let destinations = rules
             .as_ref()
             .map(|rules| rules.destinations(replication_candidate, version.written_at()))
             .unwrap_or_default();
 
         let Some(rules) = rules.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
-        let role = Role::assume(&self.node, view, (name, bucket), &rules.current.role)?;
+        let role = ReplicationRole::assume(&self.node, view, (name, bucket), &rules.current.role_arn)?;
         let mut outgoing_object = None;
         if let Some(mut object) = object {
-            let caller = role.caller(&self.node, bucket.owner)?;
+            let caller = role.to_caller(&self.node, bucket.owner)?;
             let data_key =
                 permissions::authorise_source_read(&self.node, &caller, (view, bucket), (name, &key), &object).await?;
-            let secret = data_key.map(|key| self.transfer_key.wrap(&self.node.env.rng, key.secret()));
+            let secret = data_key.map(|key| self.transfer_key.wrap_secret(&self.node.env.rng, key.secret()));
             // Do not replicate the object's ACL, which applies only in the source bucket.
             object.attributes.acl = Default::default();
             outgoing_object = Some(self.prepare_outgoing(view, object, secret)?);
         }
 
-        let build_replica = |destination: &Destination| {
+        let build_replica = |destination: &ReplicationDestination| {
             let replica = ReplicatedVersion {
                 role: role.clone(),
                 to: destination.clone(),
@@ -236,57 +263,61 @@ impl Moves {
             return Ok(self.flatten(object));
         }
         replace_ids_with_origins(view, object, secret)
-            .inspect(|outgoing| self.record_exported_blobs(outgoing.source_ids.iter().copied()))
+            .inspect(|outgoing| self.record_exported_blobs(outgoing.source_blob_ids.iter().copied()))
     }
 
-    pub(super) async fn read_replica(&self, replica: &[u8], chunk: (u128, u32)) -> Result<Chunk, MoveError> {
-        let ReplicatedVersion { role: Role { account, source, .. }, key, version, object, .. } =
+    pub(super) async fn read_replica(&self, replica: &[u8], chunk: (u128, u32)) -> Result<Chunk, TransferError> {
+        let ReplicatedVersion { role: ReplicationRole { account, source, .. }, key, version, object, .. } =
             format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
-        self.check_owner(Some(account))?;
+        self.check_ticket_account(Some(account))?;
 
         let find_version = move |view: &IndexView| {
             let Some(bucket) = view.bucket(&source)?.filter(|bucket| bucket.owner == account) else { return Ok(None) };
-            Ok(history::find(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?
-                .and_then(StoredVersion::object))
+            Ok(history::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?
+                .and_then(StoredVersion::into_object))
         };
 
-        let (stored_object, view) = self.read(find_version).await?;
-        self.read_flattened((&view, account), stored_object, object.ok_or(Rejection::InvalidImport)?, chunk).await
+        let (stored_object, view) = self.query(find_version).await?;
+        self.read_flattened_chunk((&view, account), stored_object, object.ok_or(Rejection::InvalidImport)?, chunk).await
     }
 
-    pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<Receipt, MoveError> {
+    pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<ImportReceipt, TransferError> {
         let ReplicatedVersion { role, to: destination, key, version, object: outgoing } =
             format::decode(self.transfer_key.verify(MessageKind::Replica, replica)?)?;
         let view = self.serving_view(account).await?;
-        let role_caller = role.caller(&self.node, account)?;
-        let object = outgoing.as_ref().map(|outgoing| format::decode::<Object>(&outgoing.record)).transpose()?;
+        let role_caller = role.to_caller(&self.node, account)?;
+        let object =
+            outgoing.as_ref().map(|outgoing| format::decode::<Object>(&outgoing.encoded_record)).transpose()?;
         let bucket =
             permissions::authorise_destination_write((&view, &role_caller), (&destination, &key), object.as_ref())?;
-        self.await_source_time(version.written_at(), view.time()?).await?;
+        self.await_source_time(version.written_at(), view.last_command_time()?).await?;
 
-        let existing_version = history::find(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?;
-        let tracks_legal_hold_owner = self.node.index.replica().version() >= format::V14;
+        let existing_version = history::find_version(view.reader(), bucket.id, &key, ClientVersionId::Id(version))?;
+        let tracks_legal_hold_owner = self.node.index.replica().format_version() >= format::V14;
         let make_version = move |object, body| {
             if tracks_legal_hold_owner {
-                IncomingVersion::ReplicaKeepingHold { object, body }
+                IncomingVersion::ReplicaKeepingLegalHold { object, body }
             } else {
                 IncomingVersion::Replica { object, body }
             }
         };
 
         let incoming_version = match object.zip(outgoing) {
-            None => IncomingVersion::Marker(version),
+            None => IncomingVersion::DeleteMarker(version),
             // The destination already has this version, so update only its tags and locks, and transfer no data.
             Some((mut object, _)) if existing_version.is_some() => {
                 // Format 13 does not record who placed a legal hold, so an existing hold is never removed.
-                object.attributes.legal_hold |= !tracks_legal_hold_owner
+                object.attributes.has_legal_hold |= !tracks_legal_hold_owner
                     && existing_version
-                        .and_then(StoredVersion::object)
-                        .is_some_and(|existing| existing.attributes.legal_hold);
+                        .and_then(StoredVersion::into_object)
+                        .is_some_and(|existing| existing.attributes.has_legal_hold);
                 let object = Object { layout: Layout::Segments(Vec::new()), encryption: None, ..object };
                 make_version(format::encode(&object).into(), None)
             }
-            Some((object, OutgoingObject { source_ids, body, secret, .. })) => {
+            Some((
+                object,
+                OutgoingObject { source_blob_ids: source_ids, inline_body: body, wrapped_secret: secret, .. },
+            )) => {
                 let rekey = match permissions::replica_key(
                     &self.node,
                     (&view, &role_caller),
@@ -295,43 +326,51 @@ impl Moves {
                 )
                 .await?
                 {
-                    Some(new_key) => Some((self.transfer_key.open(&secret.ok_or(Rejection::InvalidImport)?)?, new_key)),
+                    Some(new_key) => {
+                        Some((self.transfer_key.unwrap_secret(&secret.ok_or(Rejection::InvalidImport)?)?, new_key))
+                    }
                     None => None,
                 };
 
-                let class = destination.class.unwrap_or(object.headers.class());
-                let object = Object { headers: object.headers.with_class(class), ..object };
-                let incoming = IncomingObject { bucket: bucket.id, key, object, source_ids, body };
+                let class = destination.storage_class.unwrap_or(object.headers.storage_class());
+                let object = Object { headers: object.headers.with_storage_class(class), ..object };
+                let incoming =
+                    IncomingObject { bucket: bucket.id, key, object, source_blob_ids: source_ids, inline_body: body };
                 return self.import_object(account, incoming, rekey, make_version).await;
             }
         };
 
-        self.execute(Command::Replica(ReplicationCommand::Receive {
+        self.execute(Command::Replication(ReplicationCommand::StoreVersion {
             bucket: bucket.id,
             key,
             version: incoming_version,
         }))
         .await?;
 
-        Ok(Receipt::Imported(self.status(account).await?))
+        Ok(ImportReceipt::Imported(self.status(account).await?))
     }
 
     pub(super) async fn update_statuses(
         &self,
         bucket: BucketId,
         versions: Vec<VersionOutcome>,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         let to_status_update = |VersionOutcome { position, revision, outcome }| {
             let status = match outcome {
-                Outcome::Completed => Some(Status::Completed),
-                Outcome::Failed => Some(Status::Failed),
-                Outcome::Dropped => None,
+                ReplicationOutcome::Completed => Some(ReplicationStatus::Completed),
+                ReplicationOutcome::Failed => Some(ReplicationStatus::Failed),
+                ReplicationOutcome::Dropped => None,
             };
-            queues::parse_version(&position).map(|(key, version)| StatusUpdate { key, version, revision, status })
+            queues::parse_version(&position).map(|(key, version)| ReplicationStatusUpdate {
+                key,
+                version,
+                attributes_hash: revision,
+                status,
+            })
         };
 
         let versions = versions.into_iter().map(to_status_update).collect::<Result<_, _>>()?;
-        self.execute(Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions })).await
+        self.execute(Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions })).await
     }
 }
 
@@ -340,8 +379,11 @@ fn replace_ids_with_origins(
     mut object: Object,
     secret: Option<Vec<u8>>,
 ) -> Result<OutgoingObject, StoreError> {
-    let origins =
-        object.encryption.as_mut().map(|encryption| std::mem::take(&mut encryption.origins)).unwrap_or_default();
+    let origins = object
+        .encryption
+        .as_mut()
+        .map(|encryption| std::mem::take(&mut encryption.origin_blob_ids))
+        .unwrap_or_default();
     let replace_id = |blob: &mut BlobId| std::mem::replace(blob, origins.get(blob).copied().unwrap_or(*blob));
     let (source_ids, body) = match &mut object.layout {
         Layout::Inline(blob) => (Vec::new(), Some(view.inline_body(replace_id(blob))?)),
@@ -350,5 +392,10 @@ fn replace_ids_with_origins(
         }
     };
 
-    Ok(OutgoingObject { record: format::encode(&object).into(), source_ids, body, secret })
+    Ok(OutgoingObject {
+        encoded_record: format::encode(&object).into(),
+        source_blob_ids: source_ids,
+        inline_body: body,
+        wrapped_secret: secret,
+    })
 }

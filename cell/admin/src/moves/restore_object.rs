@@ -4,7 +4,7 @@
 //! read. Any other object is reported as skipped or failed. If the account still has some of the object's blobs and
 //! they are readable, the restored object references them instead of importing them again.
 
-use super::{Moves, encode, error::MoveError, objects::IncomingObject, origins};
+use super::{TransferService, encode_response, error::TransferError, objects::IncomingObject, origins};
 use bulkhead_cell_chunks::GetError;
 use bulkhead_cell_index::{
     command::Rejection,
@@ -15,20 +15,20 @@ use bulkhead_cell_index::{
     named_key::KeyState,
     record::{BlobId, Layout, Object, Segment},
     replication::IncomingVersion,
-    sharing::References,
-    unsent::Locks,
+    sharing::BlobReferences,
+    unsent::VersionLocks,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::INSPECTED_BYTES;
+use bulkhead_cell_limits::moves::INSPECTED_BYTES_MAX;
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, replacement_key, secret_for_backup},
-    encryption::{Secret, UnwrappedKey, roots::account_key_id},
-    range::{Slice, Slices, chunk_id},
+    data_keys::{DataKey, reencryption_key, secret_for_backup},
+    encryption::{Secret, UnwrappedAccountKey, roots::account_key_id},
+    range::{ChunkSlice, ChunkSlices, chunk_id},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_transfer::{
-    backup::{LockCall, ObjectEncryptionKey, ObjectRestore, RestoreObject, parse_id},
-    call::{Failure, Receipt},
+    backup::{ObjectEncryptionKey, ObjectLockCall, RestoreObject, RestoreObjectOutcome, parse_blob_id},
+    call::{ImportReceipt, TransferFailure},
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -50,7 +50,8 @@ impl LockHandling {
     /// `object`.
     fn matches_backup(self, current: &Object, object: &Object, now: Timestamp) -> bool {
         let has_locks = self == Self::Discard
-            || Locks::from_attributes(&current.attributes, now).covers(Locks::from_attributes(&object.attributes, now));
+            || VersionLocks::from_attributes(&current.attributes, now)
+                .covers(VersionLocks::from_attributes(&object.attributes, now));
         has_locks
             && current.etag == object.etag
             && current.attributes.tags == object.attributes.tags
@@ -64,7 +65,7 @@ impl LockHandling {
         }
     }
 
-    fn with_shared_blobs(self, started_at: Timestamp) -> impl FnOnce(Bytes, References) -> IncomingVersion {
+    fn with_shared_blobs(self, started_at: Timestamp) -> impl FnOnce(Bytes, BlobReferences) -> IncomingVersion {
         move |object, references| match self {
             Self::Discard => IncomingVersion::RestoredShared { object, references, started_at },
             Self::Preserve => {
@@ -74,40 +75,49 @@ impl LockHandling {
     }
 }
 
-impl Moves {
+impl TransferService {
     pub(super) async fn restore_object(
         &self,
         account: AccountId,
         request: RestoreObject,
-    ) -> Result<ObjectRestore, MoveError> {
-        self.restore_with_options(account, request, LockHandling::Discard, self.node.index.replica().version() >= V14)
-            .await
+    ) -> Result<RestoreObjectOutcome, TransferError> {
+        self.restore_with_options(
+            account,
+            request,
+            LockHandling::Discard,
+            self.node.index.replica().format_version() >= V14,
+        )
+        .await
     }
 
-    pub(super) async fn handle_lock_call(&self, account: AccountId, call: LockCall) -> Bytes {
+    pub(super) async fn handle_lock_call(&self, account: AccountId, call: ObjectLockCall) -> Bytes {
         match call {
-            LockCall::Check { bucket } => encode(self.check_lock_support(account, &bucket).await),
-            LockCall::Restore(request) => encode(self.restore_with_locks(account, *request).await),
+            ObjectLockCall::Check { bucket } => encode_response(self.check_lock_support(account, &bucket).await),
+            ObjectLockCall::Restore(request) => encode_response(self.restore_with_locks(account, *request).await),
         }
     }
 
-    async fn restore_with_locks(&self, account: AccountId, request: RestoreObject) -> Result<ObjectRestore, MoveError> {
+    async fn restore_with_locks(
+        &self,
+        account: AccountId,
+        request: RestoreObject,
+    ) -> Result<RestoreObjectOutcome, TransferError> {
         self.check_lock_support(account, &request.bucket).await?;
         self.restore_with_options(account, request, LockHandling::Preserve, true).await
     }
 
-    async fn check_lock_support(&self, account: AccountId, name: &str) -> Result<(), MoveError> {
+    async fn check_lock_support(&self, account: AccountId, name: &str) -> Result<(), TransferError> {
         let view = self.serving_view(account).await?;
-        if self.node.index.replica().version() < V15 {
+        if self.node.index.replica().format_version() < V15 {
             let message = format!("restoring locks needs index format {V15}; finish upgrading the cell");
-            return Err(Failure::Permanent(message).into());
+            return Err(TransferFailure::Permanent(message).into());
         }
 
         let bucket = view.bucket(name)?.filter(|bucket| bucket.owner == account).ok_or(Rejection::NoSuchBucket)?;
         if bucket.mode.object_lock.is_none() {
             let message =
                 format!("bucket {name} does not have Object Lock; enable it, or specify another bucket with --into");
-            return Err(Failure::Permanent(message).into());
+            return Err(TransferFailure::Permanent(message).into());
         }
         Ok(())
     }
@@ -118,55 +128,66 @@ impl Moves {
         request: RestoreObject,
         lock_handling: LockHandling,
         may_share: bool,
-    ) -> Result<ObjectRestore, MoveError> {
-        let RestoreObject { bucket, key, object: catalogue_object, body, started_at, verify_cursor, secrets } = request;
-        let decode_error = || Failure::Permanent("cannot decode an object's metadata in the backup".into());
+    ) -> Result<RestoreObjectOutcome, TransferError> {
+        let RestoreObject {
+            bucket,
+            key,
+            object: catalogue_object,
+            inline_body: body,
+            started_at,
+            verify_cursor,
+            sealed_backup_key: secrets,
+        } = request;
+        let decode_error = || TransferFailure::Permanent("cannot decode an object's metadata in the backup".into());
         let object: Object = format::decode(&hex::decode(&catalogue_object.record).map_err(|_| decode_error())?)?;
-        let source_ids =
-            catalogue_object.blobs.iter().map(|blob| parse_id(&blob.id).map(BlobId::from).ok_or_else(decode_error));
+        let source_ids = catalogue_object
+            .blobs
+            .iter()
+            .map(|blob| parse_blob_id(&blob.id).map(BlobId::from).ok_or_else(decode_error));
         let source_ids = source_ids.collect::<Result<_, _>>()?;
 
         let mut view = self.serving_view(account).await?;
         let mut rekey = None;
         if secrets.is_some()
-            && let Some(lost_key) = self.lost_account_key(&view, account, &object, &catalogue_object.key)?
+            && let Some(lost_key) = self.lost_account_key(&view, account, &object, &catalogue_object.encryption_key)?
         {
             (view, rekey) = self.reinstate_key_or_prepare_rekey(lost_key).await?;
         }
 
         let bucket = view.bucket(&bucket)?.filter(|bucket| bucket.owner == account).ok_or(Rejection::NoSuchBucket)?;
         let (current, last_write_at) = match view.version(&bucket, &key, None)? {
-            Some(StoredVersion::Current(current)) => (Some(current.clone()), Some(current.modified)),
-            Some(StoredVersion::Marker(marker)) => (None, Some(marker.id.written_at())),
+            Some(StoredVersion::Current(current)) => (Some(current.clone()), Some(current.modified_at)),
+            Some(StoredVersion::DeleteMarker(marker)) => (None, Some(marker.id.written_at())),
             Some(StoredVersion::Noncurrent(_)) | None => (None, None),
         };
 
         let identical_object = current
             .as_ref()
-            .filter(|current| lock_handling.matches_backup(current, &object, self.node.env.clock.wall()));
+            .filter(|current| lock_handling.matches_backup(current, &object, self.node.env.clock.wall_time()));
         if rekey.is_none()
             && let Some(reason) = self
                 .unusable_key_reason(&view, account, &object, current.is_some() && identical_object.is_none())
                 .await?
         {
-            return Ok(ObjectRestore::Skipped(reason));
+            return Ok(RestoreObjectOutcome::Skipped(reason));
         }
 
         if last_write_at >= Some(started_at) {
             return Ok(match identical_object {
                 // An earlier attempt of this restore has stored the object.
-                Some(_) => ObjectRestore::Intact { next: None, bytes: 0 },
-                None => ObjectRestore::Skipped("the key was written or deleted after the restore began".into()),
+                Some(_) => RestoreObjectOutcome::Intact { next: None, bytes: 0 },
+                None => RestoreObjectOutcome::Skipped("the key was written or deleted after the restore began".into()),
             });
         }
 
         if let Some(identical_object) = identical_object.filter(|_| verify_cursor < SHARED_OFFSET_BASE)
             && let Some((next, bytes)) = self.verify_object(&view, identical_object, verify_cursor, Some).await?
         {
-            return Ok(ObjectRestore::Intact { next, bytes });
+            return Ok(RestoreObjectOutcome::Intact { next, bytes });
         }
 
-        let incoming = IncomingObject { bucket: bucket.id, key, object, source_ids, body };
+        let incoming =
+            IncomingObject { bucket: bucket.id, key, object, source_blob_ids: source_ids, inline_body: body };
         if let Object { layout: Layout::Segments(segments), encryption: Some(_), .. } = &incoming.object
             && may_share
         {
@@ -174,18 +195,18 @@ impl Moves {
             if rekey.is_some() {
                 let receipt =
                     self.import_shared_object(account, incoming, BTreeMap::new(), rekey, make_version).await?;
-                return Ok(ObjectRestore::Storing(receipt));
+                return Ok(RestoreObjectOutcome::Storing(receipt));
             }
 
             let segments = segments.clone();
-            let (mut blobs_by_origin, view) = self.read(move |view| local_blobs(view, account, &segments)).await?;
+            let (mut blobs_by_origin, view) = self.query(move |view| local_blobs(view, account, &segments)).await?;
             let local_id = |origin: BlobId| blobs_by_origin.get(&origin).copied();
             match self
                 .verify_object(&view, &incoming.object, verify_cursor.saturating_sub(SHARED_OFFSET_BASE), local_id)
                 .await?
             {
                 Some((Some(next), bytes)) => {
-                    return Ok(ObjectRestore::Intact { next: Some(SHARED_OFFSET_BASE + next), bytes });
+                    return Ok(RestoreObjectOutcome::Intact { next: Some(SHARED_OFFSET_BASE + next), bytes });
                 }
                 Some((None, _)) => {}
                 None => blobs_by_origin.clear(),
@@ -194,12 +215,12 @@ impl Moves {
             return self
                 .import_shared_object(account, incoming, blobs_by_origin, None, make_version)
                 .await
-                .map(ObjectRestore::Storing);
+                .map(RestoreObjectOutcome::Storing);
         }
 
         self.import_object(account, incoming, rekey, lock_handling.with_own_blobs(started_at))
             .await
-            .map(ObjectRestore::Storing)
+            .map(RestoreObjectOutcome::Storing)
     }
 
     /// If the backup's object uses SSE-S3 with an account key that the account no longer has, returns that key as
@@ -210,35 +231,37 @@ impl Moves {
         account: AccountId,
         object: &Object,
         key: &ObjectEncryptionKey,
-    ) -> Result<Option<UnwrappedKey>, MoveError> {
+    ) -> Result<Option<UnwrappedAccountKey>, TransferError> {
         let (ObjectEncryptionKey::Wrapped(wrapped) | ObjectEncryptionKey::Manifest { wrapped, .. }) = key else {
             return Ok(None);
         };
         let Some(encryption) = &object.encryption else { return Ok(None) };
-        let id = encryption.account_key;
-        if encryption.kind != KeyKind::Account || view.account_key(account)?.is_some_and(|local_key| local_key.id == id)
+        let id = encryption.account_key_id;
+        if encryption.key_kind != KeyKind::Account
+            || view.account_key(account)?.is_some_and(|local_key| local_key.id == id)
         {
             return Ok(None);
         }
 
-        let secret = self.transfer_key.open(&hex::decode(wrapped).map_err(|_| MoveError::UndecryptableSecrets)?)?;
+        let secret =
+            self.transfer_key.unwrap_secret(&hex::decode(wrapped).map_err(|_| TransferError::UndecryptableSecrets)?)?;
         // Check that the secret matches the account key's id. Otherwise a transfer worker could pass off an object that
         // uses a KMS key as an SSE-S3 object.
-        Ok((account_key_id(&secret) == id).then_some(UnwrappedKey { account, id, secret }))
+        Ok((account_key_id(&secret) == id).then_some(UnwrappedAccountKey { account, id, secret }))
     }
 
     /// If the account has no key, reinstates its lost key. If it has a different key, returns the lost secret and the
     /// new key with which to re-encrypt the object.
     async fn reinstate_key_or_prepare_rekey(
         &self,
-        lost_key: UnwrappedKey,
-    ) -> Result<(IndexView, Option<(Secret, DataKey)>), MoveError> {
+        lost_key: UnwrappedAccountKey,
+    ) -> Result<(IndexView, Option<(Secret, DataKey)>), TransferError> {
         let (view, local_key) = self.get_or_adopt_account_key(lost_key.account, &lost_key.secret).await?;
         if local_key.id == lost_key.id {
             return Ok((view, None));
         }
 
-        let new_key = replacement_key(&view, (&lost_key, &local_key), &KeyKind::Account)?;
+        let new_key = reencryption_key(&view, (&lost_key, &local_key), &KeyKind::Account)?;
         Ok((view, Some((lost_key.secret, new_key))))
     }
 
@@ -247,11 +270,11 @@ impl Moves {
         &self,
         account: AccountId,
         request: RestoreObject,
-    ) -> Result<Receipt, MoveError> {
+    ) -> Result<ImportReceipt, TransferError> {
         match self.restore_with_options(account, request, LockHandling::Discard, false).await? {
-            ObjectRestore::Storing(receipt) => Ok(receipt),
-            ObjectRestore::Intact { .. } => Ok(Receipt::Imported(self.status(account).await?)),
-            ObjectRestore::Skipped(reason) => Err(Failure::Permanent(reason).into()),
+            RestoreObjectOutcome::Storing(receipt) => Ok(receipt),
+            RestoreObjectOutcome::Intact { .. } => Ok(ImportReceipt::Imported(self.status(account).await?)),
+            RestoreObjectOutcome::Skipped(reason) => Err(TransferFailure::Permanent(reason).into()),
         }
     }
 
@@ -264,10 +287,10 @@ impl Moves {
         account: AccountId,
         object: &Object,
         replaces_object: bool,
-    ) -> Result<Option<String>, MoveError> {
+    ) -> Result<Option<String>, TransferError> {
         let Some(encryption) = &object.encryption else { return Ok(None) };
         let Some(wrapped_key) =
-            view.account_key(account)?.filter(|wrapped_key| wrapped_key.id == encryption.account_key)
+            view.account_key(account)?.filter(|wrapped_key| wrapped_key.id == encryption.account_key_id)
         else {
             return Ok(Some(
                 "it was encrypted with a key that the account no longer has; restore the whole account in another \
@@ -276,16 +299,16 @@ impl Moves {
             ));
         };
 
-        let KeyKind::Named(named_key) = &encryption.kind else { return Ok(None) };
-        let id = named_key.key;
-        let account_key = self.node.keyring.open(account, &wrapped_key).await?;
-        if view.named_key(account, id)?.is_some_and(|key| key.versions.len() <= named_key.version as usize) {
+        let KeyKind::Named(named_key) = &encryption.key_kind else { return Ok(None) };
+        let id = named_key.key_id;
+        let account_key = self.node.keyring.unwrap_account_key(account, &wrapped_key).await?;
+        if view.named_key(account, id)?.is_some_and(|key| key.wrapped_versions.len() <= named_key.version as usize) {
             return Ok(Some(format!(
                 "a rotation of its KMS key {id} was lost in a recovery; rotate the key and restore again"
             )));
         }
 
-        if secret_for_backup(view, &account_key, &encryption.kind)?.is_none() {
+        if secret_for_backup(view, &account_key, &encryption.key_kind)?.is_none() {
             return Ok(Some(format!(
                 "its KMS key {id} has been destroyed, or was lost in a recovery; if it was lost, restore the whole \
                  account in another fleet"
@@ -306,7 +329,7 @@ impl Moves {
         object: &Object,
         from: u64,
         to_local_id: impl Fn(BlobId) -> Option<BlobId>,
-    ) -> Result<Option<(Option<u64>, u64)>, MoveError> {
+    ) -> Result<Option<(Option<u64>, u64)>, TransferError> {
         if let Layout::Inline(blob) = object.layout {
             return Ok(Some((None, view.inline_body(blob)?.len() as u64)));
         }
@@ -321,8 +344,8 @@ impl Moves {
                 continue;
             };
 
-            for Slice { blob, chunk, range } in Slices::new(vec![segment], offset..offset + len, u32::MAX) {
-                if bytes >= INSPECTED_BYTES {
+            for ChunkSlice { blob, chunk, range } in ChunkSlices::new(vec![segment], offset..offset + len, u32::MAX) {
+                if bytes >= INSPECTED_BYTES_MAX {
                     return Ok(Some((Some(position), bytes)));
                 }
 
@@ -346,12 +369,12 @@ fn local_blobs(
     view: &IndexView,
     account: AccountId,
     segments: &[Segment],
-) -> Result<BTreeMap<BlobId, BlobId>, MoveError> {
+) -> Result<BTreeMap<BlobId, BlobId>, TransferError> {
     let mut blobs_by_origin = BTreeMap::new();
     for &segment in segments {
         // Use the first match. An imported blob is listed before the original, because it may have replaced a damaged
         // one.
-        let candidates = origins::find(view.reader(), account, segment)?;
+        let candidates = origins::find_blobs_by_origin(view.reader(), account, segment)?;
         blobs_by_origin.extend(candidates.first().map(|(local_id, _)| (segment.blob, *local_id)));
     }
     Ok(blobs_by_origin)

@@ -4,7 +4,7 @@
 //! A cell's own keys never leave the cell. Objects need no re-encryption, because their keys derive from the account
 //! key, which stays the same.
 
-use super::{Moves, error::MoveError, export::TransferPage};
+use super::{TransferService, error::TransferError, export::TransferPage};
 use bulkhead_cell_index::{
     encryption::AccountKey,
     feed::RowChange,
@@ -38,7 +38,7 @@ pub enum MessageKind {
     Page = 1,
     UndoPage = 2,
     Replica = 3,
-    Unsent = 4,
+    UnsentWrite = 4,
 }
 
 impl TransferKey {
@@ -80,23 +80,23 @@ impl TransferKey {
     }
 
     /// Encrypts the secret of an object. The result is stored in backups, so its format must not change.
-    pub fn wrap(&self, rng: &Rng, secret: &Secret) -> Vec<u8> {
-        self.wrapping_key.wrap(rng, secret, OBJECT_ASSOCIATED_DATA)
+    pub fn wrap_secret(&self, rng: &Rng, secret: &Secret) -> Vec<u8> {
+        self.wrapping_key.wrap_key(rng, secret, OBJECT_ASSOCIATED_DATA)
     }
 
-    pub fn open(&self, wrapped: &[u8]) -> Result<Secret, MoveError> {
-        self.wrapping_key.unwrap(wrapped, OBJECT_ASSOCIATED_DATA).map_err(|_| MoveError::UndecryptableSecrets)
+    pub fn unwrap_secret(&self, wrapped: &[u8]) -> Result<Secret, TransferError> {
+        self.wrapping_key.unwrap_key(wrapped, OBJECT_ASSOCIATED_DATA).map_err(|_| TransferError::UndecryptableSecrets)
     }
 }
 
-impl Moves {
+impl TransferService {
     /// Re-encrypts the secrets of an exported page so that the importing cell can read them.
     pub(super) async fn encrypt_for_transit(
         &self,
         view: &IndexView,
         account: AccountId,
         page: &mut ImportPage,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         let cell_key = &self.node.cell_key;
         let rng = &self.node.env.rng;
         // An account that has never moved has no row for its secret, so the secret is sent together with the account's
@@ -111,7 +111,7 @@ impl Moves {
             ));
 
             page.rows.push(RowChange {
-                family: secret_row.family.index,
+                family_index: secret_row.family.index,
                 key: secret_row.key.into(),
                 value: Some(value.into()),
             });
@@ -119,10 +119,10 @@ impl Moves {
 
         self.reencrypt_secrets(account, page, cell_key, &self.transfer_key.sealing_key)?;
         if let Some((encoded_key, wrapped_key)) = find_account_key(page, account)? {
-            let unwrapped_key = self.node.keyring.open(account, &wrapped_key).await?;
+            let unwrapped_key = self.node.keyring.unwrap_account_key(account, &wrapped_key).await?;
             let wrapped =
-                self.transfer_key.wrapping_key.wrap(rng, &unwrapped_key.secret, &associated_data(account)).into();
-            *encoded_key = encode_record(&AccountKey { wrapped, ..wrapped_key });
+                self.transfer_key.wrapping_key.wrap_key(rng, &unwrapped_key.secret, &associated_data(account)).into();
+            *encoded_key = encode_record(&AccountKey { wrapped_key: wrapped, ..wrapped_key });
         }
 
         Ok(())
@@ -134,17 +134,18 @@ impl Moves {
         view: &IndexView,
         account: AccountId,
         page: &mut ImportPage,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         self.reencrypt_secrets(account, page, &self.transfer_key.sealing_key, &self.node.cell_key)?;
         if let Some((encoded_key, transit_key)) = find_account_key(page, account)? {
             let secret = self
                 .transfer_key
                 .wrapping_key
-                .unwrap(&transit_key.wrapped, &associated_data(account))
-                .map_err(|_| MoveError::UndecryptableSecrets)?;
+                .unwrap_key(&transit_key.wrapped_key, &associated_data(account))
+                .map_err(|_| TransferError::UndecryptableSecrets)?;
             let root_key = self.node.keyring.root_for_new_key(view.root_keys()?);
-            *encoded_key =
-                encode_record(&self.node.keyring.wrap(&self.node.env.rng, &root_key, account, &secret).await?);
+            *encoded_key = encode_record(
+                &self.node.keyring.wrap_account_key(&self.node.env.rng, &root_key, account, &secret).await?,
+            );
         }
 
         Ok(())
@@ -156,20 +157,21 @@ impl Moves {
         page: &mut ImportPage,
         from_key: &CellKey,
         to_key: &CellKey,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         let rng = &self.node.env.rng;
         let secret_row = accounts::secret(account);
-        for RowChange { family, key, value } in &mut page.rows {
+        for RowChange { family_index: family, key, value } in &mut page.rows {
             let Some(value) = value else { continue };
             if *family == credentials::FAMILY.index && CredentialTag::of(key) == Some(CredentialTag::Credential) {
                 let id = credentials::parse_access_key(&key[1..])?;
                 let credential: Credential = format::decode(value)?;
-                let secret = from_key.open(&id, &credential).map_err(|_| MoveError::UndecryptableSecrets)?;
-                *value = encode_record(&to_key.seal(rng, credential.account, &id, &secret));
+                let secret =
+                    from_key.decrypt_secret(&id, &credential).map_err(|_| TransferError::UndecryptableSecrets)?;
+                *value = encode_record(&to_key.encrypt_secret(rng, credential.account, &id, &secret));
             } else if *family == secret_row.family.index && *key == secret_row.key {
                 let secret = from_key
                     .open_account_secret(account, &format::decode(value)?)
-                    .map_err(|_| MoveError::UndecryptableSecrets)?;
+                    .map_err(|_| TransferError::UndecryptableSecrets)?;
                 *value = encode_record(&to_key.seal_account_secret(rng, account, &secret));
             }
         }
@@ -179,30 +181,30 @@ impl Moves {
 
     /// Returns a sample page with only the account's record and keys. Another cell test-imports it to check that the
     /// account could be moved there.
-    pub(super) async fn export_sample(&self, account: AccountId) -> Result<Bytes, MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
+    pub(super) async fn export_sample(&self, account: AccountId) -> Result<Bytes, TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let mut transfer_page = TransferPage::default();
         for key in [accounts::record(account).key, keys::encryption::account_key(account).key] {
-            let value = bulkhead_raft_store::Reader::get(view.reader(), accounts::FAMILY, &key)?;
-            transfer_page.page.rows.push(RowChange { family: accounts::FAMILY.index, key: key.into(), value });
+            let value = bulkhead_raft_store::StateReader::get(view.reader(), accounts::FAMILY, &key)?;
+            transfer_page.page.rows.push(RowChange { family_index: accounts::FAMILY.index, key: key.into(), value });
         }
         self.encrypt_for_transit(&view, account, &mut transfer_page.page).await?;
         Ok(transfer_page.encode())
     }
 
     /// Performs a dry-run import of a sample page, and checks that its account secret matches the local one.
-    pub(super) async fn check_sample(&self, account: AccountId, page: &[u8]) -> Result<(), MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
+    pub(super) async fn check_sample(&self, account: AccountId, page: &[u8]) -> Result<(), TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let mut transfer_page: TransferPage = format::decode(page)?;
         self.reencrypt_for_cell(&view, account, &mut transfer_page.page).await?;
 
         let cell_key = &self.node.cell_key;
         let key = accounts::secret(account).key;
         let sealed = transfer_page.page.rows.iter().find(|row| row.key == key).and_then(|row| row.value.as_ref());
-        let sealed: AccountSecret = format::decode(sealed.ok_or(MoveError::UndecryptableSecrets)?)?;
+        let sealed: AccountSecret = format::decode(sealed.ok_or(TransferError::UndecryptableSecrets)?)?;
         let is_same =
             cell_key.open_account_secret(account, &sealed) == Ok(cell_key.account_secret(view.reader(), account)?);
-        if is_same { Ok(()) } else { Err(MoveError::UndecryptableSecrets) }
+        if is_same { Ok(()) } else { Err(TransferError::UndecryptableSecrets) }
     }
 }
 
@@ -211,13 +213,16 @@ fn mac(key: &[u8; 32], kind: MessageKind, message: &[u8]) -> blake3::Hash {
 }
 
 fn has_account_row(page: &ImportPage, key: &[u8]) -> bool {
-    page.rows.iter().any(|row| row.family == accounts::FAMILY.index && row.key == key)
+    page.rows.iter().any(|row| row.family_index == accounts::FAMILY.index && row.key == key)
 }
 
 /// Returns the account's key, if the page has it, and a mutable reference to its encoded value.
-fn find_account_key(page: &mut ImportPage, account: AccountId) -> Result<Option<(&mut Bytes, AccountKey)>, MoveError> {
+fn find_account_key(
+    page: &mut ImportPage,
+    account: AccountId,
+) -> Result<Option<(&mut Bytes, AccountKey)>, TransferError> {
     let key_row = keys::encryption::account_key(account);
-    let row = page.rows.iter_mut().find(|row| row.family == key_row.family.index && row.key == key_row.key);
+    let row = page.rows.iter_mut().find(|row| row.family_index == key_row.family.index && row.key == key_row.key);
     let Some(value) = row.and_then(|row| row.value.as_mut()) else { return Ok(None) };
     let key = format::decode(value)?;
     Ok(Some((value, key)))

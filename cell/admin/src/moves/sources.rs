@@ -1,25 +1,26 @@
 //! Lists the accounts that use bucket replication, with their destination buckets, and the replication queues of one
 //! account.
 
-use super::replicas::all_queues;
+use super::replicas::all_replication_queues;
 use bulkhead_cell_index::{
     keys::{self, buckets, entry_with_prefix, replication as queues},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{LISTED_DESTINATIONS_MAX, QUEUES_MAX, SOURCES_PER_CALL};
+use bulkhead_cell_limits::moves::{LISTED_DESTINATIONS_MAX, LISTED_QUEUES_MAX, SOURCES_PER_CALL};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader as _, StoreError};
-use bulkhead_transfer::replication::{self, Queue, Sources};
+use bulkhead_raft_store::{StateReader as _, StoreError};
+use bulkhead_transfer::replication::{self, ReplicationQueue, ReplicationSources};
 
 /// Returns the served accounts that have replication rules or queued versions.
-fn all_sources(view: &IndexView) -> Result<Sources, StoreError> {
-    let mut sources: Sources = all_queues(view)?.into_iter().map(|queue| (queue.account, [].into())).collect();
+fn all_sources(view: &IndexView) -> Result<ReplicationSources, StoreError> {
+    let mut sources: ReplicationSources =
+        all_replication_queues(view)?.into_iter().map(|queue| (queue.account, [].into())).collect();
     let mut cursor = view.reader().cursor(buckets::FAMILY);
     cursor.seek(&buckets::REPLICATION_PREFIX)?;
     while let Some((key_suffix, _)) = entry_with_prefix(&*cursor, &buckets::REPLICATION_PREFIX) {
         let bucket = buckets::parse_id(key_suffix)?;
         if let Some(state) = view.bucket_state(bucket)?
-            && !view.is_withheld(state.owner)?
+            && !view.is_fenced_or_copy(state.owner)?
             && let Some(replication) = buckets::replication(bucket).get(view.reader())?
         {
             let destinations = sources.entry(state.owner).or_default();
@@ -41,33 +42,34 @@ fn all_sources(view: &IndexView) -> Result<Sources, StoreError> {
 /// # Errors
 /// Fails if the index cannot be read.
 pub fn revision(view: &IndexView) -> Result<u64, StoreError> {
-    Ok(replication::revision(&all_sources(view)?))
+    Ok(replication::sources_digest(&all_sources(view)?))
 }
 
-pub(super) fn page(view: &IndexView, after: Option<AccountId>) -> Result<Sources, StoreError> {
+pub(super) fn page(view: &IndexView, after: Option<AccountId>) -> Result<ReplicationSources, StoreError> {
     Ok(all_sources(view)?.into_iter().filter(|(account, _)| Some(*account) > after).take(SOURCES_PER_CALL).collect())
 }
 
-pub(super) fn account_queues(view: &IndexView, account: AccountId) -> Result<Vec<Queue>, StoreError> {
+pub(super) fn account_queues(view: &IndexView, account: AccountId) -> Result<Vec<ReplicationQueue>, StoreError> {
     let mut queues = Vec::new();
     let owner_prefix = buckets::owner_prefix(account);
-    if view.is_withheld(account)? {
+    if view.is_fenced_or_copy(account)? {
         return Ok(queues);
     }
 
     let mut bucket_cursor = view.reader().cursor(buckets::FAMILY);
     let mut queue_cursor = view.reader().cursor(keys::replays::FAMILY);
     bucket_cursor.seek(&owner_prefix)?;
-    while let Some((name, _)) = entry_with_prefix(&*bucket_cursor, &owner_prefix).filter(|_| queues.len() < QUEUES_MAX)
+    while let Some((name, _)) =
+        entry_with_prefix(&*bucket_cursor, &owner_prefix).filter(|_| queues.len() < LISTED_QUEUES_MAX)
     {
         if let Some(bucket) = view.bucket(&buckets::parse_name(name)?)? {
             for has_failed in [false, true] {
                 let prefix = queues::queue_prefix(bucket.id, has_failed);
                 queue_cursor.seek(&prefix)?;
-                queues.extend(entry_with_prefix(&*queue_cursor, &prefix).map(|_| Queue {
+                queues.extend(entry_with_prefix(&*queue_cursor, &prefix).map(|_| ReplicationQueue {
                     account,
-                    bucket: bucket.id.0,
-                    has_failed,
+                    bucket_id: bucket.id.0,
+                    is_failed_queue: has_failed,
                 }));
             }
         }

@@ -5,13 +5,13 @@
 //! needed. The account's digests do not change either, because they ignore where an object's data is stored. Callers
 //! must already have assigned local blob ids, and must hold the blobs' leases until the import is committed.
 
-use super::{Moves, error::MoveError};
+use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::Rejection,
     copy, format, keys,
     move_state::ImportPage,
     record::{BlobId, Layout, Object, Segment},
-    undo::transfer::LogPage,
+    undo::transfer::UndoLogPage,
 };
 use bulkhead_cell_limits::{INLINE_BYTES_MAX, moves::CONCURRENT_SPILLS_MAX};
 use bulkhead_cell_ops::range::chunk_id;
@@ -46,7 +46,7 @@ impl SpilledBodies {
         self.0.extend(take_body(blob).map(|body| (blob, body)));
         let Some(body) = self.0.get(&blob) else { return Ok(false) };
         let segment = segment(blob, len);
-        let stored_segment = if object.encryption.is_some() { segment.encrypted() } else { segment };
+        let stored_segment = if object.encryption.is_some() { segment.with_encrypted_sizes() } else { segment };
         if len > CHUNK_BYTES.into() || stored_segment.len != body.len() as u64 {
             return Err(Rejection::InvalidImport);
         }
@@ -59,7 +59,7 @@ impl SpilledBodies {
         &mut self,
         record: &mut Bytes,
         take_body: impl FnOnce(BlobId) -> Option<Bytes>,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         let mut object: Object = format::decode(record)?;
         if self.add_object(&mut object, take_body)? {
             *record = format::encode(&object).into();
@@ -68,35 +68,39 @@ impl SpilledBodies {
     }
 }
 
-impl Moves {
-    pub(super) async fn spill_page(&self, account: AccountId, page: &mut ImportPage) -> Result<(), MoveError> {
+impl TransferService {
+    pub(super) async fn spill_page(&self, account: AccountId, page: &mut ImportPage) -> Result<(), TransferError> {
         if self.node.has_inline_capacity()? {
             return Ok(());
         }
 
         let mut spilled_bodies = SpilledBodies::default();
-        let mut bodies = page.bodies.drain(..).collect::<BTreeMap<_, _>>();
+        let mut bodies = page.inline_bodies.drain(..).collect::<BTreeMap<_, _>>();
         for row in page.buckets.iter_mut().flat_map(|bucket| &mut bucket.rows) {
             if let Some(value) = &mut row.value
-                && copy::is_object(keys::family(row.family)?, &row.key)?
+                && copy::is_object_row(keys::family_by_index(row.family_index)?, &row.key)?
             {
                 spilled_bodies.add_record(value, |blob| bodies.remove(&blob))?;
             }
         }
 
-        page.bodies.extend(bodies);
+        page.inline_bodies.extend(bodies);
         self.store_spilled(account, spilled_bodies).await
     }
 
-    pub(super) async fn spill_undo_log(&self, account: AccountId, page: &mut LogPage) -> Result<(), MoveError> {
+    pub(super) async fn spill_undo_inline_bodies(
+        &self,
+        account: AccountId,
+        page: &mut UndoLogPage,
+    ) -> Result<(), TransferError> {
         if self.node.has_inline_capacity()? {
             return Ok(());
         }
 
         let mut spilled_bodies = SpilledBodies::default();
         for record in page.records.iter_mut().filter(|record| record.object().is_some()) {
-            if let Some(object) = &mut record.before {
-                spilled_bodies.add_record(object, |_| record.body.take())?;
+            if let Some(object) = &mut record.previous_value {
+                spilled_bodies.add_record(object, |_| record.inline_body.take())?;
             }
         }
 
@@ -108,7 +112,7 @@ impl Moves {
         account: AccountId,
         object: &mut Object,
         body: &mut Option<Bytes>,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         if self.node.has_inline_capacity()? {
             return Ok(());
         }
@@ -117,7 +121,7 @@ impl Moves {
         self.store_spilled(account, spilled_bodies).await
     }
 
-    async fn store_spilled(&self, account: AccountId, spilled_bodies: SpilledBodies) -> Result<(), MoveError> {
+    async fn store_spilled(&self, account: AccountId, spilled_bodies: SpilledBodies) -> Result<(), TransferError> {
         self.check_space(WriteKind::Transfer, spilled_bodies.0.values().map(|body| body.len() as u64).sum())?;
         let put = |(blob, body)| self.node.chunks.put(chunk_id(blob, 0), account, body, self.node.chunk_deadline());
         Ok(stream::iter(spilled_bodies.0).map(Ok).try_for_each_concurrent(CONCURRENT_SPILLS_MAX, put).await?)

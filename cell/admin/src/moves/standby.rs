@@ -1,73 +1,73 @@
 //! Handles the transfer calls that only standbys and failovers need. A standby is a continuously updated copy of an
 //! account in another region.
 
-use super::{Moves, error::MoveError};
+use super::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     copy,
     feed::{self, FeedCommand, FeedEntry, FeedPage, RowChange},
-    format, holdings,
+    format, inventory,
     keys::{
         self, accounts, buckets, credentials, objects, parts, queues,
-        subject::{RowSubject, subject},
-        tags::{AccountTag, BucketTag, CredentialTag, RowOwner},
+        subject::{RowSubject, row_subject},
+        tags::{AccountTag, BucketTag, CredentialTag, RowCategory},
         uploads,
-        versions::{self, Kind},
+        versions::{self, VersionRowKind},
     },
     move_state::{self, BucketPage, CopyPosition, ImportPage, MoveCommand},
     queue::MessagePlacement,
     record::Object,
-    unsent::is_hidden,
+    unsent::is_hidden_bucket,
     version::ClientVersionId,
 };
-use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
+use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_CHANGES_PER_CALL};
 use bulkhead_cell_ops::{encryption::Secret, range::chunk_id, version_id};
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
     api::control_plane::{Quota, UnsentChange},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    Presence, backup,
-    call::{self, Chunk, Holdings, Lag, OrderParams, Status, UnsentChanges},
+    AccountPresence, backup,
+    call::{self, AccountStatus, CellInventory, Chunk, CopyLag, OrderParams, UnsentChanges},
 };
 
-impl Moves {
-    pub(super) async fn record_key_region(&self, account: AccountId) -> Result<(), MoveError> {
+impl TransferService {
+    pub(super) async fn record_key_region(&self, account: AccountId) -> Result<(), TransferError> {
         self.execute(Command::Move(MoveCommand::RecordKeyRegion { account, region: self.node.region.to_string() }))
             .await
     }
 
-    pub(super) async fn add_permanent_consumer(
+    pub(super) async fn add_permanent_feed_consumer(
         &self,
         account: AccountId,
         feed_consumer: String,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         self.record_key_region(account).await?;
         self.ensure_account_key(account).await?;
         if feed_consumer.starts_with(backup::FEED_CONSUMER_PREFIX) {
-            let (feed, _) = self.read(move |view| Ok(keys::feeds::feed(account).get(view.reader())?)).await?;
+            let (feed, _) = self.query(move |view| Ok(keys::feeds::feed(account).get(view.reader())?)).await?;
             let names = feed.into_iter().flat_map(|feed| feed.consumers).map(|existing| existing.name);
             let earlier_consumers: Vec<_> =
                 names.filter(|name| name.starts_with(backup::FEED_CONSUMER_PREFIX) && *name != feed_consumer).collect();
 
             // Add the new feed consumer before removing the earlier ones. Bucket digests are maintained only while the
             // feed has a consumer.
-            self.execute(Command::Move(MoveCommand::Pin { account, follower: feed_consumer })).await?;
+            self.execute(Command::Move(MoveCommand::AddPinnedFeedConsumer { account, feed_consumer })).await?;
             for feed_consumer in earlier_consumers {
                 self.execute(Command::Feed(FeedCommand::RemoveConsumer { account, consumer: feed_consumer })).await?;
             }
             return Ok(());
         }
 
-        self.execute(Command::Move(MoveCommand::Pin { account, follower: feed_consumer })).await
+        self.execute(Command::Move(MoveCommand::AddPinnedFeedConsumer { account, feed_consumer })).await
     }
 
     /// Creates the account key, if there is none yet, before the account is copied. Otherwise the two cells could
     /// create different keys, and an SSE-C object that had not reached the standby could not be saved after a failover.
-    pub(super) async fn ensure_account_key(&self, account: AccountId) -> Result<(), MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
-        if view.epoch(account)?.is_some() && view.account_key(account)?.is_none() {
+    pub(super) async fn ensure_account_key(&self, account: AccountId) -> Result<(), TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
+        if view.account_epoch(account)?.is_some() && view.account_key(account)?.is_none() {
             self.get_or_adopt_account_key(account, &Secret::random(&self.node.env.rng)).await?;
         }
         Ok(())
@@ -78,57 +78,72 @@ impl Moves {
         account: AccountId,
         step: u64,
         parameters: OrderParams,
-    ) -> Result<Status, MoveError> {
-        if self.node.index.replica().version() < format::V15 {
-            return Err(MoveError::OlderNodes);
+    ) -> Result<AccountStatus, TransferError> {
+        if self.node.index.replica().format_version() < format::V15 {
+            return Err(TransferError::UnsupportedByOlderNodes);
         }
 
         let OrderParams { feed_consumer, first_served_entry: served_from, .. } = parameters;
         self.execute_and_get_status(
             account,
-            MoveCommand::ChangeSource { account, step, follower: feed_consumer, served_from },
+            MoveCommand::ChangeStandbySource {
+                account,
+                expected_import_step: step,
+                feed_consumer,
+                first_served_feed_entry: served_from,
+            },
         )
         .await
     }
 
-    pub(super) async fn start_series(&self, account: AccountId, copy_epoch: Epoch) -> Result<Status, MoveError> {
+    pub(super) async fn start_series(
+        &self,
+        account: AccountId,
+        copy_epoch: Epoch,
+    ) -> Result<AccountStatus, TransferError> {
         // `status` does a linearizable read, so the storage format checked below is current.
         let status = self.status(account).await?;
-        if self.node.index.replica().version() < format::V14 {
+        if self.node.index.replica().format_version() < format::V14 {
             return Ok(status);
         }
-        self.execute_and_get_status(account, MoveCommand::StartSeries { account, first_epoch: copy_epoch }).await
+        self.execute_and_get_status(account, MoveCommand::StartImportSeries { account, first_epoch: copy_epoch }).await
     }
 
-    pub(super) async fn lag(&self, account: AccountId, position: &[u8]) -> Result<Lag, MoveError> {
-        let next_entry = call::decode::<CopyPosition>(position)?.feed.map(|(entry, _)| entry);
-        let compute_lag = move |view: &dyn Reader| {
-            let feed_end = feed::next_entry_number(view, account)?.ok_or(MoveError::BehindFeed)?;
+    pub(super) async fn lag(&self, account: AccountId, position: &[u8]) -> Result<CopyLag, TransferError> {
+        let next_entry = call::decode::<CopyPosition>(position)?.feed_position.map(|(entry, _)| entry);
+        let compute_lag = move |view: &dyn StateReader| {
+            let feed_end = feed::next_entry_number(view, account)?.ok_or(TransferError::TooFarBehindFeed)?;
             let next_entry = next_entry.unwrap_or(feed_end);
             let FeedPage::Entries(entries) = feed::read(view, account, next_entry, 0)? else {
-                return Err(MoveError::BehindFeed);
+                return Err(TransferError::TooFarBehindFeed);
             };
-            Ok(Lag { changes: feed_end - next_entry, oldest: entries.first().map(|(_, entry)| entry.time) })
+            Ok(CopyLag {
+                changes: feed_end - next_entry,
+                oldest_change_at: entries.first().map(|(_, entry)| entry.time),
+            })
         };
 
-        Ok(self.read(move |view| compute_lag(view.reader())).await?.0)
+        Ok(self.query(move |view| compute_lag(view.reader())).await?.0)
     }
 
-    pub(super) async fn write_and_read_canary(&self, account: AccountId, chunk: Chunk) -> Result<Chunk, MoveError> {
-        let lease = self.node.index.lease_blob(self.deadline()).await?;
+    pub(super) async fn write_and_read_canary(&self, account: AccountId, chunk: Chunk) -> Result<Chunk, TransferError> {
+        let lease = self.node.index.lease_blob_id(self.deadline()).await?;
         let len = u32::try_from(chunk.bytes.len()).unwrap_or(u32::MAX);
         self.node.chunks.put(chunk_id(lease.blob(), 0), account, chunk.bytes, self.node.chunk_deadline()).await?;
         self.read_chunk(lease.blob().into(), 0, len).await
     }
 
-    pub(super) async fn holdings(&self, account: AccountId) -> Result<Holdings, MoveError> {
-        let read_holdings = move |view: &dyn Reader| {
+    pub(super) async fn holdings(&self, account: AccountId) -> Result<CellInventory, TransferError> {
+        let read_holdings = move |view: &dyn StateReader| {
             let record = accounts::record(account).get(view)?.ok_or(Rejection::NoSuchAccount)?;
-            let buckets = copy::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden(name));
-            let buckets = buckets.map(|(name, bucket)| (name, bucket.claim)).collect();
-            Ok(Holdings { account: holdings::describe_account(view, &Quota::default(), account, record)?, buckets })
+            let buckets = copy::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden_bucket(name));
+            let buckets = buckets.map(|(name, bucket)| (name, bucket.claim_id)).collect();
+            Ok(CellInventory {
+                account: inventory::describe_account(view, &Quota::default(), account, record)?,
+                buckets,
+            })
         };
-        Ok(self.read(move |view| read_holdings(view.reader())).await?.0)
+        Ok(self.query(move |view| read_holdings(view.reader())).await?.0)
     }
 
     /// Imports a page that deletes the given buckets and access keys, and leaves the copy's position unchanged.
@@ -137,21 +152,32 @@ impl Moves {
         account: AccountId,
         buckets: Vec<String>,
         keys: &[AccessKeyId],
-    ) -> Result<Status, MoveError> {
-        let (move_state, _) = self.read(move |view| Ok(move_state::load(view.reader(), account)?)).await?;
-        let Presence::Copy { start_epoch: copy_epoch } = move_state.presence else { return self.status(account).await };
-        let deletion_row = |key: Vec<u8>| RowChange { family: credentials::FAMILY.index, key: key.into(), value: None };
+    ) -> Result<AccountStatus, TransferError> {
+        let (move_state, _) = self.query(move |view| Ok(move_state::load(view.reader(), account)?)).await?;
+        let AccountPresence::Copy { start_epoch: copy_epoch } = move_state.presence else {
+            return self.status(account).await;
+        };
+        let deletion_row =
+            |key: Vec<u8>| RowChange { family_index: credentials::FAMILY.index, key: key.into(), value: None };
         let page = ImportPage {
             position: move_state.position,
             metered_since: move_state.metered_since.unwrap_or_default(),
             rows: keys.iter().flat_map(credentials::row_keys).map(deletion_row).collect(),
-            buckets: buckets.into_iter().map(|name| BucketPage { name, head: None, rows: Vec::new() }).collect(),
+            buckets: buckets
+                .into_iter()
+                .map(|name| BucketPage { name, bucket_metadata: None, rows: Vec::new() })
+                .collect(),
             ..ImportPage::default()
         };
 
         self.execute_and_get_status(
             account,
-            MoveCommand::Import { account, first_epoch: copy_epoch, step: move_state.step + 1, page: Box::new(page) },
+            MoveCommand::Import {
+                account,
+                first_epoch: copy_epoch,
+                import_step: move_state.import_step + 1,
+                page: Box::new(page),
+            },
         )
         .await
     }
@@ -160,26 +186,30 @@ impl Moves {
         &self,
         account: AccountId,
         position: &[u8],
-    ) -> Result<UnsentChanges, MoveError> {
+    ) -> Result<UnsentChanges, TransferError> {
         let from = call::decode(position)?;
-        Ok(self.read(move |view| unsent_changes(view.reader(), account, from)).await?.0)
+        Ok(self.query(move |view| unsent_changes(view.reader(), account, from)).await?.0)
     }
 }
 
 /// Returns the next changes that a copy at position `from` is missing.
-pub fn unsent_changes(view: &dyn Reader, account: AccountId, from: CopyPosition) -> Result<UnsentChanges, MoveError> {
-    let (mut next_entry, mut rows_done) = from.feed.ok_or(MoveError::BehindFeed)?;
+pub fn unsent_changes(
+    view: &dyn StateReader,
+    account: AccountId,
+    from: CopyPosition,
+) -> Result<UnsentChanges, TransferError> {
+    let (mut next_entry, mut rows_done) = from.feed_position.ok_or(TransferError::TooFarBehindFeed)?;
     let FeedPage::Entries(entries) = feed::read(view, account, next_entry, PAGE_FEED_BYTES)? else {
-        return Err(MoveError::BehindFeed);
+        return Err(TransferError::TooFarBehindFeed);
     };
     let mut changes = Vec::new();
 
     'entries: for (entry_number, entry) in &entries {
         for row in entry.rows.iter().skip(rows_done as usize) {
-            if changes.len() >= UNSENT_PER_CALL {
+            if changes.len() >= UNSENT_CHANGES_PER_CALL {
                 break 'entries;
             }
-            if !entry.is_relocation || copy::is_message(keys::family(row.family)?, &row.key) {
+            if !entry.is_relocation || copy::is_message_row(keys::family_by_index(row.family_index)?, &row.key) {
                 changes.extend(describe(view, entry, row)?);
             }
             rows_done += 1;
@@ -189,25 +219,25 @@ pub fn unsent_changes(view: &dyn Reader, account: AccountId, from: CopyPosition)
         rows_done = 0;
     }
 
-    let next =
-        (!entries.is_empty()).then(|| call::encode(&CopyPosition { feed: Some((next_entry, rows_done)), ..from }));
+    let next = (!entries.is_empty())
+        .then(|| call::encode(&CopyPosition { feed_position: Some((next_entry, rows_done)), ..from }));
     Ok(UnsentChanges { changes, next })
 }
 
 /// Describes a changed row in terms that a tenant understands. Returns `None` for internal rows, and for rows that
 /// another entry already describes.
-fn describe(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<Option<UnsentChange>, StoreError> {
-    let family = keys::family(row.family)?;
+fn describe(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) -> Result<Option<UnsentChange>, StoreError> {
+    let family = keys::family_by_index(row.family_index)?;
     let action = if row.value.is_some() { "written" } else { "deleted" };
     let mut bucket = None;
     let mut version = None;
-    let (description, name) = match subject(family, &row.key)? {
+    let (description, name) = match row_subject(family, &row.key)? {
         RowSubject::Cell => return Ok(None),
-        RowSubject::Account(_) if copy::is_message(family, &row.key) => {
+        RowSubject::Account(_) if copy::is_message_row(family, &row.key) => {
             return describe_message(view, entry, row).map(Some);
         }
         RowSubject::Account(_) => match AccountTag::of(&row.key)
-            .filter(|row_type| row_type.belongs() == RowOwner::Tenant)
+            .filter(|row_type| row_type.belongs() == RowCategory::Tenant)
         {
             None | Some(AccountTag::Record | AccountTag::Revision) => return Ok(None),
             Some(
@@ -249,7 +279,7 @@ fn describe(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<Opt
 ///
 /// Receiving and deleting a message are reported too, because an empty list of unsent changes is taken to mean that the
 /// cell and its standby are identical.
-fn describe_message(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<UnsentChange, StoreError> {
+fn describe_message(view: &dyn StateReader, entry: &FeedEntry, row: &RowChange) -> Result<UnsentChange, StoreError> {
     let (account, number) = queues::parse_numbered_key(&row.key)?;
     let (description, backlog) = match row.value.as_deref().map(format::decode).transpose()? {
         None => ("message deleted", None),
@@ -259,7 +289,7 @@ fn describe_message(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Re
         ),
     };
 
-    let name = backlog.and_then(|backlog| backlog.name);
+    let name = backlog.and_then(|backlog| backlog.queue_name);
     let version = queues::message(account, number).get(view)?.map(|message| message.id.to_string());
     Ok(UnsentChange { at: entry.time, description: description.into(), bucket: None, name, version })
 }
@@ -268,7 +298,7 @@ fn describe_message(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Re
 type BucketRowDescription = (String, Option<String>, Option<ClientVersionId>);
 
 fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<BucketRowDescription>, StoreError> {
-    let family = keys::family(row.family)?;
+    let family = keys::family_by_index(row.family_index)?;
     let (description, bucket, key, version) = match family {
         objects::FAMILY => {
             let object = row.value.as_deref().map(format::decode::<Object>).transpose()?;
@@ -276,13 +306,15 @@ fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<Buck
             return Ok(Some(("object".into(), Some(keys::parse_version_row(family, &row.key)?.1), version)));
         }
         versions::FAMILY => match keys::parse_version_row(family, &row.key)? {
-            (bucket, key, Some(Kind::Marker(id))) => ("delete marker", bucket, key, Some(ClientVersionId::Id(id))),
-            (bucket, key, kind) => ("version", bucket, key, kind.and_then(Kind::id).map(ClientVersionId::Id)),
+            (bucket, key, Some(VersionRowKind::DeleteMarker(id))) => {
+                ("delete marker", bucket, key, Some(ClientVersionId::Id(id)))
+            }
+            (bucket, key, kind) => ("version", bucket, key, kind.and_then(VersionRowKind::id).map(ClientVersionId::Id)),
         },
         uploads::FAMILY | parts::FAMILY => {
             let upload = if family == parts::FAMILY { parts::upload_key(&row.key) } else { &row.key };
-            let RowSubject::Bucket(bucket) = subject(family, &row.key)? else { return Ok(None) };
-            (if family == parts::FAMILY { "part" } else { "upload" }, bucket, uploads::parse(upload)?.0, None)
+            let RowSubject::Bucket(bucket) = row_subject(family, &row.key)? else { return Ok(None) };
+            (if family == parts::FAMILY { "part" } else { "upload" }, bucket, uploads::parse_key(upload)?.0, None)
         }
         _ => {
             let setting = BucketTag::of(&row.key).map(|row_type| format!("{row_type:?}").to_lowercase());
@@ -295,7 +327,7 @@ fn describe_bucket_row(entry: &FeedEntry, row: &RowChange) -> Result<Option<Buck
     let current_row = (objects::FAMILY.index, objects::row(bucket, &key).key);
     let is_already_described = entry
         .rows
-        .binary_search_by(|other| (other.family, &other.key[..]).cmp(&(current_row.0, &current_row.1)))
+        .binary_search_by(|other| (other.family_index, &other.key[..]).cmp(&(current_row.0, &current_row.1)))
         .is_ok();
     Ok((!is_already_described).then(|| (description.into(), Some(key), version)))
 }

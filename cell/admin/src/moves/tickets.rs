@@ -4,7 +4,7 @@
 //! Most calls can access only the account in their URL path. The calls whose body contains the id of a blob, a bucket
 //! or an account need an additional ownership check, which is also done here.
 
-use super::{Moves, error::MoveError, export::TransferPage, secrets::TransferKey};
+use super::{TransferService, error::TransferError, export::TransferPage, secrets::TransferKey};
 use axum::{
     extract::{Path, Request, State},
     middleware::Next,
@@ -24,10 +24,12 @@ use bulkhead_service::{
     env::Clock,
 };
 use bulkhead_transfer::{
-    backup::LockCall,
-    call::{Call, Failure},
+    backup::ObjectLockCall,
+    call::{Call, TransferFailure},
     discard::RESTORE_FEED_CONSUMER,
-    ticket::{Claims, EXPELLED_HEADER, Grant, PEER_HEADER, PublicKey, Ticket, TicketError, TicketKey},
+    ticket::{
+        EXPELLED_NODE_HEADER, PEER_KEY_HEADER, PublicKey, Ticket, TicketClaims, TicketError, TicketGrant, TicketKey,
+    },
 };
 use http::{HeaderMap, StatusCode};
 use std::{collections::BTreeSet, sync::Arc};
@@ -50,13 +52,13 @@ impl AuthState {
 pub(super) struct Caller {
     ticket_key: Arc<TicketKey>,
     /// The calls that the caller may make. `None` if the caller has the admin token and is unrestricted.
-    grant: Option<Grant>,
+    grant: Option<TicketGrant>,
     peer_key: Option<PublicKey>,
 }
 
 impl Caller {
     pub(super) fn reads_expelled_node(&self) -> bool {
-        matches!(self.grant, Some(Grant::SendExpelled { .. }))
+        matches!(self.grant, Some(TicketGrant::SendExpelled { .. }))
     }
 }
 
@@ -68,14 +70,18 @@ pub async fn authenticate(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (grant, peer) = if admin_token.is_presented(request.headers()) {
-        match request.headers().get(PEER_HEADER).map(<[u8; 32] as hex::FromHex>::from_hex).transpose() {
+    let (grant, peer) = if admin_token.is_presented_in(request.headers()) {
+        match request.headers().get(PEER_KEY_HEADER).map(<[u8; 32] as hex::FromHex>::from_hex).transpose() {
             Ok(peer) => (expelled_grant(request.headers()), peer.map(PublicKey)),
-            Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_HEADER}: {error}")).into_response(),
+            Err(error) => return (StatusCode::BAD_REQUEST, format!("{PEER_KEY_HEADER}: {error}")).into_response(),
         }
     } else {
-        match Ticket::from_headers(request.headers()).map(|ticket| ticket_key.verify(&ticket, account, clock.wall())) {
-            Some(Ok(Claims { grant, peer_key: peer, .. })) => (Some(grant), Some(peer.unwrap_or(PublicKey::THROWAWAY))),
+        match Ticket::from_headers(request.headers())
+            .map(|ticket| ticket_key.verify(&ticket, account, clock.wall_time()))
+        {
+            Some(Ok(TicketClaims { grant, peer_key: peer, .. })) => {
+                (Some(grant), Some(peer.unwrap_or(PublicKey::THROWAWAY)))
+            }
             Some(Err(error)) => return (StatusCode::UNAUTHORIZED, error.to_string()).into_response(),
             None => return auth::unauthorized(),
         }
@@ -85,9 +91,9 @@ pub async fn authenticate(
     next.run(request).await
 }
 
-fn expelled_grant(headers: &HeaderMap) -> Option<Grant> {
-    let node = headers.get(EXPELLED_HEADER)?.to_str().ok()?.parse().ok()?;
-    Some(Grant::SendExpelled { node: NodeId(node) })
+fn expelled_grant(headers: &HeaderMap) -> Option<TicketGrant> {
+    let node = headers.get(EXPELLED_NODE_HEADER)?.to_str().ok()?.parse().ok()?;
+    Some(TicketGrant::SendExpelled { node: NodeId(node) })
 }
 
 /// The blobs that this node has recently exported to transfer workers, with their accounts.
@@ -114,7 +120,7 @@ impl ExportedBlobs {
     }
 }
 
-impl Moves {
+impl TransferService {
     /// Authorises a call, and sets `self.transfer_key` to the key for this caller. Returns the call with its backup
     /// key, if any, decrypted.
     pub(super) async fn authorise_call(
@@ -122,7 +128,7 @@ impl Moves {
         caller: Caller,
         account: AccountId,
         call: Call,
-    ) -> Result<Call, MoveError> {
+    ) -> Result<Call, TransferError> {
         if let Some(grant) = &caller.grant {
             if !grant.allows(&call) {
                 return Err(TicketError::NotGranted.into());
@@ -150,8 +156,8 @@ impl Moves {
             self.transfer_key = TransferKey::for_cell_pair(&secret, (!is_replication_call).then_some(account));
         }
 
-        if let Call::RestoreObject(request) | Call::Locks(LockCall::Restore(request)) = &call
-            && let Some(secrets) = request.secrets.clone()
+        if let Call::RestoreObject(request) | Call::Locks(ObjectLockCall::Restore(request)) = &call
+            && let Some(secrets) = request.sealed_backup_key.clone()
         {
             self.transfer_key = TransferKey::from_bytes(caller.ticket_key.open(account, secrets)?.0);
         }
@@ -177,30 +183,32 @@ impl Moves {
         })
     }
 
-    async fn is_revoked(&self, account: AccountId, grant: &Grant, call: &Call) -> Result<bool, MoveError> {
-        let Grant::SendReplicas { job } = grant else { return Ok(false) };
+    async fn is_revoked(&self, account: AccountId, grant: &TicketGrant, call: &Call) -> Result<bool, TransferError> {
+        let TicketGrant::SendReplicas { job } = grant else { return Ok(false) };
         // A stale view is good enough for polls and chunk reads. Listing queued versions and updating their status need
         // a linearizable read, so that a revoked worker cannot do either through a lagging node.
         let view = if matches!(call, Call::ReadQueue { .. } | Call::Settle { .. }) {
-            self.node.index.read(self.deadline()).await?
+            self.node.index.linearizable_view(self.deadline()).await?
         } else {
-            self.node.index.local()
+            self.node.index.local_view()
         };
 
-        Ok(keys::meta::replication_job(account).get(view.reader())?.is_some_and(|latest_job| latest_job.0 > *job))
+        Ok(keys::meta::latest_replication_job(account)
+            .get(view.reader())?
+            .is_some_and(|latest_job| latest_job.0 > *job))
     }
 
-    async fn is_confined_to_account(&self, account: AccountId, call: &Call) -> Result<bool, MoveError> {
+    async fn is_confined_to_account(&self, account: AccountId, call: &Call) -> Result<bool, TransferError> {
         let index = &self.node.index;
         Ok(if let Call::ReadChunk { blob, .. } = call {
             let blob = BlobId::from(*blob);
             let is_exported = self.exported_blobs.lock().contains((account, blob));
             // Try the local, possibly stale view first. If it shows that the account owns the blob, that is still true,
             // because a blob never changes accounts.
-            let is_owned = is_exported || blob_owner(&index.local(), blob)? == Some(account);
-            is_owned || blob_owner(&index.read(self.deadline()).await?, blob)? == Some(account)
+            let is_owned = is_exported || blob_owner(&index.local_view(), blob)? == Some(account);
+            is_owned || blob_owner(&index.linearizable_view(self.deadline()).await?, blob)? == Some(account)
         } else if let Call::Settle { bucket, .. } = call {
-            bucket_owner(&index.read(self.deadline()).await?, BucketId(*bucket))? == Some(account)
+            bucket_owner(&index.linearizable_view(self.deadline()).await?, BucketId(*bucket))? == Some(account)
         } else if let Call::ReadQueue { queue, .. } = call {
             queue.account == account
         } else {
@@ -211,7 +219,7 @@ impl Moves {
 
     /// Rejects a transfer worker's call if `owner` is not the account of its ticket. Handlers call this after decoding
     /// a message whose owner could not be checked during authorisation.
-    pub(super) fn check_owner(&self, owner: Option<AccountId>) -> Result<(), TicketError> {
+    pub(super) fn check_ticket_account(&self, owner: Option<AccountId>) -> Result<(), TicketError> {
         if self.ticket_account.is_none() || self.ticket_account == owner { Ok(()) } else { Err(TicketError::NotOwned) }
     }
 
@@ -227,9 +235,9 @@ impl Moves {
     /// Validates a page (a batch of index rows) from a backup, because a transfer worker could have altered it. The
     /// index confines the page's rows to the account, but does not check its bucket name claims or its bucket id
     /// counter.
-    pub(super) async fn check_restored(&self, transfer_page: &TransferPage) -> Result<(), MoveError> {
+    pub(super) async fn check_restored(&self, transfer_page: &TransferPage) -> Result<(), TransferError> {
         let Some(account) = self.ticket_account else { return Ok(()) };
-        let view = self.node.index.read(self.deadline()).await?;
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         // Check that a restore is in progress. The epoch in the ticket does not prove this, because a later move or
         // standby can reuse the epoch of a finished restore.
         let feed = keys::feeds::feed(account).get(view.reader())?;
@@ -237,23 +245,23 @@ impl Moves {
         if !feed
             .is_some_and(|feed| feed.consumers.iter().any(|feed_consumer| feed_consumer.name == RESTORE_FEED_CONSUMER))
         {
-            return Err(Failure::Transient("the account is not being restored in this cell".into()).into());
+            return Err(TransferFailure::Transient("the account is not being restored in this cell".into()).into());
         }
 
-        if transfer_page.page.last_bucket > u64::MAX / 2 {
+        if transfer_page.page.last_bucket_id > u64::MAX / 2 {
             return Err(TicketError::NotAuthentic.into());
         }
 
         for bucket in &transfer_page.page.buckets {
-            if let Some(head) = &bucket.head
+            if let Some(head) = &bucket.bucket_metadata
                 && let Some(other_bucket) = keys::buckets::by_name(&bucket.name).get(view.reader())?
                 && other_bucket.owner != account
-                && other_bucket.claim < head.bucket.claim
-                && view.is_withheld(other_bucket.owner)?
+                && other_bucket.claim_id < head.bucket.claim_id
+                && view.is_fenced_or_copy(other_bucket.owner)?
             {
                 let message =
                     format!("a copy of account {} in this cell has a bucket named {}", other_bucket.owner, bucket.name);
-                return Err(Failure::Transient(message).into());
+                return Err(TransferFailure::Transient(message).into());
             }
         }
 
@@ -275,6 +283,6 @@ fn blob_owner(view: &IndexView, blob: BlobId) -> Result<Option<AccountId>, Store
     // Fall back to the account in the sharing records, because a shared blob can outlive the bucket in which it was
     // first stored.
     let shared_blob_owner =
-        keys::sharing::blob(blob).get(view.reader())?.map(|shared_blob_owner| shared_blob_owner.account);
+        keys::sharing::shared_blob(blob).get(view.reader())?.map(|shared_blob_owner| shared_blob_owner.account);
     Ok(shared_blob_owner.or(keys::undo::ref_counts(blob).get(view.reader())?.map(|ref_counts| ref_counts.account)))
 }

@@ -12,11 +12,11 @@ use bulkhead_cell_index::{
     feed::RowChange,
     format,
     keys::{self, buckets, parts, uploads},
-    manifest::Origins,
+    manifest::OriginBlobIds,
     move_state::{BucketPage, ImportPage},
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::call::Blob;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -32,10 +32,13 @@ pub struct TranslatedPage {
 ///
 /// # Errors
 /// Fails if the page cannot be decoded.
-pub fn max_new_ids(transfer_page: &TransferPage) -> Result<usize, StoreError> {
+pub fn new_blob_ids_max(transfer_page: &TransferPage) -> Result<usize, StoreError> {
     let mut count = 0;
-    for RowChange { family, key, value } in transfer_page.page.buckets.iter().flat_map(|bucket| &bucket.rows) {
-        let layout = value.as_ref().map(|value| copy::layout(keys::family(*family)?, key, value)).transpose()?;
+    for RowChange { family_index: family, key, value } in
+        transfer_page.page.buckets.iter().flat_map(|bucket| &bucket.rows)
+    {
+        let layout =
+            value.as_ref().map(|value| copy::row_layout(keys::family_by_index(*family)?, key, value)).transpose()?;
         count += layout.flatten().map_or(0, |layout| layout.blob_count());
     }
     Ok(count)
@@ -47,7 +50,7 @@ pub fn max_new_ids(transfer_page: &TransferPage) -> Result<usize, StoreError> {
 /// # Errors
 /// Fails if the store or the page cannot be read.
 pub fn translate_page(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     transfer_page: TransferPage,
     new_ids: Vec<BlobId>,
     reusable_blobs: Option<ReusableBlobs>,
@@ -58,14 +61,14 @@ pub fn translate_page(
 /// Like [`translate_page`], but the blobs in `staged_blobs` were transferred in advance and are already stored under
 /// the given local ids.
 pub(super) fn page_with_staged_blobs(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     transfer_page: TransferPage,
     new_ids: Vec<BlobId>,
     reusable_blobs: Option<ReusableBlobs>,
     staged_blobs: BTreeMap<Blob, BlobId>,
 ) -> Result<TranslatedPage, StoreError> {
-    let TransferPage { mut page, sources } = transfer_page;
-    let bodies = std::mem::take(&mut page.bodies).into_iter().collect();
+    let TransferPage { mut page, source_ids_by_origin: sources } = transfer_page;
+    let bodies = std::mem::take(&mut page.inline_bodies).into_iter().collect();
     let mut translator = Translator {
         view,
         new_ids,
@@ -81,12 +84,12 @@ pub(super) fn page_with_staged_blobs(
         translator.translate_bucket(bucket)?;
     }
 
-    page.bodies = translator.translated_bodies;
+    page.inline_bodies = translator.translated_bodies;
     Ok(TranslatedPage { page, needed_blobs: translator.needed_blobs })
 }
 
 struct Translator<'v> {
-    view: &'v dyn Reader,
+    view: &'v dyn StateReader,
     new_ids: Vec<BlobId>,
     reusable_blobs: Option<ReusableBlobs>,
     staged_blobs: BTreeMap<Blob, BlobId>,
@@ -104,15 +107,19 @@ struct ReplacedBlobs {
     /// that is stable across cells.
     local_ids_by_origin: BTreeMap<BlobId, BlobId>,
     /// For each multipart upload in the page, by row key: the blob origins of the parts that the page does not replace.
-    origins_by_upload: BTreeMap<Bytes, Origins>,
+    origins_by_upload: BTreeMap<Bytes, OriginBlobIds>,
 }
 
 impl Translator<'_> {
-    fn translate_bucket(&mut self, BucketPage { name, head, rows }: &mut BucketPage) -> Result<(), StoreError> {
+    fn translate_bucket(
+        &mut self,
+        BucketPage { name, bucket_metadata: head, rows }: &mut BucketPage,
+    ) -> Result<(), StoreError> {
         let Some(head) = head else { return Ok(()) };
         let local_bucket = buckets::by_name(name).get(self.view)?;
-        let local_bucket = local_bucket
-            .filter(|local_bucket| (local_bucket.owner, local_bucket.claim) == (head.bucket.owner, head.bucket.claim));
+        let local_bucket = local_bucket.filter(|local_bucket| {
+            (local_bucket.owner, local_bucket.claim_id) == (head.bucket.owner, head.bucket.claim_id)
+        });
         let may_share = self.reusable_blobs.is_some();
         let mut replaced_blobs = local_bucket
             .map(|local_bucket| find_replaced_blobs(self.view, local_bucket.id, rows, may_share))
@@ -127,12 +134,12 @@ impl Translator<'_> {
         }
 
         let mut page_uploads: BTreeMap<Bytes, Upload> = BTreeMap::new();
-        for RowChange { family, key, value } in rows.iter_mut() {
-            let (family, Some(value)) = (keys::family(*family)?, value) else { continue };
+        for RowChange { family_index: family, key, value } in rows.iter_mut() {
+            let (family, Some(value)) = (keys::family_by_index(*family)?, value) else { continue };
             if family == uploads::FAMILY {
                 let mut upload: Upload = format::decode(value)?;
                 if let Some(encryption) = &mut upload.encryption {
-                    encryption.origins = replaced_blobs.origins_by_upload.remove(key).unwrap_or_default();
+                    encryption.origin_blob_ids = replaced_blobs.origins_by_upload.remove(key).unwrap_or_default();
                 }
                 page_uploads.insert(key.clone(), upload);
             } else if family == parts::FAMILY {
@@ -140,16 +147,15 @@ impl Translator<'_> {
                 let upload = page_uploads
                     .get_mut(parts::upload_key(key))
                     .ok_or_else(|| malformed("a part was sent without its upload"))?;
-                let origins = upload
-                    .encryption
-                    .as_mut()
-                    .map(|encryption| if may_share { &mut part.origins } else { &mut encryption.origins });
+                let origins = upload.encryption.as_mut().map(|encryption| {
+                    if may_share { &mut part.origin_blob_ids } else { &mut encryption.origin_blob_ids }
+                });
 
                 self.translate_segments(&mut part.segments, origins, &mut replaced_blobs)?;
                 *value = format::encode(&part).into();
-            } else if copy::is_object(family, key)? {
+            } else if copy::is_object_row(family, key)? {
                 let mut object: Object = format::decode(value)?;
-                let origins = object.encryption.as_mut().map(|encryption| &mut encryption.origins);
+                let origins = object.encryption.as_mut().map(|encryption| &mut encryption.origin_blob_ids);
                 match &mut object.layout {
                     Layout::Inline(blob) => self.translate_inline(blob, object.len, origins)?,
                     Layout::Segments(segments) => self.translate_segments(segments, origins, &mut replaced_blobs)?,
@@ -158,7 +164,7 @@ impl Translator<'_> {
             }
         }
 
-        for row in rows.iter_mut().filter(|row| row.family == uploads::FAMILY.index) {
+        for row in rows.iter_mut().filter(|row| row.family_index == uploads::FAMILY.index) {
             row.value = page_uploads.get(&row.key).map(|upload| format::encode(upload).into());
         }
         Ok(())
@@ -169,7 +175,7 @@ impl Translator<'_> {
         &mut self,
         blob: &mut BlobId,
         len: u64,
-        origins: Option<&mut Origins>,
+        origins: Option<&mut OriginBlobIds>,
     ) -> Result<(), StoreError> {
         let origin = *blob;
         let reused_id = match (&origins, &self.reusable_blobs) {
@@ -192,7 +198,7 @@ impl Translator<'_> {
     fn translate_segments(
         &mut self,
         segments: &mut [Segment],
-        mut origins: Option<&mut Origins>,
+        mut origins: Option<&mut OriginBlobIds>,
         replaced_blobs: &mut ReplacedBlobs,
     ) -> Result<(), StoreError> {
         for segment in segments {
@@ -207,7 +213,8 @@ impl Translator<'_> {
             if reused_id.is_none() {
                 let source_id =
                     *self.source_ids_by_origin.get(&origin).ok_or_else(|| malformed("a blob has no source"))?;
-                let Segment { blob, len, chunk_bytes } = if origins.is_some() { segment.encrypted() } else { *segment };
+                let Segment { blob, len, chunk_bytes } =
+                    if origins.is_some() { segment.with_encrypted_sizes() } else { *segment };
                 let source_blob = Blob { id: source_id.into(), len, chunk_bytes };
                 match self.staged_blobs.remove(&source_blob) {
                     Some(staged_id) => segment.blob = staged_id,
@@ -222,7 +229,13 @@ impl Translator<'_> {
     }
 
     /// Records the origin of an encrypted blob for its row, and for the later rows of the page.
-    fn record_origin(&mut self, origin: BlobId, is_inline: bool, local_id: BlobId, origins: Option<&mut Origins>) {
+    fn record_origin(
+        &mut self,
+        origin: BlobId,
+        is_inline: bool,
+        local_id: BlobId,
+        origins: Option<&mut OriginBlobIds>,
+    ) {
         let Some(origins) = origins else { return };
         // If the local id equals the origin, the blob is in the cell that encrypted it and needs no entry.
         origins.extend((local_id != origin).then_some((local_id, origin)));
@@ -239,18 +252,20 @@ impl Translator<'_> {
 /// Returns the local blobs of the existing rows that `rows` will replace. In `rows`, uploads must come before their
 /// parts.
 fn find_replaced_blobs(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     bucket: BucketId,
     rows: &[RowChange],
     may_share: bool,
 ) -> Result<ReplacedBlobs, StoreError> {
     let mut replaced_blobs = ReplacedBlobs::default();
     for row in rows {
-        let family = keys::family(row.family)?;
+        let family = keys::family_by_index(row.family_index)?;
         let Some(value) = view.get(family, &keys::with_bucket_id(family, &row.key, bucket))? else { continue };
         if family == uploads::FAMILY {
             let encryption = format::decode::<Upload>(&value)?.encryption;
-            replaced_blobs.origins_by_upload.extend(encryption.map(|encryption| (row.key.clone(), encryption.origins)));
+            replaced_blobs
+                .origins_by_upload
+                .extend(encryption.map(|encryption| (row.key.clone(), encryption.origin_blob_ids)));
         } else if family == parts::FAMILY {
             let Some(origins) = replaced_blobs.origins_by_upload.get_mut(parts::upload_key(&row.key)) else { continue };
             let part: Part = format::decode(&value)?;
@@ -260,15 +275,15 @@ fn find_replaced_blobs(
                 let upload_origin = if may_share { origins.get(&blob).copied() } else { origins.remove(&blob) };
                 replaced_blobs
                     .local_ids_by_origin
-                    .insert(part.origins.get(&blob).copied().or(upload_origin).unwrap_or(blob), blob);
+                    .insert(part.origin_blob_ids.get(&blob).copied().or(upload_origin).unwrap_or(blob), blob);
             }
-        } else if copy::is_object(family, &row.key)?
+        } else if copy::is_object_row(family, &row.key)?
             && let Object { layout: Layout::Segments(segments), encryption: Some(encryption), .. } =
                 format::decode(&value)?
         {
             replaced_blobs
                 .local_ids_by_origin
-                .extend(segments.iter().map(|segment| (encryption.origin(segment.blob), segment.blob)));
+                .extend(segments.iter().map(|segment| (encryption.origin_blob_id(segment.blob), segment.blob)));
         }
     }
 

@@ -3,16 +3,16 @@
 //!
 //! Decryption authenticates every block. Checksums also show that the blocks are assembled correctly.
 
-use super::{Moves, error::MoveError, export::first_bucket_from};
+use super::{TransferService, error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
     apply::checksum,
     copy, format,
-    hasher::Hasher,
+    hasher::ChecksumHasher,
     keys,
     record::{ChecksumKind, Layout, Object},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{INSPECTED_BYTES, INSPECTED_ROWS, PAGE_BYTES_MAX};
+use bulkhead_cell_limits::moves::{INSPECTED_BYTES_MAX, INSPECTED_ROWS_MAX, PAGE_BYTES_MAX};
 use bulkhead_cell_ops::{
     data_keys::secret_for_backup,
     encryption::{
@@ -21,7 +21,7 @@ use bulkhead_cell_ops::{
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::call::{self, Failure};
+use bulkhead_transfer::call::{self, TransferFailure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -39,14 +39,14 @@ struct VerifyPosition {
     checksum: Option<Vec<u8>>,
 }
 
-impl Moves {
+impl TransferService {
     /// Verifies the next batch of object versions. Returns the position at which to continue (`None` when finished),
     /// and the number of bytes read.
     pub(super) async fn verify(
         &self,
         account: AccountId,
         from: Option<Bytes>,
-    ) -> Result<(Option<Bytes>, u64), MoveError> {
+    ) -> Result<(Option<Bytes>, u64), TransferError> {
         let mut position: VerifyPosition = from.map(|from| call::decode(&from)).transpose()?.unwrap_or_default();
         let start = position.clone();
         let read_next_rows = move |view: &IndexView| {
@@ -54,32 +54,37 @@ impl Moves {
                 return Ok(None);
             };
             let after = start.after.as_ref().map(|(family, key)| (*family, &key[..]));
-            Ok(Some((name, copy::contents_page(view.reader(), bucket.id, after, (INSPECTED_ROWS, PAGE_BYTES_MAX))?)))
+            Ok(Some((
+                name,
+                copy::bucket_content_page(view.reader(), bucket.id, after, (INSPECTED_ROWS_MAX, PAGE_BYTES_MAX))?,
+            )))
         };
 
-        let (Some((bucket, (rows, is_end))), view) = self.read(read_next_rows).await? else { return Ok((None, 0)) };
+        let (Some((bucket, (rows, is_end))), view) = self.query(read_next_rows).await? else { return Ok((None, 0)) };
 
         let mut verified_bytes = 0;
         for row in rows {
-            let family = keys::family(row.family)?;
-            if copy::is_object(family, &row.key)? {
+            let family = keys::family_by_index(row.family_index)?;
+            if copy::is_object_row(family, &row.key)? {
                 let object: Object = format::decode(&row.value.unwrap_or_default())?;
                 let object_path = format!("{bucket}/{}", keys::parse_version_row(family, &row.key)?.1);
                 while position.offset < object.len {
-                    if verified_bytes >= INSPECTED_BYTES {
+                    if verified_bytes >= INSPECTED_BYTES_MAX {
                         return Ok((Some(call::encode(&position)), verified_bytes));
                     }
                     let step_result = self.verify_step(&view, account, &object, &mut position).await;
-                    verified_bytes += step_result.map_err(|error| match Failure::from(error) {
-                        Failure::Permanent(reason) => Failure::Permanent(format!("{object_path}: {reason}")),
-                        transient @ Failure::Transient(_) => transient,
+                    verified_bytes += step_result.map_err(|error| match TransferFailure::from(error) {
+                        TransferFailure::Permanent(reason) => {
+                            TransferFailure::Permanent(format!("{object_path}: {reason}"))
+                        }
+                        transient @ TransferFailure::Transient(_) => transient,
                     })?;
                 }
             }
 
             position = VerifyPosition {
                 bucket: bucket.clone(),
-                after: Some((row.family, row.key)),
+                after: Some((row.family_index, row.key)),
                 ..VerifyPosition::default()
             };
         }
@@ -100,11 +105,15 @@ impl Moves {
         account: AccountId,
         object: &Object,
         position: &mut VerifyPosition,
-    ) -> Result<u64, MoveError> {
+    ) -> Result<u64, TransferError> {
         let mut secret = None;
         if let Some(encryption) = &object.encryption {
-            let wrapped_key = view.account_key(account)?.ok_or(MoveError::NotAuthentic)?;
-            secret = secret_for_backup(view, &self.node.keyring.open(account, &wrapped_key).await?, &encryption.kind)?;
+            let wrapped_key = view.account_key(account)?.ok_or(TransferError::UndecryptableChunks)?;
+            secret = secret_for_backup(
+                view,
+                &self.node.keyring.unwrap_account_key(account, &wrapped_key).await?,
+                &encryption.key_kind,
+            )?;
             // Skip an object that cannot be decrypted: only the tenant has an SSE-C key, and a destroyed KMS key no
             // longer exists.
             if secret.is_none() {
@@ -114,7 +123,7 @@ impl Moves {
         }
 
         let (span, expected) = checksum_span_at(object, position.offset);
-        let range = position.offset..span.end.min(position.offset + INSPECTED_BYTES);
+        let range = position.offset..span.end.min(position.offset + INSPECTED_BYTES_MAX);
         let len = range.end - range.start;
         let plaintext = self.decrypt_range(view, account, object, secret.as_ref(), range.clone()).await?;
         position.offset = range.end;
@@ -122,12 +131,12 @@ impl Moves {
 
         let algorithm = stored_checksum.algorithm;
         let compute_checksum = move || {
-            let mut hasher = Hasher::new(algorithm);
+            let mut hasher = ChecksumHasher::new(algorithm);
             hasher.update(&plaintext);
             hasher.finish()
         };
 
-        let range_checksum = self.node.env.tasks.blocking(compute_checksum).await?;
+        let range_checksum = self.node.env.tasks.run_blocking_work(compute_checksum).await?;
         position.checksum = match range.start - span.start {
             0 => Some(range_checksum),
             // Combine this checksum with that of the earlier ranges. Only CRCs can be combined; other algorithms yield
@@ -138,7 +147,7 @@ impl Moves {
         };
 
         if range.end == span.end && position.checksum.as_ref().is_some_and(|actual| actual != expected) {
-            return Err(Failure::Permanent("the object does not match its checksum".into()).into());
+            return Err(TransferFailure::Permanent("the object does not match its checksum".into()).into());
         }
         Ok(len)
     }
@@ -150,20 +159,22 @@ impl Moves {
         object: &Object,
         secret: Option<&Secret>,
         range: Range<u64>,
-    ) -> Result<Bytes, MoveError> {
+    ) -> Result<Bytes, TransferError> {
         let Layout::Inline(blob) = object.layout else {
             let plaintext = self.read_plaintext(account, object, secret, range).await?;
-            return Ok(plaintext.ok_or_else(|| Failure::Permanent("some of its data is missing".into()))?.into());
+            return Ok(plaintext
+                .ok_or_else(|| TransferFailure::Permanent("some of its data is missing".into()))?
+                .into());
         };
 
         let mut body = view.inline_body(blob)?;
         if let Some((secret, encryption)) = secret.zip(object.encryption.as_ref()) {
-            let chunk = ChunkPosition::single(u32::try_from(object.len).or(Err(MoveError::NotAuthentic))?);
-            let cipher = BlobCipher::new(secret, encryption.origin(blob));
-            body = cipher.decrypt(chunk, &(0..chunk.len), body).or(Err(MoveError::NotAuthentic))?;
+            let chunk = ChunkPosition::single(u32::try_from(object.len).or(Err(TransferError::UndecryptableChunks))?);
+            let cipher = BlobCipher::new(secret, encryption.origin_blob_id(blob));
+            body = cipher.decrypt(chunk, &(0..chunk.len), body).or(Err(TransferError::UndecryptableChunks))?;
         }
 
-        let part = body.get(range.start as usize..range.end as usize).ok_or(MoveError::NotAuthentic)?;
+        let part = body.get(range.start as usize..range.end as usize).ok_or(TransferError::UndecryptableChunks)?;
         Ok(body.slice_ref(part))
     }
 }

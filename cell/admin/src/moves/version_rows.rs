@@ -12,17 +12,18 @@ use bulkhead_cell_index::{
     format,
     keys::{
         self, objects,
-        versions::{self, Kind},
+        versions::{self, VersionRowKind},
     },
     record::Object,
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bytes::Bytes;
 
 /// Returns the value to export for a changed row of `objects` or `versions`.
-pub fn export_value(view: &dyn Reader, change: &RowChange) -> Result<Option<Bytes>, StoreError> {
-    let (bucket, key, kind) = keys::parse_version_row(keys::family(change.family)?, &change.key)?;
-    let Some(changed_value) = change.value.as_ref().filter(|_| !matches!(kind, Some(Kind::Marker(_)))) else {
+pub fn export_value(view: &dyn StateReader, change: &RowChange) -> Result<Option<Bytes>, StoreError> {
+    let (bucket, key, kind) = keys::parse_version_row(keys::family_by_index(change.family_index)?, &change.key)?;
+    let Some(changed_value) = change.value.as_ref().filter(|_| !matches!(kind, Some(VersionRowKind::DeleteMarker(_))))
+    else {
         return Ok(change.value.clone());
     };
     let version = format::decode::<Object>(changed_value)?.version();
@@ -43,7 +44,7 @@ pub fn export_value(view: &dyn Reader, change: &RowChange) -> Result<Option<Byte
 /// These are the row that now holds the replaced version, the row that the new current version was moved out of, and a
 /// changed delete marker.
 pub fn related_rows<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowChange>, StoreError> {
-    if row.family != objects::FAMILY.index || entry.len() == 1 {
+    if row.family_index != objects::FAMILY.index || entry.len() == 1 {
         return Ok(Vec::new());
     }
 
@@ -51,17 +52,17 @@ pub fn related_rows<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&
     let family = versions::FAMILY.index;
     let prefix = versions::versions_prefix(bucket, &key);
     let current_id = row.value.as_deref().map(format::decode::<Object>).transpose()?.map(|object| object.version().id);
-    let first_index = entry.partition_point(|other| (other.family, &other.key[..]) < (family, &prefix[..]));
+    let first_index = entry.partition_point(|other| (other.family_index, &other.key[..]) < (family, &prefix[..]));
     let [mut replaced_row, mut vacated_row, mut marker_row] = [None; 3];
 
     for other in
-        entry[first_index..].iter().take_while(|other| other.family == family && other.key.starts_with(&prefix))
+        entry[first_index..].iter().take_while(|other| other.family_index == family && other.key.starts_with(&prefix))
     {
-        let matching_row = match (versions::parse(&other.key)?.1, &other.value) {
-            (Kind::Object(_), Some(_)) => &mut replaced_row,
-            (Kind::Object(id), None) if Some(id) == current_id => &mut vacated_row,
-            (Kind::Marker(_), _) => &mut marker_row,
-            (Kind::Object(_) | Kind::Null, _) => continue,
+        let matching_row = match (versions::parse_key(&other.key)?.1, &other.value) {
+            (VersionRowKind::Object(_), Some(_)) => &mut replaced_row,
+            (VersionRowKind::Object(id), None) if Some(id) == current_id => &mut vacated_row,
+            (VersionRowKind::DeleteMarker(_), _) => &mut marker_row,
+            (VersionRowKind::Object(_) | VersionRowKind::NullVersion, _) => continue,
         };
         matching_row.get_or_insert(other);
     }

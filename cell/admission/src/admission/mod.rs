@@ -13,16 +13,16 @@ use super::{
     adaptive::{ConcurrencyLimit, StageKind},
     codel::CoDel,
     cost::Cost,
-    queue::{Availability, FairQueue, JoinResult, Priority, QueuePosition, QueuedWork, shuffle_shard},
-    top::{AccountTally, TopAccounts},
+    queue::{CapacityStatus, EnqueueResult, FairQueue, Priority, QueuePosition, QueuedWork, shuffle_shard},
+    top::{AccountAdmissionStats, TopAccounts},
 };
 use bulkhead_cell_limits::{
-    ACCOUNT_SHARE_PERCENT, QUEUE_AGE_MAX, QUEUES_PER_ACCOUNT, SHUFFLE_SHARDS_CACHED_MAX, SOLE_WAITER_DEADLINE_MARGIN,
-    STAGE_AGE_MAX,
+    ACCOUNT_SHARE_PERCENT, QUEUE_WAIT_MAX, QUEUES_PER_ACCOUNT, SHUFFLE_SHARDS_CACHED_MAX, SOLE_WAITER_DEADLINE_MARGIN,
+    STAGE_WAIT_MAX,
 };
 use bulkhead_model::AccountId;
-use bulkhead_s3::Class;
-use bulkhead_service::{env::Clock, faults::injected};
+use bulkhead_s3::CallClass;
+use bulkhead_service::{env::Clock, faults::injected_faults};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -43,28 +43,28 @@ pub enum AdmissionError {
     #[error("the account's queues are full")]
     QueueFull,
     #[error("the request waited too long in the queue")]
-    TooOld,
+    QueuedTooLong,
     #[error("the request's deadline passed while it was queued")]
-    Deadline,
+    DeadlineExceeded,
 }
 
 impl AdmissionError {
-    pub const ALL: [Self; 3] = [Self::QueueFull, Self::TooOld, Self::Deadline];
+    pub const ALL: [Self; 3] = [Self::QueueFull, Self::QueuedTooLong, Self::DeadlineExceeded];
 
     /// Returns the label that is used in metrics and reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::QueueFull => "queue_full",
-            Self::TooOld => "too_old",
-            Self::Deadline => "deadline",
+            Self::QueuedTooLong => "too_old",
+            Self::DeadlineExceeded => "deadline",
         }
     }
 
     fn index(self) -> usize {
         match self {
             Self::QueueFull => 0,
-            Self::TooOld => 1,
-            Self::Deadline => 2,
+            Self::QueuedTooLong => 1,
+            Self::DeadlineExceeded => 2,
         }
     }
 }
@@ -74,9 +74,10 @@ impl AdmissionError {
 pub struct AdmissionRequest {
     pub account: AccountId,
     pub weight: u32,
-    pub class: Class,
+    pub class: CallClass,
     pub cost: Cost,
-    /// Higher than `New` if an earlier stage of the request was executed, or if an earlier attempt may have been.
+    /// Higher than `NewRequest` if an earlier stage of the request was executed, or if an earlier attempt may have
+    /// been.
     pub priority: Priority,
     /// The caller stops waiting for the response at this time.
     pub deadline: Instant,
@@ -84,7 +85,7 @@ pub struct AdmissionRequest {
 
 /// The admission gate of a node. Cheap to clone; clones share their state.
 #[derive(Clone)]
-pub struct Admission(Arc<Shared>);
+pub struct AdmissionGate(Arc<Shared>);
 
 struct Shared {
     clock: Clock,
@@ -97,13 +98,13 @@ struct Shared {
 }
 
 /// Receives the decision on a queued request: admission or rejection.
-type DecisionReceiver = oneshot::Receiver<Result<HeldUnits, AdmissionError>>;
+type DecisionReceiver = oneshot::Receiver<Result<AdmissionPermit, AdmissionError>>;
 
 /// A waiting request.
 struct Waiter {
     queued_at: Instant,
     /// Sends the decision to the waiting request.
-    decision: oneshot::Sender<Result<HeldUnits, AdmissionError>>,
+    decision: oneshot::Sender<Result<AdmissionPermit, AdmissionError>>,
 }
 
 struct State {
@@ -133,21 +134,21 @@ impl State {
         *self.shuffle_shard_cache.entry(account).or_insert_with(|| shuffle_shard(account))
     }
 
-    fn acquire_units(&mut self, shared: &Arc<Shared>, queued_work: &QueuedWork) -> HeldUnits {
+    fn acquire_units(&mut self, shared: &Arc<Shared>, queued_work: &QueuedWork) -> AdmissionPermit {
         let units = units_to_hold(queued_work.cost);
         self.held_units += units;
         *self.held_by_account.entry(queued_work.account).or_default() += units;
         // Do not count probe requests. The control plane treats this count as tenant load, and its own probes must not
         // make it close the cell to new accounts.
         self.admitted_count += u64::from(queued_work.account != AccountId::PROBE);
-        HeldUnits { shared: Arc::downgrade(shared), account: queued_work.account, units, timing: None }
+        AdmissionPermit { shared: Arc::downgrade(shared), account: queued_work.account, units, timing: None }
     }
 }
 
 /// Returns the account whose queues a request uses. This is the request's own account, unless an injected fault makes
 /// all accounts share the same queues.
 fn queueing_account(account: AccountId) -> AccountId {
-    if injected().is_unfair() {
+    if injected_faults().is_unfair() {
         AccountId::new(AccountId::FIRST).expect("AccountId::FIRST is a valid id")
     } else {
         account
@@ -161,22 +162,22 @@ fn units_to_hold(cost: u64) -> u64 {
 
 /// Checks whether one more stage fits within the limit, given the units held in total and by its account.
 ///
-/// `AccountFull` takes precedence over `Full`. The queue can then skip an account that has used its share, instead of
-/// blocking on a request that could not start anyway.
-fn check_capacity(limit: u64, total_held: u64, account_held: u64, cost: u64) -> Availability {
+/// `AccountShareExhausted` takes precedence over `Exhausted`. The queue can then skip an account that has used its
+/// share, instead of blocking on a request that could not start anyway.
+fn check_capacity(limit: u64, total_held: u64, account_held: u64, cost: u64) -> CapacityStatus {
     let cost = units_to_hold(cost);
     if account_held + cost > limit * ACCOUNT_SHARE_PERCENT / 100 {
-        Availability::AccountFull
+        CapacityStatus::AccountShareExhausted
     } else if total_held + cost > limit {
-        Availability::Full
+        CapacityStatus::Exhausted
     } else {
-        Availability::Enough
+        CapacityStatus::Available
     }
 }
 
 /// The units of the limit that a stage holds. Released on drop.
 #[derive(Debug)]
-pub struct HeldUnits {
+pub struct AdmissionPermit {
     shared: Weak<Shared>,
     account: AccountId,
     units: u64,
@@ -184,7 +185,7 @@ pub struct HeldUnits {
     timing: Option<(StageKind, Instant)>,
 }
 
-impl HeldUnits {
+impl AdmissionPermit {
     /// Whether the units cover work of this cost.
     pub fn is_enough(&self, cost: Cost) -> bool {
         self.units >= cost.held_units()
@@ -197,7 +198,7 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-impl HeldUnits {
+impl AdmissionPermit {
     /// Disables latency sampling, for work whose duration is not comparable with that of a chunk of the same cost.
     #[must_use]
     pub fn untimed(mut self) -> Self {
@@ -206,7 +207,7 @@ impl HeldUnits {
     }
 }
 
-impl Drop for HeldUnits {
+impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         let Some(shared) = self.shared.upgrade() else { return };
         let now = shared.clock.now();
@@ -230,21 +231,21 @@ impl Drop for HeldUnits {
 
 /// The current load of a node.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub struct AdmissionLoad {
     pub enabled: bool,
-    pub limit: u64,
-    pub held_units: u64,
-    pub queued: usize,
-    pub admitted: u64,
-    pub completed: u64,
-    pub failed: u64,
-    pub rejected: [(AdmissionError, u64); 3],
+    pub concurrency_limit: u64,
+    pub units_in_use: u64,
+    pub queued_count: usize,
+    pub admitted_count: u64,
+    pub completed_count: u64,
+    pub failed_count: u64,
+    pub rejected_counts: [(AdmissionError, u64); 3],
     /// The number of requests rejected because their account was over a limit, by limit.
     pub over_limit_counts: BTreeMap<&'static str, u64>,
-    pub accounts: Vec<(AccountId, AccountTally)>,
+    pub top_accounts: Vec<(AccountId, AccountAdmissionStats)>,
 }
 
-impl Admission {
+impl AdmissionGate {
     pub fn new(clock: Clock, enabled: bool) -> Self {
         let now = clock.now();
         let state = State {
@@ -269,12 +270,12 @@ impl Admission {
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the request is rejected. No part of this attempt was executed.
-    pub async fn enter(&self, request: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
+    pub async fn admit(&self, request: AdmissionRequest) -> Result<AdmissionPermit, AdmissionError> {
         self.wait_for_admission(request).await
     }
 
-    /// Rejects a request that [`Admission::enter`] would reject immediately, without counting it. This is for requests
-    /// whose signature has not been verified yet.
+    /// Rejects a request that [`AdmissionGate::admit`] would reject immediately, without counting it. This is for
+    /// requests whose signature has not been verified yet.
     ///
     /// # Errors
     /// Fails if the deadline has passed, or if the account's queues are full.
@@ -285,7 +286,7 @@ impl Admission {
         }
 
         let reason = if deadline <= shared.clock.now() {
-            AdmissionError::Deadline
+            AdmissionError::DeadlineExceeded
         } else if shared.state.lock().queue.is_full(|| shuffle_shard(queueing_account(account))) {
             AdmissionError::QueueFull
         } else {
@@ -295,9 +296,9 @@ impl Admission {
         Err(reason)
     }
 
-    /// Counts requests that [`Admission::reject_early`] rejected. Their signatures were not verified, so the caller
+    /// Counts requests that [`AdmissionGate::reject_early`] rejected. Their signatures were not verified, so the caller
     /// counts them only after an authenticated request of the same account has been rejected too.
-    pub fn count_early_rejections(&self, account: AccountId, class: Class, reason: AdmissionError, requests: u64) {
+    pub fn count_early_rejections(&self, account: AccountId, class: CallClass, reason: AdmissionError, requests: u64) {
         self.0.count_rejections(account, class, reason, requests, Duration::ZERO);
     }
 
@@ -305,22 +306,22 @@ impl Admission {
     ///
     /// # Errors
     /// Returns an [`AdmissionError`] if the stage is rejected. The stage was not executed.
-    pub async fn stage(&self, request: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
+    pub async fn stage(&self, request: AdmissionRequest) -> Result<AdmissionPermit, AdmissionError> {
         let held_units = self.wait_for_admission(request).await?;
         Ok(self.start_stage(held_units, request.class, request.cost))
     }
 
     /// Assigns held units to a stage that starts now, and starts timing that stage.
-    pub fn start_stage(&self, mut held_units: HeldUnits, class: Class, cost: Cost) -> HeldUnits {
+    pub fn start_stage(&self, mut held_units: AdmissionPermit, class: CallClass, cost: Cost) -> AdmissionPermit {
         held_units.timing = StageKind::for_stage(class, cost).map(|kind| (kind, self.now()));
         held_units
     }
 
-    async fn wait_for_admission(&self, request: AdmissionRequest) -> Result<HeldUnits, AdmissionError> {
+    async fn wait_for_admission(&self, request: AdmissionRequest) -> Result<AdmissionPermit, AdmissionError> {
         let shared = &self.0;
         let max_age = match request.priority {
-            Priority::New => QUEUE_AGE_MAX,
-            Priority::Prepaid | Priority::Early | Priority::Later => STAGE_AGE_MAX,
+            Priority::NewRequest => QUEUE_WAIT_MAX,
+            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => STAGE_WAIT_MAX,
         };
 
         let started_at = shared.clock.now();
@@ -328,7 +329,12 @@ impl Admission {
             return Ok(shared.empty_permit(request.account));
         }
         if request.deadline <= started_at {
-            return Err(shared.reject(request.account, request.class, AdmissionError::Deadline, Duration::ZERO));
+            return Err(shared.reject(
+                request.account,
+                request.class,
+                AdmissionError::DeadlineExceeded,
+                Duration::ZERO,
+            ));
         }
 
         let (decision, receiver) = oneshot::channel();
@@ -362,7 +368,7 @@ impl Admission {
     }
 
     /// Records how long a whole request took, excluding time spent waiting for the client.
-    pub fn sample(&self, class: Class, cost: Cost, latency: Duration) {
+    pub fn sample(&self, class: CallClass, cost: Cost, latency: Duration) {
         if let Some(kind) = StageKind::for_request(class, cost) {
             let now = self.0.clock.now();
             let mut state = self.0.state.lock();
@@ -386,7 +392,7 @@ impl Admission {
     }
 
     /// Returns the used percentage of the limit, or 100 while any request is waiting.
-    pub fn utilisation(&self) -> u64 {
+    pub fn utilisation_percent(&self) -> u64 {
         let now = self.0.clock.now();
         let state = self.0.state.lock();
         if state.queue.is_empty() {
@@ -401,20 +407,20 @@ impl Admission {
         self.0.state.lock().concurrency_limit.is_slow(self.now())
     }
 
-    pub fn load(&self) -> Load {
+    pub fn load(&self) -> AdmissionLoad {
         let now = self.0.clock.now();
         let state = self.0.state.lock();
-        Load {
+        AdmissionLoad {
             enabled: self.0.enabled,
-            limit: state.concurrency_limit.limit(now),
-            held_units: state.held_units,
-            queued: state.queue.len(),
-            admitted: state.admitted_count,
-            completed: self.0.completed.load(Ordering::Relaxed),
-            failed: self.0.failed.load(Ordering::Relaxed),
-            rejected: AdmissionError::ALL.map(|reason| (reason, state.rejection_counts[reason.index()])),
+            concurrency_limit: state.concurrency_limit.limit(now),
+            units_in_use: state.held_units,
+            queued_count: state.queue.len(),
+            admitted_count: state.admitted_count,
+            completed_count: self.0.completed.load(Ordering::Relaxed),
+            failed_count: self.0.failed.load(Ordering::Relaxed),
+            rejected_counts: AdmissionError::ALL.map(|reason| (reason, state.rejection_counts[reason.index()])),
             over_limit_counts: state.over_limit_counts.clone(),
-            accounts: state.top_accounts.list(now),
+            top_accounts: state.top_accounts.list(now),
         }
     }
 
@@ -425,8 +431,8 @@ impl Admission {
 
 impl Shared {
     /// Returns a guard that holds no units, for use when admission control is disabled.
-    fn empty_permit(&self, account: AccountId) -> HeldUnits {
-        HeldUnits { shared: Weak::new(), account, units: 0, timing: None }
+    fn empty_permit(&self, account: AccountId) -> AdmissionPermit {
+        AdmissionPermit { shared: Weak::new(), account, units: 0, timing: None }
     }
 
     /// Waits for the decision until `max_age_at` or the deadline, whichever is first. If no other account is waiting at
@@ -436,14 +442,15 @@ impl Shared {
         mut receiver: DecisionReceiver,
         max_age_at: Instant,
         deadline: Instant,
-    ) -> Result<HeldUnits, AdmissionError> {
-        let mut reason = if deadline <= max_age_at { AdmissionError::Deadline } else { AdmissionError::TooOld };
+    ) -> Result<AdmissionPermit, AdmissionError> {
+        let mut reason =
+            if deadline <= max_age_at { AdmissionError::DeadlineExceeded } else { AdmissionError::QueuedTooLong };
         let mut result = timeout_at(deadline.min(max_age_at), &mut receiver).await;
         if result.is_err()
             && deadline > max_age_at + SOLE_WAITER_DEADLINE_MARGIN
             && !self.state.lock().queue.has_multiple_accounts()
         {
-            reason = AdmissionError::Deadline;
+            reason = AdmissionError::DeadlineExceeded;
             result = timeout_at(deadline - SOLE_WAITER_DEADLINE_MARGIN, receiver).await;
         }
 
@@ -460,10 +467,10 @@ impl Shared {
         let now = waiter.queued_at;
         let mut state = shared.state.lock();
         let shard = state.cached_shuffle_shard(queued_work.account);
-        let (position, evicted) = match state.queue.join(queued_work, &shard, waiter) {
-            JoinResult::Queued(position) => (Some(position), None),
-            JoinResult::QueuedWithEviction(position, evicted) => (Some(position), Some(evicted)),
-            JoinResult::Rejected(_) => (None, None),
+        let (position, evicted) = match state.queue.try_enqueue(queued_work, &shard, waiter) {
+            EnqueueResult::Queued(position) => (Some(position), None),
+            EnqueueResult::QueuedWithEviction(position, evicted) => (Some(position), Some(evicted)),
+            EnqueueResult::Rejected(_) => (None, None),
         };
 
         Self::dispatch(shared, state, now);
@@ -482,23 +489,25 @@ impl Shared {
     /// long. If they were rejected only on reaching the front of the queue, they would wait even longer while their
     /// clients retry elsewhere.
     ///
-    /// The decisions are sent after the lock is released, because a [`HeldUnits`] that is sent to a cancelled request
-    /// is dropped immediately, and dropping it takes the lock.
+    /// The decisions are sent after the lock is released, because a [`AdmissionPermit`] that is sent to a cancelled
+    /// request is dropped immediately, and dropping it takes the lock.
     fn dispatch(shared: &Arc<Self>, mut state: parking_lot::MutexGuard<'_, State>, now: Instant) {
         let mut outcomes = Vec::new();
         let max_wait = state.codel.max_wait(now);
         let limit = state.concurrency_limit.limit(now);
         let is_late = |waiter: &Waiter| now.saturating_duration_since(waiter.queued_at) > max_wait;
         if state.queue.has_multiple_accounts() {
-            while let Some(late_waiter) = state.queue.pop_late(is_late) {
-                outcomes.push((late_waiter.decision, Err(AdmissionError::TooOld)));
+            while let Some(late_waiter) = state.queue.pop_overdue(is_late) {
+                outcomes.push((late_waiter.decision, Err(AdmissionError::QueuedTooLong)));
             }
         }
 
         while let Some((queued_work, waiter)) = {
             let State { queue, held_units, held_by_account, .. } = &mut *state;
             let held_by = |account| held_by_account.get(&account).copied().unwrap_or(0);
-            queue.next(|queued_work| check_capacity(limit, *held_units, held_by(queued_work.account), queued_work.cost))
+            queue.pop_next(|queued_work| {
+                check_capacity(limit, *held_units, held_by(queued_work.account), queued_work.cost)
+            })
         } {
             outcomes.push((waiter.decision, Ok(state.acquire_units(shared, &queued_work))));
         }
@@ -515,7 +524,13 @@ impl Shared {
         }
     }
 
-    fn reject(&self, account: AccountId, class: Class, reason: AdmissionError, wait_time: Duration) -> AdmissionError {
+    fn reject(
+        &self,
+        account: AccountId,
+        class: CallClass,
+        reason: AdmissionError,
+        wait_time: Duration,
+    ) -> AdmissionError {
         self.count_rejections(account, class, reason, 1, wait_time);
         reason
     }
@@ -523,7 +538,7 @@ impl Shared {
     fn count_rejections(
         &self,
         account: AccountId,
-        class: Class,
+        class: CallClass,
         reason: AdmissionError,
         requests: u64,
         wait_time: Duration,
@@ -549,7 +564,7 @@ impl Drop for QueueGuard<'_> {
         let now = self.shared.clock.now();
         let mut state = self.shared.state.lock();
         // The requests behind the removed one may fit now.
-        if let Some(waiter) = state.queue.leave(self.position) {
+        if let Some(waiter) = state.queue.remove(self.position) {
             Shared::dispatch(self.shared, state, now);
             drop(waiter);
         }

@@ -4,8 +4,9 @@
 use super::*;
 use crate::AdmittedRequest;
 use bulkhead_cell_limits::{
-    COST_HELD_MAX, LIMIT_INITIAL, LIMIT_MIN, PARK_AFTER, QUEUE_AGE_MAX, QUEUE_LENGTH_MAX, QUEUE_STANDING_AFTER,
-    QUEUED_MAX, QUEUES_PER_ACCOUNT, STANDING_QUEUE_AGE_MAX, STANDING_QUEUE_EXEMPT_REQUESTS, WEIGHT_NORMAL,
+    CONCURRENCY_LIMIT_INITIAL, CONCURRENCY_LIMIT_MIN, DEFAULT_SCHEDULING_WEIGHT, QUEUE_LENGTH_MAX,
+    QUEUE_STANDING_AFTER, QUEUE_WAIT_MAX, QUEUED_REQUESTS_MAX, QUEUES_PER_ACCOUNT, RELEASE_UNITS_AFTER,
+    STAGE_UNITS_MAX, STANDING_QUEUE_EXEMPT_REQUESTS, STANDING_QUEUE_WAIT_MAX,
 };
 use bulkhead_service::Env;
 use futures::{FutureExt as _, future::join_all, poll};
@@ -14,25 +15,25 @@ use tokio::{task::JoinSet, time::sleep};
 
 const LONG_TIME: Duration = Duration::from_secs(60);
 
-fn new_gate() -> Admission {
-    Admission::new(Env::for_tests(1).clock, true)
+fn new_gate() -> AdmissionGate {
+    AdmissionGate::new(Env::for_tests(1).clock, true)
 }
 
-fn new_request(gate: &Admission, account: u64, cost: u64) -> AdmissionRequest {
+fn new_request(gate: &AdmissionGate, account: u64, cost: u64) -> AdmissionRequest {
     AdmissionRequest {
         account: AccountId::new(AccountId::FIRST + account).expect("in range"),
-        weight: WEIGHT_NORMAL,
-        class: Class::Write,
+        weight: DEFAULT_SCHEDULING_WEIGHT,
+        class: CallClass::Write,
         cost: Cost::from_units(cost),
-        priority: Priority::New,
+        priority: Priority::NewRequest,
         deadline: gate.now() + LONG_TIME,
     }
 }
 
 /// Admits requests of one account until it may hold no more units, and returns the held units.
-async fn exhaust_account_share(gate: &Admission, account: u64) -> Vec<HeldUnits> {
+async fn exhaust_account_share(gate: &AdmissionGate, account: u64) -> Vec<AdmissionPermit> {
     let mut held_units = Vec::new();
-    while let Some(Ok(units)) = gate.enter(new_request(gate, account, 4)).now_or_never() {
+    while let Some(Ok(units)) = gate.admit(new_request(gate, account, 4)).now_or_never() {
         held_units.push(units);
     }
     held_units
@@ -41,39 +42,40 @@ async fn exhaust_account_share(gate: &Admission, account: u64) -> Vec<HeldUnits>
 #[tokio::test(start_paused = true)]
 async fn admitted_request_holds_its_cost_until_dropped() {
     let gate = new_gate();
-    let first = gate.enter(new_request(&gate, 1, 10)).await.expect("the gate has capacity");
-    let second = gate.enter(new_request(&gate, 2, 1_000_000)).await.expect("the gate has capacity");
-    assert_eq!(gate.load().held_units, 10 + COST_HELD_MAX);
+    let first = gate.admit(new_request(&gate, 1, 10)).await.expect("the gate has capacity");
+    let second = gate.admit(new_request(&gate, 2, 1_000_000)).await.expect("the gate has capacity");
+    assert_eq!(gate.load().units_in_use, 10 + STAGE_UNITS_MAX);
     drop(first);
     drop(second);
 
-    let never_polled = gate.enter(new_request(&gate, 1, 4));
+    let never_polled = gate.admit(new_request(&gate, 1, 4));
     drop(never_polled);
-    assert_eq!((gate.load().held_units, gate.load().queued), (0, 0));
+    assert_eq!((gate.load().units_in_use, gate.load().queued_count), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn probe_requests_do_not_count_as_tenant_load() {
     let gate = new_gate();
-    gate.enter(AdmissionRequest { account: AccountId::PROBE, ..new_request(&gate, 1, 4) })
+    gate.admit(AdmissionRequest { account: AccountId::PROBE, ..new_request(&gate, 1, 4) })
         .await
         .expect("the gate has capacity");
-    gate.enter(new_request(&gate, 1, 4)).await.expect("the gate has capacity");
-    assert_eq!(gate.load().admitted, 1);
+    gate.admit(new_request(&gate, 1, 4)).await.expect("the gate has capacity");
+    assert_eq!(gate.load().admitted_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn busy_account_leaves_capacity_for_other_accounts() {
     let gate = new_gate();
     let held_units = exhaust_account_share(&gate, 1).await;
-    assert_eq!(gate.load().held_units, LIMIT_INITIAL * ACCOUNT_SHARE_PERCENT / 100);
+    assert_eq!(gate.load().units_in_use, CONCURRENCY_LIMIT_INITIAL * ACCOUNT_SHARE_PERCENT / 100);
 
     // Together, these requests fit within the account's share.
-    let backlog: Vec<_> = (0..LIMIT_MIN / 4).map(|_| Box::pin(gate.enter(new_request(&gate, 1, 4)))).collect();
+    let backlog: Vec<_> =
+        (0..CONCURRENCY_LIMIT_MIN / 4).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut backlog = join_all(backlog);
     assert!(poll!(&mut backlog).is_pending());
-    assert!(gate.enter(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()));
-    assert_eq!(gate.utilisation(), 100);
+    assert!(gate.admit(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()));
+    assert_eq!(gate.utilisation_percent(), 100);
     drop(held_units);
 
     let results = backlog.await;
@@ -84,32 +86,32 @@ async fn busy_account_leaves_capacity_for_other_accounts() {
 async fn request_past_max_age_or_deadline_is_rejected_and_counted() {
     let gate = new_gate();
     let _held_units = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
-    let mut old_request = pin!(gate.enter(new_request(&gate, 1, 4)));
+    let mut old_request = pin!(gate.admit(new_request(&gate, 1, 4)));
     assert!(poll!(old_request.as_mut()).is_pending());
-    sleep(QUEUE_AGE_MAX / 2).await;
+    sleep(QUEUE_WAIT_MAX / 2).await;
 
-    let mut other_request = Box::pin(gate.enter(new_request(&gate, 2, 4)));
+    let mut other_request = Box::pin(gate.admit(new_request(&gate, 2, 4)));
     assert!(poll!(&mut other_request).is_pending());
-    assert_eq!(old_request.await.err(), Some(AdmissionError::TooOld));
+    assert_eq!(old_request.await.err(), Some(AdmissionError::QueuedTooLong));
     drop(other_request);
 
     let near_deadline =
         AdmissionRequest { deadline: gate.now() + Duration::from_millis(10), ..new_request(&gate, 1, 4) };
-    assert_eq!(gate.enter(near_deadline).await.err(), Some(AdmissionError::Deadline));
+    assert_eq!(gate.admit(near_deadline).await.err(), Some(AdmissionError::DeadlineExceeded));
 
     let past_deadline = AdmissionRequest { deadline: gate.now(), ..new_request(&gate, 2, 4) };
     assert_eq!(
-        gate.enter(past_deadline).await.err(),
-        Some(AdmissionError::Deadline),
+        gate.admit(past_deadline).await.err(),
+        Some(AdmissionError::DeadlineExceeded),
         "an expired request is rejected even if there is capacity"
     );
 
     let load = gate.load();
     assert_eq!(
-        load.rejected,
-        [(AdmissionError::QueueFull, 0), (AdmissionError::TooOld, 1), (AdmissionError::Deadline, 2)]
+        load.rejected_counts,
+        [(AdmissionError::QueueFull, 0), (AdmissionError::QueuedTooLong, 1), (AdmissionError::DeadlineExceeded, 2)]
     );
-    assert_eq!((load.queued, load.accounts[0].1.rejected_count), (0, 2));
+    assert_eq!((load.queued_count, load.top_accounts[0].1.rejected_count), (0, 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,16 +119,16 @@ async fn full_queue_rejects_immediately() {
     let gate = new_gate();
     let held_units = exhaust_account_share(&gate, 1).await;
     let queued_requests: Vec<_> =
-        (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.enter(new_request(&gate, 1, 4)))).collect();
+        (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut queued_requests = join_all(queued_requests);
     assert!(poll!(&mut queued_requests).is_pending());
     assert_eq!(
-        gate.enter(new_request(&gate, 1, 4)).now_or_never().and_then(Result::err),
+        gate.admit(new_request(&gate, 1, 4)).now_or_never().and_then(Result::err),
         Some(AdmissionError::QueueFull)
     );
 
     assert!(
-        gate.enter(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()),
+        gate.admit(new_request(&gate, 2, 4)).now_or_never().is_some_and(|result| result.is_ok()),
         "another account's queues are not full"
     );
 
@@ -136,12 +138,12 @@ async fn full_queue_rejects_immediately() {
     };
 
     assert_eq!((early_rejection(1, LONG_TIME), early_rejection(2, LONG_TIME)), (Some(AdmissionError::QueueFull), None));
-    assert_eq!(early_rejection(2, Duration::ZERO), Some(AdmissionError::Deadline), "its deadline has passed");
-    assert!(gate.load().queued <= QUEUED_MAX);
+    assert_eq!(early_rejection(2, Duration::ZERO), Some(AdmissionError::DeadlineExceeded), "its deadline has passed");
+    assert!(gate.load().queued_count <= QUEUED_REQUESTS_MAX);
     drop(queued_requests);
-    assert_eq!(gate.load().queued, 0, "requests that no longer wait are removed");
+    assert_eq!(gate.load().queued_count, 0, "requests that no longer wait are removed");
     drop(held_units);
-    assert_eq!(gate.load().held_units, 0);
+    assert_eq!(gate.load().units_in_use, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,15 +151,16 @@ async fn retry_with_unknown_outcome_bypasses_full_queue() {
     let gate = new_gate();
     let mut held_units = exhaust_account_share(&gate, 1).await;
     let queued_requests: Vec<_> =
-        (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.enter(new_request(&gate, 1, 4)))).collect();
+        (0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX).map(|_| Box::pin(gate.admit(new_request(&gate, 1, 4)))).collect();
     let mut queued_requests = join_all(queued_requests);
     assert!(poll!(&mut queued_requests).is_pending());
     assert_eq!(
-        gate.enter(new_request(&gate, 1, 4)).now_or_never().and_then(Result::err),
+        gate.admit(new_request(&gate, 1, 4)).now_or_never().and_then(Result::err),
         Some(AdmissionError::QueueFull)
     );
 
-    let mut retry = Box::pin(gate.enter(AdmissionRequest { priority: Priority::Early, ..new_request(&gate, 1, 4) }));
+    let mut retry =
+        Box::pin(gate.admit(AdmissionRequest { priority: Priority::EarlyStage, ..new_request(&gate, 1, 4) }));
     assert!(poll!(&mut retry).is_pending(), "there is no capacity yet");
     assert!(held_units.pop().is_some());
     assert!(poll!(&mut retry).is_ready(), "the retry gets the first free units");
@@ -168,14 +171,14 @@ async fn retry_with_unknown_outcome_bypasses_full_queue() {
 async fn units_granted_to_cancelled_request_pass_to_next_waiter() {
     let gate = new_gate();
     let mut held_units = exhaust_account_share(&gate, 1).await;
-    let mut first = Box::pin(gate.enter(new_request(&gate, 1, 4)));
+    let mut first = Box::pin(gate.admit(new_request(&gate, 1, 4)));
     assert!(poll!(&mut first).is_pending());
 
     // The only waiting request is admitted, but is cancelled before it observes the decision.
     held_units.pop();
-    assert_eq!(gate.load().queued, 0);
+    assert_eq!(gate.load().queued_count, 0);
 
-    let mut second = Box::pin(gate.enter(new_request(&gate, 1, 4)));
+    let mut second = Box::pin(gate.admit(new_request(&gate, 1, 4)));
     assert!(poll!(&mut second).is_pending());
     drop(first);
     assert!(matches!(poll!(&mut second), Poll::Ready(Ok(_))));
@@ -185,55 +188,55 @@ async fn units_granted_to_cancelled_request_pass_to_next_waiter() {
 async fn slow_client_holds_no_units() {
     let gate = new_gate();
     let admitted_request =
-        AdmittedRequest::enter(&gate, new_request(&gate, 1, 10)).await.expect("the gate has capacity");
-    assert_eq!(gate.load().held_units, 10);
+        AdmittedRequest::admit(&gate, new_request(&gate, 1, 10)).await.expect("the gate has capacity");
+    assert_eq!(gate.load().units_in_use, 10);
 
     let slow_body = async {
         sleep(LONG_TIME).await;
         Ok::<_, AdmissionError>(())
     };
 
-    let mut body = pin!(admitted_request.before_commit(slow_body));
+    let mut body = pin!(admitted_request.await_input_before_commit(slow_body));
     assert!(poll!(&mut body).is_pending());
-    sleep(PARK_AFTER * 2).await;
+    sleep(RELEASE_UNITS_AFTER * 2).await;
     assert!(poll!(&mut body).is_pending());
-    assert_eq!(gate.load().held_units, 0);
+    assert_eq!(gate.load().units_in_use, 0);
     body.await.expect("the gate has capacity");
-    assert_eq!(gate.load().held_units, 4, "the commit is admitted separately");
+    assert_eq!(gate.load().units_in_use, 4, "the commit is admitted separately");
     admitted_request.finish(true);
-    assert_eq!(gate.load().held_units, 0);
+    assert_eq!(gate.load().units_in_use, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn fast_client_runs_first_stage_without_queueing_again() {
     let gate = new_gate();
     let admit =
-        async |cost| AdmittedRequest::enter(&gate, new_request(&gate, 1, cost)).await.expect("the gate has capacity");
+        async |cost| AdmittedRequest::admit(&gate, new_request(&gate, 1, cost)).await.expect("the gate has capacity");
     let sufficient_request = admit(16).await;
     let undersized_request = admit(4).await;
     let parked_request = admit(16).await;
-    parked_request.park();
+    parked_request.release_permit();
 
     let _other_units = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
-    let held_before = gate.load().held_units;
+    let held_before = gate.load().units_in_use;
     let stage_units = sufficient_request
-        .stage(Cost::from_units(16))
+        .admit_stage(Cost::from_units(16))
         .now_or_never()
         .and_then(Result::ok)
         .expect("the first stage reuses the request's units");
 
-    assert_eq!(gate.load().held_units, held_before);
+    assert_eq!(gate.load().units_in_use, held_before);
     for admitted_request in [undersized_request, parked_request] {
         assert!(
-            admitted_request.stage(Cost::from_units(16)).now_or_never().is_none(),
+            admitted_request.admit_stage(Cost::from_units(16)).now_or_never().is_none(),
             "a request that holds too few units must queue again"
         );
     }
 
     drop(stage_units);
     assert_eq!(
-        gate.load().held_units,
-        held_before - COST_HELD_MAX - 4,
+        gate.load().units_in_use,
+        held_before - STAGE_UNITS_MAX - 4,
         "a request holds no units while its stage is queued"
     );
 }
@@ -241,26 +244,27 @@ async fn fast_client_runs_first_stage_without_queueing_again() {
 #[tokio::test(start_paused = true)]
 async fn fast_client_does_not_lose_its_units_to_queued_stage() {
     let gate = new_gate();
-    let admit = async || AdmittedRequest::enter(&gate, new_request(&gate, 1, 16)).await.expect("the gate has capacity");
+    let admit = async || AdmittedRequest::admit(&gate, new_request(&gate, 1, 16)).await.expect("the gate has capacity");
     let fast_request = admit().await;
     let parked_request = admit().await;
-    parked_request.park();
+    parked_request.release_permit();
 
     let _other_units = (exhaust_account_share(&gate, 1).await, exhaust_account_share(&gate, 2).await);
-    let mut queued_stage = pin!(parked_request.stage(Cost::from_units(16)));
+    let mut queued_stage = pin!(parked_request.admit_stage(Cost::from_units(16)));
     assert!(poll!(queued_stage.as_mut()).is_pending());
-    assert!(fast_request.stage(Cost::from_units(16)).now_or_never().is_some());
+    assert!(fast_request.admit_stage(Cost::from_units(16)).now_or_never().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn request_holds_only_the_cost_of_its_current_stage() {
     let gate = new_gate();
     let admitted_request =
-        AdmittedRequest::enter(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
-    let stage_units = admitted_request.stage(Cost::from_units(COST_HELD_MAX - 1)).await.expect("the gate has capacity");
-    assert_eq!(gate.load().held_units, COST_HELD_MAX - 1);
+        AdmittedRequest::admit(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
+    let stage_units =
+        admitted_request.admit_stage(Cost::from_units(STAGE_UNITS_MAX - 1)).await.expect("the gate has capacity");
+    assert_eq!(gate.load().units_in_use, STAGE_UNITS_MAX - 1);
     drop(stage_units);
-    assert_eq!(gate.load().held_units, 0);
+    assert_eq!(gate.load().units_in_use, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -268,24 +272,24 @@ async fn failed_request_is_not_sampled() {
     let gate = new_gate();
     for succeeded in [false, true] {
         let admitted_request =
-            AdmittedRequest::enter(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
+            AdmittedRequest::admit(&gate, new_request(&gate, 1, 4)).await.expect("the gate has capacity");
         admitted_request.finish(succeeded);
         let was_sampled = !gate.0.state.lock().concurrency_limit.has_no_samples();
-        assert_eq!((gate.load().held_units, was_sampled), (0, succeeded));
+        assert_eq!((gate.load().units_in_use, was_sampled), (0, succeeded));
     }
 }
 
 #[test]
 fn account_full_takes_precedence_over_limit_full() {
-    assert_eq!(check_capacity(100, 50, 10, 15), Availability::Enough);
-    assert_eq!(check_capacity(100, 90, 10, 15), Availability::Full);
-    assert_eq!(check_capacity(100, 65, 65, 15), Availability::AccountFull);
-    assert_eq!(check_capacity(100, 90, 65, 15), Availability::AccountFull);
+    assert_eq!(check_capacity(100, 50, 10, 15), CapacityStatus::Available);
+    assert_eq!(check_capacity(100, 90, 10, 15), CapacityStatus::Exhausted);
+    assert_eq!(check_capacity(100, 65, 65, 15), CapacityStatus::AccountShareExhausted);
+    assert_eq!(check_capacity(100, 90, 65, 15), CapacityStatus::AccountShareExhausted);
 }
 
 /// Runs a request that executes for `work_time` once admitted. Returns how long it waited for admission.
 fn run_request(
-    gate: &Admission,
+    gate: &AdmissionGate,
     account: u64,
     work_time: Duration,
 ) -> impl Future<Output = Result<Duration, AdmissionError>> + use<> {
@@ -293,7 +297,7 @@ fn run_request(
     let gate = gate.clone();
     async move {
         let arrived_at = gate.now();
-        let _held_units = gate.enter(request).await?;
+        let _held_units = gate.admit(request).await?;
         let wait_time = gate.now() - arrived_at;
         sleep(work_time).await;
         Ok(wait_time)
@@ -315,7 +319,7 @@ async fn stall_without_completions_rejects_no_requests() {
 
     let results = queued_requests.join_all().await;
     assert!(results.iter().all(Result::is_ok), "{results:?}");
-    assert_eq!(gate.load().rejected.map(|(_, count)| count), [0; 3]);
+    assert_eq!(gate.load().rejected_counts.map(|(_, count)| count), [0; 3]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -359,7 +363,7 @@ async fn sustained_overload_keeps_waits_short_and_spares_quiet_account() {
 
     // Allow 50% over the maximum age, because the gate does not reject late requests while only a few are waiting.
     assert!(
-        max_wait <= STANDING_QUEUE_AGE_MAX * 3 / 2 && median_wait >= STANDING_QUEUE_AGE_MAX / 5,
+        max_wait <= STANDING_QUEUE_WAIT_MAX * 3 / 2 && median_wait >= STANDING_QUEUE_WAIT_MAX / 5,
         "{median_wait:?}, {max_wait:?}"
     );
 }
@@ -367,7 +371,7 @@ async fn sustained_overload_keeps_waits_short_and_spares_quiet_account() {
 /// Runs clients of one account until `until`. Each client sends its next request as soon as it has a response. Returns
 /// how long each request waited, or why it was rejected.
 async fn run_clients(
-    gate: &Admission,
+    gate: &AdmissionGate,
     account: u64,
     clients: usize,
     work_time: Duration,
@@ -380,7 +384,7 @@ async fn run_clients(
             // The deadline that a router sets.
             let request =
                 AdmissionRequest { deadline: arrived_at + Duration::from_secs(10), ..new_request(gate, account, 4) };
-            let admitted_request = match AdmittedRequest::enter(gate, request).await {
+            let admitted_request = match AdmittedRequest::admit(gate, request).await {
                 Ok(admitted_request) => admitted_request,
                 Err(reason) => {
                     results.push(Err(reason));
@@ -415,7 +419,7 @@ async fn lone_account_on_slow_disk_is_not_rejected_and_blocks_no_others() {
     let rejected_count = solo_results.iter().filter(|result| result.is_err()).count();
     assert_eq!(rejected_count, 0, "of {}", solo_results.len());
     assert!(
-        solo_results.iter().flatten().max() > Some(&QUEUE_AGE_MAX),
+        solo_results.iter().flatten().max() > Some(&QUEUE_WAIT_MAX),
         "the test is meaningless unless a request waited longer than the maximum age"
     );
 
@@ -449,9 +453,9 @@ async fn multi_stage_requests_do_not_deadlock() {
     let requests = (0..2_000).map(|n| {
         let gate = gate.clone();
         async move {
-            let admitted_request = AdmittedRequest::enter(&gate, new_request(&gate, n % 20, 1)).await?;
+            let admitted_request = AdmittedRequest::admit(&gate, new_request(&gate, n % 20, 1)).await?;
             for _ in 0..3 {
-                let _stage_units = admitted_request.stage(Cost::from_units(64)).await?;
+                let _stage_units = admitted_request.admit_stage(Cost::from_units(64)).await?;
                 sleep(Duration::from_micros(100)).await;
             }
             Ok::<_, AdmissionError>(())
@@ -460,13 +464,13 @@ async fn multi_stage_requests_do_not_deadlock() {
 
     let results = join_all(requests).await;
     assert!(results.iter().filter(|result| result.is_ok()).count() >= 1_000);
-    assert_eq!((gate.load().held_units, gate.load().queued), (0, 0));
+    assert_eq!((gate.load().units_in_use, gate.load().queued_count), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn disabled_gate_admits_everything() {
-    let gate = Admission::new(Env::for_tests(1).clock, false);
-    let held_units: Vec<_> = join_all((0..10_000).map(|_| gate.enter(new_request(&gate, 1, 100)))).await;
+    let gate = AdmissionGate::new(Env::for_tests(1).clock, false);
+    let held_units: Vec<_> = join_all((0..10_000).map(|_| gate.admit(new_request(&gate, 1, 100)))).await;
     assert!(held_units.iter().all(Result::is_ok));
-    assert_eq!(gate.load().held_units, 0);
+    assert_eq!(gate.load().units_in_use, 0);
 }

@@ -1,7 +1,7 @@
 //! Decides from the known crashes which requests are rejected, on which nodes, and until when. The aim is to find
-//! poison requests, which crash the process that executes them. A request is identified by its [`Shape`], a fingerprint
-//! with two hashes: an *exact* hash for the request and its retries, and a *kind* hash for similar requests. This
-//! module does no I/O.
+//! poison requests, which crash the process that executes them. A request is identified by its [`RequestShape`], a
+//! fingerprint with two hashes: an *exact* hash for the request and its retries, and a *kind* hash for similar
+//! requests. This module does no I/O.
 //!
 //! - For a minute after a crash, the node rejects the requests that were in flight, and reports them as not executed.
 //!   Other nodes still execute them, so harmless requests are served there.
@@ -11,7 +11,7 @@
 //!   thereby cleared, and the next crash identifies the poison request.
 //! - A request that is executed without a crash is no longer a suspect.
 
-use super::shape::Shape;
+use super::shape::RequestShape;
 use bulkhead_cell_limits::{
     CLEARED_SUSPECTS_MAX, CRASHES_KEPT_MAX, KIND_CRASH_THRESHOLD, QUARANTINE_DURATION, REQUEST_CRASH_THRESHOLD,
     SHAPES_PER_CRASH_MAX, SUSPECT_NODES_MAX, SUSPICION_DURATION,
@@ -28,7 +28,7 @@ pub struct Crash {
     #[serde(rename = "at")]
     pub restarted_at: Timestamp,
     /// The requests that were in flight, newest first.
-    pub shapes: Vec<Shape>,
+    pub shapes: Vec<RequestShape>,
 }
 
 /// All known crashes of this node and the others. The log is bounded, and its entries expire.
@@ -49,17 +49,17 @@ pub struct QuarantinedShape {
     pub account: AccountId,
     pub operation: String,
     pub crash_count: u64,
-    pub until: Timestamp,
-    pub scope: Scope,
+    pub expires_at: Timestamp,
+    pub scope: EnforcementScope,
 }
 
 /// Where a quarantine applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum EnforcementScope {
     /// The shape is rejected on the node that crashed. Other nodes may execute it.
     ThisNode,
     /// The shape is not rejected, but each node executes only one such request at a time.
-    Serialized,
+    OneAtATime,
     /// The shape is rejected on every node of the cell.
     Cell,
 }
@@ -108,10 +108,13 @@ impl CrashLog {
     /// Returns the hashes that at least one crash counts against.
     pub fn suspects(&self) -> BTreeSet<u64> {
         let crashes: Vec<&Crash> = self.crashes.iter().collect();
-        let tally_by = |select_hash: fn(&Shape) -> u64| {
+        let tally_by = |select_hash: fn(&RequestShape) -> u64| {
             tally_crashes(&crashes, &self.lifted, move |shape| Some(select_hash(shape)))
         };
-        tally_by(|shape| shape.exact).into_keys().chain(tally_by(|shape| shape.kind).into_keys()).collect()
+        tally_by(|shape| shape.exact_hash)
+            .into_keys()
+            .chain(tally_by(|shape| shape.similarity_hash).into_keys())
+            .collect()
     }
 
     /// Returns the shapes that are quarantined on `node` at `now`.
@@ -119,7 +122,7 @@ impl CrashLog {
         let mut quarantined: BTreeMap<u64, QuarantinedShape> = BTreeMap::new();
         let mut unexplained_crashes: Vec<&Crash> =
             self.crashes.iter().filter(|crash| now < crash.restarted_at.plus(QUARANTINE_DURATION)).collect();
-        let tally_exact = |crashes: &[&Crash]| tally_crashes(crashes, &self.lifted, |shape| Some(shape.exact));
+        let tally_exact = |crashes: &[&Crash]| tally_crashes(crashes, &self.lifted, |shape| Some(shape.exact_hash));
         let mut exact_tallies = tally_exact(&unexplained_crashes);
 
         // Once a request is identified as the cause of some crashes, those crashes no longer count against the other
@@ -135,24 +138,26 @@ impl CrashLog {
                 stats.nodes.contains(&node) && now < stats.last_crash_at.plus(SUSPICION_DURATION);
             let is_repeated = stats.crash_count >= REQUEST_CRASH_THRESHOLD;
             if crashed_here_recently && (!is_repeated || stats.nodes.len() < SUSPECT_NODES_MAX) {
-                quarantined.insert(*hash, stats.to_quarantine(*hash, Scope::ThisNode, SUSPICION_DURATION));
+                quarantined.insert(*hash, stats.to_quarantine(*hash, EnforcementScope::ThisNode, SUSPICION_DURATION));
             } else if is_repeated {
-                quarantined.insert(*hash, stats.to_quarantine(*hash, Scope::Serialized, QUARANTINE_DURATION));
+                quarantined
+                    .insert(*hash, stats.to_quarantine(*hash, EnforcementScope::OneAtATime, QUARANTINE_DURATION));
             }
         }
 
         // A poison request may vary, for example in its key. If exactly one kind hash is common to three or more of the
         // remaining crashes, quarantine that kind. If several are, quarantine none, because one of them may be ordinary
         // traffic.
-        let is_identified = |shape: &Shape| {
-            exact_tallies.get(&shape.exact).is_some_and(|stats| stats.crash_count >= REQUEST_CRASH_THRESHOLD)
+        let is_identified = |shape: &RequestShape| {
+            exact_tallies.get(&shape.exact_hash).is_some_and(|stats| stats.crash_count >= REQUEST_CRASH_THRESHOLD)
         };
-        let kind_tallies =
-            tally_crashes(&unexplained_crashes, &self.lifted, |shape| (!is_identified(shape)).then_some(shape.kind));
+        let kind_tallies = tally_crashes(&unexplained_crashes, &self.lifted, |shape| {
+            (!is_identified(shape)).then_some(shape.similarity_hash)
+        });
         let mut common_kinds =
             kind_tallies.iter().filter(|(_, stats)| stats.crash_count as usize >= KIND_CRASH_THRESHOLD);
         if let (Some((hash, stats)), None) = (common_kinds.next(), common_kinds.next()) {
-            quarantined.insert(*hash, stats.to_quarantine(*hash, Scope::Cell, QUARANTINE_DURATION));
+            quarantined.insert(*hash, stats.to_quarantine(*hash, EnforcementScope::Cell, QUARANTINE_DURATION));
         }
         quarantined.into_values().collect()
     }
@@ -168,11 +173,11 @@ struct CrashTally {
 }
 
 impl CrashTally {
-    fn to_quarantine(&self, hash: u64, scope: Scope, duration: std::time::Duration) -> QuarantinedShape {
+    fn to_quarantine(&self, hash: u64, scope: EnforcementScope, duration: std::time::Duration) -> QuarantinedShape {
         let account = self.account;
         let operation = self.operation.clone();
         let crash_count = self.crash_count;
-        QuarantinedShape { hash, account, operation, crash_count, until: self.last_crash_at.plus(duration), scope }
+        QuarantinedShape { hash, account, operation, crash_count, expires_at: self.last_crash_at.plus(duration), scope }
     }
 }
 
@@ -185,20 +190,20 @@ fn find_culprit(exact_tallies: &BTreeMap<u64, CrashTally>) -> Option<Quarantined
         .filter(|max_crashes| *max_crashes >= REQUEST_CRASH_THRESHOLD)?;
     let mut most_frequent = exact_tallies.iter().filter(|(_, stats)| stats.crash_count == max_crashes);
     let (hash, stats) = most_frequent.next()?;
-    most_frequent.next().is_none().then(|| stats.to_quarantine(*hash, Scope::Cell, QUARANTINE_DURATION))
+    most_frequent.next().is_none().then(|| stats.to_quarantine(*hash, EnforcementScope::Cell, QUARANTINE_DURATION))
 }
 
 /// Whether the request was in flight at this crash and has not been cleared since.
 fn implicates(crash: &Crash, exact_hash: u64, lifted: &[(u64, Timestamp)]) -> bool {
     let is_lifted =
         || lifted.iter().any(|(lifted_hash, lifted_at)| *lifted_hash == exact_hash && *lifted_at >= crash.restarted_at);
-    crash.shapes.iter().any(|shape| shape.exact == exact_hash) && !is_lifted()
+    crash.shapes.iter().any(|shape| shape.exact_hash == exact_hash) && !is_lifted()
 }
 
 fn tally_crashes(
     crashes: &[&Crash],
     lifted: &[(u64, Timestamp)],
-    select_hash: impl Fn(&Shape) -> Option<u64>,
+    select_hash: impl Fn(&RequestShape) -> Option<u64>,
 ) -> BTreeMap<u64, CrashTally> {
     let lifted: BTreeMap<u64, Timestamp> = lifted.iter().copied().collect();
     let mut tallies: BTreeMap<u64, CrashTally> = BTreeMap::new();
@@ -208,7 +213,7 @@ fn tally_crashes(
             let Some(hash) = select_hash(shape) else { continue };
             let is_lifted =
                 |lifted_hash: u64| lifted.get(&lifted_hash).is_some_and(|lifted_at| *lifted_at >= crash.restarted_at);
-            if is_lifted(hash) || is_lifted(shape.exact) || !counted_hashes.insert(hash) {
+            if is_lifted(hash) || is_lifted(shape.exact_hash) || !counted_hashes.insert(hash) {
                 continue;
             }
 
@@ -235,9 +240,9 @@ mod tests {
 
     const START: Timestamp = Timestamp(1_750_000_000_000);
 
-    fn shape(account: u64, exact: u64, kind: u64) -> Shape {
+    fn shape(account: u64, exact: u64, kind: u64) -> RequestShape {
         let account = AccountId::new(AccountId::FIRST + account).expect("in range");
-        Shape { account, operation: "PutObject".into(), exact, kind }
+        RequestShape { account, operation: "PutObject".into(), exact_hash: exact, similarity_hash: kind }
     }
 
     fn crash(node: u64, seconds: u64, shapes: &[(u64, u64)]) -> Crash {
@@ -249,7 +254,7 @@ mod tests {
         CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() }
     }
 
-    fn quarantined_on(crash_log: &CrashLog, node: u64, seconds: u64) -> Vec<(u64, Scope)> {
+    fn quarantined_on(crash_log: &CrashLog, node: u64, seconds: u64) -> Vec<(u64, EnforcementScope)> {
         let shapes = crash_log.quarantined_shapes(NodeId(node), Timestamp(START.0 + seconds * 1_000));
         shapes.into_iter().map(|shape| (shape.hash, shape.scope)).collect()
     }
@@ -257,7 +262,10 @@ mod tests {
     #[test]
     fn one_crash_quarantines_requests_briefly_on_that_node_only() {
         let crash_log = log_with_crashes(&[crash(1, 0, &[(11, 100), (12, 200)])]);
-        assert_eq!(quarantined_on(&crash_log, 1, 59), [(11, Scope::ThisNode), (12, Scope::ThisNode)]);
+        assert_eq!(
+            quarantined_on(&crash_log, 1, 59),
+            [(11, EnforcementScope::ThisNode), (12, EnforcementScope::ThisNode)]
+        );
         assert_eq!(quarantined_on(&crash_log, 2, 59), []);
         assert_eq!(quarantined_on(&crash_log, 1, 60), []);
     }
@@ -267,10 +275,10 @@ mod tests {
         let crash_log =
             log_with_crashes(&[crash(1, 0, &[(11, 100), (12, 200)]), crash(2, 90, &[(11, 100), (13, 300)])]);
         for node in 1..=3 {
-            assert!(quarantined_on(&crash_log, node, 100).contains(&(11, Scope::Cell)), "node {node}");
+            assert!(quarantined_on(&crash_log, node, 100).contains(&(11, EnforcementScope::Cell)), "node {node}");
         }
-        assert_eq!(quarantined_on(&crash_log, 3, 100), [(11, Scope::Cell)]);
-        assert_eq!(quarantined_on(&crash_log, 1, 100), [(11, Scope::Cell)]);
+        assert_eq!(quarantined_on(&crash_log, 3, 100), [(11, EnforcementScope::Cell)]);
+        assert_eq!(quarantined_on(&crash_log, 1, 100), [(11, EnforcementScope::Cell)]);
         assert_eq!(quarantined_on(&crash_log, 3, 90 + 600), []);
     }
 
@@ -278,25 +286,34 @@ mod tests {
     fn tied_suspects_run_one_at_a_time_until_culprit_is_known() {
         let mut crash_log =
             log_with_crashes(&[crash(1, 0, &[(11, 100), (12, 200)]), crash(2, 5, &[(11, 100), (12, 200), (13, 300)])]);
-        assert_eq!(quarantined_on(&crash_log, 3, 10), [(11, Scope::Serialized), (12, Scope::Serialized)]);
+        assert_eq!(
+            quarantined_on(&crash_log, 3, 10),
+            [(11, EnforcementScope::OneAtATime), (12, EnforcementScope::OneAtATime)]
+        );
 
         // A node that has just crashed rejects the suspects, so only the other nodes execute them.
-        assert_eq!(quarantined_on(&crash_log, 1, 10), [(11, Scope::ThisNode), (12, Scope::ThisNode)]);
-        assert_eq!(quarantined_on(&crash_log, 1, 70), [(11, Scope::Serialized), (12, Scope::Serialized)]);
+        assert_eq!(
+            quarantined_on(&crash_log, 1, 10),
+            [(11, EnforcementScope::ThisNode), (12, EnforcementScope::ThisNode)]
+        );
+        assert_eq!(
+            quarantined_on(&crash_log, 1, 70),
+            [(11, EnforcementScope::OneAtATime), (12, EnforcementScope::OneAtATime)]
+        );
 
         let mut log_with_harmless_cleared = crash_log.clone();
         log_with_harmless_cleared.lift(12, Timestamp(START.0 + 6_000));
-        assert_eq!(quarantined_on(&log_with_harmless_cleared, 3, 10), [(11, Scope::Cell)]);
+        assert_eq!(quarantined_on(&log_with_harmless_cleared, 3, 10), [(11, EnforcementScope::Cell)]);
 
         // If the poison request is executed first instead, it causes a third crash and is identified that way.
         crash_log.crashes.push(crash(3, 8, &[(11, 100)]));
         for node in 1..=4 {
-            assert_eq!(quarantined_on(&crash_log, node, 10)[0], (11, Scope::Cell), "node {node}");
+            assert_eq!(quarantined_on(&crash_log, node, 10)[0], (11, EnforcementScope::Cell), "node {node}");
         }
 
         assert_eq!(
             quarantined_on(&crash_log, 4, 10),
-            [(11, Scope::Cell)],
+            [(11, EnforcementScope::Cell)],
             "the crashes no longer count against the harmless request"
         );
     }
@@ -307,7 +324,7 @@ mod tests {
         for node in 1..=3 {
             assert_eq!(
                 quarantined_on(&log_with_crashes(&crashes), node, 10),
-                [(11, Scope::Serialized), (12, Scope::Serialized)]
+                [(11, EnforcementScope::OneAtATime), (12, EnforcementScope::OneAtATime)]
             );
         }
     }
@@ -323,17 +340,20 @@ mod tests {
         ]);
 
         // Both are suspects until one more crash occurs, or until one of them is executed alone.
-        assert_eq!(quarantined_on(&crash_log, 9, 5), [(11, Scope::Serialized), (12, Scope::Serialized)]);
+        assert_eq!(
+            quarantined_on(&crash_log, 9, 5),
+            [(11, EnforcementScope::OneAtATime), (12, EnforcementScope::OneAtATime)]
+        );
         let mut later_log = crash_log.clone();
         later_log.crashes.push(crash(6, 5, &[(12, 200)]));
-        assert_eq!(quarantined_on(&later_log, 9, 6), [(11, Scope::Cell), (12, Scope::Cell)]);
+        assert_eq!(quarantined_on(&later_log, 9, 6), [(11, EnforcementScope::Cell), (12, EnforcementScope::Cell)]);
     }
 
     #[test]
     fn poison_with_varying_key_is_identified_by_kind_if_unambiguous() {
         let crashes =
             [crash(1, 0, &[(11, 100), (12, 200)]), crash(2, 5, &[(21, 100)]), crash(3, 9, &[(31, 100), (32, 300)])];
-        assert_eq!(quarantined_on(&log_with_crashes(&crashes), 4, 10), [(100, Scope::Cell)]);
+        assert_eq!(quarantined_on(&log_with_crashes(&crashes), 4, 10), [(100, EnforcementScope::Cell)]);
         let crashes_with_second_common_kind = crashes.map(|mut crash| {
             crash.shapes.push(shape(7, 700 + crash.node.0, 500));
             crash
@@ -344,7 +364,7 @@ mod tests {
     #[test]
     fn exactly_identified_poison_does_not_quarantine_its_kind() {
         let crashes = [crash(1, 0, &[(11, 100)]), crash(2, 0, &[(11, 100)]), crash(3, 1, &[(11, 100)])];
-        assert_eq!(quarantined_on(&log_with_crashes(&crashes), 1, 2), [(11, Scope::Cell)]);
+        assert_eq!(quarantined_on(&log_with_crashes(&crashes), 1, 2), [(11, EnforcementScope::Cell)]);
     }
 
     #[test]
@@ -353,7 +373,7 @@ mod tests {
         crash_log.lift(11, Timestamp(START.0 + 2_000));
         assert_eq!(quarantined_on(&crash_log, 1, 3), []);
         crash_log.crashes.push(crash(3, 4, &[(11, 100)]));
-        assert_eq!(quarantined_on(&crash_log, 3, 5), [(11, Scope::ThisNode)]);
+        assert_eq!(quarantined_on(&crash_log, 3, 5), [(11, EnforcementScope::ThisNode)]);
     }
 
     #[test]

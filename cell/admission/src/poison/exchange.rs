@@ -8,17 +8,17 @@
 use super::{Quarantine, crash_log::CrashLog};
 use bulkhead_cell_limits::CRASH_REPORT_BYTES_MAX;
 use bulkhead_model::NodeId;
-use bulkhead_raft_store::ReportPart;
+use bulkhead_raft_store::PeerStatusExchange;
 use http::Method;
 use tokio::time::Instant;
 
-impl ReportPart for Quarantine {
+impl PeerStatusExchange for Quarantine {
     fn route(&self) -> (Method, &'static str) {
         (Method::POST, "/poison/deaths")
     }
 
     fn build_request(&self, _nodes: usize) -> Vec<u8> {
-        self.prune_crashes(self.0.clock.wall());
+        self.prune_crashes(self.0.clock.wall_time());
         self.save_oom_kill_count();
         encode(&self.crash_log())
     }
@@ -57,7 +57,7 @@ pub fn fuzz(input: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::poison::{Shape, crash_log::Crash};
+    use crate::poison::{RequestShape, crash_log::Crash};
     use bulkhead_cell_limits::{CLEARED_SUSPECTS_MAX, CRASHES_KEPT_MAX, SHAPES_PER_CRASH_MAX};
     use bulkhead_model::{AccountId, NodeId, Timestamp};
 
@@ -65,7 +65,7 @@ mod tests {
     fn largest_crash_log_fits_message_and_malformed_one_is_rejected() {
         let account = AccountId::new(AccountId::END - 1).expect("in range");
         let operation = "GetBucketLifecycleConfiguration".to_owned();
-        let shape = Shape { account, operation, exact: u64::MAX, kind: u64::MAX };
+        let shape = RequestShape { account, operation, exact_hash: u64::MAX, similarity_hash: u64::MAX };
         let crash = Crash {
             node: NodeId(u64::MAX),
             restarted_at: Timestamp(u64::MAX),

@@ -1,6 +1,6 @@
 //! Quarantine for poison requests, which crash the process that executes them through an abort, memory exhaustion or a
 //! stack overflow. They are identified from the requests that were in flight at crashes, by a fingerprint called a
-//! [`Shape`], and are rejected for their account before they can crash one node after another.
+//! [`RequestShape`], and are rejected for their account before they can crash one node after another.
 //!
 //! [`slots`] records the requests in flight. If the process crashed ([`crash_detection`]), the next process reports
 //! those requests to the other nodes ([`exchange`]), and each node decides which requests to reject ([`crash_log`]). A
@@ -15,8 +15,8 @@ mod slots;
 #[cfg(any(test, fuzzing))]
 pub use slots::fuzz as fuzz_slots;
 
-pub use crash_log::{QuarantinedShape, Scope};
-pub use shape::Shape;
+pub use crash_log::{EnforcementScope, QuarantinedShape};
+pub use shape::RequestShape;
 
 use arc_swap::ArcSwap;
 use bulkhead_cell_limits::SHAPES_PER_CRASH_MAX;
@@ -46,7 +46,7 @@ struct Shared {
     /// State that outlives the process; `None` if its files cannot be used.
     persistent: Option<PersistentState>,
     crash_log: Mutex<CrashLog>,
-    /// A single permit, so that suspected requests with [`Scope::Serialized`] are executed one at a time.
+    /// A single permit, so that suspected requests with [`EnforcementScope::OneAtATime`] are executed one at a time.
     suspect_permit: Arc<Semaphore>,
     /// The quarantined shapes by hash. Read for each request, and rarely changed.
     quarantined_shapes: ArcSwap<HashMap<u64, QuarantinedShape>>,
@@ -138,34 +138,36 @@ impl Quarantine {
         quarantine
     }
 
-    fn record_crash(&self, mut shapes: Vec<Shape>) {
+    fn record_crash(&self, mut shapes: Vec<RequestShape>) {
         for shape in &shapes {
             tracing::warn!(
-                account = %shape.account, operation = shape.operation, shape = format_args!("{:016x}", shape.exact),
+                account = %shape.account, operation = shape.operation, shape = format_args!("{:016x}", shape.exact_hash),
                 "in flight when the last process crashed"
             );
         }
 
         shapes.truncate(SHAPES_PER_CRASH_MAX);
-        let crash = Crash { node: self.0.node, restarted_at: self.0.clock.wall(), shapes };
+        let crash = Crash { node: self.0.node, restarted_at: self.0.clock.wall_time(), shapes };
         self.merge(CrashLog { crashes: vec![crash], lifted: Vec::new() });
     }
 
-    /// Records that a request is about to be executed. Suspects with [`Scope::Serialized`] are executed one at a time.
+    /// Records that a request is about to be executed. Suspects with [`EnforcementScope::OneAtATime`] are executed one
+    /// at a time.
     ///
     /// # Errors
     /// Fails if the request is quarantined, or if it must run alone and another suspect is running.
-    pub fn enter(&self, shape: &Shape) -> Result<InFlightGuard, QuarantinedShape> {
-        let now = self.0.clock.wall();
+    pub fn enter(&self, shape: &RequestShape) -> Result<InFlightGuard, QuarantinedShape> {
+        let now = self.0.clock.wall_time();
         let quarantined_shapes = self.0.quarantined_shapes.load();
-        let lookup = || quarantined_shapes.get(&shape.exact).or_else(|| quarantined_shapes.get(&shape.kind));
+        let lookup =
+            || quarantined_shapes.get(&shape.exact_hash).or_else(|| quarantined_shapes.get(&shape.similarity_hash));
         let mut suspect_permit = None;
         if let Some(quarantined_shape) = (!quarantined_shapes.is_empty()).then(lookup).flatten()
-            && now < quarantined_shape.until
+            && now < quarantined_shape.expires_at
         {
             suspect_permit = match quarantined_shape.scope {
-                Scope::ThisNode | Scope::Cell => None,
-                Scope::Serialized => Arc::clone(&self.0.suspect_permit).try_acquire_owned().ok(),
+                EnforcementScope::ThisNode | EnforcementScope::Cell => None,
+                EnforcementScope::OneAtATime => Arc::clone(&self.0.suspect_permit).try_acquire_owned().ok(),
             };
             if suspect_permit.is_none() {
                 return Err(quarantined_shape.clone());
@@ -173,7 +175,7 @@ impl Quarantine {
         }
 
         let slot = self.0.persistent.as_ref().and_then(|persistent| persistent.slots.record(shape));
-        let hashes = [shape.exact, shape.kind];
+        let hashes = [shape.exact_hash, shape.similarity_hash];
         Ok(InFlightGuard {
             quarantine: self.clone(),
             hashes,
@@ -185,7 +187,7 @@ impl Quarantine {
 
     /// Returns the shapes that are currently quarantined on this node.
     pub fn quarantined_shapes(&self) -> Vec<QuarantinedShape> {
-        self.0.crash_log.lock().quarantined_shapes(self.0.node, self.0.clock.wall())
+        self.0.crash_log.lock().quarantined_shapes(self.0.node, self.0.clock.wall_time())
     }
 
     /// Lifts the quarantine of a shape, immediately on this node and in the next round of reports on the others.
@@ -193,7 +195,7 @@ impl Quarantine {
     pub fn lift(&self, hash: u64) -> bool {
         let was_quarantined = self.quarantined_shapes().iter().any(|shape| shape.hash == hash);
         if was_quarantined {
-            let now = self.0.clock.wall();
+            let now = self.0.clock.wall_time();
             self.0.crash_log.lock().lift(hash, now);
             self.update_quarantine();
             self.save();
@@ -207,7 +209,7 @@ impl Quarantine {
             return;
         }
 
-        let now = self.0.clock.wall();
+        let now = self.0.clock.wall_time();
         {
             let mut crash_log = self.0.crash_log.lock();
             hashes.into_iter().for_each(|hash| crash_log.lift(hash, now));
@@ -223,7 +225,7 @@ impl Quarantine {
     }
 
     fn merge(&self, other: CrashLog) {
-        if self.0.crash_log.lock().merge(other, self.0.clock.wall()) {
+        if self.0.crash_log.lock().merge(other, self.0.clock.wall_time()) {
             self.update_quarantine();
             self.save();
         }
@@ -292,9 +294,9 @@ mod tests {
 
     const START: Timestamp = Timestamp(1_750_000_000_000);
 
-    fn shape(exact: u64) -> Shape {
+    fn shape(exact: u64) -> RequestShape {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        Shape { account, operation: "PutObject".into(), exact, kind: 7 }
+        RequestShape { account, operation: "PutObject".into(), exact_hash: exact, similarity_hash: 7 }
     }
 
     /// Simulates the start of a node's process on `dir`. `did_crash` is true if the previous process crashed by itself.
@@ -312,7 +314,7 @@ mod tests {
     }
 
     /// Returns the scope of the quarantine that rejects a request, if any.
-    fn rejection_scope(quarantine: &Quarantine, exact: u64) -> Option<Scope> {
+    fn rejection_scope(quarantine: &Quarantine, exact: u64) -> Option<EnforcementScope> {
         quarantine.enter(&shape(exact)).err().map(|quarantined_shape| quarantined_shape.scope)
     }
 
@@ -330,7 +332,7 @@ mod tests {
         let first_node = open(&dirs[0], 1, &clock, true);
         assert_eq!(
             (rejection_scope(&first_node, 1), rejection_scope(&first_node, 2)),
-            (Some(Scope::ThisNode), Some(Scope::ThisNode))
+            (Some(EnforcementScope::ThisNode), Some(EnforcementScope::ThisNode))
         );
 
         let second_node = open(&dirs[1], 2, &clock, false);
@@ -338,18 +340,18 @@ mod tests {
         execute(&second_node, 2);
 
         let _leaked = ManuallyDrop::new(second_node.enter(&shape(1)).ok());
-        clock.set_wall(START.plus(Duration::from_secs(5)));
+        clock.set_wall_time(START.plus(Duration::from_secs(5)));
         let second_node = open(&dirs[1], 2, &clock, true);
         let third_node = open(&dirs[2], 3, &clock, false);
         for quarantine in [&first_node, &third_node] {
             quarantine.merge(second_node.crash_log());
         }
         for quarantine in [&first_node, &second_node, &third_node] {
-            assert_eq!(rejection_scope(quarantine, 1), Some(Scope::Cell));
+            assert_eq!(rejection_scope(quarantine, 1), Some(EnforcementScope::Cell));
         }
         assert_eq!(rejection_scope(&third_node, 2), None);
 
-        clock.set_wall(START.plus(bulkhead_cell_limits::QUARANTINE_DURATION + Duration::from_secs(6)));
+        clock.set_wall_time(START.plus(bulkhead_cell_limits::QUARANTINE_DURATION + Duration::from_secs(6)));
         assert_eq!(rejection_scope(&third_node, 1), None, "the quarantine ends by itself");
     }
 
@@ -363,7 +365,7 @@ mod tests {
         execute(&first_node, 1);
 
         let later = START.plus(Duration::from_secs(5));
-        clock.set_wall(later);
+        clock.set_wall_time(later);
         first_node.merge(CrashLog { crashes: vec![crash(3, later)], lifted: Vec::new() });
         assert_eq!(rejection_scope(&first_node, 1), None, "only one crash counts against the request");
 
@@ -381,7 +383,7 @@ mod tests {
         node.merge(CrashLog { crashes: vec![crash(2, START)], lifted: Vec::new() });
         drop(node.enter(&shape(1)).expect("this node does not reject the request"));
         node.merge(CrashLog { crashes: vec![crash(3, START)], lifted: Vec::new() });
-        assert_eq!(rejection_scope(&node, 1), Some(Scope::Cell), "only an execution clears a suspect");
+        assert_eq!(rejection_scope(&node, 1), Some(EnforcementScope::Cell), "only an execution clears a suspect");
     }
 
     #[test]
@@ -389,18 +391,21 @@ mod tests {
         let clock = Clock::manual(START);
         let dir = temp_dir();
         let node = open(&dir, 1, &clock, false);
-        let shape = |exact| Shape { kind: 70 + exact, ..shape(exact) };
+        let shape = |exact| RequestShape { similarity_hash: 70 + exact, ..shape(exact) };
         let crashes =
             [2, 3].map(|node| Crash { node: NodeId(node), restarted_at: START, shapes: vec![shape(1), shape(2)] });
         node.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
 
         let first_guard = node.enter(&shape(1)).expect("the first suspect is executed");
         let rejection = node.enter(&shape(2)).err().expect("only one suspect runs at a time");
-        assert_eq!(rejection.scope, Scope::Serialized);
+        assert_eq!(rejection.scope, EnforcementScope::OneAtATime);
         drop(node.enter(&shape(3)).expect("other requests are served meanwhile"));
         first_guard.mark_executed();
         drop(first_guard);
-        assert_eq!(node.enter(&shape(2)).err().expect("the remaining suspect is quarantined").scope, Scope::Cell);
+        assert_eq!(
+            node.enter(&shape(2)).err().expect("the remaining suspect is quarantined").scope,
+            EnforcementScope::Cell
+        );
         assert!(node.enter(&shape(1)).is_ok());
     }
 
@@ -409,7 +414,7 @@ mod tests {
         let node = Quarantine::without_persistence(NodeId(1), Clock::manual(START));
         let crashes = [2, 3].map(|node| Crash { node: NodeId(node), restarted_at: START, shapes: vec![shape(1)] });
         node.merge(CrashLog { crashes: crashes.to_vec(), lifted: Vec::new() });
-        assert_eq!((rejection_scope(&node, 1), rejection_scope(&node, 2)), (Some(Scope::Cell), None));
+        assert_eq!((rejection_scope(&node, 1), rejection_scope(&node, 2)), (Some(EnforcementScope::Cell), None));
     }
 
     #[test]
@@ -422,7 +427,7 @@ mod tests {
 
         let second_node = open(&dirs[1], 2, &clock, false);
         second_node.merge(first_node.crash_log());
-        assert_eq!(rejection_scope(&second_node, 1), Some(Scope::Cell));
+        assert_eq!(rejection_scope(&second_node, 1), Some(EnforcementScope::Cell));
         assert!(first_node.lift(1) && !first_node.lift(1) && !first_node.lift(99));
         second_node.merge(first_node.crash_log());
         assert_eq!((rejection_scope(&first_node, 1), rejection_scope(&second_node, 1)), (None, None));

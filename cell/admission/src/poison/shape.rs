@@ -7,16 +7,18 @@ use serde::{Deserialize, Serialize};
 
 /// A request's fingerprint. Both hashes include account and operation, so a shape belongs to one account.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Shape {
+pub struct RequestShape {
     pub account: AccountId,
     /// The name of the S3 operation, such as `PutObject`.
     pub operation: String,
     /// A hash of the path, parameters and headers, which include the body's length and digest. It identifies retries of
     /// one request.
-    pub exact: u64,
+    #[serde(rename = "exact")]
+    pub exact_hash: u64,
     /// A hash that covers only the names of the parameters and headers, and neither their values nor the path. It
     /// identifies similar requests.
-    pub kind: u64,
+    #[serde(rename = "kind")]
+    pub similarity_hash: u64,
 }
 
 /// Headers that differ between attempts, or that do not change the meaning of the request.
@@ -47,7 +49,7 @@ const SIGNATURE_PARAMETERS: &[&str] = &[
     "X-Amz-SignedHeaders",
 ];
 
-impl Shape {
+impl RequestShape {
     /// The shape of a request of `account` for `operation`.
     pub fn for_request(account: AccountId, operation: &str, uri: &Uri, headers: &HeaderMap) -> Self {
         let mut exact_hasher = blake3::Hasher::new();
@@ -83,8 +85,8 @@ impl Shape {
         Self {
             account,
             operation: operation.to_owned(),
-            exact: truncate_hash(&exact_hasher),
-            kind: truncate_hash(&kind_hasher),
+            exact_hash: truncate_hash(&exact_hasher),
+            similarity_hash: truncate_hash(&kind_hasher),
         }
     }
 }
@@ -106,11 +108,16 @@ mod tests {
     use super::*;
     use http::{HeaderName, HeaderValue};
 
-    fn shape(account_number: u64, operation: &str, target: &str, headers: &[(&'static str, &'static str)]) -> Shape {
+    fn shape(
+        account_number: u64,
+        operation: &str,
+        target: &str,
+        headers: &[(&'static str, &'static str)],
+    ) -> RequestShape {
         let headers =
             headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let account = AccountId::new(AccountId::FIRST + account_number).expect("in range");
-        Shape::for_request(account, operation, &target.parse().expect("a target"), &headers.collect())
+        RequestShape::for_request(account, operation, &target.parse().expect("a target"), &headers.collect())
     }
 
     #[test]
@@ -140,7 +147,7 @@ mod tests {
         for other in
             [shape(1, "GetObject", "/b/j", &[("range", "0-1")]), shape(1, "GetObject", "/b/k", &[("range", "0-2")])]
         {
-            assert!(other.exact != first.exact && other.kind == first.kind);
+            assert!(other.exact_hash != first.exact_hash && other.similarity_hash == first.similarity_hash);
         }
 
         for other in [
@@ -149,7 +156,7 @@ mod tests {
             shape(1, "GetObject", "/b/k", &[]),
             shape(1, "GetObject", "/b/k?partNumber=1", &[("range", "0-1")]),
         ] {
-            assert!(other.exact != first.exact && other.kind != first.kind);
+            assert!(other.exact_hash != first.exact_hash && other.similarity_hash != first.similarity_hash);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Records the requests in flight in a file that outlives the process, so that the next process can tell which requests
-//! may have caused a crash. Each request's fingerprint ([`Shape`]) is written to a fixed-size slot of the file before
-//! the request executes, and is cleared afterwards.
+//! may have caused a crash. Each request's fingerprint ([`RequestShape`]) is written to a fixed-size slot of the file
+//! before the request executes, and is cleared afterwards.
 //!
 //! The file is not synced, because it must survive a process crash but not a machine crash. Recording and clearing each
 //! take one write of less than 100 bytes.
@@ -10,7 +10,7 @@
 //!       · checksum of the rest
 //! ```
 
-use super::shape::Shape;
+use super::shape::RequestShape;
 use bulkhead_cell_limits::TRACKED_REQUESTS_MAX;
 use bulkhead_model::AccountId;
 use parking_lot::Mutex;
@@ -48,13 +48,13 @@ impl Slots {
     ///
     /// # Errors
     /// Fails if the file cannot be read or written.
-    pub fn open(path: &Path) -> io::Result<(Self, Vec<Shape>)> {
+    pub fn open(path: &Path) -> io::Result<(Self, Vec<RequestShape>)> {
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = Vec::new();
         file.by_ref().take((TRACKED_REQUESTS_MAX * SLOT_BYTES) as u64).read_to_end(&mut bytes)?;
 
-        let mut in_flight_at_exit: Vec<(u64, Shape)> = bytes.chunks(SLOT_BYTES).filter_map(decode).collect();
+        let mut in_flight_at_exit: Vec<(u64, RequestShape)> = bytes.chunks(SLOT_BYTES).filter_map(decode).collect();
         in_flight_at_exit.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
         file.write_all_at(&vec![0; TRACKED_REQUESTS_MAX * SLOT_BYTES], 0)?;
 
@@ -65,7 +65,7 @@ impl Slots {
 
     /// Records a request. Returns `None` if all slots are in use or the file cannot be written, in which case the
     /// request is executed without a record.
-    pub fn record(self: &Arc<Self>, shape: &Shape) -> Option<SlotGuard> {
+    pub fn record(self: &Arc<Self>, shape: &RequestShape) -> Option<SlotGuard> {
         let slot = self.free_slots.lock().pop()?;
         let guard = SlotGuard { slots: Arc::clone(self), slot };
         let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
@@ -93,9 +93,9 @@ fn slot_offset(slot: u16) -> u64 {
     u64::from(slot) * SLOT_BYTES as u64
 }
 
-fn encode(sequence: u64, shape: &Shape) -> [u8; SLOT_BYTES] {
+fn encode(sequence: u64, shape: &RequestShape) -> [u8; SLOT_BYTES] {
     let mut bytes = [0; SLOT_BYTES];
-    let numbers = [sequence, shape.account.value(), shape.exact, shape.kind];
+    let numbers = [sequence, shape.account.value(), shape.exact_hash, shape.similarity_hash];
     for (field, number) in bytes.chunks_mut(8).zip(numbers) {
         field.copy_from_slice(&number.to_be_bytes());
     }
@@ -108,7 +108,7 @@ fn encode(sequence: u64, shape: &Shape) -> [u8; SLOT_BYTES] {
 }
 
 /// Decodes a slot; `None` if it is free or torn.
-fn decode(bytes: &[u8]) -> Option<(u64, Shape)> {
+fn decode(bytes: &[u8]) -> Option<(u64, RequestShape)> {
     let bytes: &[u8; SLOT_BYTES] = bytes.try_into().ok()?;
     let read_field = |index: usize| bytes[index * 8..].first_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes));
     let stored_checksum = bytes.last_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes));
@@ -122,7 +122,7 @@ fn decode(bytes: &[u8]) -> Option<(u64, Shape)> {
     let account = AccountId::new(read_field(1)?).ok()?;
     let exact = read_field(2)?;
     let kind = read_field(3)?;
-    Some((sequence, Shape { account, operation, exact, kind }))
+    Some((sequence, RequestShape { account, operation, exact_hash: exact, similarity_hash: kind }))
 }
 
 /// Fuzz target that decodes a slot. The checksum is corrected first, because otherwise no mutated input would pass it.
@@ -150,12 +150,17 @@ mod tests {
     use super::*;
     use tempfile::TempDir;
 
-    fn shape(n: u64) -> Shape {
+    fn shape(n: u64) -> RequestShape {
         let account = AccountId::new(AccountId::FIRST + n).expect("in range");
-        Shape { account, operation: "GetBucketLifecycleConfiguration".into(), exact: n, kind: n + 1 }
+        RequestShape {
+            account,
+            operation: "GetBucketLifecycleConfiguration".into(),
+            exact_hash: n,
+            similarity_hash: n + 1,
+        }
     }
 
-    fn open(dir: &TempDir) -> (Arc<Slots>, Vec<Shape>) {
+    fn open(dir: &TempDir) -> (Arc<Slots>, Vec<RequestShape>) {
         let (slots, in_flight_at_exit) = Slots::open(&dir.path().join("in-flight")).expect("writable");
         (Arc::new(slots), in_flight_at_exit)
     }

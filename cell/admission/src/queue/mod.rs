@@ -2,9 +2,10 @@
 //! queues are served by surplus round robin. Costs are in units of one 4 KiB GET. A stage is a later step of a request
 //! that has already been admitted. This module does no I/O and reads no clock.
 //!
-//! - Shuffle sharding: an account uses [`QUEUES_PER_ACCOUNT`] of the [`QUEUES`] queues (its *shuffle shard*), chosen by
-//!   a hash with a fixed key, and joins the shortest. Two accounts have the same shard with a probability of 7·10⁻¹³.
-//!   Eight busy accounts cover all queues of a ninth with a probability of less than 1 in 1,800.
+//! - Shuffle sharding: an account uses [`QUEUES_PER_ACCOUNT`] of the [`ADMISSION_QUEUE_COUNT`] queues (its *shuffle
+//!   shard*), chosen by a hash with a fixed key, and joins the shortest. Two accounts have the same shard with a
+//!   probability of 7·10⁻¹³. Eight busy accounts cover all queues of a ninth with a probability of less than 1 in
+//!   1,800.
 //! - In each round, every queue may spend [`QUEUE_QUANTUM`] units. A queue with any credit left is served. If its
 //!   request costs more than the credit, the queue goes into debt and waits until the debt is paid off. A large request
 //!   therefore waits for one round, like a small one.
@@ -21,14 +22,14 @@
 //!   and the later stages of a very large one are limited to its account's share.
 
 use bulkhead_cell_limits::{
-    QUEUE_LENGTH_MAX, QUEUE_QUANTUM, QUEUED_MAX, QUEUES, QUEUES_PER_ACCOUNT, STANDING_QUEUE_EXEMPT_REQUESTS,
-    WEIGHT_NORMAL,
+    ADMISSION_QUEUE_COUNT, DEFAULT_SCHEDULING_WEIGHT, QUEUE_LENGTH_MAX, QUEUE_QUANTUM, QUEUED_REQUESTS_MAX,
+    QUEUES_PER_ACCOUNT, STANDING_QUEUE_EXEMPT_REQUESTS,
 };
 use bulkhead_model::AccountId;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, VecDeque};
 
-const NORMAL_WEIGHT: u64 = WEIGHT_NORMAL as u64;
+const NORMAL_WEIGHT: u64 = DEFAULT_SCHEDULING_WEIGHT as u64;
 /// Credit that a queue gets per round.
 const QUANTUM: i64 = (QUEUE_QUANTUM * NORMAL_WEIGHT) as i64;
 
@@ -36,38 +37,38 @@ const QUANTUM: i64 = (QUEUE_QUANTUM * NORMAL_WEIGHT) as i64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueuedWork {
     pub account: AccountId,
-    /// The account's weight, relative to [`WEIGHT_NORMAL`].
+    /// The account's weight, relative to [`DEFAULT_SCHEDULING_WEIGHT`].
     pub weight: u32,
     /// The cost in units.
     pub cost: u64,
     pub priority: Priority,
 }
 
-/// The priority of a request or stage in its queue, highest first. Every priority except `New` belongs to a request
-/// that has already been admitted. These stages have their own queue space; their number is bounded by the memory
-/// available for request bodies.
+/// The priority of a request or stage in its queue, highest first. Every priority except `NewRequest` belongs to a
+/// request that has already been admitted. These stages have their own queue space; their number is bounded by the
+/// memory available for request bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// The first stage of a request that released its units because its client was slow. It is served like `Early`, but
-    /// is not charged, because its cost was charged when the request was admitted.
-    Prepaid,
+    /// The first stage of a request that released its units because its client was slow. It is served like
+    /// `EarlyStage`, but is not charged, because its cost was charged when the request was admitted.
+    PrepaidStage,
     /// One of the first stages of a request, or a retry of a request that may have been executed. It is served as soon
     /// as there is capacity, and its queue is charged the cost.
-    Early,
-    Later,
+    EarlyStage,
+    LaterStage,
     /// A new request.
-    New,
+    NewRequest,
 }
 
 impl Priority {
     /// Whether a stage with this priority goes ahead of everything else in all queues.
     fn is_early(self) -> bool {
-        matches!(self, Self::Prepaid | Self::Early)
+        matches!(self, Self::PrepaidStage | Self::EarlyStage)
     }
 
     /// Returns the part of `cost` that is still to be charged.
     pub fn unpaid_cost(self, cost: u64) -> u64 {
-        if self == Self::Prepaid { 0 } else { cost }
+        if self == Self::PrepaidStage { 0 } else { cost }
     }
 }
 
@@ -80,17 +81,17 @@ pub struct QueuePosition {
 
 /// Whether there is capacity for a request to start now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Availability {
-    Enough,
+pub enum CapacityStatus {
+    Available,
     /// The account has used its share, so other accounts may go first.
-    AccountFull,
+    AccountShareExhausted,
     /// The whole concurrency limit is used up. If the request is next in line, no other request may overtake it.
-    Full,
+    Exhausted,
 }
 
 /// The outcome of joining a queue.
 #[derive(Debug)]
-pub enum JoinResult<T> {
+pub enum EnqueueResult<T> {
     Queued(QueuePosition),
     /// The request was queued, and a request of the longest queue was evicted to make space.
     QueuedWithEviction(QueuePosition, T),
@@ -107,8 +108,8 @@ struct Entry<T> {
 
 struct Queue<T> {
     entries: VecDeque<Entry<T>>,
-    /// The credit that the queue may still spend in this round, or its debt if negative. One unit is [`WEIGHT_NORMAL`]
-    /// credits.
+    /// The credit that the queue may still spend in this round, or its debt if negative. One unit is
+    /// [`DEFAULT_SCHEDULING_WEIGHT`] credits.
     credit: i64,
     /// The last round for which this queue has received its credit.
     round: u64,
@@ -116,7 +117,7 @@ struct Queue<T> {
     debtor: Option<AccountId>,
     /// The number of entries that are stages of started requests. They are at the front.
     stage_count: usize,
-    /// Set if a `Later` stage was served last, so that a new request is served next.
+    /// Set if a `LaterStage` stage was served last, so that a new request is served next.
     new_request_is_next: bool,
 }
 
@@ -125,7 +126,7 @@ impl<T> Queue<T> {
     fn next_index(&self) -> Option<usize> {
         let first_priority = self.entries.front()?.work.priority;
         let yields_to_new_request =
-            first_priority == Priority::Later && self.new_request_is_next && self.new_request_count() > 0;
+            first_priority == Priority::LaterStage && self.new_request_is_next && self.new_request_count() > 0;
         Some(if yields_to_new_request { self.stage_count } else { 0 })
     }
 
@@ -141,8 +142,10 @@ impl<T> Queue<T> {
     /// Whether the queue has no space for another entry of this priority.
     fn is_full(&self, priority: Priority) -> bool {
         match priority {
-            Priority::New => self.new_request_count() >= QUEUE_LENGTH_MAX,
-            Priority::Prepaid | Priority::Early | Priority::Later => self.stage_count >= QUEUE_LENGTH_MAX * 2,
+            Priority::NewRequest => self.new_request_count() >= QUEUE_LENGTH_MAX,
+            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => {
+                self.stage_count >= QUEUE_LENGTH_MAX * 2
+            }
         }
     }
 
@@ -167,8 +170,8 @@ pub struct FairQueue<T> {
     round_robin: VecDeque<usize>,
     round: u64,
     len: usize,
-    /// The number of entries that are stages of started requests, and the number of those with priority `Prepaid` or
-    /// `Early`.
+    /// The number of entries that are stages of started requests, and the number of those with priority `PrepaidStage`
+    /// or `EarlyStage`.
     stage_count: usize,
     early_count: usize,
     next_sequence: u64,
@@ -180,9 +183,9 @@ pub fn shuffle_shard(account: AccountId) -> [usize; QUEUES_PER_ACCOUNT] {
     let digest =
         Sha256::new().chain_update(b"bulkhead queues 1").chain_update(account.value().to_le_bytes()).finalize();
     let mut entropy = u128::from_le_bytes(digest[..16].try_into().expect("a digest has 32 bytes"));
-    let mut queue_indexes: [usize; QUEUES] = std::array::from_fn(|queue| queue);
+    let mut queue_indexes: [usize; ADMISSION_QUEUE_COUNT] = std::array::from_fn(|queue| queue);
     std::array::from_fn(|index| {
-        let remaining = (QUEUES - index) as u128;
+        let remaining = (ADMISSION_QUEUE_COUNT - index) as u128;
         let chosen_index =
             index + usize::try_from(entropy % remaining).expect("the index is below the number of queues");
         entropy /= remaining;
@@ -203,9 +206,9 @@ impl<T> Default for FairQueue<T> {
         };
 
         Self {
-            queues: (0..QUEUES).map(new_queue).collect(),
+            queues: (0..ADMISSION_QUEUE_COUNT).map(new_queue).collect(),
             queues_by_account: HashMap::new(),
-            round_robin: VecDeque::with_capacity(QUEUES),
+            round_robin: VecDeque::with_capacity(ADMISSION_QUEUE_COUNT),
             round: 1,
             len: 0,
             stage_count: 0,
@@ -234,7 +237,7 @@ impl<T> FairQueue<T> {
     pub fn is_full(&self, shuffle_shard: impl FnOnce() -> [usize; QUEUES_PER_ACCOUNT]) -> bool {
         // Check the total first, because computing a shuffle shard is more expensive.
         self.len >= QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX
-            && shuffle_shard().iter().all(|queue| self.queues[*queue].is_full(Priority::New))
+            && shuffle_shard().iter().all(|queue| self.queues[*queue].is_full(Priority::NewRequest))
     }
 
     /// Queues a request in the shortest queue of its account's `shuffle_shard`. Stages of started requests go ahead of
@@ -242,47 +245,54 @@ impl<T> FairQueue<T> {
     ///
     /// Among equally short queues, one that is not in debt because of another account is preferred. The account's own
     /// debts do not affect the choice, so that it cannot escape them by switching queues.
-    pub fn join(&mut self, work: QueuedWork, shuffle_shard: &[usize; QUEUES_PER_ACCOUNT], waiter: T) -> JoinResult<T> {
+    pub fn try_enqueue(
+        &mut self,
+        work: QueuedWork,
+        shuffle_shard: &[usize; QUEUES_PER_ACCOUNT],
+        waiter: T,
+    ) -> EnqueueResult<T> {
         let sort_key = |queue: &&usize| {
             let queue = &self.queues[**queue];
-            let entries_ahead = if work.priority == Priority::New { queue.entries.len() } else { queue.stage_count };
+            let entries_ahead =
+                if work.priority == Priority::NewRequest { queue.entries.len() } else { queue.stage_count };
             let has_foreign_debt = queue.debtor != Some(work.account) && queue.credit_in_round(self.round) <= 0;
             (queue.is_full(work.priority), entries_ahead, has_foreign_debt)
         };
 
         let queue_index = *shuffle_shard.iter().min_by_key(sort_key).expect("a shuffle shard is not empty");
         if self.queues[queue_index].is_full(work.priority) {
-            return JoinResult::Rejected(waiter);
+            return EnqueueResult::Rejected(waiter);
         }
 
         let total_queued = match work.priority {
-            Priority::New => self.len - self.stage_count,
-            Priority::Prepaid | Priority::Early | Priority::Later => self.stage_count,
+            Priority::NewRequest => self.len - self.stage_count,
+            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => self.stage_count,
         };
 
-        if total_queued < QUEUED_MAX {
-            return JoinResult::Queued(self.push(queue_index, work, waiter));
+        if total_queued < QUEUED_REQUESTS_MAX {
+            return EnqueueResult::Queued(self.push(queue_index, work, waiter));
         }
 
         let evicted = match work.priority {
-            Priority::New => self.evict_from_longest(self.queues[queue_index].new_request_count() + 1),
-            Priority::Prepaid | Priority::Early | Priority::Later => None,
+            Priority::NewRequest => self.evict_from_longest(self.queues[queue_index].new_request_count() + 1),
+            Priority::PrepaidStage | Priority::EarlyStage | Priority::LaterStage => None,
         };
 
         match evicted {
-            Some(evicted) => JoinResult::QueuedWithEviction(self.push(queue_index, work, waiter), evicted.waiter),
-            None => JoinResult::Rejected(waiter),
+            Some(evicted) => EnqueueResult::QueuedWithEviction(self.push(queue_index, work, waiter), evicted.waiter),
+            None => EnqueueResult::Rejected(waiter),
         }
     }
 
     /// Evicts the most recent new request from the queue that has the most new requests, if that queue has more than
     /// `length_threshold` of them.
     fn evict_from_longest(&mut self, length_threshold: usize) -> Option<Entry<T>> {
-        let longest = (0..QUEUES).max_by_key(|queue| self.queues[*queue].new_request_count())?;
+        let longest = (0..ADMISSION_QUEUE_COUNT).max_by_key(|queue| self.queues[*queue].new_request_count())?;
         if self.queues[longest].new_request_count() <= length_threshold {
             return None;
         }
-        let newest = self.queues[longest].entries.iter().rposition(|entry| entry.work.priority == Priority::New)?;
+        let newest =
+            self.queues[longest].entries.iter().rposition(|entry| entry.work.priority == Priority::NewRequest)?;
         self.take(longest, newest)
     }
 
@@ -291,7 +301,7 @@ impl<T> FairQueue<T> {
         self.next_sequence += 1;
         self.len += 1;
 
-        let stage_increment = usize::from(work.priority != Priority::New);
+        let stage_increment = usize::from(work.priority != Priority::NewRequest);
         self.stage_count += stage_increment;
         self.early_count += usize::from(work.priority.is_early());
 
@@ -317,7 +327,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes a request that has stopped waiting. Returns `None` if it had already been served.
-    pub fn leave(&mut self, position: QueuePosition) -> Option<T> {
+    pub fn remove(&mut self, position: QueuePosition) -> Option<T> {
         let index =
             self.queues[position.queue_index].entries.iter().position(|entry| entry.sequence == position.sequence)?;
         self.take(position.queue_index, index).map(|entry| entry.waiter)
@@ -325,7 +335,7 @@ impl<T> FairQueue<T> {
 
     fn take(&mut self, queue: usize, index: usize) -> Option<Entry<T>> {
         let entry = self.queues[queue].entries.remove(index)?;
-        let stage_decrement = usize::from(entry.work.priority != Priority::New);
+        let stage_decrement = usize::from(entry.work.priority != Priority::NewRequest);
         self.queues[queue].stage_count -= stage_decrement;
         self.stage_count -= stage_decrement;
         self.early_count -= usize::from(entry.work.priority.is_early());
@@ -351,7 +361,7 @@ impl<T> FairQueue<T> {
     /// Removes one new request that has waited too long, from any queue, without charging that queue. Returns `None`
     /// while no more than [`STANDING_QUEUE_EXEMPT_REQUESTS`] new requests are waiting, because they will be served
     /// soon.
-    pub fn pop_late(&mut self, is_late: impl Fn(&T) -> bool) -> Option<T> {
+    pub fn pop_overdue(&mut self, is_late: impl Fn(&T) -> bool) -> Option<T> {
         if self.len - self.stage_count <= STANDING_QUEUE_EXEMPT_REQUESTS {
             return None;
         }
@@ -374,9 +384,9 @@ impl<T> FairQueue<T> {
     /// The loop makes at most two passes over the queues. If the first pass finds all eligible queues in debt, the
     /// round counter is advanced until one of them has credit. In the second pass, that queue's next request is either
     /// served or blocks the others.
-    pub fn next(&mut self, check_capacity: impl Fn(&QueuedWork) -> Availability) -> Option<(QueuedWork, T)> {
+    pub fn pop_next(&mut self, check_capacity: impl Fn(&QueuedWork) -> CapacityStatus) -> Option<(QueuedWork, T)> {
         if let Some((queue, availability)) = self.next_early(&check_capacity) {
-            return (availability == Availability::Enough).then(|| self.serve(queue)).flatten();
+            return (availability == CapacityStatus::Available).then(|| self.serve(queue)).flatten();
         }
 
         loop {
@@ -387,12 +397,12 @@ impl<T> FairQueue<T> {
                 let work = self.queues[queue].next_work()?;
                 let credit = self.queues[queue].credit;
                 match check_capacity(&work) {
-                    Availability::AccountFull => {}
-                    Availability::Enough | Availability::Full if credit <= 0 => {
+                    CapacityStatus::AccountShareExhausted => {}
+                    CapacityStatus::Available | CapacityStatus::Exhausted if credit <= 0 => {
                         rounds_needed = rounds_needed.min(1 - credit / QUANTUM)
                     }
-                    Availability::Full => return None,
-                    Availability::Enough => return self.serve(queue),
+                    CapacityStatus::Exhausted => return None,
+                    CapacityStatus::Available => return self.serve(queue),
                 }
 
                 self.round_robin.rotate_left(1);
@@ -405,9 +415,9 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Returns the queue whose `Prepaid` or `Early` stage has waited longest, and whether that stage fits. Accounts
-    /// that have used their share are skipped.
-    fn next_early(&self, check_capacity: impl Fn(&QueuedWork) -> Availability) -> Option<(usize, Availability)> {
+    /// Returns the queue whose `PrepaidStage` or `EarlyStage` stage has waited longest, and whether that stage fits.
+    /// Accounts that have used their share are skipped.
+    fn next_early(&self, check_capacity: impl Fn(&QueuedWork) -> CapacityStatus) -> Option<(usize, CapacityStatus)> {
         if self.early_count == 0 {
             return None;
         }
@@ -415,7 +425,7 @@ impl<T> FairQueue<T> {
         let early_head = |queue: &usize| {
             let head = self.queues[*queue].entries.front().filter(|head| head.work.priority.is_early())?;
             let availability = check_capacity(&head.work);
-            (availability != Availability::AccountFull).then_some((head.sequence, *queue, availability))
+            (availability != CapacityStatus::AccountShareExhausted).then_some((head.sequence, *queue, availability))
         };
 
         let (_, queue, availability) =
@@ -432,7 +442,7 @@ impl<T> FairQueue<T> {
 
         // An early stage does not affect the alternation between later stages and new requests.
         if !work.priority.is_early() {
-            charged_queue.new_request_is_next = work.priority == Priority::Later;
+            charged_queue.new_request_is_next = work.priority == Priority::LaterStage;
         }
 
         charged_queue.credit = charged_queue.credit.saturating_sub(charge);

@@ -11,16 +11,16 @@ fn account(n: u64) -> AccountId {
 }
 
 fn new_work(n: u64, cost: u64) -> QueuedWork {
-    QueuedWork { account: account(n), weight: WEIGHT_NORMAL, cost, priority: Priority::New }
+    QueuedWork { account: account(n), weight: DEFAULT_SCHEDULING_WEIGHT, cost, priority: Priority::NewRequest }
 }
 
-fn always_fits(_: &QueuedWork) -> Availability {
-    Availability::Enough
+fn always_fits(_: &QueuedWork) -> CapacityStatus {
+    CapacityStatus::Available
 }
 
 impl<T> FairQueue<T> {
-    fn enqueue(&mut self, work: QueuedWork, waiter: T) -> JoinResult<T> {
-        self.join(work, &shuffle_shard(work.account), waiter)
+    fn enqueue(&mut self, work: QueuedWork, waiter: T) -> EnqueueResult<T> {
+        self.try_enqueue(work, &shuffle_shard(work.account), waiter)
     }
 }
 
@@ -50,7 +50,7 @@ fn shuffle_shards_are_stable_and_have_distinct_queues() {
     for n in 0..10_000 {
         let queues: HashSet<_> = shuffle_shard(account(n)).into_iter().collect();
         assert_eq!(queues.len(), QUEUES_PER_ACCOUNT);
-        assert!(queues.iter().all(|queue| *queue < QUEUES));
+        assert!(queues.iter().all(|queue| *queue < ADMISSION_QUEUE_COUNT));
     }
 }
 
@@ -59,7 +59,7 @@ const GOLDEN_SHARDS: [[usize; QUEUES_PER_ACCOUNT]; 3] =
 
 #[test]
 fn shuffle_shards_are_evenly_distributed_and_unique() {
-    let mut accounts_per_queue = [0_usize; QUEUES];
+    let mut accounts_per_queue = [0_usize; ADMISSION_QUEUE_COUNT];
     let mut shards = HashSet::new();
     for n in 0..16_000 {
         let mut shuffle_shard = shuffle_shard(account(n));
@@ -75,22 +75,23 @@ fn shuffle_shards_are_evenly_distributed_and_unique() {
 fn quiet_account_does_not_wait_behind_backlog() {
     let mut queue = FairQueue::default();
     let accounts = disjoint_accounts(2);
-    let make_work = |account, cost| QueuedWork { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
+    let make_work =
+        |account, cost| QueuedWork { account, weight: DEFAULT_SCHEDULING_WEIGHT, cost, priority: Priority::NewRequest };
     for _ in 0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX {
-        assert!(matches!(queue.enqueue(make_work(accounts[0], 4), ()), JoinResult::Queued(_)));
+        assert!(matches!(queue.enqueue(make_work(accounts[0], 4), ()), EnqueueResult::Queued(_)));
     }
 
     assert!(
-        matches!(queue.enqueue(make_work(accounts[0], 4), ()), JoinResult::Rejected(())),
+        matches!(queue.enqueue(make_work(accounts[0], 4), ()), EnqueueResult::Rejected(())),
         "the account's queues are full"
     );
 
     for _ in 0..20 {
-        queue.next(always_fits).expect("a request is waiting");
+        queue.pop_next(always_fits).expect("a request is waiting");
     }
 
-    assert!(matches!(queue.enqueue(make_work(accounts[1], 4), ()), JoinResult::Queued(_)));
-    assert_eq!(queue.next(always_fits).map(|(work, ())| work.account), Some(accounts[1]));
+    assert!(matches!(queue.enqueue(make_work(accounts[1], 4), ()), EnqueueResult::Queued(_)));
+    assert_eq!(queue.pop_next(always_fits).map(|(work, ())| work.account), Some(accounts[1]));
 }
 
 #[test]
@@ -98,17 +99,20 @@ fn full_account_is_skipped_but_full_limit_preserves_order() {
     let mut queue = FairQueue::default();
     let accounts = disjoint_accounts(2);
     for account in [accounts[1], accounts[0]] {
-        let join_result =
-            queue.enqueue(QueuedWork { account, weight: WEIGHT_NORMAL, cost: 4, priority: Priority::New }, ());
-        assert!(matches!(join_result, JoinResult::Queued(_)));
+        let join_result = queue.enqueue(
+            QueuedWork { account, weight: DEFAULT_SCHEDULING_WEIGHT, cost: 4, priority: Priority::NewRequest },
+            (),
+        );
+        assert!(matches!(join_result, EnqueueResult::Queued(_)));
     }
 
-    assert!(queue.next(|_| Availability::Full).is_none());
-    let first_account_full =
-        |work: &QueuedWork| if work.account == accounts[0] { Availability::AccountFull } else { Availability::Enough };
-    assert_eq!(queue.next(first_account_full).map(|(work, ())| work.account), Some(accounts[1]));
-    assert!(queue.next(first_account_full).is_none());
-    assert_eq!(queue.next(always_fits).map(|(work, ())| work.account), Some(accounts[0]));
+    assert!(queue.pop_next(|_| CapacityStatus::Exhausted).is_none());
+    let first_account_full = |work: &QueuedWork| {
+        if work.account == accounts[0] { CapacityStatus::AccountShareExhausted } else { CapacityStatus::Available }
+    };
+    assert_eq!(queue.pop_next(first_account_full).map(|(work, ())| work.account), Some(accounts[1]));
+    assert!(queue.pop_next(first_account_full).is_none());
+    assert_eq!(queue.pop_next(always_fits).map(|(work, ())| work.account), Some(accounts[0]));
     assert!(queue.is_empty());
 }
 
@@ -116,12 +120,13 @@ fn full_account_is_skipped_but_full_limit_preserves_order() {
 fn large_request_waits_one_round_and_leaves_queue_in_debt() {
     let mut queue = FairQueue::default();
     let accounts = disjoint_accounts(2);
-    let make_work = |account, cost| QueuedWork { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
+    let make_work =
+        |account, cost| QueuedWork { account, weight: DEFAULT_SCHEDULING_WEIGHT, cost, priority: Priority::NewRequest };
     let large_cost = QUEUE_QUANTUM * 10;
-    assert!(matches!(queue.enqueue(make_work(accounts[0], large_cost), ()), JoinResult::Queued(_)));
+    assert!(matches!(queue.enqueue(make_work(accounts[0], large_cost), ()), EnqueueResult::Queued(_)));
 
     assert_eq!(
-        queue.next(always_fits).map(|(work, ())| work.cost),
+        queue.pop_next(always_fits).map(|(work, ())| work.cost),
         Some(large_cost),
         "a large request does not wait for more credit"
     );
@@ -129,15 +134,15 @@ fn large_request_waits_one_round_and_leaves_queue_in_debt() {
     // The debt is paid off round by round while the other account is served, even though the indebted queue is empty at
     // first.
     for _ in 0..QUEUES_PER_ACCOUNT * QUEUE_LENGTH_MAX {
-        assert!(matches!(queue.enqueue(make_work(accounts[1], QUEUE_QUANTUM), ()), JoinResult::Queued(_)));
+        assert!(matches!(queue.enqueue(make_work(accounts[1], QUEUE_QUANTUM), ()), EnqueueResult::Queued(_)));
     }
 
     let indebted_queue = queue.queues.iter().position(|queue| queue.credit < 0).expect("one queue is in debt");
-    let later_stage = QueuedWork { priority: Priority::Later, ..make_work(accounts[0], 4) };
+    let later_stage = QueuedWork { priority: Priority::LaterStage, ..make_work(accounts[0], 4) };
     assert_eq!(queue.push(indebted_queue, later_stage, ()).queue_index, indebted_queue);
 
     let served_ahead_count =
-        std::iter::from_fn(|| queue.next(always_fits)).take_while(|(work, ())| work.account == accounts[1]).count();
+        std::iter::from_fn(|| queue.pop_next(always_fits)).take_while(|(work, ())| work.account == accounts[1]).count();
     assert!(
         (QUEUES_PER_ACCOUNT..=3 * QUEUES_PER_ACCOUNT).contains(&served_ahead_count),
         "{served_ahead_count} requests were served before the indebted queue"
@@ -148,38 +153,40 @@ fn large_request_waits_one_round_and_leaves_queue_in_debt() {
 fn indebted_queue_does_not_block_others() {
     let mut queue = FairQueue::default();
     let accounts = disjoint_accounts(2);
-    let make_work = |account, cost| QueuedWork { account, weight: WEIGHT_NORMAL, cost, priority: Priority::New };
-    let JoinResult::Queued(position) = queue.enqueue(make_work(accounts[0], QUEUE_QUANTUM * 10), ()) else {
+    let make_work =
+        |account, cost| QueuedWork { account, weight: DEFAULT_SCHEDULING_WEIGHT, cost, priority: Priority::NewRequest };
+    let EnqueueResult::Queued(position) = queue.enqueue(make_work(accounts[0], QUEUE_QUANTUM * 10), ()) else {
         panic!("the queue has space")
     };
-    assert!(queue.next(always_fits).is_some());
-    assert!(matches!(queue.enqueue(make_work(accounts[1], 4), ()), JoinResult::Queued(_)));
+    assert!(queue.pop_next(always_fits).is_some());
+    assert!(matches!(queue.enqueue(make_work(accounts[1], 4), ()), EnqueueResult::Queued(_)));
     assert_eq!(queue.push(position.queue_index, make_work(accounts[0], 1_000), ()).queue_index, position.queue_index);
 
     // The newest request is examined first and does not fit. Its queue is in debt, so it does not block other requests.
-    let only_small_fits = |work: &QueuedWork| if work.cost > 4 { Availability::Full } else { Availability::Enough };
-    assert_eq!(queue.next(only_small_fits).map(|(work, ())| work.account), Some(accounts[1]));
-    assert!(queue.next(only_small_fits).is_none());
+    let only_small_fits =
+        |work: &QueuedWork| if work.cost > 4 { CapacityStatus::Exhausted } else { CapacityStatus::Available };
+    assert_eq!(queue.pop_next(only_small_fits).map(|(work, ())| work.account), Some(accounts[1]));
+    assert!(queue.pop_next(only_small_fits).is_none());
 }
 
 #[test]
 fn late_request_is_removed_without_charging_its_queue() {
     let mut queue = FairQueue::default();
-    let JoinResult::Queued(position) = queue.enqueue(new_work(1, 10), "late") else { panic!("the queue has space") };
+    let EnqueueResult::Queued(position) = queue.enqueue(new_work(1, 10), "late") else { panic!("the queue has space") };
     assert!(matches!(
-        queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(1, 10) }, "begun"),
-        JoinResult::Queued(_)
+        queue.enqueue(QueuedWork { priority: Priority::LaterStage, ..new_work(1, 10) }, "begun"),
+        EnqueueResult::Queued(_)
     ));
 
-    assert_eq!(queue.pop_late(|_| true), None, "no request is removed while only a few are waiting");
+    assert_eq!(queue.pop_overdue(|_| true), None, "no request is removed while only a few are waiting");
     for _ in 0..STANDING_QUEUE_EXEMPT_REQUESTS {
-        assert!(matches!(queue.enqueue(new_work(2, 10), "in time"), JoinResult::Queued(_)));
+        assert!(matches!(queue.enqueue(new_work(2, 10), "in time"), EnqueueResult::Queued(_)));
     }
 
-    assert_eq!(queue.pop_late(|waiter| *waiter != "in time"), Some("late"));
-    assert!(matches!(queue.enqueue(new_work(2, 10), "in time"), JoinResult::Queued(_)));
+    assert_eq!(queue.pop_overdue(|waiter| *waiter != "in time"), Some("late"));
+    assert!(matches!(queue.enqueue(new_work(2, 10), "in time"), EnqueueResult::Queued(_)));
     assert_eq!(
-        queue.pop_late(|waiter| *waiter != "in time"),
+        queue.pop_overdue(|waiter| *waiter != "in time"),
         None,
         "stages of started requests are never removed as late"
     );
@@ -191,23 +198,31 @@ fn late_request_is_removed_without_charging_its_queue() {
 fn early_stage_is_served_first_and_charged_to_its_queue() {
     let mut queue = FairQueue::default();
     let accounts = disjoint_accounts(2);
-    let make_work =
-        |account, priority| QueuedWork { account, weight: WEIGHT_NORMAL, cost: QUEUE_QUANTUM * 4, priority };
-    let assert_queued = |join_result| assert!(matches!(join_result, JoinResult::Queued(_)));
+    let make_work = |account, priority| QueuedWork {
+        account,
+        weight: DEFAULT_SCHEDULING_WEIGHT,
+        cost: QUEUE_QUANTUM * 4,
+        priority,
+    };
+    let assert_queued = |join_result| assert!(matches!(join_result, EnqueueResult::Queued(_)));
 
     // Put the first account's queue into debt.
-    assert_queued(queue.enqueue(make_work(accounts[0], Priority::New), 0));
-    assert!(queue.next(always_fits).is_some());
-    assert_queued(queue.enqueue(make_work(accounts[0], Priority::Early), 1));
-    assert_queued(queue.enqueue(make_work(accounts[1], Priority::Early), 2));
+    assert_queued(queue.enqueue(make_work(accounts[0], Priority::NewRequest), 0));
+    assert!(queue.pop_next(always_fits).is_some());
+    assert_queued(queue.enqueue(make_work(accounts[0], Priority::EarlyStage), 1));
+    assert_queued(queue.enqueue(make_work(accounts[1], Priority::EarlyStage), 2));
     for n in 3..10 {
-        assert_queued(queue.enqueue(make_work(accounts[1], Priority::New), n));
+        assert_queued(queue.enqueue(make_work(accounts[1], Priority::NewRequest), n));
     }
 
-    assert_queued(queue.enqueue(make_work(accounts[1], Priority::Later), 10));
-    assert!(queue.next(|_| Availability::Full).is_none());
-    assert_eq!(queue.next(always_fits).map(|(_, waiter)| waiter), Some(1), "early stages are served in arrival order");
-    assert_eq!(queue.next(always_fits).map(|(_, waiter)| waiter), Some(2));
+    assert_queued(queue.enqueue(make_work(accounts[1], Priority::LaterStage), 10));
+    assert!(queue.pop_next(|_| CapacityStatus::Exhausted).is_none());
+    assert_eq!(
+        queue.pop_next(always_fits).map(|(_, waiter)| waiter),
+        Some(1),
+        "early stages are served in arrival order"
+    );
+    assert_eq!(queue.pop_next(always_fits).map(|(_, waiter)| waiter), Some(2));
     assert!(queue.queues.iter().any(|queue| queue.credit < 0));
     assert_eq!(queue.early_count, 0);
 }
@@ -215,10 +230,10 @@ fn early_stage_is_served_first_and_charged_to_its_queue() {
 #[test]
 fn prepaid_stage_is_not_charged_again() {
     let mut queue = FairQueue::default();
-    let prepaid = QueuedWork { priority: Priority::Prepaid, ..new_work(1, QUEUE_QUANTUM * 4) };
-    assert!(matches!(queue.enqueue(new_work(1, 4), "first"), JoinResult::Queued(_)));
-    assert!(matches!(queue.enqueue(prepaid, "paid"), JoinResult::Queued(_)));
-    assert_eq!(queue.next(always_fits).map(|(_, waiter)| waiter), Some("paid"));
+    let prepaid = QueuedWork { priority: Priority::PrepaidStage, ..new_work(1, QUEUE_QUANTUM * 4) };
+    assert!(matches!(queue.enqueue(new_work(1, 4), "first"), EnqueueResult::Queued(_)));
+    assert!(matches!(queue.enqueue(prepaid, "paid"), EnqueueResult::Queued(_)));
+    assert_eq!(queue.pop_next(always_fits).map(|(_, waiter)| waiter), Some("paid"));
     assert!(queue.queues.iter().all(|queue| queue.credit >= 0));
 }
 
@@ -226,22 +241,22 @@ fn prepaid_stage_is_not_charged_again() {
 fn queued_stages_do_not_lock_out_new_requests() {
     let mut queue = FairQueue::default();
     let mut n = 0;
-    while queue.stage_count < QUEUED_MAX {
-        let _ = queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(n, 4) }, ());
+    while queue.stage_count < QUEUED_REQUESTS_MAX {
+        let _ = queue.enqueue(QueuedWork { priority: Priority::LaterStage, ..new_work(n, 4) }, ());
         n += 1;
     }
 
     assert!(matches!(
-        queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(n, 4) }, ()),
-        JoinResult::Rejected(())
+        queue.enqueue(QueuedWork { priority: Priority::LaterStage, ..new_work(n, 4) }, ()),
+        EnqueueResult::Rejected(())
     ));
 
     for n in 0..100 {
-        assert!(matches!(queue.enqueue(new_work(n, 4), ()), JoinResult::Queued(_)));
+        assert!(matches!(queue.enqueue(new_work(n, 4), ()), EnqueueResult::Queued(_)));
     }
 
-    assert_eq!(queue.len(), QUEUED_MAX + 100);
-    while queue.next(always_fits).is_some() {}
+    assert_eq!(queue.len(), QUEUED_REQUESTS_MAX + 100);
+    while queue.pop_next(always_fits).is_some() {}
     assert_eq!((queue.len(), queue.stage_count), (0, 0));
 }
 
@@ -249,19 +264,19 @@ fn queued_stages_do_not_lock_out_new_requests() {
 fn stages_go_first_and_alternate_with_new_requests() {
     let mut queue = FairQueue::default();
     for n in 0..QUEUES_PER_ACCOUNT * 20 {
-        assert!(matches!(queue.enqueue(new_work(1, 1), n), JoinResult::Queued(_)));
+        assert!(matches!(queue.enqueue(new_work(1, 1), n), EnqueueResult::Queued(_)));
     }
 
     let stage_id = |n: usize| 1_000 + n;
     for n in 0..QUEUES_PER_ACCOUNT * 2 {
         assert!(matches!(
-            queue.enqueue(QueuedWork { priority: Priority::Later, ..new_work(1, 1) }, stage_id(n)),
-            JoinResult::Queued(_)
+            queue.enqueue(QueuedWork { priority: Priority::LaterStage, ..new_work(1, 1) }, stage_id(n)),
+            EnqueueResult::Queued(_)
         ));
     }
 
     let mut served = Vec::new();
-    while let Some((_, waiter)) = queue.next(always_fits) {
+    while let Some((_, waiter)) = queue.pop_next(always_fits) {
         served.push(waiter);
     }
 
@@ -281,28 +296,28 @@ fn early_stage_does_not_disturb_alternation() {
     let mut queue = FairQueue::default();
     let mut enqueue = |priority, n| {
         assert!(matches!(
-            queue.join(QueuedWork { priority, ..new_work(1, 1) }, &[0; QUEUES_PER_ACCOUNT], n),
-            JoinResult::Queued(_)
+            queue.try_enqueue(QueuedWork { priority, ..new_work(1, 1) }, &[0; QUEUES_PER_ACCOUNT], n),
+            EnqueueResult::Queued(_)
         ))
     };
 
     for n in 0..3 {
-        enqueue(Priority::Later, n);
-        enqueue(Priority::New, 10 + n);
+        enqueue(Priority::LaterStage, n);
+        enqueue(Priority::NewRequest, 10 + n);
     }
 
-    enqueue(Priority::Early, 20);
+    enqueue(Priority::EarlyStage, 20);
     let mut served = Vec::new();
-    while let Some((_, waiter)) = queue.next(always_fits) {
+    while let Some((_, waiter)) = queue.pop_next(always_fits) {
         served.push(waiter);
         if waiter < 3 {
             assert!(matches!(
-                queue.join(
-                    QueuedWork { priority: Priority::Early, ..new_work(1, 1) },
+                queue.try_enqueue(
+                    QueuedWork { priority: Priority::EarlyStage, ..new_work(1, 1) },
                     &[0; QUEUES_PER_ACCOUNT],
                     21 + waiter
                 ),
-                JoinResult::Queued(_)
+                EnqueueResult::Queued(_)
             ));
         }
     }
@@ -313,17 +328,17 @@ fn early_stage_does_not_disturb_alternation() {
 #[test]
 fn leaving_removes_request_exactly_once() {
     let mut queue = FairQueue::default();
-    let JoinResult::Queued(position) = queue.enqueue(new_work(1, 4), "a") else { panic!("the queue has space") };
-    assert_eq!(queue.leave(position), Some("a"));
-    assert_eq!(queue.leave(position), None);
-    assert!(queue.next(always_fits).is_none() && queue.queues_by_account.is_empty());
+    let EnqueueResult::Queued(position) = queue.enqueue(new_work(1, 4), "a") else { panic!("the queue has space") };
+    assert_eq!(queue.remove(position), Some("a"));
+    assert_eq!(queue.remove(position), None);
+    assert!(queue.pop_next(always_fits).is_none() && queue.queues_by_account.is_empty());
 }
 
 #[test]
 fn full_queues_evict_from_longest_queue() {
     let mut queue = FairQueue::default();
     let mut n = 0;
-    while queue.len() < QUEUED_MAX {
+    while queue.len() < QUEUED_REQUESTS_MAX {
         // Six busy accounts fill their shuffle shards.
         let _ = queue.enqueue(new_work(n % 6, 4), n);
         n += 1;
@@ -334,10 +349,12 @@ fn full_queues_evict_from_longest_queue() {
     let quiet_account = quiet_account.expect("some queue is short");
     let longest = queue.queues.iter().map(|queue| queue.entries.len()).max();
     match queue.enqueue(new_work(quiet_account, 4), n) {
-        JoinResult::QueuedWithEviction(_, evicted) => assert_ne!(evicted, n, "the new request is not the one evicted"),
+        EnqueueResult::QueuedWithEviction(_, evicted) => {
+            assert_ne!(evicted, n, "the new request is not the one evicted")
+        }
         other => panic!("{other:?}, and the longest queue has {longest:?}"),
     }
-    assert_eq!(queue.len(), QUEUED_MAX);
+    assert_eq!(queue.len(), QUEUED_REQUESTS_MAX);
 }
 
 #[derive(Debug, Clone)]
@@ -366,11 +383,11 @@ proptest! {
                 Step::Join { account, cost } => {
                     let work = new_work(account, cost);
                     match queue.enqueue(work, index) {
-                        JoinResult::Queued(position) => model.push((position, work, index)),
-                        JoinResult::QueuedWithEviction(..) | JoinResult::Rejected(_) => prop_assert!(false, "there is room"),
+                        EnqueueResult::Queued(position) => model.push((position, work, index)),
+                        EnqueueResult::QueuedWithEviction(..) | EnqueueResult::Rejected(_) => prop_assert!(false, "there is room"),
                     }
                 }
-                Step::Next => match queue.next(always_fits) {
+                Step::Next => match queue.pop_next(always_fits) {
                     None => prop_assert!(model.is_empty()),
                     Some((work, waiter)) => {
                         let model_index = model.iter().position(|(_, other, index)| (*other, *index) == (work, waiter));
@@ -380,7 +397,7 @@ proptest! {
                 },
                 Step::Leave(pick) if !model.is_empty() => {
                     let (position, _, waiter) = model.swap_remove(pick % model.len());
-                    prop_assert_eq!(queue.leave(position), Some(waiter));
+                    prop_assert_eq!(queue.remove(position), Some(waiter));
                 }
                 Step::Leave(_) => {}
             }
@@ -400,19 +417,19 @@ proptest! {
         let accounts = disjoint_accounts(workloads.len());
         let mut queue = FairQueue::default();
         let work_items: Vec<_> = accounts.iter().zip(&workloads).map(|(account, (weight, cost, _))| {
-            QueuedWork { account: *account, weight: WEIGHT_NORMAL * weight, cost: *cost, priority: Priority::New }
+            QueuedWork { account: *account, weight: DEFAULT_SCHEDULING_WEIGHT * weight, cost: *cost, priority: Priority::NewRequest }
         }).collect();
         for (work, (_, _, depth)) in work_items.iter().zip(&workloads) {
             for _ in 0..*depth {
-                prop_assert!(matches!(queue.enqueue(*work, ()), JoinResult::Queued(_)));
+                prop_assert!(matches!(queue.enqueue(*work, ()), EnqueueResult::Queued(_)));
             }
         }
         let mut spent = vec![0_u64; work_items.len()];
         for _ in 0..turns {
-            let (work, ()) = queue.next(always_fits).expect("there is always a backlog");
+            let (work, ()) = queue.pop_next(always_fits).expect("there is always a backlog");
             let account_index = work_items.iter().position(|other| *other == work).expect("known");
             spent[account_index] += work.cost;
-            prop_assert!(matches!(queue.enqueue(work, ()), JoinResult::Queued(_)));
+            prop_assert!(matches!(queue.enqueue(work, ()), EnqueueResult::Queued(_)));
         }
         // The units spent divided by weight, and the permitted deviation.
         let share = |index: usize| spent[index] as f64 / f64::from(workloads[index].0);

@@ -5,33 +5,33 @@
 
 use super::{
     bucket::{Rate, TokenBucket},
-    share::{DIMENSIONS, Dimension, LoanLedger, PerDimension},
+    share::{DIMENSION_COUNT, LimitDimension, LoanLedger, PerDimension},
 };
-use bulkhead_cell_limits::{DEMAND_BYTES, RETRY_AFTER_MAX};
-use bulkhead_model::Limits;
+use bulkhead_cell_limits::{BYTES_PER_DEMAND_UNIT, RETRY_AFTER_MAX};
+use bulkhead_model::EffectiveLimits;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The limit that was exceeded, and when to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LimitExceeded {
-    pub dimension: Dimension,
+    pub dimension: LimitDimension,
     pub retry_after: Duration,
 }
 
 /// The rate-limit state of an account that has recently sent requests.
 #[derive(Debug)]
 pub struct AccountRates {
-    pub limits: Limits,
+    pub limits: EffectiveLimits,
     /// When `limits` were last read.
     pub limits_read_at: Instant,
-    pub ledger: LoanLedger,
+    pub loan_ledger: LoanLedger,
     /// The token buckets by dimension. The bucket for concurrency is unused.
-    buckets: [TokenBucket; DIMENSIONS],
+    buckets: [TokenBucket; DIMENSION_COUNT],
     in_flight: u32,
     /// Counts since the last round: requests received, bytes transferred, and the maximum number of concurrent
     /// requests.
-    round_counts: [u64; DIMENSIONS],
+    round_counts: [u64; DIMENSION_COUNT],
     /// The demand per second (for concurrency, the number of concurrent requests), smoothed over a few rounds.
     demand: PerDimension,
 }
@@ -42,9 +42,9 @@ const MIN_BUCKET_CAPACITY: u64 = 1;
 
 impl AccountRates {
     /// Creates the state of an account, with full token buckets.
-    pub fn new(limits: Limits, node_count: u32, now: Instant) -> Self {
+    pub fn new(limits: EffectiveLimits, node_count: u32, now: Instant) -> Self {
         let ledger = LoanLedger::default();
-        let buckets = Dimension::ALL.map(|dimension| {
+        let buckets = LimitDimension::ALL.map(|dimension| {
             let share = ledger.share(dimension, node_count, now);
             TokenBucket::full(
                 Rate { per_second: limits.get(dimension.limit()), share, min_capacity: MIN_BUCKET_CAPACITY },
@@ -55,11 +55,11 @@ impl AccountRates {
         Self {
             limits,
             limits_read_at: now,
-            ledger,
+            loan_ledger: ledger,
             buckets,
             in_flight: 0,
-            round_counts: [0; DIMENSIONS],
-            demand: [0; DIMENSIONS],
+            round_counts: [0; DIMENSION_COUNT],
+            demand: [0; DIMENSION_COUNT],
         }
     }
 
@@ -68,9 +68,9 @@ impl AccountRates {
     ///
     /// # Errors
     /// Returns the first limit that the account exceeds. Nothing is charged in that case.
-    pub fn enter(&mut self, class: Dimension, node_count: u32, now: Instant) -> Result<(), LimitExceeded> {
+    pub fn enter(&mut self, class: LimitDimension, node_count: u32, now: Instant) -> Result<(), LimitExceeded> {
         self.round_counts[class.index()] += 1;
-        let peak_concurrency = &mut self.round_counts[Dimension::Concurrent.index()];
+        let peak_concurrency = &mut self.round_counts[LimitDimension::ConcurrentRequests.index()];
         *peak_concurrency = (*peak_concurrency).max(u64::from(self.in_flight) + 1);
         self.check_concurrency_and_bytes(class, node_count, now)?;
 
@@ -89,7 +89,7 @@ impl AccountRates {
     ///
     /// # Errors
     /// Returns the first limit that the account exceeds.
-    pub fn reject_early(&mut self, class: Dimension, node_count: u32, now: Instant) -> Result<(), LimitExceeded> {
+    pub fn reject_early(&mut self, class: LimitDimension, node_count: u32, now: Instant) -> Result<(), LimitExceeded> {
         self.check_concurrency_and_bytes(class, node_count, now)?;
         let (bucket, rate) = self.refilled_bucket(class, node_count, now);
         let mut trial_bucket = *bucket;
@@ -97,7 +97,7 @@ impl AccountRates {
     }
 
     /// Increases the demand by the number of requests that [`AccountRates::reject_early`] rejected.
-    pub fn count_early_rejections(&mut self, class: Dimension, requests: u64) {
+    pub fn count_early_rejections(&mut self, class: LimitDimension, requests: u64) {
         self.round_counts[class.index()] += requests;
     }
 
@@ -105,16 +105,19 @@ impl AccountRates {
     /// class of request transfers.
     fn check_concurrency_and_bytes(
         &mut self,
-        class: Dimension,
+        class: LimitDimension,
         node_count: u32,
         now: Instant,
     ) -> Result<(), LimitExceeded> {
-        let concurrency = self.rate(Dimension::Concurrent, node_count, now);
+        let concurrency = self.rate(LimitDimension::ConcurrentRequests, node_count, now);
         // Round up, so that the shares of three nodes add up to the whole limit.
         let max_in_flight =
             (u64::from(concurrency.share) * concurrency.per_second).div_ceil(u64::from(super::share::FULL_SHARE));
         if u64::from(self.in_flight) >= max_in_flight.max(MIN_BUCKET_CAPACITY) {
-            return Err(LimitExceeded { dimension: Dimension::Concurrent, retry_after: Duration::from_secs(1) });
+            return Err(LimitExceeded {
+                dimension: LimitDimension::ConcurrentRequests,
+                retry_after: Duration::from_secs(1),
+            });
         }
 
         if let Some(byte_dimension) = byte_direction(class) {
@@ -131,7 +134,7 @@ impl AccountRates {
     }
 
     /// Admits and charges a retried request, even if the account is over its limit.
-    pub fn admit_retry(&mut self, class: Dimension, node_count: u32, now: Instant) {
+    pub fn admit_retry(&mut self, class: LimitDimension, node_count: u32, now: Instant) {
         self.round_counts[class.index()] += 1;
         self.refilled_bucket(class, node_count, now).0.charge(1);
         self.in_flight += 1;
@@ -144,7 +147,7 @@ impl AccountRates {
     /// Fails if the account is already in debt for requests, unless this is a retry. Nothing is charged in that case.
     pub fn charge_batch_items(
         &mut self,
-        class: Dimension,
+        class: LimitDimension,
         items: u64,
         is_retry: bool,
         node_count: u32,
@@ -168,7 +171,7 @@ impl AccountRates {
     /// [`AccountRates::prepay`]. Returns this node's share of the limit, in bytes per second.
     pub fn charge(
         &mut self,
-        byte_dimension: Dimension,
+        byte_dimension: LimitDimension,
         byte_count: u64,
         prepaid_bytes: u64,
         node_count: u32,
@@ -183,12 +186,12 @@ impl AccountRates {
     /// Charges for a body before it arrives, so that uploads that start at the same time cannot all be admitted against
     /// the same tokens.
     pub fn prepay(&mut self, byte_count: u64, node_count: u32, now: Instant) {
-        self.refilled_bucket(Dimension::BytesIn, node_count, now).0.charge(byte_count);
+        self.refilled_bucket(LimitDimension::BytesIn, node_count, now).0.charge(byte_count);
     }
 
     /// Refunds the charge for bytes that did not arrive.
     pub fn refund(&mut self, byte_count: u64, node_count: u32, now: Instant) {
-        self.refilled_bucket(Dimension::BytesIn, node_count, now).0.refund(byte_count);
+        self.refilled_bucket(LimitDimension::BytesIn, node_count, now).0.refund(byte_count);
     }
 
     /// The demand per second, as of the last round.
@@ -203,8 +206,8 @@ impl AccountRates {
             *demand = u32::try_from(count).unwrap_or(u32::MAX).max(*demand);
         }
 
-        for byte_dimension in [Dimension::BytesIn, Dimension::BytesOut] {
-            let count = self.round_counts[byte_dimension.index()] / DEMAND_BYTES;
+        for byte_dimension in [LimitDimension::BytesIn, LimitDimension::BytesOut] {
+            let count = self.round_counts[byte_dimension.index()] / BYTES_PER_DEMAND_UNIT;
             current_demand[byte_dimension.index()] =
                 u32::try_from(count).unwrap_or(u32::MAX).max(self.demand[byte_dimension.index()]);
         }
@@ -216,14 +219,14 @@ impl AccountRates {
     pub fn close_round(&mut self, duration: Duration) {
         let milliseconds = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
         let in_flight = u64::from(self.in_flight);
-        for dimension in Dimension::ALL {
+        for dimension in LimitDimension::ALL {
             let count = std::mem::take(&mut self.round_counts[dimension.index()]);
             let round_demand = match dimension {
-                Dimension::Concurrent => count.max(in_flight),
-                Dimension::BytesIn | Dimension::BytesOut => {
-                    count.div_ceil(DEMAND_BYTES).saturating_mul(1_000) / milliseconds
+                LimitDimension::ConcurrentRequests => count.max(in_flight),
+                LimitDimension::BytesIn | LimitDimension::BytesOut => {
+                    count.div_ceil(BYTES_PER_DEMAND_UNIT).saturating_mul(1_000) / milliseconds
                 }
-                Dimension::Reads | Dimension::Writes | Dimension::Lists | Dimension::Deletes => {
+                LimitDimension::Reads | LimitDimension::Writes | LimitDimension::Lists | LimitDimension::Deletes => {
                     count.saturating_mul(1_000).div_ceil(milliseconds)
                 }
             };
@@ -239,7 +242,7 @@ impl AccountRates {
 
     /// Whether the account's state can be dropped: it has no requests in flight, debts, loans or demand.
     pub fn is_idle(&self, node_count: u32, now: Instant) -> bool {
-        let is_full = |dimension: Dimension| {
+        let is_full = |dimension: LimitDimension| {
             let rate = self.rate(dimension, node_count, now);
             let mut bucket = self.buckets[dimension.index()];
             bucket.refill(rate, now);
@@ -247,18 +250,23 @@ impl AccountRates {
         };
 
         self.in_flight == 0
-            && self.demand == [0; DIMENSIONS]
-            && self.round_counts == [0; DIMENSIONS]
-            && self.ledger.has_no_active_loans(now)
-            && Dimension::ALL.into_iter().all(is_full)
+            && self.demand == [0; DIMENSION_COUNT]
+            && self.round_counts == [0; DIMENSION_COUNT]
+            && self.loan_ledger.has_no_active_loans(now)
+            && LimitDimension::ALL.into_iter().all(is_full)
     }
 
-    fn rate(&self, dimension: Dimension, node_count: u32, now: Instant) -> Rate {
-        let share = self.ledger.share(dimension, node_count, now);
+    fn rate(&self, dimension: LimitDimension, node_count: u32, now: Instant) -> Rate {
+        let share = self.loan_ledger.share(dimension, node_count, now);
         Rate { per_second: self.limits.get(dimension.limit()), share, min_capacity: MIN_BUCKET_CAPACITY }
     }
 
-    fn refilled_bucket(&mut self, dimension: Dimension, node_count: u32, now: Instant) -> (&mut TokenBucket, Rate) {
+    fn refilled_bucket(
+        &mut self,
+        dimension: LimitDimension,
+        node_count: u32,
+        now: Instant,
+    ) -> (&mut TokenBucket, Rate) {
         let rate = self.rate(dimension, node_count, now);
         let bucket = &mut self.buckets[dimension.index()];
         bucket.refill(rate, now);
@@ -268,15 +276,18 @@ impl AccountRates {
 
 /// Returns the direction in which requests of a class transfer bytes. A byte debt in that direction delays the next
 /// such request.
-fn byte_direction(class: Dimension) -> Option<Dimension> {
+fn byte_direction(class: LimitDimension) -> Option<LimitDimension> {
     match class {
-        Dimension::Reads | Dimension::Lists => Some(Dimension::BytesOut),
-        Dimension::Writes => Some(Dimension::BytesIn),
-        Dimension::Deletes | Dimension::BytesIn | Dimension::BytesOut | Dimension::Concurrent => None,
+        LimitDimension::Reads | LimitDimension::Lists => Some(LimitDimension::BytesOut),
+        LimitDimension::Writes => Some(LimitDimension::BytesIn),
+        LimitDimension::Deletes
+        | LimitDimension::BytesIn
+        | LimitDimension::BytesOut
+        | LimitDimension::ConcurrentRequests => None,
     }
 }
 
-fn limit_exceeded(dimension: Dimension, wait: Duration) -> LimitExceeded {
+fn limit_exceeded(dimension: LimitDimension, wait: Duration) -> LimitExceeded {
     LimitExceeded { dimension, retry_after: wait.min(RETRY_AFTER_MAX) }
 }
 
@@ -285,8 +296,8 @@ mod tests {
     use super::*;
     use bulkhead_service::env::Clock;
 
-    fn test_limits() -> Limits {
-        Limits { write_requests: 30, concurrent_requests: 6, bytes_in: 1 << 20, ..Limits::default() }
+    fn test_limits() -> EffectiveLimits {
+        EffectiveLimits { write_requests: 30, concurrent_requests: 6, bytes_in: 1 << 20, ..EffectiveLimits::default() }
     }
 
     #[test]
@@ -294,46 +305,49 @@ mod tests {
         let now = Clock::system().now();
         let mut account = AccountRates::new(test_limits(), 1, now);
         for _ in 0..30 {
-            account.enter(Dimension::Writes, 1, now).expect("within the burst");
+            account.enter(LimitDimension::Writes, 1, now).expect("within the burst");
             account.leave();
         }
 
-        let error = account.enter(Dimension::Writes, 1, now).expect_err("the write rate is exceeded");
-        assert_eq!(error.dimension, Dimension::Writes);
+        let error = account.enter(LimitDimension::Writes, 1, now).expect_err("the write rate is exceeded");
+        assert_eq!(error.dimension, LimitDimension::Writes);
         assert!(error.retry_after > Duration::ZERO && error.retry_after <= Duration::from_millis(34), "{error:?}");
-        account.enter(Dimension::Reads, 1, now).expect("reads have their own limit");
-        account.enter(Dimension::Writes, 1, now + error.retry_after).expect("admitted after the retry time");
+        account.enter(LimitDimension::Reads, 1, now).expect("reads have their own limit");
+        account.enter(LimitDimension::Writes, 1, now + error.retry_after).expect("admitted after the retry time");
     }
 
     #[test]
     fn concurrency_is_split_across_nodes_but_allows_one_request() {
         let now = Clock::system().now();
         let mut account = AccountRates::new(test_limits(), 3, now);
-        account.enter(Dimension::Reads, 3, now).expect("the first request is within this node's share of two");
-        account.enter(Dimension::Reads, 3, now).expect("the second request is within this node's share of two");
+        account.enter(LimitDimension::Reads, 3, now).expect("the first request is within this node's share of two");
+        account.enter(LimitDimension::Reads, 3, now).expect("the second request is within this node's share of two");
 
-        let error = account.enter(Dimension::Reads, 3, now).expect_err("the third request exceeds this node's share");
-        assert_eq!(error.dimension, Dimension::Concurrent);
+        let error =
+            account.enter(LimitDimension::Reads, 3, now).expect_err("the third request exceeds this node's share");
+        assert_eq!(error.dimension, LimitDimension::ConcurrentRequests);
         account.leave();
-        account.enter(Dimension::Reads, 3, now).expect("a request has finished");
+        account.enter(LimitDimension::Reads, 3, now).expect("a request has finished");
 
-        let mut minimal_account = AccountRates::new(Limits { concurrent_requests: 1, ..test_limits() }, 3, now);
-        minimal_account.enter(Dimension::Reads, 3, now).expect("one request is always allowed");
+        let mut minimal_account =
+            AccountRates::new(EffectiveLimits { concurrent_requests: 1, ..test_limits() }, 3, now);
+        minimal_account.enter(LimitDimension::Reads, 3, now).expect("one request is always allowed");
     }
 
     #[test]
     fn upload_byte_debt_delays_writes_but_not_reads() {
         let now = Clock::system().now();
         let mut account = AccountRates::new(test_limits(), 1, now);
-        account.enter(Dimension::Writes, 1, now).expect("the account has no debt");
-        account.charge(Dimension::BytesIn, 4 << 20, 0, 1, now);
+        account.enter(LimitDimension::Writes, 1, now).expect("the account has no debt");
+        account.charge(LimitDimension::BytesIn, 4 << 20, 0, 1, now);
         account.leave();
 
-        let error = account.enter(Dimension::Writes, 1, now).expect_err("the account has three seconds of byte debt");
-        assert_eq!((error.dimension, error.retry_after.as_secs()), (Dimension::BytesIn, 3));
-        account.enter(Dimension::Reads, 1, now).expect("reads are not affected by upload debt");
+        let error =
+            account.enter(LimitDimension::Writes, 1, now).expect_err("the account has three seconds of byte debt");
+        assert_eq!((error.dimension, error.retry_after.as_secs()), (LimitDimension::BytesIn, 3));
+        account.enter(LimitDimension::Reads, 1, now).expect("reads are not affected by upload debt");
         account.leave();
-        account.enter(Dimension::Writes, 1, now + Duration::from_millis(3_001)).expect("the debt is paid off");
+        account.enter(LimitDimension::Writes, 1, now + Duration::from_millis(3_001)).expect("the debt is paid off");
     }
 
     #[test]
@@ -343,15 +357,15 @@ mod tests {
         account.prepay(4 << 20, 1, now);
 
         let retry_after = |account: &mut AccountRates| {
-            account.enter(Dimension::Writes, 1, now).expect_err("the account has byte debt").retry_after
+            account.enter(LimitDimension::Writes, 1, now).expect_err("the account has byte debt").retry_after
         };
         assert_eq!(retry_after(&mut account).as_secs(), 3);
-        account.charge(Dimension::BytesIn, 1 << 20, 1 << 20, 1, now);
+        account.charge(LimitDimension::BytesIn, 1 << 20, 1 << 20, 1, now);
         assert_eq!(retry_after(&mut account).as_secs(), 3, "prepaid bytes are not charged again");
         account.refund(3 << 20, 1, now);
-        assert!(account.enter(Dimension::Writes, 1, now).is_err(), "the received bytes used up the bucket");
+        assert!(account.enter(LimitDimension::Writes, 1, now).is_err(), "the received bytes used up the bucket");
         account
-            .enter(Dimension::Writes, 1, now + Duration::from_millis(1))
+            .enter(LimitDimension::Writes, 1, now + Duration::from_millis(1))
             .expect("the unreceived bytes were refunded");
     }
 
@@ -359,12 +373,12 @@ mod tests {
     fn demand_of_one_request_is_reported() {
         let now = Clock::system().now();
         let mut account = AccountRates::new(test_limits(), 1, now);
-        account.enter(Dimension::Writes, 1, now).expect("within the burst");
+        account.enter(LimitDimension::Writes, 1, now).expect("within the burst");
         account.leave();
         account.close_round(Duration::from_secs(1));
-        assert_eq!(account.demand()[Dimension::Writes.index()], 1);
+        assert_eq!(account.demand()[LimitDimension::Writes.index()], 1);
         account.close_round(Duration::from_secs(1));
-        assert_eq!(account.demand()[Dimension::Writes.index()], 0);
+        assert_eq!(account.demand()[LimitDimension::Writes.index()], 0);
     }
 
     #[test]
@@ -372,12 +386,12 @@ mod tests {
         let now = Clock::system().now();
         let mut account = AccountRates::new(test_limits(), 1, now);
         for _ in 0..500 {
-            let _ = account.enter(Dimension::Writes, 1, now);
+            let _ = account.enter(LimitDimension::Writes, 1, now);
         }
 
         (0..6).for_each(|_| account.leave());
         account.close_round(Duration::from_secs(1));
-        assert_eq!(account.demand()[Dimension::Writes.index()], 250);
+        assert_eq!(account.demand()[LimitDimension::Writes.index()], 250);
         assert!(!account.is_idle(1, now));
         (0..20).for_each(|_| account.close_round(Duration::from_secs(1)));
         assert!(account.is_idle(1, now + Duration::from_secs(2)), "{account:?}");

@@ -5,10 +5,10 @@
 //! node's share the requesting node may use for a limited time. A node that gets no response uses its own share until
 //! the next round of reports.
 
-use super::{Limiter, share::PerDimension};
+use super::{RateLimiter, share::PerDimension};
 use bulkhead_cell_limits::{DEMANDS_PER_REPORT, REPORT_BYTES_MAX};
 use bulkhead_model::{AccountId, NodeId};
-use bulkhead_raft_store::ReportPart;
+use bulkhead_raft_store::PeerStatusExchange;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
@@ -36,19 +36,19 @@ impl Message {
 }
 
 /// The part of the node reports that exchanges demand and loans for rate limits.
-pub struct ShareExchange {
-    pub limiter: Limiter,
+pub struct RateShareExchange {
+    pub limiter: RateLimiter,
     pub node: NodeId,
 }
 
-impl ReportPart for ShareExchange {
+impl PeerStatusExchange for RateShareExchange {
     fn route(&self) -> (Method, &'static str) {
         (Method::POST, "/limits/demand")
     }
 
     fn build_request(&self, node_count: usize) -> Vec<u8> {
         self.limiter.0.node_count.store(u32::try_from(node_count).unwrap_or(u32::MAX), Ordering::Relaxed);
-        let accounts = self.limiter.close_round();
+        let accounts = self.limiter.finish_demand_round();
         metrics::gauge!("bulkhead_limit_active_accounts")
             .set(u32::try_from(self.limiter.active_account_count()).unwrap_or(u32::MAX));
         Message { node: self.node, accounts }.encode()
@@ -56,7 +56,7 @@ impl ReportPart for ShareExchange {
 
     fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
         let Message { node: peer, accounts } = Message::decode(request)?;
-        Some(Message { node: self.node, accounts: self.limiter.lend(peer, accounts) }.encode())
+        Some(Message { node: self.node, accounts: self.limiter.lend_shares(peer, accounts) }.encode())
     }
 
     fn on_responses(&self, responses: Vec<(NodeId, Option<Vec<u8>>)>, requested_at: Instant) {
@@ -71,11 +71,11 @@ impl ReportPart for ShareExchange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rates::share::DIMENSIONS;
+    use crate::rates::share::DIMENSION_COUNT;
 
     fn message(account_count: usize) -> Message {
         let account = |n: usize| AccountId::new(AccountId::FIRST + n as u64).expect("in range");
-        let accounts = (0..account_count).map(|n| (account(n), [u32::MAX; DIMENSIONS])).collect();
+        let accounts = (0..account_count).map(|n| (account(n), [u32::MAX; DIMENSION_COUNT])).collect();
         Message { node: NodeId(3), accounts }
     }
 

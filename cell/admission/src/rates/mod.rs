@@ -14,17 +14,17 @@ mod pace;
 mod share;
 
 pub use account::LimitExceeded;
-pub use share::Dimension;
+pub use share::LimitDimension;
 
 use account::AccountRates;
 use bulkhead_cell_limits::{
-    ACCOUNTS_ACTIVE_MAX, DEMAND_BYTES, DEMANDS_PER_REPORT, LIMITS_POLL_INTERVAL, LOAN_LENDER_DURATION,
+    ACCOUNTS_ACTIVE_MAX, BYTES_PER_DEMAND_UNIT, DEMANDS_PER_REPORT, LIMITS_POLL_INTERVAL, LOAN_LENDER_DURATION,
 };
-use bulkhead_model::{AccountId, Limits, NodeId};
+use bulkhead_model::{AccountId, EffectiveLimits, NodeId};
 use bulkhead_service::env::Clock;
 use pace::UploadPacer;
 use parking_lot::Mutex;
-use share::{DIMENSIONS, FULL_SHARE, PerDimension};
+use share::{DIMENSION_COUNT, FULL_SHARE, PerDimension};
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{
@@ -36,7 +36,7 @@ use std::{
 use tokio::time::Instant;
 
 /// Reads an account's current limits.
-pub type LimitsSource = Arc<dyn Fn(AccountId) -> Limits + Send + Sync>;
+pub type LimitsSource = Arc<dyn Fn(AccountId) -> EffectiveLimits + Send + Sync>;
 
 /// The reason why the limiter rejects a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum LimitError {
 
 /// Enforces the limits of all active accounts on this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Limiter(Arc<Shared>);
+pub struct RateLimiter(Arc<Shared>);
 
 struct Shared {
     clock: Clock,
@@ -67,7 +67,7 @@ struct AccountTable {
     last_round_at: Option<Instant>,
 }
 
-impl Limiter {
+impl RateLimiter {
     /// Creates a limiter that tracks no accounts yet. The limits of an active account are reread from `limits_source`
     /// every [`LIMITS_POLL_INTERVAL`].
     pub fn new(limits_source: LimitsSource, clock: Clock) -> Self {
@@ -82,7 +82,7 @@ impl Limiter {
     }
 
     /// Returns an account's limits, which apply to the whole cell.
-    pub fn limits(&self, account: AccountId) -> Limits {
+    pub fn limits(&self, account: AccountId) -> EffectiveLimits {
         (self.0.limits_source)(account)
     }
 
@@ -91,16 +91,16 @@ impl Limiter {
     ///
     /// # Errors
     /// Fails if the account is over a limit.
-    pub fn enter(&self, account: AccountId, class: Dimension, body_len: u64) -> Result<Permit, LimitError> {
+    pub fn admit(&self, account: AccountId, class: LimitDimension, body_len: u64) -> Result<Permit, LimitError> {
         self.enter_with(account, class, body_len, AccountRates::enter)
     }
 
-    /// Rejects a request that [`Limiter::enter`] would reject, without charging anything. Used for requests whose
+    /// Rejects a request that [`RateLimiter::admit`] would reject, without charging anything. Used for requests whose
     /// signature has not been verified yet.
     ///
     /// # Errors
     /// Fails if the account is over a limit.
-    pub fn reject_early(&self, account: AccountId, class: Dimension) -> Result<(), LimitError> {
+    pub fn reject_early(&self, account: AccountId, class: LimitDimension) -> Result<(), LimitError> {
         // An account that is not in the table has sent no requests recently, so it cannot be over a limit.
         if !self.0.table.lock().accounts.contains_key(&account) {
             return Ok(());
@@ -115,10 +115,10 @@ impl Limiter {
         account_rates.reject_early(class, node_count, now).map_err(LimitError::LimitExceeded)
     }
 
-    /// Adds requests that [`Limiter::reject_early`] rejected to the account's demand, which determines how the nodes
-    /// lend each other shares. Their signatures were not verified, so the caller counts them only after an
+    /// Adds requests that [`RateLimiter::reject_early`] rejected to the account's demand, which determines how the
+    /// nodes lend each other shares. Their signatures were not verified, so the caller counts them only after an
     /// authenticated request has been rejected too.
-    pub fn count_early_rejections(&self, account: AccountId, class: Dimension, requests: u64) {
+    pub fn count_early_rejections(&self, account: AccountId, class: LimitDimension, requests: u64) {
         if let Some(account_rates) = self.0.table.lock().accounts.get_mut(&account) {
             account_rates.count_early_rejections(class, requests);
         }
@@ -131,7 +131,7 @@ impl Limiter {
     pub fn charge_batch_items(
         &self,
         account: AccountId,
-        class: Dimension,
+        class: LimitDimension,
         items: u64,
         is_retry: bool,
     ) -> Result<(), LimitError> {
@@ -147,7 +147,7 @@ impl Limiter {
     ///
     /// # Errors
     /// Fails if the node already tracks the maximum number of active accounts.
-    pub fn admit_retry(&self, account: AccountId, class: Dimension, body_len: u64) -> Result<Permit, LimitError> {
+    pub fn admit_retry(&self, account: AccountId, class: LimitDimension, body_len: u64) -> Result<Permit, LimitError> {
         self.enter_with(account, class, body_len, |account_rates, class, node_count, now| {
             account_rates.admit_retry(class, node_count, now);
             Ok(())
@@ -157,9 +157,9 @@ impl Limiter {
     fn enter_with(
         &self,
         account: AccountId,
-        class: Dimension,
+        class: LimitDimension,
         body_len: u64,
-        admit: impl Fn(&mut AccountRates, Dimension, u32, Instant) -> Result<(), LimitExceeded>,
+        admit: impl Fn(&mut AccountRates, LimitDimension, u32, Instant) -> Result<(), LimitExceeded>,
     ) -> Result<Permit, LimitError> {
         for _ in 0..2 {
             self.ensure_loaded(account)?;
@@ -167,11 +167,11 @@ impl Limiter {
             let node_count = self.node_count();
             let mut table = self.0.table.lock();
 
-            // Try again if `close_round` removed the account as idle after it was loaded.
+            // Try again if `finish_demand_round` removed the account as idle after it was loaded.
             let Some(account_rates) = table.accounts.get_mut(&account) else { continue };
             admit(account_rates, class, node_count, now).map_err(LimitError::LimitExceeded)?;
 
-            let prepaid_bytes = if class == Dimension::Writes { body_len } else { 0 };
+            let prepaid_bytes = if class == LimitDimension::Writes { body_len } else { 0 };
             if prepaid_bytes > 0 {
                 account_rates.prepay(prepaid_bytes, node_count, now);
             }
@@ -227,7 +227,7 @@ impl Limiter {
         &self,
         table: &'t mut AccountTable,
         account: AccountId,
-        limits: Limits,
+        limits: EffectiveLimits,
         now: Instant,
     ) -> &'t mut AccountRates {
         match table.accounts.entry(account) {
@@ -244,8 +244,8 @@ impl Limiter {
                 // of everything that it can lend to a dummy peer, so that it uses only its minimum share until those
                 // loans have expired.
                 if node_count > 1 && now < self.0.started_at + LOAN_LENDER_DURATION {
-                    let full_shares = [FULL_SHARE; DIMENSIONS];
-                    new_account.ledger.lend(NodeId(0), full_shares, node_count, self.0.started_at);
+                    let full_shares = [FULL_SHARE; DIMENSION_COUNT];
+                    new_account.loan_ledger.lend(NodeId(0), full_shares, node_count, self.0.started_at);
                 }
                 new_account
             }
@@ -253,7 +253,7 @@ impl Limiter {
     }
 
     /// Ends a round. Returns the demand of the accounts closest to a limit, and forgets idle accounts.
-    fn close_round(&self) -> Vec<(AccountId, PerDimension)> {
+    fn finish_demand_round(&self) -> Vec<(AccountId, PerDimension)> {
         let now = self.0.clock.now();
         let node_count = self.node_count();
         let mut table = self.0.table.lock();
@@ -266,7 +266,7 @@ impl Limiter {
         let mut demands = Vec::new();
         table.accounts.retain(|account, account_rates| {
             account_rates.close_round(elapsed);
-            if *account_rates.demand() != [0; DIMENSIONS] {
+            if *account_rates.demand() != [0; DIMENSION_COUNT] {
                 demands.push((std::cmp::Reverse(demand_ratio(account_rates)), *account, *account_rates.demand()));
             }
             !account_rates.is_idle(node_count, now)
@@ -279,7 +279,7 @@ impl Limiter {
 
     /// Handles the demand that a peer reports. Returns the part of this node's share that the peer may use, per
     /// account.
-    fn lend(&self, peer: NodeId, demands: Vec<(AccountId, PerDimension)>) -> Vec<(AccountId, PerDimension)> {
+    fn lend_shares(&self, peer: NodeId, demands: Vec<(AccountId, PerDimension)>) -> Vec<(AccountId, PerDimension)> {
         let now = self.0.clock.now();
         let node_count = self.node_count();
         let mut loans = Vec::new();
@@ -292,8 +292,8 @@ impl Limiter {
             let mut table = self.0.table.lock();
             let desired_loan = compute_desired_loan(&table, *account, (peer, demand), node_count, now);
             let Some(account_rates) = table.accounts.get_mut(account) else { continue };
-            let lent_shares = account_rates.ledger.lend(peer, desired_loan, node_count, now);
-            if lent_shares != [0; DIMENSIONS] {
+            let lent_shares = account_rates.loan_ledger.lend(peer, desired_loan, node_count, now);
+            if lent_shares != [0; DIMENSION_COUNT] {
                 loans.push((*account, lent_shares));
             }
         }
@@ -307,7 +307,7 @@ impl Limiter {
         let mut table = self.0.table.lock();
         for (account, amounts) in loans {
             if let Some(account_rates) = table.accounts.get_mut(&account) {
-                account_rates.ledger.record_borrowed(peer, amounts, requested_at);
+                account_rates.loan_ledger.record_borrowed(peer, amounts, requested_at);
             }
         }
     }
@@ -321,7 +321,7 @@ fn compute_desired_loan(
     node_count: u32,
     now: Instant,
 ) -> PerDimension {
-    let Some(account_rates) = table.accounts.get(&account) else { return [0; DIMENSIONS] };
+    let Some(account_rates) = table.accounts.get(&account) else { return [0; DIMENSION_COUNT] };
     let own_demand = account_rates.current_demand();
     let recent_reports = table
         .peer_demands
@@ -330,8 +330,8 @@ fn compute_desired_loan(
 
     let other_demands: Vec<PerDimension> =
         recent_reports.filter_map(|(_, (_, demands))| demands.get(&account).copied()).collect();
-    let mut amounts = [0; DIMENSIONS];
-    for dimension in Dimension::ALL {
+    let mut amounts = [0; DIMENSION_COUNT];
+    for dimension in LimitDimension::ALL {
         let index = dimension.index();
         let demands: Vec<u32> =
             std::iter::once(demand[index]).chain(other_demands.iter().map(|other| other[index])).collect();
@@ -346,24 +346,28 @@ fn compute_desired_loan(
 /// Returns the account's highest ratio of demand to limit, in millionths. Accounts with the highest ratios are reported
 /// first, because they need loans most.
 fn demand_ratio(account_rates: &AccountRates) -> u64 {
-    let ratio = |dimension: Dimension| {
+    let ratio = |dimension: LimitDimension| {
         let limit = account_rates.limits.get(dimension.limit()) / demand_unit(dimension);
         u64::from(account_rates.demand()[dimension.index()]) * u64::from(FULL_SHARE) / limit.max(1)
     };
-    Dimension::ALL.map(ratio).into_iter().max().unwrap_or_default()
+    LimitDimension::ALL.map(ratio).into_iter().max().unwrap_or_default()
 }
 
 /// Returns the amount of a limit that corresponds to one unit of demand.
-fn demand_unit(dimension: Dimension) -> u64 {
+fn demand_unit(dimension: LimitDimension) -> u64 {
     match dimension {
-        Dimension::BytesIn | Dimension::BytesOut => DEMAND_BYTES,
-        Dimension::Reads | Dimension::Writes | Dimension::Lists | Dimension::Deletes | Dimension::Concurrent => 1,
+        LimitDimension::BytesIn | LimitDimension::BytesOut => BYTES_PER_DEMAND_UNIT,
+        LimitDimension::Reads
+        | LimitDimension::Writes
+        | LimitDimension::Lists
+        | LimitDimension::Deletes
+        | LimitDimension::ConcurrentRequests => 1,
     }
 }
 
 /// An admitted request. Dropping it ends the request.
 pub struct Permit {
-    limiter: Limiter,
+    limiter: RateLimiter,
     account: AccountId,
     weight: u64,
     upload: Mutex<UploadState>,
@@ -390,7 +394,7 @@ impl Permit {
         let mut upload = self.upload.lock();
         let prepaid_bytes = bytes.min(upload.prepaid_bytes);
         upload.prepaid_bytes -= prepaid_bytes;
-        match self.charge(Dimension::BytesIn, bytes, prepaid_bytes) {
+        match self.charge(LimitDimension::BytesIn, bytes, prepaid_bytes) {
             Some(bytes_per_second) => upload.pacer.record_received(bytes, bytes_per_second, self.limiter.0.clock.now()),
             None => Duration::ZERO,
         }
@@ -408,11 +412,11 @@ impl Permit {
 
     /// Charges sent bytes.
     pub fn record_sent(&self, bytes: u64) {
-        self.charge(Dimension::BytesOut, bytes, 0);
+        self.charge(LimitDimension::BytesOut, bytes, 0);
     }
 
     /// Charges transferred bytes. Returns the number of bytes per second that the account may use on this node.
-    fn charge(&self, dimension: Dimension, bytes: u64, prepaid_bytes: u64) -> Option<u64> {
+    fn charge(&self, dimension: LimitDimension, bytes: u64, prepaid_bytes: u64) -> Option<u64> {
         let now = self.limiter.0.clock.now();
         let node_count = self.limiter.node_count();
         let mut table = self.limiter.0.table.lock();

@@ -10,8 +10,8 @@
 //!   loan.
 
 use bulkhead_cell_limits::{LIMIT_FLOOR_DIVISOR, LOAN_BORROWER_DURATION, LOAN_LENDER_DURATION, LOANS_PER_PEER_MAX};
-use bulkhead_model::{Limit, NodeId};
-use bulkhead_s3::Class;
+use bulkhead_model::{LimitKind, NodeId};
+use bulkhead_s3::CallClass;
 use tokio::time::Instant;
 
 /// A fraction of a limit, in millionths.
@@ -22,37 +22,44 @@ pub const FULL_SHARE: Share = 1_000_000;
 
 /// A quantity that is limited per account. The nodes divide each dimension's limit among themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dimension {
+pub enum LimitDimension {
     Reads,
     Writes,
     Lists,
     Deletes,
     BytesIn,
     BytesOut,
-    Concurrent,
+    ConcurrentRequests,
 }
 
 /// The number of dimensions.
-pub const DIMENSIONS: usize = 7;
+pub const DIMENSION_COUNT: usize = 7;
 
-/// One value for each dimension, in the order of [`Dimension::ALL`].
-pub type PerDimension = [u32; DIMENSIONS];
+/// One value for each dimension, in the order of [`LimitDimension::ALL`].
+pub type PerDimension = [u32; DIMENSION_COUNT];
 
-impl From<Class> for Dimension {
-    fn from(class: Class) -> Self {
+impl From<CallClass> for LimitDimension {
+    fn from(class: CallClass) -> Self {
         match class {
-            Class::Read => Self::Reads,
-            Class::Write => Self::Writes,
-            Class::List => Self::Lists,
-            Class::Delete => Self::Deletes,
+            CallClass::Read => Self::Reads,
+            CallClass::Write => Self::Writes,
+            CallClass::List => Self::Lists,
+            CallClass::Delete => Self::Deletes,
         }
     }
 }
 
-impl Dimension {
+impl LimitDimension {
     /// Every dimension.
-    pub const ALL: [Self; DIMENSIONS] =
-        [Self::Reads, Self::Writes, Self::Lists, Self::Deletes, Self::BytesIn, Self::BytesOut, Self::Concurrent];
+    pub const ALL: [Self; DIMENSION_COUNT] = [
+        Self::Reads,
+        Self::Writes,
+        Self::Lists,
+        Self::Deletes,
+        Self::BytesIn,
+        Self::BytesOut,
+        Self::ConcurrentRequests,
+    ];
 
     /// Returns the position of this dimension in a [`PerDimension`].
     pub fn index(self) -> usize {
@@ -63,20 +70,20 @@ impl Dimension {
             Self::Deletes => 3,
             Self::BytesIn => 4,
             Self::BytesOut => 5,
-            Self::Concurrent => 6,
+            Self::ConcurrentRequests => 6,
         }
     }
 
     /// Returns the account limit that this dimension counts against.
-    pub fn limit(self) -> Limit {
+    pub fn limit(self) -> LimitKind {
         match self {
-            Self::Reads => Limit::ReadRequests,
-            Self::Writes => Limit::WriteRequests,
-            Self::Lists => Limit::ListRequests,
-            Self::Deletes => Limit::DeleteRequests,
-            Self::BytesIn => Limit::BytesIn,
-            Self::BytesOut => Limit::BytesOut,
-            Self::Concurrent => Limit::ConcurrentRequests,
+            Self::Reads => LimitKind::ReadRequests,
+            Self::Writes => LimitKind::WriteRequests,
+            Self::Lists => LimitKind::ListRequests,
+            Self::Deletes => LimitKind::DeleteRequests,
+            Self::BytesIn => LimitKind::BytesIn,
+            Self::BytesOut => LimitKind::BytesOut,
+            Self::ConcurrentRequests => LimitKind::ConcurrentRequests,
         }
     }
 }
@@ -150,7 +157,7 @@ pub struct LoanLedger {
 
 impl LoanLedger {
     /// Returns this node's current share, including the effect of loans.
-    pub fn share(&self, dimension: Dimension, node_count: u32, now: Instant) -> Share {
+    pub fn share(&self, dimension: LimitDimension, node_count: u32, now: Instant) -> Share {
         let borrowed = self.borrowed.iter().filter(|loan| loan.expires_at > now);
         let borrowed_share: Share = borrowed.map(|loan| loan.amounts[dimension.index()]).sum();
         let lent_share = self.total_lent_except(None, dimension, now);
@@ -162,17 +169,17 @@ impl LoanLedger {
     pub fn lend(&mut self, peer: NodeId, requested: PerDimension, node_count: u32, now: Instant) -> PerDimension {
         self.lent.retain(|loan| loan.expires_at > now);
         if self.lent.iter().filter(|loan| loan.peer == peer).count() >= LOANS_PER_PEER_MAX {
-            return [0; DIMENSIONS];
+            return [0; DIMENSION_COUNT];
         }
 
-        let mut amounts = [0; DIMENSIONS];
-        for dimension in Dimension::ALL {
+        let mut amounts = [0; DIMENSION_COUNT];
+        for dimension in LimitDimension::ALL {
             let lent_to_others = self.total_lent_except(Some(peer), dimension, now);
             let lendable_share = (equal_share(node_count) - min_share(node_count)).saturating_sub(lent_to_others);
             amounts[dimension.index()] = requested[dimension.index()].min(lendable_share);
         }
 
-        if amounts != [0; DIMENSIONS] {
+        if amounts != [0; DIMENSION_COUNT] {
             self.lent.push(Loan { peer, amounts, expires_at: now + LOAN_LENDER_DURATION });
         }
         amounts
@@ -182,7 +189,7 @@ impl LoanLedger {
     /// previous loan.
     pub fn record_borrowed(&mut self, peer: NodeId, amounts: PerDimension, requested_at: Instant) {
         self.borrowed.retain(|loan| loan.peer != peer && loan.expires_at > requested_at);
-        if amounts != [0; DIMENSIONS] {
+        if amounts != [0; DIMENSION_COUNT] {
             self.borrowed.push(Loan { peer, amounts, expires_at: requested_at + LOAN_BORROWER_DURATION });
         }
     }
@@ -192,7 +199,7 @@ impl LoanLedger {
         self.lent.iter().chain(&self.borrowed).all(|loan| loan.expires_at <= now)
     }
 
-    fn total_lent_except(&self, excluded_peer: Option<NodeId>, dimension: Dimension, now: Instant) -> Share {
+    fn total_lent_except(&self, excluded_peer: Option<NodeId>, dimension: LimitDimension, now: Instant) -> Share {
         let mut largest_by_peer: Vec<(NodeId, Share)> = Vec::new();
         for loan in self.lent.iter().filter(|loan| loan.expires_at > now && Some(loan.peer) != excluded_peer) {
             let amount = loan.amounts[dimension.index()];
@@ -257,11 +264,11 @@ mod tests {
         let now = Clock::system().now();
         let mut lender = LoanLedger::default();
         let mut borrower = LoanLedger::default();
-        let lent = lender.lend(NodeId(2), [200_000; DIMENSIONS], 3, now);
+        let lent = lender.lend(NodeId(2), [200_000; DIMENSION_COUNT], 3, now);
         borrower.record_borrowed(NodeId(1), lent, now);
 
         let shares = |time| {
-            let share_of = |ledger: &LoanLedger| ledger.share(Dimension::Writes, 3, time);
+            let share_of = |ledger: &LoanLedger| ledger.share(LimitDimension::Writes, 3, time);
             (share_of(&lender), share_of(&borrower))
         };
 
@@ -278,11 +285,11 @@ mod tests {
     fn loan_renewed_for_less_counts_in_full_until_first_loan_ends() {
         let now = Clock::system().now();
         let mut lender = LoanLedger::default();
-        lender.lend(NodeId(2), [200_000; DIMENSIONS], 3, now);
+        lender.lend(NodeId(2), [200_000; DIMENSION_COUNT], 3, now);
         let renewed_at = now + Duration::from_secs(1);
-        lender.lend(NodeId(2), [1_000; DIMENSIONS], 3, renewed_at);
-        assert_eq!(lender.share(Dimension::Writes, 3, renewed_at), 133_333);
-        assert_eq!(lender.share(Dimension::Writes, 3, now + LOAN_LENDER_DURATION), 332_333);
+        lender.lend(NodeId(2), [1_000; DIMENSION_COUNT], 3, renewed_at);
+        assert_eq!(lender.share(LimitDimension::Writes, 3, renewed_at), 133_333);
+        assert_eq!(lender.share(LimitDimension::Writes, 3, now + LOAN_LENDER_DURATION), 332_333);
     }
 
     /// An event in a simulated cell of three nodes.
@@ -329,7 +336,7 @@ mod tests {
                         let other_nodes: Vec<usize> = (0..3).filter(|node| *node != to).collect();
                         let peer_demands: Vec<u32> = other_nodes.iter().map(|node| demands[*node]).collect();
                         let position = other_nodes.iter().position(|node| *node == from).expect("another");
-                        let requested = [compute_loans(3, demands[to], &peer_demands, limit)[position]; DIMENSIONS];
+                        let requested = [compute_loans(3, demands[to], &peer_demands, limit)[position]; DIMENSION_COUNT];
                         let lent = ledgers[to].lend(NodeId(from as u64), requested, 3, now);
                         if let Some(delay_ms) = response_delay_ms {
                             responses.push((now + Duration::from_millis(delay_ms), from, to, lent, now));
@@ -342,7 +349,7 @@ mod tests {
                     let (_, from, to, lent, requested_at) = responses.remove(0);
                     ledgers[from].record_borrowed(NodeId(to as u64), lent, requested_at);
                 }
-                let sum: u64 = ledgers.iter().map(|ledger| u64::from(ledger.share(Dimension::Reads, 3, now))).sum();
+                let sum: u64 = ledgers.iter().map(|ledger| u64::from(ledger.share(LimitDimension::Reads, 3, now))).sum();
                 prop_assert!(sum <= u64::from(FULL_SHARE), "{sum} at {now:?}: {ledgers:?}");
             }
         }

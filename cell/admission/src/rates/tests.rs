@@ -2,7 +2,7 @@
 //! of the limit, and the nodes lend each other shares according to demand.
 
 use super::*;
-use bulkhead_cell_limits::EARLY_REJECTION_SAMPLE;
+use bulkhead_cell_limits::EARLY_REJECTIONS_PER_SAMPLE;
 use bulkhead_service::env::Clock;
 
 fn account(n: u64) -> AccountId {
@@ -12,17 +12,18 @@ fn account(n: u64) -> AccountId {
 /// The limiters of a cell's nodes, which exchange loans when the test calls `exchange_loans`. `limits` applies to
 /// `account(1)`, and other accounts have the default limits. The nodes use tokio's paused clock.
 struct TestCell {
-    nodes: Vec<Limiter>,
-    limits: Arc<Mutex<Limits>>,
+    nodes: Vec<RateLimiter>,
+    limits: Arc<Mutex<EffectiveLimits>>,
 }
 
 impl TestCell {
-    async fn new(node_count: u32, limits: Limits) -> Self {
+    async fn new(node_count: u32, limits: EffectiveLimits) -> Self {
         let limits = Arc::new(Mutex::new(limits));
         let new_limiter = |_| {
             let limits = Arc::clone(&limits);
-            let source = move |account_id| if account_id == account(1) { *limits.lock() } else { Limits::default() };
-            let limiter = Limiter::new(Arc::new(source), Clock::system());
+            let source =
+                move |account_id| if account_id == account(1) { *limits.lock() } else { EffectiveLimits::default() };
+            let limiter = RateLimiter::new(Arc::new(source), Clock::system());
             limiter.0.node_count.store(node_count, Ordering::Relaxed);
             limiter
         };
@@ -37,9 +38,9 @@ impl TestCell {
     fn exchange_loans(&self) {
         for (node, limiter) in self.nodes.iter().enumerate() {
             let requested_at = limiter.0.clock.now();
-            let demands = limiter.close_round();
+            let demands = limiter.finish_demand_round();
             for (peer, peer_limiter) in self.nodes.iter().enumerate().filter(|(peer, _)| *peer != node) {
-                let loans = peer_limiter.lend(NodeId(node as u64 + 1), demands.clone());
+                let loans = peer_limiter.lend_shares(NodeId(node as u64 + 1), demands.clone());
                 limiter.record_borrowed_shares(NodeId(peer as u64 + 1), loans, requested_at);
             }
         }
@@ -54,17 +55,21 @@ impl TestCell {
             for (node, limiter) in self.nodes.iter().enumerate() {
                 let request_count =
                     per_second[node] * (step + 1) / STEPS_PER_SECOND - per_second[node] * step / STEPS_PER_SECOND;
-                // Like the S3 front end, process one in `EARLY_REJECTION_SAMPLE` early rejections in full. If that
+                // Like the S3 front end, process one in `EARLY_REJECTIONS_PER_SAMPLE` early rejections in full. If that
                 // request is rejected too, count the skipped ones as well.
                 let is_admitted = |request_index: &u64| {
-                    let is_rejected = limiter.reject_early(account(1), Dimension::Writes).is_err();
-                    if is_rejected && !(step + request_index).is_multiple_of(EARLY_REJECTION_SAMPLE) {
+                    let is_rejected = limiter.reject_early(account(1), LimitDimension::Writes).is_err();
+                    if is_rejected && !(step + request_index).is_multiple_of(EARLY_REJECTIONS_PER_SAMPLE) {
                         return false;
                     }
 
-                    let is_admitted = limiter.enter(account(1), Dimension::Writes, 0).is_ok();
+                    let is_admitted = limiter.admit(account(1), LimitDimension::Writes, 0).is_ok();
                     if is_rejected && !is_admitted {
-                        limiter.count_early_rejections(account(1), Dimension::Writes, EARLY_REJECTION_SAMPLE - 1);
+                        limiter.count_early_rejections(
+                            account(1),
+                            LimitDimension::Writes,
+                            EARLY_REJECTIONS_PER_SAMPLE - 1,
+                        );
                     }
                     is_admitted
                 };
@@ -82,8 +87,8 @@ impl TestCell {
     }
 }
 
-fn fifty_writes_per_second() -> Limits {
-    Limits { write_requests: 50, ..Limits::default() }
+fn fifty_writes_per_second() -> EffectiveLimits {
+    EffectiveLimits { write_requests: 50, ..EffectiveLimits::default() }
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +108,7 @@ async fn share_follows_traffic_and_resets_when_peers_stop_responding() {
     let share = |cell: &TestCell| {
         let now = cell.nodes[0].0.clock.now();
         let table = cell.nodes[0].0.table.lock();
-        table.accounts[&account(1)].ledger.share(Dimension::Writes, 3, now)
+        table.accounts[&account(1)].loan_ledger.share(LimitDimension::Writes, 3, now)
     };
 
     assert!(share(&cell) > FULL_SHARE * 9 / 10, "{}", share(&cell));
@@ -120,7 +125,7 @@ async fn account_gets_its_limit_despite_busier_accounts_with_higher_limits() {
     let mut admitted = 0;
     for _ in 0..10 {
         for account_number in 2..2 + 2 * DEMANDS_PER_REPORT as u64 {
-            assert!((0..100).all(|_| cell.nodes[0].enter(account(account_number), Dimension::Writes, 0).is_ok()));
+            assert!((0..100).all(|_| cell.nodes[0].admit(account(account_number), LimitDimension::Writes, 0).is_ok()));
         }
         admitted = cell.send_writes(&[60, 0, 0], 1).await[0];
     }
@@ -143,14 +148,14 @@ async fn early_rejection_applies_only_over_limit_and_takes_no_tokens() {
     let cell = TestCell::new(1, fifty_writes_per_second()).await;
     let node = &cell.nodes[0];
     let early_rejections =
-        |count: usize| (0..count).filter(|_| node.reject_early(account(1), Dimension::Writes).is_err()).count();
+        |count: usize| (0..count).filter(|_| node.reject_early(account(1), LimitDimension::Writes).is_err()).count();
     assert_eq!(early_rejections(1_000), 0, "an account without requests is not rejected");
 
-    let admitted = (0..1_000).take_while(|_| node.enter(account(1), Dimension::Writes, 0).is_ok()).count();
+    let admitted = (0..1_000).take_while(|_| node.admit(account(1), LimitDimension::Writes, 0).is_ok()).count();
     assert_eq!((admitted, early_rejections(1_000)), (50, 1_000));
     tokio::time::advance(Duration::from_millis(20)).await;
     assert_eq!(early_rejections(1_000), 0, "early checks do not consume the available token");
-    assert!(node.enter(account(1), Dimension::Writes, 0).is_ok());
+    assert!(node.admit(account(1), LimitDimension::Writes, 0).is_ok());
     cell.limits.lock().write_requests = 50_000;
     tokio::time::advance(LIMITS_POLL_INTERVAL).await;
     assert_eq!(early_rejections(1), 0, "the limit was raised");
@@ -161,9 +166,9 @@ async fn unverified_requests_do_not_move_shares_between_nodes() {
     let cell = TestCell::new(3, fifty_writes_per_second()).await;
     let mut admitted = 0;
     for _ in 0..10 {
-        while cell.nodes[0].enter(account(1), Dimension::Writes, 0).is_ok() {}
+        while cell.nodes[0].admit(account(1), LimitDimension::Writes, 0).is_ok() {}
         let unverified_rejections =
-            (0..10_000).filter(|_| cell.nodes[0].reject_early(account(1), Dimension::Writes).is_err());
+            (0..10_000).filter(|_| cell.nodes[0].reject_early(account(1), LimitDimension::Writes).is_err());
         assert_eq!(unverified_rejections.count(), 10_000, "the account is over its limit on this node");
         admitted += cell.send_writes(&[0, 12, 12], 1).await.into_iter().sum::<u64>();
     }
@@ -176,30 +181,30 @@ async fn account_over_its_limit_does_not_affect_other_accounts() {
     let cell = TestCell::new(3, fifty_writes_per_second()).await;
     cell.send_writes(&[500, 500, 500], 2).await;
     for limiter in &cell.nodes {
-        assert!((0..10).any(|_| limiter.enter(account(1), Dimension::Writes, 0).is_err()));
-        assert!(limiter.enter(account(2), Dimension::Writes, 0).is_ok());
+        assert!((0..10).any(|_| limiter.admit(account(1), LimitDimension::Writes, 0).is_err()));
+        assert!(limiter.admit(account(2), LimitDimension::Writes, 0).is_ok());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn retry_is_admitted_over_the_limit_and_adds_debt() {
-    let cell = TestCell::new(1, Limits { write_requests: 10, ..Limits::default() }).await;
+    let cell = TestCell::new(1, EffectiveLimits { write_requests: 10, ..EffectiveLimits::default() }).await;
     let node = &cell.nodes[0];
-    let first_rejection = || (0..1_000).find_map(|_| node.enter(account(1), Dimension::Writes, 0).err());
+    let first_rejection = || (0..1_000).find_map(|_| node.admit(account(1), LimitDimension::Writes, 0).err());
     assert!(matches!(first_rejection(), Some(LimitError::LimitExceeded(_))));
 
-    let retries: Vec<_> = (0..20).map(|_| node.admit_retry(account(1), Dimension::Writes, 0)).collect();
+    let retries: Vec<_> = (0..20).map(|_| node.admit_retry(account(1), LimitDimension::Writes, 0)).collect();
     assert!(retries.iter().all(Result::is_ok));
     tokio::time::advance(Duration::from_millis(1_900)).await;
-    assert!(node.enter(account(1), Dimension::Writes, 0).is_err(), "the account has two seconds of debt");
+    assert!(node.admit(account(1), LimitDimension::Writes, 0).is_err(), "the account has two seconds of debt");
     tokio::time::advance(Duration::from_millis(300)).await;
-    assert!(node.enter(account(1), Dimension::Writes, 0).is_ok());
+    assert!(node.admit(account(1), LimitDimension::Writes, 0).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_uploads_are_charged_in_advance() {
-    let cell = TestCell::new(1, Limits { bytes_in: 1 << 20, ..Limits::default() }).await;
-    let enter = || cell.nodes[0].enter(account(1), Dimension::Writes, 4 << 20);
+    let cell = TestCell::new(1, EffectiveLimits { bytes_in: 1 << 20, ..EffectiveLimits::default() }).await;
+    let enter = || cell.nodes[0].admit(account(1), LimitDimension::Writes, 4 << 20);
     let first_upload = enter().expect("the account has no debt");
     assert!(enter().is_err(), "the first upload was charged four seconds of bytes in advance");
     assert!(first_upload.record_received(1 << 20) > Duration::from_millis(300), "a large body is slowed");
@@ -212,26 +217,27 @@ async fn concurrent_uploads_are_charged_in_advance() {
 async fn idle_accounts_are_evicted_and_table_is_bounded() {
     let cell = TestCell::new(1, fifty_writes_per_second()).await;
     for n in 0..ACCOUNTS_ACTIVE_MAX as u64 {
-        assert!(cell.nodes[0].enter(account(n), Dimension::Reads, 0).is_ok());
+        assert!(cell.nodes[0].admit(account(n), LimitDimension::Reads, 0).is_ok());
     }
 
     let extra_account = account(ACCOUNTS_ACTIVE_MAX as u64);
-    assert_eq!(cell.nodes[0].enter(extra_account, Dimension::Reads, 0).err(), Some(LimitError::TooManyAccounts));
+    assert_eq!(cell.nodes[0].admit(extra_account, LimitDimension::Reads, 0).err(), Some(LimitError::TooManyAccounts));
     for _ in 0..12 {
         tokio::time::advance(Duration::from_secs(1)).await;
         cell.exchange_loans();
     }
 
     assert_eq!(cell.nodes[0].active_account_count(), 0);
-    assert!(cell.nodes[0].enter(extra_account, Dimension::Reads, 0).is_ok());
+    assert!(cell.nodes[0].admit(extra_account, LimitDimension::Reads, 0).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn newly_started_node_uses_only_its_minimum_share() {
-    let limiter = Limiter::new(Arc::new(|_| fifty_writes_per_second()), Clock::system());
+    let limiter = RateLimiter::new(Arc::new(|_| fifty_writes_per_second()), Clock::system());
     limiter.0.node_count.store(3, Ordering::Relaxed);
-    let count_admitted =
-        |limiter: &Limiter| (0..100).filter(|_| limiter.enter(account(1), Dimension::Writes, 0).is_ok()).count();
+    let count_admitted = |limiter: &RateLimiter| {
+        (0..100).filter(|_| limiter.admit(account(1), LimitDimension::Writes, 0).is_ok()).count()
+    };
     assert!(count_admitted(&limiter) <= 2, "the minimum share is about 3% of 50");
     tokio::time::advance(LOAN_LENDER_DURATION + Duration::from_secs(1)).await;
     assert!((16..=17).contains(&count_admitted(&limiter)), "the equal share is a third of 50");

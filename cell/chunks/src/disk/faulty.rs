@@ -22,7 +22,7 @@ const SECTOR_BYTES: usize = 512;
 
 /// A scheduled fault. Each fault happens once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// The `n`th write from now (0 is the next) writes part of its data and fails with EIO.
     Write(u64),
     /// The `n`th write from now writes part of its data and fails with ENOSPC.
@@ -35,13 +35,14 @@ pub enum Fault {
     /// The `n`th write from now reports success but writes one wrong bit.
     SilentCorruption(u64),
     /// The power fails at the `n`th operation of any kind from now: it and all later ones fail, until
-    /// [`FaultyDisk::crash`].
+    /// [`FaultyDisk::simulate_power_loss`].
     Power(u64),
     /// The `n`th read from now fails with EIO.
     Read(u64),
 }
 
-/// A handle to an in-memory disk. The disk's state is shared by all handles and survives [`FaultyDisk::crash`].
+/// A handle to an in-memory disk. The disk's state is shared by all handles and survives
+/// [`FaultyDisk::simulate_power_loss`].
 #[derive(Clone)]
 pub struct FaultyDisk {
     state: Arc<Mutex<State>>,
@@ -56,7 +57,7 @@ struct State {
     files: Files,
     /// The state of the directory before each change since it was last synced.
     directory_history: Vec<Files>,
-    faults: Vec<Fault>,
+    faults: Vec<DiskFault>,
     capacity: u64,
     sync_count: u64,
     is_mounted: bool,
@@ -111,19 +112,19 @@ impl FaultyDisk {
         self.state.lock().is_mounted = is_mounted;
     }
 
-    /// Makes [`Disk::probe`] fail from now on.
+    /// Makes [`Disk::probe_write`] fail from now on.
     pub fn fail_probes(&self) {
         self.state.lock().fails_probes = true;
     }
 
     /// Schedules a fault. The fault stays scheduled across a restart.
-    pub fn schedule(&self, fault: Fault) {
+    pub fn schedule_fault(&self, fault: DiskFault) {
         self.state.lock().faults.push(fault);
     }
 
     /// Simulates a power failure. Every existing handle fails from now on, and each unsynced sector is kept or lost at
     /// random. Returns a new handle to the disk.
-    pub fn crash(&self) -> Self {
+    pub fn simulate_power_loss(&self) -> Self {
         let mut state = self.state.lock();
         state.generation += 1;
         let rng = state.rng.clone();
@@ -145,7 +146,7 @@ impl FaultyDisk {
 
     /// Simulates killing the process while the machine keeps running. Every existing handle fails from now on, but no
     /// data is lost.
-    pub fn kill(&self) -> Self {
+    pub fn simulate_process_kill(&self) -> Self {
         let mut state = self.state.lock();
         state.generation += 1;
         Self { state: Arc::clone(&self.state), generation: state.generation }
@@ -156,14 +157,14 @@ impl FaultyDisk {
         self.state.lock().faults.clear();
     }
 
-    /// Cancels the [`Fault::SilentCorruption`] faults that have not happened yet.
+    /// Cancels the [`DiskFault::SilentCorruption`] faults that have not happened yet.
     pub fn cancel_silent_corruptions(&self) {
-        self.state.lock().faults.retain(|fault| !matches!(fault, Fault::SilentCorruption(_)));
+        self.state.lock().faults.retain(|fault| !matches!(fault, DiskFault::SilentCorruption(_)));
     }
 
     /// Returns whether a read failure or a power failure is still scheduled.
     pub fn will_fail_a_read(&self) -> bool {
-        self.state.lock().faults.iter().any(|fault| matches!(fault, Fault::Read(_) | Fault::Power(_)))
+        self.state.lock().faults.iter().any(|fault| matches!(fault, DiskFault::Read(_) | DiskFault::Power(_)))
     }
 
     /// Flips a bit of a file, in the cache and on the medium. Does nothing when the file is shorter.
@@ -194,7 +195,7 @@ impl FaultyDisk {
 
     /// Fails if this handle predates a crash, or if a fault that `select` matches is due. Decrements the countdown of
     /// the other matching faults.
-    fn check_faults(&self, select: impl Fn(&mut Fault) -> Option<(&mut u64, io::ErrorKind)>) -> io::Result<()> {
+    fn check_faults(&self, select: impl Fn(&mut DiskFault) -> Option<(&mut u64, io::ErrorKind)>) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
             return Err(io::Error::other("the disk is gone"));
@@ -203,11 +204,11 @@ impl FaultyDisk {
         let power_countdown = state
             .faults
             .iter_mut()
-            .find_map(|fault| if let Fault::Power(countdown) = fault { Some(countdown) } else { None });
+            .find_map(|fault| if let DiskFault::Power(countdown) = fault { Some(countdown) } else { None });
 
         if let Some(countdown) = power_countdown {
             if *countdown == 0 {
-                state.faults.retain(|fault| !matches!(fault, Fault::Power(_)));
+                state.faults.retain(|fault| !matches!(fault, DiskFault::Power(_)));
                 state.generation += 1;
                 return Err(io::Error::other("the power failed"));
             }
@@ -235,18 +236,20 @@ impl FaultyDisk {
     /// Checks for faults at the start of a write or an allocation.
     fn check_write_faults(&self) -> io::Result<()> {
         self.check_faults(|fault| match fault {
-            Fault::Write(countdown) => Some((countdown, io::ErrorKind::Other)),
-            Fault::WriteNoSpace(countdown) => Some((countdown, io::ErrorKind::StorageFull)),
-            Fault::Sync(_) | Fault::Directory(_) | Fault::Read(_) | Fault::SilentCorruption(_) | Fault::Power(_) => {
-                None
-            }
+            DiskFault::Write(countdown) => Some((countdown, io::ErrorKind::Other)),
+            DiskFault::WriteNoSpace(countdown) => Some((countdown, io::ErrorKind::StorageFull)),
+            DiskFault::Sync(_)
+            | DiskFault::Directory(_)
+            | DiskFault::Read(_)
+            | DiskFault::SilentCorruption(_)
+            | DiskFault::Power(_) => None,
         })
     }
 
     fn check_directory_faults(&self) -> io::Result<()> {
-        self.check()?;
+        self.check_present()?;
         self.check_faults(|fault| {
-            if let Fault::Directory(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+            if let DiskFault::Directory(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
         })
     }
 
@@ -255,27 +258,27 @@ impl FaultyDisk {
         let mut state = self.state.lock();
         let mut is_due = false;
         state.faults.retain_mut(|fault| match fault {
-            Fault::SilentCorruption(0) if !is_due => {
+            DiskFault::SilentCorruption(0) if !is_due => {
                 is_due = true;
                 false
             }
-            Fault::SilentCorruption(countdown) => {
+            DiskFault::SilentCorruption(countdown) => {
                 *countdown = countdown.saturating_sub(1);
                 true
             }
-            Fault::Write(_)
-            | Fault::WriteNoSpace(_)
-            | Fault::Sync(_)
-            | Fault::Directory(_)
-            | Fault::Read(_)
-            | Fault::Power(_) => true,
+            DiskFault::Write(_)
+            | DiskFault::WriteNoSpace(_)
+            | DiskFault::Sync(_)
+            | DiskFault::Directory(_)
+            | DiskFault::Read(_)
+            | DiskFault::Power(_) => true,
         });
 
         is_due
     }
 
     /// Returns whether this handle has been invalidated by a power failure, a crash or a kill.
-    pub fn is_dead(&self) -> bool {
+    pub fn is_invalidated(&self) -> bool {
         self.state.lock().generation != self.generation
     }
 
@@ -344,22 +347,22 @@ fn to_usize(offset: u64) -> io::Result<usize> {
 }
 
 impl Disk for FaultyDisk {
-    fn probe(&self) -> io::Result<()> {
+    fn probe_write(&self) -> io::Result<()> {
         if self.state.lock().fails_probes { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
     }
 
     fn attach(&self, create: bool) -> io::Result<()> {
         self.state.lock().is_emptied &= !create;
-        self.check()
+        self.check_present()
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_present(&self) -> io::Result<()> {
         let state = self.state.lock();
         if state.is_mounted && !state.is_emptied { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.check()?;
+        self.check_present()?;
         self.check_faults(|_| None)?;
         Ok(self.state.lock().files.keys().cloned().collect())
     }
@@ -381,7 +384,7 @@ impl Disk for FaultyDisk {
         Ok(Arc::new(FaultyFile { disk: self.clone(), content }))
     }
 
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.open(name)?;
         let old_len = file.len()?;
         if self.free_bytes()? < len.saturating_sub(old_len) {
@@ -399,7 +402,7 @@ impl Disk for FaultyDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.check()?;
+        self.check_present()?;
         let fault_result = self.check_directory_faults();
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -480,7 +483,7 @@ impl DiskFile for FaultyFile {
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
         self.disk.check_faults(|fault| {
-            if let Fault::Read(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+            if let DiskFault::Read(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
         })?;
         let from = to_usize(offset)?;
         let content = self.content.lock();
@@ -489,7 +492,7 @@ impl DiskFile for FaultyFile {
         Ok(())
     }
 
-    fn written_end(&self) -> io::Result<u64> {
+    fn written_end_offset(&self) -> io::Result<u64> {
         self.disk.check_faults(|_| None)?;
         let cache = &self.content.lock().cache;
         // Find the last nonzero sector first, which is much faster than comparing single bytes.
@@ -502,7 +505,7 @@ impl DiskFile for FaultyFile {
 
     fn sync(&self) -> io::Result<()> {
         let fault_result = self.disk.check_faults(|fault| {
-            if let Fault::Sync(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+            if let DiskFault::Sync(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
         });
         let mut state = self.disk.state.lock();
         if state.generation != self.disk.generation {

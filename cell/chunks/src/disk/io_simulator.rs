@@ -19,7 +19,7 @@ static INJECTABLE_SIMULATORS: Mutex<BTreeMap<PathBuf, IoSimulator>> = Mutex::new
 
 /// The speed of a simulated disk, for both reads and writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Speed {
+pub struct DiskSpeed {
     pub bytes_per_second: u64,
     pub seek_time: Duration,
 }
@@ -51,7 +51,7 @@ struct Shared {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct DiskCondition {
-    speed: Option<Speed>,
+    speed: Option<DiskSpeed>,
     is_hung: bool,
     has_failed: bool,
 }
@@ -69,7 +69,7 @@ impl IoSimulator {
     pub fn new(env: &Env) -> Self {
         Self(Arc::new(Shared {
             clock: env.clock.clone(),
-            uses_simulated_time: env.tasks.simulated().is_some(),
+            uses_simulated_time: env.tasks.simulated_disk_delay().is_some(),
             condition: watch::Sender::default(),
             head: Mutex::default(),
         }))
@@ -78,7 +78,7 @@ impl IoSimulator {
     /// Returns the simulator for `dir`, and registers a new one if there is none. Faults therefore persist when the
     /// directory is opened again.
     pub(super) fn register(dir: &Path, env: &Env) -> Self {
-        if env.tasks.simulated().is_some() {
+        if env.tasks.simulated_disk_delay().is_some() {
             // Do not use the global registry, because several simulation runs share a process and must not affect each
             // other.
             return Self::new(env);
@@ -92,7 +92,7 @@ impl IoSimulator {
     }
 
     /// Slows the disk down to `speed`. `None` restores its full speed.
-    pub fn set_speed(&self, speed: Option<Speed>) {
+    pub fn set_speed(&self, speed: Option<DiskSpeed>) {
         self.0.condition.send_modify(|condition| condition.speed = speed);
     }
 

@@ -11,7 +11,7 @@
 use super::{Disk, DiskFile, RealDisk, lock::LOCK_FILE};
 use crate::{
     contents,
-    extent::{ExtentNumbers, FileName},
+    extent::{ExtentIdAllocator, FileKind},
     format::{ExtentHeader, FormatError, PAGE_BYTES},
 };
 use arc_swap::ArcSwapOption;
@@ -36,11 +36,11 @@ const OWNER_PREFIX: &str = "owner-";
 type LinkTargets = BTreeMap<String, String>;
 
 /// The symbolic links in the chunk directory of a node's first disk.
-pub(crate) struct Links {
+pub(crate) struct ExtentSymlinks {
     dir: PathBuf,
     node: NodeId,
     rng: Rng,
-    pub extent_numbers: Arc<ExtentNumbers>,
+    pub extent_id_allocator: Arc<ExtentIdAllocator>,
     /// The links found at startup, by target directory. Each disk takes its entry when it is first attached, so that
     /// the directory is scanned only once at startup.
     startup_links: Mutex<BTreeMap<PathBuf, LinkTargets>>,
@@ -48,14 +48,14 @@ pub(crate) struct Links {
     owner_marker_name: Mutex<Option<String>>,
 }
 
-impl Links {
+impl ExtentSymlinks {
     /// Reads the links in `dir`, without following them. Also returns the directories that they point to.
     pub fn open(dir: PathBuf, node: NodeId, rng: Rng) -> io::Result<(Self, Vec<PathBuf>)> {
         let links = Self {
             dir,
             node,
             rng,
-            extent_numbers: Arc::default(),
+            extent_id_allocator: Arc::default(),
             startup_links: Mutex::default(),
             owner_marker_name: Mutex::default(),
         };
@@ -70,12 +70,12 @@ impl Links {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            match FileName::parse(&name) {
-                FileName::Extent(id) | FileName::Trash(id) | FileName::Unfinished(id) => {
-                    self.extent_numbers.advance_past(id)
+            match FileKind::parse(&name) {
+                FileKind::Extent(id) | FileKind::Trash(id) | FileKind::Unfinished(id) => {
+                    self.extent_id_allocator.advance_past(id)
                 }
-                FileName::Foreign if name.ends_with(MARKER_SUFFIX) => {}
-                FileName::Foreign => continue,
+                FileKind::Unrecognised if name.ends_with(MARKER_SUFFIX) => {}
+                FileKind::Unrecognised => continue,
             }
 
             // Skip a link that has disappeared, because other disks may rename and remove their links during the scan.
@@ -142,10 +142,10 @@ impl Links {
         let len = file.len()?;
         let header = match ExtentHeader::decode(&contents::read(file, 0, PAGE_BYTES.min(len))?) {
             Ok(header) => ExtentHeader { node: self.node, ..header },
-            Err(error @ FormatError::Version(_)) => return Err(io::Error::other(error)),
+            Err(error @ FormatError::UnsupportedVersion(_)) => return Err(io::Error::other(error)),
             Err(_) => {
                 let Some((trailer, _)) = contents::read_footer(file, len) else { return Ok(()) };
-                ExtentHeader { node: self.node, extent: 0, nonce: trailer.nonce }
+                ExtentHeader { node: self.node, extent_id: 0, nonce: trailer.nonce }
             }
         };
 
@@ -172,13 +172,13 @@ impl Links {
 /// An additional disk of a node. It is not accessed before [`Disk::attach`].
 pub(crate) struct LinkedDisk {
     dir: PathBuf,
-    links: Arc<Links>,
+    links: Arc<ExtentSymlinks>,
     disk: ArcSwapOption<RealDisk>,
     link_targets: Mutex<LinkTargets>,
 }
 
 impl LinkedDisk {
-    pub fn new(dir: &Path, links: Arc<Links>) -> Self {
+    pub fn new(dir: &Path, links: Arc<ExtentSymlinks>) -> Self {
         Self { dir: dir.to_owned(), links, disk: ArcSwapOption::empty(), link_targets: Mutex::default() }
     }
 
@@ -247,7 +247,7 @@ impl LinkedDisk {
             let page = disk.open(&file).and_then(|extent_file| contents::read(&*extent_file, 0, PAGE_BYTES));
             match page.map(|page| ExtentHeader::decode(&page).map(|header| header.node)) {
                 Ok(Ok(node)) if node == self.links.node => {
-                    self.link(&self.links.extent_numbers.next().to_string(), &file)?
+                    self.link(&self.links.extent_id_allocator.next().to_string(), &file)?
                 }
                 owner_result => {
                     tracing::warn!(dir = %self.dir.display(), file, owner = ?owner_result, "ignoring a file without a link")
@@ -271,7 +271,7 @@ impl Disk for LinkedDisk {
         let disk = RealDisk::open(&self.dir)?;
         let mut files: BTreeSet<_> = disk.list()?.into_iter().collect();
         files.retain(|file| is_extent_file_name(file));
-        disk.check()?;
+        disk.check_present()?;
         self.claim(&disk, &files)?;
 
         let (marker_links, extent_links): (LinkTargets, LinkTargets) =
@@ -308,15 +308,15 @@ impl Disk for LinkedDisk {
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let disk = self.disk()?;
         let file = format!("{:032x}", self.links.rng.u128());
-        disk.check()?;
+        disk.check_present()?;
         self.link(name, &file)?;
         self.links.sync()?;
         let result = disk.create(&file, len).and_then(|result| disk.sync_directory().map(|()| result));
         result.or_else(|error| self.remove(name).and(Err(error)))
     }
 
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk()?.reuse(&self.target_file(name)?, len)
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk()?.open_for_reuse(&self.target_file(name)?, len)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -338,7 +338,7 @@ impl Disk for LinkedDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let disk = self.disk()?;
-        disk.check()?;
+        disk.check_present()?;
         if_found(disk.remove(&self.target_file(name)?))?;
         disk.sync_directory()?;
         self.link_targets.lock().remove(name);
@@ -353,12 +353,12 @@ impl Disk for LinkedDisk {
         self.disk.load_full()?.total_bytes()
     }
 
-    fn check(&self) -> io::Result<()> {
-        self.disk.load_full().map_or_else(|| self.dir.join(LOCK_FILE).metadata().map(drop), |disk| disk.check())
+    fn check_present(&self) -> io::Result<()> {
+        self.disk.load_full().map_or_else(|| self.dir.join(LOCK_FILE).metadata().map(drop), |disk| disk.check_present())
     }
 
-    fn probe(&self) -> io::Result<()> {
-        self.disk()?.probe()
+    fn probe_write(&self) -> io::Result<()> {
+        self.disk()?.probe_write()
     }
 }
 

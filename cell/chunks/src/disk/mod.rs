@@ -15,9 +15,9 @@ mod slow;
 mod watched;
 
 #[cfg(debug_assertions)]
-pub use faulty::{Fault, FaultyDisk};
-pub use io_simulator::{IoSimulator, IoUsage, Speed};
-pub(crate) use linked::{LinkedDisk, Links};
+pub use faulty::{DiskFault, FaultyDisk};
+pub use io_simulator::{DiskSpeed, IoSimulator, IoUsage};
+pub(crate) use linked::{ExtentSymlinks, LinkedDisk};
 pub use real::RealDisk;
 pub use slow::SlowDisk;
 pub(crate) use watched::WatchedDisk;
@@ -51,7 +51,7 @@ pub trait Disk: Send + Sync {
         Ok(())
     }
 
-    /// Releases the directory. Afterwards, [`Disk::check`] reports whether it can be attached again.
+    /// Releases the directory. Afterwards, [`Disk::check_present`] reports whether it can be attached again.
     fn detach(&self) {}
 
     /// Whether the file system was read-only when the disk was attached. Does not block.
@@ -71,7 +71,7 @@ pub trait Disk: Send + Sync {
 
     /// Opens an existing file to be overwritten, resizes it to `len` bytes and allocates its space. The old contents
     /// remain, except that the last page is zeroed.
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>>;
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
@@ -91,13 +91,13 @@ pub trait Disk: Send + Sync {
     }
 
     /// Tests the disk with a small write that is synced to the medium.
-    fn probe(&self) -> io::Result<()> {
+    fn probe_write(&self) -> io::Result<()> {
         Ok(())
     }
 
     /// Checks that the directory is still present. Fails with [`io::ErrorKind::NotFound`] if the disk was emptied or
     /// unmounted, which I/O on open files would not reveal.
-    fn check(&self) -> io::Result<()> {
+    fn check_present(&self) -> io::Result<()> {
         Ok(())
     }
 }
@@ -141,7 +141,7 @@ pub trait DiskFile: Send + Sync {
 
     /// Returns the offset after the last byte that may have been written. Only zeros follow it. Cached pages count as
     /// written even if they were only read, so call [`DiskFile::evict_cached`] first.
-    fn written_end(&self) -> io::Result<u64>;
+    fn written_end_offset(&self) -> io::Result<u64>;
 
     /// Makes all earlier writes durable. Never retry after an error. The state of all writes since the last successful
     /// sync is then unknown, and a later success does not prove that they are durable.

@@ -58,7 +58,7 @@ impl Disk for RealDisk {
         if create && !self.is_at(&self.dir)? {
             self.lock.store(Arc::new(DirectoryLock::acquire(&self.dir)?));
         }
-        self.check()
+        self.check_present()
     }
 
     fn is_read_only(&self) -> bool {
@@ -96,7 +96,7 @@ impl Disk for RealDisk {
         }
     }
 
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.dir.join(name);
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
         file.set_len(file.metadata()?.len().min(len - PAGE_BYTES))?;
@@ -130,13 +130,13 @@ impl Disk for RealDisk {
         rustix::fs::statvfs(&self.dir).ok().map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize))
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_present(&self) -> io::Result<()> {
         let missing_error =
             || io::Error::new(io::ErrorKind::NotFound, "its files are missing: it was emptied or unmounted");
         self.is_at(&self.dir)?.then_some(()).ok_or_else(missing_error)
     }
 
-    fn probe(&self) -> io::Result<()> {
+    fn probe_write(&self) -> io::Result<()> {
         self.lock.load().touch()
     }
 }
@@ -214,7 +214,7 @@ impl DiskFile for RealFile {
         direct_bytes.map_or_else(|| super::read_bytes(self, len, offset), Ok)
     }
 
-    fn written_end(&self) -> io::Result<u64> {
+    fn written_end_offset(&self) -> io::Result<u64> {
         let mut end = 0;
         loop {
             match rustix::fs::seek(&self.file, SeekFrom::Data(end)) {
@@ -227,7 +227,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        bulkhead_service::faults::injected().delay_flush();
+        bulkhead_service::faults::injected_faults().delay_flush();
         Ok(rustix::fs::fdatasync(&self.file)?)
     }
 
@@ -285,7 +285,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(dir.path()).expect("the directory is not locked");
         let file = disk.create("a", 16_384).expect("created");
-        let data = crate::tests::bytes(1, 16_384);
+        let data = crate::tests::chunk_data(1, 16_384);
         file.write_at(&mut [IoSlice::new(&data)], 0).expect("written");
 
         for file in [file, disk.open("a").expect("there")] {
@@ -303,7 +303,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(dir.path()).expect("the directory is not locked");
         let file = disk.create("a", LEN).expect("created");
-        let written_end = || file.written_end().expect("the written end is known");
+        let written_end = || file.written_end_offset().expect("the written end is known");
         assert_eq!(written_end(), 0);
         for offset in [0, 16 << 20] {
             file.write_at(&mut [IoSlice::new(&[7; PAGE])], offset).expect("written");
@@ -328,7 +328,7 @@ mod tests {
             let file = disk.create(&name, old_len as u64).expect("created");
             file.write_at(&mut [IoSlice::new(&vec![7; old_len])], 0).expect("written");
 
-            let file = disk.reuse(&name, 8 * PAGE as u64).expect("reused");
+            let file = disk.open_for_reuse(&name, 8 * PAGE as u64).expect("reused");
             assert_eq!(file.len().expect("the length is known"), 8 * PAGE as u64);
             file.write_at(&mut [IoSlice::new(&[9; PAGE])], 0).expect("written");
 

@@ -61,8 +61,8 @@ impl Disk for SlowDisk {
         Ok(self.wrap(name, self.available_disk()?.create(name, len)?))
     }
 
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.available_disk()?.reuse(name, len)?))
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.wrap(name, self.available_disk()?.open_for_reuse(name, len)?))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -85,12 +85,12 @@ impl Disk for SlowDisk {
         self.disk.total_bytes()
     }
 
-    fn probe(&self) -> io::Result<()> {
-        self.available_disk()?.probe()
+    fn probe_write(&self) -> io::Result<()> {
+        self.available_disk()?.probe_write()
     }
 
-    fn check(&self) -> io::Result<()> {
-        self.available_disk()?.check()
+    fn check_present(&self) -> io::Result<()> {
+        self.available_disk()?.check_present()
     }
 }
 
@@ -139,8 +139,8 @@ impl DiskFile for SlowFile {
         self.file.read_uncached(len, offset)
     }
 
-    fn written_end(&self) -> io::Result<u64> {
-        self.available_file()?.written_end()
+    fn written_end_offset(&self) -> io::Result<u64> {
+        self.available_file()?.written_end_offset()
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -139,8 +139,8 @@ impl Disk for WatchedDisk {
         self.open_watched(|| self.inner.create(name, len))
     }
 
-    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        self.open_watched(|| self.inner.reuse(name, len))
+    fn open_for_reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        self.open_watched(|| self.inner.open_for_reuse(name, len))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -165,12 +165,12 @@ impl Disk for WatchedDisk {
         self.state.lock().total_bytes
     }
 
-    fn check(&self) -> io::Result<()> {
-        self.call(|| self.inner.check())
+    fn check_present(&self) -> io::Result<()> {
+        self.call(|| self.inner.check_present())
     }
 
-    fn probe(&self) -> io::Result<()> {
-        let total_bytes = self.call(|| self.inner.probe().map(|()| self.inner.total_bytes()))?;
+    fn probe_write(&self) -> io::Result<()> {
+        let total_bytes = self.call(|| self.inner.probe_write().map(|()| self.inner.total_bytes()))?;
         self.state.lock().total_bytes = total_bytes;
         Ok(())
     }
@@ -206,8 +206,8 @@ impl DiskFile for WatchedFile {
         self.disk.call(|| self.file.read_uncached(len, offset))
     }
 
-    fn written_end(&self) -> io::Result<u64> {
-        self.disk.call(|| self.file.written_end())
+    fn written_end_offset(&self) -> io::Result<u64> {
+        self.disk.call(|| self.file.written_end_offset())
     }
 
     fn sync(&self) -> io::Result<()> {

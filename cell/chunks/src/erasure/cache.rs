@@ -17,7 +17,7 @@ use tokio::{
 };
 
 /// The running and recent reconstructions of a node.
-pub(crate) struct Reconstructions {
+pub(crate) struct ReconstructionCache {
     memory_permits: Semaphore,
     /// The recent reconstructions, oldest first.
     recent: Mutex<VecDeque<Entry>>,
@@ -32,29 +32,29 @@ struct Entry {
     chunk: Arc<OnceCell<Vec<Bytes>>>,
 }
 
-impl Default for Reconstructions {
+impl Default for ReconstructionCache {
     fn default() -> Self {
         Self { memory_permits: Semaphore::new(RECONSTRUCTING_BYTES_MAX), recent: Mutex::default() }
     }
 }
 
-impl Reconstructions {
+impl ReconstructionCache {
     /// Waits until there is memory to reconstruct a chunk.
     pub(super) async fn reserve_memory(&self, stripe: Stripe) -> SemaphorePermit<'_> {
-        self.memory_permits.acquire_many(stripe.len).await.expect("the semaphore is never closed")
+        self.memory_permits.acquire_many(stripe.chunk_len).await.expect("the semaphore is never closed")
     }
 
     /// Returns the result slot of a running or recent reconstruction, if there is one.
     pub(super) fn find(&self, id: ChunkId, now: Instant) -> Option<Arc<OnceCell<Vec<Bytes>>>> {
         let mut recent = self.recent.lock();
         recent.retain(|entry| entry.expires_at > now);
-        recent.iter().find(|entry| entry.stripe.id == id).map(|entry| Arc::clone(&entry.chunk))
+        recent.iter().find(|entry| entry.stripe.chunk_id == id).map(|entry| Arc::clone(&entry.chunk))
     }
 
     /// Returns the result slot that all readers of this chunk share, and creates it if necessary.
     pub(super) fn get_or_insert(&self, stripe: Stripe, now: Instant) -> Arc<OnceCell<Vec<Bytes>>> {
         let mut recent = self.recent.lock();
-        if let Some(entry) = recent.iter().find(|entry| entry.stripe.id == stripe.id) {
+        if let Some(entry) = recent.iter().find(|entry| entry.stripe.chunk_id == stripe.chunk_id) {
             return Arc::clone(&entry.chunk);
         }
 
@@ -63,13 +63,13 @@ impl Reconstructions {
         recent.push_back(Entry {
             stripe,
             expires_at,
-            lowest_read_offset: stripe.len,
+            lowest_read_offset: stripe.chunk_len,
             read_bytes: 0,
             chunk: Arc::clone(&chunk),
         });
 
         while recent.len() > RECONSTRUCTED_CHUNKS_MAX
-            || recent.iter().map(|entry| entry.stripe.len as usize).sum::<usize>() > RECONSTRUCTED_BYTES_MAX
+            || recent.iter().map(|entry| entry.stripe.chunk_len as usize).sum::<usize>() > RECONSTRUCTED_BYTES_MAX
         {
             recent.pop_front();
         }
@@ -81,11 +81,11 @@ impl Reconstructions {
     /// been read. The bytes are counted because slices may be read out of order.
     pub(super) fn record_read(&self, id: ChunkId, range: &Range<u32>) {
         let mut recent = self.recent.lock();
-        let Some(position) = recent.iter().position(|entry| entry.stripe.id == id) else { return };
+        let Some(position) = recent.iter().position(|entry| entry.stripe.chunk_id == id) else { return };
         let entry = &mut recent[position];
         entry.lowest_read_offset = entry.lowest_read_offset.min(range.start);
         entry.read_bytes += range.end - range.start;
-        if entry.lowest_read_offset + entry.read_bytes >= entry.stripe.len {
+        if entry.lowest_read_offset + entry.read_bytes >= entry.stripe.chunk_len {
             recent.remove(position);
         }
     }
@@ -94,18 +94,18 @@ impl Reconstructions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{deadline, id};
-    use bulkhead_model::erasure::Scheme;
+    use crate::tests::{chunk_id, deadline};
+    use bulkhead_model::erasure::ErasureScheme;
     use futures::FutureExt as _;
 
     #[test]
     fn reconstructions_are_bounded_in_bytes_and_in_time() {
-        let cache = Reconstructions::default();
+        let cache = ReconstructionCache::default();
         let now = deadline();
         let half_limit_stripe = |number, limit_bytes: usize| Stripe {
-            id: id(number),
-            scheme: Scheme::default(),
-            len: limit_bytes as u32 / 2,
+            chunk_id: chunk_id(number),
+            scheme: ErasureScheme::default(),
+            chunk_len: limit_bytes as u32 / 2,
         };
 
         for number in 1..=3 {
@@ -115,8 +115,8 @@ mod tests {
                 .expect("a new entry");
         }
 
-        assert_eq!([1, 2, 3].map(|number| cache.find(id(number), now).is_some()), [false, true, true]);
-        assert_eq!(cache.find(id(3), now + RECONSTRUCTED_TTL), None);
+        assert_eq!([1, 2, 3].map(|number| cache.find(chunk_id(number), now).is_some()), [false, true, true]);
+        assert_eq!(cache.find(chunk_id(3), now + RECONSTRUCTED_TTL), None);
         let permits = [1, 2, 3]
             .map(|number| cache.reserve_memory(half_limit_stripe(number, RECONSTRUCTING_BYTES_MAX)).now_or_never());
         assert_eq!(permits.map(|permit| permit.is_some()), [true, true, false]);

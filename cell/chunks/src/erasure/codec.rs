@@ -10,10 +10,10 @@
 
 use crate::{
     ChunkId,
-    id::Shard,
+    id::ShardIdParts,
     payload::{Payload, append_crc},
 };
-use bulkhead_model::erasure::Scheme;
+use bulkhead_model::erasure::ErasureScheme;
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
 use rusty_erasure::{Coder, compat::reed_solomon_erasure_matrix};
@@ -23,12 +23,12 @@ const TRAILER_BYTES: u32 = 12;
 /// Parity is verified in steps of this length, so that the decoded bytes stay in the CPU's cache.
 const VERIFY_STEP_BYTES: usize = 32 << 10;
 
-static CODERS: LazyLock<BTreeMap<Scheme, Coder>> = LazyLock::new(|| {
-    let coder = |scheme: Scheme| {
+static CODERS: LazyLock<BTreeMap<ErasureScheme, Coder>> = LazyLock::new(|| {
+    let coder = |scheme: ErasureScheme| {
         let matrix = reed_solomon_erasure_matrix(scheme.data_shards(), scheme.parity_shards());
         (scheme, matrix.and_then(rusty_erasure::coder).expect("every scheme has valid dimensions"))
     };
-    Scheme::ALL.map(coder).into()
+    ErasureScheme::ALL.map(coder).into()
 });
 
 /// The reason why a chunk cannot be decoded from its shards.
@@ -43,44 +43,44 @@ pub enum DecodeError {
 /// Identifies an erasure-coded chunk, and has the parameters needed to encode and decode its shards.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stripe {
-    pub id: ChunkId,
-    pub scheme: Scheme,
+    pub chunk_id: ChunkId,
+    pub scheme: ErasureScheme,
     /// The length of the whole chunk in bytes.
-    pub len: u32,
+    pub chunk_len: u32,
 }
 
 /// The body of a shard that has been validated against its trailer.
-pub(super) struct Piece {
+pub(super) struct ShardBody {
     pub shard_number: usize,
     pub chunk_crc: u32,
     pub bytes: Bytes,
 }
 
 impl Stripe {
-    pub(super) fn shard(self, number: usize) -> ChunkId {
-        self.id.shard(self.scheme, number)
+    pub(super) fn shard_id(self, number: usize) -> ChunkId {
+        self.chunk_id.shard_id(self.scheme, number)
     }
 
-    pub(super) fn piece_len(self) -> u32 {
-        shard_len(self.scheme, self.len) - TRAILER_BYTES
+    pub(super) fn shard_body_len(self) -> u32 {
+        shard_len(self.scheme, self.chunk_len) - TRAILER_BYTES
     }
 
     pub(super) fn trailer(self, number: usize, chunk_crc: u32, piece_crc: u32) -> Vec<u8> {
-        let fields = [self.shard(number).index, self.len, chunk_crc, piece_crc].map(u32::to_le_bytes);
-        let check = crc32_iscsi(&[self.id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
-        [self.len, chunk_crc, check].map(u32::to_le_bytes).concat()
+        let fields = [self.shard_id(number).index, self.chunk_len, chunk_crc, piece_crc].map(u32::to_le_bytes);
+        let check = crc32_iscsi(&[self.chunk_id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
+        [self.chunk_len, chunk_crc, check].map(u32::to_le_bytes).concat()
     }
 
     /// Returns `None` unless `shard` is the intact shard `number` of this chunk.
-    pub(super) fn validate_shard(self, number: usize, shard: &Payload) -> Option<Piece> {
-        let (piece, trailer) = shard.data().split_at_checked(self.piece_len() as usize)?;
+    pub(super) fn validate_shard(self, number: usize, shard: &Payload) -> Option<ShardBody> {
+        let (piece, trailer) = shard.data().split_at_checked(self.shard_body_len() as usize)?;
         let chunk_crc = u32::from_le_bytes(trailer.get(4..8)?.try_into().ok()?);
         let is_valid = self.trailer(number, chunk_crc, shard.prefix_crc(piece.len())) == trailer;
-        is_valid.then(|| Piece { shard_number: number, chunk_crc, bytes: shard.data().slice(..piece.len()) })
+        is_valid.then(|| ShardBody { shard_number: number, chunk_crc, bytes: shard.data().slice(..piece.len()) })
     }
 
     /// Decodes the chunk and verifies it against its checksum. Returns its consecutive parts, without padding.
-    pub(super) fn assemble(self, pieces: &[Piece]) -> Result<Vec<Bytes>, DecodeError> {
+    pub(super) fn assemble(self, pieces: &[ShardBody]) -> Result<Vec<Bytes>, DecodeError> {
         let (chunk_crc, _) = majority_crc(pieces).ok_or(DecodeError::TooFew)?;
         let mut present_pieces: Vec<Option<&[u8]>> = vec![None; self.scheme.total_shards()];
         let mut parts = vec![Bytes::new(); self.scheme.total_shards()];
@@ -89,8 +89,8 @@ impl Stripe {
             parts[piece.shard_number] = piece.bytes.clone();
         }
 
-        let len = self.len as usize;
-        let piece_len = self.piece_len() as usize;
+        let len = self.chunk_len as usize;
+        let piece_len = self.shard_body_len() as usize;
         let missing_numbers: Vec<_> =
             (0..self.scheme.data_shards()).filter(|number| present_pieces[*number].is_none()).collect();
         for (number, piece) in
@@ -107,12 +107,12 @@ impl Stripe {
         if crc_of_parts(&parts) == chunk_crc { Ok(parts) } else { Err(DecodeError::Checksum) }
     }
 
-    fn for_chunk(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Self {
-        Self { id, scheme, len: u32::try_from(chunk.len()).expect("chunks are smaller than 4 GiB") }
+    fn for_chunk(id: ChunkId, scheme: ErasureScheme, chunk: &[u8]) -> Self {
+        Self { chunk_id: id, scheme, chunk_len: u32::try_from(chunk.len()).expect("chunks are smaller than 4 GiB") }
     }
 
     fn encode(self, chunk: &[u8]) -> Vec<Payload> {
-        let piece_len = self.piece_len() as usize;
+        let piece_len = self.shard_body_len() as usize;
         let mut pieces = chunk.chunks(piece_len);
         let padded_piece = |_| {
             let mut shard = Vec::with_capacity(piece_len + TRAILER_BYTES as usize);
@@ -135,7 +135,7 @@ impl Stripe {
     /// Whether the data shards hold `chunk`, and every trailer is valid and has the chunk's checksum.
     fn verify_data_shards(self, shards: &[Payload], chunk: &[u8]) -> bool {
         let mut crc = 0;
-        for (shard, piece) in shards.iter().zip(chunk.chunks(self.piece_len() as usize)) {
+        for (shard, piece) in shards.iter().zip(chunk.chunks(self.shard_body_len() as usize)) {
             if !shard.data().starts_with(piece) {
                 return false;
             }
@@ -148,7 +148,7 @@ impl Stripe {
 
     /// Whether decoding with every parity shard yields the data shards that were left out.
     fn verify_parity_shards(self, shards: &[Payload]) -> bool {
-        let piece_len = self.piece_len() as usize;
+        let piece_len = self.shard_body_len() as usize;
         let omitted_shards = Vec::from_iter(0..self.scheme.parity_shards());
         (0..piece_len).step_by(VERIFY_STEP_BYTES).all(|start| {
             let end = piece_len.min(start + VERIFY_STEP_BYTES);
@@ -163,7 +163,7 @@ impl Stripe {
 
 /// Decodes the pieces with the numbers `missing_numbers` from `present_pieces`, which all have `len` bytes.
 fn recover(
-    scheme: Scheme,
+    scheme: ErasureScheme,
     present_pieces: &[Option<&[u8]>],
     missing_numbers: &[usize],
     len: usize,
@@ -186,26 +186,26 @@ pub(super) fn crc_of_parts(parts: &[Bytes]) -> u32 {
 }
 
 /// Concatenates parts. A single part is not copied.
-pub(crate) fn join(parts: &[Bytes]) -> Bytes {
+pub(crate) fn concat_parts(parts: &[Bytes]) -> Bytes {
     if let [part] = parts { part.clone() } else { Bytes::from(parts.concat()) }
 }
 
 /// Returns the chunk checksum that occurs in the most pieces, and the number of those pieces.
-pub(super) fn majority_crc(pieces: &[Piece]) -> Option<(u32, usize)> {
+pub(super) fn majority_crc(pieces: &[ShardBody]) -> Option<(u32, usize)> {
     let votes = |crc: u32| pieces.iter().filter(|piece| piece.chunk_crc == crc).count();
     pieces.iter().map(|piece| (piece.chunk_crc, votes(piece.chunk_crc))).max_by_key(|(_, votes)| *votes)
 }
 
 /// Returns whether `id` is a shard id and the trailer of `payload` does not match that id and the payload's content.
-pub(crate) fn is_wrong_shard(id: ChunkId, payload: &Payload) -> bool {
-    let Some(Shard { chunk, scheme, number }) = id.as_shard() else { return false };
+pub(crate) fn is_invalid_shard(id: ChunkId, payload: &Payload) -> bool {
+    let Some(ShardIdParts { chunk_id: chunk, scheme, number }) = id.as_shard() else { return false };
     let trailer = payload.data().last_chunk::<{ TRAILER_BYTES as usize }>();
     let len = trailer.and_then(|trailer| trailer.first_chunk::<4>()).copied().map(u32::from_le_bytes);
-    len.and_then(|len| Stripe { id: chunk, scheme, len }.validate_shard(number, payload)).is_none()
+    len.and_then(|len| Stripe { chunk_id: chunk, scheme, chunk_len: len }.validate_shard(number, payload)).is_none()
 }
 
 /// Returns the length in bytes of each shard of a chunk.
-pub fn shard_len(scheme: Scheme, chunk_len: u32) -> u32 {
+pub fn shard_len(scheme: ErasureScheme, chunk_len: u32) -> u32 {
     chunk_len.div_ceil(scheme.data_shards() as u32) + TRAILER_BYTES
 }
 
@@ -213,7 +213,7 @@ pub fn shard_len(scheme: Scheme, chunk_len: u32) -> u32 {
 ///
 /// # Panics
 /// Panics if the chunk is empty or is 4 GiB or larger.
-pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
+pub fn encode(id: ChunkId, scheme: ErasureScheme, chunk: &[u8]) -> Vec<Bytes> {
     Stripe::for_chunk(id, scheme, chunk).encode(chunk).iter().map(|shard| shard.data().clone()).collect()
 }
 
@@ -222,7 +222,7 @@ pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
 ///
 /// # Errors
 /// Fails only if the CPU, the memory or the library is faulty.
-pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<Payload>, DecodeError> {
+pub fn encode_verified(id: ChunkId, scheme: ErasureScheme, chunk: &[u8]) -> Result<Vec<Payload>, DecodeError> {
     let stripe = Stripe::for_chunk(id, scheme, chunk);
     let shards = stripe.encode(chunk);
     if stripe.verify_data_shards(&shards, chunk) && stripe.verify_parity_shards(&shards) {
@@ -238,15 +238,15 @@ pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<
 /// Returns a [`DecodeError`] if too few shards are valid or the result does not match its checksum.
 pub fn decode<'a>(
     id: ChunkId,
-    scheme: Scheme,
+    scheme: ErasureScheme,
     len: u32,
     shards: impl Iterator<Item = (usize, &'a Bytes)>,
 ) -> Result<Bytes, DecodeError> {
-    let stripe = Stripe { id, scheme, len };
+    let stripe = Stripe { chunk_id: id, scheme, chunk_len: len };
     let pieces: Vec<_> = shards
         .filter_map(|(number, shard)| stripe.validate_shard(number, &Payload::with_crcs(shard.clone())))
         .collect();
-    stripe.assemble(&pieces).map(|parts| join(&parts))
+    stripe.assemble(&pieces).map(|parts| concat_parts(&parts))
 }
 
 #[cfg(test)]
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
     use crate::{
         format::record_bytes,
-        tests::{bytes, id},
+        tests::{chunk_data, chunk_id},
     };
 
     /// The expected values were computed from the description of the format, without the library.
@@ -262,11 +262,11 @@ mod tests {
     fn shard_format_matches_golden_file() {
         let chunk: Vec<_> = (0..10_007_u32).map(|i| (i * i % 251) as u8).collect();
         let mut lines = Vec::new();
-        for scheme in Scheme::ALL {
+        for scheme in ErasureScheme::ALL {
             // Also encode a long chunk, which is large enough to use the vector instructions. Only its trailers are
             // compared, because they contain checksums of its pieces.
             for (short_shard, long_shard) in
-                encode(id(1), scheme, &chunk[..83]).iter().zip(encode(id(1), scheme, &chunk))
+                encode(chunk_id(1), scheme, &chunk[..83]).iter().zip(encode(chunk_id(1), scheme, &chunk))
             {
                 let trailer = &long_shard[long_shard.len() - TRAILER_BYTES as usize..];
                 lines.push(format!("{} {} {}", scheme.number(), hex::encode(short_shard), hex::encode(trailer)));
@@ -278,9 +278,10 @@ mod tests {
 
     #[test]
     fn every_sufficient_set_of_shards_yields_the_chunk() {
-        for (scheme, len) in Scheme::ALL.into_iter().flat_map(|scheme| [1, 180, 1_001].map(|len| (scheme, len))) {
-            let chunk = bytes(1, len);
-            let shards = encode_verified(id(1), scheme, &chunk).expect("verified");
+        for (scheme, len) in ErasureScheme::ALL.into_iter().flat_map(|scheme| [1, 180, 1_001].map(|len| (scheme, len)))
+        {
+            let chunk = chunk_data(1, len);
+            let shards = encode_verified(chunk_id(1), scheme, &chunk).expect("verified");
             let shards: Vec<_> = shards.iter().map(|shard| shard.data().clone()).collect();
             assert!(shards.iter().all(|shard| shard.len() == shard_len(scheme, len) as usize));
             for shard_mask in (0..1_u32 << scheme.total_shards())
@@ -289,23 +290,23 @@ mod tests {
                 let selected_shards =
                     shards.iter().enumerate().filter(|(number, _)| shard_mask & (1_u32 << *number) != 0);
                 assert_eq!(
-                    decode(id(1), scheme, len, selected_shards.clone()),
+                    decode(chunk_id(1), scheme, len, selected_shards.clone()),
                     Ok(chunk.clone()),
                     "{scheme}: {shard_mask:b}"
                 );
-                assert_eq!(decode(id(1), scheme, len, selected_shards.skip(1)), Err(DecodeError::TooFew));
+                assert_eq!(decode(chunk_id(1), scheme, len, selected_shards.skip(1)), Err(DecodeError::TooFew));
             }
         }
     }
 
     #[test]
     fn wrong_shard_never_yields_wrong_bytes() {
-        let scheme = Scheme::FivePlusFour;
-        let chunk = bytes(1, 500);
-        let stripe = Stripe { id: id(1), scheme, len: 500 };
-        let valid_shards = encode(id(1), scheme, &chunk);
+        let scheme = ErasureScheme::FivePlusFour;
+        let chunk = chunk_data(1, 500);
+        let stripe = Stripe { chunk_id: chunk_id(1), scheme, chunk_len: 500 };
+        let valid_shards = encode(chunk_id(1), scheme, &chunk);
         let decode_with = |bad_shard: &Bytes, valid_count: usize| {
-            decode(id(1), scheme, 500, valid_shards.iter().enumerate().take(valid_count).chain([(8, bad_shard)]))
+            decode(chunk_id(1), scheme, 500, valid_shards.iter().enumerate().take(valid_count).chain([(8, bad_shard)]))
         };
         let mut flipped_shard = valid_shards[8].to_vec();
         flipped_shard[3] ^= 1;
@@ -315,8 +316,8 @@ mod tests {
                 .concat();
         assert_eq!(decode_with(&Bytes::from(flipped_shard_with_valid_trailer), 4), Err(DecodeError::Checksum));
 
-        let other_blob_shard = encode(id(2), scheme, &chunk).remove(8);
-        let other_data_shard = encode(id(1), scheme, &bytes(2, 500)).remove(8);
+        let other_blob_shard = encode(chunk_id(2), scheme, &chunk).remove(8);
+        let other_data_shard = encode(chunk_id(1), scheme, &chunk_data(2, 500)).remove(8);
         for bad_shard in [
             Bytes::from(flipped_shard),
             valid_shards[7].clone(),
@@ -333,9 +334,9 @@ mod tests {
 
     #[test]
     fn verification_finds_a_wrong_byte_in_any_new_shard() {
-        let chunk = bytes(1, 5 * 70_000);
-        let stripe = Stripe::for_chunk(id(1), Scheme::FivePlusFour, &chunk);
-        let valid_shards = encode_verified(stripe.id, stripe.scheme, &chunk).expect("verified");
+        let chunk = chunk_data(1, 5 * 70_000);
+        let stripe = Stripe::for_chunk(chunk_id(1), ErasureScheme::FivePlusFour, &chunk);
+        let valid_shards = encode_verified(stripe.chunk_id, stripe.scheme, &chunk).expect("verified");
         for (number, offset) in (0..9_usize).flat_map(|number| [(number, 0_usize), (number, 69_999)]) {
             let mut shards = valid_shards.clone();
             let mut piece = valid_shards[number].data()[..70_000].to_vec();
@@ -356,7 +357,8 @@ mod tests {
         for plaintext_len in [512_u32 << 10, 1 << 20, 4 << 20, 16 << 20] {
             let encrypted_len = plaintext_len + plaintext_len / 4_096;
             assert!(
-                9 * record_bytes(shard_len(Scheme::FivePlusFour, encrypted_len)) * 100 < u64::from(plaintext_len) * 184
+                9 * record_bytes(shard_len(ErasureScheme::FivePlusFour, encrypted_len)) * 100
+                    < u64::from(plaintext_len) * 184
             );
         }
     }

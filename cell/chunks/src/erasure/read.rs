@@ -4,11 +4,11 @@
 //! damaged or slow, the chunk is reconstructed.
 
 use super::{
-    Layout, Layouts, Stripe,
+    ErasureLayout, ErasureLayoutSource, Stripe,
     codec::crc_of_parts,
-    reconstruct::{read_piece, reconstruct_parts},
+    reconstruct::{read_shard_body, reconstruct_parts},
 };
-use crate::{ChunkId, ChunkRepairError, GetError, ReadError, pace::Class, replicate::Shared};
+use crate::{ChunkId, ChunkRepairError, GetError, ReplicaReadError, pace::IoClass, replicate::ChunkStoreInner};
 use bulkhead_model::api::cell::Member;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -31,8 +31,8 @@ const LAYOUTS_MAX: usize = 4;
 /// Reads bytes `range` of a chunk. If the read fails, checks the layout with a linearizable read and retries if it has
 /// changed, so that a stale local index never makes a chunk appear missing.
 pub(crate) async fn get(
-    shared: &Arc<Shared>,
-    layouts: &dyn Layouts,
+    shared: &Arc<ChunkStoreInner>,
+    layouts: &dyn ErasureLayoutSource,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
@@ -44,7 +44,7 @@ pub(crate) async fn get(
             outcome => return outcome,
         };
 
-        match layouts.confirmed(id, deadline).await {
+        match layouts.linearizable_layout(id, deadline).await {
             Ok(confirmed) if confirmed == layout => return Err(error),
             Ok(confirmed) => layout = confirmed,
             Err(reason) => {
@@ -59,8 +59,8 @@ pub(crate) async fn get(
 /// Reads a range of a chunk that is stored as `layout` describes. Tries the shards first, because the full copies may
 /// have been freed since the layout was looked up.
 async fn get_with_layout(
-    shared: &Arc<Shared>,
-    layout: Option<Layout>,
+    shared: &Arc<ChunkStoreInner>,
+    layout: Option<ErasureLayout>,
     id: ChunkId,
     range: Range<u32>,
     deadline: Instant,
@@ -68,13 +68,13 @@ async fn get_with_layout(
     let Some(layout) = layout else {
         return crate::get::get(shared, id, range, deadline).await.map(|bytes| vec![bytes]);
     };
-    if range.is_empty() || range.end > layout.len {
-        return Err(GetError::Range { range, len: layout.len });
+    if range.is_empty() || range.end > layout.chunk_len {
+        return Err(GetError::InvalidRange { range, len: layout.chunk_len });
     }
 
     let read = ShardRead { shared, stripe: layout.stripe(id), range: range.clone(), deadline };
     match read.run().await {
-        Err(shard_error) if layout.has_copies => match crate::get::get(shared, id, range, deadline).await {
+        Err(shard_error) if layout.has_full_copies => match crate::get::get(shared, id, range, deadline).await {
             Err(GetError::Missing { .. }) => Err(shard_error),
             outcome => outcome.map(|bytes| vec![bytes]),
         },
@@ -84,7 +84,7 @@ async fn get_with_layout(
 
 /// One read of a byte range from the shards of a chunk.
 struct ShardRead<'a> {
-    shared: &'a Shared,
+    shared: &'a ChunkStoreInner,
     stripe: Stripe,
     range: Range<u32>,
     deadline: Instant,
@@ -131,7 +131,7 @@ impl ShardRead<'_> {
     /// Serves the range from a reconstruction that another read started. Returns `None` if there is none, or if it
     /// fails or is slow.
     async fn read_cached_reconstruction(&self) -> Option<Bytes> {
-        let cached = self.shared.reconstructions.find(self.stripe.id, self.shared.env.clock.now());
+        let cached = self.shared.reconstruction_cache.find(self.stripe.chunk_id, self.shared.env.clock.now());
         let result_slot = cached.filter(|_| !self.covers_entire_chunk())?;
         // Wait for a running reconstruction. The initializer fails immediately, so this never starts a new one.
         let completion = result_slot.get_or_try_init(|| ready(Err(())));
@@ -142,19 +142,19 @@ impl ShardRead<'_> {
     /// Returns whether the read covers the entire chunk. Such reads bypass the cache, because integrity checks use them
     /// to find out whether a chunk is still stored.
     fn covers_entire_chunk(&self) -> bool {
-        self.range == (0..self.stripe.len)
+        self.range == (0..self.stripe.chunk_len)
     }
 
     /// Returns the data shards that cover the range. Returns `None` if the node of any of them is unknown or has
     /// stopped responding.
     fn plan_parts(&self, now: Instant) -> Option<Vec<ShardPart>> {
-        let piece_len = self.stripe.piece_len();
+        let piece_len = self.stripe.shard_body_len();
         let part_for_shard = |position: u32| {
             let number = position as usize;
             let start = position * piece_len;
-            let member = self.shared.replicas(self.stripe.shard(number)).pop()?;
+            let member = self.shared.replica_nodes(self.stripe.shard_id(number)).pop()?;
             let range = self.range.start.saturating_sub(start)..piece_len.min(self.range.end - start);
-            let is_suspect = self.shared.breakers.is_suspect(member.node, now);
+            let is_suspect = self.shared.peer_breakers.is_suspect(member.node, now);
             (!is_suspect).then(|| ShardPart { shard_number: number, member, range, is_read: AtomicBool::new(false) })
         };
 
@@ -167,7 +167,7 @@ impl ShardRead<'_> {
     fn record_slow_shards(&self, parts: &[ShardPart]) -> Vec<usize> {
         let slow_parts = parts.iter().filter(|part| !part.is_read.load(Relaxed));
         for part in slow_parts.clone().filter(|part| part.member.node != self.shared.node) {
-            self.shared.breakers.record_timeout(part.member.node, self.shared.env.clock.now());
+            self.shared.peer_breakers.record_timeout(part.member.node, self.shared.env.clock.now());
         }
         slow_parts.map(|part| part.shard_number).collect()
     }
@@ -183,7 +183,7 @@ impl ShardRead<'_> {
         // them, so nothing else would detect wrong bytes.
         if self.covers_entire_chunk() && crcs[0] != Some(crc_of_parts(&pieces)) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
-            tracing::error!(chunk = %self.stripe.id, "the data shards do not match the chunk's checksum");
+            tracing::error!(chunk = %self.stripe.chunk_id, "the data shards do not match the chunk's checksum");
             return Err(0);
         }
 
@@ -191,14 +191,14 @@ impl ShardRead<'_> {
     }
 
     async fn read_part(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), usize> {
-        let id = self.stripe.shard(part.shard_number);
+        let id = self.stripe.shard_id(part.shard_number);
         let node = part.member.node;
         let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
         let outcome = self.fetch(part).instrument(span).await;
         part.is_read.store(outcome.is_ok(), Relaxed);
 
         outcome.map_err(|error| {
-            if matches!(error, ReadError::Missing | ReadError::Damaged(_)) {
+            if matches!(error, ReplicaReadError::Missing | ReplicaReadError::Damaged(_)) {
                 self.shared.report_missing(id, node);
             }
             tracing::debug!(chunk = %id, %node, %error, "a shard could not serve a read");
@@ -208,54 +208,62 @@ impl ShardRead<'_> {
 
     /// Fetches one part from its node. Every read is verified by its record's id and block CRCs. If the whole shard is
     /// read, it is also checked against its trailer, and the chunk's CRC from the trailer is returned too.
-    async fn fetch(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), ReadError> {
+    async fn fetch(&self, part: &ShardPart) -> Result<(Bytes, Option<u32>), ReplicaReadError> {
         let shared = self.shared;
         let stripe = self.stripe;
         let deadline = self.deadline;
-        if self.covers_entire_chunk() || part.range == (0..stripe.piece_len()) {
+        if self.covers_entire_chunk() || part.range == (0..stripe.shard_body_len()) {
             let piece =
-                read_piece(shared, stripe, part.shard_number, &part.member, Class::Foreground, deadline).await?;
+                read_shard_body(shared, stripe, part.shard_number, &part.member, IoClass::Foreground, deadline).await?;
             return Ok((piece.bytes.slice(..part.range.end as usize), Some(piece.chunk_crc)));
         }
 
-        let id = stripe.shard(part.shard_number);
-        let blocks = shared.read_from(&part.member, id, part.range.clone(), Class::Foreground, deadline).await?;
+        let id = stripe.shard_id(part.shard_number);
+        let blocks = shared.read_from(&part.member, id, part.range.clone(), IoClass::Foreground, deadline).await?;
         let requested_bytes = blocks.slice_range(&part.range).map(|bytes| (bytes, None));
-        requested_bytes.ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
+        requested_bytes.ok_or_else(|| ReplicaReadError::Protocol("bytes that were not requested".to_owned()))
     }
 
     async fn reconstruct(&self, shards_to_avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
         if self.covers_entire_chunk() {
             return self.reconstruct_whole(shards_to_avoid).await;
         }
-        let result_slot = self.shared.reconstructions.get_or_insert(self.stripe, self.shared.env.clock.now());
+        let result_slot = self.shared.reconstruction_cache.get_or_insert(self.stripe, self.shared.env.clock.now());
         let chunk = result_slot.get_or_try_init(|| self.reconstruct_whole(shards_to_avoid)).await?;
         Ok(vec![self.copy_range(chunk)])
     }
 
     async fn reconstruct_whole(&self, shards_to_avoid: &[usize]) -> Result<Vec<Bytes>, GetError> {
-        let _memory_permit = self.shared.reconstructions.reserve_memory(self.stripe).await;
+        let _memory_permit = self.shared.reconstruction_cache.reserve_memory(self.stripe).await;
         let outcome =
-            reconstruct_parts(self.shared, self.stripe, shards_to_avoid, Class::Foreground, self.deadline).await;
-        if let Err(ChunkRepairError::Unavailable(_)) = &outcome {
+            reconstruct_parts(self.shared, self.stripe, shards_to_avoid, IoClass::Foreground, self.deadline).await;
+        if let Err(ChunkRepairError::SourceUnavailable(_)) = &outcome {
             // Report all shards that are not on this node. The repair job finds out which of them are really missing,
             // and reports the chunk for as long as it is unreadable.
-            for shard in self.stripe.id.shards(self.stripe.scheme).filter(|shard| !self.shared.local.has(*shard)) {
-                self.shared.replicas(shard).iter().for_each(|member| self.shared.report_missing(shard, member.node));
+            for shard in self
+                .stripe
+                .chunk_id
+                .shard_ids(self.stripe.scheme)
+                .filter(|shard| !self.shared.local_store.has_chunk(*shard))
+            {
+                self.shared
+                    .replica_nodes(shard)
+                    .iter()
+                    .for_each(|member| self.shared.report_missing(shard, member.node));
             }
         }
 
         outcome.map_err(|error| match error {
-            ChunkRepairError::NoSource(reason) => GetError::Missing { reason },
-            ChunkRepairError::Unavailable(reason) => GetError::Unavailable { reason },
-            ChunkRepairError::Target(error) => GetError::Unavailable { reason: error.to_string() },
+            ChunkRepairError::NoIntactCopy(reason) => GetError::Missing { reason },
+            ChunkRepairError::SourceUnavailable(reason) => GetError::Unavailable { reason },
+            ChunkRepairError::TargetWriteFailed(error) => GetError::Unavailable { reason: error.to_string() },
         })
     }
 
     /// Copies the requested range out of a reconstructed chunk, so that a slow client does not keep the whole chunk in
     /// memory.
     fn copy_range(&self, chunk: &[Bytes]) -> Bytes {
-        self.shared.reconstructions.record_read(self.stripe.id, &self.range);
+        self.shared.reconstruction_cache.record_read(self.stripe.chunk_id, &self.range);
         let mut bytes = Vec::with_capacity(self.range.len());
         let mut offset = 0;
         for part in chunk {

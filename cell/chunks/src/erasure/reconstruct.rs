@@ -1,7 +1,7 @@
 //! Reconstructs a whole chunk from any sufficient set of its shards.
 
-use super::codec::{Piece, Stripe, join, majority_crc, shard_len};
-use crate::{ChunkRepairError, ReadError, pace::Class, replicate::Shared};
+use super::codec::{ShardBody, Stripe, concat_parts, majority_crc, shard_len};
+use crate::{ChunkRepairError, ReplicaReadError, pace::IoClass, replicate::ChunkStoreInner};
 use bulkhead_cell_limits::REBUILD_HEDGE_DELAY;
 use bulkhead_model::api::cell::Member;
 use bytes::Bytes;
@@ -21,23 +21,23 @@ struct ShardSource {
 /// Reads enough shards, decodes them and verifies the result. The shards in `shards_to_avoid` are read last.
 ///
 /// # Errors
-/// Returns [`ChunkRepairError::NoSource`] only if it is certain that too few shards exist.
+/// Returns [`ChunkRepairError::NoIntactCopy`] only if it is certain that too few shards exist.
 pub(crate) async fn reconstruct(
-    shared: &Shared,
+    shared: &ChunkStoreInner,
     stripe: Stripe,
     shards_to_avoid: &[usize],
-    class: Class,
+    class: IoClass,
     deadline: Instant,
 ) -> Result<Bytes, ChunkRepairError> {
-    reconstruct_parts(shared, stripe, shards_to_avoid, class, deadline).await.map(|parts| join(&parts))
+    reconstruct_parts(shared, stripe, shards_to_avoid, class, deadline).await.map(|parts| concat_parts(&parts))
 }
 
 /// Like [`reconstruct`], but does not copy the parts of the chunk into one buffer.
 pub(super) async fn reconstruct_parts(
-    shared: &Shared,
+    shared: &ChunkStoreInner,
     stripe: Stripe,
     shards_to_avoid: &[usize],
-    class: Class,
+    class: IoClass,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, ChunkRepairError> {
     // After a checksum mismatch, retry without each shard of the first attempt in turn, to get past a single wrong
@@ -52,39 +52,39 @@ pub(super) async fn reconstruct_parts(
             suspect_shards.get_or_insert_with(|| pieces.iter().map(|piece| piece.shard_number).collect());
         metrics::counter!("bulkhead_chunk_reconstructions_total").increment(1);
 
-        let decode_result = shared.env.tasks.blocking(move || stripe.assemble(&pieces)).await;
-        let error = match decode_result.map_err(|error| ChunkRepairError::Unavailable(error.to_string()))? {
+        let decode_result = shared.env.tasks.run_blocking_work(move || stripe.assemble(&pieces)).await;
+        let error = match decode_result.map_err(|error| ChunkRepairError::SourceUnavailable(error.to_string()))? {
             Ok(chunk) => return Ok(chunk),
             Err(error) => error,
         };
 
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
-        tracing::error!(chunk = %stripe.id, left_out = ?excluded_shard, %error, "a chunk could not be decoded from its shards");
+        tracing::error!(chunk = %stripe.chunk_id, left_out = ?excluded_shard, %error, "a chunk could not be decoded from its shards");
         excluded_shard =
-            Some(remaining_suspects.pop().ok_or_else(|| ChunkRepairError::Unavailable(error.to_string()))?);
+            Some(remaining_suspects.pop().ok_or_else(|| ChunkRepairError::SourceUnavailable(error.to_string()))?);
     }
 }
 
 /// Decodes a chunk without using `excluded_shard`. Returns `None` if the other shards are too few or inconsistent.
 pub(crate) async fn reconstruct_without(
-    shared: &Shared,
+    shared: &ChunkStoreInner,
     stripe: Stripe,
     excluded_shard: usize,
     deadline: Instant,
 ) -> Option<Bytes> {
-    let _memory_permit = shared.reconstructions.reserve_memory(stripe).await;
+    let _memory_permit = shared.reconstruction_cache.reserve_memory(stripe).await;
     let mut untried_sources = ranked_sources(shared, stripe, &[]);
     untried_sources.retain(|source| source.shard_number != excluded_shard);
-    let pieces = ShardSearch::new(shared, stripe, untried_sources, Class::Foreground, deadline).run().await.ok()?;
-    Some(join(&shared.env.tasks.blocking(move || stripe.assemble(&pieces)).await.ok()?.ok()?))
+    let pieces = ShardSearch::new(shared, stripe, untried_sources, IoClass::Foreground, deadline).run().await.ok()?;
+    Some(concat_parts(&shared.env.tasks.run_blocking_work(move || stripe.assemble(&pieces)).await.ok()?.ok()?))
 }
 
 /// Returns the nodes that may have each shard, in the order in which to try them. A local shard is preferred even if it
 /// is a parity shard, because decoding is cheaper than fetching a data shard over the network.
-fn ranked_sources(shared: &Shared, stripe: Stripe, shards_to_avoid: &[usize]) -> VecDeque<ShardSource> {
+fn ranked_sources(shared: &ChunkStoreInner, stripe: Stripe, shards_to_avoid: &[usize]) -> VecDeque<ShardSource> {
     let Some(topology) = shared.topology.load_full() else { return VecDeque::new() };
     let mut sources = Vec::new();
-    for (number, assigned_member) in topology.shard_holders(stripe.id, stripe.scheme).into_iter().enumerate() {
+    for (number, assigned_member) in topology.shard_nodes(stripe.chunk_id, stripe.scheme).into_iter().enumerate() {
         for member in topology.members().filter(|member| member.az == assigned_member.az) {
             sources.push(ShardSource {
                 shard_number: number,
@@ -95,7 +95,7 @@ fn ranked_sources(shared: &Shared, stripe: Stripe, shards_to_avoid: &[usize]) ->
     }
 
     let now = shared.env.clock.now();
-    let is_suspect = |member: &Member| shared.breakers.is_suspect(member.node, now);
+    let is_suspect = |member: &Member| shared.peer_breakers.is_suspect(member.node, now);
     // Avoid the AZ of any node that has stopped responding, because the whole AZ may be down.
     let unresponsive_members: Vec<_> = topology.members().filter(|member| is_suspect(member)).collect();
     sources.sort_by_cached_key(|ShardSource { shard_number: number, member, is_assigned }| {
@@ -113,32 +113,32 @@ fn ranked_sources(shared: &Shared, stripe: Stripe, shards_to_avoid: &[usize]) ->
 }
 
 /// Reads a whole shard and checks it against its trailer.
-pub(super) async fn read_piece(
-    shared: &Shared,
+pub(super) async fn read_shard_body(
+    shared: &ChunkStoreInner,
     stripe: Stripe,
     number: usize,
     member: &Member,
-    class: Class,
+    class: IoClass,
     deadline: Instant,
-) -> Result<Piece, ReadError> {
-    let id = stripe.shard(number);
-    let len = shard_len(stripe.scheme, stripe.len);
+) -> Result<ShardBody, ReplicaReadError> {
+    let id = stripe.shard_id(number);
+    let len = shard_len(stripe.scheme, stripe.chunk_len);
     let blocks = shared.read_from(member, id, 0..len, class, deadline).await?;
     stripe.validate_shard(number, &blocks.payload).ok_or_else(|| {
         metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
-        tracing::error!(chunk = %stripe.id, number, node = %member.node, "a shard does not match its trailer");
-        ReadError::Protocol("a shard that does not match its trailer".to_owned())
+        tracing::error!(chunk = %stripe.chunk_id, number, node = %member.node, "a shard does not match its trailer");
+        ReplicaReadError::Protocol("a shard that does not match its trailer".to_owned())
     })
 }
 
 struct ShardSearch<'a> {
-    shared: &'a Shared,
+    shared: &'a ChunkStoreInner,
     stripe: Stripe,
-    class: Class,
+    class: IoClass,
     deadline: Instant,
     untried_sources: VecDeque<ShardSource>,
-    running_reads: FuturesUnordered<BoxFuture<'a, (ShardSource, Result<Piece, ReadError>)>>,
-    pieces: Vec<Piece>,
+    running_reads: FuturesUnordered<BoxFuture<'a, (ShardSource, Result<ShardBody, ReplicaReadError>)>>,
+    pieces: Vec<ShardBody>,
     /// The numbers of the shards that may exist: those that were read, and those that are not confirmed to be missing
     /// or damaged.
     possibly_present: BTreeSet<usize>,
@@ -147,10 +147,10 @@ struct ShardSearch<'a> {
 
 impl<'a> ShardSearch<'a> {
     fn new(
-        shared: &'a Shared,
+        shared: &'a ChunkStoreInner,
         stripe: Stripe,
         untried_sources: VecDeque<ShardSource>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
     ) -> Self {
         let has_no_source = |number: &usize| untried_sources.iter().all(|source| source.shard_number != *number);
@@ -159,9 +159,9 @@ impl<'a> ShardSearch<'a> {
         Self { shared, stripe, class, deadline, untried_sources, running_reads, pieces, possibly_present, failures }
     }
 
-    async fn run(mut self) -> Result<Vec<Piece>, ChunkRepairError> {
+    async fn run(mut self) -> Result<Vec<ShardBody>, ChunkRepairError> {
         let hedge_delay =
-            if self.class == Class::Foreground { self.shared.hedge_delay.get() } else { REBUILD_HEDGE_DELAY };
+            if self.class == IoClass::Foreground { self.shared.hedge_delay.get() } else { REBUILD_HEDGE_DELAY };
         loop {
             let usable_count = majority_crc(&self.pieces).map_or(0, |(_, count)| count);
             if usable_count >= self.stripe.scheme.data_shards() {
@@ -203,19 +203,19 @@ impl<'a> ShardSearch<'a> {
         let class = self.class;
         let deadline = self.deadline;
         let read = async move {
-            let outcome = read_piece(shared, stripe, source.shard_number, &source.member, class, deadline).await;
+            let outcome = read_shard_body(shared, stripe, source.shard_number, &source.member, class, deadline).await;
             (source, outcome)
         };
         self.running_reads.push(read.boxed());
     }
 
-    fn record_result(&mut self, source: &ShardSource, outcome: Result<Piece, ReadError>) {
+    fn record_result(&mut self, source: &ShardSource, outcome: Result<ShardBody, ReplicaReadError>) {
         let number = source.shard_number;
         let node = source.member.node;
-        if !matches!(outcome, Err(ReadError::Missing | ReadError::Damaged(_))) {
+        if !matches!(outcome, Err(ReplicaReadError::Missing | ReplicaReadError::Damaged(_))) {
             self.possibly_present.insert(number);
         } else if source.is_assigned {
-            self.shared.report_missing(self.stripe.shard(number), node);
+            self.shared.report_missing(self.stripe.shard_id(number), node);
         }
 
         match outcome {
@@ -224,7 +224,7 @@ impl<'a> ShardSearch<'a> {
                 self.pieces.retain(|other| other.shard_number != number);
                 self.pieces.push(piece);
             }
-            Err(ReadError::Missing) if !source.is_assigned => {}
+            Err(ReplicaReadError::Missing) if !source.is_assigned => {}
             Err(error) => self.failures.push(format!("; shard {number} on node {node}: {error}")),
         }
     }
@@ -233,9 +233,9 @@ impl<'a> ShardSearch<'a> {
         let required_count = self.stripe.scheme.data_shards();
         let reason = format!("{usable_count} of {required_count} required shards were read{}", self.failures.concat());
         if self.possibly_present.len() < required_count {
-            ChunkRepairError::NoSource(reason)
+            ChunkRepairError::NoIntactCopy(reason)
         } else {
-            ChunkRepairError::Unavailable(reason)
+            ChunkRepairError::SourceUnavailable(reason)
         }
     }
 }

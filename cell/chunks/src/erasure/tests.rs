@@ -1,51 +1,62 @@
 //! Tests of erasure-coded chunks on nine nodes, in simulated time. A tenth store that has no chunks makes the calls, so
 //! that every read crosses the fake network and can be observed.
 
-use super::{ErasureCodeError, Layout, Layouts, encode};
+use super::{ErasureCodeError, ErasureLayout, ErasureLayoutSource, encode};
 use crate::{
-    ChunkId, ChunkRepairError, ChunkStore, CopyHealth, GetError, LocalStore, NodeError, PutError, ReadError,
-    RepairRequest, Topology,
+    ChunkId, ChunkRepairError, ChunkStore, CopyHealth, GetError, LocalStore, PutError, RepairRequest, ReplicaReadError,
+    ReplicaWriteError, Topology,
     disk::FaultyDisk,
-    pace::Class,
-    payload::{Blocks, Chunk, Payload},
-    remote::{Loopback, Remote},
-    tests::{account, bytes, chunk, config, deadline, disk, id},
+    pace::IoClass,
+    payload::{Chunk, Payload, VerifiedBlocks},
+    remote::{LoopbackTransport, PeerTransport},
+    tests::{account, chunk, chunk_data, chunk_id, config, deadline, new_disk},
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::{PEER_BREAKER_OPEN_DURATION, PEER_FAILURES_MAX, READ_HEDGE_DELAY};
-use bulkhead_model::{NodeId, Timestamp, api::cell::Member, erasure::Scheme};
+use bulkhead_model::{NodeId, Timestamp, api::cell::Member, erasure::ErasureScheme};
 use bulkhead_service::{
     Env,
-    env::{Clock, Rng, SimulatedDelay},
+    env::{Clock, Rng, SimulatedDiskDelay},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, future::pending, mem::take, ops::Range, sync::Arc, time::Duration};
 use tokio::time::{Instant, advance, timeout};
 
-const SCHEME: Scheme = Scheme::FivePlusFour;
+const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
 const PIECE_LEN: u32 = 14_000;
 const LEN: u32 = 5 * PIECE_LEN - 2;
-const SHARDS_AND_COPIES: Layout = Layout { scheme: SCHEME, len: LEN, has_copies: true };
-const SHARDS_ONLY: Layout = Layout { has_copies: false, ..SHARDS_AND_COPIES };
+const SHARDS_AND_COPIES: ErasureLayout = ErasureLayout { scheme: SCHEME, chunk_len: LEN, has_full_copies: true };
+const SHARDS_ONLY: ErasureLayout = ErasureLayout { has_full_copies: false, ..SHARDS_AND_COPIES };
 
 /// A fake network and a fake index.
 #[derive(Default)]
 struct FakeEnvironment {
-    nodes: Loopback,
+    nodes: LoopbackTransport,
     hung_nodes: Mutex<Vec<NodeId>>,
     reads: Mutex<Vec<ChunkId>>,
-    local_layout: Mutex<Option<Layout>>,
+    local_layout: Mutex<Option<ErasureLayout>>,
     /// The layout that a linearizable read returns. `None` while there is no quorum.
-    confirmed_layout: Mutex<Option<Layout>>,
+    confirmed_layout: Mutex<Option<ErasureLayout>>,
 }
 
 #[async_trait]
-impl Remote for FakeEnvironment {
-    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+impl PeerTransport for FakeEnvironment {
+    async fn replace_wrong_copies(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
         self.nodes.replace_wrong_copies(peer, chunk, deadline).await
     }
 
-    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
+    async fn put(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
         self.nodes.put(peer, chunk, class, deadline).await
     }
 
@@ -54,30 +65,41 @@ impl Remote for FakeEnvironment {
         peer: &Member,
         id: ChunkId,
         range: Range<u32>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
         self.reads.lock().push(id);
         let is_hung = self.hung_nodes.lock().contains(&peer.node);
         if is_hung { pending().await } else { self.nodes.get(peer, id, range, class, deadline).await }
     }
 
-    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+    async fn verify(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaReadError> {
         self.nodes.verify(peer, id, class, deadline).await
     }
 
-    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
+    async fn chunk_presence(
+        &self,
+        peer: &Member,
+        ids: &[ChunkId],
+        deadline: Instant,
+    ) -> Result<Vec<bool>, ReplicaReadError> {
         self.nodes.chunk_presence(peer, ids, deadline).await
     }
 }
 
 #[async_trait]
-impl Layouts for FakeEnvironment {
-    fn local(&self, _id: ChunkId) -> Result<Option<Layout>, String> {
+impl ErasureLayoutSource for FakeEnvironment {
+    fn local_layout(&self, _id: ChunkId) -> Result<Option<ErasureLayout>, String> {
         Ok(*self.local_layout.lock())
     }
 
-    async fn confirmed(&self, _id: ChunkId, _deadline: Instant) -> Result<Option<Layout>, String> {
+    async fn linearizable_layout(&self, _id: ChunkId, _deadline: Instant) -> Result<Option<ErasureLayout>, String> {
         self.confirmed_layout.lock().map(Some).ok_or_else(|| "no quorum".to_owned())
     }
 }
@@ -89,49 +111,50 @@ struct TestCell {
 }
 
 fn repair_request() -> RepairRequest {
-    RepairRequest { chunk: id(1), account: account(), len: LEN }
+    RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: LEN }
 }
 
 fn shard(number: usize) -> ChunkId {
-    id(1).shard(SCHEME, number)
+    chunk_id(1).shard_id(SCHEME, number)
 }
 
 impl TestCell {
     /// Creates a cell with one erasure-coded chunk.
-    async fn new(layout: Layout) -> Self {
+    async fn new(layout: ErasureLayout) -> Self {
         let rng = Rng::from_seed(1);
-        let env = Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDelay::new(rng, Duration::ZERO));
+        let env =
+            Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO));
         let fake_environment = Arc::new(FakeEnvironment::default());
         let mut nodes = BTreeMap::new();
         let mut members = Vec::new();
 
         for (node, az) in (1..=9).zip(["az-a", "az-b", "az-c"].repeat(3)) {
-            let disk = disk(node);
+            let disk = new_disk(node);
             let local = Arc::new(LocalStore::open(config(node), Arc::new(disk.clone()), &env).await.expect("opens"));
             fake_environment.nodes.add(NodeId(node), Arc::clone(&local));
             nodes.insert(NodeId(node), (local, disk));
             members.push(Member {
                 node: NodeId(node),
                 az: az.parse().expect("a label"),
-                peer: ([127, 0, 0, 1], 1).into(),
+                peer_address: ([127, 0, 0, 1], 1).into(),
             });
         }
 
         let store =
-            ChunkStore::open(config(10), Arc::new(disk(10)), fake_environment.clone(), env).await.expect("opens");
+            ChunkStore::open(config(10), Arc::new(new_disk(10)), fake_environment.clone(), env).await.expect("opens");
         store.set_topology(Topology::new(members));
-        store.set_layouts(fake_environment.clone());
+        store.set_layout_source(fake_environment.clone());
 
         let cell = Self { fake_environment, nodes, store };
-        for member in cell.store.replicas_of(id(1)) {
+        for member in cell.store.replica_nodes(chunk_id(1)) {
             cell.nodes[&member.node].0.put(chunk(1, LEN), deadline()).await.expect("stored");
         }
 
         cell.erasure_code(LEN).await.expect("coded");
         *cell.fake_environment.local_layout.lock() = Some(layout);
         *cell.fake_environment.confirmed_layout.lock() = Some(layout);
-        if !layout.has_copies {
-            cell.free([id(1)]);
+        if !layout.has_full_copies {
+            cell.free([chunk_id(1)]);
         }
 
         cell.take_reads();
@@ -139,7 +162,7 @@ impl TestCell {
     }
 
     fn node_for_shard(&self, number: usize) -> NodeId {
-        self.store.replicas_of(shard(number))[0].node
+        self.store.replica_nodes(shard(number))[0].node
     }
 
     fn store_for_shard(&self, number: usize) -> &Arc<LocalStore> {
@@ -149,13 +172,13 @@ impl TestCell {
     fn free(&self, ids: impl IntoIterator<Item = ChunkId>) {
         let ids = Vec::from_iter(ids);
         for (local, _) in self.nodes.values() {
-            local.free(&ids);
+            local.free_chunks(&ids);
         }
     }
 
     /// Stores shard `number` on the node that should hold shard `holder_number`.
     async fn store_shard_on(&self, number: usize, holder_number: usize) {
-        let payload = Payload::with_crcs(encode(id(1), SCHEME, &bytes(1, LEN)).remove(number));
+        let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(1, LEN)).remove(number));
         let record = Chunk { id: shard(number), account: account(), payload };
         self.store_for_shard(holder_number).put(record, deadline()).await.expect("stored");
     }
@@ -165,19 +188,25 @@ impl TestCell {
     }
 
     async fn erasure_code(&self, len: u32) -> Result<(), ErasureCodeError> {
-        self.store.erasure_code(RepairRequest { len, ..repair_request() }, SCHEME, Class::Background, deadline()).await
+        self.store
+            .erasure_code(RepairRequest { chunk_len: len, ..repair_request() }, SCHEME, IoClass::Background, deadline())
+            .await
     }
 
     /// Rebuilds the given shards, and returns whether each was stored.
     async fn rebuild(&self, numbers: &[usize]) -> Result<Vec<bool>, ChunkRepairError> {
-        let results = self.store.rebuild(repair_request(), SCHEME, numbers, Class::Background, deadline()).await?;
+        let results =
+            self.store.rebuild_shards(repair_request(), SCHEME, numbers, IoClass::Background, deadline()).await?;
         Ok(results.iter().map(Result::is_ok).collect())
     }
 
     /// Reads a range of the chunk, and panics if the bytes are wrong.
     async fn read(&self, range: Range<u32>) -> Result<(), GetError> {
-        let actual = self.store.get(id(1), range.clone(), deadline()).await?;
-        assert!(actual == bytes(1, LEN).slice(range.start as usize..range.end as usize), "wrong bytes in {range:?}");
+        let actual = self.store.get(chunk_id(1), range.clone(), deadline()).await?;
+        assert!(
+            actual == chunk_data(1, LEN).slice(range.start as usize..range.end as usize),
+            "wrong bytes in {range:?}"
+        );
         Ok(())
     }
 }
@@ -191,7 +220,10 @@ async fn healthy_read_fetches_only_shards_in_its_range() {
         cell.read(range).await.expect("read");
         assert_eq!(cell.take_reads(), numbers.map(shard).collect::<Vec<_>>());
     }
-    assert!(matches!(cell.read(1..LEN + 1).await, Err(GetError::Range { len: LEN, .. })), "the padding cannot be read");
+    assert!(
+        matches!(cell.read(1..LEN + 1).await, Err(GetError::InvalidRange { len: LEN, .. })),
+        "the padding cannot be read"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -216,7 +248,7 @@ async fn slices_of_a_download_share_one_reconstruction() {
     assert_eq!(tokio::join!(cell.read(0..10), cell.read(10..20)), (Ok(()), Ok(())));
     cell.read(20..LEN).await.expect("read");
     assert_eq!(cell.take_reads().into_iter().filter(|read| *read != shard(0)).count(), SCHEME.data_shards());
-    assert_eq!(cell.store.repair_queue().list()[0].chunk, shard(0));
+    assert_eq!(cell.store.repair_queue().list()[0].chunk_id, shard(0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -237,10 +269,11 @@ async fn slice_waits_for_running_reconstruction_unless_it_fails_or_is_slow() {
         [(READ_HEDGE_DELAY / 2, true, 0), (READ_HEDGE_DELAY / 2, false, 1), (READ_HEDGE_DELAY * 2, true, 1)]
     {
         let cell = TestCell::new(SHARDS_ONLY).await;
-        let result_slot = cell.store.shared.reconstructions.get_or_insert(SHARDS_AND_COPIES.stripe(id(1)), deadline());
+        let result_slot =
+            cell.store.inner.reconstruction_cache.get_or_insert(SHARDS_AND_COPIES.stripe(chunk_id(1)), deadline());
         let reconstruction = result_slot.get_or_try_init(|| async move {
             tokio::time::sleep(delay).await;
-            succeeds.then(|| vec![bytes(1, LEN)]).ok_or(())
+            succeeds.then(|| vec![chunk_data(1, LEN)]).ok_or(())
         });
         assert_eq!(tokio::join!(reconstruction, cell.read(0..10)).1, Ok(()));
         assert_eq!(cell.take_reads().len(), expected_reads);
@@ -250,12 +283,13 @@ async fn slice_waits_for_running_reconstruction_unless_it_fails_or_is_slow() {
 #[tokio::test(start_paused = true)]
 async fn encoding_reads_local_copy_even_while_other_reads_use_it() {
     let cell = TestCell::new(SHARDS_AND_COPIES).await;
-    let mut members = cell.store.replicas_of(id(1));
+    let mut members = cell.store.replica_nodes(chunk_id(1));
     members[0].node = cell.store.node();
     cell.store.set_topology(Topology::new(members));
-    cell.store.local().put(chunk(1, LEN), deadline()).await.expect("stored");
-    let _other_read = cell.store.shared.source_loads.start_read(cell.store.node());
-    let (source, _) = cell.store.find_copy(repair_request(), None, Class::Background, deadline()).await.expect("found");
+    cell.store.local_store().put(chunk(1, LEN), deadline()).await.expect("stored");
+    let _other_read = cell.store.inner.repair_source_loads.start_read(cell.store.node());
+    let (source, _) =
+        cell.store.find_copy(repair_request(), None, IoClass::Background, deadline()).await.expect("found");
     assert_eq!(source.node, cell.store.node());
 }
 
@@ -274,7 +308,7 @@ async fn reads_of_shards_stop_waiting_for_an_az_that_hangs() {
 async fn wrong_shard_is_rejected_and_counts_as_damaged_if_stored() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     let holder = cell.store_for_shard(0);
-    let valid_shards = encode(id(1), SCHEME, &bytes(1, LEN));
+    let valid_shards = encode(chunk_id(1), SCHEME, &chunk_data(1, LEN));
     let mut flipped_shard = valid_shards[0].to_vec();
     flipped_shard[3] ^= 1;
 
@@ -283,16 +317,16 @@ async fn wrong_shard_is_rejected_and_counts_as_damaged_if_stored() {
     {
         let bad_shard = Chunk { id: shard(0), account: account(), payload: Payload::with_crcs(bad_shard) };
         cell.free([shard(0)]);
-        assert!(matches!(holder.put(bad_shard.clone(), deadline()).await, Err(NodeError::Protocol(_))));
-        holder.first_disk().store(bad_shard, None, deadline()).await.expect("stored");
+        assert!(matches!(holder.put(bad_shard.clone(), deadline()).await, Err(ReplicaWriteError::Protocol(_))));
+        holder.first_disk().append_record(bad_shard, None, deadline()).await.expect("stored");
         if is_scrubbed {
             assert!(matches!(holder.verify(shard(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
         } else {
             assert_eq!(cell.read(0..LEN).await, Ok(()));
-            assert_eq!(cell.store.repair_queue().list()[0].chunk, shard(0));
+            assert_eq!(cell.store.repair_queue().list()[0].chunk_id, shard(0));
         }
 
-        assert!(!holder.has(shard(0)));
+        assert!(!holder.has_chunk(shard(0)));
         assert_eq!(cell.rebuild(&[0]).await, Ok(vec![true]));
     }
 }
@@ -301,7 +335,7 @@ async fn wrong_shard_is_rejected_and_counts_as_damaged_if_stored() {
 async fn whole_read_skips_data_shard_encoded_from_other_bytes() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     cell.free([shard(2)]);
-    let payload = Payload::with_crcs(encode(id(1), SCHEME, &bytes(2, LEN)).remove(2));
+    let payload = Payload::with_crcs(encode(chunk_id(1), SCHEME, &chunk_data(2, LEN)).remove(2));
     cell.store_for_shard(2).put(Chunk { id: shard(2), account: account(), payload }, deadline()).await.expect("stored");
     assert_eq!(cell.read(0..LEN).await, Ok(()));
 }
@@ -311,17 +345,17 @@ async fn read_with_too_few_reachable_shards_queues_a_repair() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     (0..5).for_each(|number| cell.fake_environment.nodes.remove(cell.node_for_shard(number)));
     assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
-    assert!(!cell.store.repair_queue().is_empty() && !cell.store.repair_queue().is_lost(id(1)));
+    assert!(!cell.store.repair_queue().is_empty() && !cell.store.repair_queue().is_lost(chunk_id(1)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn reconstruction_leaves_out_wrong_parity_with_a_valid_trailer() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     cell.free([0, 5].map(shard));
-    let piece = bytes(2, PIECE_LEN).to_vec();
-    let trailer = SHARDS_AND_COPIES.stripe(id(1)).trailer(
+    let piece = chunk_data(2, PIECE_LEN).to_vec();
+    let trailer = SHARDS_AND_COPIES.stripe(chunk_id(1)).trailer(
         5,
-        crc_fast::crc32_iscsi(&bytes(1, LEN)),
+        crc_fast::crc32_iscsi(&chunk_data(1, LEN)),
         crc_fast::crc32_iscsi(&piece),
     );
 
@@ -338,9 +372,9 @@ async fn node_with_stale_index_still_reads_a_coded_chunk() {
     let cell = TestCell::new(SHARDS_ONLY).await;
     *cell.fake_environment.local_layout.lock() = None;
     assert_eq!(cell.read(0..LEN).await, Ok(()));
-    let target = cell.store.replicas_of(id(1)).remove(0);
-    assert_eq!(cell.store.repair(repair_request(), &target, Class::Background, deadline()).await, Ok(()));
-    assert!(!cell.store.repair_queue().is_lost(id(1)) && !cell.nodes[&target.node].0.has(id(1)));
+    let target = cell.store.replica_nodes(chunk_id(1)).remove(0);
+    assert_eq!(cell.store.repair(repair_request(), &target, IoClass::Background, deadline()).await, Ok(()));
+    assert!(!cell.store.repair_queue().is_lost(chunk_id(1)) && !cell.nodes[&target.node].0.has_chunk(chunk_id(1)));
     *cell.fake_environment.confirmed_layout.lock() = None;
     assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
 }
@@ -354,16 +388,16 @@ async fn coded_chunk_is_lost_only_if_shards_are_confirmed_missing() {
     cell.free([shard(0)]);
     cell.fake_environment.nodes.remove(cell.node_for_shard(0));
     assert!(matches!(cell.read(0..LEN).await, Err(GetError::Unavailable { .. })));
-    assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::Unavailable(_))));
-    assert!(!cell.store.repair_queue().is_lost(id(1)));
+    assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::SourceUnavailable(_))));
+    assert!(!cell.store.repair_queue().is_lost(chunk_id(1)));
 
     cell.fake_environment.nodes.add(cell.node_for_shard(0), Arc::clone(cell.store_for_shard(0)));
     assert!(matches!(cell.read(0..LEN).await, Err(GetError::Missing { .. })));
-    assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::NoSource(_))));
-    assert!(cell.store.repair_queue().is_lost(id(1)));
+    assert!(matches!(cell.rebuild(&[1]).await, Err(ChunkRepairError::NoIntactCopy(_))));
+    assert!(cell.store.repair_queue().is_lost(chunk_id(1)));
 
-    let restore = |seed| cell.store.restore(id(1), account(), bytes(seed, LEN), deadline());
-    assert_eq!((restore(2).await, restore(1).await), (Err(PutError::Conflict), Ok(())));
+    let restore = |seed| cell.store.restore_lost_chunk(chunk_id(1), account(), chunk_data(seed, LEN), deadline());
+    assert_eq!((restore(2).await, restore(1).await), (Err(PutError::ContentConflict), Ok(())));
     assert_eq!(cell.read(0..LEN).await, Ok(()));
     (0..4).for_each(|number| cell.fake_environment.nodes.remove(cell.node_for_shard(number)));
     assert!(matches!(restore(1).await, Err(PutError::NotEnoughReplicas { durable: 5, needed: 6, .. })));
@@ -375,10 +409,10 @@ async fn copies_and_shards_can_be_rebuilt_from_each_other() {
     cell.free((0..9).map(shard));
     assert_eq!(cell.read(0..LEN).await, Ok(()));
     assert_eq!(cell.rebuild(&[4, 5, 6, 7, 8]).await, Ok(vec![true; 5]));
-    cell.free([id(1)]);
+    cell.free([chunk_id(1)]);
 
-    let target = cell.store.replicas_of(id(1)).remove(0);
-    assert_eq!(cell.store.repair(repair_request(), &target, Class::Background, deadline()).await, Ok(()));
+    let target = cell.store.replica_nodes(chunk_id(1)).remove(0);
+    assert_eq!(cell.store.repair(repair_request(), &target, IoClass::Background, deadline()).await, Ok(()));
     cell.free((0..9).map(shard));
     assert_eq!(cell.read(0..LEN).await, Ok(()));
 }
@@ -389,13 +423,13 @@ async fn encoding_succeeds_only_if_every_shard_is_intact_on_disk() {
     assert_eq!(cell.erasure_code(64 << 10).await, Err(ErasureCodeError::Length { len: 64 << 10 }));
     let (local, disk) = &cell.nodes[&cell.node_for_shard(8)];
     let location = local.first_disk().components.index.get(shard(8)).expect("stored");
-    disk.flip_bit_on_medium(&location.extent.to_string(), (location.offset() as usize + 1_000) * 8);
+    disk.flip_bit_on_medium(&location.extent_id.to_string(), (location.offset() as usize + 1_000) * 8);
     assert!(matches!(
         cell.erasure_code(LEN).await,
-        Err(ErasureCodeError::ReadBack { error: ReadError::Damaged(_), .. })
+        Err(ErasureCodeError::ReadBackFailed { error: ReplicaReadError::Damaged(_), .. })
     ));
 
     assert_eq!(cell.erasure_code(LEN).await, Ok(()));
     cell.fake_environment.nodes.remove(cell.node_for_shard(8));
-    assert!(matches!(cell.erasure_code(LEN).await, Err(ErasureCodeError::Store { .. })));
+    assert!(matches!(cell.erasure_code(LEN).await, Err(ErasureCodeError::WriteFailed { .. })));
 }

@@ -4,13 +4,13 @@
 
 use super::{
     Stripe, encode_verified,
-    reconstruct::{read_piece, reconstruct},
+    reconstruct::{read_shard_body, reconstruct},
 };
 use crate::{
-    ChunkId, ChunkRepairError, ChunkStore, CopyHealth, LocalStore, NodeError, PutError, ReadError, RepairRequest,
-    pace::Class, payload::Chunk,
+    ChunkId, ChunkRepairError, ChunkStore, CopyHealth, LocalStore, PutError, RepairRequest, ReplicaReadError,
+    ReplicaWriteError, pace::IoClass, payload::Chunk,
 };
-use bulkhead_model::{AccountId, api::cell::Member, erasure::Scheme};
+use bulkhead_model::{AccountId, api::cell::Member, erasure::ErasureScheme};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
@@ -26,9 +26,9 @@ pub enum ErasureCodeError {
     #[error("the chunk could not be encoded: {0}")]
     Encode(String),
     #[error("shard {shard} was not stored: {error}")]
-    Store { shard: ChunkId, error: NodeError },
+    WriteFailed { shard: ChunkId, error: ReplicaWriteError },
     #[error("shard {shard} could not be read back: {error}")]
-    ReadBack { shard: ChunkId, error: ReadError },
+    ReadBackFailed { shard: ChunkId, error: ReplicaReadError },
 }
 
 impl ChunkStore {
@@ -40,18 +40,21 @@ impl ChunkStore {
     pub async fn erasure_code(
         &self,
         request: RepairRequest,
-        scheme: Scheme,
-        class: Class,
+        scheme: ErasureScheme,
+        class: IoClass,
         deadline: Instant,
     ) -> Result<(), ErasureCodeError> {
         let (source, copy) = self.find_copy(request, None, class, deadline).await?;
         // Check that the chunk is no longer than `request.len`, by trying to read one more byte. The first read cannot
         // show this if it ends on a block boundary.
-        match self.shared.read_from(&source, request.chunk, request.len..request.len + 1, Class::Urgent, deadline).await
+        match self
+            .inner
+            .read_from(&source, request.chunk_id, request.chunk_len..request.chunk_len + 1, IoClass::Urgent, deadline)
+            .await
         {
-            Err(ReadError::Range { .. }) => {}
-            Ok(_) => return Err(ErasureCodeError::Length { len: request.len }),
-            Err(error) => return Err(ChunkRepairError::Unavailable(error.to_string()).into()),
+            Err(ReplicaReadError::InvalidRange { .. }) => {}
+            Ok(_) => return Err(ErasureCodeError::Length { len: request.chunk_len }),
+            Err(error) => return Err(ChunkRepairError::SourceUnavailable(error.to_string()).into()),
         }
 
         let shards =
@@ -67,18 +70,18 @@ impl ChunkStore {
     ///
     /// # Errors
     /// Fails if the chunk cannot be read.
-    pub async fn rebuild(
+    pub async fn rebuild_shards(
         &self,
         request: RepairRequest,
-        scheme: Scheme,
+        scheme: ErasureScheme,
         numbers: &[usize],
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Vec<Result<(), NodeError>>, ChunkRepairError> {
-        let request = RepairRequest { chunk: request.chunk.whole_chunk(), ..request };
+    ) -> Result<Vec<Result<(), ReplicaWriteError>>, ChunkRepairError> {
+        let request = RepairRequest { chunk_id: request.chunk_id.whole_chunk_id(), ..request };
         let read_result = self.read_for_rebuild(request, scheme, numbers, class, deadline).await;
         let chunk = self.record_search_result(request, read_result)?;
-        let shards = self.encode(request, scheme, chunk).await.map_err(ChunkRepairError::Unavailable)?;
+        let shards = self.encode(request, scheme, chunk).await.map_err(ChunkRepairError::SourceUnavailable)?;
         let writes: Vec<_> = numbers.iter().map(|number| self.store_shard(&shards[*number], class, deadline)).collect();
         Ok(join_all(writes).await.into_iter().map(|result| result.map(drop)).collect())
     }
@@ -87,8 +90,8 @@ impl ChunkStore {
     /// one AZ are not stored, and leaves those to the repair job.
     ///
     /// # Errors
-    /// Returns [`PutError::Conflict`] if the bytes differ from those that were erasure-coded.
-    pub async fn restore(
+    /// Returns [`PutError::ContentConflict`] if the bytes differ from those that were erasure-coded.
+    pub async fn restore_lost_chunk(
         &self,
         id: ChunkId,
         account: AccountId,
@@ -96,24 +99,25 @@ impl ChunkStore {
         deadline: Instant,
     ) -> Result<(), PutError> {
         let not_stored_error =
-            |reason| PutError::NotEnoughReplicas { durable: 0, needed: crate::replicate::COPIES_NEEDED, reason };
-        let Some(layout) = self.shared.confirmed_layout(id, deadline).await.map_err(not_stored_error)? else {
+            |reason| PutError::NotEnoughReplicas { durable: 0, needed: crate::replicate::WRITE_QUORUM, reason };
+        let Some(layout) = self.inner.linearizable_layout(id, deadline).await.map_err(not_stored_error)? else {
             return self.put(id, account, data, deadline).await;
         };
-        if data.len() != layout.len as usize || self.contradicts_shards(layout.stripe(id), &data, deadline).await {
-            return Err(PutError::Conflict);
+        if data.len() != layout.chunk_len as usize || self.contradicts_shards(layout.stripe(id), &data, deadline).await
+        {
+            return Err(PutError::ContentConflict);
         }
 
-        let request = RepairRequest { chunk: id, account, len: layout.len };
+        let request = RepairRequest { chunk_id: id, account, chunk_len: layout.chunk_len };
         let shards = self.encode(request, layout.scheme, data).await.map_err(not_stored_error)?;
-        let writes: Vec<_> = shards.iter().map(|shard| self.store_shard(shard, Class::Urgent, deadline)).collect();
+        let writes: Vec<_> = shards.iter().map(|shard| self.store_shard(shard, IoClass::Urgent, deadline)).collect();
         let outcomes = join_all(writes).await;
         let mut failures = Vec::new();
 
         for (shard, outcome) in shards.iter().zip(outcomes) {
             match outcome {
                 Ok(_) => {}
-                Err(NodeError::Conflict) => return Err(PutError::Conflict),
+                Err(ReplicaWriteError::ContentConflict) => return Err(PutError::ContentConflict),
                 Err(error) => {
                     self.queue_for_repair(shard.id);
                     failures.push(format!("shard {}: {error}", shard.id));
@@ -137,12 +141,12 @@ impl ChunkStore {
     /// Returns whether any readable shard was encoded from bytes other than `data`. Uses at most half of the time until
     /// `deadline`.
     async fn contradicts_shards(&self, stripe: Stripe, data: &[u8], deadline: Instant) -> bool {
-        let now = self.shared.env.clock.now();
+        let now = self.inner.env.clock.now();
         let crc = crc_fast::crc32_iscsi(data);
         let deadline = now + deadline.saturating_duration_since(now) / 2;
         let has_other_crc = |number: usize| async move {
-            let Some(member) = self.replicas_of(stripe.shard(number)).pop() else { return false };
-            let piece = read_piece(&self.shared, stripe, number, &member, Class::Urgent, deadline).await;
+            let Some(member) = self.replica_nodes(stripe.shard_id(number)).pop() else { return false };
+            let piece = read_shard_body(&self.inner, stripe, number, &member, IoClass::Urgent, deadline).await;
             piece.is_ok_and(|piece| piece.chunk_crc != crc)
         };
 
@@ -152,17 +156,17 @@ impl ChunkStore {
     async fn read_for_rebuild(
         &self,
         request: RepairRequest,
-        scheme: Scheme,
+        scheme: ErasureScheme,
         missing_shards: &[usize],
-        class: Class,
+        class: IoClass,
         deadline: Instant,
     ) -> Result<Bytes, ChunkRepairError> {
-        let stripe = Stripe { id: request.chunk, scheme, len: request.len };
-        let may_have_copies = self.shared.local_layout(request.chunk).is_none_or(|layout| layout.has_copies);
-        match reconstruct(&self.shared, stripe, missing_shards, class, deadline).await {
+        let stripe = Stripe { chunk_id: request.chunk_id, scheme, chunk_len: request.chunk_len };
+        let may_have_copies = self.inner.local_layout(request.chunk_id).is_none_or(|layout| layout.has_full_copies);
+        match reconstruct(&self.inner, stripe, missing_shards, class, deadline).await {
             Err(shard_error) if may_have_copies => match self.find_copy(request, None, class, deadline).await {
                 Ok((_, copy)) => Ok(copy.payload.data().clone()),
-                Err(ChunkRepairError::NoSource(_)) => Err(shard_error),
+                Err(ChunkRepairError::NoIntactCopy(_)) => Err(shard_error),
                 Err(error) => Err(error),
             },
             outcome => outcome,
@@ -172,22 +176,23 @@ impl ChunkStore {
     pub(crate) async fn encode(
         &self,
         request: RepairRequest,
-        scheme: Scheme,
+        scheme: ErasureScheme,
         chunk: Bytes,
     ) -> Result<Vec<Chunk>, String> {
         let encode = move || -> Result<Vec<Chunk>, String> {
-            let shards = encode_verified(request.chunk, scheme, &chunk).map_err(|error| error.to_string())?;
+            let shards = encode_verified(request.chunk_id, scheme, &chunk).map_err(|error| error.to_string())?;
             let to_record = |(id, payload)| Chunk { id, account: request.account, payload };
-            Ok(request.chunk.shards(scheme).zip(shards).map(to_record).collect())
+            Ok(request.chunk_id.shard_ids(scheme).zip(shards).map(to_record).collect())
         };
-        self.shared.env.tasks.blocking(encode).await.map_err(|error| error.to_string())?
+        self.inner.env.tasks.run_blocking_work(encode).await.map_err(|error| error.to_string())?
     }
 
     /// Stores a shard on its assigned node, and returns that node.
-    async fn store_shard(&self, shard: &Chunk, class: Class, deadline: Instant) -> Result<Member, NodeError> {
-        let member = self.replicas_of(shard.id).pop();
-        let member = member.ok_or_else(|| NodeError::Unreachable("the shard's node is not known yet".to_owned()))?;
-        self.shared.copy_to(&member, shard, class, deadline).await?;
+    async fn store_shard(&self, shard: &Chunk, class: IoClass, deadline: Instant) -> Result<Member, ReplicaWriteError> {
+        let member = self.replica_nodes(shard.id).pop();
+        let member =
+            member.ok_or_else(|| ReplicaWriteError::Unreachable("the shard's node is not known yet".to_owned()))?;
+        self.inner.copy_to(&member, shard, class, deadline).await?;
         Ok(member)
     }
 
@@ -196,32 +201,38 @@ impl ChunkStore {
     async fn store_and_read_back(
         &self,
         shard: &Chunk,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
     ) -> Result<(), ErasureCodeError> {
         let store_result = self.store_shard(shard, class, deadline).await;
-        let member = store_result.map_err(|error| ErasureCodeError::Store { shard: shard.id, error })?;
+        let member = store_result.map_err(|error| ErasureCodeError::WriteFailed { shard: shard.id, error })?;
         let verify_result = if member.node == self.node() {
-            self.local().read_back(class, shard.id, deadline).await
+            self.local_store().verify_on_disk(class, shard.id, deadline).await
         } else {
-            self.shared.remote.verify(&member, shard.id, class, deadline).await
+            self.inner.peer_transport.verify(&member, shard.id, class, deadline).await
         };
-        verify_result.map_err(|error| ErasureCodeError::ReadBack { shard: shard.id, error })
+        verify_result.map_err(|error| ErasureCodeError::ReadBackFailed { shard: shard.id, error })
     }
 }
 
 impl LocalStore {
     /// Verifies a chunk by reading it from its disk, bypassing the page cache. The read is throttled according to the
     /// I/O priority `class`.
-    pub(crate) async fn read_back(&self, class: Class, id: ChunkId, deadline: Instant) -> Result<(), ReadError> {
-        let disk = self.disk_of(id).ok_or(ReadError::Missing)?;
-        let len = disk.components.index.get(id).ok_or(ReadError::Missing)?.len;
-        let _permit =
-            timeout_at(deadline, disk.pacer().acquire(class, len.into())).await.map_err(|_| ReadError::Deadline)?;
+    pub(crate) async fn verify_on_disk(
+        &self,
+        class: IoClass,
+        id: ChunkId,
+        deadline: Instant,
+    ) -> Result<(), ReplicaReadError> {
+        let disk = self.disk_of(id).ok_or(ReplicaReadError::Missing)?;
+        let len = disk.components.index.get(id).ok_or(ReplicaReadError::Missing)?.len;
+        let _permit = timeout_at(deadline, disk.pacer().acquire(class, len.into()))
+            .await
+            .map_err(|_| ReplicaReadError::DeadlineExceeded)?;
         match disk.verify(id, deadline).await? {
             CopyHealth::Intact { .. } => Ok(()),
-            CopyHealth::Missing => Err(ReadError::Missing),
-            CopyHealth::Damaged { reason } => Err(ReadError::Damaged(reason)),
+            CopyHealth::Missing => Err(ReplicaReadError::Missing),
+            CopyHealth::Damaged { reason } => Err(ReplicaReadError::Damaged(reason)),
         }
     }
 }

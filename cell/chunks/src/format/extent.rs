@@ -2,8 +2,8 @@
 //! written when the extent is sealed. It consists of one entry per record, followed by a trailer page.
 
 use super::{
-    FORMAT_VERSION, FormatError, HEAD_BYTES, PAGE_BYTES, RecordHead, record_bytes, round_up_to_page, u32_at, u64_at,
-    u128_at, validate_head, with_head_checksum,
+    FORMAT_VERSION, FormatError, HEADER_BYTES, PAGE_BYTES, RecordHeader, record_bytes, round_up_to_page, u32_at,
+    u64_at, u128_at, validate_header, with_header_checksum,
 };
 use crate::ChunkId;
 use bulkhead_cell_limits::CHUNK_BYTES_MAX;
@@ -25,20 +25,20 @@ const ENTRY_BYTES: usize = 44;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtentHeader {
     pub node: NodeId,
-    pub extent: u32,
+    pub extent_id: u32,
     pub nonce: u64,
 }
 
 impl ExtentHeader {
     /// Encodes the header, padded to a full page.
     pub fn encode(&self) -> Vec<u8> {
-        let mut head = [0; HEAD_BYTES];
+        let mut head = [0; HEADER_BYTES];
         head[..8].copy_from_slice(HEADER_MAGIC);
         head[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         head[16..24].copy_from_slice(&self.node.0.to_le_bytes());
-        head[24..32].copy_from_slice(&u64::from(self.extent).to_le_bytes());
+        head[24..32].copy_from_slice(&u64::from(self.extent_id).to_le_bytes());
         head[32..40].copy_from_slice(&self.nonce.to_le_bytes());
-        pad_to_page(with_head_checksum(head))
+        pad_to_page(with_header_checksum(head))
     }
 
     /// Reads the header at the start of `bytes`.
@@ -46,10 +46,12 @@ impl ExtentHeader {
     /// # Errors
     /// Returns a [`FormatError`] if the header is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let head = validate_head(bytes, HEADER_MAGIC, VERSION_OFFSET)?;
+        let head = validate_header(bytes, HEADER_MAGIC, VERSION_OFFSET)?;
         Ok(Self {
             node: NodeId(u64_at(head, 16)?),
-            extent: u64_at(head, 24)?.try_into().map_err(|_| FormatError::Field("the number of the extent"))?,
+            extent_id: u64_at(head, 24)?
+                .try_into()
+                .map_err(|_| FormatError::FieldOutOfBounds("the number of the extent"))?,
             nonce: u64_at(head, 32)?,
         })
     }
@@ -59,7 +61,7 @@ impl ExtentHeader {
 /// account, record offset, and the CRC of the record's table of block CRCs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FooterEntry {
-    pub head: RecordHead,
+    pub header: RecordHeader,
     /// The byte offset in the extent at which the record starts.
     pub offset: u64,
 }
@@ -83,22 +85,22 @@ pub struct Trailer {
 
 impl Trailer {
     fn encode(&self) -> Vec<u8> {
-        let mut head = [0; HEAD_BYTES];
+        let mut head = [0; HEADER_BYTES];
         head[..8].copy_from_slice(TRAILER_MAGIC);
         head[VERSION_OFFSET..10].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         head[12..16].copy_from_slice(&self.entry_count.to_le_bytes());
         head[16..24].copy_from_slice(&self.nonce.to_le_bytes());
         head[24..32].copy_from_slice(&self.entries_offset.to_le_bytes());
         head[32..36].copy_from_slice(&self.entries_crc.to_le_bytes());
-        pad_to_page(with_head_checksum(head))
+        pad_to_page(with_header_checksum(head))
     }
 
     /// Decodes the trailer at the start of `page`, which was read at `offset`.
     ///
     /// # Errors
-    /// Returns [`FormatError::Misplaced`] if the entries do not lie directly before the trailer.
+    /// Returns [`FormatError::WrongLocation`] if the entries do not lie directly before the trailer.
     pub fn decode(page: &[u8], offset: u64) -> Result<Self, FormatError> {
-        let head = validate_head(page, TRAILER_MAGIC, VERSION_OFFSET)?;
+        let head = validate_header(page, TRAILER_MAGIC, VERSION_OFFSET)?;
         let trailer = Self {
             nonce: u64_at(head, 16)?,
             entry_count: u32_at(head, 12)?,
@@ -107,7 +109,7 @@ impl Trailer {
         };
 
         if trailer.entries_offset.checked_add(round_up_to_page(trailer.entries_bytes())) != Some(offset) {
-            return Err(FormatError::Misplaced);
+            return Err(FormatError::WrongLocation);
         }
         Ok(trailer)
     }
@@ -127,13 +129,13 @@ pub fn footer_bytes(entry_count: usize) -> u64 {
 pub fn encode_footer(entries: &[FooterEntry], nonce: u64, offset: u64) -> Vec<u8> {
     let mut bytes =
         Vec::with_capacity(usize::try_from(footer_bytes(entries.len())).expect("the entries are in memory already"));
-    for FooterEntry { head, offset } in entries {
+    for FooterEntry { header: head, offset } in entries {
         bytes.extend_from_slice(&head.id.blob.to_le_bytes());
         bytes.extend_from_slice(&head.id.index.to_le_bytes());
         bytes.extend_from_slice(&head.len.to_le_bytes());
         bytes.extend_from_slice(&head.account.value().to_le_bytes());
         bytes.extend_from_slice(&offset.to_le_bytes());
-        bytes.extend_from_slice(&head.table_crc.to_le_bytes());
+        bytes.extend_from_slice(&head.crc_table_checksum.to_le_bytes());
     }
 
     let trailer = Trailer {
@@ -157,7 +159,7 @@ pub fn decode_entries(bytes: &[u8], trailer: &Trailer) -> Result<Vec<FooterEntry
         return Err(FormatError::Truncated);
     }
     if crc_fast::crc32_iscsi(bytes) != trailer.entries_crc {
-        return Err(FormatError::Checksum);
+        return Err(FormatError::ChecksumMismatch);
     }
     bytes.chunks(ENTRY_BYTES).map(|entry| decode_entry(entry, trailer.entries_offset)).collect()
 }
@@ -166,25 +168,25 @@ fn decode_entry(bytes: &[u8], records_end: u64) -> Result<FooterEntry, FormatErr
     let len = u32_at(bytes, 20)?;
     let offset = u64_at(bytes, 32)?;
     if len == 0 || len > CHUNK_BYTES_MAX {
-        return Err(FormatError::Field("the payload length"));
+        return Err(FormatError::FieldOutOfBounds("the payload length"));
     }
 
     let fits = offset.checked_add(record_bytes(len)).is_some_and(|record_end| record_end <= records_end);
     if offset < PAGE_BYTES || !offset.is_multiple_of(PAGE_BYTES) || !fits {
-        return Err(FormatError::Field("the offset"));
+        return Err(FormatError::FieldOutOfBounds("the offset"));
     }
 
-    let head = RecordHead {
+    let head = RecordHeader {
         id: ChunkId { blob: u128_at(bytes, 0)?, index: u32_at(bytes, 16)? },
-        account: AccountId::new(u64_at(bytes, 24)?).map_err(|_| FormatError::Field("the account"))?,
+        account: AccountId::new(u64_at(bytes, 24)?).map_err(|_| FormatError::FieldOutOfBounds("the account"))?,
         len,
-        table_crc: u32_at(bytes, 40)?,
+        crc_table_checksum: u32_at(bytes, 40)?,
     };
 
-    Ok(FooterEntry { head, offset })
+    Ok(FooterEntry { header: head, offset })
 }
 
-fn pad_to_page(head: [u8; HEAD_BYTES]) -> Vec<u8> {
+fn pad_to_page(head: [u8; HEADER_BYTES]) -> Vec<u8> {
     let mut page = head.to_vec();
     page.resize(PAGE_BYTES as usize, 0);
     page

@@ -1,27 +1,28 @@
 //! The fuzz target for the decoders of the extent file format.
 
 use super::{
-    ExtentHeader, FooterEntry, HEAD_BYTES, PAGE_BYTES, RecordHead, Trailer, decode_entries, decode_table,
-    encode_footer, encode_table, u64_at, with_head_checksum,
+    ExtentHeader, FooterEntry, HEADER_BYTES, PAGE_BYTES, RecordHeader, Trailer, decode_crc_table, decode_entries,
+    encode_crc_table, encode_footer, u64_at, with_header_checksum,
 };
 
 /// Treats the input as a 64-byte header followed by data. Checksums are recomputed, because random mutations would
 /// otherwise never pass them.
 pub fn fuzz_extent_decoders(input: &[u8]) {
-    let _ = (ExtentHeader::decode(input), RecordHead::decode(input, 1, PAGE_BYTES), Trailer::decode(input, PAGE_BYTES));
-    let Some((head, rest)) = input.split_first_chunk::<HEAD_BYTES>() else { return };
-    let head = with_head_checksum(*head);
+    let _ =
+        (ExtentHeader::decode(input), RecordHeader::decode(input, 1, PAGE_BYTES), Trailer::decode(input, PAGE_BYTES));
+    let Some((head, rest)) = input.split_first_chunk::<HEADER_BYTES>() else { return };
+    let head = with_header_checksum(*head);
     if let Ok(header) = ExtentHeader::decode(&head) {
         assert_eq!(ExtentHeader::decode(&header.encode()), Ok(header));
     }
 
     let nonce = u64_at(&head, 40).unwrap_or(0);
     let offset = u64_at(&head, 48).unwrap_or(0);
-    if let Ok(record) = RecordHead::decode(&head, nonce, offset) {
-        assert_eq!(RecordHead::decode(&record.encode(nonce, offset), nonce, offset), Ok(record));
+    if let Ok(record) = RecordHeader::decode(&head, nonce, offset) {
+        assert_eq!(RecordHeader::decode(&record.encode(nonce, offset), nonce, offset), Ok(record));
     }
-    if let Ok(table) = decode_table(rest, crc_fast::crc32_iscsi(rest)) {
-        assert!(rest.starts_with(&encode_table(&table)));
+    if let Ok(table) = decode_crc_table(rest, crc_fast::crc32_iscsi(rest)) {
+        assert!(rest.starts_with(&encode_crc_table(&table)));
     }
 
     let entries_offset = u64_at(&head, 24).unwrap_or(0);

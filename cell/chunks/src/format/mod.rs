@@ -21,7 +21,9 @@ mod record;
 mod tests;
 
 pub use extent::{ExtentHeader, FooterEntry, Trailer, decode_entries, encode_footer, footer_bytes};
-pub use record::{RECORD_HEAD_BYTES, RecordHead, decode_table, encode_table, head_and_table_bytes, record_bytes};
+pub use record::{
+    RECORD_HEADER_BYTES, RecordHeader, decode_crc_table, encode_crc_table, header_and_crc_table_bytes, record_bytes,
+};
 
 /// The alignment of the header, records and footer of an extent.
 pub const PAGE_BYTES: u64 = 4 << 10;
@@ -34,15 +36,15 @@ pub enum FormatError {
     #[error("too few bytes")]
     Truncated,
     #[error("the magic number is missing")]
-    Magic,
+    BadMagic,
     #[error("the checksum does not match")]
-    Checksum,
+    ChecksumMismatch,
     #[error("format version {0} is newer than this build")]
-    Version(u16),
+    UnsupportedVersion(u16),
     #[error("written for another extent or offset")]
-    Misplaced,
+    WrongLocation,
     #[error("{0} is out of bounds")]
-    Field(&'static str),
+    FieldOutOfBounds(&'static str),
 }
 
 /// Returns `bytes` rounded up to whole pages.
@@ -73,27 +75,27 @@ fn u128_at(bytes: &[u8], offset: usize) -> Result<u128, FormatError> {
 
 /// The length of a head: the fixed-size header of an extent, record or trailer. Its last 4 bytes are the CRC32C of the
 /// first 60.
-const HEAD_BYTES: usize = 64;
-const HEAD_CRC_OFFSET: usize = HEAD_BYTES - 4;
+const HEADER_BYTES: usize = 64;
+const HEAD_CRC_OFFSET: usize = HEADER_BYTES - 4;
 
-fn with_head_checksum(mut head: [u8; HEAD_BYTES]) -> [u8; HEAD_BYTES] {
+fn with_header_checksum(mut head: [u8; HEADER_BYTES]) -> [u8; HEADER_BYTES] {
     let crc = crc_fast::crc32_iscsi(&head[..HEAD_CRC_OFFSET]);
     head[HEAD_CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
     head
 }
 
 /// Checks magic number, checksum and version, in this order, of the head at the start of `bytes`.
-fn validate_head<'a>(bytes: &'a [u8], magic: &[u8], version_offset: usize) -> Result<&'a [u8], FormatError> {
-    let head = bytes.get(..HEAD_BYTES).ok_or(FormatError::Truncated)?;
+fn validate_header<'a>(bytes: &'a [u8], magic: &[u8], version_offset: usize) -> Result<&'a [u8], FormatError> {
+    let head = bytes.get(..HEADER_BYTES).ok_or(FormatError::Truncated)?;
     if !head.starts_with(magic) {
-        return Err(FormatError::Magic);
+        return Err(FormatError::BadMagic);
     }
     if crc_fast::crc32_iscsi(&head[..HEAD_CRC_OFFSET]) != u32_at(head, HEAD_CRC_OFFSET)? {
-        return Err(FormatError::Checksum);
+        return Err(FormatError::ChecksumMismatch);
     }
 
     match u16_at(head, version_offset)? {
         1..=FORMAT_VERSION => Ok(head),
-        version => Err(FormatError::Version(version)),
+        version => Err(FormatError::UnsupportedVersion(version)),
     }
 }

@@ -2,8 +2,8 @@
 //! fixed-size header (the *head*), a table with the CRC of each block, and the payload.
 
 use super::{
-    FORMAT_VERSION, FormatError, HEAD_BYTES, round_up_to_page, u32_at, u64_at, u128_at, validate_head,
-    with_head_checksum,
+    FORMAT_VERSION, FormatError, HEADER_BYTES, round_up_to_page, u32_at, u64_at, u128_at, validate_header,
+    with_header_checksum,
 };
 use crate::{ChunkId, payload::BLOCK_BYTES};
 use bulkhead_cell_limits::CHUNK_BYTES_MAX;
@@ -12,7 +12,7 @@ use bulkhead_model::AccountId;
 const MAGIC: &[u8; 4] = b"BHRC";
 const VERSION_OFFSET: usize = 4;
 /// The length of the head in bytes. The CRC table starts at this offset.
-pub const RECORD_HEAD_BYTES: usize = HEAD_BYTES;
+pub const RECORD_HEADER_BYTES: usize = HEADER_BYTES;
 
 /// The head of a record. The CRC table and the payload follow.
 ///
@@ -25,19 +25,19 @@ pub const RECORD_HEAD_BYTES: usize = HEAD_BYTES;
 /// | 24 | 4 | index | | 60 | 4 | CRC32C of bytes 0 to 60 |
 /// | 28 | 4 | payload length | | 64 | 4 per block | CRC table |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecordHead {
+pub struct RecordHeader {
     pub id: ChunkId,
     pub account: AccountId,
     /// The length of the payload in bytes, from 1 to [`CHUNK_BYTES_MAX`].
     pub len: u32,
     /// The CRC32C of the CRC table, which serves as a checksum of the whole content.
-    pub table_crc: u32,
+    pub crc_table_checksum: u32,
 }
 
-impl RecordHead {
+impl RecordHeader {
     /// The 64 bytes of the head, for a record at `offset` of the extent with this `nonce`.
-    pub fn encode(&self, nonce: u64, offset: u64) -> [u8; HEAD_BYTES] {
-        let mut head = [0; HEAD_BYTES];
+    pub fn encode(&self, nonce: u64, offset: u64) -> [u8; HEADER_BYTES] {
+        let mut head = [0; HEADER_BYTES];
         head[..4].copy_from_slice(MAGIC);
         head[VERSION_OFFSET..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         head[8..24].copy_from_slice(&self.id.blob.to_le_bytes());
@@ -46,56 +46,56 @@ impl RecordHead {
         head[32..40].copy_from_slice(&self.account.value().to_le_bytes());
         head[40..48].copy_from_slice(&nonce.to_le_bytes());
         head[48..56].copy_from_slice(&offset.to_le_bytes());
-        head[56..60].copy_from_slice(&self.table_crc.to_le_bytes());
-        with_head_checksum(head)
+        head[56..60].copy_from_slice(&self.crc_table_checksum.to_le_bytes());
+        with_header_checksum(head)
     }
 
     /// Reads the head at the start of `bytes`, which were read at `offset` of the extent with this `nonce`.
     ///
     /// # Errors
-    /// Returns [`FormatError::Misplaced`] if the head was written for another extent or offset.
+    /// Returns [`FormatError::WrongLocation`] if the head was written for another extent or offset.
     pub fn decode(bytes: &[u8], nonce: u64, offset: u64) -> Result<Self, FormatError> {
-        let head = validate_head(bytes, MAGIC, VERSION_OFFSET)?;
+        let head = validate_header(bytes, MAGIC, VERSION_OFFSET)?;
         if u64_at(head, 40)? != nonce || u64_at(head, 48)? != offset {
-            return Err(FormatError::Misplaced);
+            return Err(FormatError::WrongLocation);
         }
 
         let len = u32_at(head, 28)?;
         if len == 0 || len > CHUNK_BYTES_MAX {
-            return Err(FormatError::Field("the payload length"));
+            return Err(FormatError::FieldOutOfBounds("the payload length"));
         }
 
         Ok(Self {
             id: ChunkId { blob: u128_at(head, 8)?, index: u32_at(head, 24)? },
-            account: AccountId::new(u64_at(head, 32)?).map_err(|_| FormatError::Field("the account"))?,
+            account: AccountId::new(u64_at(head, 32)?).map_err(|_| FormatError::FieldOutOfBounds("the account"))?,
             len,
-            table_crc: u32_at(head, 56)?,
+            crc_table_checksum: u32_at(head, 56)?,
         })
     }
 }
 
 /// Length of the head and the CRC table for a payload of `len` bytes.
-pub fn head_and_table_bytes(len: u32) -> usize {
-    RECORD_HEAD_BYTES + (len as usize).div_ceil(BLOCK_BYTES) * 4
+pub fn header_and_crc_table_bytes(len: u32) -> usize {
+    RECORD_HEADER_BYTES + (len as usize).div_ceil(BLOCK_BYTES) * 4
 }
 
 /// Space that a record with a payload of `len` bytes takes in an extent, with padding.
 pub fn record_bytes(len: u32) -> u64 {
-    round_up_to_page(head_and_table_bytes(len) as u64 + u64::from(len))
+    round_up_to_page(header_and_crc_table_bytes(len) as u64 + u64::from(len))
 }
 
 /// The CRC table as it is stored after the head.
-pub fn encode_table(crcs: &[u32]) -> Vec<u8> {
+pub fn encode_crc_table(crcs: &[u32]) -> Vec<u8> {
     crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect()
 }
 
 /// Decodes a CRC table and checks it against `table_crc`.
 ///
 /// # Errors
-/// Returns [`FormatError::Checksum`] if they do not match.
-pub fn decode_table(table: &[u8], table_crc: u32) -> Result<Vec<u32>, FormatError> {
+/// Returns [`FormatError::ChecksumMismatch`] if they do not match.
+pub fn decode_crc_table(table: &[u8], table_crc: u32) -> Result<Vec<u32>, FormatError> {
     if crc_fast::crc32_iscsi(table) != table_crc {
-        return Err(FormatError::Checksum);
+        return Err(FormatError::ChecksumMismatch);
     }
     (0..table.len() / 4).map(|block| u32_at(table, block * 4)).collect()
 }

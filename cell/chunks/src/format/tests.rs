@@ -5,13 +5,13 @@ use crate::ChunkId;
 use bulkhead_model::{AccountId, NodeId};
 use proptest::prelude::*;
 
-fn head(len: u32) -> RecordHead {
+fn head(len: u32) -> RecordHeader {
     let account = AccountId::new(123_456_789_012).expect("12 digits");
-    RecordHead {
+    RecordHeader {
         id: ChunkId { blob: 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10, index: 0x1122_3344 },
         account,
         len,
-        table_crc: 0xdead_beef,
+        crc_table_checksum: 0xdead_beef,
     }
 }
 
@@ -27,7 +27,7 @@ fn record_head_v1_matches_golden_bytes() {
 
 #[test]
 fn extent_header_v1_matches_golden_bytes() {
-    let page = ExtentHeader { node: NodeId(7), extent: 9, nonce: 0x0102_0304_0506_0708 }.encode();
+    let page = ExtentHeader { node: NodeId(7), extent_id: 9, nonce: 0x0102_0304_0506_0708 }.encode();
     assert_eq!(page.len() as u64, PAGE_BYTES);
     assert_eq!(
         hex::encode(&page[..64]),
@@ -37,7 +37,7 @@ fn extent_header_v1_matches_golden_bytes() {
 
 #[test]
 fn footer_v1_matches_golden_bytes() {
-    let footer = encode_footer(&[FooterEntry { head: head(5), offset: 4096 }], 0x0102_0304_0506_0708, 8192);
+    let footer = encode_footer(&[FooterEntry { header: head(5), offset: 4096 }], 0x0102_0304_0506_0708, 8192);
     assert_eq!(footer.len() as u64, footer_bytes(1));
     assert_eq!(
         hex::encode(&footer[..44]),
@@ -53,23 +53,23 @@ fn footer_v1_matches_golden_bytes() {
 #[test]
 fn head_is_valid_only_in_its_own_extent_and_offset() {
     let bytes = head(5).encode(1, 4096);
-    assert_eq!(RecordHead::decode(&bytes, 1, 4096), Ok(head(5)));
-    assert_eq!(RecordHead::decode(&bytes, 2, 4096), Err(FormatError::Misplaced));
-    assert_eq!(RecordHead::decode(&bytes, 1, 8192), Err(FormatError::Misplaced));
+    assert_eq!(RecordHeader::decode(&bytes, 1, 4096), Ok(head(5)));
+    assert_eq!(RecordHeader::decode(&bytes, 2, 4096), Err(FormatError::WrongLocation));
+    assert_eq!(RecordHeader::decode(&bytes, 1, 8192), Err(FormatError::WrongLocation));
 }
 
 #[test]
 fn newer_format_version_is_reported() {
-    let mut bytes: [u8; HEAD_BYTES] = head(5).encode(1, 4096);
+    let mut bytes: [u8; HEADER_BYTES] = head(5).encode(1, 4096);
     bytes[4] = 2;
-    assert_eq!(RecordHead::decode(&with_head_checksum(bytes), 1, 4096), Err(FormatError::Version(2)));
+    assert_eq!(RecordHeader::decode(&with_header_checksum(bytes), 1, 4096), Err(FormatError::UnsupportedVersion(2)));
 }
 
 #[test]
 fn entry_that_overlaps_the_footer_is_rejected() {
-    let footer = encode_footer(&[FooterEntry { head: head(5), offset: 8192 }], 1, 8192);
+    let footer = encode_footer(&[FooterEntry { header: head(5), offset: 8192 }], 1, 8192);
     let trailer = Trailer::decode(&footer[4096..], 12_288).expect("the trailer is intact");
-    assert_eq!(decode_entries(&footer[..44], &trailer), Err(FormatError::Field("the offset")));
+    assert_eq!(decode_entries(&footer[..44], &trailer), Err(FormatError::FieldOutOfBounds("the offset")));
 }
 
 proptest! {
@@ -80,7 +80,7 @@ proptest! {
     ) {
         let mut offset = PAGE_BYTES;
         let entries: Vec<_> = records.into_iter().map(|(blob, index, len, table_crc)| {
-            let entry = FooterEntry { head: RecordHead { id: ChunkId { blob, index }, len, table_crc, ..head(1) }, offset };
+            let entry = FooterEntry { header: RecordHeader { id: ChunkId { blob, index }, len, crc_table_checksum: table_crc, ..head(1) }, offset };
             offset += record_bytes(len);
             entry
         }).collect();
@@ -94,9 +94,9 @@ proptest! {
     #[test]
     fn parsers_never_panic_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200), nonce: u64, offset: u64, entries in 0..5_u32) {
         let _ = ExtentHeader::decode(&bytes);
-        let _ = RecordHead::decode(&bytes, nonce, offset);
+        let _ = RecordHeader::decode(&bytes, nonce, offset);
         let _ = Trailer::decode(&bytes, offset);
-        let _ = decode_table(&bytes, crc_fast::crc32_iscsi(&bytes));
+        let _ = decode_crc_table(&bytes, crc_fast::crc32_iscsi(&bytes));
         let trailer = Trailer { nonce, entry_count: entries, entries_offset: offset, entries_crc: crc_fast::crc32_iscsi(&bytes) };
         let _ = decode_entries(&bytes, &trailer);
     }
@@ -105,15 +105,15 @@ proptest! {
     fn parsers_never_panic_on_arbitrary_bytes_with_valid_checksum(
         body in prop::array::uniform32(any::<u8>()), tail in prop::array::uniform32(any::<u8>()), kind in 0..3_usize, offset: u64,
     ) {
-        let mut bytes = [0; HEAD_BYTES];
+        let mut bytes = [0; HEADER_BYTES];
         bytes[..32].copy_from_slice(&body);
         bytes[32..].copy_from_slice(&tail);
         let (magic, version_at): (&[u8], usize) = [(&b"BHRC"[..], 4), (&b"BHEXTENT"[..], 8), (&b"BHFOOTER"[..], 8)][kind];
         bytes[..magic.len()].copy_from_slice(magic);
         bytes[version_at..version_at + 2].copy_from_slice(&[1, 0]);
-        let bytes = with_head_checksum(bytes);
+        let bytes = with_header_checksum(bytes);
         let _ = ExtentHeader::decode(&bytes);
-        let _ = RecordHead::decode(&bytes, u64_at(&bytes, 40).expect("64 bytes"), u64_at(&bytes, 48).expect("64 bytes"));
+        let _ = RecordHeader::decode(&bytes, u64_at(&bytes, 40).expect("64 bytes"), u64_at(&bytes, 48).expect("64 bytes"));
         let _ = Trailer::decode(&bytes, offset);
     }
 
@@ -121,6 +121,6 @@ proptest! {
     fn any_flipped_bit_in_a_head_is_detected(bit in 0..512_usize) {
         let mut bytes = head(5).encode(1, 4096);
         bytes[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(RecordHead::decode(&bytes, 1, 4096).is_err());
+        prop_assert!(RecordHeader::decode(&bytes, 1, 4096).is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! Adds, removes and replaces disks while the node runs. None of these calls deletes a chunk from a disk.
 
 use super::{DiskSet, LocalStore, monitor};
-use crate::{DiskChangeError, DiskStore, OpenError, disk::Disk as _, health::Outage};
-use bulkhead_cell_limits::{DISK_CLOSE_TIMEOUT, DISK_TICK, FREE_BATCH_CHUNKS_MAX};
+use crate::{DiskChangeError, DiskStore, OpenError, disk::Disk as _, health::DiskOutage};
+use bulkhead_cell_limits::{DISK_CLOSE_TIMEOUT, DISK_TICK_INTERVAL, FREE_BATCH_CHUNKS_MAX};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -32,9 +32,9 @@ impl LocalStore {
     pub async fn replace_disk(&self, old: &Path, new: &Path) -> Result<(), DiskChangeError> {
         let old_disk = self.find_disk(old)?;
         let new_path = self.resolve_path(new)?;
-        let outage = old_disk.outage().ok_or(DiskChangeError::InService)?;
+        let outage = old_disk.outage().ok_or(DiskChangeError::StillInService)?;
         if old_disk.path() == new_path {
-            if old_disk.is_stalled() || outage == Outage::Opening {
+            if old_disk.is_stalled() || outage == DiskOutage::Opening {
                 return Err(DiskChangeError::Busy);
             }
             self.disk_set.retire(&old_disk);
@@ -60,8 +60,13 @@ impl LocalStore {
     /// # Errors
     /// Fails if `from` is in use or `to` belongs to another node.
     pub async fn inherit_extents(&self, from: PathBuf, to: PathBuf) -> io::Result<usize> {
-        let links = self.disk_set.links.clone().ok_or(io::ErrorKind::Unsupported)?;
-        self.disk_set.env.tasks.blocking(move || links.take_over_extents(&from, &to)).await.map_err(io::Error::other)?
+        let links = self.disk_set.extent_symlinks.clone().ok_or(io::ErrorKind::Unsupported)?;
+        self.disk_set
+            .env
+            .tasks
+            .run_blocking_work(move || links.take_over_extents(&from, &to))
+            .await
+            .map_err(io::Error::other)?
     }
 
     /// Stops using a disk that is out of service.
@@ -73,23 +78,27 @@ impl LocalStore {
         if disk.has_metadata_index() {
             return Err(DiskChangeError::Unsupported);
         }
-        disk.outage().ok_or(DiskChangeError::InService)?;
+        disk.outage().ok_or(DiskChangeError::StillInService)?;
         self.deregister_disk(&disk).await
     }
 
     async fn deregister_disk(&self, disk: &Arc<DiskStore>) -> Result<(), DiskChangeError> {
         self.disk_set.retire(disk);
         self.disk_set.remove(disk);
-        if disk.outage() == Some(Outage::Offline) {
+        if disk.outage() == Some(DiskOutage::Offline) {
             self.disk_set.retired_disks.lock().push(Arc::clone(disk));
         } else {
             disk.close_or_log().await;
         }
 
-        let Some(links) = self.disk_set.links.clone() else { return Ok(()) };
+        let Some(links) = self.disk_set.extent_symlinks.clone() else { return Ok(()) };
         let path = disk.path().to_owned();
-        let result =
-            disk.tasks.blocking(move || links.remove_links_to(&path)).await.map_err(io::Error::other).flatten();
+        let result = disk
+            .tasks
+            .run_blocking_work(move || links.remove_links_to(&path))
+            .await
+            .map_err(io::Error::other)
+            .flatten();
         Ok(result.map_err(|source| OpenError::Io { operation: "removing the links to the old disk", source })?)
     }
 
@@ -106,9 +115,9 @@ impl LocalStore {
     ///
     /// # Errors
     /// Fails if the node has no such disk.
-    pub fn take_out_of_service(&self, path: &Path, outage: Outage) -> Result<(), DiskChangeError> {
+    pub fn take_out_of_service(&self, path: &Path, outage: DiskOutage) -> Result<(), DiskChangeError> {
         let disk = self.find_disk(path)?;
-        self.disk_set.update_outage(&disk, |current| matches!(current, None | Some(Outage::Hung)), Some(outage));
+        self.disk_set.update_outage(&disk, |current| matches!(current, None | Some(DiskOutage::Hung)), Some(outage));
         Ok(())
     }
 
@@ -134,7 +143,7 @@ impl LocalStore {
         self.disk_set.loss_event_count.fetch_add(1, SeqCst);
         Ok(move || {
             for (id, location) in records {
-                if index.extent(location.extent).is_some_and(|extent| extent.usage.corrupt_records > 0) {
+                if index.extent(location.extent_id).is_some_and(|extent| extent.usage.corrupt_records > 0) {
                     index.insert_if_absent(id, location);
                 }
             }
@@ -148,7 +157,8 @@ impl LocalStore {
 
     /// Makes `path` absolute if the node uses symbolic links, which need absolute paths.
     fn resolve_path(&self, path: &Path) -> Result<PathBuf, OpenError> {
-        let resolved = if self.disk_set.links.is_some() { std::path::absolute(path) } else { Ok(path.to_owned()) };
+        let resolved =
+            if self.disk_set.extent_symlinks.is_some() { std::path::absolute(path) } else { Ok(path.to_owned()) };
         resolved.map_err(|source| OpenError::Io { operation: "resolving its path", source })
     }
 }
@@ -161,13 +171,13 @@ impl DiskSet {
         writes_enabled: bool,
         closed_disk: Option<&Arc<DiskStore>>,
     ) -> Result<Arc<DiskStore>, DiskChangeError> {
-        let opener = self.opener.as_ref().ok_or(DiskChangeError::Unsupported)?;
+        let opener = self.disk_factory.as_ref().ok_or(DiskChangeError::Unsupported)?;
         let _guard = self.placement_lock.lock();
         let mut disks = self.disks.load().to_vec();
         let replaced_range = match (disks.iter().position(|disk| disk.path() == path), closed_disk) {
             (None, None) => disks.len()..disks.len(),
             (Some(position), Some(closed_disk)) if Arc::ptr_eq(&disks[position], closed_disk) => position..position + 1,
-            (Some(_), None) => return Err(DiskChangeError::Exists),
+            (Some(_), None) => return Err(DiskChangeError::AlreadyExists),
             (_, Some(_)) => return Err(DiskChangeError::Busy),
         };
 
@@ -180,8 +190,8 @@ impl DiskSet {
     /// Marks a disk as failed, so that it does not return to service automatically.
     fn retire(&self, disk: &DiskStore) {
         let can_return_to_service =
-            |current: Option<&Outage>| matches!(current, None | Some(Outage::Opening | Outage::Hung));
-        self.update_outage(disk, can_return_to_service, Some(Outage::Failed("it is being replaced".to_owned())));
+            |current: Option<&DiskOutage>| matches!(current, None | Some(DiskOutage::Opening | DiskOutage::Hung));
+        self.update_outage(disk, can_return_to_service, Some(DiskOutage::Failed("it is being replaced".to_owned())));
     }
 
     fn remove(&self, disk: &Arc<DiskStore>) {
@@ -202,15 +212,15 @@ impl DiskStore {
             // Callers queue on this lock, so a disk that hangs in `close` blocks only one thread.
             let close_guard = Arc::clone(&self.close_lock).lock_owned().await;
             while !self.components.disk.is_idle() {
-                sleep(DISK_TICK / 50).await;
+                sleep(DISK_TICK_INTERVAL / 50).await;
             }
 
             self.shutdown().await;
             let components = self.components.clone();
-            let release_task = self.tasks.blocking(move || {
+            let release_task = self.tasks.run_blocking_work(move || {
                 components.index.close_extents();
                 components.trash.close_all();
-                components.spares.close_all();
+                components.spare_extents.close_all();
                 components.disk.detach();
                 drop(close_guard);
             });

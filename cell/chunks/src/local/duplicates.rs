@@ -5,7 +5,7 @@
 //! The scrub job verifies every chunk periodically, so duplicates are eventually freed.
 
 use super::DiskSet;
-use crate::{ChunkId, DiskStore, ReadError, index::Location};
+use crate::{ChunkId, DiskStore, ReplicaReadError, index::RecordLocation};
 use bulkhead_cell_limits::FREE_BATCH_CHUNKS_MAX;
 use std::sync::{Arc, atomic::Ordering::SeqCst};
 
@@ -15,13 +15,15 @@ impl DiskSet {
     /// # Errors
     /// Fails if their copies differ. This node cannot tell which copy was acknowledged, so another node has to serve
     /// the chunk.
-    pub(super) fn disks_with_chunk(&self, id: ChunkId) -> Result<Vec<Arc<DiskStore>>, ReadError> {
+    pub(super) fn disks_with_chunk(&self, id: ChunkId) -> Result<Vec<Arc<DiskStore>>, ReplicaReadError> {
         let mut disks = Vec::new();
         let mut expected_fingerprint = None;
         for disk in self.disks.load().iter() {
             let Some(fingerprint) = disk.components.index.get(id).map(content_fingerprint) else { continue };
             if *expected_fingerprint.get_or_insert(fingerprint) != fingerprint {
-                return Err(ReadError::Unreachable("two of its disks have different copies of the chunk".to_owned()));
+                return Err(ReplicaReadError::Unreachable(
+                    "two of its disks have different copies of the chunk".to_owned(),
+                ));
             }
             disks.push(Arc::clone(disk));
         }
@@ -55,7 +57,7 @@ impl DiskSet {
 impl DiskStore {
     /// Whether any disk of the node that is in service has the chunk.
     pub(crate) fn is_stored_on_node(&self, id: ChunkId) -> bool {
-        let has_chunk = |disk: &Arc<Self>| disk.has(id) && disk.is_in_service();
+        let has_chunk = |disk: &Arc<Self>| disk.has_chunk(id) && disk.is_in_service();
         self.disk_set.upgrade().is_some_and(|disk_set| disk_set.disks.load().iter().any(has_chunk))
     }
 
@@ -90,6 +92,6 @@ impl DiskStore {
     }
 }
 
-fn content_fingerprint(location: Location) -> (u32, u32) {
-    (location.len, location.table_crc)
+fn content_fingerprint(location: RecordLocation) -> (u32, u32) {
+    (location.len, location.crc_table_checksum)
 }

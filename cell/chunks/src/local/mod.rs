@@ -14,15 +14,15 @@ mod shards;
 mod spread;
 mod totals;
 
-pub use open::{Directories, Opener};
+pub use open::{ChunkDirectories, DiskFactory};
 
 use crate::{
-    ChunkId, CopyHealth, DiskStore, FreedStats, ReadError,
-    disk::Links,
-    extent::ExtentNumbers,
+    ChunkId, CopyHealth, DiskStore, FreedStats, ReplicaReadError,
+    disk::ExtentSymlinks,
+    extent::ExtentIdAllocator,
     format::{PAGE_BYTES, footer_bytes, record_bytes},
-    pace::Class,
-    payload::Blocks,
+    pace::IoClass,
+    payload::VerifiedBlocks,
 };
 use arc_swap::ArcSwap;
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, DISK_RESERVE_BYTES};
@@ -42,7 +42,7 @@ use tokio::time::Instant;
 
 /// The node that owns the disks, and the sizes of their files.
 #[derive(Debug, Clone, Copy)]
-pub struct LocalConfig {
+pub struct LocalStoreConfig {
     pub node: NodeId,
     /// The size of one extent file in bytes.
     pub extent_bytes: u64,
@@ -50,7 +50,7 @@ pub struct LocalConfig {
     pub chunk_bytes: u32,
 }
 
-impl LocalConfig {
+impl LocalStoreConfig {
     /// Returns the size in bytes of the largest chunk that the store accepts. It can exceed `chunk_bytes`, because
     /// chunks that come from other cells are encrypted and so cannot be split again.
     pub fn chunk_bytes_max(&self) -> u32 {
@@ -73,15 +73,15 @@ pub struct LocalStore {
 
 /// The state that a [`LocalStore`] shares with its disks and their monitors.
 pub(crate) struct DiskSet {
-    pub config: LocalConfig,
+    pub config: LocalStoreConfig,
     pub env: Env,
-    pub extent_numbers: Arc<ExtentNumbers>,
+    pub extent_id_allocator: Arc<ExtentIdAllocator>,
     /// Opens disks that are added later. `None` if the store has a single fixed disk, which is not monitored.
-    pub opener: Option<Opener>,
+    pub disk_factory: Option<DiskFactory>,
     /// The p99 latency objective for tenant requests. It is stored here so that disks that are opened later can
     /// throttle their background work to meet it.
     pub latency_objective: Mutex<Duration>,
-    links: Option<Arc<Links>>,
+    extent_symlinks: Option<Arc<ExtentSymlinks>>,
     /// The node's disks. The list is never empty once the store is open. The first disk also holds the node's metadata
     /// index.
     disks: ArcSwap<Vec<Arc<DiskStore>>>,
@@ -113,14 +113,14 @@ impl LocalStore {
     /// Returns a disk in service that has the chunk. Never returns the same disk for two shards of one chunk.
     pub fn disk_of(&self, id: ChunkId) -> Option<Arc<DiskStore>> {
         if let Some(shard) = id.as_shard() {
-            return self.disk_set.match_shards(|disk| disk.stored_shards(shard)).disk_of(id).cloned();
+            return self.disk_set.match_shards_to_disks(|disk| disk.stored_shards(shard)).disk_of(id).cloned();
         }
-        self.disk_set.disks.load().iter().find(|disk| disk.has(id) && disk.is_in_service()).cloned()
+        self.disk_set.disks.load().iter().find(|disk| disk.has_chunk(id) && disk.is_in_service()).cloned()
     }
 
     /// Returns whether the chunk is durable on a disk in service. If several shards of a chunk share a disk, only one
     /// of them counts.
-    pub fn has(&self, id: ChunkId) -> bool {
+    pub fn has_chunk(&self, id: ChunkId) -> bool {
         self.disk_of(id).is_some()
     }
 
@@ -139,7 +139,7 @@ impl LocalStore {
     /// Sets the copies and shards that count as damaged even if their disks list them as intact. This is needed after a
     /// restart, because a reopened disk does not remember which records were damaged.
     pub fn set_suspects(&self, ids: &BTreeSet<ChunkId>) {
-        *self.disk_set.suspect_chunks.lock() = ids.iter().map(|id| id.whole_chunk()).collect();
+        *self.disk_set.suspect_chunks.lock() = ids.iter().map(|id| id.whole_chunk_id()).collect();
     }
 
     /// Returns a counter that increases whenever the node has to look for missing chunks, usually because a disk left
@@ -152,10 +152,15 @@ impl LocalStore {
     /// chunk.
     ///
     /// # Errors
-    /// Returns [`ReadError::Unreachable`] if the chunk may be on a disk that cannot be read now. After
-    /// [`ReadError::Damaged`] the chunk counts as missing on this node.
-    pub async fn read(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Blocks, ReadError> {
-        self.read_with_class(Class::Foreground, id, range, deadline).await
+    /// Returns [`ReplicaReadError::Unreachable`] if the chunk may be on a disk that cannot be read now. After
+    /// [`ReplicaReadError::Damaged`] the chunk counts as missing on this node.
+    pub async fn read(
+        &self,
+        id: ChunkId,
+        range: Range<u32>,
+        deadline: Instant,
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
+        self.read_with_class(IoClass::Foreground, id, range, deadline).await
     }
 
     /// Like [`LocalStore::read`], but with the given I/O priority class.
@@ -164,23 +169,30 @@ impl LocalStore {
     /// Fails in the same cases as [`LocalStore::read`].
     pub async fn read_with_class(
         &self,
-        class: Class,
+        class: IoClass,
         id: ChunkId,
         range: Range<u32>,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
         // A disk that could not be opened may hold the chunk, so report its outage instead of reporting the chunk as
         // missing.
         let outage_if_unopened =
             |disk: &Arc<DiskStore>| disk.recovery_report.get().is_none().then(|| disk.outage()).flatten();
-        let mut failure =
-            self.disk_set.disks.load().iter().find_map(outage_if_unopened).map_or(ReadError::Missing, ReadError::from);
+        let mut failure = self
+            .disk_set
+            .disks
+            .load()
+            .iter()
+            .find_map(outage_if_unopened)
+            .map_or(ReplicaReadError::Missing, ReplicaReadError::from);
 
         for disk in self.disk_set.disks_with_chunk(id)? {
             match disk.read(class, id, range.clone(), deadline).await {
                 Ok(blocks) => return Ok(blocks),
-                Err(ReadError::Missing) => {}
-                Err(error) if matches!(failure, ReadError::Missing | ReadError::Damaged(_)) => failure = error,
+                Err(ReplicaReadError::Missing) => {}
+                Err(error) if matches!(failure, ReplicaReadError::Missing | ReplicaReadError::Damaged(_)) => {
+                    failure = error
+                }
                 Err(error) => tracing::debug!(chunk = %id, %error, "another disk could not serve a read either"),
             }
         }
@@ -192,7 +204,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// Fails if the state of the chunk cannot be determined.
-    pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<CopyHealth, ReadError> {
+    pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<CopyHealth, ReplicaReadError> {
         match self.disk_of(id) {
             Some(disk) => disk.verify(id, deadline).await,
             None => Ok(CopyHealth::Missing),
@@ -215,11 +227,11 @@ impl LocalStore {
     /// their space. Returns the number and size of the records that were removed.
     ///
     /// Ignores ids that this node does not have. Reopening a disk brings back the chunks that were not compacted yet.
-    pub fn free(&self, ids: &[ChunkId]) -> FreedStats {
+    pub fn free_chunks(&self, ids: &[ChunkId]) -> FreedStats {
         let mut total = FreedStats::default();
         for disk in self.disk_set.disks.load().iter() {
             let freed = disk.components.index.free(ids);
-            total.chunks += freed.chunks;
+            total.chunk_count += freed.chunk_count;
             total.bytes += freed.bytes;
         }
         metrics::counter!("bulkhead_chunk_bytes_freed_total").increment(total.bytes);
@@ -229,7 +241,7 @@ impl LocalStore {
     /// Sets the p99 latency that the cell promises to tenants, for all present and future disks.
     pub fn set_latency_objective(&self, objective: Duration) {
         *self.disk_set.latency_objective.lock() = objective;
-        self.disks().iter().for_each(|disk| disk.pacer().set_objective(objective));
+        self.disks().iter().for_each(|disk| disk.pacer().set_latency_objective(objective));
     }
 
     /// The node that owns the disks.
@@ -242,12 +254,12 @@ impl LocalStore {
         self.disk_set.config.extent_bytes
     }
 
-    /// See [`LocalConfig::chunk_bytes_max`].
+    /// See [`LocalStoreConfig::chunk_bytes_max`].
     pub fn chunk_bytes_max(&self) -> u32 {
         self.disk_set.config.chunk_bytes_max()
     }
 
-    /// See [`LocalConfig::chunk_bytes`].
+    /// See [`LocalStoreConfig::chunk_bytes`].
     pub fn chunk_bytes(&self) -> u32 {
         self.disk_set.config.chunk_bytes
     }

@@ -10,9 +10,9 @@ use crate::{
     disk::{Disk as _, is_resource_exhausted},
     disk_store::DiskComponents,
     extent::ExtentId,
-    health::{DiskState, Outage},
+    health::{DiskOutage, DiskState},
 };
-use bulkhead_cell_limits::{DISK_PROBE_TICKS, DISK_TICK, EXTENTS_CHECKED_PER_TICK};
+use bulkhead_cell_limits::{DISK_PROBE_TICKS, DISK_TICK_INTERVAL, EXTENTS_CHECKED_PER_TICK};
 use std::{
     io,
     pin::pin,
@@ -30,7 +30,7 @@ pub(super) fn start(disk: &Arc<DiskStore>, should_create: bool) -> oneshot::Rece
     let (result_sender, result_receiver) = oneshot::channel();
     let span = tracing::error_span!(parent: None, "disk", dir = %disk.path().display());
     let monitor_task = run(Arc::clone(disk), should_create, result_sender).instrument(span);
-    let stopping = disk.tasks.stopping();
+    let stopping = disk.tasks.stop_token();
     disk.tasks.spawn("disk-monitor", async move {
         stopping.run_until_cancelled(monitor_task).await;
     });
@@ -42,7 +42,7 @@ pub(super) fn start(disk: &Arc<DiskStore>, should_create: bool) -> oneshot::Rece
 pub(super) async fn stop(disk: &DiskStore) {
     let mut shutdown = pin!(disk.shutdown());
     while !disk.components.disk.is_hung() {
-        if timeout(DISK_TICK, &mut shutdown).await.is_ok() {
+        if timeout(DISK_TICK_INTERVAL, &mut shutdown).await.is_ok() {
             return;
         }
         disk.components.disk.tick();
@@ -58,12 +58,12 @@ async fn run(disk: Arc<DiskStore>, should_create: bool, result_sender: oneshot::
     drop(disk);
 
     for round in 1_u64.. {
-        sleep(DISK_TICK).await;
+        sleep(DISK_TICK_INTERVAL).await;
         let Some(disk) = weak_disk.upgrade() else { return };
         let Some(disk_set) = disk.disk_set.upgrade().filter(|disk_set| disk_set.should_monitor(&disk)) else { return };
         disk_set.tick(&disk);
         let mut io_checks = pin!(disk_set.run_io_checks(&disk, &mut cursor, round.is_multiple_of(DISK_PROBE_TICKS)));
-        while timeout(DISK_TICK, &mut io_checks).await.is_err() {
+        while timeout(DISK_TICK_INTERVAL, &mut io_checks).await.is_err() {
             disk_set.tick(&disk);
         }
     }
@@ -73,7 +73,7 @@ async fn open(disk: &DiskStore, should_create: bool, result_sender: oneshot::Sen
     let mut opening = pin!(disk.open(should_create));
     let mut result_sender = Some(result_sender);
     let outcome = loop {
-        if let Ok(outcome) = timeout(DISK_TICK, &mut opening).await {
+        if let Ok(outcome) = timeout(DISK_TICK_INTERVAL, &mut opening).await {
             break outcome;
         }
         disk.components.disk.tick();
@@ -83,13 +83,16 @@ async fn open(disk: &DiskStore, should_create: bool, result_sender: oneshot::Sen
     };
 
     let outage = outcome.as_ref().err().map(|error| match error {
-        OpenError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => Outage::Missing(source.to_string()),
-        error => Outage::Failed(error.to_string()),
+        OpenError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
+            DiskOutage::Missing(source.to_string())
+        }
+        error => DiskOutage::Failed(error.to_string()),
     });
 
-    let outage = outage.or_else(|| disk.is_read_only().then(|| Outage::Failed("its file system is read-only".into())));
+    let outage =
+        outage.or_else(|| disk.is_read_only().then(|| DiskOutage::Failed("its file system is read-only".into())));
     if let Some(disk_set) = disk.disk_set.upgrade() {
-        disk_set.update_outage(disk, |current| current == Some(&Outage::Opening), outage);
+        disk_set.update_outage(disk, |current| current == Some(&DiskOutage::Opening), outage);
     }
     if outcome.is_err() {
         disk.close_or_log().await;
@@ -108,8 +111,8 @@ impl DiskSet {
     pub(super) fn update_outage(
         &self,
         disk: &DiskStore,
-        should_replace: impl FnOnce(Option<&Outage>) -> bool,
-        new_outage: Option<Outage>,
+        should_replace: impl FnOnce(Option<&DiskOutage>) -> bool,
+        new_outage: Option<DiskOutage>,
     ) {
         if !disk.components.health.set_outage(should_replace, new_outage.clone()) {
             return;
@@ -132,12 +135,14 @@ impl DiskSet {
     fn tick(&self, disk: &DiskStore) {
         disk.components.disk.tick();
         let outage = match disk.components.health.state() {
-            DiskState::Failed { last_error } => Some(Outage::Failed(last_error)),
-            DiskState::Healthy | DiskState::Suspect { .. } => disk.components.disk.is_hung().then_some(Outage::Hung),
+            DiskState::Failed { last_error } => Some(DiskOutage::Failed(last_error)),
+            DiskState::Healthy | DiskState::Suspect { .. } => {
+                disk.components.disk.is_hung().then_some(DiskOutage::Hung)
+            }
         };
 
         if outage.is_some() && self.has_other_usable_disk(disk) {
-            self.update_outage(disk, |current| matches!(current, None | Some(Outage::Hung)), outage);
+            self.update_outage(disk, |current| matches!(current, None | Some(DiskOutage::Hung)), outage);
         }
 
         self.clear_repaired_records(disk);
@@ -152,11 +157,12 @@ impl DiskSet {
 
         let outage = disk.outage();
         let should_count_errors =
-            !matches!(outage, Some(Outage::Failed(_) | Outage::Offline)) && self.has_other_usable_disk(disk);
-        let should_probe = outage == Some(Outage::Hung) || (should_count_errors && is_probe_due);
+            !matches!(outage, Some(DiskOutage::Failed(_) | DiskOutage::Offline)) && self.has_other_usable_disk(disk);
+        let should_probe = outage == Some(DiskOutage::Hung) || (should_count_errors && is_probe_due);
         let disk_components = disk.components.clone();
         let after = *cursor;
-        let Ok(check_result) = disk.tasks.blocking(move || check_disk(&disk_components, after, should_probe)).await
+        let Ok(check_result) =
+            disk.tasks.run_blocking_work(move || check_disk(&disk_components, after, should_probe)).await
         else {
             return;
         };
@@ -164,12 +170,12 @@ impl DiskSet {
         match check_result {
             Ok(next_cursor) => {
                 *cursor = next_cursor;
-                if outage == Some(Outage::Hung) && !disk.is_stalled() {
-                    self.update_outage(disk, |current| current == Some(&Outage::Hung), None);
+                if outage == Some(DiskOutage::Hung) && !disk.is_stalled() {
+                    self.update_outage(disk, |current| current == Some(&DiskOutage::Hung), None);
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.update_outage(disk, |_| true, Some(Outage::Missing(error.to_string())));
+                self.update_outage(disk, |_| true, Some(DiskOutage::Missing(error.to_string())));
                 disk.close_or_log().await;
             }
             Err(error) if should_count_errors => disk.components.health.record_error("checking the disk", &error),
@@ -178,12 +184,12 @@ impl DiskSet {
     }
 
     async fn reopen_if_remounted(self: &Arc<Self>, disk: &Arc<DiskStore>) {
-        if !matches!(disk.outage(), Some(Outage::Missing(_))) || disk.close().await.is_err() {
+        if !matches!(disk.outage(), Some(DiskOutage::Missing(_))) || disk.close().await.is_err() {
             return;
         }
 
         let inner = Arc::clone(&disk.components.disk.inner);
-        if matches!(disk.tasks.blocking(move || inner.check()).await, Ok(Ok(()))) {
+        if matches!(disk.tasks.run_blocking_work(move || inner.check_present()).await, Ok(Ok(()))) {
             // An additional disk that was not mounted when the node started is missing from the configuration, so it
             // was registered without writes. Enable them now that the disk is mounted.
             let is_mounted_late = disk.recovery_report.get().is_none() && !disk.has_metadata_index();
@@ -202,7 +208,7 @@ fn check_disk(
     after: Option<ExtentId>,
     should_probe: bool,
 ) -> io::Result<Option<ExtentId>> {
-    disk_components.disk.check()?;
+    disk_components.disk.check_present()?;
     disk_components.disk.free_bytes()?;
     let files = disk_components.index.files(after, EXTENTS_CHECKED_PER_TICK);
     for (id, file) in &files {
@@ -216,7 +222,7 @@ fn check_disk(
     if should_probe {
         disk_components
             .disk
-            .probe()
+            .probe_write()
             .or_else(|error| if is_resource_exhausted(&error) { Ok(()) } else { Err(error) })?;
     }
 

@@ -1,9 +1,9 @@
 //! Opens the disks of a node concurrently.
 
-use super::{DiskSet, LocalConfig, LocalStore, monitor};
+use super::{DiskSet, LocalStore, LocalStoreConfig, monitor};
 use crate::{
     DiskStore, OpenError,
-    disk::{Disk, LinkedDisk, Links, RealDisk, SlowDisk, is_out_of_file_descriptors},
+    disk::{Disk, ExtentSymlinks, LinkedDisk, RealDisk, SlowDisk, is_out_of_file_descriptors},
     format::{PAGE_BYTES, footer_bytes, record_bytes},
 };
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, DEFAULT_LATENCY_OBJECTIVE};
@@ -17,11 +17,11 @@ use std::{
 
 /// A function that creates the [`Disk`] for a directory. It must not block, so the first I/O happens later, in
 /// [`Disk::attach`].
-pub type Opener = Arc<dyn Fn(&Path) -> Arc<dyn Disk> + Send + Sync>;
+pub type DiskFactory = Arc<dyn Fn(&Path) -> Arc<dyn Disk> + Send + Sync>;
 
 /// The chunk directories of a node, one on each disk.
 #[derive(Debug, Clone)]
-pub struct Directories {
+pub struct ChunkDirectories {
     /// The directory on the first disk, which also holds the node's metadata index.
     pub first: PathBuf,
     pub additional: Vec<PathBuf>,
@@ -34,7 +34,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// See [`OpenError`].
-    pub fn open(config: LocalConfig, disk: Arc<dyn Disk>, env: &Env) -> BoxFuture<'_, Result<Self, OpenError>> {
+    pub fn open(config: LocalStoreConfig, disk: Arc<dyn Disk>, env: &Env) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
             let disk_set = DiskSet::new(config, None, None, env)?;
             let disk = DiskStore::new(&disk_set, Path::new("chunks"), disk, true);
@@ -51,9 +51,9 @@ impl LocalStore {
     /// Fails if the first disk cannot be opened, if any disk has extents of another node or a newer build, or if the
     /// process cannot open enough files.
     pub async fn open_disks(
-        config: LocalConfig,
-        directories: Directories,
-        opener: Opener,
+        config: LocalStoreConfig,
+        directories: ChunkDirectories,
+        opener: DiskFactory,
         env: &Env,
     ) -> Result<Self, OpenError> {
         let disk_set = DiskSet::new(config, Some(Arc::clone(&opener)), None, env)?;
@@ -65,29 +65,35 @@ impl LocalStore {
     ///
     /// # Errors
     /// Fails in the same cases as [`LocalStore::open_disks`].
-    pub async fn open_directories(config: LocalConfig, directories: Directories, env: &Env) -> Result<Self, OpenError> {
+    pub async fn open_directories(
+        config: LocalStoreConfig,
+        directories: ChunkDirectories,
+        env: &Env,
+    ) -> Result<Self, OpenError> {
         let open_error = |source| OpenError::Io { operation: "opening", source };
         let additional = directories.additional.iter().map(absolute).collect::<io::Result<_>>().map_err(open_error)?;
         let first = absolute(&directories.first).map_err(open_error)?;
         let dir = first.clone();
         let rng = env.rng.clone();
-        let open_task = env.tasks.blocking(move || Ok((RealDisk::open(&dir)?, Links::open(dir, config.node, rng)?)));
+        let open_task = env
+            .tasks
+            .run_blocking_work(move || Ok((RealDisk::open(&dir)?, ExtentSymlinks::open(dir, config.node, rng)?)));
         let (first_disk, (links, linked_dirs)) =
             open_task.await.map_err(io::Error::other).flatten().map_err(open_error)?;
         let links = Arc::new(links);
         let opener = real_opener(first.clone(), Arc::new(first_disk), Arc::clone(&links), env.clone());
         let disk_set = DiskSet::new(config, Some(Arc::clone(&opener)), Some(links), env)?;
-        Self { disk_set }.start(Directories { first, additional, ..directories }, linked_dirs, &opener).await
+        Self { disk_set }.start(ChunkDirectories { first, additional, ..directories }, linked_dirs, &opener).await
     }
 
     fn start(
         self,
-        directories: Directories,
+        directories: ChunkDirectories,
         linked_dirs: Vec<PathBuf>,
-        opener: &Opener,
+        opener: &DiskFactory,
     ) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
-            let Directories { first, additional, writes_to_first } = directories;
+            let ChunkDirectories { first, additional, writes_to_first } = directories;
             let mut disks = vec![DiskStore::new(&self.disk_set, &first, opener(&first), writes_to_first)];
             for path in additional.iter().chain(&linked_dirs) {
                 if disks.iter().all(|disk| disk.path() != path) {
@@ -116,7 +122,7 @@ impl LocalStore {
     }
 }
 
-fn real_opener(first: PathBuf, first_disk: Arc<dyn Disk>, links: Arc<Links>, env: Env) -> Opener {
+fn real_opener(first: PathBuf, first_disk: Arc<dyn Disk>, links: Arc<ExtentSymlinks>, env: Env) -> DiskFactory {
     Arc::new(move |dir| {
         let disk =
             if dir == first { Arc::clone(&first_disk) } else { Arc::new(LinkedDisk::new(dir, Arc::clone(&links))) };
@@ -126,9 +132,9 @@ fn real_opener(first: PathBuf, first_disk: Arc<dyn Disk>, links: Arc<Links>, env
 
 impl DiskSet {
     fn new(
-        config: LocalConfig,
-        opener: Option<Opener>,
-        links: Option<Arc<Links>>,
+        config: LocalStoreConfig,
+        opener: Option<DiskFactory>,
+        links: Option<Arc<ExtentSymlinks>>,
         env: &Env,
     ) -> Result<Arc<Self>, OpenError> {
         let chunk_bytes = config.chunk_bytes.clamp(1, CHUNK_BYTES_MAX);
@@ -144,10 +150,10 @@ impl DiskSet {
         Ok(Arc::new(Self {
             config,
             env: env.clone(),
-            extent_numbers: links.as_ref().map(|links| Arc::clone(&links.extent_numbers)).unwrap_or_default(),
-            opener,
+            extent_id_allocator: links.as_ref().map(|links| Arc::clone(&links.extent_id_allocator)).unwrap_or_default(),
+            disk_factory: opener,
             latency_objective: DEFAULT_LATENCY_OBJECTIVE.into(),
-            links,
+            extent_symlinks: links,
             disks: Default::default(),
             retired_disks: Default::default(),
             suspect_chunks: Default::default(),

@@ -6,7 +6,7 @@
 //! failed disks.
 
 use super::{DiskSet, LocalStore};
-use crate::{ChunkId, DiskStore, pace::Class};
+use crate::{ChunkId, DiskStore, pace::IoClass};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 impl LocalStore {
@@ -20,12 +20,12 @@ impl DiskSet {
     /// Returns the disks on which writing this chunk would use the space that is reserved for shards. An urgent repair,
     /// which protects a chunk that has only one copy left, may use that space. Other repairs may not, because restoring
     /// third copies would exhaust it.
-    pub(super) fn disks_too_full_for(&self, id: ChunkId, class: Class) -> Vec<Arc<DiskStore>> {
-        if id.as_shard().is_some() || class == Class::Urgent {
+    pub(super) fn disks_too_full_for(&self, id: ChunkId, class: IoClass) -> Vec<Arc<DiskStore>> {
+        if id.as_shard().is_some() || class == IoClass::Urgent {
             return Vec::new();
         }
         let full_disks = self.shortfalls().into_iter().filter_map(|(disk, shortfall)| (shortfall > 0).then_some(disk));
-        full_disks.filter(|disk| !disk.pending_writes.contains(id) && !disk.has(id)).collect()
+        full_disks.filter(|disk| !disk.pending_writes.contains(id) && !disk.has_chunk(id)).collect()
     }
 
     /// Returns the bytes that must be freed before at least one disk accepts full copies again. Returns 0 in a cell

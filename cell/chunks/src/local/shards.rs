@@ -6,7 +6,7 @@
 //! present. An unmatched shard stays readable, and repair writes it to another disk.
 
 use super::{DiskSet, LocalStore};
-use crate::{ChunkId, DiskStore, id::Shard};
+use crate::{ChunkId, DiskStore, id::ShardIdParts};
 use std::sync::Arc;
 
 /// A matching of one chunk's shards to disks. It lists each disk in service with the shard that counts as present on
@@ -29,37 +29,38 @@ impl LocalStore {
     /// for another shard of its chunk. Ignores free space.
     pub fn has_disk_for(&self, id: ChunkId) -> bool {
         id.as_shard().is_none_or(|shard| {
-            let matching = self.disk_set.match_shards(|disk| disk.stored_or_pending_shards(shard));
+            let matching = self.disk_set.match_shards_to_disks(|disk| disk.stored_or_pending_shards(shard));
             matching.disk_of(id).is_some() || matching.unused_disks().any(|disk| disk.accepts_writes())
         })
     }
 }
 
 impl DiskSet {
-    pub(super) fn match_shards(&self, shards_on: impl Fn(&DiskStore) -> Vec<ChunkId>) -> ShardMatching {
+    pub(super) fn match_shards_to_disks(&self, shards_on: impl Fn(&DiskStore) -> Vec<ChunkId>) -> ShardMatching {
         let disks: Vec<_> = self.disks.load().iter().filter(|disk| disk.is_in_service()).cloned().collect();
         let shards_by_disk: Vec<_> = disks.iter().map(|disk| shards_on(disk)).collect();
         ShardMatching(disks.into_iter().zip(maximum_matching(&shards_by_disk)).collect())
     }
 
     /// Whether a disk has several shards of the chunk.
-    pub(super) fn has_shared_disk(&self, shard: Shard) -> bool {
+    pub(super) fn has_shared_disk(&self, shard: ShardIdParts) -> bool {
         self.disks.load().iter().any(|disk| disk.stored_shards(shard).len() > 1)
     }
 }
 
 impl DiskStore {
     /// The shards of the same chunk that are durable on this disk.
-    pub(super) fn stored_shards(&self, Shard { chunk, scheme, .. }: Shard) -> Vec<ChunkId> {
-        self.components.index.list_range(chunk.shard(scheme, 0), chunk.shard(scheme, scheme.total_shards() - 1))
+    pub(super) fn stored_shards(&self, ShardIdParts { chunk_id: chunk, scheme, .. }: ShardIdParts) -> Vec<ChunkId> {
+        self.components.index.list_range(chunk.shard_id(scheme, 0), chunk.shard_id(scheme, scheme.total_shards() - 1))
     }
 
     /// Returns the shards of the same chunk that are durable on this disk or are being written to it. A shard may be
     /// listed twice.
-    pub(super) fn stored_or_pending_shards(&self, shard: Shard) -> Vec<ChunkId> {
+    pub(super) fn stored_or_pending_shards(&self, shard: ShardIdParts) -> Vec<ChunkId> {
         // Check pending writes first and the index second, because a write stays pending until its shard is in the
         // index.
-        let mut ids: Vec<_> = shard.chunk.shards(shard.scheme).filter(|id| self.pending_writes.contains(*id)).collect();
+        let mut ids: Vec<_> =
+            shard.chunk_id.shard_ids(shard.scheme).filter(|id| self.pending_writes.contains(*id)).collect();
         ids.extend(self.stored_shards(shard));
         ids
     }

@@ -8,8 +8,8 @@
 
 use super::{DiskSet, LocalStore};
 use crate::{
-    ChunkId, DiskStore, NodeError, erasure::is_wrong_shard, format::encode_table, pace::Class, payload::Chunk,
-    pending::PendingWrite,
+    ChunkId, DiskStore, ReplicaWriteError, erasure::is_invalid_shard, format::encode_crc_table, pace::IoClass,
+    payload::Chunk, pending::PendingWrite,
 };
 use bulkhead_cell_limits::{DISK_WEIGHT_RATIO_MAX, INDEX_DISK_HEADROOM_BYTES};
 use std::sync::Arc;
@@ -19,9 +19,9 @@ impl LocalStore {
     /// Stores a chunk. It is durable on return. Its payload must have been verified, see [`crate::payload`].
     ///
     /// # Errors
-    /// Returns a [`NodeError`] if no disk confirmed the write. The chunk may still be durable.
-    pub async fn put(&self, chunk: Chunk, deadline: Instant) -> Result<(), NodeError> {
-        self.put_with_class(Class::Foreground, chunk, deadline).await
+    /// Returns a [`ReplicaWriteError`] if no disk confirmed the write. The chunk may still be durable.
+    pub async fn put(&self, chunk: Chunk, deadline: Instant) -> Result<(), ReplicaWriteError> {
+        self.put_with_class(IoClass::Foreground, chunk, deadline).await
     }
 
     /// Like [`LocalStore::put`], but with the given I/O priority class. If a disk fails, hangs or is full, the chunk
@@ -29,23 +29,28 @@ impl LocalStore {
     ///
     /// # Errors
     /// Fails in the same cases as [`LocalStore::put`].
-    pub async fn put_with_class(&self, class: Class, chunk: Chunk, deadline: Instant) -> Result<(), NodeError> {
-        if bulkhead_service::faults::injected().drops_chunks() {
+    pub async fn put_with_class(
+        &self,
+        class: IoClass,
+        chunk: Chunk,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
+        if bulkhead_service::faults::injected_faults().drops_chunks() {
             return Ok(());
         }
 
-        if is_wrong_shard(chunk.id, &chunk.payload) {
+        if is_invalid_shard(chunk.id, &chunk.payload) {
             metrics::counter!("bulkhead_chunk_shards_invalid_total").increment(1);
-            return Err(NodeError::Protocol("a shard that does not match its trailer".to_owned()));
+            return Err(ReplicaWriteError::Protocol("a shard that does not match its trailer".to_owned()));
         }
 
         let mut excluded_disks = self.disk_set.disks_too_full_for(chunk.id, class);
-        let mut failure = (!excluded_disks.is_empty()).then_some(NodeError::Full);
+        let mut failure = (!excluded_disks.is_empty()).then_some(ReplicaWriteError::DiskFull);
         while let Some((disk, pending)) = self.disk_set.assign_disk(&chunk, &excluded_disks)? {
             match disk.write(class, chunk.clone(), None, pending, deadline).await {
                 Ok(_) => return Ok(()),
-                Err(NodeError::Full) => failure = Some(NodeError::Full),
-                Err(error @ NodeError::Disk(_)) => failure = failure.or(Some(error)),
+                Err(ReplicaWriteError::DiskFull) => failure = Some(ReplicaWriteError::DiskFull),
+                Err(error @ ReplicaWriteError::DiskFailed(_)) => failure = failure.or(Some(error)),
                 Err(error) => return Err(error),
             }
             excluded_disks.push(disk);
@@ -55,7 +60,7 @@ impl LocalStore {
             Some(_) => "the node has too few disks in service to store each shard on a separate disk",
             None => "no disk is in service",
         };
-        Err(failure.unwrap_or_else(|| NodeError::Disk(reason.to_owned())))
+        Err(failure.unwrap_or_else(|| ReplicaWriteError::DiskFailed(reason.to_owned())))
     }
 }
 
@@ -66,11 +71,11 @@ impl DiskSet {
         &self,
         chunk: &Chunk,
         excluded_disks: &[Arc<DiskStore>],
-    ) -> Result<Option<(Arc<DiskStore>, PendingWrite)>, NodeError> {
+    ) -> Result<Option<(Arc<DiskStore>, PendingWrite)>, ReplicaWriteError> {
         for existing in self.disks.load().iter().filter_map(|disk| disk.components.index.get(chunk.id)) {
-            let table_crc = crc_fast::crc32_iscsi(&encode_table(chunk.payload.crcs()));
-            if (existing.len as usize, existing.table_crc) != (chunk.payload.data().len(), table_crc) {
-                return Err(NodeError::Conflict);
+            let table_crc = crc_fast::crc32_iscsi(&encode_crc_table(chunk.payload.crcs()));
+            if (existing.len as usize, existing.crc_table_checksum) != (chunk.payload.data().len(), table_crc) {
+                return Err(ReplicaWriteError::ContentConflict);
             }
         }
 
@@ -87,7 +92,7 @@ impl DiskSet {
             disk.is_in_service() && !excluded_disks.iter().any(|excluded_disk| Arc::ptr_eq(excluded_disk, disk))
         };
         if let Some(shard) = id.as_shard() {
-            let matching = self.match_shards(|disk| disk.stored_or_pending_shards(shard));
+            let matching = self.match_shards_to_disks(|disk| disk.stored_or_pending_shards(shard));
             let unused_disks: Vec<_> = matching.unused_disks().filter(is_usable).collect();
             return matching.disk_of(id).filter(is_usable).cloned().or_else(|| self.choose_among(&unused_disks, |_| 0));
         }
@@ -95,7 +100,7 @@ impl DiskSet {
         let usable_disks = || disks.iter().filter(is_usable);
         // Check pending writes first and the index second, because a write stays pending until its chunk is in the
         // index.
-        if let Some(disk) = usable_disks().find(|disk| disk.pending_writes.contains(id) || disk.has(id)) {
+        if let Some(disk) = usable_disks().find(|disk| disk.pending_writes.contains(id) || disk.has_chunk(id)) {
             return Some(Arc::clone(disk));
         }
 

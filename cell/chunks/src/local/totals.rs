@@ -2,7 +2,7 @@
 
 use super::{DiskSet, LocalStore};
 use crate::{DiskStats, DiskStore, health::DiskState};
-use bulkhead_model::api::cell::ShardDisks;
+use bulkhead_model::api::cell::ShardDiskCounts;
 use std::{cmp::max_by_key, sync::Arc};
 
 impl LocalStore {
@@ -26,8 +26,9 @@ impl LocalStore {
     }
 
     /// Counts the disks that can receive shards, for a node that holds up to `required_disks` shards of a chunk.
-    pub fn shard_disks(&self, required_disks: u32) -> ShardDisks {
-        let mut counts = ShardDisks { needed: required_disks, writable: 0, with_free_space: 0, settled: false };
+    pub fn count_shard_disks(&self, required_disks: u32) -> ShardDiskCounts {
+        let mut counts =
+            ShardDiskCounts { needed: required_disks, writable: 0, with_free_space: 0, is_repair_settled: false };
         for disk in self.disk_set.disks.load().iter().filter(|disk| disk.accepts_writes()) {
             counts.writable += 1;
             counts.with_free_space += u32::from(!disk.is_full() && disk.reserve_shortfall() == 0);
@@ -67,7 +68,7 @@ impl LocalStore {
         for disk in self.disks_in_service() {
             let stats = disk.stats();
             total.extents.extend(stats.extents);
-            total.chunks += stats.chunks;
+            total.chunk_count += stats.chunk_count;
             total.corrupt_chunks += stats.corrupt_chunks;
             total.trash_extents += stats.trash_extents;
             total.trash_bytes += stats.trash_bytes;

@@ -2,16 +2,16 @@
 
 use super::messages;
 use crate::{
-    ChunkId, NodeError, ReadError,
-    pace::Class,
-    payload::{BLOCK_BYTES, Blocks, Chunk, Payload},
-    remote::Remote,
+    ChunkId, ReplicaReadError, ReplicaWriteError,
+    pace::IoClass,
+    payload::{BLOCK_BYTES, Chunk, Payload, VerifiedBlocks},
+    remote::PeerTransport,
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::CHUNK_BYTES_MAX;
 use bulkhead_model::{api::cell::Member, headers};
 use bulkhead_service::{
-    client::{Client, ClientError, full},
+    client::{Client, ClientError, full_body},
     env::Clock,
 };
 use bytes::Bytes;
@@ -48,16 +48,16 @@ impl PeerClient {
         method: Method,
         peer: &Member,
         chunk: &Chunk,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<(), NodeError> {
+    ) -> Result<(), ReplicaWriteError> {
         let to_node_error = |error: ClientError| match error {
-            ClientError::TimedOut(_) => NodeError::Deadline,
-            ClientError::Unreachable(reason) | ClientError::Untrusted(reason) | ClientError::ConnectionLost(reason) => {
-                NodeError::Unreachable(reason)
-            }
-            ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::Malformed(_) => {
-                NodeError::Protocol(error.to_string())
+            ClientError::TimedOut(_) => ReplicaWriteError::DeadlineExceeded,
+            ClientError::Unreachable(reason)
+            | ClientError::CertificateRejected(reason)
+            | ClientError::ConnectionLost(reason) => ReplicaWriteError::Unreachable(reason),
+            ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::MalformedResponse(_) => {
+                ReplicaWriteError::Protocol(error.to_string())
             }
         };
 
@@ -65,7 +65,7 @@ impl PeerClient {
         let sent_bytes = data.len();
         let mut request = self
             .client
-            .request(method, peer.peer, &messages::chunk_path(chunk.id), full(data))
+            .build_request(method, peer.peer_address, &messages::chunk_path(chunk.id), full_body(data))
             .map_err(to_node_error)?;
 
         let account = HeaderValue::try_from(chunk.account.to_string()).expect("an account id is digits");
@@ -79,13 +79,24 @@ impl PeerClient {
 }
 
 #[async_trait]
-impl Remote for PeerClient {
-    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
+impl PeerTransport for PeerClient {
+    async fn put(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
         self.send_chunk(Method::PUT, peer, chunk, class, deadline).await
     }
 
-    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
-        self.send_chunk(Method::PATCH, peer, chunk, Class::Urgent, deadline).await
+    async fn replace_wrong_copies(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
+        self.send_chunk(Method::PATCH, peer, chunk, IoClass::Urgent, deadline).await
     }
 
     async fn get(
@@ -93,12 +104,14 @@ impl Remote for PeerClient {
         peer: &Member,
         id: ChunkId,
         range: Range<u32>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
         let path = format!("{}?from={}&to={}", messages::chunk_path(id), range.start, range.end);
-        let mut request =
-            self.client.request(Method::GET, peer.peer, &path, full(Bytes::new())).map_err(to_read_error)?;
+        let mut request = self
+            .client
+            .build_request(Method::GET, peer.peer_address, &path, full_body(Bytes::new()))
+            .map_err(to_read_error)?;
         messages::set_class(request.headers_mut(), class);
 
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
@@ -111,13 +124,22 @@ impl Remote for PeerClient {
             ));
         }
 
-        parse_blocks(response).ok_or_else(|| ReadError::Protocol("bytes that do not match their CRCs".to_owned()))
+        parse_blocks(response)
+            .ok_or_else(|| ReplicaReadError::Protocol("bytes that do not match their CRCs".to_owned()))
     }
 
-    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+    async fn verify(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaReadError> {
         let path = format!("{}/verify", messages::chunk_path(id));
-        let mut request =
-            self.client.request(Method::POST, peer.peer, &path, full(Bytes::new())).map_err(to_read_error)?;
+        let mut request = self
+            .client
+            .build_request(Method::POST, peer.peer_address, &path, full_body(Bytes::new()))
+            .map_err(to_read_error)?;
         messages::set_class(request.headers_mut(), class);
 
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
@@ -127,36 +149,45 @@ impl Remote for PeerClient {
         }
     }
 
-    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
-        let body = full(messages::encode_ids(ids));
-        let request =
-            self.client.request(Method::POST, peer.peer, messages::PRESENCE_PATH, body).map_err(to_read_error)?;
+    async fn chunk_presence(
+        &self,
+        peer: &Member,
+        ids: &[ChunkId],
+        deadline: Instant,
+    ) -> Result<Vec<bool>, ReplicaReadError> {
+        let body = full_body(messages::encode_ids(ids));
+        let request = self
+            .client
+            .build_request(Method::POST, peer.peer_address, messages::CHUNK_PRESENCE_PATH, body)
+            .map_err(to_read_error)?;
         let response = self.call(request, deadline).await.map_err(to_read_error)?;
         let presence = (response.status() == StatusCode::OK)
             .then(|| messages::parse_presence(response.body(), ids.len()))
             .flatten();
-        presence.ok_or_else(|| ReadError::Protocol(format!("{}: {}", response.status(), error_text(response.body()))))
+        presence.ok_or_else(|| {
+            ReplicaReadError::Protocol(format!("{}: {}", response.status(), error_text(response.body())))
+        })
     }
 }
 
-/// Converts the error of a failed HTTP call into a [`ReadError`].
-fn to_read_error(error: ClientError) -> ReadError {
+/// Converts the error of a failed HTTP call into a [`ReplicaReadError`].
+fn to_read_error(error: ClientError) -> ReplicaReadError {
     match error {
-        ClientError::TimedOut(_) => ReadError::Deadline,
-        ClientError::Unreachable(reason) | ClientError::Untrusted(reason) | ClientError::ConnectionLost(reason) => {
-            ReadError::Unreachable(reason)
-        }
-        ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::Malformed(_) => {
-            ReadError::Protocol(error.to_string())
+        ClientError::TimedOut(_) => ReplicaReadError::DeadlineExceeded,
+        ClientError::Unreachable(reason)
+        | ClientError::CertificateRejected(reason)
+        | ClientError::ConnectionLost(reason) => ReplicaReadError::Unreachable(reason),
+        ClientError::InvalidRequest(_) | ClientError::Rejected { .. } | ClientError::MalformedResponse(_) => {
+            ReplicaReadError::Protocol(error.to_string())
         }
     }
 }
 
-fn parse_blocks(response: Response<Bytes>) -> Option<Blocks> {
+fn parse_blocks(response: Response<Bytes>) -> Option<VerifiedBlocks> {
     let (head, data) = response.into_parts();
-    let start: u32 = messages::parse_header(&head.headers, messages::START_HEADER)?;
+    let start: u32 = messages::parse_header(&head.headers, messages::START_OFFSET_HEADER)?;
     let payload = Payload::verify(data, messages::parse_crcs(&head.headers)?).ok()?;
-    (start as usize).is_multiple_of(BLOCK_BYTES).then_some(Blocks { start, payload })
+    (start as usize).is_multiple_of(BLOCK_BYTES).then_some(VerifiedBlocks { start_offset: start, payload })
 }
 
 fn error_text(body: &Bytes) -> String {

@@ -1,17 +1,17 @@
 //! The encoding of chunks, CRCs and errors in HTTP, for client and server.
 
-use crate::{ChunkId, NodeError, ReadError, pace::Class, payload::BadBlock};
+use crate::{ChunkId, ReplicaReadError, ReplicaWriteError, pace::IoClass, payload::BlockCrcMismatch};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, CHUNK_QUERY_IDS_MAX};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use std::{ops::Range, str::FromStr};
 
 /// The path of the request that queries which chunks a peer has.
-pub const PRESENCE_PATH: &str = "/chunks/held";
+pub const CHUNK_PRESENCE_PATH: &str = "/chunks/held";
 /// Header with one CRC32C per 64 KiB block, 4 bytes each, little-endian, together in base64.
 pub const CRCS_HEADER: &str = "x-bulkhead-crc32c";
 /// The header with the byte offset in the chunk at which the blocks of a response begin.
-pub const START_HEADER: &str = "x-bulkhead-start";
+pub const START_OFFSET_HEADER: &str = "x-bulkhead-start";
 /// The header with the chunk's length in bytes. Sent when a range is rejected.
 pub const CHUNK_LEN_HEADER: &str = "x-bulkhead-chunk-len";
 /// The header with the number of the block that did not match its CRC. Sent when a body is rejected.
@@ -20,21 +20,21 @@ pub const BAD_BLOCK_HEADER: &str = "x-bulkhead-bad-block";
 const CLASS_HEADER: &str = "x-bulkhead-io-class";
 
 /// Sets the header with a request's I/O priority class. Foreground requests have no such header.
-pub fn set_class(headers: &mut HeaderMap, class: Class) {
+pub fn set_class(headers: &mut HeaderMap, class: IoClass) {
     let name = match class {
-        Class::Foreground => return,
-        Class::Background => "background",
-        Class::Urgent => "urgent",
+        IoClass::Foreground => return,
+        IoClass::Background => "background",
+        IoClass::Urgent => "urgent",
     };
     headers.insert(CLASS_HEADER, HeaderValue::from_static(name));
 }
 
 /// Returns the class of a request. A request without a known class counts as a foreground request.
-pub fn parse_class(headers: &HeaderMap) -> Class {
+pub fn parse_class(headers: &HeaderMap) -> IoClass {
     match headers.get(CLASS_HEADER).map(HeaderValue::as_bytes) {
-        Some(b"background") => Class::Background,
-        Some(b"urgent") => Class::Urgent,
-        Some(_) | None => Class::Foreground,
+        Some(b"background") => IoClass::Background,
+        Some(b"urgent") => IoClass::Urgent,
+        Some(_) | None => IoClass::Foreground,
     }
 }
 
@@ -129,23 +129,23 @@ pub fn parse_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
 }
 
 /// Returns the response to a PUT that failed. [`parse_put_response`] turns it back into the error.
-pub fn put_error_response(error: &NodeError) -> (StatusCode, HeaderMap) {
+pub fn put_error_response(error: &ReplicaWriteError) -> (StatusCode, HeaderMap) {
     let mut headers = HeaderMap::new();
     let status = match error {
-        NodeError::Full => StatusCode::INSUFFICIENT_STORAGE,
-        NodeError::Conflict => StatusCode::CONFLICT,
-        NodeError::Size { max, .. } => {
+        ReplicaWriteError::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+        ReplicaWriteError::ContentConflict => StatusCode::CONFLICT,
+        ReplicaWriteError::InvalidSize { max, .. } => {
             headers.insert(CHUNK_LEN_HEADER, HeaderValue::from(*max));
             StatusCode::PAYLOAD_TOO_LARGE
         }
-        NodeError::Damaged(BadBlock { block }) => {
+        ReplicaWriteError::DamagedInTransit(BlockCrcMismatch { block }) => {
             headers.insert(BAD_BLOCK_HEADER, HeaderValue::from(*block));
             StatusCode::UNPROCESSABLE_ENTITY
         }
-        NodeError::Deadline => StatusCode::GATEWAY_TIMEOUT,
-        NodeError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
-        NodeError::Protocol(_) => StatusCode::BAD_REQUEST,
-        NodeError::Disk(_) | NodeError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        ReplicaWriteError::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        ReplicaWriteError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+        ReplicaWriteError::Protocol(_) => StatusCode::BAD_REQUEST,
+        ReplicaWriteError::DiskFailed(_) | ReplicaWriteError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
 
     (status, headers)
@@ -160,52 +160,53 @@ pub fn parse_put_response(
     headers: &HeaderMap,
     sent_bytes: usize,
     text: &str,
-) -> Result<(), NodeError> {
+) -> Result<(), ReplicaWriteError> {
     Err(match status {
         StatusCode::NO_CONTENT => return Ok(()),
-        StatusCode::INSUFFICIENT_STORAGE => NodeError::Full,
-        StatusCode::CONFLICT => NodeError::Conflict,
-        StatusCode::PAYLOAD_TOO_LARGE => {
-            NodeError::Size { bytes: sent_bytes, max: parse_header(headers, CHUNK_LEN_HEADER).unwrap_or(0) }
-        }
-        StatusCode::UNPROCESSABLE_ENTITY => {
-            NodeError::Damaged(BadBlock { block: parse_header(headers, BAD_BLOCK_HEADER).unwrap_or(0) })
-        }
-        StatusCode::GATEWAY_TIMEOUT => NodeError::Deadline,
-        StatusCode::SERVICE_UNAVAILABLE => NodeError::Stopping,
-        StatusCode::INTERNAL_SERVER_ERROR => NodeError::Disk(text.to_owned()),
-        other => NodeError::Protocol(format!("{other}: {text}")),
+        StatusCode::INSUFFICIENT_STORAGE => ReplicaWriteError::DiskFull,
+        StatusCode::CONFLICT => ReplicaWriteError::ContentConflict,
+        StatusCode::PAYLOAD_TOO_LARGE => ReplicaWriteError::InvalidSize {
+            bytes: sent_bytes,
+            max: parse_header(headers, CHUNK_LEN_HEADER).unwrap_or(0),
+        },
+        StatusCode::UNPROCESSABLE_ENTITY => ReplicaWriteError::DamagedInTransit(BlockCrcMismatch {
+            block: parse_header(headers, BAD_BLOCK_HEADER).unwrap_or(0),
+        }),
+        StatusCode::GATEWAY_TIMEOUT => ReplicaWriteError::DeadlineExceeded,
+        StatusCode::SERVICE_UNAVAILABLE => ReplicaWriteError::Stopping,
+        StatusCode::INTERNAL_SERVER_ERROR => ReplicaWriteError::DiskFailed(text.to_owned()),
+        other => ReplicaWriteError::Protocol(format!("{other}: {text}")),
     })
 }
 
 /// Returns the response to a GET that failed. [`parse_get_error`] turns it back into the error.
-pub fn get_error_response(error: &ReadError) -> (StatusCode, HeaderMap) {
+pub fn get_error_response(error: &ReplicaReadError) -> (StatusCode, HeaderMap) {
     let mut headers = HeaderMap::new();
     let status = match error {
-        ReadError::Missing => StatusCode::NOT_FOUND,
-        ReadError::Damaged(_) => StatusCode::GONE,
-        ReadError::Range { len, .. } => {
+        ReplicaReadError::Missing => StatusCode::NOT_FOUND,
+        ReplicaReadError::Damaged(_) => StatusCode::GONE,
+        ReplicaReadError::InvalidRange { len, .. } => {
             headers.insert(CHUNK_LEN_HEADER, HeaderValue::from(*len));
             StatusCode::RANGE_NOT_SATISFIABLE
         }
-        ReadError::Deadline => StatusCode::GATEWAY_TIMEOUT,
-        ReadError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
-        ReadError::Protocol(_) => StatusCode::BAD_REQUEST,
-        ReadError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        ReplicaReadError::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        ReplicaReadError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+        ReplicaReadError::Protocol(_) => StatusCode::BAD_REQUEST,
+        ReplicaReadError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
 
     (status, headers)
 }
 
 /// Converts a response to a GET, other than `200`, into an error.
-pub fn parse_get_error(status: StatusCode, headers: &HeaderMap, range: Range<u32>, text: &str) -> ReadError {
+pub fn parse_get_error(status: StatusCode, headers: &HeaderMap, range: Range<u32>, text: &str) -> ReplicaReadError {
     match (status, parse_header(headers, CHUNK_LEN_HEADER)) {
-        (StatusCode::NOT_FOUND, _) => ReadError::Missing,
-        (StatusCode::GONE, _) => ReadError::Damaged(text.to_owned()),
-        (StatusCode::RANGE_NOT_SATISFIABLE, Some(len)) => ReadError::Range { range, len },
-        (StatusCode::GATEWAY_TIMEOUT, _) => ReadError::Deadline,
-        (StatusCode::SERVICE_UNAVAILABLE, _) => ReadError::Stopping,
-        (other, _) => ReadError::Protocol(format!("{other}: {text}")),
+        (StatusCode::NOT_FOUND, _) => ReplicaReadError::Missing,
+        (StatusCode::GONE, _) => ReplicaReadError::Damaged(text.to_owned()),
+        (StatusCode::RANGE_NOT_SATISFIABLE, Some(len)) => ReplicaReadError::InvalidRange { range, len },
+        (StatusCode::GATEWAY_TIMEOUT, _) => ReplicaReadError::DeadlineExceeded,
+        (StatusCode::SERVICE_UNAVAILABLE, _) => ReplicaReadError::Stopping,
+        (other, _) => ReplicaReadError::Protocol(format!("{other}: {text}")),
     }
 }
 
@@ -232,13 +233,13 @@ mod tests {
     #[test]
     fn put_errors_round_trip() {
         for error in [
-            NodeError::Full,
-            NodeError::Conflict,
-            NodeError::Size { bytes: 9, max: 5 },
-            NodeError::Damaged(BadBlock { block: 3 }),
-            NodeError::Deadline,
-            NodeError::Stopping,
-            NodeError::Disk("EIO".into()),
+            ReplicaWriteError::DiskFull,
+            ReplicaWriteError::ContentConflict,
+            ReplicaWriteError::InvalidSize { bytes: 9, max: 5 },
+            ReplicaWriteError::DamagedInTransit(BlockCrcMismatch { block: 3 }),
+            ReplicaWriteError::DeadlineExceeded,
+            ReplicaWriteError::Stopping,
+            ReplicaWriteError::DiskFailed("EIO".into()),
         ] {
             let (status, headers) = put_error_response(&error);
             assert_eq!(parse_put_response(status, &headers, 9, "EIO"), Err(error));
@@ -248,11 +249,11 @@ mod tests {
     #[test]
     fn get_errors_round_trip() {
         for error in [
-            ReadError::Missing,
-            ReadError::Damaged("bit".into()),
-            ReadError::Range { range: 1..9, len: 5 },
-            ReadError::Deadline,
-            ReadError::Stopping,
+            ReplicaReadError::Missing,
+            ReplicaReadError::Damaged("bit".into()),
+            ReplicaReadError::InvalidRange { range: 1..9, len: 5 },
+            ReplicaReadError::DeadlineExceeded,
+            ReplicaReadError::Stopping,
         ] {
             let (status, headers) = get_error_response(&error);
             assert_eq!(parse_get_error(status, &headers, 1..9, "bit"), error);

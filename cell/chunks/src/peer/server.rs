@@ -5,9 +5,9 @@
 
 use super::messages;
 use crate::{
-    ChunkId, ChunkStore, NodeError, ReadError,
+    ChunkId, ChunkStore, ReplicaReadError, ReplicaWriteError,
     disk_space::DISK_SPACE_PATH,
-    pace::Class,
+    pace::IoClass,
     payload::{Chunk, Payload},
 };
 use axum::{
@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::{get, post, put},
 };
-use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, PEER_BODY_BYTES_MAX};
+use bulkhead_cell_limits::{PEER_BODY_BYTES_MAX, REPLICA_TIMEOUT_MAX};
 use bulkhead_model::headers;
 use bulkhead_service::{
     auth::{self, Token},
@@ -53,7 +53,7 @@ pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
     Router::new()
         .route("/chunks/{blob}/{index}", put(put_chunk).patch(put_chunk).get(get_chunk))
         .route("/chunks/{blob}/{index}/verify", post(verify_chunk))
-        .route(messages::PRESENCE_PATH, post(chunk_presence))
+        .route(messages::CHUNK_PRESENCE_PATH, post(chunk_presence))
         .route(DISK_SPACE_PATH, get(has_space))
         .route_layer(axum::middleware::from_fn_with_state(tokens, auth::require_token))
         .with_state(state)
@@ -79,8 +79,8 @@ async fn put_chunk(
     }
 }
 
-async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Request) -> Result<(), NodeError> {
-    let malformed = |field: &str| NodeError::Protocol(format!("{field} is missing or malformed"));
+async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Request) -> Result<(), ReplicaWriteError> {
+    let malformed = |field: &str| ReplicaWriteError::Protocol(format!("{field} is missing or malformed"));
     let (head, body) = request.into_parts();
     let deadline = state.deadline(&head.headers);
     let id = messages::parse_chunk_id(blob, index).ok_or_else(|| malformed("the chunk's path"))?;
@@ -89,41 +89,43 @@ async fn receive_chunk(state: &PeerState, blob: &str, index: &str, request: Requ
     let len: usize = messages::parse_header(&head.headers, http::header::CONTENT_LENGTH.as_str())
         .ok_or_else(|| malformed("content-length"))?;
     let class = state.classify(&head.headers);
-    let body_budget = if class == Class::Foreground { &state.body_budget } else { &state.repair_body_budget };
-    let max = state.store.local().chunk_bytes_max();
-    let permits =
-        u32::try_from(len).ok().filter(|len| (1..=max).contains(len)).ok_or(NodeError::Size { bytes: len, max })?;
+    let body_budget = if class == IoClass::Foreground { &state.body_budget } else { &state.repair_body_budget };
+    let max = state.store.local_store().chunk_bytes_max();
+    let permits = u32::try_from(len)
+        .ok()
+        .filter(|len| (1..=max).contains(len))
+        .ok_or(ReplicaWriteError::InvalidSize { bytes: len, max })?;
 
     let store_chunk = async {
-        let _permit = body_budget.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
+        let _permit = body_budget.acquire_many(permits).await.map_err(|_| ReplicaWriteError::Stopping)?;
         let data = collect_body(body, len).await?;
         let payload = Payload::verify(data, crcs)?;
         let chunk = Chunk { id, account, payload };
         match head.method {
-            Method::PATCH => state.store.local().replace_wrong_copies(&chunk, deadline).await,
-            _ => state.store.local().put_with_class(class, chunk, deadline).await,
+            Method::PATCH => state.store.local_store().replace_wrong_copies(&chunk, deadline).await,
+            _ => state.store.local_store().put_with_class(class, chunk, deadline).await,
         }
     };
 
-    timeout_at(deadline, store_chunk).await.unwrap_or(Err(NodeError::Deadline))
+    timeout_at(deadline, store_chunk).await.unwrap_or(Err(ReplicaWriteError::DeadlineExceeded))
 }
 
 /// Reports which of the chunks in the request this node has.
 async fn chunk_presence(State(state): State<PeerState>, body: Bytes) -> Response {
     let Some(ids) = messages::parse_ids(&body) else { return StatusCode::BAD_REQUEST.into_response() };
-    let presence: Vec<_> = ids.iter().map(|id| state.store.local().has(*id)).collect();
+    let presence: Vec<_> = ids.iter().map(|id| state.store.local_store().has_chunk(*id)).collect();
     messages::encode_presence(&presence).into_response()
 }
 
 /// Reports whether this node has free space. Only peers that run older builds call this route. Newer builds get the
 /// information from the status reports that nodes exchange periodically.
 async fn has_space(State(state): State<PeerState>) -> StatusCode {
-    if state.store.local().has_space() { StatusCode::NO_CONTENT } else { StatusCode::INSUFFICIENT_STORAGE }
+    if state.store.local_store().has_space() { StatusCode::NO_CONTENT } else { StatusCode::INSUFFICIENT_STORAGE }
 }
 
 /// Reads the whole body into one buffer. Fails unless it has exactly `len` bytes.
-async fn collect_body(mut body: Body, len: usize) -> Result<Bytes, NodeError> {
-    let body_error = |reason: String| NodeError::Protocol(format!("the body: {reason}"));
+async fn collect_body(mut body: Body, len: usize) -> Result<Bytes, ReplicaWriteError> {
+    let body_error = |reason: String| ReplicaWriteError::Protocol(format!("the body: {reason}"));
     let mut data = Vec::with_capacity(len);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| body_error(error.to_string()))?;
@@ -160,18 +162,18 @@ async fn get_chunk(
 async fn read_chunk_range(state: &PeerState, id: ChunkId, from: u32, to: u32, request_headers: &HeaderMap) -> Response {
     match state
         .store
-        .local()
+        .local_store()
         .read_with_class(state.classify(request_headers), id, from..to, state.deadline(request_headers))
         .await
     {
         Ok(blocks) => {
             let mut headers = HeaderMap::new();
-            headers.insert(messages::START_HEADER, HeaderValue::from(blocks.start));
+            headers.insert(messages::START_OFFSET_HEADER, HeaderValue::from(blocks.start_offset));
             headers.insert(messages::CRCS_HEADER, messages::crcs_header(blocks.payload.crcs()));
             (headers, blocks.payload.data().clone()).into_response()
         }
         Err(error) => {
-            if let ReadError::Missing | ReadError::Damaged(_) = error {
+            if let ReplicaReadError::Missing | ReplicaReadError::Damaged(_) = error {
                 state.store.report_missing_locally(id);
             }
             let (status, headers) = messages::get_error_response(&error);
@@ -186,7 +188,12 @@ async fn verify_chunk(
     request_headers: HeaderMap,
 ) -> Response {
     let Some(id) = messages::parse_chunk_id(&blob, &index) else { return StatusCode::BAD_REQUEST.into_response() };
-    match state.store.local().read_back(state.classify(&request_headers), id, state.deadline(&request_headers)).await {
+    match state
+        .store
+        .local_store()
+        .verify_on_disk(state.classify(&request_headers), id, state.deadline(&request_headers))
+        .await
+    {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => {
             let (status, headers) = messages::get_error_response(&error);
@@ -198,18 +205,18 @@ async fn verify_chunk(
 impl PeerState {
     /// Returns the I/O priority class of a request. A foreground request is also added to the node's count of tenant
     /// operations.
-    fn classify(&self, request_headers: &HeaderMap) -> Class {
+    fn classify(&self, request_headers: &HeaderMap) -> IoClass {
         let class = messages::parse_class(request_headers);
-        if class == Class::Foreground {
-            self.store.count_operation();
+        if class == IoClass::Foreground {
+            self.store.record_foreground_operation();
         }
         class
     }
 
-    /// Returns the caller's deadline, which is at most [`COPY_TIMEOUT_MAX`] from now.
+    /// Returns the caller's deadline, which is at most [`REPLICA_TIMEOUT_MAX`] from now.
     fn deadline(&self, request_headers: &HeaderMap) -> Instant {
-        let requested_timeout =
-            messages::parse_header(request_headers, headers::DEADLINE).map_or(COPY_TIMEOUT_MAX, Duration::from_millis);
-        self.clock.now() + requested_timeout.min(COPY_TIMEOUT_MAX)
+        let requested_timeout = messages::parse_header(request_headers, headers::DEADLINE_MS)
+            .map_or(REPLICA_TIMEOUT_MAX, Duration::from_millis);
+        self.clock.now() + requested_timeout.min(REPLICA_TIMEOUT_MAX)
     }
 }

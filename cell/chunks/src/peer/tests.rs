@@ -2,18 +2,18 @@
 
 use super::{PeerClient, messages, routes};
 use crate::{
-    ChunkId, ChunkStore, LocalConfig, NodeError, ReadError, Topology,
+    ChunkId, ChunkStore, LocalStoreConfig, ReplicaReadError, ReplicaWriteError, Topology,
     disk::FaultyDisk,
-    pace::Class,
+    pace::IoClass,
     payload::{BLOCK_BYTES, Chunk, Payload},
-    remote::Remote as _,
+    remote::PeerTransport as _,
 };
 use axum::Router;
 use bulkhead_model::{AccountId, NodeId, api::cell::Member, headers};
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, full},
+    client::{Client, full_body},
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
@@ -53,11 +53,11 @@ fn chunk() -> Chunk {
 
 fn member(node: u64, peer: SocketAddr) -> Member {
     let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("a label");
-    Member { node: NodeId(node), az, peer }
+    Member { node: NodeId(node), az, peer_address: peer }
 }
 
 async fn store(node: u64) -> ChunkStore {
-    let config = LocalConfig { node: NodeId(node), extent_bytes: 2 << 20, chunk_bytes: LEN };
+    let config = LocalStoreConfig { node: NodeId(node), extent_bytes: 2 << 20, chunk_bytes: LEN };
     let disk = Arc::new(FaultyDisk::new(node, 1 << 40));
     ChunkStore::open(config, disk, Arc::new(peer_client("p")), Env::system()).await.expect("opens")
 }
@@ -88,7 +88,7 @@ async fn three_node_cell_stores_and_serves_chunks_over_sockets() {
     }
 
     stores[0].put(ID, account(), data(), deadline()).await.expect("stored");
-    assert!(stores.iter().filter(|store| store.local().has(ID)).count() >= 2);
+    assert!(stores.iter().filter(|store| store.local_store().has_chunk(ID)).count() >= 2);
 
     let store_without_chunk = store(1).await;
     store_without_chunk.set_topology(Topology::new(members));
@@ -103,11 +103,11 @@ async fn peer_verifies_only_chunks_that_it_has() {
     let env = Env::system();
     let client = peer_client("p");
     let peer = member(1, serve(&env, store(1).await).await);
-    assert_eq!(client.verify(&peer, ID, Class::Background, deadline()).await, Err(ReadError::Missing));
-    client.put(&peer, &chunk(), Class::Background, deadline()).await.expect("stored");
-    assert_eq!(client.verify(&peer, ID, Class::Background, deadline()).await, Ok(()));
-    let result = peer_client("x").verify(&peer, ID, Class::Background, deadline()).await;
-    assert!(matches!(result, Err(ReadError::Protocol(_))), "{result:?}");
+    assert_eq!(client.verify(&peer, ID, IoClass::Background, deadline()).await, Err(ReplicaReadError::Missing));
+    client.put(&peer, &chunk(), IoClass::Background, deadline()).await.expect("stored");
+    assert_eq!(client.verify(&peer, ID, IoClass::Background, deadline()).await, Ok(()));
+    let result = peer_client("x").verify(&peer, ID, IoClass::Background, deadline()).await;
+    assert!(matches!(result, Err(ReplicaReadError::Protocol(_))), "{result:?}");
 }
 
 #[tokio::test]
@@ -116,16 +116,19 @@ async fn only_background_calls_wait_for_the_peer_disk_pacer() {
     let store = store(1).await;
     let client = peer_client("p");
     let peer = member(1, serve(&env, store.clone()).await);
-    store.local().put(chunk(), deadline()).await.expect("stored");
+    store.local_store().put(chunk(), deadline()).await.expect("stored");
 
-    let disks = store.local().disks();
-    let _only_permit = disks[0].pacer().acquire(Class::Background, 0).await;
+    let disks = store.local_store().disks();
+    let _only_permit = disks[0].pacer().acquire(IoClass::Background, 0).await;
     let short_deadline = env.clock.now() + Duration::from_millis(100);
-    assert_eq!(client.get(&peer, ID, 0..LEN, Class::Background, short_deadline).await.err(), Some(ReadError::Deadline));
-    for (class, tenant_operations) in [(Class::Urgent, 0), (Class::Foreground, 2)] {
+    assert_eq!(
+        client.get(&peer, ID, 0..LEN, IoClass::Background, short_deadline).await.err(),
+        Some(ReplicaReadError::DeadlineExceeded)
+    );
+    for (class, tenant_operations) in [(IoClass::Urgent, 0), (IoClass::Foreground, 2)] {
         client.get(&peer, ID, 0..LEN, class, deadline()).await.expect("read");
         client.put(&peer, &chunk(), class, deadline()).await.expect("stored");
-        assert_eq!(store.operation_count(), tenant_operations);
+        assert_eq!(store.foreground_operation_count(), tenant_operations);
     }
 }
 
@@ -134,17 +137,24 @@ async fn caller_without_the_token_is_rejected() {
     let env = Env::system();
     let store = store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
-    let put_result = peer_client("x").put(&peer, &chunk(), Class::Foreground, deadline()).await;
-    assert!(matches!(&put_result, Err(NodeError::Protocol(reason)) if reason.starts_with("401")), "{put_result:?}");
-    let get_result = peer_client("x").get(&peer, ID, 0..1, Class::Foreground, deadline()).await;
-    assert!(matches!(&get_result, Err(ReadError::Protocol(reason)) if reason.starts_with("401")), "{get_result:?}");
-    assert!(!store.local().has(ID));
+    let put_result = peer_client("x").put(&peer, &chunk(), IoClass::Foreground, deadline()).await;
+    assert!(
+        matches!(&put_result, Err(ReplicaWriteError::Protocol(reason)) if reason.starts_with("401")),
+        "{put_result:?}"
+    );
+    let get_result = peer_client("x").get(&peer, ID, 0..1, IoClass::Foreground, deadline()).await;
+    assert!(
+        matches!(&get_result, Err(ReplicaReadError::Protocol(reason)) if reason.starts_with("401")),
+        "{get_result:?}"
+    );
+    assert!(!store.local_store().has_chunk(ID));
 }
 
 /// A PUT as [`PeerClient`] sends it, but with these headers and this body.
 async fn raw_put(peer: SocketAddr, headers: HeaderMap, body: Bytes) -> StatusCode {
     let client = client("p");
-    let mut request = client.request(Method::PUT, peer, &messages::chunk_path(ID), full(body)).expect("a request");
+    let mut request =
+        client.build_request(Method::PUT, peer, &messages::chunk_path(ID), full_body(body)).expect("a request");
     request.headers_mut().extend(headers);
     client.call(request, Duration::from_secs(30), 1 << 20).await.expect("the peer responds").status()
 }
@@ -162,9 +172,9 @@ async fn bytes_corrupted_in_transit_are_rejected_and_not_stored() {
     corrupted[BLOCK_BYTES + 1] ^= 1;
     assert_eq!(raw_put(peer, headers.clone(), corrupted.into()).await, StatusCode::UNPROCESSABLE_ENTITY);
     assert_eq!(raw_put(peer, headers.clone(), data().slice(1..)).await, StatusCode::UNPROCESSABLE_ENTITY);
-    assert!(!store.local().has(ID));
+    assert!(!store.local_store().has_chunk(ID));
     assert_eq!(raw_put(peer, headers, data()).await, StatusCode::NO_CONTENT);
-    assert!(store.local().has(ID));
+    assert!(store.local_store().has_chunk(ID));
 }
 
 #[tokio::test]
@@ -174,12 +184,12 @@ async fn put_with_missing_headers_or_oversized_body_is_rejected() {
     let peer = serve(&env, store.clone()).await;
     assert_eq!(raw_put(peer, HeaderMap::new(), data()).await, StatusCode::BAD_REQUEST);
 
-    let oversized_payload = Payload::with_crcs(vec![0; store.local().chunk_bytes_max() as usize + 1].into());
+    let oversized_payload = Payload::with_crcs(vec![0; store.local_store().chunk_bytes_max() as usize + 1].into());
     let mut headers = HeaderMap::new();
     headers.insert(headers::ACCOUNT, account().to_string().parse().expect("digits"));
     headers.insert(messages::CRCS_HEADER, messages::crcs_header(oversized_payload.crcs()));
     assert_eq!(raw_put(peer, headers, oversized_payload.data().clone()).await, StatusCode::PAYLOAD_TOO_LARGE);
-    assert!(!store.local().has(ID));
+    assert!(!store.local_store().has_chunk(ID));
 }
 
 #[tokio::test]
@@ -187,17 +197,20 @@ async fn peer_errors_reach_the_client_unchanged() {
     let env = Env::system();
     let store = store(1).await;
     let peer = member(1, serve(&env, store.clone()).await);
-    assert_eq!(peer_client("p").get(&peer, ID, 0..1, Class::Foreground, deadline()).await, Err(ReadError::Missing));
-    peer_client("p").put(&peer, &chunk(), Class::Foreground, deadline()).await.expect("stored");
+    assert_eq!(
+        peer_client("p").get(&peer, ID, 0..1, IoClass::Foreground, deadline()).await,
+        Err(ReplicaReadError::Missing)
+    );
+    peer_client("p").put(&peer, &chunk(), IoClass::Foreground, deadline()).await.expect("stored");
 
     let range = 0..LEN + 1;
-    let past_end_result = peer_client("p").get(&peer, ID, range.clone(), Class::Foreground, deadline()).await;
-    assert_eq!(past_end_result, Err(ReadError::Range { range, len: LEN }));
+    let past_end_result = peer_client("p").get(&peer, ID, range.clone(), IoClass::Foreground, deadline()).await;
+    assert_eq!(past_end_result, Err(ReplicaReadError::InvalidRange { range, len: LEN }));
 
     let conflicting_chunk = Chunk { payload: Payload::with_crcs(data().slice(1..)), ..chunk() };
     assert_eq!(
-        peer_client("p").put(&peer, &conflicting_chunk, Class::Foreground, deadline()).await,
-        Err(NodeError::Conflict)
+        peer_client("p").put(&peer, &conflicting_chunk, IoClass::Foreground, deadline()).await,
+        Err(ReplicaWriteError::ContentConflict)
     );
 }
 
@@ -205,7 +218,7 @@ async fn peer_errors_reach_the_client_unchanged() {
 async fn blocks_with_wrong_crcs_are_not_returned() {
     let handler = || async {
         let mut headers = HeaderMap::new();
-        headers.insert(messages::START_HEADER, 0.into());
+        headers.insert(messages::START_OFFSET_HEADER, 0.into());
         headers.insert(messages::CRCS_HEADER, messages::crcs_header(&[12_345]));
         (headers, "not what the CRC was computed from")
     };
@@ -213,8 +226,8 @@ async fn blocks_with_wrong_crcs_are_not_returned() {
     let env = Env::system();
     let peer =
         member(1, listen(&env, Router::new().route(&messages::chunk_path(ID), axum::routing::get(handler))).await);
-    let read_result = peer_client("p").get(&peer, ID, 0..5, Class::Foreground, deadline()).await;
-    assert!(matches!(read_result, Err(ReadError::Protocol(_))), "{read_result:?}");
+    let read_result = peer_client("p").get(&peer, ID, 0..5, IoClass::Foreground, deadline()).await;
+    assert!(matches!(read_result, Err(ReplicaReadError::Protocol(_))), "{read_result:?}");
 }
 
 #[tokio::test]
@@ -223,11 +236,11 @@ async fn dead_peer_is_unreachable_and_unresponsive_peer_times_out() {
     let peer = member(1, unresponsive_listener.local_addr().expect("bound"));
     let short_deadline = Env::system().clock.now() + Duration::from_millis(50);
     assert_eq!(
-        peer_client("p").put(&peer, &chunk(), Class::Foreground, short_deadline).await,
-        Err(NodeError::Deadline)
+        peer_client("p").put(&peer, &chunk(), IoClass::Foreground, short_deadline).await,
+        Err(ReplicaWriteError::DeadlineExceeded)
     );
 
     drop(unresponsive_listener);
-    let put_result = peer_client("p").put(&peer, &chunk(), Class::Foreground, deadline()).await;
-    assert!(matches!(put_result, Err(NodeError::Unreachable(_))), "{put_result:?}");
+    let put_result = peer_client("p").put(&peer, &chunk(), IoClass::Foreground, deadline()).await;
+    assert!(matches!(put_result, Err(ReplicaWriteError::Unreachable(_))), "{put_result:?}");
 }

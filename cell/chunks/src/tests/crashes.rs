@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     OpenError,
-    disk::{Disk as _, Fault},
+    disk::{Disk as _, DiskFault},
     extent::ExtentId,
     format::{PAGE_BYTES, record_bytes},
     index::ExtentState,
@@ -13,84 +13,91 @@ use std::io::IoSlice;
 #[tokio::test]
 async fn acknowledged_chunks_survive_a_crash() {
     for seed in 0..20 {
-        let disk = disk(seed);
-        let store = open(&disk).await;
+        let disk = new_disk(seed);
+        let store = open_store(&disk).await;
         for number in 0..12 {
             store.put(chunk(number, 150_000), deadline()).await.expect("stored");
         }
 
-        let store = open(&disk.crash()).await;
+        let store = open_store(&disk.simulate_power_loss()).await;
         for number in 0..12 {
-            assert_eq!(read(&store, number, 150_000).await, Ok(bytes(number, 150_000)), "seed {seed}, chunk {number}");
+            assert_eq!(
+                read_chunk(&store, number, 150_000).await,
+                Ok(chunk_data(number, 150_000)),
+                "seed {seed}, chunk {number}"
+            );
         }
     }
 }
 
 #[tokio::test]
 async fn any_range_returns_the_stored_bytes() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     for (number, len) in [(1, 1), (2, 65_535), (3, 65_536), (4, 65_537), (5, CHUNK_BYTES)] {
         store.put(chunk(number, len), deadline()).await.expect("stored");
         for range in [0..1, 0..len, len - 1..len, len / 2..len, len / 3..(len / 3 + 1)] {
-            let blocks = store.read(id(number), range.clone(), deadline()).await.expect("the chunk is readable");
-            let expected = bytes(number, len).slice(range.start as usize..range.end as usize);
+            let blocks = store.read(chunk_id(number), range.clone(), deadline()).await.expect("the chunk is readable");
+            let expected = chunk_data(number, len).slice(range.start as usize..range.end as usize);
             assert_eq!(blocks.slice_range(&range), Some(expected), "{range:?} of {len}");
         }
-        let past_end = store.read(id(number), 0..len + 1, deadline()).await;
-        assert_eq!(past_end, Err(ReadError::Range { range: 0..len + 1, len }));
+        let past_end = store.read(chunk_id(number), 0..len + 1, deadline()).await;
+        assert_eq!(past_end, Err(ReplicaReadError::InvalidRange { range: 0..len + 1, len }));
     }
 }
 
 #[tokio::test]
 async fn no_extent_is_scanned_after_a_clean_shutdown() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     for number in 0..20 {
         store.put(chunk(number, CHUNK_BYTES), deadline()).await.expect("stored");
     }
     store.shutdown().await;
-    let store = open(&disk.kill()).await;
-    assert_eq!((store.recovery_report().scanned_extents, store.recovery_report().chunks), (0, 20));
+    let store = open_store(&disk.simulate_process_kill()).await;
+    assert_eq!((store.recovery_report().scanned_extents, store.recovery_report().chunk_count), (0, 20));
 }
 
 #[tokio::test]
 async fn unsealed_extent_is_scanned_once_and_sealed() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-    let disk = disk.crash();
-    assert_eq!(open(&disk).await.recovery_report().scanned_extents, 1);
-    let store = open(&disk.crash()).await;
+    let disk = disk.simulate_power_loss();
+    assert_eq!(open_store(&disk).await.recovery_report().scanned_extents, 1);
+    let store = open_store(&disk.simulate_power_loss()).await;
     assert_eq!(store.recovery_report().scanned_extents, 0);
-    assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 
 #[tokio::test]
 async fn cached_record_lost_by_a_failed_sync_is_not_trusted() {
     for seed in 0..50 {
-        let disk = disk(seed);
-        let store = open(&disk).await;
+        let disk = new_disk(seed);
+        let store = open_store(&disk).await;
         store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-        disk.schedule(Fault::Sync(0));
+        disk.schedule_fault(DiskFault::Sync(0));
         store.put(chunk(2, 150_000), deadline()).await.expect_err("the sync failed");
 
         // Kill only the process. The page cache survives and still has the second record.
-        let disk = disk.kill();
-        let had_chunk = open(&disk).await.has(id(2));
-        let store = open(&disk.crash()).await;
-        assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
-        assert!(!had_chunk || store.has(id(2)), "seed {seed}: the store listed a chunk that was not durable");
+        let disk = disk.simulate_process_kill();
+        let had_chunk = open_store(&disk).await.has_chunk(chunk_id(2));
+        let store = open_store(&disk.simulate_power_loss()).await;
+        assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
+        assert!(
+            !had_chunk || store.has_chunk(chunk_id(2)),
+            "seed {seed}: the store listed a chunk that was not durable"
+        );
     }
 }
 
 #[tokio::test]
 async fn unsynced_record_is_made_durable_or_not_trusted() {
     for seed in 0..50 {
-        let disk = disk(seed);
-        open(&disk).await.put(chunk(1, 50_000), deadline()).await.expect("stored");
+        let disk = new_disk(seed);
+        open_store(&disk).await.put(chunk(1, 50_000), deadline()).await.expect("stored");
         // Simulate a process that was killed between its write and its sync, on a disk that will fail the next sync.
-        let disk = disk.kill();
+        let disk = disk.simulate_process_kill();
         let name = ExtentId(0).to_string();
         let len = usize::try_from(record_bytes(50_000)).expect("small");
         let file = disk.open(&name).expect("the extent exists");
@@ -99,33 +106,36 @@ async fn unsynced_record_is_made_durable_or_not_trusted() {
         file.set_len(PAGE_BYTES).expect("the file is truncated");
         file.sync().expect("synced");
         file.write_at(&mut [IoSlice::new(&record)], PAGE_BYTES).expect("written");
-        disk.schedule(Fault::Sync(0));
+        disk.schedule_fault(DiskFault::Sync(0));
 
-        let had_chunk = open(&disk).await.has(id(1));
-        let store = open(&disk.crash()).await;
-        assert!(!had_chunk || store.has(id(1)), "seed {seed}: the store listed a chunk that was not durable");
+        let had_chunk = open_store(&disk).await.has_chunk(chunk_id(1));
+        let store = open_store(&disk.simulate_power_loss()).await;
+        assert!(
+            !had_chunk || store.has_chunk(chunk_id(1)),
+            "seed {seed}: the store listed a chunk that was not durable"
+        );
     }
 }
 
 #[tokio::test]
 async fn read_error_at_open_loses_no_chunk_permanently() {
     for read_number in 0..12 {
-        let disk = disk(0);
-        let store = open(&disk).await;
+        let disk = new_disk(0);
+        let store = open_store(&disk).await;
         for number in 0..3 {
             store.put(chunk(number, 150_000), deadline()).await.expect("stored");
         }
 
-        let disk = disk.kill();
-        disk.schedule(Fault::Read(read_number));
-        disk.schedule(Fault::Read(read_number + 1));
-        drop(open(&disk).await);
+        let disk = disk.simulate_process_kill();
+        disk.schedule_fault(DiskFault::Read(read_number));
+        disk.schedule_fault(DiskFault::Read(read_number + 1));
+        drop(open_store(&disk).await);
         disk.cancel_faults();
 
-        let store = open(&disk.kill()).await;
+        let store = open_store(&disk.simulate_process_kill()).await;
         for number in 0..3 {
-            let result = read(&store, number, 150_000).await;
-            assert!(result == Ok(bytes(number, 150_000)), "read {read_number}, chunk {number}");
+            let result = read_chunk(&store, number, 150_000).await;
+            assert!(result == Ok(chunk_data(number, 150_000)), "read {read_number}, chunk {number}");
         }
     }
 }
@@ -135,11 +145,11 @@ async fn read_error_at_open_loses_no_chunk_permanently() {
 #[tokio::test]
 async fn open_syncs_records_before_recovering_them() {
     for seed in 0..20 {
-        let disk = disk(seed);
-        let store = open(&disk).await;
+        let disk = new_disk(seed);
+        let store = open_store(&disk).await;
         store.put(chunk(1, 50_000), deadline()).await.expect("stored");
 
-        let disk = disk.kill();
+        let disk = disk.simulate_process_kill();
         let file = disk.open(&ExtentId(0).to_string()).expect("the extent exists");
         let len = usize::try_from(record_bytes(50_000)).expect("small");
         let mut record = Vec::new();
@@ -150,52 +160,55 @@ async fn open_syncs_records_before_recovering_them() {
 
         let syncs_before = disk.sync_count();
         // Make the first write of the footer fail, so that only the sync before the scan can make the record durable.
-        disk.schedule(Fault::Write(0));
-        assert!(open(&disk).await.has(id(1)));
+        disk.schedule_fault(DiskFault::Write(0));
+        assert!(open_store(&disk).await.has_chunk(chunk_id(1)));
         assert_eq!(disk.sync_count(), syncs_before + 1, "only the sync before the scan has run");
 
-        let store = open(&disk.crash()).await;
-        assert_eq!(read(&store, 1, 50_000).await, Ok(bytes(1, 50_000)), "seed {seed}");
+        let store = open_store(&disk.simulate_power_loss()).await;
+        assert_eq!(read_chunk(&store, 1, 50_000).await, Ok(chunk_data(1, 50_000)), "seed {seed}");
     }
 }
 
 #[tokio::test]
 async fn partly_unreadable_extent_is_not_sealed() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     for number in 0..3 {
         store.put(chunk(number, 150_000), deadline()).await.expect("stored");
     }
 
-    let disk = disk.kill();
+    let disk = disk.simulate_process_kill();
     let len = disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known");
     // Reads 0 and 1 fetch the header and look for a footer. Fail reads 2 and 3, which are the scan's first read and its
     // retry with a smaller range.
-    disk.schedule(Fault::Read(2));
-    disk.schedule(Fault::Read(3));
+    disk.schedule_fault(DiskFault::Read(2));
+    disk.schedule_fault(DiskFault::Read(3));
 
-    let store = open(&disk).await;
-    assert_eq!((store.has(id(0)), store.has(id(1)), store.has(id(2))), (false, true, true));
+    let store = open_store(&disk).await;
+    assert_eq!(
+        (store.has_chunk(chunk_id(0)), store.has_chunk(chunk_id(1)), store.has_chunk(chunk_id(2))),
+        (false, true, true)
+    );
     assert_eq!(store.stats().extents[0].state, ExtentState::Kept);
     assert_eq!(disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known"), len, "it was not cut");
     drop(store);
 
-    let store = open(&disk.kill()).await;
+    let store = open_store(&disk.simulate_process_kill()).await;
     assert_eq!(store.stats().extents[0].state, ExtentState::Sealed);
-    assert_eq!(read(&store, 0, 150_000).await, Ok(bytes(0, 150_000)));
+    assert_eq!(read_chunk(&store, 0, 150_000).await, Ok(chunk_data(0, 150_000)));
 }
 
 #[tokio::test]
 async fn extents_of_another_node_are_rejected() {
-    let disk = disk(0);
-    open(&disk).await.put(chunk(1, 5_000), deadline()).await.expect("stored");
-    let result = LocalStore::open(config(2), Arc::new(disk.crash()), &Env::for_tests(0)).await;
-    assert!(matches!(result.err(), Some(OpenError::OtherNode { expected: 2, found: 1 })));
+    let disk = new_disk(0);
+    open_store(&disk).await.put(chunk(1, 5_000), deadline()).await.expect("stored");
+    let result = LocalStore::open(config(2), Arc::new(disk.simulate_power_loss()), &Env::for_tests(0)).await;
+    assert!(matches!(result.err(), Some(OpenError::BelongsToOtherNode { expected: 2, found: 1 })));
 }
 
 #[tokio::test]
 async fn extent_size_too_small_for_a_chunk_is_rejected() {
-    let config = LocalConfig { extent_bytes: u64::from(CHUNK_BYTES), ..config(1) };
-    let result = LocalStore::open(config, Arc::new(disk(0)), &Env::for_tests(0)).await;
+    let config = LocalStoreConfig { extent_bytes: u64::from(CHUNK_BYTES), ..config(1) };
+    let result = LocalStore::open(config, Arc::new(new_disk(0)), &Env::for_tests(0)).await;
     assert!(matches!(result.err(), Some(OpenError::ExtentTooSmall { .. })));
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     extent::ExtentId,
-    format::{PAGE_BYTES, RecordHead, encode_table, record_bytes},
+    format::{PAGE_BYTES, RecordHeader, encode_crc_table, record_bytes},
 };
 use std::io::IoSlice;
 
@@ -21,17 +21,17 @@ async fn no_flipped_bit_of_a_record_reaches_a_reader() {
     let rng = Rng::from_seed(1);
     let random_positions = (0..150).map(|_| (rng.below(record_len), 7));
     for (offset, bit) in (0..72).map(|offset| (offset, 3)).chain(random_positions) {
-        let disk = disk(0);
-        let store = open(&disk).await;
+        let disk = new_disk(0);
+        let store = open_store(&disk).await;
         store.put(chunk(1, LEN), deadline()).await.expect("stored");
         flip_bit(&disk, PAGE_BYTES + offset, bit);
-        match read(&store, 1, LEN).await {
-            Ok(actual) => assert_eq!(actual, bytes(1, LEN), "byte {offset}"),
+        match read_chunk(&store, 1, LEN).await {
+            Ok(actual) => assert_eq!(actual, chunk_data(1, LEN), "byte {offset}"),
             Err(error) => {
-                assert!(matches!(error, ReadError::Damaged(_)), "byte {offset}: {error}");
+                assert!(matches!(error, ReplicaReadError::Damaged(_)), "byte {offset}: {error}");
                 assert_eq!(
-                    read(&store, 1, LEN).await,
-                    Err(ReadError::Missing),
+                    read_chunk(&store, 1, LEN).await,
+                    Err(ReplicaReadError::Missing),
                     "a damaged copy is dropped from the chunk index"
                 );
             }
@@ -41,118 +41,123 @@ async fn no_flipped_bit_of_a_record_reaches_a_reader() {
 
 #[tokio::test]
 async fn damaged_copy_is_replaced_by_a_new_put() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
     flip_bit(&disk, PAGE_BYTES + 1_000, 0);
-    read(&store, 1, 5_000).await.expect_err("damaged");
+    read_chunk(&store, 1, 5_000).await.expect_err("damaged");
     store.put(chunk(1, 5_000), deadline()).await.expect("stored anew");
-    assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 
-    let store = open(&disk.crash()).await;
-    assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
+    let store = open_store(&disk.simulate_power_loss()).await;
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 
 #[tokio::test]
 async fn damaged_record_does_not_hide_later_records() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     for number in 0..3 {
         store.put(chunk(number, 5_000), deadline()).await.expect("stored");
     }
 
     // Damage the magic number of the second of three records, in an extent without a footer.
     flip_bit(&disk, PAGE_BYTES + record_bytes(5_000), 0);
-    let store = open(&disk.crash()).await;
-    assert_eq!(read(&store, 0, 5_000).await, Ok(bytes(0, 5_000)));
-    assert_eq!(read(&store, 1, 5_000).await, Err(ReadError::Missing));
-    assert_eq!(read(&store, 2, 5_000).await, Ok(bytes(2, 5_000)));
+    let store = open_store(&disk.simulate_power_loss()).await;
+    assert_eq!(read_chunk(&store, 0, 5_000).await, Ok(chunk_data(0, 5_000)));
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Err(ReplicaReadError::Missing));
+    assert_eq!(read_chunk(&store, 2, 5_000).await, Ok(chunk_data(2, 5_000)));
 }
 
 #[tokio::test]
 async fn damaged_footer_or_header_loses_no_chunk() {
     let footer_offset = PAGE_BYTES + 3 * record_bytes(5_000);
     for (offset, expected_scans) in [(16, 0), (footer_offset, 1), (footer_offset + PAGE_BYTES + 12, 1)] {
-        let disk = disk(0);
-        let store = open(&disk).await;
+        let disk = new_disk(0);
+        let store = open_store(&disk).await;
         for number in 0..3 {
             store.put(chunk(number, 5_000), deadline()).await.expect("stored");
         }
 
         store.shutdown().await;
         flip_bit(&disk, offset, 0);
-        let store = open(&disk.kill()).await;
+        let store = open_store(&disk.simulate_process_kill()).await;
         assert_eq!(store.recovery_report().scanned_extents, expected_scans, "byte {offset}");
         for number in 0..3 {
-            assert_eq!(read(&store, number, 5_000).await, Ok(bytes(number, 5_000)), "byte {offset}");
+            assert_eq!(read_chunk(&store, number, 5_000).await, Ok(chunk_data(number, 5_000)), "byte {offset}");
         }
     }
 }
 
 #[tokio::test]
 async fn extent_without_header_or_footer_is_left_unchanged() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
     flip_bit(&disk, 20, 0);
 
-    let disk = disk.kill();
-    let store = open(&disk).await;
-    assert_eq!((store.recovery_report().damaged_extents, store.recovery_report().chunks), (1, 0));
+    let disk = disk.simulate_process_kill();
+    let store = open_store(&disk).await;
+    assert_eq!((store.recovery_report().damaged_extents, store.recovery_report().chunk_count), (1, 0));
     store.put(chunk(1, 5_000), deadline()).await.expect("stored in another extent");
     flip_bit(&disk, 20, 0);
-    assert_eq!(open(&disk.kill()).await.recovery_report().chunks, 1);
+    assert_eq!(open_store(&disk.simulate_process_kill()).await.recovery_report().chunk_count, 1);
 }
 
 /// A tenant stores bytes that look like a record, at an offset that a scan examines once the enclosing record is
 /// damaged.
 #[tokio::test]
 async fn record_forged_inside_a_payload_is_ignored() {
-    let forged_payload = bytes(99, 100);
-    let table = encode_table(Payload::with_crcs(forged_payload.clone()).crcs());
-    let head = RecordHead { id: id(66), account: account(), len: 100, table_crc: crc_fast::crc32_iscsi(&table) };
+    let forged_payload = chunk_data(99, 100);
+    let table = encode_crc_table(Payload::with_crcs(forged_payload.clone()).crcs());
+    let head = RecordHeader {
+        id: chunk_id(66),
+        account: account(),
+        len: 100,
+        crc_table_checksum: crc_fast::crc32_iscsi(&table),
+    };
     let mut body = vec![0; 12_000];
     let forged_offset = (PAGE_BYTES - 64 - 4) as usize;
     let forged_record = [&head.encode(0x0123_4567, 2 * PAGE_BYTES)[..], &table, &forged_payload].concat();
     body[forged_offset..forged_offset + forged_record.len()].copy_from_slice(&forged_record);
 
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     store.put(Chunk { payload: Payload::with_crcs(body.into()), ..chunk(1, 1) }, deadline()).await.expect("stored");
     flip_bit(&disk, PAGE_BYTES, 0);
 
-    let store = open(&disk.crash()).await;
-    assert!(!store.has(id(66)) && !store.has(id(1)));
+    let store = open_store(&disk.simulate_power_loss()).await;
+    assert!(!store.has_chunk(chunk_id(66)) && !store.has_chunk(chunk_id(1)));
 }
 
 /// A forged record is detected because it lacks the extent's nonce, which tenants do not know.
 #[test]
 fn record_with_wrong_nonce_is_rejected() {
-    let head = RecordHead { id: id(66), account: account(), len: 100, table_crc: 0 };
-    assert!(RecordHead::decode(&head.encode(1, 8192), 2, 8192).is_err());
+    let head = RecordHeader { id: chunk_id(66), account: account(), len: 100, crc_table_checksum: 0 };
+    assert!(RecordHeader::decode(&head.encode(1, 8192), 2, 8192).is_err());
 }
 
 #[tokio::test]
 async fn torn_record_is_discarded() {
     const LEN: u32 = 100_000;
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     for number in 0..3 {
         store.put(chunk(number, LEN), deadline()).await.expect("stored");
     }
 
     drop(store);
     // Simulates a power failure during the write of the third record: its header was written, but its end was not.
-    let disk = disk.kill();
+    let disk = disk.simulate_process_kill();
     let file = crate::disk::Disk::open(&disk, &FIRST_EXTENT.to_string()).expect("the extent exists");
     let zeros = vec![0; 60_000];
     file.write_at(&mut [IoSlice::new(&zeros)], PAGE_BYTES + 2 * record_bytes(LEN) + 50_000).expect("written");
 
     // Removes the footer that the writer wrote when it stopped.
     file.set_len(PAGE_BYTES + 3 * record_bytes(LEN)).expect("the file is truncated");
-    let store = open(&disk).await;
-    assert_eq!((store.recovery_report().damaged_records, store.recovery_report().chunks), (1, 2));
-    assert_eq!(read(&store, 2, LEN).await, Err(ReadError::Missing));
+    let store = open_store(&disk).await;
+    assert_eq!((store.recovery_report().damaged_records, store.recovery_report().chunk_count), (1, 2));
+    assert_eq!(read_chunk(&store, 2, LEN).await, Err(ReplicaReadError::Missing));
     store.put(chunk(2, LEN), deadline()).await.expect("stored again");
-    assert_eq!(read(&store, 2, LEN).await, Ok(bytes(2, LEN)));
+    assert_eq!(read_chunk(&store, 2, LEN).await, Ok(chunk_data(2, LEN)));
 }

@@ -1,12 +1,13 @@
 //! Tests of a node whose disks are real directories that are unmounted, emptied and replaced. Time is simulated.
 
 use super::{
-    compaction::{FakeReferences, compact_all, free},
+    chunk_id,
+    compaction::{FakeReferenceChecker, compact_all, free_chunks},
     config,
     disks::{assert_has_exactly, chunks_on, put, simulated_env, wait_until},
-    id, read,
+    read_chunk,
 };
-use crate::{Directories, DiskChangeError, LocalStore, Outage, ReadError, health::DiskState};
+use crate::{ChunkDirectories, DiskChangeError, DiskOutage, LocalStore, ReplicaReadError, health::DiskState};
 use bulkhead_service::Env;
 use std::{
     fs,
@@ -36,7 +37,7 @@ impl Machine {
     async fn open(&self, additional: &[&str]) -> LocalStore {
         let chunks_on_first = additional.is_empty();
         let additional = additional.iter().map(|name| self.dir(name)).collect();
-        let directories = Directories { first: self.dir("first"), additional, writes_to_first: chunks_on_first };
+        let directories = ChunkDirectories { first: self.dir("first"), additional, writes_to_first: chunks_on_first };
         LocalStore::open_directories(config(1), directories, &self.env).await.expect("the store opens")
     }
 
@@ -56,7 +57,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn is_missing(store: &LocalStore, disk_index: usize) -> bool {
-    matches!(store.disks()[disk_index].outage(), Some(Outage::Missing(_)))
+    matches!(store.disks()[disk_index].outage(), Some(DiskOutage::Missing(_)))
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,9 +75,9 @@ async fn idle_disk_unmount_is_detected_and_chunks_return_on_remount() {
         }
 
         put(&store, 20..40).await;
-        assert!(is_missing(&store, 1) && !store.has(id(lost_chunk)) && !machine.dir("a").exists());
+        assert!(is_missing(&store, 1) && !store.has_chunk(chunk_id(lost_chunk)) && !machine.dir("a").exists());
         assert!(
-            matches!(read(&store, lost_chunk, 1).await, Err(ReadError::Unreachable(_))),
+            matches!(read_chunk(&store, lost_chunk, 1).await, Err(ReplicaReadError::Unreachable(_))),
             "it is not reported as absent"
         );
 
@@ -125,7 +126,7 @@ async fn replaced_disk_keeps_its_files_and_can_be_added_again() {
         let machine = Machine::new();
         let store = machine.open(&["a"]).await;
         put(&store, 0..10).await;
-        assert!(matches!(store.add_disk(&machine.dir("a")).await, Err(DiskChangeError::Exists)));
+        assert!(matches!(store.add_disk(&machine.dir("a")).await, Err(DiskChangeError::AlreadyExists)));
         assert!(matches!(store.add_disk(&machine.dir("a/lock")).await, Err(DiskChangeError::Open(_))));
         machine.rename("a", "old");
         wait_until("it is missing", || is_missing(&store, 1)).await;
@@ -155,7 +156,9 @@ async fn disk_of_same_node_id_in_another_cell_is_rejected_unchanged() {
     machine.rename("first", "owner");
 
     let other_node = machine.restart(store, &["a"]).await;
-    assert!(matches!(other_node.disks()[1].outage(), Some(Outage::Failed(reason)) if reason.contains("another node")));
+    assert!(
+        matches!(other_node.disks()[1].outage(), Some(DiskOutage::Failed(reason)) if reason.contains("another node"))
+    );
     assert!(other_node.list_page(None, 1).is_empty());
     machine.rename("first", "stranger");
     machine.rename("owner", "first");
@@ -182,8 +185,8 @@ async fn every_extent_has_a_file_or_link_in_the_first_directory() {
     assert_has_exactly(&store, 0..100).await;
     put(&store, 100..140).await;
     assert_eq!(chunks_on(&store, 3), (62..93).collect::<Vec<_>>(), "an unlisted disk gets no new chunks");
-    free(&store, 0..50);
-    assert_eq!(compact_all(&store, &FakeReferences::new(50..140)).await.1.extents, 2);
+    free_chunks(&store, 0..50);
+    assert_eq!(compact_all(&store, &FakeReferenceChecker::new(50..140)).await.1.removed_extents, 2);
 
     let mut link_targets: Vec<_> =
         files(&machine.dir("first")).iter().filter_map(|name| fs::read_link(name).ok()).collect();

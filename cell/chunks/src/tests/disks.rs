@@ -1,23 +1,23 @@
 //! Tests of a node with several disks that fill up, fail and hang, in simulated time.
 
 use super::{
-    AMPLE_SPACE, EXTENT_BYTES, bytes, chunk,
-    compaction::{FakeReferences, compact_all, free},
-    config, deadline, id, read,
+    AMPLE_SPACE, EXTENT_BYTES, chunk, chunk_data, chunk_id,
+    compaction::{FakeReferenceChecker, compact_all, free_chunks},
+    config, deadline, read_chunk,
 };
 use crate::{
-    CompactionBudget, CopyHealth, Directories, DiskChangeError, LocalStore, NodeError, Opener, Outage, Outcome,
-    ReadError,
-    disk::{FaultyDisk, IoSimulator, SlowDisk, Speed},
+    ChunkDirectories, CompactionBudget, CompactionOutcome, CopyHealth, DiskChangeError, DiskFactory, DiskOutage,
+    LocalStore, ReplicaReadError, ReplicaWriteError,
+    disk::{DiskSpeed, FaultyDisk, IoSimulator, SlowDisk},
     health::DiskState,
     index::ExtentState::Sealed,
-    pace::Class,
+    pace::IoClass,
 };
-use bulkhead_cell_limits::DISK_TICK;
+use bulkhead_cell_limits::DISK_TICK_INTERVAL;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     Env,
-    env::{Clock, Rng, SimulatedDelay},
+    env::{Clock, Rng, SimulatedDiskDelay},
 };
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -26,7 +26,7 @@ pub const LEN: u32 = 30_000;
 
 pub fn simulated_env() -> Env {
     let rng = Rng::from_seed(1);
-    Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDelay::new(rng, Duration::ZERO))
+    Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO))
 }
 
 /// Waits for `condition` for up to two simulated minutes.
@@ -35,7 +35,7 @@ pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
         if condition() {
             return;
         }
-        sleep(DISK_TICK).await;
+        sleep(DISK_TICK_INTERVAL).await;
     }
     panic!("timed out waiting until {description}");
 }
@@ -47,16 +47,16 @@ pub async fn put(store: &LocalStore, numbers: impl IntoIterator<Item = u64>) {
 }
 
 pub async fn assert_has_exactly(store: &LocalStore, numbers: Range<u64>) {
-    assert_eq!(store.list_page(None, usize::MAX), numbers.clone().map(id).collect::<Vec<_>>());
+    assert_eq!(store.list_page(None, usize::MAX), numbers.clone().map(chunk_id).collect::<Vec<_>>());
     for number in numbers {
-        assert!(read(store, number, LEN).await == Ok(bytes(number, LEN)), "chunk {number}");
+        assert!(read_chunk(store, number, LEN).await == Ok(chunk_data(number, LEN)), "chunk {number}");
     }
 }
 
 /// Returns the numbers of the test chunks that are stored on one disk.
 pub fn chunks_on(store: &LocalStore, disk_index: usize) -> Vec<u64> {
     let disk = &store.disks()[disk_index];
-    (0..1_000).filter(|number| disk.has(id(*number))).collect()
+    (0..1_000).filter(|number| disk.has_chunk(chunk_id(*number))).collect()
 }
 
 /// A set of fake disks whose directories are "0", "1" and so on.
@@ -77,14 +77,14 @@ impl Machine {
         let disks = self.disks.clone();
         let io_simulators = self.io_simulators.clone();
         let additional = (1..disks.len()).map(|number| number.to_string().into()).collect();
-        let opener: Opener = Arc::new(move |dir| {
+        let opener: DiskFactory = Arc::new(move |dir| {
             let number: usize = dir.to_string_lossy().parse().expect("a number");
             Arc::new(SlowDisk::new(Arc::new(disks[number].clone()), io_simulators[number].clone()))
         });
 
-        let directories = Directories { first: "0".into(), additional, writes_to_first: true };
+        let directories = ChunkDirectories { first: "0".into(), additional, writes_to_first: true };
         let opening = LocalStore::open_disks(config(1), directories, opener, &self.env);
-        timeout(DISK_TICK * 60, opening).await.expect("in time").expect("the store opens")
+        timeout(DISK_TICK_INTERVAL * 60, opening).await.expect("in time").expect("the store opens")
     }
 }
 
@@ -102,11 +102,11 @@ async fn data_disk_with_less_than_an_extent_free_can_be_compacted() {
     let store = machine.open().await;
     put(&store, 0..62).await;
     machine.disks[1].set_capacity(EXTENT_BYTES * 11 / 4);
-    free(&store, 0..15);
+    free_chunks(&store, 0..15);
 
     let disk = &store.disks()[1];
-    let budget = CompactionBudget { bytes: EXTENT_BYTES, bytes_per_second: u64::MAX };
-    assert!(matches!(disk.compact_once(budget).await.outcome, Outcome::Trashed(_)));
+    let budget = CompactionBudget { bytes_max: EXTENT_BYTES, bytes_per_second_max: u64::MAX };
+    assert!(matches!(disk.compact_once(budget).await.outcome, CompactionOutcome::Trashed(_)));
     assert_has_exactly(&store, 15..62).await;
 }
 
@@ -117,17 +117,19 @@ async fn corrupt_copy_is_dropped_even_on_a_disk_that_fails_writes() {
     put(&store, 0..1).await;
     machine.disks[0].flip_bit("00000000.extent", 8 * 10_000);
     machine.disks[0].fail_probes();
-    assert!(matches!(read(&store, 0, LEN).await, Err(ReadError::Damaged(_))) && !store.has(id(0)));
+    assert!(
+        matches!(read_chunk(&store, 0, LEN).await, Err(ReplicaReadError::Damaged(_))) && !store.has_chunk(chunk_id(0))
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_urgent_repair_stores_copies_in_the_shard_reserve() {
     let store = Machine::new(&[AMPLE_SPACE; 2]).open().await;
     store.reserve_for_shards(2 * AMPLE_SPACE);
-    for class in [Class::Foreground, Class::Background] {
-        assert_eq!(store.put_with_class(class, chunk(0, LEN), deadline()).await, Err(NodeError::Full));
+    for class in [IoClass::Foreground, IoClass::Background] {
+        assert_eq!(store.put_with_class(class, chunk(0, LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
     }
-    assert_eq!(store.put_with_class(Class::Urgent, chunk(0, LEN), deadline()).await, Ok(()));
+    assert_eq!(store.put_with_class(IoClass::Urgent, chunk(0, LEN), deadline()).await, Ok(()));
     assert_has_exactly(&store, 0..1).await;
 }
 
@@ -139,10 +141,10 @@ async fn node_is_full_only_when_all_its_disks_are() {
     put(&store, 0..5 * 31).await;
     assert!(store.has_space() && !store.stats().is_full);
     put(&store, 5 * 31..6 * 31).await;
-    assert_eq!(store.put(chunk(999, LEN), deadline()).await, Err(NodeError::Full));
+    assert_eq!(store.put(chunk(999, LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
     assert_eq!((store.stats().is_full, store.disk_state()), (true, DiskState::Healthy));
-    free(&store, chunks_on(&store, 2));
-    compact_all(&store, &FakeReferences::new([])).await;
+    free_chunks(&store, chunks_on(&store, 2));
+    compact_all(&store, &FakeReferenceChecker::new([])).await;
     put(&store, [999]).await;
 }
 
@@ -153,18 +155,18 @@ async fn failing_disk_is_taken_out_of_service_without_failing_puts() {
         let path = Path::new("1");
         let store = machine.open().await;
         put(&store, 0..30).await;
-        assert!(matches!(store.replace_disk(path, path).await, Err(DiskChangeError::InService)));
+        assert!(matches!(store.replace_disk(path, path).await, Err(DiskChangeError::StillInService)));
         machine.io_simulators[1].set_failed(true);
         put(&store, 30..30 + write_count).await;
-        wait_until("it is out", || matches!(store.disks()[1].outage(), Some(Outage::Failed(_)))).await;
+        wait_until("it is out", || matches!(store.disks()[1].outage(), Some(DiskOutage::Failed(_)))).await;
 
         let lost_chunk = chunks_on(&store, 1)[0];
-        assert_eq!((store.has(id(lost_chunk)), store.loss_event_count()), (false, 1));
+        assert_eq!((store.has_chunk(chunk_id(lost_chunk)), store.loss_event_count()), (false, 1));
         assert!(matches!(store.disk_state(), DiskState::Suspect { .. }));
-        assert!(matches!(read(&store, lost_chunk, LEN).await, Err(ReadError::Unreachable(_))));
+        assert!(matches!(read_chunk(&store, lost_chunk, LEN).await, Err(ReplicaReadError::Unreachable(_))));
 
         machine.io_simulators[1].set_failed(false);
-        assert!(read(&store, lost_chunk, LEN).await.is_ok(), "the last copy is read from the failed disk");
+        assert!(read_chunk(&store, lost_chunk, LEN).await.is_ok(), "the last copy is read from the failed disk");
         store.replace_disk(path, path).await.expect("reopened");
         assert_has_exactly(&store, 0..30 + write_count).await;
     }
@@ -180,36 +182,43 @@ async fn hung_disk_delays_only_its_own_requests_and_recovers() {
     let healthy_disk_chunk = chunks_on(&store, 2)[0];
     machine.io_simulators[1].set_hung(true);
 
-    let blocked_reads = futures::future::join_all((0..100).map(|_| read(&store, hung_disk_chunks[0], LEN)));
+    let blocked_reads = futures::future::join_all((0..100).map(|_| read_chunk(&store, hung_disk_chunks[0], LEN)));
     let other_requests = async {
         wait_until("it stalls", || store.disks()[1].is_stalled()).await;
         let started_at = machine.env.clock.now();
         put(&store, 60..90).await;
         assert!(
-            read(&store, healthy_disk_chunk, LEN).await.is_ok() && machine.env.clock.now() < started_at + DISK_TICK
+            read_chunk(&store, healthy_disk_chunk, LEN).await.is_ok()
+                && machine.env.clock.now() < started_at + DISK_TICK_INTERVAL
         );
     };
 
     let (read_results, (), ()) = tokio::join!(blocked_reads, other_requests, put(&store, [hung_disk_chunks[1]]));
-    assert!(read_results.iter().all(|outcome| matches!(outcome, Err(ReadError::Unreachable(_)))));
-    assert_eq!((store.disks()[1].outage(), store.has(id(hung_disk_chunks[0]))), (Some(Outage::Hung), false));
-    assert_eq!(store.put(chunk(hung_disk_chunks[0], LEN + 1), deadline()).await, Err(NodeError::Conflict));
+    assert!(read_results.iter().all(|outcome| matches!(outcome, Err(ReplicaReadError::Unreachable(_)))));
+    assert_eq!(
+        (store.disks()[1].outage(), store.has_chunk(chunk_id(hung_disk_chunks[0]))),
+        (Some(DiskOutage::Hung), false)
+    );
+    assert_eq!(
+        store.put(chunk(hung_disk_chunks[0], LEN + 1), deadline()).await,
+        Err(ReplicaWriteError::ContentConflict)
+    );
 
     put(&store, hung_disk_chunks.clone()).await;
-    free(&store, 0..10);
+    free_chunks(&store, 0..10);
     machine.io_simulators[1].set_hung(false);
     wait_until("it is back", || store.disks()[1].is_in_service()).await;
     assert_has_exactly(&store, 10..90).await;
-    assert!(store.stats().chunks > 80, "the repaired chunks are on two disks");
+    assert!(store.stats().chunk_count > 80, "the repaired chunks are on two disks");
 
     let disks = store.disks();
     for number in 10..90 {
-        futures::future::join_all(disks.iter().map(|disk| disk.verify(id(number), deadline()))).await;
+        futures::future::join_all(disks.iter().map(|disk| disk.verify(chunk_id(number), deadline()))).await;
     }
 
-    assert_eq!(store.stats().chunks, 80);
-    assert!(compact_all(&store, &FakeReferences::new(10..90)).await.1.extents > 0);
-    assert_eq!(store.stats().chunks, 80);
+    assert_eq!(store.stats().chunk_count, 80);
+    assert!(compact_all(&store, &FakeReferenceChecker::new(10..90)).await.1.removed_extents > 0);
+    assert_eq!(store.stats().chunk_count, 80);
     assert_has_exactly(&store, 10..90).await;
 }
 
@@ -218,19 +227,19 @@ async fn repeated_puts_store_one_copy_and_replace_a_damaged_copy() {
     let machine = Machine::new(&[AMPLE_SPACE; 3]);
     let store = machine.open().await;
     let (first, second) = tokio::join!(store.put(chunk(0, LEN), deadline()), store.put(chunk(0, 9), deadline()));
-    assert_eq!((first, second), (Ok(()), Err(NodeError::Conflict)));
+    assert_eq!((first, second), (Ok(()), Err(ReplicaWriteError::ContentConflict)));
     tokio::join!(put(&store, 0..30), put(&store, 0..30));
-    assert_eq!(store.stats().chunks, 30);
+    assert_eq!(store.stats().chunk_count, 30);
 
     for number in chunks_on(&store, 1) {
-        let location = store.disks()[1].components.index.get(id(number)).expect("listed");
+        let location = store.disks()[1].components.index.get(chunk_id(number)).expect("listed");
         assert_eq!(
-            store.disks()[1].chunks_in(location.extent).await,
-            Ok(chunks_on(&store, 1).into_iter().map(id).collect())
+            store.disks()[1].chunks_in(location.extent_id).await,
+            Ok(chunks_on(&store, 1).into_iter().map(chunk_id).collect())
         );
         machine.disks[1]
-            .flip_bit(&location.extent.to_string(), usize::try_from(location.offset() + 5_000).expect("small") * 8);
-        assert!(matches!(store.verify(id(number), deadline()).await, Ok(CopyHealth::Damaged { .. })));
+            .flip_bit(&location.extent_id.to_string(), usize::try_from(location.offset() + 5_000).expect("small") * 8);
+        assert!(matches!(store.verify(chunk_id(number), deadline()).await, Ok(CopyHealth::Damaged { .. })));
     }
 
     put(&store, 0..30).await;
@@ -247,7 +256,10 @@ async fn stall_of_all_disks_takes_none_out_of_service() {
         let machine = Machine::new(&vec![AMPLE_SPACE; disk_count]);
         let store = machine.open().await;
         machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(true));
-        assert_eq!(store.put(chunk(0, LEN), deadline() + DISK_TICK / 2).await, Err(NodeError::Deadline));
+        assert_eq!(
+            store.put(chunk(0, LEN), deadline() + DISK_TICK_INTERVAL / 2).await,
+            Err(ReplicaWriteError::DeadlineExceeded)
+        );
         machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_hung(false));
         put(&store, 0..10).await;
         assert_eq!((store.loss_event_count(), store.disk_state()), (0, DiskState::Healthy));
@@ -262,7 +274,7 @@ async fn disks_start_in_parallel_and_a_hung_one_joins_later() {
     store.shutdown().await;
     wait_until("the extents are sealed", || store.stats().extents.iter().all(|extent| extent.state == Sealed)).await;
 
-    let speed = Speed { bytes_per_second: 1 << 30, seek_time: Duration::from_millis(100) };
+    let speed = DiskSpeed { bytes_per_second: 1 << 30, seek_time: Duration::from_millis(100) };
     machine.io_simulators.iter().for_each(|io_simulator| io_simulator.set_speed(Some(speed)));
     let started_at = machine.env.clock.now();
     let store = machine.open().await;
@@ -276,7 +288,7 @@ async fn disks_start_in_parallel_and_a_hung_one_joins_later() {
 
     machine.io_simulators[2].set_hung(true);
     let store = machine.open().await;
-    assert!(matches!(read(&store, hung_disk_chunk, LEN).await, Err(ReadError::Unreachable(_))));
+    assert!(matches!(read_chunk(&store, hung_disk_chunk, LEN).await, Err(ReplicaReadError::Unreachable(_))));
     put(&store, 40..50).await;
     machine.io_simulators[2].set_hung(false);
     wait_until("it has been read", || store.loss_event_count() == 1).await;

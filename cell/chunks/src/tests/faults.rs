@@ -1,75 +1,75 @@
 //! Tests how the store reacts to disk errors.
 
 use super::*;
-use crate::{NodeError, disk::Fault, health::DiskState};
+use crate::{ReplicaWriteError, disk::DiskFault, health::DiskState};
 use bulkhead_cell_limits::{DISK_RESERVE_BYTES, EXTENT_FAILURES_MAX};
 
 #[tokio::test]
 async fn failed_write_or_sync_fails_the_put_and_switches_extent() {
-    for fault in [Fault::Write(0), Fault::Sync(0)] {
-        let disk = disk(3);
-        let store = open(&disk).await;
+    for fault in [DiskFault::Write(0), DiskFault::Sync(0)] {
+        let disk = new_disk(3);
+        let store = open_store(&disk).await;
         store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-        disk.schedule(fault);
+        disk.schedule_fault(fault);
 
         let result = store.put(chunk(2, 5_000), deadline()).await;
-        assert!(matches!(result, Err(NodeError::Disk(_))), "{result:?}");
-        assert!(!store.has(id(2)));
+        assert!(matches!(result, Err(ReplicaWriteError::DiskFailed(_))), "{result:?}");
+        assert!(!store.has_chunk(chunk_id(2)));
         assert!(matches!(store.disk_state(), DiskState::Suspect { failures: 1, .. }));
         store.put(chunk(3, 5_000), deadline()).await.expect("stored in another extent");
 
-        let store = open(&disk.crash()).await;
+        let store = open_store(&disk.simulate_power_loss()).await;
         for number in [1, 3] {
-            assert_eq!(read(&store, number, 5_000).await, Ok(bytes(number, 5_000)), "{fault:?}");
+            assert_eq!(read_chunk(&store, number, 5_000).await, Ok(chunk_data(number, 5_000)), "{fault:?}");
         }
     }
 }
 
 #[tokio::test]
 async fn failed_sync_is_not_retried() {
-    let disk = disk(3);
-    let store = open(&disk).await;
+    let disk = new_disk(3);
+    let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
     let syncs_before = disk.sync_count();
-    disk.schedule(Fault::Sync(0));
+    disk.schedule_fault(DiskFault::Sync(0));
     store.put(chunk(2, 5_000), deadline()).await.expect_err("the sync failed");
     assert_eq!(disk.sync_count(), syncs_before + 1);
 }
 
 #[tokio::test]
 async fn failed_put_can_be_retried() {
-    let disk = disk(3);
-    let store = open(&disk).await;
-    disk.schedule(Fault::Sync(1));
+    let disk = new_disk(3);
+    let store = open_store(&disk).await;
+    disk.schedule_fault(DiskFault::Sync(1));
     store
         .put(chunk(1, 5_000), deadline())
         .await
         .expect_err("the record's sync, which follows the sync that creates the extent, fails");
 
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
-    let store = open(&disk.crash()).await;
-    assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
+    let store = open_store(&disk.simulate_power_loss()).await;
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 
 #[tokio::test]
 async fn repeatedly_failing_disk_rejects_writes_but_serves_reads() {
-    let disk = disk(3);
-    let store = open(&disk).await;
+    let disk = new_disk(3);
+    let store = open_store(&disk).await;
     store.put(chunk(0, 5_000), deadline()).await.expect("stored");
     for number in 1..=u64::from(EXTENT_FAILURES_MAX) {
-        disk.schedule(Fault::Write(0));
+        disk.schedule_fault(DiskFault::Write(0));
         store.put(chunk(number, 5_000), deadline()).await.expect_err("the write failed");
     }
 
     assert!(matches!(store.disk_state(), DiskState::Failed { .. }));
-    assert!(matches!(store.put(chunk(99, 5_000), deadline()).await, Err(NodeError::Disk(_))));
-    assert_eq!(read(&store, 0, 5_000).await, Ok(bytes(0, 5_000)));
+    assert!(matches!(store.put(chunk(99, 5_000), deadline()).await, Err(ReplicaWriteError::DiskFailed(_))));
+    assert_eq!(read_chunk(&store, 0, 5_000).await, Ok(chunk_data(0, 5_000)));
 }
 
 #[tokio::test]
 async fn writes_are_rejected_before_the_reserve_is_touched() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 3 * EXTENT_BYTES);
-    let store = open(&disk).await;
+    let store = open_store(&disk).await;
     let mut stored_count = 0;
     let rejection = loop {
         match store.put(chunk(stored_count, CHUNK_BYTES), deadline()).await {
@@ -78,48 +78,48 @@ async fn writes_are_rejected_before_the_reserve_is_touched() {
         }
     };
 
-    assert_eq!(rejection, NodeError::Full);
+    assert_eq!(rejection, ReplicaWriteError::DiskFull);
     assert!(
         (8..=10).contains(&stored_count),
         "two extents hold four or five chunks each, but {stored_count} were stored"
     );
 
     assert_eq!(store.disk_state(), DiskState::Healthy);
-    assert_eq!(read(&store, stored_count - 1, CHUNK_BYTES).await, Ok(bytes(stored_count - 1, CHUNK_BYTES)));
+    assert_eq!(read_chunk(&store, stored_count - 1, CHUNK_BYTES).await, Ok(chunk_data(stored_count - 1, CHUNK_BYTES)));
 }
 
 #[tokio::test]
 async fn disk_without_space_is_full_but_healthy() {
-    let disk = disk(3);
-    let store = open(&disk).await;
-    disk.schedule(Fault::WriteNoSpace(1));
-    assert_eq!(store.put(chunk(1, 5_000), deadline()).await, Err(NodeError::Full));
+    let disk = new_disk(3);
+    let store = open_store(&disk).await;
+    disk.schedule_fault(DiskFault::WriteNoSpace(1));
+    assert_eq!(store.put(chunk(1, 5_000), deadline()).await, Err(ReplicaWriteError::DiskFull));
     assert_eq!(store.disk_state(), DiskState::Healthy);
 }
 
 #[tokio::test]
 async fn repeated_put_is_idempotent_and_different_bytes_conflict() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     store.put(chunk(1, 5_000), deadline()).await.expect("stored");
 
     let syncs_before = disk.sync_count();
     store.put(chunk(1, 5_000), deadline()).await.expect("already there");
     assert_eq!(disk.sync_count(), syncs_before);
 
-    let conflicting_chunk = Chunk { payload: Payload::with_crcs(bytes(2, 5_000)), ..chunk(1, 5_000) };
-    assert_eq!(store.put(conflicting_chunk, deadline()).await, Err(NodeError::Conflict));
-    assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
+    let conflicting_chunk = Chunk { payload: Payload::with_crcs(chunk_data(2, 5_000)), ..chunk(1, 5_000) };
+    assert_eq!(store.put(conflicting_chunk, deadline()).await, Err(ReplicaWriteError::ContentConflict));
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 
 #[tokio::test]
 async fn sizes_out_of_bounds_are_rejected() {
-    let store = open(&disk(0)).await;
+    let store = open_store(&new_disk(0)).await;
     let max = store.chunk_bytes_max();
     assert!(max > 4 * CHUNK_BYTES, "other cells may use a larger chunk size");
     store.put(chunk(2, max), deadline()).await.expect("it fits into an extent");
     for len in [0, max + 1] {
         let rejection = store.put(chunk(1, len), deadline()).await;
-        assert_eq!(rejection, Err(NodeError::Size { bytes: len as usize, max }));
+        assert_eq!(rejection, Err(ReplicaWriteError::InvalidSize { bytes: len as usize, max }));
     }
 }

@@ -2,17 +2,17 @@
 
 use super::*;
 use crate::{
-    NodeError,
+    ReplicaWriteError,
     health::DiskHealth,
-    index::{ChunkIndex, Location},
+    index::{ChunkIndex, RecordLocation},
     pending::PendingWrites,
-    spares::Spares,
-    writer::{Message, WriteOutcome, WriteRequest, Writer},
+    spares::SpareExtents,
+    writer::{ExtentWriter, WriteOutcome, WriteRequest, WriterMessage},
 };
-use bulkhead_cell_limits::{CHUNK_WRITE_BYTES_MAX, DISK_RESERVE_BYTES};
+use bulkhead_cell_limits::{DISK_RESERVE_BYTES, PENDING_WRITE_BYTES_MAX};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-type OutcomeReceiver = oneshot::Receiver<Result<WriteOutcome, NodeError>>;
+type OutcomeReceiver = oneshot::Receiver<Result<WriteOutcome, ReplicaWriteError>>;
 
 /// Runs a writer over these chunks, all queued before it starts.
 fn run_writer(
@@ -28,30 +28,37 @@ fn run_writer(
 
 /// Builds a queue with a write request for each chunk, followed by a stop message. A chunk with a location is queued as
 /// a compaction write that moves it from there.
-fn build_queue(chunks: Vec<(Chunk, Option<Location>)>) -> (mpsc::Receiver<Message>, Vec<OutcomeReceiver>) {
+fn build_queue(chunks: Vec<(Chunk, Option<RecordLocation>)>) -> (mpsc::Receiver<WriterMessage>, Vec<OutcomeReceiver>) {
     let (sender, queue) = mpsc::channel(chunks.len() + 1);
-    let budget = Arc::new(Semaphore::new(CHUNK_WRITE_BYTES_MAX));
+    let budget = Arc::new(Semaphore::new(PENDING_WRITE_BYTES_MAX));
     let mut outcome_receivers = Vec::new();
     for (chunk, moved_from) in chunks {
         let (reply, outcome) = oneshot::channel();
         let budget = Arc::clone(&budget).try_acquire_many_owned(1).expect("the budget has enough permits");
         let pending = Arc::<PendingWrites>::default().add(&chunk);
-        let request = WriteRequest { chunk, deadline: deadline(), moved_from, reply, budget, pending };
-        sender.try_send(Message::Write(request)).expect("the queue has capacity for all messages");
+        let request = WriteRequest {
+            chunk,
+            deadline: deadline(),
+            moved_from,
+            reply,
+            memory_permit: budget,
+            pending_guard: pending,
+        };
+        sender.try_send(WriterMessage::Write(request)).expect("the queue has capacity for all messages");
         outcome_receivers.push(outcome);
     }
 
-    sender.try_send(Message::Stop).expect("the queue has capacity for all messages");
+    sender.try_send(WriterMessage::Stop).expect("the queue has capacity for all messages");
     (queue, outcome_receivers)
 }
 
-fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Message>, env: &Env) -> Writer {
-    Writer {
+fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<WriterMessage>, env: &Env) -> ExtentWriter {
+    ExtentWriter {
         has_metadata_index: true,
         disk: Arc::new(disk.clone()),
         index,
         health: Arc::new(DiskHealth::new("chunks".as_ref(), env.clock.now())),
-        spares: Arc::new(Spares::new(EXTENT_BYTES, DISK_RESERVE_BYTES)),
+        spare_extents: Arc::new(SpareExtents::new(EXTENT_BYTES, DISK_RESERVE_BYTES)),
         node: NodeId(1),
         extent_bytes: EXTENT_BYTES,
         reserve_bytes: DISK_RESERVE_BYTES,
@@ -63,8 +70,8 @@ fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Messa
         active_extent: None,
         inactive_extent: None,
         is_writing_shards: false,
-        extent_numbers: Arc::default(),
-        had_burst: false,
+        extent_id_allocator: Arc::default(),
+        had_write_burst: false,
     }
 }
 
@@ -74,7 +81,7 @@ const SYNCS_PER_EXTENT: u64 = 3;
 
 #[test]
 fn queued_writes_share_one_sync() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, (0..40).map(|number| chunk(number, 5_000)).collect(), |_| {});
     for mut outcome in outcome_receivers {
         assert!(matches!(outcome.try_recv(), Ok(Ok(_))));
@@ -84,7 +91,7 @@ fn queued_writes_share_one_sync() {
 
 #[test]
 fn batch_that_spans_extents_syncs_each_once() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, (0..8).map(|number| chunk(number, CHUNK_BYTES)).collect(), |_| {});
     for mut outcome in outcome_receivers {
         assert!(matches!(outcome.try_recv(), Ok(Ok(_))));
@@ -94,7 +101,7 @@ fn batch_that_spans_extents_syncs_each_once() {
 
 #[test]
 fn duplicate_id_in_one_batch_is_written_once() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, vec![chunk(1, 5_000), chunk(1, 5_000)], |_| {});
     for mut outcome in outcome_receivers {
         assert!(matches!(outcome.try_recv(), Ok(Ok(_))));
@@ -104,7 +111,7 @@ fn duplicate_id_in_one_batch_is_written_once() {
 
 #[test]
 fn abandoned_put_is_not_written() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let outcome_receivers = run_writer(&disk, vec![chunk(1, 5_000)], |outcome_receivers| outcome_receivers.clear());
     assert!(outcome_receivers.is_empty());
     assert_eq!(disk.sync_count(), 0);
@@ -112,7 +119,7 @@ fn abandoned_put_is_not_written() {
 
 #[test]
 fn compaction_writes_follow_tenant_writes_with_their_own_sync() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let index = Arc::<ChunkIndex>::default();
     let env = Env::for_tests(0);
     let written_location = |mut outcome: OutcomeReceiver| match outcome.try_recv() {
@@ -126,7 +133,7 @@ fn compaction_writes_follow_tenant_writes_with_their_own_sync() {
     let syncs_before = disk.sync_count();
     let (queue, mut outcome_receivers) = build_queue(vec![(chunk(1, 5_000), Some(from)), (chunk(2, 5_000), None)]);
     let second_writer = writer(&disk, index, queue, &env);
-    second_writer.extent_numbers.advance_past(from.extent);
+    second_writer.extent_id_allocator.advance_past(from.extent_id);
     second_writer.run();
 
     let moved_location = written_location(outcome_receivers.remove(0));

@@ -1,26 +1,26 @@
 //! Tests that the file of an open extent grows in proportion to the data on its disk.
 
 use super::{
-    compaction::{FakeReferences, LEN, compact_all, free},
+    compaction::{CHUNK_LEN, FakeReferenceChecker, compact_all, free_chunks},
     *,
 };
 use crate::{
-    NodeError,
-    disk::{Disk as _, Fault},
+    ReplicaWriteError,
+    disk::{Disk as _, DiskFault},
     health::DiskState,
 };
-use bulkhead_cell_limits::{EXTENT_GROWTH_BYTES_MIN, EXTENT_GROWTH_FRACTION};
+use bulkhead_cell_limits::{EXTENT_GROWTH_BYTES_MIN, EXTENT_GROWTH_DIVISOR};
 use std::ops::Range;
 
-const LARGE_EXTENT_CONFIG: LocalConfig =
-    LocalConfig { node: NodeId(1), extent_bytes: 64 << 20, chunk_bytes: CHUNK_BYTES };
+const LARGE_EXTENT_CONFIG: LocalStoreConfig =
+    LocalStoreConfig { node: NodeId(1), extent_bytes: 64 << 20, chunk_bytes: CHUNK_BYTES };
 /// The number of chunks that fit into a new extent before it has to grow.
 const INITIAL_CHUNKS: u64 = 6;
 
-async fn open_with(config: LocalConfig, disk: &FaultyDisk, chunk_count: u64) -> LocalStore {
+async fn open_with(config: LocalStoreConfig, disk: &FaultyDisk, chunk_count: u64) -> LocalStore {
     let store = LocalStore::open(config, Arc::new(disk.clone()), &Env::for_tests(7)).await.expect("the store opens");
     for number in 0..chunk_count {
-        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
     }
     store
 }
@@ -31,19 +31,19 @@ fn used_bytes(disk: &FaultyDisk) -> u64 {
 
 async fn assert_intact(store: &LocalStore, numbers: Range<u64>) {
     for number in numbers {
-        assert!(read(store, number, LEN).await == Ok(bytes(number, LEN)), "chunk {number}");
+        assert!(read_chunk(store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)), "chunk {number}");
     }
 }
 
 #[tokio::test]
 async fn preallocation_is_proportional_to_the_data() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = open_with(LARGE_EXTENT_CONFIG, &disk, 0).await;
 
     for number in 0..60 {
-        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
         let live_bytes = store.first_disk().live_bytes();
-        assert!(used_bytes(&disk) < live_bytes + live_bytes / EXTENT_GROWTH_FRACTION + EXTENT_GROWTH_BYTES_MIN);
+        assert!(used_bytes(&disk) < live_bytes + live_bytes / EXTENT_GROWTH_DIVISOR + EXTENT_GROWTH_BYTES_MIN);
     }
     assert_eq!(disk.file_names().len(), 1);
     assert!(disk.sync_count() < 70, "{} syncs", disk.sync_count());
@@ -51,8 +51,8 @@ async fn preallocation_is_proportional_to_the_data() {
 
 #[tokio::test]
 async fn disk_with_much_data_allocates_whole_extents() {
-    let config = LocalConfig { extent_bytes: 2 << 20, ..LARGE_EXTENT_CONFIG };
-    let disk = disk(0);
+    let config = LocalStoreConfig { extent_bytes: 2 << 20, ..LARGE_EXTENT_CONFIG };
+    let disk = new_disk(0);
     let _store = open_with(config, &disk, 51).await;
 
     let names = disk.file_names();
@@ -63,17 +63,17 @@ async fn disk_with_much_data_allocates_whole_extents() {
 #[tokio::test]
 async fn extent_that_cannot_grow_is_sealed_and_writes_resume_with_space() {
     for free_bytes in [0, LARGE_EXTENT_CONFIG.reserve_bytes()] {
-        let disk = disk(0);
+        let disk = new_disk(0);
         let store = open_with(LARGE_EXTENT_CONFIG, &disk, INITIAL_CHUNKS).await;
         disk.set_capacity(used_bytes(&disk) + free_bytes);
 
-        assert_eq!(store.put(chunk(INITIAL_CHUNKS, LEN), deadline()).await, Err(NodeError::Full));
+        assert_eq!(store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await, Err(ReplicaWriteError::DiskFull));
         assert!(store.stats().is_full);
         assert_eq!(store.first_disk().state(), DiskState::Healthy);
 
         disk.set_capacity(AMPLE_SPACE);
-        store.put(chunk(INITIAL_CHUNKS, LEN), deadline()).await.expect("stored");
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk.crash(), 0).await;
+        store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await.expect("stored");
+        let store = open_with(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await;
         assert_eq!(store.recovery_report().scanned_extents, 1, "only the second extent lacks a footer");
         assert_intact(&store, 0..INITIAL_CHUNKS + 1).await;
     }
@@ -81,44 +81,45 @@ async fn extent_that_cannot_grow_is_sealed_and_writes_resume_with_space() {
 
 #[tokio::test]
 async fn compaction_uses_the_reserve_when_the_open_extent_cannot_grow() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     open_with(LARGE_EXTENT_CONFIG, &disk, 20).await.shutdown().await;
-    let disk = disk.kill();
+    let disk = disk.simulate_process_kill();
     let store = open_with(LARGE_EXTENT_CONFIG, &disk, 21).await;
     disk.set_capacity(used_bytes(&disk) + LARGE_EXTENT_CONFIG.reserve_bytes());
 
-    free(&store, 0..10);
-    let (_, trash_report) = compact_all(&store, &FakeReferences::new(10..21)).await;
-    assert_eq!(trash_report.extents, 1);
+    free_chunks(&store, 0..10);
+    let (_, trash_report) = compact_all(&store, &FakeReferenceChecker::new(10..21)).await;
+    assert_eq!(trash_report.removed_extents, 1);
     assert_intact(&store, 10..21).await;
 }
 
 #[tokio::test]
 async fn failed_growth_continues_in_another_extent() {
-    for fault in [Fault::WriteNoSpace(0), Fault::Write(0), Fault::Sync(0)] {
-        let disk = disk(0);
+    for fault in [DiskFault::WriteNoSpace(0), DiskFault::Write(0), DiskFault::Sync(0)] {
+        let disk = new_disk(0);
         let store = open_with(LARGE_EXTENT_CONFIG, &disk, INITIAL_CHUNKS).await;
 
-        disk.schedule(fault);
-        store.put(chunk(INITIAL_CHUNKS, LEN), deadline()).await.expect("stored");
+        disk.schedule_fault(fault);
+        store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await.expect("stored");
         assert_eq!(disk.file_names().len(), 2, "{fault:?}");
-        assert_eq!(store.first_disk().state() == DiskState::Healthy, fault == Fault::WriteNoSpace(0));
-        assert_intact(&open_with(LARGE_EXTENT_CONFIG, &disk.crash(), 0).await, 0..INITIAL_CHUNKS + 1).await;
+        assert_eq!(store.first_disk().state() == DiskState::Healthy, fault == DiskFault::WriteNoSpace(0));
+        assert_intact(&open_with(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await, 0..INITIAL_CHUNKS + 1)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn power_failure_during_growth_loses_no_acknowledged_chunk() {
     for failing_operation in 0..10 {
-        let disk = disk(failing_operation);
+        let disk = new_disk(failing_operation);
         let store = open_with(LARGE_EXTENT_CONFIG, &disk, INITIAL_CHUNKS).await;
 
-        disk.schedule(Fault::Power(failing_operation));
-        let is_stored = store.put(chunk(INITIAL_CHUNKS, LEN), deadline()).await.is_ok();
+        disk.schedule_fault(DiskFault::Power(failing_operation));
+        let is_stored = store.put(chunk(INITIAL_CHUNKS, CHUNK_LEN), deadline()).await.is_ok();
         disk.cancel_faults();
         disk.set_capacity(0);
 
-        let store = open_with(LARGE_EXTENT_CONFIG, &disk.crash(), 0).await;
+        let store = open_with(LARGE_EXTENT_CONFIG, &disk.simulate_power_loss(), 0).await;
         assert!(!store.recovery_report().is_disk_suspect);
         assert_intact(&store, 0..INITIAL_CHUNKS + u64::from(is_stored)).await;
     }
@@ -126,11 +127,11 @@ async fn power_failure_during_growth_loses_no_acknowledged_chunk() {
 
 #[tokio::test]
 async fn nearly_empty_disk_compacts_its_open_extent() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = open_with(LARGE_EXTENT_CONFIG, &disk, 20).await;
 
-    free(&store, 1..20);
-    compact_all(&store, &FakeReferences::new([0])).await;
+    free_chunks(&store, 1..20);
+    compact_all(&store, &FakeReferenceChecker::new([0])).await;
     assert!(used_bytes(&disk) < 2 * EXTENT_GROWTH_BYTES_MIN);
     assert_intact(&store, 0..1).await;
 }

@@ -17,7 +17,7 @@ const fn test_record_bytes() -> u64 {
 }
 
 async fn store_with_chunks(disk: &FaultyDisk, numbers: std::ops::Range<u64>) -> LocalStore {
-    let store = open(disk).await;
+    let store = open_store(disk).await;
     for number in numbers {
         store.put(chunk(number, LEN), deadline()).await.expect("stored");
     }
@@ -26,7 +26,7 @@ async fn store_with_chunks(disk: &FaultyDisk, numbers: std::ops::Range<u64>) -> 
 
 #[tokio::test]
 async fn pages_list_all_chunks_in_order() {
-    let store = store_with_chunks(&disk(0), 0..23).await;
+    let store = store_with_chunks(&new_disk(0), 0..23).await;
     let mut listed_ids = Vec::<ChunkId>::new();
     let mut after = None;
     loop {
@@ -38,13 +38,13 @@ async fn pages_list_all_chunks_in_order() {
         }
     }
 
-    assert_eq!(listed_ids, (0..23).map(id).collect::<Vec<_>>());
-    assert_eq!(store.list_page(Some(id(22)), 5), []);
+    assert_eq!(listed_ids, (0..23).map(chunk_id).collect::<Vec<_>>());
+    assert_eq!(store.list_page(Some(chunk_id(22)), 5), []);
 }
 
 #[tokio::test]
 async fn ids_differing_in_high_bits_or_index_are_listed_in_order() {
-    let store = open(&disk(0)).await;
+    let store = open_store(&new_disk(0)).await;
     let mut ids = vec![
         ChunkId { blob: u128::MAX, index: 0 },
         ChunkId { blob: 1 << 64, index: u32::MAX },
@@ -62,12 +62,15 @@ async fn ids_differing_in_high_bits_or_index_are_listed_in_order() {
 
 #[tokio::test]
 async fn freed_chunk_is_missing_and_its_bytes_are_dead_until_restart() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..10).await;
-    assert_eq!(store.free(&[id(3), id(4), id(77)]), FreedStats { chunks: 2, bytes: 2 * RECORD_BYTES });
-    assert_eq!(store.free(&[id(3)]), FreedStats::default(), "freeing a chunk again has no effect");
-    assert_eq!(read(&store, 3, LEN).await, Err(ReadError::Missing));
-    assert_eq!(read(&store, 5, LEN).await, Ok(bytes(5, LEN)));
+    assert_eq!(
+        store.free_chunks(&[chunk_id(3), chunk_id(4), chunk_id(77)]),
+        FreedStats { chunk_count: 2, bytes: 2 * RECORD_BYTES }
+    );
+    assert_eq!(store.free_chunks(&[chunk_id(3)]), FreedStats::default(), "freeing a chunk again has no effect");
+    assert_eq!(read_chunk(&store, 3, LEN).await, Err(ReplicaReadError::Missing));
+    assert_eq!(read_chunk(&store, 5, LEN).await, Ok(chunk_data(5, LEN)));
 
     let stats = store.stats();
     let [extent] = stats.extents[..] else { panic!("one extent: {stats:?}") };
@@ -76,54 +79,54 @@ async fn freed_chunk_is_missing_and_its_bytes_are_dead_until_restart() {
         (ExtentState::Open, 8 * RECORD_BYTES, 2 * RECORD_BYTES)
     );
 
-    assert_eq!(stats.chunks, 8);
-    let store = open(&disk.crash()).await;
+    assert_eq!(stats.chunk_count, 8);
+    let store = open_store(&disk.simulate_power_loss()).await;
     let [extent] = store.stats().extents[..] else { panic!("one extent") };
     assert_eq!((extent.state, extent.live_bytes, extent.dead_bytes), (ExtentState::Sealed, 10 * RECORD_BYTES, 0));
 }
 
 #[tokio::test]
 async fn verify_distinguishes_intact_missing_and_damaged() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..2).await;
-    assert_eq!(store.verify(id(0), deadline()).await, Ok(CopyHealth::Intact { bytes: LEN }));
-    assert_eq!(store.verify(id(9), deadline()).await, Ok(CopyHealth::Missing));
+    assert_eq!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Intact { bytes: LEN }));
+    assert_eq!(store.verify(chunk_id(9), deadline()).await, Ok(CopyHealth::Missing));
 
     let last_byte = PAGE_BYTES + 64 + 4 + u64::from(LEN) - 1;
     disk.flip_bit(&ExtentId(0).to_string(), usize::try_from(last_byte * 8).expect("small"));
-    assert!(matches!(store.verify(id(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
+    assert!(matches!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
     assert_eq!(
-        store.verify(id(0), deadline()).await,
+        store.verify(chunk_id(0), deadline()).await,
         Ok(CopyHealth::Missing),
         "a damaged copy is dropped from the chunk index"
     );
 
-    assert_eq!(store.verify(id(1), deadline()).await, Ok(CopyHealth::Intact { bytes: LEN }));
+    assert_eq!(store.verify(chunk_id(1), deadline()).await, Ok(CopyHealth::Intact { bytes: LEN }));
     assert!(matches!(store.stats().state, DiskState::Suspect { .. }));
 }
 
 #[tokio::test]
 async fn verify_bypasses_the_page_cache() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..1).await;
     disk.flip_bit_on_medium(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
-    assert_eq!(read(&store, 0, LEN).await, Ok(bytes(0, LEN)), "the page cache still has the intact bytes");
-    assert!(matches!(store.verify(id(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
+    assert_eq!(read_chunk(&store, 0, LEN).await, Ok(chunk_data(0, LEN)), "the page cache still has the intact bytes");
+    assert!(matches!(store.verify(chunk_id(0), deadline()).await, Ok(CopyHealth::Damaged { .. })));
 }
 
 #[tokio::test]
 async fn damaged_chunk_counts_as_corrupt_until_replaced_or_freed() {
     for is_replaced in [true, false] {
-        let disk = disk(0);
+        let disk = new_disk(0);
         let store = store_with_chunks(&disk, 0..2).await;
         disk.flip_bit(&ExtentId(0).to_string(), usize::try_from((PAGE_BYTES + 1_000) * 8).expect("small"));
-        read(&store, 0, LEN).await.expect_err("damaged");
+        read_chunk(&store, 0, LEN).await.expect_err("damaged");
         assert_eq!((store.stats().corrupt_chunks, store.stats().extents[0].corrupt_records), (1, 1));
 
         if is_replaced {
             store.put(chunk(0, LEN), deadline()).await.expect("the replacement copy is stored");
         } else {
-            store.free(&[id(0)]);
+            store.free_chunks(&[chunk_id(0)]);
         }
 
         assert_eq!((store.stats().corrupt_chunks, store.stats().extents[0].corrupt_records), (0, 0));
@@ -133,11 +136,11 @@ async fn damaged_chunk_counts_as_corrupt_until_replaced_or_freed() {
 
 #[tokio::test]
 async fn stats_include_sync_and_read_latencies() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..3).await;
-    read(&store, 0, LEN).await.expect("the chunk is readable");
+    read_chunk(&store, 0, LEN).await.expect("the chunk is readable");
     let stats = store.stats();
-    assert_eq!((stats.sync_latency.samples, stats.read_latency.samples), (3, 1));
+    assert_eq!((stats.sync_latency.sample_count, stats.read_latency.sample_count), (3, 1));
     assert!(!stats.sync_latency.p99.is_zero());
     assert_eq!(record_bytes(LEN), RECORD_BYTES);
 }

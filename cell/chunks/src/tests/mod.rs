@@ -18,8 +18,8 @@ mod spares;
 mod throughput;
 
 use crate::{
-    ChunkId, CompactionBudget, CompactionReport, LocalConfig, LocalStore, Outcome, ReadError, ReferenceChecker,
-    TrashReport,
+    ChunkId, CompactionBudget, CompactionOutcome, CompactionReport, LocalStore, LocalStoreConfig, ReferenceChecker,
+    ReplicaReadError, TrashReport,
     disk::FaultyDisk,
     payload::{Chunk, Payload},
 };
@@ -34,11 +34,11 @@ pub const EXTENT_BYTES: u64 = 1 << 20;
 pub const CHUNK_BYTES: u32 = 200 << 10;
 const AMPLE_SPACE: u64 = 1 << 40;
 
-pub fn config(node: u64) -> LocalConfig {
-    LocalConfig { node: NodeId(node), extent_bytes: EXTENT_BYTES, chunk_bytes: CHUNK_BYTES }
+pub fn config(node: u64) -> LocalStoreConfig {
+    LocalStoreConfig { node: NodeId(node), extent_bytes: EXTENT_BYTES, chunk_bytes: CHUNK_BYTES }
 }
 
-pub fn id(number: u64) -> ChunkId {
+pub fn chunk_id(number: u64) -> ChunkId {
     ChunkId { blob: (1 << 64) | u128::from(number), index: 7 }
 }
 
@@ -47,14 +47,14 @@ pub fn account() -> AccountId {
 }
 
 /// Returns the deterministic pseudo-random contents of test chunk `number`.
-pub fn bytes(number: u64, len: u32) -> Bytes {
+pub fn chunk_data(number: u64, len: u32) -> Bytes {
     let mut bytes = vec![0; len as usize];
     Rng::from_seed(number).fill(&mut bytes);
     bytes.into()
 }
 
 pub fn chunk(number: u64, len: u32) -> Chunk {
-    Chunk { id: id(number), account: account(), payload: Payload::with_crcs(bytes(number, len)) }
+    Chunk { id: chunk_id(number), account: account(), payload: Payload::with_crcs(chunk_data(number, len)) }
 }
 
 /// A deadline that no test reaches.
@@ -62,7 +62,7 @@ pub fn deadline() -> Instant {
     Env::system().clock.now() + Duration::from_secs(60)
 }
 
-pub async fn open(disk: &FaultyDisk) -> LocalStore {
+pub async fn open_store(disk: &FaultyDisk) -> LocalStore {
     let env = Env::for_tests(7);
     LocalStore::open(config(1), Arc::new(disk.clone()), &env).await.expect("the store opens")
 }
@@ -72,11 +72,16 @@ impl LocalStore {
     pub(crate) async fn compact_once(&self, budget: CompactionBudget) -> CompactionReport {
         for disk in self.disks_in_service() {
             let report = disk.compact_once(budget).await;
-            if report.outcome != Outcome::NothingToCompact {
+            if report.outcome != CompactionOutcome::NothingToCompact {
                 return report;
             }
         }
-        CompactionReport { outcome: Outcome::NothingToCompact, moved_chunks: 0, moved_bytes: 0, damaged: Vec::new() }
+        CompactionReport {
+            outcome: CompactionOutcome::NothingToCompact,
+            moved_chunks: 0,
+            moved_bytes: 0,
+            damaged_chunks: Vec::new(),
+        }
     }
 
     /// Runs `DiskStore::empty_trash` on every disk.
@@ -88,9 +93,11 @@ impl LocalStore {
         trash_report
     }
 
-    /// Runs `DiskStore::prefill` on every disk.
+    /// Runs `DiskStore::prefill_spare_extent` on every disk.
     pub(crate) async fn prefill(&self) -> bool {
-        futures::future::join_all(self.disks_in_service().iter().map(|disk| disk.prefill())).await.contains(&true)
+        futures::future::join_all(self.disks_in_service().iter().map(|disk| disk.prefill_spare_extent()))
+            .await
+            .contains(&true)
     }
 
     /// Returns the report from opening the first disk.
@@ -99,12 +106,12 @@ impl LocalStore {
     }
 }
 
-pub fn disk(seed: u64) -> FaultyDisk {
+pub fn new_disk(seed: u64) -> FaultyDisk {
     FaultyDisk::new(seed, AMPLE_SPACE)
 }
 
 /// Reads a whole chunk from the store.
-pub async fn read(store: &LocalStore, number: u64, len: u32) -> Result<Bytes, ReadError> {
-    let blocks = store.read(id(number), 0..len, deadline()).await?;
+pub async fn read_chunk(store: &LocalStore, number: u64, len: u32) -> Result<Bytes, ReplicaReadError> {
+    let blocks = store.read(chunk_id(number), 0..len, deadline()).await?;
     Ok(blocks.slice_range(&(0..len)).expect("the store returned the blocks asked for"))
 }

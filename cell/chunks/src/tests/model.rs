@@ -8,10 +8,10 @@
 //! - A reopened store keeps the chunks that it found.
 
 use super::{
-    compaction::{FakeReferences, UNLIMITED_BUDGET},
+    compaction::{FakeReferenceChecker, UNLIMITED_BUDGET},
     *,
 };
-use crate::{CopyHealth, disk::Fault};
+use crate::{CopyHealth, disk::DiskFault};
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ enum Step {
         number: u64,
         bit: u64,
     },
-    ScheduleFault(Fault),
+    ScheduleFault(DiskFault),
     Crash,
     Kill,
     Restart,
@@ -51,12 +51,12 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let fault = (0..5_u64, 0..6).prop_map(|(countdown, kind)| match kind {
-        0 => Fault::Write(countdown),
-        1 => Fault::WriteNoSpace(countdown),
-        2 => Fault::Directory(countdown),
-        3 => Fault::Read(countdown * 3),
-        4 => Fault::Power(countdown * 11),
-        _ => Fault::Sync(countdown),
+        0 => DiskFault::Write(countdown),
+        1 => DiskFault::WriteNoSpace(countdown),
+        2 => DiskFault::Directory(countdown),
+        3 => DiskFault::Read(countdown * 3),
+        4 => DiskFault::Power(countdown * 11),
+        _ => DiskFault::Sync(countdown),
     });
 
     let len = prop_oneof![1..=CHUNK_BYTES, 1..10_000_u32, 180_000..=CHUNK_BYTES];
@@ -140,16 +140,16 @@ impl Model {
             .map(|(number, entry)| {
                 entry.state = State::Freed;
                 entry.is_referenced = false;
-                id(*number)
+                chunk_id(*number)
             })
             .collect();
 
-        store.free(&ids);
+        store.free_chunks(&ids);
     }
 
-    fn references(&self) -> FakeReferences {
+    fn references(&self) -> FakeReferenceChecker {
         let referenced_chunks = self.chunks.iter().filter(|(_, entry)| entry.is_referenced);
-        FakeReferences(Ok(referenced_chunks.map(|(number, _)| id(*number)).collect()))
+        FakeReferenceChecker(Ok(referenced_chunks.map(|(number, _)| chunk_id(*number)).collect()))
     }
 
     async fn empty_trash(&self, store: &LocalStore) -> Result<(), TestCaseError> {
@@ -165,9 +165,9 @@ impl Model {
     async fn verify(&mut self, store: &LocalStore, number: u64) -> Result<(), TestCaseError> {
         let Some((number, Entry { len, .. })) = self.pick_referenced(number) else { return Ok(()) };
         let len = *len;
-        let was_present = store.has(id(number));
-        let health = store.verify(id(number), deadline()).await.expect("in time");
-        let is_intact = read(store, number, len).await == Ok(bytes(number, len));
+        let was_present = store.has_chunk(chunk_id(number));
+        let health = store.verify(chunk_id(number), deadline()).await.expect("in time");
+        let is_intact = read_chunk(store, number, len).await == Ok(chunk_data(number, len));
         if !self.may_have_read_errors {
             prop_assert_eq!(health == CopyHealth::Intact { bytes: len }, is_intact, "chunk {}: {:?}", number, health);
             prop_assert_eq!(health == CopyHealth::Missing, !was_present);
@@ -179,10 +179,10 @@ impl Model {
     /// bytes or fail.
     fn flip_bit(&mut self, store: &LocalStore, disk: &FaultyDisk, number: u64, bit: u64) {
         if let Some((number, entry)) = self.pick_referenced(number)
-            && let Some(location) = store.first_disk().components.index.get(id(number))
+            && let Some(location) = store.first_disk().components.index.get(chunk_id(number))
         {
             let bit_offset = location.offset() * 8 + bit % ((u64::from(entry.len) + 64) * 8);
-            disk.flip_bit(&location.extent.to_string(), usize::try_from(bit_offset).expect("small"));
+            disk.flip_bit(&location.extent_id.to_string(), usize::try_from(bit_offset).expect("small"));
             entry.state = State::Unknown;
             self.has_flipped_bit = true;
         }
@@ -197,22 +197,22 @@ impl Model {
 
     async fn check(&mut self, store: &LocalStore) -> Result<(), TestCaseError> {
         for (number, Entry { len, state, .. }) in &mut self.chunks {
-            match (read(store, *number, *len).await, *state) {
+            match (read_chunk(store, *number, *len).await, *state) {
                 (Ok(_), State::Freed) => return Err(TestCaseError::fail(format!("chunk {number} was freed"))),
                 (Ok(actual), State::Durable | State::Unknown) => {
-                    prop_assert_eq!(actual, bytes(*number, *len), "chunk {} has the wrong bytes", number);
+                    prop_assert_eq!(actual, chunk_data(*number, *len), "chunk {} has the wrong bytes", number);
                     *state = State::Durable;
                 }
-                (Err(ReadError::Missing), State::Unknown | State::Freed) => {}
-                (Err(ReadError::Damaged(_)), State::Unknown) => {}
-                (Err(ReadError::Missing | ReadError::Damaged(_)), _) if self.may_have_read_errors => {}
+                (Err(ReplicaReadError::Missing), State::Unknown | State::Freed) => {}
+                (Err(ReplicaReadError::Damaged(_)), State::Unknown) => {}
+                (Err(ReplicaReadError::Missing | ReplicaReadError::Damaged(_)), _) if self.may_have_read_errors => {}
                 (Err(error), _) => return Err(TestCaseError::fail(format!("chunk {number} is lost: {error}"))),
             }
         }
 
-        let present_ids: Vec<_> = self.chunks.keys().copied().map(id).filter(|id| store.has(*id)).collect();
+        let present_ids: Vec<_> = self.chunks.keys().copied().map(chunk_id).filter(|id| store.has_chunk(*id)).collect();
         prop_assert_eq!(store.list_page(None, usize::MAX), present_ids);
-        let counts = store.first_disk().components.index.recount();
+        let counts = store.first_disk().components.index.recompute_usage();
         for extent in store.stats().extents {
             prop_assert_eq!(counts.get(&extent.id), Some(&(extent.live_bytes, extent.corrupt_records)), "{:?}", extent);
         }
@@ -225,23 +225,23 @@ async fn reopen(disk: &mut FaultyDisk, model: &mut Model) -> LocalStore {
     loop {
         let will_fail_read = disk.will_fail_a_read();
         let result = LocalStore::open(config(1), Arc::new(disk.clone()), &Env::for_tests(7)).await;
-        if !disk.is_dead() {
+        if !disk.is_invalidated() {
             model.on_reopen(will_fail_read);
             return result.expect("the store opens");
         }
-        *disk = disk.crash();
+        *disk = disk.simulate_power_loss();
     }
 }
 
 async fn compact_with_silent_corruption(store: &LocalStore, disk: &FaultyDisk, write_number: u64) {
-    disk.schedule(Fault::SilentCorruption(write_number));
+    disk.schedule_fault(DiskFault::SilentCorruption(write_number));
     store.compact_once(UNLIMITED_BUDGET).await;
     disk.cancel_silent_corruptions();
 }
 
 async fn run(seed: u64, capacity_extents: u64, steps: Vec<Step>) -> Result<(), TestCaseError> {
     let mut disk = FaultyDisk::new(seed, DISK_RESERVE_BYTES + capacity_extents * EXTENT_BYTES);
-    let mut store = open(&disk).await;
+    let mut store = open_store(&disk).await;
     let mut model = Model::default();
     for step in steps.into_iter().chain([Step::Crash, Step::Compact { put_count: 0 }, Step::EmptyTrash, Step::Crash]) {
         match step {
@@ -258,22 +258,22 @@ async fn run(seed: u64, capacity_extents: u64, steps: Vec<Step>) -> Result<(), T
             Step::Verify(number) => model.verify(&store, number).await?,
             Step::FlipBit { number, bit } => model.flip_bit(&store, &disk, number, bit),
             Step::ScheduleFault(fault) => {
-                model.may_have_read_errors |= matches!(fault, Fault::Read(_) | Fault::Power(_));
-                disk.schedule(fault);
+                model.may_have_read_errors |= matches!(fault, DiskFault::Read(_) | DiskFault::Power(_));
+                disk.schedule_fault(fault);
                 continue;
             }
             Step::Crash | Step::Kill | Step::Restart => {
                 if let Step::Restart = step {
                     store.shutdown().await;
                 }
-                disk = if let Step::Crash = step { disk.crash() } else { disk.kill() };
+                disk = if let Step::Crash = step { disk.simulate_power_loss() } else { disk.simulate_process_kill() };
                 store = reopen(&mut disk, &mut model).await;
             }
         }
 
         model.check(&store).await?;
-        if disk.is_dead() {
-            disk = disk.crash();
+        if disk.is_invalidated() {
+            disk = disk.simulate_power_loss();
             store = reopen(&mut disk, &mut model).await;
             model.check(&store).await?;
         }

@@ -25,9 +25,9 @@ async fn stored_chunks_survive_a_restart() {
     drop(store);
 
     let store = open_real(dir.path()).await;
-    assert_eq!((store.recovery_report().chunks, store.recovery_report().scanned_extents), (20, 0));
+    assert_eq!((store.recovery_report().chunk_count, store.recovery_report().scanned_extents), (20, 0));
     for number in 0..20 {
-        assert_eq!(read(&store, number, LEN).await, Ok(bytes(number, LEN)));
+        assert_eq!(read_chunk(&store, number, LEN).await, Ok(chunk_data(number, LEN)));
     }
 }
 
@@ -48,12 +48,12 @@ async fn short_ranges_are_verified_whether_or_not_they_are_cached() {
         assert_eq!(read(range).await, Ok(Some(expected)));
     }
 
-    assert!(matches!(read(LEN - 1..LEN + 1).await, Err(ReadError::Range { .. })));
+    assert!(matches!(read(LEN - 1..LEN + 1).await, Err(ReplicaReadError::InvalidRange { .. })));
     let file =
         fs::OpenOptions::new().write(true).open(dir.path().join(ExtentId(0).to_string())).expect("the extent exists");
     file.write_all_at(b"damage in a cached page", PAGE_BYTES + 100_000).expect("written");
-    assert!(matches!(read(70_000..LEN).await, Err(ReadError::Damaged(_))));
-    assert!(!store.has(chunk.id));
+    assert!(matches!(read(70_000..LEN).await, Err(ReplicaReadError::Damaged(_))));
+    assert!(!store.has_chunk(chunk.id));
 }
 
 /// Recreates the files that `kill -9` leaves in the middle of a write, with no footer and a half-written last record.
@@ -75,12 +75,12 @@ async fn record_half_written_by_a_killed_process_is_discarded() {
         .expect("written");
 
     let store = open_real(crashed_dir.path()).await;
-    assert_eq!((store.recovery_report().chunks, store.recovery_report().damaged_records), (2, 1));
+    assert_eq!((store.recovery_report().chunk_count, store.recovery_report().damaged_records), (2, 1));
     for number in 0..2 {
-        assert_eq!(read(&store, number, LEN).await, Ok(bytes(number, LEN)));
+        assert_eq!(read_chunk(&store, number, LEN).await, Ok(chunk_data(number, LEN)));
     }
 
-    assert_eq!(read(&store, 2, LEN).await, Err(ReadError::Missing));
+    assert_eq!(read_chunk(&store, 2, LEN).await, Err(ReplicaReadError::Missing));
     store.put(chunk(2, LEN), deadline()).await.expect("stored again");
     store.shutdown().await;
     drop(store);
@@ -88,5 +88,5 @@ async fn record_half_written_by_a_killed_process_is_discarded() {
     let names = RealDisk::open(crashed_dir.path()).and_then(|disk| disk.list()).expect("listed");
     assert!(names.iter().all(|name| !name.ends_with(".new")), "{names:?}");
     let store = open_real(crashed_dir.path()).await;
-    assert_eq!((store.recovery_report().chunks, store.recovery_report().scanned_extents), (3, 0));
+    assert_eq!((store.recovery_report().chunk_count, store.recovery_report().scanned_extents), (3, 0));
 }

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::{
-    ChunkStore, GetError, NodeError, PutError, Topology,
+    ChunkStore, GetError, PutError, ReplicaWriteError, Topology,
     extent::ExtentId,
-    pace::Class,
-    payload::Blocks,
-    remote::{Loopback, Remote},
-    repair_queue::MissingChunk,
+    pace::IoClass,
+    payload::VerifiedBlocks,
+    remote::{LoopbackTransport, PeerTransport},
+    repair_queue::MissingCopy,
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::THIRD_COPY_BYTES_MAX;
@@ -21,13 +21,13 @@ fn members() -> Vec<Member> {
     let member = |(node, az): (u64, &str)| Member {
         node: NodeId(node),
         az: az.parse().expect("a label"),
-        peer: ([127, 0, 0, 1], 1).into(),
+        peer_address: ([127, 0, 0, 1], 1).into(),
     };
     [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member).to_vec()
 }
 
 struct Cell {
-    loopback: Arc<Loopback>,
+    loopback: Arc<LoopbackTransport>,
     /// The disks, in the order of the node ids.
     disks: Vec<FaultyDisk>,
     stores: Vec<ChunkStore>,
@@ -38,15 +38,15 @@ async fn cell() -> Cell {
 }
 
 async fn cell_with_members(members: Vec<Member>) -> Cell {
-    let loopback = Arc::new(Loopback::default());
-    let disks: Vec<_> = members.iter().map(|member| disk(member.node.0)).collect();
+    let loopback = Arc::new(LoopbackTransport::default());
+    let disks: Vec<_> = members.iter().map(|member| new_disk(member.node.0)).collect();
     let mut stores = Vec::new();
     for (node, disk) in (1..).zip(&disks) {
-        let remote = Arc::clone(&loopback) as Arc<dyn Remote>;
+        let remote = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
         let store =
             ChunkStore::open(config(node), Arc::new(disk.clone()), remote, Env::for_tests(node)).await.expect("opens");
         store.set_topology(Topology::new(members.clone()));
-        loopback.add(NodeId(node), Arc::clone(store.local()));
+        loopback.add(NodeId(node), Arc::clone(store.local_store()));
         stores.push(store);
     }
 
@@ -55,16 +55,16 @@ async fn cell_with_members(members: Vec<Member>) -> Cell {
 
 impl Cell {
     fn holder_count(&self, number: u64) -> usize {
-        self.stores.iter().filter(|store| store.local().has(id(number))).count()
+        self.stores.iter().filter(|store| store.local_store().has_chunk(chunk_id(number))).count()
     }
 }
 
 async fn put(store: &ChunkStore, number: u64) -> Result<(), PutError> {
-    store.put(id(number), account(), bytes(number, LEN), deadline()).await
+    store.put(chunk_id(number), account(), chunk_data(number, LEN), deadline()).await
 }
 
 async fn get(store: &ChunkStore, number: u64) -> Result<Bytes, GetError> {
-    store.get(id(number), 0..LEN, deadline()).await
+    store.get(chunk_id(number), 0..LEN, deadline()).await
 }
 
 /// Waits until `condition` holds; fails the test when it does not within a minute.
@@ -84,7 +84,7 @@ async fn put_returns_with_two_copies_and_third_follows() {
     assert!(cell.holder_count(1) >= 2);
     wait_until(|| cell.holder_count(1) == 3).await;
     for store in &cell.stores {
-        assert_eq!(get(store, 1).await, Ok(bytes(1, LEN)));
+        assert_eq!(get(store, 1).await, Ok(chunk_data(1, LEN)));
         assert!(store.repair_queue().is_empty());
     }
 }
@@ -127,12 +127,12 @@ async fn other_nodes_substitute_for_dead_replicas_but_never_within_one_az() {
     for number in 0..20 {
         put(&cell.stores[0], number).await.expect("each AZ has a node");
         assert!(cell.holder_count(number) >= 2);
-        assert_eq!(get(&cell.stores[1], number).await, Ok(bytes(number, LEN)));
+        assert_eq!(get(&cell.stores[1], number).await, Ok(chunk_data(number, LEN)));
     }
 
     kill(&[2, 3]);
     for node in [4_u8, 7] {
-        cell.loopback.add(NodeId(node.into()), Arc::clone(cell.stores[usize::from(node) - 1].local()));
+        cell.loopback.add(NodeId(node.into()), Arc::clone(cell.stores[usize::from(node) - 1].local_store()));
     }
     for number in 20..40 {
         let result = put(&cell.stores[0], number).await;
@@ -145,7 +145,7 @@ async fn only_the_replicas_of_a_chunk_count_it_as_missing() {
     let fourth_member = Member { node: NodeId(4), ..members().remove(0) };
     let cell = cell_with_members([members(), vec![fourth_member]].concat()).await;
 
-    cell.stores.iter().for_each(|store| store.report_missing_locally(id(1)));
+    cell.stores.iter().for_each(|store| store.report_missing_locally(chunk_id(1)));
 
     assert_eq!(cell.stores.iter().map(|store| store.repair_queue().missing_local_count()).sum::<usize>(), 3);
 }
@@ -153,11 +153,11 @@ async fn only_the_replicas_of_a_chunk_count_it_as_missing() {
 #[tokio::test]
 async fn put_succeeds_on_other_nodes_when_local_disk_fails() {
     let cell = cell().await;
-    cell.disks[0].schedule(crate::disk::Fault::Sync(0));
+    cell.disks[0].schedule_fault(crate::disk::DiskFault::Sync(0));
     put(&cell.stores[0], 1).await.expect("stored on the other two");
-    assert!(!cell.stores[0].local().has(id(1)));
-    assert_eq!(get(&cell.stores[0], 1).await, Ok(bytes(1, LEN)));
-    assert!(cell.stores[0].repair_queue().list().contains(&MissingChunk { chunk: id(1), node: NodeId(1) }));
+    assert!(!cell.stores[0].local_store().has_chunk(chunk_id(1)));
+    assert_eq!(get(&cell.stores[0], 1).await, Ok(chunk_data(1, LEN)));
+    assert!(cell.stores[0].repair_queue().list().contains(&MissingCopy { chunk_id: chunk_id(1), node: NodeId(1) }));
 }
 
 #[tokio::test]
@@ -177,8 +177,8 @@ async fn damaged_local_copy_is_read_from_a_peer_and_queued_for_repair() {
     put(&cell.stores[0], 1).await.expect("stored");
     wait_until(|| cell.holder_count(1) == 3).await;
     cell.disks[0].flip_bit(&ExtentId(0).to_string(), (4096 + 70_000) * 8);
-    assert_eq!(get(&cell.stores[0], 1).await, Ok(bytes(1, LEN)));
-    assert_eq!(cell.stores[0].repair_queue().list(), [MissingChunk { chunk: id(1), node: NodeId(1) }]);
+    assert_eq!(get(&cell.stores[0], 1).await, Ok(chunk_data(1, LEN)));
+    assert_eq!(cell.stores[0].repair_queue().list(), [MissingCopy { chunk_id: chunk_id(1), node: NodeId(1) }]);
 }
 
 #[tokio::test]
@@ -191,14 +191,14 @@ async fn chunk_is_missing_only_when_every_replica_has_responded() {
 
 #[tokio::test]
 async fn put_on_full_disks_reports_disk_full() {
-    let loopback = Arc::new(Loopback::default());
+    let loopback = Arc::new(LoopbackTransport::default());
     let mut stores = Vec::new();
     for node in 1..=3 {
         let disk = FaultyDisk::new(node, EXTENT_BYTES);
-        let remote = Arc::clone(&loopback) as Arc<dyn Remote>;
+        let remote = Arc::clone(&loopback) as Arc<dyn PeerTransport>;
         let store = ChunkStore::open(config(node), Arc::new(disk), remote, Env::for_tests(node)).await.expect("opens");
         store.set_topology(Topology::new(members()));
-        loopback.add(NodeId(node), Arc::clone(store.local()));
+        loopback.add(NodeId(node), Arc::clone(store.local_store()));
         stores.push(store);
     }
 
@@ -208,7 +208,7 @@ async fn put_on_full_disks_reports_disk_full() {
 /// A network in which node 3 accepts calls and never responds.
 #[derive(Default)]
 struct HangingRemote {
-    healthy_nodes: Loopback,
+    healthy_nodes: LoopbackTransport,
     /// One `Arc` for each copy that was sent to node 3. The hanging put holds a clone until it is cancelled, so the
     /// reference count shows whether the copy is still in flight.
     copy_guards: Mutex<Vec<Arc<()>>>,
@@ -221,12 +221,23 @@ impl HangingRemote {
 }
 
 #[async_trait]
-impl Remote for HangingRemote {
-    async fn replace_wrong_copies(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+impl PeerTransport for HangingRemote {
+    async fn replace_wrong_copies(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
         self.healthy_nodes.replace_wrong_copies(peer, chunk, deadline).await
     }
 
-    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
+    async fn put(
+        &self,
+        peer: &Member,
+        chunk: &Chunk,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaWriteError> {
         if peer.node != NodeId(3) {
             return self.healthy_nodes.put(peer, chunk, class, deadline).await;
         }
@@ -240,9 +251,9 @@ impl Remote for HangingRemote {
         peer: &Member,
         id: ChunkId,
         range: Range<u32>,
-        class: Class,
+        class: IoClass,
         deadline: Instant,
-    ) -> Result<Blocks, ReadError> {
+    ) -> Result<VerifiedBlocks, ReplicaReadError> {
         if peer.node == NodeId(3) {
             pending().await
         } else {
@@ -250,7 +261,13 @@ impl Remote for HangingRemote {
         }
     }
 
-    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+    async fn verify(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        class: IoClass,
+        deadline: Instant,
+    ) -> Result<(), ReplicaReadError> {
         if peer.node == NodeId(3) {
             pending().await
         } else {
@@ -258,7 +275,12 @@ impl Remote for HangingRemote {
         }
     }
 
-    async fn chunk_presence(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
+    async fn chunk_presence(
+        &self,
+        peer: &Member,
+        ids: &[ChunkId],
+        deadline: Instant,
+    ) -> Result<Vec<bool>, ReplicaReadError> {
         if peer.node == NodeId(3) {
             pending().await
         } else {
@@ -270,11 +292,11 @@ impl Remote for HangingRemote {
 #[tokio::test]
 async fn hung_node_barely_delays_puts_and_memory_is_bounded() {
     let hanging_remote = Arc::new(HangingRemote::default());
-    let second_store = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
+    let second_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
     hanging_remote.healthy_nodes.add(NodeId(2), Arc::new(second_store));
 
-    let remote = Arc::clone(&hanging_remote) as Arc<dyn Remote>;
-    let store = ChunkStore::open(config(1), Arc::new(disk(1)), remote, Env::for_tests(1)).await.expect("opens");
+    let remote = Arc::clone(&hanging_remote) as Arc<dyn PeerTransport>;
+    let store = ChunkStore::open(config(1), Arc::new(new_disk(1)), remote, Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
 
     let max_in_flight = THIRD_COPY_BYTES_MAX / LEN as usize;
@@ -299,35 +321,35 @@ async fn hung_node_barely_delays_puts_and_memory_is_bounded() {
 async fn read_does_not_wait_for_hung_replica_if_another_has_the_chunk() {
     let topology = Topology::new(members());
     let tries_node_3_first = |number: &u64| {
-        let order: Vec<_> = topology.replicas(id(*number)).iter().map(|member| member.node.0).collect();
+        let order: Vec<_> = topology.replica_nodes(chunk_id(*number)).iter().map(|member| member.node.0).collect();
         order.iter().position(|node| *node == 3) < order.iter().position(|node| *node == 2)
     };
 
     let number = (0..).find(tries_node_3_first).expect("about half of all chunks rank node 3 before node 2");
     let remote = HangingRemote::default();
-    let second_store = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
+    let second_store = LocalStore::open(config(2), Arc::new(new_disk(2)), &Env::for_tests(2)).await.expect("opens");
     second_store.put(chunk(number, LEN), deadline()).await.expect("stored");
     remote.healthy_nodes.add(NodeId(2), Arc::new(second_store));
 
     let store =
-        ChunkStore::open(config(1), Arc::new(disk(1)), Arc::new(remote), Env::for_tests(1)).await.expect("opens");
+        ChunkStore::open(config(1), Arc::new(new_disk(1)), Arc::new(remote), Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
-    assert_eq!(get(&store, number).await, Ok(bytes(number, LEN)));
+    assert_eq!(get(&store, number).await, Ok(chunk_data(number, LEN)));
 }
 
 #[tokio::test]
 async fn chunk_is_lost_only_when_every_node_reports_no_copy() {
     let cell = cell().await;
     let store = &cell.stores[0];
-    let request = crate::RepairRequest { chunk: id(1), account: account(), len: LEN };
-    let repair = async || store.repair(request, &members()[0], Class::Background, deadline()).await;
-    store.report_missing_locally(id(1));
+    let request = crate::RepairRequest { chunk_id: chunk_id(1), account: account(), chunk_len: LEN };
+    let repair = async || store.repair(request, &members()[0], IoClass::Background, deadline()).await;
+    store.report_missing_locally(chunk_id(1));
     cell.loopback.remove(NodeId(3));
     assert!(repair().await.is_err());
-    assert_eq!((store.repair_queue().is_lost(id(1)), store.repair_queue().missing_local_count()), (false, 1));
-    cell.loopback.add(NodeId(3), Arc::clone(cell.stores[2].local()));
+    assert_eq!((store.repair_queue().is_lost(chunk_id(1)), store.repair_queue().missing_local_count()), (false, 1));
+    cell.loopback.add(NodeId(3), Arc::clone(cell.stores[2].local_store()));
     assert!(repair().await.is_err());
-    assert_eq!((store.repair_queue().is_lost(id(1)), store.repair_queue().missing_local_count()), (true, 0));
-    cell.stores[2].local().put(chunk(1, LEN), deadline()).await.expect("stored");
-    assert_eq!((repair().await, store.repair_queue().is_lost(id(1))), (Ok(()), false));
+    assert_eq!((store.repair_queue().is_lost(chunk_id(1)), store.repair_queue().missing_local_count()), (true, 0));
+    cell.stores[2].local_store().put(chunk(1, LEN), deadline()).await.expect("stored");
+    assert_eq!((repair().await, store.repair_queue().is_lost(chunk_id(1))), (Ok(()), false));
 }

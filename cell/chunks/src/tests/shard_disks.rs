@@ -1,40 +1,39 @@
 //! Tests that a node keeps the shards of a chunk on different disks. Time is simulated.
 
 use super::{
-    AMPLE_SPACE, bytes, chunk,
-    compaction::{FakeReferences, compact_all},
+    AMPLE_SPACE, chunk, chunk_data, chunk_id,
+    compaction::{FakeReferenceChecker, compact_all},
     deadline,
     disks::{LEN, Machine, wait_until},
-    id,
 };
 use crate::{
-    ChunkId, CopyHealth, LocalStore, NodeError,
+    ChunkId, CopyHealth, LocalStore, ReplicaWriteError,
     erasure::encode,
     payload::{Chunk, Payload},
 };
-use bulkhead_model::{api::cell::ShardDisks, erasure::Scheme};
+use bulkhead_model::{api::cell::ShardDiskCounts, erasure::ErasureScheme};
 use futures::future::try_join_all;
 use std::path::Path;
 
 fn shard(blob: u64, number: usize) -> ChunkId {
-    id(blob).shard(Scheme::FivePlusFour, number)
+    chunk_id(blob).shard_id(ErasureScheme::FivePlusFour, number)
 }
 
 /// Returns a valid full copy or shard of at least [`LEN`] bytes.
 fn valid_chunk(id: ChunkId) -> Chunk {
     let copy = Chunk { id, ..chunk(0, LEN) };
     let Some(shard) = id.as_shard() else { return copy };
-    let mut shards = encode(shard.chunk, shard.scheme, &bytes(0, LEN * shard.scheme.data_shards() as u32));
+    let mut shards = encode(shard.chunk_id, shard.scheme, &chunk_data(0, LEN * shard.scheme.data_shards() as u32));
     Chunk { payload: Payload::with_crcs(shards.swap_remove(shard.number)), ..copy }
 }
 
-async fn put(store: &LocalStore, id: ChunkId) -> Result<(), NodeError> {
+async fn put(store: &LocalStore, id: ChunkId) -> Result<(), ReplicaWriteError> {
     store.put(valid_chunk(id), deadline()).await
 }
 
 /// Returns the number of the chunk's shards on each disk, whether or not the node counts them as present.
 fn shards_per_disk(store: &LocalStore, blob: u64) -> Vec<usize> {
-    store.disks().iter().map(|disk| (0..9).filter(|number| disk.has(shard(blob, *number))).count()).collect()
+    store.disks().iter().map(|disk| (0..9).filter(|number| disk.has_chunk(shard(blob, *number))).count()).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -48,25 +47,33 @@ async fn shards_get_separate_disks_and_lost_ones_wait_for_replacement() {
     let lost_shards = store.disks()[1].list_page(None, usize::MAX);
     machine.disks[1].delete_directory();
     wait_until("the disk is out", || !store.disks()[1].is_in_service()).await;
-    assert_eq!(store.shard_disks(3), ShardDisks { needed: 3, writable: 2, with_free_space: 2, settled: false });
+    assert_eq!(
+        store.count_shard_disks(3),
+        ShardDiskCounts { needed: 3, writable: 2, with_free_space: 2, is_repair_settled: false }
+    );
     for id in lost_shards {
-        assert!(matches!(put(&store, id).await, Err(NodeError::Disk(_))));
-        assert!(!store.has(id) && !store.has_disk_for(id));
+        assert!(matches!(put(&store, id).await, Err(ReplicaWriteError::DiskFailed(_))));
+        assert!(!store.has_chunk(id) && !store.has_disk_for(id));
     }
-    put(&store, id(0)).await.expect("a whole copy may share a disk with a shard");
+    put(&store, chunk_id(0)).await.expect("a whole copy may share a disk with a shard");
 
     store.replace_disk(Path::new("1"), Path::new("1")).await.expect("replaced");
     assert!(all_shards().all(|id| store.has_disk_for(id)));
     try_join_all(all_shards().map(|id| put(&store, id))).await.expect("stored");
-    assert!(all_shards().all(|id| store.has(id)) && (0..10).all(|blob| shards_per_disk(&store, blob) == [1, 1, 1]));
+    assert!(
+        all_shards().all(|id| store.has_chunk(id)) && (0..10).all(|blob| shards_per_disk(&store, blob) == [1, 1, 1])
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn shard_does_not_overflow_onto_the_disk_of_another_shard() {
     let store = Machine::new(&[AMPLE_SPACE, 0]).open().await;
     put(&store, shard(0, 0)).await.expect("stored");
-    assert_eq!(put(&store, shard(0, 3)).await, Err(NodeError::Full));
-    assert_eq!(store.shard_disks(2), ShardDisks { needed: 2, writable: 2, with_free_space: 1, settled: false });
+    assert_eq!(put(&store, shard(0, 3)).await, Err(ReplicaWriteError::DiskFull));
+    assert_eq!(
+        store.count_shard_disks(2),
+        ShardDiskCounts { needed: 2, writable: 2, with_free_space: 1, is_repair_settled: false }
+    );
 }
 
 /// Returns a store whose first disk has both shards, because a restart has put the freed shard back into the chunk
@@ -74,9 +81,9 @@ async fn shard_does_not_overflow_onto_the_disk_of_another_shard() {
 async fn store_with_two_shards_on_one_disk(freed_shard: ChunkId, other_shard: ChunkId) -> LocalStore {
     let machine = Machine::new(&[AMPLE_SPACE; 2]);
     let store = machine.open().await;
-    store.take_out_of_service(Path::new("1"), crate::Outage::Failed("a test".into())).expect("a disk");
+    store.take_out_of_service(Path::new("1"), crate::DiskOutage::Failed("a test".into())).expect("a disk");
     put(&store, freed_shard).await.expect("stored");
-    store.free(&[freed_shard]);
+    store.free_chunks(&[freed_shard]);
     put(&store, other_shard).await.expect("stored");
     store.shutdown().await;
     machine.open().await
@@ -87,7 +94,7 @@ async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
     let first = shard(0, 0);
     let second = shard(0, 3);
     let store = store_with_two_shards_on_one_disk(first, second).await;
-    assert_eq!((store.has(first), store.has(second)), (true, false));
+    assert_eq!((store.has_chunk(first), store.has_chunk(second)), (true, false));
     assert!(matches!(store.verify(second, deadline()).await, Ok(CopyHealth::Missing)));
     assert!(store.read(second, 0..LEN, deadline()).await.is_ok(), "it can still be used for decoding");
 
@@ -96,8 +103,8 @@ async fn two_shards_on_one_disk_count_as_one_until_repair_separates_them() {
         disk.verify(second, deadline()).await.expect("scrubbed");
         assert_eq!(shards_per_disk(&store, 0), expected);
     }
-    compact_all(&store, &FakeReferences::new(0..0)).await;
-    assert!(store.has(first) && store.has(second));
+    compact_all(&store, &FakeReferenceChecker::new(0..0)).await;
+    assert!(store.has_chunk(first) && store.has_chunk(second));
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,12 +113,12 @@ async fn duplicate_displaces_a_shard_only_if_needed_and_triggers_census() {
     let second = shard(0, 3);
     let store = store_with_two_shards_on_one_disk(first, second).await;
     let disks = store.disks();
-    disks[1].store(valid_chunk(first), None, deadline()).await.expect("stored");
-    assert!(store.has(first) && store.has(second));
+    disks[1].append_record(valid_chunk(first), None, deadline()).await.expect("stored");
+    assert!(store.has_chunk(first) && store.has_chunk(second));
 
     let index = &disks[1].components.index;
     let loss_events_before = store.loss_event_count();
     index.mark_corrupt(first, index.get(first).expect("stored"));
-    assert_eq!((store.has(first), store.has(second)), (true, false));
+    assert_eq!((store.has_chunk(first), store.has_chunk(second)), (true, false));
     wait_until("the loss is reported", || store.loss_event_count() > loss_events_before).await;
 }

@@ -1,57 +1,57 @@
 //! Tests that shards and full copies go to separate extents. In these tests, records with odd numbers are shards.
 
 use super::{
-    EXTENT_BYTES, bytes, chunk,
-    compaction::{FakeReferences, LEN, UNLIMITED_BUDGET, compact_all},
-    deadline, disk, id, open,
+    EXTENT_BYTES, chunk, chunk_data, chunk_id,
+    compaction::{CHUNK_LEN, FakeReferenceChecker, UNLIMITED_BUDGET, compact_all},
+    deadline, new_disk, open_store,
 };
 use crate::{
-    ChunkId, LocalStore, NodeError,
-    disk::{Disk as _, Fault, FaultyDisk},
+    ChunkId, LocalStore, ReplicaWriteError,
+    disk::{Disk as _, DiskFault, FaultyDisk},
     erasure::{encode, shard_len},
     payload::{Chunk, Payload},
 };
 use bulkhead_cell_limits::{COMPACTION_RESERVE_BYTES, DISK_RESERVE_BYTES};
-use bulkhead_model::erasure::Scheme;
+use bulkhead_model::erasure::ErasureScheme;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 
 fn record_id(number: u64) -> ChunkId {
-    if number % 2 == 1 { id(number).shard(Scheme::FivePlusFour, 0) } else { id(number) }
+    if number % 2 == 1 { chunk_id(number).shard_id(ErasureScheme::FivePlusFour, 0) } else { chunk_id(number) }
 }
 
-/// Returns [`LEN`] bytes. For a shard, they end with a valid trailer.
+/// Returns [`CHUNK_LEN`] bytes. For a shard, they end with a valid trailer.
 fn payload(number: u64) -> Bytes {
-    let Some(shard) = record_id(number).as_shard() else { return bytes(number, LEN) };
-    let chunk_len = (LEN - shard_len(shard.scheme, 0)) * shard.scheme.data_shards() as u32;
-    encode(shard.chunk, shard.scheme, &bytes(number, chunk_len)).swap_remove(shard.number)
+    let Some(shard) = record_id(number).as_shard() else { return chunk_data(number, CHUNK_LEN) };
+    let chunk_len = (CHUNK_LEN - shard_len(shard.scheme, 0)) * shard.scheme.data_shards() as u32;
+    encode(shard.chunk_id, shard.scheme, &chunk_data(number, chunk_len)).swap_remove(shard.number)
 }
 
-async fn put(store: &LocalStore, number: u64) -> Result<(), NodeError> {
+async fn put(store: &LocalStore, number: u64) -> Result<(), ReplicaWriteError> {
     let record = Chunk { id: record_id(number), payload: Payload::with_crcs(payload(number)), ..chunk(number, 1) };
     store.put(record, deadline()).await
 }
 
 /// Frees all records except `numbers`.
-fn keep_only(store: &LocalStore, numbers: &[u64]) -> FakeReferences {
+fn keep_only(store: &LocalStore, numbers: &[u64]) -> FakeReferenceChecker {
     let kept_records: BTreeSet<_> = numbers.iter().copied().map(record_id).collect();
     let mut other_ids = store.list_page(None, usize::MAX);
     other_ids.retain(|id| !kept_records.contains(id));
-    store.free(&other_ids);
-    FakeReferences(Ok(kept_records))
+    store.free_chunks(&other_ids);
+    FakeReferenceChecker(Ok(kept_records))
 }
 
 async fn assert_intact(store: &LocalStore, numbers: &[u64]) {
     for &number in numbers {
-        let blocks = store.read(record_id(number), 0..LEN, deadline()).await.expect("readable");
-        assert!(blocks.slice_range(&(0..LEN)) == Some(payload(number)), "record {number}");
+        let blocks = store.read(record_id(number), 0..CHUNK_LEN, deadline()).await.expect("readable");
+        assert!(blocks.slice_range(&(0..CHUNK_LEN)) == Some(payload(number)), "record {number}");
     }
 }
 
 #[tokio::test]
 async fn freed_copies_are_reclaimed_without_rewriting_shards() {
-    let store = open(&disk(0)).await;
+    let store = open_store(&new_disk(0)).await;
     try_join_all((0..24).map(|number| put(&store, number))).await.expect("stored");
     let (moved_bytes, _) = compact_all(&store, &keep_only(&store, &[0, 1, 10, 11, 20, 21])).await;
     assert!(moved_bytes > 0, "some records must be moved, to test that compaction also separates shards from copies");
@@ -61,7 +61,7 @@ async fn freed_copies_are_reclaimed_without_rewriting_shards() {
     assert_eq!(compact_all(&store, &keep_only(&store, &shards)).await.0, 0);
     let extents = || store.stats().extents.iter().map(|extent| extent.id).collect::<BTreeSet<_>>();
     let shard_extents =
-        shards.map(|number| store.first_disk().components.index.get(record_id(number)).expect("stored").extent);
+        shards.map(|number| store.first_disk().components.index.get(record_id(number)).expect("stored").extent_id);
     assert_eq!(extents(), BTreeSet::from(shard_extents));
 
     store.put(chunk(100, 1), deadline()).await.expect("stored");
@@ -72,31 +72,34 @@ async fn freed_copies_are_reclaimed_without_rewriting_shards() {
 
 #[tokio::test]
 async fn shutdown_seals_both_open_extents() {
-    let disk = disk(0);
-    let store = open(&disk).await;
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
     try_join_all((0..2).map(|number| put(&store, number))).await.expect("stored");
     store.shutdown().await;
-    let store = open(&disk.kill()).await;
+    let store = open_store(&disk.simulate_process_kill()).await;
     assert_eq!((store.stats().extents.len(), store.recovery_report().scanned_extents), (2, 0));
 }
 
 #[tokio::test]
 async fn nearly_full_disk_shares_one_open_extent() {
     let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + 4 * EXTENT_BYTES);
-    let store = open(&disk).await;
+    let store = open_store(&disk).await;
     for number in 0..15 {
         put(&store, number).await.expect("three extents hold fifteen records of either kind");
     }
-    assert_eq!([put(&store, 15).await, put(&store, 16).await], [Err(NodeError::Full), Err(NodeError::Full)]);
+    assert_eq!(
+        [put(&store, 15).await, put(&store, 16).await],
+        [Err(ReplicaWriteError::DiskFull), Err(ReplicaWriteError::DiskFull)]
+    );
     assert!(store.stats().is_full);
     assert!(disk.free_bytes().expect("known") >= DISK_RESERVE_BYTES + EXTENT_BYTES);
 
     // Compaction has space for one extent, and must move both copies and shards out of the shared extent.
     disk.set_capacity(COMPACTION_RESERVE_BYTES + 4 * EXTENT_BYTES);
     let kept_records: Vec<_> = (0..12).collect();
-    assert_eq!(compact_all(&store, &keep_only(&store, &kept_records)).await.0, 2 * u64::from(LEN));
-    assert_eq!(put(&store, 15).await, Err(NodeError::Full), "new shards may not use the reserve");
-    assert_intact(&open(&disk.crash()).await, &kept_records).await;
+    assert_eq!(compact_all(&store, &keep_only(&store, &kept_records)).await.0, 2 * u64::from(CHUNK_LEN));
+    assert_eq!(put(&store, 15).await, Err(ReplicaWriteError::DiskFull), "new shards may not use the reserve");
+    assert_intact(&open_store(&disk.simulate_power_loss()).await, &kept_records).await;
 }
 
 #[tokio::test]
@@ -106,8 +109,8 @@ async fn power_cut_with_two_open_extents_loses_nothing() {
     for capacity_extents in [3, 100] {
         for step in 0.. {
             let disk = FaultyDisk::new(step, DISK_RESERVE_BYTES + capacity_extents * EXTENT_BYTES);
-            let store = open(&disk).await;
-            disk.schedule(Fault::Power(step));
+            let store = open_store(&disk).await;
+            disk.schedule_fault(DiskFault::Power(step));
 
             let mut kept_records = Vec::new();
             for number in [0, 1, 3, 5, 7, 9, 11] {
@@ -118,15 +121,15 @@ async fn power_cut_with_two_open_extents_loses_nothing() {
 
             let references = keep_only(&store, &kept_records);
             store.compact_once(UNLIMITED_BUDGET).await;
-            let removed_extents = store.empty_trash(&references).await.extents;
-            let is_finished = !disk.is_dead();
+            let removed_extents = store.empty_trash(&references).await.removed_extents;
+            let is_finished = !disk.is_invalidated();
             drop(store);
 
-            let disk = disk.crash();
+            let disk = disk.simulate_power_loss();
             disk.cancel_faults();
-            let store = open(&disk).await;
+            let store = open_store(&disk).await;
             compact_all(&store, &keep_only(&store, &kept_records)).await;
-            assert_intact(&open(&disk.crash()).await, &kept_records).await;
+            assert_intact(&open_store(&disk.simulate_power_loss()).await, &kept_records).await;
             if is_finished {
                 assert_eq!((kept_records.len(), removed_extents), (4, 1));
                 break;

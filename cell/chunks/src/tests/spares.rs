@@ -1,7 +1,7 @@
 //! Tests spares: the files of removed extents and prefilled files, which are reused as new extents.
 
 use super::{
-    compaction::{FakeReferences, LEN, compact_all, free, store_with_chunks},
+    compaction::{CHUNK_LEN, FakeReferenceChecker, compact_all, free_chunks, store_with_chunks},
     *,
 };
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     extent::ExtentId,
     format::{PAGE_BYTES, footer_bytes, record_bytes},
 };
-use bulkhead_cell_limits::{DISK_RESERVE_BYTES, PREFILL_STEP_BYTES, SPARES_FRACTION};
+use bulkhead_cell_limits::{DISK_RESERVE_BYTES, PREFILL_STEP_BYTES, SPARE_EXTENT_SPACE_DIVISOR};
 
 fn spare_count(disk: &FaultyDisk) -> usize {
     disk.file_names().iter().filter(|name| name.ends_with(".new")).count()
@@ -19,70 +19,73 @@ fn spare_count(disk: &FaultyDisk) -> usize {
 /// of the new extent that reuses the file.
 #[tokio::test]
 async fn reused_file_has_only_its_new_records_after_a_crash() {
-    let remaining_bytes = EXTENT_BYTES - PAGE_BYTES - 5 * record_bytes(LEN) - footer_bytes(6);
+    let remaining_bytes = EXTENT_BYTES - PAGE_BYTES - 5 * record_bytes(CHUNK_LEN) - footer_bytes(6);
     let remaining_bytes = u32::try_from(remaining_bytes).expect("small") - 100;
     for seed in 0..10 {
-        let disk = disk(seed);
+        let disk = new_disk(seed);
         let store = store_with_chunks(&disk, 0..5).await;
         store.put(chunk(5, remaining_bytes), deadline()).await.expect("stored");
-        store.put(chunk(6, LEN), deadline()).await.expect("stored in the next extent");
+        store.put(chunk(6, CHUNK_LEN), deadline()).await.expect("stored in the next extent");
 
         let sealed_len = disk.open(&ExtentId(0).to_string()).and_then(|file| file.len()).expect("known");
         assert_eq!(sealed_len, EXTENT_BYTES);
-        free(&store, 0..6);
-        compact_all(&store, &FakeReferences::new([6])).await;
+        free_chunks(&store, 0..6);
+        compact_all(&store, &FakeReferenceChecker::new([6])).await;
         assert_eq!(spare_count(&disk), 1);
         for number in 7..13 {
-            store.put(chunk(number, LEN), deadline()).await.expect("stored");
+            store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
         }
 
         assert_eq!(spare_count(&disk), 0, "the third extent reused the spare");
-        let store = open(&disk.crash()).await;
-        let present_numbers: Vec<_> = (0..13).filter(|number| store.has(id(*number))).collect();
+        let store = open_store(&disk.simulate_power_loss()).await;
+        let present_numbers: Vec<_> = (0..13).filter(|number| store.has_chunk(chunk_id(*number))).collect();
         assert_eq!(present_numbers, Vec::from_iter(6..13), "seed {seed}");
         for number in 6..13 {
-            assert!(read(&store, number, LEN).await == Ok(bytes(number, LEN)), "seed {seed}, chunk {number}");
+            assert!(
+                read_chunk(&store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)),
+                "seed {seed}, chunk {number}"
+            );
         }
     }
 }
 
 #[tokio::test]
 async fn restart_keeps_spares_and_next_extent_uses_one() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
-    free(&store, 0..5);
-    compact_all(&store, &FakeReferences::new([5])).await;
+    free_chunks(&store, 0..5);
+    compact_all(&store, &FakeReferenceChecker::new([5])).await;
     store.shutdown().await;
 
-    let disk = disk.kill();
-    let store = open(&disk).await;
+    let disk = disk.simulate_process_kill();
+    let store = open_store(&disk).await;
     assert_eq!(spare_count(&disk), 1);
-    store.put(chunk(6, LEN), deadline()).await.expect("stored");
+    store.put(chunk(6, CHUNK_LEN), deadline()).await.expect("stored");
     assert_eq!(spare_count(&disk), 0);
-    assert!(read(&store, 6, LEN).await == Ok(bytes(6, LEN)));
+    assert!(read_chunk(&store, 6, CHUNK_LEN).await == Ok(chunk_data(6, CHUNK_LEN)));
 }
 
 #[tokio::test]
 async fn short_file_is_removed_instead_of_kept_as_spare() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..2).await;
-    free(&store, 0..2);
-    compact_all(&store, &FakeReferences::new([])).await;
+    free_chunks(&store, 0..2);
+    compact_all(&store, &FakeReferenceChecker::new([])).await;
     assert_eq!(disk.file_names(), Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn spares_use_little_free_space_and_are_removed_when_it_is_low() {
-    let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + (2 * SPARES_FRACTION + 8) * EXTENT_BYTES);
+    let disk = FaultyDisk::new(0, DISK_RESERVE_BYTES + (2 * SPARE_EXTENT_SPACE_DIVISOR + 8) * EXTENT_BYTES);
     let store = store_with_chunks(&disk, 0..31).await;
-    free(&store, 0..30);
-    compact_all(&store, &FakeReferences::new([30])).await;
+    free_chunks(&store, 0..30);
+    compact_all(&store, &FakeReferenceChecker::new([30])).await;
     assert_eq!(spare_count(&disk), 2);
 
     let free_bytes = disk.free_bytes().expect("known");
     assert!(store.stats().free_bytes > Some(free_bytes), "a spare counts as free");
     disk.set_capacity(DISK_RESERVE_BYTES + 4 * EXTENT_BYTES);
-    compact_all(&store, &FakeReferences::new([30])).await;
+    compact_all(&store, &FakeReferenceChecker::new([30])).await;
     assert_eq!(spare_count(&disk), 0);
 }
 
@@ -90,19 +93,19 @@ async fn spares_use_little_free_space_and_are_removed_when_it_is_low() {
 /// would see new bytes and report the chunk as damaged.
 #[tokio::test]
 async fn file_that_is_still_being_read_is_not_reused() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
-    let open_read = store.first_disk().components.index.find(id(0)).expect("the chunk is indexed");
-    free(&store, 1..5);
-    compact_all(&store, &FakeReferences::new([0, 5])).await;
-    assert_ne!(store.first_disk().components.index.get(id(0)), Some(open_read.0), "the chunk was moved");
+    let open_read = store.first_disk().components.index.get_with_extent(chunk_id(0)).expect("the chunk is indexed");
+    free_chunks(&store, 1..5);
+    compact_all(&store, &FakeReferenceChecker::new([0, 5])).await;
+    assert_ne!(store.first_disk().components.index.get(chunk_id(0)), Some(open_read.0), "the chunk was moved");
     assert_eq!(spare_count(&disk), 0);
 }
 
 #[tokio::test]
 async fn one_spare_is_prefilled_after_a_burst_if_space_allows() {
     let steps_per_spare = EXTENT_BYTES / PREFILL_STEP_BYTES;
-    let small_capacity_bytes = DISK_RESERVE_BYTES + SPARES_FRACTION * EXTENT_BYTES;
+    let small_capacity_bytes = DISK_RESERVE_BYTES + SPARE_EXTENT_SPACE_DIVISOR * EXTENT_BYTES;
     for (chunk_count, capacity_bytes, prefill_steps) in [
         (5, AMPLE_SPACE, 0),
         (6, AMPLE_SPACE, steps_per_spare),
@@ -121,17 +124,17 @@ async fn one_spare_is_prefilled_after_a_burst_if_space_allows() {
 
 #[tokio::test]
 async fn prefill_stops_when_the_spare_becomes_an_extent() {
-    let disk = disk(0);
+    let disk = new_disk(0);
     let store = store_with_chunks(&disk, 0..6).await;
     assert!(store.prefill().await);
     for number in 6..15 {
-        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+        store.put(chunk(number, CHUNK_LEN), deadline()).await.expect("stored");
     }
 
     assert_eq!(spare_count(&disk), 0, "the third extent reused the spare");
     assert!(store.prefill().await && store.prefill().await, "another spare is made");
-    let store = open(&disk.crash()).await;
+    let store = open_store(&disk.simulate_power_loss()).await;
     for number in 0..15 {
-        assert!(read(&store, number, LEN).await == Ok(bytes(number, LEN)), "chunk {number}");
+        assert!(read_chunk(&store, number, CHUNK_LEN).await == Ok(chunk_data(number, CHUNK_LEN)), "chunk {number}");
     }
 }

@@ -1,22 +1,22 @@
 //! Tests the throughput of the store on slowed disks, in simulated time.
 
-use super::{chunk, config, disk, id};
+use super::{chunk, chunk_id, config, new_disk};
 use crate::{
-    Directories, LocalStore,
-    disk::{Disk, IoSimulator, SlowDisk, Speed},
+    ChunkDirectories, LocalStore,
+    disk::{Disk, DiskSpeed, IoSimulator, SlowDisk},
     payload::Chunk,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     Env,
-    env::{Clock, Rng, SimulatedDelay},
+    env::{Clock, Rng, SimulatedDiskDelay},
 };
 use futures::{StreamExt as _, stream};
 use std::{path::Path, sync::Arc, time::Duration};
 
 /// The speed of the simulated disks. Small chunks on slow disks keep the test cheap. Transferring a chunk takes about
 /// twice as long as a seek.
-const SPEED: Speed = Speed { bytes_per_second: 1_000_000, seek_time: Duration::from_millis(8) };
+const SPEED: DiskSpeed = DiskSpeed { bytes_per_second: 1_000_000, seek_time: Duration::from_millis(8) };
 const CHUNK_BYTES: u32 = 16_000;
 const CHUNKS_PER_DISK: u64 = 200;
 const READS_PER_DISK: u64 = 1_000;
@@ -24,20 +24,20 @@ const CLIENTS: usize = 64;
 
 fn simulated_env() -> Env {
     let rng = Rng::from_seed(1);
-    Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDelay::new(rng, Duration::ZERO))
+    Env::simulated(Clock::manual(Timestamp(1)), rng.clone(), SimulatedDiskDelay::new(rng, Duration::ZERO))
 }
 
 fn slow_disk(env: &Env) -> (Arc<dyn Disk>, IoSimulator) {
     let io_simulator = IoSimulator::new(env);
     io_simulator.set_speed(Some(SPEED));
-    (Arc::new(SlowDisk::new(Arc::new(disk(1)), io_simulator.clone())), io_simulator)
+    (Arc::new(SlowDisk::new(Arc::new(new_disk(1)), io_simulator.clone())), io_simulator)
 }
 
 /// The rates of writes and of random reads, as multiples of one disk's sequential rate.
 async fn throughput(disk_count: u64) -> [f64; 2] {
     let env = simulated_env();
     let additional = (1..disk_count).map(|number| format!("disk{number}").into()).collect();
-    let directories = Directories { first: "disk0".into(), additional, writes_to_first: true };
+    let directories = ChunkDirectories { first: "disk0".into(), additional, writes_to_first: true };
     let opener = {
         let env = env.clone();
         Arc::new(move |_: &Path| slow_disk(&env).0)
@@ -51,13 +51,13 @@ async fn throughput(disk_count: u64) -> [f64; 2] {
     let deadline = started_at + Duration::from_secs(3_600);
 
     let write = |number| async move {
-        store.put(Chunk { id: id(number), ..content.clone() }, deadline).await.expect("the chunk is stored");
+        store.put(Chunk { id: chunk_id(number), ..content.clone() }, deadline).await.expect("the chunk is stored");
     };
     stream::iter(0..chunk_count).for_each_concurrent(CLIENTS, write).await;
 
     let written_at = env.clock.now();
     let read = |number| async move {
-        store.read(id(number), 0..CHUNK_BYTES, deadline).await.expect("the chunk is read");
+        store.read(chunk_id(number), 0..CHUNK_BYTES, deadline).await.expect("the chunk is read");
     };
     stream::iter(0..read_count).map(|_| env.rng.below(chunk_count)).for_each_concurrent(CLIENTS, read).await;
 
@@ -95,7 +95,7 @@ async fn slow_disk_simulates_seeks_queueing_hangs_and_failures() {
     let started_at = env.clock.now();
     let read = async |offset| {
         let file = Arc::clone(&file);
-        let read = env.tasks.blocking(move || file.read_at(&mut Vec::new(), 10_000, offset));
+        let read = env.tasks.run_blocking_work(move || file.read_at(&mut Vec::new(), 10_000, offset));
         read.await.expect("no panic").map(|()| (env.clock.now() - started_at).as_millis()).ok()
     };
 

@@ -6,10 +6,10 @@ use crate::{
     command::{CapacityDimension, CommandResponse, Rejection, SetAccount},
     format::V15,
     keys::{self, entry_with_prefix},
-    record::{Account, Credential, LimitsRecord, Settings},
-    undo::CellUndo,
+    record::{Account, AccountSettingsRecord, Credential, RateLimitsRecord},
+    undo::CellUndoState,
 };
-use bulkhead_cell_limits::KEYS_PER_ACCOUNT_MAX;
+use bulkhead_cell_limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
 use bulkhead_model::{AccessKeyId, AccountId, tombstone::DeletedResource};
 
 /// Sets an account's record, limits, settings and access keys in one command.
@@ -33,19 +33,19 @@ pub(super) fn set(transaction: &mut Transaction<'_>, command: &SetAccount) -> Ap
 pub(super) fn put(transaction: &mut Transaction<'_>, account: AccountId, record: &Account) -> ApplyResult {
     match transaction.get(&keys::accounts::record(account))? {
         Some(Account { epoch: current, .. }) if current > record.epoch => {
-            return Err(Rejection::Moved { current }.into());
+            return Err(Rejection::AccountMoved { current }.into());
         }
         Some(_) => {}
         None if account == AccountId::PROBE => {
             transaction.put(keys::accounts::totals(account), &AccountTotals::default())
         }
         None => {
-            let used = transaction.cell.accounts;
+            let used = transaction.cell_state.account_count;
             let max = transaction.capacity.accounts;
             if used >= max {
                 return Err(Rejection::CellFull { dimension: CapacityDimension::Accounts, used, max }.into());
             }
-            transaction.cell.accounts += 1;
+            transaction.cell_state.account_count += 1;
             transaction.put(keys::accounts::totals(account), &AccountTotals::default());
         }
     }
@@ -55,9 +55,13 @@ pub(super) fn put(transaction: &mut Transaction<'_>, account: AccountId, record:
 }
 
 /// Sets an account's rate limits, unless a newer version is stored: changes may arrive out of order.
-pub(super) fn put_limits(transaction: &mut Transaction<'_>, account: AccountId, limits: &LimitsRecord) -> ApplyResult {
+pub(super) fn put_limits(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    limits: &RateLimitsRecord,
+) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
-    let row = keys::accounts::limits(account);
+    let row = keys::accounts::rate_limits(account);
     let stored_limits = transaction.get(&row)?.map_or(0, |stored_limits| stored_limits.version);
     if limits.version > stored_limits {
         transaction.put(row, limits);
@@ -67,7 +71,11 @@ pub(super) fn put_limits(transaction: &mut Transaction<'_>, account: AccountId, 
 
 /// Sets an account's quota, suspension and disabled keys, unless a newer version is stored. Lowering the quota deletes
 /// no data.
-pub(super) fn put_settings(transaction: &mut Transaction<'_>, account: AccountId, settings: &Settings) -> ApplyResult {
+pub(super) fn put_settings(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    settings: &AccountSettingsRecord,
+) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     let row = keys::accounts::settings(account);
     let stored_version = transaction.get(&row)?.map_or(0, |stored_version| stored_version.version);
@@ -75,7 +83,7 @@ pub(super) fn put_settings(transaction: &mut Transaction<'_>, account: AccountId
     // Apply the stored version again if it suspends the account. A delayed command that removed an earlier suspension
     // may have reactivated the account since this version was first applied.
     let should_suspend_again =
-        settings.version == stored_version && settings.suspended && transaction.cell_format >= V15;
+        settings.version == stored_version && settings.is_suspended && transaction.cell_format >= V15;
     if settings.version > stored_version || should_suspend_again {
         store_settings(transaction, account, settings)?;
     }
@@ -85,10 +93,11 @@ pub(super) fn put_settings(transaction: &mut Transaction<'_>, account: AccountId
 pub(super) fn store_settings(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    settings: &Settings,
+    settings: &AccountSettingsRecord,
 ) -> ApplyResult<()> {
     let row = keys::accounts::settings(account);
-    let is_resumed = !settings.suspended && transaction.get(&row)?.is_some_and(|old_settings| old_settings.suspended);
+    let is_resumed =
+        !settings.is_suspended && transaction.get(&row)?.is_some_and(|old_settings| old_settings.is_suspended);
     // The account could not receive its queued messages while it was suspended, so restart their retention period.
     if is_resumed && transaction.cell_format >= V15 {
         queues::restart_retention(transaction, account)?;
@@ -102,8 +111,8 @@ pub(super) fn store_settings(
 /// be deleted either. Succeeds if the account does not exist.
 pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult {
     let Some(totals) = transaction.get(&keys::accounts::totals(account))? else { return Ok(CommandResponse::Ok) };
-    if totals.buckets > 0 {
-        return Err(Rejection::AccountNotEmpty { buckets: totals.buckets }.into());
+    if totals.bucket_count > 0 {
+        return Err(Rejection::AccountNotEmpty { buckets: totals.bucket_count }.into());
     }
 
     let mut cursor = transaction.cursor(keys::credentials::FAMILY);
@@ -111,7 +120,7 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
     cursor.seek(&account_prefix)?;
     while let Some((rest, _)) = entry_with_prefix(&*cursor, &account_prefix) {
         let key = keys::credentials::parse_access_key(rest)?;
-        identities::delete_key(transaction, account, &key);
+        identities::delete_access_key(transaction, account, &key);
         cursor.advance()?;
     }
 
@@ -121,32 +130,35 @@ pub(super) fn delete(transaction: &mut Transaction<'_>, account: AccountId) -> A
 
     // Remove all consumers of the account's change feed. A pinned consumer never expires, and would otherwise keep the
     // feed forever.
-    if transaction.cell.has_pins {
+    if transaction.cell_state.has_had_pinned_consumer {
         feeds::remove_consumers(transaction, account, |_| true)?;
     }
 
     transaction.delete(keys::accounts::record(account));
     transaction.delete(keys::accounts::totals(account));
-    transaction.delete(keys::accounts::limits(account));
+    transaction.delete(keys::accounts::rate_limits(account));
     transaction.delete(keys::accounts::settings(account));
     transaction.delete(keys::encryption::account_key(account));
     transaction.delete(keys::accounts::secret(account));
     if transaction.get(&keys::accounts::key_region(account))?.is_some() {
         transaction.delete(keys::accounts::key_region(account));
     }
-    if transaction.get(&keys::undo::position(account))?.is_some() {
-        transaction.delete(keys::undo::position(account));
+    if transaction.get(&keys::undo::copy_position(account))?.is_some() {
+        transaction.delete(keys::undo::copy_position(account));
     }
 
     // Delete only the undo settings and rewind state here. A background job deletes the records of the account's undo
     // log.
-    if transaction.cell.undo != CellUndo::default() || transaction.get(&keys::accounts::undo_days(account))?.is_some() {
+    if transaction.cell_state.undo_logs != CellUndoState::default()
+        || transaction.get(&keys::accounts::undo_days(account))?.is_some()
+    {
         transaction.delete(keys::accounts::undo_days(account));
-        transaction.delete(keys::undo::rewind(account));
-        transaction.delete(keys::undo::rewinding(account));
+        transaction.delete(keys::undo::latest_rewind(account));
+        transaction.delete(keys::undo::running_rewind_marker(account));
     }
 
-    transaction.cell.accounts = transaction.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
+    transaction.cell_state.account_count =
+        transaction.cell_state.account_count.saturating_sub(u64::from(account != AccountId::PROBE));
     Ok(CommandResponse::Ok)
 }
 
@@ -162,11 +174,15 @@ pub(super) fn put_credential(
     match transaction.get(&keys::credentials::by_key(key))? {
         Some(existing) if existing.account != account => return Err(Rejection::KeyOfAnotherAccount.into()),
         Some(_) => {}
-        None if totals.keys >= KEYS_PER_ACCOUNT_MAX => {
-            return Err(Rejection::TooManyKeys { used: totals.keys, max: KEYS_PER_ACCOUNT_MAX }.into());
+        None if totals.access_key_count >= ACCESS_KEYS_PER_ACCOUNT_MAX => {
+            return Err(Rejection::TooManyAccessKeys {
+                used: totals.access_key_count,
+                max: ACCESS_KEYS_PER_ACCOUNT_MAX,
+            }
+            .into());
         }
         None => {
-            totals.keys += 1;
+            totals.access_key_count += 1;
             transaction.put(totals_row, &totals);
             transaction.put(keys::credentials::by_account(account, key), &());
         }
@@ -191,11 +207,11 @@ pub(super) fn delete_credential(
     tombstones::add(transaction, account, DeletedResource::Key(key.clone()))?;
     transaction.delete(row);
     transaction.delete(keys::credentials::by_account(account, key));
-    transaction.delete(keys::identities::key_use(key));
+    transaction.delete(keys::identities::access_key_last_use(key));
 
     let totals_row = keys::accounts::totals(account);
     if let Some(mut totals) = transaction.get(&totals_row)? {
-        totals.keys = totals.keys.saturating_sub(1);
+        totals.access_key_count = totals.access_key_count.saturating_sub(1);
         transaction.put(totals_row, &totals);
     }
     Ok(CommandResponse::Ok)

@@ -6,7 +6,7 @@ use super::{ApplyResult, ref_counts, transaction::Transaction, write::ObjectRef}
 use crate::{
     bookkeeping::BlobState,
     command::Rejection,
-    encryption::stored_bytes,
+    encryption::encrypted_size,
     keys, manifest,
     record::{BucketId, Layout, Object, Segment},
 };
@@ -25,11 +25,11 @@ pub(super) fn add_references(
     is_encrypted: bool,
 ) -> ApplyResult<()> {
     for &segment in segments {
-        let Segment { blob, len, chunk_bytes } = if is_encrypted { segment.encrypted() } else { segment };
+        let Segment { blob, len, chunk_bytes } = if is_encrypted { segment.with_encrypted_sizes() } else { segment };
         let row = keys::blobs::row(blob);
-        let is_epoch_open = transaction.get(&keys::meta::epoch(blob.epoch))?.is_some();
+        let is_epoch_open = transaction.get(&keys::meta::open_epoch(blob.epoch))?.is_some();
         if !is_epoch_open || transaction.get(&row)?.is_some() {
-            return Err(Rejection::EpochClosed { blob }.into());
+            return Err(Rejection::UploadEpochClosed { blob }.into());
         }
         transaction.put(row, &BlobState::Referenced { bucket, key: key.to_owned(), len, chunk_bytes });
     }
@@ -50,10 +50,10 @@ pub(super) fn store_content(
         Layout::Inline(blob) => {
             let body = body.unwrap_or_default();
             let len = u32::try_from(object.len).map_err(|_| Rejection::BadDigest)?;
-            if body.len() != if is_encrypted { stored_bytes(len) } else { len } as usize {
+            if body.len() != if is_encrypted { encrypted_size(len) } else { len } as usize {
                 return Err(Rejection::BadDigest.into());
             }
-            transaction.put_body(*blob, &body);
+            transaction.put_inline_body(*blob, &body);
             Ok(())
         }
         Layout::Segments(segments) if manifest::is_valid(segments, object.manifest.as_deref(), object.len) => {
@@ -65,12 +65,12 @@ pub(super) fn store_content(
 
 /// Drops an object's references to its blobs. Blobs that no other row [shares] are released.
 pub(super) fn release(transaction: &mut Transaction<'_>, layout: &Layout) -> Result<(), StoreError> {
-    ref_counts::blobs(layout).into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))
+    ref_counts::blob_refs(layout).into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))
 }
 
 /// Releases a blob that has lost its last reference. An inline body, which has no segment, is deleted immediately. Any
 /// other blob is queued for garbage collection.
-pub(super) fn free(transaction: &mut Transaction<'_>, (blob, segment): ref_counts::Blob) {
+pub(super) fn free(transaction: &mut Transaction<'_>, (blob, segment): ref_counts::BlobRef) {
     match segment {
         Some(segment) => {
             let released_at = transaction.time();

@@ -4,16 +4,16 @@
 
 use super::{ApplyResult, events, feeds, metering, moves, tombstones, transaction::Transaction, usage};
 use crate::{
-    access::{BucketAccess, Cors, Ownership},
-    bookkeeping::{BucketState, DeletedBucket, Fence, OutboxMessage},
-    command::{BucketChange, CommandResponse, ModeConflict, Rejection},
+    access::{BucketAccess, CorsConfig, ObjectOwnership},
+    bookkeeping::{BucketState, ClaimFence, DeletedBucket, OutboxMessage},
+    command::{BucketChange, BucketModeConflict, CommandResponse, Rejection},
     encryption::BucketEncryption,
     keys::{self, tags::BucketTag},
     lifecycle::Lifecycle,
-    metering::Meter,
+    metering::StorageMeter,
     record::{Bucket, BucketId, Usage},
     sharing::Deduplication,
-    version::{BucketMode, BucketTags, ObjectLock, Tags, Versioning},
+    version::{BucketMode, BucketTags, ObjectLockConfig, Tags, Versioning},
 };
 use bulkhead_cell_limits::{BUCKET_TAGS_MAX, BUCKETS_PER_ACCOUNT_MAX};
 use bulkhead_model::{AccountId, ClaimId, fence, tombstone::DeletedResource};
@@ -35,24 +35,27 @@ pub(super) fn create(
         None => {}
     }
 
-    let fenced_claim = transaction.get(&keys::buckets::fence(&name))?.map(|fenced_claim| fenced_claim.claim);
+    let fenced_claim = transaction.get(&keys::buckets::claim_fence(&name))?.map(|fenced_claim| fenced_claim.claim);
     let claims_fenced_by_move =
-        transaction.get(&keys::meta::move_state(owner))?.map(|move_state| move_state.fenced_claims);
-    if !fence::admits(fenced_claim.max(claims_fenced_by_move), claim) {
+        transaction.get(&keys::meta::move_state(owner))?.map(|move_state| move_state.last_fenced_claim);
+    if !fence::allows_claim(fenced_claim.max(claims_fenced_by_move), claim) {
         return Err(Rejection::ClaimFenced.into());
     }
 
-    let quota = transaction.get(&keys::accounts::settings(owner))?.and_then(|settings| settings.buckets);
+    let quota = transaction.get(&keys::accounts::settings(owner))?.and_then(|settings| settings.buckets_max);
     let max = quota.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
-    if totals.buckets >= max {
-        return Err(Rejection::TooManyBuckets { used: totals.buckets, max }.into());
+    if totals.bucket_count >= max {
+        return Err(Rejection::TooManyBuckets { used: totals.bucket_count, max }.into());
     }
 
     let id = BucketId(0);
     let mode = BucketMode::default();
     let encryption = BucketEncryption::default();
-    let id =
-        add(transaction, name, Bucket { id, owner, created: transaction.time(), claim, location, mode, encryption })?;
+    let id = add(
+        transaction,
+        name,
+        Bucket { id, owner, created_at: transaction.time(), claim_id: claim, location, mode, encryption },
+    )?;
     for change in changes {
         self::change(transaction, id, change)?;
     }
@@ -63,7 +66,7 @@ pub(super) fn create(
 /// serve that account but merely holds a copy of it, and `claim` is newer than the old bucket's claim. The newer claim
 /// proves that the original bucket was deleted.
 pub(super) fn evict(transaction: &mut Transaction<'_>, bucket: &Bucket, claim: ClaimId) -> ApplyResult<()> {
-    if bucket.claim >= claim || !moves::is_withheld(transaction, bucket.owner)? {
+    if bucket.claim_id >= claim || !moves::is_fenced_or_copy(transaction, bucket.owner)? {
         return Err(Rejection::BucketAlreadyExists.into());
     }
     discard(transaction, bucket.id)
@@ -75,9 +78,9 @@ pub(super) fn add(transaction: &mut Transaction<'_>, name: String, bucket: Bucke
     let mode = bucket.mode;
     let has_default_key = bucket.encryption.has_default_key();
     let mut totals = transaction.get(&keys::accounts::totals(owner))?.ok_or(Rejection::NoSuchAccount)?;
-    transaction.cell.last_bucket += 1;
+    transaction.cell_state.last_bucket_id += 1;
 
-    let id = BucketId(transaction.cell.last_bucket);
+    let id = BucketId(transaction.cell_state.last_bucket_id);
     transaction.put(keys::buckets::by_name(&name), &Bucket { id, ..bucket });
     transaction.put(keys::buckets::by_owner(owner, &name), &());
     transaction.put(
@@ -86,78 +89,82 @@ pub(super) fn add(transaction: &mut Transaction<'_>, name: String, bucket: Bucke
             owner,
             name,
             usage: Usage::default(),
-            uploads: 0,
+            upload_count: 0,
             mode,
-            last_version: 0,
-            last_lifecycle: 0,
-            metered: Meter::default(),
-            has_default_key,
-            metered_as: None,
+            version_counter: 0,
+            last_lifecycle_revision: 0,
+            storage_meter: StorageMeter::default(),
+            has_default_kms_key: has_default_key,
+            metering_bucket_id: None,
         },
     );
 
     feeds::start_digest(transaction, owner, id)?;
-    totals.buckets += 1;
+    totals.bucket_count += 1;
     transaction.put(keys::accounts::totals(owner), &totals);
-    transaction.cell.buckets += u64::from(owner != AccountId::PROBE);
+    transaction.cell_state.bucket_count += u64::from(owner != AccountId::PROBE);
     Ok(id)
 }
 
 /// Changes a setting of a bucket.
 pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: BucketChange) -> ApplyResult {
-    let mut state = usage::bucket(transaction, id)?;
+    let mut state = usage::load_bucket_state(transaction, id)?;
     let name_row = keys::buckets::by_name(&state.name);
     let mut bucket = transaction.get(&name_row)?.ok_or(Rejection::NoSuchBucket)?;
     let mode = &mut state.mode;
     match change {
         BucketChange::Versioning { enabled: true } => mode.versioning = Versioning::Enabled,
         BucketChange::Versioning { enabled: false } if mode.object_lock.is_some() => {
-            return Err(Rejection::BucketMode(ModeConflict::SuspendedUnderLock).into());
+            return Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendedUnderLock).into());
         }
         BucketChange::Versioning { enabled: false } => mode.versioning = Versioning::Suspended,
         BucketChange::ObjectLock { .. } if mode.versioning != Versioning::Enabled => {
-            return Err(Rejection::BucketMode(ModeConflict::LockWithoutVersioning).into());
+            return Err(Rejection::BucketModeConflict(BucketModeConflict::LockWithoutVersioning).into());
         }
-        BucketChange::ObjectLock { default } => mode.object_lock = Some(ObjectLock { default }),
+        BucketChange::ObjectLock { default_retention: default } => {
+            mode.object_lock = Some(ObjectLockConfig { default_retention: default })
+        }
         BucketChange::Tags(tags) => set_tags(transaction, id, tags),
         BucketChange::MergeTags { put, remove } => merge_tags(transaction, id, put, &remove)?,
-        BucketChange::Lifecycle { rules, minimum } => {
+        BucketChange::Lifecycle { rules, transition_minimum: minimum } => {
             mode.has_lifecycle = !rules.is_empty();
-            state.last_lifecycle += 1;
+            state.last_lifecycle_revision += 1;
             transaction.delete(keys::buckets::lifecycle_report(id));
             if rules.is_empty() {
                 transaction.delete(keys::buckets::lifecycle(id));
             } else {
                 let lifecycle = Lifecycle {
-                    revision: state.last_lifecycle,
+                    revision: state.last_lifecycle_revision,
                     rules,
-                    transition_minimum: minimum,
-                    paused: BTreeSet::new(),
+                    transition_min_size: minimum,
+                    paused_rule_ids: BTreeSet::new(),
                 };
                 transaction.put(keys::buckets::lifecycle(id), &lifecycle);
             }
         }
         BucketChange::Policy(policy) => set_access(transaction, id, |access| access.policy = policy)?,
-        BucketChange::PublicAccessBlock(block) => set_access(transaction, id, |access| access.block = block)?,
+        BucketChange::PublicAccessBlock(block) => {
+            set_access(transaction, id, |access| access.public_access_block = block)?
+        }
         BucketChange::OwnershipControls(has_controls) => set_access(transaction, id, |access| {
             access.has_ownership_controls = has_controls;
-            access.ownership = Ownership::Enforced;
+            access.ownership = ObjectOwnership::BucketOwnerEnforced;
         })?,
         BucketChange::Ownership(ownership) => set_access(transaction, id, |access| {
             access.has_ownership_controls = true;
             access.ownership = ownership;
         })?,
-        BucketChange::Acl(grants) => set_access(transaction, id, |access| access.grants = grants)?,
+        BucketChange::Acl(grants) => set_access(transaction, id, |access| access.acl_grants = grants)?,
         BucketChange::SuspendAcceleration => {
             set_access(transaction, id, |access| access.is_acceleration_suspended = true)?
         }
         BucketChange::Cors(rules) if rules.is_empty() => transaction.delete(keys::buckets::cors(id)),
-        BucketChange::Cors(rules) => transaction.put(keys::buckets::cors(id), &Cors(rules)),
+        BucketChange::Cors(rules) => transaction.put(keys::buckets::cors(id), &CorsConfig(rules)),
         BucketChange::Logging(None) => transaction.delete(keys::buckets::logging(id)),
         BucketChange::Logging(Some(logging)) => transaction.put(keys::buckets::logging(id), &logging),
         BucketChange::Replication(None) => transaction.delete(keys::buckets::replication(id)),
         BucketChange::Replication(Some(rules)) => transaction.put(keys::buckets::replication(id), &rules),
-        BucketChange::Notifications { rules, sends_test } => {
+        BucketChange::Notifications { rules, sends_test_event: sends_test } => {
             events::set_rules(transaction, (id, &state), &rules, sends_test)?
         }
         BucketChange::Deduplication { enabled: false } => transaction.delete(keys::buckets::deduplication(id)),
@@ -172,7 +179,7 @@ pub(super) fn change(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
                 default: default.unwrap_or(old_encryption.default),
                 allows_customer_keys: allows_customer_keys.unwrap_or(old_encryption.allows_customer_keys),
             };
-            state.has_default_key = bucket.encryption.has_default_key();
+            state.has_default_kms_key = bucket.encryption.has_default_key();
         }
     }
 
@@ -193,7 +200,7 @@ fn merge_tags(
     if transaction.cell_format >= crate::format::V15 {
         let changed_keys = || removed_keys.iter().chain(new_tags.iter().map(|(key, _)| key));
         tags.retain(|(stored_key, _)| {
-            !changed_keys().any(|key| bulkhead_policy::earlier_tags::replaces(key, stored_key))
+            !changed_keys().any(|key| bulkhead_policy::earlier_tags::replaces_tag(key, stored_key))
         });
     }
 
@@ -234,36 +241,40 @@ fn set_access(
 }
 
 /// Deletes a bucket that has no objects. Uploads in progress do not prevent this. Their bytes are removed from the
-/// account's usage now, and later commands each delete a few of their rows ([`super::deleted_buckets`]).
+/// account's usage now, and later commands each delete a few of their rows ([`super::deleted_bucket_count`]).
 ///
 /// Fences (invalidates) the claim, so that a retry of the old `CreateBucket` cannot create the bucket again after its
 /// name has been given to another bucket.
 pub(super) fn delete(transaction: &mut Transaction<'_>, id: BucketId, name: &str) -> ApplyResult {
     let bucket = transaction.get(&keys::buckets::by_name(name))?.filter(|bucket| bucket.id == id);
     let bucket = bucket.ok_or(Rejection::NoSuchBucket)?;
-    let state = usage::bucket(transaction, bucket.id)?;
+    let state = usage::load_bucket_state(transaction, bucket.id)?;
     if state.usage.objects > 0 {
         return Err(Rejection::BucketNotEmpty.into());
     }
 
     metering::finish(transaction, bucket.id, &state)?;
     remove(transaction, bucket.id, &state)?;
-    tombstones::add(transaction, bucket.owner, DeletedResource::Bucket { name: name.to_owned(), claim: bucket.claim })?;
+    tombstones::add(
+        transaction,
+        bucket.owner,
+        DeletedResource::Bucket { name: name.to_owned(), claim: bucket.claim_id },
+    )?;
 
     // The fence is the highest invalidated claim for this name. Overwriting it never lowers it, because the bucket's
     // claim was above the fence at creation and is not fenced while the bucket exists.
-    transaction.put(keys::buckets::fence(name), &Fence { claim: bucket.claim });
-    transaction.cell.last_message += 1;
+    transaction.put(keys::buckets::claim_fence(name), &ClaimFence { claim: bucket.claim_id });
+    transaction.cell_state.last_outbox_sequence += 1;
 
-    let message = OutboxMessage::ReleaseName { name: name.to_owned(), claim: bucket.claim };
-    transaction.put(keys::outbox::row(transaction.cell.last_message), &message);
+    let message = OutboxMessage::ReleaseName { name: name.to_owned(), claim: bucket.claim_id };
+    transaction.put(keys::outbox::row(transaction.cell_state.last_outbox_sequence), &message);
     Ok(CommandResponse::BucketDeleted)
 }
 
 /// Deletes a bucket and all its contents from this cell's copy of an account. The name is not released, because another
 /// cell may still serve the bucket.
 pub(super) fn discard(transaction: &mut Transaction<'_>, id: BucketId) -> ApplyResult<()> {
-    let state = usage::bucket(transaction, id)?;
+    let state = usage::load_bucket_state(transaction, id)?;
     remove(transaction, id, &state)
 }
 
@@ -272,9 +283,9 @@ fn remove(transaction: &mut Transaction<'_>, id: BucketId, state: &BucketState) 
     let has_objects = state.usage.objects > 0;
     // Always schedule the cleanup for a bucket that was imported from another cell (`metered_as` is set). It may have
     // parts whose upload has already been deleted, which the counters do not show.
-    if has_objects || state.uploads > 0 || state.metered_as.is_some() {
+    if has_objects || state.upload_count > 0 || state.metering_bucket_id.is_some() {
         transaction.put(keys::meta::deleted_bucket(id), &DeletedBucket { has_objects, ..DeletedBucket::default() });
-        transaction.cell.deleted_buckets += 1;
+        transaction.cell_state.deleted_bucket_count += 1;
     }
 
     usage::subtract_bucket(transaction, state)?;

@@ -3,32 +3,38 @@
 
 use super::{ApplyResult, accounts, feeds, moves, timers, transaction::Transaction};
 use crate::{
-    cell_recovery::{self, KeptEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{self, GcProtectedEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord},
     command::{CommandResponse, Rejection, SetAccount},
     keys::{self, entry_with_prefix},
-    move_state::NOT_SERVED,
+    move_state::UNSERVED_EPOCH,
 };
 use bulkhead_cell_limits::{RECOVERY_CHUNK_RETENTION, RECOVERY_EPOCHS_SKIPPED};
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::cell::{Checkpoint, IndexRecovery, UncheckedAccount},
+    api::cell::{IndexRecovery, RollbackCheckpoint, UncheckedAccount},
 };
-use bulkhead_transfer::{Order, Presence, backup, call::OrderParams};
+use bulkhead_transfer::{AccountPresence, PresenceOrder, backup, call::OrderParams};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: RecoveryCommand) -> ApplyResult {
-    let active_recovery = cell_recovery::latest_recovery(transaction.view())?.filter(|recovery| !recovery.is_finished);
+    let active_recovery =
+        cell_recovery::latest_recovery(transaction.base_view())?.filter(|recovery| !recovery.is_finished);
     match (command, active_recovery) {
-        (RecoveryCommand::Begin { at: started_at, expelled }, active_recovery) => {
-            let last_change = active_recovery.map_or(transaction.time(), |recovery| recovery.last_change);
-            start_recovery(transaction, IndexRecovery { at: started_at, last_change, expelled, is_finished: false })?;
-            transaction.put(keys::meta::checkpoint(), &LastCheckpoint::Recovered);
+        (RecoveryCommand::Begin { at: started_at, expelled_nodes: expelled }, active_recovery) => {
+            let last_change = active_recovery.map_or(transaction.time(), |recovery| recovery.last_change_at);
+            start_recovery(
+                transaction,
+                IndexRecovery { at: started_at, last_change_at: last_change, expelled, is_finished: false },
+            )?;
+            transaction.put(keys::meta::last_checkpoint(), &LastCheckpoint::Recovered);
         }
         (RecoveryCommand::Checkpoint(checkpoint), _) => write_checkpoint(transaction, checkpoint)?,
         (_, None) => {}
-        (RecoveryCommand::Resume { account, day_ms }, Some(_)) => resume(transaction, *account, day_ms)?,
-        (RecoveryCommand::Checked { account }, Some(_)) => transaction.delete(keys::meta::unchecked_account(account)),
+        (RecoveryCommand::ResumeAccount { account, day_ms }, Some(_)) => resume(transaction, *account, day_ms)?,
+        (RecoveryCommand::MarkChecked { account }, Some(_)) => {
+            transaction.delete(keys::meta::unchecked_account(account))
+        }
         (RecoveryCommand::Finish, Some(recovery)) => {
-            let is_finished = cell_recovery::unchecked_accounts(transaction.view(), None, 1)?.is_empty();
+            let is_finished = cell_recovery::unchecked_accounts(transaction.base_view(), None, 1)?.is_empty();
             transaction.put(keys::meta::recovery(), &RecoveryRecord(IndexRecovery { is_finished, ..recovery }));
         }
     }
@@ -38,34 +44,40 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: RecoveryCommand) -
 
 /// Rejects an order (a step of an account move) while the account is unchecked. The exception is `Keep`, the last step
 /// of a move out of this cell.
-pub(super) fn check_move_order(transaction: &mut Transaction<'_>, account: AccountId, order: Order) -> ApplyResult<()> {
+pub(super) fn check_move_order(
+    transaction: &mut Transaction<'_>,
+    account: AccountId,
+    order: PresenceOrder,
+) -> ApplyResult<()> {
     if transaction.get(&keys::meta::unchecked_account(account))?.is_none() {
         return Ok(());
     }
-    let Order::Keep { epoch } = order else { return Err(Rejection::Moved { current: NOT_SERVED }.into()) };
+    let PresenceOrder::Keep { epoch } = order else {
+        return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
+    };
 
     // Raise the fenced epoch to that of the order. The recovered index may have missed failed cutovers of the move,
     // each of which increased the epoch.
     let move_state = moves::move_state(transaction, account)?;
-    if matches!(move_state.presence, Presence::Fenced { epoch: fenced_epoch } if fenced_epoch < epoch) {
-        moves::set_presence(transaction, account, move_state, Presence::Fenced { epoch });
+    if matches!(move_state.presence, AccountPresence::Fenced { epoch: fenced_epoch } if fenced_epoch < epoch) {
+        moves::set_presence(transaction, account, move_state, AccountPresence::Fenced { epoch });
     }
     Ok(())
 }
 
 fn write_checkpoint(
     transaction: &mut Transaction<'_>,
-    Checkpoint { previous, at: checkpoint_at }: Checkpoint,
+    RollbackCheckpoint { previous, at: checkpoint_at }: RollbackCheckpoint,
 ) -> ApplyResult<()> {
-    if let Some(last_change) = cell_recovery::outdated_checkpoint(transaction.view(), previous)? {
+    if let Some(last_change) = cell_recovery::outdated_checkpoint(transaction.base_view(), previous)? {
         start_recovery_after_rollback(transaction, checkpoint_at, last_change)?;
     }
 
     // Never move the checkpoint backwards, because a request from an earlier leader of the control plane may arrive
     // late.
-    if !matches!(transaction.get(&keys::meta::checkpoint())?, Some(LastCheckpoint::At(stored_at)) if stored_at > checkpoint_at)
+    if !matches!(transaction.get(&keys::meta::last_checkpoint())?, Some(LastCheckpoint::At(stored_at)) if stored_at > checkpoint_at)
     {
-        transaction.put(keys::meta::checkpoint(), &LastCheckpoint::At(checkpoint_at));
+        transaction.put(keys::meta::last_checkpoint(), &LastCheckpoint::At(checkpoint_at));
     }
     Ok(())
 }
@@ -77,15 +89,17 @@ fn start_recovery_after_rollback(
 ) -> ApplyResult<()> {
     for account in start_recovery(
         transaction,
-        IndexRecovery { at: started_at, last_change, expelled: Vec::new(), is_finished: false },
+        IndexRecovery { at: started_at, last_change_at: last_change, expelled: Vec::new(), is_finished: false },
     )? {
         // Forget the position of the account's change feed, so that every copy of the account is treated as possibly
         // newer. After the rollback, the feed may have reused the positions of the lost changes, so positions cannot be
         // compared.
         let row = keys::meta::unchecked_account(account);
-        if let Some(UncheckedRecord(unchecked)) = transaction.get(&row)? {
-            transaction
-                .put(row, &UncheckedRecord(UncheckedAccount { feed_end: 0, feed_consumers: Vec::new(), ..unchecked }));
+        if let Some(UncheckedAccountRecord(unchecked)) = transaction.get(&row)? {
+            transaction.put(
+                row,
+                &UncheckedAccountRecord(UncheckedAccount { feed_end: 0, feed_consumers: Vec::new(), ..unchecked }),
+            );
         }
     }
 
@@ -105,8 +119,8 @@ fn start_recovery(transaction: &mut Transaction<'_>, recovery: IndexRecovery) ->
         // Remove the backup's consumer from the change feed, because the newest backup may have changes that the
         // recovered index has lost. The next backup is then a full one, which leaves the existing backups intact.
         feeds::remove_consumers(transaction, account, |name| name.starts_with(backup::FEED_CONSUMER_PREFIX))?;
-        if let Presence::Serving { epoch } = moves::move_state(transaction, account)?.presence {
-            moves::execute_order(transaction, account, Order::Fence { epoch }, OrderParams::default(), None)?;
+        if let AccountPresence::Serving { epoch } = moves::move_state(transaction, account)?.presence {
+            moves::execute_order(transaction, account, PresenceOrder::Fence { epoch }, OrderParams::default(), None)?;
         }
 
         accounts.push(account);
@@ -123,16 +137,16 @@ fn retain_unreferenced_chunks(transaction: &mut Transaction<'_>, started_at: Tim
         .map(|(rest, _)| keys::meta::parse_number(rest))
         .transpose()?;
     let previous_kept_epochs =
-        transaction.get(&keys::meta::kept_epochs())?.filter(|kept_epochs| kept_epochs.until > transaction.time());
+        transaction.get(&keys::meta::kept_epochs())?.filter(|kept_epochs| kept_epochs.expires_at > transaction.time());
     let first_epoch = previous_kept_epochs
         .map(|kept_epochs| kept_epochs.epochs.start)
         .or(oldest_open_epoch)
-        .unwrap_or(transaction.cell.last_epoch);
+        .unwrap_or(transaction.cell_state.last_upload_epoch);
 
-    transaction.cell.last_epoch += RECOVERY_EPOCHS_SKIPPED;
-    let kept_epochs = KeptEpochs {
-        epochs: first_epoch..transaction.cell.last_epoch,
-        until: started_at.plus(RECOVERY_CHUNK_RETENTION),
+    transaction.cell_state.last_upload_epoch += RECOVERY_EPOCHS_SKIPPED;
+    let kept_epochs = GcProtectedEpochs {
+        epochs: first_epoch..transaction.cell_state.last_upload_epoch,
+        expires_at: started_at.plus(RECOVERY_CHUNK_RETENTION),
     };
     transaction.put(keys::meta::kept_epochs(), &kept_epochs);
     Ok(())
@@ -143,12 +157,13 @@ fn retain_unreferenced_chunks(transaction: &mut Transaction<'_>, started_at: Tim
 fn mark_unchecked(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
     if transaction.get(&keys::meta::unchecked_account(account))?.is_none() {
         let feed = transaction.get(&keys::feeds::feed(account))?;
-        let feed_end = feed.as_ref().map_or(0, |feed| feed.next);
+        let feed_end = feed.as_ref().map_or(0, |feed| feed.next_entry);
         let consumer_names = feed.into_iter().flat_map(|feed| feed.consumers).map(|consumer| consumer.name).collect();
         let presence = moves::move_state(transaction, account)?.presence;
-        let was_resident = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
-        let unchecked = UncheckedAccount { account, feed_end, feed_consumers: consumer_names, was_resident };
-        transaction.put(keys::meta::unchecked_account(account), &UncheckedRecord(unchecked));
+        let was_resident = matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Fenced { .. });
+        let unchecked =
+            UncheckedAccount { account, feed_end, feed_consumers: consumer_names, was_served_here: was_resident };
+        transaction.put(keys::meta::unchecked_account(account), &UncheckedAccountRecord(unchecked));
     }
 
     Ok(())
@@ -166,22 +181,22 @@ fn resume(transaction: &mut Transaction<'_>, desired_state: SetAccount, day_ms: 
     let move_state = moves::move_state(transaction, account)?;
     let is_unchecked = transaction.get(&keys::meta::unchecked_account(account))?.is_some();
     match move_state.presence {
-        Presence::Absent { .. } => mark_unchecked(transaction, account)?,
-        Presence::Fenced { epoch: fenced_epoch } if is_unchecked && fenced_epoch <= epoch => {
-            moves::set_presence(transaction, account, move_state, Presence::Serving { epoch });
+        AccountPresence::Absent { .. } => mark_unchecked(transaction, account)?,
+        AccountPresence::Fenced { epoch: fenced_epoch } if is_unchecked && fenced_epoch <= epoch => {
+            moves::set_presence(transaction, account, move_state, AccountPresence::Serving { epoch });
         }
-        Presence::Copy { start_epoch } if is_unchecked => {
+        AccountPresence::Copy { start_epoch } if is_unchecked => {
             moves::execute_order(
                 transaction,
                 account,
-                Order::Activate { start_epoch, epoch },
+                PresenceOrder::Activate { start_epoch, epoch },
                 OrderParams::default(),
                 None,
             )?;
         }
-        Presence::Serving { .. } => return Ok(()),
-        presence @ (Presence::Fenced { .. } | Presence::Copy { .. }) => {
-            return Err(Rejection::Presence(presence).into());
+        AccountPresence::Serving { .. } => return Ok(()),
+        presence @ (AccountPresence::Fenced { .. } | AccountPresence::Copy { .. }) => {
+            return Err(Rejection::UnexpectedPresence(presence).into());
         }
     }
 

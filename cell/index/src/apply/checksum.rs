@@ -2,7 +2,7 @@
 
 use crate::{
     command::Rejection,
-    hasher::Hasher,
+    hasher::ChecksumHasher,
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Part},
 };
 use crc_fast::CrcAlgorithm;
@@ -31,7 +31,7 @@ pub(super) fn from_parts(
 
 /// Computes the composite checksum, which is the hash of the concatenated checksums of the parts.
 fn composite(algorithm: ChecksumAlgorithm, parts: &[(&[u8], u64)]) -> Vec<u8> {
-    let mut hasher = Hasher::new(algorithm);
+    let mut hasher = ChecksumHasher::new(algorithm);
     parts.iter().for_each(|(value, _)| hasher.update(value));
     hasher.finish()
 }

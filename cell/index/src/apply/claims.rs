@@ -2,19 +2,19 @@
 //! the control plane that it has acknowledged.
 
 use super::{ApplyResult, transaction::Transaction};
-use crate::{bookkeeping::Fence, command::CommandResponse, keys};
+use crate::{bookkeeping::ClaimFence, command::CommandResponse, keys};
 use bulkhead_model::{ClaimId, fence};
 
 /// Reports whether a bucket was created with this claim. If not, fences (invalidates) the claim so that no bucket can
 /// be created with it later.
 pub(super) fn settle(transaction: &mut Transaction<'_>, name: &str, claim: ClaimId) -> ApplyResult {
-    if transaction.get(&keys::buckets::by_name(name))?.is_some_and(|bucket| bucket.claim == claim) {
-        return Ok(CommandResponse::ClaimSettled { exists: true });
+    if transaction.get(&keys::buckets::by_name(name))?.is_some_and(|bucket| bucket.claim_id == claim) {
+        return Ok(CommandResponse::ClaimSettled { bucket_exists: true });
     }
-    let row = keys::buckets::fence(name);
+    let row = keys::buckets::claim_fence(name);
     let fenced_claim = transaction.get(&row)?.map(|fenced_claim| fenced_claim.claim);
-    transaction.put(row, &Fence { claim: fence::raise(fenced_claim, claim) });
-    Ok(CommandResponse::ClaimSettled { exists: false })
+    transaction.put(row, &ClaimFence { claim: fence::raise(fenced_claim, claim) });
+    Ok(CommandResponse::ClaimSettled { bucket_exists: false })
 }
 
 /// Deletes an outbox entry that the control plane has acknowledged. Succeeds if the entry was already deleted.

@@ -6,71 +6,81 @@
 use super::{ApplyResult, transaction::Transaction};
 use crate::{
     bookkeeping::BlobState,
-    coding::{self, CodedBlob, CodingCommand, CodingDueTime, CodingUsage, Phase, Queue},
+    coding::{self, CodedBlob, CodingCommand, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
     command::CommandResponse,
     copy, format,
-    keys::{self, coding::entry},
+    keys::{self, coding::queue_entry},
     record::{BlobId, Layout, Object, Segment, Usage},
 };
 use bulkhead_model::{
     Timestamp,
-    erasure::{Erasure, Scheme},
+    erasure::{ErasureConfig, ErasureScheme},
 };
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: CodingCommand) -> ApplyResult {
-    let Some(Erasure { scheme, .. }) = transaction.erasure else { return Ok(CommandResponse::Ok) };
+    let Some(ErasureConfig { scheme, .. }) = transaction.erasure else { return Ok(CommandResponse::Ok) };
     match command {
         CodingCommand::MarkCoded(blobs) => {
             blobs.into_iter().try_for_each(|blob| mark_coded(transaction, scheme, blob))?
         }
         CodingCommand::DropCopies(blobs) => blobs.into_iter().try_for_each(|blob| drop_copies(transaction, blob))?,
-        CodingCommand::Dequeue(entries) => {
-            entries.into_iter().for_each(|position| transaction.delete(entry(Queue::Dropped, position)))
-        }
+        CodingCommand::Dequeue(entries) => entries
+            .into_iter()
+            .for_each(|position| transaction.delete(queue_entry(CodingQueue::CopiesDropped, position))),
     }
 
     Ok(CommandResponse::Ok)
 }
 
-fn mark_coded(transaction: &mut Transaction<'_>, scheme: Scheme, blob: BlobId) -> Result<(), StoreError> {
+fn mark_coded(transaction: &mut Transaction<'_>, scheme: ErasureScheme, blob: BlobId) -> Result<(), StoreError> {
     // Skip a blob that is no longer waiting, because it was released while it was being coded. Its shards are then
     // garbage.
     let Some(segment) = take_waiting(transaction, blob)? else { return Ok(()) };
     let Segment { len, chunk_bytes, .. } = segment;
     let phase_started_at = transaction.time();
-    transaction
-        .put(keys::coding::blob(blob), &CodedBlob { scheme, len, chunk_bytes, phase: Phase::Coded, phase_started_at });
-    transaction.put(entry(Queue::Coded, (phase_started_at, blob)), &segment);
+    transaction.put(
+        keys::coding::coded_blob(blob),
+        &CodedBlob { scheme, len, chunk_bytes, phase: CodingPhase::CopiesAndShards, phase_started_at },
+    );
+    transaction.put(queue_entry(CodingQueue::CopiesAndShards, (phase_started_at, blob)), &segment);
     update_usage(transaction, |usage| {
         subtract_blob(&mut usage.waiting, len);
-        add_blob(&mut usage.coded, len);
+        add_blob(&mut usage.copies_and_shards, len);
     })
 }
 
 fn drop_copies(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
-    let Some(coded_blob) = transaction.get(&keys::coding::blob(blob))? else { return Ok(()) };
-    let queue_row = entry(Queue::Coded, (coded_blob.phase_started_at, blob));
+    let Some(coded_blob) = transaction.get(&keys::coding::coded_blob(blob))? else { return Ok(()) };
+    let queue_row = queue_entry(CodingQueue::CopiesAndShards, (coded_blob.phase_started_at, blob));
     let phase_started_at = transaction.time();
     let Some(segment) = transaction.get(&queue_row)? else { return Ok(()) };
     transaction.delete(queue_row);
-    transaction.put(keys::coding::blob(blob), &CodedBlob { phase: Phase::ShardsOnly, phase_started_at, ..coded_blob });
-    transaction.put(entry(Queue::Dropped, (phase_started_at, blob)), &segment);
+    transaction.put(
+        keys::coding::coded_blob(blob),
+        &CodedBlob { phase: CodingPhase::ShardsOnly, phase_started_at, ..coded_blob },
+    );
+    transaction.put(queue_entry(CodingQueue::CopiesDropped, (phase_started_at, blob)), &segment);
     update_usage(transaction, |usage| {
-        subtract_blob(&mut usage.coded, coded_blob.len);
+        subtract_blob(&mut usage.copies_and_shards, coded_blob.len);
         add_blob(&mut usage.shards_only, coded_blob.len);
     })
 }
 
 /// Derives the erasure coding queues and totals from the rows that a command has changed, so that individual commands
 /// need not maintain them. Must run after the last step that references or releases a blob.
-pub(super) fn track_changes(transaction: &mut Transaction<'_>, erasure: Option<Erasure>) -> Result<(), StoreError> {
+pub(super) fn track_changes(
+    transaction: &mut Transaction<'_>,
+    erasure: Option<ErasureConfig>,
+) -> Result<(), StoreError> {
     let Some(erasure) = erasure else { return Ok(()) };
     for key in changed_keys(transaction, keys::blobs::FAMILY) {
         let blob = keys::blobs::parse_id(&key)?;
         let row = keys::blobs::row(blob);
-        match (referenced_segment(blob, row.get(transaction.view())?), referenced_segment(blob, transaction.get(&row)?))
-        {
+        match (
+            referenced_segment(blob, row.get(transaction.base_view())?),
+            referenced_segment(blob, transaction.get(&row)?),
+        ) {
             (None, Some(segment)) => track_new_blob(transaction, erasure, segment)?,
             (Some(segment), None) => track_released_blob(transaction, segment)?,
             (None, None) | (Some(_), Some(_)) => {}
@@ -84,8 +94,12 @@ pub(super) fn track_changes(transaction: &mut Transaction<'_>, erasure: Option<E
     blobs_to_code_immediately(transaction)?.into_iter().try_for_each(|blob| make_due_now(transaction, blob))
 }
 
-fn changed_keys(transaction: &Transaction<'_>, family: Family) -> Vec<Vec<u8>> {
-    transaction.writes().filter(|((row_family, _), _)| *row_family == family).map(|((_, key), _)| key.clone()).collect()
+fn changed_keys(transaction: &Transaction<'_>, family: StateColumnFamily) -> Vec<Vec<u8>> {
+    transaction
+        .pending_writes()
+        .filter(|((row_family, _), _)| *row_family == family)
+        .map(|((_, key), _)| key.clone())
+        .collect()
 }
 
 fn referenced_segment(blob: BlobId, state: Option<BlobState>) -> Option<Segment> {
@@ -95,9 +109,13 @@ fn referenced_segment(blob: BlobId, state: Option<BlobState>) -> Option<Segment>
     }
 }
 
-fn track_new_blob(transaction: &mut Transaction<'_>, erasure: Erasure, segment: Segment) -> Result<(), StoreError> {
+fn track_new_blob(
+    transaction: &mut Transaction<'_>,
+    erasure: ErasureConfig,
+    segment: Segment,
+) -> Result<(), StoreError> {
     if segment.len < erasure.blob_bytes_min {
-        return update_usage(transaction, |usage| add_blob(&mut usage.small, segment.len));
+        return update_usage(transaction, |usage| add_blob(&mut usage.replicated_only, segment.len));
     }
     let due_at = Timestamp(transaction.time().0.saturating_add(erasure.after_seconds.saturating_mul(1_000)));
     put_waiting(transaction, segment, due_at);
@@ -112,13 +130,13 @@ fn track_released_blob(
         return update_usage(transaction, |usage| subtract_blob(&mut usage.waiting, len));
     }
 
-    match transaction.get(&keys::coding::blob(blob))? {
-        None => update_usage(transaction, |usage| subtract_blob(&mut usage.small, len)),
-        Some(CodedBlob { phase: Phase::Coded, phase_started_at, .. }) => {
-            transaction.delete(entry(Queue::Coded, (phase_started_at, blob)));
-            update_usage(transaction, |usage| subtract_blob(&mut usage.coded, len))
+    match transaction.get(&keys::coding::coded_blob(blob))? {
+        None => update_usage(transaction, |usage| subtract_blob(&mut usage.replicated_only, len)),
+        Some(CodedBlob { phase: CodingPhase::CopiesAndShards, phase_started_at, .. }) => {
+            transaction.delete(queue_entry(CodingQueue::CopiesAndShards, (phase_started_at, blob)));
+            update_usage(transaction, |usage| subtract_blob(&mut usage.copies_and_shards, len))
         }
-        Some(CodedBlob { phase: Phase::ShardsOnly, .. }) => {
+        Some(CodedBlob { phase: CodingPhase::ShardsOnly, .. }) => {
             update_usage(transaction, |usage| subtract_blob(&mut usage.shards_only, len))
         }
     }
@@ -128,11 +146,11 @@ fn track_released_blob(
 /// a blob's coding phase cannot change after it is released.
 fn track_garbage(transaction: &mut Transaction<'_>, released_at: Timestamp, blob: BlobId) -> Result<(), StoreError> {
     let row = keys::garbage::row(released_at, blob);
-    let coded_blob = transaction.get(&keys::coding::blob(blob))?;
-    let old_segment = row.get(transaction.view())?;
+    let coded_blob = transaction.get(&keys::coding::coded_blob(blob))?;
+    let old_segment = row.get(transaction.base_view())?;
     let new_segment = transaction.get(&row)?;
     if coded_blob.is_some() && transaction.get(&keys::blobs::row(blob))?.is_none() {
-        transaction.delete(keys::coding::blob(blob));
+        transaction.delete(keys::coding::coded_blob(blob));
     }
 
     let raw_bytes_of =
@@ -147,9 +165,9 @@ fn track_garbage(transaction: &mut Transaction<'_>, released_at: Timestamp, blob
 /// delay.
 fn blobs_to_code_immediately(transaction: &Transaction<'_>) -> Result<Vec<BlobId>, StoreError> {
     let mut blobs = Vec::new();
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         if let Some(value) = value
-            && copy::is_object(*family, key)?
+            && copy::is_object_row(*family, key)?
             && format::decode_class(value)?.is_coded_immediately()
             && let Layout::Segments(segments) = format::decode::<Object>(value)?.layout
         {
@@ -172,13 +190,13 @@ fn make_due_now(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), S
 
 fn put_waiting(transaction: &mut Transaction<'_>, segment: Segment, due_at: Timestamp) {
     transaction.put(keys::coding::due_time(segment.blob), &CodingDueTime(due_at));
-    transaction.put(entry(Queue::Waiting, (due_at, segment.blob)), &segment);
+    transaction.put(queue_entry(CodingQueue::Waiting, (due_at, segment.blob)), &segment);
 }
 
-/// Removes a blob from [`Queue::Waiting`], if it is in that queue.
+/// Removes a blob from [`CodingQueue::Waiting`], if it is in that queue.
 fn take_waiting(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<Option<Segment>, StoreError> {
     let Some(CodingDueTime(due_at)) = transaction.get(&keys::coding::due_time(blob))? else { return Ok(None) };
-    let row = entry(Queue::Waiting, (due_at, blob));
+    let row = queue_entry(CodingQueue::Waiting, (due_at, blob));
     let segment = transaction.get(&row)?;
     transaction.delete(row);
     transaction.delete(keys::coding::due_time(blob));

@@ -1,7 +1,7 @@
 //! Evaluates the preconditions of conditional writes, such as `If-Match` and `If-None-Match`.
 
 use crate::{
-    command::{Condition, EtagMatch, Rejection},
+    command::{EtagMatch, Rejection, WriteCondition},
     record::Etag,
 };
 use bulkhead_model::Timestamp;
@@ -10,7 +10,7 @@ use bulkhead_model::Timestamp;
 ///
 /// # Errors
 /// Returns `NoSuchKey` or `PreconditionFailed` if the condition is not met.
-pub fn check(condition: &Condition, current: Option<Etag>) -> Result<(), Rejection> {
+pub fn check(condition: &WriteCondition, current: Option<Etag>) -> Result<(), Rejection> {
     if let Some(expected_etags) = &condition.if_match {
         let Some(current) = current else { return Err(Rejection::NoSuchKey) };
         if !matches(expected_etags, current) {
@@ -42,7 +42,7 @@ pub fn check_size_and_time(
     }
     let (current_len, current_modified) = current.ok_or(Rejection::NoSuchKey)?;
     let is_met = len.is_none_or(|len| len == current_len)
-        && modified.is_none_or(|modified| modified.seconds() == current_modified.seconds());
+        && modified.is_none_or(|modified| modified.unix_seconds() == current_modified.unix_seconds());
     if is_met { Ok(()) } else { Err(Rejection::PreconditionFailed) }
 }
 
@@ -80,7 +80,7 @@ mod tests {
             (None, one_of(), Some(9), Ok(())),
             (one_of(), any(), Some(1), Err(Rejection::PreconditionFailed)),
         ] {
-            let condition = Condition { if_match, if_none_match };
+            let condition = WriteCondition { if_match, if_none_match };
             assert_eq!(check(&condition, current.map(etag)), expected, "{condition:?} of {current:?}");
         }
     }
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn multipart_etag_differs_from_plain_etag() {
-        let condition = Condition { if_match: Some(EtagMatch::OneOf(vec![etag(1)])), if_none_match: None };
+        let condition = WriteCondition { if_match: Some(EtagMatch::OneOf(vec![etag(1)])), if_none_match: None };
         let multipart_etag = Etag { parts: Some(1), ..etag(1) };
         assert_eq!(check(&condition, Some(multipart_etag)), Err(Rejection::PreconditionFailed));
     }

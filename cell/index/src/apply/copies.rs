@@ -5,34 +5,39 @@ use super::{
     ApplyResult,
     transaction::Transaction,
     usage,
-    write::{self, Content, Limit},
+    write::{self, ContentSource, UsageLimit},
 };
 use crate::{
-    command::{CommandResponse, Condition, Rejection},
+    command::{CommandResponse, Rejection, WriteCondition},
     encryption::{Encryption, UploadEncryptionHeaders},
     keys,
     record::{BucketId, ContentHeaders, Object},
-    sharing::{ObjectCopy, References},
+    sharing::{BlobReferences, ObjectCopy},
     storage_class::StorageClass,
     version::VersionAttributes,
 };
 
-/// Copies the objects. The command is rejected with `NotShareable` if a source has been replaced or deleted since the
-/// node that proposed the command read it.
+/// Copies the objects. The command is rejected with `BlobNotShareable` if a source has been replaced or deleted since
+/// the node that proposed the command read it.
 pub(super) fn run(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
-    condition: &Condition,
+    condition: &WriteCondition,
     copies: &[ObjectCopy],
 ) -> ApplyResult {
-    let state = usage::bucket(transaction, bucket)?;
-    let view_before = transaction.view();
-    let references = References { source: Some(bucket), ..References::default() };
-    write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
-        for ObjectCopy { from, to, etag, modified } in copies {
+    let state = usage::load_bucket_state(transaction, bucket)?;
+    let view_before = transaction.base_view();
+    let references = BlobReferences { source_bucket: Some(bucket), ..BlobReferences::default() };
+    write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+        for ObjectCopy { from, to, etag, modified_at: modified } in copies {
             let source = keys::objects::row(bucket, from).get(view_before)?;
-            let source = source.filter(|source| (source.etag, source.modified) == (*etag, *modified));
-            writer.put(to, condition, copy_of(source.ok_or(Rejection::NotShareable)?), Content::Shared(&references))?;
+            let source = source.filter(|source| (source.etag, source.modified_at) == (*etag, *modified));
+            writer.put(
+                to,
+                condition,
+                copy_of(source.ok_or(Rejection::BlobNotShareable)?),
+                ContentSource::Shared(&references),
+            )?;
         }
         Ok(CommandResponse::Ok)
     })
@@ -42,9 +47,9 @@ fn copy_of(source: Object) -> Object {
     let headers = ContentHeaders { website_redirect_location: None, ..source.headers };
     let encryption = source
         .encryption
-        .map(|encryption| Encryption { requested: UploadEncryptionHeaders::Unspecified, ..encryption });
+        .map(|encryption| Encryption { request_headers: UploadEncryptionHeaders::Unspecified, ..encryption });
     Object {
-        headers: headers.with_class(StorageClass::Standard),
+        headers: headers.with_storage_class(StorageClass::Standard),
         encryption,
         attributes: VersionAttributes::default(),
         ..source

@@ -12,11 +12,11 @@ use crate::{
     record::BucketId,
 };
 use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// Deletes some rows of the oldest deleted bucket that has any left.
 pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if transaction.cell.deleted_buckets == 0 {
+    if transaction.cell_state.deleted_bucket_count == 0 {
         return Ok(());
     }
 
@@ -38,7 +38,7 @@ pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), Store
 
     if is_cleared {
         transaction.delete(keys::meta::deleted_bucket(bucket));
-        transaction.cell.deleted_buckets -= 1;
+        transaction.cell_state.deleted_bucket_count -= 1;
     } else {
         transaction.put(keys::meta::deleted_bucket(bucket), &deleted_bucket);
     }
@@ -49,7 +49,7 @@ pub(super) fn clear_batch(transaction: &mut Transaction<'_>) -> Result<(), Store
 /// Deletes up to `remaining_rows` rows of one family, starting after `last_deleted_key`. Returns whether none are left.
 fn clear_family(
     transaction: &mut Transaction<'_>,
-    family: Family,
+    family: StateColumnFamily,
     bucket: BucketId,
     last_deleted_key: &mut Option<Vec<u8>>,
     remaining_rows: &mut usize,
@@ -63,7 +63,7 @@ fn clear_family(
         }
 
         *remaining_rows -= 1;
-        if let Some(layout) = copy::layout(family, key, value)? {
+        if let Some(layout) = copy::row_layout(family, key, value)? {
             blobs::release(transaction, &layout)?;
         }
 

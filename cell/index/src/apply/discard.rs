@@ -10,7 +10,7 @@ use crate::{
     keys::{self, entry_with_prefix},
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::{Presence, discard::DiscardProof};
+use bulkhead_transfer::{AccountPresence, discard::DiscardProof};
 
 /// Deletes the cell's copy of an account, without releasing its bucket names. `proof` is `None` only for commands from
 /// before format 14, which had no proof and must still be applied as they were then.
@@ -40,11 +40,11 @@ pub(super) fn discard_account(
 fn check_proof(transaction: &Transaction<'_>, account: AccountId, proof: &DiscardProof) -> ApplyResult<()> {
     let move_state = moves::move_state(transaction, account)?;
     let copy_start_epoch = match move_state.presence {
-        Presence::Absent { .. } => return Ok(()),
-        Presence::Copy { start_epoch: copy_start_epoch } => copy_start_epoch,
+        AccountPresence::Absent { .. } => return Ok(()),
+        AccountPresence::Copy { start_epoch: copy_start_epoch } => copy_start_epoch,
         // A fenced account may have writes that no other cell has.
-        Presence::Serving { .. } | Presence::Fenced { .. } => {
-            return Err(Rejection::Presence(move_state.presence).into());
+        AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } => {
+            return Err(Rejection::UnexpectedPresence(move_state.presence).into());
         }
     };
 

@@ -6,23 +6,23 @@
 use super::{ApplyResult, blobs, transaction::Transaction, usage, write};
 use crate::{
     command::{CommandResponse, Rejection},
-    encryption::{AccountKey, EncryptObject, Encryption, KeyCommand, RootKeyName, RootKeys},
+    encryption::{AccountKey, AccountKeyCommand, EncryptObject, Encryption, RootKeyName, RootKeys},
     history::{self, StoredVersion},
     keys,
     record::Object,
 };
 use bulkhead_model::AccountId;
 
-pub(super) fn run(transaction: &mut Transaction<'_>, command: KeyCommand) -> ApplyResult {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: AccountKeyCommand) -> ApplyResult {
     match command {
-        KeyCommand::Create { account, key } => {
+        AccountKeyCommand::Create { account, key } => {
             transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
             if transaction.get(&keys::encryption::account_key(account))?.is_none() {
                 put_key(transaction, account, &key)?;
             }
         }
-        KeyCommand::UseRoot(name) => set_current_root_key(transaction, name)?,
-        KeyCommand::Rewrap(rewrapped_keys) => {
+        AccountKeyCommand::SetRootKey(name) => set_current_root_key(transaction, name)?,
+        AccountKeyCommand::Rewrap(rewrapped_keys) => {
             for (account, key) in rewrapped_keys {
                 // The account may have been deleted meanwhile. Its key must not be recreated.
                 if transaction.get(&keys::encryption::account_key(account))?.is_some_and(|old| old.id == key.id) {
@@ -30,10 +30,10 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: KeyCommand) -> App
                 }
             }
         }
-        KeyCommand::Retire { revision } => {
+        AccountKeyCommand::RetireOldRootKeys { revision } => {
             let root_keys =
                 transaction.get(&keys::meta::root_keys())?.filter(|root_keys| root_keys.revision == revision);
-            let root_keys = root_keys.ok_or(Rejection::KeysChanged)?;
+            let root_keys = root_keys.ok_or(Rejection::EncryptionKeysChanged)?;
             transaction.put(keys::meta::root_keys(), &RootKeys { retiring: Vec::new(), ..root_keys });
         }
     }
@@ -45,9 +45,11 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: KeyCommand) -> App
 /// key.
 pub(super) fn put_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccountKey) -> ApplyResult<()> {
     match transaction.get(&keys::meta::root_keys())? {
-        Some(root_keys) if root_keys.current != key.root => return Err(Rejection::KeysChanged.into()),
+        Some(root_keys) if root_keys.current != key.root_key_name => {
+            return Err(Rejection::EncryptionKeysChanged.into());
+        }
         Some(_) => {}
-        None => set_current_root_key(transaction, key.root.clone())?,
+        None => set_current_root_key(transaction, key.root_key_name.clone())?,
     }
     transaction.put(keys::encryption::account_key(account), key);
     Ok(())
@@ -69,27 +71,27 @@ fn set_current_root_key(transaction: &mut Transaction<'_>, name: RootKeyName) ->
 
 /// Rejects an object that was encrypted with a key other than the account's. This can happen if the node that proposed
 /// the command had a stale view, with the key of a deleted account that had the same id.
-pub(super) fn check_key(
+pub(super) fn check_account_key(
     transaction: &Transaction<'_>,
     owner: AccountId,
     encryption: Option<&Encryption>,
 ) -> ApplyResult<()> {
     let Some(encryption) = encryption else { return Ok(()) };
     match transaction.get(&keys::encryption::account_key(owner))? {
-        Some(key) if key.id == encryption.account_key => Ok(()),
-        Some(_) | None => Err(Rejection::KeysChanged.into()),
+        Some(key) if key.id == encryption.account_key_id => Ok(()),
+        Some(_) | None => Err(Rejection::EncryptionKeysChanged.into()),
     }
 }
 
 /// Replaces the bytes of an unencrypted version with their encrypted form. Object locks do not prevent this, since
 /// clients read the same data as before.
 pub(super) fn encrypt(transaction: &mut Transaction<'_>, command: EncryptObject) -> ApplyResult {
-    let EncryptObject { bucket, key, version, replaces: replaced_blob, layout, body, encryption } = command;
-    check_key(transaction, usage::bucket(transaction, bucket)?.owner, Some(&encryption))?;
-    let (row, old_object) = match history::find(transaction, bucket, &key, version)? {
+    let EncryptObject { bucket, key, version, expected_first_blob: replaced_blob, layout, body, encryption } = command;
+    check_account_key(transaction, usage::load_bucket_state(transaction, bucket)?.owner, Some(&encryption))?;
+    let (row, old_object) = match history::find_version(transaction, bucket, &key, version)? {
         Some(StoredVersion::Current(object)) => (keys::objects::row(bucket, &key), object),
         Some(StoredVersion::Noncurrent(object)) => (keys::versions::object(bucket, &key, object.version().id), object),
-        Some(StoredVersion::Marker(_)) | None => return Err(Rejection::NoSuchVersion.into()),
+        Some(StoredVersion::DeleteMarker(_)) | None => return Err(Rejection::NoSuchVersion.into()),
     };
 
     if old_object.encryption.is_some() || old_object.layout.first_blob() != replaced_blob {

@@ -7,9 +7,9 @@ use crate::{
     command::CommandResponse,
     format,
     keys::{self, entry_with_prefix},
-    record::{OpenEpoch, UploadEpoch},
+    record::{OpenUploadEpoch, UploadEpoch},
 };
-use bulkhead_cell_limits::EPOCHS_PER_NODE_MAX;
+use bulkhead_cell_limits::UPLOAD_EPOCHS_PER_NODE_MAX;
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::StoreError;
 
@@ -21,8 +21,8 @@ pub(super) fn open(transaction: &mut Transaction<'_>, node: NodeId) -> ApplyResu
 }
 
 /// Opens another epoch for a node, and closes its epochs up to `last_known` that are not in `keep`. Later epochs stay
-/// open, because the node did not know of them when it proposed the command. If more than [`EPOCHS_PER_NODE_MAX`] would
-/// remain, the oldest are closed too, so that the table stays bounded.
+/// open, because the node did not know of them when it proposed the command. If more than
+/// [`UPLOAD_EPOCHS_PER_NODE_MAX`] would remain, the oldest are closed too, so that the table stays bounded.
 pub(super) fn rotate(
     transaction: &mut Transaction<'_>,
     node: NodeId,
@@ -32,7 +32,7 @@ pub(super) fn rotate(
     let (to_keep, mut to_close): (Vec<_>, Vec<_>) = open_epochs_of_node(transaction, node)?
         .into_iter()
         .partition(|epoch| *epoch > last_known || keep.contains(epoch));
-    let excess_count = (to_keep.len() + 1).saturating_sub(EPOCHS_PER_NODE_MAX);
+    let excess_count = (to_keep.len() + 1).saturating_sub(UPLOAD_EPOCHS_PER_NODE_MAX);
     to_close.extend(&to_keep[..excess_count]);
     close_all(transaction, &to_close);
     Ok(open_next(transaction, node))
@@ -45,15 +45,15 @@ pub(super) fn close(transaction: &mut Transaction<'_>, epochs: &[UploadEpoch]) -
 }
 
 fn open_next(transaction: &mut Transaction<'_>, node: NodeId) -> CommandResponse {
-    transaction.cell.last_epoch += 1;
-    let epoch = UploadEpoch(transaction.cell.last_epoch);
-    transaction.put(keys::meta::epoch(epoch), &OpenEpoch { node, opened: transaction.time() });
+    transaction.cell_state.last_upload_epoch += 1;
+    let epoch = UploadEpoch(transaction.cell_state.last_upload_epoch);
+    transaction.put(keys::meta::open_epoch(epoch), &OpenUploadEpoch { node, opened_at: transaction.time() });
     CommandResponse::EpochOpened { epoch }
 }
 
 fn close_all(transaction: &mut Transaction<'_>, epochs: &[UploadEpoch]) {
     for epoch in epochs {
-        transaction.delete(keys::meta::epoch(*epoch));
+        transaction.delete(keys::meta::open_epoch(*epoch));
     }
 }
 
@@ -63,7 +63,7 @@ fn open_epochs_of_node(transaction: &Transaction<'_>, node: NodeId) -> Result<Ve
     cursor.seek(&keys::meta::EPOCH_PREFIX)?;
     let mut epochs = Vec::new();
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &keys::meta::EPOCH_PREFIX) {
-        if format::decode::<OpenEpoch>(value)?.node == node {
+        if format::decode::<OpenUploadEpoch>(value)?.node == node {
             epochs.push(UploadEpoch(keys::meta::parse_number(rest)?));
         }
         cursor.advance()?;

@@ -4,29 +4,29 @@
 //! Objects that are imported from another cell produce no events. The source cell has already queued their
 //! notifications, and the queued messages are transferred with the account.
 
-use super::{queues::notify, transaction::Transaction};
+use super::{queues::enqueue_event, transaction::Transaction};
 use crate::{
     bookkeeping::BucketState,
     keys,
-    notification::{Event, Kind, Listeners, Notifications, ObjectEvent, Verb, listener_queue},
-    queue::Destination,
+    notification::{BucketEvent, Kind, Listeners, NotificationRules, ObjectEvent, RequestVerb, listener_queue_name},
+    queue::MessageDestination,
     record::BucketId,
     unsent,
 };
 use bulkhead_raft_store::StoreError;
 
 pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle: bool) -> Result<(), StoreError> {
-    let verb = transaction.cause.as_ref().map_or(Verb::Plain, |cause| cause.verb);
+    let verb = transaction.request_details.as_ref().map_or(RequestVerb::Plain, |cause| cause.verb);
     for (bucket, changes) in transaction.take_events() {
         let state = transaction.get(&keys::buckets::state(bucket))?;
-        let Some(state) = state.filter(|state| !unsent::is_hidden(&state.name)) else { continue };
-        let Notifications(rules) = transaction.get(&keys::buckets::notifications(bucket))?.unwrap_or_default();
+        let Some(state) = state.filter(|state| !unsent::is_hidden_bucket(&state.name)) else { continue };
+        let NotificationRules(rules) = transaction.get(&keys::buckets::notifications(bucket))?.unwrap_or_default();
         let Listeners(listeners) =
             transaction.get(&keys::queues::listeners(state.owner, &state.name))?.unwrap_or_default();
         let rule_targets = rules.into_iter().map(|rule| (rule.filter, rule.id, rule.destination));
-        let listener_targets = listeners
-            .into_iter()
-            .map(|listener| (listener.filter, String::new(), Destination::Queue(listener_queue(listener.id))));
+        let listener_targets = listeners.into_iter().map(|listener| {
+            (listener.filter, String::new(), MessageDestination::Queue(listener_queue_name(listener.id)))
+        });
         let targets: Vec<_> = rule_targets.chain(listener_targets).collect();
 
         for mut change in changes {
@@ -34,8 +34,8 @@ pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle: bool) -> 
             let mut cached_event = None;
             for (_, rule_id, destination) in targets.iter().filter(|(filter, ..)| filter.selects(&change)) {
                 let event = cached_event.get_or_insert_with(|| new_event(transaction, &state, Some(change.clone())));
-                event.rule.clone_from(rule_id);
-                notify(transaction, state.owner, destination, event)?;
+                event.rule_id.clone_from(rule_id);
+                enqueue_event(transaction, state.owner, destination, event)?;
             }
         }
     }
@@ -48,7 +48,7 @@ pub(super) fn publish(transaction: &mut Transaction<'_>, is_lifecycle: bool) -> 
 pub(super) fn set_rules(
     transaction: &mut Transaction<'_>,
     (bucket, state): (BucketId, &BucketState),
-    rules: &Notifications,
+    rules: &NotificationRules,
     should_send_test_event: bool,
 ) -> Result<(), StoreError> {
     let row = keys::buckets::notifications(bucket);
@@ -63,26 +63,33 @@ pub(super) fn set_rules(
             && rules.0[..index].iter().all(|earlier_rule| earlier_rule.destination != rule.destination)
         {
             let test_event = new_event(transaction, state, None);
-            notify(transaction, state.owner, &rule.destination, &test_event)?;
+            enqueue_event(transaction, state.owner, &rule.destination, &test_event)?;
         }
     }
 
     Ok(())
 }
 
-fn new_event(transaction: &mut Transaction<'_>, state: &BucketState, object: Option<ObjectEvent>) -> Event {
+fn new_event(transaction: &mut Transaction<'_>, state: &BucketState, object: Option<ObjectEvent>) -> BucketEvent {
     let time = transaction.time();
-    let sequencer = transaction.cell.queues.next_number(time);
-    Event { time, sequencer, bucket: state.name.clone(), rule: String::new(), cause: transaction.cause.clone(), object }
+    let sequencer = transaction.cell_state.queues.allocate_message_number(time);
+    BucketEvent {
+        time,
+        sequencer,
+        bucket: state.name.clone(),
+        rule_id: String::new(),
+        cause: transaction.request_details.clone(),
+        object,
+    }
 }
 
 /// Returns the specific event type. The write path does not know which operation called it, so it records the type that
 /// a plain PUT or DELETE would have.
-fn refine_kind(kind: Kind, verb: Verb, is_lifecycle: bool) -> Kind {
+fn refine_kind(kind: Kind, verb: RequestVerb, is_lifecycle: bool) -> Kind {
     match (kind, verb) {
-        (Kind::Put, Verb::Post) => Kind::Post,
-        (Kind::Put, Verb::Copy) => Kind::Copy,
-        (Kind::PartUploaded, Verb::Copy) => Kind::PartCopied,
+        (Kind::Put, RequestVerb::Post) => Kind::Post,
+        (Kind::Put, RequestVerb::Copy) => Kind::Copy,
+        (Kind::PartUploaded, RequestVerb::Copy) => Kind::PartCopied,
         (Kind::Deleted, _) if is_lifecycle => Kind::Expired,
         (Kind::MarkerCreated, _) if is_lifecycle => Kind::ExpiredByMarker,
         (kind, _) => kind,

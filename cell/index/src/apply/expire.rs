@@ -8,7 +8,7 @@ use super::{
     ApplyError, ApplyResult,
     transaction::Transaction,
     uploads, usage,
-    write::{self, Limit, ObjectRef, Replicate},
+    write::{self, MarkerReplication, ObjectRef, UsageLimit},
 };
 use crate::{
     bookkeeping::{BucketState, LifecyclePass, LifecycleReport},
@@ -42,20 +42,22 @@ pub(super) fn run(
     }
 
     let rules = transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
-    let Some(rules) = rules else { return Ok(CommandResponse::Expired(vec![ExpirationOutcome::Changed; count])) };
+    let Some(rules) = rules else {
+        return Ok(CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently; count]));
+    };
 
     // Rules that filter by tags do not apply while object tags are paused after a recovery. The recovery may have
     // brought back a tag that the tenant had removed in order to keep the object.
-    let are_tags_paused = is_paused_for_bucket(transaction.view(), bucket, ConfigItemKind::ObjectTags)?;
+    let are_tags_paused = is_paused_for_bucket(transaction.base_view(), bucket, ConfigItemKind::ObjectTags)?;
     let tag_rules = rules.rules.iter().filter(|rule| are_tags_paused && !rule.filter.tags.is_empty());
-    let paused_rules = Lifecycle { rules: tag_rules.cloned().collect(), paused: BTreeSet::new(), ..rules };
+    let paused_rules = Lifecycle { rules: tag_rules.cloned().collect(), paused_rule_ids: BTreeSet::new(), ..rules };
 
     let mut outcomes = Vec::with_capacity(count);
     for item in items {
         outcomes.push(match expire(transaction, bucket, &rules, &paused_rules, &item) {
             Ok(Some(freed_bytes)) => ExpirationOutcome::Applied { freed_bytes },
-            Ok(None) | Err(ApplyError::Rejected(Rejection::NoSuchUpload)) => ExpirationOutcome::Changed,
-            Err(ApplyError::Rejected(Rejection::Locked { .. })) => ExpirationOutcome::Locked,
+            Ok(None) | Err(ApplyError::Rejected(Rejection::NoSuchUpload)) => ExpirationOutcome::ChangedConcurrently,
+            Err(ApplyError::Rejected(Rejection::ObjectLocked { .. })) => ExpirationOutcome::Locked,
             Err(error) => return Err(error),
         });
     }
@@ -77,10 +79,10 @@ fn expire(
         // As in S3, a version that still awaits replication does not expire.
         rules.has_matching_expiration(&filter_input, is_current)
             && !paused_rules.has_matching_expiration(&filter_input, is_current)
-            && !object.replication.is_some_and(|status| status.awaits_replication())
+            && !object.replication_status.is_some_and(|status| status.awaits_replication())
     };
 
-    let state = usage::bucket(transaction, bucket)?;
+    let state = usage::load_bucket_state(transaction, bucket)?;
     match item {
         ExpirationTarget::Current { key, version } => {
             let current = transaction.get(&keys::objects::row(bucket, key))?;
@@ -89,9 +91,9 @@ fn expire(
                 return Ok(None);
             }
 
-            write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
+            write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
                 // As in S3, lifecycle deletions are not replicated.
-                writer.delete(key, Replicate::Never, |_| Ok(()))?;
+                writer.delete_current(key, MarkerReplication::Never, |_| Ok(()))?;
                 Ok(Some(writer.freed_bytes()))
             })
         }
@@ -101,14 +103,15 @@ fn expire(
                 Some(StoredVersion::Noncurrent(object)) if is_selected(key, &object, false) => {
                     remove_version(transaction, state, target, object.version().client_version_id())
                 }
-                Some(StoredVersion::Marker(marker)) if !is_newest(transaction, target, *version)? => {
+                Some(StoredVersion::DeleteMarker(marker)) if !is_newest(transaction, target, *version)? => {
                     remove_version(transaction, state, target, marker.client_version_id())
                 }
                 Some(_) | None => Ok(None),
             }
         }
-        ExpirationTarget::Marker { key, version } => {
-            let Some(StoredVersion::Marker(marker)) = history::find_noncurrent(transaction, bucket, key, *version)?
+        ExpirationTarget::DeleteMarker { key, version } => {
+            let Some(StoredVersion::DeleteMarker(marker)) =
+                history::find_noncurrent(transaction, bucket, key, *version)?
             else {
                 return Ok(None);
             };
@@ -119,9 +122,9 @@ fn expire(
             }
             remove_version(transaction, state, target, marker.client_version_id())
         }
-        ExpirationTarget::Upload { key, upload } => {
-            let target = uploads::UploadRef { bucket, key, upload: *upload };
-            let freed_bytes = uploads::parts(transaction, target)?.values().map(|part| part.len).sum();
+        ExpirationTarget::Upload { key, upload_id: upload } => {
+            let target = uploads::UploadRef { bucket, key, upload_id: *upload };
+            let freed_bytes = uploads::load_parts(transaction, target)?.values().map(|part| part.len).sum();
             uploads::abort(transaction, target)?;
             Ok(Some(freed_bytes))
         }
@@ -134,8 +137,8 @@ fn remove_version(
     target: ObjectRef<'_>,
     version_id: ClientVersionId,
 ) -> ApplyResult<Option<u64>> {
-    write::batch(transaction, (target.bucket, state), Limit::Quota, |writer| {
-        writer.remove(target.key, version_id, false, |_| Ok(()))?;
+    write::run_batch(transaction, (target.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+        writer.delete_version(target.key, version_id, false, |_| Ok(()))?;
         Ok(Some(writer.freed_bytes()))
     })
 }
@@ -147,12 +150,12 @@ fn is_newest(transaction: &Transaction<'_>, target: ObjectRef<'_>, marker: Versi
     }
     let key_prefix = keys::versions::versions_prefix(target.bucket, target.key);
     let newest = transaction.first_key(keys::versions::FAMILY, &key_prefix, &key_prefix)?;
-    Ok(newest == Some(keys::versions::marker(target.bucket, target.key, marker).key))
+    Ok(newest == Some(keys::versions::delete_marker(target.bucket, target.key, marker).key))
 }
 
 fn has_older_version(transaction: &Transaction<'_>, target: ObjectRef<'_>, version: VersionId) -> ApplyResult<bool> {
     let key_prefix = keys::versions::versions_prefix(target.bucket, target.key);
-    let older_start_key = keys::versions::older_than(target.bucket, target.key, version);
+    let older_start_key = keys::versions::seek_key_older_than(target.bucket, target.key, version);
     Ok(transaction.first_key(keys::versions::FAMILY, &older_start_key, &key_prefix)?.is_some())
 }
 

@@ -6,11 +6,11 @@ use crate::{
     command::{CommandResponse, Rejection},
     copy,
     digest::{BucketDigest, HashSum},
-    feed::{Feed, FeedCommand, FeedConsumer, FeedEntry, PINNED, RowChange},
+    feed::{CONSUMER_NEVER_EXPIRES, Feed, FeedCommand, FeedConsumer, FeedEntry, RowChange},
     format,
     keys::{
         self, buckets, entry_with_prefix, feeds, objects, parts,
-        subject::{RowSubject, subject},
+        subject::{RowSubject, row_subject},
         uploads, versions,
     },
     record::{Bucket, BucketId},
@@ -20,20 +20,20 @@ use bulkhead_cell_limits::feeds::{
     FEED_MESSAGE_BYTES, FEEDS_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Family, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
+use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: FeedCommand) -> ApplyResult {
     match command {
         FeedCommand::AddConsumer { account, consumer } => add_consumer(transaction, account, consumer),
-        FeedCommand::Acknowledge { account, consumer, next } => {
+        FeedCommand::Acknowledge { account, consumer, next_entry: next } => {
             let now = transaction.time();
             update_feed(transaction, account, |feed| {
-                let feed_end = feed.next;
+                let feed_end = feed.next_entry;
                 if let Some(existing) = feed.consumers.iter_mut().find(|existing| existing.name == consumer) {
-                    existing.next = existing.next.max(next).min(feed_end);
+                    existing.next_entry = existing.next_entry.max(next).min(feed_end);
                     existing.last_reported_at = existing.last_reported_at.max(now);
                 }
             })
@@ -53,13 +53,13 @@ fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: Str
     let row = feeds::feed(account);
     let mut feed = match transaction.get(&row)? {
         Some(feed) => feed,
-        None if transaction.cell.feeds >= FEEDS_MAX && !transaction.cell.has_pins => {
+        None if transaction.cell_state.feed_count >= FEEDS_MAX && !transaction.cell_state.has_had_pinned_consumer => {
             return Err(Rejection::TooManyFeeds { max: FEEDS_MAX }.into());
         }
         None => {
-            transaction.cell.feeds += 1;
+            transaction.cell_state.feed_count += 1;
             let first = first_position(transaction);
-            Feed { first, next: first, bytes: 0, consumers: Vec::new() }
+            Feed { first_entry: first, next_entry: first, bytes: 0, consumers: Vec::new() }
         }
     };
 
@@ -68,9 +68,9 @@ fn add_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: Str
         return Err(Rejection::TooManyFeedConsumers { max: FEED_CONSUMERS_MAX as u64 }.into());
     }
 
-    feed.consumers.push(FeedConsumer { name, next: feed.next, last_reported_at: transaction.time() });
+    feed.consumers.push(FeedConsumer { name, next_entry: feed.next_entry, last_reported_at: transaction.time() });
     transaction.put(row, &feed);
-    Ok(CommandResponse::ConsumerAdded { next: feed.next })
+    Ok(CommandResponse::ConsumerAdded { next_entry: feed.next_entry })
 }
 
 /// Returns the first position of a new feed. It is the time in microseconds, so that a position in an earlier feed is
@@ -89,13 +89,13 @@ pub(super) fn ensure_consumer(transaction: &mut Transaction<'_>, account: Accoun
 }
 
 pub(super) fn pin_consumer(transaction: &mut Transaction<'_>, account: AccountId, name: String) -> ApplyResult<()> {
-    transaction.cell.has_pins = true;
+    transaction.cell_state.has_had_pinned_consumer = true;
     ensure_consumer(transaction, account, name.clone())?;
     let mark_pinned = |feed: &mut Feed| {
         feed.consumers
             .iter_mut()
             .filter(|consumer| consumer.name == name)
-            .for_each(|consumer| consumer.last_reported_at = PINNED)
+            .for_each(|consumer| consumer.last_reported_at = CONSUMER_NEVER_EXPIRES)
     };
 
     update_feed(transaction, account, mark_pinned).map(drop)
@@ -126,10 +126,11 @@ pub(super) fn start_digest(
     owner: AccountId,
     bucket: BucketId,
 ) -> Result<(), StoreError> {
-    if transaction.cell.feeds > 0
+    if transaction.cell_state.feed_count > 0
         && transaction.get(&feeds::feed(owner))?.is_some_and(|feed| !feed.consumers.is_empty())
     {
-        transaction.put(buckets::digest(bucket), &BucketDigest { sum: HashSum::default(), rows: 0, last_row: None });
+        transaction
+            .put(buckets::digest(bucket), &BucketDigest { sum: HashSum::default(), row_count: 0, hashed_up_to: None });
     }
     Ok(())
 }
@@ -145,8 +146,8 @@ fn update_feed(transaction: &mut Transaction<'_>, account: AccountId, update: im
 
 /// Removes inactive consumers and unneeded entries from all feeds. Runs on every tick (a periodic command), so that
 /// unused feeds are deleted even when there are no writes.
-pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if transaction.cell.feeds == 0 {
+pub(super) fn expire_consumers_and_entries(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
+    if transaction.cell_state.feed_count == 0 {
         return Ok(());
     }
 
@@ -167,25 +168,26 @@ pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError
 
 /// Deletes a batch of the entries that all consumers have read. A feed without consumers and entries is deleted.
 fn trim(transaction: &mut Transaction<'_>, account: AccountId, mut feed: Feed) -> Result<(), StoreError> {
-    let first_unread = feed.consumers.iter().map(|consumer| consumer.next).min().unwrap_or(feed.next);
+    let first_unread = feed.consumers.iter().map(|consumer| consumer.next_entry).min().unwrap_or(feed.next_entry);
     for _ in 0..FEED_ENTRIES_DELETED_MAX {
-        if feed.first >= first_unread {
+        if feed.first_entry >= first_unread {
             break;
         }
         delete_oldest_entry(transaction, account, &mut feed)?;
     }
 
     let old_feed = transaction.get(&feeds::feed(account))?;
-    if transaction.cell.has_pins && !feed.consumers.is_empty() && old_feed.as_ref() == Some(&feed) {
+    if transaction.cell_state.has_had_pinned_consumer && !feed.consumers.is_empty() && old_feed.as_ref() == Some(&feed)
+    {
         return Ok(());
     }
 
     let had_consumers = old_feed.is_some_and(|old_feed| !old_feed.consumers.is_empty());
-    if !feed.consumers.is_empty() || feed.first < feed.next {
+    if !feed.consumers.is_empty() || feed.first_entry < feed.next_entry {
         transaction.put(feeds::feed(account), &feed);
     } else {
         transaction.delete(feeds::feed(account));
-        transaction.cell.feeds = transaction.cell.feeds.saturating_sub(1);
+        transaction.cell_state.feed_count = transaction.cell_state.feed_count.saturating_sub(1);
     }
 
     if !had_consumers || !feed.consumers.is_empty() {
@@ -211,10 +213,10 @@ fn delete_oldest_entry(
     account: AccountId,
     feed: &mut Feed,
 ) -> Result<(), StoreError> {
-    let row = feeds::entry(account, feed.first);
+    let row = feeds::entry(account, feed.first_entry);
     let bytes = transaction.get_raw_before(row.family, &row.key)?.map_or(0, |value| value.len());
     feed.bytes = feed.bytes.saturating_sub(bytes as u64);
-    feed.first += 1;
+    feed.first_entry += 1;
     transaction.delete(row);
     Ok(())
 }
@@ -222,12 +224,12 @@ fn delete_oldest_entry(
 /// Adds the command's changes to the feeds and digests of accounts that have feed consumers. Must run after the last
 /// step that changes an account's rows.
 pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if transaction.cell.feeds == 0 {
+    if transaction.cell_state.feed_count == 0 {
         return Ok(());
     }
 
     let mut changes = FeedChanges::default();
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         let read_old_value = || transaction.get_raw_before(*family, key);
         let Some((account, bucket)) = row_owner(transaction, *family, key, value.as_deref())? else { continue };
         if !changes.has_consumers(transaction, account)? {
@@ -246,12 +248,12 @@ pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError
             // Ignore the old value if the bucket is new. A command may give the name of one bucket to another, and the
             // old value of the name's row then belongs to the previous bucket.
             let is_new_bucket = transaction.get_raw_before(buckets::FAMILY, &buckets::state(bucket).key)?.is_none();
-            digest.change(*family, key, old_value.as_deref().filter(|_| !is_new_bucket), value.as_deref())?;
+            digest.apply_row_change(*family, key, old_value.as_deref().filter(|_| !is_new_bucket), value.as_deref())?;
         }
 
-        let max_bytes = if copy::is_message(*family, key) { FEED_MESSAGE_BYTES } else { usize::MAX };
+        let max_bytes = if copy::is_message_row(*family, key) { FEED_MESSAGE_BYTES } else { usize::MAX };
         let value = value.as_ref().map(|value| Bytes::copy_from_slice(&value[..value.len().min(max_bytes)]));
-        let row = RowChange { family: family.index, key: Bytes::copy_from_slice(key), value };
+        let row = RowChange { family_index: family.index, key: Bytes::copy_from_slice(key), value };
         changes.rows.entry(account).or_default().push(row);
     }
 
@@ -267,8 +269,8 @@ pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError
     for (account, rows) in changes.rows {
         // Skip accounts of which this cell has only a copy. Their changes are imported from the source cell, which
         // already has them.
-        if transaction.cell.withheld_accounts == 0
-            || !matches!(moves::move_state(transaction, account)?.presence, Presence::Copy { .. })
+        if transaction.cell_state.fenced_or_copy_account_count == 0
+            || !matches!(moves::move_state(transaction, account)?.presence, AccountPresence::Copy { .. })
         {
             append(transaction, account, rows)?;
         }
@@ -313,11 +315,11 @@ impl FeedChanges {
 /// cell.
 pub(super) fn row_owner(
     transaction: &Transaction<'_>,
-    family: Family,
+    family: StateColumnFamily,
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<Option<(AccountId, Option<BucketId>)>, StoreError> {
-    match subject(family, key)? {
+    match row_subject(family, key)? {
         RowSubject::Cell => Ok(None),
         RowSubject::Account(account) => Ok(Some((account, None))),
         RowSubject::AccessKey(key) => {
@@ -343,11 +345,11 @@ fn append(transaction: &mut Transaction<'_>, account: AccountId, rows: Vec<RowCh
     let entry = format::encode(&FeedEntry { time: transaction.time(), rows, is_relocation: transaction.is_relocation });
     feed.bytes += entry.len() as u64;
 
-    let row = feeds::entry(account, feed.next);
+    let row = feeds::entry(account, feed.next_entry);
     transaction.put_or_delete(row.family, &row.key, Some(entry.into()));
-    feed.next += 1;
+    feed.next_entry += 1;
     for _ in 0..FEED_ENTRIES_DELETED_MAX {
-        if feed.bytes <= FEED_BYTES_MAX || feed.first + 1 >= feed.next {
+        if feed.bytes <= FEED_BYTES_MAX || feed.first_entry + 1 >= feed.next_entry {
             break;
         }
         delete_oldest_entry(transaction, account, &mut feed)?;
@@ -367,10 +369,13 @@ fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyRe
         .ok_or(Rejection::NoChangeFeed)?;
 
     let Some(mut digest) = transaction.get(&buckets::digest(bucket))? else {
-        let mut digest =
-            BucketDigest { sum: HashSum::default(), rows: 0, last_row: Some((buckets::FAMILY.index, vec![u8::MAX])) };
+        let mut digest = BucketDigest {
+            sum: HashSum::default(),
+            row_count: 0,
+            hashed_up_to: Some((buckets::FAMILY.index, vec![u8::MAX])),
+        };
         for key in buckets::setting_keys(bucket, &state.name) {
-            digest.change(
+            digest.apply_row_change(
                 buckets::FAMILY,
                 &key,
                 None,
@@ -385,7 +390,7 @@ fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyRe
     let mut remaining_rows = DIGEST_ROWS_PER_COMMAND;
     for family in [objects::FAMILY, versions::FAMILY, uploads::FAMILY, parts::FAMILY] {
         let Some((last_family, last_key)) =
-            digest.last_row.clone().filter(|(last_family, _)| *last_family <= family.index)
+            digest.hashed_up_to.clone().filter(|(last_family, _)| *last_family <= family.index)
         else {
             continue;
         };
@@ -406,16 +411,16 @@ fn extend_digest(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyRe
             }
 
             remaining_rows -= 1;
-            if subject(family, key)? != RowSubject::Cell {
-                digest.change(family, key, None, Some(value))?;
+            if row_subject(family, key)? != RowSubject::Cell {
+                digest.apply_row_change(family, key, None, Some(value))?;
             }
 
-            digest.last_row = Some((family.index, key.to_vec()));
+            digest.hashed_up_to = Some((family.index, key.to_vec()));
             cursor.advance()?;
         }
     }
 
-    digest.last_row = None;
+    digest.hashed_up_to = None;
     transaction.put(buckets::digest(bucket), &digest);
     Ok(CommandResponse::DigestProgress { is_complete: true })
 }

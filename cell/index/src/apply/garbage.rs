@@ -12,8 +12,10 @@ use bulkhead_model::Timestamp;
 pub(super) fn expire(transaction: &mut Transaction<'_>, rows: &[(Timestamp, BlobId)]) -> ApplyResult {
     for &(released_at, blob) in rows.iter().take(GARBAGE_ROWS_PER_COMMAND) {
         let row = keys::garbage::row(released_at, blob);
-        let is_epoch_open = transaction.get(&keys::meta::epoch(blob.epoch))?.is_some();
-        if is_closed(blob.epoch, transaction.cell.last_epoch, is_epoch_open) && transaction.get(&row)?.is_some() {
+        let is_epoch_open = transaction.get(&keys::meta::open_epoch(blob.epoch))?.is_some();
+        if is_closed(blob.epoch, transaction.cell_state.last_upload_epoch, is_epoch_open)
+            && transaction.get(&row)?.is_some()
+        {
             transaction.delete(row);
             transaction.delete(keys::blobs::row(blob));
         }

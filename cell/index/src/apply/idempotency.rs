@@ -14,10 +14,13 @@ use bulkhead_cell_limits::{
     LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS, OUTCOMES_EXPIRED_PER_COMMAND, OUTCOMES_EXPIRED_PER_TICK,
 };
 use bulkhead_model::RequestId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Returns the recorded outcome of the request, if it was applied before.
-pub(super) fn recorded_outcome(view: &dyn Reader, request: Option<RequestId>) -> Result<Option<Outcome>, StoreError> {
+pub(super) fn recorded_outcome(
+    view: &dyn StateReader,
+    request: Option<RequestId>,
+) -> Result<Option<Outcome>, StoreError> {
     let Some(request) = request else { return Ok(None) };
     Ok(keys::replays::by_request(request).get(view)?.map(|record| record.outcome))
 }
@@ -25,8 +28,9 @@ pub(super) fn recorded_outcome(view: &dyn Reader, request: Option<RequestId>) ->
 /// Rejects a request if the table of recorded outcomes is full.
 pub(super) fn check_capacity(transaction: &Transaction<'_>, request: Option<&RequestId>) -> ApplyResult<()> {
     // Before format 14, use the fixed limit that older builds use, because all replicas must make the same decision.
-    let max = if transaction.cell_format >= V14 { transaction.capacity.outcomes_max() } else { LEGACY_OUTCOMES_MAX };
-    if request.is_some() && transaction.cell.recorded_outcomes >= max {
+    let max =
+        if transaction.cell_format >= V14 { transaction.capacity.recorded_outcomes_max() } else { LEGACY_OUTCOMES_MAX };
+    if request.is_some() && transaction.cell_state.recorded_outcome_count >= max {
         return Err(Rejection::TooManyRecentRequests { max }.into());
     }
     Ok(())
@@ -38,10 +42,10 @@ pub(super) fn record(transaction: &mut Transaction<'_>, request: Option<RequestI
     if outcome.as_ref().is_err_and(|rejection| !rejection.is_final()) {
         return;
     }
-    let applied_tick = transaction.cell.ticks;
+    let applied_tick = transaction.cell_state.tick_count;
     transaction.put(keys::replays::by_request(request), &RecordedOutcome { applied_tick, outcome: outcome.clone() });
     transaction.put(keys::replays::by_age(applied_tick, request), &());
-    transaction.cell.recorded_outcomes += 1;
+    transaction.cell_state.recorded_outcome_count += 1;
 }
 
 /// Returns the maximum number of outcomes that a command expires.
@@ -51,33 +55,33 @@ pub(super) fn expiry_batch_size(command: &Command) -> usize {
 
 /// Deletes up to `max_count` expired outcomes, oldest first.
 pub(super) fn expire(transaction: &mut Transaction<'_>, max_count: usize) -> Result<(), StoreError> {
-    let current_tick = transaction.cell.ticks;
-    if current_tick < transaction.cell.next_expiry_tick {
+    let current_tick = transaction.cell_state.tick_count;
+    if current_tick < transaction.cell_state.next_outcome_expiry_tick {
         return Ok(());
     }
 
     let mut cursor = transaction.cursor(keys::replays::FAMILY);
-    match transaction.cell.last_expired_outcome {
+    match transaction.cell_state.last_expired_outcome {
         Some((applied_tick, request)) => cursor.seek(&keys::replays::by_age(applied_tick, request).key)?,
         None => cursor.seek(&keys::replays::AGE_PREFIX)?,
     }
 
     for _ in 0..max_count {
         let Some((rest, _)) = entry_with_prefix(&*cursor, &keys::replays::AGE_PREFIX) else {
-            transaction.cell.next_expiry_tick = expiry_tick(current_tick);
+            transaction.cell_state.next_outcome_expiry_tick = expiry_tick(current_tick);
             return Ok(());
         };
 
         let (applied_tick, request) = keys::replays::parse_age_key(rest)?;
         if expiry_tick(applied_tick) > current_tick {
-            transaction.cell.next_expiry_tick = expiry_tick(applied_tick);
+            transaction.cell_state.next_outcome_expiry_tick = expiry_tick(applied_tick);
             return Ok(());
         }
 
         transaction.delete(keys::replays::by_request(request));
         transaction.delete(keys::replays::by_age(applied_tick, request));
-        transaction.cell.last_expired_outcome = Some((applied_tick, request));
-        transaction.cell.recorded_outcomes = transaction.cell.recorded_outcomes.saturating_sub(1);
+        transaction.cell_state.last_expired_outcome = Some((applied_tick, request));
+        transaction.cell_state.recorded_outcome_count = transaction.cell_state.recorded_outcome_count.saturating_sub(1);
         cursor.advance()?;
     }
 

@@ -9,7 +9,7 @@ use super::{ApplyResult, moves, queues, restrictions, transaction::Transaction};
 use crate::{
     command::{CommandResponse, Rejection},
     format::Record,
-    identity::{IdentityChange, IdentityKind, KeyUse, Revision},
+    identity::{AccessKeyLastUse, IdentitiesRevision, IdentityChange, IdentityKind},
     keys::{self, Row, entry_with_prefix},
 };
 use bulkhead_model::{AccessKeyId, AccountId, restrictions::Restriction};
@@ -19,7 +19,7 @@ use bulkhead_raft_store::StoreError;
 pub(super) fn change(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    revision: Revision,
+    revision: IdentitiesRevision,
     changes: Vec<IdentityChange>,
 ) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
@@ -28,7 +28,7 @@ pub(super) fn change(
         return Err(Rejection::IdentitiesChanged.into());
     }
 
-    transaction.put(row, &Revision(revision.0 + 1));
+    transaction.put(row, &IdentitiesRevision(revision.0 + 1));
     for change in changes {
         match change {
             IdentityChange::Identity { kind, name, identity } => {
@@ -44,7 +44,7 @@ pub(super) fn change(
             IdentityChange::Alias { name, alias } => {
                 put_or_delete(transaction, keys::named_keys::alias(account, &name), alias)
             }
-            IdentityChange::Queue { name, queue } => queues::set(transaction, account, &name, queue),
+            IdentityChange::Queue { name, queue } => queues::put_or_delete(transaction, account, &name, queue),
             IdentityChange::Topic { name, topic } => {
                 put_or_delete(transaction, keys::queues::topic(account, &name), topic)
             }
@@ -58,8 +58,10 @@ pub(super) fn change(
                     [Restriction::Links(key.clone()), Restriction::Session(key)],
                 )?;
             }
-            IdentityChange::Restrict(new_restrictions) => restrictions::impose(transaction, account, new_restrictions)?,
-            IdentityChange::Key { key, value } => {
+            IdentityChange::AddRestrictions(new_restrictions) => {
+                restrictions::impose(transaction, account, new_restrictions)?
+            }
+            IdentityChange::AccessKey { key_id: key, value } => {
                 let credential_row = keys::credentials::by_key(&key);
                 if transaction.get(&credential_row)?.is_some_and(|existing| existing.account != account) {
                     return Err(Rejection::KeyOfAnotherAccount.into());
@@ -69,9 +71,9 @@ pub(super) fn change(
                     Some((credential, user_key)) => {
                         transaction.put(credential_row, &credential);
                         transaction.put(keys::credentials::by_account(account, &key), &());
-                        transaction.put(keys::identities::user_key(&key), &user_key);
+                        transaction.put(keys::identities::user_access_key(&key), &user_key);
                     }
-                    None => delete_key(transaction, account, &key),
+                    None => delete_access_key(transaction, account, &key),
                 }
             }
         }
@@ -83,17 +85,17 @@ pub(super) fn change(
 /// Increments the revision, so that the index rejects changes that were computed before this command.
 pub(super) fn increment_revision(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     let row = keys::identities::revision(account);
-    let Revision(revision) = transaction.get(&row)?.unwrap_or_default();
-    transaction.put(row, &Revision(revision + 1));
+    let IdentitiesRevision(revision) = transaction.get(&row)?.unwrap_or_default();
+    transaction.put(row, &IdentitiesRevision(revision + 1));
     Ok(())
 }
 
 /// Deletes all rows of an access key.
-pub(super) fn delete_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccessKeyId) {
+pub(super) fn delete_access_key(transaction: &mut Transaction<'_>, account: AccountId, key: &AccessKeyId) {
     transaction.delete(keys::credentials::by_key(key));
     transaction.delete(keys::credentials::by_account(account, key));
-    transaction.delete(keys::identities::user_key(key));
-    transaction.delete(keys::identities::key_use(key));
+    transaction.delete(keys::identities::user_access_key(key));
+    transaction.delete(keys::identities::access_key_last_use(key));
 }
 
 /// Stores a value, or deletes the row.
@@ -106,13 +108,16 @@ fn put_or_delete<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>, valu
 
 /// Records when access keys were last used. Skips keys that were deleted, and keys of accounts that this cell does not
 /// serve.
-pub(super) fn record_key_uses(transaction: &mut Transaction<'_>, uses: Vec<(AccessKeyId, KeyUse)>) -> ApplyResult {
+pub(super) fn record_key_uses(
+    transaction: &mut Transaction<'_>,
+    uses: Vec<(AccessKeyId, AccessKeyLastUse)>,
+) -> ApplyResult {
     for (key, last_use) in uses {
-        let row = keys::identities::key_use(&key);
-        let is_newer = transaction.get(&row)?.is_none_or(|stored_use| stored_use.time < last_use.time);
+        let row = keys::identities::access_key_last_use(&key);
+        let is_newer = transaction.get(&row)?.is_none_or(|stored_use| stored_use.used_at < last_use.used_at);
         if is_newer
             && let Some(credential) = transaction.get(&keys::credentials::by_key(&key))?
-            && !moves::is_withheld(transaction, credential.account)?
+            && !moves::is_fenced_or_copy(transaction, credential.account)?
         {
             transaction.put(row, &last_use);
         }

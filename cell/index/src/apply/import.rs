@@ -11,26 +11,26 @@ use super::{
     ApplyResult, accounts, blobs, buckets as bucket_commands, encryption, feeds, moves, ref_counts, sharing,
     transaction::Transaction,
     usage,
-    write::{self, Limit, ObjectRef, reject_unreadable},
+    write::{self, ObjectRef, UsageLimit, decode_error_to_rejection},
 };
 use crate::{
     bookkeeping::BucketState,
     command::Rejection,
-    encryption::{AccountKey, stored_bytes},
+    encryption::{AccountKey, encrypted_size},
     feed::RowChange,
     format::{self, Record},
     keys::{
         self, buckets, credentials,
-        subject::{RowSubject, subject},
+        subject::{RowSubject, row_subject},
     },
-    manifest::{self, Manifest, Origins, Source},
-    metering::Meter,
-    move_state::{BucketHead, BucketPage, ImportPage, MoveState, NOT_SERVED},
+    manifest::{self, Manifest, OriginBlobIds, SourceBlob},
+    metering::StorageMeter,
+    move_state::{BucketMetadata, BucketPage, ImportPage, MoveState, UNSERVED_EPOCH},
     record::{Account, BlobId, Bucket, BucketId, Credential, Layout, Segment},
 };
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
-use bulkhead_raft_store::Family;
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::StateColumnFamily;
+use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub(super) struct PageBlobs {
     pub bodies: BTreeMap<BlobId, Bytes>,
     /// The references of replaced rows. They are dropped last, because a later bucket of the page may share their
     /// blobs.
-    pub replaced_blobs: Vec<ref_counts::Blob>,
+    pub replaced_blobs: Vec<ref_counts::BlobRef>,
 }
 
 pub(super) fn run(
@@ -54,26 +54,34 @@ pub(super) fn run(
     may_share: bool,
 ) -> ApplyResult<()> {
     let move_state = moves::move_state(transaction, account)?;
-    if move_state.presence != (Presence::Copy { start_epoch: copy_start_epoch }) {
-        return Err(Rejection::Presence(move_state.presence).into());
+    if move_state.presence != (AccountPresence::Copy { start_epoch: copy_start_epoch }) {
+        return Err(Rejection::UnexpectedPresence(move_state.presence).into());
     }
-    if step <= move_state.step {
+    if step <= move_state.import_step {
         return Ok(());
     }
-    if step > move_state.step + 1 {
-        return Err(Rejection::ImportOutOfOrder { next: move_state.step + 1 }.into());
+    if step > move_state.import_step + 1 {
+        return Err(Rejection::ImportOutOfOrder { expected_step: move_state.import_step + 1 }.into());
     }
 
-    let ImportPage { position, time, metered_since, last_bucket, rows, buckets, bodies } = page;
+    let ImportPage {
+        position,
+        source_time: time,
+        metered_since,
+        last_bucket_id: last_bucket,
+        rows,
+        buckets,
+        inline_bodies: bodies,
+    } = page;
     // Reject the page until this cell's time has reached the source's, so that later versions get later timestamps.
     // Advancing this cell's time instead would let another cell's clock end the object locks of all tenants early.
     if transaction.time() < time {
         return Err(Rejection::ClockBehind.into());
     }
 
-    for RowChange { family, key, value } in rows {
-        let family = keys::family(family).map_err(reject_unreadable)?;
-        match subject(family, &key).map_err(reject_unreadable)? {
+    for RowChange { family_index: family, key, value } in rows {
+        let family = keys::family_by_index(family).map_err(decode_error_to_rejection)?;
+        match row_subject(family, &key).map_err(decode_error_to_rejection)? {
             RowSubject::Account(owner) if owner == account => {
                 put_account_row(transaction, account, family, &key, value)?
             }
@@ -85,20 +93,21 @@ pub(super) fn run(
     }
 
     let mut blobs = PageBlobs { may_share, bodies: bodies.into_iter().collect(), replaced_blobs: Vec::new() };
-    for BucketPage { name, head, rows } in buckets {
+    for BucketPage { name, bucket_metadata: head, rows } in buckets {
         if let Some(bucket) = put_bucket(transaction, account, name, head)? {
             // Check only the cell's capacity and not the account's quota, because an account may exceed a quota that
             // was lowered.
-            write::batch(transaction, bucket, Limit::Capacity, |writer| writer.mirror(rows, &mut blobs))?;
+            write::run_batch(transaction, bucket, UsageLimit::CapacityOnly, |writer| writer.mirror(rows, &mut blobs))?;
         }
     }
 
     blobs.replaced_blobs.into_iter().try_for_each(|blob| ref_counts::drop_row_reference(transaction, blob))?;
-    transaction.cell.last_bucket = transaction.cell.last_bucket.max(last_bucket);
+    transaction.cell_state.last_bucket_id = transaction.cell_state.last_bucket_id.max(last_bucket);
     feeds::refresh_consumers(transaction, account)?;
 
     let metered_since = Some(metered_since);
-    transaction.put(keys::meta::move_state(account), &MoveState { step, position, metered_since, ..move_state });
+    transaction
+        .put(keys::meta::move_state(account), &MoveState { import_step: step, position, metered_since, ..move_state });
     Ok(())
 }
 
@@ -108,8 +117,8 @@ pub(super) fn run(
 pub(super) fn source_blobs(
     (layout, len): (&Layout, u64),
     manifest: Option<&Manifest>,
-    origins: Option<&Origins>,
-) -> Result<Vec<Source>, Rejection> {
+    origins: Option<&OriginBlobIds>,
+) -> Result<Vec<SourceBlob>, Rejection> {
     let segments = match (layout, manifest) {
         (&Layout::Inline(blob), None) => vec![Segment { blob, len, chunk_bytes: 0 }],
         (Layout::Segments(segments), None) => segments.clone(),
@@ -119,10 +128,10 @@ pub(super) fn source_blobs(
         (Layout::Inline(_) | Layout::Segments(_), Some(_)) => return Err(Rejection::InvalidImport),
     };
 
-    let source = |(index, segment): (usize, Segment)| Source {
+    let source = |(index, segment): (usize, Segment)| SourceBlob {
         segment,
-        origin: origins.and_then(|origins| origins.get(&segment.blob)).copied().unwrap_or(segment.blob),
-        pieces: manifest.map_or(0, |manifest| manifest.pieces[index]),
+        origin_blob_id: origins.and_then(|origins| origins.get(&segment.blob)).copied().unwrap_or(segment.blob),
+        piece_count: manifest.map_or(0, |manifest| manifest.piece_counts[index]),
     };
 
     Ok(segments.into_iter().enumerate().map(source).collect())
@@ -133,13 +142,13 @@ pub(super) fn source_blobs(
 pub(super) fn add_reference(
     transaction: &mut Transaction<'_>,
     (account, target): (AccountId, ObjectRef<'_>),
-    source: Source,
+    source: SourceBlob,
     body: Option<Bytes>,
 ) -> ApplyResult<()> {
     let Segment { blob, len, chunk_bytes } = source.segment;
     match body {
-        Some(body) if u32::try_from(len).is_ok_and(|len| stored_bytes(len) as usize == body.len()) => {
-            transaction.put_body(blob, &body)
+        Some(body) if u32::try_from(len).is_ok_and(|len| encrypted_size(len) as usize == body.len()) => {
+            transaction.put_inline_body(blob, &body)
         }
         Some(_) => return Err(Rejection::InvalidImport.into()),
         // A blob without a state row is treated as new. A blob that was garbage collected has no state row either, but
@@ -147,20 +156,20 @@ pub(super) fn add_reference(
         None if chunk_bytes > 0 && transaction.get(&keys::blobs::row(blob))?.is_none() => {
             blobs::add_references(transaction, target.bucket, target.key, &[source.segment], true)?;
         }
-        None => return sharing::share(transaction, account, source, None),
+        None => return sharing::add_shared_reference(transaction, account, source, None),
     }
 
     Ok(sharing::create_shared_blob_row(transaction, account, source, BTreeMap::new())?)
 }
 
 fn decode<T: Record>(value: Option<&Bytes>) -> Result<Option<T>, Rejection> {
-    value.map(|value| format::decode(value)).transpose().map_err(reject_unreadable)
+    value.map(|value| format::decode(value)).transpose().map_err(decode_error_to_rejection)
 }
 
 fn put_account_row(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    family: Family,
+    family: StateColumnFamily,
     key: &[u8],
     value: Option<Bytes>,
 ) -> ApplyResult<()> {
@@ -177,7 +186,7 @@ fn put_account_row(
     let record = keys::accounts::record(account);
     if record.key == key {
         let new: Account = decode(value.as_ref())?.ok_or(Rejection::InvalidImport)?;
-        transaction.put(record, &Account { epoch: NOT_SERVED, ..new });
+        transaction.put(record, &Account { epoch: UNSERVED_EPOCH, ..new });
     } else {
         transaction.put_or_delete(family, key, value);
     }
@@ -230,11 +239,16 @@ fn put_bucket(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     name: String,
-    head: Option<BucketHead>,
+    head: Option<BucketMetadata>,
 ) -> ApplyResult<Option<(BucketId, BucketState)>> {
     let existing = transaction.get(&buckets::by_name(&name))?;
-    let Some(BucketHead { bucket, last_version, last_lifecycle, metered_as, metered_usage: (byte_ms, metered_until) }) =
-        head
+    let Some(BucketMetadata {
+        bucket,
+        last_version_number: last_version,
+        last_lifecycle_revision: last_lifecycle,
+        metering_bucket_id: metered_as,
+        metered_usage: (byte_ms, metered_until),
+    }) = head
     else {
         if let Some(existing) = existing.filter(|existing| existing.owner == account) {
             bucket_commands::discard(transaction, existing.id)?;
@@ -244,26 +258,26 @@ fn put_bucket(
 
     let bucket = Bucket { owner: account, ..bucket };
     let id = match existing {
-        Some(existing) if (existing.owner, existing.claim) == (account, bucket.claim) => existing.id,
+        Some(existing) if (existing.owner, existing.claim_id) == (account, bucket.claim_id) => existing.id,
         // The existing bucket has a newer claim on the name, so the source's bucket was deleted after this page was
         // read. Skip it. A later page reports the deletion.
-        Some(existing) if existing.claim > bucket.claim => return Ok(None),
+        Some(existing) if existing.claim_id > bucket.claim_id => return Ok(None),
         existing => {
             if let Some(existing) = existing {
-                bucket_commands::evict(transaction, &existing, bucket.claim)?;
+                bucket_commands::evict(transaction, &existing, bucket.claim_id)?;
             }
             bucket_commands::add(transaction, name.clone(), bucket.clone())?
         }
     };
 
-    let state = usage::bucket(transaction, id)?;
+    let state = usage::load_bucket_state(transaction, id)?;
     let state = BucketState {
         mode: bucket.mode,
-        has_default_key: bucket.encryption.has_default_key(),
-        last_version,
-        last_lifecycle,
-        metered: Meter { byte_ms, last_change: metered_until, ..state.metered },
-        metered_as: Some(metered_as),
+        has_default_kms_key: bucket.encryption.has_default_key(),
+        version_counter: last_version,
+        last_lifecycle_revision: last_lifecycle,
+        storage_meter: StorageMeter { byte_ms, last_changed_at: metered_until, ..state.storage_meter },
+        metering_bucket_id: Some(metered_as),
         ..state
     };
 

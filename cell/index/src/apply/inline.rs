@@ -16,7 +16,7 @@ pub(super) fn update_usage(transaction: &mut Transaction<'_>) -> Result<(), Stor
 
     let old_usage = transaction.get(&meta::inline_usage())?.unwrap_or_default();
     let mut usage = old_usage;
-    for ((_, key), new_body) in transaction.writes().filter(|((family, _), _)| *family == inline::FAMILY) {
+    for ((_, key), new_body) in transaction.pending_writes().filter(|((family, _), _)| *family == inline::FAMILY) {
         if let Some(new_body) = new_body {
             usage.bytes += new_body.len() as u64;
             usage.objects += 1;

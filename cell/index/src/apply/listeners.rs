@@ -5,7 +5,7 @@ use super::{ApplyResult, moves, queues, transaction::Transaction, usage};
 use crate::{
     command::{CommandResponse, Rejection},
     keys::{self, accounts, tags::AccountTag},
-    notification::{ListenCommand, Listener, Listeners, listener_queue},
+    notification::{ListenCommand, Listener, Listeners, listener_queue_name},
     queue::{Queue, QueueId, command::QueueRejection, read},
 };
 use bulkhead_cell_limits::notifications::{
@@ -21,23 +21,23 @@ pub(super) fn run(
     command: ListenCommand,
 ) -> ApplyResult {
     let Listeners(mut listeners) = transaction.get(&keys::queues::listeners(account, bucket))?.unwrap_or_default();
-    let name = listener_queue(id);
+    let name = listener_queue_name(id);
     let now = transaction.time();
     match (command, listeners.iter().position(|listener| listener.id == id)) {
         (ListenCommand::Open(bucket, filter), None) => {
-            usage::bucket(transaction, bucket)?;
+            usage::load_bucket_state(transaction, bucket)?;
             check_listener_limits(transaction, account)?;
-            listeners.push(Listener { id, filter, expires: now.plus(LISTENER_LEASE) });
-            queues::set(transaction, account, &name, Some(Queue::new(name.clone(), id, now)));
+            listeners.push(Listener { id, filter, expires_at: now.plus(LISTENER_LEASE) });
+            queues::put_or_delete(transaction, account, &name, Some(Queue::new(name.clone(), id, now)));
         }
         (ListenCommand::Renew, Some(index)) => {
             check_backlog(transaction, account, id)?;
-            listeners[index].expires = now.plus(LISTENER_LEASE);
+            listeners[index].expires_at = now.plus(LISTENER_LEASE);
         }
         (ListenCommand::Renew, None) => return Err(QueueRejection::NoSuchQueue.into()),
         (ListenCommand::Close, Some(index)) => {
             listeners.remove(index);
-            queues::set(transaction, account, &name, None);
+            queues::put_or_delete(transaction, account, &name, None);
         }
         (ListenCommand::Open(..), Some(_)) | (ListenCommand::Close, None) => return Ok(CommandResponse::Ok),
     }
@@ -48,17 +48,17 @@ pub(super) fn run(
 
 /// Removes the listeners whose leases have expired, including those that were imported by a move or a restore.
 pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if !transaction.cell.queues.is_used {
+    if !transaction.cell_state.queues.is_used {
         return Ok(());
     }
 
     for (account, bucket, listeners) in served_listeners(transaction)? {
         let (expired_listeners, live_listeners): (Vec<_>, _) =
-            listeners.into_iter().partition(|listener| listener.expires <= transaction.time());
+            listeners.into_iter().partition(|listener| listener.expires_at <= transaction.time());
         if !expired_listeners.is_empty() {
-            expired_listeners
-                .iter()
-                .for_each(|listener| queues::set(transaction, account, &listener_queue(listener.id), None));
+            expired_listeners.iter().for_each(|listener| {
+                queues::put_or_delete(transaction, account, &listener_queue_name(listener.id), None)
+            });
             store_listeners(transaction, account, &bucket, live_listeners);
         }
     }
@@ -69,10 +69,11 @@ pub(super) fn expire(transaction: &mut Transaction<'_>) -> Result<(), StoreError
 /// The listeners of all accounts that the cell serves, by account and bucket.
 fn served_listeners(transaction: &Transaction<'_>) -> Result<Vec<(AccountId, String, Vec<Listener>)>, StoreError> {
     let mut served_listeners = Vec::new();
-    for (key, Listeners(listeners)) in read::rows(transaction.view(), &[AccountTag::Listeners as u8], &[], usize::MAX)?
+    for (key, Listeners(listeners)) in
+        read::rows(transaction.base_view(), &[AccountTag::Listeners as u8], &[], usize::MAX)?
     {
         let (account, bucket) = accounts::parse_key_with_name(&key)?;
-        if !moves::is_withheld(transaction, account)? {
+        if !moves::is_fenced_or_copy(transaction, account)? {
             served_listeners.push((account, bucket, listeners));
         }
     }
@@ -97,11 +98,12 @@ fn check_listener_limits(transaction: &Transaction<'_>, account: AccountId) -> A
 /// Rejects the renewal of a listener that has fallen too far behind, so that its backlog cannot use up the quota that
 /// the account's other queues need.
 fn check_backlog(transaction: &Transaction<'_>, account: AccountId, id: QueueId) -> ApplyResult<()> {
-    let max_bytes = read::quota(transaction.view(), transaction.capacity, account)? / LISTENER_QUOTA_DIVISOR;
+    let max_bytes =
+        read::account_quota(transaction.base_view(), transaction.capacity, account)? / LISTENER_QUOTA_DIVISOR;
     let used_bytes = transaction.get(&keys::queues::totals(account))?.map_or(0, |totals| totals.bytes);
     let backlog_bytes = transaction.get(&keys::queues::backlog(account, id))?.map_or(0, |backlog| backlog.bytes);
     if used_bytes > max_bytes && backlog_bytes > max_bytes / LISTENERS_PER_ACCOUNT_MAX {
-        Err(QueueRejection::AccountFull { used: used_bytes, max: max_bytes }.into())
+        Err(QueueRejection::AccountQuotaExceeded { used: used_bytes, max: max_bytes }.into())
     } else {
         Ok(())
     }

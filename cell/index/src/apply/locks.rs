@@ -14,12 +14,12 @@ pub(super) fn check_deletion(
     now: Timestamp,
     bypass_governance: bool,
 ) -> Result<(), Rejection> {
-    if attributes.legal_hold {
-        return Err(Rejection::Locked { until: None });
+    if attributes.has_legal_hold {
+        return Err(Rejection::ObjectLocked { until: None });
     }
     match active_retention(attributes.retention, now) {
         Some(Retention { mode: RetentionMode::Governance, .. }) if bypass_governance => Ok(()),
-        Some(Retention { until, .. }) => Err(Rejection::Locked { until: Some(until) }),
+        Some(Retention { until, .. }) => Err(Rejection::ObjectLocked { until: Some(until) }),
         None => Ok(()),
     }
 }
@@ -37,7 +37,7 @@ pub(super) fn check_retention_change(
     if is_longer || (old.mode == RetentionMode::Governance && bypass_governance) {
         return Ok(());
     }
-    Err(Rejection::Locked { until: Some(old.until) })
+    Err(Rejection::ObjectLocked { until: Some(old.until) })
 }
 
 fn active_retention(retention: Option<Retention>, now: Timestamp) -> Option<Retention> {
@@ -66,7 +66,8 @@ mod tests {
             (retained_until(Governance, 1_001), false, true, true),
             (retained_until(Governance, 1_001), true, true, false),
         ] {
-            let attributes = VersionAttributes { retention, legal_hold, ..VersionAttributes::default() };
+            let attributes =
+                VersionAttributes { retention, has_legal_hold: legal_hold, ..VersionAttributes::default() };
             assert_eq!(
                 check_deletion(&attributes, NOW, bypass_governance).is_ok(),
                 is_allowed,

@@ -5,7 +5,7 @@ use crate::{
     bookkeeping::BucketState,
     command::CommandResponse,
     keys::{accounts, buckets, meta, metering, versions},
-    metering::{Hour, MeterCommand, MeteredBucket, MeteredHour, MeteredTraffic, VersionsCounted},
+    metering::{Hour, MeterCommand, MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
     record::{BucketId, Usage},
 };
 use bulkhead_cell_limits::usage::METERED_ROWS_PER_COMMAND;
@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 pub(super) fn run(transaction: &mut Transaction<'_>, command: MeterCommand) -> ApplyResult {
     match command {
         MeterCommand::Start => {
-            if transaction.cell.metering_started_at == Timestamp::default() {
-                transaction.cell.metering_started_at = transaction.time();
+            if transaction.cell_state.metering_started_at == Timestamp::default() {
+                transaction.cell_state.metering_started_at = transaction.time();
             }
             Ok(CommandResponse::Ok)
         }
-        MeterCommand::Traffic { hour, rows } => {
+        MeterCommand::AddTraffic { hour, rows } => {
             for (account, bucket, traffic) in rows {
                 add_traffic(transaction, account, bucket, hour, &traffic)?;
             }
@@ -40,25 +40,35 @@ pub(super) fn advance(
 ) -> Result<(), StoreError> {
     // Only the cell that serves the account meters it. A cell that has only a copy of the account imports the metering
     // rows from the serving cell.
-    if transaction.cell.metering_started_at == Timestamp::default() || moves::is_withheld(transaction, state.owner)? {
+    if transaction.cell_state.metering_started_at == Timestamp::default()
+        || moves::is_fenced_or_copy(transaction, state.owner)?
+    {
         return Ok(());
     }
 
-    let started_at =
-        if state.metered_as.is_some() { state.metered.last_change } else { transaction.cell.metering_started_at };
-    let bucket = state.metered_as.unwrap_or(bucket);
+    let started_at = if state.metering_bucket_id.is_some() {
+        state.storage_meter.last_changed_at
+    } else {
+        transaction.cell_state.metering_started_at
+    };
+    let bucket = state.metering_bucket_id.unwrap_or(bucket);
     let now = transaction.time();
     let hour = Hour::containing(now);
 
-    if state.metered.last_change < hour.start_time() {
-        let byte_ms = state.metered.byte_ms_at(hour.start_time(), state.usage.bytes, started_at);
-        let row = MeteredHour { byte_ms, usage: state.usage, uploads: state.uploads, versions: state.metered.versions };
+    if state.storage_meter.last_changed_at < hour.start_time() {
+        let byte_ms = state.storage_meter.byte_ms_at(hour.start_time(), state.usage.bytes, started_at);
+        let row = MeteredHour {
+            byte_ms,
+            usage: state.usage,
+            uploads: state.upload_count,
+            noncurrent_versions: state.storage_meter.noncurrent_versions,
+        };
         transaction.put(metering::hour(state.owner, bucket, hour), &row);
         record_bucket_name(transaction, state, bucket)?;
     }
 
-    state.metered.byte_ms = state.metered.byte_ms_at(now, state.usage.bytes, started_at);
-    state.metered.last_change = now;
+    state.storage_meter.byte_ms = state.storage_meter.byte_ms_at(now, state.usage.bytes, started_at);
+    state.storage_meter.last_changed_at = now;
     Ok(())
 }
 
@@ -70,10 +80,15 @@ pub(super) fn finish(
 ) -> Result<(), StoreError> {
     let mut state = state.clone();
     advance(transaction, bucket, &mut state)?;
-    if transaction.cell.metering_started_at != Timestamp::default() {
+    if transaction.cell_state.metering_started_at != Timestamp::default() {
         let next_hour = Hour(Hour::containing(transaction.time()).0 + 1);
-        let row = MeteredHour { byte_ms: state.metered.byte_ms, usage: Usage::default(), uploads: 0, versions: 0 };
-        transaction.put(metering::hour(state.owner, state.metered_as.unwrap_or(bucket), next_hour), &row);
+        let row = MeteredHour {
+            byte_ms: state.storage_meter.byte_ms,
+            usage: Usage::default(),
+            uploads: 0,
+            noncurrent_versions: 0,
+        };
+        transaction.put(metering::hour(state.owner, state.metering_bucket_id.unwrap_or(bucket), next_hour), &row);
     }
     Ok(())
 }
@@ -81,9 +96,9 @@ pub(super) fn finish(
 /// Updates each bucket's count of noncurrent versions and delete markers with those that a command adds and removes.
 pub(super) fn count_versions(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     let mut count_deltas = BTreeMap::new();
-    for ((family, key), value) in transaction.writes().filter(|((family, _), _)| *family == versions::FAMILY) {
-        let is_counted = match transaction.get(&meta::versions_counted())? {
-            Some(VersionsCounted::Before(next_key)) => *key < next_key,
+    for ((family, key), value) in transaction.pending_writes().filter(|((family, _), _)| *family == versions::FAMILY) {
+        let is_counted = match transaction.get(&meta::version_count_progress())? {
+            Some(VersionCountProgress::CountedBefore(next_key)) => *key < next_key,
             progress => progress.is_some(),
         };
 
@@ -100,8 +115,9 @@ pub(super) fn count_versions(transaction: &mut Transaction<'_>) -> Result<(), St
 }
 
 fn count_stored_versions(transaction: &mut Transaction<'_>) -> ApplyResult {
-    let progress = transaction.get(&meta::versions_counted())?.unwrap_or(VersionsCounted::Before(Vec::new()));
-    let VersionsCounted::Before(next_key) = progress else {
+    let progress =
+        transaction.get(&meta::version_count_progress())?.unwrap_or(VersionCountProgress::CountedBefore(Vec::new()));
+    let VersionCountProgress::CountedBefore(next_key) = progress else {
         return Ok(CommandResponse::DigestProgress { is_complete: true });
     };
     let mut cursor = transaction.cursor(versions::FAMILY);
@@ -115,15 +131,17 @@ fn count_stored_versions(transaction: &mut Transaction<'_>) -> ApplyResult {
     }
 
     apply_count_deltas(transaction, count_deltas)?;
-    let progress = cursor.entry().map_or(VersionsCounted::All, |(key, _)| VersionsCounted::Before(key.to_vec()));
-    transaction.put(meta::versions_counted(), &progress);
-    Ok(CommandResponse::DigestProgress { is_complete: progress == VersionsCounted::All })
+    let progress = cursor
+        .entry()
+        .map_or(VersionCountProgress::Complete, |(key, _)| VersionCountProgress::CountedBefore(key.to_vec()));
+    transaction.put(meta::version_count_progress(), &progress);
+    Ok(CommandResponse::DigestProgress { is_complete: progress == VersionCountProgress::Complete })
 }
 
-/// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores rows of kind `Null`, which are not
-/// versions themselves.
+/// Adds `delta` to the version count of the bucket that `key` belongs to. Ignores rows of kind `NullVersion`, which are
+/// not versions themselves.
 fn add_delta(count_deltas: &mut BTreeMap<BucketId, i64>, key: &[u8], delta: i64) -> Result<(), StoreError> {
-    if versions::parse(key)?.1 != versions::Kind::Null {
+    if versions::parse_key(key)?.1 != versions::VersionRowKind::NullVersion {
         *count_deltas.entry(buckets::parse_id(key)?).or_default() += delta;
     }
     Ok(())
@@ -136,7 +154,7 @@ fn apply_count_deltas(
     for (bucket, delta) in count_deltas {
         let Some(mut state) = transaction.get(&buckets::state(bucket))? else { continue };
         advance(transaction, bucket, &mut state)?;
-        state.metered.versions = state.metered.versions.saturating_add_signed(delta);
+        state.storage_meter.noncurrent_versions = state.storage_meter.noncurrent_versions.saturating_add_signed(delta);
         transaction.put(buckets::state(bucket), &state);
     }
     Ok(())
@@ -149,7 +167,7 @@ fn record_bucket_name(
 ) -> Result<(), StoreError> {
     let row = metering::bucket_name(state.owner, bucket);
     if transaction.get(&row)?.is_none() {
-        transaction.put(row, &MeteredBucket(state.name.clone()));
+        transaction.put(row, &MeteredBucketName(state.name.clone()));
     }
     Ok(())
 }
@@ -161,7 +179,7 @@ fn add_traffic(
     hour: Hour,
     traffic: &MeteredTraffic,
 ) -> ApplyResult<()> {
-    if transaction.get(&accounts::record(account))?.is_none() || moves::is_withheld(transaction, account)? {
+    if transaction.get(&accounts::record(account))?.is_none() || moves::is_fenced_or_copy(transaction, account)? {
         return Ok(());
     }
 
@@ -172,7 +190,7 @@ fn add_traffic(
     }
 
     totals.errors = totals.errors.saturating_add(traffic.errors);
-    totals.faults = totals.faults.saturating_add(traffic.faults);
+    totals.server_errors = totals.server_errors.saturating_add(traffic.server_errors);
     totals.bytes_in = totals.bytes_in.saturating_add(traffic.bytes_in);
     totals.bytes_out = totals.bytes_out.saturating_add(traffic.bytes_out);
     transaction.put(row, &totals);
@@ -185,7 +203,7 @@ fn expire(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> Apply
     cursor.seek(from.max(&[metering::HOUR]))?;
     for _ in 0..METERED_ROWS_PER_COMMAND {
         let Some((key, _)) = cursor.entry().filter(|(key, _)| key.first() <= Some(&metering::TRAFFIC)) else {
-            return Ok(CommandResponse::ExpiryProgress { from: None });
+            return Ok(CommandResponse::ExpiryProgress { resume_key: None });
         };
         if key.first() != Some(&metering::BUCKET_NAME) && metering::parse_hour(key)? < cutoff {
             transaction.delete_raw(accounts::FAMILY, key.to_vec());
@@ -193,5 +211,5 @@ fn expire(transaction: &mut Transaction<'_>, cutoff: Hour, from: &[u8]) -> Apply
         cursor.advance()?;
     }
 
-    Ok(CommandResponse::ExpiryProgress { from: cursor.entry().map(|(key, _)| key.to_vec()) })
+    Ok(CommandResponse::ExpiryProgress { resume_key: cursor.entry().map(|(key, _)| key.to_vec()) })
 }

@@ -53,25 +53,25 @@ mod write;
 
 use super::{
     bookkeeping::StoredFleetId,
-    command::{Command, CommandResponse, Envelope, Outcome, Rejection},
-    encryption::KeyCommand,
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
+    encryption::AccountKeyCommand,
     format,
     keys::{self, FAMILIES},
     metering::MeterCommand,
-    move_state::NOT_SERVED,
+    move_state::UNSERVED_EPOCH,
     record::Upload,
 };
 use crate::replication::ReplicationCommand;
-use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::Erasure};
-use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, StoreError};
+use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::ErasureConfig};
+use bulkhead_raft_store::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError};
 use restrictions::track::ChangeSource;
 use transaction::Transaction;
 
 /// The index of a cell as a state machine.
 #[derive(Debug, Clone)]
-pub struct Index {
+pub struct IndexStateMachine {
     capacity: Capacity,
-    erasure: Option<Erasure>,
+    erasure: Option<ErasureConfig>,
 }
 
 /// The reason why the execution of a command ended early.
@@ -103,7 +103,7 @@ impl From<StoreError> for ApplyError {
 
 type ApplyResult<T = CommandResponse> = Result<T, ApplyError>;
 
-impl Index {
+impl IndexStateMachine {
     /// Creates an index that rejects growth beyond `capacity`, which must be the same on every node of the cell.
     pub fn new(capacity: Capacity) -> Self {
         Self { capacity, erasure: None }
@@ -112,26 +112,31 @@ impl Index {
     /// Enables queueing of blobs for erasure coding. `erasure` must be the same on every node, from the cell's first
     /// command on.
     #[must_use]
-    pub fn with_erasure(self, erasure: Option<Erasure>) -> Self {
+    pub fn with_erasure(self, erasure: Option<ErasureConfig>) -> Self {
         Self { erasure, ..self }
     }
 
-    fn run(&self, format_version: u8, view: &dyn Reader, envelope: Envelope) -> Result<ApplyOutput, StoreError> {
-        if let Some(outcome) = idempotency::recorded_outcome(view, envelope.request)? {
+    fn run(
+        &self,
+        format_version: u8,
+        view: &dyn StateReader,
+        envelope: CommandEnvelope,
+    ) -> Result<ApplyOutput, StoreError> {
+        if let Some(outcome) = idempotency::recorded_outcome(view, envelope.request_id)? {
             return Ok(ApplyOutput { mutations: Vec::new(), outcome: format::encode(&outcome).into() });
         }
 
-        let mut cell = keys::meta::cell().get(view)?.unwrap_or_default();
-        cell.time = cell.time.max(envelope.time);
+        let mut cell = keys::meta::cell_state().get(view)?.unwrap_or_default();
+        cell.last_applied_at = cell.last_applied_at.max(envelope.proposed_at);
         let expiry_limit = idempotency::expiry_batch_size(&envelope.command);
         let mut transaction = Transaction::new(view, cell.clone(), &self.capacity);
         transaction.cell_format = format_version;
-        transaction.cause = envelope.cause;
+        transaction.request_details = envelope.request_details;
         transaction.erasure = self.erasure;
-        transaction.is_time_stale = envelope.time.0 == 0;
+        transaction.is_time_stale = envelope.proposed_at.0 == 0;
 
         let outcome: Outcome =
-            match apply_command(&mut transaction, &envelope.request, envelope.routed_epoch, envelope.command) {
+            match apply_command(&mut transaction, &envelope.request_id, envelope.routed_epoch, envelope.command) {
                 Ok(output) => Ok(output),
                 Err(ApplyError::Rejected(rejection)) => {
                     transaction = Transaction::new(view, cell, &self.capacity);
@@ -140,7 +145,7 @@ impl Index {
                 Err(ApplyError::Store(error)) => return Err(error),
             };
 
-        idempotency::record(&mut transaction, envelope.request, &outcome);
+        idempotency::record(&mut transaction, envelope.request_id, &outcome);
         idempotency::expire(&mut transaction, expiry_limit)?;
         deleted_buckets::clear_batch(&mut transaction)?;
         savings::update(&mut transaction)?;
@@ -154,8 +159,8 @@ impl Index {
     }
 }
 
-impl Machine for Index {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for IndexStateMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
         &FAMILIES
     }
 
@@ -175,14 +180,14 @@ impl Machine for Index {
         bulkhead_service::build::is_on_trial()
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.apply_at_version(format::NEWEST, view, command)
     }
 
     fn apply_at_version(
         &self,
         format_version: u8,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         command: &[u8],
     ) -> Result<ApplyOutput, StoreError> {
         self.run(format_version, view, format::decode(command)?)
@@ -204,7 +209,7 @@ fn apply_command(
         command,
         Command::Move(_)
             | Command::Recovery(_)
-            | Command::Key(KeyCommand::Rewrap(_))
+            | Command::EncryptionKey(AccountKeyCommand::Rewrap(_))
             | Command::Meter(MeterCommand::Expire { .. })
     );
 
@@ -214,14 +219,14 @@ fn apply_command(
         command,
         Command::Move(_)
             | Command::Recovery(_)
-            | Command::Transition { .. }
+            | Command::TransitionStorageClass { .. }
             | Command::EncryptObject(_)
             | Command::Pack(_)
             | Command::Resend(..)
-            | Command::Replica(ReplicationCommand::UpdateStatus { .. })
+            | Command::Replication(ReplicationCommand::UpdateStatus { .. })
     );
 
-    let is_lifecycle = matches!(command, Command::Expire { .. });
+    let is_lifecycle = matches!(command, Command::ExpireByLifecycle { .. });
     let source = ChangeSource::from_command(&command);
     let output = execute(transaction, command)?;
     restrictions::track::run(transaction, source)?;
@@ -245,7 +250,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::PutSettings { account, settings } => accounts::put_settings(transaction, account, &settings),
         Command::PutCredential { key, credential } => accounts::put_credential(transaction, &key, &credential),
         Command::DeleteCredential { key, account } => accounts::delete_credential(transaction, &key, account),
-        Command::OpenEpoch { node } => epochs::open(transaction, node),
+        Command::OpenUploadEpoch { node } => epochs::open(transaction, node),
         Command::CreateBucket { name, owner, claim, location, changes } => {
             let output = buckets::create(transaction, name.clone(), owner, claim, location, changes)?;
             restrictions::protections::track_creation(transaction, &name).map(|()| output)
@@ -257,8 +262,8 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::SettleClaim { name, claim } => claims::settle(transaction, &name, claim),
         Command::AcknowledgeOutbox { sequence } => Ok(claims::acknowledge_message(transaction, sequence)),
         Command::PutObject(put) => objects::put(transaction, put, None, None),
-        Command::Share(command) => sharing::run(transaction, command),
-        Command::Coding(command) => coding::run(transaction, command),
+        Command::ShareBlobs(command) => sharing::run(transaction, command),
+        Command::ErasureCoding(command) => coding::run(transaction, command),
         Command::Pack(command) => relocation::run(transaction, command),
         Command::DeleteObjects { bucket, objects, bypass_governance } => {
             objects::delete(transaction, bucket, objects, bypass_governance)
@@ -266,34 +271,47 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::ChangeObject { bucket, key, version, change } => {
             write::change_attributes(transaction, write::ObjectRef { bucket, key: &key }, version, change)
         }
-        Command::CreateUpload { bucket, key, upload, headers, checksum, attributes, encryption } => {
-            let record = Upload { initiated: transaction.time(), headers, checksum, attributes, encryption, weight: 0 };
-            uploads::create(transaction, uploads::UploadRef { bucket, key: &key, upload }, &record)
+        Command::CreateUpload { bucket, key, upload_id: upload, headers, checksum, attributes, encryption } => {
+            let record = Upload {
+                initiated_at: transaction.time(),
+                headers,
+                checksum,
+                attributes,
+                encryption,
+                shared_parts_metadata_size: 0,
+            };
+            uploads::create(transaction, uploads::UploadRef { bucket, key: &key, upload_id: upload }, &record)
         }
-        Command::PutPart { bucket, key, upload, number, part } => {
-            uploads::put_part(transaction, uploads::UploadRef { bucket, key: &key, upload }, number, part, None)
-        }
+        Command::PutPart { bucket, key, upload_id: upload, part_number: number, part } => uploads::put_part(
+            transaction,
+            uploads::UploadRef { bucket, key: &key, upload_id: upload },
+            number,
+            part,
+            None,
+        ),
         Command::CompleteUpload(complete) => complete::run(transaction, &complete),
-        Command::AbortUpload { bucket, key, upload } => {
-            uploads::abort(transaction, uploads::UploadRef { bucket, key: &key, upload })
+        Command::AbortUpload { bucket, key, upload_id: upload } => {
+            uploads::abort(transaction, uploads::UploadRef { bucket, key: &key, upload_id: upload })
         }
-        Command::Tick { after } => {
-            feeds::expire(transaction)?;
+        Command::Tick { previous_tick: after } => {
+            feeds::expire_consumers_and_entries(transaction)?;
             listeners::expire(transaction)?;
             Ok(ticks::tick(transaction, after))
         }
-        Command::RotateEpoch { node, to, keep } => epochs::rotate(transaction, node, to, &keep),
+        Command::RotateUploadEpoch { node, close_up_to: to, keep_open: keep } => {
+            epochs::rotate(transaction, node, to, &keep)
+        }
         Command::ExpireGarbage { rows } => garbage::expire(transaction, &rows),
-        Command::CloseEpochs { epochs } => Ok(epochs::close(transaction, &epochs)),
+        Command::CloseUploadEpochs { epochs } => Ok(epochs::close(transaction, &epochs)),
         Command::SetBallast { ballast } => usage::set_ballast(transaction, ballast),
-        Command::Transition { bucket, revision, items } => {
+        Command::TransitionStorageClass { bucket, revision, items } => {
             write::transitions::run(transaction, bucket, revision, &items)
         }
-        Command::Expire { bucket, revision, items } => expire::run(transaction, bucket, revision, items),
+        Command::ExpireByLifecycle { bucket, revision, items } => expire::run(transaction, bucket, revision, items),
         Command::ChangeIdentities { account, revision, changes } => {
             identities::change(transaction, account, revision, changes)
         }
-        Command::RecordKeyUses { uses } => identities::record_key_uses(transaction, uses),
+        Command::RecordAccessKeyUses { uses } => identities::record_key_uses(transaction, uses),
         Command::JoinFleet { fleet } => join_fleet(transaction, fleet),
         Command::PutFleetNotes(text) => Ok(tombstones::put_notes(transaction, text)),
         Command::ReportLifecycle { pass, bucket_report } => expire::record_progress(transaction, &pass, bucket_report),
@@ -302,7 +320,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
         Command::Recovery(command) => cell_recovery::run(transaction, command),
         Command::Restrict(account, command) => restrictions::run(transaction, account, command),
         Command::Undo(command) => undo::run(transaction, command),
-        Command::Replica(command) => replicas::run(transaction, command),
+        Command::Replication(command) => replicas::run(transaction, command),
         Command::Resend(account, command) => replicas::resend(transaction, account, command),
         Command::Rewind(command) => rewind::run(transaction, command),
         Command::Queue(account, command) => queues::run(transaction, account, command),
@@ -310,7 +328,7 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
             listeners::run(transaction, (account, &bucket), id, command)
         }
         Command::Meter(command) => metering::run(transaction, command),
-        Command::Key(command) => encryption::run(transaction, command),
+        Command::EncryptionKey(command) => encryption::run(transaction, command),
         Command::EncryptObject(command) => encryption::encrypt(transaction, *command),
     }
 }
@@ -319,18 +337,20 @@ fn execute(transaction: &mut Transaction<'_>, command: Command) -> ApplyResult {
 /// account must equal this cell's, which is 0 if the cell does not serve the account.
 fn check_route(transaction: &Transaction<'_>, route: Option<(AccountId, Epoch)>) -> ApplyResult<()> {
     let Some((account, routed_epoch)) = route else { return Ok(()) };
-    let current = transaction.get(&keys::accounts::record(account))?.map_or(NOT_SERVED, |record| record.epoch);
-    if current == routed_epoch { Ok(()) } else { Err(Rejection::Moved { current }.into()) }
+    let current = transaction.get(&keys::accounts::record(account))?.map_or(UNSERVED_EPOCH, |record| record.epoch);
+    if current == routed_epoch { Ok(()) } else { Err(Rejection::AccountMoved { current }.into()) }
 }
 
 /// Makes the cell a member of `fleet`. The command is rejected if the cell already belongs to another fleet, because
 /// that fleet owns the cell's accounts.
 fn join_fleet(transaction: &mut Transaction<'_>, fleet: FleetId) -> ApplyResult {
-    match transaction.get(&keys::meta::fleet())? {
-        Some(StoredFleetId(own_fleet)) if own_fleet != fleet => Err(Rejection::OtherFleet { fleet: own_fleet }.into()),
+    match transaction.get(&keys::meta::fleet_id())? {
+        Some(StoredFleetId(own_fleet)) if own_fleet != fleet => {
+            Err(Rejection::BelongsToOtherFleet { fleet: own_fleet }.into())
+        }
         Some(_) => Ok(CommandResponse::Ok),
         None => {
-            transaction.put(keys::meta::fleet(), &StoredFleetId(fleet));
+            transaction.put(keys::meta::fleet_id(), &StoredFleetId(fleet));
             Ok(CommandResponse::Ok)
         }
     }

@@ -2,81 +2,96 @@
 //! an account that this cell does not serve.
 //!
 //! An *order* is one step of a move. It changes the account's *presence* in this cell: served, fenced (frozen for the
-//! handover), a copy of an account that another cell serves, or absent. [`Presence::after`] defines the valid
-//! transitions, and this file updates the rows for each of them.
+//! handover), a copy of an account that another cell serves, or absent. [`AccountPresence::apply_order`] defines the
+//! valid transitions, and this file updates the rows for each of them.
 
 use super::{ApplyResult, accounts, cell_recovery, discard, feeds, import, transaction::Transaction, undo};
 use crate::{
     command::{CommandResponse, Rejection},
     keys,
-    move_state::{CopyPosition, KeyRegion, MoveCommand, MoveState, NOT_SERVED, ScanProgress},
+    move_state::{CopyPosition, KmsKeyRegion, MoveCommand, MoveState, ScanProgress, UNSERVED_EPOCH},
     record::Account,
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::{Order, Presence, call::OrderParams, discard::DiscardProof, series::Series};
+use bulkhead_transfer::{
+    AccountPresence, PresenceOrder, call::OrderParams, discard::DiscardProof, series::ImportSeries,
+};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: MoveCommand) -> ApplyResult {
-    if let MoveCommand::Order { account, order, .. } | MoveCommand::OrderWithProof { account, order, .. } = &command {
+    if let MoveCommand::ChangePresence { account, order, .. }
+    | MoveCommand::ChangePresenceWithProof { account, order, .. } = &command
+    {
         cell_recovery::check_move_order(transaction, *account, *order)?;
     }
 
     match command {
-        MoveCommand::Order { account, order, parameters } => {
+        MoveCommand::ChangePresence { account, order, parameters } => {
             execute_order(transaction, account, order, parameters, None)?
         }
-        MoveCommand::OrderWithProof { account, order, parameters, proof } => {
+        MoveCommand::ChangePresenceWithProof { account, order, parameters, proof } => {
             execute_order(transaction, account, order, parameters, Some(&proof))?
         }
-        MoveCommand::Follow { account, follower: consumer } => feeds::ensure_consumer(transaction, account, consumer)?,
-        MoveCommand::Import { account, first_epoch, step, page } => {
+        MoveCommand::AddFeedConsumer { account, feed_consumer: consumer } => {
+            feeds::ensure_consumer(transaction, account, consumer)?
+        }
+        MoveCommand::Import { account, first_epoch, import_step: step, page } => {
             import::run(transaction, account, (first_epoch, step), *page, false)?
         }
-        MoveCommand::ImportShared { account, first_epoch, step, page } => {
+        MoveCommand::ImportShared { account, first_epoch, import_step: step, page } => {
             import::run(transaction, account, (first_epoch, step), *page, true)?
         }
-        MoveCommand::ImportAtPosition { account, first_epoch, step, from, page } => {
+        MoveCommand::ImportAtPosition { account, first_epoch, import_step: step, expected_position: from, page } => {
             let state = move_state(transaction, account)?;
-            if state.step + 1 != step || state.position != *from {
-                return Err(Rejection::ImportOutOfOrder { next: state.step + 1 }.into());
+            if state.import_step + 1 != step || state.position != *from {
+                return Err(Rejection::ImportOutOfOrder { expected_step: state.import_step + 1 }.into());
             }
             import::run(transaction, account, (first_epoch, step), *page, true)?
         }
-        MoveCommand::StartSeries { account, first_epoch } => {
+        MoveCommand::StartImportSeries { account, first_epoch } => {
             let state = move_state(transaction, account)?;
-            if state.presence == (Presence::Copy { start_epoch: first_epoch }) {
-                let step = Series::first_step(state.step, transaction.time());
-                transaction.put(keys::meta::move_state(account), &MoveState { step, ..state });
+            if state.presence == (AccountPresence::Copy { start_epoch: first_epoch }) {
+                let step = ImportSeries::first_step(state.import_step, transaction.time());
+                transaction.put(keys::meta::move_state(account), &MoveState { import_step: step, ..state });
             }
         }
-        MoveCommand::ChangeSource { account, step, follower: consumer, served_from } => {
+        MoveCommand::ChangeStandbySource {
+            account,
+            expected_import_step: step,
+            feed_consumer: consumer,
+            first_served_feed_entry: served_from,
+        } => {
             let state = move_state(transaction, account)?;
-            if !matches!(state.presence, Presence::Copy { .. }) || state.step != step {
-                return Err(Rejection::Presence(state.presence).into());
+            if !matches!(state.presence, AccountPresence::Copy { .. }) || state.import_step != step {
+                return Err(Rejection::UnexpectedPresence(state.presence).into());
             }
 
-            let position = CopyPosition { feed: Some((served_from, 0)), ..state.position };
-            let step = Series::first_step(step, transaction.time());
-            transaction.put(keys::meta::move_state(account), &MoveState { step, position, ..state });
+            let position = CopyPosition { feed_position: Some((served_from, 0)), ..state.position };
+            let step = ImportSeries::first_step(step, transaction.time());
+            transaction.put(keys::meta::move_state(account), &MoveState { import_step: step, position, ..state });
             feeds::pin_consumer(transaction, account, consumer.clone())?;
             feeds::remove_consumers(transaction, account, |name| name != consumer)?;
         }
-        MoveCommand::Sweep => feeds::expire(transaction)?,
-        MoveCommand::Pin { account, follower: consumer } => feeds::pin_consumer(transaction, account, consumer)?,
-        MoveCommand::DeleteCopy { account, step } => delete_copy(transaction, account, step, None)?,
-        MoveCommand::DeleteCopyWithProof { account, step, proof } => {
+        MoveCommand::Sweep => feeds::expire_consumers_and_entries(transaction)?,
+        MoveCommand::AddPinnedFeedConsumer { account, feed_consumer: consumer } => {
+            feeds::pin_consumer(transaction, account, consumer)?
+        }
+        MoveCommand::DeleteCopy { account, expected_import_step: step } => {
+            delete_copy(transaction, account, step, None)?
+        }
+        MoveCommand::DeleteCopyWithProof { account, expected_import_step: step, proof } => {
             delete_copy(transaction, account, step, Some(&proof))?
         }
         MoveCommand::CreatePrivateKey(key) => {
-            if transaction.get(&keys::meta::private_key())?.is_none() {
-                transaction.put(keys::meta::private_key(), &key);
+            if transaction.get(&keys::meta::transfer_private_key())?.is_none() {
+                transaction.put(keys::meta::transfer_private_key(), &key);
             }
         }
         MoveCommand::RecordKeyRegion { account, region } => {
             let row = keys::accounts::key_region(account);
             let presence = move_state(transaction, account)?.presence;
-            if matches!(presence, Presence::Serving { .. }) && transaction.get(&row)?.is_none() {
-                transaction.put(row, &KeyRegion(region));
+            if matches!(presence, AccountPresence::Serving { .. }) && transaction.get(&row)?.is_none() {
+                transaction.put(row, &KmsKeyRegion(region));
             }
         }
     }
@@ -91,28 +106,30 @@ pub(super) fn move_state(transaction: &Transaction<'_>, account: AccountId) -> R
 
 /// Returns whether the account is *withheld*: the cell stores its rows but must not change them, because the account is
 /// fenced or is a copy. Skips the lookup if the cell has no such accounts.
-pub(super) fn is_withheld(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
-    if transaction.cell.withheld_accounts == 0 {
+pub(super) fn is_fenced_or_copy(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
+    if transaction.cell_state.fenced_or_copy_account_count == 0 {
         return Ok(false);
     }
-    Ok(transaction.get(&keys::meta::move_state(account))?.is_some_and(|move_state| move_state.presence.is_withheld()))
+    Ok(transaction
+        .get(&keys::meta::move_state(account))?
+        .is_some_and(|move_state| move_state.presence.is_stored_but_not_served()))
 }
 
 /// Rejects the command if it has written a row of an account that is fenced or is a copy. This applies to all commands,
 /// whether they come from a request, a job or the control plane.
 pub(super) fn check_writes(transaction: &Transaction<'_>) -> ApplyResult<()> {
-    if transaction.cell.withheld_accounts == 0 {
+    if transaction.cell_state.fenced_or_copy_account_count == 0 {
         return Ok(());
     }
 
     let mut last_served_account = None;
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         let Some((account, bucket)) = feeds::row_owner(transaction, *family, key, value.as_deref())? else { continue };
         if last_served_account == Some(account) {
             continue;
         }
 
-        if !is_withheld(transaction, account)? {
+        if !is_fenced_or_copy(transaction, account)? {
             last_served_account = Some(account);
             continue;
         }
@@ -126,7 +143,7 @@ pub(super) fn check_writes(transaction: &Transaction<'_>) -> ApplyResult<()> {
             };
 
         if !is_bucket_deleted {
-            return Err(Rejection::Moved { current: NOT_SERVED }.into());
+            return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
         }
     }
 
@@ -137,10 +154,10 @@ pub(super) fn check_writes(transaction: &Transaction<'_>) -> ApplyResult<()> {
 pub(super) fn on_account_deleted(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
     if transaction.get(&keys::meta::move_state(account))?.is_some() {
         let state = move_state(transaction, account)?;
-        if let Presence::Serving { epoch } = state.presence {
+        if let AccountPresence::Serving { epoch } = state.presence {
             transaction.put(
                 keys::meta::move_state(account),
-                &MoveState { presence: Presence::Absent { after: epoch }, ..state },
+                &MoveState { presence: AccountPresence::Absent { after: epoch }, ..state },
             );
         }
     }
@@ -151,43 +168,44 @@ pub(super) fn on_account_deleted(transaction: &mut Transaction<'_>, account: Acc
 pub(super) fn execute_order(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    order: Order,
+    order: PresenceOrder,
     parameters: OrderParams,
     proof: Option<&DiscardProof>,
 ) -> ApplyResult<()> {
     let mut move_state = move_state(transaction, account)?;
     let old_presence = move_state.presence;
-    let new_presence = old_presence.after(order).ok_or(Rejection::Presence(old_presence))?;
+    let new_presence = old_presence.apply_order(order).ok_or(Rejection::UnexpectedPresence(old_presence))?;
     if new_presence == old_presence {
         return Ok(());
     }
 
     let OrderParams { feed_consumer: consumer, last_claim_id, first_served_entry: served_from } = parameters;
     match order {
-        Order::Prepare { kept_copy, .. } => {
-            if kept_copy.map(|first_epoch| Presence::Copy { start_epoch: first_epoch }) != Some(old_presence) {
+        PresenceOrder::Prepare { kept_copy, .. } => {
+            if kept_copy.map(|first_epoch| AccountPresence::Copy { start_epoch: first_epoch }) != Some(old_presence) {
                 discard::discard_account(transaction, account, proof)?;
                 move_state = MoveState::resolve(None, None);
-                let record = Account { display_name: String::new(), email: String::new(), epoch: NOT_SERVED };
+                let record = Account { display_name: String::new(), email: String::new(), epoch: UNSERVED_EPOCH };
                 accounts::put(transaction, account, &record)?;
             }
             feeds::ensure_consumer(transaction, account, consumer)?;
         }
-        Order::Fence { .. } => set_epoch(transaction, account, NOT_SERVED)?,
-        Order::Resume { epoch } => set_epoch(transaction, account, epoch)?,
-        Order::Activate { epoch, .. } => {
-            move_state.fenced_claims = last_claim_id;
+        PresenceOrder::Fence { .. } => set_epoch(transaction, account, UNSERVED_EPOCH)?,
+        PresenceOrder::Resume { epoch } => set_epoch(transaction, account, epoch)?,
+        PresenceOrder::Activate { epoch, .. } => {
+            move_state.last_fenced_claim = last_claim_id;
             undo::start_log(transaction, account, epoch)?;
-            move_state.served_from = transaction.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next);
+            move_state.first_served_feed_entry =
+                transaction.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next_entry);
             set_epoch(transaction, account, epoch)?;
         }
-        Order::Keep { .. } => {
-            move_state.step = 0;
-            move_state.position = CopyPosition { feed: Some((served_from, 0)), scan: ScanProgress::Done };
+        PresenceOrder::Keep { .. } => {
+            move_state.import_step = 0;
+            move_state.position = CopyPosition { feed_position: Some((served_from, 0)), scan: ScanProgress::Done };
             // This cell no longer serves the account, so remove all consumers of its change feed.
             feeds::remove_consumers(transaction, account, |_| true)?;
         }
-        Order::Discard { .. } => discard::discard_account(transaction, account, proof)?,
+        PresenceOrder::Discard { .. } => discard::discard_account(transaction, account, proof)?,
     }
 
     set_presence(transaction, account, MoveState { presence: old_presence, ..move_state }, new_presence);
@@ -198,10 +216,10 @@ pub(super) fn set_presence(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     old_state: MoveState,
-    presence: Presence,
+    presence: AccountPresence,
 ) {
-    transaction.cell.withheld_accounts += u64::from(presence.is_withheld());
-    transaction.cell.withheld_accounts -= u64::from(old_state.presence.is_withheld());
+    transaction.cell_state.fenced_or_copy_account_count += u64::from(presence.is_stored_but_not_served());
+    transaction.cell_state.fenced_or_copy_account_count -= u64::from(old_state.presence.is_stored_but_not_served());
     transaction.put(keys::meta::move_state(account), &MoveState { presence, ..old_state });
 }
 
@@ -212,12 +230,12 @@ fn delete_copy(
     proof: Option<&DiscardProof>,
 ) -> ApplyResult<()> {
     let state = move_state(transaction, account)?;
-    if let Presence::Copy { start_epoch: first_epoch } = state.presence
-        && state.step == step
+    if let AccountPresence::Copy { start_epoch: first_epoch } = state.presence
+        && state.import_step == step
     {
         discard::discard_account(transaction, account, proof)?;
-        transaction.cell.withheld_accounts -= 1;
-        let presence = Presence::Absent { after: Epoch(first_epoch.0.saturating_sub(1)) };
+        transaction.cell_state.fenced_or_copy_account_count -= 1;
+        let presence = AccountPresence::Absent { after: Epoch(first_epoch.0.saturating_sub(1)) };
         transaction.put(keys::meta::move_state(account), &MoveState { presence, ..MoveState::resolve(None, None) });
     }
 

@@ -5,13 +5,13 @@ use super::{
     ApplyError, ApplyResult, condition,
     transaction::Transaction,
     usage,
-    write::{self, Content, Limit, Replicate, Writer, with_version_id},
+    write::{self, BucketWriter, ContentSource, MarkerReplication, UsageLimit, with_version_id},
 };
 use crate::{
     command::{CommandResponse, DeleteObject, DeleteResult, PutObject, Rejection},
     manifest::Manifest,
     record::{BucketId, Object},
-    sharing::References,
+    sharing::BlobReferences,
     version::Versioning,
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, PART_BYTES_MAX};
@@ -21,15 +21,15 @@ pub(super) fn put(
     transaction: &mut Transaction<'_>,
     command: PutObject,
     manifest: Option<Box<Manifest>>,
-    references: Option<&References>,
+    references: Option<&BlobReferences>,
 ) -> ApplyResult {
     if command.len > PART_BYTES_MAX {
         return Err(Rejection::EntityTooLarge { len: command.len, max: PART_BYTES_MAX }.into());
     }
 
-    let state = usage::bucket(transaction, command.bucket)?;
-    if state.has_default_key && (command.assumes_no_default_key || command.encryption.is_none()) {
-        return Err(Rejection::KeysChanged.into());
+    let state = usage::load_bucket_state(transaction, command.bucket)?;
+    if state.has_default_kms_key && (command.assumes_no_default_kms_key || command.encryption.is_none()) {
+        return Err(Rejection::EncryptionKeysChanged.into());
     }
 
     let PutObject {
@@ -44,7 +44,7 @@ pub(super) fn put(
     let object = Object {
         len,
         etag,
-        modified,
+        modified_at: modified,
         checksum,
         headers,
         layout,
@@ -52,14 +52,14 @@ pub(super) fn put(
         version,
         attributes,
         encryption,
-        replication,
+        replication_status: replication,
         manifest,
     };
 
-    let object = write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
-        writer.put(&key, &condition, object, references.map_or(Content::New(body), Content::Shared))
+    let object = write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+        writer.put(&key, &condition, object, references.map_or(ContentSource::New(body), ContentSource::Shared))
     })?;
-    Ok(with_version_id(versioning, &object, CommandResponse::ObjectPut { etag, modified }))
+    Ok(with_version_id(versioning, &object, CommandResponse::ObjectPut { etag, modified_at: modified }))
 }
 
 /// Deletes each object independently, so one rejected deletion does not stop the others. Deleting a key that has no
@@ -76,10 +76,10 @@ pub(super) fn delete(
         return Err(Rejection::TooManyDeletes { keys: key_count as u64, max: max as u64 }.into());
     }
 
-    let state = usage::bucket(transaction, bucket)?;
+    let state = usage::load_bucket_state(transaction, bucket)?;
     let versioning = state.mode.versioning;
     let mut outcomes = Vec::with_capacity(objects.len());
-    write::batch(transaction, (bucket, state), Limit::Quota, |writer| {
+    write::run_batch(transaction, (bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
         for object in objects {
             outcomes.push(match delete_one(writer, &object, bypass_governance) {
                 Ok(delete_result) => Ok(delete_result),
@@ -97,21 +97,21 @@ pub(super) fn delete(
 }
 
 fn delete_one(
-    writer: &mut Writer<'_, '_>,
+    writer: &mut BucketWriter<'_, '_>,
     object: &DeleteObject,
     bypass_governance: bool,
 ) -> ApplyResult<DeleteResult> {
     let check = |existing: Option<&Object>| {
         condition::check(&object.condition, existing.map(|existing| existing.etag))?;
         condition::check_size_and_time(
-            object.len,
-            object.modified,
-            existing.map(|existing| (existing.len, existing.modified)),
+            object.if_match_size,
+            object.if_match_modified_at,
+            existing.map(|existing| (existing.len, existing.modified_at)),
         )
     };
 
     match object.version {
-        Some(version_id) => writer.remove(&object.key, version_id, bypass_governance, check),
-        None => writer.delete(&object.key, Replicate::ByRules, check),
+        Some(version_id) => writer.delete_version(&object.key, version_id, bypass_governance, check),
+        None => writer.delete_current(&object.key, MarkerReplication::ByRules, check),
     }
 }

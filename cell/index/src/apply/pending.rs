@@ -8,7 +8,7 @@
 use super::{queues::totals::Totals, replicas, transaction::Transaction};
 use crate::keys::{
     accounts, buckets, objects,
-    tags::{AccountTag, BucketTag, RowOwner},
+    tags::{AccountTag, BucketTag, RowCategory},
     versions,
 };
 use bulkhead_raft_store::StoreError;
@@ -17,21 +17,21 @@ pub(super) fn update_index(transaction: &mut Transaction<'_>) -> Result<(), Stor
     let mut removed_entries = Vec::new();
     let mut added_entries = Vec::new();
     let mut totals = Totals::new(transaction);
-    let mut has_replicated = transaction.cell.has_replicated;
+    let mut has_replicated = transaction.cell_state.has_used_replication;
     let mut has_notifications = false;
 
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         has_notifications |= *family == buckets::FAMILY && BucketTag::of(key) == Some(BucketTag::Notifications);
         let is_version = [objects::FAMILY, versions::FAMILY].contains(family);
         let is_queue_row = *family == accounts::FAMILY
-            && AccountTag::of(key).is_some_and(|kind| kind.is_queue_row() && kind.belongs() != RowOwner::Cell);
+            && AccountTag::of(key).is_some_and(|kind| kind.is_queue_row() && kind.belongs() != RowCategory::CellLocal);
         if !is_version && !is_queue_row {
             continue;
         }
 
         // The old value is read to remove its index entry. If the cell has never replicated a version, no version has
         // such an entry.
-        let old_value = if is_queue_row || transaction.cell.has_replicated {
+        let old_value = if is_queue_row || transaction.cell_state.has_used_replication {
             transaction.get_raw_before(*family, key)?
         } else {
             None
@@ -51,9 +51,9 @@ pub(super) fn update_index(transaction: &mut Transaction<'_>) -> Result<(), Stor
         }
     }
 
-    transaction.cell.has_replicated = has_replicated;
+    transaction.cell_state.has_used_replication = has_replicated;
     totals.store(transaction);
-    transaction.cell.queues.is_used |= has_notifications;
+    transaction.cell_state.queues.is_used |= has_notifications;
     removed_entries.into_iter().for_each(|row| transaction.delete(row));
     added_entries.into_iter().for_each(|row| transaction.put(row, &()));
     Ok(())

@@ -12,9 +12,9 @@ use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
 
 /// The id and segment of one of an object's blobs. The segment is `None` for a body that is stored inline in the index.
-pub(super) type Blob = (BlobId, Option<Segment>);
+pub(super) type BlobRef = (BlobId, Option<Segment>);
 
-pub fn blobs(layout: &Layout) -> Vec<Blob> {
+pub fn blob_refs(layout: &Layout) -> Vec<BlobRef> {
     match layout {
         Layout::Inline(blob) => vec![(*blob, None)],
         Layout::Segments(segments) => segments.iter().map(|segment| (segment.blob, Some(*segment))).collect(),
@@ -22,17 +22,20 @@ pub fn blobs(layout: &Layout) -> Vec<Blob> {
 }
 
 /// Drops a row's reference to a blob.
-pub(super) fn drop_row_reference(transaction: &mut Transaction<'_>, blob: Blob) -> Result<(), StoreError> {
-    let blob_ref_counts = if transaction.cell.undo.ref_count_rows == 0 {
+pub(super) fn drop_row_reference(transaction: &mut Transaction<'_>, blob: BlobRef) -> Result<(), StoreError> {
+    let blob_ref_counts = if transaction.cell_state.undo_logs.ref_count_rows == 0 {
         None
     } else {
         transaction.get(&keys::undo::ref_counts(blob.0))?
     };
 
     match blob_ref_counts {
-        Some(old) => {
-            update_ref_counts(transaction, blob, Some(old), BlobRefCounts { rows: old.rows.saturating_sub(1), ..old })
-        }
+        Some(old) => update_ref_counts(
+            transaction,
+            blob,
+            Some(old),
+            BlobRefCounts { live_refs: old.live_refs.saturating_sub(1), ..old },
+        ),
         None => {
             free(transaction, blob);
             Ok(())
@@ -44,12 +47,12 @@ pub(super) fn drop_row_reference(transaction: &mut Transaction<'_>, blob: Blob) 
 pub(super) fn add_copy_reference(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    blob: Blob,
+    blob: BlobRef,
     bytes: u64,
 ) -> Result<(), StoreError> {
     let old = transaction.get(&keys::undo::ref_counts(blob.0))?;
-    let counts = old.unwrap_or(BlobRefCounts { account, bytes, rows: 1, records: 0 });
-    update_ref_counts(transaction, blob, old, BlobRefCounts { rows: counts.rows + 1, ..counts })
+    let counts = old.unwrap_or(BlobRefCounts { account, bytes, live_refs: 1, undo_refs: 0 });
+    update_ref_counts(transaction, blob, old, BlobRefCounts { live_refs: counts.live_refs + 1, ..counts })
 }
 
 /// Adds an undo record's references to the blobs of `object`, the value that a row had before this command. If the
@@ -59,7 +62,7 @@ pub(super) fn add_undo_references(
     account: AccountId,
     object: &Object,
 ) -> Result<(), StoreError> {
-    for blob @ (id, segment) in blobs(&object.layout) {
+    for blob @ (id, segment) in blob_refs(&object.layout) {
         let old = transaction.get(&keys::undo::ref_counts(id))?;
         let counts = old.unwrap_or_else(|| {
             let was_released = match segment {
@@ -71,10 +74,10 @@ pub(super) fn add_undo_references(
             };
 
             let bytes = segment.map_or(object.len, |segment| segment.len);
-            BlobRefCounts { account, bytes, rows: u64::from(!was_released), records: 0 }
+            BlobRefCounts { account, bytes, live_refs: u64::from(!was_released), undo_refs: 0 }
         });
 
-        update_ref_counts(transaction, blob, old, BlobRefCounts { records: counts.records + 1, ..counts })?;
+        update_ref_counts(transaction, blob, old, BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts })?;
     }
 
     Ok(())
@@ -88,23 +91,23 @@ pub(super) fn add_imported_undo_references(
     object: &Object,
     is_shared: bool,
 ) -> Result<(), StoreError> {
-    for blob @ (id, segment) in blobs(&object.layout) {
+    for blob @ (id, segment) in blob_refs(&object.layout) {
         let old = transaction.get(&keys::undo::ref_counts(id))?;
         let bytes = segment.map_or(object.len, |segment| segment.len);
-        let counts = old.unwrap_or(BlobRefCounts { account, bytes, rows: is_shared.into(), records: 0 });
-        update_ref_counts(transaction, blob, old, BlobRefCounts { records: counts.records + 1, ..counts })?;
+        let counts = old.unwrap_or(BlobRefCounts { account, bytes, live_refs: is_shared.into(), undo_refs: 0 });
+        update_ref_counts(transaction, blob, old, BlobRefCounts { undo_refs: counts.undo_refs + 1, ..counts })?;
     }
     Ok(())
 }
 
 pub(super) fn drop_undo_references(transaction: &mut Transaction<'_>, object: &Object) -> Result<(), StoreError> {
-    for blob in blobs(&object.layout) {
+    for blob in blob_refs(&object.layout) {
         let old = load_ref_counts(transaction, blob.0)?;
         update_ref_counts(
             transaction,
             blob,
             Some(old),
-            BlobRefCounts { records: old.records.saturating_sub(1), ..old },
+            BlobRefCounts { undo_refs: old.undo_refs.saturating_sub(1), ..old },
         )?;
     }
 
@@ -117,10 +120,10 @@ pub(super) fn add_row_references(
     bucket: BucketId,
     object: &Object,
 ) -> Result<(), StoreError> {
-    for blob in blobs(&object.layout) {
+    for blob in blob_refs(&object.layout) {
         let old = load_ref_counts(transaction, blob.0)?;
         let row = keys::blobs::row(blob.0);
-        update_ref_counts(transaction, blob, Some(old), BlobRefCounts { rows: old.rows + 1, ..old })?;
+        update_ref_counts(transaction, blob, Some(old), BlobRefCounts { live_refs: old.live_refs + 1, ..old })?;
 
         // Update the blob's bucket id, which changes if the bucket was recreated. Repair uses it to find the blob's
         // account.
@@ -142,12 +145,12 @@ fn load_ref_counts(transaction: &Transaction<'_>, blob: BlobId) -> Result<BlobRe
 
 fn update_ref_counts(
     transaction: &mut Transaction<'_>,
-    blob: Blob,
+    blob: BlobRef,
     old: Option<BlobRefCounts>,
     new: BlobRefCounts,
 ) -> Result<(), StoreError> {
     let undo_only_bytes = |blob_ref_counts: BlobRefCounts| {
-        if blob_ref_counts.rows == 0 && blob_ref_counts.records > 0 { blob_ref_counts.bytes } else { 0 }
+        if blob_ref_counts.live_refs == 0 && blob_ref_counts.undo_refs > 0 { blob_ref_counts.bytes } else { 0 }
     };
     let old_bytes = old.map_or(0, undo_only_bytes);
     let new_bytes = undo_only_bytes(new);
@@ -158,16 +161,17 @@ fn update_ref_counts(
         })?;
     }
 
-    let is_shared = new.rows > 1 || new.records > 0;
-    transaction.cell.undo.ref_count_rows =
-        (transaction.cell.undo.ref_count_rows + u64::from(is_shared)).saturating_sub(u64::from(old.is_some()));
+    let is_shared = new.live_refs > 1 || new.undo_refs > 0;
+    transaction.cell_state.undo_logs.ref_count_rows = (transaction.cell_state.undo_logs.ref_count_rows
+        + u64::from(is_shared))
+    .saturating_sub(u64::from(old.is_some()));
     if is_shared {
         transaction.put(keys::undo::ref_counts(blob.0), &new);
         return Ok(());
     }
 
     transaction.delete(keys::undo::ref_counts(blob.0));
-    if new.rows == 0 {
+    if new.live_refs == 0 {
         free(transaction, blob);
     }
     Ok(())

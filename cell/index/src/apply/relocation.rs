@@ -7,7 +7,7 @@
 use super::{
     ApplyResult, blobs, sharing,
     transaction::Transaction,
-    write::{ObjectRef, with_row},
+    write::{ObjectRef, row_and_object},
 };
 use crate::{
     command::{CommandResponse, Rejection},
@@ -15,7 +15,7 @@ use crate::{
     history::{self, StoredVersion},
     keys,
     record::BlobId,
-    relocation::{self, PackCommand, ReferencingVersion, Replacement},
+    relocation::{self, BlobReplacement, PackCommand, ReferencingVersion},
     sharing::SharedBlob,
 };
 use bulkhead_raft_store::StoreError;
@@ -23,10 +23,10 @@ use std::collections::BTreeMap;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: PackCommand) -> ApplyResult {
     match command {
-        PackCommand::Relocate { replacements, holders: referencing_versions } => {
+        PackCommand::Relocate { replacements, referencing_versions } => {
             if replacements
                 .values()
-                .any(|replacement| replacement.kept_ranges.bytes() != replacement.new_blob.segment.len)
+                .any(|replacement| replacement.kept_ranges.total_bytes() != replacement.new_blob.segment.len)
             {
                 return Err(Rejection::BadDigest.into());
             }
@@ -36,10 +36,10 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: PackCommand) -> Ap
                 .into_iter()
                 .try_for_each(|version_ref| relocate(transaction, version_ref, &replacements))?;
         }
-        PackCommand::Index(packs) => {
+        PackCommand::IndexFingerprints(packs) => {
             for (blob, fingerprints) in packs {
                 if transaction
-                    .get(&keys::sharing::blob(blob))?
+                    .get(&keys::sharing::shared_blob(blob))?
                     .is_some_and(|shared_blob| !shared_blob.ref_counts_by_bucket.is_empty())
                 {
                     sharing::index_pack(transaction, blob, &fingerprints)?;
@@ -54,7 +54,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: PackCommand) -> Ap
 fn relocate(
     transaction: &mut Transaction<'_>,
     (bucket, key, id): ReferencingVersion,
-    replacements: &BTreeMap<BlobId, Replacement>,
+    replacements: &BTreeMap<BlobId, BlobReplacement>,
 ) -> ApplyResult<()> {
     let Some(state) = transaction.get(&keys::buckets::state(bucket))? else { return Ok(()) };
     let stored_version = match transaction.get(&keys::objects::row(bucket, &key))? {
@@ -63,16 +63,16 @@ fn relocate(
     };
 
     let Some((row, mut object)) =
-        stored_version.and_then(|stored_version| with_row(ObjectRef { bucket, key: &key }, stored_version))
+        stored_version.and_then(|stored_version| row_and_object(ObjectRef { bucket, key: &key }, stored_version))
     else {
         return Ok(());
     };
 
     let replaced_segments = relocation::relocate(&mut object, replacements);
     for old_segment in &replaced_segments {
-        let Replacement { new_blob, fingerprint_prefixes: fingerprints, .. } = &replacements[&old_segment.blob];
-        if transaction.get(&keys::sharing::blob(new_blob.segment.blob))?.is_some() {
-            sharing::share(transaction, state.owner, *new_blob, None)?;
+        let BlobReplacement { new_blob, fingerprint_prefixes: fingerprints, .. } = &replacements[&old_segment.blob];
+        if transaction.get(&keys::sharing::shared_blob(new_blob.segment.blob))?.is_some() {
+            sharing::add_shared_reference(transaction, state.owner, *new_blob, None)?;
         } else {
             blobs::add_references(transaction, bucket, &key, &[new_blob.segment], true)?;
             sharing::create_shared_blob_row(transaction, state.owner, *new_blob, BTreeMap::new())?;
@@ -92,13 +92,13 @@ fn relocate(
 fn record_ancestry(
     transaction: &mut Transaction<'_>,
     old_blob: BlobId,
-    replacement: &Replacement,
+    replacement: &BlobReplacement,
 ) -> Result<(), StoreError> {
     if let Some(shared_blob) =
-        transaction.get(&keys::sharing::blob(old_blob))?.filter(|_| transaction.cell_format >= V15)
+        transaction.get(&keys::sharing::shared_blob(old_blob))?.filter(|_| transaction.cell_format >= V15)
     {
         let mut ancestry = transaction.get(&keys::sharing::ancestry(old_blob))?.unwrap_or_default();
-        ancestry.0.insert(0, (shared_blob.source(old_blob), replacement.kept_ranges.clone()));
+        ancestry.0.insert(0, (shared_blob.to_source_blob(old_blob), replacement.kept_ranges.clone()));
         transaction.put(keys::sharing::ancestry(replacement.new_blob.segment.blob), &ancestry);
     }
     Ok(())
@@ -107,7 +107,7 @@ fn record_ancestry(
 /// Removes a replaced pack from the deduplication index, so that new uploads do not reference it. Undo records can keep
 /// the pack alive for days.
 fn remove_from_fingerprint_index(transaction: &mut Transaction<'_>, blob: BlobId) -> Result<(), StoreError> {
-    let Some(shared_blob) = transaction.get(&keys::sharing::blob(blob))? else { return Ok(()) };
+    let Some(shared_blob) = transaction.get(&keys::sharing::shared_blob(blob))? else { return Ok(()) };
     for row in shared_blob
         .fingerprint_prefixes
         .iter()
@@ -118,6 +118,6 @@ fn remove_from_fingerprint_index(transaction: &mut Transaction<'_>, blob: BlobId
         }
     }
 
-    transaction.put(keys::sharing::blob(blob), &SharedBlob { fingerprint_prefixes: Vec::new(), ..shared_blob });
+    transaction.put(keys::sharing::shared_blob(blob), &SharedBlob { fingerprint_prefixes: Vec::new(), ..shared_blob });
     Ok(())
 }

@@ -5,26 +5,27 @@ use super::{
     ApplyResult, restrictions,
     transaction::Transaction,
     usage,
-    write::{self, Content, LegalHoldPolicy, Limit, ObjectRef, with_row},
+    write::{self, ContentSource, LegalHoldPolicy, ObjectRef, UsageLimit, row_and_object},
 };
 use crate::{
     bookkeeping::BucketState,
-    command::{CommandResponse, Condition, Rejection},
+    command::{CommandResponse, Rejection, WriteCondition},
     format::{self, REPLICAS_MIN_FORMAT, V15},
     history,
-    keys::{self, Row, objects, versions::Kind},
+    keys::{self, Row, objects, versions::VersionRowKind},
     notification::{Kind::ReplicationFailed, ObjectEvent},
     record::{BucketId, Object},
     replication::{
-        self, IncomingVersion, LatestReplicationJob, ReplicationCandidate, ReplicationCommand, Status, StatusUpdate,
+        self, IncomingVersion, LatestReplicationJob, ReplicationCandidate, ReplicationCommand, ReplicationStatus,
+        ReplicationStatusUpdate,
     },
-    resend::Resend,
+    resend::ResendVersions,
     restrictions::ConfigItemKind,
-    unsent::Locks,
+    unsent::VersionLocks,
     version::{ClientVersionId, DeleteMarker, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use bytes::Bytes;
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand) -> ApplyResult {
@@ -32,10 +33,10 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
     // as if its own data were corrupt.
     let decode_object = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Rejection::InvalidImport);
     match command {
-        ReplicationCommand::Receive { bucket, key, version } => {
-            let target = (ObjectRef { bucket, key: &key }, usage::bucket(transaction, bucket)?);
+        ReplicationCommand::StoreVersion { bucket, key, version } => {
+            let target = (ObjectRef { bucket, key: &key }, usage::load_bucket_state(transaction, bucket)?);
             match version {
-                IncomingVersion::ReplicaKeepingHold { object, body } => {
+                IncomingVersion::ReplicaKeepingLegalHold { object, body } => {
                     store_replica(transaction, target, decode_object(object)?, body, LegalHoldPolicy::ByOrigin)?
                 }
                 IncomingVersion::Replica { object, body } => {
@@ -44,14 +45,14 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                 IncomingVersion::Unsent { object, body } => {
                     write::unsent::store_unsent(transaction, target, decode_object(object)?, body)?
                 }
-                IncomingVersion::Marker(id) => store_marker(transaction, target, id)?,
+                IncomingVersion::DeleteMarker(id) => store_marker(transaction, target, id)?,
                 IncomingVersion::Restored { object, body, started_at } => {
                     store_restored(
                         transaction,
                         target,
                         decode_object(object)?,
-                        Content::New(body),
-                        Locks::default(),
+                        ContentSource::New(body),
+                        VersionLocks::default(),
                         started_at,
                     )?;
                 }
@@ -60,15 +61,15 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
                         transaction,
                         target,
                         decode_object(object)?,
-                        Content::Shared(&references),
-                        Locks::default(),
+                        ContentSource::Shared(&references),
+                        VersionLocks::default(),
                         started_at,
                     )?;
                 }
                 IncomingVersion::RestoredWithLocks { object, body, references, started_at } => {
                     let object = decode_object(object)?;
-                    let content = references.as_ref().map_or(Content::New(body), Content::Shared);
-                    let locks = Locks::from_attributes(&object.attributes, transaction.time());
+                    let content = references.as_ref().map_or(ContentSource::New(body), ContentSource::Shared);
+                    let locks = VersionLocks::from_attributes(&object.attributes, transaction.time());
                     store_restored(transaction, target, object, content, locks, started_at)?;
                 }
             }
@@ -79,9 +80,9 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: ReplicationCommand
         ReplicationCommand::CreateUnsentBucket { account } => {
             write::unsent::create_hidden_bucket(transaction, account)?
         }
-        ReplicationCommand::MergeUnsent { bucket, id } => write::unsent::merge(transaction, bucket, &id)?,
+        ReplicationCommand::MergeUnsent { bucket, unsent_key: id } => write::unsent::merge(transaction, bucket, &id)?,
         ReplicationCommand::StartJob { account } => {
-            let row = keys::meta::replication_job(account);
+            let row = keys::meta::latest_replication_job(account);
             let LatestReplicationJob(latest_job) = transaction.get(&row)?.unwrap_or_default();
             transaction.put(row, &LatestReplicationJob(latest_job + 1));
         }
@@ -98,11 +99,11 @@ fn store_replica(
     hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
     let Some(Version { id, is_null: false }) = object.version else { return Err(Rejection::InvalidImport.into()) };
-    match history::find(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))? {
+    match history::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))? {
         Some(stored_version) => {
             write::update_replica(transaction, (object_ref, &state), stored_version, object, hold_policy)
         }
-        None => write::batch(transaction, (object_ref.bucket, state), Limit::Quota, |writer| {
+        None => write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
             writer.put_replica(object_ref.key, object, body, hold_policy)
         }),
     }
@@ -113,10 +114,10 @@ fn store_marker(
     (object_ref, state): (ObjectRef<'_>, BucketState),
     id: VersionId,
 ) -> ApplyResult<()> {
-    if history::find(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))?.is_some() {
+    if history::find_version(transaction, object_ref.bucket, object_ref.key, ClientVersionId::Id(id))?.is_some() {
         return Ok(());
     }
-    write::batch(transaction, (object_ref.bucket, state), Limit::Quota, |writer| {
+    write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
         writer.put_replica_marker(object_ref.key, id)
     })
 }
@@ -125,39 +126,45 @@ fn store_restored(
     transaction: &mut Transaction<'_>,
     (object_ref, state): (ObjectRef<'_>, BucketState),
     object: Object,
-    content: Content<'_>,
-    Locks { retention, legal_hold }: Locks,
+    content: ContentSource<'_>,
+    VersionLocks { retention, has_legal_hold: legal_hold }: VersionLocks,
     started_at: Timestamp,
 ) -> ApplyResult<()> {
     let current = transaction.get(&objects::row(object_ref.bucket, object_ref.key))?;
     let last_written_at = match &current {
-        Some(current) => Some(current.modified),
-        None => write::newest_marker(transaction, object_ref)?.map(|marker| marker.id.written_at()),
+        Some(current) => Some(current.modified_at),
+        None => write::newest_delete_marker(transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
 
     if last_written_at >= Some(started_at) {
         return Ok(());
     }
 
-    restrictions::objects::inherit_from_earlier_bucket(transaction, &state.name, object.modified)?;
+    restrictions::objects::inherit_from_earlier_bucket(transaction, &state.name, object.modified_at)?;
     super::timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
     let kinds = [ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection];
-    restrictions::objects::restrict_restored(transaction, state.owner, &state.name, &kinds, object.modified)?;
+    restrictions::objects::restrict_restored_objects(
+        transaction,
+        state.owner,
+        &state.name,
+        &kinds,
+        object.modified_at,
+    )?;
 
     let object = Object {
         attributes: VersionAttributes {
             tags: object.attributes.tags,
             retention,
-            legal_hold,
+            has_legal_hold: legal_hold,
             ..VersionAttributes::default()
         },
         ..object
     };
 
-    write::batch(transaction, (object_ref.bucket, state), Limit::Quota, |writer| {
+    write::run_batch(transaction, (object_ref.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
         writer
-            .preserving_history(object_ref.key, |writer| {
-                writer.put(object_ref.key, &Condition::default(), object, content)
+            .write_preserving_history(object_ref.key, |writer| {
+                writer.put(object_ref.key, &WriteCondition::default(), object, content)
             })
             .map(drop)
     })?;
@@ -165,19 +172,25 @@ fn store_restored(
     super::timers::pause_noncurrent_expiry(transaction, object_ref.bucket)
 }
 
-fn update_status(transaction: &mut Transaction<'_>, bucket: BucketId, update: &StatusUpdate) -> ApplyResult<()> {
-    let StatusUpdate { key, version, revision, status } = update;
-    let Some(stored_version) = history::find(transaction, bucket, key, ClientVersionId::Id(*version))? else {
+fn update_status(
+    transaction: &mut Transaction<'_>,
+    bucket: BucketId,
+    update: &ReplicationStatusUpdate,
+) -> ApplyResult<()> {
+    let ReplicationStatusUpdate { key, version, attributes_hash: revision, status } = update;
+    let Some(stored_version) = history::find_version(transaction, bucket, key, ClientVersionId::Id(*version))? else {
         return Ok(());
     };
-    let should_record_delivery = *status == Some(Status::Completed) && transaction.cell_format >= V15;
+    let should_record_delivery = *status == Some(ReplicationStatus::Completed) && transaction.cell_format >= V15;
 
     // Failed replication is retried. Emit an event only for the first failure.
-    let is_new_failure = |old_status| *status == Some(Status::Failed) && old_status != *status;
-    let Some((row, object)) = with_row(ObjectRef { bucket, key }, stored_version) else {
-        let row = keys::versions::marker(bucket, key, *version);
-        if let old_status @ Some(_) =
-            transaction.get(&row)?.and_then(|marker| marker.replication).filter(|status| status.awaits_replication())
+    let is_new_failure = |old_status| *status == Some(ReplicationStatus::Failed) && old_status != *status;
+    let Some((row, object)) = row_and_object(ObjectRef { bucket, key }, stored_version) else {
+        let row = keys::versions::delete_marker(bucket, key, *version);
+        if let old_status @ Some(_) = transaction
+            .get(&row)?
+            .and_then(|marker| marker.replication_status)
+            .filter(|status| status.awaits_replication())
         {
             if is_new_failure(old_status) {
                 transaction.record_event(bucket, || {
@@ -186,14 +199,14 @@ fn update_status(transaction: &mut Transaction<'_>, bucket: BucketId, update: &S
             }
 
             if should_record_delivery {
-                record_delivery(transaction, bucket, ReplicationCandidate::Marker { key }, *version)?;
+                record_delivery(transaction, bucket, ReplicationCandidate::DeleteMarker { key }, *version)?;
             }
 
             transaction.put(
                 row,
                 &DeleteMarker {
                     is_null: false,
-                    replication: status.filter(|status| status.awaits_replication() || should_record_delivery),
+                    replication_status: status.filter(|status| status.awaits_replication() || should_record_delivery),
                 },
             );
         }
@@ -201,16 +214,16 @@ fn update_status(transaction: &mut Transaction<'_>, bucket: BucketId, update: &S
         return Ok(());
     };
 
-    if object.replication.is_some_and(Status::awaits_replication)
-        && replication::revision(&object.attributes) == *revision
+    if object.replication_status.is_some_and(ReplicationStatus::awaits_replication)
+        && replication::attributes_hash(&object.attributes) == *revision
     {
-        if is_new_failure(object.replication) {
+        if is_new_failure(object.replication_status) {
             transaction.record_event(bucket, || ObjectEvent::for_object(ReplicationFailed, key, &object));
         }
         if should_record_delivery {
-            record_delivery(transaction, bucket, ReplicationCandidate::object(key, &object), *version)?;
+            record_delivery(transaction, bucket, ReplicationCandidate::for_object(key, &object), *version)?;
         }
-        transaction.put(row, &Object { replication: *status, ..object });
+        transaction.put(row, &Object { replication_status: *status, ..object });
     }
 
     Ok(())
@@ -223,9 +236,9 @@ fn record_delivery(
     id: VersionId,
 ) -> ApplyResult<()> {
     let Some(rules) = transaction.get(&keys::buckets::replication(bucket))? else { return Ok(()) };
-    let owner = usage::bucket(transaction, bucket)?.owner;
+    let owner = usage::load_bucket_state(transaction, bucket)?.owner;
     for destination in rules.destinations(candidate) {
-        let row = keys::restrictions::deliveries(owner, &destination.bucket);
+        let row = keys::restrictions::replication_summary(owner, &destination.bucket);
         let mut deliveries = transaction.get(&row)?.unwrap_or_default();
         deliveries.add(id.written_at(), transaction.time());
         transaction.put(row, &deliveries);
@@ -234,26 +247,28 @@ fn record_delivery(
     Ok(())
 }
 
-pub(super) fn resend(transaction: &mut Transaction<'_>, account: AccountId, command: Resend) -> ApplyResult {
+pub(super) fn resend(transaction: &mut Transaction<'_>, account: AccountId, command: ResendVersions) -> ApplyResult {
     transaction.get(&keys::accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
     for (bucket, key, version) in command.versions {
-        usage::bucket(transaction, bucket)?;
-        let stored_version = history::find(transaction, bucket, &key, ClientVersionId::Id(version))?;
+        usage::load_bucket_state(transaction, bucket)?;
+        let stored_version = history::find_version(transaction, bucket, &key, ClientVersionId::Id(version))?;
         if let Some((row, object)) =
-            stored_version.and_then(|stored_version| with_row(ObjectRef { bucket, key: &key }, stored_version))
-            && object.replication == Some(Status::Completed)
+            stored_version.and_then(|stored_version| row_and_object(ObjectRef { bucket, key: &key }, stored_version))
+            && object.replication_status == Some(ReplicationStatus::Completed)
         {
-            transaction.put(row, &Object { replication: Some(Status::Pending), ..object });
+            transaction.put(row, &Object { replication_status: Some(ReplicationStatus::Pending), ..object });
         }
 
-        let row = keys::versions::marker(bucket, &key, version);
-        if let Some(marker) = transaction.get(&row)?.filter(|marker| marker.replication == Some(Status::Completed)) {
-            transaction.put(row, &DeleteMarker { replication: Some(Status::Pending), ..marker });
+        let row = keys::versions::delete_marker(bucket, &key, version);
+        if let Some(marker) =
+            transaction.get(&row)?.filter(|marker| marker.replication_status == Some(ReplicationStatus::Completed))
+        {
+            transaction.put(row, &DeleteMarker { replication_status: Some(ReplicationStatus::Pending), ..marker });
         }
     }
 
     if let Some(until) = command.resent_until {
-        let row = keys::restrictions::deliveries(account, &command.destination);
+        let row = keys::restrictions::replication_summary(account, &command.destination);
         let mut deliveries = transaction.get(&row)?.unwrap_or_default();
         deliveries.resent_until = deliveries.resent_until.max(until);
         transaction.put(row, &deliveries);
@@ -263,22 +278,26 @@ pub(super) fn resend(transaction: &mut Transaction<'_>, account: AccountId, comm
 
 /// Returns the replication queue entry for a version row with this value, or `None` if the version does not await
 /// replication.
-pub(super) fn queue_entry(family: Family, row_key: &[u8], value: &[u8]) -> Result<Option<Row<()>>, StoreError> {
+pub(super) fn queue_entry(
+    family: StateColumnFamily,
+    row_key: &[u8],
+    value: &[u8],
+) -> Result<Option<Row<()>>, StoreError> {
     if value.first() < Some(&REPLICAS_MIN_FORMAT) {
         return Ok(None);
     }
 
     let (bucket, key, kind) = keys::parse_version_row(family, row_key)?;
     let (id, status) = match kind {
-        Some(Kind::Null) => return Ok(None),
-        Some(Kind::Marker(id)) => (id, format::decode::<DeleteMarker>(value)?.replication),
-        Some(Kind::Object(_)) | None => {
+        Some(VersionRowKind::NullVersion) => return Ok(None),
+        Some(VersionRowKind::DeleteMarker(id)) => (id, format::decode::<DeleteMarker>(value)?.replication_status),
+        Some(VersionRowKind::Object(_)) | None => {
             let object: Object = format::decode(value)?;
-            (object.version().id, object.replication)
+            (object.version().id, object.replication_status)
         }
     };
 
     Ok(status
         .filter(|status| status.awaits_replication())
-        .map(|status| keys::replication::row(bucket, status == Status::Failed, &key, id)))
+        .map(|status| keys::replication::row(bucket, status == ReplicationStatus::Failed, &key, id)))
 }

@@ -1,5 +1,5 @@
-//! Updates the [`Savings`] of buckets and accounts, the bytes saved by deduplication and shared blobs, from the rows
-//! that a command has changed.
+//! Updates the [`DedupSavings`] of buckets and accounts, the bytes saved by deduplication and shared blobs, from the
+//! rows that a command has changed.
 //!
 //! The savings are the sum of two terms. Each version or part with a manifest (a list of the blob ranges that form it)
 //! adds its length minus the length of its blobs. Each reference to a blob after the first adds the length of the blob.
@@ -10,18 +10,18 @@ use crate::{
     format::{self, V14},
     keys::{self, Row, objects, parts, versions},
     record::{BlobId, BucketId, Layout, Object, Part},
-    sharing::{Savings, SharedBlob},
+    sharing::{DedupSavings, SharedBlob},
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use std::collections::BTreeMap;
 
 pub(super) fn update(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     let mut reference_deltas = BTreeMap::<(BlobId, BucketId), i64>::new();
     let mut manifest_deltas = BTreeMap::<BucketId, (i64, i64)>::new();
-    for ((family, key), new_value) in transaction.writes() {
-        let may_affect_savings =
-            transaction.cell.sharing.is_used || new_value.as_ref().is_some_and(|value| value.first() >= Some(&V14));
+    for ((family, key), new_value) in transaction.pending_writes() {
+        let may_affect_savings = transaction.cell_state.blob_sharing.is_used
+            || new_value.as_ref().is_some_and(|value| value.first() >= Some(&V14));
         if !may_affect_savings || ![objects::FAMILY, versions::FAMILY, parts::FAMILY].contains(family) {
             continue;
         }
@@ -30,7 +30,7 @@ pub(super) fn update(transaction: &mut Transaction<'_>) -> Result<(), StoreError
         let old_value = transaction.get_raw_before(*family, key)?;
         for (value, sign) in [(old_value.as_deref(), -1), (new_value.as_deref(), 1)] {
             let Some((layout, manifest_len)) = decode_layout(*family, key, value)? else { continue };
-            let blobs = ref_counts::blobs(&layout);
+            let blobs = ref_counts::blob_refs(&layout);
             blobs.iter().for_each(|(blob, _)| *reference_deltas.entry((*blob, bucket)).or_default() += sign);
             if let Some(len) = manifest_len {
                 let blob_bytes: u64 = blobs.iter().filter_map(|(_, segment)| *segment).map(|segment| segment.len).sum();
@@ -42,7 +42,7 @@ pub(super) fn update(transaction: &mut Transaction<'_>) -> Result<(), StoreError
     }
 
     for (bucket, (bytes, count)) in manifest_deltas {
-        transaction.cell.sharing.is_used = true;
+        transaction.cell_state.blob_sharing.is_used = true;
         // Prefer the owner stored in the savings row, because the objects of a deleted bucket are removed after its
         // state row.
         let recorded_owner = transaction.get(&keys::sharing::bucket_savings(bucket))?.map(|savings| savings.account);
@@ -53,9 +53,9 @@ pub(super) fn update(transaction: &mut Transaction<'_>) -> Result<(), StoreError
     }
 
     for ((blob, bucket), delta) in reference_deltas.into_iter().filter(|(_, delta)| *delta != 0) {
-        if let Some(mut shared_blob) = transaction.get(&keys::sharing::blob(blob))? {
+        if let Some(mut shared_blob) = transaction.get(&keys::sharing::shared_blob(blob))? {
             change_reference_count(transaction, &mut shared_blob, bucket, delta)?;
-            transaction.put(keys::sharing::blob(blob), &shared_blob);
+            transaction.put(keys::sharing::shared_blob(blob), &shared_blob);
         }
     }
 
@@ -64,7 +64,7 @@ pub(super) fn update(transaction: &mut Transaction<'_>) -> Result<(), StoreError
 
 /// Returns the layout of a version or part, and its length if it has a manifest.
 fn decode_layout(
-    family: Family,
+    family: StateColumnFamily,
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<Option<(Layout, Option<u64>)>, StoreError> {
@@ -73,7 +73,7 @@ fn decode_layout(
             let Part { len, segments, manifest, .. } = format::decode(value)?;
             Some((Layout::Segments(segments), manifest.map(|_| len)))
         }
-        Some(value) if copy::is_object(family, key)? => {
+        Some(value) if copy::is_object_row(family, key)? => {
             let Object { len, layout, manifest, .. } = format::decode(value)?;
             Some((layout, manifest.map(|_| len)))
         }
@@ -103,18 +103,18 @@ fn add(
     (bucket, bucket_bytes): (BucketId, i64),
     manifest_count_delta: i64,
 ) -> Result<(), StoreError> {
-    transaction.cell.sharing.saved += account_bytes;
-    let rows: [(Row<Savings>, i64); 2] = [
+    transaction.cell_state.blob_sharing.saved_bytes += account_bytes;
+    let rows: [(Row<DedupSavings>, i64); 2] = [
         (keys::sharing::account_savings(account), account_bytes),
         (keys::sharing::bucket_savings(bucket), bucket_bytes),
     ];
 
     for (row, bytes) in rows.into_iter().filter(|(_, bytes)| (*bytes, manifest_count_delta) != (0, 0)) {
-        let no_savings = Savings { account, bytes: 0, manifests: 0 };
+        let no_savings = DedupSavings { account, bytes: 0, manifest_count: 0 };
         let old = transaction.get(&row)?.unwrap_or(no_savings);
-        let new = Savings {
+        let new = DedupSavings {
             bytes: old.bytes + bytes,
-            manifests: old.manifests.saturating_add_signed(manifest_count_delta),
+            manifest_count: old.manifest_count.saturating_add_signed(manifest_count_delta),
             ..old
         };
         if new == no_savings { transaction.delete(row) } else { transaction.put(row, &new) }

@@ -12,25 +12,25 @@ use crate::{
     bookkeeping::BlobState,
     command::Rejection,
     keys::{self, inline},
-    manifest::{self, Manifest, Origins, Source},
+    manifest::{self, Manifest, OriginBlobIds, SourceBlob},
     record::{BlobId, BucketId, Layout, Object, Segment},
-    sharing::{References, ShareCommand, SharedBlob},
+    sharing::{BlobReferences, SharedBlob, SharedWriteCommand},
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub(super) fn run(transaction: &mut Transaction<'_>, command: ShareCommand) -> ApplyResult {
+pub(super) fn run(transaction: &mut Transaction<'_>, command: SharedWriteCommand) -> ApplyResult {
     match command {
-        ShareCommand::PutObject { put, manifest, references } => {
+        SharedWriteCommand::PutObject { put, manifest, references } => {
             objects::put(transaction, *put, manifest, Some(&references))
         }
-        ShareCommand::CopyObjects { bucket, condition, copies } => {
+        SharedWriteCommand::CopyObjects { bucket, condition, copies } => {
             copies::run(transaction, bucket, &condition, &copies)
         }
-        ShareCommand::PutPart { bucket, key, upload, number, part, references } => uploads::put_part(
+        SharedWriteCommand::PutPart { bucket, key, upload, number, part, references } => uploads::put_part(
             transaction,
-            uploads::UploadRef { bucket, key: &key, upload },
+            uploads::UploadRef { bucket, key: &key, upload_id: upload },
             number,
             *part,
             Some(&references),
@@ -44,26 +44,26 @@ pub(super) fn reference_object(
     transaction: &mut Transaction<'_>,
     (account, object_ref): (AccountId, ObjectRef<'_>),
     object: &Object,
-    references: &References,
+    references: &BlobReferences,
 ) -> ApplyResult<()> {
     // Only encrypted blobs can be shared, because only they have an id (their origin) that stays the same when the
     // account moves to another cell.
-    let encryption = object.encryption.as_ref().ok_or(Rejection::NotShareable)?;
+    let encryption = object.encryption.as_ref().ok_or(Rejection::BlobNotShareable)?;
     match (&object.layout, object.manifest.as_deref()) {
         (&Layout::Inline(blob), None) => {
             let segment = Segment { blob, len: object.len, chunk_bytes: 0 };
-            share(
+            add_shared_reference(
                 transaction,
                 account,
-                Source { segment, origin: encryption.origin(blob), pieces: 0 },
-                references.source,
+                SourceBlob { segment, origin_blob_id: encryption.origin_blob_id(blob), piece_count: 0 },
+                references.source_bucket,
             )
         }
         (Layout::Segments(segments), manifest) if manifest::is_valid(segments, manifest, object.len) => {
             reference_segments(
                 transaction,
                 (account, object_ref),
-                (segments, manifest, &encryption.origins),
+                (segments, manifest, &encryption.origin_blob_ids),
                 references,
             )
         }
@@ -75,20 +75,24 @@ pub(super) fn reference_object(
 pub(super) fn reference_segments(
     transaction: &mut Transaction<'_>,
     (account, object_ref): (AccountId, ObjectRef<'_>),
-    (segments, manifest, origins): (&[Segment], Option<&Manifest>, &Origins),
-    references: &References,
+    (segments, manifest, origins): (&[Segment], Option<&Manifest>, &OriginBlobIds),
+    references: &BlobReferences,
 ) -> ApplyResult<()> {
-    let mut new_blobs: BTreeMap<_, _> = references.new.iter().collect();
+    let mut new_blobs: BTreeMap<_, _> = references.new_blobs.iter().collect();
     for (position, &segment) in segments.iter().enumerate() {
         let origin = origins.get(&segment.blob).copied().unwrap_or(segment.blob);
-        let source = Source { segment, origin, pieces: manifest.map_or(0, |manifest| manifest.pieces[position]) };
+        let source = SourceBlob {
+            segment,
+            origin_blob_id: origin,
+            piece_count: manifest.map_or(0, |manifest| manifest.piece_counts[position]),
+        };
         match new_blobs.remove(&segment.blob) {
             Some(fingerprints) => {
                 blobs::add_references(transaction, object_ref.bucket, object_ref.key, &[segment], true)?;
                 create_shared_blob_row(transaction, account, source, BTreeMap::new())?;
                 index_pack(transaction, segment.blob, fingerprints)?;
             }
-            None => share(transaction, account, source, references.source)?,
+            None => add_shared_reference(transaction, account, source, references.source_bucket)?,
         }
     }
 
@@ -97,16 +101,16 @@ pub(super) fn reference_segments(
 
 /// Adds a row's reference to an existing blob of the account. If the blob is an inline body, `referencing_bucket` must
 /// be the bucket that contains it.
-pub(super) fn share(
+pub(super) fn add_shared_reference(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    source: Source,
+    source: SourceBlob,
     referencing_bucket: Option<BucketId>,
 ) -> ApplyResult<()> {
     let Segment { blob, len, chunk_bytes } = source.segment;
     let referencing_bucket = match transaction.get(&keys::blobs::row(blob))? {
         Some(BlobState::Referenced { bucket, len, chunk_bytes, .. })
-            if source.segment.encrypted() == (Segment { blob, len, chunk_bytes }) =>
+            if source.segment.with_encrypted_sizes() == (Segment { blob, len, chunk_bytes }) =>
         {
             Some(bucket)
         }
@@ -114,14 +118,14 @@ pub(super) fn share(
             referencing_bucket
         }
         Some(BlobState::Referenced { .. } | BlobState::Released { .. }) | None => {
-            return Err(Rejection::NotShareable.into());
+            return Err(Rejection::BlobNotShareable.into());
         }
     };
 
-    match transaction.get(&keys::sharing::blob(blob))? {
-        Some(existing) if (existing.account, existing.origin) == (account, source.origin) => {}
-        Some(_) => return Err(Rejection::NotShareable.into()),
-        None => start_sharing(transaction, account, source, referencing_bucket.ok_or(Rejection::NotShareable)?)?,
+    match transaction.get(&keys::sharing::shared_blob(blob))? {
+        Some(existing) if (existing.account, existing.origin_blob_id) == (account, source.origin_blob_id) => {}
+        Some(_) => return Err(Rejection::BlobNotShareable.into()),
+        None => start_sharing(transaction, account, source, referencing_bucket.ok_or(Rejection::BlobNotShareable)?)?,
     }
 
     Ok(ref_counts::add_copy_reference(transaction, account, (blob, (chunk_bytes > 0).then_some(source.segment)), len)?)
@@ -132,12 +136,12 @@ pub(super) fn share(
 fn start_sharing(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    source: Source,
+    source: SourceBlob,
     referencing_bucket: BucketId,
 ) -> ApplyResult<()> {
     // Use the reference counts from before this command. The command's own changes are counted when it finishes.
-    let old_ref_counts = keys::undo::ref_counts(source.segment.blob).get(transaction.view())?;
-    let row_count = old_ref_counts.map_or(1, |blob_ref_counts| blob_ref_counts.rows);
+    let old_ref_counts = keys::undo::ref_counts(source.segment.blob).get(transaction.base_view())?;
+    let row_count = old_ref_counts.map_or(1, |blob_ref_counts| blob_ref_counts.live_refs);
     let owner = match old_ref_counts {
         Some(blob_ref_counts) if row_count == 0 => Some(blob_ref_counts.account),
         Some(_) | None => {
@@ -146,7 +150,7 @@ fn start_sharing(
     };
 
     if owner != Some(account) {
-        return Err(Rejection::NotShareable.into());
+        return Err(Rejection::BlobNotShareable.into());
     }
 
     Ok(create_shared_blob_row(
@@ -162,15 +166,15 @@ fn start_sharing(
 pub(super) fn create_shared_blob_row(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    Source { segment: Segment { blob, len, chunk_bytes }, origin, pieces }: Source,
+    SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: origin, piece_count: pieces }: SourceBlob,
     references_by_bucket: BTreeMap<BucketId, u64>,
 ) -> Result<(), StoreError> {
     let mut shared_blob = SharedBlob {
         account,
-        origin,
+        origin_blob_id: origin,
         len,
         chunk_bytes,
-        pieces,
+        piece_count: pieces,
         fingerprint_prefixes: Vec::new(),
         ref_counts_by_bucket: BTreeMap::new(),
     };
@@ -179,10 +183,10 @@ pub(super) fn create_shared_blob_row(
         savings::change_reference_count(transaction, &mut shared_blob, bucket, rows.cast_signed())?;
     }
 
-    transaction.cell.sharing.is_used = true;
-    transaction.put(keys::sharing::blob(blob), &shared_blob);
+    transaction.cell_state.blob_sharing.is_used = true;
+    transaction.put(keys::sharing::shared_blob(blob), &shared_blob);
     if origin != blob {
-        transaction.put(keys::sharing::origin(account, origin), &blob);
+        transaction.put(keys::sharing::blob_by_origin(account, origin), &blob);
     }
     Ok(())
 }
@@ -194,14 +198,17 @@ pub(super) fn index_pack(
     blob: BlobId,
     fingerprints: &[u64],
 ) -> Result<(), StoreError> {
-    if let Some(shared_blob) =
-        transaction.get(&keys::sharing::blob(blob))?.filter(|shared_blob| shared_blob.fingerprint_prefixes.is_empty())
+    if let Some(shared_blob) = transaction
+        .get(&keys::sharing::shared_blob(blob))?
+        .filter(|shared_blob| shared_blob.fingerprint_prefixes.is_empty())
     {
         fingerprints.iter().for_each(|fingerprint| {
             transaction.put(keys::sharing::pack_by_fingerprint(shared_blob.account, *fingerprint), &blob)
         });
-        transaction
-            .put(keys::sharing::blob(blob), &SharedBlob { fingerprint_prefixes: fingerprints.to_vec(), ..shared_blob });
+        transaction.put(
+            keys::sharing::shared_blob(blob),
+            &SharedBlob { fingerprint_prefixes: fingerprints.to_vec(), ..shared_blob },
+        );
     }
 
     Ok(())
@@ -210,31 +217,31 @@ pub(super) fn index_pack(
 /// Deletes the sharing rows and fingerprint index entries of the blobs that this command removes from the index. The
 /// work is bounded, because the garbage collector removes packs in batches of limited size.
 pub(super) fn remove_deleted_blob_rows(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if !transaction.cell.sharing.is_used {
+    if !transaction.cell_state.blob_sharing.is_used {
         return Ok(());
     }
 
     let deleted_blobs = transaction
-        .writes()
+        .pending_writes()
         .filter(|((family, _), value)| value.is_none() && [keys::blobs::FAMILY, inline::FAMILY].contains(family))
         .map(|((_, key), _)| keys::blobs::parse_id(key));
 
     for blob in deleted_blobs.collect::<Result<Vec<_>, _>>()? {
-        let Some(SharedBlob { account, origin, fingerprint_prefixes: fingerprints, .. }) =
-            transaction.get(&keys::sharing::blob(blob))?
+        let Some(SharedBlob { account, origin_blob_id: origin, fingerprint_prefixes: fingerprints, .. }) =
+            transaction.get(&keys::sharing::shared_blob(blob))?
         else {
             continue;
         };
 
         let fingerprints =
             fingerprints.into_iter().map(|fingerprint| keys::sharing::pack_by_fingerprint(account, fingerprint));
-        for row in fingerprints.chain([keys::sharing::origin(account, origin)]) {
+        for row in fingerprints.chain([keys::sharing::blob_by_origin(account, origin)]) {
             if transaction.get(&row)? == Some(blob) {
                 transaction.delete(row);
             }
         }
 
-        transaction.delete(keys::sharing::blob(blob));
+        transaction.delete(keys::sharing::shared_blob(blob));
         if transaction.get(&keys::sharing::ancestry(blob))?.is_some() {
             transaction.delete(keys::sharing::ancestry(blob));
         }

@@ -6,8 +6,8 @@ use crate::command::CommandResponse;
 /// Advances the tick counter if it still equals `previous_tick`. The check is needed because successive leaders may
 /// propose the same tick.
 pub(super) fn tick(transaction: &mut Transaction<'_>, previous_tick: u64) -> CommandResponse {
-    if transaction.cell.ticks == previous_tick {
-        transaction.cell.ticks += 1;
+    if transaction.cell_state.tick_count == previous_tick {
+        transaction.cell_state.tick_count += 1;
     }
     CommandResponse::Ok
 }

@@ -11,7 +11,7 @@ use crate::{
     encryption::NamedKeyId,
     format::V15,
     keys,
-    lifecycle::{Lifecycle, Rule},
+    lifecycle::{Lifecycle, LifecycleRule},
     named_key::KeyState,
     record::{BucketId, Object},
     restrictions::{ConfigItem, ConfigItemKind, PausedItem},
@@ -43,7 +43,7 @@ pub(super) fn pause_all(transaction: &mut Transaction<'_>, account: AccountId) -
 }
 
 pub(super) fn pause_key_deletions(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    keys::named_keys::ids(transaction.view(), account)?
+    keys::named_keys::ids(transaction.base_view(), account)?
         .into_iter()
         .try_for_each(|id| pause_key_deletion(transaction, account, id))
 }
@@ -55,14 +55,14 @@ pub(super) fn pause_key_deletion_for_object(
     account: AccountId,
     object: &Object,
 ) -> ApplyResult<()> {
-    object.named_key().map_or(Ok(()), |id| pause_key_deletion(transaction, account, id))
+    object.named_key_id().map_or(Ok(()), |id| pause_key_deletion(transaction, account, id))
 }
 
 fn pause_key_deletion(transaction: &mut Transaction<'_>, account: AccountId, id: NamedKeyId) -> ApplyResult<()> {
     let state = transaction.get(&keys::named_keys::key(account, id))?.map(|key| key.state);
     if transaction.cell_format >= V15 && matches!(state, Some(KeyState::PendingDeletion(_))) {
         let item = ConfigItem::new(ConfigItemKind::KeyDeletion, id.0);
-        transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
+        transaction.put(keys::restrictions::paused_item(account, &item), &PausedItem(item));
     }
     Ok(())
 }
@@ -74,11 +74,11 @@ pub(super) fn restart_key_deletions(
     day_ms: u64,
 ) -> ApplyResult<()> {
     let mut has_changed = false;
-    for id in keys::named_keys::ids(transaction.view(), account)? {
+    for id in keys::named_keys::ids(transaction.base_view(), account)? {
         let row = keys::named_keys::key(account, id);
         let Some(mut key) = transaction.get(&row)? else { continue };
         let KeyState::PendingDeletion(deletion) = &mut key.state else { continue };
-        let period = Duration::from_millis(day_ms.saturating_mul(deletion.days.into()));
+        let period = Duration::from_millis(day_ms.saturating_mul(deletion.waiting_days.into()));
         deletion.waiting_ends_at = deletion.waiting_ends_at.max(transaction.time().plus(period));
         transaction.put(row, &key);
         has_changed = true;
@@ -92,7 +92,7 @@ pub(super) fn restart_key_deletions(
 
 /// Pauses every enabled lifecycle rule of an account.
 pub(super) fn pause_rules(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    copy::buckets(transaction.view(), account)?
+    copy::buckets(transaction.base_view(), account)?
         .into_iter()
         .try_for_each(|(_, bucket)| pause_bucket_rules(transaction, bucket.id))
 }
@@ -100,43 +100,45 @@ pub(super) fn pause_rules(transaction: &mut Transaction<'_>, account: AccountId)
 pub(super) fn pause_bucket_rules(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyResult<()> {
     let Some(lifecycle) = transaction.get(&keys::buckets::lifecycle(bucket))? else { return Ok(()) };
     let paused = lifecycle.newly_active_rules(None);
-    set_rules(transaction, bucket, Lifecycle { paused, ..lifecycle })
+    set_rules(transaction, bucket, Lifecycle { paused_rule_ids: paused, ..lifecycle })
 }
 
 /// Pauses the rules that expire noncurrent versions. Called when a rewind or restore makes a version noncurrent.
 pub(super) fn pause_noncurrent_expiry(transaction: &mut Transaction<'_>, bucket: BucketId) -> ApplyResult<()> {
-    if usage::bucket(transaction, bucket)?.mode.versioning == Versioning::Never {
+    if usage::load_bucket_state(transaction, bucket)?.mode.versioning == Versioning::Never {
         return Ok(());
     }
-    pause_selected_rules(transaction, bucket, |rule| rule.noncurrent.is_some())
+    pause_selected_rules(transaction, bucket, |rule| rule.noncurrent_expiration.is_some())
 }
 
 /// Pauses the selected rules. Writes nothing if they are already paused, so it can be called for each restored object.
 pub(super) fn pause_selected_rules(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
-    is_selected: fn(&Rule) -> bool,
+    is_selected: fn(&LifecycleRule) -> bool,
 ) -> ApplyResult<()> {
     let Some(lifecycle) = transaction.get(&keys::buckets::lifecycle(bucket))? else { return Ok(()) };
     let selected_rules = lifecycle.rules.iter().filter(|rule| rule.is_enabled && is_selected(rule));
-    let paused = BTreeSet::from_iter(selected_rules.map(|rule| rule.id.clone()).chain(lifecycle.paused.clone()));
-    if transaction.cell_format < V15 || paused == lifecycle.paused {
+    let paused =
+        BTreeSet::from_iter(selected_rules.map(|rule| rule.id.clone()).chain(lifecycle.paused_rule_ids.clone()));
+    if transaction.cell_format < V15 || paused == lifecycle.paused_rule_ids {
         return Ok(());
     }
-    set_rules(transaction, bucket, Lifecycle { paused, ..lifecycle })
+    set_rules(transaction, bucket, Lifecycle { paused_rule_ids: paused, ..lifecycle })
 }
 
 /// Resumes the paused rules of an account, or of one of its buckets.
-pub(super) fn confirm_rules(
+pub(super) fn resume_lifecycle_rules(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     only_bucket: Option<&str>,
 ) -> ApplyResult<()> {
-    let mut selected_buckets = copy::buckets(transaction.view(), account)?;
+    let mut selected_buckets = copy::buckets(transaction.base_view(), account)?;
     // Skip the hidden bucket that stores unsent writes from a failover, unless it is specified explicitly. Its rule
     // would expire those writes.
     selected_buckets.retain(|(name, _)| {
-        only_bucket.map_or(transaction.cell_format < V15 || !unsent::is_hidden(name), |only_bucket| only_bucket == name)
+        only_bucket
+            .map_or(transaction.cell_format < V15 || !unsent::is_hidden_bucket(name), |only_bucket| only_bucket == name)
     });
     if only_bucket.is_some() && selected_buckets.is_empty() {
         return Err(Rejection::NoSuchBucket.into());
@@ -144,8 +146,8 @@ pub(super) fn confirm_rules(
 
     for (_, bucket) in selected_buckets {
         let lifecycle = transaction.get(&keys::buckets::lifecycle(bucket.id))?;
-        if let Some(lifecycle) = lifecycle.filter(|lifecycle| !lifecycle.paused.is_empty()) {
-            set_rules(transaction, bucket.id, Lifecycle { paused: BTreeSet::new(), ..lifecycle })?;
+        if let Some(lifecycle) = lifecycle.filter(|lifecycle| !lifecycle.paused_rule_ids.is_empty()) {
+            set_rules(transaction, bucket.id, Lifecycle { paused_rule_ids: BTreeSet::new(), ..lifecycle })?;
         }
     }
 
@@ -155,11 +157,11 @@ pub(super) fn confirm_rules(
 /// Stores a lifecycle configuration under a new revision, so that deletions which were planned under the previous
 /// revision are ignored.
 pub(super) fn set_rules(transaction: &mut Transaction<'_>, bucket: BucketId, lifecycle: Lifecycle) -> ApplyResult<()> {
-    let Lifecycle { rules, transition_minimum: minimum, paused, .. } = lifecycle;
-    buckets::change(transaction, bucket, BucketChange::Lifecycle { rules, minimum })?;
+    let Lifecycle { rules, transition_min_size: minimum, paused_rule_ids: paused, .. } = lifecycle;
+    buckets::change(transaction, bucket, BucketChange::Lifecycle { rules, transition_minimum: minimum })?;
     let row = keys::buckets::lifecycle(bucket);
     if let Some(stored_lifecycle) = transaction.get(&row)? {
-        transaction.put(row, &Lifecycle { paused, ..stored_lifecycle });
+        transaction.put(row, &Lifecycle { paused_rule_ids: paused, ..stored_lifecycle });
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::{
     command::CommandResponse,
     keys,
     queue::{command::QueueRejection, usage},
-    recovery::{FleetNotes, StoredTombstone},
+    recovery::{FleetRecoveryNotes, StoredTombstone},
 };
 use bulkhead_model::{
     AccountId,
@@ -15,13 +15,13 @@ use bulkhead_model::{
 use bulkhead_raft_store::StoreError;
 
 pub(super) fn put_notes(transaction: &mut Transaction<'_>, text: String) -> CommandResponse {
-    transaction.put(keys::meta::fleet_notes(), &FleetNotes(text));
+    transaction.put(keys::meta::fleet_recovery_notes(), &FleetRecoveryNotes(text));
     CommandResponse::Ok
 }
 
 /// Deletes an account permanently, unless it has buckets or queued messages.
 pub(super) fn delete_account(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult {
-    if usage::queued_messages(transaction.view(), account)?.is_some_and(|messages| messages > 0) {
+    if usage::queued_messages(transaction.base_view(), account)?.is_some_and(|messages| messages > 0) {
         return Err(QueueRejection::AccountHasMessages.into());
     }
     add(transaction, account, DeletedResource::Account)?;
@@ -37,7 +37,7 @@ pub(super) fn add(
 ) -> Result<(), StoreError> {
     // The fleet notes row exists only from format 14 on. Write no tombstone before that, because replicas on older
     // builds would not write one.
-    if account.is_reserved() || transaction.get(&keys::meta::fleet_notes())?.is_none() {
+    if account.is_reserved() || transaction.get(&keys::meta::fleet_recovery_notes())?.is_none() {
         return Ok(());
     }
 

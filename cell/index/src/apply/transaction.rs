@@ -6,33 +6,33 @@ use crate::{
     format::{self, Record},
     history::RowReader,
     keys::{self, Row},
-    notification::{Cause, ObjectEvent},
+    notification::{EventCause, ObjectEvent},
     record::{BlobId, BucketId},
 };
-use bulkhead_model::{Timestamp, blueprint::Capacity, erasure::Erasure};
-use bulkhead_raft_store::{Cursor, Family, Mutation, Reader, StoreError};
+use bulkhead_model::{Timestamp, blueprint::Capacity, erasure::ErasureConfig};
+use bulkhead_raft_store::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The changes of one command. They are sorted by column family and key, so that the same changes always produce the
 /// same list of mutations on every replica.
 pub(super) struct Transaction<'a> {
-    view: &'a dyn Reader,
+    view: &'a dyn StateReader,
     /// The changed rows. A value of `None` deletes the row.
-    writes: BTreeMap<(Family, Vec<u8>), Option<Vec<u8>>>,
+    writes: BTreeMap<(StateColumnFamily, Vec<u8>), Option<Vec<u8>>>,
     range_deletions: Vec<Mutation>,
     pending_events: BTreeMap<BucketId, Vec<ObjectEvent>>,
     /// The cell's format version when this command is applied.
     pub cell_format: u8,
-    pub cause: Option<Cause>,
+    pub request_details: Option<EventCause>,
     /// Whether the node that proposed the command did not know the time, in which case [`Self::time`] may be that of a
     /// much earlier command.
     pub is_time_stale: bool,
     /// See [`FeedEntry::is_relocation`](crate::feed::FeedEntry::is_relocation).
     pub is_relocation: bool,
-    pub cell: CellState,
+    pub cell_state: CellState,
     pub capacity: &'a Capacity,
-    pub erasure: Option<Erasure>,
+    pub erasure: Option<ErasureConfig>,
 }
 
 impl RowReader for Transaction<'_> {
@@ -42,17 +42,17 @@ impl RowReader for Transaction<'_> {
 }
 
 impl<'a> Transaction<'a> {
-    pub fn new(view: &'a dyn Reader, cell: CellState, capacity: &'a Capacity) -> Self {
+    pub fn new(view: &'a dyn StateReader, cell: CellState, capacity: &'a Capacity) -> Self {
         Self {
             view,
             writes: BTreeMap::new(),
             range_deletions: Vec::new(),
             pending_events: BTreeMap::new(),
             cell_format: 0,
-            cause: None,
+            request_details: None,
             is_time_stale: false,
             is_relocation: false,
-            cell,
+            cell_state: cell,
             capacity,
             erasure: None,
         }
@@ -60,7 +60,7 @@ impl<'a> Transaction<'a> {
 
     /// Time of this command, never before that of an earlier one.
     pub fn time(&self) -> Timestamp {
-        self.cell.time
+        self.cell_state.last_applied_at
     }
 
     pub fn get<T: Record>(&self, row: &Row<T>) -> Result<Option<T>, StoreError> {
@@ -82,7 +82,7 @@ impl<'a> Transaction<'a> {
     /// Records an object event, which [`super::events`] later turns into notifications. A batch command that skips
     /// rejected items must call this only after the item has passed all checks, so that skipped items produce no event.
     pub fn record_event(&mut self, bucket: BucketId, make_event: impl FnOnce() -> ObjectEvent) {
-        if self.cell.queues.is_used {
+        if self.cell_state.queues.is_used {
             self.pending_events.entry(bucket).or_default().push(make_event());
         }
     }
@@ -92,23 +92,23 @@ impl<'a> Transaction<'a> {
     }
 
     /// Deletes a row by its raw key, such as a key that a cursor returned.
-    pub fn delete_raw(&mut self, family: Family, key: Vec<u8>) {
+    pub fn delete_raw(&mut self, family: StateColumnFamily, key: Vec<u8>) {
         self.writes.insert((family, key), None);
     }
 
     /// Deletes all stored rows whose keys begin with `prefix`. The rest of this command still sees them, and change
     /// feeds do not record the deletion.
-    pub fn delete_prefix(&mut self, family: Family, prefix: Vec<u8>) {
+    pub fn delete_prefix(&mut self, family: StateColumnFamily, prefix: Vec<u8>) {
         let end = keys::prefix_end(&prefix).expect("the prefix starts with a row type below 0xff");
         self.range_deletions.push(Mutation::DeleteRange { family, keys: prefix..end });
     }
 
     /// Stores an encoded value, or deletes the row.
-    pub fn put_or_delete(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
+    pub fn put_or_delete(&mut self, family: StateColumnFamily, key: &[u8], value: Option<Bytes>) {
         self.writes.insert((family, key.to_vec()), value.map(Into::into));
     }
 
-    pub fn put_body(&mut self, blob: BlobId, body: &[u8]) {
+    pub fn put_inline_body(&mut self, blob: BlobId, body: &[u8]) {
         self.writes.insert((keys::inline::FAMILY, keys::inline::key(blob)), Some(format::encode_body(body)));
     }
 
@@ -117,28 +117,28 @@ impl<'a> Transaction<'a> {
     }
 
     /// Reverts this command's change to a row. Returns whether there was such a change.
-    pub fn revert(&mut self, family: Family, key: Vec<u8>) -> bool {
+    pub fn revert(&mut self, family: StateColumnFamily, key: Vec<u8>) -> bool {
         self.writes.remove(&(family, key)).is_some()
     }
 
     /// Returns the state before this command. The result does not borrow the transaction, so it can be used while the
     /// transaction is modified.
-    pub fn view(&self) -> &'a dyn Reader {
+    pub fn base_view(&self) -> &'a dyn StateReader {
         self.view
     }
 
     /// The rows that this command changes, with their new values.
-    pub fn writes(&self) -> impl Iterator<Item = (&(Family, Vec<u8>), &Option<Vec<u8>>)> {
+    pub fn pending_writes(&self) -> impl Iterator<Item = (&(StateColumnFamily, Vec<u8>), &Option<Vec<u8>>)> {
         self.writes.iter()
     }
 
     /// Returns a row's encoded value as it was before this command.
-    pub fn get_raw_before(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub fn get_raw_before(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.view.get(family, key)
     }
 
     /// Returns a row's encoded value, including the changes of this command.
-    pub fn get_raw(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub fn get_raw(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.writes.get(&(family, key.to_vec())) {
             Some(pending_value) => Ok(pending_value.as_deref().map(Bytes::copy_from_slice)),
             None => self.get_raw_before(family, key),
@@ -155,14 +155,19 @@ impl<'a> Transaction<'a> {
 
     /// Returns a cursor over the state before this command. The cursor does not borrow the transaction, so it can be
     /// used while the transaction is modified.
-    pub fn cursor(&self, family: Family) -> Box<dyn Cursor + 'a> {
+    pub fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + 'a> {
         self.view.cursor(family)
     }
 
     /// Returns the first key at or after `from` that begins with `prefix`, taking the changes of this command into
     /// account.
-    pub fn first_key(&self, family: Family, from: &[u8], prefix: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let is_match = |((row_family, key), value): &(&(Family, Vec<u8>), &Option<Vec<u8>>)| {
+    pub fn first_key(
+        &self,
+        family: StateColumnFamily,
+        from: &[u8],
+        prefix: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let is_match = |((row_family, key), value): &(&(StateColumnFamily, Vec<u8>), &Option<Vec<u8>>)| {
             *row_family == family && key.starts_with(prefix) && value.is_some()
         };
         let family_writes =
@@ -186,8 +191,8 @@ impl<'a> Transaction<'a> {
     }
 
     pub fn into_mutations(mut self) -> Vec<Mutation> {
-        let cell = std::mem::take(&mut self.cell);
-        self.put(keys::meta::cell(), &cell);
+        let cell = std::mem::take(&mut self.cell_state);
+        self.put(keys::meta::cell_state(), &cell);
         let to_mutation = |((family, key), value)| match value {
             Some(value) => Mutation::Put { family, key, value },
             None => Mutation::Delete { family, key },

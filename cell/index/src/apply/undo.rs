@@ -15,26 +15,32 @@ use crate::{
 };
 use bulkhead_cell_limits::undo::RECORDS_EXPIRED_PER_COMMAND;
 use bulkhead_model::{AccountId, Epoch, Timestamp};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
 
 pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> ApplyResult {
     match command {
-        UndoCommand::SetDefault { days, settings_version } => {
+        UndoCommand::SetDefaultDays { days, settings_version } => {
             let now = transaction.time();
-            let undo = &mut transaction.cell.undo;
+            let undo = &mut transaction.cell_state.undo_logs;
             if settings_version > undo.settings_version {
-                undo.since = if undo.days == 0 { now } else { undo.since };
-                undo.days = days;
+                undo.enabled_at = if undo.default_days == 0 { now } else { undo.enabled_at };
+                undo.default_days = days;
                 undo.settings_version = settings_version;
             }
         }
         UndoCommand::SetDays { account, days } => protections::change_undo_days(transaction, account, days)?,
-        UndoCommand::ExpireRecords { account, to, is_early } => expire_records(transaction, account, to, is_early)?,
-        UndoCommand::BeginRewind { account, id, target } => rewind::start(transaction, account, id, target, None)?,
-        UndoCommand::Rewind { account, id, step, page } => rewind::step(transaction, account, (id, step), page)?,
-        UndoCommand::Transfer { account, transfer } => undo_transfer::run(transaction, account, transfer)?,
+        UndoCommand::ExpireRecords { account, up_to: to, is_early } => {
+            expire_records(transaction, account, to, is_early)?
+        }
+        UndoCommand::BeginRewind { account, id, scope: target } => {
+            rewind::start(transaction, account, id, target, None)?
+        }
+        UndoCommand::ApplyRewindPage { account, id, expected_page_count: step, page } => {
+            rewind::step(transaction, account, (id, step), page)?
+        }
+        UndoCommand::TransferLog { account, transfer } => undo_transfer::run(transaction, account, transfer)?,
     }
 
     Ok(CommandResponse::Ok)
@@ -42,33 +48,37 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: UndoCommand) -> Ap
 
 pub(super) fn window(transaction: &Transaction<'_>, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
     Ok(transaction
-        .cell
-        .undo
+        .cell_state
+        .undo_logs
         .window(transaction.get(&accounts::undo_days(account))?, transaction.get(&keys::undo::log(account))?))
 }
 
 pub(super) fn set_days(transaction: &mut Transaction<'_>, account: AccountId, days: Option<u16>) -> ApplyResult<()> {
     transaction.get(&accounts::record(account))?.ok_or(Rejection::NoSuchAccount)?;
-    let since = window(transaction, account)?.map_or(transaction.time(), |window| window.since);
-    update_log(transaction, account, |log| log.since = since)?;
+    let since = window(transaction, account)?.map_or(transaction.time(), |window| window.complete_since);
+    update_log(transaction, account, |log| log.complete_since = since)?;
     match days {
         Some(days) => transaction.put(accounts::undo_days(account), &UndoDays(days)),
         None => transaction.delete(accounts::undo_days(account)),
     }
 
-    transaction.cell.undo.has_overrides |= days.is_some();
+    transaction.cell_state.undo_logs.has_overrides |= days.is_some();
     Ok(())
 }
 
 /// Starts the undo log of an account that is activated in this cell at `epoch`. A completely imported log is continued.
 /// Otherwise the log covers only the time from now on.
 pub(super) fn start_log(transaction: &mut Transaction<'_>, account: AccountId, epoch: Epoch) -> Result<(), StoreError> {
-    transaction.cell.undo.has_overrides |= transaction.get(&accounts::undo_days(account))?.is_some();
+    transaction.cell_state.undo_logs.has_overrides |= transaction.get(&accounts::undo_days(account))?.is_some();
     let now = transaction.time();
     if undo_transfer::finish(transaction, account, epoch)? {
-        return update_log(transaction, account, |log| log.arrived_at = Some(now));
+        return update_log(transaction, account, |log| log.imported_at = Some(now));
     }
-    if transaction.cell.undo.is_used() { update_log(transaction, account, |log| log.since = now) } else { Ok(()) }
+    if transaction.cell_state.undo_logs.is_used() {
+        update_log(transaction, account, |log| log.complete_since = now)
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn update_log(
@@ -88,7 +98,7 @@ pub(super) fn update_size(
     account: AccountId,
     change: impl Fn(&mut UndoSize),
 ) -> Result<(), StoreError> {
-    change(&mut transaction.cell.undo.size);
+    change(&mut transaction.cell_state.undo_logs.size);
     update_log(transaction, account, |log| change(&mut log.size))
 }
 
@@ -104,13 +114,13 @@ struct ChangedItem {
 /// Writes an undo record for each value that the command has replaced. If a row changes several times in one
 /// millisecond, only the first change gets a record, because a rewind cannot target a time between them.
 pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
-    if !transaction.cell.undo.is_used() {
+    if !transaction.cell_state.undo_logs.is_used() {
         return Ok(());
     }
 
     let mut changed_items = Vec::new();
     let mut bucket_cache = BTreeMap::new();
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         changed_items.extend(changed_item(transaction, (*family, key), value.as_deref(), &mut bucket_cache)?);
     }
 
@@ -140,14 +150,16 @@ pub(super) fn record(transaction: &mut Transaction<'_>) -> Result<(), StoreError
 }
 
 fn has_log(transaction: &Transaction<'_>, account: AccountId) -> Result<bool, StoreError> {
-    Ok(!account.is_reserved() && window(transaction, account)?.is_some() && !moves::is_withheld(transaction, account)?)
+    Ok(!account.is_reserved()
+        && window(transaction, account)?.is_some()
+        && !moves::is_fenced_or_copy(transaction, account)?)
 }
 
 /// Describes the change of a written row, or returns `None` if the row needs no undo record. `bucket_cache` caches the
 /// owners and names of buckets.
 fn changed_item(
     transaction: &Transaction<'_>,
-    (family, row_key): (Family, &[u8]),
+    (family, row_key): (StateColumnFamily, &[u8]),
     value: Option<&[u8]>,
     bucket_cache: &mut BTreeMap<BucketId, Option<(AccountId, String)>>,
 ) -> Result<Option<ChangedItem>, StoreError> {
@@ -156,7 +168,7 @@ fn changed_item(
         objects::FAMILY => true,
         buckets::FAMILY => buckets::setting_kinds().any(|row_type| row_type as u8 == kind),
         accounts::FAMILY => AccountTag::of(row_key).is_some_and(|row_type| IDENTITY_KINDS.contains(&row_type)),
-        Family { .. } => false,
+        StateColumnFamily { .. } => false,
     };
 
     let mut old_value = if is_covered { transaction.get_raw_before(family, row_key)? } else { return Ok(None) };
@@ -193,7 +205,7 @@ fn changed_item(
             (owner.zip(Some(buckets::parse_name(&row_key[1..])?)), kind, String::new())
         }
         buckets::FAMILY => (owner_and_name(buckets::parse_id(&row_key[1..])?)?, kind, String::new()),
-        Family { .. } => {
+        StateColumnFamily { .. } => {
             let (account, name) = accounts::parse_key_with_name(row_key)?;
             (Some((account, String::new())), kind, name)
         }
@@ -209,8 +221,9 @@ pub(super) fn expire_records(
     is_early: bool,
 ) -> Result<(), StoreError> {
     let Some(log) = transaction.get(&keys::undo::log(account))? else { return Ok(()) };
-    let running_rewind = transaction.get(&keys::undo::rewind(account))?.filter(|rewind| rewind.ended_at.is_none());
-    let until = running_rewind.map_or(until, |rewind| until.min(rewind.target.at));
+    let running_rewind =
+        transaction.get(&keys::undo::latest_rewind(account))?.filter(|rewind| rewind.ended_at.is_none());
+    let until = running_rewind.map_or(until, |rewind| until.min(rewind.scope.target_time));
     let mut cursor = transaction.cursor(keys::replays::FAMILY);
     let time_prefix = keys::undo::time_prefix(account);
 
@@ -248,7 +261,7 @@ pub(super) fn expire_records(
         update_size(transaction, account, |size| size.records = size.records.saturating_sub(expired_count))?;
         update_log(transaction, account, |log| {
             log.expired_up_to = last_time;
-            log.since = log.since.max(last_time);
+            log.complete_since = log.complete_since.max(last_time);
             log.shortened_at = shortened_at.or(log.shortened_at);
         })?;
     }

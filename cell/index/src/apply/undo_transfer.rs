@@ -10,32 +10,34 @@ use crate::{
     record::{BucketId, Object},
     undo::{
         PreviousValue, UndoSize,
-        transfer::{LogPage, LogPosition, LogTransfer, MovedRecord},
+        transfer::{MovedUndoRecord, UndoLogPage, UndoLogPosition, UndoLogTransfer},
     },
 };
 use bulkhead_model::{AccountId, Epoch, Timestamp};
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 use std::collections::BTreeSet;
 
-pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: LogTransfer) -> ApplyResult<()> {
+pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: UndoLogTransfer) -> ApplyResult<()> {
     let presence = moves::move_state(transaction, account)?.presence;
-    let row = keys::undo::position(account);
+    let row = keys::undo::copy_position(account);
     match command {
-        LogTransfer::AdvanceTime => transaction.cell.time = Timestamp(transaction.time().0 + 1),
-        LogTransfer::Import { first_epoch, page } if presence == (Presence::Copy { start_epoch: first_epoch }) => {
+        UndoLogTransfer::AdvanceTime => transaction.cell_state.last_applied_at = Timestamp(transaction.time().0 + 1),
+        UndoLogTransfer::Import { first_epoch, page }
+            if presence == (AccountPresence::Copy { start_epoch: first_epoch }) =>
+        {
             import(transaction, account, *page)?
         }
-        LogTransfer::Import { .. } => return Err(Rejection::Presence(presence).into()),
-        LogTransfer::Clear { expected_position } => {
-            if matches!(presence, Presence::Copy { .. }) && transaction.get(&row)? == expected_position {
+        UndoLogTransfer::Import { .. } => return Err(Rejection::UnexpectedPresence(presence).into()),
+        UndoLogTransfer::Clear { expected_position } => {
+            if matches!(presence, AccountPresence::Copy { .. }) && transaction.get(&row)? == expected_position {
                 transaction.delete(row);
                 undo::expire_records(transaction, account, Timestamp(u64::MAX), false)?;
             }
         }
-        LogTransfer::StorePosition(LogPosition { after, end }) => {
-            if end.is_some_and(|end| presence == Presence::Fenced { epoch: end.epoch }) {
-                transaction.put(row, &LogPosition { after, end: None });
+        UndoLogTransfer::StorePosition(UndoLogPosition { last_record_key: after, end }) => {
+            if end.is_some_and(|end| presence == AccountPresence::Fenced { epoch: end.epoch }) {
+                transaction.put(row, &UndoLogPosition { last_record_key: after, end: None });
             }
         }
     }
@@ -49,23 +51,26 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
 /// The log is complete only if both the log and the rows were copied up to the point at which the source cell stopped
 /// serving the account. After a forced failover or a restore from a backup, some changes have no undo records.
 pub(super) fn finish(transaction: &mut Transaction<'_>, account: AccountId, epoch: Epoch) -> Result<bool, StoreError> {
-    let Some(LogPosition { end, .. }) = transaction.get(&keys::undo::position(account))? else { return Ok(false) };
-    transaction.delete(keys::undo::position(account));
-    let CopyPosition { feed, scan } = moves::move_state(transaction, account)?.position;
-    Ok(end.is_some_and(|end| end.epoch.0 + 1 == epoch.0 && scan == ScanProgress::Done && feed >= Some((end.feed, 0))))
+    let Some(UndoLogPosition { end, .. }) = transaction.get(&keys::undo::copy_position(account))? else {
+        return Ok(false);
+    };
+    transaction.delete(keys::undo::copy_position(account));
+    let CopyPosition { feed_position: feed, scan } = moves::move_state(transaction, account)?.position;
+    Ok(end
+        .is_some_and(|end| end.epoch.0 + 1 == epoch.0 && scan == ScanProgress::Done && feed >= Some((end.feed_end, 0))))
 }
 
-fn import(transaction: &mut Transaction<'_>, account: AccountId, page: LogPage) -> ApplyResult<()> {
-    let LogPage { from, to, time, since, shortened_at, records } = page;
-    let decode = |record: MovedRecord| {
+fn import(transaction: &mut Transaction<'_>, account: AccountId, page: UndoLogPage) -> ApplyResult<()> {
+    let UndoLogPage { from, to, source_time: time, complete_since: since, shortened_at, records } = page;
+    let decode = |record: MovedUndoRecord| {
         let object = record.object().map(|object| format::decode(object)).transpose();
         object.map(|object| (record, object)).map_err(|_| Rejection::InvalidImport)
     };
 
-    let records: Vec<(MovedRecord, Option<Object>)> = records.into_iter().map(decode).collect::<Result<_, _>>()?;
+    let records: Vec<(MovedUndoRecord, Option<Object>)> = records.into_iter().map(decode).collect::<Result<_, _>>()?;
     let has_stale_records =
         from.is_none() && transaction.get(&keys::undo::log(account))?.is_some_and(|log| log.size.records > 0);
-    if transaction.get(&keys::undo::position(account))? != from
+    if transaction.get(&keys::undo::copy_position(account))? != from
         || has_stale_records
         || is_stale(transaction, account, &records)?
     {
@@ -78,10 +83,10 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: LogPage) 
         return Err(Rejection::ClockBehind.into());
     }
 
-    let size_before = transaction.cell.undo.size;
+    let size_before = transaction.cell_state.undo_logs.size;
     let oldest_time = records.first().map(|(record, _)| record.time);
     undo::update_log(transaction, account, |log| {
-        log.since = if from.is_some() { log.since.max(since) } else { since };
+        log.complete_since = if from.is_some() { log.complete_since.max(since) } else { since };
         // Move `expired_up_to` back if necessary, because the scan for expired records starts there and would miss the
         // imported ones.
         log.expired_up_to = oldest_time.map_or(log.expired_up_to, |oldest_time| oldest_time.min(log.expired_up_to));
@@ -96,12 +101,12 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: LogPage) 
         transaction.put(keys::undo::by_time(account, record.item(), record.time), &());
         transaction.put(
             keys::undo::previous_value(account, record.item(), record.time),
-            &PreviousValue(record.before.clone()),
+            &PreviousValue(record.previous_value.clone()),
         );
         undo::update_size(transaction, account, |size| size.records += 1)?;
     }
 
-    transaction.put(keys::undo::position(account), &to);
+    transaction.put(keys::undo::copy_position(account), &to);
     check_capacity(transaction, size_before)
 }
 
@@ -110,7 +115,7 @@ fn import(transaction: &mut Transaction<'_>, account: AccountId, page: LogPage) 
 fn is_stale(
     transaction: &Transaction<'_>,
     account: AccountId,
-    records: &[(MovedRecord, Option<Object>)],
+    records: &[(MovedUndoRecord, Option<Object>)],
 ) -> ApplyResult<bool> {
     let mut new_blobs = BTreeSet::new();
     for (record, object) in records {
@@ -118,8 +123,8 @@ fn is_stale(
             return Ok(true);
         }
 
-        for (blob, segment) in object.iter().flat_map(|object| ref_counts::blobs(&object.layout)) {
-            if !record.is_shared {
+        for (blob, segment) in object.iter().flat_map(|object| ref_counts::blob_refs(&object.layout)) {
+            if !record.reuses_existing_blobs {
                 new_blobs.insert(blob);
             }
 
@@ -141,12 +146,12 @@ fn is_stale(
 fn add_references(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    record: &MovedRecord,
+    record: &MovedUndoRecord,
     object: &Object,
 ) -> ApplyResult<()> {
-    let origins = object.encryption.as_ref().map(|encryption| &encryption.origins);
+    let origins = object.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
     let sources = import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origins)?;
-    if record.is_shared {
+    if record.reuses_existing_blobs {
         return Ok(ref_counts::add_imported_undo_references(transaction, account, object, true)?);
     }
 
@@ -155,14 +160,14 @@ fn add_references(
     let bucket = transaction.get(&keys::buckets::by_name(&record.bucket))?.filter(|bucket| bucket.owner == account);
     let object_ref = ObjectRef { bucket: bucket.map_or(BucketId(0), |bucket| bucket.id), key: &record.key };
     if origins.is_none() {
-        blobs::store_content(transaction, object_ref, object, record.body.clone())?;
+        blobs::store_content(transaction, object_ref, object, record.inline_body.clone())?;
         return Ok(ref_counts::add_imported_undo_references(transaction, account, object, false)?);
     }
 
     // Reuse the import code for rows: add a row's references to the blobs, add the undo record's references, and then
     // release the row's.
     for source in sources {
-        import::add_reference(transaction, (account, object_ref), source, record.body.clone())?;
+        import::add_reference(transaction, (account, object_ref), source, record.inline_body.clone())?;
     }
 
     ref_counts::add_imported_undo_references(transaction, account, object, true)?;
@@ -172,10 +177,10 @@ fn add_references(
 /// Rejects the page if it makes the undo logs exceed the cell's capacity, which would force the cell to shorten its
 /// logs. `size_before` is the size of all logs before the page was imported.
 fn check_capacity(transaction: &Transaction<'_>, size_before: UndoSize) -> ApplyResult<()> {
-    let usage = transaction.cell.usage;
-    let size_after = transaction.cell.undo.size;
+    let usage = transaction.cell_state.usage;
+    let size_after = transaction.cell_state.undo_logs.size;
     let bytes =
-        if transaction.cell_format >= crate::format::V15 { transaction.cell.stored_bytes() } else { usage.bytes };
+        if transaction.cell_format >= crate::format::V15 { transaction.cell_state.stored_bytes() } else { usage.bytes };
     for (dimension, usage, log_usage_before, log_usage_after, max) in [
         (CapacityDimension::Bytes, bytes, size_before.bytes, size_after.bytes, transaction.capacity.bytes),
         (

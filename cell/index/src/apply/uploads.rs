@@ -13,7 +13,7 @@ use crate::{
     manifest,
     notification::{Kind, ObjectEvent},
     record::{BucketId, Part, Upload, UploadId, Usage},
-    sharing::References,
+    sharing::BlobReferences,
 };
 use bulkhead_cell_limits::{PART_BYTES_MAX, PART_NUMBER_MAX, UPLOADS_PER_ACCOUNT_MAX, dedup::UPLOAD_WEIGHT_MAX};
 use bulkhead_raft_store::StoreError;
@@ -24,31 +24,32 @@ use std::collections::BTreeMap;
 pub(super) struct UploadRef<'c> {
     pub bucket: BucketId,
     pub key: &'c str,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
 }
 
 /// Starts an upload.
 pub(super) fn create(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>, upload: &Upload) -> ApplyResult {
-    let state = usage::bucket(transaction, upload_ref.bucket)?;
+    let state = usage::load_bucket_state(transaction, upload_ref.bucket)?;
     let attributes = &upload.attributes;
-    encryption::check_key(transaction, state.owner, upload.encryption.as_ref())?;
-    if state.mode.object_lock.is_none() && (attributes.retention.is_some() || attributes.legal_hold) {
-        return Err(Rejection::NoObjectLock.into());
+    encryption::check_account_key(transaction, state.owner, upload.encryption.as_ref())?;
+    if state.mode.object_lock.is_none() && (attributes.retention.is_some() || attributes.has_legal_hold) {
+        return Err(Rejection::ObjectLockNotEnabled.into());
     }
 
-    let row = keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload);
+    let row = keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id);
     if transaction.get(&row)?.is_some() {
-        return Ok(CommandResponse::UploadCreated { upload: upload_ref.upload });
+        return Ok(CommandResponse::UploadCreated { upload_id: upload_ref.upload_id });
     }
 
-    let upload_count = transaction.get(&keys::accounts::totals(state.owner))?.ok_or(Rejection::NoSuchAccount)?.uploads;
+    let upload_count =
+        transaction.get(&keys::accounts::totals(state.owner))?.ok_or(Rejection::NoSuchAccount)?.upload_count;
     if upload_count >= UPLOADS_PER_ACCOUNT_MAX {
         return Err(Rejection::TooManyUploads { used: upload_count, max: UPLOADS_PER_ACCOUNT_MAX }.into());
     }
 
     usage::charge(transaction, upload_ref.bucket, &state, UsageChange { uploads_added: 1, ..UsageChange::default() })?;
     transaction.put(row, upload);
-    Ok(CommandResponse::UploadCreated { upload: upload_ref.upload })
+    Ok(CommandResponse::UploadCreated { upload_id: upload_ref.upload_id })
 }
 
 /// Stores a part. Replaces the part of that number if there is one.
@@ -57,7 +58,7 @@ pub(super) fn put_part(
     upload_ref: UploadRef<'_>,
     number: u16,
     part: Part,
-    references: Option<&References>,
+    references: Option<&BlobReferences>,
 ) -> ApplyResult {
     if !(1..=PART_NUMBER_MAX).contains(&number) {
         return Err(Rejection::InvalidPart { number }.into());
@@ -66,14 +67,14 @@ pub(super) fn put_part(
         return Err(Rejection::EntityTooLarge { len: part.len, max: PART_BYTES_MAX }.into());
     }
 
-    let state = usage::bucket(transaction, upload_ref.bucket)?;
+    let state = usage::load_bucket_state(transaction, upload_ref.bucket)?;
     let upload = find(transaction, upload_ref)?;
     let is_encrypted = upload.encryption.is_some();
     if !manifest::is_valid(&part.segments, part.manifest.as_deref(), part.len) {
         return Err(Rejection::BadDigest.into());
     }
 
-    let row = keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload, number);
+    let row = keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id, number);
     let old_part = transaction.get(&row)?;
     let change = UsageChange {
         added: Usage { bytes: part.len, objects: 0 },
@@ -83,21 +84,21 @@ pub(super) fn put_part(
 
     usage::charge(transaction, upload_ref.bucket, &state, change)?;
     if let Some(references) = references {
-        let weight = upload.weight.saturating_add(part.weight());
+        let weight = upload.shared_parts_metadata_size.saturating_add(part.weight());
         if !is_encrypted || weight > UPLOAD_WEIGHT_MAX {
-            return Err(Rejection::NotShareable.into());
+            return Err(Rejection::BlobNotShareable.into());
         }
 
         transaction.put(
-            keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload),
-            &Upload { weight, ..upload },
+            keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id),
+            &Upload { shared_parts_metadata_size: weight, ..upload },
         );
 
         let owner = (state.owner, write::ObjectRef { bucket: upload_ref.bucket, key: upload_ref.key });
         sharing::reference_segments(
             transaction,
             owner,
-            (&part.segments, part.manifest.as_deref(), &part.origins),
+            (&part.segments, part.manifest.as_deref(), &part.origin_blob_ids),
             references,
         )?;
     } else {
@@ -110,21 +111,21 @@ pub(super) fn put_part(
     }
 
     transaction.record_event(upload_ref.bucket, || ObjectEvent {
-        content: Some((part.len, part.etag)),
-        part: Some(number),
-        ..ObjectEvent::for_upload(Kind::PartUploaded, upload_ref.key, upload_ref.upload)
+        size_and_etag: Some((part.len, part.etag)),
+        part_number: Some(number),
+        ..ObjectEvent::for_upload(Kind::PartUploaded, upload_ref.key, upload_ref.upload_id)
     });
 
     let modified = transaction.time();
-    transaction.put(row, &Part { modified, ..part });
-    Ok(CommandResponse::PartPut { modified })
+    transaction.put(row, &Part { modified_at: modified, ..part });
+    Ok(CommandResponse::PartPut { modified_at: modified })
 }
 
 /// Aborts an upload and releases its parts.
 pub(super) fn abort(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult {
-    let state = usage::bucket(transaction, upload_ref.bucket)?;
+    let state = usage::load_bucket_state(transaction, upload_ref.bucket)?;
     find(transaction, upload_ref)?;
-    let parts = parts(transaction, upload_ref)?;
+    let parts = load_parts(transaction, upload_ref)?;
     let removed = Usage { bytes: parts.values().map(|part| part.len).sum(), objects: 0 };
     for part in parts.values() {
         blobs::release_segments(transaction, &part.segments)?;
@@ -139,7 +140,7 @@ pub(super) fn abort(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>
     )?;
 
     transaction.record_event(upload_ref.bucket, || {
-        ObjectEvent::for_upload(Kind::UploadAborted, upload_ref.key, upload_ref.upload)
+        ObjectEvent::for_upload(Kind::UploadAborted, upload_ref.key, upload_ref.upload_id)
     });
     Ok(CommandResponse::Ok)
 }
@@ -147,16 +148,16 @@ pub(super) fn abort(transaction: &mut Transaction<'_>, upload_ref: UploadRef<'_>
 /// Loads an upload. Rejects the command if the upload is not in progress.
 pub(super) fn find(transaction: &Transaction<'_>, upload_ref: UploadRef<'_>) -> ApplyResult<Upload> {
     Ok(transaction
-        .get(&keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload))?
+        .get(&keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id))?
         .ok_or(Rejection::NoSuchUpload)?)
 }
 
 /// Returns all parts of an upload by number. There are at most [`bulkhead_cell_limits::PART_NUMBER_MAX`].
-pub(super) fn parts(
+pub(super) fn load_parts(
     transaction: &Transaction<'_>,
     upload_ref: UploadRef<'_>,
 ) -> Result<BTreeMap<u16, Part>, StoreError> {
-    let upload_prefix = keys::parts::upload_prefix(upload_ref.bucket, upload_ref.key, upload_ref.upload);
+    let upload_prefix = keys::parts::upload_prefix(upload_ref.bucket, upload_ref.key, upload_ref.upload_id);
     let mut cursor = transaction.cursor(keys::parts::FAMILY);
     cursor.seek(&upload_prefix)?;
 
@@ -175,7 +176,7 @@ pub(super) fn delete_rows(
     numbers: impl Iterator<Item = u16>,
 ) {
     for number in numbers {
-        transaction.delete(keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload, number));
+        transaction.delete(keys::parts::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id, number));
     }
-    transaction.delete(keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload));
+    transaction.delete(keys::uploads::row(upload_ref.bucket, upload_ref.key, upload_ref.upload_id));
 }

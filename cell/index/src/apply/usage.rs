@@ -65,8 +65,11 @@ impl UsageChange {
 }
 
 /// Loads the state of a bucket. Rejects the command if the bucket does not exist.
-pub(super) fn bucket(transaction: &Transaction<'_>, bucket: BucketId) -> ApplyResult<BucketState> {
-    Ok(transaction.get(&keys::buckets::state(bucket))?.ok_or(Rejection::NoSuchBucket)?)
+pub(super) fn load_bucket_state(
+    transaction: &Transaction<'_>,
+    load_bucket_state: BucketId,
+) -> ApplyResult<BucketState> {
+    Ok(transaction.get(&keys::buckets::state(load_bucket_state))?.ok_or(Rejection::NoSuchBucket)?)
 }
 
 /// Checks that a change fits the cell's capacity and the account's quota. A change with no net growth always fits.
@@ -86,11 +89,11 @@ fn check_stored_quota(
     logical_bytes: u64,
     change: UsageChange,
 ) -> ApplyResult<()> {
-    if transaction.cell_format < V15 || !transaction.cell.sharing.is_used || change.new_bytes() == 0 {
+    if transaction.cell_format < V15 || !transaction.cell_state.blob_sharing.is_used || change.new_bytes() == 0 {
         return Ok(());
     }
 
-    let Some(max) = transaction.get(&keys::accounts::settings(account))?.and_then(|quota| quota.bytes) else {
+    let Some(max) = transaction.get(&keys::accounts::settings(account))?.and_then(|quota| quota.bytes_max) else {
         return Ok(());
     };
     let used = stored_size(logical_bytes, transaction.get(&keys::sharing::account_savings(account))?);
@@ -99,7 +102,7 @@ fn check_stored_quota(
     // shared and stay in use.
     let usage_after = used + change.added.bytes.saturating_sub(change.removed.bytes);
     if used > logical_bytes && usage_after > max {
-        return Err(Rejection::AccountFull { dimension: CapacityDimension::Bytes, used, max }.into());
+        return Err(Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Bytes, used, max }.into());
     }
     Ok(())
 }
@@ -110,14 +113,14 @@ pub(super) fn check_capacity(
     state: &BucketState,
     change: UsageChange,
 ) -> ApplyResult<()> {
-    let used = transaction.cell.usage;
-    let usage_after = change.for_cell(state.owner).apply_to(transaction.cell.usage);
-    let saved_bytes = transaction.cell.sharing.saved;
+    let used = transaction.cell_state.usage;
+    let usage_after = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
+    let saved_bytes = transaction.cell_state.blob_sharing.saved_bytes;
     let unused_blob_bytes = saved_bytes.min(0).unsigned_abs();
     let (used_bytes, bytes_after) =
         if transaction.cell_format >= V15 && saved_bytes > 0 && usage_after.bytes > transaction.capacity.bytes {
             // The removed bytes may be shared, so they do not count as freed.
-            let stored_bytes = transaction.cell.stored_bytes();
+            let stored_bytes = transaction.cell_state.stored_bytes();
             (stored_bytes, stored_bytes + change.for_cell(state.owner).new_bytes())
         } else {
             (used.bytes + unused_blob_bytes, usage_after.bytes + unused_blob_bytes)
@@ -160,16 +163,16 @@ pub(super) fn count(
 ) -> ApplyResult<()> {
     let mut state = state.clone();
     metering::advance(transaction, bucket, &mut state)?;
-    transaction.cell.usage = change.for_cell(state.owner).apply_to(transaction.cell.usage);
+    transaction.cell_state.usage = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
 
-    let uploads = change.apply_to_uploads(state.uploads);
-    let new_state = BucketState { usage: change.apply_to(state.usage), uploads, ..state };
+    let uploads = change.apply_to_uploads(state.upload_count);
+    let new_state = BucketState { usage: change.apply_to(state.usage), upload_count: uploads, ..state };
     transaction.put(keys::buckets::state(bucket), &new_state);
 
     let row = keys::accounts::totals(new_state.owner);
     let mut totals = transaction.get(&row)?.ok_or(Rejection::NoSuchAccount)?;
     totals.usage = change.apply_to(totals.usage);
-    totals.uploads = change.apply_to_uploads(totals.uploads);
+    totals.upload_count = change.apply_to_uploads(totals.upload_count);
     transaction.put(row, &totals);
     Ok(())
 }
@@ -186,7 +189,7 @@ pub(super) fn set_ballast(transaction: &mut Transaction<'_>, ballast: Usage) -> 
     };
 
     let change = UsageChange { added: ballast, removed: old_ballast, ..UsageChange::default() };
-    transaction.cell.usage = change.apply_to(transaction.cell.usage);
+    transaction.cell_state.usage = change.apply_to(transaction.cell_state.usage);
     if ballast == Usage::default() {
         transaction.delete(row);
     } else {
@@ -204,11 +207,11 @@ fn check_quota(transaction: &Transaction<'_>, account: AccountId, used: Usage, u
 
     let Some(quota) = transaction.get(&keys::accounts::settings(account))? else { return Ok(()) };
     for (dimension, used, usage_after, max) in [
-        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, quota.bytes),
-        (CapacityDimension::Objects, used.objects, usage_after.objects, quota.objects),
+        (CapacityDimension::Bytes, used.bytes, usage_after.bytes, quota.bytes_max),
+        (CapacityDimension::Objects, used.objects, usage_after.objects, quota.objects_max),
     ] {
         if let Some(max) = max.filter(|max| usage_after > used && usage_after > *max) {
-            return Err(Rejection::AccountFull { dimension, used, max }.into());
+            return Err(Rejection::AccountQuotaExceeded { dimension, used, max }.into());
         }
     }
 
@@ -217,15 +220,16 @@ fn check_quota(transaction: &Transaction<'_>, account: AccountId, used: Usage, u
 
 /// Subtracts a deleted bucket and everything in it from the totals of its account and the cell.
 pub(super) fn subtract_bucket(transaction: &mut Transaction<'_>, state: &BucketState) -> ApplyResult<()> {
-    let change = UsageChange { removed: state.usage, uploads_removed: state.uploads, ..UsageChange::default() };
-    transaction.cell.usage = change.for_cell(state.owner).apply_to(transaction.cell.usage);
-    transaction.cell.buckets = transaction.cell.buckets.saturating_sub(u64::from(state.owner != AccountId::PROBE));
+    let change = UsageChange { removed: state.usage, uploads_removed: state.upload_count, ..UsageChange::default() };
+    transaction.cell_state.usage = change.for_cell(state.owner).apply_to(transaction.cell_state.usage);
+    transaction.cell_state.bucket_count =
+        transaction.cell_state.bucket_count.saturating_sub(u64::from(state.owner != AccountId::PROBE));
 
     let row = keys::accounts::totals(state.owner);
     let mut totals = transaction.get(&row)?.ok_or(Rejection::NoSuchAccount)?;
     totals.usage = change.apply_to(totals.usage);
-    totals.uploads = change.apply_to_uploads(totals.uploads);
-    totals.buckets = totals.buckets.saturating_sub(1);
+    totals.upload_count = change.apply_to_uploads(totals.upload_count);
+    totals.bucket_count = totals.bucket_count.saturating_sub(1);
     transaction.put(row, &totals);
     Ok(())
 }

@@ -5,32 +5,32 @@
 //! existing encodings must never change: see [`crate::format`].
 
 use super::{
-    access::{CorsRules, Grants, Ownership, PublicAccessBlock},
+    access::{CorsRules, Grants, ObjectOwnership, PublicAccessBlock},
     bookkeeping::{LifecyclePass, LifecycleReport},
     cell_recovery::RecoveryCommand,
     coding::CodingCommand,
-    encryption::{DefaultEncryption, EncryptObject, Encryption, KeyCommand},
+    encryption::{AccountKeyCommand, DefaultEncryption, EncryptObject, Encryption},
     feed::FeedCommand,
     format::Record,
-    identity::{IdentityChange, KeyUse, Revision},
-    lifecycle::{Rule, TransitionMinimum},
-    logging::Logging,
+    identity::{AccessKeyLastUse, IdentitiesRevision, IdentityChange},
+    lifecycle::{LifecycleRule, TransitionMinSize},
+    logging::LoggingConfig,
     metering::MeterCommand,
     move_state::MoveCommand,
-    notification::{Cause, ListenCommand, Notifications},
+    notification::{EventCause, ListenCommand, NotificationRules},
     queue::{QueueId, command::QueueCommand},
     record::{
-        Account, BlobId, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Credential, Etag, Layout,
-        LimitsRecord, Part, Settings, UploadEpoch, UploadId, Usage,
+        Account, AccountSettingsRecord, BlobId, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders,
+        Credential, Etag, Layout, Part, RateLimitsRecord, UploadEpoch, UploadId, Usage,
     },
     relocation::PackCommand,
-    replication::Replication,
+    replication::ReplicationConfig,
     rewind::RewindCommand,
-    sharing::ShareCommand,
+    sharing::SharedWriteCommand,
     transition::DueTransition,
     undo::UndoCommand,
     version::{ClientVersionId, DefaultRetention, Retention, Tags, VersionAttributes, VersionId},
-    website::Website,
+    website::WebsiteConfig,
 };
 use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccessKeyId, AccountId, ClaimId, Epoch, FleetId, NodeId, RequestId, Timestamp};
@@ -41,22 +41,22 @@ use serde::{Deserialize, Serialize};
 mod outcome;
 
 pub use outcome::{
-    CapacityDimension, CommandResponse, DeleteResult, ExpirationOutcome, ModeConflict, Outcome, Rejection,
+    BucketModeConflict, CapacityDimension, CommandResponse, DeleteResult, ExpirationOutcome, Outcome, Rejection,
 };
 
 /// A command with the fields that all commands have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Envelope {
+pub struct CommandEnvelope {
     /// The proposer's wall clock. `apply` makes it monotonic.
-    pub time: Timestamp,
+    pub proposed_at: Timestamp,
     /// The id of the client's request. A retried request returns the recorded outcome and is not applied again.
-    pub request: Option<RequestId>,
+    pub request_id: Option<RequestId>,
     /// The account's epoch as known to the router. If it is not the current epoch, the command is rejected with
-    /// [`Rejection::Moved`].
+    /// [`Rejection::AccountMoved`].
     pub routed_epoch: Option<(AccountId, Epoch)>,
     /// Details of the client's request, which are included in the event notifications that the command produces. Needs
     /// format 14.
-    pub cause: Option<Cause>,
+    pub request_details: Option<EventCause>,
     pub command: Command,
 }
 
@@ -78,7 +78,7 @@ pub enum Command {
         account: AccountId,
     },
     /// Opens the first upload epoch of a node's process and closes all older epochs of the node.
-    OpenEpoch {
+    OpenUploadEpoch {
         node: NodeId,
     },
     /// A placeholder that reserves the variant index which `CreateBucket` had in format 1. The other `V1` variants do
@@ -103,30 +103,31 @@ pub enum Command {
     PutPart {
         bucket: BucketId,
         key: String,
-        upload: UploadId,
-        number: u16,
+        upload_id: UploadId,
+        part_number: u16,
         part: Part,
     },
     CompleteUpload(CompleteUpload),
     AbortUpload {
         bucket: BucketId,
         key: String,
-        upload: UploadId,
+        upload_id: UploadId,
     },
     /// Advances the cell's tick counter, a measure of time that does not depend on wall clocks. The leader proposes it
-    /// when [`bulkhead_cell_limits::TICK`] has passed since it saw tick `after`. A duplicate changes nothing.
+    /// when [`bulkhead_cell_limits::TICK_INTERVAL`] has passed since it saw tick `previous_tick`. A duplicate changes
+    /// nothing.
     Tick {
-        after: u64,
+        previous_tick: u64,
     },
-    /// Opens another upload epoch for a node, and closes its epochs up to `to` that are not in `keep`, because no
-    /// upload uses them any more.
-    RotateEpoch {
+    /// Opens another upload epoch for a node, and closes its epochs up to `close_up_to` that are not in `keep_open`,
+    /// because no upload uses them any more.
+    RotateUploadEpoch {
         node: NodeId,
-        to: UploadEpoch,
-        keep: Vec<UploadEpoch>,
+        close_up_to: UploadEpoch,
+        keep_open: Vec<UploadEpoch>,
     },
     /// Closes upload epochs that their nodes did not close themselves.
-    CloseEpochs {
+    CloseUploadEpochs {
         epochs: Vec<UploadEpoch>,
     },
     /// Deletes the rows of released blobs, each identified by its release time and id. If a node has not freed their
@@ -137,7 +138,7 @@ pub enum Command {
     /// Sets an account's rate limits. Changes nothing unless the version is newer than the stored one.
     PutLimits {
         account: AccountId,
-        limits: LimitsRecord,
+        limits: RateLimitsRecord,
     },
     /// Sets the ballast: usage without data, which simulates a full cell during the certification load test.
     SetBallast {
@@ -147,7 +148,7 @@ pub enum Command {
     /// than the stored one.
     PutSettings {
         account: AccountId,
-        settings: Settings,
+        settings: AccountSettingsRecord,
     },
     /// Creates a bucket and applies `changes` to it atomically.
     CreateBucket {
@@ -165,7 +166,7 @@ pub enum Command {
     CreateUpload {
         bucket: BucketId,
         key: String,
-        upload: UploadId,
+        upload_id: UploadId,
         headers: ContentHeaders,
         checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
         attributes: VersionAttributes,
@@ -187,7 +188,7 @@ pub enum Command {
     },
     /// Deletes the items that lifecycle rules have found to be due. Does nothing unless the bucket still has the rules
     /// of this revision.
-    Expire {
+    ExpireByLifecycle {
         bucket: BucketId,
         revision: u64,
         items: Vec<ExpirationTarget>,
@@ -201,12 +202,12 @@ pub enum Command {
     /// `revision`.
     ChangeIdentities {
         account: AccountId,
-        revision: Revision,
+        revision: IdentitiesRevision,
         changes: Vec<IdentityChange>,
     },
     /// Records the last uses of access keys.
-    RecordKeyUses {
-        uses: Vec<(AccessKeyId, KeyUse)>,
+    RecordAccessKeyUses {
+        uses: Vec<(AccessKeyId, AccessKeyLastUse)>,
     },
     // The following commands require format 7 or later.
     /// Makes the cell a member of a fleet. Rejected if the cell belongs to another fleet.
@@ -220,14 +221,14 @@ pub enum Command {
     Meter(MeterCommand),
     SetAccount(Box<SetAccount>),
     // The following commands require format 10 or later.
-    Key(KeyCommand),
+    EncryptionKey(AccountKeyCommand),
     EncryptObject(Box<EncryptObject>),
     // The following commands require format 11 or later.
     Move(MoveCommand),
     // The following commands require format 12 or later.
     Undo(UndoCommand),
     // The following commands require format 13 or later.
-    Replica(ReplicationCommand),
+    Replication(ReplicationCommand),
     // The following commands require format 14 or later.
     /// Replaces the opaque text that the control plane stores in the cell. Once the cell has applied this command, it
     /// also writes tombstones for deleted accounts, keys and buckets.
@@ -240,19 +241,19 @@ pub enum Command {
         id: QueueId,
         command: ListenCommand,
     },
-    Share(ShareCommand),
+    ShareBlobs(SharedWriteCommand),
     Pack(PackCommand),
-    Coding(CodingCommand),
-    /// Changes storage classes. The revision and the outcome are as for [`Command::Expire`].
-    Transition {
+    ErasureCoding(CodingCommand),
+    /// Changes storage classes. The revision and the outcome are as for [`Command::ExpireByLifecycle`].
+    TransitionStorageClass {
         bucket: BucketId,
         revision: u64,
         items: Vec<DueTransition>,
     },
     // The following commands require format 15 or later.
     Recovery(RecoveryCommand),
-    Restrict(AccountId, crate::restrictions::RestrictCommand),
-    Resend(AccountId, crate::resend::Resend),
+    Restrict(AccountId, crate::restrictions::RestrictionCommand),
+    Resend(AccountId, crate::resend::ResendVersions),
 }
 
 impl Command {
@@ -264,7 +265,7 @@ impl Command {
                 | Self::DeleteObjects { .. }
                 | Self::ChangeObject { .. }
                 | Self::PutPart { .. }
-                | Self::Share(_)
+                | Self::ShareBlobs(_)
                 | Self::CompleteUpload(_)
                 | Self::AbortUpload { .. }
                 | Self::ChangeBucket { change: BucketChange::Notifications { .. }, .. }
@@ -279,8 +280,8 @@ pub struct SetAccount {
     /// If false, the command is rejected if the account does not exist.
     pub may_create: bool,
     pub record: Account,
-    pub limits: LimitsRecord,
-    pub settings: Settings,
+    pub limits: RateLimitsRecord,
+    pub settings: AccountSettingsRecord,
     pub new_key: Option<(AccessKeyId, Credential)>,
     pub deleted_keys: Vec<AccessKeyId>,
 }
@@ -295,13 +296,13 @@ pub enum BucketChange {
     /// Enables or suspends versioning.
     Versioning { enabled: bool },
     /// Enables object lock, and sets the default retention of new objects.
-    ObjectLock { default: Option<DefaultRetention> },
+    ObjectLock { default_retention: Option<DefaultRetention> },
     /// Replaces all tags.
     Tags(Tags),
     /// Adds the tags in `put`, replacing tags with the same keys, and removes the tags whose keys are in `remove`.
     MergeTags { put: Tags, remove: Vec<String> },
     /// Replaces all lifecycle rules. An empty list removes the configuration.
-    Lifecycle { rules: Vec<Rule>, minimum: TransitionMinimum },
+    Lifecycle { rules: Vec<LifecycleRule>, transition_minimum: TransitionMinSize },
     // The following changes require format 5 or later.
     /// Replaces the policy. `None` removes it.
     Policy(Option<String>),
@@ -310,31 +311,31 @@ pub enum BucketChange {
     /// Replaces all CORS rules. An empty list removes the configuration.
     Cors(CorsRules),
     /// Replaces the website configuration. `None` removes it.
-    Website(Option<Website>),
+    Website(Option<WebsiteConfig>),
     /// Disables ACLs if true, and removes the ownership controls if false.
     OwnershipControls(bool),
     // The following changes require format 6 or later.
     /// Sets the ownership controls.
-    Ownership(Ownership),
+    Ownership(ObjectOwnership),
     /// Replaces the grants of the bucket's ACL.
     Acl(Grants),
     /// Replaces the logging configuration. `None` removes it. Needs format 9.
-    Logging(Option<Logging>),
+    Logging(Option<LoggingConfig>),
     /// Sets the parts of the encryption configuration that are not `None`. Needs format 10.
     Encryption { default: Option<DefaultEncryption>, allows_customer_keys: Option<bool> },
     /// Replaces the replication configuration. `None` removes it. Needs format 13.
-    Replication(Option<Replication>),
+    Replication(Option<ReplicationConfig>),
     /// Sets the status of transfer acceleration to `Suspended`. Needs format 14.
     SuspendAcceleration,
     /// Replaces all notification rules. Needs format 14.
-    Notifications { rules: Notifications, sends_test: bool },
+    Notifications { rules: NotificationRules, sends_test_event: bool },
     /// Sets whether new objects are deduplicated. Needs format 14.
     Deduplication { enabled: bool },
 }
 
 impl BucketChange {
     /// The S3 call that makes the change.
-    pub fn call(&self) -> Call {
+    pub fn s3_call(&self) -> Call {
         match self {
             Self::Versioning { .. } => Call::PutBucketVersioning,
             Self::ObjectLock { .. } => Call::PutObjectLockConfiguration,
@@ -356,7 +357,7 @@ impl BucketChange {
     }
 
     /// The oldest format that can express the change.
-    pub fn format(&self) -> u8 {
+    pub fn required_format(&self) -> u8 {
         match self {
             Self::Versioning { .. } | Self::ObjectLock { .. } | Self::Tags(_) | Self::MergeTags { .. } => 4,
             Self::Lifecycle { rules, .. } => crate::format::format_for_rules(rules),
@@ -394,11 +395,11 @@ pub struct DeleteObject {
     pub key: String,
     /// `None` deletes like a plain DELETE, which adds a delete marker in a versioned bucket.
     pub version: Option<ClientVersionId>,
-    pub condition: Condition,
+    pub condition: WriteCondition,
     /// The object must have been written in this second (`x-amz-if-match-last-modified-time`).
-    pub modified: Option<Timestamp>,
+    pub if_match_modified_at: Option<Timestamp>,
     /// The object must have this size (`x-amz-if-match-size`).
-    pub len: Option<u64>,
+    pub if_match_size: Option<u64>,
 }
 
 /// An item that a lifecycle rule deletes. Each variant identifies the version that the rule was evaluated for, so that
@@ -415,13 +416,13 @@ pub enum ExpirationTarget {
         version: VersionId,
     },
     /// A delete marker without older versions.
-    Marker {
+    DeleteMarker {
         key: String,
         version: VersionId,
     },
     Upload {
         key: String,
-        upload: UploadId,
+        upload_id: UploadId,
     },
 }
 
@@ -431,7 +432,7 @@ pub enum ExpirationTarget {
 pub struct PutObject {
     pub bucket: BucketId,
     pub key: String,
-    pub condition: Condition,
+    pub condition: WriteCondition,
     pub len: u64,
     pub etag: Etag,
     pub checksum: Option<Checksum>,
@@ -443,20 +444,20 @@ pub struct PutObject {
     pub encryption: Option<Encryption>,
     /// Whether the proposer assumed that the bucket has no default KMS key. If so, the command is rejected if the
     /// bucket has one.
-    pub assumes_no_default_key: bool,
+    pub assumes_no_default_kms_key: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompleteUpload {
     pub bucket: BucketId,
     pub key: String,
-    pub upload: UploadId,
-    pub condition: Condition,
+    pub upload_id: UploadId,
+    pub condition: WriteCondition,
     pub listed_parts: Vec<ListedPart>,
     /// The whole object's checksum as declared by the client. It must equal the checksum computed from the parts.
-    pub checksum: Option<Vec<u8>>,
+    pub declared_checksum: Option<Vec<u8>>,
     /// The object's size as declared by the client (`x-amz-mp-object-size`).
-    pub len: Option<u64>,
+    pub declared_len: Option<u64>,
 }
 
 /// A part as the client lists it when it completes an upload.
@@ -469,7 +470,7 @@ pub struct ListedPart {
 
 /// Preconditions on the current object, checked in `apply`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Condition {
+pub struct WriteCondition {
     pub if_match: Option<EtagMatch>,
     pub if_none_match: Option<EtagMatch>,
 }

@@ -7,7 +7,7 @@ use crate::{
     version::{ClientVersionId, Version, VersionId},
 };
 use bulkhead_model::{Epoch, FleetId, Timestamp};
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 use serde::{Deserialize, Serialize};
 
 /// The response of a successful command, or the reason why it was rejected.
@@ -25,20 +25,20 @@ pub enum CommandResponse {
     },
     BucketDeleted,
     ClaimSettled {
-        exists: bool,
+        bucket_exists: bool,
     },
     ObjectPut {
         etag: Etag,
-        modified: Timestamp,
+        modified_at: Timestamp,
     },
     /// One result per object of the command, in its order.
     ObjectsDeleted(Vec<Result<(), Rejection>>),
     /// The new upload's id. A retried request gets the id of the upload that its first attempt created.
     UploadCreated {
-        upload: UploadId,
+        upload_id: UploadId,
     },
     PartPut {
-        modified: Timestamp,
+        modified_at: Timestamp,
     },
     UploadCompleted {
         etag: Etag,
@@ -53,11 +53,11 @@ pub enum CommandResponse {
     },
     /// One result per object of a deletion in a versioned bucket, in its order.
     VersionsDeleted(Vec<Result<DeleteResult, Rejection>>),
-    /// One result per item of [`Command::Expire`](super::Command::Expire), in its order.
+    /// One result per item of [`Command::ExpireByLifecycle`](super::Command::ExpireByLifecycle), in its order.
     Expired(Vec<ExpirationOutcome>),
-    /// A change feed consumer was added. `next` is the number of the first entry that it will read.
+    /// A change feed consumer was added. `next_entry` is the number of the first entry that it will read.
     ConsumerAdded {
-        next: u64,
+        next_entry: u64,
     },
     /// Whether the bucket's digest now covers all of its rows.
     DigestProgress {
@@ -65,7 +65,7 @@ pub enum CommandResponse {
     },
     /// The key at which to continue, if there are more rows.
     ExpiryProgress {
-        from: Option<Vec<u8>>,
+        resume_key: Option<Vec<u8>>,
     },
     Queue(QueueResponse),
 }
@@ -86,7 +86,7 @@ pub struct DeleteResult {
     /// The version that was created or removed. `None` in a bucket without versioning.
     pub version: Option<ClientVersionId>,
     /// Whether the version is a delete marker.
-    pub is_marker: bool,
+    pub is_delete_marker: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,14 +98,14 @@ pub enum ExpirationOutcome {
     Locked,
     /// Nothing was deleted, because the version was changed or deleted in the meantime, or the bucket's rules have
     /// changed.
-    Changed,
+    ChangedConcurrently,
 }
 
 /// The reason why a command was rejected. `s3/error.rs` maps each variant to exactly one S3 error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("the account is served under epoch {current}")]
-    Moved { current: Epoch },
+    AccountMoved { current: Epoch },
     #[error("no such account")]
     NoSuchAccount,
     #[error("the account still has {buckets} buckets")]
@@ -129,7 +129,7 @@ pub enum Rejection {
     #[error("a precondition does not hold")]
     PreconditionFailed,
     #[error("upload epoch {} of blob {} is closed", blob.epoch.0, blob.number)]
-    EpochClosed { blob: BlobId },
+    UploadEpochClosed { blob: BlobId },
     #[error("no such upload")]
     NoSuchUpload,
     #[error("part {number} was not uploaded, or its ETag or checksum differs")]
@@ -147,7 +147,7 @@ pub enum Rejection {
     #[error("the account has {used} of at most {max} buckets")]
     TooManyBuckets { used: u64, max: u64 },
     #[error("the account has {used} of at most {max} access keys")]
-    TooManyKeys { used: u64, max: u64 },
+    TooManyAccessKeys { used: u64, max: u64 },
     #[error("the account has {used} of at most {max} uploads in progress")]
     TooManyUploads { used: u64, max: u64 },
     #[error("the request deletes {keys} keys, but at most {max} are allowed")]
@@ -156,43 +156,44 @@ pub enum Rejection {
     #[error("the cell has recorded the outcomes of {max} recent requests and accepts no writes until some expire")]
     TooManyRecentRequests { max: u64 },
     #[error("the account holds {used} of at most {max} {dimension}")]
-    AccountFull { dimension: CapacityDimension, used: u64, max: u64 },
+    AccountQuotaExceeded { dimension: CapacityDimension, used: u64, max: u64 },
     /// `until` is `None` for a legal hold.
     #[error("the version is protected by object lock")]
-    Locked { until: Option<Timestamp> },
+    ObjectLocked { until: Option<Timestamp> },
     #[error("no such version")]
     NoSuchVersion,
     #[error("the bucket would have {tags} tags, but at most {max} are allowed")]
     TooManyTags { tags: u64, max: u64 },
     #[error("the bucket has no object lock")]
-    NoObjectLock,
+    ObjectLockNotEnabled,
     #[error("{0}")]
-    BucketMode(ModeConflict),
+    BucketModeConflict(BucketModeConflict),
     /// The current version, or the version that the request specifies, is a delete marker.
     #[error("the version is a delete marker")]
-    IsMarker { version: Version, is_current: bool },
+    IsDeleteMarker { version: Version, is_current: bool },
     /// The caller must prepare the change again from a new view.
     #[error("the account's users, groups or policies have changed meanwhile")]
     IdentitiesChanged,
     #[error("the cell belongs to fleet {fleet}")]
-    OtherFleet { fleet: FleetId },
+    BelongsToOtherFleet { fleet: FleetId },
     #[error("the cell has reached its limit of {max} accounts with change feeds")]
     TooManyFeeds { max: u64 },
     #[error("the account's change feed has reached its limit of {max} followers")]
     TooManyFeedConsumers { max: u64 },
     #[error("the account has no change feed")]
     NoChangeFeed,
-    #[error("the next step of the import is {next}")]
-    ImportOutOfOrder { next: u64 },
+    #[error("the next step of the import is {expected_step}")]
+    ImportOutOfOrder { expected_step: u64 },
     #[error("a row of the import does not belong to the account")]
     InvalidImport,
     /// The caller must encrypt the data or wrap the key again, using a new view.
     #[error("the key of the account, the root key or the bucket's default key has changed meanwhile")]
-    KeysChanged,
+    #[serde(rename = "KeysChanged")]
+    EncryptionKeysChanged,
     /// A step of an account move or an import is not valid in the account's current state in this cell. The variant
     /// contains that state.
     #[error("{0}")]
-    Presence(Presence),
+    UnexpectedPresence(AccountPresence),
     #[error("the cell's time is before that of the page")]
     ClockBehind,
     #[error("another restore of the account is running")]
@@ -209,12 +210,12 @@ pub enum Rejection {
     /// A blob was released meanwhile or belongs to another account, or the upload's manifest would be too large. The
     /// bytes must be stored again.
     #[error("the request refers to stored data that the account cannot share")]
-    NotShareable,
+    BlobNotShareable,
 }
 
 /// Why a bucket's mode cannot be changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum ModeConflict {
+pub enum BucketModeConflict {
     #[error("object lock needs versioning to be enabled")]
     LockWithoutVersioning,
     #[error("versioning cannot be suspended in a bucket with object lock")]
@@ -226,15 +227,15 @@ impl Rejection {
     /// retry may succeed.
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Moved { .. }
-            | Self::EpochClosed { .. }
+            Self::AccountMoved { .. }
+            | Self::UploadEpochClosed { .. }
             | Self::ClaimFenced
             | Self::MayBeLastCopy
-            | Self::NotShareable
+            | Self::BlobNotShareable
             | Self::TooManyRecentRequests { .. }
             | Self::IdentitiesChanged
             | Self::ClockBehind
-            | Self::KeysChanged => false,
+            | Self::EncryptionKeysChanged => false,
             Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
             | Self::KeyOfAnotherAccount
@@ -251,23 +252,23 @@ impl Rejection {
             | Self::EntityTooLarge { .. }
             | Self::BadDigest
             | Self::CellFull { .. }
-            | Self::AccountFull { .. }
+            | Self::AccountQuotaExceeded { .. }
             | Self::TooManyBuckets { .. }
-            | Self::TooManyKeys { .. }
+            | Self::TooManyAccessKeys { .. }
             | Self::TooManyUploads { .. }
             | Self::TooManyDeletes { .. }
-            | Self::Locked { .. }
+            | Self::ObjectLocked { .. }
             | Self::NoSuchVersion
             | Self::TooManyTags { .. }
-            | Self::NoObjectLock
-            | Self::BucketMode(_)
-            | Self::IsMarker { .. }
-            | Self::OtherFleet { .. }
+            | Self::ObjectLockNotEnabled
+            | Self::BucketModeConflict(_)
+            | Self::IsDeleteMarker { .. }
+            | Self::BelongsToOtherFleet { .. }
             | Self::TooManyFeeds { .. }
             | Self::TooManyFeedConsumers { .. }
             | Self::NoChangeFeed
             | Self::ImportOutOfOrder { .. }
-            | Self::Presence(_)
+            | Self::UnexpectedPresence(_)
             | Self::RewindInProgress
             | Self::OutsideUndoLog
             | Self::Queue(_)

@@ -9,15 +9,15 @@
 
 use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, V15, format_for_algorithm, format_for_checksum};
 use crate::{
-    command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange, PutObject},
+    command::{BucketChange, Command, CommandEnvelope, DeleteObject, ObjectChange, PutObject},
     identity::IdentityChange,
     move_state::MoveCommand,
     replication::{IncomingVersion, ReplicationCommand},
-    undo::{UndoCommand, transfer::LogTransfer},
+    undo::{UndoCommand, transfer::UndoLogTransfer},
     version::VersionAttributes,
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp};
-use bulkhead_raft_store::record::{Record, append, read_padded};
+use bulkhead_raft_store::record::{Record, append_unversioned, read_padded};
 
 const PUT_PART: u8 = 12;
 const PUT_SETTINGS: u8 = 21;
@@ -54,7 +54,7 @@ fn omitted_bytes(number: u8, format: u8) -> usize {
 
 /// Whether format 1 can express the deletion.
 fn fits_format_1(object: &DeleteObject) -> bool {
-    object.version.is_none() && object.modified.is_none() && object.len.is_none()
+    object.version.is_none() && object.if_match_modified_at.is_none() && object.if_match_size.is_none()
 }
 
 /// The oldest format that can express these attributes.
@@ -69,13 +69,13 @@ fn format_for_attributes(attributes: &VersionAttributes) -> u8 {
 /// The oldest format that can express this change.
 fn format_for_identity_change(change: &IdentityChange) -> u8 {
     match change {
-        IdentityChange::Identity { .. } | IdentityChange::Policy { .. } | IdentityChange::Key { .. } => V5,
+        IdentityChange::Identity { .. } | IdentityChange::Policy { .. } | IdentityChange::AccessKey { .. } => V5,
         IdentityChange::Provider { .. } => V8,
         IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
         IdentityChange::Queue { .. } | IdentityChange::Topic { .. } => V14,
-        IdentityChange::RevokeSession(_) | IdentityChange::RevokeSessionAndLinks(_) | IdentityChange::Restrict(_) => {
-            V15
-        }
+        IdentityChange::RevokeSession(_)
+        | IdentityChange::RevokeSessionAndLinks(_)
+        | IdentityChange::AddRestrictions(_) => V15,
     }
 }
 
@@ -83,40 +83,45 @@ fn format_for_identity_change(change: &IdentityChange) -> u8 {
 /// differently.
 fn has_object_of_format_14(command: &Command) -> bool {
     if let Command::PutObject(PutObject { headers, .. }) | Command::CreateUpload { headers, .. } = command {
-        return headers.class().min_format() == V14;
+        return headers.storage_class().min_format() == V14;
     }
-    let Command::Replica(ReplicationCommand::Receive { version, .. }) = command else { return false };
+    let Command::Replication(ReplicationCommand::StoreVersion { version, .. }) = command else { return false };
     matches!(version, IncomingVersion::Replica { object, .. } | IncomingVersion::Restored { object, .. } if object.first() == Some(&V14))
 }
 
 fn restores_locks(command: &Command) -> bool {
     matches!(
         command,
-        Command::Replica(ReplicationCommand::Receive { version: IncomingVersion::RestoredWithLocks { .. }, .. })
+        Command::Replication(ReplicationCommand::StoreVersion {
+            version: IncomingVersion::RestoredWithLocks { .. },
+            ..
+        })
     )
 }
 
 fn format_for_move(command: &MoveCommand) -> u8 {
     match command {
         // The rows of a page are in the formats of the cell that they come from.
-        MoveCommand::Import { page, .. } => page.formats().fold(V11, u8::max),
+        MoveCommand::Import { page, .. } => page.required_formats().fold(V11, u8::max),
         MoveCommand::ImportShared { page, .. } | MoveCommand::ImportAtPosition { page, .. } => {
-            page.formats().fold(V14, u8::max)
+            page.required_formats().fold(V14, u8::max)
         }
-        MoveCommand::Order { .. } | MoveCommand::Follow { .. } | MoveCommand::Sweep => V11,
-        MoveCommand::Pin { .. } | MoveCommand::DeleteCopy { .. } | MoveCommand::RecordKeyRegion { .. } => V13,
-        MoveCommand::OrderWithProof { .. }
+        MoveCommand::ChangePresence { .. } | MoveCommand::AddFeedConsumer { .. } | MoveCommand::Sweep => V11,
+        MoveCommand::AddPinnedFeedConsumer { .. }
+        | MoveCommand::DeleteCopy { .. }
+        | MoveCommand::RecordKeyRegion { .. } => V13,
+        MoveCommand::ChangePresenceWithProof { .. }
         | MoveCommand::DeleteCopyWithProof { .. }
-        | MoveCommand::StartSeries { .. }
+        | MoveCommand::StartImportSeries { .. }
         | MoveCommand::CreatePrivateKey(_) => V14,
-        MoveCommand::ChangeSource { .. } => V15,
+        MoveCommand::ChangeStandbySource { .. } => V15,
     }
 }
 
-/// The fields of an [`Envelope`] that precede the command.
+/// The fields of an [`CommandEnvelope`] that precede the command.
 type EnvelopeHeader = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
-impl Record for Envelope {
+impl Record for CommandEnvelope {
     const TYPE_NAME: &'static str = "a command";
     const NEWEST_FORMAT: u8 = V15;
 
@@ -124,10 +129,12 @@ impl Record for Envelope {
         match &self.command {
             Command::Recovery(_) | Command::Restrict(..) | Command::Resend(..) => V15,
             command if restores_locks(command) => V15,
-            command if self.cause.is_some() || has_object_of_format_14(command) => V14,
+            command if self.request_details.is_some() || has_object_of_format_14(command) => V14,
             Command::PutSettings { settings, .. } => settings.version(),
-            Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,
-            Command::CreateUpload { encryption: Some(_), .. } | Command::Key(_) | Command::EncryptObject(_) => V10,
+            Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_kms_key => V10,
+            Command::CreateUpload { encryption: Some(_), .. }
+            | Command::EncryptionKey(_)
+            | Command::EncryptObject(_) => V10,
             Command::PutObject(put) => {
                 format_for_checksum(put.checksum.as_ref()).max(format_for_attributes(&put.attributes))
             }
@@ -138,29 +145,31 @@ impl Record for Envelope {
             Command::ChangeIdentities { changes, .. } => {
                 changes.iter().map(format_for_identity_change).fold(V5, u8::max)
             }
-            Command::CreateBucket { changes, .. } => changes.iter().map(BucketChange::format).fold(V1, u8::max),
-            Command::ChangeBucket { change, .. } => change.format(),
+            Command::CreateBucket { changes, .. } => {
+                changes.iter().map(BucketChange::required_format).fold(V1, u8::max)
+            }
+            Command::ChangeBucket { change, .. } => change.required_format(),
             Command::DeleteObjects { objects, bypass_governance, .. }
                 if !bypass_governance && objects.iter().all(fits_format_1) =>
             {
                 V1
             }
-            Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::RecordKeyUses { .. } => V6,
-            Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::Transition { .. } => V14,
+            Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::RecordAccessKeyUses { .. } => V6,
+            Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::TransitionStorageClass { .. } => V14,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_)
             | Command::Queue(..)
             | Command::Listen { .. }
-            | Command::Share(_)
-            | Command::Coding(_)
+            | Command::ShareBlobs(_)
+            | Command::ErasureCoding(_)
             | Command::Pack(_) => V14,
             Command::Rewind(_)
-            | Command::Replica(ReplicationCommand::Receive {
-                version: IncomingVersion::ReplicaKeepingHold { .. },
+            | Command::Replication(ReplicationCommand::StoreVersion {
+                version: IncomingVersion::ReplicaKeepingLegalHold { .. },
                 ..
             }) => V14,
-            Command::Replica(
-                ReplicationCommand::Receive {
+            Command::Replication(
+                ReplicationCommand::StoreVersion {
                     version: IncomingVersion::Unsent { .. } | IncomingVersion::RestoredShared { .. },
                     ..
                 }
@@ -168,17 +177,17 @@ impl Record for Envelope {
                 | ReplicationCommand::CreateUnsentBucket { .. }
                 | ReplicationCommand::MergeUnsent { .. },
             ) => V14,
-            Command::Replica(_) => V13,
+            Command::Replication(_) => V13,
             Command::Move(command) => format_for_move(command),
-            Command::Undo(UndoCommand::Transfer { transfer: LogTransfer::Import { page, .. }, .. }) => {
+            Command::Undo(UndoCommand::TransferLog { transfer: UndoLogTransfer::Import { page, .. }, .. }) => {
                 page.formats().fold(V14, u8::max)
             }
-            Command::Undo(UndoCommand::Transfer { .. }) => V14,
+            Command::Undo(UndoCommand::TransferLog { .. }) => V14,
             Command::Undo(_) => V12,
             Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
             Command::DeleteObjects { .. }
             | Command::ChangeObject { .. }
-            | Command::Expire { .. }
+            | Command::ExpireByLifecycle { .. }
             | Command::ReportLifecycle { .. } => V4,
             Command::CreateBucketV1(retired)
             | Command::UnusedImport(retired)
@@ -189,15 +198,15 @@ impl Record for Envelope {
             | Command::DeleteAccount { .. }
             | Command::PutCredential { .. }
             | Command::DeleteCredential { .. }
-            | Command::OpenEpoch { .. }
+            | Command::OpenUploadEpoch { .. }
             | Command::DeleteBucket { .. }
             | Command::SettleClaim { .. }
             | Command::AcknowledgeOutbox { .. }
             | Command::CompleteUpload(_)
             | Command::AbortUpload { .. }
             | Command::Tick { .. }
-            | Command::RotateEpoch { .. }
-            | Command::CloseEpochs { .. }
+            | Command::RotateUploadEpoch { .. }
+            | Command::CloseUploadEpochs { .. }
             | Command::ExpireGarbage { .. }
             | Command::PutLimits { .. }
             | Command::SetBallast { .. } => V1,
@@ -205,14 +214,14 @@ impl Record for Envelope {
     }
 
     fn write(&self, format: u8, bytes: Vec<u8>) -> Vec<u8> {
-        let bytes = append(&(self.time, self.request, self.routed_epoch), bytes);
+        let bytes = append_unversioned(&(self.proposed_at, self.request_id, self.routed_epoch), bytes);
         let command_offset = bytes.len();
         let mut bytes = match &self.command {
             Command::DeleteObjects { bucket, objects, .. } if format < V4 => {
                 let objects: Vec<_> = objects.iter().map(|object| (&object.key, &object.condition)).collect();
-                append(&(DELETE_OBJECTS, bucket, objects), bytes)
+                append_unversioned(&(DELETE_OBJECTS, bucket, objects), bytes)
             }
-            command => append(command, bytes),
+            command => append_unversioned(command, bytes),
         };
 
         let number = bytes[command_offset];
@@ -224,8 +233,8 @@ impl Record for Envelope {
         }
 
         bytes.truncate(bytes.len() - omitted_bytes(number, format));
-        match &self.cause {
-            Some(cause) => append(cause, bytes),
+        match &self.request_details {
+            Some(cause) => append_unversioned(cause, bytes),
             None => bytes,
         }
     }
@@ -237,8 +246,13 @@ impl Record for Envelope {
         let number = current_number.map_or(number, |(current_number, _)| *current_number);
         let (command, trailing_bytes) = if number == DELETE_OBJECTS && format < V4 {
             let ((bucket, objects), rest) = postcard::take_from_bytes::<(_, Vec<_>)>(fields)?;
-            let to_delete_object =
-                |(key, condition)| DeleteObject { key, version: None, condition, modified: None, len: None };
+            let to_delete_object = |(key, condition)| DeleteObject {
+                key,
+                version: None,
+                condition,
+                if_match_modified_at: None,
+                if_match_size: None,
+            };
             let objects = objects.into_iter().map(to_delete_object).collect();
             (Command::DeleteObjects { bucket, objects, bypass_governance: false }, rest.len())
         } else {
@@ -252,6 +266,9 @@ impl Record for Envelope {
             (None, trailing_bytes)
         };
 
-        Ok((Self { time, request, routed_epoch, cause, command }, trailing_bytes))
+        Ok((
+            Self { proposed_at: time, request_id: request, routed_epoch, request_details: cause, command },
+            trailing_bytes,
+        ))
     }
 }

@@ -5,43 +5,43 @@ mod commands;
 mod rules;
 
 use super::{
-    access::{BucketAccess, Cors},
+    access::{BucketAccess, CorsConfig},
     bookkeeping::{
-        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
+        AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, LifecyclePass, LifecycleReport,
         OutboxMessage, RecordedOutcome, StoredFleetId,
     },
-    cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{GcProtectedEpochs, LastCheckpoint, RecoveryRecord, UncheckedAccountRecord},
     coding::{CodedBlob, CodingDueTime, CodingUsage},
     command::{CommandResponse, Rejection},
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
-    identity::{Identity, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey},
+    identity::{AccessKeyLastUse, IdentitiesRevision, Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
     lifecycle::Lifecycle,
-    logging::Logging,
-    metering::{MeteredBucket, MeteredHour, MeteredTraffic, VersionsCounted},
-    move_state::{AccountSecret, KeyRegion, MoveState, PrivateKey},
-    named_key::{Alias, NamedKey},
-    notification::{Listeners, Notifications},
-    queue::{Backlog, Message, MessagePlacement, MessageTotals, Queue, QueueActivity, topic::Topic},
+    logging::LoggingConfig,
+    metering::{MeteredBucketName, MeteredHour, MeteredTraffic, VersionCountProgress},
+    move_state::{AccountSecret, KmsKeyRegion, MoveState, TransferPrivateKey},
+    named_key::{KeyAlias, NamedKey},
+    notification::{Listeners, NotificationRules},
+    queue::{Message, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueBacklog, topic::Topic},
     record::{
-        Account, BlobId, Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Credential, LimitsRecord, Object,
-        ObjectHead, OpenEpoch, Part, Segment, Settings, Upload, Usage,
+        Account, AccountSettingsRecord, BlobId, Bucket, Checksum, ChecksumAlgorithm, ContentHeaders, Credential,
+        Object, ObjectHead, OpenUploadEpoch, Part, RateLimitsRecord, Segment, Upload, Usage,
     },
-    recovery::{FleetNotes, StoredTombstone},
-    relocation::Ancestry,
-    replication::{LatestReplicationJob, Replication, Status},
-    resend::DeliverySummary,
+    recovery::{FleetRecoveryNotes, StoredTombstone},
+    relocation::BlobAncestry,
+    replication::{LatestReplicationJob, ReplicationConfig, ReplicationStatus},
+    resend::ReplicationSummary,
     restrictions::{PausedItem, StoredRestriction, WithdrawnItem},
-    sharing::{Deduplication, Savings, SharedBlob},
+    sharing::{DedupSavings, Deduplication, SharedBlob},
     storage_class::StorageClass,
-    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::LogPosition},
+    undo::{BlobRefCounts, PreviousValue, UndoDays, UndoLog, transfer::UndoLogPosition},
     version::{BucketTags, DeleteMarker, Version, VersionId},
-    website::Website,
+    website::WebsiteConfig,
 };
 use crate::rewind::Rewind;
 pub use bulkhead_raft_store::record::{FormatError, Record, decode, encode};
-use bulkhead_raft_store::{later_fields, records};
+use bulkhead_raft_store::{fields_added_later, records};
 pub(crate) use rules::{StoredRule, format_for_rules};
 
 /// The first format.
@@ -101,13 +101,13 @@ records! {
     V1;
     Account => "an account",
     AccountTotals => "an account's totals",
-    LimitsRecord => "an account's limits",
+    RateLimitsRecord => "an account's limits",
     Credential => "a credential",
-    Fence => "a fenced claim",
+    ClaimFence => "a fenced claim",
     BlobState => "a blob's state",
     Segment => "a garbage segment",
     OutboxMessage => "an outbox entry",
-    OpenEpoch => "an open epoch",
+    OpenUploadEpoch => "an open epoch",
     Usage => "a cell's ballast";
     V4;
     VersionId => "a version id",
@@ -115,29 +115,29 @@ records! {
     LifecyclePass => "a lifecycle pass",
     LifecycleReport => "a lifecycle report";
     V5;
-    Cors => "a bucket's CORS rules",
-    Website => "a bucket's website configuration",
-    Revision => "a revision of identities",
+    CorsConfig => "a bucket's CORS rules",
+    WebsiteConfig => "a bucket's website configuration",
+    IdentitiesRevision => "a revision of identities",
     Identity => "a user or group",
     ManagedPolicy => "a managed policy",
-    UserKey => "a user's access key";
+    UserAccessKey => "a user's access key";
     V6;
-    KeyUse => "the last use of an access key";
+    AccessKeyLastUse => "the last use of an access key";
     V7;
     StoredFleetId => "the cell's fleet";
     V8;
     IdentityProvider => "an identity provider";
     V9;
-    Logging => "a bucket's logging configuration",
+    LoggingConfig => "a bucket's logging configuration",
     Feed => "a change feed",
     BucketDigest => "a bucket's digest",
     MeteredHour => "a bucket as an hour began",
-    VersionsCounted => "the counted versions",
-    MeteredBucket => "a metered bucket",
+    VersionCountProgress => "the counted versions",
+    MeteredBucketName => "a metered bucket",
     MeteredTraffic => "the requests of an hour";
     V10;
     NamedKey => "a named key",
-    Alias => "an alias of a named key",
+    KeyAlias => "an alias of a named key",
     AccountKey => "an account's key",
     RootKeys => "the cell's root keys";
     V11;
@@ -148,16 +148,16 @@ records! {
     PreviousValue => "an undo record",
     BlobRefCounts => "the shares of a blob";
     V13;
-    KeyRegion => "the region of an account's keys";
+    KmsKeyRegion => "the region of an account's keys";
     V14;
-    FleetNotes => "the control plane's notes",
+    FleetRecoveryNotes => "the control plane's notes",
     StoredTombstone => "a tombstone",
-    Notifications => "a bucket's notification rules",
+    NotificationRules => "a bucket's notification rules",
     Listeners => "a bucket's listeners",
     Deduplication => "a bucket's deduplication setting",
     SharedBlob => "a shared blob",
     BlobId => "the id of a shared blob",
-    Savings => "the bytes saved by sharing",
+    DedupSavings => "the bytes saved by sharing",
     CodedBlob => "a coded blob",
     CodingDueTime => "the time at which a blob is to be coded",
     CodingUsage => "the totals of erasure coding",
@@ -165,17 +165,17 @@ records! {
     Topic => "a topic",
     Message => "a message",
     QueueActivity => "a queue's activity",
-    Backlog => "a queue's totals",
+    QueueBacklog => "a queue's totals",
     MessageTotals => "the totals of an account's messages";
     V15;
     LastCheckpoint => "the last checkpoint",
     RecoveryRecord => "the cell's recovery",
-    UncheckedRecord => "an unchecked account",
-    KeptEpochs => "the epochs that a recovery keeps",
-    Ancestry => "the ancestry of a blob",
+    UncheckedAccountRecord => "an unchecked account",
+    GcProtectedEpochs => "the epochs that a recovery keeps",
+    BlobAncestry => "the ancestry of a blob",
     StoredRestriction => "a restriction",
     PausedItem => "a paused rule",
-    DeliverySummary => "the deliveries to a destination",
+    ReplicationSummary => "the deliveries to a destination",
     WithdrawnItem => "withdrawn access";
 }
 
@@ -185,7 +185,7 @@ impl Record for MessagePlacement {
     const NEWEST_FORMAT: u8 = V14;
 }
 
-impl Record for Replication {
+impl Record for ReplicationConfig {
     const TYPE_NAME: &'static str = "a bucket's replication rules";
     const NEWEST_FORMAT: u8 = V14;
 
@@ -198,28 +198,28 @@ impl Record for Lifecycle {
     const TYPE_NAME: &'static str = "lifecycle rules";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |lifecycle| format_for_rules(&lifecycle.rules); paused: V14 }
+    fields_added_later! { |lifecycle| format_for_rules(&lifecycle.rules); paused_rule_ids: V14 }
 }
 
 impl Record for Rewind {
     const TYPE_NAME: &'static str = "a restore";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V12; has_safeguards: V14, is_cancelled: V14, managed_key: V14 }
+    fields_added_later! { |_| V12; has_data_loss_safeguards: V14, is_cancelled: V14, managed_key_id: V14 }
 }
 
 impl Record for FeedEntry {
     const TYPE_NAME: &'static str = "an entry of a change feed";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V9; is_relocation: V14 }
+    fields_added_later! { |_| V9; is_relocation: V14 }
 }
 
 impl Record for DeleteMarker {
     const TYPE_NAME: &'static str = "a delete marker";
     const NEWEST_FORMAT: u8 = V13;
 
-    later_fields! { |_| V4; replication: V13 }
+    fields_added_later! { |_| V4; replication_status: V13 }
 }
 
 /// The oldest format that can express this checksum.
@@ -235,53 +235,53 @@ impl Record for CellState {
     const TYPE_NAME: &'static str = "the cell's state";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V1; feeds: V9, metering_started_at: V9, withheld_accounts: V11, undo: V12, has_pins: V13, has_replicated: V13, queues: V14, sharing: V14 }
+    fields_added_later! { |_| V1; feed_count: V9, metering_started_at: V9, fenced_or_copy_account_count: V11, undo_logs: V12, has_had_pinned_consumer: V13, has_used_replication: V13, queues: V14, blob_sharing: V14 }
 }
 
 impl Record for UndoLog {
     const TYPE_NAME: &'static str = "an undo log";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V12; arrived_at: V14 }
+    fields_added_later! { |_| V12; imported_at: V14 }
 }
 
 records! {
     V14;
-    LogPosition => "the position of a copied undo log",
+    UndoLogPosition => "the position of a copied undo log",
     LatestReplicationJob => "the number of a replication job",
-    PrivateKey => "the cell's private key";
+    TransferPrivateKey => "the cell's private key";
 }
 
 impl Record for DeletedBucket {
     const TYPE_NAME: &'static str = "a dropped bucket";
     const NEWEST_FORMAT: u8 = V11;
 
-    later_fields! { |_| V1; has_objects: V11, last_deleted_object: V11, last_deleted_version: V11 }
+    fields_added_later! { |_| V1; has_objects: V11, last_deleted_object: V11, last_deleted_version: V11 }
 }
 
 /// The oldest format that can express the checksum, storage class and replication status of an object.
 fn format_for_object(object: &Object) -> u8 {
-    if let Some(Status::RetaggedReplica { .. }) = object.replication {
+    if let Some(ReplicationStatus::RetaggedReplica { .. }) = object.replication_status {
         return V15;
     }
-    if object.replication == Some(Status::HeldReplica) {
+    if object.replication_status == Some(ReplicationStatus::ReplicaWithSourceLegalHold) {
         return V14;
     }
-    format_for_checksum(object.checksum.as_ref()).max(object.headers.class().min_format())
+    format_for_checksum(object.checksum.as_ref()).max(object.headers.storage_class().min_format())
 }
 
 impl Record for Object {
     const TYPE_NAME: &'static str = "an object";
     const NEWEST_FORMAT: u8 = V15;
 
-    later_fields! { format_for_object;
+    fields_added_later! { format_for_object;
         version: V4,
         attributes.tags: V4,
         attributes.retention: V4,
-        attributes.legal_hold: V4,
+        attributes.has_legal_hold: V4,
         attributes.acl: V6,
         encryption: V10,
-        replication: V13, manifest: V14,
+        replication_status: V13, manifest: V14,
     }
 }
 
@@ -289,12 +289,12 @@ impl Record for Upload {
     const TYPE_NAME: &'static str = "an upload";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |upload| format_for_algorithm(upload.checksum.map(|(algorithm, _)| algorithm)).max(upload.headers.class().min_format());
+    fields_added_later! { |upload| format_for_algorithm(upload.checksum.map(|(algorithm, _)| algorithm)).max(upload.headers.storage_class().min_format());
         attributes.tags: V4,
         attributes.retention: V4,
-        attributes.legal_hold: V4,
+        attributes.has_legal_hold: V4,
         attributes.acl: V6,
-        encryption: V10, weight: V14,
+        encryption: V10, shared_parts_metadata_size: V14,
     }
 }
 
@@ -302,27 +302,27 @@ impl Record for BucketAccess {
     const TYPE_NAME: &'static str = "a bucket's access rules";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |_| V5; ownership: V6, grants: V6, is_acceleration_suspended: V14 }
+    fields_added_later! { |_| V5; ownership: V6, acl_grants: V6, is_acceleration_suspended: V14 }
 }
 
 impl Record for Bucket {
     const TYPE_NAME: &'static str = "a bucket";
     const NEWEST_FORMAT: u8 = V10;
 
-    later_fields! { |_| V1; mode: V4, encryption: V10 }
+    fields_added_later! { |_| V1; mode: V4, encryption: V10 }
 }
 
 impl Record for BucketState {
     const TYPE_NAME: &'static str = "a bucket's state";
     const NEWEST_FORMAT: u8 = V11;
 
-    later_fields! { |_| V1;
+    fields_added_later! { |_| V1;
         mode: V4,
-        last_version: V4,
-        last_lifecycle: V4,
-        metered: V9,
-        has_default_key: V10,
-        metered_as: V11,
+        version_counter: V4,
+        last_lifecycle_revision: V4,
+        storage_meter: V9,
+        has_default_kms_key: V10,
+        metering_bucket_id: V11,
     }
 }
 
@@ -330,14 +330,14 @@ impl Record for Part {
     const TYPE_NAME: &'static str = "a part";
     const NEWEST_FORMAT: u8 = V14;
 
-    later_fields! { |part| format_for_checksum(part.checksum.as_ref()); manifest: V14, origins: V14 }
+    fields_added_later! { |part| format_for_checksum(part.checksum.as_ref()); manifest: V14, origin_blob_ids: V14 }
 }
 
-impl Record for Settings {
+impl Record for AccountSettingsRecord {
     const TYPE_NAME: &'static str = "an account's settings";
     const NEWEST_FORMAT: u8 = V7;
 
-    later_fields! { |_| V2; reserved: V7 }
+    fields_added_later! { |_| V2; reserved_capacity: V7 }
 }
 
 impl Record for ObjectHead {
@@ -375,25 +375,25 @@ impl Record for Rejection {
 
     fn version(&self) -> u8 {
         match self {
-            Self::AccountFull { .. } => V2,
-            Self::Locked { .. }
+            Self::AccountQuotaExceeded { .. } => V2,
+            Self::ObjectLocked { .. }
             | Self::NoSuchVersion
             | Self::TooManyTags { .. }
-            | Self::NoObjectLock
-            | Self::BucketMode(_)
-            | Self::IsMarker { .. } => V4,
+            | Self::ObjectLockNotEnabled
+            | Self::BucketModeConflict(_)
+            | Self::IsDeleteMarker { .. } => V4,
             Self::IdentitiesChanged => V5,
-            Self::OtherFleet { .. } => V7,
+            Self::BelongsToOtherFleet { .. } => V7,
             Self::TooManyFeeds { .. }
             | Self::TooManyFeedConsumers { .. }
             | Self::NoChangeFeed
             | Self::ImportOutOfOrder { .. }
             | Self::InvalidImport => V9,
-            Self::KeysChanged => V10,
-            Self::Presence(_) | Self::ClockBehind => V11,
+            Self::EncryptionKeysChanged => V10,
+            Self::UnexpectedPresence(_) | Self::ClockBehind => V11,
             Self::RewindInProgress | Self::OutsideUndoLog => V12,
-            Self::MayBeLastCopy | Self::NotShareable | Self::Queue(_) => V14,
-            Self::Moved { .. }
+            Self::MayBeLastCopy | Self::BlobNotShareable | Self::Queue(_) => V14,
+            Self::AccountMoved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
             | Self::KeyOfAnotherAccount
@@ -404,7 +404,7 @@ impl Record for Rejection {
             | Self::BucketNotEmpty
             | Self::NoSuchKey
             | Self::PreconditionFailed
-            | Self::EpochClosed { .. }
+            | Self::UploadEpochClosed { .. }
             | Self::NoSuchUpload
             | Self::InvalidPart { .. }
             | Self::InvalidPartOrder
@@ -413,7 +413,7 @@ impl Record for Rejection {
             | Self::BadDigest
             | Self::CellFull { .. }
             | Self::TooManyBuckets { .. }
-            | Self::TooManyKeys { .. }
+            | Self::TooManyAccessKeys { .. }
             | Self::TooManyUploads { .. }
             | Self::TooManyDeletes { .. }
             | Self::TooManyRecentRequests { .. } => V1,
@@ -436,7 +436,7 @@ impl Record for RecordedOutcome {
 /// Fails in the same cases as [`decode`].
 pub fn decode_version(object: &[u8], head: &ObjectHead) -> Result<Version, FormatError> {
     if object.first().is_some_and(|format| *format < V4) {
-        return Ok(Version::before_versioning(head.modified));
+        return Ok(Version::before_versioning(head.modified_at));
     }
     Ok(decode::<Object>(object)?.version())
 }
@@ -448,9 +448,9 @@ pub fn decode_version(object: &[u8], head: &ObjectHead) -> Result<Version, Forma
 /// Fails in the same cases as [`decode`].
 pub fn decode_class(object: &[u8]) -> Result<StorageClass, FormatError> {
     let Some((V14.., body)) = object.split_first() else { return Ok(StorageClass::Standard) };
-    let (_, headers): (ObjectHead, ContentHeaders) =
-        postcard::from_bytes(body).map_err(|error| FormatError::Body { type_name: Object::TYPE_NAME, error })?;
-    Ok(headers.class())
+    let (_, headers): (ObjectHead, ContentHeaders) = postcard::from_bytes(body)
+        .map_err(|error| FormatError::MalformedBody { type_name: Object::TYPE_NAME, error })?;
+    Ok(headers.storage_class())
 }
 
 /// Encodes an inline body as the format version followed by the unmodified bytes.
@@ -470,6 +470,6 @@ pub fn decode_body(encoded: &bytes::Bytes) -> Result<bytes::Bytes, FormatError> 
     match encoded.first() {
         None => Err(FormatError::Empty { type_name: TYPE_NAME }),
         Some(&V1) => Ok(encoded.slice(1..)),
-        Some(&found) => Err(FormatError::Version { type_name: TYPE_NAME, found, newest_supported: V1 }),
+        Some(&found) => Err(FormatError::UnsupportedVersion { type_name: TYPE_NAME, found, newest_supported: V1 }),
     }
 }

@@ -2,13 +2,13 @@
 
 use super::{V4, V14};
 use crate::{
-    lifecycle::{Expiration, Filter, NoncurrentExpiration, Rule},
+    lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter},
     transition::Transition,
 };
 use serde::{Deserialize, Serialize};
 
 /// The oldest format that can express these rules.
-pub(crate) fn format_for_rules(rules: &[Rule]) -> u8 {
+pub(crate) fn format_for_rules(rules: &[LifecycleRule]) -> u8 {
     if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
 }
 
@@ -16,7 +16,7 @@ pub(crate) fn format_for_rules(rules: &[Rule]) -> u8 {
 pub(crate) struct StoredRule {
     id: String,
     is_enabled: bool,
-    filter: Filter,
+    filter: ObjectFilter,
     expiration: Option<Expiration>,
     noncurrent: Option<NoncurrentExpiration>,
     other_actions: OtherActions,
@@ -31,9 +31,17 @@ enum OtherActions {
     Transitions { abort_uploads_days: Option<u32>, transitions: Vec<Transition> },
 }
 
-impl From<Rule> for StoredRule {
-    fn from(rule: Rule) -> Self {
-        let Rule { id, is_enabled, filter, expiration, noncurrent, abort_uploads_days, transitions } = rule;
+impl From<LifecycleRule> for StoredRule {
+    fn from(rule: LifecycleRule) -> Self {
+        let LifecycleRule {
+            id,
+            is_enabled,
+            filter,
+            expiration,
+            noncurrent_expiration: noncurrent,
+            abort_uploads_days,
+            transitions,
+        } = rule;
         let other_actions = if transitions.is_empty() {
             abort_uploads_days.map_or(OtherActions::None, OtherActions::AbortUploads)
         } else {
@@ -43,7 +51,7 @@ impl From<Rule> for StoredRule {
     }
 }
 
-impl From<StoredRule> for Rule {
+impl From<StoredRule> for LifecycleRule {
     fn from(stored: StoredRule) -> Self {
         let StoredRule { id, is_enabled, filter, expiration, noncurrent, other_actions } = stored;
         let (abort_uploads_days, transitions) = match other_actions {
@@ -51,6 +59,6 @@ impl From<StoredRule> for Rule {
             OtherActions::AbortUploads(days) => (Some(days), Vec::new()),
             OtherActions::Transitions { abort_uploads_days, transitions } => (abort_uploads_days, transitions),
         };
-        Self { id, is_enabled, filter, expiration, noncurrent, abort_uploads_days, transitions }
+        Self { id, is_enabled, filter, expiration, noncurrent_expiration: noncurrent, abort_uploads_days, transitions }
     }
 }

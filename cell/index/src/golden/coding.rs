@@ -2,18 +2,21 @@
 
 use super::{GoldenLines, blob};
 use crate::{
-    coding::{CodedBlob, CodingCommand, CodingDueTime, CodingUsage, Phase, Queue},
-    command::{Command, Envelope},
+    coding::{CodedBlob, CodingCommand, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
+    command::{Command, CommandEnvelope},
     keys,
     testing::usage,
 };
-use bulkhead_model::{Timestamp, erasure::Scheme};
+use bulkhead_model::{Timestamp, erasure::ErasureScheme};
 
 #[test]
 fn coding_records_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let time = Timestamp(3);
-    for (scheme, phase) in [(Scheme::FivePlusFour, Phase::Coded), (Scheme::NinePlusSix, Phase::ShardsOnly)] {
+    for (scheme, phase) in [
+        (ErasureScheme::FivePlusFour, CodingPhase::CopiesAndShards),
+        (ErasureScheme::NinePlusSix, CodingPhase::ShardsOnly),
+    ] {
         lines.add(
             &format!("CodedBlob.{phase:?}"),
             &CodedBlob { scheme, len: 5, chunk_bytes: 8, phase, phase_started_at: time },
@@ -22,22 +25,31 @@ fn coding_records_match_golden_bytes() {
 
     lines.add("Due", &CodingDueTime(time));
     let [small, waiting, coded, shards_only] = [1, 3, 5, 7].map(|bytes| usage(bytes, bytes + 1));
-    lines.add("CodingUsage", &CodingUsage { small, waiting, coded, shards_only, garbage_raw_bytes: 9 });
+    lines.add(
+        "CodingUsage",
+        &CodingUsage { replicated_only: small, waiting, copies_and_shards: coded, shards_only, garbage_raw_bytes: 9 },
+    );
     for (name, command) in [
         ("MarkCoded", CodingCommand::MarkCoded(vec![blob()])),
         ("DropCopies", CodingCommand::DropCopies(vec![blob()])),
         ("Dequeue", CodingCommand::Dequeue(vec![(Timestamp(2), blob())])),
     ] {
-        let command = Command::Coding(command);
+        let command = Command::ErasureCoding(command);
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
-    let rows = [keys::coding::usage().key, keys::coding::blob(blob()).key, keys::coding::due_time(blob()).key];
-    let queue_keys =
-        [Queue::Waiting, Queue::Coded, Queue::Dropped].map(|queue| keys::coding::entry(queue, (time, blob())).key);
+    let rows = [keys::coding::usage().key, keys::coding::coded_blob(blob()).key, keys::coding::due_time(blob()).key];
+    let queue_keys = [CodingQueue::Waiting, CodingQueue::CopiesAndShards, CodingQueue::CopiesDropped]
+        .map(|queue| keys::coding::queue_entry(queue, (time, blob())).key);
     lines.0.extend(rows.into_iter().chain(queue_keys).map(|key| format!("Key {}", hex::encode(key))));
     assert_eq!(lines.0, include_str!("v14_coding.txt").lines().collect::<Vec<_>>());
 }

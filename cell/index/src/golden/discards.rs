@@ -3,33 +3,36 @@
 
 use super::{GoldenLines, account};
 use crate::{
-    command::{Command, Envelope, Outcome, Rejection},
+    command::{Command, CommandEnvelope, Outcome, Rejection},
     move_state::MoveCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{Order, call::OrderParams, discard::DiscardProof};
+use bulkhead_transfer::{PresenceOrder, call::OrderParams, discard::DiscardProof};
 
 #[test]
 fn discard_proofs_match_golden_bytes() {
     let mut lines = GoldenLines::default();
     let account = account();
     let epoch = Epoch(2);
-    let delete_copy = |proof| MoveCommand::DeleteCopyWithProof { account, step: 1, proof };
-    let order = Order::Discard { start_epoch: epoch };
+    let delete_copy = |proof| MoveCommand::DeleteCopyWithProof { account, expected_import_step: 1, proof };
+    let order = PresenceOrder::Discard { start_epoch: epoch };
     let parameters = OrderParams::default();
 
     for (name, command) in [
-        ("Provisional", MoveCommand::OrderWithProof { account, order, parameters, proof: DiscardProof::Provisional }),
+        (
+            "Provisional",
+            MoveCommand::ChangePresenceWithProof { account, order, parameters, proof: DiscardProof::Provisional },
+        ),
         ("Tombstone", delete_copy(DiscardProof::Tombstone { epoch })),
         ("Verified", delete_copy(DiscardProof::Verified { cell: "c1".parse().expect("a valid cell id"), epoch })),
         ("Released", delete_copy(DiscardProof::Released)),
-        ("BeginSeries", MoveCommand::StartSeries { account, first_epoch: epoch }),
+        ("BeginSeries", MoveCommand::StartImportSeries { account, first_epoch: epoch }),
     ] {
-        let envelope = Envelope {
-            time: Timestamp(3),
-            request: None,
+        let envelope = CommandEnvelope {
+            proposed_at: Timestamp(3),
+            request_id: None,
             routed_epoch: None,
-            cause: None,
+            request_details: None,
             command: Command::Move(command),
         };
         lines.add(&format!("Command.{name}"), &envelope);

@@ -3,10 +3,10 @@
 use super::{GoldenLines, account, blob, object, put_object};
 use crate::{
     bookkeeping::BucketState,
-    command::{BucketChange, Command, Envelope, Outcome, PutObject, Rejection},
+    command::{BucketChange, Command, CommandEnvelope, Outcome, PutObject, Rejection},
     encryption::{
-        AccountKey, AccountKeyId, BucketEncryption, DefaultEncryption, DefaultKey, EncryptObject, Encryption,
-        KeyCommand, KeyKind, NamedKeyId, NamedKeyUse, RootKeyName, RootKeys, UploadEncryptionHeaders,
+        AccountKey, AccountKeyCommand, AccountKeyId, BucketEncryption, DefaultEncryption, DefaultKey, EncryptObject,
+        Encryption, KeyKind, NamedKeyId, NamedKeyRef, RootKeyName, RootKeys, UploadEncryptionHeaders,
     },
     record::{Bucket, BucketId, ContentHeaders, Layout, Object, Upload, UploadId, Usage},
     version::{ClientVersionId, VersionAttributes},
@@ -18,28 +18,28 @@ fn encryption(kind: KeyKind) -> Encryption {
 }
 
 fn default_encryption() -> DefaultEncryption {
-    DefaultEncryption { key: DefaultKey::Named(Some("alias/a".into())), bucket_key: true }
+    DefaultEncryption { key: DefaultKey::Named(Some("alias/a".into())), uses_bucket_key: true }
 }
 
 fn account_key() -> AccountKey {
-    AccountKey { id: AccountKeyId([1; 8]), root: RootKeyName("r".into()), wrapped: b"w".to_vec().into() }
+    AccountKey { id: AccountKeyId([1; 8]), root_key_name: RootKeyName("r".into()), wrapped_key: b"w".to_vec().into() }
 }
 
 pub(super) fn add(lines: &mut GoldenLines) {
     let context = [("a".to_owned(), "b".to_owned())].into();
-    let key_use = NamedKeyUse { key: NamedKeyId([2; 16]), version: 300, context, bucket_key: true };
+    let key_use = NamedKeyRef { key_id: NamedKeyId([2; 16]), version: 300, context, uses_bucket_key: true };
     let moved_encryption = Encryption {
-        requested: UploadEncryptionHeaders::Algorithm,
-        origins: [(blob(), 1.into())].into(),
+        request_headers: UploadEncryptionHeaders::AlgorithmOnly,
+        origin_blob_ids: [(blob(), 1.into())].into(),
         ..encryption(KeyKind::Account)
     };
 
     let kms_encryption = Encryption {
-        requested: UploadEncryptionHeaders::Key("k".into()),
+        request_headers: UploadEncryptionHeaders::AlgorithmAndKey("k".into()),
         ..encryption(KeyKind::Named(Box::new(key_use)))
     };
 
-    let customer_encryption = encryption(KeyKind::Customer { check: [3; 16] });
+    let customer_encryption = encryption(KeyKind::Customer { key_check_value: [3; 16] });
     for (name, encryption) in
         [("moved", moved_encryption), ("named", kms_encryption), ("customer", customer_encryption.clone())]
     {
@@ -51,7 +51,14 @@ pub(super) fn add(lines: &mut GoldenLines) {
     let attributes = VersionAttributes::default();
     lines.add(
         "Upload.encryption",
-        &Upload { initiated, headers, checksum: None, attributes, encryption: Some(customer_encryption), weight: 0 },
+        &Upload {
+            initiated_at: initiated,
+            headers,
+            checksum: None,
+            attributes,
+            encryption: Some(customer_encryption),
+            shared_parts_metadata_size: 0,
+        },
     );
 
     let owner = account();
@@ -61,7 +68,10 @@ pub(super) fn add(lines: &mut GoldenLines) {
     let id = BucketId(1);
     let created = Timestamp(1);
     let claim = ClaimId(2);
-    lines.add("Bucket.encryption", &Bucket { id, owner, created, claim, location: None, mode, encryption });
+    lines.add(
+        "Bucket.encryption",
+        &Bucket { id, owner, created_at: created, claim_id: claim, location: None, mode, encryption },
+    );
 
     let name = "b".into();
     let metered = Default::default();
@@ -70,27 +80,33 @@ pub(super) fn add(lines: &mut GoldenLines) {
         owner,
         name,
         usage,
-        uploads: 0,
+        upload_count: 0,
         mode,
-        last_version: 0,
-        last_lifecycle: 0,
-        metered,
-        has_default_key,
-        metered_as: None,
+        version_counter: 0,
+        last_lifecycle_revision: 0,
+        storage_meter: metered,
+        has_default_kms_key: has_default_key,
+        metering_bucket_id: None,
     };
 
     lines.add("BucketState.has_default_key", &state);
     lines.add("AccountKey", &account_key());
     lines.add(
         "RootKeys",
-        &RootKeys { current: account_key().root, retiring: vec![RootKeyName("o".into())], revision: 300 },
+        &RootKeys { current: account_key().root_key_name, retiring: vec![RootKeyName("o".into())], revision: 300 },
     );
 
-    lines.add("Outcome.KeysChanged", &Outcome::Err(Rejection::KeysChanged));
+    lines.add("Outcome.KeysChanged", &Outcome::Err(Rejection::EncryptionKeysChanged));
     for (name, command) in commands() {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 }
@@ -99,11 +115,12 @@ fn commands() -> Vec<(&'static str, Command)> {
     let bucket = BucketId(1);
     let account = account();
     let account_encryption = encryption(KeyKind::Account);
-    let put = PutObject { encryption: Some(account_encryption.clone()), assumes_no_default_key: true, ..put_object() };
+    let put =
+        PutObject { encryption: Some(account_encryption.clone()), assumes_no_default_kms_key: true, ..put_object() };
     let create = Command::CreateUpload {
         bucket,
         key: "k".into(),
-        upload: UploadId(1),
+        upload_id: UploadId(1),
         headers: ContentHeaders::default(),
         checksum: None,
         attributes: VersionAttributes::default(),
@@ -114,7 +131,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         bucket,
         key: "k".into(),
         version: ClientVersionId::Null,
-        replaces: Some(1.into()),
+        expected_first_blob: Some(1.into()),
         layout: Layout::Inline(blob()),
         body: Some(b"b".to_vec().into()),
         encryption: account_encryption,
@@ -125,10 +142,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("PutObject.encryption", Command::PutObject(put)),
         ("CreateUpload.encryption", create),
         ("ChangeBucket.Encryption", Command::ChangeBucket { bucket, change }),
-        ("Key.Create", Command::Key(KeyCommand::Create { account, key: account_key() })),
-        ("Key.UseRoot", Command::Key(KeyCommand::UseRoot(account_key().root))),
-        ("Key.Rewrap", Command::Key(KeyCommand::Rewrap(vec![(account, account_key())]))),
-        ("Key.Retire", Command::Key(KeyCommand::Retire { revision: 300 })),
+        ("Key.Create", Command::EncryptionKey(AccountKeyCommand::Create { account, key: account_key() })),
+        ("Key.UseRoot", Command::EncryptionKey(AccountKeyCommand::SetRootKey(account_key().root_key_name))),
+        ("Key.Rewrap", Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account, account_key())]))),
+        ("Key.Retire", Command::EncryptionKey(AccountKeyCommand::RetireOldRootKeys { revision: 300 })),
         ("EncryptObject", Command::EncryptObject(Box::new(encrypt))),
     ]
 }

@@ -3,21 +3,21 @@
 use super::{GoldenLines, account, blob};
 use crate::{
     bookkeeping::{BucketState, CellState, DeletedBucket},
-    command::{Command, Envelope, Outcome, Rejection},
+    command::{Command, CommandEnvelope, Outcome, Rejection},
     feed::RowChange,
     move_state::{
-        AccountSecret, BucketHead, BucketPage, CopyPosition, ImportPage, MoveCommand, MoveState, ScanProgress,
+        AccountSecret, BucketMetadata, BucketPage, CopyPosition, ImportPage, MoveCommand, MoveState, ScanProgress,
     },
     record::{Bucket, BucketId, Usage},
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
-use bulkhead_transfer::{Order, Presence, call::OrderParams};
+use bulkhead_transfer::{AccountPresence, PresenceOrder, call::OrderParams};
 use bytes::Bytes;
 
 const KEY: Bytes = Bytes::from_static(b"k");
 
 pub(super) fn add(lines: &mut GoldenLines) {
-    lines.add("CellState.withheld", &CellState { withheld_accounts: 3, ..CellState::default() });
+    lines.add("CellState.withheld", &CellState { fenced_or_copy_account_count: 3, ..CellState::default() });
     let last_deleted_object = Some(vec![1]);
     let last_deleted_version = Some(vec![2]);
     lines.add(
@@ -29,38 +29,50 @@ pub(super) fn add(lines: &mut GoldenLines) {
         owner: account(),
         name: "b".into(),
         usage: Usage::default(),
-        uploads: 0,
+        upload_count: 0,
         mode: Default::default(),
-        last_version: 0,
-        last_lifecycle: 0,
-        metered: Default::default(),
-        has_default_key: false,
-        metered_as: Some(BucketId(300)),
+        version_counter: 0,
+        last_lifecycle_revision: 0,
+        storage_meter: Default::default(),
+        has_default_kms_key: false,
+        metering_bucket_id: Some(BucketId(300)),
     };
 
     lines.add("BucketState.metered_as", &state);
     lines.add("AccountSecret", &AccountSecret(vec![1, 2]));
     let epoch = Epoch(3);
     for (name, presence, scan) in [
-        ("Absent", Presence::Absent { after: epoch }, ScanProgress::NotStarted),
-        ("Serving", Presence::Serving { epoch }, ScanProgress::Done),
-        ("Fenced", Presence::Fenced { epoch }, ScanProgress::Account { after: KEY }),
-        ("Copy", Presence::Copy { start_epoch: epoch }, ScanProgress::AccessKeys { after: KEY }),
+        ("Absent", AccountPresence::Absent { after: epoch }, ScanProgress::NotStarted),
+        ("Serving", AccountPresence::Serving { epoch }, ScanProgress::Done),
+        ("Fenced", AccountPresence::Fenced { epoch }, ScanProgress::Account { after: KEY }),
+        ("Copy", AccountPresence::Copy { start_epoch: epoch }, ScanProgress::AccessKeys { after: KEY }),
     ] {
-        let position = CopyPosition { feed: Some((300, 1)), scan };
+        let position = CopyPosition { feed_position: Some((300, 1)), scan };
         let metered_since = Some(Timestamp(6));
-        let move_state =
-            MoveState { presence, step: 2, position, fenced_claims: ClaimId(4), served_from: 5, metered_since };
+        let move_state = MoveState {
+            presence,
+            import_step: 2,
+            position,
+            last_fenced_claim: ClaimId(4),
+            first_served_feed_entry: 5,
+            metered_since,
+        };
         lines.add(&format!("Residence.{name}"), &move_state);
     }
 
-    lines.add("Outcome.Standing", &Outcome::Err(Rejection::Presence(Presence::Fenced { epoch })));
+    lines.add("Outcome.Standing", &Outcome::Err(Rejection::UnexpectedPresence(AccountPresence::Fenced { epoch })));
     lines.add("Outcome.ClockBehind", &Outcome::Err(Rejection::ClockBehind));
     for (name, command) in commands() {
         let command = Command::Move(command);
         lines.add(
             &format!("Command.Move.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 }
@@ -70,28 +82,28 @@ fn commands() -> Vec<(&'static str, MoveCommand)> {
     let first_epoch = Epoch(3);
     let epoch = Epoch(4);
     let parameters = || OrderParams { feed_consumer: "f".into(), last_claim_id: ClaimId(5), first_served_entry: 6 };
-    let order = |order| MoveCommand::Order { account, order, parameters: parameters() };
+    let order = |order| MoveCommand::ChangePresence { account, order, parameters: parameters() };
 
     vec![
-        ("Prepare", order(Order::Prepare { start_epoch: first_epoch, kept_copy: Some(Epoch(2)) })),
-        ("Fence", order(Order::Fence { epoch })),
-        ("Resume", order(Order::Resume { epoch })),
-        ("Activate", order(Order::Activate { start_epoch: first_epoch, epoch })),
-        ("Keep", order(Order::Keep { epoch })),
-        ("Discard", order(Order::Discard { start_epoch: first_epoch })),
-        ("Follow", MoveCommand::Follow { account, follower: "f".into() }),
-        ("Import", MoveCommand::Import { account, first_epoch, step: 300, page: Box::new(page()) }),
+        ("Prepare", order(PresenceOrder::Prepare { start_epoch: first_epoch, kept_copy: Some(Epoch(2)) })),
+        ("Fence", order(PresenceOrder::Fence { epoch })),
+        ("Resume", order(PresenceOrder::Resume { epoch })),
+        ("Activate", order(PresenceOrder::Activate { start_epoch: first_epoch, epoch })),
+        ("Keep", order(PresenceOrder::Keep { epoch })),
+        ("Discard", order(PresenceOrder::Discard { start_epoch: first_epoch })),
+        ("Follow", MoveCommand::AddFeedConsumer { account, feed_consumer: "f".into() }),
+        ("Import", MoveCommand::Import { account, first_epoch, import_step: 300, page: Box::new(page()) }),
         ("Sweep", MoveCommand::Sweep),
     ]
 }
 
 fn page() -> ImportPage {
-    let rows = || vec![RowChange { family: 3, key: KEY, value: Some(vec![1, 2].into()) }];
+    let rows = || vec![RowChange { family_index: 3, key: KEY, value: Some(vec![1, 2].into()) }];
     let bucket = Bucket {
         id: BucketId(1),
         owner: account(),
-        created: Timestamp(2),
-        claim: ClaimId(3),
+        created_at: Timestamp(2),
+        claim_id: ClaimId(3),
         location: None,
         mode: Default::default(),
         encryption: Default::default(),
@@ -99,14 +111,23 @@ fn page() -> ImportPage {
 
     let metered_as = BucketId(6);
     let metered_usage = (1 << 70, Timestamp(7));
-    let head = Some(BucketHead { bucket, last_version: 4, last_lifecycle: 5, metered_as, metered_usage });
+    let head = Some(BucketMetadata {
+        bucket,
+        last_version_number: 4,
+        last_lifecycle_revision: 5,
+        metering_bucket_id: metered_as,
+        metered_usage,
+    });
     ImportPage {
-        position: CopyPosition { feed: None, scan: ScanProgress::Bucket { name: "b".into(), after: Some((3, KEY)) } },
-        time: Timestamp(1),
+        position: CopyPosition {
+            feed_position: None,
+            scan: ScanProgress::Bucket { name: "b".into(), after: Some((3, KEY)) },
+        },
+        source_time: Timestamp(1),
         metered_since: Timestamp(2),
-        last_bucket: 3,
+        last_bucket_id: 3,
         rows: rows(),
-        buckets: vec![BucketPage { name: "b".into(), head, rows: rows() }],
-        bodies: vec![(blob(), KEY)],
+        buckets: vec![BucketPage { name: "b".into(), bucket_metadata: head, rows: rows() }],
+        inline_bodies: vec![(blob(), KEY)],
     }
 }

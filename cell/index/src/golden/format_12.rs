@@ -3,9 +3,9 @@
 use super::{GoldenLines, account};
 use crate::{
     bookkeeping::CellState,
-    command::{Command, Envelope, Outcome, Rejection},
-    rewind::{PageWork, Rewind, RewindItemCounts, RewindPage, RewindPosition, RewindScope},
-    undo::{BlobRefCounts, CellUndo, PreviousValue, UndoCommand, UndoDays, UndoLog, UndoSize},
+    command::{Command, CommandEnvelope, Outcome, Rejection},
+    rewind::{Rewind, RewindItemCounts, RewindPage, RewindPosition, RewindScope, RewindWork},
+    undo::{BlobRefCounts, CellUndoState, PreviousValue, UndoCommand, UndoDays, UndoLog, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
@@ -13,20 +13,33 @@ pub(super) fn add(lines: &mut GoldenLines) {
     let account = account();
     let size = UndoSize { bytes: 1, records: 2 };
     let time = Timestamp(3);
-    let undo = CellUndo { days: 7, settings_version: 4, since: time, has_overrides: true, size, ref_count_rows: 5 };
-    lines.add("CellState.undo", &CellState { undo, ..CellState::default() });
+    let undo = CellUndoState {
+        default_days: 7,
+        settings_version: 4,
+        enabled_at: time,
+        has_overrides: true,
+        size,
+        ref_count_rows: 5,
+    };
+    lines.add("CellState.undo", &CellState { undo_logs: undo, ..CellState::default() });
     lines.add(
         "UndoLog",
-        &UndoLog { since: time, expired_up_to: Timestamp(4), shortened_at: Some(Timestamp(5)), size, arrived_at: None },
+        &UndoLog {
+            complete_since: time,
+            expired_up_to: Timestamp(4),
+            shortened_at: Some(Timestamp(5)),
+            size,
+            imported_at: None,
+        },
     );
 
     lines.add("UndoDays", &UndoDays(7));
     lines.add("Before", &PreviousValue(Some(vec![1, 2].into())));
-    lines.add("Shares", &BlobRefCounts { account, bytes: 1, rows: 2, records: 3 });
+    lines.add("Shares", &BlobRefCounts { account, bytes: 1, live_refs: 2, undo_refs: 3 });
     lines.add("Outcome.RestoreRuns", &Outcome::Err(Rejection::RewindInProgress));
     lines.add("Outcome.OutsideUndoLog", &Outcome::Err(Rejection::OutsideUndoLog));
 
-    let target = || RewindScope { at: time, bucket: Some("b".into()), prefix: Some("p".into()) };
+    let target = || RewindScope { target_time: time, bucket: Some("b".into()), prefix: Some("p".into()) };
     let counts = RewindItemCounts { compared: 1, restored: 2, deleted: 3, buckets: 4, identities: 5, failed: 6 };
     let started_at = Timestamp(4);
     let ended_at = Some(Timestamp(5));
@@ -36,50 +49,60 @@ pub(super) fn add(lines: &mut GoldenLines) {
         "Restore",
         &Rewind {
             id: 1,
-            target: target(),
+            scope: target(),
             started_at,
             ended_at,
-            step: 2,
+            applied_page_count: 2,
             position: RewindPosition::Done,
             counts,
             failures,
-            has_safeguards: false,
+            has_data_loss_safeguards: false,
             is_cancelled: false,
-            managed_key: None,
+            managed_key_id: None,
         },
     );
 
-    let step =
-        |work, next| UndoCommand::Rewind { account, id: 1, step: 2, page: RewindPage { work, compared: 3, next } };
+    let step = |work, next| UndoCommand::ApplyRewindPage {
+        account,
+        id: 1,
+        expected_page_count: 2,
+        page: RewindPage { work, compared_count: 3, next_position: next },
+    };
     let name = || "b".to_owned();
     let from = || "k".to_owned();
     for (name, command) in [
-        ("SetDefault", UndoCommand::SetDefault { days: 7, settings_version: 1 }),
+        ("SetDefault", UndoCommand::SetDefaultDays { days: 7, settings_version: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),
-        ("Forget", UndoCommand::ExpireRecords { account, to: time, is_early: true }),
-        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, target: target() }),
+        ("Forget", UndoCommand::ExpireRecords { account, up_to: time, is_early: true }),
+        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, scope: target() }),
         (
             "Identities",
-            step(PageWork::Identities(vec![(6, name())]), RewindPosition::Identities { kind: 7, from: from() }),
+            step(RewindWork::Identities(vec![(6, name())]), RewindPosition::Identities { kind: 7, from: from() }),
         ),
         (
             "Bucket",
-            step(PageWork::Bucket { name: name(), claim: Some(ClaimId(4)) }, RewindPosition::Bucket { from: from() }),
+            step(RewindWork::Bucket { name: name(), claim: Some(ClaimId(4)) }, RewindPosition::Bucket { from: from() }),
         ),
         (
             "Objects",
             step(
-                PageWork::Objects { bucket: name(), keys: vec![from()] },
+                RewindWork::Objects { bucket: name(), keys: vec![from()] },
                 RewindPosition::Objects { bucket: name(), from: from() },
             ),
         ),
-        ("Fail", step(PageWork::Fail(name()), RewindPosition::Done)),
-        ("Nothing", step(PageWork::Nothing, RewindPosition::Done)),
+        ("Fail", step(RewindWork::RecordFailure(name()), RewindPosition::Done)),
+        ("Nothing", step(RewindWork::Nothing, RewindPosition::Done)),
     ] {
         let command = Command::Undo(command);
         lines.add(
             &format!("Command.Undo.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 }

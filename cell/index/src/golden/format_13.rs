@@ -3,11 +3,11 @@
 use super::{GoldenLines, account, object};
 use crate::{
     bookkeeping::CellState,
-    command::{BucketChange, Command, Envelope},
-    move_state::{KeyRegion, MoveCommand},
+    command::{BucketChange, Command, CommandEnvelope},
+    move_state::{KmsKeyRegion, MoveCommand},
     record::{BucketId, Object},
-    replication::{IncomingVersion, ReplicationCommand, Status, StatusUpdate},
-    testing::replication::rules,
+    replication::{IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
+    testing::replication::replication_config,
     version::{DeleteMarker, VersionId},
 };
 use bulkhead_model::Timestamp;
@@ -18,32 +18,46 @@ pub(super) fn add(lines: &mut GoldenLines) {
     let bucket = BucketId(1);
     let version = VersionId(2);
     let time = Timestamp(3);
-    lines.add("CellState.has_pins", &CellState { has_pins: true, ..CellState::default() });
-    lines.add("CellState.replicates", &CellState { has_replicated: true, ..CellState::default() });
-    lines.add("KeyRegion", &KeyRegion("r".into()));
-    lines.add("Replication", &rules());
-    lines.add("Object.replication", &Object { replication: Some(Status::Replica), ..object() });
-    for status in [Status::Pending, Status::Completed, Status::Failed] {
-        lines.add(&format!("Marker.{status:?}"), &DeleteMarker { is_null: false, replication: Some(status) });
+    lines.add("CellState.has_pins", &CellState { has_had_pinned_consumer: true, ..CellState::default() });
+    lines.add("CellState.replicates", &CellState { has_used_replication: true, ..CellState::default() });
+    lines.add("KeyRegion", &KmsKeyRegion("r".into()));
+    lines.add("Replication", &replication_config());
+    lines.add("Object.replication", &Object { replication_status: Some(ReplicationStatus::Replica), ..object() });
+    for status in [ReplicationStatus::Pending, ReplicationStatus::Completed, ReplicationStatus::Failed] {
+        lines.add(&format!("Marker.{status:?}"), &DeleteMarker { is_null: false, replication_status: Some(status) });
     }
 
-    let receive = |version| Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version });
+    let receive = |version| Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version });
     let record = || Bytes::from_static(&[1]);
     let body = || Some(Bytes::from_static(&[2]));
-    let versions = vec![StatusUpdate { key: "k".into(), version, revision: 4, status: Some(Status::Failed) }];
+    let versions = vec![ReplicationStatusUpdate {
+        key: "k".into(),
+        version,
+        attributes_hash: 4,
+        status: Some(ReplicationStatus::Failed),
+    }];
     for (name, command) in [
-        ("Pin", Command::Move(MoveCommand::Pin { account, follower: "f".into() })),
+        ("Pin", Command::Move(MoveCommand::AddPinnedFeedConsumer { account, feed_consumer: "f".into() })),
         ("KeepRegion", Command::Move(MoveCommand::RecordKeyRegion { account, region: "r".into() })),
-        ("Forget", Command::Move(MoveCommand::DeleteCopy { account, step: 1 })),
-        ("Replication", Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(rules())) }),
+        ("Forget", Command::Move(MoveCommand::DeleteCopy { account, expected_import_step: 1 })),
+        (
+            "Replication",
+            Command::ChangeBucket { bucket, change: BucketChange::Replication(Some(replication_config())) },
+        ),
         ("Replica", receive(IncomingVersion::Replica { object: record(), body: body() })),
-        ("Marker", receive(IncomingVersion::Marker(version))),
+        ("Marker", receive(IncomingVersion::DeleteMarker(version))),
         ("Restored", receive(IncomingVersion::Restored { object: record(), body: body(), started_at: time })),
-        ("Settle", Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions })),
+        ("Settle", Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions })),
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 }

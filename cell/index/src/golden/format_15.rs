@@ -2,19 +2,19 @@
 
 use super::{GoldenLines, blob, object};
 use crate::{
-    cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedRecord},
-    command::{Command, Envelope},
+    cell_recovery::{GcProtectedEpochs, LastCheckpoint, RecoveryCommand, RecoveryRecord, UncheckedAccountRecord},
+    command::{Command, CommandEnvelope},
     keys,
-    manifest::Source,
+    manifest::SourceBlob,
     record::{BucketId, Object, Segment},
-    relocation::{Ancestry, Ranges},
-    replication::{IncomingVersion, ReplicationCommand, Status},
-    resend::DeliverySummary,
-    restrictions::{ConfigItem, ConfigItemKind, PausedItem, RestrictCommand, StoredRestriction, WithdrawnItem},
+    relocation::{BlobAncestry, ByteRanges},
+    replication::{IncomingVersion, ReplicationCommand, ReplicationStatus},
+    resend::ReplicationSummary,
+    restrictions::{ConfigItem, ConfigItemKind, PausedItem, RestrictionCommand, StoredRestriction, WithdrawnItem},
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, NodeId, Timestamp,
-    api::cell::{Activation, Checkpoint, IndexRecovery, UncheckedAccount},
+    api::cell::{ActivateCopy, IndexRecovery, RollbackCheckpoint, UncheckedAccount},
     restrictions::{Restriction, RestrictionState, Restrictions},
 };
 
@@ -23,31 +23,45 @@ fn format_15_matches_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let time = Timestamp(3);
     let account = AccountId::new(AccountId::FIRST).expect("in range");
-    let recovery = IndexRecovery { at: time, last_change: Timestamp(2), expelled: vec![NodeId(4)], is_finished: true };
-    lines.add("RetaggedReplica", &Object { replication: Some(Status::for_replica(true, Some(7))), ..object() });
+    let recovery =
+        IndexRecovery { at: time, last_change_at: Timestamp(2), expelled: vec![NodeId(4)], is_finished: true };
+    lines.add(
+        "RetaggedReplica",
+        &Object { replication_status: Some(ReplicationStatus::for_replica(true, Some(7))), ..object() },
+    );
     lines.add("Checkpoint", &LastCheckpoint::At(Timestamp(3)));
     lines.add("Recovery", &RecoveryRecord(recovery));
 
     let unchecked_account =
-        UncheckedAccount { account, feed_end: 5, feed_consumers: vec!["a".into()], was_resident: true };
-    lines.add("Unchecked", &UncheckedRecord(unchecked_account));
-    lines.add("KeptEpochs", &KeptEpochs { epochs: 6..7, until: time });
+        UncheckedAccount { account, feed_end: 5, feed_consumers: vec!["a".into()], was_served_here: true };
+    lines.add("Unchecked", &UncheckedAccountRecord(unchecked_account));
+    lines.add("KeptEpochs", &GcProtectedEpochs { epochs: 6..7, expires_at: time });
 
-    let mut kept_ranges = Ranges::default();
+    let mut kept_ranges = ByteRanges::default();
     kept_ranges.add(1..2);
-    let source = Source { segment: Segment { blob: blob(), len: 5, chunk_bytes: 8 }, origin: blob(), pieces: 9 };
-    lines.add("Ancestry", &Ancestry(vec![(source, kept_ranges)]));
+    let source = SourceBlob {
+        segment: Segment { blob: blob(), len: 5, chunk_bytes: 8 },
+        origin_blob_id: blob(),
+        piece_count: 9,
+    };
+    lines.add("Ancestry", &BlobAncestry(vec![(source, kept_ranges)]));
 
     for (name, command) in [
-        ("Begin", RecoveryCommand::Begin { at: time, expelled: vec![NodeId(4)] }),
-        ("Checked", RecoveryCommand::Checked { account }),
+        ("Begin", RecoveryCommand::Begin { at: time, expelled_nodes: vec![NodeId(4)] }),
+        ("Checked", RecoveryCommand::MarkChecked { account }),
         ("Finish", RecoveryCommand::Finish),
-        ("Checkpoint", RecoveryCommand::Checkpoint(Checkpoint { previous: Timestamp(2), at: time })),
+        ("Checkpoint", RecoveryCommand::Checkpoint(RollbackCheckpoint { previous: Timestamp(2), at: time })),
     ] {
         let command = Command::Recovery(command);
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
@@ -58,7 +72,7 @@ fn format_15_matches_golden_bytes() {
         keys::meta::unchecked_account(account).key,
         keys::sharing::ancestry(blob()).key,
         keys::restrictions::entry(account, &Restriction::Suspension).key,
-        keys::restrictions::unreported(account).key,
+        keys::restrictions::unreported_marker(account).key,
     ];
 
     lines.0.extend(keys.map(|key| format!("Key {}", hex::encode(key))));
@@ -66,20 +80,20 @@ fn format_15_matches_golden_bytes() {
 }
 
 fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
-    let entry = RestrictionState { imposed: Timestamp(3), is_lifted: true };
+    let entry = RestrictionState { imposed_at: Timestamp(3), is_lifted: true };
     let item = ConfigItem::new(ConfigItemKind::Lifecycle, "a");
     let subject = Restriction::Grant { scope: "a".into(), description: "b".into() };
-    lines.add("Restriction", &StoredRestriction { subject, entry, applied_at: Timestamp(4) });
+    lines.add("Restriction", &StoredRestriction { restriction: subject, state: entry, applied_at: Timestamp(4) });
     lines.add("Paused", &PausedItem(item.clone()));
-    lines.add("Withdrawn", &WithdrawnItem { item, original: Some("b".into()) });
+    lines.add("Withdrawn", &WithdrawnItem { item, original_value: Some("b".into()) });
 
-    let mut deliveries = DeliverySummary::default();
+    let mut deliveries = ReplicationSummary::default();
     deliveries.add(Timestamp(1), Timestamp(2));
     lines.add("Deliveries", &deliveries);
 
     let restrictions = Restrictions::from(vec![(Restriction::Forgotten, entry)]);
-    let merge = RestrictCommand::Merge(restrictions.clone());
-    let activation = Activation {
+    let merge = RestrictionCommand::Merge(restrictions.clone());
+    let activation = ActivateCopy {
         copy_epoch: Epoch(4),
         epoch: Epoch(5),
         last_claim: ClaimId(6),
@@ -89,11 +103,20 @@ fn add_restrictions(lines: &mut GoldenLines, account: AccountId) {
 
     for (name, command) in [
         ("Command.Merge", merge),
-        ("Command.Activate", RestrictCommand::Activate { activation, day_ms: 7 }),
-        ("Command.Confirm", RestrictCommand::Confirm { bucket: None, restores_access: true }),
+        ("Command.Activate", RestrictionCommand::Activate { activation, day_ms: 7 }),
+        ("Command.Confirm", RestrictionCommand::ConfirmPausedItems { bucket: None, restores_access: true }),
     ] {
         let command = Command::Restrict(account, command);
-        lines.add(name, &Envelope { time: Timestamp(3), request: None, routed_epoch: None, cause: None, command });
+        lines.add(
+            name,
+            &CommandEnvelope {
+                proposed_at: Timestamp(3),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
+        );
     }
 }
 
@@ -102,10 +125,14 @@ fn restore_with_locks_needs_format_15() {
     let time = Timestamp(3);
     let version =
         IncomingVersion::RestoredWithLocks { object: vec![1].into(), body: None, references: None, started_at: time };
-    let command = Command::Replica(ReplicationCommand::Receive { bucket: BucketId(1), key: "k".into(), version });
+    let command =
+        Command::Replication(ReplicationCommand::StoreVersion { bucket: BucketId(1), key: "k".into(), version });
 
     let mut lines = GoldenLines(Vec::new());
-    lines.add("Command.RestoredWithLocks", &Envelope { time, request: None, routed_epoch: None, cause: None, command });
+    lines.add(
+        "Command.RestoredWithLocks",
+        &CommandEnvelope { proposed_at: time, request_id: None, routed_epoch: None, request_details: None, command },
+    );
 
     assert_eq!(lines.0, ["Command.RestoredWithLocks 0f030000290001016b060101000003"]);
 }

@@ -2,17 +2,19 @@
 
 use super::{GoldenLines, account, condition, etag, headers, object, put_object};
 use crate::{
-    bookkeeping::{BucketState, LifecyclePass, LifecycleReport, RecordedOutcome, RuleReport},
+    bookkeeping::{BucketState, LifecyclePass, LifecycleReport, LifecycleRuleReport, RecordedOutcome},
     command::{
-        BucketChange, Command, CommandResponse, DeleteObject, DeleteResult, Envelope, ExpirationOutcome,
-        ExpirationTarget, ModeConflict, ObjectChange, Outcome, PutObject, Rejection,
+        BucketChange, BucketModeConflict, Command, CommandEnvelope, CommandResponse, DeleteObject, DeleteResult,
+        ExpirationOutcome, ExpirationTarget, ObjectChange, Outcome, PutObject, Rejection,
     },
-    lifecycle::{Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, TransitionMinimum},
-    metering::Meter,
+    lifecycle::{
+        Expiration, FilterXmlForm, Lifecycle, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize,
+    },
+    metering::StorageMeter,
     record::{Bucket, BucketId, ChecksumAlgorithm, ChecksumKind, Object, Upload, UploadId, Usage},
     version::{
-        BucketMode, BucketTags, ClientVersionId, DefaultRetention, DeleteMarker, ObjectLock, Period, Retention,
-        RetentionMode, Tags, Version, VersionAttributes, VersionId, Versioning,
+        BucketMode, BucketTags, ClientVersionId, DefaultRetention, DeleteMarker, ObjectLockConfig, Retention,
+        RetentionMode, RetentionPeriod, Tags, Version, VersionAttributes, VersionId, Versioning,
     },
 };
 use bulkhead_model::{ClaimId, Timestamp};
@@ -28,48 +30,64 @@ fn retention() -> Retention {
 }
 
 fn attributes() -> VersionAttributes {
-    VersionAttributes { tags: tags(), retention: Some(retention()), legal_hold: true, ..VersionAttributes::default() }
+    VersionAttributes {
+        tags: tags(),
+        retention: Some(retention()),
+        has_legal_hold: true,
+        ..VersionAttributes::default()
+    }
 }
 
 fn mode() -> BucketMode {
-    let default = Some(DefaultRetention { mode: RetentionMode::Governance, period: Period::Years(2) });
-    BucketMode { versioning: Versioning::Enabled, object_lock: Some(ObjectLock { default }), has_lifecycle: true }
+    let default = Some(DefaultRetention { mode: RetentionMode::Governance, period: RetentionPeriod::Years(2) });
+    BucketMode {
+        versioning: Versioning::Enabled,
+        object_lock: Some(ObjectLockConfig { default_retention: default }),
+        has_lifecycle: true,
+    }
 }
 
-fn rule() -> Rule {
-    Rule {
+fn rule() -> LifecycleRule {
+    LifecycleRule {
         id: "r".into(),
         is_enabled: true,
-        filter: Filter {
-            form: FilterForm::And,
+        filter: ObjectFilter {
+            xml_form: FilterXmlForm::And,
             prefix: Some("p".into()),
             tags: tags(),
             larger_than: Some(1),
             smaller_than: Some(300),
         },
         expiration: Some(Expiration::Days(3)),
-        noncurrent: Some(NoncurrentExpiration { days: 4, keep: Some(5) }),
+        noncurrent_expiration: Some(NoncurrentExpiration { days: 4, versions_to_keep: Some(5) }),
         abort_uploads_days: Some(6),
         transitions: Vec::new(),
     }
 }
 
 fn lifecycle_pass() -> LifecyclePass {
-    LifecyclePass { started_at: Timestamp(300), node: 2, reported_at: Timestamp(3), next: Some(BucketId(4)) }
+    LifecyclePass { started_at: Timestamp(300), node: 2, reported_at: Timestamp(3), next_bucket: Some(BucketId(4)) }
 }
 
 fn report() -> LifecycleReport {
-    let rules = vec![RuleReport { rule: "r".into(), examined: 1, expired: 2, freed_bytes: 3, locked: 4, remaining: 5 }];
+    let rules = vec![LifecycleRuleReport {
+        rule_id: "r".into(),
+        examined_count: 1,
+        expired_count: 2,
+        freed_bytes: 3,
+        locked_count: 4,
+        remaining_count: 5,
+    }];
     LifecycleReport { revision: 3, started_at: Timestamp(1), finished_at: Timestamp(2), rules }
 }
 
 fn changes() -> Vec<BucketChange> {
     vec![
         BucketChange::Versioning { enabled: true },
-        BucketChange::ObjectLock { default: mode().object_lock.and_then(|lock| lock.default) },
+        BucketChange::ObjectLock { default_retention: mode().object_lock.and_then(|lock| lock.default_retention) },
         BucketChange::Tags(tags()),
         BucketChange::MergeTags { put: tags(), remove: vec!["c".into()] },
-        BucketChange::Lifecycle { rules: vec![rule()], minimum: TransitionMinimum::VariesByClass },
+        BucketChange::Lifecycle { rules: vec![rule()], transition_minimum: TransitionMinSize::VariesByClass },
     ]
 }
 
@@ -82,8 +100,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         key: key(),
         version: Some(ClientVersionId::Id(ID)),
         condition: condition(),
-        modified: Some(Timestamp(1)),
-        len: Some(2),
+        if_match_modified_at: Some(Timestamp(1)),
+        if_match_size: Some(2),
     };
 
     let change = |change| Command::ChangeObject { bucket, key: key(), version: Some(ClientVersionId::Null), change };
@@ -105,7 +123,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::CreateUpload {
                 bucket,
                 key: key(),
-                upload,
+                upload_id: upload,
                 headers: headers(),
                 checksum,
                 attributes: attributes(),
@@ -121,14 +139,14 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("ChangeObject.LegalHold", change(ObjectChange::LegalHold(true))),
         (
             "Expire",
-            Command::Expire {
+            Command::ExpireByLifecycle {
                 bucket,
                 revision: 2,
                 items: vec![
                     ExpirationTarget::Current { key: key(), version: ID },
                     ExpirationTarget::Noncurrent { key: key(), version: ID },
-                    ExpirationTarget::Marker { key: key(), version: ID },
-                    ExpirationTarget::Upload { key: key(), upload },
+                    ExpirationTarget::DeleteMarker { key: key(), version: ID },
+                    ExpirationTarget::Upload { key: key(), upload_id: upload },
                 ],
             },
         ),
@@ -140,10 +158,10 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn outcomes() -> Vec<(&'static str, Outcome)> {
-    let put = Box::new(CommandResponse::ObjectPut { etag: etag(), modified: Timestamp(9) });
+    let put = Box::new(CommandResponse::ObjectPut { etag: etag(), modified_at: Timestamp(9) });
     let delete_results = vec![
-        Ok(DeleteResult { version: Some(ClientVersionId::Id(ID)), is_marker: true }),
-        Err(Rejection::Locked { until: Some(Timestamp(300)) }),
+        Ok(DeleteResult { version: Some(ClientVersionId::Id(ID)), is_delete_marker: true }),
+        Err(Rejection::ObjectLocked { until: Some(Timestamp(300)) }),
     ];
 
     vec![
@@ -154,16 +172,16 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
             Ok(CommandResponse::Expired(vec![
                 ExpirationOutcome::Applied { freed_bytes: 300 },
                 ExpirationOutcome::Locked,
-                ExpirationOutcome::Changed,
+                ExpirationOutcome::ChangedConcurrently,
             ])),
         ),
-        ("Locked", Err(Rejection::Locked { until: None })),
+        ("Locked", Err(Rejection::ObjectLocked { until: None })),
         ("NoSuchVersion", Err(Rejection::NoSuchVersion)),
         ("TooManyTags", Err(Rejection::TooManyTags { tags: 51, max: 50 })),
-        ("NoObjectLock", Err(Rejection::NoObjectLock)),
-        ("LockWithoutVersioning", Err(Rejection::BucketMode(ModeConflict::LockWithoutVersioning))),
-        ("SuspendedUnderLock", Err(Rejection::BucketMode(ModeConflict::SuspendedUnderLock))),
-        ("IsMarker", Err(Rejection::IsMarker { version: Version { id: ID, is_null: true }, is_current: true })),
+        ("NoObjectLock", Err(Rejection::ObjectLockNotEnabled)),
+        ("LockWithoutVersioning", Err(Rejection::BucketModeConflict(BucketModeConflict::LockWithoutVersioning))),
+        ("SuspendedUnderLock", Err(Rejection::BucketModeConflict(BucketModeConflict::SuspendedUnderLock))),
+        ("IsMarker", Err(Rejection::IsDeleteMarker { version: Version { id: ID, is_null: true }, is_current: true })),
     ]
 }
 
@@ -177,20 +195,20 @@ pub(super) fn add(lines: &mut GoldenLines) {
     lines.add(
         "Upload.marks",
         &Upload {
-            initiated: Timestamp(1),
+            initiated_at: Timestamp(1),
             headers: headers(),
             checksum: None,
             attributes: attributes(),
             encryption: None,
-            weight: 0,
+            shared_parts_metadata_size: 0,
         },
     );
 
     let bucket = Bucket {
         id: BucketId(1),
         owner,
-        created: Timestamp(2),
-        claim,
+        created_at: Timestamp(2),
+        claim_id: claim,
         location: None,
         mode: mode(),
         encryption: Default::default(),
@@ -203,33 +221,39 @@ pub(super) fn add(lines: &mut GoldenLines) {
         owner,
         name,
         usage,
-        uploads: 1,
+        upload_count: 1,
         mode,
-        last_version: 300,
-        last_lifecycle: 4,
-        metered: Meter::default(),
-        has_default_key: false,
-        metered_as: None,
+        version_counter: 300,
+        last_lifecycle_revision: 4,
+        storage_meter: StorageMeter::default(),
+        has_default_kms_key: false,
+        metering_bucket_id: None,
     };
 
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &ID);
-    lines.add("Marker", &DeleteMarker { is_null: true, replication: None });
+    lines.add("Marker", &DeleteMarker { is_null: true, replication_status: None });
     lines.add("Tags", &BucketTags(tags()));
     lines.add(
         "Lifecycle",
         &Lifecycle {
             revision: 3,
             rules: vec![rule()],
-            transition_minimum: TransitionMinimum::All128K,
-            paused: [].into(),
+            transition_min_size: TransitionMinSize::AllClasses128K,
+            paused_rule_ids: [].into(),
         },
     );
 
     lines.add("LifecyclePass", &lifecycle_pass());
     lines.add("LifecycleReport", &report());
     for (name, command) in commands() {
-        let envelope = Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command };
+        let envelope = CommandEnvelope {
+            proposed_at: Timestamp(1),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        };
         lines.add(&format!("Command.{name}"), &envelope);
     }
 

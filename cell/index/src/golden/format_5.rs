@@ -2,13 +2,14 @@
 
 use super::{GoldenLines, account, credential, key};
 use crate::{
-    access::{BucketAccess, Cors, CorsRule, PublicAccessBlock},
-    command::{BucketChange, Command, Envelope, Outcome, Rejection},
+    access::{BucketAccess, CorsConfig, CorsRule, PublicAccessBlock},
+    command::{BucketChange, Command, CommandEnvelope, Outcome, Rejection},
     identity::{
-        Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy, PolicyVersion, Revision, Role, UserKey,
+        IdentitiesRevision, Identity, IdentityChange, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion, Role,
+        UserAccessKey,
     },
     record::BucketId,
-    website::{KeyReplacement, Protocol, Redirect, RoutingRule, Website, WebsitePages},
+    website::{KeyReplacement, Protocol, Redirect, RoutingRule, WebsiteConfig, WebsitePages},
 };
 use bulkhead_model::{ClaimId, Timestamp};
 
@@ -23,23 +24,27 @@ fn rule() -> CorsRule {
     let text = |text: &str| vec![text.to_owned()];
     CorsRule {
         id: Some("r".into()),
-        origins: text("o"),
-        methods: text("GET"),
-        headers: text("h"),
+        allowed_origins: text("o"),
+        allowed_methods: text("GET"),
+        allowed_headers: text("h"),
         exposed_headers: text("e"),
-        max_age: Some(300),
+        max_age_seconds: Some(300),
     }
 }
 
-fn website() -> Website {
+fn website() -> WebsiteConfig {
     let redirect = Redirect {
         protocol: Some(Protocol::Https),
         host: Some("h".into()),
         status: Some(302),
-        key: Some(KeyReplacement::Prefix("q".into())),
+        key_replacement: Some(KeyReplacement::Prefix("q".into())),
     };
-    let rule = RoutingRule { prefix: Some("p".into()), status: Some(404), redirect };
-    Website::Pages(WebsitePages { index: "i".into(), error: Some("e".into()), rules: vec![rule] })
+    let rule = RoutingRule { if_key_prefix: Some("p".into()), if_status: Some(404), redirect };
+    WebsiteConfig::Pages(WebsitePages {
+        index_document: "i".into(),
+        error_document: Some("e".into()),
+        routing_rules: vec![rule],
+    })
 }
 
 fn user() -> Identity {
@@ -47,10 +52,10 @@ fn user() -> Identity {
         name: "n".into(),
         id: "i".into(),
         path: "/".into(),
-        created: Timestamp(300),
+        created_at: Timestamp(300),
         tags: vec![("a".into(), "b".into())],
-        policies: vec![NamedPolicy { name: "p".into(), document: "{}".into() }],
-        attached: vec!["m".into()],
+        inline_policies: vec![InlinePolicy { name: "p".into(), document: "{}".into() }],
+        attached_policies: vec!["m".into()],
         groups: vec!["g".into()],
         role: None,
     }
@@ -63,38 +68,45 @@ fn policy() -> ManagedPolicy {
         path: "/".into(),
         description: Some("d".into()),
         tags: vec![("a".into(), "b".into())],
-        created: Timestamp(1),
-        updated: Timestamp(300),
-        versions: vec![PolicyVersion { number: 3, document: "{}".into(), created: Timestamp(2) }],
+        created_at: Timestamp(1),
+        updated_at: Timestamp(300),
+        versions: vec![PolicyVersion { number: 3, document: "{}".into(), created_at: Timestamp(2) }],
         default_version: 3,
         last_version: 4,
     }
 }
 
 fn add_identities(lines: &mut GoldenLines) {
-    let user_key = UserKey { user: "n".into(), created: Timestamp(1), is_active: true, expires: Some(Timestamp(300)) };
-    lines.add("Revision", &Revision(300));
+    let user_key =
+        UserAccessKey { user: "n".into(), created_at: Timestamp(1), is_active: true, expires_at: Some(Timestamp(300)) };
+    lines.add("Revision", &IdentitiesRevision(300));
     lines.add("Identity", &user());
 
-    let role = Role { trust: "{}".into(), description: Some("d".into()), session_seconds_max: 3_600 };
+    let role = Role { trust_policy: "{}".into(), description: Some("d".into()), session_seconds_max: 3_600 };
     lines.add("Identity.Role", &Identity { role: Some(role), ..user() });
     lines.add("ManagedPolicy", &policy());
     lines.add("UserKey", &user_key);
 
     let command = Command::ChangeIdentities {
         account: account(),
-        revision: Revision(3),
+        revision: IdentitiesRevision(3),
         changes: vec![
             IdentityChange::Identity { kind: IdentityKind::User, name: "n".into(), identity: Some(user()) },
             IdentityChange::Identity { kind: IdentityKind::Group, name: "g".into(), identity: None },
             IdentityChange::Policy { name: "m".into(), policy: Some(policy()) },
-            IdentityChange::Key { key: key(), value: Some((credential(), user_key)) },
+            IdentityChange::AccessKey { key_id: key(), value: Some((credential(), user_key)) },
         ],
     };
 
     lines.add(
         "Command.ChangeIdentities",
-        &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+        &CommandEnvelope {
+            proposed_at: Timestamp(1),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        },
     );
     lines.add("Outcome.IdentitiesChanged", &Outcome::Err(Rejection::IdentitiesChanged));
 }
@@ -103,12 +115,12 @@ pub(super) fn add(lines: &mut GoldenLines) {
     add_identities(lines);
     lines.add(
         "BucketAccess",
-        &BucketAccess { policy: Some("{}".into()), block: Some(BLOCK), ..BucketAccess::default() },
+        &BucketAccess { policy: Some("{}".into()), public_access_block: Some(BLOCK), ..BucketAccess::default() },
     );
 
-    lines.add("CorsRules", &Cors(vec![rule()]));
+    lines.add("CorsRules", &CorsConfig(vec![rule()]));
     lines.add("Website", &website());
-    lines.add("Website.Elsewhere", &Website::RedirectAll { host: "h".into(), protocol: Some(Protocol::Http) });
+    lines.add("Website.Elsewhere", &WebsiteConfig::RedirectAll { host: "h".into(), protocol: Some(Protocol::Http) });
 
     let changes = [
         ("Policy", BucketChange::Policy(Some("{}".into()))),
@@ -130,7 +142,13 @@ pub(super) fn add(lines: &mut GoldenLines) {
         for (kind, command) in
             [("ChangeBucket", Command::ChangeBucket { bucket: BucketId(1), change }), ("CreateBucketAs", create)]
         {
-            let envelope = Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command };
+            let envelope = CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            };
             lines.add(&format!("Command.{kind}.{name}"), &envelope);
         }
     }

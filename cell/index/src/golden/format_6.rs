@@ -2,9 +2,9 @@
 
 use super::{GoldenLines, account, headers, key, object, put_object};
 use crate::{
-    access::{BucketAccess, Grant, Grantee, Grants, Ownership, Permission},
-    command::{BucketChange, Command, Envelope, ObjectChange, PutObject},
-    identity::KeyUse,
+    access::{BucketAccess, Grant, Grantee, Grants, ObjectOwnership, Permission},
+    command::{BucketChange, Command, CommandEnvelope, ObjectChange, PutObject},
+    identity::AccessKeyLastUse,
     record::{BucketId, Object, Upload, UploadId},
     version::VersionAttributes,
 };
@@ -13,8 +13,8 @@ use bulkhead_model::Timestamp;
 fn grants() -> Grants {
     let grant = |grantee, permission| Grant { grantee, permission };
     vec![
-        grant(Grantee::Everyone, Permission::Read),
-        grant(Grantee::AnyAccount, Permission::Write),
+        grant(Grantee::AllUsers, Permission::Read),
+        grant(Grantee::AuthenticatedUsers, Permission::Write),
         grant(Grantee::Account("id".into()), Permission::FullControl),
     ]
 }
@@ -22,20 +22,24 @@ fn grants() -> Grants {
 pub(super) fn add(lines: &mut GoldenLines) {
     let attributes =
         VersionAttributes { tags: vec![("a".into(), "b".into())], acl: grants(), ..VersionAttributes::default() };
-    let last_use = KeyUse { time: Timestamp(300), region: "r".into(), service: "s3".into() };
+    let last_use = AccessKeyLastUse { used_at: Timestamp(300), region: "r".into(), service: "s3".into() };
     lines.add("KeyUse", &last_use);
 
-    let access = BucketAccess { ownership: Ownership::Preferred, grants: grants(), ..BucketAccess::default() };
+    let access = BucketAccess {
+        ownership: ObjectOwnership::BucketOwnerPreferred,
+        acl_grants: grants(),
+        ..BucketAccess::default()
+    };
     lines.add("BucketAccess.acls", &access);
     lines.add("Object.acl", &Object { attributes: attributes.clone(), ..object() });
 
     let upload = Upload {
-        initiated: Timestamp(1),
+        initiated_at: Timestamp(1),
         headers: headers(),
         checksum: None,
         attributes: attributes.clone(),
         encryption: None,
-        weight: 0,
+        shared_parts_metadata_size: 0,
     };
 
     lines.add("Upload.acl", &upload);
@@ -43,7 +47,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
     let create = Command::CreateUpload {
         bucket,
         key: "k".into(),
-        upload: UploadId(7),
+        upload_id: UploadId(7),
         headers: headers(),
         checksum: None,
         attributes: attributes.clone(),
@@ -57,7 +61,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
         ("ChangeObject.Acl", Command::ChangeObject { bucket, key: "k".into(), version: None, change }),
         (
             "ChangeBucket.Ownership",
-            Command::ChangeBucket { bucket, change: BucketChange::Ownership(Ownership::Preferred) },
+            Command::ChangeBucket { bucket, change: BucketChange::Ownership(ObjectOwnership::BucketOwnerPreferred) },
         ),
         ("ChangeBucket.Acl", Command::ChangeBucket { bucket, change: BucketChange::Acl(grants()) }),
         (
@@ -70,11 +74,17 @@ pub(super) fn add(lines: &mut GoldenLines) {
                 changes: vec![BucketChange::Versioning { enabled: true }, BucketChange::Acl(grants())],
             },
         ),
-        ("NoteKeyUses", Command::RecordKeyUses { uses: vec![(key(), last_use)] }),
+        ("NoteKeyUses", Command::RecordAccessKeyUses { uses: vec![(key(), last_use)] }),
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 }

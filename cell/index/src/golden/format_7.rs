@@ -3,25 +3,31 @@
 use super::{GoldenLines, account, settings};
 use crate::{
     bookkeeping::StoredFleetId,
-    command::{Command, Envelope, Outcome, Rejection},
-    record::Settings,
+    command::{Command, CommandEnvelope, Outcome, Rejection},
+    record::AccountSettingsRecord,
 };
-use bulkhead_model::{FleetId, Timestamp, api::control_plane::Stats};
+use bulkhead_model::{FleetId, Timestamp, api::control_plane::ResourceAmounts};
 
 pub(super) fn add(lines: &mut GoldenLines) {
     let fleet = FleetId(0xAB);
     lines.add("Fleet", &StoredFleetId(fleet));
-    let reserved = Some(Stats { accounts: 0, bytes: 300, objects: 2, requests: 5 });
-    let settings = Settings { reserved, ..settings() };
+    let reserved = Some(ResourceAmounts { accounts: 0, bytes: 300, objects: 2, requests: 5 });
+    let settings = AccountSettingsRecord { reserved_capacity: reserved, ..settings() };
     lines.add("Settings.reserved", &settings);
 
     let put = Command::PutSettings { account: account(), settings };
     for (name, command) in [("JoinFleet", Command::JoinFleet { fleet }), ("PutSettings.reserved", put)] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
-    lines.add("Outcome.OtherFleet", &Outcome::Err(Rejection::OtherFleet { fleet }));
+    lines.add("Outcome.OtherFleet", &Outcome::Err(Rejection::BelongsToOtherFleet { fleet }));
 }

@@ -2,18 +2,18 @@
 
 use super::{GoldenLines, account};
 use crate::{
-    command::{Command, Envelope},
-    identity::{IdentityChange, IdentityProvider, Revision},
+    command::{Command, CommandEnvelope},
+    identity::{IdentitiesRevision, IdentityChange, IdentityProvider},
 };
 use bulkhead_model::Timestamp;
 
 pub(super) fn add(lines: &mut GoldenLines) {
     let provider = IdentityProvider {
         issuer: "https://i/a".into(),
-        clients: vec!["c".into()],
+        client_ids: vec!["c".into()],
         thumbprints: vec!["ab".into()],
         tags: vec![("k".into(), "v".into())],
-        created: Timestamp(1),
+        created_at: Timestamp(1),
     };
 
     lines.add("IdentityProvider", &provider);
@@ -23,9 +23,15 @@ pub(super) fn add(lines: &mut GoldenLines) {
         IdentityChange::Provider { name: name(), provider: None },
     ];
 
-    let command = Command::ChangeIdentities { account: account(), revision: Revision(2), changes };
+    let command = Command::ChangeIdentities { account: account(), revision: IdentitiesRevision(2), changes };
     lines.add(
         "Command.ChangeIdentities.Provider",
-        &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+        &CommandEnvelope {
+            proposed_at: Timestamp(1),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        },
     );
 }

@@ -4,11 +4,13 @@
 use super::{GoldenLines, account, account_record, credential, key, limits, settings};
 use crate::{
     bookkeeping::{BucketState, CellState},
-    command::{BucketChange, Command, CommandResponse, Envelope, Outcome, Rejection, SetAccount},
+    command::{BucketChange, Command, CommandEnvelope, CommandResponse, Outcome, Rejection, SetAccount},
     digest::{BucketDigest, HashSum},
     feed::{Feed, FeedCommand, FeedConsumer, FeedEntry, RowChange},
-    logging::{KeyFormat, Logging},
-    metering::{Hour, Meter, MeterCommand, MeteredBucket, MeteredHour, MeteredTraffic, VersionsCounted},
+    logging::{LogKeyFormat, LoggingConfig},
+    metering::{
+        Hour, MeterCommand, MeteredBucketName, MeteredHour, MeteredTraffic, StorageMeter, VersionCountProgress,
+    },
     record::{BucketId, Usage},
     version::BucketMode,
 };
@@ -16,21 +18,21 @@ use bulkhead_model::Timestamp;
 
 pub(super) fn add(lines: &mut GoldenLines) {
     let consumer = || "f".to_owned();
-    let consumers = vec![FeedConsumer { name: consumer(), next: 300, last_reported_at: Timestamp(4) }];
-    lines.add("CellState.feeds", &CellState { feeds: 3, ..CellState::default() });
-    lines.add("Feed", &Feed { first: 1, next: 300, bytes: 5, consumers });
+    let consumers = vec![FeedConsumer { name: consumer(), next_entry: 300, last_reported_at: Timestamp(4) }];
+    lines.add("CellState.feeds", &CellState { feed_count: 3, ..CellState::default() });
+    lines.add("Feed", &Feed { first_entry: 1, next_entry: 300, bytes: 5, consumers });
 
-    let row = RowChange { family: 3, key: b"k".to_vec().into(), value: Some(b"v".to_vec().into()) };
-    let deleted_row = RowChange { family: 4, key: b"k".to_vec().into(), value: None };
+    let row = RowChange { family_index: 3, key: b"k".to_vec().into(), value: Some(b"v".to_vec().into()) };
+    let deleted_row = RowChange { family_index: 4, key: b"k".to_vec().into(), value: None };
     lines.add("FeedEntry", &FeedEntry { time: Timestamp(1), rows: vec![row, deleted_row], is_relocation: false });
     lines.add(
         "BucketDigest",
-        &BucketDigest { sum: HashSum([1, 2, 3, 300]), rows: 4, last_row: Some((3, b"k".to_vec())) },
+        &BucketDigest { sum: HashSum([1, 2, 3, 300]), row_count: 4, hashed_up_to: Some((3, b"k".to_vec())) },
     );
 
     lines.add("CellState.metering", &CellState { metering_started_at: Timestamp(3), ..CellState::default() });
     let usage = Usage { bytes: 300, objects: 2 };
-    let metered = Meter { byte_ms: 1 << 70, last_change: Timestamp(3), versions: 7 };
+    let metered = StorageMeter { byte_ms: 1 << 70, last_changed_at: Timestamp(3), noncurrent_versions: 7 };
     let owner = account();
     let name = "b".to_owned();
     let mode = BucketMode::default();
@@ -41,28 +43,29 @@ pub(super) fn add(lines: &mut GoldenLines) {
             owner,
             name,
             usage,
-            uploads: 1,
+            upload_count: 1,
             mode,
-            last_version: 0,
-            last_lifecycle: 0,
-            metered,
-            has_default_key: false,
-            metered_as: None,
+            version_counter: 0,
+            last_lifecycle_revision: 0,
+            storage_meter: metered,
+            has_default_kms_key: false,
+            metering_bucket_id: None,
         },
     );
 
-    lines.add("MeteredHour", &MeteredHour { byte_ms: 1 << 70, usage, uploads: 1, versions: 7 });
-    lines.add("VersionsCounted.Before", &VersionsCounted::Before(b"k".to_vec()));
-    lines.add("VersionsCounted.All", &VersionsCounted::All);
-    lines.add("MeteredBucket", &MeteredBucket("b".into()));
+    lines.add("MeteredHour", &MeteredHour { byte_ms: 1 << 70, usage, uploads: 1, noncurrent_versions: 7 });
+    lines.add("VersionsCounted.Before", &VersionCountProgress::CountedBefore(b"k".to_vec()));
+    lines.add("VersionsCounted.All", &VersionCountProgress::Complete);
+    lines.add("MeteredBucket", &MeteredBucketName("b".into()));
 
-    let traffic = MeteredTraffic { requests: [1, 2, 3, 300], errors: 4, faults: 2, bytes_in: 5, bytes_out: 6 };
+    let traffic = MeteredTraffic { requests: [1, 2, 3, 300], errors: 4, server_errors: 2, bytes_in: 5, bytes_out: 6 };
     lines.add("MeteredTraffic", &traffic);
-    let logging = Logging { target: "t".into(), prefix: "p".into(), key_format: Some(KeyFormat::ByDeliveryTime) };
+    let logging =
+        LoggingConfig { target_bucket: "t".into(), prefix: "p".into(), key_format: Some(LogKeyFormat::ByDeliveryTime) };
     lines.add("Logging", &logging);
 
     let account = account();
-    let traffic = MeterCommand::Traffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
+    let traffic = MeterCommand::AddTraffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
     let new_key = Some((key(), credential()));
     let deleted_keys = vec![key()];
     let record = account_record();
@@ -77,7 +80,7 @@ pub(super) fn add(lines: &mut GoldenLines) {
             Command::ChangeBucket { bucket: BucketId(1), change: BucketChange::Logging(Some(logging)) },
         ),
         ("Feed.Follow", Command::Feed(FeedCommand::AddConsumer { account, consumer: consumer() })),
-        ("Feed.Read", Command::Feed(FeedCommand::Acknowledge { account, consumer: consumer(), next: 300 })),
+        ("Feed.Read", Command::Feed(FeedCommand::Acknowledge { account, consumer: consumer(), next_entry: 300 })),
         ("Feed.Unfollow", Command::Feed(FeedCommand::RemoveConsumer { account, consumer: consumer() })),
         ("Feed.Sum", Command::Feed(FeedCommand::ExtendDigest { bucket: BucketId(1) })),
         ("Meter.CountVersions", Command::Meter(MeterCommand::CountVersions)),
@@ -87,7 +90,13 @@ pub(super) fn add(lines: &mut GoldenLines) {
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
@@ -96,13 +105,13 @@ pub(super) fn add(lines: &mut GoldenLines) {
 
 fn add_outcomes(lines: &mut GoldenLines) {
     for (name, outcome) in [
-        ("Following", Ok(CommandResponse::ConsumerAdded { next: 300 })),
+        ("Following", Ok(CommandResponse::ConsumerAdded { next_entry: 300 })),
         ("Summed", Ok(CommandResponse::DigestProgress { is_complete: true })),
-        ("Expiring", Ok(CommandResponse::ExpiryProgress { from: Some(b"k".to_vec()) })),
+        ("Expiring", Ok(CommandResponse::ExpiryProgress { resume_key: Some(b"k".to_vec()) })),
         ("TooManyFeeds", Err(Rejection::TooManyFeeds { max: 2 })),
         ("TooManyFollowers", Err(Rejection::TooManyFeedConsumers { max: 2 })),
         ("NotFollowed", Err(Rejection::NoChangeFeed)),
-        ("ImportSkips", Err(Rejection::ImportOutOfOrder { next: 2 })),
+        ("ImportSkips", Err(Rejection::ImportOutOfOrder { expected_step: 2 })),
         ("NotImported", Err(Rejection::InvalidImport)),
     ] {
         lines.add(&format!("Outcome.{name}"), &Outcome::from(outcome));

@@ -5,18 +5,18 @@
 
 use super::{
     bookkeeping::{
-        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, OutboxMessage, RecordedOutcome,
+        AccountTotals, BlobState, BucketState, CellState, ClaimFence, DeletedBucket, OutboxMessage, RecordedOutcome,
     },
     command::{
-        CapacityDimension, Command, CommandResponse, CompleteUpload, Condition, DeleteObject, Envelope, EtagMatch,
-        ListedPart, Outcome, PutObject, Rejection,
+        CapacityDimension, Command, CommandEnvelope, CommandResponse, CompleteUpload, DeleteObject, EtagMatch,
+        ListedPart, Outcome, PutObject, Rejection, WriteCondition,
     },
     format::{FormatError, Record, decode, decode_body, encode, encode_body},
-    metering::Meter,
+    metering::StorageMeter,
     record::{
-        Account, BlobId, Bucket, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Credential, Etag,
-        Layout, LimitsRecord, Object, OpenEpoch, Part, PartSummary, Segment, Settings, Upload, UploadEpoch, UploadId,
-        Usage,
+        Account, AccountSettingsRecord, BlobId, Bucket, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind,
+        ContentHeaders, Credential, Etag, Layout, Object, OpenUploadEpoch, Part, PartSummary, RateLimitsRecord,
+        Segment, Upload, UploadEpoch, UploadId, Usage,
     },
     version::{BucketMode, VersionAttributes},
 };
@@ -97,13 +97,13 @@ fn headers() -> ContentHeaders {
     ContentHeaders {
         content_type: Some("text/plain".into()),
         expires: Some("0".into()),
-        user_entries: vec![("a".into(), "b".into())],
+        metadata_entries: vec![("a".into(), "b".into())],
         ..ContentHeaders::default()
     }
 }
 
 fn credential() -> Credential {
-    Credential { account: account(), sealed_secret: vec![9, 8, 7] }
+    Credential { account: account(), encrypted_secret: vec![9, 8, 7] }
 }
 
 fn part() -> Part {
@@ -112,11 +112,11 @@ fn part() -> Part {
     Part {
         len: 5 << 20,
         etag,
-        modified: Timestamp(1),
+        modified_at: Timestamp(1),
         checksum,
         segments: vec![segment()],
         manifest: None,
-        origins: Default::default(),
+        origin_blob_ids: Default::default(),
     }
 }
 
@@ -128,7 +128,7 @@ fn object() -> Object {
     Object {
         len: 5 << 20,
         etag: etag(),
-        modified: Timestamp(1_750_000_000_000),
+        modified_at: Timestamp(1_750_000_000_000),
         checksum: Some(checksum()),
         headers: headers(),
         layout: Layout::Segments(vec![segment()]),
@@ -136,7 +136,7 @@ fn object() -> Object {
         version: None,
         attributes: VersionAttributes::default(),
         encryption: None,
-        replication: None,
+        replication_status: None,
         manifest: None,
     }
 }
@@ -145,8 +145,8 @@ fn account_record() -> Account {
     Account { display_name: "n".into(), email: "n@e".into(), epoch: Epoch(4) }
 }
 
-fn condition() -> Condition {
-    Condition { if_match: Some(EtagMatch::OneOf(vec![etag()])), if_none_match: Some(EtagMatch::Any) }
+fn condition() -> WriteCondition {
+    WriteCondition { if_match: Some(EtagMatch::OneOf(vec![etag()])), if_none_match: Some(EtagMatch::Any) }
 }
 
 fn put_object() -> PutObject {
@@ -162,7 +162,7 @@ fn put_object() -> PutObject {
         body: Some(vec![1, 2].into()),
         attributes: VersionAttributes::default(),
         encryption: None,
-        assumes_no_default_key: false,
+        assumes_no_default_kms_key: false,
     }
 }
 
@@ -173,7 +173,7 @@ fn create_upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Command
     Command::CreateUpload {
         bucket: BucketId(1),
         key,
-        upload,
+        upload_id: upload,
         headers: headers(),
         checksum,
         attributes,
@@ -185,23 +185,31 @@ fn complete_upload() -> CompleteUpload {
     CompleteUpload {
         bucket: BucketId(1),
         key: "k".into(),
-        upload: UploadId(7),
+        upload_id: UploadId(7),
         condition: condition(),
         listed_parts: vec![ListedPart { number: 1, md5: [5; 16], checksum: Some(vec![6]) }],
-        checksum: Some(vec![7]),
-        len: Some(8),
+        declared_checksum: Some(vec![7]),
+        declared_len: Some(8),
     }
 }
 
-fn limits() -> LimitsRecord {
+fn limits() -> RateLimitsRecord {
     let limits = AccountLimits { write_requests: Some(50), bytes_in: Some(1 << 20), ..AccountLimits::default() };
-    LimitsRecord { limits, version: 3 }
+    RateLimitsRecord { limits, version: 3 }
 }
 
-fn settings() -> Settings {
+fn settings() -> AccountSettingsRecord {
     let bytes = Some(300);
     let disabled_keys = vec![key()];
-    Settings { bytes, objects: None, buckets: Some(2), suspended: true, disabled_keys, version: 3, reserved: None }
+    AccountSettingsRecord {
+        bytes_max: bytes,
+        objects_max: None,
+        buckets_max: Some(2),
+        is_suspended: true,
+        disabled_keys,
+        version: 3,
+        reserved_capacity: None,
+    }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
@@ -216,7 +224,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("DeleteAccount", Command::DeleteAccount { account: account() }),
         ("PutCredential", Command::PutCredential { key: key(), credential: credential() }),
         ("DeleteCredential", Command::DeleteCredential { key: key(), account: account() }),
-        ("OpenEpoch", Command::OpenEpoch { node: NodeId(3) }),
+        ("OpenEpoch", Command::OpenUploadEpoch { node: NodeId(3) }),
         (
             "CreateBucket",
             Command::CreateBucket {
@@ -240,12 +248,19 @@ fn commands() -> Vec<(&'static str, Command)> {
             },
         ),
         ("CreateUpload", create_upload(checksum)),
-        ("PutPart", Command::PutPart { bucket, key: object_key(), upload, number: 1, part: part() }),
+        ("PutPart", Command::PutPart { bucket, key: object_key(), upload_id: upload, part_number: 1, part: part() }),
         ("CompleteUpload", Command::CompleteUpload(complete_upload())),
-        ("AbortUpload", Command::AbortUpload { bucket, key: object_key(), upload }),
-        ("Tick", Command::Tick { after: 300 }),
-        ("RotateEpoch", Command::RotateEpoch { node: NodeId(3), to: UploadEpoch(7), keep: vec![UploadEpoch(5)] }),
-        ("CloseEpochs", Command::CloseEpochs { epochs: vec![UploadEpoch(3), UploadEpoch(300)] }),
+        ("AbortUpload", Command::AbortUpload { bucket, key: object_key(), upload_id: upload }),
+        ("Tick", Command::Tick { previous_tick: 300 }),
+        (
+            "RotateEpoch",
+            Command::RotateUploadEpoch {
+                node: NodeId(3),
+                close_up_to: UploadEpoch(7),
+                keep_open: vec![UploadEpoch(5)],
+            },
+        ),
+        ("CloseEpochs", Command::CloseUploadEpochs { epochs: vec![UploadEpoch(3), UploadEpoch(300)] }),
         ("ExpireGarbage", Command::ExpireGarbage { rows: vec![(Timestamp(300), blob())] }),
         ("PutLimits", Command::PutLimits { account: account(), limits: limits() }),
         ("SetBallast", Command::SetBallast { ballast: Usage { bytes: 300, objects: 7 } }),
@@ -262,13 +277,13 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("EpochOpened", Ok(CommandResponse::EpochOpened { epoch: UploadEpoch(3) })),
         ("BucketCreated", Ok(CommandResponse::BucketCreated { bucket: BucketId(1) })),
         ("BucketDeleted", Ok(CommandResponse::BucketDeleted)),
-        ("ClaimSettled", Ok(CommandResponse::ClaimSettled { exists: true })),
-        ("ObjectPut", Ok(CommandResponse::ObjectPut { etag: etag(), modified })),
+        ("ClaimSettled", Ok(CommandResponse::ClaimSettled { bucket_exists: true })),
+        ("ObjectPut", Ok(CommandResponse::ObjectPut { etag: etag(), modified_at: modified })),
         ("ObjectsDeleted", Ok(CommandResponse::ObjectsDeleted(vec![Ok(()), Err(Rejection::NoSuchKey)]))),
-        ("UploadCreated", Ok(CommandResponse::UploadCreated { upload: UploadId(7) })),
-        ("PartPut", Ok(CommandResponse::PartPut { modified })),
+        ("UploadCreated", Ok(CommandResponse::UploadCreated { upload_id: UploadId(7) })),
+        ("PartPut", Ok(CommandResponse::PartPut { modified_at: modified })),
         ("UploadCompleted", Ok(completed)),
-        ("Moved", Err(Rejection::Moved { current: Epoch(4) })),
+        ("Moved", Err(Rejection::AccountMoved { current: Epoch(4) })),
         ("NoSuchAccount", Err(Rejection::NoSuchAccount)),
         ("AccountNotEmpty", Err(Rejection::AccountNotEmpty { buckets: 1 })),
         ("KeyOfAnotherAccount", Err(Rejection::KeyOfAnotherAccount)),
@@ -279,7 +294,7 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("BucketNotEmpty", Err(Rejection::BucketNotEmpty)),
         ("NoSuchKey", Err(Rejection::NoSuchKey)),
         ("PreconditionFailed", Err(Rejection::PreconditionFailed)),
-        ("EpochClosed", Err(Rejection::EpochClosed { blob: blob() })),
+        ("EpochClosed", Err(Rejection::UploadEpochClosed { blob: blob() })),
         ("NoSuchUpload", Err(Rejection::NoSuchUpload)),
         ("InvalidPart", Err(Rejection::InvalidPart { number: 2 })),
         ("InvalidPartOrder", Err(Rejection::InvalidPartOrder)),
@@ -288,11 +303,14 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("BadDigest", Err(Rejection::BadDigest)),
         ("CellFull", Err(Rejection::CellFull { dimension: CapacityDimension::Accounts, used: 1, max: 2 })),
         ("TooManyBuckets", Err(Rejection::TooManyBuckets { used: 1, max: 1 })),
-        ("TooManyKeys", Err(Rejection::TooManyKeys { used: 1, max: 1 })),
+        ("TooManyKeys", Err(Rejection::TooManyAccessKeys { used: 1, max: 1 })),
         ("TooManyUploads", Err(Rejection::TooManyUploads { used: 1, max: 1 })),
         ("TooManyDeletes", Err(Rejection::TooManyDeletes { keys: 2, max: 1 })),
         ("TooManyRecent", Err(Rejection::TooManyRecentRequests { max: 1 })),
-        ("AccountFull", Err(Rejection::AccountFull { dimension: CapacityDimension::Objects, used: 1, max: 2 })),
+        (
+            "AccountFull",
+            Err(Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Objects, used: 1, max: 2 }),
+        ),
     ]
 }
 
@@ -319,12 +337,12 @@ fn add_format_3(lines: &mut GoldenLines) {
     lines.add(
         "Upload.Sha512",
         &Upload {
-            initiated: Timestamp(1),
+            initiated_at: Timestamp(1),
             headers: headers(),
             checksum: checksum_settings,
             attributes: VersionAttributes::default(),
             encryption: None,
-            weight: 0,
+            shared_parts_metadata_size: 0,
         },
     );
 
@@ -338,8 +356,8 @@ fn add_format_3(lines: &mut GoldenLines) {
             Command::PutPart {
                 bucket,
                 key: key.clone(),
-                upload,
-                number: 1,
+                upload_id: upload,
+                part_number: 1,
                 part: Part { checksum: checksum.clone(), ..part() },
             },
         ),
@@ -347,7 +365,13 @@ fn add_format_3(lines: &mut GoldenLines) {
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
@@ -358,26 +382,26 @@ fn add_format_3(lines: &mut GoldenLines) {
 
 fn cell_state(usage: Usage) -> CellState {
     CellState {
-        time: Timestamp(1),
+        last_applied_at: Timestamp(1),
         usage,
-        accounts: 2,
-        buckets: 3,
-        last_bucket: 4,
-        last_epoch: 5,
-        last_message: 6,
-        deleted_buckets: 7,
-        ticks: 11,
-        recorded_outcomes: 12,
+        account_count: 2,
+        bucket_count: 3,
+        last_bucket_id: 4,
+        last_upload_epoch: 5,
+        last_outbox_sequence: 6,
+        deleted_bucket_count: 7,
+        tick_count: 11,
+        recorded_outcome_count: 12,
         last_expired_outcome: Some((8, RequestId(9))),
-        next_expiry_tick: 10,
-        feeds: 0,
+        next_outcome_expiry_tick: 10,
+        feed_count: 0,
         metering_started_at: Timestamp(0),
-        withheld_accounts: 0,
-        undo: Default::default(),
-        has_pins: false,
-        has_replicated: false,
+        fenced_or_copy_account_count: 0,
+        undo_logs: Default::default(),
+        has_had_pinned_consumer: false,
+        has_used_replication: false,
         queues: Default::default(),
-        sharing: Default::default(),
+        blob_sharing: Default::default(),
     }
 }
 
@@ -387,7 +411,7 @@ fn add_records(lines: &mut GoldenLines) {
     let claim = ClaimId(5);
     let location = Some("eu".to_owned());
     lines.add("Account", &account_record());
-    lines.add("AccountTotals", &AccountTotals { usage, buckets: 3, keys: 4, uploads: 5 });
+    lines.add("AccountTotals", &AccountTotals { usage, bucket_count: 3, access_key_count: 4, upload_count: 5 });
     lines.add("LimitsRecord", &limits());
     lines.add("Settings", &settings());
     lines.add("Credential", &credential());
@@ -398,8 +422,8 @@ fn add_records(lines: &mut GoldenLines) {
         &Bucket {
             id: BucketId(1),
             owner,
-            created: Timestamp(2),
-            claim,
+            created_at: Timestamp(2),
+            claim_id: claim,
             location,
             mode,
             encryption: Default::default(),
@@ -410,28 +434,28 @@ fn add_records(lines: &mut GoldenLines) {
         owner,
         name: "bucket".into(),
         usage,
-        uploads: 1,
+        upload_count: 1,
         mode,
-        last_version: 0,
-        last_lifecycle: 0,
-        metered: Meter::default(),
-        has_default_key: false,
-        metered_as: None,
+        version_counter: 0,
+        last_lifecycle_revision: 0,
+        storage_meter: StorageMeter::default(),
+        has_default_kms_key: false,
+        metering_bucket_id: None,
     };
 
     lines.add("BucketState", &state);
-    lines.add("Fence", &Fence { claim });
+    lines.add("Fence", &ClaimFence { claim });
     lines.add("Object", &object());
     lines.add("Object.inline", &Object { layout: Layout::Inline(blob()), ..object() });
     lines.add(
         "Upload",
         &Upload {
-            initiated: Timestamp(1),
+            initiated_at: Timestamp(1),
             headers: headers(),
             checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)),
             attributes: VersionAttributes::default(),
             encryption: None,
-            weight: 0,
+            shared_parts_metadata_size: 0,
         },
     );
 
@@ -442,7 +466,7 @@ fn add_records(lines: &mut GoldenLines) {
     lines.add("Segment", &segment());
     lines.add("Replay", &RecordedOutcome { applied_tick: 3, outcome: Ok(CommandResponse::Ok) });
     lines.add("Errand", &OutboxMessage::ReleaseName { name: "bucket".into(), claim });
-    lines.add("OpenEpoch", &OpenEpoch { node: NodeId(3), opened: Timestamp(4) });
+    lines.add("OpenEpoch", &OpenUploadEpoch { node: NodeId(3), opened_at: Timestamp(4) });
     lines.add("CellState", &cell_state(usage));
     lines.add("Dropped", &DeletedBucket { last_deleted_part: Some(vec![1]), ..DeletedBucket::default() });
     lines.add("Ballast", &usage);
@@ -457,7 +481,13 @@ fn lines() -> Vec<String> {
         let routed_epoch = Some((account(), Epoch(4)));
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time: Timestamp(1), request, routed_epoch, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: Timestamp(1),
+                request_id: request,
+                routed_epoch,
+                request_details: None,
+                command,
+            },
         );
     }
 
@@ -465,7 +495,7 @@ fn lines() -> Vec<String> {
         lines.add(&format!("Outcome.{name}"), &outcome);
     }
 
-    let outcome = Err(Rejection::AccountFull { dimension: CapacityDimension::Objects, used: 1, max: 2 });
+    let outcome = Err(Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Objects, used: 1, max: 2 });
     lines.add("Replay.AccountFull", &RecordedOutcome { applied_tick: 3, outcome });
     add_format_3(&mut lines);
     for add in [
@@ -512,8 +542,8 @@ fn invalid_records_are_rejected_with_a_reason() {
         assert_eq!(decode::<Account>(bytes).expect_err("the bytes are not a valid account").to_string(), expected);
     }
 
-    assert!(matches!(decode::<Account>(&bytes[..3]), Err(FormatError::Body { .. })));
-    assert!(matches!(decode_body(&vec![2, 1].into()), Err(FormatError::Version { found: 2, .. })));
+    assert!(matches!(decode::<Account>(&bytes[..3]), Err(FormatError::MalformedBody { .. })));
+    assert!(matches!(decode_body(&vec![2, 1].into()), Err(FormatError::UnsupportedVersion { found: 2, .. })));
     assert_eq!(decode_body(&encode_body(b"x").into()), Ok(b"x"[..].into()));
 }
 
@@ -521,7 +551,7 @@ proptest::proptest! {
     #[test]
     fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
         let bytes = [&[1][..], &bytes].concat();
-        drop(decode::<Envelope>(&bytes));
+        drop(decode::<CommandEnvelope>(&bytes));
         drop(decode::<Object>(&bytes));
         drop(decode::<CellState>(&bytes));
     }

@@ -2,10 +2,10 @@
 
 use super::{GoldenLines, account};
 use crate::{
-    command::{Command, Envelope},
+    command::{Command, CommandEnvelope},
     encryption::NamedKeyId,
-    identity::{IdentityChange, Revision},
-    named_key::{Alias, Deletion, KeyState, NamedKey, Rotation},
+    identity::{IdentitiesRevision, IdentityChange},
+    named_key::{KeyAlias, KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
 };
 use bulkhead_model::Timestamp;
 
@@ -15,22 +15,23 @@ fn named_keys_match_golden_bytes() {
     let id = NamedKeyId([7; 16]);
     let key = NamedKey {
         id,
-        created: Timestamp(1),
+        created_at: Timestamp(1),
         description: "d".into(),
         state: KeyState::Enabled,
         policy: "{}".into(),
         tags: vec![("k".into(), "v".into())],
-        rotation: Some(Rotation { days: 90, since: Timestamp(2) }),
-        rotations_on_demand: 1,
-        versions: vec![vec![1, 2].into(), vec![3].into()],
+        rotation: Some(KeyRotation { period_days: 90, period_started_at: Timestamp(2) }),
+        on_demand_rotation_count: 1,
+        wrapped_versions: vec![vec![1, 2].into(), vec![3].into()],
     };
 
-    let deletion = Deletion { waiting_ends_at: Timestamp(3), days: 7, locked_until: Some(Timestamp(4)) };
+    let deletion =
+        KeyDeletionSchedule { waiting_ends_at: Timestamp(3), waiting_days: 7, locked_until: Some(Timestamp(4)) };
     lines.add("NamedKey", &key);
     lines.add("NamedKey.Disabled", &NamedKey { state: KeyState::Disabled, rotation: None, ..key.clone() });
     lines.add("NamedKey.PendingDeletion", &NamedKey { state: KeyState::PendingDeletion(deletion), ..key.clone() });
 
-    let alias = Alias { name: "alias/a".into(), key: id, created: Timestamp(1), updated: Timestamp(2) };
+    let alias = KeyAlias { name: "alias/a".into(), key_id: id, created_at: Timestamp(1), updated_at: Timestamp(2) };
     lines.add("Alias", &alias);
     for (name, change) in [
         ("NamedKey", IdentityChange::NamedKey { id, key: Some(key) }),
@@ -38,8 +39,15 @@ fn named_keys_match_golden_bytes() {
         ("Alias", IdentityChange::Alias { name: alias.name.clone(), alias: Some(alias) }),
         ("Alias.deleted", IdentityChange::Alias { name: "alias/a".into(), alias: None }),
     ] {
-        let command = Command::ChangeIdentities { account: account(), revision: Revision(2), changes: vec![change] };
-        let envelope = Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command };
+        let command =
+            Command::ChangeIdentities { account: account(), revision: IdentitiesRevision(2), changes: vec![change] };
+        let envelope = CommandEnvelope {
+            proposed_at: Timestamp(1),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        };
         lines.add(&format!("Command.ChangeIdentities.{name}"), &envelope);
     }
 

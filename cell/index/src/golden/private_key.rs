@@ -2,17 +2,26 @@
 
 use super::GoldenLines;
 use crate::{
-    command::{Command, Envelope},
-    move_state::{MoveCommand, PrivateKey},
+    command::{Command, CommandEnvelope},
+    move_state::{MoveCommand, TransferPrivateKey},
 };
 use bulkhead_model::Timestamp;
 
 #[test]
 fn private_key_matches_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
-    let key = PrivateKey(vec![7]);
+    let key = TransferPrivateKey(vec![7]);
     lines.add("PrivateKey", &key);
     let command = Command::Move(MoveCommand::CreatePrivateKey(key));
-    lines.add("Command", &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command });
+    lines.add(
+        "Command",
+        &CommandEnvelope {
+            proposed_at: Timestamp(1),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        },
+    );
     assert_eq!(lines.0, ["PrivateKey 0e0107", "Command 0e010000270a0107"]);
 }

@@ -3,14 +3,14 @@
 use super::{GoldenLines, account};
 use crate::{
     bookkeeping::CellState,
-    command::{Command, CommandResponse, Envelope, Outcome, Rejection},
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
     digest::HashSum,
     encryption::AccountKeyId,
-    identity::{IdentityChange, Revision},
+    identity::{IdentitiesRevision, IdentityChange},
     keys::queues,
     queue::{
-        Backlog, Body, CellQueues, Destination, Message, MessageId, MessagePlacement, MessageTotals, Queue,
-        QueueActivity, QueueId, Redrive, RedrivePolicy, RedriveState,
+        CellQueueState, Message, MessageBody, MessageDestination, MessageId, MessagePlacement, MessageTotals, Queue,
+        QueueActivity, QueueBacklog, QueueId, Redrive, RedrivePolicy, RedriveState,
         command::{NewMessage, QueueCommand, QueueRef, QueueRejection, QueueResponse, Receipt},
         topic::{Subscription, Topic, TopicOrigin},
     },
@@ -23,13 +23,13 @@ const TIME: Timestamp = Timestamp(3);
 fn add_command(lines: &mut GoldenLines, name: &str, command: Command) {
     lines.add(
         &format!("Command.{name}"),
-        &Envelope { time: TIME, request: None, routed_epoch: None, cause: None, command },
+        &CommandEnvelope { proposed_at: TIME, request_id: None, routed_epoch: None, request_details: None, command },
     );
 }
 
 fn add_settings(lines: &mut GoldenLines) {
     let pairs = |name: &str| vec![(name.to_owned(), "v".to_owned())];
-    let redrive_policy = Some(RedrivePolicy { queue: "d".into(), receives_max: 5 });
+    let redrive_policy = Some(RedrivePolicy { dead_letter_queue: "d".into(), receives_max: 5 });
     let queue =
         Queue { redrive_policy, attributes: pairs("a"), tags: pairs("t"), ..Queue::new("q".into(), QueueId(1), TIME) };
     let dead_letter_queue = Some("d".into());
@@ -39,12 +39,12 @@ fn add_settings(lines: &mut GoldenLines) {
         id: ID,
         queue: "q".into(),
         is_confirmed: true,
-        is_raw: false,
+        is_raw_delivery: false,
         dead_letter_queue,
         attributes,
     }];
 
-    let topic = Topic { name: "t".into(), created: TIME, subscriptions, attributes: pairs("a"), tags: pairs("t") };
+    let topic = Topic { name: "t".into(), created_at: TIME, subscriptions, attributes: pairs("a"), tags: pairs("t") };
     let changes = vec![
         IdentityChange::Queue { name: "q".into(), queue: Some(queue) },
         IdentityChange::Topic { name: "t".into(), topic: Some(topic) },
@@ -53,13 +53,13 @@ fn add_settings(lines: &mut GoldenLines) {
     add_command(
         lines,
         "ChangeIdentities",
-        Command::ChangeIdentities { account: account(), revision: Revision(1), changes },
+        Command::ChangeIdentities { account: account(), revision: IdentitiesRevision(1), changes },
     );
 }
 
 fn add_commands(lines: &mut GoldenLines) {
-    let queue = || QueueRef { name: "q".into(), created: TIME };
-    let receipt = Receipt { number: 1, id: ID, receive_count: 2 };
+    let queue = || QueueRef { name: "q".into(), created_at: TIME };
+    let receipt = Receipt { message_number: 1, message_id: ID, receive_count: 2 };
     let messages = vec![NewMessage { id: ID, delay_seconds: Some(4), encrypted_body: vec![5].into() }];
     let destination = Some("d".into());
     let allowed = vec!["a".into()];
@@ -68,32 +68,40 @@ fn add_commands(lines: &mut GoldenLines) {
         (
             "Send",
             QueueCommand::Send {
-                to: Destination::Topic("t".into()),
-                created: TIME,
-                key: AccountKeyId([1; 8]),
+                destination: MessageDestination::Topic("t".into()),
+                destination_created_at: TIME,
+                account_key_id: AccountKeyId([1; 8]),
                 messages,
             },
         ),
-        ("Receive", QueueCommand::Receive { queue: queue(), max: 1, visibility_seconds: Some(2) }),
+        ("Receive", QueueCommand::Receive { queue: queue(), messages_max: 1, visibility_seconds: Some(2) }),
         ("Delete", QueueCommand::Delete { queue: queue(), receipts: vec![receipt] }),
         ("ChangeVisibility", QueueCommand::ChangeVisibility { queue: queue(), changes: vec![(receipt, 4)] }),
-        ("Sweep", QueueCommand::Sweep { id: QueueId(1) }),
+        ("Sweep", QueueCommand::Sweep { queue_id: QueueId(1) }),
         (
             "StartRedrive",
-            QueueCommand::StartRedrive { queue: queue(), destination, allowed_queues: allowed, per_second: Some(1) },
+            QueueCommand::StartRedrive {
+                queue: queue(),
+                destination,
+                allowed_queues: allowed,
+                messages_per_second: Some(1),
+            },
         ),
         ("ContinueRedrive", QueueCommand::ContinueRedrive { queue: queue() }),
-        ("CancelRedrive", QueueCommand::CancelRedrive { queue: queue(), started: Timestamp(4) }),
+        ("CancelRedrive", QueueCommand::CancelRedrive { queue: queue(), started_at: Timestamp(4) }),
     ] {
         add_command(lines, name, Command::Queue(account(), command));
     }
 
     lines.add(
         "Outcome.Changed",
-        &Outcome::Ok(CommandResponse::Queue(QueueResponse::Changed(vec![Err(QueueRejection::NotInFlight)]))),
+        &Outcome::Ok(CommandResponse::Queue(QueueResponse::VisibilityChanged(vec![Err(QueueRejection::NotInFlight)]))),
     );
 
-    lines.add("Outcome.AccountFull", &Outcome::Err(Rejection::Queue(QueueRejection::AccountFull { used: 1, max: 2 })));
+    lines.add(
+        "Outcome.AccountFull",
+        &Outcome::Err(Rejection::Queue(QueueRejection::AccountQuotaExceeded { used: 1, max: 2 })),
+    );
     lines.add("Outcome.AccountHasMessages", &Outcome::Err(Rejection::Queue(QueueRejection::AccountHasMessages)));
 }
 
@@ -106,43 +114,61 @@ fn queues_match_golden_bytes() {
     let message = Message {
         placement: MessagePlacement { queue: QueueId(1), visible_at: Timestamp(2), is_received: true },
         id: ID,
-        sent: TIME,
-        entered: Timestamp(4),
+        sent_at: TIME,
+        enqueued_at: Timestamp(4),
         receive_count: 5,
-        first_received: Some(Timestamp(6)),
-        source: Some("s".into()),
-        topic_origin: Some(TopicOrigin { topic: "t".into(), subscription: MessageId([7; 16]), id: ID, is_raw: true }),
-        body: Body::Sealed(vec![8].into()),
+        first_received_at: Some(Timestamp(6)),
+        source_queue: Some("s".into()),
+        topic_origin: Some(TopicOrigin {
+            topic: "t".into(),
+            subscription_id: MessageId([7; 16]),
+            sns_message_id: ID,
+            is_raw_delivery: true,
+        }),
+        body: MessageBody::Sealed(vec![8].into()),
     };
 
     lines.add("Message", &message);
-    let queue = QueueRef { name: "q".into(), created: TIME };
+    let queue = QueueRef { name: "q".into(), created_at: TIME };
     let key = Some(AccountKeyId([1; 8]));
-    let recover_command = QueueCommand::SaveUnsent { queue, key, number: 7, message: Box::new(message.clone()) };
+    let recover_command =
+        QueueCommand::SaveUnsent { queue, account_key_id: key, number: 7, message: Box::new(message.clone()) };
     add_command(&mut lines, "Rescue", Command::Queue(account(), recover_command));
 
     let allowed = vec!["a".into()];
     let state = RedriveState::Failed { destination: Some("d".into()) };
     let redrive = Some(Redrive {
-        started: TIME,
+        started_at: TIME,
         destination: None,
         allowed_queues: allowed,
-        per_second: Some(4),
-        total: 5,
-        moved: 6,
+        messages_per_second: Some(4),
+        total_count: 5,
+        moved_count: 6,
         state,
     });
 
     lines.add(
         "Activity",
-        &QueueActivity { dropped: 1, last_dropped: Some(TIME), expired: 2, last_expired: None, redrive },
+        &QueueActivity {
+            dropped_count: 1,
+            last_dropped_at: Some(TIME),
+            expired_count: 2,
+            last_expired_at: None,
+            redrive,
+        },
     );
 
-    lines.add("Backlog", &Backlog { name: Some("q".into()), messages: 1, bytes: 2, head: (TIME, 4) });
-    lines.add("MessageTotals", &MessageTotals { messages: 1, bytes: 2, sum: HashSum([3, 4, 5, 6]) });
+    lines.add(
+        "Backlog",
+        &QueueBacklog { queue_name: Some("q".into()), messages: 1, bytes: 2, schedule_start: (TIME, 4) },
+    );
+    lines.add("MessageTotals", &MessageTotals { messages: 1, bytes: 2, checksum: HashSum([3, 4, 5, 6]) });
     lines.add(
         "CellState",
-        &CellState { queues: CellQueues { is_used: true, bytes: 2, last_number: 3 }, ..CellState::default() },
+        &CellState {
+            queues: CellQueueState { is_used: true, bytes: 2, last_message_number: 3 },
+            ..CellState::default()
+        },
     );
 
     for key in [

@@ -2,8 +2,8 @@
 
 use super::GoldenLines;
 use crate::{
-    command::{Command, Envelope},
-    recovery::{FleetNotes, StoredTombstone},
+    command::{Command, CommandEnvelope},
+    recovery::{FleetRecoveryNotes, StoredTombstone},
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, Timestamp,
@@ -16,12 +16,18 @@ fn tombstones_and_notes_match_golden_bytes() {
     let account = AccountId::new(123_456_789_012).expect("a valid account id");
     let resource = DeletedResource::Bucket { name: "abc".into(), claim: ClaimId(7) };
     lines.add("Tombstone", &StoredTombstone(Tombstone { account, resource, epoch: Epoch(2) }));
-    lines.add("FleetNotes", &FleetNotes("n".into()));
+    lines.add("FleetNotes", &FleetRecoveryNotes("n".into()));
 
     let command = Command::PutFleetNotes("n".into());
     lines.add(
         "Command.PutFleetNotes",
-        &Envelope { time: Timestamp(1), request: None, routed_epoch: None, cause: None, command },
+        &CommandEnvelope {
+            proposed_at: Timestamp(1),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        },
     );
     assert_eq!(lines.0, include_str!("v14_recovery.txt").lines().collect::<Vec<_>>());
 }

@@ -3,11 +3,11 @@
 
 use super::{GoldenLines, blob};
 use crate::{
-    command::{Command, Envelope},
+    command::{Command, CommandEnvelope},
     feed::FeedEntry,
-    manifest::Source,
+    manifest::SourceBlob,
     record::{BucketId, Segment},
-    relocation::{PackCommand, Ranges, Replacement},
+    relocation::{BlobReplacement, ByteRanges, PackCommand},
     version::VersionId,
 };
 use bulkhead_model::Timestamp;
@@ -15,21 +15,34 @@ use bulkhead_model::Timestamp;
 #[test]
 fn relocations_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
-    let mut kept_ranges = Ranges::default();
+    let mut kept_ranges = ByteRanges::default();
     let time = Timestamp(3);
     lines.add("FeedEntry", &FeedEntry { time, rows: Vec::new(), is_relocation: true });
     kept_ranges.add(4..9);
 
-    let new_blob = Source { segment: Segment { blob: 6.into(), len: 5, chunk_bytes: 8 }, origin: 6.into(), pieces: 2 };
-    let replacements = [(blob(), Replacement { kept_ranges, new_blob, fingerprint_prefixes: vec![7] })].into();
+    let new_blob = SourceBlob {
+        segment: Segment { blob: 6.into(), len: 5, chunk_bytes: 8 },
+        origin_blob_id: 6.into(),
+        piece_count: 2,
+    };
+    let replacements = [(blob(), BlobReplacement { kept_ranges, new_blob, fingerprint_prefixes: vec![7] })].into();
     for (name, command) in [
-        ("Relocate", PackCommand::Relocate { replacements, holders: vec![(BucketId(1), "k".into(), VersionId(2))] }),
-        ("Index", PackCommand::Index([(blob(), vec![7])].into())),
+        (
+            "Relocate",
+            PackCommand::Relocate { replacements, referencing_versions: vec![(BucketId(1), "k".into(), VersionId(2))] },
+        ),
+        ("Index", PackCommand::IndexFingerprints([(blob(), vec![7])].into())),
     ] {
         let command = Command::Pack(command);
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 

@@ -2,10 +2,10 @@
 
 use super::{GoldenLines, account, object};
 use crate::{
-    command::{Command, Envelope},
-    lifecycle::{Lifecycle, TransitionMinimum},
+    command::{Command, CommandEnvelope},
+    lifecycle::{Lifecycle, TransitionMinSize},
     record::{BucketId, Object},
-    replication::{IncomingVersion, ReplicationCommand, Status},
+    replication::{IncomingVersion, ReplicationCommand, ReplicationStatus},
     rewind::{Rewind, RewindCommand, RewindItemCounts, RewindPosition, RewindScope},
 };
 use bulkhead_model::{Epoch, Timestamp};
@@ -17,45 +17,63 @@ fn guarded_rewinds_match_golden_bytes() {
     let mut lines = GoldenLines::default();
     let account = account();
     let time = Timestamp(3);
-    let target = || RewindScope { at: Timestamp(1), bucket: None, prefix: None };
-    let minimum = TransitionMinimum::All128K;
+    let target = || RewindScope { target_time: Timestamp(1), bucket: None, prefix: None };
+    let minimum = TransitionMinSize::AllClasses128K;
     let paused = ["r".to_owned()].into();
-    lines.add("Lifecycle.paused", &Lifecycle { revision: 1, rules: Vec::new(), transition_minimum: minimum, paused });
-    lines.add("Object.HeldReplica", &Object { replication: Some(Status::HeldReplica), ..object() });
+    lines.add(
+        "Lifecycle.paused",
+        &Lifecycle { revision: 1, rules: Vec::new(), transition_min_size: minimum, paused_rule_ids: paused },
+    );
+    lines.add(
+        "Object.HeldReplica",
+        &Object { replication_status: Some(ReplicationStatus::ReplicaWithSourceLegalHold), ..object() },
+    );
 
     let rewind = Rewind {
         id: 1,
-        target: target(),
+        scope: target(),
         started_at: time,
         ended_at: None,
-        step: 2,
+        applied_page_count: 2,
         position: RewindPosition::Done,
         counts: RewindItemCounts::default(),
         failures: Vec::new(),
-        has_safeguards: true,
+        has_data_loss_safeguards: true,
         is_cancelled: false,
-        managed_key: None,
+        managed_key_id: None,
     };
 
     lines.add("Restore.is_guarded", &rewind);
-    let version = IncomingVersion::ReplicaKeepingHold { object: Bytes::from_static(&[1]), body: None };
+    let version = IncomingVersion::ReplicaKeepingLegalHold { object: Bytes::from_static(&[1]), body: None };
     let first_epoch = Epoch(1);
     let epoch = Epoch(2);
     let parameters = OrderParams::default();
 
     for (name, command) in [
-        ("Version", Command::Replica(ReplicationCommand::Receive { bucket: BucketId(1), key: "k".into(), version })),
+        (
+            "Version",
+            Command::Replication(ReplicationCommand::StoreVersion { bucket: BucketId(1), key: "k".into(), version }),
+        ),
         (
             "Begin",
-            Command::Rewind(RewindCommand::Begin { account, id: 1, target: target(), day_ms: 4, managed_key: None }),
+            Command::Rewind(RewindCommand::Begin { account, id: 1, scope: target(), day_ms: 4, managed_key_id: None }),
         ),
         ("Cancel", Command::Rewind(RewindCommand::Cancel { account, id: 1 })),
-        ("Activate", Command::Rewind(RewindCommand::Activate { account, first_epoch, epoch, parameters, day_ms: 4 })),
-        ("ConfirmRules", Command::Rewind(RewindCommand::ConfirmRules { account, bucket: Some("b".into()) })),
+        (
+            "Activate",
+            Command::Rewind(RewindCommand::ActivateCopy { account, first_epoch, epoch, parameters, day_ms: 4 }),
+        ),
+        ("ConfirmRules", Command::Rewind(RewindCommand::ConfirmLifecycleRules { account, bucket: Some("b".into()) })),
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 

@@ -3,11 +3,13 @@
 use super::{GoldenLines, account, blob, object, part, put_object};
 use crate::{
     bookkeeping::CellState,
-    command::{BucketChange, Command, Envelope, Outcome, Rejection},
+    command::{BucketChange, Command, CommandEnvelope, Outcome, Rejection},
     manifest::{Manifest, Run},
     record::{BucketId, Object, Part, UploadId},
     replication::{IncomingVersion, ReplicationCommand},
-    sharing::{CellSharing, Deduplication, ObjectCopy, References, Savings, ShareCommand, SharedBlob},
+    sharing::{
+        BlobReferences, CellSharingState, DedupSavings, Deduplication, ObjectCopy, SharedBlob, SharedWriteCommand,
+    },
 };
 use bulkhead_model::Timestamp;
 
@@ -18,8 +20,8 @@ fn shared_blobs_match_golden_bytes() {
     let bucket = BucketId(1);
     let time = Timestamp(3);
     let runs = vec![Run { source: Some(0), offset: 2, len: 3 }, Run { source: None, offset: 0, len: 4 }];
-    let manifest = Some(Box::new(Manifest { pieces: vec![5], runs }));
-    let part = Box::new(Part { manifest: manifest.clone(), origins: [(blob(), 9.into())].into(), ..part() });
+    let manifest = Some(Box::new(Manifest { piece_counts: vec![5], runs }));
+    let part = Box::new(Part { manifest: manifest.clone(), origin_blob_ids: [(blob(), 9.into())].into(), ..part() });
     let origin = blob();
     let fingerprints = vec![7];
     let references_by_bucket = [(bucket, 2)].into();
@@ -30,37 +32,50 @@ fn shared_blobs_match_golden_bytes() {
         "SharedBlob",
         &SharedBlob {
             account,
-            origin,
+            origin_blob_id: origin,
             len: 8,
             chunk_bytes: 6,
-            pieces: 5,
+            piece_count: 5,
             fingerprint_prefixes: fingerprints,
             ref_counts_by_bucket: references_by_bucket,
         },
     );
 
-    lines.add("Savings", &Savings { account, bytes: -2, manifests: 1 });
+    lines.add("Savings", &DedupSavings { account, bytes: -2, manifest_count: 1 });
     lines.add("Deduplication", &Deduplication);
-    lines.add("CellState", &CellState { sharing: CellSharing { is_used: true, saved: 4 }, ..CellState::default() });
-    lines.add("NotShared", &Outcome::Err(Rejection::NotShareable));
+    lines.add(
+        "CellState",
+        &CellState { blob_sharing: CellSharingState { is_used: true, saved_bytes: 4 }, ..CellState::default() },
+    );
+    lines.add("NotShared", &Outcome::Err(Rejection::BlobNotShareable));
 
-    let references = References { new: [(blob(), vec![7])].into(), source: Some(bucket) };
+    let references = BlobReferences { new_blobs: [(blob(), vec![7])].into(), source_bucket: Some(bucket) };
     let version =
         IncomingVersion::RestoredShared { object: vec![1].into(), references: references.clone(), started_at: time };
-    let put = ShareCommand::PutObject { put: Box::new(put_object()), manifest, references: references.clone() };
-    let put_part = ShareCommand::PutPart { bucket, key: "k".into(), upload: UploadId(2), number: 1, part, references };
-    let copies = vec![ObjectCopy { from: "a".into(), to: "b".into(), etag: object().etag, modified: time }];
+    let put = SharedWriteCommand::PutObject { put: Box::new(put_object()), manifest, references: references.clone() };
+    let put_part =
+        SharedWriteCommand::PutPart { bucket, key: "k".into(), upload: UploadId(2), number: 1, part, references };
+    let copies = vec![ObjectCopy { from: "a".into(), to: "b".into(), etag: object().etag, modified_at: time }];
 
     for (name, command) in [
-        ("PutObject", Command::Share(put)),
-        ("PutPart", Command::Share(put_part)),
-        ("CopyObjects", Command::Share(ShareCommand::CopyObjects { bucket, condition: Default::default(), copies })),
-        ("RestoredShared", Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version })),
+        ("PutObject", Command::ShareBlobs(put)),
+        ("PutPart", Command::ShareBlobs(put_part)),
+        (
+            "CopyObjects",
+            Command::ShareBlobs(SharedWriteCommand::CopyObjects { bucket, condition: Default::default(), copies }),
+        ),
+        ("RestoredShared", Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version })),
         ("Deduplication", Command::ChangeBucket { bucket, change: BucketChange::Deduplication { enabled: true } }),
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 

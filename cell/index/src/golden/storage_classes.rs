@@ -3,14 +3,14 @@
 use super::{GoldenLines, blob, headers, object};
 use crate::{
     access::BucketAccess,
-    command::{BucketChange, Command, Envelope, ObjectChange, PutObject},
+    command::{BucketChange, Command, CommandEnvelope, ObjectChange, PutObject},
     format::V14,
-    lifecycle::{Filter, Lifecycle, Rule, TransitionMinimum},
+    lifecycle::{Lifecycle, LifecycleRule, ObjectFilter, TransitionMinSize},
     record::{BucketId, Layout, Object, Upload, UploadId},
     replication::{IncomingVersion, ReplicationCommand},
     storage_class::StorageClass,
-    testing::{put, replication::rules},
-    transition::{DueTransition, Schedule, Transition},
+    testing::{build_put, replication::replication_config},
+    transition::{DueTransition, Transition, TransitionSchedule},
     version::{VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
@@ -21,39 +21,39 @@ fn storage_classes_match_golden_bytes() {
     let mut lines = GoldenLines::default();
     let bucket = BucketId(1);
     let time = Timestamp(3);
-    let mut rules = rules();
-    let headers = || headers().with_class(StorageClass::Glacier);
+    let mut rules = replication_config();
+    let headers = || headers().with_storage_class(StorageClass::Glacier);
     let attributes = VersionAttributes::default;
     lines.add("Object", &Object { headers: headers(), ..object() });
 
     lines.add(
         "Upload",
         &Upload {
-            initiated: time,
+            initiated_at: time,
             headers: headers(),
             checksum: None,
             attributes: attributes(),
             encryption: None,
-            weight: 0,
+            shared_parts_metadata_size: 0,
         },
     );
 
     lines.add("BucketAccess", &BucketAccess { is_acceleration_suspended: true, ..BucketAccess::default() });
     for class in StorageClass::ALL.into_iter().skip(1) {
-        rules.rules[0].destination.class = Some(class);
+        rules.rules[0].destination.storage_class = Some(class);
         lines.add(&format!("Replication.{}", class.name()), &rules);
     }
 
-    let receive = |version| Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version });
+    let receive = |version| Command::Replication(ReplicationCommand::StoreVersion { bucket, key: "k".into(), version });
     let key = "k".into();
     let upload = UploadId(2);
     let record = || Bytes::from_static(&[V14]);
-    let put = PutObject { headers: headers(), ..put(bucket, "k", 1, 0, Layout::Inline(blob()), None) };
+    let put = PutObject { headers: headers(), ..build_put(bucket, "k", 1, 0, Layout::Inline(blob()), None) };
 
     let create = Command::CreateUpload {
         bucket,
         key,
-        upload,
+        upload_id: upload,
         headers: headers(),
         checksum: None,
         attributes: attributes(),
@@ -70,7 +70,13 @@ fn storage_classes_match_golden_bytes() {
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
@@ -84,38 +90,60 @@ fn transitions_match_golden_bytes() {
     let bucket = BucketId(1);
     let time = Timestamp(3);
     let class = StorageClass::Glacier;
-    let schedules = [Schedule::Days(7), Schedule::Date(time), Schedule::Noncurrent { days: 8, keep: Some(9) }];
+    let schedules = [
+        TransitionSchedule::Days(7),
+        TransitionSchedule::Date(time),
+        TransitionSchedule::Noncurrent { days: 8, versions_to_keep: Some(9) },
+    ];
 
-    let rule = Rule {
+    let rule = LifecycleRule {
         id: "r".into(),
         is_enabled: true,
-        filter: Filter::default(),
+        filter: ObjectFilter::default(),
         expiration: None,
-        noncurrent: None,
+        noncurrent_expiration: None,
         abort_uploads_days: Some(5),
-        transitions: schedules.map(|schedule| Transition { schedule, class }).into(),
+        transitions: schedules.map(|schedule| Transition { schedule, storage_class: class }).into(),
     };
 
     let rules = vec![rule];
-    let minimum = TransitionMinimum::All128K;
+    let minimum = TransitionMinSize::AllClasses128K;
     lines.add(
         "Lifecycle",
-        &Lifecycle { revision: 1, rules: rules.clone(), transition_minimum: minimum, paused: [].into() },
+        &Lifecycle { revision: 1, rules: rules.clone(), transition_min_size: minimum, paused_rule_ids: [].into() },
     );
 
-    let due_transition =
-        |class| DueTransition { key: "k".into(), version: VersionId(2), is_current: true, class, rule: 4 };
+    let due_transition = |class| DueTransition {
+        key: "k".into(),
+        version: VersionId(2),
+        is_current: true,
+        storage_class: class,
+        rule_index: 4,
+    };
     for (name, command) in [
-        ("Lifecycle", Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } }),
+        (
+            "Lifecycle",
+            Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, transition_minimum: minimum } },
+        ),
         (
             "Transition",
-            Command::Transition { bucket, revision: 1, items: StorageClass::ALL.map(due_transition).into() },
+            Command::TransitionStorageClass {
+                bucket,
+                revision: 1,
+                items: StorageClass::ALL.map(due_transition).into(),
+            },
         ),
         ("Restore", Command::ChangeObject { bucket, key: "k".into(), version: None, change: ObjectChange::Restore }),
     ] {
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 

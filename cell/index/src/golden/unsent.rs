@@ -3,10 +3,10 @@
 
 use super::{GoldenLines, account};
 use crate::{
-    command::{Command, Envelope},
+    command::{Command, CommandEnvelope},
     record::BucketId,
-    replication::{IncomingVersion, LatestReplicationJob, ReplicationCommand, Status},
-    unsent::{UnsentOrigin, UnsentVersion},
+    replication::{IncomingVersion, LatestReplicationJob, ReplicationCommand, ReplicationStatus},
+    unsent::{UnsentMetadata, UnsentVersion},
     version::{Version, VersionId},
 };
 use bulkhead_model::Timestamp;
@@ -19,24 +19,35 @@ fn unsent_versions_match_golden_bytes() {
     let time = Timestamp(3);
     let version = Version { id: VersionId(2), is_null: true };
     let failed_over_at = Some(Timestamp(4));
-    let origin =
-        UnsentOrigin { version, modified: time, failed_over_at, has_lost_key: true, replica: Some(Status::Replica) };
+    let origin = UnsentMetadata {
+        version,
+        modified_at: time,
+        failed_over_at,
+        has_lost_kms_key: true,
+        replica_status: Some(ReplicationStatus::Replica),
+    };
     lines.add("Origin", &origin);
 
-    let unsent_version = UnsentVersion { bucket: "b".into(), key: "k/l".into(), origin };
-    lines.0.push(format!("id {}", unsent_version.id()));
-    assert_eq!(UnsentVersion::parse(&unsent_version.id()), Some(unsent_version));
+    let unsent_version = UnsentVersion { bucket: "b".into(), key: "k/l".into(), metadata: origin };
+    lines.0.push(format!("id {}", unsent_version.hidden_bucket_key()));
+    assert_eq!(UnsentVersion::parse(&unsent_version.hidden_bucket_key()), Some(unsent_version));
 
     let version = IncomingVersion::Unsent { object: Bytes::from_static(&[1]), body: Some(Bytes::from_static(&[2])) };
     for (name, command) in [
         ("OpenUnsent", ReplicationCommand::CreateUnsentBucket { account: account() }),
-        ("Unsent", ReplicationCommand::Receive { bucket, key: "k".into(), version }),
-        ("MergeUnsent", ReplicationCommand::MergeUnsent { bucket, id: "k".into() }),
+        ("Unsent", ReplicationCommand::StoreVersion { bucket, key: "k".into(), version }),
+        ("MergeUnsent", ReplicationCommand::MergeUnsent { bucket, unsent_key: "k".into() }),
     ] {
-        let command = Command::Replica(command);
+        let command = Command::Replication(command);
         lines.add(
             &format!("Command.{name}"),
-            &Envelope { time, request: None, routed_epoch: None, cause: None, command },
+            &CommandEnvelope {
+                proposed_at: time,
+                request_id: None,
+                routed_epoch: None,
+                request_details: None,
+                command,
+            },
         );
     }
 
@@ -47,8 +58,11 @@ fn unsent_versions_match_golden_bytes() {
 fn replication_jobs_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let time = Timestamp(3);
-    let command = Command::Replica(ReplicationCommand::StartJob { account: account() });
-    lines.add("BeginJob", &Envelope { time, request: None, routed_epoch: None, cause: None, command });
+    let command = Command::Replication(ReplicationCommand::StartJob { account: account() });
+    lines.add(
+        "BeginJob",
+        &CommandEnvelope { proposed_at: time, request_id: None, routed_epoch: None, request_details: None, command },
+    );
     lines.add("LatestJob", &LatestReplicationJob(2));
     assert_eq!(lines.0, ["BeginJob 0e03000029040c313233343536373839303132", "LatestJob 0e02"]);
 }

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `01`, account | [`Account`] |
 //! | `02`, account | [`AccountTotals`] |
-//! | `03`, account | [`LimitsRecord`] |
-//! | `04`, account | [`Settings`] |
+//! | `03`, account | [`RateLimitsRecord`] |
+//! | `04`, account | [`AccountSettingsRecord`] |
 //! | `11`, account | [`AccountSecret`], if the account came from another cell |
 //! | `12`, account | [`UndoDays`], if the account overrides the cell's default |
 //!
@@ -17,14 +17,14 @@ use crate::{
     bookkeeping::AccountTotals,
     format,
     move_state::AccountSecret,
-    record::{Account, LimitsRecord, Settings},
+    record::{Account, AccountSettingsRecord, RateLimitsRecord},
     undo::UndoDays,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Cursor, Family, StoreError};
+use bulkhead_raft_store::{Cursor, StateColumnFamily, StoreError};
 
 /// The column family for accounts.
-pub const FAMILY: Family = Family { index: 0, name: "accounts", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "accounts", has_large_values: false };
 
 const RECORD: u8 = AccountTag::Record as u8;
 const TOTALS: u8 = AccountTag::Totals as u8;
@@ -47,12 +47,12 @@ pub fn totals(account: AccountId) -> Row<AccountTotals> {
 }
 
 /// The account's rate limits. Absent until some are set.
-pub fn limits(account: AccountId) -> Row<LimitsRecord> {
+pub fn rate_limits(account: AccountId) -> Row<RateLimitsRecord> {
     Row::new(FAMILY, tagged_key(LIMITS, account))
 }
 
 /// The account's quota, suspension and disabled keys. Absent until set.
-pub fn settings(account: AccountId) -> Row<Settings> {
+pub fn settings(account: AccountId) -> Row<AccountSettingsRecord> {
     Row::new(FAMILY, tagged_key(SETTINGS, account))
 }
 
@@ -60,7 +60,7 @@ pub fn secret(account: AccountId) -> Row<AccountSecret> {
     Row::new(FAMILY, kind_prefix(AccountTag::Secret, account))
 }
 
-pub fn key_region(account: AccountId) -> Row<crate::move_state::KeyRegion> {
+pub fn key_region(account: AccountId) -> Row<crate::move_state::KmsKeyRegion> {
     Row::new(FAMILY, kind_prefix(AccountTag::KeyRegion, account))
 }
 
@@ -117,7 +117,7 @@ pub fn settings_prefix() -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the row cannot be decoded.
-pub fn settings_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, Settings)>, StoreError> {
+pub fn settings_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, AccountSettingsRecord)>, StoreError> {
     let Some((id, value)) = entry_with_prefix(cursor, &[SETTINGS]) else { return Ok(None) };
     Ok(Some((parse_account("an account's settings", id)?, format::decode(value)?)))
 }

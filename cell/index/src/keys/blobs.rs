@@ -7,10 +7,10 @@
 
 use super::{Row, key_too_short};
 use crate::{bookkeeping::BlobState, record::BlobId};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for the states of blobs.
-pub const FAMILY: Family = Family { index: 7, name: "blobs", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 7, name: "blobs", has_large_values: false };
 
 /// The row that stores the state of this blob.
 pub fn row(blob: BlobId) -> Row<BlobState> {

@@ -6,42 +6,42 @@
 //! | `01`, name | [`Bucket`] |
 //! | `02`, owner, name | – |
 //! | `03`, bucket id | [`BucketState`] |
-//! | `04`, name | [`Fence`] |
+//! | `04`, name | [`ClaimFence`] |
 //! | `05`, bucket id | [`BucketTags`], if there are any |
 //! | `06`, bucket id | [`Lifecycle`], if there are rules |
 //! | `07`, bucket id | [`LifecycleReport`], once a pass has finished |
 //! | `08`, bucket id | [`BucketAccess`], if it differs from the default |
-//! | `09`, bucket id | [`Cors`], if there are rules |
-//! | `0a`, bucket id | [`Website`], if there is one |
+//! | `09`, bucket id | [`CorsConfig`], if there are rules |
+//! | `0a`, bucket id | [`WebsiteConfig`], if there is one |
 //! | `0b`, bucket id | [`BucketDigest`], if one is maintained |
-//! | `0c`, bucket id | [`Logging`], if requests are logged |
-//! | `0d`, bucket id | [`Replication`], if there are rules |
-//! | `0e`, bucket id | [`Notifications`], if there are rules |
+//! | `0c`, bucket id | [`LoggingConfig`], if requests are logged |
+//! | `0d`, bucket id | [`ReplicationConfig`], if there are rules |
+//! | `0e`, bucket id | [`NotificationRules`], if there are rules |
 //! | `0f`, bucket id | [`Deduplication`], while it is enabled |
 
 use super::{
     Row, parse_utf8,
-    tags::{BucketTag, RowOwner},
+    tags::{BucketTag, RowCategory},
     take_u64,
 };
 use crate::{
-    access::{BucketAccess, Cors},
-    bookkeeping::{BucketState, Fence, LifecycleReport},
+    access::{BucketAccess, CorsConfig},
+    bookkeeping::{BucketState, ClaimFence, LifecycleReport},
     digest::BucketDigest,
     lifecycle::Lifecycle,
-    logging::Logging,
-    notification::Notifications,
+    logging::LoggingConfig,
+    notification::NotificationRules,
     record::{Bucket, BucketId},
-    replication::Replication,
+    replication::ReplicationConfig,
     sharing::Deduplication,
     version::BucketTags,
-    website::Website,
+    website::WebsiteConfig,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for buckets and their settings.
-pub const FAMILY: Family = Family { index: 2, name: "buckets", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 2, name: "buckets", has_large_values: false };
 
 const BY_NAME: u8 = BucketTag::ByName as u8;
 const BY_OWNER: u8 = BucketTag::ByOwner as u8;
@@ -58,7 +58,7 @@ const LOGGING: u8 = BucketTag::Logging as u8;
 
 /// Prefix of the keys of [`by_name`].
 pub const NAME_PREFIX: [u8; 1] = [BY_NAME];
-/// Prefix of the keys of [`fence`].
+/// Prefix of the keys of [`claim_fence`].
 pub const FENCE_PREFIX: [u8; 1] = [FENCE];
 /// Prefix of the keys of [`lifecycle`].
 pub const LIFECYCLE_PREFIX: [u8; 1] = [LIFECYCLE];
@@ -116,7 +116,7 @@ pub fn state(bucket: BucketId) -> Row<BucketState> {
 
 /// The row that stores the name's fence. Claims up to and including the stored one can no longer create a bucket with
 /// this name.
-pub fn fence(name: &str) -> Row<Fence> {
+pub fn claim_fence(name: &str) -> Row<ClaimFence> {
     Row::new(FAMILY, tagged_key(FENCE, name.as_bytes()))
 }
 
@@ -138,23 +138,23 @@ pub fn access(bucket: BucketId) -> Row<BucketAccess> {
     Row::new(FAMILY, tagged_key(ACCESS, &bucket.0.to_be_bytes()))
 }
 
-pub fn cors(bucket: BucketId) -> Row<Cors> {
+pub fn cors(bucket: BucketId) -> Row<CorsConfig> {
     Row::new(FAMILY, tagged_key(CORS, &bucket.0.to_be_bytes()))
 }
 
-pub fn website(bucket: BucketId) -> Row<Website> {
+pub fn website(bucket: BucketId) -> Row<WebsiteConfig> {
     Row::new(FAMILY, tagged_key(WEBSITE, &bucket.0.to_be_bytes()))
 }
 
-pub fn logging(bucket: BucketId) -> Row<Logging> {
+pub fn logging(bucket: BucketId) -> Row<LoggingConfig> {
     Row::new(FAMILY, tagged_key(LOGGING, &bucket.0.to_be_bytes()))
 }
 
-pub fn replication(bucket: BucketId) -> Row<Replication> {
+pub fn replication(bucket: BucketId) -> Row<ReplicationConfig> {
     Row::new(FAMILY, tagged_key(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
 }
 
-pub fn notifications(bucket: BucketId) -> Row<Notifications> {
+pub fn notifications(bucket: BucketId) -> Row<NotificationRules> {
     Row::new(FAMILY, tagged_key(BucketTag::Notifications as u8, &bucket.0.to_be_bytes()))
 }
 
@@ -168,7 +168,7 @@ pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
 
 /// Returns the types of a bucket's rows in this family that are copied when its account moves to another cell.
 pub fn setting_kinds() -> impl Iterator<Item = BucketTag> {
-    BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == RowOwner::Tenant)
+    BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == RowCategory::Tenant)
 }
 
 /// Returns the key of the bucket's row of type `kind`, which must be one of the [`setting_kinds`].

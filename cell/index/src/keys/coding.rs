@@ -10,7 +10,7 @@
 
 use super::{Row, blobs, replays::FAMILY, take_u64};
 use crate::{
-    coding::{CodedBlob, CodingDueTime, CodingUsage, Position, Queue},
+    coding::{CodedBlob, CodingDueTime, CodingQueue, CodingQueuePosition, CodingUsage},
     record::{BlobId, Segment},
 };
 use bulkhead_model::Timestamp;
@@ -25,20 +25,20 @@ pub fn usage() -> Row<CodingUsage> {
     Row::new(FAMILY, vec![USAGE])
 }
 
-pub fn blob(blob: BlobId) -> Row<CodedBlob> {
-    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
+pub fn coded_blob(coded_blob: BlobId) -> Row<CodedBlob> {
+    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(coded_blob)].concat())
 }
 
 pub fn due_time(blob: BlobId) -> Row<CodingDueTime> {
     Row::new(FAMILY, [&DUE_TIME_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
-pub fn entry(queue: Queue, (time, blob): Position) -> Row<Segment> {
+pub fn queue_entry(queue: CodingQueue, (time, blob): CodingQueuePosition) -> Row<Segment> {
     Row::new(FAMILY, [&entry_prefix(queue)[..], &time.0.to_be_bytes(), &blobs::encode_id(blob)].concat())
 }
 
-/// Prefix of the keys of [`entry`].
-pub fn entry_prefix(queue: Queue) -> [u8; 2] {
+/// Prefix of the keys of [`queue_entry`].
+pub fn entry_prefix(queue: CodingQueue) -> [u8; 2] {
     [QUEUE_ENTRY, queue as u8]
 }
 

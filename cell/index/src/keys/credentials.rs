@@ -9,14 +9,14 @@
 
 use super::{
     Row, key_too_short, parse_utf8,
-    tags::{CredentialTag, RowOwner},
+    tags::{CredentialTag, RowCategory},
 };
 use crate::record::Credential;
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for access keys.
-pub const FAMILY: Family = Family { index: 1, name: "credentials", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "credentials", has_large_values: false };
 
 pub const BY_KEY: u8 = CredentialTag::Credential as u8;
 const BY_ACCOUNT: u8 = CredentialTag::ByAccount as u8;
@@ -33,7 +33,7 @@ pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
 
 /// The keys of all rows that an access key can have, except for its [`by_account`] row.
 pub fn row_keys(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
-    let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == RowOwner::Tenant);
+    let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == RowCategory::Tenant);
     kinds.map(|kind| [&[*kind as u8], key.as_str().as_bytes()].concat())
 }
 

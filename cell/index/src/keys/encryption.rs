@@ -7,7 +7,7 @@
 use super::{Row, accounts, entry_with_prefix, tags::AccountTag};
 use crate::{encryption::AccountKey, format};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 const ACCOUNT_KEY: u8 = AccountTag::AccountKey as u8;
 
@@ -17,7 +17,7 @@ pub fn account_key(account: AccountId) -> Row<AccountKey> {
 
 /// Returns the encryption keys of up to `max` accounts whose ids are `first_id` or higher.
 pub fn account_keys(
-    reader: &dyn Reader,
+    reader: &dyn StateReader,
     first_id: u64,
     max: usize,
 ) -> Result<Vec<(AccountId, AccountKey)>, StoreError> {

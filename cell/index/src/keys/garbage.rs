@@ -8,10 +8,10 @@
 use super::{Row, blobs, take_u64};
 use crate::record::{BlobId, Segment};
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for unreferenced blobs.
-pub const FAMILY: Family = Family { index: 8, name: "garbage", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 8, name: "garbage", has_large_values: false };
 
 /// The row of a blob that lost its last reference at `released_at`.
 pub fn row(released_at: Timestamp, blob: BlobId) -> Row<Segment> {

@@ -3,20 +3,22 @@
 //!
 //! | family | key | value |
 //! |---|---|---|
-//! | `accounts` | `05`, account | [`Revision`] |
+//! | `accounts` | `05`, account | [`IdentitiesRevision`] |
 //! | `accounts` | `06`, account, name in lower case | [`Identity`], a user |
 //! | `accounts` | `07`, account, name in lower case | [`Identity`], a group |
 //! | `accounts` | `08`, account, name in lower case | [`ManagedPolicy`] |
 //! | `accounts` | `09`, account, name in lower case | [`Identity`], a role |
 //! | `accounts` | `0a`, account, name | [`IdentityProvider`] |
-//! | `credentials` | `03`, access key id | [`UserKey`] |
-//! | `credentials` | `04`, access key id | [`KeyUse`] |
+//! | `credentials` | `03`, access key id | [`UserAccessKey`] |
+//! | `credentials` | `04`, access key id | [`AccessKeyLastUse`] |
 
 use super::{
     Row, accounts, credentials,
     tags::{AccountTag, CredentialTag},
 };
-use crate::identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey};
+use crate::identity::{
+    AccessKeyLastUse, IdentitiesRevision, Identity, IdentityKind, IdentityProvider, ManagedPolicy, UserAccessKey,
+};
 use bulkhead_model::{AccessKeyId, AccountId};
 
 const REVISION: u8 = AccountTag::Revision as u8;
@@ -28,7 +30,7 @@ const PROVIDER: u8 = AccountTag::Provider as u8;
 const USER_KEY: u8 = CredentialTag::UserKey as u8;
 const KEY_USE: u8 = CredentialTag::KeyUse as u8;
 
-pub fn revision(account: AccountId) -> Row<Revision> {
+pub fn revision(account: AccountId) -> Row<IdentitiesRevision> {
     Row::new(accounts::FAMILY, prefix(REVISION, account))
 }
 
@@ -65,12 +67,12 @@ pub fn provider_prefix(account: AccountId) -> Vec<u8> {
     prefix(PROVIDER, account)
 }
 
-pub fn user_key(key: &AccessKeyId) -> Row<UserKey> {
+pub fn user_access_key(key: &AccessKeyId) -> Row<UserAccessKey> {
     Row::new(credentials::FAMILY, [&[USER_KEY], key.as_str().as_bytes()].concat())
 }
 
 /// The last use of an access key.
-pub fn key_use(key: &AccessKeyId) -> Row<KeyUse> {
+pub fn access_key_last_use(key: &AccessKeyId) -> Row<AccessKeyLastUse> {
     Row::new(credentials::FAMILY, [&[KEY_USE], key.as_str().as_bytes()].concat())
 }
 

@@ -3,41 +3,41 @@
 //! | key | value |
 //! |---|---|
 //! | `01` | [`CellState`] |
-//! | `02`, upload epoch | [`OpenEpoch`] |
+//! | `02`, upload epoch | [`OpenUploadEpoch`] |
 //! | `03`, bucket id | [`DeletedBucket`] |
 //! | `04` | [`Usage`] of the ballast (artificial usage for load tests), if there is any |
 //! | `05` | [`LifecyclePass`], once a pass has started |
 //! | `06` | [`StoredFleetId`], once the cell has joined its fleet |
 //! | `07`, account | [`MoveState`], if the account has taken part in a move |
-//! | `08` | [`VersionsCounted`], once counting has started |
+//! | `08` | [`VersionCountProgress`], once counting has started |
 //! | `09` | [`RootKeys`], once the cell has a root key |
 //! | `0a` | [`Usage`] of inline bodies, if the blueprint limits them |
-//! | `20` | [`FleetNotes`], once the control plane has stored them |
+//! | `20` | [`FleetRecoveryNotes`], once the control plane has stored them |
 //! | `21`, path | [`StoredTombstone`] |
-//! | `22` | [`PrivateKey`], since the first transfer |
+//! | `22` | [`TransferPrivateKey`], since the first transfer |
 //! | `23`, account | [`LatestReplicationJob`], if the account has replicated buckets from this cell |
 //! | `24` | [`RecoveryRecord`], if the cell was ever recovered |
-//! | `25` | [`KeptEpochs`], if the cell was ever recovered |
-//! | `26`, account | [`UncheckedRecord`], during a recovery |
+//! | `25` | [`GcProtectedEpochs`], if the cell was ever recovered |
+//! | `26`, account | [`UncheckedAccountRecord`], during a recovery |
 //! | `27`, account | see `super::restrictions` |
 //! | `28` | [`LastCheckpoint`], once the control plane has written one |
 
 use super::{Row, take_u64};
 use crate::{
     bookkeeping::{CellState, DeletedBucket, LifecyclePass, StoredFleetId},
-    cell_recovery::{KeptEpochs, LastCheckpoint, RecoveryRecord, UncheckedRecord},
+    cell_recovery::{GcProtectedEpochs, LastCheckpoint, RecoveryRecord, UncheckedAccountRecord},
     encryption::RootKeys,
-    metering::VersionsCounted,
-    move_state::{MoveState, PrivateKey},
-    record::{BucketId, OpenEpoch, UploadEpoch, Usage},
-    recovery::{FleetNotes, StoredTombstone},
+    metering::VersionCountProgress,
+    move_state::{MoveState, TransferPrivateKey},
+    record::{BucketId, OpenUploadEpoch, UploadEpoch, Usage},
+    recovery::{FleetRecoveryNotes, StoredTombstone},
     replication::LatestReplicationJob,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for the state of the cell as a whole.
-pub const FAMILY: Family = Family { index: 12, name: "meta", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 12, name: "meta", has_large_values: false };
 
 const CELL: u8 = 1;
 const EPOCH: u8 = 2;
@@ -57,7 +57,7 @@ const RECOVERY: u8 = 0x24;
 const KEPT_EPOCHS: u8 = 0x25;
 const CHECKPOINT: u8 = 0x28;
 
-/// Prefix of the keys of [`epoch`].
+/// Prefix of the keys of [`open_epoch`].
 pub const EPOCH_PREFIX: [u8; 1] = [EPOCH];
 /// Prefix of the keys of [`deleted_bucket`].
 pub const DELETED_BUCKET_PREFIX: [u8; 1] = [DELETED_BUCKET];
@@ -70,13 +70,13 @@ pub const TOMBSTONE_PREFIX: [u8; 1] = [TOMBSTONE];
 pub const UNCHECKED_ACCOUNT_PREFIX: [u8; 1] = [0x26];
 
 /// The cell's state.
-pub fn cell() -> Row<CellState> {
+pub fn cell_state() -> Row<CellState> {
     Row::new(FAMILY, vec![CELL])
 }
 
 /// The row that identifies the node that writes blobs in this upload epoch. It exists only while the epoch is open.
-pub fn epoch(epoch: UploadEpoch) -> Row<OpenEpoch> {
-    Row::new(FAMILY, tagged_key(EPOCH, epoch.0))
+pub fn open_epoch(open_epoch: UploadEpoch) -> Row<OpenUploadEpoch> {
+    Row::new(FAMILY, tagged_key(EPOCH, open_epoch.0))
 }
 
 /// The row that stores the ballast: artificial usage that makes the cell appear fuller in load tests.
@@ -94,7 +94,7 @@ pub fn lifecycle_pass() -> Row<LifecyclePass> {
     Row::new(FAMILY, vec![LIFECYCLE_PASS])
 }
 
-pub fn versions_counted() -> Row<VersionsCounted> {
+pub fn version_count_progress() -> Row<VersionCountProgress> {
     Row::new(FAMILY, vec![VERSIONS_COUNTED])
 }
 
@@ -103,15 +103,15 @@ pub fn root_keys() -> Row<RootKeys> {
 }
 
 /// The fleet that the cell belongs to.
-pub fn fleet() -> Row<StoredFleetId> {
+pub fn fleet_id() -> Row<StoredFleetId> {
     Row::new(FAMILY, vec![FLEET])
 }
 
-pub fn private_key() -> Row<PrivateKey> {
+pub fn transfer_private_key() -> Row<TransferPrivateKey> {
     Row::new(FAMILY, vec![PRIVATE_KEY])
 }
 
-pub fn fleet_notes() -> Row<FleetNotes> {
+pub fn fleet_recovery_notes() -> Row<FleetRecoveryNotes> {
     Row::new(FAMILY, vec![FLEET_NOTES])
 }
 
@@ -126,7 +126,7 @@ pub fn move_state(account: AccountId) -> Row<MoveState> {
 
 /// The row that stores the number of the account's latest replication job. It remains when the account leaves the cell,
 /// so that the credentials of earlier jobs are still rejected if the account returns.
-pub fn replication_job(account: AccountId) -> Row<LatestReplicationJob> {
+pub fn latest_replication_job(account: AccountId) -> Row<LatestReplicationJob> {
     Row::new(FAMILY, tagged_key(REPLICATION_JOB, account.value()))
 }
 
@@ -134,15 +134,15 @@ pub fn recovery() -> Row<RecoveryRecord> {
     Row::new(FAMILY, vec![RECOVERY])
 }
 
-pub fn checkpoint() -> Row<LastCheckpoint> {
+pub fn last_checkpoint() -> Row<LastCheckpoint> {
     Row::new(FAMILY, vec![CHECKPOINT])
 }
 
-pub fn kept_epochs() -> Row<KeptEpochs> {
+pub fn kept_epochs() -> Row<GcProtectedEpochs> {
     Row::new(FAMILY, vec![KEPT_EPOCHS])
 }
 
-pub fn unchecked_account(account: AccountId) -> Row<UncheckedRecord> {
+pub fn unchecked_account(account: AccountId) -> Row<UncheckedAccountRecord> {
     Row::new(FAMILY, tagged_key(UNCHECKED_ACCOUNT_PREFIX[0], account.value()))
 }
 

@@ -3,12 +3,12 @@
 //! | key | value |
 //! |---|---|
 //! | `0b`, account, bucket id, hour | [`MeteredHour`], if the bucket changed in that hour |
-//! | `0c`, account, bucket id | [`MeteredBucket`], the name of a bucket that has hourly rows |
+//! | `0c`, account, bucket id | [`MeteredBucketName`], the name of a bucket that has hourly rows |
 //! | `0d`, account, bucket id, hour | [`MeteredTraffic`], if there were requests |
 
 use super::{Row, accounts, key_too_short, tags::AccountTag, take_u64};
 use crate::{
-    metering::{Hour, MeteredBucket, MeteredHour, MeteredTraffic},
+    metering::{Hour, MeteredBucketName, MeteredHour, MeteredTraffic},
     record::BucketId,
 };
 use bulkhead_model::AccountId;
@@ -22,7 +22,7 @@ pub fn hour(account: AccountId, bucket: BucketId, hour: Hour) -> Row<MeteredHour
     Row::new(accounts::FAMILY, [bucket_prefix(HOUR, account, bucket), hour.0.to_be_bytes().to_vec()].concat())
 }
 
-pub fn bucket_name(account: AccountId, bucket: BucketId) -> Row<MeteredBucket> {
+pub fn bucket_name(account: AccountId, bucket: BucketId) -> Row<MeteredBucketName> {
     Row::new(accounts::FAMILY, bucket_prefix(BUCKET_NAME, account, bucket))
 }
 

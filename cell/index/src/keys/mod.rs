@@ -35,12 +35,12 @@ use super::{
     format::{self, Record},
     record::BucketId,
 };
-use bulkhead_raft_store::{Cursor, Family, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, StateColumnFamily, StateReader, StoreError};
 use std::marker::PhantomData;
 
 /// All column families. A family's position in this array equals its `index`. An index that a released build has used
 /// must never be reused.
-pub static FAMILIES: [Family; 13] = [
+pub static FAMILIES: [StateColumnFamily; 13] = [
     accounts::FAMILY,
     credentials::FAMILY,
     buckets::FAMILY,
@@ -59,13 +59,13 @@ pub static FAMILIES: [Family; 13] = [
 /// The family and key of one value of type `T`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row<T> {
-    pub family: Family,
+    pub family: StateColumnFamily,
     pub key: Vec<u8>,
     value: PhantomData<fn() -> T>,
 }
 
 impl<T: Record> Row<T> {
-    pub(crate) fn new(family: Family, key: Vec<u8>) -> Self {
+    pub(crate) fn new(family: StateColumnFamily, key: Vec<u8>) -> Self {
         Self { family, key, value: PhantomData }
     }
 
@@ -73,7 +73,7 @@ impl<T: Record> Row<T> {
     ///
     /// # Errors
     /// Fails if the store cannot be read or the value cannot be decoded.
-    pub fn get<R: Reader + ?Sized>(&self, reader: &R) -> Result<Option<T>, StoreError> {
+    pub fn get<R: StateReader + ?Sized>(&self, reader: &R) -> Result<Option<T>, StoreError> {
         let encoded = reader.get(self.family, &self.key)?;
         Ok(encoded.map(|encoded| format::decode(&encoded)).transpose()?)
     }
@@ -108,7 +108,7 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the key of a bucket's row with its bucket id replaced by `bucket`.
-pub fn with_bucket_id(family: Family, key: &[u8], bucket: BucketId) -> Vec<u8> {
+pub fn with_bucket_id(family: StateColumnFamily, key: &[u8], bucket: BucketId) -> Vec<u8> {
     // Keys in `buckets` start with a one-byte row type, before the bucket id.
     let (row_type, rest) = key.split_at(usize::from(family == buckets::FAMILY).min(key.len()));
     [row_type, &bucket.0.to_be_bytes(), rest.get(8..).unwrap_or_default()].concat()
@@ -118,7 +118,7 @@ pub fn with_bucket_id(family: Family, key: &[u8], bucket: BucketId) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if no family has this index.
-pub fn family(index: u8) -> Result<Family, StoreError> {
+pub fn family_by_index(index: u8) -> Result<StateColumnFamily, StoreError> {
     let unknown_family_error =
         || StoreError::Corrupt { subject: "a row", reason: format!("there is no family {index}") };
     FAMILIES.get(usize::from(index)).copied().ok_or_else(unknown_family_error)
@@ -143,12 +143,15 @@ pub fn escaped_partial_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the bytes are not such a key.
-pub fn parse_version_row(family: Family, row: &[u8]) -> Result<(BucketId, String, Option<versions::Kind>), StoreError> {
+pub fn parse_version_row(
+    family: StateColumnFamily,
+    row: &[u8],
+) -> Result<(BucketId, String, Option<versions::VersionRowKind>), StoreError> {
     let (bucket, rest) = take_u64("a version's row", row)?;
     if family == objects::FAMILY {
         return Ok((BucketId(bucket), objects::parse_key(rest)?, None));
     }
-    let (key, kind) = versions::parse(row)?;
+    let (key, kind) = versions::parse_key(row)?;
     Ok((BucketId(bucket), key, Some(kind)))
 }
 

@@ -3,16 +3,16 @@
 //! | key | value |
 //! |---|---|
 //! | `0f`, account, id | [`NamedKey`] |
-//! | `10`, account, name | [`Alias`] |
+//! | `10`, account, name | [`KeyAlias`] |
 
 use super::{Row, accounts, entry_with_prefix, key_too_short, tags::AccountTag};
 use crate::{
     encryption::NamedKeyId,
     format,
-    named_key::{Alias, NamedKey},
+    named_key::{KeyAlias, NamedKey},
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 const KEY: u8 = AccountTag::NamedKey as u8;
 const ALIAS: u8 = AccountTag::Alias as u8;
@@ -28,7 +28,7 @@ pub fn key_prefix(account: AccountId) -> Vec<u8> {
 }
 
 /// The row of an alias. Aliases are case-sensitive.
-pub fn alias(account: AccountId, name: &str) -> Row<Alias> {
+pub fn alias(account: AccountId, name: &str) -> Row<KeyAlias> {
     Row::new(accounts::FAMILY, [&alias_prefix(account), name.as_bytes()].concat())
 }
 
@@ -38,7 +38,7 @@ pub fn alias_prefix(account: AccountId) -> Vec<u8> {
 }
 
 /// Returns the ids of an account's named keys, in ascending order.
-pub fn ids(reader: &dyn Reader, account: AccountId) -> Result<Vec<NamedKeyId>, StoreError> {
+pub fn ids(reader: &dyn StateReader, account: AccountId) -> Result<Vec<NamedKeyId>, StoreError> {
     let mut cursor = reader.cursor(accounts::FAMILY);
     let prefix = key_prefix(account);
     let mut ids = Vec::new();
@@ -52,7 +52,7 @@ pub fn ids(reader: &dyn Reader, account: AccountId) -> Result<Vec<NamedKeyId>, S
 
 /// Returns up to `max` named keys across all accounts, starting after the account and key id in `after`.
 pub fn list_after(
-    reader: &dyn Reader,
+    reader: &dyn StateReader,
     after: Option<(AccountId, NamedKeyId)>,
     max: usize,
 ) -> Result<Vec<(AccountId, NamedKey)>, StoreError> {

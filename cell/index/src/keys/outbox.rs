@@ -7,10 +7,10 @@
 
 use super::{Row, take_u64};
 use crate::bookkeeping::OutboxMessage;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for undelivered messages.
-pub const FAMILY: Family = Family { index: 10, name: "outbox", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 10, name: "outbox", has_large_values: false };
 
 /// The row of the message with this sequence number.
 pub fn row(sequence: u64) -> Row<OutboxMessage> {

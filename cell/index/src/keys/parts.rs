@@ -6,10 +6,10 @@
 
 use super::{Row, key_too_short, uploads};
 use crate::record::{BucketId, Part, UploadId};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for uploaded parts.
-pub const FAMILY: Family = Family { index: 6, name: "parts", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 6, name: "parts", has_large_values: false };
 
 /// A part of an upload.
 pub fn row(bucket: BucketId, key: &str, upload: UploadId, number: u16) -> Row<Part> {

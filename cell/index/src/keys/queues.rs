@@ -7,7 +7,7 @@
 //! | `15`, account, name | [`Topic`] |
 //! | `16`, account, name of a queue | [`QueueActivity`] |
 //! | `17`, account, name of a bucket | [`Listeners`] |
-//! | `18`, account, queue id | [`Backlog`] |
+//! | `18`, account, queue id | [`QueueBacklog`] |
 //! | `19`, account | [`MessageTotals`] |
 //! | `1a`, account, message number | [`Message`] |
 //! | `1b`, account, queue id, time when visible, message number, 1 if received | – (an entry of the schedule) |
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     notification::Listeners,
-    queue::{Backlog, Message, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueId, topic::Topic},
+    queue::{Message, MessagePlacement, MessageTotals, Queue, QueueActivity, QueueBacklog, QueueId, topic::Topic},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
@@ -43,7 +43,7 @@ pub fn listeners(account: AccountId, bucket: &str) -> Row<Listeners> {
     Row::new(FAMILY, key_with_name(AccountTag::Listeners as u8, account, bucket))
 }
 
-pub fn backlog(account: AccountId, queue: QueueId) -> Row<Backlog> {
+pub fn backlog(account: AccountId, queue: QueueId) -> Row<QueueBacklog> {
     Row::new(FAMILY, numbered_key(AccountTag::Backlog, account, &[queue.0]))
 }
 

@@ -9,11 +9,11 @@
 use super::{Row, key_too_short, take_u64};
 use crate::bookkeeping::RecordedOutcome;
 use bulkhead_model::RequestId;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for recorded outcomes. Change feeds, undo logs and other features store their rows here too, under
 /// other prefixes.
-pub const FAMILY: Family = Family { index: 9, name: "replays", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 9, name: "replays", has_large_values: false };
 
 const BY_REQUEST: u8 = 1;
 const BY_AGE: u8 = 2;

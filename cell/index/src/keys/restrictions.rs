@@ -6,22 +6,22 @@
 //! | `accounts` | `1c`, account, hash of the subject | `StoredRestriction` |
 //! | `accounts` | `1d`, account, hash of the item | `PausedItem` |
 //! | `accounts` | `1e`, account, hash of the item | `WithdrawnItem` |
-//! | `accounts` | `1f`, account, hash of a destination bucket | `DeliverySummary` |
+//! | `accounts` | `1f`, account, hash of a destination bucket | `ReplicationSummary` |
 //! | `meta` | `27`, account | empty; marks an account whose restrictions may not all have been reported to the control plane |
 
 use super::{Row, accounts, meta, tags::AccountTag};
 use crate::{
-    resend::DeliverySummary,
+    resend::ReplicationSummary,
     restrictions::{ConfigItem, PausedItem, StoredRestriction, WithdrawnItem},
 };
 use bulkhead_model::{AccountId, restrictions::Restriction};
-use bulkhead_raft_store::record::{Record, append};
+use bulkhead_raft_store::record::{Record, append_unversioned};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 pub const ROW_TYPES: [AccountTag; 4] =
     [AccountTag::Restriction, AccountTag::Paused, AccountTag::Withdrawn, AccountTag::Deliveries];
-/// Prefix of the keys of `unreported`.
+/// Prefix of the keys of `unreported_marker`.
 pub const UNREPORTED_PREFIX: [u8; 1] = [0x27];
 
 pub fn entry(account: AccountId, subject: &Restriction) -> Row<StoredRestriction> {
@@ -39,23 +39,23 @@ pub fn lost_changes_prefix(account: AccountId) -> Vec<u8> {
     [accounts::kind_prefix(AccountTag::Restriction, account), vec![0; 4]].concat()
 }
 
-pub fn paused(account: AccountId, item: &ConfigItem) -> Row<PausedItem> {
+pub fn paused_item(account: AccountId, item: &ConfigItem) -> Row<PausedItem> {
     hashed_row(AccountTag::Paused, account, item)
 }
 
-pub fn withdrawn(account: AccountId, item: &ConfigItem) -> Row<WithdrawnItem> {
+pub fn withdrawn_item(account: AccountId, item: &ConfigItem) -> Row<WithdrawnItem> {
     hashed_row(AccountTag::Withdrawn, account, item)
 }
 
-pub fn deliveries(account: AccountId, destination: &str) -> Row<DeliverySummary> {
+pub fn replication_summary(account: AccountId, destination: &str) -> Row<ReplicationSummary> {
     hashed_row(AccountTag::Deliveries, account, &destination)
 }
 
-pub fn unreported(account: AccountId) -> Row<()> {
+pub fn unreported_marker(account: AccountId) -> Row<()> {
     Row::new(meta::FAMILY, [&UNREPORTED_PREFIX[..], &account.value().to_be_bytes()].concat())
 }
 
 fn hashed_row<T: Record>(tag: AccountTag, account: AccountId, identifier: &impl Serialize) -> Row<T> {
-    let hash = Sha256::digest(append(identifier, Vec::new()));
+    let hash = Sha256::digest(append_unversioned(identifier, Vec::new()));
     Row::new(accounts::FAMILY, [&accounts::kind_prefix(tag, account), &hash[..]].concat())
 }

@@ -6,15 +6,15 @@
 //! | `20`, blob | [`SharedBlob`] |
 //! | `21`, account, id under which a blob was encrypted | the blob's id in this cell, if that differs |
 //! | `22`, account, fingerprint prefix | the pack that was last indexed under the prefix |
-//! | `23`, account | the account's [`Savings`], if there are any |
-//! | `24`, bucket id | the bucket's [`Savings`], if there are any |
-//! | `25`, blob | [`Ancestry`], if the blob has replaced another |
+//! | `23`, account | the account's [`DedupSavings`], if there are any |
+//! | `24`, bucket id | the bucket's [`DedupSavings`], if there are any |
+//! | `25`, blob | [`BlobAncestry`], if the blob has replaced another |
 
 use super::{Row, blobs, replays::FAMILY};
 use crate::{
     record::{BlobId, BucketId},
-    relocation::Ancestry,
-    sharing::{Savings, SharedBlob},
+    relocation::BlobAncestry,
+    sharing::{DedupSavings, SharedBlob},
 };
 use bulkhead_model::AccountId;
 
@@ -25,16 +25,16 @@ pub const ACCOUNT_SAVINGS_PREFIX: [u8; 1] = [0x23];
 pub const BUCKET_SAVINGS_PREFIX: [u8; 1] = [0x24];
 const ANCESTRY_PREFIX: [u8; 1] = [0x25];
 
-pub fn blob(blob: BlobId) -> Row<SharedBlob> {
-    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(blob)].concat())
+pub fn shared_blob(shared_blob: BlobId) -> Row<SharedBlob> {
+    Row::new(FAMILY, [&BLOB_PREFIX[..], &blobs::encode_id(shared_blob)].concat())
 }
 
-pub fn ancestry(blob: BlobId) -> Row<Ancestry> {
+pub fn ancestry(blob: BlobId) -> Row<BlobAncestry> {
     Row::new(FAMILY, [&ANCESTRY_PREFIX[..], &blobs::encode_id(blob)].concat())
 }
 
-pub fn origin(account: AccountId, origin: BlobId) -> Row<BlobId> {
-    Row::new(FAMILY, [&tagged_key(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(origin)].concat())
+pub fn blob_by_origin(account: AccountId, blob_by_origin: BlobId) -> Row<BlobId> {
+    Row::new(FAMILY, [&tagged_key(ORIGIN_PREFIX, account.value())[..], &blobs::encode_id(blob_by_origin)].concat())
 }
 
 pub fn pack_by_fingerprint(account: AccountId, fingerprint_prefix: u64) -> Row<BlobId> {
@@ -46,11 +46,11 @@ pub fn fingerprint_index_prefix(account: AccountId) -> Vec<u8> {
     tagged_key(FINGERPRINT_PREFIX, account.value())
 }
 
-pub fn account_savings(account: AccountId) -> Row<Savings> {
+pub fn account_savings(account: AccountId) -> Row<DedupSavings> {
     Row::new(FAMILY, tagged_key(ACCOUNT_SAVINGS_PREFIX, account.value()))
 }
 
-pub fn bucket_savings(bucket: BucketId) -> Row<Savings> {
+pub fn bucket_savings(bucket: BucketId) -> Row<DedupSavings> {
     Row::new(FAMILY, tagged_key(BUCKET_SAVINGS_PREFIX, bucket.0))
 }
 

@@ -2,12 +2,12 @@
 
 use super::{
     accounts, blobs, buckets, credentials, garbage, inline, meta, objects, outbox, parse_utf8, parts, replays,
-    tags::{AccountTag, BucketTag, CredentialTag, RowOwner},
+    tags::{AccountTag, BucketTag, CredentialTag, RowCategory},
     take_u64, uploads, versions,
 };
 use crate::record::BucketId;
 use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The entity that a row describes. All of an account's data is in rows whose subject is not `Cell`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum RowSubject {
 ///
 /// # Errors
 /// Fails if the key is not valid for this family.
-pub fn subject(family: Family, key: &[u8]) -> Result<RowSubject, StoreError> {
+pub fn row_subject(family: StateColumnFamily, key: &[u8]) -> Result<RowSubject, StoreError> {
     const DESCRIPTION: &str = "a row's key";
     let rest = key.get(1..).unwrap_or_default();
     let unknown_tag_error =
@@ -35,28 +35,30 @@ pub fn subject(family: Family, key: &[u8]) -> Result<RowSubject, StoreError> {
 
     match family {
         accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown_tag_error)?.belongs() {
-            RowOwner::Cell => Ok(RowSubject::Cell),
-            RowOwner::Tenant | RowOwner::Usage | RowOwner::Messages => {
+            RowCategory::CellLocal => Ok(RowSubject::Cell),
+            RowCategory::Tenant | RowCategory::Usage | RowCategory::Messages => {
                 Ok(RowSubject::Account(accounts::parse_account(DESCRIPTION, rest.get(..8).unwrap_or(rest))?))
             }
         },
         credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown_tag_error)?.belongs() {
-            RowOwner::Cell => Ok(RowSubject::Cell),
-            RowOwner::Tenant | RowOwner::Usage | RowOwner::Messages => {
+            RowCategory::CellLocal => Ok(RowSubject::Cell),
+            RowCategory::Tenant | RowCategory::Usage | RowCategory::Messages => {
                 Ok(RowSubject::AccessKey(credentials::parse_access_key(rest)?))
             }
         },
         buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown_tag_error)? {
             BucketTag::ByName => Ok(RowSubject::BucketByName(parse_utf8(DESCRIPTION, rest)?)),
-            kind if kind.belongs() == RowOwner::Cell => Ok(RowSubject::Cell),
+            kind if kind.belongs() == RowCategory::CellLocal => Ok(RowSubject::Cell),
             _ => bucket_subject(rest),
         },
-        versions::FAMILY if versions::parse(key)?.1 == versions::Kind::Null => Ok(RowSubject::Cell),
+        versions::FAMILY if versions::parse_key(key)?.1 == versions::VersionRowKind::NullVersion => {
+            Ok(RowSubject::Cell)
+        }
         objects::FAMILY | versions::FAMILY | uploads::FAMILY | parts::FAMILY => bucket_subject(key),
         blobs::FAMILY | garbage::FAMILY | inline::FAMILY | meta::FAMILY | outbox::FAMILY | replays::FAMILY => {
             Ok(RowSubject::Cell)
         }
-        Family { name, .. } => {
+        StateColumnFamily { name, .. } => {
             Err(StoreError::Corrupt { subject: DESCRIPTION, reason: format!("there is no family {name}") })
         }
     }

@@ -1,12 +1,12 @@
 //! The row types of the column families `accounts`, `credentials` and `buckets`. Each key in these families starts with
 //! a one-byte tag that identifies its row type. These tags are unrelated to S3 tags.
 //!
-//! Each row type must declare a [`RowOwner`], which determines whether its rows are copied when an account moves to
+//! Each row type must declare a [`RowCategory`], which determines whether its rows are copied when an account moves to
 //! another cell.
 
 /// Determines whether rows move with their account to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowOwner {
+pub enum RowCategory {
     /// The tenant's data and settings. These rows move, and are included in the checksums that verify a move.
     Tenant,
     /// Metered usage. These rows move, but each cell deletes old ones on its own schedule.
@@ -15,7 +15,7 @@ pub enum RowOwner {
     /// incrementally.
     Messages,
     /// The rows are local to the cell and do not move. They include counters, indexes of other rows and reports.
-    Cell,
+    CellLocal,
 }
 
 macro_rules! tags {
@@ -34,8 +34,8 @@ macro_rules! tags {
                 match key.first()? { $($tag => Some(Self::$kind),)+ _ => None }
             }
 
-            pub fn belongs(self) -> RowOwner {
-                match self { $(Self::$kind => RowOwner::$belongs),+ }
+            pub fn belongs(self) -> RowCategory {
+                match self { $(Self::$kind => RowCategory::$belongs),+ }
             }
         }
     };
@@ -45,7 +45,7 @@ tags! {
     /// The kinds of rows in the family `accounts`. The account's id follows the tag.
     AccountTag {
         Record = 1: Tenant,
-        Totals = 2: Cell,
+        Totals = 2: CellLocal,
         Limits = 3: Tenant,
         Settings = 4: Tenant,
         Revision = 5: Tenant,
@@ -67,10 +67,10 @@ tags! {
         Topic = 21: Tenant,
         QueueActivity = 22: Tenant,
         Listeners = 23: Tenant,
-        Backlog = 24: Cell,
-        MessageTotals = 25: Cell,
+        Backlog = 24: CellLocal,
+        MessageTotals = 25: CellLocal,
         Message = 26: Messages,
-        Schedule = 27: Cell,
+        Schedule = 27: CellLocal,
         Restriction = 28: Tenant,
         Paused = 29: Tenant,
         Withdrawn = 30: Tenant,
@@ -90,7 +90,7 @@ tags! {
     /// The kinds of rows in the family `credentials`. In a tenant's rows, the access key id follows the tag.
     CredentialTag {
         Credential = 1: Tenant,
-        ByAccount = 2: Cell,
+        ByAccount = 2: CellLocal,
         UserKey = 3: Tenant,
         KeyUse = 4: Tenant,
     }
@@ -101,16 +101,16 @@ tags! {
     /// `ByName` is followed by the name.
     BucketTag {
         ByName = 1: Tenant,
-        ByOwner = 2: Cell,
-        State = 3: Cell,
-        Fence = 4: Cell,
+        ByOwner = 2: CellLocal,
+        State = 3: CellLocal,
+        Fence = 4: CellLocal,
         Tags = 5: Tenant,
         Lifecycle = 6: Tenant,
-        Report = 7: Cell,
+        Report = 7: CellLocal,
         Access = 8: Tenant,
         Cors = 9: Tenant,
         Website = 10: Tenant,
-        Digest = 11: Cell,
+        Digest = 11: CellLocal,
         Logging = 12: Tenant,
         Replication = 13: Tenant,
         Notifications = 14: Tenant,

@@ -9,7 +9,7 @@
 //! | `08`, blob | [`BlobRefCounts`], unless exactly one row references the blob |
 //! | `09`, account | the latest [`Rewind`] |
 //! | `0a`, account | empty; exists while a rewind is running |
-//! | `0f`, account | [`LogPosition`], in a copy whose log is valid |
+//! | `0f`, account | [`UndoLogPosition`], in a copy whose log is valid |
 //!
 //! An item consists of its bucket's escaped name, its kind, and its escaped key. The records of a bucket's objects are
 //! therefore sorted by object key.
@@ -18,7 +18,7 @@ use super::{Row, accounts, blobs, escaped, key_too_short, replays::FAMILY, take_
 use crate::{
     record::BlobId,
     rewind::Rewind,
-    undo::{BlobRefCounts, PreviousValue, UndoItem, UndoLog, transfer::LogPosition},
+    undo::{BlobRefCounts, PreviousValue, UndoItem, UndoLog, transfer::UndoLogPosition},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
@@ -32,7 +32,7 @@ const REWIND: u8 = 9;
 const REWINDING: u8 = 10;
 const LOG_POSITION: u8 = 15;
 
-/// Prefixes of the keys of [`log`] and of [`rewinding`].
+/// Prefixes of the keys of [`log`] and of [`running_rewind_marker`].
 pub const LOG_PREFIX: [u8; 1] = [LOG];
 pub const REWINDING_PREFIX: [u8; 1] = [REWINDING];
 
@@ -40,15 +40,15 @@ pub fn log(account: AccountId) -> Row<UndoLog> {
     Row::new(FAMILY, tagged_key(LOG, account))
 }
 
-pub fn rewind(account: AccountId) -> Row<Rewind> {
+pub fn latest_rewind(account: AccountId) -> Row<Rewind> {
     Row::new(FAMILY, tagged_key(REWIND, account))
 }
 
-pub fn rewinding(account: AccountId) -> Row<()> {
+pub fn running_rewind_marker(account: AccountId) -> Row<()> {
     Row::new(FAMILY, tagged_key(REWINDING, account))
 }
 
-pub fn position(account: AccountId) -> Row<LogPosition> {
+pub fn copy_position(account: AccountId) -> Row<UndoLogPosition> {
     Row::new(FAMILY, tagged_key(LOG_POSITION, account))
 }
 

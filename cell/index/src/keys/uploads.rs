@@ -7,10 +7,10 @@
 
 use super::{Row, escaped, escaped_key_prefix, key_too_short, take_u64};
 use crate::record::{BucketId, Upload, UploadId};
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for multipart uploads.
-pub const FAMILY: Family = Family { index: 5, name: "uploads", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 5, name: "uploads", has_large_values: false };
 
 const DESCRIPTION: &str = "an upload's key";
 
@@ -25,7 +25,7 @@ pub fn row(bucket: BucketId, key: &str, upload: UploadId) -> Row<Upload> {
 ///
 /// # Errors
 /// Fails if the key was not built by [`row`].
-pub fn parse(bytes: &[u8]) -> Result<(String, UploadId), StoreError> {
+pub fn parse_key(bytes: &[u8]) -> Result<(String, UploadId), StoreError> {
     let (_, rest) = take_u64(DESCRIPTION, bytes)?;
     let (key, rest) = escaped::take(DESCRIPTION, rest)?;
     let upload: [u8; 16] = rest.try_into().map_err(|_| key_too_short(DESCRIPTION))?;

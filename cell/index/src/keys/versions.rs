@@ -3,7 +3,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | bucket id, escaped object key, `00` | [`VersionId`] of the key's `null` version, if that is in this family |
+//! | bucket id, escaped object key, `00` | [`VersionId`] of the key's `null_version` version, if that is in this family |
 //! | bucket id, escaped object key, `01`, inverted version id, `00` | [`Object`] |
 //! | bucket id, escaped object key, `01`, inverted version id, `01` | [`DeleteMarker`] |
 
@@ -12,10 +12,10 @@ use crate::{
     record::{BucketId, Object},
     version::{DeleteMarker, VersionId},
 };
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// The column family for noncurrent versions and delete markers.
-pub const FAMILY: Family = Family { index: 4, name: "versions", has_large_values: false };
+pub const FAMILY: StateColumnFamily = StateColumnFamily { index: 4, name: "versions", has_large_values: false };
 
 const DESCRIPTION: &str = "a version's key";
 const NULL: u8 = 0;
@@ -25,24 +25,24 @@ const MARKER: u8 = 1;
 
 /// The kind of a row in this family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Null,
+pub enum VersionRowKind {
+    NullVersion,
     Object(VersionId),
-    Marker(VersionId),
+    DeleteMarker(VersionId),
 }
 
-impl Kind {
+impl VersionRowKind {
     /// The id of the version that is in the row.
     pub fn id(self) -> Option<VersionId> {
         match self {
-            Self::Null => None,
-            Self::Object(id) | Self::Marker(id) => Some(id),
+            Self::NullVersion => None,
+            Self::Object(id) | Self::DeleteMarker(id) => Some(id),
         }
     }
 }
 
-/// The row that identifies the key's `null` version.
-pub fn null(bucket: BucketId, key: &str) -> Row<VersionId> {
+/// The row that identifies the key's `null_version` version.
+pub fn null_version(bucket: BucketId, key: &str) -> Row<VersionId> {
     let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(NULL);
     Row::new(FAMILY, bytes)
@@ -54,7 +54,7 @@ pub fn object(bucket: BucketId, key: &str, version: VersionId) -> Row<Object> {
 }
 
 /// The row of a delete marker.
-pub fn marker(bucket: BucketId, key: &str, version: VersionId) -> Row<DeleteMarker> {
+pub fn delete_marker(bucket: BucketId, key: &str, version: VersionId) -> Row<DeleteMarker> {
     Row::new(FAMILY, version_key(bucket, key, version, MARKER))
 }
 
@@ -65,7 +65,7 @@ fn version_key(bucket: BucketId, key: &str, version: VersionId, kind: u8) -> Vec
     bytes
 }
 
-/// Prefix of the keys of all versions of an object key, without its `null` row.
+/// Prefix of the keys of all versions of an object key, without its `null_version` row.
 pub fn versions_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = escaped_key_prefix(bucket, key);
     bytes.push(VERSION);
@@ -73,12 +73,12 @@ pub fn versions_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
 }
 
 /// Returns the key at which the versions of this key that are older than `version` start.
-pub fn older_than(bucket: BucketId, key: &str, version: VersionId) -> Vec<u8> {
+pub fn seek_key_older_than(bucket: BucketId, key: &str, version: VersionId) -> Vec<u8> {
     version_key(bucket, key, version, u8::MAX)
 }
 
 /// Whether a row key, or a suffix of one, belongs to a delete marker.
-pub fn is_marker(key: &[u8]) -> bool {
+pub fn is_delete_marker(key: &[u8]) -> bool {
     key.ends_with(&[MARKER])
 }
 
@@ -86,7 +86,7 @@ pub fn is_marker(key: &[u8]) -> bool {
 ///
 /// # Errors
 /// Fails if the bytes are not a key of this family.
-pub fn parse(bytes: &[u8]) -> Result<(String, Kind), StoreError> {
+pub fn parse_key(bytes: &[u8]) -> Result<(String, VersionRowKind), StoreError> {
     let (_, rest) = take_u64(DESCRIPTION, bytes)?;
     let (key, rest) = escaped::take(DESCRIPTION, rest)?;
     Ok((key, parse_kind(rest)?))
@@ -96,9 +96,9 @@ pub fn parse(bytes: &[u8]) -> Result<(String, Kind), StoreError> {
 ///
 /// # Errors
 /// Fails if the bytes are not such a key.
-fn parse_kind(rest: &[u8]) -> Result<Kind, StoreError> {
+fn parse_kind(rest: &[u8]) -> Result<VersionRowKind, StoreError> {
     if rest == [NULL] {
-        return Ok(Kind::Null);
+        return Ok(VersionRowKind::NullVersion);
     }
 
     let (id, kind) = rest
@@ -108,8 +108,8 @@ fn parse_kind(rest: &[u8]) -> Result<Kind, StoreError> {
 
     let id = VersionId(!u128::from_be_bytes(*id));
     match kind {
-        [OBJECT] => Ok(Kind::Object(id)),
-        [MARKER] => Ok(Kind::Marker(id)),
+        [OBJECT] => Ok(VersionRowKind::Object(id)),
+        [MARKER] => Ok(VersionRowKind::DeleteMarker(id)),
         _ => Err(key_too_short(DESCRIPTION)),
     }
 }
@@ -124,17 +124,17 @@ mod tests {
         let old = VersionId(5);
         let new = VersionId(1 << 90);
         let rows = [
-            (null(bucket, "a\0b").key, Kind::Null),
-            (marker(bucket, "a\0b", new).key, Kind::Marker(new)),
-            (object(bucket, "a\0b", old).key, Kind::Object(old)),
+            (null_version(bucket, "a\0b").key, VersionRowKind::NullVersion),
+            (delete_marker(bucket, "a\0b", new).key, VersionRowKind::DeleteMarker(new)),
+            (object(bucket, "a\0b", old).key, VersionRowKind::Object(old)),
         ];
 
         assert!(rows.is_sorted_by(|a, b| a.0 < b.0));
         for (key, kind) in &rows {
-            assert_eq!(parse(key).expect("a key of this family"), ("a\0b".to_owned(), *kind));
+            assert_eq!(parse_key(key).expect("a key of this family"), ("a\0b".to_owned(), *kind));
         }
 
-        let older_versions_start = older_than(bucket, "a\0b", new);
+        let older_versions_start = seek_key_older_than(bucket, "a\0b", new);
         assert!(rows[1].0 < older_versions_start && older_versions_start < rows[2].0);
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     record::Bucket,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which buckets to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -21,11 +21,11 @@ pub struct BucketsQuery<'q> {
 pub struct BucketsPage {
     pub buckets: Vec<(String, Bucket)>,
     /// The last name of the page, when more follow.
-    pub next: Option<String>,
+    pub next_marker: Option<String>,
 }
 
 /// Returns one page of the buckets of `owner`.
-pub fn list_buckets<R: Reader + ?Sized>(
+pub fn list_buckets<R: StateReader + ?Sized>(
     reader: &R,
     owner: AccountId,
     query: &BucketsQuery<'_>,
@@ -47,7 +47,7 @@ pub fn list_buckets<R: Reader + ?Sized>(
         }
 
         if page.buckets.len() == query.max_buckets {
-            page.next = page.buckets.last().map(|(name, _)| name.clone());
+            page.next_marker = page.buckets.last().map(|(name, _)| name.clone());
             break;
         }
 

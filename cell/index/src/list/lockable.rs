@@ -8,7 +8,7 @@ use crate::{
     view::IndexView,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// The last version that a scan has read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct ScanPosition {
 /// position at which to continue, or `None` at the end.
 ///
 /// Only buckets with object lock are scanned. Object lock cannot be disabled, so other buckets have no locked versions.
-pub fn scan<R: Reader>(
+pub fn scan<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     after: Option<&ScanPosition>,
@@ -44,7 +44,7 @@ pub fn scan<R: Reader>(
 
 /// Like [`scan`], but scans the buckets for which `is_selected` returns true. `visit` is also called for delete
 /// markers, with `None` as the object.
-pub fn scan_buckets<R: Reader>(
+pub fn scan_buckets<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     is_selected: impl Fn(&Bucket) -> bool,
@@ -69,7 +69,7 @@ pub fn scan_buckets<R: Reader>(
                     let object: Object = format::decode(value)?;
                     (object.version().id, Some(object))
                 }
-                EncodedVersion::Marker(version) => (version.id, None),
+                EncodedVersion::DeleteMarker(version) => (version.id, None),
             };
 
             visit(bucket.id, key, version, object.as_ref())?;

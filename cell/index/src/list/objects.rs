@@ -7,7 +7,7 @@ use crate::{
     record::{BucketId, ObjectHead},
     storage_class::StorageClass,
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which objects to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -15,8 +15,8 @@ pub struct ListQuery<'q> {
     pub prefix: &'q str,
     /// Groups keys into common prefixes. An empty delimiter is ignored.
     pub delimiter: Option<&'q str>,
-    /// Lists only the entries after this key: V1's `marker`, V2's `start-after`, or [`ListPage::next`] of the previous
-    /// page. If it is a common prefix, all keys below it are skipped.
+    /// Lists only the entries after this key: V1's `marker`, V2's `start-after`, or [`ListPage::next_marker`] of the
+    /// previous page. If it is a common prefix, all keys below it are skipped.
     pub after: Option<&'q str>,
     /// The maximum total number of objects and common prefixes.
     pub max_keys: usize,
@@ -27,7 +27,7 @@ pub struct ListQuery<'q> {
 pub struct ListedObject {
     pub key: String,
     pub head: ObjectHead,
-    pub class: StorageClass,
+    pub storage_class: StorageClass,
 }
 
 /// One page of objects. Objects and common prefixes are each in byte order.
@@ -36,13 +36,13 @@ pub struct ListPage {
     pub objects: Vec<ListedObject>,
     pub common_prefixes: Vec<String>,
     /// The last key or common prefix of the page, when more follow.
-    pub next: Option<String>,
+    pub next_marker: Option<String>,
     /// The number of index entries that were visited to produce the page.
     pub visited_entries: u64,
 }
 
 /// Lists one page of the objects of `bucket`. If `max_keys` is 0, the page is empty and has no successor.
-pub fn list_objects<R: Reader + ?Sized>(
+pub fn list_objects<R: StateReader + ?Sized>(
     reader: &R,
     bucket: BucketId,
     query: &ListQuery<'_>,
@@ -66,7 +66,7 @@ pub fn list_objects<R: Reader + ?Sized>(
         }
 
         if page.objects.len() + page.common_prefixes.len() == query.max_keys {
-            page.next = next_marker;
+            page.next_marker = next_marker;
             break;
         }
 
@@ -81,7 +81,11 @@ pub fn list_objects<R: Reader + ?Sized>(
         } else {
             let key = keys::objects::parse_key(key)?;
             next_marker = fills_page.then(|| key.clone());
-            page.objects.push(ListedObject { key, head: format::decode(value)?, class: format::decode_class(value)? });
+            page.objects.push(ListedObject {
+                key,
+                head: format::decode(value)?,
+                storage_class: format::decode_class(value)?,
+            });
             cursor.advance()?;
         }
 

@@ -5,13 +5,13 @@ use crate::{
     keys::{self, entry_with_prefix},
     record::{BucketId, Part, UploadId},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which parts to list.
 #[derive(Debug, Clone, Copy)]
 pub struct PartsQuery<'q> {
     pub key: &'q str,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     /// Lists only parts after this number; 0 lists from the first.
     pub after: u16,
     pub max_parts: usize,
@@ -26,16 +26,16 @@ pub struct PartsPage {
 }
 
 /// Returns one page of the parts of an upload. The page is empty if the upload does not exist.
-pub fn list_parts<R: Reader + ?Sized>(
+pub fn list_parts<R: StateReader + ?Sized>(
     reader: &R,
     bucket: BucketId,
     query: &PartsQuery<'_>,
 ) -> Result<PartsPage, StoreError> {
     let mut page = PartsPage::default();
     let Some(first_number) = query.after.checked_add(1) else { return Ok(page) };
-    let upload_prefix = keys::parts::upload_prefix(bucket, query.key, query.upload);
+    let upload_prefix = keys::parts::upload_prefix(bucket, query.key, query.upload_id);
     let mut cursor = reader.cursor(keys::parts::FAMILY);
-    cursor.seek(&keys::parts::row(bucket, query.key, query.upload, first_number).key)?;
+    cursor.seek(&keys::parts::row(bucket, query.key, query.upload_id, first_number).key)?;
 
     while let Some((rest, value)) = entry_with_prefix(&*cursor, &upload_prefix) {
         if page.parts.len() == query.max_parts {

@@ -19,15 +19,18 @@ fn object(len: u64) -> Object {
     Object {
         len,
         etag: Etag { md5: [1; 16], parts: None },
-        modified: Timestamp(len),
+        modified_at: Timestamp(len),
         checksum: None,
-        headers: ContentHeaders { user_entries: vec![("name".into(), "value".into())], ..ContentHeaders::default() },
+        headers: ContentHeaders {
+            metadata_entries: vec![("name".into(), "value".into())],
+            ..ContentHeaders::default()
+        },
         layout: Layout::Inline(BlobId { epoch: UploadEpoch(1), number: len }),
         parts: Vec::new(),
         version: None,
         attributes: VersionAttributes::default(),
         encryption: None,
-        replication: None,
+        replication_status: None,
         manifest: None,
     }
 }
@@ -92,12 +95,12 @@ fn list_all_pages(store: &MemoryStore, query: ListQuery<'_>) -> Vec<String> {
         entries.sort();
         assert!(entries.len() <= query.max_keys);
         assert!(
-            page.next.is_none() || entries.len() == query.max_keys,
+            page.next_marker.is_none() || entries.len() == query.max_keys,
             "only a full page may have a continuation marker"
         );
 
         results.append(&mut entries);
-        match page.next {
+        match page.next_marker {
             Some(next) => after = Some(next),
             None => return results,
         }
@@ -133,7 +136,7 @@ proptest! {
         max_uploads in 1..5usize,
     ) {
         let mut store = MemoryStore::default();
-        let record = Upload { initiated: Timestamp(0), headers: ContentHeaders::default(), checksum: None, attributes: VersionAttributes::default(), encryption: None, weight: 0 };
+        let record = Upload { initiated_at: Timestamp(0), headers: ContentHeaders::default(), checksum: None, attributes: VersionAttributes::default(), encryption: None, shared_parts_metadata_size: 0 };
         for (key, n) in &stored_uploads {
             store.write(vec![put(keys::uploads::row(BUCKET, key, UploadId::generate(Timestamp(9), *n)), &record)]);
         }
@@ -145,14 +148,14 @@ proptest! {
                 prefix: &prefix,
                 delimiter: delimiter.as_deref(),
                 key_marker: marker.as_ref().map(|marker| marker.key.as_str()),
-                upload_id_marker: marker.as_ref().and_then(|marker| marker.upload),
+                upload_id_marker: marker.as_ref().and_then(|marker| marker.upload_id),
                 max_uploads,
             };
             let page = list_uploads(&store, BUCKET, &query).expect("in-memory read");
             prop_assert!(page.uploads.len() + page.common_prefixes.len() <= max_uploads);
-            uploads.extend(page.uploads.into_iter().map(|listed_upload| (listed_upload.key, listed_upload.upload)));
+            uploads.extend(page.uploads.into_iter().map(|listed_upload| (listed_upload.key, listed_upload.upload_id)));
             prefixes.extend(page.common_prefixes);
-            marker = page.next;
+            marker = page.next_marker;
             if marker.is_none() { break }
         }
         let keys: BTreeSet<String> = stored_uploads.iter().map(|(key, _)| key.clone()).collect();
@@ -173,7 +176,7 @@ fn each_common_prefix_visits_one_index_entry() {
     let store = store_with_objects(stored_keys.iter().map(String::as_str));
     let query = ListQuery { delimiter: Some("/"), max_keys: 1_000, ..ListQuery::default() };
     let page = list_objects(&store, BUCKET, &query).expect("in-memory read");
-    assert_eq!((page.common_prefixes.len(), page.objects.len(), page.next), (10, 0, None));
+    assert_eq!((page.common_prefixes.len(), page.objects.len(), page.next_marker), (10, 0, None));
     assert_eq!(page.visited_entries, 11, "expected one visit for each common prefix, and one more to find the end");
 }
 
@@ -183,13 +186,13 @@ fn page_visits_one_more_entry_than_it_returns() {
     let store = store_with_objects(stored_keys.iter().map(String::as_str));
     let page =
         list_objects(&store, BUCKET, &ListQuery { max_keys: 10, ..ListQuery::default() }).expect("in-memory read");
-    assert_eq!((page.objects.len(), page.next.as_deref(), page.visited_entries), (10, Some("009"), 11));
+    assert_eq!((page.objects.len(), page.next_marker.as_deref(), page.visited_entries), (10, Some("009"), 11));
 }
 
 #[test]
 fn zero_max_keys_returns_empty_final_page() {
     let page = list_objects(&store_with_objects(["a"]), BUCKET, &ListQuery::default()).expect("in-memory read");
-    assert_eq!((page.objects.len(), page.next), (0, None));
+    assert_eq!((page.objects.len(), page.next_marker), (0, None));
 }
 
 #[test]
@@ -197,8 +200,8 @@ fn object_head_decodes_from_encoded_object() {
     let object = object(5);
     let head: ObjectHead =
         format::decode(&format::encode(&object)).expect("an encoded object starts with the fields of its head");
-    let Object { len, etag, modified, checksum, .. } = object;
-    assert_eq!(head, ObjectHead { len, etag, modified, checksum });
+    let Object { len, etag, modified_at: modified, checksum, .. } = object;
+    assert_eq!(head, ObjectHead { len, etag, modified_at: modified, checksum });
 }
 
 #[test]
@@ -210,8 +213,8 @@ fn buckets_are_paged_by_name_within_their_owner() {
         let bucket = Bucket {
             id: BUCKET,
             owner,
-            created: Timestamp(0),
-            claim: ClaimId(1),
+            created_at: Timestamp(0),
+            claim_id: ClaimId(1),
             location: None,
             mode: BucketMode::default(),
             encryption: Default::default(),
@@ -222,7 +225,7 @@ fn buckets_are_paged_by_name_within_their_owner() {
 
     let names = |prefix, after, max_buckets| {
         let page = list_buckets(&store, owner, &BucketsQuery { prefix, after, max_buckets }).expect("in-memory read");
-        (page.buckets.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), page.next)
+        (page.buckets.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), page.next_marker)
     };
 
     assert_eq!(names("a", None, 2), (vec!["aa".into(), "ab".into()], Some("ab".into())));

@@ -7,7 +7,7 @@ use crate::{
     keys::{self, prefix_end},
     record::{BucketId, Upload, UploadId},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which uploads to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -27,7 +27,7 @@ pub struct UploadsQuery<'q> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedUpload {
     pub key: String,
-    pub upload: UploadId,
+    pub upload_id: UploadId,
     pub record: Upload,
 }
 
@@ -36,7 +36,7 @@ pub struct ListedUpload {
 pub struct UploadMarker {
     pub key: String,
     /// `None` if `key` is a common prefix.
-    pub upload: Option<UploadId>,
+    pub upload_id: Option<UploadId>,
 }
 
 /// One page of uploads. Uploads and common prefixes are each in order.
@@ -45,13 +45,13 @@ pub struct UploadsPage {
     pub uploads: Vec<ListedUpload>,
     pub common_prefixes: Vec<String>,
     /// The last upload or common prefix of the page, when more follow.
-    pub next: Option<UploadMarker>,
+    pub next_marker: Option<UploadMarker>,
     /// The number of index entries that were visited to produce the page.
     pub visited_entries: u64,
 }
 
 /// Returns one page of the uploads of `bucket`.
-pub fn list_uploads<R: Reader + ?Sized>(
+pub fn list_uploads<R: StateReader + ?Sized>(
     reader: &R,
     bucket: BucketId,
     query: &UploadsQuery<'_>,
@@ -75,20 +75,20 @@ pub fn list_uploads<R: Reader + ?Sized>(
         }
 
         if page.uploads.len() + page.common_prefixes.len() == query.max_uploads {
-            page.next = last_marker;
+            page.next_marker = last_marker;
             break;
         }
 
-        let (key, upload) = keys::uploads::parse(bytes)?;
+        let (key, upload) = keys::uploads::parse_key(bytes)?;
         if let Some(common_prefix) = grouper.common_prefix_len(key.as_bytes()).and_then(|len| key.get(..len)) {
             let next_key = prefix_end(&keys::escaped_partial_prefix(bucket, common_prefix));
-            last_marker = Some(UploadMarker { key: common_prefix.to_owned(), upload: None });
+            last_marker = Some(UploadMarker { key: common_prefix.to_owned(), upload_id: None });
             page.common_prefixes.push(common_prefix.to_owned());
             let Some(next_key) = next_key else { break };
             cursor.seek(&next_key)?;
         } else {
-            last_marker = Some(UploadMarker { key: key.clone(), upload: Some(upload) });
-            page.uploads.push(ListedUpload { key, upload, record: format::decode(value)? });
+            last_marker = Some(UploadMarker { key: key.clone(), upload_id: Some(upload) });
+            page.uploads.push(ListedUpload { key, upload_id: upload, record: format::decode(value)? });
             cursor.advance()?;
         }
 

@@ -4,12 +4,12 @@ use crate::{
     format,
     keys::{
         self, entry_with_prefix, prefix_end,
-        versions::{self, Kind},
+        versions::{self, VersionRowKind},
     },
     record::BucketId,
     version::{Version, VersionId},
 };
-use bulkhead_raft_store::{Cursor, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 
 /// A cursor over the versions of a bucket.
 pub struct VersionCursor<'r> {
@@ -23,7 +23,7 @@ pub struct VersionCursor<'r> {
     next_version: Option<(String, Version, bool)>,
     /// The last key whose newest version the cursor has passed.
     last_passed_key: Option<String>,
-    /// The id of the most recently seen `null` version among the noncurrent versions.
+    /// The id of the most recently seen `null_version` version among the noncurrent versions.
     null_version: Option<VersionId>,
 }
 
@@ -34,7 +34,7 @@ pub enum EncodedVersion<'c> {
     Current(&'c [u8]),
     /// An older object, encoded.
     Noncurrent(Version, &'c [u8]),
-    Marker(Version),
+    DeleteMarker(Version),
 }
 
 /// The position at which a cursor starts.
@@ -52,7 +52,7 @@ pub enum StartPosition<'k> {
 
 impl<'r> VersionCursor<'r> {
     /// Creates a cursor that is positioned at `start`.
-    pub fn new<R: Reader + ?Sized>(
+    pub fn new<R: StateReader + ?Sized>(
         reader: &'r R,
         bucket: BucketId,
         start: StartPosition<'_>,
@@ -69,7 +69,7 @@ impl<'r> VersionCursor<'r> {
         };
 
         if let StartPosition::AfterVersion(key, _) = start {
-            version_cursor.null_version = versions::null(bucket, key).get(reader)?;
+            version_cursor.null_version = versions::null_version(bucket, key).get(reader)?;
         }
 
         version_cursor.seek(start)?;
@@ -81,7 +81,12 @@ impl<'r> VersionCursor<'r> {
 
     /// When a listing resumes after `version`, skips the key's current object unless that object is older than
     /// `version`. An older object can have become current since the previous page, and must then still be listed.
-    fn skip_newer<R: Reader + ?Sized>(&mut self, reader: &R, key: &str, version: VersionId) -> Result<(), StoreError> {
+    fn skip_newer<R: StateReader + ?Sized>(
+        &mut self,
+        reader: &R,
+        key: &str,
+        version: VersionId,
+    ) -> Result<(), StoreError> {
         let current = keys::objects::row(self.bucket, key).get(reader)?;
         let newest_version = match &current {
             Some(current) => Some(current.version().id),
@@ -90,7 +95,7 @@ impl<'r> VersionCursor<'r> {
                 let mut cursor = reader.cursor(versions::FAMILY);
                 cursor.seek(&key_prefix)?;
                 let first_entry = cursor.entry().filter(|(bytes, _)| bytes.starts_with(&key_prefix));
-                first_entry.map(|(bytes, _)| versions::parse(bytes)).transpose()?.and_then(|(_, kind)| kind.id())
+                first_entry.map(|(bytes, _)| versions::parse_key(bytes)).transpose()?.and_then(|(_, kind)| kind.id())
             }
         };
 
@@ -126,7 +131,7 @@ impl<'r> VersionCursor<'r> {
             StartPosition::AfterKey(key) => (after_key(key), prefix_end(&keys::escaped_key_prefix(bucket, key))),
             StartPosition::AfterVersion(key, version) => (
                 Some(keys::objects::key_prefix(bucket, key.as_bytes())),
-                Some(versions::older_than(bucket, key, version)),
+                Some(versions::seek_key_older_than(bucket, key, version)),
             ),
         };
 
@@ -146,7 +151,7 @@ impl<'r> VersionCursor<'r> {
 
         let (key, version, is_marker) = self.next_version.as_ref()?;
         let encoded_version = if *is_marker {
-            EncodedVersion::Marker(*version)
+            EncodedVersion::DeleteMarker(*version)
         } else {
             EncodedVersion::Noncurrent(*version, self.version_cursor.entry()?.1)
         };
@@ -187,15 +192,15 @@ impl<'r> VersionCursor<'r> {
         while let Some((bytes, value)) =
             self.version_cursor.entry().filter(|(bytes, _)| bytes.starts_with(&self.bucket_prefix))
         {
-            let (key, kind) = versions::parse(bytes)?;
+            let (key, kind) = versions::parse_key(bytes)?;
             let (id, is_marker) = match kind {
-                Kind::Null => {
+                VersionRowKind::NullVersion => {
                     self.null_version = Some(format::decode(value)?);
                     self.version_cursor.advance()?;
                     continue;
                 }
-                Kind::Object(id) => (id, false),
-                Kind::Marker(id) => (id, true),
+                VersionRowKind::Object(id) => (id, false),
+                VersionRowKind::DeleteMarker(id) => (id, true),
             };
 
             self.next_version = Some((key, Version { id, is_null: self.null_version == Some(id) }, is_marker));

@@ -10,7 +10,7 @@ use crate::{
     storage_class::StorageClass,
     version::{ClientVersionId, Version, VersionId},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Which versions to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,13 +51,13 @@ pub struct VersionsPage {
     pub versions: Vec<ListedVersion>,
     pub common_prefixes: Vec<String>,
     /// The last version or common prefix of the page, when more follow.
-    pub next: Option<VersionMarker>,
+    pub next_marker: Option<VersionMarker>,
     /// The number of index entries that were visited to produce the page.
     pub visited_entries: u64,
 }
 
 /// Returns one page of the versions of `bucket`.
-pub fn list_versions<R: Reader>(
+pub fn list_versions<R: StateReader>(
     reader: &R,
     bucket: BucketId,
     query: &VersionsQuery<'_>,
@@ -77,7 +77,7 @@ pub fn list_versions<R: Reader>(
         }
 
         if page.versions.len() + page.common_prefixes.len() == query.max_versions {
-            page.next = last_marker;
+            page.next_marker = last_marker;
             break;
         }
 
@@ -95,7 +95,7 @@ pub fn list_versions<R: Reader>(
                 EncodedVersion::Noncurrent(version, value) => {
                     (version, Some(format::decode(value)?), format::decode_class(value)?)
                 }
-                EncodedVersion::Marker(version) => (version, None, StorageClass::Standard),
+                EncodedVersion::DeleteMarker(version) => (version, None, StorageClass::Standard),
             };
 
             let listed_version = ListedVersion { key: key.to_owned(), version, is_latest, head, class };
@@ -111,7 +111,7 @@ pub fn list_versions<R: Reader>(
 }
 
 /// Returns the position at which the page starts.
-fn start_position<'q, R: Reader>(
+fn start_position<'q, R: StateReader>(
     reader: &R,
     bucket: BucketId,
     query: &VersionsQuery<'q>,
@@ -131,7 +131,7 @@ fn start_position<'q, R: Reader>(
         ClientVersionId::Id(version) => StartPosition::AfterVersion(marker, version),
         // A listing returns `null` as its marker only if the key has no older version. If the `null` version has been
         // deleted since, it is therefore safe to continue with the next key.
-        ClientVersionId::Null => match history::find(reader, bucket, marker, version)? {
+        ClientVersionId::Null => match history::find_version(reader, bucket, marker, version)? {
             Some(stored_version) => StartPosition::AfterVersion(marker, stored_version.version().id),
             None => StartPosition::AfterKey(marker),
         },

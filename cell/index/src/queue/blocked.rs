@@ -5,7 +5,9 @@
 
 use crate::version::Tags;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_policy::{Caller, Decision, Key, Notifier, Policies, Policy, Request, TagOwner, ValueList};
+use bulkhead_policy::{
+    AccessRequest, Caller, ConditionValueList, Decision, Key, NotifyingService, Policies, Policy, TagOwner,
+};
 
 pub const ATTRIBUTE: &str = "BulkheadBlockedSources";
 
@@ -25,7 +27,7 @@ pub fn contains(attributes: &[(String, String)], source: &str) -> bool {
     sources(attributes).any(|blocked| blocked == source)
 }
 
-pub fn set(attributes: &mut Tags, sources: &[String]) {
+pub fn set_sources(attributes: &mut Tags, sources: &[String]) {
     attributes.retain(|(name, _)| name != ATTRIBUTE);
     if !sources.is_empty() {
         attributes.push((ATTRIBUTE.to_owned(), sources.join(" ")));
@@ -38,27 +40,33 @@ pub struct Delivery<'d> {
     pub source: &'d str,
     pub destination: &'d str,
     /// The tags of the destination.
-    pub tags: &'d [(String, String)],
+    pub destination_tags: &'d [(String, String)],
 }
 
 impl Delivery<'_> {
-    pub fn decide(&self, service: Notifier, policy: Option<&Policy>, now: Timestamp) -> Decision {
-        let Self { owner, source, destination, tags } = *self;
-        let values = &ValueList::default()
+    pub fn evaluate_policy(&self, service: NotifyingService, policy: Option<&Policy>, now: Timestamp) -> Decision {
+        let Self { owner, source, destination, destination_tags: tags } = *self;
+        let values = &ConditionValueList::default()
             .with_tags(TagOwner::Resource, tags)
             .with(&Key::GlobalResourceAccount, [owner])
             .with(&Key::SourceArn, [source])
             .with(&Key::SourceAccount, [owner])
             .with(&Key::SourceOwner, [owner])
-            .with(&Key::PrincipalServiceName, [service.name()])
-            .with(&Key::PrincipalServiceNamesList, [service.name()])
+            .with(&Key::PrincipalServiceName, [service.principal_name()])
+            .with(&Key::PrincipalServiceNamesList, [service.principal_name()])
             .with(&Key::PrincipalIsAwsService, [true])
             .with(&Key::SecureTransport, [true])
-            .with(&Key::CurrentTime, [now.seconds()])
-            .with(&Key::EpochTime, [now.seconds()]);
+            .with(&Key::CurrentTime, [now.unix_seconds()])
+            .with(&Key::EpochTime, [now.unix_seconds()]);
 
         let action = if destination.starts_with("arn:aws:sqs:") { "sqs:SendMessage" } else { "sns:Publish" };
-        let request = Request { caller: &Caller::Service(owner), action, resource: destination, owner, values };
+        let request = AccessRequest {
+            caller: &Caller::Service(owner),
+            action,
+            resource: destination,
+            resource_owner: owner,
+            condition_values: values,
+        };
         bulkhead_policy::decide(&request, Policies { identity: &[], session: None, resource: policy })
     }
 }

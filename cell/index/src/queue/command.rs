@@ -1,7 +1,7 @@
 //! The commands that change queued messages, and their outcomes. A redrive moves the messages of a dead-letter queue to
 //! other queues, like an SQS message move task.
 
-use super::{Destination, Message, MessageId, QueueId};
+use super::{Message, MessageDestination, MessageId, QueueId};
 use crate::encryption::AccountKeyId;
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueCommand {
-    /// Stores all messages or none. They are encrypted with `key`. `created` is the creation time of the destination
-    /// queue or topic, so that a newer one with the same name does not match.
+    /// Stores all messages or none. They are encrypted with `account_key_id`. `destination_created_at` is the creation
+    /// time of the destination queue or topic, so that a newer one with the same name does not match.
     Send {
-        to: Destination,
-        created: Timestamp,
-        key: AccountKeyId,
+        destination: MessageDestination,
+        destination_created_at: Timestamp,
+        account_key_id: AccountKeyId,
         messages: Vec<NewMessage>,
     },
-    /// Receives up to `max` messages, and returns [`QueueResponse::Received`]. Submit it without a request id.
+    /// Receives up to `messages_max` messages, and returns [`QueueResponse::Received`]. Submit it without a request id.
     /// Otherwise the received messages would be stored as the outcome for retries.
     Receive {
         queue: QueueRef,
-        max: u32,
+        messages_max: u32,
         visibility_seconds: Option<u32>,
     },
     /// Deletes messages. Any receipt of a message is accepted, even one from an earlier receive. Messages that are no
@@ -30,20 +30,21 @@ pub enum QueueCommand {
         queue: QueueRef,
         receipts: Vec<Receipt>,
     },
-    /// Makes each in-flight message visible after the given number of seconds. Returns [`QueueResponse::Changed`].
+    /// Makes each in-flight message visible after the given number of seconds. Returns
+    /// [`QueueResponse::VisibilityChanged`].
     ChangeVisibility {
         queue: QueueRef,
         changes: Vec<(Receipt, u32)>,
     },
     /// Deletes a batch of expired messages, or of the messages of a queue that was deleted or purged.
     Sweep {
-        id: QueueId,
+        queue_id: QueueId,
     },
     StartRedrive {
         queue: QueueRef,
         destination: Option<String>,
         allowed_queues: Vec<String>,
-        per_second: Option<u32>,
+        messages_per_second: Option<u32>,
     },
     /// Moves as many messages as the rate of the running redrive permits.
     ContinueRedrive {
@@ -51,13 +52,13 @@ pub enum QueueCommand {
     },
     CancelRedrive {
         queue: QueueRef,
-        started: Timestamp,
+        started_at: Timestamp,
     },
     /// Stores a message that had not reached the standby before a failover, unless this cell already has it. An
-    /// encrypted message uses `key`.
+    /// encrypted message uses `account_key_id`.
     SaveUnsent {
         queue: QueueRef,
-        key: Option<AccountKeyId>,
+        account_key_id: Option<AccountKeyId>,
         number: u64,
         message: Box<Message>,
     },
@@ -67,12 +68,12 @@ pub enum QueueCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueRef {
     pub name: String,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
 }
 
 impl From<&super::Queue> for QueueRef {
     fn from(queue: &super::Queue) -> Self {
-        Self { name: queue.name.clone(), created: queue.created }
+        Self { name: queue.name.clone(), created_at: queue.created_at }
     }
 }
 
@@ -88,15 +89,15 @@ pub struct NewMessage {
 /// to another cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    pub number: u64,
-    pub id: MessageId,
+    pub message_number: u64,
+    pub message_id: MessageId,
     pub receive_count: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueResponse {
     Received(Vec<(Receipt, Message)>),
-    Changed(Vec<Result<(), QueueRejection>>),
+    VisibilityChanged(Vec<Result<(), QueueRejection>>),
     /// The redrive that was started or cancelled.
     Redrive(super::Redrive),
 }
@@ -108,7 +109,7 @@ pub enum QueueRejection {
     #[error("the topic does not exist")]
     NoSuchTopic,
     #[error("the account's queues hold {used} of at most {max} bytes")]
-    AccountFull { used: u64, max: u64 },
+    AccountQuotaExceeded { used: u64, max: u64 },
     #[error("the cell has no room for more messages")]
     CellFull,
     #[error("the message was deleted or received again")]

@@ -15,7 +15,7 @@ pub mod read;
 pub mod topic;
 pub mod usage;
 
-use crate::{digest::HashSum, notification::Event, version::Tags};
+use crate::{digest::HashSum, notification::BucketEvent, version::Tags};
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -33,8 +33,8 @@ pub struct Queue {
     /// not allow.
     pub name: String,
     pub id: QueueId,
-    pub created: Timestamp,
-    pub modified: Timestamp,
+    pub created_at: Timestamp,
+    pub modified_at: Timestamp,
     pub delay_seconds: u32,
     pub visibility_seconds: u32,
     pub retention_seconds: u32,
@@ -43,7 +43,7 @@ pub struct Queue {
     pub redrive_policy: Option<RedrivePolicy>,
     /// The retention period of messages that entered the queue before this time is counted from this time. A restore
     /// sets it, so that restored messages do not expire immediately.
-    pub retention_start: Timestamp,
+    pub retention_started_at: Timestamp,
     /// Attributes that the state machine does not interpret, such as `Policy`, by their names in SQS.
     pub attributes: Tags,
     pub tags: Tags,
@@ -52,8 +52,8 @@ pub struct Queue {
 impl Queue {
     /// The prefix of the name of a webhook's hidden queue.
     pub const WEBHOOK_PREFIX: &str = "webhook/";
-    /// A special value of `retention_start`, which is set if a message is added while the cell's time is out of date.
-    /// No message expires until the next `Sweep` command replaces it with the actual time.
+    /// A special value of `retention_started_at`, which is set if a message is added while the cell's time is out of
+    /// date. No message expires until the next `Sweep` command replaces it with the actual time.
     pub const RETENTION_SUSPENDED: Timestamp = Timestamp(u64::MAX);
 
     /// A queue with the defaults of SQS.
@@ -61,15 +61,15 @@ impl Queue {
         Self {
             name,
             id,
-            created: now,
-            modified: now,
+            created_at: now,
+            modified_at: now,
             delay_seconds: 0,
             visibility_seconds: 30,
             retention_seconds: 4 * 24 * 3600,
             wait_seconds: 0,
             message_bytes_max: u32::try_from(bulkhead_cell_limits::queues::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX),
             redrive_policy: None,
-            retention_start: Timestamp::default(),
+            retention_started_at: Timestamp::default(),
             attributes: Tags::new(),
             tags: Tags::new(),
         }
@@ -83,8 +83,8 @@ impl Queue {
 
     /// Whether the retention of a message that entered the queue at `entered_at` is over.
     pub fn has_expired(&self, entered_at: Timestamp, now: Timestamp) -> bool {
-        self.retention_start != Self::RETENTION_SUSPENDED
-            && add_seconds(entered_at.max(self.retention_start), self.retention_seconds) <= now
+        self.retention_started_at != Self::RETENTION_SUSPENDED
+            && add_seconds(entered_at.max(self.retention_started_at), self.retention_seconds) <= now
     }
 }
 
@@ -96,13 +96,13 @@ pub(crate) fn add_seconds(time: Timestamp, seconds: u32) -> Timestamp {
 /// does not exist, messages stay in their queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RedrivePolicy {
-    pub queue: String,
+    pub dead_letter_queue: String,
     pub receives_max: u32,
 }
 
 /// A queue or a topic of the same account, by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Destination {
+pub enum MessageDestination {
     Queue(String),
     Topic(String),
 }
@@ -111,16 +111,16 @@ pub enum Destination {
 pub struct Message {
     pub placement: MessagePlacement,
     pub id: MessageId,
-    pub sent: Timestamp,
+    pub sent_at: Timestamp,
     /// When the message entered its current queue. Retention counts from here.
-    pub entered: Timestamp,
+    pub enqueued_at: Timestamp,
     pub receive_count: u32,
-    pub first_received: Option<Timestamp>,
+    pub first_received_at: Option<Timestamp>,
     /// For a message in a dead-letter queue, the name of the queue from which it was moved.
-    pub source: Option<String>,
+    pub source_queue: Option<String>,
     /// Present if the message came through a topic.
     pub topic_origin: Option<TopicOrigin>,
-    pub body: Body,
+    pub body: MessageBody,
 }
 
 impl Message {
@@ -128,7 +128,7 @@ impl Message {
     /// compared too, because an event's id is derived from its number, and two cells can assign the same number to
     /// different events.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.id == other.id && (matches!(self.body, Body::Sealed(_)) || self.body == other.body)
+        self.id == other.id && (matches!(self.body, MessageBody::Sealed(_)) || self.body == other.body)
     }
 }
 
@@ -152,12 +152,12 @@ impl std::fmt::Display for MessageId {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Body {
+pub enum MessageBody {
     /// A body that was encrypted with the account's key by the node that proposed the command.
     Sealed(Bytes),
     /// A bucket event. It is stored unencrypted, like all other metadata in the index, because the state machine that
     /// generates it has no encryption keys.
-    Event(Box<Event>),
+    Event(Box<BucketEvent>),
 }
 
 /// A queue's counts of dropped and expired messages, and its latest redrive. The row with an empty queue name counts
@@ -165,11 +165,11 @@ pub enum Body {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueActivity {
     /// Messages that could not be stored, and the time of the last one.
-    pub dropped: u64,
-    pub last_dropped: Option<Timestamp>,
+    pub dropped_count: u64,
+    pub last_dropped_at: Option<Timestamp>,
     /// The number of messages that were not deleted within the retention period, and when the last one expired.
-    pub expired: u64,
-    pub last_expired: Option<Timestamp>,
+    pub expired_count: u64,
+    pub last_expired_at: Option<Timestamp>,
     /// The latest redrive out of the queue.
     pub redrive: Option<Redrive>,
 }
@@ -177,22 +177,22 @@ pub struct QueueActivity {
 /// A message move task of SQS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Redrive {
-    pub started: Timestamp,
+    pub started_at: Timestamp,
     /// `None` returns each message to its source.
     pub destination: Option<String>,
     /// The queues that the caller may send to.
     pub allowed_queues: Vec<String>,
-    pub per_second: Option<u32>,
-    pub total: u64,
-    pub moved: u64,
+    pub messages_per_second: Option<u32>,
+    pub total_count: u64,
+    pub moved_count: u64,
     pub state: RedriveState,
 }
 
 impl Redrive {
     /// Returns the total number of messages that the rate limit allows the redrive to have moved by `now`.
     pub fn allowed_count(&self, now: Timestamp) -> u64 {
-        let seconds = now.0.saturating_sub(self.started.0) / 1000 + 1;
-        self.per_second.map_or(u64::MAX, |rate| seconds.saturating_mul(rate.into())).min(self.total)
+        let seconds = now.0.saturating_sub(self.started_at.0) / 1000 + 1;
+        self.messages_per_second.map_or(u64::MAX, |rate| seconds.saturating_mul(rate.into())).min(self.total_count)
     }
 }
 
@@ -210,14 +210,14 @@ pub enum RedriveState {
 /// The number and total size of the messages with one queue id. These totals are not copied in a move, because each
 /// cell calculates them itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backlog {
+pub struct QueueBacklog {
     /// The queue's name. `None` after the queue was deleted or purged, while its messages are still being removed.
-    pub name: Option<String>,
+    pub queue_name: Option<String>,
     pub messages: u64,
     pub bytes: u64,
     /// A lower bound for the time and message number of the entries in the schedule. Scans start here, to skip
     /// RocksDB's tombstones.
-    pub head: (Timestamp, u64),
+    pub schedule_start: (Timestamp, u64),
 }
 
 /// The totals of all messages of an account. Each cell derives them from the messages.
@@ -227,25 +227,25 @@ pub struct MessageTotals {
     pub bytes: u64,
     /// A checksum of all messages, which is used to verify that two copies of the account are equal: see
     /// [`crate::digest`].
-    pub sum: HashSum,
+    pub checksum: HashSum,
 }
 
 /// The part of the cell's state that concerns queues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CellQueues {
+pub struct CellQueueState {
     /// Whether any account has ever had a queue, a topic or a notification rule. While this is false, the state machine
     /// skips the lookups for them.
     pub is_used: bool,
     pub bytes: u64,
     /// The last number that was assigned to a message, or to an event as its sequencer.
-    pub last_number: u64,
+    pub last_message_number: u64,
 }
 
-impl CellQueues {
+impl CellQueueState {
     /// Assigns the next number. Its upper bits are the time, so an account's numbers keep increasing when it moves to
     /// another cell.
-    pub fn next_number(&mut self, now: Timestamp) -> u64 {
-        self.last_number = self.last_number.saturating_add(1).max(now.0.saturating_mul(1 << 16));
-        self.last_number
+    pub fn allocate_message_number(&mut self, now: Timestamp) -> u64 {
+        self.last_message_number = self.last_message_number.saturating_add(1).max(now.0.saturating_mul(1 << 16));
+        self.last_message_number
     }
 }

@@ -3,18 +3,18 @@
 //! Every scan here has an upper bound. A busy queue leaves many RocksDB tombstones, and an unbounded cursor would step
 //! over all of them to find its next row.
 
-use super::{Backlog, MessagePlacement, Queue, QueueId, topic::Topic};
+use super::{MessagePlacement, Queue, QueueBacklog, QueueId, topic::Topic};
 use crate::{
     format::{self, Record},
     keys::{self, accounts, queues, tags::AccountTag},
 };
 use bulkhead_cell_limits::queues::{ACCOUNT_SHARE_DIVISOR, CELL_BYTES_MAX, HIDDEN_COUNTED_MAX, QUOTA_DIVISOR};
 use bulkhead_model::{AccountId, Timestamp, blueprint::Capacity};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Up to `max` rows of the family `accounts` whose keys begin with `prefix` and are not before `from`, with their keys.
 pub fn rows<T: Record>(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     prefix: &[u8],
     from: &[u8],
     max: usize,
@@ -29,25 +29,25 @@ pub fn rows<T: Record>(
 
 /// Returns all queues of an account in the order of their names, including the internal queues of webhooks and
 /// listeners.
-pub fn queues(view: &dyn Reader, account: AccountId) -> Result<Vec<Queue>, StoreError> {
+pub fn queues(view: &dyn StateReader, account: AccountId) -> Result<Vec<Queue>, StoreError> {
     load_all(view, AccountTag::Queue, account)
 }
 
-pub fn topics(view: &dyn Reader, account: AccountId) -> Result<Vec<Topic>, StoreError> {
+pub fn topics(view: &dyn StateReader, account: AccountId) -> Result<Vec<Topic>, StoreError> {
     load_all(view, AccountTag::Topic, account)
 }
 
-fn load_all<T: Record>(view: &dyn Reader, kind: AccountTag, account: AccountId) -> Result<Vec<T>, StoreError> {
+fn load_all<T: Record>(view: &dyn StateReader, kind: AccountTag, account: AccountId) -> Result<Vec<T>, StoreError> {
     Ok(rows(view, &accounts::kind_prefix(kind, account), &[], usize::MAX)?.into_iter().map(|(_, row)| row).collect())
 }
 
 /// Returns the message totals of up to `max` queues across all accounts, starting after `after`. Accounts that the cell
 /// stores but does not serve are included.
 pub fn backlogs(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     after: Option<(AccountId, QueueId)>,
     max: usize,
-) -> Result<Vec<(AccountId, QueueId, Backlog)>, StoreError> {
+) -> Result<Vec<(AccountId, QueueId, QueueBacklog)>, StoreError> {
     let from = after.map(|(account, id)| [queues::backlog(account, id).key, vec![0]].concat()).unwrap_or_default();
     let parse = |(key, backlog): (Vec<u8>, _)| {
         queues::parse_numbered_key(&key).map(|(account, id)| (account, QueueId(id), backlog))
@@ -58,7 +58,7 @@ pub fn backlogs(
 /// Calls `visit` with the placement and number of each message that becomes visible between `from` and `until`,
 /// inclusive. Stops early if `visit` returns false.
 pub fn for_each_scheduled(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     (account, id): (AccountId, QueueId),
     from: (Timestamp, u64),
     until: Timestamp,
@@ -72,15 +72,15 @@ pub fn for_each_scheduled(
 
 /// Whether the queue has a visible message at `now`. The scan starts at `last_checked_at`, which is the index's time at
 /// an earlier check that found no visible message.
-pub fn has_visible(
-    view: &dyn Reader,
+pub fn has_visible_message(
+    view: &dyn StateReader,
     queue: (AccountId, QueueId),
     last_checked_at: Timestamp,
     now: Timestamp,
 ) -> Result<bool, StoreError> {
     let mut is_found = false;
     if let Some(backlog) = queues::backlog(queue.0, queue.1).get(view)?.filter(|backlog| backlog.messages > 0) {
-        for_each_scheduled(view, queue, backlog.head.max((last_checked_at, 0)), now, |_, _| {
+        for_each_scheduled(view, queue, backlog.schedule_start.max((last_checked_at, 0)), now, |_, _| {
             is_found = true;
             Ok(false)
         })?;
@@ -90,14 +90,16 @@ pub fn has_visible(
 
 /// Whether [`Sweep`](super::command::QueueCommand::Sweep) has work to do.
 pub fn needs_sweep(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
-    backlog: &Backlog,
+    backlog: &QueueBacklog,
     now: Timestamp,
 ) -> Result<bool, StoreError> {
-    let Some(name) = backlog.name.as_ref().filter(|_| backlog.messages > 0) else { return Ok(backlog.messages > 0) };
+    let Some(name) = backlog.queue_name.as_ref().filter(|_| backlog.messages > 0) else {
+        return Ok(backlog.messages > 0);
+    };
     Ok(queues::queue(account, name).get(view)?.is_some_and(|queue| {
-        queue.retention_start == Queue::RETENTION_SUSPENDED || queue.has_expired(backlog.head.0, now)
+        queue.retention_started_at == Queue::RETENTION_SUSPENDED || queue.has_expired(backlog.schedule_start.0, now)
     }))
 }
 
@@ -110,7 +112,11 @@ pub struct MessageCounts {
 
 /// Counts the messages of a queue. At most [`HIDDEN_COUNTED_MAX`] messages are counted as in flight or delayed, and any
 /// further ones are counted as visible. This may take tens of milliseconds.
-pub fn counts(view: &dyn Reader, queue: (AccountId, QueueId), now: Timestamp) -> Result<MessageCounts, StoreError> {
+pub fn message_counts(
+    view: &dyn StateReader,
+    queue: (AccountId, QueueId),
+    now: Timestamp,
+) -> Result<MessageCounts, StoreError> {
     let visible = queues::backlog(queue.0, queue.1).get(view)?.map_or(0, |backlog| backlog.messages);
     let mut counts = MessageCounts { visible, ..MessageCounts::default() };
     if visible > 0 {
@@ -131,18 +137,18 @@ pub fn cell_quota(capacity: &Capacity) -> u64 {
 }
 
 /// Returns the limit, in bytes, on the queued messages of one account. It applies when clients send messages.
-pub fn quota(view: &dyn Reader, capacity: &Capacity, account: AccountId) -> Result<u64, StoreError> {
-    let bytes = accounts::settings(account).get(view)?.and_then(|settings| settings.bytes).unwrap_or(u64::MAX);
+pub fn account_quota(view: &dyn StateReader, capacity: &Capacity, account: AccountId) -> Result<u64, StoreError> {
+    let bytes = accounts::settings(account).get(view)?.and_then(|settings| settings.bytes_max).unwrap_or(u64::MAX);
     Ok((bytes / QUOTA_DIVISOR).min(cell_quota(capacity) / ACCOUNT_SHARE_DIVISOR))
 }
 
 fn scan(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     from: &[u8],
     end: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
-    let mut cursor = view.cursor_before(accounts::FAMILY, end);
+    let mut cursor = view.cursor_with_upper_bound(accounts::FAMILY, end);
     cursor.seek(from)?;
     while let Some((key, value)) = cursor.entry().filter(|(key, _)| *key < end)
         && visit(key, value)?

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
     pub name: String,
-    pub created: Timestamp,
+    pub created_at: Timestamp,
     pub subscriptions: Vec<Subscription>,
     /// Attributes that the state machine does not interpret, such as `Policy`, by their names in SNS.
     pub attributes: Tags,
@@ -22,7 +22,8 @@ pub struct Subscription {
     pub queue: String,
     /// An unconfirmed subscription gets no messages.
     pub is_confirmed: bool,
-    pub is_raw: bool,
+    #[serde(rename = "is_raw")]
+    pub is_raw_delivery: bool,
     /// The queue that receives the messages while `queue` does not exist.
     pub dead_letter_queue: Option<String>,
     /// Attributes that the state machine does not interpret.
@@ -33,8 +34,8 @@ pub struct Subscription {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicOrigin {
     pub topic: String,
-    pub subscription: MessageId,
+    pub subscription_id: MessageId,
     /// The SNS message id, which is the same in the copies for all subscriptions.
-    pub id: MessageId,
-    pub is_raw: bool,
+    pub sns_message_id: MessageId,
+    pub is_raw_delivery: bool,
 }

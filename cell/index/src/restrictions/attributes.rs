@@ -56,7 +56,7 @@ pub fn without_replaced(selected: &Restrictions, all_restrictions: &Restrictions
     let mut last_set = BTreeMap::<_, Timestamp>::new();
     for (subject, entry) in all_restrictions.entries() {
         let Some(attribute) = single_valued_attribute(subject) else { continue };
-        let update_latest = |latest_time: &mut Timestamp| *latest_time = entry.imposed.max(*latest_time);
+        let update_latest = |latest_time: &mut Timestamp| *latest_time = entry.imposed_at.max(*latest_time);
         update_latest(last_changed.entry(attribute).or_default());
         if matches!(subject, Restriction::Denial { .. }) && !entry.is_lifted {
             update_latest(last_set.entry(attribute).or_default());
@@ -65,7 +65,7 @@ pub fn without_replaced(selected: &Restrictions, all_restrictions: &Restrictions
 
     selected.clone().filter(|subject, entry| {
         if let Restriction::Denial { scope, .. } = subject
-            && last_changed.get(&(scope.as_str(), OTHER_TAGS)).is_some_and(|changed_at| *changed_at > entry.imposed)
+            && last_changed.get(&(scope.as_str(), OTHER_TAGS)).is_some_and(|changed_at| *changed_at > entry.imposed_at)
         {
             return false;
         }
@@ -75,18 +75,18 @@ pub fn without_replaced(selected: &Restrictions, all_restrictions: &Restrictions
         let replacing_changes = if matches!(subject, Restriction::Denial { .. }) { &last_changed } else { &last_set };
         single_valued_attribute(subject)
             .and_then(|attribute| replacing_changes.get(&attribute))
-            .is_none_or(|changed_at| *changed_at <= entry.imposed)
+            .is_none_or(|changed_at| *changed_at <= entry.imposed_at)
     })
 }
 
 /// Returns, for each of the `values`, the time at which its attribute was last changed, if that is recorded.
 pub fn last_changes(restrictions: &Restrictions, values: &[Restriction]) -> Vec<Option<Timestamp>> {
-    let all_restrictions = restrictions.with_hints_as_denials();
+    let all_restrictions = restrictions.with_indirect_denials_as_direct();
     let mut last_changed = BTreeMap::<_, Timestamp>::new();
     for (subject, entry) in all_restrictions.entries() {
         if let Some(attribute) = single_valued_attribute(subject) {
             let latest_time = last_changed.entry(attribute).or_default();
-            *latest_time = entry.imposed.max(*latest_time);
+            *latest_time = entry.imposed_at.max(*latest_time);
         }
     }
 

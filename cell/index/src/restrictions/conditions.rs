@@ -3,8 +3,8 @@
 //! A condition is met if all of its tests pass. A test passes if the request matches one of its values or, with a
 //! negated operator, none of them. A missing condition is `null`.
 
-use super::values::{add_overlaps, adds_variable, includes_pattern, list, union_values};
-use bulkhead_policy::{Comparison, Operator, Quantifier, Test, parse_date};
+use super::values::{add_overlaps, as_list, has_extra_variable, includes_pattern, union_values};
+use bulkhead_policy::{Comparison, ConditionTest, Operator, Quantifier, parse_date};
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -19,13 +19,13 @@ pub fn includes(wide: &Value, narrow: &Value) -> bool {
         }
 
         let Some(narrow_values) = narrow[operator].get(key) else { return false };
-        if is_negated(operator) && adds_variable(wide_values, narrow_values) {
+        if is_negated(operator) && has_extra_variable(wide_values, narrow_values) {
             return false;
         }
 
         let (superset, subset) =
             if is_negated(operator) { (narrow_values, wide_values) } else { (wide_values, narrow_values) };
-        list(subset).iter().all(|value| is_covered_by(operator, value, superset))
+        as_list(subset).iter().all(|value| is_covered_by(operator, value, superset))
     })
 }
 
@@ -47,7 +47,7 @@ pub fn intersection(condition: &Value, other: &Value) -> Option<Value> {
                 Some(existing_values) if is_negated(operator) => union_values(existing_values, other_values),
                 Some(existing_values) => {
                     let covered_values = |values, others| {
-                        list(values)
+                        as_list(values)
                             .iter()
                             .filter(|candidate| is_covered_by(operator, candidate, others))
                             .cloned()
@@ -61,7 +61,7 @@ pub fn intersection(condition: &Value, other: &Value) -> Option<Value> {
                 }
             };
 
-        if list(&combined[operator][key]).is_empty() {
+        if as_list(&combined[operator][key]).is_empty() {
             absent_keys.push(passes_without_key(operator).then_some((operator, key))?);
         }
     }
@@ -97,9 +97,9 @@ pub fn differences(condition: &Value, other: &Value) -> impl Iterator<Item = Val
         let other_values = other[operator].get(key)?;
         let is_shared = |value| {
             is_covered_by(operator, value, other_values)
-                || list(other_values).iter().any(|candidate| is_covered_by(operator, candidate, value))
+                || as_list(other_values).iter().any(|candidate| is_covered_by(operator, candidate, value))
         };
-        let remaining_values: Vec<_> = list(values).iter().filter(|value| !is_shared(*value)).cloned().collect();
+        let remaining_values: Vec<_> = as_list(values).iter().filter(|value| !is_shared(*value)).cloned().collect();
 
         let mut narrowed_condition = condition.clone();
         narrowed_condition[operator][key] = (!remaining_values.is_empty()).then_some(remaining_values)?.into();
@@ -115,7 +115,7 @@ fn tests(condition: &Value) -> impl Iterator<Item = (&String, &String, &Value)> 
 }
 
 fn has_patterns(operator: &str) -> bool {
-    Operator::parse(operator).is_some_and(|operator| matches!(operator.test, Test::Like | Test::Arn))
+    Operator::parse(operator).is_some_and(|operator| matches!(operator.test, ConditionTest::Like | ConditionTest::Arn))
 }
 
 fn is_negated(operator: &str) -> bool {
@@ -131,20 +131,22 @@ fn passes_without_key(operator: &str) -> bool {
 fn is_covered_by(operator: &str, value: &Value, values: &Value) -> bool {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let narrow = text(value);
-    let test = Operator::parse(operator).map_or(Test::Equals, |operator| operator.test);
+    let test = Operator::parse(operator).map_or(ConditionTest::Equals, |operator| operator.test);
 
-    list(values).iter().map(text).any(|wide| wide == narrow || includes_value(test, &wide, &narrow))
+    as_list(values).iter().map(text).any(|wide| wide == narrow || includes_value(test, &wide, &narrow))
 }
 
-fn includes_value(test: Test, wide: &str, narrow: &str) -> bool {
+fn includes_value(test: ConditionTest, wide: &str, narrow: &str) -> bool {
     let number = |text: &str| text.parse::<f64>().ok();
     match test {
-        Test::Equals => false,
-        Test::EqualsIgnoreCase | Test::Bool | Test::Null => wide.to_lowercase() == narrow.to_lowercase(),
-        Test::Like | Test::Arn => includes_pattern(wide, narrow),
-        Test::Address => includes_network(wide, narrow),
-        Test::Number(order) => includes_bound(order, number(wide), number(narrow)),
-        Test::Date(order) => includes_bound(order, parse_date(wide), parse_date(narrow)),
+        ConditionTest::Equals => false,
+        ConditionTest::EqualsIgnoreCase | ConditionTest::Bool | ConditionTest::Null => {
+            wide.to_lowercase() == narrow.to_lowercase()
+        }
+        ConditionTest::Like | ConditionTest::Arn => includes_pattern(wide, narrow),
+        ConditionTest::IpAddress => includes_network(wide, narrow),
+        ConditionTest::Number(order) => includes_bound(order, number(wide), number(narrow)),
+        ConditionTest::Date(order) => includes_bound(order, parse_date(wide), parse_date(narrow)),
     }
 }
 

@@ -11,7 +11,7 @@ use bulkhead_model::{
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Guard {
+pub enum BucketSafeguard {
     Versioning,
     DefaultRetention,
     BlockCustomerKeys,
@@ -19,7 +19,7 @@ pub enum Guard {
     BlockPublicPolicy,
 }
 
-impl Guard {
+impl BucketSafeguard {
     pub(crate) const ALL: [Self; 5] = [
         Self::Versioning,
         Self::DefaultRetention,
@@ -31,10 +31,10 @@ impl Guard {
     pub(crate) fn is_on(self, bucket: &Bucket, access: &BucketAccess) -> bool {
         match self {
             Self::Versioning => bucket.mode.versioning == Versioning::Enabled,
-            Self::DefaultRetention => bucket.mode.object_lock.is_some_and(|lock| lock.default.is_some()),
+            Self::DefaultRetention => bucket.mode.object_lock.is_some_and(|lock| lock.default_retention.is_some()),
             Self::BlockCustomerKeys => !bucket.encryption.allows_customer_keys,
-            Self::BlockPublicAcls => access.block.is_some_and(|block| block.block_public_acls),
-            Self::BlockPublicPolicy => access.block.is_some_and(|block| block.block_public_policy),
+            Self::BlockPublicAcls => access.public_access_block.is_some_and(|block| block.block_public_acls),
+            Self::BlockPublicPolicy => access.public_access_block.is_some_and(|block| block.block_public_policy),
         }
     }
 
@@ -53,12 +53,12 @@ impl Guard {
     pub(crate) fn buckets(self, entries: &Restrictions) -> impl Iterator<Item = (&str, Timestamp)> {
         let active_entries = entries.entries().filter(|(_, entry)| !entry.is_lifted);
         active_entries.filter_map(move |(subject, entry)| {
-            Some((subject.scope()?.strip_prefix(self.prefix())?.strip_suffix(":on")?, entry.imposed))
+            Some((subject.scope()?.strip_prefix(self.prefix())?.strip_suffix(":on")?, entry.imposed_at))
         })
     }
 
     /// Whether some cell had enabled the guard for this bucket by `time`, and has not disabled it since.
-    pub fn was_on(self, restrictions: &Restrictions, bucket: &str, time: Timestamp) -> bool {
+    pub fn was_enabled_at(self, restrictions: &Restrictions, bucket: &str, time: Timestamp) -> bool {
         self.buckets(restrictions).any(|(name, since)| name == bucket && since <= time)
     }
 
@@ -76,9 +76,10 @@ impl Guard {
 /// Returns `missing`, the restrictions that the cell received late, with additional blocks. If a bucket should have
 /// rejected new public ACLs or policies before `served_until`, it may have accepted some while the guard was missing.
 /// All of its existing public ACLs or policies are therefore blocked too.
-pub(crate) fn with_wider_blocks(missing: &Restrictions, served_until: Timestamp) -> Restrictions {
+pub(crate) fn with_wider_public_access_blocks(missing: &Restrictions, served_until: Timestamp) -> Restrictions {
     let mut widened = missing.clone();
-    for (guard, block) in [(Guard::BlockPublicAcls, "acls"), (Guard::BlockPublicPolicy, "policies")] {
+    for (guard, block) in [(BucketSafeguard::BlockPublicAcls, "acls"), (BucketSafeguard::BlockPublicPolicy, "policies")]
+    {
         for (bucket, since) in guard.buckets(missing).filter(|(_, since)| *since < served_until) {
             widened.impose(
                 Restriction::Denial { scope: format!("bucket {bucket} public {block}"), description: String::new() },

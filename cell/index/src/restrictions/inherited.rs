@@ -1,7 +1,7 @@
 //! Finds the policy statements that an IAM identity inherits from its groups and managed policies.
 
 use super::{
-    statements::{Document, canonical, is_denial, parse},
+    statements::{PolicyDocument, canonical_text, is_denial, parse_grant},
     withdrawals::ANY_STATEMENT,
 };
 use crate::{
@@ -42,10 +42,10 @@ impl StatementSource {
         name: &str,
     ) -> Result<Option<(String, Timestamp)>, StoreError> {
         Ok(match self {
-            Self::Policy => rows.row(&identities::policy(account, name))?.map(|policy| (policy.id, policy.created)),
+            Self::Policy => rows.row(&identities::policy(account, name))?.map(|policy| (policy.id, policy.created_at)),
             Self::Group => rows
                 .row(&identities::identity(account, IdentityKind::Group, name))?
-                .map(|group| (group.id, group.created)),
+                .map(|group| (group.id, group.created_at)),
         })
     }
 
@@ -61,7 +61,7 @@ impl StatementSource {
     pub fn statements(self, rows: &impl RowReader, account: AccountId, name: &str) -> Result<Vec<Value>, StoreError> {
         let policy_statements = |ManagedPolicy { versions, default_version, .. }| {
             let version = versions.into_iter().find(|version| version.number == default_version)?;
-            Some(Document::parse(&version.document).statements)
+            Some(PolicyDocument::parse(&version.document).statements)
         };
 
         match self {
@@ -70,7 +70,7 @@ impl StatementSource {
             Self::Policy => Ok(rows
                 .row(&identities::policy(account, name))?
                 .and_then(policy_statements)
-                .unwrap_or_else(|| vec![parse(ANY_STATEMENT)])),
+                .unwrap_or_else(|| vec![parse_grant(ANY_STATEMENT)])),
             Self::Group => match rows.row(&identities::identity(account, IdentityKind::Group, name))? {
                 Some(group) => identity_statements(rows, account, &group),
                 None => Ok(Vec::new()),
@@ -88,7 +88,7 @@ pub fn identity_denials(
     Ok(identity_statements(rows, account, identity)?
         .iter()
         .filter(|statement| is_denial(statement))
-        .map(canonical)
+        .map(canonical_text)
         .collect())
 }
 
@@ -98,8 +98,10 @@ fn identity_statements(
     identity: &Identity,
 ) -> Result<Vec<Value>, StoreError> {
     let mut statements: Vec<_> =
-        identity.policies.iter().flat_map(|policy| Document::parse(&policy.document).statements).collect();
-    for (source, names) in [(StatementSource::Policy, &identity.attached), (StatementSource::Group, &identity.groups)] {
+        identity.inline_policies.iter().flat_map(|policy| PolicyDocument::parse(&policy.document).statements).collect();
+    for (source, names) in
+        [(StatementSource::Policy, &identity.attached_policies), (StatementSource::Group, &identity.groups)]
+    {
         for name in names {
             statements.extend(source.statements(rows, account, name)?);
         }
@@ -114,7 +116,7 @@ pub fn source_scopes(
     identity: &Identity,
 ) -> Result<Vec<String>, StoreError> {
     let mut scopes: Vec<_> =
-        identity.attached.iter().map(|name| format!("policy {}", name.to_ascii_lowercase())).collect();
+        identity.attached_policies.iter().map(|name| format!("policy {}", name.to_ascii_lowercase())).collect();
     for name in &identity.groups {
         scopes.extend(StatementSource::Group.id_and_creation_time(rows, account, name)?.map(|(id, _)| id));
     }

@@ -29,42 +29,42 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,
-    api::cell::Activation,
+    api::cell::ActivateCopy,
     restrictions::{Restriction, RestrictionState, Restrictions},
 };
-use bulkhead_raft_store::{Family, Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
 /// A value for `Restriction::RoleSessions` that selects all sessions that were obtained with the token of an identity
 /// provider.
-pub const WEB_SESSIONS: &str = "identity providers";
+pub const WEB_IDENTITY_SESSIONS: &str = "identity providers";
 /// A value for `Restriction::RoleSessions` that selects all sessions that were obtained with the session of another
 /// role.
-pub const CHAINED_SESSIONS: &str = "roles";
+pub const CHAINED_ROLE_SESSIONS: &str = "roles";
 /// The prefix that precedes a resource in the name of a `ConfigItemKind::LateRevocation`.
 pub const LOST_ACCESS_PREFIX: &str = "principals that lost access to ";
 /// The name of the inline policy to which an identity's missing `Deny` statements are added.
 pub const DENIALS_POLICY: &str = "BulkheadRestrictions";
 /// If the renaming of a user or group was lost, this tag holds the newer name. Managing the identity then requires
 /// permission for that name too.
-pub const LATER_NAME_TAG: &str = "bulkhead:later-name";
+pub const LOST_RENAME_TAG: &str = "bulkhead:later-name";
 /// The attribute in which a webhook's queue saves its topic and subscription, after a restriction has removed the
 /// subscription.
 pub(crate) const REMOVED_SUBSCRIPTION: &str = "BulkheadRemovedSubscription";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestrictCommand {
+pub enum RestrictionCommand {
     /// Applies restrictions from the control plane, unless the account is a copy or is being moved.
     Merge(Restrictions),
     Activate {
-        activation: Activation,
+        activation: ActivateCopy,
         day_ms: u64,
     },
     /// Resumes the paused items of the account, or of one bucket.
-    Confirm {
+    ConfirmPausedItems {
         bucket: Option<String>,
         restores_access: bool,
     },
@@ -84,13 +84,13 @@ pub enum RestrictCommand {
     },
     /// Stores a KMS key that existed only in the cell that lost the account in a failover, unless the account has
     /// received or deleted the key in the meantime.
-    SaveKey(Box<NamedKey>),
+    SaveUnsentKmsKey(Box<NamedKey>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRestriction {
-    pub subject: Restriction,
-    pub entry: RestrictionState,
+    pub restriction: Restriction,
+    pub state: RestrictionState,
     /// The time since which the account's rows reflect the entry. This can be long after another cell imposed the
     /// entry.
     pub applied_at: Timestamp,
@@ -109,10 +109,10 @@ impl StoredRestriction {
             attributes::DEAD_LETTERS_SUFFIX,
         ];
 
-        revocations::Revocation::from_subject(&self.subject).is_some() && !self.entry.is_lifted
-            || matches!(&self.subject, Restriction::Grant { description: detail, .. } if detail.starts_with("dead letters "))
-            || matches!(&self.subject, Restriction::Denial { scope, .. } if scope.starts_with("key ") && !self.entry.is_lifted)
-            || settings.iter().any(|setting| attributes::condition_key(&self.subject, setting).is_some())
+        revocations::Revocation::from_restriction(&self.restriction).is_some() && !self.state.is_lifted
+            || matches!(&self.restriction, Restriction::Grant { description: detail, .. } if detail.starts_with("dead letters "))
+            || matches!(&self.restriction, Restriction::Denial { scope, .. } if scope.starts_with("key ") && !self.state.is_lifted)
+            || settings.iter().any(|setting| attributes::condition_key(&self.restriction, setting).is_some())
     }
 }
 
@@ -130,7 +130,7 @@ pub enum ConfigItemKind {
     Group,
     User,
     Role,
-    Provider,
+    IdentityProvider,
     KmsKey,
     Queue,
     Topic,
@@ -146,7 +146,7 @@ pub enum ConfigItemKind {
     ObjectTags,
     KeyDeletion,
     /// An alias of a KMS key.
-    Alias,
+    KeyAlias,
     /// A change of the KMS key or object lock of a bucket or some of its objects may have been lost. This kind has no
     /// row, and is only reported to the operator.
     ObjectProtection,
@@ -159,7 +159,7 @@ pub enum ConfigItemKind {
     ObjectLocks,
     /// Some of the account's restrictions were dropped for lack of space, so any policy may be missing a `Deny`
     /// statement. This kind is only reported to the operator.
-    ForgottenDenials,
+    DroppedDenials,
     /// A backup may contain changes that the account has lost: see `Restriction::NewerBackup`. The item's name is the
     /// time of the backup.
     NewerBackup,
@@ -176,8 +176,8 @@ impl ConfigItem {
 
     /// Whether the item is the lifecycle rule that expires unsent writes, which had not reached the standby before a
     /// failover.
-    pub fn is_unsent(&self) -> bool {
-        self.kind == ConfigItemKind::Lifecycle && crate::unsent::is_hidden(&String::from_utf8_lossy(&self.name))
+    pub fn is_unsent_expiry_rule(&self) -> bool {
+        self.kind == ConfigItemKind::Lifecycle && crate::unsent::is_hidden_bucket(&String::from_utf8_lossy(&self.name))
     }
 
     pub fn is_object_access(&self) -> bool {
@@ -185,7 +185,7 @@ impl ConfigItem {
     }
 
     /// Whether the item sends data out of the account.
-    pub fn is_delivery(&self) -> bool {
+    pub fn is_outbound_delivery(&self) -> bool {
         self.kind == ConfigItemKind::Replication || self.is_webhook()
     }
 }
@@ -199,22 +199,26 @@ pub struct PausedItem(pub ConfigItem);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithdrawnItem {
     pub item: ConfigItem,
-    pub original: Option<Bytes>,
+    pub original_value: Option<Bytes>,
 }
 
-pub fn load(view: &dyn Reader, account: AccountId) -> Result<Restrictions, StoreError> {
+pub fn load(view: &dyn StateReader, account: AccountId) -> Result<Restrictions, StoreError> {
     load_since(view, account, Timestamp::default())
 }
 
 /// Loads the entries that the account's state at `past_time` may not reflect.
-pub fn load_since(view: &dyn Reader, account: AccountId, past_time: Timestamp) -> Result<Restrictions, StoreError> {
+pub fn load_since(
+    view: &dyn StateReader,
+    account: AccountId,
+    past_time: Timestamp,
+) -> Result<Restrictions, StoreError> {
     let mut entries = Vec::new();
     for (_, stored) in rows(view, &accounts::kind_prefix(AccountTag::Restriction, account), &[], usize::MAX)? {
-        let StoredRestriction { subject, entry, applied_at } = stored;
+        let StoredRestriction { restriction: subject, state: entry, applied_at } = stored;
         // The `Forgotten` entry is rewritten whenever the restrictions exceed their size limit, so ignore when it was
         // applied. Its `imposed` time is that of the last entry that was dropped.
         let effective_at =
-            if subject == Restriction::Forgotten { entry.imposed } else { entry.imposed.max(applied_at) };
+            if subject == Restriction::Forgotten { entry.imposed_at } else { entry.imposed_at.max(applied_at) };
         if effective_at >= past_time {
             entries.push((subject, entry));
         }
@@ -225,26 +229,26 @@ pub fn load_since(view: &dyn Reader, account: AccountId, past_time: Timestamp) -
 
 /// Whether another cell or a backup may have changes of the account that are missing from this cell. If so, even a
 /// request that changes nothing here must be recorded, because it may withdraw access that those changes grant.
-pub fn has_missing_changes(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+pub fn has_missing_changes(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
     Ok(missing_changes_since(view, account)?.is_some())
 }
 
 /// Returns the time of the earliest failover or recovery whose lost changes are still missing.
-pub fn missing_changes_since(view: &dyn Reader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
-    let unresolved_losses = losses(view, account)?.filter(|loss| !loss.entry.is_lifted);
-    Ok(unresolved_losses.map(|loss| loss.entry.imposed.min(loss.applied_at)).min())
+pub fn missing_changes_since(view: &dyn StateReader, account: AccountId) -> Result<Option<Timestamp>, StoreError> {
+    let unresolved_losses = losses(view, account)?.filter(|loss| !loss.state.is_lifted);
+    Ok(unresolved_losses.map(|loss| loss.state.imposed_at.min(loss.applied_at)).min())
 }
 
 /// Returns the periods whose changes were lost before `time` and have never been recovered. The cell that served the
 /// account at `time` did not have these changes.
 pub(crate) fn lost_periods_before(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     time: Timestamp,
 ) -> Result<Vec<RangeInclusive<Timestamp>>, StoreError> {
     let unsaved_losses =
-        losses(view, account)?.map(|loss| loss.entry).filter(|entry| !entry.is_lifted && entry.imposed < time);
-    let Some(first_loss_at) = unsaved_losses.map(|entry| entry.imposed).min() else { return Ok(Vec::new()) };
+        losses(view, account)?.map(|loss| loss.state).filter(|entry| !entry.is_lifted && entry.imposed_at < time);
+    let Some(first_loss_at) = unsaved_losses.map(|entry| entry.imposed_at).min() else { return Ok(Vec::new()) };
 
     let mut periods = lost_periods(&load(view, account)?);
     periods.retain(|period| *period.end() >= first_loss_at && *period.end() < time);
@@ -258,7 +262,7 @@ pub(crate) fn lost_periods(restrictions: &Restrictions) -> Vec<RangeInclusive<Ti
     let mut periods = Vec::new();
     for (subject, entry) in restrictions.entries() {
         if let Restriction::LostReplicas(since) = subject {
-            periods.push(*since..=entry.imposed);
+            periods.push(*since..=entry.imposed_at);
         }
     }
     periods.sort_by_key(|period| *period.end());
@@ -267,21 +271,21 @@ pub(crate) fn lost_periods(restrictions: &Restrictions) -> Vec<RangeInclusive<Ti
 
 /// Whether the account has ever lost changes in a failover or recovery. If so, its rows may still contain denials that
 /// were removed in the lost changes.
-pub fn was_recovered(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+pub fn was_recovered(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
     Ok(losses(view, account)?.next().is_some())
 }
 
 /// Returns the epoch number to store in new restriction entries, or `None` if the cell does not serve the account.
 /// Entries with different epochs do not replace each other. Recovering a cell does not change the account's epoch, so
 /// the time of the last data loss is added to keep new entries distinct from the lost ones.
-pub(crate) fn recording_epoch(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-    let Presence::Serving { epoch } = crate::move_state::load(view, account)?.presence else { return Ok(None) };
-    let last_loss_at = losses(view, account)?.map(|loss| loss.entry.imposed).max().unwrap_or_default();
+pub(crate) fn recording_epoch(view: &dyn StateReader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+    let AccountPresence::Serving { epoch } = crate::move_state::load(view, account)?.presence else { return Ok(None) };
+    let last_loss_at = losses(view, account)?.map(|loss| loss.state.imposed_at).max().unwrap_or_default();
     Ok(Some(Epoch(epoch.0 + last_loss_at.0)))
 }
 
 pub(crate) fn losses(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
 ) -> Result<impl Iterator<Item = StoredRestriction>, StoreError> {
     let stored_entries =
@@ -289,39 +293,43 @@ pub(crate) fn losses(
     Ok(stored_entries
         .into_iter()
         .map(|(_, loss)| loss)
-        .filter(|loss| matches!(loss.subject, Restriction::LostChanges { .. })))
+        .filter(|loss| matches!(loss.restriction, Restriction::LostChanges { .. })))
 }
 
 /// Whether the account is missing changes, or has writes that were recovered after a failover but are not yet merged
 /// into their buckets.
-pub fn may_have_unsent(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+pub fn may_have_unsent_writes(view: &dyn StateReader, account: AccountId) -> Result<bool, StoreError> {
     Ok(crate::unsent::hidden_bucket(view, account)?.is_some() || has_missing_changes(view, account)?)
 }
 
-pub fn entry(
-    view: &dyn Reader,
+pub fn load_state(
+    view: &dyn StateReader,
     account: AccountId,
     subject: &Restriction,
 ) -> Result<Option<RestrictionState>, StoreError> {
-    Ok(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.entry))
+    Ok(keys::restrictions::entry(account, subject).get(view)?.map(|stored| stored.state))
 }
 
-pub fn paused_items(view: &dyn Reader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
+pub fn paused_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<ConfigItem>, StoreError> {
     let paused_rows = rows(view, &accounts::kind_prefix(AccountTag::Paused, account), &[], usize::MAX)?;
     Ok(paused_rows.into_iter().map(|(_, PausedItem(item))| item).collect())
 }
 
 pub fn is_paused(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     kind: ConfigItemKind,
     name: impl AsRef<[u8]>,
 ) -> Result<bool, StoreError> {
-    Ok(keys::restrictions::paused(account, &ConfigItem::new(kind, name)).get(view)?.is_some())
+    Ok(keys::restrictions::paused_item(account, &ConfigItem::new(kind, name)).get(view)?.is_some())
 }
 
 /// Whether an item of this kind is paused for a bucket. For example, paused object ACLs or tags must not grant access.
-pub fn is_paused_for_bucket(view: &dyn Reader, bucket: BucketId, kind: ConfigItemKind) -> Result<bool, StoreError> {
+pub fn is_paused_for_bucket(
+    view: &dyn StateReader,
+    bucket: BucketId,
+    kind: ConfigItemKind,
+) -> Result<bool, StoreError> {
     let Some(state) = keys::buckets::state(bucket).get(view)? else { return Ok(false) };
     is_paused(view, state.owner, kind, state.name)
 }
@@ -333,25 +341,25 @@ pub(crate) fn tags_confirmation_subject(bucket: &str) -> Restriction {
 
 /// Whether the objects that a bucket had at `time` may have had outdated tags.
 pub(crate) fn had_outdated_tags(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     bucket: &str,
     time: Timestamp,
 ) -> Result<bool, StoreError> {
-    let confirmation = entry(view, account, &tags_confirmation_subject(bucket))?;
-    let forgotten_entry = entry(view, account, &Restriction::Forgotten)?;
-    Ok(confirmation.or(forgotten_entry).is_some_and(|entry| time <= entry.imposed))
+    let confirmation = load_state(view, account, &tags_confirmation_subject(bucket))?;
+    let forgotten_entry = load_state(view, account, &Restriction::Forgotten)?;
+    Ok(confirmation.or(forgotten_entry).is_some_and(|entry| time <= entry.imposed_at))
 }
 
 /// Whether the item is a webhook whose subscription was withdrawn.
-pub fn is_removed_webhook(view: &dyn Reader, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
+pub fn is_removed_webhook(view: &dyn StateReader, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
     let queue = keys::queues::queue(account, &String::from_utf8_lossy(&item.name)).get(view)?;
     Ok(queue.is_some_and(|queue| queue.attributes.iter().any(|(name, _)| name == REMOVED_SUBSCRIPTION)))
 }
 
-/// Whether a copy between two buckets of the account needs a [`RestrictCommand::RecordCopy`] first.
+/// Whether a copy between two buckets of the account needs a [`RestrictionCommand::RecordCopy`] first.
 pub fn must_record_copy(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     source: &str,
     destination: &str,
@@ -361,23 +369,23 @@ pub fn must_record_copy(
     }
     let Some(epoch) = recording_epoch(view, account)? else { return Ok(false) };
     Ok(has_missing_changes(view, account)?
-        && entry(view, account, &Restriction::for_copy(source, destination, epoch))?.is_none())
+        && load_state(view, account, &Restriction::for_object_copy(source, destination, epoch))?.is_none())
 }
 
-pub fn withdrawn_items(view: &dyn Reader, account: AccountId) -> Result<Vec<WithdrawnItem>, StoreError> {
+pub fn withdrawn_items(view: &dyn StateReader, account: AccountId) -> Result<Vec<WithdrawnItem>, StoreError> {
     let withdrawn_rows = rows(view, &accounts::kind_prefix(AccountTag::Withdrawn, account), &[], usize::MAX)?;
     Ok(withdrawn_rows.into_iter().map(|(_, withdrawn)| withdrawn).collect())
 }
 
 /// Returns up to `max` accounts above `after` that have a row of type `tag` in `family`.
 pub fn accounts_with_row_type(
-    view: &dyn Reader,
-    family: Family,
+    view: &dyn StateReader,
+    family: StateColumnFamily,
     tag: u8,
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<AccountId>, StoreError> {
-    let mut cursor = view.cursor_before(family, &[tag + 1]);
+    let mut cursor = view.cursor_with_upper_bound(family, &[tag + 1]);
     let mut account_ids: Vec<AccountId> = Vec::new();
     while account_ids.len() < max {
         let next_id = account_ids.last().copied().or(after).map_or(0, |last_account| last_account.value() + 1);

@@ -9,7 +9,7 @@ use bulkhead_model::restrictions::{Restriction, Restrictions};
 
 const PREFIX: &str = "earlier ";
 
-pub fn scope(original: &str) -> String {
+pub fn predecessor_scope(original: &str) -> String {
     format!("{PREFIX}{original}")
 }
 
@@ -19,7 +19,7 @@ pub fn to_predecessor(subject: &Restriction, resource: &str) -> Option<Restricti
     with_scope(subject, |original| {
         let rest = original.strip_prefix(resource)?;
         let is_same_resource = rest.is_empty() || rest.starts_with([' ', ':']);
-        (is_same_resource && !rest.ends_with(LATEST_VALUE_SUFFIX)).then(|| scope(original))
+        (is_same_resource && !rest.ends_with(LATEST_VALUE_SUFFIX)).then(|| predecessor_scope(original))
     })
 }
 
@@ -33,7 +33,7 @@ pub fn is_predecessor_scope(scope: &str) -> bool {
 pub fn is_new_exception(restrictions: &Restrictions, copy: &Restriction) -> bool {
     let Restriction::Remainder { scope, withdrawn, description: detail } = copy else { return false };
     let grant = Restriction::Grant { scope: scope.clone(), description: withdrawn.clone() };
-    let is_recorded = restrictions.get(copy).is_some() && !withdrawals::is_outdated(restrictions, copy);
+    let is_recorded = restrictions.get(copy).is_some() && !withdrawals::is_outdated_exception(restrictions, copy);
     !detail.starts_with('[') && restrictions.get(&grant).is_some() && !is_recorded
 }
 

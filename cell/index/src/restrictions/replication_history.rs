@@ -1,10 +1,10 @@
 //! Records when a bucket's replication rules were added and removed. After a recovery, a version may be replicated late
 //! or a second time. It must then go only to the destinations that were configured when it was written.
 
-use super::grants::digest;
+use super::grants::rule_digest;
 use crate::{
-    lifecycle::Filter,
-    replication::{Destination, Replication, ReplicationCandidate, Rule},
+    lifecycle::ObjectFilter,
+    replication::{ReplicationCandidate, ReplicationConfig, ReplicationDestination, ReplicationRule},
 };
 use bulkhead_model::{
     Timestamp,
@@ -17,17 +17,17 @@ use std::collections::BTreeMap;
 #[derive(Clone, Serialize, Deserialize)]
 struct RuleSelector {
     destination: String,
-    filter: Filter,
+    filter: ObjectFilter,
     has_markers: bool,
     has_named_keys: bool,
 }
 
 impl RuleSelector {
-    fn from_rule(rule: &Rule) -> Self {
+    fn from_rule(rule: &ReplicationRule) -> Self {
         Self {
             destination: rule.destination.bucket.clone(),
             filter: rule.filter.clone(),
-            has_markers: rule.replicates_markers != Some(false),
+            has_markers: rule.replicates_delete_markers != Some(false),
             has_named_keys: rule.replicates_kms_objects == Some(true),
         }
     }
@@ -35,10 +35,10 @@ impl RuleSelector {
     fn selects(&self, candidate: ReplicationCandidate<'_>) -> bool {
         match candidate {
             ReplicationCandidate::Object { filter_input, has_named_key } => {
-                self.filter.selects(&filter_input) && (self.has_named_keys || !has_named_key)
+                self.filter.matches(&filter_input) && (self.has_named_keys || !has_named_key)
             }
-            ReplicationCandidate::Marker { key } => {
-                self.has_markers && !self.filter.tests_size_or_tags() && self.filter.selects_key(key)
+            ReplicationCandidate::DeleteMarker { key } => {
+                self.has_markers && !self.filter.tests_size_or_tags() && self.filter.matches_key(key)
             }
         }
     }
@@ -52,17 +52,20 @@ fn scope(bucket: &str) -> String {
     format!("replication history of {bucket}")
 }
 
-fn selectors_by_digest(replication: Option<&Replication>) -> BTreeMap<String, RuleSelector> {
+fn selectors_by_digest(replication: Option<&ReplicationConfig>) -> BTreeMap<String, RuleSelector> {
     let enabled_rules = replication.into_iter().flat_map(|config| &config.rules).filter(|rule| rule.is_enabled);
-    enabled_rules.map(RuleSelector::from_rule).map(|rule_selector| (digest(&rule_selector), rule_selector)).collect()
+    enabled_rules
+        .map(RuleSelector::from_rule)
+        .map(|rule_selector| (rule_digest(&rule_selector), rule_selector))
+        .collect()
 }
 
 /// Returns the history entry for a change of a bucket's replication configuration, or `None` if the new rules select
 /// the same versions as the old ones.
 pub(crate) fn entry(
     bucket: &str,
-    before: Option<&Replication>,
-    after: Option<&Replication>,
+    before: Option<&ReplicationConfig>,
+    after: Option<&ReplicationConfig>,
     now: Timestamp,
 ) -> Option<Restriction> {
     let mut removed = selectors_by_digest(before);
@@ -101,14 +104,14 @@ impl RuleHistory {
 
 /// The current and the earlier rules of a bucket.
 pub struct ReplicationHistory {
-    pub current: Replication,
+    pub current: ReplicationConfig,
     rules: Vec<RuleHistory>,
     /// The time of the last change whose entry cannot be parsed. The rules before it are unknown.
     unknown_until: Option<Timestamp>,
 }
 
 impl ReplicationHistory {
-    pub fn new(restrictions: &Restrictions, bucket: &str, current: Replication) -> Self {
+    pub fn new(restrictions: &Restrictions, bucket: &str, current: ReplicationConfig) -> Self {
         let bucket_scope = scope(bucket);
         let mut selectors = BTreeMap::new();
         let mut changes = BTreeMap::<_, Vec<_>>::new();
@@ -120,14 +123,14 @@ impl ReplicationHistory {
                 continue;
             }
             let Ok(Change(changed_at, added, removed)) = serde_json::from_str(detail) else {
-                unknown_until = unknown_until.max(Some(entry.imposed));
+                unknown_until = unknown_until.max(Some(entry.imposed_at));
                 continue;
             };
 
             added.into_iter().for_each(|digest| changes.entry(digest).or_default().push((changed_at, true)));
             for rule_selector in removed {
-                changes.entry(digest(&rule_selector)).or_default().push((changed_at, false));
-                selectors.insert(digest(&rule_selector), (rule_selector, false));
+                changes.entry(rule_digest(&rule_selector)).or_default().push((changed_at, false));
+                selectors.insert(rule_digest(&rule_selector), (rule_selector, false));
             }
         }
 
@@ -150,7 +153,7 @@ impl ReplicationHistory {
         &self,
         candidate: ReplicationCandidate<'_>,
         written_at: Timestamp,
-    ) -> Vec<&Destination> {
+    ) -> Vec<&ReplicationDestination> {
         if self.unknown_until.is_some_and(|until| written_at <= until) {
             return Vec::new();
         }
@@ -166,7 +169,11 @@ impl ReplicationHistory {
 
     /// Returns the destinations of a pending version. If none of its original destinations remains, returns the current
     /// ones.
-    pub fn destinations(&self, candidate: ReplicationCandidate<'_>, written_at: Timestamp) -> Vec<&Destination> {
+    pub fn destinations(
+        &self,
+        candidate: ReplicationCandidate<'_>,
+        written_at: Timestamp,
+    ) -> Vec<&ReplicationDestination> {
         let original = self.original_destinations(candidate, written_at);
         if original.is_empty() { self.current.destinations(candidate) } else { original }
     }
@@ -176,26 +183,26 @@ impl ReplicationHistory {
 mod tests {
     use super::*;
 
-    fn rules(prefixes: impl IntoIterator<Item = impl ToString>) -> Replication {
-        let rule = |prefix: String| Rule {
+    fn rules(prefixes: impl IntoIterator<Item = impl ToString>) -> ReplicationConfig {
+        let rule = |prefix: String| ReplicationRule {
             id: prefix.clone(),
             priority: None,
             is_enabled: true,
-            filter: Filter { prefix: Some(prefix), ..Filter::default() },
-            replicates_markers: None,
+            filter: ObjectFilter { prefix: Some(prefix), ..ObjectFilter::default() },
+            replicates_delete_markers: None,
             replicates_kms_objects: None,
             disabled_options: (false, false),
-            destination: Destination {
+            destination: ReplicationDestination {
                 bucket: "to".into(),
-                account: None,
-                key: None,
-                class: None,
+                expected_owner: None,
+                kms_key: None,
+                storage_class: None,
                 overrides_owner: false,
             },
         };
 
-        Replication {
-            role: String::new(),
+        ReplicationConfig {
+            role_arn: String::new(),
             rules: prefixes.into_iter().map(|prefix| rule(prefix.to_string())).collect(),
         }
     }
@@ -216,7 +223,9 @@ mod tests {
             let history = ReplicationHistory::new(&restrictions, "from", current.clone());
 
             let count_at = |time_ms| {
-                history.original_destinations(ReplicationCandidate::Marker { key: "a/b" }, Timestamp(time_ms)).len()
+                history
+                    .original_destinations(ReplicationCandidate::DeleteMarker { key: "a/b" }, Timestamp(time_ms))
+                    .len()
             };
             assert_eq!([5, 15, 30, 50].map(count_at), [0, 1, 1, 1], "after {count} changes");
         }
@@ -234,7 +243,7 @@ mod tests {
         let history = ReplicationHistory::new(&restrictions, "from", after);
 
         let count = |key, time_ms| {
-            history.original_destinations(ReplicationCandidate::Marker { key }, Timestamp(time_ms)).len()
+            history.original_destinations(ReplicationCandidate::DeleteMarker { key }, Timestamp(time_ms)).len()
         };
         assert_eq!([count("998", 5), count("999", 5), count("999", 15)], [1, 0, 1]);
     }
@@ -246,7 +255,7 @@ mod tests {
         let history = ReplicationHistory::new(&restrictions, "from", rules(["a"]));
 
         let count_at = |time_ms| {
-            history.original_destinations(ReplicationCandidate::Marker { key: "a" }, Timestamp(time_ms)).len()
+            history.original_destinations(ReplicationCandidate::DeleteMarker { key: "a" }, Timestamp(time_ms)).len()
         };
         assert_eq!([5, 15].map(count_at), [0, 1]);
     }

@@ -11,7 +11,7 @@ use super::{
     ConfigItem, ConfigItemKind,
     attributes::{self, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
     grants,
-    statements::{self, Document, WILDCARD_PREFIX},
+    statements::{self, PolicyDocument, WILDCARD_PREFIX},
     texts,
     withdrawals::{ANY_STATEMENT, remainder},
 };
@@ -84,24 +84,24 @@ pub fn for_member_removed(user: String, group: &str) -> Vec<Restriction> {
 /// the state before the request. `document` is the new policy, and is empty for a deletion.
 pub fn for_inline_policy_changed(identity: &Identity, name: &str, document: &str) -> Vec<Restriction> {
     let earlier_documents =
-        identity.policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
+        identity.inline_policies.iter().filter(|policy| policy.name == name).map(|policy| &policy.document[..]);
     for_policy_set(inline_scope(&identity.id, name), earlier_documents.chain([document]))
 }
 
 pub fn for_queue_policy_set(scope: &str, document: &str) -> Vec<Restriction> {
-    let denials = Document::parse(document).denials().into_iter();
+    let denials = PolicyDocument::parse(document).denials().into_iter();
     let mut denials =
         Vec::from_iter(denials.map(|detail| (Restriction::Denial { scope: scope.into(), description: detail }, true)));
-    texts::shorten(&mut denials);
+    texts::replace_texts_with_digests(&mut denials);
     denials.into_iter().map(|(denial, _)| denial).chain(for_policy_set(scope.into(), [document].into_iter())).collect()
 }
 
 /// Returns restrictions that withdraw all `Allow` statements of a scope, except those in `documents`.
 fn for_policy_set<'d>(scope: String, documents: impl Iterator<Item = &'d str>) -> Vec<Restriction> {
-    let all_statements = documents.flat_map(|text| Document::parse(text).statements);
+    let all_statements = documents.flat_map(|text| PolicyDocument::parse(text).statements);
     let kept_statements = all_statements.filter(|statement| !statements::is_denial(statement));
     let remainders =
-        kept_statements.map(|statement| remainder(&scope, ANY_STATEMENT, &statements::canonical(&statement)));
+        kept_statements.map(|statement| remainder(&scope, ANY_STATEMENT, &statements::canonical_text(&statement)));
     BTreeSet::from_iter(remainders)
         .into_iter()
         .chain([Restriction::Grant { scope: scope.clone(), description: ANY_STATEMENT.into() }])
@@ -127,19 +127,19 @@ pub fn for_unsubscribe(topic: &str, id: &str) -> Vec<Restriction> {
     let webhook = ConfigItem::new(ConfigItemKind::Queue, format!("{}{id}", Queue::WEBHOOK_PREFIX));
     vec![
         Restriction::Grant { scope: format!("topic {topic}"), description: format!("subscription id {id}") },
-        grants::webhook_delivery(&webhook),
+        grants::webhook_restriction(&webhook),
     ]
 }
 
 pub fn for_session_issued(policy: &str) -> Vec<Restriction> {
-    let text = statements::parse(policy).to_string().to_ascii_lowercase();
+    let text = statements::parse_grant(policy).to_string().to_ascii_lowercase();
     let tested_keys = CONDITION_KEYS.into_iter().filter(|(key, _)| text.contains(key));
     tested_keys
         .map(|(_, prefix)| Restriction::Denial { scope: SESSION_POLICIES_SCOPE.into(), description: prefix.into() })
         .collect()
 }
 
-pub(crate) fn is_tested_by_sessions(restrictions: &Restrictions, key: &str) -> bool {
+pub(crate) fn is_used_by_session_policies(restrictions: &Restrictions, key: &str) -> bool {
     let mut prefixes = CONDITION_KEYS.into_iter().map(|(_, prefix)| prefix).filter(|prefix| key.starts_with(prefix));
     prefixes.any(|prefix| {
         restrictions

@@ -8,7 +8,7 @@
 
 use super::{
     attributes::{LATEST_VALUE_SUFFIX, PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
-    grants::{digest, is_key_deletion},
+    grants::{is_key_deletion, rule_digest},
     statements,
     texts::REFERENCE_PREFIX,
     withdrawals::{ANY_STATEMENT, withdrawn_grant},
@@ -35,7 +35,7 @@ pub enum Revocation {
 
 impl Revocation {
     /// Returns the kind of revocation, and the key, role or scope that it affects.
-    pub fn from_subject(subject: &Restriction) -> Option<(Self, &str)> {
+    pub fn from_restriction(subject: &Restriction) -> Option<(Self, &str)> {
         if let Restriction::DeletedKey(key) | Restriction::DisabledKey(key) = subject {
             return Some((Self::Key, key.as_str()));
         }
@@ -55,7 +55,7 @@ impl Revocation {
             || [PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, " acls", " public policies"]
                 .iter()
                 .any(|kind| scope.ends_with(kind))
-            || detail != ANY_STATEMENT && statements::parse(detail)["Effect"].is_string();
+            || detail != ANY_STATEMENT && statements::parse_grant(detail)["Effect"].is_string();
 
         is_permission.then(|| {
             scope.strip_suffix(TRUST_SUFFIX).map_or(
@@ -104,7 +104,7 @@ pub fn session_duration_revocation(changes: &[(Restriction, bool)]) -> Option<(R
 pub fn record_markers(restrictions: &mut Restrictions, changes: &[(Restriction, bool)], epoch: Epoch, now: Timestamp) {
     let added_restrictions = changes.iter().filter(|(_, is_imposed)| *is_imposed);
     let kinds: BTreeSet<_> =
-        added_restrictions.filter_map(|(subject, _)| Some(Revocation::from_subject(subject)?.0)).collect();
+        added_restrictions.filter_map(|(subject, _)| Some(Revocation::from_restriction(subject)?.0)).collect();
     kinds.into_iter().for_each(|kind| restrictions.impose(kind.marker(epoch), now));
 
     let mut lifted_scopes = BTreeSet::new();
@@ -128,7 +128,7 @@ pub fn lifted_concurrently(restrictions: &Restrictions) -> Vec<Restriction> {
     let mut imposed_at_by_scope = BTreeMap::new();
     for (subject, entry) in restrictions.entries() {
         if let (Restriction::Hint { scope, .. }, false) = (subject, entry.is_lifted) {
-            imposed_at_by_scope.insert(scope, entry.imposed);
+            imposed_at_by_scope.insert(scope, entry.imposed_at);
         }
     }
 
@@ -157,7 +157,7 @@ pub fn repeated_revocations(local: &Restrictions, new: &Restrictions) -> Restric
 fn withdrawals_since(restrictions: &Restrictions, grant: &Restriction, since: Timestamp) -> Vec<Restriction> {
     let matching_entries = restrictions
         .entries()
-        .filter(|(subject, entry)| entry.imposed >= since && withdrawn_grant(subject).as_ref() == Some(grant));
+        .filter(|(subject, entry)| entry.imposed_at >= since && withdrawn_grant(subject).as_ref() == Some(grant));
     let (lifted_entries, active_entries): (Vec<_>, Vec<_>) = matching_entries.partition(|(_, entry)| entry.is_lifted);
     let selected_entries = if active_entries.is_empty() { lifted_entries } else { active_entries };
     selected_entries.into_iter().map(|(subject, _)| subject.clone()).collect()
@@ -175,12 +175,12 @@ fn epoch_hint_scope(subject: &Restriction) -> Option<String> {
         Restriction::Denial { scope, description: detail }
             if is_denial(detail) && !scope.ends_with(LATEST_VALUE_SUFFIX) =>
         {
-            (!is_key_deletion(subject)).then(|| digest(subject) + EPOCHS_SUFFIX)
+            (!is_key_deletion(subject)).then(|| rule_digest(subject) + EPOCHS_SUFFIX)
         }
         Restriction::Grant { scope, .. }
-            if Revocation::from_subject(subject).is_some() && !scope.ends_with(RESOURCE_TAGS_SUFFIX) =>
+            if Revocation::from_restriction(subject).is_some() && !scope.ends_with(RESOURCE_TAGS_SUFFIX) =>
         {
-            Some(format!("{}{EPOCHS_SUFFIX} of grant", digest(subject)))
+            Some(format!("{}{EPOCHS_SUFFIX} of grant", rule_digest(subject)))
         }
         _ => None,
     }

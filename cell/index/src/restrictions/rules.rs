@@ -3,9 +3,9 @@
 //!
 //! Prefixes and suffixes are in hex, because object keys can contain wildcard characters.
 
-use super::{grants::digest, values::list};
+use super::{grants::rule_digest, values::as_list};
 use crate::{
-    lifecycle::FilterForm,
+    lifecycle::FilterXmlForm,
     notification::{self, OriginalRule},
     replication,
 };
@@ -23,11 +23,11 @@ const DELETE_MARKERS_ACTION: &str = "delete markers";
 const ENCODED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-pub fn notification_statement(rule: &notification::Rule) -> Value {
-    let notification::Filter { kinds, prefix, suffix } = &rule.filter;
+pub fn notification_statement(rule: &notification::NotificationRule) -> Value {
+    let notification::EventFilter { kinds, prefix, suffix } = &rule.filter;
     json!({
         "Rule": "events",
-        "To": digest(&rule.destination),
+        "To": rule_digest(&rule.destination),
         "Action": Vec::from_iter(kinds.iter().map(|kind| kind.name())),
         "Resource": format!("{}*", hex::encode(prefix)),
         "Condition": { "StringLike": { "suffix": format!("*{}", hex::encode(suffix)) } },
@@ -35,7 +35,10 @@ pub fn notification_statement(rule: &notification::Rule) -> Value {
 }
 
 /// Converts `parts`, the pieces of a rule's statement that are still allowed, back into notification rules.
-pub fn narrow_notification(rule: &notification::Rule, parts: &[Value]) -> Vec<notification::Rule> {
+pub fn narrow_notification(
+    rule: &notification::NotificationRule,
+    parts: &[Value],
+) -> Vec<notification::NotificationRule> {
     let narrow = |(number, part): (usize, &Value)| {
         let kinds: Vec<_> = rule.filter.kinds.iter().copied().filter(|kind| allows(part, kind.name())).collect();
         let prefix = decode_affix(&part["Resource"])?;
@@ -50,8 +53,8 @@ pub fn narrow_notification(rule: &notification::Rule, parts: &[Value]) -> Vec<no
                 .collect(),
         };
 
-        let filter = notification::Filter { kinds, prefix, suffix };
-        Some(notification::Rule {
+        let filter = notification::EventFilter { kinds, prefix, suffix };
+        Some(notification::NotificationRule {
             id: part_id(&rule.id, number),
             destination: rule.destination.clone(),
             filter,
@@ -63,14 +66,14 @@ pub fn narrow_notification(rule: &notification::Rule, parts: &[Value]) -> Vec<no
 }
 
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-pub fn replication_statement(role: &str, rule: &replication::Rule) -> Value {
+pub fn replication_statement(role: &str, rule: &replication::ReplicationRule) -> Value {
     let mut actions = vec![OBJECTS_ACTION.to_owned()];
-    actions.extend((rule.replicates_markers != Some(false)).then(|| DELETE_MARKERS_ACTION.into()));
+    actions.extend((rule.replicates_delete_markers != Some(false)).then(|| DELETE_MARKERS_ACTION.into()));
     actions.extend((rule.replicates_kms_objects == Some(true)).then(|| kms_action(rule)));
 
     json!({
         "Rule": "replica",
-        "To": digest(&(&rule.destination.bucket, role, rule.destination.account)),
+        "To": rule_digest(&(&rule.destination.bucket, role, rule.destination.expected_owner)),
         "Action": actions,
         "Resource": format!("{}*", hex::encode(rule.filter.prefix.as_deref().unwrap_or_default())),
         "Condition": { "StringEquals": Value::from_iter(rule.filter.tags.iter().cloned()) },
@@ -79,35 +82,35 @@ pub fn replication_statement(role: &str, rule: &replication::Rule) -> Value {
 
 /// Converts `parts`, the pieces of a rule's statement that are still allowed, back into replication rules. If they
 /// allow no objects to be replicated, returns a disabled copy of the rule.
-pub fn narrow_replication(rule: &replication::Rule, parts: &[Value]) -> Vec<replication::Rule> {
+pub fn narrow_replication(rule: &replication::ReplicationRule, parts: &[Value]) -> Vec<replication::ReplicationRule> {
     let narrow = |(number, part): (usize, &Value)| {
-        let mut narrowed_rule = replication::Rule { id: part_id(&rule.id, number), ..rule.clone() };
+        let mut narrowed_rule = replication::ReplicationRule { id: part_id(&rule.id, number), ..rule.clone() };
         if !allows(part, DELETE_MARKERS_ACTION) {
-            narrowed_rule.replicates_markers = Some(false);
+            narrowed_rule.replicates_delete_markers = Some(false);
         }
         if rule.replicates_kms_objects == Some(true) && !allows(part, &kms_action(rule)) {
             narrowed_rule.replicates_kms_objects = None;
-            narrowed_rule.destination.key = None;
+            narrowed_rule.destination.kms_key = None;
         }
 
         let filter = &mut narrowed_rule.filter;
-        let tag = |(key, values): (&String, &Value)| Some((key.clone(), list(values).first()?.as_str()?.to_owned()));
+        let tag = |(key, values): (&String, &Value)| Some((key.clone(), as_list(values).first()?.as_str()?.to_owned()));
         filter.tags = part["Condition"]["StringEquals"].as_object()?.iter().map(tag).collect::<Option<_>>()?;
         filter.prefix =
             Some(decode_affix(&part["Resource"])?).filter(|prefix| !prefix.is_empty() || filter.prefix.is_some());
         if !filter.tags.is_empty() {
-            filter.form = FilterForm::And;
+            filter.xml_form = FilterXmlForm::And;
         }
         Some(narrowed_rule)
     };
 
     let rules: Vec<_> =
         parts.iter().filter(|part| allows(part, OBJECTS_ACTION)).enumerate().filter_map(narrow).collect();
-    if rules.is_empty() { vec![replication::Rule { is_enabled: false, ..rule.clone() }] } else { rules }
+    if rules.is_empty() { vec![replication::ReplicationRule { is_enabled: false, ..rule.clone() }] } else { rules }
 }
 
 /// Renumbers the rules if the parts of a split rule share a priority, which S3 does not allow.
-pub fn make_priorities_unique(rules: &mut [replication::Rule]) {
+pub fn make_priorities_unique(rules: &mut [replication::ReplicationRule]) {
     let mut priorities: Vec<_> = rules.iter_mut().filter_map(|rule| rule.priority.as_mut()).collect();
     priorities.sort();
     if priorities.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -117,20 +120,21 @@ pub fn make_priorities_unique(rules: &mut [replication::Rule]) {
 
 /// Returns a description of each exception: a rule that overrides a lower-priority rule, and thereby prevents delete
 /// markers or SSE-KMS objects from being replicated.
-pub fn exceptions(rules: &[replication::Rule]) -> Vec<String> {
-    let replicated_kinds =
-        |rule: &replication::Rule| [rule.replicates_markers != Some(false), rule.replicates_kms_objects == Some(true)];
+pub fn exceptions(rules: &[replication::ReplicationRule]) -> Vec<String> {
+    let replicated_kinds = |rule: &replication::ReplicationRule| {
+        [rule.replicates_delete_markers != Some(false), rule.replicates_kms_objects == Some(true)]
+    };
     let enabled_rules = || rules.iter().filter(|rule| rule.is_enabled);
 
     let mut exceptions = Vec::new();
     for (index, kind) in [DELETE_MARKERS_ACTION, KMS_OBJECTS_ACTION].into_iter().enumerate() {
         for rule in enabled_rules() {
-            let differs = |other: &replication::Rule| {
+            let differs = |other: &replication::ReplicationRule| {
                 !replicated_kinds(rule)[index]
-                    || kind == KMS_OBJECTS_ACTION && rule.destination.key != other.destination.key
+                    || kind == KMS_OBJECTS_ACTION && rule.destination.kms_key != other.destination.kms_key
             };
             if enabled_rules().any(|other| replicated_kinds(other)[index] && differs(other) && overrides(rule, other)) {
-                exceptions.push(format!("{kind} {} {}", rule.destination.bucket, digest(&rule.filter)));
+                exceptions.push(format!("{kind} {} {}", rule.destination.bucket, rule_digest(&rule.filter)));
             }
         }
     }
@@ -138,7 +142,7 @@ pub fn exceptions(rules: &[replication::Rule]) -> Vec<String> {
     exceptions
 }
 
-fn overrides(rule: &replication::Rule, other: &replication::Rule) -> bool {
+fn overrides(rule: &replication::ReplicationRule, other: &replication::ReplicationRule) -> bool {
     let [rule_prefix, other_prefix] =
         [rule, other].map(|candidate| candidate.filter.prefix.as_deref().unwrap_or_default());
     rule.priority > other.priority
@@ -148,27 +152,27 @@ fn overrides(rule: &replication::Rule, other: &replication::Rule) -> bool {
 
 /// Applies an exception that the rules have lost. The original rule cannot be reconstructed, so the replication of
 /// delete markers or SSE-KMS objects is disabled in all rules for that destination.
-pub fn apply_exception(exception: &str, rules: &mut [replication::Rule]) {
+pub fn apply_exception(exception: &str, rules: &mut [replication::ReplicationRule]) {
     for rule in rules {
         if exception.starts_with(&format!("{DELETE_MARKERS_ACTION} {} ", rule.destination.bucket)) {
-            rule.replicates_markers = Some(false);
+            rule.replicates_delete_markers = Some(false);
         } else if exception.starts_with(&format!("{KMS_OBJECTS_ACTION} {} ", rule.destination.bucket)) {
             rule.replicates_kms_objects = None;
-            rule.destination.key = None;
+            rule.destination.kms_key = None;
         }
     }
 }
 
-fn kms_action(rule: &replication::Rule) -> String {
-    format!("{KMS_OBJECTS_ACTION} {}", digest(&rule.destination.key))
+fn kms_action(rule: &replication::ReplicationRule) -> String {
+    format!("{KMS_OBJECTS_ACTION} {}", rule_digest(&rule.destination.kms_key))
 }
 
 fn allows(statement: &Value, action: &str) -> bool {
-    list(&statement["Action"]).iter().any(|allowed_action| allowed_action == action)
+    as_list(&statement["Action"]).iter().any(|allowed_action| allowed_action == action)
 }
 
 fn decode_affix(pattern: &Value) -> Option<String> {
-    String::from_utf8(hex::decode(list(pattern).first()?.as_str()?.trim_matches('*')).ok()?).ok()
+    String::from_utf8(hex::decode(as_list(pattern).first()?.as_str()?.trim_matches('*')).ok()?).ok()
 }
 
 fn part_id(id: &str, number: usize) -> String {

@@ -4,7 +4,7 @@
 use super::{
     conditions,
     values::{
-        VARIABLE_PREFIX, add_overlaps, adds_variable, common_values, includes_values, is_outside, items, list,
+        VARIABLE_PREFIX, add_overlaps, as_list, common_values, has_extra_variable, includes_values, is_outside, items,
         union_values, values_not_in,
     },
 };
@@ -26,31 +26,31 @@ const CONDITION: &str = "Condition";
 const PRINCIPAL: &str = "Principal";
 const PRINCIPAL_ARN: &str = "aws:PrincipalArn";
 
-pub struct Document {
+pub struct PolicyDocument {
     fields: Map<String, Value>,
     pub statements: Vec<Value>,
 }
 
-impl Document {
+impl PolicyDocument {
     /// Parses a policy. Stored policies are always valid, so parsing fails only for an empty text, which gives a
     /// document without statements.
     pub fn parse(text: &str) -> Self {
         let empty = || Map::from_iter([("Version".to_owned(), VERSION.into())]);
         let mut fields: Map<_, _> = serde_json::from_str(text).unwrap_or_else(|_| empty());
-        let mut statements = fields.remove("Statement").map(|value| list(&value).to_vec()).unwrap_or_default();
+        let mut statements = fields.remove("Statement").map(|value| as_list(&value).to_vec()).unwrap_or_default();
 
         // Older versions of the policy language have no variables. Escape `${` in such documents, so that their
         // statements keep their meaning when they are combined with those of other documents.
         if fields.get("Version").is_none_or(|version| version != VERSION) {
             for statement in &mut statements {
-                *statement = parse(&statement.to_string().replace(VARIABLE_PREFIX, ESCAPED_VARIABLE));
+                *statement = parse_grant(&statement.to_string().replace(VARIABLE_PREFIX, ESCAPED_VARIABLE));
             }
         }
         Self { fields, statements }
     }
 
     pub fn denials(&self) -> Vec<String> {
-        self.statements.iter().filter(|statement| is_denial(statement)).map(canonical).collect()
+        self.statements.iter().filter(|statement| is_denial(statement)).map(canonical_text).collect()
     }
 
     /// Adds a condition that is never met to every statement. This keeps a policy valid if it must have a statement but
@@ -79,19 +79,19 @@ pub fn is_denial(statement: &Value) -> bool {
 }
 
 /// The statement with sorted keys, and without white space or `Sid`.
-pub fn canonical(statement: &Value) -> String {
+pub fn canonical_text(statement: &Value) -> String {
     let mut fields = statement.as_object().cloned().unwrap_or_default();
     fields.remove("Sid");
     Value::Object(fields).to_string()
 }
 
 /// Parses the text of a grant. A policy statement becomes a JSON object, and any other grant becomes a JSON string.
-pub fn parse(grant: &str) -> Value {
+pub fn parse_grant(grant: &str) -> Value {
     serde_json::from_str(grant).unwrap_or_else(|_| grant.into())
 }
 
 /// Whether the grant `wide` provably allows everything that `narrow` does.
-pub fn includes(wide: &Value, narrow: &Value) -> bool {
+pub fn grant_covers(wide: &Value, narrow: &Value) -> bool {
     if let Some(kind) = wide.as_str().and_then(|grant| grant.strip_prefix(WILDCARD_PREFIX)) {
         return narrow.as_str().is_some_and(|grant| grant.starts_with(kind));
     }
@@ -109,7 +109,7 @@ fn includes_field(name: &str, wide: &Value, narrow: &Value) -> bool {
         ("Action" | "Resource", Some(values), _) => includes_values(wide, values),
         ("Action" | "Resource", _, Some(_)) => includes_values(wide, &"*".into()),
         ("NotResource", same_field, opposite_values)
-            if same_field.or(opposite_values).is_some_and(|other| adds_variable(wide, other)) =>
+            if same_field.or(opposite_values).is_some_and(|other| has_extra_variable(wide, other)) =>
         {
             false
         }
@@ -208,13 +208,13 @@ fn delegated_statement(user_grant: &Value, account_grant: &Value) -> Option<Valu
 
 /// Whether `statement` has a condition on the principal's ARN that admits only users and roles in `allowed_principals`.
 fn is_limited_to_principals(allowed_principals: &Value, statement: &Value) -> bool {
-    let delegates = list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
+    let delegates = as_list(&statement[CONDITION]["ArnEquals"][PRINCIPAL_ARN]);
     !delegates.is_empty() && delegates.iter().all(|delegate| principals(allowed_principals).any(|arn| delegate == arn))
 }
 
 /// Whether a statement may apply to an account other than `owner`.
 pub fn may_apply_to_other_accounts(grant: &str, owner: AccountId) -> bool {
-    let principal = &parse(grant)[PRINCIPAL];
+    let principal = &parse_grant(grant)[PRINCIPAL];
     principal == "*"
         || principal.get("CanonicalUser").is_some()
         || principals(principal).any(|name| !name.contains(&owner.to_string()))
@@ -252,8 +252,8 @@ pub fn remove_inapplicable_actions(mut statement: Value, bucket: &str) -> Option
             .is_ok()
     };
 
-    let applicable_actions: Vec<_> = list(actions).iter().filter(is_applicable).cloned().collect();
-    if applicable_actions.len() < list(actions).len() {
+    let applicable_actions: Vec<_> = as_list(actions).iter().filter(is_applicable).cloned().collect();
+    if applicable_actions.len() < as_list(actions).len() {
         statement["Action"] = (!applicable_actions.is_empty()).then_some(applicable_actions)?.into();
     }
     Some(statement)

@@ -3,7 +3,7 @@
 //!
 //! These entries store only the statement's digest, and one additional entry stores its text.
 
-use super::grants::digest;
+use super::grants::rule_digest;
 use bulkhead_model::restrictions::{Restriction, Restrictions};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const INLINE_TEXT_BYTES_MAX: usize = 256;
 
 /// Replaces long statements in `changes` with their digests, and appends entries for the full texts. Each change is a
 /// restriction to add (true) or remove (false).
-pub fn shorten(changes: &mut Vec<(Restriction, bool)>) {
+pub fn replace_texts_with_digests(changes: &mut Vec<(Restriction, bool)>) {
     let mut texts = BTreeSet::new();
     for (subject, is_imposed) in changes.iter_mut() {
         if let Restriction::Denial { description: statement, .. } = subject
@@ -37,7 +37,7 @@ pub fn shorten(changes: &mut Vec<(Restriction, bool)>) {
 
 /// Replaces the digests in the `selected` entries with their texts from `restrictions`. A text is missing only if its
 /// entry was dropped for lack of space.
-pub fn expand(selected: &Restrictions, restrictions: &Restrictions) -> Restrictions {
+pub fn replace_digests_with_texts(selected: &Restrictions, restrictions: &Restrictions) -> Restrictions {
     let mut texts = BTreeMap::new();
     for (subject, _) in restrictions.entries().chain(selected.entries()) {
         if let Restriction::Denial { scope, description: statement } = subject
@@ -65,5 +65,5 @@ pub fn expand(selected: &Restrictions, restrictions: &Restrictions) -> Restricti
 }
 
 fn reference_to(text: &str) -> String {
-    format!("{REFERENCE_PREFIX}{}", digest(&text))
+    format!("{REFERENCE_PREFIX}{}", rule_digest(&text))
 }

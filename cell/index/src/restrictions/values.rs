@@ -91,13 +91,13 @@ fn identity_id(pair: &Value) -> Option<&str> {
 pub fn items(value: &Value) -> &[Value] {
     let is_pair =
         |arn: &str, arn_and_id: &str| !arn.starts_with("arn:aws:s3:") && arn_and_id.starts_with(&format!("{arn} "));
-    match list(value) {
+    match as_list(value) {
         [Value::String(arn), Value::String(arn_and_id)] if is_pair(arn, arn_and_id) => std::slice::from_ref(value),
         elements => elements,
     }
 }
 
-pub fn list(value: &Value) -> &[Value] {
+pub fn as_list(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
@@ -138,7 +138,7 @@ pub fn includes_pattern(wide: &str, narrow: &str) -> bool {
 /// Adds to `patterns` their overlaps with `others`, such as `a*b` for `a*` and `*b`. The list matches the same values
 /// as before.
 pub fn add_overlaps(patterns: &mut Value, others: &Value) {
-    let wildcards = |values| list(values).iter().filter_map(Value::as_str).filter(|text| text.contains('*'));
+    let wildcards = |values| as_list(values).iter().filter_map(Value::as_str).filter(|text| text.contains('*'));
     let pairs = wildcards(patterns).flat_map(|pattern| wildcards(others).map(move |other| (pattern, other)));
     let new_patterns: Vec<_> = pairs.flat_map(|(pattern, other)| overlaps(pattern, other)).take(OVERLAPS_MAX).collect();
     if !new_patterns.is_empty() {
@@ -196,9 +196,9 @@ pub fn is_outside(value: &Value, excluded: &Value) -> bool {
 
 /// Whether `values` has a policy variable that `other` does not have. A negated test with such a variable fails
 /// whenever the variable has no value.
-pub fn adds_variable(values: &Value, other: &Value) -> bool {
+pub fn has_extra_variable(values: &Value, other: &Value) -> bool {
     let variables = |values| {
-        list(values)
+        as_list(values)
             .iter()
             .filter_map(Value::as_str)
             .flat_map(tokens)

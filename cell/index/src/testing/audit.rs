@@ -6,17 +6,17 @@ use crate::{
     apply::ref_counts,
     bookkeeping::{AccountTotals, BlobState, BucketState, CellState},
     format::{self, Record},
-    keys::{self, versions::Kind},
+    keys::{self, versions::VersionRowKind},
     record::{BlobId, BucketId, Layout, Object, Part, Usage},
     undo::{OBJECT_KIND, PreviousValue, UndoLog, UndoSize},
     version::{DeleteMarker, VersionId},
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, MemoryStore, Reader};
+use bulkhead_raft_store::{MemoryStore, StateColumnFamily, StateReader};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns all rows of a family whose keys start with `prefix`, each as the rest of the key and the value.
-pub(super) fn rows<T: Record>(store: &dyn Reader, family: Family, prefix: &[u8]) -> Vec<(Vec<u8>, T)> {
+pub(super) fn rows<T: Record>(store: &dyn StateReader, family: StateColumnFamily, prefix: &[u8]) -> Vec<(Vec<u8>, T)> {
     let mut cursor = store.cursor(family);
     cursor.seek(prefix).expect("in-memory read");
     let mut rows = Vec::new();
@@ -33,8 +33,8 @@ pub(super) fn parse_bucket_id(key: &[u8]) -> BucketId {
 }
 
 /// Panics unless bucket, account and cell usage equal a recount, and [`check_references`] passes.
-pub fn audit(store: &MemoryStore) {
-    let cell = keys::meta::cell().get(store).expect("in-memory read").unwrap_or_default();
+pub fn assert_consistent(store: &MemoryStore) {
+    let cell = keys::meta::cell_state().get(store).expect("in-memory read").unwrap_or_default();
     let mut recounted_usage: BTreeMap<BucketId, (Usage, u64)> = BTreeMap::new();
     let current_objects = rows::<Object>(store, keys::objects::FAMILY, &[]).into_iter();
     let current_sizes = current_objects.map(|(key, object)| (parse_bucket_id(&key), object.len));
@@ -57,8 +57,8 @@ pub fn audit(store: &MemoryStore) {
 
 /// Panics unless every blob's reference count is correct, garbage has no references, and the per-bucket references and
 /// savings of shared blobs equal a recount. This must be true after every command.
-pub fn check_references(store: &dyn Reader) {
-    let cell = keys::meta::cell().get(store).expect("in-memory read").unwrap_or_default();
+pub fn check_references(store: &dyn StateReader) {
+    let cell = keys::meta::cell_state().get(store).expect("in-memory read").unwrap_or_default();
     let blob_users = sharing::blob_users(store);
     let layouts: Vec<_> = blob_users.iter().map(|holder| holder.layout.clone()).collect();
     let (inline_keys, blob_keys) = compare_ref_counts(store, &cell, &layouts);
@@ -102,22 +102,22 @@ fn old_versions(store: &MemoryStore) -> Vec<(BucketId, u64)> {
     let mut null_version = None;
 
     while let Some((bytes, value)) = cursor.entry() {
-        let (key, kind) = keys::versions::parse(bytes).expect("a key of the family");
+        let (key, kind) = keys::versions::parse_key(bytes).expect("a key of the family");
         let bucket = parse_bucket_id(bytes);
         let is_newest = previous_key.as_ref() != Some(&(bucket, key.clone()));
         let (id, layout, len, is_null) = match kind {
-            Kind::Null => {
+            VersionRowKind::NullVersion => {
                 assert_eq!(null_version, None, "a null version is missing");
                 null_version = Some(format::decode::<VersionId>(value).expect("stored values can be decoded"));
                 cursor.advance().expect("in-memory read");
                 continue;
             }
-            Kind::Object(id) => {
+            VersionRowKind::Object(id) => {
                 let object: Object = format::decode(value).expect("stored values can be decoded");
                 assert_eq!(object.version().id, id);
                 (id, Some(object.layout.clone()), object.len, object.version().is_null)
             }
-            Kind::Marker(id) => {
+            VersionRowKind::DeleteMarker(id) => {
                 (id, None, 0, format::decode::<DeleteMarker>(value).expect("stored values can be decoded").is_null)
             }
         };
@@ -146,25 +146,25 @@ fn compare_usage(store: &MemoryStore, cell: &CellState, recounted_usage: &BTreeM
     let states = rows::<BucketState>(store, keys::buckets::FAMILY, &[3]);
     for (key, state) in &states {
         let (usage, uploads) = recounted_usage.get(&parse_bucket_id(key)).copied().unwrap_or_default();
-        assert_eq!((state.usage, state.uploads), (usage, uploads), "bucket {}", state.name);
+        assert_eq!((state.usage, state.upload_count), (usage, uploads), "bucket {}", state.name);
         let totals = accounts.entry(state.owner).or_default();
         totals.usage.bytes += usage.bytes;
         totals.usage.objects += usage.objects;
-        totals.buckets += 1;
-        totals.uploads += uploads;
+        totals.bucket_count += 1;
+        totals.upload_count += uploads;
     }
 
     let mut total = Usage::default();
     for n in [1, 2] {
         let expected = accounts.get(&account(n)).copied().unwrap_or_default();
         let stored = keys::accounts::totals(account(n)).get(store).expect("in-memory read").unwrap_or_default();
-        assert_eq!(AccountTotals { keys: 0, ..stored }, expected, "account {n}");
+        assert_eq!(AccountTotals { access_key_count: 0, ..stored }, expected, "account {n}");
         total.bytes += expected.usage.bytes;
         total.objects += expected.usage.objects;
     }
 
     assert_eq!(
-        (cell.usage, cell.buckets),
+        (cell.usage, cell.bucket_count),
         (total, states.len() as u64),
         "the cell's totals must match the sum over its accounts"
     );
@@ -173,12 +173,12 @@ fn compare_usage(store: &MemoryStore, cell: &CellState, recounted_usage: &BTreeM
 /// Compares the reference counts of blobs and the sizes of undo logs with a recount of the rows and undo records.
 /// Returns the keys of all inline bodies and other blobs.
 fn compare_ref_counts(
-    store: &dyn Reader,
+    store: &dyn StateReader,
     cell: &CellState,
     row_layouts: &[Layout],
 ) -> (BTreeSet<Vec<u8>>, BTreeSet<Vec<u8>>) {
     let mut references = BTreeMap::<(BlobId, bool), (u64, u64)>::new();
-    for (blob, segment) in row_layouts.iter().flat_map(ref_counts::blobs) {
+    for (blob, segment) in row_layouts.iter().flat_map(ref_counts::blob_refs) {
         references.entry((blob, segment.is_none())).or_default().0 += 1;
     }
 
@@ -196,7 +196,7 @@ fn compare_ref_counts(
 
             let Some(object) = previous_value.filter(|_| kind == OBJECT_KIND) else { continue };
             let Object { layout, len, .. } = format::decode(&object).expect("stored values can be decoded");
-            for (blob, segment) in ref_counts::blobs(&layout) {
+            for (blob, segment) in ref_counts::blob_refs(&layout) {
                 let counts = references.entry((blob, segment.is_none())).or_default();
                 size.bytes += if *counts == (0, 0) { segment.map_or(len, |segment| segment.len) } else { 0 };
                 counts.1 += 1;
@@ -218,7 +218,7 @@ fn compare_ref_counts(
     for ((blob, is_inline), expected_counts) in references {
         let blob_ref_counts = keys::undo::ref_counts(blob).get(store).expect("in-memory read");
         assert_eq!(
-            blob_ref_counts.map_or((1, 0), |blob_ref_counts| (blob_ref_counts.rows, blob_ref_counts.records)),
+            blob_ref_counts.map_or((1, 0), |blob_ref_counts| (blob_ref_counts.live_refs, blob_ref_counts.undo_refs)),
             expected_counts,
             "the references to {blob:?}"
         );
@@ -231,11 +231,11 @@ fn compare_ref_counts(
         };
     }
 
-    assert_eq!((cell.undo.size, cell.undo.ref_count_rows), (total, shared_count));
+    assert_eq!((cell.undo_logs.size, cell.undo_logs.ref_count_rows), (total, shared_count));
     (inline_keys, blob_keys)
 }
 
-fn raw_keys(store: &dyn Reader, family: Family) -> BTreeSet<Vec<u8>> {
+fn raw_keys(store: &dyn StateReader, family: StateColumnFamily) -> BTreeSet<Vec<u8>> {
     let mut cursor = store.cursor(family);
     cursor.seek(&[]).expect("in-memory read");
     let mut raw_keys = BTreeSet::new();

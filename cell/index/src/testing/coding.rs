@@ -3,23 +3,24 @@
 use super::audit::rows;
 use crate::{
     bookkeeping::BlobState,
-    coding::{self, CodedBlob, CodingDueTime, CodingUsage, Phase, Queue},
+    coding::{self, CodedBlob, CodingDueTime, CodingPhase, CodingQueue, CodingUsage},
     format::Record,
     keys,
     record::{BlobId, Segment},
 };
-use bulkhead_raft_store::{Family, Reader};
+use bulkhead_raft_store::{StateColumnFamily, StateReader};
 use std::collections::BTreeMap;
 
 /// Panics unless the queues and totals agree with the states of the blobs.
-pub(super) fn check_consistency(store: &dyn Reader) {
+pub(super) fn check_consistency(store: &dyn StateReader) {
     let Some(stored_usage) = keys::coding::usage().get(store).expect("in-memory read") else { return };
     let mut coded_blobs = rows_by_blob::<CodedBlob>(store, keys::replays::FAMILY, &keys::coding::BLOB_PREFIX);
     let mut due_times = rows_by_blob::<CodingDueTime>(store, keys::replays::FAMILY, &keys::coding::DUE_TIME_PREFIX);
-    let entries = |queue: Queue| queue.page(store, Queue::start(), usize::MAX).expect("in-memory read");
-    for (_, Segment { blob, .. }) in entries(Queue::Dropped) {
+    let entries =
+        |queue: CodingQueue| queue.list_page(store, CodingQueue::start_position(), usize::MAX).expect("in-memory read");
+    for (_, Segment { blob, .. }) in entries(CodingQueue::CopiesDropped) {
         assert!(
-            coded_blobs.get(&blob).is_none_or(|row| row.phase == Phase::ShardsOnly),
+            coded_blobs.get(&blob).is_none_or(|row| row.phase == CodingPhase::ShardsOnly),
             "{blob:?} is queued to have its copies freed, but still needs them"
         );
     }
@@ -38,16 +39,16 @@ pub(super) fn check_consistency(store: &dyn Reader) {
         assert!(row.is_none_or(|row| (row.len, row.chunk_bytes) == (len, chunk_bytes)), "the lengths of {blob:?}");
 
         let usage = match (due_times.remove(&blob), row) {
-            (None, None) => &mut recounted_usage.small,
+            (None, None) => &mut recounted_usage.replicated_only,
             (Some(CodingDueTime(due_at)), None) => {
                 waiting_blobs.push((due_at, segment));
                 &mut recounted_usage.waiting
             }
-            (None, Some(CodedBlob { phase: Phase::Coded, phase_started_at: coded_at, .. })) => {
+            (None, Some(CodedBlob { phase: CodingPhase::CopiesAndShards, phase_started_at: coded_at, .. })) => {
                 with_copies_and_shards.push((coded_at, segment));
-                &mut recounted_usage.coded
+                &mut recounted_usage.copies_and_shards
             }
-            (None, Some(CodedBlob { phase: Phase::ShardsOnly, .. })) => &mut recounted_usage.shards_only,
+            (None, Some(CodedBlob { phase: CodingPhase::ShardsOnly, .. })) => &mut recounted_usage.shards_only,
             (Some(_), Some(_)) => panic!("{blob:?} is coded and still queued"),
         };
 
@@ -61,13 +62,15 @@ pub(super) fn check_consistency(store: &dyn Reader) {
     );
 
     assert_eq!(stored_usage, recounted_usage, "the totals of erasure coding");
-    for (queue, mut expected) in [(Queue::Waiting, waiting_blobs), (Queue::Coded, with_copies_and_shards)] {
+    for (queue, mut expected) in
+        [(CodingQueue::Waiting, waiting_blobs), (CodingQueue::CopiesAndShards, with_copies_and_shards)]
+    {
         expected.sort_by_key(|(time, segment)| (*time, segment.blob));
         assert_eq!(entries(queue), expected, "the coding queue {queue:?}");
     }
 }
 
-fn rows_by_blob<T: Record>(store: &dyn Reader, family: Family, prefix: &[u8]) -> BTreeMap<BlobId, T> {
+fn rows_by_blob<T: Record>(store: &dyn StateReader, family: StateColumnFamily, prefix: &[u8]) -> BTreeMap<BlobId, T> {
     let entries = rows::<T>(store, family, prefix).into_iter();
     entries.map(|(key, value)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), value)).collect()
 }

@@ -8,23 +8,25 @@ pub mod sharing;
 pub mod undo;
 
 use super::{
-    apply::Index,
-    command::{Command, CommandResponse, Envelope, Outcome, Rejection},
+    apply::IndexStateMachine,
+    command::{Command, CommandEnvelope, CommandResponse, Outcome, Rejection},
     format,
 };
 use crate::{
-    command::{CompleteUpload, Condition, DeleteObject, ListedPart, PutObject},
+    command::{CompleteUpload, DeleteObject, ListedPart, PutObject, WriteCondition},
     record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, Part, Segment, UploadEpoch, UploadId, Usage},
     version::VersionAttributes,
     view::IndexView,
 };
-use bulkhead_model::{AccountId, ClaimId, Epoch, NodeId, RequestId, Timestamp, blueprint::Capacity, erasure::Erasure};
-use bulkhead_raft_store::{Machine as _, MemoryStore};
+use bulkhead_model::{
+    AccountId, ClaimId, Epoch, NodeId, RequestId, Timestamp, blueprint::Capacity, erasure::ErasureConfig,
+};
+use bulkhead_raft_store::{MemoryStore, StateMachine as _};
 use bytes::Bytes;
 
 pub const MIB: u64 = 1 << 20;
 
-pub const START: Timestamp = Timestamp(1_750_000_000_000);
+pub const START_TIME: Timestamp = Timestamp(1_750_000_000_000);
 
 pub fn account(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
@@ -34,13 +36,13 @@ pub fn etag(fill_byte: u8) -> Etag {
     Etag { md5: [fill_byte; 16], parts: None }
 }
 
-pub fn upload(n: u64) -> UploadId {
-    UploadId::generate(START, n)
+pub fn upload_id(n: u64) -> UploadId {
+    UploadId::generate(START_TIME, n)
 }
 
 /// An index with its state, driven one command at a time.
 pub struct TestIndex {
-    pub index: Index,
+    pub index: IndexStateMachine,
     pub store: MemoryStore,
     pub time: Timestamp,
     pub epoch: UploadEpoch,
@@ -60,15 +62,20 @@ impl TestIndex {
     }
 
     /// Like [`Self::new`], but with erasure coding.
-    pub fn with_erasure(erasure: Erasure) -> Self {
+    pub fn with_erasure(erasure: ErasureConfig) -> Self {
         let test_index = Self::new();
         Self { index: test_index.index.with_erasure(Some(erasure)), ..test_index }
     }
 
     pub fn with_capacity(capacity: Capacity) -> Self {
         let store = MemoryStore::default();
-        let mut test_index =
-            Self { index: Index::new(capacity), store, time: START, epoch: UploadEpoch(0), last_blob_number: 0 };
+        let mut test_index = Self {
+            index: IndexStateMachine::new(capacity),
+            store,
+            time: START_TIME,
+            epoch: UploadEpoch(0),
+            last_blob_number: 0,
+        };
         for n in [1, 2] {
             test_index.run_ok(put_account(n, 1));
         }
@@ -76,7 +83,7 @@ impl TestIndex {
         test_index
     }
 
-    pub fn apply(&mut self, envelope: &Envelope) -> Outcome {
+    pub fn apply(&mut self, envelope: &CommandEnvelope) -> Outcome {
         let apply_output =
             self.index.apply(&self.store, &format::encode(envelope)).expect("the in-memory store cannot fail");
         self.store.write(apply_output.mutations);
@@ -84,15 +91,21 @@ impl TestIndex {
     }
 
     pub fn run(&mut self, command: Command) -> Outcome {
-        self.apply(&Envelope { time: self.time, request: None, routed_epoch: None, cause: None, command })
+        self.apply(&CommandEnvelope {
+            proposed_at: self.time,
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        })
     }
 
     pub fn run_with_request_id(&mut self, request: u128, command: Command) -> Outcome {
-        self.apply(&Envelope {
-            time: self.time,
-            request: Some(RequestId(request)),
+        self.apply(&CommandEnvelope {
+            proposed_at: self.time,
+            request_id: Some(RequestId(request)),
             routed_epoch: None,
-            cause: None,
+            request_details: None,
             command,
         })
     }
@@ -118,13 +131,13 @@ impl TestIndex {
 
     /// Opens a new upload epoch, in which the following blobs are written.
     pub fn open_new_epoch(&mut self) {
-        let CommandResponse::EpochOpened { epoch } = self.run_ok(Command::OpenEpoch { node: NodeId(1) }) else {
+        let CommandResponse::EpochOpened { epoch } = self.run_ok(Command::OpenUploadEpoch { node: NodeId(1) }) else {
             panic!("expected an EpochOpened response")
         };
         self.epoch = epoch;
     }
 
-    pub fn bucket(&mut self, name: &str, owner: u64) -> BucketId {
+    pub fn create_bucket(&mut self, name: &str, owner: u64) -> BucketId {
         match self.run_ok(create_bucket(name, owner, 1)) {
             CommandResponse::BucketCreated { bucket } => bucket,
             other => panic!("expected a BucketCreated response, but got {other:?}"),
@@ -140,17 +153,17 @@ impl TestIndex {
         vec![Segment { blob: self.new_blob_id(), len, chunk_bytes: 4 << 20 }]
     }
 
-    pub fn large_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
+    pub fn build_large_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
         let layout = Layout::Segments(self.new_segments(len));
-        put(bucket, key, fill_byte, len, layout, None)
+        build_put(bucket, key, fill_byte, len, layout, None)
     }
 
-    pub fn inline_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
+    pub fn build_inline_put(&mut self, bucket: BucketId, key: &str, fill_byte: u8, len: u64) -> PutObject {
         let body = vec![fill_byte; usize::try_from(len).expect("the length fits in usize")];
-        put(bucket, key, fill_byte, len, Layout::Inline(self.new_blob_id()), Some(body.into()))
+        build_put(bucket, key, fill_byte, len, Layout::Inline(self.new_blob_id()), Some(body.into()))
     }
 
-    pub fn part(
+    pub fn build_put_part(
         &mut self,
         bucket: BucketId,
         key: &str,
@@ -163,22 +176,29 @@ impl TestIndex {
         let part = Part {
             len,
             etag: etag(fill_byte),
-            modified: Timestamp(0),
+            modified_at: Timestamp(0),
             checksum: None,
             segments,
             manifest: None,
-            origins: Default::default(),
+            origin_blob_ids: Default::default(),
         };
 
-        Command::PutPart { bucket, key: key.into(), upload: upload_id, number, part }
+        Command::PutPart { bucket, key: key.into(), upload_id, part_number: number, part }
     }
 }
 
-pub fn put(bucket: BucketId, key: &str, fill_byte: u8, len: u64, layout: Layout, body: Option<Bytes>) -> PutObject {
+pub fn build_put(
+    bucket: BucketId,
+    key: &str,
+    fill_byte: u8,
+    len: u64,
+    layout: Layout,
+    body: Option<Bytes>,
+) -> PutObject {
     PutObject {
         bucket,
         key: key.into(),
-        condition: Condition::default(),
+        condition: WriteCondition::default(),
         len,
         etag: etag(fill_byte),
         checksum: None,
@@ -187,7 +207,7 @@ pub fn put(bucket: BucketId, key: &str, fill_byte: u8, len: u64, layout: Layout,
         body,
         attributes: VersionAttributes::default(),
         encryption: None,
-        assumes_no_default_key: false,
+        assumes_no_default_kms_key: false,
     }
 }
 
@@ -210,7 +230,7 @@ pub fn delete_bucket(bucket: BucketId, name: &str) -> Command {
     Command::DeleteBucket { bucket, name: name.into() }
 }
 
-pub fn delete(bucket: BucketId, keys: &[&str]) -> Command {
+pub fn delete_objects(bucket: BucketId, keys: &[&str]) -> Command {
     let object = |key: &&str| DeleteObject { key: (*key).into(), ..DeleteObject::default() };
     Command::DeleteObjects { bucket, objects: keys.iter().map(object).collect(), bypass_governance: false }
 }
@@ -220,7 +240,7 @@ pub fn create_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
     Command::CreateUpload {
         bucket,
         key: key.into(),
-        upload: id,
+        upload_id: id,
         headers,
         checksum: None,
         attributes: VersionAttributes::default(),
@@ -229,14 +249,22 @@ pub fn create_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
 }
 
 pub fn abort_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
-    Command::AbortUpload { bucket, key: key.into(), upload: id }
+    Command::AbortUpload { bucket, key: key.into(), upload_id: id }
 }
 
 pub fn complete_upload(bucket: BucketId, key: &str, id: UploadId, parts: &[(u16, u8)]) -> CompleteUpload {
     let listed_parts =
         parts.iter().map(|&(number, fill_byte)| ListedPart { number, md5: [fill_byte; 16], checksum: None }).collect();
-    let condition = Condition::default();
-    CompleteUpload { bucket, key: key.into(), upload: id, condition, listed_parts, checksum: None, len: None }
+    let condition = WriteCondition::default();
+    CompleteUpload {
+        bucket,
+        key: key.into(),
+        upload_id: id,
+        condition,
+        listed_parts,
+        declared_checksum: None,
+        declared_len: None,
+    }
 }
 
 pub fn usage(bytes: u64, objects: u64) -> Usage {

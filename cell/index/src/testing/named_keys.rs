@@ -5,7 +5,7 @@ use crate::{
     command::Command,
     encryption::NamedKeyId,
     identity::IdentityChange,
-    named_key::{Alias, KeyState, NamedKey},
+    named_key::{KeyAlias, KeyState, NamedKey},
 };
 use bulkhead_model::Timestamp;
 
@@ -13,14 +13,14 @@ use bulkhead_model::Timestamp;
 pub fn key(n: u8) -> NamedKey {
     NamedKey {
         id: NamedKeyId([n; 16]),
-        created: Timestamp(1),
+        created_at: Timestamp(1),
         description: String::new(),
         state: KeyState::Enabled,
         policy: String::new(),
         tags: Vec::new(),
         rotation: None,
-        rotations_on_demand: 0,
-        versions: vec![vec![n].into()],
+        on_demand_rotation_count: 0,
+        wrapped_versions: vec![vec![n].into()],
     }
 }
 
@@ -30,7 +30,7 @@ impl TestIndex {
         let id = key.id;
         let name = format!("alias/{}", key.id);
         let account = account(owner);
-        let alias = Some(Alias { name: name.clone(), key: id, created: self.time, updated: self.time });
+        let alias = Some(KeyAlias { name: name.clone(), key_id: id, created_at: self.time, updated_at: self.time });
         let changes = vec![IdentityChange::NamedKey { id, key: Some(key) }, IdentityChange::Alias { name, alias }];
         let revision = self.view().identities_revision(account).expect("the in-memory store cannot fail");
         self.run_ok(Command::ChangeIdentities { account, revision, changes });

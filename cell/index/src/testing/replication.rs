@@ -2,34 +2,34 @@
 
 use super::account;
 use crate::{
-    lifecycle::Filter,
-    replication::{Destination, Replication, Rule},
+    lifecycle::ObjectFilter,
+    replication::{ReplicationConfig, ReplicationDestination, ReplicationRule},
     storage_class::StorageClass,
 };
 
-pub fn rules() -> Replication {
-    let destination = Destination {
+pub fn replication_config() -> ReplicationConfig {
+    let destination = ReplicationDestination {
         bucket: "two".into(),
-        account: Some(account(2)),
-        key: None,
-        class: Some(StorageClass::Standard),
+        expected_owner: Some(account(2)),
+        kms_key: None,
+        storage_class: Some(StorageClass::Standard),
         overrides_owner: false,
     };
 
-    let filter = Filter { prefix: Some("a".into()), ..Filter::default() };
+    let filter = ObjectFilter { prefix: Some("a".into()), ..ObjectFilter::default() };
     let replicates_markers = Some(true);
     let replicates_kms_objects = Some(false);
     let disabled_options = (false, true);
-    let rule = Rule {
+    let rule = ReplicationRule {
         id: "r".into(),
         priority: Some(1),
         is_enabled: true,
         filter,
-        replicates_markers,
+        replicates_delete_markers: replicates_markers,
         replicates_kms_objects,
         disabled_options,
         destination,
     };
 
-    Replication { role: "role".into(), rules: vec![rule] }
+    ReplicationConfig { role_arn: "role".into(), rules: vec![rule] }
 }

@@ -8,10 +8,10 @@ use crate::{
     keys::{self, inline, objects, parts, replays, versions},
     manifest::{self, Manifest},
     record::{BlobId, BucketId, Layout, Object, Part},
-    sharing::{Savings, SharedBlob},
+    sharing::{DedupSavings, SharedBlob},
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A version or part that references blobs.
@@ -22,13 +22,13 @@ pub(super) struct BlobUser {
     manifest: Option<Box<Manifest>>,
 }
 
-fn all_versions(view: &dyn Reader) -> Vec<(BucketId, Object)> {
+fn all_versions(view: &dyn StateReader) -> Vec<(BucketId, Object)> {
     let mut all_objects = Vec::new();
     for family in [objects::FAMILY, versions::FAMILY] {
         let mut cursor = view.cursor(family);
         cursor.seek(&[]).expect("in-memory read");
         while let Some((key, value)) = cursor.entry() {
-            if copy::is_object(family, key).expect("a key of the family") {
+            if copy::is_object_row(family, key).expect("a key of the family") {
                 all_objects.push((parse_bucket_id(key), format::decode(value).expect("stored values can be decoded")));
             }
             cursor.advance().expect("in-memory read");
@@ -38,7 +38,7 @@ fn all_versions(view: &dyn Reader) -> Vec<(BucketId, Object)> {
     all_objects
 }
 
-pub(super) fn blob_users(view: &dyn Reader) -> Vec<BlobUser> {
+pub(super) fn blob_users(view: &dyn StateReader) -> Vec<BlobUser> {
     let mut blob_users = Vec::new();
     for (bucket, Object { len, layout, manifest, .. }) in all_versions(view) {
         blob_users.push(BlobUser { bucket, len, layout, manifest });
@@ -49,29 +49,29 @@ pub(super) fn blob_users(view: &dyn Reader) -> Vec<BlobUser> {
     blob_users
 }
 
-pub fn shared_blobs(view: &dyn Reader) -> BTreeMap<BlobId, SharedBlob> {
+pub fn shared_blobs(view: &dyn StateReader) -> BTreeMap<BlobId, SharedBlob> {
     let entries = rows::<SharedBlob>(view, replays::FAMILY, &keys::sharing::BLOB_PREFIX).into_iter();
     entries.map(|(key, shared)| (keys::blobs::parse_id(&key).expect("stored keys can be parsed"), shared)).collect()
 }
 
-fn owner(view: &dyn Reader, bucket: BucketId) -> Option<AccountId> {
+fn owner(view: &dyn StateReader, bucket: BucketId) -> Option<AccountId> {
     keys::buckets::state(bucket).get(view).expect("in-memory read").map(|state| state.owner)
 }
 
 /// Returns the blobs that an account stores more than once, grouped by origin (the id under which a blob was
 /// encrypted). A transfer that loses the sharing produces such duplicates.
-pub fn duplicates(view: &dyn Reader, account: AccountId) -> BTreeMap<BlobId, BTreeSet<BlobId>> {
+pub fn duplicate_blobs(view: &dyn StateReader, account: AccountId) -> BTreeMap<BlobId, BTreeSet<BlobId>> {
     let mut blobs_by_origin = BTreeMap::<BlobId, BTreeSet<BlobId>>::new();
     for (bucket, Object { layout, encryption, .. }) in all_versions(view) {
         let Some(encryption) = encryption.filter(|_| owner(view, bucket) == Some(account)) else { continue };
         // Skip inline bodies that have no shared-blob row. The cell cannot look those up by origin, so a transfer may
         // legitimately store a second copy.
-        if matches!(layout, Layout::Inline(blob) if keys::sharing::blob(blob).get(view).expect("in-memory read").is_none())
+        if matches!(layout, Layout::Inline(blob) if keys::sharing::shared_blob(blob).get(view).expect("in-memory read").is_none())
         {
             continue;
         }
-        for (blob, _) in ref_counts::blobs(&layout) {
-            blobs_by_origin.entry(encryption.origin(blob)).or_default().insert(blob);
+        for (blob, _) in ref_counts::blob_refs(&layout) {
+            blobs_by_origin.entry(encryption.origin_blob_id(blob)).or_default().insert(blob);
         }
     }
 
@@ -80,7 +80,7 @@ pub fn duplicates(view: &dyn Reader, account: AccountId) -> BTreeMap<BlobId, BTr
 }
 
 /// Panics unless the rows of [`keys::sharing`] agree with the versions and parts.
-pub(super) fn check_consistency(view: &dyn Reader, blob_users: &[BlobUser]) {
+pub(super) fn check_consistency(view: &dyn StateReader, blob_users: &[BlobUser]) {
     let shared = shared_blobs(view);
     let mut owners = BTreeMap::new();
     let mut recounted_refs = BTreeMap::<BlobId, BTreeMap<BucketId, u64>>::new();
@@ -93,7 +93,7 @@ pub(super) fn check_consistency(view: &dyn Reader, blob_users: &[BlobUser]) {
         // row.
         let savings = keys::sharing::bucket_savings(*bucket).get(view).expect("in-memory read");
         owners.extend(owner(view, *bucket).or(savings.map(|savings| savings.account)).map(|owner| (*bucket, owner)));
-        for (blob, _) in ref_counts::blobs(layout) {
+        for (blob, _) in ref_counts::blob_refs(layout) {
             *recounted_refs.entry(blob).or_default().entry(*bucket).or_default() += 1;
         }
     }
@@ -138,14 +138,14 @@ pub(super) fn check_consistency(view: &dyn Reader, blob_users: &[BlobUser]) {
         |account, _| account.value(),
     );
 
-    let cell = keys::meta::cell().get(view).expect("in-memory read").unwrap_or_default();
-    assert_eq!(cell.sharing.saved, saved_bytes, "the savings of the cell");
+    let cell = keys::meta::cell_state().get(view).expect("in-memory read").unwrap_or_default();
+    assert_eq!(cell.blob_sharing.saved_bytes, saved_bytes, "the savings of the cell");
 }
 
 /// Compares the savings rows under `prefix` with a recount, and returns the total bytes saved. `row_id` returns the
 /// bucket or account id that keys these rows.
 fn compare_savings(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     (blob_users, shared_blobs): (&[(AccountId, &BlobUser)], &BTreeMap<BlobId, SharedBlob>),
     prefix: [u8; 1],
     row_id: fn(AccountId, BucketId) -> u64,
@@ -154,12 +154,15 @@ fn compare_savings(
     let mut seen_blobs = BTreeSet::new();
     for &(account, blob_user) in blob_users {
         let id = row_id(account, blob_user.bucket);
-        let savings =
-            recounted_savings.entry(id.to_be_bytes().to_vec()).or_insert(Savings { account, bytes: 0, manifests: 0 });
+        let savings = recounted_savings.entry(id.to_be_bytes().to_vec()).or_insert(DedupSavings {
+            account,
+            bytes: 0,
+            manifest_count: 0,
+        });
         savings.bytes += blob_user.len.cast_signed();
-        savings.manifests += u64::from(blob_user.manifest.is_some());
+        savings.manifest_count += u64::from(blob_user.manifest.is_some());
 
-        for (blob, segment) in ref_counts::blobs(&blob_user.layout) {
+        for (blob, segment) in ref_counts::blob_refs(&blob_user.layout) {
             // A rewind can make versions share a blob without a shared-blob row. Count its size for each version.
             if seen_blobs.insert((id, blob)) || !shared_blobs.contains_key(&blob) {
                 savings.bytes -= segment.map_or(blob_user.len, |segment| segment.len).cast_signed();
@@ -167,9 +170,9 @@ fn compare_savings(
         }
     }
 
-    recounted_savings.retain(|_, savings| (savings.bytes, savings.manifests) != (0, 0));
+    recounted_savings.retain(|_, savings| (savings.bytes, savings.manifest_count) != (0, 0));
     assert_eq!(
-        BTreeMap::from_iter(rows::<Savings>(view, replays::FAMILY, &prefix)),
+        BTreeMap::from_iter(rows::<DedupSavings>(view, replays::FAMILY, &prefix)),
         recounted_savings,
         "savings {prefix:x?}"
     );

@@ -10,8 +10,8 @@ use crate::{
 };
 use bulkhead_cell_limits::undo::{EXPIRY_ACCOUNTS_MAX, RECORDS_EXPIRED_PER_COMMAND, UNDO_EXPIRY_SLACK};
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Cursor, Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{Cursor, StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 use std::{collections::BTreeMap, time::Duration};
 
 /// Returns the expiry commands that are due. The caller submits each command `repeats` times.
@@ -20,12 +20,12 @@ use std::{collections::BTreeMap, time::Duration};
 /// does not shorten the logs of others. The logs of account copies are shortened before all others, because the cell
 /// that serves the account has the same records.
 pub fn due_commands(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     now: Timestamp,
     limit: Option<UndoSize>,
     repeats: u64,
 ) -> Result<Vec<UndoCommand>, StoreError> {
-    let size = keys::meta::cell().get(view)?.unwrap_or_default().undo.size;
+    let size = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.excess_over(limit));
     let measure = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
     let mut log_cursor = view.cursor(keys::replays::FAMILY);
@@ -39,31 +39,33 @@ pub fn due_commands(
         let account = keys::undo::parse_account(rest)?;
         let log: UndoLog = format::decode(value)?;
         log_cursor.advance()?;
-        if keys::undo::rewinding(account).get(view)?.is_some() {
+        if keys::undo::running_rewind_marker(account).get(view)?.is_some() {
             continue;
         }
 
         let window = retention_window(view, account)?;
         let presence = move_state::load(view, account)?.presence;
-        let is_served = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
+        let is_served = matches!(presence, AccountPresence::Serving { .. } | AccountPresence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),
             // A copy's records were written in another cell, possibly before undo logs were enabled in this one. Use
             // the start time of the log itself.
-            Some(window) => keys::undo::position(account).get(view)?.map(|_| UndoWindow { since: log.since, ..window }),
+            Some(window) => keys::undo::copy_position(account)
+                .get(view)?
+                .map(|_| UndoWindow { complete_since: log.complete_since, ..window }),
             None => None,
         };
 
         let (expire_until, slack) = match window {
-            Some(window) => (window.earliest(now), UNDO_EXPIRY_SLACK),
+            Some(window) => (window.earliest_time(now), UNDO_EXPIRY_SLACK),
             None => (now, Duration::ZERO),
         };
 
-        let is_absent = matches!(presence, Presence::Absent { .. });
+        let is_absent = matches!(presence, AccountPresence::Absent { .. });
         if is_absent
             || oldest_time(view, account, &log)?.is_some_and(|oldest_time| oldest_time.plus(slack) <= expire_until)
         {
-            commands.push(UndoCommand::ExpireRecords { account, to: expire_until, is_early: false });
+            commands.push(UndoCommand::ExpireRecords { account, up_to: expire_until, is_early: false });
         }
 
         if measure(log.size) > 0 {
@@ -74,7 +76,7 @@ pub fn due_commands(
     if let Some((_, _, account)) = largest_log.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
         commands.extend(find_cutoff_time(view, account, excess, repeats)?.map(|to| UndoCommand::ExpireRecords {
             account,
-            to,
+            up_to: to,
             is_early: true,
         }));
     }
@@ -86,9 +88,9 @@ pub fn due_commands(
 #[derive(Debug, Clone, Copy)]
 pub struct DiskShortage {
     /// The bytes of objects that must be deleted to end the shortage.
-    pub bytes: u64,
+    pub bytes_to_free: u64,
     /// The time that the disks need to reclaim the space of deleted objects.
-    pub delay: Duration,
+    pub reclaim_delay: Duration,
 }
 
 /// Returns the number of bytes that all logs together may keep during a shortage, or `None` if no log should be
@@ -96,13 +98,13 @@ pub struct DiskShortage {
 ///
 /// The limit is set once and stays in force until the logs have shrunk to it. No new limit is set until the disks have
 /// had time to reclaim the freed space. If deleting all logs would not end the shortage, none is shortened.
-pub fn disk_limit(
-    view: &dyn Reader,
+pub fn bytes_max_during_shortage(
+    view: &dyn StateReader,
     now: Timestamp,
     shortage: DiskShortage,
     current_limit: Option<u64>,
 ) -> Result<Option<u64>, StoreError> {
-    let bytes = keys::meta::cell().get(view)?.unwrap_or_default().undo.size.bytes;
+    let bytes = keys::meta::cell_state().get(view)?.unwrap_or_default().undo_logs.size.bytes;
     if current_limit.is_some_and(|limit| bytes > limit) {
         return Ok(current_limit);
     }
@@ -112,20 +114,20 @@ pub fn disk_limit(
     while let Some((_, value)) = entry_with_prefix(&*log_cursor, &keys::undo::LOG_PREFIX) {
         if format::decode::<UndoLog>(value)?
             .shortened_at
-            .is_some_and(|shortened_at| now < shortened_at.plus(shortage.delay))
+            .is_some_and(|shortened_at| now < shortened_at.plus(shortage.reclaim_delay))
         {
             return Ok(None);
         }
         log_cursor.advance()?;
     }
 
-    Ok(bytes.checked_sub(shortage.bytes))
+    Ok(bytes.checked_sub(shortage.bytes_to_free))
 }
 
 /// Returns the time up to which records must be deleted to free `to_free`, or as much of it as `repeats` commands can
 /// free.
 fn find_cutoff_time(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     to_free: UndoSize,
     repeats: u64,
@@ -153,7 +155,9 @@ fn find_cutoff_time(
                 // Count the blob's bytes as freed only when the last undo record that references it is deleted.
                 let dropped_count = *dropped_refs.entry(blob).and_modify(|count| *count += 1).or_insert(1);
                 freed_size.bytes += blob_ref_counts
-                    .filter(|blob_ref_counts| (blob_ref_counts.rows, blob_ref_counts.records) == (0, dropped_count))
+                    .filter(|blob_ref_counts| {
+                        (blob_ref_counts.live_refs, blob_ref_counts.undo_refs) == (0, dropped_count)
+                    })
                     .map_or(0, |blob_ref_counts| blob_ref_counts.bytes);
             }
         }
@@ -166,7 +170,7 @@ fn find_cutoff_time(
     Ok(last_time)
 }
 
-fn oldest_time(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
+fn oldest_time(view: &dyn StateReader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
     if log.size.records == 0 {
         return Ok(None);
     }
@@ -179,7 +183,7 @@ fn oldest_time(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<O
 /// Returns a cursor over the account's records in time order, positioned at the oldest. It seeks past the expired
 /// records, to avoid scanning their RocksDB tombstones.
 fn cursor_at_oldest<'v>(
-    view: &'v dyn Reader,
+    view: &'v dyn StateReader,
     account: AccountId,
     log: &UndoLog,
 ) -> Result<Box<dyn Cursor + 'v>, StoreError> {
@@ -193,9 +197,9 @@ mod tests {
     use super::*;
     use crate::{
         command::{Command, ObjectChange},
-        restrictions::RestrictCommand,
+        restrictions::RestrictionCommand,
         testing::{
-            MIB, TestIndex, account, delete,
+            MIB, TestIndex, account, delete_objects,
             undo::{advance_time, with_undo_log},
         },
     };
@@ -205,12 +209,12 @@ mod tests {
     fn old_records_are_kept_for_a_day_after_a_suspension() {
         let mut test_index = with_undo_log(TestIndex::new());
         let mut restrictions = Restrictions::default();
-        test_index.bucket("b", 1);
+        test_index.create_bucket("b", 1);
 
         let mut expires_after = |is_suspended, hours| {
             restrictions.set(Restriction::Suspension, is_suspended, test_index.time);
             test_index.time = test_index.time.plus(Duration::from_hours(hours));
-            test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(restrictions.clone())));
+            test_index.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(restrictions.clone())));
             !due_commands(&test_index.store, test_index.time, None, 1).expect("in-memory read").is_empty()
         };
 
@@ -223,11 +227,11 @@ mod tests {
     #[test]
     fn shared_blob_counts_as_freed_only_with_its_last_record() {
         let mut test_index = with_undo_log(TestIndex::new());
-        let bucket = test_index.bucket("b", 1);
-        let put = Command::PutObject(test_index.large_put(bucket, "k", 1, MIB));
+        let bucket = test_index.create_bucket("b", 1);
+        let put = Command::PutObject(test_index.build_large_put(bucket, "k", 1, MIB));
         let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
         let set_tags = Command::ChangeObject { bucket, key: "k".into(), version: None, change };
-        for command in [put, set_tags, delete(bucket, &["k"])] {
+        for command in [put, set_tags, delete_objects(bucket, &["k"])] {
             advance_time(&mut test_index);
             test_index.run_ok(command);
         }

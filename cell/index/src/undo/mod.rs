@@ -8,7 +8,7 @@
 mod expiry;
 pub mod transfer;
 
-pub use expiry::{DiskShortage, disk_limit, due_commands};
+pub use expiry::{DiskShortage, bytes_max_during_shortage, due_commands};
 
 use super::{
     format,
@@ -19,7 +19,7 @@ use super::{
 use crate::date;
 use bulkhead_cell_limits::undo::RETENTION_AFTER_SUSPENSION;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
-use bulkhead_raft_store::{Cursor, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -54,14 +54,14 @@ pub struct UndoDays(pub u16);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoLog {
     /// Every change after this time has a record.
-    pub since: Timestamp,
+    pub complete_since: Timestamp,
     /// The time of the last record that was deleted.
     pub expired_up_to: Timestamp,
     /// The last time that records were deleted before they had expired.
     pub shortened_at: Option<Timestamp>,
     pub size: UndoSize,
     /// When the account arrived from another cell with its complete log.
-    pub arrived_at: Option<Timestamp>,
+    pub imported_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,12 +80,12 @@ impl UndoSize {
 
 /// The settings and totals of all undo logs of a cell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CellUndo {
+pub struct CellUndoState {
     /// The setting `cell.undo-days`, and the version of the settings that it comes from.
-    pub days: u16,
+    pub default_days: u16,
     pub settings_version: u64,
-    /// The time since which `days` has been nonzero.
-    pub since: Timestamp,
+    /// The time since which `default_days` has been nonzero.
+    pub enabled_at: Timestamp,
     /// Whether any account has ever overridden the default number of days.
     pub has_overrides: bool,
     pub size: UndoSize,
@@ -93,21 +93,24 @@ pub struct CellUndo {
     pub ref_count_rows: u64,
 }
 
-impl CellUndo {
+impl CellUndoState {
     /// Whether any account may have an undo log.
     pub fn is_used(&self) -> bool {
-        self.days > 0 || self.has_overrides
+        self.default_days > 0 || self.has_overrides
     }
 
     /// Returns the period that an account's undo log covers, or `None` if the log is disabled. `account_days` is the
     /// account's override of the cell's default.
     pub fn window(&self, account_days: Option<UndoDays>, log: Option<UndoLog>) -> Option<UndoWindow> {
         let (days, enabled_at) =
-            account_days.map_or((self.days, self.since), |UndoDays(days)| (days, Timestamp::default()));
+            account_days.map_or((self.default_days, self.enabled_at), |UndoDays(days)| (days, Timestamp::default()));
         let log = log.unwrap_or_default();
         // A log that was moved here from another cell can reach back to before this cell enabled undo logs.
-        let has_arrived = log.arrived_at.is_some_and(|arrived_at| arrived_at >= enabled_at);
-        (days > 0).then(|| UndoWindow { days, since: if has_arrived { log.since } else { enabled_at.max(log.since) } })
+        let has_arrived = log.imported_at.is_some_and(|arrived_at| arrived_at >= enabled_at);
+        (days > 0).then(|| UndoWindow {
+            days,
+            complete_since: if has_arrived { log.complete_since } else { enabled_at.max(log.complete_since) },
+        })
     }
 }
 
@@ -118,8 +121,8 @@ pub struct BlobRefCounts {
     pub account: AccountId,
     pub bytes: u64,
     /// The number of references from objects, versions and parts.
-    pub rows: u64,
-    pub records: u64,
+    pub live_refs: u64,
+    pub undo_refs: u64,
 }
 
 /// How far an account's undo log reaches back.
@@ -127,20 +130,20 @@ pub struct BlobRefCounts {
 pub struct UndoWindow {
     pub days: u16,
     /// Every change after this time has a record.
-    pub since: Timestamp,
+    pub complete_since: Timestamp,
 }
 
 impl UndoWindow {
     /// Returns the earliest time to which the account can be rewound, or at which it can be read.
-    pub fn earliest(self, now: Timestamp) -> Timestamp {
-        self.since.max(now.minus(Duration::from_secs(u64::from(self.days) * 24 * 60 * 60)))
+    pub fn earliest_time(self, now: Timestamp) -> Timestamp {
+        self.complete_since.max(now.minus(Duration::from_secs(u64::from(self.days) * 24 * 60 * 60)))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UndoCommand {
     /// Sets the number of days for all accounts without an override, unless the cell has newer settings.
-    SetDefault {
+    SetDefaultDays {
         days: u16,
         settings_version: u64,
     },
@@ -148,47 +151,48 @@ pub enum UndoCommand {
         account: AccountId,
         days: Option<u16>,
     },
-    /// Deletes some of an account's oldest records, up to the time `to`. Records that a running rewind needs are kept.
+    /// Deletes some of an account's oldest records, up to the time `up_to`. Records that a running rewind needs are
+    /// kept.
     ExpireRecords {
         account: AccountId,
-        to: Timestamp,
+        up_to: Timestamp,
         is_early: bool,
     },
     /// Starts a rewind. Does nothing if the last rewind has this id.
     BeginRewind {
         account: AccountId,
         id: u32,
-        target: RewindScope,
+        scope: RewindScope,
     },
-    /// Applies one page of a rewind. Does nothing unless the rewind has made exactly `step` steps.
-    Rewind {
+    /// Applies one page of a rewind. Does nothing unless the rewind has made exactly `expected_page_count` steps.
+    ApplyRewindPage {
         account: AccountId,
         id: u32,
-        step: u64,
+        expected_page_count: u64,
         page: RewindPage,
     },
     // The variants below need format 14.
-    Transfer {
+    TransferLog {
         account: AccountId,
-        transfer: transfer::LogTransfer,
+        transfer: transfer::UndoLogTransfer,
     },
 }
 
 /// Returns the period that an account's undo log covers, or `None` if it has no undo log.
-pub fn window(view: &dyn Reader, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
-    let cell = keys::meta::cell().get(view)?.unwrap_or_default();
-    Ok(cell.undo.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
+pub fn window(view: &dyn StateReader, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
+    let cell = keys::meta::cell_state().get(view)?.unwrap_or_default();
+    Ok(cell.undo_logs.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
 }
 
 /// Like [`window`], except that no record expires while the account is suspended or deleted, or shortly afterwards.
-pub fn retention_window(view: &dyn Reader, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
+pub fn retention_window(view: &dyn StateReader, account: AccountId) -> Result<Option<UndoWindow>, StoreError> {
     let mut is_expiry_paused =
-        keys::accounts::settings(account).get(view)?.is_some_and(|account_settings| account_settings.suspended);
-    let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
+        keys::accounts::settings(account).get(view)?.is_some_and(|account_settings| account_settings.is_suspended);
+    let now = keys::meta::cell_state().get(view)?.unwrap_or_default().last_applied_at;
     for subject in [Restriction::Suspension, Restriction::Deletion] {
         let stored_restriction = keys::restrictions::entry(account, &subject).get(view)?;
         is_expiry_paused |= stored_restriction.is_some_and(|stored_restriction| {
-            !stored_restriction.entry.is_lifted || now < stored_restriction.applied_at.plus(RETENTION_AFTER_SUSPENSION)
+            !stored_restriction.state.is_lifted || now < stored_restriction.applied_at.plus(RETENTION_AFTER_SUSPENSION)
         });
     }
 
@@ -198,7 +202,7 @@ pub fn retention_window(view: &dyn Reader, account: AccountId) -> Result<Option<
 
 /// Returns the reason why an account cannot be read as it was at `time`, or `None` if it can.
 pub fn rejection_reason(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     time: Timestamp,
     now: Timestamp,
@@ -206,8 +210,8 @@ pub fn rejection_reason(
     let Some(window) = retention_window(view, account)? else {
         return Ok(Some(format!("account {account} has no undo log")));
     };
-    let earliest = window.earliest(now);
-    let [requested_date, from, to] = [time, earliest, now].map(date::document_date);
+    let earliest = window.earliest_time(now);
+    let [requested_date, from, to] = [time, earliest, now].map(date::xml_date);
     Ok((!(earliest..=now).contains(&time))
         .then(|| format!("{requested_date} is outside the undo log of account {account}, which covers {from} to {to}")))
 }
@@ -234,5 +238,5 @@ pub fn value_at(
 
 /// Whether an encoded object was written at or before `time`.
 pub fn existed_at(object: &[u8], time: Timestamp) -> Result<bool, StoreError> {
-    Ok(format::decode::<ObjectHead>(object)?.modified <= time)
+    Ok(format::decode::<ObjectHead>(object)?.modified_at <= time)
 }

@@ -1,9 +1,9 @@
 //! The index's records and commands for moving an account's undo log (the previous values of changed items) to the
 //! account's copy in another cell.
 //!
-//! Invariant: a copy with a [`LogPosition`] has every record of the account after
-//! [`UndoLog::since`](super::UndoLog::since) up to that position. The records of a copy without a position are
-//! obsolete, and are deleted.
+//! Invariant: a copy with a [`UndoLogPosition`] has every record of the account after
+//! [`UndoLog::complete_since`](super::UndoLog::complete_since) up to that position. The records of a copy without a
+//! position are obsolete, and are deleted.
 
 use super::UndoItem;
 use bulkhead_model::{Epoch, Timestamp};
@@ -12,79 +12,80 @@ use serde::{Deserialize, Serialize};
 
 /// How far a copy has read the account's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogPosition {
+pub struct UndoLogPosition {
     /// The time and item of the last record, as they are in its key. Empty before the first record.
-    pub after: Bytes,
+    pub last_record_key: Bytes,
     /// Set if the source cell had stopped serving the account (was fenced) and had no further records.
-    pub end: Option<LogEnd>,
+    pub end: Option<UndoLogEnd>,
 }
 
 /// The state of a source cell that is fenced, so that the account no longer changes there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogEnd {
+pub struct UndoLogEnd {
     pub epoch: Epoch,
     /// The end of the account's change feed. The log is only valid for a copy that has read the feed this far.
-    pub feed: u64,
+    pub feed_end: u64,
 }
 
 /// Consecutive records of a log, in the order of time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogPage {
+pub struct UndoLogPage {
     /// The position of the copy before this page; `None` for the first page.
-    pub from: Option<LogPosition>,
-    pub to: LogPosition,
+    pub from: Option<UndoLogPosition>,
+    pub to: UndoLogPosition,
     /// The time of the source's index, which is later than that of every record.
-    pub time: Timestamp,
+    pub source_time: Timestamp,
     /// The earliest time that the source's log covers.
-    pub since: Timestamp,
+    pub complete_since: Timestamp,
     pub shortened_at: Option<Timestamp>,
-    pub records: Vec<MovedRecord>,
+    pub records: Vec<MovedUndoRecord>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MovedRecord {
+pub struct MovedUndoRecord {
     pub time: Timestamp,
     pub bucket: String,
     pub kind: u8,
     pub key: String,
-    pub before: Option<Bytes>,
-    /// The body of an object that is stored in the index. Omitted if the copy already has it: see `is_shared`.
-    pub body: Option<Bytes>,
+    pub previous_value: Option<Bytes>,
+    /// The body of an object that is stored in the index. Omitted if the copy already has it: see
+    /// `reuses_existing_blobs`.
+    pub inline_body: Option<Bytes>,
     /// Whether the copy already has the object's blobs, as part of a version or an earlier undo record of the same key.
     /// Even if this is false, an encrypted object may reference some existing blobs.
-    pub is_shared: bool,
+    pub reuses_existing_blobs: bool,
 }
 
-impl MovedRecord {
+impl MovedUndoRecord {
     pub fn item(&self) -> UndoItem<'_> {
         UndoItem { bucket: &self.bucket, kind: self.kind, key: &self.key }
     }
 
     /// The encoded object, if the record has one.
     pub fn object(&self) -> Option<&Bytes> {
-        self.before.as_ref().filter(|_| self.kind == super::OBJECT_KIND)
+        self.previous_value.as_ref().filter(|_| self.kind == super::OBJECT_KIND)
     }
 }
 
-impl LogPage {
+impl UndoLogPage {
     /// Returns the data format version of each stored value in the page.
     pub fn formats(&self) -> impl Iterator<Item = u8> {
-        self.records.iter().filter_map(|record| record.before.as_ref()?.first().copied())
+        self.records.iter().filter_map(|record| record.previous_value.as_ref()?.first().copied())
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogTransfer {
+pub enum UndoLogTransfer {
     /// Advances the time of the index. Records can be exported only when no more can be added with the same timestamp,
     /// so this makes the latest ones exportable.
     AdvanceTime,
     /// Imports a page. Does nothing unless the page starts at the copy's position, and the existing blobs that it
     /// refers to are still referenced.
-    Import { first_epoch: Epoch, page: Box<LogPage> },
+    Import { first_epoch: Epoch, page: Box<UndoLogPage> },
     /// Deletes a copy's position and some of its records, so that its log can start again. Does nothing if the position
     /// is no longer `expected_position`.
-    Clear { expected_position: Option<LogPosition> },
+    Clear { expected_position: Option<UndoLogPosition> },
     /// Runs in the source cell after the account has left, and stores the position that the target cell has reached.
     /// Does nothing unless the source was fenced at that position.
-    StorePosition(LogPosition),
+    StorePosition(UndoLogPosition),
 }

@@ -5,11 +5,11 @@ use bulkhead_cell_chunks::{ChunkId, erasure::shard_len};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     coding::CodedBlob,
-    liveness::{BlobLiveness, Verdict, Verdicts, chunk_count},
+    liveness::{BlobLiveness, GcVerdict, Verdicts, chunk_count},
     record::BlobId,
 };
-use bulkhead_cell_limits::{CENSUS_BLOBS, CENSUS_CHUNKS};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_cell_limits::{CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::HashSet;
 
 /// A page of this node's chunks, in the order of their ids.
@@ -37,14 +37,14 @@ pub struct PageComparison {
 
 /// Compares the chunks after `after` with the index, up to the end of `local_page` or of one page of index rows,
 /// whichever comes first.
-pub fn compare_page<R: Reader>(
+pub fn compare_page<R: StateReader>(
     blob_liveness: &BlobLiveness<R>,
     after: Option<ChunkId>,
     local_page: &ChunkPage,
     is_placed_here: impl Fn(ChunkId) -> bool,
 ) -> Result<PageComparison, StoreError> {
     let Some(from) = first_blob(after) else { return Ok(PageComparison::default()) };
-    let (rows, is_last) = blob_liveness.blobs(from, CENSUS_BLOBS, CENSUS_CHUNKS)?;
+    let (rows, is_last) = blob_liveness.blobs(from, CENSUS_PAGE_BLOBS, CENSUS_PAGE_CHUNKS)?;
     let last_local_chunk = if local_page.is_last { None } else { local_page.chunks.last().copied() };
     let last_indexed_chunk = if is_last { None } else { rows.last().map(|(blob, _)| last_chunk(*blob)) };
     let last_covered = last_local_chunk.into_iter().chain(last_indexed_chunk).min();
@@ -64,16 +64,16 @@ pub fn compare_page<R: Reader>(
             // Most blobs are referenced, and their rows were already read above. Use those rows to avoid a separate
             // lookup.
             Some(_) | None if is_referenced(chunk.blob) => {
-                Verdicts::new(Verdict::Needed, blob_liveness.coding(chunk.blob.into())?)
+                Verdicts::new(GcVerdict::Referenced, blob_liveness.coded_blob(chunk.blob.into())?)
             }
             Some(_) | None => blob_liveness.verdicts(chunk.blob.into())?,
         };
 
         last_verdicts = Some((chunk.blob, verdicts));
         match verdicts.for_record(chunk.as_shard().is_some()) {
-            Verdict::Free => comparison.to_free.push(*chunk),
-            Verdict::Needed if !is_placed_here(*chunk) => comparison.misplaced.push(*chunk),
-            Verdict::Needed | Verdict::Kept => {}
+            GcVerdict::Collectable => comparison.to_free.push(*chunk),
+            GcVerdict::Referenced if !is_placed_here(*chunk) => comparison.misplaced.push(*chunk),
+            GcVerdict::Referenced | GcVerdict::NotYetCollectable => {}
         }
     }
 
@@ -81,7 +81,7 @@ pub fn compare_page<R: Reader>(
     for (blob, state) in rows.iter().take_while(|(blob, _)| last_covered.is_none_or(|to| u128::from(*blob) <= to.blob))
     {
         let BlobState::Referenced { len, chunk_bytes, .. } = state else { continue };
-        for (chunk, len) in required_copies_and_shards(*blob, *len, *chunk_bytes, blob_liveness.coding(*blob)?) {
+        for (chunk, len) in required_copies_and_shards(*blob, *len, *chunk_bytes, blob_liveness.coded_blob(*blob)?) {
             if is_in_range(&chunk) && !local_chunks.contains(&chunk) && is_placed_here(chunk) {
                 comparison.missing.push(chunk);
                 comparison.missing_bytes += u64::from(len);
@@ -115,9 +115,9 @@ fn required_copies_and_shards(
         (ChunkId { blob: blob.into(), index }, u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(chunk_bytes))
     });
 
-    let copies = (Verdicts::new(Verdict::Needed, coding).copies == Verdict::Needed).then(|| chunks.clone());
+    let copies = (Verdicts::new(GcVerdict::Referenced, coding).copies == GcVerdict::Referenced).then(|| chunks.clone());
     let shards = coding.map(|CodedBlob { scheme, .. }| {
-        chunks.flat_map(move |(chunk, len)| chunk.shards(scheme).map(move |shard| (shard, shard_len(scheme, len))))
+        chunks.flat_map(move |(chunk, len)| chunk.shard_ids(scheme).map(move |shard| (shard, shard_len(scheme, len))))
     });
     copies.into_iter().flatten().chain(shards.into_iter().flatten())
 }

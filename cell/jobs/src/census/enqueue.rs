@@ -3,7 +3,7 @@
 
 use crate::{
     stats::JobStats,
-    survey::{Margin, Survey},
+    survey::{ChunkSurvey, RedundancyMargin},
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_limits::REPAIR_ROUND_DURATION;
@@ -36,7 +36,7 @@ impl RepairEnqueuer {
     /// unreadable: repair must then determine whether the chunk is lost.
     pub async fn enqueue_all(&mut self, missing: &[ChunkId], mean_bytes: u64) {
         let (storable_ids, blocked_shards): (Vec<_>, Vec<_>) =
-            missing.iter().copied().partition(|id| self.chunks.local().has_disk_for(*id));
+            missing.iter().copied().partition(|id| self.chunks.local_store().has_disk_for(*id));
         storable_ids.into_iter().for_each(|id| self.chunks.report_missing_locally(id));
 
         let margins =
@@ -47,8 +47,8 @@ impl RepairEnqueuer {
 
         for (position, shard) in blocked_shards.into_iter().enumerate() {
             self.has_unverified_shards |=
-                margins.get(position).is_none_or(|margin| margin.spare.is_none() && !margin.is_certain);
-            if margins.get(position) == Some(&Margin::UNREADABLE) {
+                margins.get(position).is_none_or(|margin| margin.tolerable_losses.is_none() && !margin.is_certain);
+            if margins.get(position) == Some(&RedundancyMargin::UNREADABLE) {
                 self.chunks.report_missing_locally(shard);
             } else {
                 self.stats.redundancy.lock().count_blocked(shard, mean_bytes);
@@ -60,11 +60,11 @@ impl RepairEnqueuer {
     /// still missing.
     pub async fn enqueue_urgent(&self, missing: &[ChunkId]) -> u64 {
         let margins = self.margins(missing).await;
-        let local_store = self.chunks.local();
+        let local_store = self.chunks.local_store();
         let mut unqueued_count = 0;
-        for (position, id) in missing.iter().copied().enumerate().filter(|(_, id)| !local_store.has(*id)) {
+        for (position, id) in missing.iter().copied().enumerate().filter(|(_, id)| !local_store.has_chunk(*id)) {
             // Do not queue unreadable chunks yet. They cannot be repaired now, and would only fill the queue.
-            if margins.get(position) == Some(&Margin::ZERO) && local_store.has_disk_for(id) {
+            if margins.get(position) == Some(&RedundancyMargin::ZERO) && local_store.has_disk_for(id) {
                 self.chunks.report_missing_locally(id);
             } else {
                 unqueued_count += 1;
@@ -81,9 +81,9 @@ impl RepairEnqueuer {
 
     /// Queries the nodes for each chunk's redundancy margin: how many more copies or shards it can lose. Returns an
     /// empty list if the cell's topology is not known.
-    async fn margins(&self, ids: &[ChunkId]) -> Vec<Margin> {
+    async fn margins(&self, ids: &[ChunkId]) -> Vec<RedundancyMargin> {
         let Some(topology) = self.chunks.topology() else { return Vec::new() };
-        let survey = Survey::query_with_siblings(&self.chunks, &topology, ids, &self.clock).await;
-        ids.iter().map(|id| survey.margin(*id, &topology)).collect()
+        let survey = ChunkSurvey::query_with_siblings(&self.chunks, &topology, ids, &self.clock).await;
+        ids.iter().map(|id| survey.redundancy_margin(*id, &topology)).collect()
     }
 }

@@ -21,15 +21,16 @@ mod tests;
 pub use compare::{ChunkPage, PageComparison, compare_page};
 
 use super::{
-    Context, IndexError, Job, Progress, read_blocking,
+    IndexError, Job, JobContext, JobProgress, read_blocking,
     redundancy::LossCounters,
     stats::CensusStats as CensusCounts,
-    survey::{CopyStatus, Survey},
+    survey::{ChunkSurvey, CopyStatus},
 };
 use bulkhead_cell_chunks::{ChunkId, Topology};
 use bulkhead_cell_index::liveness::BlobLiveness;
 use bulkhead_cell_limits::{
-    CENSUS_LOCAL_CHUNKS, CENSUS_PAUSE, CENSUS_POLL_INTERVAL, CENSUS_TIMEOUT, REPAIRS_CENSUS_MAX, REPAIRS_URGENT_MAX,
+    CENSUS_PAGE_LOCAL_CHUNKS, CENSUS_PAUSE, CENSUS_POLL_INTERVAL, CENSUS_QUEUED_REPAIRS_MAX, CENSUS_TIMEOUT,
+    REPAIRS_URGENT_MAX,
 };
 use enqueue::RepairEnqueuer;
 use std::{sync::Arc, time::Duration};
@@ -37,7 +38,7 @@ use tokio::time::Instant;
 
 /// Runs a census at startup and then periodically.
 pub struct Census {
-    cx: Context,
+    cx: JobContext,
     enqueuer: RepairEnqueuer,
     /// Pause between the end of one census and the beginning of the next.
     interval: Duration,
@@ -80,7 +81,7 @@ impl Job for Census {
         let Some(mut census_run) = self.census_run.clone() else { return Ok(self.start_if_due()) };
         let queued_count = self.cx.chunks.repair_queue().queued_local_count();
         if queued_count >= self.queue_max {
-            self.cx.stats.redundancy.lock().queued_as_of = None;
+            self.cx.stats.redundancy.lock().counters_when_fully_queued = None;
             if queued_count >= REPAIRS_URGENT_MAX
                 || census_run.lookahead.is_some_and(|lookahead| lookahead.last_examined.is_none())
             {
@@ -105,22 +106,23 @@ impl Job for Census {
         }
 
         self.census_run = None;
-        self.cx.stats.record_census_end(self.cx.env.clock.wall(), census_run.topology);
+        self.cx.stats.record_census_end(self.cx.env.clock.wall_time(), census_run.topology);
         let mut redundancy = self.cx.stats.redundancy.lock();
-        redundancy.queued_as_of = Some(census_run.loss_counters);
+        redundancy.counters_when_fully_queued = Some(census_run.loss_counters);
         redundancy.unqueued = None;
-        redundancy.blocked = redundancy.blocked_so_far;
+        redundancy.blocked_shards = redundancy.blocked_shards_so_far;
 
         let interval = self.enqueuer.finish(self.interval);
         self.due_at = self.cx.env.clock.now() + interval + self.cx.env.rng.jitter(interval / 8);
         Ok(CENSUS_POLL_INTERVAL)
     }
 
-    fn progress(&self) -> Progress {
-        let CensusCounts { chunks, freed, missing, .. } = self.cx.stats.snapshot().census;
+    fn progress(&self) -> JobProgress {
+        let CensusCounts { chunks_checked: chunks, chunks_freed: freed, chunks_missing: missing, .. } =
+            self.cx.stats.snapshot().census;
         let activity =
             if self.census_run.is_some() { "comparing chunks with the index" } else { "waiting for the next census" };
-        Progress {
+        JobProgress {
             activity: activity.to_owned(),
             counts: vec![("chunks", chunks), ("freed", freed), ("missing", missing)],
         }
@@ -128,9 +130,16 @@ impl Job for Census {
 }
 
 impl Census {
-    pub fn new(cx: Context, interval: Duration) -> Self {
+    pub fn new(cx: JobContext, interval: Duration) -> Self {
         let enqueuer = RepairEnqueuer::new(cx.chunks.clone(), Arc::clone(&cx.stats), cx.env.clock.clone());
-        Self { enqueuer, interval, due_at: cx.env.clock.now(), census_run: None, queue_max: REPAIRS_CENSUS_MAX, cx }
+        Self {
+            enqueuer,
+            interval,
+            due_at: cx.env.clock.now(),
+            census_run: None,
+            queue_max: CENSUS_QUEUED_REPAIRS_MAX,
+            cx,
+        }
     }
 
     /// Lowers the number of queued copies at which the census waits for repair.
@@ -161,18 +170,18 @@ impl Census {
     /// until the topology is known, because it determines the placement of chunks, nor while the local index is far
     /// behind. Returns the pause before the next step.
     fn start_if_due(&mut self) -> Duration {
-        let Context { index, chunks, stats, env, .. } = &self.cx;
+        let JobContext { index, chunks, stats, env, .. } = &self.cx;
         let topology = chunks.topology();
-        let blocked_shards = stats.redundancy.lock().blocked;
+        let blocked_shards = stats.redundancy.lock().blocked_shards;
         let is_unblocked =
-            blocked_shards.is_some_and(|blocked_shards| chunks.local().has_disk_for(blocked_shards.example));
+            blocked_shards.is_some_and(|blocked_shards| chunks.local_store().has_disk_for(blocked_shards.example));
         let is_due = env.clock.now() >= self.due_at || is_unblocked || stats.missing_copies(chunks).is_none();
-        if !is_due || topology.is_none() || !index.replica().status().ready {
+        if !is_due || topology.is_none() || !index.replica().status().is_ready {
             return CENSUS_POLL_INTERVAL;
         }
 
-        stats.redundancy.lock().blocked_so_far = None;
-        stats.record_census_start(env.clock.wall());
+        stats.redundancy.lock().blocked_shards_so_far = None;
+        stats.record_census_start(env.clock.wall_time());
         self.save_progress(CensusRun {
             topology,
             loss_counters: LossCounters::from_store(chunks),
@@ -185,19 +194,19 @@ impl Census {
 
     /// Compares one page without acting on the result. Also returns the number of local chunks that were listed.
     async fn compare(&self, after: Option<ChunkId>) -> Result<(PageComparison, usize), IndexError> {
-        let chunks = self.cx.chunks.local().list_page(after, CENSUS_LOCAL_CHUNKS);
-        let local_page = ChunkPage { is_last: chunks.len() < CENSUS_LOCAL_CHUNKS, chunks };
+        let chunks = self.cx.chunks.local_store().list_page(after, CENSUS_PAGE_LOCAL_CHUNKS);
+        let local_page = ChunkPage { is_last: chunks.len() < CENSUS_PAGE_LOCAL_CHUNKS, chunks };
         let listed_count = local_page.chunks.len();
 
         // A shard on the same disk as another shard of its chunk adds no redundancy. It appears in the listing, but is
         // treated as missing below.
-        let is_colocated_shard = |id: &ChunkId| id.as_shard().is_some() && !self.cx.chunks.local().has(*id);
+        let is_colocated_shard = |id: &ChunkId| id.as_shard().is_some() && !self.cx.chunks.local_store().has_chunk(*id);
         let mut colocated_shards: Vec<_> = local_page.chunks.iter().copied().filter(is_colocated_shard).collect();
 
         // Read the index after listing the chunks. An older view could miss a reference that a listed chunk already
         // had.
-        let view = self.cx.index.read(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
-        let grace = self.cx.grace;
+        let view = self.cx.index.linearizable_view(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
+        let grace = self.cx.grace_period;
         let store = self.cx.chunks.clone();
         let is_placed_here = move |chunk| store.is_placed_here(chunk);
         let mut comparison = read_blocking(&self.cx.env.tasks, move || {
@@ -214,12 +223,12 @@ impl Census {
     async fn process_page(&mut self, after: Option<ChunkId>) -> Result<PageComparison, IndexError> {
         let (mut comparison, listed_count) = self.compare(after).await?;
         comparison.to_free.extend(self.redundant_copies(&comparison.misplaced).await);
-        self.cx.stats.record_freed(self.cx.chunks.local().free(&comparison.to_free));
+        self.cx.stats.record_freed(self.cx.chunks.local_store().free_chunks(&comparison.to_free));
 
         let mean_bytes = comparison.missing_bytes / comparison.missing.len().max(1) as u64;
         // Check again before queuing repairs, because most chunks that appear to be missing were simply written after
         // the page was listed.
-        comparison.missing.retain(|chunk| !self.cx.chunks.local().has(*chunk));
+        comparison.missing.retain(|chunk| !self.cx.chunks.local_store().has_chunk(*chunk));
         self.enqueuer.enqueue_all(&comparison.missing, mean_bytes).await;
         self.cx.stats.record_census_page(listed_count, comparison.to_free.len(), comparison.missing.len());
         Ok(comparison)
@@ -232,9 +241,10 @@ impl Census {
             return Vec::new();
         }
 
-        let survey = Survey::query(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
-        let is_redundant =
-            |chunk: &ChunkId| survey.copy_status(*chunk, &self.cx.chunks.replicas_of(*chunk)) == CopyStatus::All;
+        let survey = ChunkSurvey::query(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
+        let is_redundant = |chunk: &ChunkId| {
+            survey.copy_status(*chunk, &self.cx.chunks.replica_nodes(*chunk)) == CopyStatus::AllPresent
+        };
         let redundant_copies = misplaced.iter().copied().filter(is_redundant).collect();
 
         // Check the topology again. If it changed during the query, the chunks may belong on this node again.

@@ -4,19 +4,19 @@
 use super::*;
 use bulkhead_cell_index::{
     bookkeeping::{BlobState, CellState},
-    coding::{CodedBlob, CodingUsage, Phase},
+    coding::{CodedBlob, CodingPhase, CodingUsage},
     format, keys,
     record::{BlobId, BucketId, UploadEpoch},
     view::IndexView,
 };
-use bulkhead_cell_limits::CENSUS_BLOBS;
-use bulkhead_model::{Timestamp, erasure::Scheme};
-use bulkhead_raft_store::{Family, MemoryStore, Mutation};
+use bulkhead_cell_limits::CENSUS_PAGE_BLOBS;
+use bulkhead_model::{Timestamp, erasure::ErasureScheme};
+use bulkhead_raft_store::{MemoryStore, Mutation, StateColumnFamily};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 const EPOCH: u64 = 3;
-const SCHEME: Scheme = Scheme::FivePlusFour;
+const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
 
 fn blob_id(number: u64) -> BlobId {
     BlobId { epoch: UploadEpoch(EPOCH), number }
@@ -26,7 +26,7 @@ fn chunk_id(number: u64, index: u32) -> ChunkId {
     ChunkId { blob: blob_id(number).into(), index }
 }
 
-fn put(family: Family, key: Vec<u8>, value: Vec<u8>) -> Mutation {
+fn put(family: StateColumnFamily, key: Vec<u8>, value: Vec<u8>) -> Mutation {
     Mutation::Put { family, key, value }
 }
 
@@ -37,11 +37,11 @@ fn index(referenced_blobs: impl IntoIterator<Item = (u64, u32)>) -> BlobLiveness
 
 /// Like [`index`], but with the coding phase of each blob.
 fn index_with_phases(
-    referenced_blobs: impl IntoIterator<Item = (u64, (u32, Option<Phase>))>,
+    referenced_blobs: impl IntoIterator<Item = (u64, (u32, Option<CodingPhase>))>,
 ) -> BlobLiveness<MemoryStore> {
     let mut store = MemoryStore::default();
-    let cell = keys::meta::cell();
-    let state = CellState { last_epoch: EPOCH, ..CellState::default() };
+    let cell = keys::meta::cell_state();
+    let state = CellState { last_upload_epoch: EPOCH, ..CellState::default() };
     let mut rows = vec![put(cell.family, cell.key, format::encode(&state))];
     for (number, (chunk_count, phase)) in referenced_blobs {
         let row = keys::blobs::row(blob_id(number));
@@ -51,7 +51,7 @@ fn index_with_phases(
         rows.push(put(row.family, row.key, format::encode(&state)));
 
         if let Some(phase) = phase {
-            let row = keys::coding::blob(blob_id(number));
+            let row = keys::coding::coded_blob(blob_id(number));
             let usage = keys::coding::usage();
             let coded = CodedBlob { scheme: SCHEME, len, chunk_bytes: 10, phase, phase_started_at: Timestamp(0) };
             rows.push(put(row.family, row.key, format::encode(&coded)));
@@ -101,16 +101,16 @@ proptest! {
         is_here in prop::collection::vec(any::<bool>(), 6 * 3 * 10),
         page_size in 1..40usize,
     ) {
-        let phases = [None, Some(Phase::Coded), Some(Phase::ShardsOnly)];
+        let phases = [None, Some(CodingPhase::CopiesAndShards), Some(CodingPhase::ShardsOnly)];
         let chunks = (0..6).flat_map(|number| (0..3).map(move |index| chunk_id(number, index)));
-        let all_ids: BTreeSet<_> = chunks.flat_map(|chunk| chunk.shards(SCHEME).chain([chunk])).collect();
+        let all_ids: BTreeSet<_> = chunks.flat_map(|chunk| chunk.shard_ids(SCHEME).chain([chunk])).collect();
         let mut local_chunks = BTreeSet::new();
         let mut free = Vec::new();
         let mut missing = Vec::new();
         for (id, is_here) in all_ids.into_iter().zip(is_here) {
             let phase = referenced_blobs.get(&BlobId::from(id.blob).number).map(|position| phases[*position]);
             match (phase, id.as_shard()) {
-                (None, _) | (Some(Some(Phase::ShardsOnly)), None) => free.extend(is_here.then_some(id)),
+                (None, _) | (Some(Some(CodingPhase::ShardsOnly)), None) => free.extend(is_here.then_some(id)),
                 (Some(None), Some(_)) => {}
                 (Some(_), _) => missing.extend((!is_here && id.index != 1).then_some(id)),
             }
@@ -145,7 +145,7 @@ proptest! {
 
 #[test]
 fn empty_node_reports_all_placed_chunks_missing() {
-    let blob_count = CENSUS_BLOBS as u64 * 2 + 7;
+    let blob_count = CENSUS_PAGE_BLOBS as u64 * 2 + 7;
     let PageComparison { to_free: free, missing, .. } =
         run_census(&index((0..blob_count).map(|number| (number, 1))), &BTreeSet::new(), 4);
     assert_eq!((free.len(), missing.len() as u64), (0, blob_count));

@@ -3,24 +3,24 @@
 //! Invariant: a blob is recorded as coded only after every shard of every chunk was stored durably and read back.
 
 use super::{
-    QueueScan, check_ready, commit,
+    QueueScan, commit,
     failures::{CodingFailure, CodingFailures},
-    plan,
+    plan, topology_if_ready,
 };
 use crate::{
-    Context, IndexError, Job, Progress,
+    IndexError, Job, JobContext, JobProgress,
     garbage::chunks_of,
     pace::{Throttle, duration_at_rate},
-    repair::{RepairNeed, repair_need, writable_disks},
+    repair::{RepairNeed, repair_need, writable_disk_count},
 };
-use bulkhead_cell_chunks::{ChunkId, Topology, erasure::ErasureCodeError, pace::Class};
+use bulkhead_cell_chunks::{ChunkId, Topology, erasure::ErasureCodeError, pace::IoClass};
 use bulkhead_cell_index::{
-    coding::{CodingCommand, Queue},
+    coding::{CodingCommand, CodingQueue},
     liveness::BlobLiveness,
     record::{BlobId, Segment},
 };
 use bulkhead_cell_limits::coding::{CHUNK_TIMEOUT, MEMORY_BYTES, RETRY_PAUSE, SCAN_INTERVAL};
-use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
+use bulkhead_model::{NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::CODING};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
@@ -41,11 +41,11 @@ enum StopReason {
     Failed(CodingError),
 }
 
-pub struct Coder {
-    cx: Context,
+pub struct ErasureCodingJob {
+    cx: JobContext,
     node: NodeId,
-    scheme: Scheme,
-    budget: RawBudget,
+    scheme: ErasureScheme,
+    budget: RawSpaceBudget,
     /// The cell's declared throughput, in bytes per second.
     cell_bytes_per_second: u64,
     waiting_scan: QueueScan,
@@ -55,7 +55,7 @@ pub struct Coder {
     coded_bytes: u64,
 }
 
-impl Job for Coder {
+impl Job for ErasureCodingJob {
     const NAME: &'static str = "coding";
     const YIELDS_TO_TRAFFIC: bool = true;
     const RETRY_MAX: Duration = RETRY_PAUSE;
@@ -63,7 +63,7 @@ impl Job for Coder {
 
     /// Codes one batch of blobs that have failed before, and one batch of new blobs.
     async fn step(&mut self) -> Result<Duration, CodingError> {
-        let topology = match check_ready(&self.cx, self.scheme) {
+        let topology = match topology_if_ready(&self.cx, self.scheme) {
             Ok(topology) => topology,
             Err(reason) => {
                 self.activity = reason;
@@ -86,17 +86,17 @@ impl Job for Coder {
             return Ok(Duration::ZERO);
         }
 
-        outcome.map(|()| if self.waiting_scan.next.is_some() { Duration::ZERO } else { SCAN_INTERVAL })
+        outcome.map(|()| if self.waiting_scan.next_position.is_some() { Duration::ZERO } else { SCAN_INTERVAL })
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let counts = vec![("coded bytes", self.coded_bytes), ("failed blobs", self.failures.count())];
-        Progress { activity: self.activity.to_owned(), counts }
+        JobProgress { activity: self.activity.to_owned(), counts }
     }
 }
 
-impl Coder {
-    pub fn new(cx: Context, node: NodeId, budget: RawBudget, cell_bytes_per_second: u64) -> Self {
+impl ErasureCodingJob {
+    pub fn new(cx: JobContext, node: NodeId, budget: RawSpaceBudget, cell_bytes_per_second: u64) -> Self {
         let throttle = Mutex::new(Throttle::new(cx.env.clock.now()));
         let failures = CodingFailures::default();
         Self {
@@ -105,7 +105,7 @@ impl Coder {
             scheme: budget.scheme(),
             budget,
             cell_bytes_per_second,
-            waiting_scan: QueueScan::new(Queue::Waiting),
+            waiting_scan: QueueScan::new(CodingQueue::Waiting),
             failures,
             throttle,
             activity: "",
@@ -116,15 +116,15 @@ impl Coder {
     fn next_retry_batch(&self) -> Result<Vec<Segment>, IndexError> {
         let due = self.failures.due_for_retry(self.cx.env.clock.now());
         let entries: Vec<_> = due.into_iter().map(|segment| (Timestamp(0), segment)).collect();
-        let mut usage = self.cx.index.local().raw_usage()?;
+        let mut usage = self.cx.index.local_view().raw_usage()?;
         // The budget admits a blob of any length while `usage.coded` is 0. That is safe for only one node, so all nodes
         // except the leader report at least one coded byte.
-        usage.coded += u64::from(!self.cx.index.replica().is_leader());
+        usage.copies_and_shards += u64::from(!self.cx.index.replica().is_leader());
         Ok(plan::select_batch(&entries, Timestamp(0), &self.budget, usage, |_| true).blobs)
     }
 
     async fn next_batch(&mut self, topology: &Topology) -> Result<Vec<Segment>, IndexError> {
-        let usage = self.failures.add_shards_to(self.cx.index.local().raw_usage()?, self.scheme);
+        let usage = self.failures.add_shards_to(self.cx.index.local_view().raw_usage()?, self.scheme);
         let mut nodes: Vec<_> = topology.members().map(|member| member.node).collect();
         nodes.sort_unstable();
 
@@ -140,19 +140,19 @@ impl Coder {
 
         if let Some((_, reason)) = blockers.into_iter().find(|(applies, _)| *applies) {
             self.activity = reason;
-            self.waiting_scan.next = None;
+            self.waiting_scan.next_position = None;
             return Ok(Vec::new());
         }
 
         let entries = self.waiting_scan.read_next_page(&self.cx).await?;
         // The clock of an idle index advances only once per tick, so use the wall clock if it is later.
-        let now = self.cx.index.local().time()?.max(self.cx.env.clock.wall());
+        let now = self.cx.index.local_view().last_command_time()?.max(self.cx.env.clock.wall_time());
         let batch = plan::select_batch(&entries, now, &self.budget, usage, |blob| {
             self.failures.get(blob).is_none()
                 && (!can_all_nodes_code || plan::assignee(blob, &nodes) == Some(self.node))
         });
 
-        self.waiting_scan.next = batch.next;
+        self.waiting_scan.next_position = batch.next;
         self.activity =
             if batch.is_out_of_space { "waiting for copies to be freed" } else { "coding blobs as they become due" };
         Ok(batch.blobs)
@@ -183,15 +183,15 @@ impl Coder {
         if !coded_blobs.is_empty() {
             // Clear the scan position during the commit, so that a failed commit makes the scan restart with these
             // blobs. Otherwise shards that the index does not count would accumulate.
-            let next = self.waiting_scan.next.take();
+            let next = self.waiting_scan.next_position.take();
             commit(&self.cx, CodingCommand::MarkCoded(coded_blobs)).await?;
-            self.waiting_scan.next = next;
+            self.waiting_scan.next_position = next;
             self.coded_bytes += bytes;
             metrics::counter!("bulkhead_coding_coded_bytes_total").increment(bytes);
 
             // Wait until this node's copy of the index includes the commit, because the next batch is planned from that
             // copy.
-            self.cx.index.read(self.cx.env.clock.now() + CHUNK_TIMEOUT).await.map_err(IndexError::from)?;
+            self.cx.index.linearizable_view(self.cx.env.clock.now() + CHUNK_TIMEOUT).await.map_err(IndexError::from)?;
         }
 
         outcome
@@ -201,7 +201,7 @@ impl Coder {
         metrics::counter!("bulkhead_coding_failures_total").increment(1);
         if let CodingError::Chunk { chunk, error } = error {
             let is_store_failure =
-                matches!(**error, ErasureCodeError::Store { .. } | ErasureCodeError::ReadBack { .. });
+                matches!(**error, ErasureCodeError::WriteFailed { .. } | ErasureCodeError::ReadBackFailed { .. });
             let retry_at = self.cx.env.clock.now() + RETRY_PAUSE;
             self.failures.record(CodingFailure { segment, chunk_index: chunk.index, is_store_failure, retry_at });
         }
@@ -217,9 +217,9 @@ impl Coder {
         }
 
         let max_chunk_bytes =
-            blobs.iter().map(|blob| blob.chunk_bytes).fold(self.cx.chunks.local().chunk_bytes(), u32::max);
+            blobs.iter().map(|blob| blob.chunk_bytes).fold(self.cx.chunks.local_store().chunk_bytes(), u32::max);
         let max_chunks_in_memory = MEMORY_BYTES / (3 * max_chunk_bytes as usize);
-        let concurrency = (writable_disks(&self.cx.chunks) + 1).min(max_chunks_in_memory).max(1);
+        let concurrency = (writable_disk_count(&self.cx.chunks) + 1).min(max_chunks_in_memory).max(1);
         let stop_reasons = Mutex::new(BTreeMap::new());
 
         let code_unless_stopped = |chunk: ChunkId| {
@@ -239,35 +239,35 @@ impl Coder {
 
     /// The highest rate of this node in bytes per second, or `None` if only the disks limit it.
     fn rate_limit(&self, pace: &str) -> Result<Option<u64>, IndexError> {
-        let Context { index, chunks, tenant_load, .. } = &self.cx;
+        let JobContext { index, chunks, tenant_load, .. } = &self.cx;
         let node_count = chunks.topology().map_or(1, |topology| topology.members().len().max(1));
-        let can_all_nodes_code = plan::has_space_for_all(&self.budget, index.local().raw_usage()?, node_count);
+        let can_all_nodes_code = plan::has_space_for_all(&self.budget, index.local_view().raw_usage()?, node_count);
         let throughput_share = self.cell_bytes_per_second / if can_all_nodes_code { node_count as u64 } else { 1 };
         let is_gentle = pace == "gentle" || tenant_load.is_node_saturated();
-        Ok(plan::rate_limit(is_gentle, tenant_load.is_node_busy(), writable_disks(chunks), throughput_share))
+        Ok(plan::rate_limit(is_gentle, tenant_load.is_node_busy(), writable_disk_count(chunks), throughput_share))
     }
 
     async fn code_chunk(&self, chunk: ChunkId) -> Result<(), StopReason> {
-        let Context { index, chunks, settings, env, grace, .. } = &self.cx;
+        let JobContext { index, chunks, settings, env, grace_period: grace, .. } = &self.cx;
         let pace = settings.choice(&CODING, None, None);
-        let state = BlobLiveness::new(index.local(), *grace).and_then(|blob_liveness| {
-            Ok((repair_need(&blob_liveness, chunk)?, blob_liveness.coding(chunk.blob.into())?))
+        let state = BlobLiveness::new(index.local_view(), *grace).and_then(|blob_liveness| {
+            Ok((repair_need(&blob_liveness, chunk)?, blob_liveness.coded_blob(chunk.blob.into())?))
         });
 
         let chunk_spec = match state {
-            Ok((RepairNeed::Copy(chunk_spec), None)) if pace != "paused" => chunk_spec,
+            Ok((RepairNeed::Needed(chunk_spec), None)) if pace != "paused" => chunk_spec,
             Ok(_) => return Err(StopReason::Cancelled),
             Err(error) => return Err(StopReason::Failed(IndexError::from(error).into())),
         };
 
         if let Some(rate) = self.rate_limit(pace).map_err(|error| StopReason::Failed(error.into()))? {
-            let pause = duration_at_rate(chunk_spec.len.into(), rate);
+            let pause = duration_at_rate(chunk_spec.chunk_len.into(), rate);
             let start_at = self.throttle.lock().reserve_slot(env.clock.now(), pause);
             sleep_until(start_at).await;
         }
 
         let result =
-            chunks.erasure_code(chunk_spec, self.scheme, Class::Background, env.clock.now() + CHUNK_TIMEOUT).await;
+            chunks.erasure_code(chunk_spec, self.scheme, IoClass::Background, env.clock.now() + CHUNK_TIMEOUT).await;
         result.map_err(|error| StopReason::Failed(CodingError::Chunk { chunk, error: Box::new(error) }))?;
         Ok(())
     }

@@ -4,28 +4,28 @@
 //! that it has its shards. A node that misses the decision frees its copies in its next [census](crate::census), which
 //! compares the node's chunks with the index.
 
-use super::{QueueScan, check_ready, commit, next_page_start, read_page};
-use crate::{Context, IndexError, Job, Progress, garbage::chunks_of, survey::Survey};
-use bulkhead_cell_chunks::{ChunkId, Topology, repair_queue::MissingChunk};
+use super::{QueueScan, commit, next_page_start, read_page, topology_if_ready};
+use crate::{IndexError, Job, JobContext, JobProgress, garbage::chunks_of, survey::ChunkSurvey};
+use bulkhead_cell_chunks::{ChunkId, Topology, repair_queue::MissingCopy};
 use bulkhead_cell_index::{
-    coding::{CodingCommand, Position, Queue},
-    liveness::{BlobLiveness, Verdict, chunk_count},
+    coding::{CodingCommand, CodingQueue, CodingQueuePosition},
+    liveness::{BlobLiveness, GcVerdict, chunk_count},
     record::Segment,
 };
 use bulkhead_cell_limits::{
     GARBAGE_ROW_RETENTION,
     coding::{PAGE_ENTRIES, SCAN_INTERVAL, SURVEY_CHUNKS},
 };
-use bulkhead_model::erasure::Scheme;
+use bulkhead_model::erasure::ErasureScheme;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 pub struct CopyReclaimer {
-    cx: Context,
-    scheme: Scheme,
+    cx: JobContext,
+    scheme: ErasureScheme,
     coded_scan: QueueScan,
     dropped_scan: QueueScan,
-    /// The position in the `Dropped` queue up to which this node has freed its copies.
-    free_cursor: Position,
+    /// The position in the `CopiesDropped` queue up to which this node has freed its copies.
+    free_cursor: CodingQueuePosition,
     freed_chunks: u64,
     /// The number of blobs in the latest pass that keep their copies because a shard was not found.
     incomplete_blobs: u64,
@@ -38,39 +38,47 @@ impl Job for CopyReclaimer {
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let mut has_more = self.free_local_copies().await?;
         if self.cx.index.replica().is_leader()
-            && let Ok(topology) = check_ready(&self.cx, self.scheme)
+            && let Ok(topology) = topology_if_ready(&self.cx, self.scheme)
         {
             has_more |= self.drop_copies(&topology).await?;
             has_more |= self.dequeue().await?;
         } else {
-            self.coded_scan.next = None;
+            self.coded_scan.next_position = None;
             self.incomplete_blobs = 0;
         }
 
         Ok(if has_more { Duration::ZERO } else { SCAN_INTERVAL })
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("freed chunks", self.freed_chunks), ("blobs with missing shards", self.incomplete_blobs)].into()
     }
 }
 
 impl CopyReclaimer {
-    pub fn new(cx: Context, scheme: Scheme) -> Self {
-        let [coded_scan, dropped_scan] = [Queue::Coded, Queue::Dropped].map(QueueScan::new);
-        Self { cx, scheme, coded_scan, dropped_scan, free_cursor: Queue::start(), freed_chunks: 0, incomplete_blobs: 0 }
+    pub fn new(cx: JobContext, scheme: ErasureScheme) -> Self {
+        let [coded_scan, dropped_scan] = [CodingQueue::CopiesAndShards, CodingQueue::CopiesDropped].map(QueueScan::new);
+        Self {
+            cx,
+            scheme,
+            coded_scan,
+            dropped_scan,
+            free_cursor: CodingQueue::start_position(),
+            freed_chunks: 0,
+            incomplete_blobs: 0,
+        }
     }
 
     /// Frees this node's copies of one page of blobs. Returns whether more follow.
     async fn free_local_copies(&mut self) -> Result<bool, IndexError> {
         // Read the time before the page. Later commands can add entries at this time, but not before it.
-        let now = self.cx.index.local().time()?;
-        let entries = read_page(&self.cx, Queue::Dropped, self.free_cursor).await?;
-        let blob_liveness = BlobLiveness::new(self.cx.index.local(), self.cx.grace)?;
+        let now = self.cx.index.local_view().last_command_time()?;
+        let entries = read_page(&self.cx, CodingQueue::CopiesDropped, self.free_cursor).await?;
+        let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
         for (_, segment) in &entries {
-            if blob_liveness.verdicts(segment.blob)?.copies == Verdict::Free {
-                let freed = self.cx.chunks.local().free(&chunks_of(segment).collect::<Vec<_>>());
-                self.freed_chunks += freed.chunks;
+            if blob_liveness.verdicts(segment.blob)?.copies == GcVerdict::Collectable {
+                let freed = self.cx.chunks.local_store().free_chunks(&chunks_of(segment).collect::<Vec<_>>());
+                self.freed_chunks += freed.chunk_count;
                 self.cx.stats.record_freed(freed);
             }
         }
@@ -85,7 +93,7 @@ impl CopyReclaimer {
     async fn drop_copies(&mut self, topology: &Arc<Topology>) -> Result<bool, IndexError> {
         let blobs = self.next_batch().await?;
         let shards: BTreeSet<_> = blobs.iter().flat_map(|segment| self.shard_ids(segment)).collect();
-        let survey = Survey::query(&self.cx.chunks, shards, &self.cx.env.clock).await;
+        let survey = ChunkSurvey::query(&self.cx.chunks, shards, &self.cx.env.clock).await;
         let complete_blobs: Vec<_> = blobs
             .iter()
             .filter(|segment| self.has_all_shards(segment, &survey, topology))
@@ -106,12 +114,12 @@ impl CopyReclaimer {
 
     /// The next coded blobs whose grace period has passed.
     async fn next_batch(&mut self) -> Result<Vec<Segment>, IndexError> {
-        if self.coded_scan.next.is_none() {
+        if self.coded_scan.next_position.is_none() {
             self.incomplete_blobs = 0;
         }
 
         let entries = self.coded_scan.read_next_page(&self.cx).await?;
-        let blob_liveness = BlobLiveness::new(self.cx.index.local(), self.cx.grace)?;
+        let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
         let mut blobs = Vec::new();
         let mut total_chunks = 0;
         for &(coded_at, segment) in &entries {
@@ -121,29 +129,29 @@ impl CopyReclaimer {
 
             total_chunks += chunk_count(segment.len, segment.chunk_bytes);
             if total_chunks > SURVEY_CHUNKS && !blobs.is_empty() {
-                self.coded_scan.next = Some((coded_at, segment.blob));
+                self.coded_scan.next_position = Some((coded_at, segment.blob));
                 return Ok(blobs);
             }
             blobs.push(segment);
         }
 
-        self.coded_scan.next = next_page_start(&entries);
+        self.coded_scan.next_position = next_page_start(&entries);
         Ok(blobs)
     }
 
     fn shard_ids(&self, segment: &Segment) -> Vec<ChunkId> {
-        chunks_of(segment).flat_map(|chunk| chunk.shards(self.scheme)).collect()
+        chunks_of(segment).flat_map(|chunk| chunk.shard_ids(self.scheme)).collect()
     }
 
     /// Returns whether every shard of the blob is stored. Also queues missing shards for repair, because a census does
     /// not notice a shard that was lost before its blob was marked as coded.
-    fn has_all_shards(&self, segment: &Segment, survey: &Survey, topology: &Topology) -> bool {
+    fn has_all_shards(&self, segment: &Segment, survey: &ChunkSurvey, topology: &Topology) -> bool {
         let mut has_all = true;
         for shard in self.shard_ids(segment) {
-            let Some(node) = topology.replicas(shard).first().map(|member| member.node) else { return false };
-            let has_shard = survey.has(node, shard);
+            let Some(node) = topology.replica_nodes(shard).first().map(|member| member.node) else { return false };
+            let has_shard = survey.node_has_chunk(node, shard);
             if has_shard == Some(false) {
-                self.cx.chunks.repair_queue().add(MissingChunk { chunk: shard, node });
+                self.cx.chunks.repair_queue().add(MissingCopy { chunk_id: shard, node });
             }
             has_all &= has_shard == Some(true);
         }
@@ -151,10 +159,10 @@ impl CopyReclaimer {
         has_all
     }
 
-    /// Deletes one page of entries from the `Dropped` queue, once every running node has had time to process them.
-    /// Returns whether more follow.
+    /// Deletes one page of entries from the `CopiesDropped` queue, once every running node has had time to process
+    /// them. Returns whether more follow.
     async fn dequeue(&mut self) -> Result<bool, IndexError> {
-        let now = self.cx.index.local().time()?;
+        let now = self.cx.index.local_view().last_command_time()?;
         let entries = self.dropped_scan.read_next_page(&self.cx).await?;
         let mut expired_entries: Vec<_> =
             entries.into_iter().map(|(dropped_at, segment)| (dropped_at, segment.blob)).collect();

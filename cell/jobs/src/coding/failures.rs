@@ -3,7 +3,7 @@
 
 use bulkhead_cell_index::record::{BlobId, Segment};
 use bulkhead_cell_limits::coding::{FAILURES_MAX, UNSTORED_BLOBS_MAX};
-use bulkhead_model::{erasure::Scheme, raw_space::RawUsage};
+use bulkhead_model::{erasure::ErasureScheme, raw_space::RawSpaceUsage};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -46,16 +46,16 @@ impl CodingFailures {
     }
 
     /// Adds an estimate of the shards that the failed blobs have left behind, which the index does not count.
-    pub fn add_shards_to(&self, mut usage: RawUsage, scheme: Scheme) -> RawUsage {
+    pub fn add_shards_to(&self, mut usage: RawSpaceUsage, scheme: ErasureScheme) -> RawSpaceUsage {
         for CodingFailure { segment, chunk_index: chunk, is_store_failure, .. } in self.0.values() {
             let len = segment.len.min(u64::from(chunk + 1) * u64::from(segment.chunk_bytes));
             if *is_store_failure {
                 usage.awaiting_coding = usage.awaiting_coding.saturating_sub(len);
-                usage.coded += len;
+                usage.copies_and_shards += len;
             } else {
                 // An unreadable blob may never be coded. Count its shards as garbage, so that they do not use up the
                 // space that is reserved for coding.
-                usage.garbage_raw += scheme.raw_bytes(len);
+                usage.garbage_raw_bytes += scheme.raw_bytes(len);
             }
         }
 
@@ -87,7 +87,10 @@ mod tests {
         }
 
         assert!(failures.is_stalled());
-        assert_eq!(failures.add_shards_to(RawUsage::default(), Scheme::default()).coded, UNSTORED_BLOBS_MAX as u64);
+        assert_eq!(
+            failures.add_shards_to(RawSpaceUsage::default(), ErasureScheme::default()).copies_and_shards,
+            UNSTORED_BLOBS_MAX as u64
+        );
         assert_eq!(failures.due_for_retry(retry_at).len(), FAILURES_MAX + UNSTORED_BLOBS_MAX);
         failures.remove((FAILURES_MAX as u128 * 2).into());
         assert!(!failures.is_stalled());

@@ -1,5 +1,5 @@
-//! Erasure coding in the background: [`Coder`] stores the shards of blobs, and [`CopyReclaimer`] later frees their
-//! copies.
+//! Erasure coding in the background: [`ErasureCodingJob`] stores the shards of blobs, and [`CopyReclaimer`] later frees
+//! their copies.
 //!
 //! Both work from the [queues of the index](bulkhead_cell_index::coding) and keep nothing on disk. After a crash they
 //! repeat the step that the index has not recorded.
@@ -10,44 +10,44 @@ mod failures;
 mod layouts;
 mod plan;
 
-pub use coder::{Coder, CodingError};
+pub use coder::{CodingError, ErasureCodingJob};
 pub use copies::CopyReclaimer;
-pub use layouts::IndexLayouts;
+pub use layouts::IndexLayoutLookup;
 
-use super::{Context, IndexError, Runner, execute, read_blocking};
+use super::{IndexError, JobContext, JobRunner, execute, read_blocking};
 use bulkhead_cell_chunks::Topology;
 use bulkhead_cell_index::{
-    coding::{CodingCommand, Position, Queue},
+    coding::{CodingCommand, CodingQueue, CodingQueuePosition},
     command::Command,
     format::V14,
     record::Segment,
 };
 use bulkhead_cell_limits::{COMMIT_TIMEOUT, coding::PAGE_ENTRIES};
-use bulkhead_model::{NodeId, Timestamp, erasure::Scheme, raw_space::RawBudget, settings::CODING};
+use bulkhead_model::{NodeId, Timestamp, erasure::ErasureScheme, raw_space::RawSpaceBudget, settings::CODING};
 use std::{collections::BTreeSet, sync::Arc};
 
 type Entry = (Timestamp, Segment);
 
 /// Lets the chunk store read coded chunks, and starts both jobs. Does nothing in a replicated cell.
 /// Call this before anything reads or repairs a chunk. `throughput` is the blueprint's `capacity.bytes_per_second`.
-pub fn start(cx: &Context, node: NodeId, budget: Option<RawBudget>, throughput: u64, runner: &Runner) {
+pub fn start(cx: &JobContext, node: NodeId, budget: Option<RawSpaceBudget>, throughput: u64, runner: &JobRunner) {
     let Some(budget) = budget else { return };
     let scheme = budget.scheme();
-    cx.stats.scheme.get_or_init(|| scheme);
-    cx.chunks.set_layouts(Arc::new(IndexLayouts(cx.index.clone())));
-    runner.start(Coder::new(cx.clone(), node, budget, throughput));
+    cx.stats.coding_scheme.get_or_init(|| scheme);
+    cx.chunks.set_layout_source(Arc::new(IndexLayoutLookup(cx.index.clone())));
+    runner.start(ErasureCodingJob::new(cx.clone(), node, budget, throughput));
     runner.start(CopyReclaimer::new(cx.clone(), scheme));
 }
 
 /// Returns the cell's topology if blobs may advance to their next phase, or else the reason why they may not.
-fn check_ready(cx: &Context, scheme: Scheme) -> Result<Arc<Topology>, &'static str> {
+fn topology_if_ready(cx: &JobContext, scheme: ErasureScheme) -> Result<Arc<Topology>, &'static str> {
     if cx.settings.choice(&CODING, None, None) == "paused" {
         return Err("paused by the setting cell.coding");
     }
-    if !cx.index.replica().status().ready {
+    if !cx.index.replica().status().is_ready {
         return Err("waiting for the index");
     }
-    if cx.index.replica().version() < V14 {
+    if cx.index.replica().format_version() < V14 {
         return Err("waiting for the cell's format upgrade");
     }
 
@@ -58,31 +58,31 @@ fn check_ready(cx: &Context, scheme: Scheme) -> Result<Arc<Topology>, &'static s
 }
 
 /// Reads a page of a queue from this node's copy of the index, which may lag behind the leader.
-async fn read_page(cx: &Context, queue: Queue, from: Position) -> Result<Vec<Entry>, IndexError> {
-    let view = cx.index.local();
-    Ok(read_blocking(&cx.env.tasks, move || queue.page(view.reader(), from, PAGE_ENTRIES)).await?)
+async fn read_page(cx: &JobContext, queue: CodingQueue, from: CodingQueuePosition) -> Result<Vec<Entry>, IndexError> {
+    let view = cx.index.local_view();
+    Ok(read_blocking(&cx.env.tasks, move || queue.list_page(view.reader(), from, PAGE_ENTRIES)).await?)
 }
 
 /// Reads a queue in repeated passes.
 struct QueueScan {
-    queue: Queue,
+    queue: CodingQueue,
     /// No current or future entry is earlier than this time. Passes start here, to skip the tombstones of deleted
     /// entries.
     head: Timestamp,
     /// Where the current pass continues. The caller sets this after each page.
-    next: Option<Position>,
+    next_position: Option<CodingQueuePosition>,
 }
 
 impl QueueScan {
-    fn new(queue: Queue) -> Self {
-        Self { queue, head: Timestamp(0), next: None }
+    fn new(queue: CodingQueue) -> Self {
+        Self { queue, head: Timestamp(0), next_position: None }
     }
 
-    async fn read_next_page(&mut self, cx: &Context) -> Result<Vec<Entry>, IndexError> {
-        if let Some(next) = self.next.take() {
+    async fn read_next_page(&mut self, cx: &JobContext) -> Result<Vec<Entry>, IndexError> {
+        if let Some(next) = self.next_position.take() {
             return read_page(cx, self.queue, next).await;
         }
-        let now = cx.index.local().time()?;
+        let now = cx.index.local_view().last_command_time()?;
         let entries = read_page(cx, self.queue, (self.head, 0.into())).await?;
         self.head = entries.first().map_or(now, |(time, _)| now.min(*time));
         Ok(entries)
@@ -90,11 +90,11 @@ impl QueueScan {
 }
 
 /// Where the next page begins, or `None` if this one is the last.
-fn next_page_start(entries: &[Entry]) -> Option<Position> {
+fn next_page_start(entries: &[Entry]) -> Option<CodingQueuePosition> {
     let (time, last) = entries.get(PAGE_ENTRIES - 1)?;
     Some((*time, u128::from(last.blob).saturating_add(1).into()))
 }
 
-async fn commit(cx: &Context, command: CodingCommand) -> Result<(), IndexError> {
-    execute(&cx.index, Command::Coding(command), cx.env.clock.now() + COMMIT_TIMEOUT).await.map(|_| ())
+async fn commit(cx: &JobContext, command: CodingCommand) -> Result<(), IndexError> {
+    execute(&cx.index, Command::ErasureCoding(command), cx.env.clock.now() + COMMIT_TIMEOUT).await.map(|_| ())
 }

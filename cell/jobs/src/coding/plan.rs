@@ -2,7 +2,7 @@
 
 use super::{Entry, next_page_start};
 use bulkhead_cell_index::{
-    coding::Position,
+    coding::CodingQueuePosition,
     record::{BlobId, Segment},
 };
 use bulkhead_cell_limits::{
@@ -11,14 +11,14 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{
     NodeId, Timestamp,
-    raw_space::{RawBudget, RawUsage},
+    raw_space::{RawSpaceBudget, RawSpaceUsage},
 };
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     pub blobs: Vec<Segment>,
     /// Where the scan of the queue continues, or `None` if the scan is complete.
-    pub next: Option<Position>,
+    pub next: Option<CodingQueuePosition>,
     /// A blob was left out because its shards do not fit yet.
     pub is_out_of_space: bool,
 }
@@ -27,8 +27,8 @@ pub struct Batch {
 pub fn select_batch(
     entries: &[Entry],
     now: Timestamp,
-    budget: &RawBudget,
-    mut usage: RawUsage,
+    budget: &RawSpaceBudget,
+    mut usage: RawSpaceUsage,
     is_eligible: impl Fn(BlobId) -> bool,
 ) -> Batch {
     let mut batch = Batch::default();
@@ -47,7 +47,7 @@ pub fn select_batch(
 
         if budget.may_code(usage, segment.len) {
             usage.awaiting_coding = usage.awaiting_coding.saturating_sub(segment.len);
-            usage.coded += segment.len;
+            usage.copies_and_shards += segment.len;
             bytes += segment.len;
             batch.blobs.push(segment);
         } else {
@@ -60,10 +60,10 @@ pub fn select_batch(
 
 /// Returns whether there is enough space for all nodes to code blobs concurrently. This needs a margin, because the
 /// index does not count a batch until it is complete.
-pub fn has_space_for_all(budget: &RawBudget, usage: RawUsage, node_count: usize) -> bool {
+pub fn has_space_for_all(budget: &RawSpaceBudget, usage: RawSpaceUsage, node_count: usize) -> bool {
     // The budget admits a blob of any length while `coded` is 0. That is safe for only one node, so assume at least one
     // coded byte.
-    let usage = RawUsage { coded: usage.coded.max(1), ..usage };
+    let usage = RawSpaceUsage { copies_and_shards: usage.copies_and_shards.max(1), ..usage };
     budget.may_code(usage, usage.awaiting_coding.min(node_count as u64 * PART_BYTES_MAX))
 }
 
@@ -87,7 +87,7 @@ pub fn rate_limit(is_gentle: bool, has_tenant_traffic: bool, disk_count: usize, 
 mod tests {
     use super::*;
     use bulkhead_cell_limits::coding::PAGE_ENTRIES;
-    use bulkhead_model::erasure::Scheme;
+    use bulkhead_model::erasure::ErasureScheme;
 
     /// Blobs of 100 bytes that are due one millisecond apart.
     fn queue(count: usize) -> Vec<Entry> {
@@ -105,9 +105,9 @@ mod tests {
 
     #[test]
     fn young_blobs_are_coded_only_when_space_is_short_and_they_fit() {
-        let budget = RawBudget::new(Scheme::FivePlusFour, 10_000).with_largest_blob(100);
+        let budget = RawSpaceBudget::new(ErasureScheme::FivePlusFour, 10_000).with_largest_blob(100);
         for (shards_only, expected) in [(0, (2, false, true)), (8_900, (5, false, true)), (9_500, (1, true, false))] {
-            let usage = RawUsage { awaiting_coding: 500, shards_only, ..RawUsage::default() };
+            let usage = RawSpaceUsage { awaiting_coding: 500, shards_only, ..RawSpaceUsage::default() };
             let Batch { blobs, is_out_of_space, .. } = select_batch(&queue(5), Timestamp(2), &budget, usage, |_| true);
             assert_eq!((blobs.len(), is_out_of_space, has_space_for_all(&budget, usage, 3)), expected, "{shards_only}");
         }
@@ -117,7 +117,7 @@ mod tests {
     fn one_pass_of_each_node_covers_a_long_queue_exactly_once() {
         let entries = queue(PAGE_ENTRIES * 3);
         let nodes = Vec::from_iter((1..=18).map(NodeId));
-        let budget = RawBudget::new(Scheme::FivePlusFour, 1 << 40);
+        let budget = RawSpaceBudget::new(ErasureScheme::FivePlusFour, 1 << 40);
         let mut coded_blobs = Vec::new();
         for nodes in [&nodes[..3], &nodes[..]] {
             for &node in nodes {
@@ -127,7 +127,7 @@ mod tests {
                     let page: Vec<_> = rest.take(PAGE_ENTRIES).collect();
                     let is_assigned = |blob| assignee(blob, nodes) == Some(node);
                     let selected_batch =
-                        select_batch(&page, Timestamp(u64::MAX), &budget, RawUsage::default(), is_assigned);
+                        select_batch(&page, Timestamp(u64::MAX), &budget, RawSpaceUsage::default(), is_assigned);
                     coded_blobs.extend(selected_batch.blobs);
                     next = selected_batch.next;
                 }

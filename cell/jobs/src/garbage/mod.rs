@@ -8,19 +8,19 @@
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     command::Command,
     liveness::{BlobLiveness, GarbageKey, chunk_count},
-    record::{BlobId, OpenEpoch, Segment, UploadEpoch},
+    record::{BlobId, OpenUploadEpoch, Segment, UploadEpoch},
 };
 use bulkhead_cell_limits::{
-    EPOCH_ABSENT_MAX, EPOCH_LIFETIME, GARBAGE_INTERVAL, GARBAGE_PAGE_ROWS, GARBAGE_ROW_RETENTION,
-    GARBAGE_ROWS_PER_COMMAND, GARBAGE_TIMEOUT,
+    EPOCH_ABSENT_MAX, GARBAGE_INTERVAL, GARBAGE_PAGE_ROWS, GARBAGE_ROW_RETENTION, GARBAGE_ROWS_PER_COMMAND,
+    GARBAGE_TIMEOUT, UPLOAD_EPOCH_LIFETIME,
 };
 use bulkhead_model::{NodeId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use futures::future::try_join_all;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -40,7 +40,7 @@ pub struct GarbagePage {
 
 /// Reads a page of garbage rows, starting at `from`, and determines which can be freed. Considers only rows that were
 /// released longer ago than the grace period plus `extra_delay`. Has no side effects.
-pub fn plan<R: Reader>(
+pub fn plan<R: StateReader>(
     blob_liveness: &BlobLiveness<R>,
     from: GarbageKey,
     extra_delay: Duration,
@@ -81,20 +81,21 @@ pub fn chunks_of(segment: &Segment) -> impl Iterator<Item = ChunkId> {
 /// Returns the epochs that only the leader can close: those of nodes that have left the cell, have been down for a long
 /// time, or do not rotate their epochs.
 pub fn abandoned_epochs(
-    open_epochs: &[(UploadEpoch, OpenEpoch)],
+    open_epochs: &[(UploadEpoch, OpenUploadEpoch)],
     members: &BTreeSet<NodeId>,
     now: Timestamp,
 ) -> Vec<UploadEpoch> {
-    let is_too_old = |(_, epoch): &&(UploadEpoch, OpenEpoch)| {
-        let max_age = if members.contains(&epoch.node) { EPOCH_LIFETIME + EPOCH_ABSENT_MAX } else { EPOCH_ABSENT_MAX };
-        Duration::from_millis(now.0.saturating_sub(epoch.opened.0)) > max_age
+    let is_too_old = |(_, epoch): &&(UploadEpoch, OpenUploadEpoch)| {
+        let max_age =
+            if members.contains(&epoch.node) { UPLOAD_EPOCH_LIFETIME + EPOCH_ABSENT_MAX } else { EPOCH_ABSENT_MAX };
+        Duration::from_millis(now.0.saturating_sub(epoch.opened_at.0)) > max_age
     };
     open_epochs.iter().filter(is_too_old).map(|(epoch, _)| *epoch).collect()
 }
 
 /// Frees chunks and deletes garbage rows.
 pub struct GarbageCollector {
-    cx: Context,
+    cx: JobContext,
     /// Where this node's next pass of freeing chunks starts, and where the leader's next pass of deleting rows starts.
     /// Earlier rows have been processed.
     free_cursor: GarbageKey,
@@ -120,13 +121,13 @@ impl Job for GarbageCollector {
         Ok(GARBAGE_INTERVAL + self.cx.env.rng.jitter(GARBAGE_INTERVAL / 4))
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("freed chunks", self.freed_chunks)].into()
     }
 }
 
 impl GarbageCollector {
-    pub fn new(cx: Context) -> Self {
+    pub fn new(cx: JobContext) -> Self {
         Self { cx, free_cursor: GarbageKey::default(), delete_cursor: GarbageKey::default(), freed_chunks: 0 }
     }
 
@@ -141,12 +142,12 @@ impl GarbageCollector {
                 let mut chunks: Vec<_> = chunks_of(segment).collect();
                 // Also free any shards. A blob that was deleted while it was being erasure-coded has shards that the
                 // index does not record.
-                if let Some(&scheme) = self.cx.stats.scheme.get() {
-                    chunks.extend(chunks_of(segment).flat_map(|chunk| chunk.shards(scheme)));
+                if let Some(&scheme) = self.cx.stats.coding_scheme.get() {
+                    chunks.extend(chunks_of(segment).flat_map(|chunk| chunk.shard_ids(scheme)));
                 }
 
-                let freed = self.cx.chunks.local().free(&chunks);
-                self.freed_chunks += freed.chunks;
+                let freed = self.cx.chunks.local_store().free_chunks(&chunks);
+                self.freed_chunks += freed.chunk_count;
                 self.cx.stats.record_freed(freed);
             }
 
@@ -181,19 +182,19 @@ impl GarbageCollector {
     }
 
     async fn close_abandoned_epochs(&self) -> Result<(), IndexError> {
-        let blob_liveness = BlobLiveness::new(self.cx.index.local(), self.cx.grace)?;
+        let blob_liveness = BlobLiveness::new(self.cx.index.local_view(), self.cx.grace_period)?;
         let members = self.cx.index.replica().status().members.iter().map(|member| member.node).collect();
-        let epochs = abandoned_epochs(&blob_liveness.view().open_epochs()?, &members, blob_liveness.now());
+        let epochs = abandoned_epochs(&blob_liveness.view().open_upload_epochs()?, &members, blob_liveness.now());
         if epochs.is_empty() {
             return Ok(());
         }
         tracing::warn!(?epochs, "closing upload epochs that their nodes did not close");
-        self.execute(Command::CloseEpochs { epochs }).await
+        self.execute(Command::CloseUploadEpochs { epochs }).await
     }
 
     async fn read_page(&self, from: GarbageKey, extra_delay: Duration) -> Result<GarbagePage, IndexError> {
-        let view = self.cx.index.local();
-        let grace = self.cx.grace;
+        let view = self.cx.index.local_view();
+        let grace = self.cx.grace_period;
         Ok(read_blocking(&self.cx.env.tasks, move || plan(&BlobLiveness::new(view, grace)?, from, extra_delay)).await?)
     }
 

@@ -4,16 +4,16 @@
 use super::*;
 use crate::census::{self, ChunkPage};
 use bulkhead_cell_index::{
-    apply::Index,
-    command::{CommandResponse, Envelope, Outcome},
+    apply::IndexStateMachine,
+    command::{CommandEnvelope, CommandResponse, Outcome},
     format,
     record::{BucketId, Layout},
-    testing::{create_bucket, delete, put, put_account},
+    testing::{build_put, create_bucket, delete_objects, put_account},
     view::IndexView,
 };
-use bulkhead_cell_limits::EPOCHS_PER_NODE_MAX;
+use bulkhead_cell_limits::UPLOAD_EPOCHS_PER_NODE_MAX;
 use bulkhead_model::blueprint::Capacity;
-use bulkhead_raft_store::{Machine as _, MemoryStore};
+use bulkhead_raft_store::{MemoryStore, StateMachine as _};
 use proptest::prelude::*;
 
 const GRACE: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ struct Writer {
 
 /// A model of a cell: its index, one node that stores every chunk, and the uploads in progress.
 struct TestCell {
-    index: Index,
+    index: IndexStateMachine,
     store: MemoryStore,
     time_ms: u64,
     bucket: BucketId,
@@ -44,7 +44,7 @@ struct TestCell {
 
 impl TestCell {
     fn new() -> Self {
-        let index = Index::new(Capacity::storage_only(1 << 40, 1 << 40, 10));
+        let index = IndexStateMachine::new(Capacity::storage_only(1 << 40, 1 << 40, 10));
         let mut test_cell = Self {
             index,
             store: MemoryStore::default(),
@@ -67,8 +67,13 @@ impl TestCell {
     }
 
     fn run(&mut self, command: Command) -> Outcome {
-        let envelope =
-            Envelope { time: Timestamp(self.time_ms), request: None, routed_epoch: None, cause: None, command };
+        let envelope = CommandEnvelope {
+            proposed_at: Timestamp(self.time_ms),
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        };
         let applied = self.index.apply(&self.store, &format::encode(&envelope)).expect("in-memory read");
         self.store.write(applied.mutations);
         format::decode(&applied.outcome).expect("the outcome decodes")
@@ -85,7 +90,7 @@ impl TestCell {
 
     /// Opens a new epoch, as a node does when it restarts.
     fn open_epoch(&mut self, node: usize) {
-        self.run_open_epoch(node, Command::OpenEpoch { node: NodeId(node as u64 + 1) });
+        self.run_open_epoch(node, Command::OpenUploadEpoch { node: NodeId(node as u64 + 1) });
     }
 
     /// Rotates the node's epoch and keeps the epochs that `keep_flags` selects, newest first. The selection ignores
@@ -94,7 +99,10 @@ impl TestCell {
         let to = *self.epochs[node].last().expect("the node has opened an epoch");
         let flagged_epochs = self.epochs[node].iter().rev().zip(keep_flags);
         let keep = flagged_epochs.filter(|(_, keep)| **keep).map(|(epoch, _)| *epoch).collect();
-        self.run_open_epoch(node, Command::RotateEpoch { node: NodeId(node as u64 + 1), to, keep });
+        self.run_open_epoch(
+            node,
+            Command::RotateUploadEpoch { node: NodeId(node as u64 + 1), close_up_to: to, keep_open: keep },
+        );
     }
 
     fn start_upload(&mut self, node: usize, chunk_total: u64) {
@@ -123,13 +131,13 @@ impl TestCell {
             return;
         }
         let segment = Segment { blob: writer.blob, len: writer.len, chunk_bytes: CHUNK_BYTES };
-        let put = put(self.bucket, KEYS[key], 0, writer.len, Layout::Segments(vec![segment]), None);
+        let put = build_put(self.bucket, KEYS[key], 0, writer.len, Layout::Segments(vec![segment]), None);
         // The command may be rejected.
         let _ = self.run(Command::PutObject(put));
     }
 
     fn delete(&mut self, key: usize) {
-        self.run_ok(delete(self.bucket, &[KEYS[key]]));
+        self.run_ok(delete_objects(self.bucket, &[KEYS[key]]));
     }
 
     fn view(&self) -> MemoryStore {
@@ -275,7 +283,7 @@ proptest! {
                 Step::Restart { node } => test_cell.open_epoch(node),
                 Step::CloseAll => {
                     let epochs = test_cell.epochs.concat();
-                    test_cell.run_ok(Command::CloseEpochs { epochs });
+                    test_cell.run_ok(Command::CloseUploadEpochs { epochs });
                     test_cell.open_epoch(0);
                     test_cell.open_epoch(1);
                 }
@@ -298,7 +306,7 @@ proptest! {
 /// Once all epochs are closed and the grace period has passed, exactly the referenced chunks are left.
 fn check_final_state(test_cell: &mut TestCell) -> Result<(), TestCaseError> {
     let epochs = test_cell.epochs.concat();
-    test_cell.run_ok(Command::CloseEpochs { epochs });
+    test_cell.run_ok(Command::CloseUploadEpochs { epochs });
     test_cell.time_ms += 24 * 3_600 * 1_000;
     test_cell.open_epoch(0);
     test_cell.free_garbage(test_cell.view());
@@ -387,12 +395,12 @@ fn leader_closes_epochs_abandoned_by_absent_nodes() {
     let now = Timestamp(START_MS);
     let open_epoch = |number: u64, node: u64, age_hours: u64| {
         let opened_at = Timestamp(START_MS - age_hours * 3_600 * 1_000 - 1);
-        (UploadEpoch(number), OpenEpoch { node: NodeId(node), opened: opened_at })
+        (UploadEpoch(number), OpenUploadEpoch { node: NodeId(node), opened_at })
     };
 
     let epochs =
         [open_epoch(1, 1, 25), open_epoch(2, 1, 24), open_epoch(3, 1, 0), open_epoch(4, 9, 1), open_epoch(5, 9, 0)];
     let members = [NodeId(1), NodeId(2)].into();
     assert_eq!(abandoned_epochs(&epochs, &members, now), [UploadEpoch(1), UploadEpoch(4)]);
-    assert!(epochs.len() < EPOCHS_PER_NODE_MAX);
+    assert!(epochs.len() < UPLOAD_EPOCHS_PER_NODE_MAX);
 }

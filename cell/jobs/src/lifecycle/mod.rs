@@ -2,19 +2,19 @@
 //!
 //! One node runs the pass, preferably a Raft follower. It reads its local copy of the index, which may lag behind, and
 //! proposes deletions. The state machine checks each deletion against the bucket's current rules and versions when it
-//! applies [`Command::Expire`]. The progress is stored in the index, so that another node can take over.
+//! applies [`Command::ExpireByLifecycle`]. The progress is stored in the index, so that another node can take over.
 
 mod plan;
 
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
-    bookkeeping::{LifecyclePass, LifecycleReport, RuleReport},
+    bookkeeping::{LifecyclePass, LifecycleReport, LifecycleRuleReport},
     command::{Command, CommandResponse, ExpirationOutcome, ExpirationTarget},
-    day::DayLength,
-    lifecycle::{Day, Lifecycle},
+    day::DayLengthSource,
+    lifecycle::{DayLength, Lifecycle},
     record::{BucketId, UploadId},
     view::IndexView,
 };
@@ -29,8 +29,8 @@ use tokio::time::{Instant, sleep};
 
 /// Runs a node's lifecycle passes, one page per step.
 pub struct LifecycleJob {
-    cx: Context,
-    day_length: DayLength,
+    cx: JobContext,
+    day_length: DayLengthSource,
     node: NodeId,
     pass: Option<Pass>,
 }
@@ -38,7 +38,7 @@ pub struct LifecycleJob {
 /// A pass that this node is running.
 struct Pass {
     progress: LifecyclePass,
-    day: Day,
+    day: DayLength,
     reported_at: Instant,
     bucket: Option<BucketProgress>,
     /// The buckets that follow the current one.
@@ -50,7 +50,7 @@ struct BucketProgress {
     id: BucketId,
     lifecycle: Arc<Lifecycle>,
     started_at: Timestamp,
-    rules: Vec<RuleReport>,
+    rules: Vec<LifecycleRuleReport>,
     next: PagePosition,
 }
 
@@ -72,75 +72,82 @@ impl Job for LifecycleJob {
             None => self.start_if_due().await?,
         };
         // Tests shorten the length of a day, so poll at least four times per day.
-        let poll_interval = LIFECYCLE_POLL_INTERVAL.min(self.day_length.day().length() / 4);
+        let poll_interval = LIFECYCLE_POLL_INTERVAL.min(self.day_length.day_length().duration() / 4);
         Ok(if self.pass.is_some() { Duration::ZERO } else { poll_interval })
     }
 
-    fn progress(&self) -> Progress {
-        let Some(pass) = &self.pass else { return Progress::default() };
+    fn progress(&self) -> JobProgress {
+        let Some(pass) = &self.pass else { return JobProgress::default() };
         let rules = || pass.bucket.iter().flat_map(|bucket| &bucket.rules);
-        let examined = rules().map(|rule| rule.examined).sum();
-        let expired = rules().map(|rule| rule.expired).sum();
+        let examined = rules().map(|rule| rule.examined_count).sum();
+        let expired = rules().map(|rule| rule.expired_count).sum();
         let remaining_buckets = pass.buckets.len() as u64;
         let counts = vec![("examined", examined), ("expired", expired), ("buckets left", remaining_buckets)];
-        Progress { activity: "applying lifecycle rules".to_owned(), counts }
+        JobProgress { activity: "applying lifecycle rules".to_owned(), counts }
     }
 }
 
 impl LifecycleJob {
-    pub fn new(cx: Context, day_length: DayLength, node: NodeId) -> Self {
+    pub fn new(cx: JobContext, day_length: DayLengthSource, node: NodeId) -> Self {
         Self { cx, day_length, node, pass: None }
     }
 
     /// Starts or continues a pass, if one is due and this node should run it.
     async fn start_if_due(&self) -> Result<Option<Pass>, IndexError> {
-        let view = self.cx.index.local();
-        let day = self.day_length.day();
+        let view = self.cx.index.local_view();
+        let day = self.day_length.day_length();
         let clock = &self.cx.env.clock;
 
         // The index's clock does not advance while nothing is written, so also use the wall clock if it has been
         // confirmed.
-        let now = if clock.is_unconfirmed() { view.time()? } else { clock.wall().max(view.time()?) };
+        let now = if clock.is_unconfirmed() {
+            view.last_command_time()?
+        } else {
+            clock.wall_time().max(view.last_command_time()?)
+        };
         let last_pass = view.lifecycle_pass()?;
         let status = self.cx.index.replica().status();
         let defers_to_followers = self.cx.index.replica().is_leader() && status.members.len() > 1;
 
-        if !status.ready
-            || !self.cx.index.gate().is_confirmed()
+        if !status.is_ready
+            || !self.cx.index.ownership_gate().is_confirmed()
             || !is_due(&last_pass, self.node, now, day, defers_to_followers)
             || view.buckets_with_lifecycle(BucketId(0))?.is_empty()
         {
             return Ok(None);
         }
 
-        let (started_at, first_bucket) = last_pass.next.map_or((now, BucketId(0)), |next| (last_pass.started_at, next));
+        let (started_at, first_bucket) =
+            last_pass.next_bucket.map_or((now, BucketId(0)), |next| (last_pass.started_at, next));
         let mut buckets: VecDeque<_> = view.buckets_with_lifecycle(first_bucket)?.into();
         // Take ownership of the pass first, and record the next bucket.
-        let progress = LifecyclePass { started_at, node: self.node.0, reported_at: now, next: buckets.pop_front() };
+        let progress =
+            LifecyclePass { started_at, node: self.node.0, reported_at: now, next_bucket: buckets.pop_front() };
         let mut pass = Pass { progress, day, reported_at: clock.now(), bucket: None, buckets };
         let still_owns_pass = self.save_progress(&mut pass, None).await?;
-        Ok((still_owns_pass && pass.progress.next.is_some()).then_some(pass))
+        Ok((still_owns_pass && pass.progress.next_bucket.is_some()).then_some(pass))
     }
 
     /// Applies the rules to one more page. Returns the pass, unless it is complete or another node has taken it over.
     async fn advance(&self, mut pass: Pass) -> Result<Option<Pass>, IndexError> {
-        let Some(id) = pass.progress.next else { return Ok(None) };
+        let Some(id) = pass.progress.next_bucket else { return Ok(None) };
         let finished_bucket = self.process_page(&mut pass, id).await?.map(|report| (id, report));
         if finished_bucket.is_some() {
-            pass.progress.next = pass.buckets.pop_front();
+            pass.progress.next_bucket = pass.buckets.pop_front();
         }
 
         let is_report_due =
             finished_bucket.is_some() || self.cx.env.clock.now() >= pass.reported_at + LIFECYCLE_LEASE / 3;
         let still_owns_pass = !is_report_due || self.save_progress(&mut pass, finished_bucket).await?;
-        Ok((still_owns_pass && pass.progress.next.is_some()).then_some(pass))
+        Ok((still_owns_pass && pass.progress.next_bucket.is_some()).then_some(pass))
     }
 
     /// Applies the rules to one more page of a bucket. Returns the bucket's report if that was the last page.
     async fn process_page(&self, pass: &mut Pass, id: BucketId) -> Result<Option<LifecycleReport>, IndexError> {
-        let view = self.cx.index.local();
-        let may_process_account =
-            view.bucket_state(id)?.map(|state| self.cx.index.gate().may_act(view.reader(), state.owner));
+        let view = self.cx.index.local_view();
+        let may_process_account = view
+            .bucket_state(id)?
+            .map(|state| self.cx.index.ownership_gate().may_act_on_account(view.reader(), state.owner));
         if may_process_account.transpose()? == Some(false) {
             pass.bucket = None;
             return Ok(Some(LifecycleReport::default()));
@@ -149,7 +156,7 @@ impl LifecycleJob {
         let mut bucket = match pass.bucket.take() {
             Some(bucket) => bucket,
             None => match view.lifecycle(id)? {
-                Some(lifecycle) => BucketProgress::new(id, lifecycle, view.time()?),
+                Some(lifecycle) => BucketProgress::new(id, lifecycle, view.last_command_time()?),
                 None => return Ok(Some(LifecycleReport::default())),
             },
         };
@@ -179,16 +186,16 @@ impl LifecycleJob {
 
         self.remove_if_empty_hidden_bucket(id).await?;
         let BucketProgress { lifecycle, started_at, rules, .. } = bucket;
-        let finished_at = self.cx.index.local().time()?;
+        let finished_at = self.cx.index.local_view().last_command_time()?;
         Ok(Some(LifecycleReport { revision: lifecycle.revision, started_at, finished_at, rules }))
     }
 
     /// Deletes an internal bucket of unsent writes, which is hidden from the tenant, once its last version has expired.
     /// Otherwise it would keep counting towards the account's number of buckets.
     async fn remove_if_empty_hidden_bucket(&self, bucket: BucketId) -> Result<(), IndexError> {
-        let state = self.cx.index.local().bucket_state(bucket)?;
-        let empty_hidden =
-            state.filter(|state| bulkhead_cell_index::unsent::is_hidden(&state.name) && state.usage.objects == 0);
+        let state = self.cx.index.local_view().bucket_state(bucket)?;
+        let empty_hidden = state
+            .filter(|state| bulkhead_cell_index::unsent::is_hidden_bucket(&state.name) && state.usage.objects == 0);
         let Some(state) = empty_hidden else { return Ok(()) };
         match self.execute(Command::DeleteBucket { bucket, name: state.name }).await {
             // The bucket has received another version, or has already been deleted.
@@ -202,22 +209,24 @@ impl LifecycleJob {
     async fn apply_rules_to_page<P: Send + 'static>(
         &self,
         bucket: &mut BucketProgress,
-        day: Day,
+        day: DayLength,
         read_page: impl FnOnce(&IndexView, &RuleContext<'_>) -> Result<LifecyclePage<P>, StoreError> + Send + 'static,
     ) -> Result<Option<P>, IndexError> {
-        let view = self.cx.index.local();
+        let view = self.cx.index.local_view();
         let lifecycle = Arc::clone(&bucket.lifecycle);
-        let work = move || read_page(&view, &RuleContext { lifecycle: &lifecycle, now: view.time()?, day });
+        let work = move || {
+            read_page(&view, &RuleContext { lifecycle: &lifecycle, now: view.last_command_time()?, day_length: day })
+        };
         let page = read_blocking(&self.cx.env.tasks, work).await?;
         let rules = &mut bucket.rules;
         for (rule, examined_count) in rules.iter_mut().zip(&page.examined_per_rule) {
-            rule.examined += examined_count;
+            rule.examined_count += examined_count;
         }
 
         metrics::counter!("bulkhead_lifecycle_examined_total").increment(page.examined_per_rule.iter().sum());
         for batch in split_into_batches(page.expirations) {
             let (items, rule_indexes): (Vec<ExpirationTarget>, Vec<usize>) = batch.into_iter().unzip();
-            let command = Command::Expire { bucket: bucket.id, revision: bucket.lifecycle.revision, items };
+            let command = Command::ExpireByLifecycle { bucket: bucket.id, revision: bucket.lifecycle.revision, items };
             let outcomes = self.submit(command, &rule_indexes, rules).await?;
             for (outcome, rule_index) in outcomes.into_iter().zip(rule_indexes) {
                 record_outcome(&mut rules[rule_index], outcome);
@@ -227,25 +236,28 @@ impl LifecycleJob {
         // Transitions run after deletions, so that deletions take precedence. A version that Object Lock protected from
         // deletion is still transitioned.
         if !page.transitions.is_empty() {
-            let rule_indexes: Vec<_> = page.transitions.iter().map(|item| item.rule).collect();
-            let command =
-                Command::Transition { bucket: bucket.id, revision: bucket.lifecycle.revision, items: page.transitions };
+            let rule_indexes: Vec<_> = page.transitions.iter().map(|item| item.rule_index).collect();
+            let command = Command::TransitionStorageClass {
+                bucket: bucket.id,
+                revision: bucket.lifecycle.revision,
+                items: page.transitions,
+            };
             let outcomes = self.submit(command, &rule_indexes, rules).await?;
             let transitioned_count =
                 outcomes.iter().filter(|outcome| matches!(outcome, ExpirationOutcome::Applied { .. })).count();
             metrics::counter!("bulkhead_lifecycle_transitioned_total").increment(transitioned_count as u64);
         }
 
-        Ok(page.next)
+        Ok(page.next_position)
     }
 
-    /// Submits an `Expire` or `Transition` command. `rule_indexes` gives the rule of each item in the command. Returns
-    /// the outcome of each item, or an empty list if the command was rejected or not committed.
+    /// Submits an `ExpireByLifecycle` or `TransitionStorageClass` command. `rule_indexes` gives the rule of each item
+    /// in the command. Returns the outcome of each item, or an empty list if the command was rejected or not committed.
     async fn submit(
         &self,
         command: Command,
         rule_indexes: &[usize],
-        rules: &mut [RuleReport],
+        rules: &mut [LifecycleRuleReport],
     ) -> Result<Vec<ExpirationOutcome>, IndexError> {
         match self.execute(command).await {
             Ok(CommandResponse::Expired(outcomes)) => Ok(outcomes),
@@ -253,7 +265,7 @@ impl LifecycleJob {
             Ok(_) | Err(IndexError::Rejected(_)) => Ok(Vec::new()),
             Err(IndexError::Submit(error)) => {
                 tracing::warn!(%error, "could not apply lifecycle rules; the next pass will retry");
-                rule_indexes.iter().for_each(|rule_index| rules[*rule_index].remaining += 1);
+                rule_indexes.iter().for_each(|rule_index| rules[*rule_index].remaining_count += 1);
                 Ok(Vec::new())
             }
             Err(error) => Err(error),
@@ -267,12 +279,12 @@ impl LifecycleJob {
         finished_bucket: Option<(BucketId, LifecycleReport)>,
     ) -> Result<bool, IndexError> {
         let remaining_count: u64 =
-            finished_bucket.iter().flat_map(|(_, report)| &report.rules).map(|rule| rule.remaining).sum();
+            finished_bucket.iter().flat_map(|(_, report)| &report.rules).map(|rule| rule.remaining_count).sum();
         metrics::counter!("bulkhead_lifecycle_left_total").increment(remaining_count);
         self.execute(Command::ReportLifecycle { pass: pass.progress.clone(), bucket_report: finished_bucket }).await?;
         pass.reported_at = self.cx.env.clock.now();
 
-        let view = self.cx.index.read(pass.reported_at + LIFECYCLE_TIMEOUT).await?;
+        let view = self.cx.index.linearizable_view(pass.reported_at + LIFECYCLE_TIMEOUT).await?;
         let still_owns_pass = view.lifecycle_pass()?.node == pass.progress.node;
         if !still_owns_pass {
             tracing::info!("another node makes the lifecycle pass");
@@ -298,7 +310,7 @@ impl LifecycleJob {
 impl BucketProgress {
     fn new(id: BucketId, lifecycle: Lifecycle, started_at: Timestamp) -> Self {
         let names = lifecycle.rules.iter().map(|rule| rule.id.clone());
-        let rules = names.map(|rule| RuleReport { rule, ..RuleReport::default() }).collect();
+        let rules = names.map(|rule| LifecycleRuleReport { rule_id: rule, ..LifecycleRuleReport::default() }).collect();
         Self { id, lifecycle: Arc::new(lifecycle), started_at, rules, next: PagePosition::Versions(None) }
     }
 }
@@ -306,14 +318,14 @@ impl BucketProgress {
 /// Returns whether `node` should start a pass or continue the last one. A pass is continued until it is complete, and
 /// the next one starts on a later day. If `defers_to_followers` is set, the node waits a while so that another node can
 /// start the pass.
-fn is_due(last_pass: &LifecyclePass, node: NodeId, now: Timestamp, day: Day, defers_to_followers: bool) -> bool {
-    if last_pass.next.is_some() {
+fn is_due(last_pass: &LifecyclePass, node: NodeId, now: Timestamp, day: DayLength, defers_to_followers: bool) -> bool {
+    if last_pass.next_bucket.is_some() {
         return !last_pass.is_leased_to_other_node(node.0, now);
     }
     let today = day.start(now);
     let time_since_day_start = Duration::from_millis(now.0 - today.0);
     last_pass.started_at < today
-        && (!defers_to_followers || time_since_day_start >= LIFECYCLE_LEADER_WAIT.min(day.length() / 2))
+        && (!defers_to_followers || time_since_day_start >= LIFECYCLE_LEADER_WAIT.min(day.duration() / 2))
 }
 
 /// Splits a page into commands. Each upload gets its own command, since it may have ten thousand parts.
@@ -324,18 +336,18 @@ fn split_into_batches(due_items: Vec<(ExpirationTarget, usize)>) -> Vec<Vec<(Exp
     Some(objects).filter(|objects| !objects.is_empty()).into_iter().chain(uploads).collect()
 }
 
-fn record_outcome(rule: &mut RuleReport, outcome: ExpirationOutcome) {
+fn record_outcome(rule: &mut LifecycleRuleReport, outcome: ExpirationOutcome) {
     match outcome {
         ExpirationOutcome::Applied { freed_bytes } => {
-            rule.expired += 1;
+            rule.expired_count += 1;
             rule.freed_bytes += freed_bytes;
             metrics::counter!("bulkhead_lifecycle_expired_total").increment(1);
             metrics::counter!("bulkhead_lifecycle_freed_bytes_total").increment(freed_bytes);
         }
         ExpirationOutcome::Locked => {
-            rule.locked += 1;
+            rule.locked_count += 1;
             metrics::counter!("bulkhead_lifecycle_locked_total").increment(1);
         }
-        ExpirationOutcome::Changed => {}
+        ExpirationOutcome::ChangedConcurrently => {}
     }
 }

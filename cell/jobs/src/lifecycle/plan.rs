@@ -3,16 +3,16 @@
 use bulkhead_cell_index::{
     command::ExpirationTarget,
     format,
-    lifecycle::{Day, FilterInput, Lifecycle, Rule},
+    lifecycle::{DayLength, FilterInput, Lifecycle, LifecycleRule},
     list::{EncodedVersion, StartPosition, UploadsPage, UploadsQuery, VersionCursor, list_uploads},
     record::{BucketId, Object, ObjectHead, UploadId},
     storage_class::StorageClass,
     transition::{Age, DueTransition},
     version::VersionId,
 };
-use bulkhead_cell_limits::{EXPIRED_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
+use bulkhead_cell_limits::{EXPIRATIONS_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE, TRANSITIONED_BYTES_PER_PAGE};
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// The last version of a page. The next page starts after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct LifecyclePage<P> {
     /// How many versions, markers or uploads each rule selects, due or not.
     pub examined_per_rule: Vec<u64>,
     /// `None` at the end of the bucket.
-    pub next: Option<P>,
+    pub next_position: Option<P>,
 }
 
 /// The rules of a bucket and the time at which they are applied.
@@ -42,7 +42,7 @@ pub struct LifecyclePage<P> {
 pub struct RuleContext<'r> {
     pub lifecycle: &'r Lifecycle,
     pub now: Timestamp,
-    pub day: Day,
+    pub day_length: DayLength,
 }
 
 /// A version that may be due for a transition.
@@ -61,12 +61,12 @@ impl<P> LifecyclePage<P> {
             transitions: Vec::new(),
             record_bytes: 0,
             examined_per_rule: vec![0; rule_context.lifecycle.rules.len()],
-            next: None,
+            next_position: None,
         }
     }
 
     fn is_full(&self) -> bool {
-        self.expirations.len().max(self.transitions.len()) >= EXPIRED_PER_PAGE
+        self.expirations.len().max(self.transitions.len()) >= EXPIRATIONS_PER_PAGE
             || self.record_bytes >= TRANSITIONED_BYTES_PER_PAGE
     }
 
@@ -74,7 +74,7 @@ impl<P> LifecyclePage<P> {
     fn add(
         &mut self,
         rule_context: &RuleContext<'_>,
-        expiry: Option<(Timestamp, &Rule)>,
+        expiry: Option<(Timestamp, &LifecycleRule)>,
         item: impl FnOnce() -> ExpirationTarget,
     ) {
         let Some((expires_at, rule)) = expiry else { return };
@@ -94,12 +94,16 @@ impl<P> LifecyclePage<P> {
         &mut self,
         rule_context: &RuleContext<'_>,
         candidate: &TransitionCandidate<'_>,
-        expiry: Option<(Timestamp, &Rule)>,
+        expiry: Option<(Timestamp, &LifecycleRule)>,
     ) {
         let TransitionCandidate { filter_input, version, class, age, record_bytes } = *candidate;
         let scheduled_transitions =
             rule_context.lifecycle.transitions(&filter_input, class).into_iter().filter_map(|(rule, transition)| {
-                Some((transition.schedule.due_at(age, rule_context.day)? <= rule_context.now, transition.class, rule))
+                Some((
+                    transition.schedule.due_at(age, rule_context.day_length)? <= rule_context.now,
+                    transition.storage_class,
+                    rule,
+                ))
             });
 
         let coldest = scheduled_transitions.max_by_key(|(is_due, class, _)| (*is_due, class.coldness()));
@@ -111,13 +115,19 @@ impl<P> LifecyclePage<P> {
         if is_due {
             self.record_bytes += record_bytes;
             let is_current = matches!(age, Age::Current { .. });
-            self.transitions.push(DueTransition { key: filter_input.key.to_owned(), version, is_current, class, rule });
+            self.transitions.push(DueTransition {
+                key: filter_input.key.to_owned(),
+                version,
+                is_current,
+                storage_class: class,
+                rule_index: rule,
+            });
         }
     }
 }
 
 /// Applies the rules to the versions that follow `after`.
-pub fn plan_versions<R: Reader>(
+pub fn plan_versions<R: StateReader>(
     reader: &R,
     bucket: BucketId,
     rule_context: &RuleContext<'_>,
@@ -132,7 +142,7 @@ pub fn plan_versions<R: Reader>(
 
     while let Some((key, is_newest, encoded_version)) = cursor.entry() {
         if row_count == LIFECYCLE_ROWS_PER_PAGE || page.is_full() {
-            page.next = last_position;
+            page.next_position = last_position;
             break;
         }
 
@@ -141,11 +151,15 @@ pub fn plan_versions<R: Reader>(
         let newer_version = last_position.take().filter(|_| !is_newest);
         let version = match encoded_version {
             EncodedVersion::Current(value) => evaluate_current(&mut page, rule_context, &key, value)?,
-            EncodedVersion::Marker(version) if is_newest => {
+            EncodedVersion::DeleteMarker(version) if is_newest => {
                 cursor.advance()?;
                 if cursor.entry().is_none_or(|(next, _, _)| next != key) {
-                    let expiry = rule_context.lifecycle.marker_expiry(&key, version.id.written_at(), rule_context.day);
-                    page.add(rule_context, expiry, || ExpirationTarget::Marker {
+                    let expiry = rule_context.lifecycle.delete_marker_expiry(
+                        &key,
+                        version.id.written_at(),
+                        rule_context.day_length,
+                    );
+                    page.add(rule_context, expiry, || ExpirationTarget::DeleteMarker {
                         key: key.clone(),
                         version: version.id,
                     });
@@ -154,7 +168,7 @@ pub fn plan_versions<R: Reader>(
                 last_position = Some(VersionPosition { key, version: version.id, noncurrent_count: 0 });
                 continue;
             }
-            EncodedVersion::Noncurrent(version, _) | EncodedVersion::Marker(version) => {
+            EncodedVersion::Noncurrent(version, _) | EncodedVersion::DeleteMarker(version) => {
                 evaluate_noncurrent(&mut page, rule_context, &key, encoded_version, newer_version.as_ref())?;
                 version.id
             }
@@ -182,12 +196,12 @@ fn evaluate_current(
     let object: Option<Object> = if rule_context.lifecycle.needs_tags() { Some(format::decode(value)?) } else { None };
     let tags = object.as_ref().map_or(&[][..], |object| &object.attributes.tags);
     let filter_input = FilterInput { key, len: head.len, tags };
-    let expiry = rule_context.lifecycle.expiry(&filter_input, head.modified, rule_context.day);
+    let expiry = rule_context.lifecycle.expiry(&filter_input, head.modified_at, rule_context.day_length);
     let version = format::decode_version(value, &head)?.id;
     page.add(rule_context, expiry, || ExpirationTarget::Current { key: key.to_owned(), version });
 
     let class = format::decode_class(value)?;
-    let age = Age::Current { written_at: head.modified };
+    let age = Age::Current { written_at: head.modified_at };
     page.add_transition(
         rule_context,
         &TransitionCandidate { filter_input, version, class, age, record_bytes: value.len() },
@@ -208,7 +222,7 @@ fn evaluate_noncurrent(
     let Some(newer_version) = newer_version else { return Ok(()) };
     let (version, object): (_, Option<Object>) = match encoded_version {
         EncodedVersion::Noncurrent(version, value) => (version.id, Some(format::decode(value)?)),
-        EncodedVersion::Marker(version) => (version.id, None),
+        EncodedVersion::DeleteMarker(version) => (version.id, None),
         EncodedVersion::Current(_) => return Ok(()),
     };
 
@@ -219,12 +233,12 @@ fn evaluate_noncurrent(
         &filter_input,
         newer_objects,
         newer_version.version.written_at(),
-        rule_context.day,
+        rule_context.day_length,
     );
 
     page.add(rule_context, expiry, || ExpirationTarget::Noncurrent { key: key.to_owned(), version });
     if let (Some(object), EncodedVersion::Noncurrent(_, value)) = (&object, encoded_version) {
-        let class = object.headers.class();
+        let class = object.headers.storage_class();
         let record_bytes = value.len();
         let age = Age::Noncurrent {
             replaced_at: newer_version.version.written_at(),
@@ -242,7 +256,7 @@ fn evaluate_noncurrent(
 }
 
 /// Applies the rules to the uploads that follow `after`.
-pub fn plan_uploads<R: Reader>(
+pub fn plan_uploads<R: StateReader>(
     reader: &R,
     bucket: BucketId,
     rule_context: &RuleContext<'_>,
@@ -256,16 +270,20 @@ pub fn plan_uploads<R: Reader>(
     let query = UploadsQuery {
         key_marker: after.map(|(key, _)| key.as_str()),
         upload_id_marker: after.map(|(_, upload)| *upload),
-        max_uploads: EXPIRED_PER_PAGE,
+        max_uploads: EXPIRATIONS_PER_PAGE,
         ..UploadsQuery::default()
     };
 
-    let UploadsPage { uploads, next, .. } = list_uploads(reader, bucket, &query)?;
+    let UploadsPage { uploads, next_marker: next, .. } = list_uploads(reader, bucket, &query)?;
     for upload in &uploads {
-        let expiry = rule_context.lifecycle.upload_expiry(&upload.key, upload.record.initiated, rule_context.day);
-        page.add(rule_context, expiry, || ExpirationTarget::Upload { key: upload.key.clone(), upload: upload.upload });
+        let expiry =
+            rule_context.lifecycle.upload_expiry(&upload.key, upload.record.initiated_at, rule_context.day_length);
+        page.add(rule_context, expiry, || ExpirationTarget::Upload {
+            key: upload.key.clone(),
+            upload_id: upload.upload_id,
+        });
     }
 
-    page.next = next.and_then(|next| Some((next.key, next.upload?)));
+    page.next_position = next.and_then(|next| Some((next.key, next.upload_id?)));
     Ok(page)
 }

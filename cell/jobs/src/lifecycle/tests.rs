@@ -3,10 +3,10 @@
 use super::*;
 use bulkhead_cell_index::{
     command::{BucketChange, PutObject},
-    lifecycle::{Expiration, Filter, NoncurrentExpiration, Rule, TransitionMinimum},
+    lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
     storage_class::StorageClass::{DeepArchive, Glacier, StandardIa},
-    testing::{TestIndex, create_upload, delete, upload},
-    transition::{Schedule, Transition},
+    testing::{TestIndex, create_upload, delete_objects, upload_id},
+    transition::{Transition, TransitionSchedule},
     version::VersionAttributes,
 };
 
@@ -19,7 +19,7 @@ fn follower_starts_the_pass_and_another_node_can_continue_it() {
         started_at: Timestamp(started_at),
         node,
         reported_at: Timestamp(reported_at),
-        next: next.map(BucketId),
+        next_bucket: next.map(BucketId),
     };
 
     let yesterday = 100 * DAY_MS - HOUR_MS;
@@ -36,49 +36,49 @@ fn follower_starts_the_pass_and_another_node_can_continue_it() {
         (pass(today, 1, late, Some(7)), late, true, true, "this node makes it"),
     ] {
         assert_eq!(
-            is_due(&last_pass, NodeId(1), Timestamp(now), Day::default(), defers_to_followers),
+            is_due(&last_pass, NodeId(1), Timestamp(now), DayLength::default(), defers_to_followers),
             expected,
             "{reason}"
         );
     }
 }
 
-fn rule(id: &str, prefix: &str) -> Rule {
-    let filter = Filter { prefix: Some(prefix.into()), ..Filter::default() };
-    Rule {
+fn rule(id: &str, prefix: &str) -> LifecycleRule {
+    let filter = ObjectFilter { prefix: Some(prefix.into()), ..ObjectFilter::default() };
+    LifecycleRule {
         id: id.into(),
         is_enabled: true,
         filter,
         expiration: None,
-        noncurrent: None,
+        noncurrent_expiration: None,
         abort_uploads_days: None,
         transitions: Vec::new(),
     }
 }
 
 fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, tag: &str) {
-    let put: PutObject = test_index.inline_put(bucket, key, 1, 5);
+    let put: PutObject = test_index.build_inline_put(bucket, key, 1, 5);
     let attributes = VersionAttributes { tags: vec![("tag".into(), tag.into())], ..VersionAttributes::default() };
     test_index.run_ok(Command::PutObject(PutObject { attributes, ..put }));
 }
 
 /// Returns all items that are due, each with the id of its rule.
-fn find_due_items(test_index: &TestIndex, bucket: BucketId, rules: &[Rule]) -> Vec<(String, String)> {
+fn find_due_items(test_index: &TestIndex, bucket: BucketId, rules: &[LifecycleRule]) -> Vec<(String, String)> {
     let lifecycle = Lifecycle {
         revision: 1,
         rules: rules.to_vec(),
-        transition_minimum: TransitionMinimum::All128K,
-        paused: [].into(),
+        transition_min_size: TransitionMinSize::AllClasses128K,
+        paused_rule_ids: [].into(),
     };
 
-    let rule_context = RuleContext { lifecycle: &lifecycle, now: test_index.time, day: Day::default() };
+    let rule_context = RuleContext { lifecycle: &lifecycle, now: test_index.time, day_length: DayLength::default() };
     let mut due_items = Vec::new();
     let mut after = None;
     loop {
         let page =
             plan::plan_versions(&test_index.store, bucket, &rule_context, after.as_ref()).expect("in-memory read");
         due_items.extend(page.expirations);
-        after = page.next;
+        after = page.next_position;
         if after.is_none() {
             break;
         }
@@ -90,7 +90,7 @@ fn find_due_items(test_index: &TestIndex, bucket: BucketId, rules: &[Rule]) -> V
     let describe = |item: &ExpirationTarget| match item {
         ExpirationTarget::Current { key, .. } => format!("current {key}"),
         ExpirationTarget::Noncurrent { key, .. } => format!("noncurrent {key}"),
-        ExpirationTarget::Marker { key, .. } => format!("marker {key}"),
+        ExpirationTarget::DeleteMarker { key, .. } => format!("marker {key}"),
         ExpirationTarget::Upload { key, .. } => format!("upload {key}"),
     };
 
@@ -104,22 +104,26 @@ fn owned_pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
 #[test]
 fn each_rule_expires_its_selected_items_after_its_days() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
     for _ in 0..3 {
         put(&mut test_index, bucket, "a/old", "x");
     }
 
     put(&mut test_index, bucket, "a/tagged", "y");
-    test_index.run_ok(delete(bucket, &["lone"]));
-    test_index.run_ok(create_upload(bucket, "up", upload(1)));
+    test_index.run_ok(delete_objects(bucket, &["lone"]));
+    test_index.run_ok(create_upload(bucket, "up", upload_id(1)));
 
-    let current = Rule { expiration: Some(Expiration::Days(2)), ..rule("current", "a/") };
-    let tagged = Filter { tags: vec![("tag".into(), "y".into())], ..Filter::default() };
-    let tagged = Rule { filter: tagged, expiration: Some(Expiration::Days(1)), ..rule("tagged", "") };
-    let noncurrent = NoncurrentExpiration { days: 1, keep: Some(1) };
-    let noncurrent = Rule { noncurrent: Some(noncurrent), abort_uploads_days: Some(2), ..rule("noncurrent", "") };
-    let markers = Rule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("markers", "lone") };
+    let current = LifecycleRule { expiration: Some(Expiration::Days(2)), ..rule("current", "a/") };
+    let tagged = ObjectFilter { tags: vec![("tag".into(), "y".into())], ..ObjectFilter::default() };
+    let tagged = LifecycleRule { filter: tagged, expiration: Some(Expiration::Days(1)), ..rule("tagged", "") };
+    let noncurrent = NoncurrentExpiration { days: 1, versions_to_keep: Some(1) };
+    let noncurrent = LifecycleRule {
+        noncurrent_expiration: Some(noncurrent),
+        abort_uploads_days: Some(2),
+        ..rule("noncurrent", "")
+    };
+    let markers = LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("markers", "lone") };
     let rules = [current, tagged, noncurrent, markers];
     assert_eq!(find_due_items(&test_index, bucket, &rules), owned_pairs(&[("marker lone", "markers")]));
     test_index.time = Timestamp(test_index.time.0 + 2 * DAY_MS);
@@ -151,24 +155,24 @@ fn each_rule_expires_its_selected_items_after_its_days() {
 #[test]
 fn delete_markers_do_not_count_as_retained_versions() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
     for object in 0..2 {
         put(&mut test_index, bucket, "k", &format!("{object}"));
         for _ in 0..2 {
-            test_index.run_ok(delete(bucket, &["k"]));
+            test_index.run_ok(delete_objects(bucket, &["k"]));
         }
     }
 
     test_index.time = Timestamp(test_index.time.0 + 3 * DAY_MS);
     test_index.open_new_epoch();
-    let noncurrent = |keep| Some(NoncurrentExpiration { days: 1, keep: Some(keep) });
+    let noncurrent = |keep| Some(NoncurrentExpiration { days: 1, versions_to_keep: Some(keep) });
     let count_due = |keep, larger_than| {
-        let base_rule = Rule { noncurrent: noncurrent(keep), ..rule("r", "") };
+        let base_rule = LifecycleRule { noncurrent_expiration: noncurrent(keep), ..rule("r", "") };
         find_due_items(
             &test_index,
             bucket,
-            &[Rule { filter: Filter { larger_than, ..Filter::default() }, ..base_rule }],
+            &[LifecycleRule { filter: ObjectFilter { larger_than, ..ObjectFilter::default() }, ..base_rule }],
         )
         .len()
     };
@@ -181,38 +185,40 @@ fn delete_markers_do_not_count_as_retained_versions() {
 #[test]
 fn key_with_many_versions_continues_on_the_next_page() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
 
-    let version_count = 2 * bulkhead_cell_limits::EXPIRED_PER_PAGE + 10;
+    let version_count = 2 * bulkhead_cell_limits::EXPIRATIONS_PER_PAGE + 10;
     for _ in 0..version_count {
         put(&mut test_index, bucket, "k", "x");
     }
 
     test_index.time = Timestamp(test_index.time.0 + 3 * DAY_MS);
     test_index.open_new_epoch();
-    let noncurrent = Some(NoncurrentExpiration { days: 1, keep: Some(3) });
-    let due_items = find_due_items(&test_index, bucket, &[Rule { noncurrent, ..rule("r", "") }]);
+    let noncurrent = Some(NoncurrentExpiration { days: 1, versions_to_keep: Some(3) });
+    let due_items =
+        find_due_items(&test_index, bucket, &[LifecycleRule { noncurrent_expiration: noncurrent, ..rule("r", "") }]);
     assert_eq!(due_items.len(), version_count - 1 - 3, "all but the current one and the three that are kept");
 }
 
 /// Applies the stored rules `day` days after the next midnight. Returns each changed key with its class.
 fn apply_transitions(test_index: &mut TestIndex, bucket: BucketId, day: u64) -> Vec<String> {
     let lifecycle = test_index.view().lifecycle(bucket).expect("in-memory read").expect("it has rules");
-    let now = Timestamp(Day::default().end_after_days(test_index.time, 0).0 + day * DAY_MS);
-    let rule_context = RuleContext { lifecycle: &lifecycle, now, day: Day::default() };
+    let now = Timestamp(DayLength::default().end_after_days(test_index.time, 0).0 + day * DAY_MS);
+    let rule_context = RuleContext { lifecycle: &lifecycle, now, day_length: DayLength::default() };
     let mut transitioned_keys = Vec::new();
     let mut after = None;
 
     loop {
         let page =
             plan::plan_versions(&test_index.store, bucket, &rule_context, after.as_ref()).expect("in-memory read");
-        transitioned_keys.extend(page.transitions.iter().map(|item| format!("{} {}", item.key, item.class.name())));
+        transitioned_keys
+            .extend(page.transitions.iter().map(|item| format!("{} {}", item.key, item.storage_class.name())));
         let all_applied =
             CommandResponse::Expired(vec![ExpirationOutcome::Applied { freed_bytes: 0 }; page.transitions.len()]);
-        let command = Command::Transition { bucket, revision: lifecycle.revision, items: page.transitions };
+        let command = Command::TransitionStorageClass { bucket, revision: lifecycle.revision, items: page.transitions };
         assert_eq!(test_index.run_ok(command), all_applied);
-        after = page.next;
+        after = page.next_position;
         if after.is_none() {
             return transitioned_keys;
         }
@@ -222,20 +228,25 @@ fn apply_transitions(test_index: &mut TestIndex, bucket: BucketId, day: u64) -> 
 #[test]
 fn coldest_due_transition_wins_and_small_objects_are_skipped() {
     for (minimum, expected) in [
-        (TransitionMinimum::All128K, vec!["large DEEP_ARCHIVE"]),
-        (TransitionMinimum::VariesByClass, vec!["large DEEP_ARCHIVE", "small DEEP_ARCHIVE"]),
+        (TransitionMinSize::AllClasses128K, vec!["large DEEP_ARCHIVE"]),
+        (TransitionMinSize::VariesByClass, vec!["large DEEP_ARCHIVE", "small DEEP_ARCHIVE"]),
     ] {
         let mut test_index = TestIndex::new();
-        let bucket = test_index.bucket("b", 1);
+        let bucket = test_index.create_bucket("b", 1);
         for (key, len) in [("large", 128 << 10), ("small", (128 << 10) - 1)] {
-            let put = test_index.large_put(bucket, key, 1, len);
+            let put = test_index.build_large_put(bucket, key, 1, len);
             test_index.run_ok(Command::PutObject(put));
         }
 
         let steps = [(2, StandardIa), (6, DeepArchive), (4, Glacier)];
-        let transitions = steps.map(|(days, class)| Transition { schedule: Schedule::Days(days), class }).into();
-        let rules = vec![Rule { transitions, ..rule("r", "") }];
-        test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });
+        let transitions = steps
+            .map(|(days, class)| Transition { schedule: TransitionSchedule::Days(days), storage_class: class })
+            .into();
+        let rules = vec![LifecycleRule { transitions, ..rule("r", "") }];
+        test_index.run_ok(Command::ChangeBucket {
+            bucket,
+            change: BucketChange::Lifecycle { rules, transition_minimum: minimum },
+        });
         assert!(apply_transitions(&mut test_index, bucket, 1).is_empty());
         assert_eq!(apply_transitions(&mut test_index, bucket, 2), ["large STANDARD_IA"]);
         assert_eq!(apply_transitions(&mut test_index, bucket, 6), expected);
@@ -246,15 +257,21 @@ fn coldest_due_transition_wins_and_small_objects_are_skipped() {
 #[test]
 fn noncurrent_transitions_span_pages_and_spare_the_newest_versions() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
 
-    let version_count = bulkhead_cell_limits::EXPIRED_PER_PAGE + 10;
+    let version_count = bulkhead_cell_limits::EXPIRATIONS_PER_PAGE + 10;
     (0..version_count).for_each(|_| put(&mut test_index, bucket, "k", "x"));
-    let transitions = vec![Transition { schedule: Schedule::Noncurrent { days: 1, keep: Some(3) }, class: Glacier }];
-    let rules =
-        vec![Rule { transitions, filter: Filter { larger_than: Some(0), ..Filter::default() }, ..rule("r", "") }];
-    let change = BucketChange::Lifecycle { rules, minimum: TransitionMinimum::All128K };
+    let transitions = vec![Transition {
+        schedule: TransitionSchedule::Noncurrent { days: 1, versions_to_keep: Some(3) },
+        storage_class: Glacier,
+    }];
+    let rules = vec![LifecycleRule {
+        transitions,
+        filter: ObjectFilter { larger_than: Some(0), ..ObjectFilter::default() },
+        ..rule("r", "")
+    }];
+    let change = BucketChange::Lifecycle { rules, transition_minimum: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
     assert!(apply_transitions(&mut test_index, bucket, 0).is_empty());
     assert_eq!(apply_transitions(&mut test_index, bucket, 1).len(), version_count - 1 - 3);

@@ -8,15 +8,15 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use super::{IndexError, Job, Progress, execute, read_blocking};
+use super::{IndexError, Job, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    date::document_date,
-    day::DayLength,
+    date::xml_date,
+    day::DayLengthSource,
     encryption::NamedKeyId,
     index::IndexHandle,
     keys::named_keys,
-    named_key::{Deletion, NamedKey},
+    named_key::{KeyDeletionSchedule, NamedKey},
     restrictions::{self, ConfigItemKind, is_paused},
     view::IndexView,
 };
@@ -24,7 +24,7 @@ use bulkhead_cell_limits::{
     COMMIT_TIMEOUT, IDENTITY_CHANGE_ATTEMPTS,
     named_keys::{KEYS_PER_STEP, PASS_PAUSE, PASS_POLL_INTERVAL, STEP_PAUSE, VERSIONS_PER_STEP},
 };
-use bulkhead_cell_ops::encryption::{KeyError, Keyring};
+use bulkhead_cell_ops::encryption::{Keyring, RootKeyError};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 use bulkhead_service::Env;
@@ -37,7 +37,7 @@ pub enum Error {
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("cannot rotate a KMS key of account {0}: {1}")]
-    Key(AccountId, KeyError),
+    Key(AccountId, RootKeyError),
 }
 
 impl From<StoreError> for Error {
@@ -49,7 +49,7 @@ impl From<StoreError> for Error {
 pub struct NamedKeyMaintenance {
     index: IndexHandle,
     keyring: Keyring,
-    day_length: DayLength,
+    day_length: DayLengthSource,
     env: Env,
     /// The last key of the running pass; `None` between two passes.
     last_key: Option<(AccountId, NamedKeyId)>,
@@ -72,7 +72,7 @@ struct UnfinishedWork {
 }
 
 impl NamedKeyMaintenance {
-    pub fn new(index: IndexHandle, keyring: Keyring, day_length: DayLength, env: Env) -> Self {
+    pub fn new(index: IndexHandle, keyring: Keyring, day_length: DayLengthSource, env: Env) -> Self {
         Self {
             index,
             keyring,
@@ -87,29 +87,29 @@ impl NamedKeyMaintenance {
     }
 
     async fn view(&self) -> Result<IndexView, IndexError> {
-        Ok(self.index.read(self.env.clock.now() + COMMIT_TIMEOUT).await?)
+        Ok(self.index.linearizable_view(self.env.clock.now() + COMMIT_TIMEOUT).await?)
     }
 
     /// Performs the rotations and destructions that are due for some keys of one account.
     async fn process_keys(&mut self, keys: &[(AccountId, NamedKey)], now: Timestamp) -> Result<(), Error> {
         let Some(&(account, _)) = keys.first() else { return Ok(()) };
-        if !self.index.gate().may_act(self.index.local().reader(), account)? {
+        if !self.index.ownership_gate().may_act_on_account(self.index.local_view().reader(), account)? {
             return Ok(());
         }
-        let paused_items = restrictions::paused_items(self.index.local().reader(), account)?;
+        let paused_items = restrictions::paused_items(self.index.local_view().reader(), account)?;
         let are_locks_paused = paused_items.iter().any(|item| item.kind == ConfigItemKind::ObjectLocks);
 
         let mut to_rotate = Vec::new();
         let mut to_destroy = Vec::new();
         for (_, key) in keys {
-            if is_paused(self.index.local().reader(), account, ConfigItemKind::KeyDeletion, key.id.0)? {
+            if is_paused(self.index.local_view().reader(), account, ConfigItemKind::KeyDeletion, key.id.0)? {
                 continue;
             }
 
-            match plan::due_action(key, now, self.day_length.day()) {
+            match plan::due_action(key, now, self.day_length.day_length()) {
                 DueAction::Nothing => {}
                 DueAction::Rotation => to_rotate.push(key.id),
-                DueAction::OutOfVersions => self.unfinished.out_of_versions += 1,
+                DueAction::VersionLimitReached => self.unfinished.out_of_versions += 1,
                 DueAction::Destruction(_) if are_locks_paused => {}
                 DueAction::Destruction(deletion) => to_destroy.push((key.id, deletion)),
                 DueAction::KeptUntil(until) => self.record_kept_key(account, key.id, until),
@@ -127,10 +127,11 @@ impl NamedKeyMaintenance {
 
     async fn rotate(&mut self, account: AccountId, id: NamedKeyId) -> Result<(), Error> {
         let Some(stored_key) = self.view().await?.account_key(account)? else { return Ok(()) };
-        let account_key = self.keyring.open(account, &stored_key).await.map_err(|error| Error::Key(account, error))?;
+        let account_key =
+            self.keyring.unwrap_account_key(account, &stored_key).await.map_err(|error| Error::Key(account, error))?;
         if self
             .execute_with_retry(|view| {
-                plan::rotation_command(view, &account_key, id, self.day_length.day(), &self.env.rng)
+                plan::rotation_command(view, &account_key, id, self.day_length.day_length(), &self.env.rng)
             })
             .await?
         {
@@ -141,7 +142,7 @@ impl NamedKeyMaintenance {
         Ok(())
     }
 
-    async fn destroy(&mut self, account: AccountId, keys: &[(NamedKeyId, Deletion)]) -> Result<(), Error> {
+    async fn destroy(&mut self, account: AccountId, keys: &[(NamedKeyId, KeyDeletionSchedule)]) -> Result<(), Error> {
         let mut search = RetentionSearch::new(account, keys.iter().copied());
         let mut is_complete = false;
         while !is_complete {
@@ -161,7 +162,9 @@ impl NamedKeyMaintenance {
                 }
                 None => {}
                 Some(key) => {
-                    if let DueAction::KeptUntil(until) = plan::due_action(&key, view.time()?, self.day_length.day()) {
+                    if let DueAction::KeptUntil(until) =
+                        plan::due_action(&key, view.last_command_time()?, self.day_length.day_length())
+                    {
                         self.record_kept_key(account, id, until);
                     }
                 }
@@ -182,7 +185,7 @@ impl NamedKeyMaintenance {
             match execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT).await {
                 Ok(_) => return Ok(true),
                 Err(IndexError::Rejected(
-                    Rejection::IdentitiesChanged | Rejection::NoSuchAccount | Rejection::Moved { .. },
+                    Rejection::IdentitiesChanged | Rejection::NoSuchAccount | Rejection::AccountMoved { .. },
                 )) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -211,7 +214,7 @@ impl Job for NamedKeyMaintenance {
         }
 
         if self.last_key.is_none() {
-            let pause = PASS_PAUSE.min(self.day_length.day().length());
+            let pause = PASS_PAUSE.min(self.day_length.day_length().duration());
             if self.last_pass_ended_at.is_some_and(|ended_at| self.env.clock.now() < ended_at + pause) {
                 return Ok(PASS_POLL_INTERVAL);
             }
@@ -220,9 +223,10 @@ impl Job for NamedKeyMaintenance {
 
         // A possibly stale local view is sufficient to find the keys, because each command is built from a linearizable
         // view.
-        let view = self.index.local();
+        let view = self.index.local_view();
         let after = self.last_key;
-        let read = move || Ok((view.time()?, named_keys::list_after(view.reader(), after, KEYS_PER_STEP)?));
+        let read =
+            move || Ok((view.last_command_time()?, named_keys::list_after(view.reader(), after, KEYS_PER_STEP)?));
         let (now, keys) = read_blocking(&self.env.tasks, read).await?;
 
         // A failure in one account does not block the others. The next pass retries that account.
@@ -239,10 +243,10 @@ impl Job for NamedKeyMaintenance {
         outcome
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let UnfinishedWork { kept_for_locks, example_kept_key: example, out_of_versions } = self.unfinished;
         let activity = example.map(|(account, id, until)| {
-            let until = document_date(until);
+            let until = xml_date(until);
             format!(
                 "keeping key {id} of account {account} until {until}: a version under COMPLIANCE retention needs it"
             )
@@ -255,6 +259,6 @@ impl Job for NamedKeyMaintenance {
             ("out_of_versions", out_of_versions),
         ];
 
-        Progress { activity: activity.unwrap_or_default(), counts: counts.into() }
+        JobProgress { activity: activity.unwrap_or_default(), counts: counts.into() }
     }
 }

@@ -8,15 +8,15 @@ use bulkhead_cell_index::{
     command::Command,
     encryption::NamedKeyId,
     identity::IdentityChange,
-    lifecycle::Day,
+    lifecycle::DayLength,
     list::lockable::{self, ScanPosition},
-    named_key::{Deletion, KeyState, NamedKey, Rotation},
+    named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     view::IndexView,
 };
 use bulkhead_cell_limits::named_keys::KEY_VERSIONS_MAX;
-use bulkhead_cell_ops::encryption::UnwrappedKey;
+use bulkhead_cell_ops::encryption::UnwrappedAccountKey;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Rng;
 use std::collections::BTreeMap;
 
@@ -25,19 +25,23 @@ pub enum DueAction {
     Nothing,
     Rotation,
     /// The key should be rotated, but already has the maximum number of versions.
-    OutOfVersions,
+    VersionLimitReached,
     /// The waiting period has ended. The key is destroyed unless a locked version needs it.
-    Destruction(Deletion),
+    Destruction(KeyDeletionSchedule),
     /// The waiting period has ended, but a locked version is known to need the key until this time.
     KeptUntil(Timestamp),
 }
 
 /// Returns the action that is due for a key. A key that is not enabled is not rotated. If its rotation date passes
 /// meanwhile, it is rotated once it is enabled again.
-pub fn due_action(key: &NamedKey, now: Timestamp, day: Day) -> DueAction {
+pub fn due_action(key: &NamedKey, now: Timestamp, day: DayLength) -> DueAction {
     match key.state {
         KeyState::Enabled if key.rotation.is_some_and(|rotation| rotation.next_due_at(day) <= now) => {
-            if key.versions.len() < KEY_VERSIONS_MAX { DueAction::Rotation } else { DueAction::OutOfVersions }
+            if key.wrapped_versions.len() < KEY_VERSIONS_MAX {
+                DueAction::Rotation
+            } else {
+                DueAction::VersionLimitReached
+            }
         }
         KeyState::PendingDeletion(deletion) if deletion.due_at() <= now => DueAction::Destruction(deletion),
         KeyState::PendingDeletion(deletion) if deletion.waiting_ends_at <= now => {
@@ -48,19 +52,19 @@ pub fn due_action(key: &NamedKey, now: Timestamp, day: Day) -> DueAction {
 }
 
 /// Returns the command that gives a key its next version, if the rotation is still due.
-pub fn rotation_command<R: Reader>(
+pub fn rotation_command<R: StateReader>(
     view: &IndexView<R>,
-    account_key: &UnwrappedKey,
+    account_key: &UnwrappedAccountKey,
     id: NamedKeyId,
-    day: Day,
+    day: DayLength,
     rng: &Rng,
 ) -> Result<Option<Command>, StoreError> {
     let account = account_key.account;
-    let now = view.time()?;
+    let now = view.last_command_time()?;
     let key = view.named_key(account, id)?.filter(|key| due_action(key, now, day) == DueAction::Rotation);
     let Some(mut key) = key else { return Ok(None) };
-    account_key.add_version(rng, &mut key);
-    key.rotation = key.rotation.map(|rotation| Rotation { since: now, ..rotation });
+    account_key.add_named_key_version(rng, &mut key);
+    key.rotation = key.rotation.map(|rotation| KeyRotation { period_started_at: now, ..rotation });
     change_command(view, account, vec![IdentityChange::NamedKey { id, key: Some(key) }])
 }
 
@@ -70,21 +74,21 @@ pub struct RetentionSearch {
     account: AccountId,
     /// Each key's deletion as it was before the search started, and the end of the latest retention that was found for
     /// the key.
-    keys: BTreeMap<NamedKeyId, (Deletion, Option<Timestamp>)>,
+    keys: BTreeMap<NamedKeyId, (KeyDeletionSchedule, Option<Timestamp>)>,
     position: Option<ScanPosition>,
 }
 
 impl RetentionSearch {
     /// Starts a search. Each view that is passed to the search must be at least as new as the one that these keys were
     /// read from.
-    pub fn new(account: AccountId, keys: impl IntoIterator<Item = (NamedKeyId, Deletion)>) -> Self {
+    pub fn new(account: AccountId, keys: impl IntoIterator<Item = (NamedKeyId, KeyDeletionSchedule)>) -> Self {
         Self { account, keys: keys.into_iter().map(|(id, deletion)| (id, (deletion, None))).collect(), position: None }
     }
 
     /// Reads the next `max` versions. Returns whether the search is complete.
-    pub fn advance<R: Reader>(&mut self, view: &IndexView<R>, max: usize) -> Result<bool, StoreError> {
+    pub fn advance<R: StateReader>(&mut self, view: &IndexView<R>, max: usize) -> Result<bool, StoreError> {
         self.position = lockable::scan(view, self.account, self.position.as_ref(), max, |object| {
-            if let Some((id, until)) = object.locked_key()
+            if let Some((id, until)) = object.compliance_locked_key()
                 && let Some((_, latest_retention)) = self.keys.get_mut(&id)
             {
                 *latest_retention = (*latest_retention).max(Some(until));
@@ -96,12 +100,18 @@ impl RetentionSearch {
     /// Returns the command for a key once the search is complete. The command destroys the key with its aliases, or
     /// records until when the key is needed. Returns `None` if the deletion has changed since the search started,
     /// because it was cancelled or a version was locked meanwhile.
-    pub fn final_command<R: Reader>(&self, view: &IndexView<R>, id: NamedKeyId) -> Result<Option<Command>, StoreError> {
-        let (now, Some(&(deletion, latest_retention))) = (view.time()?, self.keys.get(&id)) else { return Ok(None) };
+    pub fn final_command<R: StateReader>(
+        &self,
+        view: &IndexView<R>,
+        id: NamedKeyId,
+    ) -> Result<Option<Command>, StoreError> {
+        let (now, Some(&(deletion, latest_retention))) = (view.last_command_time()?, self.keys.get(&id)) else {
+            return Ok(None);
+        };
         let key = view.named_key(self.account, id)?.filter(|key| key.state == KeyState::PendingDeletion(deletion));
         let Some(key) = key else { return Ok(None) };
         if latest_retention.is_some_and(|until| until > now) {
-            let state = KeyState::PendingDeletion(Deletion { locked_until: latest_retention, ..deletion });
+            let state = KeyState::PendingDeletion(KeyDeletionSchedule { locked_until: latest_retention, ..deletion });
             return change_command(
                 view,
                 self.account,
@@ -109,14 +119,14 @@ impl RetentionSearch {
             );
         }
 
-        let aliases = view.aliases(self.account)?.into_iter().filter(|alias| alias.key == id);
+        let aliases = view.key_aliases(self.account)?.into_iter().filter(|alias| alias.key_id == id);
         let aliases = aliases.map(|alias| IdentityChange::Alias { name: alias.name, alias: None });
         change_command(view, self.account, aliases.chain([IdentityChange::NamedKey { id, key: None }]).collect())
     }
 }
 
 /// Builds a command that is rejected if the account's keys have changed since `view`.
-fn change_command<R: Reader>(
+fn change_command<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     changes: Vec<IdentityChange>,

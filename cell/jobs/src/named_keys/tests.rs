@@ -3,15 +3,17 @@
 use super::plan::{DueAction, RetentionSearch, due_action, rotation_command};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
-    encryption::{AccountKey, AccountKeyId, Encryption, KeyCommand, KeyKind, NamedKeyUse, RootKeyName, stored_bytes},
-    lifecycle::Day,
-    named_key::{Deletion, KeyState, NamedKey, Rotation},
+    encryption::{
+        AccountKey, AccountKeyCommand, AccountKeyId, Encryption, KeyKind, NamedKeyRef, RootKeyName, encrypted_size,
+    },
+    lifecycle::DayLength,
+    named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     record::BucketId,
-    testing::{TestIndex, account, complete_upload, create_upload, named_keys::key, upload},
+    testing::{TestIndex, account, complete_upload, create_upload, named_keys::key, upload_id},
     version::{Retention, RetentionMode, VersionAttributes},
 };
 use bulkhead_cell_limits::named_keys::KEY_VERSIONS_MAX;
-use bulkhead_cell_ops::encryption::{Secret, UnwrappedKey};
+use bulkhead_cell_ops::encryption::{Secret, UnwrappedAccountKey};
 use bulkhead_model::Timestamp;
 use bulkhead_service::env::Rng;
 
@@ -27,11 +29,13 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut test_index = TestIndex::new();
-        let account_key = AccountKey { id: ACCOUNT_KEY, root: RootKeyName("root".into()), wrapped: Default::default() };
-        test_index.run_ok(Command::Key(KeyCommand::Create { account: account(1), key: account_key }));
+        let account_key =
+            AccountKey { id: ACCOUNT_KEY, root_key_name: RootKeyName("root".into()), wrapped_key: Default::default() };
+        test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Create { account: account(1), key: account_key }));
 
-        let bucket = test_index.bucket("locked", 1);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
+        let bucket = test_index.create_bucket("locked", 1);
+        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]
+        {
             test_index.run_ok(Command::ChangeBucket { bucket, change });
         }
 
@@ -40,8 +44,11 @@ impl Fixture {
     }
 
     fn end_waiting_period(&mut self) {
-        let state =
-            KeyState::PendingDeletion(Deletion { waiting_ends_at: self.test_index.time, days: 7, locked_until: None });
+        let state = KeyState::PendingDeletion(KeyDeletionSchedule {
+            waiting_ends_at: self.test_index.time,
+            waiting_days: 7,
+            locked_until: None,
+        });
         self.test_index.put_named_key(1, NamedKey { state, ..key(1) });
     }
 
@@ -50,8 +57,8 @@ impl Fixture {
     }
 
     fn put(&mut self, name: &str, named_key: u8, retention: Option<Retention>) {
-        let put = self.test_index.inline_put(self.bucket, name, 1, 5);
-        let body = Some(vec![0; stored_bytes(5) as usize].into());
+        let put = self.test_index.build_inline_put(self.bucket, name, 1, 5);
+        let body = Some(vec![0; encrypted_size(5) as usize].into());
         let attributes = VersionAttributes { retention, ..VersionAttributes::default() };
         self.test_index.run_ok(Command::PutObject(PutObject {
             body,
@@ -68,8 +75,8 @@ impl Fixture {
     fn due_action(&self) -> DueAction {
         due_action(
             &self.key().expect("the key is there"),
-            self.test_index.view().time().expect("in-memory read"),
-            Day::default(),
+            self.test_index.view().last_command_time().expect("in-memory read"),
+            DayLength::default(),
         )
     }
 
@@ -94,15 +101,16 @@ impl Fixture {
 }
 
 fn encryption(named_key: u8) -> Option<Encryption> {
-    let key_use = NamedKeyUse { key: key(named_key).id, version: 0, context: Default::default(), bucket_key: false };
+    let key_use =
+        NamedKeyRef { key_id: key(named_key).id, version: 0, context: Default::default(), uses_bucket_key: false };
     Some(Encryption::new(ACCOUNT_KEY, KeyKind::Named(Box::new(key_use))))
 }
 
 #[test]
 fn rotation_and_destruction_are_due_only_at_their_time() {
-    let rotation = Some(Rotation { days: 90, since: Timestamp(0) });
-    let deletion = Deletion { waiting_ends_at: Timestamp(7 * DAY_MS), days: 7, locked_until: None };
-    let locked_deletion = Deletion { locked_until: Some(Timestamp(9 * DAY_MS)), ..deletion };
+    let rotation = Some(KeyRotation { period_days: 90, period_started_at: Timestamp(0) });
+    let deletion = KeyDeletionSchedule { waiting_ends_at: Timestamp(7 * DAY_MS), waiting_days: 7, locked_until: None };
+    let locked_deletion = KeyDeletionSchedule { locked_until: Some(Timestamp(9 * DAY_MS)), ..deletion };
     for (state, now, expected) in [
         (KeyState::Enabled, 90 * DAY_MS - 1, DueAction::Nothing),
         (KeyState::Enabled, 90 * DAY_MS, DueAction::Rotation),
@@ -113,27 +121,32 @@ fn rotation_and_destruction_are_due_only_at_their_time() {
         (KeyState::PendingDeletion(locked_deletion), 9 * DAY_MS, DueAction::Destruction(locked_deletion)),
     ] {
         assert_eq!(
-            due_action(&NamedKey { state, rotation, ..key(1) }, Timestamp(now), Day::default()),
+            due_action(&NamedKey { state, rotation, ..key(1) }, Timestamp(now), DayLength::default()),
             expected,
             "{state:?} {now}"
         );
     }
 
-    let key_with_max_versions = NamedKey { rotation, versions: vec![Default::default(); KEY_VERSIONS_MAX], ..key(1) };
-    assert_eq!(due_action(&key_with_max_versions, Timestamp(90 * DAY_MS), Day::default()), DueAction::OutOfVersions);
+    let key_with_max_versions =
+        NamedKey { rotation, wrapped_versions: vec![Default::default(); KEY_VERSIONS_MAX], ..key(1) };
+    assert_eq!(
+        due_action(&key_with_max_versions, Timestamp(90 * DAY_MS), DayLength::default()),
+        DueAction::VersionLimitReached
+    );
 }
 
 #[test]
 fn rotation_adds_one_version_and_keeps_the_earlier_ones() {
     let mut fixture = Fixture::new();
     let rng = Rng::from_seed(1);
-    fixture
-        .test_index
-        .put_named_key(1, NamedKey { rotation: Some(Rotation { days: 90, since: Timestamp(0) }), ..key(1) });
+    fixture.test_index.put_named_key(
+        1,
+        NamedKey { rotation: Some(KeyRotation { period_days: 90, period_started_at: Timestamp(0) }), ..key(1) },
+    );
 
-    let account_key = UnwrappedKey { account: account(1), id: ACCOUNT_KEY, secret: Secret::new([1; 32]) };
+    let account_key = UnwrappedAccountKey { account: account(1), id: ACCOUNT_KEY, secret: Secret::new([1; 32]) };
     let next_rotation = |fixture: &Fixture| {
-        rotation_command(&fixture.test_index.view(), &account_key, key(1).id, Day::default(), &rng)
+        rotation_command(&fixture.test_index.view(), &account_key, key(1).id, DayLength::default(), &rng)
             .expect("in-memory read")
     };
     let first = next_rotation(&fixture).expect("due");
@@ -147,8 +160,11 @@ fn rotation_adds_one_version_and_keeps_the_earlier_ones() {
     );
 
     let rotated_key = fixture.key().expect("the key exists");
-    assert_eq!((rotated_key.versions.len(), &rotated_key.versions[0]), (2, &key(1).versions[0]));
-    assert!(account_key.open_version(&rotated_key, 1).is_ok() && next_rotation(&fixture).is_none());
+    assert_eq!(
+        (rotated_key.wrapped_versions.len(), &rotated_key.wrapped_versions[0]),
+        (2, &key(1).wrapped_versions[0])
+    );
+    assert!(account_key.unwrap_named_key_version(&rotated_key, 1).is_ok() && next_rotation(&fixture).is_none());
 }
 
 #[test]
@@ -169,8 +185,8 @@ fn key_and_aliases_are_destroyed_unless_compliance_retention_needs_key() {
     fixture.test_index.time = until;
     fixture.test_index.open_new_epoch();
     fixture.run_pass();
-    let aliases = fixture.test_index.view().aliases(account(1)).expect("in-memory read");
-    assert_eq!((fixture.key(), aliases.iter().map(|alias| alias.key).collect()), (None, vec![key(2).id]));
+    let aliases = fixture.test_index.view().key_aliases(account(1)).expect("in-memory read");
+    assert_eq!((fixture.key(), aliases.iter().map(|alias| alias.key_id).collect()), (None, vec![key(2).id]));
 }
 
 #[test]
@@ -187,15 +203,15 @@ fn version_locked_after_the_search_keeps_its_key() {
 
     let lock_by_put = |fixture: &mut Fixture, retention| fixture.put("b", 1, retention);
     let lock_by_multipart_upload = |fixture: &mut Fixture, retention| {
-        let mut create = create_upload(fixture.bucket, "c", upload(1));
+        let mut create = create_upload(fixture.bucket, "c", upload_id(1));
         if let Command::CreateUpload { attributes, encryption: upload_encryption, .. } = &mut create {
             attributes.retention = retention;
             *upload_encryption = encryption(1);
         }
 
-        let part = fixture.test_index.part(fixture.bucket, "c", upload(1), 1, 1, 5);
+        let part = fixture.test_index.build_put_part(fixture.bucket, "c", upload_id(1), 1, 1, 5);
         for command in
-            [create, part, Command::CompleteUpload(complete_upload(fixture.bucket, "c", upload(1), &[(1, 1)]))]
+            [create, part, Command::CompleteUpload(complete_upload(fixture.bucket, "c", upload_id(1), &[(1, 1)]))]
         {
             fixture.test_index.run_ok(command);
         }

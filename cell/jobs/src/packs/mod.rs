@@ -11,9 +11,9 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use crate::{Job, Progress, read_blocking};
-use bulkhead_cell_index::{manifest::Source, move_state, record::BlobId, relocation::PackCommand};
-use bulkhead_cell_limits::packs::{BATCH_BLOBS, STEP_PAUSE, SURVEY_BYTES_MAX};
+use crate::{Job, JobProgress, read_blocking};
+use bulkhead_cell_index::{manifest::SourceBlob, move_state, record::BlobId, relocation::PackCommand};
+use bulkhead_cell_limits::packs::{BATCH_BLOBS_MAX, STEP_PAUSE, SURVEY_BYTES_MAX};
 use bulkhead_cell_ops::{
     NodeContext, OpError,
     dedup::{pack, rewrite::Rewriter},
@@ -41,10 +41,10 @@ impl PackRewriteJob {
     }
 
     async fn start_next_account(&mut self) -> Result<Duration, OpError> {
-        let view = self.cell.index.local();
+        let view = self.cell.index.local_view();
         let after = self.account;
         let new_survey = read_blocking(&self.cell.env.tasks, move || {
-            let account = plan::next_account(view.reader(), after)?;
+            let account = plan::next_account_with_manifests(view.reader(), after)?;
             account.map(|account| PackSurvey::new(view.reader(), account, SURVEY_BYTES_MAX)).transpose()
         });
 
@@ -56,20 +56,20 @@ impl PackRewriteJob {
 
     /// Adds the packs to the deduplication index. An unreadable pack does not block the others, and its error is
     /// returned at the end. [`Self::rewrite_blobs`] handles errors in the same way.
-    async fn index_packs(&mut self, account: AccountId, packs: Vec<(BlobId, Source)>) -> Result<(), OpError> {
+    async fn index_packs(&mut self, account: AccountId, packs: Vec<(BlobId, SourceBlob)>) -> Result<(), OpError> {
         let rewriter = Rewriter::new(&self.cell, account).await?;
         let mut hints = BTreeMap::new();
         let mut outcome = Ok(());
         for (blob, source) in packs {
             match rewriter.read_table(source).await {
-                Ok(table) => hints.extend([(blob, pack::hints(&table))]),
+                Ok(table) => hints.extend([(blob, pack::fingerprint_hints(&table))]),
                 Err(error) => outcome = Err(error),
             }
         }
 
         let count = hints.len() as u64;
         if count > 0 {
-            rewriter.commit(PackCommand::Index(hints)).await?;
+            rewriter.commit(PackCommand::IndexFingerprints(hints)).await?;
             metrics::counter!("bulkhead_packs_indexed_total").increment(count);
             self.indexed_packs += count;
         }
@@ -85,7 +85,7 @@ impl PackRewriteJob {
         let mut dropped_bytes = 0;
         let mut outcome = Ok(());
 
-        for RewriteCandidate { source, used_ranges, holders: candidate_holders, .. } in batch {
+        for RewriteCandidate { source, used_ranges, referencing_versions: candidate_holders, .. } in batch {
             match rewriter.copy(source, &used_ranges).await {
                 Ok(Some((replacement, lease))) => {
                     let copied_bytes = replacement.new_blob.segment.len;
@@ -103,9 +103,9 @@ impl PackRewriteJob {
 
         while !holders.is_empty() {
             let replacements = replacements.clone();
-            let holders = plan::take_holders(&mut holders);
-            rewriter.commit(PackCommand::Relocate { replacements, holders }).await?;
-            self.cell.env.clock.pause(STEP_PAUSE).await;
+            let holders = plan::take_version_batch(&mut holders);
+            rewriter.commit(PackCommand::Relocate { replacements, referencing_versions: holders }).await?;
+            self.cell.env.clock.sleep_coarse(STEP_PAUSE).await;
         }
 
         metrics::counter!("bulkhead_pack_rewrite_bytes_total", "outcome" => "dropped").increment(dropped_bytes);
@@ -127,12 +127,12 @@ impl Job for PackRewriteJob {
         }
 
         let Some(mut survey) = self.survey.take() else { return self.start_next_account().await };
-        let view = self.cell.index.local();
+        let view = self.cell.index.local_view();
         let account = survey.account;
         let plan_task = read_blocking(&self.cell.env.tasks, move || {
             // Skip an account that this cell does not serve. Its copy here receives the rewritten blobs from the cell
             // that serves it.
-            if move_state::is_withheld(view.reader(), account)? {
+            if move_state::is_fenced_or_copy(view.reader(), account)? {
                 return Ok((None, Vec::new()));
             }
 
@@ -146,7 +146,7 @@ impl Job for PackRewriteJob {
 
         let (mut survey, batch) = plan_task.await?;
         let packs: Vec<_> =
-            std::iter::from_fn(|| survey.as_mut()?.unindexed_packs.pop_first()).take(BATCH_BLOBS).collect();
+            std::iter::from_fn(|| survey.as_mut()?.unindexed_packs.pop_first()).take(BATCH_BLOBS_MAX).collect();
         self.survey = survey;
         if !packs.is_empty() {
             self.index_packs(account, packs).boxed().await?;
@@ -157,8 +157,8 @@ impl Job for PackRewriteJob {
         Ok(STEP_PAUSE)
     }
 
-    fn progress(&self) -> Progress {
-        Progress {
+    fn progress(&self) -> JobProgress {
+        JobProgress {
             activity: self.account.map(|account| format!("account {account}")).unwrap_or_default(),
             counts: vec![("passes", self.passes), ("indexed", self.indexed_packs), ("rewritten", self.rewritten_blobs)],
         }

@@ -9,27 +9,30 @@ use bulkhead_cell_index::{
     copy,
     format::{self, V14},
     keys::{self, entry_with_prefix, objects, sharing::ACCOUNT_SAVINGS_PREFIX, versions},
-    manifest::{Run, Source},
+    manifest::{Run, SourceBlob},
     record::{BlobId, BucketId, Object},
-    relocation::{Ranges, ReferencingVersion},
-    sharing::Savings,
+    relocation::{ByteRanges, ReferencingVersion},
+    sharing::DedupSavings,
 };
 use bulkhead_cell_limits::packs::{
-    BATCH_BLOBS, BATCH_RANGES, BATCH_USED_BYTES, HOLDERS_PER_COMMAND, RECORD_BYTES, SURVEY_CANDIDATE_BYTES,
-    SURVEY_ENTRY_BYTES,
+    BATCH_BLOBS_MAX, BATCH_RANGES_MAX, BATCH_USED_BYTES_MAX, RECORD_BYTES, RELOCATED_VERSIONS_PER_COMMAND,
+    SURVEY_CANDIDATE_BYTES, SURVEY_ENTRY_BYTES,
 };
 use bulkhead_cell_ops::dedup::rewrite::is_mostly_unused;
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, Reader, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
 use std::{collections::BTreeMap, ops::Range};
 
 /// Returns the next account that has manifests, which are objects assembled from ranges (runs) of shared blobs.
-pub fn next_account(view: &dyn Reader, after: Option<AccountId>) -> Result<Option<AccountId>, StoreError> {
+pub fn next_account_with_manifests(
+    view: &dyn StateReader,
+    after: Option<AccountId>,
+) -> Result<Option<AccountId>, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
     cursor
         .seek(&after.map_or(ACCOUNT_SAVINGS_PREFIX.to_vec(), |account| keys::sharing::account_savings(account).key))?;
     while let Some((_, value)) = entry_with_prefix(&*cursor, &ACCOUNT_SAVINGS_PREFIX) {
-        let Savings { account, manifests, .. } = format::decode(value)?;
+        let DedupSavings { account, manifest_count: manifests, .. } = format::decode(value)?;
         if manifests > 0 && Some(account) != after {
             return Ok(Some(account));
         }
@@ -41,10 +44,10 @@ pub fn next_account(view: &dyn Reader, after: Option<AccountId>) -> Result<Optio
 
 /// A blob that is mostly unused, according to the versions that the survey has read so far.
 pub struct RewriteCandidate {
-    pub source: Source,
-    pub used_ranges: Ranges,
+    pub source: SourceBlob,
+    pub used_ranges: ByteRanges,
     /// The versions that reference the blob, each with the size of its record.
-    pub holders: BTreeMap<ReferencingVersion, usize>,
+    pub referencing_versions: BTreeMap<ReferencingVersion, usize>,
     used_bytes: u64,
     holder_memory_bytes: usize,
 }
@@ -60,13 +63,13 @@ impl RewriteCandidate {
 pub struct PackSurvey {
     pub account: AccountId,
     /// The packs that the last page referenced and that have no hints (entries in the deduplication index).
-    pub unindexed_packs: BTreeMap<BlobId, Source>,
+    pub unindexed_packs: BTreeMap<BlobId, SourceBlob>,
     /// The round covers the blob ids from `first_blob` on. If it reaches its memory limit, it covers only those before
     /// `end_blob`.
     first_blob: BlobId,
     end_blob: Option<BlobId>,
     /// The ranges of rows that remain to be read, each given by its first key.
-    unread_ranges: Vec<(Family, BucketId, Vec<u8>)>,
+    unread_ranges: Vec<(StateColumnFamily, BucketId, Vec<u8>)>,
     /// `None` for a blob that is no longer a candidate.
     blobs: BTreeMap<BlobId, Option<Box<RewriteCandidate>>>,
     memory_bytes: usize,
@@ -74,10 +77,10 @@ pub struct PackSurvey {
 }
 
 impl PackSurvey {
-    pub fn new(view: &dyn Reader, account: AccountId, memory_bytes_max: usize) -> Result<Self, StoreError> {
+    pub fn new(view: &dyn StateReader, account: AccountId, memory_bytes_max: usize) -> Result<Self, StoreError> {
         let mut unread_ranges = Vec::new();
         for (_, bucket) in copy::buckets(view, account)? {
-            if keys::sharing::bucket_savings(bucket.id).get(view)?.is_some_and(|savings| savings.manifests > 0) {
+            if keys::sharing::bucket_savings(bucket.id).get(view)?.is_some_and(|savings| savings.manifest_count > 0) {
                 let first_key = objects::key_prefix(bucket.id, &[]);
                 unread_ranges
                     .extend([versions::FAMILY, objects::FAMILY].map(|family| (family, bucket.id, first_key.clone())));
@@ -98,7 +101,7 @@ impl PackSurvey {
     }
 
     /// Returns the round for the blobs that did not fit into this one.
-    pub fn next_round(&self, view: &dyn Reader) -> Result<Option<Self>, StoreError> {
+    pub fn next_round(&self, view: &dyn StateReader) -> Result<Option<Self>, StoreError> {
         self.end_blob
             .map(|from| Ok(Self { first_blob: from, ..Self::new(view, self.account, self.memory_bytes_max)? }))
             .transpose()
@@ -106,7 +109,7 @@ impl PackSurvey {
 
     /// Reads a page of versions, or, after the last page, returns some blobs to rewrite. Returns `None` when the round
     /// is over.
-    pub fn advance(&mut self, view: &dyn Reader) -> Result<Option<Vec<RewriteCandidate>>, StoreError> {
+    pub fn advance(&mut self, view: &dyn StateReader) -> Result<Option<Vec<RewriteCandidate>>, StoreError> {
         let Some((family, bucket, from)) = self.unread_ranges.pop() else {
             return if self.blobs.is_empty() { Ok(None) } else { self.take_batch(view).map(Some) };
         };
@@ -122,12 +125,12 @@ impl PackSurvey {
             }
 
             bytes += row.len() + value.len();
-            if value.first() >= Some(&V14) && copy::is_object(family, row)? {
+            if value.first() >= Some(&V14) && copy::is_object_row(family, row)? {
                 let object: Object = format::decode(value)?;
                 let holder = (bucket, keys::parse_version_row(family, row)?.1, object.version().id);
                 for Run { source, offset, len } in object.runs(0..object.len) {
                     let Some(source) = source else { continue };
-                    packs.extend((source.pieces > 0).then_some((source.segment.blob, source)));
+                    packs.extend((source.piece_count > 0).then_some((source.segment.blob, source)));
                     self.add(source, offset..offset + len, (&holder, value.len()));
                 }
             }
@@ -136,7 +139,8 @@ impl PackSurvey {
         }
 
         for (blob, source) in packs.split_off(&self.first_blob) {
-            if keys::sharing::blob(blob).get(view)?.is_some_and(|shared| shared.fingerprint_prefixes.is_empty()) {
+            if keys::sharing::shared_blob(blob).get(view)?.is_some_and(|shared| shared.fingerprint_prefixes.is_empty())
+            {
                 self.unindexed_packs.insert(blob, source);
             }
         }
@@ -144,7 +148,7 @@ impl PackSurvey {
         Ok(Some(Vec::new()))
     }
 
-    fn add(&mut self, source: Source, range: Range<u64>, (holder, record_bytes): (&ReferencingVersion, usize)) {
+    fn add(&mut self, source: SourceBlob, range: Range<u64>, (holder, record_bytes): (&ReferencingVersion, usize)) {
         let blob = source.segment.blob;
         let len = source.segment.len;
         // To save memory, do not create an entry for a blob that this range alone shows to be well used, which is the
@@ -160,23 +164,30 @@ impl PackSurvey {
         let entry = self.blobs.entry(blob).or_insert_with(|| {
             self.memory_bytes += SURVEY_ENTRY_BYTES;
             let (used_ranges, holders) = Default::default();
-            Some(Box::new(RewriteCandidate { source, used_ranges, holders, used_bytes: 0, holder_memory_bytes: 0 }))
+            Some(Box::new(RewriteCandidate {
+                source,
+                used_ranges,
+                referencing_versions: holders,
+                used_bytes: 0,
+                holder_memory_bytes: 0,
+            }))
         });
 
         let Some(mut candidate) = entry.take() else { return };
         self.memory_bytes -= candidate.memory_bytes();
         candidate.used_bytes += candidate.used_ranges.add(range);
-        if !candidate.holders.contains_key(holder) {
-            let entry_bytes = if candidate.holders.is_empty() { SURVEY_CANDIDATE_BYTES } else { SURVEY_ENTRY_BYTES };
+        if !candidate.referencing_versions.contains_key(holder) {
+            let entry_bytes =
+                if candidate.referencing_versions.is_empty() { SURVEY_CANDIDATE_BYTES } else { SURVEY_ENTRY_BYTES };
             candidate.holder_memory_bytes += entry_bytes + holder.1.len();
-            candidate.holders.insert(holder.clone(), record_bytes);
+            candidate.referencing_versions.insert(holder.clone(), record_bytes);
         }
 
         // Drop a candidate that alone exceeds the memory limit. Otherwise a round that starts with it could make no
         // progress.
         let fits_in_memory = SURVEY_ENTRY_BYTES + candidate.memory_bytes() <= self.memory_bytes_max;
         if fits_in_memory
-            && candidate.used_ranges.as_slice().len() <= BATCH_RANGES
+            && candidate.used_ranges.as_slice().len() <= BATCH_RANGES_MAX
             && is_mostly_unused(len, candidate.used_bytes)
         {
             self.memory_bytes += candidate.memory_bytes();
@@ -193,18 +204,18 @@ impl PackSurvey {
 
     /// Removes and returns the next batch of candidates. Skips blobs with references that the survey has not seen, such
     /// as those from parts of multipart uploads, because rewriting them would free nothing.
-    fn take_batch(&mut self, view: &dyn Reader) -> Result<Vec<RewriteCandidate>, StoreError> {
+    fn take_batch(&mut self, view: &dyn StateReader) -> Result<Vec<RewriteCandidate>, StoreError> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut range_count = 0;
-        while batch.len() < BATCH_BLOBS
-            && bytes < BATCH_USED_BYTES
-            && range_count < BATCH_RANGES
+        while batch.len() < BATCH_BLOBS_MAX
+            && bytes < BATCH_USED_BYTES_MAX
+            && range_count < BATCH_RANGES_MAX
             && let Some((blob, candidate)) = self.blobs.pop_first()
         {
             let Some(candidate) = candidate else { continue };
-            let ref_count = keys::undo::ref_counts(blob).get(view)?.map_or(1, |ref_counts| ref_counts.rows);
-            if ref_count == candidate.holders.len() as u64
+            let ref_count = keys::undo::ref_counts(blob).get(view)?.map_or(1, |ref_counts| ref_counts.live_refs);
+            if ref_count == candidate.referencing_versions.len() as u64
                 && matches!(keys::blobs::row(blob).get(view)?, Some(BlobState::Referenced { .. }))
             {
                 bytes += candidate.used_bytes;
@@ -218,10 +229,10 @@ impl PackSurvey {
 }
 
 /// Removes and returns as many referencing versions as fit into one command.
-pub fn take_holders(holders: &mut BTreeMap<ReferencingVersion, usize>) -> Vec<ReferencingVersion> {
+pub fn take_version_batch(holders: &mut BTreeMap<ReferencingVersion, usize>) -> Vec<ReferencingVersion> {
     let mut selected_holders = Vec::new();
     let mut bytes = 0;
-    while selected_holders.len() < HOLDERS_PER_COMMAND
+    while selected_holders.len() < RELOCATED_VERSIONS_PER_COMMAND
         && bytes < RECORD_BYTES
         && let Some((holder, record_bytes)) = holders.pop_first()
     {

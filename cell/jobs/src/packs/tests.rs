@@ -3,16 +3,16 @@
 use super::plan::{self, PackSurvey, RewriteCandidate};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, PutObject, Rejection},
-    encryption::{AccountKey, AccountKeyId, Encryption, KeyCommand, KeyKind, RootKeyName},
+    encryption::{AccountKey, AccountKeyCommand, AccountKeyId, Encryption, KeyKind, RootKeyName},
     feed::{self, FeedCommand, FeedPage},
     keys,
-    manifest::{AssembledLayout, Run, Source},
+    manifest::{AssembledLayout, Run, SourceBlob},
     record::{BucketId, Layout},
-    relocation::{PackCommand, Ranges, Replacement},
-    sharing::{self, References, ShareCommand},
-    testing::{MIB, TestIndex, account, audit::audit, delete, put, undo},
+    relocation::{BlobReplacement, ByteRanges, PackCommand},
+    sharing::{self, BlobReferences, SharedWriteCommand},
+    testing::{MIB, TestIndex, account, audit::assert_consistent, build_put, delete_objects, undo},
 };
-use bulkhead_cell_limits::packs::{HOLDERS_PER_COMMAND, SURVEY_BYTES_MAX, SURVEY_CANDIDATE_BYTES};
+use bulkhead_cell_limits::packs::{RELOCATED_VERSIONS_PER_COMMAND, SURVEY_BYTES_MAX, SURVEY_CANDIDATE_BYTES};
 use std::{collections::BTreeSet, ops::Range};
 
 const KEY: AccountKeyId = AccountKeyId([1; 8]);
@@ -26,41 +26,41 @@ struct Fixture {
 
 impl Fixture {
     fn new(mut test_index: TestIndex) -> Self {
-        let key = AccountKey { id: KEY, root: RootKeyName("a".into()), wrapped: vec![1].into() };
-        test_index.run_ok(Command::Key(KeyCommand::Create { account: account(1), key }));
-        Self { bucket: test_index.bucket("one", 1), test_index }
+        let key = AccountKey { id: KEY, root_key_name: RootKeyName("a".into()), wrapped_key: vec![1].into() };
+        test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Create { account: account(1), key }));
+        Self { bucket: test_index.create_bucket("one", 1), test_index }
     }
 
-    fn new_pack(&mut self, len: u64) -> Source {
+    fn new_pack(&mut self, len: u64) -> SourceBlob {
         let segment = self.test_index.new_segments(len * MIB)[0];
-        Source { segment, origin: segment.blob, pieces: 1 }
+        SourceBlob { segment, origin_blob_id: segment.blob, piece_count: 1 }
     }
 
-    fn put(&mut self, key: &str, pack: Source, range: Range<u64>) {
+    fn put(&mut self, key: &str, pack: SourceBlob, range: Range<u64>) {
         let blob = pack.segment.blob;
         let len = (range.end - range.start) * MIB;
         let AssembledLayout { segments, manifest, .. } =
             [Run { source: Some(pack), offset: range.start * MIB, len }].into_iter().collect();
-        let base_put = put(self.bucket, key, 1, len, Layout::Segments(segments), None);
+        let base_put = build_put(self.bucket, key, 1, len, Layout::Segments(segments), None);
         let put = Box::new(PutObject { encryption: Some(Encryption::new(KEY, KeyKind::Account)), ..base_put });
         let new_blobs = (!self.is_live(pack)).then(|| (blob, vec![blob.number])).into_iter().collect();
-        let references = References { new: new_blobs, source: None };
-        self.test_index.run_ok(Command::Share(ShareCommand::PutObject { put, manifest, references }));
+        let references = BlobReferences { new_blobs, source_bucket: None };
+        self.test_index.run_ok(Command::ShareBlobs(SharedWriteCommand::PutObject { put, manifest, references }));
     }
 
-    fn is_live(&self, pack: Source) -> bool {
+    fn is_live(&self, pack: SourceBlob) -> bool {
         sharing::live_shared_blob(&self.test_index.store, account(1), pack.segment.blob)
             .expect("in-memory read")
             .is_some()
     }
 
-    fn is_indexed(&self, pack: Source) -> bool {
+    fn is_indexed(&self, pack: SourceBlob) -> bool {
         sharing::find_pack_by_fingerprint(&self.test_index.store, account(1), pack.segment.blob.number)
             .expect("in-memory read")
             == Some(pack)
     }
 
-    fn location(&self, key: &str) -> (Source, u64) {
+    fn location(&self, key: &str) -> (SourceBlob, u64) {
         let object =
             keys::objects::row(self.bucket, key).get(&self.test_index.store).expect("in-memory read").expect("exists");
         let run = object.runs(0..1)[0];
@@ -85,11 +85,12 @@ impl Fixture {
     }
 
     /// The replacement of the first candidate, and the commands that relocate its versions.
-    fn plan_relocation(&mut self) -> (Source, Vec<Command>) {
-        let RewriteCandidate { source, used_ranges, mut holders, .. } = self.survey(SURVEY_BYTES_MAX).0.remove(0);
-        let new = self.new_pack(used_ranges.bytes() / MIB);
+    fn plan_relocation(&mut self) -> (SourceBlob, Vec<Command>) {
+        let RewriteCandidate { source, used_ranges, referencing_versions: mut holders, .. } =
+            self.survey(SURVEY_BYTES_MAX).0.remove(0);
+        let new = self.new_pack(used_ranges.total_bytes() / MIB);
         let mut commands = Vec::new();
-        let replacement = Replacement {
+        let replacement = BlobReplacement {
             kept_ranges: used_ranges,
             new_blob: new,
             fingerprint_prefixes: vec![new.segment.blob.number],
@@ -97,8 +98,8 @@ impl Fixture {
 
         while !holders.is_empty() {
             let replacements = [(source.segment.blob, replacement.clone())].into();
-            let holders = plan::take_holders(&mut holders);
-            commands.push(Command::Pack(PackCommand::Relocate { replacements, holders }));
+            let holders = plan::take_version_batch(&mut holders);
+            commands.push(Command::Pack(PackCommand::Relocate { replacements, referencing_versions: holders }));
         }
 
         (new, commands)
@@ -108,7 +109,7 @@ impl Fixture {
         for command in commands.iter().chain(commands) {
             self.test_index.run_ok(command.clone());
         }
-        audit(&self.test_index.store);
+        assert_consistent(&self.test_index.store);
     }
 }
 
@@ -118,7 +119,7 @@ fn only_blobs_that_are_less_than_half_used_are_rewritten() {
     let fully_used = fixture.new_pack(16);
     fixture.put("a", fully_used, 0..16);
     fixture.put("b", fully_used, 0..16);
-    assert_eq!(plan::next_account(&fixture.test_index.store, None).expect("in-memory read"), None);
+    assert_eq!(plan::next_account_with_manifests(&fixture.test_index.store, None).expect("in-memory read"), None);
 
     let half_used = fixture.new_pack(16);
     let mostly_unused = fixture.new_pack(16);
@@ -134,7 +135,7 @@ fn only_blobs_that_are_less_than_half_used_are_rewritten() {
 
     let candidates = fixture.survey(SURVEY_BYTES_MAX).0;
     assert_eq!(
-        candidates.iter().map(|candidate| (candidate.source, candidate.used_ranges.bytes())).collect::<Vec<_>>(),
+        candidates.iter().map(|candidate| (candidate.source, candidate.used_ranges.total_bytes())).collect::<Vec<_>>(),
         [(mostly_unused, 7 * MIB)]
     );
 }
@@ -161,12 +162,12 @@ fn all_versions_share_the_replacement() {
     fixture.test_index.run_ok(Command::ChangeBucket { bucket: fixture.bucket, change });
 
     let old = fixture.new_pack(16);
-    (0..HOLDERS_PER_COMMAND).for_each(|_| fixture.put("a", old, 3..5));
+    (0..RELOCATED_VERSIONS_PER_COMMAND).for_each(|_| fixture.put("a", old, 3..5));
     fixture.put("b", old, 9..11);
     fixture.put("c", old, 10..12);
 
     let (new, commands) = fixture.plan_relocation();
-    fixture.test_index.run_ok(delete(fixture.bucket, &["b"]));
+    fixture.test_index.run_ok(delete_objects(fixture.bucket, &["b"]));
     fixture.run_twice(&commands);
     assert_eq!([fixture.location("a"), fixture.location("c")], [(new, 0), (new, 3)]);
     assert!(!fixture.is_live(old) && fixture.is_indexed(new));
@@ -185,11 +186,11 @@ fn outdated_plan_loses_no_bytes_and_revives_no_blob() {
     // The clock does not advance, so the new objects have the version ids of the old ones.
     fixture.put("before", old, 2..4);
     fixture.put("behind", old, 4..6);
-    fixture.test_index.run_ok(delete(fixture.bucket, &["deleted"]));
+    fixture.test_index.run_ok(delete_objects(fixture.bucket, &["deleted"]));
     fixture.run_twice(&commands);
     assert_eq!(["before", "behind", "same"].map(|key| fixture.location(key)), [(old, 2), (old, 4), (new, 0)]);
     fixture.put("same", old, 3..5);
-    assert_eq!(fixture.test_index.run_rejected(commands[0].clone()), Rejection::NotShareable);
+    assert_eq!(fixture.test_index.run_rejected(commands[0].clone()), Rejection::BlobNotShareable);
 }
 
 #[test]
@@ -204,7 +205,7 @@ fn relocation_is_not_a_change_for_rewinds_and_failovers() {
     let first_sequence = feed::next_entry_number(&fixture.test_index.store, account(1))
         .expect("in-memory read")
         .expect("it is followed");
-    fixture.test_index.run_ok(delete(fixture.bucket, &["deleted"]));
+    fixture.test_index.run_ok(delete_objects(fixture.bucket, &["deleted"]));
 
     let records = undo::log_size(&fixture.test_index, 1).records;
     let (new, commands) = fixture.plan_relocation();
@@ -218,14 +219,14 @@ fn relocation_is_not_a_change_for_rewinds_and_failovers() {
     };
 
     assert_eq!(entries.iter().map(|(_, entry)| entry.is_relocation).collect::<Vec<_>>(), [false, true]);
-    assert_eq!(undo::run_rewind(&mut fixture.test_index, undo::whole_account(rewind_time)).counts.restored, 1);
+    assert_eq!(undo::run_rewind(&mut fixture.test_index, undo::whole_account_scope(rewind_time)).counts.restored, 1);
     assert_eq!([fixture.location("deleted"), fixture.location("kept")], [(old, 0), (new, 0)]);
 }
 
 proptest::proptest! {
     #[test]
     fn ranges_are_a_set_of_bytes(added in proptest::collection::vec((0..60u64, 1..9u64), 0..20)) {
-        let mut ranges = Ranges::default();
+        let mut ranges = ByteRanges::default();
         let mut bytes = BTreeSet::new();
         for (start, len) in added {
             let new = (start..start + len).filter(|byte| bytes.insert(*byte)).count() as u64;

@@ -6,7 +6,7 @@
 
 mod plan;
 
-use super::{Context, IndexError, Job, Progress, execute, read_blocking};
+use super::{IndexError, Job, JobContext, JobProgress, execute, read_blocking};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     keys,
@@ -26,7 +26,7 @@ use std::{
 use tokio::time::Instant;
 
 pub struct QueueMaintenance {
-    cx: Context,
+    cx: JobContext,
     capacity: Capacity,
     pass: SurveyPass,
     next_page_at: Instant,
@@ -34,7 +34,7 @@ pub struct QueueMaintenance {
 }
 
 impl QueueMaintenance {
-    pub fn new(cx: Context, capacity: Capacity) -> Self {
+    pub fn new(cx: JobContext, capacity: Capacity) -> Self {
         Self {
             next_page_at: cx.env.clock.now(),
             cx,
@@ -45,7 +45,7 @@ impl QueueMaintenance {
     }
 
     async fn survey_next_page(&mut self, now: Timestamp) -> Result<(), IndexError> {
-        let view = self.cx.index.local();
+        let view = self.cx.index.local_view();
         let capacity = self.capacity.clone();
         let mut pass = self.pass.clone();
         let read_page = move || Ok((pass.read_page(view.reader(), &capacity, now)?, pass));
@@ -73,14 +73,15 @@ impl Job for QueueMaintenance {
     async fn step(&mut self) -> Result<Duration, IndexError> {
         let index = self.cx.index.clone();
         let clock = self.cx.env.clock.clone();
-        let cell = keys::meta::cell().get(index.local().reader())?.unwrap_or_default();
+        let cell = keys::meta::cell_state().get(index.local_view().reader())?.unwrap_or_default();
         if !cell.queues.is_used {
             return Ok(SURVEY_INTERVAL);
         }
 
         // Use the time that a command would get. With a later time, the job would keep proposing commands that do
         // nothing.
-        let now = if clock.is_unconfirmed() { cell.time } else { cell.time.max(clock.wall()) };
+        let now =
+            if clock.is_unconfirmed() { cell.last_applied_at } else { cell.last_applied_at.max(clock.wall_time()) };
         if clock.now() >= self.next_page_at {
             self.survey_next_page(now).await?;
         }
@@ -94,22 +95,26 @@ impl Job for QueueMaintenance {
         let Some(queue) = self.round_robin.pop() else {
             return Ok(self.next_page_at.saturating_duration_since(clock.now()));
         };
-        if !index.gate().may_act(index.local().reader(), queue.0)? {
+        if !index.ownership_gate().may_act_on_account(index.local_view().reader(), queue.0)? {
             return Ok(Duration::ZERO);
         }
 
-        let Some(command) = plan::due_command(index.local().reader(), queue, now)? else { return Ok(Duration::ZERO) };
+        let Some(command) = plan::due_command(index.local_view().reader(), queue, now)? else {
+            return Ok(Duration::ZERO);
+        };
         match execute(&index, Command::Queue(queue.0, command), clock.now() + COMMIT_TIMEOUT).await {
             Ok(_) => self.round_robin.push(queue),
             // Since the scan, the account has been fenced for a move, or the queue has been deleted.
-            Err(IndexError::Rejected(Rejection::Moved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue))) => {}
+            Err(IndexError::Rejected(
+                Rejection::AccountMoved { .. } | Rejection::Queue(QueueRejection::NoSuchQueue),
+            )) => {}
             Err(error) => return Err(error),
         }
 
         Ok(COMMAND_PAUSE)
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         [("accounts_due", self.round_robin.due_queues.len() as u64)].into()
     }
 }

@@ -3,7 +3,7 @@
 use bulkhead_cell_index::{
     keys::{accounts, queues, tags::AccountTag},
     move_state,
-    queue::{Backlog, QueueActivity, QueueId, Redrive, RedriveState, command::QueueCommand, read, usage},
+    queue::{QueueActivity, QueueBacklog, QueueId, Redrive, RedriveState, command::QueueCommand, read, usage},
 };
 use bulkhead_cell_limits::queue_maintenance::{
     LOSS_REPORT_DURATION, PROBLEMS_MAX, PROBLEMS_PER_ACCOUNT_MAX, SURVEY_ROWS, SWEEP_DELAY,
@@ -13,7 +13,7 @@ use bulkhead_model::{
     api::cell::{QueueFault, QueueProblem, QueueSurvey},
     blueprint::Capacity,
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// One pass over all accounts that use queues.
 #[derive(Clone, Default)]
@@ -27,7 +27,7 @@ impl SurveyPass {
     /// Reads the next accounts, and returns their queues that need a command.
     pub fn read_page(
         &mut self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         capacity: &Capacity,
         now: Timestamp,
     ) -> Result<Vec<(AccountId, QueueId)>, StoreError> {
@@ -41,12 +41,16 @@ impl SurveyPass {
             self.survey.usage.messages += account_usage.messages;
             self.survey.usage.bytes += account_usage.bytes;
             rows += 1;
-            if move_state::is_withheld(view, account)? {
+            if move_state::is_fenced_or_copy(view, account)? {
                 continue;
             }
 
-            let backlogs =
-                read::rows::<Backlog>(view, &accounts::kind_prefix(AccountTag::Backlog, account), &[], SURVEY_ROWS)?;
+            let backlogs = read::rows::<QueueBacklog>(
+                view,
+                &accounts::kind_prefix(AccountTag::Backlog, account),
+                &[],
+                SURVEY_ROWS,
+            )?;
             for (key, _) in &backlogs {
                 let queue = (account, QueueId(queues::parse_numbered_key(key)?.1));
                 due_queues.extend(due_command(view, queue, now)?.map(|_| queue));
@@ -54,7 +58,7 @@ impl SurveyPass {
 
             rows += backlogs.len();
             if account_usage.is_full() {
-                let largest = backlogs.into_iter().map(|(_, backlog)| (backlog.bytes, backlog.name)).max();
+                let largest = backlogs.into_iter().map(|(_, backlog)| (backlog.bytes, backlog.queue_name)).max();
                 self.report(
                     account,
                     &largest.and_then(|(_, name)| name).unwrap_or_default(),
@@ -75,19 +79,19 @@ impl SurveyPass {
 
     /// Reports dropped and expired messages. The expiry of a message in an ordinary queue is not a loss, because the
     /// tenant has chosen its retention.
-    fn report_losses(&mut self, view: &dyn Reader, account: AccountId, now: Timestamp) -> Result<(), StoreError> {
+    fn report_losses(&mut self, view: &dyn StateReader, account: AccountId, now: Timestamp) -> Result<(), StoreError> {
         let is_recent = |timestamp: &Timestamp| now < timestamp.plus(LOSS_REPORT_DURATION);
         let prefix = accounts::kind_prefix(AccountTag::QueueActivity, account);
         for (key, activity) in read::rows::<QueueActivity>(view, &prefix, &[], SURVEY_ROWS)? {
             let (_, queue) = accounts::parse_key_with_name(&key)?;
-            if let Some(last) = activity.last_dropped.filter(is_recent) {
-                self.report(account, &queue, QueueFault::Dropped { total: activity.dropped, last });
+            if let Some(last) = activity.last_dropped_at.filter(is_recent) {
+                self.report(account, &queue, QueueFault::Dropped { total: activity.dropped_count, last });
             }
 
-            if let Some(last) = activity.last_expired.filter(is_recent)
+            if let Some(last) = activity.last_expired_at.filter(is_recent)
                 && queue.starts_with("webhook/")
             {
-                self.report(account, &queue, QueueFault::Expired { total: activity.expired, last });
+                self.report(account, &queue, QueueFault::Expired { total: activity.expired_count, last });
             }
         }
 
@@ -95,7 +99,8 @@ impl SurveyPass {
     }
 
     fn report(&mut self, account: AccountId, queue: &str, fault: QueueFault) {
-        let QueueSurvey { problems, more_full, more_losses, .. } = &mut self.survey;
+        let QueueSurvey { problems, omitted_full_accounts: more_full, omitted_losses: more_losses, .. } =
+            &mut self.survey;
         let reported_count = problems.iter().filter(|problem| problem.account == account).count();
         if problems.len() < PROBLEMS_MAX && reported_count < PROBLEMS_PER_ACCOUNT_MAX {
             problems.push(QueueProblem { account, queue: queue.to_owned(), fault });
@@ -110,20 +115,22 @@ impl SurveyPass {
 /// Returns the command that a queue needs now, if any. A redrive (a move of messages out of a dead-letter queue) takes
 /// priority, because it can save messages that a sweep of expired messages would delete.
 pub fn due_command(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     (account, id): (AccountId, QueueId),
     now: Timestamp,
 ) -> Result<Option<QueueCommand>, StoreError> {
     let Some(backlog) = queues::backlog(account, id).get(view)? else { return Ok(None) };
     // Allow at least one message, because even the redrive of an empty queue needs one command to complete.
-    let is_due =
-        |redrive: Redrive| redrive.state == RedriveState::Running && redrive.moved < redrive.allowed_count(now).max(1);
-    if let Some(name) = &backlog.name
+    let is_due = |redrive: Redrive| {
+        redrive.state == RedriveState::Running && redrive.moved_count < redrive.allowed_count(now).max(1)
+    };
+    if let Some(name) = &backlog.queue_name
         && queues::activity(account, name).get(view)?.and_then(|activity| activity.redrive).is_some_and(is_due)
         && let Some(queue) = queues::queue(account, name).get(view)?
     {
         return Ok(Some(QueueCommand::ContinueRedrive { queue: (&queue).into() }));
     }
 
-    Ok(read::needs_sweep(view, account, &backlog, now.minus(SWEEP_DELAY))?.then_some(QueueCommand::Sweep { id }))
+    Ok(read::needs_sweep(view, account, &backlog, now.minus(SWEEP_DELAY))?
+        .then_some(QueueCommand::Sweep { queue_id: id }))
 }

@@ -4,23 +4,23 @@ use super::*;
 use crate::{
     pace::duration_at_rate,
     redundancy::LossCounters,
-    slow_cell::{CHUNK_LEN, DISKS, SPEED, SlowCell, account, chunk_id},
+    slow_cell::{CHUNK_LEN, DISK_SPEED, DISKS, SlowDiskCell, account, chunk_id},
     stats::JobStats,
 };
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_limits::{DEFAULT_LATENCY_OBJECTIVE as LATENCY_OBJECTIVE, REPAIRS_CENSUS_MAX};
+use bulkhead_cell_limits::{CENSUS_QUEUED_REPAIRS_MAX, DEFAULT_LATENCY_OBJECTIVE as LATENCY_OBJECTIVE};
 use futures::{StreamExt as _, stream};
 use tokio::time::{sleep, sleep_until};
 
 /// The time that a disk needs to seek to a chunk and transfer it.
 fn access_time() -> Duration {
-    SPEED.seek_time + duration_at_rate(CHUNK_LEN.into(), SPEED.bytes_per_second)
+    DISK_SPEED.seek_time + duration_at_rate(CHUNK_LEN.into(), DISK_SPEED.bytes_per_second)
 }
 
 /// Sends requests at half of the rate that saturates the disks, until `work` finishes. Three in four requests read one
 /// of `readable_chunks`, and the others write. Returns their latencies in ascending order.
 async fn latencies_under_load(
-    cell: &SlowCell,
+    cell: &SlowDiskCell,
     readable_chunks: &[ChunkId],
     work: impl Future<Output = ()>,
 ) -> Vec<Duration> {
@@ -58,8 +58,8 @@ fn p99(latencies: &[Duration]) -> Duration {
 }
 
 /// Hangs the last disk of the first node until it is taken out of service. Returns its chunks.
-async fn lose_disk(cell: &SlowCell) -> Vec<ChunkId> {
-    let disk = &cell.stores[0].local().disks()[DISKS - 1];
+async fn lose_disk(cell: &SlowDiskCell) -> Vec<ChunkId> {
+    let disk = &cell.stores[0].local_store().disks()[DISKS - 1];
     let lost_chunks = disk.list_page(None, usize::MAX);
     cell.io_simulators[0][DISKS - 1].set_hung(true);
     cell.stores[0].get(lost_chunks[0], 0..CHUNK_LEN, cell.deadline()).await.expect("read from another node");
@@ -69,25 +69,28 @@ async fn lose_disk(cell: &SlowCell) -> Vec<ChunkId> {
 
 /// Repairs chunks of the first node in one round. Returns the time that this took.
 async fn repair(
-    cell: &SlowCell,
+    cell: &SlowDiskCell,
     stats: &JobStats,
     lost_chunks: &[ChunkId],
-    rate_limit: impl Fn(Class) -> u64 + Sync,
+    rate_limit: impl Fn(IoClass) -> u64 + Sync,
 ) -> Duration {
     let store = &cell.stores[0];
     let started_at = cell.env.clock.now();
     let to_missing_copy = |&chunk| {
-        (MissingChunk { chunk, node: store.node() }, RepairRequest { chunk, account: account(), len: CHUNK_LEN })
+        (
+            MissingCopy { chunk_id: chunk, node: store.node() },
+            RepairRequest { chunk_id: chunk, account: account(), chunk_len: CHUNK_LEN },
+        )
     };
     let missing: Vec<_> = lost_chunks.iter().map(to_missing_copy).collect();
     let round_summary = RepairRound::new(store, stats, &cell.env.clock, &rate_limit).run(&missing).await;
-    assert!(lost_chunks.iter().all(|chunk| store.local().has(*chunk)), "{round_summary:?}");
+    assert!(lost_chunks.iter().all(|chunk| store.local_store().has_chunk(*chunk)), "{round_summary:?}");
     cell.env.clock.now() - started_at
 }
 
 #[tokio::test(start_paused = true)]
 async fn repair_uses_spare_disk_time_and_tenants_keep_their_latency_objective() {
-    let cell = SlowCell::start(9_000).await;
+    let cell = SlowDiskCell::start(9_000).await;
     let all_chunks = (0..9_000).map(chunk_id).collect::<Vec<_>>();
     let lost_chunks = lose_disk(&cell).await;
     let surviving_disks = &cell.io_simulators[0][..DISKS - 1];
@@ -114,13 +117,15 @@ async fn repair_uses_spare_disk_time_and_tenants_keep_their_latency_objective() 
 
 #[tokio::test(start_paused = true)]
 async fn hung_disk_delays_only_requests_that_need_it() {
-    let cell = SlowCell::start(600).await;
-    let disk = &cell.stores[0].local().disks()[1];
-    let (on_hung_disk, on_other_disks): (Vec<_>, Vec<_>) = (0..600).map(chunk_id).partition(|chunk| disk.has(*chunk));
+    let cell = SlowDiskCell::start(600).await;
+    let disk = &cell.stores[0].local_store().disks()[1];
+    let (on_hung_disk, on_other_disks): (Vec<_>, Vec<_>) =
+        (0..600).map(chunk_id).partition(|chunk| disk.has_chunk(*chunk));
     cell.io_simulators[0][1].set_hung(true);
 
     let stuck_reads = async {
-        let reads = on_hung_disk.iter().map(|chunk| cell.stores[0].local().read(*chunk, 0..CHUNK_LEN, cell.deadline()));
+        let reads =
+            on_hung_disk.iter().map(|chunk| cell.stores[0].local_store().read(*chunk, 0..CHUNK_LEN, cell.deadline()));
         futures::future::join(futures::future::join_all(reads), sleep(Duration::from_secs(20))).await;
     };
 
@@ -132,13 +137,13 @@ async fn hung_disk_delays_only_requests_that_need_it() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
-    let cell = SlowCell::start(1_200).await;
+    let cell = SlowDiskCell::start(1_200).await;
     let stats = JobStats::default();
     let store = &cell.stores[0];
     let estimate = || stats.repair_estimate(store, cell.env.clock.now());
     let finish_census = || {
-        stats.record_census_end(cell.env.clock.wall(), store.topology());
-        stats.redundancy.lock().queued_as_of = Some(LossCounters::from_store(store));
+        stats.record_census_end(cell.env.clock.wall_time(), store.topology());
+        stats.redundancy.lock().counters_when_fully_queued = Some(LossCounters::from_store(store));
     };
 
     finish_census();
@@ -174,29 +179,32 @@ async fn repair_uses_both_sources_obeys_rate_limit_and_estimates_time_left() {
 
 #[tokio::test(start_paused = true)]
 async fn chunks_without_a_copy_free_queue_space_and_trigger_another_census() {
-    let cell = SlowCell::start(0).await;
+    let cell = SlowDiskCell::start(0).await;
     let store = &cell.stores[0];
-    (0..REPAIRS_CENSUS_MAX as u64).for_each(|number| store.report_missing_locally(chunk_id(number)));
+    (0..CENSUS_QUEUED_REPAIRS_MAX as u64).for_each(|number| store.report_missing_locally(chunk_id(number)));
 
-    let request = |copy: MissingChunk| (copy, RepairRequest { chunk: copy.chunk, account: account(), len: CHUNK_LEN });
+    let request =
+        |copy: MissingCopy| (copy, RepairRequest { chunk_id: copy.chunk_id, account: account(), chunk_len: CHUNK_LEN });
     let missing: Vec<_> = store.repair_queue().list().into_iter().map(request).collect();
     let counters_before = LossCounters::from_store(store);
     RepairRound::new(store, &JobStats::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
-    assert!((1..REPAIRS_CENSUS_MAX).contains(&store.repair_queue().queued_local_count()));
+    assert!((1..CENSUS_QUEUED_REPAIRS_MAX).contains(&store.repair_queue().queued_local_count()));
     assert_ne!(LossCounters::from_store(store), counters_before, "another census must find them again");
 }
 
 #[tokio::test(start_paused = true)]
 async fn chunk_with_only_copy_on_offline_disk_is_unavailable_not_lost() {
-    let cell = SlowCell::start(60).await;
+    let cell = SlowDiskCell::start(60).await;
     let store = &cell.stores[0];
     let chunk = lose_disk(&cell).await[0];
     for other in &cell.stores[1..] {
-        other.local().free(&[chunk]);
+        other.local_store().free_chunks(&[chunk]);
     }
 
-    let missing =
-        [(MissingChunk { chunk, node: store.node() }, RepairRequest { chunk, account: account(), len: CHUNK_LEN })];
+    let missing = [(
+        MissingCopy { chunk_id: chunk, node: store.node() },
+        RepairRequest { chunk_id: chunk, account: account(), chunk_len: CHUNK_LEN },
+    )];
     let round_summary =
         RepairRound::new(store, &JobStats::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
     assert!(round_summary.unavailable.contains(&chunk) && !store.repair_queue().is_lost(chunk), "{round_summary:?}");
@@ -204,12 +212,12 @@ async fn chunk_with_only_copy_on_offline_disk_is_unavailable_not_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn last_copy_is_repaired_without_waiting_for_the_disk_pacer() {
-    let cell = SlowCell::start(1).await;
+    let cell = SlowDiskCell::start(1).await;
     for store in &cell.stores[..2] {
-        store.local().free(&[chunk_id(0)]);
+        store.local_store().free_chunks(&[chunk_id(0)]);
     }
-    let disks: Vec<_> = cell.stores.iter().flat_map(|store| store.local().disks()).collect();
+    let disks: Vec<_> = cell.stores.iter().flat_map(|store| store.local_store().disks()).collect();
     let _all_permits =
-        futures::future::join_all(disks.iter().map(|disk| disk.pacer().acquire(Class::Background, 0))).await;
+        futures::future::join_all(disks.iter().map(|disk| disk.pacer().acquire(IoClass::Background, 0))).await;
     assert!(repair(&cell, &JobStats::default(), &[chunk_id(0)], |_| u64::MAX).await < LATENCY_OBJECTIVE);
 }

@@ -16,14 +16,14 @@ mod shard_tests;
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, read_blocking};
-use bulkhead_cell_chunks::{RepairRequest, pace::Class, repair_queue::MissingChunk};
+use super::{IndexError, Job, JobContext, JobProgress, read_blocking};
+use bulkhead_cell_chunks::{RepairRequest, pace::IoClass, repair_queue::MissingCopy};
 use bulkhead_cell_index::liveness::BlobLiveness;
 use bulkhead_cell_limits::{REPAIR_BUSY_ROUND_COPIES, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, SURVEY_TIMEOUT};
 use bulkhead_model::settings::REPAIR_RATE;
 use bulkhead_service::limits::JOB_RETRY_DELAY_MAX;
 pub(crate) use plan::{RepairNeed, repair_need};
-pub(crate) use round::writable_disks;
+pub(crate) use round::writable_disk_count;
 use round::{RepairRound, RoundSummary};
 use saved::SavedDamage;
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -39,7 +39,7 @@ pub enum RepairError {
 }
 
 pub struct Repair {
-    cx: Context,
+    cx: JobContext,
     saved_damage: Option<SavedDamage>,
 }
 
@@ -56,7 +56,7 @@ impl Job for Repair {
         }
 
         let has_all_copies = self.cx.stats.missing_copies(&self.cx.chunks) == Some(0);
-        self.cx.chunks.local().close_retired_disks(|_| has_all_copies).await;
+        self.cx.chunks.local_store().close_retired_disks(|_| has_all_copies).await;
 
         let backlog = self.cx.chunks.repair_queue().list();
         if backlog.is_empty() || self.cx.chunks.topology().is_none() {
@@ -66,7 +66,7 @@ impl Job for Repair {
         }
 
         let missing = self.filter_needed(backlog).await?;
-        let Context { chunks, stats, env, .. } = &self.cx;
+        let JobContext { chunks, stats, env, .. } = &self.cx;
         let rate_limit = |class| self.rate_limit(class);
         let RoundSummary { repaired, failed, lost, unavailable, waiting } =
             RepairRound::new(chunks, stats, &env.clock, &rate_limit).run(&missing).await;
@@ -87,38 +87,36 @@ impl Job for Repair {
         Some(Arc::clone(&self.cx.stats.missing_copies_queued))
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let repair = self.cx.stats.snapshot().repair;
         let backlog = self.cx.chunks.repair_queue().len() as u64;
-        [("backlog", backlog), ("copies", repair.copies), ("without source", repair.chunks_without_source)].into()
+        [("backlog", backlog), ("copies", repair.copies_repaired), ("without source", repair.chunks_without_source)]
+            .into()
     }
 }
 
 impl Repair {
     /// Damaged copies are remembered across restarts in `damage_file`.
-    pub fn new(cx: Context, damage_file: Option<PathBuf>) -> Self {
+    pub fn new(cx: JobContext, damage_file: Option<PathBuf>) -> Self {
         Self { saved_damage: damage_file.map(|path| SavedDamage::load(path, &cx.chunks)), cx }
     }
 
     /// Returns the missing copies whose chunks are referenced. Removes unneeded copies from the queue.
-    async fn filter_needed(
-        &self,
-        backlog: Vec<MissingChunk>,
-    ) -> Result<Vec<(MissingChunk, RepairRequest)>, IndexError> {
-        let view = self.cx.index.read(self.cx.env.clock.now() + SURVEY_TIMEOUT).await?;
-        let grace = self.cx.grace;
+    async fn filter_needed(&self, backlog: Vec<MissingCopy>) -> Result<Vec<(MissingCopy, RepairRequest)>, IndexError> {
+        let view = self.cx.index.linearizable_view(self.cx.env.clock.now() + SURVEY_TIMEOUT).await?;
+        let grace = self.cx.grace_period;
         let needs = read_blocking(&self.cx.env.tasks, move || {
             let blob_liveness = BlobLiveness::new(view, grace)?;
             backlog
                 .into_iter()
-                .map(|copy| Ok((copy, repair_need(&blob_liveness, copy.chunk)?)))
+                .map(|copy| Ok((copy, repair_need(&blob_liveness, copy.chunk_id)?)))
                 .collect::<Result<Vec<_>, _>>()
         });
 
         let mut missing = Vec::new();
         for (copy, need) in needs.await? {
             match need {
-                RepairNeed::Copy(request) => {
+                RepairNeed::Needed(request) => {
                     self.cx.chunks.repair_queue().set_referenced(&copy, true);
                     missing.push((copy, request));
                 }
@@ -131,11 +129,11 @@ impl Repair {
     }
 
     /// The highest rate for the whole node, in bytes per second.
-    fn rate_limit(&self, class: Class) -> u64 {
-        let Context { chunks, tenant_load, settings, .. } = &self.cx;
+    fn rate_limit(&self, class: IoClass) -> u64 {
+        let JobContext { chunks, tenant_load, settings, .. } = &self.cx;
         let setting = settings.number(&REPAIR_RATE, None);
-        if class == Class::Background && tenant_load.is_node_saturated() {
-            return setting.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disks(chunks) as u64);
+        if class == IoClass::Background && tenant_load.is_node_saturated() {
+            return setting.min(REPAIR_BYTES_PER_SECOND_MIN * writable_disk_count(chunks) as u64);
         }
         setting
     }

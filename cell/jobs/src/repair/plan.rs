@@ -1,21 +1,21 @@
 //! Decides which missing copies and shards are repaired, and in which order. Has no side effects.
 
-use crate::survey::{Survey, first_sibling};
-use bulkhead_cell_chunks::{ChunkId, RepairRequest, Topology, erasure::shard_len, repair_queue::MissingChunk};
+use crate::survey::{ChunkSurvey, first_sibling};
+use bulkhead_cell_chunks::{ChunkId, RepairRequest, Topology, erasure::shard_len, repair_queue::MissingCopy};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     keys,
-    liveness::{BlobLiveness, Verdict, chunk_count},
+    liveness::{BlobLiveness, GcVerdict, chunk_count},
 };
 use bulkhead_model::api::cell::Member;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeMap;
 
 /// Whether a missing copy or shard must be repaired, according to the index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepairNeed {
     /// The chunk is referenced, so the copy must be made.
-    Copy(RepairRequest),
+    Needed(RepairRequest),
     /// The index cannot decide yet, for example because the blob is still being uploaded or coded. Check again later.
     Undecided,
     /// The chunk is no longer needed.
@@ -24,7 +24,7 @@ pub enum RepairNeed {
 
 /// Determines from the index whether a missing copy or shard must be repaired. For a shard, the returned request has
 /// the length of the whole chunk.
-pub fn repair_need<R: Reader>(blob_liveness: &BlobLiveness<R>, chunk: ChunkId) -> Result<RepairNeed, StoreError> {
+pub fn repair_need<R: StateReader>(blob_liveness: &BlobLiveness<R>, chunk: ChunkId) -> Result<RepairNeed, StoreError> {
     let blob = chunk.blob.into();
     // Do not repair the chunk of a deleted blob. During the grace period, the remaining copies are enough for the reads
     // that are already running.
@@ -33,15 +33,15 @@ pub fn repair_need<R: Reader>(blob_liveness: &BlobLiveness<R>, chunk: ChunkId) -
     }
 
     match blob_liveness.verdicts(blob)?.for_record(chunk.as_shard().is_some()) {
-        Verdict::Free => return Ok(RepairNeed::Unneeded),
-        Verdict::Kept => return Ok(RepairNeed::Undecided),
-        Verdict::Needed => {}
+        GcVerdict::Collectable => return Ok(RepairNeed::Unneeded),
+        GcVerdict::NotYetCollectable => return Ok(RepairNeed::Undecided),
+        GcVerdict::Referenced => {}
     }
 
     let Some(BlobState::Referenced { bucket, len, chunk_bytes, .. }) = blob_liveness.state(blob)? else {
         return Ok(RepairNeed::Undecided);
     };
-    if u64::from(chunk.whole_chunk().index) >= chunk_count(len, chunk_bytes) {
+    if u64::from(chunk.whole_chunk_id().index) >= chunk_count(len, chunk_bytes) {
         return Ok(RepairNeed::Unneeded);
     }
 
@@ -51,12 +51,12 @@ pub fn repair_need<R: Reader>(blob_liveness: &BlobLiveness<R>, chunk: ChunkId) -
         None => keys::undo::ref_counts(blob).get(view)?.map(|ref_counts| ref_counts.account),
     };
 
-    let account = account.or(keys::sharing::blob(blob).get(view)?.map(|shared| shared.account));
+    let account = account.or(keys::sharing::shared_blob(blob).get(view)?.map(|shared| shared.account));
     // No owner was found, because the bucket was deleted and the rows of its uploads are still being removed.
     let Some(account) = account else { return Ok(RepairNeed::Undecided) };
-    let remaining = len - u64::from(chunk.whole_chunk().index) * u64::from(chunk_bytes);
+    let remaining = len - u64::from(chunk.whole_chunk_id().index) * u64::from(chunk_bytes);
     let len = u32::try_from(remaining).unwrap_or(u32::MAX).min(chunk_bytes);
-    Ok(RepairNeed::Copy(RepairRequest { chunk, account, len }))
+    Ok(RepairNeed::Needed(RepairRequest { chunk_id: chunk, account, chunk_len: len }))
 }
 
 /// A copy to be made, or the shards of one chunk that are to be rebuilt for one node.
@@ -65,21 +65,24 @@ pub struct RepairTask {
     /// For shards, this has the id of the chunk's first shard.
     pub request: RepairRequest,
     /// The copy, or the missing shards.
-    pub ids: Vec<ChunkId>,
+    pub missing_ids: Vec<ChunkId>,
     pub target: Member,
     /// The number of further copies or shards that the chunk can lose; `None` if too few were found to read it. See
-    /// [`crate::survey::Margin::spare`].
-    pub spare: Option<usize>,
+    /// [`crate::survey::RedundancyMargin::tolerable_losses`].
+    pub tolerable_losses: Option<usize>,
 }
 
 impl RepairTask {
     pub fn is_coded(&self) -> bool {
-        self.request.chunk.as_shard().is_some()
+        self.request.chunk_id.as_shard().is_some()
     }
 
     /// The length of the copy, or of each shard.
     pub fn record_len(&self) -> u32 {
-        self.request.chunk.as_shard().map_or(self.request.len, |shard| shard_len(shard.scheme, self.request.len))
+        self.request
+            .chunk_id
+            .as_shard()
+            .map_or(self.request.chunk_len, |shard| shard_len(shard.scheme, self.request.chunk_len))
     }
 }
 
@@ -89,22 +92,23 @@ pub struct RepairPlan {
     /// The copies to make, starting with those of the chunks with the least redundancy.
     pub tasks: Vec<RepairTask>,
     /// Copies that exist already, or that belong on another node now.
-    pub resolved: Vec<MissingChunk>,
+    pub resolved: Vec<MissingCopy>,
     /// The number of copies that wait because their node does not respond.
     pub waiting_count: usize,
 }
 
 /// Classifies the missing copies, and orders those that are to be made.
-pub fn plan(missing: &[(MissingChunk, RepairRequest)], survey: &Survey, topology: &Topology) -> RepairPlan {
+pub fn plan_repairs(missing: &[(MissingCopy, RepairRequest)], survey: &ChunkSurvey, topology: &Topology) -> RepairPlan {
     let mut plan = RepairPlan::default();
     let mut task_indexes = BTreeMap::new();
     for (copy, request) in missing {
-        let Some(target) = topology.replicas(copy.chunk).into_iter().find(|member| member.node == copy.node) else {
+        let Some(target) = topology.replica_nodes(copy.chunk_id).into_iter().find(|member| member.node == copy.node)
+        else {
             plan.resolved.push(*copy);
             continue;
         };
 
-        match survey.has(target.node, copy.chunk) {
+        match survey.node_has_chunk(target.node, copy.chunk_id) {
             Some(true) => {
                 plan.resolved.push(*copy);
                 continue;
@@ -116,18 +120,23 @@ pub fn plan(missing: &[(MissingChunk, RepairRequest)], survey: &Survey, topology
             Some(false) => {}
         }
 
-        let chunk = first_sibling(copy.chunk);
+        let chunk = first_sibling(copy.chunk_id);
         let task_index = *task_indexes.entry((chunk, target.node)).or_insert(plan.tasks.len());
         if task_index == plan.tasks.len() {
-            let request = RepairRequest { chunk, ..*request };
-            let spare = survey.margin(chunk, topology).spare;
-            plan.tasks.push(RepairTask { request, ids: Vec::new(), target: target.clone(), spare });
+            let request = RepairRequest { chunk_id: chunk, ..*request };
+            let spare = survey.redundancy_margin(chunk, topology).tolerable_losses;
+            plan.tasks.push(RepairTask {
+                request,
+                missing_ids: Vec::new(),
+                target: target.clone(),
+                tolerable_losses: spare,
+            });
         }
 
-        plan.tasks[task_index].ids.push(copy.chunk);
+        plan.tasks[task_index].missing_ids.push(copy.chunk_id);
     }
 
-    plan.tasks.sort_by_key(|task| task.spare);
+    plan.tasks.sort_by_key(|task| task.tolerable_losses);
     plan
 }
 
@@ -142,7 +151,7 @@ mod tests {
         let member = |(node, az): (u64, &str)| Member {
             node: NodeId(node),
             az: az.parse().expect("a label"),
-            peer: ([127, 0, 0, 1], 1).into(),
+            peer_address: ([127, 0, 0, 1], 1).into(),
         };
         [(1, "az-a"), (2, "az-b"), (3, "az-c")].map(member).to_vec()
     }
@@ -151,44 +160,51 @@ mod tests {
         ChunkId { blob: number, index: 0 }
     }
 
-    fn missing(number: u128, node: u64) -> (MissingChunk, RepairRequest) {
+    fn missing(number: u128, node: u64) -> (MissingCopy, RepairRequest) {
         let account = AccountId::new(ACCOUNT).expect("in range");
-        let copy = MissingChunk { chunk: chunk(number), node: NodeId(node) };
-        (copy, RepairRequest { chunk: chunk(number), account, len: 1 })
+        let copy = MissingCopy { chunk_id: chunk(number), node: NodeId(node) };
+        (copy, RepairRequest { chunk_id: chunk(number), account, chunk_len: 1 })
     }
 
-    fn survey(stored: &[(u64, &[u128])]) -> Survey {
+    fn survey(stored: &[(u64, &[u128])]) -> ChunkSurvey {
         let stored = stored.iter().map(|(node, chunks)| (NodeId(*node), chunks.iter().copied().map(chunk).collect()));
-        Survey { stored: stored.collect() }
+        ChunkSurvey { stored: stored.collect() }
     }
 
     #[test]
     fn chunk_with_the_fewest_copies_comes_first() {
         let survey = survey(&[(1, &[]), (2, &[1, 3]), (3, &[1, 2])]);
-        let plan =
-            plan(&[missing(1, 1), missing(2, 1), missing(2, 2), missing(3, 1)], &survey, &Topology::new(members()));
-        let order: Vec<_> =
-            plan.tasks.iter().map(|task| (task.request.chunk.blob, task.target.node.0, task.spare)).collect();
+        let plan = plan_repairs(
+            &[missing(1, 1), missing(2, 1), missing(2, 2), missing(3, 1)],
+            &survey,
+            &Topology::new(members()),
+        );
+        let order: Vec<_> = plan
+            .tasks
+            .iter()
+            .map(|task| (task.request.chunk_id.blob, task.target.node.0, task.tolerable_losses))
+            .collect();
         assert_eq!(order, [(2, 1, Some(0)), (2, 2, Some(0)), (3, 1, Some(0)), (1, 1, Some(1))]);
         assert_eq!(plan.resolved, []);
     }
 
     #[test]
     fn unresponsive_node_counts_as_no_copy() {
-        let repair_plan = plan(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[])]), &Topology::new(members()));
-        assert_eq!(repair_plan.tasks[0].spare, None);
+        let repair_plan = plan_repairs(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[])]), &Topology::new(members()));
+        assert_eq!(repair_plan.tasks[0].tolerable_losses, None);
     }
 
     #[test]
     fn copies_for_an_unresponsive_node_wait() {
-        let plan = plan(&[missing(1, 1), missing(1, 2)], &survey(&[(2, &[]), (3, &[1])]), &Topology::new(members()));
+        let plan =
+            plan_repairs(&[missing(1, 1), missing(1, 2)], &survey(&[(2, &[]), (3, &[1])]), &Topology::new(members()));
         assert_eq!((plan.tasks.len(), plan.tasks[0].target.node, plan.waiting_count), (1, NodeId(2), 1));
     }
 
     #[test]
     fn existing_or_relocated_copies_are_resolved() {
         let survey = survey(&[(1, &[1]), (2, &[]), (3, &[])]);
-        let plan = plan(&[missing(1, 1), missing(2, 9)], &survey, &Topology::new(members()));
+        let plan = plan_repairs(&[missing(1, 1), missing(2, 9)], &survey, &Topology::new(members()));
         assert_eq!((plan.tasks, plan.resolved), (vec![], vec![missing(1, 1).0, missing(2, 9).0]));
     }
 }

@@ -1,14 +1,14 @@
 //! One round of repair: queries the nodes for the copies and shards that exist, and creates the missing ones. Does not
 //! read the index.
 
-use super::plan::{RepairPlan, RepairTask, plan};
+use super::plan::{RepairPlan, RepairTask, plan_repairs};
 use crate::{
     pace::{Throttle, duration_at_rate},
     stats::JobStats,
-    survey::{Margin, Survey},
+    survey::{ChunkSurvey, RedundancyMargin},
 };
 use bulkhead_cell_chunks::{
-    ChunkId, ChunkRepairError, ChunkStore, NodeError, RepairRequest, pace::Class, repair_queue::MissingChunk,
+    ChunkId, ChunkRepairError, ChunkStore, RepairRequest, ReplicaWriteError, pace::IoClass, repair_queue::MissingCopy,
 };
 use bulkhead_cell_limits::{
     REPAIR_BYTES_MAX, REPAIR_ROUND_DURATION, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
@@ -37,7 +37,7 @@ pub struct RoundSummary {
 }
 
 /// Returns the highest rate for a class of copies, in bytes per second.
-type RateLimit<'a> = &'a (dyn Fn(Class) -> u64 + Sync);
+type RateLimit<'a> = &'a (dyn Fn(IoClass) -> u64 + Sync);
 
 pub struct RepairRound<'a> {
     chunks: &'a ChunkStore,
@@ -55,8 +55,8 @@ pub struct RepairRound<'a> {
 }
 
 /// The number of this node's disks that accept new chunks, but at least one.
-pub fn writable_disks(chunks: &ChunkStore) -> usize {
-    chunks.local().disks().iter().filter(|disk| disk.is_in_service() && disk.writes_enabled()).count().max(1)
+pub fn writable_disk_count(chunks: &ChunkStore) -> usize {
+    chunks.local_store().disks().iter().filter(|disk| disk.is_in_service() && disk.writes_enabled()).count().max(1)
 }
 
 impl<'a> RepairRound<'a> {
@@ -77,11 +77,11 @@ impl<'a> RepairRound<'a> {
     }
 
     /// Makes copies, starting with the chunks most at risk, until all are made or [`REPAIR_ROUND_DURATION`] has passed.
-    pub async fn run(self, missing: &[(MissingChunk, RepairRequest)]) -> RoundSummary {
+    pub async fn run(self, missing: &[(MissingCopy, RepairRequest)]) -> RoundSummary {
         let Some(topology) = self.chunks.topology() else { return RoundSummary::default() };
-        let ids: Vec<_> = missing.iter().map(|(copy, _)| copy.chunk).collect();
-        let survey = Survey::query_with_siblings(self.chunks, &topology, &ids, self.clock).await;
-        let RepairPlan { mut tasks, resolved, waiting_count: waiting } = plan(missing, &survey, &topology);
+        let ids: Vec<_> = missing.iter().map(|(copy, _)| copy.chunk_id).collect();
+        let survey = ChunkSurvey::query_with_siblings(self.chunks, &topology, &ids, self.clock).await;
+        let RepairPlan { mut tasks, resolved, waiting_count: waiting } = plan_repairs(missing, &survey, &topology);
         let repair_queue = self.chunks.repair_queue();
         resolved.iter().for_each(|copy| self.chunks.resolve_repair(copy));
 
@@ -89,13 +89,14 @@ impl<'a> RepairRound<'a> {
         // Unreadable chunks are retried, since a disk may return to service, but only after the chunks that can be
         // saved.
         tasks.sort_by_cached_key(|task| {
-            (repair_queue.is_lost(task.request.chunk), unavailable.contains(&task.request.chunk))
+            (repair_queue.is_lost(task.request.chunk_id), unavailable.contains(&task.request.chunk_id))
         });
 
         self.summary.lock().unavailable = unavailable;
         self.publish_stats(&tasks);
-        let has_no_source = |task: &&RepairTask| task.spare.is_none() && task.target.node == self.chunks.node();
-        let without_source = tasks.iter().filter(has_no_source).flat_map(|task| task.ids.iter().copied());
+        let has_no_source =
+            |task: &&RepairTask| task.tolerable_losses.is_none() && task.target.node == self.chunks.node();
+        let without_source = tasks.iter().filter(has_no_source).flat_map(|task| task.missing_ids.iter().copied());
 
         // Keep at most `REPAIRS_WITHOUT_SOURCE_MAX` chunks without a source in the queue, and postpone the others after
         // this round. Take these from the front of the task list, so that they are attempted first: a failed disk may
@@ -103,9 +104,9 @@ impl<'a> RepairRound<'a> {
         let chunks_to_postpone: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
         let memory_factor = if tasks.iter().any(RepairTask::is_coded) { REBUILD_MEMORY_FACTOR } else { 1 };
         let largest_chunk_bytes =
-            tasks.iter().map(|task| task.request.len).fold(self.chunks.local().chunk_bytes(), u32::max);
+            tasks.iter().map(|task| task.request.chunk_len).fold(self.chunks.local_store().chunk_bytes(), u32::max);
         let concurrency_by_memory = REPAIR_BYTES_MAX / memory_factor / largest_chunk_bytes as usize;
-        let concurrency = (REPAIRS_PER_DISK * writable_disks(self.chunks)).min(concurrency_by_memory);
+        let concurrency = (REPAIRS_PER_DISK * writable_disk_count(self.chunks)).min(concurrency_by_memory);
         let deadline = self.clock.now() + REPAIR_ROUND_DURATION;
         futures::stream::iter(tasks)
             .take_while(|_| std::future::ready(self.clock.now() < deadline))
@@ -114,12 +115,12 @@ impl<'a> RepairRound<'a> {
 
         chunks_to_postpone
             .into_iter()
-            .filter(|chunk| !self.chunks.local().has(*chunk))
+            .filter(|chunk| !self.chunks.local_store().has_chunk(*chunk))
             .for_each(|chunk| repair_queue.postpone(chunk));
 
         let mut summary = RoundSummary { waiting, ..self.summary.into_inner() };
         summary.unavailable.retain(|chunk| {
-            let Margin { spare, is_certain } = survey.margin(*chunk, &topology);
+            let RedundancyMargin { tolerable_losses: spare, is_certain } = survey.redundancy_margin(*chunk, &topology);
             // Report a replicated chunk as unavailable only if all its nodes responded, because a node that is down is
             // reported separately. Always report a coded chunk, because the report of the node does not show whether
             // enough shards remain.
@@ -133,40 +134,45 @@ impl<'a> RepairRound<'a> {
     /// The coded chunks that an earlier round could not read, and that still have too few shards.
     fn still_unavailable(&self, tasks: &[RepairTask]) -> BTreeSet<ChunkId> {
         let previously_unavailable = self.chunks.repair_queue().unavailable_chunks();
-        let unreadable = tasks.iter().filter(|task| task.is_coded() && task.spare.is_none());
+        let unreadable = tasks.iter().filter(|task| task.is_coded() && task.tolerable_losses.is_none());
         unreadable
-            .map(|task| task.request.chunk)
-            .filter(|chunk| previously_unavailable.contains(&chunk.whole_chunk()))
+            .map(|task| task.request.chunk_id)
+            .filter(|chunk| previously_unavailable.contains(&chunk.whole_chunk_id()))
             .collect()
     }
 
     fn publish_stats(&self, tasks: &[RepairTask]) {
         let local_tasks = || tasks.iter().filter(|task| task.target.node == self.chunks.node());
-        let bytes: u64 = local_tasks().map(|task| u64::from(task.record_len()) * task.ids.len() as u64).sum();
+        let bytes: u64 = local_tasks().map(|task| u64::from(task.record_len()) * task.missing_ids.len() as u64).sum();
         let mut redundancy = self.stats.redundancy.lock();
-        redundancy.mean_chunk_bytes = bytes.checked_div(local_tasks().map(|task| task.ids.len() as u64).sum());
-        redundancy.single_copy_chunks = local_tasks().filter(|task| task.spare == Some(0)).count() as u64;
+        redundancy.mean_chunk_bytes = bytes.checked_div(local_tasks().map(|task| task.missing_ids.len() as u64).sum());
+        redundancy.single_copy_chunks = local_tasks().filter(|task| task.tolerable_losses == Some(0)).count() as u64;
     }
 
     /// Removes the task's shards from the repair queue if their node has no disk for them, and returns whether it did.
     /// That node's census (its comparison of local chunks with the index) finds them again later.
     fn skip_if_no_disk(&self, task: &RepairTask) -> bool {
         // Never skip a chunk that may be unreadable, because only an attempt to rebuild it shows whether it is lost.
-        if !task.is_coded() || task.spare.is_none() || self.chunks.repair_queue().is_lost(task.request.chunk) {
+        if !task.is_coded()
+            || task.tolerable_losses.is_none()
+            || self.chunks.repair_queue().is_lost(task.request.chunk_id)
+        {
             return false;
         }
 
         let node = task.target.node;
         if node == self.chunks.node() {
-            if task.ids.iter().any(|id| self.chunks.local().has_disk_for(*id)) {
+            if task.missing_ids.iter().any(|id| self.chunks.local_store().has_disk_for(*id)) {
                 return false;
             }
-            self.stats.redundancy.lock().mark_blocked(task.ids[0], task.record_len().into());
+            self.stats.redundancy.lock().mark_blocked(task.missing_ids[0], task.record_len().into());
         } else if !self.nodes_without_disk.lock().contains(&node) {
             return false;
         }
 
-        task.ids.iter().for_each(|&chunk| self.chunks.repair_queue().resolve(&MissingChunk { chunk, node }));
+        task.missing_ids
+            .iter()
+            .for_each(|&chunk| self.chunks.repair_queue().resolve(&MissingCopy { chunk_id: chunk, node }));
         true
     }
 
@@ -176,25 +182,26 @@ impl<'a> RepairRound<'a> {
         }
 
         if self.unreachable_nodes.lock().contains(&task.target.node) {
-            self.summary.lock().failed += task.ids.len();
+            self.summary.lock().failed += task.missing_ids.len();
             return;
         }
 
         let request = task.request;
-        let is_lost = self.chunks.repair_queue().is_lost(request.chunk);
+        let is_lost = self.chunks.repair_queue().is_lost(request.chunk_id);
         // Retrying a lost replicated chunk reads no data, but retrying a lost coded chunk reads its remaining shards.
         // The latter is therefore done only once per round, in the background and at a limited rate.
         let is_costly_retry = is_lost && task.is_coded();
-        if is_costly_retry && !self.retried_chunks.lock().insert(request.chunk) {
-            self.summary.lock().lost += task.ids.len();
+        if is_costly_retry && !self.retried_chunks.lock().insert(request.chunk_id) {
+            self.summary.lock().lost += task.missing_ids.len();
             return;
         }
 
-        let class = if task.spare > Some(0) || is_costly_retry { Class::Background } else { Class::Urgent };
+        let class =
+            if task.tolerable_losses > Some(0) || is_costly_retry { IoClass::Background } else { IoClass::Urgent };
         if !is_lost || is_costly_retry {
             // The rate limit applies to the bytes read, which for any number of shards is the length of their chunk.
             let now = self.clock.now();
-            let pause = duration_at_rate(request.len.into(), (self.rate_limit)(class));
+            let pause = duration_at_rate(request.chunk_len.into(), (self.rate_limit)(class));
             let start_at = self.throttle.lock().reserve_slot(now, pause);
             if start_at > now {
                 sleep_until(start_at).await;
@@ -202,33 +209,39 @@ impl<'a> RepairRound<'a> {
         }
 
         let deadline = self.clock.now() + REPAIR_TIMEOUT;
-        let Some(first_shard) = request.chunk.as_shard() else {
+        let Some(first_shard) = request.chunk_id.as_shard() else {
             let outcome = self.chunks.repair(request, &task.target, class, deadline).await;
-            return self.record_outcome(&task, request.chunk, outcome);
+            return self.record_outcome(&task, request.chunk_id, outcome);
         };
 
-        let shard_numbers: Vec<_> = task.ids.iter().filter_map(|id| id.as_shard()).map(|shard| shard.number).collect();
-        match self.chunks.rebuild(request, first_shard.scheme, &shard_numbers, class, deadline).await {
+        let shard_numbers: Vec<_> =
+            task.missing_ids.iter().filter_map(|id| id.as_shard()).map(|shard| shard.number).collect();
+        match self.chunks.rebuild_shards(request, first_shard.scheme, &shard_numbers, class, deadline).await {
             Ok(results) => {
-                self.summary.lock().unavailable.remove(&request.chunk);
-                task.ids.iter().zip(results).for_each(|(id, result)| self.record_shard_outcome(&task, *id, result));
+                self.summary.lock().unavailable.remove(&request.chunk_id);
+                task.missing_ids
+                    .iter()
+                    .zip(results)
+                    .for_each(|(id, result)| self.record_shard_outcome(&task, *id, result));
             }
-            Err(error) => task.ids.iter().for_each(|id| self.record_outcome(&task, *id, Err(error.clone()))),
+            Err(error) => task.missing_ids.iter().for_each(|id| self.record_outcome(&task, *id, Err(error.clone()))),
         }
     }
 
-    fn record_shard_outcome(&self, task: &RepairTask, id: ChunkId, result: Result<(), NodeError>) {
+    fn record_shard_outcome(&self, task: &RepairTask, id: ChunkId, result: Result<(), ReplicaWriteError>) {
         let node = task.target.node;
         match result {
-            Err(error @ (NodeError::Disk(_) | NodeError::Full)) if node != self.chunks.node() => {
+            Err(error @ (ReplicaWriteError::DiskFailed(_) | ReplicaWriteError::DiskFull))
+                if node != self.chunks.node() =>
+            {
                 tracing::debug!(shard = %id, %node, %error, "a shard is left for its own node to rebuild");
                 self.nodes_without_disk.lock().insert(node);
-                self.chunks.resolve_repair(&MissingChunk { chunk: id, node });
+                self.chunks.resolve_repair(&MissingCopy { chunk_id: id, node });
             }
             // Count a failure, but do not mark the node as unreachable, because its other disks can still accept shards
             // and copies.
-            Err(NodeError::Full) => self.summary.lock().failed += 1,
-            result => self.record_outcome(task, id, result.map_err(ChunkRepairError::Target)),
+            Err(ReplicaWriteError::DiskFull) => self.summary.lock().failed += 1,
+            result => self.record_outcome(task, id, result.map_err(ChunkRepairError::TargetWriteFailed)),
         }
     }
 
@@ -238,7 +251,7 @@ impl<'a> RepairRound<'a> {
         match outcome {
             // The write succeeded, but the disk has since dropped the copy or left service. Count a failure, or else
             // the job would repeat the repair and report progress forever.
-            Ok(()) if target.node == self.chunks.node() && !self.chunks.local().has(id) => {
+            Ok(()) if target.node == self.chunks.node() && !self.chunks.local_store().has_chunk(id) => {
                 self.summary.lock().failed += 1;
             }
             Ok(()) => {
@@ -246,18 +259,21 @@ impl<'a> RepairRound<'a> {
                 if target.node == self.chunks.node() {
                     self.stats.redundancy.lock().record_repair(task.record_len(), self.clock.now());
                 }
-                self.chunks.resolve_repair(&MissingChunk { chunk: id, node: target.node });
+                self.chunks.resolve_repair(&MissingCopy { chunk_id: id, node: target.node });
                 self.summary.lock().repaired += 1;
             }
             Err(_) if self.chunks.repair_queue().is_lost(id) => self.summary.lock().lost += 1,
             Err(error) => {
                 tracing::debug!(chunk = %id, node = %target.node, %error, "a copy was not made");
-                if let ChunkRepairError::Unavailable(_) = error {
-                    self.summary.lock().unavailable.insert(task.request.chunk);
+                if let ChunkRepairError::SourceUnavailable(_) = error {
+                    self.summary.lock().unavailable.insert(task.request.chunk_id);
                 }
 
-                if let ChunkRepairError::Target(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Full) =
-                    error
+                if let ChunkRepairError::TargetWriteFailed(
+                    ReplicaWriteError::Unreachable(_)
+                    | ReplicaWriteError::DeadlineExceeded
+                    | ReplicaWriteError::DiskFull,
+                ) = error
                 {
                     self.unreachable_nodes.lock().insert(target.node);
                 }

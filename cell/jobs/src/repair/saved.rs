@@ -35,18 +35,18 @@ impl SavedDamage {
             tracing::error!(%error, "cannot read the saved list of damaged chunks; the next scrub will find them");
             BTreeSet::new()
         });
-        chunks.local().set_suspects(&saved_ids);
+        chunks.local_store().set_suspects(&saved_ids);
         Self { path, saved_ids }
     }
 
     /// Saves new damage, and verifies some of the saved records that the disks list as intact.
     pub async fn update(&mut self, chunks: &ChunkStore, env: &Env) -> io::Result<()> {
         let mut ids = self.saved_ids.clone();
-        let local = chunks.local();
+        let local = chunks.local_store();
 
         let deadline = env.clock.now() + REPAIR_TIMEOUT;
         let ids_to_verify: Vec<_> =
-            ids.iter().copied().filter(|id| local.has(*id)).take(DAMAGE_RECHECKS_PER_ROUND).collect();
+            ids.iter().copied().filter(|id| local.has_chunk(*id)).take(DAMAGE_RECHECKS_PER_ROUND).collect();
         for id in ids_to_verify {
             match local.verify(id, deadline).await {
                 Ok(CopyHealth::Intact { .. }) => drop(ids.remove(&id)),
@@ -58,7 +58,7 @@ impl SavedDamage {
         // Forget the ids that no disk lists any more; those that are still damaged are added again below. Skip this
         // while a disk is out of service, because the record may be on that disk.
         if local.disks().iter().all(|disk| disk.is_in_service()) {
-            ids.retain(|id| local.has(*id));
+            ids.retain(|id| local.has_chunk(*id));
         }
 
         for id in local.damaged_chunks(DAMAGE_SAVED_MAX) {
@@ -75,7 +75,7 @@ impl SavedDamage {
         let bytes = serde_json::to_vec(&Vec::from_iter(ids.iter().map(|id| (id.blob, id.index))))?;
         let path = self.path.clone();
         let write = move || durable::replace(&path, durable::DEFAULT_MODE, &bytes);
-        env.tasks.blocking(write).await.map_err(io::Error::other)??;
+        env.tasks.run_blocking_work(write).await.map_err(io::Error::other)??;
         self.saved_ids = ids;
         Ok(())
     }
@@ -84,20 +84,20 @@ impl SavedDamage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slow_cell::{SlowCell, chunk_id};
+    use crate::slow_cell::{SlowDiskCell, chunk_id};
 
     #[tokio::test(start_paused = true)]
     async fn saved_damage_applies_from_loading_until_the_chunk_is_verified() {
-        let cell = SlowCell::start(2).await;
+        let cell = SlowDiskCell::start(2).await;
         let chunks = &cell.stores[0];
         let dir = tempfile::TempDir::new().expect("a temporary directory");
         let path = dir.path().join("damage.json");
         SavedDamage::load(path.clone(), chunks).save([chunk_id(0)].into(), &cell.env).await.expect("saved");
 
         let mut damage = SavedDamage::load(path, chunks);
-        assert_eq!([0, 1].map(|number| chunks.local().is_damaged(chunk_id(number))), [true, false]);
+        assert_eq!([0, 1].map(|number| chunks.local_store().is_damaged(chunk_id(number))), [true, false]);
 
         damage.update(chunks, &cell.env).await.expect("saved");
-        assert!(!chunks.local().is_damaged(chunk_id(0)));
+        assert!(!chunks.local_store().is_damaged(chunk_id(0)));
     }
 }

@@ -1,60 +1,64 @@
 //! Tests the rebuilding of shards of erasure-coded chunks, in simulated time.
 
 use super::{
-    plan::plan,
+    plan::plan_repairs,
     round::{RepairRound, RoundSummary},
 };
 use crate::{
     census::enqueue::RepairEnqueuer,
     redundancy::LossCounters,
-    slow_cell::{CHUNK_LEN, SlowCell, account, chunk_id},
+    slow_cell::{CHUNK_LEN, SlowDiskCell, account, chunk_id},
     stats::JobStats,
-    survey::{CopyStatus, Survey},
+    survey::{ChunkSurvey, CopyStatus},
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
     ChunkId, RepairRequest,
-    erasure::{Layout, Layouts, shard_len},
-    pace::Class,
-    repair_queue::MissingChunk,
+    erasure::{ErasureLayout, ErasureLayoutSource, shard_len},
+    pace::IoClass,
+    repair_queue::MissingCopy,
 };
-use bulkhead_model::erasure::Scheme;
+use bulkhead_model::erasure::ErasureScheme;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-const SCHEME: Scheme = Scheme::FivePlusFour;
+const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
 /// The number of the only replicated chunk. The chunks before it have only shards.
 const REPLICATED_CHUNK: u64 = 3;
 
 struct FixedLayouts;
 
 #[async_trait]
-impl Layouts for FixedLayouts {
-    fn local(&self, chunk: ChunkId) -> Result<Option<Layout>, String> {
-        Ok((chunk < chunk_id(REPLICATED_CHUNK)).then_some(Layout { scheme: SCHEME, len: CHUNK_LEN, has_copies: false }))
+impl ErasureLayoutSource for FixedLayouts {
+    fn local_layout(&self, chunk: ChunkId) -> Result<Option<ErasureLayout>, String> {
+        Ok((chunk < chunk_id(REPLICATED_CHUNK)).then_some(ErasureLayout {
+            scheme: SCHEME,
+            chunk_len: CHUNK_LEN,
+            has_full_copies: false,
+        }))
     }
 
-    async fn confirmed(&self, chunk: ChunkId, _deadline: Instant) -> Result<Option<Layout>, String> {
-        self.local(chunk)
+    async fn linearizable_layout(&self, chunk: ChunkId, _deadline: Instant) -> Result<Option<ErasureLayout>, String> {
+        self.local_layout(chunk)
     }
 }
 
 fn request(chunk: ChunkId) -> RepairRequest {
-    RepairRequest { chunk, account: account(), len: CHUNK_LEN }
+    RepairRequest { chunk_id: chunk, account: account(), chunk_len: CHUNK_LEN }
 }
 
 /// Starts a cell, and returns it with the stats and the enqueuer of its first node.
-async fn start() -> (SlowCell, Arc<JobStats>, RepairEnqueuer) {
-    let cell = SlowCell::start(REPLICATED_CHUNK + 1).await;
+async fn start() -> (SlowDiskCell, Arc<JobStats>, RepairEnqueuer) {
+    let cell = SlowDiskCell::start(REPLICATED_CHUNK + 1).await;
     let stats = Arc::<JobStats>::default();
     let coded_chunks: Vec<_> = (0..REPLICATED_CHUNK).map(chunk_id).collect();
     for chunk in &coded_chunks {
-        cell.stores[0].erasure_code(request(*chunk), SCHEME, Class::Urgent, cell.deadline()).await.expect("coded");
+        cell.stores[0].erasure_code(request(*chunk), SCHEME, IoClass::Urgent, cell.deadline()).await.expect("coded");
     }
 
     for store in &cell.stores {
-        store.set_layouts(Arc::new(FixedLayouts));
-        store.local().free(&coded_chunks);
+        store.set_layout_source(Arc::new(FixedLayouts));
+        store.local_store().free_chunks(&coded_chunks);
     }
 
     let enqueuer = RepairEnqueuer::new(cell.stores[0].clone(), Arc::clone(&stats), cell.env.clock.clone());
@@ -62,18 +66,19 @@ async fn start() -> (SlowCell, Arc<JobStats>, RepairEnqueuer) {
 }
 
 /// Removes `count` shards of a chunk from a node, and returns them.
-fn lose_shards(cell: &SlowCell, node: usize, chunk: u64, count: usize) -> Vec<ChunkId> {
-    let local = cell.stores[node].local();
-    let shards: Vec<_> = chunk_id(chunk).shards(SCHEME).filter(|shard| local.has(*shard)).take(count).collect();
-    assert_eq!(local.free(&shards).chunks, count as u64);
+fn lose_shards(cell: &SlowDiskCell, node: usize, chunk: u64, count: usize) -> Vec<ChunkId> {
+    let local = cell.stores[node].local_store();
+    let shards: Vec<_> =
+        chunk_id(chunk).shard_ids(SCHEME).filter(|shard| local.has_chunk(*shard)).take(count).collect();
+    assert_eq!(local.free_chunks(&shards).chunk_count, count as u64);
     shards
 }
 
-fn queued_repairs(cell: &SlowCell, node: usize) -> Vec<(MissingChunk, RepairRequest)> {
-    cell.stores[node].repair_queue().list().into_iter().map(|copy| (copy, request(copy.chunk))).collect()
+fn queued_repairs(cell: &SlowDiskCell, node: usize) -> Vec<(MissingCopy, RepairRequest)> {
+    cell.stores[node].repair_queue().list().into_iter().map(|copy| (copy, request(copy.chunk_id))).collect()
 }
 
-async fn run_round(cell: &SlowCell, node: usize, stats: &JobStats) -> RoundSummary {
+async fn run_round(cell: &SlowDiskCell, node: usize, stats: &JobStats) -> RoundSummary {
     RepairRound::new(&cell.stores[node], stats, &cell.env.clock, &|_| u64::MAX).run(&queued_repairs(cell, node)).await
 }
 
@@ -91,24 +96,25 @@ async fn chunks_with_the_least_redundancy_are_repaired_first() {
     .concat();
 
     lose_shards(&cell, 1, 2, 3);
-    store.local().free(&[chunk_id(REPLICATED_CHUNK)]);
+    store.local_store().free_chunks(&[chunk_id(REPLICATED_CHUNK)]);
     assert_eq!(
-        (enqueuer.enqueue_urgent(&missing).await, queued_repairs(&cell, 0)[0].0.chunk.whole_chunk()),
+        (enqueuer.enqueue_urgent(&missing).await, queued_repairs(&cell, 0)[0].0.chunk_id.whole_chunk_id()),
         (4, chunk_id(2))
     );
     enqueuer.enqueue_all(&missing, 0).await;
 
     let topology = store.topology().expect("known");
-    let survey = Survey::query_with_siblings(store, &topology, &missing, clock).await;
-    let tasks = plan(&queued_repairs(&cell, 0), &survey, &topology).tasks;
-    let order: Vec<_> = tasks.iter().map(|task| (task.request.chunk.blob, task.spare, task.ids.len())).collect();
+    let survey = ChunkSurvey::query_with_siblings(store, &topology, &missing, clock).await;
+    let tasks = plan_repairs(&queued_repairs(&cell, 0), &survey, &topology).tasks;
+    let order: Vec<_> =
+        tasks.iter().map(|task| (task.request.chunk_id.blob, task.tolerable_losses, task.missing_ids.len())).collect();
     assert_eq!(order, [(2, Some(0), 1), (3, Some(1), 1), (1, Some(2), 2), (0, Some(3), 1)]);
-    let copy_status = |survey: &Survey| survey.copy_status(missing[0], &store.replicas_of(missing[0]));
-    assert_eq!((copy_status(&survey), copy_status(&Survey::default())), (CopyStatus::TooFew, CopyStatus::Unknown));
+    let copy_status = |survey: &ChunkSurvey| survey.copy_status(missing[0], &store.replica_nodes(missing[0]));
+    assert_eq!((copy_status(&survey), copy_status(&ChunkSurvey::default())), (CopyStatus::TooFew, CopyStatus::Unknown));
 
     assert_eq!((run_round(&cell, 0, &stats).await.repaired, store.repair_queue().missing_local_count()), (5, 0));
-    assert_eq!(stats.snapshot().repair.bytes, u64::from(CHUNK_LEN + 4 * shard_len(SCHEME, CHUNK_LEN)));
-    assert_eq!(copy_status(&Survey::query(store, [missing[0]].into(), clock).await), CopyStatus::All);
+    assert_eq!(stats.snapshot().repair.bytes_repaired, u64::from(CHUNK_LEN + 4 * shard_len(SCHEME, CHUNK_LEN)));
+    assert_eq!(copy_status(&ChunkSurvey::query(store, [missing[0]].into(), clock).await), CopyStatus::AllPresent);
 
     // Remove four other shards, so that the read succeeds only if both rebuilt shards are intact.
     lose_shards(&cell, 1, 1, 3);
@@ -134,7 +140,7 @@ async fn chunk_with_too_few_shards_is_reported_as_lost_until_restored() {
     }
 
     cell.stores[2]
-        .restore(chunk_id(0), account(), vec![7; CHUNK_LEN as usize].into(), cell.deadline())
+        .restore_lost_chunk(chunk_id(0), account(), vec![7; CHUNK_LEN as usize].into(), cell.deadline())
         .await
         .expect("restored");
 
@@ -146,24 +152,27 @@ async fn chunk_with_too_few_shards_is_reported_as_lost_until_restored() {
 async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
     let (cell, stats, mut enqueuer) = start().await;
     let store = &cell.stores[0];
-    let local = cell.stores[0].local();
+    let local = cell.stores[0].local_store();
     let shard = lose_shards(&cell, 0, 0, 1)[0];
-    for disk in local.disks().iter().filter(|disk| !shard.shards(SCHEME).any(|sibling| disk.has(sibling))) {
+    for disk in local.disks().iter().filter(|disk| !shard.shard_ids(SCHEME).any(|sibling| disk.has_chunk(sibling))) {
         local
-            .take_out_of_service(disk.path(), bulkhead_cell_chunks::Outage::Failed("removed".into()))
+            .take_out_of_service(disk.path(), bulkhead_cell_chunks::DiskOutage::Failed("removed".into()))
             .expect("a known disk");
     }
 
     enqueuer.enqueue_all(&[shard], 10).await;
-    assert_eq!(stats.redundancy.lock().blocked_so_far.map(|blocked| (blocked.shards, blocked.bytes)), Some((1, 10)));
+    assert_eq!(
+        stats.redundancy.lock().blocked_shards_so_far.map(|blocked| (blocked.shards, blocked.bytes)),
+        Some((1, 10))
+    );
     assert!(store.repair_queue().is_empty());
 
     // Simulate a census that found nothing missing, after which readers report the shard as missing.
     let later_stats = JobStats::default();
-    later_stats.record_census_end(cell.env.clock.wall(), store.topology());
-    later_stats.redundancy.lock().queued_as_of = Some(LossCounters::from_store(store));
+    later_stats.record_census_end(cell.env.clock.wall_time(), store.topology());
+    later_stats.redundancy.lock().counters_when_fully_queued = Some(LossCounters::from_store(store));
     for node in [0, 1] {
-        cell.stores[node].repair_queue().add(MissingChunk { chunk: shard, node: store.node() });
+        cell.stores[node].repair_queue().add(MissingCopy { chunk_id: shard, node: store.node() });
         let RoundSummary { repaired, failed, .. } = run_round(&cell, node, &later_stats).await;
         assert_eq!((repaired, failed, cell.stores[node].repair_queue().len()), (0, 0, 0));
     }
@@ -182,10 +191,11 @@ async fn shard_without_a_disk_counts_as_missing_but_is_not_queued() {
 async fn chunk_that_needs_an_offline_disk_is_unavailable_but_not_lost() {
     let (cell, stats, mut enqueuer) = start().await;
     let store = &cell.stores[0];
-    let local = cell.stores[0].local();
+    let local = cell.stores[0].local_store();
     let disks = local.disks();
-    let shard_on_disk =
-        |disk_index: usize| Some((chunk_id(0).shards(SCHEME).find(|shard| disks[disk_index].has(*shard))?, disk_index));
+    let shard_on_disk = |disk_index: usize| {
+        Some((chunk_id(0).shard_ids(SCHEME).find(|shard| disks[disk_index].has_chunk(*shard))?, disk_index))
+    };
     let (shard, disk_index) = (1..disks.len()).find_map(shard_on_disk).expect("a disk with a shard");
     cell.io_simulators[0][disk_index].set_hung(true);
     assert!(local.read(shard, 0..1, cell.deadline()).await.is_err());
@@ -203,7 +213,7 @@ async fn chunk_that_needs_an_offline_disk_is_unavailable_but_not_lost() {
     }
 
     cell.stores[2]
-        .restore(chunk_id(0), account(), vec![7; CHUNK_LEN as usize].into(), cell.deadline())
+        .restore_lost_chunk(chunk_id(0), account(), vec![7; CHUNK_LEN as usize].into(), cell.deadline())
         .await
         .expect("restored");
 

@@ -4,20 +4,20 @@ use super::*;
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::{BlobState, BucketState, CellState},
-    coding::{CodedBlob, CodingUsage, Phase},
+    coding::{CodedBlob, CodingPhase, CodingUsage},
     command::Command,
     format::{self, Record},
     keys::{self, Row},
-    metering::Meter,
+    metering::StorageMeter,
     record::{BlobId, BucketId, UploadEpoch, Usage},
     testing::{
-        MIB, TestIndex, delete, delete_bucket,
-        undo::{DAY, advance_time, expire_due_records, log_size, run_rewind, whole_account, with_undo_log},
+        MIB, TestIndex, delete_bucket, delete_objects,
+        undo::{DAY, advance_time, expire_due_records, log_size, run_rewind, whole_account_scope, with_undo_log},
     },
     version::BucketMode,
     view::IndexView,
 };
-use bulkhead_model::{AccountId, Timestamp, erasure::Scheme};
+use bulkhead_model::{AccountId, Timestamp, erasure::ErasureScheme};
 use bulkhead_raft_store::{MemoryStore, Mutation};
 
 fn put<T: Record>(store: &mut MemoryStore, row: Row<T>, value: &T) {
@@ -33,19 +33,23 @@ fn index_with_three_blobs(owner: AccountId) -> MemoryStore {
     let referenced =
         |bucket| BlobState::Referenced { bucket: BucketId(bucket), key: "k".into(), len: 25, chunk_bytes: 10 };
     let mut store = MemoryStore::default();
-    put(&mut store, keys::meta::cell(), &CellState { last_epoch: 1, time: Timestamp(50), ..CellState::default() });
+    put(
+        &mut store,
+        keys::meta::cell_state(),
+        &CellState { last_upload_epoch: 1, last_applied_at: Timestamp(50), ..CellState::default() },
+    );
 
     let state = BucketState {
         owner,
         name: "b".into(),
         usage: Usage::default(),
-        uploads: 0,
+        upload_count: 0,
         mode: BucketMode::default(),
-        last_version: 0,
-        last_lifecycle: 0,
-        metered: Meter::default(),
-        has_default_key: false,
-        metered_as: None,
+        version_counter: 0,
+        last_lifecycle_revision: 0,
+        storage_meter: StorageMeter::default(),
+        has_default_kms_key: false,
+        metering_bucket_id: None,
     };
 
     put(&mut store, keys::buckets::state(BucketId(1)), &state);
@@ -58,22 +62,22 @@ fn index_with_three_blobs(owner: AccountId) -> MemoryStore {
 #[test]
 fn coding_phase_determines_whether_copies_or_shards_are_repaired() {
     let account = AccountId::new(AccountId::FIRST).expect("in range");
-    let scheme = Scheme::FivePlusFour;
+    let scheme = ErasureScheme::FivePlusFour;
     let copy = ChunkId { blob: blob(1).into(), index: 2 };
-    let shard = copy.shard(scheme, 8);
-    let beyond_end = ChunkId { index: 3, ..copy }.shard(scheme, 0);
-    let copy_needed = |chunk| RepairNeed::Copy(RepairRequest { chunk, account, len: 5 });
+    let shard = copy.shard_id(scheme, 8);
+    let beyond_end = ChunkId { index: 3, ..copy }.shard_id(scheme, 0);
+    let copy_needed = |chunk| RepairNeed::Needed(RepairRequest { chunk_id: chunk, account, chunk_len: 5 });
 
     for (phase, expected) in [
         (None, [copy_needed(copy), RepairNeed::Undecided, RepairNeed::Undecided]),
-        (Some(Phase::Coded), [copy_needed(copy), copy_needed(shard), RepairNeed::Unneeded]),
-        (Some(Phase::ShardsOnly), [RepairNeed::Unneeded, copy_needed(shard), RepairNeed::Unneeded]),
+        (Some(CodingPhase::CopiesAndShards), [copy_needed(copy), copy_needed(shard), RepairNeed::Unneeded]),
+        (Some(CodingPhase::ShardsOnly), [RepairNeed::Unneeded, copy_needed(shard), RepairNeed::Unneeded]),
     ] {
         let mut store = index_with_three_blobs(account);
         put(&mut store, keys::coding::usage(), &CodingUsage::default());
         if let Some(phase) = phase {
             let coded = CodedBlob { scheme, len: 25, chunk_bytes: 10, phase, phase_started_at: Timestamp(0) };
-            put(&mut store, keys::coding::blob(blob(1)), &coded);
+            put(&mut store, keys::coding::coded_blob(blob(1)), &coded);
         }
 
         let blob_liveness = BlobLiveness::new(IndexView::new(store), Duration::ZERO).expect("in-memory read");
@@ -94,7 +98,11 @@ fn only_referenced_chunks_are_copied_each_with_its_own_length() {
         repair_need(&blob_liveness, ChunkId { blob: blob(number).into(), index }).expect("in-memory read")
     };
     let copy_needed = |index, len| {
-        RepairNeed::Copy(RepairRequest { chunk: ChunkId { blob: blob(1).into(), index }, account: owner, len })
+        RepairNeed::Needed(RepairRequest {
+            chunk_id: ChunkId { blob: blob(1).into(), index },
+            account: owner,
+            chunk_len: len,
+        })
     };
     assert_eq!(
         [need_for_chunk(1, 0), need_for_chunk(1, 2), need_for_chunk(1, 3)],
@@ -117,24 +125,24 @@ fn only_referenced_chunks_are_copied_each_with_its_own_length() {
 #[test]
 fn deleted_bucket_chunks_are_repaired_in_undo_log_and_after_rewind() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("b", 1);
-    let put = test_index.large_put(bucket, "k", 1, MIB);
+    let bucket = test_index.create_bucket("b", 1);
+    let put = test_index.build_large_put(bucket, "k", 1, MIB);
     let chunk = ChunkId { blob: put.layout.first_blob().expect("the object has a blob").into(), index: 0 };
     test_index.run_ok(Command::PutObject(put));
 
     let before_deletion = advance_time(&mut test_index);
-    test_index.run_ok(delete(bucket, &["k"]));
+    test_index.run_ok(delete_objects(bucket, &["k"]));
     test_index.run_ok(delete_bucket(bucket, "b"));
 
     let is_repaired = |test_index: &TestIndex| {
         matches!(
             repair_need(&BlobLiveness::new(test_index.view(), Duration::ZERO).expect("in-memory read"), chunk),
-            Ok(RepairNeed::Copy(_))
+            Ok(RepairNeed::Needed(_))
         )
     };
 
     assert!(is_repaired(&test_index));
-    run_rewind(&mut test_index, whole_account(before_deletion));
+    run_rewind(&mut test_index, whole_account_scope(before_deletion));
     test_index.time = test_index.time.plus(8 * DAY);
     expire_due_records(&mut test_index, None);
     assert_eq!((log_size(&test_index, 1), is_repaired(&test_index)), (Default::default(), true));

@@ -12,10 +12,10 @@
 mod tokens;
 mod versions;
 
-use super::{IndexError, Job, Progress, execute};
+use super::{IndexError, Job, JobProgress, execute};
 use bulkhead_cell_index::{
     command::Command,
-    encryption::{KeyCommand, RootKeys},
+    encryption::{AccountKeyCommand, RootKeys},
     format::ENCRYPTION_MIN_FORMAT,
     index::IndexHandle,
     keys::encryption::account_keys,
@@ -25,7 +25,7 @@ use bulkhead_cell_limits::{
     encryption::{ACCOUNT_KEYS_PER_STEP_MAX, ROOT_KEYS_MAX, ROOT_KEYS_POLL_INTERVAL},
 };
 use bulkhead_cell_ops::encryption::{
-    KeyError, Keyring,
+    Keyring, RootKeyError,
     roots::{RootKey, RootKeyList},
 };
 use bulkhead_model::{AccountId, api::cell::ROOT_KEY_UNUSABLE};
@@ -62,18 +62,18 @@ pub enum RootKeysError {
     File(#[from] ConfigError),
     #[error("{} is missing a key that the cell needs: {reason}. The node keeps using the keys it has loaded, but \
         cannot restart until this is fixed", file.display())]
-    Removed { file: PathBuf, reason: KeyError },
+    Removed { file: PathBuf, reason: RootKeyError },
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(#[from] RootKeyError),
     /// The current root key has failed its probe, or an earlier one cannot unwrap a key that still depends on it.
     #[error(transparent)]
-    Unusable(KeyError),
+    Unusable(RootKeyError),
     #[error(
         "some account keys ({keys}, including that of account {account}) are wrapped by an old version of the root key \
          and cannot be rewrapped: {reason}. If min_decryption_version was raised in Vault, lower it until this job \
          reports that the newest version wraps all keys"
     )]
-    Outdated { keys: u64, account: AccountId, reason: KeyError },
+    Outdated { keys: u64, account: AccountId, reason: RootKeyError },
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("the index cannot be read: {0}")]
@@ -105,7 +105,7 @@ impl RootKeyMaintenance {
         let (file, cell_key) = self.key_source.clone();
         let previous_list = self.key_list.clone();
         let tasks = self.env.tasks.clone();
-        let reload_task = self.env.tasks.blocking(move || -> Result<_, RootKeysError> {
+        let reload_task = self.env.tasks.run_blocking_work(move || -> Result<_, RootKeysError> {
             let key_list = RootKeyList::read(&file, cell_key)?;
             Ok(if previous_list.as_ref() == Some(&key_list) {
                 None
@@ -117,7 +117,7 @@ impl RootKeyMaintenance {
         if let Some((roots, key_list)) =
             reload_task.await.map_err(|error| RootKeysError::Aborted(error.to_string()))??
         {
-            let result = self.keyring.set_roots(roots, self.index.local().root_keys()?.as_ref());
+            let result = self.keyring.set_root_keys(roots, self.index.local_view().root_keys()?.as_ref());
             result.map_err(|reason| RootKeysError::Removed { file: self.key_source.0.clone(), reason })?;
             self.key_list = Some(key_list);
         }
@@ -128,7 +128,7 @@ impl RootKeyMaintenance {
     /// Drops the keys of deleted accounts from memory, some at each step.
     fn evict_deleted_accounts(&mut self) -> Result<(), StoreError> {
         let accounts = self.keyring.accounts_after(self.last_checked_account, ACCOUNT_KEYS_PER_STEP_MAX);
-        let view = self.index.local();
+        let view = self.index.local_view();
         self.last_checked_account = accounts.last().copied().filter(|_| accounts.len() == ACCOUNT_KEYS_PER_STEP_MAX);
         for account in accounts {
             if view.account_key(account)?.is_none() {
@@ -143,7 +143,7 @@ impl RootKeyMaintenance {
     async fn change_root(&mut self, roots: Option<RootKeys>) -> Result<bool, RootKeysError> {
         self.keyring.offer_preferred(&self.env.rng).await?;
         let replica = self.index.replica();
-        Ok(replica.is_leader() && replica.version() >= ENCRYPTION_MIN_FORMAT && self.rotate(roots).await?)
+        Ok(replica.is_leader() && replica.format_version() >= ENCRYPTION_MIN_FORMAT && self.rotate(roots).await?)
     }
 
     /// Runs the leader's part of the rotation. Returns whether there is more to do immediately.
@@ -152,7 +152,7 @@ impl RootKeyMaintenance {
             roots.as_ref().is_none_or(|roots| roots.current != *name && roots.retiring.len() < ROOT_KEYS_MAX)
         };
         if let Some(name) = self.keyring.agreed_root().ok().filter(is_new) {
-            self.execute(KeyCommand::UseRoot(name.clone())).await?;
+            self.execute(AccountKeyCommand::SetRootKey(name.clone())).await?;
             tracing::info!(root_key = %name, "all nodes prefer this root key, so it wraps the keys of accounts from \
                 now on");
             return Ok(true);
@@ -164,24 +164,28 @@ impl RootKeyMaintenance {
 
         // Reading the local index is safe because it includes this revision of the root keys. Any account key that it
         // does not contain yet was created later, and so is wrapped by the current root key.
-        let keys = account_keys(self.index.local().reader(), first_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
+        let keys = account_keys(self.index.local_view().reader(), first_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
         let Some(next_account) = keys.last().map(|(account, _)| account.value() + 1) else {
-            self.execute(KeyCommand::Retire { revision: roots.revision }).await?;
+            self.execute(AccountKeyCommand::RetireOldRootKeys { revision: roots.revision }).await?;
             tracing::info!(root_key = %roots.current, "this root key wraps all keys of accounts; the earlier ones are \
                 not needed any more");
             return Ok(true);
         };
 
         let mut rewrapped_keys = Vec::new();
-        for (account, stored_key) in keys.into_iter().filter(|(_, stored_key)| stored_key.root != roots.current) {
-            let key = self.keyring.open(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
-            rewrapped_keys
-                .push((account, self.keyring.wrap(&self.env.rng, &roots.current, account, &key.secret).await?));
+        for (account, stored_key) in
+            keys.into_iter().filter(|(_, stored_key)| stored_key.root_key_name != roots.current)
+        {
+            let key = self.keyring.unwrap_account_key(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
+            rewrapped_keys.push((
+                account,
+                self.keyring.wrap_account_key(&self.env.rng, &roots.current, account, &key.secret).await?,
+            ));
         }
 
         if !rewrapped_keys.is_empty() {
             let count = rewrapped_keys.len() as u64;
-            self.execute(KeyCommand::Rewrap(rewrapped_keys)).await?;
+            self.execute(AccountKeyCommand::Rewrap(rewrapped_keys)).await?;
             self.rewrapped_keys += count;
         }
 
@@ -189,14 +193,14 @@ impl RootKeyMaintenance {
         Ok(true)
     }
 
-    async fn execute(&self, command: KeyCommand) -> Result<(), IndexError> {
-        execute(&self.index, Command::Key(command), self.env.clock.now() + COMMIT_TIMEOUT).await.map(drop)
+    async fn execute(&self, command: AccountKeyCommand) -> Result<(), IndexError> {
+        execute(&self.index, Command::EncryptionKey(command), self.env.clock.now() + COMMIT_TIMEOUT).await.map(drop)
     }
 
     /// The state of the root keys, for `bulkhead cell jobs`.
     fn describe(&self, roots: Option<&RootKeys>) -> String {
         let Some(RootKeys { current, retiring, .. }) = roots else { return "the cell has no root key yet".into() };
-        let preferred = self.keyring.root_names().into_iter().next().filter(|preferred| preferred != current);
+        let preferred = self.keyring.root_key_names().into_iter().next().filter(|preferred| preferred != current);
         let display_name = |name| self.keyring.describe_root(name);
         let current = display_name(current);
         if self.is_unusable {
@@ -229,7 +233,7 @@ impl Job for RootKeyMaintenance {
     async fn step(&mut self) -> Result<Duration, RootKeysError> {
         self.evict_deleted_accounts()?;
         let read_result = self.read_file().await;
-        let roots = self.index.local().root_keys()?;
+        let roots = self.index.local_view().root_keys()?;
         self.token_renewals.renew(&self.keyring, &self.env.clock).await;
 
         let probe_result = self.version_tracker.step(roots.as_ref().map(|roots| &roots.current)).await;
@@ -251,9 +255,9 @@ impl Job for RootKeyMaintenance {
         Ok(if has_more { Duration::ZERO } else { ROOT_KEYS_POLL_INTERVAL })
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let mut counts = vec![("keys_wrapped_anew", self.rewrapped_keys + self.version_tracker.rewrapped_keys)];
         counts.extend(self.is_unusable.then_some((ROOT_KEY_UNUSABLE, 1)));
-        Progress { activity: self.activity.clone(), counts }
+        JobProgress { activity: self.activity.clone(), counts }
     }
 }

@@ -22,7 +22,7 @@ struct Renewal {
 impl TokenRenewals {
     /// Renews the tokens that are due.
     pub async fn renew(&mut self, keyring: &Keyring, clock: &Clock) {
-        let roots = keyring.roots();
+        let roots = keyring.root_keys();
         self.0.retain(|name, _| roots.iter().any(|root| root.name.0 == *name));
         for root in roots.iter() {
             let now = clock.now();

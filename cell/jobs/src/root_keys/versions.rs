@@ -9,7 +9,7 @@ use super::RootKeysError;
 use crate::execute;
 use bulkhead_cell_index::{
     command::Command,
-    encryption::{AccountKey, KeyCommand, RootKeyName},
+    encryption::{AccountKey, AccountKeyCommand, RootKeyName},
     index::IndexHandle,
     keys::encryption::account_keys,
 };
@@ -17,7 +17,7 @@ use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     encryption::{ACCOUNT_KEYS_PER_STEP_MAX, REWRAP_STEP, VAULT_PROBE_INTERVAL},
 };
-use bulkhead_cell_ops::encryption::{KeyError, Keyring, Secret, roots::RootKey};
+use bulkhead_cell_ops::encryption::{Keyring, RootKeyError, Secret, roots::RootKey};
 use bulkhead_model::AccountId;
 use bulkhead_service::Env;
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ struct ScanPass {
     outdated_keys: u64,
     /// How many of those could not be rewrapped, and the first of them.
     failed_keys: u64,
-    first_failure: Option<(AccountId, KeyError)>,
+    first_failure: Option<(AccountId, RootKeyError)>,
 }
 
 impl KeyScan {
@@ -78,7 +78,7 @@ impl VersionTracker {
     /// Probes the root key and continues the scan. Does nothing unless `current_root`, the cell's root key, is in
     /// Vault.
     pub async fn step(&mut self, current_root: Option<&RootKeyName>) -> Result<(), RootKeysError> {
-        let roots = self.keyring.roots();
+        let roots = self.keyring.root_keys();
         let Some(root) = roots.iter().find(|root| Some(&root.name) == current_root && root.is_in_vault()) else {
             self.scan = None;
             return Ok(());
@@ -107,7 +107,7 @@ impl VersionTracker {
             existing_scan => existing_scan,
         };
 
-        let probe = root.wrap_checked(rng, AccountId::PROBE, &Secret::random(rng)).await;
+        let probe = root.wrap_and_verify(rng, AccountId::PROBE, &Secret::random(rng)).await;
         let version = root.vault_key_version(&probe.map_err(RootKeysError::Unusable)?);
         let new_scan = || KeyScan {
             root: root.name.clone(),
@@ -120,11 +120,11 @@ impl VersionTracker {
         let scan = existing_scan.filter(|scan| scan.version == version).unwrap_or_else(new_scan);
         // Also unwrap a stored key. A root key that was deleted in Vault and created again passes the check above, but
         // cannot unwrap existing keys.
-        let sample = account_keys(self.index.local().reader(), 0, 1)?.pop();
+        let sample = account_keys(self.index.local_view().reader(), 0, 1)?.pop();
         if let Some((account, stored_key)) =
-            sample.filter(|(_, key)| key.root == root.name && !scan.is_outdated(root, key))
+            sample.filter(|(_, key)| key.root_key_name == root.name && !scan.is_outdated(root, key))
         {
-            root.unwrap(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
+            root.unwrap_key(account, &stored_key).await.map_err(RootKeysError::Unusable)?;
         }
 
         self.next_probe_at = Some(now + VAULT_PROBE_INTERVAL);
@@ -136,7 +136,7 @@ impl VersionTracker {
     async fn advance(&mut self, root: &RootKey, scan: &mut KeyScan) -> Result<(), RootKeysError> {
         let deadline = self.env.clock.now() + REWRAP_STEP;
         loop {
-            let page = account_keys(self.index.local().reader(), scan.next_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
+            let page = account_keys(self.index.local_view().reader(), scan.next_account, ACCOUNT_KEYS_PER_STEP_MAX)?;
             let mut is_pass_finished = page.len() < ACCOUNT_KEYS_PER_STEP_MAX;
             let mut rewrapped_keys = Vec::new();
             for (account, stored_key) in page {
@@ -162,7 +162,7 @@ impl VersionTracker {
 
             if !rewrapped_keys.is_empty() {
                 let count = rewrapped_keys.len() as u64;
-                let command = Command::Key(KeyCommand::Rewrap(rewrapped_keys));
+                let command = Command::EncryptionKey(AccountKeyCommand::Rewrap(rewrapped_keys));
                 execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT).await?;
                 self.rewrapped_keys += count;
             }
@@ -185,11 +185,11 @@ impl VersionTracker {
         root: &RootKey,
         account: AccountId,
         stored_key: &AccountKey,
-    ) -> Result<Option<AccountKey>, KeyError> {
-        if !self.index.replica().is_leader() && self.keyring.cached(account, stored_key.id).is_none() {
+    ) -> Result<Option<AccountKey>, RootKeyError> {
+        if !self.index.replica().is_leader() && self.keyring.cached_account_key(account, stored_key.id).is_none() {
             return Ok(None);
         }
-        let key = self.keyring.open(account, stored_key).await?;
-        root.wrap_checked(&self.env.rng, account, &key.secret).await.map(Some)
+        let key = self.keyring.unwrap_account_key(account, stored_key).await?;
+        root.wrap_and_verify(&self.env.rng, account, &key.secret).await.map(Some)
     }
 }

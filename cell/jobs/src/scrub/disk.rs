@@ -9,7 +9,7 @@ use crate::{
     per_disk::DiskJob,
     stats::{JobStats, ScrubStats as DiskScrubStats},
 };
-use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth, DiskStore, extent::ExtentId, pace::Class};
+use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth, DiskStore, extent::ExtentId, pace::IoClass};
 use bulkhead_cell_limits::{
     SCRUB_BYTES_PER_SECOND_MAX, SCRUB_IDLE_BYTES_PER_SECOND, SCRUB_SAVE_INTERVAL, SCRUB_TIMEOUT,
 };
@@ -30,10 +30,10 @@ pub struct SharedScrubState {
     pub stats: Arc<JobStats>,
     pub env: Env,
     /// Whether tenants use the node.
-    pub is_busy: Box<dyn Fn() -> bool + Send + Sync>,
+    pub is_node_busy: Box<dyn Fn() -> bool + Send + Sync>,
     pub period: Duration,
     /// The progress file of older builds, which covers all disks. It is only read.
-    pub legacy_path: PathBuf,
+    pub legacy_progress_path: PathBuf,
     /// The progress of each disk.
     pub disk_stats: Mutex<BTreeMap<PathBuf, DiskScrubStats>>,
 }
@@ -41,7 +41,7 @@ pub struct SharedScrubState {
 impl SharedScrubState {
     /// Publishes the totals of the disks in service. The slowest disk determines the node's progress.
     pub fn publish(&self) {
-        let disks = self.chunks.local().disks().into_iter().filter(|disk| disk.is_in_service());
+        let disks = self.chunks.local_store().disks().into_iter().filter(|disk| disk.is_in_service());
         let per_disk: Vec<_> =
             disks.map(|disk| self.disk_stats.lock().get(disk.path()).cloned().unwrap_or_default()).collect();
         self.stats.update_scrub(|total| {
@@ -114,7 +114,7 @@ impl DiskScrub {
 
     /// Starts or resumes a pass if one is due. Returns the pause before the next step.
     async fn start_if_due(&mut self) -> Duration {
-        let SharedScrubState { env, period, legacy_path, .. } = &*self.shared;
+        let SharedScrubState { env, period, legacy_progress_path: legacy_path, .. } = &*self.shared;
         if self.saved_progress.is_none() {
             let disk_progress = SavedProgress::load(&self.progress_path(), &env.tasks).await;
             self.saved_progress = Some(if disk_progress == SavedProgress::default() {
@@ -127,7 +127,7 @@ impl DiskScrub {
         let saved_progress = self.saved_progress.clone().unwrap_or_default();
         self.update_stats(|disk_stats| disk_stats.verified_since = saved_progress.verified_since);
         let now = env.clock.now();
-        let wall_time = env.clock.wall();
+        let wall_time = env.clock.wall_time();
         let request = *self.shared.stats.scrub_request.lock();
         let is_requested = std::mem::replace(&mut self.last_request, request) != request;
 
@@ -152,7 +152,7 @@ impl DiskScrub {
             chunks: VecDeque::new(),
             resume_after,
             chunks_read: 0,
-            chunks_total: stats.chunks as u64,
+            chunks_total: stats.chunk_count as u64,
             throttle: Throttle::new(now),
             saved_at: now,
         });
@@ -191,7 +191,7 @@ impl DiskScrub {
             time_left,
             pass.chunks_total.saturating_sub(pass.chunks_read) + 1,
             bytes,
-            (self.shared.is_busy)(),
+            (self.shared.is_node_busy)(),
         );
 
         Ok(pass.throttle.reserve_slot(now, time_per_chunk).saturating_duration_since(now))
@@ -200,7 +200,7 @@ impl DiskScrub {
     /// Finishes a pass. Returns the pause before the next one.
     async fn finish_pass(&mut self, started_at: Timestamp) -> Duration {
         let saved_progress = SavedProgress { verified_since: Some(started_at), in_progress: None };
-        let pause = pause_until_next_pass(&saved_progress, self.shared.period, self.shared.env.clock.wall());
+        let pause = pause_until_next_pass(&saved_progress, self.shared.period, self.shared.env.clock.wall_time());
         self.save(saved_progress).await;
         self.update_stats(|disk_stats| (disk_stats.started_at, disk_stats.verified_since) = (None, Some(started_at)));
         self.update_stats(|disk_stats| disk_stats.finished_request = self.last_request);
@@ -210,7 +210,7 @@ impl DiskScrub {
     /// Reads a chunk. Returns its length.
     async fn verify(&self, chunk: ChunkId) -> Result<u32, String> {
         let SharedScrubState { chunks, stats, env, .. } = &*self.shared;
-        let _permit = self.disk.pacer().acquire(Class::Background, chunks.local().chunk_bytes().into()).await;
+        let _permit = self.disk.pacer().acquire(IoClass::Background, chunks.local_store().chunk_bytes().into()).await;
         match self.disk.verify(chunk, env.clock.now() + SCRUB_TIMEOUT).await.map_err(|error| error.to_string())? {
             CopyHealth::Intact { bytes } => Ok(bytes),
             CopyHealth::Missing => Ok(0),
@@ -218,7 +218,7 @@ impl DiskScrub {
                 tracing::error!(%chunk, why = reason, "a chunk is damaged on this disk; queued for repair");
                 chunks.report_missing_locally(chunk);
                 stats.update_scrub(|scrub| scrub.chunks_damaged += 1);
-                Ok(chunks.local().chunk_bytes())
+                Ok(chunks.local_store().chunk_bytes())
             }
         }
     }
@@ -230,7 +230,7 @@ impl DiskScrub {
     /// The disk's progress file, named after a hash of its directory.
     fn progress_path(&self) -> PathBuf {
         let hash = blake3::hash(self.disk.path().as_os_str().as_encoded_bytes());
-        self.shared.legacy_path.with_extension(format!("{}.json", hex::encode(&hash.as_bytes()[..8])))
+        self.shared.legacy_progress_path.with_extension(format!("{}.json", hex::encode(&hash.as_bytes()[..8])))
     }
 
     async fn save(&mut self, saved_progress: SavedProgress) {

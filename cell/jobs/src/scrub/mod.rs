@@ -12,36 +12,36 @@ mod saved;
 #[cfg(test)]
 mod tests;
 
-use super::{Context, Job, Progress, per_disk::PerDisk, stats::ScrubStats as DiskScrubStats};
+use super::{Job, JobContext, JobProgress, per_disk::PerDiskWorkers, stats::ScrubStats as DiskScrubStats};
 use disk::{DiskScrub, SharedScrubState};
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub struct Scrub {
     shared: Arc<SharedScrubState>,
-    disks: PerDisk<DiskScrub>,
+    disks: PerDiskWorkers<DiskScrub>,
 }
 
 impl Scrub {
     /// Creates a job that reads every chunk within `period`. `legacy_path` is the progress file of older builds; each
     /// disk's progress is saved next to it.
-    pub fn new(cx: Context, period: Duration, legacy_path: PathBuf) -> Self {
-        let Context { chunks, stats, tenant_load, env, .. } = cx;
+    pub fn new(cx: JobContext, period: Duration, legacy_path: PathBuf) -> Self {
+        let JobContext { chunks, stats, tenant_load, env, .. } = cx;
         let is_busy = Box::new(move || tenant_load.is_node_busy());
         Self::from_shared(SharedScrubState {
             chunks,
             stats,
             env,
-            is_busy,
+            is_node_busy: is_busy,
             period,
-            legacy_path,
+            legacy_progress_path: legacy_path,
             disk_stats: Mutex::default(),
         })
     }
 
     fn from_shared(shared: SharedScrubState) -> Self {
         Self {
-            disks: PerDisk::new(Arc::clone(shared.chunks.local()), shared.env.clock.clone()),
+            disks: PerDiskWorkers::new(Arc::clone(shared.chunks.local_store()), shared.env.clock.clone()),
             shared: Arc::new(shared),
         }
     }
@@ -58,10 +58,10 @@ impl Job for Scrub {
         outcome
     }
 
-    fn progress(&self) -> Progress {
+    fn progress(&self) -> JobProgress {
         let DiskScrubStats { started_at, chunks_read: read, chunks_total: total, chunks_damaged: damaged, .. } =
             self.shared.stats.snapshot().scrub;
         let activity = if started_at.is_some() { "verifying all chunks" } else { "waiting for the next pass" };
-        Progress { activity: activity.to_owned(), counts: vec![("read", read), ("of", total), ("damaged", damaged)] }
+        JobProgress { activity: activity.to_owned(), counts: vec![("read", read), ("of", total), ("damaged", damaged)] }
     }
 }

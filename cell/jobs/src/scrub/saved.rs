@@ -60,7 +60,7 @@ impl SavedProgress {
     /// Reads the saved progress; empty when it cannot be read.
     pub async fn load(path: &Path, tasks: &Tasks) -> Self {
         let path = path.to_owned();
-        let read = tasks.blocking(move || fs::read_to_string(path)).await;
+        let read = tasks.run_blocking_work(move || fs::read_to_string(path)).await;
         match read.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(text) => Self::decode(&text).unwrap_or_default(),
             Err(error) => {
@@ -79,7 +79,7 @@ impl SavedProgress {
     pub async fn save(&self, path: &Path, tasks: &Tasks) -> io::Result<()> {
         let text = self.encode();
         let path = path.to_owned();
-        let write_task = tasks.blocking(move || durable::replace_unsynced(&path, text.as_bytes()));
+        let write_task = tasks.run_blocking_work(move || durable::replace_unsynced(&path, text.as_bytes()));
         write_task.await.map_err(io::Error::other)?
     }
 }

@@ -1,24 +1,24 @@
 //! Tests scrub on several spinning disks, in simulated time.
 
 use super::*;
-use crate::slow_cell::{SPEED, SlowCell};
+use crate::slow_cell::{DISK_SPEED, SlowDiskCell};
 use bulkhead_model::NodeId;
 use std::path::Path;
 use tokio::time::{sleep, timeout};
 
 /// Runs a new scrub of the first node for `seconds`, and returns its stats.
-async fn run_new_scrub(cell: &SlowCell, dir: &Path, period_seconds: u64, seconds: u64) -> DiskScrubStats {
+async fn run_new_scrub(cell: &SlowDiskCell, dir: &Path, period_seconds: u64, seconds: u64) -> DiskScrubStats {
     run(&mut new_scrub(cell, dir, period_seconds), seconds).await
 }
 
-fn new_scrub(cell: &SlowCell, dir: &Path, period_seconds: u64) -> Scrub {
+fn new_scrub(cell: &SlowDiskCell, dir: &Path, period_seconds: u64) -> Scrub {
     Scrub::from_shared(SharedScrubState {
         chunks: cell.stores[0].clone(),
         stats: Arc::default(),
         env: cell.env.clone(),
-        is_busy: Box::new(|| true),
+        is_node_busy: Box::new(|| true),
         period: Duration::from_secs(period_seconds),
-        legacy_path: dir.join("scrub.json"),
+        legacy_progress_path: dir.join("scrub.json"),
         disk_stats: Mutex::default(),
     })
 }
@@ -35,9 +35,9 @@ async fn run(scrub: &mut Scrub, seconds: u64) -> DiskScrubStats {
 
 #[tokio::test(start_paused = true)]
 async fn hung_disk_does_not_delay_the_scrub_of_other_disks() {
-    let cell = SlowCell::start(300).await;
+    let cell = SlowDiskCell::start(300).await;
     let dir = tempfile::tempdir().expect("a directory");
-    let chunks_on_hung_disk = cell.stores[0].local().disks()[1].stats().chunks as u64;
+    let chunks_on_hung_disk = cell.stores[0].local_store().disks()[1].stats().chunk_count as u64;
     cell.io_simulators[0][1].set_hung(true);
     let counts = run_new_scrub(&cell, dir.path(), 10, 6).await;
     assert_eq!((counts.chunks_read, counts.verified_since), (300 - chunks_on_hung_disk, None));
@@ -45,7 +45,7 @@ async fn hung_disk_does_not_delay_the_scrub_of_other_disks() {
 
 #[tokio::test(start_paused = true)]
 async fn scrub_reads_sequentially_and_resumes_after_a_restart() {
-    let cell = SlowCell::start(2_400).await;
+    let cell = SlowDiskCell::start(2_400).await;
     let dir = tempfile::tempdir().expect("a directory");
     let busy_time = || cell.io_simulators[0].iter().map(|drive| drive.usage().busy_time).sum::<Duration>();
     let busy_time_before = busy_time();
@@ -55,7 +55,7 @@ async fn scrub_reads_sequentially_and_resumes_after_a_restart() {
     assert!(first_run.verified_since.is_none() && first_run.chunks_read > 1_800, "{first_run:?}");
 
     let time_per_chunk = (busy_time() - busy_time_before) / u32::try_from(first_run.chunks_read).expect("few");
-    assert!(time_per_chunk < SPEED.seek_time * 5 / 4, "{time_per_chunk:?} includes a seek");
+    assert!(time_per_chunk < DISK_SPEED.seek_time * 5 / 4, "{time_per_chunk:?} includes a seek");
     let second_run = run_new_scrub(&cell, dir.path(), 160, 30).await;
     assert!(
         second_run.verified_since.is_some() && (2_400 - first_run.chunks_read..700).contains(&second_run.chunks_read),
@@ -65,7 +65,7 @@ async fn scrub_reads_sequentially_and_resumes_after_a_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn each_requested_scrub_reads_every_chunk_without_pacing() {
-    let cell = SlowCell::start(300).await;
+    let cell = SlowDiskCell::start(300).await;
     let dir = tempfile::tempdir().expect("a directory");
     let mut scrub = new_scrub(&cell, dir.path(), 1_000_000);
     let stats = Arc::clone(&scrub.shared.stats);
@@ -73,7 +73,7 @@ async fn each_requested_scrub_reads_every_chunk_without_pacing() {
 
     // The first request interrupts a slow pass, and the second one the pause between passes.
     for new_node in [NodeId(4), NodeId(5)] {
-        let requested_at = cell.env.clock.wall();
+        let requested_at = cell.env.clock.wall_time();
         assert!(!stats.request_scrub(new_node));
         let counts = run(&mut scrub, 30).await;
         assert!(counts.chunks_read == 300 && counts.verified_since >= Some(requested_at), "{counts:?}");

@@ -1,23 +1,23 @@
 //! PutObjects and GetObjects: many small objects in one request. Each object succeeds or fails independently.
 
-use super::{ArchiveError, CallerBucket, Results, admit_stage, require_distinct, without_budgets};
+use super::{ArchiveError, BatchResults, CallerBucket, admit_stage, require_distinct_keys, with_unlimited_budgets};
 use crate::{
     Caller, NodeContext, OpError,
     body::{Body, DeclaredChecksum},
     budget::BudgetShare,
     data_keys::RequestedEncryption,
     etag, put_object,
-    store::{self, Content},
+    store::{self, ObjectData},
 };
 use bulkhead_cell_admission::cost::{Cost, DeclaredSize};
 use bulkhead_cell_index::{
-    command::{Condition, Rejection},
+    command::{Rejection, WriteCondition},
     record::{ChecksumAlgorithm, Object},
 };
 use bulkhead_cell_limits::archive::{BATCH_TIME_MAX, ITEMS_IN_FLIGHT_MAX};
 use bulkhead_model::rejection::Reason;
 use bulkhead_pieces::{limits::BATCH_BYTES_MAX, messages::FetchedObject};
-use bulkhead_s3::Work;
+use bulkhead_s3::WorkKind;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 
@@ -25,7 +25,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFutu
 #[derive(Debug, Clone)]
 pub struct WriteOptions {
     pub bucket: String,
-    pub condition: Condition,
+    pub condition: WriteCondition,
     pub encryption: RequestedEncryption,
 }
 
@@ -38,25 +38,27 @@ pub async fn put(
     caller: &Caller,
     options: &WriteOptions,
     objects: Vec<(String, Bytes)>,
-) -> Result<Results<String>, ArchiveError> {
-    require_distinct(objects.iter().map(|(key, _)| key))?;
+) -> Result<BatchResults<String>, ArchiveError> {
+    require_distinct_keys(objects.iter().map(|(key, _)| key))?;
     if objects.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > BATCH_BYTES_MAX {
         return Err(ArchiveError::BatchTooLarge);
     }
 
     CallerBucket::open(cell, caller, &options.bucket).await?;
     let batch_deadline = cell.env.clock.now() + BATCH_TIME_MAX;
-    let cell = &without_budgets(cell);
+    let cell = &with_unlimited_budgets(cell);
     let put_one = |n, key, bytes| async move {
         if cell.env.clock.now() > batch_deadline {
             return Err(OpError::Overloaded(Reason::Deadline).into());
         }
 
         let mut body = Body::from_bytes(bytes);
-        body.declared.checksum = Some(DeclaredChecksum::undeclared(ChecksumAlgorithm::Crc64Nvme));
-        let _permit =
-            admit_stage(caller, Cost::for_request(Work::Store, &DeclaredSize { body_bytes: body.len, max_keys: None }))
-                .await?;
+        body.declared_digests.checksum = Some(DeclaredChecksum::without_expected_value(ChecksumAlgorithm::Crc64Nvme));
+        let _permit = admit_stage(
+            caller,
+            Cost::for_request(WorkKind::Store, &DeclaredSize { body_bytes: body.len, max_keys: None }),
+        )
+        .await?;
         let request_id = caller.nth_request_id(n);
         let deadline = cell.commit_deadline();
         let caller = Caller { request_id, deadline, admission: None, ..caller.clone() };
@@ -64,9 +66,11 @@ pub async fn put(
         let request = put_object::Request { condition, encryption, ..put_object::Request::new(bucket, key, body) };
 
         match put_object::run(cell, &caller, request).boxed().await {
-            // Report a retryable error for this object instead of `Moved`, because the router cannot resend only a part
-            // of a batch to the new cell.
-            Err(OpError::Rejected(Rejection::Moved { .. })) => Err(OpError::Overloaded(Reason::AccountMoves).into()),
+            // Report a retryable error for this object instead of `AccountMoved`, because the router cannot resend only
+            // a part of a batch to the new cell.
+            Err(OpError::Rejected(Rejection::AccountMoved { .. })) => {
+                Err(OpError::Overloaded(Reason::AccountMoves).into())
+            }
             result => Ok::<_, ArchiveError>(etag::format(&result?.etag)),
         }
     };
@@ -84,21 +88,22 @@ pub async fn get(
     caller: &Caller,
     bucket: &str,
     keys: Vec<String>,
-) -> Result<(Results<FetchedObject>, BudgetShare), OpError> {
+) -> Result<(BatchResults<FetchedObject>, BudgetShare), OpError> {
     let bucket = &CallerBucket::open(cell, caller, bucket).await?;
     let permit = admit_stage(caller, Cost::from_units(keys.len() as u64)).await?;
-    let lookups = bucket.look_up(cell, caller, |bucket, caller| Ok(look_up_objects(bucket, caller, keys))).await?;
+    let lookups =
+        bucket.run_blocking_lookups(cell, caller, |bucket, caller| Ok(look_up_objects(bucket, caller, keys))).await?;
     drop(permit);
 
     let bytes: u64 = lookups.iter().flatten().map(|(_, object)| object.len).sum();
-    let share = cell.budgets.outgoing.for_account(caller.account).take_up_to(2 * bytes).await?;
-    let cell = &without_budgets(cell);
+    let share = cell.budgets.outgoing.for_account(caller.account).acquire_up_to(2 * bytes).await?;
+    let cell = &with_unlimited_budgets(cell);
     let fetch = |lookup: Result<(String, Object), ArchiveError>| async move {
         let (key, object) = lookup?;
         let data_key = bucket.data_key(cell, caller, &key, &object).boxed().await?;
         let etag = etag::format(&object.etag);
         let range = 0..object.len;
-        let slices = store::read(cell, caller, &bucket.view, Content::from_object(object, data_key), range).await?;
+        let slices = store::read(cell, caller, &bucket.view, ObjectData::from_object(object, data_key), range).await?;
         let slices: Vec<Bytes> = slices.try_collect().await.map_err(|error| error.0)?;
         Ok::<_, ArchiveError>(FetchedObject { etag, bytes: slices.concat().into() })
     };
@@ -108,10 +113,10 @@ pub async fn get(
 }
 
 /// Looks up each key. Returns an error for an object that the caller may not read or that does not fit in the response.
-fn look_up_objects(bucket: &CallerBucket, caller: &Caller, keys: Vec<String>) -> Results<(String, Object)> {
+fn look_up_objects(bucket: &CallerBucket, caller: &Caller, keys: Vec<String>) -> BatchResults<(String, Object)> {
     let mut remaining_bytes = BATCH_BYTES_MAX as u64;
     let look_up_object = |key: String| {
-        crate::validate::key(&key)?;
+        crate::validate::check_key(&key)?;
         let object = bucket.readable_object(caller, &key)?;
         remaining_bytes = remaining_bytes.checked_sub(object.len).ok_or(ArchiveError::BatchTooLarge)?;
         Ok((key, object))

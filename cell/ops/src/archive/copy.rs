@@ -1,31 +1,31 @@
 //! CopyObjects: copies objects by reference in one command, without reading their bytes.
 
 use super::{
-    ArchiveError, CallerBucket, Results, admit_stage,
+    ArchiveError, BatchResults, CallerBucket, admit_stage,
     batch::{WriteOptions, run_all},
-    require_distinct,
+    require_distinct_keys,
 };
 use crate::{
     Caller, NodeContext, OpError,
     authorise::authorise,
     bucket,
-    context::{recorded_outcome, unexpected_result},
+    context::{recorded_outcome, unexpected_response_error},
     data_keys::{self, EncryptionMethod},
     etag, staged_data, store, upgrade, validate,
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     apply::condition,
-    command::{Command, CommandResponse, Condition},
+    command::{Command, CommandResponse, WriteCondition},
     encryption::{Encryption, KeyKind},
     format::V14,
     manifest,
     record::{Layout, Object},
-    sharing::{ObjectCopy, ShareCommand},
+    sharing::{ObjectCopy, SharedWriteCommand},
 };
 use bulkhead_cell_limits::{COST_COMMIT, dedup::WRITE_WEIGHT_MAX};
 use bulkhead_pieces::messages::{CopyObjects, etags_digest};
-use bulkhead_policy::{Key, ValueList};
+use bulkhead_policy::{ConditionValueList, Key};
 use bulkhead_s3::Call;
 use futures::FutureExt as _;
 
@@ -33,26 +33,28 @@ pub enum Response {
     Copied,
     /// Nothing was copied. Contains the ETag of each source that could have been copied, and the error of each other
     /// source.
-    Rejected(Results<String>),
+    Rejected(BatchResults<String>),
 }
 
 /// Returns the source and destination keys of a request.
 ///
 /// # Errors
 /// Fails if a key is invalid or repeated.
-pub fn key_pairs(CopyObjects { from, to, names, .. }: &CopyObjects) -> Result<Vec<[String; 2]>, OpError> {
+pub fn key_pairs(
+    CopyObjects { source_prefix: from, target_prefix: to, names, .. }: &CopyObjects,
+) -> Result<Vec<[String; 2]>, OpError> {
     let mut pairs = Vec::new();
     for name in names {
         let pair = [from, to].map(|prefix| format!("{prefix}{name}"));
-        pair.iter().try_for_each(|key| validate::key(key))?;
+        pair.iter().try_for_each(|key| validate::check_key(key))?;
         pairs.push(pair);
     }
-    require_distinct(pairs.iter().flatten())?;
+    require_distinct_keys(pairs.iter().flatten())?;
     Ok(pairs)
 }
 
 /// # Errors
-/// After any error other than [`OpError::Unknown`], nothing was copied.
+/// After any error other than [`OpError::OutcomeUnknown`], nothing was copied.
 pub async fn run(
     cell: &NodeContext,
     caller: &Caller,
@@ -61,8 +63,9 @@ pub async fn run(
     digest: [u8; 32],
 ) -> Result<Response, OpError> {
     upgrade::require_format(cell, caller, V14, "CopyObjects").await?;
-    let to_response =
-        |result| if result == CommandResponse::Ok { Ok(Response::Copied) } else { Err(unexpected_result(&result)) };
+    let to_response = |result| {
+        if result == CommandResponse::Ok { Ok(Response::Copied) } else { Err(unexpected_response_error(&result)) }
+    };
     let bucket = &CallerBucket::open(cell, caller, &options.bucket).await?;
     if let Some(outcome) = recorded_outcome(&bucket.view, caller)? {
         return to_response(outcome?);
@@ -75,18 +78,20 @@ pub async fn run(
     }
 
     store::check_disk_space(cell)?;
-    let sse_s3 = &Encryption::new(cell.account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
+    let sse_s3 =
+        &Encryption::new(cell.get_or_create_account_key(caller, bucket.record.owner).await?.id, KeyKind::Account);
     let _permit = admit_stage(caller, Cost::from_units(COST_COMMIT + keys.len() as u64)).await?;
     let caller = &Caller { call: Some(Call::CopyObject), admission: None, ..caller.clone() };
     let node = cell.clone();
     let condition = options.condition.clone();
-    let lookup = bucket
-        .look_up(cell, caller, move |bucket, caller| Ok(authorise_copies(&node, bucket, caller, &condition, keys)));
+    let lookup = bucket.run_blocking_lookups(cell, caller, move |bucket, caller| {
+        Ok(authorise_copies(&node, bucket, caller, &condition, keys))
+    });
     let check = |lookup: Result<AuthorisedCopy, ArchiveError>| async move {
         lookup?.into_object_copy(cell, bucket, options, sse_s3).await
     };
     let checks = lookup.await?.into_iter().map(|lookup| check(lookup).boxed()).collect();
-    let copies: Results<ObjectCopy> = run_all(checks).await;
+    let copies: BatchResults<ObjectCopy> = run_all(checks).await;
     let etags = copies.iter().flatten().map(|copy| etag::format(&copy.etag)).collect::<Vec<_>>();
     if etags.len() < copies.len() || etags_digest(etags) != digest {
         return Ok(Response::Rejected(copies.into_iter().map(|copy| Ok(etag::format(&copy?.etag))).collect()));
@@ -94,7 +99,7 @@ pub async fn run(
 
     let condition = options.condition.clone();
     let copies = copies.into_iter().flatten().collect();
-    let command = Command::Share(ShareCommand::CopyObjects { bucket: bucket.record.id, condition, copies });
+    let command = Command::ShareBlobs(SharedWriteCommand::CopyObjects { bucket: bucket.record.id, condition, copies });
     to_response(cell.execute(caller, caller.request_id, command, cell.commit_deadline()).await?)
 }
 
@@ -109,9 +114,9 @@ fn authorise_copies(
     cell: &NodeContext,
     bucket: &CallerBucket,
     caller: &Caller,
-    condition: &Condition,
+    condition: &WriteCondition,
     keys: Vec<[String; 2]>,
-) -> Results<AuthorisedCopy> {
+) -> BatchResults<AuthorisedCopy> {
     let CallerBucket { view, name, record } = bucket;
     let mut manifest_bytes = 0u32;
     let authorise_copy = |[from, to]: [String; 2]| {
@@ -120,18 +125,19 @@ fn authorise_copies(
             return Err(ArchiveError::BatchTooLarge);
         }
 
-        let caller = caller.with_values(ValueList::default().with(&Key::CopySource, [format!("{name}/{from}")]));
+        let caller = caller
+            .with_condition_values(ConditionValueList::default().with(&Key::CopySource, [format!("{name}/{from}")]));
         authorise(view, &caller, Call::CopyObject, record, (name, &to).into())?;
         let source = bucket.readable_object(&caller, &from)?;
-        if *condition != Condition::default() {
+        if *condition != WriteCondition::default() {
             let current = view.object(record.id, &to).map_err(OpError::from)?;
             condition::check(condition, current.map(|object| object.etag)).map_err(OpError::from)?;
         }
 
         let runs = source.runs(0..source.len);
         if let Layout::Segments(segments) = &source.layout {
-            manifest_bytes =
-                manifest_bytes.saturating_add(manifest::weight(segments.len(), runs.len() + source.parts.len()));
+            manifest_bytes = manifest_bytes
+                .saturating_add(manifest::estimated_metadata_size(segments.len(), runs.len() + source.parts.len()));
         }
 
         if runs.iter().any(|run| staged_data::may_be_lost(cell, run)) {
@@ -155,20 +161,21 @@ impl AuthorisedCopy {
     ) -> Result<ObjectCopy, ArchiveError> {
         let Self { caller, keys: [from, to], source } = self;
         let new_encryption = match options.encryption.method {
-            Some(EncryptionMethod::Account) => Some(sse_s3.clone()),
+            Some(EncryptionMethod::SseS3) => Some(sse_s3.clone()),
             None if !bucket.record.encryption.has_default_key() => Some(sse_s3.clone()),
-            Some(EncryptionMethod::Named { .. } | EncryptionMethod::Customer(_)) | None => {
+            Some(EncryptionMethod::SseKms { .. } | EncryptionMethod::SseC(_)) | None => {
                 bucket.data_key(cell, &caller, &from, &source).boxed().await?;
-                let target = bucket::for_write(cell, &caller, Call::CopyObject, (&bucket.name, &to)).boxed().await?;
+                let target =
+                    bucket::authorise_write(cell, &caller, Call::CopyObject, (&bucket.name, &to)).boxed().await?;
                 let new_encryption =
-                    data_keys::select(cell, &caller, &target, &options.encryption, true).boxed().await?;
+                    data_keys::select_for_write(cell, &caller, &target, &options.encryption, true).boxed().await?;
                 new_encryption.key.map(|key| key.encryption)
             }
         };
 
         match source.encryption.zip(new_encryption) {
-            Some((old, new)) if old.account_key == new.account_key && old.kind == new.kind => {
-                Ok(ObjectCopy { from, to, etag: source.etag, modified: source.modified })
+            Some((old, new)) if old.account_key_id == new.account_key_id && old.key_kind == new.key_kind => {
+                Ok(ObjectCopy { from, to, etag: source.etag, modified_at: source.modified_at })
             }
             Some(_) | None => Err(ArchiveError::NotShareable("the copy would have another encryption key")),
         }

@@ -2,13 +2,13 @@
 //! ranges identified by fingerprints) of a stored object. Like a copy, a reference reads a few slices ahead without
 //! charging them to the memory budgets.
 
-use super::{ArchiveError, CallerBucket, admit_stage, foreign_bucket_error, without_budgets};
+use super::{ArchiveError, CallerBucket, admit_stage, foreign_bucket_error, with_unlimited_budgets};
 use crate::{
     Caller, NodeContext, OpError,
     context::run_blocking,
     dedup::fingerprint_key,
     download_body::ReadStream,
-    store::{self, Content},
+    store::{self, ObjectData},
     validate,
 };
 use bulkhead_cell_admission::cost::Cost;
@@ -16,7 +16,7 @@ use bulkhead_cell_index::command::Rejection;
 use bulkhead_cell_limits::{COST_VIEW, READ_SLICE_BYTES};
 use bulkhead_pieces::{
     Fingerprint, FingerprintKey, PIECE_BYTES_MAX,
-    delta::{Reference, Step},
+    delta::{DeltaStep, Reference},
     messages::ObjectName,
 };
 use bytes::{Bytes, BytesMut};
@@ -33,15 +33,15 @@ use std::collections::VecDeque;
 pub async fn expand(
     cell: &NodeContext,
     caller: &Caller,
-    step: Step,
+    step: DeltaStep,
 ) -> Result<BoxStream<'static, Result<Bytes, ArchiveError>>, ArchiveError> {
     Ok(match step {
-        Step::Literal(bytes) => stream::iter([Ok(bytes.freeze())]).boxed(),
-        Step::Zeros(len) => {
+        DeltaStep::Literal(bytes) => stream::iter([Ok(bytes.freeze())]).boxed(),
+        DeltaStep::Zeros(len) => {
             let zeros = move |offset| vec![0; usize::try_from(len - offset).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX)];
             stream::iter((0..len).step_by(PIECE_BYTES_MAX).map(move |offset: u64| Ok(zeros(offset).into()))).boxed()
         }
-        Step::Reference(reference) => {
+        DeltaStep::Reference(reference) => {
             // The client decides when a step arrives, so each reference gets a new deadline.
             let caller = Caller { deadline: cell.commit_deadline(), ..caller.clone() };
             stream::try_unfold(PieceReader::open(cell, &caller, reference).await?, PieceReader::next).boxed()
@@ -66,7 +66,7 @@ impl PieceReader {
     async fn open(cell: &NodeContext, caller: &Caller, reference: Reference) -> Result<Self, ArchiveError> {
         let end = reference.end();
         let Reference { source: ObjectName { bucket, key }, offset, pieces } = reference;
-        validate::key(&key)?;
+        validate::check_key(&key)?;
 
         let object_name = format!("{bucket}/{key}");
         let invalid = |reason| ArchiveError::InvalidPiece { object: object_name.clone(), offset, reason };
@@ -81,7 +81,7 @@ impl PieceReader {
         }?;
 
         let source = match bucket.readable_object(caller, &key) {
-            Err(OpError::Rejected(Rejection::NoSuchKey | Rejection::IsMarker { .. })) => {
+            Err(OpError::Rejected(Rejection::NoSuchKey | Rejection::IsDeleteMarker { .. })) => {
                 return Err(invalid("the object does not exist"));
             }
             Ok(source) if source.len < end => return Err(invalid("the object is too short")),
@@ -90,10 +90,10 @@ impl PieceReader {
 
         drop(permit);
         let data_key = bucket.data_key(cell, caller, &key, &source).await?;
-        let key = fingerprint_key(&cell.account_key(caller, bucket.record.owner).await?.secret);
-        let cell = without_budgets(cell);
+        let key = fingerprint_key(&cell.get_or_create_account_key(caller, bucket.record.owner).await?.secret);
+        let cell = with_unlimited_budgets(cell);
         let slices =
-            store::read(&cell, caller, &bucket.view, Content::from_object(source, data_key), offset..end).await;
+            store::read(&cell, caller, &bucket.view, ObjectData::from_object(source, data_key), offset..end).await;
         let slices = slices.map_err(|error| read_error(&object_name, offset, error))?;
         Ok(Self { cell, key, object_name, offset, pieces: pieces.into(), slices, unread_bytes: Bytes::new() })
     }

@@ -11,13 +11,13 @@ pub mod pieces;
 
 use crate::{
     Caller, NodeContext, OpError,
-    authorise::{authorise, hide_absence},
-    budget::Budgets,
+    authorise::{authorise, mask_not_found},
+    budget::MemoryBudgets,
     context::run_blocking,
     data_keys::{self, DataKey, ObjectLocation},
     read,
 };
-use bulkhead_cell_admission::{HeldUnits, cost::Cost};
+use bulkhead_cell_admission::{AdmissionPermit, cost::Cost};
 use bulkhead_cell_index::{
     command::Rejection,
     record::{Bucket, Object},
@@ -41,7 +41,7 @@ pub enum ArchiveError {
 }
 
 /// One result for each object of a batch.
-pub type Results<T> = Vec<Result<T, ArchiveError>>;
+pub type BatchResults<T> = Vec<Result<T, ArchiveError>>;
 
 /// A bucket of the caller's account in a linearizable view.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ struct CallerBucket {
 
 impl CallerBucket {
     async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<Self, OpError> {
-        Self::in_view(Arc::new(cell.view(caller).await?), caller, name)
+        Self::in_view(Arc::new(cell.linearizable_view(caller).await?), caller, name)
     }
 
     fn in_view(view: Arc<IndexView>, caller: &Caller, name: &str) -> Result<Self, OpError> {
@@ -69,8 +69,8 @@ impl CallerBucket {
     fn readable_object(&self, caller: &Caller, key: &String) -> Result<Object, OpError> {
         let Self { view, name, record } = self;
         authorise(view, caller, Call::GetObject, record, (name, key).into())?;
-        let result = read::find(view, record, key, None);
-        Ok(result.map_err(|error| hide_absence(view, caller, record, name, error))?.object)
+        let result = read::find_version(view, record, key, None);
+        Ok(result.map_err(|error| mask_not_found(view, caller, record, name, error))?.object)
     }
 
     /// Returns the encryption key of an object, if the caller may use it.
@@ -86,7 +86,7 @@ impl CallerBucket {
     }
 
     /// Runs many lookups on the blocking pool.
-    async fn look_up<T: Send + 'static>(
+    async fn run_blocking_lookups<T: Send + 'static>(
         &self,
         cell: &NodeContext,
         caller: &Caller,
@@ -105,18 +105,18 @@ pub fn foreign_bucket_error(bucket: &str) -> OpError {
 
 /// Waits until admission control admits work of this cost. The work is not used as a latency sample, so its duration
 /// does not affect the node's concurrency limit.
-async fn admit_stage(caller: &Caller, cost: Cost) -> Result<Option<HeldUnits>, OpError> {
-    Ok(caller.stage(cost).await?.map(HeldUnits::untimed))
+async fn admit_stage(caller: &Caller, cost: Cost) -> Result<Option<AdmissionPermit>, OpError> {
+    Ok(caller.admit_stage(cost).await?.map(AdmissionPermit::untimed))
 }
 
 /// Returns a context with unlimited memory budgets, for work whose memory is already reserved. Reserving it again could
 /// deadlock, because requests would hold some memory while waiting for more.
-fn without_budgets(cell: &NodeContext) -> NodeContext {
-    NodeContext { budgets: Budgets::new(u64::MAX), ..cell.clone() }
+fn with_unlimited_budgets(cell: &NodeContext) -> NodeContext {
+    NodeContext { budgets: MemoryBudgets::new(u64::MAX), ..cell.clone() }
 }
 
 /// Rejects empty or repeated keys, because the order of two writes to one key would be undefined.
-fn require_distinct<'k>(keys: impl IntoIterator<Item = &'k String>) -> Result<(), OpError> {
+fn require_distinct_keys<'k>(keys: impl IntoIterator<Item = &'k String>) -> Result<(), OpError> {
     let mut seen_keys = std::collections::BTreeSet::new();
     let are_distinct = keys.into_iter().all(|key| !key.is_empty() && seen_keys.insert(key));
     are_distinct.then_some(()).ok_or(OpError::InvalidRequest("The keys in a batch must be distinct and not empty."))

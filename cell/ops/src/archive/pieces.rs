@@ -11,10 +11,10 @@ use crate::{
     context::run_blocking,
     dedup::{
         fingerprint_key,
-        pack::{self, Entry},
+        pack::{self, TableEntry},
     },
     etag,
-    store::Blobs,
+    store::AccountBlobStore,
     upgrade,
 };
 use bulkhead_cell_admission::cost::Cost;
@@ -23,7 +23,7 @@ use bulkhead_cell_index::{
     command::Rejection,
     format::V14,
     keys,
-    manifest::{Run, Source},
+    manifest::{Run, SourceBlob},
     record::Object,
     sharing,
 };
@@ -33,12 +33,12 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_pieces::{
     Fingerprint,
-    filter::Filter,
+    filter::BloomFilter,
     limits::{FILTER_HINTS_MAX, PAGE_PIECES_MAX},
     messages::{FoundPieces, ObjectName, Piece, PieceFilter, PieceList},
 };
-use bulkhead_policy::{Key, ValueList};
-use bulkhead_raft_store::Reader as _;
+use bulkhead_policy::{ConditionValueList, Key};
+use bulkhead_raft_store::StateReader as _;
 use bulkhead_s3::Call;
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map},
@@ -60,7 +60,7 @@ pub async fn list(
     let mut pieces = Vec::new();
     let mut tables = BTreeMap::new();
     for run in object.runs(offset..object.len) {
-        if let Some(pack) = run.source.filter(|source| source.pieces > 0) {
+        if let Some(pack) = run.source.filter(|source| source.piece_count > 0) {
             let is_full = tables.len() == TABLES_READ_MAX;
             let table = match tables.entry(pack.segment.blob) {
                 btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
@@ -91,23 +91,23 @@ pub async fn filter(cell: &NodeContext, caller: &Caller, bucket: &str) -> Result
     authorise_in_account(caller, Call::GetPieceFilter.permission(), "arn:aws:s3:::*")?;
     let (bucket, blobs) = open(cell, caller, bucket).await?;
     let key = fingerprint_key(&blobs.secret).0;
-    caller.park();
+    caller.release_units();
 
     let memory_bytes = (FILTER_HINTS_MAX * size_of::<u64>()) as u64;
-    let _share = cell.budgets.outgoing.for_account(caller.account).take_up_to(memory_bytes).await?;
+    let _share = cell.budgets.outgoing.for_account(caller.account).acquire_up_to(memory_bytes).await?;
     let mut hints = Vec::new();
     let mut next = Some(0);
     while let Some(from) = next {
         if hints.len() >= FILTER_HINTS_MAX {
-            return Ok(PieceFilter { key, filter: Filter::default() });
+            return Ok(PieceFilter { key, filter: BloomFilter::default() });
         }
         let _permit = admit_stage(caller, Cost::from_units(HINTS_PER_PAGE as u64 / HINTS_PER_UNIT)).await?;
-        let page = bucket.look_up(cell, caller, move |bucket, _| page_of_hints(bucket, from)).await?;
+        let page = bucket.run_blocking_lookups(cell, caller, move |bucket, _| page_of_hints(bucket, from)).await?;
         next = page.get(HINTS_PER_PAGE - 1).and_then(|last| last.checked_add(1));
         hints.extend(page);
     }
 
-    run_blocking(cell, move || Ok(PieceFilter { key, filter: Filter::from_hints(&hints) })).await
+    run_blocking(cell, move || Ok(PieceFilter { key, filter: BloomFilter::from_hints(&hints) })).await
 }
 
 fn page_of_hints(bucket: &CallerBucket, from: u64) -> Result<Vec<u64>, OpError> {
@@ -139,13 +139,15 @@ pub async fn find(
     let (bucket, blobs) = open(cell, caller, bucket).await?;
     let mut unmatched_fingerprints: BTreeSet<Fingerprint> = fingerprints.iter().copied().collect();
     let permit = admit_stage(caller, Cost::from_units(fingerprints.len() as u64 / KEYS_LISTED_PER_UNIT)).await?;
-    let packs = bucket.look_up(cell, caller, move |bucket, _| hinted_packs(bucket, &fingerprints)).await?;
+    let packs = bucket.run_blocking_lookups(cell, caller, move |bucket, _| hinted_packs(bucket, &fingerprints)).await?;
     drop(permit);
 
     let mut pieces_by_object = BTreeMap::<ObjectName, Vec<Piece>>::new();
     for pack in packs {
         let (name, object) = match bucket
-            .look_up(cell, caller, move |caller_bucket, caller| find_referencing_object(caller_bucket, caller, pack))
+            .run_blocking_lookups(cell, caller, move |caller_bucket, caller| {
+                find_referencing_object(caller_bucket, caller, pack)
+            })
             .await
         {
             Err(OpError::AccessDenied(_) | OpError::Rejected(_)) => continue,
@@ -169,7 +171,7 @@ pub async fn find(
     Ok(FoundPieces { objects: pieces_by_object.into_iter().collect() })
 }
 
-fn hinted_packs(bucket: &CallerBucket, fingerprints: &[Fingerprint]) -> Result<Vec<Source>, OpError> {
+fn hinted_packs(bucket: &CallerBucket, fingerprints: &[Fingerprint]) -> Result<Vec<SourceBlob>, OpError> {
     let mut packs = Vec::new();
     for fingerprint in fingerprints {
         let pack = sharing::find_pack_by_fingerprint(bucket.view.reader(), bucket.record.owner, fingerprint.prefix())?;
@@ -183,7 +185,7 @@ fn hinted_packs(bucket: &CallerBucket, fingerprints: &[Fingerprint]) -> Result<V
 fn find_referencing_object(
     caller_bucket: &CallerBucket,
     caller: &Caller,
-    pack: Source,
+    pack: SourceBlob,
 ) -> Result<(ObjectName, Object), OpError> {
     let Some(BlobState::Referenced { bucket, key, .. }) =
         keys::blobs::row(pack.segment.blob).get(caller_bucket.view.reader())?
@@ -193,22 +195,22 @@ fn find_referencing_object(
 
     let name = caller_bucket.view.bucket_state(bucket)?.ok_or(Rejection::NoSuchBucket)?.name;
     let bucket = CallerBucket::in_view(Arc::clone(&caller_bucket.view), caller, &name)?;
-    let listing_caller = caller.with_values(ValueList::default().with(&Key::Prefix, [&key]));
+    let listing_caller = caller.with_condition_values(ConditionValueList::default().with(&Key::Prefix, [&key]));
     authorise(&bucket.view, &listing_caller, Call::ListObjectsV2, &bucket.record, (&name).into())?;
 
     let object = bucket.readable_object(caller, &key)?;
     Ok((ObjectName { bucket: name, key }, object))
 }
 
-async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(CallerBucket, Blobs), OpError> {
+async fn open(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(CallerBucket, AccountBlobStore), OpError> {
     upgrade::require_format(cell, caller, V14, "Deduplication").await?;
     let bucket = CallerBucket::open(cell, caller, name).await?;
-    let key = cell.account_key(caller, bucket.record.owner).await?;
-    Ok((bucket, Blobs::new(cell, caller, key.account, &key.secret)))
+    let key = cell.get_or_create_account_key(caller, bucket.record.owner).await?;
+    Ok((bucket, AccountBlobStore::new(cell, caller, key.account, &key.secret)))
 }
 
 /// Reads a pack's table of pieces. A damaged table is treated as empty, so that the client sends those pieces again.
-async fn read_table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
+async fn read_table(blobs: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
     match pack::read_table(blobs, pack).await {
         Err(OpError::Internal(reason)) => {
             tracing::warn!(pack = ?pack.segment.blob, why = %reason, "cannot read the table of a pack, so its pieces \
@@ -221,7 +223,7 @@ async fn read_table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> 
 
 /// Returns the pieces that lie entirely within a run, a byte range of the pack that starts at `offset` of its object.
 /// The pack's other pieces are excluded, because they may belong to objects that the caller cannot read.
-fn pieces_in_run(table: &[Entry], run: Run, offset: u64) -> impl Iterator<Item = Piece> {
+fn pieces_in_run(table: &[TableEntry], run: Run, offset: u64) -> impl Iterator<Item = Piece> {
     table[table.partition_point(|entry| entry.offset < run.offset)..]
         .iter()
         .take_while(move |entry| entry.offset + u64::from(entry.len) <= run.offset + run.len)

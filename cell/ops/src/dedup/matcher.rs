@@ -6,13 +6,13 @@
 //! pack cannot affect the new object.
 
 use super::{Piece, pack};
-use crate::{OpError, store::Blobs};
+use crate::{OpError, store::AccountBlobStore};
 use bulkhead_cell_index::{
-    manifest::{Run, Source},
+    manifest::{Run, SourceBlob},
     sharing,
 };
 use bulkhead_cell_limits::dedup::{
-    BATCH_PACKS_KEPT, BATCH_PACKS_MAX, BATCH_TABLES_MAX, SHORT_SLICES_AHEAD, TABLES_CACHED_MAX,
+    BATCH_PACKS_KEPT, BATCH_PACKS_MAX, BATCH_TABLES_MAX, READ_AHEAD_SHORT_SLICES, TABLES_CACHED_MAX,
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
@@ -23,10 +23,10 @@ use std::{
 };
 
 /// The pack that contains a piece and the piece's offset in it, or `None` if the piece was not found.
-type PieceMatch = Option<(Source, u64)>;
+type PieceMatch = Option<(SourceBlob, u64)>;
 
 pub(super) struct Matcher<'b> {
-    blobs: &'b Blobs,
+    blobs: &'b AccountBlobStore,
     /// The runs (byte ranges of blobs) that form the object's previous version, starting at the current position in the
     /// body.
     previous_runs: VecDeque<Run>,
@@ -35,13 +35,13 @@ pub(super) struct Matcher<'b> {
 }
 
 struct PackTable {
-    pack: Source,
+    pack: SourceBlob,
     /// The offset of each piece in the pack. Empty if the pack is unreadable.
     offsets: BTreeMap<Fingerprint, u64>,
 }
 
 impl<'b> Matcher<'b> {
-    pub fn new(blobs: &'b Blobs, previous_runs: Vec<Run>) -> Self {
+    pub fn new(blobs: &'b AccountBlobStore, previous_runs: Vec<Run>) -> Self {
         Self { blobs, previous_runs: previous_runs.into(), tables: VecDeque::new() }
     }
 
@@ -61,7 +61,8 @@ impl<'b> Matcher<'b> {
             })
             .collect();
 
-        let failed_packs: Vec<Option<Source>> = stream::iter(checks).buffered(SHORT_SLICES_AHEAD).try_collect().await?;
+        let failed_packs: Vec<Option<SourceBlob>> =
+            stream::iter(checks).buffered(READ_AHEAD_SHORT_SLICES).try_collect().await?;
         for pack in failed_packs.into_iter().flatten() {
             self.tables.iter_mut().filter(|table| table.pack == pack).for_each(|table| table.offsets.clear());
             matches
@@ -74,12 +75,12 @@ impl<'b> Matcher<'b> {
     }
 
     /// Returns the packs that may contain these pieces and whose tables are not cached yet.
-    fn candidate_packs(&mut self, pieces: &[Piece]) -> Result<Vec<Source>, OpError> {
-        let view = self.blobs.cell.index.local();
+    fn candidate_packs(&mut self, pieces: &[Piece]) -> Result<Vec<SourceBlob>, OpError> {
+        let view = self.blobs.cell.index.local_view();
         let mut suggested_packs = Vec::new();
         let mut remaining_bytes: u64 = pieces.iter().map(|piece| piece.bytes.len() as u64).sum();
         while let Some(run) = self.previous_runs.front_mut().filter(|_| remaining_bytes > 0) {
-            suggested_packs.extend(run.source.filter(|source| source.pieces > 0));
+            suggested_packs.extend(run.source.filter(|source| source.piece_count > 0));
             let consumed_bytes = run.len.min(remaining_bytes);
             run.len -= consumed_bytes;
             remaining_bytes -= consumed_bytes;
@@ -143,8 +144,8 @@ fn assign_to_packs(tables: &VecDeque<PackTable>, pieces: &[Piece]) -> Vec<PieceM
 
 /// Groups the pieces that are consecutive in both the body and a pack. For each group, returns the pack, the byte range
 /// in the pack, and the range of indexes into `pieces`.
-fn contiguous_groups(pieces: &[Piece], matches: &[PieceMatch]) -> Vec<(Source, Range<u64>, Range<usize>)> {
-    let mut groups: Vec<(Source, Range<u64>, Range<usize>)> = Vec::new();
+fn contiguous_groups(pieces: &[Piece], matches: &[PieceMatch]) -> Vec<(SourceBlob, Range<u64>, Range<usize>)> {
+    let mut groups: Vec<(SourceBlob, Range<u64>, Range<usize>)> = Vec::new();
     for (index, (piece, piece_match)) in pieces.iter().zip(matches).enumerate() {
         let Some((pack, offset)) = *piece_match else { continue };
         let end = offset + piece.bytes.len() as u64;
@@ -165,11 +166,11 @@ fn contiguous_groups(pieces: &[Piece], matches: &[PieceMatch]) -> Vec<(Source, R
 /// Compares `byte_range` of the pack with the pieces. Returns the pack if the bytes differ or cannot be read, and
 /// `None` if they match.
 async fn find_mismatch(
-    blobs: &Blobs,
-    pack: Source,
+    blobs: &AccountBlobStore,
+    pack: SourceBlob,
     byte_range: Range<u64>,
     pieces: &[Piece],
-) -> Result<Option<Source>, OpError> {
+) -> Result<Option<SourceBlob>, OpError> {
     let comparison = blobs.read(pack, byte_range).await.and_then(|stored| {
         let mismatch_error =
             || OpError::Internal("a piece differs from the stored one with the same fingerprint".into());
@@ -202,7 +203,7 @@ fn is_equal(stored: &[Bytes], pieces: &[Piece]) -> bool {
 }
 
 /// Returns `None` for an unreadable pack. The upload does not fail, because it has the bytes and can store them again.
-fn skip_if_unreadable<T>(pack: Source, result: Result<T, OpError>) -> Result<Option<T>, OpError> {
+fn skip_if_unreadable<T>(pack: SourceBlob, result: Result<T, OpError>) -> Result<Option<T>, OpError> {
     match result {
         Err(error @ (OpError::Overloaded(_) | OpError::SlowDown(_))) => Err(error),
         Err(error) => {

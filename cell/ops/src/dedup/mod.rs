@@ -12,25 +12,25 @@ pub mod rewrite;
 use super::{
     NodeContext, OpError,
     body::{Body, BodyError},
-    budget::Budget,
+    budget::MemoryBudget,
     data_keys::DataKey,
     digests::{self, BodyHasher},
     encryption::Secret,
     staged_data::{SharedData, StagedData},
-    store::Blobs,
+    store::AccountBlobStore,
     upload_body::{ChunkReader, VerifiedBody, check_size_limit},
 };
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_index::{
     encryption::KeyKind,
     keys,
-    manifest::{self, AssembledLayout, Run, Source},
+    manifest::{self, AssembledLayout, Run, SourceBlob},
     record::{BlobId, Bucket, Layout},
-    sharing::References,
+    sharing::BlobReferences,
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX,
-    dedup::{BATCH_BYTES, PACK_BYTES, UPLOAD_PIECES_REMEMBERED_MAX},
+    dedup::{LOOKUP_BATCH_BYTES, PACK_TARGET_BYTES, UPLOAD_PIECES_REMEMBERED_MAX},
 };
 use bulkhead_pieces::{Fingerprint, FingerprintKey};
 use bytes::Bytes;
@@ -60,42 +60,43 @@ pub fn should_deduplicate(
     len: Option<u64>,
 ) -> Result<bool, OpError> {
     Ok(len.is_none_or(|len| len > cell.chunking.inline_bytes_max.unwrap_or(0).into())
-        && key.is_some_and(|key| key.encryption.kind == KeyKind::Account)
-        && keys::buckets::deduplication(bucket.id).get(cell.index.local().reader())?.is_some())
+        && key.is_some_and(|key| key.encryption.key_kind == KeyKind::Account)
+        && keys::buckets::deduplication(bucket.id).get(cell.index.local_view().reader())?.is_some())
 }
 
-/// Returns the [estimated size](manifest::weight) in bytes of the manifest (the list of pack ranges that form an
-/// object) for a body of `len` bytes that shares no data.
+/// Returns the [estimated size](manifest::estimated_metadata_size) in bytes of the manifest (the list of pack ranges
+/// that form an object) for a body of `len` bytes that shares no data.
 pub(super) fn min_manifest_bytes(len: Option<u64>) -> u32 {
-    let pack_count = usize::try_from(len.unwrap_or(PART_BYTES_MAX).min(PART_BYTES_MAX) / PACK_BYTES).unwrap_or(0) + 1;
-    manifest::weight(pack_count, pack_count)
+    let pack_count =
+        usize::try_from(len.unwrap_or(PART_BYTES_MAX).min(PART_BYTES_MAX) / PACK_TARGET_BYTES).unwrap_or(0) + 1;
+    manifest::estimated_metadata_size(pack_count, pack_count)
 }
 
 /// Stores the new pieces of `body`. `previous_runs` is the data that the body probably replaces. No more pieces are
 /// shared once the estimated size of the manifest reaches `manifest_bytes_max`.
 pub(super) fn store(
-    blobs: &Blobs,
+    blobs: &AccountBlobStore,
     body: Body,
     previous_runs: Vec<Run>,
     manifest_bytes_max: u32,
 ) -> BoxFuture<'_, Result<StagedData, OpError>> {
     Box::pin(async move {
-        let Blobs { cell, caller, .. } = blobs;
-        let Body { stream, len, declared: declared_digests } = body;
+        let AccountBlobStore { cell, caller, .. } = blobs;
+        let Body { stream, len, declared_digests } = body;
         check_size_limit(len.unwrap_or(0))?;
 
         // Allow about as many chunks in flight as an ordinary upload has. One flush writes either one large chunk or
         // several small ones, so fewer flushes are allowed if chunks are small.
-        let flushes_max = if cell.chunking.chunk_bytes < BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
+        let flushes_max = if cell.chunking.chunk_bytes < LOOKUP_BATCH_BYTES { 2 } else { CHUNKS_IN_FLIGHT_MAX };
 
         // Reserve the memory for the whole request at once. Requests that held some memory while waiting for more could
         // deadlock.
         let budget = cell.budgets.incoming.for_account(caller.account);
-        let needed_bytes =
-            u64::from(BATCH_BYTES) + flushes_max as u64 * u64::from(cell.chunking.chunk_bytes.max(BATCH_BYTES));
-        let _memory_share = budget.take_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
-        let unlimited_budget = Budget::without_reserve(u64::MAX);
-        let mut chunk_reader = ChunkReader::new(stream, len, BATCH_BYTES, None, &unlimited_budget);
+        let needed_bytes = u64::from(LOOKUP_BATCH_BYTES)
+            + flushes_max as u64 * u64::from(cell.chunking.chunk_bytes.max(LOOKUP_BATCH_BYTES));
+        let _memory_share = budget.acquire_up_to(needed_bytes.min(len.unwrap_or(u64::MAX))).await?;
+        let unlimited_budget = MemoryBudget::without_reserve(u64::MAX);
+        let mut chunk_reader = ChunkReader::new(stream, len, LOOKUP_BATCH_BYTES, None, &unlimited_budget);
         let algorithm = declared_digests.checksum.as_ref().map(|checksum| checksum.algorithm);
         let mut body_hasher = BodyHasher::new(&cell.md5_pool, algorithm, declared_digests.sha256.is_some());
         let mut builder =
@@ -108,14 +109,14 @@ pub(super) fn store(
                 let next = tokio::select! {
                     biased;
                     next = chunk_reader.next_plaintext() => next?,
-                    () = budget.wait_for_reclaim() => return Err(BodyError::TooSlow.into()),
+                    () = budget.wait_until_share_must_yield() => return Err(BodyError::TooSlow.into()),
                 };
 
                 let bytes = next.as_ref().map(|(bytes, _)| bytes.clone());
                 Ok((
                     next,
                     match bytes {
-                        Some(bytes) => body_hasher.add(bytes).await?,
+                        Some(bytes) => body_hasher.update(bytes).await?,
                         None => body_hasher,
                     },
                 ))
@@ -131,12 +132,13 @@ pub(super) fn store(
 
         let ((), packs) = try_join(flushes.try_collect::<()>().boxed(), builder.pack_writer.finish()).await?;
         let body_digests = body_hasher.finish().await?;
-        digests::compare(declared_digests, &body_digests)?;
+        digests::verify_declared(declared_digests, &body_digests)?;
         builder.sources.extend(packs.iter().map(|pack| (pack.source.segment.blob, pack.source)));
 
         let resolve_source =
             |Run { source, offset, len }| Run { source: source.map(|blob| builder.sources[&blob]), offset, len };
-        let AssembledLayout { segments, manifest, origins } = builder.runs.into_iter().map(resolve_source).collect();
+        let AssembledLayout { segments, manifest, origin_blob_ids: origins } =
+            builder.runs.into_iter().map(resolve_source).collect();
         let (new_blobs, leases) =
             packs.into_iter().map(|pack| ((pack.source.segment.blob, pack.hints), pack.lease)).unzip();
 
@@ -145,10 +147,14 @@ pub(super) fn store(
                 len: chunk_reader.received_bytes(),
                 etag: body_digests.etag,
                 checksum: body_digests.checksum,
-                inline: None,
+                inline_data: None,
             },
             layout: Layout::Segments(segments),
-            shared: Some(SharedData { manifest, origins, references: References { new: new_blobs, source: None } }),
+            shared: Some(SharedData {
+                manifest,
+                origins,
+                references: BlobReferences { new_blobs, source_bucket: None },
+            }),
             leases,
         })
     })
@@ -186,7 +192,7 @@ impl Piece {
 
 /// Collects the runs (byte ranges of packs) that form a body.
 struct RunBuilder<'b> {
-    blobs: &'b Blobs,
+    blobs: &'b AccountBlobStore,
     matcher: Matcher<'b>,
     pack_writer: PackWriter<'b>,
     /// The start of a piece that continues in the next batch.
@@ -196,12 +202,12 @@ struct RunBuilder<'b> {
     recent_pieces: BTreeMap<[u8; 32], Run<BlobId>>,
     runs: Vec<Run<BlobId>>,
     /// The existing packs that the runs reference.
-    sources: BTreeMap<BlobId, Source>,
+    sources: BTreeMap<BlobId, SourceBlob>,
     manifest_bytes_max: u32,
 }
 
 impl<'b> RunBuilder<'b> {
-    fn new(blobs: &'b Blobs, previous_runs: Vec<Run>, manifest_bytes_max: u32) -> Self {
+    fn new(blobs: &'b AccountBlobStore, previous_runs: Vec<Run>, manifest_bytes_max: u32) -> Self {
         let matcher = Matcher::new(blobs, previous_runs);
         let pack_writer = PackWriter::new(blobs);
         let (partial_piece, recent_pieces, runs, sources) = Default::default();
@@ -212,7 +218,8 @@ impl<'b> RunBuilder<'b> {
     async fn add(&mut self, batch: Option<(Bytes, bool)>) -> Result<(), OpError> {
         let Some((bytes, is_last_batch)) = batch else { return Ok(()) };
         let pieces = self.cut_into_pieces(bytes, is_last_batch).await?;
-        let may_share = manifest::weight(self.sources.len(), self.runs.len()) < self.manifest_bytes_max;
+        let may_share =
+            manifest::estimated_metadata_size(self.sources.len(), self.runs.len()) < self.manifest_bytes_max;
         let matches = if may_share { self.matcher.find(&pieces).await? } else { vec![None; pieces.len()] };
         for (piece, piece_match) in pieces.into_iter().zip(matches) {
             let len = piece.bytes.len() as u64;
@@ -240,11 +247,11 @@ impl<'b> RunBuilder<'b> {
     }
 
     async fn cut_into_pieces(&mut self, bytes: Bytes, is_last_batch: bool) -> Result<Vec<Piece>, OpError> {
-        let Blobs { cell, caller, secret, .. } = self.blobs;
-        let _permit = caller.stage(Cost::for_read(bytes.len() as u64)).await?;
+        let AccountBlobStore { cell, caller, secret, .. } = self.blobs;
+        let _permit = caller.admit_stage(Cost::for_read(bytes.len() as u64)).await?;
         let key = fingerprint_key(secret);
         let partial_piece = std::mem::take(&mut self.partial_piece);
-        let cut_task = cell.env.tasks.blocking(move || {
+        let cut_task = cell.env.tasks.run_blocking_work(move || {
             let data = if partial_piece.is_empty() { bytes } else { [&partial_piece[..], &bytes].concat().into() };
             let piece = |piece| Piece {
                 bytes: data.slice_ref(piece),
@@ -252,7 +259,7 @@ impl<'b> RunBuilder<'b> {
                 is_zeros: bulkhead_pieces::is_zeros(piece),
             };
 
-            let pieces: Vec<Piece> = bulkhead_pieces::cut(&data, is_last_batch).map(piece).collect();
+            let pieces: Vec<Piece> = bulkhead_pieces::split_into_pieces(&data, is_last_batch).map(piece).collect();
             let partial_piece = data[pieces.iter().map(|piece| piece.bytes.len()).sum()..].to_vec();
             (pieces, partial_piece)
         });

@@ -13,27 +13,27 @@ use crate::{
     OpError,
     encryption::blocks::{BlobCipher, ChunkPosition},
     range::chunk_id,
-    store::{self, Blobs},
+    store::{self, AccountBlobStore},
 };
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     epochs::BlobLease,
-    manifest::{Run, Source},
+    manifest::{Run, SourceBlob},
     record::{BlobId, Segment},
 };
 use bulkhead_cell_limits::{
     CHUNKS_IN_FLIGHT_MAX,
-    dedup::{HINT_INTERVAL_BYTES, PACK_BYTES},
+    dedup::{HINT_INTERVAL_BYTES, PACK_TARGET_BYTES},
 };
 use bulkhead_pieces::Fingerprint;
 use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
 
-pub const ENTRY_BYTES: usize = 20;
+pub const TABLE_ENTRY_BYTES: usize = 20;
 
 /// An entry in a pack's table, which describes one piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entry {
+pub struct TableEntry {
     pub fingerprint: Fingerprint,
     pub offset: u64,
     pub len: u32,
@@ -43,16 +43,17 @@ pub struct Entry {
 ///
 /// # Errors
 /// Fails if the pack cannot be read or its table is inconsistent with its length.
-pub async fn read_table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpError> {
+pub async fn read_table(blobs: &AccountBlobStore, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
     let invalid = || OpError::Internal(format!("the table of pack {:x} is damaged", u128::from(pack.segment.blob)));
-    let table_start = pack.segment.len.checked_sub(u64::from(pack.pieces) * ENTRY_BYTES as u64).ok_or_else(invalid)?;
+    let table_start =
+        pack.segment.len.checked_sub(u64::from(pack.piece_count) * TABLE_ENTRY_BYTES as u64).ok_or_else(invalid)?;
     let bytes = blobs.read(pack, table_start..pack.segment.len).await?.concat();
     let mut entries = Vec::new();
     let mut offset = 0;
 
-    for &[fingerprint @ .., a, b, c, d] in bytes.as_chunks::<ENTRY_BYTES>().0 {
+    for &[fingerprint @ .., a, b, c, d] in bytes.as_chunks::<TABLE_ENTRY_BYTES>().0 {
         let len = u32::from_be_bytes([a, b, c, d]);
-        entries.push(Entry { fingerprint: Fingerprint(fingerprint), offset, len });
+        entries.push(TableEntry { fingerprint: Fingerprint(fingerprint), offset, len });
         offset += u64::from(len);
     }
 
@@ -61,7 +62,7 @@ pub async fn read_table(blobs: &Blobs, pack: Source) -> Result<Vec<Entry>, OpErr
 
 /// Returns the pack's hints: the fingerprint prefixes under which the index lists the pack, so that later uploads can
 /// find it. The first piece in every `HINT_INTERVAL_BYTES` provides one.
-pub fn hints(table: &[Entry]) -> Vec<u64> {
+pub fn fingerprint_hints(table: &[TableEntry]) -> Vec<u64> {
     let groups = table.chunk_by(|entry, next| entry.offset / HINT_INTERVAL_BYTES == next.offset / HINT_INTERVAL_BYTES);
     let mut hints: Vec<u64> = groups.map(|group| group[0].fingerprint.prefix()).collect();
     // Also index the second-to-last piece. If bytes are inserted into a file and it is uploaded again, its content
@@ -75,7 +76,7 @@ pub fn hints(table: &[Entry]) -> Vec<u64> {
 
 /// A newly written pack. It can be garbage-collected unless a committed command references it.
 pub struct NewPack {
-    pub source: Source,
+    pub source: SourceBlob,
     pub hints: Vec<u64>,
     /// Protects the pack from garbage collection. Must be held until the outcome of the command is known.
     pub lease: BlobLease,
@@ -83,7 +84,7 @@ pub struct NewPack {
 
 /// Appends pieces to new packs. Full chunks stay in memory until the caller flushes them.
 pub struct PackWriter<'b> {
-    blobs: &'b Blobs,
+    blobs: &'b AccountBlobStore,
     open_pack: Option<OpenPack>,
     closed_packs: Vec<NewPack>,
     full_chunks: Vec<(ChunkId, Bytes)>,
@@ -92,7 +93,7 @@ pub struct PackWriter<'b> {
 struct OpenPack {
     lease: BlobLease,
     cipher: Box<BlobCipher>,
-    table: Vec<Entry>,
+    table: Vec<TableEntry>,
     len: u64,
     chunk_bytes: u32,
     /// The index of the chunk that is being filled, whose plaintext is in `chunk`.
@@ -101,7 +102,7 @@ struct OpenPack {
 }
 
 impl<'b> PackWriter<'b> {
-    pub fn new(blobs: &'b Blobs) -> Self {
+    pub fn new(blobs: &'b AccountBlobStore) -> Self {
         Self { blobs, open_pack: None, closed_packs: Vec::new(), full_chunks: Vec::new() }
     }
 
@@ -110,11 +111,11 @@ impl<'b> PackWriter<'b> {
     /// # Errors
     /// Fails if no blob id can be obtained.
     pub async fn add(&mut self, fingerprint: Fingerprint, piece: &[u8]) -> Result<Run<BlobId>, OpError> {
-        let Blobs { cell, secret, .. } = self.blobs;
+        let AccountBlobStore { cell, secret, .. } = self.blobs;
         let pack = match &mut self.open_pack {
             Some(pack) => pack,
             None => {
-                let lease = cell.index.lease_blob(cell.commit_deadline()).await?;
+                let lease = cell.index.lease_blob_id(cell.commit_deadline()).await?;
                 let cipher = Box::new(BlobCipher::new(secret, lease.blob()));
                 let chunk_bytes = cell.chunking.chunk_bytes;
                 let (table, chunk) = Default::default();
@@ -124,9 +125,9 @@ impl<'b> PackWriter<'b> {
 
         let len = u32::try_from(piece.len()).expect("a piece's length fits in a u32");
         let run = Run { source: Some(pack.lease.blob()), offset: pack.len, len: len.into() };
-        pack.table.push(Entry { fingerprint, offset: pack.len, len });
+        pack.table.push(TableEntry { fingerprint, offset: pack.len, len });
         pack.append(piece, &mut self.full_chunks);
-        if pack.len >= PACK_BYTES {
+        if pack.len >= PACK_TARGET_BYTES {
             self.close();
         }
         Ok(run)
@@ -135,7 +136,7 @@ impl<'b> PackWriter<'b> {
     /// Returns a future that stores the chunks that are currently full. More pieces can be added while it runs. After
     /// an error, the writer must be dropped.
     pub fn flush(&mut self) -> BoxFuture<'b, Result<(), OpError>> {
-        let Blobs { cell, caller, account, .. } = self.blobs;
+        let AccountBlobStore { cell, caller, account, .. } = self.blobs;
         let put = move |(id, bytes)| store::put_chunk(cell, caller, *account, id, bytes);
         let chunks = stream::iter(std::mem::take(&mut self.full_chunks).into_iter().map(Ok));
         chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT_MAX, put).boxed()
@@ -163,8 +164,9 @@ impl<'b> PackWriter<'b> {
         let OpenPack { lease, len, chunk_bytes, .. } = pack;
         let blob = lease.blob();
         let pieces = u32::try_from(table.len()).expect("a pack's piece count fits in a u32");
-        let source = Source { segment: Segment { blob, len, chunk_bytes }, origin: blob, pieces };
-        self.closed_packs.push(NewPack { source, hints: hints(&table), lease });
+        let source =
+            SourceBlob { segment: Segment { blob, len, chunk_bytes }, origin_blob_id: blob, piece_count: pieces };
+        self.closed_packs.push(NewPack { source, hints: fingerprint_hints(&table), lease });
     }
 }
 

@@ -1,21 +1,21 @@
 //! Reclaims space in a deduplicated blob (a pack) that is mostly unreferenced, by copying the bytes that are still used
 //! into a new blob. The copy is read back and verified before any object can reference it.
 
-use super::pack::{self, ENTRY_BYTES, Entry};
+use super::pack::{self, TABLE_ENTRY_BYTES, TableEntry};
 use crate::{
     Caller, NodeContext, OpError, Requester,
     body::{Body, BodyStream, DeclaredDigests},
     data_keys::DataKey,
     digests::BodyHasher,
-    store::{self, Blobs, Content},
+    store::{self, AccountBlobStore, ObjectData},
     upload_body::ChunkingPolicy,
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     epochs::BlobLease,
-    manifest::{AssembledLayout, Run, Source},
+    manifest::{AssembledLayout, Run, SourceBlob},
     record::Layout,
-    relocation::{PackCommand, Ranges, Replacement},
+    relocation::{BlobReplacement, ByteRanges, PackCommand},
 };
 use bulkhead_cell_limits::packs::{COMMIT_ATTEMPTS, COMMIT_RETRY_PAUSE, COPIED_BYTES_PER_SECOND, UNUSED_BYTES_MIN};
 use bulkhead_model::{AccountId, RequestId};
@@ -40,16 +40,21 @@ impl<'c> Rewriter<'c> {
     /// # Errors
     /// Fails if the account's key is unavailable.
     pub async fn new(cell: &'c NodeContext, account: AccountId) -> Result<Self, OpError> {
-        let view = cell.index.local();
+        let view = cell.index.local_view();
         let id = view.account_key(account)?.ok_or(Rejection::NoSuchAccount)?.id;
-        let key = cell.stored_key(&internal_caller(cell, account), &view, account, id).await?;
+        let key = cell.account_key_by_id(&internal_caller(cell, account), &view, account, id).await?;
         Ok(Self { cell, account, key: DataKey::from_account_key(key) })
     }
 
     /// # Errors
     /// Fails like [`pack::read_table`].
-    pub async fn read_table(&self, pack: Source) -> Result<Vec<Entry>, OpError> {
-        let blobs = Blobs::new(self.cell, &internal_caller(self.cell, self.account), self.account, self.key.secret());
+    pub async fn read_table(&self, pack: SourceBlob) -> Result<Vec<TableEntry>, OpError> {
+        let blobs = AccountBlobStore::new(
+            self.cell,
+            &internal_caller(self.cell, self.account),
+            self.account,
+            self.key.secret(),
+        );
         pack::read_table(&blobs, pack).await
     }
 
@@ -58,10 +63,14 @@ impl<'c> Rewriter<'c> {
     ///
     /// # Errors
     /// Fails if `old` cannot be read or the copy cannot be stored.
-    pub async fn copy(&self, old: Source, used_ranges: &Ranges) -> Result<Option<(Replacement, BlobLease)>, OpError> {
-        let entries = if old.pieces > 0 { self.read_table(old).await? } else { Vec::new() };
+    pub async fn copy(
+        &self,
+        old: SourceBlob,
+        used_ranges: &ByteRanges,
+    ) -> Result<Option<(BlobReplacement, BlobLease)>, OpError> {
+        let entries = if old.piece_count > 0 { self.read_table(old).await? } else { Vec::new() };
         let (kept_ranges, table) = extend_to_whole_pieces(used_ranges, &entries);
-        let len = kept_ranges.bytes();
+        let len = kept_ranges.total_bytes();
         if !is_mostly_unused(old.segment.len, len) {
             return Ok(None);
         }
@@ -76,14 +85,15 @@ impl<'c> Rewriter<'c> {
 
         let assembly: AssembledLayout = runs.collect();
         let paced_stream = self.read(assembly, len).await?.and_then(move |bytes| {
-            let pause = clock.pause(Duration::from_micros(bytes.len() as u64 * 1_000_000 / COPIED_BYTES_PER_SECOND));
+            let pause =
+                clock.sleep_coarse(Duration::from_micros(bytes.len() as u64 * 1_000_000 / COPIED_BYTES_PER_SECOND));
             async move {
                 pause.await;
                 Ok(bytes)
             }
         });
 
-        let body = Body { stream: paced_stream.boxed(), len: Some(len), declared: DeclaredDigests::default() };
+        let body = Body { stream: paced_stream.boxed(), len: Some(len), declared_digests: DeclaredDigests::default() };
         let chunking = ChunkingPolicy { inline_bytes_max: None, ..cell.chunking };
         let stored_body = store::store_body(
             cell,
@@ -100,16 +110,16 @@ impl<'c> Rewriter<'c> {
             self.read(AssembledLayout { segments: vec![segment], ..AssembledLayout::default() }, len).await?;
         let mut body_hasher = BodyHasher::new(&cell.md5_pool, None, false);
         while let Some(bytes) = read_back.try_next().await? {
-            body_hasher = body_hasher.add(bytes).await?;
+            body_hasher = body_hasher.update(bytes).await?;
         }
         if body_hasher.finish().await?.etag != stored_body.body.etag {
             return Err(OpError::Internal("the rewritten pack does not match the original, which is kept".into()));
         }
 
         let pieces = u32::try_from(table.len()).expect("the new pack has no more pieces than the old one");
-        let new = Source { segment, origin: segment.blob, pieces };
+        let new = SourceBlob { segment, origin_blob_id: segment.blob, piece_count: pieces };
         Ok(Some((
-            Replacement { kept_ranges, new_blob: new, fingerprint_prefixes: pack::hints(&table) },
+            BlobReplacement { kept_ranges, new_blob: new, fingerprint_prefixes: pack::fingerprint_hints(&table) },
             stored_body.lease,
         )))
     }
@@ -129,22 +139,22 @@ impl<'c> Rewriter<'c> {
                 Err(error) if attempts < COMMIT_ATTEMPTS && !matches!(error, OpError::Rejected(_)) => attempts += 1,
                 outcome => return outcome.map(drop),
             }
-            cell.env.clock.pause(COMMIT_RETRY_PAUSE).await;
+            cell.env.clock.sleep_coarse(COMMIT_RETRY_PAUSE).await;
         }
     }
 
     async fn read(
         &self,
-        AssembledLayout { segments, manifest, origins }: AssembledLayout,
+        AssembledLayout { segments, manifest, origin_blob_ids: origins }: AssembledLayout,
         len: u64,
     ) -> Result<BodyStream, OpError> {
         let mut key = self.key.clone();
-        key.encryption.origins = origins;
-        let content = Content { layout: Layout::Segments(segments), manifest, len, key: Some(key) };
+        key.encryption.origin_blob_ids = origins;
+        let content = ObjectData { layout: Layout::Segments(segments), manifest, len, data_key: Some(key) };
         store::read_for_copy(
             self.cell,
             &internal_caller(self.cell, self.account),
-            self.cell.index.local(),
+            self.cell.index.local_view(),
             content,
             0..len,
         )
@@ -155,17 +165,17 @@ impl<'c> Rewriter<'c> {
 /// Extends the used ranges of a pack to cover whole pieces and their entries in the pack's table. Table entries store
 /// no offsets, so concatenating the extended ranges gives a valid pack. Returns the ranges and the table of that new
 /// pack.
-fn extend_to_whole_pieces(used_ranges: &Ranges, table: &[Entry]) -> (Ranges, Vec<Entry>) {
+fn extend_to_whole_pieces(used_ranges: &ByteRanges, table: &[TableEntry]) -> (ByteRanges, Vec<TableEntry>) {
     let mut kept_ranges = used_ranges.clone();
     let mut entries = Vec::new();
     let mut offset = 0;
     let table_start = table.last().map_or(0, |last| last.offset + u64::from(last.len));
-    for (entry, entry_offset) in table.iter().zip((table_start..).step_by(ENTRY_BYTES)) {
+    for (entry, entry_offset) in table.iter().zip((table_start..).step_by(TABLE_ENTRY_BYTES)) {
         let piece = entry.offset..entry.offset + u64::from(entry.len);
         if used_ranges.overlaps(&piece) {
             kept_ranges.add(piece);
-            kept_ranges.add(entry_offset..entry_offset + ENTRY_BYTES as u64);
-            entries.push(Entry { offset, ..*entry });
+            kept_ranges.add(entry_offset..entry_offset + TABLE_ENTRY_BYTES as u64);
+            entries.push(TableEntry { offset, ..*entry });
             offset += u64::from(entry.len);
         }
     }

@@ -13,7 +13,7 @@
 
 use super::{DecryptionError, Secret};
 use bulkhead_cell_index::{
-    encryption::{BLOCK_BYTES, TAG_BYTES, stored_bytes},
+    encryption::{BLOCK_BYTES, TAG_BYTES, encrypted_size},
     record::BlobId,
 };
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -42,7 +42,7 @@ impl ChunkPosition {
     /// Returns the range of stored bytes needed to decrypt the range `plaintext`: complete blocks with their tags.
     pub fn stored_range(&self, plaintext: &Range<u32>) -> Range<u32> {
         let blocks = self.blocks_around(plaintext);
-        stored_bytes(blocks.start)..stored_bytes(blocks.end)
+        encrypted_size(blocks.start)..encrypted_size(blocks.end)
     }
 
     /// Returns the plaintext range of the blocks that overlap `plaintext`.
@@ -66,7 +66,7 @@ impl BlobCipher {
 
     /// Returns the stored form of a chunk. `plaintext` must have `chunk.len` bytes.
     pub fn encrypt(&self, chunk: ChunkPosition, plaintext: &[u8]) -> Vec<u8> {
-        let mut stored = Vec::with_capacity(stored_bytes(chunk.len) as usize);
+        let mut stored = Vec::with_capacity(encrypted_size(chunk.len) as usize);
         for (block_number, block) in (0..).zip(plaintext.chunks(BLOCK_LEN)) {
             let offset = stored.len();
             let (nonce, aad) = self.nonce_and_aad(chunk, block_number);
@@ -208,7 +208,7 @@ mod tests {
             let chunk = ChunkPosition { index: 2, len: blocks * BLOCK_BYTES + extra_bytes, is_last };
             let plaintext = content(chunk.len);
             let stored = Bytes::from(cipher(1).encrypt(chunk, &plaintext));
-            prop_assert_eq!(stored.len(), stored_bytes(chunk.len) as usize);
+            prop_assert_eq!(stored.len(), encrypted_size(chunk.len) as usize);
             let start = from.index(plaintext.len());
             let end = start + 1 + to.index(plaintext.len() - start);
             for (start, end) in [(start, end), (0, plaintext.len()), (start, plaintext.len())] {

@@ -5,12 +5,12 @@
 //! has not served yet. Each node reports its preferred root key to the others, which is called an offer. The cell
 //! switches to a root key only when all nodes offer it.
 
-use super::{KeyError, Secret, roots::RootKey};
+use super::{RootKeyError, Secret, roots::RootKey};
 use arc_swap::ArcSwap;
 use bulkhead_cell_index::encryption::{AccountKey, AccountKeyId, RootKeyName, RootKeys};
 use bulkhead_cell_limits::encryption::UNWRAPPED_KEYS_MAX;
 use bulkhead_model::{AccountId, NodeId};
-use bulkhead_raft_store::ReportPart;
+use bulkhead_raft_store::PeerStatusExchange;
 use bulkhead_service::env::Rng;
 use http::Method;
 use parking_lot::{Mutex, RwLock};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// The key of an account, unwrapped.
 #[derive(Debug, Clone)]
-pub struct UnwrappedKey {
+pub struct UnwrappedAccountKey {
     pub account: AccountId,
     pub id: AccountKeyId,
     pub secret: Secret,
@@ -32,11 +32,11 @@ pub struct Keyring(Arc<Shared>);
 struct Shared {
     /// The root keys, with the preferred key first and the cell key last.
     roots: ArcSwap<Vec<RootKey>>,
-    unwrapped_keys: RwLock<BTreeMap<AccountId, UnwrappedKey>>,
+    unwrapped_keys: RwLock<BTreeMap<AccountId, UnwrappedAccountKey>>,
     offers: Mutex<Offers>,
     /// The last error that prevented a request from obtaining its key. It is kept until [`Keyring::take_failure`] is
     /// called.
-    last_error: Mutex<Option<KeyError>>,
+    last_error: Mutex<Option<RootKeyError>>,
 }
 
 /// The root key that each node prefers and has verified.
@@ -63,7 +63,7 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails with the name of the missing key.
-    pub fn set_roots(&self, roots: Vec<RootKey>, cell_roots: Option<&RootKeys>) -> Result<(), KeyError> {
+    pub fn set_root_keys(&self, roots: Vec<RootKey>, cell_roots: Option<&RootKeys>) -> Result<(), RootKeyError> {
         check_required_roots(&roots, cell_roots)?;
         let mut offers = self.0.offers.lock();
         self.0.roots.store(Arc::new(roots));
@@ -73,17 +73,17 @@ impl Keyring {
 
     /// # Errors
     /// Fails if this node lacks a root key that the cell needs.
-    pub fn check(&self, cell_roots: Option<&RootKeys>) -> Result<(), KeyError> {
+    pub fn check_required_root_keys(&self, cell_roots: Option<&RootKeys>) -> Result<(), RootKeyError> {
         check_required_roots(&self.0.roots.load(), cell_roots)
     }
 
     /// The names of this node's root keys, the preferred one first.
-    pub fn root_names(&self) -> Vec<RootKeyName> {
+    pub fn root_key_names(&self) -> Vec<RootKeyName> {
         self.0.roots.load().iter().map(|root| root.name.clone()).collect()
     }
 
     /// This node's root keys, the preferred one first.
-    pub fn roots(&self) -> Arc<Vec<RootKey>> {
+    pub fn root_keys(&self) -> Arc<Vec<RootKey>> {
         self.0.roots.load_full()
     }
 
@@ -92,12 +92,12 @@ impl Keyring {
         find(&self.0.roots.load(), name).map_or_else(|_| format!("\"{name}\""), ToString::to_string)
     }
 
-    pub fn record_failure(&self, error: KeyError) {
+    pub fn record_failure(&self, error: RootKeyError) {
         *self.0.last_error.lock() = Some(error);
     }
 
     /// Returns and clears the last recorded failure.
-    pub fn take_failure(&self) -> Option<KeyError> {
+    pub fn take_failure(&self) -> Option<RootKeyError> {
         self.0.last_error.lock().take()
     }
 
@@ -106,10 +106,10 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails if the key cannot wrap and unwrap a secret.
-    pub async fn offer_preferred(&self, rng: &Rng) -> Result<(), KeyError> {
+    pub async fn offer_preferred(&self, rng: &Rng) -> Result<(), RootKeyError> {
         let roots = self.0.roots.load_full();
         if let Some(root) = roots.first().filter(|_| self.0.offers.lock().local.is_none()) {
-            root.wrap_checked(rng, AccountId::PROBE, &Secret::random(rng)).await?;
+            root.wrap_and_verify(rng, AccountId::PROBE, &Secret::random(rng)).await?;
             self.0.offers.lock().local = Some(root.name.clone());
         }
         Ok(())
@@ -129,12 +129,12 @@ impl Keyring {
     /// Returns the root key that should wrap a new account's key. If the cell has no current root key yet, this is a
     /// key that all nodes have.
     pub fn root_for_new_key(&self, cell_roots: Option<RootKeys>) -> RootKeyName {
-        let cell_key_name = || self.root_names().pop().expect("the root keys always include the cell key");
+        let cell_key_name = || self.root_key_names().pop().expect("the root keys always include the cell key");
         cell_roots.map(|roots| roots.current).or_else(|| self.agreed_root().ok()).unwrap_or_else(cell_key_name)
     }
 
     /// The key of an account, if it is in memory.
-    pub fn cached(&self, account: AccountId, id: AccountKeyId) -> Option<UnwrappedKey> {
+    pub fn cached_account_key(&self, account: AccountId, id: AccountKeyId) -> Option<UnwrappedAccountKey> {
         self.0.unwrapped_keys.read().get(&account).filter(|key| key.id == id).cloned()
     }
 
@@ -142,16 +142,20 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails if its root key is missing or unusable.
-    pub async fn open(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<UnwrappedKey, KeyError> {
-        if let Some(key) = self.cached(account, wrapped_key.id) {
+    pub async fn unwrap_account_key(
+        &self,
+        account: AccountId,
+        wrapped_key: &AccountKey,
+    ) -> Result<UnwrappedAccountKey, RootKeyError> {
+        if let Some(key) = self.cached_account_key(account, wrapped_key.id) {
             return Ok(key);
         }
 
         let roots = self.0.roots.load_full();
-        let key = UnwrappedKey {
+        let key = UnwrappedAccountKey {
             account,
             id: wrapped_key.id,
-            secret: find(&roots, &wrapped_key.root)?.unwrap(account, wrapped_key).await?,
+            secret: find(&roots, &wrapped_key.root_key_name)?.unwrap_key(account, wrapped_key).await?,
         };
 
         let mut unwrapped_keys = self.0.unwrapped_keys.write();
@@ -167,15 +171,15 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails if the root key is missing or unusable.
-    pub async fn wrap(
+    pub async fn wrap_account_key(
         &self,
         rng: &Rng,
         root: &RootKeyName,
         account: AccountId,
         key: &Secret,
-    ) -> Result<AccountKey, KeyError> {
+    ) -> Result<AccountKey, RootKeyError> {
         let roots = self.0.roots.load_full();
-        find(&roots, root)?.wrap_checked(rng, account, key).await
+        find(&roots, root)?.wrap_and_verify(rng, account, key).await
     }
 
     /// Returns up to `max` accounts with cached keys, starting after `after`.
@@ -190,17 +194,17 @@ impl Keyring {
     }
 }
 
-fn find<'r>(roots: &'r [RootKey], name: &RootKeyName) -> Result<&'r RootKey, KeyError> {
-    roots.iter().find(|root| root.name == *name).ok_or_else(|| KeyError::Missing(name.clone()))
+fn find<'r>(roots: &'r [RootKey], name: &RootKeyName) -> Result<&'r RootKey, RootKeyError> {
+    roots.iter().find(|root| root.name == *name).ok_or_else(|| RootKeyError::Missing(name.clone()))
 }
 
-fn check_required_roots(roots: &[RootKey], cell_roots: Option<&RootKeys>) -> Result<(), KeyError> {
+fn check_required_roots(roots: &[RootKey], cell_roots: Option<&RootKeys>) -> Result<(), RootKeyError> {
     cell_roots.into_iter().flat_map(RootKeys::required_keys).try_for_each(|name| find(roots, name).map(drop))
 }
 
 /// Exchanges offers between the nodes. Each node responds with the name of its preferred root key, or with an empty
 /// body if it has not verified that key yet.
-impl ReportPart for Keyring {
+impl PeerStatusExchange for Keyring {
     fn route(&self) -> (Method, &'static str) {
         (Method::GET, "/peer/v1/root-key")
     }

@@ -12,7 +12,7 @@ mod secret;
 pub mod startup;
 mod vault;
 
-pub use keyring::{Keyring, UnwrappedKey};
+pub use keyring::{Keyring, UnwrappedAccountKey};
 pub use secret::Secret;
 
 use bulkhead_cell_index::encryption::RootKeyName;
@@ -24,7 +24,7 @@ pub struct DecryptionError;
 
 /// Why a root key cannot wrap or unwrap an account's key. The messages are intended for operators.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum KeyError {
+pub enum RootKeyError {
     #[error("this node lacks the root key \"{0}\"")]
     Missing(RootKeyName),
     #[error("the root key \"{root}\" cannot be used: {reason}")]

@@ -1,22 +1,22 @@
 //! Wraps and unwraps the versions of named keys (tenants' KMS keys). Each version is a secret that is wrapped by the
 //! account's key and bound to its key id and version number.
 
-use super::{DecryptionError, Secret, UnwrappedKey};
+use super::{DecryptionError, Secret, UnwrappedAccountKey};
 use bulkhead_cell_index::{encryption::NamedKeyId, named_key::NamedKey};
 use bulkhead_service::env::Rng;
 
-impl UnwrappedKey {
+impl UnwrappedAccountKey {
     /// Adds the first or next version to one of the account's named keys.
     ///
     /// The first secret is random. Later secrets are derived from it and the account's key. If a recovery from an older
     /// backup loses a rotation, rotating again therefore produces the same secret.
-    pub fn add_version(&self, rng: &Rng, key: &mut NamedKey) {
-        let label = version_label(key.id, key.versions.len());
-        let secret = match self.open_version(key, 0) {
+    pub fn add_named_key_version(&self, rng: &Rng, key: &mut NamedKey) {
+        let label = version_label(key.id, key.wrapped_versions.len());
+        let secret = match self.unwrap_named_key_version(key, 0) {
             Ok(first_secret) => self.secret.derive("rotation", first_secret.derive("rotation", &label).bytes()),
             Err(DecryptionError) => Secret::random(rng),
         };
-        key.versions.push(self.secret.wrap(rng, &secret, &label).into());
+        key.wrapped_versions.push(self.secret.wrap_key(rng, &secret, &label).into());
     }
 
     /// Rewraps all versions of a named key with this account key instead of `previous_secret`.
@@ -29,9 +29,9 @@ impl UnwrappedKey {
         previous_secret: &Secret,
         key: &mut NamedKey,
     ) -> Result<(), DecryptionError> {
-        for (version, wrapped) in key.versions.iter_mut().enumerate() {
+        for (version, wrapped) in key.wrapped_versions.iter_mut().enumerate() {
             let label = version_label(key.id, version);
-            *wrapped = self.secret.wrap(rng, &previous_secret.unwrap(wrapped, &label)?, &label).into();
+            *wrapped = self.secret.wrap_key(rng, &previous_secret.unwrap_key(wrapped, &label)?, &label).into();
         }
         Ok(())
     }
@@ -40,9 +40,10 @@ impl UnwrappedKey {
     ///
     /// # Errors
     /// Fails if the key has no such version, or the version was wrapped for another account, key or version number.
-    pub fn open_version(&self, key: &NamedKey, version: u32) -> Result<Secret, DecryptionError> {
+    pub fn unwrap_named_key_version(&self, key: &NamedKey, version: u32) -> Result<Secret, DecryptionError> {
         let version = usize::try_from(version).map_err(|_| DecryptionError)?;
-        self.secret.unwrap(key.versions.get(version).ok_or(DecryptionError)?, &version_label(key.id, version))
+        self.secret
+            .unwrap_key(key.wrapped_versions.get(version).ok_or(DecryptionError)?, &version_label(key.id, version))
     }
 }
 
@@ -59,25 +60,26 @@ mod tests {
         testing::{account, named_keys::key},
     };
 
-    fn account_key(byte: u8) -> UnwrappedKey {
-        UnwrappedKey { account: account(1), id: AccountKeyId([byte; 8]), secret: Secret::new([byte; 32]) }
+    fn account_key(byte: u8) -> UnwrappedAccountKey {
+        UnwrappedAccountKey { account: account(1), id: AccountKeyId([byte; 8]), secret: Secret::new([byte; 32]) }
     }
 
     #[test]
     fn version_unwraps_only_for_its_account_key_and_number() {
         let rng = Rng::from_seed(1);
         let current = account_key(1);
-        let mut named_key = NamedKey { versions: Vec::new(), ..key(1) };
-        let open = |key: &NamedKey, version| current.open_version(key, version).map(|secret| *secret.bytes());
-        current.add_version(&rng, &mut named_key);
+        let mut named_key = NamedKey { wrapped_versions: Vec::new(), ..key(1) };
+        let open =
+            |key: &NamedKey, version| current.unwrap_named_key_version(key, version).map(|secret| *secret.bytes());
+        current.add_named_key_version(&rng, &mut named_key);
 
         let first = open(&named_key, 0).expect("the account key unwraps the version");
-        current.add_version(&rng, &mut named_key);
+        current.add_named_key_version(&rng, &mut named_key);
         assert_eq!(open(&named_key, 0), Ok(first));
         assert_ne!(open(&named_key, 1).expect("the account key unwraps the version"), first);
-        assert!(open(&named_key, 2).is_err() && account_key(2).open_version(&named_key, 0).is_err());
+        assert!(open(&named_key, 2).is_err() && account_key(2).unwrap_named_key_version(&named_key, 0).is_err());
         assert!(open(&NamedKey { id: key(2).id, ..named_key.clone() }, 0).is_err());
-        named_key.versions.swap(0, 1);
+        named_key.wrapped_versions.swap(0, 1);
         assert!(open(&named_key, 0).is_err() && open(&named_key, 1).is_err());
     }
 
@@ -85,21 +87,22 @@ mod tests {
     fn rewrapped_versions_keep_their_secrets() {
         let rng = Rng::from_seed(1);
         let [previous, current] = [1, 2].map(account_key);
-        let mut named_key = NamedKey { versions: Vec::new(), ..key(1) };
-        previous.add_version(&rng, &mut named_key);
-        previous.add_version(&rng, &mut named_key);
-        let secret = *previous.open_version(&named_key, 1).expect("the account key unwraps the version").bytes();
+        let mut named_key = NamedKey { wrapped_versions: Vec::new(), ..key(1) };
+        previous.add_named_key_version(&rng, &mut named_key);
+        previous.add_named_key_version(&rng, &mut named_key);
+        let secret =
+            *previous.unwrap_named_key_version(&named_key, 1).expect("the account key unwraps the version").bytes();
 
         current.rewrap_versions(&rng, &previous.secret, &mut named_key).expect("the previous key unwraps all versions");
 
-        assert_eq!(current.open_version(&named_key, 1).map(|secret| *secret.bytes()), Ok(secret));
+        assert_eq!(current.unwrap_named_key_version(&named_key, 1).map(|secret| *secret.bytes()), Ok(secret));
     }
 
     #[test]
     fn stored_version_stays_readable() {
         const STORED: &str = "54743dc5e24d2a413b159584ac5e097fc1763ffa6abd3cba997f2a849db7\
                               ac416ca6dc8bc78fe297f473050d8e9e1d15378106b3f2ca38f0f577ea15";
-        let named_key = NamedKey { versions: vec![hex::decode(STORED).expect("hex digits").into()], ..key(1) };
-        assert!(account_key(1).open_version(&named_key, 0).is_ok());
+        let named_key = NamedKey { wrapped_versions: vec![hex::decode(STORED).expect("hex digits").into()], ..key(1) };
+        assert!(account_key(1).unwrap_named_key_version(&named_key, 0).is_ok());
     }
 }

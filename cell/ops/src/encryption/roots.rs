@@ -5,8 +5,8 @@
 //! keys with the preferred one.
 
 use super::{
-    KeyError, Secret,
-    vault::{self, Vault, VaultKey},
+    RootKeyError, Secret,
+    vault::{self, VaultClient, VaultKeyConfig},
 };
 use bulkhead_cell_index::encryption::{AccountKey, AccountKeyId, RootKeyName};
 use bulkhead_cell_limits::encryption::ROOT_KEYS_MAX;
@@ -34,7 +34,7 @@ struct File {
 enum Entry {
     /// A file with 32 bytes in hex.
     File(PathBuf),
-    Vault(VaultKey),
+    Vault(VaultKeyConfig),
 }
 
 impl Validate for File {
@@ -62,7 +62,7 @@ pub struct RootKeyList {
 enum KeySource {
     /// The key's bytes, and its path as written in the list. The path is `None` for the cell key.
     Bytes([u8; 32], Option<PathBuf>),
-    Vault(VaultKey),
+    Vault(VaultKeyConfig),
 }
 
 impl std::fmt::Debug for RootKeyList {
@@ -106,7 +106,7 @@ pub struct RootKey {
 
 enum Backend {
     Local(Secret, Option<PathBuf>),
-    Vault(Box<Vault>),
+    Vault(Box<VaultClient>),
 }
 
 impl RootKey {
@@ -114,14 +114,14 @@ impl RootKey {
     ///
     /// # Errors
     /// Fails if the Vault client cannot be created.
-    pub fn open_all(key_list: &RootKeyList, tasks: &Tasks) -> Result<Vec<Self>, KeyError> {
+    pub fn open_all(key_list: &RootKeyList, tasks: &Tasks) -> Result<Vec<Self>, RootKeyError> {
         let open = |source: &KeySource| match source {
             KeySource::Bytes(bytes, file) => Ok(Self::from_bytes(*bytes, file.clone())),
             KeySource::Vault(key) => {
                 let name = RootKeyName(key.name());
-                match Vault::new(key, &key_list.directory, tasks.clone()) {
+                match VaultClient::new(key, &key_list.directory, tasks.clone()) {
                     Ok(vault) => Ok(Self { name, backend: Backend::Vault(Box::new(vault)) }),
-                    Err(reason) => Err(KeyError::Unusable { root: name, reason }),
+                    Err(reason) => Err(RootKeyError::Unusable { root: name, reason }),
                 }
             }
         };
@@ -138,28 +138,28 @@ impl RootKey {
 
     /// # Errors
     /// Fails if the request to Vault fails.
-    pub async fn wrap(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, KeyError> {
+    pub async fn wrap(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, RootKeyError> {
         let associated_data = account.value().to_be_bytes();
         let wrapped = match &self.backend {
-            Backend::Local(root, _) => root.wrap(rng, key, &associated_data),
+            Backend::Local(root, _) => root.wrap_key(rng, key, &associated_data),
             Backend::Vault(vault) => vault
                 .encrypt(&[&key.bytes()[..], &associated_data].concat())
                 .await
                 .map_err(|reason| self.unusable_error(reason))?,
         };
 
-        Ok(AccountKey { id: account_key_id(key), root: self.name.clone(), wrapped: wrapped.into() })
+        Ok(AccountKey { id: account_key_id(key), root_key_name: self.name.clone(), wrapped_key: wrapped.into() })
     }
 
     /// # Errors
     /// Fails if the request to Vault fails, or the result is not this account's key.
-    pub async fn unwrap(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<Secret, KeyError> {
+    pub async fn unwrap_key(&self, account: AccountId, wrapped_key: &AccountKey) -> Result<Secret, RootKeyError> {
         let associated_data = account.value().to_be_bytes();
         let key = match &self.backend {
-            Backend::Local(root, _) => root.unwrap(&wrapped_key.wrapped, &associated_data).ok(),
+            Backend::Local(root, _) => root.unwrap_key(&wrapped_key.wrapped_key, &associated_data).ok(),
             Backend::Vault(vault) => {
                 let plaintext =
-                    vault.decrypt(&wrapped_key.wrapped).await.map_err(|reason| self.unusable_error(reason))?;
+                    vault.decrypt(&wrapped_key.wrapped_key).await.map_err(|reason| self.unusable_error(reason))?;
                 plaintext.strip_suffix(&associated_data).and_then(|bytes| bytes.try_into().ok()).map(Secret::new)
             }
         };
@@ -172,10 +172,15 @@ impl RootKey {
     /// decryption.
     ///
     /// # Errors
-    /// Fails like [`RootKey::wrap`] and [`RootKey::unwrap`].
-    pub async fn wrap_checked(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, KeyError> {
+    /// Fails like [`RootKey::wrap`] and [`RootKey::unwrap_key`].
+    pub async fn wrap_and_verify(
+        &self,
+        rng: &Rng,
+        account: AccountId,
+        key: &Secret,
+    ) -> Result<AccountKey, RootKeyError> {
         let wrapped_key = self.wrap(rng, account, key).await?;
-        self.unwrap(account, &wrapped_key).await?;
+        self.unwrap_key(account, &wrapped_key).await?;
         Ok(wrapped_key)
     }
 
@@ -186,8 +191,8 @@ impl RootKey {
     /// Returns the version of this Vault key that wrapped `wrapped_key`. Returns `None` if another root key wrapped it,
     /// or this key is not in Vault.
     pub fn vault_key_version(&self, wrapped_key: &AccountKey) -> Option<u32> {
-        vault::ciphertext_key_version(&wrapped_key.wrapped)
-            .filter(|_| self.is_in_vault() && wrapped_key.root == self.name)
+        vault::ciphertext_key_version(&wrapped_key.wrapped_key)
+            .filter(|_| self.is_in_vault() && wrapped_key.root_key_name == self.name)
     }
 
     /// Renews the token for Vault, and returns its new lease. `None` if the key is not in Vault.
@@ -198,8 +203,8 @@ impl RootKey {
         }
     }
 
-    fn unusable_error(&self, reason: String) -> KeyError {
-        KeyError::Unusable { root: self.name.clone(), reason }
+    fn unusable_error(&self, reason: String) -> RootKeyError {
+        RootKeyError::Unusable { root: self.name.clone(), reason }
     }
 }
 

@@ -62,14 +62,14 @@ impl Secret {
     }
 
     /// Encrypts another key. Unwrapping it requires the same `associated_data`.
-    pub fn wrap(&self, rng: &Rng, key: &Self, associated_data: &[u8]) -> Vec<u8> {
-        self.wrapping_key().seal_bytes(rng, key.bytes(), associated_data)
+    pub fn wrap_key(&self, rng: &Rng, key: &Self, associated_data: &[u8]) -> Vec<u8> {
+        self.wrapping_key().encrypt_bytes(rng, key.bytes(), associated_data)
     }
 
     /// # Errors
-    /// Fails unless [`Secret::wrap`] produced these bytes with this key and this `associated_data`.
-    pub fn unwrap(&self, wrapped: &[u8], associated_data: &[u8]) -> Result<Self, DecryptionError> {
-        let bytes = self.wrapping_key().open_bytes(wrapped, associated_data).map_err(|_| DecryptionError)?;
+    /// Fails unless [`Secret::wrap_key`] produced these bytes with this key and this `associated_data`.
+    pub fn unwrap_key(&self, wrapped: &[u8], associated_data: &[u8]) -> Result<Self, DecryptionError> {
+        let bytes = self.wrapping_key().decrypt_bytes(wrapped, associated_data).map_err(|_| DecryptionError)?;
         Ok(Self::new(bytes.try_into().map_err(|_| DecryptionError)?))
     }
 
@@ -87,10 +87,10 @@ mod tests {
         let rng = Rng::from_seed(1);
         let wrapping_key = Secret::new([1; 32]);
         let key = Secret::new([2; 32]);
-        let wrapped = wrapping_key.wrap(&rng, &key, b"here");
+        let wrapped = wrapping_key.wrap_key(&rng, &key, b"here");
         assert!(!wrapped.windows(4).any(|window| window == [2; 4]));
-        assert_eq!(wrapping_key.unwrap(&wrapped, b"here").map(|key| *key.bytes()), Ok([2; 32]));
-        assert!(wrapping_key.unwrap(&wrapped, b"there").is_err() && key.unwrap(&wrapped, b"here").is_err());
+        assert_eq!(wrapping_key.unwrap_key(&wrapped, b"here").map(|key| *key.bytes()), Ok([2; 32]));
+        assert!(wrapping_key.unwrap_key(&wrapped, b"there").is_err() && key.unwrap_key(&wrapped, b"here").is_err());
         assert_eq!(format!("{key:?}"), "Secret(<redacted>)");
     }
 }

@@ -9,7 +9,7 @@ use bulkhead_cell_index::view::IndexView;
 pub fn not_ready_reason(keyring: &Keyring, view: &IndexView) -> Option<String> {
     match view.root_keys() {
         Ok(required_keys) => keyring
-            .check(required_keys.as_ref())
+            .check_required_root_keys(required_keys.as_ref())
             .err()
             .map(|error| format!("a key to be added to the root keys file: {error}")),
         Err(error) => Some(format!("the index to become readable: {error}")),

@@ -2,7 +2,7 @@
 //! on which fault injection is enabled.
 
 use super::FaultError;
-use bulkhead_cell_chunks::disk::{IoSimulator, Speed};
+use bulkhead_cell_chunks::disk::{DiskSpeed, IoSimulator};
 use bulkhead_model::api::faults::DriveStatus;
 use std::{path::Path, time::Duration};
 
@@ -16,7 +16,7 @@ pub(super) fn find(path: &Path) -> Result<IoSimulator, FaultError> {
 }
 
 pub(super) fn throttle(bytes_per_second: u64, seek_ms: u64) {
-    let speed = (bytes_per_second > 0).then(|| Speed {
+    let speed = (bytes_per_second > 0).then(|| DiskSpeed {
         bytes_per_second: bytes_per_second.max(BYTES_PER_SECOND_MIN),
         seek_time: Duration::from_millis(seek_ms).min(SEEK_MAX),
     });

@@ -11,9 +11,9 @@ mod os;
 
 use bulkhead_model::{
     NodeId, Timestamp,
-    api::faults::{Fault, FaultStatus, MARK_SECONDS_MAX, Mark, Purpose},
+    api::faults::{Fault, FaultPermit, FaultPurpose, FaultStatus, PERMIT_SECONDS_MAX},
 };
-use bulkhead_service::{env::Clock, faults::injected};
+use bulkhead_service::{env::Clock, faults::injected_faults};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -31,17 +31,17 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum FaultError {
     #[error("this node is not marked for fault injection; mark it with PUT /admin/v1/drill")]
-    NotMarked,
+    InjectionNotEnabled,
     #[error("this node is not marked for certification")]
     NotCertifying,
     #[error(
         "only an empty cell can be certified, but this cell has {}",
-        bulkhead_model::text::count(buckets, "bucket")
+        bulkhead_model::text::format_count(buckets, "bucket")
     )]
     HasBuckets { buckets: u64 },
     #[error("fault injection requires `drills = true` in the node's configuration, or the `dev` blueprint")]
-    NotAllowed,
-    #[error("the duration of a mark must be 1 to {MARK_SECONDS_MAX} seconds, not {0}")]
+    DrillsNotAllowed,
+    #[error("the duration of a mark must be 1 to {PERMIT_SECONDS_MAX} seconds, not {0}")]
     InvalidDuration(u64),
     #[error("node {0} is not a member of this cell")]
     NoSuchNode(NodeId),
@@ -54,7 +54,7 @@ pub enum FaultError {
 /// The mark as it is stored in its file.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct StoredMark {
-    purpose: Purpose,
+    purpose: FaultPurpose,
     until: Timestamp,
 }
 
@@ -97,23 +97,23 @@ impl FaultInjector {
     }
 
     /// Returns the purpose for which faults may be injected now. Removes an expired mark and clears its faults.
-    pub fn purpose(&self) -> Option<Purpose> {
+    pub fn purpose(&self) -> Option<FaultPurpose> {
         let stored_mark = (*self.0.mark.lock())?;
         if stored_mark.until > self.now() {
             return Some(stored_mark.purpose);
         }
-        self.unmark();
+        self.disable();
         None
     }
 
     /// Whether the cell is being certified. Only the certification may create buckets then.
     pub fn is_certifying(&self) -> bool {
-        self.purpose() == Some(Purpose::Certify)
+        self.purpose() == Some(FaultPurpose::Certify)
     }
 
     /// The wall time without any injected clock offset, so that a clock fault cannot make a mark expire early or late.
     fn now(&self) -> Timestamp {
-        Timestamp(self.0.clock.machine_time().0.saturating_sub_signed(injected().clock_offset_ms()))
+        Timestamp(self.0.clock.machine_time().0.saturating_sub_signed(injected_faults().clock_offset_ms()))
     }
 
     /// Marks the node, which enables fault injection for the mark's duration. `bucket_count` is the number of buckets
@@ -121,33 +121,33 @@ impl FaultInjector {
     ///
     /// # Errors
     /// Fails if the node must not be marked for this purpose.
-    pub fn mark(&self, mark: Mark, bucket_count: u64) -> Result<(), FaultError> {
-        if !(1..=MARK_SECONDS_MAX).contains(&mark.seconds) {
-            return Err(FaultError::InvalidDuration(mark.seconds));
+    pub fn enable(&self, enable: FaultPermit, bucket_count: u64) -> Result<(), FaultError> {
+        if !(1..=PERMIT_SECONDS_MAX).contains(&enable.seconds) {
+            return Err(FaultError::InvalidDuration(enable.seconds));
         }
 
-        match mark.purpose {
+        match enable.purpose {
             // Certification creates buckets of its own, so a node that is already marked for it may renew the mark
             // although the cell is no longer empty.
-            Purpose::Certify if bucket_count > 0 && !self.is_certifying() => {
+            FaultPurpose::Certify if bucket_count > 0 && !self.is_certifying() => {
                 return Err(FaultError::HasBuckets { buckets: bucket_count });
             }
-            Purpose::Test if !self.0.drills_allowed => return Err(FaultError::NotAllowed),
-            Purpose::Certify | Purpose::Test => {}
+            FaultPurpose::Test if !self.0.drills_allowed => return Err(FaultError::DrillsNotAllowed),
+            FaultPurpose::Certify | FaultPurpose::Test => {}
         }
 
-        let until = self.now().plus(Duration::from_secs(mark.seconds));
-        let stored_mark = StoredMark { purpose: mark.purpose, until };
+        let until = self.now().plus(Duration::from_secs(enable.seconds));
+        let stored_mark = StoredMark { purpose: enable.purpose, until };
         let bytes = serde_json::to_vec(&stored_mark).expect("a mark is serializable");
         os::write_synced(&mark_path(&self.0.data_dir), &bytes)?;
         *self.0.mark.lock() = Some(stored_mark);
-        tracing::warn!(purpose = ?mark.purpose, seconds = mark.seconds, "this node is marked: faults may be injected \
-            into it");
+        tracing::warn!(purpose = ?enable.purpose, seconds = enable.seconds, "this node is marked: faults may be \
+            injected into it");
         Ok(())
     }
 
     /// Removes the mark and clears all faults.
-    pub fn unmark(&self) {
+    pub fn disable(&self) {
         *self.0.mark.lock() = None;
         self.clear_faults();
         if let Err(error) = std::fs::remove_file(mark_path(&self.0.data_dir))
@@ -160,17 +160,18 @@ impl FaultInjector {
     /// Injects a fault. `members` has the addresses of the cell's nodes.
     ///
     /// # Errors
-    /// Returns [`FaultError::NotMarked`] if the node is not marked, and another error if the fault cannot be injected.
-    pub fn execute(&self, fault: &Fault, members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
+    /// Returns [`FaultError::InjectionNotEnabled`] if the node is not marked, and another error if the fault cannot be
+    /// injected.
+    pub fn inject(&self, fault: &Fault, members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
         if self.purpose().is_none() {
-            return Err(FaultError::NotMarked);
+            return Err(FaultError::InjectionNotEnabled);
         }
 
         tracing::warn!(?fault, "injecting a fault");
         match fault {
             Fault::Kill => os::kill()?,
             Fault::Pause { ms } => os::pause(Duration::from_millis(*ms))?,
-            Fault::SlowDisk { ms } => injected().set_flush_delay(Duration::from_millis(*ms)),
+            Fault::SlowDisk { ms } => injected_faults().set_flush_delay(Duration::from_millis(*ms)),
             Fault::ThrottleDisks { bytes_per_second, seek_ms } => disks::throttle(*bytes_per_second, *seek_ms),
             Fault::HangDisk { path } => disks::find(path)?.set_hung(true),
             Fault::FailDisk { path } => disks::find(path)?.set_failed(true),
@@ -178,11 +179,11 @@ impl FaultInjector {
             Fault::LoseDisk { .. } if self.is_certifying() => {}
             Fault::LoseDisk { .. } => return Err(FaultError::NotCertifying),
             Fault::Partition { from } => self.partition(from, members)?,
-            Fault::Corrupt { bits, seed } => os::corrupt(&self.0.data_dir.join("chunks"), *bits, *seed)?,
+            Fault::Corrupt { bits, seed } => os::flip_random_bits(&self.0.data_dir.join("chunks"), *bits, *seed)?,
             Fault::FillDisk { leave_bytes } => os::fill(&filler_path(&self.0.data_dir), *leave_bytes)?,
-            Fault::ClockJump { ms } => injected().set_clock_offset_ms(*ms),
-            Fault::DropChunks { drop } => injected().set_drops_chunks(*drop),
-            Fault::UnfairQueue { unfair } => injected().set_unfair(*unfair),
+            Fault::ClockJump { ms } => injected_faults().set_clock_offset_ms(*ms),
+            Fault::DropChunks { drop } => injected_faults().set_drops_chunks(*drop),
+            Fault::UnfairQueue { unfair } => injected_faults().set_unfair(*unfair),
             Fault::ClearAll => self.clear_faults(),
         }
 
@@ -209,9 +210,9 @@ impl FaultInjector {
         FaultStatus {
             purpose,
             until: until.filter(|_| purpose.is_some()),
-            flush_delay_ms: u64::try_from(injected().flush_delay().as_millis()).unwrap_or(u64::MAX),
+            flush_delay_ms: u64::try_from(injected_faults().flush_delay().as_millis()).unwrap_or(u64::MAX),
             partitioned_from: self.0.partitioned_from.lock().clone(),
-            clock_offset_ms: injected().clock_offset_ms(),
+            clock_offset_ms: injected_faults().clock_offset_ms(),
             filled_bytes: std::fs::metadata(filler_path(&self.0.data_dir)).map_or(0, |metadata| metadata.len()),
             drives: disks::status(),
         }
@@ -223,13 +224,13 @@ impl FaultInjector {
             entry.map(|(_, address)| *address).ok_or(FaultError::NoSuchNode(*node))
         };
         let addresses = from.iter().map(find_address).collect::<Result<Vec<_>, _>>()?;
-        injected().set_unreachable_peers(addresses);
+        injected_faults().set_unreachable_peers(addresses);
         *self.0.partitioned_from.lock() = from.to_vec();
         Ok(())
     }
 
     fn clear_faults(&self) {
-        injected().clear();
+        injected_faults().clear();
         disks::reset();
         self.0.cleared_signal.send_replace(());
         self.0.partitioned_from.lock().clear();

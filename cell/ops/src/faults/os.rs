@@ -35,7 +35,7 @@ pub(super) fn pause(duration: Duration) -> io::Result<()> {
 }
 
 /// Flips random bits in the files of `directory`.
-pub(super) fn corrupt(directory: &Path, bits: u64, seed: u64) -> io::Result<()> {
+pub(super) fn flip_random_bits(directory: &Path, bits: u64, seed: u64) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;

@@ -19,8 +19,8 @@ impl Fixture {
     }
 }
 
-fn mark(purpose: Purpose, seconds: u64) -> Mark {
-    Mark { purpose, seconds }
+fn mark(purpose: FaultPurpose, seconds: u64) -> FaultPermit {
+    FaultPermit { purpose, seconds }
 }
 
 fn harmless_fault() -> Fault {
@@ -42,7 +42,7 @@ fn unmarked_node_rejects_every_fault() {
         Fault::UnfairQueue { unfair: true },
         Fault::ClearAll,
     ] {
-        assert!(matches!(injector.execute(&fault, &[]), Err(FaultError::NotMarked)), "{fault:?}");
+        assert!(matches!(injector.inject(&fault, &[]), Err(FaultError::InjectionNotEnabled)), "{fault:?}");
     }
 }
 
@@ -50,31 +50,31 @@ fn unmarked_node_rejects_every_fault() {
 fn certify_mark_requires_empty_cell_unless_already_certifying() {
     let fixture = Fixture::new();
     let injector = fixture.injector(false);
-    assert!(matches!(injector.mark(mark(Purpose::Certify, 60), 1), Err(FaultError::HasBuckets { buckets: 1 })));
-    assert!(matches!(injector.mark(mark(Purpose::Test, 60), 0), Err(FaultError::NotAllowed)));
-    injector.mark(mark(Purpose::Certify, 60), 0).expect("an empty cell can be marked for certification");
+    assert!(matches!(injector.enable(mark(FaultPurpose::Certify, 60), 1), Err(FaultError::HasBuckets { buckets: 1 })));
+    assert!(matches!(injector.enable(mark(FaultPurpose::Test, 60), 0), Err(FaultError::DrillsNotAllowed)));
+    injector.enable(mark(FaultPurpose::Certify, 60), 0).expect("an empty cell can be marked for certification");
     assert!(injector.is_certifying());
     injector
-        .mark(mark(Purpose::Certify, 90), 3)
+        .enable(mark(FaultPurpose::Certify, 90), 3)
         .expect("the mark can be renewed after certification has created buckets");
-    injector.execute(&harmless_fault(), &[]).expect("the node is marked");
+    injector.inject(&harmless_fault(), &[]).expect("the node is marked");
 }
 
 #[test]
 fn mark_survives_restart_and_expires_on_time() {
     let fixture = Fixture::new();
     let injector = fixture.injector(true);
-    injector.mark(mark(Purpose::Test, 60), 7).expect("allowed");
+    injector.enable(mark(FaultPurpose::Test, 60), 7).expect("allowed");
     assert!(!injector.is_certifying());
 
     let reopened = fixture.injector(true);
-    assert_eq!(reopened.purpose(), Some(Purpose::Test));
-    fixture.clock.set_wall(Timestamp(1_000_000 + 60_000));
+    assert_eq!(reopened.purpose(), Some(FaultPurpose::Test));
+    fixture.clock.set_wall_time(Timestamp(1_000_000 + 60_000));
     assert_eq!(reopened.purpose(), None);
-    assert!(matches!(reopened.execute(&harmless_fault(), &[]), Err(FaultError::NotMarked)));
+    assert!(matches!(reopened.inject(&harmless_fault(), &[]), Err(FaultError::InjectionNotEnabled)));
     assert_eq!(fixture.injector(true).purpose(), None);
-    for seconds in [0, MARK_SECONDS_MAX + 1] {
-        assert!(matches!(injector.mark(mark(Purpose::Test, seconds), 0), Err(FaultError::InvalidDuration(_))));
+    for seconds in [0, PERMIT_SECONDS_MAX + 1] {
+        assert!(matches!(injector.enable(mark(FaultPurpose::Test, seconds), 0), Err(FaultError::InvalidDuration(_))));
     }
 }
 
@@ -82,10 +82,10 @@ fn mark_survives_restart_and_expires_on_time() {
 fn unmarking_removes_disk_filler() {
     let fixture = Fixture::new();
     let injector = fixture.injector(true);
-    injector.mark(mark(Purpose::Test, 60), 0).expect("allowed");
+    injector.enable(mark(FaultPurpose::Test, 60), 0).expect("allowed");
     std::fs::write(filler_path(fixture.dir.path()), b"ballast").expect("written");
     assert_eq!(injector.status().filled_bytes, 7);
-    injector.unmark();
+    injector.disable();
     assert_eq!((injector.status().filled_bytes, injector.status().purpose), (0, None));
 }
 
@@ -95,7 +95,7 @@ fn corrupt_flips_at_most_the_requested_bits() {
     let chunks = fixture.dir.path().join("chunks");
     std::fs::create_dir(&chunks).expect("the directory is created");
     std::fs::write(chunks.join("a"), [0; 4096]).expect("written");
-    os::corrupt(&chunks, 8, 3).expect("the directory contains a file to corrupt");
+    os::flip_random_bits(&chunks, 8, 3).expect("the directory contains a file to corrupt");
     let contents = std::fs::read(chunks.join("a")).expect("the file exists");
     let flipped_bits: u32 = contents.iter().map(|byte| byte.count_ones()).sum();
     assert!((1..=8).contains(&flipped_bits), "{flipped_bits}");

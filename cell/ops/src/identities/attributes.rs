@@ -2,7 +2,7 @@
 
 use super::{IdentityError, check_name, check_tags};
 use crate::OpError;
-use bulkhead_cell_index::{date::document_date, version::Tags};
+use bulkhead_cell_index::{date::xml_date, version::Tags};
 use bulkhead_model::Timestamp;
 use bulkhead_policy::{Key, TagOwner, Values, earlier_tags};
 use serde::{Deserialize, Serialize};
@@ -17,12 +17,14 @@ const SOURCE_IDENTITY_CLAIM: &str = "https://aws.amazon.com/source_identity";
 /// The attributes of a caller. This type is sent to other cells in vouchers, which attest to a caller's identity, so
 /// its encoding is fixed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attributes {
+pub struct CallerAttributes {
     /// The current tags of the user or role.
     pub tags: Tags,
-    pub session: SessionTags,
+    #[serde(rename = "session")]
+    pub session_tags: SessionTags,
     /// When the credentials were issued, if they are temporary.
-    pub issued: Option<Timestamp>,
+    #[serde(rename = "issued")]
+    pub issued_at: Option<Timestamp>,
     #[serde(skip)]
     pub unknown: UnknownAttributes,
 }
@@ -39,23 +41,28 @@ pub enum UnknownAttributes {
     Everything,
 }
 
-impl Values for Attributes {
+impl Values for CallerAttributes {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         match key {
             Key::Tag(TagOwner::Principal, tag_key) => {
                 let is_requested = |(key, _): &&(String, String)| key.to_lowercase() == *tag_key;
                 // After a recovery, a role can have an extra tag that holds the earlier value of another tag. A session
                 // tag overrides the role's tag of the same key, so it must hide that earlier value too.
-                let original_key = earlier_tags::original_key(tag_key);
-                match self.session.tags.iter().find(|(key, _)| key.to_lowercase() == original_key.unwrap_or(tag_key)) {
+                let original_key = earlier_tags::original_tag_key(tag_key);
+                match self
+                    .session_tags
+                    .tags
+                    .iter()
+                    .find(|(key, _)| key.to_lowercase() == original_key.unwrap_or(tag_key))
+                {
                     Some(_) if original_key.is_some() => Vec::new(),
                     Some((_, value)) => vec![value.into()],
                     None => self.tags.iter().filter(is_requested).map(|(_, value)| value.into()).collect(),
                 }
             }
-            Key::SourceIdentity => self.session.source_identity.iter().map(Cow::from).collect(),
-            Key::TokenIssueTime => self.issued.iter().map(|time| document_date(*time).into()).collect(),
-            Key::MultiFactorAuthPresent if self.issued.is_some() => vec!["false".into()],
+            Key::SourceIdentity => self.session_tags.source_identity.iter().map(Cow::from).collect(),
+            Key::TokenIssueTime => self.issued_at.iter().map(|time| xml_date(*time).into()).collect(),
+            Key::MultiFactorAuthPresent if self.issued_at.is_some() => vec!["false".into()],
             _ => Vec::new(),
         }
     }
@@ -79,7 +86,8 @@ impl Values for Attributes {
 pub struct SessionTags {
     pub tags: Tags,
     /// The keys of the tags that chained sessions inherit.
-    pub transitive: Vec<String>,
+    #[serde(rename = "transitive")]
+    pub transitive_keys: Vec<String>,
     pub source_identity: Option<String>,
 }
 
@@ -113,7 +121,7 @@ impl SessionTags {
             Some(value) => Some(single_string(value)?),
             None => None,
         };
-        Some(Self { tags, transitive, source_identity })
+        Some(Self { tags, transitive_keys: transitive, source_identity })
     }
 
     /// Adds the transitive tags and the source identity of the caller's session, and validates the result.
@@ -123,11 +131,11 @@ impl SessionTags {
     pub fn inherit(mut self, parent: &Self) -> Result<Self, OpError> {
         let invalid = |message: String| Err(IdentityError::Invalid(message).into());
         let is_transitive =
-            |(key, _): &&(String, String)| parent.transitive.iter().any(|other| is_same_key(key, other));
+            |(key, _): &&(String, String)| parent.transitive_keys.iter().any(|other| is_same_key(key, other));
         self.tags.extend(parent.tags.iter().filter(is_transitive).cloned());
-        self.transitive.extend(parent.transitive.iter().cloned());
-        self.transitive.sort_unstable();
-        self.transitive.dedup();
+        self.transitive_keys.extend(parent.transitive_keys.iter().cloned());
+        self.transitive_keys.sort_unstable();
+        self.transitive_keys.dedup();
         check_tags(&Tags::new(), &self.tags)?;
 
         let is_allowed =
@@ -148,7 +156,7 @@ impl SessionTags {
             }
         }
 
-        if let Some(key) = self.transitive.iter().find(|key| !seen_keys.contains(&key.to_lowercase())) {
+        if let Some(key) = self.transitive_keys.iter().find(|key| !seen_keys.contains(&key.to_lowercase())) {
             return invalid(format!("The transitive tag key {key:?} must be the key of a session tag."));
         }
 
@@ -166,7 +174,7 @@ impl SessionTags {
     }
 
     /// The permissions that the caller needs in addition to the action that creates the session.
-    pub fn permissions(&self) -> impl Iterator<Item = &'static str> {
+    pub fn required_permissions(&self) -> impl Iterator<Item = &'static str> {
         let tags = (!self.tags.is_empty()).then_some("sts:TagSession");
         tags.into_iter().chain(self.source_identity.is_some().then_some("sts:SetSourceIdentity"))
     }

@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 
 const ARN_PREFIX: &str = "arn:aws:iam::aws:policy/";
 /// February 6, 2015, when AWS created these policies.
@@ -54,9 +54,9 @@ pub fn all() -> impl Iterator<Item = ManagedPolicy> {
             path: "/".into(),
             description: Some((*description).into()),
             tags: Vec::new(),
-            created: CREATED,
-            updated: CREATED,
-            versions: vec![PolicyVersion { number: 1, document, created: CREATED }],
+            created_at: CREATED,
+            updated_at: CREATED,
+            versions: vec![PolicyVersion { number: 1, document, created_at: CREATED }],
             default_version: 1,
             last_version: 1,
         }
@@ -67,7 +67,7 @@ pub fn all() -> impl Iterator<Item = ManagedPolicy> {
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn managed_policy<R: Reader>(
+pub fn managed_policy<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     name: &str,

@@ -3,7 +3,7 @@
 use super::{IdentityEdit, IdentityError};
 use crate::OpError;
 use bulkhead_cell_index::{
-    identity::{IdentityChange, IdentityKind, KeyUse, UserKey},
+    identity::{AccessKeyLastUse, IdentityChange, IdentityKind, UserAccessKey},
     seal::CellKey,
 };
 use bulkhead_cell_limits::KEYS_PER_USER_MAX;
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 /// A new access key. The secret is shown once.
 pub struct NewKey {
-    pub id: AccessKeyId,
+    pub access_key_id: AccessKeyId,
     pub secret: String,
-    pub key: UserKey,
+    pub record: UserAccessKey,
 }
 
 impl IdentityEdit<'_> {
@@ -22,8 +22,8 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails if the index cannot be read.
-    pub fn user_keys(&self, user: &str) -> Result<Vec<(AccessKeyId, UserKey)>, OpError> {
-        let keys = self.view.user_keys(self.account)?;
+    pub fn user_keys(&self, user: &str) -> Result<Vec<(AccessKeyId, UserAccessKey)>, OpError> {
+        let keys = self.view.user_access_keys(self.account)?;
         Ok(keys.into_iter().filter(|(_, key)| key.user.eq_ignore_ascii_case(user)).collect())
     }
 
@@ -46,47 +46,47 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::LimitExceeded { quota: "AccessKeysPerUser", max: KEYS_PER_USER_MAX }.into());
         }
 
-        let secret = cell_key.user_key_secret(&id);
-        let credential = cell_key.seal(self.rng, self.account, &id, &secret);
-        let key = UserKey {
+        let secret = cell_key.derive_user_key_secret(&id);
+        let credential = cell_key.encrypt_secret(self.rng, self.account, &id, &secret);
+        let key = UserAccessKey {
             user,
-            created: self.time,
+            created_at: self.now,
             is_active: true,
-            expires: lifetime.map(|lifetime| self.time.plus(lifetime)),
+            expires_at: lifetime.map(|lifetime| self.now.plus(lifetime)),
         };
 
-        self.changes.push(IdentityChange::Key { key: id.clone(), value: Some((credential, key.clone())) });
-        Ok(NewKey { id, secret, key })
+        self.changes.push(IdentityChange::AccessKey { key_id: id.clone(), value: Some((credential, key.clone())) });
+        Ok(NewKey { access_key_id: id, secret, record: key })
     }
 
     /// Returns the user of an access key (`None` for the root user), and the key's last recorded use.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` if the account has no such key.
-    pub fn last_used(&self, id: &str) -> Result<(Option<String>, Option<KeyUse>), OpError> {
+    pub fn last_used(&self, id: &str) -> Result<(Option<String>, Option<AccessKeyLastUse>), OpError> {
         let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
         let key: AccessKeyId = id.parse().map_err(|_| not_found())?;
         let is_in_account = self.view.credential(&key)?.is_some_and(|credential| credential.account == self.account);
         if !is_in_account {
             return Err(not_found().into());
         }
-        Ok((self.view.user_key(&key)?.map(|key| key.user), self.view.key_use(&key)?))
+        Ok((self.view.user_access_key(&key)?.map(|key| key.user), self.view.access_key_last_use(&key)?))
     }
 
     /// Activates or deactivates an access key, or deletes it if `is_active` is `None`.
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` if the user has no such key.
-    pub fn change_key(&mut self, user: &str, id: &str, is_active: Option<bool>) -> Result<(), OpError> {
+    pub fn set_active_or_delete_key(&mut self, user: &str, id: &str, is_active: Option<bool>) -> Result<(), OpError> {
         let not_found = || IdentityError::NoSuchEntity(format!("Access Key with id {id}"));
         let key: AccessKeyId = id.parse().map_err(|_| not_found())?;
-        let user_key = self.view.user_key(&key)?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user));
+        let user_key = self.view.user_access_key(&key)?.filter(|user_key| user_key.user.eq_ignore_ascii_case(user));
         let credential = self.view.credential(&key)?.filter(|credential| credential.account == self.account);
         let Some((user_key, credential)) = user_key.zip(credential) else {
             return if self.is_replay && is_active.is_none() { Ok(()) } else { Err(not_found().into()) };
         };
-        let value = is_active.map(|is_active| (credential, UserKey { is_active, ..user_key }));
-        self.changes.push(IdentityChange::Key { key, value });
+        let value = is_active.map(|is_active| (credential, UserAccessKey { is_active, ..user_key }));
+        self.changes.push(IdentityChange::AccessKey { key_id: key, value });
         Ok(())
     }
 }

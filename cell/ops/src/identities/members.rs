@@ -5,11 +5,11 @@ use super::{
 };
 use crate::{
     OpError,
-    policies::check_readable,
-    principals::{self, PolicyRenderer, malformed},
+    policies::check_supported_by_format,
+    principals::{self, PolicyRenderer, malformed_policy_error},
 };
 use bulkhead_cell_index::{
-    identity::{Identity, IdentityChange, IdentityKind, Role, UserKey},
+    identity::{Identity, IdentityChange, IdentityKind, Role, UserAccessKey},
     restrictions,
     version::Tags,
 };
@@ -31,7 +31,13 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `AlreadyExists`, `LimitExceeded` or `Invalid`.
-    pub fn create(&mut self, kind: IdentityKind, name: &str, path: &str, tags: Tags) -> Result<Identity, OpError> {
+    pub fn create_identity(
+        &mut self,
+        kind: IdentityKind,
+        name: &str,
+        path: &str,
+        tags: Tags,
+    ) -> Result<Identity, OpError> {
         self.create_with(kind, name, path, tags, None)
     }
 
@@ -41,7 +47,7 @@ impl IdentityEdit<'_> {
     /// Fails with `AlreadyExists`, `LimitExceeded`, `Invalid` or `MalformedPolicy`.
     pub fn create_role(&mut self, name: &str, path: &str, tags: Tags, role: Role) -> Result<Identity, OpError> {
         check_session_duration(&role)?;
-        let role = Role { trust: self.prepare_trust_policy(&role.trust, "")?, ..role };
+        let role = Role { trust_policy: self.prepare_trust_policy(&role.trust_policy, "")?, ..role };
         self.create_with(IdentityKind::Role, name, path, tags, Some(role))
     }
 
@@ -76,10 +82,10 @@ impl IdentityEdit<'_> {
             name: name.to_owned(),
             id: self.new_id(prefix),
             path: path.to_owned(),
-            created: self.time,
+            created_at: self.now,
             tags,
-            policies: Vec::new(),
-            attached: Vec::new(),
+            inline_policies: Vec::new(),
+            attached_policies: Vec::new(),
             groups: Vec::new(),
             role,
         };
@@ -91,8 +97,8 @@ impl IdentityEdit<'_> {
     /// Changes a user, a group or a role, and returns it.
     ///
     /// # Errors
-    /// Fails with `NoSuchEntity` or with the error of `change`.
-    pub fn change(
+    /// Fails with `NoSuchEntity` or with the error of `update_identity`.
+    pub fn update_identity(
         &mut self,
         kind: IdentityKind,
         name: &str,
@@ -113,7 +119,7 @@ impl IdentityEdit<'_> {
     /// # Errors
     /// Fails with `NoSuchEntity` or `Invalid`.
     pub fn change_role(&mut self, name: &str, change: impl FnOnce(&mut Role)) -> Result<Identity, OpError> {
-        self.change(IdentityKind::Role, name, |identity| {
+        self.update_identity(IdentityKind::Role, name, |identity| {
             if let Some(role) = &mut identity.role {
                 change(role);
                 check_session_duration(role)?;
@@ -128,20 +134,20 @@ impl IdentityEdit<'_> {
     /// Fails with `NoSuchEntity`, `MalformedPolicy` or `LimitExceeded`.
     pub fn change_trust(&mut self, role: &str, document: &str) -> Result<(), OpError> {
         let previous = self.view.identity(self.account, IdentityKind::Role, role)?.and_then(|role| role.role);
-        let trust = self.prepare_trust_policy(document, &previous.map(|role| role.trust).unwrap_or_default())?;
-        self.change_role(role, |role| role.trust = trust).map(drop)
+        let trust = self.prepare_trust_policy(document, &previous.map(|role| role.trust_policy).unwrap_or_default())?;
+        self.change_role(role, |role| role.trust_policy = trust).map(drop)
     }
 
     /// Validates a trust policy and returns the text to store.
     fn prepare_trust_policy(&self, document: &str, previous: &str) -> Result<String, OpError> {
         let mut document = document.to_owned();
         fit_to_quota([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
-        let mut policy = Policy::for_trust(&document).map_err(malformed)?;
+        let mut policy = Policy::for_role_trust(&document).map_err(malformed_policy_error)?;
         if !policy.uses_replication() {
             policy = super::policies::reject_log_delivery_keys(policy)?;
         }
-        check_readable(&policy, self.format)?;
-        principals::to_stored_form(self.view, &policy, previous, self.remote_ids)
+        check_supported_by_format(&policy, self.data_format)?;
+        principals::to_stored_form(self.view, &policy, previous, self.remote_principal_ids)
     }
 
     /// Converts the trust policies of these roles from their stored form to the form that clients see.
@@ -152,9 +158,9 @@ impl IdentityEdit<'_> {
         &self,
         identities: impl IntoIterator<Item = &'i mut Identity>,
     ) -> Result<(), OpError> {
-        let mut renderer = PolicyRenderer::new(self.view).with_remote(self.remote_ids);
+        let mut renderer = PolicyRenderer::new(self.view).with_remote_ids(self.remote_principal_ids);
         for role in identities.into_iter().filter_map(|identity| identity.role.as_mut()) {
-            role.trust = renderer.render(&role.trust)?;
+            role.trust_policy = renderer.render(&role.trust_policy)?;
         }
         Ok(())
     }
@@ -179,13 +185,13 @@ impl IdentityEdit<'_> {
         if let Some(path) = new_path {
             check_path(path)?;
             identity.path = path.to_owned();
-            self.override_unsent_writes(restrictions::requests::for_value_set(&identity.id, path))?;
+            self.record_restrictions(restrictions::requests::for_value_set(&identity.id, path))?;
         }
 
         if let Some(new_name) = new_name {
             check_identity_name(kind, new_name)?;
             identity.name = new_name.to_owned();
-            identity.tags.retain(|(key, _)| key != restrictions::LATER_NAME_TAG);
+            identity.tags.retain(|(key, _)| key != restrictions::LOST_RENAME_TAG);
         }
 
         if let Some(new_name) = changed_name {
@@ -208,8 +214,9 @@ impl IdentityEdit<'_> {
     fn rename_user_in_keys(&mut self, name: &str, new_name: &str) -> Result<(), OpError> {
         for (key, user_key) in self.user_keys(name)? {
             let credential = self.view.credential(&key)?;
-            let value = credential.map(|credential| (credential, UserKey { user: new_name.to_owned(), ..user_key }));
-            self.changes.push(IdentityChange::Key { key, value });
+            let value =
+                credential.map(|credential| (credential, UserAccessKey { user: new_name.to_owned(), ..user_key }));
+            self.changes.push(IdentityChange::AccessKey { key_id: key, value });
         }
         Ok(())
     }
@@ -229,15 +236,15 @@ impl IdentityEdit<'_> {
     ///
     /// # Errors
     /// Fails with `NoSuchEntity` or `DeleteConflict`.
-    pub fn delete(&mut self, kind: IdentityKind, name: &str) -> Result<(), OpError> {
+    pub fn delete_identity(&mut self, kind: IdentityKind, name: &str) -> Result<(), OpError> {
         if self.is_replay && self.view.identity(self.account, kind, name)?.is_none() {
             return Ok(());
         }
 
         let identity = self.identity(kind, name)?;
         let conflicts = [
-            (!identity.policies.is_empty(), "delete policies"),
-            (!identity.attached.is_empty(), "detach all policies"),
+            (!identity.inline_policies.is_empty(), "delete policies"),
+            (!identity.attached_policies.is_empty(), "detach all policies"),
             (!identity.groups.is_empty(), "remove users from group"),
             (kind == IdentityKind::User && !self.user_keys(name)?.is_empty(), "delete access keys"),
             (kind == IdentityKind::Group && !self.members(name)?.is_empty(), "remove users from group"),
@@ -269,12 +276,12 @@ impl IdentityEdit<'_> {
         let Identity { name: group, id: group_id, .. } = self.identity(IdentityKind::Group, group)?;
         let member = self.identity(IdentityKind::User, user)?;
         if !is_member && !member.groups.iter().any(|group_name| group_name.eq_ignore_ascii_case(&group)) {
-            self.override_unsent_writes(bulkhead_cell_index::restrictions::requests::for_member_removed(
+            self.record_restrictions(bulkhead_cell_index::restrictions::requests::for_member_removed(
                 member.id, &group_id,
             ))?;
         }
 
-        let result = self.change(IdentityKind::User, user, |user| {
+        let result = self.update_identity(IdentityKind::User, user, |user| {
             user.groups.retain(|group_name| !group_name.eq_ignore_ascii_case(&group));
             if is_member {
                 user.groups.push(group);

@@ -16,14 +16,14 @@ pub use keys::NewKey;
 
 use super::{
     Caller, NodeContext, OpError,
-    context::{recorded_outcome, unexpected_result},
+    context::{recorded_outcome, unexpected_response_error},
     denial::PolicySource,
-    principals::RemoteIds,
+    principals::RemotePrincipalIds,
     queues::blocked,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
-    identity::{Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy},
+    identity::{Identity, IdentityChange, IdentityKind, InlinePolicy, ManagedPolicy},
     restrictions,
     version::Tags,
     view::IndexView,
@@ -35,10 +35,10 @@ use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::PolicyHolder,
     restrictions::Restriction,
-    settings::{Hosts, IDENTITY_PROVIDERS},
+    settings::{HostAllowlist, IDENTITY_PROVIDERS},
 };
 use bulkhead_policy::earlier_tags;
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_service::env::Rng;
 
 /// Why a call on identities is rejected. The messages are shown to clients.
@@ -69,7 +69,7 @@ impl From<IdentityError> for OpError {
 pub struct IdentityEdit<'v> {
     pub view: &'v IndexView,
     pub account: AccountId,
-    pub time: Timestamp,
+    pub now: Timestamp,
     pub(super) rng: &'v Rng,
     /// Whether this is a retry of a request that was already executed. Its creations and deletions have then already
     /// taken effect, and no changes are applied again.
@@ -77,13 +77,13 @@ pub struct IdentityEdit<'v> {
     /// The request id: random bits that are the same in every retry.
     pub(super) request_id: u128,
     /// The hosts of identity providers that the operator allows.
-    provider_hosts: Hosts,
+    provider_hosts: HostAllowlist,
     /// The newest data format version that all nodes of the cell can read.
-    pub(super) format: u8,
+    pub(super) data_format: u8,
     /// Whether all nodes of the cell support account moves, and can therefore decrypt session tokens that are encrypted
     /// with the account's secret.
     supports_account_moves: bool,
-    pub(super) remote_ids: &'v RemoteIds,
+    pub(super) remote_principal_ids: &'v RemotePrincipalIds,
     pub(super) changes: Vec<IdentityChange>,
 }
 
@@ -92,28 +92,28 @@ pub struct IdentityEdit<'v> {
 /// # Errors
 /// Fails with the error of `compute_changes`, or with [`OpError::NotExecuted`] if every attempt conflicted with a
 /// concurrent change.
-pub async fn change<T>(
+pub async fn commit_edit<T>(
     cell: &NodeContext,
     caller: &Caller,
     compute_changes: impl Fn(&mut IdentityEdit<'_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
-    let remote_ids = RemoteIds::default();
+    let remote_ids = RemotePrincipalIds::default();
     for _ in 0..IDENTITY_CHANGE_ATTEMPTS {
-        remote_ids.look_up(cell, caller).await;
+        remote_ids.fetch_pending(cell, caller).await;
         let (output, command) = {
-            let view = cell.view(caller).await?;
+            let view = cell.linearizable_view(caller).await?;
             let is_replay = matches!(recorded_outcome(&view, caller)?, Some(Ok(_)));
             let mut edit = IdentityEdit {
                 view: &view,
                 account: caller.account,
-                time: cell.env.clock.wall(),
+                now: cell.env.clock.wall_time(),
                 rng: &cell.env.rng,
                 is_replay,
                 request_id: caller.request_id.0,
-                provider_hosts: cell.settings.hosts(&IDENTITY_PROVIDERS),
-                format: cell.index.replica().version(),
+                provider_hosts: cell.settings.allowed_hosts(&IDENTITY_PROVIDERS),
+                data_format: cell.index.replica().format_version(),
                 supports_account_moves: cell.supports_moves(),
-                remote_ids: &remote_ids,
+                remote_principal_ids: &remote_ids,
                 changes: Vec::new(),
             };
 
@@ -135,7 +135,7 @@ pub async fn change<T>(
 
         match cell.execute(caller, caller.request_id, command, caller.deadline).await {
             Ok(CommandResponse::Ok) => return Ok(output),
-            Ok(other) => return Err(unexpected_result(&other)),
+            Ok(other) => return Err(unexpected_response_error(&other)),
             Err(OpError::Rejected(Rejection::IdentitiesChanged)) => {}
             Err(error) => return Err(error),
         }
@@ -156,7 +156,7 @@ pub struct UserPolicy {
 ///
 /// # Errors
 /// Fails if the index cannot be read.
-pub fn effective_policies<R: Reader>(
+pub fn effective_policies<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     user: &Identity,
@@ -173,12 +173,12 @@ pub fn effective_policies<R: Reader>(
         let source = |name, is_managed| PolicySource { name, holder: holder.clone(), is_managed };
         policies.extend(
             identity
-                .policies
+                .inline_policies
                 .into_iter()
-                .map(|NamedPolicy { name, document }| UserPolicy { source: source(name, false), document }),
+                .map(|InlinePolicy { name, document }| UserPolicy { source: source(name, false), document }),
         );
 
-        for name in identity.attached {
+        for name in identity.attached_policies {
             let policy = aws_managed::managed_policy(view, account, &name)?;
             let default_policy_version = policy.and_then(|ManagedPolicy { versions, default_version, .. }| {
                 versions.into_iter().find(|version| version.number == default_version)
@@ -202,9 +202,9 @@ impl IdentityEdit<'_> {
     /// Records `restrictions` that describe what this request has set or removed, if the account may have unsent
     /// writes: earlier changes that a failover left behind in another cell. If those writes are merged later, the
     /// record lets this request take precedence over them.
-    pub fn override_unsent_writes(&mut self, restrictions: Vec<Restriction>) -> Result<(), OpError> {
+    pub fn record_restrictions(&mut self, restrictions: Vec<Restriction>) -> Result<(), OpError> {
         if !restrictions.is_empty() && restrictions::has_missing_changes(self.view.reader(), self.account)? {
-            self.changes.push(IdentityChange::Restrict(restrictions));
+            self.changes.push(IdentityChange::AddRestrictions(restrictions));
         }
         Ok(())
     }
@@ -291,10 +291,10 @@ pub fn check_tags(previous_tags: &Tags, tags: &Tags) -> Result<(), OpError> {
 
 /// Adds tags, replacing existing tags that have the same key.
 pub fn merge_tags(tags: &mut Tags, new_tags: Tags) {
-    tags.retain(|(key, _)| !new_tags.iter().any(|(other, _)| earlier_tags::replaces(other, key)));
+    tags.retain(|(key, _)| !new_tags.iter().any(|(other, _)| earlier_tags::replaces_tag(other, key)));
     tags.extend(new_tags);
 }
 
 pub fn remove_tags(tags: &mut Tags, keys: &[String]) {
-    tags.retain(|(stored_key, _)| !keys.iter().any(|key| earlier_tags::replaces(key, stored_key)));
+    tags.retain(|(stored_key, _)| !keys.iter().any(|key| earlier_tags::replaces_tag(key, stored_key)));
 }

@@ -5,9 +5,9 @@ use super::{
     aws_managed::{self, no_such_policy},
     check_name, check_path, check_tags,
 };
-use crate::{OpError, policies::check_readable};
+use crate::{OpError, policies::check_supported_by_format};
 use bulkhead_cell_index::{
-    identity::{Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy, PolicyVersion},
+    identity::{Identity, IdentityChange, IdentityKind, InlinePolicy, ManagedPolicy, PolicyVersion},
     restrictions::requests,
     version::Tags,
 };
@@ -19,12 +19,15 @@ use bulkhead_policy::Policy;
 use std::collections::HashMap;
 
 /// # Errors
-/// Fails with `MalformedPolicy`, or like [`check_readable`].
+/// Fails with `MalformedPolicy`, or like [`check_supported_by_format`].
 pub(super) fn check_document(document: &str, format: u8) -> Result<(), OpError> {
     let malformed_error = |error: bulkhead_policy::InvalidPolicy| {
         IdentityError::MalformedPolicy(format!("The policy is not valid: {error}."))
     };
-    check_readable(&reject_log_delivery_keys(Policy::for_identity(document).map_err(malformed_error)?)?, format)
+    check_supported_by_format(
+        &reject_log_delivery_keys(Policy::for_identity(document).map_err(malformed_error)?)?,
+        format,
+    )
 }
 
 /// Rejects `aws:SourceArn` and `aws:SourceAccount`, which have a value only in resource policies, for example during
@@ -85,13 +88,13 @@ impl IdentityEdit<'_> {
         document: &str,
     ) -> Result<(), OpError> {
         check_name("policyName", name, 128)?;
-        check_document(document, self.format)?;
-        self.change(kind, identity_name, |identity| {
-            identity.policies.retain(|existing| existing.name != name);
-            identity.policies.push(NamedPolicy { name: name.to_owned(), document: document.to_owned() });
-            identity.policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        check_document(document, self.data_format)?;
+        self.update_identity(kind, identity_name, |identity| {
+            identity.inline_policies.retain(|existing| existing.name != name);
+            identity.inline_policies.push(InlinePolicy { name: name.to_owned(), document: document.to_owned() });
+            identity.inline_policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
 
-            let documents = identity.policies.iter_mut().map(|policy| &mut policy.document);
+            let documents = identity.inline_policies.iter_mut().map(|policy| &mut policy.document);
             fit_to_quota(
                 documents,
                 "total characters in the inline policies of a user, group or role",
@@ -99,7 +102,7 @@ impl IdentityEdit<'_> {
             )
         })?;
 
-        self.override_unsent_writes(requests::for_inline_policy_changed(
+        self.record_restrictions(requests::for_inline_policy_changed(
             &self.identity(kind, identity_name)?,
             name,
             document,
@@ -110,12 +113,16 @@ impl IdentityEdit<'_> {
     /// Fails with `NoSuchEntity` if the identity or the policy does not exist.
     pub fn delete_policy(&mut self, kind: IdentityKind, identity_name: &str, name: &str) -> Result<(), OpError> {
         let is_replay = self.is_replay;
-        self.change(kind, identity_name, |identity| {
-            let previous_count = identity.policies.len();
-            identity.policies.retain(|existing| existing.name != name);
-            if identity.policies.len() == previous_count && !is_replay { Err(no_such_policy(name)) } else { Ok(()) }
+        self.update_identity(kind, identity_name, |identity| {
+            let previous_count = identity.inline_policies.len();
+            identity.inline_policies.retain(|existing| existing.name != name);
+            if identity.inline_policies.len() == previous_count && !is_replay {
+                Err(no_such_policy(name))
+            } else {
+                Ok(())
+            }
         })?;
-        self.override_unsent_writes(requests::for_inline_policy_changed(&self.identity(kind, identity_name)?, name, ""))
+        self.record_restrictions(requests::for_inline_policy_changed(&self.identity(kind, identity_name)?, name, ""))
     }
 
     /// # Errors
@@ -146,7 +153,7 @@ impl IdentityEdit<'_> {
         check_name("policyName", name, 128)?;
         check_path(path)?;
         check_tags(&Tags::new(), &tags)?;
-        check_managed_document(&mut document, self.format)?;
+        check_managed_document(&mut document, self.data_format)?;
 
         let existing = self.view.managed_policy(self.account, name)?;
         self.check_absent(existing.as_ref(), || format!("policy with name {name}"))?;
@@ -165,9 +172,9 @@ impl IdentityEdit<'_> {
             path: path.to_owned(),
             description,
             tags,
-            created: self.time,
-            updated: self.time,
-            versions: vec![PolicyVersion { number: 1, document, created: self.time }],
+            created_at: self.now,
+            updated_at: self.now,
+            versions: vec![PolicyVersion { number: 1, document, created_at: self.now }],
             default_version: 1,
             last_version: 1,
         };
@@ -199,7 +206,7 @@ impl IdentityEdit<'_> {
         mut document: String,
         is_default: bool,
     ) -> Result<(ManagedPolicy, u32), OpError> {
-        check_managed_document(&mut document, self.format)?;
+        check_managed_document(&mut document, self.data_format)?;
         let mut policy = self.changeable_managed_policy(name)?;
         if self.is_replay {
             let last_version = policy.last_version;
@@ -211,8 +218,8 @@ impl IdentityEdit<'_> {
         }
 
         policy.last_version += 1;
-        policy.updated = self.time;
-        policy.versions.push(PolicyVersion { number: policy.last_version, document, created: self.time });
+        policy.updated_at = self.now;
+        policy.versions.push(PolicyVersion { number: policy.last_version, document, created_at: self.now });
         if is_default {
             policy.default_version = policy.last_version;
         }
@@ -231,7 +238,7 @@ impl IdentityEdit<'_> {
         if policy.versions.iter().all(|version| version.number != number) {
             return Err(no_such_version(number));
         }
-        self.put_managed_policy(ManagedPolicy { default_version: number, updated: self.time, ..policy });
+        self.put_managed_policy(ManagedPolicy { default_version: number, updated_at: self.now, ..policy });
         Ok(())
     }
 
@@ -283,7 +290,7 @@ impl IdentityEdit<'_> {
         for kind in [IdentityKind::User, IdentityKind::Group, IdentityKind::Role] {
             let identities = self.view.identities(self.account, kind)?.into_iter();
             let has_policy =
-                |identity: &Identity| identity.attached.iter().any(|name| name.eq_ignore_ascii_case(policy));
+                |identity: &Identity| identity.attached_policies.iter().any(|name| name.eq_ignore_ascii_case(policy));
             holders.extend(identities.filter(has_policy).map(|identity| (kind, identity)));
         }
         Ok(holders)
@@ -296,7 +303,9 @@ impl IdentityEdit<'_> {
     pub fn attachment_counts(&self) -> Result<HashMap<String, usize>, OpError> {
         let mut counts = HashMap::new();
         for kind in [IdentityKind::User, IdentityKind::Group, IdentityKind::Role] {
-            for name in self.view.identities(self.account, kind)?.into_iter().flat_map(|identity| identity.attached) {
+            for name in
+                self.view.identities(self.account, kind)?.into_iter().flat_map(|identity| identity.attached_policies)
+            {
                 *counts.entry(name.to_ascii_lowercase()).or_default() += 1;
             }
         }
@@ -318,20 +327,20 @@ impl IdentityEdit<'_> {
         // Check that all nodes can read an AWS managed policy before attaching it. These policies are built into the
         // program, and a node of an older build would ignore one that it does not have.
         if is_attached && super::aws_managed::is_aws_managed(&name) {
-            versions.iter().try_for_each(|version| check_document(&version.document, self.format))?;
+            versions.iter().try_for_each(|version| check_document(&version.document, self.data_format))?;
         }
 
         let is_replay = self.is_replay;
-        let result = self.change(kind, identity_name, |identity| {
-            let previous_count = identity.attached.len();
-            identity.attached.retain(|existing| !existing.eq_ignore_ascii_case(&name));
+        let result = self.update_identity(kind, identity_name, |identity| {
+            let previous_count = identity.attached_policies.len();
+            identity.attached_policies.retain(|existing| !existing.eq_ignore_ascii_case(&name));
             if is_attached {
-                identity.attached.push(name);
-            } else if identity.attached.len() == previous_count && !is_replay {
+                identity.attached_policies.push(name);
+            } else if identity.attached_policies.len() == previous_count && !is_replay {
                 return Err(no_such_policy(policy));
             }
 
-            if identity.attached.len() > ATTACHED_POLICIES_MAX {
+            if identity.attached_policies.len() > ATTACHED_POLICIES_MAX {
                 let quota = "PoliciesPerIdentity";
                 return Err(IdentityError::LimitExceeded { quota, max: ATTACHED_POLICIES_MAX }.into());
             }
@@ -378,7 +387,7 @@ mod tests {
             let policy = format!(
                 r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Action":"*","Resource":{statement_tail}}}}}"#
             );
-            assert!(matches!(check_document(&policy, 13), Err(OpError::NotUpgraded(_))));
+            assert!(matches!(check_document(&policy, 13), Err(OpError::UpgradeRequired(_))));
             assert!(check_document(&policy, 14).is_ok());
         }
     }
@@ -387,9 +396,9 @@ mod tests {
     fn policy_with_kms_action_requires_upgrade() {
         let policy_allowing =
             |action| format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-        assert!(matches!(check_document(&policy_allowing("s3:ReplicateDelete"), 12), Err(OpError::NotUpgraded(_))));
+        assert!(matches!(check_document(&policy_allowing("s3:ReplicateDelete"), 12), Err(OpError::UpgradeRequired(_))));
         assert!(check_document(&policy_allowing("s3:Replicate*"), 12).is_ok());
-        assert!(matches!(check_document(&policy_allowing("kms:Decrypt"), 9), Err(OpError::NotUpgraded(_))));
+        assert!(matches!(check_document(&policy_allowing("kms:Decrypt"), 9), Err(OpError::UpgradeRequired(_))));
         assert!(
             check_document(&policy_allowing("kms:Decrypt"), 10).is_ok()
                 && check_document(&policy_allowing("*"), 9).is_ok()

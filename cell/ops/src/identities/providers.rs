@@ -58,7 +58,13 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::LimitExceeded { quota, max: IDENTITY_PROVIDERS_MAX }.into());
         }
 
-        let provider = IdentityProvider { issuer: issuer.to_owned(), clients, thumbprints, tags, created: self.time };
+        let provider = IdentityProvider {
+            issuer: issuer.to_owned(),
+            client_ids: clients,
+            thumbprints,
+            tags,
+            created_at: self.now,
+        };
         validate_provider(&provider, IDENTITY_TAGS_MAX)?;
         self.put_provider(provider.clone());
         Ok(provider)
@@ -83,8 +89,7 @@ impl IdentityEdit<'_> {
     pub fn delete_provider(&mut self, arn: &str) -> Result<(), OpError> {
         let Some(name) = arn.strip_prefix(&provider_arn(self.account, "")) else { return Ok(()) };
         let Some(provider) = self.view.identity_provider(self.account, name)? else {
-            return self
-                .override_unsent_writes(restrictions::requests::for_resource_deleted(&format!("provider {name}")));
+            return self.record_restrictions(restrictions::requests::for_resource_deleted(&format!("provider {name}")));
         };
 
         let name = provider_name(&provider.issuer).to_owned();
@@ -117,7 +122,7 @@ fn check_url(issuer: &str) -> Result<(), OpError> {
 /// # Errors
 /// Fails with `LimitExceeded` or `Invalid`.
 fn validate_provider(provider: &IdentityProvider, tags_max: usize) -> Result<(), OpError> {
-    let IdentityProvider { clients, thumbprints, tags, .. } = provider;
+    let IdentityProvider { client_ids: clients, thumbprints, tags, .. } = provider;
     for (quota, count, max) in [
         ("ClientIdsPerOpenIdConnectProvider", clients.len(), PROVIDER_CLIENTS_MAX),
         ("ThumbprintsPerOpenIdConnectProvider", thumbprints.len(), PROVIDER_THUMBPRINTS_MAX),

@@ -5,7 +5,7 @@
 
 use super::{
     IdentityEdit, IdentityError,
-    sessions::{Holder, Session},
+    sessions::{Session, SessionHolder},
 };
 use crate::{OpError, point_in_time, version_id};
 use bulkhead_cell_limits::{SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SHARE_SECONDS_MAX, SHARE_SECONDS_MIN};
@@ -17,14 +17,16 @@ use serde::{Deserialize, Serialize};
 
 /// The use that a session was issued for. Tokens contain this type, so its encoding is fixed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum SessionPurpose {
     /// The session comes from one of AWS's STS actions.
     #[default]
     General,
     /// The session stands in for an access key, including for calls to IAM.
-    SignIn,
+    #[serde(rename = "SignIn")]
+    ConsoleSignIn,
     /// The session can only read this object.
-    Share(SharedObject),
+    #[serde(rename = "Share")]
+    ShareLink(SharedObject),
 }
 
 /// The object that a share link gives access to. This type is part of session tokens and is sent between cells, so its
@@ -82,8 +84,9 @@ impl IdentityEdit<'_> {
     /// # Errors
     /// Fails with `Invalid` if `seconds` is out of range.
     pub fn sign_in_session(&self, key: &AccessKeyId, seconds: u32) -> Result<Session, OpError> {
-        let session = self.new_session(Holder::Key(key.clone()), seconds, SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX)?;
-        self.limit_to_key_expiry(Session { purpose: Purpose::SignIn, ..session })
+        let session =
+            self.new_session(SessionHolder::Key(key.clone()), seconds, SESSION_SECONDS_MIN..=SESSION_SECONDS_MAX)?;
+        self.limit_to_key_expiry(Session { purpose: SessionPurpose::ConsoleSignIn, ..session })
     }
 
     /// Creates a session that reads one object with the sharer's permissions. The caller must have authorised the
@@ -94,32 +97,32 @@ impl IdentityEdit<'_> {
     pub fn share_session(&self, sharer: Sharer<'_>, object: SharedObject, seconds: u32) -> Result<Session, OpError> {
         let start_session = |holder| self.new_session(holder, seconds, SHARE_SECONDS_MIN..=SHARE_SECONDS_MAX);
         let session = match sharer {
-            Sharer::Key(key) => start_session(Holder::Key(key.clone()))?,
+            Sharer::Key(key) => start_session(SessionHolder::Key(key.clone()))?,
             Sharer::Session(parent) => {
-                let Session { key, expires, .. } = start_session(parent.holder.clone())?;
+                let Session { access_key_id: key, expires_at: expires, .. } = start_session(parent.holder.clone())?;
                 // The issue time is inherited, so that a policy that revokes a session also revokes its links.
                 Session {
-                    key,
-                    expires,
+                    access_key_id: key,
+                    expires_at: expires,
                     issued_at: Some(parent.issued_at()),
-                    person: None,
-                    shared_at: Some(self.time),
-                    parent: Some(parent.key.clone()),
+                    audit_subject: None,
+                    shared_at: Some(self.now),
+                    parent: Some(parent.access_key_id.clone()),
                     ..parent.clone()
                 }
             }
         };
 
-        self.limit_to_key_expiry(Session { purpose: Purpose::Share(object), ..session })
+        self.limit_to_key_expiry(Session { purpose: SessionPurpose::ShareLink(object), ..session })
     }
 
     /// Caps the session's expiry time at that of its access key. The session stops working when the key expires, so the
     /// response must not report a later time.
     fn limit_to_key_expiry(&self, mut session: Session) -> Result<Session, OpError> {
-        if let Holder::Key(key) = &session.holder
-            && let Some(expires) = self.view.user_key(key)?.and_then(|key| key.expires)
+        if let SessionHolder::Key(key) = &session.holder
+            && let Some(expires) = self.view.user_access_key(key)?.and_then(|key| key.expires_at)
         {
-            session.expires = session.expires.min(expires);
+            session.expires_at = session.expires_at.min(expires);
         }
         Ok(session)
     }

@@ -1,7 +1,7 @@
 //! Temporary credentials. The session token contains their holder and expiry time in encrypted form, so any node of the
 //! cell can verify it and no node has to store it.
 
-use super::{IdentityEdit, IdentityError, attributes::SessionTags, policies::check_document, purpose::Purpose};
+use super::{IdentityEdit, IdentityError, attributes::SessionTags, policies::check_document, purpose::SessionPurpose};
 use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{
@@ -33,8 +33,8 @@ const FORMAT_WITH_WEB_IDENTITY: u8 = 3;
 /// Like the previous format, with session tags appended. Older builds reject such a token, because they would ignore
 /// its tags.
 const FORMAT_WITH_TAGS: u8 = 4;
-/// Like the previous format, with a [`Purpose`] after the tags. Older builds reject such a token, because they would
-/// not enforce the purpose.
+/// Like the previous format, with a [`SessionPurpose`] after the tags. Older builds reject such a token, because they
+/// would not enforce the purpose.
 const FORMAT_WITH_PURPOSE: u8 = 5;
 /// Prevents a token from being confused with other data that the cell has encrypted.
 const ASSOCIATED_DATA: &[u8] = b"session token";
@@ -48,9 +48,11 @@ const NO_PERMISSIONS_POLICY: &str =
 pub struct Session {
     pub account: AccountId,
     /// The access key id that belongs to the token.
-    pub key: AccessKeyId,
-    pub expires: Timestamp,
-    pub holder: Holder,
+    #[serde(rename = "key")]
+    pub access_key_id: AccessKeyId,
+    #[serde(rename = "expires")]
+    pub expires_at: Timestamp,
+    pub holder: SessionHolder,
     /// The session policy. The session may perform only actions that this policy also allows.
     #[serde(skip)]
     pub policy: Option<String>,
@@ -63,12 +65,13 @@ pub struct Session {
     #[serde(skip)]
     pub tags: SessionTags,
     #[serde(skip)]
-    pub purpose: Purpose,
+    pub purpose: SessionPurpose,
     /// The [`WebIdentity::audit_subject`] of the person who started this session or its chain of roles. Older builds
     /// ignore it.
     #[serde(skip)]
-    pub person: Option<String>,
-    /// The access key id of the session that created this share link or assumed this role. Encoded after `person`.
+    pub audit_subject: Option<String>,
+    /// The access key id of the session that created this share link or assumed this role. Encoded after
+    /// `audit_subject`.
     #[serde(skip)]
     pub(super) parent: Option<AccessKeyId>,
     /// The permanent access key that assumed the role. Encoded after `parent`.
@@ -90,7 +93,7 @@ pub struct RoleSource<'s> {
 
 /// The identity whose permissions a session has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Holder {
+pub enum SessionHolder {
     /// The owner of this access key, for as long as the key is valid.
     Key(AccessKeyId),
     Role {
@@ -119,20 +122,20 @@ fn decode_if_present<T: Default + DeserializeOwned>(is_present: bool, bytes: &[u
 
 impl Session {
     /// A session with all of its holder's permissions and no attributes.
-    fn new(account: AccountId, key: AccessKeyId, expires: Timestamp, holder: Holder) -> Self {
+    fn new(account: AccountId, key: AccessKeyId, expires: Timestamp, holder: SessionHolder) -> Self {
         let tags = SessionTags::default();
-        let purpose = Purpose::General;
+        let purpose = SessionPurpose::General;
         Self {
             account,
-            key,
-            expires,
+            access_key_id: key,
+            expires_at: expires,
             holder,
             policy: None,
             web_identity: None,
             issued_at: None,
             tags,
             purpose,
-            person: None,
+            audit_subject: None,
             parent: None,
             source_key: None,
             shared_at: None,
@@ -142,7 +145,7 @@ impl Session {
     /// Decrypts a token. Returns `None` if it is malformed or was not encrypted with this key.
     pub fn open(token: &str, cell_key: &CellKey) -> Option<Self> {
         let sealed = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
-        let bytes = cell_key.open_bytes(&BASE64.decode(sealed).ok()?, ASSOCIATED_DATA).ok()?;
+        let bytes = cell_key.decrypt_bytes(&BASE64.decode(sealed).ok()?, ASSOCIATED_DATA).ok()?;
         let (format, bytes) = bytes.split_first()?;
         let (session, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
         let ((policy, web_identity), rest) = match *format {
@@ -161,38 +164,49 @@ impl Session {
         let (parent, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (source_key, rest) = decode_if_present(!rest.is_empty(), rest)?;
         let (shared_at, _) = decode_if_present(!rest.is_empty(), rest)?;
-        Some(Self { policy, web_identity, issued_at, tags, purpose, person, parent, source_key, shared_at, ..session })
+        Some(Self {
+            policy,
+            web_identity,
+            issued_at,
+            tags,
+            purpose,
+            audit_subject: person,
+            parent,
+            source_key,
+            shared_at,
+            ..session
+        })
     }
 
     /// Returns when the token was issued. Tokens of older builds do not record this, so the earliest possible time is
     /// returned for them. A revocation of all sessions issued before some time then cannot miss such a token.
     pub fn issued_at(&self) -> Timestamp {
         let max_seconds = match self.holder {
-            Holder::Role { .. } => SESSION_SECONDS_MAX,
-            Holder::Key(_) | Holder::Federated { .. } => USER_SESSION_SECONDS_MAX,
+            SessionHolder::Role { .. } => SESSION_SECONDS_MAX,
+            SessionHolder::Key(_) | SessionHolder::Federated { .. } => USER_SESSION_SECONDS_MAX,
         };
-        self.issued_at.unwrap_or(Timestamp(self.expires.0.saturating_sub(u64::from(max_seconds) * 1_000)))
+        self.issued_at.unwrap_or(Timestamp(self.expires_at.0.saturating_sub(u64::from(max_seconds) * 1_000)))
     }
 
     /// Whether the session was revoked, or its role was deleted after it was issued, even if the role has been restored
     /// since.
     pub fn is_revoked(&self, view: &IndexView) -> Result<bool, OpError> {
-        let find_restriction = |subject| restrictions::entry(view.reader(), self.account, &subject);
+        let find_restriction = |subject| restrictions::load_state(view.reader(), self.account, &subject);
         for (issuer, issued_at) in self.issuers() {
             if suspect_sessions::is_revoked(view.reader(), self.account, issuer, issued_at)? {
                 return Ok(true);
             }
         }
 
-        if let Holder::Role { id, .. } = &self.holder
+        if let SessionHolder::Role { id, .. } = &self.holder
             && find_restriction(Restriction::RoleSessions(id.clone()))?
-                .is_some_and(|revocation| self.issued_at() <= revocation.imposed)
+                .is_some_and(|revocation| self.issued_at() <= revocation.imposed_at)
         {
             return Ok(true);
         }
 
         if let Some(parent) = &self.parent
-            && matches!(self.purpose, Purpose::Share { .. })
+            && matches!(self.purpose, SessionPurpose::ShareLink { .. })
             && find_restriction(Restriction::Links(parent.clone()))?.is_some()
         {
             return Ok(true);
@@ -202,12 +216,12 @@ impl Session {
         // created after the sign-out, which is possible in a cell that had not received the sign-out before a failover.
         if let Some((parent, shared_at)) = self.parent.as_ref().zip(self.shared_at)
             && find_restriction(Restriction::Session(parent.clone()))?
-                .is_some_and(|sign_out| sign_out.imposed < shared_at)
+                .is_some_and(|sign_out| sign_out.imposed_at < shared_at)
         {
             return Ok(true);
         }
 
-        Ok(find_restriction(Restriction::Session(self.key.clone()))?.is_some())
+        Ok(find_restriction(Restriction::Session(self.access_key_id.clone()))?.is_some())
     }
 
     /// Returns each principal whose permissions were used to issue these credentials, with the time of that use. The
@@ -215,14 +229,14 @@ impl Session {
     fn issuers(&self) -> Vec<(&str, Timestamp)> {
         let issued_at = self.issued_at();
         match &self.holder {
-            Holder::Role { id, .. } => {
+            SessionHolder::Role { id, .. } => {
                 let mut issuers = vec![(id.as_str(), issued_at), (self.source_credentials(), issued_at)];
-                issuers.extend(self.parent.as_ref().map(|_| (suspect_sessions::USER_SESSIONS, issued_at)));
-                issuers.extend(self.shared_at.map(|shared_at| (suspect_sessions::LINKS_OF_ROLES, shared_at)));
+                issuers.extend(self.parent.as_ref().map(|_| (suspect_sessions::USER_SESSIONS_ISSUER, issued_at)));
+                issuers.extend(self.shared_at.map(|shared_at| (suspect_sessions::ROLE_LINKS_ISSUER, shared_at)));
                 issuers
             }
-            Holder::Key(_) if !matches!(self.purpose, Purpose::Share { .. }) => Vec::new(),
-            Holder::Key(key) | Holder::Federated { key, .. } => {
+            SessionHolder::Key(_) if !matches!(self.purpose, SessionPurpose::ShareLink { .. }) => Vec::new(),
+            SessionHolder::Key(key) | SessionHolder::Federated { key, .. } => {
                 [issued_at].into_iter().chain(self.shared_at).map(|timestamp| (key.as_str(), timestamp)).collect()
             }
         }
@@ -233,8 +247,8 @@ impl Session {
     fn source_credentials(&self) -> &str {
         match (&self.source_key, &self.web_identity) {
             (Some(key), _) => key.as_str(),
-            (None, Some(_)) => restrictions::WEB_SESSIONS,
-            (None, None) => restrictions::CHAINED_SESSIONS,
+            (None, Some(_)) => restrictions::WEB_IDENTITY_SESSIONS,
+            (None, None) => restrictions::CHAINED_ROLE_SESSIONS,
         }
     }
 
@@ -242,7 +256,7 @@ impl Session {
         let expect_message = "plain data, and a vector takes all of it";
         let encode_base = |format| postcard::to_extend(self, vec![format]).expect(expect_message);
         let mut bytes = match (&self.policy, &self.web_identity) {
-            policy_and_web if self.purpose != Purpose::General => {
+            policy_and_web if self.purpose != SessionPurpose::General => {
                 let fields = (policy_and_web, self.issued_at, &self.tags, &self.purpose);
                 postcard::to_extend(&fields, encode_base(FORMAT_WITH_PURPOSE)).expect(expect_message)
             }
@@ -252,7 +266,7 @@ impl Session {
             }
             policy_and_web
                 if self.issued_at.is_some()
-                    || self.person.is_some()
+                    || self.audit_subject.is_some()
                     || self.parent.is_some()
                     || self.source_key.is_some() =>
             {
@@ -267,17 +281,18 @@ impl Session {
         };
 
         if self.shared_at.is_some() {
-            let fields = (&self.person, &self.parent, &self.source_key, self.shared_at);
+            let fields = (&self.audit_subject, &self.parent, &self.source_key, self.shared_at);
             bytes = postcard::to_extend(&fields, bytes).expect(expect_message);
         } else if self.source_key.is_some() {
-            bytes = postcard::to_extend(&(&self.person, &self.parent, &self.source_key), bytes).expect(expect_message);
+            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent, &self.source_key), bytes)
+                .expect(expect_message);
         } else if self.parent.is_some() {
-            bytes = postcard::to_extend(&(&self.person, &self.parent), bytes).expect(expect_message);
-        } else if self.person.is_some() {
-            bytes = postcard::to_extend(&self.person, bytes).expect(expect_message);
+            bytes = postcard::to_extend(&(&self.audit_subject, &self.parent), bytes).expect(expect_message);
+        } else if self.audit_subject.is_some() {
+            bytes = postcard::to_extend(&self.audit_subject, bytes).expect(expect_message);
         }
 
-        BASE64.encode(cell_key.seal_bytes(rng, &bytes, ASSOCIATED_DATA))
+        BASE64.encode(cell_key.encrypt_bytes(rng, &bytes, ASSOCIATED_DATA))
     }
 }
 
@@ -288,7 +303,7 @@ pub fn fuzz(input: &[u8]) {
     let key = CellKey::new([1; 32]);
     let rng = Rng::from_seed(1);
     assert!(std::str::from_utf8(input).ok().and_then(|token| Session::open(token, &key)).is_none(), "a forged token");
-    if let Some(session) = Session::open(&BASE64.encode(key.seal_bytes(&rng, input, ASSOCIATED_DATA)), &key) {
+    if let Some(session) = Session::open(&BASE64.encode(key.encrypt_bytes(&rng, input, ASSOCIATED_DATA)), &key) {
         assert_eq!(Session::open(&session.seal(&key, &rng), &key), Some(session));
     }
 }
@@ -300,8 +315,8 @@ impl IdentityEdit<'_> {
     /// # Errors
     /// Fails with `Invalid` unless `key` could belong to temporary credentials of the account.
     pub fn revoke_session(&mut self, key: &str, is_sign_out: bool) -> Result<(), OpError> {
-        if self.format < V15 {
-            return Err(OpError::NotUpgraded("Revoking a session"));
+        if self.data_format < V15 {
+            return Err(OpError::UpgradeRequired("Revoking a session"));
         }
 
         let invalid = || IdentityError::Invalid("AccessKeyId does not belong to a session of this account.".into());
@@ -312,7 +327,7 @@ impl IdentityEdit<'_> {
         }
 
         let max = if is_sign_out { REVOKED_SESSIONS_MAX / 2 } else { REVOKED_SESSIONS_MAX };
-        if restrictions::load(self.view.reader(), self.account)?.revoked_sessions(self.time) >= max {
+        if restrictions::load(self.view.reader(), self.account)?.revoked_session_count(self.now) >= max {
             return Err(IdentityError::LimitExceeded { quota: "RevokedSessions", max }.into());
         }
         let make_change =
@@ -321,13 +336,13 @@ impl IdentityEdit<'_> {
         Ok(())
     }
 
-    /// Creates a session that starts now. Pass it to [`Self::issue`] to obtain its credentials.
+    /// Creates a session that starts now. Pass it to [`Self::issue_credentials`] to obtain its credentials.
     ///
     /// # Errors
     /// Fails with `Invalid` if `seconds` is outside the allowed range.
     pub fn new_session(
         &self,
-        holder: Holder,
+        holder: SessionHolder,
         seconds: u32,
         allowed_seconds: RangeInclusive<u32>,
     ) -> Result<Session, OpError> {
@@ -339,23 +354,23 @@ impl IdentityEdit<'_> {
 
         // Omit the issue time unless all nodes support account moves. Builds from before that feature may not be able
         // to read the token format that includes it.
-        let issued_at = self.supports_account_moves.then_some(self.time);
+        let issued_at = self.supports_account_moves.then_some(self.now);
         let key = AccessKeyId::for_user(self.account, self.rng.u64());
-        let expires = self.time.plus(Duration::from_secs(seconds.into()));
+        let expires = self.now.plus(Duration::from_secs(seconds.into()));
         Ok(Session { issued_at, ..Session::new(self.account, key, expires, holder) })
     }
 
     /// Issues temporary credentials. Nothing is stored.
     ///
     /// # Errors
-    /// Fails with `NotUpgraded` if some node might not be able to read the token, and with `Invalid` if the token is
-    /// too long.
-    pub fn issue(&self, session: Session, cell_key: &CellKey) -> Result<NewSession, OpError> {
-        if session.tags != SessionTags::default() && self.format < V14 {
-            return Err(OpError::NotUpgraded("A session with tags or a source identity"));
+    /// Fails with `UpgradeRequired` if some node might not be able to read the token, and with `Invalid` if the token
+    /// is too long.
+    pub fn issue_credentials(&self, session: Session, cell_key: &CellKey) -> Result<NewSession, OpError> {
+        if session.tags != SessionTags::default() && self.data_format < V14 {
+            return Err(OpError::UpgradeRequired("A session with tags or a source identity"));
         }
-        if session.purpose != Purpose::General && self.format < V14 {
-            return Err(OpError::NotUpgraded("A sign-in session or share link"));
+        if session.purpose != SessionPurpose::General && self.data_format < V14 {
+            return Err(OpError::UpgradeRequired("A sign-in session or share link"));
         }
 
         // Encrypt with the account's secret instead of the cell key if possible, so that the session stays valid when
@@ -370,18 +385,20 @@ impl IdentityEdit<'_> {
             return Err(IdentityError::Invalid(message.into()).into());
         }
 
-        Ok(NewSession { secret: cell_key.user_key_secret(&session.key), session, token })
+        Ok(NewSession { secret: cell_key.derive_user_key_secret(&session.access_key_id), session, token })
     }
 
     /// Validates a session policy. If the policy has conditions on tags or key aliases, also records that the account
     /// uses such policies. Changing a tag or alias can then take access away from a session, so from then on such
     /// changes are recorded as restrictions, which a restore cannot undo.
     fn accept_session_policy(&mut self, policy: &str) -> Result<(), OpError> {
-        check_session_policy(policy, self.format)?;
+        check_session_policy(policy, self.data_format)?;
 
         for restriction in restrictions::requests::for_session_issued(policy) {
-            if self.format >= V15 && restrictions::entry(self.view.reader(), self.account, &restriction)?.is_none() {
-                self.changes.push(IdentityChange::Restrict(vec![restriction]));
+            if self.data_format >= V15
+                && restrictions::load_state(self.view.reader(), self.account, &restriction)?.is_none()
+            {
+                self.changes.push(IdentityChange::AddRestrictions(vec![restriction]));
             }
         }
         Ok(())
@@ -401,10 +418,10 @@ impl IdentityEdit<'_> {
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
         policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
-        let holder = Holder::Federated { key: key.clone(), name: name.to_owned() };
+        let holder = SessionHolder::Federated { key: key.clone(), name: name.to_owned() };
         let policy = policy.unwrap_or(NO_PERMISSIONS_POLICY).to_owned();
         let session = self.new_session(holder, seconds, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
-        self.issue(Session { policy: Some(policy), tags: tags.clone(), ..session }, cell_key)
+        self.issue_credentials(Session { policy: Some(policy), tags: tags.clone(), ..session }, cell_key)
     }
 
     /// Issues a role session, limited by the session policy if there is one. The caller must already be authorised to
@@ -429,20 +446,20 @@ impl IdentityEdit<'_> {
         policy.map_or(Ok(()), |policy| self.accept_session_policy(policy))?;
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
-        let source = source.filter(|_| self.format >= V15);
-        let holder = Holder::Role { name: role.name, id: role.id, session: session_name.to_owned() };
+        let source = source.filter(|_| self.data_format >= V15);
+        let holder = SessionHolder::Role { name: role.name, id: role.id, session: session_name.to_owned() };
 
         let session = Session {
             policy: policy.map(str::to_owned),
             web_identity: web_identity.map(WebIdentity::for_session),
             tags: tags.clone(),
-            person: person.filter(|_| self.format >= V14).map(str::to_owned),
-            parent: source.and_then(|source| Some(source.session?.key.clone())),
+            audit_subject: person.filter(|_| self.data_format >= V14).map(str::to_owned),
+            parent: source.and_then(|source| Some(source.session?.access_key_id.clone())),
             source_key: source.map(|source| source.key.clone()),
             ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?
         };
 
-        self.issue(session, cell_key)
+        self.issue_credentials(session, cell_key)
     }
 }
 
@@ -468,7 +485,7 @@ mod tests {
         let cell_key = CellKey::new([7; 32]);
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let holder = Holder::Role { name: "r".into(), id: "i".into(), session: "s".into() };
+        let holder = SessionHolder::Role { name: "r".into(), id: "i".into(), session: "s".into() };
         let key = AccessKeyId::for_user(account, 5);
         let expires = Timestamp(43_200_002);
         let old = Session::new(account, key, expires, holder);
@@ -476,16 +493,21 @@ mod tests {
 
         let tags = SessionTags {
             tags: vec![("k".into(), "v".into())],
-            transitive: vec!["k".into()],
+            transitive_keys: vec!["k".into()],
             source_identity: Some("s".into()),
         };
 
         let tagged = Session { tags, ..with_issue_time.clone() };
-        let share = Purpose::Share(SharedObject::new("bkt", "k", Some("null")).expect("valid"));
+        let share = SessionPurpose::ShareLink(SharedObject::new("bkt", "k", Some("null")).expect("valid"));
         for (session, issued_at_ms, format, suffix) in [
             (old, 2, 1, &b""[..]),
-            (Session { person: Some("p".into()), ..with_issue_time.clone() }, 9, 3, b"\0\0\x01\x09\x01\x01p"),
-            (Session { purpose: Purpose::SignIn, ..with_issue_time.clone() }, 9, 5, b"\0\0\x01\x09\0\0\0\x01"),
+            (Session { audit_subject: Some("p".into()), ..with_issue_time.clone() }, 9, 3, b"\0\0\x01\x09\x01\x01p"),
+            (
+                Session { purpose: SessionPurpose::ConsoleSignIn, ..with_issue_time.clone() },
+                9,
+                5,
+                b"\0\0\x01\x09\0\0\0\x01",
+            ),
             (
                 Session { purpose: share, ..with_issue_time.clone() },
                 9,
@@ -497,7 +519,7 @@ mod tests {
         ] {
             let token = session.seal(&cell_key, &rng);
             let bytes =
-                cell_key.open_bytes(&BASE64.decode(&token).expect("base64"), ASSOCIATED_DATA).expect("of this cell");
+                cell_key.decrypt_bytes(&BASE64.decode(&token).expect("base64"), ASSOCIATED_DATA).expect("of this cell");
             let prefix = postcard::to_extend(&session, vec![format]).expect("a session is serializable");
             assert_eq!(bytes[..], [&prefix[..], suffix].concat());
             assert_eq!(session.issued_at(), Timestamp(issued_at_ms));
@@ -511,16 +533,17 @@ mod tests {
         let rng = Rng::from_seed(1);
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let key = AccessKeyId::for_user(account, 5);
-        let holder = Holder::Key(key.clone());
+        let holder = SessionHolder::Key(key.clone());
         let expires = Timestamp(9);
         let session = Session::new(account, key, expires, holder);
         let bytes = postcard::to_extend(&session, vec![FORMAT_BASIC]).expect("a session is serializable");
         let token = |cell_key: &CellKey, bytes: &[u8], associated_data: &[u8]| {
-            BASE64.encode(cell_key.seal_bytes(&rng, bytes, associated_data))
+            BASE64.encode(cell_key.encrypt_bytes(&rng, bytes, associated_data))
         };
         assert_eq!(Session::open(&token(&cell_key, &bytes, ASSOCIATED_DATA), &cell_key), Some(session.clone()));
 
-        let web_identity = Some(WebIdentity { provider: "p".into(), claims: vec![("sub".into(), vec!["s".into()])] });
+        let web_identity =
+            Some(WebIdentity { provider_arn: "p".into(), claims: vec![("sub".into(), vec!["s".into()])] });
         for (policy, web_identity) in
             [(Some("{}".to_owned()), None), (None, web_identity.clone()), (Some("{}".to_owned()), web_identity)]
         {

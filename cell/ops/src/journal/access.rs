@@ -3,7 +3,7 @@
 use super::files::Journal;
 use arc_swap::ArcSwap;
 use bulkhead_cell_index::{
-    logging::{Logging, logged_buckets},
+    logging::{LoggingConfig, logged_buckets},
     view::IndexView,
 };
 use bulkhead_cell_limits::journals::ACCOUNT_LOG_BYTES_MAX;
@@ -27,11 +27,11 @@ pub struct AccessLogs {
 
 /// A line of an access log, and its destination. Stored as JSON, so new fields need defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessEntry {
+pub struct AccessLogEntry {
     pub at: Timestamp,
     pub owner: AccountId,
     pub bucket: String,
-    pub logging: Logging,
+    pub logging: LoggingConfig,
     pub line: String,
 }
 
@@ -45,18 +45,18 @@ impl AccessLogs {
     }
 
     /// Reloads the set of buckets that have logging enabled.
-    pub fn refresh(&self, view: &IndexView) -> Result<(), StoreError> {
+    pub fn refresh_logged_buckets(&self, view: &IndexView) -> Result<(), StoreError> {
         self.logged_bucket_names.store(Arc::new(logged_buckets(view.reader())?));
         Ok(())
     }
 
     /// Appends an entry, unless its account has used up its quota.
-    pub fn append(&self, entry: &AccessEntry) {
+    pub fn append(&self, entry: &AccessLogEntry) {
         let bytes = (entry.line.len() + entry.logging.prefix.len()) as u64;
         if self.charge_quota(entry.owner, bytes) {
             self.journal.append(entry.at, entry)
         } else {
-            self.journal.count_lost(bytes)
+            self.journal.record_lost_bytes(bytes)
         }
     }
 

@@ -1,10 +1,10 @@
 //! The change journal: one entry for each request that changed something, and a search over those entries.
 
 use super::files::{Journal, JournalFile};
-use bulkhead_cell_index::date::document_date;
+use bulkhead_cell_index::date::xml_date;
 use bulkhead_model::{
     Timestamp,
-    api::audit::{Change, FindChanges, FoundChanges},
+    api::audit::{AuditQuery, AuditQueryResult, AuditedChange},
 };
 use std::{io, path::PathBuf};
 
@@ -30,17 +30,17 @@ impl ChangeJournal {
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn find(&self, query: &FindChanges, has_time: impl Fn() -> bool) -> io::Result<FoundChanges> {
+    pub fn find(&self, query: &AuditQuery, has_time: impl Fn() -> bool) -> io::Result<AuditQueryResult> {
         let mut files = self.journal.files()?;
         let oldest_at = files.first().map(|file| file.started_at);
         files.retain(|file| query.to.is_none_or(|to| file.started_at < to));
 
-        let mut results = FoundChanges::default();
+        let mut results = AuditQueryResult::default();
         let mut files_searched = 0;
         while let Some(file) = files.pop() {
             results.merge(self.find_in(&file, query)?);
             files_searched += 1;
-            if files.is_empty() || Some(file.started_at) < query.from.max(results.more_before) {
+            if files.is_empty() || Some(file.started_at) < query.from.max(results.next_page_before) {
                 break;
             }
 
@@ -48,54 +48,58 @@ impl ChangeJournal {
             // from the millisecond in which this file begins, so the next search must include that millisecond and will
             // read this file again. At least two files are always searched, so that paging makes progress.
             if files_searched > 1 && !has_time() {
-                results.merge(FoundChanges {
-                    more_before: Some(Timestamp(file.started_at.0 + 1)),
-                    ..FoundChanges::default()
+                results.merge(AuditQueryResult {
+                    next_page_before: Some(Timestamp(file.started_at.0 + 1)),
+                    ..AuditQueryResult::default()
                 });
                 break;
             }
         }
 
-        if let Some(oldest_at) = oldest_at.filter(|_| query.from.max(results.more_before) < oldest_at)
+        if let Some(oldest_at) = oldest_at.filter(|_| query.from.max(results.next_page_before) < oldest_at)
             && self.journal.was_trimmed()?
         {
-            results.gaps.push(format!("a node deleted entries older than {} to free space", document_date(oldest_at)));
+            results
+                .gap_reasons
+                .push(format!("a node deleted entries older than {} to free space", xml_date(oldest_at)));
         }
 
         Ok(results)
     }
 
-    fn find_in(&self, file: &JournalFile, query: &FindChanges) -> io::Result<FoundChanges> {
+    fn find_in(&self, file: &JournalFile, query: &AuditQuery) -> io::Result<AuditQueryResult> {
         let hash = query.object.as_deref().map(|object| self.hash_object_key(object));
         // Filter the lines by a substring first, so that most of them do not have to be parsed as JSON.
         let required_text =
             hash.clone().or_else(|| query.bucket.clone()).or_else(|| query.account.map(|id| id.to_string()));
-        let mut results = FoundChanges::default();
+        let mut results = AuditQueryResult::default();
         let mut damaged_lines = 0;
 
         for line in file.read()?.lines().filter(|line| required_text.as_ref().is_none_or(|text| line.contains(text))) {
-            match serde_json::from_str::<Change>(line) {
+            match serde_json::from_str::<AuditedChange>(line) {
                 Ok(change) if matches(query, &change) && (hash.is_none() || change.object_hash == hash) => {
-                    results.changes.push(Change { object: change.object.or_else(|| query.object.clone()), ..change });
+                    results
+                        .changes
+                        .push(AuditedChange { object: change.object.or_else(|| query.object.clone()), ..change });
                 }
                 Ok(_) => {}
                 Err(_) => damaged_lines += 1,
             }
         }
 
-        results.gaps.extend(
+        results.gap_reasons.extend(
             (damaged_lines > 0)
-                .then(|| format!("{damaged_lines} entries after {} are damaged", document_date(file.started_at))),
+                .then(|| format!("{damaged_lines} entries after {} are damaged", xml_date(file.started_at))),
         );
         Ok(results)
     }
 }
 
-fn matches(query: &FindChanges, change: &Change) -> bool {
-    let FindChanges { from, to, account, caller: actor, action, bucket, object: _ } = query;
+fn matches(query: &AuditQuery, change: &AuditedChange) -> bool {
+    let AuditQuery { from, to, account, caller: actor, action, bucket, object: _ } = query;
     let matches_actor = |actor: &String| {
         change.caller.contains(actor)
-            || change.person.as_ref().is_some_and(|person| person.contains(actor))
+            || change.oidc_identity.as_ref().is_some_and(|person| person.contains(actor))
             || change.address.as_ref() == Some(actor)
             || change.access_key_id.as_ref().is_some_and(|key| key.as_str() == actor)
     };
@@ -119,20 +123,20 @@ mod tests {
         // An entry in the format of the first build that had this journal.
         let line =
             r#"{"at":0,"request_id":"","account":"100000000001","who":"anonymous","action":"PutObject","target":"b"}"#;
-        let template: Change = serde_json::from_str(line).expect("an entry");
+        let template: AuditedChange = serde_json::from_str(line).expect("an entry");
 
         for n in 0..1_300_u64 {
-            let change = Change { at: Timestamp(n / 7), request_id: n.to_string(), ..template.clone() };
+            let change = AuditedChange { at: Timestamp(n / 7), request_id: n.to_string(), ..template.clone() };
             change_journal.journal.append(change.at, &change);
             if n % 100 == 99 {
-                change_journal.journal.seal().expect("readable");
+                change_journal.journal.seal_and_list_files().expect("readable");
             }
         }
 
         for has_time in [true, false] {
             let page =
-                |to| change_journal.find(&FindChanges { to, ..FindChanges::default() }, || has_time).expect("readable");
-            let pages = std::iter::successors(Some(page(None)), |last| last.more_before.map(|to| page(Some(to))));
+                |to| change_journal.find(&AuditQuery { to, ..AuditQuery::default() }, || has_time).expect("readable");
+            let pages = std::iter::successors(Some(page(None)), |last| last.next_page_before.map(|to| page(Some(to))));
             let pages: Vec<_> = pages.take(50).collect();
             let ids =
                 pages.iter().flat_map(|page| &page.changes).map(|change| change.request_id.parse().expect("a number"));
@@ -142,9 +146,9 @@ mod tests {
         }
 
         change_journal.journal.trim(0).expect("writable");
-        let remaining = change_journal.find(&FindChanges::default(), || true).expect("readable");
+        let remaining = change_journal.find(&AuditQuery::default(), || true).expect("readable");
         assert_eq!(
-            (remaining.changes.len(), remaining.gaps.len()),
+            (remaining.changes.len(), remaining.gap_reasons.len()),
             (100, 1),
             "the result reports that older entries were deleted"
         );

@@ -72,7 +72,7 @@ impl Journal {
             state.error = self.write(&mut state, now, &lines).err();
         }
         if state.error.is_some() {
-            self.count_lost(lines.len() as u64);
+            self.record_lost_bytes(lines.len() as u64);
         }
     }
 
@@ -105,7 +105,7 @@ impl Journal {
     }
 
     /// Counts the bytes of dropped entries.
-    pub fn count_lost(&self, bytes: u64) {
+    pub fn record_lost_bytes(&self, bytes: u64) {
         metrics::counter!("bulkhead_journal_lost_bytes_total", "journal" => self.name).increment(bytes);
     }
 
@@ -135,7 +135,7 @@ impl Journal {
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn seal(&self) -> io::Result<Vec<JournalFile>> {
+    pub fn seal_and_list_files(&self) -> io::Result<Vec<JournalFile>> {
         // List the files before closing the open one, so that a file created in between is left for the next call.
         let files = self.files()?;
         self.state.lock().open_file = None;
@@ -219,7 +219,7 @@ mod tests {
         fs::write(dir.path().join("900.jsonl"), "1\n{\"to").expect("writable");
         let journal = Journal::new("test", dir.path().into());
         journal.append(Timestamp(5), &2);
-        assert_eq!(journal.seal().expect("readable").len(), 2);
+        assert_eq!(journal.seal_and_list_files().expect("readable").len(), 2);
         journal.append(Timestamp(1_000), &3);
         assert_eq!(lines(&journal), "1\n2\n3\n");
         assert_eq!(journal.trim(4).expect("writable"), 6);

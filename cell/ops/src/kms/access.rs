@@ -1,7 +1,7 @@
 //! Decides whether a caller may perform an action on a named key (a KMS key that a tenant manages). This is the only
 //! module that does so.
 
-use super::{name::KeyName, usage::MANAGED_ALIAS};
+use super::{name::KeyReference, usage::MANAGED_KEY_ALIAS};
 use crate::{
     Caller, OpError,
     denial::{self, Denial},
@@ -9,7 +9,8 @@ use crate::{
 use bulkhead_cell_index::{encryption::EncryptionContext, named_key::NamedKey, view::IndexView};
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
-    Decision, Key, Policy, Reason, Request, StatementRef, TagOwner, ValueList, Values, decide, decide_for_key,
+    AccessRequest, ConditionValueList, Decision, DecisionReason, Key, Policy, StatementRef, TagOwner, Values, decide,
+    decide_for_kms_key,
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -22,24 +23,27 @@ pub fn with_key_conditions(
     key: Option<&NamedKey>,
 ) -> Result<Caller, OpError> {
     let Some(key) = key else {
-        return Ok(caller.with_values(ValueList::default().with(&Key::ResourceAliases, [MANAGED_ALIAS])));
+        return Ok(caller
+            .with_condition_values(ConditionValueList::default().with(&Key::ResourceAliases, [MANAGED_KEY_ALIAS])));
     };
-    let mut values = ValueList::default().with_tags(TagOwner::Resource, &key.tags);
+    let mut values = ConditionValueList::default().with_tags(TagOwner::Resource, &key.tags);
     let policy = caller.requester.policy_cache.key_policy(&key.policy)?;
 
     // Look up the key's aliases only if a policy tests them, because the lookup reads all aliases of the account.
-    if caller.requester.caller_policies.any_refers_to(Some(&policy), |key| *key == Key::ResourceAliases) {
-        let aliases = view.aliases(owner)?.into_iter().filter(|alias| alias.key == key.id);
+    if caller.requester.caller_policies.any_uses_condition_key(Some(&policy), |key| *key == Key::ResourceAliases) {
+        let aliases = view.key_aliases(owner)?.into_iter().filter(|alias| alias.key_id == key.id);
         values = values.with(&Key::ResourceAliases, aliases.map(|alias| alias.name));
     }
-    Ok(caller.with_values(values))
+    Ok(caller.with_condition_values(values))
 }
 
 /// Returns the caller with the request's alias added as a condition value, if `name` is an alias.
-pub fn with_alias_condition(caller: &Caller, name: &KeyName<'_>) -> Caller {
+pub fn with_alias_condition(caller: &Caller, name: &KeyReference<'_>) -> Caller {
     match name {
-        KeyName::Alias(alias) => caller.with_values(ValueList::default().with(&Key::RequestAlias, [alias])),
-        KeyName::Id(_) => caller.clone(),
+        KeyReference::Alias(alias) => {
+            caller.with_condition_values(ConditionValueList::default().with(&Key::RequestAlias, [alias]))
+        }
+        KeyReference::Id(_) => caller.clone(),
     }
 }
 
@@ -96,42 +100,53 @@ impl KeyAccessRequest<'_> {
     fn decide(&self, key_policy: Option<&Policy>) -> Decision {
         let request = self.request();
         let requester = &self.caller.requester;
-        let identity_policies: Vec<&Policy> = requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
-        let policies = requester.caller_policies.with_resource(&identity_policies, key_policy);
-        if key_policy.is_some() { decide_for_key(&request, policies) } else { decide(&request, policies) }
+        let identity_policies: Vec<&Policy> =
+            requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
+        let policies = requester.caller_policies.with_resource_policy(&identity_policies, key_policy);
+        if key_policy.is_some() { decide_for_kms_key(&request, policies) } else { decide(&request, policies) }
     }
 
     fn require_allowed(&self, decision: &Decision) -> Result<(), OpError> {
         require_allowed(self.caller, &self.request(), decision)
     }
 
-    fn request(&self) -> Request<'_> {
+    fn request(&self) -> AccessRequest<'_> {
         let Self { caller, action, arn, owner, .. } = *self;
-        Request { caller: &caller.requester.identity, action, resource: arn, owner, values: self }
+        AccessRequest {
+            caller: &caller.requester.identity,
+            action,
+            resource: arn,
+            resource_owner: owner,
+            condition_values: self,
+        }
     }
 }
 
 /// Turns a denial into the error that KMS, SQS and SNS return.
-pub(crate) fn require_allowed(caller: &Caller, request: &Request<'_>, decision: &Decision) -> Result<(), OpError> {
+pub(crate) fn require_allowed(
+    caller: &Caller,
+    request: &AccessRequest<'_>,
+    decision: &Decision,
+) -> Result<(), OpError> {
     if decision.allowed {
         return Ok(());
     }
 
-    let Request { caller: identity, action, resource: arn, owner, .. } = request;
+    let AccessRequest { caller: identity, action, resource: arn, resource_owner: owner, .. } = request;
     tracing::debug!(caller = ?identity, %owner, action, reason = ?decision.reason, "denied");
     let bulkhead_policy::Caller::Authenticated(identity) = identity else { return Err(OpError::AccessDenied(None)) };
     let reason_suffix = match decision.reason {
         // Tell a caller from another account only which permission it lacks, so that the message does not reveal this
         // account's policies.
         _ if identity.account() != *owner => String::new(),
-        Reason::Statement(StatementRef { policy: None, .. }) => {
+        DecisionReason::Statement(StatementRef { identity_policy_index: None, .. }) => {
             " with an explicit deny in a resource-based policy".into()
         }
-        Reason::Statement(_) => " with an explicit deny in an identity-based policy".into(),
-        Reason::DeniedBySession => " with an explicit deny in a session policy".into(),
-        Reason::NotAllowedBySession => format!(" because no session policy allows the {action} action"),
-        Reason::NotAllowedByResource => format!(" because no resource-based policy allows the {action} action"),
-        Reason::Owner | Reason::NotAllowedByIdentity => {
+        DecisionReason::Statement(_) => " with an explicit deny in an identity-based policy".into(),
+        DecisionReason::DeniedBySession => " with an explicit deny in a session policy".into(),
+        DecisionReason::NotAllowedBySession => format!(" because no session policy allows the {action} action"),
+        DecisionReason::NotAllowedByResource => format!(" because no resource-based policy allows the {action} action"),
+        DecisionReason::AccountRoot | DecisionReason::NotAllowedByIdentity => {
             format!(" because no identity-based policy allows the {action} action")
         }
     };

@@ -4,10 +4,12 @@
 use super::{
     KeyEditor, missing_alias_error,
     name::{alias_arn, check_alias},
-    usage::{MANAGED_ALIAS, managed_key_id},
+    usage::{MANAGED_KEY_ALIAS, managed_key_id},
 };
 use crate::{OpError, identities::IdentityError};
-use bulkhead_cell_index::{encryption::NamedKeyId, identity::IdentityChange, named_key::Alias, restrictions::requests};
+use bulkhead_cell_index::{
+    encryption::NamedKeyId, identity::IdentityChange, named_key::KeyAlias, restrictions::requests,
+};
 use bulkhead_cell_limits::named_keys::{ALIASES_MAX, ALIASES_PER_KEY_MAX};
 use bulkhead_model::Timestamp;
 
@@ -20,67 +22,72 @@ impl KeyEditor<'_, '_> {
     ///
     /// # Errors
     /// Fails with `NotFound` or [`OpError::AccessDenied`].
-    pub fn aliases(&self, key_name: Option<&str>) -> Result<Vec<Alias>, OpError> {
+    pub fn aliases(&self, key_name: Option<&str>) -> Result<Vec<KeyAlias>, OpError> {
         self.authorise_in_account("*")?;
         let key_filter = key_name.map(|name| self.load_key(self.parse_key_id(name)?)).transpose()?;
-        let mut aliases = self.edit.view.aliases(self.account())?;
+        let mut aliases = self.edit.view.key_aliases(self.account())?;
         let key = managed_key_id(self.account_key);
         let created = Timestamp::default();
-        aliases.push(Alias { name: MANAGED_ALIAS.into(), key, created, updated: created });
-        aliases.retain(|alias| key_filter.as_ref().is_none_or(|key| key.id == alias.key));
+        aliases.push(KeyAlias {
+            name: MANAGED_KEY_ALIAS.into(),
+            key_id: key,
+            created_at: created,
+            updated_at: created,
+        });
+        aliases.retain(|alias| key_filter.as_ref().is_none_or(|key| key.id == alias.key_id));
         Ok(aliases)
     }
 
     /// # Errors
-    /// Fails like [`Self::key`], or with `InvalidAliasName`, `AlreadyExists`, `LimitExceeded` or `InvalidState`.
+    /// Fails like [`Self::key_id`], or with `InvalidAliasName`, `AlreadyExists`, `LimitExceeded` or `InvalidState`.
     pub fn create_alias(&mut self, name: &str, target: &str) -> Result<(), OpError> {
         self.change_alias(name, |editor, existing| {
             if existing.is_some() {
                 return Err(IdentityError::AlreadyExists(format!("alias {}", editor.alias_arn(name))).into());
             }
             let key = editor.resolve_target(name, target)?;
-            let now = editor.edit.time;
-            Ok(Some(Alias { name: name.into(), key, created: now, updated: now }))
+            let now = editor.edit.now;
+            Ok(Some(KeyAlias { name: name.into(), key_id: key, created_at: now, updated_at: now }))
         })
     }
 
     /// Points an alias at another key. Objects keep the key that the alias had when they were written.
     ///
     /// # Errors
-    /// Fails like [`Self::key`], or with `InvalidAliasName`, `LimitExceeded` or `InvalidState`.
+    /// Fails like [`Self::key_id`], or with `InvalidAliasName`, `LimitExceeded` or `InvalidState`.
     pub fn update_alias(&mut self, name: &str, target: &str) -> Result<(), OpError> {
         self.change_alias(name, |editor, existing| {
             let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
-            editor.load_authorised(alias.key)?;
-            Ok(Some(Alias { key: editor.resolve_target(name, target)?, updated: editor.edit.time, ..alias }))
+            editor.load_authorised(alias.key_id)?;
+            Ok(Some(KeyAlias { key_id: editor.resolve_target(name, target)?, updated_at: editor.edit.now, ..alias }))
         })?;
 
         let key = self.parse_key_id(target)?;
-        self.edit.override_unsent_writes(requests::for_value_set(name, &key.to_string()))
+        self.edit.record_restrictions(requests::for_value_set(name, &key.to_string()))
     }
 
     /// # Errors
-    /// Fails like [`Self::key`], or with `InvalidAliasName`.
+    /// Fails like [`Self::key_id`], or with `InvalidAliasName`.
     pub fn delete_alias(&mut self, name: &str) -> Result<(), OpError> {
         self.change_alias(name, |editor, existing| {
             let alias = existing.ok_or_else(|| missing_alias_error(&editor.alias_arn(name)))?;
-            editor.load_authorised(alias.key).map(|_| None)
+            editor.load_authorised(alias.key_id).map(|_| None)
         })?;
-        self.edit.override_unsent_writes(requests::for_alias_deleted(name))
+        self.edit.record_restrictions(requests::for_alias_deleted(name))
     }
 
     /// Replaces an alias with the result of `change`.
     fn change_alias(
         &mut self,
         name: &str,
-        change: impl FnOnce(&Self, Option<Alias>) -> Result<Option<Alias>, OpError>,
+        change: impl FnOnce(&Self, Option<KeyAlias>) -> Result<Option<KeyAlias>, OpError>,
     ) -> Result<(), OpError> {
         if self.edit.is_replay {
             return Ok(());
         }
         check_alias(name)?;
         self.authorise_in_account(&self.alias_arn(name))?;
-        let alias = change(self, self.edit.view.alias(self.account(), name)?)?;
+        let alias = change(self, self.edit.view.key_alias(self.account(), name)?)?;
         self.edit.changes.push(IdentityChange::Alias { name: name.into(), alias });
         Ok(())
     }
@@ -89,12 +96,12 @@ impl KeyEditor<'_, '_> {
     fn resolve_target(&self, name: &str, resolve_target: &str) -> Result<NamedKeyId, OpError> {
         let key = self.load_changeable(self.parse_key_id(resolve_target)?)?;
         self.reject_if_pending_deletion(&key)?;
-        let mut other_aliases = self.edit.view.aliases(self.account())?;
+        let mut other_aliases = self.edit.view.key_aliases(self.account())?;
         other_aliases.retain(|alias| alias.name != name);
         if other_aliases.len() >= ALIASES_MAX {
             return Err(IdentityError::LimitExceeded { quota: "AliasesPerAccount", max: ALIASES_MAX }.into());
         }
-        if other_aliases.iter().filter(|alias| alias.key == key.id).count() >= ALIASES_PER_KEY_MAX {
+        if other_aliases.iter().filter(|alias| alias.key_id == key.id).count() >= ALIASES_PER_KEY_MAX {
             return Err(IdentityError::LimitExceeded { quota: "AliasesPerKey", max: ALIASES_PER_KEY_MAX }.into());
         }
         Ok(key.id)

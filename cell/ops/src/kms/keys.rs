@@ -5,7 +5,7 @@ use crate::{OpError, identities::IdentityError};
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
     keys::named_keys,
-    named_key::{Deletion, KeyState, NamedKey},
+    named_key::{KeyDeletionSchedule, KeyState, NamedKey},
     version::Tags,
 };
 use bulkhead_cell_limits::named_keys::{
@@ -14,27 +14,27 @@ use bulkhead_cell_limits::named_keys::{
 use bulkhead_policy::Key;
 
 /// The properties that a client gives a new key.
-pub struct NewKey<'n> {
+pub struct CreateKeyOptions<'n> {
     pub description: &'n str,
     /// If absent, the key gets the default policy, which grants access to the account.
     pub policy: Option<&'n str>,
     /// Whether to accept a policy that would prevent the caller from changing the policy again
     /// (`BypassPolicyLockoutSafetyCheck`).
-    pub may_lock_out: bool,
+    pub bypasses_lockout_check: bool,
     pub tags: Tags,
 }
 
 impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails with `MalformedPolicy`, `LimitExceeded`, `Invalid`, `InvalidTag` or [`OpError::AccessDenied`].
-    pub fn create(&mut self, new: NewKey<'_>) -> Result<NamedKey, OpError> {
+    pub fn create(&mut self, new: CreateKeyOptions<'_>) -> Result<NamedKey, OpError> {
         // Derive the key id from the request id, so that every retry of the request creates the same key.
         let id = uuid(self.edit.request_id);
         if self.edit.is_replay {
             return self.load_key(id);
         }
 
-        self.set_condition(&Key::BypassPolicyLockoutSafetyCheck, &new.may_lock_out);
+        self.set_condition_value(&Key::BypassPolicyLockoutSafetyCheck, &new.bypasses_lockout_check);
         self.authorise_in_account("*")?;
         if !new.tags.is_empty() {
             self.access_request("kms:TagResource", &self.arn(id)).authorise_in_account()?;
@@ -52,21 +52,21 @@ impl KeyEditor<'_, '_> {
 
         let mut key = NamedKey {
             id,
-            created: self.edit.time,
+            created_at: self.edit.now,
             description: checked_description(new.description)?,
             state: KeyState::Enabled,
             policy: self.default_policy(),
             tags: merged_tags(&Tags::new(), new.tags)?,
             rotation: None,
-            rotations_on_demand: 0,
-            versions: Vec::new(),
+            on_demand_rotation_count: 0,
+            wrapped_versions: Vec::new(),
         };
 
         if let Some(policy) = new.policy {
-            self.set_policy(&mut key, policy, new.may_lock_out)?;
+            self.set_policy(&mut key, policy, new.bypasses_lockout_check)?;
         }
 
-        self.account_key.add_version(self.edit.rng, &mut key);
+        self.account_key.add_named_key_version(self.edit.rng, &mut key);
         self.put(key.clone());
         Ok(key)
     }
@@ -85,7 +85,7 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `Invalid` or `InvalidState`.
     pub fn set_description(&mut self, name: &str, description: &str) -> Result<(), OpError> {
-        let result = self.change(name, |editor, key| {
+        let result = self.update_key(name, |editor, key| {
             key.description = checked_description(description)?;
             editor.reject_if_pending_deletion(key)
         });
@@ -95,7 +95,7 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `InvalidState`.
     pub fn set_enabled(&mut self, name: &str, is_enabled: bool) -> Result<(), OpError> {
-        let result = self.change(name, |editor, key| {
+        let result = self.update_key(name, |editor, key| {
             editor.reject_if_pending_deletion(key)?;
             key.state = if is_enabled { KeyState::Enabled } else { KeyState::Disabled };
             Ok(())
@@ -110,11 +110,15 @@ impl KeyEditor<'_, '_> {
     pub fn schedule_deletion(&mut self, name: &str, days: Option<i64>) -> Result<NamedKey, OpError> {
         let days =
             days.map_or(Ok(WAITING_DAYS_DEFAULT), |days| require_in_range("PendingWindowInDays", days, WAITING_DAYS))?;
-        self.set_condition(&Key::PendingWindowInDays, &days);
-        self.change(name, |editor, key| {
+        self.set_condition_value(&Key::PendingWindowInDays, &days);
+        self.update_key(name, |editor, key| {
             editor.reject_if_pending_deletion(key)?;
-            let at = editor.edit.time.plus(editor.day_length.length() * days);
-            key.state = KeyState::PendingDeletion(Deletion { waiting_ends_at: at, days, locked_until: None });
+            let at = editor.edit.now.plus(editor.day_length.duration() * days);
+            key.state = KeyState::PendingDeletion(KeyDeletionSchedule {
+                waiting_ends_at: at,
+                waiting_days: days,
+                locked_until: None,
+            });
             Ok(())
         })
     }
@@ -124,7 +128,7 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `InvalidState`.
     pub fn cancel_deletion(&mut self, name: &str) -> Result<NamedKey, OpError> {
-        self.change(name, |editor, key| match key.state {
+        self.update_key(name, |editor, key| match key.state {
             KeyState::PendingDeletion(_) => {
                 key.state = KeyState::Disabled;
                 Ok(())

@@ -11,26 +11,26 @@ pub mod name;
 mod settings;
 pub mod usage;
 
-pub use keys::NewKey;
+pub use keys::CreateKeyOptions;
 
 use super::{
     Caller, NodeContext, OpError,
-    encryption::UnwrappedKey,
-    identities::{IdentityEdit, IdentityError, change},
+    encryption::UnwrappedAccountKey,
+    identities::{IdentityEdit, IdentityError, commit_edit},
 };
 use access::KeyAccessRequest;
 use bulkhead_cell_index::{
     encryption::NamedKeyId,
     identity::IdentityChange,
-    lifecycle::Day,
+    lifecycle::DayLength,
     named_key::{KeyState, NamedKey},
     view::IndexView,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_policy::{Key, ValueList};
-use name::{KeyName, alias_arn};
+use bulkhead_policy::{ConditionValueList, Key};
+use name::{KeyReference, alias_arn};
 use std::ops::RangeInclusive;
-use usage::{MANAGED_ALIAS, managed_key_id};
+use usage::{MANAGED_KEY_ALIAS, managed_key_id};
 
 /// Why a named key cannot be used or changed. The messages are shown to clients. Errors that KMS shares with IAM are in
 /// [`IdentityError`].
@@ -65,28 +65,28 @@ pub struct KeyEditor<'k, 'v> {
     caller: Caller,
     /// The action's name in policies, such as `kms:DisableKey`.
     action: &'static str,
-    account_key: &'k UnwrappedKey,
+    account_key: &'k UnwrappedAccountKey,
     pub region: &'k str,
     /// The length of a day in deletion waiting periods and rotation periods. Tests can shorten it.
-    pub day_length: Day,
+    pub day_length: DayLength,
 }
 
 /// Runs `compute_changes` on a view of the caller's keys, and commits the resulting changes.
 ///
 /// # Errors
-/// Fails with the error of `compute_changes` or [`change`], or with [`OpError::NotUpgraded`].
-pub async fn manage<T>(
+/// Fails with the error of `compute_changes` or [`commit_edit`], or with [`OpError::UpgradeRequired`].
+pub async fn edit_keys<T>(
     cell: &NodeContext,
     caller: &Caller,
     action: &'static str,
     compute_changes: impl Fn(&mut KeyEditor<'_, '_>) -> Result<T, OpError>,
 ) -> Result<T, OpError> {
     if !cell.supports_encryption() {
-        return Err(OpError::NotUpgraded("KMS"));
+        return Err(OpError::UpgradeRequired("KMS"));
     }
 
-    let account_key = &cell.account_key(caller, caller.account).await?;
-    let region = &*cell.key_region(caller.account);
+    let account_key = &cell.get_or_create_account_key(caller, caller.account).await?;
+    let region = &*cell.kms_key_region(caller.account);
     let run_in_edit = |edit: &mut IdentityEdit<'_>| {
         // The account key was read from this node's local view, which may be stale, so check that it is still the
         // current key.
@@ -100,11 +100,11 @@ pub async fn manage<T>(
             action,
             account_key,
             region,
-            day_length: cell.day_length.day(),
+            day_length: cell.day_length.day_length(),
         })
     };
 
-    change(cell, caller, run_in_edit).await
+    commit_edit(cell, caller, run_in_edit).await
 }
 
 impl KeyEditor<'_, '_> {
@@ -134,7 +134,7 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`].
     pub fn key_by_any_name(&self, name: &str) -> Result<NamedKey, OpError> {
-        let name = KeyName::parse(name, self.region, self.account())?;
+        let name = KeyReference::parse(name, self.region, self.account())?;
         let caller = access::with_alias_condition(&self.caller, &name);
         let key = self.load_key(find_id(self.edit.view, self.region, self.account_key, name)?)?;
         self.authorise(&caller, self.action, &key)?;
@@ -142,9 +142,9 @@ impl KeyEditor<'_, '_> {
     }
 
     fn parse_key_id(&self, name: &str) -> Result<NamedKeyId, OpError> {
-        match KeyName::parse(name, self.region, self.account())? {
-            KeyName::Id(id) => Ok(id),
-            KeyName::Alias(_) => {
+        match KeyReference::parse(name, self.region, self.account())? {
+            KeyReference::Id(id) => Ok(id),
+            KeyReference::Alias(_) => {
                 let message =
                     format!("Invalid keyId '{name}': this action takes the id or the ARN of a key, not an alias.");
                 Err(KmsError::NotFound(message).into())
@@ -174,14 +174,14 @@ impl KeyEditor<'_, '_> {
     }
 
     /// Sets the value of a policy condition key for all later permission checks of this action.
-    fn set_condition(&mut self, key: &Key, value: &dyn std::fmt::Display) {
-        self.caller = self.caller.with_values(ValueList::default().with(key, [value]));
+    fn set_condition_value(&mut self, key: &Key, value: &dyn std::fmt::Display) {
+        self.caller = self.caller.with_condition_values(ConditionValueList::default().with(key, [value]));
     }
 
     /// Loads a key that the action will change or point an alias to.
     fn load_changeable(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
         if self.is_managed(id) {
-            let message = format!("{} is the managed key {MANAGED_ALIAS}, which cannot be changed.", self.arn(id));
+            let message = format!("{} is the managed key {MANAGED_KEY_ALIAS}, which cannot be changed.", self.arn(id));
             return Err(OpError::AccessDenied(Some(message.into())));
         }
         self.load_authorised(id)
@@ -189,7 +189,7 @@ impl KeyEditor<'_, '_> {
 
     /// Changes a key and returns it. A retry of an executed request just returns the key's current state without any
     /// checks, because the first attempt may have changed the policy or state that allowed the request.
-    fn change(
+    fn update_key(
         &mut self,
         name: &str,
         change: impl FnOnce(&Self, &mut NamedKey) -> Result<(), OpError>,
@@ -242,14 +242,14 @@ impl KeyEditor<'_, '_> {
 
         NamedKey {
             id: managed_key_id(self.account_key),
-            created: Timestamp::default(),
+            created_at: Timestamp::default(),
             description: "Encrypts objects whose requests ask for SSE-KMS and name no key.".into(),
             state: KeyState::Enabled,
             policy: format!(r#"{{"Version":"2012-10-17","Statement":[{statements}]}}"#),
             tags: Vec::new(),
             rotation: None,
-            rotations_on_demand: 0,
-            versions: Vec::new(),
+            on_demand_rotation_count: 0,
+            wrapped_versions: Vec::new(),
         }
     }
 }
@@ -258,14 +258,14 @@ impl KeyEditor<'_, '_> {
 fn find_id(
     view: &IndexView,
     region: &str,
-    account_key: &UnwrappedKey,
-    name: KeyName<'_>,
+    account_key: &UnwrappedAccountKey,
+    name: KeyReference<'_>,
 ) -> Result<NamedKeyId, OpError> {
     match name {
-        KeyName::Id(id) => Ok(id),
-        KeyName::Alias(MANAGED_ALIAS) => Ok(managed_key_id(account_key)),
-        KeyName::Alias(name) => match view.alias(account_key.account, name)? {
-            Some(alias) => Ok(alias.key),
+        KeyReference::Id(id) => Ok(id),
+        KeyReference::Alias(MANAGED_KEY_ALIAS) => Ok(managed_key_id(account_key)),
+        KeyReference::Alias(name) => match view.key_alias(account_key.account, name)? {
+            Some(alias) => Ok(alias.key_id),
             None => Err(missing_alias_error(&alias_arn(region, account_key.account, name))),
         },
     }

@@ -10,13 +10,13 @@ const ALIAS_PREFIX: &str = "alias/";
 const RESERVED_PREFIX: &str = "alias/aws/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyName<'n> {
+pub enum KeyReference<'n> {
     Id(NamedKeyId),
     /// Includes the `alias/` prefix.
     Alias(&'n str),
 }
 
-impl<'n> KeyName<'n> {
+impl<'n> KeyReference<'n> {
     /// Parses the name of a key that must belong to `owner`.
     ///
     /// # Errors
@@ -76,12 +76,12 @@ mod tests {
         let owner = AccountId::new(AccountId::FIRST).expect("in range");
         let id = NamedKeyId([0xab; 16]);
         for (text, expected) in [
-            (id.to_string(), KeyName::Id(id)),
-            (id.arn("r", owner), KeyName::Id(id)),
-            ("alias/a/b".into(), KeyName::Alias("alias/a/b")),
-            (alias_arn("r", owner, "alias/a"), KeyName::Alias("alias/a")),
+            (id.to_string(), KeyReference::Id(id)),
+            (id.arn("r", owner), KeyReference::Id(id)),
+            ("alias/a/b".into(), KeyReference::Alias("alias/a/b")),
+            (alias_arn("r", owner, "alias/a"), KeyReference::Alias("alias/a")),
         ] {
-            assert_eq!(KeyName::parse(&text, "r", owner), Ok(expected), "{text}");
+            assert_eq!(KeyReference::parse(&text, "r", owner), Ok(expected), "{text}");
         }
 
         for (text, reason) in [
@@ -92,7 +92,7 @@ mod tests {
             ("arn:aws:kms:r".into(), "specify a key ID"),
             (String::new(), "specify a key ID"),
         ] {
-            let error = KeyName::parse(&text, "r", owner).expect_err(&text);
+            let error = KeyReference::parse(&text, "r", owner).expect_err(&text);
             assert!(error.to_string().contains(reason), "{error}");
         }
     }

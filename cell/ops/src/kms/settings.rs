@@ -4,11 +4,11 @@ use super::{KeyEditor, KmsError, require_in_range};
 use crate::{
     OpError,
     identities::{IdentityError, check_tags, merge_tags, remove_tags},
-    policies::check_readable,
-    principals::{self, PolicyRenderer, malformed},
+    policies::check_supported_by_format,
+    principals::{self, PolicyRenderer, malformed_policy_error},
 };
 use bulkhead_cell_index::{
-    named_key::{KeyState, NamedKey, Rotation},
+    named_key::{KeyRotation, KeyState, NamedKey},
     restrictions::requests,
     version::Tags,
 };
@@ -28,12 +28,12 @@ impl KeyEditor<'_, '_> {
         let previous_rotation = self
             .load_key(self.parse_key_id(name)?)?
             .rotation
-            .unwrap_or(Rotation { days: ROTATION_DAYS_DEFAULT, since: self.edit.time });
+            .unwrap_or(KeyRotation { period_days: ROTATION_DAYS_DEFAULT, period_started_at: self.edit.now });
 
-        let days = days.unwrap_or(previous_rotation.days);
-        self.set_condition(&Key::RotationPeriodInDays, &days);
-        let result = self.change(name, |editor, key| {
-            key.rotation = Some(Rotation { days, ..previous_rotation });
+        let days = days.unwrap_or(previous_rotation.period_days);
+        self.set_condition_value(&Key::RotationPeriodInDays, &days);
+        let result = self.update_key(name, |editor, key| {
+            key.rotation = Some(KeyRotation { period_days: days, ..previous_rotation });
             editor.reject_unless_enabled(key)
         });
         result.map(drop)
@@ -42,7 +42,7 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `Disabled` or `InvalidState`.
     pub fn disable_rotation(&mut self, name: &str) -> Result<(), OpError> {
-        let result = self.change(name, |editor, key| {
+        let result = self.update_key(name, |editor, key| {
             key.rotation = None;
             editor.reject_unless_enabled(key)
         });
@@ -54,19 +54,19 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `Disabled`, `InvalidState` or `LimitExceeded`.
     pub fn rotate(&mut self, name: &str) -> Result<NamedKey, OpError> {
-        self.change(name, |editor, key| {
+        self.update_key(name, |editor, key| {
             editor.reject_unless_enabled(key)?;
             for (quota, used, max) in [
-                ("OnDemandRotationsPerKey", key.rotations_on_demand as usize, ROTATIONS_ON_DEMAND_MAX),
-                ("VersionsPerKey", key.versions.len(), KEY_VERSIONS_MAX),
+                ("OnDemandRotationsPerKey", key.on_demand_rotation_count as usize, ROTATIONS_ON_DEMAND_MAX),
+                ("VersionsPerKey", key.wrapped_versions.len(), KEY_VERSIONS_MAX),
             ] {
                 if used >= max {
                     return Err(IdentityError::LimitExceeded { quota, max }.into());
                 }
             }
 
-            key.rotations_on_demand += 1;
-            editor.account_key.add_version(editor.edit.rng, key);
+            key.on_demand_rotation_count += 1;
+            editor.account_key.add_named_key_version(editor.edit.rng, key);
             Ok(())
         })
     }
@@ -76,7 +76,9 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`].
     pub fn policy(&self, name: &str) -> Result<String, OpError> {
-        PolicyRenderer::new(self.edit.view).with_remote(self.edit.remote_ids).render(&self.key(name)?.policy)
+        PolicyRenderer::new(self.edit.view)
+            .with_remote_ids(self.edit.remote_principal_ids)
+            .render(&self.key(name)?.policy)
     }
 
     /// Replaces the policy of a key. Unless `may_lock_out` is set, the new policy must let the caller replace it again.
@@ -84,8 +86,8 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `MalformedPolicy` or `LimitExceeded`.
     pub fn put_policy(&mut self, name: &str, document: &str, may_lock_out: bool) -> Result<(), OpError> {
-        self.set_condition(&Key::BypassPolicyLockoutSafetyCheck, &may_lock_out);
-        self.change(name, |editor, key| editor.set_policy(key, document, may_lock_out)).map(drop)
+        self.set_condition_value(&Key::BypassPolicyLockoutSafetyCheck, &may_lock_out);
+        self.update_key(name, |editor, key| editor.set_policy(key, document, may_lock_out)).map(drop)
     }
 
     /// Adds tags, replacing any that have the same tag key.
@@ -93,21 +95,21 @@ impl KeyEditor<'_, '_> {
     /// # Errors
     /// Fails like [`Self::key`], or with `InvalidTag`, `LimitExceeded` or `InvalidState`.
     pub fn tag(&mut self, name: &str, tags: Tags) -> Result<(), OpError> {
-        let updated_key = self.change(name, |editor, key| {
+        let updated_key = self.update_key(name, |editor, key| {
             key.tags = merged_tags(&key.tags, tags.clone())?;
             editor.reject_if_pending_deletion(key)
         })?;
-        self.edit.override_unsent_writes(requests::for_tags_set(&format!("key {}", updated_key.id), &tags))
+        self.edit.record_restrictions(requests::for_tags_set(&format!("key {}", updated_key.id), &tags))
     }
 
     /// # Errors
     /// Fails like [`Self::key`].
     pub fn untag(&mut self, name: &str, tag_keys: &[String]) -> Result<(), OpError> {
-        let updated_key = self.change(name, |_, key| {
+        let updated_key = self.update_key(name, |_, key| {
             remove_tags(&mut key.tags, tag_keys);
             Ok(())
         })?;
-        self.edit.override_unsent_writes(requests::for_tags_removed(&format!("key {}", updated_key.id), tag_keys))
+        self.edit.record_restrictions(requests::for_tags_removed(&format!("key {}", updated_key.id), tag_keys))
     }
 
     pub(super) fn set_policy(&self, key: &mut NamedKey, document: &str, may_lock_out: bool) -> Result<(), OpError> {
@@ -115,9 +117,9 @@ impl KeyEditor<'_, '_> {
             return Err(IdentityError::LimitExceeded { quota: "KeyPolicyBytes", max: KEY_POLICY_BYTES_MAX }.into());
         }
 
-        let policy = Policy::for_key(document).map_err(malformed)?;
-        check_readable(&policy, self.edit.format)?;
-        key.policy = principals::to_stored_form(self.edit.view, &policy, &key.policy, self.edit.remote_ids)?;
+        let policy = Policy::for_kms_key(document).map_err(malformed_policy_error)?;
+        check_supported_by_format(&policy, self.edit.data_format)?;
+        key.policy = principals::to_stored_form(self.edit.view, &policy, &key.policy, self.edit.remote_principal_ids)?;
         match self.authorise(&self.caller, "kms:PutKeyPolicy", key) {
             Err(OpError::AccessDenied(_)) if may_lock_out => Ok(()),
             Err(OpError::AccessDenied(_)) => {

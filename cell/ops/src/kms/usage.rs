@@ -5,12 +5,12 @@ use super::{
     KmsError,
     access::{KeyAccessRequest, with_alias_condition, with_key_conditions},
     find_id, missing_key_error,
-    name::KeyName,
+    name::KeyReference,
     pending_deletion_error,
 };
 use crate::{
     Caller, OpError,
-    encryption::{Secret, UnwrappedKey},
+    encryption::{Secret, UnwrappedAccountKey},
 };
 use bulkhead_cell_index::{
     encryption::{EncryptionContext, NamedKeyId},
@@ -19,7 +19,7 @@ use bulkhead_cell_index::{
 };
 
 /// The alias of the account's managed key, which is used when an SSE-KMS request specifies no key.
-pub const MANAGED_ALIAS: &str = "alias/aws/s3";
+pub const MANAGED_KEY_ALIAS: &str = "alias/aws/s3";
 
 /// The context in which an S3 call uses a named key.
 pub struct UsageContext<'u> {
@@ -29,14 +29,14 @@ pub struct UsageContext<'u> {
     pub caller: &'u Caller,
     pub region: std::sync::Arc<str>,
     /// The account key of the bucket's owner, who also owns the named key.
-    pub account_key: &'u UnwrappedKey,
+    pub account_key: &'u UnwrappedAccountKey,
     /// The encryption context, including `aws:s3:arn`.
     pub context: EncryptionContext,
 }
 
 /// The kind of write that a key encrypts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum KeyPurpose {
     /// Requires `kms:GenerateDataKey`.
     Object,
     /// Requires `kms:Encrypt`, as in S3. Older releases required `kms:GenerateDataKey` instead, so that permission is
@@ -46,17 +46,21 @@ pub enum Purpose {
 
 /// A version of a named key.
 pub struct KeyVersion {
-    pub key: NamedKeyId,
+    pub key_id: NamedKeyId,
     pub version: u32,
     pub secret: Secret,
 }
 
 /// Returns the account's managed key. It is derived from the account key and is never stored.
-pub fn managed_key(account_key: &UnwrappedKey) -> KeyVersion {
-    KeyVersion { key: managed_key_id(account_key), version: 0, secret: account_key.secret.derive("managed key", &[]) }
+pub fn managed_key(account_key: &UnwrappedAccountKey) -> KeyVersion {
+    KeyVersion {
+        key_id: managed_key_id(account_key),
+        version: 0,
+        secret: account_key.secret.derive("managed key", &[]),
+    }
 }
 
-pub(super) fn managed_key_id(account_key: &UnwrappedKey) -> NamedKeyId {
+pub(super) fn managed_key_id(account_key: &UnwrappedAccountKey) -> NamedKeyId {
     NamedKeyId(account_key.secret.derive_bytes("id of the managed key", &[]))
 }
 
@@ -64,20 +68,20 @@ pub(super) fn managed_key_id(account_key: &UnwrappedKey) -> NamedKeyId {
 ///
 /// # Errors
 /// Fails with [`OpError::Kms`] or [`OpError::AccessDenied`].
-pub fn key_for_encryption(usage: &UsageContext<'_>, name: &str, purpose: Purpose) -> Result<KeyVersion, OpError> {
-    let name = KeyName::parse(name, &usage.region, usage.account_key.account)?;
+pub fn key_for_encryption(usage: &UsageContext<'_>, name: &str, purpose: KeyPurpose) -> Result<KeyVersion, OpError> {
+    let name = KeyReference::parse(name, &usage.region, usage.account_key.account)?;
     let caller = &with_alias_condition(usage.caller, &name);
     let id = find_id(usage.view, &usage.region, usage.account_key, name)?;
     let (action, substitute) = match purpose {
-        Purpose::Object => ("kms:GenerateDataKey", None),
-        Purpose::Replica => ("kms:Encrypt", Some("kms:GenerateDataKey")),
+        KeyPurpose::Object => ("kms:GenerateDataKey", None),
+        KeyPurpose::Replica => ("kms:Encrypt", Some("kms:GenerateDataKey")),
     };
 
     let Some(key) = usage.load_usable_key(caller, id, action, substitute)? else {
         return Ok(managed_key(usage.account_key));
     };
-    let version = u32::try_from(key.versions.len().saturating_sub(1)).unwrap_or(u32::MAX);
-    Ok(KeyVersion { key: id, version, secret: usage.unwrap_version(&key, version)? })
+    let version = u32::try_from(key.wrapped_versions.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    Ok(KeyVersion { key_id: id, version, secret: usage.unwrap_version(&key, version)? })
 }
 
 /// Returns the secret of the key version that encrypted an object or an upload. Requires `kms:Decrypt`.
@@ -107,7 +111,8 @@ impl UsageContext<'_> {
             KeyAccessRequest { caller, action, arn: &arn, owner, via_s3: Some((&self.region, &self.context)) };
         if id == managed_key_id(self.account_key) {
             if !caller.belongs_to(owner) {
-                let message = format!("Only the bucket's owner and its users can use its managed key {MANAGED_ALIAS}.");
+                let message =
+                    format!("Only the bucket's owner and its users can use its managed key {MANAGED_KEY_ALIAS}.");
                 return Err(OpError::AccessDenied(Some(message.into())));
             }
             let caller = &with_key_conditions(self.view, caller, owner, None)?;
@@ -130,7 +135,7 @@ impl UsageContext<'_> {
     }
 
     fn unwrap_version(&self, key: &NamedKey, version: u32) -> Result<Secret, OpError> {
-        let result = self.account_key.open_version(key, version);
+        let result = self.account_key.unwrap_named_key_version(key, version);
         result.map_err(|error| OpError::Internal(format!("version {version} of the key {}: {error}", key.id)))
     }
 }

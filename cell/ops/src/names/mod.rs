@@ -8,7 +8,7 @@ use bulkhead_model::{
     api::control_plane::{CheckDestination, ClaimBucket, ClaimResponse, DestinationCheckResult},
 };
 use bulkhead_service::{
-    client::{ClientError, Endpoints},
+    client::{ClientError, FailoverClient},
     env::Clock,
 };
 use http::{Method, StatusCode};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     #[error("the name belongs to another account")]
-    Taken,
+    NameTaken,
     #[error("the control plane rejected the claim: {0}")]
     Invalid(String),
     /// The name may have been claimed. Claiming it again is harmless, and the control plane eventually releases a claim
@@ -35,31 +35,37 @@ pub struct ReleaseError(pub String);
 
 /// A client for the control plane's bucket name and lookup API. Cheap to clone.
 #[derive(Clone)]
-pub struct NameClient {
-    control_plane: Endpoints,
+pub struct ControlPlaneClient {
+    control_plane: FailoverClient,
     clock: Clock,
 }
 
-impl NameClient {
+impl ControlPlaneClient {
     /// A client of the control plane at these endpoints.
-    pub fn new(control_plane: Endpoints, clock: Clock) -> Self {
+    pub fn new(control_plane: FailoverClient, clock: Clock) -> Self {
         Self { control_plane, clock }
     }
 
     /// Claims `bucket` for `account`. A retry returns the same claim until the name is released.
     ///
     /// If the cell then rejects the claim with
-    /// [`bulkhead_cell_index::command::Rejection::ClaimFenced`], call [`NameClient::release`] and claim again. In that
-    /// case the bucket was just deleted, and its old claim is about to be released.
+    /// [`bulkhead_cell_index::command::Rejection::ClaimFenced`], call [`ControlPlaneClient::release_bucket_name`] and
+    /// claim again. In that case the bucket was just deleted, and its old claim is about to be released.
     ///
     /// # Errors
     /// Fails with a [`ClaimError`].
-    pub async fn claim(&self, bucket: &str, account: AccountId, deadline: Instant) -> Result<ClaimId, ClaimError> {
+    pub async fn claim_bucket_name(
+        &self,
+        bucket: &str,
+        account: AccountId,
+        deadline: Instant,
+    ) -> Result<ClaimId, ClaimError> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let request = ClaimBucket { bucket: bucket.to_owned(), account };
-        let response = self.control_plane.json_idempotent(Method::POST, "/v1/buckets", Some(&request), timeout).await;
+        let response =
+            self.control_plane.call_json_idempotent(Method::POST, "/v1/buckets", Some(&request), timeout).await;
         response.map(|ClaimResponse { claim }| claim).map_err(|error| match error.status() {
-            Some(StatusCode::CONFLICT) => ClaimError::Taken,
+            Some(StatusCode::CONFLICT) => ClaimError::NameTaken,
             Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) => {
                 ClaimError::Invalid(error_message(error))
             }
@@ -73,7 +79,11 @@ impl NameClient {
     /// Fails if the request to the control plane fails.
     pub async fn lacks_object_lock(&self, request: &CheckDestination, deadline: Instant) -> Result<bool, String> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
-        match self.control_plane.json_idempotent(Method::POST, "/v1/destinations/check", Some(request), timeout).await {
+        match self
+            .control_plane
+            .call_json_idempotent(Method::POST, "/v1/destinations/check", Some(request), timeout)
+            .await
+        {
             Ok(DestinationCheckResult { lacks_object_lock }) => Ok(lacks_object_lock),
             // A 404 means that the bucket does not exist yet, or that the control plane runs an older build without
             // this call. Accepting the destination is safe, because each object version is checked again when it is
@@ -96,7 +106,7 @@ impl NameClient {
     ) -> Result<Option<BTreeMap<String, String>>, String> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let path = format!("/v1/accounts/{account}/principals");
-        match self.control_plane.json_idempotent(Method::POST, &path, Some(&arns), timeout).await {
+        match self.control_plane.call_json_idempotent(Method::POST, &path, Some(&arns), timeout).await {
             Ok(ids) => Ok(Some(ids)),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
             Err(error) => Err(error_message(error)),
@@ -107,10 +117,15 @@ impl NameClient {
     ///
     /// # Errors
     /// Fails with [`ReleaseError`] if the control plane did not confirm the release.
-    pub async fn release(&self, bucket: &str, claim: ClaimId, deadline: Instant) -> Result<(), ReleaseError> {
+    pub async fn release_bucket_name(
+        &self,
+        bucket: &str,
+        claim: ClaimId,
+        deadline: Instant,
+    ) -> Result<(), ReleaseError> {
         let timeout = deadline.saturating_duration_since(self.clock.now());
         let path = format!("/v1/buckets/{bucket}?claim={claim}");
-        match self.control_plane.json_idempotent::<(), ()>(Method::DELETE, &path, None, timeout).await {
+        match self.control_plane.call_json_idempotent::<(), ()>(Method::DELETE, &path, None, timeout).await {
             Ok(()) => Ok(()),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(()),
             Err(error) => Err(ReleaseError(error_message(error))),
@@ -124,10 +139,10 @@ fn error_message(error: ClientError) -> String {
         ClientError::Rejected { error, .. } => error.message,
         ClientError::InvalidRequest(_)
         | ClientError::Unreachable(_)
-        | ClientError::Untrusted(_)
+        | ClientError::CertificateRejected(_)
         | ClientError::ConnectionLost(_)
         | ClientError::TimedOut(_)
-        | ClientError::Malformed(_) => error.to_string(),
+        | ClientError::MalformedResponse(_) => error.to_string(),
     }
 }
 

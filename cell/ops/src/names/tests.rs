@@ -10,7 +10,7 @@ use std::{net::SocketAddr, time::Duration};
 async fn serve(env: &Env, app: Router) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
-    let stopping = env.tasks.stopping();
+    let stopping = env.tasks.stop_token();
     env.tasks.spawn("control plane", async move {
         let server = axum::serve(listener, app).with_graceful_shutdown(stopping.cancelled_owned());
         server.await.expect("the mock server runs until shutdown");
@@ -30,12 +30,12 @@ fn account() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
-fn name_client(addresses: &[SocketAddr], env: &Env) -> NameClient {
-    NameClient::new(Endpoints::new(Client::new(None, None), addresses), env.clock.clone())
+fn name_client(addresses: &[SocketAddr], env: &Env) -> ControlPlaneClient {
+    ControlPlaneClient::new(FailoverClient::new(Client::new(None, None), addresses), env.clock.clone())
 }
 
 async fn claim(addresses: &[SocketAddr], env: &Env) -> Result<ClaimId, ClaimError> {
-    name_client(addresses, env).claim("b", account(), env.clock.now() + Duration::from_secs(5)).await
+    name_client(addresses, env).claim_bucket_name("b", account(), env.clock.now() + Duration::from_secs(5)).await
 }
 
 #[tokio::test]
@@ -44,7 +44,7 @@ async fn control_plane_statuses_map_to_claim_results() {
     let error = serde_json::json!({ "code": "invalid", "message": "why" });
     for (status, body, expected) in [
         (StatusCode::OK, serde_json::json!({ "claim": 7 }), Ok(ClaimId(7))),
-        (StatusCode::CONFLICT, error.clone(), Err(ClaimError::Taken)),
+        (StatusCode::CONFLICT, error.clone(), Err(ClaimError::NameTaken)),
         (StatusCode::BAD_REQUEST, error.clone(), Err(ClaimError::Invalid("why".into()))),
         (StatusCode::SERVICE_UNAVAILABLE, error, Err(ClaimError::Unavailable("why".into()))),
     ] {
@@ -69,8 +69,9 @@ async fn release_succeeds_for_missing_name_and_fails_on_server_error() {
         [(StatusCode::NO_CONTENT, true), (StatusCode::NOT_FOUND, true), (StatusCode::SERVICE_UNAVAILABLE, false)]
     {
         let address = serve(&env, mock_control_plane(status, serde_json::Value::Null)).await;
-        let result =
-            name_client(&[address], &env).release("b", ClaimId(1), env.clock.now() + Duration::from_secs(5)).await;
+        let result = name_client(&[address], &env)
+            .release_bucket_name("b", ClaimId(1), env.clock.now() + Duration::from_secs(5))
+            .await;
         assert_eq!(result.is_ok(), should_succeed, "{status}");
     }
 }

@@ -6,14 +6,14 @@
 //! listener fails.
 
 use super::{record, require_owner};
-use crate::{Caller, NodeContext, OpError, Requester, bucket, queues::require_upgrade};
+use crate::{Caller, NodeContext, OpError, Requester, bucket, queues::require_queue_support};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    index::{RequestOrigin, SubmitError},
+    index::{RequestMetadata, SubmitError},
     keys::queues,
-    notification::{Filter, ListenCommand, listener_queue},
+    notification::{EventFilter, ListenCommand, listener_queue_name},
     queue::{
-        Body, Message, QueueId,
+        Message, MessageBody, QueueId,
         command::{QueueCommand, QueueRef, QueueRejection, Receipt},
         read,
     },
@@ -58,9 +58,14 @@ impl Listener {
     /// # Errors
     /// Fails with `NoSuchBucket` or [`OpError::AccessDenied`], or with [`OpError::InvalidRequest`] if there are too
     /// many listeners.
-    pub async fn open(cell: &NodeContext, caller: &Caller, name: String, filter: Filter) -> Result<Self, OpError> {
-        require_upgrade(cell, caller, "Listening for events").await?;
-        let bucket = bucket::find_authorised(&cell.view(caller).await?, caller, Call::ListenBucketNotification, &name)?;
+    pub async fn open(cell: &NodeContext, caller: &Caller, name: String, filter: EventFilter) -> Result<Self, OpError> {
+        require_queue_support(cell, caller, "Listening for events").await?;
+        let bucket = bucket::find_authorised(
+            &cell.linearizable_view(caller).await?,
+            caller,
+            Call::ListenBucketNotification,
+            &name,
+        )?;
         require_owner(caller, bucket.owner)?;
 
         let listener = Self {
@@ -72,7 +77,7 @@ impl Listener {
 
         // Submit the command without a request id, so that it is not deduplicated. A router may send the same request
         // to two nodes, and each needs its own listener.
-        let origin = RequestOrigin { request: None, routed_epoch: caller.routed_epoch };
+        let origin = RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch };
         let outcome = cell
             .index
             .execute(origin, listener.command(ListenCommand::Open(bucket.id, filter)), caller.deadline)
@@ -86,7 +91,7 @@ impl Listener {
 
         outcome?;
         // Obtain a linearizable view, which waits until this node's local index contains the new queue.
-        cell.view(caller).await?;
+        cell.linearizable_view(caller).await?;
         Ok(listener)
     }
 
@@ -95,10 +100,10 @@ impl Listener {
     /// # Errors
     /// Fails if the permission was revoked, the bucket was deleted, the account has moved, or an event was lost.
     pub fn read(&self, requester: Requester, cursor: &mut Cursor) -> Result<(String, Batch), OpError> {
-        let view = self.cell.index.local();
+        let view = self.cell.index.local_view();
         let account = self.account;
-        let name = listener_queue(self.id);
-        if view.is_withheld(account)? {
+        let name = listener_queue_name(self.id);
+        if view.is_fenced_or_copy(account)? {
             return Err(ACCOUNT_MOVED_ERROR);
         }
 
@@ -111,7 +116,7 @@ impl Listener {
         let queue = queues::queue(account, &name).get(view.reader())?.ok_or(LEASE_EXPIRED_ERROR)?;
         if queues::activity(account, &name)
             .get(view.reader())?
-            .is_some_and(|activity| activity.dropped + activity.expired > 0)
+            .is_some_and(|activity| activity.dropped_count + activity.expired_count > 0)
         {
             return Err(OpError::InvalidRequest(
                 "Events were lost, because they expired or the account's queues were full.",
@@ -133,15 +138,15 @@ impl Listener {
 
         let mut lines = String::new();
         let mut receipts = Vec::new();
-        let region = self.cell.key_region(account);
+        let region = self.cell.kms_key_region(account);
         for number in message_numbers {
-            let Some(Message { id, body: Body::Event(event), .. }) =
+            let Some(Message { id, body: MessageBody::Event(event), .. }) =
                 queues::message(account, number).get(view.reader())?
             else {
                 return Err(OpError::Internal(format!("message {number} of a listener is not an event")));
             };
             lines.extend(record::to_listener_line(&event, account, &region));
-            receipts.push(Receipt { number, id, receive_count: 0 });
+            receipts.push(Receipt { message_number: number, message_id: id, receive_count: 0 });
         }
 
         Ok((lines, Batch { queue: (&queue).into(), receipts }))
@@ -185,8 +190,8 @@ impl Listener {
         let clock = &self.cell.env.clock;
         let deadline = clock.now() + LISTENER_RETRY_TIMEOUT;
         let outcome = loop {
-            match self.cell.index.execute(RequestOrigin::default(), command.clone(), deadline).await {
-                Err(SubmitError::NotExecuted(_) | SubmitError::Unknown(_)) if clock.now() < deadline => {
+            match self.cell.index.execute(RequestMetadata::default(), command.clone(), deadline).await {
+                Err(SubmitError::NotExecuted(_) | SubmitError::OutcomeUnknown(_)) if clock.now() < deadline => {
                     sleep(LISTENER_POLL_INTERVAL).await
                 }
                 result => break result?,
@@ -194,9 +199,9 @@ impl Listener {
         };
 
         outcome.map(drop).map_err(|rejection| match rejection {
-            Rejection::Moved { .. } => ACCOUNT_MOVED_ERROR,
+            Rejection::AccountMoved { .. } => ACCOUNT_MOVED_ERROR,
             Rejection::Queue(QueueRejection::NoSuchQueue) => LEASE_EXPIRED_ERROR,
-            Rejection::Queue(QueueRejection::AccountFull { .. }) => {
+            Rejection::Queue(QueueRejection::AccountQuotaExceeded { .. }) => {
                 OpError::InvalidRequest("The listener is too far behind, and the account's queues need the space.")
             }
             other => other.into(),

@@ -2,8 +2,8 @@
 
 use crate::{etag, upload_id, version_id};
 use bulkhead_cell_index::{
-    date::document_date,
-    notification::{Event, ObjectEvent},
+    date::xml_date,
+    notification::{BucketEvent, ObjectEvent},
 };
 use bulkhead_model::{AccountId, RequestId};
 use serde_json::Value;
@@ -14,7 +14,7 @@ const SERVICE: &str = "s3.amazonaws.com";
 const HOST_ID: &str = "bulkhead";
 
 /// Formats an event as the body of a message in a queue or topic.
-pub fn to_json(event: &Event, account: AccountId, region: &str) -> String {
+pub fn to_json(event: &BucketEvent, account: AccountId, region: &str) -> String {
     let Some(change) = &event.object else {
         let test_event = Value::from_iter([
             ("Service", "Amazon S3"),
@@ -34,18 +34,18 @@ pub fn to_json(event: &Event, account: AccountId, region: &str) -> String {
 
 /// Formats an event as one line of a ListenBucketNotification response. MinIO's clients expect the `s3:` prefix in the
 /// event's name, and a key that is not URL-encoded.
-pub(super) fn to_listener_line(event: &Event, account: AccountId, region: &str) -> Option<String> {
+pub(super) fn to_listener_line(event: &BucketEvent, account: AccountId, region: &str) -> Option<String> {
     let change = event.object.as_ref()?;
     Some(records_json(event, change.kind.name(), object_json(event, change, &change.key), account, region) + "\n")
 }
 
-fn records_json(event: &Event, name: &str, object: Value, account: AccountId, region: &str) -> String {
+fn records_json(event: &BucketEvent, name: &str, object: Value, account: AccountId, region: &str) -> String {
     let (principal, address) = match &event.cause {
         None => (SERVICE.to_owned(), SERVICE.to_owned()),
         Some(cause) => {
             let principal =
                 if cause.principal == "anonymous" { "Anonymous".into() } else { format!("AWS:{}", cause.principal) };
-            (principal, cause.address.map(|address| address.to_string()).unwrap_or_default())
+            (principal, cause.source_ip.map(|address| address.to_string()).unwrap_or_default())
         }
     };
 
@@ -57,7 +57,7 @@ fn records_json(event: &Event, name: &str, object: Value, account: AccountId, re
 
     let s3 = [
         ("s3SchemaVersion", "1.0".into()),
-        ("configurationId", event.rule.as_str().into()),
+        ("configurationId", event.rule_id.as_str().into()),
         ("bucket", bucket),
         ("object", object),
     ];
@@ -80,28 +80,28 @@ fn records_json(event: &Event, name: &str, object: Value, account: AccountId, re
     format!(r#"{{"Records":[{record}]}}"#)
 }
 
-fn object_json(event: &Event, change: &ObjectEvent, key: &str) -> Value {
+fn object_json(event: &BucketEvent, change: &ObjectEvent, key: &str) -> Value {
     let fields = [
         ("key", Value::from(key)),
-        ("size", change.content.map(|(len, _)| len).into()),
-        ("eTag", change.content.map(|(_, tag)| etag::format(&tag)).into()),
+        ("size", change.size_and_etag.map(|(len, _)| len).into()),
+        ("eTag", change.size_and_etag.map(|(_, tag)| etag::format(&tag)).into()),
         ("versionId", change.version.map(version_id::format).into()),
         ("uploadId", change.upload.map(upload_id::format).into()),
-        ("partNumber", change.part.into()),
+        ("partNumber", change.part_number.into()),
         ("sequencer", format!("{:016X}", event.sequencer).into()),
     ];
 
     fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
-fn event_time(event: &Event) -> String {
-    format!("{}{:03}Z", document_date(event.time).trim_end_matches("000Z"), event.time.0 % 1_000)
+fn event_time(event: &BucketEvent) -> String {
+    format!("{}{:03}Z", xml_date(event.time).trim_end_matches("000Z"), event.time.0 % 1_000)
 }
 
-fn request_id(event: &Event) -> String {
+fn request_id(event: &BucketEvent) -> String {
     event.cause.as_ref().map_or_else(
         || format!("{:016X}", event.sequencer),
-        |cause| RequestId(u128::from_be_bytes(cause.request)).to_string(),
+        |cause| RequestId(u128::from_be_bytes(cause.request_id)).to_string(),
     )
 }
 

@@ -5,7 +5,7 @@
 
 mod remote;
 
-pub use remote::RemoteIds;
+pub use remote::RemotePrincipalIds;
 
 use super::{Caller, NodeContext, OpError, identities::IdentityError};
 use bulkhead_cell_index::{
@@ -13,8 +13,8 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_model::AccountId;
-use bulkhead_policy::{InvalidPolicy, Policy, with_arns, with_ids};
-use bulkhead_raft_store::Reader;
+use bulkhead_policy::{InvalidPolicy, Policy, add_principal_ids, strip_principal_ids};
+use bulkhead_raft_store::StateReader;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Returns the stored form of a policy that replaces the stored text `previous`. Principals in other cells may have to
@@ -23,14 +23,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 /// # Errors
 /// Fails with `MalformedPolicy` if the policy refers to a user or a role that does not exist, or contains something
 /// that only older builds accepted.
-pub fn to_stored_form<R: Reader>(
+pub fn to_stored_form<R: StateReader>(
     view: &IndexView<R>,
     policy: &Policy,
     previous: &str,
-    remote_ids: &RemoteIds,
+    remote_ids: &RemotePrincipalIds,
 ) -> Result<String, OpError> {
-    policy.check_new().map_err(malformed)?;
-    with_ids(policy.document(), |arn| {
+    policy.check_rules_for_new_policy().map_err(malformed_policy_error)?;
+    add_principal_ids(policy.document(), |arn| {
         // Federated users have only a name and no unique id.
         if arn.contains(":federated-user/") && !arn.contains(' ') {
             return Ok(None);
@@ -60,15 +60,15 @@ pub async fn resolve_for_storage(
 async fn with_lookup(
     cell: &NodeContext,
     caller: &Caller,
-    convert: impl Fn(&IndexView, &RemoteIds) -> Result<String, OpError>,
+    convert: impl Fn(&IndexView, &RemotePrincipalIds) -> Result<String, OpError>,
 ) -> Result<String, OpError> {
-    let remote_ids = RemoteIds::default();
-    let text = convert(&cell.view(caller).await?, &remote_ids)?;
+    let remote_ids = RemotePrincipalIds::default();
+    let text = convert(&cell.linearizable_view(caller).await?, &remote_ids)?;
     if remote_ids.is_complete() {
         return Ok(text);
     }
-    remote_ids.look_up(cell, caller).await;
-    convert(&cell.view(caller).await?, &remote_ids)
+    remote_ids.fetch_pending(cell, caller).await;
+    convert(&cell.linearizable_view(caller).await?, &remote_ids)
 }
 
 /// Renders a stored policy as clients see it, looking up principals in other cells.
@@ -76,21 +76,23 @@ async fn with_lookup(
 /// # Errors
 /// Fails if the index cannot be read.
 pub async fn render_policy(cell: &NodeContext, caller: &Caller, stored_text: &str) -> Result<String, OpError> {
-    with_lookup(cell, caller, |view, remote_ids| PolicyRenderer::new(view).with_remote(remote_ids).render(stored_text))
-        .await
+    with_lookup(cell, caller, |view, remote_ids| {
+        PolicyRenderer::new(view).with_remote_ids(remote_ids).render(stored_text)
+    })
+    .await
 }
 
 /// The error for a policy that is not valid.
-pub fn malformed(error: InvalidPolicy) -> OpError {
+pub fn malformed_policy_error(error: InvalidPolicy) -> OpError {
     IdentityError::MalformedPolicy(format!("The policy is not valid: {error}.")).into()
 }
 
-fn is_remote<R: Reader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> {
-    Ok(view.account(account)?.is_none() || view.is_withheld(account)?)
+fn is_remote<R: StateReader>(view: &IndexView<R>, account: AccountId) -> Result<bool, OpError> {
+    Ok(view.account(account)?.is_none() || view.is_fenced_or_copy(account)?)
 }
 
 fn missing_principal(arn: &str) -> OpError {
-    malformed(InvalidPolicy(format!("the principal {arn} does not exist")))
+    malformed_policy_error(InvalidPolicy(format!("the principal {arn} does not exist")))
 }
 
 /// Returns the unique ids of those `arns` that exist in an account.
@@ -114,7 +116,7 @@ pub fn unique_ids(
     Ok(ids)
 }
 
-fn unique_id<R: Reader>(
+fn unique_id<R: StateReader>(
     view: &IndexView<R>,
     principal: &PrincipalArn<'_>,
     arn: &str,
@@ -191,16 +193,16 @@ pub struct PolicyRenderer<'v, R> {
     /// The users and roles of the searched accounts, by id. Needed only when a principal has been renamed or deleted.
     identities_by_id: HashMap<String, IdentitySummary>,
     searched_accounts: HashSet<AccountId>,
-    remote_ids: Option<&'v RemoteIds>,
+    remote_ids: Option<&'v RemotePrincipalIds>,
 }
 
-impl<'v, R: Reader> PolicyRenderer<'v, R> {
+impl<'v, R: StateReader> PolicyRenderer<'v, R> {
     pub fn new(view: &'v IndexView<R>) -> Self {
         Self { view, identities_by_id: HashMap::new(), searched_accounts: HashSet::new(), remote_ids: None }
     }
 
     #[must_use]
-    pub fn with_remote(self, remote_ids: &'v RemoteIds) -> Self {
+    pub fn with_remote_ids(self, remote_ids: &'v RemotePrincipalIds) -> Self {
         Self { remote_ids: Some(remote_ids), ..self }
     }
 
@@ -209,7 +211,7 @@ impl<'v, R: Reader> PolicyRenderer<'v, R> {
     /// # Errors
     /// Fails if the index cannot be read.
     pub fn render(&mut self, stored_text: &str) -> Result<String, OpError> {
-        with_arns(stored_text, |arn, id| self.arn(arn, id))
+        strip_principal_ids(stored_text, |arn, id| self.arn(arn, id))
     }
 
     fn arn(&mut self, arn: &str, id: &str) -> Result<String, OpError> {
@@ -250,19 +252,21 @@ mod tests {
         testing::{TestIndex, account},
     };
     use bulkhead_model::Timestamp;
-    use bulkhead_policy::{Caller::Authenticated, Identity as CallerIdentity, NoValues, Policies, Request, decide};
+    use bulkhead_policy::{
+        AccessRequest, Caller::Authenticated, Identity as CallerIdentity, NoConditionValues, Policies, decide,
+    };
 
     /// Creates a user or a role, or replaces the one of this name.
     fn put(test_index: &mut TestIndex, kind: IdentityKind, [id, path, name]: [&str; 3]) {
-        let role = Role { trust: String::new(), description: None, session_seconds_max: 3_600 };
+        let role = Role { trust_policy: String::new(), description: None, session_seconds_max: 3_600 };
         let identity = Identity {
             name: name.into(),
             id: id.into(),
             path: path.into(),
-            created: Timestamp(1),
+            created_at: Timestamp(1),
             tags: Vec::new(),
-            policies: Vec::new(),
-            attached: Vec::new(),
+            inline_policies: Vec::new(),
+            attached_policies: Vec::new(),
             groups: Vec::new(),
             role: Some(role).filter(|_| kind == IdentityKind::Role),
         };
@@ -310,8 +314,13 @@ mod tests {
         let policy = Policy::for_bucket(stored_text, "b").expect("the stored policy is valid");
         let resource = "arn:aws:s3:::b/k";
         let owner = account(1);
-        let request =
-            Request { caller: &Authenticated(identity), action: "s3:GetObject", resource, owner, values: &NoValues };
+        let request = AccessRequest {
+            caller: &Authenticated(identity),
+            action: "s3:GetObject",
+            resource,
+            resource_owner: owner,
+            condition_values: &NoConditionValues,
+        };
         decide(&request, Policies { identity: &[], session: None, resource: Some(&policy) }).allowed
     }
 
@@ -341,7 +350,7 @@ mod tests {
             (&job_session, session("AROA2", "job"), false),
         ] {
             let submitted_policy = policy(std::slice::from_ref(principal_arn));
-            let stored_text = to_stored_form(&test_index.view(), &submitted_policy, "", &RemoteIds::default())
+            let stored_text = to_stored_form(&test_index.view(), &submitted_policy, "", &RemotePrincipalIds::default())
                 .expect("the principals exist");
             assert_eq!(allows(&stored_text, identity.clone()), expected, "{principal_arn} {identity:?}");
 
@@ -359,7 +368,7 @@ mod tests {
     fn rendered_policy_has_current_arns_and_ids_of_deleted_principals() {
         let mut test_index = index_with_user_and_role();
         let submitted_policy = policy(&all_principals());
-        let stored_text = to_stored_form(&test_index.view(), &submitted_policy, "", &RemoteIds::default())
+        let stored_text = to_stored_form(&test_index.view(), &submitted_policy, "", &RemotePrincipalIds::default())
             .expect("the principals exist");
         let render = |test_index: &TestIndex| {
             PolicyRenderer::new(&test_index.view()).render(&stored_text).expect("the in-memory index is readable")
@@ -393,15 +402,19 @@ mod tests {
             "sts::A:assumed-role/reader",
         ] {
             let arn = format!("arn:aws:{path}").replace('A', &local_account.to_string());
-            let error =
-                to_stored_form(&test_index.view(), &policy(std::slice::from_ref(&arn)), "", &RemoteIds::default())
-                    .expect_err(path);
+            let error = to_stored_form(
+                &test_index.view(),
+                &policy(std::slice::from_ref(&arn)),
+                "",
+                &RemotePrincipalIds::default(),
+            )
+            .expect_err(path);
             assert!(matches!(&error, OpError::Identity(IdentityError::MalformedPolicy(error)) if error.contains(&arn)));
         }
 
         let policy_with_id = policy(&[format!("arn:aws:iam::{}:user/eve AIDA1", account(7))]);
         assert!(
-            to_stored_form(&test_index.view(), &policy_with_id, "", &RemoteIds::default()).is_err(),
+            to_stored_form(&test_index.view(), &policy_with_id, "", &RemotePrincipalIds::default()).is_err(),
             "a submitted policy must not contain unique ids"
         );
     }

@@ -3,37 +3,38 @@
 use super::missing_principal;
 use crate::{Caller, NodeContext, OpError};
 use bulkhead_model::AccountId;
-use bulkhead_policy::{Policy, with_arns};
+use bulkhead_policy::{Policy, strip_principal_ids};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The result of `NameClient::principal_ids`: the unique ids by ARN, or `None` if the account's ids are not available.
+/// The result of `ControlPlaneClient::principal_ids`: the unique ids by ARN, or `None` if the account's ids are not
+/// available.
 type LookupResult = Result<Option<BTreeMap<String, String>>, String>;
 
-/// Resolves principal ARNs in two passes over a policy. The first pass collects the ARNs, `look_up` fetches their ids,
-/// and the second pass reads the results.
+/// Resolves principal ARNs in two passes over a policy. The first pass collects the ARNs, `fetch_pending` fetches their
+/// ids, and the second pass reads the results.
 #[derive(Default)]
-pub struct RemoteIds {
+pub struct RemotePrincipalIds {
     pending_arns: Mutex<BTreeMap<AccountId, Vec<String>>>,
     results: Mutex<BTreeMap<AccountId, LookupResult>>,
 }
 
-impl RemoteIds {
+impl RemotePrincipalIds {
     pub(crate) fn is_complete(&self) -> bool {
         self.pending_arns.lock().is_empty()
     }
 
     /// Fetches the ids of the pending ARNs. Uses at most half of the request's remaining time, so that the policy can
     /// still be stored.
-    pub(crate) fn look_up<'a>(&'a self, cell: &'a NodeContext, caller: &'a Caller) -> BoxFuture<'a, ()> {
+    pub(crate) fn fetch_pending<'a>(&'a self, cell: &'a NodeContext, caller: &'a Caller) -> BoxFuture<'a, ()> {
         let pending_arns = std::mem::take(&mut *self.pending_arns.lock());
         let now = cell.env.clock.now();
         let deadline = now + caller.deadline.saturating_duration_since(now) / 2;
         Box::pin(async move {
             for (account, arns) in pending_arns {
-                let lookup = cell.name_client.principal_ids(account, &arns, deadline).await;
+                let lookup = cell.control_plane_client.principal_ids(account, &arns, deadline).await;
                 self.results.lock().insert(account, lookup);
             }
         })
@@ -93,7 +94,7 @@ fn may_gain_access(document: &str, arn: &str) -> bool {
 
 fn stored_id(stored_policy: &str, target_arn: &str) -> Result<Option<String>, OpError> {
     let mut found_id = None;
-    with_arns(stored_policy, |arn, id| {
+    strip_principal_ids(stored_policy, |arn, id| {
         if arn == target_arn {
             found_id = Some(id.to_owned());
         }

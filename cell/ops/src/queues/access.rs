@@ -4,7 +4,7 @@ use crate::{
     Caller, NodeContext, OpError,
     identities::IdentityError,
     kms::access::require_allowed,
-    principals::{self, PolicyRenderer, RemoteIds, malformed},
+    principals::{self, PolicyRenderer, RemotePrincipalIds, malformed_policy_error},
 };
 use bulkhead_cell_index::{
     queue::{Queue, blocked, topic::Topic},
@@ -13,15 +13,15 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::queue_requests::{LABEL_BYTES_MAX, POLICY_BYTES_MAX};
 use bulkhead_model::AccountId;
-use bulkhead_policy::{Decision, Key, Policy, Request, TagOwner, ValueList, decide};
+use bulkhead_policy::{AccessRequest, ConditionValueList, Decision, Key, Policy, TagOwner, decide};
 use serde_json::Value;
 use std::sync::Arc;
 
-pub use bulkhead_policy::Notifier;
-pub use bulkhead_s3::messaging::Service;
+pub use bulkhead_policy::NotifyingService;
+pub use bulkhead_s3::messaging::MessagingService;
 
 /// The attribute that holds the policy of a queue or topic, as [`policy_to_store`] returns it.
-pub const POLICY: &str = "Policy";
+pub const POLICY_ATTRIBUTE: &str = "Policy";
 /// No policy can deny these actions to the root user. The root user can therefore always replace a policy that locks
 /// out all users.
 const LOCKOUT_RECOVERY_ACTIONS: [&str; 5] = [
@@ -33,8 +33,8 @@ const LOCKOUT_RECOVERY_ACTIONS: [&str; 5] = [
 ];
 
 /// The ARN of a queue or topic.
-pub fn arn(cell: &NodeContext, account: AccountId, service: Service, name: &str) -> String {
-    format!("arn:aws:{}:{}:{account}:{name}", service.name(), cell.key_region(account))
+pub fn arn(cell: &NodeContext, account: AccountId, service: MessagingService, name: &str) -> String {
+    format!("arn:aws:{}:{}:{account}:{name}", service.name(), cell.kms_key_region(account))
 }
 
 /// Returns the name in the ARN of a queue or topic, which need not exist. Names that contain `/` are rejected, because
@@ -46,7 +46,7 @@ pub fn arn(cell: &NodeContext, account: AccountId, service: Service, name: &str)
 pub fn name_in_arn<'a>(
     cell: &NodeContext,
     account: AccountId,
-    service: Service,
+    service: MessagingService,
     text: &'a str,
 ) -> Result<&'a str, OpError> {
     let name = text.rsplit(':').next().unwrap_or_default();
@@ -69,7 +69,7 @@ pub fn name_in_arn<'a>(
 /// A queue or topic of the caller's account, as policies see it. `&Queue` and `&Topic` convert into it.
 #[derive(Debug, Clone, Copy)]
 pub struct Resource<'r> {
-    service: Service,
+    service: MessagingService,
     name: &'r str,
     attributes: &'r [(String, String)],
     tags: &'r [(String, String)],
@@ -77,11 +77,11 @@ pub struct Resource<'r> {
 
 impl<'r> Resource<'r> {
     /// Describes a queue or topic by name only, for one that does not exist. Listings use the name `*`.
-    pub fn named(service: Service, name: &'r str) -> Self {
+    pub fn named(service: MessagingService, name: &'r str) -> Self {
         Self { service, name, attributes: &[], tags: &[] }
     }
 
-    pub(super) fn is_source_blocked(&self, service: Notifier, source: &str) -> bool {
+    pub(super) fn is_source_blocked(&self, service: NotifyingService, source: &str) -> bool {
         blocked::contains(self.attributes, &source_name(service, source))
     }
 
@@ -95,32 +95,34 @@ impl<'r> Resource<'r> {
             .transpose()
     }
 
-    fn condition_values(&self, owner: AccountId) -> ValueList {
-        ValueList::default().with_tags(TagOwner::Resource, self.tags).with(&Key::GlobalResourceAccount, [owner])
+    fn condition_values(&self, owner: AccountId) -> ConditionValueList {
+        ConditionValueList::default()
+            .with_tags(TagOwner::Resource, self.tags)
+            .with(&Key::GlobalResourceAccount, [owner])
     }
 
     fn send_action(&self) -> &'static str {
         match self.service {
-            Service::Sqs => "sqs:SendMessage",
-            Service::Sns => "sns:Publish",
+            MessagingService::Sqs => "sqs:SendMessage",
+            MessagingService::Sns => "sns:Publish",
         }
     }
 }
 
 impl<'r> From<&'r Queue> for Resource<'r> {
     fn from(Queue { name, attributes, tags, .. }: &'r Queue) -> Self {
-        Self { service: Service::Sqs, name, attributes, tags }
+        Self { service: MessagingService::Sqs, name, attributes, tags }
     }
 }
 
 impl<'r> From<&'r Topic> for Resource<'r> {
     fn from(Topic { name, attributes, tags, .. }: &'r Topic) -> Self {
-        Self { service: Service::Sns, name, attributes, tags }
+        Self { service: MessagingService::Sns, name, attributes, tags }
     }
 }
 
 /// Authorises an action such as `sqs:SendMessage`. Add request tags, `sns:Protocol` and `sns:Endpoint` with
-/// [`Caller::with_values`].
+/// [`Caller::with_condition_values`].
 ///
 /// # Errors
 /// Fails with [`OpError::AccessDenied`] if the action is not allowed. Anonymous callers and other accounts are always
@@ -136,14 +138,20 @@ pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, target: Reso
 
     let resource = &arn(cell, owner, target.service, target.name);
     let policy = target.policy(caller)?;
-    let requester = caller.with_values(target.condition_values(owner)).requester;
-    let identity_policies: Vec<&Policy> = requester.caller_policies.identity.iter().map(Arc::as_ref).collect();
-    let request = Request { caller: &requester.identity, action, resource, owner, values: &*requester };
+    let requester = caller.with_condition_values(target.condition_values(owner)).requester;
+    let identity_policies: Vec<&Policy> = requester.caller_policies.identity_policies.iter().map(Arc::as_ref).collect();
+    let request = AccessRequest {
+        caller: &requester.identity,
+        action,
+        resource,
+        resource_owner: owner,
+        condition_values: &*requester,
+    };
 
     require_allowed(
         caller,
         &request,
-        &decide(&request, requester.caller_policies.with_resource(&identity_policies, policy.as_deref())),
+        &decide(&request, requester.caller_policies.with_resource_policy(&identity_policies, policy.as_deref())),
     )
 }
 
@@ -154,7 +162,7 @@ pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, target: Reso
 pub fn allows_service(
     cell: &NodeContext,
     caller: &Caller,
-    service: Notifier,
+    service: NotifyingService,
     source: &str,
     destination: Resource<'_>,
 ) -> Result<bool, OpError> {
@@ -170,7 +178,7 @@ pub fn allows_service(
 pub fn authorise_delivery(
     cell: &NodeContext,
     caller: &Caller,
-    service: Notifier,
+    service: NotifyingService,
     source: &str,
     destination: Resource<'_>,
 ) -> Result<(), OpError> {
@@ -180,7 +188,7 @@ pub fn authorise_delivery(
             "The policy of {} denies {} to {} for {source}.",
             destination.name,
             destination.send_action(),
-            service.name()
+            service.principal_name()
         );
         return Err(OpError::AccessDenied(Some(reason.into())));
     }
@@ -190,15 +198,15 @@ pub fn authorise_delivery(
 
 /// Returns the name under which a bucket or topic appears in a destination's list of blocked sources, whose messages
 /// are not delivered.
-pub(super) fn source_name(service: Notifier, arn: &str) -> String {
+pub(super) fn source_name(service: NotifyingService, arn: &str) -> String {
     let name = arn.rsplit(':').next().unwrap_or_default();
-    if service == Notifier::S3 { blocked::bucket_source(name) } else { blocked::topic_source(name) }
+    if service == NotifyingService::S3 { blocked::bucket_source(name) } else { blocked::topic_source(name) }
 }
 
 pub(super) fn decide_for_service(
     cell: &NodeContext,
     caller: &Caller,
-    service: Notifier,
+    service: NotifyingService,
     source: &str,
     destination: Resource<'_>,
 ) -> Result<Decision, OpError> {
@@ -207,17 +215,17 @@ pub(super) fn decide_for_service(
         owner,
         source,
         destination: &arn(cell, owner, destination.service, destination.name),
-        tags: destination.tags,
+        destination_tags: destination.tags,
     };
-    Ok(delivery.decide(service, destination.policy(caller)?.as_deref(), cell.env.clock.wall()))
+    Ok(delivery.evaluate_policy(service, destination.policy(caller)?.as_deref(), cell.env.clock.wall_time()))
 }
 
-/// Validates a client's policy and returns the text to store as [`POLICY`].
+/// Validates a client's policy and returns the text to store as [`POLICY_ATTRIBUTE`].
 ///
 /// # Errors
 /// Fails with [`OpError::Messaging`] if the policy is invalid.
-pub fn policy_to_store(view: &IndexView, service: Service, document: &str) -> Result<String, OpError> {
-    let code = if service == Service::Sqs { "InvalidAttributeValue" } else { "InvalidParameter" };
+pub fn policy_to_store(view: &IndexView, service: MessagingService, document: &str) -> Result<String, OpError> {
+    let code = if service == MessagingService::Sqs { "InvalidAttributeValue" } else { "InvalidParameter" };
     if document.len() > POLICY_BYTES_MAX {
         return Err(OpError::Messaging {
             code,
@@ -225,14 +233,14 @@ pub fn policy_to_store(view: &IndexView, service: Service, document: &str) -> Re
         });
     }
 
-    let policy = Policy::for_messaging(document, service).map_err(malformed);
+    let policy = Policy::for_messaging(document, service).map_err(malformed_policy_error);
     // Principals in other cells are not looked up, because other accounts cannot use queues and topics anyway.
-    policy.and_then(|policy| principals::to_stored_form(view, &policy, "", &RemoteIds::default())).map_err(|error| {
-        match error {
+    policy.and_then(|policy| principals::to_stored_form(view, &policy, "", &RemotePrincipalIds::default())).map_err(
+        |error| match error {
             OpError::Identity(IdentityError::MalformedPolicy(message)) => OpError::Messaging { code, message },
             other => other,
-        }
-    })
+        },
+    )
 }
 
 /// Returns the policy in the attributes of a queue or topic, as clients see it.
@@ -257,7 +265,7 @@ pub struct Permission<'p> {
 /// # Errors
 /// Fails with [`OpError::Messaging`] for an invalid or duplicate label, an unknown action or another account.
 pub fn add_permission(
-    service: Service,
+    service: MessagingService,
     arn: &str,
     attributes: &mut Tags,
     permission: Permission<'_>,
@@ -302,7 +310,7 @@ pub fn add_permission(
 ///
 /// # Errors
 /// Fails with [`OpError::Messaging`] if no statement has the label.
-pub fn remove_permission(service: Service, attributes: &mut Tags, label: &str) -> Result<(), OpError> {
+pub fn remove_permission(service: MessagingService, attributes: &mut Tags, label: &str) -> Result<(), OpError> {
     change_statements(service, attributes, |statements| {
         if !statements.iter().any(|statement| statement["Sid"] == label) {
             return Err(invalid_argument(service, format!("The policy has no statement with the label {label:?}.")));
@@ -315,7 +323,7 @@ pub fn remove_permission(service: Service, attributes: &mut Tags, label: &str) -
 /// Applies `change` to the statements of a policy. The stored text is edited directly, so that the other statements
 /// keep the unique ids of their principals.
 fn change_statements(
-    service: Service,
+    service: MessagingService,
     attributes: &mut Tags,
     change: impl FnOnce(&mut Vec<Value>) -> Result<(), OpError>,
 ) -> Result<(), OpError> {
@@ -341,18 +349,18 @@ fn change_statements(
 
         Policy::for_messaging(&text, service)
             .map_err(|reason| invalid_argument(service, format!("The permission is not valid: {reason}.")))?;
-        policy = Some((POLICY.to_owned(), text));
+        policy = Some((POLICY_ATTRIBUTE.to_owned(), text));
     }
 
-    attributes.retain(|(name, _)| name != POLICY);
+    attributes.retain(|(name, _)| name != POLICY_ATTRIBUTE);
     attributes.extend(policy);
     Ok(())
 }
 
 fn stored_policy(attributes: &[(String, String)]) -> Option<&str> {
-    attributes.iter().find(|(name, text)| name == POLICY && !text.is_empty()).map(|(_, text)| text.as_str())
+    attributes.iter().find(|(name, text)| name == POLICY_ATTRIBUTE && !text.is_empty()).map(|(_, text)| text.as_str())
 }
 
-fn invalid_argument(service: Service, message: String) -> OpError {
+fn invalid_argument(service: MessagingService, message: String) -> OpError {
     OpError::Messaging { code: service.error_name("InvalidArgument"), message }
 }

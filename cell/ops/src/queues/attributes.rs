@@ -1,22 +1,23 @@
 //! Validates the body and the attributes of a message. Errors use the SQS error codes, and never quote a body or a
 //! value.
 
-use super::content::{Attribute, Content};
+use super::content::{MessageAttribute, MessageContent};
 use crate::OpError;
 use bulkhead_cell_limits::sqs::{ATTRIBUTE_NAME_BYTES_MAX, MESSAGE_ATTRIBUTES_MAX, NAME_BYTES_MAX, NUMBER_DIGITS_MAX};
 
-impl Content {
+impl MessageContent {
     /// The bytes that count towards the size limit: the body, and the name, type and value of each attribute.
     pub fn size(&self) -> usize {
-        let attribute_size =
-            |(name, attribute): (&String, &Attribute)| name.len() + attribute.data_type.len() + attribute.value.len();
+        let attribute_size = |(name, attribute): (&String, &MessageAttribute)| {
+            name.len() + attribute.data_type.len() + attribute.value.len()
+        };
         self.body.len() + self.attributes.iter().map(attribute_size).sum::<usize>()
     }
 
     /// # Errors
     /// Fails with `MissingParameter` for an empty body, `InvalidMessageContents` for a forbidden character in the body,
     /// and `InvalidParameterValue` for any other problem.
-    pub fn check(&self, bytes_max: usize) -> Result<(), OpError> {
+    pub fn validate(&self, bytes_max: usize) -> Result<(), OpError> {
         let size = self.size();
         let count = self.attributes.len();
         if self.body.is_empty() {
@@ -32,7 +33,7 @@ impl Content {
             )));
         }
 
-        if let Some(code_point) = forbidden_character(&self.body) {
+        if let Some(code_point) = first_forbidden_character(&self.body) {
             let message = format!(
                 "The message body contains the forbidden character U+{code_point:04X}. Encode binary data, for example \
                  in Base64."
@@ -50,7 +51,7 @@ impl Content {
     }
 }
 
-impl Attribute {
+impl MessageAttribute {
     pub fn is_binary(&self) -> bool {
         self.base_type() == "Binary"
     }
@@ -65,12 +66,12 @@ impl Attribute {
         let data_type = &self.data_type;
         let is_valid_type = data_type.len() <= ATTRIBUTE_NAME_BYTES_MAX
             && !data_type.ends_with('.')
-            && forbidden_character(data_type).is_none();
+            && first_forbidden_character(data_type).is_none();
         let text = || std::str::from_utf8(&self.value);
 
         let problem = match self.base_type() {
             "String" | "Number" | "Binary" if self.value.is_empty() => "has no value of its type",
-            "String" if !text().is_ok_and(|text| forbidden_character(text).is_none()) => {
+            "String" if !text().is_ok_and(|text| first_forbidden_character(text).is_none()) => {
                 "contains a forbidden character. Use the type Binary"
             }
             "Number" if !text().is_ok_and(is_number) => "is not a number of at most 38 digits between 1e-128 and 1e126",
@@ -113,7 +114,7 @@ pub fn is_valid_name(text: &str) -> bool {
 
 /// Returns the code point of the first character that XML does not allow. Such characters are rejected because the XML
 /// responses of the query protocol could not contain them.
-pub fn forbidden_character(text: &str) -> Option<u32> {
+pub fn first_forbidden_character(text: &str) -> Option<u32> {
     text.chars().find(|c| !matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)).map(u32::from)
 }
 

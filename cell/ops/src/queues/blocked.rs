@@ -1,14 +1,14 @@
 //! Maintains the list of blocked sources of each queue and topic: the buckets and topics whose messages must not be
 //! delivered to it. The list is recomputed when the policy or the tags of the queue or topic change.
 
-use super::access::{self, Notifier, Resource, Service};
+use super::access::{self, MessagingService, NotifyingService, Resource};
 use crate::{Caller, NodeContext, OpError, identities::IdentityEdit};
 use bulkhead_cell_index::{
     copy,
     format::V15,
     identity::IdentityChange,
     keys,
-    queue::{Destination, blocked, read},
+    queue::{MessageDestination, blocked, read},
     view::IndexView,
 };
 
@@ -18,20 +18,20 @@ pub(crate) fn update_blocked_sources(
     edit: &mut IdentityEdit<'_>,
 ) -> Result<(), OpError> {
     let view = edit.view;
-    for change in edit.changes.iter_mut().filter(|_| edit.format >= V15) {
+    for change in edit.changes.iter_mut().filter(|_| edit.data_format >= V15) {
         if let IdentityChange::Queue { name, queue: Some(new) } = change {
             let old = keys::queues::queue(edit.account, name).get(view.reader())?;
-            let old = old.as_ref().map_or(Resource::named(Service::Sqs, name), Resource::from);
-            let destination = Destination::Queue(name.clone());
+            let old = old.as_ref().map_or(Resource::named(MessagingService::Sqs, name), Resource::from);
+            let destination = MessageDestination::Queue(name.clone());
             if let Some(sources) = blocked_sources(cell, caller, view, &destination, old, (&*new).into())? {
-                blocked::set(&mut new.attributes, &sources);
+                blocked::set_sources(&mut new.attributes, &sources);
             }
         } else if let IdentityChange::Topic { name, topic: Some(new) } = change {
             let old = keys::queues::topic(edit.account, name).get(view.reader())?;
-            let old = old.as_ref().map_or(Resource::named(Service::Sns, name), Resource::from);
-            let destination = Destination::Topic(name.clone());
+            let old = old.as_ref().map_or(Resource::named(MessagingService::Sns, name), Resource::from);
+            let destination = MessageDestination::Topic(name.clone());
             if let Some(sources) = blocked_sources(cell, caller, view, &destination, old, (&*new).into())? {
-                blocked::set(&mut new.attributes, &sources);
+                blocked::set_sources(&mut new.attributes, &sources);
             }
         }
     }
@@ -46,7 +46,7 @@ fn blocked_sources(
     cell: &NodeContext,
     caller: &Caller,
     view: &IndexView,
-    destination: &Destination,
+    destination: &MessageDestination,
     old: Resource<'_>,
     new: Resource<'_>,
 ) -> Result<Option<Vec<String>>, OpError> {
@@ -58,7 +58,7 @@ fn blocked_sources(
     for (name, bucket) in copy::buckets(view.reader(), caller.account)? {
         let rules = keys::buckets::notifications(bucket.id).get(view.reader())?.unwrap_or_default();
         if rules.0.iter().any(|rule| rule.destination == *destination) {
-            sources.push((Notifier::S3, format!("arn:aws:s3:::{name}")));
+            sources.push((NotifyingService::S3, format!("arn:aws:s3:::{name}")));
         }
     }
 
@@ -67,8 +67,9 @@ fn blocked_sources(
             .subscriptions
             .iter()
             .flat_map(|subscription| subscription.dead_letter_queue.iter().chain([&subscription.queue]));
-        if queues.any(|queue| matches!(destination, Destination::Queue(name) if name == queue)) {
-            sources.push((Notifier::Sns, access::arn(cell, caller.account, Service::Sns, &topic.name)));
+        if queues.any(|queue| matches!(destination, MessageDestination::Queue(name) if name == queue)) {
+            sources
+                .push((NotifyingService::Sns, access::arn(cell, caller.account, MessagingService::Sns, &topic.name)));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The part of a message that its sender provides, and its encryption.
 
-use crate::{OpError, encryption::UnwrappedKey};
+use crate::{OpError, encryption::UnwrappedAccountKey};
 use bulkhead_cell_index::{
     format::{self, V14},
     seal::CellKey,
@@ -13,15 +13,16 @@ use std::collections::BTreeMap;
 const SALT_BYTES: usize = 16;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Content {
+pub struct MessageContent {
     pub body: String,
-    pub attributes: BTreeMap<String, Attribute>,
+    pub attributes: BTreeMap<String, MessageAttribute>,
     /// The system attributes, by their names in SQS or SNS, such as `SenderId`, `AWSTraceHeader` and `Subject`.
-    pub system: BTreeMap<String, String>,
+    #[serde(rename = "system")]
+    pub system_attributes: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attribute {
+pub struct MessageAttribute {
     /// `String`, `Number` or `Binary`, with an optional label after a dot.
     pub data_type: String,
     /// UTF-8, unless the type is `Binary`.
@@ -30,29 +31,29 @@ pub struct Attribute {
 
 bulkhead_raft_store::records! {
     V14;
-    Content => "the content of a message";
+    MessageContent => "the content of a message";
 }
 
-impl Content {
+impl MessageContent {
     /// Encrypts the content. Each message uses a separate key, derived from a random salt, because an account can send
     /// more messages than one AES-GCM key may encrypt.
-    pub fn seal(&self, rng: &Rng, key: &UnwrappedKey) -> Bytes {
+    pub fn encrypt(&self, rng: &Rng, key: &UnwrappedAccountKey) -> Bytes {
         let mut salt = [0; SALT_BYTES];
         rng.fill(&mut salt);
-        [&salt[..], &cipher(key, &salt).seal_bytes(rng, &format::encode(self), &[])].concat().into()
+        [&salt[..], &cipher(key, &salt).encrypt_bytes(rng, &format::encode(self), &[])].concat().into()
     }
 
     /// # Errors
     /// Fails with [`OpError::Internal`] if the bytes are damaged.
-    pub fn open(sealed: &[u8], key: &UnwrappedKey) -> Result<Self, OpError> {
+    pub fn decrypt(sealed: &[u8], key: &UnwrappedAccountKey) -> Result<Self, OpError> {
         let plaintext =
-            sealed.split_first_chunk().and_then(|(salt, rest)| cipher(key, salt).open_bytes(rest, &[]).ok());
+            sealed.split_first_chunk().and_then(|(salt, rest)| cipher(key, salt).decrypt_bytes(rest, &[]).ok());
         let plaintext = plaintext
             .ok_or_else(|| OpError::Internal("a message cannot be decrypted with its account's key".into()))?;
         format::decode(&plaintext).map_err(|error| OpError::Internal(error.to_string()))
     }
 }
 
-fn cipher(key: &UnwrappedKey, salt: &[u8; SALT_BYTES]) -> CellKey {
+fn cipher(key: &UnwrappedAccountKey, salt: &[u8; SALT_BYTES]) -> CellKey {
     CellKey::new(key.secret.derive_bytes("encrypts a message", salt))
 }

@@ -8,20 +8,20 @@ pub mod content;
 pub mod render;
 mod wait;
 
-pub use wait::{ReceiveOptions, Waiters, receive};
+pub use wait::{LongPollWaiters, ReceiveOptions, receive};
 
 use super::{Caller, NodeContext, OpError, context::recorded_outcome, upgrade};
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     format::V14,
-    index::RequestOrigin,
+    index::RequestMetadata,
     queue::{
-        Destination, MessageId,
+        MessageDestination, MessageId,
         command::{NewMessage, QueueCommand, QueueRejection},
     },
 };
 use bulkhead_model::Timestamp;
-use content::Content;
+use content::MessageContent;
 
 impl From<QueueRejection> for OpError {
     fn from(rejection: QueueRejection) -> Self {
@@ -30,8 +30,8 @@ impl From<QueueRejection> for OpError {
 }
 
 /// # Errors
-/// Fails with [`OpError::NotUpgraded`] until all nodes of the cell support queues.
-pub async fn require_upgrade(cell: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
+/// Fails with [`OpError::UpgradeRequired`] until all nodes of the cell support queues.
+pub async fn require_queue_support(cell: &NodeContext, caller: &Caller, feature: &'static str) -> Result<(), OpError> {
     upgrade::require_format(cell, caller, V14, feature).await
 }
 
@@ -44,25 +44,25 @@ pub async fn require_upgrade(cell: &NodeContext, caller: &Caller, feature: &'sta
 pub async fn send(
     cell: &NodeContext,
     caller: &Caller,
-    (destination, created_at): (Destination, Timestamp),
-    messages: &[(Content, Option<u32>)],
+    (destination, created_at): (MessageDestination, Timestamp),
+    messages: &[(MessageContent, Option<u32>)],
 ) -> Result<Vec<MessageId>, OpError> {
-    if cell.chunks.is_space_scarce() && recorded_outcome(&cell.index.local(), caller)?.is_none() {
+    if cell.chunks.is_space_scarce() && recorded_outcome(&cell.index.local_view(), caller)?.is_none() {
         return Err(OpError::DiskFull);
     }
 
-    let key = cell.account_key(caller, caller.account).await?;
-    let encrypt_message = |(index, (content, delay_seconds)): (usize, &(Content, _))| NewMessage {
+    let key = cell.get_or_create_account_key(caller, caller.account).await?;
+    let encrypt_message = |(index, (content, delay_seconds)): (usize, &(MessageContent, _))| NewMessage {
         id: MessageId(caller.nth_request_id(index).0.to_be_bytes()),
         delay_seconds: *delay_seconds,
-        encrypted_body: content.seal(&cell.env.rng, &key),
+        encrypted_body: content.encrypt(&cell.env.rng, &key),
     };
 
     let messages: Vec<_> = messages.iter().enumerate().map(encrypt_message).collect();
     let ids = messages.iter().map(|message| message.id).collect();
     let command = Command::Queue(
         caller.account,
-        QueueCommand::Send { to: destination, created: created_at, key: key.id, messages },
+        QueueCommand::Send { destination, destination_created_at: created_at, account_key_id: key.id, messages },
     );
 
     cell.execute(caller, caller.request_id, command, caller.deadline).await?;
@@ -73,7 +73,11 @@ pub async fn send(
 ///
 /// # Errors
 /// Fails with a [`QueueRejection`], or if the command cannot be committed.
-pub async fn execute(cell: &NodeContext, caller: &Caller, command: QueueCommand) -> Result<CommandResponse, OpError> {
-    let origin = RequestOrigin { request: None, routed_epoch: caller.routed_epoch };
+pub async fn execute_idempotent(
+    cell: &NodeContext,
+    caller: &Caller,
+    command: QueueCommand,
+) -> Result<CommandResponse, OpError> {
+    let origin = RequestMetadata { request_id: None, routed_epoch: caller.routed_epoch };
     Ok(cell.index.execute(origin, Command::Queue(caller.account, command), cell.commit_deadline()).await??)
 }

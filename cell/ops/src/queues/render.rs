@@ -1,18 +1,18 @@
 //! Converts a stored queue message into the content that its consumer receives.
 
 use super::{
-    access::{self, Service},
-    content::{Attribute, Content},
+    access::{self, MessagingService},
+    content::{MessageAttribute, MessageContent},
 };
-use crate::{NodeContext, OpError, encryption::UnwrappedKey, notifications::record};
+use crate::{NodeContext, OpError, encryption::UnwrappedAccountKey, notifications::record};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
-    date::document_date,
-    queue::{Body, Message},
+    date::xml_date,
+    queue::{Message, MessageBody},
 };
 use serde_json::Value;
 
-/// The name of a published message's subject in [`Content::system`].
+/// The name of a published message's subject in [`MessageContent::system_attributes`].
 pub const SUBJECT: &str = "Subject";
 
 /// Decrypts the message, or formats it if it is a bucket event. A message from a topic is wrapped in the JSON envelope
@@ -20,26 +20,29 @@ pub const SUBJECT: &str = "Subject";
 ///
 /// # Errors
 /// Fails with [`OpError::Internal`] if the message is damaged.
-pub fn content(cell: &NodeContext, key: &UnwrappedKey, message: &Message) -> Result<Content, OpError> {
+pub fn content_for_consumer(
+    cell: &NodeContext,
+    key: &UnwrappedAccountKey,
+    message: &Message,
+) -> Result<MessageContent, OpError> {
     let (subject, content) = match &message.body {
-        Body::Sealed(sealed) => {
-            Content::open(sealed, key).map(|mut content| (content.system.remove(SUBJECT), content))?
-        }
-        Body::Event(event) => {
-            let body = record::to_json(event, key.account, &cell.key_region(key.account));
-            (Some("Amazon S3 Notification".to_owned()), Content { body, ..Content::default() })
+        MessageBody::Sealed(sealed) => MessageContent::decrypt(sealed, key)
+            .map(|mut content| (content.system_attributes.remove(SUBJECT), content))?,
+        MessageBody::Event(event) => {
+            let body = record::to_json(event, key.account, &cell.kms_key_region(key.account));
+            (Some("Amazon S3 Notification".to_owned()), MessageContent { body, ..MessageContent::default() })
         }
     };
 
-    let Some(topic_origin) = message.topic_origin.as_ref().filter(|topic_origin| !topic_origin.is_raw) else {
+    let Some(topic_origin) = message.topic_origin.as_ref().filter(|topic_origin| !topic_origin.is_raw_delivery) else {
         return Ok(content);
     };
     let mut envelope = Value::from_iter([
         ("Type", "Notification".to_owned()),
-        ("MessageId", topic_origin.id.to_string()),
-        ("TopicArn", access::arn(cell, key.account, Service::Sns, &topic_origin.topic)),
+        ("MessageId", topic_origin.sns_message_id.to_string()),
+        ("TopicArn", access::arn(cell, key.account, MessagingService::Sns, &topic_origin.topic)),
         ("Message", content.body),
-        ("Timestamp", document_date(message.sent)),
+        ("Timestamp", xml_date(message.sent_at)),
     ]);
 
     if let Some(subject) = subject {
@@ -50,10 +53,14 @@ pub fn content(cell: &NodeContext, key: &UnwrappedKey, message: &Message) -> Res
         envelope["MessageAttributes"] =
             content.attributes.into_iter().map(|(name, value)| (name, attribute_to_json(value))).collect();
     }
-    Ok(Content { body: envelope.to_string(), system: content.system, ..Content::default() })
+    Ok(MessageContent {
+        body: envelope.to_string(),
+        system_attributes: content.system_attributes,
+        ..MessageContent::default()
+    })
 }
 
-fn attribute_to_json(attribute: Attribute) -> Value {
+fn attribute_to_json(attribute: MessageAttribute) -> Value {
     let bytes = &attribute.value;
     let text = if attribute.is_binary() { STANDARD.encode(bytes) } else { String::from_utf8_lossy(bytes).into_owned() };
     Value::from_iter([("Type", attribute.data_type), ("Value", text)])

@@ -2,7 +2,7 @@
 //! holder polls the node's local index. A new message therefore causes at most one replicated receive command per node,
 //! regardless of the number of waiting consumers, and an empty queue causes none.
 
-use crate::{Caller, NodeContext, OpError, context::unexpected_result};
+use crate::{Caller, NodeContext, OpError, context::unexpected_response_error};
 use bulkhead_cell_index::{
     command::CommandResponse,
     keys::queues,
@@ -23,7 +23,7 @@ pub struct ReceiveOptions {
     pub max_messages: u32,
     pub visibility_seconds: Option<u32>,
     /// When to stop waiting for messages.
-    pub deadline: Instant,
+    pub wait_deadline: Instant,
 }
 
 /// Receives messages from a queue of `caller.account`. The caller must have read `queue` from a linearizable view.
@@ -38,7 +38,7 @@ pub async fn receive(
     queue: &Queue,
     options: ReceiveOptions,
 ) -> Result<Vec<(Receipt, Message)>, OpError> {
-    let ReceiveOptions { max_messages, visibility_seconds, deadline } = options;
+    let ReceiveOptions { max_messages, visibility_seconds, wait_deadline: deadline } = options;
     let clock = &cell.env.clock;
     let mut checked_until = Timestamp::default();
     let messages = try_receive(cell, caller, queue, (max_messages, visibility_seconds), &mut checked_until).await?;
@@ -46,10 +46,10 @@ pub async fn receive(
         return Ok(messages);
     }
 
-    let waiter = cell.waiters.register((caller.account, queue.id))?;
-    caller.park();
+    let waiter = cell.long_poll_waiters.register((caller.account, queue.id))?;
+    caller.release_units();
     let Ok(_guard) = timeout_at(deadline, waiter.poll_lock.lock()).await else { return Ok(Vec::new()) };
-    let draining = cell.env.tasks.draining();
+    let draining = cell.env.tasks.drain_token();
     loop {
         if draining.is_cancelled() {
             return Err(OpError::NotExecuted("the node is shutting down".into()));
@@ -60,8 +60,8 @@ pub async fn receive(
             return Ok(messages);
         }
 
-        caller.park();
-        let queue_count = u32::try_from(cell.waiters.0.lock().queues.len()).unwrap_or(u32::MAX);
+        caller.release_units();
+        let queue_count = u32::try_from(cell.long_poll_waiters.0.lock().queues.len()).unwrap_or(u32::MAX);
         sleep_until(deadline.min(clock.now() + POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * queue_count))).await;
     }
 }
@@ -77,16 +77,16 @@ async fn try_receive(
         return Ok(Vec::new());
     }
 
-    caller.before_commit(async { Ok(()) }).await?;
-    match super::execute(
+    caller.await_then_admit_commit(async { Ok(()) }).await?;
+    match super::execute_idempotent(
         cell,
         caller,
-        QueueCommand::Receive { queue: queue.into(), max: max_messages, visibility_seconds },
+        QueueCommand::Receive { queue: queue.into(), messages_max: max_messages, visibility_seconds },
     )
     .await?
     {
         CommandResponse::Queue(QueueResponse::Received(messages)) => Ok(messages),
-        other => Err(unexpected_result(&other)),
+        other => Err(unexpected_response_error(&other)),
     }
 }
 
@@ -102,16 +102,16 @@ fn is_idle(
         return Err(OpError::NoQuorum);
     }
 
-    let view = cell.index.local();
+    let view = cell.index.local_view();
     let clock = &cell.env.clock;
     // Purging a queue changes its id, so the queue is identified by its creation time.
     let current_queue = queues::queue(account, &queue.name)
         .get(view.reader())?
-        .filter(|stored_queue| stored_queue.created == queue.created);
-    let (Some(current_queue), false) = (current_queue, view.is_withheld(account)?) else { return Ok(false) };
-    let cell_time = view.time()?;
-    let now = if clock.is_unconfirmed() { cell_time } else { cell_time.max(clock.wall()) };
-    let is_idle = !read::has_visible(view.reader(), (account, current_queue.id), *checked_until, now)?;
+        .filter(|stored_queue| stored_queue.created_at == queue.created_at);
+    let (Some(current_queue), false) = (current_queue, view.is_fenced_or_copy(account)?) else { return Ok(false) };
+    let cell_time = view.last_command_time()?;
+    let now = if clock.is_unconfirmed() { cell_time } else { cell_time.max(clock.wall_time()) };
+    let is_idle = !read::has_visible_message(view.reader(), (account, current_queue.id), *checked_until, now)?;
     if is_idle {
         *checked_until = cell_time;
     }
@@ -120,7 +120,7 @@ fn is_idle(
 
 /// Tracks the long-polling requests that are waiting on this node. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Waiters(Arc<Mutex<WaiterState>>);
+pub struct LongPollWaiters(Arc<Mutex<WaiterState>>);
 
 type PollLock = Arc<tokio::sync::Mutex<()>>;
 
@@ -131,12 +131,12 @@ struct WaiterState {
 }
 
 struct Waiter<'w> {
-    waiters: &'w Waiters,
+    waiters: &'w LongPollWaiters,
     queue: (AccountId, QueueId),
     poll_lock: PollLock,
 }
 
-impl Waiters {
+impl LongPollWaiters {
     fn register(&self, queue: (AccountId, QueueId)) -> Result<Waiter<'_>, OpError> {
         let mut state = self.0.lock();
         let account_queues = state.queues.range((queue.0, QueueId(0))..=(queue.0, QueueId(u64::MAX)));

@@ -11,9 +11,9 @@ use super::{
 use bulkhead_cell_index::{
     command::Rejection,
     history::StoredVersion,
-    lifecycle::{Day, FilterInput},
+    lifecycle::{DayLength, FilterInput},
     record::{Bucket, Checksum, ChecksumKind, ContentHeaders, Etag, Object, PartSummary},
-    replication::Status,
+    replication::ReplicationStatus,
     version::{ClientVersionId, VersionAttributes, Versioning},
     view::IndexView,
 };
@@ -24,16 +24,16 @@ use std::ops::Range;
 
 /// The metadata of an object, without the location of its bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ObjectHead {
+pub struct ObjectMetadata {
     /// The length of the whole object in bytes.
     pub len: u64,
     pub etag: Etag,
-    pub modified: Timestamp,
+    pub modified_at: Timestamp,
     /// The checksum of the whole object or of the requested part. `None` if any other byte range was requested.
     pub checksum: Option<Checksum>,
     pub headers: ContentHeaders,
     /// Number of parts of a multipart object (`x-amz-mp-parts-count`).
-    pub parts: Option<u32>,
+    pub part_count: Option<u32>,
     /// Set if the bucket has versioning.
     pub version: Option<ClientVersionId>,
     pub attributes: VersionAttributes,
@@ -41,14 +41,14 @@ pub struct ObjectHead {
     pub expiry: Option<Expiry>,
     /// `None` if the object is not encrypted.
     pub encryption: Option<ResponseEncryption>,
-    pub replication: Option<Status>,
+    pub replication_status: Option<ReplicationStatus>,
 }
 
 /// The date from which a lifecycle rule deletes an object, and the rule's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expiry {
     pub expires_at: Timestamp,
-    pub rule: String,
+    pub rule_id: String,
 }
 
 impl Expiry {
@@ -58,18 +58,18 @@ impl Expiry {
         bucket: &Bucket,
         filter_input: &FilterInput<'_>,
         written_at: Timestamp,
-        day: Day,
+        day: DayLength,
     ) -> Result<Option<Self>, StoreError> {
         if !bucket.mode.has_lifecycle {
             return Ok(None);
         }
         let rules = view.lifecycle(bucket.id)?;
         let expiry = rules.as_ref().and_then(|rules| rules.expiry(filter_input, written_at, day));
-        Ok(expiry.map(|(expires_at, rule)| Self { expires_at, rule: rule.id.clone() }))
+        Ok(expiry.map(|(expires_at, rule)| Self { expires_at, rule_id: rule.id.clone() }))
     }
 }
 
-impl ObjectHead {
+impl ObjectMetadata {
     /// Fills in the fields that depend on the bucket: the version id, the ARN of the encryption key, and the expiry of
     /// a current version.
     pub fn fill_from_bucket(
@@ -87,8 +87,13 @@ impl ObjectHead {
         if version.is_current {
             let filter_input =
                 FilterInput { key: version.key, len: version.object.len, tags: &version.object.attributes.tags };
-            self.expiry =
-                Expiry::for_object(view, bucket, &filter_input, version.object.modified, cell.day_length.day())?;
+            self.expiry = Expiry::for_object(
+                view,
+                bucket,
+                &filter_input,
+                version.object.modified_at,
+                cell.day_length.day_length(),
+            )?;
         }
 
         Ok(())
@@ -118,8 +123,8 @@ impl ObjectHead {
         if attributes.retention.is_some() && is_hidden(Call::GetObjectRetention)? {
             attributes.retention = None;
         }
-        if attributes.legal_hold && is_hidden(Call::GetObjectLegalHold)? {
-            attributes.legal_hold = false;
+        if attributes.has_legal_hold && is_hidden(Call::GetObjectLegalHold)? {
+            attributes.has_legal_hold = false;
         }
         Ok(())
     }
@@ -135,8 +140,8 @@ pub struct ObjectVersion<'k> {
 /// Looks up the version that a read requests.
 ///
 /// # Errors
-/// Fails with `NoSuchKey`, `NoSuchVersion` or `IsMarker`.
-pub fn find<'k>(
+/// Fails with `NoSuchKey`, `NoSuchVersion` or `IsDeleteMarker`.
+pub fn find_version<'k>(
     view: &IndexView,
     bucket: &Bucket,
     key: &'k str,
@@ -145,40 +150,40 @@ pub fn find<'k>(
     match view.version(bucket, key, version_id)? {
         Some(StoredVersion::Current(object)) => Ok(ObjectVersion { key, object, is_current: true }),
         Some(StoredVersion::Noncurrent(object)) => Ok(ObjectVersion { key, object, is_current: false }),
-        Some(StoredVersion::Marker(marker)) => {
-            Err(Rejection::IsMarker { version: marker, is_current: version_id.is_none() }.into())
+        Some(StoredVersion::DeleteMarker(marker)) => {
+            Err(Rejection::IsDeleteMarker { version: marker, is_current: version_id.is_none() }.into())
         }
         None if version_id.is_some() => Err(Rejection::NoSuchVersion.into()),
         None => Err(Rejection::NoSuchKey.into()),
     }
 }
 
-impl From<&Object> for ObjectHead {
+impl From<&Object> for ObjectMetadata {
     fn from(object: &Object) -> Self {
         Self {
             len: object.len,
             etag: object.etag,
-            modified: object.modified,
+            modified_at: object.modified_at,
             checksum: object.checksum.clone(),
             headers: object.headers.clone(),
-            parts: object.etag.parts,
+            part_count: object.etag.parts,
             version: None,
             attributes: object.attributes.clone(),
             expiry: None,
             encryption: None,
-            replication: object.replication,
+            replication_status: object.replication_status,
         }
     }
 }
 
 /// The metadata and bytes that a read returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selection {
-    pub head: ObjectHead,
+pub struct ReadSelection {
+    pub metadata: ObjectMetadata,
     /// Set if the response is partial.
-    pub range: Option<Range<u64>>,
+    pub partial_range: Option<Range<u64>>,
     /// The bytes to return, partial or not.
-    pub bytes: Range<u64>,
+    pub byte_range: Range<u64>,
 }
 
 /// Checks the conditions, then selects a part, a range or the whole object. Performs no I/O.
@@ -186,29 +191,33 @@ pub struct Selection {
 /// # Errors
 /// Fails with [`OpError::NotModified`], [`OpError::ReadConditionFailed`], [`OpError::InvalidRange`] or
 /// [`OpError::InvalidPartNumber`].
-pub fn select(
+pub fn select_bytes(
     object: &Object,
     conditions: &ReadConditions,
     range: Option<RangeSpec>,
     part: Option<u16>,
     now: Timestamp,
-) -> Result<Selection, OpError> {
-    match conditions::evaluate(conditions, &object.etag, object.modified, now) {
+) -> Result<ReadSelection, OpError> {
+    match conditions::evaluate(conditions, &object.etag, object.modified_at, now) {
         ConditionResult::Proceed => {}
         ConditionResult::NotModified(_) => {
-            return Err(OpError::NotModified(Box::new(ObjectHead::from(object))));
+            return Err(OpError::NotModified(Box::new(ObjectMetadata::from(object))));
         }
         ConditionResult::Failed(condition) => return Err(OpError::ReadConditionFailed(condition)),
     }
 
-    let head = ObjectHead::from(object);
-    let range = range.filter(|_| conditions.allows_range(&object.etag, object.modified));
+    let head = ObjectMetadata::from(object);
+    let range = range.filter(|_| conditions.allows_range(&object.etag, object.modified_at));
     match (range, part) {
-        (None, None) => Ok(Selection { head, range: None, bytes: 0..object.len }),
+        (None, None) => Ok(ReadSelection { metadata: head, partial_range: None, byte_range: 0..object.len }),
         (Some(spec), None) => {
             let bytes = range::resolve(spec, object.len)?;
             let checksum = head.checksum.filter(|_| bytes == (0..object.len));
-            Ok(Selection { head: ObjectHead { checksum, ..head }, range: Some(bytes.clone()), bytes })
+            Ok(ReadSelection {
+                metadata: ObjectMetadata { checksum, ..head },
+                partial_range: Some(bytes.clone()),
+                byte_range: bytes,
+            })
         }
         (None, Some(number)) => select_by_part_number(object, head, number),
         (Some(_), Some(_)) => {
@@ -218,11 +227,12 @@ pub fn select(
 }
 
 /// Selects one part. An object that is not multipart consists of part 1 only.
-fn select_by_part_number(object: &Object, head: ObjectHead, number: u16) -> Result<Selection, OpError> {
+fn select_by_part_number(object: &Object, head: ObjectMetadata, number: u16) -> Result<ReadSelection, OpError> {
     let non_empty_range = |bytes: Range<u64>| Some(bytes).filter(|bytes| !bytes.is_empty());
     if object.parts.is_empty() {
         let bytes = 0..object.len;
-        let selection = Selection { head, range: non_empty_range(bytes.clone()), bytes };
+        let selection =
+            ReadSelection { metadata: head, partial_range: non_empty_range(bytes.clone()), byte_range: bytes };
         return if number == 1 { Ok(selection) } else { Err(OpError::InvalidPartNumber { number, parts: 1 }) };
     }
 
@@ -231,9 +241,13 @@ fn select_by_part_number(object: &Object, head: ObjectHead, number: u16) -> Resu
         if *part_number == number {
             let algorithm = object.checksum.as_ref().map(|checksum| checksum.algorithm);
             let part_checksum = |(algorithm, value)| Checksum { algorithm, kind: ChecksumKind::FullObject, value };
-            let head = ObjectHead { checksum: algorithm.zip(checksum.clone()).map(part_checksum), ..head };
+            let head = ObjectMetadata { checksum: algorithm.zip(checksum.clone()).map(part_checksum), ..head };
             let bytes = start..start + len;
-            return Ok(Selection { head, range: non_empty_range(bytes.clone()), bytes });
+            return Ok(ReadSelection {
+                metadata: head,
+                partial_range: non_empty_range(bytes.clone()),
+                byte_range: bytes,
+            });
         }
         start += len;
     }

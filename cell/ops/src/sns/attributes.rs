@@ -2,13 +2,13 @@
 //! Terraform reads them back and would report any normalisation as a difference.
 
 use super::{
-    Topics,
+    SnsOps,
     delivery_policy::{DeliveryPolicy, TopicPolicy},
     invalid_parameter, webhook,
 };
 use crate::{
     OpError,
-    queues::access::{self, POLICY, Service},
+    queues::access::{self, MessagingService, POLICY_ATTRIBUTE},
 };
 use bulkhead_cell_index::{
     queue::topic::{Subscription, Topic},
@@ -20,7 +20,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 pub const DELIVERY_POLICY: &str = "DeliveryPolicy";
 /// The name of the attribute that holds a webhook's URL.
-pub const ENDPOINT: &str = "Endpoint";
+pub const ENDPOINT_ATTRIBUTE: &str = "Endpoint";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -28,13 +28,13 @@ struct RedrivePolicy {
     dead_letter_target_arn: String,
 }
 
-pub fn get<'a>(attributes: &'a Tags, name: &str) -> Option<&'a str> {
+pub fn attribute_value<'a>(attributes: &'a Tags, name: &str) -> Option<&'a str> {
     attributes.iter().find(|(existing_name, _)| existing_name == name).map(|(_, value)| value.as_str())
 }
 
 /// Sets an attribute. An empty value removes the attribute.
 pub fn put(attributes: &mut Tags, name: &str, value: &str) {
-    if get(attributes, name) != Some(value) {
+    if attribute_value(attributes, name) != Some(value) {
         attributes.retain(|(existing_name, _)| existing_name != name);
         attributes.extend((!value.is_empty()).then(|| (name.to_owned(), value.to_owned())));
     }
@@ -43,12 +43,12 @@ pub fn put(attributes: &mut Tags, name: &str, value: &str) {
 pub fn set_on_topic(view: &IndexView, topic: &mut Topic, name: &str, value: &str) -> Result<(), OpError> {
     let mut stored_value = value.to_owned();
     match (name, value) {
-        (POLICY | DELIVERY_POLICY | "ArchivePolicy" | "FifoThroughputScope", "")
+        (POLICY_ATTRIBUTE | DELIVERY_POLICY | "ArchivePolicy" | "FifoThroughputScope", "")
         | ("KmsMasterKeyId", "" | "alias/aws/sns")
         | ("TracingConfig", "" | "PassThrough") => {}
         ("FifoTopic" | "ContentBasedDeduplication", "" | "false") | ("SignatureVersion", "" | "0") => return Ok(()),
         (_, "" | "0") if name.ends_with("FeedbackRoleArn") || name.ends_with("FeedbackSampleRate") => return Ok(()),
-        (POLICY, _) => stored_value = access::policy_to_store(view, Service::Sns, value)?,
+        (POLICY_ATTRIBUTE, _) => stored_value = access::policy_to_store(view, MessagingService::Sns, value)?,
         (DELIVERY_POLICY, _) => drop(TopicPolicy::parse(value)?),
         ("DisplayName", _) => check_subject(name, value)?,
         ("KmsMasterKeyId", _) => {
@@ -63,7 +63,7 @@ pub fn set_on_topic(view: &IndexView, topic: &mut Topic, name: &str, value: &str
     Ok(())
 }
 
-impl Topics<'_> {
+impl SnsOps<'_> {
     pub(super) fn set_on_subscription(
         self,
         view: &IndexView,
@@ -77,7 +77,7 @@ impl Topics<'_> {
             }
             ("RawMessageDelivery", _) => {
                 let is_raw = value.to_ascii_lowercase().parse();
-                subscription.is_raw =
+                subscription.is_raw_delivery =
                     is_raw.map_err(|_| invalid_parameter("RawMessageDelivery must be true or false."))?;
                 return Ok(());
             }
@@ -133,8 +133,8 @@ pub fn fuzz(input: &[u8]) {
         assert!(delays.is_sorted() && matches!(delays.last(), Some(1..=RETRY_DELAY_SECONDS_MAX)), "{delays:?}");
     }
 
-    let hosts = bulkhead_model::settings::Hosts::parse("hooks.test").expect("a host");
-    if let Ok(uri) = webhook::allowed_uri(&hosts, text) {
+    let hosts = bulkhead_model::settings::HostAllowlist::parse("hooks.test").expect("a host");
+    if let Ok(uri) = webhook::parse_allowed_uri(&hosts, text) {
         let host = uri.host().map(str::to_ascii_lowercase);
         assert_eq!(
             (uri.scheme_str(), host.as_deref(), uri.port_u16().unwrap_or(443)),

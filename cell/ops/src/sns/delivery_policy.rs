@@ -96,7 +96,7 @@ impl DeliveryPolicy {
 
     pub fn effective(topic: &Topic, subscription: &Subscription) -> Result<Self, OpError> {
         let [topic_policy, subscription_policy] = [&topic.attributes, &subscription.attributes]
-            .map(|attribute_list| attributes::get(attribute_list, DELIVERY_POLICY).unwrap_or("{}"));
+            .map(|attribute_list| attributes::attribute_value(attribute_list, DELIVERY_POLICY).unwrap_or("{}"));
         let (defaults, may_override) = TopicPolicy::parse(topic_policy)?;
         let subscription_policy = if may_override { Self::parse(subscription_policy)? } else { Self::default() };
         Ok(Self {

@@ -15,7 +15,7 @@ pub use subscriptions::SubscribeRequest;
 use crate::{
     Caller, NodeContext, OpError,
     identities::{self, IdentityEdit},
-    queues::access::{self, Resource, Service},
+    queues::access::{self, MessagingService, Resource},
 };
 use bulkhead_cell_index::{
     identity::IdentityChange,
@@ -29,7 +29,7 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::{
-    queues::EXAMINED_MAX,
+    queues::EXAMINED_MESSAGES_MAX,
     sns::{WEBHOOK_RETENTION_SECONDS, WEBHOOK_VISIBILITY_SECONDS},
 };
 use bulkhead_model::Timestamp;
@@ -38,14 +38,14 @@ use delivery_policy::DeliveryPolicy;
 /// The topics of a caller's account. Every method authorises the caller, and reports invalid input as
 /// [`OpError::Messaging`].
 #[derive(Clone, Copy)]
-pub struct Topics<'c> {
+pub struct SnsOps<'c> {
     pub cell: &'c NodeContext,
     pub caller: &'c Caller,
 }
 
-impl Topics<'_> {
+impl SnsOps<'_> {
     fn arn(self, name: &str) -> String {
-        access::arn(self.cell, self.caller.account, Service::Sns, name)
+        access::arn(self.cell, self.caller.account, MessagingService::Sns, name)
     }
 
     fn subscription_arn(self, topic: &Topic, subscription: &Subscription) -> String {
@@ -57,34 +57,34 @@ impl Topics<'_> {
             self.cell,
             self.caller,
             action,
-            topic.map_or(Resource::named(Service::Sns, name), Resource::from),
+            topic.map_or(Resource::named(MessagingService::Sns, name), Resource::from),
         )
     }
 
     /// Authorises the action and returns the topic, if it exists. The permission is checked even if the topic does not
     /// exist.
-    fn find(self, view: &IndexView, action: &str, arn: &str) -> Result<Option<Topic>, OpError> {
-        let name = access::name_in_arn(self.cell, self.caller.account, Service::Sns, arn)?;
+    fn find_authorised_topic(self, view: &IndexView, action: &str, arn: &str) -> Result<Option<Topic>, OpError> {
+        let name = access::name_in_arn(self.cell, self.caller.account, MessagingService::Sns, arn)?;
         let topic = queues::topic(self.caller.account, name).get(view.reader())?;
         self.authorise(action, name, topic.as_ref())?;
         Ok(topic)
     }
 
-    fn get(self, view: &IndexView, action: &str, arn: &str) -> Result<Topic, OpError> {
-        Ok(self.find(view, action, arn)?.ok_or(QueueRejection::NoSuchTopic)?)
+    fn load_authorised_topic(self, view: &IndexView, action: &str, arn: &str) -> Result<Topic, OpError> {
+        Ok(self.find_authorised_topic(view, action, arn)?.ok_or(QueueRejection::NoSuchTopic)?)
     }
 
-    async fn update(
+    async fn update_topic(
         self,
         action: &str,
         arn: &str,
         change: impl Fn(&mut IdentityEdit<'_>, &mut Topic) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
-        identities::change(self.cell, self.caller, |edit| {
+        identities::commit_edit(self.cell, self.caller, |edit| {
             if edit.is_replay {
                 return Ok(());
             }
-            let mut topic = self.get(edit.view, action, arn)?;
+            let mut topic = self.load_authorised_topic(edit.view, action, arn)?;
             change(edit, &mut topic)?;
             store_topic(edit, topic)
         })
@@ -113,9 +113,9 @@ fn store_topic(edit: &mut IdentityEdit<'_>, topic: Topic) -> Result<(), OpError>
         let queue = Some(Queue {
             visibility_seconds: WEBHOOK_VISIBILITY_SECONDS,
             retention_seconds: WEBHOOK_RETENTION_SECONDS,
-            redrive_policy: dead_letter_queue.map(|queue| RedrivePolicy { queue, receives_max }),
+            redrive_policy: dead_letter_queue.map(|queue| RedrivePolicy { dead_letter_queue: queue, receives_max }),
             attributes: vec![(webhook::TOPIC_ATTRIBUTE.to_owned(), topic.name.clone())],
-            ..reused_queue.unwrap_or_else(|| Queue::new(name.clone(), QueueId(edit.rng.u64()), edit.time))
+            ..reused_queue.unwrap_or_else(|| Queue::new(name.clone(), QueueId(edit.rng.u64()), edit.now))
         });
 
         if queue != stored_queue {
@@ -128,7 +128,7 @@ fn store_topic(edit: &mut IdentityEdit<'_>, topic: Topic) -> Result<(), OpError>
 }
 
 /// Whether the queue contains a published message, as opposed to only confirmation requests. To bound the scan, a queue
-/// with more than `EXAMINED_MAX` messages is assumed to contain one.
+/// with more than `EXAMINED_MESSAGES_MAX` messages is assumed to contain one.
 fn has_published_messages(edit: &IdentityEdit<'_>, queue: &Queue) -> Result<bool, OpError> {
     let view = edit.view.reader();
     let mut examined_count = 0;
@@ -137,14 +137,14 @@ fn has_published_messages(edit: &IdentityEdit<'_>, queue: &Queue) -> Result<bool
         let message = queues::message(edit.account, number).get(view)?;
         examined_count += 1;
         has_published_message =
-            examined_count > EXAMINED_MAX || message.is_some_and(|message| message.topic_origin.is_some());
+            examined_count > EXAMINED_MESSAGES_MAX || message.is_some_and(|message| message.topic_origin.is_some());
         Ok(!has_published_message)
     })?;
 
     Ok(has_published_message)
 }
 
-fn delete_hidden_queue(edit: &mut IdentityEdit<'_>, subscription: Subscription) {
+fn delete_webhook_queue(edit: &mut IdentityEdit<'_>, subscription: Subscription) {
     if webhook::is_webhook_queue(&subscription.queue) {
         edit.changes.push(IdentityChange::Queue { name: subscription.queue, queue: None });
     }

@@ -2,9 +2,9 @@
 //! subscriptions.
 
 use super::{
-    Topics,
-    attributes::{self, ENDPOINT},
-    delete_hidden_queue,
+    SnsOps,
+    attributes::{self, ENDPOINT_ATTRIBUTE},
+    delete_webhook_queue,
     delivery_policy::DeliveryPolicy,
     invalid_parameter, store_topic, webhook,
 };
@@ -13,15 +13,15 @@ use crate::{
     identities::{self, IdentityEdit},
     queues::{
         self,
-        access::{self, Notifier, Service},
-        content::Content,
+        access::{self, MessagingService, NotifyingService},
+        content::MessageContent,
     },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
     keys,
     queue::{
-        Destination, MessageId, read,
+        MessageDestination, MessageId, read,
         topic::{Subscription, Topic},
     },
     restrictions::requests,
@@ -54,7 +54,7 @@ fn invalid_token() -> OpError {
 /// An upper bound on the length of a subscription ARN.
 const ARN_BYTES_MAX: usize = 512;
 
-impl Topics<'_> {
+impl SnsOps<'_> {
     /// Creates a subscription. Returns its ARN, and whether it is confirmed. `origin` is the scheme and host for the
     /// `SubscribeURL`.
     ///
@@ -62,19 +62,19 @@ impl Topics<'_> {
     /// finds the pending subscription and queues the confirmation request again.
     pub async fn subscribe(self, request: &SubscribeRequest, origin: String) -> Result<(String, bool), OpError> {
         let Self { cell, caller } = self;
-        let subscription = identities::change(cell, caller, |edit| self.add_subscription(edit, request)).await?;
+        let subscription = identities::commit_edit(cell, caller, |edit| self.add_subscription(edit, request)).await?;
         if !subscription.is_confirmed {
-            let view = cell.view(caller).await?;
+            let view = cell.linearizable_view(caller).await?;
             let queue =
                 keys::queues::queue(caller.account, &subscription.queue).get(view.reader())?.ok_or_else(not_found)?;
             drop(view);
 
             let confirmation_caller = Caller { request_id: caller.nth_request_id(1), ..caller.clone() };
-            let content = Content { body: origin, ..Content::default() };
+            let content = MessageContent { body: origin, ..MessageContent::default() };
             queues::send(
                 cell,
                 &confirmation_caller,
-                (Destination::Queue(queue.name), queue.created),
+                (MessageDestination::Queue(queue.name), queue.created_at),
                 &[(content, None)],
             )
             .await?;
@@ -90,7 +90,7 @@ impl Topics<'_> {
     ) -> Result<Subscription, OpError> {
         let view = edit.view;
         let arn = &request.topic_arn;
-        let mut topic = self.get(view, "sns:Subscribe", arn)?;
+        let mut topic = self.load_authorised_topic(view, "sns:Subscribe", arn)?;
         let new_subscription = self.new_subscription(view, request)?;
         let existing = topic.subscriptions.iter().find(|candidate| self.endpoint(candidate).1 == request.endpoint);
         let mut subscription = existing.cloned().unwrap_or(new_subscription);
@@ -133,7 +133,7 @@ impl Topics<'_> {
         let queue = match protocol.as_str() {
             "sqs" => self.authorise_queue(view, topic_arn, endpoint)?,
             "https" | "http" => {
-                if webhook::allowed_uri(&self.cell.settings.hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
+                if webhook::parse_allowed_uri(&self.cell.settings.allowed_hosts(&WEBHOOK_HOSTS), endpoint)?.scheme_str()
                     != Some(protocol.as_str())
                 {
                     return Err(invalid_parameter(format!(
@@ -141,13 +141,13 @@ impl Topics<'_> {
                     )));
                 }
 
-                attributes::put(&mut attributes, ENDPOINT, endpoint);
+                attributes::put(&mut attributes, ENDPOINT_ATTRIBUTE, endpoint);
                 format!("{}{id}", webhook::QUEUE_PREFIX)
             }
             _ => return Err(invalid_parameter(format!("The protocol {protocol} is not supported. Use sqs or https."))),
         };
 
-        Ok(Subscription { id, queue, is_confirmed, is_raw: false, dead_letter_queue: None, attributes })
+        Ok(Subscription { id, queue, is_confirmed, is_raw_delivery: false, dead_letter_queue: None, attributes })
     }
 
     /// Checks that the topic may send to a queue, and returns the queue's name.
@@ -157,10 +157,10 @@ impl Topics<'_> {
             return Err(invalid_parameter("A queue must be specified by its ARN, which is in its attribute QueueArn."));
         }
 
-        let name = access::name_in_arn(cell, caller.account, Service::Sqs, queue_arn)?;
+        let name = access::name_in_arn(cell, caller.account, MessagingService::Sqs, queue_arn)?;
         let queue = keys::queues::queue(caller.account, name).get(view.reader())?;
-        let resource = queue.as_ref().map_or(access::Resource::named(Service::Sqs, name), Into::into);
-        access::authorise_delivery(cell, caller, Notifier::Sns, topic_arn, resource)?;
+        let resource = queue.as_ref().map_or(access::Resource::named(MessagingService::Sqs, name), Into::into);
+        access::authorise_delivery(cell, caller, NotifyingService::Sns, topic_arn, resource)?;
         Ok(queue.ok_or_else(|| invalid_parameter(format!("The queue {name} does not exist. Create it first.")))?.name)
     }
 
@@ -168,13 +168,13 @@ impl Topics<'_> {
     /// tell a wrong token from a missing topic.
     pub async fn check_token(self, topic_arn: &str, token: &str) -> Result<MessageId, OpError> {
         let Self { cell, caller } = self;
-        let view = cell.view(caller).await?;
+        let view = cell.linearizable_view(caller).await?;
         let topic = self.topic_to_confirm(&view, topic_arn)?;
 
         // Parse the token as a `blake3::Hash`, whose comparison takes constant time and so prevents timing attacks.
         let token = blake3::Hash::from_hex(token).map_err(|_| invalid_token())?;
         let account_key_id = view.account_key(caller.account)?.ok_or_else(invalid_token)?.id;
-        let key = cell.stored_key(caller, &view, caller.account, account_key_id).await?;
+        let key = cell.account_key_by_id(caller, &view, caller.account, account_key_id).await?;
         Ok(topic
             .subscriptions
             .iter()
@@ -186,9 +186,10 @@ impl Topics<'_> {
     fn topic_to_confirm(self, view: &IndexView, arn: &str) -> Result<Topic, OpError> {
         let Self { cell, caller } = self;
         if caller.requester.identity != bulkhead_policy::Caller::Anonymous {
-            return self.get(view, "sns:ConfirmSubscription", arn);
+            return self.load_authorised_topic(view, "sns:ConfirmSubscription", arn);
         }
-        let name = access::name_in_arn(cell, caller.account, Service::Sns, arn).map_err(|_| invalid_token())?;
+        let name =
+            access::name_in_arn(cell, caller.account, MessagingService::Sns, arn).map_err(|_| invalid_token())?;
         keys::queues::topic(caller.account, name).get(view.reader())?.ok_or_else(invalid_token)
     }
 
@@ -196,7 +197,7 @@ impl Topics<'_> {
     pub async fn confirm(self, topic_arn: &str, token: &str) -> Result<String, OpError> {
         let id = self.check_token(topic_arn, token).await?;
         let is_signed = self.caller.requester.identity != bulkhead_policy::Caller::Anonymous;
-        identities::change(self.cell, self.caller, |edit| {
+        identities::commit_edit(self.cell, self.caller, |edit| {
             let mut topic = self.topic_to_confirm(edit.view, topic_arn)?;
             let subscription =
                 topic.subscriptions.iter_mut().find(|candidate| candidate.id == id).ok_or_else(invalid_token)?;
@@ -215,19 +216,19 @@ impl Topics<'_> {
     /// Deletes a subscription and, for a webhook, its undelivered messages. Succeeds if the subscription does not
     /// exist.
     pub async fn unsubscribe(self, arn: &str) -> Result<(), OpError> {
-        identities::change(self.cell, self.caller, |edit| {
-            let topic = self.find(edit.view, "sns:Unsubscribe", parse_topic_arn(arn)?)?;
+        identities::commit_edit(self.cell, self.caller, |edit| {
+            let topic = self.find_authorised_topic(edit.view, "sns:Unsubscribe", parse_topic_arn(arn)?)?;
             let Some((index, mut topic)) = topic.as_ref().and_then(|topic| subscription_index(topic, arn)).zip(topic)
             else {
                 return match arn.split(':').collect::<Vec<_>>()[..] {
                     [.., name, id] if arn.len() <= ARN_BYTES_MAX => {
-                        edit.override_unsent_writes(requests::for_unsubscribe(name, id))
+                        edit.record_restrictions(requests::for_unsubscribe(name, id))
                     }
                     _ => Ok(()),
                 };
             };
 
-            delete_hidden_queue(edit, topic.subscriptions.remove(index));
+            delete_webhook_queue(edit, topic.subscriptions.remove(index));
             store_topic(edit, topic)
         })
         .await
@@ -241,8 +242,8 @@ impl Topics<'_> {
     ) -> Result<(Vec<Summary>, Option<String>), OpError> {
         let topics = match topic_arn {
             Some(arn) => {
-                let view = self.cell.view(self.caller).await?;
-                vec![self.get(&view, "sns:ListSubscriptionsByTopic", arn)?]
+                let view = self.cell.linearizable_view(self.caller).await?;
+                vec![self.load_authorised_topic(&view, "sns:ListSubscriptionsByTopic", arn)?]
             }
             None => self.all_topics("sns:ListSubscriptions").await?,
         };
@@ -263,16 +264,16 @@ impl Topics<'_> {
     }
 
     pub async fn subscription_attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
-        let view = self.cell.view(self.caller).await?;
+        let view = self.cell.linearizable_view(self.caller).await?;
         let account = self.caller.account;
-        let topic = self.get(&view, "sns:GetSubscriptionAttributes", parse_topic_arn(arn)?)?;
+        let topic = self.load_authorised_topic(&view, "sns:GetSubscriptionAttributes", parse_topic_arn(arn)?)?;
         let subscription = &topic.subscriptions[subscription_index(&topic, arn).ok_or_else(not_found)?];
         let mut derived_attributes = Vec::from(self.summary(arn, &topic, subscription));
         derived_attributes.push(("PendingConfirmation", (!subscription.is_confirmed).to_string()));
-        derived_attributes.push(("RawMessageDelivery", subscription.is_raw.to_string()));
+        derived_attributes.push(("RawMessageDelivery", subscription.is_raw_delivery.to_string()));
 
         if webhook::is_webhook_queue(&subscription.queue) {
-            let key = self.cell.account_key(self.caller, account).await?;
+            let key = self.cell.get_or_create_account_key(self.caller, account).await?;
             let queue = keys::queues::queue(account, &subscription.queue).get(view.reader())?.ok_or_else(not_found)?;
             let backlog = keys::queues::backlog(account, queue.id).get(view.reader())?.unwrap_or_default();
             let activity = keys::queues::activity(account, &queue.name).get(view.reader())?.unwrap_or_default();
@@ -285,8 +286,8 @@ impl Topics<'_> {
                     format!("whsec_{}", STANDARD.encode(webhook::signing_secret(&key, subscription))),
                 ),
                 ("BulkheadPendingMessages", backlog.messages.to_string()),
-                ("BulkheadDroppedMessages", activity.dropped.to_string()),
-                ("BulkheadExpiredMessages", activity.expired.to_string()),
+                ("BulkheadDroppedMessages", activity.dropped_count.to_string()),
+                ("BulkheadExpiredMessages", activity.expired_count.to_string()),
             ]);
         }
 
@@ -299,13 +300,13 @@ impl Topics<'_> {
 
     pub async fn set_subscription_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
         let topic_arn = parse_topic_arn(arn)?;
-        self.update("sns:SetSubscriptionAttributes", topic_arn, |edit, topic| {
+        self.update_topic("sns:SetSubscriptionAttributes", topic_arn, |edit, topic| {
             let index = subscription_index(topic, arn).ok_or_else(not_found)?;
             self.set_on_subscription(edit.view, topic_arn, &mut topic.subscriptions[index], (name, value))?;
             if name == "RedrivePolicy" {
                 let Subscription { queue, dead_letter_queue, .. } = &topic.subscriptions[index];
                 let scope = format!("topic {}", topic.name);
-                edit.override_unsent_writes(requests::for_dead_letter_queue_set(
+                edit.record_restrictions(requests::for_dead_letter_queue_set(
                     scope,
                     Some(queue),
                     dead_letter_queue.as_deref(),
@@ -323,16 +324,16 @@ impl Topics<'_> {
             ("SubscriptionArn", arn.to_owned()),
             ("Owner", self.caller.account.to_string()),
             ("Protocol", protocol.to_owned()),
-            (ENDPOINT, endpoint),
+            (ENDPOINT_ATTRIBUTE, endpoint),
             ("TopicArn", self.arn(&topic.name)),
         ]
     }
 
     /// Returns the subscription's protocol and endpoint.
     fn endpoint(self, subscription: &Subscription) -> (&'static str, String) {
-        match attributes::get(&subscription.attributes, ENDPOINT) {
+        match attributes::attribute_value(&subscription.attributes, ENDPOINT_ATTRIBUTE) {
             Some(url) => (if url.starts_with("https:") { "https" } else { "http" }, url.to_owned()),
-            None => ("sqs", access::arn(self.cell, self.caller.account, Service::Sqs, &subscription.queue)),
+            None => ("sqs", access::arn(self.cell, self.caller.account, MessagingService::Sqs, &subscription.queue)),
         }
     }
 }

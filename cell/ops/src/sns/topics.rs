@@ -1,21 +1,21 @@
 //! Creates, changes and deletes SNS topics, and publishes to them.
 
-use super::{Topics, attributes, delete_hidden_queue, invalid_parameter, store_topic};
+use super::{SnsOps, attributes, delete_webhook_queue, invalid_parameter, store_topic};
 use crate::{
     OpError,
     context::run_blocking,
     identities::{self, IdentityError},
     queues::{
         self,
-        access::{self, POLICY, Permission, Service},
-        content::Content,
+        access::{self, MessagingService, POLICY_ATTRIBUTE, Permission},
+        content::MessageContent,
         render::SUBJECT,
     },
 };
 use bulkhead_cell_index::{
     identity::IdentityChange,
     keys,
-    queue::{Destination, MessageId, read, topic::Topic},
+    queue::{MessageDestination, MessageId, read, topic::Topic},
     restrictions::requests,
     version::Tags,
 };
@@ -25,7 +25,7 @@ use bulkhead_cell_limits::{
 };
 use std::collections::BTreeMap;
 
-impl Topics<'_> {
+impl SnsOps<'_> {
     /// Creates a topic and returns its ARN. Also succeeds if the topic already exists with these attributes and tags.
     pub async fn create(self, name: &str, attributes: &Tags, tags: &Tags) -> Result<String, OpError> {
         if name.strip_suffix(".fifo").is_some() {
@@ -42,12 +42,12 @@ impl Topics<'_> {
             )));
         }
 
-        identities::change(self.cell, self.caller, |edit| {
+        identities::commit_edit(self.cell, self.caller, |edit| {
             let existing = keys::queues::topic(edit.account, name).get(edit.view.reader())?;
             self.authorise("sns:CreateTopic", name, existing.as_ref())?;
             let mut topic = existing.clone().unwrap_or_else(|| Topic {
                 name: name.to_owned(),
-                created: edit.time,
+                created_at: edit.now,
                 subscriptions: Vec::new(),
                 attributes: Tags::new(),
                 tags: Tags::new(),
@@ -79,17 +79,17 @@ impl Topics<'_> {
 
     /// Deletes a topic and the undelivered messages of its webhooks. Succeeds if the topic does not exist.
     pub async fn delete(self, arn: &str) -> Result<(), OpError> {
-        identities::change(self.cell, self.caller, |edit| {
+        identities::commit_edit(self.cell, self.caller, |edit| {
             if edit.is_replay {
                 return Ok(());
             }
 
-            if let Some(topic) = self.find(edit.view, "sns:DeleteTopic", arn)? {
-                topic.subscriptions.into_iter().for_each(|subscription| delete_hidden_queue(edit, subscription));
+            if let Some(topic) = self.find_authorised_topic(edit.view, "sns:DeleteTopic", arn)? {
+                topic.subscriptions.into_iter().for_each(|subscription| delete_webhook_queue(edit, subscription));
                 edit.changes.push(IdentityChange::Topic { name: topic.name, topic: None });
             }
 
-            edit.override_unsent_writes(requests::for_resource_deleted(&format!(
+            edit.record_restrictions(requests::for_resource_deleted(&format!(
                 "topic {}",
                 arn.rsplit(':').next().unwrap_or(arn)
             )))
@@ -104,15 +104,15 @@ impl Topics<'_> {
 
     pub(super) async fn all_topics(self, action: &str) -> Result<Vec<Topic>, OpError> {
         self.authorise(action, "*", None)?;
-        let view = self.cell.view(self.caller).await?;
+        let view = self.cell.linearizable_view(self.caller).await?;
         let account = self.caller.account;
         run_blocking(self.cell, move || Ok(read::topics(view.reader(), account)?)).await
     }
 
     pub async fn attributes(self, arn: &str) -> Result<BTreeMap<String, String>, OpError> {
-        let view = self.cell.view(self.caller).await?;
+        let view = self.cell.linearizable_view(self.caller).await?;
         let owner = self.caller.account;
-        let topic = self.get(&view, "sns:GetTopicAttributes", arn)?;
+        let topic = self.load_authorised_topic(&view, "sns:GetTopicAttributes", arn)?;
 
         // Report a default policy if the topic has none, because Terraform expects every topic to have one. The default
         // has the same effect as no policy.
@@ -123,10 +123,13 @@ impl Topics<'_> {
 
         let confirmed_count = topic.subscriptions.iter().filter(|subscription| subscription.is_confirmed).count();
         let derived_attributes = [
-            (POLICY, policy),
+            (POLICY_ATTRIBUTE, policy),
             ("TopicArn", arn.to_owned()),
             ("Owner", owner.to_string()),
-            ("DisplayName", attributes::get(&topic.attributes, "DisplayName").unwrap_or_default().to_owned()),
+            (
+                "DisplayName",
+                attributes::attribute_value(&topic.attributes, "DisplayName").unwrap_or_default().to_owned(),
+            ),
             ("SubscriptionsConfirmed", confirmed_count.to_string()),
             ("SubscriptionsPending", (topic.subscriptions.len() - confirmed_count).to_string()),
             ("SubscriptionsDeleted", "0".to_owned()),
@@ -138,60 +141,62 @@ impl Topics<'_> {
     }
 
     pub async fn set_attribute(self, arn: &str, name: &str, value: &str) -> Result<(), OpError> {
-        self.update("sns:SetTopicAttributes", arn, |edit, topic| {
+        self.update_topic("sns:SetTopicAttributes", arn, |edit, topic| {
             attributes::set_on_topic(edit.view, topic, name, value)
         })
         .await
     }
 
     pub async fn add_permission(self, arn: &str, permission: Permission<'_>) -> Result<(), OpError> {
-        self.update("sns:AddPermission", arn, |_, topic| {
-            access::add_permission(Service::Sns, arn, &mut topic.attributes, permission)
+        self.update_topic("sns:AddPermission", arn, |_, topic| {
+            access::add_permission(MessagingService::Sns, arn, &mut topic.attributes, permission)
         })
         .await
     }
 
     pub async fn remove_permission(self, arn: &str, label: &str) -> Result<(), OpError> {
-        self.update("sns:RemovePermission", arn, |_, topic| {
-            access::remove_permission(Service::Sns, &mut topic.attributes, label)
+        self.update_topic("sns:RemovePermission", arn, |_, topic| {
+            access::remove_permission(MessagingService::Sns, &mut topic.attributes, label)
         })
         .await
     }
 
     pub async fn tags(self, arn: &str) -> Result<Tags, OpError> {
-        Ok(self.get(&self.cell.view(self.caller).await?, "sns:ListTagsForResource", arn)?.tags)
+        Ok(self
+            .load_authorised_topic(&self.cell.linearizable_view(self.caller).await?, "sns:ListTagsForResource", arn)?
+            .tags)
     }
 
     pub async fn tag(self, arn: &str, tags: &Tags) -> Result<(), OpError> {
-        self.update("sns:TagResource", arn, |edit, topic| {
+        self.update_topic("sns:TagResource", arn, |edit, topic| {
             add_tags(topic, tags)?;
-            edit.override_unsent_writes(requests::for_tags_set(&format!("topic {}", topic.name), tags))
+            edit.record_restrictions(requests::for_tags_set(&format!("topic {}", topic.name), tags))
         })
         .await
     }
 
     pub async fn untag(self, arn: &str, keys: &[String]) -> Result<(), OpError> {
-        self.update("sns:UntagResource", arn, |edit, topic| {
+        self.update_topic("sns:UntagResource", arn, |edit, topic| {
             identities::remove_tags(&mut topic.tags, keys);
-            edit.override_unsent_writes(requests::for_tags_removed(&format!("topic {}", topic.name), keys))
+            edit.record_restrictions(requests::for_tags_removed(&format!("topic {}", topic.name), keys))
         })
         .await
     }
 
     /// Builds a message for [`Self::publish`], and validates it.
-    pub fn build_message(mut content: Content, subject: Option<String>) -> Result<Content, OpError> {
-        content.check(MESSAGE_BYTES_MAX)?;
+    pub fn build_message(mut content: MessageContent, subject: Option<String>) -> Result<MessageContent, OpError> {
+        content.validate(MESSAGE_BYTES_MAX)?;
         if let Some(subject) = subject {
             attributes::check_subject(SUBJECT, &subject)?;
-            content.system.insert(SUBJECT.to_owned(), subject);
+            content.system_attributes.insert(SUBJECT.to_owned(), subject);
         }
         Ok(content)
     }
 
     /// Stores every message for every confirmed subscription, in one command.
-    pub async fn publish(self, arn: &str, messages: Vec<Content>) -> Result<Vec<MessageId>, OpError> {
-        let topic = self.get(&self.cell.view(self.caller).await?, "sns:Publish", arn)?;
-        let total_bytes: usize = messages.iter().map(Content::size).sum();
+    pub async fn publish(self, arn: &str, messages: Vec<MessageContent>) -> Result<Vec<MessageId>, OpError> {
+        let topic = self.load_authorised_topic(&self.cell.linearizable_view(self.caller).await?, "sns:Publish", arn)?;
+        let total_bytes: usize = messages.iter().map(MessageContent::size).sum();
         if total_bytes > MESSAGE_BYTES_MAX {
             let message =
                 format!("The messages of the batch have {total_bytes} bytes. The limit is {MESSAGE_BYTES_MAX} bytes.");
@@ -199,7 +204,7 @@ impl Topics<'_> {
         }
 
         let messages: Vec<_> = messages.into_iter().map(|content| (content, None)).collect();
-        queues::send(self.cell, self.caller, (Destination::Topic(topic.name), topic.created), &messages).await
+        queues::send(self.cell, self.caller, (MessageDestination::Topic(topic.name), topic.created_at), &messages).await
     }
 }
 

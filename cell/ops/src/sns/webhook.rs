@@ -5,19 +5,19 @@
 //! `SubscribeURL`. The confirmation token is added on delivery, so that only the endpoint ever sees it.
 
 use super::{
-    Topics,
-    attributes::{self, ENDPOINT},
+    SnsOps,
+    attributes::{self, ENDPOINT_ATTRIBUTE},
     delivery_policy::DeliveryPolicy,
     invalid_parameter,
 };
 use crate::{
     Caller, NodeContext, OpError, Requester,
-    encryption::UnwrappedKey,
+    encryption::UnwrappedAccountKey,
     queues::{self, ReceiveOptions, render},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_index::{
-    date::document_date,
+    date::xml_date,
     keys,
     queue::{
         Message, Queue,
@@ -30,10 +30,10 @@ use bulkhead_cell_limits::sns::{
 };
 use bulkhead_model::{
     AccountId, RequestId,
-    settings::{Host, Hosts, WEBHOOK_HOSTS},
+    settings::{Host, HostAllowlist, WEBHOOK_HOSTS},
 };
 use bulkhead_service::{
-    buffers::Buffers,
+    buffers::BufferSizePolicy,
     client::{self, ClientError, Connector, Pool},
     tls,
 };
@@ -57,15 +57,15 @@ pub fn is_webhook_queue(name: &str) -> bool {
     name.starts_with(QUEUE_PREFIX)
 }
 
-pub(super) fn confirmation_token(key: &UnwrappedKey, subscription: &Subscription) -> blake3::Hash {
+pub(super) fn confirmation_token(key: &UnwrappedAccountKey, subscription: &Subscription) -> blake3::Hash {
     blake3::Hash::from_bytes(key.secret.derive_bytes("confirms a subscription", &subscription.id.0))
 }
 
-pub(super) fn signing_secret(key: &UnwrappedKey, subscription: &Subscription) -> [u8; 32] {
+pub(super) fn signing_secret(key: &UnwrappedAccountKey, subscription: &Subscription) -> [u8; 32] {
     key.secret.derive_bytes("signs a webhook", &subscription.id.0)
 }
 
-pub(super) fn allowed_uri(hosts: &Hosts, url: &str) -> Result<Uri, OpError> {
+pub(super) fn parse_allowed_uri(hosts: &HostAllowlist, url: &str) -> Result<Uri, OpError> {
     let is_printable = url.len() <= ATTRIBUTE_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
     let (true, Some(host), Ok(uri)) = (is_printable, Host::from_url(url), url.parse::<Uri>()) else {
         return Err(invalid_parameter(format!(
@@ -122,7 +122,7 @@ impl Sender {
                     cell.commit_deadline(),
                 );
 
-                let webhook = Webhook::load(Topics { cell, caller: &caller }, queue).await?;
+                let webhook = Webhook::load(SnsOps { cell, caller: &caller }, queue).await?;
                 let pool = pool.get_or_try_init(|| self.create_pool(webhook.url().starts_with("https:"))).await?;
                 if !webhook.deliver_batch(pool, &mut stats).await? {
                     break;
@@ -135,7 +135,7 @@ impl Sender {
 
     async fn create_pool(&self, is_https: bool) -> Result<Pool<client::Body>, OpError> {
         let create_tls_connector = || {
-            crate::context::run_blocking(&self.cell, || match tls::with_system_roots() {
+            crate::context::run_blocking(&self.cell, || match tls::client_config_with_system_roots() {
                 Ok(tls) => Ok(Connector::untrusted(Some(tls))),
                 Err(reason) => Err(OpError::Internal(format!("TLS certificates cannot be verified: {reason}"))),
             })
@@ -147,47 +147,47 @@ impl Sender {
             Connector::untrusted(None)
         };
 
-        Ok(Pool::new(connector, Some(Buffers::uniform(WEBHOOK_HEAD_BYTES_MAX))))
+        Ok(Pool::new(connector, Some(BufferSizePolicy::uniform(WEBHOOK_HEAD_BYTES_MAX))))
     }
 }
 
 struct Webhook<'c> {
-    topics: Topics<'c>,
+    topics: SnsOps<'c>,
     queue: Queue,
     topic: Topic,
     subscription: Subscription,
     policy: DeliveryPolicy,
-    key: UnwrappedKey,
+    key: UnwrappedAccountKey,
 }
 
 impl<'c> Webhook<'c> {
-    async fn load(topics: Topics<'c>, name: &str) -> Result<Self, OpError> {
-        let Topics { cell, caller } = topics;
-        let view = cell.view(caller).await?;
+    async fn load(topics: SnsOps<'c>, name: &str) -> Result<Self, OpError> {
+        let SnsOps { cell, caller } = topics;
+        let view = cell.linearizable_view(caller).await?;
         let queue = keys::queues::queue(caller.account, name).get(view.reader())?.ok_or(QueueRejection::NoSuchQueue)?;
         let orphaned_error = || OpError::Internal(format!("the queue {name} has no subscription"));
-        let topic = attributes::get(&queue.attributes, TOPIC_ATTRIBUTE).ok_or_else(orphaned_error)?;
+        let topic = attributes::attribute_value(&queue.attributes, TOPIC_ATTRIBUTE).ok_or_else(orphaned_error)?;
         let topic = keys::queues::topic(caller.account, topic).get(view.reader())?.ok_or_else(orphaned_error)?;
         let subscription =
             topic.subscriptions.iter().find(|candidate| candidate.queue == name).ok_or_else(orphaned_error)?.clone();
         let policy = DeliveryPolicy::effective(&topic, &subscription)?;
-        let key = cell.account_key(caller, caller.account).await?;
+        let key = cell.get_or_create_account_key(caller, caller.account).await?;
         Ok(Self { topics, queue, topic, subscription, policy, key })
     }
 
     fn url(&self) -> &str {
-        attributes::get(&self.subscription.attributes, ENDPOINT).unwrap_or_default()
+        attributes::attribute_value(&self.subscription.attributes, ENDPOINT_ATTRIBUTE).unwrap_or_default()
     }
 
     /// Delivers one batch of messages. Returns whether the queue had a visible message.
     async fn deliver_batch(&self, pool: &Pool<client::Body>, stats: &mut DeliveryStats) -> Result<bool, OpError> {
-        let Topics { cell, caller } = self.topics;
+        let SnsOps { cell, caller } = self.topics;
         let queue = &self.queue;
         let deliveries_per_second = self.policy.max_deliveries_per_second();
         let options = ReceiveOptions {
             max_messages: deliveries_per_second.min(WEBHOOK_BATCH_MAX),
             visibility_seconds: None,
-            deadline: cell.env.clock.now(),
+            wait_deadline: cell.env.clock.now(),
         };
 
         let messages = queues::receive(cell, caller, queue, options).await?;
@@ -212,14 +212,18 @@ impl<'c> Webhook<'c> {
         stats.delivered += delivered_receipts.len() as u64;
         stats.failed += retry_delays.len() as u64;
         if !delivered_receipts.is_empty() {
-            queues::execute(cell, caller, QueueCommand::Delete { queue: queue.into(), receipts: delivered_receipts })
-                .await?;
+            queues::execute_idempotent(
+                cell,
+                caller,
+                QueueCommand::Delete { queue: queue.into(), receipts: delivered_receipts },
+            )
+            .await?;
         }
 
         if !retry_delays.is_empty() {
             // Schedule the retries. The results for individual messages are ignored, because a change is rejected only
             // if its message was deleted or is already visible again.
-            queues::execute(
+            queues::execute_idempotent(
                 cell,
                 caller,
                 QueueCommand::ChangeVisibility { queue: queue.into(), changes: retry_delays },
@@ -258,19 +262,19 @@ impl<'c> Webhook<'c> {
     /// Builds the request, with the SNS headers and a signature that follows the Standard Webhooks specification.
     fn build_request(&self, message: &Message) -> Result<Request<client::Body>, OpError> {
         let cell = self.topics.cell;
-        let mut request = Request::post(allowed_uri(&cell.settings.hosts(&WEBHOOK_HOSTS), self.url())?);
-        let body = render::content(cell, &self.key, message)?.body;
+        let mut request = Request::post(parse_allowed_uri(&cell.settings.allowed_hosts(&WEBHOOK_HOSTS), self.url())?);
+        let body = render::content_for_consumer(cell, &self.key, message)?.body;
         let (message_type, id, body) = match &message.topic_origin {
-            Some(topic_origin) => ("Notification", topic_origin.id, body),
+            Some(topic_origin) => ("Notification", topic_origin.sns_message_id, body),
             None => ("SubscriptionConfirmation", message.id, self.confirmation_body(message, &body)),
         };
 
-        if message.topic_origin.as_ref().is_some_and(|topic_origin| topic_origin.is_raw) {
+        if message.topic_origin.as_ref().is_some_and(|topic_origin| topic_origin.is_raw_delivery) {
             request = request.header("x-amz-sns-rawdelivery", "true");
         }
 
         let key = hmac::Key::new(hmac::HMAC_SHA256, &signing_secret(&self.key, &self.subscription));
-        let now = cell.env.clock.wall().seconds();
+        let now = cell.env.clock.wall_time().unix_seconds();
         let signature = hmac::sign(&key, format!("{}.{now}.{body}", message.id).as_bytes());
         request
             .header(header::CONTENT_TYPE, self.policy.content_type())
@@ -282,7 +286,7 @@ impl<'c> Webhook<'c> {
             .header("webhook-id", message.id.to_string())
             .header("webhook-timestamp", now)
             .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)))
-            .body(client::full(Bytes::from(body)))
+            .body(client::full_body(Bytes::from(body)))
             .map_err(|error| OpError::Internal(format!("the request cannot be built: {error}")))
     }
 
@@ -296,7 +300,7 @@ impl<'c> Webhook<'c> {
             ("SubscribeURL", format!("{origin}/?Action=ConfirmSubscription&TopicArn={arn}&Token={token}")),
             ("Token", token.to_string()),
             ("TopicArn", arn),
-            ("Timestamp", document_date(message.sent)),
+            ("Timestamp", xml_date(message.sent_at)),
         ];
 
         Value::from_iter(fields).to_string()

@@ -1,13 +1,13 @@
 //! Reads, validates and sets the attributes of an SQS queue. An attribute is returned exactly as it was set, because
 //! Terraform polls until it reads back the value that it wrote.
 
-use super::{Sqs, fifo_unsupported, redrive, sqs_error};
+use super::{SqsOps, fifo_unsupported, redrive, sqs_error};
 use crate::{
     OpError,
     context::run_blocking,
     queues::{
-        access::{self, POLICY, Service},
-        attributes::forbidden_character,
+        access::{self, MessagingService, POLICY_ATTRIBUTE},
+        attributes::first_forbidden_character,
     },
 };
 use bulkhead_cell_index::{
@@ -17,7 +17,8 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_limits::sqs::{
-    DELAY_SECONDS, KEY_REUSE_SECONDS, MESSAGE_BYTES, RETENTION_SECONDS, VISIBILITY_SECONDS, WAIT_SECONDS,
+    DELAY_SECONDS_RANGE, KEY_REUSE_SECONDS_RANGE, MESSAGE_BYTES, RETENTION_SECONDS_RANGE, VISIBILITY_SECONDS_RANGE,
+    WAIT_SECONDS_RANGE,
 };
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -28,19 +29,19 @@ const FIFO_ATTRIBUTES: [&str; 4] =
     ["FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit"];
 /// The attributes that are stored as text. Setting such an attribute to an empty value removes it.
 const TEXT_ATTRIBUTES: [&str; 6] = [
-    POLICY,
+    POLICY_ATTRIBUTE,
     redrive::POLICY,
-    redrive::ALLOW_POLICY,
+    redrive::ALLOW_POLICY_ATTRIBUTE,
     "KmsMasterKeyId",
     "KmsDataKeyReusePeriodSeconds",
     "SqsManagedSseEnabled",
 ];
 
-impl Sqs<'_> {
+impl SqsOps<'_> {
     /// Returns the requested attributes of a queue. `All` omits the Bulkhead-specific attributes, which typed SDK
     /// clients do not recognise.
     pub async fn attributes(&self, name: &str, requested: &[String]) -> Result<BTreeMap<String, String>, OpError> {
-        let view = self.cell.view(self.caller).await?;
+        let view = self.cell.linearizable_view(self.caller).await?;
         let queue = self.load_authorised(&view, name)?;
         let is_requested = |name: &str| requested.iter().any(|requested| requested == name || requested == "All");
         let mut result = settings(&queue);
@@ -49,10 +50,12 @@ impl Sqs<'_> {
             requested.iter().find(|name| *name == blocked::ATTRIBUTE).map(|name| (name.clone(), blocked_sources)),
         );
 
-        result.extend(access::render_policy(&view, &queue.attributes)?.map(|policy| (POLICY.to_owned(), policy)));
+        result.extend(
+            access::render_policy(&view, &queue.attributes)?.map(|policy| (POLICY_ATTRIBUTE.to_owned(), policy)),
+        );
         result.insert("QueueArn".into(), self.arn(name));
-        result.insert("CreatedTimestamp".into(), queue.created.seconds().to_string());
-        result.insert("LastModifiedTimestamp".into(), queue.modified.seconds().to_string());
+        result.insert("CreatedTimestamp".into(), queue.created_at.unix_seconds().to_string());
+        result.insert("LastModifiedTimestamp".into(), queue.modified_at.unix_seconds().to_string());
         for attribute in requested {
             if !result.contains_key(attribute)
                 && !["All"]
@@ -68,8 +71,8 @@ impl Sqs<'_> {
 
         if COUNT_ATTRIBUTES.into_iter().any(is_requested) {
             let id = (self.caller.account, queue.id);
-            let now = view.time()?.max(self.cell.env.clock.wall());
-            let counts = run_blocking(self.cell, move || Ok(read::counts(view.reader(), id, now)?)).await?;
+            let now = view.last_command_time()?.max(self.cell.env.clock.wall_time());
+            let counts = run_blocking(self.cell, move || Ok(read::message_counts(view.reader(), id, now)?)).await?;
             let counts = [counts.visible, counts.in_flight, counts.delayed].map(|count| count.to_string());
             result.extend(COUNT_ATTRIBUTES.map(String::from).into_iter().zip(counts));
         }
@@ -84,11 +87,11 @@ impl Sqs<'_> {
         let reader = view.reader();
         let activity = |name| queues::activity(account, name).get(reader).map(Option::unwrap_or_default);
         Ok(match attribute {
-            "BulkheadDroppedMessages" => activity(queue)?.dropped,
-            "BulkheadExpiredMessages" => activity(queue)?.expired,
-            "BulkheadUndeliverableMessages" => activity("")?.dropped,
+            "BulkheadDroppedMessages" => activity(queue)?.dropped_count,
+            "BulkheadExpiredMessages" => activity(queue)?.expired_count,
+            "BulkheadUndeliverableMessages" => activity("")?.dropped_count,
             "BulkheadAccountBytes" => queues::totals(account).get(reader)?.unwrap_or_default().bytes,
-            "BulkheadAccountQuotaBytes" => read::quota(reader, &self.cell.capacity, account)?,
+            "BulkheadAccountQuotaBytes" => read::account_quota(reader, &self.cell.capacity, account)?,
             _ => return Err(sqs_error("InvalidAttributeName", format!("Unknown attribute {attribute}."))),
         })
     }
@@ -98,11 +101,13 @@ impl Sqs<'_> {
     pub(super) fn configure(&self, view: &IndexView, queue: &mut Queue, attributes: &Tags) -> Result<(), OpError> {
         for (name, value) in attributes {
             match name.as_str() {
-                "DelaySeconds" => queue.delay_seconds = parse_number(name, value, DELAY_SECONDS)?,
+                "DelaySeconds" => queue.delay_seconds = parse_number(name, value, DELAY_SECONDS_RANGE)?,
                 "MaximumMessageSize" => queue.message_bytes_max = parse_number(name, value, MESSAGE_BYTES)?,
-                "MessageRetentionPeriod" => queue.retention_seconds = parse_number(name, value, RETENTION_SECONDS)?,
-                "ReceiveMessageWaitTimeSeconds" => queue.wait_seconds = parse_number(name, value, WAIT_SECONDS)?,
-                "VisibilityTimeout" => queue.visibility_seconds = parse_number(name, value, VISIBILITY_SECONDS)?,
+                "MessageRetentionPeriod" => {
+                    queue.retention_seconds = parse_number(name, value, RETENTION_SECONDS_RANGE)?
+                }
+                "ReceiveMessageWaitTimeSeconds" => queue.wait_seconds = parse_number(name, value, WAIT_SECONDS_RANGE)?,
+                "VisibilityTimeout" => queue.visibility_seconds = parse_number(name, value, VISIBILITY_SECONDS_RANGE)?,
                 name if TEXT_ATTRIBUTES.contains(&name) => self.set_text_attribute(view, queue, name, value.clone())?,
                 name if !FIFO_ATTRIBUTES.contains(&name) => {
                     return Err(sqs_error(
@@ -128,16 +133,17 @@ impl Sqs<'_> {
         match name {
             redrive::POLICY if value.is_empty() => queue.redrive_policy = None,
             _ if value.is_empty() => {}
-            POLICY => value = access::policy_to_store(view, Service::Sqs, &value)?,
+            POLICY_ATTRIBUTE => value = access::policy_to_store(view, MessagingService::Sqs, &value)?,
             redrive::POLICY => {
                 let (arn, receives_max) = redrive::parse_policy(&value)?;
-                queue.redrive_policy = Some(RedrivePolicy { queue: self.name_in_arn(&arn)?.to_owned(), receives_max });
+                queue.redrive_policy =
+                    Some(RedrivePolicy { dead_letter_queue: self.name_in_arn(&arn)?.to_owned(), receives_max });
             }
-            redrive::ALLOW_POLICY => redrive::parse_allow_policy(&value)?
+            redrive::ALLOW_POLICY_ATTRIBUTE => redrive::parse_allow_policy(&value)?
                 .iter()
                 .flatten()
                 .try_for_each(|arn| self.name_in_arn(arn).map(drop))?,
-            "KmsDataKeyReusePeriodSeconds" => value = parse_number(name, &value, KEY_REUSE_SECONDS)?.to_string(),
+            "KmsDataKeyReusePeriodSeconds" => value = parse_number(name, &value, KEY_REUSE_SECONDS_RANGE)?.to_string(),
             "KmsMasterKeyId" if value != DEFAULT_KMS_KEY_ALIAS => {
                 let message = format!(
                     "KmsMasterKeyId supports only {DEFAULT_KMS_KEY_ALIAS}. Messages are always encrypted with the \
@@ -151,7 +157,7 @@ impl Sqs<'_> {
             _ => {}
         }
 
-        if forbidden_character(&value).is_some() {
+        if first_forbidden_character(&value).is_some() {
             return Err(invalid_value(name, "the text has a character that XML does not allow"));
         }
 

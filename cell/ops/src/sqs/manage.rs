@@ -1,12 +1,12 @@
 //! Creates, changes, lists and deletes queues.
 
-use super::{Sqs, attributes::settings, fifo_unsupported, redrive::ALLOW_POLICY, sqs_error};
+use super::{SqsOps, attributes::settings, fifo_unsupported, redrive::ALLOW_POLICY_ATTRIBUTE, sqs_error};
 use crate::{
     OpError,
     identities::{self, IdentityEdit, check_tags, merge_tags, remove_tags},
     queues::{
-        access::{self, Permission, Resource, Service},
-        attributes::{forbidden_character, invalid_parameter, is_valid_name},
+        access::{self, MessagingService, Permission, Resource},
+        attributes::{first_forbidden_character, invalid_parameter, is_valid_name},
     },
 };
 use bulkhead_cell_index::{
@@ -17,11 +17,11 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{queues::QUEUES_PER_ACCOUNT_MAX, sqs::NAME_BYTES_MAX};
 use bulkhead_model::restrictions::Restriction;
-use bulkhead_policy::{Key, TagOwner, ValueList};
+use bulkhead_policy::{ConditionValueList, Key, TagOwner};
 use serde_json::Value;
 
 /// A change to an existing queue.
-pub enum Change {
+pub enum QueueChange {
     Delete,
     Purge,
     SetAttributes(Tags),
@@ -31,9 +31,9 @@ pub enum Change {
     RemovePermission(String),
 }
 
-impl Sqs<'_> {
+impl SqsOps<'_> {
     /// Creates a queue. Succeeds without a change if the queue exists and has the given attributes.
-    pub async fn create(&self, name: &str, attributes: &Tags, tags: &Tags) -> Result<(), OpError> {
+    pub async fn create_queue(&self, name: &str, attributes: &Tags, tags: &Tags) -> Result<(), OpError> {
         if name.ends_with(".fifo") {
             return Err(fifo_unsupported("A name that ends with .fifo"));
         }
@@ -44,10 +44,10 @@ impl Sqs<'_> {
             )));
         }
 
-        self.edit(ValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
-            let existing = sqs.find(edit.view, name)?;
+        self.edit(ConditionValueList::default().with_tags(TagOwner::Request, tags), |sqs, edit| {
+            let existing = sqs.find_queue(edit.view, name)?;
             let mut queue =
-                existing.clone().unwrap_or_else(|| Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.time));
+                existing.clone().unwrap_or_else(|| Queue::new(name.to_owned(), QueueId(edit.rng.u64()), edit.now));
             sqs.authorise(sqs.action, &queue)?;
             if !tags.is_empty() {
                 sqs.authorise("sqs:TagQueue", &queue)?;
@@ -75,11 +75,11 @@ impl Sqs<'_> {
         .await
     }
 
-    pub async fn change(&self, name: &str, change: &Change) -> Result<(), OpError> {
-        let mut condition_values = ValueList::default();
-        if let Change::Tag(tags) = change {
+    pub async fn change(&self, name: &str, change: &QueueChange) -> Result<(), OpError> {
+        let mut condition_values = ConditionValueList::default();
+        if let QueueChange::Tag(tags) = change {
             condition_values = condition_values.with_tags(TagOwner::Request, tags);
-        } else if let Change::Untag(keys) = change {
+        } else if let QueueChange::Untag(keys) = change {
             condition_values = condition_values.with(&Key::TagKeys, keys);
         }
 
@@ -87,15 +87,15 @@ impl Sqs<'_> {
             let queue = sqs.apply_change(edit, &sqs.load_authorised(edit.view, name)?, change)?;
             let restrictions = queue.as_ref().map(|queue| changed_restrictions(queue, change)).unwrap_or_default();
             edit.changes.push(IdentityChange::Queue { name: name.to_owned(), queue });
-            edit.override_unsent_writes(restrictions)
+            edit.record_restrictions(restrictions)
         })
         .await
     }
 
     /// Returns the names of the queues with this prefix, in order.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, OpError> {
-        access::authorise(self.cell, self.caller, self.action, Resource::named(Service::Sqs, "*"))?;
-        let queues = self.visible_queues(&self.cell.view(self.caller).await?)?;
+        access::authorise(self.cell, self.caller, self.action, Resource::named(MessagingService::Sqs, "*"))?;
+        let queues = self.visible_queues(&self.cell.linearizable_view(self.caller).await?)?;
         Ok(queues.into_iter().map(|queue| queue.name).filter(|name| name.starts_with(prefix)).collect())
     }
 
@@ -103,31 +103,33 @@ impl Sqs<'_> {
         &self,
         edit: &IdentityEdit<'_>,
         old_queue: &Queue,
-        change: &Change,
+        change: &QueueChange,
     ) -> Result<Option<Queue>, OpError> {
         let mut queue = old_queue.clone();
         match change {
-            Change::Delete => return Ok(None),
-            Change::Purge => queue.id = QueueId(edit.rng.u64()),
-            Change::SetAttributes(attributes) => self.configure(edit.view, &mut queue, attributes)?,
-            Change::Tag(tags) => add_tags(&mut queue, tags)?,
-            Change::Untag(keys) => remove_tags(&mut queue.tags, keys),
-            Change::AddPermission { label, accounts, actions } => {
+            QueueChange::Delete => return Ok(None),
+            QueueChange::Purge => queue.id = QueueId(edit.rng.u64()),
+            QueueChange::SetAttributes(attributes) => self.configure(edit.view, &mut queue, attributes)?,
+            QueueChange::Tag(tags) => add_tags(&mut queue, tags)?,
+            QueueChange::Untag(keys) => remove_tags(&mut queue.tags, keys),
+            QueueChange::AddPermission { label, accounts, actions } => {
                 access::add_permission(
-                    Service::Sqs,
+                    MessagingService::Sqs,
                     &self.arn(&queue.name),
                     &mut queue.attributes,
                     Permission { label, accounts, actions },
                 )?;
             }
-            Change::RemovePermission(label) => access::remove_permission(Service::Sqs, &mut queue.attributes, label)?,
+            QueueChange::RemovePermission(label) => {
+                access::remove_permission(MessagingService::Sqs, &mut queue.attributes, label)?
+            }
         }
 
         if queue.redrive_policy != old_queue.redrive_policy {
             self.check_dead_letter_queue(edit.view, &queue)?;
         }
         if settings(&queue) != settings(old_queue) {
-            queue.modified = edit.time;
+            queue.modified_at = edit.now;
         }
         Ok(Some(queue))
     }
@@ -137,40 +139,44 @@ impl Sqs<'_> {
     /// may have deleted the queue or changed its policy.
     async fn edit(
         &self,
-        condition_values: ValueList,
-        decide: impl Fn(&Sqs<'_>, &mut IdentityEdit<'_>) -> Result<(), OpError>,
+        condition_values: ConditionValueList,
+        decide: impl Fn(&SqsOps<'_>, &mut IdentityEdit<'_>) -> Result<(), OpError>,
     ) -> Result<(), OpError> {
-        let sqs = Sqs { caller: &self.caller.with_values(condition_values), ..*self };
-        identities::change(sqs.cell, sqs.caller, |edit| if edit.is_replay { Ok(()) } else { decide(&sqs, edit) }).await
+        let sqs = SqsOps { caller: &self.caller.with_condition_values(condition_values), ..*self };
+        identities::commit_edit(sqs.cell, sqs.caller, |edit| if edit.is_replay { Ok(()) } else { decide(&sqs, edit) })
+            .await
     }
 }
 
-fn changed_restrictions(queue: &Queue, change: &Change) -> Vec<Restriction> {
+fn changed_restrictions(queue: &Queue, change: &QueueChange) -> Vec<Restriction> {
     let resource = format!("queue {}", queue.name);
     match change {
-        Change::Tag(tags) => requests::for_tags_set(&resource, tags),
-        Change::Untag(keys) => requests::for_tags_removed(&resource, keys),
-        Change::SetAttributes(attributes) => {
+        QueueChange::Tag(tags) => requests::for_tags_set(&resource, tags),
+        QueueChange::Untag(keys) => requests::for_tags_removed(&resource, keys),
+        QueueChange::SetAttributes(attributes) => {
             let policy = queue.attributes.iter().find(|(name, _)| name == "Policy").map(|(_, text)| text.as_str());
-            let dead_letter_queue = queue.redrive_policy.as_ref().map(|policy| policy.queue.as_str());
+            let dead_letter_queue = queue.redrive_policy.as_ref().map(|policy| policy.dead_letter_queue.as_str());
             let restrictions = attributes.iter().flat_map(|(name, value)| match name.as_str() {
                 "Policy" => requests::for_queue_policy_set(&resource, policy.unwrap_or_default()),
                 "RedrivePolicy" => requests::for_dead_letter_queue_set(resource.clone(), None, dead_letter_queue),
                 "MessageRetentionPeriod" => requests::for_value_set(&format!("{resource} retention"), value),
-                ALLOW_POLICY if !value.is_empty() => requests::for_value_set(&resource, value),
+                ALLOW_POLICY_ATTRIBUTE if !value.is_empty() => requests::for_value_set(&resource, value),
                 _ => Vec::new(),
             });
 
             restrictions.collect()
         }
-        Change::Delete | Change::Purge | Change::AddPermission { .. } | Change::RemovePermission(_) => Vec::new(),
+        QueueChange::Delete
+        | QueueChange::Purge
+        | QueueChange::AddPermission { .. }
+        | QueueChange::RemovePermission(_) => Vec::new(),
     }
 }
 
 fn add_tags(queue: &mut Queue, tags: &Tags) -> Result<(), OpError> {
     for (key, value) in tags {
         if key.to_ascii_lowercase().starts_with("aws:")
-            || forbidden_character(key).or(forbidden_character(value)).is_some()
+            || first_forbidden_character(key).or(first_forbidden_character(value)).is_some()
         {
             return Err(invalid_parameter(format!(
                 "The tag {key:?} has a control character or the reserved prefix aws:."

@@ -1,16 +1,16 @@
 //! Sends, receives and deletes SQS messages. A request for a single message is handled as a batch with one entry, and
 //! each batch is committed as one command.
 
-use super::{Sqs, receipt::ReceiptKey, sqs_error};
+use super::{SqsOps, receipt::ReceiptKey, sqs_error};
 use crate::{
     Caller, OpError,
-    context::unexpected_result,
-    queues::{self, ReceiveOptions, content::Content, render},
+    context::unexpected_response_error,
+    queues::{self, ReceiveOptions, content::MessageContent, render},
 };
 use bulkhead_cell_index::{
     command::CommandResponse,
     queue::{
-        Destination, Message, MessageId, Queue,
+        Message, MessageDestination, MessageId, Queue,
         command::{QueueCommand, QueueResponse},
     },
 };
@@ -20,23 +20,23 @@ use bulkhead_policy::Key;
 use std::time::Duration;
 
 /// The entries of a batch, or their results in the same order. An entry that has failed keeps its error.
-pub type Entries<T> = Vec<Result<T, OpError>>;
+pub type BatchEntries<T> = Vec<Result<T, OpError>>;
 
 pub struct ReceivedMessage {
-    pub handle: String,
+    pub receipt_handle: String,
     pub message: Message,
-    pub content: Content,
+    pub content: MessageContent,
 }
 
-impl Sqs<'_> {
+impl SqsOps<'_> {
     /// Sends messages. Each entry holds the content of a message and an optional delay in seconds.
-    pub async fn send(
+    pub async fn send_messages(
         &self,
         name: &str,
-        entries: Entries<(Content, Option<u32>)>,
-    ) -> Result<Entries<MessageId>, OpError> {
+        entries: BatchEntries<(MessageContent, Option<u32>)>,
+    ) -> Result<BatchEntries<MessageId>, OpError> {
         let Self { cell, caller, .. } = *self;
-        let queue = self.queue(name).await?;
+        let queue = self.load_queue(name).await?;
         let total_bytes: usize = entries.iter().flatten().map(|(content, _)| content.size()).sum();
         if entries.len() > 1 && total_bytes > MESSAGE_BYTES_MAX {
             return Err(sqs_error(
@@ -46,8 +46,10 @@ impl Sqs<'_> {
         }
 
         let (messages, check_results) = check_each(entries, |(mut content, delay)| {
-            content.check(queue.message_bytes_max as usize)?;
-            content.system.extend(caller.requester.identity.value(&Key::UserId).map(|id| ("SenderId".to_owned(), id)));
+            content.validate(queue.message_bytes_max as usize)?;
+            content
+                .system_attributes
+                .extend(caller.requester.identity.condition_value(&Key::UserId).map(|id| ("SenderId".to_owned(), id)));
             Ok((content, delay))
         });
 
@@ -59,13 +61,14 @@ impl Sqs<'_> {
         // set into the request id, so that such a retry does not get the recorded outcome of the first attempt.
         let failure_bits = check_results.iter().fold(0, |bits, entry| (bits << 1) | u128::from(entry.is_err()));
         let caller = &Caller { request_id: RequestId(caller.request_id.0 ^ (failure_bits << 64)), ..caller.clone() };
-        let ids = queues::send(cell, caller, (Destination::Queue(queue.name), queue.created), &messages).await?;
+        let ids =
+            queues::send(cell, caller, (MessageDestination::Queue(queue.name), queue.created_at), &messages).await?;
         Ok(merge_results(check_results, ids.into_iter().map(Ok)))
     }
 
     /// Receives messages. `None` selects the queue's default visibility timeout or wait time. `waited` is the time that
     /// earlier attempts have already waited.
-    pub async fn receive(
+    pub async fn receive_messages(
         &self,
         name: &str,
         max_messages: u32,
@@ -74,20 +77,24 @@ impl Sqs<'_> {
         waited: Duration,
     ) -> Result<Vec<ReceivedMessage>, OpError> {
         let Self { cell, caller, .. } = *self;
-        let queue = self.queue(name).await?;
+        let queue = self.load_queue(name).await?;
         // Load the key first, so that an unavailable key does not increase the receive counts of messages.
-        let key = cell.account_key(caller, caller.account).await?;
+        let key = cell.get_or_create_account_key(caller, caller.account).await?;
         let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.wait_seconds).into());
         let deadline = cell.env.clock.now() + wait.saturating_sub(waited);
-        let deliveries =
-            queues::receive(cell, caller, &queue, ReceiveOptions { max_messages, visibility_seconds, deadline })
-                .await?;
+        let deliveries = queues::receive(
+            cell,
+            caller,
+            &queue,
+            ReceiveOptions { max_messages, visibility_seconds, wait_deadline: deadline },
+        )
+        .await?;
         let receipt_key = ReceiptKey::new(&key, &queue);
 
         let to_received_message = |(receipt, message)| {
             Ok(ReceivedMessage {
-                handle: receipt_key.encode_handle(receipt),
-                content: render::content(cell, &key, &message)?,
+                receipt_handle: receipt_key.encode_handle(receipt),
+                content: render::content_for_consumer(cell, &key, &message)?,
                 message,
             })
         };
@@ -95,17 +102,30 @@ impl Sqs<'_> {
         deliveries.into_iter().map(to_received_message).collect()
     }
 
-    pub async fn delete(&self, name: &str, handles: Entries<String>) -> Result<Entries<()>, OpError> {
+    pub async fn delete_messages(
+        &self,
+        name: &str,
+        handles: BatchEntries<String>,
+    ) -> Result<BatchEntries<()>, OpError> {
         let (queue, key) = self.queue_and_receipt_key(name).await?;
         let (receipts, check_results) = check_each(handles, |handle| key.decode_handle(&handle));
         if !receipts.is_empty() {
-            queues::execute(self.cell, self.caller, QueueCommand::Delete { queue: (&queue).into(), receipts }).await?;
+            queues::execute_idempotent(
+                self.cell,
+                self.caller,
+                QueueCommand::Delete { queue: (&queue).into(), receipts },
+            )
+            .await?;
         }
         Ok(check_results)
     }
 
     /// Changes the visibility timeouts of messages. Each entry is a receipt handle and its new timeout in seconds.
-    pub async fn change_visibility(&self, name: &str, entries: Entries<(String, u32)>) -> Result<Entries<()>, OpError> {
+    pub async fn change_visibility(
+        &self,
+        name: &str,
+        entries: BatchEntries<(String, u32)>,
+    ) -> Result<BatchEntries<()>, OpError> {
         let (queue, key) = self.queue_and_receipt_key(name).await?;
         let (changes, check_results) =
             check_each(entries, |(handle, seconds)| Ok((key.decode_handle(&handle)?, seconds)));
@@ -114,22 +134,23 @@ impl Sqs<'_> {
         }
 
         match self.execute_once(QueueCommand::ChangeVisibility { queue: (&queue).into(), changes }).await? {
-            CommandResponse::Queue(QueueResponse::Changed(results)) => {
+            CommandResponse::Queue(QueueResponse::VisibilityChanged(results)) => {
                 Ok(merge_results(check_results, results.into_iter().map(|result| result.map_err(OpError::from))))
             }
-            other => Err(unexpected_result(&other)),
+            other => Err(unexpected_response_error(&other)),
         }
     }
 
     async fn queue_and_receipt_key(&self, name: &str) -> Result<(Queue, ReceiptKey), OpError> {
-        let queue = self.queue(name).await?;
-        let key = ReceiptKey::new(&self.cell.account_key(self.caller, self.caller.account).await?, &queue);
+        let queue = self.load_queue(name).await?;
+        let key =
+            ReceiptKey::new(&self.cell.get_or_create_account_key(self.caller, self.caller.account).await?, &queue);
         Ok((queue, key))
     }
 }
 
 /// Returns the entries that pass `check`, and the result of the check for every entry.
-fn check_each<T, U>(entries: Entries<T>, check: impl Fn(T) -> Result<U, OpError>) -> (Vec<U>, Entries<()>) {
+fn check_each<T, U>(entries: BatchEntries<T>, check: impl Fn(T) -> Result<U, OpError>) -> (Vec<U>, BatchEntries<()>) {
     let mut valid_entries = Vec::with_capacity(entries.len());
     let check_results =
         entries.into_iter().map(|entry| entry.and_then(&check).map(|entry| valid_entries.push(entry))).collect();
@@ -137,7 +158,10 @@ fn check_each<T, U>(entries: Entries<T>, check: impl Fn(T) -> Result<U, OpError>
 }
 
 /// Assigns `results`, in order, to the entries that passed their check. The other entries keep their errors.
-fn merge_results<T>(check_results: Entries<()>, results: impl IntoIterator<Item = Result<T, OpError>>) -> Entries<T> {
+fn merge_results<T>(
+    check_results: BatchEntries<()>,
+    results: impl IntoIterator<Item = Result<T, OpError>>,
+) -> BatchEntries<T> {
     let mut results = results.into_iter();
     let missing_result_error = || Err(OpError::Internal("an entry of a batch has no result".into()));
     check_results

@@ -7,15 +7,15 @@ mod messages;
 mod receipt;
 mod redrive;
 
-pub use manage::Change;
-pub use messages::{Entries, ReceivedMessage};
+pub use manage::QueueChange;
+pub use messages::{BatchEntries, ReceivedMessage};
 
 use crate::{
     Caller, NodeContext, OpError,
     queues::{
-        access::{self, Service},
+        access::{self, MessagingService},
         attributes::is_valid_name,
-        require_upgrade,
+        require_queue_support,
     },
 };
 use bulkhead_cell_index::{
@@ -30,36 +30,36 @@ use bulkhead_cell_index::{
 };
 
 /// One request to SQS. Each public method checks the caller's permission.
-pub struct Sqs<'r> {
+pub struct SqsOps<'r> {
     cell: &'r NodeContext,
     caller: &'r Caller,
     /// The action's name in policies, such as `sqs:SendMessage`.
     action: &'r str,
 }
 
-impl<'r> Sqs<'r> {
+impl<'r> SqsOps<'r> {
     /// # Errors
-    /// Fails with [`OpError::NotUpgraded`] if the cell does not support queues yet, and with [`OpError::AccessDenied`]
-    /// if the caller does not belong to the account.
+    /// Fails with [`OpError::UpgradeRequired`] if the cell does not support queues yet, and with
+    /// [`OpError::AccessDenied`] if the caller does not belong to the account.
     pub async fn new(cell: &'r NodeContext, caller: &'r Caller, action: &'r str) -> Result<Self, OpError> {
         if !caller.belongs_to(caller.account) {
             return Err(OpError::AccessDenied(None));
         }
-        require_upgrade(cell, caller, "SQS").await?;
+        require_queue_support(cell, caller, "SQS").await?;
         Ok(Self { cell, caller, action })
     }
 
     pub fn arn(&self, name: &str) -> String {
-        access::arn(self.cell, self.caller.account, Service::Sqs, name)
+        access::arn(self.cell, self.caller.account, MessagingService::Sqs, name)
     }
 
     /// Reads a queue from a linearizable view.
-    pub async fn queue(&self, name: &str) -> Result<Queue, OpError> {
-        self.load_authorised(&self.cell.view(self.caller).await?, name)
+    pub async fn load_queue(&self, name: &str) -> Result<Queue, OpError> {
+        self.load_authorised(&self.cell.linearizable_view(self.caller).await?, name)
     }
 
     fn load_authorised(&self, view: &IndexView, name: &str) -> Result<Queue, OpError> {
-        let queue = self.find(view, name)?.ok_or(QueueRejection::NoSuchQueue)?;
+        let queue = self.find_queue(view, name)?.ok_or(QueueRejection::NoSuchQueue)?;
         self.authorise(self.action, &queue)?;
         Ok(queue)
     }
@@ -70,7 +70,7 @@ impl<'r> Sqs<'r> {
 
     /// Looks up a queue by name. Never returns one of Bulkhead's internal (hidden) queues, because their names are not
     /// valid SQS names.
-    fn find(&self, view: &IndexView, name: &str) -> Result<Option<Queue>, OpError> {
+    fn find_queue(&self, view: &IndexView, name: &str) -> Result<Option<Queue>, OpError> {
         Ok(if is_valid_name(name) { keys::queues::queue(self.caller.account, name).get(view.reader())? } else { None })
     }
 
@@ -85,7 +85,7 @@ impl<'r> Sqs<'r> {
     }
 
     fn name_in_arn<'a>(&self, arn: &'a str) -> Result<&'a str, OpError> {
-        access::name_in_arn(self.cell, self.caller.account, Service::Sqs, arn)
+        access::name_in_arn(self.cell, self.caller.account, MessagingService::Sqs, arn)
     }
 }
 

@@ -2,7 +2,7 @@
 //! the queue, so a handle is valid on every node and after a move.
 
 use super::sqs_error;
-use crate::{OpError, encryption::UnwrappedKey};
+use crate::{OpError, encryption::UnwrappedAccountKey};
 use bulkhead_cell_index::queue::{MessageId, Queue, command::Receipt};
 
 pub struct ReceiptKey(pub [u8; 32]);
@@ -10,12 +10,15 @@ pub struct ReceiptKey(pub [u8; 32]);
 impl ReceiptKey {
     /// Derives the key from the queue's name and creation time. The queue's id is not used, because a purge changes it,
     /// and a consumer must be able to delete a purged message without an error.
-    pub fn new(key: &UnwrappedKey, queue: &Queue) -> Self {
-        let identity = [&queue.created.0.to_be_bytes(), queue.name.as_bytes()].concat();
+    pub fn new(key: &UnwrappedAccountKey, queue: &Queue) -> Self {
+        let identity = [&queue.created_at.0.to_be_bytes(), queue.name.as_bytes()].concat();
         Self(key.secret.derive_bytes("authenticates receipt handles", &identity))
     }
 
-    pub fn encode_handle(&self, Receipt { number, id, receive_count: receives }: Receipt) -> String {
+    pub fn encode_handle(
+        &self,
+        Receipt { message_number: number, message_id: id, receive_count: receives }: Receipt,
+    ) -> String {
         let mut bytes = [&number.to_be_bytes()[..], &id.0, &receives.to_be_bytes()].concat();
         let mac = blake3::keyed_hash(&self.0, &bytes);
         bytes.extend(mac.as_bytes());
@@ -34,8 +37,8 @@ impl ReceiptKey {
         let (number, rest) = fields.split_first_chunk()?;
         let (id, receives) = rest.split_first_chunk()?;
         let receipt = Receipt {
-            number: u64::from_be_bytes(*number),
-            id: MessageId(*id),
+            message_number: u64::from_be_bytes(*number),
+            message_id: MessageId(*id),
             receive_count: u32::from_be_bytes(receives.try_into().ok()?),
         };
 

@@ -3,11 +3,11 @@
 //! destination.
 
 use super::{
-    Sqs,
+    SqsOps,
     attributes::{invalid_value, parse_number},
     sqs_error,
 };
-use crate::{OpError, context::unexpected_result, queues::attributes::invalid_parameter};
+use crate::{OpError, context::unexpected_response_error, queues::attributes::invalid_parameter};
 use bulkhead_cell_index::{
     command::CommandResponse,
     keys::queues,
@@ -25,7 +25,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
 pub const POLICY: &str = "RedrivePolicy";
-pub const ALLOW_POLICY: &str = "RedriveAllowPolicy";
+pub const ALLOW_POLICY_ATTRIBUTE: &str = "RedriveAllowPolicy";
 
 /// Returns the ARN of the dead-letter queue and `maxReceiveCount`, which clients write as a number or as a string.
 pub fn parse_policy(text: &str) -> Result<(String, u32), OpError> {
@@ -50,13 +50,13 @@ pub fn parse_allow_policy(text: &str) -> Result<Option<Vec<String>>, OpError> {
         source_queue_arns: Option<Vec<String>>,
     }
 
-    let Document { redrive_permission, source_queue_arns } = parse(ALLOW_POLICY, text)?;
+    let Document { redrive_permission, source_queue_arns } = parse(ALLOW_POLICY_ATTRIBUTE, text)?;
     let sources = source_queue_arns.unwrap_or_default();
     match (redrive_permission.as_str(), sources.len()) {
         ("allowAll", 0) => Ok(None),
         ("denyAll", 0) | ("byQueue", 1..=REDRIVE_SOURCES_MAX) => Ok(Some(sources)),
         _ => Err(invalid_value(
-            ALLOW_POLICY,
+            ALLOW_POLICY_ATTRIBUTE,
             format!("expected allowAll, denyAll, or byQueue with 1 to {REDRIVE_SOURCES_MAX} sourceQueueArns"),
         )),
     }
@@ -69,20 +69,20 @@ fn parse<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, OpError> {
     serde_json::from_str(text).map_err(|error| invalid_value(name, error))
 }
 
-impl Sqs<'_> {
+impl SqsOps<'_> {
     /// Checks that `source` may use the dead-letter queue in its redrive policy.
     pub(super) fn check_dead_letter_queue(&self, view: &IndexView, source: &Queue) -> Result<(), OpError> {
-        let Some(name) = source.redrive_policy.as_ref().map(|policy| &policy.queue) else { return Ok(()) };
+        let Some(name) = source.redrive_policy.as_ref().map(|policy| &policy.dead_letter_queue) else { return Ok(()) };
         let reject =
             |reason| invalid_parameter(format!("Invalid value for {POLICY}: the dead-letter queue {name} {reason}."));
         if *name == source.name {
             return Err(reject("is the queue itself"));
         }
 
-        let target = self.find(view, name)?.ok_or_else(|| reject("does not exist"))?;
+        let target = self.find_queue(view, name)?.ok_or_else(|| reject("does not exist"))?;
         self.authorise("sqs:ReceiveMessage", source)?;
         self.authorise("sqs:SendMessage", &target)?;
-        if let Some((_, text)) = target.attributes.iter().find(|(name, _)| name == ALLOW_POLICY)
+        if let Some((_, text)) = target.attributes.iter().find(|(name, _)| name == ALLOW_POLICY_ATTRIBUTE)
             && parse_allow_policy(text)?.is_some_and(|allowed| !allowed.contains(&self.arn(&source.name)))
         {
             return Err(reject("has a RedriveAllowPolicy that does not allow this source queue"));
@@ -93,7 +93,7 @@ impl Sqs<'_> {
 
     /// The names of the queues that use this dead-letter queue, in order.
     pub async fn dead_letter_sources(&self, name: &str) -> Result<Vec<String>, OpError> {
-        let view = self.cell.view(self.caller).await?;
+        let view = self.cell.linearizable_view(self.caller).await?;
         Ok(self.sources(&view, &self.load_authorised(&view, name)?)?.into_iter().map(|queue| queue.name).collect())
     }
 
@@ -105,7 +105,7 @@ impl Sqs<'_> {
         messages_per_second: Option<u32>,
     ) -> Result<String, OpError> {
         let command = {
-            let view = self.cell.view(self.caller).await?;
+            let view = self.cell.linearizable_view(self.caller).await?;
             let queue =
                 self.load_by_arn(&view, source_arn, &[self.action, "sqs:ReceiveMessage", "sqs:DeleteMessage"])?;
             let destination = destination_arn
@@ -125,7 +125,7 @@ impl Sqs<'_> {
                 queue: (&queue).into(),
                 destination,
                 allowed_queues: allowed_destinations,
-                per_second: messages_per_second,
+                messages_per_second,
             }
         };
 
@@ -137,16 +137,13 @@ impl Sqs<'_> {
         let parsed =
             handle.rsplit_once('/').and_then(|(arn, started_at)| Some((arn, Timestamp(started_at.parse().ok()?))));
         let (source_arn, started_at) = parsed.ok_or(QueueRejection::NoSuchRedrive)?;
-        let queue = self.load_by_arn(&self.cell.view(self.caller).await?, source_arn, &[self.action])?;
-        Ok(self
-            .execute_redrive(QueueCommand::CancelRedrive { queue: (&queue).into(), started: started_at })
-            .await?
-            .moved)
+        let queue = self.load_by_arn(&self.cell.linearizable_view(self.caller).await?, source_arn, &[self.action])?;
+        Ok(self.execute_redrive(QueueCommand::CancelRedrive { queue: (&queue).into(), started_at }).await?.moved_count)
     }
 
     /// Returns the latest message move task of the queue with this ARN, and the task's handle.
     pub async fn last_move(&self, source_arn: &str) -> Result<Option<(Redrive, String)>, OpError> {
-        let view = self.cell.view(self.caller).await?;
+        let view = self.cell.linearizable_view(self.caller).await?;
         let queue = self.load_by_arn(&view, source_arn, &[self.action])?;
         let task = queues::activity(self.caller.account, &queue.name)
             .get(view.reader())?
@@ -158,20 +155,21 @@ impl Sqs<'_> {
     async fn execute_redrive(&self, command: QueueCommand) -> Result<Redrive, OpError> {
         match self.execute_once(command).await? {
             CommandResponse::Queue(QueueResponse::Redrive(task)) => Ok(task),
-            other => Err(unexpected_result(&other)),
+            other => Err(unexpected_response_error(&other)),
         }
     }
 
     fn load_by_arn(&self, view: &IndexView, arn: &str, actions: &[&str]) -> Result<Queue, OpError> {
         let not_found_error = || sqs_error("ResourceNotFoundException", format!("The queue {arn} does not exist."));
-        let queue = self.find(view, self.name_in_arn(arn)?)?.ok_or_else(not_found_error)?;
+        let queue = self.find_queue(view, self.name_in_arn(arn)?)?.ok_or_else(not_found_error)?;
         actions.iter().try_for_each(|action| self.authorise(action, &queue))?;
         Ok(queue)
     }
 
     fn sources(&self, view: &IndexView, dead_letter_queue: &Queue) -> Result<Vec<Queue>, OpError> {
-        let is_source =
-            |queue: &Queue| queue.redrive_policy.as_ref().is_some_and(|policy| policy.queue == dead_letter_queue.name);
+        let is_source = |queue: &Queue| {
+            queue.redrive_policy.as_ref().is_some_and(|policy| policy.dead_letter_queue == dead_letter_queue.name)
+        };
         Ok(self.visible_queues(view)?.into_iter().filter(is_source).collect())
     }
 
@@ -196,5 +194,5 @@ impl Sqs<'_> {
 }
 
 fn task_handle(source_arn: &str, task: &Redrive) -> String {
-    format!("{source_arn}/{}", task.started.0)
+    format!("{source_arn}/{}", task.started_at.0)
 }

@@ -11,7 +11,7 @@
 use super::{
     OpError,
     body::{Body, BodyError, BodyStream},
-    budget::{Budget, BudgetShare},
+    budget::{BudgetShare, MemoryBudget},
     digests::{self, BodyHasher},
     encryption::blocks::{BlobCipher, ChunkPosition},
     md5_pool::Md5Pool,
@@ -47,7 +47,7 @@ pub struct VerifiedBody {
     pub etag: Etag,
     pub checksum: Option<Checksum>,
     /// The stored form of the body, if it is small enough for the index; `None` if it is stored as chunks.
-    pub inline: Option<Bytes>,
+    pub inline_data: Option<Bytes>,
 }
 
 /// Reads `body` and passes each chunk, numbered from 0, to `store`. If `cipher` is given, the chunks and the inline
@@ -60,7 +60,7 @@ pub async fn ingest<S, F>(
     body: Body,
     chunking: ChunkingPolicy,
     cipher: Option<&BlobCipher>,
-    budget: &Budget,
+    budget: &MemoryBudget,
     md5_pool: &Md5Pool,
     store: S,
 ) -> Result<VerifiedBody, OpError>
@@ -68,7 +68,7 @@ where
     S: Fn(u32, Bytes) -> F,
     F: Future<Output = Result<(), OpError>> + Send,
 {
-    let Body { stream, len: declared_len, declared: declared_digests } = body;
+    let Body { stream, len: declared_len, declared_digests } = body;
     if let Some(declared_len) = declared_len {
         check_size_limit(declared_len)?;
     }
@@ -81,13 +81,18 @@ where
         || first_chunk.plaintext.is_empty();
 
     let (body_digests, inline) = if fits_inline && reader.is_at_end().await? {
-        (body_hasher.add(first_chunk.plaintext).await?.finish().await?, Some(first_chunk.stored))
+        (body_hasher.update(first_chunk.plaintext).await?.finish().await?, Some(first_chunk.stored))
     } else {
         (store_chunks(&mut reader, first_chunk, body_hasher, store).await?, None)
     };
 
-    digests::compare(declared_digests, &body_digests)?;
-    Ok(VerifiedBody { len: reader.received_bytes, etag: body_digests.etag, checksum: body_digests.checksum, inline })
+    digests::verify_declared(declared_digests, &body_digests)?;
+    Ok(VerifiedBody {
+        len: reader.received_bytes,
+        etag: body_digests.etag,
+        checksum: body_digests.checksum,
+        inline_data: inline,
+    })
 }
 
 async fn store_chunks<S, F>(
@@ -100,12 +105,12 @@ where
     S: Fn(u32, Bytes) -> F,
     F: Future<Output = Result<(), OpError>> + Send,
 {
-    let mut body_hasher = Some(body_hasher.add(first_chunk.plaintext).await?);
+    let mut body_hasher = Some(body_hasher.update(first_chunk.plaintext).await?);
     let remaining_chunks = stream::try_unfold((reader, &mut body_hasher), |(reader, body_hasher)| async move {
         let Some(chunk) = reader.next_chunk().await? else { return Ok(None) };
         let hasher =
             body_hasher.take().expect("the hasher is put back after each chunk, and the stream stops after an error");
-        *body_hasher = Some(hasher.add(chunk.plaintext).await?);
+        *body_hasher = Some(hasher.update(chunk.plaintext).await?);
         Ok(Some((chunk.stored, (reader, body_hasher))))
     })
     .boxed();
@@ -142,7 +147,7 @@ pub(super) struct ChunkReader<'a> {
     /// Number of the next chunk.
     next_index: u32,
     cipher: Option<&'a BlobCipher>,
-    budget: &'a Budget,
+    budget: &'a MemoryBudget,
     /// Bytes received beyond the last chunk.
     buffered: Bytes,
 }
@@ -153,7 +158,7 @@ impl<'a> ChunkReader<'a> {
         declared_len: Option<u64>,
         chunk_bytes: u32,
         cipher: Option<&'a BlobCipher>,
-        budget: &'a Budget,
+        budget: &'a MemoryBudget,
     ) -> Self {
         Self {
             stream: stream.fuse(),
@@ -189,11 +194,11 @@ impl<'a> ChunkReader<'a> {
             return Ok(None);
         }
 
-        let share = self.budget.take(chunk_len).await?;
+        let share = self.budget.acquire(chunk_len).await?;
         let chunk_len = chunk_len as usize;
         let mut chunk = Vec::with_capacity(chunk_len);
         let budget = self.budget;
-        let mut reclaim_requested = pin!(budget.wait_for_reclaim());
+        let mut reclaim_requested = pin!(budget.wait_until_share_must_yield());
 
         // Without a declared length, only a further read reveals whether a full chunk is the last.
         let mut is_last = remaining == Some(chunk_len as u64);
@@ -227,7 +232,7 @@ impl<'a> ChunkReader<'a> {
         self.next_index += 1;
 
         let Some(cipher) = self.cipher else {
-            let plaintext = share.hold(plaintext);
+            let plaintext = share.attach_to(plaintext);
             return Chunk { stored: plaintext.clone(), plaintext };
         };
 

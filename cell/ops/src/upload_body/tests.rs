@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::{
-    body::{BodyError, ChecksumValue, DeclaredChecksum, DeclaredDigests},
-    error::Digest,
+    body::{BodyError, DeclaredChecksum, DeclaredDigests, ExpectedChecksum},
+    error::DigestKind,
 };
 use bulkhead_cell_index::{
-    hasher::Hasher,
+    hasher::ChecksumHasher,
     record::{ChecksumAlgorithm, ChecksumKind},
 };
 use md5::Digest as _;
@@ -29,12 +29,12 @@ fn patterned_bytes(len: usize) -> Bytes {
 fn body(content: &Bytes, declared_len: Option<usize>) -> Body {
     let frames: Vec<_> = content.chunks(100_003).map(|frame| Ok(content.slice_ref(frame))).collect();
     let len = declared_len.map(|declared_len| declared_len as u64);
-    Body { stream: Box::pin(stream::iter(frames)), len, declared: DeclaredDigests::default() }
+    Body { stream: Box::pin(stream::iter(frames)), len, declared_digests: DeclaredDigests::default() }
 }
 
 /// Stores a body and returns the result with the stored chunks, in order.
 async fn ingest_and_collect(body: Body, chunking: ChunkingPolicy) -> (Result<VerifiedBody, OpError>, Vec<Bytes>) {
-    let budget = Budget::new(64 << 20);
+    let budget = MemoryBudget::new(64 << 20);
     let chunks = Mutex::new(vec![]);
     let store = |index: u32, chunk: Bytes| {
         chunks.lock().push((index, chunk));
@@ -66,7 +66,7 @@ async fn body_is_inlined_or_split_at_chunk_boundaries() {
             let verified_body = result.expect("the body is valid");
             assert_eq!(chunks.len(), chunks_expected, "{len} bytes");
             assert!(chunks.iter().rev().skip(1).all(|chunk| chunk.len() == CHUNK_BYTES));
-            let stored = verified_body.inline.clone().unwrap_or_else(|| chunks.concat().into());
+            let stored = verified_body.inline_data.clone().unwrap_or_else(|| chunks.concat().into());
             assert_eq!((verified_body.len, stored == content), (len as u64, true), "{len} bytes");
             assert_eq!(verified_body.etag.md5, <[u8; 16]>::from(md5::Md5::digest(&content)));
         }
@@ -97,7 +97,8 @@ async fn body_shorter_or_longer_than_declared_is_rejected() {
 #[tokio::test]
 async fn oversized_body_is_rejected_without_reading() {
     let stream = stream::poll_fn(|_| panic!("the body must not be read"));
-    let body = Body { stream: Box::pin(stream), len: Some(PART_BYTES_MAX + 1), declared: DeclaredDigests::default() };
+    let body =
+        Body { stream: Box::pin(stream), len: Some(PART_BYTES_MAX + 1), declared_digests: DeclaredDigests::default() };
     let (result, _) = ingest_and_collect(body, CHUNKING).await;
     assert!(matches!(result, Err(OpError::Rejected(Rejection::EntityTooLarge { .. }))));
 }
@@ -105,7 +106,7 @@ async fn oversized_body_is_rejected_without_reading() {
 #[tokio::test]
 async fn body_stream_error_is_propagated() {
     let frames = [Ok(patterned_bytes(CHUNK_BYTES)), Err(BodyError::SignatureMismatch)];
-    let body = Body { stream: Box::pin(stream::iter(frames)), len: None, declared: DeclaredDigests::default() };
+    let body = Body { stream: Box::pin(stream::iter(frames)), len: None, declared_digests: DeclaredDigests::default() };
     assert!(matches!(ingest_and_collect(body, CHUNKING).await.0, Err(OpError::Body(BodyError::SignatureMismatch))));
 }
 
@@ -115,15 +116,17 @@ async fn checksum_covers_all_chunks_with_or_without_sha256() {
     let chunking = ChunkingPolicy { chunk_bytes: 128 << 10, ..CHUNKING };
     for algorithm in [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Sha1] {
         for sha256 in [None, Some(<sha2::Sha256 as sha2::Digest>::digest(&content).into())] {
-            let mut expected = Hasher::new(algorithm);
+            let mut expected = ChecksumHasher::new(algorithm);
             expected.update(&content);
-            let declared_digests =
-                DeclaredDigests { md5: None, sha256, checksum: Some(DeclaredChecksum::undeclared(algorithm)) };
-            let verified_body =
-                ingest_and_collect(Body { declared: declared_digests, ..body(&content, None) }, chunking)
-                    .await
-                    .0
-                    .expect("the body is valid");
+            let declared_digests = DeclaredDigests {
+                md5: None,
+                sha256,
+                checksum: Some(DeclaredChecksum::without_expected_value(algorithm)),
+            };
+            let verified_body = ingest_and_collect(Body { declared_digests, ..body(&content, None) }, chunking)
+                .await
+                .0
+                .expect("the body is valid");
 
             assert_eq!(verified_body.checksum.map(|checksum| checksum.value), Some(expected.finish()), "{algorithm:?}");
         }
@@ -134,27 +137,29 @@ async fn checksum_covers_all_chunks_with_or_without_sha256() {
 async fn wrong_digest_in_header_or_trailer_is_rejected() {
     let content = patterned_bytes(INLINE_BYTES + 1);
     let algorithm = ChecksumAlgorithm::Crc64Nvme;
-    let mut hasher = Hasher::new(algorithm);
+    let mut hasher = ChecksumHasher::new(algorithm);
     hasher.update(&content);
 
     let expected_checksum = Checksum { algorithm, kind: ChecksumKind::FullObject, value: hasher.finish() };
-    let body_with = |declared_digests| Body { declared: declared_digests, ..body(&content, None) };
-    let checksum =
-        |value| DeclaredDigests { checksum: Some(DeclaredChecksum { algorithm, value }), ..DeclaredDigests::default() };
-    let trailer = |value: Option<Vec<u8>>| ChecksumValue::Trailer(Box::new(move || value));
+    let body_with = |declared_digests| Body { declared_digests, ..body(&content, None) };
+    let checksum = |value| DeclaredDigests {
+        checksum: Some(DeclaredChecksum { algorithm, expected: value }),
+        ..DeclaredDigests::default()
+    };
+    let trailer = |value: Option<Vec<u8>>| ExpectedChecksum::Trailer(Box::new(move || value));
 
     for value in [
-        ChecksumValue::Header(expected_checksum.value.clone()),
+        ExpectedChecksum::Header(expected_checksum.value.clone()),
         trailer(Some(expected_checksum.value.clone())),
-        ChecksumValue::Undeclared,
+        ExpectedChecksum::Undeclared,
     ] {
         let (result, _) = ingest_and_collect(body_with(checksum(value)), CHUNKING).await;
         assert_eq!(result.expect("the checksum matches").checksum, Some(expected_checksum.clone()));
     }
 
-    for value in [ChecksumValue::Header(vec![0; 8]), trailer(Some(vec![0; 8]))] {
+    for value in [ExpectedChecksum::Header(vec![0; 8]), trailer(Some(vec![0; 8]))] {
         let (result, _) = ingest_and_collect(body_with(checksum(value)), CHUNKING).await;
-        assert!(matches!(result, Err(OpError::BadDigest(Digest::Checksum(_)))), "{result:?}");
+        assert!(matches!(result, Err(OpError::BadDigest(DigestKind::Checksum(_)))), "{result:?}");
     }
 
     let (result, _) = ingest_and_collect(body_with(checksum(trailer(None))), CHUNKING).await;
@@ -162,7 +167,7 @@ async fn wrong_digest_in_header_or_trailer_is_rejected() {
     let (result, _) =
         ingest_and_collect(body_with(DeclaredDigests { md5: Some([0; 16]), ..DeclaredDigests::default() }), CHUNKING)
             .await;
-    assert!(matches!(result, Err(OpError::BadDigest(Digest::ContentMd5))), "{result:?}");
+    assert!(matches!(result, Err(OpError::BadDigest(DigestKind::ContentMd5))), "{result:?}");
 
     let (result, _) = ingest_and_collect(
         body_with(DeclaredDigests { sha256: Some([0; 32]), ..DeclaredDigests::default() }),
@@ -170,12 +175,12 @@ async fn wrong_digest_in_header_or_trailer_is_rejected() {
     )
     .await;
 
-    assert!(matches!(result, Err(OpError::BadDigest(Digest::ContentSha256))), "{result:?}");
+    assert!(matches!(result, Err(OpError::BadDigest(DigestKind::ContentSha256))), "{result:?}");
 }
 
 #[tokio::test]
 async fn chunk_store_failure_fails_the_upload() {
-    let budget = Budget::new(64 << 20);
+    let budget = MemoryBudget::new(64 << 20);
     let store = |index, _| ready(if index == 1 { Err(OpError::NotExecuted("no replica".into())) } else { Ok(()) });
     let result =
         ingest(body(&patterned_bytes(3 * CHUNK_BYTES), None), CHUNKING, None, &budget, &Md5Pool::default(), store)
@@ -190,7 +195,7 @@ async fn chunks_in_memory_are_bounded() {
     let chunk_bytes = 64 << 10;
     let chunking = ChunkingPolicy { inline_bytes_max: Some(0), chunk_bytes };
     let total_bytes = 64 * u64::from(chunk_bytes);
-    let budget = Budget::new(total_bytes);
+    let budget = MemoryBudget::new(total_bytes);
     let stores_in_flight = Arc::new(AtomicUsize::new(0));
     let peak_stores = AtomicUsize::new(0);
     let peak_bytes_reserved = AtomicUsize::new(0);
@@ -225,7 +230,7 @@ async fn chunks_in_memory_are_bounded() {
 
 #[tokio::test]
 async fn small_body_takes_small_share_of_budget() {
-    let budget = Budget::without_reserve(10);
+    let budget = MemoryBudget::without_reserve(10);
     let result = ingest(body(&patterned_bytes(10), Some(10)), CHUNKING, None, &budget, &Md5Pool::default(), |_, _| {
         ready(Ok(()))
     })

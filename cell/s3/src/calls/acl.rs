@@ -8,14 +8,14 @@ use super::{
     shared::{bucket_settings, change_bucket, change_object, parse_version_id, write_owner},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
-    access::{Grant, Grantee, Grants, Ownership, Permission},
+    access::{Grant, Grantee, Grants, ObjectOwnership, Permission},
     command::{BucketChange, ObjectChange},
     restrictions,
 };
@@ -26,33 +26,36 @@ use bulkhead_s3::Call;
 use http::StatusCode;
 
 /// GetBucketAcl.
-pub async fn get_bucket_acl(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get_bucket_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
     let request = get_acl::Request { bucket: cx.bucket(), object: None };
     Ok(acl_reply(&get_acl::run(cx.cell(), &cx.caller()?, request).await?))
 }
 
 /// PutBucketAcl.
-pub async fn put_bucket_acl(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn put_bucket_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
     let bucket = bucket_settings(cx, Call::PutBucketAcl).await?;
     let grants = requested_grants(cx, bucket.owner)?;
-    if grants.is_empty() && bucket.access.grants.is_empty() && !may_have_unsent_writes(cx, bucket.owner)? {
+    if grants.is_empty() && bucket.access.acl_grants.is_empty() && !may_have_unsent_writes(cx, bucket.owner)? {
         return Ok(Reply::empty(StatusCode::OK));
     }
     change_bucket(cx, Call::PutBucketAcl, BucketChange::Acl(grants)).await
 }
 
 /// GetObjectAcl.
-pub async fn get_object_acl(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get_object_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
     let object = Some((cx.key(), parse_version_id(cx.head.query.get("versionId"))?));
     let request = get_acl::Request { bucket: cx.bucket(), object };
     Ok(acl_reply(&get_acl::run(cx.cell(), &cx.caller()?, request).await?))
 }
 
 /// PutObjectAcl.
-pub async fn put_object_acl(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn put_object_acl(cx: &mut RequestContext) -> Result<Reply, Error> {
     let object = object_metadata(cx).await?;
     let grants = requested_grants(cx, object.bucket.owner)?;
-    if grants.is_empty() && object.head.attributes.acl.is_empty() && !may_have_unsent_writes(cx, object.bucket.owner)? {
+    if grants.is_empty()
+        && object.metadata.attributes.acl.is_empty()
+        && !may_have_unsent_writes(cx, object.bucket.owner)?
+    {
         return Ok(Reply::empty(StatusCode::OK));
     }
     change_object(cx, Call::PutObjectAcl, ObjectChange::Acl(grants)).await
@@ -61,8 +64,8 @@ pub async fn put_object_acl(cx: &mut Context) -> Result<Reply, Error> {
 /// Whether the account may have unsent writes, which a cell acknowledged but had not copied to the standby before a
 /// failover. If so, a private ACL must be recorded even if it changes nothing, because it overrides the grants in those
 /// writes.
-fn may_have_unsent_writes(cx: &Context, owner: AccountId) -> Result<bool, OpError> {
-    Ok(restrictions::may_have_unsent(cx.cell().index.local().reader(), owner)?)
+fn may_have_unsent_writes(cx: &RequestContext, owner: AccountId) -> Result<bool, OpError> {
+    Ok(restrictions::may_have_unsent_writes(cx.cell().index.local_view().reader(), owner)?)
 }
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
@@ -81,17 +84,17 @@ const PERMISSIONS: [(Permission, &str, &str); 5] = [
 ///
 /// # Errors
 /// Fails with `InvalidArgument`, `InvalidRequest` or `NotImplemented`.
-pub fn grants_from_headers(head: &Head, owner: AccountId) -> Result<Option<Grants>, Error> {
+pub fn grants_from_headers(head: &RequestHead, owner: AccountId) -> Result<Option<Grants>, Error> {
     let mut grants = None;
     for (permission, _, header) in PERMISSIONS {
-        let Some(text) = head.text(header)? else { continue };
+        let Some(text) = head.header_text(header)? else { continue };
         let header_grants: &mut Grants = grants.get_or_insert_default();
         for grantee in text.split(',') {
             header_grants.push(Grant { grantee: parse_header_grantee(header, grantee)?, permission });
         }
     }
 
-    match (head.text("x-amz-acl")?, grants) {
+    match (head.header_text("x-amz-acl")?, grants) {
         (None, grants) => grants.map(|grants| without_owner_grants(grants, owner)).transpose(),
         (Some(name), None) => canned_acl_grants(name).map(Some),
         (Some(_), Some(_)) => {
@@ -105,11 +108,11 @@ fn canned_acl_grants(name: &str) -> Result<Grants, Error> {
     let grant = |grantee, permission| Grant { grantee, permission };
     Ok(match name.to_ascii_lowercase().as_str() {
         "private" | "bucket-owner-full-control" | "bucket-owner-read" => Vec::new(),
-        "public-read" => vec![grant(Grantee::Everyone, Permission::Read)],
+        "public-read" => vec![grant(Grantee::AllUsers, Permission::Read)],
         "public-read-write" => {
-            vec![grant(Grantee::Everyone, Permission::Read), grant(Grantee::Everyone, Permission::Write)]
+            vec![grant(Grantee::AllUsers, Permission::Read), grant(Grantee::AllUsers, Permission::Write)]
         }
-        "authenticated-read" => vec![grant(Grantee::AnyAccount, Permission::Read)],
+        "authenticated-read" => vec![grant(Grantee::AuthenticatedUsers, Permission::Read)],
         "aws-exec-read" | "log-delivery-write" => {
             return Err(Error::new(Code::NotImplemented, format!("The canned ACL {name} is not implemented.")));
         }
@@ -126,8 +129,8 @@ fn parse_header_grantee(header: &str, text: &str) -> Result<Grantee, Error> {
 fn parse_grantee(kind: &str, value: &str) -> Result<Grantee, Error> {
     let is_id = value.len() == 64 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
     match (kind.to_ascii_lowercase().as_str(), value) {
-        ("uri", EVERYONE) => Ok(Grantee::Everyone),
-        ("uri", ANY_ACCOUNT) => Ok(Grantee::AnyAccount),
+        ("uri", EVERYONE) => Ok(Grantee::AllUsers),
+        ("uri", ANY_ACCOUNT) => Ok(Grantee::AuthenticatedUsers),
         ("uri", _) => Err(Error::new(Code::InvalidArgument, format!("Invalid group uri {value}"))),
         ("id", id) if is_id => Ok(Grantee::Account(id.to_ascii_lowercase())),
         ("id", _) => Err(Error::new(Code::InvalidArgument, "Invalid id")),
@@ -145,9 +148,9 @@ fn parse_grantee(kind: &str, value: &str) -> Result<Grantee, Error> {
 ///
 /// # Errors
 /// Fails like [`grants_from_headers`], with `MalformedXML`, or with `MissingSecurityHeader` if the request has no ACL.
-pub fn requested_grants(cx: &Context, owner: AccountId) -> Result<Grants, Error> {
-    if !cx.document.is_empty() {
-        return grants_from_document(&cx.document, owner);
+pub fn requested_grants(cx: &RequestContext, owner: AccountId) -> Result<Grants, Error> {
+    if !cx.xml_body.is_empty() {
+        return grants_from_document(&cx.xml_body, owner);
     }
     let missing_acl_error =
         || Error::new(Code::MissingSecurityHeader, "Your request was missing a required header: x-amz-acl");
@@ -156,25 +159,28 @@ pub fn requested_grants(cx: &Context, owner: AccountId) -> Result<Grants, Error>
 
 pub(super) fn grants_from_document(document: &[u8], owner: AccountId) -> Result<Grants, Error> {
     let policy = Element::parse(document, "AccessControlPolicy")?;
-    policy.allow_only(&["Owner", "AccessControlList"])?;
-    let list =
-        policy.children_named("AccessControlList").next().ok_or_else(|| malformed("AccessControlList is missing"))?;
+    policy.reject_unknown_children(&["Owner", "AccessControlList"])?;
+    let list = policy
+        .children_named("AccessControlList")
+        .next()
+        .ok_or_else(|| malformed_xml("AccessControlList is missing"))?;
     let mut grants = Grants::new();
 
     for grant in list.children_named("Grant") {
         let grantee_element =
-            grant.children_named("Grantee").next().ok_or_else(|| malformed("a Grant has no Grantee"))?;
+            grant.children_named("Grantee").next().ok_or_else(|| malformed_xml("a Grant has no Grantee"))?;
         let identifier = [
-            ("id", grantee_element.get("ID")?),
-            ("uri", grantee_element.get("URI")?),
-            ("emailaddress", grantee_element.get("EmailAddress")?),
+            ("id", grantee_element.child_text("ID")?),
+            ("uri", grantee_element.child_text("URI")?),
+            ("emailaddress", grantee_element.child_text("EmailAddress")?),
         ];
 
         let identifier = identifier.into_iter().find_map(|(kind, value)| Some((kind, value?.trim())));
-        let (kind, value) = identifier.ok_or_else(|| malformed("a Grantee has neither ID nor URI"))?;
-        let permission_name = grant.get("Permission")?.map(str::trim);
+        let (kind, value) = identifier.ok_or_else(|| malformed_xml("a Grantee has neither ID nor URI"))?;
+        let permission_name = grant.child_text("Permission")?.map(str::trim);
         let permission = PERMISSIONS.iter().find(|(_, name, _)| Some(*name) == permission_name);
-        let (permission, ..) = permission.ok_or_else(|| malformed("a Grant has a missing or invalid Permission"))?;
+        let (permission, ..) =
+            permission.ok_or_else(|| malformed_xml("a Grant has a missing or invalid Permission"))?;
         grants.push(Grant { grantee: parse_grantee(kind, value)?, permission: *permission });
     }
 
@@ -201,13 +207,13 @@ pub fn acl_reply(acl: &get_acl::Response) -> Reply {
     let get_acl::Response { owner, grants, display_names: names } = acl;
     let owner_grantee = Grantee::Account(owner.account.canonical_id());
     let owner_grant = Grant { grantee: owner_grantee.clone(), permission: Permission::FullControl };
-    Reply::document(Xml::document("AccessControlPolicy", |xml| {
+    Reply::xml(XmlWriter::document("AccessControlPolicy", |xml| {
         write_owner(xml, "Owner", owner);
-        xml.group("AccessControlList", |xml| {
+        xml.parent_element("AccessControlList", |xml| {
             for Grant { grantee, permission } in [&owner_grant].into_iter().chain(grants) {
                 let (kind, name, value, display_name) = match grantee {
-                    Grantee::Everyone => ("Group", "URI", EVERYONE, None),
-                    Grantee::AnyAccount => ("Group", "URI", ANY_ACCOUNT, None),
+                    Grantee::AllUsers => ("Group", "URI", EVERYONE, None),
+                    Grantee::AuthenticatedUsers => ("Group", "URI", ANY_ACCOUNT, None),
                     Grantee::Account(id) if *grantee == owner_grantee => {
                         ("CanonicalUser", "ID", id.as_str(), Some(&owner.display_name))
                     }
@@ -215,7 +221,7 @@ pub fn acl_reply(acl: &get_acl::Response) -> Reply {
                 };
 
                 let permission = PERMISSIONS.iter().find(|(candidate, ..)| candidate == permission);
-                xml.group("Grant", |xml| {
+                xml.parent_element("Grant", |xml| {
                     xml.element("Grantee", &format!("{TYPE_ATTRIBUTE}=\"{kind}\""), |xml| {
                         xml.text(name, value);
                         xml.optional_text("DisplayName", display_name.map(String::as_str));
@@ -228,19 +234,19 @@ pub fn acl_reply(acl: &get_acl::Response) -> Reply {
 }
 
 /// Returns the S3 name of an object ownership setting.
-pub fn ownership_name(ownership: Ownership) -> &'static str {
+pub fn ownership_name(ownership: ObjectOwnership) -> &'static str {
     match ownership {
-        Ownership::Enforced => "BucketOwnerEnforced",
-        Ownership::Preferred => "BucketOwnerPreferred",
+        ObjectOwnership::BucketOwnerEnforced => "BucketOwnerEnforced",
+        ObjectOwnership::BucketOwnerPreferred => "BucketOwnerPreferred",
     }
 }
 
 /// # Errors
 /// Fails with `NotImplemented` for `ObjectWriter`, and with `InvalidArgument` for a value that S3 does not define.
-pub fn parse_ownership(name: &str) -> Result<Ownership, Error> {
+pub fn parse_ownership(name: &str) -> Result<ObjectOwnership, Error> {
     match name.trim() {
-        "BucketOwnerEnforced" => Ok(Ownership::Enforced),
-        "BucketOwnerPreferred" => Ok(Ownership::Preferred),
+        "BucketOwnerEnforced" => Ok(ObjectOwnership::BucketOwnerEnforced),
+        "BucketOwnerPreferred" => Ok(ObjectOwnership::BucketOwnerPreferred),
         "ObjectWriter" => {
             let message = "The object ownership ObjectWriter is not implemented: the bucket owner always owns all \
                 objects. To enable ACLs, use BucketOwnerPreferred.";
@@ -253,7 +259,7 @@ pub fn parse_ownership(name: &str) -> Result<Ownership, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
     use bulkhead_cell_ops::Owner;
 
     fn owner() -> AccountId {
@@ -273,10 +279,10 @@ mod tests {
         for (headers, expected) in [
             (&[][..], Ok(None)),
             (&[("x-amz-acl", "Private")], Ok(Some(vec![]))),
-            (&[("x-amz-acl", "public-read")], Ok(Some(vec![grant(Grantee::Everyone, Permission::Read)]))),
+            (&[("x-amz-acl", "public-read")], Ok(Some(vec![grant(Grantee::AllUsers, Permission::Read)]))),
             (
                 &[("x-amz-grant-read", grant_header.as_str())],
-                Ok(Some(vec![grant(account(&other_id), Permission::Read), grant(Grantee::Everyone, Permission::Read)])),
+                Ok(Some(vec![grant(account(&other_id), Permission::Read), grant(Grantee::AllUsers, Permission::Read)])),
             ),
             (&[("x-amz-grant-full-control", format!("id={owner_id}").as_str())], Ok(Some(vec![]))),
             (&[("x-amz-acl", "public")], Err(Code::InvalidArgument)),
@@ -284,14 +290,14 @@ mod tests {
             (&[("x-amz-acl", "private"), ("x-amz-grant-read", "id=1")], Err(Code::InvalidArgument)),
             (&[("x-amz-grant-write", "emailAddress=\"a@example.com\"")], Err(Code::NotImplemented)),
         ] {
-            let result = grants_from_headers(&head("PUT", "/b/k", headers), owner()).map_err(|error| error.code);
+            let result = grants_from_headers(&test_head("PUT", "/b/k", headers), owner()).map_err(|error| error.code);
             assert_eq!(result, expected, "{headers:?}");
         }
     }
 
     #[test]
     fn acl_has_at_most_100_grants() {
-        let grants = |count| vec![Grant { grantee: Grantee::Everyone, permission: Permission::Read }; count];
+        let grants = |count| vec![Grant { grantee: Grantee::AllUsers, permission: Permission::Read }; count];
         let result =
             |count| without_owner_grants(grants(count), owner()).map(|grants| grants.len()).map_err(|error| error.code);
         assert_eq!((result(ACL_GRANTS_MAX), result(ACL_GRANTS_MAX + 1)), (Ok(100), Err(Code::InvalidArgument)));
@@ -300,7 +306,7 @@ mod tests {
     #[test]
     fn acl_document_round_trips() {
         let grants = vec![
-            Grant { grantee: Grantee::AnyAccount, permission: Permission::ReadAcl },
+            Grant { grantee: Grantee::AuthenticatedUsers, permission: Permission::ReadAcl },
             Grant { grantee: account(&"ab".repeat(32)), permission: Permission::FullControl },
         ];
 
@@ -310,7 +316,9 @@ mod tests {
             display_names: [("ab".repeat(32), "other".to_owned())].into(),
         });
 
-        let crate::reply::Content::Buffered(document) = acl_reply.content else { panic!("the reply must be buffered") };
+        let crate::reply::ReplyContent::Buffered(document) = acl_reply.content else {
+            panic!("the reply must be buffered")
+        };
         assert_eq!(grants_from_document(&document, owner()).map_err(|error| error.code), Ok(grants));
         for (name, count) in [("me", 2), ("other", 1)] {
             let expected_xml = format!("</ID><DisplayName>{name}</DisplayName>");

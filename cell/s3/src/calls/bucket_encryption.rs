@@ -1,13 +1,13 @@
 //! Handles the encryption configuration of a bucket: the default encryption of new objects, and whether SSE-C is
 //! allowed.
 
-use super::shared::{bucket_settings, change_bucket, no_content};
+use super::shared::{bucket_settings, change_bucket, with_no_content_status};
 use crate::{
-    context::Context,
+    context::RequestContext,
     encryption::{AES256, KMS, is_kms, parse_key_name},
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
@@ -19,24 +19,24 @@ const ROOT: &str = "ServerSideEncryptionConfiguration";
 const DEFAULT_ELEMENT: &str = "ApplyServerSideEncryptionByDefault";
 
 /// GetBucketEncryption. As in S3, every bucket has a configuration, unless its cell does not encrypt yet.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let encryption = bucket_settings(cx, Call::GetBucketEncryption).await?.encryption;
     if !cx.cell().supports_encryption() {
         return Err(Code::ServerSideEncryptionConfigurationNotFoundError.into());
     }
-    Ok(Reply::document(write(&encryption)))
+    Ok(Reply::xml(write(&encryption)))
 }
 
 /// PutBucketEncryption. As in S3, the KMS key does not have to exist yet.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketEncryption, read(&cx.document)?).await
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    change_bucket(cx, Call::PutBucketEncryption, read(&cx.xml_body)?).await
 }
 
 /// DeleteBucketEncryption: resets the default to SSE-S3 and disallows SSE-C.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
     let BucketEncryption { default, allows_customer_keys } = BucketEncryption::default();
     let change = BucketChange::Encryption { default: Some(default), allows_customer_keys: Some(allows_customer_keys) };
-    no_content(change_bucket(cx, Call::DeleteBucketEncryption, change).await)
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketEncryption, change).await)
 }
 
 pub(super) fn write(encryption: &BucketEncryption) -> String {
@@ -45,15 +45,15 @@ pub(super) fn write(encryption: &BucketEncryption) -> String {
         DefaultKey::Named(key) => (KMS, key.as_deref()),
     };
 
-    Xml::document(ROOT, |xml| {
-        xml.group("Rule", |xml| {
-            xml.group(DEFAULT_ELEMENT, |xml| {
+    XmlWriter::document(ROOT, |xml| {
+        xml.parent_element("Rule", |xml| {
+            xml.parent_element(DEFAULT_ELEMENT, |xml| {
                 xml.text("SSEAlgorithm", algorithm);
                 xml.optional_text("KMSMasterKeyID", key);
             });
-            xml.value("BucketKeyEnabled", encryption.default.bucket_key);
+            xml.value("BucketKeyEnabled", encryption.default.uses_bucket_key);
             let blocked_type = if encryption.allows_customer_keys { "NONE" } else { "SSE-C" };
-            xml.group("BlockedEncryptionTypes", |xml| xml.text("EncryptionType", blocked_type));
+            xml.parent_element("BlockedEncryptionTypes", |xml| xml.text("EncryptionType", blocked_type));
         });
     })
 }
@@ -62,23 +62,23 @@ pub(super) fn write(encryption: &BucketEncryption) -> String {
 /// unchanged.
 pub(super) fn read(document: &[u8]) -> Result<BucketChange, Error> {
     let configuration = Element::parse(document, ROOT)?;
-    configuration.allow_only(&["Rule"])?;
-    let rule = optional_child(&configuration, "Rule")?.ok_or_else(|| malformed("there must be one Rule"))?;
-    rule.allow_only(&[DEFAULT_ELEMENT, "BucketKeyEnabled", "BlockedEncryptionTypes"])?;
+    configuration.reject_unknown_children(&["Rule"])?;
+    let rule = optional_child(&configuration, "Rule")?.ok_or_else(|| malformed_xml("there must be one Rule"))?;
+    rule.reject_unknown_children(&[DEFAULT_ELEMENT, "BucketKeyEnabled", "BlockedEncryptionTypes"])?;
 
-    let bucket_key = rule.get("BucketKeyEnabled")?.map(|text| text.trim().to_ascii_lowercase().parse::<bool>());
-    let bucket_key = bucket_key.transpose().map_err(|_| malformed("BucketKeyEnabled must be true or false"))?;
+    let bucket_key = rule.child_text("BucketKeyEnabled")?.map(|text| text.trim().to_ascii_lowercase().parse::<bool>());
+    let bucket_key = bucket_key.transpose().map_err(|_| malformed_xml("BucketKeyEnabled must be true or false"))?;
     let key = optional_child(rule, DEFAULT_ELEMENT)?.map(parse_default_key).transpose()?;
     let allows_customer_keys =
         optional_child(rule, "BlockedEncryptionTypes")?.map(parse_allows_customer_keys).transpose()?;
     let bucket_key = bucket_key.unwrap_or(false);
 
     let default = match (key, allows_customer_keys) {
-        (Some(key), _) => Some(DefaultEncryption { key, bucket_key }),
+        (Some(key), _) => Some(DefaultEncryption { key, uses_bucket_key: bucket_key }),
         (None, Some(_)) if !bucket_key => None,
-        (None, Some(_)) => return Err(malformed("BucketKeyEnabled needs ApplyServerSideEncryptionByDefault")),
+        (None, Some(_)) => return Err(malformed_xml("BucketKeyEnabled needs ApplyServerSideEncryptionByDefault")),
         (None, None) => {
-            return Err(malformed("a Rule needs ApplyServerSideEncryptionByDefault or BlockedEncryptionTypes"));
+            return Err(malformed_xml("a Rule needs ApplyServerSideEncryptionByDefault or BlockedEncryptionTypes"));
         }
     };
 
@@ -86,14 +86,14 @@ pub(super) fn read(document: &[u8]) -> Result<BucketChange, Error> {
 }
 
 fn parse_default_key(default: &Element) -> Result<DefaultKey, Error> {
-    default.allow_only(&["SSEAlgorithm", "KMSMasterKeyID"])?;
-    let algorithm = default.get("SSEAlgorithm")?.ok_or_else(|| malformed("SSEAlgorithm is missing"))?;
+    default.reject_unknown_children(&["SSEAlgorithm", "KMSMasterKeyID"])?;
+    let algorithm = default.child_text("SSEAlgorithm")?.ok_or_else(|| malformed_xml("SSEAlgorithm is missing"))?;
     let is_kms = is_kms(algorithm.trim()).map_err(|error| match error.code {
         Code::NotImplemented => error,
-        _ => malformed("SSEAlgorithm must be AES256 or aws:kms"),
+        _ => malformed_xml("SSEAlgorithm must be AES256 or aws:kms"),
     })?;
 
-    match default.get("KMSMasterKeyID")?.map(str::trim).filter(|key| !key.is_empty()) {
+    match default.child_text("KMSMasterKeyID")?.map(str::trim).filter(|key| !key.is_empty()) {
         key if is_kms => Ok(DefaultKey::Named(key.map(parse_key_name).transpose()?)),
         None => Ok(DefaultKey::Account),
         Some(_) => {
@@ -104,11 +104,11 @@ fn parse_default_key(default: &Element) -> Result<DefaultKey, Error> {
 }
 
 fn parse_allows_customer_keys(blocked_types: &Element) -> Result<bool, Error> {
-    blocked_types.allow_only(&["EncryptionType"])?;
-    match blocked_types.get("EncryptionType")?.map(|name| name.trim().to_ascii_uppercase()).as_deref() {
+    blocked_types.reject_unknown_children(&["EncryptionType"])?;
+    match blocked_types.child_text("EncryptionType")?.map(|name| name.trim().to_ascii_uppercase()).as_deref() {
         Some("NONE") => Ok(true),
         Some("SSE-C") => Ok(false),
-        Some(_) | None => Err(malformed("BlockedEncryptionTypes needs one EncryptionType, NONE or SSE-C")),
+        Some(_) | None => Err(malformed_xml("BlockedEncryptionTypes needs one EncryptionType, NONE or SSE-C")),
     }
 }
 
@@ -116,6 +116,6 @@ fn optional_child<'e>(parent: &'e Element, name: &'e str) -> Result<Option<&'e E
     let mut children = parent.children_named(name);
     match (children.next(), children.next()) {
         (first, None) => Ok(first),
-        (_, Some(_)) => Err(malformed(&format!("there must be only one {name}"))),
+        (_, Some(_)) => Err(malformed_xml(&format!("there must be only one {name}"))),
     }
 }

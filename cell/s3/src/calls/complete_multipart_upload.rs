@@ -5,13 +5,13 @@ use super::shared::{
 };
 use crate::{
     body_declaration::checksum_header,
-    context::Context,
+    context::RequestContext,
     encryption,
     error::Error,
-    head::Head,
+    head::RequestHead,
     headers::{checksum_type_name, with_version_headers},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_limits::PART_NUMBER_MAX;
 use bulkhead_cell_ops::{
@@ -19,27 +19,27 @@ use bulkhead_cell_ops::{
     etag, upload_id,
 };
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let part_list = Element::parse(&cx.document, "CompleteMultipartUpload")?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let part_list = Element::parse(&cx.xml_body, "CompleteMultipartUpload")?;
     if part_list.children_named("Part").count() > PART_NUMBER_MAX.into() {
-        return Err(malformed("the list must have at most 10,000 parts"));
+        return Err(malformed_xml("the list must have at most 10,000 parts"));
     }
 
     let head = &cx.head;
     let request = complete_multipart_upload::Request {
         bucket: cx.bucket(),
         key: cx.key(),
-        upload: upload_id::parse(head.query.get("uploadId").unwrap_or_default())?,
+        upload_id: upload_id::parse(head.query.get("uploadId").unwrap_or_default())?,
         parts: part_list.children_named("Part").map(parse_part).collect::<Result<_, _>>()?,
         condition: parse_write_condition(head)?,
         checksum: checksum_header(head)?,
-        kind: checksum_type_header(head)?,
-        len: head.parse_header("x-amz-mp-object-size")?,
+        checksum_kind: checksum_type_header(head)?,
+        expected_len: head.parse_header("x-amz-mp-object-size")?,
         encryption: encryption::parse_requested(head)?,
     };
 
     let result = complete_multipart_upload::run(cx.cell(), &cx.caller()?, request).await?;
-    let reply = Reply::document(Xml::document("CompleteMultipartUploadResult", |xml| {
+    let reply = Reply::xml(XmlWriter::document("CompleteMultipartUploadResult", |xml| {
         xml.text("Location", &location(head));
         xml.text("Bucket", &cx.bucket());
         xml.text("Key", &cx.key());
@@ -53,18 +53,18 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 }
 
 /// The object's URL as the client sees it. A TLS proxy in front of the router sets `x-forwarded-proto`.
-fn location(head: &Head) -> String {
+fn location(head: &RequestHead) -> String {
     let header_value = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let scheme = if header_value("x-forwarded-proto").eq_ignore_ascii_case("https") { "https" } else { "http" };
     format!("{scheme}://{}{}", header_value("host"), head.uri.path())
 }
 
 pub(super) fn parse_part(part: &Element) -> Result<RequestedPart, Error> {
-    let (Some(number), Some(etag_text)) = (part.get("PartNumber")?, part.get("ETag")?) else {
-        return Err(malformed("a part needs PartNumber and ETag"));
+    let (Some(number), Some(etag_text)) = (part.child_text("PartNumber")?, part.child_text("ETag")?) else {
+        return Err(malformed_xml("a part needs PartNumber and ETag"));
     };
     if number.trim().parse::<i32>().is_err() {
-        return Err(malformed("a PartNumber must be a number"));
+        return Err(malformed_xml("a PartNumber must be a number"));
     }
 
     Ok(RequestedPart {
@@ -77,7 +77,7 @@ pub(super) fn parse_part(part: &Element) -> Result<RequestedPart, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{error::Code, head::tests::head};
+    use crate::{error::Code, head::tests::test_head};
     use bulkhead_cell_index::record::ChecksumAlgorithm;
 
     fn parse_part_xml(inner: &str) -> Result<RequestedPart, Error> {
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn location_uses_client_host_and_scheme() {
-        let location_for = |headers| location(&head("POST", "/photos/a%20b?uploadId=1", headers));
+        let location_for = |headers| location(&test_head("POST", "/photos/a%20b?uploadId=1", headers));
         assert_eq!(location_for(&[]), "http://photos.s3.test:9000/photos/a%20b");
         assert_eq!(location_for(&[("x-forwarded-proto", "https")]), "https://photos.s3.test:9000/photos/a%20b");
     }

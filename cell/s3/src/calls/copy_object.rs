@@ -8,33 +8,33 @@ use super::{
     tags,
 };
 use crate::{
-    context::Context,
-    copies::{self, CopyHalf},
+    context::RequestContext,
+    copies::{self, CrossCellCopySide},
     encryption,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     headers::{checksum_type_name, content_headers, with_version_headers},
     keepalive,
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_index::{
-    date::{document_date, parse_http},
+    date::{parse_http_date, xml_date},
     record::{Checksum, Etag},
     version::{ClientVersionId, VersionAttributes},
 };
 use bulkhead_cell_ops::{
     body::DeclaredChecksum,
     conditions::ReadConditions,
-    copy_object::{self, MetadataDirective, Source},
+    copy_object::{self, MetadataDirective, SourceObject},
     put_object, version_id,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_s3::{Address, Query};
+use bulkhead_s3::{BucketAndKey, Query};
 use http::HeaderName;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    if let Some(CopyHalf::Target { len }) = cx.copy_half {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    if let Some(CrossCellCopySide::Target { len }) = cx.cross_cell_copy_side {
         return copy_from_another_cell(cx, len).await;
     }
 
@@ -45,7 +45,7 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         source: parse_source(head)?,
         bucket: cx.bucket(),
         key: cx.key(),
-        directive: if replaces_metadata { MetadataDirective::Replace } else { MetadataDirective::Copy },
+        metadata_directive: if replaces_metadata { MetadataDirective::Replace } else { MetadataDirective::Copy },
         headers: content_headers(head)?,
         has_storage_class: head.headers.contains_key("x-amz-storage-class"),
         checksum: checksum_algorithm_header(head, "x-amz-checksum-algorithm")?,
@@ -72,21 +72,21 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 }
 
 fn copy_result_reply(etag: &Etag, modified: Timestamp, checksum: Option<&Checksum>) -> Reply {
-    Reply::document(Xml::document("CopyObjectResult", |xml| {
+    Reply::xml(XmlWriter::document("CopyObjectResult", |xml| {
         write_etag(xml, etag);
-        xml.text("LastModified", &document_date(modified));
+        xml.text("LastModified", &xml_date(modified));
         write_checksum(xml, checksum, None);
         xml.optional_text("ChecksumType", checksum.map(|checksum| checksum_type_name(checksum.kind)));
     }))
 }
 
 /// Stores an object that the router has fetched from another cell.
-async fn copy_from_another_cell(cx: &mut Context, len: u64) -> Result<Reply, Error> {
+async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Reply, Error> {
     let mut body = copies::source_body(cx, len)?;
     let head = &cx.head;
     let source_head = copies::source_response_head(&cx.head);
     if let Some(algorithm) = checksum_algorithm_header(head, "x-amz-checksum-algorithm")? {
-        body.declared.checksum = Some(DeclaredChecksum::undeclared(algorithm));
+        body.declared_digests.checksum = Some(DeclaredChecksum::without_expected_value(algorithm));
     }
 
     let headers = if is_replace_directive(head, "x-amz-metadata-directive")? {
@@ -104,7 +104,7 @@ async fn copy_from_another_cell(cx: &mut Context, len: u64) -> Result<Reply, Err
     let result = put_object::run(cx.cell(), &cx.caller()?, request).await?;
 
     let reply = encryption::with_encryption_headers(
-        copy_result_reply(&result.etag, result.modified, result.checksum.as_ref()),
+        copy_result_reply(&result.etag, result.modified_at, result.checksum.as_ref()),
         result.encryption.as_ref(),
         head,
     );
@@ -116,12 +116,12 @@ async fn copy_from_another_cell(cx: &mut Context, len: u64) -> Result<Reply, Err
 }
 
 /// Returns the source version of a copy from another cell.
-pub fn source_version(source_head: &Head) -> Result<Option<ClientVersionId>, Error> {
-    parse_version_id(source_head.text("x-amz-version-id")?)
+pub fn source_version(source_head: &RequestHead) -> Result<Option<ClientVersionId>, Error> {
+    parse_version_id(source_head.header_text("x-amz-version-id")?)
 }
 
-fn is_replace_directive(head: &Head, name: &'static str) -> Result<bool, Error> {
-    Ok(head.text(name)?.is_some_and(|text| text.eq_ignore_ascii_case("REPLACE")))
+fn is_replace_directive(head: &RequestHead, name: &'static str) -> Result<bool, Error> {
+    Ok(head.header_text(name)?.is_some_and(|text| text.eq_ignore_ascii_case("REPLACE")))
 }
 
 /// Adds the header that reports the version that was copied.
@@ -135,9 +135,9 @@ pub fn with_source_version(reply: Reply, source_version: Option<ClientVersionId>
 }
 
 /// Parses the address of the object to copy, and the conditions on it.
-pub fn parse_source(head: &Head) -> Result<Source, Error> {
-    let (bucket, key, version) = parse_source_name(head.text("x-amz-copy-source")?.unwrap_or_default())?;
-    let parse_date = |name| head.text(name).map(|text| text.and_then(parse_http));
+pub fn parse_source(head: &RequestHead) -> Result<SourceObject, Error> {
+    let (bucket, key, version) = parse_source_name(head.header_text("x-amz-copy-source")?.unwrap_or_default())?;
+    let parse_date = |name| head.header_text(name).map(|text| text.and_then(parse_http_date));
     let conditions = ReadConditions {
         if_match: parse_etags(head, "x-amz-copy-source-if-match", false)?,
         if_none_match: parse_etags(head, "x-amz-copy-source-if-none-match", true)?,
@@ -146,7 +146,13 @@ pub fn parse_source(head: &Head) -> Result<Source, Error> {
         if_range: None,
     };
 
-    Ok(Source { bucket, key, version, conditions, customer_key: encryption::SOURCE_CUSTOMER_KEY_HEADERS.read(head)? })
+    Ok(SourceObject {
+        bucket,
+        key,
+        version,
+        conditions,
+        customer_key: encryption::SOURCE_CUSTOMER_KEY_HEADERS.parse_key(head)?,
+    })
 }
 
 /// Parses `bucket/key?versionId=id`, percent-encoded, with or without a leading slash. As in HTML forms, `+` means a
@@ -165,8 +171,8 @@ pub fn parse_source_name(text: &str) -> Result<(String, String, Option<ClientVer
     let path = path.replace('+', "%20");
     let path = path.strip_prefix("%2F").or(path.strip_prefix("%2f")).unwrap_or(&path);
     let path = if path.contains('/') { path.to_owned() } else { path.replacen("%2F", "/", 1).replacen("%2f", "/", 1) };
-    match Address::parse(None, &path) {
-        Ok(Address { bucket: Some(bucket), key: Some(key) }) => Ok((bucket, key, version)),
+    match BucketAndKey::parse(None, &path) {
+        Ok(BucketAndKey { bucket: Some(bucket), key: Some(key) }) => Ok((bucket, key, version)),
         Ok(_) | Err(_) => {
             reject(Code::InvalidArgument, "Copy Source must mention the source bucket and key: sourcebucket/sourcekey")
         }

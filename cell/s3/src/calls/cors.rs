@@ -1,11 +1,11 @@
 //! The CORS rules of a bucket.
 
-use super::shared::{bucket_settings, change_bucket, no_content};
+use super::shared::{bucket_settings, change_bucket, with_no_content_status};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     access::{CorsRule, CorsRules},
@@ -15,20 +15,20 @@ use bulkhead_cell_limits::{CORS_BYTES_MAX, CORS_RULES_MAX, RULE_ID_CHARACTERS_MA
 use bulkhead_s3::Call;
 
 /// GetBucketCors.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let rules = bucket_settings(cx, Call::GetBucketCors).await?.cors;
-    if rules.is_empty() { Err(Code::NoSuchCORSConfiguration.into()) } else { Ok(Reply::document(write(&rules))) }
+    if rules.is_empty() { Err(Code::NoSuchCORSConfiguration.into()) } else { Ok(Reply::xml(write(&rules))) }
 }
 
 /// PutBucketCors: replaces all rules.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let rules = read(&cx.document)?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let rules = read(&cx.xml_body)?;
     change_bucket(cx, Call::PutBucketCors, BucketChange::Cors(rules)).await
 }
 
 /// DeleteBucketCors.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_bucket(cx, Call::DeleteBucketCors, BucketChange::Cors(CorsRules::new())).await)
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketCors, BucketChange::Cors(CorsRules::new())).await)
 }
 
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
@@ -43,41 +43,50 @@ pub fn read(document: &[u8]) -> Result<CorsRules, Error> {
     }
 
     let configuration = Element::parse(document, "CORSConfiguration")?;
-    configuration.allow_only(&["CORSRule"])?;
+    configuration.reject_unknown_children(&["CORSRule"])?;
     let rules = configuration.children_named("CORSRule").map(parse_rule).collect::<Result<CorsRules, _>>()?;
     if !(1..=CORS_RULES_MAX).contains(&rules.len()) {
-        return Err(malformed(&format!("there must be 1 to {CORS_RULES_MAX} rules")));
+        return Err(malformed_xml(&format!("there must be 1 to {CORS_RULES_MAX} rules")));
     }
     Ok(rules)
 }
 
 fn parse_rule(rule: &Element) -> Result<CorsRule, Error> {
-    rule.allow_only(&["ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds"])?;
+    rule.reject_unknown_children(&[
+        "ID",
+        "AllowedOrigin",
+        "AllowedMethod",
+        "AllowedHeader",
+        "ExposeHeader",
+        "MaxAgeSeconds",
+    ])?;
     let invalid = |message: String| Err(Error::new(Code::InvalidRequest, message));
     let texts = |name| rule.children_named(name).map(|element| element.text.trim().to_owned()).collect::<Vec<_>>();
     let parsed_rule = CorsRule {
-        id: rule.get("ID")?.map(str::to_owned),
-        origins: texts("AllowedOrigin"),
-        methods: texts("AllowedMethod"),
-        headers: texts("AllowedHeader"),
+        id: rule.child_text("ID")?.map(str::to_owned),
+        allowed_origins: texts("AllowedOrigin"),
+        allowed_methods: texts("AllowedMethod"),
+        allowed_headers: texts("AllowedHeader"),
         exposed_headers: texts("ExposeHeader"),
-        max_age: match rule.get("MaxAgeSeconds")? {
+        max_age_seconds: match rule.child_text("MaxAgeSeconds")? {
             None => None,
-            Some(text) => Some(text.trim().parse().map_err(|_| malformed("MaxAgeSeconds must be a number"))?),
+            Some(text) => Some(text.trim().parse().map_err(|_| malformed_xml("MaxAgeSeconds must be a number"))?),
         },
     };
 
     if parsed_rule.id.as_ref().is_some_and(|id| id.chars().count() > RULE_ID_CHARACTERS_MAX) {
         return invalid(format!("The ID of a CORS rule cannot be longer than {RULE_ID_CHARACTERS_MAX} characters."));
     }
-    if parsed_rule.origins.is_empty() || parsed_rule.methods.is_empty() {
-        return Err(malformed("a CORSRule needs an AllowedOrigin and an AllowedMethod"));
+    if parsed_rule.allowed_origins.is_empty() || parsed_rule.allowed_methods.is_empty() {
+        return Err(malformed_xml("a CORSRule needs an AllowedOrigin and an AllowedMethod"));
     }
-    if let Some(method) = parsed_rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
+    if let Some(method) = parsed_rule.allowed_methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
         return invalid(format!("Found unsupported HTTP method in CORS config. Unsupported method is {method}"));
     }
 
-    for (name, texts) in [("AllowedOrigin", &parsed_rule.origins), ("AllowedHeader", &parsed_rule.headers)] {
+    for (name, texts) in
+        [("AllowedOrigin", &parsed_rule.allowed_origins), ("AllowedHeader", &parsed_rule.allowed_headers)]
+    {
         if let Some(text) = texts.iter().find(|text| text.matches('*').count() > 1) {
             return invalid(format!("{name} \"{text}\" can not have more than one wildcard."));
         }
@@ -94,20 +103,20 @@ fn parse_rule(rule: &Element) -> Result<CorsRule, Error> {
 
 /// Writes the rules in the form in which the client sent them.
 pub fn write(rules: &[CorsRule]) -> String {
-    Xml::document("CORSConfiguration", |xml| {
+    XmlWriter::document("CORSConfiguration", |xml| {
         for rule in rules {
-            xml.group("CORSRule", |xml| {
+            xml.parent_element("CORSRule", |xml| {
                 xml.optional_text("ID", rule.id.as_deref());
                 for (name, texts) in [
-                    ("AllowedMethod", &rule.methods),
-                    ("AllowedOrigin", &rule.origins),
-                    ("AllowedHeader", &rule.headers),
+                    ("AllowedMethod", &rule.allowed_methods),
+                    ("AllowedOrigin", &rule.allowed_origins),
+                    ("AllowedHeader", &rule.allowed_headers),
                     ("ExposeHeader", &rule.exposed_headers),
                 ] {
                     texts.iter().for_each(|text| xml.text(name, text));
                 }
 
-                if let Some(seconds) = rule.max_age {
+                if let Some(seconds) = rule.max_age_seconds {
                     xml.value("MaxAgeSeconds", seconds);
                 }
             });

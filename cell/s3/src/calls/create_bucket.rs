@@ -6,13 +6,13 @@ use super::{
     tags::{self, TagTarget},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
     xml::Element,
 };
 use bulkhead_cell_index::{
-    access::Ownership,
+    access::ObjectOwnership,
     command::{BucketChange, Rejection},
     version::Tags,
 };
@@ -22,32 +22,33 @@ use http::{StatusCode, header};
 /// The maximum length of a location constraint.
 const REGION_BYTES_MAX: usize = 32;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let (location, tags) = if cx.document.is_empty() {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let (location, tags) = if cx.xml_body.is_empty() {
         (None, Tags::new())
     } else {
-        parse_configuration(&Element::parse(&cx.document, "CreateBucketConfiguration")?)?
+        parse_configuration(&Element::parse(&cx.xml_body, "CreateBucketConfiguration")?)?
     };
 
     let mut changes = Vec::new();
-    if cx.head.text("x-amz-bucket-object-lock-enabled")?.is_some_and(|text| text.eq_ignore_ascii_case("true")) {
-        changes.extend([BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }]);
+    if cx.head.header_text("x-amz-bucket-object-lock-enabled")?.is_some_and(|text| text.eq_ignore_ascii_case("true")) {
+        changes
+            .extend([BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default_retention: None }]);
     }
     if !tags.is_empty() {
         changes.push(BucketChange::Tags(tags));
     }
 
-    if let Some(name) = cx.head.text("x-amz-object-ownership")? {
+    if let Some(name) = cx.head.header_text("x-amz-object-ownership")? {
         match acl::parse_ownership(name)? {
-            Ownership::Enforced => {}
-            ownership @ Ownership::Preferred => changes.push(BucketChange::Ownership(ownership)),
+            ObjectOwnership::BucketOwnerEnforced => {}
+            ownership @ ObjectOwnership::BucketOwnerPreferred => changes.push(BucketChange::Ownership(ownership)),
         }
     }
 
     let grants = acl::grants_from_headers(&cx.head, cx.account()?)?;
     changes.extend(grants.filter(|grants| !grants.is_empty()).map(BucketChange::Acl));
     let has_default_settings = changes.is_empty();
-    let request = create_bucket::Request { bucket: cx.bucket(), location: location.clone(), changes };
+    let request = create_bucket::Request { bucket: cx.bucket(), location: location.clone(), initial_settings: changes };
     match create_bucket::run(cx.cell(), &cx.caller()?, request).await {
         Ok(()) => {}
         // As in S3, recreating one's own bucket succeeds only in us-east-1.
@@ -79,8 +80,8 @@ pub(super) fn parse_configuration(configuration: &Element) -> Result<(Option<Str
         .map(tags::parse_tag)
         .collect::<Result<_, _>>()?;
 
-    let tags = tags::check(tags, TagTarget::Bucket)?;
-    let Some(region) = configuration.get(CONSTRAINT)?.map(str::trim) else { return Ok((None, tags)) };
+    let tags = tags::validate(tags, TagTarget::Bucket)?;
+    let Some(region) = configuration.child_text(CONSTRAINT)?.map(str::trim) else { return Ok((None, tags)) };
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
     if !(1..=REGION_BYTES_MAX).contains(&region.len()) || !region.bytes().all(is_allowed) {
         return Err(Code::InvalidLocationConstraint.into());

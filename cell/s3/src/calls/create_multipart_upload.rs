@@ -5,18 +5,18 @@ use super::{
     shared::{checksum_algorithm_header, checksum_type_header},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     encryption,
     error::Error,
     headers::{checksum_type_name, content_headers},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_index::date::http_date;
 use bulkhead_cell_ops::{checksum, create_multipart_upload, upload_id};
 use http::HeaderName;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let bucket = cx.bucket();
     let key = cx.key();
     let algorithm = checksum_algorithm_header(&cx.head, "x-amz-checksum-algorithm")?;
@@ -28,17 +28,17 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         bucket,
         key,
         headers,
-        algorithm,
-        kind,
+        checksum_algorithm: algorithm,
+        checksum_kind: kind,
         attributes: parse_attributes(cx)?,
         encryption,
     };
 
     let result = create_multipart_upload::run(cx.cell(), &cx.caller()?, request).await?;
-    let reply = Reply::document(Xml::document("InitiateMultipartUploadResult", |xml| {
+    let reply = Reply::xml(XmlWriter::document("InitiateMultipartUploadResult", |xml| {
         xml.text("Bucket", &cx.bucket());
         xml.text("Key", &cx.key());
-        xml.text("UploadId", &upload_id::format(result.upload));
+        xml.text("UploadId", &upload_id::format(result.upload_id));
     }));
 
     let reply = encryption::with_encryption_headers(reply, result.encryption.as_ref(), &cx.head);
@@ -46,13 +46,13 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         None => reply,
         Some(expiry) => reply
             .with_header(HeaderName::from_static("x-amz-abort-date"), http_date(expiry.expires_at))
-            .with_header(HeaderName::from_static("x-amz-abort-rule-id"), expiry.rule),
+            .with_header(HeaderName::from_static("x-amz-abort-rule-id"), expiry.rule_id),
     };
 
     Ok(match result.checksum {
         None => reply,
         Some((algorithm, kind)) => reply
-            .with_header(HeaderName::from_static("x-amz-checksum-algorithm"), checksum::name(algorithm))
+            .with_header(HeaderName::from_static("x-amz-checksum-algorithm"), checksum::algorithm_name(algorithm))
             .with_header(HeaderName::from_static("x-amz-checksum-type"), checksum_type_name(kind)),
     })
 }

@@ -2,10 +2,10 @@
 
 use super::shared::{bucket_settings, change_bucket};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::Error,
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::command::BucketChange;
 use bulkhead_s3::Call;
@@ -13,26 +13,26 @@ use bulkhead_s3::Call;
 const ROOT: &str = "DeduplicationConfiguration";
 
 /// GetBucketDeduplication.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
-    Ok(Reply::document(write(bucket_settings(cx, Call::GetBucketDeduplication).await?.deduplicates)))
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
+    Ok(Reply::xml(write(bucket_settings(cx, Call::GetBucketDeduplication).await?.deduplicates)))
 }
 
 /// PutBucketDeduplication. Existing objects do not change.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let enabled = read(&cx.document)?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let enabled = read(&cx.xml_body)?;
     change_bucket(cx, Call::PutBucketDeduplication, BucketChange::Deduplication { enabled }).await
 }
 
 pub(super) fn read(document: &[u8]) -> Result<bool, Error> {
     let configuration = Element::parse(document, ROOT)?;
-    configuration.allow_only(&["Status"])?;
-    match configuration.get("Status")?.map(str::trim) {
+    configuration.reject_unknown_children(&["Status"])?;
+    match configuration.child_text("Status")?.map(str::trim) {
         Some("Enabled") => Ok(true),
         Some("Disabled") => Ok(false),
-        Some(_) | None => Err(malformed("Status must be Enabled or Disabled")),
+        Some(_) | None => Err(malformed_xml("Status must be Enabled or Disabled")),
     }
 }
 
 pub(super) fn write(enabled: bool) -> String {
-    Xml::document(ROOT, |xml| xml.text("Status", if enabled { "Enabled" } else { "Disabled" }))
+    XmlWriter::document(ROOT, |xml| xml.text("Status", if enabled { "Enabled" } else { "Disabled" }))
 }

@@ -5,36 +5,36 @@ use super::{
     shared::{parse_version_id, write_error},
 };
 use crate::{
-    changes::Subject,
-    context::Context,
+    changes::AffectedResources,
+    context::RequestContext,
     denials,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
-    command::{Condition, DeleteObject, DeleteResult, EtagMatch},
-    date::{parse_document, parse_http},
+    command::{DeleteObject, DeleteResult, EtagMatch, WriteCondition},
+    date::{parse_http_date, parse_xml_date},
 };
 use bulkhead_cell_limits::DELETE_KEYS_MAX;
 use bulkhead_cell_ops::{OpError, delete_objects, etag, version_id};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    if cx.document.is_empty() {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    if cx.xml_body.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
 
-    let delete_element = Element::parse(&cx.document, "Delete")?;
-    delete_element.allow_only(&["Object", "Quiet"])?;
-    let is_quiet = delete_element.get("Quiet")?.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
+    let delete_element = Element::parse(&cx.xml_body, "Delete")?;
+    delete_element.reject_unknown_children(&["Object", "Quiet"])?;
+    let is_quiet = delete_element.child_text("Quiet")?.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
     if !(1..=DELETE_KEYS_MAX).contains(&delete_element.children_named("Object").count()) {
-        return Err(malformed("the list must have 1 to 1,000 objects"));
+        return Err(malformed_xml("the list must have 1 to 1,000 objects"));
     }
 
     let entries = delete_element.children_named("Object").map(parse_object).collect::<Result<Vec<_>, _>>()?;
     // An invalid version id fails only its own entry.
     let objects: Vec<DeleteObject> = entries.iter().filter_map(|(_, object)| object.clone().ok()).collect();
-    cx.subject = Subject::Objects(objects.iter().map(|object| object.key.clone()).collect());
+    cx.affected_resources = AffectedResources::Objects(objects.iter().map(|object| object.key.clone()).collect());
 
     let outcomes = if objects.is_empty() {
         Vec::new()
@@ -42,27 +42,31 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         let request = delete_objects::Request {
             bucket: cx.bucket(),
             objects,
-            bypass_governance: locks::bypass_governance(&cx.head)?,
+            bypass_governance: locks::requests_governance_bypass(&cx.head)?,
         };
         delete_objects::run(cx.cell(), &cx.caller()?, request).await?
     };
 
-    if let Subject::Objects(keys) = &mut cx.subject {
+    if let AffectedResources::Objects(keys) = &mut cx.affected_resources {
         let mut outcomes = outcomes.iter();
-        keys.retain(|_| matches!(outcomes.next(), Some(Ok(_) | Err(OpError::Unknown(_)))));
+        keys.retain(|_| matches!(outcomes.next(), Some(Ok(_) | Err(OpError::OutcomeUnknown(_)))));
     }
 
     let mut outcomes = outcomes.into_iter();
-    let versions =
-        delete_element.children_named("Object").map(|object| object.get("VersionId")).collect::<Result<Vec<_>, _>>()?;
-    Ok(Reply::document(Xml::document("DeleteResult", |xml| {
+    let versions = delete_element
+        .children_named("Object")
+        .map(|object| object.child_text("VersionId"))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(Reply::xml(XmlWriter::document("DeleteResult", |xml| {
         for ((key, object), version) in entries.iter().zip(versions) {
             let version = version.filter(|version| !version.is_empty());
             match object {
                 Err(error) => write_error(xml, key, version, error.clone()),
                 Ok(object) => match outcomes.next() {
                     Some(Ok(_)) if is_quiet => {}
-                    Some(Ok(delete_result)) => xml.group("Deleted", |xml| write_deleted(xml, object, delete_result)),
+                    Some(Ok(delete_result)) => {
+                        xml.parent_element("Deleted", |xml| write_deleted(xml, object, delete_result))
+                    }
                     Some(Err(error)) => write_error(xml, key, version, denials::explain_in_message(cx, error.into())),
                     None => write_error(xml, key, version, Code::InternalError.into()),
                 },
@@ -71,10 +75,10 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     })))
 }
 
-fn write_deleted(xml: &mut Xml, object: &DeleteObject, delete_result: DeleteResult) {
+fn write_deleted(xml: &mut XmlWriter, object: &DeleteObject, delete_result: DeleteResult) {
     xml.text("Key", &object.key);
     xml.optional_text("VersionId", object.version.map(version_id::format).as_deref());
-    if delete_result.is_marker {
+    if delete_result.is_delete_marker {
         xml.value("DeleteMarker", true);
         xml.optional_text("DeleteMarkerVersionId", delete_result.version.map(version_id::format).as_deref());
     }
@@ -83,30 +87,37 @@ fn write_deleted(xml: &mut Xml, object: &DeleteObject, delete_result: DeleteResu
 /// Parses one entry of the list. Returns its key, and either the object to delete or an error if its version id is
 /// invalid.
 pub(super) fn parse_object(element: &Element) -> Result<(String, Result<DeleteObject, Error>), Error> {
-    element.allow_only(&["Key", "VersionId", "ETag", "LastModifiedTime", "Size"])?;
-    let key = element.get("Key")?.ok_or_else(|| malformed("an object needs its Key"))?;
+    element.reject_unknown_children(&["Key", "VersionId", "ETag", "LastModifiedTime", "Size"])?;
+    let key = element.child_text("Key")?.ok_or_else(|| malformed_xml("an object needs its Key"))?;
     if key.is_empty() {
         return Err(Code::UserKeyMustBeSpecified.into());
     }
 
-    let if_match = element.get("ETag")?.map(|tag| match tag.trim() {
+    let if_match = element.child_text("ETag")?.map(|tag| match tag.trim() {
         "*" => EtagMatch::Any,
         tag => EtagMatch::OneOf(etag::parse(tag).into_iter().collect()),
     });
 
     let parse_date = |text: &str| {
-        parse_http(text)
-            .or_else(|| parse_document(text))
-            .ok_or_else(|| malformed("LastModifiedTime is not a valid date"))
+        parse_http_date(text)
+            .or_else(|| parse_xml_date(text))
+            .ok_or_else(|| malformed_xml("LastModifiedTime is not a valid date"))
     };
 
-    let modified = element.get("LastModifiedTime")?.map(parse_date).transpose()?;
-    let len = element.get("Size")?.map(|text| text.trim().parse().map_err(|_| malformed("Size must be a number")));
+    let modified = element.child_text("LastModifiedTime")?.map(parse_date).transpose()?;
+    let len =
+        element.child_text("Size")?.map(|text| text.trim().parse().map_err(|_| malformed_xml("Size must be a number")));
     let len = len.transpose()?;
-    let condition = Condition { if_match, if_none_match: None };
-    let version = parse_version_id(element.get("VersionId")?.map(str::trim).filter(|id| !id.is_empty()));
+    let condition = WriteCondition { if_match, if_none_match: None };
+    let version = parse_version_id(element.child_text("VersionId")?.map(str::trim).filter(|id| !id.is_empty()));
     let object = version.map_err(|_| Error::from(Code::NoSuchVersion));
-    let object = object.map(|version| DeleteObject { key: key.to_owned(), version, condition, modified, len });
+    let object = object.map(|version| DeleteObject {
+        key: key.to_owned(),
+        version,
+        condition,
+        if_match_modified_at: modified,
+        if_match_size: len,
+    });
     Ok((key.to_owned(), object))
 }
 
@@ -129,7 +140,7 @@ mod tests {
         let object = object.expect("the version id is valid");
         assert_eq!((key.as_str(), object.version), ("a\rb", Some(ClientVersionId::Null)));
         assert_eq!(object.condition.if_match, Some(EtagMatch::Any));
-        assert_eq!((object.len, object.modified), (Some(5), Some(Timestamp(784_111_777_000))));
+        assert_eq!((object.if_match_size, object.if_match_modified_at), (Some(5), Some(Timestamp(784_111_777_000))));
 
         let (_, object) = parse_object_xml("<Key>a</Key><VersionId>abc</VersionId>").expect("valid");
         assert_eq!(object.expect_err("the version id is invalid").code, Code::NoSuchVersion);

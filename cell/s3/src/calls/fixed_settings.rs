@@ -3,25 +3,25 @@
 
 use super::shared::{bucket_settings, change_bucket, require_bucket};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::command::BucketChange;
 use bulkhead_s3::Call;
 use http::StatusCode;
 
 /// GetBucketAccelerateConfiguration: no bucket has transfer acceleration.
-pub async fn acceleration(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
     let access = bucket_settings(cx, Call::GetBucketAccelerateConfiguration).await?.access;
     let status = access.is_acceleration_suspended.then_some("Suspended");
-    Ok(Reply::document(Xml::document("AccelerateConfiguration", |xml| xml.optional_text("Status", status))))
+    Ok(Reply::xml(XmlWriter::document("AccelerateConfiguration", |xml| xml.optional_text("Status", status))))
 }
 
 /// PutBucketAccelerateConfiguration.
-pub async fn put_acceleration(cx: &mut Context) -> Result<Reply, Error> {
-    check_acceleration(&cx.document)?;
+pub async fn put_acceleration(cx: &mut RequestContext) -> Result<Reply, Error> {
+    check_acceleration(&cx.xml_body)?;
     change_bucket(cx, Call::PutBucketAccelerateConfiguration, BucketChange::SuspendAcceleration).await
 }
 
@@ -30,23 +30,23 @@ pub(super) fn check_acceleration(document: &[u8]) -> Result<(), Error> {
 }
 
 /// GetBucketDefaultStorageClass: the default is always STANDARD.
-pub async fn storage_class(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn storage_class(cx: &mut RequestContext) -> Result<Reply, Error> {
     require_bucket(cx).await?;
-    Ok(Reply::document(Xml::document("DefaultStorageClassConfiguration", |xml| {
+    Ok(Reply::xml(XmlWriter::document("DefaultStorageClassConfiguration", |xml| {
         xml.text("DefaultStorageClass", "STANDARD");
     })))
 }
 
 /// GetBucketRequestPayment: the bucket's owner always pays.
-pub async fn request_payment(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
     require_bucket(cx).await?;
-    Ok(Reply::document(Xml::document("RequestPaymentConfiguration", |xml| xml.text("Payer", "BucketOwner"))))
+    Ok(Reply::xml(XmlWriter::document("RequestPaymentConfiguration", |xml| xml.text("Payer", "BucketOwner"))))
 }
 
 /// PutBucketRequestPayment: validates the request and checks the caller's permission. Nothing is stored, because only
 /// the default is accepted.
-pub async fn put_request_payment(cx: &mut Context) -> Result<Reply, Error> {
-    check_payer(&cx.document)?;
+pub async fn put_request_payment(cx: &mut RequestContext) -> Result<Reply, Error> {
+    check_payer(&cx.xml_body)?;
     bucket_settings(cx, Call::PutBucketRequestPayment).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
@@ -58,13 +58,13 @@ pub(super) fn check_payer(document: &[u8]) -> Result<(), Error> {
 /// Checks a configuration whose only element is `field`. S3 allows two values for it: `default` is accepted, and
 /// `unsupported` fails with `NotImplemented`.
 fn check_default(configuration: &Element, field: &str, default: &str, unsupported: &str) -> Result<(), Error> {
-    configuration.allow_only(&[field])?;
-    match configuration.get(field)?.map(str::trim) {
+    configuration.reject_unknown_children(&[field])?;
+    match configuration.child_text(field)?.map(str::trim) {
         Some(value) if value == default => Ok(()),
         Some(value) if value == unsupported => Err(Error::new(
             Code::NotImplemented,
             format!("The {field} {unsupported} is not implemented. Use {default}."),
         )),
-        Some(_) | None => Err(malformed(&format!("{field} must be {default} or {unsupported}"))),
+        Some(_) | None => Err(malformed_xml(&format!("{field} must be {default} or {unsupported}"))),
     }
 }

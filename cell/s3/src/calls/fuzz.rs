@@ -5,19 +5,19 @@ use super::{
     fixed_settings, lifecycle, listen, locks, logging, notifications, parse_source_name, public_access,
     read::parse_range,
     replication,
-    shared::{decode_token, encode_token},
+    shared::{decode_continuation_token, encode_continuation_token},
     tags, versioning, website,
 };
 use crate::{
     encryption::parse_encryption_context,
     error::Error,
-    xml::{Element, Xml},
+    xml::{Element, XmlWriter},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
-    date::{basic_date, document_date, http_date, parse_basic, parse_document, parse_http},
+    date::{amz_date, http_date, parse_amz_date, parse_http_date, parse_xml_date, xml_date},
     encryption::BucketEncryption,
-    lifecycle::{Day, FilterInput, Lifecycle, TransitionMinimum},
+    lifecycle::{DayLength, FilterInput, Lifecycle, TransitionMinSize},
     version::Tags,
 };
 use bulkhead_cell_ops::{etag, range::resolve, upload_id, version_id};
@@ -37,16 +37,22 @@ pub fn documents(input: &[u8]) {
     assert_round_trip(input, cors::read, |rules| cors::write(rules));
     assert_round_trip(input, public_access::read, |block| public_access::write(*block));
     assert_round_trip(input, locks::parse_configuration, |default| locks::write_configuration(*default));
-    assert_round_trip(input, |document| tags::read(document, tags::TagTarget::Bucket), write_tags);
+    assert_round_trip(input, |document| tags::parse_document(document, tags::TagTarget::Bucket), write_tags);
 
     let _ = super::restore_object::validate_request(input);
     if let Some(rules) = assert_round_trip(input, lifecycle::read, |rules| lifecycle::write(rules)) {
-        let lifecycle =
-            Lifecycle { revision: 1, rules, transition_minimum: TransitionMinimum::default(), paused: [].into() };
+        let lifecycle = Lifecycle {
+            revision: 1,
+            rules,
+            transition_min_size: TransitionMinSize::default(),
+            paused_rule_ids: [].into(),
+        };
         let filter_input = FilterInput { key: "logs/a", len: 5, tags: &[] };
-        let _ =
-            (lifecycle.expiry(&filter_input, NOW, Day::default()), lifecycle.marker_expiry("a", NOW, Day::default()));
-        let _ = lifecycle.noncurrent_expiry(&filter_input, Some(3), NOW, Day::default());
+        let _ = (
+            lifecycle.expiry(&filter_input, NOW, DayLength::default()),
+            lifecycle.delete_marker_expiry("a", NOW, DayLength::default()),
+        );
+        let _ = lifecycle.noncurrent_expiry(&filter_input, Some(3), NOW, DayLength::default());
     }
 
     if let Ok(Some(default)) = locks::parse_configuration(input) {
@@ -96,23 +102,23 @@ fn parse_bucket_encryption(document: &[u8]) -> Result<BucketEncryption, Error> {
 }
 
 fn write_tags(tags: &Tags) -> String {
-    Xml::document("Tagging", |xml| xml.group("TagSet", |xml| tags::write(xml, tags)))
+    XmlWriter::document("Tagging", |xml| xml.parent_element("TagSet", |xml| tags::write(xml, tags)))
 }
 
 /// Parses the input as a date, a range, an id, a token, an encryption context, a copy source and a
 /// ListenBucketNotification query.
 pub fn header_values(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
-    if let Some(time) = parse_basic(text) {
-        assert_eq!(parse_basic(&basic_date(time)), Some(time));
+    if let Some(time) = parse_amz_date(text) {
+        assert_eq!(parse_amz_date(&amz_date(time)), Some(time));
     }
-    if let Some(time) = parse_http(text) {
-        assert_eq!(parse_http(&http_date(time)), Some(time));
+    if let Some(time) = parse_http_date(text) {
+        assert_eq!(parse_http_date(&http_date(time)), Some(time));
     }
 
-    if let Some(time) = parse_document(text) {
-        let text = document_date(time);
-        assert_eq!(parse_document(&text).map(Timestamp::seconds), Some(time.seconds()), "{text}");
+    if let Some(time) = parse_xml_date(text) {
+        let text = xml_date(time);
+        assert_eq!(parse_xml_date(&text).map(Timestamp::unix_seconds), Some(time.unix_seconds()), "{text}");
     }
 
     if let Some(spec) = parse_range(text) {
@@ -133,8 +139,8 @@ pub fn header_values(input: &[u8]) {
     if let Ok(upload) = upload_id::parse(text) {
         assert_eq!(upload_id::format(upload), text);
     }
-    if let Ok(last_key) = decode_token(text) {
-        assert_eq!(decode_token(&encode_token(&last_key)).ok(), Some(last_key));
+    if let Ok(last_key) = decode_continuation_token(text) {
+        assert_eq!(decode_continuation_token(&encode_continuation_token(&last_key)).ok(), Some(last_key));
     }
 
     let _ = (

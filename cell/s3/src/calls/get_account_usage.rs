@@ -1,9 +1,9 @@
 //! Handles GetAccountUsage, a Bulkhead extension of S3. The response is JSON, and reports the usage history in the same
 //! format as the operator API.
 
-use super::shared::page_size;
+use super::shared::parse_page_size;
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
 };
@@ -16,12 +16,12 @@ use bulkhead_cell_ops::{
 use bulkhead_s3::Query;
 use http::header;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let request = parse_request(&cx.head.query)?;
     let limits = cx.api.protection.limiter.limits(cx.account()?);
     let usage = get_account_usage::run(cx.cell(), &cx.caller()?, request, limits).await?;
     let body = serde_json::to_string(&usage).map_err(|error| OpError::Internal(error.to_string()))?;
-    Ok(Reply::document(body).with_header(header::CONTENT_TYPE, "application/json"))
+    Ok(Reply::xml(body).with_header(header::CONTENT_TYPE, "application/json"))
 }
 
 fn parse_request(query: &Query) -> Result<Request, Error> {
@@ -42,5 +42,5 @@ fn parse_request(query: &Query) -> Result<Request, Error> {
         query.get("continuation-token").filter(|token| !token.is_empty()).map_or(Ok(0), str::parse::<u64>);
     let first_bucket_id =
         BucketId(first_bucket_id.map_err(|_| invalid("The continuation token provided is incorrect"))?);
-    Ok(Request { period_hours, periods, from: first_bucket_id, max_buckets: page_size(query, "max-buckets")? })
+    Ok(Request { period_hours, periods, from: first_bucket_id, max_buckets: parse_page_size(query, "max-buckets")? })
 }

@@ -2,14 +2,14 @@
 
 use super::read::{ReadResult, parse_read_request};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::Error,
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
 };
 use bulkhead_cell_ops::get_object;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let get_object::Response { head, range, len, body } =
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let get_object::Response { metadata: head, range, len, body } =
         get_object::run(cx.cell(), &cx.caller()?, parse_read_request(cx)?).await?;
-    ReadResult { object: head, range, len, content: Content::Stream(body) }.into_reply(&cx.head)
+    ReadResult { metadata: head, range, len, content: ReplyContent::Stream(body) }.into_reply(&cx.head)
 }

@@ -2,12 +2,12 @@
 
 use super::shared::{parse_version_id, write_checksum};
 use crate::{
-    context::Context,
+    context::RequestContext,
     encryption,
     error::{Code, Error},
     headers::{VERSION_ID, checksum_type_name},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_index::{
     date::http_date,
@@ -19,7 +19,7 @@ use http::header;
 
 const ATTRIBUTE_NAMES: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let header_values = cx.head.headers.get_all("x-amz-object-attributes").iter();
     let requested_names: Vec<&str> = header_values
         .filter_map(|value| value.to_str().ok())
@@ -41,7 +41,7 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         version: parse_version_id(cx.head.query.get("versionId"))?,
         after_part: cx.head.parse_header("x-amz-part-number-marker")?.unwrap_or(0),
         max_parts: cx.head.parse_header("x-amz-max-parts")?.unwrap_or(LIST_KEYS_MAX),
-        customer_key: encryption::CUSTOMER_KEY_HEADERS.read(&cx.head)?,
+        customer_key: encryption::CUSTOMER_KEY_HEADERS.parse_key(&cx.head)?,
     };
 
     let part_marker = request.after_part;
@@ -50,21 +50,21 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     let head = &result.head;
     let checksum = result.head.checksum.as_ref();
 
-    let document = Xml::document("GetObjectAttributesResponse", |xml| {
+    let document = XmlWriter::document("GetObjectAttributesResponse", |xml| {
         if is_requested("ETag") {
             xml.text("ETag", &etag::format(&head.etag));
         }
 
         if let Some(checksum) = checksum.filter(|_| is_requested("Checksum")) {
-            xml.group("Checksum", |xml| {
+            xml.parent_element("Checksum", |xml| {
                 // In this call, S3 returns a composite checksum without its `-<part count>` suffix.
                 write_checksum(xml, Some(checksum), None);
                 xml.text("ChecksumType", checksum_type_name(checksum.kind));
             });
         }
 
-        if let Some(parts) = head.parts.filter(|_| is_requested("ObjectParts")) {
-            xml.group("ObjectParts", |xml| {
+        if let Some(parts) = head.part_count.filter(|_| is_requested("ObjectParts")) {
+            xml.parent_element("ObjectParts", |xml| {
                 xml.value("PartsCount", parts);
                 // Parts are listed only if the object has a composite checksum.
                 let Some(checksum) = checksum.filter(|checksum| checksum.kind == ChecksumKind::Composite) else {
@@ -77,7 +77,7 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 
                 for part in &result.parts {
                     let part_checksum = part.checksum.clone().map(|value| Checksum { value, ..*checksum });
-                    xml.group("Part", |xml| {
+                    xml.parent_element("Part", |xml| {
                         xml.value("PartNumber", part.number);
                         xml.value("Size", part.len);
                         write_checksum(xml, part_checksum.as_ref(), None);
@@ -87,14 +87,14 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         }
 
         if is_requested("StorageClass") {
-            xml.text("StorageClass", head.headers.class().name());
+            xml.text("StorageClass", head.headers.storage_class().name());
         }
         if is_requested("ObjectSize") {
             xml.value("ObjectSize", head.len);
         }
     });
 
-    let reply = Reply::document(document).with_header(header::LAST_MODIFIED, http_date(head.modified));
+    let reply = Reply::xml(document).with_header(header::LAST_MODIFIED, http_date(head.modified_at));
     Ok(match head.version {
         Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
         None => reply,

@@ -1,11 +1,11 @@
 //! Handles the S3 HeadBucket call.
 
 use super::shared::{DEFAULT_REGION, require_bucket};
-use crate::{context::Context, error::Error, reply::Reply};
+use crate::{context::RequestContext, error::Error, reply::Reply};
 use bulkhead_model::headers;
 use http::{HeaderName, StatusCode};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let bucket = require_bucket(cx).await?;
     let region = bucket.location.unwrap_or_else(|| DEFAULT_REGION.to_owned());
     let reply = Reply::empty(StatusCode::OK).with_header(HeaderName::from_static("x-amz-bucket-region"), region);

@@ -1,11 +1,11 @@
 //! Handles the S3 HeadObject call.
 
 use super::read::{ReadResult, empty_content, parse_read_request};
-use crate::{context::Context, error::Error, reply::Reply};
+use crate::{context::RequestContext, error::Error, reply::Reply};
 use bulkhead_cell_ops::head_object;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let head_object::Response { head, range, len, .. } =
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let head_object::Response { metadata: head, range, len, .. } =
         head_object::run(cx.cell(), &cx.caller()?, parse_read_request(cx)?).await?;
-    ReadResult { object: head, range, len, content: empty_content() }.into_reply(&cx.head)
+    ReadResult { metadata: head, range, len, content: empty_content() }.into_reply(&cx.head)
 }

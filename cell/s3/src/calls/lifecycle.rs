@@ -1,19 +1,19 @@
 //! The lifecycle rules of a bucket.
 
 use super::{
-    shared::{bucket_settings, change_bucket, no_content},
+    shared::{bucket_settings, change_bucket, with_no_content_status},
     tags, transitions,
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
-    date::{document_date, parse_document},
-    lifecycle::{Expiration, Filter, FilterForm, NoncurrentExpiration, Rule, TransitionMinimum},
+    date::{parse_xml_date, xml_date},
+    lifecycle::{Expiration, FilterXmlForm, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
 };
 use bulkhead_cell_limits::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, NEWER_VERSIONS_MAX, RULE_ID_CHARACTERS_MAX};
 use bulkhead_model::{Timestamp, headers};
@@ -21,13 +21,16 @@ use bulkhead_s3::Call;
 use http::HeaderName;
 
 /// GetBucketLifecycleConfiguration.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let lifecycle = bucket_settings(cx, Call::GetBucketLifecycleConfiguration).await?.lifecycle;
     let lifecycle = lifecycle.ok_or(Code::NoSuchLifecycleConfiguration)?;
-    let paused_flags: String =
-        lifecycle.rules.iter().map(|rule| if lifecycle.paused.contains(&rule.id) { '1' } else { '0' }).collect();
-    Ok(Reply::document(write(&lifecycle.rules))
-        .with_header(MINIMUM_SIZE_HEADER, minimum_size_name(lifecycle.transition_minimum))
+    let paused_flags: String = lifecycle
+        .rules
+        .iter()
+        .map(|rule| if lifecycle.paused_rule_ids.contains(&rule.id) { '1' } else { '0' })
+        .collect();
+    Ok(Reply::xml(write(&lifecycle.rules))
+        .with_header(MINIMUM_SIZE_HEADER, minimum_size_name(lifecycle.transition_min_size))
         .with_header(PAUSED_RULES_HEADER, paused_flags))
 }
 
@@ -38,42 +41,42 @@ const PAUSED_RULES_HEADER: HeaderName = HeaderName::from_static(headers::PAUSED_
 pub const MINIMUM_SIZE_HEADER: HeaderName = HeaderName::from_static("x-amz-transition-default-minimum-object-size");
 
 /// Returns the value of [`MINIMUM_SIZE_HEADER`] that represents `minimum`.
-pub fn minimum_size_name(minimum: TransitionMinimum) -> &'static str {
+pub fn minimum_size_name(minimum: TransitionMinSize) -> &'static str {
     match minimum {
-        TransitionMinimum::All128K => "all_storage_classes_128K",
-        TransitionMinimum::VariesByClass => "varies_by_storage_class",
+        TransitionMinSize::AllClasses128K => "all_storage_classes_128K",
+        TransitionMinSize::VariesByClass => "varies_by_storage_class",
     }
 }
 
 /// PutBucketLifecycleConfiguration: replaces all rules.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let rules = read(&cx.document)?;
-    let minimum = match cx.head.text("x-amz-transition-default-minimum-object-size")? {
-        None => TransitionMinimum::default(),
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let rules = read(&cx.xml_body)?;
+    let minimum = match cx.head.header_text("x-amz-transition-default-minimum-object-size")? {
+        None => TransitionMinSize::default(),
         Some(text) => {
-            let minimums = [TransitionMinimum::All128K, TransitionMinimum::VariesByClass];
+            let minimums = [TransitionMinSize::AllClasses128K, TransitionMinSize::VariesByClass];
             let minimum = minimums.into_iter().find(|minimum| minimum_size_name(*minimum) == text);
             minimum
                 .ok_or_else(|| Error::new(Code::InvalidArgument, format!("{MINIMUM_SIZE_HEADER} is invalid: {text}")))?
         }
     };
 
-    let change = BucketChange::Lifecycle { rules, minimum };
+    let change = BucketChange::Lifecycle { rules, transition_minimum: minimum };
     Ok(change_bucket(cx, Call::PutBucketLifecycleConfiguration, change)
         .await?
         .with_header(MINIMUM_SIZE_HEADER, minimum_size_name(minimum)))
 }
 
 /// DeleteBucketLifecycle.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
-    let change = BucketChange::Lifecycle { rules: Vec::new(), minimum: TransitionMinimum::default() };
-    no_content(change_bucket(cx, Call::DeleteBucketLifecycle, change).await)
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let change = BucketChange::Lifecycle { rules: Vec::new(), transition_minimum: TransitionMinSize::default() };
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketLifecycle, change).await)
 }
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Reads `<LifecycleConfiguration>`.
-pub fn read(document: &[u8]) -> Result<Vec<Rule>, Error> {
+pub fn read(document: &[u8]) -> Result<Vec<LifecycleRule>, Error> {
     if document.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
@@ -82,11 +85,11 @@ pub fn read(document: &[u8]) -> Result<Vec<Rule>, Error> {
     }
 
     let configuration = Element::parse(document, "LifecycleConfiguration")?;
-    configuration.allow_only(&["Rule"])?;
+    configuration.reject_unknown_children(&["Rule"])?;
     let rules = configuration.children_named("Rule").zip(1..).map(|(rule, number)| self::parse_rule(rule, number));
     let rules = rules.collect::<Result<Vec<_>, _>>()?;
     if !(1..=LIFECYCLE_RULES_MAX).contains(&rules.len()) {
-        return Err(malformed(&format!("there must be 1 to {LIFECYCLE_RULES_MAX} rules")));
+        return Err(malformed_xml(&format!("there must be 1 to {LIFECYCLE_RULES_MAX} rules")));
     }
 
     for (index, rule) in rules.iter().enumerate() {
@@ -102,8 +105,8 @@ fn invalid_argument(message: &'static str) -> Error {
     Error::new(Code::InvalidArgument, message)
 }
 
-fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
-    rule.allow_only(&[
+fn parse_rule(rule: &Element, number: usize) -> Result<LifecycleRule, Error> {
+    rule.reject_unknown_children(&[
         "ID",
         "Prefix",
         "Filter",
@@ -115,30 +118,31 @@ fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
         transitions::NONCURRENT_ELEMENT,
     ])?;
 
-    let id = rule.get("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
+    let id = rule.child_text("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
     if id.chars().count() > RULE_ID_CHARACTERS_MAX {
         return Err(invalid_argument("ID length should not exceed allowed limit of 255"));
     }
 
-    let is_enabled = match rule.get("Status")?.map(str::trim) {
+    let is_enabled = match rule.child_text("Status")?.map(str::trim) {
         Some("Enabled") => true,
         Some("Disabled") => false,
-        Some(_) | None => return Err(malformed("the Status of a Rule must be Enabled or Disabled")),
+        Some(_) | None => return Err(malformed_xml("the Status of a Rule must be Enabled or Disabled")),
     };
 
-    let parsed_rule = Rule {
+    let parsed_rule = LifecycleRule {
         id,
         is_enabled,
         filter: parse_filter(rule)?,
         expiration: rule.children_named("Expiration").next().map(parse_expiration).transpose()?,
-        noncurrent: rule
+        noncurrent_expiration: rule
             .children_named("NoncurrentVersionExpiration")
             .next()
             .map(parse_noncurrent_expiration)
             .transpose()?,
         abort_uploads_days: match rule.children_named("AbortIncompleteMultipartUpload").next() {
             Some(abort) => Some(
-                parse_days(abort, "DaysAfterInitiation")?.ok_or_else(|| malformed("DaysAfterInitiation is missing"))?,
+                parse_days(abort, "DaysAfterInitiation")?
+                    .ok_or_else(|| malformed_xml("DaysAfterInitiation is missing"))?,
             ),
             None => None,
         },
@@ -146,7 +150,7 @@ fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
     };
 
     let has_delete_action = parsed_rule.expiration.is_some()
-        || parsed_rule.noncurrent.is_some()
+        || parsed_rule.noncurrent_expiration.is_some()
         || parsed_rule.abort_uploads_days.is_some();
     if !has_delete_action && parsed_rule.transitions.is_empty() {
         return Err(Error::new(Code::InvalidRequest, "At least one action needs to be specified in a rule"));
@@ -166,7 +170,7 @@ fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
 
 /// Parses a positive number of days.
 fn parse_days(element: &Element, name: &'static str) -> Result<Option<u32>, Error> {
-    let Some(text) = element.get(name)? else { return Ok(None) };
+    let Some(text) = element.child_text(name)? else { return Ok(None) };
     let days = text.trim().parse().ok().filter(|days| *days > 0 && i32::try_from(*days).is_ok());
     days.map(Some).ok_or_else(|| {
         Error::new(Code::InvalidArgument, format!("'{name}' for {} action must be a positive integer", element.name))
@@ -174,31 +178,31 @@ fn parse_days(element: &Element, name: &'static str) -> Result<Option<u32>, Erro
 }
 
 fn parse_expiration(expiration: &Element) -> Result<Expiration, Error> {
-    expiration.allow_only(&["Days", "Date", "ExpiredObjectDeleteMarker"])?;
-    let expires_markers = match expiration.get("ExpiredObjectDeleteMarker")?.map(str::trim) {
+    expiration.reject_unknown_children(&["Days", "Date", "ExpiredObjectDeleteMarker"])?;
+    let expires_markers = match expiration.child_text("ExpiredObjectDeleteMarker")?.map(str::trim) {
         None => None,
         Some(text) if text.eq_ignore_ascii_case("true") => Some(true),
         Some(text) if text.eq_ignore_ascii_case("false") => Some(false),
-        Some(_) => return Err(malformed("ExpiredObjectDeleteMarker must be true or false")),
+        Some(_) => return Err(malformed_xml("ExpiredObjectDeleteMarker must be true or false")),
     };
 
-    match (parse_days(expiration, "Days")?, expiration.get("Date")?, expires_markers) {
+    match (parse_days(expiration, "Days")?, expiration.child_text("Date")?, expires_markers) {
         (Some(days), None, None | Some(false)) => Ok(Expiration::Days(days)),
         (None, Some(date), None | Some(false)) => parse_midnight_date(date).map(Expiration::Date),
         (None, None, Some(true)) => Ok(Expiration::ExpiredDeleteMarkers),
         (None, None, Some(false)) => Ok(Expiration::Never),
-        (_, _, _) => Err(malformed("an Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")),
+        (_, _, _) => Err(malformed_xml("an Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")),
     }
 }
 
 fn parse_noncurrent_expiration(expiration: &Element) -> Result<NoncurrentExpiration, Error> {
-    expiration.allow_only(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
-    let days = parse_days(expiration, "NoncurrentDays")?.ok_or_else(|| malformed("NoncurrentDays is missing"))?;
-    Ok(NoncurrentExpiration { days, keep: parse_newer_versions(expiration)? })
+    expiration.reject_unknown_children(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
+    let days = parse_days(expiration, "NoncurrentDays")?.ok_or_else(|| malformed_xml("NoncurrentDays is missing"))?;
+    Ok(NoncurrentExpiration { days, versions_to_keep: parse_newer_versions(expiration)? })
 }
 
 pub(super) fn parse_newer_versions(action: &Element) -> Result<Option<u32>, Error> {
-    let Some(text) = action.get("NewerNoncurrentVersions")? else { return Ok(None) };
+    let Some(text) = action.child_text("NewerNoncurrentVersions")? else { return Ok(None) };
     let versions_to_keep =
         text.trim().parse().ok().filter(|versions_to_keep| (1..=NEWER_VERSIONS_MAX).contains(versions_to_keep));
     versions_to_keep
@@ -207,32 +211,32 @@ pub(super) fn parse_newer_versions(action: &Element) -> Result<Option<u32>, Erro
 }
 
 pub(super) fn parse_midnight_date(date: &str) -> Result<Timestamp, Error> {
-    let date = parse_document(date).ok_or_else(|| malformed("the Date of an action is not a valid date"))?;
+    let date = parse_xml_date(date).ok_or_else(|| malformed_xml("the Date of an action is not a valid date"))?;
     if date.0.is_multiple_of(DAY_MS) { Ok(date) } else { Err(invalid_argument("'Date' must be at midnight GMT")) }
 }
 
-pub(super) fn parse_filter(rule: &Element) -> Result<Filter, Error> {
-    let filters = (rule.get("Prefix")?, rule.children_named("Filter").next());
+pub(super) fn parse_filter(rule: &Element) -> Result<ObjectFilter, Error> {
+    let filters = (rule.child_text("Prefix")?, rule.children_named("Filter").next());
     let (conditions, form) = match filters {
         (Some(prefix), None) => {
             let prefix = Some(prefix.to_owned());
-            return Ok(Filter { form: FilterForm::RulePrefix, prefix, ..Filter::default() });
+            return Ok(ObjectFilter { xml_form: FilterXmlForm::RulePrefix, prefix, ..ObjectFilter::default() });
         }
         (None, Some(filter)) => match filter.children_named("And").next() {
-            Some(and_element) if filter.children.len() == 1 => (and_element, FilterForm::And),
-            Some(_) => return Err(malformed("a Filter that contains And must not contain other elements")),
+            Some(and_element) if filter.children.len() == 1 => (and_element, FilterXmlForm::And),
+            Some(_) => return Err(malformed_xml("a Filter that contains And must not contain other elements")),
             None if filter.children.len() > 1 => {
-                return Err(malformed("multiple conditions in a Filter must be wrapped in And"));
+                return Err(malformed_xml("multiple conditions in a Filter must be wrapped in And"));
             }
-            None => (filter, FilterForm::Single),
+            None => (filter, FilterXmlForm::Single),
         },
-        (_, _) => return Err(malformed("a Rule needs either Filter or Prefix")),
+        (_, _) => return Err(malformed_xml("a Rule needs either Filter or Prefix")),
     };
 
-    conditions.allow_only(&["Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"])?;
+    conditions.reject_unknown_children(&["Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"])?;
     let parse_size = |name: &str| {
-        let text = conditions.get(name)?;
-        text.map(|text| text.trim().parse().map_err(|_| malformed(&format!("{name} must be a number")))).transpose()
+        let text = conditions.child_text(name)?;
+        text.map(|text| text.trim().parse().map_err(|_| malformed_xml(&format!("{name} must be a number")))).transpose()
     };
 
     let larger_than = parse_size("ObjectSizeGreaterThan")?;
@@ -241,10 +245,10 @@ pub(super) fn parse_filter(rule: &Element) -> Result<Filter, Error> {
         return Err(invalid_argument("'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'"));
     }
 
-    Ok(Filter {
-        form,
-        prefix: conditions.get("Prefix")?.map(str::to_owned),
-        tags: tags::check(
+    Ok(ObjectFilter {
+        xml_form: form,
+        prefix: conditions.child_text("Prefix")?.map(str::to_owned),
+        tags: tags::validate(
             conditions.children_named("Tag").map(tags::parse_tag).collect::<Result<_, _>>()?,
             tags::TagTarget::Object,
         )?,
@@ -254,29 +258,29 @@ pub(super) fn parse_filter(rule: &Element) -> Result<Filter, Error> {
 }
 
 /// Writes the rules in the form in which the client sent them.
-pub fn write(rules: &[Rule]) -> String {
-    Xml::document("LifecycleConfiguration", |xml| {
-        rules.iter().for_each(|rule| xml.group("Rule", |xml| write_rule(xml, rule)))
+pub fn write(rules: &[LifecycleRule]) -> String {
+    XmlWriter::document("LifecycleConfiguration", |xml| {
+        rules.iter().for_each(|rule| xml.parent_element("Rule", |xml| write_rule(xml, rule)))
     })
 }
 
-fn write_rule(xml: &mut Xml, rule: &Rule) {
+fn write_rule(xml: &mut XmlWriter, rule: &LifecycleRule) {
     xml.text("ID", &rule.id);
     write_filter(xml, &rule.filter);
     xml.text("Status", if rule.is_enabled { "Enabled" } else { "Disabled" });
     transitions::write(xml, &rule.transitions);
     if let Some(expiration) = rule.expiration {
-        xml.group("Expiration", |xml| match expiration {
+        xml.parent_element("Expiration", |xml| match expiration {
             Expiration::Days(days) => xml.value("Days", days),
-            Expiration::Date(date) => xml.text("Date", &document_date(date)),
+            Expiration::Date(date) => xml.text("Date", &xml_date(date)),
             Expiration::ExpiredDeleteMarkers | Expiration::Never => {
                 xml.value("ExpiredObjectDeleteMarker", expiration == Expiration::ExpiredDeleteMarkers);
             }
         });
     }
 
-    if let Some(NoncurrentExpiration { days, keep }) = rule.noncurrent {
-        xml.group("NoncurrentVersionExpiration", |xml| {
+    if let Some(NoncurrentExpiration { days, versions_to_keep: keep }) = rule.noncurrent_expiration {
+        xml.parent_element("NoncurrentVersionExpiration", |xml| {
             xml.value("NoncurrentDays", days);
             if let Some(keep) = keep {
                 xml.value("NewerNoncurrentVersions", keep);
@@ -285,19 +289,21 @@ fn write_rule(xml: &mut Xml, rule: &Rule) {
     }
 
     if let Some(days) = rule.abort_uploads_days {
-        xml.group("AbortIncompleteMultipartUpload", |xml| xml.value("DaysAfterInitiation", days));
+        xml.parent_element("AbortIncompleteMultipartUpload", |xml| xml.value("DaysAfterInitiation", days));
     }
 }
 
-pub(super) fn write_filter(xml: &mut Xml, filter: &Filter) {
-    match filter.form {
-        FilterForm::RulePrefix => xml.text("Prefix", filter.prefix.as_deref().unwrap_or_default()),
-        FilterForm::Single => xml.group("Filter", |xml| write_conditions(xml, filter)),
-        FilterForm::And => xml.group("Filter", |xml| xml.group("And", |xml| write_conditions(xml, filter))),
+pub(super) fn write_filter(xml: &mut XmlWriter, filter: &ObjectFilter) {
+    match filter.xml_form {
+        FilterXmlForm::RulePrefix => xml.text("Prefix", filter.prefix.as_deref().unwrap_or_default()),
+        FilterXmlForm::Single => xml.parent_element("Filter", |xml| write_conditions(xml, filter)),
+        FilterXmlForm::And => {
+            xml.parent_element("Filter", |xml| xml.parent_element("And", |xml| write_conditions(xml, filter)))
+        }
     }
 }
 
-fn write_conditions(xml: &mut Xml, filter: &Filter) {
+fn write_conditions(xml: &mut XmlWriter, filter: &ObjectFilter) {
     xml.optional_text("Prefix", filter.prefix.as_deref());
     tags::write(xml, &filter.tags);
     for (name, size) in [("ObjectSizeGreaterThan", filter.larger_than), ("ObjectSizeLessThan", filter.smaller_than)] {

@@ -1,16 +1,16 @@
 //! Handles the S3 ListBuckets call.
 
-use super::shared::{DEFAULT_REGION, decode_token, encode_token, write_owner};
+use super::shared::{DEFAULT_REGION, decode_continuation_token, encode_continuation_token, write_owner};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
-use bulkhead_cell_index::date::document_date;
+use bulkhead_cell_index::date::xml_date;
 use bulkhead_cell_ops::list_buckets;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
     let max = match query.get("max-buckets") {
         None => None,
@@ -21,29 +21,33 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 
     let region = query.get("bucket-region");
     let prefix = query.get("prefix");
-    let after = query.get("continuation-token").filter(|token| !token.is_empty()).map(decode_token).transpose()?;
-    let request = list_buckets::Request { prefix: prefix.map(str::to_owned), after, max };
+    let after =
+        query.get("continuation-token").filter(|token| !token.is_empty()).map(decode_continuation_token).transpose()?;
+    let request = list_buckets::Request { prefix: prefix.map(str::to_owned), start_after: after, entries_max: max };
     let listing = list_buckets::run(cx.cell(), &cx.caller()?, request).await?;
 
-    Ok(Reply::document(Xml::document("ListAllMyBucketsResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListAllMyBucketsResult", |xml| {
         write_owner(xml, "Owner", &listing.owner);
-        xml.group("Buckets", |xml| {
+        xml.parent_element("Buckets", |xml| {
             for bucket in &listing.buckets {
                 let bucket_region = bucket.location.as_deref().unwrap_or(DEFAULT_REGION);
                 if region.is_some_and(|region| region != bucket_region) {
                     continue;
                 }
 
-                xml.group("Bucket", |xml| {
+                xml.parent_element("Bucket", |xml| {
                     xml.text("Name", &bucket.name);
-                    xml.text("CreationDate", &document_date(bucket.created));
+                    xml.text("CreationDate", &xml_date(bucket.created));
                     // As in S3, the region is returned only to clients that paginate or filter by region.
                     xml.optional_text("BucketRegion", (max.is_some() || region.is_some()).then_some(bucket_region));
                 });
             }
         });
 
-        xml.optional_text("ContinuationToken", listing.next.as_deref().map(encode_token).as_deref());
+        xml.optional_text(
+            "ContinuationToken",
+            listing.next_marker.as_deref().map(encode_continuation_token).as_deref(),
+        );
         xml.optional_text("Prefix", prefix);
     })))
 }

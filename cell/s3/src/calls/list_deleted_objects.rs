@@ -3,52 +3,52 @@
 
 use super::{
     list_objects::write_object_fields,
-    shared::{ListParameters, decode_token, encode_token},
+    shared::{ListParameters, decode_continuation_token, encode_continuation_token},
 };
-use crate::{context::Context, error::Error, reply::Reply, xml::Xml};
-use bulkhead_cell_index::date::exact_date;
+use crate::{context::RequestContext, error::Error, reply::Reply, xml::XmlWriter};
+use bulkhead_cell_index::date::xml_date_with_millis;
 use bulkhead_cell_ops::{list_deleted_objects, list_objects::Request};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let list_parameters = ListParameters::read(&cx.head.query, "max-keys")?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let list_parameters = ListParameters::from_query(&cx.head.query, "max-keys")?;
     let request = Request {
         bucket: cx.bucket(),
         prefix: list_parameters.prefix.clone(),
         delimiter: list_parameters.delimiter.clone(),
-        after: cx
+        start_after: cx
             .head
             .query
             .get("continuation-token")
             .filter(|token| !token.is_empty())
-            .map(decode_token)
+            .map(decode_continuation_token)
             .transpose()?,
-        max: list_parameters.max_entries,
+        entries_max: list_parameters.max_entries,
     };
 
     let listing = list_deleted_objects::run(cx.cell(), &cx.caller()?, request).await?;
-    Ok(Reply::document(Xml::document("ListDeletedObjectsResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListDeletedObjectsResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
         if let Some(window) = listing.window {
-            xml.group("Window", |xml| {
+            xml.parent_element("Window", |xml| {
                 xml.value("Days", window.days);
-                xml.text("Earliest", &exact_date(window.earliest));
-                xml.text("Latest", &exact_date(window.latest));
+                xml.text("Earliest", &xml_date_with_millis(window.earliest));
+                xml.text("Latest", &xml_date_with_millis(window.latest));
             });
         }
 
         xml.value("IsTruncated", listing.next.is_some());
-        xml.optional_text("NextContinuationToken", listing.next.as_deref().map(encode_token).as_deref());
+        xml.optional_text("NextContinuationToken", listing.next.as_deref().map(encode_continuation_token).as_deref());
         for entry in &listing.objects {
-            xml.group("Contents", |xml| {
-                xml.text("Key", &list_parameters.encode(&entry.object.key));
+            xml.parent_element("Contents", |xml| {
+                xml.text("Key", &list_parameters.encode_key(&entry.object.key));
                 write_object_fields(xml, &entry.object);
-                xml.text("DeletedAt", &exact_date(entry.deleted_at));
-                xml.text("ReadableAt", &exact_date(entry.readable_at));
+                xml.text("DeletedAt", &xml_date_with_millis(entry.deleted_at));
+                xml.text("ReadableAt", &xml_date_with_millis(entry.readable_at));
                 xml.text("Alias", &entry.alias);
             });
         }
 
-        list_parameters.write_prefixes(xml, &listing.prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.prefixes);
     })))
 }

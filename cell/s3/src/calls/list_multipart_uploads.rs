@@ -1,18 +1,18 @@
 //! Handles the S3 ListMultipartUploads call.
 
-use super::shared::{ListParameters, write_checksum_method, write_owner};
+use super::shared::{ListParameters, write_checksum_algorithm_and_type, write_owner};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
-use bulkhead_cell_index::date::document_date;
+use bulkhead_cell_index::date::xml_date;
 use bulkhead_cell_ops::{list_multipart_uploads, upload_id};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let list_parameters = ListParameters::read(query, "max-uploads")?;
+    let list_parameters = ListParameters::from_query(query, "max-uploads")?;
     let key_marker = query.get("key-marker").unwrap_or_default();
     let upload_marker = query.get("upload-id-marker").unwrap_or_default();
 
@@ -33,34 +33,34 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         prefix,
         delimiter,
         after,
-        max: list_parameters.max_entries,
+        entries_max: list_parameters.max_entries,
     };
 
     let listing = list_multipart_uploads::run(cx.cell(), &cx.caller()?, request).await?;
     let next_markers = listing.next.filter(|_| list_parameters.max_entries > 0);
-    Ok(Reply::document(Xml::document("ListMultipartUploadsResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListMultipartUploadsResult", |xml| {
         xml.text("Bucket", &cx.bucket());
-        xml.text("KeyMarker", &list_parameters.encode(key_marker));
+        xml.text("KeyMarker", &list_parameters.encode_key(key_marker));
         xml.text("UploadIdMarker", upload_marker);
         if let Some((key, upload)) = &next_markers {
-            xml.text("NextKeyMarker", &list_parameters.encode(key));
+            xml.text("NextKeyMarker", &list_parameters.encode_key(key));
             xml.text("NextUploadIdMarker", &upload.map(upload_id::format).unwrap_or_default());
         }
 
         list_parameters.write(xml, "MaxUploads");
         xml.value("IsTruncated", next_markers.is_some());
         for entry in &listing.uploads {
-            xml.group("Upload", |xml| {
-                xml.text("Key", &list_parameters.encode(&entry.key));
-                xml.text("UploadId", &upload_id::format(entry.upload));
+            xml.parent_element("Upload", |xml| {
+                xml.text("Key", &list_parameters.encode_key(&entry.key));
+                xml.text("UploadId", &upload_id::format(entry.upload_id));
                 write_owner(xml, "Initiator", &listing.owner);
                 write_owner(xml, "Owner", &listing.owner);
                 xml.text("StorageClass", entry.class.name());
-                xml.text("Initiated", &document_date(entry.initiated));
-                write_checksum_method(xml, entry.checksum);
+                xml.text("Initiated", &xml_date(entry.initiated));
+                write_checksum_algorithm_and_type(xml, entry.checksum);
             });
         }
 
-        list_parameters.write_prefixes(xml, &listing.prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.prefixes);
     })))
 }

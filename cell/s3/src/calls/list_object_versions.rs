@@ -2,20 +2,20 @@
 
 use super::{
     list_objects::write_class,
-    shared::{ListParameters, parse_version_id, write_checksum_method, write_etag, write_owner},
+    shared::{ListParameters, parse_version_id, write_checksum_algorithm_and_type, write_etag, write_owner},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
-use bulkhead_cell_index::{date::document_date, list::ListedVersion, version::ClientVersionId};
+use bulkhead_cell_index::{date::xml_date, list::ListedVersion, version::ClientVersionId};
 use bulkhead_cell_ops::{list_object_versions, version_id};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let list_parameters = ListParameters::read(query, "max-keys")?;
+    let list_parameters = ListParameters::from_query(query, "max-keys")?;
     let key_marker = query.get("key-marker").unwrap_or_default();
     let version_marker = query.get("version-id-marker");
     if version_marker.is_some_and(|marker| !marker.is_empty()) && key_marker.is_empty() {
@@ -34,13 +34,13 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 
     let list_object_versions::Response { page: listing, owner } =
         list_object_versions::run(cx.cell(), &cx.caller()?, request).await?;
-    Ok(Reply::document(Xml::document("ListVersionsResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListVersionsResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
-        xml.text("KeyMarker", &list_parameters.encode(key_marker));
+        xml.text("KeyMarker", &list_parameters.encode_key(key_marker));
         xml.text("VersionIdMarker", version_marker.unwrap_or_default());
-        if let Some(next) = &listing.next {
-            xml.text("NextKeyMarker", &list_parameters.encode(&next.key));
+        if let Some(next) = &listing.next_marker {
+            xml.text("NextKeyMarker", &list_parameters.encode_key(&next.key));
             // Return the internal id even for the `null` version, so that the listing can continue at this position if
             // that version is deleted before the next page is requested.
             xml.optional_text(
@@ -49,29 +49,29 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
             );
         }
 
-        xml.value("IsTruncated", listing.next.is_some());
+        xml.value("IsTruncated", listing.next_marker.is_some());
         for entry in &listing.versions {
-            xml.group(if entry.head.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
+            xml.parent_element(if entry.head.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
                 write_version(xml, &list_parameters, entry);
                 write_owner(xml, "Owner", &owner);
             });
         }
 
-        list_parameters.write_prefixes(xml, &listing.common_prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.common_prefixes);
     })))
 }
 
-fn write_version(xml: &mut Xml, list_parameters: &ListParameters, entry: &ListedVersion) {
-    xml.text("Key", &list_parameters.encode(&entry.key));
+fn write_version(xml: &mut XmlWriter, list_parameters: &ListParameters, entry: &ListedVersion) {
+    xml.text("Key", &list_parameters.encode_key(&entry.key));
     xml.text("VersionId", &version_id::format(entry.version.client_version_id()));
     xml.value("IsLatest", entry.is_latest);
 
     let Some(head) = &entry.head else {
-        return xml.text("LastModified", &document_date(entry.version.id.written_at()));
+        return xml.text("LastModified", &xml_date(entry.version.id.written_at()));
     };
-    xml.text("LastModified", &document_date(head.modified));
+    xml.text("LastModified", &xml_date(head.modified_at));
     write_etag(xml, &head.etag);
-    write_checksum_method(xml, head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)));
+    write_checksum_algorithm_and_type(xml, head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)));
     xml.value("Size", head.len);
     write_class(xml, entry.class);
 }

@@ -1,33 +1,33 @@
 //! Handles the S3 ListObjects call. Also contains the code that it shares with ListObjectsV2 and ListObjectVersions.
 
-use super::shared::{ListParameters, write_checksum_method, write_etag, write_owner};
-use crate::{context::Context, error::Error, headers::RESTORED_UNTIL, reply::Reply, xml::Xml};
-use bulkhead_cell_index::{date::document_date, storage_class::StorageClass};
+use super::shared::{ListParameters, write_checksum_algorithm_and_type, write_etag, write_owner};
+use crate::{context::RequestContext, error::Error, headers::RESTORED_UNTIL, reply::Reply, xml::XmlWriter};
+use bulkhead_cell_index::{date::xml_date, storage_class::StorageClass};
 use bulkhead_cell_ops::{Owner, list_objects};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let list_parameters = ListParameters::read(&cx.head.query, "max-keys")?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let list_parameters = ListParameters::from_query(&cx.head.query, "max-keys")?;
     let marker = cx.head.query.get("marker").unwrap_or_default();
     let listing = list(cx, &list_parameters, Some(marker.to_owned())).await?;
-    Ok(Reply::document(Xml::document("ListBucketResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListBucketResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
-        xml.text("Marker", &list_parameters.encode(marker));
+        xml.text("Marker", &list_parameters.encode_key(marker));
 
         // Without a delimiter S3 sends no NextMarker: clients use the last key.
-        if let Some(next) = listing.next.as_deref().filter(|_| list_parameters.delimiter.is_some()) {
-            xml.text("NextMarker", &list_parameters.encode(next));
+        if let Some(next) = listing.next_marker.as_deref().filter(|_| list_parameters.delimiter.is_some()) {
+            xml.text("NextMarker", &list_parameters.encode_key(next));
         }
 
-        xml.value("IsTruncated", listing.next.is_some());
+        xml.value("IsTruncated", listing.next_marker.is_some());
         listing.objects.iter().for_each(|entry| write_object(xml, &list_parameters, entry, Some(&listing.owner)));
-        list_parameters.write_prefixes(xml, &listing.prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.common_prefixes);
     })))
 }
 
 /// Lists one page of the keys that sort after `after`. With `max-keys=0`, the listing is never reported as truncated.
 pub async fn list(
-    cx: &Context,
+    cx: &RequestContext,
     list_parameters: &ListParameters,
     after: Option<String>,
 ) -> Result<list_objects::Response, Error> {
@@ -36,22 +36,22 @@ pub async fn list(
         bucket: cx.bucket(),
         prefix: prefix.clone(),
         delimiter: delimiter.clone(),
-        after: after.filter(|key| !key.is_empty()),
-        max: *max,
+        start_after: after.filter(|key| !key.is_empty()),
+        entries_max: *max,
     };
 
     let listing = list_objects::run(cx.cell(), &cx.caller()?, request).await?;
-    Ok(list_objects::Response { next: listing.next.filter(|_| *max > 0), ..listing })
+    Ok(list_objects::Response { next_marker: listing.next_marker.filter(|_| *max > 0), ..listing })
 }
 
 pub fn write_object(
-    xml: &mut Xml,
+    xml: &mut XmlWriter,
     list_parameters: &ListParameters,
     entry: &list_objects::Entry,
     owner: Option<&Owner>,
 ) {
-    xml.group("Contents", |xml| {
-        xml.text("Key", &list_parameters.encode(&entry.key));
+    xml.parent_element("Contents", |xml| {
+        xml.text("Key", &list_parameters.encode_key(&entry.key));
         write_object_fields(xml, entry);
         if let Some(owner) = owner {
             write_owner(xml, "Owner", owner);
@@ -60,20 +60,20 @@ pub fn write_object(
 }
 
 /// Writes a listed object's fields except its key and owner.
-pub fn write_object_fields(xml: &mut Xml, entry: &list_objects::Entry) {
-    xml.text("LastModified", &document_date(entry.modified));
+pub fn write_object_fields(xml: &mut XmlWriter, entry: &list_objects::Entry) {
+    xml.text("LastModified", &xml_date(entry.modified));
     write_etag(xml, &entry.etag);
-    write_checksum_method(xml, entry.checksum);
+    write_checksum_algorithm_and_type(xml, entry.checksum);
     xml.value("Size", entry.len);
     write_class(xml, entry.class);
 }
 
-pub fn write_class(xml: &mut Xml, class: StorageClass) {
+pub fn write_class(xml: &mut XmlWriter, class: StorageClass) {
     xml.text("StorageClass", class.name());
     if class.is_archival() {
-        xml.group("RestoreStatus", |xml| {
+        xml.parent_element("RestoreStatus", |xml| {
             xml.value("IsRestoreInProgress", false);
-            xml.text("RestoreExpiryDate", &document_date(RESTORED_UNTIL));
+            xml.text("RestoreExpiryDate", &xml_date(RESTORED_UNTIL));
         });
     }
 }
@@ -98,8 +98,9 @@ mod tests {
             class: StorageClass::Standard,
         };
 
-        let list_parameters = ListParameters::read(&Query::default(), "max-keys").expect("valid");
-        let xml = Xml::document("ListBucketResult", |xml| write_object(xml, &list_parameters, &entry, Some(&owner)));
+        let list_parameters = ListParameters::from_query(&Query::default(), "max-keys").expect("valid");
+        let xml =
+            XmlWriter::document("ListBucketResult", |xml| write_object(xml, &list_parameters, &entry, Some(&owner)));
         for expected_fragment in [
             "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Contents>",
             "<Key>a&amp;b</Key>",

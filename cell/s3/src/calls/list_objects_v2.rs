@@ -2,36 +2,39 @@
 
 use super::{
     list_objects::{list, write_object},
-    shared::{ListParameters, decode_token, encode_token},
+    shared::{ListParameters, decode_continuation_token, encode_continuation_token},
 };
-use crate::{context::Context, error::Error, reply::Reply, xml::Xml};
+use crate::{context::RequestContext, error::Error, reply::Reply, xml::XmlWriter};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let list_parameters = ListParameters::read(query, "max-keys")?;
+    let list_parameters = ListParameters::from_query(query, "max-keys")?;
     let request_token = query.get("continuation-token");
     let start_after = query.get("start-after");
     let after = match request_token {
         // An empty token requests the first page.
         None | Some("") => start_after.map(str::to_owned),
-        Some(token) => Some(decode_token(token)?),
+        Some(token) => Some(decode_continuation_token(token)?),
     };
 
     let listing = list(cx, &list_parameters, after).await?;
     let owner =
         query.get("fetch-owner").is_some_and(|text| text.eq_ignore_ascii_case("true")).then_some(&listing.owner);
-    Ok(Reply::document(Xml::document("ListBucketResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListBucketResult", |xml| {
         xml.text("Name", &cx.bucket());
         list_parameters.write(xml, "MaxKeys");
         xml.optional_text("ContinuationToken", request_token);
-        xml.optional_text("NextContinuationToken", listing.next.as_deref().map(encode_token).as_deref());
+        xml.optional_text(
+            "NextContinuationToken",
+            listing.next_marker.as_deref().map(encode_continuation_token).as_deref(),
+        );
         if let Some(start_after) = start_after {
-            xml.text("StartAfter", &list_parameters.encode(start_after));
+            xml.text("StartAfter", &list_parameters.encode_key(start_after));
         }
 
-        xml.value("KeyCount", listing.objects.len() + listing.prefixes.len());
-        xml.value("IsTruncated", listing.next.is_some());
+        xml.value("KeyCount", listing.objects.len() + listing.common_prefixes.len());
+        xml.value("IsTruncated", listing.next_marker.is_some());
         listing.objects.iter().for_each(|entry| write_object(xml, &list_parameters, entry, owner));
-        list_parameters.write_prefixes(xml, &listing.prefixes);
+        list_parameters.write_common_prefixes(xml, &listing.common_prefixes);
     })))
 }

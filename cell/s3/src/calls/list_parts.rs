@@ -1,36 +1,36 @@
 //! Handles the S3 ListParts call.
 
-use super::shared::{page_size, write_checksum, write_checksum_method, write_etag, write_owner};
+use super::shared::{parse_page_size, write_checksum, write_checksum_algorithm_and_type, write_etag, write_owner};
 use crate::{
-    context::Context,
+    context::RequestContext,
     encryption,
     error::{Code, Error},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
-use bulkhead_cell_index::date::document_date;
+use bulkhead_cell_index::date::xml_date;
 use bulkhead_cell_ops::{list_parts, upload_id};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let query = &cx.head.query;
-    let max = page_size(query, "max-parts")?;
+    let max = parse_page_size(query, "max-parts")?;
     let upload_id_text = query.get("uploadId").unwrap_or_default();
     let after: u16 = query.get("part-number-marker").unwrap_or("0").parse().map_err(|_| {
         Error::new(Code::InvalidArgument, "Argument part-number-marker must be an integer between 0 and 65535")
     })?;
-    let customer_key = encryption::CUSTOMER_KEY_HEADERS.read(&cx.head)?;
+    let customer_key = encryption::CUSTOMER_KEY_HEADERS.parse_key(&cx.head)?;
 
     let request = list_parts::Request {
         bucket: cx.bucket(),
         key: cx.key(),
-        upload: upload_id::parse(upload_id_text)?,
-        after,
-        max,
+        upload_id: upload_id::parse(upload_id_text)?,
+        start_after: after,
+        entries_max: max,
         customer_key,
     };
 
     let listing = list_parts::run(cx.cell(), &cx.caller()?, request).await?;
-    Ok(Reply::document(Xml::document("ListPartsResult", |xml| {
+    Ok(Reply::xml(XmlWriter::document("ListPartsResult", |xml| {
         xml.text("Bucket", &cx.bucket());
         xml.text("Key", &cx.key());
         xml.text("UploadId", upload_id_text);
@@ -40,13 +40,13 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         xml.value("PartNumberMarker", after);
         xml.value("NextPartNumberMarker", listing.parts.last().map_or(after, |part| part.number));
         xml.value("MaxParts", max);
-        xml.value("IsTruncated", listing.next.is_some() && max > 0);
-        write_checksum_method(xml, listing.checksum);
+        xml.value("IsTruncated", listing.next_marker.is_some() && max > 0);
+        write_checksum_algorithm_and_type(xml, listing.checksum);
 
         for part in &listing.parts {
-            xml.group("Part", |xml| {
+            xml.parent_element("Part", |xml| {
                 xml.value("PartNumber", part.number);
-                xml.text("LastModified", &document_date(part.modified));
+                xml.text("LastModified", &xml_date(part.modified));
                 write_etag(xml, &part.etag);
                 xml.value("Size", part.len);
                 write_checksum(xml, part.checksum.as_ref(), None);

@@ -7,14 +7,14 @@
 use super::notifications;
 use crate::{
     S3Api, SECURITY_TOKEN,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::Head,
-    reply::{Content, Reply},
+    head::RequestHead,
+    reply::{Reply, ReplyContent},
     signature::{RequestSignature, keys::RequestCredentials},
-    values::RequestValues,
+    values::RequestConditionValues,
 };
-use bulkhead_cell_index::notification::Filter;
+use bulkhead_cell_index::notification::EventFilter;
 use bulkhead_cell_limits::{
     REQUEST_TIMEOUT,
     notifications::{LISTENER_PING_MAX, LISTENER_POLL_INTERVAL},
@@ -38,16 +38,16 @@ const PING: &str = "{\"Records\":[]}\n";
 const MINIO_ONLY_EVENTS: &[&str] =
     &["s3:ObjectAccessed:", "s3:ObjectTransition:", "s3:BucketCreated", "s3:BucketRemoved", "s3:Scanner:"];
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (filter, ping_interval) = parse_query(&cx.head.query)?;
-    let signature = RequestSignature::read(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
+    let signature = RequestSignature::parse(&cx.head.headers, &cx.head.query)?.ok_or(Code::AccessDenied)?;
     let listener = Listener::open(cx.cell(), &cx.caller()?, cx.bucket(), filter).await?;
     let (line_sender, mut line_receiver) = mpsc::channel(1);
     let (error_sender, error_receiver) = oneshot::channel::<Error>();
     let client = Client { api: Arc::clone(&cx.api), head: Arc::clone(&cx.head), signature, ping_interval, line_sender };
     let tasks = &cx.cell().env.tasks;
-    let draining = tasks.draining();
-    let stopping = tasks.stopping();
+    let draining = tasks.drain_token();
+    let stopping = tasks.stop_token();
 
     // Serve the listener in a separate task. Its lease must be renewed even while the client is not reading, and the
     // connection does not poll the body during that time.
@@ -79,13 +79,13 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     };
 
     let body = stream::poll_fn(move |task_cx| line_receiver.poll_recv(task_cx)).chain(stream::once(last_line));
-    let content = Content::Stream(Box::pin(body.map(|lines| Ok(Bytes::from(lines)))));
+    let content = ReplyContent::Stream(Box::pin(body.map(|lines| Ok(Bytes::from(lines)))));
     let reply = Reply { content, ..Reply::empty(StatusCode::OK) };
     Ok(reply.with_header(header::CONTENT_TYPE, "text/event-stream").with_header(header::CACHE_CONTROL, "no-cache"))
 }
 
 /// Parses the event filter and the ping interval. Pings are lines without events that keep an idle connection open.
-pub(super) fn parse_query(query: &Query) -> Result<(Filter, Duration), Error> {
+pub(super) fn parse_query(query: &Query) -> Result<(EventFilter, Duration), Error> {
     let events = query.iter().filter(|(name, _)| *name == "events").map(|(_, event)| event);
     let events = events.filter(|event| !MINIO_ONLY_EVENTS.iter().any(|prefix| event.starts_with(prefix)));
     let [prefix, suffix] = ["prefix", "suffix"].map(|name| query.get(name).unwrap_or_default().to_owned());
@@ -110,7 +110,7 @@ pub(super) fn parse_query(query: &Query) -> Result<(Filter, Duration), Error> {
 
 struct Client {
     api: Arc<S3Api>,
-    head: Arc<Head>,
+    head: Arc<RequestHead>,
     signature: RequestSignature,
     ping_interval: Duration,
     line_sender: mpsc::Sender<String>,
@@ -142,8 +142,8 @@ impl Client {
     /// Returns the signer of the request with its current policies. Fails if its credentials or its presigned URL are
     /// no longer valid.
     async fn requester(&self) -> Result<Requester, Error> {
-        let S3Api { cell, keys, policies, .. } = &*self.api;
-        let wall_time = cell.env.clock.wall();
+        let S3Api { cell, access_keys: keys, policy_cache: policies, .. } = &*self.api;
+        let wall_time = cell.env.clock.wall_time();
         let now = cell.env.clock.now();
         if !self.head.headers.contains_key(header::AUTHORIZATION) {
             self.signature.check_time(wall_time)?;
@@ -151,7 +151,7 @@ impl Client {
 
         let credentials = RequestCredentials {
             key: &self.signature.access_key,
-            token: self.head.text(SECURITY_TOKEN)?,
+            session_token: self.head.header_text(SECURITY_TOKEN)?,
             account: None,
         };
 
@@ -159,11 +159,11 @@ impl Client {
         let head = Arc::clone(&self.head);
         let web_identity = signer.web_identity.clone();
         let region = Arc::clone(&cell.region);
-        let values = Box::new(RequestValues {
+        let values = Box::new(RequestConditionValues {
             head,
-            document: Bytes::new(),
+            xml_body: Bytes::new(),
             time: wall_time,
-            form_algorithm: None,
+            post_signature_algorithm: None,
             web_identity,
             region,
         });
@@ -171,7 +171,7 @@ impl Client {
         Ok(Requester {
             identity: signer.identity.clone(),
             caller_policies: signer.policies.clone(),
-            values,
+            condition_values: values,
             policy_cache: policies.clone(),
         })
     }

@@ -5,55 +5,55 @@ use super::{
     shared::{bucket_settings, change_bucket, change_object},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::{Head, invalid_header},
+    head::{RequestHead, invalid_header},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::{BucketChange, ObjectChange},
-    date::{document_date, parse_document},
-    version::{DefaultRetention, Period, Retention, RetentionMode, VersionAttributes},
+    date::{parse_xml_date, xml_date},
+    version::{DefaultRetention, Retention, RetentionMode, RetentionPeriod, VersionAttributes},
 };
 use bulkhead_cell_limits::RETENTION_YEARS_MAX;
 use bulkhead_s3::Call;
 
 /// GetObjectLockConfiguration.
-pub async fn get_configuration(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get_configuration(cx: &mut RequestContext) -> Result<Reply, Error> {
     let lock = bucket_settings(cx, Call::GetObjectLockConfiguration).await?.mode.object_lock;
     let lock = lock.ok_or(Code::ObjectLockConfigurationNotFoundError)?;
-    Ok(Reply::document(write_configuration(lock.default)))
+    Ok(Reply::xml(write_configuration(lock.default_retention)))
 }
 
 /// PutObjectLockConfiguration: switches object lock on, and sets the retention of new objects.
-pub async fn put_configuration(cx: &mut Context) -> Result<Reply, Error> {
-    let default = parse_configuration(&cx.document)?;
-    change_bucket(cx, Call::PutObjectLockConfiguration, BucketChange::ObjectLock { default }).await
+pub async fn put_configuration(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let default = parse_configuration(&cx.xml_body)?;
+    change_bucket(cx, Call::PutObjectLockConfiguration, BucketChange::ObjectLock { default_retention: default }).await
 }
 
 /// GetObjectLegalHold.
-pub async fn get_legal_hold(cx: &mut Context) -> Result<Reply, Error> {
-    let status = if lock_attributes(cx).await?.legal_hold { "ON" } else { "OFF" };
-    Ok(Reply::document(Xml::document("LegalHold", |xml| xml.text("Status", status))))
+pub async fn get_legal_hold(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let status = if lock_attributes(cx).await?.has_legal_hold { "ON" } else { "OFF" };
+    Ok(Reply::xml(XmlWriter::document("LegalHold", |xml| xml.text("Status", status))))
 }
 
 /// PutObjectLegalHold.
-pub async fn put_legal_hold(cx: &mut Context) -> Result<Reply, Error> {
-    let hold = parse_legal_hold(&cx.document)?;
+pub async fn put_legal_hold(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let hold = parse_legal_hold(&cx.xml_body)?;
     change_object(cx, Call::PutObjectLegalHold, ObjectChange::LegalHold(hold)).await
 }
 
 /// GetObjectRetention.
-pub async fn get_retention(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get_retention(cx: &mut RequestContext) -> Result<Reply, Error> {
     let retention = lock_attributes(cx).await?.retention.ok_or(Code::NoSuchObjectLockConfiguration)?;
-    Ok(Reply::document(write_retention(retention)))
+    Ok(Reply::xml(write_retention(retention)))
 }
 
 /// PutObjectRetention.
-pub async fn put_retention(cx: &mut Context) -> Result<Reply, Error> {
-    let retention = parse_retention(&cx.document)?;
-    let bypass_governance = bypass_governance(&cx.head)?;
+pub async fn put_retention(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let retention = parse_retention(&cx.xml_body)?;
+    let bypass_governance = requests_governance_bypass(&cx.head)?;
     change_object(cx, Call::PutObjectRetention, ObjectChange::Retention { retention, bypass_governance }).await
 }
 
@@ -70,17 +70,17 @@ fn parse_mode(text: &str) -> Option<RetentionMode> {
 }
 
 /// Parses the Object Lock headers of a write. Only the retention and the legal hold are set in the result.
-pub fn from_headers(head: &Head) -> Result<VersionAttributes, Error> {
+pub fn from_headers(head: &RequestHead) -> Result<VersionAttributes, Error> {
     const MODE_HEADER: &str = "x-amz-object-lock-mode";
     const RETAIN_UNTIL_HEADER: &str = "x-amz-object-lock-retain-until-date";
     const LEGAL_HOLD_HEADER: &str = "x-amz-object-lock-legal-hold";
 
-    let retention = match (head.text(MODE_HEADER)?, head.text(RETAIN_UNTIL_HEADER)?) {
+    let retention = match (head.header_text(MODE_HEADER)?, head.header_text(RETAIN_UNTIL_HEADER)?) {
         (None, None) => None,
         (Some(text), Some(until)) => {
             let mode =
                 parse_mode(text).ok_or_else(|| Error::new(Code::InvalidArgument, "Unknown wormMode directive."))?;
-            let until = parse_document(until).ok_or_else(|| invalid_header(RETAIN_UNTIL_HEADER))?;
+            let until = parse_xml_date(until).ok_or_else(|| invalid_header(RETAIN_UNTIL_HEADER))?;
             Some(Retention::new(mode, until))
         }
         (_, _) => {
@@ -89,33 +89,33 @@ pub fn from_headers(head: &Head) -> Result<VersionAttributes, Error> {
         }
     };
 
-    let legal_hold = match head.text(LEGAL_HOLD_HEADER)? {
+    let legal_hold = match head.header_text(LEGAL_HOLD_HEADER)? {
         None | Some("OFF") => false,
         Some("ON") => true,
         Some(_) => return Err(Error::new(Code::InvalidArgument, "Legal Hold must be either of 'ON' or 'OFF'")),
     };
 
-    Ok(VersionAttributes { retention, legal_hold, ..VersionAttributes::default() })
+    Ok(VersionAttributes { retention, has_legal_hold: legal_hold, ..VersionAttributes::default() })
 }
 
 /// Whether the client asks to ignore governance retention.
-pub fn bypass_governance(head: &Head) -> Result<bool, Error> {
-    Ok(head.text("x-amz-bypass-governance-retention")?.is_some_and(|text| text.eq_ignore_ascii_case("true")))
+pub fn requests_governance_bypass(head: &RequestHead) -> Result<bool, Error> {
+    Ok(head.header_text("x-amz-bypass-governance-retention")?.is_some_and(|text| text.eq_ignore_ascii_case("true")))
 }
 
 /// Parses `<Retention>`. An empty element removes the retention.
 pub fn parse_retention(document: &[u8]) -> Result<Option<Retention>, Error> {
     let retention = Element::parse(document, "Retention")?;
     reject_event_hold(&retention)?;
-    retention.allow_only(&["Mode", "RetainUntilDate"])?;
-    match (retention.get("Mode")?, retention.get("RetainUntilDate")?) {
+    retention.reject_unknown_children(&["Mode", "RetainUntilDate"])?;
+    match (retention.child_text("Mode")?, retention.child_text("RetainUntilDate")?) {
         (None, None) => Ok(None),
         (Some(text), Some(until)) => {
-            let mode = parse_mode(text.trim()).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE"))?;
-            let until = parse_document(until).ok_or_else(|| malformed("RetainUntilDate is not a valid date"))?;
+            let mode = parse_mode(text.trim()).ok_or_else(|| malformed_xml("Mode must be GOVERNANCE or COMPLIANCE"))?;
+            let until = parse_xml_date(until).ok_or_else(|| malformed_xml("RetainUntilDate is not a valid date"))?;
             Ok(Some(Retention::new(mode, until)))
         }
-        (_, _) => Err(malformed("a Retention needs Mode and RetainUntilDate")),
+        (_, _) => Err(malformed_xml("a Retention needs Mode and RetainUntilDate")),
     }
 }
 
@@ -128,41 +128,43 @@ fn reject_event_hold(element: &Element) -> Result<(), Error> {
 }
 
 pub fn write_retention(retention: Retention) -> String {
-    Xml::document("Retention", |xml| {
+    XmlWriter::document("Retention", |xml| {
         xml.text("Mode", mode_name(retention.mode));
-        xml.text("RetainUntilDate", &document_date(retention.until));
+        xml.text("RetainUntilDate", &xml_date(retention.until));
     })
 }
 
 /// Reads `<LegalHold>`.
 pub fn parse_legal_hold(document: &[u8]) -> Result<bool, Error> {
     let hold = Element::parse(document, "LegalHold")?;
-    hold.allow_only(&["Status"])?;
-    match hold.get("Status")?.map(str::trim) {
+    hold.reject_unknown_children(&["Status"])?;
+    match hold.child_text("Status")?.map(str::trim) {
         Some("ON") => Ok(true),
         Some("OFF") => Ok(false),
-        Some(_) | None => Err(malformed("the Status of a LegalHold must be ON or OFF")),
+        Some(_) | None => Err(malformed_xml("the Status of a LegalHold must be ON or OFF")),
     }
 }
 
 /// Reads `<ObjectLockConfiguration>`: the default retention, if it has one.
 pub fn parse_configuration(document: &[u8]) -> Result<Option<DefaultRetention>, Error> {
     let configuration = Element::parse(document, "ObjectLockConfiguration")?;
-    configuration.allow_only(&["ObjectLockEnabled", "Rule"])?;
-    if configuration.get("ObjectLockEnabled")?.map(str::trim) != Some("Enabled") {
-        return Err(malformed("ObjectLockEnabled must be Enabled"));
+    configuration.reject_unknown_children(&["ObjectLockEnabled", "Rule"])?;
+    if configuration.child_text("ObjectLockEnabled")?.map(str::trim) != Some("Enabled") {
+        return Err(malformed_xml("ObjectLockEnabled must be Enabled"));
     }
 
     let Some(rule) = configuration.children_named("Rule").next() else { return Ok(None) };
-    rule.allow_only(&["DefaultRetention"])?;
-    let default =
-        rule.children_named("DefaultRetention").next().ok_or_else(|| malformed("a Rule needs a DefaultRetention"))?;
+    rule.reject_unknown_children(&["DefaultRetention"])?;
+    let default = rule
+        .children_named("DefaultRetention")
+        .next()
+        .ok_or_else(|| malformed_xml("a Rule needs a DefaultRetention"))?;
     reject_event_hold(default)?;
-    default.allow_only(&["Mode", "Days", "Years"])?;
+    default.reject_unknown_children(&["Mode", "Days", "Years"])?;
 
-    let mode = default.get("Mode")?.and_then(|text| parse_mode(text.trim()));
-    let mode = mode.ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE"))?;
-    let parse_period = |name: &'static str, max: u32| match default.get(name)? {
+    let mode = default.child_text("Mode")?.and_then(|text| parse_mode(text.trim()));
+    let mode = mode.ok_or_else(|| malformed_xml("Mode must be GOVERNANCE or COMPLIANCE"))?;
+    let parse_period = |name: &'static str, max: u32| match default.child_text(name)? {
         None => Ok(None),
         Some(text) => {
             let number = text.trim().parse().ok().filter(|number| (1..=max).contains(number));
@@ -173,24 +175,24 @@ pub fn parse_configuration(document: &[u8]) -> Result<Option<DefaultRetention>, 
     };
 
     let period = match (parse_period("Days", RETENTION_YEARS_MAX * 365)?, parse_period("Years", RETENTION_YEARS_MAX)?) {
-        (Some(days), None) => Period::Days(days),
-        (None, Some(years)) => Period::Years(years),
-        (_, _) => return Err(malformed("a DefaultRetention needs either Days or Years")),
+        (Some(days), None) => RetentionPeriod::Days(days),
+        (None, Some(years)) => RetentionPeriod::Years(years),
+        (_, _) => return Err(malformed_xml("a DefaultRetention needs either Days or Years")),
     };
 
     Ok(Some(DefaultRetention { mode, period }))
 }
 
 pub fn write_configuration(default: Option<DefaultRetention>) -> String {
-    Xml::document("ObjectLockConfiguration", |xml| {
+    XmlWriter::document("ObjectLockConfiguration", |xml| {
         xml.text("ObjectLockEnabled", "Enabled");
         if let Some(default) = default {
-            xml.group("Rule", |xml| {
-                xml.group("DefaultRetention", |xml| {
+            xml.parent_element("Rule", |xml| {
+                xml.parent_element("DefaultRetention", |xml| {
                     xml.text("Mode", mode_name(default.mode));
                     match default.period {
-                        Period::Days(days) => xml.value("Days", days),
-                        Period::Years(years) => xml.value("Years", years),
+                        RetentionPeriod::Days(days) => xml.value("Days", days),
+                        RetentionPeriod::Years(years) => xml.value("Years", years),
                     }
                 });
             });
@@ -201,7 +203,7 @@ pub fn write_configuration(default: Option<DefaultRetention>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
     use bulkhead_model::Timestamp;
 
     #[test]
@@ -237,7 +239,8 @@ mod tests {
     fn retention_needs_a_mode_and_a_date() {
         let mode = "x-amz-object-lock-mode";
         let until = "x-amz-object-lock-retain-until-date";
-        let read = |headers: &[(&str, &str)]| from_headers(&head("PUT", "/b/k", headers)).map_err(|error| error.code);
+        let read =
+            |headers: &[(&str, &str)]| from_headers(&test_head("PUT", "/b/k", headers)).map_err(|error| error.code);
         let attributes = read(&[(mode, "COMPLIANCE"), (until, "2030-01-01T00:00:00.000Z")]).expect("valid");
         let expected = Retention { mode: RetentionMode::Compliance, until: Timestamp(1_893_456_000_000) };
         assert_eq!(attributes.retention, Some(expected));

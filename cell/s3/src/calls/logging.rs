@@ -2,89 +2,96 @@
 
 use super::shared::{bucket_settings, change_bucket};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
-    logging::{KeyFormat, Logging},
+    logging::{LogKeyFormat, LoggingConfig},
 };
 use bulkhead_cell_limits::journals::LOG_PREFIX_BYTES_MAX;
 use bulkhead_s3::Call;
 
 /// GetBucketLogging.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
-    Ok(Reply::document(write(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
+    Ok(Reply::xml(write(bucket_settings(cx, Call::GetBucketLogging).await?.logging.as_ref())))
 }
 
 /// PutBucketLogging. An empty status switches logging off.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(read(&cx.document)?)).await
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    change_bucket(cx, Call::PutBucketLogging, BucketChange::Logging(read(&cx.xml_body)?)).await
 }
 
-pub(super) fn read(document: &[u8]) -> Result<Option<Logging>, Error> {
+pub(super) fn read(document: &[u8]) -> Result<Option<LoggingConfig>, Error> {
     let status = Element::parse(document, "BucketLoggingStatus")?;
-    status.allow_only(&["LoggingEnabled"])?;
+    status.reject_unknown_children(&["LoggingEnabled"])?;
     let Some(logging_element) = single_child(&status, "LoggingEnabled")? else { return Ok(None) };
-    logging_element.allow_only(&["TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"])?;
-    if logging_element.children_named("TargetGrants").any(|grants| grants.allow_only(&[]).is_err()) {
+    logging_element.reject_unknown_children(&[
+        "TargetBucket",
+        "TargetPrefix",
+        "TargetGrants",
+        "TargetObjectKeyFormat",
+    ])?;
+    if logging_element.children_named("TargetGrants").any(|grants| grants.reject_unknown_children(&[]).is_err()) {
         return Err(Error::new(
             Code::NotImplemented,
             "TargetGrants is not implemented. Use a bucket policy on the target bucket instead.",
         ));
     }
 
-    let target =
-        logging_element.get("TargetBucket")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetBucket"))?;
-    let prefix =
-        logging_element.get("TargetPrefix")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetPrefix"))?;
+    let target = logging_element
+        .child_text("TargetBucket")?
+        .ok_or_else(|| malformed_xml("LoggingEnabled needs a TargetBucket"))?;
+    let prefix = logging_element
+        .child_text("TargetPrefix")?
+        .ok_or_else(|| malformed_xml("LoggingEnabled needs a TargetPrefix"))?;
     if prefix.len() > LOG_PREFIX_BYTES_MAX {
         let message = format!("TargetPrefix has {} bytes, more than the {LOG_PREFIX_BYTES_MAX} allowed.", prefix.len());
         return Err(Error::new(Code::InvalidArgument, message));
     }
 
     let key_format = single_child(logging_element, "TargetObjectKeyFormat")?.map(parse_key_format).transpose()?;
-    Ok(Some(Logging { target: target.to_owned(), prefix: prefix.to_owned(), key_format }))
+    Ok(Some(LoggingConfig { target_bucket: target.to_owned(), prefix: prefix.to_owned(), key_format }))
 }
 
 /// Returns the child element called `name`, if any. Fails if there is more than one.
 pub(super) fn single_child<'e>(parent: &'e Element, name: &'e str) -> Result<Option<&'e Element>, Error> {
-    Ok(parent.get(name)?.and(parent.children_named(name).next()))
+    Ok(parent.child_text(name)?.and(parent.children_named(name).next()))
 }
 
-fn parse_key_format(format: &Element) -> Result<KeyFormat, Error> {
-    format.allow_only(&["SimplePrefix", "PartitionedPrefix"])?;
+fn parse_key_format(format: &Element) -> Result<LogKeyFormat, Error> {
+    format.reject_unknown_children(&["SimplePrefix", "PartitionedPrefix"])?;
     match (single_child(format, "SimplePrefix")?, single_child(format, "PartitionedPrefix")?) {
-        (Some(_), None) => Ok(KeyFormat::Simple),
+        (Some(_), None) => Ok(LogKeyFormat::Simple),
         (None, Some(partitioned)) => {
-            partitioned.allow_only(&["PartitionDateSource"])?;
-            match partitioned.get("PartitionDateSource")?.map(str::trim) {
-                Some("EventTime") => Ok(KeyFormat::ByEventTime),
-                Some("DeliveryTime") | None => Ok(KeyFormat::ByDeliveryTime),
-                Some(_) => Err(malformed("PartitionDateSource must be EventTime or DeliveryTime")),
+            partitioned.reject_unknown_children(&["PartitionDateSource"])?;
+            match partitioned.child_text("PartitionDateSource")?.map(str::trim) {
+                Some("EventTime") => Ok(LogKeyFormat::ByEventTime),
+                Some("DeliveryTime") | None => Ok(LogKeyFormat::ByDeliveryTime),
+                Some(_) => Err(malformed_xml("PartitionDateSource must be EventTime or DeliveryTime")),
             }
         }
-        _ => Err(malformed("TargetObjectKeyFormat needs either SimplePrefix or PartitionedPrefix")),
+        _ => Err(malformed_xml("TargetObjectKeyFormat needs either SimplePrefix or PartitionedPrefix")),
     }
 }
 
-pub(super) fn write(logging: Option<&Logging>) -> String {
-    Xml::document("BucketLoggingStatus", |xml| {
-        let Some(Logging { target, prefix, key_format }) = logging else { return };
-        xml.group("LoggingEnabled", |xml| {
+pub(super) fn write(logging: Option<&LoggingConfig>) -> String {
+    XmlWriter::document("BucketLoggingStatus", |xml| {
+        let Some(LoggingConfig { target_bucket: target, prefix, key_format }) = logging else { return };
+        xml.parent_element("LoggingEnabled", |xml| {
             xml.text("TargetBucket", target);
             xml.text("TargetPrefix", prefix);
             let Some(format) = key_format else { return };
-            let write_partitioned = |xml: &mut Xml, date_source| {
-                xml.group("PartitionedPrefix", |xml| xml.text("PartitionDateSource", date_source))
+            let write_partitioned = |xml: &mut XmlWriter, date_source| {
+                xml.parent_element("PartitionedPrefix", |xml| xml.text("PartitionDateSource", date_source))
             };
 
-            xml.group("TargetObjectKeyFormat", |xml| match format {
-                KeyFormat::Simple => xml.group("SimplePrefix", |_| {}),
-                KeyFormat::ByEventTime => write_partitioned(xml, "EventTime"),
-                KeyFormat::ByDeliveryTime => write_partitioned(xml, "DeliveryTime"),
+            xml.parent_element("TargetObjectKeyFormat", |xml| match format {
+                LogKeyFormat::Simple => xml.parent_element("SimplePrefix", |_| {}),
+                LogKeyFormat::ByEventTime => write_partitioned(xml, "EventTime"),
+                LogKeyFormat::ByDeliveryTime => write_partitioned(xml, "DeliveryTime"),
             });
         });
     })

@@ -60,14 +60,14 @@ mod website;
 pub use copy_object::parse_source_name;
 pub use read::head_object_for_call;
 
-use super::{context::Context, error::Error, kms, query, reply::Reply, sns, sqs};
+use super::{context::RequestContext, error::Error, kms, query, reply::Reply, sns, sqs};
 use bulkhead_s3::Call;
 use futures::{FutureExt as _, future::BoxFuture};
 
 macro_rules! dispatcher {
     ($($call:ident: $method:ident $resource_kind:ident, $class:ident, $work:expr, $body:ident, [$($selector:literal),*], $permission:literal => $file:ident::$handler:ident;)+) => {
         /// Dispatches a call to its handler in the call table.
-        pub fn dispatch(call: Call, cx: &mut Context) -> BoxFuture<'_, Result<Reply, Error>> {
+        pub fn dispatch(call: Call, cx: &mut RequestContext) -> BoxFuture<'_, Result<Reply, Error>> {
             match call { $(Call::$call => $file::$handler(cx).boxed()),+ }
         }
     };

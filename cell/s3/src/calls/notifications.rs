@@ -5,17 +5,17 @@ use super::{
     shared::{bucket_settings, change_bucket},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     head,
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
     format,
-    notification::{Filter, Kind, Notifications, OriginalRule, Rule},
-    queue::Destination,
+    notification::{EventFilter, Kind, NotificationRule, NotificationRules, OriginalRule},
+    queue::MessageDestination,
     version::Tags,
 };
 use bulkhead_cell_limits::notifications::{FILTER_BYTES_MAX, RULE_ID_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX};
@@ -37,32 +37,35 @@ const NEVER_SENT_EVENTS: &[&str] = &[
 ];
 
 /// GetBucketNotificationConfiguration.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
-    Ok(Reply::document(write(&bucket_settings(cx, Call::GetBucketNotificationConfiguration).await?.notifications)))
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
+    Ok(Reply::xml(write(&bucket_settings(cx, Call::GetBucketNotificationConfiguration).await?.notifications)))
 }
 
 /// PutBucketNotificationConfiguration. An empty configuration removes all rules.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let skip_validation = cx.head.text(SKIP_VALIDATION_HEADER)?.unwrap_or("false").to_ascii_lowercase().parse::<bool>();
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let skip_validation =
+        cx.head.header_text(SKIP_VALIDATION_HEADER)?.unwrap_or("false").to_ascii_lowercase().parse::<bool>();
     let sends_test_event = !skip_validation.map_err(|_| head::invalid_header(SKIP_VALIDATION_HEADER))?;
-    let change = BucketChange::Notifications { rules: read(&cx.document)?, sends_test: sends_test_event };
+    let change = BucketChange::Notifications { rules: read(&cx.xml_body)?, sends_test_event };
     change_bucket(cx, Call::PutBucketNotificationConfiguration, change).await
 }
 
-pub(super) fn read(document: &[u8]) -> Result<Notifications, Error> {
+pub(super) fn read(document: &[u8]) -> Result<NotificationRules, Error> {
     let configuration = Element::parse(document, "NotificationConfiguration")?;
     if configuration.children.len() > RULES_MAX {
         return Err(invalid_argument(format!("A bucket can have at most {RULES_MAX} notification rules.")));
     }
 
-    let mut rules = Notifications::default();
+    let mut rules = NotificationRules::default();
     for element in &configuration.children {
         let rule = match element.name.as_str() {
-            "QueueConfiguration" => parse_rule(element, "Queue", Destination::Queue)?,
-            "TopicConfiguration" => parse_rule(element, "Topic", Destination::Topic)?,
+            "QueueConfiguration" => parse_rule(element, "Queue", MessageDestination::Queue)?,
+            "TopicConfiguration" => parse_rule(element, "Topic", MessageDestination::Topic)?,
             "CloudFunctionConfiguration" | "LambdaFunctionConfiguration" => return Err(not_implemented("Lambda")),
             "EventBridgeConfiguration" => return Err(not_implemented("EventBridge")),
-            other => return Err(malformed(&format!("NotificationConfiguration must not contain the element {other}"))),
+            other => {
+                return Err(malformed_xml(&format!("NotificationConfiguration must not contain the element {other}")));
+            }
         };
 
         if let Some(other) = rules.0.iter().find(|other| other.filter.overlaps(&rule.filter)) {
@@ -91,12 +94,12 @@ pub(super) fn read(document: &[u8]) -> Result<Notifications, Error> {
 fn parse_rule(
     element: &Element,
     destination_element: &str,
-    build_destination: fn(String) -> Destination,
-) -> Result<Rule, Error> {
-    element.allow_only(&["Id", destination_element, "Event", "Filter"])?;
+    build_destination: fn(String) -> MessageDestination,
+) -> Result<NotificationRule, Error> {
+    element.reject_unknown_children(&["Id", destination_element, "Event", "Filter"])?;
     let events: Vec<_> = element.children_named("Event").map(|event| event.text.trim().to_owned()).collect();
-    let Some(arn) = element.get(destination_element)?.map(str::trim).filter(|_| !events.is_empty()) else {
-        return Err(malformed(&format!("{} needs a {destination_element} and at least one Event", element.name)));
+    let Some(arn) = element.child_text(destination_element)?.map(str::trim).filter(|_| !events.is_empty()) else {
+        return Err(malformed_xml(&format!("{} needs a {destination_element} and at least one Event", element.name)));
     };
     let original = OriginalRule { arn: arn.to_owned(), events, filter: parse_filter_rules(element)? };
 
@@ -118,7 +121,7 @@ fn parse_rule(
         decoded_filter_value("Suffix")?,
     )?;
 
-    let id = match element.get("Id")? {
+    let id = match element.child_text("Id")? {
         Some(id) if id.len() > RULE_ID_BYTES_MAX => {
             return Err(invalid_argument(format!("The ID of a rule can have at most {RULE_ID_BYTES_MAX} bytes.")));
         }
@@ -127,22 +130,22 @@ fn parse_rule(
     };
 
     let name = arn.rsplit(':').next().unwrap_or_default();
-    Ok(Rule { id, destination: build_destination(name.to_owned()), filter, original })
+    Ok(NotificationRule { id, destination: build_destination(name.to_owned()), filter, original })
 }
 
 fn parse_filter_rules(rule: &Element) -> Result<Tags, Error> {
     let mut rules = Tags::new();
     let Some(filter) = single_child(rule, "Filter")? else { return Ok(rules) };
-    filter.allow_only(&["S3Key"])?;
+    filter.reject_unknown_children(&["S3Key"])?;
 
     let Some(key) = single_child(filter, "S3Key")? else { return Ok(rules) };
-    key.allow_only(&["FilterRule"])?;
+    key.reject_unknown_children(&["FilterRule"])?;
     for rule in &key.children {
-        rule.allow_only(&["Name", "Value"])?;
+        rule.reject_unknown_children(&["Name", "Value"])?;
         let (name, value) = rule
-            .get("Name")?
-            .zip(rule.get("Value")?)
-            .ok_or_else(|| malformed("FilterRule needs a Name and a Value"))?;
+            .child_text("Name")?
+            .zip(rule.child_text("Value")?)
+            .ok_or_else(|| malformed_xml("FilterRule needs a Name and a Value"))?;
 
         let name = ["Prefix", "Suffix"].into_iter().find(|rule_name| rule_name.eq_ignore_ascii_case(name.trim()));
         let name =
@@ -165,7 +168,7 @@ pub(super) fn build_filter<'e>(
     events: impl Iterator<Item = &'e str>,
     prefix: String,
     suffix: String,
-) -> Result<Filter, Error> {
+) -> Result<EventFilter, Error> {
     if prefix.len().max(suffix.len()) > FILTER_BYTES_MAX {
         return Err(invalid_argument(format!("A prefix or suffix can have at most {FILTER_BYTES_MAX} bytes.")));
     }
@@ -184,7 +187,7 @@ pub(super) fn build_filter<'e>(
         kinds.extend(Kind::ALL.iter().filter(|kind| matches_event(kind.name())));
     }
 
-    Ok(Filter { kinds, prefix, suffix })
+    Ok(EventFilter { kinds, prefix, suffix })
 }
 
 fn invalid_argument(message: String) -> Error {
@@ -195,29 +198,31 @@ fn not_implemented(service: &str) -> Error {
     Error::new(Code::NotImplemented, format!("Notifications to {service} are not implemented. Use a queue or a topic."))
 }
 
-pub(super) fn write(rules: &Notifications) -> String {
-    Xml::document("NotificationConfiguration", |xml| {
-        for Rule { id, destination, original, .. } in &rules.0 {
+pub(super) fn write(rules: &NotificationRules) -> String {
+    XmlWriter::document("NotificationConfiguration", |xml| {
+        for NotificationRule { id, destination, original, .. } in &rules.0 {
             let destination_element = match destination {
-                Destination::Queue(_) => "Queue",
-                Destination::Topic(_) => "Topic",
+                MessageDestination::Queue(_) => "Queue",
+                MessageDestination::Topic(_) => "Topic",
             };
 
-            xml.group(&format!("{destination_element}Configuration"), |xml| {
+            xml.parent_element(&format!("{destination_element}Configuration"), |xml| {
                 xml.text("Id", id);
                 xml.text(destination_element, &original.arn);
                 original.events.iter().for_each(|event| xml.text("Event", event));
                 if !original.filter.is_empty() {
-                    xml.group("Filter", |xml| xml.group("S3Key", |xml| write_filter_rules(xml, &original.filter)));
+                    xml.parent_element("Filter", |xml| {
+                        xml.parent_element("S3Key", |xml| write_filter_rules(xml, &original.filter))
+                    });
                 }
             });
         }
     })
 }
 
-fn write_filter_rules(xml: &mut Xml, rules: &Tags) {
+fn write_filter_rules(xml: &mut XmlWriter, rules: &Tags) {
     for (name, value) in rules {
-        xml.group("FilterRule", |xml| {
+        xml.parent_element("FilterRule", |xml| {
             xml.text("Name", name);
             xml.text("Value", value);
         });

@@ -2,9 +2,9 @@
 
 use super::read::{ReadResult, empty_content, parse_read_request};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::Error,
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
 };
 use bulkhead_cell_ops::{get_object, head_object};
 use http::Method;
@@ -19,7 +19,7 @@ pub enum PageChoice {
     Website,
 }
 
-pub async fn serve_object(cx: &Context, key: String, page_choice: PageChoice) -> Result<Reply, Error> {
+pub async fn serve_object(cx: &RequestContext, key: String, page_choice: PageChoice) -> Result<Reply, Error> {
     let request = match page_choice {
         PageChoice::Client => get_object::Request { key, ..parse_read_request(cx)? },
         PageChoice::Website => get_object::Request { bucket: cx.bucket(), key, ..Default::default() },
@@ -28,11 +28,11 @@ pub async fn serve_object(cx: &Context, key: String, page_choice: PageChoice) ->
     let cell = cx.cell();
     let caller = cx.caller()?;
     let read_result = if cx.head.method == Method::HEAD {
-        let head_object::Response { head, range, len, .. } = head_object::run(cell, &caller, request).await?;
-        ReadResult { object: head, range, len, content: empty_content() }
+        let head_object::Response { metadata: head, range, len, .. } = head_object::run(cell, &caller, request).await?;
+        ReadResult { metadata: head, range, len, content: empty_content() }
     } else {
-        let get_object::Response { head, range, len, body } = get_object::run(cell, &caller, request).await?;
-        ReadResult { object: head, range, len, content: Content::Stream(body) }
+        let get_object::Response { metadata: head, range, len, body } = get_object::run(cell, &caller, request).await?;
+        ReadResult { metadata: head, range, len, content: ReplyContent::Stream(body) }
     };
 
     read_result.into_reply(&cx.head)

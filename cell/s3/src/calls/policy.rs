@@ -1,11 +1,11 @@
 //! The policy of a bucket.
 
-use super::shared::{bucket_settings, change_bucket, no_content};
+use super::shared::{bucket_settings, change_bucket, with_no_content_status};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_index::{command::BucketChange, format::LOGGING_MIN_FORMAT};
 use bulkhead_cell_limits::BUCKET_POLICY_BYTES_MAX;
@@ -15,24 +15,24 @@ use bulkhead_s3::Call;
 use http::header;
 
 /// GetBucketPolicy.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let stored_policy =
         bucket_settings(cx, Call::GetBucketPolicy).await?.access.policy.ok_or(Code::NoSuchBucketPolicy)?;
     let policy = principals::render_policy(cx.cell(), &cx.caller()?, &stored_policy).await?;
-    Ok(Reply::document(policy).with_header(header::CONTENT_TYPE, "application/json"))
+    Ok(Reply::xml(policy).with_header(header::CONTENT_TYPE, "application/json"))
 }
 
 /// GetBucketPolicyStatus: whether the bucket's policy allows access to everyone.
-pub async fn status(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn status(cx: &mut RequestContext) -> Result<Reply, Error> {
     let access = bucket_settings(cx, Call::GetBucketPolicyStatus).await?.access;
     let policy = access.policy.ok_or(Code::NoSuchBucketPolicy)?;
-    let is_public = cx.api.policies.bucket_policy(&policy, &cx.bucket())?.is_public();
-    Ok(Reply::document(Xml::document("PolicyStatus", |xml| xml.value("IsPublic", is_public))))
+    let is_public = cx.api.policy_cache.bucket_policy(&policy, &cx.bucket())?.is_public();
+    Ok(Reply::xml(XmlWriter::document("PolicyStatus", |xml| xml.value("IsPublic", is_public))))
 }
 
 /// PutBucketPolicy: validates the new policy and replaces the existing one.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let policy = parse_policy(&cx.document, &cx.bucket())?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let policy = parse_policy(&cx.xml_body, &cx.bucket())?;
     // This also checks the caller's permission. It comes first, so that the errors below cannot reveal the bucket's
     // settings to an unauthorised caller.
     let access = bucket_settings(cx, Call::PutBucketPolicy).await?.access;
@@ -47,19 +47,19 @@ pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
 
     // Accept the log delivery principal only after all nodes have been upgraded. An older node could not parse the
     // policy, and would reject every request to the bucket.
-    if policy.uses_log_delivery() && cx.cell().index.replica().version() < LOGGING_MIN_FORMAT {
+    if policy.uses_log_delivery() && cx.cell().index.replica().format_version() < LOGGING_MIN_FORMAT {
         let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";
         return Err(Error::new(Code::ServiceUnavailable, message));
     }
 
-    policies::check_readable(&policy, cx.cell().index.replica().version())?;
-    if policy.is_public() && access.block.is_some_and(|block| block.block_public_policy) {
+    policies::check_supported_by_format(&policy, cx.cell().index.replica().format_version())?;
+    if policy.is_public() && access.public_access_block.is_some_and(|block| block.block_public_policy) {
         let message = "Public policies are blocked by the bucket's BlockPublicPolicy setting. Use PutPublicAccessBlock \
             to change the setting.";
         return Err(Error::new(Code::AccessDenied, message));
     }
 
-    no_content(change_bucket(cx, Call::PutBucketPolicy, BucketChange::Policy(Some(stored_policy))).await)
+    with_no_content_status(change_bucket(cx, Call::PutBucketPolicy, BucketChange::Policy(Some(stored_policy))).await)
 }
 
 fn parse_policy(document: &[u8], bucket: &str) -> Result<Policy, Error> {
@@ -79,8 +79,8 @@ fn parse_policy(document: &[u8], bucket: &str) -> Result<Policy, Error> {
 }
 
 /// DeleteBucketPolicy.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_bucket(cx, Call::DeleteBucketPolicy, BucketChange::Policy(None)).await)
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketPolicy, BucketChange::Policy(None)).await)
 }
 
 #[cfg(test)]

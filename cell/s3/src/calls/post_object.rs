@@ -4,13 +4,13 @@ use super::put_object::parse_attributes;
 use crate::{
     body::object_body,
     body_declaration::BodyDeclaration,
-    context::Context,
+    context::RequestContext,
     encryption,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     headers::{content_headers, with_version_headers},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_ops::{
     body::{BodyError, BodyStream},
@@ -24,12 +24,12 @@ use std::ops::RangeInclusive;
 
 const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let missing_form_error =
         || Error::new(Code::PreconditionFailed, "Bucket POST must be of the enclosure-type multipart/form-data");
     let conditions =
-        cx.form.as_ref().ok_or_else(missing_form_error)?.check(&cx.bucket(), cx.cell().env.clock.wall())?;
-    let declaration = BodyDeclaration::read(&cx.head)?.with_default_checksum();
+        cx.form.as_ref().ok_or_else(missing_form_error)?.check_policy(&cx.bucket(), cx.cell().env.clock.wall_time())?;
+    let declaration = BodyDeclaration::from_headers(&cx.head)?.with_default_checksum();
     let mut body = object_body(cx.body.take(), cx.meter()?, declaration, None)?;
     body.stream = enforce_size_range(body.stream, conditions.allowed_bytes);
 
@@ -52,7 +52,7 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 }
 
 /// Builds the response that the form requests: a redirect, or a status code with or without an XML body.
-fn success_reply(cx: &Context, etag: &str) -> Reply {
+fn success_reply(cx: &RequestContext, etag: &str) -> Reply {
     let field = |name| cx.form.as_ref().and_then(|form| form.get(name)).filter(|text| !text.is_empty());
     if let Some(url) = field("success_action_redirect").or(field("redirect")) {
         let separator = if url.contains('?') { '&' } else { '?' };
@@ -65,13 +65,13 @@ fn success_reply(cx: &Context, etag: &str) -> Reply {
     let reply = match field("success_action_status") {
         Some("200") => Reply::empty(StatusCode::OK),
         Some("201") => {
-            let document = Xml::in_namespace("PostResponse", None, |xml| {
+            let document = XmlWriter::document_in_namespace("PostResponse", None, |xml| {
                 xml.text("Location", &location);
                 xml.text("Bucket", &cx.bucket());
                 xml.text("Key", &cx.key());
                 xml.text("ETag", etag);
             });
-            Reply { status: StatusCode::CREATED, ..Reply::document(document) }
+            Reply { status: StatusCode::CREATED, ..Reply::xml(document) }
         }
         // As in S3, an unrecognized value also results in `204`.
         Some(_) | None => Reply::empty(StatusCode::NO_CONTENT),
@@ -81,8 +81,8 @@ fn success_reply(cx: &Context, etag: &str) -> Reply {
 }
 
 /// Returns the object's URL, using the host name from the request.
-fn location(head: &Head) -> String {
-    let scheme = if head.headers.contains_key(headers::TLS) { "https" } else { "http" };
+fn location(head: &RequestHead) -> String {
+    let scheme = if head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let bucket = head.address.bucket.as_deref().filter(|_| !head.bucket_is_in_host);
     let key = utf8_percent_encode(head.address.key.as_deref().unwrap_or_default(), URL_ENCODE_SET);

@@ -1,30 +1,32 @@
 //! The public access block of a bucket.
 
-use super::shared::{bucket_settings, change_bucket, no_content};
+use super::shared::{bucket_settings, change_bucket, with_no_content_status};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{access::PublicAccessBlock, command::BucketChange};
 use bulkhead_s3::Call;
 
 /// GetPublicAccessBlock.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
-    let block = bucket_settings(cx, Call::GetPublicAccessBlock).await?.access.block;
-    Ok(Reply::document(write(block.ok_or(Code::NoSuchPublicAccessBlockConfiguration)?)))
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let block = bucket_settings(cx, Call::GetPublicAccessBlock).await?.access.public_access_block;
+    Ok(Reply::xml(write(block.ok_or(Code::NoSuchPublicAccessBlockConfiguration)?)))
 }
 
 /// PutPublicAccessBlock.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let block = read(&cx.document)?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let block = read(&cx.xml_body)?;
     change_bucket(cx, Call::PutPublicAccessBlock, BucketChange::PublicAccessBlock(Some(block))).await
 }
 
 /// DeletePublicAccessBlock: removes all of the bucket's blocks on public access.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_bucket(cx, Call::DeletePublicAccessBlock, BucketChange::PublicAccessBlock(None)).await)
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(
+        change_bucket(cx, Call::DeletePublicAccessBlock, BucketChange::PublicAccessBlock(None)).await,
+    )
 }
 
 const SETTING_NAMES: [&str; 4] = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"];
@@ -32,13 +34,13 @@ const SETTING_NAMES: [&str; 4] = ["BlockPublicAcls", "IgnorePublicAcls", "BlockP
 /// Parses `<PublicAccessBlockConfiguration>`. Omitted settings default to false.
 pub fn read(document: &[u8]) -> Result<PublicAccessBlock, Error> {
     let configuration = Element::parse(document, "PublicAccessBlockConfiguration")?;
-    configuration.allow_only(&SETTING_NAMES)?;
+    configuration.reject_unknown_children(&SETTING_NAMES)?;
     let [block_public_acls, ignore_public_acls, block_public_policy, restrict_public_buckets] =
-        SETTING_NAMES.map(|name| match configuration.get(name)?.map(str::trim) {
+        SETTING_NAMES.map(|name| match configuration.child_text(name)?.map(str::trim) {
             None => Ok(false),
             Some(text) if text.eq_ignore_ascii_case("true") => Ok(true),
             Some(text) if text.eq_ignore_ascii_case("false") => Ok(false),
-            Some(_) => Err(malformed(&format!("{name} must be true or false"))),
+            Some(_) => Err(malformed_xml(&format!("{name} must be true or false"))),
         });
 
     Ok(PublicAccessBlock {
@@ -52,7 +54,7 @@ pub fn read(document: &[u8]) -> Result<PublicAccessBlock, Error> {
 pub fn write(block: PublicAccessBlock) -> String {
     let values =
         [block.block_public_acls, block.ignore_public_acls, block.block_public_policy, block.restrict_public_buckets];
-    Xml::document("PublicAccessBlockConfiguration", |xml| {
+    XmlWriter::document("PublicAccessBlockConfiguration", |xml| {
         SETTING_NAMES.into_iter().zip(values).for_each(|(name, value)| xml.value(name, value));
     })
 }

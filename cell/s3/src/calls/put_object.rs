@@ -3,7 +3,7 @@
 use super::{acl, archive::delta, locks, shared::parse_write_condition, tags};
 use crate::{
     body_declaration::BodyDeclaration,
-    context::Context,
+    context::RequestContext,
     encryption,
     error::Error,
     headers::{content_headers, insert_checksum_header, with_version_headers},
@@ -13,9 +13,9 @@ use bulkhead_cell_index::{record::Checksum, version::VersionAttributes};
 use bulkhead_cell_ops::{etag, put_object};
 use http::{HeaderName, StatusCode, header};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let declaration = BodyDeclaration::read(&cx.head)?.with_default_checksum();
-    let (body, decode_error_slot) = delta::object_body(cx, declaration)?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let declaration = BodyDeclaration::from_headers(&cx.head)?.with_default_checksum();
+    let (body, decode_error_slot) = delta::decoded_object_body(cx, declaration)?;
     let headers = content_headers(&cx.head)?;
     let condition = parse_write_condition(&cx.head)?;
     let attributes = parse_attributes(cx)?;
@@ -31,13 +31,13 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
 }
 
 /// Parses the tags, locks and ACL of a new object from the request headers.
-pub fn parse_attributes(cx: &Context) -> Result<VersionAttributes, Error> {
+pub fn parse_attributes(cx: &RequestContext) -> Result<VersionAttributes, Error> {
     Ok(VersionAttributes { tags: tags::from_header(&cx.head)?, ..attributes_without_tags(cx)? })
 }
 
 /// Parses the locks and ACL of a new object, but not its tags. CopyObject uses this, because its tags depend on
 /// `x-amz-tagging-directive`.
-pub fn attributes_without_tags(cx: &Context) -> Result<VersionAttributes, Error> {
+pub fn attributes_without_tags(cx: &RequestContext) -> Result<VersionAttributes, Error> {
     let acl = acl::grants_from_headers(&cx.head, cx.account()?)?.unwrap_or_default();
     Ok(VersionAttributes { acl, ..locks::from_headers(&cx.head)? })
 }

@@ -2,20 +2,20 @@
 
 use super::shared::{parse_etags, parse_part_number, parse_version_id};
 use crate::{
-    context::Context,
+    context::RequestContext,
     encryption,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     headers::{OptionalHeaders, object_headers},
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
 };
-use bulkhead_cell_index::{command::Rejection, date::parse_http, version::VersionAttributes};
+use bulkhead_cell_index::{command::Rejection, date::parse_http_date, version::VersionAttributes};
 use bulkhead_cell_ops::{
     OpError,
     conditions::{IfRange, ReadConditions},
     get_object, head_object,
     range::RangeSpec,
-    read::ObjectHead,
+    read::ObjectMetadata,
 };
 use bulkhead_s3::Call;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use http::{StatusCode, header};
 use std::ops::Range;
 
 /// Parses the address, range, part number and conditions.
-pub fn parse_read_request(cx: &Context) -> Result<get_object::Request, Error> {
+pub fn parse_read_request(cx: &RequestContext) -> Result<get_object::Request, Error> {
     let head = &cx.head;
     let version = parse_version_id(head.query.get("versionId"))?;
     let part_number = head.query.get("partNumber").map(parse_part_number).transpose()?;
@@ -33,7 +33,7 @@ pub fn parse_read_request(cx: &Context) -> Result<get_object::Request, Error> {
         return Err(Error::new(Code::InvalidRequest, message));
     }
 
-    let parse_date = |name| head.text(name).map(|text| text.and_then(parse_http));
+    let parse_date = |name| head.header_text(name).map(|text| text.and_then(parse_http_date));
     let conditions = ReadConditions {
         if_match: parse_etags(head, "if-match", false)?,
         if_none_match: parse_etags(head, "if-none-match", true)?,
@@ -45,7 +45,7 @@ pub fn parse_read_request(cx: &Context) -> Result<get_object::Request, Error> {
         },
     };
 
-    let customer_key = encryption::CUSTOMER_KEY_HEADERS.read(head)?;
+    let customer_key = encryption::CUSTOMER_KEY_HEADERS.parse_key(head)?;
     Ok(get_object::Request {
         bucket: cx.bucket(),
         key: cx.key(),
@@ -77,73 +77,73 @@ pub(super) fn parse_range(text: &str) -> Option<RangeSpec> {
 
 /// The object to return in the response, with or without its data.
 pub struct ReadResult {
-    pub object: ObjectHead,
+    pub metadata: ObjectMetadata,
     /// Set if the response is partial.
     pub range: Option<Range<u64>>,
     pub len: u64,
-    pub content: Content,
+    pub content: ReplyContent,
 }
 
 impl ReadResult {
-    pub fn into_reply(self, request: &Head) -> Result<Reply, Error> {
+    pub fn into_reply(self, request: &RequestHead) -> Result<Reply, Error> {
         let is_part_request = request.query.has("partNumber");
         let is_checksum_requested =
-            request.text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
+            request.header_text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
 
         // Clients verify the body against the checksum, so send it only if the body is the whole object or one whole
         // part.
         let optional_headers = OptionalHeaders {
-            include_checksum: is_checksum_requested && (self.len == self.object.len || is_part_request),
+            include_checksum: is_checksum_requested && (self.len == self.metadata.len || is_part_request),
             is_part_request,
         };
 
-        let headers = object_headers(&self.object, optional_headers, request)?;
+        let headers = object_headers(&self.metadata, optional_headers, request)?;
         let reply = Reply { status: StatusCode::OK, headers, content: self.content };
         let reply = reply.with_header(header::CONTENT_LENGTH, http::HeaderValue::from(self.len));
         let Some(range) = self.range.filter(|range| !range.is_empty()) else { return Ok(reply) };
-        let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, self.object.len);
+        let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, self.metadata.len);
         Ok(Reply { status: StatusCode::PARTIAL_CONTENT, ..reply.with_header(header::CONTENT_RANGE, content_range) })
     }
 }
 
 /// Looks up the metadata of the request's object, for calls that read one of its settings.
-pub async fn object_metadata(cx: &Context) -> Result<head_object::Response, Error> {
+pub async fn object_metadata(cx: &RequestContext) -> Result<head_object::Response, Error> {
     head_object_for_call(cx, cx.call()?).await
 }
 
 /// Looks up the metadata of the request's object, authorizing the lookup as `call` instead of the request's own call.
-pub async fn head_object_for_call(cx: &Context, call: Call) -> Result<head_object::Response, Error> {
+pub async fn head_object_for_call(cx: &RequestContext, call: Call) -> Result<head_object::Response, Error> {
     let version = parse_version_id(cx.head.query.get("versionId"))?;
     let request = get_object::Request { bucket: cx.bucket(), key: cx.key(), version, ..Default::default() };
     match head_object::run_as(cx.cell(), &cx.caller()?, call, request).await {
         Ok(response) => Ok(response),
         // Report a delete marker as if the request had specified its version id, even if the marker is the current
         // version.
-        Err(OpError::Rejected(Rejection::IsMarker { version, .. })) => {
-            Err(OpError::from(Rejection::IsMarker { version, is_current: false }).into())
+        Err(OpError::Rejected(Rejection::IsDeleteMarker { version, .. })) => {
+            Err(OpError::from(Rejection::IsDeleteMarker { version, is_current: false }).into())
         }
         Err(error) => Err(error.into()),
     }
 }
 
 /// Returns the attributes, including locks, of the request's object. Fails if Object Lock is not enabled on the bucket.
-pub async fn lock_attributes(cx: &Context) -> Result<VersionAttributes, Error> {
+pub async fn lock_attributes(cx: &RequestContext) -> Result<VersionAttributes, Error> {
     let object = object_metadata(cx).await?;
     if object.bucket.mode.object_lock.is_none() {
-        return Err(OpError::from(Rejection::NoObjectLock).into());
+        return Err(OpError::from(Rejection::ObjectLockNotEnabled).into());
     }
-    Ok(object.head.attributes)
+    Ok(object.metadata.attributes)
 }
 
 /// An empty body.
-pub fn empty_content() -> Content {
-    Content::Buffered(Bytes::new())
+pub fn empty_content() -> ReplyContent {
+    ReplyContent::Buffered(Bytes::new())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
     use bulkhead_cell_index::record::{Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Etag};
     use bulkhead_model::Timestamp;
 
@@ -167,22 +167,22 @@ mod tests {
     fn build_reply(range: Option<Range<u64>>, len: u64, checksum_mode: &str) -> Reply {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::FullObject, value: vec![0, 0, 0, 1] };
-        let object = ObjectHead {
-            replication: None,
+        let object = ObjectMetadata {
+            replication_status: None,
             len: 10,
             etag: Etag { md5: [1; 16], parts: None },
-            modified: Timestamp(0),
+            modified_at: Timestamp(0),
             checksum: Some(checksum),
             headers: ContentHeaders::default(),
-            parts: None,
+            part_count: None,
             version: None,
             attributes: VersionAttributes::default(),
             expiry: None,
             encryption: None,
         };
 
-        let request = head("GET", "/b/k", &[("x-amz-checksum-mode", checksum_mode)]);
-        ReadResult { object, range, len, content: empty_content() }.into_reply(&request).expect("valid")
+        let request = test_head("GET", "/b/k", &[("x-amz-checksum-mode", checksum_mode)]);
+        ReadResult { metadata: object, range, len, content: empty_content() }.into_reply(&request).expect("valid")
     }
 
     #[test]

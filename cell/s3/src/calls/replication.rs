@@ -2,19 +2,19 @@
 
 use super::{
     lifecycle,
-    shared::{bucket_settings, change_bucket, no_content},
+    shared::{bucket_settings, change_bucket, with_no_content_status},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     headers::parse_storage_class,
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
-    lifecycle::{Filter, FilterForm},
-    replication::{Destination, Replication, Rule},
+    lifecycle::{FilterXmlForm, ObjectFilter},
+    replication::{ReplicationConfig, ReplicationDestination, ReplicationRule},
     storage_class::StorageClass,
 };
 use bulkhead_cell_limits::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, RULE_ID_CHARACTERS_MAX, moves::DESTINATIONS_MAX};
@@ -25,33 +25,33 @@ use std::collections::BTreeSet;
 const BUCKET_ARN_PREFIX: &str = "arn:aws:s3:::";
 
 /// GetBucketReplication.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let replication = bucket_settings(cx, Call::GetBucketReplication).await?.replication;
-    Ok(Reply::document(write(&replication.ok_or(Code::ReplicationConfigurationNotFoundError)?)))
+    Ok(Reply::xml(write(&replication.ok_or(Code::ReplicationConfigurationNotFoundError)?)))
 }
 
 /// PutBucketReplication: replaces all rules. The new rules apply to versions that are written from now on.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    change_bucket(cx, Call::PutBucketReplication, BucketChange::Replication(Some(read(&cx.document)?))).await
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    change_bucket(cx, Call::PutBucketReplication, BucketChange::Replication(Some(read(&cx.xml_body)?))).await
 }
 
 /// DeleteBucketReplication.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_bucket(cx, Call::DeleteBucketReplication, BucketChange::Replication(None)).await)
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketReplication, BucketChange::Replication(None)).await)
 }
 
-pub(super) fn read(document: &[u8]) -> Result<Replication, Error> {
+pub(super) fn read(document: &[u8]) -> Result<ReplicationConfig, Error> {
     if document.len() > LIFECYCLE_BYTES_MAX {
         return Err(Code::MaxMessageLengthExceeded.into());
     }
 
     let configuration = Element::parse(document, "ReplicationConfiguration")?;
-    configuration.allow_only(&["Role", "Rule"])?;
-    let role = configuration.get("Role")?.ok_or_else(|| malformed("the Role is missing"))?.to_owned();
+    configuration.reject_unknown_children(&["Role", "Rule"])?;
+    let role = configuration.child_text("Role")?.ok_or_else(|| malformed_xml("the Role is missing"))?.to_owned();
     let rules = configuration.children_named("Rule").zip(1..).map(|(rule, number)| self::parse_rule(rule, number));
     let rules = rules.collect::<Result<Vec<_>, _>>()?;
     if !(1..=LIFECYCLE_RULES_MAX).contains(&rules.len()) {
-        return Err(malformed(&format!("there must be 1 to {LIFECYCLE_RULES_MAX} rules")));
+        return Err(malformed_xml(&format!("there must be 1 to {LIFECYCLE_RULES_MAX} rules")));
     }
 
     let destinations: BTreeSet<_> = rules.iter().map(|rule| &rule.destination.bucket).collect();
@@ -61,18 +61,18 @@ pub(super) fn read(document: &[u8]) -> Result<Replication, Error> {
     for (index, rule) in rules.iter().enumerate() {
         rules[..index].iter().try_for_each(|other| check_rules_compatible(rule, other))?;
     }
-    Ok(Replication { role, rules })
+    Ok(ReplicationConfig { role_arn: role, rules })
 }
 
 fn invalid_request(message: &str) -> Error {
     Error::new(Code::InvalidRequest, message.to_owned())
 }
 
-fn is_v1_rule(rule: &Rule) -> bool {
-    rule.filter.form == FilterForm::RulePrefix
+fn is_v1_rule(rule: &ReplicationRule) -> bool {
+    rule.filter.xml_form == FilterXmlForm::RulePrefix
 }
 
-fn check_rules_compatible(rule: &Rule, other: &Rule) -> Result<(), Error> {
+fn check_rules_compatible(rule: &ReplicationRule, other: &ReplicationRule) -> Result<(), Error> {
     let [rule_prefix, other_prefix] = [rule, other].map(|rule| rule.filter.prefix.as_deref().unwrap_or_default());
     match (is_v1_rule(rule), is_v1_rule(other)) {
         _ if rule.id == other.id => Err(Error::new(Code::InvalidArgument, "Rule Id must be unique")),
@@ -90,10 +90,10 @@ fn check_rules_compatible(rule: &Rule, other: &Rule) -> Result<(), Error> {
 
 /// Whether the element's `Status` is `Enabled`.
 fn is_enabled(element: &Element) -> Result<bool, Error> {
-    match element.get("Status")?.map(str::trim) {
+    match element.child_text("Status")?.map(str::trim) {
         Some("Enabled") => Ok(true),
         Some("Disabled") => Ok(false),
-        Some(_) | None => Err(malformed(&format!("the Status of {} must be Enabled or Disabled", element.name))),
+        Some(_) | None => Err(malformed_xml(&format!("the Status of {} must be Enabled or Disabled", element.name))),
     }
 }
 
@@ -106,11 +106,11 @@ fn not_implemented(feature: &str) -> Error {
     Error::new(Code::NotImplemented, format!("{feature} is not implemented."))
 }
 
-fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
+fn parse_rule(rule: &Element, number: usize) -> Result<ReplicationRule, Error> {
     const MARKER_REPLICATION: &str = "DeleteMarkerReplication";
     const CRITERIA: &str = "SourceSelectionCriteria";
     const EXISTING_OBJECT_REPLICATION: &str = "ExistingObjectReplication";
-    rule.allow_only(&[
+    rule.reject_unknown_children(&[
         "ID",
         "Priority",
         "Prefix",
@@ -122,45 +122,51 @@ fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
         EXISTING_OBJECT_REPLICATION,
     ])?;
 
-    let id = rule.get("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
+    let id = rule.child_text("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
     if id.chars().count() > RULE_ID_CHARACTERS_MAX {
         return Err(Error::new(Code::InvalidArgument, "ID length should not exceed allowed limit of 255"));
     }
 
     let criteria = rule.children_named(CRITERIA).next();
-    criteria.map_or(Ok(()), |criteria| criteria.allow_only(&["SseKmsEncryptedObjects", "ReplicaModifications"]))?;
+    criteria.map_or(Ok(()), |criteria| {
+        criteria.reject_unknown_children(&["SseKmsEncryptedObjects", "ReplicaModifications"])
+    })?;
     let is_explicitly_disabled = |parent, name| match child_status(parent, name)? {
         Some(true) => Err(not_implemented(name)),
         setting => Ok(setting.is_some()),
     };
 
     let parse_priority =
-        |text: &str| text.trim().parse().map_err(|_| malformed("Priority must be a non-negative integer"));
-    let parsed_rule = Rule {
+        |text: &str| text.trim().parse().map_err(|_| malformed_xml("Priority must be a non-negative integer"));
+    let parsed_rule = ReplicationRule {
         id,
-        priority: rule.get("Priority")?.map(parse_priority).transpose()?,
+        priority: rule.child_text("Priority")?.map(parse_priority).transpose()?,
         is_enabled: is_enabled(rule)?,
         // Terraform omits the prefix of a V1 rule if it is empty.
         filter: match rule.children_named("Prefix").chain(rule.children_named("Filter")).next() {
             Some(_) => lifecycle::parse_filter(rule)?,
-            None => Filter { form: FilterForm::RulePrefix, prefix: Some(String::new()), ..Filter::default() },
+            None => ObjectFilter {
+                xml_form: FilterXmlForm::RulePrefix,
+                prefix: Some(String::new()),
+                ..ObjectFilter::default()
+            },
         },
-        replicates_markers: child_status(Some(rule), MARKER_REPLICATION)?,
+        replicates_delete_markers: child_status(Some(rule), MARKER_REPLICATION)?,
         replicates_kms_objects: child_status(criteria, "SseKmsEncryptedObjects")?,
         disabled_options: (
             is_explicitly_disabled(criteria, "ReplicaModifications")?,
             is_explicitly_disabled(Some(rule), EXISTING_OBJECT_REPLICATION)?,
         ),
         destination: parse_destination(
-            rule.children_named("Destination").next().ok_or_else(|| malformed("a Rule needs a Destination"))?,
+            rule.children_named("Destination").next().ok_or_else(|| malformed_xml("a Rule needs a Destination"))?,
         )?,
     };
 
     let is_v1 = is_v1_rule(&parsed_rule);
-    let has_replica_kms_key = parsed_rule.destination.key.is_some();
-    Err(match parsed_rule.replicates_markers {
+    let has_replica_kms_key = parsed_rule.destination.kms_key.is_some();
+    Err(match parsed_rule.replicates_delete_markers {
         _ if parsed_rule.filter.larger_than.or(parsed_rule.filter.smaller_than).is_some() => {
-            malformed("a replication Filter cannot specify object sizes")
+            malformed_xml("a replication Filter cannot specify object sizes")
         }
         Some(_) if is_v1 => invalid_request("DeleteMarkerReplication cannot be used in a rule without a Filter."),
         None if !is_v1 => invalid_request("DeleteMarkerReplication must be specified in a rule with a Filter."),
@@ -174,7 +180,7 @@ fn parse_rule(rule: &Element, number: usize) -> Result<Rule, Error> {
     })
 }
 
-fn parse_destination(destination: &Element) -> Result<Destination, Error> {
+fn parse_destination(destination: &Element) -> Result<ReplicationDestination, Error> {
     const ACCESS_CONTROL_TRANSLATION: &str = "AccessControlTranslation";
     const ENCRYPTION: &str = "EncryptionConfiguration";
     if let Some(name) =
@@ -183,68 +189,78 @@ fn parse_destination(destination: &Element) -> Result<Destination, Error> {
         return Err(not_implemented(name));
     }
 
-    destination.allow_only(&["Bucket", "Account", "StorageClass", ACCESS_CONTROL_TRANSLATION, ENCRYPTION])?;
+    destination.reject_unknown_children(&[
+        "Bucket",
+        "Account",
+        "StorageClass",
+        ACCESS_CONTROL_TRANSLATION,
+        ENCRYPTION,
+    ])?;
     let invalid_argument = |reason: &'static str| Error::new(Code::InvalidArgument, reason);
-    let bucket = destination.get("Bucket")?.and_then(|arn| arn.strip_prefix(BUCKET_ARN_PREFIX));
+    let bucket = destination.child_text("Bucket")?.and_then(|arn| arn.strip_prefix(BUCKET_ARN_PREFIX));
     let bucket = bucket.filter(|name| check_bucket_name(name).is_ok());
     let parse_account = |text: &str| {
         text.parse().map_err(|_| invalid_argument("The Account of a Destination must have twelve digits."))
     };
-    let class = destination.get("StorageClass")?.map(parse_storage_class).transpose()?;
-    let nested_text =
-        |name, field| destination.children_named(name).next().map_or(Ok(None), |nested_text| nested_text.get(field));
+    let class = destination.child_text("StorageClass")?.map(parse_storage_class).transpose()?;
+    let nested_text = |name, field| {
+        destination.children_named(name).next().map_or(Ok(None), |nested_text| nested_text.child_text(field))
+    };
     let owner = nested_text(ACCESS_CONTROL_TRANSLATION, "Owner")?;
     if owner.is_some_and(|owner| owner != "Destination") {
-        return Err(malformed("the Owner of an AccessControlTranslation must be Destination"));
+        return Err(malformed_xml("the Owner of an AccessControlTranslation must be Destination"));
     }
 
-    Ok(Destination {
+    Ok(ReplicationDestination {
         bucket: bucket
             .ok_or_else(|| invalid_argument("The Bucket of a Destination must be arn:aws:s3:::NAME."))?
             .to_owned(),
-        account: destination.get("Account")?.map(parse_account).transpose()?,
-        key: nested_text(ENCRYPTION, "ReplicaKmsKeyID")?.map(str::to_owned),
-        class,
+        expected_owner: destination.child_text("Account")?.map(parse_account).transpose()?,
+        kms_key: nested_text(ENCRYPTION, "ReplicaKmsKeyID")?.map(str::to_owned),
+        storage_class: class,
         overrides_owner: owner.is_some(),
     })
 }
 
 /// Writes the configuration in the form in which the client sent it.
-pub(super) fn write(replication: &Replication) -> String {
-    Xml::document("ReplicationConfiguration", |xml| {
-        xml.text("Role", &replication.role);
-        replication.rules.iter().for_each(|rule| xml.group("Rule", |xml| write_rule(xml, rule)));
+pub(super) fn write(replication: &ReplicationConfig) -> String {
+    XmlWriter::document("ReplicationConfiguration", |xml| {
+        xml.text("Role", &replication.role_arn);
+        replication.rules.iter().for_each(|rule| xml.parent_element("Rule", |xml| write_rule(xml, rule)));
     })
 }
 
-fn write_rule(xml: &mut Xml, rule: &Rule) {
-    let write_status = |xml: &mut Xml, is_enabled| xml.text("Status", if is_enabled { "Enabled" } else { "Disabled" });
-    let write_status_element = |xml: &mut Xml, name, setting: Option<bool>| {
-        setting.into_iter().for_each(|is_enabled| xml.group(name, |xml| write_status(xml, is_enabled)));
+fn write_rule(xml: &mut XmlWriter, rule: &ReplicationRule) {
+    let write_status =
+        |xml: &mut XmlWriter, is_enabled| xml.text("Status", if is_enabled { "Enabled" } else { "Disabled" });
+    let write_status_element = |xml: &mut XmlWriter, name, setting: Option<bool>| {
+        setting.into_iter().for_each(|is_enabled| xml.parent_element(name, |xml| write_status(xml, is_enabled)));
     };
     xml.text("ID", &rule.id);
     rule.priority.into_iter().for_each(|priority| xml.value("Priority", priority));
     lifecycle::write_filter(xml, &rule.filter);
     write_status(xml, rule.is_enabled);
-    write_status_element(xml, "DeleteMarkerReplication", rule.replicates_markers);
+    write_status_element(xml, "DeleteMarkerReplication", rule.replicates_delete_markers);
     write_status_element(xml, "ExistingObjectReplication", rule.disabled_options.1.then_some(false));
 
     if rule.replicates_kms_objects.is_some() || rule.disabled_options.0 {
-        xml.group("SourceSelectionCriteria", |xml| {
+        xml.parent_element("SourceSelectionCriteria", |xml| {
             write_status_element(xml, "SseKmsEncryptedObjects", rule.replicates_kms_objects);
             write_status_element(xml, "ReplicaModifications", rule.disabled_options.0.then_some(false));
         });
     }
 
-    let Destination { bucket, account, key, class, overrides_owner } = &rule.destination;
-    xml.group("Destination", |xml| {
+    let ReplicationDestination { bucket, expected_owner: account, kms_key: key, storage_class: class, overrides_owner } =
+        &rule.destination;
+    xml.parent_element("Destination", |xml| {
         xml.text("Bucket", &format!("{BUCKET_ARN_PREFIX}{bucket}"));
         account.iter().for_each(|account| xml.value("Account", account));
         xml.optional_text("StorageClass", class.map(StorageClass::name));
         if *overrides_owner {
-            xml.group("AccessControlTranslation", |xml| xml.text("Owner", "Destination"));
+            xml.parent_element("AccessControlTranslation", |xml| xml.text("Owner", "Destination"));
         }
-        key.iter().for_each(|key| xml.group("EncryptionConfiguration", |xml| xml.text("ReplicaKmsKeyID", key)));
+        key.iter()
+            .for_each(|key| xml.parent_element("EncryptionConfiguration", |xml| xml.text("ReplicaKmsKeyID", key)));
     });
 }
 
@@ -258,7 +274,7 @@ mod tests {
     const TAG_FILTER: &str = "<Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>";
 
     /// Parses a configuration built from pairs of rule XML and destination bucket.
-    fn parse_rules(rules: &[(&str, &str)]) -> Result<Replication, Error> {
+    fn parse_rules(rules: &[(&str, &str)]) -> Result<ReplicationConfig, Error> {
         let rule_xml = |(fields, destination): &(&str, &str)| {
             format!(
                 "<Rule><Status>Enabled</Status>{fields}<Destination><Bucket>{BUCKET_ARN_PREFIX}{destination}</Bucket></Destination></Rule>"
@@ -303,8 +319,8 @@ mod tests {
 
         assert_eq!(
             [
-                destinations_for(ReplicationCandidate::Marker { key: "a" }),
-                destinations_for(ReplicationCandidate::Marker { key: "logs/a" })
+                destinations_for(ReplicationCandidate::DeleteMarker { key: "a" }),
+                destinations_for(ReplicationCandidate::DeleteMarker { key: "logs/a" })
             ],
             ["one", ""]
         );

@@ -6,10 +6,10 @@
 
 use super::tags::{self, TagTarget};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{command::BucketChange, version::Tags};
 use bulkhead_cell_ops::{bucket_settings, change_bucket};
@@ -20,17 +20,17 @@ use percent_encoding::percent_decode_str;
 const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
 /// ListTagsForResource.
-pub async fn list(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn list(cx: &mut RequestContext) -> Result<Reply, Error> {
     let bucket = bucket_from_arn(cx)?;
     let settings = bucket_settings::run(cx.cell(), &cx.caller()?, Call::ListTagsForResource, &bucket).await?;
-    let document = Xml::in_namespace("ListTagsForResourceResult", Some(NAMESPACE), |xml| {
-        xml.group("Tags", |xml| tags::write(xml, &settings.tags));
+    let document = XmlWriter::document_in_namespace("ListTagsForResourceResult", Some(NAMESPACE), |xml| {
+        xml.parent_element("Tags", |xml| tags::write(xml, &settings.tags));
     });
-    Ok(Reply::document(document))
+    Ok(Reply::xml(document))
 }
 
 /// Returns the bucket named by the ARN in the request path.
-pub fn bucket_from_arn(cx: &Context) -> Result<String, Error> {
+pub fn bucket_from_arn(cx: &RequestContext) -> Result<String, Error> {
     let message = "S3 Control is supported only for bucket tags.";
     parse_bucket_path(cx.head.uri.path()).ok_or_else(|| Error::new(Code::NotImplemented, message))
 }
@@ -41,23 +41,25 @@ fn parse_bucket_path(path: &str) -> Option<String> {
 }
 
 /// TagResource of the S3 Control API: adds tags to a bucket, replacing existing tags with the same keys.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let request = Element::parse(&cx.document, "TagResourceRequest")?;
-    let list = request.children_named("Tags").next().ok_or_else(|| malformed("TagResourceRequest needs Tags"))?;
-    let new_tags =
-        tags::check(list.children_named("Tag").map(tags::parse_tag).collect::<Result<Tags, _>>()?, TagTarget::Bucket)?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let request = Element::parse(&cx.xml_body, "TagResourceRequest")?;
+    let list = request.children_named("Tags").next().ok_or_else(|| malformed_xml("TagResourceRequest needs Tags"))?;
+    let new_tags = tags::validate(
+        list.children_named("Tag").map(tags::parse_tag).collect::<Result<Tags, _>>()?,
+        TagTarget::Bucket,
+    )?;
     change_tags(cx, Call::TagResource, BucketChange::MergeTags { put: new_tags, remove: Vec::new() }).await
 }
 
 /// Changes the tags of the bucket whose ARN is in the request path.
-pub async fn change_tags(cx: &Context, call: Call, change: BucketChange) -> Result<Reply, Error> {
+pub async fn change_tags(cx: &RequestContext, call: Call, change: BucketChange) -> Result<Reply, Error> {
     let request = change_bucket::Request { call, bucket: bucket_from_arn(cx)?, change };
     change_bucket::run(cx.cell(), &cx.caller()?, request).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
 /// UntagResource of the S3 Control API: removes tags of a bucket by their keys.
-pub async fn remove(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn remove(cx: &mut RequestContext) -> Result<Reply, Error> {
     let tag_keys = cx.head.query.iter().filter(|(name, _)| *name == "tagKeys").map(|(_, key)| key.to_owned());
     let change = BucketChange::MergeTags { put: Vec::new(), remove: tag_keys.collect() };
     change_tags(cx, Call::UntagResource, change).await

@@ -3,16 +3,16 @@
 
 use super::{logging::single_child, shared::change_object};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, malformed},
+    xml::{Element, malformed_xml},
 };
 use bulkhead_cell_index::command::ObjectChange;
 use bulkhead_s3::Call;
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    validate_request(&cx.document)?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    validate_request(&cx.xml_body)?;
     change_object(cx, Call::RestoreObject, ObjectChange::Restore).await
 }
 
@@ -30,13 +30,13 @@ pub(super) fn validate_request(document: &[u8]) -> Result<(), Error> {
         ));
     }
 
-    request.allow_only(&["Days", "GlacierJobParameters", "Tier", "Description"])?;
-    if request.get("Days")?.is_some_and(|days| !days.trim().parse::<i32>().is_ok_and(|days| days > 0)) {
+    request.reject_unknown_children(&["Days", "GlacierJobParameters", "Tier", "Description"])?;
+    if request.child_text("Days")?.is_some_and(|days| !days.trim().parse::<i32>().is_ok_and(|days| days > 0)) {
         return Err(Error::new(Code::InvalidArgument, "'Days' must be a positive integer"));
     }
 
-    match single_child(&request, "GlacierJobParameters")?.unwrap_or(&request).get("Tier")?.map(str::trim) {
+    match single_child(&request, "GlacierJobParameters")?.unwrap_or(&request).child_text("Tier")?.map(str::trim) {
         None | Some("Standard" | "Bulk" | "Expedited") => Ok(()),
-        Some(_) => Err(malformed("Tier must be Standard, Bulk or Expedited")),
+        Some(_) => Err(malformed_xml("Tier must be Standard, Bulk or Expedited")),
     }
 }

@@ -2,16 +2,16 @@
 
 use crate::{
     body_declaration::{decode_checksum, parse_algorithm},
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     headers::{checksum_text, checksum_type_name, with_version_headers},
     reply::Reply,
-    xml::{Element, Xml},
+    xml::{Element, XmlWriter},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bulkhead_cell_index::{
-    command::{BucketChange, Condition, EtagMatch, ObjectChange},
+    command::{BucketChange, EtagMatch, ObjectChange, WriteCondition},
     record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag},
     version::ClientVersionId,
 };
@@ -30,19 +30,19 @@ pub const DEFAULT_REGION: &str = "us-east-1";
 
 /// Fails unless the bucket exists and the caller may make the call. Used by calls that read a setting that Bulkhead
 /// does not store.
-pub async fn require_bucket(cx: &Context) -> Result<head_bucket::Response, Error> {
+pub async fn require_bucket(cx: &RequestContext) -> Result<head_bucket::Response, Error> {
     let request = head_bucket::Request { call: cx.call()?, bucket: cx.bucket() };
     Ok(head_bucket::run(cx.cell(), &cx.caller()?, request).await?)
 }
 
 /// The settings of the request's bucket.
-pub async fn bucket_settings(cx: &Context, call: Call) -> Result<bucket_settings::Response, Error> {
+pub async fn bucket_settings(cx: &RequestContext, call: Call) -> Result<bucket_settings::Response, Error> {
     Ok(bucket_settings::run(cx.cell(), &cx.caller()?, call, &cx.bucket()).await?)
 }
 
 /// Changes a setting of the request's bucket. The future is boxed so that its code is not duplicated in every handler
 /// that awaits it.
-pub fn change_bucket(cx: &Context, call: Call, change: BucketChange) -> BoxFuture<'_, Result<Reply, Error>> {
+pub fn change_bucket(cx: &RequestContext, call: Call, change: BucketChange) -> BoxFuture<'_, Result<Reply, Error>> {
     Box::pin(async move {
         let request = change_bucket::Request { call, bucket: cx.bucket(), change };
         change_bucket::run(cx.cell(), &cx.caller()?, request).await?;
@@ -51,7 +51,7 @@ pub fn change_bucket(cx: &Context, call: Call, change: BucketChange) -> BoxFutur
 }
 
 /// Changes tags or locks of the request's object.
-pub async fn change_object(cx: &Context, call: Call, change: ObjectChange) -> Result<Reply, Error> {
+pub async fn change_object(cx: &RequestContext, call: Call, change: ObjectChange) -> Result<Reply, Error> {
     let version = parse_version_id(cx.head.query.get("versionId"))?;
     let request = change_object::Request { call, bucket: cx.bucket(), key: cx.key(), version, change };
     let changed_version = change_object::run(cx.cell(), &cx.caller()?, request).await?;
@@ -59,7 +59,7 @@ pub async fn change_object(cx: &Context, call: Call, change: ObjectChange) -> Re
 }
 
 /// Changes the status of a successful response to `204`.
-pub fn no_content(reply: Result<Reply, Error>) -> Result<Reply, Error> {
+pub fn with_no_content_status(reply: Result<Reply, Error>) -> Result<Reply, Error> {
     reply.map(|reply| Reply { status: StatusCode::NO_CONTENT, ..reply })
 }
 
@@ -85,8 +85,8 @@ pub fn parse_part_number(text: &str) -> Result<u16, Error> {
 
 /// Parses the ETags in a conditional header: one, several or `*`. Weak ETags match only if `allow_weak` is set, as it
 /// is for `If-None-Match`.
-pub fn parse_etags(head: &Head, name: &'static str, allow_weak: bool) -> Result<Option<EtagMatch>, Error> {
-    let Some(text) = head.text(name)? else { return Ok(None) };
+pub fn parse_etags(head: &RequestHead, name: &'static str, allow_weak: bool) -> Result<Option<EtagMatch>, Error> {
+    let Some(text) = head.header_text(name)? else { return Ok(None) };
     if text.trim() == "*" {
         return Ok(Some(EtagMatch::Any));
     }
@@ -103,18 +103,18 @@ pub fn parse_etags(head: &Head, name: &'static str, allow_weak: bool) -> Result<
 }
 
 /// Parses the conditions on a write.
-pub fn parse_write_condition(head: &Head) -> Result<Condition, Error> {
-    Ok(Condition {
+pub fn parse_write_condition(head: &RequestHead) -> Result<WriteCondition, Error> {
+    Ok(WriteCondition {
         if_match: parse_etags(head, "if-match", false)?,
         if_none_match: parse_etags(head, "if-none-match", true)?,
     })
 }
 
 /// Parses the checksum algorithm in the header `name`.
-pub fn checksum_algorithm_header(head: &Head, name: &'static str) -> Result<Option<ChecksumAlgorithm>, Error> {
-    let Some(text) = head.text(name)? else { return Ok(None) };
+pub fn checksum_algorithm_header(head: &RequestHead, name: &'static str) -> Result<Option<ChecksumAlgorithm>, Error> {
+    let Some(text) = head.header_text(name)? else { return Ok(None) };
     parse_algorithm(text).map(Some).ok_or_else(|| {
-        let supported_names = checksum::ALL.map(checksum::name).join(", ");
+        let supported_names = checksum::ALGORITHMS.map(checksum::algorithm_name).join(", ");
         let message = format!(
             "Checksum algorithm provided is unsupported. Please try again with any of the valid types: \
              [{supported_names}]"
@@ -124,9 +124,9 @@ pub fn checksum_algorithm_header(head: &Head, name: &'static str) -> Result<Opti
 }
 
 /// Parses the `x-amz-checksum-type` header.
-pub fn checksum_type_header(head: &Head) -> Result<Option<ChecksumKind>, Error> {
+pub fn checksum_type_header(head: &RequestHead) -> Result<Option<ChecksumKind>, Error> {
     const NAME: &str = "x-amz-checksum-type";
-    let Some(text) = head.text(NAME)? else { return Ok(None) };
+    let Some(text) = head.header_text(NAME)? else { return Ok(None) };
     let kinds = [ChecksumKind::FullObject, ChecksumKind::Composite];
     let kind = kinds.into_iter().find(|kind| checksum_type_name(*kind).eq_ignore_ascii_case(text));
     kind.map(Some).ok_or_else(|| crate::head::invalid_header(NAME))
@@ -134,28 +134,28 @@ pub fn checksum_type_header(head: &Head) -> Result<Option<ChecksumKind>, Error> 
 
 /// The name of a checksum's XML element, such as `ChecksumCRC32`.
 fn checksum_element_name(algorithm: ChecksumAlgorithm) -> String {
-    format!("Checksum{}", checksum::name(algorithm))
+    format!("Checksum{}", checksum::algorithm_name(algorithm))
 }
 
-pub fn write_checksum(xml: &mut Xml, checksum: Option<&Checksum>, parts: Option<u32>) {
+pub fn write_checksum(xml: &mut XmlWriter, checksum: Option<&Checksum>, parts: Option<u32>) {
     if let Some(checksum) = checksum {
         xml.text(&checksum_element_name(checksum.algorithm), &checksum_text(checksum, parts));
     }
 }
 
 /// Writes the algorithm and type of an object's checksum.
-pub fn write_checksum_method(xml: &mut Xml, method: Option<(ChecksumAlgorithm, ChecksumKind)>) {
+pub fn write_checksum_algorithm_and_type(xml: &mut XmlWriter, method: Option<(ChecksumAlgorithm, ChecksumKind)>) {
     if let Some((algorithm, kind)) = method {
-        xml.text("ChecksumAlgorithm", checksum::name(algorithm));
+        xml.text("ChecksumAlgorithm", checksum::algorithm_name(algorithm));
         xml.text("ChecksumType", checksum_type_name(kind));
     }
 }
 
 /// Parses the checksum among the children of an XML element.
 pub fn parse_checksum(element: &Element) -> Result<Option<(ChecksumAlgorithm, Vec<u8>)>, Error> {
-    for algorithm in checksum::ALL {
+    for algorithm in checksum::ALGORITHMS {
         let name = checksum_element_name(algorithm);
-        if let Some(text) = element.get(&name)? {
+        if let Some(text) = element.child_text(&name)? {
             let invalid = || Error::new(Code::InvalidRequest, format!("Value for {name} is invalid."));
             return Ok(Some((algorithm, decode_checksum(algorithm, text).ok_or_else(invalid)?)));
         }
@@ -163,13 +163,13 @@ pub fn parse_checksum(element: &Element) -> Result<Option<(ChecksumAlgorithm, Ve
     Ok(None)
 }
 
-pub fn write_etag(xml: &mut Xml, etag: &Etag) {
+pub fn write_etag(xml: &mut XmlWriter, etag: &Etag) {
     xml.value("ETag", format_args!("\"{}\"", etag::format(etag)));
 }
 
 /// Writes the bucket's owner as the element `name`. The owner is also reported as the `Initiator` of every upload.
-pub fn write_owner(xml: &mut Xml, name: &str, owner: &Owner) {
-    xml.group(name, |xml| {
+pub fn write_owner(xml: &mut XmlWriter, name: &str, owner: &Owner) {
+    xml.parent_element(name, |xml| {
         xml.text("ID", &owner.account.canonical_id());
         xml.text("DisplayName", &owner.display_name);
     });
@@ -189,7 +189,7 @@ const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').re
 
 impl ListParameters {
     /// Parses the parameters. `size_parameter` is the name of the page size parameter, such as `max-keys`.
-    pub fn read(query: &Query, size_parameter: &str) -> Result<Self, Error> {
+    pub fn from_query(query: &Query, size_parameter: &str) -> Result<Self, Error> {
         let is_url_encoded = match query.get("encoding-type") {
             None => false,
             Some(text) if text.eq_ignore_ascii_case("url") => true,
@@ -197,7 +197,7 @@ impl ListParameters {
         };
 
         let text = |name| query.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
-        let max_entries = page_size(query, size_parameter)?;
+        let max_entries = parse_page_size(query, size_parameter)?;
         Ok(Self {
             is_url_encoded,
             max_entries,
@@ -207,16 +207,16 @@ impl ListParameters {
     }
 
     /// Returns a key or prefix for the response, URL-encoded if the client requested that.
-    pub fn encode<'t>(&self, text: &'t str) -> Cow<'t, str> {
+    pub fn encode_key<'t>(&self, text: &'t str) -> Cow<'t, str> {
         if self.is_url_encoded { utf8_percent_encode(text, URL_ENCODE_SET).into() } else { text.into() }
     }
 
     /// Writes the parameters into the response. `size_element` is the name of the element for the page size, such as
     /// `MaxKeys`.
-    pub fn write(&self, xml: &mut Xml, size_element: &str) {
-        xml.text("Prefix", &self.encode(&self.prefix));
+    pub fn write(&self, xml: &mut XmlWriter, size_element: &str) {
+        xml.text("Prefix", &self.encode_key(&self.prefix));
         if let Some(delimiter) = &self.delimiter {
-            xml.text("Delimiter", &self.encode(delimiter));
+            xml.text("Delimiter", &self.encode_key(delimiter));
         }
         xml.value(size_element, self.max_entries);
         if self.is_url_encoded {
@@ -224,15 +224,15 @@ impl ListParameters {
         }
     }
 
-    pub fn write_prefixes(&self, xml: &mut Xml, prefixes: &[String]) {
+    pub fn write_common_prefixes(&self, xml: &mut XmlWriter, prefixes: &[String]) {
         for prefix in prefixes {
-            xml.group("CommonPrefixes", |xml| xml.text("Prefix", &self.encode(prefix)));
+            xml.parent_element("CommonPrefixes", |xml| xml.text("Prefix", &self.encode_key(prefix)));
         }
     }
 }
 
 /// Parses `max-keys` or a similar parameter. [`LIST_KEYS_MAX`] is the default, and larger values are capped to it.
-pub fn page_size(query: &Query, name: &str) -> Result<usize, Error> {
+pub fn parse_page_size(query: &Query, name: &str) -> Result<usize, Error> {
     let Some(text) = query.get(name) else { return Ok(LIST_KEYS_MAX) };
     let invalid_argument = |message| Error::new(Code::InvalidArgument, message);
     match text.parse::<i32>() {
@@ -244,12 +244,12 @@ pub fn page_size(query: &Query, name: &str) -> Result<usize, Error> {
 }
 
 /// Encodes the last bucket name or key of a page as an opaque continuation token.
-pub fn encode_token(last_name: &str) -> String {
+pub fn encode_continuation_token(last_name: &str) -> String {
     URL_SAFE_NO_PAD.encode(last_name)
 }
 
 /// Decodes a continuation token.
-pub fn decode_token(token: &str) -> Result<String, Error> {
+pub fn decode_continuation_token(token: &str) -> Result<String, Error> {
     let bytes = URL_SAFE_NO_PAD.decode(token).ok().filter(|bytes| !bytes.is_empty());
     bytes
         .and_then(|bytes| String::from_utf8(bytes).ok())
@@ -257,8 +257,8 @@ pub fn decode_token(token: &str) -> Result<String, Error> {
 }
 
 /// Writes the error for one of the objects of DeleteObjects.
-pub fn write_error(xml: &mut Xml, key: &str, version: Option<&str>, error: Error) {
-    xml.group("Error", |xml| {
+pub fn write_error(xml: &mut XmlWriter, key: &str, version: Option<&str>, error: Error) {
+    xml.parent_element("Error", |xml| {
         xml.text("Key", key);
         xml.optional_text("VersionId", version);
         xml.text("Code", error.code.name());
@@ -269,14 +269,17 @@ pub fn write_error(xml: &mut Xml, key: &str, version: Option<&str>, error: Error
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     #[test]
     fn continuation_token_round_trips() {
         let key = "a key/with ü and \u{1}";
-        assert_eq!(decode_token(&encode_token(key)).expect("an encoded token can be decoded"), key);
+        assert_eq!(
+            decode_continuation_token(&encode_continuation_token(key)).expect("an encoded token can be decoded"),
+            key
+        );
         for invalid_token in ["", "not a token!", "_w"] {
-            assert!(decode_token(invalid_token).is_err(), "{invalid_token}");
+            assert!(decode_continuation_token(invalid_token).is_err(), "{invalid_token}");
         }
     }
 
@@ -289,16 +292,16 @@ mod tests {
             ("max-keys=-1", None),
             ("max-keys=a", None),
         ] {
-            assert_eq!(page_size(&Query::parse(query), "max-keys").ok(), expected, "{query}");
+            assert_eq!(parse_page_size(&Query::parse(query), "max-keys").ok(), expected, "{query}");
         }
     }
 
     #[test]
     fn url_encoding_escapes_special_characters_except_slash() {
-        let parse_parameters = |query| ListParameters::read(&Query::parse(query), "max-keys").expect("valid");
-        assert_eq!(parse_parameters("encoding-type=URL").encode("a/b c+ü\u{1}"), "a/b%20c%2B%C3%BC%01");
-        assert_eq!(parse_parameters("").encode("a b"), "a b");
-        assert!(ListParameters::read(&Query::parse("encoding-type=base64"), "max-keys").is_err());
+        let parse_parameters = |query| ListParameters::from_query(&Query::parse(query), "max-keys").expect("valid");
+        assert_eq!(parse_parameters("encoding-type=URL").encode_key("a/b c+ü\u{1}"), "a/b%20c%2B%C3%BC%01");
+        assert_eq!(parse_parameters("").encode_key("a b"), "a b");
+        assert!(ListParameters::from_query(&Query::parse("encoding-type=base64"), "max-keys").is_err());
     }
 
     #[test]
@@ -306,7 +309,7 @@ mod tests {
         let object_etag = Etag { md5: [0xab; 16], parts: None };
         let hex = "ab".repeat(16);
         let read = |text: &str, allow_weak| {
-            parse_etags(&head("GET", "/b/k", &[("if-match", text)]), "if-match", allow_weak)
+            parse_etags(&test_head("GET", "/b/k", &[("if-match", text)]), "if-match", allow_weak)
                 .expect("the header is valid text")
         };
 

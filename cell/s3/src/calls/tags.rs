@@ -3,15 +3,15 @@
 
 use super::{
     read::object_metadata,
-    shared::{bucket_settings, change_bucket, change_object, no_content},
+    shared::{bucket_settings, change_bucket, change_object, with_no_content_status},
 };
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     headers::VERSION_ID,
     reply::Reply,
-    xml::{self, Element, Xml, malformed},
+    xml::{self, Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::{BucketChange, ObjectChange},
@@ -22,30 +22,30 @@ use bulkhead_cell_ops::version_id;
 use bulkhead_s3::{Call, Query};
 
 /// GetBucketTagging.
-pub async fn get_bucket_tags(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get_bucket_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
     let tags = bucket_settings(cx, Call::GetBucketTagging).await?.tags;
     if tags.is_empty() {
         return Err(Code::NoSuchTagSet.into());
     }
-    Ok(Reply::document(Xml::document("Tagging", |xml| xml.group("TagSet", |xml| write(xml, &tags)))))
+    Ok(Reply::xml(XmlWriter::document("Tagging", |xml| xml.parent_element("TagSet", |xml| write(xml, &tags)))))
 }
 
 /// PutBucketTagging: replaces all tags.
-pub async fn put_bucket_tags(cx: &mut Context) -> Result<Reply, Error> {
-    let tags = read(&cx.document, TagTarget::Bucket)?;
-    no_content(change_bucket(cx, Call::PutBucketTagging, BucketChange::Tags(tags)).await)
+pub async fn put_bucket_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let tags = parse_document(&cx.xml_body, TagTarget::Bucket)?;
+    with_no_content_status(change_bucket(cx, Call::PutBucketTagging, BucketChange::Tags(tags)).await)
 }
 
 /// DeleteBucketTagging.
-pub async fn delete_bucket_tags(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_bucket(cx, Call::DeleteBucketTagging, BucketChange::Tags(Vec::new())).await)
+pub async fn delete_bucket_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketTagging, BucketChange::Tags(Vec::new())).await)
 }
 
 /// GetObjectTagging.
-pub async fn get_object_tags(cx: &mut Context) -> Result<Reply, Error> {
-    let head = object_metadata(cx).await?.head;
-    let reply = Reply::document(Xml::document("Tagging", |xml| {
-        xml.group("TagSet", |xml| write(xml, &head.attributes.tags));
+pub async fn get_object_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let head = object_metadata(cx).await?.metadata;
+    let reply = Reply::xml(XmlWriter::document("Tagging", |xml| {
+        xml.parent_element("TagSet", |xml| write(xml, &head.attributes.tags));
     }));
     Ok(match head.version {
         Some(version) => reply.with_header(VERSION_ID, version_id::format(version)),
@@ -54,14 +54,14 @@ pub async fn get_object_tags(cx: &mut Context) -> Result<Reply, Error> {
 }
 
 /// PutObjectTagging: replaces all tags of a version.
-pub async fn put_object_tags(cx: &mut Context) -> Result<Reply, Error> {
-    let tags = read(&cx.document, TagTarget::Object)?;
+pub async fn put_object_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let tags = parse_document(&cx.xml_body, TagTarget::Object)?;
     change_object(cx, Call::PutObjectTagging, ObjectChange::Tags(tags)).await
 }
 
 /// DeleteObjectTagging.
-pub async fn delete_object_tags(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_object(cx, Call::DeleteObjectTagging, ObjectChange::Tags(Vec::new())).await)
+pub async fn delete_object_tags(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(change_object(cx, Call::DeleteObjectTagging, ObjectChange::Tags(Vec::new())).await)
 }
 
 /// The kind of resource that the tags belong to.
@@ -72,29 +72,29 @@ pub enum TagTarget {
 }
 
 /// Parses and validates the tags in a `<Tagging>` document.
-pub fn read(document: &[u8], target: TagTarget) -> Result<Tags, Error> {
+pub fn parse_document(document: &[u8], target: TagTarget) -> Result<Tags, Error> {
     if document.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
     let tagging = Element::parse(document, "Tagging")?;
-    tagging.allow_only(&["TagSet"])?;
-    let tag_set = tagging.children_named("TagSet").next().ok_or_else(|| malformed("Tagging needs a TagSet"))?;
-    tag_set.allow_only(&["Tag"])?;
-    check(tag_set.children_named("Tag").map(parse_tag).collect::<Result<_, _>>()?, target)
+    tagging.reject_unknown_children(&["TagSet"])?;
+    let tag_set = tagging.children_named("TagSet").next().ok_or_else(|| malformed_xml("Tagging needs a TagSet"))?;
+    tag_set.reject_unknown_children(&["Tag"])?;
+    validate(tag_set.children_named("Tag").map(parse_tag).collect::<Result<_, _>>()?, target)
 }
 
 /// Reads one `<Tag>`.
 pub fn parse_tag(tag: &Element) -> Result<(String, String), Error> {
-    tag.allow_only(&["Key", "Value"])?;
-    match (tag.get("Key")?, tag.get("Value")?) {
+    tag.reject_unknown_children(&["Key", "Value"])?;
+    match (tag.child_text("Key")?, tag.child_text("Value")?) {
         (Some(key), Some(value)) => Ok((key.to_owned(), value.to_owned())),
-        (_, _) => Err(malformed("a Tag needs Key and Value")),
+        (_, _) => Err(malformed_xml("a Tag needs Key and Value")),
     }
 }
 
 /// Parses `x-amz-tagging`, which is encoded like a query string. A tag's value is optional.
-pub fn from_header(head: &Head) -> Result<Tags, Error> {
-    let text = head.text("x-amz-tagging")?.unwrap_or_default();
+pub fn from_header(head: &RequestHead) -> Result<Tags, Error> {
+    let text = head.header_text("x-amz-tagging")?.unwrap_or_default();
     let tags = Query::parse(text);
     let names = || tags.iter().map(|(key, _)| key);
     if let Some((_, key)) =
@@ -108,11 +108,11 @@ pub fn from_header(head: &Head) -> Result<Tags, Error> {
         return Err(Error::new(Code::InvalidArgument, format!("The header x-amz-tagging is invalid. {reason}")));
     }
 
-    check(tags.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(), TagTarget::Object)
+    validate(tags.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(), TagTarget::Object)
 }
 
 /// Checks the number of tags, and the lengths and characters of their keys and values.
-pub fn check(tags: Tags, target: TagTarget) -> Result<Tags, Error> {
+pub fn validate(tags: Tags, target: TagTarget) -> Result<Tags, Error> {
     let max = if target == TagTarget::Object { OBJECT_TAGS_MAX } else { BUCKET_TAGS_MAX };
     if tags.len() > max {
         let subject = if target == TagTarget::Object { "Object tags" } else { "Bucket tag count" };
@@ -120,7 +120,7 @@ pub fn check(tags: Tags, target: TagTarget) -> Result<Tags, Error> {
     }
 
     let invalid = |message: String| Err(Error::new(Code::InvalidTag, message));
-    let is_space = |c: char| c.is_whitespace() && xml::is_allowed(c);
+    let is_space = |c: char| c.is_whitespace() && xml::is_xml_char(c);
     let is_allowed = |c: char| c.is_alphanumeric() || is_space(c) || "+-=._:/@".contains(c);
     for (index, (key, value)) in tags.iter().enumerate() {
         if !(1..=TAG_KEY_CHARACTERS_MAX).contains(&key.chars().count()) || !key.chars().all(is_allowed) {
@@ -141,9 +141,9 @@ pub fn check(tags: Tags, target: TagTarget) -> Result<Tags, Error> {
 }
 
 /// Writes the tags, each in a `<Tag>`.
-pub fn write(xml: &mut Xml, tags: &[(String, String)]) {
+pub fn write(xml: &mut XmlWriter, tags: &[(String, String)]) {
     for (key, value) in tags {
-        xml.group("Tag", |xml| {
+        xml.parent_element("Tag", |xml| {
             xml.text("Key", key);
             xml.text("Value", value);
         });
@@ -153,11 +153,11 @@ pub fn write(xml: &mut Xml, tags: &[(String, String)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::tests::head;
+    use crate::head::tests::test_head;
 
     fn parse_tag_set(tags: &str) -> Result<Tags, Code> {
         let document = format!("<Tagging><TagSet>{tags}</TagSet></Tagging>");
-        read(document.as_bytes(), TagTarget::Object).map_err(|error| error.code)
+        parse_document(document.as_bytes(), TagTarget::Object).map_err(|error| error.code)
     }
 
     fn tag(key: &str, value: &str) -> String {
@@ -168,7 +168,7 @@ mod tests {
     fn tags_are_read_in_their_order() {
         let tags = parse_tag_set(&(tag("b", "1 é") + &tag("a", ""))).expect("valid");
         assert_eq!(tags, [("b".to_owned(), "1 é".to_owned()), ("a".to_owned(), String::new())]);
-        let request = head("PUT", "/b/k", &[("x-amz-tagging", "a%20b=c%2Fd&e=")]);
+        let request = test_head("PUT", "/b/k", &[("x-amz-tagging", "a%20b=c%2Fd&e=")]);
         let tags = from_header(&request).expect("valid");
         assert_eq!(tags, [("a b".to_owned(), "c/d".to_owned()), ("e".to_owned(), String::new())]);
     }
@@ -184,7 +184,7 @@ mod tests {
             ("a=%7B%7D", Err(Code::InvalidTag)),
             ("a=%0B", Err(Code::InvalidTag)),
         ] {
-            let result = from_header(&head("PUT", "/b/k", &[("x-amz-tagging", text)]));
+            let result = from_header(&test_head("PUT", "/b/k", &[("x-amz-tagging", text)]));
             assert_eq!(result.map(|tags| tags.len()).map_err(|error| error.code), expected, "{text}");
         }
     }

@@ -4,12 +4,12 @@
 use super::lifecycle::{parse_midnight_date, parse_newer_versions};
 use crate::{
     error::{Code, Error},
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
-    date::document_date,
+    date::xml_date,
     storage_class::StorageClass,
-    transition::{Schedule, Transition},
+    transition::{Transition, TransitionSchedule},
 };
 
 pub const CURRENT_ELEMENT: &str = "Transition";
@@ -22,34 +22,35 @@ pub fn read(rule: &Element) -> Result<Vec<Transition>, Error> {
         let is_current = action.name == CURRENT_ELEMENT;
         let schedule = if is_current { parse_current(action)? } else { parse_noncurrent(action)? };
         let class = target_class(action)?;
-        if transitions.iter().any(|other| other.class == class && other.schedule.is_for_current() == is_current) {
+        if transitions.iter().any(|other| other.storage_class == class && other.schedule.is_for_current() == is_current)
+        {
             let message = format!("'StorageClass' must be different for each {} of a rule", action.name);
             return Err(Error::new(Code::InvalidRequest, message));
         }
-        transitions.push(Transition { schedule, class });
+        transitions.push(Transition { schedule, storage_class: class });
     }
 
     Ok(transitions)
 }
 
-fn parse_current(action: &Element) -> Result<Schedule, Error> {
-    action.allow_only(&["Days", "Date", "StorageClass"])?;
-    match (parse_days(action, "Days")?, action.get("Date")?) {
-        (Some(days), None) => Ok(Schedule::Days(days)),
-        (None, Some(date)) => parse_midnight_date(date).map(Schedule::Date),
-        (Some(_), Some(_)) | (None, None) => Err(malformed("a Transition needs either Days or Date")),
+fn parse_current(action: &Element) -> Result<TransitionSchedule, Error> {
+    action.reject_unknown_children(&["Days", "Date", "StorageClass"])?;
+    match (parse_days(action, "Days")?, action.child_text("Date")?) {
+        (Some(days), None) => Ok(TransitionSchedule::Days(days)),
+        (None, Some(date)) => parse_midnight_date(date).map(TransitionSchedule::Date),
+        (Some(_), Some(_)) | (None, None) => Err(malformed_xml("a Transition needs either Days or Date")),
     }
 }
 
-fn parse_noncurrent(action: &Element) -> Result<Schedule, Error> {
-    action.allow_only(&["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"])?;
-    let days = parse_days(action, "NoncurrentDays")?.ok_or_else(|| malformed("NoncurrentDays is missing"))?;
-    Ok(Schedule::Noncurrent { days, keep: parse_newer_versions(action)? })
+fn parse_noncurrent(action: &Element) -> Result<TransitionSchedule, Error> {
+    action.reject_unknown_children(&["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"])?;
+    let days = parse_days(action, "NoncurrentDays")?.ok_or_else(|| malformed_xml("NoncurrentDays is missing"))?;
+    Ok(TransitionSchedule::Noncurrent { days, versions_to_keep: parse_newer_versions(action)? })
 }
 
 /// Parses a number of days. Unlike an expiration, a transition can have zero days.
 fn parse_days(action: &Element, name: &str) -> Result<Option<u32>, Error> {
-    let Some(text) = action.get(name)? else { return Ok(None) };
+    let Some(text) = action.child_text(name)? else { return Ok(None) };
     let days = text.trim().parse::<i32>().ok().and_then(|days| u32::try_from(days).ok());
     days.map(Some).ok_or_else(|| {
         Error::new(Code::InvalidArgument, format!("'{name}' for {} action must be a nonnegative integer", action.name))
@@ -57,7 +58,7 @@ fn parse_days(action: &Element, name: &str) -> Result<Option<u32>, Error> {
 }
 
 fn target_class(action: &Element) -> Result<StorageClass, Error> {
-    let name = action.get("StorageClass")?.ok_or_else(|| malformed("StorageClass is missing"))?;
+    let name = action.child_text("StorageClass")?.ok_or_else(|| malformed_xml("StorageClass is missing"))?;
     let is_target = |class: &StorageClass| class.coldness() > StorageClass::Standard.coldness();
     StorageClass::from_name(name.trim()).filter(is_target).ok_or_else(|| {
         let targets: Vec<_> = StorageClass::ALL.into_iter().filter(is_target).map(StorageClass::name).collect();
@@ -66,13 +67,13 @@ fn target_class(action: &Element) -> Result<StorageClass, Error> {
     })
 }
 
-pub fn write(xml: &mut Xml, transitions: &[Transition]) {
-    for &Transition { schedule, class } in transitions {
-        xml.group(if schedule.is_for_current() { CURRENT_ELEMENT } else { NONCURRENT_ELEMENT }, |xml| {
+pub fn write(xml: &mut XmlWriter, transitions: &[Transition]) {
+    for &Transition { schedule, storage_class: class } in transitions {
+        xml.parent_element(if schedule.is_for_current() { CURRENT_ELEMENT } else { NONCURRENT_ELEMENT }, |xml| {
             match schedule {
-                Schedule::Days(days) => xml.value("Days", days),
-                Schedule::Date(date) => xml.text("Date", &document_date(date)),
-                Schedule::Noncurrent { days, keep } => {
+                TransitionSchedule::Days(days) => xml.value("Days", days),
+                TransitionSchedule::Date(date) => xml.text("Date", &xml_date(date)),
+                TransitionSchedule::Noncurrent { days, versions_to_keep: keep } => {
                     xml.value("NoncurrentDays", days);
                     if let Some(keep) = keep {
                         xml.value("NewerNoncurrentVersions", keep);

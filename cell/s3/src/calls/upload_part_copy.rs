@@ -6,31 +6,31 @@ use super::{
     upload_part::parse_upload_and_part,
 };
 use crate::{
-    context::Context,
-    copies::{self, CopyHalf},
+    context::RequestContext,
+    copies::{self, CrossCellCopySide},
     encryption,
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
     keepalive,
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
-use bulkhead_cell_index::date::document_date;
+use bulkhead_cell_index::date::xml_date;
 use bulkhead_cell_ops::{upload_part, upload_part_copy};
 
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    if let Some(CopyHalf::Target { len }) = cx.copy_half {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    if let Some(CrossCellCopySide::Target { len }) = cx.cross_cell_copy_side {
         return copy_from_another_cell(cx, len).await;
     }
 
     let (upload, number) = parse_upload_and_part(cx)?;
     let request = upload_part_copy::Request {
         source: parse_source(&cx.head)?,
-        range: cx.head.text("x-amz-copy-source-range")?.map(parse_copy_range).transpose()?,
+        source_range: cx.head.header_text("x-amz-copy-source-range")?.map(parse_copy_range).transpose()?,
         bucket: cx.bucket(),
         key: cx.key(),
-        upload,
-        number,
+        upload_id: upload,
+        part_number: number,
         encryption: encryption::parse_requested(&cx.head)?,
     };
 
@@ -44,19 +44,19 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
     keepalive::respond_with_keepalive(copy_future).await
 }
 
-fn copy_part_reply(response: &upload_part::Response, request: &Head) -> Reply {
-    let reply = Reply::document(Xml::document("CopyPartResult", |xml| {
+fn copy_part_reply(response: &upload_part::Response, request: &RequestHead) -> Reply {
+    let reply = Reply::xml(XmlWriter::document("CopyPartResult", |xml| {
         write_etag(xml, &response.etag);
-        xml.text("LastModified", &document_date(response.modified));
+        xml.text("LastModified", &xml_date(response.modified_at));
         write_checksum(xml, response.checksum.as_ref(), None);
     }));
     encryption::with_encryption_headers(reply, response.encryption.as_ref(), request)
 }
 
 /// Stores a part whose data the router has fetched from another cell.
-async fn copy_from_another_cell(cx: &mut Context, len: u64) -> Result<Reply, Error> {
+async fn copy_from_another_cell(cx: &mut RequestContext, len: u64) -> Result<Reply, Error> {
     let (upload, number) = parse_upload_and_part(cx)?;
-    let source_range = cx.head.text("x-amz-copy-source-range")?.map(parse_copy_range).transpose()?;
+    let source_range = cx.head.header_text("x-amz-copy-source-range")?.map(parse_copy_range).transpose()?;
     // The source cell served a GET, which truncates a range that extends past the end of the object. A copy must reject
     // such a range, so compare the lengths.
     if source_range.is_some_and(|range| !has_length(range, len)) {
@@ -65,10 +65,17 @@ async fn copy_from_another_cell(cx: &mut Context, len: u64) -> Result<Reply, Err
 
     let mut body = copies::source_body(cx, len)?;
     // The multipart upload determines the checksum algorithm of its parts.
-    body.declared.checksum = None;
+    body.declared_digests.checksum = None;
 
     let encryption = encryption::parse_requested(&cx.head)?;
-    let request = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, encryption, body };
+    let request = upload_part::Request {
+        bucket: cx.bucket(),
+        key: cx.key(),
+        upload_id: upload,
+        part_number: number,
+        encryption,
+        body,
+    };
     let response = upload_part::run(cx.cell(), &cx.caller()?, request).await?;
     Ok(with_source_version(
         copy_part_reply(&response, &cx.head),

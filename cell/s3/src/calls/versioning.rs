@@ -2,41 +2,41 @@
 
 use super::shared::{bucket_settings, change_bucket};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{command::BucketChange, version::Versioning};
 use bulkhead_s3::Call;
 
 /// GetBucketVersioning.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let status = match bucket_settings(cx, Call::GetBucketVersioning).await?.mode.versioning {
         Versioning::Never => None,
         Versioning::Enabled => Some("Enabled"),
         Versioning::Suspended => Some("Suspended"),
     };
-    Ok(Reply::document(Xml::document("VersioningConfiguration", |xml| xml.optional_text("Status", status))))
+    Ok(Reply::xml(XmlWriter::document("VersioningConfiguration", |xml| xml.optional_text("Status", status))))
 }
 
 /// PutBucketVersioning.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let enabled = parse_enabled(&cx.document)?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let enabled = parse_enabled(&cx.xml_body)?;
     change_bucket(cx, Call::PutBucketVersioning, BucketChange::Versioning { enabled }).await
 }
 
 pub(super) fn parse_enabled(document: &[u8]) -> Result<bool, Error> {
     let configuration = Element::parse(document, "VersioningConfiguration")?;
-    configuration.allow_only(&["Status", "MfaDelete"])?;
-    if configuration.get("MfaDelete")?.is_some_and(|text| text.trim() != "Disabled") {
+    configuration.reject_unknown_children(&["Status", "MfaDelete"])?;
+    if configuration.child_text("MfaDelete")?.is_some_and(|text| text.trim() != "Disabled") {
         return Err(Error::new(Code::NotImplemented, "MfaDelete is not implemented."));
     }
 
-    match configuration.get("Status")?.map(str::trim) {
+    match configuration.child_text("Status")?.map(str::trim) {
         Some("Enabled") => Ok(true),
         Some("Suspended") => Ok(false),
-        Some(_) => Err(malformed("Status must be Enabled or Suspended")),
+        Some(_) => Err(malformed_xml("Status must be Enabled or Suspended")),
         None => Err(Code::IllegalVersioningConfigurationException.into()),
     }
 }

@@ -1,59 +1,64 @@
 //! The website configuration of a bucket.
 
-use super::shared::{bucket_settings, change_bucket, no_content};
+use super::shared::{bucket_settings, change_bucket, with_no_content_status};
 use crate::{
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::{Element, Xml, malformed},
+    xml::{Element, XmlWriter, malformed_xml},
 };
 use bulkhead_cell_index::{
     command::BucketChange,
-    website::{KeyReplacement, Protocol, Redirect, RoutingRule, Website, WebsitePages},
+    website::{KeyReplacement, Protocol, Redirect, RoutingRule, WebsiteConfig, WebsitePages},
 };
 use bulkhead_cell_limits::ROUTING_RULES_MAX;
 use bulkhead_s3::Call;
 use http::HeaderValue;
 
 /// GetBucketWebsite.
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let website = bucket_settings(cx, Call::GetBucketWebsite).await?.website;
     let website = website.ok_or(Code::NoSuchWebsiteConfiguration)?;
-    Ok(Reply::document(write(&website)))
+    Ok(Reply::xml(write(&website)))
 }
 
 /// PutBucketWebsite: replaces the configuration.
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
-    let website = read(&cx.document)?;
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let website = read(&cx.xml_body)?;
     change_bucket(cx, Call::PutBucketWebsite, BucketChange::Website(Some(website))).await
 }
 
 /// DeleteBucketWebsite.
-pub async fn delete(cx: &mut Context) -> Result<Reply, Error> {
-    no_content(change_bucket(cx, Call::DeleteBucketWebsite, BucketChange::Website(None)).await)
+pub async fn delete(cx: &mut RequestContext) -> Result<Reply, Error> {
+    with_no_content_status(change_bucket(cx, Call::DeleteBucketWebsite, BucketChange::Website(None)).await)
 }
 
 /// Reads `<WebsiteConfiguration>`.
-pub fn read(document: &[u8]) -> Result<Website, Error> {
+pub fn read(document: &[u8]) -> Result<WebsiteConfig, Error> {
     if document.is_empty() {
         return Err(Code::MissingRequestBodyError.into());
     }
 
     let configuration = Element::parse(document, "WebsiteConfiguration")?;
-    configuration.allow_only(&["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"])?;
+    configuration.reject_unknown_children(&[
+        "IndexDocument",
+        "ErrorDocument",
+        "RedirectAllRequestsTo",
+        "RoutingRules",
+    ])?;
     if let Some(redirect_all) = single_child(&configuration, "RedirectAllRequestsTo")? {
         if configuration.children.len() > 1 {
             return Err(invalid_request(
                 "RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.",
             ));
         }
-        redirect_all.allow_only(&["HostName", "Protocol"])?;
-        let host = parse_host(redirect_all)?.ok_or_else(|| malformed("RedirectAllRequestsTo needs a HostName"))?;
-        return Ok(Website::RedirectAll { host, protocol: parse_protocol(redirect_all)? });
+        redirect_all.reject_unknown_children(&["HostName", "Protocol"])?;
+        let host = parse_host(redirect_all)?.ok_or_else(|| malformed_xml("RedirectAllRequestsTo needs a HostName"))?;
+        return Ok(WebsiteConfig::RedirectAll { host, protocol: parse_protocol(redirect_all)? });
     }
 
     let index_suffix = single_child(&configuration, "IndexDocument")?
-        .map(|index_suffix| index_suffix.get("Suffix"))
+        .map(|index_suffix| index_suffix.child_text("Suffix"))
         .transpose()?
         .flatten();
 
@@ -72,16 +77,20 @@ pub fn read(document: &[u8]) -> Result<Website, Error> {
     let error_key = match single_child(&configuration, "ErrorDocument")? {
         None => None,
         Some(error_document) => {
-            Some(child_text(error_document, "Key")?.ok_or_else(|| malformed("ErrorDocument needs a Key"))?)
+            Some(child_text(error_document, "Key")?.ok_or_else(|| malformed_xml("ErrorDocument needs a Key"))?)
         }
     };
 
     let rules = single_child(&configuration, "RoutingRules")?.map(parse_rules).transpose()?.unwrap_or_default();
-    Ok(Website::Pages(WebsitePages { index: index_suffix.to_owned(), error: error_key, rules }))
+    Ok(WebsiteConfig::Pages(WebsitePages {
+        index_document: index_suffix.to_owned(),
+        error_document: error_key,
+        routing_rules: rules,
+    }))
 }
 
 fn parse_rules(rules: &Element) -> Result<Vec<RoutingRule>, Error> {
-    rules.allow_only(&["RoutingRule"])?;
+    rules.reject_unknown_children(&["RoutingRule"])?;
     if rules.children.len() > ROUTING_RULES_MAX {
         return Err(invalid_request(&format!("There can be at most {ROUTING_RULES_MAX} routing rules.")));
     }
@@ -89,11 +98,11 @@ fn parse_rules(rules: &Element) -> Result<Vec<RoutingRule>, Error> {
 }
 
 fn parse_rule(rule: &Element) -> Result<RoutingRule, Error> {
-    rule.allow_only(&["Condition", "Redirect"])?;
+    rule.reject_unknown_children(&["Condition", "Redirect"])?;
     let mut prefix = None;
     let mut status = None;
     if let Some(condition) = single_child(rule, "Condition")? {
-        condition.allow_only(&["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
+        condition.reject_unknown_children(&["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
         prefix = child_text(condition, "KeyPrefixEquals")?;
         status = parse_status_code(condition, "HttpErrorCodeReturnedEquals", 400..600)?;
         if prefix.is_none() && status.is_none() {
@@ -104,11 +113,17 @@ fn parse_rule(rule: &Element) -> Result<RoutingRule, Error> {
         }
     }
 
-    let redirect = single_child(rule, "Redirect")?.ok_or_else(|| malformed("a RoutingRule needs a Redirect"))?;
-    redirect.allow_only(&["HostName", "HttpRedirectCode", "Protocol", "ReplaceKeyPrefixWith", "ReplaceKeyWith"])?;
+    let redirect = single_child(rule, "Redirect")?.ok_or_else(|| malformed_xml("a RoutingRule needs a Redirect"))?;
+    redirect.reject_unknown_children(&[
+        "HostName",
+        "HttpRedirectCode",
+        "Protocol",
+        "ReplaceKeyPrefixWith",
+        "ReplaceKeyWith",
+    ])?;
     // An empty `ReplaceKeyPrefixWith` removes the matched prefix, so it is kept. An empty `ReplaceKeyWith` is treated
     // as absent.
-    let key = match (child_text(redirect, "ReplaceKeyWith")?, redirect.get("ReplaceKeyPrefixWith")?) {
+    let key = match (child_text(redirect, "ReplaceKeyWith")?, redirect.child_text("ReplaceKeyPrefixWith")?) {
         (Some(_), Some(_)) => {
             return Err(invalid_request("You can only define ReplaceKeyPrefix or ReplaceKey but not both."));
         }
@@ -120,24 +135,24 @@ fn parse_rule(rule: &Element) -> Result<RoutingRule, Error> {
         protocol: parse_protocol(redirect)?,
         host: parse_host(redirect)?,
         status: parse_status_code(redirect, "HttpRedirectCode", 301..400)?,
-        key,
+        key_replacement: key,
     };
 
     if redirect == Redirect::default() {
         return Err(invalid_request("A Redirect needs at least one element."));
     }
-    Ok(RoutingRule { prefix, status, redirect })
+    Ok(RoutingRule { if_key_prefix: prefix, if_status: status, redirect })
 }
 
 fn single_child<'e>(element: &'e Element, name: &str) -> Result<Option<&'e Element>, Error> {
     // Fails if the child occurs more than once.
-    element.get(name)?;
+    element.child_text(name)?;
     Ok(element.children_named(name).next())
 }
 
 /// Returns the text of a child element, or `None` if the child is absent or empty.
 fn child_text(element: &Element, name: &str) -> Result<Option<String>, Error> {
-    Ok(element.get(name)?.filter(|text| !text.is_empty()).map(str::to_owned))
+    Ok(element.child_text(name)?.filter(|text| !text.is_empty()).map(str::to_owned))
 }
 
 /// Parses `HostName`: a host with an optional port, for use in the `Location` header.
@@ -151,7 +166,7 @@ fn parse_host(element: &Element) -> Result<Option<String>, Error> {
 }
 
 fn parse_protocol(element: &Element) -> Result<Option<Protocol>, Error> {
-    match element.get("Protocol")?.map(str::trim) {
+    match element.child_text("Protocol")?.map(str::trim) {
         None | Some("") => Ok(None),
         Some("http") => Ok(Some(Protocol::Http)),
         Some("https") => Ok(Some(Protocol::Https)),
@@ -163,7 +178,7 @@ fn parse_protocol(element: &Element) -> Result<Option<Protocol>, Error> {
 }
 
 fn parse_status_code(element: &Element, name: &str, allowed: std::ops::Range<u16>) -> Result<Option<u16>, Error> {
-    let Some(text) = element.get(name)? else { return Ok(None) };
+    let Some(text) = element.child_text(name)? else { return Ok(None) };
     let code = text.trim().parse().ok().filter(|code| allowed.contains(code));
     let invalid_status =
         || invalid_request(&format!("{name} {text:?} must be a status from {} to {}.", allowed.start, allowed.end - 1));
@@ -175,38 +190,38 @@ fn invalid_request(message: &str) -> Error {
 }
 
 /// Writes the configuration in the form in which the client sent it.
-pub fn write(website: &Website) -> String {
-    Xml::document("WebsiteConfiguration", |xml| match website {
-        Website::RedirectAll { host, protocol } => xml.group("RedirectAllRequestsTo", |xml| {
+pub fn write(website: &WebsiteConfig) -> String {
+    XmlWriter::document("WebsiteConfiguration", |xml| match website {
+        WebsiteConfig::RedirectAll { host, protocol } => xml.parent_element("RedirectAllRequestsTo", |xml| {
             xml.text("HostName", host);
             xml.optional_text("Protocol", protocol.map(Protocol::name));
         }),
-        Website::Pages(WebsitePages { index, error, rules }) => {
-            xml.group("IndexDocument", |xml| xml.text("Suffix", index));
+        WebsiteConfig::Pages(WebsitePages { index_document: index, error_document: error, routing_rules: rules }) => {
+            xml.parent_element("IndexDocument", |xml| xml.text("Suffix", index));
             if let Some(error) = error {
-                xml.group("ErrorDocument", |xml| xml.text("Key", error));
+                xml.parent_element("ErrorDocument", |xml| xml.text("Key", error));
             }
             if !rules.is_empty() {
-                xml.group("RoutingRules", |xml| rules.iter().for_each(|rule| write_rule(xml, rule)));
+                xml.parent_element("RoutingRules", |xml| rules.iter().for_each(|rule| write_rule(xml, rule)));
             }
         }
     })
 }
 
-fn write_rule(xml: &mut Xml, RoutingRule { prefix, status, redirect }: &RoutingRule) {
+fn write_rule(xml: &mut XmlWriter, RoutingRule { if_key_prefix: prefix, if_status: status, redirect }: &RoutingRule) {
     let status_text = |status: &Option<u16>| status.map(|status| status.to_string());
-    xml.group("RoutingRule", |xml| {
+    xml.parent_element("RoutingRule", |xml| {
         if prefix.is_some() || status.is_some() {
-            xml.group("Condition", |xml| {
+            xml.parent_element("Condition", |xml| {
                 xml.optional_text("KeyPrefixEquals", prefix.as_deref());
                 xml.optional_text("HttpErrorCodeReturnedEquals", status_text(status).as_deref());
             });
         }
 
-        xml.group("Redirect", |xml| {
+        xml.parent_element("Redirect", |xml| {
             xml.optional_text("Protocol", redirect.protocol.map(Protocol::name));
             xml.optional_text("HostName", redirect.host.as_deref());
-            match &redirect.key {
+            match &redirect.key_replacement {
                 None => {}
                 Some(KeyReplacement::Whole(key)) => xml.text("ReplaceKeyWith", key),
                 Some(KeyReplacement::Prefix(prefix)) => xml.text("ReplaceKeyPrefixWith", prefix),

@@ -19,7 +19,8 @@ pub fn forms(input: &[u8]) {
     }
     parts.fields.iter().for_each(|(name, value)| drop(field_to_header(name, value)));
     let form = Form { fields: parts.fields };
-    let _ = (form.check("photos", NOW), form.get("policy").map(|policy| RequestSignature::from_form(&form, policy)));
+    let _ =
+        (form.check_policy("photos", NOW), form.get("policy").map(|policy| RequestSignature::from_form(&form, policy)));
 }
 
 /// Checks that a policy allows only the fields that it lists. The input consists of one `name=value` line per field, an
@@ -31,14 +32,14 @@ pub fn form_policies(input: &[u8]) {
     let fields = fields.lines().filter_map(|line| line.split_once('='));
     let fields = fields.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
     let mut form = Form { fields: fields.chain([("policy".to_owned(), BASE64.encode(policy))]).collect() };
-    if form.get("policy") != Some(&BASE64.encode(policy)) || form.check("photos", NOW).is_err() {
+    if form.get("policy") != Some(&BASE64.encode(policy)) || form.check_policy("photos", NOW).is_err() {
         return;
     }
 
     let unlisted_field = "a field that no policy names, since nobody would think of it";
     form.fields.push((unlisted_field.to_owned(), String::new()));
     assert!(
-        policy.contains(unlisted_field) || form.check("photos", NOW).is_err(),
+        policy.contains(unlisted_field) || form.check_policy("photos", NOW).is_err(),
         "a field that the policy does not list was accepted"
     );
 }

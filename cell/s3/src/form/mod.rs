@@ -11,7 +11,7 @@ mod policy;
 
 use super::{
     calls::tags,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
     signature::RequestSignature,
 };
@@ -88,10 +88,10 @@ fn field_to_header<'f>(name: &'f str, value: &str) -> Result<Option<(&'f str, St
 ///
 /// # Errors
 /// Fails if the body is not a form with a key and a file.
-pub async fn read(cx: &mut Context) -> Result<Option<RequestSignature>, Error> {
+pub async fn read(cx: &mut RequestContext) -> Result<Option<RequestSignature>, Error> {
     let permit = Arc::clone(&cx.api.form_permits).try_acquire_owned();
-    let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).retry_after(1)) };
-    let content_type = cx.head.text("content-type")?.unwrap_or_default();
+    let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).with_retry_after(1)) };
+    let content_type = cx.head.header_text("content-type")?.unwrap_or_default();
     let boundary = multer::parse_boundary(content_type).map_err(|_| {
         let message = "Bucket POST must be of the enclosure-type multipart/form-data";
         Error::new(Code::PreconditionFailed, message)
@@ -161,7 +161,7 @@ fn substitute_file_name(fields: &mut [(String, String)], file_name: &str) -> Res
 /// Converts the XML document in the `tagging` field to the query-string encoding of the `x-amz-tagging` header.
 fn tagging_to_header(document: &str) -> Result<String, Error> {
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-    let tags = tags::read(document.as_bytes(), tags::TagTarget::Object)?;
+    let tags = tags::parse_document(document.as_bytes(), tags::TagTarget::Object)?;
     let pairs: Vec<String> = tags.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value))).collect();
     Ok(pairs.join("&"))
 }

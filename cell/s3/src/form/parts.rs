@@ -1,7 +1,7 @@
 //! Splits a form's body into its fields and the file.
 
 use crate::{
-    body::Incoming,
+    body::IncomingBody,
     error::{Code, Error},
 };
 use bulkhead_cell_limits::{FORM_BYTES_MAX, FORM_FIELDS_MAX};
@@ -25,14 +25,14 @@ pub struct FormParts {
     pub fields: Vec<(String, String)>,
     pub file_name: String,
     /// The file's data, which is streamed from the client on demand.
-    pub file: Incoming,
+    pub file: IncomingBody,
 }
 
 /// Reads all fields that precede the file.
 ///
 /// # Errors
 /// Fails if there is no file, or if the fields before it are too many or too large.
-pub fn read(body: Incoming, boundary: String) -> BoxFuture<'static, Result<FormParts, Error>> {
+pub fn read(body: IncomingBody, boundary: String) -> BoxFuture<'static, Result<FormParts, Error>> {
     async move {
         let frames = LimitedFrames::new(body);
         let has_reached_file = Arc::new(AtomicBool::new(false));
@@ -73,7 +73,7 @@ fn malformed(error: &multer::Error) -> Error {
     Error::new(Code::InvalidRequest, format!("The body is not a valid file upload form: {reason}."))
 }
 
-fn file_body(field: Field<'static>) -> Incoming {
+fn file_body(field: Field<'static>) -> IncomingBody {
     let frames = field.map(|chunk| chunk.map(Frame::data).map_err(|error| BoxError::from(error.to_string())));
     BodyExt::boxed(StreamBody::new(frames))
 }
@@ -88,7 +88,7 @@ struct LimitedFrames {
 }
 
 impl LimitedFrames {
-    fn new(body: Incoming) -> Self {
+    fn new(body: IncomingBody) -> Self {
         let frames = stream::unfold(body, async |mut body| {
             let frame = body.frame().await?;
             Some((frame.map(|frame| frame.into_data().unwrap_or_default()), body))
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use http_body_util::Full;
 
-    fn body(text: String) -> Incoming {
+    fn body(text: String) -> IncomingBody {
         Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed()
     }
 

@@ -3,7 +3,7 @@
 use super::Form;
 use crate::error::{Code, Error};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bulkhead_cell_index::date::parse_document;
+use bulkhead_cell_index::date::parse_xml_date;
 use bulkhead_cell_limits::PART_BYTES_MAX;
 use bulkhead_model::Timestamp;
 use serde::Deserialize;
@@ -37,7 +37,7 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `AccessDenied`, reporting the first condition that is not satisfied.
-    pub fn check(&self, bucket: &str, now: Timestamp) -> Result<FileConstraints, Error> {
+    pub fn check_policy(&self, bucket: &str, now: Timestamp) -> Result<FileConstraints, Error> {
         let mut allowed_bytes = 0..=PART_BYTES_MAX;
         let Some(policy) = self.get("policy") else { return Ok(FileConstraints { allowed_bytes }) };
         let invalid = |reason: &str| Error::new(Code::InvalidPolicyDocument, format!("Invalid Policy: {reason}"));
@@ -47,7 +47,7 @@ impl Form {
         let denied_error =
             |reason: String| Error::new(Code::AccessDenied, format!("Invalid according to Policy: {reason}"));
         let expiration =
-            parse_document(&document.expiration).ok_or_else(|| invalid("the expiration is not a valid date."))?;
+            parse_xml_date(&document.expiration).ok_or_else(|| invalid("the expiration is not a valid date."))?;
         if now > expiration {
             return Err(denied_error("Policy expired.".into()));
         }
@@ -127,8 +127,8 @@ mod tests {
         let policy = format!(r#"{{"expiration": "2030-01-01T00:00:00Z", "conditions": [{conditions}]}}"#);
         let policy = ("policy".to_owned(), BASE64.encode(policy));
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let now = parse_document("2029-12-31T00:00:00Z").expect("a date");
-        Form { fields: fields.chain([policy]).collect() }.check("photos", now)
+        let now = parse_xml_date("2029-12-31T00:00:00Z").expect("a date");
+        Form { fields: fields.chain([policy]).collect() }.check_policy("photos", now)
     }
 
     #[test]
@@ -181,8 +181,10 @@ mod tests {
             let policy = BASE64.encode(policy);
             Form { fields: vec![("policy".into(), policy)] }
         };
-        let now = parse_document("2030-01-01T00:00:00Z").expect("a date");
-        assert!(form("2030-01-01T00:00:01Z").check("b", now).is_ok());
-        assert!(form("2029-12-31T23:59:59Z").check("b", now).is_err_and(|error| error.message.contains("expired")));
+        let now = parse_xml_date("2030-01-01T00:00:00Z").expect("a date");
+        assert!(form("2030-01-01T00:00:01Z").check_policy("b", now).is_ok());
+        assert!(
+            form("2029-12-31T23:59:59Z").check_policy("b", now).is_err_and(|error| error.message.contains("expired"))
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The KMS actions on key aliases.
 
 use super::{
-    ActionResult, date, empty_result,
+    ActionResult, empty_result, json_timestamp,
     request::{Request, required},
 };
 use bulkhead_cell_ops::{OpError, kms::KeyEditor};
@@ -24,14 +24,14 @@ pub fn list(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
         let entry = json!({
             "AliasName": alias.name,
             "AliasArn": keys.alias_arn(&alias.name),
-            "TargetKeyId": alias.key.to_string(),
-            "CreationDate": date(alias.created),
-            "LastUpdatedDate": date(alias.updated),
+            "TargetKeyId": alias.key_id.to_string(),
+            "CreationDate": json_timestamp(alias.created_at),
+            "LastUpdatedDate": json_timestamp(alias.updated_at),
         });
         (alias.name, entry)
     });
 
-    request.page("Aliases", entries.collect())
+    request.paginate("Aliases", entries.collect())
 }
 
 fn alias_name(request: &Request) -> Result<&str, OpError> {

@@ -1,11 +1,11 @@
 //! The KMS actions that create, describe and list keys, and change their state.
 
 use super::{
-    ActionResult, date, empty_result,
+    ActionResult, empty_result, json_timestamp,
     request::{Request, required},
 };
 use bulkhead_cell_index::named_key::{KeyState, NamedKey};
-use bulkhead_cell_ops::kms::{KeyEditor, KmsError, NewKey};
+use bulkhead_cell_ops::kms::{CreateKeyOptions, KeyEditor, KmsError};
 use serde_json::{Value, json};
 
 /// The only supported key spec, key usage and key material origin.
@@ -26,10 +26,10 @@ pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
         }
     }
 
-    let key = keys.create(NewKey {
+    let key = keys.create(CreateKeyOptions {
         description: request.description.as_deref().unwrap_or_default(),
         policy: request.policy.as_deref(),
-        may_lock_out: request.bypasses_lockout_check(),
+        bypasses_lockout_check: request.bypasses_lockout_check(),
         tags: request.tags().unwrap_or_default(),
     })?;
 
@@ -37,39 +37,40 @@ pub fn create(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
 }
 
 pub fn describe(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    Ok(metadata(keys, &keys.key_by_any_name(request.key()?)?))
+    Ok(metadata(keys, &keys.key_by_any_name(request.required_key_id()?)?))
 }
 
 pub fn list(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     let entries =
         keys.ids()?.into_iter().map(|id| (id.to_string(), json!({ "KeyId": id.to_string(), "KeyArn": keys.arn(id) })));
-    request.page("Keys", entries.collect())
+    request.paginate("Keys", entries.collect())
 }
 
 pub fn update_description(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.set_description(request.key()?, required("Description", request.description.as_deref())?).map(empty_result)
+    keys.set_description(request.required_key_id()?, required("Description", request.description.as_deref())?)
+        .map(empty_result)
 }
 
 pub fn enable(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.set_enabled(request.key()?, true).map(empty_result)
+    keys.set_enabled(request.required_key_id()?, true).map(empty_result)
 }
 
 pub fn disable(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.set_enabled(request.key()?, false).map(empty_result)
+    keys.set_enabled(request.required_key_id()?, false).map(empty_result)
 }
 
 pub fn schedule_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.schedule_deletion(request.key()?, request.pending_window_in_days)?;
+    let key = keys.schedule_deletion(request.required_key_id()?, request.pending_window_in_days)?;
     let mut response = json!({ "KeyId": keys.arn(key.id), "KeyState": state_name(key.state) });
     if let KeyState::PendingDeletion(deletion) = key.state {
-        response["DeletionDate"] = date(deletion.waiting_ends_at);
-        response["PendingWindowInDays"] = deletion.days.into();
+        response["DeletionDate"] = json_timestamp(deletion.waiting_ends_at);
+        response["PendingWindowInDays"] = deletion.waiting_days.into();
     }
     Ok(response)
 }
 
 pub fn cancel_deletion(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.cancel_deletion(request.key()?)?;
+    let key = keys.cancel_deletion(request.required_key_id()?)?;
     Ok(json!({ "KeyId": keys.arn(key.id) }))
 }
 
@@ -78,7 +79,7 @@ fn metadata(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
         "AWSAccountId": keys.account().to_string(),
         "KeyId": key.id.to_string(),
         "Arn": keys.arn(key.id),
-        "CreationDate": date(key.created),
+        "CreationDate": json_timestamp(key.created_at),
         "Description": key.description,
         "Enabled": key.state == KeyState::Enabled,
         "KeyState": state_name(key.state),
@@ -92,7 +93,7 @@ fn metadata(keys: &KeyEditor<'_, '_>, key: &NamedKey) -> Value {
     });
 
     if let KeyState::PendingDeletion(deletion) = key.state {
-        metadata["DeletionDate"] = date(deletion.due_at());
+        metadata["DeletionDate"] = json_timestamp(deletion.due_at());
     }
     json!({ "KeyMetadata": metadata })
 }

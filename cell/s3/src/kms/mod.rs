@@ -11,18 +11,18 @@ mod request;
 mod settings;
 
 use super::{
-    changes::Subject,
-    context::Context,
+    changes::AffectedResources,
+    context::RequestContext,
     error::{Code, Error},
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
 };
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
 use bulkhead_cell_ops::{
     OpError,
-    kms::{KeyEditor, manage},
+    kms::{KeyEditor, edit_keys},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_policy::{Key, TagOwner, ValueList};
+use bulkhead_policy::{ConditionValueList, Key, TagOwner};
 use bulkhead_s3::kms::{self, CONTENT_TYPE, REQUEST_ID_HEADER, TARGET_HEADER, TARGET_PREFIX};
 use http::{HeaderName, StatusCode, header};
 use request::Request;
@@ -53,15 +53,17 @@ macro_rules! rows {
 bulkhead_s3::kms_actions!(rows);
 
 /// Executes the action that the request specifies.
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let action = Action::find(cx.head.text(TARGET_HEADER)?.unwrap_or_default())?;
-    let request = Request::parse(action, &cx.document)?;
-    cx.subject = action.subject(&request, None);
-    let condition_values = ValueList::default().with_tags(TagOwner::Request, &request.tags().unwrap_or_default());
-    let caller = cx.caller()?.with_values(condition_values.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
-    let result = manage(cx.cell(), &caller, action.permission, |keys| (action.run)(&request, keys)).await?;
-    cx.subject = action.subject(&request, result["KeyMetadata"]["KeyId"].as_str());
-    Ok(json_reply(StatusCode::OK, &result, &cx.id.to_string()))
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let action = Action::find(cx.head.header_text(TARGET_HEADER)?.unwrap_or_default())?;
+    let request = Request::parse(action, &cx.xml_body)?;
+    cx.affected_resources = action.subject(&request, None);
+    let condition_values =
+        ConditionValueList::default().with_tags(TagOwner::Request, &request.tags().unwrap_or_default());
+    let caller =
+        cx.caller()?.with_condition_values(condition_values.with(&Key::TagKeys, request.tag_keys.iter().flatten()));
+    let result = edit_keys(cx.cell(), &caller, action.permission, |keys| (action.run)(&request, keys)).await?;
+    cx.affected_resources = action.subject(&request, result["KeyMetadata"]["KeyId"].as_str());
+    Ok(json_reply(StatusCode::OK, &result, &cx.request_id.to_string()))
 }
 
 /// Formats an error for KMS clients, which identify an error by its name. `409` becomes `400`, as in KMS. Other
@@ -76,7 +78,7 @@ pub fn error_reply(error: Error, request_id: &str) -> Reply {
 }
 
 fn json_reply(status: StatusCode, content: &Value, request_id: &str) -> Reply {
-    let reply = Reply { content: Content::Buffered(content.to_string().into()), ..Reply::empty(status) };
+    let reply = Reply { content: ReplyContent::Buffered(content.to_string().into()), ..Reply::empty(status) };
     reply
         .with_header(header::CONTENT_TYPE, CONTENT_TYPE)
         .with_header(HeaderName::from_static(REQUEST_ID_HEADER), request_id)
@@ -105,9 +107,9 @@ impl Action {
 
     /// Describes the key or alias that the request changes, for the node's change journal. `created_key_id` is the id
     /// of a newly created key.
-    fn subject(&self, request: &Request, created_key_id: Option<&str>) -> Subject {
+    fn subject(&self, request: &Request, created_key_id: Option<&str>) -> AffectedResources {
         if ["Describe", "Get", "List"].iter().any(|verb| self.name.starts_with(verb)) {
-            return Subject::Address;
+            return AffectedResources::RequestAddress;
         }
 
         let names = [
@@ -117,7 +119,7 @@ impl Action {
         ];
 
         let names: Vec<_> = names.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect();
-        Subject::Identities {
+        AffectedResources::Identities {
             action: self.name.into(),
             resource_names: names.join(" ").chars().take(LOGGED_TEXT_MAX).collect(),
         }
@@ -130,20 +132,21 @@ fn empty_result((): ()) -> Value {
 }
 
 /// Converts a time to the KMS format: seconds since 1970.
-fn date(time: Timestamp) -> Value {
-    time.seconds().into()
+fn json_timestamp(time: Timestamp) -> Value {
+    time.unix_seconds().into()
 }
 
 /// Fuzz target: the name of an action on the first line, then its request.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
-    use bulkhead_cell_ops::kms::name::{KeyName, check_alias};
+    use bulkhead_cell_ops::kms::name::{KeyReference, check_alias};
     let mut parts = input.splitn(2, |byte| *byte == b'\n');
     let Ok(action) = Action::find(&String::from_utf8_lossy(parts.next().unwrap_or_default())) else { return };
     let Ok(request) = Request::parse(action, parts.next().unwrap_or_default()) else { return };
     let _ = (action.subject(&request, None), request.tags(), request.alias_name.as_deref().map(check_alias));
-    let _ = request.key().map(|name| KeyName::parse(name, "us-east-1", bulkhead_model::AccountId::PROBE));
-    if let Ok(page) = request.page("Names", ["a", "b", "c"].map(|name| (name.to_owned(), name.into())).into()) {
+    let _ =
+        request.required_key_id().map(|name| KeyReference::parse(name, "us-east-1", bulkhead_model::AccountId::PROBE));
+    if let Ok(page) = request.paginate("Names", ["a", "b", "c"].map(|name| (name.to_owned(), name.into())).into()) {
         assert_eq!(page["Truncated"] == true, page["NextMarker"].is_string());
     }
 }

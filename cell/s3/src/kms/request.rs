@@ -72,7 +72,7 @@ impl Request {
     }
 
     /// Returns the required `KeyId` parameter, which identifies the key that the action applies to.
-    pub fn key(&self) -> Result<&str, OpError> {
+    pub fn required_key_id(&self) -> Result<&str, OpError> {
         required("KeyId", self.key_id.as_deref())
     }
 
@@ -86,7 +86,7 @@ impl Request {
 
     /// Returns the requested page of `entries` as a list named `field`. Entries are sorted by name, and the marker is
     /// the page's last name in hex.
-    pub fn page(&self, field: &str, mut entries: BTreeMap<String, Value>) -> ActionResult {
+    pub fn paginate(&self, field: &str, mut entries: BTreeMap<String, Value>) -> ActionResult {
         let limit =
             self.limit.map_or(Ok(PAGE_ENTRIES_DEFAULT), |limit| require_in_range("Limit", limit, PAGE_ENTRIES))?
                 as usize;
@@ -137,7 +137,7 @@ mod tests {
                 let request =
                     Request::parse(action, json!({ "Limit": limit, "Marker": marker }).to_string().as_bytes());
                 let entries = ["b", "a", "ä"].map(|name| (name.to_owned(), name.into())).into();
-                let page = request.expect("valid").page("Names", entries).expect("valid");
+                let page = request.expect("valid").paginate("Names", entries).expect("valid");
                 let names = page["Names"].as_array().expect("a list");
                 assert!((1..=limit).contains(&names.len()), "{page}");
                 listed_names.extend(names.clone());

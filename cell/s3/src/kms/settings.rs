@@ -1,7 +1,7 @@
 //! The KMS actions on the rotation, the policy and the tags of a key.
 
 use super::{
-    ActionResult, date, empty_result,
+    ActionResult, empty_result, json_timestamp,
     request::{Request, required},
 };
 use bulkhead_cell_index::named_key::KeyState;
@@ -12,58 +12,63 @@ use serde_json::json;
 const POLICY_NAME: &str = "default";
 
 pub fn enable_rotation(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.enable_rotation(request.key()?, request.rotation_period_in_days).map(empty_result)
+    keys.enable_rotation(request.required_key_id()?, request.rotation_period_in_days).map(empty_result)
 }
 
 pub fn disable_rotation(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.disable_rotation(request.key()?).map(empty_result)
+    keys.disable_rotation(request.required_key_id()?).map(empty_result)
 }
 
 /// GetKeyRotationStatus. For a key that is pending deletion, rotation is reported as disabled, although the setting is
 /// kept.
 pub fn rotation_status(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.key(request.key()?)?;
+    let key = keys.key(request.required_key_id()?)?;
     let rotation = key.rotation.filter(|_| !matches!(key.state, KeyState::PendingDeletion(_)));
     let mut response = json!({ "KeyId": keys.arn(key.id), "KeyRotationEnabled": rotation.is_some() });
     if let Some(rotation) = rotation {
-        response["RotationPeriodInDays"] = rotation.days.into();
-        response["NextRotationDate"] = date(rotation.next_due_at(keys.day_length));
+        response["RotationPeriodInDays"] = rotation.period_days.into();
+        response["NextRotationDate"] = json_timestamp(rotation.next_due_at(keys.day_length));
     }
     Ok(response)
 }
 
 pub fn rotate(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let key = keys.rotate(request.key()?)?;
+    let key = keys.rotate(request.required_key_id()?)?;
     Ok(json!({ "KeyId": keys.arn(key.id) }))
 }
 
 pub fn get_policy(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     check_policy_name(request)?;
-    Ok(json!({ "Policy": keys.policy(request.key()?)?, "PolicyName": POLICY_NAME }))
+    Ok(json!({ "Policy": keys.policy(request.required_key_id()?)?, "PolicyName": POLICY_NAME }))
 }
 
 pub fn put_policy(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
     check_policy_name(request)?;
-    keys.put_policy(request.key()?, required("Policy", request.policy.as_deref())?, request.bypasses_lockout_check())
-        .map(empty_result)
+    keys.put_policy(
+        request.required_key_id()?,
+        required("Policy", request.policy.as_deref())?,
+        request.bypasses_lockout_check(),
+    )
+    .map(empty_result)
 }
 
 pub fn list_policies(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.key(request.key()?)?;
-    request.page("PolicyNames", [(POLICY_NAME.into(), POLICY_NAME.into())].into())
+    keys.key(request.required_key_id()?)?;
+    request.paginate("PolicyNames", [(POLICY_NAME.into(), POLICY_NAME.into())].into())
 }
 
 pub fn tag(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.tag(request.key()?, required("Tags", request.tags())?).map(empty_result)
+    keys.tag(request.required_key_id()?, required("Tags", request.tags())?).map(empty_result)
 }
 
 pub fn untag(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    keys.untag(request.key()?, required("TagKeys", request.tag_keys.as_deref())?).map(empty_result)
+    keys.untag(request.required_key_id()?, required("TagKeys", request.tag_keys.as_deref())?).map(empty_result)
 }
 
 pub fn list_tags(request: &Request, keys: &mut KeyEditor<'_, '_>) -> ActionResult {
-    let tags = keys.key(request.key()?)?.tags.into_iter();
-    request.page("Tags", tags.map(|(key, value)| (key.clone(), json!({ "TagKey": key, "TagValue": value }))).collect())
+    let tags = keys.key(request.required_key_id()?)?.tags.into_iter();
+    request
+        .paginate("Tags", tags.map(|(key, value)| (key.clone(), json!({ "TagKey": key, "TagValue": value }))).collect())
 }
 
 fn check_policy_name(request: &Request) -> Result<(), KmsError> {

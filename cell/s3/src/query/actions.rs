@@ -6,18 +6,18 @@ use super::{
 };
 use crate::{
     error::{Code, Error},
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_index::{
     identity::IdentityKind::{self, Group, Role, User},
-    restrictions::LATER_NAME_TAG,
+    restrictions::LOST_RENAME_TAG,
     seal::CellKey,
 };
 use bulkhead_cell_ops::{Caller, OpError, authorise::authorise_in_account, identities::IdentityEdit};
 use bulkhead_policy::Identity as Signer;
 
 /// The XML result of an action. `None` means that the action returns nothing, which differs from an empty result.
-pub type Outcome = Result<Option<String>, OpError>;
+pub type ActionResult = Result<Option<String>, OpError>;
 
 /// The kind of resource on which an action is authorized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum ResourceKind {
     /// A federated user for whom the caller requests credentials.
     FederatedUser,
     /// A role that the caller wants to assume.
-    Trust,
+    RoleToAssume,
     /// A sign-in session for the caller's own access key.
     SignIn,
     /// An object that the caller wants to share.
@@ -54,7 +54,7 @@ pub struct Action {
     permission: &'static str,
     resource_kind: ResourceKind,
     /// Executes the action.
-    pub run: fn(&Form, &mut IdentityEdit<'_>, &CellKey) -> Outcome,
+    pub run: fn(&Form, &mut IdentityEdit<'_>, &CellKey) -> ActionResult,
 }
 
 macro_rules! rows {
@@ -110,15 +110,15 @@ impl Action {
             return Err(OpError::AccessDenied(Some(message.into())));
         }
 
-        let caller = &caller.with_values(conditions::condition_values(self.resource_kind, form, edit)?);
+        let caller = &caller.with_condition_values(conditions::condition_values(self.resource_kind, form, edit)?);
         // Tags can grant access, so setting them always needs a permission of its own.
         let tag_permission = conditions::tag_permission(form).filter(|_| !form.tags().is_empty());
         let mut permissions =
-            [self.permission].into_iter().chain(tag_permission).chain(form.new_session_tags.permissions());
+            [self.permission].into_iter().chain(tag_permission).chain(form.new_session_tags.required_permissions());
 
         let arns = match self.resource_kind {
             ResourceKind::Caller => return Ok(()),
-            ResourceKind::Trust => {
+            ResourceKind::RoleToAssume => {
                 return permissions.try_for_each(|action| roles::check_trust(caller, action, form, edit));
             }
             ResourceKind::SignIn => {
@@ -148,7 +148,7 @@ impl Action {
 /// Returns the current ARN of the request's user, group or role, and its new ARN if it is being renamed. A rename needs
 /// permission for both names.
 fn identity_arns(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> Result<Vec<String>, OpError> {
-    let name = if kind == User { form.user().unwrap_or_default() } else { identities::identity_name(form, kind)? };
+    let name = if kind == User { form.user_name().unwrap_or_default() } else { identities::identity_name(form, kind)? };
     let identity = edit.view.identity(edit.account, kind, name)?;
     let (name, path) = match &identity {
         Some(identity) => (identity.name.as_str(), identity.path.as_str()),
@@ -188,13 +188,13 @@ fn key_holder_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String>, 
 /// Returns the name that a user or group had been renamed to before a recovery undid the rename. The recovery stores
 /// this name in a tag. Managing the identity requires permission for that name too.
 fn name_before_recovery(tags: &[(String, String)]) -> Option<&str> {
-    tags.iter().find(|(key, _)| key == LATER_NAME_TAG).map(|(_, name)| name.as_str())
+    tags.iter().find(|(key, _)| key == LOST_RENAME_TAG).map(|(_, name)| name.as_str())
 }
 
-pub fn no_result() -> Outcome {
+pub fn no_result() -> ActionResult {
     Ok(None)
 }
 
-pub fn xml_result(write: impl FnOnce(&mut Xml)) -> Outcome {
-    Ok(Some(Xml::fragment(write)))
+pub fn xml_result(write: impl FnOnce(&mut XmlWriter)) -> ActionResult {
+    Ok(Some(XmlWriter::fragment(write)))
 }

@@ -9,14 +9,14 @@ use bulkhead_cell_ops::{
     OpError,
     identities::{IdentityEdit, IdentityError},
 };
-use bulkhead_policy::{Key, TagOwner, ValueList};
+use bulkhead_policy::{ConditionValueList, Key, TagOwner};
 
 /// Returns the condition values of a request and of its resource.
 pub fn condition_values(
     resource_kind: ResourceKind,
     form: &Form,
     edit: &IdentityEdit<'_>,
-) -> Result<ValueList, OpError> {
+) -> Result<ConditionValueList, OpError> {
     let values = request_values(resource_kind, form);
     if tag_permission(form).is_some() {
         return Ok(values);
@@ -25,9 +25,9 @@ pub fn condition_values(
     let identity_tags =
         |kind, name: &str| edit.identity(kind, name).map(|resource| (TagOwner::Identity, resource.tags));
     let resource_tags = match resource_kind {
-        ResourceKind::User => identity_tags(User, form.user().unwrap_or_default()),
+        ResourceKind::User => identity_tags(User, form.user_name().unwrap_or_default()),
         ResourceKind::Role => identity_tags(Role, form.required("RoleName")?),
-        ResourceKind::Trust => identity_tags(Role, form.role_in_arn()?),
+        ResourceKind::RoleToAssume => identity_tags(Role, form.role_name_from_arn()?),
         ResourceKind::Key => edit
             .last_used(form.required("AccessKeyId")?)
             .and_then(|(user, _)| identity_tags(User, &user.unwrap_or_default())),
@@ -71,14 +71,14 @@ pub fn tag_permission(form: &Form) -> Option<&'static str> {
 }
 
 /// Returns the condition values of the request, without those of its resource.
-pub fn request_values(resource_kind: ResourceKind, form: &Form) -> ValueList {
-    let values = ValueList::default();
+pub fn request_values(resource_kind: ResourceKind, form: &Form) -> ConditionValueList {
+    let values = ConditionValueList::default();
     let action = form.action();
     let session = &form.new_session_tags;
-    if resource_kind == ResourceKind::Trust {
+    if resource_kind == ResourceKind::RoleToAssume {
         values
             .with_tags(TagOwner::Request, &session.tags)
-            .with(&Key::TransitiveTagKeys, &session.transitive)
+            .with(&Key::TransitiveTagKeys, &session.transitive_keys)
             .with(&Key::RequestedSourceIdentity, &session.source_identity)
             .with(&Key::RoleSessionName, form.get("RoleSessionName"))
             .with(&Key::ExternalId, form.get("ExternalId"))

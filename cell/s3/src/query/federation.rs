@@ -1,7 +1,7 @@
 //! The STS actions that issue credentials to federated users and to holders of a token from an identity provider.
 
 use super::{
-    actions::{Outcome, ResourceKind, xml_result},
+    actions::{ActionResult, ResourceKind, xml_result},
     conditions,
     form::Form,
     roles::{session_seconds, write_credentials},
@@ -11,7 +11,7 @@ use bulkhead_cell_index::{identity::IdentityKind, seal::CellKey};
 use bulkhead_cell_limits::ROLE_SESSION_SECONDS_MIN;
 use bulkhead_cell_ops::{
     OpError,
-    authorise::authorise_role,
+    authorise::authorise_assume_role,
     identities::{IdentityEdit, check_name},
 };
 use bulkhead_policy::{Caller, Identity, TagOwner, WebIdentity};
@@ -26,7 +26,7 @@ pub fn federated_user(form: &Form, edit: &IdentityEdit<'_>) -> Result<Identity, 
     Ok(Identity::Federated { account: edit.account, name: name.to_owned() })
 }
 
-pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
+pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
     let key = form.permanent_key()?;
     let user = federated_user(form, edit)?;
     let seconds = session_seconds(form)?;
@@ -40,7 +40,7 @@ pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: 
 
     xml_result(|xml| {
         write_credentials(xml, &new_session);
-        xml.group("FederatedUser", |xml| {
+        xml.parent_element("FederatedUser", |xml| {
             xml.optional_text("FederatedUserId", user.user_id().as_deref());
             xml.text("Arn", &user.arn());
         });
@@ -49,7 +49,7 @@ pub fn get_federation_token(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: 
 
 /// The verified claims of the request's identity token.
 fn web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
-    let Caller::Web(claims) = form.caller() else {
+    let Caller::WebIdentity(claims) = form.caller() else {
         let message = format!("{} requests must not be signed. They are authenticated by the token.", form.action());
         return Err(OpError::AccessDenied(Some(message.into())));
     };
@@ -57,7 +57,7 @@ fn web_identity(form: &Form) -> Result<&WebIdentity, OpError> {
 }
 
 /// Lists the roles for which AssumeRoleWithWebIdentity would succeed with the same token and session name.
-pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     web_identity(form)?;
     let caller = form.requester.as_ref().ok_or(OpError::AccessDenied(None))?;
     let mut assumable_roles = Vec::new();
@@ -65,11 +65,13 @@ pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outc
         let Some(role) = identity.role else { continue };
         let arn = write::arn(edit.account, "role", &identity.path, &identity.name);
         let values =
-            conditions::request_values(ResourceKind::Trust, form).with_tags(TagOwner::Identity, &identity.tags);
-        let caller = caller.with_values(values);
-        let mut permissions = ["sts:AssumeRoleWithWebIdentity"].into_iter().chain(form.new_session_tags.permissions());
+            conditions::request_values(ResourceKind::RoleToAssume, form).with_tags(TagOwner::Identity, &identity.tags);
+        let caller = caller.with_condition_values(values);
+        let mut permissions =
+            ["sts:AssumeRoleWithWebIdentity"].into_iter().chain(form.new_session_tags.required_permissions());
 
-        match permissions.try_for_each(|action| authorise_role(&caller, action, &arn, Some(&role.trust))) {
+        match permissions.try_for_each(|action| authorise_assume_role(&caller, action, &arn, Some(&role.trust_policy)))
+        {
             Ok(()) => assumable_roles.push((identity.name, arn, role.session_seconds_max)),
             Err(OpError::AccessDenied(_)) => {}
             Err(error) => return Err(error),
@@ -86,9 +88,9 @@ pub fn list_roles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outc
     })
 }
 
-pub fn assume_role_with_web_identity(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
+pub fn assume_role_with_web_identity(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
     let claims = web_identity(form)?;
-    let name = form.role_in_arn()?;
+    let name = form.role_name_from_arn()?;
     let session_name = form.required("RoleSessionName")?;
     let role = edit.identity(IdentityKind::Role, name)?;
     let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
@@ -102,7 +104,7 @@ pub fn assume_role_with_web_identity(form: &Form, edit: &mut IdentityEdit<'_>, c
 
     xml_result(|xml| {
         write_credentials(xml, &new_session);
-        xml.group("AssumedRoleUser", |xml| {
+        xml.parent_element("AssumedRoleUser", |xml| {
             xml.optional_text("AssumedRoleId", signer.user_id().as_deref());
             xml.text("Arn", &signer.arn());
         });

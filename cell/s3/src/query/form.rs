@@ -11,8 +11,8 @@ use bulkhead_cell_ops::{
         IdentityError,
         attributes::SessionTags,
         aws_managed::is_aws_managed,
-        purpose::{Purpose, SharedObject},
-        sessions::{Holder, Session},
+        purpose::{SessionPurpose, SharedObject},
+        sessions::{Session, SessionHolder},
     },
 };
 use bulkhead_model::AccessKeyId;
@@ -99,8 +99,8 @@ impl Form {
     /// The permanent access key that signed the request, or on whose behalf the signing session acts.
     pub fn source_key(&self) -> Option<&AccessKeyId> {
         match self.signing_session.as_ref().map(|session| &session.holder) {
-            Some(Holder::Key(key) | Holder::Federated { key, .. }) => Some(key),
-            Some(Holder::Role { .. }) | None => self.access_key.as_ref(),
+            Some(SessionHolder::Key(key) | SessionHolder::Federated { key, .. }) => Some(key),
+            Some(SessionHolder::Role { .. }) | None => self.access_key.as_ref(),
         }
     }
 
@@ -124,7 +124,7 @@ impl Form {
             }
 
             // `Key` is exempt: an object key may contain any character, and it is never written to the XML response.
-            if let Some(character) = value.chars().find(|c| name != "Key" && !xml::is_allowed(*c)) {
+            if let Some(character) = value.chars().find(|c| name != "Key" && !xml::is_xml_char(*c)) {
                 let code = u32::from(character);
                 return invalid_error(format!(
                     "The value of {name} has the character U+{code:04X}, which XML does not allow."
@@ -138,7 +138,7 @@ impl Form {
     /// Returns the names of the session-related parameters that this action reads. List members after a gap in the
     /// numbering are not read, so they are not included.
     fn session_parameters(&self) -> HashSet<String> {
-        let SessionTags { tags, transitive, .. } = self.session_tags();
+        let SessionTags { tags, transitive_keys: transitive, .. } = self.session_tags();
         let tags =
             (1..=tags.len()).flat_map(|index| ["Key", "Value"].map(|field| format!("Tags.member.{index}.{field}")));
         let transitive = (1..=transitive.len()).map(|index| format!("TransitiveTagKeys.member.{index}"));
@@ -157,7 +157,7 @@ impl Form {
         match self.action() {
             "AssumeRole" => SessionTags {
                 tags: self.tags(),
-                transitive: self.list("TransitiveTagKeys"),
+                transitive_keys: self.list("TransitiveTagKeys"),
                 source_identity: self.get("SourceIdentity").map(str::to_owned),
             },
             "GetFederationToken" => SessionTags { tags: self.tags(), ..SessionTags::default() },
@@ -189,7 +189,7 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `Invalid` if `UserName` is missing and the caller is not an IAM user.
-    pub fn user(&self) -> Result<&str, OpError> {
+    pub fn user_name(&self) -> Result<&str, OpError> {
         match (self.get("UserName"), &self.caller) {
             (Some(name), _) => Ok(name),
             (None, Caller::Authenticated(Identity::User { name, .. })) => Ok(name),
@@ -217,7 +217,7 @@ impl Form {
     /// key.
     pub fn has_permissions_of_key(&self) -> bool {
         self.access_key.is_some()
-            || self.signing_session.as_ref().is_some_and(|session| session.purpose == Purpose::SignIn)
+            || self.signing_session.as_ref().is_some_and(|session| session.purpose == SessionPurpose::ConsoleSignIn)
     }
 
     /// # Errors
@@ -249,7 +249,7 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `Invalid` if the value is not the ARN of a role.
-    pub fn role_in_arn(&self) -> Result<&str, OpError> {
+    pub fn role_name_from_arn(&self) -> Result<&str, OpError> {
         let arn = self.required("RoleArn")?;
         let invalid_error = || IdentityError::Invalid(format!("{arn} is not the ARN of a role."));
         Ok(name_in_arn(arn, ":role/").ok_or_else(invalid_error)?)
@@ -277,7 +277,7 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `Invalid` if the id is missing or malformed.
-    pub fn version(&self) -> Result<u32, OpError> {
+    pub fn policy_version(&self) -> Result<u32, OpError> {
         let text = self.required("VersionId")?;
         let invalid_error = || IdentityError::Invalid(format!("{text} is not a valid policy version ID, such as v1."));
         Ok(text.strip_prefix('v').and_then(|number| number.parse().ok()).ok_or_else(invalid_error)?)
@@ -307,7 +307,11 @@ impl Form {
     ///
     /// # Errors
     /// Fails with `Invalid` if `MaxItems` is out of range.
-    pub fn page<T>(&self, entries: Vec<T>, sort_key: impl Fn(&T) -> &str) -> Result<(Vec<T>, Option<String>), OpError> {
+    pub fn paginate<T>(
+        &self,
+        entries: Vec<T>,
+        sort_key: impl Fn(&T) -> &str,
+    ) -> Result<(Vec<T>, Option<String>), OpError> {
         let max = match self.get("MaxItems") {
             None => PAGE_ENTRIES_MAX,
             Some(text) => text.parse().ok().filter(|max| (1..=PAGE_ENTRIES_MAX).contains(max)).ok_or_else(|| {

@@ -1,13 +1,13 @@
 //! The actions on users and groups, some of which also apply to roles.
 
 use super::{
-    actions::{Outcome, no_result, xml_result},
+    actions::{ActionResult, no_result, xml_result},
     form::Form,
     write,
 };
-use crate::xml::Xml;
+use crate::xml::XmlWriter;
 use bulkhead_cell_index::{
-    date::document_date,
+    date::xml_date,
     identity::{
         Identity,
         IdentityKind::{self, Group, Role, User},
@@ -27,51 +27,51 @@ use bulkhead_policy::Identity as Signer;
 /// Fails with `Invalid` if the parameter is missing.
 pub fn identity_name(form: &Form, kind: IdentityKind) -> Result<&str, OpError> {
     match kind {
-        User => form.user(),
+        User => form.user_name(),
         Group => form.required("GroupName"),
         Role => form.required("RoleName"),
     }
 }
 
-pub fn get_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let account = edit.account;
     if form.get("UserName").is_none()
         && let bulkhead_policy::Caller::Authenticated(root @ Signer::Root(_)) = form.caller()
     {
-        let created_at = edit.view.account(account)?.map(|_| edit.time).unwrap_or_default();
+        let created_at = edit.view.account(account)?.map(|_| edit.now).unwrap_or_default();
         return xml_result(|xml| {
-            xml.group("User", |xml| {
+            xml.parent_element("User", |xml| {
                 xml.text("Path", "/");
                 xml.value("UserId", account);
                 xml.text("Arn", &root.arn());
-                xml.text("CreateDate", &document_date(created_at));
+                xml.text("CreateDate", &xml_date(created_at));
             });
         });
     }
 
-    let user = edit.identity(User, form.user()?)?;
-    xml_result(|xml| xml.group("User", |xml| write::identity(xml, account, User, &user)))
+    let user = edit.identity(User, form.user_name()?)?;
+    xml_result(|xml| xml.parent_element("User", |xml| write::identity(xml, account, User, &user)))
 }
 
-pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let (name, element) =
         if kind == User { (form.required("UserName")?, "User") } else { (form.required("GroupName")?, "Group") };
-    let identity = edit.create(kind, name, form.get("Path").unwrap_or("/"), form.tags())?;
-    xml_result(|xml| xml.group(element, |xml| write::identity(xml, edit.account, kind, &identity)))
+    let identity = edit.create_identity(kind, name, form.get("Path").unwrap_or("/"), form.tags())?;
+    xml_result(|xml| xml.parent_element(element, |xml| write::identity(xml, edit.account, kind, &identity)))
 }
 
-pub fn rename(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn rename(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let new_name_parameter = if kind == User { "NewUserName" } else { "NewGroupName" };
     edit.rename(kind, identity_name(form, kind)?, form.get(new_name_parameter), form.get("NewPath"))?;
     no_result()
 }
 
-pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
-    edit.delete(kind, identity_name(form, kind)?)?;
+pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
+    edit.delete_identity(kind, identity_name(form, kind)?)?;
     no_result()
 }
 
-pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let prefix = form.get("PathPrefix").unwrap_or("/");
     let mut identities = edit.view.identities(edit.account, kind)?;
     identities.retain(|identity| identity.path.starts_with(prefix));
@@ -95,31 +95,31 @@ fn page_xml(
     mut identities: Vec<Identity>,
 ) -> Result<String, OpError> {
     identities.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    let (page, next_marker) = form.page(identities, |identity| &identity.name)?;
-    Ok(Xml::fragment(|xml| {
+    let (page, next_marker) = form.paginate(identities, |identity| &identity.name)?;
+    Ok(XmlWriter::fragment(|xml| {
         write::members(xml, element, &page, |xml, identity| write::identity(xml, edit.account, kind, identity));
-        write::page_end(xml, next_marker.as_deref());
+        write::pagination(xml, next_marker.as_deref());
     }))
 }
 
-pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let tags = form.tags();
-    let identity = edit.change(kind, identity_name(form, kind)?, |identity| {
+    let identity = edit.update_identity(kind, identity_name(form, kind)?, |identity| {
         identity.tags.retain(|(key, _)| !tags.iter().any(|(other, _)| replaces_tag(other, key)));
         identity.tags.extend(tags.clone());
         Ok(())
     })?;
-    edit.override_unsent_writes(requests::for_tags_set(&identity.id, &tags))?;
+    edit.record_restrictions(requests::for_tags_set(&identity.id, &tags))?;
     no_result()
 }
 
-pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let keys = form.tag_keys();
-    let identity = edit.change(kind, identity_name(form, kind)?, |identity| {
+    let identity = edit.update_identity(kind, identity_name(form, kind)?, |identity| {
         identity.tags.retain(|(key, _)| !keys.iter().any(|other| replaces_tag(other, key)));
         Ok(())
     })?;
-    edit.override_unsent_writes(requests::for_tags_removed(&identity.id, &keys))?;
+    edit.record_restrictions(requests::for_tags_removed(&identity.id, &keys))?;
     no_result()
 }
 
@@ -127,33 +127,33 @@ pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Ou
 /// the same, or if `stored_key` holds an earlier value of the tag `key`.
 fn replaces_tag(key: &str, stored_key: &str) -> bool {
     is_same_key(key, stored_key)
-        || bulkhead_policy::earlier_tags::original_key(stored_key).is_some_and(|other| is_same_key(key, other))
+        || bulkhead_policy::earlier_tags::original_tag_key(stored_key).is_some_and(|other| is_same_key(key, other))
 }
 
-pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let identity = edit.identity(kind, identity_name(form, kind)?)?;
     xml_result(|xml| {
         write::tags(xml, &identity.tags);
-        write::page_end(xml, None);
+        write::pagination(xml, None);
     })
 }
 
-pub fn list_groups_for_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
-    let user = edit.identity(User, form.user()?)?;
+pub fn list_groups_for_user(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
+    let user = edit.identity(User, form.user_name()?)?;
     let groups = user.groups.iter().map(|name| edit.identity(Group, name)).collect::<Result<_, _>>()?;
     Ok(Some(page_xml(form, edit, "Groups", Group, groups)?))
 }
 
-pub fn get_group(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get_group(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let group = edit.identity(Group, form.required("GroupName")?)?;
     let members = page_xml(form, edit, "Users", User, edit.members(&group.name)?)?;
     xml_result(|xml| {
-        xml.group("Group", |xml| write::identity(xml, edit.account, Group, &group));
+        xml.parent_element("Group", |xml| write::identity(xml, edit.account, Group, &group));
         xml.raw(&members);
     })
 }
 
-pub fn set_member(form: &Form, edit: &mut IdentityEdit<'_>, is_member: bool) -> Outcome {
+pub fn set_member(form: &Form, edit: &mut IdentityEdit<'_>, is_member: bool) -> ActionResult {
     edit.set_member(form.required("GroupName")?, form.required("UserName")?, is_member)?;
     no_result()
 }

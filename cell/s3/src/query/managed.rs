@@ -1,7 +1,7 @@
 //! The actions on managed policies.
 
 use super::{
-    actions::{Outcome, no_result, xml_result},
+    actions::{ActionResult, no_result, xml_result},
     form::Form,
     write,
 };
@@ -48,7 +48,7 @@ pub fn requested_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String
     Ok(new_arn.into_iter().chain([existing_arn]).collect())
 }
 
-pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     if let Some(path) = form.get("Path") {
         check_path(path)?;
     }
@@ -63,16 +63,16 @@ pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome 
         form.required("PolicyDocument")?.to_owned(),
     )?;
 
-    xml_result(|xml| xml.group("Policy", |xml| write::policy(xml, edit.account, &policy, 0)))
+    xml_result(|xml| xml.parent_element("Policy", |xml| write::policy(xml, edit.account, &policy, 0)))
 }
 
-pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let policy = requested_policy(form, edit)?;
     let attachment_count = edit.attached_identities(&policy.name)?.len();
-    xml_result(|xml| xml.group("Policy", |xml| write::policy(xml, edit.account, &policy, attachment_count)))
+    xml_result(|xml| xml.parent_element("Policy", |xml| write::policy(xml, edit.account, &policy, attachment_count)))
 }
 
-pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     // Call `delete_managed_policy` even if the policy does not exist, because an earlier attempt of this request may
     // have deleted it.
     match requested_policy(form, edit) {
@@ -86,7 +86,7 @@ pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome 
     no_result()
 }
 
-pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let (include_local, include_aws_managed) = match form.get("Scope") {
         None | Some("All") => (true, true),
         Some("Local") => (true, false),
@@ -102,7 +102,7 @@ pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     policies.retain(|policy| policy.path.starts_with(prefix));
     policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
 
-    let (page, next_marker) = form.page(policies, |policy| &policy.name)?;
+    let (page, next_marker) = form.paginate(policies, |policy| &policy.name)?;
     let counts = edit.attachment_counts()?;
     let policies_with_counts =
         page.into_iter().map(|policy| (counts.get(&policy.name.to_ascii_lowercase()).copied().unwrap_or(0), policy));
@@ -114,37 +114,34 @@ pub fn list(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
         write::members(xml, "Policies", &policies_with_counts, |xml, (attachment_count, policy)| {
             write::policy(xml, edit.account, policy, *attachment_count)
         });
-        write::page_end(xml, next_marker.as_deref());
+        write::pagination(xml, next_marker.as_deref());
     })
 }
 
-pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let name = requested_policy(form, edit)?.name;
     edit.change_managed_policy_tags(&name, |tags| merge_tags(tags, form.tags()))?;
-    edit.override_unsent_writes(requests::for_tags_set(
-        &format!("policy {}", name.to_ascii_lowercase()),
-        &form.tags(),
-    ))?;
+    edit.record_restrictions(requests::for_tags_set(&format!("policy {}", name.to_ascii_lowercase()), &form.tags()))?;
     no_result()
 }
 
-pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let keys = form.tag_keys();
     let name = requested_policy(form, edit)?.name;
     edit.change_managed_policy_tags(&name, |tags| remove_tags(tags, &keys))?;
-    edit.override_unsent_writes(requests::for_tags_removed(&format!("policy {}", name.to_ascii_lowercase()), &keys))?;
+    edit.record_restrictions(requests::for_tags_removed(&format!("policy {}", name.to_ascii_lowercase()), &keys))?;
     no_result()
 }
 
-pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let policy = requested_policy(form, edit)?;
     xml_result(|xml| {
         write::tags(xml, &policy.tags);
-        write::page_end(xml, None);
+        write::pagination(xml, None);
     })
 }
 
-pub fn list_holders(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list_holders(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let holders = edit.attached_identities(&requested_policy(form, edit)?.name)?;
     let holders_of_kind = |kind| {
         holders.iter().filter(|(holder_kind, _)| *holder_kind == kind).map(|(_, holder)| holder).collect::<Vec<_>>()
@@ -164,16 +161,16 @@ pub fn list_holders(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Ou
             xml.text("RoleName", &role.name);
             xml.text("RoleId", &role.id);
         });
-        write::page_end(xml, None);
+        write::pagination(xml, None);
     })
 }
 
-pub fn create_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn create_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let text = form.required("PolicyDocument")?.to_owned();
     let (policy, number) = edit.add_version(&requested_policy(form, edit)?.name, text, form.is_true("SetAsDefault"))?;
     let new_version = policy.versions.iter().find(|version| version.number == number);
     xml_result(|xml| {
-        xml.group("PolicyVersion", |xml| {
+        xml.parent_element("PolicyVersion", |xml| {
             if let Some(new_version) = new_version {
                 write::version(xml, new_version, policy.default_version, false);
             }
@@ -181,32 +178,32 @@ pub fn create_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> 
     })
 }
 
-pub fn get_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let policy = requested_policy(form, edit)?;
-    let number = form.version()?;
+    let number = form.policy_version()?;
     let missing_error = || IdentityError::NoSuchEntity(format!("policy version v{number}"));
     let policy_version = policy.versions.iter().find(|version| version.number == number).ok_or_else(missing_error)?;
     xml_result(|xml| {
-        xml.group("PolicyVersion", |xml| write::version(xml, policy_version, policy.default_version, true))
+        xml.parent_element("PolicyVersion", |xml| write::version(xml, policy_version, policy.default_version, true))
     })
 }
 
-pub fn list_versions(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list_versions(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let policy = requested_policy(form, edit)?;
     xml_result(|xml| {
         write::members(xml, "Versions", &policy.versions, |xml, version| {
             write::version(xml, version, policy.default_version, false)
         });
-        write::page_end(xml, None);
+        write::pagination(xml, None);
     })
 }
 
-pub fn set_default_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
-    edit.set_default_version(&requested_policy(form, edit)?.name, form.version()?)?;
+pub fn set_default_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
+    edit.set_default_version(&requested_policy(form, edit)?.name, form.policy_version()?)?;
     no_result()
 }
 
-pub fn delete_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
-    edit.delete_version(&requested_policy(form, edit)?.name, form.version()?)?;
+pub fn delete_version(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
+    edit.delete_version(&requested_policy(form, edit)?.name, form.policy_version()?)?;
     no_result()
 }

@@ -20,15 +20,15 @@ pub use actions::is_known_service;
 pub use form::Form;
 
 use super::{
-    body::Incoming,
-    changes::Subject,
-    context::Context,
+    body::IncomingBody,
+    changes::AffectedResources,
+    context::RequestContext,
     error::{Code, Error},
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
-use bulkhead_cell_limits::{FORM_TIMEOUT, QUERY_BYTES_MAX};
-use bulkhead_cell_ops::identities::change;
+use bulkhead_cell_limits::{FORM_TIMEOUT, IAM_REQUEST_BYTES_MAX};
+use bulkhead_cell_ops::identities::commit_edit;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderValue, StatusCode, header};
@@ -40,38 +40,38 @@ const NAMESPACE_IAM: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 const NAMESPACE_STS: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
 /// Executes the action that the request specifies.
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let mut form = Form::parse(&cx.head.uri, &cx.document, cx.identity.clone(), cx.access_key_id.clone())?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let mut form = Form::parse(&cx.head.uri, &cx.xml_body, cx.identity.clone(), cx.access_key_id.clone())?;
     let action = actions::find(form.action())?;
     form.check(action.service())?;
-    cx.subject = Subject::from_query(&form);
+    cx.affected_resources = AffectedResources::from_query(&form);
     if action.service() == "sts" {
-        let requested_tags = cx.token_tags.take().unwrap_or_else(|| form.session_tags());
-        form.new_session_tags = requested_tags.inherit(&cx.policies.attributes.session)?;
+        let requested_tags = cx.identity_token_tags.take().unwrap_or_else(|| form.session_tags());
+        form.new_session_tags = requested_tags.inherit(&cx.policies.attributes.session_tags)?;
     }
 
     let caller = cx.caller()?;
-    let cell_key = cx.api.keys.cell_key().clone();
+    let cell_key = cx.api.access_keys.cell_key().clone();
     form.signing_session = cx.session.clone();
     form.requester = Some(caller.clone());
 
-    let result = change(cx.cell(), &caller, |edit| {
+    let result = commit_edit(cx.cell(), &caller, |edit| {
         action.authorise(&caller, &form, edit)?;
         (action.run)(&form, edit, &cell_key)
     });
 
     let result = result.await?;
     let name = form.action();
-    let id = cx.id.to_string();
+    let id = cx.request_id.to_string();
     let namespace = if action.service() == "sts" { NAMESPACE_STS } else { NAMESPACE_IAM };
-    let response_xml = Xml::in_namespace(&format!("{name}Response"), Some(namespace), |xml| {
+    let response_xml = XmlWriter::document_in_namespace(&format!("{name}Response"), Some(namespace), |xml| {
         if let Some(result) = result {
-            xml.group(&format!("{name}Result"), |xml| xml.raw(&result));
+            xml.parent_element(&format!("{name}Result"), |xml| xml.raw(&result));
         }
-        xml.group("ResponseMetadata", |xml| xml.text("RequestId", &id));
+        xml.parent_element("ResponseMetadata", |xml| xml.text("RequestId", &id));
     });
 
-    Ok(Reply::document(response_xml).with_header(header::CONTENT_TYPE, "text/xml"))
+    Ok(Reply::xml(response_xml).with_header(header::CONTENT_TYPE, "text/xml"))
 }
 
 /// Formats an error for IAM and STS clients.
@@ -83,8 +83,8 @@ pub fn error_reply(error: Error, id: &str) -> Reply {
         (error.code.status(), error.code.name(), &*error.message)
     };
 
-    let document = Xml::in_namespace("ErrorResponse", Some(NAMESPACE_IAM), |xml| {
-        xml.group("Error", |xml| {
+    let document = XmlWriter::document_in_namespace("ErrorResponse", Some(NAMESPACE_IAM), |xml| {
+        xml.parent_element("Error", |xml| {
             xml.text("Type", if status.is_server_error() { "Receiver" } else { "Sender" });
             xml.text("Code", code);
             xml.sanitized_text("Message", message);
@@ -92,7 +92,7 @@ pub fn error_reply(error: Error, id: &str) -> Reply {
         xml.text("RequestId", id);
     });
 
-    let mut reply = Reply { status, ..Reply::document(document) }.with_header(header::CONTENT_TYPE, "text/xml");
+    let mut reply = Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml");
     reply.headers.extend(error.headers);
     reply
 }
@@ -105,10 +105,10 @@ pub fn fuzz(input: &[u8]) {
         form.tags(),
         form.tag_keys(),
         form.session_tags().inherit(&form.new_session_tags).is_ok(),
-        form.user().is_ok(),
-        form.role_in_arn().is_ok(),
+        form.user_name().is_ok(),
+        form.role_name_from_arn().is_ok(),
         form.policy_name().is_ok(),
-        form.version(),
+        form.policy_version(),
         form.shared_object().is_ok(),
     );
 
@@ -116,23 +116,23 @@ pub fn fuzz(input: &[u8]) {
         form.check("iam").is_ok(),
         form.check("sts").is_ok(),
         actions::find(form.action()).is_ok(),
-        form.page(vec!["a", "b", "c"], |name| name),
+        form.paginate(vec!["a", "b", "c"], |name| name),
     );
 }
 
 /// Reads the form before the signature is verified. Clients do not send a digest of the form, so the signature is
 /// checked against the digest computed here. A client that puts all parameters in the URL sends no form. The bytes also
 /// remain available as the request body.
-pub async fn read_form(cx: &mut Context) -> Result<Bytes, Error> {
+pub async fn read_form(cx: &mut RequestContext) -> Result<Bytes, Error> {
     let permit = Arc::clone(&cx.api.query_permits).try_acquire_owned();
-    let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).retry_after(1)) };
-    read_body(cx, QUERY_BYTES_MAX, |bytes| bytes).await
+    let Ok(_permit) = permit else { return Err(Error::from(Code::SlowDown).with_retry_after(1)) };
+    read_body(cx, IAM_REQUEST_BYTES_MAX, |bytes| bytes).await
 }
 
 /// Like [`read_form`], but for a body of up to `max_bytes` for which the caller has reserved memory.
 /// `attach_reservation` ties the reservation to the bytes.
 pub async fn read_body(
-    cx: &mut Context,
+    cx: &mut RequestContext,
     max_bytes: usize,
     attach_reservation: impl FnOnce(Bytes) -> Bytes,
 ) -> Result<Bytes, Error> {
@@ -155,11 +155,11 @@ pub async fn read_body(
 
 /// Returns the whole body, or `None` if it is too large or truncated. The future is boxed because the compiler cannot
 /// otherwise prove that it is `Send`.
-fn collect(body: Incoming, max_bytes: usize) -> BoxFuture<'static, Option<Bytes>> {
+fn collect(body: IncomingBody, max_bytes: usize) -> BoxFuture<'static, Option<Bytes>> {
     let collect_future = Limited::new(body, max_bytes).collect();
     collect_future.map(|result| result.ok().map(Collected::to_bytes)).boxed()
 }
 
-fn body_from_bytes(bytes: Bytes) -> Incoming {
+fn body_from_bytes(bytes: Bytes) -> IncomingBody {
     Full::new(bytes).map_err(|infallible| match infallible {}).boxed()
 }

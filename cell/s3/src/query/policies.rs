@@ -1,7 +1,7 @@
 //! The actions on the inline policies and attached managed policies of users, groups and roles.
 
 use super::{
-    actions::{Outcome, no_result, xml_result},
+    actions::{ActionResult, no_result, xml_result},
     form::Form,
     identities::identity_name,
     managed, write,
@@ -24,7 +24,12 @@ fn check_editable(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> R
     {
         return Ok(());
     }
-    if edit.identity(kind, identity_name(form, kind)?)?.policies.iter().all(|policy| policy.name != DENIALS_POLICY) {
+    if edit
+        .identity(kind, identity_name(form, kind)?)?
+        .inline_policies
+        .iter()
+        .all(|policy| policy.name != DENIALS_POLICY)
+    {
         return Ok(());
     }
 
@@ -33,17 +38,17 @@ fn check_editable(form: &Form, edit: &IdentityEdit<'_>, kind: IdentityKind) -> R
     Err(OpError::AccessDenied(Some(message.into())))
 }
 
-pub fn put_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn put_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     check_editable(form, edit, kind)?;
     edit.put_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?, form.required("PolicyDocument")?)?;
     no_result()
 }
 
-pub fn get_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn get_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     let identity = edit.identity(kind, identity_name(form, kind)?)?;
     let policy_name = form.required("PolicyName")?;
     let missing_error = || IdentityError::NoSuchEntity(format!("policy with name {policy_name}"));
-    let policy = identity.policies.iter().find(|policy| policy.name == policy_name).ok_or_else(missing_error)?;
+    let policy = identity.inline_policies.iter().find(|policy| policy.name == policy_name).ok_or_else(missing_error)?;
     xml_result(|xml| {
         let element = match kind {
             User => "UserName",
@@ -56,46 +61,50 @@ pub fn get_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) 
     })
 }
 
-pub fn delete_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn delete_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     check_editable(form, edit, kind)?;
     edit.delete_policy(kind, identity_name(form, kind)?, form.required("PolicyName")?)?;
     no_result()
 }
 
-pub fn list_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
-    let names =
-        edit.identity(kind, identity_name(form, kind)?)?.policies.into_iter().map(|policy| policy.name).collect();
-    let (page, next_marker) = form.page(names, |name: &String| name)?;
+pub fn list_inline(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
+    let names = edit
+        .identity(kind, identity_name(form, kind)?)?
+        .inline_policies
+        .into_iter()
+        .map(|policy| policy.name)
+        .collect();
+    let (page, next_marker) = form.paginate(names, |name: &String| name)?;
     xml_result(|xml| {
-        xml.group("PolicyNames", |xml| page.iter().for_each(|name| xml.text("member", name)));
-        write::page_end(xml, next_marker.as_deref());
+        xml.parent_element("PolicyNames", |xml| page.iter().for_each(|name| xml.text("member", name)));
+        write::pagination(xml, next_marker.as_deref());
     })
 }
 
-pub fn attach(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn attach(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     set_attached(form, edit, kind, true)
 }
 
-pub fn detach(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
+pub fn detach(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
     set_attached(form, edit, kind, false)
 }
 
-fn set_attached(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind, is_attached: bool) -> Outcome {
+fn set_attached(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind, is_attached: bool) -> ActionResult {
     let policy = managed::requested_policy(form, edit)?;
     edit.set_policy_attached(kind, identity_name(form, kind)?, &policy.name, is_attached)?;
     no_result()
 }
 
-pub fn list_attached(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> Outcome {
-    let mut names = edit.identity(kind, identity_name(form, kind)?)?.attached;
+pub fn list_attached(form: &Form, edit: &mut IdentityEdit<'_>, kind: IdentityKind) -> ActionResult {
+    let mut names = edit.identity(kind, identity_name(form, kind)?)?.attached_policies;
     names.sort_unstable();
-    let (page, next_marker) = form.page(names, |name: &String| name)?;
+    let (page, next_marker) = form.paginate(names, |name: &String| name)?;
     let policies = page.iter().map(|name| edit.managed_policy(name)).collect::<Result<Vec<_>, _>>()?;
     xml_result(|xml| {
         write::members(xml, "AttachedPolicies", &policies, |xml, policy| {
             xml.text("PolicyName", aws_managed::short_name(&policy.name));
             xml.text("PolicyArn", &write::policy_arn(edit.account, policy));
         });
-        write::page_end(xml, next_marker.as_deref());
+        write::pagination(xml, next_marker.as_deref());
     })
 }

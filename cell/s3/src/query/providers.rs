@@ -1,12 +1,12 @@
 //! The actions on identity providers.
 
 use super::{
-    actions::{Outcome, no_result, xml_result},
+    actions::{ActionResult, no_result, xml_result},
     form::Form,
     write,
 };
-use crate::xml::Xml;
-use bulkhead_cell_index::{date::document_date, identity::IdentityProvider, restrictions::requests, seal::CellKey};
+use crate::xml::XmlWriter;
+use bulkhead_cell_index::{date::xml_date, identity::IdentityProvider, restrictions::requests, seal::CellKey};
 use bulkhead_cell_ops::{
     OpError,
     identities::{
@@ -30,7 +30,7 @@ pub fn requested_arns(form: &Form, edit: &IdentityEdit<'_>) -> Result<Vec<String
     Ok(new_arn.into_iter().chain(existing_arn.map(str::to_owned)).collect())
 }
 
-pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let clients = form.list("ClientIDList");
     let thumbprints = form.list("ThumbprintList");
     let provider = edit.create_provider(form.required("Url")?, clients, thumbprints, form.tags())?;
@@ -40,19 +40,19 @@ pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome 
     })
 }
 
-pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let provider = edit.provider(form.required(ARN_PARAMETER)?)?;
     xml_result(|xml| {
         // AWS IAM returns the URL without the `https://` prefix.
         xml.text("Url", provider_name(&provider.issuer));
-        write_string_list(xml, "ClientIDList", &provider.clients);
+        write_string_list(xml, "ClientIDList", &provider.client_ids);
         write_string_list(xml, "ThumbprintList", &provider.thumbprints);
-        xml.text("CreateDate", &document_date(provider.created));
+        xml.text("CreateDate", &xml_date(provider.created_at));
         write_tags(xml, &provider);
     })
 }
 
-pub fn list(_: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list(_: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let providers = edit.view.identity_providers(edit.account)?;
     xml_result(|xml| {
         write::members(xml, "OpenIDConnectProviderList", &providers, |xml, provider| {
@@ -61,45 +61,45 @@ pub fn list(_: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
     })
 }
 
-pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn delete(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     edit.delete_provider(form.required(ARN_PARAMETER)?)?;
     no_result()
 }
 
-pub fn add_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn add_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let client = form.required("ClientID")?;
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| {
-        if provider.clients.iter().all(|existing| existing != client) {
-            provider.clients.push(client.to_owned());
+        if provider.client_ids.iter().all(|existing| existing != client) {
+            provider.client_ids.push(client.to_owned());
         }
     })?;
     no_result()
 }
 
-pub fn remove_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn remove_client(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let client = form.required("ClientID")?;
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| {
-        provider.clients.retain(|existing| existing != client)
+        provider.client_ids.retain(|existing| existing != client)
     })?;
     no_result()
 }
 
-pub fn update_thumbprints(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn update_thumbprints(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let thumbprints = form.list("ThumbprintList");
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| provider.thumbprints = thumbprints)?;
     no_result()
 }
 
-pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn tag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| merge_tags(&mut provider.tags, form.tags()))?;
-    edit.override_unsent_writes(requests::for_tags_set(&restriction_scope(form, edit)?, &form.tags()))?;
+    edit.record_restrictions(requests::for_tags_set(&restriction_scope(form, edit)?, &form.tags()))?;
     no_result()
 }
 
-pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn untag(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let keys = form.tag_keys();
     edit.change_provider(form.required(ARN_PARAMETER)?, |provider| remove_tags(&mut provider.tags, &keys))?;
-    edit.override_unsent_writes(requests::for_tags_removed(&restriction_scope(form, edit)?, &keys))?;
+    edit.record_restrictions(requests::for_tags_removed(&restriction_scope(form, edit)?, &keys))?;
     no_result()
 }
 
@@ -109,18 +109,18 @@ fn restriction_scope(form: &Form, edit: &IdentityEdit<'_>) -> Result<String, OpE
     Ok(format!("provider {}", provider_name(&edit.provider(form.required(ARN_PARAMETER)?)?.issuer)))
 }
 
-pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list_tags(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let provider = edit.provider(form.required(ARN_PARAMETER)?)?;
     xml_result(|xml| {
         write_tags(xml, &provider);
-        write::page_end(xml, None);
+        write::pagination(xml, None);
     })
 }
 
-fn write_tags(xml: &mut Xml, provider: &IdentityProvider) {
+fn write_tags(xml: &mut XmlWriter, provider: &IdentityProvider) {
     write::tags(xml, &provider.tags);
 }
 
-fn write_string_list(xml: &mut Xml, name: &str, items: &[String]) {
-    xml.group(name, |xml| items.iter().for_each(|item| xml.text("member", item)));
+fn write_string_list(xml: &mut XmlWriter, name: &str, items: &[String]) {
+    xml.parent_element(name, |xml| items.iter().for_each(|item| xml.text("member", item)));
 }

@@ -1,13 +1,13 @@
 //! The IAM actions that apply only to roles, and the STS actions.
 
 use super::{
-    actions::{Outcome, no_result, xml_result},
+    actions::{ActionResult, no_result, xml_result},
     form::Form,
     write,
 };
-use crate::xml::Xml;
+use crate::xml::XmlWriter;
 use bulkhead_cell_index::{
-    date::document_date,
+    date::xml_date,
     identity::{IdentityKind, Role},
     restrictions::requests,
     seal::CellKey,
@@ -18,10 +18,10 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_cell_ops::{
     Caller, OpError,
-    authorise::authorise_role,
+    authorise::authorise_assume_role,
     identities::{
         IdentityEdit, IdentityError,
-        sessions::{Holder, NewSession, RoleSource},
+        sessions::{NewSession, RoleSource, SessionHolder},
     },
 };
 use bulkhead_policy::Identity as Signer;
@@ -32,19 +32,19 @@ use bulkhead_policy::Identity as Signer;
 /// Fails with `AccessDenied`, even if the role does not exist, so that role names are not disclosed outside the
 /// account.
 pub fn check_trust(caller: &Caller, action: &str, form: &Form, edit: &IdentityEdit<'_>) -> Result<(), OpError> {
-    let name = form.role_in_arn()?;
+    let name = form.role_name_from_arn()?;
     let arn = form.required("RoleArn")?;
     let role = edit.view.identity(edit.account, IdentityKind::Role, name)?;
     let role = role.filter(|role| write::arn(edit.account, "role", &role.path, &role.name) == arn);
-    authorise_role(
+    authorise_assume_role(
         caller,
         action,
         arn,
-        role.as_ref().and_then(|role| role.role.as_ref()).map(|role| role.trust.as_str()),
+        role.as_ref().and_then(|role| role.role.as_ref()).map(|role| role.trust_policy.as_str()),
     )
 }
 
-pub fn get_caller_identity(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get_caller_identity(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let bulkhead_policy::Caller::Authenticated(identity) = form.caller() else {
         return Err(OpError::AccessDenied(None));
     };
@@ -55,9 +55,9 @@ pub fn get_caller_identity(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey
     })
 }
 
-pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let role = Role {
-        trust: form.required("AssumeRolePolicyDocument")?.to_owned(),
+        trust_policy: form.required("AssumeRolePolicyDocument")?.to_owned(),
         description: form.get("Description").map(str::to_owned),
         session_seconds_max: form.seconds("MaxSessionDuration", ROLE_SESSION_SECONDS_MIN)?,
     };
@@ -65,16 +65,18 @@ pub fn create(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome 
     let mut new_role =
         edit.create_role(form.required("RoleName")?, form.get("Path").unwrap_or("/"), form.tags(), role)?;
     edit.render_trust_policies([&mut new_role])?;
-    xml_result(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &new_role)))
+    xml_result(|xml| {
+        xml.parent_element("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &new_role))
+    })
 }
 
-pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn get(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let mut role = edit.identity(IdentityKind::Role, form.required("RoleName")?)?;
     edit.render_trust_policies([&mut role])?;
-    xml_result(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &role)))
+    xml_result(|xml| xml.parent_element("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &role)))
 }
 
-pub fn update(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn update(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let seconds = form.seconds("MaxSessionDuration", 0)?;
     let updated_role = edit.change_role(form.required("RoleName")?, |role| {
         if let Some(description) = form.get_allowing_empty("Description") {
@@ -86,20 +88,22 @@ pub fn update(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome 
     })?;
 
     if form.get("MaxSessionDuration").is_some() {
-        edit.override_unsent_writes(requests::for_session_duration_set(&updated_role.id, seconds))?;
+        edit.record_restrictions(requests::for_session_duration_set(&updated_role.id, seconds))?;
     }
 
     // Unlike other updates, UpdateRole responds with an empty result element.
     xml_result(|_| {})
 }
 
-pub fn update_description(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn update_description(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     let missing_error = || IdentityError::Invalid("The parameter Description is missing.".into());
     let description = form.get_allowing_empty("Description").ok_or_else(missing_error)?;
     let mut updated_role =
         edit.change_role(form.required("RoleName")?, |role| role.description = non_empty(description))?;
     edit.render_trust_policies([&mut updated_role])?;
-    xml_result(|xml| xml.group("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &updated_role)))
+    xml_result(|xml| {
+        xml.parent_element("Role", |xml| write::identity(xml, edit.account, IdentityKind::Role, &updated_role))
+    })
 }
 
 /// Converts an empty description to `None`.
@@ -107,22 +111,22 @@ fn non_empty(text: &str) -> Option<String> {
     Some(text.to_owned()).filter(|text| !text.is_empty())
 }
 
-pub fn update_trust(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn update_trust(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     edit.change_trust(form.required("RoleName")?, form.required("PolicyDocument")?)?;
     no_result()
 }
 
 /// Returns an empty list, because Bulkhead has no instance profiles. Terraform requests them before it deletes a role.
-pub fn list_instance_profiles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn list_instance_profiles(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     edit.identity(IdentityKind::Role, form.required("RoleName")?)?;
     xml_result(|xml| {
-        xml.group("InstanceProfiles", |_| {});
-        write::page_end(xml, None);
+        xml.parent_element("InstanceProfiles", |_| {});
+        write::pagination(xml, None);
     })
 }
 
-pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
-    let name = form.role_in_arn()?;
+pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
+    let name = form.role_name_from_arn()?;
     let session_name = form.required("RoleSessionName")?;
     let role = edit.identity(IdentityKind::Role, name)?;
     let seconds = form.seconds("DurationSeconds", ROLE_SESSION_SECONDS_MIN)?;
@@ -135,7 +139,7 @@ pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> O
         return Err(IdentityError::Invalid(message).into());
     }
 
-    let audit_subject = form.signing_session.as_ref().and_then(|parent| parent.person.as_deref());
+    let audit_subject = form.signing_session.as_ref().and_then(|parent| parent.audit_subject.as_deref());
     let attributes = (form.get("Policy"), None, &form.new_session_tags);
     let source = form.source_key().map(|key| RoleSource { key, session: form.signing_session.as_deref() });
     let new_session = edit.assume_role(name, (session_name, audit_subject), attributes, source, seconds, cell_key)?;
@@ -146,18 +150,18 @@ pub fn assume(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> O
 
     xml_result(|xml| {
         write_credentials(xml, &new_session);
-        xml.group("AssumedRoleUser", |xml| {
+        xml.parent_element("AssumedRoleUser", |xml| {
             xml.optional_text("AssumedRoleId", signer.user_id().as_deref());
             xml.text("Arn", &signer.arn());
         });
     })
 }
 
-pub fn session(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
-    let holder = Holder::Key(form.permanent_key()?.clone());
+pub fn session(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
+    let holder = SessionHolder::Key(form.permanent_key()?.clone());
     form.reject_parameter("Policy")?;
     let session = edit.new_session(holder, session_seconds(form)?, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
-    let new_session = edit.issue(session, cell_key)?;
+    let new_session = edit.issue_credentials(session, cell_key)?;
     xml_result(|xml| write_credentials(xml, &new_session))
 }
 
@@ -173,12 +177,12 @@ pub fn session_seconds(form: &Form) -> Result<u32, OpError> {
     })
 }
 
-pub fn write_credentials(xml: &mut Xml, new_session: &NewSession) {
-    xml.group("Credentials", |xml| {
-        xml.text("AccessKeyId", new_session.session.key.as_str());
+pub fn write_credentials(xml: &mut XmlWriter, new_session: &NewSession) {
+    xml.parent_element("Credentials", |xml| {
+        xml.text("AccessKeyId", new_session.session.access_key_id.as_str());
         xml.text("SecretAccessKey", &new_session.secret);
         xml.text("SessionToken", &new_session.token);
-        xml.text("Expiration", &document_date(new_session.session.expires));
+        xml.text("Expiration", &xml_date(new_session.session.expires_at));
     });
     xml.optional_text("SourceIdentity", new_session.session.tags.source_identity.as_deref());
 }

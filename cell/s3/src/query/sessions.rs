@@ -1,7 +1,7 @@
 //! GetSignInSession, GetShareCredentials and RevokeSession, which let a browser work without a permanent access key.
 
 use super::{
-    actions::{Outcome, no_result, xml_result},
+    actions::{ActionResult, no_result, xml_result},
     form::Form,
     roles::write_credentials,
 };
@@ -21,35 +21,35 @@ use bulkhead_cell_ops::{
 pub fn authorise(caller: &Caller, form: &Form, action: &str, arn: &str) -> Result<(), OpError> {
     let verdict = evaluate_in_account(caller, action, arn);
     if form.has_permissions_of_key()
-        && matches!(verdict, AccessVerdict::Policies(decision) if !decision.is_explicit_deny())
+        && matches!(verdict, AccessVerdict::DecidedByPolicies(decision) if !decision.is_explicit_deny())
     {
         return Ok(());
     }
     authorise_in_account(caller, action, arn)
 }
 
-pub fn sign_in(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
+pub fn sign_in(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
     let key = form.permanent_key()?;
     form.reject_parameter("Policy")?;
     let session = edit.sign_in_session(key, form.seconds("DurationSeconds", SIGN_IN_SECONDS_DEFAULT)?)?;
-    let new_session = edit.issue(session, cell_key)?;
+    let new_session = edit.issue_credentials(session, cell_key)?;
     xml_result(|xml| write_credentials(xml, &new_session))
 }
 
-pub fn share(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> Outcome {
+pub fn share(form: &Form, edit: &mut IdentityEdit<'_>, cell_key: &CellKey) -> ActionResult {
     let sharer = match &form.signing_session {
         Some(session) => Sharer::Session(session),
         None => Sharer::Key(form.permanent_key()?),
     };
     form.reject_parameter("Policy")?;
     let seconds = form.seconds("DurationSeconds", SHARE_SECONDS_DEFAULT)?;
-    let new_session = edit.issue(edit.share_session(sharer, form.shared_object()?, seconds)?, cell_key)?;
+    let new_session = edit.issue_credentials(edit.share_session(sharer, form.shared_object()?, seconds)?, cell_key)?;
     xml_result(|xml| write_credentials(xml, &new_session))
 }
 
-pub fn revoke(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> Outcome {
+pub fn revoke(form: &Form, edit: &mut IdentityEdit<'_>, _: &CellKey) -> ActionResult {
     match (form.get_allowing_empty("AccessKeyId"), &form.signing_session) {
-        (None, Some(session)) => edit.revoke_session(session.key.as_str(), true)?,
+        (None, Some(session)) => edit.revoke_session(session.access_key_id.as_str(), true)?,
         _ => edit.revoke_session(form.required("AccessKeyId")?, false)?,
     }
     no_result()

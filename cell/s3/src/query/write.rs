@@ -1,9 +1,9 @@
 //! Writes IAM users, groups, roles, policies and access keys as XML.
 
-use crate::xml::Xml;
+use crate::xml::XmlWriter;
 use bulkhead_cell_index::{
-    date::document_date,
-    identity::{Identity, IdentityKind, ManagedPolicy, PolicyVersion, UserKey},
+    date::xml_date,
+    identity::{Identity, IdentityKind, ManagedPolicy, PolicyVersion, UserAccessKey},
     version::Tags,
 };
 use bulkhead_cell_ops::identities::aws_managed;
@@ -32,7 +32,7 @@ pub fn kind_name(kind: IdentityKind) -> &'static str {
 }
 
 /// Writes the fields of a user, a group or a role.
-pub fn identity(xml: &mut Xml, account: AccountId, kind: IdentityKind, entity: &Identity) {
+pub fn identity(xml: &mut XmlWriter, account: AccountId, kind: IdentityKind, entity: &Identity) {
     let (name_element, id_element) = match kind {
         IdentityKind::User => ("UserName", "UserId"),
         IdentityKind::Group => ("GroupName", "GroupId"),
@@ -43,10 +43,10 @@ pub fn identity(xml: &mut Xml, account: AccountId, kind: IdentityKind, entity: &
     xml.text(name_element, &entity.name);
     xml.text(id_element, &entity.id);
     xml.text("Arn", &arn(account, kind_name(kind), &entity.path, &entity.name));
-    xml.text("CreateDate", &document_date(entity.created));
+    xml.text("CreateDate", &xml_date(entity.created_at));
 
     if let Some(role) = &entity.role {
-        xml.text("AssumeRolePolicyDocument", &url_encode(&role.trust));
+        xml.text("AssumeRolePolicyDocument", &url_encode(&role.trust_policy));
         xml.optional_text("Description", role.description.as_deref());
         xml.value("MaxSessionDuration", role.session_seconds_max);
     }
@@ -56,7 +56,7 @@ pub fn identity(xml: &mut Xml, account: AccountId, kind: IdentityKind, entity: &
     }
 }
 
-pub fn tags(xml: &mut Xml, tags: &Tags) {
+pub fn tags(xml: &mut XmlWriter, tags: &Tags) {
     members(xml, "Tags", tags, |xml, (key, value)| {
         xml.text("Key", key);
         xml.text("Value", value);
@@ -65,7 +65,7 @@ pub fn tags(xml: &mut Xml, tags: &Tags) {
 
 /// Writes the fields of a managed policy. `attachment_count` is the number of users, groups and roles to which it is
 /// attached.
-pub fn policy(xml: &mut Xml, account: AccountId, managed_policy: &ManagedPolicy, attachment_count: usize) {
+pub fn policy(xml: &mut XmlWriter, account: AccountId, managed_policy: &ManagedPolicy, attachment_count: usize) {
     xml.text("PolicyName", aws_managed::short_name(&managed_policy.name));
     xml.text("PolicyId", &managed_policy.id);
     xml.text("Arn", &policy_arn(account, managed_policy));
@@ -75,20 +75,20 @@ pub fn policy(xml: &mut Xml, account: AccountId, managed_policy: &ManagedPolicy,
     xml.value("PermissionsBoundaryUsageCount", 0);
     xml.value("IsAttachable", true);
     xml.optional_text("Description", managed_policy.description.as_deref());
-    xml.text("CreateDate", &document_date(managed_policy.created));
-    xml.text("UpdateDate", &document_date(managed_policy.updated));
+    xml.text("CreateDate", &xml_date(managed_policy.created_at));
+    xml.text("UpdateDate", &xml_date(managed_policy.updated_at));
     if !managed_policy.tags.is_empty() {
         tags(xml, &managed_policy.tags);
     }
 }
 
-pub fn version(xml: &mut Xml, policy_version: &PolicyVersion, default_version: u32, with_document: bool) {
+pub fn version(xml: &mut XmlWriter, policy_version: &PolicyVersion, default_version: u32, with_document: bool) {
     if with_document {
         xml.text("Document", &url_encode(&policy_version.document));
     }
     xml.value("VersionId", format_args!("v{}", policy_version.number));
     xml.value("IsDefaultVersion", policy_version.number == default_version);
-    xml.text("CreateDate", &document_date(policy_version.created));
+    xml.text("CreateDate", &xml_date(policy_version.created_at));
 }
 
 /// URL-encodes a policy document, as clients expect.
@@ -97,20 +97,20 @@ pub fn url_encode(document: &str) -> String {
 }
 
 /// Writes the fields of an access key, without its secret.
-pub fn key(xml: &mut Xml, id: &AccessKeyId, user_key: &UserKey) {
+pub fn key(xml: &mut XmlWriter, id: &AccessKeyId, user_key: &UserAccessKey) {
     xml.text("UserName", &user_key.user);
     xml.text("AccessKeyId", id.as_str());
     xml.text("Status", if user_key.is_active { "Active" } else { "Inactive" });
-    xml.text("CreateDate", &document_date(user_key.created));
+    xml.text("CreateDate", &xml_date(user_key.created_at));
 }
 
 /// Writes a list in which each entry is a `<member>`.
-pub fn members<T>(xml: &mut Xml, name: &str, items: &[T], write: impl Fn(&mut Xml, &T)) {
-    xml.group(name, |xml| items.iter().for_each(|item| xml.group("member", |xml| write(xml, item))));
+pub fn members<T>(xml: &mut XmlWriter, name: &str, items: &[T], write: impl Fn(&mut XmlWriter, &T)) {
+    xml.parent_element(name, |xml| items.iter().for_each(|item| xml.parent_element("member", |xml| write(xml, item))));
 }
 
 /// Writes the pagination elements at the end of a page.
-pub fn page_end(xml: &mut Xml, next_marker: Option<&str>) {
+pub fn pagination(xml: &mut XmlWriter, next_marker: Option<&str>) {
     xml.value("IsTruncated", next_marker.is_some());
     xml.optional_text("Marker", next_marker);
 }

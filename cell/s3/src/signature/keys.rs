@@ -8,7 +8,7 @@
 use super::SigningKeyCache;
 use crate::error::{Code, Error};
 use bulkhead_cell_index::{
-    identity::{Identity as StoredIdentity, IdentityKind, UserKey},
+    identity::{Identity as StoredIdentity, IdentityKind, UserAccessKey},
     index::IndexHandle,
     record::Credential,
     seal::CellKey,
@@ -20,8 +20,8 @@ use bulkhead_cell_ops::{
     caller::CallerPolicies,
     identities::{
         self,
-        attributes::Attributes,
-        sessions::{Holder, Session},
+        attributes::CallerAttributes,
+        sessions::{Session, SessionHolder},
     },
     policies::PolicyCache,
 };
@@ -47,7 +47,7 @@ pub struct Keys {
 pub struct RequestCredentials<'r> {
     pub key: &'r str,
     /// The session token, if the credentials are temporary.
-    pub token: Option<&'r str>,
+    pub session_token: Option<&'r str>,
     /// The account that owns the key, according to the router. The account may be served by another cell.
     pub account: Option<AccountId>,
 }
@@ -61,7 +61,7 @@ pub struct Signer {
     pub web_identity: Option<Arc<WebIdentity>>,
     /// The content of the session token, if the credentials are temporary.
     pub session: Option<Arc<Session>>,
-    pub derived_key: SigningKeyCache,
+    pub signing_key_cache: SigningKeyCache,
     /// Whether the key's last-used time has been updated since this entry was loaded.
     pub is_use_recorded: AtomicBool,
 }
@@ -70,7 +70,15 @@ impl Signer {
     fn new(credential: Credential, identity: Caller, policies: CallerPolicies) -> Self {
         let derived_key = SigningKeyCache::default();
         let is_use_recorded = AtomicBool::default();
-        Self { credential, identity, policies, web_identity: None, session: None, derived_key, is_use_recorded }
+        Self {
+            credential,
+            identity,
+            policies,
+            web_identity: None,
+            session: None,
+            signing_key_cache: derived_key,
+            is_use_recorded,
+        }
     }
 }
 
@@ -99,16 +107,20 @@ impl Keys {
     /// Fails if the key does not exist, has expired or is disabled, or if its account is suspended.
     pub async fn find(
         &self,
-        RequestCredentials { key, token, account }: RequestCredentials<'_>,
+        RequestCredentials { key, session_token: token, account }: RequestCredentials<'_>,
         wall_time: Timestamp,
         now: Instant,
         deadline: Instant,
     ) -> Result<(Arc<Signer>, String), Error> {
         let key = key.parse::<AccessKeyId>().map_err(|_| Code::InvalidAccessKeyId)?;
         if let Some(token) = token {
-            let session_and_secret = match self.open_session(&self.index.local(), &key, token)? {
+            let session_and_secret = match self.open_session(&self.index.local_view(), &key, token)? {
                 // The node's local view may not yet have an account that has just moved to this cell.
-                None => self.open_session(&self.index.read(deadline).await.map_err(OpError::from)?, &key, token)?,
+                None => self.open_session(
+                    &self.index.linearizable_view(deadline).await.map_err(OpError::from)?,
+                    &key,
+                    token,
+                )?,
                 session_and_secret => session_and_secret,
             };
             let (session, secret) = session_and_secret.ok_or(Code::InvalidToken)?;
@@ -120,7 +132,7 @@ impl Keys {
         let signer = match cached {
             Some(signer) => signer,
             None => {
-                let view_before_lookup = self.index.local();
+                let view_before_lookup = self.index.local_view();
                 let Some(loaded_signer) = self.look_up(&key, deadline).await? else {
                     return Err(match account {
                         Some(account) if !self.serves(account) => {
@@ -134,14 +146,14 @@ impl Keys {
                 self.check_usable(&key, loaded_signer.credential.account, wall_time)?;
                 // Do not cache the key if this cell was not serving the account when the lookup started. Such an
                 // inactive copy of the account may be missing revocations.
-                if !view_before_lookup.is_withheld(loaded_signer.credential.account).map_err(OpError::from)? {
+                if !view_before_lookup.is_fenced_or_copy(loaded_signer.credential.account).map_err(OpError::from)? {
                     cache_insert(&mut self.cache.lock(), key.clone(), Arc::clone(&loaded_signer), now);
                 }
                 loaded_signer
             }
         };
 
-        let secret = self.cell_key.open(&key, &signer.credential).map_err(|error| {
+        let secret = self.cell_key.decrypt_secret(&key, &signer.credential).map_err(|error| {
             tracing::error!(access_key = %key, %error, "a stored secret cannot be decrypted");
             Error::from(Code::InternalError)
         })?;
@@ -150,18 +162,18 @@ impl Keys {
 
     /// Whether this cell serves the account.
     fn serves(&self, account: AccountId) -> bool {
-        self.index.local().epoch(account).is_ok_and(|epoch| epoch.is_some())
+        self.index.local_view().account_epoch(account).is_ok_and(|epoch| epoch.is_some())
     }
 
     /// Rejects suspended accounts and disabled keys, using the node's local view, which may be slightly stale.
     fn check_usable(&self, key: &AccessKeyId, account: AccountId, wall_time: Timestamp) -> Result<(), Error> {
-        let view = self.index.local();
+        let view = self.index.local_view();
         let settings = view.account_settings(account).map_err(OpError::from)?;
-        if settings.suspended && !is_purge_key(key, account) {
+        if settings.is_suspended && !is_purge_key(key, account) {
             return Err(Error::new(Code::AccessDenied, "The account is suspended"));
         }
 
-        let user_key = view.user_key(key).map_err(OpError::from)?;
+        let user_key = view.user_access_key(key).map_err(OpError::from)?;
         let disabled_message = settings.disabled_keys.contains(key).then_some(DISABLED_MESSAGE);
         let reason = disabled_message.or_else(|| user_key.and_then(|key| unusable_reason(&key, wall_time)));
         reason.map_or(Ok(()), |reason| Err(Error::new(Code::AccessDenied, reason)))
@@ -177,8 +189,8 @@ impl Keys {
     ) -> Result<Option<(Session, String)>, OpError> {
         let open = |sealing_key: &CellKey| {
             Session::open(token, sealing_key)
-                .filter(|session| session.key == *key)
-                .map(|session| (session, sealing_key.user_key_secret(key)))
+                .filter(|session| session.access_key_id == *key)
+                .map(|session| (session, sealing_key.derive_user_key_secret(key)))
         };
         let Some(account) = key.account() else { return Ok(None) };
         Ok(open(&CellKey::new(self.cell_key.account_secret(view.reader(), account)?)).or_else(|| open(&self.cell_key)))
@@ -192,7 +204,7 @@ impl Keys {
         wall_time: Timestamp,
         deadline: Instant,
     ) -> Result<Signer, Error> {
-        if session.expires <= wall_time {
+        if session.expires_at <= wall_time {
             return Err(Code::ExpiredToken.into());
         }
 
@@ -200,30 +212,30 @@ impl Keys {
         let session_policy =
             session.policy.as_deref().map(|policy| self.policies.identity_policy(policy)).transpose()?;
         let parent_signer = match &session.holder {
-            Holder::Key(parent_key) => {
+            SessionHolder::Key(parent_key) => {
                 let parent_signer = self.look_up(parent_key, deadline).await?;
                 self.check_usable(parent_key, account, wall_time)?;
                 parent_signer
             }
-            Holder::Federated { key: parent_key, name } => {
+            SessionHolder::Federated { key: parent_key, name } => {
                 let mut parent_signer = self.look_up(parent_key, deadline).await?;
                 self.check_usable(parent_key, account, wall_time)?;
                 if let Some(signer) = &mut parent_signer {
                     // The root user needs no policies, so its federated users get the session policy as their only
                     // identity policy.
                     if signer.identity == Caller::Authenticated(Identity::Root(account)) {
-                        signer.policies.identity = session_policy.iter().cloned().collect();
+                        signer.policies.identity_policies = session_policy.iter().cloned().collect();
                     }
                     signer.identity = Caller::Authenticated(Identity::Federated { account, name: name.clone() });
                 }
 
                 parent_signer
             }
-            Holder::Role { name, id, session } => {
-                let signer = match self.role_signer(&self.index.local(), account, (name, id), session)? {
+            SessionHolder::Role { name, id, session } => {
+                let signer = match self.role_signer(&self.index.local_view(), account, (name, id), session)? {
                     // The node's local view may not have a role that was just created.
                     None => self.role_signer(
-                        &self.index.read(deadline).await.map_err(OpError::from)?,
+                        &self.index.linearizable_view(deadline).await.map_err(OpError::from)?,
                         account,
                         (name, id),
                         session,
@@ -236,7 +248,7 @@ impl Keys {
             }
         };
 
-        if session.is_revoked(&self.index.local())? {
+        if session.is_revoked(&self.index.local_view())? {
             return Err(Code::InvalidToken.into());
         }
 
@@ -244,12 +256,12 @@ impl Keys {
         // If there is no signer, the session's user or role has been deleted.
         let mut signer =
             parent_signer.filter(|signer| signer.credential.account == account).ok_or(Code::InvalidToken)?;
-        signer.policies.session = session_policy;
+        signer.policies.session_policy = session_policy;
         signer.web_identity = session.web_identity.map(Arc::new);
 
         let attributes = Arc::make_mut(&mut signer.policies.attributes);
-        attributes.issued = issued_at;
-        attributes.session = session.tags;
+        attributes.issued_at = issued_at;
+        attributes.session_tags = session.tags;
         Ok(signer)
     }
 
@@ -268,7 +280,7 @@ impl Keys {
         let id = Some(role.id);
         let session_name = session_name.to_owned();
         let identity = Identity::Session { account, path, role: role.name, id, session: session_name };
-        let credential = Credential { account, sealed_secret: Vec::new() };
+        let credential = Credential { account, encrypted_secret: Vec::new() };
         Ok(Some(Signer::new(credential, Caller::Authenticated(identity), policies)))
     }
 
@@ -281,23 +293,29 @@ impl Keys {
         let policies = identities::effective_policies(view, account, stored_identity)?;
         let identity =
             policies.iter().map(|policy| self.policies.identity_policy(&policy.document)).collect::<Result<_, _>>()?;
-        let attributes = Arc::new(Attributes { tags: stored_identity.tags.clone(), ..Attributes::default() });
+        let attributes =
+            Arc::new(CallerAttributes { tags: stored_identity.tags.clone(), ..CallerAttributes::default() });
         let sources = policies.into_iter().map(|policy| policy.source).collect();
-        Ok(CallerPolicies { identity, attributes, sources, ..CallerPolicies::default() })
+        Ok(CallerPolicies {
+            identity_policies: identity,
+            attributes,
+            policy_sources: sources,
+            ..CallerPolicies::default()
+        })
     }
 
     async fn look_up(&self, key: &AccessKeyId, deadline: Instant) -> Result<Option<Signer>, OpError> {
-        if let Some(signer) = self.signer_in_view(&self.index.local(), key)? {
+        if let Some(signer) = self.signer_in_view(&self.index.local_view(), key)? {
             return Ok(Some(signer));
         }
-        let view = self.index.read(deadline).await?;
+        let view = self.index.linearizable_view(deadline).await?;
         self.signer_in_view(&view, key)
     }
 
     fn signer_in_view(&self, view: &IndexView, key: &AccessKeyId) -> Result<Option<Signer>, OpError> {
         let Some(credential) = view.credential(key)? else { return Ok(None) };
         let account = credential.account;
-        let Some(UserKey { user, .. }) = view.user_key(key)? else {
+        let Some(UserAccessKey { user, .. }) = view.user_access_key(key)? else {
             let identity = Caller::Authenticated(Identity::Root(account));
             return Ok(Some(Signer::new(credential, identity, CallerPolicies::default())));
         };
@@ -323,8 +341,8 @@ fn is_purge_key(key: &AccessKeyId, account: AccountId) -> bool {
 const DISABLED_MESSAGE: &str = "The access key is disabled";
 
 /// Returns the reason why requests signed with a user's key are rejected, or `None` if the key is usable.
-fn unusable_reason(key: &UserKey, wall_time: Timestamp) -> Option<&'static str> {
-    let has_expired = key.expires.is_some_and(|expires| expires <= wall_time);
+fn unusable_reason(key: &UserAccessKey, wall_time: Timestamp) -> Option<&'static str> {
+    let has_expired = key.expires_at.is_some_and(|expires| expires <= wall_time);
     if key.is_active { has_expired.then_some("The access key has expired") } else { Some(DISABLED_MESSAGE) }
 }
 
@@ -351,11 +369,11 @@ mod tests {
 
     #[test]
     fn disabled_or_expired_key_is_rejected() {
-        let key = |is_active, expires: Option<u64>| UserKey {
+        let key = |is_active, expires: Option<u64>| UserAccessKey {
             user: "bob".into(),
-            created: Timestamp(1),
+            created_at: Timestamp(1),
             is_active,
-            expires: expires.map(Timestamp),
+            expires_at: expires.map(Timestamp),
         };
 
         for (key, is_usable) in [
@@ -373,7 +391,7 @@ mod tests {
         let mut cache = HashMap::new();
         let now = bulkhead_service::env::Clock::system().now();
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let credential = Credential { account, sealed_secret: Vec::new() };
+        let credential = Credential { account, encrypted_secret: Vec::new() };
         let identity = Caller::Authenticated(Identity::Root(account));
         let signer = Arc::new(Signer::new(credential, identity, CallerPolicies::default()));
         let key = |index: usize| format!("AKIA{index:016}").parse::<AccessKeyId>().expect("valid access key id");

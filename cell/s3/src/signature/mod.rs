@@ -1,21 +1,21 @@
 //! Verifies the signature of a request: version 4 in a header or in the query, version 2 in the query only.
 //!
-//! [`RequestSignature::read`] parses the signature, [`RequestSignature::check_time`] checks its date, and
+//! [`RequestSignature::parse`] parses the signature, [`RequestSignature::check_time`] checks its date, and
 //! [`RequestSignature::verify`] compares it with the expected value. Only the last step needs the secret.
 
 pub mod keys;
 mod v2;
 mod v4;
 
-pub use v4::{Scope, SigningKey, SigningKeyCache};
+pub use v4::{CredentialScope, SigningKey, SigningKeyCache};
 
 use super::{
     error::{Code, Error},
     form::Form,
-    head::Head,
+    head::RequestHead,
     query,
 };
-use bulkhead_cell_index::date::{basic_date, parse_basic, parse_http};
+use bulkhead_cell_index::date::{amz_date, parse_amz_date, parse_http_date};
 use bulkhead_cell_limits::{CLOCK_SKEW_SECONDS_MAX, PRESIGN_SECONDS_MAX};
 use bulkhead_model::Timestamp;
 use bulkhead_s3::{Query, kms};
@@ -35,7 +35,7 @@ enum Version {
     /// `expires` is the expiry time in seconds since 1970.
     SigV2 { expires: String },
     SigV4 {
-        scope: Scope,
+        scope: CredentialScope,
         date: Timestamp,
         signed_headers: Vec<String>,
         /// Seconds of validity; only for a signature in the query.
@@ -43,7 +43,7 @@ enum Version {
     },
     /// The signature of the policy in a browser POST upload form. The policy itself contains the expiry time. `scope`
     /// is `None` for a version 2 signature.
-    Form { scope: Option<(Scope, Timestamp)>, policy: String },
+    Form { scope: Option<(CredentialScope, Timestamp)>, policy: String },
 }
 
 impl RequestSignature {
@@ -51,7 +51,7 @@ impl RequestSignature {
     ///
     /// # Errors
     /// Fails with the S3 error for the first problem found.
-    pub fn read(headers: &HeaderMap, query: &Query) -> Result<Option<Self>, Error> {
+    pub fn parse(headers: &HeaderMap, query: &Query) -> Result<Option<Self>, Error> {
         let has_v4_query = ["X-Amz-Signature", "X-Amz-Algorithm"].into_iter().any(|name| query.has(name));
         let has_v2_query = ["AWSAccessKeyId", "Signature"].into_iter().any(|name| query.has(name));
         let authorization = headers.get(header::AUTHORIZATION);
@@ -87,10 +87,10 @@ impl RequestSignature {
                 .ok_or(Code::AuthorizationHeaderMalformed)
         };
 
-        let scope = Scope::parse(field("Credential")?).ok_or(Code::AuthorizationHeaderMalformed)?;
+        let scope = CredentialScope::parse(field("Credential")?).ok_or(Code::AuthorizationHeaderMalformed)?;
         let header_text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let date = header_text("x-amz-date").or(header_text("date"));
-        let date = date.and_then(|text| parse_basic(text).or_else(|| parse_http(text))).ok_or_else(|| {
+        let date = date.and_then(|text| parse_amz_date(text).or_else(|| parse_http_date(text))).ok_or_else(|| {
             Error::new(Code::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header")
         })?;
         let signed_headers = v4::split_headers(field("SignedHeaders")?);
@@ -109,9 +109,9 @@ impl RequestSignature {
             return Err(invalid_error("X-Amz-Algorithm only supports AWS4-HMAC-SHA256".into()));
         }
 
-        let scope = Scope::parse(required("X-Amz-Credential")?);
+        let scope = CredentialScope::parse(required("X-Amz-Credential")?);
         let scope = scope.ok_or_else(|| invalid_error("Error parsing the X-Amz-Credential parameter".into()))?;
-        let date = parse_basic(required("X-Amz-Date")?);
+        let date = parse_amz_date(required("X-Amz-Date")?);
         let date = date.ok_or_else(|| {
             invalid_error("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"".into())
         })?;
@@ -134,7 +134,7 @@ impl RequestSignature {
     }
 
     fn new_v4(
-        scope: Scope,
+        scope: CredentialScope,
         date: Timestamp,
         signed_headers: Vec<String>,
         valid_seconds: Option<u64>,
@@ -154,7 +154,7 @@ impl RequestSignature {
         }
 
         // The dates must match. Otherwise a signing key that was derived for one day would be valid forever.
-        let day = &basic_date(date)[..8];
+        let day = &amz_date(date)[..8];
         if scope.date != day {
             let code = if valid_seconds.is_some() {
                 Code::AuthorizationQueryParametersError
@@ -212,9 +212,9 @@ impl RequestSignature {
             return Err(invalid_error(format!("x-amz-algorithm must be {ALGORITHM}")));
         }
 
-        let scope = Scope::parse(required_field("x-amz-credential")?).filter(|scope| scope.service == "s3");
-        let date = parse_basic(required_field("x-amz-date")?);
-        let scope_and_date = scope.zip(date).filter(|(scope, date)| scope.date == basic_date(*date)[..8]);
+        let scope = CredentialScope::parse(required_field("x-amz-credential")?).filter(|scope| scope.service == "s3");
+        let date = parse_amz_date(required_field("x-amz-date")?);
+        let scope_and_date = scope.zip(date).filter(|(scope, date)| scope.date == amz_date(*date)[..8]);
         let (scope, date) = scope_and_date
             .ok_or_else(|| invalid_error("The date in x-amz-credential does not match x-amz-date.".into()))?;
         let access_key = scope.access_key.clone();
@@ -236,7 +236,7 @@ impl RequestSignature {
     }
 
     /// The credential scope of the signature; `None` for version 2 and forms.
-    pub fn scope(&self) -> Option<&Scope> {
+    pub fn scope(&self) -> Option<&CredentialScope> {
         match &self.version {
             Version::SigV4 { scope, .. } => Some(scope),
             Version::SigV2 { .. } | Version::Form { .. } => None,
@@ -256,7 +256,7 @@ impl RequestSignature {
     /// # Errors
     /// Fails with `AccessDenied` or `RequestTimeTooSkewed`.
     pub fn check_time(&self, now: Timestamp) -> Result<(), Error> {
-        let now = now.seconds();
+        let now = now.unix_seconds();
         let max_skew_seconds = u64::from(CLOCK_SKEW_SECONDS_MAX);
         let expired_error = || Error::new(Code::AccessDenied, "Request has expired");
         match &self.version {
@@ -267,13 +267,15 @@ impl RequestSignature {
             },
             // A form's expiry is checked later, as part of its policy.
             Version::Form { .. } => Ok(()),
-            Version::SigV4 { date, valid_seconds: None, .. } if now.abs_diff(date.seconds()) <= max_skew_seconds => {
+            Version::SigV4 { date, valid_seconds: None, .. }
+                if now.abs_diff(date.unix_seconds()) <= max_skew_seconds =>
+            {
                 Ok(())
             }
             Version::SigV4 { date, valid_seconds: Some(valid_seconds), .. }
-                if now + max_skew_seconds >= date.seconds() =>
+                if now + max_skew_seconds >= date.unix_seconds() =>
             {
-                if now <= date.seconds() + valid_seconds {
+                if now <= date.unix_seconds() + valid_seconds {
                     Ok(())
                 } else {
                     Err(expired_error())
@@ -292,7 +294,7 @@ impl RequestSignature {
         &self,
         secret: &str,
         derived_key: &SigningKeyCache,
-        head: &Head,
+        head: &RequestHead,
     ) -> Result<Option<SigningKey>, Error> {
         match &self.version {
             Version::SigV2 { expires } => {
@@ -301,13 +303,13 @@ impl RequestSignature {
             }
             Version::Form { scope, policy } => {
                 let is_valid = match scope {
-                    Some((scope, date)) => SigningKey::new(derived_key.get(secret, scope), scope, *date)
+                    Some((scope, date)) => SigningKey::new(derived_key.get_or_derive(secret, scope), scope, *date)
                         .verify_text(policy, &self.signature),
                     None => v2::verify_text(secret, policy, &self.signature),
                 };
                 if is_valid { Ok(None) } else { Err(Code::SignatureDoesNotMatch.into()) }
             }
-            Version::SigV4 { scope, .. } => self.verify_with(derived_key.get(secret, scope), head).map(Some),
+            Version::SigV4 { scope, .. } => self.verify_with(derived_key.get_or_derive(secret, scope), head).map(Some),
         }
     }
 
@@ -316,7 +318,7 @@ impl RequestSignature {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::verify`].
-    pub fn verify_with(&self, key: [u8; 32], head: &Head) -> Result<SigningKey, Error> {
+    pub fn verify_with(&self, key: [u8; 32], head: &RequestHead) -> Result<SigningKey, Error> {
         let Version::SigV4 { scope, date, signed_headers, valid_seconds } = &self.version else {
             return Err(Code::SignatureDoesNotMatch.into());
         };
@@ -334,7 +336,7 @@ impl RequestSignature {
 
 /// Returns the payload hash that was signed. For a presigned URL, an unsigned `x-amz-content-sha256` header is ignored,
 /// because the hash was not known when the URL was signed.
-fn payload_hash<'h>(head: &'h Head, is_in_query: bool, signed_headers: &[String]) -> Result<&'h str, Error> {
+fn payload_hash<'h>(head: &'h RequestHead, is_in_query: bool, signed_headers: &[String]) -> Result<&'h str, Error> {
     const HASH_HEADER: &str = "x-amz-content-sha256";
     const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
     let is_signed = head.query.has("X-Amz-Content-Sha256") || signed_headers.iter().any(|name| name == HASH_HEADER);
@@ -342,7 +344,7 @@ fn payload_hash<'h>(head: &'h Head, is_in_query: bool, signed_headers: &[String]
         return Ok(UNSIGNED);
     }
 
-    let Some(text) = head.text(HASH_HEADER)? else {
+    let Some(text) = head.header_text(HASH_HEADER)? else {
         return Err(Error::new(
             Code::InvalidRequest,
             format!("Missing required header for this request: {HASH_HEADER}"),

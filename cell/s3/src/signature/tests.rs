@@ -1,7 +1,7 @@
 //! Tests signature verification with the examples in S3's documentation and with malformed signatures.
 
 use super::*;
-use crate::head::tests::head;
+use crate::head::tests::test_head;
 
 const KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
@@ -10,12 +10,12 @@ const CREDENTIAL: &str = "AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_reques
 const SIGNING_TIME_SECONDS: u64 = 1_369_353_600;
 const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-fn parse_signature(head: &Head) -> Result<Option<RequestSignature>, Error> {
-    RequestSignature::read(&head.headers, &head.query)
+fn parse_signature(head: &RequestHead) -> Result<Option<RequestSignature>, Error> {
+    RequestSignature::parse(&head.headers, &head.query)
 }
 
 fn error_code(target: &str, headers: &[(&str, &str)]) -> Option<Code> {
-    parse_signature(&head("GET", target, headers)).err().map(|error| error.code)
+    parse_signature(&test_head("GET", target, headers)).err().map(|error| error.code)
 }
 
 fn authorization(signed_headers: &str, signature: &str) -> String {
@@ -23,13 +23,13 @@ fn authorization(signed_headers: &str, signature: &str) -> String {
 }
 
 /// Builds the `GET /test.txt` example of "Signature calculations for the Authorization header" in S3's documentation.
-fn documented_request(date: (&str, &str), signature: &str) -> Head {
+fn documented_request(date: (&str, &str), signature: &str) -> RequestHead {
     let signed_headers =
         format!("host;range;x-amz-content-sha256{}", if date.0 == "date" { "" } else { ";x-amz-date" });
     let authorization = authorization(&signed_headers, signature);
     let headers =
         [("range", "bytes=0-9"), ("x-amz-content-sha256", EMPTY_SHA256), date, ("authorization", &authorization)];
-    let mut head = head("GET", "/test.txt", &headers);
+    let mut head = test_head("GET", "/test.txt", &headers);
     head.headers.insert("host", "examplebucket.s3.amazonaws.com".parse().expect("a host"));
     head
 }
@@ -58,7 +58,7 @@ fn documented_presigned_url_verifies() {
 
     // The user of the URL may declare the body's hash, which was not known when the URL was signed.
     for headers in [&[][..], &[("x-amz-content-sha256", EMPTY_SHA256)]] {
-        let mut head = head("GET", &url, headers);
+        let mut head = test_head("GET", &url, headers);
         head.headers.insert("host", "examplebucket.s3.amazonaws.com".parse().expect("a host"));
         assert!(
             parse_signature(&head)
@@ -91,7 +91,7 @@ fn sts_url_signed_for_post_works_with_get() {
         // The signature does not cover a form that is added to the request.
         ("POST", post_signature, &EMPTY_SHA256.replace('e', "f"), false),
     ] {
-        let head = head(method, &url(signature), &[("x-amz-content-sha256", body_hash)]);
+        let head = test_head(method, &url(signature), &[("x-amz-content-sha256", body_hash)]);
         let parsed = parse_signature(&head).expect("well formed").expect("signed");
         assert_eq!(parsed.verify(SECRET, &SigningKeyCache::default(), &head).is_ok(), is_valid, "{method} {signature}");
     }
@@ -104,7 +104,7 @@ fn v2_url_signature_covers_headers_in_query() {
         format!("/b/k?AWSAccessKeyId={KEY}&Expires=1369353660&x-amz-acl={acl}&Signature=NTgjAkur4VJ3Ew0t5DXWTI0yHsQ%3D")
     };
     for (acl, is_valid) in [("private", true), ("public-read", false)] {
-        let mut head = head("PUT", &url(acl), &[]);
+        let mut head = test_head("PUT", &url(acl), &[]);
         head.add_headers_from_query().expect("valid");
         let parsed = parse_signature(&head).expect("well formed").expect("signed");
         assert_eq!(parsed.verify(SECRET, &SigningKeyCache::default(), &head).is_ok(), is_valid, "{acl}");
@@ -118,7 +118,7 @@ fn v2_bucket_url_verifies_with_or_without_trailing_slash() {
     for signature in ["MiR06hbREk2DWR07pBWu89P0xaI%3D", "O8LHOGqEGx8RukIMuBsBjDQs9x4%3D"] {
         for (path, is_valid) in [("/b", true), ("/b/", true), ("/b/k", false), ("/", false)] {
             let url = format!("{path}?prefix=a&AWSAccessKeyId={KEY}&Expires=1369353660&Signature={signature}");
-            let head = head("GET", &url, &[]);
+            let head = test_head("GET", &url, &[]);
             let parsed = parse_signature(&head).expect("well formed").expect("signed");
             assert_eq!(parsed.verify(SECRET, &SigningKeyCache::default(), &head).is_ok(), is_valid, "{path}");
         }
@@ -220,7 +220,7 @@ fn request_is_valid_for_15_minutes_and_url_until_expiry() {
         (&v2_url, &[], SIGNING_TIME_SECONDS + 60, None),
         (&v2_url, &[], SIGNING_TIME_SECONDS + 61, expiry_error),
     ] {
-        let parsed = parse_signature(&head("GET", target, headers)).expect("well formed").expect("signed");
+        let parsed = parse_signature(&test_head("GET", target, headers)).expect("well formed").expect("signed");
         assert_eq!(parsed.check_time(Timestamp(now * 1_000)).err().map(|error| error.code), expected, "{target} {now}");
     }
 }

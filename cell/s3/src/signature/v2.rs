@@ -1,7 +1,7 @@
 //! Signature version 2 in the query, with which some tools still sign URLs. It covers the method, the resource, every
 //! `x-amz-` header and the expiry.
 
-use crate::head::Head;
+use crate::head::RequestHead;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_s3::call::is_selector;
 use hmac::{Hmac, KeyInit, Mac};
@@ -48,7 +48,7 @@ const SIGNED_PARAMETERS: &[&str] = &[
 ];
 
 /// Whether `signature` is valid for the request.
-pub fn verify(secret: &str, head: &Head, expires: &str, signature: &str) -> bool {
+pub fn verify(secret: &str, head: &RequestHead, expires: &str, signature: &str) -> bool {
     // Reject a write if an unsigned query parameter selects the S3 operation. Otherwise the holder of a URL for one
     // kind of write could use it for a different one.
     let is_read = [Method::GET, Method::HEAD].contains(&head.method);
@@ -73,7 +73,7 @@ pub fn verify_text(secret: &str, text: &str, signature: &str) -> bool {
     BASE64.decode(signature).is_ok_and(|decoded| mac.verify_slice(&decoded).is_ok())
 }
 
-fn string_to_sign(head: &Head, path: &str, expires: &str) -> String {
+fn string_to_sign(head: &RequestHead, path: &str, expires: &str) -> String {
     let header =
         |name: &str| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     // A presigned URL may carry headers as query parameters. The `x-amz-` ones were already copied to the headers, but

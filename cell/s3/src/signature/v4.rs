@@ -2,9 +2,9 @@
 
 use crate::{
     error::{Code, Error},
-    head::Head,
+    head::RequestHead,
 };
-use bulkhead_cell_index::date::basic_date;
+use bulkhead_cell_index::date::amz_date;
 use bulkhead_cell_limits::CACHED_REGION_BYTES_MAX;
 use bulkhead_model::Timestamp;
 use hmac::{Hmac, KeyInit, Mac};
@@ -22,14 +22,14 @@ const PATH_ENCODE_SET: &AsciiSet = &ENCODE_SET.remove(b'/');
 
 /// A credential scope, such as `20260101/us-east-1/s3/aws4_request`, and the access key id in front of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scope {
+pub struct CredentialScope {
     pub access_key: String,
     pub date: String,
     pub region: String,
     pub service: String,
 }
 
-impl Scope {
+impl CredentialScope {
     /// Reads `<key>/<date>/<region>/<service>/aws4_request`.
     pub fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('/').map(str::to_owned);
@@ -49,11 +49,11 @@ pub fn split_headers(value: &str) -> Vec<String> {
 /// Caches the signing key that was last derived from a secret. Most requests of a client have the same scope, and
 /// deriving the key takes most of the time of verifying a signature.
 #[derive(Default)]
-pub struct SigningKeyCache(Mutex<Option<(Scope, [u8; 32])>>);
+pub struct SigningKeyCache(Mutex<Option<(CredentialScope, [u8; 32])>>);
 
 impl SigningKeyCache {
     /// Returns the signing key for a scope. `secret` must be the secret that this cache belongs to.
-    pub fn get(&self, secret: &str, scope: &Scope) -> [u8; 32] {
+    pub fn get_or_derive(&self, secret: &str, scope: &CredentialScope) -> [u8; 32] {
         if scope.region.len() > CACHED_REGION_BYTES_MAX {
             return derive(secret, scope);
         }
@@ -65,7 +65,7 @@ impl SigningKeyCache {
     }
 }
 
-fn derive(secret: &str, scope: &Scope) -> [u8; 32] {
+fn derive(secret: &str, scope: &CredentialScope) -> [u8; 32] {
     let key = hmac(format!("AWS4{secret}").as_bytes(), scope.date.as_bytes());
     [scope.region.as_str(), scope.service.as_str(), "aws4_request"]
         .iter()
@@ -82,8 +82,8 @@ pub struct SigningKey {
 
 impl SigningKey {
     /// `key` must have been derived for `scope`.
-    pub fn new(key: [u8; 32], scope: &Scope, date: Timestamp) -> Self {
-        let context = format!("{}\n{}/{}/{}/aws4_request", basic_date(date), scope.date, scope.region, scope.service);
+    pub fn new(key: [u8; 32], scope: &CredentialScope, date: Timestamp) -> Self {
+        let context = format!("{}\n{}/{}/{}/aws4_request", amz_date(date), scope.date, scope.region, scope.service);
         Self { key, context }
     }
 
@@ -111,7 +111,7 @@ impl SigningKey {
 /// Fails with `SignatureDoesNotMatch` if the signature is not valid.
 pub fn verify(
     key: SigningKey,
-    (method, head): (&str, &Head),
+    (method, head): (&str, &RequestHead),
     signed_headers: &[String],
     payload_hash: &str,
     signature: &str,
@@ -142,7 +142,7 @@ pub fn verify(
 
 /// The hash of the canonical request.
 fn canonical_request_hash(
-    (method, head): (&str, &Head),
+    (method, head): (&str, &RequestHead),
     (path, query): (&str, &str),
     signed_headers: &[String],
     payload_hash: &str,
@@ -165,7 +165,7 @@ enum ValueOrder {
 }
 
 /// The query parameters except the signature, encoded and sorted by name.
-fn canonical_query(head: &Head, order: ValueOrder) -> String {
+fn canonical_query(head: &RequestHead, order: ValueOrder) -> String {
     let encode = |text: &str| percent_encode(text.as_bytes(), ENCODE_SET).to_string();
     let signed_parameters = head.query.iter().filter(|(name, _)| *name != "X-Amz-Signature");
     let mut pairs: Vec<(String, String)> =
@@ -213,8 +213,8 @@ mod tests {
     #[test]
     fn key_for_oversized_region_is_not_cached() {
         let cache = SigningKeyCache::default();
-        let scope = Scope { region: "r".repeat(CACHED_REGION_BYTES_MAX + 1), ..Scope::default() };
-        assert_eq!(cache.get("secret", &scope), derive("secret", &scope));
+        let scope = CredentialScope { region: "r".repeat(CACHED_REGION_BYTES_MAX + 1), ..CredentialScope::default() };
+        assert_eq!(cache.get_or_derive("secret", &scope), derive("secret", &scope));
         assert!(cache.0.lock().is_none());
     }
 
@@ -222,9 +222,9 @@ mod tests {
     fn cached_key_is_not_reused_for_another_scope() {
         let cache = SigningKeyCache::default();
         for scope in ["k/20130524/us-east-1/s3/aws4_request", "k/20130525/us-east-1/s3/aws4_request"] {
-            let scope = Scope::parse(scope).expect("a scope");
+            let scope = CredentialScope::parse(scope).expect("a scope");
             for _ in 0..2 {
-                assert_eq!(cache.get("secret", &scope), derive("secret", &scope), "{scope:?}");
+                assert_eq!(cache.get_or_derive("secret", &scope), derive("secret", &scope), "{scope:?}");
             }
         }
     }

@@ -6,21 +6,21 @@ mod request;
 pub use request::fuzz;
 
 use super::{
-    changes::Subject,
-    context::Context,
+    changes::AffectedResources,
+    context::RequestContext,
     error::{Code, Error},
     parameters::Parameters,
     reply::Reply,
-    xml::Xml,
+    xml::XmlWriter,
 };
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
 use bulkhead_cell_ops::{
     OpError,
-    queues::{self, access::Permission, content::Content},
-    sns::Topics,
+    queues::{self, access::Permission, content::MessageContent},
+    sns::SnsOps,
 };
 use bulkhead_model::headers;
-use bulkhead_s3::messaging::Service;
+use bulkhead_s3::messaging::MessagingService;
 use http::{StatusCode, header};
 use request::Request;
 use std::collections::BTreeMap;
@@ -30,8 +30,8 @@ const JOURNALED_PARAMETERS: [&str; 7] =
     ["Name", "TopicArn", "SubscriptionArn", "ResourceArn", "Protocol", "AttributeName", "Label"];
 
 /// Executes the action that the request specifies.
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
-    let mut form = Parameters::from_form(&cx.head.uri, &cx.document)?;
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
+    let mut form = Parameters::from_form(&cx.head.uri, &cx.xml_body)?;
     let action = form.peek("Action").unwrap_or_default().to_owned();
     if cx.identity == bulkhead_policy::Caller::Anonymous && action != "ConfirmSubscription" {
         return Err(Code::AccessDenied.into());
@@ -41,37 +41,41 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         JOURNALED_PARAMETERS.iter().filter_map(|name| Some(format!("{name}={}", form.peek(name)?))).collect();
     let request = Request::parse(&mut form)?;
     if !["Get", "List", "Publish"].iter().any(|prefix| action.starts_with(prefix)) {
-        cx.subject = Subject::Identities {
+        cx.affected_resources = AffectedResources::Identities {
             action: action.clone(),
             resource_names: journaled_parameters.join(" ").chars().take(LOGGED_TEXT_MAX).collect(),
         };
     }
 
-    let scheme = if cx.head.headers.contains_key(headers::TLS) { "https" } else { "http" };
+    let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
     let host = cx.head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let cell = cx.cell();
-    let caller = &cx.caller()?.with_values(request.condition_values());
+    let caller = &cx.caller()?.with_condition_values(request.condition_values());
     let origin = format!("{scheme}://{host}");
-    queues::require_upgrade(cell, caller, "SNS").await?;
+    queues::require_queue_support(cell, caller, "SNS").await?;
 
-    let result = execute(Topics { cell, caller }, request, origin).await.map_err(|error| match Error::from(error) {
-        error if error.name == Some("NotFound") && action.ends_with("Resource") => {
-            Error { name: Some("ResourceNotFound"), ..error }
+    let result = execute(SnsOps { cell, caller }, request, origin).await.map_err(|error| match Error::from(error) {
+        error if error.messaging_error_name == Some("NotFound") && action.ends_with("Resource") => {
+            Error { messaging_error_name: Some("ResourceNotFound"), ..error }
         }
         error => error,
     })?;
 
-    let document = Xml::in_namespace(&format!("{action}Response"), Some(Service::Sns.namespace()), |xml| {
-        xml.group(&format!("{action}Result"), |xml| xml.raw(&result));
-        xml.group("ResponseMetadata", |xml| xml.value("RequestId", cx.id));
-    });
-    Ok(Reply::document(document).with_header(header::CONTENT_TYPE, "text/xml"))
+    let document = XmlWriter::document_in_namespace(
+        &format!("{action}Response"),
+        Some(MessagingService::Sns.xml_namespace()),
+        |xml| {
+            xml.parent_element(&format!("{action}Result"), |xml| xml.raw(&result));
+            xml.parent_element("ResponseMetadata", |xml| xml.value("RequestId", cx.request_id));
+        },
+    );
+    Ok(Reply::xml(document).with_header(header::CONTENT_TYPE, "text/xml"))
 }
 
 /// Returns the XML of the result.
-async fn execute(topics: Topics<'_>, request: Request, origin: String) -> Result<String, OpError> {
+async fn execute(topics: SnsOps<'_>, request: Request, origin: String) -> Result<String, OpError> {
     let empty_result = |()| String::new();
-    let text_xml = |name: &str, value: &str| Xml::fragment(|xml| xml.text(name, value));
+    let text_xml = |name: &str, value: &str| XmlWriter::fragment(|xml| xml.text(name, value));
     Ok(match request {
         Request::CreateTopic { name, attributes, tags } => {
             text_xml("TopicArn", &topics.create(&name, &attributes, &tags).await?)
@@ -105,7 +109,7 @@ async fn execute(topics: Topics<'_>, request: Request, origin: String) -> Result
         Request::ListSubscriptions { arn, token } => {
             let (page, next_token) = topics.subscriptions(arn.as_deref(), token.as_deref()).await?;
             list_xml("Subscriptions", "member", page)
-                + &Xml::fragment(|xml| xml.optional_text("NextToken", next_token.as_deref()))
+                + &XmlWriter::fragment(|xml| xml.optional_text("NextToken", next_token.as_deref()))
         }
         Request::GetSubscriptionAttributes(arn) => attributes_xml(topics.subscription_attributes(&arn).await?),
         Request::SetSubscriptionAttributes(arn, (name, value)) => {
@@ -119,9 +123,9 @@ async fn execute(topics: Topics<'_>, request: Request, origin: String) -> Result
 }
 
 async fn publish_batch(
-    topics: Topics<'_>,
+    topics: SnsOps<'_>,
     arn: &str,
-    entries: Vec<(String, Result<Content, OpError>)>,
+    entries: Vec<(String, Result<MessageContent, OpError>)>,
 ) -> Result<String, OpError> {
     let mut valid_entries = Vec::new();
     let mut failed_entries = Vec::new();
@@ -157,10 +161,12 @@ fn list_xml<const N: usize>(
     item_element: &str,
     items: impl IntoIterator<Item = [(&'static str, String); N]>,
 ) -> String {
-    Xml::fragment(|xml| {
-        xml.group(list_element, |xml| {
+    XmlWriter::fragment(|xml| {
+        xml.parent_element(list_element, |xml| {
             for fields in items {
-                xml.group(item_element, |xml| fields.iter().for_each(|(name, value)| xml.sanitized_text(name, value)));
+                xml.parent_element(item_element, |xml| {
+                    fields.iter().for_each(|(name, value)| xml.sanitized_text(name, value))
+                });
             }
         });
     })
@@ -168,7 +174,8 @@ fn list_xml<const N: usize>(
 
 /// Formats an error for SNS clients.
 pub fn error_reply(error: Error, id: &str) -> Reply {
-    let (status, code) = match error.name.unwrap_or(Service::Sns.error_name(error.code.name())) {
+    let (status, code) = match error.messaging_error_name.unwrap_or(MessagingService::Sns.error_name(error.code.name()))
+    {
         // These names come from the parsing code that is shared with SQS.
         "InvalidParameterValue" | "MissingParameter" | "InvalidMessageContents" => {
             (StatusCode::BAD_REQUEST, "InvalidParameter")
@@ -180,16 +187,17 @@ pub fn error_reply(error: Error, id: &str) -> Reply {
         code => (error.code.status(), code),
     };
 
-    let document = Xml::in_namespace("ErrorResponse", Some(Service::Sns.namespace()), |xml| {
-        xml.group("Error", |xml| {
-            xml.text("Type", if status.is_server_error() { "Receiver" } else { "Sender" });
-            xml.text("Code", code);
-            xml.sanitized_text("Message", &error.message);
+    let document =
+        XmlWriter::document_in_namespace("ErrorResponse", Some(MessagingService::Sns.xml_namespace()), |xml| {
+            xml.parent_element("Error", |xml| {
+                xml.text("Type", if status.is_server_error() { "Receiver" } else { "Sender" });
+                xml.text("Code", code);
+                xml.sanitized_text("Message", &error.message);
+            });
+            xml.text("RequestId", id);
         });
-        xml.text("RequestId", id);
-    });
 
-    let mut reply = Reply { status, ..Reply::document(document) }.with_header(header::CONTENT_TYPE, "text/xml");
+    let mut reply = Reply { status, ..Reply::xml(document) }.with_header(header::CONTENT_TYPE, "text/xml");
     reply.headers.extend(error.headers);
     reply
 }

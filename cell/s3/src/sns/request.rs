@@ -4,10 +4,10 @@ use crate::parameters::Parameters;
 use bulkhead_cell_index::version::Tags;
 use bulkhead_cell_ops::{
     OpError,
-    queues::content::Content,
-    sns::{SubscribeRequest, Topics, invalid_parameter},
+    queues::content::MessageContent,
+    sns::{SnsOps, SubscribeRequest, invalid_parameter},
 };
-use bulkhead_policy::{Key, TagOwner, ValueList};
+use bulkhead_policy::{ConditionValueList, Key, TagOwner};
 
 /// A parsed SNS request. In tuple variants, the first field is the ARN of the topic or subscription.
 pub enum Request {
@@ -27,37 +27,39 @@ pub enum Request {
     ListSubscriptions { arn: Option<String>, token: Option<String> },
     GetSubscriptionAttributes(String),
     SetSubscriptionAttributes(String, (String, String)),
-    Publish(String, Content),
-    PublishBatch(String, Vec<(String, Result<Content, OpError>)>),
+    Publish(String, MessageContent),
+    PublishBatch(String, Vec<(String, Result<MessageContent, OpError>)>),
 }
 
 impl Request {
     pub fn parse(form: &mut Parameters) -> Result<Self, OpError> {
-        let tags = |form: &mut Parameters| form.map("Tags.member", ["Key", "Value"]);
-        let attributes = |form: &mut Parameters| form.map("Attributes.entry", ["key", "value"]);
-        let request = match form.required("Action")?.as_str() {
-            "CreateTopic" => {
-                Self::CreateTopic { name: form.required("Name")?, attributes: attributes(form)?, tags: tags(form)? }
-            }
-            "DeleteTopic" => Self::DeleteTopic(form.required("TopicArn")?),
-            "ListTopics" => Self::ListTopics,
-            "GetTopicAttributes" => Self::GetTopicAttributes(form.required("TopicArn")?),
-            "SetTopicAttributes" => Self::SetTopicAttributes(form.required("TopicArn")?, parse_attribute(form)?),
-            "AddPermission" => Self::AddPermission {
-                arn: form.required("TopicArn")?,
-                label: form.required("Label")?,
-                accounts: form.list("AWSAccountId.member")?,
-                actions: form.list("ActionName.member")?,
+        let tags = |form: &mut Parameters| form.take_map("Tags.member", ["Key", "Value"]);
+        let attributes = |form: &mut Parameters| form.take_map("Attributes.entry", ["key", "value"]);
+        let request = match form.take_required("Action")?.as_str() {
+            "CreateTopic" => Self::CreateTopic {
+                name: form.take_required("Name")?,
+                attributes: attributes(form)?,
+                tags: tags(form)?,
             },
-            "RemovePermission" => Self::RemovePermission(form.required("TopicArn")?, form.required("Label")?),
-            "ListTagsForResource" => Self::ListTags(form.required("ResourceArn")?),
-            "TagResource" => Self::Tag(form.required("ResourceArn")?, tags(form)?),
-            "UntagResource" => Self::Untag(form.required("ResourceArn")?, form.list("TagKeys.member")?),
+            "DeleteTopic" => Self::DeleteTopic(form.take_required("TopicArn")?),
+            "ListTopics" => Self::ListTopics,
+            "GetTopicAttributes" => Self::GetTopicAttributes(form.take_required("TopicArn")?),
+            "SetTopicAttributes" => Self::SetTopicAttributes(form.take_required("TopicArn")?, parse_attribute(form)?),
+            "AddPermission" => Self::AddPermission {
+                arn: form.take_required("TopicArn")?,
+                label: form.take_required("Label")?,
+                accounts: form.take_list("AWSAccountId.member")?,
+                actions: form.take_list("ActionName.member")?,
+            },
+            "RemovePermission" => Self::RemovePermission(form.take_required("TopicArn")?, form.take_required("Label")?),
+            "ListTagsForResource" => Self::ListTags(form.take_required("ResourceArn")?),
+            "TagResource" => Self::Tag(form.take_required("ResourceArn")?, tags(form)?),
+            "UntagResource" => Self::Untag(form.take_required("ResourceArn")?, form.take_list("TagKeys.member")?),
             "Subscribe" => {
-                let protocol = form.required("Protocol")?.to_ascii_lowercase();
-                let endpoint = form.required("Endpoint")?;
+                let protocol = form.take_required("Protocol")?.to_ascii_lowercase();
+                let endpoint = form.take_required("Endpoint")?;
                 let request = SubscribeRequest {
-                    topic_arn: form.required("TopicArn")?,
+                    topic_arn: form.take_required("TopicArn")?,
                     protocol,
                     endpoint,
                     attributes: attributes(form)?,
@@ -68,25 +70,26 @@ impl Request {
             "ConfirmSubscription" => {
                 // Validate the flag but ignore its value, because Unsubscribe always requires a signature.
                 parse_flag(form, "AuthenticateOnUnsubscribe")?;
-                Self::Confirm { arn: form.required("TopicArn")?, token: form.required("Token")? }
+                Self::Confirm { arn: form.take_required("TopicArn")?, token: form.take_required("Token")? }
             }
-            "Unsubscribe" => Self::Unsubscribe(form.required("SubscriptionArn")?),
-            "ListSubscriptions" => Self::ListSubscriptions { arn: None, token: form.text("NextToken")? },
-            "ListSubscriptionsByTopic" => {
-                Self::ListSubscriptions { arn: Some(form.required("TopicArn")?), token: form.text("NextToken")? }
-            }
-            "GetSubscriptionAttributes" => Self::GetSubscriptionAttributes(form.required("SubscriptionArn")?),
+            "Unsubscribe" => Self::Unsubscribe(form.take_required("SubscriptionArn")?),
+            "ListSubscriptions" => Self::ListSubscriptions { arn: None, token: form.take_string("NextToken")? },
+            "ListSubscriptionsByTopic" => Self::ListSubscriptions {
+                arn: Some(form.take_required("TopicArn")?),
+                token: form.take_string("NextToken")?,
+            },
+            "GetSubscriptionAttributes" => Self::GetSubscriptionAttributes(form.take_required("SubscriptionArn")?),
             "SetSubscriptionAttributes" => {
-                Self::SetSubscriptionAttributes(form.required("SubscriptionArn")?, parse_attribute(form)?)
+                Self::SetSubscriptionAttributes(form.take_required("SubscriptionArn")?, parse_attribute(form)?)
             }
             "Publish" => Self::Publish(
-                form.text("TargetArn")?.map_or_else(|| form.required("TopicArn"), Ok)?,
+                form.take_string("TargetArn")?.map_or_else(|| form.take_required("TopicArn"), Ok)?,
                 parse_message(form)?,
             ),
             "PublishBatch" => {
-                let entries = form.batch("PublishBatchRequestEntries.member")?.into_iter();
+                let entries = form.take_batch("PublishBatchRequestEntries.member")?.into_iter();
                 Self::PublishBatch(
-                    form.required("TopicArn")?,
+                    form.take_required("TopicArn")?,
                     entries.map(|(id, mut entry)| (id, parse_message(&mut entry))).collect(),
                 )
             }
@@ -98,12 +101,12 @@ impl Request {
             }
         };
 
-        form.finish().map(|()| request)
+        form.reject_unused().map(|()| request)
     }
 
     /// Returns the values of the policy condition keys for this request.
-    pub fn condition_values(&self) -> ValueList {
-        let values = ValueList::default();
+    pub fn condition_values(&self) -> ConditionValueList {
+        let values = ConditionValueList::default();
         if let Self::CreateTopic { tags, .. } | Self::Tag(_, tags) = self {
             values.with_tags(TagOwner::Request, tags)
         } else if let Self::Untag(_, keys) = self {
@@ -117,21 +120,21 @@ impl Request {
 }
 
 fn parse_attribute(form: &mut Parameters) -> Result<(String, String), OpError> {
-    Ok((form.required("AttributeName")?, form.text("AttributeValue")?.unwrap_or_default()))
+    Ok((form.take_required("AttributeName")?, form.take_string("AttributeValue")?.unwrap_or_default()))
 }
 
 fn parse_flag(form: &mut Parameters, name: &str) -> Result<bool, OpError> {
-    form.text(name)?.map_or(Ok(false), |text| {
+    form.take_string(name)?.map_or(Ok(false), |text| {
         text.to_ascii_lowercase().parse().map_err(|_| invalid_parameter(format!("{name} must be true or false.")))
     })
 }
 
-fn parse_message(form: &mut Parameters) -> Result<Content, OpError> {
-    let body = form.required("Message")?;
-    let subject = form.text("Subject")?;
-    let attributes = form.message_attributes("MessageAttributes.entry")?;
-    form.finish()?;
-    Topics::build_message(Content { body, attributes, ..Content::default() }, subject)
+fn parse_message(form: &mut Parameters) -> Result<MessageContent, OpError> {
+    let body = form.take_required("Message")?;
+    let subject = form.take_string("Subject")?;
+    let attributes = form.take_message_attributes("MessageAttributes.entry")?;
+    form.reject_unused()?;
+    SnsOps::build_message(MessageContent { body, attributes, ..MessageContent::default() }, subject)
 }
 
 /// Fuzz target: the form of a request.

@@ -1,18 +1,18 @@
 //! The SQS actions on messages, and the MD5 digests that clients verify.
 
-use super::response::{failed_entry, map, object};
+use super::response::{failed_entry, json_map, json_object};
 use crate::parameters::{Parameters, missing_parameter};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::sqs::{
-    DELAY_SECONDS, RECEIVED_MESSAGES, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS, WAIT_SECONDS,
+    DELAY_SECONDS_RANGE, RECEIVED_MESSAGES, TRACE_HEADER_BYTES_MAX, VISIBILITY_SECONDS_RANGE, WAIT_SECONDS_RANGE,
 };
 use bulkhead_cell_ops::{
     OpError,
     queues::{
         attributes::invalid_parameter,
-        content::{Attribute, Content},
+        content::{MessageAttribute, MessageContent},
     },
-    sqs::{Entries, ReceivedMessage, Sqs, fifo_unsupported},
+    sqs::{BatchEntries, ReceivedMessage, SqsOps, fifo_unsupported},
 };
 use md5::{Digest as _, Md5};
 use serde_json::Value;
@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, time::Duration};
 const TRACE_HEADER: &str = "AWSTraceHeader";
 
 pub enum Operation {
-    Send(Batch<(Content, Option<u32>)>),
+    Send(Batch<(MessageContent, Option<u32>)>),
     Receive(ReceiveOptions),
     Delete(Batch<String>),
     ChangeVisibility(Batch<(String, u32)>),
@@ -31,7 +31,7 @@ pub struct Batch<T> {
     /// The client's id for each entry. `None` for a non-batch action, which has one entry and fails if that entry
     /// fails.
     ids: Option<Vec<String>>,
-    pub entries: Entries<T>,
+    pub entries: BatchEntries<T>,
 }
 
 pub struct ReceiveOptions {
@@ -51,7 +51,7 @@ impl Operation {
             }
             "DeleteMessage" | "DeleteMessageBatch" => {
                 Self::Delete(Batch::parse(action, parameters, "DeleteMessageBatchRequestEntry", |entry| {
-                    entry.required("ReceiptHandle")
+                    entry.take_required("ReceiptHandle")
                 })?)
             }
             "ChangeMessageVisibility" | "ChangeMessageVisibilityBatch" => Self::ChangeVisibility(Batch::parse(
@@ -59,9 +59,9 @@ impl Operation {
                 parameters,
                 "ChangeMessageVisibilityBatchRequestEntry",
                 |entry| {
-                    let seconds = entry.number("VisibilityTimeout", VISIBILITY_SECONDS)?;
+                    let seconds = entry.take_number("VisibilityTimeout", VISIBILITY_SECONDS_RANGE)?;
                     Ok((
-                        entry.required("ReceiptHandle")?,
+                        entry.take_required("ReceiptHandle")?,
                         seconds.ok_or_else(|| missing_parameter("VisibilityTimeout"))?,
                     ))
                 },
@@ -69,22 +69,21 @@ impl Operation {
             "ReceiveMessage" => {
                 // Accept and ignore this parameter. It has no effect on standard queues, but some consumers always send
                 // it.
-                parameters.text("ReceiveRequestAttemptId")?;
+                parameters.take_string("ReceiveRequestAttemptId")?;
 
                 let mut system_attribute_names =
-                    parameters.list(parameters.protocol_name("AttributeNames", "AttributeName"))?;
-                system_attribute_names.extend(
-                    parameters
-                        .list(parameters.protocol_name("MessageSystemAttributeNames", "MessageSystemAttributeName"))?,
-                );
+                    parameters.take_list(parameters.name_for_encoding("AttributeNames", "AttributeName"))?;
+                system_attribute_names.extend(parameters.take_list(
+                    parameters.name_for_encoding("MessageSystemAttributeNames", "MessageSystemAttributeName"),
+                )?);
 
                 Self::Receive(ReceiveOptions {
-                    max_messages: parameters.number("MaxNumberOfMessages", RECEIVED_MESSAGES)?.unwrap_or(1),
-                    visibility_seconds: parameters.number("VisibilityTimeout", VISIBILITY_SECONDS)?,
-                    wait_seconds: parameters.number("WaitTimeSeconds", WAIT_SECONDS)?,
+                    max_messages: parameters.take_number("MaxNumberOfMessages", RECEIVED_MESSAGES)?.unwrap_or(1),
+                    visibility_seconds: parameters.take_number("VisibilityTimeout", VISIBILITY_SECONDS_RANGE)?,
+                    wait_seconds: parameters.take_number("WaitTimeSeconds", WAIT_SECONDS_RANGE)?,
                     system_attribute_names,
                     attribute_names: parameters
-                        .list(parameters.protocol_name("MessageAttributeNames", "MessageAttributeName"))?,
+                        .take_list(parameters.name_for_encoding("MessageAttributeNames", "MessageAttributeName"))?,
                 })
             }
             _ => return Ok(None),
@@ -103,24 +102,26 @@ impl<T> Batch<T> {
         if !action.ends_with("Batch") {
             return Ok(Self { ids: None, entries: vec![Ok(parse_entry(parameters)?)] });
         }
-        let entries = parameters.batch(parameters.protocol_name("Entries", list_name))?.into_iter();
+        let entries = parameters.take_batch(parameters.name_for_encoding("Entries", list_name))?.into_iter();
         let (ids, entries) = entries
-            .map(|(id, mut entry)| (id, parse_entry(&mut entry).and_then(|value| entry.finish().map(|()| value))))
+            .map(|(id, mut entry)| {
+                (id, parse_entry(&mut entry).and_then(|value| entry.reject_unused().map(|()| value)))
+            })
             .unzip();
         Ok(Self { ids: Some(ids), entries })
     }
 }
 
-fn parse_new_message(parameters: &mut Parameters) -> Result<(Content, Option<u32>), OpError> {
+fn parse_new_message(parameters: &mut Parameters) -> Result<(MessageContent, Option<u32>), OpError> {
     for name in ["MessageGroupId", "MessageDeduplicationId"] {
-        if parameters.text(name)?.is_some() {
+        if parameters.take_string(name)?.is_some() {
             return Err(fifo_unsupported(name));
         }
     }
 
     let mut system_attributes = BTreeMap::new();
-    for (name, attribute) in
-        parameters.message_attributes(parameters.protocol_name("MessageSystemAttributes", "MessageSystemAttribute"))?
+    for (name, attribute) in parameters
+        .take_message_attributes(parameters.name_for_encoding("MessageSystemAttributes", "MessageSystemAttribute"))?
     {
         if name != TRACE_HEADER || attribute.data_type != "String" || attribute.value.len() > TRACE_HEADER_BYTES_MAX {
             return Err(invalid_parameter(format!(
@@ -133,15 +134,15 @@ fn parse_new_message(parameters: &mut Parameters) -> Result<(Content, Option<u32
     }
 
     let attributes =
-        parameters.message_attributes(parameters.protocol_name("MessageAttributes", "MessageAttribute"))?;
+        parameters.take_message_attributes(parameters.name_for_encoding("MessageAttributes", "MessageAttribute"))?;
     Ok((
-        Content { body: parameters.required("MessageBody")?, attributes, system: system_attributes },
-        parameters.number("DelaySeconds", DELAY_SECONDS)?,
+        MessageContent { body: parameters.take_required("MessageBody")?, attributes, system_attributes },
+        parameters.take_number("DelaySeconds", DELAY_SECONDS_RANGE)?,
     ))
 }
 
 pub async fn run(
-    sqs: &Sqs<'_>,
+    sqs: &SqsOps<'_>,
     queue: &str,
     operation: Operation,
     time_already_waited: Duration,
@@ -153,7 +154,7 @@ pub async fn run(
                 .map(|entry| entry.as_ref().map_or(Value::Null, |(content, _)| digests(content)))
                 .collect();
 
-            let send_results = sqs.send(queue, entries).await?.into_iter().zip(digests);
+            let send_results = sqs.send_messages(queue, entries).await?.into_iter().zip(digests);
             batch_result(
                 ids,
                 send_results.map(|(id, digests)| Ok(with_field(digests, "MessageId", id?.to_string()))).collect(),
@@ -161,7 +162,7 @@ pub async fn run(
         }
         Operation::Receive(options) => {
             let received = sqs
-                .receive(
+                .receive_messages(
                     queue,
                     options.max_messages,
                     options.visibility_seconds,
@@ -172,16 +173,16 @@ pub async fn run(
 
             let messages: Vec<_> =
                 received.into_iter().map(|received| message_to_json(sqs, received, &options)).collect();
-            Ok(object([("Messages", Some(messages).filter(|messages| !messages.is_empty()).into())]))
+            Ok(json_object([("Messages", Some(messages).filter(|messages| !messages.is_empty()).into())]))
         }
-        Operation::Delete(Batch { ids, entries }) => batch_result(ids, sqs.delete(queue, entries).await?),
+        Operation::Delete(Batch { ids, entries }) => batch_result(ids, sqs.delete_messages(queue, entries).await?),
         Operation::ChangeVisibility(Batch { ids, entries }) => {
             batch_result(ids, sqs.change_visibility(queue, entries).await?)
         }
     }
 }
 
-fn batch_result<T: Into<Value>>(ids: Option<Vec<String>>, mut results: Entries<T>) -> Result<Value, OpError> {
+fn batch_result<T: Into<Value>>(ids: Option<Vec<String>>, mut results: BatchEntries<T>) -> Result<Value, OpError> {
     let Some(ids) = ids else { return results.pop().expect("a single action has one entry").map(Into::into) };
     let mut successful = Vec::new();
     let mut failed = Vec::new();
@@ -192,7 +193,7 @@ fn batch_result<T: Into<Value>>(ids: Option<Vec<String>>, mut results: Entries<T
         }
     }
 
-    Ok(object([("Successful", successful.into()), ("Failed", failed.into())]))
+    Ok(json_object([("Successful", successful.into()), ("Failed", failed.into())]))
 }
 
 fn with_field(mut fields: Value, name: &str, value: String) -> Value {
@@ -201,17 +202,20 @@ fn with_field(mut fields: Value, name: &str, value: String) -> Value {
 }
 
 fn message_to_json(
-    sqs: &Sqs<'_>,
-    ReceivedMessage { handle, message, mut content }: ReceivedMessage,
+    sqs: &SqsOps<'_>,
+    ReceivedMessage { receipt_handle: handle, message, mut content }: ReceivedMessage,
     options: &ReceiveOptions,
 ) -> Value {
     let system_attributes = [
-        ("SenderId", content.system.remove("SenderId")),
-        (TRACE_HEADER, content.system.remove(TRACE_HEADER)),
-        ("SentTimestamp", Some(message.sent.0.to_string())),
+        ("SenderId", content.system_attributes.remove("SenderId")),
+        (TRACE_HEADER, content.system_attributes.remove(TRACE_HEADER)),
+        ("SentTimestamp", Some(message.sent_at.0.to_string())),
         ("ApproximateReceiveCount", Some(message.receive_count.to_string())),
-        ("ApproximateFirstReceiveTimestamp", message.first_received.map(|time| time.0.to_string())),
-        ("DeadLetterQueueSourceArn", message.source.filter(|name| !name.contains('/')).map(|name| sqs.arn(&name))),
+        ("ApproximateFirstReceiveTimestamp", message.first_received_at.map(|time| time.0.to_string())),
+        (
+            "DeadLetterQueueSourceArn",
+            message.source_queue.filter(|name| !name.contains('/')).map(|name| sqs.arn(&name)),
+        ),
     ];
 
     let system_attributes = system_attributes
@@ -220,16 +224,16 @@ fn message_to_json(
         .filter_map(|(name, value)| Some((name, value?)));
 
     content.attributes.retain(|name, _| is_selected(&options.attribute_names, name));
-    object([
+    json_object([
         ("MessageId", message.id.to_string().into()),
         ("ReceiptHandle", handle.into()),
         ("MD5OfBody", hex::encode(Md5::digest(&content.body)).into()),
         ("Body", content.body.into()),
-        ("Attributes", map(system_attributes)),
+        ("Attributes", json_map(system_attributes)),
         ("MD5OfMessageAttributes", attributes_md5(&content.attributes).into()),
         (
             "MessageAttributes",
-            map(content.attributes.into_iter().map(|(name, value)| (name, attribute_to_json(value)))),
+            json_map(content.attributes.into_iter().map(|(name, value)| (name, attribute_to_json(value)))),
         ),
     ])
 }
@@ -243,22 +247,21 @@ fn is_selected(patterns: &[String], name: &str) -> bool {
     })
 }
 
-fn attribute_to_json(attribute: Attribute) -> Value {
+fn attribute_to_json(attribute: MessageAttribute) -> Value {
     let value = if attribute.is_binary() {
         ("BinaryValue", STANDARD.encode(&attribute.value).into())
     } else {
         ("StringValue", String::from_utf8_lossy(&attribute.value).into())
     };
-    object([value, ("DataType", attribute.data_type.into())])
+    json_object([value, ("DataType", attribute.data_type.into())])
 }
 
-fn digests(content: &Content) -> Value {
-    let system_attributes = content
-        .system
-        .iter()
-        .map(|(name, text)| (name.clone(), Attribute { data_type: "String".into(), value: text.clone().into() }));
+fn digests(content: &MessageContent) -> Value {
+    let system_attributes = content.system_attributes.iter().map(|(name, text)| {
+        (name.clone(), MessageAttribute { data_type: "String".into(), value: text.clone().into() })
+    });
 
-    object([
+    json_object([
         ("MD5OfMessageBody", hex::encode(Md5::digest(&content.body)).into()),
         ("MD5OfMessageAttributes", attributes_md5(&content.attributes).into()),
         ("MD5OfMessageSystemAttributes", attributes_md5(&system_attributes.collect()).into()),
@@ -267,7 +270,7 @@ fn digests(content: &Content) -> Value {
 
 /// Hashes the name, type and value of each attribute with their lengths. A byte before the value distinguishes text
 /// from binary data.
-fn attributes_md5(attributes: &BTreeMap<String, Attribute>) -> Option<String> {
+fn attributes_md5(attributes: &BTreeMap<String, MessageAttribute>) -> Option<String> {
     let hash_with_length =
         |md5: Md5, bytes: &[u8]| md5.chain_update((bytes.len() as u32).to_be_bytes()).chain_update(bytes);
     let md5 = attributes.iter().fold(Md5::new(), |md5, (name, attribute)| {

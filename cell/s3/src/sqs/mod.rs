@@ -10,20 +10,20 @@ mod response;
 
 pub use response::error_reply;
 
-use super::{changes::Subject, context::Context, error::Error, parameters::Parameters, reply::Reply};
+use super::{changes::AffectedResources, context::RequestContext, error::Error, parameters::Parameters, reply::Reply};
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
-use bulkhead_cell_ops::sqs::Sqs;
+use bulkhead_cell_ops::sqs::SqsOps;
 use bulkhead_model::headers;
 use bulkhead_s3::messaging::json_action;
 use request::{Operation, Request};
 
 /// Executes the action that the request specifies.
-pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn handle(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (action, parameters) = match json_action(&cx.head.headers) {
-        Some(action) => (action.to_owned(), Parameters::from_json(&cx.document)?),
+        Some(action) => (action.to_owned(), Parameters::from_json(&cx.xml_body)?),
         None => {
-            let mut parameters = Parameters::from_form(&cx.head.uri, &cx.document)?;
-            (parameters.text("Action")?.unwrap_or_default(), parameters)
+            let mut parameters = Parameters::from_form(&cx.head.uri, &cx.xml_body)?;
+            (parameters.take_string("Action")?.unwrap_or_default(), parameters)
         }
     };
 
@@ -32,21 +32,23 @@ pub async fn handle(cx: &mut Context) -> Result<Reply, Error> {
         Request::parse(&action, parameters, cx.head.uri.path(), caller.account)?;
     if matches!(operation, Operation::Queues(_)) && !action.starts_with("Get") && !action.starts_with("List") {
         let journaled_parameters = format!("{kind}={target}").chars().take(LOGGED_TEXT_MAX).collect();
-        cx.subject = Subject::Identities { action: action.clone(), resource_names: journaled_parameters };
+        cx.affected_resources =
+            AffectedResources::Identities { action: action.clone(), resource_names: journaled_parameters };
     }
 
     let permission = format!("sqs:{}", action.trim_end_matches("Batch"));
-    let sqs = Sqs::new(cx.cell(), &caller, &permission).await?;
+    let sqs = SqsOps::new(cx.cell(), &caller, &permission).await?;
     let result = match operation {
         Operation::Messages(operation) => messages::run(&sqs, &target, operation, cx.waited).await?,
         Operation::Queues(operation) => {
-            let scheme = if cx.head.headers.contains_key(headers::TLS) { "https" } else { "http" };
-            let base_url = format!("{scheme}://{}/{}", cx.head.text("host")?.unwrap_or_default(), caller.account);
+            let scheme = if cx.head.headers.contains_key(headers::TLS_VERSION) { "https" } else { "http" };
+            let base_url =
+                format!("{scheme}://{}/{}", cx.head.header_text("host")?.unwrap_or_default(), caller.account);
             Box::pin(queues::run(&sqs, &target, operation, &base_url)).await?
         }
     };
 
-    Ok(response::success(&action, &result, &cx.head, &cx.id.to_string()))
+    Ok(response::success(&action, &result, &cx.head, &cx.request_id.to_string()))
 }
 
 /// Fuzz target: the name of an action on the first line, then its parameters in either protocol.
@@ -60,10 +62,11 @@ pub fn fuzz(input: &[u8]) {
     {
         let request = Request::parse(&action, parameters, "/", bulkhead_model::AccountId::PROBE);
         if let Ok(Request { operation: Operation::Messages(messages::Operation::Send(batch)), .. }) = request {
-            for (content, _) in batch.entries.iter().flatten().filter(|(content, _)| content.check(usize::MAX).is_ok())
+            for (content, _) in
+                batch.entries.iter().flatten().filter(|(content, _)| content.validate(usize::MAX).is_ok())
             {
                 assert!(
-                    content.body.chars().all(crate::xml::is_allowed),
+                    content.body.chars().all(crate::xml::is_xml_char),
                     "an accepted message has a character that XML does not allow"
                 );
             }

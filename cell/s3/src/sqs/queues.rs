@@ -1,6 +1,6 @@
 //! The actions that manage queues and message move tasks.
 
-use super::response::{map, object};
+use super::response::{json_map, json_object};
 use crate::parameters::{Parameters, missing_parameter};
 use bulkhead_cell_index::{
     queue::{Redrive, RedriveState},
@@ -10,13 +10,13 @@ use bulkhead_cell_limits::sqs::{LISTED_MOVE_TASKS, LISTED_QUEUES, MOVES_PER_SECO
 use bulkhead_cell_ops::{
     OpError,
     queues::attributes::invalid_parameter,
-    sqs::{Change, Sqs, sqs_error},
+    sqs::{QueueChange, SqsOps, sqs_error},
 };
 use serde_json::Value;
 
 pub enum Operation {
     Create { attributes: Tags, tags: Tags },
-    Change(Change),
+    Change(QueueChange),
     GetUrl,
     GetAttributes(Vec<String>),
     List(Page),
@@ -30,45 +30,47 @@ pub enum Operation {
 impl Operation {
     pub fn parse(action: &str, parameters: &mut Parameters) -> Result<Self, OpError> {
         let attributes = |parameters: &mut Parameters| {
-            parameters.map(parameters.protocol_name("Attributes", "Attribute"), ["Name", "Value"])
+            parameters.take_map(parameters.name_for_encoding("Attributes", "Attribute"), ["Name", "Value"])
         };
         let tags = |parameters: &mut Parameters, json_name| {
-            parameters.map(parameters.protocol_name(json_name, "Tag"), ["Key", "Value"])
+            parameters.take_map(parameters.name_for_encoding(json_name, "Tag"), ["Key", "Value"])
         };
 
         Ok(match action {
             "CreateQueue" => Self::Create { attributes: attributes(parameters)?, tags: tags(parameters, "tags")? },
-            "DeleteQueue" => Self::Change(Change::Delete),
-            "PurgeQueue" => Self::Change(Change::Purge),
+            "DeleteQueue" => Self::Change(QueueChange::Delete),
+            "PurgeQueue" => Self::Change(QueueChange::Purge),
             "SetQueueAttributes" => {
-                Self::Change(Change::SetAttributes(require_non_empty("Attributes", attributes(parameters)?)?))
+                Self::Change(QueueChange::SetAttributes(require_non_empty("Attributes", attributes(parameters)?)?))
             }
-            "TagQueue" => Self::Change(Change::Tag(require_non_empty("Tags", tags(parameters, "Tags")?)?)),
-            "UntagQueue" => Self::Change(Change::Untag(require_non_empty(
+            "TagQueue" => Self::Change(QueueChange::Tag(require_non_empty("Tags", tags(parameters, "Tags")?)?)),
+            "UntagQueue" => Self::Change(QueueChange::Untag(require_non_empty(
                 "TagKeys",
-                parameters.list(parameters.protocol_name("TagKeys", "TagKey"))?,
+                parameters.take_list(parameters.name_for_encoding("TagKeys", "TagKey"))?,
             )?)),
-            "AddPermission" => Self::Change(Change::AddPermission {
-                label: parameters.required("Label")?,
-                accounts: parameters.list(parameters.protocol_name("AWSAccountIds", "AWSAccountId"))?,
-                actions: parameters.list(parameters.protocol_name("Actions", "ActionName"))?,
+            "AddPermission" => Self::Change(QueueChange::AddPermission {
+                label: parameters.take_required("Label")?,
+                accounts: parameters.take_list(parameters.name_for_encoding("AWSAccountIds", "AWSAccountId"))?,
+                actions: parameters.take_list(parameters.name_for_encoding("Actions", "ActionName"))?,
             }),
-            "RemovePermission" => Self::Change(Change::RemovePermission(parameters.required("Label")?)),
+            "RemovePermission" => Self::Change(QueueChange::RemovePermission(parameters.take_required("Label")?)),
             "GetQueueUrl" => Self::GetUrl,
-            "GetQueueAttributes" => {
-                Self::GetAttributes(parameters.list(parameters.protocol_name("AttributeNames", "AttributeName"))?)
-            }
+            "GetQueueAttributes" => Self::GetAttributes(
+                parameters.take_list(parameters.name_for_encoding("AttributeNames", "AttributeName"))?,
+            ),
             "ListQueues" => Self::List(Page::parse(parameters)?),
             "ListQueueTags" => Self::ListTags,
             "ListDeadLetterSourceQueues" => Self::ListDeadLetterSources(Page::parse(parameters)?),
             "StartMessageMoveTask" => Self::StartMove {
-                destination: parameters.text("DestinationArn")?,
-                per_second: parameters.number("MaxNumberOfMessagesPerSecond", MOVES_PER_SECOND)?,
+                destination: parameters.take_string("DestinationArn")?,
+                per_second: parameters.take_number("MaxNumberOfMessagesPerSecond", MOVES_PER_SECOND)?,
             },
             "CancelMessageMoveTask" => Self::CancelMove,
             // Validate `MaxResults` but ignore it. Only the latest task is kept, so the result never has more than one
             // entry.
-            "ListMessageMoveTasks" => parameters.number("MaxResults", LISTED_MOVE_TASKS).map(|_| Self::ListMoves)?,
+            "ListMessageMoveTasks" => {
+                parameters.take_number("MaxResults", LISTED_MOVE_TASKS).map(|_| Self::ListMoves)?
+            }
             "" => {
                 return Err(sqs_error(
                     "MissingAction",
@@ -85,29 +87,36 @@ fn require_non_empty<T>(name: &str, list: Vec<T>) -> Result<Vec<T>, OpError> {
 }
 
 /// Executes a queue operation. `base_url` is the URL of a queue without its name.
-pub async fn run(sqs: &Sqs<'_>, target: &str, operation: Operation, base_url: &str) -> Result<Value, OpError> {
-    let url = || object([("QueueUrl", format!("{base_url}/{target}").into())]);
+pub async fn run(sqs: &SqsOps<'_>, target: &str, operation: Operation, base_url: &str) -> Result<Value, OpError> {
+    let url = || json_object([("QueueUrl", format!("{base_url}/{target}").into())]);
     Ok(match operation {
-        Operation::Create { attributes, tags } => sqs.create(target, &attributes, &tags).await.map(|()| url())?,
+        Operation::Create { attributes, tags } => sqs.create_queue(target, &attributes, &tags).await.map(|()| url())?,
         Operation::Change(change) => sqs.change(target, &change).await?.into(),
-        Operation::GetUrl => sqs.queue(target).await.map(|_| url())?,
-        Operation::GetAttributes(names) => object([("Attributes", map(sqs.attributes(target, &names).await?))]),
+        Operation::GetUrl => sqs.load_queue(target).await.map(|_| url())?,
+        Operation::GetAttributes(names) => {
+            json_object([("Attributes", json_map(sqs.attributes(target, &names).await?))])
+        }
         Operation::List(page) => {
             let (urls, next_token) = page.select_urls(sqs.list(target).await?, base_url);
-            object([("QueueUrls", Some(urls).filter(|urls| !urls.is_empty()).into()), ("NextToken", next_token.into())])
+            json_object([
+                ("QueueUrls", Some(urls).filter(|urls| !urls.is_empty()).into()),
+                ("NextToken", next_token.into()),
+            ])
         }
-        Operation::ListTags => object([("Tags", map(sqs.queue(target).await?.tags))]),
+        Operation::ListTags => json_object([("Tags", json_map(sqs.load_queue(target).await?.tags))]),
         Operation::ListDeadLetterSources(page) => {
             let (urls, next_token) = page.select_urls(sqs.dead_letter_sources(target).await?, base_url);
-            object([("queueUrls", urls.into()), ("NextToken", next_token.into())])
+            json_object([("queueUrls", urls.into()), ("NextToken", next_token.into())])
         }
         Operation::StartMove { destination, per_second } => {
-            object([("TaskHandle", sqs.start_move(target, destination.as_deref(), per_second).await?.into())])
+            json_object([("TaskHandle", sqs.start_move(target, destination.as_deref(), per_second).await?.into())])
         }
-        Operation::CancelMove => object([("ApproximateNumberOfMessagesMoved", sqs.cancel_move(target).await?.into())]),
+        Operation::CancelMove => {
+            json_object([("ApproximateNumberOfMessagesMoved", sqs.cancel_move(target).await?.into())])
+        }
         Operation::ListMoves => {
             let last_task = sqs.last_move(target).await?;
-            object([(
+            json_object([(
                 "Results",
                 last_task.into_iter().map(|last_task| move_task_to_json(sqs, target, last_task)).collect(),
             )])
@@ -115,7 +124,7 @@ pub async fn run(sqs: &Sqs<'_>, target: &str, operation: Operation, base_url: &s
     })
 }
 
-fn move_task_to_json(sqs: &Sqs<'_>, source: &str, (task, handle): (Redrive, String)) -> Value {
+fn move_task_to_json(sqs: &SqsOps<'_>, source: &str, (task, handle): (Redrive, String)) -> Value {
     let (status, failure) = match &task.state {
         RedriveState::Running => ("RUNNING", None),
         RedriveState::Completed => ("COMPLETED", None),
@@ -132,16 +141,16 @@ fn move_task_to_json(sqs: &Sqs<'_>, source: &str, (task, handle): (Redrive, Stri
         }
     };
 
-    object([
+    json_object([
         ("TaskHandle", (task.state == RedriveState::Running).then_some(handle).into()),
         ("Status", status.into()),
         ("SourceArn", source.into()),
         ("DestinationArn", task.destination.map(|name| sqs.arn(&name)).into()),
-        ("MaxNumberOfMessagesPerSecond", task.per_second.into()),
-        ("ApproximateNumberOfMessagesMoved", task.moved.into()),
-        ("ApproximateNumberOfMessagesToMove", task.total.into()),
+        ("MaxNumberOfMessagesPerSecond", task.messages_per_second.into()),
+        ("ApproximateNumberOfMessagesMoved", task.moved_count.into()),
+        ("ApproximateNumberOfMessagesToMove", task.total_count.into()),
         ("FailureReason", failure.into()),
-        ("StartedTimestamp", task.started.0.into()),
+        ("StartedTimestamp", task.started_at.0.into()),
     ])
 }
 
@@ -153,9 +162,9 @@ pub struct Page {
 
 impl Page {
     fn parse(parameters: &mut Parameters) -> Result<Self, OpError> {
-        let after = hex::decode(parameters.text("NextToken")?.unwrap_or_default());
+        let after = hex::decode(parameters.take_string("NextToken")?.unwrap_or_default());
         Ok(Self {
-            max_results: parameters.number("MaxResults", LISTED_QUEUES)?.unwrap_or(*LISTED_QUEUES.end()) as usize,
+            max_results: parameters.take_number("MaxResults", LISTED_QUEUES)?.unwrap_or(*LISTED_QUEUES.end()) as usize,
             after: after.map_err(|_| {
                 invalid_parameter("The NextToken is not valid. Use the token from the previous response.")
             })?,

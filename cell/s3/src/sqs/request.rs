@@ -26,22 +26,23 @@ impl Request {
         };
 
         if action == "GetQueueUrl"
-            && let Some(owner) = parameters.text("QueueOwnerAWSAccountId")?
+            && let Some(owner) = parameters.take_string("QueueOwnerAWSAccountId")?
         {
             check_owner(&owner, account)?;
         }
 
         let target = match action {
-            "ListQueues" => ("QueueNamePrefix", parameters.text("QueueNamePrefix")?.unwrap_or_default()),
-            "CreateQueue" | "GetQueueUrl" => ("QueueName", parameters.required("QueueName")?),
-            "StartMessageMoveTask" | "ListMessageMoveTasks" => ("SourceArn", parameters.required("SourceArn")?),
-            "CancelMessageMoveTask" => ("TaskHandle", parameters.required("TaskHandle")?),
-            _ => {
-                ("QueueName", name_in_url(parameters.text("QueueUrl")?.as_deref().unwrap_or(path), account)?.to_owned())
-            }
+            "ListQueues" => ("QueueNamePrefix", parameters.take_string("QueueNamePrefix")?.unwrap_or_default()),
+            "CreateQueue" | "GetQueueUrl" => ("QueueName", parameters.take_required("QueueName")?),
+            "StartMessageMoveTask" | "ListMessageMoveTasks" => ("SourceArn", parameters.take_required("SourceArn")?),
+            "CancelMessageMoveTask" => ("TaskHandle", parameters.take_required("TaskHandle")?),
+            _ => (
+                "QueueName",
+                name_in_url(parameters.take_string("QueueUrl")?.as_deref().unwrap_or(path), account)?.to_owned(),
+            ),
         };
 
-        parameters.finish()?;
+        parameters.reject_unused()?;
         Ok(Self { target, operation })
     }
 }

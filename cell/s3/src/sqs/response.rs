@@ -1,37 +1,37 @@
 //! Writes results and errors in the protocol of the request.
 
-use crate::{error::Error, head::Head, reply::Reply, xml::Xml};
+use crate::{error::Error, head::RequestHead, reply::Reply, xml::XmlWriter};
 use bulkhead_s3::{
     kms::REQUEST_ID_HEADER,
-    messaging::{CONTENT_TYPE, QUERY_ERROR_HEADER, Service, json_action},
+    messaging::{CONTENT_TYPE, MessagingService, QUERY_ERROR_HEADER, json_action},
 };
 use http::{HeaderName, StatusCode, header};
 use serde_json::{Map, Value};
 
 /// Builds a JSON object, omitting null fields.
-pub fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
+pub fn json_object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
 /// Builds a JSON map. An empty map becomes null, because some SDKs fail on an empty map.
-pub fn map<K: Into<String>, V: Into<Value>>(entries: impl IntoIterator<Item = (K, V)>) -> Value {
+pub fn json_map<K: Into<String>, V: Into<Value>>(entries: impl IntoIterator<Item = (K, V)>) -> Value {
     let map: Map<_, _> = entries.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
     if map.is_empty() { Value::Null } else { map.into() }
 }
 
 /// Builds the response to a successful action. `result` is null for an action that returns nothing.
-pub fn success(action: &str, result: &Value, head: &Head, request_id: &str) -> Reply {
+pub fn success(action: &str, result: &Value, head: &RequestHead, request_id: &str) -> Reply {
     if json_action(&head.headers).is_some() {
         return json_reply(result, request_id);
     }
     xml_reply(&format!("{action}Response"), request_id, |xml| {
         write_field(xml, action, &format!("{action}Result"), result);
-        xml.group("ResponseMetadata", |xml| xml.text("RequestId", request_id));
+        xml.parent_element("ResponseMetadata", |xml| xml.text("RequestId", request_id));
     })
 }
 
 /// Formats an error in the protocol of the request.
-pub fn error_reply(error: Error, head: &Head, request_id: &str) -> Reply {
+pub fn error_reply(error: Error, head: &RequestHead, request_id: &str) -> Reply {
     let (name, code) = error_names(&error);
     let status = match name {
         "OverLimit" | "InvalidClientTokenId" => StatusCode::FORBIDDEN,
@@ -42,12 +42,12 @@ pub fn error_reply(error: Error, head: &Head, request_id: &str) -> Reply {
     let fault_type = if status.is_server_error() { "Receiver" } else { "Sender" };
     let mut reply = if json_action(&head.headers).is_some() {
         let document =
-            object([("__type", format!("com.amazonaws.sqs#{name}").into()), ("message", error.message.into())]);
+            json_object([("__type", format!("com.amazonaws.sqs#{name}").into()), ("message", error.message.into())]);
         json_reply(&document, request_id)
             .with_header(HeaderName::from_static(QUERY_ERROR_HEADER), format!("{code};{fault_type}"))
     } else {
         xml_reply("ErrorResponse", request_id, |xml| {
-            xml.group("Error", |xml| {
+            xml.parent_element("Error", |xml| {
                 xml.text("Type", fault_type);
                 xml.text("Code", &code);
                 xml.sanitized_text("Message", &error.message);
@@ -62,7 +62,7 @@ pub fn error_reply(error: Error, head: &Head, request_id: &str) -> Reply {
 
 /// The error of one entry in a batch.
 pub fn failed_entry(error: &Error) -> Value {
-    object([
+    json_object([
         ("Code", error_names(error).1.into()),
         ("Message", Value::from(&*error.message)),
         ("SenderFault", error.code.status().is_client_error().into()),
@@ -71,7 +71,7 @@ pub fn failed_entry(error: &Error) -> Value {
 
 /// The error's type in the JSON protocol, and its code in the query protocol.
 fn error_names(error: &Error) -> (&'static str, String) {
-    let name = error.name.unwrap_or_else(|| Service::Sqs.error_name(error.code.name()));
+    let name = error.messaging_error_name.unwrap_or_else(|| MessagingService::Sqs.error_name(error.code.name()));
     let code = match name {
         "QueueDoesNotExist" => "AWS.SimpleQueueService.NonExistentQueue".into(),
         "QueueNameExists" => "QueueAlreadyExists".into(),
@@ -94,19 +94,23 @@ fn json_reply(value: &Value, request_id: &str) -> Reply {
     document_reply(text, CONTENT_TYPE, request_id)
 }
 
-fn xml_reply(root: &str, request_id: &str, fill: impl FnOnce(&mut Xml)) -> Reply {
-    document_reply(Xml::in_namespace(root, Some(Service::Sqs.namespace()), fill), "text/xml", request_id)
+fn xml_reply(root: &str, request_id: &str, fill: impl FnOnce(&mut XmlWriter)) -> Reply {
+    document_reply(
+        XmlWriter::document_in_namespace(root, Some(MessagingService::Sqs.xml_namespace()), fill),
+        "text/xml",
+        request_id,
+    )
 }
 
 fn document_reply(text: String, content_type: &'static str, request_id: &str) -> Reply {
-    Reply::document(text)
+    Reply::xml(text)
         .with_header(header::CONTENT_TYPE, content_type)
         .with_header(HeaderName::from_static(REQUEST_ID_HEADER), request_id)
 }
 
 /// Converts a field to XML. Lists and maps are flattened: each member is an element of its own, with a name in the
 /// singular.
-fn write_field(xml: &mut Xml, action: &str, name: &str, value: &Value) {
+fn write_field(xml: &mut XmlWriter, action: &str, name: &str, value: &Value) {
     let singular = name.strip_suffix('s').unwrap_or(name);
     match value {
         Value::Null => {}
@@ -123,14 +127,13 @@ fn write_field(xml: &mut Xml, action: &str, name: &str, value: &Value) {
         }
         Value::Object(entries) if matches!(name, "Attributes" | "MessageAttributes" | "Tags") => {
             for (key, value) in entries {
-                xml.group(singular, |xml| {
+                xml.parent_element(singular, |xml| {
                     xml.text(if name == "Tags" { "Key" } else { "Name" }, key);
                     write_field(xml, action, "Value", value);
                 });
             }
         }
-        Value::Object(fields) => {
-            xml.group(name, |xml| fields.iter().for_each(|(name, value)| write_field(xml, action, name, value)))
-        }
+        Value::Object(fields) => xml
+            .parent_element(name, |xml| fields.iter().for_each(|(name, value)| write_field(xml, action, name, value))),
     }
 }

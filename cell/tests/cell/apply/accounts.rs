@@ -1,15 +1,15 @@
 //! Tests the index commands for accounts, access keys, quotas and routing epochs.
 
-use super::put_small;
+use super::put_inline;
 use bulkhead_cell_index::{
-    command::{CapacityDimension, Command, Envelope, Rejection, SetAccount},
-    record::{Account, Credential, LimitsRecord, Settings},
+    command::{CapacityDimension, Command, CommandEnvelope, Rejection, SetAccount},
+    record::{Account, AccountSettingsRecord, Credential, RateLimitsRecord},
     testing::{TestIndex, account, create_bucket, delete_bucket, put_account},
 };
-use bulkhead_cell_limits::KEYS_PER_ACCOUNT_MAX;
+use bulkhead_cell_limits::ACCESS_KEYS_PER_ACCOUNT_MAX;
 use bulkhead_model::{
     AccessKeyId, AccountLimits, Epoch,
-    api::control_plane::{Quota, Stats},
+    api::control_plane::{Quota, ResourceAmounts},
     blueprint::Capacity,
 };
 
@@ -18,7 +18,10 @@ fn key(n: u64) -> AccessKeyId {
 }
 
 fn put_key(n: u64, owner: u64) -> Command {
-    Command::PutCredential { key: key(n), credential: Credential { account: account(owner), sealed_secret: vec![7] } }
+    Command::PutCredential {
+        key: key(n),
+        credential: Credential { account: account(owner), encrypted_secret: vec![7] },
+    }
 }
 
 #[test]
@@ -35,13 +38,13 @@ fn full_cell_rejects_new_accounts_but_updates_existing() {
 fn account_epoch_never_decreases() {
     let mut test_index = TestIndex::new();
     test_index.run_ok(put_account(1, 5));
-    assert_eq!(test_index.run_rejected(put_account(1, 4)), Rejection::Moved { current: Epoch(5) });
+    assert_eq!(test_index.run_rejected(put_account(1, 4)), Rejection::AccountMoved { current: Epoch(5) });
 }
 
 #[test]
 fn account_with_buckets_cannot_be_deleted() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     assert_eq!(
         test_index.run_rejected(Command::DeleteAccount { account: account(1) }),
         Rejection::AccountNotEmpty { buckets: 1 }
@@ -80,11 +83,11 @@ fn access_key_belongs_to_one_account() {
 #[test]
 fn access_keys_per_account_are_limited() {
     let mut test_index = TestIndex::new();
-    for n in 0..KEYS_PER_ACCOUNT_MAX {
+    for n in 0..ACCESS_KEYS_PER_ACCOUNT_MAX {
         test_index.run_ok(put_key(n, 1));
     }
 
-    let expected = Rejection::TooManyKeys { used: KEYS_PER_ACCOUNT_MAX, max: KEYS_PER_ACCOUNT_MAX };
+    let expected = Rejection::TooManyAccessKeys { used: ACCESS_KEYS_PER_ACCOUNT_MAX, max: ACCESS_KEYS_PER_ACCOUNT_MAX };
     assert_eq!(test_index.run_rejected(put_key(1_000, 1)), expected);
     test_index.run_ok(put_key(0, 1));
     test_index.run_ok(Command::DeleteCredential { key: key(0), account: account(1) });
@@ -98,14 +101,25 @@ fn command_with_wrong_epoch_has_no_effect() {
     for (account, epoch, current) in [(account(1), 2, Epoch(1)), (account(9), 1, Epoch(0))] {
         let command = create_bucket("b", 1, 1);
         let routed_epoch = Some((account, Epoch(epoch)));
-        let envelope = Envelope { time: test_index.time, request: None, routed_epoch, cause: None, command };
-        assert_eq!(test_index.apply(&envelope), Err(Rejection::Moved { current }));
+        let envelope = CommandEnvelope {
+            proposed_at: test_index.time,
+            request_id: None,
+            routed_epoch,
+            request_details: None,
+            command,
+        };
+        assert_eq!(test_index.apply(&envelope), Err(Rejection::AccountMoved { current }));
     }
 
     assert_eq!(test_index.view().cell_usage().expect("in-memory read"), before);
     let routed_epoch = Some((account(1), Epoch(1)));
-    let envelope =
-        Envelope { time: test_index.time, request: None, routed_epoch, cause: None, command: create_bucket("b", 1, 1) };
+    let envelope = CommandEnvelope {
+        proposed_at: test_index.time,
+        request_id: None,
+        routed_epoch,
+        request_details: None,
+        command: create_bucket("b", 1, 1),
+    };
     assert!(test_index.apply(&envelope).is_ok());
 }
 
@@ -114,11 +128,11 @@ fn limits_require_account_and_latest_version_wins() {
     let mut test_index = TestIndex::new();
     let put_limits = |n: u64, version: u64, writes: u64| {
         let limits = AccountLimits { write_requests: Some(writes), ..AccountLimits::default() };
-        Command::PutLimits { account: account(n), limits: LimitsRecord { limits, version } }
+        Command::PutLimits { account: account(n), limits: RateLimitsRecord { limits, version } }
     };
 
     let writes = |test_index: &TestIndex| {
-        test_index.view().account_limits(account(1)).expect("in-memory read").limits.write_requests
+        test_index.view().account_rate_limits(account(1)).expect("in-memory read").limits.write_requests
     };
     test_index.run_ok(put_account(1, 1));
     test_index.run_ok(put_limits(1, 2, 60));
@@ -131,35 +145,44 @@ fn limits_require_account_and_latest_version_wins() {
     assert_eq!(writes(&test_index), None);
 }
 
-fn put_settings(n: u64, settings: Settings) -> Command {
+fn put_settings(n: u64, settings: AccountSettingsRecord) -> Command {
     Command::PutSettings { account: account(n), settings }
 }
 
 #[test]
 fn quota_is_exact_and_allows_same_size_overwrite() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let bytes = Some(10);
     let objects = Some(2);
     let buckets = Some(1);
-    test_index.run_ok(put_settings(1, Settings { bytes, objects, buckets, version: 1, ..Settings::default() }));
-    put_small(&mut test_index, bucket, "a", 1, 10);
+    test_index.run_ok(put_settings(
+        1,
+        AccountSettingsRecord {
+            bytes_max: bytes,
+            objects_max: objects,
+            buckets_max: buckets,
+            version: 1,
+            ..AccountSettingsRecord::default()
+        },
+    ));
+    put_inline(&mut test_index, bucket, "a", 1, 10);
 
-    let second_put = test_index.inline_put(bucket, "b", 1, 1);
-    let expected = Rejection::AccountFull { dimension: CapacityDimension::Bytes, used: 10, max: 10 };
+    let second_put = test_index.build_inline_put(bucket, "b", 1, 1);
+    let expected = Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Bytes, used: 10, max: 10 };
     assert_eq!(test_index.run_rejected(Command::PutObject(second_put)), expected);
-    put_small(&mut test_index, bucket, "a", 1, 10);
+    put_inline(&mut test_index, bucket, "a", 1, 10);
     assert_eq!(test_index.run_rejected(create_bucket("c", 1, 2)), Rejection::TooManyBuckets { used: 1, max: 1 });
-    test_index.bucket("theirs", 2);
+    test_index.create_bucket("theirs", 2);
 }
 
 #[test]
 fn unused_reservation_ignores_accounts_with_default_quota() {
     let mut test_index = TestIndex::new();
-    let first_bucket = test_index.bucket("b", 1);
-    let second_bucket = test_index.bucket("c", 2);
+    let first_bucket = test_index.create_bucket("b", 1);
+    let second_bucket = test_index.create_bucket("c", 2);
     for (bucket, n, size) in [(first_bucket, 1, 10), (second_bucket, 2, 30)] {
-        put_small(&mut test_index, bucket, "a", n, size);
+        put_inline(&mut test_index, bucket, "a", n, size);
     }
 
     let default_quota = Quota { bytes: Some(100), objects: Some(5), buckets: None };
@@ -169,16 +192,32 @@ fn unused_reservation_ignores_accounts_with_default_quota() {
         (3, Some(50), Some(5), (40, 0)),
         (4, Some(4), Some(9), (0, 8)),
     ] {
-        test_index.run_ok(put_settings(1, Settings { bytes, objects, version, ..Settings::default() }));
-        let unused = test_index.view().reserved_unused(&default_quota).expect("in-memory read");
+        test_index.run_ok(put_settings(
+            1,
+            AccountSettingsRecord {
+                bytes_max: bytes,
+                objects_max: objects,
+                version,
+                ..AccountSettingsRecord::default()
+            },
+        ));
+        let unused = test_index.view().unused_reserved_capacity(&default_quota).expect("in-memory read");
         assert_eq!((unused.bytes, unused.objects), expected, "{bytes:?} {objects:?}");
     }
 
     // If the account has an explicit reservation, it is used instead of the quota.
     for (version, reserved, expected) in [(5, (0, 0), (0, 0)), (6, (25, 1), (15, 0))] {
-        let reserved = Some(Stats { bytes: reserved.0, objects: reserved.1, ..Stats::default() });
-        test_index.run_ok(put_settings(1, Settings { bytes: Some(50), reserved, version, ..Settings::default() }));
-        let unused = test_index.view().reserved_unused(&default_quota).expect("in-memory read");
+        let reserved = Some(ResourceAmounts { bytes: reserved.0, objects: reserved.1, ..ResourceAmounts::default() });
+        test_index.run_ok(put_settings(
+            1,
+            AccountSettingsRecord {
+                bytes_max: Some(50),
+                reserved_capacity: reserved,
+                version,
+                ..AccountSettingsRecord::default()
+            },
+        ));
+        let unused = test_index.view().unused_reserved_capacity(&default_quota).expect("in-memory read");
         assert_eq!((unused.bytes, unused.objects), expected, "{reserved:?}");
     }
 }
@@ -186,16 +225,20 @@ fn unused_reservation_ignores_accounts_with_default_quota() {
 #[test]
 fn settings_require_account_and_latest_version_wins() {
     let mut test_index = TestIndex::new();
-    let set_suspended =
-        |set_suspended, version| put_settings(1, Settings { suspended: set_suspended, version, ..Settings::default() });
+    let set_suspended = |set_suspended, version| {
+        put_settings(
+            1,
+            AccountSettingsRecord { is_suspended: set_suspended, version, ..AccountSettingsRecord::default() },
+        )
+    };
     test_index.run_ok(set_suspended(true, 2));
     test_index.run_ok(set_suspended(false, 1));
-    assert!(test_index.view().account_settings(account(1)).expect("in-memory read").suspended);
-    assert_eq!(test_index.run_rejected(put_settings(9, Settings::default())), Rejection::NoSuchAccount);
+    assert!(test_index.view().account_settings(account(1)).expect("in-memory read").is_suspended);
+    assert_eq!(test_index.run_rejected(put_settings(9, AccountSettingsRecord::default())), Rejection::NoSuchAccount);
     test_index.run_ok(Command::DeleteAccount { account: account(1) });
     test_index.run_ok(put_account(1, 1));
     assert!(
-        !test_index.view().account_settings(account(1)).expect("in-memory read").suspended,
+        !test_index.view().account_settings(account(1)).expect("in-memory read").is_suspended,
         "they go with the account"
     );
 }
@@ -207,9 +250,9 @@ fn set_account_is_atomic_and_stale_version_reverts_nothing() {
             account: account(3),
             may_create,
             record: Account { display_name: "n".into(), email: "n@example.org".into(), epoch: Epoch(1) },
-            limits: LimitsRecord { version, ..LimitsRecord::default() },
-            settings: Settings { bytes: Some(version), version, ..Settings::default() },
-            new_key: Some((key(new_key), Credential { account: account(3), sealed_secret: vec![7] })),
+            limits: RateLimitsRecord { version, ..RateLimitsRecord::default() },
+            settings: AccountSettingsRecord { bytes_max: Some(version), version, ..AccountSettingsRecord::default() },
+            new_key: Some((key(new_key), Credential { account: account(3), encrypted_secret: vec![7] })),
             deleted_keys,
         }))
     };
@@ -228,8 +271,8 @@ fn set_account_is_atomic_and_stale_version_reverts_nothing() {
     test_index.run_ok(set_account(2, false, 4, Vec::new()));
 
     let view = test_index.view();
-    assert_eq!(view.account_settings(account(3)).expect("readable").bytes, Some(3));
-    assert_eq!(view.account_limits(account(3)).expect("readable").version, 3);
+    assert_eq!(view.account_settings(account(3)).expect("readable").bytes_max, Some(3));
+    assert_eq!(view.account_rate_limits(account(3)).expect("readable").version, 3);
     assert_eq!([2, 3, 4].map(|n| view.credential(&key(n)).expect("readable").is_some()), [false, true, true]);
 }
 
@@ -239,8 +282,8 @@ fn full_cell_accepts_probes_without_counting_usage() {
     let before = test_index.view().cell_usage().expect("readable");
     let probe_account = bulkhead_model::AccountId::PROBE.value() - bulkhead_model::AccountId::FIRST;
     test_index.run_ok(put_account(probe_account, 1));
-    let bucket = test_index.bucket("probes", probe_account);
-    put_small(&mut test_index, bucket, "key", 1, 100);
+    let bucket = test_index.create_bucket("probes", probe_account);
+    put_inline(&mut test_index, bucket, "key", 1, 100);
     assert_eq!(test_index.view().cell_usage().expect("readable"), before);
-    assert_eq!(test_index.view().reserved_buckets().expect("readable"), [], "no certification clears it away");
+    assert_eq!(test_index.view().internal_account_buckets().expect("readable"), [], "no certification clears it away");
 }

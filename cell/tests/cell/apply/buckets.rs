@@ -4,12 +4,14 @@
 //! Settling a claim reports whether its bucket exists. If it does not, the claim is fenced: it can no longer create the
 //! bucket.
 
-use super::put_small;
+use super::put_inline;
 use bulkhead_cell_index::{
     bookkeeping::OutboxMessage,
     command::{Command, CommandResponse, Rejection},
     keys,
-    testing::{TestIndex, account, audit, create_bucket, create_upload, delete, delete_bucket, upload, usage},
+    testing::{
+        TestIndex, account, audit, create_bucket, create_upload, delete_bucket, delete_objects, upload_id, usage,
+    },
 };
 use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
 use bulkhead_model::ClaimId;
@@ -21,7 +23,7 @@ fn settle_claim(name: &str, claim: u64) -> Command {
 #[test]
 fn duplicate_bucket_name_is_rejected() {
     let mut test_index = TestIndex::new();
-    test_index.bucket("b", 1);
+    test_index.create_bucket("b", 1);
     assert_eq!(test_index.run_rejected(create_bucket("b", 1, 2)), Rejection::BucketAlreadyOwnedByYou);
     assert_eq!(test_index.run_rejected(create_bucket("b", 2, 2)), Rejection::BucketAlreadyExists);
     assert_eq!(test_index.run_rejected(create_bucket("c", 9, 2)), Rejection::NoSuchAccount);
@@ -30,10 +32,10 @@ fn duplicate_bucket_name_is_rejected() {
 #[test]
 fn only_empty_bucket_is_deleted_and_its_name_released() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    put_small(&mut test_index, bucket, "k", 1, 3);
+    let bucket = test_index.create_bucket("b", 1);
+    put_inline(&mut test_index, bucket, "k", 1, 3);
     assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::BucketNotEmpty);
-    test_index.run_ok(delete(bucket, &["k"]));
+    test_index.run_ok(delete_objects(bucket, &["k"]));
     assert_eq!(test_index.run_ok(delete_bucket(bucket, "b")), CommandResponse::BucketDeleted);
     assert_eq!(test_index.run_rejected(delete_bucket(bucket, "b")), Rejection::NoSuchBucket);
 
@@ -44,13 +46,13 @@ fn only_empty_bucket_is_deleted_and_its_name_released() {
     }
 
     assert_eq!(test_index.view().outbox_messages(10).expect("in-memory read"), vec![]);
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn recreated_bucket_gets_new_id() {
     let mut test_index = TestIndex::new();
-    let first_bucket = test_index.bucket("b", 1);
+    let first_bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(delete_bucket(first_bucket, "b"));
     let CommandResponse::BucketCreated { bucket } = test_index.run_ok(create_bucket("b", 2, 2)) else {
         panic!("not created")
@@ -62,13 +64,13 @@ fn recreated_bucket_gets_new_id() {
 #[test]
 fn claim_settled_as_absent_is_fenced_permanently() {
     let mut test_index = TestIndex::new();
-    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { exists: false });
+    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { bucket_exists: false });
     for claim in [4, 5] {
         assert_eq!(test_index.run_rejected(create_bucket("b", 1, claim)), Rejection::ClaimFenced);
     }
     test_index.run_ok(create_bucket("b", 1, 6));
-    assert_eq!(test_index.run_ok(settle_claim("b", 6)), CommandResponse::ClaimSettled { exists: true });
-    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { exists: false });
+    assert_eq!(test_index.run_ok(settle_claim("b", 6)), CommandResponse::ClaimSettled { bucket_exists: true });
+    assert_eq!(test_index.run_ok(settle_claim("b", 5)), CommandResponse::ClaimSettled { bucket_exists: false });
 }
 
 #[test]
@@ -82,10 +84,10 @@ fn older_claim_does_not_lower_fence() {
 #[test]
 fn claim_of_deleted_bucket_is_fenced() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     test_index.run_ok(delete_bucket(bucket, "b"));
     assert_eq!(test_index.run_rejected(create_bucket("b", 1, 1)), Rejection::ClaimFenced);
-    assert_eq!(test_index.run_ok(settle_claim("b", 1)), CommandResponse::ClaimSettled { exists: false });
+    assert_eq!(test_index.run_ok(settle_claim("b", 1)), CommandResponse::ClaimSettled { bucket_exists: false });
 }
 
 #[test]
@@ -93,26 +95,26 @@ fn buckets_per_account_are_limited() {
     let mut test_index = TestIndex::new();
     let max = bulkhead_cell_limits::BUCKETS_PER_ACCOUNT_MAX;
     for n in 0..max {
-        test_index.bucket(&format!("b{n}"), 1);
+        test_index.create_bucket(&format!("b{n}"), 1);
     }
     assert_eq!(test_index.run_rejected(create_bucket("one-more", 1, 1)), Rejection::TooManyBuckets { used: max, max });
-    test_index.bucket("one-more", 2);
+    test_index.create_bucket("one-more", 2);
 }
 
 #[test]
 fn uploads_of_deleted_bucket_are_removed_incrementally() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let rows = 3 * DROPPED_ROWS_PER_COMMAND as u64;
     for n in 0..rows / 2 {
-        test_index.run_ok(create_upload(bucket, "k", upload(n)));
-        let part = test_index.part(bucket, "k", upload(n), 1, 1, 10);
+        test_index.run_ok(create_upload(bucket, "k", upload_id(n)));
+        let part = test_index.build_put_part(bucket, "k", upload_id(n), 1, 1, 10);
         test_index.run_ok(part);
     }
 
     test_index.run_ok(delete_bucket(bucket, "b"));
     let totals = test_index.view().account_totals(account(1)).expect("in-memory read");
-    assert_eq!((totals.usage, totals.uploads), (usage(0, 0), 0));
+    assert_eq!((totals.usage, totals.upload_count), (usage(0, 0), 0));
 
     let mut previous_garbage_rows = 0;
     for _ in 0..4 {
@@ -133,6 +135,9 @@ fn uploads_of_deleted_bucket_are_removed_incrementally() {
         "every part's blob must have been released"
     );
 
-    assert_eq!(keys::meta::cell().get(&test_index.store).expect("in-memory read").expect("written").deleted_buckets, 0);
-    audit::audit(&test_index.store);
+    assert_eq!(
+        keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("written").deleted_bucket_count,
+        0
+    );
+    audit::assert_consistent(&test_index.store);
 }

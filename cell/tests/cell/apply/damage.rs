@@ -2,8 +2,8 @@
 //! page. A chunk's *name* identifies the same data in every copy, even though chunk ids differ between cells.
 
 use super::{
-    encryption::{account_key_encryption, create_key, key},
-    moves::{Copier, FEED_CONSUMER, target_cell},
+    encryption::{account_key, account_key_encryption, create_key_command},
+    moves::{AccountCopier, FEED_CONSUMER, target_cell},
 };
 use bulkhead_cell_admin::moves::{damage::names, export};
 use bulkhead_cell_chunks::ChunkId;
@@ -11,9 +11,9 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, PutObject},
     record::BucketId,
     testing::{
-        MIB, TestIndex, account, create_upload, delete, delete_bucket,
+        MIB, TestIndex, account, create_upload, delete_bucket, delete_objects,
         undo::{advance_time, with_undo_log},
-        upload,
+        upload_id,
     },
 };
 
@@ -21,7 +21,7 @@ use bulkhead_cell_index::{
 fn put(test_index: &mut TestIndex, bucket: BucketId, is_encrypted: bool) -> ChunkId {
     let put = PutObject {
         encryption: is_encrypted.then(|| account_key_encryption(1)),
-        ..test_index.large_put(bucket, "k", 1, MIB)
+        ..test_index.build_large_put(bucket, "k", 1, MIB)
     };
     let chunk = ChunkId { blob: put.layout.first_blob().expect("the object has a blob").into(), index: 0 };
     test_index.time = test_index.time.plus(std::time::Duration::from_secs(1));
@@ -34,15 +34,15 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
     for is_encrypted in [true, false] {
         let mut source = TestIndex::new();
         let mut destination = target_cell();
-        source.run_ok(create_key(1, key(1, "root")));
+        source.run_ok(create_key_command(1, account_key(1, "root")));
 
-        let bucket = source.bucket("one", 1);
+        let bucket = source.create_bucket("one", 1);
         source.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
         let chunks = [(); 2].map(|()| put(&mut source, bucket, is_encrypted));
         destination.time = source.time;
-        Copier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
+        AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
 
-        let page = export::page(&source.store, account(1), FEED_CONSUMER, Default::default())
+        let page = export::export_page(&source.store, account(1), FEED_CONSUMER, Default::default())
             .expect("the feed consumer is registered")
             .transfer_page;
         let later_chunk = put(&mut source, bucket, is_encrypted);
@@ -58,16 +58,17 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
                 (account(1), Some("one"), "k")
             );
 
-            let name = chunk_owner.name.clone().expect("a chunk of an object version has a name");
-            let copied_chunk =
-                names::find(&destination.store, account(1), &name).expect("in-memory read").expect("it was copied");
+            let name = chunk_owner.chunk_name.clone().expect("a chunk of an object version has a name");
+            let copied_chunk = names::find_chunk_id(&destination.store, account(1), &name)
+                .expect("in-memory read")
+                .expect("it was copied");
             assert_eq!(owner(&destination, copied_chunk), chunk_owner);
-            assert_eq!(names::find(&destination.store, account(2), &name).expect("in-memory read"), None);
+            assert_eq!(names::find_chunk_id(&destination.store, account(2), &name).expect("in-memory read"), None);
             assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [Some(chunk.blob)]);
         }
 
-        let name = owner(&source, later_chunk).name.expect("a chunk of an object version has a name");
-        assert_eq!(names::find(&destination.store, account(1), &name).expect("in-memory read"), None);
+        let name = owner(&source, later_chunk).chunk_name.expect("a chunk of an object version has a name");
+        assert_eq!(names::find_chunk_id(&destination.store, account(1), &name).expect("in-memory read"), None);
         assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [None]);
     }
 }
@@ -75,57 +76,57 @@ fn each_version_maps_to_its_own_chunk_in_copy_and_backup() {
 #[test]
 fn chunk_of_deleted_object_has_no_owner() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     let chunk = put(&mut test_index, bucket, false);
     let owner = names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced");
     assert_eq!(owner.version_id.as_deref(), Some("null"));
-    test_index.run_ok(delete(bucket, &["k"]));
+    test_index.run_ok(delete_objects(bucket, &["k"]));
     assert_eq!(names::find_owner(&test_index.store, chunk).expect("in-memory read"), None);
 }
 
 #[test]
 fn chunk_keeps_its_name_in_undo_log_of_deleted_bucket() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     let chunk = put(&mut test_index, bucket, false);
     let original_owner = names::find_owner(&test_index.store, chunk).expect("in-memory read").expect("referenced");
     advance_time(&mut test_index);
-    test_index.run_ok(delete(bucket, &["k"]));
+    test_index.run_ok(delete_objects(bucket, &["k"]));
     test_index.run_ok(delete_bucket(bucket, "one"));
 
-    let name = original_owner.name.clone().expect("a chunk of an object version has a name");
+    let name = original_owner.chunk_name.clone().expect("a chunk of an object version has a name");
     assert_eq!(
         names::find_owner(&test_index.store, chunk).expect("in-memory read"),
         Some(names::ChunkOwner { version_id: None, ..original_owner })
     );
-    assert_eq!(names::find(&test_index.store, account(1), &name).expect("in-memory read"), Some(chunk));
+    assert_eq!(names::find_chunk_id(&test_index.store, account(1), &name).expect("in-memory read"), Some(chunk));
 }
 
 #[test]
 fn chunk_of_part_is_found_in_copy_and_backup() {
     let mut source = TestIndex::new();
     let mut destination = target_cell();
-    source.run_ok(create_key(1, key(1, "root")));
+    source.run_ok(create_key_command(1, account_key(1, "root")));
 
-    let bucket = source.bucket("one", 1);
-    let mut create_command = create_upload(bucket, "k", upload(1));
+    let bucket = source.create_bucket("one", 1);
+    let mut create_command = create_upload(bucket, "k", upload_id(1));
     let Command::CreateUpload { encryption, .. } = &mut create_command else { panic!("expected CreateUpload") };
     *encryption = Some(account_key_encryption(1));
     source.run_ok(create_command);
 
-    let part = source.part(bucket, "k", upload(1), 1, 1, MIB);
+    let part = source.build_put_part(bucket, "k", upload_id(1), 1, 1, MIB);
     let Command::PutPart { part: stored_part, .. } = &part else { panic!("expected PutPart") };
     let chunk = ChunkId { blob: stored_part.segments[0].blob.into(), index: 0 };
     source.run_ok(part);
     destination.time = source.time;
-    Copier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
+    AccountCopier::start(&mut source, &mut destination, 1, None).catch_up(&source, &mut destination);
 
     let chunk_owner = names::find_owner(&source.store, chunk).expect("in-memory read").expect("referenced");
-    let name = chunk_owner.name.clone().expect("the part is encrypted");
+    let name = chunk_owner.chunk_name.clone().expect("the part is encrypted");
     let copied_chunk =
-        names::find(&destination.store, account(1), &name).expect("in-memory read").expect("it was copied");
+        names::find_chunk_id(&destination.store, account(1), &name).expect("in-memory read").expect("it was copied");
     assert_eq!(names::find_owner(&destination.store, copied_chunk).expect("in-memory read"), Some(chunk_owner));
-    let page = export::page(&source.store, account(1), FEED_CONSUMER, Default::default())
+    let page = export::export_page(&source.store, account(1), FEED_CONSUMER, Default::default())
         .expect("the feed consumer is registered")
         .transfer_page;
     assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [Some(chunk.blob)]);

@@ -1,16 +1,16 @@
 //! Tests the index commands for account keys, root keys and encrypted objects.
 
-use super::{locked_bucket, put_large};
+use super::{create_object_lock_bucket, put_chunked};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::{BucketChange, Command, CommandResponse, DeleteObject, ObjectChange, PutObject, Rejection},
     encryption::{
-        AccountKey, AccountKeyId, DefaultEncryption, DefaultKey, EncryptObject, Encryption, KeyCommand, KeyKind,
+        AccountKey, AccountKeyCommand, AccountKeyId, DefaultEncryption, DefaultKey, EncryptObject, Encryption, KeyKind,
         RootKeyName, RootKeys,
     },
     keys,
     record::{BlobId, BucketId, Layout, Object},
-    testing::{MIB, TestIndex, account, create_upload, delete_bucket, upload},
+    testing::{MIB, TestIndex, account, create_upload, delete_bucket, upload_id},
     version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_model::Timestamp;
@@ -19,12 +19,16 @@ fn root(name: &str) -> RootKeyName {
     RootKeyName(name.into())
 }
 
-pub fn key(id: u8, wrapped_by: &str) -> AccountKey {
-    AccountKey { id: AccountKeyId([id; 8]), root: root(wrapped_by), wrapped: wrapped_by.as_bytes().to_vec().into() }
+pub fn account_key(id: u8, wrapped_by: &str) -> AccountKey {
+    AccountKey {
+        id: AccountKeyId([id; 8]),
+        root_key_name: root(wrapped_by),
+        wrapped_key: wrapped_by.as_bytes().to_vec().into(),
+    }
 }
 
-pub fn create_key(n: u64, key: AccountKey) -> Command {
-    Command::Key(KeyCommand::Create { account: account(n), key })
+pub fn create_key_command(n: u64, key: AccountKey) -> Command {
+    Command::EncryptionKey(AccountKeyCommand::Create { account: account(n), key })
 }
 
 pub fn account_key_encryption(id: u8) -> Encryption {
@@ -36,14 +40,14 @@ fn stored_key(test_index: &TestIndex, n: u64) -> Option<AccountKey> {
 }
 
 fn encrypted_put(test_index: &mut TestIndex, bucket: BucketId, id: u8, len: u64) -> PutObject {
-    PutObject { encryption: Some(account_key_encryption(id)), ..test_index.large_put(bucket, "k", 1, len) }
+    PutObject { encryption: Some(account_key_encryption(id)), ..test_index.build_large_put(bucket, "k", 1, len) }
 }
 
 /// Returns an index in which account 1 has key 1 and a bucket with object lock.
 fn index_with_locked_bucket() -> (TestIndex, BucketId) {
     let mut test_index = TestIndex::new();
-    let bucket = locked_bucket(&mut test_index, "one", 1);
-    test_index.run_ok(create_key(1, key(1, "a")));
+    let bucket = create_object_lock_bucket(&mut test_index, "one", 1);
+    test_index.run_ok(create_key_command(1, account_key(1, "a")));
     (test_index, bucket)
 }
 
@@ -61,42 +65,45 @@ fn current_object(test_index: &TestIndex, bucket: BucketId) -> Object {
 #[test]
 fn account_key_is_never_replaced() {
     let (mut test_index, _) = index_with_locked_bucket();
-    test_index.run_ok(create_key(1, key(2, "a")));
-    test_index.run_ok(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(2, "a")), (account(2), key(3, "a"))])));
-    assert_eq!((stored_key(&test_index, 1), stored_key(&test_index, 2)), (Some(key(1, "a")), None));
-    assert_eq!(test_index.run_rejected(create_key(3, key(4, "a"))), Rejection::NoSuchAccount);
+    test_index.run_ok(create_key_command(1, account_key(2, "a")));
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![
+        (account(1), account_key(2, "a")),
+        (account(2), account_key(3, "a")),
+    ])));
+    assert_eq!((stored_key(&test_index, 1), stored_key(&test_index, 2)), (Some(account_key(1, "a")), None));
+    assert_eq!(test_index.run_rejected(create_key_command(3, account_key(4, "a"))), Rejection::NoSuchAccount);
 }
 
 #[test]
 fn data_encrypted_with_wrong_key_is_rejected() {
     let (mut test_index, bucket) = index_with_locked_bucket();
-    let bucket_without_key = test_index.bucket("two", 2);
+    let bucket_without_key = test_index.create_bucket("two", 2);
     for (bucket, id) in [(bucket, 2), (bucket_without_key, 1)] {
         let put = encrypted_put(&mut test_index, bucket, id, 5);
-        assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::KeysChanged);
-        let mut create = create_upload(bucket, "k", upload(1));
+        assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::EncryptionKeysChanged);
+        let mut create = create_upload(bucket, "k", upload_id(1));
         if let Command::CreateUpload { encryption, .. } = &mut create {
             *encryption = Some(account_key_encryption(id));
         }
-        assert_eq!(test_index.run_rejected(create), Rejection::KeysChanged);
+        assert_eq!(test_index.run_rejected(create), Rejection::EncryptionKeysChanged);
     }
 }
 
 #[test]
 fn write_unaware_of_bucket_default_key_is_rejected() {
     let (mut test_index, bucket) = index_with_locked_bucket();
-    let default = Some(DefaultEncryption { key: DefaultKey::Named(None), bucket_key: false });
+    let default = Some(DefaultEncryption { key: DefaultKey::Named(None), uses_bucket_key: false });
     let change = BucketChange::Encryption { default, allows_customer_keys: None };
     let put_without_default_key = |test_index: &mut TestIndex| PutObject {
-        assumes_no_default_key: true,
+        assumes_no_default_kms_key: true,
         ..encrypted_put(test_index, bucket, 1, 5)
     };
 
     let put_before_change = put_without_default_key(&mut test_index);
     test_index.run_ok(Command::PutObject(put_before_change));
     test_index.run_ok(Command::ChangeBucket { bucket, change });
-    for put in [put_without_default_key(&mut test_index), test_index.large_put(bucket, "k", 1, 5)] {
-        assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::KeysChanged);
+    for put in [put_without_default_key(&mut test_index), test_index.build_large_put(bucket, "k", 1, 5)] {
+        assert_eq!(test_index.run_rejected(Command::PutObject(put)), Rejection::EncryptionKeysChanged);
     }
 
     let explicitly_encrypted = encrypted_put(&mut test_index, bucket, 1, 5);
@@ -117,7 +124,7 @@ fn usage_counts_plaintext_and_blobs_count_ciphertext() {
     assert_eq!(keys::blobs::row(blob).get(&test_index.store).expect("in-memory read"), Some(expected_state));
 
     let put_without_auth_tag =
-        PutObject { encryption: Some(account_key_encryption(1)), ..test_index.inline_put(bucket, "small", 1, 5) };
+        PutObject { encryption: Some(account_key_encryption(1)), ..test_index.build_inline_put(bucket, "small", 1, 5) };
     assert_eq!(test_index.run_rejected(Command::PutObject(put_without_auth_tag)), Rejection::BadDigest);
 }
 
@@ -137,7 +144,7 @@ fn account_key_is_deleted_only_after_locks_expire() {
     };
 
     assert_eq!(purge(&mut test_index), Err(Rejection::AccountNotEmpty { buckets: 1 }));
-    assert_eq!(stored_key(&test_index, 1), Some(key(1, "a")));
+    assert_eq!(stored_key(&test_index, 1), Some(account_key(1, "a")));
     test_index.time = retain_until;
     assert_eq!((purge(&mut test_index), stored_key(&test_index, 1)), (Ok(CommandResponse::Ok), None));
 }
@@ -148,30 +155,31 @@ fn old_root_key_cannot_wrap_new_keys_and_is_kept_until_retired() {
     let roots = |test_index: &TestIndex| {
         test_index.view().root_keys().expect("in-memory read").expect("the first key has set it")
     };
-    test_index.run_ok(Command::Key(KeyCommand::UseRoot(root("b"))));
-    assert_eq!(test_index.run_rejected(create_key(2, key(2, "a"))), Rejection::KeysChanged);
-    test_index.run_ok(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "b"))])));
-    assert_eq!(stored_key(&test_index, 1), Some(key(1, "b")));
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root("b"))));
+    assert_eq!(test_index.run_rejected(create_key_command(2, account_key(2, "a"))), Rejection::EncryptionKeysChanged);
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "b"))])));
+    assert_eq!(stored_key(&test_index, 1), Some(account_key(1, "b")));
 
     // A former leader reports the end of a rotation after a newer rotation has started.
     let earlier_revision = roots(&test_index).revision;
-    test_index.run_ok(Command::Key(KeyCommand::UseRoot(root("c"))));
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(root("c"))));
     assert_eq!(
-        test_index.run_rejected(Command::Key(KeyCommand::Retire { revision: earlier_revision })),
-        Rejection::KeysChanged
+        test_index
+            .run_rejected(Command::EncryptionKey(AccountKeyCommand::RetireOldRootKeys { revision: earlier_revision })),
+        Rejection::EncryptionKeysChanged
     );
 
-    let stale_rewrap = Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "b"))]));
-    assert_eq!(test_index.run_rejected(stale_rewrap), Rejection::KeysChanged);
+    let stale_rewrap = Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "b"))]));
+    assert_eq!(test_index.run_rejected(stale_rewrap), Rejection::EncryptionKeysChanged);
     assert_eq!(roots(&test_index), RootKeys { current: root("c"), retiring: vec![root("b"), root("a")], revision: 3 });
-    test_index.run_ok(Command::Key(KeyCommand::Retire { revision: 3 }));
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::RetireOldRootKeys { revision: 3 }));
     assert_eq!(roots(&test_index).retiring, []);
 }
 
 #[test]
 fn existing_version_is_encrypted_in_place_unless_replaced() {
     let (mut test_index, bucket) = index_with_locked_bucket();
-    put_large(&mut test_index, bucket, "k", 1, 5);
+    put_chunked(&mut test_index, bucket, "k", 1, 5);
     lock_object(&mut test_index, bucket);
 
     let before = current_object(&test_index, bucket);
@@ -181,7 +189,8 @@ fn existing_version_is_encrypted_in_place_unless_replaced() {
         let key = "k".into();
         let layout = Layout::Segments(test_index.new_segments(len));
         let encryption = account_key_encryption(1);
-        let command = EncryptObject { bucket, key, version, replaces: replaced_blob, layout, body: None, encryption };
+        let command =
+            EncryptObject { bucket, key, version, expected_first_blob: replaced_blob, layout, body: None, encryption };
         test_index.run(Command::EncryptObject(Box::new(command)))
     };
 

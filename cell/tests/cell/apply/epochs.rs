@@ -5,7 +5,7 @@ use bulkhead_cell_index::{
     record::UploadEpoch,
     testing::TestIndex,
 };
-use bulkhead_cell_limits::EPOCHS_PER_NODE_MAX;
+use bulkhead_cell_limits::UPLOAD_EPOCHS_PER_NODE_MAX;
 use bulkhead_model::NodeId;
 
 fn opened_epoch(response: &CommandResponse) -> UploadEpoch {
@@ -21,34 +21,34 @@ fn rotate(
     last_epoch_to_close: UploadEpoch,
     keep: &[UploadEpoch],
 ) -> UploadEpoch {
-    opened_epoch(&test_index.run_ok(Command::RotateEpoch {
+    opened_epoch(&test_index.run_ok(Command::RotateUploadEpoch {
         node: NodeId(node),
-        to: last_epoch_to_close,
-        keep: keep.to_vec(),
+        close_up_to: last_epoch_to_close,
+        keep_open: keep.to_vec(),
     }))
 }
 
 fn open_epochs(test_index: &TestIndex) -> Vec<u64> {
-    let open = test_index.view().open_epochs().expect("in-memory read");
+    let open = test_index.view().open_upload_epochs().expect("in-memory read");
     open.into_iter().map(|(epoch, _)| epoch.0).collect()
 }
 
 #[test]
 fn rotation_keeps_epochs_in_use_and_closes_the_rest() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let first_epoch = test_index.epoch;
-    let slow_put = test_index.large_put(bucket, "slow", 1, 100);
+    let slow_put = test_index.build_large_put(bucket, "slow", 1, 100);
     let second_epoch = rotate(&mut test_index, 1, first_epoch, &[first_epoch]);
     test_index.epoch = second_epoch;
 
-    let late_put = test_index.large_put(bucket, "late", 1, 100);
+    let late_put = test_index.build_large_put(bucket, "late", 1, 100);
     let third_epoch = rotate(&mut test_index, 1, second_epoch, &[first_epoch]);
     assert_eq!(open_epochs(&test_index), [first_epoch.0, third_epoch.0]);
     test_index.run_ok(Command::PutObject(slow_put));
 
     let rejection = test_index.run_rejected(Command::PutObject(late_put));
-    assert!(matches!(rejection, Rejection::EpochClosed { blob } if blob.epoch == second_epoch), "{rejection:?}");
+    assert!(matches!(rejection, Rejection::UploadEpochClosed { blob } if blob.epoch == second_epoch), "{rejection:?}");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn delayed_rotation_does_not_close_newer_epochs() {
 #[test]
 fn node_closes_only_own_epochs_and_restart_closes_all_of_them() {
     let mut test_index = TestIndex::new();
-    let node_2_epoch = opened_epoch(&test_index.run_ok(Command::OpenEpoch { node: NodeId(2) }));
+    let node_2_epoch = opened_epoch(&test_index.run_ok(Command::OpenUploadEpoch { node: NodeId(2) }));
     let first_epoch = test_index.epoch;
     let node_1_epoch = rotate(&mut test_index, 1, first_epoch, &[first_epoch]);
     rotate(&mut test_index, 2, node_1_epoch, &[]);
@@ -74,30 +74,30 @@ fn node_closes_only_own_epochs_and_restart_closes_all_of_them() {
         "{node_2_epoch:?} is closed, those of node 1 are not"
     );
 
-    let epoch_after_restart = opened_epoch(&test_index.run_ok(Command::OpenEpoch { node: NodeId(1) }));
+    let epoch_after_restart = opened_epoch(&test_index.run_ok(Command::OpenUploadEpoch { node: NodeId(1) }));
     assert_eq!(open_epochs(&test_index), [node_1_epoch.0 + 1, epoch_after_restart.0]);
 }
 
 #[test]
 fn explicitly_closed_epoch_stays_closed() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    let late_put = test_index.large_put(bucket, "k", 1, 100);
+    let bucket = test_index.create_bucket("b", 1);
+    let late_put = test_index.build_large_put(bucket, "k", 1, 100);
     let epoch = test_index.epoch;
     for _ in 0..2 {
-        assert_eq!(test_index.run_ok(Command::CloseEpochs { epochs: vec![epoch] }), CommandResponse::Ok);
+        assert_eq!(test_index.run_ok(Command::CloseUploadEpochs { epochs: vec![epoch] }), CommandResponse::Ok);
     }
-    assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::EpochClosed { .. }));
+    assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::UploadEpochClosed { .. }));
 }
 
 #[test]
 fn open_epochs_per_node_are_limited() {
     let mut test_index = TestIndex::new();
     let mut epochs = vec![test_index.epoch];
-    for _ in 0..EPOCHS_PER_NODE_MAX + 5 {
+    for _ in 0..UPLOAD_EPOCHS_PER_NODE_MAX + 5 {
         let newest = *epochs.last().expect("the list is not empty");
         epochs.push(rotate(&mut test_index, 1, newest, &epochs));
     }
-    assert_eq!(open_epochs(&test_index).len(), EPOCHS_PER_NODE_MAX);
+    assert_eq!(open_epochs(&test_index).len(), UPLOAD_EPOCHS_PER_NODE_MAX);
     assert_eq!(open_epochs(&test_index).last(), epochs.last().map(|epoch| &epoch.0), "the oldest are closed");
 }

@@ -2,48 +2,47 @@
 //! receives a bucket's events through a temporary queue for as long as it renews its lease.
 
 use super::{
-    bucket_id,
-    moves::{Copier, order, target_cell},
-    put_small,
-    replicas::replicated_bucket,
+    bucket_id, create_versioned_bucket,
+    moves::{AccountCopier, order_command, target_cell},
+    put_inline,
+    replicas::create_replicated_bucket,
     rewinds::{set_rules, try_expire},
     unsent::store_unsent,
-    versioned_bucket,
 };
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Envelope, Rejection},
+    command::{BucketChange, Command, CommandEnvelope, Rejection},
     feed::RowChange,
     format,
     identity::IdentityChange,
     keys::{self, tags::AccountTag},
     move_state::ImportPage,
-    notification::{Filter, Kind, ListenCommand, Notifications, OriginalRule, Rule},
-    queue::{Body, Destination, Message, Queue, QueueId, command::QueueRejection, read},
-    record::{BucketId, Layout, Object, Settings},
-    replication::{self, IncomingVersion, ReplicationCommand, Status, StatusUpdate},
+    notification::{EventFilter, Kind, ListenCommand, NotificationRule, NotificationRules, OriginalRule},
+    queue::{Message, MessageBody, MessageDestination, Queue, QueueId, command::QueueRejection, read},
+    record::{AccountSettingsRecord, BucketId, Layout, Object},
+    replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
     testing::{
-        START, TestIndex, account, delete, delete_bucket,
-        undo::{advance_time, run_rewind, whole_account, with_undo_log},
+        START_TIME, TestIndex, account, delete_bucket, delete_objects,
+        undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
     },
     version::{VersionAttributes, VersionId},
 };
 use bulkhead_cell_limits::notifications::{LISTENER_LEASE, LISTENERS_PER_ACCOUNT_MAX};
 use bulkhead_model::{Epoch, blueprint::Capacity};
-use bulkhead_raft_store::{Machine as _, Mutation};
-use bulkhead_transfer::Order;
+use bulkhead_raft_store::{Mutation, StateMachine as _};
+use bulkhead_transfer::PresenceOrder;
 
-fn all_events_filter() -> Filter {
-    Filter { kinds: Kind::ALL.to_vec(), ..Filter::default() }
+fn all_events_filter() -> EventFilter {
+    EventFilter { kinds: Kind::ALL.to_vec(), ..EventFilter::default() }
 }
 
 fn add_rule(test_index: &mut TestIndex, bucket: BucketId) {
-    let rule = Rule {
+    let rule = NotificationRule {
         id: "r".into(),
-        destination: Destination::Queue("q".into()),
+        destination: MessageDestination::Queue("q".into()),
         filter: all_events_filter(),
         original: OriginalRule::default(),
     };
-    let change = BucketChange::Notifications { rules: Notifications(vec![rule]), sends_test: false };
+    let change = BucketChange::Notifications { rules: NotificationRules(vec![rule]), sends_test_event: false };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
 }
 
@@ -51,7 +50,7 @@ fn add_rule(test_index: &mut TestIndex, bucket: BucketId) {
 pub(super) fn subscribe(test_index: &mut TestIndex, bucket: BucketId) {
     let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
     let changes =
-        vec![IdentityChange::Queue { name: "q".into(), queue: Some(Queue::new("q".into(), QueueId(1), START)) }];
+        vec![IdentityChange::Queue { name: "q".into(), queue: Some(Queue::new("q".into(), QueueId(1), START_TIME)) }];
     test_index.run_ok(Command::ChangeIdentities { account: account(1), revision, changes });
     add_rule(test_index, bucket);
 }
@@ -63,7 +62,7 @@ pub(super) fn events(test_index: &TestIndex) -> Vec<String> {
     for (_, message) in
         read::rows::<Message>(&test_index.store, &[AccountTag::Message as u8], &[], usize::MAX).expect("in-memory read")
     {
-        let Body::Event(event) = message.body else { panic!("the queue should contain only events") };
+        let MessageBody::Event(event) = message.body else { panic!("the queue should contain only events") };
         assert!(std::mem::replace(&mut last_sequencer, event.sequencer) < event.sequencer);
         events.extend(event.object.map(|object| format!("{:?} {}", object.kind, object.key)));
     }
@@ -78,14 +77,14 @@ fn listen(id: u64, command: ListenCommand) -> Command {
 #[test]
 fn retried_and_rejected_commands_emit_no_events() {
     let mut test_index = TestIndex::with_capacity(Capacity::storage_only(1 << 30, 1_000, 100));
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     subscribe(&mut test_index, bucket);
 
-    let put = Command::PutObject(test_index.inline_put(bucket, "a", 1, 5));
+    let put = Command::PutObject(test_index.build_inline_put(bucket, "a", 1, 5));
     assert_eq!(test_index.run_with_request_id(7, put.clone()), test_index.run_with_request_id(7, put));
-    let too_large = test_index.large_put(bucket, "b", 1, 2 << 30);
+    let too_large = test_index.build_large_put(bucket, "b", 1, 2 << 30);
     test_index.run_rejected(Command::PutObject(too_large));
-    test_index.run_ok(delete(bucket, &["missing", "a", "a"]));
+    test_index.run_ok(delete_objects(bucket, &["missing", "a", "a"]));
     assert_eq!(events(&test_index), ["Put a", "Deleted a"]);
 }
 
@@ -93,10 +92,13 @@ fn retried_and_rejected_commands_emit_no_events() {
 fn lifecycle_rules_have_their_own_event_types() {
     for (is_versioned, expected) in [(false, "Expired a"), (true, "ExpiredByMarker a")] {
         let mut test_index = TestIndex::new();
-        let bucket =
-            if is_versioned { versioned_bucket(&mut test_index, "one", 1) } else { test_index.bucket("one", 1) };
+        let bucket = if is_versioned {
+            create_versioned_bucket(&mut test_index, "one", 1)
+        } else {
+            test_index.create_bucket("one", 1)
+        };
         subscribe(&mut test_index, bucket);
-        put_small(&mut test_index, bucket, "a", 1, 5);
+        put_inline(&mut test_index, bucket, "a", 1, 5);
         set_rules(&mut test_index, bucket, &["a"]);
         assert!(try_expire(&mut test_index, "one", "a"));
         assert_eq!(events(&test_index), ["Put a", expected]);
@@ -106,24 +108,30 @@ fn lifecycle_rules_have_their_own_event_types() {
 #[test]
 fn retried_replication_restore_and_merge_emit_one_event_each() {
     let mut test_index = TestIndex::new();
-    let bucket = replicated_bucket(&mut test_index);
-    put_small(&mut test_index, bucket, "a", 1, 5);
+    let bucket = create_replicated_bucket(&mut test_index);
+    put_inline(&mut test_index, bucket, "a", 1, 5);
     subscribe(&mut test_index, bucket);
 
     let object = test_index.view().object(bucket, "a").expect("in-memory read").expect("it was written");
     let mut copy_object =
         || format::encode(&Object { layout: Layout::Segments(test_index.new_segments(5)), ..object.clone() }).into();
-    let receive =
-        |key: &str, version| Command::Replica(ReplicationCommand::Receive { bucket, key: key.into(), version });
+    let receive = |key: &str, version| {
+        Command::Replication(ReplicationCommand::StoreVersion { bucket, key: key.into(), version })
+    };
     let version = object.version().id;
-    let revision = replication::revision(&VersionAttributes::default());
-    let versions = vec![StatusUpdate { key: "a".into(), version, revision, status: Some(Status::Failed) }];
+    let revision = replication::attributes_hash(&VersionAttributes::default());
+    let versions = vec![ReplicationStatusUpdate {
+        key: "a".into(),
+        version,
+        attributes_hash: revision,
+        status: Some(ReplicationStatus::Failed),
+    }];
 
     let commands = [
-        receive("replica", IncomingVersion::ReplicaKeepingHold { object: copy_object(), body: None }),
-        receive("replica", IncomingVersion::Marker(VersionId::new(START, 9))),
-        receive("restored", IncomingVersion::Restored { object: copy_object(), body: None, started_at: START }),
-        Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions }),
+        receive("replica", IncomingVersion::ReplicaKeepingLegalHold { object: copy_object(), body: None }),
+        receive("replica", IncomingVersion::DeleteMarker(VersionId::new(START_TIME, 9))),
+        receive("restored", IncomingVersion::Restored { object: copy_object(), body: None, started_at: START_TIME }),
+        Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions }),
         store_unsent(&mut test_index, ("one", "merged"), &object, None),
     ];
 
@@ -141,15 +149,15 @@ fn retried_replication_restore_and_merge_emit_one_event_each() {
 #[test]
 fn rewind_keeps_notification_rules_and_emits_events() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("one", 1);
-    put_small(&mut test_index, bucket, "a", 1, 5);
+    let bucket = test_index.create_bucket("one", 1);
+    put_inline(&mut test_index, bucket, "a", 1, 5);
 
     let rewind_point = advance_time(&mut test_index);
-    test_index.run_ok(delete(bucket, &["a"]));
-    put_small(&mut test_index, bucket, "b", 1, 5);
+    test_index.run_ok(delete_objects(bucket, &["a"]));
+    put_inline(&mut test_index, bucket, "b", 1, 5);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Tags(vec![("t".into(), "v".into())]) });
     subscribe(&mut test_index, bucket);
-    run_rewind(&mut test_index, whole_account(rewind_point));
+    run_rewind(&mut test_index, whole_account_scope(rewind_point));
     assert_eq!(events(&test_index), ["Put a", "Deleted b"]);
 }
 
@@ -158,21 +166,21 @@ fn import_emits_no_events_and_rules_apply_without_queue() {
     for has_queue in [true, false] {
         let mut test_index = TestIndex::new();
         let mut destination = target_cell();
-        let bucket = test_index.bucket("one", 1);
-        put_small(&mut test_index, bucket, "old", 1, 5);
+        let bucket = test_index.create_bucket("one", 1);
+        put_inline(&mut test_index, bucket, "old", 1, 5);
         if has_queue {
             subscribe(&mut test_index, bucket)
         } else {
             add_rule(&mut test_index, bucket)
         }
 
-        Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-        destination.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
-        destination.run_ok(delete(bucket_id(&destination, "one"), &["old"]));
+        AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+        destination.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+        destination.run_ok(delete_objects(bucket_id(&destination, "one"), &["old"]));
 
         let activity =
             keys::queues::activity(account(1), "").get(&destination.store).expect("in-memory read").unwrap_or_default();
-        assert_eq!((events(&destination).len(), activity.dropped), if has_queue { (1, 0) } else { (0, 1) });
+        assert_eq!((events(&destination).len(), activity.dropped_count), if has_queue { (1, 0) } else { (0, 1) });
     }
 }
 
@@ -180,16 +188,16 @@ fn import_emits_no_events_and_rules_apply_without_queue() {
 fn notification_rows_are_never_exposed_to_older_builds() {
     for has_rules in [false, true] {
         let mut test_index = TestIndex::new();
-        let bucket = test_index.bucket("one", 1);
+        let bucket = test_index.create_bucket("one", 1);
         if has_rules {
             add_rule(&mut test_index, bucket);
         }
 
-        let envelope = Envelope {
-            time: START,
-            request: None,
+        let envelope = CommandEnvelope {
+            proposed_at: START_TIME,
+            request_id: None,
             routed_epoch: None,
-            cause: None,
+            request_details: None,
             command: delete_bucket(bucket, "one"),
         };
 
@@ -202,25 +210,25 @@ fn notification_rows_are_never_exposed_to_older_builds() {
     let rules = keys::buckets::notifications(BucketId(1));
     let message = keys::queues::message(account(1), 1);
     for (family, key) in [(rules.family, rules.key), (message.family, message.key)] {
-        let rows = vec![RowChange { family: family.index, key: key.into(), value: None }];
-        assert_eq!(ImportPage { rows, ..ImportPage::default() }.formats().max(), Some(format::V14));
+        let rows = vec![RowChange { family_index: family.index, key: key.into(), value: None }];
+        assert_eq!(ImportPage { rows, ..ImportPage::default() }.required_formats().max(), Some(format::V14));
     }
 }
 
 #[test]
 fn listeners_are_bounded_and_expire_with_their_leases() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     let open = |id| listen(id, ListenCommand::Open(bucket, all_events_filter()));
     (0..LISTENERS_PER_ACCOUNT_MAX).for_each(|id| drop(test_index.run_ok(open(id))));
     assert_eq!(test_index.run_rejected(open(99)), Rejection::TooManyFeedConsumers { max: LISTENERS_PER_ACCOUNT_MAX });
-    test_index.time = START.plus(LISTENER_LEASE);
+    test_index.time = START_TIME.plus(LISTENER_LEASE);
     test_index.run_ok(listen(0, ListenCommand::Renew));
-    test_index.run_ok(Command::Tick { after: 0 });
+    test_index.run_ok(Command::Tick { previous_tick: 0 });
     assert_eq!(test_index.run_rejected(listen(1, ListenCommand::Renew)), Rejection::Queue(QueueRejection::NoSuchQueue));
-    put_small(&mut test_index, bucket, "a", 1, 5);
+    put_inline(&mut test_index, bucket, "a", 1, 5);
     test_index.run_ok(listen(0, ListenCommand::Close));
-    put_small(&mut test_index, bucket, "b", 1, 5);
+    put_inline(&mut test_index, bucket, "b", 1, 5);
     assert_eq!(events(&test_index), ["Put a"]);
     assert_eq!(read::queues(&test_index.store, account(1)).expect("in-memory read"), []);
 }
@@ -228,16 +236,16 @@ fn listeners_are_bounded_and_expire_with_their_leases() {
 #[test]
 fn lagging_listener_loses_lease_before_quota_is_exhausted() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     test_index.run_ok(Command::PutSettings {
         account: account(1),
-        settings: Settings { version: 1, bytes: Some(20_000), ..Settings::default() },
+        settings: AccountSettingsRecord { version: 1, bytes_max: Some(20_000), ..AccountSettingsRecord::default() },
     });
 
     test_index.run_ok(listen(0, ListenCommand::Open(bucket, all_events_filter())));
-    put_small(&mut test_index, bucket, &"k".repeat(1_000), 1, 5);
+    put_inline(&mut test_index, bucket, &"k".repeat(1_000), 1, 5);
     assert!(matches!(
         test_index.run_rejected(listen(0, ListenCommand::Renew)),
-        Rejection::Queue(QueueRejection::AccountFull { .. })
+        Rejection::Queue(QueueRejection::AccountQuotaExceeded { .. })
     ));
 }

@@ -1,6 +1,6 @@
 //! Tests change feeds and bucket digests: which entries each feed consumer receives, and how long the entries are kept.
 
-use super::put_small;
+use super::put_inline;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     copy,
@@ -17,7 +17,7 @@ pub(super) fn register_consumer(test_index: &mut TestIndex, account_number: u64,
     match test_index
         .run_ok(Command::Feed(FeedCommand::AddConsumer { account: account(account_number), consumer: consumer.into() }))
     {
-        CommandResponse::ConsumerAdded { next: next_position } => next_position,
+        CommandResponse::ConsumerAdded { next_entry: next_position } => next_position,
         other => panic!("expected Following, got {other:?}"),
     }
 }
@@ -33,7 +33,7 @@ pub(super) fn digests(test_index: &mut TestIndex, account_number: u64) -> BTreeM
         while test_index.run_ok(Command::Feed(FeedCommand::ExtendDigest { bucket: id }))
             != (CommandResponse::DigestProgress { is_complete: true })
         {}
-        feed::digest(&test_index.store, id).expect("in-memory read").expect("it is kept")
+        feed::bucket_digest(&test_index.store, id).expect("in-memory read").expect("it is kept")
     };
     buckets.into_iter().map(|(name, bucket)| (name, digest(bucket.id))).collect()
 }
@@ -41,11 +41,11 @@ pub(super) fn digests(test_index: &mut TestIndex, account_number: u64) -> BTreeM
 #[test]
 fn feed_contains_only_changes_of_its_account() {
     let mut test_index = TestIndex::new();
-    let followed_bucket = test_index.bucket("mine", 1);
-    let other_bucket = test_index.bucket("theirs", 2);
+    let followed_bucket = test_index.create_bucket("mine", 1);
+    let other_bucket = test_index.create_bucket("theirs", 2);
     let next_position = register_consumer(&mut test_index, 1, "f");
-    let followed_put = test_index.inline_put(followed_bucket, "k", 1, 3);
-    let other_put = test_index.inline_put(other_bucket, "k", 1, 3);
+    let followed_put = test_index.build_inline_put(followed_bucket, "k", 1, 3);
+    let other_put = test_index.build_inline_put(other_bucket, "k", 1, 3);
     test_index.run_ok(Command::PutObject(other_put));
     assert_eq!(read(&test_index, 1, next_position), FeedPage::Entries(Vec::new()));
     test_index.run_ok(Command::PutObject(followed_put));
@@ -55,22 +55,26 @@ fn feed_contains_only_changes_of_its_account() {
     };
     let key = keys::objects::row(followed_bucket, "k").key;
     assert_eq!(entries.iter().map(|(_, entry)| entry.rows[0].key.to_vec()).collect::<Vec<_>>(), [key]);
-    assert_eq!(read(&test_index, 2, 1), FeedPage::Behind);
+    assert_eq!(read(&test_index, 2, 1), FeedPage::EntriesLost);
 }
 
 #[test]
 fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let slow_position = register_consumer(&mut test_index, 1, "slow");
     let fast_position = register_consumer(&mut test_index, 1, "fast");
     assert_eq!(slow_position, fast_position);
     for etag_byte in 1..=3 {
-        put_small(&mut test_index, bucket, "k", etag_byte, 3);
+        put_inline(&mut test_index, bucket, "k", etag_byte, 3);
     }
 
     let acknowledge = |consumer: &str, next_position| {
-        Command::Feed(FeedCommand::Acknowledge { account: account(1), consumer: consumer.into(), next: next_position })
+        Command::Feed(FeedCommand::Acknowledge {
+            account: account(1),
+            consumer: consumer.into(),
+            next_entry: next_position,
+        })
     };
     test_index.run_ok(acknowledge("fast", fast_position + 3));
     assert!(
@@ -79,7 +83,7 @@ fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
     );
 
     test_index.run_ok(acknowledge("slow", slow_position + 2));
-    assert_eq!(read(&test_index, 1, slow_position + 1), FeedPage::Behind);
+    assert_eq!(read(&test_index, 1, slow_position + 1), FeedPage::EntriesLost);
     assert!(matches!(read(&test_index, 1, slow_position + 2), FeedPage::Entries(entries) if entries.len() == 1));
     digests(&mut test_index, 1);
 
@@ -87,19 +91,22 @@ fn read_entries_are_trimmed_and_feed_is_deleted_with_last_consumer() {
         test_index
             .run_ok(Command::Feed(FeedCommand::RemoveConsumer { account: account(1), consumer: consumer.into() }));
     }
-    let cell = keys::meta::cell().get(&test_index.store).expect("in-memory read").expect("it exists");
-    assert_eq!((cell.feeds, keys::feeds::feed(account(1)).get(&test_index.store).expect("in-memory read")), (0, None));
-    assert_eq!(feed::digest(&test_index.store, bucket).expect("in-memory read"), None);
+    let cell = keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("it exists");
+    assert_eq!(
+        (cell.feed_count, keys::feeds::feed(account(1)).get(&test_index.store).expect("in-memory read")),
+        (0, None)
+    );
+    assert_eq!(feed::bucket_digest(&test_index.store, bucket).expect("in-memory read"), None);
     assert_eq!(test_index.run_rejected(Command::Feed(FeedCommand::ExtendDigest { bucket })), Rejection::NoChangeFeed);
 }
 
 #[test]
 fn feed_is_bounded_and_reports_lagging_consumers() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let next_position = register_consumer(&mut test_index, 1, "f");
     let row = keys::feeds::feed(account(1));
-    put_small(&mut test_index, bucket, "k", 1, 3);
+    put_inline(&mut test_index, bucket, "k", 1, 3);
 
     // Simulate a feed that has reached its size limit.
     let mut feed = row.get(&test_index.store).expect("in-memory read").expect("it is followed");
@@ -109,12 +116,12 @@ fn feed_is_bounded_and_reports_lagging_consumers() {
     let key = row.key.clone();
     let value = format::encode(&feed);
     test_index.store.write(vec![bulkhead_raft_store::Mutation::Put { family, key, value }]);
-    put_small(&mut test_index, bucket, "k", 2, 3);
-    assert_eq!(read(&test_index, 1, next_position), FeedPage::Behind);
+    put_inline(&mut test_index, bucket, "k", 2, 3);
+    assert_eq!(read(&test_index, 1, next_position), FeedPage::EntriesLost);
     assert!(matches!(read(&test_index, 1, next_position + 1), FeedPage::Entries(entries) if entries.len() == 1));
 
     test_index.time =
         Timestamp(test_index.time.0 + u64::try_from(FEED_CONSUMER_IDLE_TIMEOUT.as_millis()).expect("a day") + 1);
-    test_index.run_ok(Command::Tick { after: 0 });
+    test_index.run_ok(Command::Tick { previous_tick: 0 });
     assert_eq!(row.get(&test_index.store).expect("in-memory read"), None, "its only follower was silent for too long");
 }

@@ -2,11 +2,11 @@
 //! must reach the same state.
 
 use bulkhead_cell_index::{
-    command::{Command, CommandResponse, Condition, DeleteObject, Envelope, EtagMatch, Outcome, PutObject},
+    command::{Command, CommandEnvelope, CommandResponse, DeleteObject, EtagMatch, Outcome, PutObject, WriteCondition},
     record::{BucketId, Etag},
     testing::{
-        MIB, START, TestIndex, abort_upload, account, audit, complete_upload, create_bucket, create_upload,
-        delete_bucket, etag, upload, usage,
+        MIB, START_TIME, TestIndex, abort_upload, account, audit, complete_upload, create_bucket, create_upload,
+        delete_bucket, etag, upload_id, usage,
     },
 };
 use bulkhead_model::{NodeId, RequestId, Timestamp};
@@ -31,7 +31,7 @@ pub enum Step {
     OpenNewEpoch,
 }
 
-pub fn step() -> impl Strategy<Value = Step> {
+pub fn step_strategy() -> impl Strategy<Value = Step> {
     let bucket_index = || 0..BUCKET_NAMES.len();
     let key = || 0..KEYS.len();
     let upload_number = || 0..2u64;
@@ -63,12 +63,12 @@ struct Bucket {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Model {
+pub(super) struct ReferenceModel {
     buckets: [Bucket; 2],
     last_claim: u64,
 }
 
-impl Model {
+impl ReferenceModel {
     /// The command of a step, and whether the model expects it to succeed.
     pub fn next_command(&mut self, test_index: &mut TestIndex, step: &Step) -> (Command, bool) {
         match *step {
@@ -92,13 +92,13 @@ impl Model {
                 let bucket = &mut self.buckets[bucket_index];
                 let id = bucket.id.unwrap_or(BucketId(0));
                 let object = if is_large {
-                    test_index.large_put(id, KEYS[key], etag_byte, len)
+                    test_index.build_large_put(id, KEYS[key], etag_byte, len)
                 } else {
-                    test_index.inline_put(id, KEYS[key], etag_byte, len)
+                    test_index.build_inline_put(id, KEYS[key], etag_byte, len)
                 };
 
                 let if_none_match = only_if_absent.then_some(EtagMatch::Any);
-                let condition = Condition { if_match: None, if_none_match };
+                let condition = WriteCondition { if_match: None, if_none_match };
                 let should_succeed = bucket.id.is_some() && !(only_if_absent && bucket.objects.contains_key(&key));
                 if should_succeed {
                     bucket.objects.insert(key, (len, etag(etag_byte)));
@@ -108,7 +108,7 @@ impl Model {
             Step::Delete { bucket_index, ref keys, etag_byte } => {
                 let bucket = &mut self.buckets[bucket_index];
                 let if_match = etag_byte.map(|etag_byte| EtagMatch::OneOf(vec![etag(etag_byte)]));
-                let condition = Condition { if_match, if_none_match: None };
+                let condition = WriteCondition { if_match, if_none_match: None };
                 let object = |key: &usize| DeleteObject {
                     key: KEYS[*key].into(),
                     condition: condition.clone(),
@@ -133,7 +133,7 @@ impl Model {
                     bucket.id.is_some(),
                 )
             }
-            Step::OpenNewEpoch => (Command::OpenEpoch { node: NodeId(1) }, true),
+            Step::OpenNewEpoch => (Command::OpenUploadEpoch { node: NodeId(1) }, true),
             ref other => self.next_upload_command(test_index, other),
         }
     }
@@ -145,14 +145,17 @@ impl Model {
                 if bucket.id.is_some() {
                     bucket.uploads.entry((key, upload_number)).or_default();
                 }
-                (create_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(upload_number)), bucket.id.is_some())
+                (
+                    create_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload_id(upload_number)),
+                    bucket.id.is_some(),
+                )
             }
             Step::PutPart { bucket_index, key, upload: upload_number, number, len, etag_byte } => {
                 let bucket = &mut self.buckets[bucket_index];
-                let command = test_index.part(
+                let command = test_index.build_put_part(
                     bucket.id.unwrap_or(BucketId(0)),
                     KEYS[key],
-                    upload(upload_number),
+                    upload_id(upload_number),
                     number,
                     etag_byte,
                     len,
@@ -183,14 +186,14 @@ impl Model {
                 }
 
                 (
-                    Command::CompleteUpload(complete_upload(id, KEYS[key], upload(upload_number), &part_etags)),
+                    Command::CompleteUpload(complete_upload(id, KEYS[key], upload_id(upload_number), &part_etags)),
                     should_succeed,
                 )
             }
             Step::Abort { bucket_index, key, upload: upload_number } => {
                 let bucket = &mut self.buckets[bucket_index];
                 let should_succeed = bucket.uploads.remove(&(key, upload_number)).is_some();
-                (abort_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload(upload_number)), should_succeed)
+                (abort_upload(bucket.id.unwrap_or(BucketId(0)), KEYS[key], upload_id(upload_number)), should_succeed)
             }
             ref other => unreachable!("{other:?} is not about uploads"),
         }
@@ -237,16 +240,16 @@ proptest! {
 
     #[test]
     fn random_history_matches_model_and_is_deterministic(
-        steps in prop::collection::vec(step(), 1..60),
+        steps in prop::collection::vec(step_strategy(), 1..60),
         clock_offsets_ms in prop::collection::vec(0..2_000u64, 60),
     ) {
         let mut test_index = TestIndex::new();
         let mut second_replica = TestIndex::new();
-        let mut model = Model::default();
+        let mut model = ReferenceModel::default();
         for (index, step) in steps.iter().enumerate() {
             let (command, should_succeed) = model.next_command(&mut test_index, step);
-            let time = Timestamp(START.0 + clock_offsets_ms[index]);
-            let envelope = Envelope { time, request: Some(RequestId(index as u128)), routed_epoch: None, cause: None, command };
+            let time = Timestamp(START_TIME.0 + clock_offsets_ms[index]);
+            let envelope = CommandEnvelope { proposed_at: time, request_id: Some(RequestId(index as u128)), routed_epoch: None, request_details: None, command };
             let outcome = test_index.apply(&envelope);
             prop_assert_eq!(outcome.is_ok(), should_succeed, "{:?} gave {:?}", step, outcome);
             model.record_ids(&mut test_index, step, &outcome);
@@ -257,7 +260,7 @@ proptest! {
                 prop_assert_eq!(&test_index.store, &before);
             }
             model.assert_matches(&test_index);
-            audit::audit(&test_index.store);
+            audit::assert_consistent(&test_index.store);
         }
         prop_assert_eq!(&test_index.store, &second_replica.store);
     }

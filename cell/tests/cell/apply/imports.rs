@@ -2,36 +2,36 @@
 //! concurrent changes.
 
 use super::{
-    encryption::{account_key_encryption, create_key, key},
-    histories::{Model, Step, step},
-    moves::{Copier, account_digests, cell_key, target_cell},
-    put_large, put_small,
+    encryption::{account_key, account_key_encryption, create_key_command},
+    histories::{ReferenceModel, Step, step_strategy},
+    moves::{AccountCopier, account_digests, cell_key, target_cell},
+    put_chunked, put_inline,
 };
 use bulkhead_cell_index::{
     access::CorsRule,
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
-    encryption::{KeyCommand, stored_bytes},
+    encryption::{AccountKeyCommand, encrypted_size},
     feed::RowChange,
-    identity::{Identity, IdentityChange, IdentityKind, NamedPolicy, Revision, UserKey},
+    identity::{IdentitiesRevision, Identity, IdentityChange, IdentityKind, InlinePolicy, UserAccessKey},
     keys,
     move_state::{ImportPage, MoveCommand},
-    record::{LimitsRecord, Settings},
-    testing::{MIB, START, TestIndex, account, audit, create_upload, delete, upload},
+    record::{AccountSettingsRecord, RateLimitsRecord},
+    testing::{MIB, START_TIME, TestIndex, account, audit, create_upload, delete_objects, upload_id},
     version::{Retention, RetentionMode, VersionAttributes, Versioning},
-    website::Website,
+    website::WebsiteConfig,
 };
 use bulkhead_cell_ops::encryption::{
     Secret,
     blocks::{BlobCipher, ChunkPosition},
 };
 use bulkhead_model::{AccessKeyId, Epoch, Timestamp};
-use bulkhead_raft_store::Family;
+use bulkhead_raft_store::StateColumnFamily;
 use bulkhead_service::env::Rng;
 use proptest::prelude::*;
 
 /// Generates a history step, optionally followed by a change to a bucket's configuration or an object's tags.
 fn changes() -> impl Strategy<Value = (Step, Option<(usize, usize, u8)>)> {
-    (step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)))
+    (step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)))
 }
 
 pub(super) fn apply_random_change(
@@ -67,7 +67,7 @@ pub(super) fn encrypt_some(command: &mut Command) {
             // The index rejects an encrypted inline body that is too short to include its authentication tag.
             if let Some(body) = &mut put.body {
                 let mut sealed = body.to_vec();
-                sealed.resize(stored_bytes(u32::try_from(put.len).expect("small")) as usize, 0);
+                sealed.resize(encrypted_size(u32::try_from(put.len).expect("small")) as usize, 0);
                 *body = sealed.into();
             }
         }
@@ -86,9 +86,9 @@ proptest! {
         upgrade_step in 0..60_usize,
     ) {
         let mut test_index = TestIndex::new();
-        let mut model = Model::default();
+        let mut model = ReferenceModel::default();
         let mut destination = target_cell();
-        test_index.run_ok(create_key(1, key(1, "root")));
+        test_index.run_ok(create_key_command(1, account_key(1, "root")));
         let mut apply_step = |test_index: &mut TestIndex, (step, extra_change): &(Step, Option<_>)| {
             let (mut command, _) = model.next_command(test_index, step);
             encrypt_some(&mut command);
@@ -97,7 +97,7 @@ proptest! {
             extra_change.iter().for_each(|extra_change| apply_random_change(test_index, *extra_change));
         };
         steps_before_copy.iter().for_each(|step| apply_step(&mut test_index, step));
-        let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+        let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
         for (index, (step, copies_page)) in steps_during_copy.iter().enumerate() {
             copier.may_reuse_blobs = index >= upgrade_step;
             apply_step(&mut test_index, step);
@@ -108,8 +108,8 @@ proptest! {
         copier.catch_up(&test_index, &mut destination);
         // Sweep several times, because each command removes only some of the rows of deleted buckets.
         (0..10).for_each(|_| drop(destination.run_ok(Command::Move(MoveCommand::Sweep))));
-        audit::audit(&destination.store);
-        prop_assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+        audit::assert_consistent(&destination.store);
+        prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
     }
 }
 
@@ -117,19 +117,19 @@ proptest! {
 fn import_rejects_foreign_rows_and_skipped_steps() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    Copier::start(&mut test_index, &mut destination, 1, None);
+    AccountCopier::start(&mut test_index, &mut destination, 1, None);
 
-    let import = |step, family: Family, key: Vec<u8>| {
-        let rows = vec![RowChange { family: family.index, key: key.into(), value: None }];
+    let import = |step, family: StateColumnFamily, key: Vec<u8>| {
+        let rows = vec![RowChange { family_index: family.index, key: key.into(), value: None }];
         let page = Box::new(ImportPage { rows, ..ImportPage::default() });
-        Command::Move(MoveCommand::Import { account: account(1), first_epoch: Epoch(1), step, page })
+        Command::Move(MoveCommand::Import { account: account(1), first_epoch: Epoch(1), import_step: step, page })
     };
 
-    let other_bucket = destination.bucket("theirs", 2);
+    let other_bucket = destination.create_bucket("theirs", 2);
     let tags = || keys::buckets::tags(other_bucket).key;
     assert_eq!(destination.run_rejected(import(1, keys::buckets::FAMILY, tags())), Rejection::InvalidImport);
     assert_eq!(
-        destination.run_rejected(import(1, keys::meta::FAMILY, keys::meta::cell().key)),
+        destination.run_rejected(import(1, keys::meta::FAMILY, keys::meta::cell_state().key)),
         Rejection::InvalidImport
     );
 
@@ -137,7 +137,7 @@ fn import_rejects_foreign_rows_and_skipped_steps() {
     assert_eq!(destination.run_rejected(import(1, keys::accounts::FAMILY, record)), Rejection::InvalidImport);
     assert_eq!(
         destination.run_rejected(import(2, keys::buckets::FAMILY, tags())),
-        Rejection::ImportOutOfOrder { next: 1 }
+        Rejection::ImportOutOfOrder { expected_step: 1 }
     );
 }
 
@@ -149,59 +149,60 @@ const OBJECTS_PER_BUCKET: u64 = 3_500;
 fn populate_account(test_index: &mut TestIndex) {
     let key: AccessKeyId = "AKIAIOSFODNN7EXAMPLE".parse().expect("twenty characters");
     let user_key_id = AccessKeyId::for_user(account(1), 7);
-    let credential = |key: &AccessKeyId| cell_key().seal(&Rng::from_seed(1), account(1), key, "a secret");
+    let credential = |key: &AccessKeyId| cell_key().encrypt_secret(&Rng::from_seed(1), account(1), key, "a secret");
     let user = Identity {
         name: "ada".into(),
         id: "AIDA".into(),
         path: "/".into(),
-        created: START,
+        created_at: START_TIME,
         tags: Vec::new(),
-        policies: vec![NamedPolicy { name: "p".into(), document: "{}".into() }],
-        attached: Vec::new(),
+        inline_policies: vec![InlinePolicy { name: "p".into(), document: "{}".into() }],
+        attached_policies: Vec::new(),
         groups: Vec::new(),
         role: None,
     };
 
-    let user_key = UserKey { user: "ada".into(), created: START, is_active: true, expires: None };
+    let user_key = UserAccessKey { user: "ada".into(), created_at: START_TIME, is_active: true, expires_at: None };
     let changes = vec![
         IdentityChange::Identity { kind: IdentityKind::User, name: "ada".into(), identity: Some(user) },
-        IdentityChange::Key { value: Some((credential(&user_key_id), user_key)), key: user_key_id },
+        IdentityChange::AccessKey { value: Some((credential(&user_key_id), user_key)), key_id: user_key_id },
     ];
 
     test_index.run_ok(Command::PutCredential { credential: credential(&key), key });
-    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: Revision(0), changes });
-    let limits = LimitsRecord { version: 3, ..LimitsRecord::default() };
+    test_index.run_ok(Command::ChangeIdentities { account: account(1), revision: IdentitiesRevision(0), changes });
+    let limits = RateLimitsRecord { version: 3, ..RateLimitsRecord::default() };
     test_index.run_ok(Command::PutLimits { account: account(1), limits });
 
-    let settings = Settings { buckets: Some(20), version: 4, ..Settings::default() };
+    let settings = AccountSettingsRecord { buckets_max: Some(20), version: 4, ..AccountSettingsRecord::default() };
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
-    test_index.bucket("empty", 1);
+    test_index.create_bucket("empty", 1);
 
-    let plain_bucket = test_index.bucket("plain", 1);
-    let locked_bucket = test_index.bucket("locked", 1);
-    let cors = CorsRule { origins: vec!["*".into()], methods: vec!["GET".into()], ..CorsRule::default() };
+    let plain_bucket = test_index.create_bucket("plain", 1);
+    let locked_bucket = test_index.create_bucket("locked", 1);
+    let cors =
+        CorsRule { allowed_origins: vec!["*".into()], allowed_methods: vec!["GET".into()], ..CorsRule::default() };
     for (bucket, change) in [
         (plain_bucket, BucketChange::Tags(vec![("t".into(), "v".into())])),
         (plain_bucket, BucketChange::Cors(vec![cors])),
         (
             plain_bucket,
-            BucketChange::Website(Some(Website::Pages(bulkhead_cell_index::website::WebsitePages {
-                index: "i".into(),
-                error: None,
-                rules: Vec::new(),
+            BucketChange::Website(Some(WebsiteConfig::Pages(bulkhead_cell_index::website::WebsitePages {
+                index_document: "i".into(),
+                error_document: None,
+                routing_rules: Vec::new(),
             }))),
         ),
         (locked_bucket, BucketChange::Versioning { enabled: true }),
-        (locked_bucket, BucketChange::ObjectLock { default: None }),
+        (locked_bucket, BucketChange::ObjectLock { default_retention: None }),
     ] {
         test_index.run_ok(Command::ChangeBucket { bucket, change });
     }
 
-    let retention = Some(Retention::new(RetentionMode::Compliance, Timestamp(START.0 + 1_000_000)));
+    let retention = Some(Retention::new(RetentionMode::Compliance, Timestamp(START_TIME.0 + 1_000_000)));
     let attributes = VersionAttributes {
         tags: vec![("t".into(), "v".into())],
         retention,
-        legal_hold: true,
+        has_legal_hold: true,
         ..VersionAttributes::default()
     };
 
@@ -209,26 +210,26 @@ fn populate_account(test_index: &mut TestIndex) {
         let key = format!("{:x}/{n}", n % 16);
         let etag_byte = u8::try_from(n % 250).expect("small");
         let object = if n % 2 == 0 {
-            test_index.inline_put(plain_bucket, &key, etag_byte, 9)
+            test_index.build_inline_put(plain_bucket, &key, etag_byte, 9)
         } else {
-            test_index.large_put(plain_bucket, &key, etag_byte, 9)
+            test_index.build_large_put(plain_bucket, &key, etag_byte, 9)
         };
 
         test_index.run_ok(Command::PutObject(object));
-        put_small(test_index, locked_bucket, &key, etag_byte, 5);
-        let second_version = test_index.large_put(locked_bucket, &key, etag_byte, 7);
+        put_inline(test_index, locked_bucket, &key, etag_byte, 5);
+        let second_version = test_index.build_large_put(locked_bucket, &key, etag_byte, 7);
         test_index.run_ok(Command::PutObject(PutObject {
             attributes: if n % 3 == 0 { attributes.clone() } else { VersionAttributes::default() },
             ..second_version
         }));
 
         if n % 5 == 0 {
-            test_index.run_ok(delete(locked_bucket, &[&key]));
+            test_index.run_ok(delete_objects(locked_bucket, &[&key]));
         }
 
         if n % 100 == 0 {
-            test_index.run_ok(create_upload(plain_bucket, &key, upload(n)));
-            let part = test_index.part(plain_bucket, &key, upload(n), 3, etag_byte, 5 * MIB);
+            test_index.run_ok(create_upload(plain_bucket, &key, upload_id(n)));
+            let part = test_index.build_put_part(plain_bucket, &key, upload_id(n), 3, etag_byte, 5 * MIB);
             test_index.run_ok(part);
         }
     }
@@ -240,19 +241,19 @@ fn full_account_copy_has_matching_digests() {
     let mut destination = target_cell();
     populate_account(&mut test_index);
 
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     let plain_bucket = test_index.view().bucket("plain").expect("in-memory read").expect("furnished").id;
     // Make changes before, at and after the scan's current position.
     for n in 0..40 {
         copier.copy_page(&test_index, &mut destination);
-        test_index.run_ok(delete(plain_bucket, &[&format!("{:x}/{n}", n % 16)]));
-        put_large(&mut test_index, plain_bucket, &format!("{:x}/new", n * 7 % 16), 1, n);
+        test_index.run_ok(delete_objects(plain_bucket, &[&format!("{:x}/{n}", n % 16)]));
+        put_chunked(&mut test_index, plain_bucket, &format!("{:x}/new", n * 7 % 16), 1, n);
     }
 
     copier.catch_up(&test_index, &mut destination);
-    audit::audit(&destination.store);
+    audit::assert_consistent(&destination.store);
     let source_digests = account_digests(&mut test_index);
-    assert_eq!(source_digests.difference(&account_digests(&mut destination)), None);
+    assert_eq!(source_digests.first_difference(&account_digests(&mut destination)), None);
 
     let rows = source_digests.buckets.values().map(|digest| digest.rows).sum::<u64>();
     assert!(rows > 10_000, "{rows} rows");
@@ -267,7 +268,7 @@ fn full_account_copy_has_matching_digests() {
     changed_digests.account = source_digests.account;
 
     let difference = changed_digests
-        .difference(&account_digests(&mut destination))
+        .first_difference(&account_digests(&mut destination))
         .expect("a single changed tag must change the digest");
     assert!(difference.contains("bucket plain"), "{difference}");
 }
@@ -276,11 +277,11 @@ fn full_account_copy_has_matching_digests() {
 fn move_copies_wrapped_key_and_objects_without_decrypting() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     let secret = Secret::new([1; 32]);
-    test_index.run_ok(create_key(1, key(1, "ours")));
+    test_index.run_ok(create_key_command(1, account_key(1, "ours")));
 
-    let put = test_index.inline_put(bucket, "k", 1, 5);
+    let put = test_index.build_inline_put(bucket, "k", 1, 5);
     let cipher = |blob| BlobCipher::new(&secret, blob);
     let body = cipher(put.layout.first_blob().expect("inline")).encrypt(ChunkPosition::single(5), b"moved");
     test_index.run_ok(Command::PutObject(PutObject {
@@ -290,22 +291,22 @@ fn move_copies_wrapped_key_and_objects_without_decrypting() {
     }));
 
     // The import fails until the account key is wrapped by the destination cell's root key.
-    destination.run_ok(create_key(2, key(2, "theirs")));
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    destination.run_ok(create_key_command(2, account_key(2, "theirs")));
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     let (import, _) = copier.next_import(&test_index, &mut destination);
-    assert_eq!(destination.run_rejected(import), Rejection::KeysChanged);
-    test_index.run_ok(Command::Key(KeyCommand::UseRoot(key(1, "theirs").root)));
-    test_index.run_ok(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "theirs"))])));
+    assert_eq!(destination.run_rejected(import), Rejection::EncryptionKeysChanged);
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::SetRootKey(account_key(1, "theirs").root_key_name)));
+    test_index.run_ok(Command::EncryptionKey(AccountKeyCommand::Rewrap(vec![(account(1), account_key(1, "theirs"))])));
     copier.catch_up(&test_index, &mut destination);
 
     let view = destination.view();
-    assert_eq!(view.account_key(account(1)).expect("in-memory read"), Some(key(1, "theirs")));
+    assert_eq!(view.account_key(account(1)).expect("in-memory read"), Some(account_key(1, "theirs")));
     let bucket = view.bucket("one").expect("in-memory read").expect("it was brought in").id;
     let object = view.object(bucket, "k").expect("in-memory read").expect("it was brought in");
     let blob = object.layout.first_blob().expect("inline");
-    let origin = object.encryption.expect("encrypted").origin(blob);
+    let origin = object.encryption.expect("encrypted").origin_blob_id(blob);
     let decrypted =
         cipher(origin).decrypt(ChunkPosition::single(5), &(0..5), view.inline_body(blob).expect("in-memory read"));
     assert_eq!((decrypted.as_deref(), origin == blob), (Ok(&b"moved"[..]), false));
-    assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+    assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
 }

@@ -1,12 +1,12 @@
 //! Tests that metered hourly usage equals an independent calculation, to the byte and millisecond.
 
-use super::{put_large, put_small};
+use super::{put_chunked, put_inline};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, DeleteObject},
     keys::metering as rows,
     metering::{HOUR_MS, Hour, MeterCommand, MeteredTraffic, usage},
     record::BucketId,
-    testing::{TestIndex, account, create_bucket, delete, delete_bucket, put_account},
+    testing::{TestIndex, account, create_bucket, delete_bucket, delete_objects, put_account},
     version::ClientVersionId,
 };
 use bulkhead_model::{
@@ -49,8 +49,8 @@ proptest! {
         let mut histories: BTreeMap<&str, SizeHistory> = BTreeMap::new();
         let mut object_sizes: BTreeMap<(usize, usize), u64> = BTreeMap::new();
         // Data that already exists is counted from the start of metering.
-        let first_bucket = test_index.bucket("one", 1);
-        put_large(&mut test_index, first_bucket, "old", 1, initial_bytes);
+        let first_bucket = test_index.create_bucket("one", 1);
+        put_chunked(&mut test_index, first_bucket, "old", 1, initial_bytes);
         object_sizes.insert((0, 9), initial_bytes);
         test_index.time.0 += 123_456;
         test_index.run_ok(Command::Meter(MeterCommand::Start));
@@ -70,17 +70,17 @@ proptest! {
             match action {
                 0 => {
                     // Deletes the whole bucket.
-                    test_index.run_ok(delete(id, &["k0", "k1", "k2", "old"]));
+                    test_index.run_ok(delete_objects(id, &["k0", "k1", "k2", "old"]));
                     test_index.run_ok(delete_bucket(id, name));
                     *deletions.entry(name).or_default() += 1;
                     object_sizes.retain(|(bucket_index, _), _| *bucket_index != bucket);
                 }
                 1..=3 => {
-                    test_index.run_ok(delete(id, &[&object_key]));
+                    test_index.run_ok(delete_objects(id, &[&object_key]));
                     object_sizes.remove(&(bucket, key));
                 }
                 _ => {
-                    put_large(&mut test_index, id, &object_key, 1, len);
+                    put_chunked(&mut test_index, id, &object_key, 1, len);
                     object_sizes.insert((bucket, key), len);
                 }
             }
@@ -88,7 +88,7 @@ proptest! {
             histories.entry(name).or_default().push((test_index.time.0, bytes));
         }
         test_index.time.0 += 3 * HOUR_MS;
-        test_index.run_ok(Command::Tick { after: 0 });
+        test_index.run_ok(Command::Tick { previous_tick: 0 });
 
         let start = Hour::containing(Timestamp(started_at));
         let end = Hour(Hour::containing(test_index.time).0 + 1);
@@ -118,11 +118,11 @@ proptest! {
 #[test]
 fn traffic_is_summed_per_bucket_and_hour_and_expires() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let current_hour = Hour::containing(test_index.time);
-    let traffic = MeteredTraffic { requests: [1, 2, 3, 4], errors: 5, faults: 2, bytes_in: 6, bytes_out: 7 };
+    let traffic = MeteredTraffic { requests: [1, 2, 3, 4], errors: 5, server_errors: 2, bytes_in: 6, bytes_out: 7 };
     let report =
-        |hour, bucket| Command::Meter(MeterCommand::Traffic { hour, rows: vec![(account(1), bucket, traffic)] });
+        |hour, bucket| Command::Meter(MeterCommand::AddTraffic { hour, rows: vec![(account(1), bucket, traffic)] });
 
     for (hour, bucket) in [
         (current_hour, bucket),
@@ -139,7 +139,7 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
         find_usage(bucket_usage, name).map(|bucket_usage| bucket_usage.periods[period].traffic)
     };
     let single_report =
-        Traffic { reads: 1, writes: 2, lists: 3, deletes: 4, errors: 5, faults: 2, bytes_in: 6, bytes_out: 7 };
+        Traffic { reads: 1, writes: 2, lists: 3, deletes: 4, errors: 5, server_errors: 2, bytes_in: 6, bytes_out: 7 };
     let mut two_reports = single_report;
     two_reports.add(&single_report);
     assert_eq!(
@@ -157,7 +157,7 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
     );
 
     let expire = Command::Meter(MeterCommand::Expire { before: Hour(current_hour.0 + 1), from: Vec::new() });
-    assert_eq!(test_index.run_ok(expire), CommandResponse::ExpiryProgress { from: None });
+    assert_eq!(test_index.run_ok(expire), CommandResponse::ExpiryProgress { resume_key: None });
     let has_traffic_row =
         |hour| rows::traffic(account(1), bucket, hour).get(&test_index.store).expect("in-memory read").is_some();
     assert_eq!((has_traffic_row(current_hour), has_traffic_row(Hour(current_hour.0 + 1))), (false, true));
@@ -166,9 +166,9 @@ fn traffic_is_summed_per_bucket_and_hour_and_expires() {
 #[test]
 fn preexisting_versions_are_counted_once_despite_changes() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let put = |test_index: &mut TestIndex, key: &str| {
-        put_small(test_index, bucket, key, 1, 1);
+        put_inline(test_index, bucket, key, 1, 1);
     };
     ["a", "z"].iter().for_each(|key| put(&mut test_index, key));
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
@@ -181,7 +181,7 @@ fn preexisting_versions_are_counted_once_despite_changes() {
     );
 
     // Add an old version and a delete marker both before and after the position that counting has reached.
-    test_index.run_ok(delete(bucket, &["a", "z"]));
+    test_index.run_ok(delete_objects(bucket, &["a", "z"]));
     assert_eq!(
         test_index.run_ok(Command::Meter(MeterCommand::CountVersions)),
         CommandResponse::DigestProgress { is_complete: true }
@@ -196,6 +196,7 @@ fn preexisting_versions_are_counted_once_despite_changes() {
     let bucket_usage =
         usage(&test_index.store, account(1), &[first_hour, Hour(first_hour.0 + 1), Hour(first_hour.0 + 2)])
             .expect("in-memory read");
-    let counts: Vec<_> = bucket_usage[0].periods.iter().map(|period| (period.objects, period.versions)).collect();
+    let counts: Vec<_> =
+        bucket_usage[0].periods.iter().map(|period| (period.objects, period.noncurrent_versions)).collect();
     assert_eq!(counts, [(1_505, 1_504), (1_504, 1_503)]);
 }

@@ -35,40 +35,40 @@ use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse},
     move_state::MoveCommand,
     record::BucketId,
-    testing::{TestIndex, audit::audit},
+    testing::{TestIndex, audit::assert_consistent},
 };
 
 fn bucket_id(test_index: &TestIndex, name: &str) -> BucketId {
     test_index.view().bucket(name).expect("in-memory read").expect("it exists").id
 }
 
-fn versioned_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
-    let bucket = test_index.bucket(name, owner);
+fn create_versioned_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+    let bucket = test_index.create_bucket(name, owner);
     test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
     bucket
 }
 
 /// Creates a bucket with object lock and no default retention.
-fn locked_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
-    let bucket = versioned_bucket(test_index, name, owner);
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
+fn create_object_lock_bucket(test_index: &mut TestIndex, name: &str, owner: u64) -> BucketId {
+    let bucket = create_versioned_bucket(test_index, name, owner);
+    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: None } });
     bucket
 }
 
 /// Stores an object whose body is inline.
-fn put_small(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
-    let put = test_index.inline_put(bucket, key, etag_byte, len);
+fn put_inline(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
+    let put = test_index.build_inline_put(bucket, key, etag_byte, len);
     test_index.run_ok(Command::PutObject(put))
 }
 
 /// Stores an object whose body is in chunks.
-fn put_large(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
-    let put = test_index.large_put(bucket, key, etag_byte, len);
+fn put_chunked(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8, len: u64) -> CommandResponse {
+    let put = test_index.build_large_put(bucket, key, etag_byte, len);
     test_index.run_ok(Command::PutObject(put))
 }
 
 /// Removes the rows of deleted buckets, as the background job does after a move, and then audits the store.
-fn sweep(test_index: &mut TestIndex) {
+fn sweep_deleted_buckets(test_index: &mut TestIndex) {
     (0..10).for_each(|_| drop(test_index.run_ok(Command::Move(MoveCommand::Sweep))));
-    audit(&test_index.store);
+    assert_consistent(&test_index.store);
 }

@@ -3,7 +3,7 @@
 use bulkhead_cell_index::{
     command::Command,
     copy,
-    keys::{named_keys, tags::RowOwner},
+    keys::{named_keys, tags::RowCategory},
     testing::{TestIndex, account, named_keys::key},
 };
 
@@ -14,8 +14,8 @@ fn keys_and_aliases_are_copied_and_deleted_with_their_account() {
         test_index.put_named_key(owner, key(n));
     }
 
-    let copied_rows =
-        copy::account(&test_index.store, account(1), &[RowOwner::Tenant], &[], usize::MAX).expect("in-memory read");
+    let copied_rows = copy::account_rows(&test_index.store, account(1), &[RowCategory::Tenant], &[], usize::MAX)
+        .expect("in-memory read");
     let is_copied = |row: Vec<u8>| copied_rows.iter().any(|change| change.key == row);
     assert!(is_copied(named_keys::key(account(1), key(2).id).key));
     assert!(is_copied(named_keys::alias(account(1), &format!("alias/{}", key(2).id)).key));
@@ -23,7 +23,7 @@ fn keys_and_aliases_are_copied_and_deleted_with_their_account() {
     test_index.run_ok(Command::DeleteAccount { account: account(1) });
     let remaining = named_keys::list_after(&test_index.store, None, 10).expect("in-memory read");
     assert_eq!(remaining, [(account(2), key(3))]);
-    let aliases = [1, 2].map(|owner| test_index.view().aliases(account(owner)).expect("in-memory read").len());
+    let aliases = [1, 2].map(|owner| test_index.view().key_aliases(account(owner)).expect("in-memory read").len());
     assert_eq!(aliases, [0, 1]);
 }
 

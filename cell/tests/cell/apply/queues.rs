@@ -1,26 +1,26 @@
 //! Tests message queues: visibility, dead letters, retention, quotas, and how queues are copied with their account.
 
 use super::{
-    encryption::{create_key, key},
-    moves::{Copier, account_digests, order, target_cell},
+    encryption::{account_key, create_key_command},
+    moves::{AccountCopier, account_digests, order_command, target_cell},
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     identity::IdentityChange,
     keys::{self, tags::AccountTag},
-    move_state::NOT_SERVED,
+    move_state::UNSERVED_EPOCH,
     queue::{
-        Destination, Message, MessageId, Queue, QueueActivity, QueueId, RedrivePolicy, RedriveState,
+        Message, MessageDestination, MessageId, Queue, QueueActivity, QueueId, RedrivePolicy, RedriveState,
         command::{NewMessage, QueueCommand, QueueRef, QueueRejection, QueueResponse, Receipt},
         read::{self, MessageCounts},
     },
-    record::Settings,
+    record::AccountSettingsRecord,
     rewind::RewindCommand,
-    testing::{START, TestIndex, account},
+    testing::{START_TIME, TestIndex, account},
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp, blueprint::Capacity};
 use bulkhead_raft_store::{Mutation, record::encode};
-use bulkhead_transfer::{Order, call::OrderParams};
+use bulkhead_transfer::{PresenceOrder, call::OrderParams};
 use proptest::prelude::*;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -29,15 +29,15 @@ const DAY_SECONDS: u64 = 24 * 3600;
 /// Returns an index in which account 1 has the queue `work`, whose messages move to `dead` after two receives.
 fn index_with_queues() -> TestIndex {
     let mut test_index = TestIndex::new();
-    test_index.run_ok(create_key(1, key(1, "root")));
+    test_index.run_ok(create_key_command(1, account_key(1, "root")));
     set_work_queue(&mut test_index, 1);
-    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(0), START)));
+    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(0), START_TIME)));
     test_index
 }
 
 fn set_work_queue(test_index: &mut TestIndex, id: u64) {
-    let redrive_policy = Some(RedrivePolicy { queue: "dead".into(), receives_max: 2 });
-    set_queue(test_index, "work", Some(Queue { redrive_policy, ..Queue::new("work".into(), QueueId(id), START) }));
+    let redrive_policy = Some(RedrivePolicy { dead_letter_queue: "dead".into(), receives_max: 2 });
+    set_queue(test_index, "work", Some(Queue { redrive_policy, ..Queue::new("work".into(), QueueId(id), START_TIME) }));
 }
 
 fn set_queue(test_index: &mut TestIndex, name: &str, queue: Option<Queue>) {
@@ -47,7 +47,7 @@ fn set_queue(test_index: &mut TestIndex, name: &str, queue: Option<Queue>) {
 }
 
 fn queue_ref(name: &str) -> QueueRef {
-    QueueRef { name: name.into(), created: START }
+    QueueRef { name: name.into(), created_at: START_TIME }
 }
 
 fn run_queue_command(test_index: &mut TestIndex, command: QueueCommand) -> CommandResponse {
@@ -57,15 +57,18 @@ fn run_queue_command(test_index: &mut TestIndex, command: QueueCommand) -> Comma
 fn send(id_byte: u8, delay_seconds: Option<u32>) -> Command {
     let messages =
         vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds, encrypted_body: vec![id_byte; 100].into() }];
-    let to = Destination::Queue("work".into());
-    let key = key(1, "root").id;
-    Command::Queue(account(1), QueueCommand::Send { to, created: START, key, messages })
+    let to = MessageDestination::Queue("work".into());
+    let key = account_key(1, "root").id;
+    Command::Queue(
+        account(1),
+        QueueCommand::Send { destination: to, destination_created_at: START_TIME, account_key_id: key, messages },
+    )
 }
 
 fn receive(test_index: &mut TestIndex, name: &str) -> Vec<Receipt> {
     match run_queue_command(
         test_index,
-        QueueCommand::Receive { queue: queue_ref(name), max: 10, visibility_seconds: None },
+        QueueCommand::Receive { queue: queue_ref(name), messages_max: 10, visibility_seconds: None },
     ) {
         CommandResponse::Queue(QueueResponse::Received(messages)) => {
             messages.into_iter().map(|(receipt, _)| receipt).collect()
@@ -75,7 +78,7 @@ fn receive(test_index: &mut TestIndex, name: &str) -> Vec<Receipt> {
 }
 
 fn id_bytes(receipts: &[Receipt]) -> Vec<u8> {
-    receipts.iter().map(|receipt| receipt.id.0[0]).collect()
+    receipts.iter().map(|receipt| receipt.message_id.0[0]).collect()
 }
 
 fn advance_time(test_index: &mut TestIndex, seconds: u64) {
@@ -94,7 +97,7 @@ fn sweep(test_index: &mut TestIndex) {
             read::needs_sweep(&test_index.store, *account, backlog, test_index.time).expect("in-memory read")
         });
         let Some((_, id, _)) = due_backlogs.pop() else { return };
-        run_queue_command(test_index, QueueCommand::Sweep { id });
+        run_queue_command(test_index, QueueCommand::Sweep { queue_id: id });
     }
 
     panic!("the sweep makes no progress");
@@ -124,7 +127,7 @@ fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
     let mut count = 0;
     let mut bytes = 0;
     for (account, id, backlog) in read::backlogs(&test_index.store, None, 100).expect("in-memory read") {
-        let head = keys::queues::schedule_key(account, id, backlog.head);
+        let head = keys::queues::schedule_key(account, id, backlog.schedule_start);
         let reachable = messages.iter().filter(|row| row.1.placement.queue == id && schedule_key_of(row) >= head);
         assert_eq!(backlog.messages, reachable.count() as u64);
         count += backlog.messages;
@@ -132,7 +135,7 @@ fn stored_id_bytes(test_index: &TestIndex) -> Vec<u8> {
     }
 
     let totals = keys::queues::totals(account(1)).get(&test_index.store).expect("in-memory read").unwrap_or_default();
-    let cell = keys::meta::cell().get(&test_index.store).expect("in-memory read").expect("a state");
+    let cell = keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("a state");
     assert_eq!((totals.messages, messages.len() as u64, totals.bytes, cell.queues.bytes), (count, count, bytes, bytes));
     messages.iter().map(|(_, message)| message.id.0[0]).collect()
 }
@@ -148,7 +151,8 @@ fn message_is_redelivered_until_deleted() {
     advance_time(&mut test_index, 29);
     assert_eq!(receive(&mut test_index, "work"), []);
 
-    let counts = read::counts(&test_index.store, (account(1), QueueId(1)), test_index.time).expect("in-memory read");
+    let counts =
+        read::message_counts(&test_index.store, (account(1), QueueId(1)), test_index.time).expect("in-memory read");
     assert_eq!(counts, MessageCounts { visible: 0, in_flight: 1, delayed: 1 });
     advance_time(&mut test_index, 1);
 
@@ -157,7 +161,7 @@ fn message_is_redelivered_until_deleted() {
     let results = vec![Err(QueueRejection::StaleReceipt), Ok(()), Err(QueueRejection::NotInFlight)];
     let response =
         run_queue_command(&mut test_index, QueueCommand::ChangeVisibility { queue: queue_ref("work"), changes });
-    assert_eq!(response, CommandResponse::Queue(QueueResponse::Changed(results)));
+    assert_eq!(response, CommandResponse::Queue(QueueResponse::VisibilityChanged(results)));
     run_queue_command(&mut test_index, QueueCommand::Delete { queue: queue_ref("dead"), receipts: second_receipts });
     assert_eq!(stored_id_bytes(&test_index), [1, 2], "a receipt is valid only for its own queue");
     run_queue_command(&mut test_index, QueueCommand::Delete { queue: queue_ref("work"), receipts: first_receipts });
@@ -175,7 +179,7 @@ fn dead_letter_needs_queue_and_redrives_only_to_allowed_source() {
         advance_time(&mut test_index, 30);
     }
 
-    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(7), START)));
+    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(7), START_TIME)));
     let failed_state = RedriveState::Failed { destination: Some("work".into()) };
     for (allowed_sources, state) in [(vec![], failed_state), (vec!["work".into()], RedriveState::Completed)] {
         assert_eq!(receive(&mut test_index, "work"), []);
@@ -185,7 +189,7 @@ fn dead_letter_needs_queue_and_redrives_only_to_allowed_source() {
                 queue: queue_ref("dead"),
                 destination: None,
                 allowed_queues: allowed_sources,
-                per_second: None,
+                messages_per_second: None,
             },
         );
 
@@ -204,17 +208,17 @@ fn only_old_messages_expire_and_they_are_counted() {
     test_index.run_ok(send(2, None));
     advance_time(&mut test_index, 4 * DAY_SECONDS - 1);
     sweep(&mut test_index);
-    assert_eq!((stored_id_bytes(&test_index), activity(&test_index, "work").expired), (vec![2], 600));
+    assert_eq!((stored_id_bytes(&test_index), activity(&test_index, "work").expired_count), (vec![2], 600));
 }
 
 #[test]
 fn message_sent_at_unknown_time_gets_full_retention() {
-    for (sent_at, expected_kept) in [(START, 0), (Timestamp(0), 1)] {
+    for (sent_at, expected_kept) in [(START_TIME, 0), (Timestamp(0), 1)] {
         let mut test_index = index_with_queues();
         test_index.time = sent_at;
         test_index.run_ok(send(1, None));
-        run_queue_command(&mut test_index, QueueCommand::Sweep { id: QueueId(1) });
-        test_index.time = START;
+        run_queue_command(&mut test_index, QueueCommand::Sweep { queue_id: QueueId(1) });
+        test_index.time = START_TIME;
 
         for (seconds, remaining) in [(30 * DAY_SECONDS, expected_kept), (4 * DAY_SECONDS - 1, expected_kept), (1, 0)] {
             advance_time(&mut test_index, seconds);
@@ -227,12 +231,12 @@ fn message_sent_at_unknown_time_gets_full_retention() {
 #[test]
 fn send_at_quota_is_rejected_until_purged_messages_are_swept() {
     let mut test_index = index_with_queues();
-    let settings = Settings { bytes: Some(1_000), version: 1, ..Settings::default() };
+    let settings = AccountSettingsRecord { bytes_max: Some(1_000), version: 1, ..AccountSettingsRecord::default() };
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
     test_index.run_ok(send(1, Some(900)));
     assert!(matches!(
         test_index.run_rejected(send(2, None)),
-        Rejection::Queue(QueueRejection::AccountFull { max: 100, .. })
+        Rejection::Queue(QueueRejection::AccountQuotaExceeded { max: 100, .. })
     ));
 
     set_work_queue(&mut test_index, 2);
@@ -245,10 +249,10 @@ fn send_at_quota_is_rejected_until_purged_messages_are_swept() {
 fn full_cell_accepts_each_accounts_guaranteed_share_of_messages() {
     // The cell allows 10,000 bytes of messages, so each of its 100 accounts is guaranteed 100 bytes.
     let mut test_index = TestIndex::with_capacity(Capacity::storage_only(100_000, 100, 100));
-    test_index.run_ok(create_key(1, key(1, "root")));
+    test_index.run_ok(create_key_command(1, account_key(1, "root")));
     set_work_queue(&mut test_index, 1);
 
-    let row = keys::meta::cell();
+    let row = keys::meta::cell_state();
     let mut cell = row.get(&test_index.store).expect("in-memory read").expect("a state");
     cell.queues.bytes = 10_000;
     test_index.store.write(vec![Mutation::Put { family: row.family, key: row.key, value: encode(&cell) }]);
@@ -261,16 +265,16 @@ fn new_copy_drops_messages_of_previous_copy() {
     let mut test_index = index_with_queues();
     let mut destination = target_cell();
     test_index.run_ok(send(1, None));
-    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-    assert_eq!(destination.run_rejected(send(2, None)), Rejection::Moved { current: NOT_SERVED });
+    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    assert_eq!(destination.run_rejected(send(2, None)), Rejection::AccountMoved { current: UNSERVED_EPOCH });
     receive(&mut test_index, "work");
     assert!(
-        account_digests(&mut test_index).difference(&account_digests(&mut destination)).is_some(),
+        account_digests(&mut test_index).first_difference(&account_digests(&mut destination)).is_some(),
         "the account digest must cover messages"
     );
 
     assert_eq!(stored_id_bytes(&destination), [1]);
-    destination.run_ok(order(Order::Prepare { start_epoch: Epoch(2), kept_copy: None }, 0));
+    destination.run_ok(order_command(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy: None }, 0));
     assert!(stored_id_bytes(&destination).is_empty());
 }
 
@@ -279,14 +283,14 @@ fn restored_messages_get_full_retention_period() {
     let mut test_index = index_with_queues();
     let mut destination = target_cell();
     test_index.run_ok(send(1, None));
-    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
     advance_time(&mut destination, 30 * DAY_SECONDS);
 
     let parameters = OrderParams { feed_consumer: String::new(), last_claim_id: ClaimId(0), first_served_entry: 0 };
     let account = account(1);
     let first_epoch = Epoch(1);
     let epoch = Epoch(2);
-    destination.run_ok(Command::Rewind(RewindCommand::Activate {
+    destination.run_ok(Command::Rewind(RewindCommand::ActivateCopy {
         account,
         first_epoch,
         epoch,
@@ -308,12 +312,15 @@ fn large_messages_are_copied_from_busy_queue() {
     for id_byte in 0..3 {
         let sealed = vec![id_byte; 256 << 10].into();
         let messages = vec![NewMessage { id: MessageId([id_byte; 16]), delay_seconds: None, encrypted_body: sealed }];
-        let to = Destination::Queue("work".into());
-        let key = key(1, "root").id;
-        run_queue_command(&mut test_index, QueueCommand::Send { to, created: START, key, messages });
+        let to = MessageDestination::Queue("work".into());
+        let key = account_key(1, "root").id;
+        run_queue_command(
+            &mut test_index,
+            QueueCommand::Send { destination: to, destination_created_at: START_TIME, account_key_id: key, messages },
+        );
     }
 
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     assert!((0..10).any(|_| {
         (10..15).for_each(|id_byte| drop(test_index.run_ok(send(id_byte, None))));
         copier.copy_page(&test_index, &mut destination)
@@ -328,11 +335,11 @@ fn large_messages_are_copied_from_busy_queue() {
 fn lagging_standby_has_queue_name_for_every_message() {
     let mut test_index = index_with_queues();
     let mut destination = target_cell();
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     copier.catch_up(&test_index, &mut destination);
     test_index.run_ok(send(1, None));
     (0..600).for_each(|_| drop(test_index.run_ok(send(2, Some(900)))));
-    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(7), START)));
+    set_queue(&mut test_index, "dead", Some(Queue::new("dead".into(), QueueId(7), START_TIME)));
 
     for _ in 0..3 {
         receive(&mut test_index, "work");
@@ -345,7 +352,7 @@ fn lagging_standby_has_queue_name_for_every_message() {
         .get(&destination.store)
         .expect("in-memory read")
         .expect("a message");
-    assert_eq!((backlog.name.as_deref(), backlog.messages), (Some("dead"), 1));
+    assert_eq!((backlog.queue_name.as_deref(), backlog.messages), (Some("dead"), 1));
 }
 
 proptest! {
@@ -354,7 +361,7 @@ proptest! {
         let mut test_index = index_with_queues();
         let mut destination = target_cell();
         let mut expected = Vec::new();
-        let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+        let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
         for (id_byte, (step, seconds)) in (0..).zip(steps) {
             let name = if seconds % 4 == 0 { "dead" } else { "work" };
             match step {
@@ -373,7 +380,7 @@ proptest! {
                     destination.time = test_index.time;
                     copier.catch_up(&test_index, &mut destination);
                     prop_assert_eq!(&stored_id_bytes(&destination), &expected);
-                    prop_assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+                    prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
                 }
             }
             sweep(&mut test_index);

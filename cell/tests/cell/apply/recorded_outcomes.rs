@@ -2,23 +2,23 @@
 
 use bulkhead_cell_index::{
     bookkeeping::CellState,
-    command::{Command, Condition, Envelope, EtagMatch, Outcome, PutObject, Rejection},
+    command::{Command, CommandEnvelope, EtagMatch, Outcome, PutObject, Rejection, WriteCondition},
     format, keys,
     record::BucketId,
-    testing::{START, TestIndex, delete_bucket},
+    testing::{START_TIME, TestIndex, delete_bucket},
 };
 use bulkhead_cell_limits::{
     LEGACY_OUTCOMES_MAX, OUTCOME_RETENTION_TICKS, OUTCOMES_EXPIRED_PER_COMMAND, OUTCOMES_EXPIRED_PER_TICK,
 };
 use bulkhead_model::{RequestId, Timestamp, blueprint::Capacity};
-use bulkhead_raft_store::Machine as _;
+use bulkhead_raft_store::StateMachine as _;
 
 #[test]
 fn retry_returns_recorded_outcome_and_changes_nothing() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    let condition = Condition { if_match: None, if_none_match: Some(EtagMatch::Any) };
-    let command = Command::PutObject(PutObject { condition, ..test_index.inline_put(bucket, "k", 1, 3) });
+    let bucket = test_index.create_bucket("b", 1);
+    let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
+    let command = Command::PutObject(PutObject { condition, ..test_index.build_inline_put(bucket, "k", 1, 3) });
     let first_outcome = test_index.run_with_request_id(7, command.clone());
     assert!(first_outcome.is_ok());
 
@@ -32,16 +32,16 @@ fn retry_returns_recorded_outcome_and_changes_nothing() {
 fn final_rejection_is_replayed_after_its_cause_is_gone() {
     let mut test_index = TestIndex::new();
     assert_eq!(test_index.run_with_request_id(7, delete_bucket(BucketId(1), "b")), Err(Rejection::NoSuchBucket));
-    test_index.bucket("b", 1);
+    test_index.create_bucket("b", 1);
     assert_eq!(test_index.run_with_request_id(7, delete_bucket(BucketId(1), "b")), Err(Rejection::NoSuchBucket));
 }
 
 #[test]
 fn retry_after_a_failed_precondition_is_rejected_again() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    let condition = Condition { if_match: None, if_none_match: Some(EtagMatch::Any) };
-    let command = Command::PutObject(PutObject { condition, ..test_index.inline_put(bucket, "k", 1, 3) });
+    let bucket = test_index.create_bucket("b", 1);
+    let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
+    let command = Command::PutObject(PutObject { condition, ..test_index.build_inline_put(bucket, "k", 1, 3) });
     assert!(test_index.run_with_request_id(7, command.clone()).is_ok());
     assert_eq!(test_index.run_with_request_id(8, command.clone()), Err(Rejection::PreconditionFailed));
 
@@ -53,22 +53,22 @@ fn retry_after_a_failed_precondition_is_rejected_again() {
 #[test]
 fn retryable_rejection_is_not_recorded() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    let late_put = test_index.large_put(bucket, "k", 1, 100);
+    let bucket = test_index.create_bucket("b", 1);
+    let late_put = test_index.build_large_put(bucket, "k", 1, 100);
     test_index.open_new_epoch();
     assert!(matches!(
         test_index.run_with_request_id(7, Command::PutObject(late_put)),
-        Err(Rejection::EpochClosed { .. })
+        Err(Rejection::UploadEpochClosed { .. })
     ));
 
-    let new_put = test_index.large_put(bucket, "k", 1, 100);
+    let new_put = test_index.build_large_put(bucket, "k", 1, 100);
     assert!(test_index.run_with_request_id(7, Command::PutObject(new_put)).is_ok());
 }
 
 /// Applies a tick, the command that advances the logical clock by which recorded outcomes expire.
 fn tick(test_index: &mut TestIndex) {
-    let after = test_index.view().ticks().expect("in-memory read");
-    test_index.run_ok(Command::Tick { after });
+    let after = test_index.view().tick_count().expect("in-memory read");
+    test_index.run_ok(Command::Tick { previous_tick: after });
 }
 
 fn outcome_rows(test_index: &TestIndex) -> usize {
@@ -100,7 +100,10 @@ fn outcomes_expire_incrementally_after_enough_ticks() {
         remaining = outcome_rows(&test_index);
     }
 
-    assert_eq!(keys::meta::cell().get(&test_index.store).expect("in-memory read").expect("there").recorded_outcomes, 0);
+    assert_eq!(
+        keys::meta::cell_state().get(&test_index.store).expect("in-memory read").expect("there").recorded_outcome_count,
+        0
+    );
     assert!(test_index.run_with_request_id(1, Command::AcknowledgeOutbox { sequence: 1 }).is_ok());
     assert_eq!(outcome_rows(&test_index), 2);
 }
@@ -108,17 +111,17 @@ fn outcomes_expire_incrementally_after_enough_ticks() {
 #[test]
 fn wall_clock_does_not_expire_outcomes() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    let condition = Condition { if_match: None, if_none_match: Some(EtagMatch::Any) };
-    let command = Command::PutObject(PutObject { condition, ..test_index.inline_put(bucket, "k", 1, 3) });
+    let bucket = test_index.create_bucket("b", 1);
+    let condition = WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) };
+    let command = Command::PutObject(PutObject { condition, ..test_index.build_inline_put(bucket, "k", 1, 3) });
     let first_outcome = test_index.run_with_request_id(7, command.clone());
     assert!(first_outcome.is_ok());
-    test_index.time = Timestamp(START.0 + 365 * 24 * 3_600_000);
+    test_index.time = Timestamp(START_TIME.0 + 365 * 24 * 3_600_000);
     for _ in 0..10 {
         test_index.run_ok(Command::AcknowledgeOutbox { sequence: 1 });
     }
 
-    test_index.time = START;
+    test_index.time = START_TIME;
     assert_eq!(test_index.run_with_request_id(7, command), first_outcome);
 }
 
@@ -126,8 +129,8 @@ fn wall_clock_does_not_expire_outcomes() {
 fn duplicate_tick_counts_once() {
     let mut test_index = TestIndex::new();
     for (after, ticks) in [(0, 1), (0, 1), (1, 2), (5, 2), (0, 2)] {
-        test_index.run_ok(Command::Tick { after });
-        assert_eq!(test_index.view().ticks().expect("in-memory read"), ticks, "after {after}");
+        test_index.run_ok(Command::Tick { previous_tick: after });
+        assert_eq!(test_index.view().tick_count().expect("in-memory read"), ticks, "after {after}");
     }
 }
 
@@ -158,9 +161,9 @@ fn full_outcome_table_rejects_writes_instead_of_evicting() {
 
 /// Sets the count of recorded outcomes without writing them.
 fn set_outcome_count(test_index: &mut TestIndex, count: u64) {
-    let row = keys::meta::cell();
+    let row = keys::meta::cell_state();
     let value = format::encode(&CellState {
-        recorded_outcomes: count,
+        recorded_outcome_count: count,
         ..row.get(&test_index.store).expect("in-memory read").expect("there")
     });
     test_index.store.write(vec![bulkhead_raft_store::Mutation::Put { family: row.family, key: row.key, value }]);
@@ -175,7 +178,7 @@ fn large_cell() -> Capacity {
 #[test]
 fn declared_write_rate_is_sustained_for_twenty_minutes() {
     let mut test_index = TestIndex::with_capacity(large_cell());
-    let max = large_cell().outcomes_max();
+    let max = large_cell().recorded_outcomes_max();
     set_outcome_count(&mut test_index, max - max / 1_000);
 
     let requests_per_tick = 20 * 61;
@@ -205,7 +208,13 @@ fn cell_with_older_builds_keeps_old_outcome_limit() {
     set_outcome_count(&mut test_index, LEGACY_OUTCOMES_MAX);
     let request = Some(RequestId(1));
     let command = Command::AcknowledgeOutbox { sequence: 1 };
-    let command = format::encode(&Envelope { time: START, request, routed_epoch: None, cause: None, command });
+    let command = format::encode(&CommandEnvelope {
+        proposed_at: START_TIME,
+        request_id: request,
+        routed_epoch: None,
+        request_details: None,
+        command,
+    });
     let outcome_at = |version| {
         let applied = test_index.index.apply_at_version(version, &test_index.store, &command).expect("in-memory read");
         format::decode::<Outcome>(&applied.outcome).expect("an outcome")

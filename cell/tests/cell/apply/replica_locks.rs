@@ -1,13 +1,13 @@
 //! Tests which changes S3 replication may make to the retention and legal hold of a replicated version.
 
-use super::locked_bucket;
+use super::create_object_lock_bucket;
 use bulkhead_cell_index::{
     command::{Command, ObjectChange, PutObject},
     format,
     list::ListQuery,
     record::{BucketId, Object},
     replication::{IncomingVersion, ReplicationCommand},
-    testing::{START, TestIndex, audit},
+    testing::{START_TIME, TestIndex, audit},
     version::{Retention, RetentionMode, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
@@ -23,15 +23,16 @@ struct Destination {
 impl Destination {
     fn new() -> Self {
         let mut test_index = TestIndex::new();
-        let bucket = locked_bucket(&mut test_index, "vault", 2);
+        let bucket = create_object_lock_bucket(&mut test_index, "vault", 2);
         Self { test_index, bucket, uses_format_13: false }
     }
 
     /// Delivers the version with these attributes, and returns the attributes of the replica.
     fn receive(&mut self, attributes: VersionAttributes) -> VersionAttributes {
-        let PutObject { len, etag, headers, layout, body, .. } = self.test_index.inline_put(self.bucket, "k", 1, 5);
-        let modified = START;
-        let version = Some(Version { id: VersionId::new(START, 1), is_null: false });
+        let PutObject { len, etag, headers, layout, body, .. } =
+            self.test_index.build_inline_put(self.bucket, "k", 1, 5);
+        let modified = START_TIME;
+        let version = Some(Version { id: VersionId::new(START_TIME, 1), is_null: false });
         let checksum = None;
         let parts = Vec::new();
         let encryption = None;
@@ -40,7 +41,7 @@ impl Destination {
         let object = Object {
             len,
             etag,
-            modified,
+            modified_at: modified,
             checksum,
             headers,
             layout,
@@ -48,7 +49,7 @@ impl Destination {
             version,
             attributes,
             encryption,
-            replication,
+            replication_status: replication,
             manifest: None,
         };
 
@@ -56,10 +57,10 @@ impl Destination {
         let version = if self.uses_format_13 {
             IncomingVersion::Replica { object, body }
         } else {
-            IncomingVersion::ReplicaKeepingHold { object, body }
+            IncomingVersion::ReplicaKeepingLegalHold { object, body }
         };
 
-        self.test_index.run_ok(Command::Replica(ReplicationCommand::Receive {
+        self.test_index.run_ok(Command::Replication(ReplicationCommand::StoreVersion {
             bucket: self.bucket,
             key: "k".into(),
             version,
@@ -74,12 +75,12 @@ impl Destination {
 }
 
 fn with_legal_hold(legal_hold: bool) -> VersionAttributes {
-    VersionAttributes { legal_hold, ..VersionAttributes::default() }
+    VersionAttributes { has_legal_hold: legal_hold, ..VersionAttributes::default() }
 }
 
 #[test]
 fn source_cannot_remove_destination_hold_or_shorten_retention() {
-    let retention_for = |ms| Some(Retention { mode: RetentionMode::Governance, until: Timestamp(START.0 + ms) });
+    let retention_for = |ms| Some(Retention { mode: RetentionMode::Governance, until: Timestamp(START_TIME.0 + ms) });
     let mut destination = Destination::new();
     destination.receive(with_legal_hold(false));
     destination.change(ObjectChange::LegalHold(true));
@@ -92,14 +93,14 @@ fn source_cannot_remove_destination_hold_or_shorten_retention() {
     ] {
         let source_attributes = VersionAttributes {
             tags: vec![("t".into(), format!("{retention:?}"))],
-            legal_hold,
+            has_legal_hold: legal_hold,
             retention,
             ..with_legal_hold(false)
         };
 
         assert_eq!(
             destination.receive(source_attributes.clone()),
-            VersionAttributes { legal_hold: true, retention: expected, ..source_attributes }
+            VersionAttributes { has_legal_hold: true, retention: expected, ..source_attributes }
         );
     }
 }
@@ -119,7 +120,7 @@ fn source_removes_own_hold_unless_destination_also_placed_one() {
     assert_eq!(listing.expect("a replica with a legal hold can be listed").objects.len(), 1);
     destination.change(ObjectChange::LegalHold(true));
     assert_eq!(destination.receive(with_legal_hold(false)), with_legal_hold(true));
-    audit::audit(&destination.test_index.store);
+    audit::assert_consistent(&destination.test_index.store);
 }
 
 #[test]

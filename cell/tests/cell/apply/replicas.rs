@@ -2,7 +2,7 @@
 
 use super::{
     bucket_id,
-    moves::{Copier, target_cell},
+    moves::{AccountCopier, target_cell},
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, ObjectChange, PutObject},
@@ -10,16 +10,16 @@ use bulkhead_cell_index::{
     history::{self, StoredVersion},
     keys::{self, replication as queues},
     record::{BucketId, Object},
-    replication::{self, IncomingVersion, ReplicationCommand, Status, StatusUpdate},
-    testing::{START, TestIndex, audit, delete, replication::rules},
+    replication::{self, IncomingVersion, ReplicationCommand, ReplicationStatus, ReplicationStatusUpdate},
+    testing::{START_TIME, TestIndex, audit, delete_objects, replication::replication_config},
     version::{ClientVersionId, Version, VersionAttributes, VersionId},
 };
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::Reader as _;
+use bulkhead_raft_store::StateReader as _;
 
-pub(super) fn replicated_bucket(test_index: &mut TestIndex) -> BucketId {
-    let bucket = test_index.bucket("one", 1);
-    for change in [BucketChange::Versioning { enabled: true }, BucketChange::Replication(Some(rules()))] {
+pub(super) fn create_replicated_bucket(test_index: &mut TestIndex) -> BucketId {
+    let bucket = test_index.create_bucket("one", 1);
+    for change in [BucketChange::Versioning { enabled: true }, BucketChange::Replication(Some(replication_config()))] {
         test_index.run_ok(Command::ChangeBucket { bucket, change });
     }
     bucket
@@ -45,63 +45,63 @@ pub(super) fn queued_keys(test_index: &TestIndex) -> [Vec<String>; 2] {
 fn version_stays_queued_until_its_latest_revision_is_replicated() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = replicated_bucket(&mut test_index);
+    let bucket = create_replicated_bucket(&mut test_index);
     let mut put = |key| {
-        let put = test_index.inline_put(bucket, key, 1, 5);
+        let put = test_index.build_inline_put(bucket, key, 1, 5);
         test_index.run_ok(Command::PutObject(put)).split_version().1.expect("the bucket has versions")
     };
 
     let [first_version, _, tagged_version, failed_version] = ["a1", "b", "a2", "a3"].map(&mut put);
     let change = ObjectChange::Tags(vec![("t".into(), "v".into())]);
     test_index.run_ok(Command::ChangeObject { bucket, key: "a2".into(), version: None, change });
-    test_index.run_ok(delete(bucket, &["a1", "b"]));
+    test_index.run_ok(delete_objects(bucket, &["a1", "b"]));
     assert_eq!(queued_keys(&test_index), [vec!["a1", "a1", "a2", "a3"], vec![]]);
 
-    let revision = replication::revision(&VersionAttributes::default());
+    let revision = replication::attributes_hash(&VersionAttributes::default());
     let versions = [
-        ("a1", first_version, Status::Completed),
-        ("a2", tagged_version, Status::Completed),
-        ("a3", failed_version, Status::Failed),
+        ("a1", first_version, ReplicationStatus::Completed),
+        ("a2", tagged_version, ReplicationStatus::Completed),
+        ("a3", failed_version, ReplicationStatus::Failed),
     ];
 
-    let versions = versions.map(|(key, version, status)| StatusUpdate {
+    let versions = versions.map(|(key, version, status)| ReplicationStatusUpdate {
         key: key.into(),
         version,
-        revision,
+        attributes_hash: revision,
         status: Some(status),
     });
 
-    test_index.run_ok(Command::Replica(ReplicationCommand::UpdateStatus { bucket, versions: versions.into() }));
+    test_index.run_ok(Command::Replication(ReplicationCommand::UpdateStatus { bucket, versions: versions.into() }));
     assert_eq!(
         queued_keys(&test_index),
         [vec!["a1", "a2"], vec!["a3"]],
         "the delete marker and the retagged version must still be pending"
     );
 
-    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
     assert_eq!(queued_keys(&destination), queued_keys(&test_index));
 }
 
 #[test]
 fn replicas_are_ordered_by_id_and_deduplicated() {
-    let id = |number| VersionId::new(Timestamp(START.0 - 10 + number), number);
+    let id = |number| VersionId::new(Timestamp(START_TIME.0 - 10 + number), number);
     for arrival_order in [[1, 2, 3, 1], [3, 2, 1, 3], [2, 3, 1, 2], [1, 3, 2, 2]] {
         let mut test_index = TestIndex::new();
-        let bucket = replicated_bucket(&mut test_index);
+        let bucket = create_replicated_bucket(&mut test_index);
         for number in arrival_order {
-            let PutObject { len, etag, headers, layout, body, .. } = test_index.inline_put(bucket, "a", 1, 5);
+            let PutObject { len, etag, headers, layout, body, .. } = test_index.build_inline_put(bucket, "a", 1, 5);
             let version = Some(Version { id: id(number), is_null: false });
             let modified = id(number).written_at();
             let checksum = None;
             let parts = Vec::new();
             let attributes = VersionAttributes::default();
             let encryption = None;
-            let replication = Some(Status::Pending);
+            let replication = Some(ReplicationStatus::Pending);
 
             let object = Object {
                 len,
                 etag,
-                modified,
+                modified_at: modified,
                 checksum,
                 headers,
                 layout,
@@ -109,35 +109,40 @@ fn replicas_are_ordered_by_id_and_deduplicated() {
                 version,
                 attributes,
                 encryption,
-                replication,
+                replication_status: replication,
                 manifest: None,
             };
 
             let version = if number == 2 {
-                IncomingVersion::Marker(id(2))
+                IncomingVersion::DeleteMarker(id(2))
             } else {
                 IncomingVersion::Replica { object: format::encode(&object).into(), body }
             };
 
-            test_index.run_ok(Command::Replica(ReplicationCommand::Receive { bucket, key: "a".into(), version }));
+            test_index.run_ok(Command::Replication(ReplicationCommand::StoreVersion {
+                bucket,
+                key: "a".into(),
+                version,
+            }));
         }
 
         let versions = [1, 2, 3].map(|number| {
-            history::find(&test_index.store, bucket, "a", ClientVersionId::Id(id(number))).expect("in-memory read")
+            history::find_version(&test_index.store, bucket, "a", ClientVersionId::Id(id(number)))
+                .expect("in-memory read")
         });
         assert!(
             matches!(
                 versions,
                 [
                     Some(StoredVersion::Noncurrent(_)),
-                    Some(StoredVersion::Marker(_)),
-                    Some(StoredVersion::Current(Object { replication: Some(Status::Replica), .. }))
+                    Some(StoredVersion::DeleteMarker(_)),
+                    Some(StoredVersion::Current(Object { replication_status: Some(ReplicationStatus::Replica), .. }))
                 ]
             ),
             "{arrival_order:?}"
         );
 
         assert_eq!(queued_keys(&test_index), [Vec::<String>::new(), Vec::new()], "replicas are not replicated");
-        audit::audit(&test_index.store);
+        audit::assert_consistent(&test_index.store);
     }
 }

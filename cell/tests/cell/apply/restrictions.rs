@@ -1,20 +1,20 @@
 //! Tests that revoked access stays revoked when an account returns to an earlier state, through a rewind or the
 //! activation of an outdated copy. A restriction is the record of such a revocation.
 
-use super::moves::{Copier, target_cell};
+use super::moves::{AccountCopier, target_cell};
 use bulkhead_cell_index::{
     command::Command,
-    gate::Gate,
-    identity::{Identity, IdentityChange, IdentityKind::User, NamedPolicy},
-    restrictions::{self, RestrictCommand},
+    gate::OwnershipGate,
+    identity::{Identity, IdentityChange, IdentityKind::User, InlinePolicy},
+    restrictions::{self, RestrictionCommand},
     testing::{
         TestIndex, account,
-        undo::{advance_time, run_rewind, whole_account, with_undo_log},
+        undo::{advance_time, run_rewind, whole_account_scope, with_undo_log},
     },
 };
 use bulkhead_model::{
     ClaimId, Epoch, Timestamp,
-    api::cell::Activation,
+    api::cell::ActivateCopy,
     restrictions::{Restriction, Restrictions},
 };
 
@@ -35,10 +35,12 @@ fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&st
         name: name.into(),
         id: format!("AIDA{name}"),
         path: "/".into(),
-        created: Timestamp(1),
+        created_at: Timestamp(1),
         tags: Vec::new(),
-        policies: Vec::from_iter((!statements.is_empty()).then(|| NamedPolicy { name: "own".into(), document })),
-        attached: Vec::new(),
+        inline_policies: Vec::from_iter(
+            (!statements.is_empty()).then(|| InlinePolicy { name: "own".into(), document }),
+        ),
+        attached_policies: Vec::new(),
         groups: Vec::new(),
         role: None,
     };
@@ -50,7 +52,7 @@ fn set_user_statements(test_index: &mut TestIndex, name: &str, statements: &[&st
 
 fn statements(test_index: &TestIndex) -> Vec<&'static str> {
     let user = test_index.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
-    let is_present = |statement: &&str| user.policies.iter().any(|policy| policy.document.contains(statement));
+    let is_present = |statement: &&str| user.inline_policies.iter().any(|policy| policy.document.contains(statement));
     [ALLOW_GET, ALLOW_PUT, ALLOW_ALL, DENY_GET].into_iter().filter(is_present).collect()
 }
 
@@ -60,19 +62,19 @@ fn recorded_restrictions(test_index: &TestIndex) -> Restrictions {
 
 fn make_copy(test_index: &mut TestIndex) -> TestIndex {
     let mut copy = target_cell();
-    Copier::start(test_index, &mut copy, 1, None).catch_up(test_index, &mut copy);
+    AccountCopier::start(test_index, &mut copy, 1, None).catch_up(test_index, &mut copy);
     copy
 }
 
 fn activate(copy: &mut TestIndex, restrictions: Restrictions) {
-    let activation = Activation {
+    let activation = ActivateCopy {
         copy_epoch: Epoch(1),
         epoch: Epoch(2),
         last_claim: ClaimId(10),
         restrictions,
         pauses_deliveries: false,
     };
-    copy.run_ok(Command::Restrict(account(1), RestrictCommand::Activate { activation, day_ms: 1 }));
+    copy.run_ok(Command::Restrict(account(1), RestrictionCommand::Activate { activation, day_ms: 1 }));
 }
 
 #[test]
@@ -129,8 +131,9 @@ fn copy_older_than_withdrawal_record_keeps_no_grants() {
 #[test]
 fn suspension_applies_at_activation_and_stops_jobs() {
     let mut copy = make_copy(&mut TestIndex::new());
-    let may_run_jobs =
-        |test_index: &TestIndex| Gate::default().may_act(&test_index.store, account(1)).expect("in-memory read");
+    let may_run_jobs = |test_index: &TestIndex| {
+        OwnershipGate::default().may_act_on_account(&test_index.store, account(1)).expect("in-memory read")
+    };
     let mut restrictions = Restrictions::default();
     restrictions.impose(Restriction::Suspension, Timestamp(5));
 
@@ -138,7 +141,7 @@ fn suspension_applies_at_activation_and_stops_jobs() {
     assert!(!may_run_jobs(&copy));
 
     restrictions.lift(Restriction::Suspension);
-    copy.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
+    copy.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(restrictions)));
     assert!(may_run_jobs(&copy));
 }
 
@@ -148,10 +151,13 @@ fn rewind_restores_withdrawn_access_only_on_request() {
     set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
     let rewind_point = advance_time(&mut test_index);
     set_statements(&mut test_index, &[ALLOW_GET, DENY_GET]);
-    run_rewind(&mut test_index, whole_account(rewind_point));
+    run_rewind(&mut test_index, whole_account_scope(rewind_point));
 
     for (restores_access, expected) in [(false, [ALLOW_GET, DENY_GET]), (true, [ALLOW_GET, ALLOW_PUT])] {
-        test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
+        test_index.run_ok(Command::Restrict(
+            account(1),
+            RestrictionCommand::ConfirmPausedItems { bucket: None, restores_access },
+        ));
         assert_eq!(statements(&test_index), expected);
     }
     let marker = Restriction::Denial { scope: "revoked permissions".into(), description: "1".into() };
@@ -167,7 +173,7 @@ fn copy_of_deleted_account_is_blocked_on_activation() {
 
     activate(&mut copy, restrictions);
 
-    assert!(!Gate::default().may_act(&copy.store, account(1)).expect("in-memory read"));
+    assert!(!OwnershipGate::default().may_act_on_account(&copy.store, account(1)).expect("in-memory read"));
 }
 
 #[test]
@@ -175,7 +181,7 @@ fn rewind_ignores_withdrawal_between_replica_loss_and_target() {
     let mut test_index = with_undo_log(TestIndex::new());
     let mut replica_loss = Restrictions::default();
     replica_loss.impose(Restriction::LostReplicas(Timestamp(0)), Timestamp(1));
-    test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(replica_loss)));
+    test_index.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(replica_loss)));
     for statements in [&[ALLOW_ALL][..], &[], &[ALLOW_GET]] {
         set_statements(&mut test_index, statements);
         advance_time(&mut test_index);
@@ -184,7 +190,7 @@ fn rewind_ignores_withdrawal_between_replica_loss_and_target() {
     let rewind_point = advance_time(&mut test_index);
     set_statements(&mut test_index, &[ALLOW_GET, ALLOW_PUT]);
 
-    run_rewind(&mut test_index, whole_account(rewind_point));
+    run_rewind(&mut test_index, whole_account_scope(rewind_point));
 
     assert_eq!(statements(&test_index), [ALLOW_GET]);
 }
@@ -196,9 +202,12 @@ fn restoring_access_keeps_previously_confirmed_withdrawal() {
         set_user_statements(&mut test_index, name, &[ALLOW_GET, ALLOW_PUT]);
         let rewind_point = advance_time(&mut test_index);
         set_user_statements(&mut test_index, name, &[ALLOW_GET]);
-        run_rewind(&mut test_index, whole_account(rewind_point));
+        run_rewind(&mut test_index, whole_account_scope(rewind_point));
 
-        test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Confirm { bucket: None, restores_access }));
+        test_index.run_ok(Command::Restrict(
+            account(1),
+            RestrictionCommand::ConfirmPausedItems { bucket: None, restores_access },
+        ));
     }
 
     assert_eq!(statements(&test_index), [ALLOW_GET]);
@@ -215,12 +224,12 @@ fn statement_narrowed_in_two_cells_loses_both_actions() {
     activate(&mut standby, Restrictions::default());
     set_statements(&mut standby, &[&allow(r#""s3:First","s3:Kept""#)]);
 
-    standby.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(recorded_restrictions(&test_index))));
+    standby.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
     activate(&mut backup, recorded_restrictions(&standby));
 
     for copy in [&standby, &backup] {
         let user = copy.view().identity(account(1), User, "app").expect("in-memory read").expect("it exists");
-        let is_allowed = |action: &&str| user.policies.iter().any(|policy| policy.document.contains(action));
+        let is_allowed = |action: &&str| user.inline_policies.iter().any(|policy| policy.document.contains(action));
         assert_eq!(Vec::from_iter(["First", "Second", "Kept"].into_iter().filter(is_allowed)), ["Kept"]);
     }
 }
@@ -236,7 +245,7 @@ fn late_revocation_applies_to_edited_statement() {
     activate(&mut copy, Restrictions::default());
     set_statements(&mut copy, &[EDITED]);
 
-    copy.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(recorded_restrictions(&test_index))));
+    copy.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(recorded_restrictions(&test_index))));
 
     assert_eq!(statements(&copy), [ALLOW_GET]);
 }

@@ -3,48 +3,53 @@
 
 use super::{
     bucket_id,
-    encryption::{account_key_encryption, create_key, key},
-    moves::{Copier, account_digests, order, target_cell},
-    put_small,
-    replicas::{queued_keys, replicated_bucket},
+    encryption::{account_key, account_key_encryption, create_key_command},
+    moves::{AccountCopier, account_digests, order_command, target_cell},
+    put_inline,
+    replicas::{create_replicated_bucket, queued_keys},
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, ExpirationOutcome, ExpirationTarget, PutObject, Rejection},
-    encryption::{Encryption, KeyKind, NamedKeyUse},
+    encryption::{Encryption, KeyKind, NamedKeyRef},
     identity::IdentityChange,
     keys,
-    lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
+    lifecycle::{Expiration, LifecycleRule, ObjectFilter, TransitionMinSize},
     move_state,
-    named_key::{Deletion, KeyState, NamedKey},
+    named_key::{KeyDeletionSchedule, KeyState, NamedKey},
     record::BucketId,
     rewind::{self, RewindCommand},
     testing::{
-        self, START, TestIndex, account, audit, delete_bucket, etag,
-        replication::rules,
-        undo::{DAY, advance_time, finish_rewind, last_rewind, run_rewind, start_rewind, whole_account, with_undo_log},
+        self, START_TIME, TestIndex, account, audit, delete_bucket, etag,
+        replication::replication_config,
+        undo::{
+            DAY, advance_time, finish_rewind, last_rewind, run_rewind, start_rewind, whole_account_scope, with_undo_log,
+        },
     },
     undo::UndoCommand,
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{Order, call::OrderParams};
+use bulkhead_transfer::{PresenceOrder, call::OrderParams};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Gives the bucket one rule for each prefix, with the prefix as its id.
 pub(super) fn set_rules(test_index: &mut TestIndex, bucket: BucketId, prefixes: &[&str]) {
-    let rule = |prefix: &&str| Rule {
+    let rule = |prefix: &&str| LifecycleRule {
         id: (*prefix).into(),
         is_enabled: true,
-        filter: Filter { prefix: Some((*prefix).into()), ..Filter::default() },
+        filter: ObjectFilter { prefix: Some((*prefix).into()), ..ObjectFilter::default() },
         expiration: Some(Expiration::Days(1)),
-        noncurrent: None,
+        noncurrent_expiration: None,
         abort_uploads_days: None,
         transitions: Vec::new(),
     };
 
     let rules = prefixes.iter().map(rule).collect();
-    let minimum = TransitionMinimum::All128K;
-    test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });
+    let minimum = TransitionMinSize::AllClasses128K;
+    test_index.run_ok(Command::ChangeBucket {
+        bucket,
+        change: BucketChange::Lifecycle { rules, transition_minimum: minimum },
+    });
 }
 
 fn paused_rules(test_index: &TestIndex, name: &str) -> Vec<String> {
@@ -53,7 +58,7 @@ fn paused_rules(test_index: &TestIndex, name: &str) -> Vec<String> {
         .lifecycle(bucket_id(test_index, name))
         .expect("in-memory read")
         .expect("it has rules")
-        .paused
+        .paused_rule_ids
         .into_iter()
         .collect()
 }
@@ -65,16 +70,20 @@ pub(super) fn try_expire(test_index: &mut TestIndex, name: &str, key: &str) -> b
     let revision = view.lifecycle(bucket).expect("in-memory read").expect("it has rules").revision;
     let version = view.object(bucket, key).expect("in-memory read").expect("it exists").version().id;
     let items = vec![ExpirationTarget::Current { key: key.into(), version }];
-    test_index.run_ok(Command::Expire { bucket, revision, items })
-        != CommandResponse::Expired(vec![ExpirationOutcome::Changed])
+    test_index.run_ok(Command::ExpireByLifecycle { bucket, revision, items })
+        != CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently])
 }
 
 fn confirm_rules(bucket: Option<&str>) -> Command {
-    Command::Rewind(RewindCommand::ConfirmRules { account: account(1), bucket: bucket.map(Into::into) })
+    Command::Rewind(RewindCommand::ConfirmLifecycleRules { account: account(1), bucket: bucket.map(Into::into) })
 }
 
 fn schedule_deletion(test_index: &mut TestIndex, n: u8, delete_at: Timestamp) {
-    let state = KeyState::PendingDeletion(Deletion { waiting_ends_at: delete_at, days: 7, locked_until: None });
+    let state = KeyState::PendingDeletion(KeyDeletionSchedule {
+        waiting_ends_at: delete_at,
+        waiting_days: 7,
+        locked_until: None,
+    });
     test_index.put_named_key(1, NamedKey { state, ..testing::named_keys::key(n) });
 }
 
@@ -93,12 +102,12 @@ fn deletion_date(test_index: &TestIndex, n: u8) -> Timestamp {
 #[test]
 fn rule_restored_by_rewind_is_paused_until_confirmed() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("one", 1);
-    let deleted_bucket = test_index.bucket("deleted", 1);
+    let bucket = test_index.create_bucket("one", 1);
+    let deleted_bucket = test_index.create_bucket("deleted", 1);
     set_rules(&mut test_index, bucket, &["kept", "removed"]);
     set_rules(&mut test_index, deleted_bucket, &["all"]);
     for key in ["kept", "removed"] {
-        put_small(&mut test_index, bucket, key, 1, 5);
+        put_inline(&mut test_index, bucket, key, 1, 5);
     }
 
     let rewind_point = advance_time(&mut test_index);
@@ -108,7 +117,7 @@ fn rule_restored_by_rewind_is_paused_until_confirmed() {
     let reactivated_rules = rewind::rule_changes(&test_index.store, account(1), "one", rewind_point)
         .expect("in-memory read")
         .reactivated_rules;
-    run_rewind(&mut test_index, whole_account(rewind_point));
+    run_rewind(&mut test_index, whole_account_scope(rewind_point));
     assert_eq!(Vec::from_iter(reactivated_rules), ["removed"]);
     assert_eq!([paused_rules(&test_index, "one"), paused_rules(&test_index, "deleted")], [["removed"], ["all"]]);
     assert!(try_expire(&mut test_index, "one", "kept") && !try_expire(&mut test_index, "one", "removed"));
@@ -132,7 +141,7 @@ fn rewind_restarts_key_deletion_wait_and_never_shortens_it() {
     schedule_deletion(&mut test_index, 2, late_deadline);
 
     let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
-    let started_at = run_rewind(&mut test_index, whole_account(rewind_point)).started_at;
+    let started_at = run_rewind(&mut test_index, whole_account_scope(rewind_point)).started_at;
     assert!(deletion_date(&test_index, 1) >= started_at.plus(7 * DAY));
     assert_eq!(deletion_date(&test_index, 2), late_deadline);
 
@@ -146,12 +155,12 @@ fn rewind_restarts_key_deletion_wait_and_never_shortens_it() {
 fn source_and_copy() -> (TestIndex, TestIndex) {
     let mut test_index = TestIndex::new();
     let mut copy = target_cell();
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     set_rules(&mut test_index, bucket, &["k"]);
-    put_small(&mut test_index, bucket, "k", 1, 5);
-    schedule_deletion(&mut test_index, 1, START.plus(7 * DAY));
-    Copier::start(&mut test_index, &mut copy, 1, None).catch_up(&test_index, &mut copy);
-    copy.time = START.plus(10 * DAY);
+    put_inline(&mut test_index, bucket, "k", 1, 5);
+    schedule_deletion(&mut test_index, 1, START_TIME.plus(7 * DAY));
+    AccountCopier::start(&mut test_index, &mut copy, 1, None).catch_up(&test_index, &mut copy);
+    copy.time = START_TIME.plus(10 * DAY);
     (test_index, copy)
 }
 
@@ -161,7 +170,7 @@ fn activating_stale_copy_pauses_rules_and_restarts_key_deletion() {
     let first_epoch = Epoch(1);
     let epoch = Epoch(2);
     let parameters = OrderParams::default();
-    let activate = Command::Rewind(RewindCommand::Activate {
+    let activate = Command::Rewind(RewindCommand::ActivateCopy {
         account: account(1),
         first_epoch,
         epoch,
@@ -170,35 +179,35 @@ fn activating_stale_copy_pauses_rules_and_restarts_key_deletion() {
     });
 
     copy.run_ok(activate.clone());
-    assert_eq!(deletion_date(&copy, 1), START.plus(17 * DAY));
+    assert_eq!(deletion_date(&copy, 1), START_TIME.plus(17 * DAY));
     assert!(!try_expire(&mut copy, "one", "k"));
 
     // The original cell comes back and becomes a copy of the new one, starting from the point at which the new one was
     // activated.
-    let served_from = move_state::load(&copy.store, account(1)).expect("in-memory read").served_from;
+    let served_from = move_state::load(&copy.store, account(1)).expect("in-memory read").first_served_feed_entry;
     test_index.time = copy.time;
-    test_index.run_ok(order(Order::Fence { epoch: first_epoch }, 0));
-    test_index.run_ok(order(Order::Keep { epoch: first_epoch }, served_from));
-    Copier::start(&mut copy, &mut test_index, 2, Some(first_epoch)).catch_up(&copy, &mut test_index);
-    assert_eq!(account_digests(&mut copy).difference(&account_digests(&mut test_index)), None);
+    test_index.run_ok(order_command(PresenceOrder::Fence { epoch: first_epoch }, 0));
+    test_index.run_ok(order_command(PresenceOrder::Keep { epoch: first_epoch }, served_from));
+    AccountCopier::start(&mut copy, &mut test_index, 2, Some(first_epoch)).catch_up(&copy, &mut test_index);
+    assert_eq!(account_digests(&mut copy).first_difference(&account_digests(&mut test_index)), None);
     assert_eq!(paused_rules(&test_index, "one"), ["k"]);
     assert!(
-        matches!(test_index.run_rejected(confirm_rules(None)), Rejection::Moved { .. }),
+        matches!(test_index.run_rejected(confirm_rules(None)), Rejection::AccountMoved { .. }),
         "a copy cannot be changed"
     );
 
     copy.run_ok(confirm_rules(None));
-    copy.time = START.plus(11 * DAY);
+    copy.time = START_TIME.plus(11 * DAY);
     copy.run_ok(activate);
-    assert_eq!(deletion_date(&copy, 1), START.plus(17 * DAY), "a repeated activation changes nothing");
+    assert_eq!(deletion_date(&copy, 1), START_TIME.plus(17 * DAY), "a repeated activation changes nothing");
     assert!(try_expire(&mut copy, "one", "k"));
 }
 
 #[test]
 fn move_changes_neither_rules_nor_key_deletions() {
     let (_, mut copy) = source_and_copy();
-    copy.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
-    assert_eq!(deletion_date(&copy, 1), START.plus(7 * DAY));
+    copy.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    assert_eq!(deletion_date(&copy, 1), START_TIME.plus(7 * DAY));
     assert!(try_expire(&mut copy, "one", "k"));
 }
 
@@ -206,21 +215,21 @@ fn move_changes_neither_rules_nor_key_deletions() {
 /// the keys queued for replication.
 fn rewind_replicated(uses_current_format: bool) -> (bool, Vec<String>) {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = replicated_bucket(&mut test_index);
+    let bucket = create_replicated_bucket(&mut test_index);
     let change = |test_index: &mut TestIndex, change| test_index.run_ok(Command::ChangeBucket { bucket, change });
     change(&mut test_index, BucketChange::Replication(None));
 
     let rewind_point = advance_time(&mut test_index);
-    put_small(&mut test_index, bucket, "a", 1, 5);
-    change(&mut test_index, BucketChange::Replication(Some(rules())));
+    put_inline(&mut test_index, bucket, "a", 1, 5);
+    change(&mut test_index, BucketChange::Replication(Some(replication_config())));
     change(&mut test_index, BucketChange::Tags(vec![("t".into(), "v".into())]));
     if uses_current_format {
-        start_rewind(&mut test_index, whole_account(rewind_point)).expect("within the window");
+        start_rewind(&mut test_index, whole_account_scope(rewind_point)).expect("within the window");
     } else {
         test_index.run_ok(Command::Undo(UndoCommand::BeginRewind {
             account: account(1),
             id: 0,
-            target: whole_account(rewind_point),
+            scope: whole_account_scope(rewind_point),
         }));
     }
 
@@ -243,27 +252,31 @@ fn format_12_rewind_still_reverts_replication_rules() {
 #[test]
 fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
     let mut test_index = with_undo_log(TestIndex::new());
-    test_index.run_ok(create_key(1, key(1, "root")));
-    let bucket = test_index.bucket("one", 1);
+    test_index.run_ok(create_key_command(1, account_key(1, "root")));
+    let bucket = test_index.create_bucket("one", 1);
     test_index.put_named_key(1, testing::named_keys::key(2));
 
     // Only the second KMS key has a row in the index. The service-managed key never has one, and the destroyed key has
     // lost it.
     let names = ["managed", "named", "destroyed"];
     for (name, n) in names.into_iter().zip(1..) {
-        let key_use =
-            NamedKeyUse { key: testing::named_keys::key(n).id, version: 0, context: [].into(), bucket_key: false };
-        let encryption = Some(Encryption { kind: KeyKind::Named(Box::new(key_use)), ..account_key_encryption(1) });
-        let put = PutObject { encryption, ..test_index.large_put(bucket, name, 1, 9) };
+        let key_use = NamedKeyRef {
+            key_id: testing::named_keys::key(n).id,
+            version: 0,
+            context: [].into(),
+            uses_bucket_key: false,
+        };
+        let encryption = Some(Encryption { key_kind: KeyKind::Named(Box::new(key_use)), ..account_key_encryption(1) });
+        let put = PutObject { encryption, ..test_index.build_large_put(bucket, name, 1, 9) };
         test_index.run_ok(Command::PutObject(put));
     }
 
     let rewind_point = advance_time(&mut test_index);
     for key in names {
-        put_small(&mut test_index, bucket, key, 2, 5);
+        put_inline(&mut test_index, bucket, key, 2, 5);
     }
 
-    let rewind = run_rewind(&mut test_index, whole_account(rewind_point));
+    let rewind = run_rewind(&mut test_index, whole_account_scope(rewind_point));
     assert_eq!(rewind.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
     let etag_byte =
         |key| test_index.view().object(bucket, key).expect("in-memory read").expect("it exists").etag.md5[0];
@@ -273,23 +286,28 @@ fn rewind_skips_and_reports_object_with_destroyed_kms_key() {
 #[test]
 fn cancelled_rewind_reports_progress_and_can_be_undone() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("one", 1);
+    let bucket = test_index.create_bucket("one", 1);
     let keys: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
     for key in &keys {
-        put_small(&mut test_index, bucket, key, 1, 5);
+        put_inline(&mut test_index, bucket, key, 1, 5);
     }
 
     let rewind_point = advance_time(&mut test_index);
     for key in &keys {
-        put_small(&mut test_index, bucket, key, 2, 5);
+        put_inline(&mut test_index, bucket, key, 2, 5);
     }
 
     let next_step = |test_index: &TestIndex| {
         let rewind_state = last_rewind(test_index).expect("the rewind has started");
-        let page = rewind::plan(&test_index.store, account(1), &rewind_state.target, &rewind_state.position)
+        let page = rewind::plan_page(&test_index.store, account(1), &rewind_state.scope, &rewind_state.position)
             .expect("in-memory read")
             .page;
-        Command::Undo(UndoCommand::Rewind { account: account(1), id: rewind_state.id, step: rewind_state.step, page })
+        Command::Undo(UndoCommand::ApplyRewindPage {
+            account: account(1),
+            id: rewind_state.id,
+            expected_page_count: rewind_state.applied_page_count,
+            page,
+        })
     };
 
     let reverted_count = |test_index: &TestIndex| {
@@ -300,7 +318,7 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
     };
 
     let cancel = |id| Command::Rewind(RewindCommand::Cancel { account: account(1), id });
-    start_rewind(&mut test_index, whole_account(rewind_point)).expect("within the window");
+    start_rewind(&mut test_index, whole_account_scope(rewind_point)).expect("within the window");
     test_index.run_ok(cancel(7));
 
     // The three steps rewind the identities, the bucket's settings and the first page of objects.
@@ -321,10 +339,10 @@ fn cancelled_rewind_reports_progress_and_can_be_undone() {
     );
 
     assert_eq!(cancelled_rewind.failures, [r#"everything from key "064" of bucket one on: the restore was cancelled"#]);
-    assert_eq!(keys::undo::rewinding(account(1)).get(&test_index.store).expect("in-memory read"), None);
+    assert_eq!(keys::undo::running_rewind_marker(account(1)).get(&test_index.store).expect("in-memory read"), None);
 
-    let reverse_rewind = run_rewind(&mut test_index, whole_account(cancelled_rewind.started_at));
+    let reverse_rewind = run_rewind(&mut test_index, whole_account_scope(cancelled_rewind.started_at));
     test_index.run_ok(cancel(reverse_rewind.id));
     assert_eq!((reverted_count(&test_index), last_rewind(&test_index)), (0, Some(reverse_rewind)));
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }

@@ -1,13 +1,13 @@
 //! Tests deduplication, in which several objects reference the same pack (a blob of deduplicated data).
 
-use super::encryption::{account_key_encryption, create_key, key};
+use super::encryption::{account_key, account_key_encryption, create_key_command};
 use bulkhead_cell_index::{
     command::{Command, PutObject, Rejection},
     keys,
     manifest::{Manifest, Run},
     record::{BlobId, BucketId, Layout, Segment},
-    sharing::{self, References, ShareCommand},
-    testing::{MIB, TestIndex, account, audit::audit, delete, put},
+    sharing::{self, BlobReferences, SharedWriteCommand},
+    testing::{MIB, TestIndex, account, audit::assert_consistent, build_put, delete_objects},
 };
 
 const PIECE_HINT: u64 = 7;
@@ -15,9 +15,9 @@ const PIECE_HINT: u64 = 7;
 /// Returns an index in which each of two accounts has one bucket. The object `first` of account 1 uses half of a pack.
 fn index_with_pack() -> (TestIndex, [BucketId; 2], Segment) {
     let mut test_index = TestIndex::new();
-    let buckets = [test_index.bucket("one", 1), test_index.bucket("two", 2)];
-    test_index.run_ok(create_key(1, key(1, "a")));
-    test_index.run_ok(create_key(2, key(1, "a")));
+    let buckets = [test_index.create_bucket("one", 1), test_index.create_bucket("two", 2)];
+    test_index.run_ok(create_key_command(1, account_key(1, "a")));
+    test_index.run_ok(create_key_command(2, account_key(1, "a")));
     let pack = test_index.new_segments(2 * MIB)[0];
     test_index.run_ok(put_from_pack(buckets[0], "first", (pack, 0), Some(pack.blob)));
     (test_index, buckets, pack)
@@ -26,19 +26,22 @@ fn index_with_pack() -> (TestIndex, [BucketId; 2], Segment) {
 /// Returns a command that puts an object whose data is 1 MiB of `pack`, starting at `offset`. `new_pack` is set if this
 /// upload wrote the pack.
 fn put_from_pack(bucket: BucketId, key: &str, (pack, offset): (Segment, u64), new_pack: Option<BlobId>) -> Command {
-    let base_put = put(bucket, key, 1, MIB, Layout::Segments(vec![pack]), None);
-    Command::Share(ShareCommand::PutObject {
+    let base_put = build_put(bucket, key, 1, MIB, Layout::Segments(vec![pack]), None);
+    Command::ShareBlobs(SharedWriteCommand::PutObject {
         put: Box::new(PutObject { encryption: Some(account_key_encryption(1)), ..base_put }),
-        manifest: Some(Box::new(Manifest { pieces: vec![32], runs: vec![Run { source: Some(0), offset, len: MIB }] })),
-        references: References {
-            new: new_pack.into_iter().map(|blob| (blob, vec![PIECE_HINT])).collect(),
-            source: None,
+        manifest: Some(Box::new(Manifest {
+            piece_counts: vec![32],
+            runs: vec![Run { source: Some(0), offset, len: MIB }],
+        })),
+        references: BlobReferences {
+            new_blobs: new_pack.into_iter().map(|blob| (blob, vec![PIECE_HINT])).collect(),
+            source_bucket: None,
         },
     })
 }
 
 fn is_pack_indexed(test_index: &TestIndex, account_number: u64) -> bool {
-    audit(&test_index.store);
+    assert_consistent(&test_index.store);
     sharing::find_pack_by_fingerprint(&test_index.store, account(account_number), PIECE_HINT)
         .expect("in-memory read")
         .is_some()
@@ -48,18 +51,18 @@ fn is_pack_indexed(test_index: &TestIndex, account_number: u64) -> bool {
 fn pack_is_released_with_last_reference_and_never_reused() {
     let (mut test_index, [bucket, _], pack) = index_with_pack();
     test_index.run_ok(put_from_pack(bucket, "second", (pack, MIB), None));
-    test_index.run_ok(delete(bucket, &["first"]));
+    test_index.run_ok(delete_objects(bucket, &["first"]));
 
     // The new object replaces the only other reference.
     test_index.run_ok(put_from_pack(bucket, "second", (pack, 0), None));
     assert!(is_pack_indexed(&test_index, 1));
-    test_index.run_ok(delete(bucket, &["second"]));
+    test_index.run_ok(delete_objects(bucket, &["second"]));
     assert!(!is_pack_indexed(&test_index, 1));
-    assert_eq!(test_index.run_rejected(put_from_pack(bucket, "late", (pack, 0), None)), Rejection::NotShareable);
+    assert_eq!(test_index.run_rejected(put_from_pack(bucket, "late", (pack, 0), None)), Rejection::BlobNotShareable);
     test_index.open_new_epoch();
     test_index.run_ok(Command::ExpireGarbage { rows: vec![(test_index.time, pack.blob)] });
-    assert_eq!(test_index.run_rejected(put_from_pack(bucket, "late", (pack, 0), None)), Rejection::NotShareable);
-    assert_eq!(keys::sharing::blob(pack.blob).get(&test_index.store).expect("in-memory read"), None);
+    assert_eq!(test_index.run_rejected(put_from_pack(bucket, "late", (pack, 0), None)), Rejection::BlobNotShareable);
+    assert_eq!(keys::sharing::shared_blob(pack.blob).get(&test_index.store).expect("in-memory read"), None);
     assert_eq!(
         keys::sharing::pack_by_fingerprint(account(1), PIECE_HINT).get(&test_index.store).expect("in-memory read"),
         None
@@ -70,10 +73,13 @@ fn pack_is_released_with_last_reference_and_never_reused() {
 fn manifest_cannot_reference_blobs_of_another_account() {
     let (mut test_index, [own_bucket, other_bucket], pack) = index_with_pack();
     let segments = test_index.new_segments(2 * MIB);
-    let base_put = put(own_bucket, "whole", 1, 2 * MIB, Layout::Segments(segments.clone()), None);
+    let base_put = build_put(own_bucket, "whole", 1, 2 * MIB, Layout::Segments(segments.clone()), None);
     test_index.run_ok(Command::PutObject(PutObject { encryption: Some(account_key_encryption(1)), ..base_put }));
     for blob in [pack, segments[0]] {
-        assert_eq!(test_index.run_rejected(put_from_pack(other_bucket, "k", (blob, 0), None)), Rejection::NotShareable);
+        assert_eq!(
+            test_index.run_rejected(put_from_pack(other_bucket, "k", (blob, 0), None)),
+            Rejection::BlobNotShareable
+        );
     }
     assert!(!is_pack_indexed(&test_index, 2));
 }
@@ -88,6 +94,6 @@ fn referenced_range_must_lie_within_its_pack() {
     let longer_pack = Segment { len: 3 * MIB, ..pack };
     assert_eq!(
         test_index.run_rejected(put_from_pack(bucket, "k", (longer_pack, 2 * MIB), None)),
-        Rejection::NotShareable
+        Rejection::BlobNotShareable
     );
 }

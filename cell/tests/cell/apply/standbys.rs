@@ -2,35 +2,36 @@
 //! its change feed is kept however long the copy is inactive, and the writes that it is missing can be listed.
 
 use super::{
-    moves::{Copier, FEED_CONSUMER, account_digests, order, target_cell},
-    put_small, versioned_bucket,
+    create_versioned_bucket,
+    moves::{AccountCopier, FEED_CONSUMER, account_digests, order_command, target_cell},
+    put_inline,
 };
 use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
-    command::{Command, Envelope, ObjectChange},
+    command::{Command, CommandEnvelope, ObjectChange},
     feed,
     history::{self, StoredVersion},
     move_state::{self, MoveCommand},
     record::BucketId,
-    testing::{START, TestIndex, account, audit, delete},
+    testing::{START_TIME, TestIndex, account, audit, delete_objects},
     version::{ClientVersionId, VersionId},
 };
 use bulkhead_cell_limits::feeds::FEED_CONSUMER_IDLE_TIMEOUT;
 use bulkhead_model::Epoch;
-use bulkhead_transfer::{Order, Presence};
+use bulkhead_transfer::{AccountPresence, PresenceOrder};
 
 fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str) -> VersionId {
-    put_small(test_index, bucket, key, 1, 5).split_version().1.expect("the bucket has versions")
+    put_inline(test_index, bucket, key, 1, 5).split_version().1.expect("the bucket has versions")
 }
 
 #[test]
 fn lagging_copy_never_loses_a_version() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = versioned_bucket(&mut test_index, "one", 1);
+    let bucket = create_versioned_bucket(&mut test_index, "one", 1);
     let keys: Vec<_> = (0..700).map(|n| format!("k{n}")).collect();
     let first_versions: Vec<_> = keys.iter().map(|key| put(&mut test_index, bucket, key)).collect();
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     copier.catch_up(&test_index, &mut destination);
 
     // Tag every object, so that the feed has an entry for it long before the entry that replaces it. A few commands
@@ -42,17 +43,18 @@ fn lagging_copy_never_loses_a_version() {
 
     keys.iter().step_by(2).for_each(|key| _ = put(&mut test_index, bucket, key));
     for batch in keys.chunks(250) {
-        test_index.run_ok(delete(bucket, &batch.iter().map(String::as_str).collect::<Vec<_>>()));
+        test_index.run_ok(delete_objects(bucket, &batch.iter().map(String::as_str).collect::<Vec<_>>()));
     }
 
     let copy_bucket = destination.view().bucket("one").expect("in-memory read").expect("copied").id;
     let mut pages = 0;
     while !copier.copy_page(&test_index, &mut destination) {
         pages += 1;
-        audit::audit(&destination.store);
+        audit::assert_consistent(&destination.store);
         for (key, version) in keys.iter().zip(&first_versions) {
-            let stored_version = history::find(&destination.store, copy_bucket, key, ClientVersionId::Id(*version))
-                .expect("in-memory read");
+            let stored_version =
+                history::find_version(&destination.store, copy_bucket, key, ClientVersionId::Id(*version))
+                    .expect("in-memory read");
             let is_noncurrent = history::find_noncurrent(&destination.store, copy_bucket, key, *version)
                 .expect("in-memory read")
                 .is_some();
@@ -67,26 +69,37 @@ fn lagging_copy_never_loses_a_version() {
     }
 
     assert!(pages > 4, "{pages} pages");
-    assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+    assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
 }
 
 #[test]
 fn unsent_writes_are_listed_after_days_of_downtime() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = versioned_bucket(&mut test_index, "one", 1);
-    test_index.run_ok(Command::Move(MoveCommand::Pin { account: account(1), follower: FEED_CONSUMER.into() }));
+    let bucket = create_versioned_bucket(&mut test_index, "one", 1);
+    test_index.run_ok(Command::Move(MoveCommand::AddPinnedFeedConsumer {
+        account: account(1),
+        feed_consumer: FEED_CONSUMER.into(),
+    }));
 
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     put(&mut test_index, bucket, "sent");
     copier.catch_up(&test_index, &mut destination);
     put(&mut test_index, bucket, "new");
-    test_index.run_ok(delete(bucket, &["sent"]));
+    test_index.run_ok(delete_objects(bucket, &["sent"]));
 
-    let time = START.plus(FEED_CONSUMER_IDLE_TIMEOUT * 3);
-    let command = Command::Tick { after: 0 };
-    test_index.apply(&Envelope { time, request: None, routed_epoch: None, cause: None, command }).expect("a tick");
-    test_index.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
+    let time = START_TIME.plus(FEED_CONSUMER_IDLE_TIMEOUT * 3);
+    let command = Command::Tick { previous_tick: 0 };
+    test_index
+        .apply(&CommandEnvelope {
+            proposed_at: time,
+            request_id: None,
+            routed_epoch: None,
+            request_details: None,
+            command,
+        })
+        .expect("a tick");
+    test_index.run_ok(order_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
 
     let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
     let changes = unsent_changes(&test_index.store, account(1), position).expect("the feed has the entries").changes;
@@ -98,17 +111,17 @@ fn unsent_writes_are_listed_after_days_of_downtime() {
 fn deleted_copy_restarts_and_stale_delete_is_ignored() {
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = versioned_bucket(&mut test_index, "one", 1);
+    let bucket = create_versioned_bucket(&mut test_index, "one", 1);
     put(&mut test_index, bucket, "k");
 
-    let delete_copy = |step| Command::Move(MoveCommand::DeleteCopy { account: account(1), step });
+    let delete_copy = |step| Command::Move(MoveCommand::DeleteCopy { account: account(1), expected_import_step: step });
     let presence =
         |test_index: &TestIndex| move_state::load(&test_index.store, account(1)).expect("in-memory read").presence;
     test_index.run_ok(delete_copy(0));
-    assert_eq!(presence(&test_index), Presence::Serving { epoch: Epoch(1) });
-    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    assert_eq!(presence(&test_index), AccountPresence::Serving { epoch: Epoch(1) });
+    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
     destination.run_ok(delete_copy(0));
-    assert_eq!(presence(&destination), Presence::Copy { start_epoch: Epoch(1) });
+    assert_eq!(presence(&destination), AccountPresence::Copy { start_epoch: Epoch(1) });
     destination.run_ok(delete_copy(1));
 
     assert_eq!(
@@ -119,6 +132,6 @@ fn deleted_copy_restarts_and_stale_delete_is_ignored() {
         (None, None)
     );
 
-    Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-    assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+    AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+    assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
 }

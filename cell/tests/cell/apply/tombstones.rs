@@ -2,10 +2,10 @@
 //! directory is being recovered. A cell writes tombstones only after the control plane has stored fleet metadata
 //! (notes) in it.
 
-use super::moves::{Copier, order, target_cell};
+use super::moves::{AccountCopier, order_command, target_cell};
 use bulkhead_cell_index::{
     command::Command,
-    holdings,
+    inventory,
     move_state::MoveCommand,
     record::Credential,
     recovery,
@@ -17,14 +17,14 @@ use bulkhead_model::{
     api::{cell::CopyKind, control_plane::Quota},
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_transfer::Order;
+use bulkhead_transfer::PresenceOrder;
 
 fn tombstones(test_index: &TestIndex, after: &str) -> Vec<Tombstone> {
     recovery::tombstones(&test_index.store, after, 10).expect("in-memory read")
 }
 
 fn credential(key: &AccessKeyId) -> Credential {
-    CellKey::new([7; 32]).seal(&bulkhead_service::env::Rng::from_seed(1), account(1), key, "secret")
+    CellKey::new([7; 32]).encrypt_secret(&bulkhead_service::env::Rng::from_seed(1), account(1), key, "secret")
 }
 
 #[test]
@@ -34,10 +34,13 @@ fn deletions_leave_tombstones_once_fleet_notes_are_stored() {
     assert_eq!(tombstones(&test_index, ""), [], "without notes, the index must change as in older builds");
 
     test_index.run_ok(Command::PutFleetNotes("{}".into()));
-    let bucket_without_standby = test_index.bucket("uncopied", 1);
-    let bucket_with_standby = test_index.bucket("copied", 1);
+    let bucket_without_standby = test_index.create_bucket("uncopied", 1);
+    let bucket_with_standby = test_index.create_bucket("copied", 1);
     test_index.run_ok(delete_bucket(bucket_without_standby, "uncopied"));
-    test_index.run_ok(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c3".into() }));
+    test_index.run_ok(Command::Move(MoveCommand::AddPinnedFeedConsumer {
+        account: account(1),
+        feed_consumer: "copy in c3".into(),
+    }));
     test_index.run_rejected(Command::DeleteAccount { account: account(1) });
     assert_eq!(tombstones(&test_index, ""), []);
 
@@ -61,31 +64,35 @@ fn deletions_leave_tombstones_once_fleet_notes_are_stored() {
 #[test]
 fn cell_lists_copies_with_their_epochs_and_sources() {
     let describe_copy = |test_index: &TestIndex| {
-        let copies = recovery::copies(&test_index.store, &Quota::default(), None, 10).expect("in-memory read");
+        let copies =
+            recovery::unserved_accounts(&test_index.store, &Quota::default(), None, 10).expect("in-memory read");
         let [copy] = copies.as_slice() else { panic!("{copies:?}") };
         (copy.account.epoch.0, copy.kind, copy.source_cell.as_ref().map(ToString::to_string), copy.is_complete)
     };
 
     let mut test_index = TestIndex::new();
     let mut destination = target_cell();
-    let mut copier = Copier::start(&mut test_index, &mut destination, 1, None);
+    let mut copier = AccountCopier::start(&mut test_index, &mut destination, 1, None);
     assert_eq!(
         describe_copy(&destination),
         (1, CopyKind::Restore, None, false),
         "the copy's feed consumer does not refer to a cell"
     );
 
-    destination.run_ok(Command::Move(MoveCommand::Pin { account: account(1), follower: "copy in c1".into() }));
+    destination.run_ok(Command::Move(MoveCommand::AddPinnedFeedConsumer {
+        account: account(1),
+        feed_consumer: "copy in c1".into(),
+    }));
     copier.catch_up(&test_index, &mut destination);
     assert_eq!(describe_copy(&destination), (1, CopyKind::Standby, Some("c1".into()), true));
-    test_index.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
+    test_index.run_ok(order_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
     assert_eq!(describe_copy(&test_index), (1, CopyKind::Fenced, None, true));
-    test_index.run_ok(order(Order::Keep { epoch: Epoch(1) }, 0));
+    test_index.run_ok(order_command(PresenceOrder::Keep { epoch: Epoch(1) }, 0));
     assert_eq!(describe_copy(&test_index), (1, CopyKind::Move, None, true));
-    destination.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    destination.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
 
     assert_eq!(
-        holdings::sum(&destination.store).expect("in-memory read").last_claim,
+        inventory::inventory_digest(&destination.store).expect("in-memory read").last_claim,
         ClaimId(10),
         "activation must record the last claim, so that earlier ones are rejected"
     );

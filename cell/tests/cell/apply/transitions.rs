@@ -1,48 +1,47 @@
 //! Tests how lifecycle transitions interact with locks, replication, rewinds, moves and erasure coding.
 
 use super::{
-    bucket_id,
-    encryption::{account_key_encryption, create_key, key},
+    bucket_id, create_object_lock_bucket,
+    encryption::{account_key, account_key_encryption, create_key_command},
     events::{events, subscribe},
-    locked_bucket,
-    moves::{Copier, target_cell},
-    put_large,
-    replicas::replicated_bucket,
+    moves::{AccountCopier, target_cell},
+    put_chunked,
+    replicas::create_replicated_bucket,
 };
 use bulkhead_cell_admin::moves::standby::unsent_changes;
 use bulkhead_cell_index::{
     coding::CodingDueTime,
     command::{BucketChange, Command, CommandResponse, ExpirationOutcome, ObjectChange, PutObject},
     keys,
-    lifecycle::{Filter, Rule, TransitionMinimum},
+    lifecycle::{LifecycleRule, ObjectFilter, TransitionMinSize},
     move_state,
     record::{BucketId, Layout, Object},
     storage_class::StorageClass,
     testing::{
         TestIndex, account,
-        audit::audit,
-        undo::{advance_time, log_size, run_rewind, whole_account, with_undo_log},
+        audit::assert_consistent,
+        undo::{advance_time, log_size, run_rewind, whole_account_scope, with_undo_log},
     },
-    transition::{DueTransition, Schedule, Transition},
+    transition::{DueTransition, Transition, TransitionSchedule},
 };
-use bulkhead_model::erasure::Erasure;
+use bulkhead_model::erasure::ErasureConfig;
 
 const OBJECT_BYTES: u64 = 1 << 20;
 const COLD: StorageClass = StorageClass::Glacier;
 
-fn set_rule(test_index: &mut TestIndex, bucket: BucketId, filter: Filter) {
-    let transitions = vec![Transition { schedule: Schedule::Days(0), class: COLD }];
-    let rule = Rule {
+fn set_rule(test_index: &mut TestIndex, bucket: BucketId, filter: ObjectFilter) {
+    let transitions = vec![Transition { schedule: TransitionSchedule::Days(0), storage_class: COLD }];
+    let rule = LifecycleRule {
         id: "cold".into(),
         is_enabled: true,
         filter,
         expiration: None,
-        noncurrent: None,
+        noncurrent_expiration: None,
         abort_uploads_days: None,
         transitions,
     };
 
-    let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
+    let change = BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
 }
 
@@ -65,18 +64,18 @@ fn try_transition(test_index: &mut TestIndex, key: &str, concurrent_change: impl
     let bucket = bucket_id(test_index, "one");
     let version = object(test_index, key).version().id;
     let revision = test_index.view().lifecycle(bucket).expect("in-memory read").expect("it has rules").revision;
-    let items = vec![DueTransition { key: key.into(), version, is_current: true, class: COLD, rule: 0 }];
+    let items = vec![DueTransition { key: key.into(), version, is_current: true, storage_class: COLD, rule_index: 0 }];
     concurrent_change(test_index);
-    test_index.run_ok(Command::Transition { bucket, revision, items })
-        != CommandResponse::Expired(vec![ExpirationOutcome::Changed])
+    test_index.run_ok(Command::TransitionStorageClass { bucket, revision, items })
+        != CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently])
 }
 
 #[test]
 fn transition_changes_only_class_and_survives_rewind() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = locked_bucket(&mut test_index, "one", 1);
-    put_large(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
-    set_rule(&mut test_index, bucket, Filter::default());
+    let bucket = create_object_lock_bucket(&mut test_index, "one", 1);
+    put_chunked(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
+    set_rule(&mut test_index, bucket, ObjectFilter::default());
     subscribe(&mut test_index, bucket);
 
     let rewind_point = advance_time(&mut test_index);
@@ -89,30 +88,30 @@ fn transition_changes_only_class_and_survives_rewind() {
     assert!(!try_transition(&mut test_index, "k", |_| {}), "a retry changes nothing");
     change_object(&mut test_index, "k", ObjectChange::Restore);
     assert_eq!(log_size(&test_index, 1), undo_size);
-    run_rewind(&mut test_index, whole_account(rewind_point));
-    assert_eq!(object(&test_index, "k"), Object { headers: before.headers.with_class(COLD), ..before });
+    run_rewind(&mut test_index, whole_account_scope(rewind_point));
+    assert_eq!(object(&test_index, "k"), Object { headers: before.headers.with_storage_class(COLD), ..before });
     assert_eq!(events(&test_index), ["Transitioned k", "RestoreRequested k", "RestoreCompleted k"]);
-    audit(&test_index.store);
+    assert_consistent(&test_index.store);
 }
 
 #[test]
 fn transition_skips_changed_or_unreplicated_versions() {
     let mut test_index = TestIndex::new();
-    let bucket = replicated_bucket(&mut test_index);
-    set_rule(&mut test_index, bucket, Filter::default());
+    let bucket = create_replicated_bucket(&mut test_index);
+    set_rule(&mut test_index, bucket, ObjectFilter::default());
     for key in ["a", "k"] {
-        put_large(&mut test_index, bucket, key, 1, OBJECT_BYTES);
+        put_chunked(&mut test_index, bucket, key, 1, OBJECT_BYTES);
     }
 
     assert!(!try_transition(&mut test_index, "a", |_| {}), "not replicated yet");
     assert!(
-        !try_transition(&mut test_index, "k", |test_index| drop(put_large(test_index, bucket, "k", 2, OBJECT_BYTES))),
+        !try_transition(&mut test_index, "k", |test_index| drop(put_chunked(test_index, bucket, "k", 2, OBJECT_BYTES))),
         "overwritten"
     );
 
     let tags = vec![("cold".to_owned(), "yes".to_owned())];
     change_object(&mut test_index, "k", ObjectChange::Tags(tags.clone()));
-    let tag_filter = Filter { tags, ..Filter::default() };
+    let tag_filter = ObjectFilter { tags, ..ObjectFilter::default() };
     assert!(
         !try_transition(&mut test_index, "k", |test_index| set_rule(test_index, bucket, tag_filter)),
         "the rules changed after planning"
@@ -127,24 +126,26 @@ fn transition_skips_changed_or_unreplicated_versions() {
         "the tags changed after planning"
     );
 
-    assert_eq!(object(&test_index, "k").headers.class(), StorageClass::Standard);
+    assert_eq!(object(&test_index, "k").headers.storage_class(), StorageClass::Standard);
 }
 
 #[test]
 fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
     let mut source = TestIndex::new();
     let mut destination = target_cell();
-    let bucket = source.bucket("one", 1);
-    set_rule(&mut source, bucket, Filter::default());
+    let bucket = source.create_bucket("one", 1);
+    set_rule(&mut source, bucket, ObjectFilter::default());
 
     // Encrypt the object, because the copy can recognize and reuse only encrypted blobs.
-    source.run_ok(create_key(1, key(1, "root")));
-    let put =
-        PutObject { encryption: Some(account_key_encryption(1)), ..source.large_put(bucket, "k", 1, OBJECT_BYTES) };
+    source.run_ok(create_key_command(1, account_key(1, "root")));
+    let put = PutObject {
+        encryption: Some(account_key_encryption(1)),
+        ..source.build_large_put(bucket, "k", 1, OBJECT_BYTES)
+    };
     source.run_ok(Command::PutObject(put));
     subscribe(&mut source, bucket);
 
-    let mut copier = Copier::start(&mut source, &mut destination, 2, None);
+    let mut copier = AccountCopier::start(&mut source, &mut destination, 2, None);
     copier.catch_up(&source, &mut destination);
     let copied_object = object(&destination, "k");
     let position = move_state::load(&destination.store, account(1)).expect("in-memory read").position;
@@ -158,15 +159,18 @@ fn transition_is_copied_without_data_and_is_not_an_unsent_write() {
     );
 
     copier.catch_up(&source, &mut destination);
-    assert_eq!(object(&destination, "k"), Object { headers: copied_object.headers.with_class(COLD), ..copied_object });
+    assert_eq!(
+        object(&destination, "k"),
+        Object { headers: copied_object.headers.with_storage_class(COLD), ..copied_object }
+    );
 }
 
 #[test]
 fn transition_makes_data_due_for_erasure_coding() {
-    let mut test_index = TestIndex::with_erasure(Erasure::default());
-    let bucket = test_index.bucket("one", 1);
-    set_rule(&mut test_index, bucket, Filter::default());
-    put_large(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
+    let mut test_index = TestIndex::with_erasure(ErasureConfig::default());
+    let bucket = test_index.create_bucket("one", 1);
+    set_rule(&mut test_index, bucket, ObjectFilter::default());
+    put_chunked(&mut test_index, bucket, "k", 1, OBJECT_BYTES);
 
     let Layout::Segments(segments) = object(&test_index, "k").layout else { panic!("the object is not inline") };
     let is_due = |test_index: &TestIndex| {
@@ -174,11 +178,11 @@ fn transition_makes_data_due_for_erasure_coding() {
             .get(&test_index.store)
             .expect("in-memory read")
             .expect("it is queued");
-        due_at <= test_index.view().time().expect("in-memory read")
+        due_at <= test_index.view().last_command_time().expect("in-memory read")
     };
 
     assert!(!is_due(&test_index));
     assert!(try_transition(&mut test_index, "k", |_| {}));
     assert!(is_due(&test_index));
-    audit(&test_index.store);
+    assert_consistent(&test_index.store);
 }

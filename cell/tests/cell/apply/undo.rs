@@ -2,25 +2,25 @@
 //! state.
 
 use super::{
-    histories::{Model, step},
+    create_object_lock_bucket, create_versioned_bucket,
+    histories::{ReferenceModel, step_strategy},
     imports::apply_random_change,
-    locked_bucket,
-    moves::{Copier, account_digests, target_cell},
-    put_large, sweep, versioned_bucket,
+    moves::{AccountCopier, account_digests, target_cell},
+    put_chunked, sweep_deleted_buckets,
 };
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, ObjectChange, Rejection},
-    identity::{Identity, IdentityChange, IdentityKind, UserKey},
+    identity::{Identity, IdentityChange, IdentityKind, UserAccessKey},
     list::ListQuery,
-    past::PastBucket,
+    past::PointInTimeBucket,
     record::{BucketId, Credential, Etag, Layout},
-    restrictions::RestrictCommand,
+    restrictions::RestrictionCommand,
     rewind::RewindScope,
     testing::{
-        MIB, START, TestIndex, account, delete,
+        MIB, START_TIME, TestIndex, account, delete_objects,
         undo::{
             DAY, SECOND, advance_time, expire_due_records, finish_rewind, log_size, run_rewind, start_rewind,
-            whole_account, with_undo_log,
+            whole_account_scope, with_undo_log,
         },
     },
     undo::{self, DiskShortage, UndoCommand, UndoSize},
@@ -66,11 +66,11 @@ proptest! {
 
     #[test]
     fn account_can_be_viewed_and_rewound_at_any_time_then_moved(
-        steps in prop::collection::vec((step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), any::<bool>()), 1..60),
+        steps in prop::collection::vec((step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), any::<bool>()), 1..60),
         rewind_indexes in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
     ) {
         let mut test_index = with_undo_log(TestIndex::new());
-        let mut model = Model::default();
+        let mut model = ReferenceModel::default();
         let mut snapshots = vec![(advance_time(&mut test_index), buckets(&test_index))];
         for (step, extra_change, advances_time) in &steps {
             let (command, _) = model.next_command(&mut test_index, step);
@@ -83,31 +83,31 @@ proptest! {
             snapshots.push((advance_time(&mut test_index), buckets(&test_index)));
             for (name, bucket) in bulkhead_cell_index::copy::buckets(&test_index.store, account(1)).expect("in-memory read") {
                 for (time, past_state) in &snapshots {
-                    let past = PastBucket { account: account(1), name: name.clone(), id: Some(bucket.id), time: *time };
+                    let past = PointInTimeBucket { account: account(1), name: name.clone(), id: Some(bucket.id), as_of: *time };
                     let past_state = past_state.get(&name).map(|(objects, ..)| objects.clone()).unwrap_or_default();
-                    prop_assert_eq!(objects(&test_index.view().with_past(past), bucket.id), past_state);
+                    prop_assert_eq!(objects(&test_index.view().at_point_in_time(past), bucket.id), past_state);
                 }
             }
             let (time, mut past_state) = index.get(&snapshots).clone();
             let is_taken = |name: &str| test_index.view().bucket(name).expect("in-memory read").is_some_and(|bucket| bucket.owner != account(1));
             let bucket_count = past_state.len();
             past_state.retain(|name, _| !is_taken(name));
-            let rewind = run_rewind(&mut test_index, whole_account(time));
+            let rewind = run_rewind(&mut test_index, whole_account_scope(time));
             prop_assert_eq!(rewind.failures.len(), bucket_count - past_state.len(), "{:?}", rewind.failures);
             let mut current_state = buckets(&test_index);
             current_state.retain(|name, (objects, ..)| past_state.contains_key(name) || !objects.is_empty());
             prop_assert_eq!(current_state, past_state);
-            sweep(&mut test_index);
+            sweep_deleted_buckets(&mut test_index);
         }
         let mut destination = target_cell();
         destination.time = advance_time(&mut test_index).plus(DAY);
-        Copier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
-        sweep(&mut destination);
-        prop_assert_eq!(account_digests(&mut test_index).difference(&account_digests(&mut destination)), None);
+        AccountCopier::start(&mut test_index, &mut destination, 1, None).catch_up(&test_index, &mut destination);
+        sweep_deleted_buckets(&mut destination);
+        prop_assert_eq!(account_digests(&mut test_index).first_difference(&account_digests(&mut destination)), None);
         let state_before_expiry = buckets(&test_index);
         test_index.time = test_index.time.plus(8 * DAY);
         expire_due_records(&mut test_index, None);
-        sweep(&mut test_index);
+        sweep_deleted_buckets(&mut test_index);
         prop_assert_eq!((log_size(&test_index, 1), log_size(&test_index, 2), buckets(&test_index)), (UndoSize::default(), UndoSize::default(), state_before_expiry));
     }
 }
@@ -119,10 +119,10 @@ fn etags(test_index: &TestIndex, bucket: BucketId) -> Vec<(String, u8)> {
 #[test]
 fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     let keys: Vec<String> = (0..1_200).map(|n| format!("p/{n:04}")).chain(["q".into()]).collect();
     for key in &keys {
-        put_large(&mut test_index, bucket, key, 1, MIB);
+        put_chunked(&mut test_index, bucket, key, 1, MIB);
     }
 
     assert_eq!(
@@ -133,19 +133,19 @@ fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
 
     let rewind_point = advance_time(&mut test_index);
     for key in &keys {
-        put_large(&mut test_index, bucket, key, 2, MIB);
+        put_chunked(&mut test_index, bucket, key, 2, MIB);
     }
 
     assert_eq!(log_size(&test_index, 1).bytes, 1_201 * MIB);
-    let target = |time| RewindScope { at: time, bucket: Some("b".into()), prefix: Some("p/".into()) };
+    let target = |time| RewindScope { target_time: time, bucket: Some("b".into()), prefix: Some("p/".into()) };
     start_rewind(&mut test_index, target(rewind_point)).expect("within the window");
     assert_eq!(start_rewind(&mut test_index, target(rewind_point)), Err(Rejection::RewindInProgress));
-    put_large(&mut test_index, bucket, "p/0700", 3, MIB);
+    put_chunked(&mut test_index, bucket, "p/0700", 3, MIB);
     test_index.time = test_index.time.plus(8 * DAY);
 
     test_index.run_ok(Command::Undo(UndoCommand::ExpireRecords {
         account: account(1),
-        to: test_index.time,
+        up_to: test_index.time,
         is_early: true,
     }));
 
@@ -164,9 +164,9 @@ fn prefix_rewind_is_paged_keeps_newer_writes_and_can_be_undone() {
 #[test]
 fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = locked_bucket(&mut test_index, "b", 1);
+    let bucket = create_object_lock_bucket(&mut test_index, "b", 1);
     let put_with_legal_hold = |test_index: &mut TestIndex, key: &str, etag_byte| {
-        put_large(test_index, bucket, key, etag_byte, MIB);
+        put_chunked(test_index, bucket, key, etag_byte, MIB);
         test_index.run_ok(Command::ChangeObject {
             bucket,
             key: key.into(),
@@ -185,22 +185,22 @@ fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
     ];
 
     assert_eq!(log_size(&test_index, 1).bytes, 0, "old versions still hold the data, so the undo log holds none");
-    run_rewind(&mut test_index, whole_account(rewind_point));
+    run_rewind(&mut test_index, whole_account_scope(rewind_point));
     let restored = test_index.view().object(bucket, "a").expect("in-memory read").expect("restored");
     assert_eq!(
-        (etags(&test_index, bucket), restored.layout, restored.attributes.legal_hold),
+        (etags(&test_index, bucket), restored.layout, restored.attributes.has_legal_hold),
         (vec![("a".into(), 1)], first_version.layout, false)
     );
 
     for (key, object) in locked_versions {
-        let stored_version = bulkhead_cell_index::history::find(
+        let stored_version = bulkhead_cell_index::history::find_version(
             &test_index.store,
             bucket,
             key,
             ClientVersionId::Id(object.version().id),
         );
         assert_eq!(
-            stored_version.expect("in-memory read").and_then(|stored_version| stored_version.object()),
+            stored_version.expect("in-memory read").and_then(|stored_version| stored_version.into_object()),
             Some(object)
         );
     }
@@ -209,10 +209,10 @@ fn rewind_keeps_locked_version_and_restores_unlocked_copy() {
 #[test]
 fn rewind_hides_object_that_had_a_delete_marker() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = versioned_bucket(&mut test_index, "b", 1);
-    put_large(&mut test_index, bucket, "k", 1, MIB);
+    let bucket = create_versioned_bucket(&mut test_index, "b", 1);
+    put_chunked(&mut test_index, bucket, "k", 1, MIB);
 
-    let CommandResponse::VersionsDeleted(deleted) = test_index.run_ok(delete(bucket, &["k"])) else {
+    let CommandResponse::VersionsDeleted(deleted) = test_index.run_ok(delete_objects(bucket, &["k"])) else {
         panic!("expected VersionsDeleted")
     };
     let hidden_at = advance_time(&mut test_index);
@@ -220,30 +220,30 @@ fn rewind_hides_object_that_had_a_delete_marker() {
         DeleteObject { key: "k".into(), version: deleted[0].clone().expect("deleted").version, ..Default::default() };
     test_index.run_ok(Command::DeleteObjects { bucket, objects: vec![marker], bypass_governance: false });
     assert_eq!(etags(&test_index, bucket).len(), 1);
-    run_rewind(&mut test_index, whole_account(hidden_at));
+    run_rewind(&mut test_index, whole_account_scope(hidden_at));
     assert_eq!(etags(&test_index, bucket), []);
 }
 
 #[test]
 fn rewind_outside_undo_log_is_rejected() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    let other_bucket = test_index.bucket("theirs", 2);
+    let bucket = test_index.create_bucket("b", 1);
+    let other_bucket = test_index.create_bucket("theirs", 2);
     let before_enabling = advance_time(&mut test_index);
     let is_rejected = |test_index: &mut TestIndex, time| {
-        start_rewind(test_index, whole_account(time)) == Err(Rejection::OutsideUndoLog)
+        start_rewind(test_index, whole_account_scope(time)) == Err(Rejection::OutsideUndoLog)
     };
     assert!(is_rejected(&mut test_index, before_enabling), "the undo log is disabled");
 
     let mut test_index = with_undo_log(test_index);
-    test_index.run_ok(Command::Undo(UndoCommand::SetDefault { days: 0, settings_version: 1 }));
+    test_index.run_ok(Command::Undo(UndoCommand::SetDefaultDays { days: 0, settings_version: 1 }));
     let first_point = advance_time(&mut test_index);
     let future_time = test_index.time.plus(SECOND);
     assert!(is_rejected(&mut test_index, before_enabling) && is_rejected(&mut test_index, future_time));
 
     for (bucket, writes) in [(bucket, 4), (other_bucket, 2)] {
         for etag_byte in 0..writes {
-            put_large(&mut test_index, bucket, "k", etag_byte, MIB);
+            put_chunked(&mut test_index, bucket, "k", etag_byte, MIB);
             advance_time(&mut test_index);
         }
     }
@@ -272,11 +272,11 @@ fn rewind_outside_undo_log_is_rejected() {
 #[test]
 fn disk_shortage_trims_largest_log_then_waits_for_space() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("b", 1);
-    let other_bucket = test_index.bucket("theirs", 2);
+    let bucket = test_index.create_bucket("b", 1);
+    let other_bucket = test_index.create_bucket("theirs", 2);
     for (bucket, overwrites) in [(other_bucket, 1), (bucket, 30)] {
         for etag_byte in 0..=overwrites {
-            put_large(&mut test_index, bucket, "k", etag_byte, MIB);
+            put_chunked(&mut test_index, bucket, "k", etag_byte, MIB);
             advance_time(&mut test_index);
         }
     }
@@ -284,10 +284,11 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
     // Runs ten steps of the job that trims undo logs, while the disk stays short of `bytes`. Returns the sizes of both
     // accounts' logs in MiB.
     let run_with_shortage = |test_index: &mut TestIndex, bytes| {
-        let shortage = DiskShortage { bytes, delay: DAY };
+        let shortage = DiskShortage { bytes_to_free: bytes, reclaim_delay: DAY };
         let mut limit = None;
         for _ in 0..10 {
-            limit = undo::disk_limit(&test_index.store, test_index.time, shortage, limit).expect("in-memory read");
+            limit = undo::bytes_max_during_shortage(&test_index.store, test_index.time, shortage, limit)
+                .expect("in-memory read");
             expire_due_records(test_index, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
             advance_time(test_index);
         }
@@ -309,7 +310,7 @@ fn disk_shortage_trims_largest_log_then_waits_for_space() {
 
     test_index.time = test_index.time.plus(DAY);
     assert_eq!(run_with_shortage(&mut test_index, MIB), (27, 1), "trimming resumes if the shortage outlasts the delay");
-    sweep(&mut test_index);
+    sweep_deleted_buckets(&mut test_index);
 }
 
 #[test]
@@ -320,22 +321,22 @@ fn rewind_restores_users_without_keys_and_deletes_newer_users() {
             name: name.into(),
             id: id.into(),
             path: "/".into(),
-            created: START,
+            created_at: START_TIME,
             tags: Vec::new(),
-            policies: Vec::new(),
-            attached: Vec::new(),
+            inline_policies: Vec::new(),
+            attached_policies: Vec::new(),
             groups: Vec::new(),
             role: None,
         });
 
         let value = id.map(|_| {
-            let credential = Credential { account: account(1), sealed_secret: Vec::new() };
-            (credential, UserKey { user: name.into(), created: START, is_active: true, expires: None })
+            let credential = Credential { account: account(1), encrypted_secret: Vec::new() };
+            (credential, UserAccessKey { user: name.into(), created_at: START_TIME, is_active: true, expires_at: None })
         });
 
         let changes = vec![
             IdentityChange::Identity { kind: IdentityKind::User, name: name.into(), identity },
-            IdentityChange::Key { key: AccessKeyId::for_user(account(1), key.into()), value },
+            IdentityChange::AccessKey { key_id: AccessKeyId::for_user(account(1), key.into()), value },
         ];
 
         let revision = test_index.view().identities_revision(account(1)).expect("in-memory read");
@@ -348,28 +349,29 @@ fn rewind_restores_users_without_keys_and_deletes_newer_users() {
     set_user(&mut test_index, "Ada", None, 1);
     set_user(&mut test_index, "Ada", Some("second"), 3);
     set_user(&mut test_index, "Eve", Some("new"), 4);
-    assert_eq!(run_rewind(&mut test_index, whole_account(rewind_point)).counts.identities, 2);
+    assert_eq!(run_rewind(&mut test_index, whole_account_scope(rewind_point)).counts.identities, 2);
 
     let users = test_index.view().identities(account(1), IdentityKind::User).expect("in-memory read");
     assert_eq!(users.into_iter().map(|user| user.id).collect::<Vec<_>>(), ["first", "stays"]);
-    let keys = bulkhead_cell_index::copy::access_keys(&test_index.store, account(1), &[], 10).expect("in-memory read");
+    let keys =
+        bulkhead_cell_index::copy::access_key_ids(&test_index.store, account(1), &[], 10).expect("in-memory read");
     assert_eq!(keys, [AccessKeyId::for_user(account(1), 2)]);
 }
 
 #[test]
 fn undo_log_does_not_expire_while_its_account_is_suspended() {
     let mut test_index = with_undo_log(TestIndex::new());
-    let bucket = test_index.bucket("b", 1);
-    put_large(&mut test_index, bucket, "k", 1, MIB);
+    let bucket = test_index.create_bucket("b", 1);
+    put_chunked(&mut test_index, bucket, "k", 1, MIB);
     let rewind_point = advance_time(&mut test_index);
-    put_large(&mut test_index, bucket, "k", 2, MIB);
+    put_chunked(&mut test_index, bucket, "k", 2, MIB);
     let mut restrictions = Restrictions::default();
     restrictions.impose(Restriction::Suspension, test_index.time);
-    test_index.run_ok(Command::Restrict(account(1), RestrictCommand::Merge(restrictions)));
+    test_index.run_ok(Command::Restrict(account(1), RestrictionCommand::Merge(restrictions)));
 
     test_index.time = test_index.time.plus(DAY * 400);
     expire_due_records(&mut test_index, None);
 
     assert_eq!(log_size(&test_index, 1).bytes, MIB);
-    assert!(start_rewind(&mut test_index, whole_account(rewind_point)).is_ok());
+    assert!(start_rewind(&mut test_index, whole_account_scope(rewind_point)).is_ok());
 }

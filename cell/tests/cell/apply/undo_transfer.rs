@@ -2,34 +2,34 @@
 
 use super::{
     bucket_id,
-    encryption::{account_key_encryption, create_key, key},
-    histories::{Model, step},
+    encryption::{account_key, account_key_encryption, create_key_command},
+    histories::{ReferenceModel, step_strategy},
     imports::{apply_random_change, encrypt_some},
-    moves::{Copier, order, target_cell},
-    sweep,
+    moves::{AccountCopier, order_command, target_cell},
+    sweep_deleted_buckets,
 };
 use bulkhead_cell_admin::moves::{
     origins::ReusableBlobs,
     undo::{export, transfer_command, translate},
 };
 use bulkhead_cell_index::{
-    apply::{Index, ref_counts},
+    apply::{IndexStateMachine, ref_counts},
     command::{BucketChange, Command, ObjectChange, PutObject, Rejection},
     copy, format, keys, move_state,
-    past::{ComparisonCursor, PastBucket},
+    past::{ComparisonCursor, PointInTimeBucket},
     record::{BlobId, Layout, Object},
     rewind,
     testing::{
-        MIB, START, TestIndex, account, create_bucket, delete, delete_bucket,
+        MIB, START_TIME, TestIndex, account, create_bucket, delete_bucket, delete_objects,
         undo::{
             DAY, advance_time, expire_due_records, finish_rewind_with_taken_names, log_size, start_rewind,
-            whole_account, with_undo_log,
+            whole_account_scope, with_undo_log,
         },
     },
-    undo::{self, UndoCommand, UndoSize, transfer::LogTransfer},
+    undo::{self, UndoCommand, UndoSize, transfer::UndoLogTransfer},
 };
 use bulkhead_model::{Epoch, Timestamp, blueprint::Capacity};
-use bulkhead_transfer::Order;
+use bulkhead_transfer::PresenceOrder;
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ struct TestMove<'w> {
     from: &'w mut TestIndex,
     to: &'w mut TestIndex,
     epoch: Epoch,
-    row_copier: Copier,
+    row_copier: AccountCopier,
     /// The number of undo records sent, and the number of blobs copied for them.
     sent_counts: (usize, usize),
 }
@@ -49,30 +49,31 @@ impl<'w> TestMove<'w> {
     fn start(from: &'w mut TestIndex, to: &'w mut TestIndex, epoch: u64) -> Self {
         advance_time(from);
         to.time = to.time.max(from.time);
-        let mut row_copier = Copier::start(from, to, epoch, (epoch > 1).then(|| Epoch(epoch - 1)));
+        let mut row_copier = AccountCopier::start(from, to, epoch, (epoch > 1).then(|| Epoch(epoch - 1)));
         row_copier.catch_up(from, to);
         Self { from, to, epoch: Epoch(epoch), row_copier, sent_counts: (0, 0) }
     }
 
     /// The next command for the target, and whether it completes the log; `None` if the target has all records.
     fn next_command(&mut self) -> Option<(Command, bool)> {
-        let position = keys::undo::position(account(1)).get(&self.to.store).expect("in-memory read");
+        let position = keys::undo::copy_position(account(1)).get(&self.to.store).expect("in-memory read");
         let exported = export::export_page(&self.from.store, account(1), position).expect("the source has the account");
         if exported.must_advance_time {
-            self.from.run_ok(transfer_command(account(1), LogTransfer::AdvanceTime));
+            self.from.run_ok(transfer_command(account(1), UndoLogTransfer::AdvanceTime));
             return self.next_command();
         }
 
         let transfer_page = exported.transfer_page?;
-        self.to.time = self.to.time.max(transfer_page.page.time);
+        self.to.time = self.to.time.max(transfer_page.page.source_time);
         if let Some(clear) =
-            translate::clear_command(&self.to.store, (account(1), self.epoch), &transfer_page).expect("a copy")
+            translate::build_clear_log_command(&self.to.store, (account(1), self.epoch), &transfer_page)
+                .expect("a copy")
         {
             return Some((transfer_command(account(1), clear), false));
         }
 
         self.sent_counts.0 += transfer_page.page.records.len();
-        let new_blobs = (0..translate::max_new_ids(&transfer_page.page).expect("the exported page is valid"))
+        let new_blobs = (0..translate::new_blob_ids_max(&transfer_page.page).expect("the exported page is valid"))
             .map(|_| self.to.new_blob_id())
             .collect();
         let reusable = ReusableBlobs::new(account(1), [].into());
@@ -80,7 +81,7 @@ impl<'w> TestMove<'w> {
             .expect("the exported page is valid");
         self.sent_counts.1 += missing_blobs.len();
         Some((
-            transfer_command(account(1), LogTransfer::Import { first_epoch: self.epoch, page: Box::new(page) }),
+            transfer_command(account(1), UndoLogTransfer::Import { first_epoch: self.epoch, page: Box::new(page) }),
             exported.is_last,
         ))
     }
@@ -101,28 +102,28 @@ impl<'w> TestMove<'w> {
 
     fn catch_up(&mut self) {
         self.copy_records();
-        self.to.time = self.to.time.max(self.from.view().time().expect("in-memory read"));
+        self.to.time = self.to.time.max(self.from.view().last_command_time().expect("in-memory read"));
         self.row_copier.catch_up(self.from, self.to);
     }
 
     fn fence(&mut self) {
-        self.from.run_ok(order(Order::Fence { epoch: self.epoch }, 0));
+        self.from.run_ok(order_command(PresenceOrder::Fence { epoch: self.epoch }, 0));
     }
 
     fn activate(&mut self, epoch: u64) {
-        self.to.run_ok(order(Order::Activate { start_epoch: self.epoch, epoch: Epoch(epoch) }, 0));
+        self.to.run_ok(order_command(PresenceOrder::Activate { start_epoch: self.epoch, epoch: Epoch(epoch) }, 0));
     }
 
     fn finish(mut self) -> (usize, usize) {
         self.fence();
         self.catch_up();
         let position =
-            keys::undo::position(account(1)).get(&self.to.store).expect("in-memory read").expect("it has a log");
+            keys::undo::copy_position(account(1)).get(&self.to.store).expect("in-memory read").expect("it has a log");
         self.activate(self.epoch.0 + 1);
-        self.from.run_ok(transfer_command(account(1), LogTransfer::StorePosition(position)));
+        self.from.run_ok(transfer_command(account(1), UndoLogTransfer::StorePosition(position)));
 
-        let served_from = move_state::load(&self.to.store, account(1)).expect("in-memory read").served_from;
-        self.from.run_ok(order(Order::Keep { epoch: self.epoch }, served_from));
+        let served_from = move_state::load(&self.to.store, account(1)).expect("in-memory read").first_served_feed_entry;
+        self.from.run_ok(order_command(PresenceOrder::Keep { epoch: self.epoch }, served_from));
         advance_time(self.to);
         self.sent_counts
     }
@@ -132,13 +133,13 @@ impl<'w> TestMove<'w> {
 fn cells() -> (TestIndex, TestIndex) {
     let mut test_index = with_undo_log(TestIndex::new());
     let mut destination = target_cell();
-    test_index.run_ok(create_key(1, key(1, "root")));
-    destination.time = START.plus(DAY);
+    test_index.run_ok(create_key_command(1, account_key(1, "root")));
+    destination.time = START_TIME.plus(DAY);
     (test_index, with_undo_log(destination))
 }
 
 fn earliest_rewind_time(test_index: &TestIndex) -> Timestamp {
-    undo::window(&test_index.store, account(1)).expect("in-memory read").expect("it has a log").since
+    undo::window(&test_index.store, account(1)).expect("in-memory read").expect("it has a log").complete_since
 }
 
 /// A form of an object that can be compared between cells: the object without its blob ids, the original blob ids that
@@ -155,12 +156,12 @@ fn objects_at(test_index: &TestIndex, time: Timestamp) -> BTreeMap<(String, Stri
     let mut from = String::new();
     while let Some(name) = rewind::next_bucket(&test_index.store, account(1), &from).expect("in-memory read") {
         let [_, current_bucket] =
-            rewind::bucket_states(&test_index.store, account(1), &name, time).expect("in-memory read");
-        let bucket = PastBucket {
+            rewind::past_and_current_bucket(&test_index.store, account(1), &name, time).expect("in-memory read");
+        let bucket = PointInTimeBucket {
             account: account(1),
             name: name.clone(),
             id: current_bucket.map(|current_bucket| current_bucket.id),
-            time,
+            as_of: time,
         };
 
         let mut comparison_cursor = ComparisonCursor::new(&test_index.store, &bucket);
@@ -168,13 +169,13 @@ fn objects_at(test_index: &TestIndex, time: Timestamp) -> BTreeMap<(String, Stri
         while let Some(comparison) = comparison_cursor.next_comparison().expect("in-memory read") {
             let Some(past_bytes) = comparison.past_value else { continue };
             let mut object: Object = format::decode(&past_bytes).expect("the stored object can be decoded");
-            let blobs = ref_counts::blobs(&std::mem::replace(&mut object.layout, Layout::Segments(Vec::new())));
+            let blobs = ref_counts::blob_refs(&std::mem::replace(&mut object.layout, Layout::Segments(Vec::new())));
             let body = blobs.iter().find(|(_, segment)| segment.is_none());
             let body = body.map(|(blob, _)| test_index.view().inline_body(*blob).expect("it is referenced"));
             let origins = object
                 .encryption
                 .take()
-                .map(|encryption| blobs.iter().map(|(blob, _)| encryption.origin(*blob)).collect());
+                .map(|encryption| blobs.iter().map(|(blob, _)| encryption.origin_blob_id(*blob)).collect());
             objects.insert((name.clone(), comparison.key), (object, origins.unwrap_or_default(), body));
         }
 
@@ -186,15 +187,17 @@ fn objects_at(test_index: &TestIndex, time: Timestamp) -> BTreeMap<(String, Stri
 
 fn put(test_index: &mut TestIndex, key: &str, etag_byte: u8) {
     let bucket = bucket_id(test_index, "b");
-    let put =
-        PutObject { encryption: Some(account_key_encryption(1)), ..test_index.large_put(bucket, key, etag_byte, MIB) };
+    let put = PutObject {
+        encryption: Some(account_key_encryption(1)),
+        ..test_index.build_large_put(bucket, key, etag_byte, MIB)
+    };
     test_index.run_ok(Command::PutObject(put));
 }
 
 /// Rewinds account 1 in `cell`. Bucket names are unique in a fleet, so names that other accounts own in `source` are
 /// treated as taken.
 fn rewind_after_move(cell: &mut TestIndex, source: &TestIndex, time: Timestamp) -> rewind::Rewind {
-    start_rewind(cell, whole_account(time)).expect("within the window");
+    start_rewind(cell, whole_account_scope(time)).expect("within the window");
     finish_rewind_with_taken_names(cell, |name| {
         source.view().bucket(name).expect("in-memory read").is_some_and(|bucket| bucket.owner != account(1))
     })
@@ -205,13 +208,13 @@ proptest! {
 
     #[test]
     fn history_survives_move_and_move_back_and_blobs_are_freed(
-        steps in prop::collection::vec((step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), 0..4_u8), 1..60),
+        steps in prop::collection::vec((step_strategy(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), 0..4_u8), 1..60),
         rewind_index in any::<prop::sample::Index>(),
     ) {
         let (mut test_index, mut destination) = cells();
-        let mut model = Model::default();
+        let mut model = ReferenceModel::default();
         let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
-        let mut snapshot_times = vec![START];
+        let mut snapshot_times = vec![START_TIME];
         for (step, extra_change, action) in &steps {
             let (mut command, _) = model.next_command(account_move.from, step);
             encrypt_some(&mut command);
@@ -233,12 +236,12 @@ proptest! {
         expire_due_records(&mut test_index, None);
         TestMove::start(&mut destination, &mut test_index, 2).finish();
         prop_assert_eq!(&all_snapshots(&test_index), &expected);
-        destination.run_ok(order(Order::Discard { start_epoch: Epoch(2) }, 0));
+        destination.run_ok(order_command(PresenceOrder::Discard { start_epoch: Epoch(2) }, 0));
         for cell in [&mut test_index, &mut destination] {
-            sweep(cell);
+            sweep_deleted_buckets(cell);
             cell.time = cell.time.plus(8 * DAY);
             expire_due_records(cell, None);
-            sweep(cell);
+            sweep_deleted_buckets(cell);
             prop_assert_eq!(log_size(cell, 1), UndoSize::default());
         }
     }
@@ -247,7 +250,7 @@ proptest! {
 #[test]
 fn records_share_blobs_and_move_back_sends_only_new_records() {
     let (mut test_index, mut destination) = cells();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     for (key, etag_byte) in [("overwritten", 1), ("versioned", 2)] {
         put(&mut test_index, key, etag_byte);
     }
@@ -270,14 +273,14 @@ fn records_share_blobs_and_move_back_sends_only_new_records() {
     expire_due_records(&mut test_index, None);
     assert_eq!(TestMove::start(&mut destination, &mut test_index, 2).finish(), (1, 0));
     assert_eq!(objects_at(&test_index, rewind_point), expected);
-    sweep(&mut test_index);
-    sweep(&mut destination);
+    sweep_deleted_buckets(&mut test_index);
+    sweep_deleted_buckets(&mut destination);
 }
 
 /// Returns a source in which an object has been overwritten, a target, and a time before the overwrite.
 fn cells_with_overwrite() -> (TestIndex, TestIndex, Timestamp) {
     let (mut test_index, destination) = cells();
-    test_index.bucket("b", 1);
+    test_index.create_bucket("b", 1);
     put(&mut test_index, "k", 1);
     let rewind_point = advance_time(&mut test_index);
     put(&mut test_index, "k", 2);
@@ -289,7 +292,7 @@ fn deleted_bucket_keeps_history_when_its_name_is_taken() {
     let (mut test_index, mut destination, rewind_point) = cells_with_overwrite();
     let expected = objects_at(&test_index, rewind_point);
     let bucket = bucket_id(&test_index, "b");
-    test_index.run_ok(delete(bucket, &["k"]));
+    test_index.run_ok(delete_objects(bucket, &["k"]));
     test_index.run_ok(delete_bucket(bucket, "b"));
     test_index.run_ok(create_bucket("b", 2, 500));
 
@@ -318,7 +321,7 @@ fn copy_activated_without_complete_undo_log_cannot_rewind() {
         |account_move| {
             account_move.fence();
             account_move.catch_up();
-            account_move.from.run_ok(order(Order::Resume { epoch: Epoch(3) }, 0));
+            account_move.from.run_ok(order_command(PresenceOrder::Resume { epoch: Epoch(3) }, 0));
             4
         },
     ];
@@ -328,7 +331,7 @@ fn copy_activated_without_complete_undo_log_cannot_rewind() {
         let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
         let epoch = failover(&mut account_move);
         account_move.activate(epoch);
-        assert_eq!(earliest_rewind_time(&destination), destination.view().time().expect("in-memory read"));
+        assert_eq!(earliest_rewind_time(&destination), destination.view().last_command_time().expect("in-memory read"));
         destination.time = destination.time.plus(DAY);
         expire_due_records(&mut destination, None);
         assert_eq!(log_size(&destination, 1), UndoSize::default());
@@ -342,14 +345,14 @@ fn trimmed_or_discarded_log_is_copied_again_in_full() {
         let expected = objects_at(&test_index, rewind_point);
         TestMove::start(&mut test_index, &mut destination, 1).finish();
         if is_discarded {
-            test_index.run_ok(order(Order::Discard { start_epoch: Epoch(1) }, 0));
+            test_index.run_ok(order_command(PresenceOrder::Discard { start_epoch: Epoch(1) }, 0));
         } else {
             expire_due_records(&mut test_index, Some(UndoSize::default()));
         }
 
         TestMove::start(&mut destination, &mut test_index, 2).finish();
         assert_eq!(objects_at(&test_index, rewind_point), expected);
-        sweep(&mut test_index);
+        sweep_deleted_buckets(&mut test_index);
     }
 }
 
@@ -363,13 +366,19 @@ fn stale_page_from_before_log_trim_does_not_clear_copy() {
         .expect("a first page");
 
     let to = advance_time(account_move.from);
-    account_move.from.run_ok(Command::Undo(UndoCommand::ExpireRecords { account: account(1), to, is_early: true }));
+    account_move.from.run_ok(Command::Undo(UndoCommand::ExpireRecords {
+        account: account(1),
+        up_to: to,
+        is_early: true,
+    }));
     put(account_move.from, "k", 3);
     account_move.fence();
     account_move.catch_up();
     assert_eq!(log_size(&destination, 1).records, 1);
     assert!(
-        translate::clear_command(&destination.store, (account(1), Epoch(1)), &stale_page).expect("a copy").is_none()
+        translate::build_clear_log_command(&destination.store, (account(1), Epoch(1)), &stale_page)
+            .expect("a copy")
+            .is_none()
     );
 }
 
@@ -388,25 +397,25 @@ fn page_whose_shared_blob_was_released_is_not_imported() {
     assert_eq!(log_size(account_move.to, 1), UndoSize::default());
     account_move.finish();
     assert_eq!(objects_at(&destination, rewind_point), objects_at(&test_index, rewind_point));
-    sweep(&mut destination);
+    sweep_deleted_buckets(&mut destination);
 }
 
 #[test]
 fn cell_with_shorter_retention_or_no_space_rejects_log() {
     let (mut test_index, mut destination, _) = cells_with_overwrite();
-    destination.index = Index::new(Capacity::storage_only(MIB, 1_000, 100));
+    destination.index = IndexStateMachine::new(Capacity::storage_only(MIB, 1_000, 100));
     let mut account_move = TestMove::start(&mut test_index, &mut destination, 1);
     account_move.fence();
     let (import, _) = account_move.next_command().expect("there are records");
     assert!(matches!(destination.run_rejected(import), Rejection::CellFull { .. }));
     assert_eq!(copy::buckets(&destination.store, account(1)).expect("in-memory read").len(), 1);
 
-    destination.run_ok(Command::Undo(UndoCommand::SetDefault { days: 1, settings_version: 2 }));
+    destination.run_ok(Command::Undo(UndoCommand::SetDefaultDays { days: 1, settings_version: 2 }));
     let transfer_page = export::export_page(&test_index.store, account(1), None)
         .expect("fenced")
         .transfer_page
         .expect("there are records");
-    let error = translate::clear_command(&destination.store, (account(1), Epoch(1)), &transfer_page)
+    let error = translate::build_clear_log_command(&destination.store, (account(1), Epoch(1)), &transfer_page)
         .expect_err("6 days would be lost");
     assert!(error.to_string().contains("1-day undo log retention is shorter than the source's 7-day"), "{error}");
 }

@@ -5,28 +5,28 @@
 //! serving cell keeps unsent writes in a hidden bucket until they are merged.
 
 use super::{
-    locked_bucket,
-    moves::{Copier, FEED_CONSUMER, order, target_cell},
-    put_large,
+    create_object_lock_bucket,
+    moves::{AccountCopier, FEED_CONSUMER, order_command, target_cell},
+    put_chunked,
 };
 use bulkhead_cell_admin::moves::unsent_writes::search;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, DeleteObject, ExpirationOutcome, ExpirationTarget, ObjectChange, Rejection},
     format,
     history::{self, StoredVersion},
-    holdings,
-    lifecycle::{Day, FilterInput},
+    inventory,
+    lifecycle::{DayLength, FilterInput},
     move_state,
-    record::{BucketId, Layout, Object, Settings},
+    record::{AccountSettingsRecord, BucketId, Layout, Object},
     replication::{IncomingVersion, ReplicationCommand},
-    restrictions::RestrictCommand,
+    restrictions::RestrictionCommand,
     rewind,
-    testing::{START, TestIndex, account, audit, delete, etag},
-    unsent::{self, UnsentOrigin, UnsentVersion},
+    testing::{START_TIME, TestIndex, account, audit, delete_objects, etag},
+    unsent::{self, UnsentMetadata, UnsentVersion},
     version::{ClientVersionId, Retention, RetentionMode, VersionAttributes},
 };
 use bulkhead_model::{Epoch, Timestamp};
-use bulkhead_transfer::{Order, call, unsent_writes::SearchCursor};
+use bulkhead_transfer::{PresenceOrder, call, unsent_writes::SearchCursor};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Writes an object a second after the last one.
 fn write(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8) -> Object {
     test_index.time = test_index.time.plus(SECOND);
-    put_large(test_index, bucket, key, etag_byte, 9);
+    put_chunked(test_index, bucket, key, etag_byte, 9);
     current_object(test_index, bucket, key).expect("it was written")
 }
 
@@ -56,20 +56,26 @@ pub(super) fn store_unsent(
     failed_over_at: Option<Timestamp>,
 ) -> Command {
     let version = object.version();
-    let modified = object.modified;
-    let origin = UnsentOrigin { version, modified, failed_over_at, has_lost_key: false, replica: None };
-    let id = UnsentVersion { bucket: bucket.into(), key: key.into(), origin }.id();
+    let modified = object.modified_at;
+    let origin = UnsentMetadata {
+        version,
+        modified_at: modified,
+        failed_over_at,
+        has_lost_kms_key: false,
+        replica_status: None,
+    };
+    let id = UnsentVersion { bucket: bucket.into(), key: key.into(), metadata: origin }.hidden_bucket_key();
     for _ in 0..2 {
-        test_index.run_ok(Command::Replica(ReplicationCommand::CreateUnsentBucket { account: account(1) }));
+        test_index.run_ok(Command::Replication(ReplicationCommand::CreateUnsentBucket { account: account(1) }));
         let object = Object { layout: Layout::Segments(test_index.new_segments(object.len)), ..object.clone() };
         let version = IncomingVersion::Unsent { object: format::encode(&object).into(), body: None };
         let bucket = unsent_bucket(test_index).expect("the hidden bucket exists");
-        test_index.run_ok(Command::Replica(ReplicationCommand::Receive { bucket, key: id.clone(), version }));
+        test_index.run_ok(Command::Replication(ReplicationCommand::StoreVersion { bucket, key: id.clone(), version }));
     }
 
-    Command::Replica(ReplicationCommand::MergeUnsent {
+    Command::Replication(ReplicationCommand::MergeUnsent {
         bucket: unsent_bucket(test_index).expect("the hidden bucket exists"),
-        id,
+        unsent_key: id,
     })
 }
 
@@ -85,7 +91,7 @@ fn missing_keys(deposed: &TestIndex, serving: &TestIndex, from: SearchCursor) ->
     let mut next = Some(from);
     let mut keys = Vec::new();
     while let Some(from) = next {
-        let page = search::candidates(&deposed.view(), account(1), from, None)
+        let page = search::list_candidates(&deposed.view(), account(1), from, None)
             .expect("the account is fenced in the deposed cell");
         let missing = search::filter_missing(&serving.view(), account(1), page.candidates)
             .expect("the account is active in the serving cell");
@@ -102,23 +108,23 @@ fn missing_keys(deposed: &TestIndex, serving: &TestIndex, from: SearchCursor) ->
 fn unsent_versions_and_locks_are_found_with_or_without_feed() {
     let mut deposed = TestIndex::new();
     let mut serving = target_cell();
-    let bucket = locked_bucket(&mut deposed, "one", 1);
+    let bucket = create_object_lock_bucket(&mut deposed, "one", 1);
     for key in ["held", "removed", "sent"] {
         write(&mut deposed, bucket, key, 1);
     }
 
     serving.time = deposed.time;
-    Copier::start(&mut deposed, &mut serving, 1, None).catch_up(&deposed, &mut serving);
+    AccountCopier::start(&mut deposed, &mut serving, 1, None).catch_up(&deposed, &mut serving);
     let position = call::encode(&move_state::load(&serving.store, account(1)).expect("in-memory read").position);
     let mut expected: Vec<_> = (0..600).map(|n| format!("k{n:03}")).collect();
     expected.iter().for_each(|key| drop(write(&mut deposed, bucket, key, 2)));
 
     let change = ObjectChange::LegalHold(true);
     deposed.run_ok(Command::ChangeObject { bucket, key: "held".into(), version: None, change });
-    deposed.run_ok(delete(bucket, &["removed"]));
-    deposed.run_ok(order(Order::Fence { epoch: Epoch(1) }, 0));
+    deposed.run_ok(delete_objects(bucket, &["removed"]));
+    deposed.run_ok(order_command(PresenceOrder::Fence { epoch: Epoch(1) }, 0));
 
-    serving.run_ok(order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
+    serving.run_ok(order_command(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(2) }, 0));
     let serving_bucket = serving.view().bucket("one").expect("in-memory read").expect("it was copied").id;
     let version =
         current_object(&serving, serving_bucket, "removed").map(|object| object.version().client_version_id());
@@ -129,7 +135,7 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
     assert_eq!(missing_keys(&deposed, &serving, SearchCursor::Feed(position.clone())), expected);
     // Without the feed, a version that was deleted since the failover looks like one that was never sent.
     expected.push("removed".into());
-    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::ALL), expected);
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::FULL_SCAN), expected);
 
     let follower = FEED_CONSUMER.into();
     deposed.run_ok(Command::Feed(bulkhead_cell_index::feed::FeedCommand::RemoveConsumer {
@@ -145,19 +151,19 @@ fn unsent_versions_and_locks_are_found_with_or_without_feed() {
         None,
     );
     expected.remove(1);
-    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::ALL), expected);
+    assert_eq!(missing_keys(&deposed, &serving, SearchCursor::FULL_SCAN), expected);
 }
 
 #[test]
 fn merge_keeps_version_order_and_locks_and_ignores_quota() {
     let mut deposed = TestIndex::new();
     let mut serving = TestIndex::new();
-    let deposed_bucket = locked_bucket(&mut deposed, "one", 1);
-    let bucket = locked_bucket(&mut serving, "one", 1);
+    let deposed_bucket = create_object_lock_bucket(&mut deposed, "one", 1);
+    let bucket = create_object_lock_bucket(&mut serving, "one", 1);
     let attributes = VersionAttributes {
-        legal_hold: true,
+        has_legal_hold: true,
         tags: vec![("t".into(), "v".into())],
-        ..compliance_lock(START.plus(DAY))
+        ..compliance_lock(START_TIME.plus(DAY))
     };
 
     let [sole_version, older_version] = ["alone", "both"]
@@ -166,7 +172,7 @@ fn merge_keeps_version_order_and_locks_and_ignores_quota() {
 
     let newer_version = write(&mut serving, bucket, "both", 2);
     let unlocked_version = write(&mut serving, bucket, "weak", 3);
-    let settings = Settings { bytes: Some(1), version: 1, ..Settings::default() };
+    let settings = AccountSettingsRecord { bytes_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
     serving.run_ok(Command::PutSettings { account: account(1), settings });
 
     let locked_copy =
@@ -175,28 +181,29 @@ fn merge_keeps_version_order_and_locks_and_ignores_quota() {
     for merge in versions.map(|(key, object)| store_unsent(&mut serving, ("one", key), object, None)) {
         serving.run_ok(merge.clone());
         serving.run_ok(merge);
-        audit::audit(&serving.store);
+        audit::assert_consistent(&serving.store);
     }
 
     for (key, object) in versions {
-        let stored_version = history::find(&serving.store, bucket, key, ClientVersionId::Id(object.version().id))
-            .expect("in-memory read");
-        let merged_object = stored_version.and_then(StoredVersion::object).expect("it was merged");
+        let stored_version =
+            history::find_version(&serving.store, bucket, key, ClientVersionId::Id(object.version().id))
+                .expect("in-memory read");
+        let merged_object = stored_version.and_then(StoredVersion::into_object).expect("it was merged");
         assert_eq!(Object { layout: object.layout.clone(), ..merged_object }, *object);
     }
 
     assert_eq!(current_object(&serving, bucket, "both"), Some(newer_version));
     let totals = serving.view().account_totals(account(1)).expect("in-memory read");
-    assert_eq!((unsent_bucket(&serving), totals.buckets, totals.usage.objects), (None, 1, 4));
+    assert_eq!((unsent_bucket(&serving), totals.bucket_count, totals.usage.objects), (None, 1, 4));
 }
 
 #[test]
 fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
     let mut deposed = TestIndex::new();
     let mut serving = TestIndex::new();
-    let deposed_bucket = deposed.bucket("one", 1);
-    let bucket = serving.bucket("one", 1);
-    serving.bucket("taken", 2);
+    let deposed_bucket = deposed.create_bucket("one", 1);
+    let bucket = serving.create_bucket("one", 1);
+    serving.create_bucket("taken", 2);
     write(&mut serving, bucket, "before", 1);
 
     let failed_over_at = Some(serving.time.plus(SECOND));
@@ -205,7 +212,7 @@ fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
     deposed.time = serving.time;
 
     let unsent_object = write(&mut deposed, deposed_bucket, "k", 2);
-    let worm_bucket = locked_bucket(&mut deposed, "worm", 1);
+    let worm_bucket = create_object_lock_bucket(&mut deposed, "worm", 1);
     let versioned_object = write(&mut deposed, worm_bucket, "k", 2);
     serving.time = deposed.time;
     for (location, object, failed_over_at, rejection) in [
@@ -231,19 +238,19 @@ fn merge_replaces_only_pre_failover_objects_in_own_bucket() {
     let bucket_state =
         serving.view().bucket_state(unsent_bucket(&serving).expect("five are left")).expect("in-memory read");
     assert_eq!(bucket_state.map(|state| state.usage.objects), Some(5));
-    audit::audit(&serving.store);
+    audit::assert_consistent(&serving.store);
 }
 
 #[test]
 fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
     let mut deposed = TestIndex::new();
     let mut serving = TestIndex::new();
-    let deposed_bucket = locked_bucket(&mut deposed, "one", 1);
+    let deposed_bucket = create_object_lock_bucket(&mut deposed, "one", 1);
     let object = write(&mut deposed, deposed_bucket, "k", 1);
     serving.time = deposed.time.plus(100 * DAY);
 
     let stored_at = serving.time;
-    let legal_hold = VersionAttributes { legal_hold: true, ..VersionAttributes::default() };
+    let legal_hold = VersionAttributes { has_legal_hold: true, ..VersionAttributes::default() };
     let ids = [
         ("free", VersionAttributes::default()),
         ("locked", compliance_lock(stored_at.plus(40 * DAY))),
@@ -251,7 +258,7 @@ fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
     ]
     .map(|(key, attributes)| {
         match store_unsent(&mut serving, ("one", key), &Object { attributes, ..object.clone() }, None) {
-            Command::Replica(ReplicationCommand::MergeUnsent { id, .. }) => id,
+            Command::Replication(ReplicationCommand::MergeUnsent { unsent_key: id, .. }) => id,
             other => panic!("expected MergeUnsent, got {other:?}"),
         }
     });
@@ -259,27 +266,36 @@ fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
     let bucket = unsent_bucket(&serving).expect("it was opened");
     let name = serving.view().bucket_state(bucket).expect("in-memory read").expect("it exists").name;
     assert_eq!(serving.view().bucket(&name).expect("in-memory read"), None);
-    assert_eq!(holdings::buckets(&serving.store, "", 10).expect("in-memory read"), []);
+    assert_eq!(inventory::buckets(&serving.store, "", 10).expect("in-memory read"), []);
     assert_eq!(rewind::next_bucket(&serving.store, account(1), "").expect("in-memory read"), None);
 
     for bucket_name in [None, Some(name)] {
-        assert!(!serving.view().lifecycle(bucket).expect("in-memory read").expect("it has a rule").paused.is_empty());
+        assert!(
+            !serving
+                .view()
+                .lifecycle(bucket)
+                .expect("in-memory read")
+                .expect("it has a rule")
+                .paused_rule_ids
+                .is_empty()
+        );
         serving.run_ok(Command::Restrict(
             account(1),
-            RestrictCommand::Confirm { bucket: bucket_name, restores_access: false },
+            RestrictionCommand::ConfirmPausedItems { bucket: bucket_name, restores_access: false },
         ));
     }
 
     let rules = serving.view().lifecycle(bucket).expect("in-memory read").expect("it has a rule");
     let stored_object = current_object(&serving, bucket, &ids[0]).expect("it is kept");
-    let expiry = rules.expiry(&FilterInput { key: &ids[0], len: 9, tags: &[] }, stored_object.modified, Day::default());
+    let expiry =
+        rules.expiry(&FilterInput { key: &ids[0], len: 9, tags: &[] }, stored_object.modified_at, DayLength::default());
     assert!(
         expiry
             .is_some_and(|(expires_at, _)| (stored_at.plus(30 * DAY)..=stored_at.plus(31 * DAY)).contains(&expires_at))
     );
 
     let freed = ExpirationOutcome::Applied { freed_bytes: 9 };
-    let already_deleted = ExpirationOutcome::Changed;
+    let already_deleted = ExpirationOutcome::ChangedConcurrently;
     let locked = ExpirationOutcome::Locked;
     for (days, expected) in [(31, [freed, locked, locked]), (41, [already_deleted, freed, locked])] {
         serving.time = stored_at.plus(days * DAY);
@@ -287,7 +303,7 @@ fn unsent_version_is_hidden_and_expires_once_confirmed_unless_locked() {
             .iter()
             .map(|key| ExpirationTarget::Current { key: key.clone(), version: stored_object.version().id })
             .collect();
-        let result = serving.run_ok(Command::Expire { bucket, revision: rules.revision, items });
+        let result = serving.run_ok(Command::ExpireByLifecycle { bucket, revision: rules.revision, items });
         assert_eq!(result, CommandResponse::Expired(expected.to_vec()));
     }
 }

@@ -1,20 +1,21 @@
 //! Tests for multipart uploads, from creation to completion or abort.
 
-use super::put_large;
+use super::put_chunked;
 use bulkhead_cell_index::{
     command::{Command, CommandResponse, Rejection},
     keys,
     record::{BucketId, Layout, Usage},
-    testing::{MIB, TestIndex, abort_upload, audit, complete_upload, create_upload, upload, usage},
+    testing::{MIB, TestIndex, abort_upload, audit, complete_upload, create_upload, upload_id, usage},
 };
 
 /// A bucket with an upload of three parts, the last one small.
 fn upload_with_three_parts() -> (TestIndex, BucketId) {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
-    test_index.run_ok(create_upload(bucket, "k", upload(1)));
+    let bucket = test_index.create_bucket("b", 1);
+    test_index.run_ok(create_upload(bucket, "k", upload_id(1)));
     for (number, len) in [(1, 5 * MIB), (2, 6 * MIB), (3, 1)] {
-        let part = test_index.part(bucket, "k", upload(1), number, u8::try_from(number).expect("small"), len);
+        let part =
+            test_index.build_put_part(bucket, "k", upload_id(1), number, u8::try_from(number).expect("small"), len);
         test_index.run_ok(part);
     }
     (test_index, bucket)
@@ -28,8 +29,12 @@ fn bucket_usage(test_index: &TestIndex, bucket: BucketId) -> Usage {
 fn parts_count_as_bytes_and_become_one_object() {
     let (mut test_index, bucket) = upload_with_three_parts();
     assert_eq!(bucket_usage(&test_index, bucket), usage(11 * MIB + 1, 0));
-    let result =
-        test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1), (2, 2), (3, 3)])));
+    let result = test_index.run_ok(Command::CompleteUpload(complete_upload(
+        bucket,
+        "k",
+        upload_id(1),
+        &[(1, 1), (2, 2), (3, 3)],
+    )));
     let CommandResponse::UploadCompleted { etag, len, parts, .. } = result else { panic!("not completed") };
     assert_eq!((etag.parts, len, parts.len()), (Some(3), 11 * MIB + 1, 3));
     assert_eq!(bucket_usage(&test_index, bucket), usage(11 * MIB + 1, 1));
@@ -40,16 +45,16 @@ fn parts_count_as_bytes_and_become_one_object() {
     assert_eq!(object.headers.content_type.as_deref(), Some("text/plain"));
     assert!(test_index.store.is_empty(keys::parts::FAMILY) && test_index.store.is_empty(keys::uploads::FAMILY));
     assert!(test_index.store.is_empty(keys::garbage::FAMILY));
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn part_omitted_from_completion_is_released() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1), (3, 3)])));
+    test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(1, 1), (3, 3)])));
     assert_eq!(bucket_usage(&test_index, bucket), usage(5 * MIB + 1, 1));
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -63,19 +68,19 @@ fn rejected_completion_leaves_upload_unchanged() {
         (&[(1, 9)], Rejection::InvalidPart { number: 1 }),
         (&[], Rejection::InvalidPart { number: 0 }),
     ] {
-        let command = Command::CompleteUpload(complete_upload(bucket, "k", upload(1), listed_parts));
+        let command = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), listed_parts));
         assert_eq!(test_index.run_rejected(command), rejection, "{listed_parts:?}");
         assert_eq!(test_index.store, before);
     }
 
-    let unknown_upload = Command::CompleteUpload(complete_upload(bucket, "k", upload(2), &[(1, 1)]));
+    let unknown_upload = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(2), &[(1, 1)]));
     assert_eq!(test_index.run_rejected(unknown_upload), Rejection::NoSuchUpload);
 }
 
 #[test]
 fn retried_completion_returns_recorded_outcome() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    let command = Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1)]));
+    let command = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(1, 1)]));
     let first_outcome = test_index.run_with_request_id(7, command.clone());
     assert!(first_outcome.is_ok());
     assert_eq!(test_index.run_with_request_id(7, command.clone()), first_outcome);
@@ -85,42 +90,42 @@ fn retried_completion_returns_recorded_outcome() {
 #[test]
 fn reuploaded_part_replaces_previous_part() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    let replacement = test_index.part(bucket, "k", upload(1), 2, 9, 7 * MIB);
+    let replacement = test_index.build_put_part(bucket, "k", upload_id(1), 2, 9, 7 * MIB);
     test_index.run_ok(replacement);
     assert_eq!(bucket_usage(&test_index, bucket), usage(12 * MIB + 1, 0));
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 1);
-    let stale_completion = Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(2, 2)]));
+    let stale_completion = Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(2, 2)]));
     assert_eq!(test_index.run_rejected(stale_completion), Rejection::InvalidPart { number: 2 });
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn completing_over_an_object_releases_it() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    put_large(&mut test_index, bucket, "k", 1, 100);
-    test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload(1), &[(1, 1)])));
+    put_chunked(&mut test_index, bucket, "k", 1, 100);
+    test_index.run_ok(Command::CompleteUpload(complete_upload(bucket, "k", upload_id(1), &[(1, 1)])));
     assert_eq!(bucket_usage(&test_index, bucket), usage(5 * MIB, 1));
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn aborted_upload_leaves_only_garbage() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    assert_eq!(test_index.run_ok(abort_upload(bucket, "k", upload(1))), CommandResponse::Ok);
+    assert_eq!(test_index.run_ok(abort_upload(bucket, "k", upload_id(1))), CommandResponse::Ok);
     assert_eq!(bucket_usage(&test_index, bucket), usage(0, 0));
     assert_eq!(test_index.store.len(keys::garbage::FAMILY), 3);
-    assert_eq!(test_index.run_rejected(abort_upload(bucket, "k", upload(1))), Rejection::NoSuchUpload);
-    let late_part = test_index.part(bucket, "k", upload(1), 1, 1, 5);
+    assert_eq!(test_index.run_rejected(abort_upload(bucket, "k", upload_id(1))), Rejection::NoSuchUpload);
+    let late_part = test_index.build_put_part(bucket, "k", upload_id(1), 1, 1, 5);
     assert_eq!(test_index.run_rejected(late_part), Rejection::NoSuchUpload);
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn uploads_of_same_key_are_independent() {
     let (mut test_index, bucket) = upload_with_three_parts();
-    test_index.run_ok(create_upload(bucket, "k", upload(2)));
-    test_index.run_ok(create_upload(bucket, "k\0", upload(1)));
-    test_index.run_ok(abort_upload(bucket, "k", upload(1)));
-    assert!(test_index.view().upload(bucket, "k", upload(2)).expect("in-memory read").is_some());
-    assert!(test_index.view().upload(bucket, "k\0", upload(1)).expect("in-memory read").is_some());
+    test_index.run_ok(create_upload(bucket, "k", upload_id(2)));
+    test_index.run_ok(create_upload(bucket, "k\0", upload_id(1)));
+    test_index.run_ok(abort_upload(bucket, "k", upload_id(1)));
+    assert!(test_index.view().upload(bucket, "k", upload_id(2)).expect("in-memory read").is_some());
+    assert!(test_index.view().upload(bucket, "k\0", upload_id(1)).expect("in-memory read").is_some());
 }

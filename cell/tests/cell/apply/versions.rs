@@ -1,18 +1,20 @@
 //! Tests versions, delete markers, object locks, tags and lifecycle rules.
 
-use super::{put_small, versioned_bucket};
+use super::{create_versioned_bucket, put_inline};
 use bulkhead_cell_index::{
     command::{
-        BucketChange, CapacityDimension, Command, CommandResponse, Condition, DeleteObject, DeleteResult, EtagMatch,
-        ExpirationOutcome, ExpirationTarget, ModeConflict, ObjectChange, PutObject, Rejection,
+        BucketChange, BucketModeConflict, CapacityDimension, Command, CommandResponse, DeleteObject, DeleteResult,
+        EtagMatch, ExpirationOutcome, ExpirationTarget, ObjectChange, PutObject, Rejection, WriteCondition,
     },
     history::StoredVersion,
     keys,
-    lifecycle::{Expiration, Filter, NoncurrentExpiration, Rule, TransitionMinimum},
+    lifecycle::{Expiration, LifecycleRule, NoncurrentExpiration, ObjectFilter, TransitionMinSize},
     list::{ListQuery, VersionsQuery},
-    record::{BucketId, Settings},
-    testing::{START, TestIndex, account, audit, delete, delete_bucket, etag, usage},
-    version::{ClientVersionId, DefaultRetention, Period, Retention, RetentionMode, VersionAttributes, VersionId},
+    record::{AccountSettingsRecord, BucketId},
+    testing::{START_TIME, TestIndex, account, audit, delete_bucket, delete_objects, etag, usage},
+    version::{
+        ClientVersionId, DefaultRetention, Retention, RetentionMode, RetentionPeriod, VersionAttributes, VersionId,
+    },
 };
 use bulkhead_model::Timestamp;
 
@@ -30,13 +32,13 @@ pub(super) fn delete_version(bucket: BucketId, key: &str, version: Option<Client
 /// Returns an index with a versioned bucket.
 fn index_with_versioned_bucket() -> (TestIndex, BucketId) {
     let mut test_index = TestIndex::new();
-    let bucket = versioned_bucket(&mut test_index, "b", 1);
+    let bucket = create_versioned_bucket(&mut test_index, "b", 1);
     (test_index, bucket)
 }
 
 /// Puts an object, and returns its version id if there is one.
 fn put(test_index: &mut TestIndex, bucket: BucketId, key: &str, etag_byte: u8) -> Option<VersionId> {
-    put_small(test_index, bucket, key, etag_byte, etag_byte.into()).split_version().1
+    put_inline(test_index, bucket, key, etag_byte, etag_byte.into()).split_version().1
 }
 
 fn run_delete(test_index: &mut TestIndex, command: Command) -> Result<DeleteResult, Rejection> {
@@ -58,7 +60,7 @@ fn read(test_index: &TestIndex, key: &str, version: Option<ClientVersionId>) -> 
 }
 
 fn etag_byte_of(stored_version: Option<StoredVersion>) -> Option<u8> {
-    stored_version.and_then(StoredVersion::object).map(|object| object.etag.md5[0])
+    stored_version.and_then(StoredVersion::into_object).map(|object| object.etag.md5[0])
 }
 
 #[test]
@@ -69,10 +71,10 @@ fn put_adds_version_and_delete_adds_removable_marker() {
     assert!(first_version < second_version);
     assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Id(first_version)))), Some(1));
 
-    let marker = run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused");
-    assert!(marker.is_marker && current_etag_byte(&test_index, bucket, "k").is_none());
+    let marker = run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused");
+    assert!(marker.is_delete_marker && current_etag_byte(&test_index, bucket, "k").is_none());
     assert!(
-        matches!(read(&test_index, "k", None), Some(StoredVersion::Marker(version)) if Some(version.client_version_id()) == marker.version)
+        matches!(read(&test_index, "k", None), Some(StoredVersion::DeleteMarker(version)) if Some(version.client_version_id()) == marker.version)
     );
 
     assert_eq!(
@@ -87,7 +89,7 @@ fn put_adds_version_and_delete_adds_removable_marker() {
     let deletion =
         run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Id(second_version)), false))
             .expect("no lock");
-    assert_eq!((deletion.is_marker, current_etag_byte(&test_index, bucket, "k")), (false, Some(1)));
+    assert_eq!((deletion.is_delete_marker, current_etag_byte(&test_index, bucket, "k")), (false, Some(1)));
 
     let second_deletion =
         run_delete(&mut test_index, delete_version(bucket, "k", Some(ClientVersionId::Id(second_version)), false));
@@ -98,13 +100,13 @@ fn put_adds_version_and_delete_adds_removable_marker() {
     );
 
     test_index.run_ok(delete_bucket(bucket, "b"));
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn pre_versioning_object_is_readable_as_null_version() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     assert_eq!(put(&mut test_index, bucket, "k", 1), None);
     test_index.run_ok(set_versioning(bucket, true));
     put(&mut test_index, bucket, "k", 2);
@@ -114,7 +116,7 @@ fn pre_versioning_object_is_readable_as_null_version() {
         (read(&test_index, "k", Some(ClientVersionId::Null)), current_etag_byte(&test_index, bucket, "k")),
         (None, Some(2))
     );
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -128,37 +130,37 @@ fn suspended_bucket_keeps_one_null_version_per_key() {
         test_index.run_ok(set_versioning(bucket, true));
         put(&mut test_index, bucket, "k", 9);
         assert_eq!(etag_byte_of(read(&test_index, "k", Some(ClientVersionId::Null))), Some(second_etag_byte));
-        audit::audit(&test_index.store);
+        audit::assert_consistent(&test_index.store);
     }
 
     assert_eq!(etag_byte_of(read(&test_index, "k", first_version.map(ClientVersionId::Id))), Some(1));
     test_index.run_ok(set_versioning(bucket, false));
     for _ in 0..2 {
-        let marker = run_delete(&mut test_index, delete(bucket, &["k"]));
-        assert_eq!(marker, Ok(DeleteResult { version: Some(ClientVersionId::Null), is_marker: true }));
+        let marker = run_delete(&mut test_index, delete_objects(bucket, &["k"]));
+        assert_eq!(marker, Ok(DeleteResult { version: Some(ClientVersionId::Null), is_delete_marker: true }));
     }
 
     let versions = test_index.view().bucket_usage(bucket).expect("in-memory read").expect("it exists").objects;
     assert_eq!(versions, 4, "expected three regular versions and one null delete marker");
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn delete_of_absent_key_adds_marker_but_failed_condition_does_not() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
-    let marker = run_delete(&mut test_index, delete(bucket, &["never"])).expect("never refused");
-    assert!(marker.is_marker && marker.version.is_some());
+    let marker = run_delete(&mut test_index, delete_objects(bucket, &["never"])).expect("never refused");
+    assert!(marker.is_delete_marker && marker.version.is_some());
     put(&mut test_index, bucket, "k", 1);
 
     let before = test_index.store.clone();
     let if_match = Some(EtagMatch::OneOf(vec![etag(9)]));
-    let condition = Condition { if_match, if_none_match: None };
+    let condition = WriteCondition { if_match, if_none_match: None };
     let object = DeleteObject { key: "k".into(), condition: condition.clone(), ..DeleteObject::default() };
     let result =
         run_delete(&mut test_index, Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: false });
     assert_eq!(result, Err(Rejection::PreconditionFailed));
 
-    let second_put = PutObject { condition, ..test_index.large_put(bucket, "k", 2, 100) };
+    let second_put = PutObject { condition, ..test_index.build_large_put(bucket, "k", 2, 100) };
     assert_eq!(test_index.run_rejected(Command::PutObject(second_put)), Rejection::PreconditionFailed);
     assert_eq!(test_index.store, before, "a failed write changes nothing");
 }
@@ -168,10 +170,10 @@ fn write_in_closed_epoch_keeps_existing_null_version() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     test_index.run_ok(set_versioning(bucket, false));
     put(&mut test_index, bucket, "k", 1);
-    let late_put = test_index.large_put(bucket, "k", 2, 100);
+    let late_put = test_index.build_large_put(bucket, "k", 2, 100);
     test_index.open_new_epoch();
     let before = test_index.store.clone();
-    assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::EpochClosed { .. }));
+    assert!(matches!(test_index.run_rejected(Command::PutObject(late_put)), Rejection::UploadEpochClosed { .. }));
     assert_eq!(test_index.store, before);
 }
 
@@ -181,12 +183,17 @@ fn delete_conditions_apply_to_specified_version() {
     let old = put(&mut test_index, bucket, "k", 1).map(ClientVersionId::Id);
     put(&mut test_index, bucket, "k", 2);
     for (len, expected) in
-        [(2, Err(Rejection::PreconditionFailed)), (1, Ok(DeleteResult { version: old, is_marker: false }))]
+        [(2, Err(Rejection::PreconditionFailed)), (1, Ok(DeleteResult { version: old, is_delete_marker: false }))]
     {
         let if_match = Some(EtagMatch::OneOf(vec![etag(1)]));
-        let condition = Condition { if_match, if_none_match: None };
-        let object =
-            DeleteObject { key: "k".into(), version: old, condition, modified: Some(test_index.time), len: Some(len) };
+        let condition = WriteCondition { if_match, if_none_match: None };
+        let object = DeleteObject {
+            key: "k".into(),
+            version: old,
+            condition,
+            if_match_modified_at: Some(test_index.time),
+            if_match_size: Some(len),
+        };
         let command = Command::DeleteObjects { bucket, objects: vec![object], bypass_governance: false };
         assert_eq!(run_delete(&mut test_index, command), expected);
     }
@@ -198,7 +205,7 @@ fn one_command_deletes_all_versions_in_any_order() {
         let (mut test_index, bucket) = index_with_versioned_bucket();
         let mut versions: Vec<_> =
             (1..5).map(|etag_byte| put(&mut test_index, bucket, "k", etag_byte).map(ClientVersionId::Id)).collect();
-        versions.push(run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused").version);
+        versions.push(run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused").version);
         if is_newest_first {
             versions.reverse();
         }
@@ -214,20 +221,20 @@ fn one_command_deletes_all_versions_in_any_order() {
 #[test]
 fn full_account_can_delete_but_not_add_markers_for_absent_keys() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
-    let settings = Settings { objects: Some(1), version: 1, ..Settings::default() };
+    let settings = AccountSettingsRecord { objects_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
     test_index.run_ok(Command::PutSettings { account: account(1), settings });
     put(&mut test_index, bucket, "k", 1);
-    assert!(run_delete(&mut test_index, delete(bucket, &["k"])).is_ok());
+    assert!(run_delete(&mut test_index, delete_objects(bucket, &["k"])).is_ok());
 
-    let second_deletion = run_delete(&mut test_index, delete(bucket, &["k"])).expect("the marker is there");
-    assert!(second_deletion.is_marker);
-    let account_full = Rejection::AccountFull { dimension: CapacityDimension::Objects, used: 2, max: 1 };
-    assert_eq!(run_delete(&mut test_index, delete(bucket, &["other"])), Err(account_full));
+    let second_deletion = run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("the marker is there");
+    assert!(second_deletion.is_delete_marker);
+    let account_full = Rejection::AccountQuotaExceeded { dimension: CapacityDimension::Objects, used: 2, max: 1 };
+    assert_eq!(run_delete(&mut test_index, delete_objects(bucket, &["other"])), Err(account_full));
     assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(1, 2)));
 }
 
 fn enable_object_lock(bucket: BucketId, default: Option<DefaultRetention>) -> Command {
-    Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default } }
+    Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: default } }
 }
 
 fn set_retention(bucket: BucketId, version: Option<VersionId>, retention: Option<Retention>, bypass: bool) -> Command {
@@ -240,24 +247,24 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     test_index.run_ok(enable_object_lock(
         bucket,
-        Some(DefaultRetention { mode: RetentionMode::Compliance, period: Period::Days(1) }),
+        Some(DefaultRetention { mode: RetentionMode::Compliance, period: RetentionPeriod::Days(1) }),
     ));
 
     let version = put(&mut test_index, bucket, "k", 1);
-    let until = Timestamp(START.0 + DAY_MS);
-    let locked = Err(Rejection::Locked { until: Some(until) });
+    let until = Timestamp(START_TIME.0 + DAY_MS);
+    let locked = Err(Rejection::ObjectLocked { until: Some(until) });
     let version_id = version.map(ClientVersionId::Id);
-    assert!(run_delete(&mut test_index, delete(bucket, &["k"])).is_ok(), "a marker hides it");
+    assert!(run_delete(&mut test_index, delete_objects(bucket, &["k"])).is_ok(), "a marker hides it");
     assert!(put(&mut test_index, bucket, "k", 2).is_some(), "a new version may be put above it");
     assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, true)), locked);
     assert_eq!(
         test_index.run_rejected(set_versioning(bucket, false)),
-        Rejection::BucketMode(ModeConflict::SuspendedUnderLock)
+        Rejection::BucketModeConflict(BucketModeConflict::SuspendedUnderLock)
     );
 
     assert_eq!(
         test_index.run_rejected(set_retention(bucket, version, None, true)),
-        Rejection::Locked { until: Some(until) }
+        Rejection::ObjectLocked { until: Some(until) }
     );
 
     test_index.run_ok(enable_object_lock(bucket, None));
@@ -266,34 +273,34 @@ fn locked_version_cannot_be_deleted_until_retention_ends() {
     assert_eq!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)), locked);
     test_index.time = until;
     assert!(run_delete(&mut test_index, delete_version(bucket, "k", version_id, false)).is_ok());
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
 fn locks_require_object_lock_which_requires_versioning() {
     let mut test_index = TestIndex::new();
-    let bucket = test_index.bucket("b", 1);
+    let bucket = test_index.create_bucket("b", 1);
     assert_eq!(
         test_index.run_rejected(enable_object_lock(bucket, None)),
-        Rejection::BucketMode(ModeConflict::LockWithoutVersioning)
+        Rejection::BucketModeConflict(BucketModeConflict::LockWithoutVersioning)
     );
 
-    let attributes = VersionAttributes { legal_hold: true, ..VersionAttributes::default() };
-    let object = test_index.inline_put(bucket, "k", 1, 1);
+    let attributes = VersionAttributes { has_legal_hold: true, ..VersionAttributes::default() };
+    let object = test_index.build_inline_put(bucket, "k", 1, 1);
     assert_eq!(
         test_index.run_rejected(Command::PutObject(PutObject { attributes: attributes.clone(), ..object })),
-        Rejection::NoObjectLock
+        Rejection::ObjectLockNotEnabled
     );
 
     put(&mut test_index, bucket, "k", 1);
-    assert_eq!(test_index.run_rejected(set_retention(bucket, None, None, false)), Rejection::NoObjectLock);
+    assert_eq!(test_index.run_rejected(set_retention(bucket, None, None, false)), Rejection::ObjectLockNotEnabled);
     test_index.run_ok(set_versioning(bucket, true));
     test_index.run_ok(enable_object_lock(bucket, None));
 
-    let object = test_index.inline_put(bucket, "k", 2, 1);
+    let object = test_index.build_inline_put(bucket, "k", 2, 1);
     let held_version = test_index.run_ok(Command::PutObject(PutObject { attributes, ..object })).split_version().1;
     let result = run_delete(&mut test_index, delete_version(bucket, "k", held_version.map(ClientVersionId::Id), true));
-    assert_eq!(result, Err(Rejection::Locked { until: None }));
+    assert_eq!(result, Err(Rejection::ObjectLocked { until: None }));
 
     let release = ObjectChange::LegalHold(false);
     test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change: release });
@@ -317,26 +324,26 @@ fn tag_change_applies_to_specified_version() {
     test_index.run_ok(set_tag(None, "new"));
     let tag_value = |version: Option<VersionId>| {
         let object = read(&test_index, "k", version.map(ClientVersionId::Id))
-            .and_then(StoredVersion::object)
+            .and_then(StoredVersion::into_object)
             .expect("it exists");
         object.attributes.tags[0].1.clone()
     };
 
     assert_eq!((tag_value(old), tag_value(None)), ("old".to_owned(), "new".to_owned()));
     assert_eq!(test_index.run_rejected(set_tag(Some(VersionId(5)), "x")), Rejection::NoSuchVersion);
-    run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused");
-    assert!(matches!(test_index.run_rejected(set_tag(None, "x")), Rejection::IsMarker { is_current: false, .. }));
-    audit::audit(&test_index.store);
+    run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused");
+    assert!(matches!(test_index.run_rejected(set_tag(None, "x")), Rejection::IsDeleteMarker { is_current: false, .. }));
+    audit::assert_consistent(&test_index.store);
 }
 
 /// A rule that deletes current and noncurrent objects after a day.
-fn one_day_rule(id: &str) -> Rule {
-    Rule {
+fn one_day_rule(id: &str) -> LifecycleRule {
+    LifecycleRule {
         id: id.into(),
         is_enabled: true,
-        filter: Filter::default(),
+        filter: ObjectFilter::default(),
         expiration: Some(Expiration::Days(1)),
-        noncurrent: Some(NoncurrentExpiration { days: 1, keep: None }),
+        noncurrent_expiration: Some(NoncurrentExpiration { days: 1, versions_to_keep: None }),
         abort_uploads_days: None,
         transitions: Vec::new(),
     }
@@ -344,12 +351,15 @@ fn one_day_rule(id: &str) -> Rule {
 
 fn put_lifecycle_rules(bucket: BucketId, count: usize) -> Command {
     let rule = |n: usize| one_day_rule(&n.to_string());
-    let change = BucketChange::Lifecycle { rules: (0..count).map(rule).collect(), minimum: TransitionMinimum::All128K };
+    let change = BucketChange::Lifecycle {
+        rules: (0..count).map(rule).collect(),
+        transition_minimum: TransitionMinSize::AllClasses128K,
+    };
     Command::ChangeBucket { bucket, change }
 }
 
 fn expire(test_index: &mut TestIndex, bucket: BucketId, revision: u64, item: ExpirationTarget) -> ExpirationOutcome {
-    match test_index.run_ok(Command::Expire { bucket, revision, items: vec![item] }) {
+    match test_index.run_ok(Command::ExpireByLifecycle { bucket, revision, items: vec![item] }) {
         CommandResponse::Expired(outcomes) => outcomes[0],
         other => panic!("expected Expired, got {other:?}"),
     }
@@ -363,25 +373,28 @@ fn expiry_requires_matching_version_and_rule_revision() {
     let key = "k".to_owned();
     let wrong_version = VersionId(version.0 + 1);
     let current_target = |version| ExpirationTarget::Current { key: key.clone(), version };
-    assert_eq!(expire(&mut test_index, bucket, 1, current_target(wrong_version)), ExpirationOutcome::Changed);
+    assert_eq!(
+        expire(&mut test_index, bucket, 1, current_target(wrong_version)),
+        ExpirationOutcome::ChangedConcurrently
+    );
 
     assert_eq!(
         expire(&mut test_index, bucket, 2, current_target(version)),
-        ExpirationOutcome::Changed,
+        ExpirationOutcome::ChangedConcurrently,
         "the rule revision does not match"
     );
 
     test_index.run_ok(put_lifecycle_rules(bucket, 0));
     assert_eq!(
         expire(&mut test_index, bucket, 1, current_target(version)),
-        ExpirationOutcome::Changed,
+        ExpirationOutcome::ChangedConcurrently,
         "the rules were deleted"
     );
 
     test_index.run_ok(put_lifecycle_rules(bucket, 2));
     assert_eq!(
         expire(&mut test_index, bucket, 1, current_target(version)),
-        ExpirationOutcome::Changed,
+        ExpirationOutcome::ChangedConcurrently,
         "the rules were replaced"
     );
 
@@ -393,12 +406,12 @@ fn expiry_requires_matching_version_and_rule_revision() {
 
     let noncurrent = ExpirationTarget::Noncurrent { key: key.clone(), version };
     assert_eq!(expire(&mut test_index, bucket, 3, noncurrent), ExpirationOutcome::Applied { freed_bytes: 1 });
-    let Some(StoredVersion::Marker(marker)) = read(&test_index, "k", None) else { panic!("a marker is left") };
-    let lone_marker = ExpirationTarget::Marker { key: key.clone(), version: marker.id };
+    let Some(StoredVersion::DeleteMarker(marker)) = read(&test_index, "k", None) else { panic!("a marker is left") };
+    let lone_marker = ExpirationTarget::DeleteMarker { key: key.clone(), version: marker.id };
     assert_eq!(expire(&mut test_index, bucket, 3, lone_marker.clone()), ExpirationOutcome::Applied { freed_bytes: 0 });
-    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker), ExpirationOutcome::Changed);
+    assert_eq!(expire(&mut test_index, bucket, 3, lone_marker), ExpirationOutcome::ChangedConcurrently);
     assert_eq!(test_index.view().bucket_usage(bucket).expect("in-memory read"), Some(usage(0, 0)));
-    audit::audit(&test_index.store);
+    audit::assert_consistent(&test_index.store);
 }
 
 #[test]
@@ -406,16 +419,16 @@ fn locked_version_and_marker_that_hides_versions_do_not_expire() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     test_index.run_ok(enable_object_lock(
         bucket,
-        Some(DefaultRetention { mode: RetentionMode::Governance, period: Period::Days(1) }),
+        Some(DefaultRetention { mode: RetentionMode::Governance, period: RetentionPeriod::Days(1) }),
     ));
 
     test_index.run_ok(put_lifecycle_rules(bucket, 1));
     let version = put(&mut test_index, bucket, "k", 1).expect("an id");
-    run_delete(&mut test_index, delete(bucket, &["k"])).expect("never refused");
+    run_delete(&mut test_index, delete_objects(bucket, &["k"])).expect("never refused");
 
-    let Some(StoredVersion::Marker(marker)) = read(&test_index, "k", None) else { panic!("a marker hides it") };
-    let marker = ExpirationTarget::Marker { key: "k".into(), version: marker.id };
-    assert_eq!(expire(&mut test_index, bucket, 1, marker), ExpirationOutcome::Changed);
+    let Some(StoredVersion::DeleteMarker(marker)) = read(&test_index, "k", None) else { panic!("a marker hides it") };
+    let marker = ExpirationTarget::DeleteMarker { key: "k".into(), version: marker.id };
+    assert_eq!(expire(&mut test_index, bucket, 1, marker), ExpirationOutcome::ChangedConcurrently);
 
     let noncurrent = ExpirationTarget::Noncurrent { key: "k".into(), version };
     assert_eq!(expire(&mut test_index, bucket, 1, noncurrent), ExpirationOutcome::Locked);
@@ -446,7 +459,7 @@ fn listing_returns_every_version_while_pages_are_deleted() {
             deletions += 1;
         }
 
-        let Some(next) = page.next else { break };
+        let Some(next) = page.next_marker else { break };
         marker = next.version.map(ClientVersionId::Id);
     }
 
@@ -458,12 +471,12 @@ fn listing_returns_every_version_while_pages_are_deleted() {
 fn rule_does_not_delete_object_that_no_longer_matches() {
     let (mut test_index, bucket) = index_with_versioned_bucket();
     let tmp_tags = |value: &str| vec![("tmp".to_owned(), value.to_owned())];
-    let filter = Filter { tags: tmp_tags("1"), ..Filter::default() };
-    let rule = Rule { filter, ..one_day_rule("r") };
-    let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
+    let filter = ObjectFilter { tags: tmp_tags("1"), ..ObjectFilter::default() };
+    let rule = LifecycleRule { filter, ..one_day_rule("r") };
+    let change = BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::AllClasses128K };
     test_index.run_ok(Command::ChangeBucket { bucket, change });
 
-    let object = test_index.inline_put(bucket, "k", 1, 1);
+    let object = test_index.build_inline_put(bucket, "k", 1, 1);
     let attributes = VersionAttributes { tags: tmp_tags("1"), ..VersionAttributes::default() };
     let version =
         test_index.run_ok(Command::PutObject(PutObject { attributes, ..object })).split_version().1.expect("an id");
@@ -471,7 +484,7 @@ fn rule_does_not_delete_object_that_no_longer_matches() {
     test_index.run_ok(Command::ChangeObject { bucket, key: "k".into(), version: None, change });
 
     let item = ExpirationTarget::Current { key: "k".into(), version };
-    assert_eq!(expire(&mut test_index, bucket, 1, item), ExpirationOutcome::Changed);
+    assert_eq!(expire(&mut test_index, bucket, 1, item), ExpirationOutcome::ChangedConcurrently);
     assert_eq!(current_etag_byte(&test_index, bucket, "k"), Some(1));
 }
 
@@ -481,7 +494,7 @@ fn object_listing_does_not_scan_markers_or_old_versions() {
     for n in 0..500 {
         let key = format!("gone/{n}");
         put(&mut test_index, bucket, &key, 1);
-        run_delete(&mut test_index, delete(bucket, &[&key])).expect("never refused");
+        run_delete(&mut test_index, delete_objects(bucket, &[&key])).expect("never refused");
     }
 
     put(&mut test_index, bucket, "z", 1);

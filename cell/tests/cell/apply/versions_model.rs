@@ -2,14 +2,14 @@
 //! per key.
 
 use super::{
-    put_small,
+    put_inline,
     versions::{delete_version, set_versioning},
 };
 use bulkhead_cell_index::{
     command::{BucketChange, Command, CommandResponse, ObjectChange},
     list::VersionsQuery,
     record::BucketId,
-    testing::{TestIndex, audit, delete},
+    testing::{TestIndex, audit, delete_objects},
     version::{ClientVersionId, Retention, RetentionMode},
 };
 use bulkhead_model::Timestamp;
@@ -101,11 +101,11 @@ impl Model {
                 }
             }
             Step::Put { key, etag_byte } => {
-                let version = put_small(test_index, bucket, KEYS[key], etag_byte, etag_byte.into()).split_version().1;
+                let version = put_inline(test_index, bucket, KEYS[key], etag_byte, etag_byte.into()).split_version().1;
                 prop_assert_eq!(version.is_some(), self.versioning_enabled == Some(true));
                 self.add(key, version.map_or(ClientVersionId::Null, ClientVersionId::Id), Some(etag_byte));
             }
-            Step::Delete { key } => match test_index.run_ok(delete(bucket, &[KEYS[key]])) {
+            Step::Delete { key } => match test_index.run_ok(delete_objects(bucket, &[KEYS[key]])) {
                 CommandResponse::ObjectsDeleted(_) => {
                     prop_assert_eq!(self.versioning_enabled, None);
                     self.keys.remove(&key);
@@ -152,7 +152,8 @@ impl Model {
             return Ok(());
         }
 
-        test_index.run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default: None } });
+        test_index
+            .run_ok(Command::ChangeBucket { bucket, change: BucketChange::ObjectLock { default_retention: None } });
         self.has_lock = true;
         let version_id = self.version_id(key, index);
         let until = test_index.time.0 + LOCK_MS;
@@ -183,7 +184,7 @@ impl Model {
 
             let page = test_index.view().list_versions(bucket, &query).expect("in-memory read");
             listed.extend(page.versions);
-            let Some(next) = page.next else { break };
+            let Some(next) = page.next_marker else { break };
             marker = Some((next.key, ClientVersionId::Id(next.version.expect("there are no common prefixes"))));
         }
 
@@ -220,12 +221,12 @@ proptest! {
     #[test]
     fn versions_follow_the_rules_of_s3(steps in prop::collection::vec(step(), 1..40)) {
         let mut test_index = TestIndex::new();
-        let bucket = test_index.bucket("b", 1);
+        let bucket = test_index.create_bucket("b", 1);
         let mut model = Model::default();
         for step in &steps {
             model.apply_step(&mut test_index, bucket, step)?;
             model.assert_matches(&test_index, bucket)?;
-            audit::audit(&test_index.store);
+            audit::assert_consistent(&test_index.store);
         }
     }
 }

@@ -4,7 +4,7 @@
 use super::{
     assert_error,
     client::{Client, TestRequest, TestResponse},
-    md5_base64, ok,
+    expect_ok, md5_base64,
 };
 
 const ALLOWED_ORIGIN: &str = "https://app.example";
@@ -32,8 +32,8 @@ fn policy(statements: &[String]) -> TestRequest {
 }
 
 pub async fn run_all(client: &Client) {
-    ok(client.send(bucket_request("PUT", "")).await);
-    ok(client.send(bucket_request("PUT", "/page").body("hello")).await);
+    expect_ok(client.send(bucket_request("PUT", "")).await);
+    expect_ok(client.send(bucket_request("PUT", "/page").body("hello")).await);
     check_public_access_block(client).await;
     check_anonymous_access(client).await;
     check_acls(client).await;
@@ -45,7 +45,7 @@ pub async fn run_all(client: &Client) {
 /// A new bucket blocks public access and rejects a policy that allows it.
 async fn check_public_access_block(client: &Client) {
     let public_policy = policy(&[statement("Allow", "s3:GetObject", "")]);
-    let block = ok(client.send(bucket_request("GET", "?publicAccessBlock")).await);
+    let block = expect_ok(client.send(bucket_request("GET", "?publicAccessBlock")).await);
     assert_eq!(block.text().matches(">true<").count(), 4);
     assert_error(&client.send(public_policy.clone()).await, 403, "AccessDenied");
     assert_error(&client.send(bucket_request("GET", "?policy")).await, 404, "NoSuchBucketPolicy");
@@ -58,7 +58,7 @@ async fn check_public_access_block(client: &Client) {
         "NoSuchPublicAccessBlockConfiguration",
     );
 
-    ok(client.send(bucket_request("GET", "?ownershipControls")).await);
+    expect_ok(client.send(bucket_request("GET", "?ownershipControls")).await);
     assert_eq!(client.send(bucket_request("DELETE", "?ownershipControls")).await.status, 204);
     assert_error(
         &client.send(bucket_request("GET", "?ownershipControls")).await,
@@ -69,21 +69,21 @@ async fn check_public_access_block(client: &Client) {
     assert_eq!(client.send(public_policy.clone()).await.status, 204);
     assert_eq!(client.send(bucket_request("GET", "?policy")).await.body, public_policy.body);
     assert_eq!(
-        ok(client.send(bucket_request("GET", "?policyStatus")).await).element("IsPublic").as_deref(),
+        expect_ok(client.send(bucket_request("GET", "?policyStatus")).await).element_text("IsPublic").as_deref(),
         Some("true")
     );
 
     // A public access block also restricts a bucket that already has a public policy.
     let restrict_body = "<PublicAccessBlockConfiguration><RestrictPublicBuckets>true</RestrictPublicBuckets></PublicAccessBlockConfiguration>";
-    ok(client.send(bucket_request("PUT", "?publicAccessBlock").body(restrict_body)).await);
+    expect_ok(client.send(bucket_request("PUT", "?publicAccessBlock").body(restrict_body)).await);
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
-    ok(client.send(bucket_request("GET", "/page")).await);
+    expect_ok(client.send(bucket_request("GET", "/page")).await);
     assert_eq!(client.send(bucket_request("DELETE", "?publicAccessBlock")).await.status, 204);
 }
 
 /// Anonymous callers may do only what the policy allows.
 async fn check_anonymous_access(client: &Client) {
-    assert_eq!(ok(send_anonymous(client, "GET", "/page", "").await).body, b"hello");
+    assert_eq!(expect_ok(send_anonymous(client, "GET", "/page", "").await).body, b"hello");
     assert_error(&send_anonymous(client, "PUT", "/page", "content-length: 0\r\n").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "DELETE", "/page", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "GET", "?list-type=2", "").await, 403, "AccessDenied");
@@ -92,18 +92,20 @@ async fn check_anonymous_access(client: &Client) {
 
     // A caller who may not list the bucket gets 403 for a missing object.
     assert_error(&send_anonymous(client, "GET", "/other", "").await, 403, "AccessDenied");
-    ok(client.send(policy(&[statement("Allow", "s3:GetObject", ""), statement("Allow", "s3:ListBucket", "")])).await);
+    expect_ok(
+        client.send(policy(&[statement("Allow", "s3:GetObject", ""), statement("Allow", "s3:ListBucket", "")])).await,
+    );
     assert_error(&send_anonymous(client, "GET", "/other", "").await, 404, "NoSuchKey");
 
     let body = "<Delete><Object><Key>page</Key></Object></Delete>";
     let delete_headers_and_body =
         format!("content-md5: {}\r\ncontent-length: {}\r\n\r\n{body}", md5_base64(body), body.len());
     assert_error(&send_anonymous(client, "POST", "?delete", &delete_headers_and_body).await, 403, "AccessDenied");
-    ok(client.send(bucket_request("GET", "/page")).await);
+    expect_ok(client.send(bucket_request("GET", "/page")).await);
 
     // Only the owner can read or delete the policy.
-    ok(client.send(policy(&[statement("Allow", "s3:*", "")])).await);
-    ok(send_anonymous(client, "GET", "?list-type=2", "").await);
+    expect_ok(client.send(policy(&[statement("Allow", "s3:*", "")])).await);
+    expect_ok(send_anonymous(client, "GET", "?list-type=2", "").await);
     assert_error(&send_anonymous(client, "GET", "?policy", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "DELETE", "?policy", "").await, 403, "AccessDenied");
 }
@@ -128,7 +130,7 @@ async fn check_acls(client: &Client) {
         "InvalidBucketAclWithObjectOwnership",
     );
 
-    ok(client.send(private_acl.clone()).await);
+    expect_ok(client.send(private_acl.clone()).await);
 
     let put_ownership = |ownership: &str| {
         let rule = format!("<Rule><ObjectOwnership>{ownership}</ObjectOwnership></Rule>");
@@ -136,24 +138,24 @@ async fn check_acls(client: &Client) {
     };
 
     assert_error(&client.send(put_ownership("ObjectWriter")).await, 501, "NotImplemented");
-    ok(client.send(put_ownership("BucketOwnerPreferred")).await);
-    let controls_response = ok(client.send(bucket_request("GET", "?ownershipControls")).await);
-    assert_eq!(controls_response.element("ObjectOwnership").as_deref(), Some("BucketOwnerPreferred"));
-    ok(client.send(with_public_acl(put.clone())).await);
-    assert_eq!(ok(send_anonymous(client, "GET", "/listed", "").await).body, b"hello");
+    expect_ok(client.send(put_ownership("BucketOwnerPreferred")).await);
+    let controls_response = expect_ok(client.send(bucket_request("GET", "?ownershipControls")).await);
+    assert_eq!(controls_response.element_text("ObjectOwnership").as_deref(), Some("BucketOwnerPreferred"));
+    expect_ok(client.send(with_public_acl(put.clone())).await);
+    assert_eq!(expect_ok(send_anonymous(client, "GET", "/listed", "").await).body, b"hello");
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "GET", "/listed?acl", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "DELETE", "/listed", "").await, 403, "AccessDenied");
     assert_error(&send_anonymous(client, "GET", "?list-type=2", "").await, 403, "AccessDenied");
-    ok(client.send(with_public_acl(bucket_request("PUT", "?acl"))).await);
-    ok(send_anonymous(client, "GET", "?list-type=2", "").await);
+    expect_ok(client.send(with_public_acl(bucket_request("PUT", "?acl"))).await);
+    expect_ok(send_anonymous(client, "GET", "?list-type=2", "").await);
 
-    let acl_response = ok(client.send(bucket_request("GET", "/listed?acl")).await);
+    let acl_response = expect_ok(client.send(bucket_request("GET", "/listed?acl")).await);
     assert!(acl_response.text().contains("AllUsers"));
     let put_acl = bucket_request("PUT", "/page?acl").body(acl_response.body.clone());
-    ok(client.send(put_acl).await);
-    ok(send_anonymous(client, "GET", "/page", "").await);
-    ok(client.send(private_acl).await);
+    expect_ok(client.send(put_acl).await);
+    expect_ok(send_anonymous(client, "GET", "/page", "").await);
+    expect_ok(client.send(private_acl).await);
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
 
     let put_block = |name: &str| {
@@ -162,16 +164,16 @@ async fn check_acls(client: &Client) {
             .body(format!("<PublicAccessBlockConfiguration>{inner}</PublicAccessBlockConfiguration>"))
     };
 
-    ok(client.send(put_block("IgnorePublicAcls")).await);
+    expect_ok(client.send(put_block("IgnorePublicAcls")).await);
     assert_error(&send_anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
-    ok(client.send(put_block("BlockPublicAcls")).await);
-    ok(send_anonymous(client, "GET", "/listed", "").await);
+    expect_ok(client.send(put_block("BlockPublicAcls")).await);
+    expect_ok(send_anonymous(client, "GET", "/listed", "").await);
     assert_error(&client.send(with_public_acl(put)).await, 403, "AccessDenied");
     assert_eq!(client.send(bucket_request("DELETE", "?publicAccessBlock")).await.status, 204);
 
     // When ACLs are disabled, objects keep their ACLs but they have no effect.
-    ok(client.send(bucket_request("PUT", "?acl").header("x-amz-acl", "private")).await);
-    ok(client.send(put_ownership("BucketOwnerEnforced")).await);
+    expect_ok(client.send(bucket_request("PUT", "?acl").header("x-amz-acl", "private")).await);
+    expect_ok(client.send(put_ownership("BucketOwnerEnforced")).await);
     assert_error(&send_anonymous(client, "GET", "/listed", "").await, 403, "AccessDenied");
 }
 
@@ -179,15 +181,15 @@ async fn check_acls(client: &Client) {
 async fn check_deny_conditions(client: &Client) {
     let other_address_condition = r#","Condition":{"NotIpAddress":{"aws:SourceIp":"192.0.2.0/24"}}"#;
     let statements = [statement("Allow", "s3:GetObject", ""), statement("Deny", "s3:*", other_address_condition)];
-    ok(client.send(policy(&statements)).await);
+    expect_ok(client.send(policy(&statements)).await);
 
     let client_header = |address: &str| format!("x-bulkhead-client: {address}\r\n");
-    ok(send_anonymous(client, "GET", "/page", &client_header("192.0.2.7")).await);
+    expect_ok(send_anonymous(client, "GET", "/page", &client_header("192.0.2.7")).await);
     assert_error(&send_anonymous(client, "GET", "/page", &client_header("198.51.100.1")).await, 403, "AccessDenied");
 
     let denied_response = client.send(bucket_request("GET", "/page").header("x-bulkhead-client", "198.51.100.1")).await;
     assert_error(&denied_response, 403, "AccessDenied");
-    let message = denied_response.element("Message").unwrap_or_default();
+    let message = denied_response.element_text("Message").unwrap_or_default();
     assert!(message.contains("s3:GetObject") && message.contains("explicit deny"), "{message}");
     assert_eq!(client.send(bucket_request("DELETE", "?policy")).await.status, 204);
     assert_error(&send_anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
@@ -207,8 +209,8 @@ async fn check_cors(client: &Client) {
          <AllowedHeader>*</AllowedHeader><ExposeHeader>ETag</ExposeHeader></CORSRule></CORSConfiguration>"
     );
 
-    ok(client.send(bucket_request("PUT", "?cors").body(rules)).await);
-    let preflight_response = ok(send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await);
+    expect_ok(client.send(bucket_request("PUT", "?cors").body(rules)).await);
+    let preflight_response = expect_ok(send_anonymous(client, "OPTIONS", "/page", &preflight(ALLOWED_ORIGIN)).await);
     assert_eq!(preflight_response.header("access-control-allow-origin"), Some(ALLOWED_ORIGIN));
     assert_eq!(preflight_response.header("access-control-allow-headers"), Some("x-a"));
     assert_error(
@@ -217,7 +219,7 @@ async fn check_cors(client: &Client) {
         "AccessForbidden",
     );
 
-    let page = ok(client.send(bucket_request("GET", "/page").header("origin", ALLOWED_ORIGIN)).await);
+    let page = expect_ok(client.send(bucket_request("GET", "/page").header("origin", ALLOWED_ORIGIN)).await);
     assert_eq!(page.header("access-control-expose-headers"), Some("ETag"));
     let rejected_response = send_anonymous(client, "GET", "/page", &format!("origin: {ALLOWED_ORIGIN}\r\n")).await;
     assert_eq!(
@@ -264,7 +266,7 @@ async fn check_form_uploads(client: &Client) {
         "{upload_response:?}"
     );
 
-    let get_response = ok(client.send(bucket_request("GET", "/up/a%20b.txt")).await);
+    let get_response = expect_ok(client.send(bucket_request("GET", "/up/a%20b.txt")).await);
     assert_eq!(
         (get_response.header("content-type"), get_response.body.as_slice()),
         (Some("text/plain"), &b"hello"[..])

@@ -62,15 +62,15 @@ impl TestResponse {
     }
 
     /// The text of the first element of this name in the body.
-    pub fn element(&self, name: &str) -> Option<String> {
+    pub fn element_text(&self, name: &str) -> Option<String> {
         let text = self.text();
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split_once('<').map(|(text, _)| text.to_owned())
     }
 
     /// Status and S3 error code.
-    pub fn error(&self) -> (u16, String) {
-        (self.status, self.element("Code").unwrap_or_default())
+    pub fn status_and_code(&self) -> (u16, String) {
+        (self.status, self.element_text("Code").unwrap_or_default())
     }
 
     /// Parses a response, and skips a `100 Continue` before it.
@@ -102,9 +102,9 @@ pub struct Client {
     pub access_key: String,
     pub secret: String,
     /// The offset of this client's clock from the true time.
-    pub skew: Duration,
+    pub clock_skew: Duration,
     /// The service that requests are signed for.
-    pub service: &'static str,
+    pub signing_service: &'static str,
 }
 
 impl Client {
@@ -140,8 +140,8 @@ impl Client {
             access_key_id: self.access_key.clone(),
             secret_access_key: self.secret.clone(),
         };
-        let now = SystemTime::from(self.env.clock.wall()) + self.skew;
-        signer.signing_key(self.service, now.into())
+        let now = SystemTime::from(self.env.clock.wall_time()) + self.clock_skew;
+        signer.signing_key(self.signing_service, now.into())
     }
 
     /// Returns the head of a signed request that declares a body of `content_length` bytes.

@@ -3,20 +3,20 @@
 use super::client::{Client, TestResponse, exchange};
 use axum::{Json, Router, routing::post};
 use bulkhead_cell::{
-    config::{Config, File},
+    config::{Config, ConfigFile},
     node::Node,
 };
 use bulkhead_model::{
     AccountId, AccountLimits, Blueprint, NodeId,
     api::{
-        cell::{FormGroup, Member, PutAccount, PutKey, PutLimits, PutSettings},
+        cell::{FormRaftGroup, Member, PutAccount, PutKey, PutLimits, PutSettings},
         control_plane::ClaimResponse,
     },
 };
 use bulkhead_service::{
     Env,
     auth::Token,
-    http::{self, Options},
+    http::{self, ListenerOptions},
     telemetry::{Metrics, TelemetryConfig},
 };
 use std::{
@@ -67,11 +67,11 @@ impl Cluster {
         let members = configs.iter().map(|config| Member {
             node: config.file.node,
             az: config.file.az.clone(),
-            peer: config.file.peer,
+            peer_address: config.file.peer,
         });
 
         let admin = AdminClient { env: env.clone(), address: configs[0].file.admin };
-        admin.call_until_ok("POST", "/admin/v1/form", &FormGroup { members: members.collect() }).await;
+        admin.call_until_ok("POST", "/admin/v1/form", &FormRaftGroup { members: members.collect() }).await;
         for (admin, _) in &nodes {
             admin.call_until_ok("GET", "/readyz", &()).await;
         }
@@ -80,7 +80,7 @@ impl Cluster {
         let cluster = Self { env, s3, admin, nodes, _data_dir: data_dir };
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         cluster.put_account(account).await;
-        cluster.put_key(account, ACCESS_KEY).await;
+        cluster.client_with_new_key(account, ACCESS_KEY).await;
         cluster
     }
 
@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Creates an access key of an account, and returns a client that uses it.
-    pub async fn put_key(&self, account: AccountId, key: &str) -> Client {
+    pub async fn client_with_new_key(&self, account: AccountId, key: &str) -> Client {
         let secret = PutKey { secret_access_key: SECRET.to_owned() };
         self.admin.call_until_ok("PUT", &format!("/admin/v1/accounts/{account}/keys/{key}"), &secret).await;
         Client { access_key: key.to_owned(), ..self.client(0) }
@@ -138,8 +138,8 @@ impl Cluster {
             address: self.s3[node_index],
             access_key: ACCESS_KEY.to_owned(),
             secret: SECRET.to_owned(),
-            skew: time::Duration::ZERO,
-            service: "s3",
+            clock_skew: time::Duration::ZERO,
+            signing_service: "s3",
         }
     }
 }
@@ -163,7 +163,7 @@ fn free_address() -> SocketAddr {
 /// Returns the configuration of a node that stores its data under `data_dir` and listens on loopback.
 pub fn config(data_dir: &Path, node: u64, az: &str, control_plane: SocketAddr) -> Config {
     let unused_path = std::path::PathBuf::new;
-    let file = File {
+    let file = ConfigFile {
         cell: "c1".parse().expect("a cell id"),
         node: NodeId(node),
         az: az.parse().expect("an AZ"),
@@ -209,7 +209,7 @@ async fn start_fake_control_plane(env: &Env) -> SocketAddr {
     };
     let routes = Router::new().route("/v1/buckets", post(claim));
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = http::serve(env, any_port, Options::new("names"), routes).await.expect("loopback");
+    let server = http::serve(env, any_port, ListenerOptions::new("names"), routes).await.expect("loopback");
     server.address
 }
 

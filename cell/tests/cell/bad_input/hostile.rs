@@ -9,7 +9,7 @@ use super::{
 };
 use bulkhead_cell_limits::{CHUNK_HEADER_BYTES_MAX, PART_NUMBER_MAX, TRAILER_BYTES_MAX, USER_METADATA_BYTES_MAX};
 use bulkhead_model::AccountLimits;
-use bulkhead_service::limits::HEAD_BYTES_MAX;
+use bulkhead_service::limits::REQUEST_HEAD_BYTES_MAX;
 
 pub async fn check_xml_documents(client: &Client) {
     let delete =
@@ -38,7 +38,7 @@ pub async fn check_xml_documents(client: &Client) {
 
 pub async fn check_part_lists(client: &Client) {
     let create_response = client.send(TestRequest::new("POST", "/bucket/many?uploads")).await;
-    let id = create_response.element("UploadId").expect("an upload");
+    let id = create_response.element_text("UploadId").expect("an upload");
     let complete = |body: String| TestRequest::new("POST", &format!("/bucket/many?uploadId={id}")).body(body);
     let part = |number: u32| format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", "0".repeat(32));
     let part_list = |count: u32| (1..=count).map(part).collect::<String>();
@@ -60,7 +60,7 @@ pub async fn check_request_heads(client: &Client) {
     assert_error(&client.send(oversized).await, 400, "MetadataTooLarge");
 
     // The HTTP layer rejects an oversized request head before it is parsed.
-    let long_head_response = client.send(put().header("x-amz-meta-a", &"m".repeat(HEAD_BYTES_MAX))).await;
+    let long_head_response = client.send(put().header("x-amz-meta-a", &"m".repeat(REQUEST_HEAD_BYTES_MAX))).await;
     assert!((400..500).contains(&long_head_response.status), "{}", long_head_response.status);
 
     let parameters: String = (0..2_000).map(|index| format!("&p{index}")).collect();
@@ -96,7 +96,7 @@ pub async fn check_chunked_encoding(client: &Client) {
     ] {
         let prefix = encoded_body.chars().take(40).collect::<String>();
         let response = client.send(chunked_put(encoded_body)).await;
-        assert_eq!(response.status, 400, "{prefix}: {:?}", response.error());
+        assert_eq!(response.status, 400, "{prefix}: {:?}", response.status_and_code());
     }
 }
 

@@ -12,12 +12,12 @@ const OWN_PREFIX_POLICY: &str = r#"{"Version":"2012-10-17","Statement":{"Effect"
 pub(super) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends an action with its parameters, signed for IAM.
-pub(super) async fn iam(client: &Client, action: &str, parameters: &[(&str, &str)]) -> TestResponse {
+pub(super) async fn call_iam(client: &Client, action: &str, parameters: &[(&str, &str)]) -> TestResponse {
     let mut form = format!("Action={action}&Version=2010-05-08");
     for (name, value) in parameters {
         form.push_str(&format!("&{name}={}", percent_encode(value)));
     }
-    let client = Client { service: "iam", ..client.clone() };
+    let client = Client { signing_service: "iam", ..client.clone() };
     client.send(TestRequest::new("POST", "/").body(form)).await
 }
 
@@ -26,20 +26,20 @@ pub(super) fn percent_encode(value: &str) -> String {
 }
 
 #[track_caller]
-pub(super) fn ok(response: TestResponse) -> TestResponse {
+pub(super) fn expect_ok(response: TestResponse) -> TestResponse {
     assert_eq!(response.status, 200, "{}", response.text());
     response
 }
 
 #[track_caller]
 pub(super) fn assert_rejected(response: &TestResponse, status: u16, code: &str) {
-    assert_eq!(response.error(), (status, code.to_owned()), "{}", response.text());
+    assert_eq!(response.status_and_code(), (status, code.to_owned()), "{}", response.text());
 }
 
 /// Creates an access key, and returns the client that uses it.
-pub(super) async fn as_user(client: &Client, name: &str) -> Client {
-    let key = ok(iam(client, "CreateAccessKey", &[("UserName", name)]).await);
-    let text = |element| key.element(element).expect("the response has this element");
+pub(super) async fn create_user_client(client: &Client, name: &str) -> Client {
+    let key = expect_ok(call_iam(client, "CreateAccessKey", &[("UserName", name)]).await);
+    let text = |element| key.element_text(element).expect("the response has this element");
     Client { access_key: text("AccessKeyId"), secret: text("SecretAccessKey"), ..client.clone() }
 }
 
@@ -74,17 +74,17 @@ pub async fn run_all(root: &Client) {
 }
 
 async fn check_user_policies(root: &Client) -> Client {
-    let user = ok(iam(root, "CreateUser", &[("UserName", "bob")]).await);
-    assert!(user.element("Arn").is_some_and(|arn| arn.ends_with(":user/bob")));
-    let bob = as_user(root, "bob").await;
+    let user = expect_ok(call_iam(root, "CreateUser", &[("UserName", "bob")]).await);
+    assert!(user.element_text("Arn").is_some_and(|arn| arn.ends_with(":user/bob")));
+    let bob = create_user_client(root, "bob").await;
     let put = |key: &str| TestRequest::new("PUT", &format!("/team/{key}")).body("x");
     let denied_response = bob.send(put("bob/a")).await;
     assert_error(&denied_response, 403, "AccessDenied");
-    let message = denied_response.element("Message").unwrap_or_default();
+    let message = denied_response.element_text("Message").unwrap_or_default();
     assert!(message.contains("user/bob") && message.contains("s3:PutObject"), "{message}");
 
     let inline_policy = [("UserName", "bob"), ("PolicyName", "own"), ("PolicyDocument", OWN_PREFIX_POLICY)];
-    ok(iam(root, "PutUserPolicy", &inline_policy).await);
+    expect_ok(call_iam(root, "PutUserPolicy", &inline_policy).await);
     let until_allowed = async { while bob.send(put("bob/a")).await.status != 200 {} };
     tokio::time::timeout(PROPAGATION_TIMEOUT, until_allowed).await.expect("the policy takes effect");
     assert_error(&bob.send(put("eve/a")).await, 403, "AccessDenied");
@@ -95,28 +95,28 @@ async fn check_user_policies(root: &Client) -> Client {
 
     // Tagging an object during a PUT requires a separate permission.
     assert_error(&bob.send(put("bob/a").header("x-amz-tagging", "a=b")).await, 403, "AccessDenied");
-    assert_rejected(&iam(&bob, "CreateUser", &[("UserName", "eve")]).await, 403, "AccessDenied");
+    assert_rejected(&call_iam(&bob, "CreateUser", &[("UserName", "eve")]).await, 403, "AccessDenied");
     check_initiator_can_abort_upload(root, &bob).await;
 
-    let sts = Client { service: "sts", ..bob.clone() };
+    let sts = Client { signing_service: "sts", ..bob.clone() };
     let caller_identity =
-        ok(sts.send(TestRequest::new("POST", "/").body("Action=GetCallerIdentity&Version=2011-06-15")).await);
-    assert!(caller_identity.element("Arn").is_some_and(|arn| arn.ends_with(":user/bob")));
+        expect_ok(sts.send(TestRequest::new("POST", "/").body("Action=GetCallerIdentity&Version=2011-06-15")).await);
+    assert!(caller_identity.element_text("Arn").is_some_and(|arn| arn.ends_with(":user/bob")));
     bob
 }
 
 /// The initiator of an upload can abort it without the permission to do so. An explicit deny still applies.
 async fn check_initiator_can_abort_upload(root: &Client, bob: &Client) {
     let create_upload = async |client: &Client| {
-        let create_response = ok(client.send(TestRequest::new("POST", "/team/bob/large?uploads")).await);
-        format!("/team/bob/large?uploadId={}", create_response.element("UploadId").expect("an upload"))
+        let create_response = expect_ok(client.send(TestRequest::new("POST", "/team/bob/large?uploads")).await);
+        format!("/team/bob/large?uploadId={}", create_response.element_text("UploadId").expect("an upload"))
     };
 
     let own_upload = create_upload(bob).await;
     let other_upload = create_upload(root).await;
     assert_error(&bob.send(TestRequest::new("GET", &other_upload)).await, 403, "AccessDenied");
     assert_error(&bob.send(TestRequest::new("DELETE", &other_upload)).await, 403, "AccessDenied");
-    ok(bob.send(TestRequest::new("GET", &own_upload)).await);
+    expect_ok(bob.send(TestRequest::new("GET", &own_upload)).await);
 
     let deny_policy = r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"s3:AbortMultipartUpload","Resource":"arn:aws:s3:::team/*"}}"#;
     assert_eq!(root.send(TestRequest::new("PUT", "/team?policy").body(deny_policy)).await.status, 204);
@@ -128,80 +128,88 @@ async fn check_initiator_can_abort_upload(root: &Client, bob: &Client) {
 
 async fn check_groups_and_managed_policies(root: &Client, bob: &Client) {
     let list_policy = r#"{"Statement":{"Effect":"Allow","Action":"s3:ListBucket","Resource":"arn:aws:s3:::team"}}"#;
-    let policy = ok(iam(root, "CreatePolicy", &[("PolicyName", "lists"), ("PolicyDocument", list_policy)]).await);
-    let arn = policy.element("Arn").expect("a policy has an ARN");
-    ok(iam(root, "CreateGroup", &[("GroupName", "Team")]).await);
-    ok(iam(root, "AttachGroupPolicy", &[("GroupName", "team"), ("PolicyArn", &arn)]).await);
-    ok(iam(root, "AddUserToGroup", &[("GroupName", "team"), ("UserName", "bob")]).await);
+    let policy =
+        expect_ok(call_iam(root, "CreatePolicy", &[("PolicyName", "lists"), ("PolicyDocument", list_policy)]).await);
+    let arn = policy.element_text("Arn").expect("a policy has an ARN");
+    expect_ok(call_iam(root, "CreateGroup", &[("GroupName", "Team")]).await);
+    expect_ok(call_iam(root, "AttachGroupPolicy", &[("GroupName", "team"), ("PolicyArn", &arn)]).await);
+    expect_ok(call_iam(root, "AddUserToGroup", &[("GroupName", "team"), ("UserName", "bob")]).await);
 
     let until_allowed = async { while bob.send(TestRequest::new("GET", "/team?list-type=2")).await.status != 200 {} };
     tokio::time::timeout(PROPAGATION_TIMEOUT, until_allowed).await.expect("the group's policy takes effect");
-    assert_rejected(&iam(root, "DeletePolicy", &[("PolicyArn", &arn)]).await, 409, "DeleteConflict");
-    assert_rejected(&iam(root, "DeleteGroup", &[("GroupName", "team")]).await, 409, "DeleteConflict");
-    ok(iam(root, "RemoveUserFromGroup", &[("GroupName", "team"), ("UserName", "bob")]).await);
+    assert_rejected(&call_iam(root, "DeletePolicy", &[("PolicyArn", &arn)]).await, 409, "DeleteConflict");
+    assert_rejected(&call_iam(root, "DeleteGroup", &[("GroupName", "team")]).await, 409, "DeleteConflict");
+    expect_ok(call_iam(root, "RemoveUserFromGroup", &[("GroupName", "team"), ("UserName", "bob")]).await);
     assert_error(&retry_until_rejected(bob, TestRequest::new("GET", "/team?list-type=2")).await, 403, "AccessDenied");
-    ok(iam(root, "DetachGroupPolicy", &[("GroupName", "team"), ("PolicyArn", &arn)]).await);
-    ok(iam(root, "DeleteGroup", &[("GroupName", "team")]).await);
-    ok(iam(root, "DeletePolicy", &[("PolicyArn", &arn)]).await);
+    expect_ok(call_iam(root, "DetachGroupPolicy", &[("GroupName", "team"), ("PolicyArn", &arn)]).await);
+    expect_ok(call_iam(root, "DeleteGroup", &[("GroupName", "team")]).await);
+    expect_ok(call_iam(root, "DeletePolicy", &[("PolicyArn", &arn)]).await);
 }
 
 /// A caller gains no permissions by spelling a name differently, using another path in an ARN, or renaming a user.
 async fn check_permissions_apply_to_actual_resource(root: &Client, bob: &Client) {
-    let account = ok(iam(root, "GetUser", &[]).await).element("UserId").expect("the root user has the account's id");
+    let account = expect_ok(call_iam(root, "GetUser", &[]).await)
+        .element_text("UserId")
+        .expect("the root user has the account's id");
     let iam_policy = format!(
         r#"{{"Version":"2012-10-17","Statement":[
             {{"Effect":"Allow","Action":"iam:*","Resource":["arn:aws:iam::{account}:user/*","arn:aws:iam::{account}:policy/dev/*"]}},
             {{"Effect":"Deny","Action":"iam:*","Resource":"arn:aws:iam::{account}:user/admin"}}]}}"#
     );
 
-    ok(iam(root, "PutUserPolicy", &[("UserName", "bob"), ("PolicyName", "iam"), ("PolicyDocument", &iam_policy)])
-        .await);
-    ok(iam(root, "CreateUser", &[("UserName", "admin")]).await);
+    expect_ok(
+        call_iam(root, "PutUserPolicy", &[("UserName", "bob"), ("PolicyName", "iam"), ("PolicyDocument", &iam_policy)])
+            .await,
+    );
+    expect_ok(call_iam(root, "CreateUser", &[("UserName", "admin")]).await);
 
-    let until_allowed = async { while iam(bob, "GetUser", &[("UserName", "bob")]).await.status != 200 {} };
+    let until_allowed = async { while call_iam(bob, "GetUser", &[("UserName", "bob")]).await.status != 200 {} };
     tokio::time::timeout(PROPAGATION_TIMEOUT, until_allowed).await.expect("the policy takes effect");
     let allow_all = r#"{"Statement":{"Effect":"Allow","Action":"*","Resource":"*"}}"#;
-    let policy =
-        ok(iam(root, "CreatePolicy", &[("PolicyName", "admins"), ("PolicyDocument", OWN_PREFIX_POLICY)]).await);
-    let arn = policy.element("Arn").expect("a policy has an ARN");
+    let policy = expect_ok(
+        call_iam(root, "CreatePolicy", &[("PolicyName", "admins"), ("PolicyDocument", OWN_PREFIX_POLICY)]).await,
+    );
+    let arn = policy.element_text("Arn").expect("a policy has an ARN");
     let other_path_arn = arn.replace("policy/", "policy/dev/");
     let version = |arn| [("PolicyArn", arn), ("PolicyDocument", allow_all), ("SetAsDefault", "true")];
-    assert_rejected(&iam(bob, "CreatePolicyVersion", &version(&arn)).await, 403, "AccessDenied");
-    assert_rejected(&iam(bob, "CreatePolicyVersion", &version(&other_path_arn)).await, 403, "AccessDenied");
-    assert_rejected(&iam(root, "CreatePolicyVersion", &version(&other_path_arn)).await, 404, "NoSuchEntity");
+    assert_rejected(&call_iam(bob, "CreatePolicyVersion", &version(&arn)).await, 403, "AccessDenied");
+    assert_rejected(&call_iam(bob, "CreatePolicyVersion", &version(&other_path_arn)).await, 403, "AccessDenied");
+    assert_rejected(&call_iam(root, "CreatePolicyVersion", &version(&other_path_arn)).await, 404, "NoSuchEntity");
 
     // A parameter that the action does not use has no effect on authorization.
     let parameters = [("PolicyName", "all"), ("PolicyDocument", allow_all), ("PolicyArn", &other_path_arn)];
-    assert_rejected(&iam(bob, "CreatePolicy", &parameters).await, 403, "AccessDenied");
-    assert_rejected(&iam(bob, "CreateAccessKey", &[("UserName", "ADMIN")]).await, 403, "AccessDenied");
+    assert_rejected(&call_iam(bob, "CreatePolicy", &parameters).await, 403, "AccessDenied");
+    assert_rejected(&call_iam(bob, "CreateAccessKey", &[("UserName", "ADMIN")]).await, 403, "AccessDenied");
     assert_rejected(
-        &iam(bob, "UpdateUser", &[("UserName", "bob"), ("NewUserName", "admin")]).await,
+        &call_iam(bob, "UpdateUser", &[("UserName", "bob"), ("NewUserName", "admin")]).await,
         403,
         "AccessDenied",
     );
 
-    ok(iam(root, "DeletePolicy", &[("PolicyArn", &arn)]).await);
-    ok(iam(root, "DeleteUser", &[("UserName", "admin")]).await);
-    ok(iam(root, "DeleteUserPolicy", &[("UserName", "bob"), ("PolicyName", "iam")]).await);
+    expect_ok(call_iam(root, "DeletePolicy", &[("PolicyArn", &arn)]).await);
+    expect_ok(call_iam(root, "DeleteUser", &[("UserName", "admin")]).await);
+    expect_ok(call_iam(root, "DeleteUserPolicy", &[("UserName", "bob"), ("PolicyName", "iam")]).await);
 }
 
 /// A role grants its permissions only to the principals that it trusts, and only while it exists.
 async fn check_roles_and_sessions(root: &Client, bob: &Client) {
-    let account = ok(iam(root, "GetUser", &[]).await).element("UserId").expect("the root user has the account's id");
+    let account = expect_ok(call_iam(root, "GetUser", &[]).await)
+        .element_text("UserId")
+        .expect("the root user has the account's id");
     let trust_policy = |principal: &str| {
         format!(r#"{{"Statement":{{"Effect":"Allow","Principal":{{"AWS":"{principal}"}},"Action":"sts:AssumeRole"}}}}"#)
     };
-    ok(iam(root, "CreateUser", &[("UserName", "eve")]).await);
+    expect_ok(call_iam(root, "CreateUser", &[("UserName", "eve")]).await);
 
     let trusts_eve = trust_policy(&format!("arn:aws:iam::{account}:user/eve"));
     let role = [("RoleName", "reader"), ("AssumeRolePolicyDocument", &trusts_eve)];
-    let arn = ok(iam(root, "CreateRole", &role).await).element("Arn").expect("a role has an ARN");
+    let arn = expect_ok(call_iam(root, "CreateRole", &role).await).element_text("Arn").expect("a role has an ARN");
     let read_policy = r#"{"Statement":{"Effect":"Allow","Action":"s3:GetObject","Resource":"arn:aws:s3:::team/*"}}"#;
     let inline_policy = [("RoleName", "reader"), ("PolicyName", "read"), ("PolicyDocument", read_policy)];
-    ok(iam(root, "PutRolePolicy", &inline_policy).await);
+    expect_ok(call_iam(root, "PutRolePolicy", &inline_policy).await);
 
     let assume = async |client: &Client, arn: &str| {
-        let sts = Client { service: "sts", ..client.clone() };
+        let sts = Client { signing_service: "sts", ..client.clone() };
         let form = format!("Action=AssumeRole&Version=2011-06-15&RoleSessionName=s1&RoleArn={arn}");
         sts.send(TestRequest::new("POST", "/").body(form)).await
     };
@@ -209,18 +217,20 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     assert_rejected(&assume(bob, &arn).await, 403, "AccessDenied");
     assert_rejected(&assume(bob, &arn.replace("reader", "other")).await, 403, "AccessDenied");
     let trusts_bob = trust_policy(&format!("arn:aws:iam::{account}:user/bob"));
-    ok(iam(root, "UpdateAssumeRolePolicy", &[("RoleName", "reader"), ("PolicyDocument", &trusts_bob)]).await);
+    expect_ok(
+        call_iam(root, "UpdateAssumeRolePolicy", &[("RoleName", "reader"), ("PolicyDocument", &trusts_bob)]).await,
+    );
 
-    let session = with_session(bob, ok(assume(bob, &arn).await));
-    let sts_client = Client { service: "sts", ..session.0.clone() };
+    let session = with_session(bob, expect_ok(assume(bob, &arn).await));
+    let sts_client = Client { signing_service: "sts", ..session.0.clone() };
     let caller_identity =
         sts_client.send(session.1(TestRequest::new("POST", "/").body("Action=GetCallerIdentity"))).await;
-    assert!(ok(caller_identity).element("Arn").is_some_and(|arn| arn.ends_with(":assumed-role/reader/s1")));
+    assert!(expect_ok(caller_identity).element_text("Arn").is_some_and(|arn| arn.ends_with(":assumed-role/reader/s1")));
 
     assert_eq!(root.send(TestRequest::new("PUT", "/team/eve/a").body("x")).await.status, 200);
     let (client, with_token) = &session;
     let get = || TestRequest::new("GET", "/team/eve/a");
-    ok(client.send(with_token(get())).await);
+    expect_ok(client.send(with_token(get())).await);
     assert_error(&client.send(with_token(TestRequest::new("DELETE", "/team/eve/a"))).await, 403, "AccessDenied");
     assert_error(&client.send(get()).await, 403, "InvalidAccessKeyId");
     assert_error(&client.send(get().header("x-amz-security-token", "AAAA")).await, 400, "InvalidToken");
@@ -235,7 +245,7 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     };
 
     for (resource, status) in [("arn:aws:s3:::team/*", 200), ("arn:aws:s3:::team/bob/*", 403)] {
-        let (client, with_token) = with_session(bob, ok(assume_limited(resource).await));
+        let (client, with_token) = with_session(bob, expect_ok(assume_limited(resource).await));
         assert_eq!(client.send(with_token(get())).await.status, status, "{resource}");
         assert_eq!(client.send(with_token(TestRequest::new("DELETE", "/team/eve/a"))).await.status, 403, "{resource}");
     }
@@ -244,13 +254,13 @@ async fn check_roles_and_sessions(root: &Client, bob: &Client) {
     assert_rejected(&assume_limited(&format!("arn:aws:s3:::{}", "x".repeat(2_048))).await, 400, "ValidationError");
 
     // A recreated role with the same name does not honour the old role's sessions.
-    ok(iam(root, "DeleteRolePolicy", &inline_policy[..2]).await);
+    expect_ok(call_iam(root, "DeleteRolePolicy", &inline_policy[..2]).await);
     assert_error(&retry_until_rejected(client, with_token(get())).await, 403, "AccessDenied");
-    ok(iam(root, "DeleteRole", &role[..1]).await);
-    ok(iam(root, "CreateRole", &role).await);
+    expect_ok(call_iam(root, "DeleteRole", &role[..1]).await);
+    expect_ok(call_iam(root, "CreateRole", &role).await);
     assert_error(&client.send(with_token(get())).await, 400, "InvalidToken");
-    ok(iam(root, "DeleteRole", &role[..1]).await);
-    ok(iam(root, "DeleteUser", &[("UserName", "eve")]).await);
+    expect_ok(call_iam(root, "DeleteRole", &role[..1]).await);
+    expect_ok(call_iam(root, "DeleteUser", &[("UserName", "eve")]).await);
     assert_eq!(root.send(TestRequest::new("DELETE", "/team/eve/a")).await.status, 204);
 }
 
@@ -260,7 +270,7 @@ pub(super) fn with_session(
     client: &Client,
     response: TestResponse,
 ) -> (Client, impl Fn(TestRequest) -> TestRequest + use<>) {
-    let text = |element| response.element(element).expect("the response has this element");
+    let text = |element| response.element_text(element).expect("the response has this element");
     let client = Client { access_key: text("AccessKeyId"), secret: text("SecretAccessKey"), ..client.clone() };
     let token = text("SessionToken");
     (client, move |request: TestRequest| request.header("x-amz-security-token", &token))
@@ -279,12 +289,12 @@ async fn check_error_codes(root: &Client) {
         ("CreateUser", vec![("UserName", "eve"), ("PermissionsBoundary", "arn")], 400, "ValidationError"),
         ("CreateRocket", vec![], 400, "InvalidAction"),
     ] {
-        assert_rejected(&iam(root, action, &parameters).await, status, code);
+        assert_rejected(&call_iam(root, action, &parameters).await, status, code);
     }
 
     let signed_for_s3_response = root.send(TestRequest::new("POST", "/").body("Action=ListUsers")).await;
     assert_rejected(&signed_for_s3_response, 400, "AuthorizationHeaderMalformed");
-    let iam_client = Client { service: "iam", ..root.clone() };
+    let iam_client = Client { signing_service: "iam", ..root.clone() };
     assert_error(&iam_client.send(TestRequest::new("GET", "/team")).await, 400, "AuthorizationHeaderMalformed");
 
     let anonymous_response = root
@@ -296,15 +306,16 @@ async fn check_error_codes(root: &Client) {
 async fn check_revocation_takes_effect(root: &Client, bob: &Client) {
     let get = TestRequest::new("GET", "/team/bob/a");
     let key = [("UserName", "bob"), ("AccessKeyId", bob.access_key.as_str())];
-    ok(iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Inactive")]).await);
+    expect_ok(call_iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Inactive")]).await);
     assert_error(&retry_until_rejected(bob, get.clone()).await, 403, "AccessDenied");
-    ok(iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Active")]).await);
+    expect_ok(call_iam(root, "UpdateAccessKey", &[key[0], key[1], ("Status", "Active")]).await);
     retry_until_allowed(bob, get.clone()).await;
 
-    ok(iam(root, "DeleteUserPolicy", &[("UserName", "bob"), ("PolicyName", "own")]).await);
+    expect_ok(call_iam(root, "DeleteUserPolicy", &[("UserName", "bob"), ("PolicyName", "own")]).await);
     assert_error(&retry_until_rejected(bob, get.clone()).await, 403, "AccessDenied");
-    ok(iam(root, "DeleteAccessKey", &key).await);
-    ok(iam(root, "DeleteUser", &[("UserName", "bob")]).await);
-    let until_key_is_unknown = async { while bob.send(get.clone()).await.error().1 != "InvalidAccessKeyId" {} };
+    expect_ok(call_iam(root, "DeleteAccessKey", &key).await);
+    expect_ok(call_iam(root, "DeleteUser", &[("UserName", "bob")]).await);
+    let until_key_is_unknown =
+        async { while bob.send(get.clone()).await.status_and_code().1 != "InvalidAccessKeyId" {} };
     tokio::time::timeout(PROPAGATION_TIMEOUT, until_key_is_unknown).await.expect("a deleted key is unknown");
 }

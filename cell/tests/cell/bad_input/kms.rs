@@ -6,7 +6,7 @@
 use super::{
     client::{Client, TestRequest, TestResponse},
     cluster::Cluster,
-    identities::{PROPAGATION_TIMEOUT, as_user, iam},
+    identities::{PROPAGATION_TIMEOUT, call_iam, create_user_client},
     kms_usage,
 };
 use bulkhead_model::headers;
@@ -40,7 +40,7 @@ fn kms_request(action: &str, body: impl Into<Vec<u8>>) -> TestRequest {
 }
 
 async fn send(client: &Client, request: TestRequest) -> TestResponse {
-    Client { service: "kms", ..client.clone() }.send(request).await
+    Client { signing_service: "kms", ..client.clone() }.send(request).await
 }
 
 pub(super) async fn kms(client: &Client, action: &str, parameters: Value) -> TestResponse {
@@ -91,10 +91,10 @@ pub(super) fn allow(principal: &str, actions: &str) -> Value {
 
 /// Creates a user whose policy has these statements and is in effect from the user's first request.
 pub(super) async fn create_user(root: &Client, name: &str, statements: Value) -> Client {
-    super::identities::ok(iam(root, "CreateUser", &[("UserName", name)]).await);
+    super::identities::expect_ok(call_iam(root, "CreateUser", &[("UserName", name)]).await);
     let inline_policy = [("UserName", name), ("PolicyName", "own"), ("PolicyDocument", &policy(statements))];
-    super::identities::ok(iam(root, "PutUserPolicy", &inline_policy).await);
-    as_user(root, name).await
+    super::identities::expect_ok(call_iam(root, "PutUserPolicy", &inline_policy).await);
+    create_user_client(root, name).await
 }
 
 async fn check_key_lifecycle(root: &Client) {
@@ -250,10 +250,17 @@ async fn check_malformed_requests(root: &Client) {
     let unknown_client = Client { access_key: "AKIAAAAAAAAAAAAAAAAA".into(), ..root.clone() };
     assert_rejected(send(&unknown_client, list()).await, "UnrecognizedClient", "");
     for service in ["s3", "iam"] {
-        assert_rejected(Client { service, ..root.clone() }.send(list()).await, "IncompleteSignature", service);
+        assert_rejected(
+            Client { signing_service: service, ..root.clone() }.send(list()).await,
+            "IncompleteSignature",
+            service,
+        );
     }
 
-    assert_eq!(send(root, TestRequest::new("GET", "/")).await.error(), (400, "AuthorizationHeaderMalformed".into()));
+    assert_eq!(
+        send(root, TestRequest::new("GET", "/")).await.status_and_code(),
+        (400, "AuthorizationHeaderMalformed".into())
+    );
     let unsigned = "POST / HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-amz-target: \
         TrentService.CreateKey\r\ncontent-length: 0\r\n\r\n";
     assert_rejected(root.send_raw(unsigned.as_bytes()).await, "AccessDenied", "");
@@ -348,7 +355,7 @@ async fn check_key_policy_is_enforced(root: &Client) {
     assert_eq!(ok(kms(root, "GetKeyPolicy", key(&other_key)).await)["Policy"], ann_policy);
     describe(&ann, &other_key).await;
     assert_rejected(kms(root, "DescribeKey", key(&other_key)).await, "AccessDenied", "no resource-based policy");
-    super::identities::ok(iam(root, "UpdateUser", &[("UserName", "ann"), ("NewUserName", "anna")]).await);
+    super::identities::expect_ok(call_iam(root, "UpdateUser", &[("UserName", "ann"), ("NewUserName", "anna")]).await);
 
     let new_ann = create_user(root, "ann", json!({ "Effect": "Allow", "Action": "*", "Resource": "*" })).await;
     assert_rejected(kms(&new_ann, "DescribeKey", key(&other_key)).await, "AccessDenied", "no resource-based policy");

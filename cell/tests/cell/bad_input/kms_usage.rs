@@ -38,9 +38,9 @@ async fn assert_reads(client: &Client, name: &str) {
 
 #[track_caller]
 fn assert_rejected(response: TestResponse, code: &str, message_part: &str) {
-    let message = response.element("Message").unwrap_or_default();
+    let message = response.element_text("Message").unwrap_or_default();
     let status = if code == "AccessDenied" { 403 } else { 400 };
-    assert_eq!(response.error(), (status, code.to_owned()), "{message}");
+    assert_eq!(response.status_and_code(), (status, code.to_owned()), "{message}");
     assert!(message.contains(message_part), "{message} lacks {message_part}");
 }
 
@@ -139,7 +139,7 @@ async fn check_context_and_service_conditions(root: &Client) {
 async fn check_cross_account_key_access(cluster: &Cluster, root: &Client) {
     let account = AccountId::new(AccountId::FIRST + 8).expect("in range");
     cluster.put_account(account).await;
-    let other_account_client = cluster.put_key(account, "AKIAAAAAAAAAAAAAAAA8").await;
+    let other_account_client = cluster.client_with_new_key(account, "AKIAAAAAAAAAAAAAAAA8").await;
     let public_statement =
         json!({ "Effect": "Allow", "Principal": "*", "Action": "s3:*Object", "Resource": "arn:aws:s3:::sealed/*" });
 

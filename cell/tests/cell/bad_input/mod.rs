@@ -66,7 +66,7 @@ async fn each_kind_of_bad_input_returns_its_s3_error() {
 }
 
 #[track_caller]
-fn ok(response: TestResponse) -> TestResponse {
+fn expect_ok(response: TestResponse) -> TestResponse {
     assert!((200..300).contains(&response.status), "{} {}", response.status, response.text());
     response
 }
@@ -78,9 +78,9 @@ fn assert_response(response: &TestResponse, status: u16, body: &str) {
 
 #[track_caller]
 fn assert_error(response: &TestResponse, status: u16, code: &str) {
-    assert_eq!(response.error(), (status, code.to_owned()), "{}", response.text());
+    assert_eq!(response.status_and_code(), (status, code.to_owned()), "{}", response.text());
     assert!(response.header("x-amz-request-id").is_some(), "no request id");
-    assert_eq!(response.element("RequestId").as_deref(), response.header("x-amz-request-id"));
+    assert_eq!(response.element_text("RequestId").as_deref(), response.header("x-amz-request-id"));
 }
 
 async fn check_authentication(client: &Client) {
@@ -93,7 +93,7 @@ async fn check_authentication(client: &Client) {
     let other_signer_response = unknown_client.send(get().header("x-bulkhead-signer", "123456789012")).await;
     assert_error(&other_signer_response, 403, "AccessDenied");
     for skew in [Duration::minutes(16), Duration::minutes(-16)] {
-        let skewed_client = Client { skew, ..client.clone() };
+        let skewed_client = Client { clock_skew: skew, ..client.clone() };
         assert_error(&skewed_client.send(get()).await, 403, "RequestTimeTooSkewed");
     }
 
@@ -108,7 +108,7 @@ async fn check_authentication(client: &Client) {
 
     let valid_response = client.send_raw(presigned_request(client, 60).as_bytes()).await;
     assert_eq!((valid_response.status, valid_response.body.as_slice()), (200, &b"kept"[..]));
-    let slow_clock_client = Client { skew: Duration::minutes(-10), ..client.clone() };
+    let slow_clock_client = Client { clock_skew: Duration::minutes(-10), ..client.clone() };
     assert_error(&client.send_raw(presigned_request(&slow_clock_client, 60).as_bytes()).await, 403, "AccessDenied");
     assert_error(
         &client.send_raw(presigned_request(client, 604_801).as_bytes()).await,
@@ -147,7 +147,7 @@ async fn check_paths_and_queries(client: &Client) {
         ("GET", "/bucket/key?uploadId=abc", 404, "NoSuchUpload"),
     ] {
         let response = client.send(TestRequest::new(method, target)).await;
-        assert_eq!(response.error(), (status, code.to_owned()), "{method} {target}");
+        assert_eq!(response.status_and_code(), (status, code.to_owned()), "{method} {target}");
     }
 
     assert_eq!(client.send(TestRequest::new("GET", "/bucket?nothing-s3-knows=1")).await.status, 200);
@@ -161,7 +161,7 @@ async fn check_paths_and_queries(client: &Client) {
     let head = client.send(TestRequest::new("HEAD", "/bucket/no-such-key")).await;
     assert_eq!((head.status, head.body.len()), (404, 0));
     let message =
-        client.send(TestRequest::new("GET", "/bucket?inventory")).await.element("Message").unwrap_or_default();
+        client.send(TestRequest::new("GET", "/bucket?inventory")).await.element_text("Message").unwrap_or_default();
     assert!(message.contains("ListBucketInventoryConfigurations"), "{message}");
 }
 
@@ -241,7 +241,7 @@ async fn check_streamed_bodies(client: &Client) {
         ("z\r\n123456789\r\n0\r\n\r\n", "9", "InvalidRequest"),
     ] {
         let response = client.send(chunked_put(encoded_body, declared_len)).await;
-        assert_eq!(response.error(), (400, code.to_owned()), "{encoded_body:?}");
+        assert_eq!(response.status_and_code(), (400, code.to_owned()), "{encoded_body:?}");
     }
 
     let undeclared_trailer = TestRequest::new("PUT", "/bucket/bad")
@@ -271,7 +271,7 @@ async fn check_streamed_bodies(client: &Client) {
 
 async fn check_multipart_uploads(client: &Client) {
     let create_response = client.send(TestRequest::new("POST", "/bucket/parts?uploads")).await;
-    let id = create_response.element("UploadId").expect("an upload");
+    let id = create_response.element_text("UploadId").expect("an upload");
     let part = |number: u32| TestRequest::new("PUT", &format!("/bucket/parts?partNumber={number}&uploadId={id}"));
     let mut etags = Vec::new();
     for number in [1, 2] {
@@ -304,7 +304,7 @@ async fn check_multipart_uploads(client: &Client) {
         (String::new(), "MalformedXML"),
     ] {
         let response = client.send(complete(body.clone())).await;
-        assert_eq!(response.error(), (400, code.to_owned()), "{body}");
+        assert_eq!(response.status_and_code(), (400, code.to_owned()), "{body}");
     }
 
     assert_eq!(client.send(TestRequest::new("DELETE", &format!("/bucket/parts?uploadId={id}"))).await.status, 204);

@@ -5,7 +5,7 @@ use super::{
     assert_error,
     client::{Client, TestRequest, TestResponse},
     cluster::Cluster,
-    md5_base64, ok,
+    expect_ok, md5_base64,
 };
 use bulkhead_model::AccountId;
 use futures::future::join_all;
@@ -38,12 +38,12 @@ fn versioning(status: &str) -> TestRequest {
 pub async fn run_all(cluster: &Cluster, owner: &Client) {
     let account = AccountId::new(AccountId::FIRST + 8).expect("in range");
     cluster.put_account(account).await;
-    let other_account = cluster.put_key(account, "AKIAAAAAAAAAAAAAAAA8").await;
-    ok(owner.send(bucket_request("PUT", "")).await);
-    ok(owner.send(bucket_request("DELETE", "?publicAccessBlock")).await);
-    ok(owner.send(ownership_controls("BucketOwnerPreferred")).await);
-    ok(owner.send(bucket_request("PUT", "/kept").body("mine")).await);
-    ok(owner.send(bucket_request("PUT", "?acl").header("x-amz-acl", "public-read-write")).await);
+    let other_account = cluster.client_with_new_key(account, "AKIAAAAAAAAAAAAAAAA8").await;
+    expect_ok(owner.send(bucket_request("PUT", "")).await);
+    expect_ok(owner.send(bucket_request("DELETE", "?publicAccessBlock")).await);
+    expect_ok(owner.send(ownership_controls("BucketOwnerPreferred")).await);
+    expect_ok(owner.send(bucket_request("PUT", "/kept").body("mine")).await);
+    expect_ok(owner.send(bucket_request("PUT", "?acl").header("x-amz-acl", "public-read-write")).await);
     check_add_only_access(owner, &other_account).await;
     check_multipart_uploads(owner, &other_account).await;
     check_form_uploads(owner).await;
@@ -65,12 +65,12 @@ async fn check_add_only_access(owner: &Client, other_account: &Client) {
 
     assert_error(&send_anonymous(owner, &delete).await, 403, "AccessDenied");
     assert!(other_account.send(delete).await.text().contains("<Code>AccessDenied</Code>"));
-    ok(other_account.send(put("/theirs").header("x-amz-acl", "public-read")).await);
-    ok(send_anonymous(owner, &bucket_request("GET", "/theirs")).await);
+    expect_ok(other_account.send(put("/theirs").header("x-amz-acl", "public-read")).await);
+    expect_ok(send_anonymous(owner, &bucket_request("GET", "/theirs")).await);
 
     let copy = |key| bucket_request("PUT", key).header("x-amz-copy-source", "/shared/theirs");
     assert_error(&other_account.send(copy("/kept")).await, 403, "AccessDenied");
-    ok(other_account.send(copy("/copy")).await);
+    expect_ok(other_account.send(copy("/copy")).await);
 
     // This body is large enough for the request to be rejected before the body is sent.
     let large_put = bucket_request("PUT", "/kept").body(vec![7; 2 << 20]);
@@ -80,14 +80,14 @@ async fn check_add_only_access(owner: &Client, other_account: &Client) {
     let responses = join_all((0..4).map(|_| send_anonymous(owner, &concurrent_put))).await;
     let successes = responses.iter().filter(|response| response.status == 200).count();
     assert_eq!(successes, 1, "exactly one of the concurrent writes must succeed: {responses:?}");
-    assert_eq!(ok(owner.send(bucket_request("GET", "/kept")).await).text(), "mine");
+    assert_eq!(expect_ok(owner.send(bucket_request("GET", "/kept")).await).text(), "mine");
 }
 
 /// Multipart uploads cannot replace objects either, and each upload is accessible to its initiator.
 async fn check_multipart_uploads(owner: &Client, other_account: &Client) {
     let create_upload = async |client: &Client, key: &str| {
-        let create_response = ok(client.send(bucket_request("POST", &format!("{key}?uploads"))).await);
-        format!("{key}?uploadId={}", create_response.element("UploadId").expect("an upload"))
+        let create_response = expect_ok(client.send(bucket_request("POST", &format!("{key}?uploads"))).await);
+        format!("{key}?uploadId={}", create_response.element_text("UploadId").expect("an upload"))
     };
 
     let part = |upload: &str| bucket_request("PUT", &format!("{upload}&partNumber=1")).body("x");
@@ -98,15 +98,15 @@ async fn check_multipart_uploads(owner: &Client, other_account: &Client) {
 
     for (key, status) in [("/kept", 403), ("/parts", 200)] {
         let upload = create_upload(other_account, key).await;
-        let etag = ok(other_account.send(part(&upload)).await).header("etag").expect("stored").to_owned();
-        ok(other_account.send(bucket_request("GET", &upload)).await);
+        let etag = expect_ok(other_account.send(part(&upload)).await).header("etag").expect("stored").to_owned();
+        expect_ok(other_account.send(bucket_request("GET", &upload)).await);
         assert_eq!(other_account.send(complete(&upload, &etag)).await.status, status, "{key}");
         let abort_status = other_account.send(bucket_request("DELETE", &upload)).await.status;
         assert_eq!(abort_status, if status == 200 { 404 } else { 204 }, "{key}");
     }
 
     let upload = create_upload(owner, "/large").await;
-    let etag = ok(owner.send(part(&upload)).await).header("etag").expect("stored").to_owned();
+    let etag = expect_ok(owner.send(part(&upload)).await).header("etag").expect("stored").to_owned();
     for request in
         [part(&upload), complete(&upload, &etag), bucket_request("GET", &upload), bucket_request("DELETE", &upload)]
     {
@@ -114,7 +114,7 @@ async fn check_multipart_uploads(owner: &Client, other_account: &Client) {
         assert_error(&send_anonymous(owner, &request).await, 403, "AccessDenied");
     }
 
-    ok(owner.send(complete(&upload, &etag)).await);
+    expect_ok(owner.send(complete(&upload, &etag)).await);
 }
 
 /// A form without a policy is an anonymous request. It may set the ACL of the new object.
@@ -132,7 +132,7 @@ async fn check_form_uploads(owner: &Client) {
     let metadata_fields = [("acl", "public-read"), ("Content-Disposition", "attachment; filename=\"${filename}\"")];
     assert_eq!(send_anonymous(owner, &form(&[&[("key", "form")], &metadata_fields[..]].concat())).await.status, 204);
 
-    let get_response = ok(send_anonymous(owner, &bucket_request("GET", "/form")).await);
+    let get_response = expect_ok(send_anonymous(owner, &bucket_request("GET", "/form")).await);
     assert_eq!(get_response.header("content-disposition"), Some("attachment; filename=\"a.txt\""));
 }
 
@@ -141,9 +141,11 @@ async fn check_missing_keys(owner: &Client) {
     assert_error(&send_anonymous(owner, &bucket_request("GET", "/nothing")).await, 404, "NoSuchKey");
     assert_eq!(send_anonymous(owner, &bucket_request("HEAD", "/nothing")).await.status, 404);
     assert_error(&send_anonymous(owner, &bucket_request("GET", "/kept")).await, 403, "AccessDenied");
-    ok(owner
-        .send(bucket_request("PUT", "?acl").header("x-amz-grant-write", &format!("uri=\"{ALL_USERS_URI}\"")))
-        .await);
+    expect_ok(
+        owner
+            .send(bucket_request("PUT", "?acl").header("x-amz-grant-write", &format!("uri=\"{ALL_USERS_URI}\"")))
+            .await,
+    );
     assert_error(&send_anonymous(owner, &bucket_request("GET", "/nothing")).await, 403, "AccessDenied");
 }
 
@@ -152,15 +154,15 @@ const ALL_USERS_URI: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 /// While versioning is suspended, a write replaces the null version, even one below a delete marker. A non-owner is
 /// therefore denied.
 async fn check_null_version_is_protected(owner: &Client) {
-    ok(owner.send(bucket_request("PUT", "/hidden").body("old")).await);
-    ok(owner.send(versioning("Enabled")).await);
-    let delete_response = ok(owner.send(bucket_request("DELETE", "/hidden")).await);
-    ok(send_anonymous(owner, &bucket_request("PUT", "/hidden").body("x")).await);
-    ok(owner.send(bucket_request("DELETE", "/hidden")).await);
-    ok(owner.send(versioning("Suspended")).await);
+    expect_ok(owner.send(bucket_request("PUT", "/hidden").body("old")).await);
+    expect_ok(owner.send(versioning("Enabled")).await);
+    let delete_response = expect_ok(owner.send(bucket_request("DELETE", "/hidden")).await);
+    expect_ok(send_anonymous(owner, &bucket_request("PUT", "/hidden").body("x")).await);
+    expect_ok(owner.send(bucket_request("DELETE", "/hidden")).await);
+    expect_ok(owner.send(versioning("Suspended")).await);
     assert_error(&send_anonymous(owner, &bucket_request("PUT", "/hidden").body("x")).await, 403, "AccessDenied");
-    ok(send_anonymous(owner, &bucket_request("PUT", "/later").body("x")).await);
-    assert_eq!(ok(owner.send(bucket_request("GET", "/hidden?versionId=null")).await).text(), "old");
+    expect_ok(send_anonymous(owner, &bucket_request("PUT", "/later").body("x")).await);
+    assert_eq!(expect_ok(owner.send(bucket_request("GET", "/hidden?versionId=null")).await).text(), "old");
     assert!(delete_response.header("x-amz-version-id").is_some());
 }
 
@@ -173,18 +175,18 @@ async fn check_disabling_acls(owner: &Client, account: AccountId) {
         "InvalidBucketAclWithObjectOwnership",
     );
 
-    ok(owner.send(bucket_request("PUT", "?acl").header("x-amz-acl", "private")).await);
+    expect_ok(owner.send(bucket_request("PUT", "?acl").header("x-amz-acl", "private")).await);
     let grantee = format!("id={}", account.canonical_id());
-    ok(owner.send(bucket_request("PUT", "/theirs?acl").header("x-amz-grant-read", &grantee)).await);
+    expect_ok(owner.send(bucket_request("PUT", "/theirs?acl").header("x-amz-grant-read", &grantee)).await);
 
     // Returns the number of grants and of display names. Each grant has a display name, and so does the owner.
     let acl_counts = async |target: &str| {
-        let acl_xml = ok(owner.send(bucket_request("GET", target)).await).text();
+        let acl_xml = expect_ok(owner.send(bucket_request("GET", target)).await).text();
         (acl_xml.matches("<Grant>").count(), acl_xml.matches("<DisplayName>tester</DisplayName>").count())
     };
 
     assert_eq!((acl_counts("?acl").await, acl_counts("/theirs?acl").await), ((1, 2), (2, 3)));
-    ok(owner.send(ownership_controls("BucketOwnerEnforced")).await);
+    expect_ok(owner.send(ownership_controls("BucketOwnerEnforced")).await);
     assert_eq!((acl_counts("?acl").await, acl_counts("/theirs?acl").await), ((1, 2), (1, 2)));
 }
 
@@ -192,18 +194,18 @@ async fn check_disabling_acls(owner: &Client, account: AccountId) {
 async fn check_tag_and_lock_visibility(owner: &Client) {
     const RESTRICTED_HEADERS: [&str; 3] =
         ["x-amz-object-lock-mode", "x-amz-object-lock-legal-hold", "x-amz-tagging-count"];
-    ok(owner.send(TestRequest::new("PUT", "/sealed").header("x-amz-bucket-object-lock-enabled", "true")).await);
+    expect_ok(owner.send(TestRequest::new("PUT", "/sealed").header("x-amz-bucket-object-lock-enabled", "true")).await);
 
     let put = TestRequest::new("PUT", "/sealed/k").body("x").header("x-amz-object-lock-mode", "GOVERNANCE");
     let put = put.header("x-amz-object-lock-retain-until-date", "2035-01-01T00:00:00Z");
-    ok(owner.send(put.header("x-amz-object-lock-legal-hold", "ON").header("x-amz-tagging", "a")).await);
-    ok(owner.send(TestRequest::new("DELETE", "/sealed?publicAccessBlock")).await);
+    expect_ok(owner.send(put.header("x-amz-object-lock-legal-hold", "ON").header("x-amz-tagging", "a")).await);
+    expect_ok(owner.send(TestRequest::new("DELETE", "/sealed?publicAccessBlock")).await);
 
     let allow = async |actions: &str| {
         let policy = format!(
             r#"{{"Statement":{{"Effect":"Allow","Principal":"*","Action":[{actions}],"Resource":"arn:aws:s3:::sealed/*"}}}}"#
         );
-        ok(owner.send(TestRequest::new("PUT", "/sealed?policy").body(policy)).await);
+        expect_ok(owner.send(TestRequest::new("PUT", "/sealed?policy").body(policy)).await);
     };
 
     for (actions, expected) in [
@@ -213,7 +215,7 @@ async fn check_tag_and_lock_visibility(owner: &Client) {
     ] {
         allow(actions).await;
         for method in ["HEAD", "GET"] {
-            let response = ok(send_anonymous(owner, &TestRequest::new(method, "/sealed/k")).await);
+            let response = expect_ok(send_anonymous(owner, &TestRequest::new(method, "/sealed/k")).await);
             assert_eq!(
                 RESTRICTED_HEADERS.map(|name| response.header(name).is_some()),
                 expected,
@@ -222,6 +224,6 @@ async fn check_tag_and_lock_visibility(owner: &Client) {
         }
     }
 
-    let owner_response = ok(owner.send(TestRequest::new("HEAD", "/sealed/k")).await);
+    let owner_response = expect_ok(owner.send(TestRequest::new("HEAD", "/sealed/k")).await);
     assert!(RESTRICTED_HEADERS.iter().all(|name| owner_response.header(name).is_some()), "{owner_response:?}");
 }

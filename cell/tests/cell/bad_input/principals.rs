@@ -4,7 +4,8 @@ use super::{
     assert_error,
     client::{Client, TestRequest, TestResponse},
     identities::{
-        as_user, assert_rejected, iam, ok, percent_encode, retry_until_allowed, retry_until_rejected, with_session,
+        assert_rejected, call_iam, create_user_client, expect_ok, percent_encode, retry_until_allowed,
+        retry_until_rejected, with_session,
     },
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -23,14 +24,16 @@ fn policy(effect: &str, field: &str, principal: &str, extra_fields: &str) -> Tes
 }
 
 async fn sts(client: &Client, form: &str) -> TestResponse {
-    let client = Client { service: "sts", ..client.clone() };
+    let client = Client { signing_service: "sts", ..client.clone() };
     client.send(TestRequest::new("POST", "/").body(format!("Version=2011-06-15&{form}"))).await
 }
 
 pub async fn run_all(root: &Client) {
     assert_eq!(root.send(TestRequest::new("PUT", "/names")).await.status, 200);
     assert_eq!(root.send(TestRequest::new("PUT", "/names/a").body("x")).await.status, 200);
-    let account = ok(iam(root, "GetUser", &[]).await).element("UserId").expect("the root user has the account's id");
+    let account = expect_ok(call_iam(root, "GetUser", &[]).await)
+        .element_text("UserId")
+        .expect("the root user has the account's id");
     check_recreated_user_is_new_principal(root, &account).await;
     check_invalid_principals_are_rejected(root, &account).await;
     check_role_id_and_session_duration(root, &account).await;
@@ -41,41 +44,42 @@ pub async fn run_all(root: &Client) {
 
 async fn check_recreated_user_is_new_principal(root: &Client, account: &str) {
     let user_name = [("UserName", "carl")];
-    let id = ok(iam(root, "CreateUser", &user_name).await).element("UserId").expect("a user has an id");
-    let carl = as_user(root, "carl").await;
+    let id =
+        expect_ok(call_iam(root, "CreateUser", &user_name).await).element_text("UserId").expect("a user has an id");
+    let carl = create_user_client(root, "carl").await;
     let arn = format!("arn:aws:iam::{account}:user/carl");
     let get = TestRequest::new("GET", "/names/a");
     let read_policy = TestRequest::new("GET", "/names?policy");
     let allow = policy("Allow", "Principal", &arn, "");
     assert_eq!(root.send(allow.clone()).await.status, 204);
-    ok(carl.send(get.clone()).await);
+    expect_ok(carl.send(get.clone()).await);
     assert_eq!(root.send(read_policy.clone()).await.body, allow.body);
 
     let document = trust_policy("Principal", &arn);
     let role = [("RoleName", "carls"), ("AssumeRolePolicyDocument", document.as_str())];
-    let trust_policy_in = |response: TestResponse| ok(response).element("AssumeRolePolicyDocument");
+    let trust_policy_in = |response: TestResponse| expect_ok(response).element_text("AssumeRolePolicyDocument");
     let encoded_policy = |principal: &str| {
         Some(utf8_percent_encode(&trust_policy("Principal", principal), NON_ALPHANUMERIC).to_string())
     };
-    assert_eq!(trust_policy_in(iam(root, "CreateRole", &role).await), encoded_policy(&arn));
+    assert_eq!(trust_policy_in(call_iam(root, "CreateRole", &role).await), encoded_policy(&arn));
 
-    ok(iam(root, "UpdateUser", &[user_name[0], ("NewPath", "/x/")]).await);
+    expect_ok(call_iam(root, "UpdateUser", &[user_name[0], ("NewPath", "/x/")]).await);
     let new_arn = arn.replace("user/", "user/x/");
     assert_eq!(root.send(read_policy.clone()).await.body, policy("Allow", "Principal", &new_arn, "").body);
-    assert_eq!(trust_policy_in(iam(root, "GetRole", &role[..1]).await), encoded_policy(&new_arn));
-    ok(carl.send(get.clone()).await);
+    assert_eq!(trust_policy_in(call_iam(root, "GetRole", &role[..1]).await), encoded_policy(&new_arn));
+    expect_ok(carl.send(get.clone()).await);
 
-    ok(iam(root, "DeleteAccessKey", &[user_name[0], ("AccessKeyId", &carl.access_key)]).await);
-    ok(iam(root, "DeleteUser", &user_name).await);
-    ok(iam(root, "CreateUser", &user_name).await);
+    expect_ok(call_iam(root, "DeleteAccessKey", &[user_name[0], ("AccessKeyId", &carl.access_key)]).await);
+    expect_ok(call_iam(root, "DeleteUser", &user_name).await);
+    expect_ok(call_iam(root, "CreateUser", &user_name).await);
 
-    let new_carl = as_user(root, "carl").await;
+    let new_carl = create_user_client(root, "carl").await;
     assert_error(&new_carl.send(get).await, 403, "AccessDenied");
     assert_eq!(root.send(read_policy).await.body, policy("Allow", "Principal", &id, "").body);
-    assert_eq!(trust_policy_in(iam(root, "ListRoles", &[]).await), encoded_policy(&id));
-    ok(iam(root, "DeleteRole", &role[..1]).await);
-    ok(iam(root, "DeleteAccessKey", &[user_name[0], ("AccessKeyId", &new_carl.access_key)]).await);
-    ok(iam(root, "DeleteUser", &user_name).await);
+    assert_eq!(trust_policy_in(call_iam(root, "ListRoles", &[]).await), encoded_policy(&id));
+    expect_ok(call_iam(root, "DeleteRole", &role[..1]).await);
+    expect_ok(call_iam(root, "DeleteAccessKey", &[user_name[0], ("AccessKeyId", &new_carl.access_key)]).await);
+    expect_ok(call_iam(root, "DeleteUser", &user_name).await);
 }
 
 async fn check_invalid_principals_are_rejected(root: &Client, account: &str) {
@@ -91,24 +95,24 @@ async fn check_invalid_principals_are_rejected(root: &Client, account: &str) {
 
     for (field, principal) in [("Principal", &unknown_user), ("NotPrincipal", &root_arn)] {
         let role = [("RoleName", "nobodys"), ("AssumeRolePolicyDocument", &trust_policy(field, principal))];
-        assert_rejected(&iam(root, "CreateRole", &role).await, 400, "MalformedPolicyDocument");
+        assert_rejected(&call_iam(root, "CreateRole", &role).await, 400, "MalformedPolicyDocument");
     }
 }
 
 /// A bucket policy can deny access to everyone except one role. A session created by role chaining lasts at most an
 /// hour.
 async fn check_role_id_and_session_duration(root: &Client, account: &str) {
-    ok(iam(root, "CreateUser", &[("UserName", "dora")]).await);
-    let dora = as_user(root, "dora").await;
+    expect_ok(call_iam(root, "CreateUser", &[("UserName", "dora")]).await);
+    let dora = create_user_client(root, "dora").await;
     let document = trust_policy("Principal", account);
     let role = [("RoleName", "only"), ("AssumeRolePolicyDocument", document.as_str()), ("MaxSessionDuration", "43200")];
-    let response = ok(iam(root, "CreateRole", &role).await);
-    let text = |element| response.element(element).expect("the response has this element");
+    let response = expect_ok(call_iam(root, "CreateRole", &role).await);
+    let text = |element| response.element_text(element).expect("the response has this element");
     let allow_all = r#"{"Statement":{"Effect":"Allow","Action":["s3:*","sts:AssumeRole"],"Resource":"*"}}"#;
     let role_policy = [("RoleName", "only"), ("PolicyName", "all"), ("PolicyDocument", allow_all)];
     let user_policy = [("UserName", "dora"), role_policy[1], role_policy[2]];
-    ok(iam(root, "PutRolePolicy", &role_policy).await);
-    ok(iam(root, "PutUserPolicy", &user_policy).await);
+    expect_ok(call_iam(root, "PutRolePolicy", &role_policy).await);
+    expect_ok(call_iam(root, "PutUserPolicy", &user_policy).await);
     retry_until_allowed(&dora, TestRequest::new("GET", "/names/a")).await;
 
     let assume = |seconds: u32| {
@@ -118,33 +122,33 @@ async fn check_role_id_and_session_duration(root: &Client, account: &str) {
         )
     };
 
-    let (session, with_token) = with_session(&dora, ok(sts(&dora, &assume(43_200)).await));
+    let (session, with_token) = with_session(&dora, expect_ok(sts(&dora, &assume(43_200)).await));
     let except_role_condition =
         format!(r#","Condition":{{"StringNotLike":{{"aws:userid":["{}:*","{account}"]}}}}"#, text("RoleId"));
     assert_eq!(root.send(policy("Deny", "Principal", "*", &except_role_condition)).await.status, 204);
-    ok(session.send(with_token(TestRequest::new("GET", "/names/a"))).await);
+    expect_ok(session.send(with_token(TestRequest::new("GET", "/names/a"))).await);
     assert_error(&retry_until_rejected(&dora, TestRequest::new("GET", "/names/a")).await, 403, "AccessDenied");
 
-    let session_sts_client = Client { service: "sts", ..session };
+    let session_sts_client = Client { signing_service: "sts", ..session };
     let assume_again =
         async |seconds| session_sts_client.send(with_token(TestRequest::new("POST", "/").body(assume(seconds)))).await;
     assert_rejected(&assume_again(3_601).await, 400, "ValidationError");
-    ok(assume_again(3_600).await);
+    expect_ok(assume_again(3_600).await);
 
     let session_duration = async |client: &Client, seconds: u32| {
-        let response = ok(sts(client, &format!("Action=GetSessionToken&DurationSeconds={seconds}")).await);
+        let response = expect_ok(sts(client, &format!("Action=GetSessionToken&DurationSeconds={seconds}")).await);
         let expires_at =
-            OffsetDateTime::parse(&response.element("Expiration").expect("an end"), &Rfc3339).expect("a date");
-        expires_at - OffsetDateTime::from(std::time::SystemTime::from(client.env.clock.wall()))
+            OffsetDateTime::parse(&response.element_text("Expiration").expect("an end"), &Rfc3339).expect("a date");
+        expires_at - OffsetDateTime::from(std::time::SystemTime::from(client.env.clock.wall_time()))
     };
 
     assert!(session_duration(&dora, 129_600).await > Duration::hours(35));
     assert_rejected(&sts(&dora, "Action=GetSessionToken&DurationSeconds=129601").await, 400, "ValidationError");
     assert!(session_duration(root, 43_200).await <= Duration::hours(1));
 
-    ok(iam(root, "DeleteUserPolicy", &user_policy[..2]).await);
-    ok(iam(root, "DeleteAccessKey", &[user_policy[0], ("AccessKeyId", &dora.access_key)]).await);
-    ok(iam(root, "DeleteUser", &user_policy[..1]).await);
-    ok(iam(root, "DeleteRolePolicy", &role_policy[..2]).await);
-    ok(iam(root, "DeleteRole", &role_policy[..1]).await);
+    expect_ok(call_iam(root, "DeleteUserPolicy", &user_policy[..2]).await);
+    expect_ok(call_iam(root, "DeleteAccessKey", &[user_policy[0], ("AccessKeyId", &dora.access_key)]).await);
+    expect_ok(call_iam(root, "DeleteUser", &user_policy[..1]).await);
+    expect_ok(call_iam(root, "DeleteRolePolicy", &role_policy[..2]).await);
+    expect_ok(call_iam(root, "DeleteRole", &role_policy[..1]).await);
 }

@@ -4,7 +4,7 @@ use super::{
     assert_error,
     client::{Client, TestRequest},
     cluster::Cluster,
-    identities::{as_user, iam, retry_until_rejected},
+    identities::{call_iam, create_user_client, retry_until_rejected},
 };
 use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutSettings};
 
@@ -19,7 +19,7 @@ fn get() -> TestRequest {
 pub async fn run_all(cluster: &Cluster) {
     let account = AccountId::new(AccountId::FIRST + 7).expect("in range");
     cluster.put_account(account).await;
-    let owner = cluster.put_key(account, "AKIAAAAAAAAAAAAAAAA7").await;
+    let owner = cluster.client_with_new_key(account, "AKIAAAAAAAAAAAAAAAA7").await;
     for (request, status) in [
         (TestRequest::new("PUT", "/left"), 200),
         (TestRequest::new("PUT", "/left/kept").body("kept"), 200),
@@ -29,11 +29,11 @@ pub async fn run_all(cluster: &Cluster) {
         assert_eq!(owner.send(request).await.status, status);
     }
 
-    assert_eq!(iam(&owner, "CreateUser", &[("UserName", "bob")]).await.status, 200);
+    assert_eq!(call_iam(&owner, "CreateUser", &[("UserName", "bob")]).await.status, 200);
     let policy = [("UserName", "bob"), ("PolicyName", "all"), ("PolicyDocument", ALLOW_ALL_POLICY)];
-    assert_eq!(iam(&owner, "PutUserPolicy", &policy).await.status, 200);
+    assert_eq!(call_iam(&owner, "PutUserPolicy", &policy).await.status, 200);
 
-    let bob = as_user(&owner, "bob").await;
+    let bob = create_user_client(&owner, "bob").await;
     let other_account = cluster.client(0);
     let raw_get = |client: &Client, target: &str| {
         format!("GET {target} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", client.address)
@@ -47,7 +47,7 @@ pub async fn run_all(cluster: &Cluster) {
         assert_eq!(owner.send_raw(request.as_bytes()).await.status, 200);
     }
 
-    let purge_client = cluster.put_key(account, AccessKeyId::for_purge(account).as_str()).await;
+    let purge_client = cluster.client_with_new_key(account, AccessKeyId::for_purge(account).as_str()).await;
     let settings = |purging, version| PutSettings { purging, version, ..PutSettings::default() };
     cluster.put_settings(account, &settings(true, 1)).await;
     for client in [&owner, &bob, &other_account] {

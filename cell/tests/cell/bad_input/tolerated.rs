@@ -60,7 +60,7 @@ async fn check_date_conditions(client: &Client) {
         "Sun, 06 Nov 1994 08:49:37 +0000",
     ] {
         let response = client.send(get("/k").header("if-unmodified-since", past_date)).await;
-        assert_eq!(response.error(), (412, "PreconditionFailed".to_owned()), "{past_date}");
+        assert_eq!(response.status_and_code(), (412, "PreconditionFailed".to_owned()), "{past_date}");
     }
 
     assert_response(&client.send(get("/k").header("if-unmodified-since", "yesterday")).await, 200, "0123456789");
@@ -86,8 +86,8 @@ async fn check_checksums(client: &Client) {
     }
 
     let attributes = client.send(get("/sum?attributes").header("x-amz-object-attributes", "Checksum,ObjectSize")).await;
-    assert_eq!(attributes.element("ChecksumXXHASH64").as_deref(), Some("P1/BeKgYZ+c="));
-    assert_eq!((attributes.element("ObjectSize").as_deref(), attributes.element("ETag")), (Some("10"), None));
+    assert_eq!(attributes.element_text("ChecksumXXHASH64").as_deref(), Some("P1/BeKgYZ+c="));
+    assert_eq!((attributes.element_text("ObjectSize").as_deref(), attributes.element_text("ETag")), (Some("10"), None));
 }
 
 async fn check_stored_headers(client: &Client) {
@@ -115,21 +115,21 @@ async fn check_unusual_key_characters(client: &Client) {
     let key = "/tolerant/k%0D%F0%9F%98%80";
     assert_eq!(client.send(TestRequest::new("PUT", key).body("x")).await.status, 200);
     let listing = client.send(get("?list-type=2&prefix=k%0D")).await;
-    assert_eq!(listing.element("Key").as_deref(), Some("k&#xd;\u{1F600}"));
+    assert_eq!(listing.element_text("Key").as_deref(), Some("k&#xd;\u{1F600}"));
 
     let document = "<Delete><Object><Key>k&#13;&#128512;</Key><VersionId>null</VersionId></Object></Delete>";
     let delete =
         TestRequest::new("POST", "/tolerant?delete").body(document).header("content-md5", &md5_base64(document));
     let delete_response = client.send(delete).await;
-    assert_eq!(delete_response.element("Key").as_deref(), Some("k&#xd;\u{1F600}"));
-    assert_eq!(delete_response.element("VersionId").as_deref(), Some("null"));
+    assert_eq!(delete_response.element_text("Key").as_deref(), Some("k&#xd;\u{1F600}"));
+    assert_eq!(delete_response.element_text("VersionId").as_deref(), Some("null"));
     assert_eq!(client.send(TestRequest::new("HEAD", key)).await.status, 404);
 }
 
 async fn check_empty_and_missing_values(client: &Client) {
     let first_page = client.send(get("?list-type=2&continuation-token=")).await;
     assert!(
-        first_page.status == 200 && first_page.element("ContinuationToken").as_deref() == Some(""),
+        first_page.status == 200 && first_page.element_text("ContinuationToken").as_deref() == Some(""),
         "{first_page:?}"
     );
 
@@ -137,7 +137,7 @@ async fn check_empty_and_missing_values(client: &Client) {
     for (query, prefix) in [("", "&#xa;"), ("&encoding-type=url", "%0A")] {
         for call in ["", "list-type=2", "versions", "uploads"] {
             let listing = client.send(get(&format!("?{call}&prefix=%0A{query}"))).await;
-            assert_eq!(listing.element("Prefix").as_deref(), Some(prefix), "{call}{query}");
+            assert_eq!(listing.element_text("Prefix").as_deref(), Some(prefix), "{call}{query}");
         }
     }
 
@@ -154,7 +154,7 @@ async fn check_multipart_checksums(client: &Client) {
     let create_response = client.send(create.header("x-amz-checksum-type", "composite")).await;
     assert_eq!(create_response.header("x-amz-checksum-type"), Some("COMPOSITE"));
 
-    let target = format!("/tolerant/parts?uploadId={}", create_response.element("UploadId").expect("an upload"));
+    let target = format!("/tolerant/parts?uploadId={}", create_response.element_text("UploadId").expect("an upload"));
     let mut parts = String::new();
     for number in [1, 3] {
         let part = client.send(TestRequest::new("PUT", &format!("{target}&partNumber={number}")).body("a")).await;
@@ -167,7 +167,7 @@ async fn check_multipart_checksums(client: &Client) {
     }
 
     let listing = client.send(TestRequest::new("GET", &target)).await;
-    assert_eq!(listing.element("NextPartNumberMarker").as_deref(), Some("3"));
+    assert_eq!(listing.element_text("NextPartNumberMarker").as_deref(), Some("3"));
     let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
     assert_error(&client.send(TestRequest::new("POST", &target).body(document)).await, 400, "InvalidPartOrder");
     assert_eq!(client.send(TestRequest::new("DELETE", &target)).await.status, 204);
@@ -176,7 +176,7 @@ async fn check_multipart_checksums(client: &Client) {
 async fn check_bucket_requests(client: &Client) {
     let class_response = client.send(get("?default-storage-class")).await;
     assert_eq!(
-        (class_response.status, class_response.element("DefaultStorageClass").as_deref()),
+        (class_response.status, class_response.element_text("DefaultStorageClass").as_deref()),
         (200, Some("STANDARD"))
     );
 

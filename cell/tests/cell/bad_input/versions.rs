@@ -3,7 +3,7 @@
 use super::{
     assert_error,
     client::{Client, TestRequest, TestResponse},
-    ok,
+    expect_ok,
 };
 
 const RETAIN_UNTIL: &str = "2035-01-01T00:00:00.000Z";
@@ -23,7 +23,7 @@ fn version(response: &TestResponse) -> String {
 pub async fn run_all(client: &Client) {
     let create_request = bucket_request("PUT", "").header("x-amz-bucket-object-lock-enabled", "true");
     create_bucket_after_format_upgrade(client, create_request).await;
-    let status = ok(client.send(bucket_request("GET", "?versioning")).await).text();
+    let status = expect_ok(client.send(bucket_request("GET", "?versioning")).await).text();
     assert!(status.contains("<Status>Enabled</Status>"), "{status}");
     check_versions(client).await;
     check_locks(client).await;
@@ -43,18 +43,20 @@ async fn create_bucket_after_format_upgrade(client: &Client, create: TestRequest
         }
     };
 
-    ok(tokio::time::timeout(std::time::Duration::from_secs(60), until_available)
-        .await
-        .expect("the cell upgrades its data format"));
+    expect_ok(
+        tokio::time::timeout(std::time::Duration::from_secs(60), until_available)
+            .await
+            .expect("the cell upgrades its data format"),
+    );
 }
 
 async fn check_versions(client: &Client) {
-    let first_version = version(&ok(client.send(bucket_request("PUT", "/k").body("one")).await));
-    let second_version = version(&ok(client.send(bucket_request("PUT", "/k").body("two")).await));
-    let get_response = ok(client.send(bucket_request("GET", &format!("/k?versionId={first_version}"))).await);
+    let first_version = version(&expect_ok(client.send(bucket_request("PUT", "/k").body("one")).await));
+    let second_version = version(&expect_ok(client.send(bucket_request("PUT", "/k").body("two")).await));
+    let get_response = expect_ok(client.send(bucket_request("GET", &format!("/k?versionId={first_version}"))).await);
     assert_eq!((get_response.text().as_str(), version(&get_response)), ("one", first_version.clone()));
 
-    let marker = ok(client.send(bucket_request("DELETE", "/k")).await);
+    let marker = expect_ok(client.send(bucket_request("DELETE", "/k")).await);
     assert_eq!((marker.status, marker.header("x-amz-delete-marker")), (204, Some("true")));
     let hidden_response = client.send(bucket_request("GET", "/k")).await;
     assert_error(&hidden_response, 404, "NoSuchKey");
@@ -78,7 +80,7 @@ async fn check_versions(client: &Client) {
 
     assert_error(&client.send(bucket_request("GET", "/k?versionId=null")).await, 404, "NoSuchVersion");
 
-    let listing = ok(client.send(bucket_request("GET", "?versions&max-keys=2")).await).text();
+    let listing = expect_ok(client.send(bucket_request("GET", "?versions&max-keys=2")).await).text();
     let markers = listing.matches("<DeleteMarker>").count();
     let versions = listing.matches("<Version>").count();
     assert_eq!((markers, versions), (1, 1), "{listing}");
@@ -88,7 +90,7 @@ async fn check_versions(client: &Client) {
     );
 
     let next_page = bucket_request("GET", &format!("?versions&key-marker=k&version-id-marker={second_version}"));
-    let listing = ok(client.send(next_page).await).text();
+    let listing = expect_ok(client.send(next_page).await).text();
     assert!(
         listing.contains(&first_version) && !listing.contains(&format!("<VersionId>{second_version}")),
         "{listing}"
@@ -96,11 +98,11 @@ async fn check_versions(client: &Client) {
 
     let copy =
         bucket_request("PUT", "/copy").header("x-amz-copy-source", &format!("versions/k?versionId={first_version}"));
-    assert_eq!(ok(client.send(copy).await).header("x-amz-copy-source-version-id"), Some(first_version.as_str()));
+    assert_eq!(expect_ok(client.send(copy).await).header("x-amz-copy-source-version-id"), Some(first_version.as_str()));
     assert_eq!(client.send(bucket_request("GET", "/copy")).await.text(), "one");
 
     let undelete_response =
-        ok(client.send(bucket_request("DELETE", &format!("/k?versionId={}", version(&marker)))).await);
+        expect_ok(client.send(bucket_request("DELETE", &format!("/k?versionId={}", version(&marker)))).await);
     assert_eq!(
         (undelete_response.header("x-amz-delete-marker"), version(&undelete_response)),
         (Some("true"), version(&marker))
@@ -118,8 +120,8 @@ async fn check_locks(client: &Client) {
     };
 
     assert_error(&client.send(put("COMPLIANCE", "2020-01-01T00:00:00Z")).await, 400, "InvalidArgument");
-    let version_id = version(&ok(client.send(put("GOVERNANCE", RETAIN_UNTIL)).await));
-    let head = ok(client.send(bucket_request("HEAD", "/locked")).await);
+    let version_id = version(&expect_ok(client.send(put("GOVERNANCE", RETAIN_UNTIL)).await));
+    let head = expect_ok(client.send(bucket_request("HEAD", "/locked")).await);
     assert_eq!(head.header("x-amz-object-lock-mode"), Some("GOVERNANCE"));
     assert_eq!(head.header("x-amz-object-lock-retain-until-date"), Some(RETAIN_UNTIL));
 
@@ -133,18 +135,20 @@ async fn check_locks(client: &Client) {
         bucket_request("PUT", &format!("/locked?legal-hold&versionId={version_id}")).body(body)
     };
 
-    ok(client.send(put_legal_hold("ON")).await);
+    expect_ok(client.send(put_legal_hold("ON")).await);
     let delete_with_bypass = || bucket_request("DELETE", &target).header("x-amz-bypass-governance-retention", "true");
     assert_error(&client.send(delete_with_bypass()).await, 403, "AccessDenied");
-    ok(client.send(put_legal_hold("OFF")).await);
+    expect_ok(client.send(put_legal_hold("OFF")).await);
 
     let longer_retention =
         document("Retention", "<Mode>GOVERNANCE</Mode><RetainUntilDate>2036-01-01T00:00:00Z</RetainUntilDate>");
-    ok(client
-        .send(bucket_request("PUT", &format!("/locked?retention&versionId={version_id}")).body(longer_retention))
-        .await);
+    expect_ok(
+        client
+            .send(bucket_request("PUT", &format!("/locked?retention&versionId={version_id}")).body(longer_retention))
+            .await,
+    );
 
-    let response = ok(client.send(bucket_request("GET", "/locked?retention")).await).text();
+    let response = expect_ok(client.send(bucket_request("GET", "/locked?retention")).await).text();
     assert!(response.contains("<RetainUntilDate>2036-01-01T00:00:00.000Z</RetainUntilDate>"), "{response}");
     let empty_retention = document("Retention", "");
     assert_error(
@@ -153,15 +157,15 @@ async fn check_locks(client: &Client) {
         "AccessDenied",
     );
 
-    ok(client.send(delete_with_bypass()).await);
+    expect_ok(client.send(delete_with_bypass()).await);
 
     let suspend = document("VersioningConfiguration", "<Status>Suspended</Status>");
     assert_error(&client.send(bucket_request("PUT", "?versioning").body(suspend)).await, 409, "InvalidBucketState");
     let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
     let configuration =
         document("ObjectLockConfiguration", &format!("<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}"));
-    ok(client.send(bucket_request("PUT", "?object-lock").body(configuration)).await);
-    assert!(ok(client.send(bucket_request("GET", "?object-lock")).await).text().contains(rule));
+    expect_ok(client.send(bucket_request("PUT", "?object-lock").body(configuration)).await);
+    assert!(expect_ok(client.send(bucket_request("GET", "?object-lock")).await).text().contains(rule));
 
     assert_error(
         &client.send(TestRequest::new("GET", "/bucket?object-lock")).await,
@@ -175,13 +179,14 @@ async fn check_locks(client: &Client) {
 async fn check_tags(client: &Client) {
     let tagging = |tags: &str| document("Tagging", &format!("<TagSet>{tags}</TagSet>"));
     let tag = |key: &str, value: &str| format!("<Tag><Key>{key}</Key><Value>{value}</Value></Tag>");
-    let version_id =
-        version(&ok(client.send(bucket_request("PUT", "/tagged").header("x-amz-tagging", "a=1&b=2").body("x")).await));
-    let head = ok(client.send(bucket_request("HEAD", "/tagged")).await);
+    let version_id = version(&expect_ok(
+        client.send(bucket_request("PUT", "/tagged").header("x-amz-tagging", "a=1&b=2").body("x")).await,
+    ));
+    let head = expect_ok(client.send(bucket_request("HEAD", "/tagged")).await);
     assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
-    ok(client.send(bucket_request("PUT", "/tagged?tagging").body(tagging(&tag("c", "3")))).await);
+    expect_ok(client.send(bucket_request("PUT", "/tagged?tagging").body(tagging(&tag("c", "3")))).await);
 
-    let get_response = ok(client.send(bucket_request("GET", "/tagged?tagging")).await);
+    let get_response = expect_ok(client.send(bucket_request("GET", "/tagged?tagging")).await);
     assert!(get_response.text().contains(&format!("<TagSet>{}</TagSet>", tag("c", "3"))), "{}", get_response.text());
     assert_eq!(version(&get_response), version_id);
 
@@ -192,20 +197,25 @@ async fn check_tags(client: &Client) {
         "BadRequest",
     );
 
-    assert_eq!(ok(client.send(bucket_request("DELETE", "/tagged?tagging")).await).status, 204);
-    assert!(ok(client.send(bucket_request("GET", "/tagged?tagging")).await).text().contains("<TagSet></TagSet>"));
+    assert_eq!(expect_ok(client.send(bucket_request("DELETE", "/tagged?tagging")).await).status, 204);
+    assert!(
+        expect_ok(client.send(bucket_request("GET", "/tagged?tagging")).await).text().contains("<TagSet></TagSet>")
+    );
 
     assert_error(&client.send(bucket_request("GET", "?tagging")).await, 404, "NoSuchTagSet");
-    assert_eq!(ok(client.send(bucket_request("PUT", "?tagging").body(tagging(&tag("team", "a")))).await).status, 204);
-    assert!(ok(client.send(bucket_request("GET", "?tagging")).await).text().contains(&tag("team", "a")));
+    assert_eq!(
+        expect_ok(client.send(bucket_request("PUT", "?tagging").body(tagging(&tag("team", "a")))).await).status,
+        204
+    );
+    assert!(expect_ok(client.send(bucket_request("GET", "?tagging")).await).text().contains(&tag("team", "a")));
 
     let control_request = |method| {
         TestRequest::new(method, "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aversions").header("x-amz-account-id", "1")
     };
     let tag_request_body = document("TagResourceRequest", &format!("<Tags>{}</Tags>", tag("env", "b")));
-    ok(client.send(control_request("POST").body(tag_request_body)).await);
+    expect_ok(client.send(control_request("POST").body(tag_request_body)).await);
 
-    let tag_list = ok(client.send(control_request("GET")).await).text();
+    let tag_list = expect_ok(client.send(control_request("GET")).await).text();
     assert!(tag_list.contains(&tag("team", "a")) && tag_list.contains(&tag("env", "b")), "{tag_list}");
 }
 
@@ -216,9 +226,9 @@ async fn check_lifecycle(client: &Client) {
     let transition_rule = rule.replace("Expiration", "Transition");
     assert_error(&client.send(rules(&transition_rule)).await, 400, "MalformedXML");
     assert_error(&client.send(rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
-    ok(client.send(rules(rule)).await);
+    expect_ok(client.send(rules(rule)).await);
 
-    let response = ok(client.send(bucket_request("GET", "?lifecycle")).await);
+    let response = expect_ok(client.send(bucket_request("GET", "?lifecycle")).await);
     assert!(response.text().contains(rule), "{}", response.text());
     let minimum = response.header("x-amz-transition-default-minimum-object-size");
     assert_eq!(minimum, Some("all_storage_classes_128K"));
@@ -230,7 +240,7 @@ async fn check_lifecycle(client: &Client) {
         assert!(expiration.ends_with("00:00:00 GMT\", rule-id=\"old\""), "{expiration}");
     }
 
-    assert_eq!(ok(client.send(bucket_request("HEAD", "/k")).await).header("x-amz-expiration"), None);
-    assert_eq!(ok(client.send(bucket_request("DELETE", "?lifecycle")).await).status, 204);
+    assert_eq!(expect_ok(client.send(bucket_request("HEAD", "/k")).await).header("x-amz-expiration"), None);
+    assert_eq!(expect_ok(client.send(bucket_request("DELETE", "?lifecycle")).await).status, 204);
     assert_error(&client.send(bucket_request("GET", "?lifecycle")).await, 404, "NoSuchLifecycleConfiguration");
 }

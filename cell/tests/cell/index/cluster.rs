@@ -2,17 +2,17 @@
 //! clock.
 
 use bulkhead_cell_index::{
-    apply::Index,
-    command::{Command, Condition, Envelope, Outcome, PutObject},
+    apply::IndexStateMachine,
+    command::{Command, CommandEnvelope, Outcome, PutObject, WriteCondition},
     index::{IndexHandle, SubmitError},
     record::{BucketId, Layout},
-    testing::{self, START, put_account},
+    testing::{self, START_TIME, put_account},
 };
 use bulkhead_model::{NodeId, RequestId, Timestamp, api::cell::Member, blueprint::Capacity};
 use bulkhead_raft_store::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
-    http::{Options, ServerHandle, serve},
+    http::{ListenerOptions, ServerHandle, serve},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tempfile::TempDir;
@@ -67,12 +67,12 @@ impl Cluster {
             let peer = socket.local_addr().expect("an address");
             cluster.reserved_sockets.push(socket);
             let az = format!("az-{id}").parse().expect("a label");
-            let member = Member { node: NodeId(id), az, peer };
-            cluster.start(StoppedNode { member, dir: TempDir::new().expect("a directory"), time: START }).await;
+            let member = Member { node: NodeId(id), az, peer_address: peer };
+            cluster.start(StoppedNode { member, dir: TempDir::new().expect("a directory"), time: START_TIME }).await;
         }
 
         let members: Vec<Member> = cluster.nodes.values().map(|node| node.member.clone()).collect();
-        cluster.nodes[&1].index.replica().form(&members).await.expect("formed");
+        cluster.nodes[&1].index.replica().form_group(&members).await.expect("formed");
         for node in cluster.nodes.values() {
             assert!(node.index.replica().wait_ready(deadline()).await);
         }
@@ -84,13 +84,13 @@ impl Cluster {
     pub async fn start(&mut self, stopped: StoppedNode) {
         self.start_count += 1;
         let env = Env::for_tests(stopped.member.node.0 + 100 * self.start_count);
-        env.clock.set_wall(stopped.time);
+        env.clock.set_wall_time(stopped.time);
 
         let config = ReplicaConfig {
             dir: stopped.dir.path().to_owned(),
-            node: stopped.member.node,
+            node_id: stopped.member.node,
             az: stopped.member.az.clone(),
-            peer_address: stopped.member.peer,
+            peer_address: stopped.member.peer_address,
             cache_bytes: 8 << 20,
             resources: Default::default(),
             checkpoint_log_bytes: 1 << 20,
@@ -101,7 +101,9 @@ impl Cluster {
         let retry_deadline = deadline();
         let replica = loop {
             // The previous replica may still be closing its files.
-            match Replica::open(config.clone(), Arc::new(Index::new(self.capacity.clone())), env.clone()).await {
+            match Replica::open(config.clone(), Arc::new(IndexStateMachine::new(self.capacity.clone())), env.clone())
+                .await
+            {
                 Ok(replica) => break replica,
                 Err(error) => assert!(now() < retry_deadline, "{error}"),
             }
@@ -109,7 +111,7 @@ impl Cluster {
         };
 
         let server = loop {
-            match serve(&env, stopped.member.peer, Options::new("peer"), replica.peer_api()).await {
+            match serve(&env, stopped.member.peer_address, ListenerOptions::new("peer"), replica.peer_api()).await {
                 Ok(server) => break server,
                 Err(error) => assert!(now() < retry_deadline, "{error}"),
             }
@@ -124,7 +126,7 @@ impl Cluster {
     /// Stops a node without notice to the others.
     pub async fn kill(&mut self, id: u64) -> StoppedNode {
         let node = self.nodes.remove(&id).expect("a running node");
-        let time = node.env.clock.wall();
+        let time = node.env.clock.wall_time();
         node.index.replica().shutdown().await;
         drop((node.index, node.server));
         assert!(node.env.tasks.shutdown(TIMEOUT).await, "a task did not stop");
@@ -169,11 +171,11 @@ impl Cluster {
         let request = request.map(RequestId);
         let retry_deadline = deadline();
         loop {
-            let envelope = Envelope {
-                time: node.env.clock.wall(),
-                request,
+            let envelope = CommandEnvelope {
+                proposed_at: node.env.clock.wall_time(),
+                request_id: request,
                 routed_epoch: None,
-                cause: None,
+                request_details: None,
                 command: command.clone(),
             };
 
@@ -182,7 +184,9 @@ impl Cluster {
                 Err(SubmitError::NotExecuted(error)) => assert!(now() < retry_deadline, "{error}"),
                 // If the leader dies during the request, the outcome is unknown. A retry is safe if the command has a
                 // request id.
-                Err(SubmitError::Unknown(error)) if request.is_some() => assert!(now() < retry_deadline, "{error}"),
+                Err(SubmitError::OutcomeUnknown(error)) if request.is_some() => {
+                    assert!(now() < retry_deadline, "{error}")
+                }
                 Err(error) => panic!("{error}"),
             }
 
@@ -198,10 +202,10 @@ pub async fn put(
     key: &str,
     etag_byte: u8,
     len: u64,
-    condition: Condition,
+    condition: WriteCondition,
 ) -> Command {
-    let lease = cluster.nodes[&1].index.lease_blob(deadline()).await.expect("an epoch opens");
+    let lease = cluster.nodes[&1].index.lease_blob_id(deadline()).await.expect("an epoch opens");
     let body = vec![etag_byte; usize::try_from(len).expect("small")];
-    let put = testing::put(bucket, key, etag_byte, len, Layout::Inline(lease.blob()), Some(body.into()));
+    let put = testing::build_put(bucket, key, etag_byte, len, Layout::Inline(lease.blob()), Some(body.into()));
     Command::PutObject(PutObject { condition, ..put })
 }

@@ -4,10 +4,10 @@
 mod cluster;
 
 use bulkhead_cell_index::{
-    command::{Command, CommandResponse, Condition, DeleteObject, EtagMatch, Rejection},
-    index::RequestOrigin,
+    command::{Command, CommandResponse, DeleteObject, EtagMatch, Rejection, WriteCondition},
+    index::RequestMetadata,
     record::BucketId,
-    testing::{START, create_bucket},
+    testing::{START_TIME, create_bucket},
 };
 use bulkhead_cell_limits::{BUCKETS_PER_ACCOUNT_MAX, OUTCOME_RETENTION_TICKS};
 use bulkhead_model::{Timestamp, blueprint::Capacity};
@@ -23,12 +23,12 @@ async fn create_test_bucket(cluster: &Cluster, name: &str) -> BucketId {
     }
 }
 
-fn if_absent() -> Condition {
-    Condition { if_match: None, if_none_match: Some(EtagMatch::Any) }
+fn if_absent() -> WriteCondition {
+    WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) }
 }
 
 fn set_clock(cluster: &Cluster, node: u64, time: u64) {
-    cluster.nodes[&node].env.clock.set_wall(Timestamp(time));
+    cluster.nodes[&node].env.clock.set_wall_time(Timestamp(time));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,10 +41,10 @@ async fn request_runs_once_despite_elections_restarts_and_clock_skew() {
 
     // Two clocks jump by an hour, and all nodes write. Neither the jumps nor the writes may expire the recorded
     // outcome.
-    for (node, time) in [(1, START.0 + HOUR_MS), (2, START.0 - HOUR_MS), (3, START.0)] {
+    for (node, time) in [(1, START_TIME.0 + HOUR_MS), (2, START_TIME.0 - HOUR_MS), (3, START_TIME.0)] {
         set_clock(&cluster, node, time);
         for n in 0..8_u8 {
-            let other_put = put(&cluster, bucket, &format!("o{node}-{n}"), n, 10, Condition::default()).await;
+            let other_put = put(&cluster, bucket, &format!("o{node}-{n}"), n, 10, WriteCondition::default()).await;
             cluster
                 .run(node, Some(u128::from(n) + 1_000 * u128::from(node)), other_put)
                 .await
@@ -76,11 +76,11 @@ async fn request_runs_once_despite_elections_restarts_and_clock_skew() {
     // `OUTCOME_RETENTION_TICKS` of them.
     for after in 0..OUTCOME_RETENTION_TICKS {
         assert_eq!(cluster.run(2, Some(7), command.clone()).await, first_outcome, "in tick {after}");
-        cluster.run(1, None, Command::Tick { after }).await.expect("a tick");
+        cluster.run(1, None, Command::Tick { previous_tick: after }).await.expect("a tick");
     }
 
     assert_eq!(cluster.run(2, Some(7), command.clone()).await, first_outcome);
-    cluster.run(1, None, Command::Tick { after: OUTCOME_RETENTION_TICKS }).await.expect("a tick");
+    cluster.run(1, None, Command::Tick { previous_tick: OUTCOME_RETENTION_TICKS }).await.expect("a tick");
     assert_eq!(cluster.run(2, Some(7), command).await, Err(Rejection::PreconditionFailed));
     cluster.stop().await;
 }
@@ -93,19 +93,20 @@ async fn key_timestamps_are_monotonic_despite_clock_jumps() {
     let mut etag_byte = 0;
     for jump_ms in [0, HOUR_MS, 0, 2 * HOUR_MS, HOUR_MS, 0] {
         for node in 1..=3 {
-            set_clock(&cluster, node, START.0 - HOUR_MS + jump_ms * node);
+            set_clock(&cluster, node, START_TIME.0 - HOUR_MS + jump_ms * node);
             etag_byte += 1;
-            let command = put(&cluster, bucket, "k", etag_byte, 10, Condition::default()).await;
-            let Ok(CommandResponse::ObjectPut { modified, .. }) = cluster.run(node, None, command).await else {
+            let command = put(&cluster, bucket, "k", etag_byte, 10, WriteCondition::default()).await;
+            let Ok(CommandResponse::ObjectPut { modified_at: modified, .. }) = cluster.run(node, None, command).await
+            else {
                 panic!("the put must succeed")
             };
             assert!(modified >= last_modified, "{modified:?} after {last_modified:?}");
             last_modified = modified;
 
             for reader in cluster.nodes.values() {
-                let view = reader.index.read(deadline()).await.expect("a view");
+                let view = reader.index.linearizable_view(deadline()).await.expect("a view");
                 let object = view.object(bucket, "k").expect("readable").expect("there");
-                assert_eq!((object.modified, object.etag.md5), (last_modified, [etag_byte; 16]));
+                assert_eq!((object.modified_at, object.etag.md5), (last_modified, [etag_byte; 16]));
             }
         }
     }
@@ -118,14 +119,14 @@ async fn node_with_untrusted_clock_does_not_set_cell_time() {
     let cluster = Cluster::start_and_form(LARGE_CAPACITY).await;
     let bucket = create_test_bucket(&cluster, "b").await;
     // Node 2's index learns the cell's time only when it applies a command, so wait until it has caught up.
-    cluster.nodes[&2].index.read(deadline()).await.expect("a view");
-    set_clock(&cluster, 2, START.0 + 100 * HOUR_MS);
+    cluster.nodes[&2].index.linearizable_view(deadline()).await.expect("a view");
+    set_clock(&cluster, 2, START_TIME.0 + 100 * HOUR_MS);
     cluster.nodes[&2].env.clock.mark_unconfirmed();
 
-    let command = put(&cluster, bucket, "k", 1, 10, Condition::default()).await;
+    let command = put(&cluster, bucket, "k", 1, 10, WriteCondition::default()).await;
     let result =
-        cluster.nodes[&2].index.execute(RequestOrigin::default(), command, deadline()).await.expect("executed");
-    assert!(matches!(result, Ok(CommandResponse::ObjectPut { modified: START, .. })), "{result:?}");
+        cluster.nodes[&2].index.execute(RequestMetadata::default(), command, deadline()).await.expect("executed");
+    assert!(matches!(result, Ok(CommandResponse::ObjectPut { modified_at: START_TIME, .. })), "{result:?}");
     cluster.stop().await;
 }
 
@@ -135,7 +136,7 @@ async fn concurrent_writers_fill_cell_exactly_to_capacity() {
     let bucket = create_test_bucket(&cluster, "b").await;
     let mut commands = Vec::new();
     for n in 0..120_u8 {
-        commands.push(put(&cluster, bucket, &format!("k{n}"), n, 10, Condition::default()).await);
+        commands.push(put(&cluster, bucket, &format!("k{n}"), n, 10, WriteCondition::default()).await);
     }
 
     let outcomes = join_all((1_u64..).zip(commands).map(|(n, command)| cluster.run(n % 3 + 1, None, command))).await;
@@ -146,12 +147,13 @@ async fn concurrent_writers_fill_cell_exactly_to_capacity() {
     // 400 bytes are in use. An overwrite may grow its object up to the last free byte.
     let stored_index = outcomes.iter().position(Result::is_ok).expect("forty puts succeeded");
     let key = format!("k{stored_index}");
-    let too_large = put(&cluster, bucket, &key, 9, 611, Condition::default()).await;
+    let too_large = put(&cluster, bucket, &key, 9, 611, WriteCondition::default()).await;
     assert!(matches!(cluster.run(2, None, too_large).await, Err(Rejection::CellFull { used: 400, max: 1_000, .. })));
 
-    let exact_fit = put(&cluster, bucket, &key, 9, 610, Condition::default()).await;
+    let exact_fit = put(&cluster, bucket, &key, 9, 610, WriteCondition::default()).await;
     cluster.run(2, None, exact_fit).await.expect("replacing 10 bytes with 610 fills the cell exactly");
-    let usage = cluster.nodes[&3].index.read(deadline()).await.expect("a view").cell_usage().expect("readable");
+    let usage =
+        cluster.nodes[&3].index.linearizable_view(deadline()).await.expect("a view").cell_usage().expect("readable");
     assert_eq!((usage.bytes, usage.objects), (1_000, 40));
 
     // Deleting works in a full cell, and frees space.
@@ -161,7 +163,7 @@ async fn concurrent_writers_fill_cell_exactly_to_capacity() {
         .await
         .expect("a delete needs no free capacity");
 
-    let new_put = put(&cluster, bucket, "again", 1, 610, Condition::default()).await;
+    let new_put = put(&cluster, bucket, "again", 1, 610, WriteCondition::default()).await;
     cluster.run(3, None, new_put).await.expect("the delete has freed capacity");
     cluster.stop().await;
 }

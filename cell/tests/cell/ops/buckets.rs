@@ -3,8 +3,8 @@
 use super::harness::{TestCell, delete_request, get_request, test_data, wait_until};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Rejection},
-    index::RequestOrigin,
-    record::Settings,
+    index::RequestMetadata,
+    record::AccountSettingsRecord,
     testing::account,
 };
 use bulkhead_cell_ops::{
@@ -16,18 +16,18 @@ use bulkhead_s3::Call;
 async fn recreated_bucket_accepts_writes_through_nodes_with_stale_record() {
     let cell = TestCell::start().await;
     for round in 0..5 {
-        cell.bucket("bucket").await;
+        cell.create_bucket("bucket").await;
         for node_index in 0..3 {
             cell.put(node_index, "key", test_data(20)).await.expect("every node finds the bucket");
         }
 
         let request = delete_bucket::Request { bucket: "bucket".into() };
-        let not_empty_result = delete_bucket::run(cell.node(round), &cell.caller(1), request.clone()).await;
+        let not_empty_result = delete_bucket::run(cell.node(round), &cell.root_caller(1), request.clone()).await;
         assert!(matches!(not_empty_result, Err(OpError::Rejected(Rejection::BucketNotEmpty))), "{not_empty_result:?}");
 
         let object = delete_request("key", Default::default());
-        delete_object::run(cell.node(round), &cell.caller(1), object).await.expect("deleted");
-        let caller = cell.caller(1);
+        delete_object::run(cell.node(round), &cell.root_caller(1), object).await.expect("deleted");
+        let caller = cell.root_caller(1);
         delete_bucket::run(cell.node(round), &caller, request.clone()).await.expect("empty");
         delete_bucket::run(cell.node(round + 1), &caller, request)
             .await
@@ -41,12 +41,12 @@ async fn recreated_bucket_accepts_writes_through_nodes_with_stale_record() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bucket_name_belongs_to_one_account() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
-    cell.bucket("another").await;
+    cell.create_bucket("bucket").await;
+    cell.create_bucket("another").await;
 
     let create = |account_number, name: &str| {
-        let request = create_bucket::Request { bucket: name.into(), location: None, changes: Vec::new() };
-        let caller = cell.caller(account_number);
+        let request = create_bucket::Request { bucket: name.into(), location: None, initial_settings: Vec::new() };
+        let caller = cell.root_caller(account_number);
         let node = cell.node(2);
         async move { create_bucket::run(node, &caller, request).await }
     };
@@ -67,7 +67,7 @@ async fn bucket_name_belongs_to_one_account() {
     assert!(matches!(invalid_name_result, Err(OpError::InvalidBucketName(_))), "{invalid_name_result:?}");
 
     let head = |account_number| {
-        let caller = cell.caller(account_number);
+        let caller = cell.root_caller(account_number);
         let node = cell.node(1);
         async move {
             head_bucket::run(node, &caller, head_bucket::Request { call: Call::HeadBucket, bucket: "bucket".into() })
@@ -79,12 +79,12 @@ async fn bucket_name_belongs_to_one_account() {
     assert!(matches!(head(2).await, Err(OpError::AccessDenied(_))));
 
     let list_names = |account_number, max, after: Option<&str>| {
-        let request = list_buckets::Request { prefix: None, after: after.map(str::to_owned), max };
-        let caller = cell.caller(account_number);
+        let request = list_buckets::Request { prefix: None, start_after: after.map(str::to_owned), entries_max: max };
+        let caller = cell.root_caller(account_number);
         let node = cell.node(1);
         async move {
             let page = list_buckets::run(node, &caller, request).await.expect("listed");
-            (page.buckets.into_iter().map(|bucket| bucket.name).collect::<Vec<_>>(), page.next)
+            (page.buckets.into_iter().map(|bucket| bucket.name).collect::<Vec<_>>(), page.next_marker)
         }
     };
 
@@ -97,18 +97,18 @@ async fn bucket_name_belongs_to_one_account() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_bucket_creation_releases_name_immediately() {
     let cell = TestCell::start().await;
-    let settings = Settings { buckets: Some(1), version: 1, ..Settings::default() };
+    let settings = AccountSettingsRecord { buckets_max: Some(1), version: 1, ..AccountSettingsRecord::default() };
     wait_until("all nodes read the new format", &cell.nodes[0], || cell.nodes[0].format_version() > 1).await;
 
     let command = Command::PutSettings { account: account(1), settings };
-    let result = cell.node(0).index.execute(RequestOrigin::default(), command, cell.caller(1).deadline).await;
+    let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
     result.expect("executed").expect("the account is here");
-    cell.bucket("first").await;
+    cell.create_bucket("first").await;
 
     let create = |account_number| {
-        let request = create_bucket::Request { bucket: "second".into(), location: None, changes: Vec::new() };
+        let request = create_bucket::Request { bucket: "second".into(), location: None, initial_settings: Vec::new() };
         let node = cell.node(1);
-        let caller = cell.caller(account_number);
+        let caller = cell.root_caller(account_number);
         async move { create_bucket::run(node, &caller, request).await }
     };
 
@@ -126,7 +126,7 @@ async fn rejected_bucket_creation_releases_name_immediately() {
 async fn suspended_account_denies_callers_allowed_by_policy() {
     let cell = TestCell::start().await;
     wait_until("all nodes read policies", &cell.nodes[0], || cell.nodes[0].format_version() >= 5).await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     cell.put(0, "key", test_data(20)).await.expect("the owner can write");
 
     let policy = format!(
@@ -140,13 +140,13 @@ async fn suspended_account_denies_callers_allowed_by_policy() {
         change: BucketChange::Policy(Some(policy)),
     };
 
-    change_bucket::run(cell.node(0), &cell.caller(1), change).await.expect("a good policy");
-    let read = async || head_object::run(cell.node(1), &cell.caller(2), get_request("key")).await.map(|_| ());
+    change_bucket::run(cell.node(0), &cell.root_caller(1), change).await.expect("a good policy");
+    let read = async || head_object::run(cell.node(1), &cell.root_caller(2), get_request("key")).await.map(|_| ());
     assert!(read().await.is_ok(), "the policy allows it");
 
-    let settings = Settings { suspended: true, version: 1, ..Settings::default() };
+    let settings = AccountSettingsRecord { is_suspended: true, version: 1, ..AccountSettingsRecord::default() };
     let command = Command::PutSettings { account: account(1), settings };
-    let result = cell.node(0).index.execute(RequestOrigin::default(), command, cell.caller(1).deadline).await;
+    let result = cell.node(0).index.execute(RequestMetadata::default(), command, cell.root_caller(1).deadline).await;
     result.expect("executed").expect("the account is here");
     assert!(matches!(read().await, Err(OpError::AccessDenied(_))));
 }

@@ -5,44 +5,44 @@ use super::{
     jobs::context,
 };
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_index::command::Condition;
+use bulkhead_cell_index::command::WriteCondition;
 use bulkhead_cell_jobs::{
-    Context, Job,
-    coding::{Coder, CopyReclaimer, IndexLayouts},
+    Job, JobContext,
+    coding::{CopyReclaimer, ErasureCodingJob, IndexLayoutLookup},
     garbage::GarbageCollector,
     repair::Repair,
 };
 use bulkhead_cell_ops::delete_object;
 use bulkhead_model::{
-    erasure::{Erasure, Scheme},
-    raw_space::RawBudget,
+    erasure::{ErasureConfig, ErasureScheme},
+    raw_space::RawSpaceBudget,
 };
 use std::{sync::Arc, time::Duration};
 
-const SCHEME: Scheme = Scheme::FivePlusFour;
+const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
 
 /// The ids of the copies and of the shards on all nodes, sorted.
 fn stored_chunk_ids(cell: &TestCell) -> (Vec<ChunkId>, Vec<ChunkId>) {
     let mut chunk_ids: Vec<_> =
-        cell.nodes.iter().flat_map(|node| node.context.chunks.local().list_page(None, 1_000)).collect();
+        cell.nodes.iter().flat_map(|node| node.context.chunks.local_store().list_page(None, 1_000)).collect();
     chunk_ids.sort_unstable();
     chunk_ids.into_iter().partition(|id| id.as_shard().is_none())
 }
 
 fn delete_chunk(cell: &TestCell, id: ChunkId) {
     for node in &cell.nodes {
-        node.context.chunks.local().free(&[id]);
+        node.context.chunks.local_store().free_chunks(&[id]);
     }
 }
 
 /// Runs one step of a new job on every node, in two rounds, so that all nodes act in the second round on what the
 /// leader decided in the first. Returns the errors.
-async fn step_all<J: Job>(cell: &TestCell, job: impl Fn(Context) -> J) -> Vec<String> {
+async fn step_all<J: Job>(cell: &TestCell, job: impl Fn(JobContext) -> J) -> Vec<String> {
     let mut errors = Vec::new();
     for node in cell.nodes.iter().chain(&cell.nodes) {
-        node.context.index.read(cell.caller(1).deadline).await.expect("caught up");
+        node.context.index.linearizable_view(cell.root_caller(1).deadline).await.expect("caught up");
         let cx = context(node);
-        cx.stats.scheme.get_or_init(|| SCHEME);
+        cx.stats.coding_scheme.get_or_init(|| SCHEME);
         errors.extend(job(cx).step().await.err().map(|error| error.to_string()));
     }
     errors
@@ -50,12 +50,12 @@ async fn step_all<J: Job>(cell: &TestCell, job: impl Fn(Context) -> J) -> Vec<St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_are_freed_only_after_grace_period_if_all_shards_exist() {
-    let cell = TestCell::start_coded(Erasure { scheme: SCHEME, after_seconds: 0, blob_bytes_min: 1 }).await;
+    let cell = TestCell::start_coded(ErasureConfig { scheme: SCHEME, after_seconds: 0, blob_bytes_min: 1 }).await;
     for node in &cell.nodes {
-        node.context.chunks.set_layouts(Arc::new(IndexLayouts(node.context.index.clone())));
+        node.context.chunks.set_layout_source(Arc::new(IndexLayoutLookup(node.context.index.clone())));
     }
 
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let body = test_data(cell.node(0).chunking.chunk_bytes as usize * 3 / 2);
     cell.put(0, "damaged", body.clone()).await.expect("stored");
     wait_until("all copies are made", &cell.nodes[0], || stored_chunk_ids(&cell).0.len() == 6).await;
@@ -65,10 +65,13 @@ async fn copies_are_freed_only_after_grace_period_if_all_shards_exist() {
     cell.put(0, "intact", body.clone()).await.expect("stored");
     wait_until("all copies are made", &cell.nodes[0], || stored_chunk_ids(&cell).0.len() == 9).await;
 
-    let coder = |cx: Context| Coder::new(cx.clone(), cx.chunks.node(), RawBudget::new(SCHEME, 1 << 40), 1 << 30);
+    let coder = |cx: JobContext| {
+        ErasureCodingJob::new(cx.clone(), cx.chunks.node(), RawSpaceBudget::new(SCHEME, 1 << 40), 1 << 30)
+    };
     let errors = step_all(&cell, coder).await;
     assert!(!errors.is_empty() && errors.iter().all(|error| error.contains(&lost_chunk.to_string())), "{errors:?}");
-    step_all(&cell, |cx| CopyReclaimer::new(Context { grace: Duration::from_secs(3_600), ..cx }, SCHEME)).await;
+    step_all(&cell, |cx| CopyReclaimer::new(JobContext { grace_period: Duration::from_secs(3_600), ..cx }, SCHEME))
+        .await;
     let (copies, shards) = stored_chunk_ids(&cell);
     assert_eq!((copies.len(), shards.len()), (9, 27), "the grace period has not passed");
 
@@ -87,12 +90,12 @@ async fn copies_are_freed_only_after_grace_period_if_all_shards_exist() {
     assert_eq!(cell.get(4, "intact").await.expect("readable"), body);
 
     for key in ["damaged", "intact"] {
-        let request = delete_request(key, Condition::default());
-        delete_object::run(cell.node(0), &cell.caller(1), request).await.expect("deleted");
+        let request = delete_request(key, WriteCondition::default());
+        delete_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("deleted");
     }
 
     for _ in 0..2 {
-        cell.node(0).index.rotate_epoch(cell.caller(1).deadline).await.expect("rotated");
+        cell.node(0).index.rotate_upload_epoch(cell.root_caller(1).deadline).await.expect("rotated");
     }
 
     step_all(&cell, GarbageCollector::new).await;

@@ -5,7 +5,7 @@ use super::harness::{CELL_KEY, TestCell, collect_body, get_request, put_request,
 use bulkhead_cell_index::{
     command::Command,
     format::ENCRYPTION_MIN_FORMAT,
-    index::RequestOrigin,
+    index::RequestMetadata,
     record::{Layout, Object, Segment},
     testing::{self, account},
 };
@@ -25,13 +25,13 @@ const BLOCK_BYTES: usize = 64 << 10;
 
 async fn start_cell() -> (TestCell, usize) {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let chunk_bytes = cell.node(0).chunking.chunk_bytes as usize;
     (cell, chunk_bytes)
 }
 
 async fn object(cell: &TestCell, key: &str) -> Object {
-    let view = cell.node(0).index.read(cell.caller(1).deadline).await.expect("a view");
+    let view = cell.node(0).index.linearizable_view(cell.root_caller(1).deadline).await.expect("a view");
     let bucket = view.bucket("bucket").expect("readable").expect("it was made");
     view.object(bucket.id, key).expect("readable").expect("it was put")
 }
@@ -39,8 +39,8 @@ async fn object(cell: &TestCell, key: &str) -> Object {
 /// Stores an object unencrypted, as older builds did.
 async fn put_unencrypted(cell: &TestCell, key: &str, body: Bytes) {
     let node = cell.node(0);
-    let deadline = cell.caller(1).deadline;
-    let lease = node.index.lease_blob(deadline).await.expect("an open epoch");
+    let deadline = cell.root_caller(1).deadline;
+    let lease = node.index.lease_blob_id(deadline).await.expect("an open epoch");
     let blob = lease.blob();
     let len = body.len() as u64;
     let chunk_bytes = node.chunking.chunk_bytes;
@@ -49,12 +49,12 @@ async fn put_unencrypted(cell: &TestCell, key: &str, body: Bytes) {
         node.chunks.put(chunk_id(blob, index), account(1), body.slice_ref(chunk), deadline).await.expect("stored");
     }
 
-    let bucket = node.index.local().bucket("bucket").expect("readable").expect("it was made").id;
+    let bucket = node.index.local_view().bucket("bucket").expect("readable").expect("it was made").id;
     let segments = vec![Segment { blob, len, chunk_bytes }];
     let layout = if is_inline { Layout::Inline(blob) } else { Layout::Segments(segments) };
-    let put = testing::put(bucket, key, 9, len, layout, is_inline.then_some(body));
+    let put = testing::build_put(bucket, key, 9, len, layout, is_inline.then_some(body));
     node.index
-        .execute(RequestOrigin::default(), Command::PutObject(put), deadline)
+        .execute(RequestMetadata::default(), Command::PutObject(put), deadline)
         .await
         .expect("executed")
         .expect("stored");
@@ -86,10 +86,7 @@ async fn new_objects_leave_no_plaintext_in_files() {
     let (cell, chunk_bytes) = start_cell().await;
     for (seed, len) in [(1, 100), (2, chunk_bytes + 100)] {
         let (body, marker) = body_with_marker(seed, len);
-        assert_eq!(
-            cell.put(0, "new", body.clone()).await.expect("stored").encryption,
-            Some(ResponseEncryption::Account)
-        );
+        assert_eq!(cell.put(0, "new", body.clone()).await.expect("stored").encryption, Some(ResponseEncryption::SseS3));
 
         assert_eq!(cell.get(1, "new").await.expect("readable"), body);
         assert!(!files_contain(cell.directory(), &marker), "{len} bytes");
@@ -107,7 +104,7 @@ async fn ranges_of_encrypted_object_use_plaintext_offsets() {
         let body = test_data(len);
         let mut request = put_request("k", test_data(len));
         request.body.len = request.body.len.filter(|_| is_len_declared);
-        assert_eq!(put_object::run(cell.node(0), &cell.caller(1), request).await.expect("stored").len, len as u64);
+        assert_eq!(put_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("stored").len, len as u64);
 
         let edges = [
             0,
@@ -124,7 +121,8 @@ async fn ranges_of_encrypted_object_use_plaintext_offsets() {
         for (first, last) in edges.into_iter().flat_map(|first| [first, first + 17, len].map(|last| (first, last))) {
             let range = Some(RangeSpec::Span { first: first as u64, last: last as u64 });
             let result =
-                get_object::run(cell.node(1), &cell.caller(1), get_object::Request { range, ..get_request("k") }).await;
+                get_object::run(cell.node(1), &cell.root_caller(1), get_object::Request { range, ..get_request("k") })
+                    .await;
             match result {
                 Ok(response) => {
                     assert!(
@@ -148,12 +146,13 @@ async fn swapped_chunk_with_valid_crcs_fails_decryption() {
     }
 
     for node in &cell.nodes {
-        wait_until("all copies are made", node, || node.context.chunks.local().list_page(None, 10).len() == 2).await;
-        node.context.chunks.local().free(&chunks[..1]);
+        wait_until("all copies are made", node, || node.context.chunks.local_store().list_page(None, 10).len() == 2)
+            .await;
+        node.context.chunks.local_store().free_chunks(&chunks[..1]);
     }
 
     let store = &cell.node(0).chunks;
-    let deadline = cell.caller(1).deadline;
+    let deadline = cell.root_caller(1).deadline;
     let other_chunk = store.get(chunks[1], 0..BLOCK_BYTES as u32 + 16, deadline).await.expect("stored");
     store.put(chunks[0], account(1), other_chunk, deadline).await.expect("stored");
     assert!(
@@ -184,11 +183,11 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
         for _ in 0..6 {
             for (node, job) in cell.nodes.iter().zip(&mut jobs) {
                 job.step().await.expect("the node's root keys are valid");
-                node.exchange_reports().await;
+                node.exchange_peer_status().await;
             }
         }
 
-        let view = cell.node(0).index.read(cell.caller(1).deadline).await.expect("a view");
+        let view = cell.node(0).index.linearizable_view(cell.root_caller(1).deadline).await.expect("a view");
         (
             view.root_keys().expect("readable").expect("set"),
             view.account_key(account(1)).expect("readable").expect("made"),
@@ -202,7 +201,7 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
         let (root_keys, key) = run_jobs().await;
         let expected = if already_updated_nodes < 2 { &old_root } else { &new_root };
         assert_eq!(
-            (&root_keys.current, root_keys.retiring.len(), &key.root),
+            (&root_keys.current, root_keys.retiring.len(), &key.root_key_name),
             (expected, 0, expected),
             "{already_updated_nodes}"
         );
@@ -211,12 +210,18 @@ async fn root_key_rotates_once_all_nodes_have_new_key() {
     let (root_keys, key) = run_jobs().await;
     // A newly started node needs the new key, but not the old one.
     let new_keyring = Keyring::from_cell_key(CELL_KEY);
-    assert!(new_keyring.check(Some(&root_keys)).is_err() && new_keyring.open(account(1), &key).await.is_err());
-    assert!(Keyring::from_cell_key([0xab; 32]).open(account(1), &key).await.is_ok());
+    assert!(
+        new_keyring.check_required_root_keys(Some(&root_keys)).is_err()
+            && new_keyring.unwrap_account_key(account(1), &key).await.is_err()
+    );
+    assert!(Keyring::from_cell_key([0xab; 32]).unwrap_account_key(account(1), &key).await.is_ok());
     std::fs::remove_file(file(0)).expect("it was written");
 
     let error = jobs[0].step().await.expect_err("the key is needed").to_string();
-    assert!(error.contains(&new_root.0) && cell.node(0).keyring.check(Some(&root_keys)).is_ok(), "{error}");
+    assert!(
+        error.contains(&new_root.0) && cell.node(0).keyring.check_required_root_keys(Some(&root_keys)).is_ok(),
+        "{error}"
+    );
     assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
 }
 
@@ -232,9 +237,10 @@ async fn old_objects_report_no_encryption_until_rewritten() {
 
     let check = async |expected: Option<ResponseEncryption>| {
         for (key, len) in sizes {
-            let response = get_object::run(cell.node(1), &cell.caller(1), get_request(key)).await.expect("readable");
+            let response =
+                get_object::run(cell.node(1), &cell.root_caller(1), get_request(key)).await.expect("readable");
             assert_eq!(
-                (&response.head.encryption, collect_body(response.body).await),
+                (&response.metadata.encryption, collect_body(response.body).await),
                 (&expected, test_data(len)),
                 "{key}"
             );
@@ -249,7 +255,7 @@ async fn old_objects_report_no_encryption_until_rewritten() {
         assert!(steps < 10, "the encryption pass did not finish");
     }
 
-    check(Some(ResponseEncryption::Account)).await;
+    check(Some(ResponseEncryption::SseS3)).await;
     for ((key, _), before) in sizes.into_iter().zip(before) {
         let after = object(&cell, key).await;
         assert_eq!(Object { layout: before.layout.clone(), encryption: None, ..after }, before);
@@ -259,10 +265,13 @@ async fn old_objects_report_no_encryption_until_rewritten() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cell_with_older_node_accepts_only_unencrypted_writes() {
     let cell = TestCell::start_with_older_node(ENCRYPTION_MIN_FORMAT - 1).await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     assert_eq!(cell.put(0, "k", test_data(100)).await.expect("stored").encryption, None);
     assert_eq!(cell.get(2, "k").await.expect("readable"), test_data(100));
-    let encryption = RequestedEncryption { method: Some(EncryptionMethod::Account), bucket_key: None };
+    let encryption = RequestedEncryption { method: Some(EncryptionMethod::SseS3), bucket_key: None };
     let request = put_object::Request { encryption, ..put_request("k", test_data(5)) };
-    assert!(matches!(put_object::run(cell.node(0), &cell.caller(1), request).await, Err(OpError::NotUpgraded(_))));
+    assert!(matches!(
+        put_object::run(cell.node(0), &cell.root_caller(1), request).await,
+        Err(OpError::UpgradeRequired(_))
+    ));
 }

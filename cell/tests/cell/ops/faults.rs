@@ -1,13 +1,13 @@
 //! Tests how a cell responds to requests after losing nodes, or while its disks are full.
 
 use super::harness::{EXTENT_BYTES, TestCell, test_data};
-use bulkhead_cell_admission::{poison::Quarantine, rates::Limiter};
+use bulkhead_cell_admission::{poison::Quarantine, rates::RateLimiter};
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_index::seal::CellKey;
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
-use bulkhead_cell_ops::{OpError, queues::content::Content, sqs::Sqs};
-use bulkhead_cell_s3::Protection;
-use bulkhead_model::{Limits, NodeId, headers};
+use bulkhead_cell_ops::{OpError, queues::content::MessageContent, sqs::SqsOps};
+use bulkhead_cell_s3::RequestGuards;
+use bulkhead_model::{EffectiveLimits, NodeId, headers};
 use bulkhead_service::auth::Token;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
@@ -21,7 +21,9 @@ async fn retry_until_executed<T, F: Future<Output = Result<T, OpError>>>(call: i
     for _ in 0..100 {
         match call().await {
             Ok(value) => return value,
-            Err(OpError::NotExecuted(_) | OpError::Unknown(_)) => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(OpError::NotExecuted(_) | OpError::OutcomeUnknown(_)) => {
+                tokio::time::sleep(Duration::from_millis(100)).await
+            }
             Err(other) => panic!("{other}"),
         }
     }
@@ -31,7 +33,7 @@ async fn retry_until_executed<T, F: Future<Output = Result<T, OpError>>>(call: i
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_and_reads_continue_after_leader_stops() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let bodies = [test_data(100), test_data(5 << 20)];
     for (n, body) in bodies.iter().enumerate() {
         cell.put(n, &format!("before/{n}"), body.clone()).await.expect("stored");
@@ -42,7 +44,7 @@ async fn writes_and_reads_continue_after_leader_stops() {
     for (n, body) in bodies.iter().enumerate() {
         let survivor = leader + 1 + n;
         let new_key = format!("after/{n}");
-        let caller = cell.caller(1);
+        let caller = cell.root_caller(1);
         retry_until_executed(|| cell.put_as(&caller, survivor, &new_key, body.clone())).await;
         for key in [format!("before/{n}"), new_key] {
             assert!(retry_until_executed(|| cell.get(survivor, &key)).await == *body, "{key} differs");
@@ -51,11 +53,11 @@ async fn writes_and_reads_continue_after_leader_stops() {
 }
 
 /// The S3 API of the first node.
-fn first_node_service(cell: &TestCell) -> bulkhead_cell_s3::Service {
+fn first_node_service(cell: &TestCell) -> bulkhead_cell_s3::S3Service {
     let node = NodeId(1);
     let clock = cell.nodes[0].env.clock.clone();
-    let limiter = Limiter::new(Arc::new(|_| Limits::unlimited()), clock.clone());
-    let protection = Protection { limiter, quarantine: Quarantine::without_persistence(node, clock) };
+    let limiter = RateLimiter::new(Arc::new(|_| EffectiveLimits::unlimited()), clock.clone());
+    let protection = RequestGuards { limiter, quarantine: Quarantine::without_persistence(node, clock) };
     let identity = bulkhead_cell_s3::NodeIdentity {
         cell: "c1".parse().expect("a label"),
         node,
@@ -64,13 +66,13 @@ fn first_node_service(cell: &TestCell) -> bulkhead_cell_s3::Service {
     };
 
     let fleet_key = bulkhead_cell_s3::VoucherKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
-    bulkhead_cell_s3::service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, protection, &identity)
+    bulkhead_cell_s3::build_service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, protection, &identity)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_fail_fast_without_quorum() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     cell.put(0, "before", test_data(100)).await.expect("stored");
     for node in &cell.nodes[1..] {
         node.stop().await;
@@ -84,8 +86,11 @@ async fn requests_fail_fast_without_quorum() {
         cell.get(0, "before")
     );
 
-    assert!(matches!(small, Err(OpError::Unknown(_) | OpError::NotExecuted(_))), "{small:?}");
-    assert!(matches!(large, Err(OpError::NoQuorum | OpError::NotExecuted(_) | OpError::Unknown(_))), "{large:?}");
+    assert!(matches!(small, Err(OpError::OutcomeUnknown(_) | OpError::NotExecuted(_))), "{small:?}");
+    assert!(
+        matches!(large, Err(OpError::NoQuorum | OpError::NotExecuted(_) | OpError::OutcomeUnknown(_))),
+        "{large:?}"
+    );
     assert!(matches!(read, Err(OpError::NotExecuted(_))), "{read:?}");
 
     // A new request is rejected immediately.
@@ -105,13 +110,13 @@ async fn inline_writes_are_rejected_only_while_disks_are_full() {
     const RESERVE_BYTES: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
     let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
     let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     cell.put(0, "before", test_data(100)).await.expect("the disks have free space");
 
     let set_space = async |bytes| {
         disks.iter().for_each(|disk| disk.set_capacity(bytes));
         for n in 0..3 {
-            cell.nodes[n].exchange_reports().await;
+            cell.nodes[n].exchange_peer_status().await;
         }
     };
 
@@ -131,23 +136,23 @@ async fn full_disks_reject_new_messages_and_let_consumers_empty_the_queue() {
     const RESERVE_BYTES: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
     let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
     let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
-    let callers = [1; 3].map(|account| cell.caller(account));
+    let callers = [1; 3].map(|account| cell.root_caller(account));
     let sqs_for_caller =
-        async |n: usize| Sqs::new(cell.node(0), &callers[n], "sqs:*").await.expect("the cell has queues");
-    let message = || vec![Ok((Content { body: "work".into(), ..Content::default() }, None))];
-    sqs_for_caller(0).await.create("jobs", &Vec::new(), &Vec::new()).await.expect("a new name");
-    sqs_for_caller(1).await.send("jobs", message()).await.expect("the disks have free space");
+        async |n: usize| SqsOps::new(cell.node(0), &callers[n], "sqs:*").await.expect("the cell has queues");
+    let message = || vec![Ok((MessageContent { body: "work".into(), ..MessageContent::default() }, None))];
+    sqs_for_caller(0).await.create_queue("jobs", &Vec::new(), &Vec::new()).await.expect("a new name");
+    sqs_for_caller(1).await.send_messages("jobs", message()).await.expect("the disks have free space");
 
     disks.iter().for_each(|disk| disk.set_capacity(RESERVE_BYTES - 1));
-    cell.nodes[0].exchange_reports().await;
-    sqs_for_caller(1).await.send("jobs", message()).await.expect("a retry gets the recorded outcome");
+    cell.nodes[0].exchange_peer_status().await;
+    sqs_for_caller(1).await.send_messages("jobs", message()).await.expect("a retry gets the recorded outcome");
 
     let sqs = sqs_for_caller(2).await;
-    assert!(matches!(sqs.send("jobs", message()).await, Err(OpError::DiskFull)));
-    let received = sqs.receive("jobs", 10, Some(0), None, Duration::ZERO).await.expect("receives continue");
-    let handles = received.into_iter().map(|message| Ok(message.handle)).collect();
-    assert!(matches!(sqs.delete("jobs", handles).await.as_deref(), Ok([Ok(())])));
-    assert!(sqs.receive("jobs", 10, None, None, Duration::ZERO).await.expect("receives continue").is_empty());
+    assert!(matches!(sqs.send_messages("jobs", message()).await, Err(OpError::DiskFull)));
+    let received = sqs.receive_messages("jobs", 10, Some(0), None, Duration::ZERO).await.expect("receives continue");
+    let handles = received.into_iter().map(|message| Ok(message.receipt_handle)).collect();
+    assert!(matches!(sqs.delete_messages("jobs", handles).await.as_deref(), Ok([Ok(())])));
+    assert!(sqs.receive_messages("jobs", 10, None, None, Duration::ZERO).await.expect("receives continue").is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,12 +160,12 @@ async fn writes_continue_with_one_full_disk_and_stop_with_two() {
     const RESERVE_BYTES: u64 = DISK_RESERVE_BYTES + EXTENT_BYTES;
     let disks: Vec<_> = (0..3).map(|n| FaultyDisk::new(n, RESERVE_BYTES)).collect();
     let cell = TestCell::start_with_disks(|n, _| Arc::new(disks[n as usize - 1].clone())).await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     for (full_disks, is_rejected) in [(1, false), (2, true), (0, false)] {
         for (n, disk) in disks.iter().enumerate() {
             disk.set_capacity(if n < full_disks { RESERVE_BYTES - 1 } else { RESERVE_BYTES });
         }
-        cell.nodes[2].exchange_reports().await;
+        cell.nodes[2].exchange_peer_status().await;
         let result = cell.put(2, "k", test_data(100)).await.map(|_| ());
         assert_eq!(matches!(result, Err(OpError::DiskFull)), is_rejected, "with {full_disks} full: {result:?}");
         assert_eq!(result.is_ok(), !is_rejected, "with {full_disks} full: {result:?}");

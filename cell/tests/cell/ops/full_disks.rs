@@ -25,13 +25,13 @@ const ROUNDS: usize = 4;
 async fn scattered_deletes_free_space_on_disks_85_percent_full() {
     let disk = |node| Arc::new(FaultyDisk::new(node, DISK_RESERVE_BYTES + EXTENT_BYTES + USABLE_BYTES));
     let cell = TestCell::start_with_extents(EXTENT_BYTES, |node, _| disk(node)).await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     cell.nodes.iter().for_each(|node| drop(start_maintenance_jobs(node)));
 
     let mut keys = Vec::new();
     let source = test_data(2 * OBJECT_BYTES);
     let body = |key: usize| source.slice(key..key + OBJECT_BYTES);
-    let live_bytes = || cell.node(0).chunks.local().disks()[0].live_bytes();
+    let live_bytes = || cell.node(0).chunks.local_store().disks()[0].live_bytes();
     while live_bytes() < USABLE_BYTES * FILLED_PERCENT_MAX / 100 {
         cell.put(0, &keys.len().to_string(), body(keys.len())).await.expect("the disks have free space");
         keys.push(keys.len());
@@ -41,16 +41,16 @@ async fn scattered_deletes_free_space_on_disks_85_percent_full() {
         let replaced_indexes: Vec<_> = (round * STRIDE / ROUNDS..keys.len()).step_by(STRIDE).collect();
         for &index in &replaced_indexes {
             let request = delete_request(&keys[index].to_string(), Default::default());
-            delete_object::run(cell.node(0), &cell.caller(1), request).await.expect("deleted");
+            delete_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("deleted");
         }
 
         // Close the upload epoch, because chunks are freed only after the epoch in which they were written is closed.
-        cell.node(0).index.rotate_epoch(cell.caller(1).deadline).await.expect("a leader");
+        cell.node(0).index.rotate_upload_epoch(cell.root_caller(1).deadline).await.expect("a leader");
         for node in &cell.nodes {
             let required_free_bytes =
                 DISK_RESERVE_BYTES + 3 * EXTENT_BYTES + (replaced_indexes.len() * OBJECT_BYTES) as u64;
             wait_until("compaction makes room", node, || {
-                node.context.chunks.local().stats().free_bytes >= Some(required_free_bytes)
+                node.context.chunks.local_store().stats().free_bytes >= Some(required_free_bytes)
             })
             .await;
         }

@@ -12,10 +12,10 @@ use bulkhead_cell_chunks::{
     peer,
 };
 use bulkhead_cell_index::{
-    apply::Index,
-    command::{Command, Condition, DeleteObject, EtagMatch},
+    apply::IndexStateMachine,
+    command::{Command, DeleteObject, EtagMatch, WriteCondition},
     format::NEWEST,
-    index::{IndexHandle, RequestOrigin},
+    index::{IndexHandle, RequestMetadata},
     record::Account,
     testing::account,
 };
@@ -31,13 +31,15 @@ use bulkhead_model::{
         error::ApiError,
     },
     blueprint::Redundancy,
-    erasure::Erasure,
+    erasure::ErasureConfig,
 };
-use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
+use bulkhead_raft_store::{
+    ApplyOutput, Replica, ReplicaConfig, StateColumnFamily, StateMachine, StateReader, StoreError,
+};
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, Endpoints},
+    client::{Client, FailoverClient},
 };
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -80,12 +82,12 @@ pub struct TestNode {
 
 /// An index that reports `format` as the newest format that it can read.
 struct FormatLimitedIndex {
-    index: Index,
+    index: IndexStateMachine,
     format: u8,
 }
 
-impl Machine for FormatLimitedIndex {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for FormatLimitedIndex {
+    fn families(&self) -> &'static [StateColumnFamily] {
         self.index.families()
     }
 
@@ -93,7 +95,7 @@ impl Machine for FormatLimitedIndex {
         self.format
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.index.apply(view, command)
     }
 }
@@ -128,7 +130,7 @@ impl TestCell {
     }
 
     /// A cell with one node for each shard, and small chunks.
-    pub async fn start_coded(erasure: Erasure) -> Self {
+    pub async fn start_coded(erasure: ErasureConfig) -> Self {
         Self::start_with_options(erasure.scheme.total_shards() as u64, NEWEST, 2 << 20, Some(erasure), real_disk).await
     }
 
@@ -136,7 +138,7 @@ impl TestCell {
         node_count: u64,
         format: u8,
         extent_bytes: u64,
-        erasure: Option<Erasure>,
+        erasure: Option<ErasureConfig>,
         disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
     ) -> Self {
         let mut blueprint = Blueprint::parse(BLUEPRINT).expect("the dev blueprint is valid");
@@ -155,7 +157,7 @@ impl TestCell {
         }
 
         let members: Vec<_> = nodes.iter().map(|node| node.member.clone()).collect();
-        nodes[0].replica.form(&members).await.expect("fresh nodes form a group");
+        nodes[0].replica.form_group(&members).await.expect("fresh nodes form a group");
         for node in &nodes {
             node.context.chunks.set_topology(Topology::new(members.clone()));
         }
@@ -174,7 +176,7 @@ impl TestCell {
     }
 
     /// Returns the root user of account `n` as a caller, with a new request id.
-    pub fn caller(&self, n: u64) -> Caller {
+    pub fn root_caller(&self, n: u64) -> Caller {
         let request = RequestId(self.env.rng.u128());
         let deadline = self.env.clock.now() + TIMEOUT;
         Caller::internal(account(n), Requester::root(account(n)), request, deadline)
@@ -186,14 +188,14 @@ impl TestCell {
     }
 
     /// Creates a bucket of the first account.
-    pub async fn bucket(&self, name: &str) {
-        let request = create_bucket::Request { bucket: name.into(), location: None, changes: Vec::new() };
-        create_bucket::run(self.node(0), &self.caller(1), request).await.expect("a new bucket");
+    pub async fn create_bucket(&self, name: &str) {
+        let request = create_bucket::Request { bucket: name.into(), location: None, initial_settings: Vec::new() };
+        create_bucket::run(self.node(0), &self.root_caller(1), request).await.expect("a new bucket");
     }
 
     /// Puts an object through node `n`.
     pub async fn put(&self, n: usize, key: &str, body: Bytes) -> Result<put_object::Response, OpError> {
-        self.put_as(&self.caller(1), n, key, body).await
+        self.put_as(&self.root_caller(1), n, key, body).await
     }
 
     /// Puts an object through node `n`, under the caller's request id.
@@ -209,7 +211,7 @@ impl TestCell {
 
     /// Reads an object through node `n`.
     pub async fn get(&self, n: usize, key: &str) -> Result<Bytes, OpError> {
-        let response = get_object::run(self.node(n), &self.caller(1), get_request(key)).await?;
+        let response = get_object::run(self.node(n), &self.root_caller(1), get_request(key)).await?;
         let body = collect_body(response.body).await;
         assert_eq!(body.len() as u64, response.len);
         Ok(body)
@@ -217,9 +219,9 @@ impl TestCell {
 
     async fn wait_ready(&self, format: u8) {
         let deadline = self.env.clock.now() + TIMEOUT;
-        while !self.nodes.iter().all(|node| node.replica.status().ready && node.format_version() == format) {
+        while !self.nodes.iter().all(|node| node.replica.status().is_ready && node.format_version() == format) {
             // Exchanging reports now lets the nodes agree on a data format sooner.
-            futures::future::join_all(self.nodes.iter().map(TestNode::exchange_reports)).await;
+            futures::future::join_all(self.nodes.iter().map(TestNode::exchange_peer_status)).await;
             assert!(self.env.clock.now() < deadline, "the cell is not ready");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -230,7 +232,7 @@ impl TestCell {
             Account { display_name: format!("{account}"), email: format!("{account}@example.org"), epoch: Epoch(1) };
         let command = Command::PutAccount { account, record };
         let deadline = self.env.clock.now() + TIMEOUT;
-        let outcome = self.node(0).index.execute(RequestOrigin::default(), command, deadline).await;
+        let outcome = self.node(0).index.execute(RequestMetadata::default(), command, deadline).await;
         outcome.expect("executed").expect("a new account");
     }
 }
@@ -255,7 +257,7 @@ impl TestNode {
 
         let config = ReplicaConfig {
             dir: data_dir.join("index"),
-            node,
+            node_id: node,
             az: az.clone(),
             peer_address: peer,
             cache_bytes: sizes.index_cache_bytes,
@@ -265,24 +267,24 @@ impl TestNode {
             transport_security: Default::default(),
         };
 
-        let index = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+        let index = IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
         let machine = Arc::new(FormatLimitedIndex { index, format });
         let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh replica");
         let config = bulkhead_cell::node::chunk_store_config(node, sizes);
         let peer_client = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
         let chunks = ChunkStore::open(config, disk, Arc::new(peer_client), env.clone()).await.expect("fresh");
-        replica.add_report_part(Arc::new(chunks.clone()));
+        replica.add_peer_status_exchange(Arc::new(chunks.clone()));
 
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
-        let endpoints = Endpoints::new(Client::new(Some(&token), None), &[control_plane_address]);
-        let name_client = names::NameClient::new(endpoints, env.clock.clone());
+        let endpoints = FailoverClient::new(Client::new(Some(&token), None), &[control_plane_address]);
+        let name_client = names::ControlPlaneClient::new(endpoints, env.clock.clone());
         let chunk_routes = peer::routes(chunks.clone(), env.clock.clone(), Arc::new([token]));
         serve(&env, listener, replica.peer_api().merge(chunk_routes));
 
         let keyring = Keyring::from_cell_key(CELL_KEY);
-        replica.add_report_part(Arc::new(keyring.clone()));
+        replica.add_peer_status_exchange(Arc::new(keyring.clone()));
         let context = NodeContext::new(index, chunks, name_client, keyring, env.clone(), sizes);
-        Self { context, env, member: Member { node, az, peer }, replica }
+        Self { context, env, member: Member { node, az, peer_address: peer }, replica }
     }
 
     /// Tells the node to place chunks on `nodes`.
@@ -292,12 +294,12 @@ impl TestNode {
 
     /// The newest format that all nodes of the group read.
     pub fn format_version(&self) -> u8 {
-        self.replica.version()
+        self.replica.format_version()
     }
 
     /// Exchanges status reports with the other nodes now. A running node does this once a second.
-    pub async fn exchange_reports(&self) {
-        self.replica.report_now().await;
+    pub async fn exchange_peer_status(&self) {
+        self.replica.exchange_status_now().await;
     }
 
     /// Returns whether this node is the leader.
@@ -364,7 +366,7 @@ async fn release_name(
 }
 
 fn serve(env: &Env, listener: TcpListener, api: Router) {
-    let stopping = env.tasks.stopping();
+    let stopping = env.tasks.stop_token();
     env.tasks.spawn("test server", async move {
         tokio::select! {
             result = axum::serve(listener, api) => result.expect("the listener works"),
@@ -382,23 +384,24 @@ pub async fn collect_body(body: bulkhead_cell_ops::download_body::ReadStream) ->
     body.try_collect::<Vec<Bytes>>().await.expect("readable to the end").concat().into()
 }
 
-/// A PUT into the bucket `bucket`.
+/// A PUT into the bucket `create_bucket`.
 pub fn put_request(key: &str, body: Bytes) -> put_object::Request {
     put_object::Request::new("bucket".into(), key.into(), Body::from_bytes(body))
 }
 
-/// A GET from the bucket `bucket`.
+/// A GET from the bucket `create_bucket`.
 pub fn get_request(key: &str) -> get_object::Request {
     get_object::Request { bucket: "bucket".into(), key: key.into(), ..Default::default() }
 }
 
-/// A DELETE of the current object in the bucket `bucket`.
-pub fn delete_request(key: &str, condition: Condition) -> delete_object::Request {
-    let object = DeleteObject { key: key.into(), version: None, condition, modified: None, len: None };
+/// A DELETE of the current object in the bucket `create_bucket`.
+pub fn delete_request(key: &str, condition: WriteCondition) -> delete_object::Request {
+    let object =
+        DeleteObject { key: key.into(), version: None, condition, if_match_modified_at: None, if_match_size: None };
     delete_object::Request { bucket: "bucket".into(), object, bypass_governance: false }
 }
 
 /// Returns a precondition that requires the key not to exist.
-pub fn if_absent() -> Condition {
-    Condition { if_match: None, if_none_match: Some(EtagMatch::Any) }
+pub fn if_absent() -> WriteCondition {
+    WriteCondition { if_match: None, if_none_match: Some(EtagMatch::Any) }
 }

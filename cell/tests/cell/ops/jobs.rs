@@ -4,7 +4,7 @@ use super::harness::{TestCell, TestNode, delete_request, test_data, wait_until};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
-    Context, Job as _, census::Census, compact::Compaction, pace::TenantLoad, repair::Repair, stats::JobStats,
+    Job as _, JobContext, census::Census, compact::Compaction, pace::TenantLoad, repair::Repair, stats::JobStats,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
 use bulkhead_service::settings::LiveSettings;
@@ -18,7 +18,7 @@ fn object_len(cell: &TestCell) -> usize {
 }
 
 /// Returns the context for a node's jobs, with no grace period, so that unreferenced chunks are freed at once.
-pub fn context(node: &TestNode) -> Context {
+pub fn context(node: &TestNode) -> JobContext {
     let stats = Arc::<JobStats>::default();
     let cell = &node.context;
     let env = node.env.clone();
@@ -27,7 +27,7 @@ pub fn context(node: &TestNode) -> Context {
     let tenant_load = TenantLoad::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
     let settings = LiveSettings::default();
     let grace = Duration::ZERO;
-    Context { index, chunks, stats, tenant_load, settings, env, grace }
+    JobContext { index, chunks, stats, tenant_load, settings, env, grace_period: grace }
 }
 
 /// Starts the census (which compares a node's chunks with the index), repair and compaction jobs on a node.
@@ -42,13 +42,13 @@ pub fn start_maintenance_jobs(node: &TestNode) -> Arc<JobStats> {
 }
 
 fn stored_chunks(node: &TestNode) -> Vec<ChunkId> {
-    node.context.chunks.local().list_page(None, 1_000)
+    node.context.chunks.local_store().list_page(None, 1_000)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_copies_are_detected_and_repaired() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     for n in 0..3 {
         cell.put(n, &format!("object/{n}"), test_data(object_len(&cell) + n)).await.expect("stored");
     }
@@ -58,14 +58,14 @@ async fn lost_copies_are_detected_and_repaired() {
 
     // Node 1 loses all its chunks. Node 2 loses one chunk, which then has only one copy.
     let all_chunks = stored_chunks(&cell.nodes[0]);
-    cell.nodes[0].context.chunks.local().free(&all_chunks);
-    cell.nodes[1].context.chunks.local().free(&all_chunks[..1]);
+    cell.nodes[0].context.chunks.local_store().free_chunks(&all_chunks);
+    cell.nodes[1].context.chunks.local_store().free_chunks(&all_chunks[..1]);
 
     // Start the other nodes' jobs later, because those nodes may still have some of these copies queued for repair, and
     // node 1 must be shown to repair itself.
     let stats = start_maintenance_jobs(&cell.nodes[0]);
     wait_until("the first node has repaired itself", &cell.nodes[0], || {
-        stored_chunks(&cell.nodes[0]) == all_chunks && stats.snapshot().repair.copies >= 9
+        stored_chunks(&cell.nodes[0]) == all_chunks && stats.snapshot().repair.copies_repaired >= 9
     })
     .await;
 
@@ -83,7 +83,7 @@ async fn lost_copies_are_detected_and_repaired() {
     assert_eq!(stats.snapshot().freed.bytes, 0);
     for chunk in all_chunks {
         let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
-        let health = cell.nodes[0].context.chunks.local().verify(chunk, deadline).await;
+        let health = cell.nodes[0].context.chunks.local_store().verify(chunk, deadline).await;
         assert!(matches!(health, Ok(bulkhead_cell_chunks::CopyHealth::Intact { .. })), "{chunk}: {health:?}");
     }
 }
@@ -91,7 +91,7 @@ async fn lost_copies_are_detected_and_repaired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     cell.put(0, "object", test_data(object_len(&cell) * 2)).await.expect("stored");
     for node in &cell.nodes {
         wait_until("all copies are made", node, || stored_chunks(node).len() == 5).await;
@@ -99,15 +99,15 @@ async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
 
     let cx = context(&cell.nodes[0]);
     let all_chunks = stored_chunks(&cell.nodes[0]);
-    cx.chunks.local().free(&all_chunks);
-    cell.nodes[1].context.chunks.local().free(&all_chunks[3..4]);
+    cx.chunks.local_store().free_chunks(&all_chunks);
+    cell.nodes[1].context.chunks.local_store().free_chunks(&all_chunks[3..4]);
 
     let mut census = Census::new(cx.clone(), TIMEOUT).with_queue_max(0);
     for _ in 0..3 {
         census.step().await.expect("the index is readable");
     }
 
-    assert_eq!(cx.chunks.repair_queue().list().iter().map(|copy| copy.chunk).collect::<Vec<_>>(), [all_chunks[3]]);
+    assert_eq!(cx.chunks.repair_queue().list().iter().map(|copy| copy.chunk_id).collect::<Vec<_>>(), [all_chunks[3]]);
     Repair::new(cx.clone(), None).step().await.expect("repaired");
     let remaining_bytes = cx.stats.repair_estimate(&cx.chunks, cx.env.clock.now()).bytes_left.expect("counted");
     assert_eq!(remaining_bytes / u64::from(cell.nodes[0].context.chunking.chunk_bytes), 4);
@@ -120,7 +120,7 @@ async fn throttled_census_counts_missing_bytes_and_queues_single_copy_chunks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_deleted_and_uncommitted_chunks_are_freed() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
     for key in ["kept", "deleted"] {
         cell.put(0, key, test_data(object_len(&cell))).await.expect("stored");
@@ -129,14 +129,14 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
     // Start two uploads: one is abandoned, and the other stays in progress.
     let index = &cell.nodes[0].context.index;
     let [abandoned_lease, slow_lease] =
-        [index.lease_blob(deadline).await, index.lease_blob(deadline).await].map(|lease| lease.expect("open"));
+        [index.lease_blob_id(deadline).await, index.lease_blob_id(deadline).await].map(|lease| lease.expect("open"));
     for lease in [&abandoned_lease, &slow_lease] {
         let chunk = ChunkId { blob: lease.blob().into(), index: 0 };
         cell.nodes[0].context.chunks.put(chunk, account(1), test_data(1_000), deadline).await.expect("stored");
     }
 
     drop(abandoned_lease);
-    let caller: Caller = cell.caller(1);
+    let caller: Caller = cell.root_caller(1);
     let request = delete_request("deleted", Default::default());
     delete_object::run(cell.node(1), &caller, request).await.expect("deleted");
     for node in &cell.nodes {
@@ -146,14 +146,14 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
 
     // All chunks belong to one epoch, which the slow upload keeps open.
     for _ in 0..2 {
-        index.rotate_epoch(deadline).await.expect("a leader");
+        index.rotate_upload_epoch(deadline).await.expect("a leader");
     }
 
-    let view = index.read(deadline).await.expect("a leader");
-    assert!(view.is_epoch_open(slow_lease.blob().epoch).expect("readable"));
+    let view = index.linearizable_view(deadline).await.expect("a leader");
+    assert!(view.is_upload_epoch_open(slow_lease.blob().epoch).expect("readable"));
     assert!(cell.nodes.iter().all(|node| stored_chunks(node).len() == 8));
     drop(slow_lease);
-    index.rotate_epoch(deadline).await.expect("a leader");
+    index.rotate_upload_epoch(deadline).await.expect("a leader");
     for node in &cell.nodes {
         wait_until("garbage is freed", node, || stored_chunks(node).len() == 3).await;
     }
@@ -164,7 +164,7 @@ async fn only_deleted_and_uncommitted_chunks_are_freed() {
 async fn repair_finds_last_copy_at_its_location_before_topology_change() {
     let cell = TestCell::start_with_nodes(4).await;
     cell.nodes.iter().for_each(|node| node.set_topology(&cell.nodes[..3]));
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     for n in 0..4 {
         cell.put(n, &format!("object/{n}"), test_data(object_len(&cell))).await.expect("stored");
     }
@@ -178,7 +178,7 @@ async fn repair_finds_last_copy_at_its_location_before_topology_change() {
         stored_chunks(node_1).into_iter().filter(|chunk| !node_1.context.chunks.is_placed_here(*chunk)).collect();
     assert!(!moved_chunks.is_empty());
     for node in [node_2, node_3] {
-        node.context.chunks.local().free(&moved_chunks);
+        node.context.chunks.local_store().free_chunks(&moved_chunks);
     }
 
     cell.nodes.iter().for_each(|node| drop(start_maintenance_jobs(node)));
@@ -201,7 +201,7 @@ async fn relocated_copies_are_freed_once_new_node_has_them() {
         node.set_topology(&cell.nodes[..3]);
     }
 
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     for n in 0..object_count {
         cell.put(n, &format!("object/{n}"), test_data(object_len(&cell))).await.expect("stored");
     }
@@ -229,8 +229,8 @@ async fn relocated_copies_are_freed_once_new_node_has_them() {
     let stats: Vec<_> = cell.nodes.iter().map(start_maintenance_jobs).collect();
     wait_until("the copies are on node 4", node_4, || stored_chunks(node_4) == moving_chunks).await;
     wait_until("the copies are gone from node 1", node_1, || stored_chunks(node_1) == staying_chunks).await;
-    wait_until("their space is freed", node_1, || stats[0].snapshot().removal_stats.extents > 0).await;
-    assert_eq!(stats[0].snapshot().removal_stats.rescued_records, 0);
+    wait_until("their space is freed", node_1, || stats[0].snapshot().trash_removal.extents > 0).await;
+    assert_eq!(stats[0].snapshot().trash_removal.reinstated_records, 0);
     for node in [node_2, node_3] {
         assert_eq!(stored_chunks(node), all_chunks);
     }

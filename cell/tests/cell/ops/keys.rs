@@ -2,7 +2,8 @@
 
 use super::harness::{TestCell, wait_until};
 use bulkhead_cell_index::{
-    command::Command, format::NEWEST, identity::KeyUse, index::RequestOrigin, seal::CellKey, testing::account,
+    command::Command, format::NEWEST, identity::AccessKeyLastUse, index::RequestMetadata, seal::CellKey,
+    testing::account,
 };
 use bulkhead_cell_limits::KEY_USE_RESOLUTION;
 use bulkhead_model::{AccessKeyId, Timestamp};
@@ -15,27 +16,29 @@ async fn last_key_use_is_recorded_hourly_until_key_is_deleted() {
     let env = &cell.nodes[0].env;
 
     // The Raft group accepts this command only after all nodes have reported that they can read its format.
-    wait_until("the group's format is raised", &cell.nodes[0], || node.index.replica().version() >= NEWEST).await;
+    wait_until("the group's format is raised", &cell.nodes[0], || node.index.replica().format_version() >= NEWEST)
+        .await;
     let execute = async |command| {
         let deadline = env.clock.now() + Duration::from_secs(60);
-        node.index.execute(RequestOrigin::default(), command, deadline).await.expect("a majority").expect("valid");
+        node.index.execute(RequestMetadata::default(), command, deadline).await.expect("a majority").expect("valid");
     };
 
     let last_use_time = async |key: &AccessKeyId| {
-        let view = cell.node(1).index.read(env.clock.now() + Duration::from_secs(60)).await.expect("a majority");
-        view.key_use(key).expect("readable").map(|last_use| last_use.time)
+        let view =
+            cell.node(1).index.linearizable_view(env.clock.now() + Duration::from_secs(60)).await.expect("a majority");
+        view.access_key_last_use(key).expect("readable").map(|last_use| last_use.used_at)
     };
 
     let [known_key, unknown_key] =
         ["AKIAIOSFODNN7EXAMPLE", "AKIAOTHEROTHEROTHER0"].map(|key| key.parse().expect("a key id"));
-    let credential = CellKey::new([7; 32]).seal(&env.rng, account(1), &known_key, "secret");
+    let credential = CellKey::new([7; 32]).encrypt_secret(&env.rng, account(1), &known_key, "secret");
     execute(Command::PutCredential { key: known_key.clone(), credential }).await;
 
     let hour = |hours: u32| Timestamp(1_000_000).plus(KEY_USE_RESOLUTION * hours);
     let within_first_hour = Timestamp(hour(0).0 + 1);
     for (used_at, expected) in [(hour(0), hour(0)), (within_first_hour, hour(0)), (hour(1), hour(1))] {
         for key in [&known_key, &unknown_key] {
-            node.key_uses.record_use(key, KeyUse { time: used_at, region: "here".into(), service: "s3".into() });
+            node.key_uses.record_use(key, AccessKeyLastUse { used_at, region: "here".into(), service: "s3".into() });
         }
         node.key_uses.flush(&node.index, env).await;
         assert_eq!((last_use_time(&known_key).await, last_use_time(&unknown_key).await), (Some(expected), None));

@@ -6,7 +6,7 @@ use bulkhead_cell_ops::list_objects::{self, Request};
 #[tokio::test(flavor = "multi_thread")]
 async fn concatenated_pages_equal_full_listing() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let keys = ["a", "b/1", "b/2", "b/c/3", "b0", "c/", "c/1", "d", "é"];
     for (n, key) in keys.iter().enumerate() {
         cell.put(n, key, test_data(n)).await.expect("stored");
@@ -17,8 +17,8 @@ async fn concatenated_pages_equal_full_listing() {
             bucket: "bucket".into(),
             prefix: prefix.into(),
             delimiter: delimiter.map(str::to_owned),
-            after: None,
-            max,
+            start_after: None,
+            entries_max: max,
         };
 
         let cell = &cell;
@@ -26,12 +26,12 @@ async fn concatenated_pages_equal_full_listing() {
             let mut entries = vec![];
             for page in 0.. {
                 let listing =
-                    list_objects::run(cell.node(page), &cell.caller(1), request.clone()).await.expect("listed");
-                assert!(listing.objects.len() + listing.prefixes.len() <= max);
+                    list_objects::run(cell.node(page), &cell.root_caller(1), request.clone()).await.expect("listed");
+                assert!(listing.objects.len() + listing.common_prefixes.len() <= max);
                 entries.extend(listing.objects.into_iter().map(|object| object.key));
-                entries.extend(listing.prefixes);
-                match listing.next {
-                    Some(next) => request.after = Some(next),
+                entries.extend(listing.common_prefixes);
+                match listing.next_marker {
+                    Some(next) => request.start_after = Some(next),
                     None => break,
                 }
             }

@@ -2,18 +2,18 @@
 
 use super::harness::TestCell;
 use bulkhead_cell_index::{
-    logging::{KeyFormat, Logging},
+    logging::{LogKeyFormat, LoggingConfig},
     testing::account,
 };
 use bulkhead_cell_jobs::{Job as _, log_delivery::LogDelivery};
-use bulkhead_cell_ops::journal::{Journals, access::AccessEntry};
+use bulkhead_cell_ops::journal::{Journals, access::AccessLogEntry};
 use bulkhead_model::Timestamp;
 use std::{sync::Arc, time::Duration};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn access_logs_are_delivered_once_to_owner_despite_crashes() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let dir = tempfile::tempdir().expect("a directory");
     let open_journals = || Arc::new(Journals::new(dir.path(), &[7; 32]));
     let journals = open_journals();
@@ -23,12 +23,17 @@ async fn access_logs_are_delivered_once_to_owner_despite_crashes() {
         (1, "bucket", None, "first"),
         (1, "deleted", None, "dropped"),
         (2, "bucket", None, "of a former owner"),
-        (1, "bucket", Some(KeyFormat::ByEventTime), "partitioned"),
+        (1, "bucket", Some(LogKeyFormat::ByEventTime), "partitioned"),
         (1, "bucket", None, "second"),
     ] {
-        let logging = Logging { target: target.into(), prefix: "p/".into(), key_format };
-        let entry =
-            AccessEntry { at: timestamp, owner: account(owner), bucket: "source".into(), logging, line: line.into() };
+        let logging = LoggingConfig { target_bucket: target.into(), prefix: "p/".into(), key_format };
+        let entry = AccessLogEntry {
+            at: timestamp,
+            owner: account(owner),
+            bucket: "source".into(),
+            logging,
+            line: line.into(),
+        };
         journals.access_logs.journal.append(timestamp, &entry);
     }
 
@@ -46,6 +51,6 @@ async fn access_logs_are_delivered_once_to_owner_despite_crashes() {
         assert_eq!(cell.get(1, &key).await.expect("delivered"), lines);
     }
 
-    let view = cell.node(0).index.read(cell.nodes[0].env.clock.now() + Duration::from_secs(60)).await;
+    let view = cell.node(0).index.linearizable_view(cell.nodes[0].env.clock.now() + Duration::from_secs(60)).await;
     assert_eq!(view.expect("a majority").cell_usage().expect("readable").objects, 2);
 }

@@ -2,15 +2,15 @@
 
 use super::harness::{TestCell, collect_body, get_request, put_request, test_data};
 use bulkhead_cell_index::{
-    command::{Condition, Rejection},
-    hasher::Hasher,
+    command::{Rejection, WriteCondition},
+    hasher::ChecksumHasher,
     record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, Etag, UploadId},
 };
 use bulkhead_cell_ops::{
     OpError, abort_multipart_upload,
     body::Body,
     complete_multipart_upload::{self, RequestedPart},
-    copy_object::Source,
+    copy_object::SourceObject,
     create_multipart_upload, get_object, list_multipart_uploads, list_parts, put_object, upload_part, upload_part_copy,
 };
 use bytes::Bytes;
@@ -23,13 +23,13 @@ async fn create(cell: &TestCell, algorithm: Option<ChecksumAlgorithm>) -> Upload
         bucket: "bucket".into(),
         key: "big".into(),
         headers: ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() },
-        algorithm,
-        kind: None,
+        checksum_algorithm: algorithm,
+        checksum_kind: None,
         attributes: Default::default(),
         encryption: Default::default(),
     };
 
-    create_multipart_upload::run(cell.node(0), &cell.caller(1), request).await.expect("created").upload
+    create_multipart_upload::run(cell.node(0), &cell.root_caller(1), request).await.expect("created").upload_id
 }
 
 async fn upload(cell: &TestCell, upload: UploadId, number: u16, body: Bytes) -> Result<Etag, OpError> {
@@ -37,13 +37,13 @@ async fn upload(cell: &TestCell, upload: UploadId, number: u16, body: Bytes) -> 
     let request = upload_part::Request {
         bucket: "bucket".into(),
         key: "big".into(),
-        upload,
-        number,
+        upload_id: upload,
+        part_number: number,
         body,
         encryption: Default::default(),
     };
 
-    upload_part::run(cell.node(number.into()), &cell.caller(1), request).await.map(|part| part.etag)
+    upload_part::run(cell.node(number.into()), &cell.root_caller(1), request).await.map(|part| part.etag)
 }
 
 async fn complete(
@@ -55,24 +55,24 @@ async fn complete(
     let request = complete_multipart_upload::Request {
         bucket: "bucket".into(),
         key: "big".into(),
-        upload,
+        upload_id: upload,
         parts: parts.iter().map(to_requested_part).collect(),
-        condition: Condition::default(),
+        condition: WriteCondition::default(),
         checksum: None,
-        kind: None,
-        len: None,
+        checksum_kind: None,
+        expected_len: None,
         encryption: Default::default(),
     };
 
-    complete_multipart_upload::run(cell.node(1), &cell.caller(1), request).await
+    complete_multipart_upload::run(cell.node(1), &cell.root_caller(1), request).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_and_copied_parts_become_one_object() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let source = test_data(12 * MIB);
-    put_object::run(cell.node(0), &cell.caller(1), put_request("source", source.clone())).await.expect("stored");
+    put_object::run(cell.node(0), &cell.root_caller(1), put_request("source", source.clone())).await.expect("stored");
 
     let id = create(&cell, Some(CRC)).await;
     let first_etag = upload(&cell, id, 1, test_data(5 * MIB + 1)).await.expect("stored");
@@ -81,34 +81,34 @@ async fn parts_and_copied_parts_become_one_object() {
     let last_etag = upload(&cell, id, 7, test_data(10)).await.expect("put again");
     let range = (MIB as u64 + 5, 7 * MIB as u64);
     let request = upload_part_copy::Request {
-        source: Source { bucket: "bucket".into(), key: "source".into(), ..Default::default() },
-        range: Some(range),
+        source: SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() },
+        source_range: Some(range),
         bucket: "bucket".into(),
         key: "big".into(),
-        upload: id,
-        number: 4,
+        upload_id: id,
+        part_number: 4,
         encryption: Default::default(),
     };
 
-    let copied_etag = upload_part_copy::run(cell.node(2), &cell.caller(1), request).await.expect("copied").0.etag;
+    let copied_etag = upload_part_copy::run(cell.node(2), &cell.root_caller(1), request).await.expect("copied").0.etag;
 
     let request = list_parts::Request {
         bucket: "bucket".into(),
         key: "big".into(),
-        upload: id,
-        after: 1,
-        max: 1,
+        upload_id: id,
+        start_after: 1,
+        entries_max: 1,
         customer_key: None,
     };
 
-    let page = list_parts::run(cell.node(0), &cell.caller(1), request).await.expect("listed");
-    assert_eq!((page.parts[0].number, page.parts[0].etag, page.next), (4, copied_etag, Some(4)));
+    let page = list_parts::run(cell.node(0), &cell.root_caller(1), request).await.expect("listed");
+    assert_eq!((page.parts[0].number, page.parts[0].etag, page.next_marker), (4, copied_etag, Some(4)));
 
     let completion =
         complete(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)]).await.expect("completed");
     let middle = source.slice(range.0 as usize..=range.1 as usize);
     let expected_body = [test_data(5 * MIB + 1), middle.clone(), test_data(10)].concat();
-    let mut hasher = Hasher::new(CRC);
+    let mut hasher = ChecksumHasher::new(CRC);
     hasher.update(&expected_body);
     assert_eq!((completion.len, completion.etag.parts), (expected_body.len() as u64, Some(3)));
 
@@ -117,9 +117,9 @@ async fn parts_and_copied_parts_become_one_object() {
     assert!(cell.get(2, "big").await.expect("there") == expected_body);
 
     let request = get_object::Request { part_number: Some(4), ..get_request("big") };
-    let part = get_object::run(cell.node(0), &cell.caller(1), request).await.expect("there");
-    assert_eq!((part.head.parts, part.len), (Some(3), middle.len() as u64));
-    assert_eq!(part.head.headers.content_type.as_deref(), Some("text/plain"));
+    let part = get_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("there");
+    assert_eq!((part.metadata.part_count, part.len), (Some(3), middle.len() as u64));
+    assert_eq!(part.metadata.headers.content_type.as_deref(), Some("text/plain"));
     assert!(collect_body(part.body).await == middle);
 
     let retry_result = complete(&cell, id, &[(1, first_etag), (4, copied_etag), (7, last_etag)])
@@ -134,7 +134,7 @@ async fn parts_and_copied_parts_become_one_object() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_completions_are_rejected_and_abort_removes_upload() {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let id = create(&cell, None).await;
     let first_etag = upload(&cell, id, 1, test_data(10)).await.expect("stored");
     let second_etag = upload(&cell, id, 2, test_data(20)).await.expect("stored");
@@ -153,11 +153,11 @@ async fn invalid_completions_are_rejected_and_abort_removes_upload() {
     let part_zero_result = upload(&cell, id, 0, test_data(1)).await;
     assert!(matches!(part_zero_result, Err(OpError::InvalidArgument { .. })), "{part_zero_result:?}");
 
-    let request = list_multipart_uploads::Request { bucket: "bucket".into(), max: 10, ..Default::default() };
-    let listing = list_multipart_uploads::run(cell.node(2), &cell.caller(1), request).await.expect("listed");
-    assert_eq!(listing.uploads.iter().map(|upload| upload.upload).collect::<Vec<_>>(), [id]);
-    let request = abort_multipart_upload::Request { bucket: "bucket".into(), key: "big".into(), upload: id };
-    abort_multipart_upload::run(cell.node(2), &cell.caller(1), request).await.expect("aborted");
+    let request = list_multipart_uploads::Request { bucket: "bucket".into(), entries_max: 10, ..Default::default() };
+    let listing = list_multipart_uploads::run(cell.node(2), &cell.root_caller(1), request).await.expect("listed");
+    assert_eq!(listing.uploads.iter().map(|upload| upload.upload_id).collect::<Vec<_>>(), [id]);
+    let request = abort_multipart_upload::Request { bucket: "bucket".into(), key: "big".into(), upload_id: id };
+    abort_multipart_upload::run(cell.node(2), &cell.root_caller(1), request).await.expect("aborted");
     let result = upload(&cell, id, 1, test_data(10)).await;
     assert!(matches!(result, Err(OpError::Rejected(Rejection::NoSuchUpload))), "{result:?}");
 }

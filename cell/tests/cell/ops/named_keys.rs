@@ -4,12 +4,12 @@ use super::harness::{TestCell, wait_until};
 use bulkhead_cell_index::{
     command::Command,
     identity::IdentityChange,
-    index::RequestOrigin,
-    named_key::{Deletion, KeyState, NamedKey, Rotation},
+    index::RequestMetadata,
+    named_key::{KeyDeletionSchedule, KeyRotation, KeyState, NamedKey},
     testing::account,
 };
 use bulkhead_cell_jobs::{Job as _, named_keys::NamedKeyMaintenance};
-use bulkhead_cell_ops::kms::{NewKey, manage};
+use bulkhead_cell_ops::kms::{CreateKeyOptions, edit_keys};
 use bulkhead_model::Timestamp;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -17,29 +17,34 @@ async fn leader_rotates_and_destroys_keys_that_are_due() {
     let cell = TestCell::start_with_nodes(1).await;
     let node = &cell.nodes[0];
     let owner = account(1);
-    node.exchange_reports().await;
+    node.exchange_peer_status().await;
     wait_until("the cell encrypts", node, || node.context.supports_encryption()).await;
 
     let mut keys = Vec::new();
     for _ in 0..3 {
-        let new_key = || NewKey { description: "", policy: None, may_lock_out: false, tags: Vec::new() };
+        let new_key =
+            || CreateKeyOptions { description: "", policy: None, bypasses_lockout_check: false, tags: Vec::new() };
         keys.push(
-            manage(&node.context, &cell.caller(1), "kms:CreateKey", |keys| keys.create(new_key())).await.expect("made"),
+            edit_keys(&node.context, &cell.root_caller(1), "kms:CreateKey", |keys| keys.create(new_key()))
+                .await
+                .expect("made"),
         );
     }
 
-    let due_deletion = Deletion { waiting_ends_at: Timestamp(1), days: 7, locked_until: None };
+    let due_deletion = KeyDeletionSchedule { waiting_ends_at: Timestamp(1), waiting_days: 7, locked_until: None };
     keys[0].state = KeyState::PendingDeletion(due_deletion);
-    keys[1].state =
-        KeyState::PendingDeletion(Deletion { locked_until: Some(Timestamp(4_000_000_000_000)), ..due_deletion });
-    keys[2].rotation = Some(Rotation { days: 90, since: Timestamp(1) });
+    keys[1].state = KeyState::PendingDeletion(KeyDeletionSchedule {
+        locked_until: Some(Timestamp(4_000_000_000_000)),
+        ..due_deletion
+    });
+    keys[2].rotation = Some(KeyRotation { period_days: 90, period_started_at: Timestamp(1) });
 
     let changes = keys.iter().map(|key| IdentityChange::NamedKey { id: key.id, key: Some(key.clone()) }).collect();
     let index = &node.context.index;
-    let revision = index.local().identities_revision(owner).expect("readable");
+    let revision = index.local_view().identities_revision(owner).expect("readable");
     let command = Command::ChangeIdentities { account: owner, revision, changes };
     index
-        .execute(RequestOrigin::default(), command, cell.caller(1).deadline)
+        .execute(RequestMetadata::default(), command, cell.root_caller(1).deadline)
         .await
         .expect("executed")
         .expect("accepted");
@@ -52,8 +57,9 @@ async fn leader_rotates_and_destroys_keys_that_are_due() {
     );
 
     job.step().await.expect("the step succeeds");
-    let version_count =
-        |key: &NamedKey| index.local().named_key(owner, key.id).expect("readable").map(|key| key.versions.len());
+    let version_count = |key: &NamedKey| {
+        index.local_view().named_key(owner, key.id).expect("readable").map(|key| key.wrapped_versions.len())
+    };
     assert_eq!(keys.iter().map(version_count).collect::<Vec<_>>(), [None, Some(1), Some(2)]);
 
     let progress = job.progress();

@@ -2,12 +2,12 @@
 
 use super::harness::{TestCell, delete_request, wait_until};
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Condition},
-    index::RequestOrigin,
+    command::{BucketChange, Command, WriteCondition},
+    index::RequestMetadata,
     keys,
     record::Object,
 };
-use bulkhead_cell_limits::dedup::BATCH_BYTES;
+use bulkhead_cell_limits::dedup::LOOKUP_BATCH_BYTES;
 use bulkhead_cell_ops::{
     body::{Body, DeclaredDigests},
     copy_object, delete_object, put_object,
@@ -23,22 +23,26 @@ fn random_bytes(len: usize) -> Bytes {
 }
 
 async fn object_record(cell: &TestCell, key: &str) -> Object {
-    let view = cell.node(0).index.read(cell.caller(1).deadline).await.expect("a quorum");
+    let view = cell.node(0).index.linearizable_view(cell.root_caller(1).deadline).await.expect("a quorum");
     let bucket = view.bucket("bucket").expect("readable").expect("the bucket exists");
     view.object(bucket.id, key).expect("readable").expect("the object exists")
 }
 
 async fn start_deduplicating_cell() -> TestCell {
     let cell = TestCell::start().await;
-    cell.bucket("bucket").await;
+    cell.create_bucket("bucket").await;
     let node = cell.node(0);
-    let caller = cell.caller(1);
-    let view = node.index.read(caller.deadline).await.expect("a quorum");
+    let caller = cell.root_caller(1);
+    let view = node.index.linearizable_view(caller.deadline).await.expect("a quorum");
     let bucket = view.bucket("bucket").expect("readable").expect("the bucket exists").id;
     let command = Command::ChangeBucket { bucket, change: BucketChange::Deduplication { enabled: true } };
-    node.index.execute(RequestOrigin::default(), command, caller.deadline).await.expect("executed").expect("accepted");
+    node.index
+        .execute(RequestMetadata::default(), command, caller.deadline)
+        .await
+        .expect("executed")
+        .expect("accepted");
 
-    let setting = || keys::buckets::deduplication(bucket).get(node.index.local().reader()).expect("readable");
+    let setting = || keys::buckets::deduplication(bucket).get(node.index.local_view().reader()).expect("readable");
     wait_until("the node applies the setting", &cell.nodes[0], || setting().is_some()).await;
     cell
 }
@@ -46,24 +50,24 @@ async fn start_deduplicating_cell() -> TestCell {
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_rewrites_bytes_if_matched_pack_is_released() {
     let cell = start_deduplicating_cell().await;
-    let data = random_bytes(4 * BATCH_BYTES as usize);
+    let data = random_bytes(4 * LOOKUP_BATCH_BYTES as usize);
     cell.put(0, "old", data.clone()).await.expect("stored");
     assert!(object_record(&cell, "old").await.manifest.is_some());
 
     // Delete the old object when the upload asks for its last byte. By then, the first batches have been matched to the
     // old object's pack.
     let node = cell.node(0).clone();
-    let caller = cell.caller(1);
+    let caller = cell.root_caller(1);
     let last_byte = data.slice(data.len() - 1..);
     let final_byte_stream = stream::once(async move {
-        delete_object::run(&node, &caller, delete_request("old", Condition::default())).await.expect("deleted");
+        delete_object::run(&node, &caller, delete_request("old", WriteCondition::default())).await.expect("deleted");
         Ok(last_byte)
     });
 
     let stream = stream::iter([Ok(data.slice(..data.len() - 1))]).chain(final_byte_stream).boxed();
-    let body = Body { stream, len: Some(data.len() as u64), declared: DeclaredDigests::default() };
+    let body = Body { stream, len: Some(data.len() as u64), declared_digests: DeclaredDigests::default() };
     let request = put_object::Request::new("bucket".into(), "new".into(), body);
-    put_object::run(cell.node(0), &cell.caller(1), request).await.expect("stored");
+    put_object::run(cell.node(0), &cell.root_caller(1), request).await.expect("stored");
     assert_eq!(object_record(&cell, "new").await.manifest, None);
     assert!(cell.get(1, "new").await.expect("readable") == data);
 }
@@ -71,11 +75,11 @@ async fn upload_rewrites_bytes_if_matched_pack_is_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_shares_bytes_only_if_all_nodes_support_the_format() {
     for (cell, is_shared) in [(TestCell::start_with_older_node(13).await, false), (TestCell::start().await, true)] {
-        cell.bucket("bucket").await;
+        cell.create_bucket("bucket").await;
         cell.put(0, "source", random_bytes(100_000)).await.expect("stored");
-        let source = copy_object::Source { bucket: "bucket".into(), key: "source".into(), ..Default::default() };
+        let source = copy_object::SourceObject { bucket: "bucket".into(), key: "source".into(), ..Default::default() };
         let copy = copy_object::Request { source, bucket: "bucket".into(), key: "copy".into(), ..Default::default() };
-        copy_object::run(cell.node(0), &cell.caller(1), copy).await.expect("copied");
+        copy_object::run(cell.node(0), &cell.root_caller(1), copy).await.expect("copied");
         assert_eq!(object_record(&cell, "copy").await.layout == object_record(&cell, "source").await.layout, is_shared);
         assert!(cell.get(2, "copy").await.expect("readable") == random_bytes(100_000));
     }

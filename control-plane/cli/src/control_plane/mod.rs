@@ -4,9 +4,9 @@
 mod recover;
 mod replace;
 
-use super::{CliError, Connection, Output, Settings, output::time};
+use super::{CliError, Connection, GlobalOptions, Output, output::format_time};
 use crate::endpoints::recovery;
-use bulkhead_api::Recovery;
+use bulkhead_api::RecoveryStatus;
 use bulkhead_control_plane::{
     config::Config,
     recovery::snapshot::{DirectorySnapshot, SnapshotError},
@@ -15,7 +15,7 @@ use bulkhead_hosting::{
     bootstrap::{BootstrapMode, CellNodeAddress},
     host_dir::HostDir,
 };
-use bulkhead_model::text::count;
+use bulkhead_model::text::format_count;
 use bulkhead_service::{config, durable};
 use clap::Subcommand;
 pub use recover::config_path;
@@ -74,12 +74,12 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::Begin { config } => {
                 let config: Config = config::load(&config).map_err(|error| CliError::Failed(error.to_string()))?;
                 BootstrapMode::NewFleet.save(&config.data)?;
-                Ok(Output::done(format!(
+                Ok(Output::message(format!(
                     "The control plane in {} will create a new fleet when it starts.",
                     config.data.display()
                 )))
@@ -108,13 +108,13 @@ impl Command {
 async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
     let temp_file = file.with_extension("part");
     let file_error = |error| SnapshotError::File { file: file.clone(), reason: error };
-    api.download(recovery::SNAPSHOT.target(), &temp_file).await?;
+    api.download(recovery::SNAPSHOT.without_ids(), &temp_file).await?;
 
     // Verify the snapshot before giving it its final name.
     let snapshot = DirectorySnapshot::open(&temp_file)?;
-    durable::publish(&temp_file, &file).map_err(file_error)?;
+    durable::sync_and_rename(&temp_file, &file).map_err(file_error)?;
 
-    let records = count(snapshot.row_count, "record");
+    let records = format_count(snapshot.row_count, "record");
     let fleet = snapshot.header.fleet;
     let text = format!("Saved and verified a snapshot of fleet {fleet} ({records}) in {}.\n", file.display());
     Ok(Output::new(text, &snapshot.header))
@@ -126,14 +126,15 @@ async fn update_and_show_recovery(
     nodes: &[CellNodeAddress],
 ) -> Result<Output, CliError> {
     for node in nodes {
-        let _: Recovery = api.send(recovery::ADD_NODE, node).await?;
+        let _: RecoveryStatus = api.call_with_body(recovery::ADD_NODE, node).await?;
     }
-    let status: Recovery = if finish { api.call(recovery::FINISH).await? } else { api.call(recovery::SHOW).await? };
+    let status: RecoveryStatus =
+        if finish { api.call(recovery::FINISH).await? } else { api.call(recovery::SHOW).await? };
     Ok(Output::formatted(recovery_text, &status))
 }
 
 /// Describes the state of a recovery.
-fn recovery_text(status: &Recovery) -> String {
+fn recovery_text(status: &RecoveryStatus) -> String {
     let mut text = match status.is_complete {
         true => "The directory is consistent with the cells.\n".to_owned(),
         false if status.publishes_routes => "The recovery is on hold. Tenants are served and accounts can fail over, \
@@ -144,7 +145,7 @@ fn recovery_text(status: &Recovery) -> String {
             .to_owned(),
     };
 
-    for condition in &status.waits_for {
+    for condition in &status.blockers {
         text.push_str(&format!("Waiting: {condition}\n"));
     }
     for conflict in &status.conflicts {
@@ -155,5 +156,5 @@ fn recovery_text(status: &Recovery) -> String {
 
 /// Formats the time at which a snapshot was taken.
 fn snapshot_time(snapshot: &DirectorySnapshot) -> String {
-    time(snapshot.header.taken_at)
+    format_time(snapshot.header.taken_at)
 }

@@ -4,9 +4,9 @@
 //! The command checks the preconditions, records how each node is to initialize its database (its bootstrap mode), and
 //! starts the local nodes.
 
-use super::{Settings, recovery_text, snapshot_time};
+use super::{GlobalOptions, recovery_text, snapshot_time};
 use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
-use bulkhead_api::Recovery;
+use bulkhead_api::RecoveryStatus;
 use bulkhead_control_plane::{
     config::Config,
     recovery::{
@@ -16,13 +16,13 @@ use bulkhead_control_plane::{
 };
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapError, BootstrapMode, CellNodeAddress},
-    limits::POLL_PAUSE,
-    run_file::{Role, RunFile},
+    limits::POLL_INTERVAL,
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{
     FleetId,
     api::cell::NodeStatus,
-    text::{count, duration},
+    text::{format_count, format_duration},
 };
 use bulkhead_service::{client::Client, config, env::Clock, tls::MutualTls};
 use clap::Args;
@@ -64,9 +64,9 @@ pub(super) fn parse_cell_address(text: &str) -> Result<CellNodeAddress, String> 
 }
 
 impl Recover {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         let mut run_files = settings.processes().list()?;
-        run_files.retain(|run| run.role == Role::ControlPlane);
+        run_files.retain(|run| run.role == ProcessRole::ControlPlane);
         let config_files = match &self.config {
             Some(file) => vec![file.clone()],
             None => run_files.iter().filter_map(config_path).collect(),
@@ -93,20 +93,20 @@ impl Recover {
 
         let source = match &snapshot {
             Some(snapshot) => {
-                format!("the snapshot of {} ({})", snapshot_time(snapshot), count(snapshot.row_count, "record"))
+                format!("the snapshot of {} ({})", snapshot_time(snapshot), format_count(snapshot.row_count, "record"))
             }
             None => "the cells".into(),
         };
 
         if self.config.is_some() {
-            return Ok(Output::done(format!(
+            return Ok(Output::message(format!(
                 "The directory will be recovered from {source} when the control plane starts. Run this command on the \
                  other control plane machines, start all of them, and check `bulkhead control-plane recovery`."
             )));
         }
 
         for run in run_files {
-            settings.processes().start_even_if_held(run)?;
+            settings.processes().force_start(run)?;
         }
 
         eprintln!("Started the control plane. Recovering the directory from {source}.");
@@ -115,9 +115,9 @@ impl Recover {
 
     /// Sets a node's bootstrap mode. The node that forms the Raft group loads the directory, and the others join it.
     fn set_bootstrap_mode(&self, config: &Config) -> Result<(), CliError> {
-        let mode = match (&self.file, config.forms_group()) {
+        let mode = match (&self.file, config.bootstraps_raft_group()) {
             (_, false) => BootstrapMode::Join,
-            (None, true) => BootstrapMode::Cells { nodes: self.node.clone() },
+            (None, true) => BootstrapMode::FromCells { nodes: self.node.clone() },
             (Some(file), true) => {
                 let data_dir = &config.data;
                 let destination = bootstrap::snapshot_path(&config.data);
@@ -128,7 +128,7 @@ impl Recover {
                 };
 
                 snapshots::save(data_dir, &destination, copy_snapshot)?;
-                BootstrapMode::Copy
+                BootstrapMode::FromSnapshot
             }
         };
 
@@ -136,23 +136,23 @@ impl Recover {
     }
 
     /// Waits for the recovery to finish and prints what is blocking it.
-    async fn watch(&self, settings: &Settings) -> Result<Output, CliError> {
+    async fn watch(&self, settings: &GlobalOptions) -> Result<Output, CliError> {
         let clock = Clock::system();
         let api = settings.connect()?;
         let deadline = clock.now() + Duration::from_secs(self.wait);
         let mut reported_conditions = Vec::new();
         loop {
-            let status: Result<Recovery, CliError> = api.call(recovery::SHOW).await;
+            let status: Result<RecoveryStatus, CliError> = api.call(recovery::SHOW).await;
             match status {
                 Ok(status) if status.is_complete => return Ok(Output::formatted(recovery_text, &status)),
-                Ok(status) if status.waits_for != reported_conditions && clock.now() < deadline => {
-                    status.waits_for.iter().for_each(|condition| eprintln!("Waiting: {condition}"));
-                    reported_conditions = status.waits_for;
+                Ok(status) if status.blockers != reported_conditions && clock.now() < deadline => {
+                    status.blockers.iter().for_each(|condition| eprintln!("Waiting: {condition}"));
+                    reported_conditions = status.blockers;
                 }
                 Ok(_) | Err(_) if clock.now() < deadline => {}
                 Err(error) => return Err(error),
                 Ok(status) => {
-                    let wait_time = duration(Duration::from_secs(self.wait));
+                    let wait_time = format_duration(Duration::from_secs(self.wait));
                     let message = format!(
                         "the recovery is still running after {wait_time}, so its result is not known yet. {}",
                         recovery_text(&status)
@@ -162,19 +162,19 @@ impl Recover {
             }
 
             std::io::stderr().flush().unwrap_or_default();
-            tokio::time::sleep(POLL_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Returns the value of `--config` in a process's command line.
-pub fn config_path(run: &RunFile) -> Option<PathBuf> {
+pub fn config_path(run: &ProcessRecord) -> Option<PathBuf> {
     let index = run.argv.iter().position(|argument| argument == "--config")?;
     run.argv.get(index + 1).map(PathBuf::from)
 }
 
 /// Fails if the control plane is running or still has its directory. Called before anything is written.
-fn check_preconditions(configs: &[Config], run_files: &[RunFile]) -> Result<(), CliError> {
+fn check_preconditions(configs: &[Config], run_files: &[ProcessRecord]) -> Result<(), CliError> {
     let running_node = run_files.iter().find(|run| run.is_alive()).map(|run| run.name.clone());
     let is_listening = |config: &&Config| TcpStream::connect_timeout(&config.api, PROBE_TIMEOUT).is_ok();
     let running_node =
@@ -191,15 +191,15 @@ fn check_preconditions(configs: &[Config], run_files: &[RunFile]) -> Result<(), 
 }
 
 /// Rejects a snapshot of another fleet. Only cells on this machine can be checked.
-async fn check_same_fleet(snapshot_fleet: FleetId, settings: &Settings) -> Result<(), CliError> {
+async fn check_same_fleet(snapshot_fleet: FleetId, settings: &GlobalOptions) -> Result<(), CliError> {
     let mut tokens = BTreeMap::new();
-    for run in settings.processes().list()?.into_iter().filter(|run| run.role == Role::Cell && run.is_alive()) {
+    for run in settings.processes().list()?.into_iter().filter(|run| run.role == ProcessRole::Cell && run.is_alive()) {
         let (Some(cell), Some(admin)) = (run.cell, run.addresses.get("admin")) else { continue };
         let file = settings.data.join("cells").join(cell.as_str()).join("admin.token");
         let token = tokens.entry(cell.clone()).or_insert_with(|| config::read_token(&file).ok()).clone();
-        let client = Client::new(token.as_ref(), settings.mutual_tls()?.as_ref().map(MutualTls::client));
+        let client = Client::new(token.as_ref(), settings.mutual_tls()?.as_ref().map(MutualTls::client_config));
         let response =
-            client.json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, PROBE_TIMEOUT).await;
+            client.call_json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, PROBE_TIMEOUT).await;
 
         if let Some(fleet) = response.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != snapshot_fleet) {
             return Err(CliError::Failed(format!(

@@ -1,16 +1,16 @@
 //! `bulkhead control-plane replace-node`: replaces a control plane node that has lost its data. The new node gets a new
 //! id and, by default, the old node's addresses.
 
-use super::Settings;
+use super::GlobalOptions;
 use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, prompt::Confirmation};
-use bulkhead_api::Status;
+use bulkhead_api::ControlPlaneStatus;
 use bulkhead_control_plane::config::Config;
 use bulkhead_hosting::{
     bootstrap::{self, BootstrapMode},
-    files::replace,
-    limits::POLL_PAUSE,
+    files::write_atomically,
+    limits::POLL_INTERVAL,
     process::StopMode,
-    run_file::{Role, RunFile},
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{config, env::Clock};
@@ -49,11 +49,11 @@ fn parse_node_number(text: &str) -> Result<u64, &'static str> {
 }
 
 impl ReplaceNode {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         let old = NodeId(self.node);
         self.yes.confirm(&format!("This permanently replaces control-plane-{old} with a new node."))?;
         let new = match (self.new, self.az, self.peer) {
-            (Some(node), Some(az), Some(peer)) => Member { node: NodeId(node), az, peer },
+            (Some(node), Some(az), Some(peer)) => Member { node: NodeId(node), az, peer_address: peer },
             (_, _, _) => start_local_replacement(settings, old).await?,
         };
 
@@ -64,18 +64,18 @@ impl ReplaceNode {
         // Detects a mistyped node number, so that the loop below does not retry until the deadline. A replacement that
         // is in progress is not mistaken for one: it has either removed the old node, which leaves an even number of
         // voters, or has added the new one.
-        let is_mistyped = |Status { nodes, leader, .. }| {
+        let is_mistyped = |ControlPlaneStatus { nodes, leader, .. }| {
             leader.is_some() && nodes.len() % 2 == 1 && !nodes.contains(&old) && !nodes.contains(&new.node)
         };
 
         // Retry, because only the leader can change the membership, and it makes one change at a time.
-        let status: Status = loop {
-            match api.send(membership::REPLACE_NODE.with_ids(&old), &new).await {
+        let status: ControlPlaneStatus = loop {
+            match api.call_with_body(membership::REPLACE_NODE.with_ids(&old), &new).await {
                 Ok(status) => break status,
                 Err(error) if clock.now() >= deadline || api.call(membership::STATUS).await.is_ok_and(is_mistyped) => {
                     return Err(error);
                 }
-                Err(_) => tokio::time::sleep(POLL_PAUSE).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
 
@@ -86,10 +86,10 @@ impl ReplaceNode {
 }
 
 /// Starts the new node on this machine, with the configuration of the old one.
-async fn start_local_replacement(settings: &Settings, old: NodeId) -> Result<Member, CliError> {
+async fn start_local_replacement(settings: &GlobalOptions, old: NodeId) -> Result<Member, CliError> {
     let processes = settings.processes();
     let mut run_files = processes.list()?;
-    run_files.retain(|run| run.role == Role::ControlPlane);
+    run_files.retain(|run| run.role == ProcessRole::ControlPlane);
 
     let config_files: Vec<PathBuf> = run_files.iter().filter_map(super::config_path).collect();
     let old_node = run_files.iter().zip(&config_files).find(|(run, _)| run.node == old);
@@ -115,15 +115,20 @@ async fn start_local_replacement(settings: &Settings, old: NodeId) -> Result<Mem
         change_node_id(file, old, new)?;
     }
     if run.is_alive() {
-        processes.stop_mode(&run.name, StopMode::Kill, &Clock::system()).await?;
+        processes.stop(&run.name, StopMode::Kill, &Clock::system()).await?;
     }
 
     BootstrapMode::Join.save(&config.data)?;
-    processes.forget(&run.name)?;
-    let new_run_file =
-        RunFile { name: format!("control-plane-{new}"), node: new, instance: None, held: false, ..run.clone() };
-    processes.start_even_if_held(new_run_file)?;
-    Ok(Member { node: new, az: config.az, peer: config.peer })
+    processes.remove_record(&run.name)?;
+    let new_run_file = ProcessRecord {
+        name: format!("control-plane-{new}"),
+        node: new,
+        instance: None,
+        is_stopped_by_operator: false,
+        ..run.clone()
+    };
+    processes.force_start(new_run_file)?;
+    Ok(Member { node: new, az: config.az, peer_address: config.peer })
 }
 
 fn load_members(config_files: &[PathBuf]) -> Result<Vec<Member>, CliError> {
@@ -151,7 +156,7 @@ fn change_node_id(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError>
     if config.get("node") == Some(&old) {
         config.insert("node".into(), new);
     }
-    Ok(replace(file, &toml::to_string(&config).map_err(|error| file_error(error.to_string()))?)?)
+    Ok(write_atomically(file, &toml::to_string(&config).map_err(|error| file_error(error.to_string()))?)?)
 }
 
 #[cfg(test)]

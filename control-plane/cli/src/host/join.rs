@@ -8,25 +8,26 @@ use bulkhead_agent::{
     machine,
 };
 use bulkhead_control_plane::{
-    http::endpoint::{Call, Endpoint},
-    limits::API_TIMEOUT,
+    http::endpoint::{Endpoint, EndpointSpec},
+    limits::CLI_REQUEST_TIMEOUT,
     provision::hosts::rules::HOST_REMOVED_MESSAGE,
     secrets,
 };
 use bulkhead_hosting::{
     builds,
-    error::{HostError, with_path},
-    files::{create_private_dir, replace, write_if_missing},
+    error::{HostError, io_error_at},
+    files::{create_private_dir, write_atomically, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
-    limits::POLL_PAUSE,
+    limits::POLL_INTERVAL,
     protocol::{
-        Duty, EnrolRequest, EnrolResponse, JoinRequirements, JoinRequirementsRequest, Machine, Roles, Secret, ports,
+        EnrolRequest, EnrolResponse, HostMode, HostRoles, JoinRequirements, JoinRequirementsRequest, MachineHardware,
+        Secret, ports,
     },
 };
 use bulkhead_model::HostName;
 use bulkhead_service::{
     build,
-    client::{Client, ClientError, Endpoints, may_try_next_address},
+    client::{Client, ClientError, FailoverClient, may_try_next_address},
     env::{Clock, Rng},
     tls,
 };
@@ -82,7 +83,7 @@ pub struct Check {
 /// A client for the control plane's enrolment API, authenticated by an invitation.
 pub struct EnrolmentClient {
     addresses: Vec<IpAddr>,
-    endpoints: Endpoints,
+    endpoints: FailoverClient,
     invitation: Secret,
 }
 
@@ -90,7 +91,10 @@ impl EnrolmentClient {
     pub fn new(addresses: &[IpAddr], invitation: String, fingerprint: &str) -> Result<Self, CliError> {
         let socket_addresses: Vec<_> =
             addresses.iter().map(|address| SocketAddr::new(*address, ports::ENROLMENT)).collect();
-        let endpoints = Endpoints::new(Client::new(None, Some(tls::with_pinned_root(fingerprint)?)), &socket_addresses);
+        let endpoints = FailoverClient::new(
+            Client::new(None, Some(tls::client_config_with_pinned_ca(fingerprint)?)),
+            &socket_addresses,
+        );
         Ok(Self { addresses: addresses.to_vec(), endpoints, invitation: Secret(invitation) })
     }
 
@@ -99,17 +103,17 @@ impl EnrolmentClient {
         endpoint: Endpoint<Q, A>,
         request: &Q,
     ) -> Result<A, CliError> {
-        let Call { method, path, .. } = endpoint.call;
+        let EndpointSpec { method, path, .. } = endpoint.spec;
         let clock = Clock::system();
         let deadline = clock.now() + ENROLMENT_TIMEOUT;
         let error = loop {
-            match self.endpoints.json_idempotent(method.clone(), path, Some(request), API_TIMEOUT).await {
+            match self.endpoints.call_json_idempotent(method.clone(), path, Some(request), CLI_REQUEST_TIMEOUT).await {
                 Ok(response) => return Ok(response),
-                Err(error @ ClientError::Untrusted(_)) => break error,
+                Err(error @ ClientError::CertificateRejected(_)) => break error,
                 Err(error) if !may_try_next_address(true, &error) || clock.now() >= deadline => {
                     break error;
                 }
-                Err(_) => tokio::time::sleep(POLL_PAUSE * 5).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL * 5).await,
             }
         };
 
@@ -117,7 +121,7 @@ impl EnrolmentClient {
         let port = ports::ENROLMENT;
         Err(CliError::Failed(match error {
             ClientError::Rejected { error, .. } => error.message,
-            error @ ClientError::Untrusted(_) => format!(
+            error @ ClientError::CertificateRejected(_) => format!(
                 "could not verify the control plane at {address_list} ({error}), so the token was not sent. Check that \
                  you copied the whole fingerprint, and that this machine's clock is correct (sudo timedatectl set-ntp \
                  true)"
@@ -149,12 +153,12 @@ impl EnrolmentClient {
         host_dir: &HostDir,
         name: &HostName,
         address: IpAddr,
-        machine: Machine,
+        machine: MachineHardware,
     ) -> Result<HostIdentity, CliError> {
-        let program = builds::open_own_program()?;
+        let program = builds::open_running_program()?;
         let (token, key) = run_as_agent_user(host_dir, || {
             let credentials = load_or_create_credentials(host_dir, name)?;
-            builds::install_own(host_dir, program)?;
+            builds::install_running_program(host_dir, program)?;
             Ok(credentials)
         })?;
 
@@ -164,19 +168,28 @@ impl EnrolmentClient {
             address,
             token,
             public_key: hex::encode(key.public_key_raw()),
-            build: build::current().into(),
+            build: build::current_build().into(),
             machine,
-            runs_control_plane: host_dir.orders()?.and_then(|orders| orders.control_plane_node),
+            runs_control_plane: host_dir.load_orders()?.and_then(|orders| orders.control_plane_node),
         };
 
         let EnrolResponse { az, certificate, ca, secrets, control_plane, region, domains } =
             self.call(hosts::ENROL, &request).await?;
-        let opens_endpoint = host_dir.identity()?.is_none_or(|previous_identity| previous_identity.opens_endpoint);
-        let identity = HostIdentity { name: name.clone(), az, address, control_plane, region, domains, opens_endpoint };
+        let opens_endpoint =
+            host_dir.load_identity()?.is_none_or(|previous_identity| previous_identity.serves_cell_endpoint);
+        let identity = HostIdentity {
+            name: name.clone(),
+            az,
+            address,
+            control_plane,
+            region,
+            domains,
+            serves_cell_endpoint: opens_endpoint,
+        };
         run_as_agent_user(host_dir, || {
-            replace(&host_dir.tls().certificate, &certificate)?;
-            replace(&host_dir.tls().ca, &ca)?;
-            secrets.iter().try_for_each(|(kind, secret)| replace(&host_dir.secret_file(*kind), &secret.0))?;
+            write_atomically(&host_dir.tls().certificate, &certificate)?;
+            write_atomically(&host_dir.tls().ca, &ca)?;
+            secrets.iter().try_for_each(|(kind, secret)| write_atomically(&host_dir.secret_file(*kind), &secret.0))?;
             Ok(host_dir.save_identity(&identity)?)
         })?;
 
@@ -186,14 +199,14 @@ impl EnrolmentClient {
 
 /// Returns the host's token and key, creating them on the first call.
 pub fn load_or_create_credentials(host_dir: &HostDir, name: &HostName) -> Result<(Secret, KeyPair), CliError> {
-    create_private_dir(&host_dir.file("tls"))?;
+    create_private_dir(&host_dir.file_path("tls"))?;
     let token = host_dir::read_text(&host_dir.token_file())?.filter(|token| token.starts_with(&format!("{name}.")));
-    let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::token(&Rng::from_os())));
-    replace(&host_dir.token_file(), &token)?;
+    let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::generate_token(&Rng::from_os())));
+    write_atomically(&host_dir.token_file(), &token)?;
     let key_file = host_dir.tls().key;
     let new_key = KeyPair::generate()?.serialize_pem();
     write_if_missing(&key_file, || new_key)?;
-    Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&key_file).map_err(with_path(&key_file))?)?))
+    Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&key_file).map_err(io_error_at(&key_file))?)?))
 }
 
 /// Resolves the `specified` address or, if there is none, finds the local address that routes to `peer`. Returns the IP
@@ -211,7 +224,7 @@ pub fn resolve_address(specified: Option<&str>, peer: Option<IpAddr>) -> Result<
             Ok(socket_address.map(|socket_address| (socket_address.ip(), specified.to_owned())))
         }
         (None, Some(peer_address)) => {
-            let local_address = machine::address_towards(peer_address)
+            let local_address = machine::source_address_for(peer_address)
                 .map_err(|error| address_error(format!("there is no route to {peer_address} ({error})")))?;
             Ok(Some((local_address, local_address.to_string())))
         }
@@ -230,7 +243,7 @@ pub fn name_or_hostname(specified: Option<HostName>) -> Result<HostName, CliErro
 ///
 /// # Errors
 /// Fails if any check fails.
-pub fn require_checks_pass(host_dir: &HostDir, placement: HostPlacement<'_>) -> Result<Machine, CliError> {
+pub fn require_checks_pass(host_dir: &HostDir, placement: HostPlacement<'_>) -> Result<MachineHardware, CliError> {
     let report = run_checks(host_dir, placement)?;
     eprint!("{}", report.text());
     match report.has_failed() {
@@ -259,7 +272,9 @@ impl Check {
             address: address.as_ref().map(|(address, specified)| (*address, specified.as_str())),
             roles: fetched_requirements
                 .as_ref()
-                .map_or(Roles { control_plane: true, router: true }, |(join_requirements, _)| join_requirements.roles),
+                .map_or(HostRoles { control_plane: true, router: true }, |(join_requirements, _)| {
+                    join_requirements.roles
+                }),
             requirements: fetched_requirements
                 .as_ref()
                 .map(|(join_requirements, clock_offset_ms)| (join_requirements, *clock_offset_ms)),
@@ -280,7 +295,7 @@ impl Check {
 
 impl Join {
     pub async fn run(self, host_dir: &HostDir) -> Result<Output, CliError> {
-        let existing_identity = host_dir.identity()?.filter(|_| !self.wipe);
+        let existing_identity = host_dir.load_identity()?.filter(|_| !self.wipe);
         if let Some(existing_identity) = &existing_identity {
             self.check_can_rejoin(host_dir, existing_identity)?;
         }
@@ -329,7 +344,7 @@ impl Join {
     /// Checks that this host may join again, which is needed after a lost response or after the control plane has lost
     /// its directory.
     fn check_can_rejoin(&self, host_dir: &HostDir, existing_identity: &HostIdentity) -> Result<(), CliError> {
-        let ca_fingerprint = host_dir::read_text(&host_dir.tls().ca)?.as_deref().and_then(tls::fingerprint);
+        let ca_fingerprint = host_dir::read_text(&host_dir.tls().ca)?.as_deref().and_then(tls::certificate_fingerprint);
         if ca_fingerprint.is_some_and(|ca_fingerprint| !ca_fingerprint.eq_ignore_ascii_case(&self.fingerprint)) {
             return Err(CliError::Failed(format!(
                 "this machine is host {} of another fleet. Remove it there, then join with --wipe, which deletes its \
@@ -338,7 +353,7 @@ impl Join {
             )));
         }
 
-        match host_dir.orders()?.is_some_and(|orders| orders.duty == Duty::Leave) {
+        match host_dir.load_orders()?.is_some_and(|orders| orders.mode == HostMode::Leave) {
             true => Err(CliError::Failed(HOST_REMOVED_MESSAGE.into())),
             false => Ok(()),
         }
@@ -374,12 +389,13 @@ fn wipe(host_dir: &HostDir) -> Result<(), CliError> {
         let node_dirs = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
 
         // The identity is deleted last, so that an interrupted wipe can be retried.
-        let identity_file = host_dir.file("host.json");
-        let preserved = [host_dir.file("disks"), host_dir.file("lost+found"), identity_file.clone()];
-        let host_dir_entries = host_dir::entries(&host_dir.dir)?.into_iter().filter(|entry| !preserved.contains(entry));
+        let identity_file = host_dir.file_path("host.json");
+        let preserved = [host_dir.file_path("disks"), host_dir.file_path("lost+found"), identity_file.clone()];
+        let host_dir_entries =
+            host_dir::sorted_dir_entries(&host_dir.dir)?.into_iter().filter(|entry| !preserved.contains(entry));
         let remove = |path: std::path::PathBuf| -> Result<(), HostError> {
             let result = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            host_dir::not_found_as_none(result).map(drop).map_err(with_path(&path))
+            host_dir::not_found_as_none(result).map(drop).map_err(io_error_at(&path))
         };
         Ok(node_dirs.chain(host_dir_entries).chain([identity_file]).try_for_each(remove)?)
     })

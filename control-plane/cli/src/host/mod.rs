@@ -5,26 +5,26 @@ mod join;
 pub(super) mod system;
 
 use super::{
-    CliError, Connection, Output, Settings,
-    operation::Wait,
-    output::{table, time},
+    CliError, Connection, GlobalOptions, Output,
+    operation::WaitOption,
+    output::{format_time, render_table},
     prompt::Confirmation,
     replace,
 };
 use crate::{
     endpoints::{cells, hosts},
-    limits::INVITATION_SECONDS,
+    limits::INVITATION_VALIDITY_SECONDS,
     progress::{Progress, ProgressAmount},
 };
 use bulkhead_control_plane::{directory::record::hosts::WorkerRole, hosts::endpoints::InviteRequest};
 use bulkhead_hosting::{
     host_dir::HostDir,
     limits::REPORT_INTERVAL,
-    protocol::{Host, HostState, InviteResponse, Roles, WORKER},
+    protocol::{Host, HostRoles, HostState, InviteResponse, WORKER_PROCESS},
 };
 use bulkhead_model::{
     Az, HostName,
-    text::{bytes, duration},
+    text::{format_bytes, format_duration},
 };
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
@@ -53,7 +53,7 @@ pub enum Command {
         #[arg(long, value_name = "REGION", requires = "worker")]
         worker_region: Option<String>,
         /// Seconds until the token expires.
-        #[arg(long, default_value_t = INVITATION_SECONDS)]
+        #[arg(long, default_value_t = INVITATION_VALIDITY_SECONDS)]
         seconds: u64,
     },
     /// Add this machine to a fleet.
@@ -82,7 +82,7 @@ pub enum Command {
         #[arg(long)]
         until_back: bool,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Return a drained host to service without rebooting it.
     #[command(after_help = "Example: bulkhead host resume a1")]
@@ -90,7 +90,7 @@ pub enum Command {
         /// Name of the host, as shown by `bulkhead host list`.
         host: HostName,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
     /// Remove a host from the fleet.
     ///
@@ -103,7 +103,7 @@ pub enum Command {
         #[command(flatten)]
         yes: Confirmation,
         #[command(flatten)]
-        wait: Wait,
+        wait: WaitOption,
     },
 }
 
@@ -119,16 +119,17 @@ impl Command {
         matches!(self, Self::Join(_) | Self::Check(_))
     }
 
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         match self {
             Self::Join(join) => join.run(&HostDir::new(&settings.data)?).await,
             Self::Check(check) => check.run(&HostDir::new(&settings.data)?).await,
             Self::Invite { az, control_plane, router, worker, worker_region, seconds } => {
                 let worker = worker.then_some(WorkerRole { region: worker_region });
-                let request = InviteRequest { az, roles: Roles { control_plane, router }, seconds, worker };
-                let invitation = settings.connect()?.send(hosts::INVITE, &request).await?;
+                let request =
+                    InviteRequest { az, roles: HostRoles { control_plane, router }, lifetime_seconds: seconds, worker };
+                let invitation = settings.connect()?.call_with_body(hosts::INVITE, &request).await?;
                 let command_line = join_command(&invitation);
-                let expiry = time(invitation.expires_at);
+                let expiry = format_time(invitation.expires_at);
 
                 Ok(Output::new(
                     format!(
@@ -176,7 +177,7 @@ fn state_label(state_label: HostState) -> &'static str {
 
 fn hosts_output(hosts: &[Host]) -> Output {
     let format_row = |host: &Host| {
-        let worker = host.report.as_ref().and_then(|report| report.process(WORKER)).map(|_| WORKER);
+        let worker = host.report.as_ref().and_then(|report| report.process(WORKER_PROCESS)).map(|_| WORKER_PROCESS);
         let roles =
             [host.roles.control_plane.then_some("control-plane"), host.roles.router.then_some("router"), worker];
         let processes: Vec<_> =
@@ -188,22 +189,26 @@ fn hosts_output(hosts: &[Host]) -> Output {
             host.address.to_string(),
             state_label(host.state).into(),
             processes.join(", "),
-            host.report.as_ref().map(|report| bytes(report.free_bytes)).unwrap_or_default(),
+            host.report.as_ref().map(|report| format_bytes(report.free_bytes)).unwrap_or_default(),
             host.build.clone(),
-            host.waits_for.join("; "),
+            host.blockers.join("; "),
         ]
     };
 
     let headings = ["host", "az", "address", "state", "runs", "free", "build", "details"];
     Output::new(
-        table(headings, hosts.iter().map(format_row), "There are no hosts. Add one with `bulkhead host invite`."),
+        render_table(
+            headings,
+            hosts.iter().map(format_row),
+            "There are no hosts. Add one with `bulkhead host invite`.",
+        ),
         &hosts,
     )
 }
 
 /// Describes a host's state and the conditions that it is waiting for, in one line.
 fn describe_progress(host: &Host) -> String {
-    let details: String = host.waits_for.iter().map(|condition| format!("; {condition}")).collect();
+    let details: String = host.blockers.iter().map(|condition| format!("; {condition}")).collect();
     format!("{} is {}{details}", host.name, state_label(host.state))
 }
 
@@ -215,7 +220,7 @@ fn progress_unless_in_state(hosts: &[Host], name: &HostName, states: &[HostState
 /// Polls the hosts until `pending_status` returns `None`, printing each new status. Tolerates control plane restarts.
 async fn poll_until(
     api: &Connection,
-    wait: Wait,
+    wait: WaitOption,
     pending_status: impl Fn(&[Host]) -> Option<String>,
 ) -> Result<Vec<Host>, CliError> {
     let clock = Clock::system();
@@ -238,11 +243,11 @@ async fn poll_until(
         if clock.now() >= deadline {
             return Err(CliError::Failed(format!(
                 "timed out after {}: {status}. Run the command again to keep waiting",
-                duration(Duration::from_secs(wait.wait))
+                format_duration(Duration::from_secs(wait.wait))
             )));
         }
 
-        progress_display.draw(&status, ProgressAmount::Unknown);
+        progress_display.update_bar_only(&status, ProgressAmount::Unknown);
         if status != last_status {
             progress_display.log(clock.machine_time(), &status);
             last_status = status;
@@ -251,25 +256,30 @@ async fn poll_until(
     }
 }
 
-async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) -> Result<Output, CliError> {
+async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: WaitOption) -> Result<Output, CliError> {
     api.call(hosts::DRAIN.with_ids(&name)).await?;
     let hosts = poll_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Drained])).await?;
     if let Some(progress_line) = progress_unless_in_state(&hosts, name, &[HostState::Drained]) {
-        return Ok(Output::done(progress_line));
+        return Ok(Output::message(progress_line));
     }
 
     let drained_message =
         format!("{name} is drained. Reboot it or run `bulkhead host resume {name}` to return it to service.");
     if !until_back {
-        return Ok(Output::done(drained_message));
+        return Ok(Output::message(drained_message));
     }
 
     eprintln!("{drained_message}");
     poll_until(api, wait, |hosts| progress_unless_in_state(hosts, name, &[HostState::Serving])).await?;
-    Ok(Output::done(format!("{name} is back, and all its processes are ready.")))
+    Ok(Output::message(format!("{name} is back, and all its processes are ready.")))
 }
 
-async fn remove(api: &Connection, name: &HostName, confirmation: Confirmation, wait: Wait) -> Result<Output, CliError> {
+async fn remove(
+    api: &Connection,
+    name: &HostName,
+    confirmation: Confirmation,
+    wait: WaitOption,
+) -> Result<Output, CliError> {
     let host = api.call(hosts::SHOW.with_ids(name)).await?;
     let host_table = hosts_output(std::slice::from_ref(&host)).render(false);
     confirmation.confirm(&format!("{host_table}This removes host {name} from the fleet."))?;
@@ -285,5 +295,5 @@ async fn remove(api: &Connection, name: &HostName, confirmation: Confirmation, w
     let control_plane_hint =
         format!(" Replace its control plane node with `bulkhead host invite --az {} --control-plane`.", host.az);
     let control_plane_hint = if host.roles.control_plane { &control_plane_hint } else { "" };
-    Ok(Output::done(format!("Removed {name}. If it is running, it will stop its processes.{control_plane_hint}")))
+    Ok(Output::message(format!("Removed {name}. If it is running, it will stop its processes.{control_plane_hint}")))
 }

@@ -3,14 +3,14 @@
 use super::{
     configs::REGION,
     env_file::{self, Credentials},
-    layout::Layout,
+    layout::FleetLayout,
 };
 use crate::{CliError, Connection, endpoints::accounts};
 use bulkhead_api::{Account, CreateAccount, CreatedAccount, CreatedKey};
-use bulkhead_hosting::files::replace;
+use bulkhead_hosting::files::write_atomically;
 use bulkhead_model::{
     AccountId, AccountLimits,
-    api::control_plane::{AccountState, Dimension, Quota, Reservation},
+    api::control_plane::{AccountState, Quota, Reservation, ResourceKind},
 };
 use std::fs;
 
@@ -24,19 +24,19 @@ pub struct DevAccount {
 
 /// Finds or creates the `dev` account and returns its credentials. The key in `dev.env` is reused if the account still
 /// has it. Otherwise a new key is created and written to `dev.env`.
-pub async fn find_or_create(layout: &Layout, api: &Connection) -> Result<DevAccount, CliError> {
+pub async fn find_or_create(layout: &FleetLayout, api: &Connection) -> Result<DevAccount, CliError> {
     let is_dev_account = |account: &Account| {
         account.email == EMAIL
             && matches!(account.state, AccountState::Active | AccountState::Suspended | AccountState::Deleted)
     };
 
-    let mut existing_account = api.accounts().await?.into_iter().find(is_dev_account);
+    let mut existing_account = api.list_accounts().await?.into_iter().find(is_dev_account);
     if let Some(deleted_account) = existing_account.take_if(|account| account.state == AccountState::Deleted) {
         existing_account = Some(api.call(accounts::UNDELETE.with_ids(&deleted_account.account_id)).await?);
     }
 
     let is_suspended = existing_account.as_ref().is_some_and(|account| account.state == AccountState::Suspended);
-    let file = layout.file("dev.env");
+    let file = layout.file_path("dev.env");
     let credentials = match existing_account {
         None => create(api).await?,
         Some(account) => {
@@ -50,7 +50,7 @@ pub async fn find_or_create(layout: &Layout, api: &Connection) -> Result<DevAcco
         }
     };
 
-    replace(&file, &env_file::render(layout.router_s3(), REGION, &credentials))?;
+    write_atomically(&file, &env_file::render(layout.router_s3(), REGION, &credentials))?;
     Ok(DevAccount { credentials, is_suspended })
 }
 
@@ -62,12 +62,12 @@ async fn create(api: &Connection) -> Result<Credentials, CliError> {
         quota: Quota::default(),
         reserve: Reservation::default(),
         // The machine belongs to the developer, so the account may use all of its storage.
-        unlimited: vec![Dimension::Bytes, Dimension::Objects],
+        unlimited: vec![ResourceKind::Bytes, ResourceKind::Objects],
         regions: Vec::new(),
         anti_affinity_group: None,
     };
 
-    let created_account = api.send(accounts::CREATE, &request).await?;
+    let created_account = api.call_with_body(accounts::CREATE, &request).await?;
     let CreatedAccount { access_key_id, secret_access_key, .. } = created_account;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }

@@ -3,11 +3,11 @@
 //!
 //! The key of a CA is never written to disk, so no further certificates can be issued.
 
-use super::{DevError, dns, layout::Layout};
+use super::{DevError, dns, layout::FleetLayout};
 use crate::{CliError, limits::DEV_CERTIFICATE_DAYS};
 use bulkhead_control_plane::{authority, provision::local::endpoints};
 use bulkhead_hosting::{
-    files::{create_private_dir, replace},
+    files::{create_private_dir, write_atomically},
     host_dir::tls_files,
 };
 use bulkhead_service::{
@@ -31,12 +31,12 @@ pub fn find(data_dir: &Path) -> Option<TlsConfig> {
 ///
 /// # Errors
 /// Fails if the fleet was set up without mutual TLS, or a file cannot be written.
-pub fn create(layout: &Layout, clock: &Clock) -> Result<(), CliError> {
-    if find(&layout.data).is_some() {
+pub fn create(layout: &FleetLayout, clock: &Clock) -> Result<(), CliError> {
+    if find(&layout.data_dir).is_some() {
         return Ok(());
     }
     if layout.port_file().is_file() {
-        return Err(DevError::SetUpWithoutMutualTls { data: layout.data.clone() }.into());
+        return Err(DevError::SetUpWithoutMutualTls { data: layout.data_dir.clone() }.into());
     }
 
     let hosts: BTreeSet<IpAddr> =
@@ -44,11 +44,11 @@ pub fn create(layout: &Layout, clock: &Clock) -> Result<(), CliError> {
     let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
     let ca = authority::create_ca(DEV_CERTIFICATE_DAYS, clock)?;
     let identity = authority::issue(&ca.key, "Bulkhead local fleet", &hosts, DEV_CERTIFICATE_DAYS, clock)?;
-    let files = tls_files(&layout.data);
-    create_private_dir(&layout.data.join("tls"))?;
-    replace(&files.key, &identity.key)?;
-    replace(&files.certificate, &identity.certificate)?;
-    replace(&files.ca, &ca.certificate)?;
+    let files = tls_files(&layout.data_dir);
+    create_private_dir(&layout.data_dir.join("tls"))?;
+    write_atomically(&files.key, &identity.key)?;
+    write_atomically(&files.certificate, &identity.certificate)?;
+    write_atomically(&files.ca, &ca.certificate)?;
     Ok(())
 }
 
@@ -72,8 +72,8 @@ pub fn find_for_s3(data_dir: &Path) -> Option<S3Certificate> {
 ///
 /// # Errors
 /// Fails if a file cannot be written.
-pub fn create_for_s3(layout: &Layout, clock: &Clock) -> Result<(), CliError> {
-    if find_for_s3(&layout.data).is_some() {
+pub fn create_for_s3(layout: &FleetLayout, clock: &Clock) -> Result<(), CliError> {
+    if find_for_s3(&layout.data_dir).is_some() {
         return Ok(());
     }
 
@@ -84,13 +84,13 @@ pub fn create_for_s3(layout: &Layout, clock: &Clock) -> Result<(), CliError> {
 
     let ca = authority::create_ca(DEV_CERTIFICATE_DAYS, clock)?;
     let identity = authority::issue(&ca.key, "Bulkhead S3", &hosts, DEV_CERTIFICATE_DAYS, clock)?;
-    let file = |name: &str| layout.data.join("tls").join(name);
-    create_private_dir(&layout.data.join("tls"))?;
-    replace(&file("s3.key"), &identity.key)?;
-    replace(&file("s3.crt"), &identity.certificate)?;
+    let file = |name: &str| layout.data_dir.join("tls").join(name);
+    create_private_dir(&layout.data_dir.join("tls"))?;
+    write_atomically(&file("s3.key"), &identity.key)?;
+    write_atomically(&file("s3.crt"), &identity.certificate)?;
 
     // The CA's certificate is written last, so if it exists, all files do.
-    replace(&file("s3-ca.crt"), &ca.certificate)?;
+    write_atomically(&file("s3-ca.crt"), &ca.certificate)?;
     Ok(())
 }
 
@@ -104,11 +104,11 @@ mod tests {
     fn certificates_are_created_once_and_cover_all_fleet_addresses() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let hosts = ["10.1.1.1", "10.1.1.2", "10.1.1.3"].map(|host| host.parse().expect("an address"));
-        let layout = Layout::resolve(dir.path(), Some(9500)).expect("a valid layout").with_hosts(&hosts);
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a valid layout").with_hosts(&hosts);
         let clock = Clock::system();
         create(&layout, &clock).expect("writable");
 
-        let files = find(&layout.data).expect("the certificates were created");
+        let files = find(&layout.data_dir).expect("the certificates were created");
         for address in ["127.0.0.1:1", "10.1.1.1:1", "10.1.1.2:1", "10.1.1.3:1"] {
             MutualTls::open(&files, &[address.parse().expect("an address")], &clock).expect(address);
         }
@@ -123,7 +123,7 @@ mod tests {
     fn mutual_tls_cannot_be_added_to_existing_plain_fleet() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(dir.path().join("port"), "9500\n").expect("writable");
-        let layout = Layout::resolve(dir.path(), None).expect("the saved port is valid");
+        let layout = FleetLayout::resolve(dir.path(), None).expect("the saved port is valid");
         let error = create(&layout, &Clock::system()).expect_err("the fleet was set up without mutual TLS").to_string();
         assert!(error.contains("without mutual TLS") && find(dir.path()).is_none(), "{error}");
     }

@@ -2,7 +2,7 @@
 
 use super::{
     DevError, certificates, dns,
-    layout::{self, Layout},
+    layout::{self, FleetLayout},
 };
 use bulkhead_control_plane::{
     provision::{
@@ -17,9 +17,9 @@ use bulkhead_control_plane::{
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     endpoint_file,
-    files::{create_private_dir, replace, to_toml, write_if_missing},
-    limits::RESTORE_DAYS,
-    process::Processes,
+    files::{create_private_dir, to_toml, write_atomically, write_if_missing},
+    limits::DEFAULT_UNDELETE_DAYS,
+    process::ProcessManager,
 };
 use bulkhead_model::{
     Az, NodeId,
@@ -167,18 +167,18 @@ pub fn resolve_blueprint_dir(requested: Option<&Path>) -> Result<Option<PathBuf>
 /// # Errors
 /// Fails if a file cannot be written.
 pub fn write(
-    layout: &Layout,
+    layout: &FleetLayout,
     blueprints: Option<&Path>,
     options: ConfigOptions,
     rng: &Rng,
 ) -> Result<(), ProvisionError> {
-    create_private_dir(&layout.data)?;
+    create_private_dir(&layout.data_dir)?;
     // Tell the control plane to create a new fleet only if the directory was never set up. In a directory that was set
     // up, an empty control plane has lost its data and must be recovered instead.
     let port_file = layout.port_file();
     if !port_file.try_exists().map_err(|error| ProvisionError::File { file: port_file, reason: error })? {
-        for node in layout.control_planes() {
-            let data_dir = layout.file(&node.file_stem);
+        for node in layout.control_plane_nodes() {
+            let data_dir = layout.file_path(&node.file_stem);
             let result = BootstrapMode::NewFleet.save(&data_dir);
             result.map_err(|error| ProvisionError::File {
                 file: data_dir,
@@ -188,16 +188,16 @@ pub fn write(
     }
 
     // Write this file before the port file, because the existence of the port file marks the setup as complete.
-    replace(&layout.control_planes_file(), &format!("{}\n", layout.control_plane_count))?;
-    replace(&layout.port_file(), &format!("{}\n", layout.port))?;
+    write_atomically(&layout.control_planes_file(), &format!("{}\n", layout.control_plane_count))?;
+    write_atomically(&layout.port_file(), &format!("{}\n", layout.port))?;
     for token in ["admin.token", "machine.token", "worker.token", "peer.token", "certify.key"] {
-        write_if_missing(&layout.file(token), || secrets::token(rng))?;
+        write_if_missing(&layout.file_path(token), || secrets::generate_token(rng))?;
     }
 
     let restore_days = restore_days(layout);
-    for node in layout.control_planes() {
+    for node in layout.control_plane_nodes() {
         let config = ControlPlaneConfig { restore_days, ..control_plane_config(layout, blueprints, options, &node) };
-        replace(&layout.file(&format!("{}.toml", node.file_stem)), &to_toml(&config))?;
+        write_atomically(&layout.file_path(&format!("{}.toml", node.file_stem)), &to_toml(&config))?;
     }
 
     let client_address = |address: SocketAddr| match options.public {
@@ -206,22 +206,22 @@ pub fn write(
     };
 
     let router = RouterConfig {
-        data: layout.file("router-1"),
+        data: layout.file_path("router-1"),
         s3: client_address(layout.router_s3()),
         admin: layout.router_admin(),
         control_plane: layout.api_addresses(),
-        control_plane_token_file: layout.file("machine.token"),
+        control_plane_token_file: layout.file_path("machine.token"),
         domains: DOMAINS,
         website_domains: WEBSITE_DOMAINS,
         plain_http: allows_plain_http(layout),
-        s3_tls: certificates::find_for_s3(&layout.data).map(|certificate| S3TlsConfig {
+        s3_tls: certificates::find_for_s3(&layout.data_dir).map(|certificate| S3TlsConfig {
             listen: client_address(layout.router_s3_tls()),
             certificates: [certificate.files],
         }),
         tls: layout.tls(),
     };
 
-    let listen = client_address(layout.console());
+    let listen = client_address(layout.console_address());
     // Connections from this machine to any IPv4 loopback address come from 127.0.0.1.
     let local_address =
         if layout.host.is_ipv4() && layout.host.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { layout.host };
@@ -229,27 +229,27 @@ pub fn write(
 
     // The console's configuration is a separate file, because after a rollback an older router would reject a
     // `[console]` table in its main configuration file.
-    replace(&layout.file("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
+    write_atomically(&layout.file_path("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
     write_endpoints(layout, options)?;
-    Ok(replace(&layout.file("router.toml"), &to_toml(&router))?)
+    Ok(write_atomically(&layout.file_path("router.toml"), &to_toml(&router))?)
 }
 
 /// Configures the cell endpoints (the S3 listeners through which clients reach a cell without a router) of existing and
 /// future nodes.
-fn write_endpoints(layout: &Layout, options: ConfigOptions) -> Result<(), ProvisionError> {
+fn write_endpoints(layout: &FleetLayout, options: ConfigOptions) -> Result<(), ProvisionError> {
     let shared_config = LocalEndpoints {
         router_port: layout.port,
         website_domains: WEBSITE_DOMAINS.map(String::from).into(),
-        certificate: certificates::find_for_s3(&layout.data).map(|certificate| certificate.files),
+        certificate: certificates::find_for_s3(&layout.data_dir).map(|certificate| certificate.files),
     };
 
     // The endpoints listen on loopback addresses, so disable them if clients may be on other machines or in other
     // network namespaces.
     let is_reachable = !options.public && layout.host.is_loopback() && layout.node_hosts.is_empty();
-    let cells_dir = layout.file("cells");
+    let cells_dir = layout.file_path("cells");
     endpoint_file::write(&cells_dir, is_reachable.then(|| to_toml(&shared_config)).as_deref())?;
 
-    for process in Processes::new(layout.file("run")).list()? {
+    for process in ProcessManager::new(layout.file_path("run")).list()? {
         let (Some(cell), Some(s3)) = (&process.cell, process.addresses.get("s3")) else { continue };
         let config_file = node_dir(&cells_dir, cell, process.node).join("config.toml");
         // A node whose directory was lost must not keep the rest of the fleet from starting.
@@ -262,29 +262,30 @@ fn write_endpoints(layout: &Layout, options: ConfigOptions) -> Result<(), Provis
 }
 
 /// Whether the previous `dev up` waived certification.
-pub fn is_uncertified(layout: &Layout) -> bool {
-    let config =
-        fs::read_to_string(layout.file("control-plane.toml")).ok().and_then(|text| text.parse::<toml::Table>().ok());
+pub fn is_uncertified(layout: &FleetLayout) -> bool {
+    let config = fs::read_to_string(layout.file_path("control-plane.toml"))
+        .ok()
+        .and_then(|text| text.parse::<toml::Table>().ok());
     config.and_then(|config| config.get("certification")?.get("waived")?.as_bool()).unwrap_or(false)
 }
 
 /// Returns the number of days for which a deleted account can be undeleted. An existing fleet keeps its configured
 /// value. If its configuration predates the setting, the value is 0, because scripts may rely on immediate deletion.
-fn restore_days(layout: &Layout) -> Option<i64> {
-    let default_days = i64::try_from(RESTORE_DAYS).ok();
-    let Ok(text) = fs::read_to_string(layout.file("control-plane.toml")) else { return default_days };
+fn restore_days(layout: &FleetLayout) -> Option<i64> {
+    let default_days = i64::try_from(DEFAULT_UNDELETE_DAYS).ok();
+    let Ok(text) = fs::read_to_string(layout.file_path("control-plane.toml")) else { return default_days };
     let Ok(config) = text.parse::<toml::Table>() else { return default_days };
     config.get("restore_days").map_or(Some(0), |days| days.as_integer().or(default_days))
 }
 
 /// Returns whether processes must be allowed to use plain HTTP on non-loopback addresses. This is acceptable because a
 /// local fleet uses such addresses only for virtual networks within this machine.
-pub fn allows_plain_http(layout: &Layout) -> bool {
+pub fn allows_plain_http(layout: &FleetLayout) -> bool {
     !layout.host.is_loopback() && layout.tls().is_none()
 }
 
 fn control_plane_config<'a>(
-    layout: &'a Layout,
+    layout: &'a FleetLayout,
     blueprints: Option<&'a Path>,
     options: ConfigOptions,
     node: &layout::ControlPlaneNode,
@@ -292,35 +293,36 @@ fn control_plane_config<'a>(
     // All control plane nodes share the run files (the records of started processes), so that a new leader finds the
     // processes that the old leader started.
     let local = LocalProvisionConfig {
-        dir: layout.file("cells"),
-        run: layout.file("run"),
-        binaries: &layout.binaries,
+        dir: layout.file_path("cells"),
+        run: layout.file_path("run"),
+        binaries: &layout.binary_dir,
         port_base: layout.first_cell_port(),
         hosts: &layout.node_hosts,
         region: REGION,
         domains: DOMAINS,
     };
 
-    let member = |node: &layout::ControlPlaneNode| Member { node: node.node, az: node.az.clone(), peer: node.peer };
+    let member =
+        |node: &layout::ControlPlaneNode| Member { node: node.node, az: node.az.clone(), peer_address: node.peer };
     ControlPlaneConfig {
         node: node.node,
         az: node.az.clone(),
-        data: layout.file(&node.file_stem),
+        data: layout.file_path(&node.file_stem),
         api: node.api,
         peer: node.peer,
-        token_file: layout.file("admin.token"),
-        machine_token_file: layout.file("machine.token"),
-        peer_token_file: layout.file("peer.token"),
+        token_file: layout.file_path("admin.token"),
+        machine_token_file: layout.file_path("machine.token"),
+        peer_token_file: layout.file_path("peer.token"),
         blueprints,
         plain_http: allows_plain_http(layout),
         restore_days: None,
         apis: layout.api_addresses(),
-        members: layout.control_planes().iter().map(member).collect(),
+        members: layout.control_plane_nodes().iter().map(member).collect(),
         provision: ProvisionSection { local },
-        certification: CertificationConfig { key_file: layout.file("certify.key"), waived: options.uncertified },
+        certification: CertificationConfig { key_file: layout.file_path("certify.key"), waived: options.uncertified },
         headroom: HeadroomConfig { floor_percent: options.floor_percent },
-        backup: BackupConfig { dir: layout.file("backups").join(&node.file_stem) },
-        dns: layout.dns().map(|_| dns::zone()),
+        backup: BackupConfig { dir: layout.file_path("backups").join(&node.file_stem) },
+        dns: layout.dns_spec().map(|_| dns::zone()),
         tls: layout.tls(),
     }
 }
@@ -334,11 +336,11 @@ mod tests {
     #[test]
     fn generated_control_plane_config_is_valid() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
         let options = ConfigOptions { uncertified: true, floor_percent: 50, public: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
-        let config: Config = config::load(&layout.file("control-plane.toml")).expect("valid");
+        let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
         assert!(config.certification.waived);
         let provision::ProvisionConfig::Local(local) = &config.provision else { panic!("{:?}", config.provision) };
         assert_eq!((config.api.port(), local.port_base), (9502, 9510));
@@ -347,17 +349,17 @@ mod tests {
         write(&layout, None, options, &Rng::from_seed(2)).expect("writable");
         assert_eq!(config::read_token(&config.token_file).expect("a token"), token);
         assert_eq!((config.tls, config.plain_http), (None, false));
-        assert!(layout.file("cells.endpoint.toml").exists());
+        assert!(layout.file_path("cells.endpoint.toml").exists());
 
         let multi_host_layout =
             layout.with_hosts(&["10.0.0.1", "10.0.0.2"].map(|host| host.parse().expect("an address")));
         write(&multi_host_layout, None, options, &Rng::from_seed(1)).expect("writable");
 
-        let config: Config = config::load(&multi_host_layout.file("control-plane.toml"))
+        let config: Config = config::load(&multi_host_layout.file_path("control-plane.toml"))
             .expect("the configuration is valid with non-loopback addresses");
         assert!(config.plain_http);
         assert!(
-            !multi_host_layout.file("cells.endpoint.toml").exists(),
+            !multi_host_layout.file_path("cells.endpoint.toml").exists(),
             "clients could not reach the nodes' loopback addresses"
         );
     }
@@ -365,15 +367,18 @@ mod tests {
     #[test]
     fn new_fleet_gets_default_restore_days_and_existing_keeps_its_own() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::resolve(dir.path(), Some(9500)).expect("a new directory");
-        let file = layout.file("control-plane.toml");
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        let file = layout.file_path("control-plane.toml");
         let write_and_read_restore_days = || {
             let options = ConfigOptions { uncertified: true, floor_percent: 0, public: false };
             write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
-            config::load::<Config>(&file).expect("valid").restore_days
+            config::load::<Config>(&file).expect("valid").undelete_days
         };
 
-        assert_eq!((write_and_read_restore_days(), write_and_read_restore_days()), (RESTORE_DAYS, RESTORE_DAYS));
+        assert_eq!(
+            (write_and_read_restore_days(), write_and_read_restore_days()),
+            (DEFAULT_UNDELETE_DAYS, DEFAULT_UNDELETE_DAYS)
+        );
         let text = fs::read_to_string(&file).expect("written");
         for (line, days) in [("restore_days = 30\n", 30), ("", 0)] {
             fs::write(&file, text.replace("restore_days = 7\n", line)).expect("writable");
@@ -384,17 +389,17 @@ mod tests {
     #[test]
     fn three_control_plane_nodes_share_members_and_provisioning() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::resolve(dir.path(), Some(9500))
+        let layout = FleetLayout::resolve(dir.path(), Some(9500))
             .and_then(|layout| layout.with_control_planes(Some(3)))
             .expect("a new directory accepts three control plane nodes");
         let options = ConfigOptions { uncertified: true, floor_percent: 0, public: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
 
-        let load = |name: &str| config::load::<Config>(&layout.file(name)).expect("valid");
+        let load = |name: &str| config::load::<Config>(&layout.file_path(name)).expect("valid");
         let configs = ["control-plane.toml", "control-plane-2.toml", "control-plane-3.toml"].map(load);
         for (index, config) in configs.iter().enumerate() {
-            assert_eq!((config.voters(), config.apis()), (configs[0].voters(), layout.api_addresses()));
-            assert_eq!((config.forms_group(), config.api), (index == 0, layout.api_addresses()[index]));
+            assert_eq!((config.voters(), config.api_addresses()), (configs[0].voters(), layout.api_addresses()));
+            assert_eq!((config.bootstraps_raft_group(), config.api), (index == 0, layout.api_addresses()[index]));
             assert_eq!(config.provision, configs[0].provision);
         }
     }
@@ -402,7 +407,7 @@ mod tests {
     #[test]
     fn uncertified_setting_is_persisted() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
         assert!(!is_uncertified(&layout));
         for uncertified in [true, false] {
             write(&layout, None, ConfigOptions { uncertified, floor_percent: 0, public: false }, &Rng::from_os())
@@ -414,16 +419,16 @@ mod tests {
     #[test]
     fn tls_certificates_appear_in_every_config() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        let layout = FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory");
         certificates::create(&layout, &Clock::system()).expect("writable");
         certificates::create_for_s3(&layout, &Clock::system()).expect("writable");
 
         let options = ConfigOptions { uncertified: true, floor_percent: 0, public: false };
         write(&layout, None, options, &Rng::from_seed(1)).expect("writable");
-        let config: Config = config::load(&layout.file("control-plane.toml")).expect("valid");
+        let config: Config = config::load(&layout.file_path("control-plane.toml")).expect("valid");
         assert!(config.tls.is_some() && config.tls == layout.tls());
 
-        let router = std::fs::read_to_string(layout.file("router.toml")).expect("written");
+        let router = std::fs::read_to_string(layout.file_path("router.toml")).expect("written");
         assert!(router.contains("[tls]") && router.contains("[s3_tls]\nlisten = \"127.0.0.1:9508\""), "{router}");
     }
 }

@@ -5,9 +5,9 @@
 use super::{
     configs::REGION,
     env_file::{self, Credentials},
-    layout::Layout,
+    layout::FleetLayout,
 };
-use crate::{CliError, Connection, Output, Settings};
+use crate::{CliError, Connection, GlobalOptions, Output};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bulkhead_api::{CreateSession, CreatedSession};
 use bulkhead_control_plane::{
@@ -66,11 +66,11 @@ struct SignInResult {
 ///
 /// # Errors
 /// Fails if the fleet does not exist or its console does not respond.
-pub async fn console(settings: &Settings) -> Result<Output, CliError> {
-    let layout = Layout::resolve(&settings.data, None)?;
-    let router = settings.processes().find(&layout.router().name)?.filter(|process| process.is_alive());
+pub async fn new_console_link(settings: &GlobalOptions) -> Result<Output, CliError> {
+    let layout = FleetLayout::resolve(&settings.data, None)?;
+    let router = settings.processes().find(&layout.router_spec().name)?.filter(|process| process.is_alive());
     let Some(s3_address) = router.and_then(|process| process.addresses.get("s3").copied()) else {
-        let data = layout.data.display();
+        let data = layout.data_dir.display();
         return Err(CliError::Failed(format!(
             "no router is running in {data}; start the fleet with `bulkhead dev up`"
         )));
@@ -86,20 +86,21 @@ pub async fn console(settings: &Settings) -> Result<Output, CliError> {
 }
 
 /// Creates the link that `dev up` prints. Failures become warnings, because the fleet is usable without the console.
-pub async fn create_link(layout: &Layout, api: &Connection) -> ConsoleLink {
+pub async fn create_link(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
     match check_listener(layout).await {
         Ok(()) => sign_in(layout, api).await,
         Err(warning) => ConsoleLink { url: url(layout), link: url(layout), warnings: vec![warning] },
     }
 }
 
-fn url(layout: &Layout) -> String {
-    format!("http://{}", layout.console())
+fn url(layout: &FleetLayout) -> String {
+    format!("http://{}", layout.console_address())
 }
 
-async fn check_listener(layout: &Layout) -> Result<(), String> {
+async fn check_listener(layout: &FleetLayout) -> Result<(), String> {
     let client = Client::new(None, None);
-    let config = client.json::<(), IgnoredAny>(Method::GET, layout.console(), "/api/config", None, TIMEOUT).await;
+    let config =
+        client.call_json::<(), IgnoredAny>(Method::GET, layout.console_address(), "/api/config", None, TIMEOUT).await;
     config.map(drop).map_err(|error| {
         format!(
             "the console does not respond ({error}); restart the fleet with `bulkhead dev down` and `bulkhead dev up`, \
@@ -108,10 +109,10 @@ async fn check_listener(layout: &Layout) -> Result<(), String> {
     })
 }
 
-async fn sign_in(layout: &Layout, api: &Connection) -> ConsoleLink {
+async fn sign_in(layout: &FleetLayout, api: &Connection) -> ConsoleLink {
     let mut warnings = Vec::new();
     let tenant = tenant_session(layout).await;
-    let operator = api.send(CREATE_SESSION, &CreateSession { id_token: None }).await;
+    let operator = api.call_with_body(CREATE_SESSION, &CreateSession { id_token: None }).await;
     let sessions = Sessions {
         tenant: tenant
             .map_err(|error| warnings.push(format!("the link does not sign in as account dev: {error}")))
@@ -129,9 +130,9 @@ async fn sign_in(layout: &Layout, api: &Connection) -> ConsoleLink {
     ConsoleLink { url: url(layout), link, warnings }
 }
 
-async fn tenant_session(layout: &Layout) -> Result<TenantSession, Box<dyn Error + Send + Sync>> {
+async fn tenant_session(layout: &FleetLayout) -> Result<TenantSession, Box<dyn Error + Send + Sync>> {
     let env_text =
-        fs::read_to_string(layout.file("dev.env")).map_err(|error| format!("cannot read dev.env: {error}"))?;
+        fs::read_to_string(layout.file_path("dev.env")).map_err(|error| format!("cannot read dev.env: {error}"))?;
     let Credentials { access_key_id, secret_access_key } =
         env_file::parse(&env_text).ok_or("dev.env has no access key")?;
     let signer = Signer { region: REGION.into(), access_key_id, secret_access_key };
@@ -139,7 +140,7 @@ async fn tenant_session(layout: &Layout) -> Result<TenantSession, Box<dyn Error 
     let router = layout.router_s3();
     let request = Request::sts("Action=GetSignInSession&Version=2011-06-15")
         .header("content-type", "application/x-www-form-urlencoded");
-    let response = request.send(&signer, &client, router, Clock::system().wall(), TIMEOUT).await?;
+    let response = request.send(&signer, &client, router, Clock::system().wall_time(), TIMEOUT).await?;
 
     if !response.status().is_success() {
         // Search for the `Message` element instead of parsing the document, because the router and the cell nest it

@@ -1,9 +1,9 @@
 //! Checks that a data directory can hold a fleet, before anything is written there.
 
-use super::{DevError, layout::Layout};
+use super::{DevError, layout::FleetLayout};
 use crate::limits::{DEV_UP_LOCK_TIMEOUT, DIRECTORY_UNLOCK_TIMEOUT, NEW_FLEET_FREE_BYTES_MIN};
-use bulkhead_hosting::{limits::POLL_PAUSE, process::Processes};
-use bulkhead_model::text::bytes;
+use bulkhead_hosting::{limits::POLL_INTERVAL, process::ProcessManager};
+use bulkhead_model::text::format_bytes;
 use bulkhead_service::env::Clock;
 use rustix::{fs::statvfs, process::geteuid};
 use std::{
@@ -45,8 +45,8 @@ pub fn check(data_dir: &Path) -> Result<(), DevError> {
     let fs_stats = statvfs(data_dir).map_err(|error| unusable(error.to_string()))?;
     let free_bytes = fs_stats.f_bavail.saturating_mul(fs_stats.f_frsize);
     if free_bytes < NEW_FLEET_FREE_BYTES_MIN && !is_set_up {
-        let free_bytes = bytes(free_bytes);
-        let required_bytes = bytes(NEW_FLEET_FREE_BYTES_MIN);
+        let free_bytes = format_bytes(free_bytes);
+        let required_bytes = format_bytes(NEW_FLEET_FREE_BYTES_MIN);
         return Err(unusable(format!(
             "only {free_bytes} is free, but a new fleet needs {required_bytes}; {OTHER_DIRECTORY_HINT}"
         )));
@@ -112,11 +112,11 @@ pub async fn lock_exclusively(data_dir: &Path, clock: &Clock) -> Result<File, De
 ///
 /// # Errors
 /// Fails if the database of a control plane node is locked although the node's process is not running here.
-pub async fn check_not_running_elsewhere(layout: &Layout, clock: &Clock) -> Result<(), DevError> {
-    let processes = Processes::new(layout.file("run"));
-    for node in layout.control_planes() {
-        let database_dir = layout.file(&node.file_stem).join("directory");
-        let is_running = processes.find(&layout.control_plane(&node).name)?.is_some_and(|run| run.is_alive());
+pub async fn check_not_running_elsewhere(layout: &FleetLayout, clock: &Clock) -> Result<(), DevError> {
+    let processes = ProcessManager::new(layout.file_path("run"));
+    for node in layout.control_plane_nodes() {
+        let database_dir = layout.file_path(&node.file_stem).join("directory");
+        let is_running = processes.find(&layout.control_plane_spec(&node).name)?.is_some_and(|run| run.is_alive());
         if !is_running && database_dir.is_dir() && lock(&database_dir, DIRECTORY_UNLOCK_TIMEOUT, clock).await?.is_none()
         {
             let reason = format!(
@@ -124,7 +124,7 @@ pub async fn check_not_running_elsewhere(layout: &Layout, clock: &Clock) -> Resu
                  {OTHER_DIRECTORY_HINT}",
                 database_dir.display()
             );
-            return Err(DevError::Unusable { data: layout.data.clone(), reason });
+            return Err(DevError::Unusable { data: layout.data_dir.clone(), reason });
         }
     }
 
@@ -139,7 +139,7 @@ async fn lock(dir: &Path, timeout: Duration, clock: &Clock) -> Result<Option<Fil
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(Some(file)),
-            Err(TryLockError::WouldBlock) if clock.now() < deadline => tokio::time::sleep(POLL_PAUSE).await,
+            Err(TryLockError::WouldBlock) if clock.now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(error)) => return Err(file_error(error)),
         }
@@ -188,7 +188,7 @@ mod tests {
         drop(first_lock);
         lock_exclusively(dir.path(), &clock).await.expect("the first lock was released");
 
-        let layout = Layout::resolve(dir.path(), None).expect("a valid layout");
+        let layout = FleetLayout::resolve(dir.path(), None).expect("a valid layout");
         check_not_running_elsewhere(&layout, &clock).await.expect("there is no fleet yet");
         let database_dir = dir.path().join("control-plane/directory");
         fs::create_dir_all(&database_dir).expect("writable");

@@ -1,11 +1,11 @@
 //! `dev up --dns`: configures the DNS server of a local fleet. The existence of `dns.toml` records that the fleet has
 //! one.
 
-use super::{DevError, layout::Layout};
+use super::{DevError, layout::FleetLayout};
 use bulkhead_hosting::{
-    files::{create_private_dir, replace, to_toml},
-    process::Processes,
-    run_file::Role,
+    files::{create_private_dir, to_toml, write_atomically},
+    process::ProcessManager,
+    run_file::ProcessRole,
 };
 use bulkhead_model::api::control_plane::DnsZone;
 use bulkhead_service::tls::TlsConfig;
@@ -31,38 +31,38 @@ pub fn zone() -> DnsZone {
 }
 
 /// Writes the server's configuration if it is requested now or was requested before.
-pub fn configure(layout: &Layout, is_requested: bool) -> Result<(), DevError> {
-    if layout.dns().is_none() {
+pub fn configure(layout: &FleetLayout, is_requested: bool) -> Result<(), DevError> {
+    if layout.dns_spec().is_none() {
         if !is_requested {
             return Ok(());
         }
 
         // DNS cannot be added to a running fleet, because the control plane reads its zone configuration only at
         // startup.
-        let processes = Processes::new(layout.file("run")).list()?;
-        if processes.iter().any(|process| process.role == Role::ControlPlane && process.is_alive()) {
-            return Err(DevError::RunsWithoutDns { data: layout.data.clone() });
+        let processes = ProcessManager::new(layout.file_path("run")).list()?;
+        if processes.iter().any(|process| process.role == ProcessRole::ControlPlane && process.is_alive()) {
+            return Err(DevError::RunsWithoutDns { data: layout.data_dir.clone() });
         }
     }
 
     let config = Config {
-        data: layout.file("dns-1"),
+        data: layout.file_path("dns-1"),
         listen: [layout.dns_listen()],
         admin: layout.dns_admin(),
         control_plane: layout.api_addresses(),
-        control_plane_token_file: layout.file("machine.token"),
+        control_plane_token_file: layout.file_path("machine.token"),
         tls: layout.tls(),
     };
 
-    create_private_dir(&layout.data)?;
-    Ok(replace(&layout.file("dns.toml"), &to_toml(&config))?)
+    create_private_dir(&layout.data_dir)?;
+    Ok(write_atomically(&layout.file_path("dns.toml"), &to_toml(&config))?)
 }
 
 /// Returns a paragraph for the output of `dev up` that explains how to query the DNS server. Returns an empty string if
 /// the fleet has none.
-pub fn hint(layout: &Layout) -> String {
+pub fn hint(layout: &FleetLayout) -> String {
     let ip = layout.dns_listen().ip();
     let port = layout.dns_listen().port();
     let hint = format!("To look up an account's cell:\n  dig @{ip} -p {port} ACCOUNT-ID.{ZONE}\n\n");
-    layout.dns().map(|_| hint).unwrap_or_default()
+    layout.dns_spec().map(|_| hint).unwrap_or_default()
 }

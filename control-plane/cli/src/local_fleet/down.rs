@@ -2,8 +2,8 @@
 
 use crate::{CliError, Output};
 use bulkhead_control_plane::provision::certifications;
-use bulkhead_hosting::process::{Processes, StopMode};
-use bulkhead_model::text::count;
+use bulkhead_hosting::process::{ProcessManager, StopMode};
+use bulkhead_model::text::format_count;
 use bulkhead_service::env::Clock;
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use std::path::Path;
 /// # Errors
 /// Fails if a process does not exit.
 pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
-    let processes = Processes::new(data_dir.join("run"));
+    let processes = ProcessManager::new(data_dir.join("run"));
     let clock = Clock::system();
     let mut running_processes = processes.list()?;
     running_processes.retain(|process| process.is_alive());
@@ -24,14 +24,14 @@ pub async fn down(data_dir: &Path) -> Result<Output, CliError> {
     while let Some(role) = running_processes.first().map(|process| process.role) {
         let names: Vec<_> =
             running_processes.extract_if(.., |process| process.role == role).map(|process| process.name).collect();
-        futures::future::try_join_all(names.iter().map(|name| processes.stop_mode(name, StopMode::Graceful, &clock)))
+        futures::future::try_join_all(names.iter().map(|name| processes.stop(name, StopMode::Graceful, &clock)))
             .await?;
     }
 
     let stopped_load_test_count = certifications::stop_all(&data_dir.join("cells"), &clock).await?;
     let stopped_count = stopped_count + stopped_load_test_count;
-    Ok(Output::done(match stopped_count {
+    Ok(Output::message(match stopped_count {
         0 => format!("The fleet in {} is not running.", data_dir.display()),
-        _ => format!("Stopped {}. The data is kept in {}.", count(stopped_count, "process"), data_dir.display()),
+        _ => format!("Stopped {}. The data is kept in {}.", format_count(stopped_count, "process"), data_dir.display()),
     }))
 }

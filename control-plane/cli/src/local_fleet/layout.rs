@@ -3,8 +3,8 @@
 
 use super::{DevError, certificates};
 use bulkhead_hosting::{
-    process::{ProcessSpec, addresses},
-    run_file::Role,
+    process::{ProcessSpec, listener_addresses},
+    run_file::ProcessRole,
 };
 use bulkhead_model::{Az, NodeId, text::without_bom};
 use bulkhead_service::tls::TlsConfig;
@@ -24,13 +24,13 @@ const RESERVED_PORTS: u16 = 110;
 
 /// The paths and addresses of a local fleet.
 #[derive(Debug, Clone)]
-pub struct Layout {
+pub struct FleetLayout {
     /// The absolute path of the data directory.
-    pub data: PathBuf,
+    pub data_dir: PathBuf,
     /// The router's S3 port.
     pub port: u16,
     /// The absolute path of the directory that contains the server binaries.
-    pub binaries: PathBuf,
+    pub binary_dir: PathBuf,
     /// The address that router and control plane listen on.
     pub host: IpAddr,
     /// The addresses that a cell's nodes listen on, assigned round-robin. If empty, all nodes listen on the loopback
@@ -40,7 +40,7 @@ pub struct Layout {
     pub control_plane_count: u64,
 }
 
-impl Layout {
+impl FleetLayout {
     /// Returns the layout of a data directory. The port is the one that the directory was set up with, or else `port`,
     /// or else the default.
     ///
@@ -67,7 +67,7 @@ impl Layout {
         let binaries = program.parent().map(Path::to_owned).unwrap_or_default();
         let control_plane_count = read_number(&data.join("control-planes"))?.unwrap_or(1);
         let host = Ipv4Addr::LOCALHOST.into();
-        Ok(Self { data, port, binaries, host, node_hosts: Vec::new(), control_plane_count })
+        Ok(Self { data_dir: data, port, binary_dir: binaries, host, node_hosts: Vec::new(), control_plane_count })
     }
 
     /// Sets the number of control plane nodes, if one is given.
@@ -78,7 +78,7 @@ impl Layout {
         let Some(requested) = count.filter(|requested| *requested != self.control_plane_count) else { return Ok(self) };
         if self.port_file().is_file() {
             return Err(DevError::ControlPlaneCountMismatch {
-                data: self.data,
+                data: self.data_dir,
                 existing: self.control_plane_count,
                 requested,
             });
@@ -101,22 +101,22 @@ impl Layout {
 
     /// The file with the router's S3 port. It exists if the fleet was set up.
     pub fn port_file(&self) -> PathBuf {
-        self.file("port")
+        self.file_path("port")
     }
 
     /// The file with the number of control plane nodes.
     pub fn control_planes_file(&self) -> PathBuf {
-        self.file("control-planes")
+        self.file_path("control-planes")
     }
 
     /// Returns the path of a file in the data directory.
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.data.join(name)
+    pub fn file_path(&self, name: &str) -> PathBuf {
+        self.data_dir.join(name)
     }
 
     /// The fleet's certificates, if it was set up with mutual TLS.
     pub fn tls(&self) -> Option<TlsConfig> {
-        certificates::find(&self.data)
+        certificates::find(&self.data_dir)
     }
 
     /// The address for S3 requests.
@@ -130,7 +130,7 @@ impl Layout {
     }
 
     /// The address of the web console.
-    pub fn console(&self) -> SocketAddr {
+    pub fn console_address(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.port + 9)
     }
 
@@ -149,7 +149,7 @@ impl Layout {
     }
 
     /// Every node of the control plane.
-    pub fn control_planes(&self) -> Vec<ControlPlaneNode> {
+    pub fn control_plane_nodes(&self) -> Vec<ControlPlaneNode> {
         let address_at_offset = |offset: u16| SocketAddr::new(self.host, self.port + offset);
         let node_layouts = (1..).zip(["az-a", "az-b", "az-c"]).zip([2, 4, 6]);
         let build_node = |((number, az), offset): ((u64, &str), u16)| {
@@ -157,7 +157,7 @@ impl Layout {
             ControlPlaneNode {
                 // Prefer the id in the node's configuration file, because a replacement node has a new id that differs
                 // from its position in this list.
-                node: configured_node_id(&self.file(&format!("{file_stem}.toml"))).unwrap_or(NodeId(number)),
+                node: configured_node_id(&self.file_path(&format!("{file_stem}.toml"))).unwrap_or(NodeId(number)),
                 az: az.parse().expect("a valid AZ name"),
                 api: address_at_offset(offset),
                 peer: address_at_offset(offset + 1),
@@ -170,7 +170,7 @@ impl Layout {
 
     /// The API address of each control plane node.
     pub fn api_addresses(&self) -> Vec<SocketAddr> {
-        self.control_planes().iter().map(|node| node.api).collect()
+        self.control_plane_nodes().iter().map(|node| node.api).collect()
     }
 
     /// The first port that is assigned to cell nodes.
@@ -179,26 +179,29 @@ impl Layout {
     }
 
     /// Returns the process specification of a control plane node.
-    pub fn control_plane(&self, node: &ControlPlaneNode) -> ProcessSpec {
-        let listeners = addresses([("api", node.api), ("peer", node.peer)]);
-        let spec = self.spec(Role::ControlPlane, &node.file_stem, "bulkhead-control-plane", listeners);
+    pub fn control_plane_spec(&self, node: &ControlPlaneNode) -> ProcessSpec {
+        let listeners = listener_addresses([("api", node.api), ("peer", node.peer)]);
+        let spec = self.spec(ProcessRole::ControlPlane, &node.file_stem, "bulkhead-control-plane", listeners);
         ProcessSpec { name: format!("control-plane-{}", node.node), node: node.node, ..spec }
     }
 
     /// Returns the process specification of the router.
-    pub fn router(&self) -> ProcessSpec {
-        let mut listeners =
-            addresses([("s3", self.router_s3()), ("admin", self.router_admin()), ("console", self.console())]);
-        if certificates::find_for_s3(&self.data).is_some() {
+    pub fn router_spec(&self) -> ProcessSpec {
+        let mut listeners = listener_addresses([
+            ("s3", self.router_s3()),
+            ("admin", self.router_admin()),
+            ("console", self.console_address()),
+        ]);
+        if certificates::find_for_s3(&self.data_dir).is_some() {
             listeners.insert("s3-tls".into(), self.router_s3_tls());
         }
-        self.spec(Role::Router, "router", "bulkhead-router", listeners)
+        self.spec(ProcessRole::Router, "router", "bulkhead-router", listeners)
     }
 
     /// Returns the process specification of the DNS server, if the fleet has one.
-    pub fn dns(&self) -> Option<ProcessSpec> {
-        let listeners = addresses([("dns", self.dns_listen()), ("admin", self.dns_admin())]);
-        self.file("dns.toml").is_file().then(|| self.spec(Role::Dns, "dns", "bulkhead-dns", listeners))
+    pub fn dns_spec(&self) -> Option<ProcessSpec> {
+        let listeners = listener_addresses([("dns", self.dns_listen()), ("admin", self.dns_admin())]);
+        self.file_path("dns.toml").is_file().then(|| self.spec(ProcessRole::Dns, "dns", "bulkhead-dns", listeners))
     }
 
     /// The ports that the transfer worker may use, in order of preference. The first one is in the range for cell
@@ -209,12 +212,12 @@ impl Layout {
 
     /// Returns the process specification of the transfer worker.
     pub fn worker(&self, admin: SocketAddr) -> ProcessSpec {
-        self.spec(Role::Worker, "worker", "bulkhead-worker", addresses([("admin", admin)]))
+        self.spec(ProcessRole::Worker, "worker", "bulkhead-worker", listener_addresses([("admin", admin)]))
     }
 
     fn spec(
         &self,
-        role: Role,
+        role: ProcessRole,
         name: &str,
         binary: &str,
         addresses: std::collections::BTreeMap<String, SocketAddr>,
@@ -227,12 +230,12 @@ impl Layout {
             az: None,
             node: NodeId(1),
             argv: vec![
-                path_to_string(self.binaries.join(binary)),
+                path_to_string(self.binary_dir.join(binary)),
                 "--config".into(),
-                path_to_string(self.file(&format!("{name}.toml"))),
+                path_to_string(self.file_path(&format!("{name}.toml"))),
             ],
             addresses,
-            log: self.file(&format!("{name}.log")),
+            log_file: self.file_path(&format!("{name}.log")),
         }
     }
 }
@@ -273,24 +276,24 @@ mod tests {
     fn data_directory_keeps_its_port() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(
-            Layout::resolve(dir.path(), None).expect("a new directory uses the default port").port,
+            FleetLayout::resolve(dir.path(), None).expect("a new directory uses the default port").port,
             DEFAULT_PORT
         );
 
-        assert_eq!(Layout::resolve(dir.path(), Some(9500)).expect("a new directory accepts any port").port, 9500);
+        assert_eq!(FleetLayout::resolve(dir.path(), Some(9500)).expect("a new directory accepts any port").port, 9500);
         fs::write(dir.path().join("port"), "9500\n").expect("writable");
-        assert_eq!(Layout::resolve(dir.path(), None).expect("the saved port is used").port, 9500);
+        assert_eq!(FleetLayout::resolve(dir.path(), None).expect("the saved port is used").port, 9500);
 
         let error =
-            Layout::resolve(dir.path(), Some(9000)).expect_err("the port differs from the saved port").to_string();
+            FleetLayout::resolve(dir.path(), Some(9000)).expect_err("the port differs from the saved port").to_string();
         assert!(error.contains("was set up with port 9500, but --port is 9000"), "{error}");
-        assert!(matches!(Layout::resolve(&dir.path().join("x"), Some(65_500)), Err(DevError::PortTooHigh { .. })));
+        assert!(matches!(FleetLayout::resolve(&dir.path().join("x"), Some(65_500)), Err(DevError::PortTooHigh { .. })));
     }
 
     #[test]
     fn data_directory_keeps_its_control_plane_count() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = || Layout::resolve(dir.path(), None).expect("readable");
+        let layout = || FleetLayout::resolve(dir.path(), None).expect("readable");
         assert_eq!(layout().with_control_planes(None).expect("one by default").api_addresses().len(), 1);
 
         let three_node_layout = layout().with_control_planes(Some(3)).expect("a new directory accepts three nodes");

@@ -19,13 +19,13 @@ mod up;
 mod upgrade;
 mod worker;
 
-pub use console::console;
+pub use console::new_console_link;
 pub use down::down;
 pub use up::{UpOptions, up};
 
 use bulkhead_control_plane::provision::ProvisionError;
 use bulkhead_hosting::{bootstrap::BootstrapError, error::HostError, process::ProcessError};
-use bulkhead_model::text::{count, duration};
+use bulkhead_model::text::{format_count, format_duration};
 use std::{path::PathBuf, time::Duration};
 
 /// The reasons that the fleet can fail to start. Each message includes the next step.
@@ -40,7 +40,7 @@ pub enum DevError {
     #[error(
         "{} was set up with {}, but --control-planes is {requested}. The number cannot be changed; omit the option or \
          use another data directory.",
-        data.display(), count(existing, "control plane node")
+        data.display(), format_count(existing, "control plane node")
     )]
     ControlPlaneCountMismatch { data: PathBuf, existing: u64, requested: u64 },
     #[error(
@@ -73,9 +73,9 @@ pub enum DevError {
     Unusable { data: PathBuf, reason: String },
     #[error("{name} failed to start. Its log ends with:\n{log_tail}")]
     ProcessExited { name: String, log_tail: String },
-    #[error("{name} is not ready after {} ({reason}); check {}", duration(Duration::from_secs(*seconds)), log.display())]
+    #[error("{name} is not ready after {} ({reason}); check {}", format_duration(Duration::from_secs(*seconds)), log.display())]
     NotReady { name: String, seconds: u64, reason: String, log: PathBuf },
-    #[error("the router is still not serving S3 requests after {}: {reason}", duration(Duration::from_secs(*seconds)))]
+    #[error("the router is still not serving S3 requests after {}: {reason}", format_duration(Duration::from_secs(*seconds)))]
     NotServing { seconds: u64, reason: String },
     #[error("{}: {error}", file.display())]
     File { file: PathBuf, error: std::io::Error },

@@ -1,8 +1,8 @@
 //! Updates the absolute paths in cell configurations and run files (the records of started processes) after the data
 //! directory has been moved.
 
-use super::{DevError, layout::Layout};
-use bulkhead_hosting::{files, process::Processes};
+use super::{DevError, layout::FleetLayout};
+use bulkhead_hosting::{files, process::ProcessManager};
 use std::{fs, io, path::PathBuf};
 
 /// Rewrites the paths if the data directory was moved. This is safe to retry after a failure: the old location is read
@@ -10,12 +10,12 @@ use std::{fs, io, path::PathBuf};
 ///
 /// # Errors
 /// Fails if processes are still running from the old location, or a file cannot be read or written.
-pub fn update_paths(layout: &Layout) -> Result<(), DevError> {
+pub fn update_paths(layout: &FleetLayout) -> Result<(), DevError> {
     let Some(old) = previous_location(layout) else { return Ok(()) };
-    let (Some(old_path), Some(new_path)) = (old.to_str(), layout.data.to_str()) else { return Ok(()) };
-    let processes = Processes::new(layout.file("run"));
+    let (Some(old_path), Some(new_path)) = (old.to_str(), layout.data_dir.to_str()) else { return Ok(()) };
+    let processes = ProcessManager::new(layout.file_path("run"));
     if processes.list()?.iter().any(|process| process.is_alive()) {
-        return Err(DevError::MovedWhileRunning { old, data: layout.data.clone() });
+        return Err(DevError::MovedWhileRunning { old, data: layout.data_dir.clone() });
     }
 
     for file in files_with_paths(layout)? {
@@ -25,7 +25,7 @@ pub fn update_paths(layout: &Layout) -> Result<(), DevError> {
             .replace(&format!("\"{old_path}/"), &format!("\"{new_path}/"))
             .replace(&format!("\"{old_path}\""), &format!("\"{new_path}\""));
         if updated != text {
-            files::replace(&file, &updated)?;
+            files::write_atomically(&file, &updated)?;
         }
     }
 
@@ -33,14 +33,14 @@ pub fn update_paths(layout: &Layout) -> Result<(), DevError> {
 }
 
 /// Returns the data directory in which the fleet was last started, if it differs from the current one.
-fn previous_location(layout: &Layout) -> Option<PathBuf> {
-    let config: toml::Table = fs::read_to_string(layout.file("router.toml")).ok()?.parse().ok()?;
+fn previous_location(layout: &FleetLayout) -> Option<PathBuf> {
+    let config: toml::Table = fs::read_to_string(layout.file_path("router.toml")).ok()?.parse().ok()?;
     let old = PathBuf::from(config.get("data")?.as_str()?).parent()?.to_owned();
-    (old != layout.data).then_some(old)
+    (old != layout.data_dir).then_some(old)
 }
 
 /// Lists the files that contain absolute paths: the run files and the configuration of every cell node.
-fn files_with_paths(layout: &Layout) -> Result<Vec<PathBuf>, DevError> {
+fn files_with_paths(layout: &FleetLayout) -> Result<Vec<PathBuf>, DevError> {
     let list_dir = |dir: PathBuf| -> Result<Vec<PathBuf>, DevError> {
         let result = match fs::read_dir(&dir) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -51,8 +51,8 @@ fn files_with_paths(layout: &Layout) -> Result<Vec<PathBuf>, DevError> {
         result.map_err(|error| DevError::File { file: dir, error })
     };
 
-    let mut files = list_dir(layout.file("run"))?;
-    for cell in list_dir(layout.file("cells"))? {
+    let mut files = list_dir(layout.file_path("run"))?;
+    for cell in list_dir(layout.file_path("cells"))? {
         files.extend(list_dir(cell)?.into_iter().map(|node| node.join("config.toml")));
     }
 
@@ -67,9 +67,9 @@ mod tests {
     #[test]
     fn moved_fleet_files_are_updated_to_new_location() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let layout = Layout::resolve(dir.path(), None).expect("a valid layout");
-        let node_config = layout.file("cells/c1/1/config.toml");
-        let run_file = layout.file("run/c1-1.json");
+        let layout = FleetLayout::resolve(dir.path(), None).expect("a valid layout");
+        let node_config = layout.file_path("cells/c1/1/config.toml");
+        let run_file = layout.file_path("run/c1-1.json");
         for file in [&node_config, &run_file] {
             fs::create_dir_all(file.parent().expect("it is in a directory")).expect("writable");
         }
@@ -78,12 +78,12 @@ mod tests {
             format!("data = \"{location}/cells/c1/1/data\"\nother = \"/old/place-2/x\"\nhome = \"{location}\"\n")
         };
         fs::write(&node_config, config_text("/old/place")).expect("writable");
-        fs::write(layout.file("router.toml"), "data = \"/old/place/router-1\"\n").expect("writable");
+        fs::write(layout.file_path("router.toml"), "data = \"/old/place/router-1\"\n").expect("writable");
         update_paths(&layout).expect("writable");
 
-        let location = layout.data.to_str().expect("the path is UTF-8");
+        let location = layout.data_dir.to_str().expect("the path is UTF-8");
         assert_eq!(fs::read_to_string(&node_config).expect("written"), config_text(location));
-        fs::write(layout.file("router.toml"), format!("data = \"{location}/router-1\"\n")).expect("writable");
+        fs::write(layout.file_path("router.toml"), format!("data = \"{location}/router-1\"\n")).expect("writable");
         fs::write(&node_config, config_text("/old/place")).expect("writable");
         update_paths(&layout).expect("nothing to do");
         assert_eq!(fs::read_to_string(&node_config).expect("written"), config_text("/old/place"), "it was not moved");

@@ -6,31 +6,31 @@ use super::{
     console::{self, ConsoleLink},
     data_dir, dns,
     env_file::Credentials,
-    layout::Layout,
+    layout::FleetLayout,
     probe, relocation, upgrade, worker,
 };
 use crate::{
-    CliError, Connection, Output, Wait,
+    CliError, Connection, Output, WaitOption,
     endpoints::{cells, rollouts},
     limits::{DEV_READY_TIMEOUT, DEV_STAMP_TIMEOUT, NODE_EXITS_MAX},
 };
 use bulkhead_api::{Cell, CellState, ClosedBy, StampCell};
 use bulkhead_control_plane::{
     directory::rules::cell,
-    limits::USAGE_AGE_MAX,
+    limits::CELL_OBSERVATION_AGE_MAX,
     provision::local::{plan, programs},
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
-    limits::POLL_PAUSE,
-    process::{HoldPolicy, ProcessSpec, Processes, log_tail},
-    run_file::{Role, RunFile},
+    limits::POLL_INTERVAL,
+    process::{OperatorStopPolicy, ProcessManager, ProcessSpec, log_tail},
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, full},
+    client::{Client, full_body},
     config,
     tls::MutualTls,
 };
@@ -65,14 +65,15 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     data_dir::check(data)?;
     let env = Env::system();
     let _lock = data_dir::lock_exclusively(data, &env.clock).await?;
-    let layout =
-        Layout::resolve(data, options.port)?.with_hosts(&options.hosts).with_control_planes(options.control_planes)?;
+    let layout = FleetLayout::resolve(data, options.port)?
+        .with_hosts(&options.hosts)
+        .with_control_planes(options.control_planes)?;
     let blueprints = configs::resolve_blueprint_dir(options.blueprints.as_deref())?;
     let uncertified = options.uncertified || (!options.certified && configs::is_uncertified(&layout));
     let loadtest_binary = (!uncertified).then_some("bulkhead-loadtest");
 
     for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(loadtest_binary) {
-        let file = layout.binaries.join(binary);
+        let file = layout.binary_dir.join(binary);
         if !file.is_file() {
             return Err(DevError::NoBinary { file }.into());
         }
@@ -88,17 +89,17 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
 
     let config_options = ConfigOptions { uncertified, floor_percent, public: options.public };
     configs::write(&layout, blueprints.as_deref(), config_options, &env.rng)?;
-    for node in layout.control_planes() {
-        BootstrapMode::check(&layout.file(&node.file_stem)).map_err(DevError::from)?;
+    for node in layout.control_plane_nodes() {
+        BootstrapMode::check_can_start(&layout.file_path(&node.file_stem)).map_err(DevError::from)?;
     }
 
     let mutual_tls = layout.tls().map(|files| MutualTls::open(&files, &[], &env.clock)).transpose()?;
-    let fleet = Fleet { processes: Processes::new(layout.file("run")), layout, mutual_tls, env };
+    let fleet = Fleet { processes: ProcessManager::new(layout.file_path("run")), layout, mutual_tls, env };
     fleet.start_existing_cells()?;
 
-    let control_planes = fleet.layout.control_planes();
-    let mut specs: Vec<ProcessSpec> = control_planes.iter().map(|node| fleet.layout.control_plane(node)).collect();
-    specs.extend([fleet.layout.router()].into_iter().chain(fleet.layout.dns()));
+    let control_planes = fleet.layout.control_plane_nodes();
+    let mut specs: Vec<ProcessSpec> = control_planes.iter().map(|node| fleet.layout.control_plane_spec(node)).collect();
+    specs.extend([fleet.layout.router_spec()].into_iter().chain(fleet.layout.dns_spec()));
     if fleet.processes.find(worker::NAME)?.is_some() {
         specs.push(worker::configure(&fleet.layout, &fleet.processes)?);
     }
@@ -106,9 +107,10 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     // Check all ports first, so that a conflict does not leave only some of these processes running.
     specs.iter().try_for_each(|spec| fleet.check_ports_free(spec))?;
     for spec in specs {
-        fleet
-            .processes
-            .start(&upgrade::with_assigned_build(&fleet.layout, &fleet.processes, spec).await?, HoldPolicy::Override)?;
+        fleet.processes.start(
+            &upgrade::with_assigned_build(&fleet.layout, &fleet.processes, spec).await?,
+            OperatorStopPolicy::Override,
+        )?;
     }
 
     fleet.wait_for_control_plane().await?;
@@ -130,8 +132,8 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     }
 
     let account::DevAccount { credentials, is_suspended } = account::find_or_create(&fleet.layout, &api).await?;
-    fleet.wait_until_ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
-    if let Some(dns) = fleet.layout.dns() {
+    fleet.wait_until_ready(&fleet.layout.router_spec(), fleet.layout.router_admin()).await?;
+    if let Some(dns) = fleet.layout.dns_spec() {
         fleet.wait_until_ready(&dns, fleet.layout.dns_admin()).await?;
     }
 
@@ -146,15 +148,15 @@ pub async fn up(data: &Path, options: UpOptions) -> Result<Output, CliError> {
     Ok(format_report(&fleet.layout, &credentials, &cells, console))
 }
 
-fn make_certificates(layout: &Layout, options: &UpOptions, env: &Env) -> Result<(), CliError> {
+fn make_certificates(layout: &FleetLayout, options: &UpOptions, env: &Env) -> Result<(), CliError> {
     if options.mutual_tls {
         certificates::create(layout, &env.clock)?;
     }
 
-    if options.tls && certificates::find_for_s3(&layout.data).is_none() {
-        let router = Processes::new(layout.file("run")).find(&layout.router().name)?;
+    if options.tls && certificates::find_for_s3(&layout.data_dir).is_none() {
+        let router = ProcessManager::new(layout.file_path("run")).find(&layout.router_spec().name)?;
         if router.is_some_and(|process| process.is_alive()) {
-            return Err(DevError::RunsWithoutTls { data: layout.data.clone() }.into());
+            return Err(DevError::RunsWithoutTls { data: layout.data_dir.clone() }.into());
         }
         certificates::create_for_s3(layout, &env.clock)?;
     }
@@ -231,29 +233,29 @@ pub struct UpOptions {
 }
 
 struct Fleet {
-    layout: Layout,
-    processes: Processes,
+    layout: FleetLayout,
+    processes: ProcessManager,
     /// The credentials for calls to the fleet's processes, if they use mutual TLS.
     mutual_tls: Option<MutualTls>,
     env: Env,
 }
 
 impl Fleet {
-    fn cell_processes(&self) -> Result<Vec<RunFile>, CliError> {
-        Ok(self.processes.list()?.into_iter().filter(|process| process.role == Role::Cell).collect())
+    fn cell_processes(&self) -> Result<Vec<ProcessRecord>, CliError> {
+        Ok(self.processes.list()?.into_iter().filter(|process| process.role == ProcessRole::Cell).collect())
     }
 
     /// Starts the nodes of all existing cells. Cell nodes can start without the control plane.
     fn start_existing_cells(&self) -> Result<(), CliError> {
         for process in self.cell_processes()? {
-            self.processes.start_even_if_held(upgrade::with_assigned_program(&self.layout, process))?;
+            self.processes.force_start(upgrade::with_assigned_program(&self.layout, process))?;
         }
         Ok(())
     }
 
     async fn wait_for_control_plane(&self) -> Result<(), CliError> {
-        for node in self.layout.control_planes() {
-            self.wait_until_ready(&self.layout.control_plane(&node), node.api).await?;
+        for node in self.layout.control_plane_nodes() {
+            self.wait_until_ready(&self.layout.control_plane_spec(&node), node.api).await?;
         }
         Ok(())
     }
@@ -273,7 +275,7 @@ impl Fleet {
                 eprintln!("Warning: {} is missing, so the control plane runs transfers itself.", spec.argv[0]);
                 return Ok(());
             }
-            self.processes.start(&spec, HoldPolicy::Override)?;
+            self.processes.start(&spec, OperatorStopPolicy::Override)?;
         }
 
         self.wait_until_ready(&spec, spec.addresses["admin"]).await
@@ -282,10 +284,10 @@ impl Fleet {
     /// Upgrades the fleet to this build and returns the updated cells.
     async fn upgrade(&self, api: &Connection, cell_names: &[&str], cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
         // A control plane that predates rollouts cannot run one, so it is upgraded first.
-        if !api.supports(&rollouts::STATUS.call).await? {
-            for node in self.layout.control_planes() {
-                let name = self.layout.control_plane(&node).name;
-                programs::switch_build(&self.processes, &name, &self.layout.binaries, &self.env.clock).await?;
+        if !api.supports(&rollouts::STATUS.spec).await? {
+            for node in self.layout.control_plane_nodes() {
+                let name = self.layout.control_plane_spec(&node).name;
+                programs::switch_build(&self.processes, &name, &self.layout.binary_dir, &self.env.clock).await?;
                 self.wait_for_control_plane().await?;
             }
         }
@@ -298,14 +300,14 @@ impl Fleet {
             |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
         // A cell is closed to new accounts until its new build is accepted as certified, which normally takes a few
         // seconds. Wait for that. If a cell stays closed, the output shows the reason.
-        let deadline = self.env.clock.now() + USAGE_AGE_MAX;
+        let deadline = self.env.clock.now() + CELL_OBSERVATION_AGE_MAX;
 
         loop {
             let cells = stamp_cells(api, cell_names, None).await?;
             if cells.iter().all(has_valid_certificate) || self.env.clock.now() > deadline {
                 return Ok(cells);
             }
-            tokio::time::sleep(POLL_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -313,7 +315,7 @@ impl Fleet {
     fn check_ports_free(&self, spec: &ProcessSpec) -> Result<(), CliError> {
         let is_running = self.processes.find(&spec.name)?.is_some_and(|process| process.is_alive());
         if !is_running {
-            let busy_address = spec.addresses.values().find(|address| !plan::is_free(address.port()));
+            let busy_address = spec.addresses.values().find(|address| !plan::is_port_free(address.port()));
             if let Some(address) = busy_address {
                 return Err(DevError::PortInUse { port: address.port() }.into());
             }
@@ -322,44 +324,44 @@ impl Fleet {
     }
 
     fn connect(&self) -> Result<Connection, CliError> {
-        let file = self.layout.file("admin.token");
+        let file = self.layout.file_path("admin.token");
         let token = config::read_token(&file).map_err(CliError::NoToken)?;
         Ok(Connection::new(self.client(Some(&token)), self.layout.api_addresses(), &file))
     }
 
     fn client(&self, token: Option<&Token>) -> Client {
-        Client::new(token, self.mutual_tls.as_ref().map(MutualTls::client))
+        Client::new(token, self.mutual_tls.as_ref().map(MutualTls::client_config))
     }
 
     /// Waits until a process reports that it is ready. Fails if the process exits, because nothing restarts it.
     async fn wait_until_ready(&self, spec: &ProcessSpec, address: SocketAddr) -> Result<(), CliError> {
         let wait_for_exit = async {
             while self.processes.find(&spec.name)?.is_some_and(|process| process.is_alive()) {
-                tokio::time::sleep(POLL_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Err(DevError::ProcessExited { name: spec.name.clone(), log_tail: log_tail(&spec.log) }.into())
+            Err(DevError::ProcessExited { name: spec.name.clone(), log_tail: log_tail(&spec.log_file) }.into())
         };
 
         tokio::select! {
-            ready = self.poll_readiness(&spec.name, &spec.log, address) => ready,
+            ready = self.poll_readiness(&spec.name, &spec.log_file, address) => ready,
             exited = wait_for_exit => exited,
         }
     }
 
     /// Waits until a cell node reports that it is ready. Fails if the node exits too many times.
-    async fn wait_for_node(&self, node: &RunFile, admin: SocketAddr) -> Result<(), CliError> {
+    async fn wait_for_node(&self, node: &ProcessRecord, admin: SocketAddr) -> Result<(), CliError> {
         let wait_for_repeated_exits = async {
             let mut exited_pids = BTreeSet::new();
             while exited_pids.len() < NODE_EXITS_MAX {
-                tokio::time::sleep(POLL_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 let instance = self.processes.find(&node.name)?.and_then(|process| process.instance);
                 exited_pids.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
             }
-            Err(DevError::ProcessExited { name: node.name.clone(), log_tail: log_tail(&node.log) }.into())
+            Err(DevError::ProcessExited { name: node.name.clone(), log_tail: log_tail(&node.log_file) }.into())
         };
 
         tokio::select! {
-            ready = self.poll_readiness(&node.name, &node.log, admin) => ready,
+            ready = self.poll_readiness(&node.name, &node.log_file, admin) => ready,
             exited = wait_for_repeated_exits => exited,
         }
     }
@@ -375,7 +377,7 @@ impl Fleet {
 
     async fn wait_until_serving(&self, credentials: &Credentials) -> Result<(), CliError> {
         let router = self.layout.router_s3();
-        let now = || -> Timestamp { self.env.clock.wall() };
+        let now = || -> Timestamp { self.env.clock.wall_time() };
         let result = self.retry_until_timeout(|| probe::list_buckets(router, REGION, credentials, now())).await;
         Ok(result.map_err(|reason| DevError::NotServing { seconds: DEV_READY_TIMEOUT.as_secs(), reason })?)
     }
@@ -390,14 +392,15 @@ impl Fleet {
             match attempt().await {
                 Ok(()) => return Ok(()),
                 Err(error) if self.env.clock.now() > deadline => return Err(error),
-                Err(_) => tokio::time::sleep(POLL_PAUSE).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 }
 
 async fn check_ready(client: &Client, address: SocketAddr) -> Result<(), String> {
-    let request = client.request(Method::GET, address, "/readyz", full("")).map_err(|error| error.to_string())?;
+    let request =
+        client.build_request(Method::GET, address, "/readyz", full_body("")).map_err(|error| error.to_string())?;
     let response =
         client.call(request, READINESS_TIMEOUT, RESPONSE_BYTES_MAX).await.map_err(|error| error.to_string())?;
     if response.status() == StatusCode::OK {
@@ -440,10 +443,10 @@ async fn stamp_cells(
 
         let cell_id = name.parse().expect("the names of the dev cells are valid");
         let request = StampCell { name: cell_id, blueprint: blueprint.clone(), region: None, blueprint_text: None };
-        let operation = api.send(cells::STAMP, &request).await?;
+        let operation = api.call_with_body(cells::STAMP, &request).await?;
         let hint =
             format!("\nRun the same command again to continue, or inspect the cell with `bulkhead cell show {name}`.");
-        crate::watch(api, operation, Wait { wait: DEV_STAMP_TIMEOUT.as_secs() }, &hint).await?;
+        crate::watch(api, operation, WaitOption { wait: DEV_STAMP_TIMEOUT.as_secs() }, &hint).await?;
         api.call(cells::SHOW.with_ids(&name)).await
     };
 
@@ -471,10 +474,10 @@ struct TlsReport {
     ca: PathBuf,
 }
 
-fn format_report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
+fn format_report(layout: &FleetLayout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
     let endpoint = format!("http://{}", layout.router_s3());
-    let env_file = layout.file("dev.env");
-    let tls = certificates::find_for_s3(&layout.data).map(|files| TlsReport {
+    let env_file = layout.file_path("dev.env");
+    let tls = certificates::find_for_s3(&layout.data_dir).map(|files| TlsReport {
         endpoint: format!("https://localhost:{}", layout.router_s3_tls().port()),
         ca: files.ca,
     });
@@ -501,7 +504,7 @@ fn format_report(layout: &Layout, credentials: &Credentials, cells: &[Cell], con
         credentials.access_key_id,
         credentials.secret_access_key,
         env_file.display(),
-        layout.data.display(),
+        layout.data_dir.display(),
         console.link,
     );
 

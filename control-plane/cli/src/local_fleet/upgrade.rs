@@ -1,8 +1,8 @@
 //! Upgrades an existing local fleet with a short rollout when `dev up` runs from a new build.
 
-use super::{DevError, layout::Layout};
+use super::{DevError, layout::FleetLayout};
 use crate::{
-    CliError, Connection, Wait,
+    CliError, Connection, WaitOption,
     endpoints::rollouts,
     limits::{DEV_STAMP_TIMEOUT, DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
     rollout,
@@ -11,8 +11,8 @@ use bulkhead_control_plane::directory::record::rollout::RolloutPace;
 use bulkhead_hosting::{
     files,
     limits::CONFIG_CHECK_TIMEOUT,
-    process::{ProcessSpec, Processes},
-    run_file::RunFile,
+    process::{ProcessManager, ProcessSpec},
+    run_file::ProcessRecord,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};
@@ -24,15 +24,15 @@ const LAST_BUILD_FILE: &str = "build";
 
 /// Returns `run_file` (the record of a process) with the program that the process should run: the build that a rollout
 /// assigned to it, or else the binary next to this executable.
-pub fn with_assigned_program(layout: &Layout, run_file: RunFile) -> RunFile {
-    if uses_rollout_build(layout, &run_file) { run_file } else { run_file.with_program_in(&layout.binaries) }
+pub fn with_assigned_program(layout: &FleetLayout, run_file: ProcessRecord) -> ProcessRecord {
+    if uses_rollout_build(layout, &run_file) { run_file } else { run_file.with_program_in(&layout.binary_dir) }
 }
 
 /// Like [`with_assigned_program`], but for a router or a control plane. The assigned build is not used if it cannot
 /// read the configuration that this build has written.
 pub async fn with_assigned_build(
-    layout: &Layout,
-    processes: &Processes,
+    layout: &FleetLayout,
+    processes: &ProcessManager,
     spec: ProcessSpec,
 ) -> Result<ProcessSpec, CliError> {
     let Some(run_file) =
@@ -52,15 +52,15 @@ pub async fn with_assigned_build(
     Ok(spec)
 }
 
-fn uses_rollout_build(layout: &Layout, run_file: &RunFile) -> bool {
-    run_file.has_program_under(&layout.file("builds")) && Path::new(&run_file.argv[0]).is_file()
+fn uses_rollout_build(layout: &FleetLayout, run_file: &ProcessRecord) -> bool {
+    run_file.has_program_under(&layout.file_path("builds")) && Path::new(&run_file.argv[0]).is_file()
 }
 
 /// Whether this is the first time that this build runs `dev up` for this fleet.
-pub fn is_new_build(layout: &Layout) -> Result<bool, DevError> {
-    let file = layout.file(LAST_BUILD_FILE);
+pub fn is_new_build(layout: &FleetLayout) -> Result<bool, DevError> {
+    let file = layout.file_path(LAST_BUILD_FILE);
     match fs::read_to_string(&file) {
-        Ok(last_build) => Ok(last_build != build::current()),
+        Ok(last_build) => Ok(last_build != build::current_build()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(reason) => Err(DevError::File { file, error: reason }),
     }
@@ -68,15 +68,20 @@ pub fn is_new_build(layout: &Layout) -> Result<bool, DevError> {
 
 /// Rolls out this build, unless the fleet already runs it and it is proven (known to work for every blueprint). Returns
 /// whether a rollout was needed.
-pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError> {
+pub async fn upgrade(layout: &FleetLayout, api: &Connection) -> Result<bool, CliError> {
     let status = api.call(rollouts::STATUS).await?;
-    let is_needed = status.builds.keys().any(|build| build != build::current()) || !status.unproven.is_empty();
+    let is_needed = status.processes_by_build.keys().any(|build| build != build::current_build())
+        || !status.unproven_cells.is_empty();
     if is_needed {
-        eprintln!("Upgrading the fleet to build {}.", build::current());
-        let pace =
-            RolloutPace { bake_seconds: DEV_WAVE_SECONDS, requests: DEV_WAVE_REQUESTS, finishes_automatically: true };
+        eprintln!("Upgrading the fleet to build {}.", build::current_build());
+        let pace = RolloutPace {
+            bake_seconds: DEV_WAVE_SECONDS,
+            requests_min: DEV_WAVE_REQUESTS,
+            finishes_automatically: true,
+        };
         let status =
-            rollout::start(api, &layout.binaries, pace, false, Wait { wait: DEV_STAMP_TIMEOUT.as_secs() }).await?;
+            rollout::start(api, &layout.binary_dir, pace, false, WaitOption { wait: DEV_STAMP_TIMEOUT.as_secs() })
+                .await?;
 
         if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_in_progress()) {
             let reason =
@@ -85,6 +90,6 @@ pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError
         }
     }
 
-    files::replace(&layout.file(LAST_BUILD_FILE), build::current())?;
+    files::write_atomically(&layout.file_path(LAST_BUILD_FILE), build::current_build())?;
     Ok(is_needed)
 }

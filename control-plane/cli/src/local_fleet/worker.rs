@@ -1,10 +1,10 @@
 //! Configures a local fleet's transfer worker, the process that copies data for moves, standbys and backups.
 
-use super::{DevError, configs, layout::Layout};
+use super::{DevError, configs, layout::FleetLayout};
 use bulkhead_control_plane::provision::local::plan;
 use bulkhead_hosting::{
-    files::{replace, to_toml},
-    process::{ProcessSpec, Processes},
+    files::{to_toml, write_atomically},
+    process::{ProcessManager, ProcessSpec},
 };
 use bulkhead_service::tls::TlsConfig;
 use serde::Serialize;
@@ -24,11 +24,12 @@ struct Config {
 }
 
 /// Writes the worker's configuration. A worker that has run before keeps its port.
-pub fn configure(layout: &Layout, processes: &Processes) -> Result<ProcessSpec, DevError> {
+pub fn configure(layout: &FleetLayout, processes: &ProcessManager) -> Result<ProcessSpec, DevError> {
     let previous_port = processes.find(NAME)?.and_then(|process| process.addresses.get("admin").map(SocketAddr::port));
     let assigned_addresses: Vec<_> =
         processes.list()?.into_iter().flat_map(|process| process.addresses.into_values()).collect();
-    let is_free = |port: &u16| assigned_addresses.iter().all(|address| address.port() != *port) && plan::is_free(*port);
+    let is_free =
+        |port: &u16| assigned_addresses.iter().all(|address| address.port() != *port) && plan::is_port_free(*port);
     let port = previous_port.or_else(|| layout.worker_ports().find(is_free));
     let admin = SocketAddr::new(layout.host, port.ok_or(DevError::PortInUse { port: u16::MAX })?);
 
@@ -36,11 +37,11 @@ pub fn configure(layout: &Layout, processes: &Processes) -> Result<ProcessSpec, 
         name: NAME,
         admin,
         control_plane: layout.api_addresses(),
-        token_file: layout.file("worker.token"),
+        token_file: layout.file_path("worker.token"),
         plain_http: configs::allows_plain_http(layout),
         tls: layout.tls(),
     };
 
-    replace(&layout.file("worker.toml"), &to_toml(&config))?;
+    write_atomically(&layout.file_path("worker.toml"), &to_toml(&config))?;
     Ok(layout.worker(admin))
 }

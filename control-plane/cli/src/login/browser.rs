@@ -7,7 +7,7 @@ use crate::{
 use axum::{Router, extract::Query, routing::get};
 use bulkhead_service::{
     Env, auth,
-    http::{self as http_server, Options, ServerHandle},
+    http::{self as http_server, ListenerOptions, ServerHandle},
 };
 use http::StatusCode;
 use serde::Deserialize;
@@ -47,7 +47,7 @@ impl Listener {
 
         let address = (Ipv4Addr::LOCALHOST, port.unwrap_or(0)).into();
         let routes: Router = Router::new().route("/callback", get(callback));
-        let server = http_server::serve(env, address, Options::new("login"), routes).await;
+        let server = http_server::serve(env, address, ListenerOptions::new("login"), routes).await;
         let server = server.map_err(|error| CliError::Failed(format!("cannot listen on {address}: {error}")))?;
         Ok(Self { server, redirects })
     }

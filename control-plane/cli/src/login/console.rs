@@ -71,10 +71,12 @@ pub struct ConsoleAddress {
 
 impl ConsoleAddress {
     /// Creates a client for the console without sending any request.
-    pub fn connect(self) -> Result<Console, CliError> {
-        let load_roots = || self.ca_bundle.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
+    pub fn connect(self) -> Result<ConsoleClient, CliError> {
+        let load_roots = || {
+            self.ca_bundle.as_deref().map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
+        };
         let roots = self.url.has_tls().then(load_roots).transpose()?;
-        Ok(Console { address: self, pool: Pool::new(Connector::external(roots), None) })
+        Ok(ConsoleClient { address: self, pool: Pool::new(Connector::external(roots), None) })
     }
 
     /// Returns the start of the command that signs in to this console.
@@ -85,12 +87,12 @@ impl ConsoleAddress {
 }
 
 /// A client for a console. It follows no redirects and does not retry.
-pub struct Console {
+pub struct ConsoleClient {
     pub address: ConsoleAddress,
     pool: Pool<Body>,
 }
 
-impl Console {
+impl ConsoleClient {
     pub fn new(url: ConsoleUrl, ca_bundle: Option<&Path>) -> Result<Self, CliError> {
         let ca_bundle = ca_bundle.map(std::path::absolute).transpose();
         let ca_bundle = ca_bundle.map_err(|error| CliError::Failed(format!("--ca-bundle is invalid: {error}")))?;
@@ -123,7 +125,7 @@ impl Console {
     }
 
     pub async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, ClientError> {
-        read_json(&self.call(path, Request::new(client::full(""))).await?)
+        read_json(&self.call(path, Request::new(client::full_body(""))).await?)
     }
 
     pub async fn post<A: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<A, ClientError> {
@@ -134,13 +136,14 @@ impl Console {
     /// Describes a failed request as "cannot `action` at URL". `action` is a verb phrase such as "complete the
     /// sign-in".
     pub fn request_error(&self, action: &str, error: &ClientError) -> CliError {
-        let advice = if matches!(error, ClientError::Untrusted(_)) { "; specify the CA with --ca-bundle" } else { "" };
+        let advice =
+            if matches!(error, ClientError::CertificateRejected(_)) { "; specify the CA with --ca-bundle" } else { "" };
         CliError::Failed(format!("cannot {action} at {}: {error}{advice}", self.address.url))
     }
 }
 
 pub fn post_request(content_type: &'static str, body: String) -> Request<Body> {
-    let mut request = Request::new(client::full(body));
+    let mut request = Request::new(client::full_body(body));
     *request.method_mut() = Method::POST;
     request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     request
@@ -154,7 +157,7 @@ fn read_json<A: DeserializeOwned>(response: &Response<Bytes>) -> Result<A, Clien
     if !response.status().is_success() {
         return Err(parse_rejection(response));
     }
-    serde_json::from_slice(response.body()).map_err(|error| ClientError::Malformed(error.to_string()))
+    serde_json::from_slice(response.body()).map_err(|error| ClientError::MalformedResponse(error.to_string()))
 }
 
 /// Extracts the error from a response that the console itself generated.

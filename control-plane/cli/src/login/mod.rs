@@ -10,13 +10,13 @@ mod store;
 mod sts;
 mod tenant;
 
-use crate::{CliError, Output, Settings, prompt};
-use bulkhead_model::{AccountId, text::count};
+use crate::{CliError, GlobalOptions, Output, prompt};
+use bulkhead_model::{AccountId, text::format_count};
 use bulkhead_service::Env;
 use clap::{ArgGroup, Args};
-use console::{Console, ConsoleUrl};
+use console::{ConsoleClient, ConsoleUrl};
 use std::path::PathBuf;
-use store::Store;
+use store::LoginStore;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("kind").required(true).args(["account", "operator"])))]
@@ -55,9 +55,9 @@ pub struct Login {
 }
 
 impl Login {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         let env = Env::system();
-        let store = Store::require()?;
+        let store = LoginStore::require()?;
         if let Some(account) = self.account.filter(|_| self.credential_process) {
             return tenant::credential_process(&env, &store, &self, account).await;
         }
@@ -65,7 +65,7 @@ impl Login {
             eprintln!("Warning: {} does not use TLS. Others on the network can read your credentials.", self.console);
         }
 
-        let console = Console::new(self.console.clone(), self.ca_bundle.as_deref())?;
+        let console = ConsoleClient::new(self.console.clone(), self.ca_bundle.as_deref())?;
         let user_kind = if self.account.is_some() { "tenant" } else { "operator" };
         let provider = choose("provider", self.provider.as_deref(), &provider::list_names(&console, user_kind).await?)?;
         let tokens = provider::sign_in(&env, &console, &provider, &self).await?;
@@ -85,7 +85,7 @@ pub struct Logout {
 
 impl Logout {
     pub async fn run(self) -> Result<Output, CliError> {
-        let store = Store::require()?;
+        let store = LoginStore::require()?;
         let mut locked_store = store.lock().await?;
         let is_selected = |url: &ConsoleUrl| self.console.as_ref().is_none_or(|selected| selected == url);
         let tenant_logins: Vec<_> =
@@ -95,7 +95,7 @@ impl Logout {
 
         let mut revocations = Vec::new();
         for login in tenant_logins {
-            revocations.push(login.credentials.revoke(login.console, Env::system().clock.wall()).await);
+            revocations.push(login.credentials.revoke(login.console, Env::system().clock.wall_time()).await);
         }
         if let Some(login) = operator_login {
             revocations.push(operator::revoke(login).await);
@@ -104,9 +104,9 @@ impl Logout {
             eprintln!("Warning: a session stays valid until it expires: {error}");
         }
 
-        Ok(Output::done(match revocations.len() {
+        Ok(Output::message(match revocations.len() {
             0 => "There is no saved login to remove.".to_owned(),
-            removed_count => format!("Removed {} from this machine.", count(removed_count, "login")),
+            removed_count => format!("Removed {} from this machine.", format_count(removed_count, "login")),
         }))
     }
 }
@@ -119,7 +119,7 @@ fn choose(flag: &str, specified: Option<&str>, choices: &[String]) -> Result<Str
         (Some(specified), _) => specified.to_owned(),
         (None, [only_choice]) => only_choice.clone(),
         (None, [first, ..]) if prompt::is_terminal() => {
-            prompt::read_value(&format!("Which {flag} ({choice_list})?"), first.clone())?
+            prompt::prompt_for_value(&format!("Which {flag} ({choice_list})?"), first.clone())?
         }
         (None, _) => return Err(CliError::Failed(format!("specify --{flag} with one of: {choice_list}"))),
     };

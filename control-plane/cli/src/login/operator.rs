@@ -1,11 +1,11 @@
 //! An operator's login: obtains a session, and sends later commands through the console that issued it.
 
 use super::{
-    console::{Console, parse_rejection, post_request},
+    console::{ConsoleClient, parse_rejection, post_request},
     provider::Tokens,
-    store::{OperatorLogin, Store},
+    store::{LoginStore, OperatorLogin},
 };
-use crate::{CliError, Output, Settings, output::time};
+use crate::{CliError, GlobalOptions, Output, output::format_time};
 use bulkhead_api::{CreateSession, CreatedSession, Role};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
@@ -23,17 +23,17 @@ use std::{
 const FORWARDING_PATH: &str = "/api/operator";
 
 pub(super) async fn log_in(
-    store: &Store,
-    console: &Console,
+    store: &LoginStore,
+    console: &ConsoleClient,
     tokens: Tokens,
-    settings: &Settings,
+    settings: &GlobalOptions,
 ) -> Result<Output, CliError> {
     let request = CreateSession { id_token: Some(tokens.id_token) };
     let session = console.post::<CreatedSession>(&format!("{FORWARDING_PATH}/v1/sessions"), &request).await;
     let session = session.map_err(|error| console.request_error("sign in as an operator", &error))?;
     let url = &console.address.url;
     let CreatedSession { name, role, expires, .. } = &session;
-    let text = format!("Signed in to {url} as {name} with the role {role} until {}.\n", time(*expires));
+    let text = format!("Signed in to {url} as {name} with the role {role} until {}.\n", format_time(*expires));
     let output = Output::new(text, &LoginReport { name, role: *role, expires: *expires });
     let mut locked_store = store.lock().await?;
     locked_store.logins.operator = Some(OperatorLogin { console: console.address.clone(), session });
@@ -87,7 +87,7 @@ impl OperatorSession {
     /// Loads the saved session. Returns `None` if no operator has signed in.
     pub fn load() -> Result<Option<Self>, CliError> {
         static CONSOLE_URL_PRINTED: Once = Once::new();
-        let Some(store) = Store::find() else { return Ok(None) };
+        let Some(store) = LoginStore::find() else { return Ok(None) };
         let Some(OperatorLogin { console: address, session }) = store.read()?.operator else { return Ok(None) };
         let console = address.url.to_string();
         let login_command = format!("{} --operator", address.login_command());
@@ -111,12 +111,12 @@ impl OperatorSession {
                 status: status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT), ..
             } => CliError::OutcomeUnknown { addresses: console, reason: status.to_string() },
             ClientError::Unreachable(reason) => CliError::ConsoleUnreachable { console, reason },
-            other => CliError::from_call(&[console], &self.file, other),
+            other => CliError::from_client_error(&[console], &self.file, other),
         }
     }
 }
 
-struct ConsoleTransport(Console);
+struct ConsoleTransport(ConsoleClient);
 
 impl Transport for ConsoleTransport {
     fn send(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {

@@ -5,11 +5,11 @@
 use super::{
     Login,
     browser::{self, Listener, Redirect},
-    console::Console,
+    console::ConsoleClient,
 };
 use crate::CliError;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
-use bulkhead_oidc::{Claims, Token};
+use bulkhead_oidc::{Claims, IdentityToken};
 use bulkhead_service::{Env, client::ClientError};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
@@ -38,13 +38,13 @@ impl Tokens {
     pub fn claims(&self) -> Result<Claims, CliError> {
         let invalid_token_error =
             |error| CliError::Failed(format!("the identity provider returned an unusable token: {error}"));
-        Ok(Token::parse(&self.id_token).map_err(invalid_token_error)?.claims)
+        Ok(IdentityToken::parse(&self.id_token).map_err(invalid_token_error)?.claims)
     }
 }
 
 /// Lists the names of the console's identity providers for `user_kind`, which is `tenant` or `operator`. Fails if there
 /// are none.
-pub async fn list_names(console: &Console, user_kind: &str) -> Result<Vec<String>, CliError> {
+pub async fn list_names(console: &ConsoleClient, user_kind: &str) -> Result<Vec<String>, CliError> {
     #[derive(Deserialize)]
     struct Config {
         providers: Vec<ProviderEntry>,
@@ -74,7 +74,7 @@ pub async fn list_names(console: &Console, user_kind: &str) -> Result<Vec<String
 }
 
 /// Signs the user in through a browser.
-pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) -> Result<Tokens, CliError> {
+pub async fn sign_in(env: &Env, console: &ConsoleClient, name: &str, options: &Login) -> Result<Tokens, CliError> {
     let provider = console.get::<Provider>(&provider_path(name)).await;
     let mut provider = provider.map_err(|error| console.request_error("look up the identity provider", &error))?;
     if options.operator {
@@ -114,7 +114,7 @@ pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) 
 }
 
 /// Exchanges a refresh token for new tokens. The provider may rotate the refresh token, and then rejects the old one.
-pub async fn refresh(console: &Console, name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
+pub async fn refresh(console: &ConsoleClient, name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
     console.post(&format!("{}/token", provider_path(name)), &BTreeMap::from([("refresh_token", refresh_token)])).await
 }
 

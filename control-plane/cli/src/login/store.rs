@@ -44,18 +44,18 @@ pub struct OperatorLogin {
     pub session: CreatedSession,
 }
 
-pub struct Store {
+pub struct LoginStore {
     dir: PathBuf,
 }
 
 /// The saved logins, which no other process can change until this value is dropped.
 pub struct LockedStore<'s> {
     pub logins: Logins,
-    store: &'s Store,
+    store: &'s LoginStore,
     _lock: File,
 }
 
-impl Store {
+impl LoginStore {
     /// Locates the store. Returns `None` if the user has no home directory.
     pub fn find() -> Option<Self> {
         let path_from_env = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());

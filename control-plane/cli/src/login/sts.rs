@@ -1,6 +1,6 @@
 //! The AWS Security Token Service (STS) actions that a login uses. They are sent through the fleet's web console.
 
-use super::console::{Console, ConsoleAddress, parse_rejection, post_request};
+use super::console::{ConsoleAddress, ConsoleClient, parse_rejection, post_request};
 use crate::CliError;
 use bulkhead_control_plane::s3::{Request, Signer};
 use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
@@ -54,7 +54,7 @@ impl RoleCredentials {
 
 /// Calls STS as the user whom an ID token identifies.
 pub struct Sts<'s> {
-    pub console: &'s Console,
+    pub console: &'s ConsoleClient,
     pub id_token: &'s str,
     pub session_name: &'s str,
 }
@@ -101,11 +101,11 @@ impl Sts<'_> {
             .finish();
         let text = send(self.console, form, HeaderMap::new()).await?;
         let document = quick_xml::de::from_str::<Document<ActionResult<T>>>(&text);
-        Ok(document.map_err(|error| ClientError::Malformed(error.to_string()))?.content.value)
+        Ok(document.map_err(|error| ClientError::MalformedResponse(error.to_string()))?.content.value)
     }
 }
 
-async fn send(console: &Console, form: String, headers: HeaderMap) -> Result<String, ClientError> {
+async fn send(console: &ConsoleClient, form: String, headers: HeaderMap) -> Result<String, ClientError> {
     let mut request = post_request("application/x-www-form-urlencoded", form);
     request.headers_mut().extend(headers);
     request.headers_mut().insert("x-console-target", HeaderValue::from_static("/"));

@@ -2,9 +2,9 @@
 
 use super::{
     Login, choose,
-    console::Console,
+    console::ConsoleClient,
     provider::{self, Tokens},
-    store::{LockedStore, Logins, Store, TenantLogin},
+    store::{LockedStore, LoginStore, Logins, TenantLogin},
     sts::{RoleCredentials, Sts},
 };
 use crate::{
@@ -30,8 +30,8 @@ struct LoginReport<'r> {
 }
 
 pub async fn log_in(
-    store: &Store,
-    console: &Console,
+    store: &LoginStore,
+    console: &ConsoleClient,
     (account, role): (AccountId, Option<&str>),
     provider: String,
     tokens: Tokens,
@@ -97,11 +97,12 @@ fn login_command(login: &TenantLogin) -> String {
 /// Prints saved credentials, after renewing them if they expire soon.
 pub async fn credential_process(
     env: &Env,
-    store: &Store,
+    store: &LoginStore,
     options: &Login,
     account: AccountId,
 ) -> Result<Output, CliError> {
-    let is_fresh = |login: &TenantLogin| login.credentials.are_valid_for(CREDENTIALS_RENEWAL_MARGIN, env.clock.wall());
+    let is_fresh =
+        |login: &TenantLogin| login.credentials.are_valid_for(CREDENTIALS_RENEWAL_MARGIN, env.clock.wall_time());
     let login = find_login(&store.read()?, options, account)?;
     if is_fresh(&login) {
         return Ok(credential_process_output(&login.credentials));
@@ -114,7 +115,7 @@ pub async fn credential_process(
     if !is_fresh(&login)
         && let Err(error) = renew(&mut locked_store, &mut login).await
     {
-        if !login.credentials.are_valid_for(CREDENTIALS_VALIDITY_MIN, env.clock.wall()) {
+        if !login.credentials.are_valid_for(CREDENTIALS_VALIDITY_MIN, env.clock.wall_time()) {
             return Err(error);
         }
         eprintln!("Warning: {error}");

@@ -1,14 +1,14 @@
 //! Runs commands against a control plane that serves the fixed responses in `responses.json`.
 
 use super::assert_snapshot;
-use crate::{Arguments, Settings, error_report, run};
+use crate::{Arguments, GlobalOptions, error_report, run};
 use axum::{Json, Router, extract::Query, routing::get};
 use bulkhead_api::AuditEntry;
 use bulkhead_control_plane::provision::local::plan::loopback;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_service::{
     Env,
-    http::{self as http_server, Options},
+    http::{self as http_server, ListenerOptions},
 };
 use clap::Parser as _;
 use http::{StatusCode, Uri};
@@ -23,7 +23,7 @@ use std::{
 use tempfile::TempDir;
 
 struct Fixture {
-    settings: Settings,
+    settings: GlobalOptions,
     _env: Env,
     _data: TempDir,
 }
@@ -34,9 +34,11 @@ impl Fixture {
         let data = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(data.path().join("admin.token"), "t".repeat(64)).expect("writable");
 
-        let address =
-            http_server::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address;
-        let settings = Settings {
+        let address = http_server::serve(&env, loopback(0), ListenerOptions::new("api"), routes)
+            .await
+            .expect("a free port")
+            .address;
+        let settings = GlobalOptions {
             data: data.path().to_owned(),
             endpoint: Some(format!("http://{address}")),
             token_file: None,
@@ -54,9 +56,9 @@ impl Fixture {
         let mut arguments = Arguments::try_parse_from(["bulkhead"].into_iter().chain(line.split(' '))).expect(line);
         arguments.settings = self.settings.clone();
         let json = arguments.json;
-        let failure_status = arguments.failure_status();
+        let failure_status = arguments.failure_exit_status();
         match run(arguments).await {
-            Ok(output) => (output.status, output.render(json)),
+            Ok(output) => (output.exit_status, output.render(json)),
             Err(error) => (failure_status, error_report(&error, Some(self.settings.clone()), json).await + "\n"),
         }
     }
@@ -155,11 +157,11 @@ async fn name_lookups_are_bounded_and_fall_back_to_the_id() {
 
     let fixture = Fixture::with_routes(Router::new().fallback(counting_handler)).await;
     let api = fixture.settings.connect().expect("a token");
-    assert_eq!(api.with_names("cell c1 is down").await, "cell c1 is down");
+    assert_eq!(api.add_account_names("cell c1 is down").await, "cell c1 is down");
     assert_eq!(request_count.load(Ordering::Relaxed), 0);
 
     let id = |offset: u64| AccountId::new(123_456_789_012 + offset).expect("twelve digits");
-    let names = api.names((0..10_000).map(id)).await;
+    let names = api.account_names((0..10_000).map(id)).await;
     assert_eq!([names.label_for(id(0)), names.label_for(id(1))], ["team-a (123456789012)", "123456789013"]);
     assert_eq!(request_count.load(Ordering::Relaxed), 2);
 }

@@ -6,10 +6,10 @@ mod renew;
 pub use renew::fuzz;
 
 use super::{CliError, Output};
-use crate::limits::{AUTHORITY_DAYS, CERTIFICATE_DAYS};
+use crate::limits::{AUTHORITY_DAYS, CERTIFICATE_VALIDITY_DAYS};
 use bulkhead_control_plane::authority;
-use bulkhead_hosting::files::{create_private_dir, replace};
-use bulkhead_model::text::count;
+use bulkhead_hosting::files::{create_private_dir, write_atomically};
+use bulkhead_model::text::format_count;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{
@@ -53,7 +53,7 @@ pub enum Command {
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
         /// Days until the certificate expires.
-        #[arg(long, default_value_t = CERTIFICATE_DAYS)]
+        #[arg(long, default_value_t = CERTIFICATE_VALIDITY_DAYS)]
         days: u32,
     },
     /// Renew TLS certificates that expire soon.
@@ -79,7 +79,7 @@ impl Command {
                 }
 
                 write_key_pair(&out, "ca", &authority::create_ca(days, clock)?)?;
-                Ok(Output::done(format!(
+                Ok(Output::message(format!(
                     "Created a CA in {}. Give every process a copy of ca.crt, and keep ca.key secret.",
                     out.display()
                 )))
@@ -105,10 +105,10 @@ impl Command {
                 write_key_pair(&out, &name, &certified_key)?;
 
                 let output_stem = out.join(&name);
-                Ok(Output::done(format!(
+                Ok(Output::message(format!(
                     "Created {0}.crt and {0}.key, valid for {1}.",
                     output_stem.display(),
-                    count(days, "day")
+                    format_count(days, "day")
                 )))
             }
         }
@@ -117,8 +117,8 @@ impl Command {
 
 fn write_key_pair(out_dir: &Path, name: &str, certified_key: &authority::CertifiedKey) -> Result<(), CliError> {
     create_private_dir(out_dir)?;
-    replace(&out_dir.join(format!("{name}.key")), &certified_key.key)?;
-    Ok(replace(&out_dir.join(format!("{name}.crt")), &certified_key.certificate)?)
+    write_atomically(&out_dir.join(format!("{name}.key")), &certified_key.key)?;
+    Ok(write_atomically(&out_dir.join(format!("{name}.crt")), &certified_key.certificate)?)
 }
 
 #[cfg(test)]

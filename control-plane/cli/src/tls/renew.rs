@@ -1,7 +1,7 @@
 //! `bulkhead tls renew`: reissues certificates with the same keys, names and uses. Only the CA's private key is needed.
 
 use super::{CliError, Output};
-use crate::limits::CERTIFICATE_DAYS;
+use crate::limits::CERTIFICATE_VALIDITY_DAYS;
 use bulkhead_control_plane::authority::Signer;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
@@ -36,7 +36,7 @@ pub struct Renew {
     #[arg(long, conflicts_with = "within")]
     all: bool,
     /// Days until the new certificates expire. They never outlast the CA.
-    #[arg(long, default_value_t = CERTIFICATE_DAYS)]
+    #[arg(long, default_value_t = CERTIFICATE_VALIDITY_DAYS)]
     days: u32,
 }
 
@@ -88,7 +88,7 @@ impl Renew {
         if failed_count > 0 {
             return Err(CliError::Failed(format!(
                 "{text}could not renew {failed_count} of {}",
-                bulkhead_model::text::count(outcomes.len(), "certificate")
+                bulkhead_model::text::format_count(outcomes.len(), "certificate")
             )));
         }
 
@@ -241,7 +241,7 @@ mod tests {
         }
 
         fn advance_days(&self, days: u32) {
-            self.clock.set_wall(self.clock.machine_time().plus(DAY * days));
+            self.clock.set_wall_time(self.clock.machine_time().plus(DAY * days));
         }
 
         fn renew(&self, ca: &str, path: &str, all: bool) -> Result<String, String> {

@@ -1,25 +1,25 @@
 //! Tests of starting and stopping real processes.
 
-use super::{HoldPolicy, ProcessSpec, Processes, StartOutcome, StopMode};
-use crate::run_file::{Instance, Role, RunFile};
+use super::{OperatorStopPolicy, ProcessManager, ProcessSpec, StartOutcome, StopMode};
+use crate::run_file::{ProcessInstance, ProcessRecord, ProcessRole};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use std::{collections::BTreeMap, fs};
 use tempfile::TempDir;
 
-fn sleep_process_spec(dir: &TempDir) -> (Processes, ProcessSpec) {
+fn sleep_process_spec(dir: &TempDir) -> (ProcessManager, ProcessSpec) {
     let spec = ProcessSpec {
         name: "c1-1".into(),
-        role: Role::Cell,
+        role: ProcessRole::Cell,
         cell: None,
         az: None,
         node: NodeId(1),
         argv: vec!["sleep".into(), "600".into()],
         addresses: BTreeMap::new(),
-        log: dir.path().join("logs/c1-1"),
+        log_file: dir.path().join("logs/c1-1"),
     };
 
-    (Processes::new(dir.path().join("run")), spec)
+    (ProcessManager::new(dir.path().join("run")), spec)
 }
 
 fn temp_dir() -> TempDir {
@@ -30,14 +30,14 @@ fn temp_dir() -> TempDir {
 async fn process_is_started_once_and_found_again_by_later_caller() {
     let dir = temp_dir();
     let (processes, spec) = sleep_process_spec(&dir);
-    assert_eq!(processes.start(&spec, HoldPolicy::Respect).expect("started"), StartOutcome::Started);
+    assert_eq!(processes.start(&spec, OperatorStopPolicy::Respect).expect("started"), StartOutcome::Started);
 
     let original = processes.get("c1-1").expect("recorded");
-    let reopened = Processes::new(dir.path().join("run"));
-    assert_eq!(reopened.start(&spec, HoldPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+    let reopened = ProcessManager::new(dir.path().join("run"));
+    assert_eq!(reopened.start(&spec, OperatorStopPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
     assert_eq!(reopened.get("c1-1").expect("recorded"), original);
     assert!(original.is_alive());
-    reopened.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    reopened.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
     assert!(!original.is_alive());
 }
 
@@ -45,54 +45,54 @@ async fn process_is_started_once_and_found_again_by_later_caller() {
 async fn process_without_recorded_pid_is_found_and_stopped() {
     let dir = temp_dir();
     let (processes, spec) = sleep_process_spec(&dir);
-    processes.start(&spec, HoldPolicy::Respect).expect("started");
+    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
 
     let original = processes.get("c1-1").expect("recorded");
-    processes.save(&RunFile { instance: None, ..original.clone() }).expect("written");
-    assert_eq!(processes.start(&spec, HoldPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
+    processes.save(&ProcessRecord { instance: None, ..original.clone() }).expect("written");
+    assert_eq!(processes.start(&spec, OperatorStopPolicy::Respect).expect("found"), StartOutcome::AlreadyRunning);
 
     // A process with the same command line but another log is not mistaken for this one.
-    let other_spec = ProcessSpec { name: "c1-2".into(), log: dir.path().join("logs/c1-2"), ..spec };
-    processes.start(&other_spec, HoldPolicy::Respect).expect("started");
+    let other_spec = ProcessSpec { name: "c1-2".into(), log_file: dir.path().join("logs/c1-2"), ..spec };
+    processes.start(&other_spec, OperatorStopPolicy::Respect).expect("started");
 
     let other = processes.get("c1-2").expect("recorded");
-    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
     assert!(!original.is_alive() && other.is_alive());
-    processes.stop_mode("c1-2", StopMode::Kill, &Clock::system()).await.expect("killed");
+    processes.stop("c1-2", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
 async fn process_stopped_by_operator_stays_stopped_until_started() {
     let dir = temp_dir();
     let (processes, spec) = sleep_process_spec(&dir);
-    processes.start(&spec, HoldPolicy::Respect).expect("started");
-    processes.stop_mode("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
+    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
+    processes.stop("c1-1", StopMode::Graceful, &Clock::system()).await.expect("stopped");
     assert_eq!(
-        processes.start(&spec, HoldPolicy::Respect).expect("a held process is not an error"),
+        processes.start(&spec, OperatorStopPolicy::Respect).expect("a held process is not an error"),
         StartOutcome::Held
     );
 
     let run_file = processes.get("c1-1").expect("recorded");
-    assert!(run_file.held && !run_file.is_alive());
-    assert_eq!(processes.start_even_if_held(run_file).expect("started"), StartOutcome::Started);
-    assert!(!processes.get("c1-1").expect("recorded").held);
-    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    assert!(run_file.is_stopped_by_operator && !run_file.is_alive());
+    assert_eq!(processes.force_start(run_file).expect("started"), StartOutcome::Started);
+    assert!(!processes.get("c1-1").expect("recorded").is_stopped_by_operator);
+    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
 async fn other_process_with_reused_pid_is_never_signalled() {
     let dir = temp_dir();
     let (processes, spec) = sleep_process_spec(&dir);
-    processes.start(&spec, HoldPolicy::Respect).expect("started");
+    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
 
     let run_file = processes.get("c1-1").expect("recorded");
     let instance = run_file.instance.clone().expect("the process is running");
-    let stale_instance = Instance { start_ticks: instance.start_ticks - 1, ..instance };
-    processes.save(&RunFile { instance: Some(stale_instance), ..run_file.clone() }).expect("written");
-    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("nothing to do");
+    let stale_instance = ProcessInstance { start_ticks: instance.start_ticks - 1, ..instance };
+    processes.save(&ProcessRecord { instance: Some(stale_instance), ..run_file.clone() }).expect("written");
+    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("nothing to do");
     assert!(run_file.is_alive(), "a process with a different start time was killed");
     processes.save(&run_file).expect("written");
-    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
 }
 
 #[tokio::test]
@@ -100,12 +100,12 @@ async fn errors_name_missing_program_and_list_known_processes() {
     let dir = temp_dir();
     let (processes, spec) = sleep_process_spec(&dir);
     let missing_program = ProcessSpec { argv: vec!["/nowhere/bulkhead-cell".into()], ..spec.clone() };
-    let error = processes.start(&missing_program, HoldPolicy::Respect).expect_err("absent").to_string();
+    let error = processes.start(&missing_program, OperatorStopPolicy::Respect).expect_err("absent").to_string();
     assert!(error.contains("c1-1 cannot be started (/nowhere/bulkhead-cell)"), "{error}");
-    processes.start(&spec, HoldPolicy::Respect).expect("started");
+    processes.start(&spec, OperatorStopPolicy::Respect).expect("started");
 
     let error = processes.get("c9-9").expect_err("unknown").to_string();
     assert!(error.contains("process \"c9-9\" not found") && error.contains("c1-1"), "{error}");
-    processes.stop_mode("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
-    assert!(fs::metadata(&spec.log).is_ok(), "the log file was not created");
+    processes.stop("c1-1", StopMode::Kill, &Clock::system()).await.expect("killed");
+    assert!(fs::metadata(&spec.log_file).is_ok(), "the log file was not created");
 }

@@ -5,8 +5,8 @@ use crate::{
     context::Context,
     directory::{self, read, record::AuditRecord},
     http::{
-        error::{Failure, Reply},
-        extract::Params,
+        error::{ApiResult, HttpError},
+        extract::QueryParams,
         names, periods,
     },
     limits::AUDIT_ENTRIES_PER_RESPONSE,
@@ -14,7 +14,7 @@ use crate::{
 use axum::{Json, extract::State};
 use bulkhead_api::AuditEntry;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::Deserialize;
 use serde_json::Value;
 use std::num::NonZeroUsize;
@@ -51,19 +51,19 @@ struct Filter {
 }
 
 impl Filter {
-    fn from_query(query: AuditQuery, cx: &Context) -> Result<Self, Failure> {
+    fn from_query(query: AuditQuery, cx: &Context) -> Result<Self, HttpError> {
         let parse_time = |name, text: Option<String>, default| {
             text.map_or(Ok(Timestamp(default)), |text| periods::parse_time(name, &text))
         };
-        let account = query.account.map(|name| names::resolve(&cx.directory, &name));
+        let account = query.account.map(|name| names::resolve_account(&cx.directory, &name));
         Ok(Self {
             after: query.after,
             before: query.before.unwrap_or(u64::MAX),
             caller: query.caller,
             change_name: query.change_name.map(|change_name| change_name.to_lowercase()),
             account: account.transpose()?,
-            from: parse_time("from", query.from, 0).map_err(Failure::invalid)?,
-            to: parse_time("to", query.to, u64::MAX).map_err(Failure::invalid)?,
+            from: parse_time("from", query.from, 0).map_err(HttpError::bad_request)?,
+            to: parse_time("to", query.to, u64::MAX).map_err(HttpError::bad_request)?,
         })
     }
 
@@ -89,11 +89,14 @@ impl Filter {
     }
 }
 
-pub async fn list(State(cx): State<Context>, Params(query): Params<AuditQuery>) -> Reply<Vec<AuditEntry>> {
+pub async fn list(
+    State(cx): State<Context>,
+    QueryParams(query): QueryParams<AuditQuery>,
+) -> ApiResult<Vec<AuditEntry>> {
     let limit = query.limit.map_or(AUDIT_ENTRIES_PER_RESPONSE, |limit| limit.get().min(AUDIT_ENTRIES_PER_RESPONSE));
     let search = if query.newest_first { search_newest_first } else { search_oldest_first };
     let filter = Filter::from_query(query, &cx)?;
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let mut entries = search(&view, &filter, limit)?;
     entries.truncate(limit);
 
@@ -113,14 +116,14 @@ pub async fn list(State(cx): State<Context>, Params(query): Params<AuditQuery>) 
 
 /// Searches forwards until at least `limit` entries match or the log ends.
 fn search_oldest_first(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     filter: &Filter,
     limit: usize,
 ) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
     let mut entries = Vec::new();
     let mut after = filter.after;
     while entries.len() < limit {
-        let mut page = read::audit(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
+        let mut page = read::audit_entries(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
         page.retain(|(sequence, _)| *sequence < filter.before);
         let Some((last_sequence, _)) = page.last() else { break };
         after = *last_sequence;
@@ -132,7 +135,7 @@ fn search_oldest_first(
 
 /// Searches backwards. Sequence numbers are consecutive, so an empty range means that all older entries have expired.
 fn search_newest_first(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     filter: &Filter,
     limit: usize,
 ) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
@@ -140,7 +143,7 @@ fn search_newest_first(
     let mut last_sequence = directory::read::counters(view)?.last_audit.min(filter.before.saturating_sub(1));
     while entries.len() < limit {
         let after = last_sequence.saturating_sub(AUDIT_ENTRIES_PER_RESPONSE as u64).max(filter.after);
-        let mut page = read::audit(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
+        let mut page = read::audit_entries(view, after, AUDIT_ENTRIES_PER_RESPONSE)?;
         page.retain(|(sequence, _)| *sequence <= last_sequence);
         if page.is_empty() {
             break;

@@ -10,8 +10,8 @@ use crate::http::routes::Routes;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
-        .add(endpoints::REQUESTS, requests::find)
-        .add(endpoints::AUDIT, audit::list)
+        .add(endpoints::LIST_TENANT_CHANGES, requests::find)
+        .add(endpoints::AUDIT_LOG, audit::list)
         .add(endpoints::CREATE_SESSION, sessions::create)
         .add(endpoints::SIGN_OUT, sessions::sign_out)
         .add(endpoints::CREATE_TOKEN, tokens::create)

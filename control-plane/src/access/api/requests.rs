@@ -5,8 +5,8 @@ use crate::{
     context::Context,
     directory::{read, record::Cell, rules::cell},
     http::{
-        error::{Failure, Reply},
-        extract::Params,
+        error::{ApiResult, HttpError},
+        extract::QueryParams,
         names, periods,
     },
     limits::{CONCURRENT_CELL_SEARCHES, OPERATIONS_KEPT},
@@ -15,9 +15,9 @@ use axum::{Json, extract::State};
 use bulkhead_api::{CellState, OperationKind};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::audit::{FindChanges, FoundChanges},
+    api::audit::{AuditQuery, AuditQueryResult},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use futures::future::join_all;
 use serde::Deserialize;
 
@@ -37,13 +37,13 @@ pub struct RequestsQuery {
 
 pub async fn find(
     State(cx): State<Context>,
-    Params(RequestsQuery { caller, action, account, bucket, object, from, to }): Params<RequestsQuery>,
-) -> Reply<FoundChanges> {
+    QueryParams(RequestsQuery { caller, action, account, bucket, object, from, to }): QueryParams<RequestsQuery>,
+) -> ApiResult<AuditQueryResult> {
     let parse_time = |name, text: Option<String>| {
-        text.map(|text| periods::parse_time(name, &text)).transpose().map_err(Failure::invalid)
+        text.map(|text| periods::parse_time(name, &text)).transpose().map_err(HttpError::bad_request)
     };
-    let account = account.map(|name| names::resolve(&cx.directory, &name)).transpose()?;
-    let request = FindChanges {
+    let account = account.map(|name| names::resolve_account(&cx.directory, &name)).transpose()?;
+    let request = AuditQuery {
         from: parse_time("from", from)?,
         to: parse_time("to", to)?,
         account,
@@ -53,30 +53,30 @@ pub async fn find(
         object,
     };
 
-    let cells = cells_to_search(&cx.directory.view().await?, account)?;
-    let mut results = FoundChanges::default();
+    let cells = cells_to_search(&cx.directory.linearizable_view().await?, account)?;
+    let mut results = AuditQueryResult::default();
     let (running_cells, stopped_cells): (Vec<_>, Vec<_>) =
         cells.into_iter().partition(|(_, record)| cell::should_run(&record.state));
     for batch in running_cells.chunks(CONCURRENT_CELL_SEARCHES) {
-        for cell_result in join_all(batch.iter().map(|(cell, _)| cx.cells.search_journals(cell, &request))).await {
+        for cell_result in join_all(batch.iter().map(|(cell, _)| cx.cell_admin.search_journals(cell, &request))).await {
             results.merge(cell_result?);
         }
     }
 
-    let searched_from = request.from.max(results.more_before);
-    for (id, record) in stopped_cells.iter().filter(|(_, record)| searched_from <= Some(record.since)) {
-        let state = cell::name(&record.state);
-        let since = cell::format_time(record.since);
-        results.gaps.push(format!("cell {id} was not searched: it has been {state} since {since}"));
+    let searched_from = request.from.max(results.next_page_before);
+    for (id, record) in stopped_cells.iter().filter(|(_, record)| searched_from <= Some(record.state_entered_at)) {
+        let state = cell::state_name(&record.state);
+        let since = cell::format_time(record.state_entered_at);
+        results.gap_reasons.push(format!("cell {id} was not searched: it has been {state} since {since}"));
     }
 
-    for (_, operation) in read::operations(&cx.directory.local_view(), OPERATIONS_KEPT as usize)? {
+    for (_, operation) in read::recent_operations(&cx.directory.local_view(), OPERATIONS_KEPT as usize)? {
         let finished_at = operation.steps.last().map_or(operation.started_at, |step| step.at);
         if operation.kind == OperationKind::ReplaceNode
             && searched_from <= Some(finished_at)
             && running_cells.iter().any(|(id, _)| id.as_str() == operation.target)
         {
-            results.gaps.push(format!(
+            results.gap_reasons.push(format!(
                 "a node of cell {} was replaced at {}, and its entries are lost",
                 operation.target,
                 cell::format_time(finished_at)
@@ -90,7 +90,7 @@ pub async fn find(
 /// Returns the cells that may have served the requests. Journal entries stay in the cell that wrote them, so the search
 /// is limited to one cell only for an account that has never moved (its epoch is still 1). A bucket filter does not
 /// limit it, because the name may once have belonged to an account in another cell.
-fn cells_to_search(view: &dyn Reader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
+fn cells_to_search(view: &dyn StateReader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
     let record = account.map(|account| read::account(view, account)).transpose()?.flatten();
     let only_cell = record.filter(|record| record.epoch == Epoch(1)).map(|record| record.cell);
     let has_served =

@@ -9,7 +9,7 @@ use crate::{
     },
     http::{
         access::{Authenticator, bearer_token},
-        error::Failure,
+        error::HttpError,
         sessions,
     },
     limits::sessions::{REVOKED_SESSIONS_MAX, SIGN_IN_BYTES_MAX, SIGN_IN_TIMEOUT},
@@ -31,41 +31,45 @@ pub async fn create(
     Extension(authenticator): Extension<Arc<Authenticator>>,
     headers: HeaderMap,
     body: Body,
-) -> Result<(StatusCode, Json<CreatedSession>), Failure> {
+) -> Result<(StatusCode, Json<CreatedSession>), HttpError> {
     let deadline = cx.env.clock.now() + SIGN_IN_TIMEOUT;
     let session = match read_request(body, deadline).await?.id_token {
         None => authenticator.exchange_token(&headers)?,
         Some(_) if headers.contains_key(header::AUTHORIZATION) => {
-            return Err(Failure::invalid("send either an Authorization header or id_token, but not both"));
+            return Err(HttpError::bad_request("send either an Authorization header or id_token, but not both"));
         }
-        Some(id_token) => authenticator.tokens.sessions.for_id_token(&id_token, deadline).await?,
+        Some(id_token) => authenticator.tokens.sessions.issue_for_id_token(&id_token, deadline).await?,
     };
 
     // Sessions require format 12, because control plane nodes of an older build would reject them.
     if !cx.directory.supports_format(V12).await {
-        return Err(Failure::unavailable("sessions are not available until all control plane nodes are upgraded"));
+        return Err(HttpError::unavailable("sessions are not available until all control plane nodes are upgraded"));
     }
 
     tracing::info!(who = session.name, role = %session.role, "an operator signed in");
     Ok((StatusCode::CREATED, Json(session)))
 }
 
-pub async fn sign_out(State(cx): State<Context>, headers: HeaderMap) -> Result<StatusCode, Failure> {
+pub async fn sign_out(State(cx): State<Context>, headers: HeaderMap) -> Result<StatusCode, HttpError> {
     let token = bearer_token(&headers)?;
     if !token.starts_with(sessions::TOKEN_PREFIX) {
-        return Err(Failure::invalid("this token is not a session; use `bulkhead token revoke`"));
+        return Err(HttpError::bad_request("this token is not a session; use `bulkhead token revoke`"));
     }
     revoke(&cx, sessions::session_revocation(token), REVOKED_SESSIONS_MAX / 2).await
 }
 
 /// Revokes the session or sessions that `restriction` identifies. Fails if `max_revoked` sessions are already revoked.
-pub(super) async fn revoke(cx: &Context, restriction: Restriction, max_revoked: usize) -> Result<StatusCode, Failure> {
+pub(super) async fn revoke(
+    cx: &Context,
+    restriction: Restriction,
+    max_revoked: usize,
+) -> Result<StatusCode, HttpError> {
     if !cx.directory.supports_format(V13).await {
-        return Err(Failure::unavailable("sessions cannot be revoked until the upgrade is finished"));
+        return Err(HttpError::unavailable("sessions cannot be revoked until the upgrade is finished"));
     }
-    let now = cx.env.clock.wall();
-    if read::restrictions(&cx.directory.view().await?, None)?.revoked_sessions(now) >= max_revoked {
-        return Err(Failure::conflict(format!("at most {max_revoked} sessions can be revoked in eight days")));
+    let now = cx.env.clock.wall_time();
+    if read::restrictions(&cx.directory.linearizable_view().await?, None)?.revoked_session_count(now) >= max_revoked {
+        return Err(HttpError::conflict(format!("at most {max_revoked} sessions can be revoked in eight days")));
     }
 
     let mut restrictions = Restrictions::default();
@@ -74,8 +78,9 @@ pub(super) async fn revoke(cx: &Context, restriction: Restriction, max_revoked: 
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn read_request(body: Body, deadline: Instant) -> Result<CreateSession, Failure> {
-    let invalid_body = |reason: &dyn std::fmt::Display| Failure::invalid(format!("invalid request body: {reason}"));
+async fn read_request(body: Body, deadline: Instant) -> Result<CreateSession, HttpError> {
+    let invalid_body =
+        |reason: &dyn std::fmt::Display| HttpError::bad_request(format!("invalid request body: {reason}"));
     let bytes = timeout_at(deadline, body::to_bytes(body, SIGN_IN_BYTES_MAX)).await;
     let bytes = bytes.map_err(|elapsed| invalid_body(&elapsed))?.map_err(|error| invalid_body(&error))?;
     if bytes.is_empty() {

@@ -4,10 +4,10 @@ use crate::{
     context::Context,
     directory::{caller::INITIAL_TOKEN_NAME, command::Command, read},
     http::{
-        access::digest,
-        error::{Failure, Reply},
-        extract::Body,
-        sessions::sso::PERSON_PREFIX,
+        access::token_digest,
+        error::{ApiResult, HttpError},
+        extract::JsonBody,
+        sessions::sso::SSO_CALLER_PREFIX,
     },
     limits::sessions::REVOKED_SESSIONS_MAX,
     secrets,
@@ -16,17 +16,17 @@ use axum::{
     Extension, Json,
     extract::{Path, State},
 };
-use bulkhead_api::{CreateToken, CreatedToken, Role, Token};
+use bulkhead_api::{CreateToken, CreatedToken, Role, TokenInfo};
 use bulkhead_model::{CellId, restrictions::Restriction};
 use http::StatusCode;
 
 pub async fn create(
     State(cx): State<Context>,
-    Body(request): Body<CreateToken>,
-) -> Result<(StatusCode, Json<CreatedToken>), Failure> {
+    JsonBody(request): JsonBody<CreateToken>,
+) -> Result<(StatusCode, Json<CreatedToken>), HttpError> {
     // Token names follow the same label syntax as cell names.
     let invalid_name = || {
-        Failure::invalid(format!(
+        HttpError::bad_request(format!(
             "{:?} is not a valid token name; use 1 to 32 characters of a-z, 0-9 and '-'",
             request.name
         ))
@@ -34,11 +34,11 @@ pub async fn create(
 
     let name: CellId = request.name.parse().map_err(|_| invalid_name())?;
     if [INITIAL_TOKEN_NAME, "machine", crate::directory::caller::INTERNAL_CALLER].contains(&name.as_str()) {
-        return Err(Failure::invalid(format!("the token name {name} is reserved; choose another name")));
+        return Err(HttpError::bad_request(format!("the token name {name} is reserved; choose another name")));
     }
 
-    let token = secrets::token(&cx.env.rng);
-    let digest = digest(token.as_bytes());
+    let token = secrets::generate_token(&cx.env.rng);
+    let digest = token_digest(token.as_bytes());
     cx.directory.propose(Command::CreateToken { name: name.to_string(), role: request.role, digest }).await?;
     Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: request.role, token })))
 }
@@ -49,19 +49,22 @@ pub struct InitialToken {
     pub digest: String,
 }
 
-pub async fn list(State(cx): State<Context>, Extension(initial_token): Extension<InitialToken>) -> Reply<Vec<Token>> {
-    let view = cx.directory.view().await?;
-    let tokens = read::tokens(&view)?.into_iter().map(|(name, record)| Token {
+pub async fn list(
+    State(cx): State<Context>,
+    Extension(initial_token): Extension<InitialToken>,
+) -> ApiResult<Vec<TokenInfo>> {
+    let view = cx.directory.linearizable_view().await?;
+    let tokens = read::tokens(&view)?.into_iter().map(|(name, record)| TokenInfo {
         name,
         role: record.role,
         created_at: record.created,
     });
 
     let created_at = read::fleet(&view)?.map(|fleet| fleet.since).unwrap_or_default();
-    let is_valid = !read::is_revoked(&view, &initial_token.digest)?;
+    let is_valid = !read::is_admin_token_revoked(&view, &initial_token.digest)?;
     Ok(Json(
         tokens
-            .chain(is_valid.then(|| Token { name: INITIAL_TOKEN_NAME.into(), role: Role::Admin, created_at }))
+            .chain(is_valid.then(|| TokenInfo { name: INITIAL_TOKEN_NAME.into(), role: Role::Admin, created_at }))
             .collect(),
     ))
 }
@@ -70,14 +73,14 @@ pub async fn revoke(
     State(cx): State<Context>,
     Extension(initial_token): Extension<InitialToken>,
     Path(name): Path<String>,
-) -> Result<StatusCode, Failure> {
-    if name.starts_with(PERSON_PREFIX) {
+) -> Result<StatusCode, HttpError> {
+    if name.starts_with(SSO_CALLER_PREFIX) {
         return super::sessions::revoke(&cx, Restriction::Operator(name), REVOKED_SESSIONS_MAX).await;
     }
 
     let command = match name.as_str() {
-        INITIAL_TOKEN_NAME if crate::directory::caller::name() == INITIAL_TOKEN_NAME => {
-            return Err(Failure::conflict(
+        INITIAL_TOKEN_NAME if crate::directory::caller::current_name() == INITIAL_TOKEN_NAME => {
+            return Err(HttpError::conflict(
                 "the initial token cannot revoke itself, because that could lock you out. Create another token with \
                  `bulkhead token create --name NAME --role admin`, then use it to revoke this one",
             ));

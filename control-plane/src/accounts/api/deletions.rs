@@ -5,10 +5,10 @@ use crate::{
     context::Context,
     directory::{command::Command, read, rules::account},
     http::{
-        error::{Failure, Reply},
-        extract::{Id, Params},
+        error::{ApiResult, HttpError},
+        extract::{PathId, QueryParams},
     },
-    operations::{self, api::Accepted},
+    operations::{self, api::AcceptedResponse},
 };
 use axum::extract::State;
 use bulkhead_api::Account;
@@ -33,34 +33,34 @@ pub struct PurgeQuery {
 /// the owner would lose access to the data.
 pub async fn purge(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Params(PurgeQuery { immediate }): Params<PurgeQuery>,
-) -> Result<Accepted, Failure> {
+    PathId(id): PathId<AccountId>,
+    QueryParams(PurgeQuery { immediate }): QueryParams<PurgeQuery>,
+) -> Result<AcceptedResponse, HttpError> {
     cx.require_directory_not_on_hold().await?;
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::not_found_error(&view, id))?;
     drop(view);
 
-    let days = if immediate { 0 } else { cx.restore_days };
+    let days = if immediate { 0 } else { cx.undelete_window_days };
     let new_state = if days == 0 { AccountState::Purging } else { AccountState::Deleted };
     if account::is_valid_transition(record.state, new_state) {
-        locks::check_no_locks(&cx, &record.cell, id).await?;
+        locks::check_no_object_locks(&cx, &record.cell, id).await?;
     }
 
     if days == 0 {
         let outcome = cx.directory.propose(Command::MoveAccount { account: id, to: new_state }).await?;
-        return operations::api::accepted(&cx, outcome).await;
+        return operations::api::accepted_response(&cx, outcome).await;
     }
 
     let command = Command::SoftDeleteAccount { account: id, keep_seconds: days * DAY_SECONDS };
     let outcome = cx.directory.propose(command).await?;
-    super::deliver_now(&cx, id).await?;
-    operations::api::accepted(&cx, outcome).await
+    super::push_account_now(&cx, id).await?;
+    operations::api::accepted_response(&cx, outcome).await
 }
 
 /// Returns a deleted account to its previous state.
-pub async fn undelete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
-    let view = cx.directory.view().await?;
+pub async fn undelete(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::not_found_error(&view, id))?;
     plan::check_not_written_off(&view, id, &record.cell)?;
     drop(view);
@@ -71,10 +71,10 @@ pub async fn undelete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::{accounts::controller::purge::Purger, testing::World};
+    use crate::{accounts::controller::purge::Purger, testing::ControlPlaneFixture};
     use bulkhead_model::{
         AccessKeyId,
-        api::cell::{AccountPurge, PutSettings},
+        api::cell::{AccountPurgeStatus, PutSettings},
     };
     use http::{Method, StatusCode};
     use serde_json::{Value, json};
@@ -83,32 +83,32 @@ mod tests {
     const DAY: Duration = Duration::from_secs(DAY_SECONDS);
 
     /// Starts a test control plane in which deleted accounts can be undeleted for a week, and creates an account in it.
-    async fn world_with_account() -> (World, AccountId) {
-        let mut world = World::start().await;
-        world.keep_deleted_for_a_week();
+    async fn world_with_account() -> (ControlPlaneFixture, AccountId) {
+        let mut world = ControlPlaneFixture::start().await;
+        world.allow_undelete_for_a_week();
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let account = response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
         (world, account)
     }
 
-    async fn post(world: &World, account: AccountId, action: &str) -> (StatusCode, Value) {
-        world.call(Method::POST, &format!("/v1/accounts/{account}/{action}"), None).await
+    async fn post(world: &ControlPlaneFixture, account: AccountId, action: &str) -> (StatusCode, Value) {
+        world.call_api(Method::POST, &format!("/v1/accounts/{account}/{action}"), None).await
     }
 
-    async fn account_state(world: &World, account: AccountId) -> Value {
-        world.call(Method::GET, &format!("/v1/accounts/{account}"), None).await.1["state"].clone()
+    async fn account_state(world: &ControlPlaneFixture, account: AccountId) -> Value {
+        world.call_api(Method::GET, &format!("/v1/accounts/{account}"), None).await.1["state"].clone()
     }
 
     /// Returns the settings that were last sent to the cell.
-    fn last_sent_settings(world: &World, account: AccountId) -> PutSettings {
-        world.cell.lock().settings.get(&account).cloned().expect("the cell received the settings")
+    fn last_sent_settings(world: &ControlPlaneFixture, account: AccountId) -> PutSettings {
+        world.fake_cell.lock().settings.get(&account).cloned().expect("the cell received the settings")
     }
 
     /// Runs one pass of the purger, as on a control plane that has just started.
-    async fn purge_pass(world: &World) {
+    async fn purge_pass(world: &ControlPlaneFixture) {
         let directory = world.cx.directory.clone();
-        let cells = world.cx.cells.clone();
+        let cells = world.cx.cell_admin.clone();
         crate::context::rounds::run_once(&mut Purger::new(directory, cells, world.cx.env.clone()))
             .await
             .expect("readable");
@@ -123,8 +123,8 @@ mod tests {
             assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("succeeded")), "{operation}");
             assert!(last_sent_settings(&world, account).suspended, "the cell must suspend a deleted account");
 
-            let (_, accounts) = world.call(Method::GET, "/v1/accounts", None).await;
-            let restorable_until = world.cx.env.clock.wall().plus(7 * DAY);
+            let (_, accounts) = world.call_api(Method::GET, "/v1/accounts", None).await;
+            let restorable_until = world.cx.env.clock.wall_time().plus(7 * DAY);
             assert_eq!(
                 (&accounts[0]["state"], &accounts[0]["restorable_until"]),
                 (&json!("deleted"), &json!(restorable_until))
@@ -154,7 +154,7 @@ mod tests {
         world.advance_clock(Duration::from_secs(1));
 
         // Simulate an object that was locked just before the cell suspended the account.
-        world.cell.lock().locks.legal_holds = 1;
+        world.fake_cell.lock().locks.legal_holds = 1;
         purge_pass(&world).await;
         assert_eq!(
             account_state(&world, account).await,
@@ -162,7 +162,7 @@ mod tests {
             "a purge would keep the owner from removing the legal hold"
         );
 
-        world.cell.lock().locks.legal_holds = 0;
+        world.fake_cell.lock().locks.legal_holds = 0;
         purge_pass(&world).await;
         assert_eq!(account_state(&world, account).await, "purging");
 
@@ -174,9 +174,10 @@ mod tests {
     #[tokio::test]
     async fn cell_purges_account_without_an_access_key() {
         let (world, account) = world_with_account().await;
-        let purge_progress =
-            |deleted, buckets, locked| Some(AccountPurge { deleted, buckets, locked, last_bucket: None });
-        world.cell.lock().purge = purge_progress(5, 1, 0);
+        let purge_progress = |deleted, buckets, locked| {
+            Some(AccountPurgeStatus { deleted, remaining_buckets: buckets, locked, last_bucket: None })
+        };
+        world.fake_cell.lock().purge = purge_progress(5, 1, 0);
 
         let (_, operation) = post(&world, account, "purge?now=true").await;
         for _ in 0..2 {
@@ -185,13 +186,13 @@ mod tests {
             assert_eq!(account_state(&world, account).await, "purging");
         }
 
-        world.cell.lock().purge = purge_progress(6, 0, 0);
+        world.fake_cell.lock().purge = purge_progress(6, 0, 0);
         purge_pass(&world).await;
         assert_eq!(account_state(&world, account).await, Value::Null, "the account must be deleted");
-        assert!(!world.cell.lock().keys.contains_key(&AccessKeyId::for_purge(account)));
+        assert!(!world.fake_cell.lock().keys.contains_key(&AccessKeyId::for_purge(account)));
 
         let path = format!("/v1/operations/{}", operation["id"]);
-        let (_, operation_details) = world.call(Method::GET, &path, None).await;
+        let (_, operation_details) = world.call_api(Method::GET, &path, None).await;
         assert!(
             operation_details.to_string().contains("deleted 5 object versions; 1 bucket remaining"),
             "{operation_details}"
@@ -201,19 +202,20 @@ mod tests {
     #[tokio::test]
     async fn purge_waits_for_retention_but_fails_on_legal_hold() {
         let (world, account) = world_with_account().await;
-        world.cell.lock().purge = Some(AccountPurge { deleted: 5, buckets: 1, locked: 1, last_bucket: None });
+        world.fake_cell.lock().purge =
+            Some(AccountPurgeStatus { deleted: 5, remaining_buckets: 1, locked: 1, last_bucket: None });
         let (_, operation) = post(&world, account, "purge?now=true").await;
         for _ in 0..2 {
             purge_pass(&world).await;
             assert_eq!(account_state(&world, account).await, "purging");
         }
 
-        world.cell.lock().locks.legal_holds = 1;
+        world.fake_cell.lock().locks.legal_holds = 1;
         purge_pass(&world).await;
         assert_eq!(account_state(&world, account).await, "suspended");
 
         let (_, operation_details) =
-            world.call(Method::GET, &format!("/v1/operations/{}", operation["id"]), None).await;
+            world.call_api(Method::GET, &format!("/v1/operations/{}", operation["id"]), None).await;
         assert!(operation_details.to_string().contains("legal hold"), "{operation_details}");
 
         post(&world, account, "resume").await;
@@ -224,7 +226,7 @@ mod tests {
     #[tokio::test]
     async fn immediate_purge_skips_retention_and_supports_older_cells() {
         let (world, account) = world_with_account().await;
-        world.cell.lock().is_old_build = true;
+        world.fake_cell.lock().is_old_build = true;
         post(&world, account, "purge").await;
 
         let (status, operation) = post(&world, account, "purge?now=true").await;

@@ -13,8 +13,8 @@ use crate::{
         format, read,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Body},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody},
     },
 };
 use axum::{
@@ -34,22 +34,22 @@ use http::StatusCode;
 pub async fn explain_access(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(request): Body<ExplainAccess>,
-) -> Reply<AccessExplanation> {
+    JsonBody(request): JsonBody<ExplainAccess>,
+) -> ApiResult<AccessExplanation> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cells.explain_access(&cell, account, &request).await.map(Json).map_err(to_failure)
+    cx.cell_admin.explain_access(&cell, account, &request).await.map(Json).map_err(to_failure)
 }
 
-pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> Reply<Vec<User>> {
+pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> ApiResult<Vec<User>> {
     let (account, cell) = resolve_account_cell(&cx, &account).await?;
-    cx.cells.users(&cell, account).await.map(Json).map_err(to_failure)
+    cx.cell_admin.users(&cell, account).await.map(Json).map_err(to_failure)
 }
 
 pub async fn create_user(
     State(cx): State<Context>,
     Path(account): Path<String>,
-    Body(CreateUser { name }): Body<CreateUser>,
-) -> Result<(StatusCode, Json<User>), Failure> {
+    JsonBody(CreateUser { name }): JsonBody<CreateUser>,
+) -> Result<(StatusCode, Json<User>), HttpError> {
     match apply_user_change(&cx, &account, UserChange::CreateUser { user: name }).await? {
         UserChangeResult::User(user) => Ok((StatusCode::CREATED, Json(user))),
         UserChangeResult::Key(_) | UserChangeResult::Deleted => Err(unexpected_response()),
@@ -59,15 +59,18 @@ pub async fn create_user(
 pub async fn delete_user(
     State(cx): State<Context>,
     Path((account, user)): Path<(String, String)>,
-) -> Result<StatusCode, Failure> {
+) -> Result<StatusCode, HttpError> {
     apply_user_change(&cx, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
-pub async fn list_keys(state: State<Context>, Path((account, name)): Path<(String, String)>) -> Reply<Vec<UserKey>> {
+pub async fn list_keys(
+    state: State<Context>,
+    Path((account, name)): Path<(String, String)>,
+) -> ApiResult<Vec<UserKey>> {
     let Json(users) = list_users(state, Path(account.clone())).await?;
     let user = users.into_iter().find(|user| user.name.eq_ignore_ascii_case(&name));
     let not_found = || {
-        Failure::not_found(format!(
+        HttpError::not_found(format!(
             "account {account} has no user {name}; list its users with `bulkhead user list {account}`"
         ))
     };
@@ -77,8 +80,8 @@ pub async fn list_keys(state: State<Context>, Path((account, name)): Path<(Strin
 pub async fn create_key(
     State(cx): State<Context>,
     Path((account, user)): Path<(String, String)>,
-    Body(CreateUserKey { valid_seconds }): Body<CreateUserKey>,
-) -> Result<(StatusCode, Json<CreatedUserKey>), Failure> {
+    JsonBody(CreateUserKey { valid_seconds }): JsonBody<CreateUserKey>,
+) -> Result<(StatusCode, Json<CreatedUserKey>), HttpError> {
     match apply_user_change(&cx, &account, UserChange::CreateKey { user, valid_seconds }).await? {
         UserChangeResult::Key(key) => Ok((StatusCode::CREATED, Json(key))),
         UserChangeResult::User(_) | UserChangeResult::Deleted => Err(unexpected_response()),
@@ -88,15 +91,15 @@ pub async fn create_key(
 pub async fn delete_key(
     State(cx): State<Context>,
     Path((account, user, key)): Path<(String, String, String)>,
-) -> Result<StatusCode, Failure> {
+) -> Result<StatusCode, HttpError> {
     apply_user_change(&cx, &account, UserChange::DeleteKey { user, key }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 /// Sends a change of an account's users to its cell, and records the change in the audit log.
-async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> Result<UserChangeResult, Failure> {
+async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> Result<UserChangeResult, HttpError> {
     let (account, cell) = resolve_account_cell(cx, account).await?;
-    let result = cx.cells.change_users(&cell, account, change.clone()).await.map_err(to_failure)?;
-    tracing::info!(%account, who = caller::name(), ?change, "users changed");
+    let result = cx.cell_admin.change_users(&cell, account, change.clone()).await.map_err(to_failure)?;
+    tracing::info!(%account, who = caller::current_name(), ?change, "users changed");
 
     let (change_name, user) = match change {
         UserChange::CreateUser { user } => ("CreateUser", user),
@@ -111,11 +114,11 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
     if let UserChangeResult::Key(key) = &result {
         target = format!("key {} of {target}", key.access_key_id);
     }
-    audit(cx, change_name, target).await;
+    record_audit_entry(cx, change_name, target).await;
 
     if matches!(result, UserChangeResult::Deleted) {
-        restrictions::synchronize(&cx.directory, &cx.cells, account, &cell).await.map_err(|error| {
-            Failure::failed(format!(
+        restrictions::synchronize(&cx.directory, &cx.cell_admin, account, &cell).await.map_err(|error| {
+            HttpError::failed(format!(
                 "the deletion is in effect, but only cell {cell} has recorded it so far: {error}; repeat it if the \
                  account has to fail over"
             ))
@@ -127,8 +130,8 @@ async fn apply_user_change(cx: &Context, account: &str, change: UserChange) -> R
 
 /// Adds an audit log entry for a change that a cell has made. A failure is only logged, because returning an error
 /// could discard the only copy of a new secret.
-pub async fn audit(cx: &Context, change_name: &str, target: String) {
-    if cx.directory.replica().version() >= format::V8
+pub async fn record_audit_entry(cx: &Context, change_name: &str, target: String) {
+    if cx.directory.raft_replica().format_version() >= format::V8
         && let Err(error) =
             cx.directory.propose(Command::NoteChange { action: change_name.into(), target: target.clone() }).await
     {
@@ -136,29 +139,33 @@ pub async fn audit(cx: &Context, change_name: &str, target: String) {
     }
 }
 
-fn unexpected_response() -> Failure {
-    Failure::failed("the cell sent an unexpected response; check whether the change was applied before you retry")
+fn unexpected_response() -> HttpError {
+    HttpError::failed("the cell sent an unexpected response; check whether the change was applied before you retry")
 }
 
 /// Returns the parsed account id and the account's cell.
-pub async fn resolve_account_cell(cx: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
-    let account: AccountId = extract::id(account)?;
-    let record = read::account(&cx.directory.view().await?, account)?;
+pub async fn resolve_account_cell(cx: &Context, account: &str) -> Result<(AccountId, CellId), HttpError> {
+    let account: AccountId = extract::parse_id(account)?;
+    let record = read::account(&cx.directory.linearizable_view().await?, account)?;
     Ok((account, record.ok_or(Rejection::NoSuchAccount(account))?.cell))
 }
 
 /// Converts a cell error to an API failure. A rejection keeps the cell's message, because it concerns the caller's
 /// request.
-pub fn to_failure(error: CellError) -> Failure {
+pub fn to_failure(error: CellError) -> HttpError {
     match error {
         // A node that does not support the call responds without an error code.
-        CellError::Rejected { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => Failure::conflict(
-            format!("cell {cell} runs a build that does not support this request; upgrade the cell first"),
-        ),
-        CellError::Rejected { status: StatusCode::NOT_FOUND, reason, .. } => Failure::not_found(reason),
-        CellError::Rejected { status: StatusCode::BAD_REQUEST, reason, .. } => Failure::invalid(reason),
-        CellError::Rejected { status: StatusCode::CONFLICT, reason, .. } => Failure::conflict(reason),
-        CellError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, reason, .. } => Failure::rejected(reason),
+        CellError::Rejected { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => {
+            HttpError::conflict(format!(
+                "cell {cell} runs a build that does not support this request; upgrade the cell first"
+            ))
+        }
+        CellError::Rejected { status: StatusCode::NOT_FOUND, reason, .. } => HttpError::not_found(reason),
+        CellError::Rejected { status: StatusCode::BAD_REQUEST, reason, .. } => HttpError::bad_request(reason),
+        CellError::Rejected { status: StatusCode::CONFLICT, reason, .. } => HttpError::conflict(reason),
+        CellError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, reason, .. } => {
+            HttpError::unprocessable(reason)
+        }
         other => other.into(),
     }
 }
@@ -167,7 +174,7 @@ pub fn to_failure(error: CellError) -> Failure {
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::testing::{ADMIN_TOKEN, World};
+    use crate::testing::{ADMIN_TOKEN, ControlPlaneFixture};
     use bulkhead_model::{
         AccessKeyId, Timestamp,
         api::{
@@ -178,15 +185,15 @@ mod tests {
     use http::Method;
     use serde_json::json;
 
-    async fn create_account_path(world: &World) -> String {
+    async fn create_account_path(world: &ControlPlaneFixture) -> String {
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"))
     }
 
     #[tokio::test]
     async fn user_changes_reach_the_cell_and_secret_is_returned_only_once() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let users_path = format!("{}/users", create_account_path(&world).await);
         let user = User {
             name: "a@b".into(),
@@ -232,7 +239,7 @@ mod tests {
             ),
             (Method::DELETE, &user_path, UserChangeResult::Deleted, 204, UserChange::DeleteUser { user: name() }),
         ] {
-            world.cell.lock().change_users_response = Some(response);
+            world.fake_cell.lock().change_users_response = Some(response);
             let headers = [("idempotency-key", path.as_str())];
             let send = async || {
                 let body = match path {
@@ -240,12 +247,13 @@ mod tests {
                     path if *path == keys_path => Some(json!({ "valid_seconds": 60 })),
                     _ => None,
                 };
-                world.call_with(ADMIN_TOKEN, &headers, method.clone(), path, body).await
+                world.call_api_with_headers(ADMIN_TOKEN, &headers, method.clone(), path, body).await
             };
 
             let (actual_status, body) = send().await;
             assert_eq!(actual_status.as_u16(), status, "{path}: {body}");
-            let last_request = world.cell.lock().change_users_requests.pop().expect("the cell received the request");
+            let last_request =
+                world.fake_cell.lock().change_users_requests.pop().expect("the cell received the request");
             assert_eq!(last_request.change, change);
             if *path == keys_path {
                 assert_eq!(body["secret_access_key"], "s3cret");
@@ -253,13 +261,13 @@ mod tests {
             }
         }
 
-        world.cell.lock().users = vec![user.clone()];
-        let (_, listing) = world.call(Method::GET, &users_path, None).await;
+        world.fake_cell.lock().users = vec![user.clone()];
+        let (_, listing) = world.call_api(Method::GET, &users_path, None).await;
         assert_eq!(serde_json::from_value::<Vec<User>>(listing).ok(), Some(vec![user.clone()]));
 
-        let (_, listing) = world.call(Method::GET, &keys_path, None).await;
+        let (_, listing) = world.call_api(Method::GET, &keys_path, None).await;
         assert_eq!(serde_json::from_value::<Vec<UserKey>>(listing).ok(), Some(user.keys));
-        assert_eq!(world.call(Method::GET, &format!("{users_path}/eve/keys"), None).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(world.call_api(Method::GET, &format!("{users_path}/eve/keys"), None).await.0, StatusCode::NOT_FOUND);
     }
 
     fn key() -> AccessKeyId {
@@ -268,7 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn explain_access_reaches_the_cell_and_forwards_its_errors() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let path = format!("{}/access", create_account_path(&world).await);
         let request = ExplainAccess {
             requester: Requester::User("bob".into()),
@@ -278,11 +286,11 @@ mod tests {
         };
 
         let token = Some(json!({ "name": "viewer", "role": "read-only" }));
-        let (_, response) = world.call(Method::POST, "/v1/tokens", token).await;
+        let (_, response) = world.call_api(Method::POST, "/v1/tokens", token).await;
         let token = response["token"].as_str().expect("a token");
         let send = async || {
             let body = serde_json::to_value(&request).expect("plain values");
-            world.call_as(Some(token), Method::POST, &path, Some(body)).await
+            world.call_api_as(Some(token), Method::POST, &path, Some(body)).await
         };
 
         let explanation = AccessExplanation {
@@ -292,16 +300,16 @@ mod tests {
             missing_condition_keys: Vec::new(),
         };
 
-        world.cell.lock().access = Some(Ok(explanation.clone()));
+        world.fake_cell.lock().access = Some(Ok(explanation.clone()));
         let (status, body) = send().await;
         assert_eq!((status, serde_json::from_value(body).ok()), (StatusCode::OK, Some(explanation)));
-        assert_eq!(world.cell.lock().access_queries, std::slice::from_ref(&request));
+        assert_eq!(world.fake_cell.lock().access_queries, std::slice::from_ref(&request));
         for (rejection, expected, expected_message) in [
             (Some((StatusCode::NOT_FOUND, "no user bob")), StatusCode::NOT_FOUND, "no user bob"),
             (Some((StatusCode::BAD_REQUEST, "no such key")), StatusCode::BAD_REQUEST, "no such key"),
             (None, StatusCode::CONFLICT, "upgrade the cell"),
         ] {
-            world.cell.lock().access =
+            world.fake_cell.lock().access =
                 rejection.map(|(status, reason)| Err((status, ApiError::new("refused", reason))));
             let (status, body) = send().await;
             assert_eq!(status, expected, "{body}");
@@ -309,7 +317,7 @@ mod tests {
         }
 
         let request = serde_json::to_value(&request).expect("plain values");
-        let (status, body) = world.call(Method::POST, "/v1/accounts/999999999999/access", Some(request)).await;
+        let (status, body) = world.call_api(Method::POST, "/v1/accounts/999999999999/access", Some(request)).await;
         assert_eq!(status, StatusCode::NOT_FOUND, "{body}");
     }
 }

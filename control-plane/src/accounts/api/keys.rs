@@ -10,8 +10,8 @@ use crate::{
         record::KeyState,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Id},
+        error::{ApiResult, HttpError},
+        extract::{self, PathId},
     },
     secrets,
 };
@@ -19,7 +19,7 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_api::{CreatedKey, Key, KeyOwner};
+use bulkhead_api::{AccessKeyInfo, CreatedKey, KeyOwner};
 use bulkhead_model::{
     AccessKeyId, AccountId,
     api::cell::{NewKey, PutKey},
@@ -28,8 +28,8 @@ use http::StatusCode;
 
 pub async fn create(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
+    PathId(account): PathId<AccountId>,
+) -> Result<(StatusCode, Json<CreatedKey>), HttpError> {
     let created_key = create_key(&cx, account).await?;
     Ok((StatusCode::CREATED, Json(created_key)))
 }
@@ -38,10 +38,10 @@ pub async fn create(
 pub async fn rotate(
     State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
-) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
-    let account: AccountId = extract::id(&account)?;
-    let key: AccessKeyId = extract::id(&key)?;
-    let record = read::key(&cx.directory.view().await?, &key)?;
+) -> Result<(StatusCode, Json<CreatedKey>), HttpError> {
+    let account: AccountId = extract::parse_id(&account)?;
+    let key: AccessKeyId = extract::parse_id(&key)?;
+    let record = read::access_key(&cx.directory.linearizable_view().await?, &key)?;
     if record.is_none_or(|record| record.account != account || record.state != KeyState::Active) {
         return Err(Rejection::NoSuchKey { account, key }.into());
     }
@@ -51,7 +51,7 @@ pub async fn rotate(
     if let Err(error) = cx.directory.propose(Command::SwitchKey { account, key: key.clone(), disabled: true }).await {
         created_key.old_key_error =
             Some(format!("{key} may still be enabled: {error}. Run `bulkhead key disable {account} {key}`"));
-    } else if super::deliver_now(&cx, account).await.is_err() {
+    } else if super::push_account_now(&cx, account).await.is_err() {
         created_key.old_key_error = Some(format!("{key} remains valid until its cell is reachable and disables it"));
     }
 
@@ -60,10 +60,10 @@ pub async fn rotate(
 
 /// Finds the owner of a key. A root key is looked up in the directory (the control plane's database). A user's key id
 /// embeds its account id, so that account's cell is queried.
-pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<KeyOwner> {
-    let not_found = || Failure::not_found(format!("access key {id} not found"));
-    let view = cx.directory.view().await?;
-    let record = read::key(&view, &id)?;
+pub async fn find(State(cx): State<Context>, PathId(id): PathId<AccessKeyId>) -> ApiResult<KeyOwner> {
+    let not_found = || HttpError::not_found(format!("access key {id} not found"));
+    let view = cx.directory.linearizable_view().await?;
+    let record = read::access_key(&view, &id)?;
     let account_id = record.as_ref().map(|record| record.account).or_else(|| id.account()).ok_or_else(not_found)?;
     let account = read::account(&view, account_id)?.ok_or_else(not_found)?;
     drop(view);
@@ -71,7 +71,7 @@ pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<K
     let (user, disabled) = match record {
         Some(record) => (None, record.disabled),
         None => {
-            let users = cx.cells.users(&account.cell, account_id).await?;
+            let users = cx.cell_admin.users(&account.cell, account_id).await?;
             let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
             let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(not_found)?;
             (Some(user.name.clone()), key.disabled)
@@ -83,11 +83,11 @@ pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<K
     Ok(Json(KeyOwner { access_key_id: id, account_id, display_name, email, user, disabled }))
 }
 
-pub async fn disable(state: State<Context>, path: Path<(String, String)>) -> Reply<Vec<Key>> {
+pub async fn disable(state: State<Context>, path: Path<(String, String)>) -> ApiResult<Vec<AccessKeyInfo>> {
     set_disabled(state, path, true).await
 }
 
-pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Reply<Vec<Key>> {
+pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> ApiResult<Vec<AccessKeyInfo>> {
     set_disabled(state, path, false).await
 }
 
@@ -95,23 +95,23 @@ async fn set_disabled(
     State(cx): State<Context>,
     Path((account_id, key)): Path<(String, String)>,
     disabled: bool,
-) -> Reply<Vec<Key>> {
-    let account: AccountId = extract::id(&account_id)?;
-    let key: AccessKeyId = extract::id(&key)?;
+) -> ApiResult<Vec<AccessKeyInfo>> {
+    let account: AccountId = extract::parse_id(&account_id)?;
+    let key: AccessKeyId = extract::parse_id(&key)?;
     cx.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
-    super::deliver_now(&cx, account).await?;
-    list(State(cx), Id(account)).await
+    super::push_account_now(&cx, account).await?;
+    list(State(cx), PathId(account)).await
 }
 
-async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
-    let key = secrets::access_key_id(&cx.env.rng);
-    let secret = secrets::secret(&cx.env.rng);
+async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, HttpError> {
+    let key = secrets::generate_access_key_id(&cx.env.rng);
+    let secret = secrets::generate_secret(&cx.env.rng);
     cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
 
     let new_key = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(new_key)).await {
+    if let Err(error) = deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(new_key)).await {
         let message = format!("{error}; the incomplete key will be removed within two minutes, so create another key");
-        return Err(Failure::outcome_unknown(message));
+        return Err(HttpError::outcome_unknown(message));
     }
 
     cx.directory.propose(Command::ActivateKey { key: key.clone() }).await?;
@@ -119,16 +119,16 @@ async fn create_key(cx: &Context, account: AccountId) -> Result<CreatedKey, Fail
     Ok(CreatedKey { account_id: account, access_key_id: key, secret_access_key: secret, old_key_error: None })
 }
 
-pub async fn list(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Key>> {
-    let view = cx.directory.view().await?;
+pub async fn list(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Vec<AccessKeyInfo>> {
+    let view = cx.directory.linearizable_view().await?;
     let account = read::account(&view, id)?.ok_or(Rejection::NoSuchAccount(id))?;
     let mut keys = Vec::new();
     for access_key_id in account.keys {
-        let record = read::key(&view, &access_key_id)?;
+        let record = read::access_key(&view, &access_key_id)?;
         if let Some(record) = record.filter(|record| record.state == KeyState::Active) {
             let created_at = record.created;
             let disabled = record.disabled;
-            keys.push(Key { access_key_id, account_id: id, created_at, disabled });
+            keys.push(AccessKeyInfo { access_key_id, account_id: id, created_at, disabled });
         }
     }
 
@@ -138,13 +138,13 @@ pub async fn list(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec
 pub async fn delete(
     State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
-) -> Result<StatusCode, Failure> {
-    let account: AccountId = extract::id(&account)?;
-    let key: AccessKeyId = extract::id(&key)?;
+) -> Result<StatusCode, HttpError> {
+    let account: AccountId = extract::parse_id(&account)?;
+    let key: AccessKeyId = extract::parse_id(&key)?;
     cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
-    match deliver::deliver(&cx.directory, &cx.cells, account, None).await {
+    match deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(error) => Err(Failure::outcome_unknown(format!(
+        Err(error) => Err(HttpError::outcome_unknown(format!(
             "{error}; the deletion is recorded and will be finished in the background"
         ))),
     }

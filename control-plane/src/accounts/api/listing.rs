@@ -3,7 +3,7 @@
 use crate::{
     context::Context,
     directory::{read, record},
-    http::{error::Reply, extract::Params},
+    http::{error::ApiResult, extract::QueryParams},
     limits::ACCOUNTS_PER_RESPONSE,
 };
 use axum::{Json, extract::State};
@@ -21,9 +21,9 @@ pub struct ListQuery {
     limit: Option<NonZeroUsize>,
 }
 
-pub async fn list(State(cx): State<Context>, Params(query): Params<ListQuery>) -> Reply<Vec<Account>> {
+pub async fn list(State(cx): State<Context>, QueryParams(query): QueryParams<ListQuery>) -> ApiResult<Vec<Account>> {
     let limit = query.limit.map_or(ACCOUNTS_PER_RESPONSE, |limit| limit.get().min(ACCOUNTS_PER_RESPONSE));
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let search = query.search.to_lowercase();
     let mut matching_accounts = Vec::new();
     let mut after = query.after;

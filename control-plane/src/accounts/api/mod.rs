@@ -24,8 +24,8 @@ use crate::{
         rules::account,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
         routes::Routes,
     },
     placement::{self, plan::ReservedAccount},
@@ -40,7 +40,7 @@ use bulkhead_model::{
         control_plane::{AccountState, Quota},
     },
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use http::StatusCode;
 
 pub fn routes(routes: Routes) -> Routes {
@@ -50,7 +50,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PRINCIPAL_IDS, principals::resolve_ids)
         .add(endpoints::SHOW, show)
         .add(endpoints::URLS, list_urls)
-        .add(endpoints::EXPLAIN, explain)
+        .add(endpoints::EXPLAIN_PLACEMENT, explain)
         .add(endpoints::SET_LIMITS, set_limits)
         .add(endpoints::SET_QUOTA, set_quota)
         .add(endpoints::SET_RESERVATION, reservations::set)
@@ -77,20 +77,20 @@ pub fn routes(routes: Routes) -> Routes {
 
 pub async fn create(
     State(cx): State<Context>,
-    Body(request): Body<CreateAccount>,
-) -> Result<(StatusCode, Json<CreatedAccount>), Failure> {
+    JsonBody(request): JsonBody<CreateAccount>,
+) -> Result<(StatusCode, Json<CreatedAccount>), HttpError> {
     account::check_name(&request.name)?;
     account::check_email(&request.email)?;
     request.limits.validate()?;
-    request.quota.validate().map_err(Failure::invalid)?;
-    request.reserve.validate(&request.quota).map_err(Failure::invalid)?;
+    request.quota.validate().map_err(HttpError::bad_request)?;
+    request.reserve.validate(&request.quota).map_err(HttpError::bad_request)?;
     placement::plan::validate_request(&request)?;
     cx.require_directory_not_on_hold().await?;
 
     let ReservedAccount { account, key, cell, quota } = placement::plan::reserve(&cx, &request).await?;
-    let secret = secrets::secret(&cx.env.rng);
+    let secret = secrets::generate_secret(&cx.env.rng);
     let first_key = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    let delivery = deliver::deliver(&cx.directory, &cx.cells, account, Some(first_key));
+    let delivery = deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, Some(first_key));
     let (delivery_result, endpoints) = tokio::join!(delivery, urls::for_account(&cx, account, &cell));
     if let Err(error) = delivery_result {
         return Err(abort_creation(&cx, account, error).await);
@@ -101,7 +101,7 @@ pub async fn create(
             "if `bulkhead account show {account}` reports the account as active, create a key with `bulkhead key \
              create {account}`"
         );
-        return Err(Failure::outcome_unknown(format!(
+        return Err(HttpError::outcome_unknown(format!(
             "{error}; {advice}; otherwise the account will be removed within two minutes"
         )));
     }
@@ -124,39 +124,39 @@ pub async fn create(
 
 /// Undoes a creation immediately if the cell has certainly not applied it. If a write may still reach the cell, the
 /// controller undoes the creation later.
-async fn abort_creation(cx: &Context, account: AccountId, error: CellError) -> Failure {
+async fn abort_creation(cx: &Context, account: AccountId, error: CellError) -> HttpError {
     match &error {
-        CellError::Unknown { .. } | CellError::Directory(_) => {
+        CellError::OutcomeUnknown { .. } | CellError::Directory(_) => {
             let message = format!(
                 "{error}; the incomplete account will be removed within two minutes, or when its cell is reachable \
                  again. Retry then, or use another email address"
             );
-            return Failure::outcome_unknown(message);
+            return HttpError::outcome_unknown(message);
         }
         CellError::Unreachable { .. }
-        | CellError::Untrusted { .. }
+        | CellError::TlsRejected { .. }
         | CellError::Rejected { .. }
-        | CellError::Token(_) => {}
+        | CellError::AdminToken(_) => {}
     }
 
     if let Err(error) = cx.directory.propose(Command::BeginDeleteAccount { account }).await {
         tracing::warn!(%account, %error, "the incomplete account will be removed in the background");
     }
 
-    cx.wake.notify_waiters();
+    cx.controller_wakeup.notify_waiters();
     // Do not return `unavailable`: the client would retry at another control plane node, which would report that the
     // email address is already in use.
-    Failure::failed(format!("{error}; the incomplete account is being removed, so try again later"))
+    HttpError::failed(format!("{error}; the incomplete account is being removed, so try again later"))
 }
 
-pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
-    let view = cx.directory.view().await?;
+pub async fn show(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::not_found_error(&view, id))?;
     let account = to_api_account(&view, id, record)?;
     Ok(Json(Account { endpoints: urls::for_account(&cx, id, &account.cell).await, ..account }))
 }
 
-async fn list_urls(cx: State<Context>, id: Id<AccountId>) -> Reply<Vec<String>> {
+async fn list_urls(cx: State<Context>, id: PathId<AccountId>) -> ApiResult<Vec<String>> {
     Ok(Json(show(cx, id).await?.0.endpoints))
 }
 
@@ -164,9 +164,9 @@ async fn list_urls(cx: State<Context>, id: Id<AccountId>) -> Reply<Vec<String>> 
 /// does not confirm them now, the controller sends them later.
 pub async fn set_limits(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Body(limits): Body<AccountLimits>,
-) -> Reply<Account> {
+    PathId(id): PathId<AccountId>,
+    JsonBody(limits): JsonBody<AccountLimits>,
+) -> ApiResult<Account> {
     limits.validate()?;
     let command = if cx.directory.supports_format(format::V7).await {
         Command::CapRequests { account: id, limits }
@@ -180,60 +180,64 @@ pub async fn set_limits(
 }
 
 /// Replaces the quota of an account. As with limits, the quota is recorded before it is sent to the cell.
-pub async fn set_quota(State(cx): State<Context>, Id(id): Id<AccountId>, Body(quota): Body<Quota>) -> Reply<Account> {
-    quota.validate().map_err(Failure::invalid)?;
+pub async fn set_quota(
+    State(cx): State<Context>,
+    PathId(id): PathId<AccountId>,
+    JsonBody(quota): JsonBody<Quota>,
+) -> ApiResult<Account> {
+    quota.validate().map_err(HttpError::bad_request)?;
     apply_change(cx, id, Command::CapStorage { account: id, quota }).await
 }
 
-pub async fn suspend(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
+pub async fn suspend(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
     apply_change(cx, id, Command::MoveAccount { account: id, to: AccountState::Suspended }).await
 }
 
-pub async fn resume(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
+pub async fn resume(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Account> {
     apply_change(cx, id, Command::MoveAccount { account: id, to: AccountState::Active }).await
 }
 
 /// Records a change, sends it to the account's cell, and returns the changed account.
-async fn apply_change(cx: Context, id: AccountId, command: Command) -> Reply<Account> {
+async fn apply_change(cx: Context, id: AccountId, command: Command) -> ApiResult<Account> {
     // Reject changes until a recovered directory has been compared with the cells. Its version of the account may be
     // outdated, and the cell would then ignore the change.
     cx.require_trusted_directory().await?;
     cx.directory.propose(command).await?;
-    deliver_now(&cx, id).await?;
-    show(State(cx), Id(id)).await
+    push_account_now(&cx, id).await?;
+    show(State(cx), PathId(id)).await
 }
 
 /// Sends the directory's current state of the account to its cell immediately. On failure, the error explains that the
 /// controller will send it later.
-pub async fn deliver_now(cx: &Context, account: AccountId) -> Result<(), Failure> {
-    deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(|error| {
-        Failure::outcome_unknown(format!(
+pub async fn push_account_now(cx: &Context, account: AccountId) -> Result<(), HttpError> {
+    deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(|error| {
+        HttpError::outcome_unknown(format!(
             "{error}; the change is recorded and will be applied when the cell is reachable"
         ))
     })
 }
 
-pub async fn explain(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<PlacementExplanation> {
-    let record = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
-    let record::Account { cell, regions, anti_affinity_group, placement, .. } = record;
+pub async fn explain(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<PlacementExplanation> {
+    let record = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    let record::Account { cell, allowed_regions: regions, anti_affinity_group, placement, .. } = record;
     Ok(Json(PlacementExplanation { account_id: id, cell, regions, anti_affinity_group, placement }))
 }
 
-pub async fn delete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<StatusCode, Failure> {
+pub async fn delete(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> Result<StatusCode, HttpError> {
     cx.require_directory_not_on_hold().await?;
     super::plan::unsent::check_no_unsent_writes(&cx, id).await?;
     super::plan::queues::check_empty(&cx, id).await?;
     cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
-    match deliver::deliver(&cx.directory, &cx.cells, id, None).await {
+    match deliver::deliver_account_state(&cx.directory, &cx.cell_admin, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error @ CellError::Rejected { status: StatusCode::CONFLICT, .. }) => Err(error.into()),
-        Err(error) => Err(Failure::outcome_unknown(format!(
+        Err(error) => Err(HttpError::outcome_unknown(format!(
             "{error}; the deletion is recorded and will be finished in the background"
         ))),
     }
 }
 
-fn to_api_account(view: &dyn Reader, id: AccountId, record: record::Account) -> Result<Account, StoreError> {
+fn to_api_account(view: &dyn StateReader, id: AccountId, record: record::Account) -> Result<Account, StoreError> {
     let deletion = if record.state == AccountState::Deleted { super::read::deletion(view, id)? } else { None };
     Ok(Account {
         account_id: id,
@@ -245,14 +249,14 @@ fn to_api_account(view: &dyn Reader, id: AccountId, record: record::Account) -> 
         state: record.state,
         created_at: record.created,
         limits: record.limits,
-        limits_in_force: record.limits_in_cell == record.limits_version
-            && record.settings_in_cell == record.settings_version,
+        limits_applied: record.confirmed_limits_version == record.limits_version
+            && record.confirmed_settings_version == record.settings_version,
         quota: record.quota,
         reserved: record.reserved.into(),
-        regions: record.regions,
+        regions: record.allowed_regions,
         anti_affinity_group: record.anti_affinity_group,
-        buckets: record.buckets,
-        restorable_until: deletion.map(|deletion| deletion.until),
+        buckets: record.bucket_count,
+        restorable_until: deletion.map(|deletion| deletion.restorable_until),
         endpoints: Vec::new(),
     })
 }

@@ -5,8 +5,8 @@ use crate::{
     context::Context,
     directory::{command::Rejection, read},
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
     },
 };
 use axum::{Json, extract::State};
@@ -16,14 +16,14 @@ use std::collections::BTreeMap;
 
 pub async fn resolve_ids(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Body(arns): Body<Vec<String>>,
-) -> Reply<BTreeMap<String, String>> {
+    PathId(id): PathId<AccountId>,
+    JsonBody(arns): JsonBody<Vec<String>>,
+) -> ApiResult<BTreeMap<String, String>> {
     cx.require_directory_not_on_hold().await?;
-    let cell = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
-    match cx.cells.call_account(&cell, id, (Method::POST, "principals"), Some(&arns)).await {
+    let cell = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
+    match cx.cell_admin.call_account_api(&cell, id, (Method::POST, "principals"), Some(&arns)).await {
         Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
-            Err(Failure::not_found(format!("cell {cell} runs a build without this call")))
+            Err(HttpError::not_found(format!("cell {cell} runs a build without this call")))
         }
         result => Ok(Json(result?)),
     }

@@ -8,26 +8,26 @@ use crate::{
         record::Account as AccountRecord,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
     },
 };
 use axum::extract::State;
 use bulkhead_api::Account;
 use bulkhead_model::{
     AccountId,
-    api::control_plane::{Reservation, Stats},
+    api::control_plane::{Reservation, ResourceAmounts},
 };
 
 /// Replaces an account's reservation if its cell has enough capacity. As with limits, the reservation is recorded
 /// before it is sent to the cell.
 pub async fn set(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Body(reservation): Body<Reservation>,
-) -> Reply<Account> {
-    let account = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
-    reservation.validate(&account.quota).map_err(Failure::invalid)?;
+    PathId(id): PathId<AccountId>,
+    JsonBody(reservation): JsonBody<Reservation>,
+) -> ApiResult<Account> {
+    let account = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?;
+    reservation.validate(&account.quota).map_err(HttpError::bad_request)?;
     let other_accounts_usage = usage_of_other_accounts(&cx, id, &account).await?;
     super::apply_change(
         cx,
@@ -39,21 +39,25 @@ pub async fn set(
 
 /// Returns the storage that the other accounts in the cell use or have reserved, as last measured. Request rates are
 /// not counted, because they fluctuate and an overloaded cell divides its capacity among accounts by weight.
-async fn usage_of_other_accounts(cx: &Context, id: AccountId, account: &AccountRecord) -> Result<Stats, Failure> {
-    let Some(cell) = cx.directory.local_cell(&account.cell)? else { return Ok(Stats::default()) };
-    if cx.watch.latest(&account.cell).is_none() {
-        cx.watch.observe(&cx.cells, &account.cell, &cell).await;
+async fn usage_of_other_accounts(
+    cx: &Context,
+    id: AccountId,
+    account: &AccountRecord,
+) -> Result<ResourceAmounts, HttpError> {
+    let Some(cell) = cx.directory.local_cell(&account.cell)? else { return Ok(ResourceAmounts::default()) };
+    if cx.cell_monitor.recent_observation(&account.cell).is_none() {
+        cx.cell_monitor.observe(&cx.cell_admin, &account.cell, &cell).await;
     }
 
-    let own_usage = cx.cells.usage(&account.cell, id).await?;
-    let cell_total = cx.watch.used_capacity(&account.cell, &cell);
+    let own_usage = cx.cell_admin.account_usage(&account.cell, id).await?;
+    let cell_total = cx.cell_monitor.used_capacity(&account.cell, &cell);
     let reserved = account.reserved;
     let own_bytes = own_usage.bytes.max(reserved.bytes);
     let own_objects = own_usage.objects.max(reserved.objects);
 
-    Ok(Stats {
+    Ok(ResourceAmounts {
         bytes: cell_total.bytes.saturating_sub(own_bytes),
         objects: cell_total.objects.saturating_sub(own_objects),
-        ..Stats::default()
+        ..ResourceAmounts::default()
     })
 }

@@ -5,9 +5,9 @@
 
 use super::settings;
 use crate::{
-    accounts::record::Deletion,
+    accounts::record::SoftDeletion,
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys,
         rules::{account, cell},
@@ -18,7 +18,7 @@ use bulkhead_model::{AccountId, api::control_plane::AccountState};
 use std::time::Duration;
 
 /// Deletes an account but keeps its data for `keep_seconds`. A retry is safe and does not extend that time.
-pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Decision {
+pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Purging {
         return settings::change_account_state(changes, id, AccountState::Purging);
@@ -28,55 +28,55 @@ pub fn soft_delete(changes: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64
     let is_new = existing_deletion.is_none();
     if is_new && !account::is_valid_transition(record.state, AccountState::Deleted) {
         let to = AccountState::Deleted;
-        return Err(Rejection::IllegalAccountMove { account: id, state: record.state, to }.into());
+        return Err(Rejection::InvalidAccountTransition { account: id, state: record.state, to }.into());
     }
 
-    let restorable_until = changes.time().plus(Duration::from_secs(keep_seconds));
-    let deletion = existing_deletion.unwrap_or(Deletion { until: restorable_until, previous_state: record.state });
-    let deadline_text = cell::format_time(deletion.until);
+    let restorable_until = changes.command_time().plus(Duration::from_secs(keep_seconds));
+    let deletion = existing_deletion.unwrap_or(SoftDeletion { restorable_until, previous_state: record.state });
+    let deadline_text = cell::format_time(deletion.restorable_until);
     let step = format!("deleted; can be undone with `bulkhead account undelete {id}` until {deadline_text}");
     let operation = changes.add_finished_operation(OperationKind::PurgeAccount, id.to_string(), &step)?;
 
     if is_new {
-        changes.put_deletion(id, &deletion);
+        changes.put_deletion_record(id, &deletion);
         record.state = AccountState::Deleted;
-        record.since = changes.time();
-        record.operation = Some(operation);
+        record.state_entered_at = changes.command_time();
+        record.last_operation_id = Some(operation);
         settings::store_changed_settings(changes, id, &mut record)?;
     }
 
-    Ok(CommandResult::Operation { operation })
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Returns a deleted account to its previous state.
-pub fn undelete(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+pub fn undelete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     let Some(deletion) = crate::accounts::read::deletion(changes.view, id)? else {
         return Err(Rejection::AccountNotDeleted { account: id, state: record.state }.into());
     };
-    changes.delete_deletion(id);
+    changes.remove_deletion_record(id);
     record.state = deletion.previous_state;
-    record.since = changes.time();
+    record.state_entered_at = changes.command_time();
     settings::store_changed_settings(changes, id, &mut record)?;
     Ok(CommandResult::Ok)
 }
 
 /// Starts to purge a deleted account if its retention period has expired. The check is repeated here because the
 /// account may have been undeleted, or deleted again, since the command was proposed.
-pub fn purge(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
-    let is_due =
-        crate::accounts::read::deletion(changes.view, id)?.is_some_and(|deletion| deletion.until <= changes.time());
+pub fn purge(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
+    let is_due = crate::accounts::read::deletion(changes.view, id)?
+        .is_some_and(|deletion| deletion.restorable_until <= changes.command_time());
     if is_due { settings::change_account_state(changes, id, AccountState::Purging) } else { Ok(CommandResult::Ok) }
 }
 
 /// Marks a running purge as failed. The account keeps its remaining data and can be resumed.
-pub fn fail_purge(changes: &mut ChangeSet<'_>, id: AccountId, reason: String) -> Decision {
+pub fn fail_purge(changes: &mut ChangeSet<'_>, id: AccountId, reason: String) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Purging {
-        changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+        changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
         changes.clear_pending(&keys::PendingItem::Account(id));
         record.state = AccountState::Suspended;
-        record.since = changes.time();
+        record.state_entered_at = changes.command_time();
         settings::store_changed_settings(changes, id, &mut record)?;
     }
 
@@ -86,12 +86,12 @@ pub fn fail_purge(changes: &mut ChangeSet<'_>, id: AccountId, reason: String) ->
 impl ChangeSet<'_> {
     /// Stores the deadline for undeleting an account. This adds its own audit entry, because the entry for the account
     /// record does not include the deadline.
-    pub fn put_deletion(&mut self, id: AccountId, record: &Deletion) {
-        self.audit(format!("deletion of account {id}"), None, Some(record));
+    pub fn put_deletion_record(&mut self, id: AccountId, record: &SoftDeletion) {
+        self.audit_change(format!("deletion of account {id}"), None, Some(record));
         self.put(keys::DELETIONS, keys::account(id), record);
     }
 
-    pub fn delete_deletion(&mut self, id: AccountId) {
+    pub fn remove_deletion_record(&mut self, id: AccountId) {
         self.delete(keys::DELETIONS, keys::account(id));
     }
 }

@@ -2,20 +2,20 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys::PendingItem,
         read,
-        record::{Key, KeyState},
+        record::{AccessKeyRecord, KeyState},
         rules::account::is_routed,
     },
     limits::KEYS_PER_ACCOUNT_MAX,
 };
-use bulkhead_model::{AccessKeyId, AccountId, api::control_plane::AccountState, routing::Change};
+use bulkhead_model::{AccessKeyId, AccountId, api::control_plane::AccountState, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
 /// Reserves a key id and marks the key as pending until its cell has stored it.
-pub fn create(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
+pub fn create(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> ApplyResult {
     let mut account = changes.require_active_account(id)?;
     if account.keys.len() >= KEYS_PER_ACCOUNT_MAX {
         let key_count = account.keys.len() as u64;
@@ -23,20 +23,23 @@ pub fn create(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> D
         return Err(Rejection::TooManyKeys { account: id, keys: key_count, max }.into());
     }
 
-    if read::key(changes.view, &key)?.is_some() {
+    if read::access_key(changes.view, &key)?.is_some() {
         return Err(Rejection::KeyIdTaken.into());
     }
 
-    changes.put_key(&key, &Key { account: id, state: KeyState::Creating, created: changes.time(), disabled: false })?;
-    changes.mark_pending(&PendingItem::Key(key.clone()));
+    changes.put_key(
+        &key,
+        &AccessKeyRecord { account: id, state: KeyState::Creating, created: changes.command_time(), disabled: false },
+    )?;
+    changes.mark_pending(&PendingItem::AccessKey(key.clone()));
     account.keys.push(key);
     changes.put_account(id, &account)?;
     Ok(CommandResult::Ok)
 }
 
 /// Activates a key and publishes it to routers. Idempotent.
-pub fn activate(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
-    let Some(record) = read::key(changes.view, &key)? else { return Err(Rejection::KeyGone(key).into()) };
+pub fn activate(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
+    let Some(record) = read::access_key(changes.view, &key)? else { return Err(Rejection::KeyGone(key).into()) };
     match record.state {
         KeyState::Active => return Ok(CommandResult::Ok),
         KeyState::Deleting => return Err(Rejection::KeyGone(key).into()),
@@ -47,32 +50,32 @@ pub fn activate(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
         return Err(Rejection::AccountNotActive { account: record.account, state }.into());
     }
 
-    changes.put_key(&key, &Key { state: KeyState::Active, ..record.clone() })?;
-    changes.clear_pending(&PendingItem::Key(key.clone()));
-    changes.publish(&Change::Key { key, account: record.account });
+    changes.put_key(&key, &AccessKeyRecord { state: KeyState::Active, ..record.clone() })?;
+    changes.clear_pending(&PendingItem::AccessKey(key.clone()));
+    changes.publish_routing_change(&RoutingChange::Key { key, account: record.account });
     Ok(CommandResult::Ok)
 }
 
 /// Marks a key for deletion. Idempotent.
-pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
-    let Some(record) = read::key(changes.view, &key)?.filter(|record| record.account == id) else {
+pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> ApplyResult {
+    let Some(record) = read::access_key(changes.view, &key)?.filter(|record| record.account == id) else {
         return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
     if record.state == KeyState::Deleting {
         return Ok(CommandResult::Ok);
     }
     if record.state == KeyState::Active && account_state(changes, id)?.is_some_and(is_routed) {
-        changes.publish(&Change::KeyGone { key: key.clone() });
+        changes.publish_routing_change(&RoutingChange::KeyGone { key: key.clone() });
     }
 
-    changes.put_key(&key, &Key { state: KeyState::Deleting, ..record })?;
-    changes.mark_pending(&PendingItem::Key(key));
+    changes.put_key(&key, &AccessKeyRecord { state: KeyState::Deleting, ..record })?;
+    changes.mark_pending(&PendingItem::AccessKey(key));
     Ok(CommandResult::Ok)
 }
 
 /// Removes the record of a key after its cell has deleted the key. Idempotent.
-pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
-    let Some(record) = read::key(changes.view, &key)? else { return Ok(CommandResult::Ok) };
+pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> ApplyResult {
+    let Some(record) = read::access_key(changes.view, &key)? else { return Ok(CommandResult::Ok) };
     if record.state != KeyState::Deleting {
         return Err(Rejection::KeyNotDeleting(key).into());
     }
@@ -83,7 +86,7 @@ pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
     }
 
     changes.delete_key(&key)?;
-    changes.clear_pending(&PendingItem::Key(key));
+    changes.clear_pending(&PendingItem::AccessKey(key));
     Ok(CommandResult::Ok)
 }
 
@@ -91,8 +94,8 @@ pub fn forget(changes: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
 /// account's record is not changed.
 pub fn remove(changes: &mut ChangeSet<'_>, key: &AccessKeyId) -> Result<(), StoreError> {
     changes.delete_key(key)?;
-    changes.clear_pending(&PendingItem::Key(key.clone()));
-    changes.publish(&Change::KeyGone { key: key.clone() });
+    changes.clear_pending(&PendingItem::AccessKey(key.clone()));
+    changes.publish_routing_change(&RoutingChange::KeyGone { key: key.clone() });
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         keys::PendingItem,
         read,
@@ -16,13 +16,13 @@ use bulkhead_model::{AccountId, AccountLimits};
 ///
 /// This is the command for database formats before version 7, in which a limit also reserves that request rate in the
 /// cell.
-pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
+pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
     let mut record = changes.require_active_account(id)?;
     if record.limits != limits {
         let reservation = record.legacy_reservation_with(&limits, &record.quota);
         record.limits = limits;
         record.limits_version += 1;
-        placement::apply::reserve(changes, &mut record, reservation)?;
+        placement::apply::set_reservation(changes, &mut record, reservation)?;
         changes.put_account(id, &record)?;
         changes.mark_pending(&PendingItem::Limits(id));
     }
@@ -32,18 +32,18 @@ pub fn set_limits(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLim
 
 /// Records the version of the limits that the cell has applied. Older versions are ignored. If the limits have changed
 /// since, the account stays pending.
-pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
+pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> ApplyResult {
     let Some(mut record) = read::account(changes.view, id)? else {
         changes.clear_pending(&PendingItem::Limits(id));
         return Ok(CommandResult::Ok);
     };
 
-    if version > record.limits_in_cell {
-        record.limits_in_cell = version;
+    if version > record.confirmed_limits_version {
+        record.confirmed_limits_version = version;
         changes.put_account(id, &record)?;
     }
 
-    if record.limits_in_cell >= record.limits_version {
+    if record.confirmed_limits_version >= record.limits_version {
         changes.clear_pending(&PendingItem::Limits(id));
     }
     Ok(CommandResult::Ok)

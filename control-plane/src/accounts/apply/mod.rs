@@ -13,11 +13,11 @@ pub mod settings;
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, CreateAccount, Rejection},
         keys::PendingItem,
         read,
-        record::{Account, Cell, Key, KeyState},
+        record::{AccessKeyRecord, Account, Cell, KeyState},
         rules::account,
     },
     limits::KEYS_PER_ACCOUNT_MAX,
@@ -27,7 +27,7 @@ use bulkhead_api::OperationState;
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
     api::control_plane::AccountState,
-    routing::{AccountRoute, Change},
+    routing::{AccountRoute, RoutingChange},
 };
 use bulkhead_raft_store::StoreError;
 
@@ -35,28 +35,33 @@ const _: () = assert!(KEYS_PER_ACCOUNT_MAX >= 1);
 
 /// Reserves the account's id, email address and first key, and places the account in the candidate cell with the most
 /// free capacity.
-pub fn create(changes: &mut ChangeSet<'_>, create: CreateAccount) -> Decision {
+pub fn create(changes: &mut ChangeSet<'_>, create: CreateAccount) -> ApplyResult {
     let normalized_email = account::normalize_email(&create.email);
     check_unused(changes, &normalized_email, create.account, &create.key)?;
-    let (cell, mut cell_record) = best_candidate(changes, &create.candidates)?.ok_or(Rejection::NoRoom)?;
-    cell_record.accounts += 1;
+    let (cell, mut cell_record) = best_candidate(changes, &create.candidates)?.ok_or(Rejection::NoCellHasCapacity)?;
+    cell_record.account_count += 1;
     changes.put_cell_reservation(&cell, &cell_record);
     changes.put_email(&normalized_email, create.account);
     changes.put_key(
         &create.key,
-        &Key { account: create.account, state: KeyState::Creating, created: changes.time(), disabled: false },
+        &AccessKeyRecord {
+            account: create.account,
+            state: KeyState::Creating,
+            created: changes.command_time(),
+            disabled: false,
+        },
     )?;
 
     let record = Account {
         keys: vec![create.key],
         limits: create.limits,
         limits_version: u64::from(!create.limits.is_default()),
-        ..Account::new(create.display_name, create.email, cell.clone(), changes.time())
+        ..Account::new(create.display_name, create.email, cell.clone(), changes.command_time())
     };
 
     changes.put_account(create.account, &record)?;
     changes.mark_pending(&PendingItem::Account(create.account));
-    changes.meta.accounts += 1;
+    changes.meta.account_count += 1;
     Ok(CommandResult::AccountPlaced { cell, epoch: record.epoch })
 }
 
@@ -72,71 +77,77 @@ fn best_candidate(changes: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Opti
 }
 
 /// Activates an account and its first key, and publishes both to routers. Idempotent.
-pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
+pub fn activate(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Active {
         return Ok(CommandResult::Ok);
     }
 
-    let Some(first_key) = read::key(changes.view, &key)?.filter(|first_key| first_key.account == id) else {
+    let Some(first_key) = read::access_key(changes.view, &key)?.filter(|first_key| first_key.account == id) else {
         return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
     change_state(changes, id, &mut record, AccountState::Active)?;
 
     // The cell received these settings together with the account and the key.
-    record.limits_in_cell = record.limits_version;
-    record.settings_in_cell = record.settings_version;
-    changes.put_key(&key, &Key { state: KeyState::Active, ..first_key })?;
+    record.confirmed_limits_version = record.limits_version;
+    record.confirmed_settings_version = record.settings_version;
+    changes.put_key(&key, &AccessKeyRecord { state: KeyState::Active, ..first_key })?;
     changes.put_account(id, &record)?;
     changes.clear_pending(&PendingItem::Account(id));
-    changes.publish(&Change::Account { account: id, home: AccountRoute { cell: record.cell, epoch: record.epoch } });
-    changes.publish(&Change::Key { key, account: id });
+    changes.publish_routing_change(&RoutingChange::Account {
+        account: id,
+        home: AccountRoute { cell: record.cell, epoch: record.epoch },
+    });
+    changes.publish_routing_change(&RoutingChange::Key { key, account: id });
     Ok(CommandResult::Ok)
 }
 
 /// Starts deleting an account that has no buckets, and prevents new buckets from being created. Idempotent.
-pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+pub fn start_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state == AccountState::Deleting {
         return Ok(CommandResult::Ok);
     }
-    if record.buckets > 0 {
-        return Err(Rejection::AccountNotEmpty { account: id, buckets: record.buckets }.into());
+    if record.bucket_count > 0 {
+        return Err(Rejection::AccountNotEmpty { account: id, buckets: record.bucket_count }.into());
     }
 
     let previous_state = record.state;
     change_state(changes, id, &mut record, AccountState::Deleting)?;
     if previous_state == AccountState::Deleted {
-        changes.delete_deletion(id);
+        changes.remove_deletion_record(id);
     }
 
     changes.put_account(id, &record)?;
     changes.mark_pending(&PendingItem::Account(id));
     if account::is_routed(previous_state) {
-        unpublish(changes, id, &record)?;
+        unpublish_routes(changes, id, &record)?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Adds an account back to the routing table after its cell has rejected the deletion. The state before the deletion
 /// was not recorded, so the account becomes suspended. Idempotent.
-pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     if record.state != AccountState::Deleting {
         return Ok(CommandResult::Ok);
     }
 
     let reason = "the account still has queued messages, so it is suspended instead; purge it again".to_owned();
-    changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+    changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
     changes.clear_pending(&PendingItem::Account(id));
     record.state = AccountState::Suspended;
-    record.since = changes.time();
+    record.state_entered_at = changes.command_time();
     settings::store_changed_settings(changes, id, &mut record)?;
-    changes.publish(&Change::Account { account: id, home: AccountRoute { cell: record.cell, epoch: record.epoch } });
+    changes.publish_routing_change(&RoutingChange::Account {
+        account: id,
+        home: AccountRoute { cell: record.cell, epoch: record.epoch },
+    });
 
     for key in record.keys {
-        if read::key(changes.view, &key)?.is_some_and(|key| key.state == KeyState::Active) {
-            changes.publish(&Change::Key { key, account: id });
+        if read::access_key(changes.view, &key)?.is_some_and(|key| key.state == KeyState::Active) {
+            changes.publish_routing_change(&RoutingChange::Key { key, account: id });
         }
     }
 
@@ -144,18 +155,18 @@ pub fn cancel_delete(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
 }
 
 /// Removes the account and its active keys from the routing table.
-pub fn unpublish(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+pub fn unpublish_routes(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
-        if read::key(changes.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
-            changes.publish(&Change::KeyGone { key: key.clone() });
+        if read::access_key(changes.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
+            changes.publish_routing_change(&RoutingChange::KeyGone { key: key.clone() });
         }
     }
-    changes.publish(&Change::AccountGone { account: id });
+    changes.publish_routing_change(&RoutingChange::AccountGone { account: id });
     Ok(())
 }
 
 /// Removes the records of an account after its cell has deleted the account. Idempotent.
-pub fn forget(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+pub fn forget(changes: &mut ChangeSet<'_>, id: AccountId) -> ApplyResult {
     let Some(record) = read::account(changes.view, id)? else { return Ok(CommandResult::Ok) };
     if record.state != AccountState::Deleting {
         return Err(Rejection::AccountNotDeleting { account: id, state: record.state }.into());
@@ -167,29 +178,29 @@ pub fn forget(changes: &mut ChangeSet<'_>, id: AccountId) -> Decision {
     }
 
     let final_step = Some("the account is deleted".to_owned());
-    changes.update_operation(record.operation, final_step, OperationState::Succeeded)?;
-    remove(changes, id, &record)?;
+    changes.update_operation(record.last_operation_id, final_step, OperationState::Succeeded)?;
+    remove_account_records(changes, id, &record)?;
     Ok(CommandResult::Ok)
 }
 
 /// Releases an account's reservation in its cell, and decrements the cell's account count.
 pub fn release_capacity(cell: &mut Cell, record: &Account) {
-    cell.accounts = cell.accounts.saturating_sub(1);
-    cell.reserved = cell.reserved.zip(record.reserved, u64::saturating_sub);
+    cell.account_count = cell.account_count.saturating_sub(1);
+    cell.reserved = cell.reserved.zip_with(record.reserved, u64::saturating_sub);
 }
 
 /// Removes an account's own records. The cell's record is not changed.
-pub fn remove(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+pub fn remove_account_records(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
         changes.delete_key(key)?;
-        changes.clear_pending(&PendingItem::Key(key.clone()));
+        changes.clear_pending(&PendingItem::AccessKey(key.clone()));
     }
 
     if let Some(group) = &record.anti_affinity_group {
         changes.delete_anti_affinity(group, &record.cell);
     }
     if record.state == AccountState::Deleted {
-        changes.delete_deletion(id);
+        changes.remove_deletion_record(id);
     }
 
     changes.delete_email(&account::normalize_email(&record.email));
@@ -197,7 +208,7 @@ pub fn remove(changes: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> R
     changes.clear_pending(&PendingItem::Account(id));
     changes.clear_pending(&PendingItem::Limits(id));
     changes.clear_pending(&PendingItem::Settings(id));
-    changes.meta.accounts = changes.meta.accounts.saturating_sub(1);
+    changes.meta.account_count = changes.meta.account_count.saturating_sub(1);
     Ok(())
 }
 
@@ -211,6 +222,6 @@ fn change_state(
         return Err(Rejection::AccountNotActive { account: id, state: record.state });
     }
     record.state = to;
-    record.since = changes.time();
+    record.state_entered_at = changes.command_time();
     Ok(())
 }

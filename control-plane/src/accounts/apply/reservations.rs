@@ -4,7 +4,7 @@
 use super::settings::{check_modifiable, store_changed_settings};
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys::PendingItem,
     },
@@ -12,12 +12,12 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, AccountLimits,
-    api::control_plane::{Quota, Stats},
+    api::control_plane::{Quota, ResourceAmounts},
 };
 
 /// Replaces an account's limits and marks them as pending, so that the controller sends them to the cell. Setting the
 /// same limits again changes nothing.
-pub fn cap_requests(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
+pub fn cap_requests(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.limits != limits {
@@ -32,17 +32,20 @@ pub fn cap_requests(changes: &mut ChangeSet<'_>, id: AccountId, limits: AccountL
 
 /// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected. Any reservation above
 /// the quota could never be used, so it is released.
-pub fn cap_storage(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
+pub fn cap_storage(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.quota != quota {
         let current = record.reserved;
         let quota_bytes = quota.bytes.unwrap_or(u64::MAX);
         let quota_objects = quota.objects.unwrap_or(u64::MAX);
-        let usable_reservation =
-            Stats { bytes: current.bytes.min(quota_bytes), objects: current.objects.min(quota_objects), ..current };
+        let usable_reservation = ResourceAmounts {
+            bytes: current.bytes.min(quota_bytes),
+            objects: current.objects.min(quota_objects),
+            ..current
+        };
         record.quota = quota;
-        placement::apply::reserve(changes, &mut record, usable_reservation)?;
+        placement::apply::set_reservation(changes, &mut record, usable_reservation)?;
         store_changed_settings(changes, id, &mut record)?;
     }
 
@@ -55,20 +58,20 @@ pub fn cap_storage(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> 
 pub fn set_reservation(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
-    requested: Stats,
-    other_accounts_usage: Stats,
-) -> Decision {
+    requested: ResourceAmounts,
+    other_accounts_usage: ResourceAmounts,
+) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     let cell = changes.require_cell(&record.cell)?;
     let current = record.reserved;
-    let load = cell.load(other_accounts_usage.zip(current, u64::saturating_add));
+    let load = cell.load(other_accounts_usage.zip_with(current, u64::saturating_add));
     if let Some(reason) = load.increase_rejection_reason(current, requested) {
         return Err(Rejection::CannotReserve { account: id, cell: record.cell, reason }.into());
     }
 
     if requested != current {
-        placement::apply::reserve(changes, &mut record, requested)?;
+        placement::apply::set_reservation(changes, &mut record, requested)?;
         store_changed_settings(changes, id, &mut record)?;
     }
     Ok(CommandResult::Ok)

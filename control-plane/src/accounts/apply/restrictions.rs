@@ -12,12 +12,12 @@ use super::{
 use crate::{
     accounts::command::MergeRestrictions,
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         format::{self, V13},
         keys::{self, PendingItem},
         read,
-        record::{Account, Cell, Key, KeyState, deleted_or_lost::StoredRestrictions},
+        record::{AccessKeyRecord, Account, Cell, KeyState, deleted_or_lost::StoredRestrictions},
         rules::{account::is_settled, cell},
     },
 };
@@ -26,12 +26,12 @@ use bulkhead_model::{
     AccessKeyId, AccountId,
     api::control_plane::AccountState,
     restrictions::{Restriction, Restrictions},
-    routing::Change,
+    routing::RoutingChange,
 };
 use bulkhead_raft_store::{Mutation, StoreError};
 use std::collections::BTreeMap;
 
-pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decision {
+pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> ApplyResult {
     changes.is_import = true;
     let stored = read::restrictions(changes.view, command.account)?;
     let mut merged = stored.merge(&command.restrictions);
@@ -41,12 +41,14 @@ pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decisio
         publish_expulsions(changes, &stored, &merged)?;
         let misuse = revoked_tokens::revoke(changes, &stored, &merged)?;
         for name in misuse.tokens {
-            merged.impose(Restriction::MisusedToken(name), changes.time());
+            merged.impose(Restriction::MisusedToken(name), changes.command_time());
         }
 
         for (account, new_restrictions) in misuse.withdrawals {
             let mut restrictions = read::restrictions(changes.view, Some(account))?;
-            new_restrictions.into_iter().for_each(|restriction| restrictions.impose(restriction, changes.time()));
+            new_restrictions
+                .into_iter()
+                .for_each(|restriction| restrictions.impose(restriction, changes.command_time()));
             merge(changes, MergeRestrictions { account: Some(account), restrictions, needs_delivery: true })?;
         }
 
@@ -66,11 +68,11 @@ pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> Decisio
 }
 
 /// Removes from the routing table the nodes that a cell recovery has newly expelled (excluded from their cell).
-fn publish_expulsions(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restrictions) -> Decision<()> {
+fn publish_expulsions(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restrictions) -> ApplyResult<()> {
     for (id, record) in read::cells(changes.view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
-        let nodes = cell::routes(&id, record.nodes.clone(), merged);
-        if nodes != cell::routes(&id, record.nodes, stored) {
-            changes.publish(&Change::Cell { cell: id, nodes });
+        let nodes = cell::node_routes(&id, record.nodes.clone(), merged);
+        if nodes != cell::node_routes(&id, record.nodes, stored) {
+            changes.publish_routing_change(&RoutingChange::Cell { cell: id, nodes });
         }
     }
     Ok(())
@@ -81,34 +83,35 @@ fn restrict_account(
     id: AccountId,
     restrictions: &Restrictions,
     needs_delivery: bool,
-) -> Decision<()> {
+) -> ApplyResult<()> {
     let Some(before) = read::account(changes.view, id)?.filter(|account| is_settled(account.state)) else {
         return Ok(());
     };
-    let mut account = Account { regions: restrictions.apply_to_regions(before.regions.clone()), ..before.clone() };
+    let mut account =
+        Account { allowed_regions: restrictions.apply_to_regions(before.allowed_regions.clone()), ..before.clone() };
 
     // Only suspend here, and never resume when a restriction is lifted. A recovery may have suspended the account for
     // another reason: that it may have been deleted.
-    if account.state == AccountState::Active && restrictions.imposed().any(Restriction::closes_account) {
+    if account.state == AccountState::Active && restrictions.imposed().any(Restriction::blocks_all_requests) {
         account.state = AccountState::Suspended;
-        account.since = changes.time();
+        account.state_entered_at = changes.command_time();
     }
 
     // A lifted deletion means that the account was undeleted or restored after the snapshot from which the directory
     // was recovered. Cancel the pending purge.
     if account.state == AccountState::Deleted && restrictions.is_imposed(&Restriction::Deletion) == Some(false) {
-        changes.delete_deletion(id);
+        changes.remove_deletion_record(id);
         account.state = AccountState::Suspended;
-        account.since = changes.time();
+        account.state_entered_at = changes.command_time();
     }
 
     let mut has_new_settings = account.state != before.state;
     for key in &before.keys {
-        let Some(record) = read::key(changes.view, key)? else { continue };
+        let Some(record) = read::access_key(changes.view, key)? else { continue };
         if restrictions.get(&Restriction::DeletedKey(key.clone())).is_some() {
             super::keys::start_delete(changes, id, key.clone())?;
         } else if restrictions.is_imposed(&Restriction::DisabledKey(key.clone())) == Some(!record.disabled) {
-            changes.put_key(key, &Key { disabled: !record.disabled, ..record })?;
+            changes.put_key(key, &AccessKeyRecord { disabled: !record.disabled, ..record })?;
             has_new_settings = true;
         }
     }
@@ -131,7 +134,7 @@ type RestrictionChanges = Vec<(Restriction, bool)>;
 /// Adds and removes restrictions to reflect the records that the current command has changed. For example, suspending
 /// an account adds a suspension.
 pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreError> {
-    if changes.format < V13 || changes.is_import {
+    if changes.format_version < V13 || changes.is_import {
         return Ok(());
     }
 
@@ -157,7 +160,7 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
         let mut updated = stored.clone();
         restriction_changes
             .into_iter()
-            .for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, changes.time()));
+            .for_each(|(restriction, is_imposed)| updated.set(restriction, is_imposed, changes.command_time()));
         if updated != stored {
             changes.put(keys::META, keys::restrictions(account), &StoredRestrictions(stored.merge(&updated)));
         }
@@ -169,13 +172,13 @@ pub fn derive_from_mutations(changes: &mut ChangeSet<'_>) -> Result<(), StoreErr
 /// Records a restriction again, with the current time, when a command finds it already in effect. This matters only
 /// while the directory is on hold after a recovery: the restriction may have been lifted after the snapshot, and the
 /// newer time keeps that lift from overriding the command.
-pub(super) fn reimpose(changes: &mut ChangeSet<'_>, id: AccountId, restriction: Restriction) -> Decision<()> {
-    if changes.format < V13 || !read::is_on_hold(changes.view)? {
+pub(super) fn reimpose(changes: &mut ChangeSet<'_>, id: AccountId, restriction: Restriction) -> ApplyResult<()> {
+    if changes.format_version < V13 || !read::is_on_hold(changes.view)? {
         return Ok(());
     }
 
     let mut restrictions = read::restrictions(changes.view, Some(id))?;
-    restrictions.impose(restriction, changes.time());
+    restrictions.impose(restriction, changes.command_time());
     changes.put(keys::META, keys::restrictions(Some(id)), &StoredRestrictions(restrictions));
 
     let mut account = changes.require_account(id)?;
@@ -212,10 +215,10 @@ fn restriction_changes_in(
         let id = read::parse_account_key(key)?;
         let after: Option<Account> = value.map(format::decode).transpose()?;
         read::account(changes.view, id)?.map(|before| (Some(id), account_changes(&before, after.as_ref())))
-    } else if family == keys::KEYS {
+    } else if family == keys::ACCESS_KEYS {
         let id = read::parse_text_id("an access key", key)?;
-        let after: Option<Key> = value.map(format::decode).transpose()?;
-        let before = read::key(changes.view, &id)?.filter(|before| before.state == KeyState::Active);
+        let after: Option<AccessKeyRecord> = value.map(format::decode).transpose()?;
+        let before = read::access_key(changes.view, &id)?.filter(|before| before.state == KeyState::Active);
         before.map(|before| (Some(before.account), Vec::from_iter(key_change(id, &before, after.as_ref()))))
     } else if family == keys::CELLS {
         let after: Option<Cell> = value.map(format::decode).transpose()?;
@@ -223,13 +226,13 @@ fn restriction_changes_in(
         if is_new { Some((None, earlier_expulsions(changes, &name)?)) } else { None }
     } else if family == keys::TOKENS && value.is_none() {
         read::token(changes.view, &name)?.map(|token| {
-            let marker = TokenMarker::new(&name, &token, changes.time()).to_restriction();
+            let marker = TokenMarker::new(&name, &token, changes.command_time()).to_restriction();
             (None, vec![(Restriction::Token(token.digest), true), (marker, true)])
         })
-    } else if let Some(digest) = name.strip_prefix(keys::REMOVED_HOSTS).filter(|_| family == keys::META) {
+    } else if let Some(digest) = name.strip_prefix(keys::REMOVED_HOST_PREFIX).filter(|_| family == keys::META) {
         Some((None, vec![(Restriction::Token(digest.into()), true)]))
     } else {
-        let digest = name.strip_prefix(keys::REVOKED_TOKENS).filter(|_| family == keys::META);
+        let digest = name.strip_prefix(keys::REVOKED_TOKEN_PREFIX).filter(|_| family == keys::META);
         digest.map(|digest| (None, vec![(Restriction::Token(digest.into()), true), (initial_token_marker(), true)]))
     })
 }
@@ -258,10 +261,11 @@ fn account_changes(before: &Account, after: Option<&Account>) -> RestrictionChan
     // Record the allowed regions when they change, and when an account is created with several. A single region needs
     // no entry, because an account without entries is limited to the region of its cell.
     let is_created = before.state == AccountState::Creating && after.state == AccountState::Active;
-    if before.regions != after.regions || is_created && after.regions.len() > 1 {
-        let regions = before.regions.iter().chain(&after.regions);
-        restriction_changes
-            .extend(regions.map(|region| (Restriction::Region(region.clone()), !after.regions.contains(region))));
+    if before.allowed_regions != after.allowed_regions || is_created && after.allowed_regions.len() > 1 {
+        let regions = before.allowed_regions.iter().chain(&after.allowed_regions);
+        restriction_changes.extend(
+            regions.map(|region| (Restriction::Region(region.clone()), !after.allowed_regions.contains(region))),
+        );
     }
 
     restriction_changes
@@ -275,7 +279,11 @@ fn deletion_change(before: AccountState, after: AccountState) -> Option<(Restric
     Some((Restriction::Deletion, is_deleted))
 }
 
-fn key_change(id: AccessKeyId, before: &Key, after: Option<&Key>) -> Option<(Restriction, bool)> {
+fn key_change(
+    id: AccessKeyId,
+    before: &AccessKeyRecord,
+    after: Option<&AccessKeyRecord>,
+) -> Option<(Restriction, bool)> {
     match after {
         Some(after) if after.state == KeyState::Deleting => Some((Restriction::DeletedKey(id), true)),
         Some(after) => (before.disabled != after.disabled).then_some((Restriction::DisabledKey(id), after.disabled)),

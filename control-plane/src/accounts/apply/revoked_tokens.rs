@@ -8,14 +8,14 @@ use crate::directory::{
     caller::INITIAL_TOKEN_NAME,
     change_set::ChangeSet,
     keys, read,
-    record::{Account, AuditRecord, Key, TokenRecord},
+    record::{AccessKeyRecord, Account, AuditRecord, TokenRecord},
 };
 use bulkhead_api::Role;
 use bulkhead_model::{
     AccessKeyId, AccountId, Timestamp,
     restrictions::{Restriction, Restrictions},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,15 +60,15 @@ pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restr
     let mut admin_revocations = Vec::new();
     for (restriction, entry) in merged.newer_than(stored).entries() {
         if let Some((name, is_admin)) = caller_without_record(changes.view, stored, restriction)? {
-            revocation_times.insert(name, entry.imposed);
-            admin_revocations.extend(is_admin.then_some(entry.imposed));
+            revocation_times.insert(name, entry.imposed_at);
+            admin_revocations.extend(is_admin.then_some(entry.imposed_at));
         }
     }
 
     for (name, token) in &tokens {
         if let Some(entry) = merged.get(&Restriction::Token(token.digest.clone())) {
-            revocation_times.insert(name.clone(), entry.imposed);
-            admin_revocations.extend((token.role == Role::Admin).then_some(entry.imposed));
+            revocation_times.insert(name.clone(), entry.imposed_at);
+            admin_revocations.extend((token.role == Role::Admin).then_some(entry.imposed_at));
         }
     }
 
@@ -88,7 +88,7 @@ pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restr
     // Remove hosts whose token was revoked. A host that still runs nodes keeps its record, although its token is
     // rejected.
     for (name, host) in read::hosts::hosts(changes.view)? {
-        let is_unused = host.running_nodes().next().is_none() && host.control_plane.is_none();
+        let is_unused = host.running_nodes().next().is_none() && host.control_plane_node_id.is_none();
         if is_unused && merged.get(&Restriction::Token(host.token_digest.clone())).is_some() {
             changes.remove_host(&name, &host);
             changes.delete(keys::META, keys::worker_role(&name));
@@ -111,7 +111,7 @@ pub fn revoke(changes: &mut ChangeSet<'_>, stored: &Restrictions, merged: &Restr
 /// Identifies the caller that `revocation` refers to, if the caller has no token record and may have been accepted
 /// after the revocation. Returns the caller's name and whether the caller is known to be an admin.
 fn caller_without_record(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     stored: &Restrictions,
     revocation: &Restriction,
 ) -> Result<Option<(String, bool)>, StoreError> {
@@ -121,7 +121,7 @@ fn caller_without_record(
             .filter(|marker| {
                 stored
                     .get(&Restriction::Token(marker.digest.clone()))
-                    .is_some_and(|entry| entry.imposed > marker.revoked_at)
+                    .is_some_and(|entry| entry.imposed_at > marker.revoked_at)
             })
             .map(|marker| (marker.name, marker.is_admin)),
         Restriction::Operator(name) if read::is_on_hold(view)? => Some((name.clone(), false)),
@@ -131,9 +131,12 @@ fn caller_without_record(
 
 /// Finds the changes that tokens made after their revocation. `revocation_times` maps each token to its revocation
 /// time, and is extended with the tokens that the revoked tokens created.
-fn find_misuse(view: &dyn Reader, revocation_times: &mut BTreeMap<String, Timestamp>) -> Result<Misuse, StoreError> {
+fn find_misuse(
+    view: &dyn StateReader,
+    revocation_times: &mut BTreeMap<String, Timestamp>,
+) -> Result<Misuse, StoreError> {
     let mut misuse = Misuse::default();
-    let audit_entries = read::audit(view, 0, usize::MAX)?;
+    let audit_entries = read::audit_entries(view, 0, usize::MAX)?;
     // If the audit log has been trimmed, the entries for a token that was revoked before the oldest remaining entry may
     // be missing. Assume that such a token was misused.
     if let Some((_, oldest)) = audit_entries.first().filter(|(sequence, _)| *sequence > 1) {
@@ -176,7 +179,11 @@ fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Restricti
     let records = parse_json::<Account>(change.before.as_deref()).zip(parse_json::<Account>(change.after.as_deref()));
     if let Some((before, after)) = records {
         restrictions.extend(
-            after.regions.into_iter().filter(|region| !before.regions.contains(region)).map(Restriction::Region),
+            after
+                .allowed_regions
+                .into_iter()
+                .filter(|region| !before.allowed_regions.contains(region))
+                .map(Restriction::Region),
         );
     }
     Some((id, restrictions))
@@ -185,8 +192,8 @@ fn account_withdrawals(change: &AuditRecord) -> Option<(AccountId, Vec<Restricti
 /// Returns restrictions that disable a root access key that was created or enabled.
 fn root_key_withdrawal(change: &AuditRecord) -> Option<(AccountId, Vec<Restriction>)> {
     let id = change.target.strip_prefix("key ")?.parse().ok()?;
-    let before: Option<Key> = parse_json(change.before.as_deref());
-    let after: Key = parse_json(change.after.as_deref())?;
+    let before: Option<AccessKeyRecord> = parse_json(change.before.as_deref());
+    let after: AccessKeyRecord = parse_json(change.after.as_deref())?;
 
     let is_granted = !after.disabled && before.is_none_or(|before| before.disabled);
     is_granted.then(|| (after.account, key_withdrawals(id)))
@@ -215,25 +222,25 @@ mod tests {
     use crate::{
         accounts::command::MergeRestrictions,
         directory::command::{Command, DisasterCommand, hold::HoldCommand},
-        machine::tests::{Fleet, account},
+        machine::tests::{DirectoryFixture, account_id},
         transfers::standbys::command::StandbyCommand,
     };
     use bulkhead_model::api::control_plane::AccountState;
     use bulkhead_raft_store::Mutation;
 
     /// Returns a directory at time 20 that has no record that the token `former` was revoked at time 10.
-    fn fleet() -> Fleet {
-        let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
+    fn fleet() -> DirectoryFixture {
+        let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
         fleet.caller = Some("other".into());
         fleet.apply_ok(Command::CreateToken { name: "former".into(), role: Role::Admin, digest: "digest".into() });
-        fleet.apply_ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into()] });
-        fleet.apply_ok(Command::SoftDeleteAccount { account: account(1), keep_seconds: 60 });
+        fleet.apply_ok(StandbyCommand::SetRegions { account: account_id(1), regions: vec!["near".into()] });
+        fleet.apply_ok(Command::SoftDeleteAccount { account: account_id(1), keep_seconds: 60 });
         fleet.time = Timestamp(20);
         fleet
     }
 
     /// Imports the revocation of the token `former`, and returns whether the token is then reported as misused.
-    fn import_revocation(fleet: &mut Fleet) -> bool {
+    fn import_revocation(fleet: &mut DirectoryFixture) -> bool {
         let mut restrictions = Restrictions::default();
         restrictions.impose(Restriction::Token("digest".into()), Timestamp(10));
         fleet.caller = Some("the recovery".into());
@@ -247,20 +254,23 @@ mod tests {
     fn undeletion_and_added_region_are_undone() {
         let mut fleet = fleet();
         fleet.caller = Some("former".into());
-        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
-        fleet.apply_ok(StandbyCommand::SetRegions { account: account(1), regions: vec!["near".into(), "far".into()] });
+        fleet.apply_ok(Command::UndeleteAccount { account: account_id(1) });
+        fleet.apply_ok(StandbyCommand::SetRegions {
+            account: account_id(1),
+            regions: vec!["near".into(), "far".into()],
+        });
 
         assert!(import_revocation(&mut fleet));
 
-        let record = read::account(&fleet.store, account(1)).expect("readable").expect("the account exists");
-        assert_eq!((record.state, record.regions), (AccountState::Suspended, vec!["near".to_owned()]));
+        let record = read::account(&fleet.store, account_id(1)).expect("readable").expect("the account exists");
+        assert_eq!((record.state, record.allowed_regions), (AccountState::Suspended, vec!["near".to_owned()]));
     }
 
     #[test]
     fn misuse_starts_hold_that_cannot_be_lifted_before_review() {
         let mut fleet = fleet();
         fleet.caller = Some("former".into());
-        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
+        fleet.apply_ok(Command::UndeleteAccount { account: account_id(1) });
 
         assert!(import_revocation(&mut fleet));
         fleet.apply_ok(DisasterCommand::Hold(HoldCommand::LiftHold));
@@ -282,10 +292,10 @@ mod tests {
         assert!(!import_revocation(&mut fleet()));
 
         let mut fleet = fleet();
-        let early_entries = read::audit(&fleet.store, 0, usize::MAX).expect("readable");
-        fleet.apply_ok(Command::UndeleteAccount { account: account(1) });
+        let early_entries = read::audit_entries(&fleet.store, 0, usize::MAX).expect("readable");
+        fleet.apply_ok(Command::UndeleteAccount { account: account_id(1) });
         let delete_entry =
-            |(sequence, _): (u64, _)| Mutation::Delete { family: keys::AUDIT, key: keys::number(sequence) };
+            |(sequence, _): (u64, _)| Mutation::Delete { family: keys::AUDIT, key: keys::numbered_record(sequence) };
         fleet.store.write(early_entries.into_iter().map(delete_entry).collect::<Vec<_>>());
 
         assert!(import_revocation(&mut fleet));

@@ -4,11 +4,11 @@
 use super::restrictions;
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys::PendingItem,
         read,
-        record::{Account, Key, KeyState},
+        record::{AccessKeyRecord, Account, KeyState},
         rules::account,
     },
     placement,
@@ -24,13 +24,13 @@ use bulkhead_raft_store::StoreError;
 /// Replaces an account's quota. Existing data above the quota stays, and only growth is rejected.
 ///
 /// This is the command for database formats before version 7, in which a quota also reserves that capacity in the cell.
-pub fn set_quota(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
+pub fn set_quota(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     check_modifiable(id, &record)?;
     if record.quota != quota {
         let reservation = record.legacy_reservation_with(&record.limits, &quota);
         record.quota = quota;
-        placement::apply::reserve(changes, &mut record, reservation)?;
+        placement::apply::set_reservation(changes, &mut record, reservation)?;
         store_changed_settings(changes, id, &mut record)?;
     }
 
@@ -38,7 +38,7 @@ pub fn set_quota(changes: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> De
 }
 
 /// Suspends, resumes or starts to purge an account. Idempotent.
-pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> Decision {
+pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> ApplyResult {
     let mut record = changes.require_account(id)?;
     let is_purge = to == AccountState::Purging;
     if record.state == to {
@@ -46,21 +46,21 @@ pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: Acco
             restrictions::reimpose(changes, id, Restriction::Suspension)?;
         }
         return Ok(record
-            .operation
+            .last_operation_id
             .filter(|_| is_purge)
-            .map_or(CommandResult::Ok, |operation| CommandResult::Operation { operation }));
+            .map_or(CommandResult::Ok, |operation| CommandResult::OperationStarted { operation }));
     }
 
     let is_allowed_target = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
     if record.state == AccountState::Creating || !is_allowed_target || !account::is_valid_transition(record.state, to) {
-        return Err(Rejection::IllegalAccountMove { account: id, state: record.state, to }.into());
+        return Err(Rejection::InvalidAccountTransition { account: id, state: record.state, to }.into());
     }
     if record.state == AccountState::Deleted {
-        changes.delete_deletion(id);
+        changes.remove_deletion_record(id);
     }
 
     record.state = to;
-    record.since = changes.time();
+    record.state_entered_at = changes.command_time();
     let mut outcome = CommandResult::Ok;
     if is_purge {
         let operation = changes.start_operation(
@@ -68,9 +68,9 @@ pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: Acco
             id.to_string(),
             "blocked the account's access keys",
         )?;
-        record.operation = Some(operation);
+        record.last_operation_id = Some(operation);
         changes.mark_pending(&PendingItem::Account(id));
-        outcome = CommandResult::Operation { operation };
+        outcome = CommandResult::OperationStarted { operation };
     }
 
     store_changed_settings(changes, id, &mut record)?;
@@ -78,9 +78,9 @@ pub fn change_account_state(changes: &mut ChangeSet<'_>, id: AccountId, to: Acco
 }
 
 /// Disables or enables a key. Idempotent.
-pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, disabled: bool) -> Decision {
+pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, disabled: bool) -> ApplyResult {
     let mut record = changes.require_account(id)?;
-    let Some(key_record) = read::key(changes.view, &key)?.filter(|key_record| key_record.account == id) else {
+    let Some(key_record) = read::access_key(changes.view, &key)?.filter(|key_record| key_record.account == id) else {
         return Err(Rejection::NoSuchKey { account: id, key }.into());
     };
     if key_record.state != KeyState::Active {
@@ -89,7 +89,7 @@ pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessK
 
     check_modifiable(id, &record)?;
     if key_record.disabled != disabled {
-        changes.put_key(&key, &Key { disabled, ..key_record })?;
+        changes.put_key(&key, &AccessKeyRecord { disabled, ..key_record })?;
         store_changed_settings(changes, id, &mut record)?;
     } else if disabled {
         restrictions::reimpose(changes, id, Restriction::DisabledKey(key))?;
@@ -100,18 +100,18 @@ pub fn set_key_disabled(changes: &mut ChangeSet<'_>, id: AccountId, key: AccessK
 
 /// Records the version of the settings that the cell has applied. If the settings have changed since, the account stays
 /// pending.
-pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
+pub fn confirm_applied(changes: &mut ChangeSet<'_>, id: AccountId, version: u64) -> ApplyResult {
     let Some(mut record) = read::account(changes.view, id)? else {
         changes.clear_pending(&PendingItem::Settings(id));
         return Ok(CommandResult::Ok);
     };
 
-    if version > record.settings_in_cell {
-        record.settings_in_cell = version;
+    if version > record.confirmed_settings_version {
+        record.confirmed_settings_version = version;
         changes.put_account(id, &record)?;
     }
 
-    if record.settings_in_cell >= record.settings_version {
+    if record.confirmed_settings_version >= record.settings_version {
         changes.clear_pending(&PendingItem::Settings(id));
     }
     Ok(CommandResult::Ok)

@@ -7,15 +7,15 @@ pub mod restrictions;
 #[cfg(test)]
 mod tests;
 
-use super::plan::deliver::{deliver, owning_cell};
+use super::plan::deliver::{deliver_account_state, owning_cell};
 use crate::{
-    cell_client::{CellError, Cells},
+    cell_client::{CellAdminClient, CellError},
     context::{
         Context,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{Directory, DirectoryError, command::Command, keys::PendingItem, read, record::KeyState},
-    limits::CREATION_GRACE,
+    limits::CREATION_TIMEOUT,
 };
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp, api::control_plane::AccountState};
 use futures::FutureExt as _;
@@ -27,8 +27,8 @@ pub struct AccountReconciler(pub Context);
 impl PerCellController for AccountReconciler {
     const NAME: &'static str = "accounts";
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
-        let pending_items = self.0.directory.local_pending()?;
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
+        let pending_items = self.0.directory.local_pending_items()?;
         let view = self.0.directory.local_view();
         let mut items_by_cell = BTreeMap::<_, Vec<_>>::new();
         for item in pending_items {
@@ -48,16 +48,16 @@ impl PerCellController for AccountReconciler {
 /// remaining items if the cell does not respond.
 async fn reconcile(cx: Context, pending_items: Vec<PendingItem>) {
     let directory = &cx.directory;
-    let cells = &cx.cells;
-    let now = cx.env.clock.wall();
+    let cells = &cx.cell_admin;
+    let now = cx.env.clock.wall_time();
     for item in pending_items {
         let result = match &item {
             PendingItem::Account(account) => reconcile_account(directory, cells, *account, now).await,
-            PendingItem::Key(key) => reconcile_key(directory, cells, key, now).await,
+            PendingItem::AccessKey(key) => reconcile_key(directory, cells, key, now).await,
             PendingItem::Limits(account) | PendingItem::Settings(account) => {
-                deliver(directory, cells, *account, None).await
+                deliver_account_state(directory, cells, *account, None).await
             }
-            PendingItem::Bucket(_) => Ok(()),
+            PendingItem::BucketClaim(_) => Ok(()),
         };
 
         if let Err(error) = result {
@@ -71,40 +71,40 @@ async fn reconcile(cx: Context, pending_items: Vec<PendingItem>) {
 
 async fn reconcile_account(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     account: AccountId,
     now: Timestamp,
 ) -> Result<(), CellError> {
-    let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
+    let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     let Some(record) = record else { return Ok(()) };
     match record.state {
         // The purge controller handles accounts that are being purged.
         AccountState::Active | AccountState::Suspended | AccountState::Purging | AccountState::Deleted => Ok(()),
-        AccountState::Creating if now < record.since.plus(CREATION_GRACE) => Ok(()),
+        AccountState::Creating if now < record.state_entered_at.plus(CREATION_TIMEOUT) => Ok(()),
         AccountState::Creating => {
             tracing::info!(%account, "undoing an unfinished account creation");
             directory.propose(Command::BeginDeleteAccount { account }).await?;
-            deliver(directory, cells, account, None).await
+            deliver_account_state(directory, cells, account, None).await
         }
-        AccountState::Deleting => deliver(directory, cells, account, None).await,
+        AccountState::Deleting => deliver_account_state(directory, cells, account, None).await,
     }
 }
 
 async fn reconcile_key(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     key: &AccessKeyId,
     now: Timestamp,
 ) -> Result<(), CellError> {
-    let record = read::key(&directory.view().await?, key).map_err(DirectoryError::from)?;
+    let record = read::access_key(&directory.linearizable_view().await?, key).map_err(DirectoryError::from)?;
     let Some(record) = record else { return Ok(()) };
     match record.state {
         KeyState::Active => Ok(()),
-        KeyState::Creating if now < record.created.plus(CREATION_GRACE) => Ok(()),
+        KeyState::Creating if now < record.created.plus(CREATION_TIMEOUT) => Ok(()),
         KeyState::Creating => {
             directory.propose(Command::BeginDeleteKey { account: record.account, key: key.clone() }).await?;
-            deliver(directory, cells, record.account, None).await
+            deliver_account_state(directory, cells, record.account, None).await
         }
-        KeyState::Deleting => deliver(directory, cells, record.account, None).await,
+        KeyState::Deleting => deliver_account_state(directory, cells, record.account, None).await,
     }
 }

@@ -2,10 +2,10 @@
 //! database), so that they survive the loss of a cell.
 
 use crate::{
-    accounts::plan::restrictions::collect,
+    accounts::plan::restrictions::import_from_cell,
     context::{
         Context,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{DirectoryError, format::V13, keys::PendingItem, read},
 };
@@ -42,11 +42,11 @@ impl RestrictionCollector {
             return Ok(accounts_by_cell);
         }
 
-        for item in self.cx.directory.local_pending()? {
+        for item in self.cx.directory.local_pending_items()? {
             let account = match item {
                 PendingItem::Settings(account) => Some(account),
-                PendingItem::Key(key) => read::key(&view, &key)?.map(|key| key.account),
-                PendingItem::Account(_) | PendingItem::Limits(_) | PendingItem::Bucket(_) => None,
+                PendingItem::AccessKey(key) => read::access_key(&view, &key)?.map(|key| key.account),
+                PendingItem::Account(_) | PendingItem::Limits(_) | PendingItem::BucketClaim(_) => None,
             };
 
             if let Some(account) = account
@@ -65,16 +65,18 @@ impl PerCellController for RestrictionCollector {
     const NAME: &'static str = "restrictions";
     const RUNS_ON_HOLD: bool = true;
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let cells = self.cx.directory.local_cells()?;
         self.last_processed_reports.retain(|cell, _| cells.contains_key(cell));
 
-        let mut round = Round::new();
+        let mut round = CellSteps::new();
         let mut undelivered = self.undelivered_accounts()?;
-        for cell in cells.keys().filter(|_| self.cx.directory.replica().version() >= V13) {
-            let Some(report) = self.cx.watch.report(cell) else { continue };
-            let Some(pending_accounts) = report.pending() else { continue };
-            let accounts = [pending_accounts.unreported.clone(), undelivered.remove(cell).unwrap_or_default()].concat();
+        for cell in cells.keys().filter(|_| self.cx.directory.raft_replica().format_version() >= V13) {
+            let Some(report) = self.cx.cell_monitor.recent_report(cell) else { continue };
+            let Some(pending_accounts) = report.pending_accounts() else { continue };
+            let accounts =
+                [pending_accounts.with_unreported_restrictions.clone(), undelivered.remove(cell).unwrap_or_default()]
+                    .concat();
             if !accounts.is_empty()
                 && self.last_processed_reports.insert(cell.clone(), report.polled_at) != Some(report.polled_at)
             {
@@ -95,7 +97,7 @@ async fn collect_all(
 ) -> Result<(), DirectoryError> {
     for account in accounts {
         let restrictions = read::restrictions(&cx.directory.local_view(), Some(account))?;
-        match collect(&cx.directory, &cx.cells, account, &cell, false).await {
+        match import_from_cell(&cx.directory, &cx.cell_admin, account, &cell, false).await {
             Ok(()) => drop(delivered.lock().insert(account, restrictions)),
             Err(error) => {
                 tracing::warn!(%account, %cell, %error, "cannot collect the account's restrictions; will retry");

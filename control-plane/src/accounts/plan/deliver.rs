@@ -2,7 +2,7 @@
 
 use super::restrictions;
 use crate::{
-    cell_client::{CellError, Cells},
+    cell_client::{CellAdminClient, CellError},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand},
@@ -20,7 +20,7 @@ use bulkhead_model::{
     },
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use futures::FutureExt as _;
 
 /// Sends the directory's current state of an account to its cell, or deletes the account there, and records the changes
@@ -28,20 +28,20 @@ use futures::FutureExt as _;
 ///
 /// # Errors
 /// Fails if the cell or the directory does not confirm. The controller's next pass retries without `new_key`.
-pub async fn deliver(
+pub async fn deliver_account_state(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     account: AccountId,
     new_key: Option<NewKey>,
 ) -> Result<(), CellError> {
     // Exchange restrictions (records of withdrawn access) with the cell first. A recovered directory may be missing a
     // suspension or a disabled key, and sending its state would otherwise grant that access again.
-    let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
+    let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.state != AccountState::Creating) {
         restrictions::synchronize(directory, cells, account, &record.cell).boxed().await?;
     }
 
-    let view = directory.view().await?;
+    let view = directory.linearizable_view().await?;
     let record = read::account(&view, account).map_err(DirectoryError::from)?;
     let Some(record) = record else { return Ok(()) };
     let document = account_document(&view, &record, new_key).map_err(DirectoryError::from)?;
@@ -70,11 +70,16 @@ pub async fn deliver(
 
 /// Deletes the account in its cell. If the cell rejects that because the account still has queued messages, the
 /// deletion is cancelled, since the messages cannot be received or purged while the account is being deleted.
-async fn delete(directory: &Directory, cells: &Cells, cell: &CellId, account: AccountId) -> Result<(), CellError> {
+async fn delete(
+    directory: &Directory,
+    cells: &CellAdminClient,
+    cell: &CellId,
+    account: AccountId,
+) -> Result<(), CellError> {
     let mut outcome = cells.delete_account(cell, account).await;
     if let Err(CellError::Rejected { code, reason, .. }) = &mut outcome
         && code == "has_messages"
-        && directory.replica().version() >= format::V12
+        && directory.raft_replica().format_version() >= format::V12
     {
         directory.propose(DisasterCommand::CancelDeletion { account }).await?;
         reason.push_str(", so it is suspended instead of deleted; resume it and empty its queues, or add --purge");
@@ -84,14 +89,14 @@ async fn delete(directory: &Directory, cells: &Cells, cell: &CellId, account: Ac
 }
 
 pub(crate) fn account_document(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     record: &Account,
     new_key: Option<NewKey>,
 ) -> Result<AccountDocument, StoreError> {
     let mut disabled_keys = Vec::new();
     let mut deleted_keys = Vec::new();
     for id in &record.keys {
-        let Some(key) = read::key(view, id)? else { continue };
+        let Some(key) = read::access_key(view, id)? else { continue };
         // While an account is purged, all its keys are disabled. The key that the purge itself uses is not in this
         // list.
         if key.disabled || record.state == AccountState::Purging {
@@ -120,7 +125,7 @@ pub(crate) fn account_document(
 /// Returns the commands that mark the account's pending changes as complete. They are proposed once the cell has
 /// accepted `document`.
 fn confirmation_commands(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     document: &AccountDocument,
 ) -> Result<Vec<Command>, StoreError> {
@@ -136,11 +141,11 @@ fn confirmation_commands(
 }
 
 /// Returns the cell of the account that a pending item belongs to. Returns `None` for a bucket name.
-pub fn owning_cell(view: &dyn Reader, item: &PendingItem) -> Result<Option<CellId>, DirectoryError> {
+pub fn owning_cell(view: &dyn StateReader, item: &PendingItem) -> Result<Option<CellId>, DirectoryError> {
     let account = match item {
         PendingItem::Account(account) | PendingItem::Limits(account) | PendingItem::Settings(account) => Some(*account),
-        PendingItem::Key(key) => read::key(view, key)?.map(|key| key.account),
-        PendingItem::Bucket(_) => None,
+        PendingItem::AccessKey(key) => read::access_key(view, key)?.map(|key| key.account),
+        PendingItem::BucketClaim(_) => None,
     };
     let account = account.map(|account| read::account(view, account)).transpose()?.flatten();
     Ok(account.map(|account| account.cell))

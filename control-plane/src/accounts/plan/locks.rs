@@ -1,21 +1,21 @@
 //! Rejects the deletion of an account with its data while object lock protects any of that data.
 
-use crate::{cell_client::CellError, context::Context, directory::rules::cell::format_time, http::error::Failure};
+use crate::{cell_client::CellError, context::Context, directory::rules::cell::format_time, http::error::HttpError};
 use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks, text};
 
 /// Searches all versions of an account for locks.
 ///
 /// # Errors
 /// Fails if any version is locked, or if the search times out.
-pub async fn check_no_locks(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), Failure> {
-    let account_locks = match cx.cells.all_locks(cell, account).await {
+pub async fn check_no_object_locks(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), HttpError> {
+    let account_locks = match cx.cell_admin.find_object_locks(cell, account).await {
         Ok(account_locks) => account_locks,
-        Err(error @ CellError::Unknown { .. }) => {
-            return Err(Failure::unavailable(format!("{error}; nothing was deleted")));
+        Err(error @ CellError::OutcomeUnknown { .. }) => {
+            return Err(HttpError::unavailable(format!("{error}; nothing was deleted")));
         }
         Err(error) => return Err(error.into()),
     };
-    rejection_reason(account, &account_locks).map_or(Ok(()), |reason| Err(Failure::conflict(reason)))
+    rejection_reason(account, &account_locks).map_or(Ok(()), |reason| Err(HttpError::conflict(reason)))
 }
 
 /// Returns the reason why an account with these locks cannot be purged, or `None` if it has no locks.
@@ -27,7 +27,8 @@ fn rejection_reason(account: AccountId, account_locks: &AccountLocks) -> Option<
         compliance_until.map(|expires_at| format!("compliance retention {until_text} {}", format_time(expires_at)));
     let governance =
         governance_until.map(|expires_at| format!("governance retention {until_text} {}", format_time(expires_at)));
-    let legal_hold_text = (*legal_holds > 0).then(|| format!("legal holds on {}", text::count(legal_holds, "version")));
+    let legal_hold_text =
+        (*legal_holds > 0).then(|| format!("legal holds on {}", text::format_count(legal_holds, "version")));
     let locks: Vec<_> = [compliance, governance, legal_hold_text].into_iter().flatten().collect();
 
     if !locks.is_empty() {
@@ -51,7 +52,7 @@ fn rejection_reason(account: AccountId, account_locks: &AccountLocks) -> Option<
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
     use bulkhead_model::Timestamp;
     use http::{Method, StatusCode};
     use serde_json::json;
@@ -79,12 +80,12 @@ mod tests {
 
     #[tokio::test]
     async fn purge_of_account_with_locked_data_is_rejected_without_changes() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let account_path = format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"));
-        let purge = async || world.call(Method::POST, &format!("{account_path}/purge"), None).await;
-        world.cell.lock().locks.compliance_until = Some(UNTIL);
+        let purge = async || world.call_api(Method::POST, &format!("{account_path}/purge"), None).await;
+        world.fake_cell.lock().locks.compliance_until = Some(UNTIL);
 
         let (status, error_body) = purge().await;
         assert_eq!(status, StatusCode::CONFLICT, "{error_body}");
@@ -93,24 +94,24 @@ mod tests {
             "{error_body}"
         );
 
-        assert_eq!(world.call(Method::GET, &account_path, None).await.1["state"], "active");
-        world.cell.lock().locks = AccountLocks::default();
+        assert_eq!(world.call_api(Method::GET, &account_path, None).await.1["state"], "active");
+        world.fake_cell.lock().locks = AccountLocks::default();
         assert_eq!(purge().await.0, StatusCode::ACCEPTED);
     }
 
     #[tokio::test]
     async fn cell_that_rejects_account_deletion_cannot_be_removed() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
-        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         let account_path = format!("/v1/accounts/{}", response["account_id"].as_str().expect("an id"));
 
         // The account has a bucket in the cell that is not recorded in the directory.
-        world.cell.lock().forced_status = Some(StatusCode::CONFLICT);
-        assert_eq!(world.call(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
-        assert_ne!(world.call(Method::POST, "/v1/cells/c1/drain", None).await.1["state"], "draining");
+        world.fake_cell.lock().forced_status = Some(StatusCode::CONFLICT);
+        assert_eq!(world.call_api(Method::DELETE, &account_path, None).await.0, StatusCode::CONFLICT);
+        assert_ne!(world.call_api(Method::POST, "/v1/cells/c1/drain", None).await.1["state"], "draining");
         for step in ["retire", "teardown"] {
-            let (status, error_body) = world.call(Method::POST, &format!("/v1/cells/c1/{step}"), None).await;
+            let (status, error_body) = world.call_api(Method::POST, &format!("/v1/cells/c1/{step}"), None).await;
             assert_eq!(status, StatusCode::CONFLICT, "{step}: {error_body}");
             assert!(error_body["message"].as_str().is_some_and(|reason| reason.contains("1 account")), "{error_body}");
         }

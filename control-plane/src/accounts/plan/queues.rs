@@ -4,27 +4,27 @@
 use crate::{
     context::Context,
     directory::{read, rules::account},
-    http::error::Failure,
+    http::error::HttpError,
     limits::MESSAGE_CHECK_TIMEOUT,
 };
 use bulkhead_model::{AccountId, text};
 
 /// Fails if the cell reports queued messages. The cell checks again when it deletes the account, so this check passes
 /// if the cell does not respond.
-pub async fn check_empty(cx: &Context, id: AccountId) -> Result<(), Failure> {
-    let record = read::account(&cx.directory.view().await?, id)?;
+pub async fn check_empty(cx: &Context, id: AccountId) -> Result<(), HttpError> {
+    let record = read::account(&cx.directory.linearizable_view().await?, id)?;
     // Check only an account that is in service and has no buckets. Any other account has buckets (so the deletion is
     // rejected anyway), was never usable, or is already being deleted.
-    let Some(record) = record.filter(|record| record.buckets == 0 && account::is_routed(record.state)) else {
+    let Some(record) = record.filter(|record| record.bucket_count == 0 && account::is_routed(record.state)) else {
         return Ok(());
     };
 
     if let Ok(Ok(Some(messages @ 1..))) =
-        tokio::time::timeout(MESSAGE_CHECK_TIMEOUT, cx.cells.queued_message_count(&record.cell, id)).await
+        tokio::time::timeout(MESSAGE_CHECK_TIMEOUT, cx.cell_admin.queued_message_count(&record.cell, id)).await
     {
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "account {id} still has {}; empty its queues, or add --purge to delete them with the account",
-            text::count(messages, "queued message")
+            text::format_count(messages, "queued message")
         )));
     }
 

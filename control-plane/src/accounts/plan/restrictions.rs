@@ -5,7 +5,7 @@
 
 use crate::{
     accounts::command::MergeRestrictions,
-    cell_client::{CellError, Cells},
+    cell_client::{CellAdminClient, CellError},
     context::Context,
     directory::{Directory, DirectoryError, format::V13, read},
 };
@@ -17,13 +17,13 @@ use bulkhead_model::{
 
 /// Merges restrictions that were found in the cell `source` or in a backup into the directory, and returns the merged
 /// set.
-pub async fn import(
+pub async fn merge_into_directory(
     directory: &Directory,
     account: AccountId,
     source: Option<&CellId>,
     incoming: &Restrictions,
 ) -> Result<Restrictions, DirectoryError> {
-    let view = directory.view().await?;
+    let view = directory.linearizable_view().await?;
     let stored = read::restrictions(&view, Some(account))?;
     let is_from_current_cell = read::account(&view, account)?.is_some_and(|record| Some(&record.cell) == source);
     drop(view);
@@ -31,7 +31,7 @@ pub async fn import(
     // Propose the merge even if there are no new entries, because the account's record may have been recovered from an
     // older state.
     let merged = stored.merge(incoming);
-    if !merged.is_empty() && directory.replica().version() >= V13 {
+    if !merged.is_empty() && directory.raft_replica().format_version() >= V13 {
         let restrictions = incoming.newer_than(&stored);
         let needs_delivery = if is_from_current_cell { merged != *incoming } else { !restrictions.is_empty() };
         directory.propose(MergeRestrictions { account: Some(account), restrictions, needs_delivery }).await?;
@@ -50,15 +50,15 @@ pub async fn impose(
 ) -> Result<(), DirectoryError> {
     let mut entries = Restrictions::default();
     new_restrictions.into_iter().for_each(|restriction| entries.impose(restriction, now));
-    import(directory, account, None, &entries).await.map(drop)
+    merge_into_directory(directory, account, None, &entries).await.map(drop)
 }
 
 /// Lifts the restriction that marks an account as deleted, so that the account can serve requests after an operator has
 /// restored it.
-pub async fn lift_deletion(directory: &Directory, account: AccountId) -> Result<(), DirectoryError> {
-    let mut restrictions = read::restrictions(&directory.view().await?, Some(account))?;
+pub async fn lift_deletion_restriction(directory: &Directory, account: AccountId) -> Result<(), DirectoryError> {
+    let mut restrictions = read::restrictions(&directory.linearizable_view().await?, Some(account))?;
     restrictions.lift(Restriction::Deletion);
-    import(directory, account, None, &restrictions).await.map(drop)
+    merge_into_directory(directory, account, None, &restrictions).await.map(drop)
 }
 
 /// Suspends accounts that had been purged but were brought back by a failover, because the directory was missing their
@@ -71,7 +71,7 @@ pub async fn suspend_purged_accounts(
 ) -> Result<(), DirectoryError> {
     for tombstone in tombstones.iter().filter(|tombstone| tombstone.resource == DeletedResource::Account) {
         let Tombstone { account, epoch, .. } = *tombstone;
-        let view = directory.view().await?;
+        let view = directory.linearizable_view().await?;
         let has_tombstone = read::tombstones::account(&view, account)?.is_some_and(|record| record.epoch >= epoch);
         let is_served = read::account(&view, account)?.is_some_and(|record| record.epoch > epoch);
         let has_failed_over =
@@ -90,12 +90,12 @@ pub async fn suspend_purged_accounts(
 /// Exchanges restrictions between the directory and the account's own cell, so that both have all entries.
 pub async fn synchronize(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     account: AccountId,
     current_cell: &CellId,
 ) -> Result<(), CellError> {
     let cell_restrictions = cells.restrictions(current_cell, account).await?;
-    let merged = import(directory, account, Some(current_cell), &cell_restrictions).await?;
+    let merged = merge_into_directory(directory, account, Some(current_cell), &cell_restrictions).await?;
     if merged != cell_restrictions {
         cells.merge_restrictions(current_cell, account, &merged).await?;
     }
@@ -108,26 +108,26 @@ pub async fn synchronize(
 /// after the failover while it was partitioned. Those are backdated to the time of the failover.
 fn dropped_entries(cell_restrictions: &Restrictions, applied: &Restrictions, is_deposed: bool) -> Restrictions {
     let losses = applied.entries().filter(|(restriction, _)| matches!(restriction, Restriction::LostReplicas(_)));
-    let last_loss_at = losses.map(|(_, entry)| entry.imposed).max().filter(|_| is_deposed);
+    let last_loss_at = losses.map(|(_, entry)| entry.imposed_at).max().filter(|_| is_deposed);
 
     let backdated_entries = cell_restrictions.entries().map(|(restriction, entry)| {
-        let imposed_at = last_loss_at.map_or(entry.imposed, |lost_at| lost_at.min(entry.imposed));
-        (restriction.clone(), RestrictionState { imposed: imposed_at, ..*entry })
+        let imposed_at = last_loss_at.map_or(entry.imposed_at, |lost_at| lost_at.min(entry.imposed_at));
+        (restriction.clone(), RestrictionState { imposed_at, ..*entry })
     });
     Restrictions::from(Vec::from_iter(backdated_entries)).missing_from(applied)
 }
 
 /// Imports an account's restrictions from `cell`, and forwards them to the account's own cell.
-pub async fn collect(
+pub async fn import_from_cell(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     account: AccountId,
     cell: &CellId,
     is_deposed: bool,
 ) -> Result<(), CellError> {
     let cell_restrictions = cells.restrictions(cell, account).await?;
-    let merged = import(directory, account, Some(cell), &cell_restrictions).await?;
-    let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
+    let merged = merge_into_directory(directory, account, Some(cell), &cell_restrictions).await?;
+    let record = read::account(&directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     if let Some(record) = record.filter(|record| record.cell != *cell && !merged.is_empty()) {
         cells.merge_restrictions(&record.cell, account, &merged).await?;
         // Check that the account's cell has stored them, which it cannot do during a move or before it is upgraded. If
@@ -146,7 +146,7 @@ pub async fn collect(
     }
 
     // This acknowledges to the cell that the directory has stored the restrictions.
-    if directory.replica().version() >= V13 {
+    if directory.raft_replica().format_version() >= V13 {
         cells.merge_restrictions(cell, account, &merged).await?;
     }
     Ok(())
@@ -162,32 +162,36 @@ pub async fn propagate_tag_changes(
     destination: &str,
 ) -> Result<(), CellError> {
     let mut entries = Restrictions::default();
-    for restriction in cx.cells.restrictions(current_cell, account).await?.imposed() {
+    for restriction in cx.cell_admin.restrictions(current_cell, account).await?.imposed() {
         if let Restriction::ObjectTags { bucket, epoch } = restriction
             && bucket == source
         {
-            entries.impose(Restriction::ObjectTags { bucket: destination.into(), epoch: *epoch }, cx.env.clock.wall());
+            entries.impose(
+                Restriction::ObjectTags { bucket: destination.into(), epoch: *epoch },
+                cx.env.clock.wall_time(),
+            );
         } else if let Restriction::LostChanges { .. } = restriction {
             // The account has lost changes, which may have included tag changes. Their epoch is unknown, so restrict
             // the objects of all epochs.
-            entries.impose(Restriction::for_copy(source, destination, Epoch(u64::MAX)), cx.env.clock.wall());
+            entries
+                .impose(Restriction::for_object_copy(source, destination, Epoch(u64::MAX)), cx.env.clock.wall_time());
         }
     }
 
     if !entries.is_empty() {
-        import(&cx.directory, account, None, &entries).await?;
-        synchronize(&cx.directory, &cx.cells, account, current_cell).await?;
+        merge_into_directory(&cx.directory, account, None, &entries).await?;
+        synchronize(&cx.directory, &cx.cell_admin, account, current_cell).await?;
     }
     Ok(())
 }
 
-/// Describes where an account's history was cut off: changes after `since`, or after `position` in a cell's change
+/// Describes where an account's history was cut off: changes after `since`, or after `feed_position` in a cell's change
 /// feed, were lost.
-pub struct Loss {
+pub struct LostChanges {
     pub since: Timestamp,
-    /// The cell to whose change feed `position` refers, if it is known.
+    /// The cell to whose change feed `feed_position` refers, if it is known.
     pub cell: Option<CellId>,
-    pub position: u64,
+    pub feed_position: u64,
 }
 
 /// Records that an account has lost changes. As a result, buckets that replicate into the account resend their objects,
@@ -195,10 +199,10 @@ pub struct Loss {
 pub async fn record_loss(
     directory: &Directory,
     account: AccountId,
-    Loss { since, cell, position }: Loss,
+    LostChanges { since, cell, feed_position: position }: LostChanges,
     now: Timestamp,
 ) -> Result<(), DirectoryError> {
-    if directory.replica().version() >= V13 {
+    if directory.raft_replica().format_version() >= V13 {
         let mut restrictions = Restrictions::default();
         restrictions.impose(Restriction::LostReplicas(since), now);
         restrictions.impose(Restriction::LostChanges { cell, position }, now);
@@ -210,11 +214,12 @@ pub async fn record_loss(
 /// Records that all unsent writes of `deposed_cell`, which lost the account in a failover, have been saved.
 pub async fn record_writes_saved(
     directory: &Directory,
-    cells: &Cells,
+    cells: &CellAdminClient,
     account: AccountId,
     deposed_cell: &CellId,
 ) -> Result<(), CellError> {
-    let stored = read::restrictions(&directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
+    let stored =
+        read::restrictions(&directory.linearizable_view().await?, Some(account)).map_err(DirectoryError::from)?;
     let mut updated = stored.clone();
     for restriction in stored.imposed() {
         if matches!(restriction, Restriction::LostChanges { cell: Some(cell), .. } if cell == deposed_cell) {
@@ -225,7 +230,7 @@ pub async fn record_writes_saved(
     // Keep the loss recorded if the deposed cell has been recovered from an older index, because it may then be missing
     // writes that it had sent to another copy.
     if updated != stored && cells.latest_recovery(deposed_cell).await?.is_none() {
-        import(directory, account, None, &updated).await?;
+        merge_into_directory(directory, account, None, &updated).await?;
     }
     Ok(())
 }

@@ -17,10 +17,10 @@ pub async fn for_account(cx: &Context, account: AccountId, cell: &CellId) -> Vec
     let record = record.inspect_err(|error| tracing::warn!(%cell, %error, "cannot look up the cell's endpoint"));
     let nodes = record.ok().flatten().map(|record| record.nodes).unwrap_or_default();
     let query_node =
-        async |node: &CellNode| timeout(ENDPOINT_LOOKUP_TIMEOUT, cx.cells.endpoint(cell, node.admin)).await;
+        async |node: &CellNode| timeout(ENDPOINT_LOOKUP_TIMEOUT, cx.cell_admin.endpoint_status(cell, node.admin)).await;
     let responses = join_all(nodes.iter().map(query_node)).await;
     let statuses = responses.into_iter().filter_map(|response| response.ok()?.ok()?).collect();
-    let dns_name = cx.dns.as_ref().filter(|dns| dns.is_served()).map(|dns| dns.name(account));
+    let dns_name = cx.dns_config.as_ref().filter(|dns| dns.has_name_servers()).map(|dns| dns.account_dns_name(account));
     format_urls(statuses, dns_name.as_deref())
 }
 

@@ -6,76 +6,79 @@ mod tests;
 use super::rules::{self, ClaimOutcome};
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys::{self, PendingItem},
         read,
-        record::Bucket,
+        record::BucketRecord,
     },
-    limits::CLAIMS_PER_ACCOUNT_MAX,
+    limits::BUCKET_CLAIMS_PER_ACCOUNT_MAX,
 };
-use bulkhead_model::{AccountId, ClaimId, routing::Change};
+use bulkhead_model::{AccountId, ClaimId, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
 /// Claims a free name for an account. If the account has the name already, returns the existing claim.
-pub fn claim(changes: &mut ChangeSet<'_>, name: String, id: AccountId) -> Decision {
+pub fn claim(changes: &mut ChangeSet<'_>, name: String, id: AccountId) -> ApplyResult {
     let mut account = changes.require_active_account(id)?;
     let holder = read::bucket(changes.view, &name)?.map(|bucket| bucket.holder());
-    match rules::claim(holder, id) {
-        ClaimOutcome::AlreadyOwned(claim) => Ok(CommandResult::Claimed { claim }),
+    match rules::evaluate_claim(holder, id) {
+        ClaimOutcome::AlreadyOwned(claim) => Ok(CommandResult::BucketClaimed { claim }),
         ClaimOutcome::Taken => Err(Rejection::BucketTaken.into()),
-        ClaimOutcome::Granted if account.buckets >= CLAIMS_PER_ACCOUNT_MAX => {
-            let bucket_count = account.buckets;
-            let max = CLAIMS_PER_ACCOUNT_MAX;
+        ClaimOutcome::Granted if account.bucket_count >= BUCKET_CLAIMS_PER_ACCOUNT_MAX => {
+            let bucket_count = account.bucket_count;
+            let max = BUCKET_CLAIMS_PER_ACCOUNT_MAX;
             Err(Rejection::TooManyBuckets { account: id, buckets: bucket_count, max }.into())
         }
         ClaimOutcome::Granted => {
             if read::tombstones::lost_bucket_owner(changes.view, &name)?.is_some() {
-                changes.delete(keys::META, keys::reserved_name(&name));
+                changes.delete(keys::META, keys::reserved_bucket_name(&name));
             }
 
             changes.meta.last_claim.0 += 1;
             let claim = changes.meta.last_claim;
-            changes.put_bucket(&name, &Bucket { account: id, claim, committed: false, claimed_at: changes.time() });
-            changes.mark_pending(&PendingItem::Bucket(name.clone()));
-            changes.publish(&Change::Bucket { bucket: name, account: id });
-            account.buckets += 1;
+            changes.put_bucket(
+                &name,
+                &BucketRecord { account: id, claim, committed: false, claimed_at: changes.command_time() },
+            );
+            changes.mark_pending(&PendingItem::BucketClaim(name.clone()));
+            changes.publish_routing_change(&RoutingChange::Bucket { bucket: name, account: id });
+            account.bucket_count += 1;
             changes.put_account_bucket_count(id, &account);
-            changes.meta.buckets += 1;
-            Ok(CommandResult::Claimed { claim })
+            changes.meta.bucket_count += 1;
+            Ok(CommandResult::BucketClaimed { claim })
         }
     }
 }
 
 /// Records that the cell has created the bucket. Does nothing if `claim` is not the name's current claim.
-pub fn commit(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
+pub fn commit(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> ApplyResult {
     let Some(bucket) = bucket_with_claim(changes, &name, claim)? else { return Ok(CommandResult::Ok) };
     if !bucket.committed {
-        changes.put_bucket(&name, &Bucket { committed: true, ..bucket });
-        changes.clear_pending(&PendingItem::Bucket(name));
+        changes.put_bucket(&name, &BucketRecord { committed: true, ..bucket });
+        changes.clear_pending(&PendingItem::BucketClaim(name));
     }
     Ok(CommandResult::Ok)
 }
 
 /// Frees a name. Does nothing if `claim` is not the name's current claim.
-pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
+pub fn release(changes: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> ApplyResult {
     let Some(bucket) = bucket_with_claim(changes, &name, claim)? else { return Ok(CommandResult::Ok) };
     if let Some(mut account) = read::account(changes.view, bucket.account)? {
-        account.buckets = account.buckets.saturating_sub(1);
+        account.bucket_count = account.bucket_count.saturating_sub(1);
         changes.put_account_bucket_count(bucket.account, &account);
     }
-    free(changes, name);
+    release_name(changes, name);
     Ok(CommandResult::Ok)
 }
 
 /// Removes a name and notifies the routers.
-pub fn free(changes: &mut ChangeSet<'_>, name: String) {
+pub fn release_name(changes: &mut ChangeSet<'_>, name: String) {
     changes.delete_bucket(&name);
-    changes.clear_pending(&PendingItem::Bucket(name.clone()));
-    changes.publish(&Change::BucketGone { bucket: name });
-    changes.meta.buckets = changes.meta.buckets.saturating_sub(1);
+    changes.clear_pending(&PendingItem::BucketClaim(name.clone()));
+    changes.publish_routing_change(&RoutingChange::BucketGone { bucket: name });
+    changes.meta.bucket_count = changes.meta.bucket_count.saturating_sub(1);
 }
 
-fn bucket_with_claim(changes: &ChangeSet<'_>, name: &str, claim: ClaimId) -> Result<Option<Bucket>, StoreError> {
+fn bucket_with_claim(changes: &ChangeSet<'_>, name: &str, claim: ClaimId) -> Result<Option<BucketRecord>, StoreError> {
     Ok(read::bucket(changes.view, name)?.filter(|bucket| rules::is_current_claim(Some(bucket.holder()), claim)))
 }

@@ -9,7 +9,7 @@ use crate::{
         command::{Command, CommandResult},
         read,
     },
-    machine::tests::{Fleet, account},
+    machine::tests::{DirectoryFixture, account_id},
 };
 use bulkhead_model::ClaimId;
 use proptest::{collection::vec, prelude::*};
@@ -90,12 +90,12 @@ struct Tenant {
     responses: Vec<(ClaimId, bool)>,
 }
 
-fn apply_step(fleet: &mut Fleet, account_index: u64, tenant: &mut Tenant, step: Step) {
+fn apply_step(fleet: &mut DirectoryFixture, account_index: u64, tenant: &mut Tenant, step: Step) {
     let bucket = || NAME.to_owned();
     match step {
         Step::Claim => {
-            let result = fleet.apply(Command::ClaimBucket { bucket: bucket(), account: account(account_index) });
-            if let Ok(CommandResult::Claimed { claim }) = result {
+            let result = fleet.apply(Command::ClaimBucket { bucket: bucket(), account: account_id(account_index) });
+            if let Ok(CommandResult::BucketClaimed { claim }) = result {
                 tenant.claims.push(claim);
             }
         }
@@ -115,7 +115,8 @@ fn apply_step(fleet: &mut Fleet, account_index: u64, tenant: &mut Tenant, step: 
         }
         Step::QueryCell => {
             let record = read::bucket(&fleet.store, NAME).expect("readable");
-            if let Some(record) = record.filter(|record| record.account == account(account_index) && !record.committed)
+            if let Some(record) =
+                record.filter(|record| record.account == account_id(account_index) && !record.committed)
             {
                 let exists = tenant.cell.settle(record.claim);
                 tenant.responses.push((record.claim, exists));
@@ -134,7 +135,7 @@ proptest! {
 
     #[test]
     fn a_bucket_name_never_has_two_owners(steps in vec((0..2usize, step_strategy()), 1..120)) {
-        let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(0).with_account(1);
+        let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(0).with_account(1);
         let mut tenants = [Tenant::default(), Tenant::default()];
         for (n, step) in steps {
             apply_step(&mut fleet, n as u64, &mut tenants[n], step);
@@ -142,7 +143,7 @@ proptest! {
             for (n, tenant) in tenants.iter().enumerate() {
                 if tenant.cell.bucket.is_some() {
                     let owner = record.as_ref().map(|record| record.account);
-                    prop_assert_eq!(owner, Some(account(n as u64)), "a bucket without its name");
+                    prop_assert_eq!(owner, Some(account_id(n as u64)), "a bucket without its name");
                 }
             }
         }
@@ -150,7 +151,7 @@ proptest! {
 
     #[test]
     fn settling_always_frees_the_name_or_confirms_the_bucket(steps in vec((0..2usize, step_strategy()), 1..60)) {
-        let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(0).with_account(1);
+        let mut fleet = DirectoryFixture::with_cells(&["c1"], 100).with_account(0).with_account(1);
         let mut tenants = [Tenant::default(), Tenant::default()];
         for (n, step) in steps {
             apply_step(&mut fleet, n as u64, &mut tenants[n], step);

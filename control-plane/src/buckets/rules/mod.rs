@@ -11,7 +11,7 @@
 #[cfg(test)]
 mod model;
 
-use crate::directory::record::Bucket;
+use crate::directory::record::BucketRecord;
 use bulkhead_model::{AccountId, ClaimId};
 
 /// The account and the claim that hold a name.
@@ -33,7 +33,7 @@ pub enum ClaimOutcome {
 }
 
 /// Evaluates a claim of a name by `account`.
-pub fn claim(holder: Option<ClaimHolder>, account: AccountId) -> ClaimOutcome {
+pub fn evaluate_claim(holder: Option<ClaimHolder>, account: AccountId) -> ClaimOutcome {
     match holder {
         None => ClaimOutcome::Granted,
         Some(holder) if holder.account == account => ClaimOutcome::AlreadyOwned(holder.claim),
@@ -46,7 +46,7 @@ pub fn is_current_claim(holder: Option<ClaimHolder>, claim: ClaimId) -> bool {
     holder.is_some_and(|holder| holder.claim == claim)
 }
 
-impl Bucket {
+impl BucketRecord {
     /// The account and the claim that hold the name.
     pub fn holder(&self) -> ClaimHolder {
         ClaimHolder { account: self.account, claim: self.claim }
@@ -64,9 +64,9 @@ mod tests {
     #[test]
     fn name_is_granted_once_and_reclaim_returns_the_same_claim() {
         let holder = Some(ClaimHolder { account: account(1), claim: ClaimId(7) });
-        assert_eq!(claim(None, account(1)), ClaimOutcome::Granted);
-        assert_eq!(claim(holder, account(1)), ClaimOutcome::AlreadyOwned(ClaimId(7)));
-        assert_eq!(claim(holder, account(2)), ClaimOutcome::Taken);
+        assert_eq!(evaluate_claim(None, account(1)), ClaimOutcome::Granted);
+        assert_eq!(evaluate_claim(holder, account(1)), ClaimOutcome::AlreadyOwned(ClaimId(7)));
+        assert_eq!(evaluate_claim(holder, account(2)), ClaimOutcome::Taken);
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl ClaimModel {
         let takes_pending_name = self.has_bug(Bug::GivesPendingAway)
             && state.name.is_some_and(|name| !name.committed && name.owner != account_index);
         let holder = if takes_pending_name { None } else { state.name.map(NameRecord::holder) };
-        let claim = match super::claim(holder, account(account_index)) {
+        let claim = match super::evaluate_claim(holder, account(account_index)) {
             ClaimOutcome::Taken => return,
             ClaimOutcome::AlreadyOwned(claim) => claim,
             ClaimOutcome::Granted if state.last_claim.0 >= CLAIMS_MAX => return,
@@ -157,7 +157,7 @@ impl ClaimModel {
         }
 
         let admits_fenced_claim = self.has_bug(Bug::FenceOffByOne) && cell.fence == Some(claim);
-        if fence::admits(cell.fence, claim) || admits_fenced_claim {
+        if fence::allows_claim(cell.fence, claim) || admits_fenced_claim {
             cell.bucket = Some((account_index, claim));
         } else {
             // The cell has rejected the claim, so the request releases it before claiming the name again.
@@ -252,7 +252,7 @@ fn every_bucket_has_its_name(_: &ClaimModel, state: &State) -> bool {
 }
 
 fn bucket_claim_is_above_fence(_: &ClaimModel, state: &State) -> bool {
-    state.cells.iter().all(|cell| cell.bucket.is_none_or(|(_, claim)| fence::admits(cell.fence, claim)))
+    state.cells.iter().all(|cell| cell.bucket.is_none_or(|(_, claim)| fence::allows_claim(cell.fence, claim)))
 }
 
 /// Checks that, once all pending work has finished, the name is committed if the bucket exists and free if it does not.

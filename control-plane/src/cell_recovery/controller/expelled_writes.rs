@@ -9,13 +9,13 @@ use crate::{
     cell_recovery::{command::RecordExpelledWrites, plan::expelled},
     context::{
         Context,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{
         DirectoryError, read,
         record::{
             Cell,
-            expelled::{ExpelledNode, ExpelledWrites},
+            expelled::{ExpelledNode, ExpelledWriteRecovery},
         },
         rules::cell,
     },
@@ -27,7 +27,7 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStatus, restrictions::Restriction, text};
 use bulkhead_transfer::{
     CellClient,
-    unsent_writes::{Call, Candidates, ExpelledIndex, SearchCursor, UnsentWriteSearch},
+    unsent_writes::{CandidatePage, ExpelledIndex, SearchCursor, UnsentWriteCall, UnsentWriteSearch},
 };
 use futures::FutureExt as _;
 
@@ -36,13 +36,13 @@ pub struct ExpelledWritesSaver(pub Context);
 impl PerCellController for ExpelledWritesSaver {
     const NAME: &'static str = "expelled nodes";
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let cx = &self.0;
         let cells = cx.directory.local_cells()?;
 
-        let mut round = Round::new();
+        let mut round = CellSteps::new();
         for (id, record) in cells.iter().filter(|(_, record)| cell::should_run(&record.state)) {
-            let Some(report) = cx.watch.report(id) else { continue };
+            let Some(report) = cx.cell_monitor.recent_report(id) else { continue };
             let has_returned = |node: &&CellNode| report.status_of(node.node).is_some_and(NodeStatus::is_expelled);
             let returned_nodes: Vec<_> = record.nodes.iter().filter(has_returned).cloned().collect();
             if !returned_nodes.is_empty() {
@@ -60,31 +60,36 @@ impl PerCellController for ExpelledWritesSaver {
 async fn save_nodes(cx: Context, id: CellId, cell: Cell, returned_nodes: Vec<CellNode>) -> Result<(), DirectoryError> {
     let mut has_failed = false;
     for node in &returned_nodes {
-        let recorded_state = read::expelled_writes(&cx.directory.view().await?, &id, node.node)?;
+        let recorded_state = read::expelled_write_recovery(&cx.directory.linearizable_view().await?, &id, node.node)?;
         let accounts = match &recorded_state {
-            None | Some(ExpelledWrites::Saved) => continue,
-            Some(ExpelledWrites::Pending) => None,
-            Some(ExpelledWrites::Failed { accounts, .. }) => accounts.clone(),
+            None | Some(ExpelledWriteRecovery::Saved) => continue,
+            Some(ExpelledWriteRecovery::Pending) => None,
+            Some(ExpelledWriteRecovery::Failed { accounts, .. }) => accounts.clone(),
         };
 
         let writes = save_node(&cx, &id, node, accounts).boxed().await;
-        has_failed |= writes != ExpelledWrites::Saved;
+        has_failed |= writes != ExpelledWriteRecovery::Saved;
         if recorded_state.as_ref() != Some(&writes) {
             tracing::info!(cell = %id, node = %node.node, ?writes, "searched an expelled node for writes");
-            let record = ExpelledNode { cell_created: cell.created, writes };
+            let record = ExpelledNode { cell_created: cell.created, write_recovery: writes };
             cx.directory.propose(RecordExpelledWrites { cell: id.clone(), node: node.node, record }).await?;
         }
     }
 
     if has_failed {
-        cx.env.clock.pause(UNSENT_COPY_RETRY_PAUSE).await;
+        cx.env.clock.sleep_coarse(UNSENT_COPY_RETRY_PAUSE).await;
     }
     Ok(())
 }
 
 /// Saves the writes of `accounts`, or of all accounts on the node. An account that cannot be saved does not block the
 /// others.
-async fn save_node(cx: &Context, cell: &CellId, node: &CellNode, accounts: Option<Vec<AccountId>>) -> ExpelledWrites {
+async fn save_node(
+    cx: &Context,
+    cell: &CellId,
+    node: &CellNode,
+    accounts: Option<Vec<AccountId>>,
+) -> ExpelledWriteRecovery {
     let index = match open_index(cx, cell, node).await {
         Ok(index) => index,
         Err(error) => return failed_state(accounts, &error),
@@ -93,25 +98,28 @@ async fn save_node(cx: &Context, cell: &CellId, node: &CellNode, accounts: Optio
     let mut unsaved_accounts = Vec::new();
     let mut first_error = None;
     for account in accounts.unwrap_or(index.accounts) {
-        if let Err(error) = save_account(cx, cell, node, account, index.last_change).boxed().await {
+        if let Err(error) = save_account(cx, cell, node, account, index.last_changed_at).boxed().await {
             unsaved_accounts.push(account);
             first_error.get_or_insert(error.context(format!("account {account}")));
         }
     }
 
-    let Some(mut error) = first_error else { return ExpelledWrites::Saved };
+    let Some(mut error) = first_error else { return ExpelledWriteRecovery::Saved };
     if unsaved_accounts.len() > 1 {
         error = error.context(format!("{} accounts are affected", unsaved_accounts.len()));
     }
     failed_state((unsaved_accounts.len() <= UNSAVED_ACCOUNTS_MAX).then_some(unsaved_accounts), &error)
 }
 
-fn failed_state(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWrites {
-    ExpelledWrites::Failed { accounts, reason: format!("{error:#}").chars().take(STALL_REASON_CHARS_MAX).collect() }
+fn failed_state(accounts: Option<Vec<AccountId>>, error: &anyhow::Error) -> ExpelledWriteRecovery {
+    ExpelledWriteRecovery::Failed {
+        accounts,
+        reason: format!("{error:#}").chars().take(STALL_REASON_CHARS_MAX).collect(),
+    }
 }
 
 async fn open_index(cx: &Context, cell: &CellId, node: &CellNode) -> anyhow::Result<ExpelledIndex> {
-    let index = cx.cells.expelled_index(cell, node.node).await?;
+    let index = cx.cell_admin.expelled_index(cell, node.node).await?;
     let index = index.context("the node's build cannot send them; restart it with the current build")?;
 
     // Import the node's revocations first, because they determine which KMS keys are saved and which grants a merged
@@ -129,9 +137,9 @@ async fn save_account(
     account: AccountId,
     last_change: Timestamp,
 ) -> anyhow::Result<()> {
-    let source = cx.cells.expelled_node_client(cell, node.node, account).await?;
+    let source = cx.cell_admin.expelled_node_client(cell, node.node, account).await?;
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, account)?;
     let is_purged = read::tombstones::purged_account(&view, account)?.is_some();
     let expulsion =
@@ -143,8 +151,8 @@ async fn save_account(
         ensure!(is_purged, "no cell serves the account; restore it from a backup");
         return check_unlocked(&source).await;
     };
-    let target = cx.cells.transfer_client(&record.cell, account).await?.context("its cell is out of service")?;
-    restrictions::synchronize(&cx.directory, &cx.cells, account, &target.cell).await?;
+    let target = cx.cell_admin.transfer_client(&record.cell, account).await?.context("its cell is out of service")?;
+    restrictions::synchronize(&cx.directory, &cx.cell_admin, account, &target.cell).await?;
 
     // Find the time at which the node's history diverged from the account's, so that a merge does not replace an object
     // that the node never had. Use the earliest of the failover, the expulsion and the node's last change, because the
@@ -152,18 +160,18 @@ async fn save_account(
     let failovers = failovers.iter().filter(|(from, _)| from == cell && record.cell != *cell);
     let diverged_at = failovers
         .map(|(_, failover)| failover.failed_over_at)
-        .chain(expulsion.map(|entry| entry.imposed))
+        .chain(expulsion.map(|entry| entry.imposed_at))
         .fold(Timestamp(last_change.0 + 1), Timestamp::min);
 
     let recovery = UnsentWriteSearch {
-        deposed: &source,
-        serving: &target,
-        cursor: Some(SearchCursor::ALL),
+        deposed_cell: &source,
+        serving_cell: &target,
+        cursor: Some(SearchCursor::FULL_SCAN),
         failed_over_at: Some(diverged_at),
     };
 
     if let Some((count, first_failure)) = copy_unsent(cx, recovery).await? {
-        bail!("{} cannot be copied; the first is {first_failure}", text::count(count, "write"));
+        bail!("{} cannot be copied; the first is {first_failure}", text::format_count(count, "write"));
     }
     Ok(())
 }
@@ -171,10 +179,10 @@ async fn save_account(
 /// Fails if the node has a locked version of a purged account. The purge checked only the locks in the cell that served
 /// the account.
 async fn check_unlocked(source: &CellClient) -> anyhow::Result<()> {
-    let mut next_cursor = Some(SearchCursor::ALL);
+    let mut next_cursor = Some(SearchCursor::FULL_SCAN);
     while let Some(from) = next_cursor {
-        let Candidates { candidates, next } =
-            source.call(&Call::Candidates { from, failed_over_at: None }.into()).await?;
+        let CandidatePage { candidates, next } =
+            source.call(&UnsentWriteCall::Candidates { from, failed_over_at: None }.into()).await?;
         if let Some(locked_version) = candidates.iter().find(|candidate| candidate.is_locked) {
             bail!("the account was purged, but {} is locked on this node", locked_version.name);
         }

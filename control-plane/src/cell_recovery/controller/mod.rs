@@ -8,7 +8,7 @@ pub use checkpoints::CheckpointWriter;
 pub use expelled_writes::ExpelledWritesSaver;
 
 use super::plan::{
-    accounts::{self, CheckError, Verdict},
+    accounts::{self, AccountCheckError, AccountVerdict},
     expelled,
 };
 use crate::{
@@ -36,15 +36,20 @@ impl CellRecoveryController {
         Self { cx, imported_positions: BTreeMap::new() }
     }
 
-    async fn handle_expelled(&mut self, id: &CellId, cell: &Cell, report: &CellReport) -> Result<(), CheckError> {
+    async fn handle_expelled(
+        &mut self,
+        id: &CellId,
+        cell: &Cell,
+        report: &CellReport,
+    ) -> Result<(), AccountCheckError> {
         expelled::notify_expelled(&self.cx, id, &cell.nodes, report).await?;
 
         for node in &cell.nodes {
             let Some(status) = report.status_of(node.node).filter(|status| status.is_expelled()) else { continue };
             let key = (id.clone(), node.node);
-            if self.imported_positions.get(&key) != Some(&status.applied) {
+            if self.imported_positions.get(&key) != Some(&status.applied_index) {
                 expelled::import_restrictions(&self.cx, id, node).await?;
-                self.imported_positions.insert(key, status.applied);
+                self.imported_positions.insert(key, status.applied_index);
             }
         }
 
@@ -54,9 +59,9 @@ impl CellRecoveryController {
 
 impl Job for CellRecoveryController {
     const NAME: &'static str = "cell recoveries";
-    type Error = CheckError;
+    type Error = AccountCheckError;
 
-    async fn step(&mut self) -> Result<Duration, CheckError> {
+    async fn step(&mut self) -> Result<Duration, AccountCheckError> {
         let cells = self.cx.directory.local_cells()?;
         self.imported_positions.retain(|(id, expelled_node), _| {
             cells.get(id).is_some_and(|cell| cell.nodes.iter().any(|node| node.node == *expelled_node))
@@ -64,12 +69,14 @@ impl Job for CellRecoveryController {
 
         let mut result = Ok(());
         for (id, cell) in cells.iter().filter(|(_, record)| cell::should_run(&record.state)) {
-            let Some(report) = self.cx.watch.report(id) else { continue };
-            let record_result = expelled::record_expelled(&self.cx, id, &report).await.map_err(CheckError::from);
+            let Some(report) = self.cx.cell_monitor.recent_report(id) else { continue };
+            let record_result = expelled::record_expelled(&self.cx, id, &report).await.map_err(AccountCheckError::from);
             let can_check_accounts = record_result.is_ok();
             result = result.and(record_result).and(self.handle_expelled(id, cell, &report).boxed().await);
 
-            if let Some(recovery) = report.recovery().filter(|recovery| can_check_accounts && !recovery.is_finished) {
+            if let Some(recovery) =
+                report.latest_recovery().filter(|recovery| can_check_accounts && !recovery.is_finished)
+            {
                 result = result.and(check_accounts(&self.cx, id, recovery).boxed().await);
             }
         }
@@ -84,16 +91,16 @@ impl Controller for CellRecoveryController {
     const RUNS_ON_HOLD: bool = true;
 }
 
-async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), CheckError> {
+async fn check_accounts(cx: &Context, cell: &CellId, recovery: &IndexRecovery) -> Result<(), AccountCheckError> {
     // Discard the cached keys, because the cell creates another key pair if the surviving index has none.
-    cx.cells.forget_keys(cell);
-    let pending = accounts::pending_accounts(cx, cell).await?;
+    cx.cell_admin.evict_public_keys(cell);
+    let pending = accounts::unchecked_accounts(cx, cell).await?;
     let checks =
         stream::iter(pending).map(|unchecked_account| check_account(cx, cell, unchecked_account, recovery).boxed());
     let results: Vec<_> = checks.buffer_unordered(CONCURRENT_ACCOUNT_CHECKS).collect().await;
     if !results.into_iter().collect::<Result<Vec<_>, _>>()?.contains(&false) {
         checkpoints::write_checkpoint(cx, cell).await?;
-        cx.cells.finish_recovery(cell).await?;
+        cx.cell_admin.finish_recovery(cell).await?;
     }
     Ok(())
 }
@@ -105,24 +112,28 @@ async fn check_account(
     cell: &CellId,
     unchecked_account: UncheckedAccount,
     recovery: &IndexRecovery,
-) -> Result<bool, CheckError> {
+) -> Result<bool, AccountCheckError> {
     match accounts::evaluate(cx, cell, &unchecked_account).await? {
-        Verdict::Blocked(_) | Verdict::Incomplete(_) => return Ok(false),
-        Verdict::Departing(running_move) => {
+        AccountVerdict::Blocked(_) | AccountVerdict::MayLackOlderData(_) => return Ok(false),
+        AccountVerdict::FinishOutboundMove(running_move) => {
             return accounts::finish_departure(cx, unchecked_account.account, &running_move).await.map(|()| false);
         }
-        Verdict::Returning(running_move) => {
+        AccountVerdict::CancelReturnMove(running_move) => {
             return accounts::cancel_return(cx, unchecked_account.account, &running_move).await.map(|()| false);
         }
-        Verdict::IncompleteArrival(arrival) => {
+        AccountVerdict::IncompleteArrival(arrival) => {
             return accounts::abort_arrival(cx, unchecked_account.account, &arrival).await.map(|()| false);
         }
-        Verdict::Departed(epoch) => accounts::keep_as_stale_copy(cx, cell, unchecked_account.account, epoch).await?,
-        Verdict::NoAction => {}
-        Verdict::Ahead => accounts::apply_missing_restrictions(cx, cell, &unchecked_account, recovery).await?,
-        Verdict::Serve(epoch) => accounts::serve(cx, cell, &unchecked_account, epoch, recovery).await?,
+        AccountVerdict::Departed(epoch) => {
+            accounts::keep_as_stale_copy(cx, cell, unchecked_account.account, epoch).await?
+        }
+        AccountVerdict::NoAction => {}
+        AccountVerdict::Ahead => accounts::apply_missing_restrictions(cx, cell, &unchecked_account, recovery).await?,
+        AccountVerdict::Serve(epoch) => {
+            accounts::return_to_service(cx, cell, &unchecked_account, epoch, recovery).await?
+        }
     }
 
-    cx.cells.mark_checked(cell, unchecked_account.account).await?;
+    cx.cell_admin.mark_checked(cell, unchecked_account.account).await?;
     Ok(true)
 }

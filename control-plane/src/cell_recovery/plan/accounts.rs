@@ -24,15 +24,15 @@ use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::cell::{IndexRecovery, UncheckedAccount},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    CellClient, Event, Move, Order, Presence, Step,
-    call::{Call, Failure, Holdings, OrderParams, Status},
+    AccountPresence, CellClient, Move, MoveEvent, MoveStep, PresenceOrder,
+    call::{AccountStatus, Call, CellInventory, OrderParams, TransferFailure},
 };
 use std::collections::BTreeSet;
 
 #[derive(Debug, thiserror::Error)]
-pub enum CheckError {
+pub enum AccountCheckError {
     #[error(transparent)]
     Cell(#[from] CellError),
     #[error(transparent)]
@@ -40,11 +40,11 @@ pub enum CheckError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    Transfer(#[from] Failure),
+    Transfer(#[from] TransferFailure),
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AccountVerdict {
     /// The cell serves the account at this epoch.
     Serve(Epoch),
     /// The account is left unchanged. It belongs to another cell, or a move or the directory's recovery will activate
@@ -56,24 +56,24 @@ pub enum Verdict {
     /// The account was moving to this cell, and the index is missing some of its data.
     IncompleteArrival(Move),
     /// A move out of the cell has switched to its target, and must be finished.
-    Departing(Move),
+    FinishOutboundMove(Move),
     /// A move back to this cell relies on the copy that the cell kept after an earlier move. That copy may now be
     /// outdated, so the move must be cancelled.
-    Returning(Move),
+    CancelReturnMove(Move),
     /// The account left the cell after the index's last change. The epoch is the one that the account had at that
     /// change.
     Departed(Epoch),
     /// The index has no record of the account's arrival at this epoch, so it may also be missing older data. There is
     /// no other copy.
-    Incomplete(Epoch),
+    MayLackOlderData(Epoch),
     /// The account waits for an operator, for this reason.
     Blocked(String),
 }
 
 /// Returns the accounts that the cell has marked as unchecked, and those that the directory assigns to the cell but
 /// that are missing from its index.
-pub async fn pending_accounts(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, CheckError> {
-    let view = cx.directory.view().await?;
+pub async fn unchecked_accounts(cx: &Context, cell: &CellId) -> Result<Vec<UncheckedAccount>, AccountCheckError> {
+    let view = cx.directory.linearizable_view().await?;
     let cell_id = cell.clone();
     let read_expected = move || {
         let mut expected_accounts = BTreeSet::new();
@@ -87,28 +87,32 @@ pub async fn pending_accounts(cx: &Context, cell: &CellId) -> Result<Vec<Uncheck
 
     let mut missing_accounts = cx.directory.read_blocking(read_expected).await?;
 
-    let mut pending = cx.cells.unchecked_accounts(cell).await?;
-    let held_accounts = cx.cells.held_accounts(cell).await?;
+    let mut pending = cx.cell_admin.unchecked_accounts(cell).await?;
+    let held_accounts = cx.cell_admin.stored_accounts(cell).await?;
     for account in pending
         .iter()
         .map(|unchecked_account| unchecked_account.account)
-        .chain(held_accounts.iter().map(|held_account| held_account.account))
+        .chain(held_accounts.iter().map(|held_account| held_account.account_id))
     {
         missing_accounts.remove(&account);
     }
 
     let absent_account =
-        |account| UncheckedAccount { account, feed_end: 0, feed_consumers: Vec::new(), was_resident: false };
+        |account| UncheckedAccount { account, feed_end: 0, feed_consumers: Vec::new(), was_served_here: false };
     pending.extend(missing_accounts.into_iter().map(absent_account));
     Ok(pending)
 }
 
-async fn require_transfer_client(cx: &Context, cell: &CellId, account: AccountId) -> Result<CellClient, CheckError> {
+async fn require_transfer_client(
+    cx: &Context,
+    cell: &CellId,
+    account: AccountId,
+) -> Result<CellClient, AccountCheckError> {
     Ok(cx
-        .cells
+        .cell_admin
         .transfer_client(cell, account)
         .await?
-        .ok_or_else(|| Failure::Permanent(format!("cell {cell} was written off")))?)
+        .ok_or_else(|| TransferFailure::Permanent(format!("cell {cell} was written off")))?)
 }
 
 /// Decides how to handle one account, without changing anything.
@@ -116,68 +120,71 @@ pub async fn evaluate(
     cx: &Context,
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
-) -> Result<Verdict, CheckError> {
+) -> Result<AccountVerdict, AccountCheckError> {
     let account = unchecked_account.account;
     let status = require_transfer_client(cx, cell, account).await?.status().await?;
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, account)?;
 
-    if let Presence::Fenced { epoch } = status.presence
+    if let AccountPresence::Fenced { epoch } = status.presence
         && read::is_on_hold(&view)?
         && record.as_ref().is_none_or(|record| record.epoch < epoch)
     {
         let newer_copy_reason = copies::find_newer(cx, cell, unchecked_account, true).await?;
-        return Ok(newer_copy_reason.map_or(Verdict::Ahead, Verdict::Blocked));
+        return Ok(newer_copy_reason.map_or(AccountVerdict::Ahead, AccountVerdict::Blocked));
     }
 
-    let Some(record) = record else { return Ok(Verdict::NoAction) };
+    let Some(record) = record else { return Ok(AccountVerdict::NoAction) };
     let running_move = read::moves::running_move(&view, account)?.map(|running_move| running_move.state);
     let (current_cell, epoch) =
         running_move.as_ref().map_or((&record.cell, record.epoch), |running_move| running_move.current_owner());
-    let arrival = running_move.as_ref().filter(|running_move| matches!(running_move.step, Step::Switched { .. }));
+    let arrival = running_move.as_ref().filter(|running_move| matches!(running_move.step, MoveStep::Switched { .. }));
 
     if current_cell != cell {
         return Ok(evaluate_departure(&view, cell, unchecked_account, status.presence, epoch)?);
     }
 
     match (status.presence, arrival) {
-        (Presence::Serving { .. }, _) => return Ok(Verdict::Serve(epoch)),
-        (Presence::Fenced { epoch: cell_epoch }, _) if cell_epoch > epoch => return Ok(Verdict::NoAction),
-        (Presence::Copy { .. } | Presence::Absent { .. }, Some(arrival)) => {
+        (AccountPresence::Serving { .. }, _) => return Ok(AccountVerdict::Serve(epoch)),
+        (AccountPresence::Fenced { epoch: cell_epoch }, _) if cell_epoch > epoch => {
+            return Ok(AccountVerdict::NoAction);
+        }
+        (AccountPresence::Copy { .. } | AccountPresence::Absent { .. }, Some(arrival)) => {
             return evaluate_arrival(cx, unchecked_account, arrival, &status).await;
         }
-        (Presence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(Verdict::NoAction),
-        (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }, _) => {}
+        (AccountPresence::Copy { .. }, None) if read::is_on_hold(&view)? => return Ok(AccountVerdict::NoAction),
+        (AccountPresence::Fenced { .. } | AccountPresence::Copy { .. } | AccountPresence::Absent { .. }, _) => {}
     }
 
     // Positions in the change feed can be compared only if the index has the account at its current epoch.
-    let has_current_feed = status.presence == Presence::Fenced { epoch: record.epoch };
+    let has_current_feed = status.presence == AccountPresence::Fenced { epoch: record.epoch };
     if let Some(reason) = copies::find_newer(cx, cell, unchecked_account, has_current_feed).await? {
-        return Ok(Verdict::Blocked(reason));
+        return Ok(AccountVerdict::Blocked(reason));
     }
 
     // An account at epoch 1 was created in this cell. If the index does not have it, all its data is newer than the
     // index, so no older data can be missing.
     let is_new = epoch == Epoch(1);
-    let is_complete = is_new || matches!(status.presence, Presence::Fenced { .. });
-    Ok(if is_complete { Verdict::Serve(epoch) } else { Verdict::Incomplete(epoch) })
+    let is_complete = is_new || matches!(status.presence, AccountPresence::Fenced { .. });
+    Ok(if is_complete { AccountVerdict::Serve(epoch) } else { AccountVerdict::MayLackOlderData(epoch) })
 }
 
 /// Evaluates an account that another cell serves at `epoch`.
 fn evaluate_departure(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
-    presence: Presence,
+    presence: AccountPresence,
     epoch: Epoch,
-) -> Result<Verdict, StoreError> {
+) -> Result<AccountVerdict, StoreError> {
     let account = unchecked_account.account;
-    let copy = read::moves::copy(view, account, cell)?;
+    let copy = read::moves::account_copy(view, account, cell)?;
     // Do nothing if this cell was not serving the account, or lost it in a failover. In the latter case the account
     // stays fenced until the writes that never reached the standby are saved.
-    if !unchecked_account.was_resident || copy.as_ref().is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed))
+    if !unchecked_account.was_served_here
+        || copy.as_ref().is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed))
     {
-        return Ok(Verdict::NoAction);
+        return Ok(AccountVerdict::NoAction);
     }
 
     let is_on_hold = read::is_on_hold(view)?;
@@ -185,32 +192,36 @@ fn evaluate_departure(
         (Some(running_move), _)
             if running_move.state.from == *cell && running_move.purpose != MovePurpose::Failover =>
         {
-            Verdict::Departing(running_move.state)
+            AccountVerdict::FinishOutboundMove(running_move.state)
         }
-        (Some(running_move), Presence::Copy { .. }) if running_move.state.to == *cell && !is_on_hold => {
-            Verdict::Returning(running_move.state)
+        (Some(running_move), AccountPresence::Copy { .. }) if running_move.state.to == *cell && !is_on_hold => {
+            AccountVerdict::CancelReturnMove(running_move.state)
         }
         // The directory may have lost the record of a failover. Leave the account fenced: the directory's recovery will
         // record that this cell lost it.
-        (_, Presence::Fenced { .. }) if is_on_hold && copy.is_none() => Verdict::NoAction,
+        (_, AccountPresence::Fenced { .. }) if is_on_hold && copy.is_none() => AccountVerdict::NoAction,
         (Some(running_move), _) if [&running_move.state.from, &running_move.state.to].contains(&cell) => {
-            Verdict::NoAction
+            AccountVerdict::NoAction
         }
-        (_, Presence::Fenced { epoch: cell_epoch } | Presence::Copy { start_epoch: cell_epoch })
+        (_, AccountPresence::Fenced { epoch: cell_epoch } | AccountPresence::Copy { start_epoch: cell_epoch })
             if cell_epoch < epoch =>
         {
-            Verdict::Departed(cell_epoch)
+            AccountVerdict::Departed(cell_epoch)
         }
-        _ => Verdict::NoAction,
+        _ => AccountVerdict::NoAction,
     })
 }
 
 /// Returns a client for the source cell of a move. Returns `None` if the move is a failover, or if the source cell was
 /// declared lost.
-async fn fenced_source(cx: &Context, account: AccountId, arrival: &Move) -> Result<Option<CellClient>, CheckError> {
+async fn fenced_source(
+    cx: &Context,
+    account: AccountId,
+    arrival: &Move,
+) -> Result<Option<CellClient>, AccountCheckError> {
     let running_move = read::moves::running_move(&cx.directory.local_view(), account)?;
     let is_failover = running_move.is_some_and(|running_move| running_move.purpose == MovePurpose::Failover);
-    Ok(cx.cells.transfer_client(&arrival.from, account).await?.filter(|_| !is_failover))
+    Ok(cx.cell_admin.transfer_client(&arrival.from, account).await?.filter(|_| !is_failover))
 }
 
 /// Evaluates an account whose move to this cell was committed, but whose copy is not activated in the index. The copy
@@ -220,55 +231,61 @@ async fn evaluate_arrival(
     cx: &Context,
     unchecked_account: &UncheckedAccount,
     arrival: &Move,
-    target_status: &Status,
-) -> Result<Verdict, CheckError> {
+    target_status: &AccountStatus,
+) -> Result<AccountVerdict, AccountCheckError> {
     let account = unchecked_account.account;
     let from = &arrival.from;
     let Some(source) = fenced_source(cx, account, arrival).await? else {
-        let is_partial = unchecked_account.was_resident
-            || matches!(target_status.presence, Presence::Absent { .. })
+        let is_partial = unchecked_account.was_served_here
+            || matches!(target_status.presence, AccountPresence::Absent { .. })
             || require_transfer_client(cx, &arrival.to, account).await?.call(&Call::IsProvisional).await?;
-        return Ok(if is_partial { Verdict::IncompleteArrival(arrival.clone()) } else { Verdict::NoAction });
+        return Ok(if is_partial {
+            AccountVerdict::IncompleteArrival(arrival.clone())
+        } else {
+            AccountVerdict::NoAction
+        });
     };
 
     Ok(match source.status().await {
         Ok(status)
-            if matches!(status.presence, Presence::Fenced { .. })
+            if matches!(status.presence, AccountPresence::Fenced { .. })
                 && target_status.next_feed_entry == Some(status.feed_end) =>
         {
-            Verdict::NoAction
+            AccountVerdict::NoAction
         }
-        Ok(_) => Verdict::IncompleteArrival(arrival.clone()),
-        Err(_) => Verdict::Blocked(format!("it was moving here from cell {from}, which does not respond")),
+        Ok(_) => AccountVerdict::IncompleteArrival(arrival.clone()),
+        Err(_) => AccountVerdict::Blocked(format!("it was moving here from cell {from}, which does not respond")),
     })
 }
 
 /// Finishes a move without activating its target. The source cell keeps its data as a copy, to which the account can
 /// fail over.
-pub async fn abort_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), CheckError> {
+pub async fn abort_arrival(cx: &Context, account: AccountId, arrival: &Move) -> Result<(), AccountCheckError> {
     if let Some(source) = fenced_source(cx, account, arrival).await? {
-        source.order(Order::Keep { epoch: arrival.epoch }, OrderParams::default()).await?;
+        source.send_order(PresenceOrder::Keep { epoch: arrival.epoch }, OrderParams::default()).await?;
     }
-    moves::plan::record_event(cx, account, arrival.epoch, Event::Finish { pause_ms: None }).await?;
+    moves::plan::record_move_event(cx, account, arrival.epoch, MoveEvent::Finish { pause_ms: None }).await?;
     Ok(())
 }
 
 /// Finishes a move out of the cell. This is done here because the controller of moves does not run while the directory
 /// is on hold.
-pub async fn finish_departure(cx: &Context, account: AccountId, departure: &Move) -> Result<(), CheckError> {
-    let Step::Switched { last_claim_id: claims } = departure.step else { return Ok(()) };
-    if let Some(target) = cx.cells.transfer_client(&departure.to, account).await? {
-        let activate_order = Order::Activate { start_epoch: departure.start_epoch, epoch: departure.current_owner().1 };
-        target.order(activate_order, OrderParams { last_claim_id: claims, ..OrderParams::default() }).await?;
+pub async fn finish_departure(cx: &Context, account: AccountId, departure: &Move) -> Result<(), AccountCheckError> {
+    let MoveStep::Switched { last_claim_id: claims } = departure.step else { return Ok(()) };
+    if let Some(target) = cx.cell_admin.transfer_client(&departure.to, account).await? {
+        let activate_order =
+            PresenceOrder::Activate { start_epoch: departure.start_epoch, epoch: departure.current_owner().1 };
+        target.send_order(activate_order, OrderParams { last_claim_id: claims, ..OrderParams::default() }).await?;
     }
-    moves::plan::record_event(cx, account, departure.epoch, Event::Finish { pause_ms: None }).await?;
+    moves::plan::record_move_event(cx, account, departure.epoch, MoveEvent::Finish { pause_ms: None }).await?;
     Ok(())
 }
 
-pub async fn cancel_return(cx: &Context, account: AccountId, running_move: &Move) -> Result<(), CheckError> {
+pub async fn cancel_return(cx: &Context, account: AccountId, running_move: &Move) -> Result<(), AccountCheckError> {
     let abort_reason =
         Some(format!("cell {} was recovered from an older index; start the move again", running_move.to));
-    moves::plan::record_event(cx, account, running_move.epoch, Event::Abort { fatal_error: abort_reason }).await?;
+    moves::plan::record_move_event(cx, account, running_move.epoch, MoveEvent::Abort { fatal_error: abort_reason })
+        .await?;
     Ok(())
 }
 
@@ -279,12 +296,12 @@ pub async fn keep_as_stale_copy(
     cell: &CellId,
     account: AccountId,
     epoch: Epoch,
-) -> Result<(), CheckError> {
-    let copy = read::moves::copy(&cx.directory.view().await?, account, cell)?;
+) -> Result<(), AccountCheckError> {
+    let copy = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, cell)?;
     if let Some(copy) = copy {
         let cell = cell.clone();
         let last_error = Some("its cell was recovered from an older index".to_owned());
-        if let Some(phase) = copy.phase() {
+        if let Some(phase) = copy.standby_phase() {
             let expected = (copy.first_epoch, phase);
             let command = StandbyCommand::NoteStandby {
                 account,
@@ -308,7 +325,10 @@ pub async fn keep_as_stale_copy(
         }
     }
 
-    require_transfer_client(cx, cell, account).await?.order(Order::Keep { epoch }, OrderParams::default()).await?;
+    require_transfer_client(cx, cell, account)
+        .await?
+        .send_order(PresenceOrder::Keep { epoch }, OrderParams::default())
+        .await?;
     Ok(())
 }
 
@@ -319,7 +339,7 @@ pub async fn apply_missing_restrictions(
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
     recovery: &IndexRecovery,
-) -> Result<(), CheckError> {
+) -> Result<(), AccountCheckError> {
     let account = unchecked_account.account;
     copies::import_last_backup(cx, cell, account).await?;
 
@@ -328,39 +348,44 @@ pub async fn apply_missing_restrictions(
     // arrival cannot be confirmed.
     let epoch = read::account(&cx.directory.local_view(), account)?.map(|record| record.epoch);
     let has_arrived = match require_transfer_client(cx, cell, account).await?.status().await?.presence {
-        Presence::Serving { epoch: cell_epoch } | Presence::Fenced { epoch: cell_epoch } => Some(cell_epoch) >= epoch,
-        Presence::Absent { .. } | Presence::Copy { .. } => false,
+        AccountPresence::Serving { epoch: cell_epoch } | AccountPresence::Fenced { epoch: cell_epoch } => {
+            Some(cell_epoch) >= epoch
+        }
+        AccountPresence::Absent { .. } | AccountPresence::Copy { .. } => false,
     };
 
     let feed_cell = (has_arrived && !read::is_on_hold(&cx.directory.local_view())?).then(|| cell.clone());
-    let loss =
-        restrictions::Loss { since: recovery.last_change, cell: feed_cell, position: unchecked_account.feed_end };
+    let loss = restrictions::LostChanges {
+        since: recovery.last_change_at,
+        cell: feed_cell,
+        feed_position: unchecked_account.feed_end,
+    };
     restrictions::record_loss(&cx.directory, account, loss, recovery.at).await?;
-    Ok(restrictions::synchronize(&cx.directory, &cx.cells, account, cell).await?)
+    Ok(restrictions::synchronize(&cx.directory, &cx.cell_admin, account, cell).await?)
 }
 
 /// Returns the account to service with the directory's restrictions, and makes its keys and bucket names consistent
 /// with the directory.
-pub async fn serve(
+pub async fn return_to_service(
     cx: &Context,
     cell: &CellId,
     unchecked_account: &UncheckedAccount,
     epoch: Epoch,
     recovery: &IndexRecovery,
-) -> Result<(), CheckError> {
+) -> Result<(), AccountCheckError> {
     let account = unchecked_account.account;
     apply_missing_restrictions(cx, cell, unchecked_account, recovery).await?;
     let cell_client = require_transfer_client(cx, cell, account).await?;
     let held_keys = match cell_client.status().await?.presence {
-        Presence::Absent { .. } => Vec::new(),
-        Presence::Serving { .. } | Presence::Fenced { .. } | Presence::Copy { .. } => {
-            cell_client.call::<Holdings>(&Call::Holdings).await?.account.keys
+        AccountPresence::Absent { .. } => Vec::new(),
+        AccountPresence::Serving { .. } | AccountPresence::Fenced { .. } | AccountPresence::Copy { .. } => {
+            cell_client.call::<CellInventory>(&Call::Holdings).await?.account.keys
         }
     };
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, account)?.filter(|record| record.cell == *cell);
-    let record = record.ok_or_else(|| Failure::Transient("the account has left the cell".into()))?;
+    let record = record.ok_or_else(|| TransferFailure::Transient("the account has left the cell".into()))?;
     let mut document = deliver::account_document(&view, &record, None)?;
     document.epoch = epoch;
 
@@ -372,9 +397,9 @@ pub async fn serve(
 
     let last_claim = read::meta(&view)?.last_claim;
     drop(view);
-    cx.cells.resume_account(cell, account, &document).await?;
+    cx.cell_admin.resume_account(cell, account, &document).await?;
 
     let holdings = cell_client.call(&Call::Holdings).await?;
     names::import_into_directory(cx, cell, &holdings).await?;
-    Ok(names::release(cx, &cell_client, holdings, (last_claim, recovery.at)).await?)
+    Ok(names::release_unused_names(cx, &cell_client, holdings, (last_claim, recovery.at)).await?)
 }

@@ -11,8 +11,8 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::UncheckedAccount};
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::{Presence, Step, call};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::{AccountPresence, MoveStep, call};
 
 /// Returns the reason that the account must wait for an operator, if one of its copies may be newer than the recovered
 /// cell.
@@ -23,14 +23,16 @@ pub(super) async fn find_newer(
     has_current_feed: bool,
 ) -> Result<Option<String>, CellError> {
     let account = unchecked_account.account;
-    let candidate_cells =
-        candidates(&cx.directory.view().await?, unchecked_account, has_current_feed).map_err(DirectoryError::from)?;
-    let running_move = read::moves::running_move(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
+    let candidate_cells = candidates(&cx.directory.linearizable_view().await?, unchecked_account, has_current_feed)
+        .map_err(DirectoryError::from)?;
+    let running_move =
+        read::moves::running_move(&cx.directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
     let move_without_kept_copy =
         running_move.map(|record| record.state).filter(|running_move| running_move.kept_copy.is_none());
 
     for (copy_cell, discard_command) in candidate_cells {
-        let Some(copy_client) = cx.cells.transfer_client(&copy_cell, account).await?.filter(|_| copy_cell != *cell)
+        let Some(copy_client) =
+            cx.cell_admin.transfer_client(&copy_cell, account).await?.filter(|_| copy_cell != *cell)
         else {
             continue;
         };
@@ -45,7 +47,9 @@ pub(super) async fn find_newer(
         let is_comparable =
             has_current_feed && unchecked_account.feed_consumers.contains(&copy_client.feed_consumer_name());
         let finding = match copy_client.status().await {
-            Ok(status) if discard_command.is_none() && !matches!(status.presence, Presence::Copy { .. }) => continue,
+            Ok(status) if discard_command.is_none() && !matches!(status.presence, AccountPresence::Copy { .. }) => {
+                continue;
+            }
             Ok(status) if is_comparable && status.next_feed_entry <= Some(unchecked_account.feed_end) => continue,
             Ok(_) if is_comparable => "is newer than the recovered cell",
             Ok(_) => "may be newer than the recovered cell",
@@ -72,13 +76,13 @@ pub(super) async fn find_newer(
 /// While the control plane's database is itself being recovered (on hold), it may have no record of some copies. Cells
 /// that were reading the account's change feed are then included too, without a command.
 fn candidates(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     unchecked_account: &UncheckedAccount,
     has_current_feed: bool,
 ) -> Result<Vec<(CellId, Option<String>)>, StoreError> {
     let account = unchecked_account.account;
     let mut cells = Vec::new();
-    for (cell, record) in read::moves::copies(view, account)? {
+    for (cell, record) in read::moves::account_copies(view, account)? {
         if record.state == CopyState::Following || !has_current_feed && record.state == CopyState::Stale {
             let discard_command = match record.standby {
                 Some(_) => format!("standby remove {account} {cell}"),
@@ -92,13 +96,13 @@ fn candidates(
         // Include the target of a running move, which has no copy record. Exclude a move that has already switched
         // cells. Also exclude a cancelled move: it cannot finish until the account is served again, and its copy is
         // checked for lost writes before it is deleted.
-        if !matches!(running_move.step, Step::Switched { .. } | Step::Resuming { fatal_error: Some(_) }) {
+        if !matches!(running_move.step, MoveStep::Switched { .. } | MoveStep::Resuming { fatal_error: Some(_) }) {
             cells.push((running_move.to, Some(format!("moves cancel {account}"))));
         }
     } else if read::is_on_hold(view)? {
         for (cell, _) in read::cells(view)? {
             if unchecked_account.feed_consumers.contains(&call::feed_consumer_name(&cell))
-                && read::moves::copy(view, account, &cell)?.is_none()
+                && read::moves::account_copy(view, account, &cell)?.is_none()
             {
                 cells.push((cell, None));
             }
@@ -112,7 +116,7 @@ fn candidates(
 /// restrictions (records of withdrawn access) stored with it. If the backup target cannot be read, a controller imports
 /// the restrictions later.
 pub(super) async fn import_last_backup(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), CellError> {
-    if !read::is_on_hold(&cx.directory.view().await?).map_err(DirectoryError::from)? {
+    if !read::is_on_hold(&cx.directory.linearizable_view().await?).map_err(DirectoryError::from)? {
         return Ok(());
     }
     let Some(target) = backups::plan::target::current_target(cx, cell).await? else { return Ok(()) };

@@ -18,11 +18,14 @@ use bulkhead_model::{
 /// Records the expelled nodes in the directory. They may form a majority of the old Raft group, so if they restart
 /// while all surviving nodes are down, only this record keeps them out of service.
 pub async fn record_expelled(cx: &Context, cell: &CellId, report: &CellReport) -> Result<(), CellError> {
-    let Some(recovery) = report.recovery().filter(|_| cx.directory.replica().version() >= V13) else { return Ok(()) };
+    let Some(recovery) = report.latest_recovery().filter(|_| cx.directory.raft_replica().format_version() >= V13)
+    else {
+        return Ok(());
+    };
     let stored = fleet_restrictions(cx)?;
     let mut restrictions = stored.clone();
     for &node in recovery.expelled.iter().filter(|node| !stored.is_expelled(cell, **node)) {
-        restrictions.impose(Restriction::ExpelledNode { cell: cell.clone(), node }, cx.env.clock.wall());
+        restrictions.impose(Restriction::ExpelledNode { cell: cell.clone(), node }, cx.env.clock.wall_time());
     }
 
     if restrictions != stored {
@@ -43,9 +46,9 @@ pub async fn notify_expelled(
     let restrictions = fleet_restrictions(cx)?;
     for node in nodes {
         let is_expelled = restrictions.is_expelled(cell, node.node)
-            || report.recovery().is_some_and(|recovery| recovery.expelled.contains(&node.node));
-        if is_expelled && report.status_of(node.node).is_some_and(|status| !status.wiped) {
-            cx.cells.expel(cell, node.admin, &[node.node]).await?;
+            || report.latest_recovery().is_some_and(|recovery| recovery.expelled.contains(&node.node));
+        if is_expelled && report.status_of(node.node).is_some_and(|status| !status.is_wiped) {
+            cx.cell_admin.expel_nodes(cell, node.admin, &[node.node]).await?;
         }
     }
 
@@ -56,7 +59,7 @@ pub async fn notify_expelled(
 pub async fn import_restrictions(cx: &Context, cell: &CellId, node: &CellNode) -> Result<(), CellError> {
     let mut after = None;
     loop {
-        let page = cx.cells.local_restrictions(cell, node.admin, after).await?;
+        let page = cx.cell_admin.local_restrictions(cell, node.admin, after).await?;
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.account);
 
@@ -64,7 +67,7 @@ pub async fn import_restrictions(cx: &Context, cell: &CellId, node: &CellNode) -
             // Import only restrictions that are in force. A removal that only this node recorded was lost in the
             // recovery, so that restriction still applies.
             let active_restrictions = entry.restrictions.filter(|_, entry| !entry.is_lifted);
-            restrictions::import(&cx.directory, entry.account, None, &active_restrictions).await?;
+            restrictions::merge_into_directory(&cx.directory, entry.account, None, &active_restrictions).await?;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the nodes of a cell that still have an index (the survivors), and makes the newest of those indexes the cell's
 //! index.
 
-use crate::{cell_client::CellError, context::Context, directory::record::Cell, http::error::Failure};
+use crate::{cell_client::CellError, context::Context, directory::record::Cell, http::error::HttpError};
 use bulkhead_api::{CellNode, CellRecoveryPlan};
 use bulkhead_model::{
     CellId, NodeId,
@@ -26,25 +26,29 @@ pub struct Survey<'a> {
 
 /// Returns the cell's nodes, including the new node of a replacement in progress.
 fn all_nodes(cell: &Cell) -> impl Iterator<Item = &CellNode> {
-    let joining = cell.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
+    let joining = cell.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
     cell.nodes.iter().chain(joining.filter(|new| !cell.nodes.contains(new)))
 }
 
 /// Returns `None` if the node is down or has lost its index.
-async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, Failure> {
-    let status = match cx.cells.status(id, node.admin).await {
-        Ok(status) if status.cell == *id && status.node == node.node && !status.wiped => status,
-        Ok(_) | Err(CellError::Unreachable { .. } | CellError::Unknown { no_response: true, .. }) => return Ok(None),
+async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option<Survivor>, HttpError> {
+    let status = match cx.cell_admin.node_status(id, node.admin).await {
+        Ok(status) if status.cell == *id && status.node == node.node && !status.is_wiped => status,
+        Ok(_) | Err(CellError::Unreachable { .. } | CellError::OutcomeUnknown { no_response: true, .. }) => {
+            return Ok(None);
+        }
         Err(error) => {
             let node = node.node;
-            return Err(Failure::conflict(format!("cannot examine node {id}-{node}: {error}; fix it, or stop it")));
+            return Err(HttpError::conflict(format!("cannot examine node {id}-{node}: {error}; fix it, or stop it")));
         }
     };
 
-    let index = match cx.cells.index_copy(id, node.admin).await {
+    let index = match cx.cell_admin.index_copy(id, node.admin).await {
         Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             let node = node.node;
-            return Err(Failure::conflict(format!("the build of node {id}-{node} cannot recover a cell; upgrade it")));
+            return Err(HttpError::conflict(format!(
+                "the build of node {id}-{node} cannot recover a cell; upgrade it"
+            )));
         }
         index => index?,
     };
@@ -53,11 +57,11 @@ async fn probe_node(cx: &Context, id: &CellId, node: &CellNode) -> Result<Option
 }
 
 impl<'a> Survey<'a> {
-    pub async fn collect(cx: &Context, id: &'a CellId, cell: &'a Cell) -> Result<Self, Failure> {
+    pub async fn collect(cx: &Context, id: &'a CellId, cell: &'a Cell) -> Result<Self, HttpError> {
         let probes: Vec<_> = all_nodes(cell).map(|node| probe_node(cx, id, node)).collect();
         let mut survivors: Vec<_> = try_join_all(probes).await?.into_iter().flatten().collect();
         if survivors.is_empty() {
-            return Err(Failure::conflict(format!(
+            return Err(HttpError::conflict(format!(
                 "no running node of cell {id} has a usable index. Start every node whose index disk is readable. If \
                  there is none, fail over the accounts and write the cell off. Keep any nodes running that an earlier \
                  recovery has expelled, so that the write-off can save their data"
@@ -77,8 +81,8 @@ impl<'a> Survey<'a> {
     /// Returns `None` if the cell can elect a leader by itself.
     pub fn plan(&self) -> Option<CellRecoveryPlan> {
         let source = &self.survivors[0];
-        if self.survivors.iter().any(|survivor| survivor.status.serves == Some(true))
-            || source.index.voters.iter().all(|voters| self.is_majority(voters))
+        if self.survivors.iter().any(|survivor| survivor.status.is_serving == Some(true))
+            || source.index.voter_sets.iter().all(|voters| self.is_majority(voters))
         {
             return None;
         }
@@ -88,7 +92,7 @@ impl<'a> Survey<'a> {
         let known_nodes: BTreeSet<_> =
             group_members.map(|member| member.node).chain(self.cell.nodes.iter().map(|node| node.node)).collect();
         let expelled = known_nodes.into_iter().filter(|node| !self.has_survived(*node)).collect();
-        Some(CellRecoveryPlan { source: source.node.node, last_change: source.index.last_change, expelled })
+        Some(CellRecoveryPlan { source: source.node.node, last_change_at: source.index.last_change_at, expelled })
     }
 
     fn is_majority(&self, voters: &[NodeId]) -> bool {
@@ -96,10 +100,10 @@ impl<'a> Survey<'a> {
     }
 
     /// Executes the plan that [`Self::plan`] returned for this survey.
-    pub async fn recover(self, cx: &Context, expelled: Vec<NodeId>) -> Result<(), Failure> {
+    pub async fn recover(self, cx: &Context, expelled: Vec<NodeId>) -> Result<(), HttpError> {
         let id = self.id;
         for survivor in &self.survivors {
-            cx.cells.expel(id, survivor.node.admin, &expelled).await?;
+            cx.cell_admin.expel_nodes(id, survivor.node.admin, &expelled).await?;
         }
 
         // Query the nodes again. Until the calls above, an expelled node could still append to the survivors' Raft
@@ -107,12 +111,12 @@ impl<'a> Survey<'a> {
         let mut new_survey = Self::collect(cx, id, self.cell).await?;
         new_survey.survivors.retain(|survivor| self.has_survived(survivor.node.node));
         if new_survey.survivors.len() < self.survivors.len() {
-            return Err(Failure::conflict("a surviving node has stopped responding; start it, and retry"));
+            return Err(HttpError::conflict("a surviving node has stopped responding; start it, and retry"));
         }
 
         let term = new_survey.survivors.iter().map(|survivor| survivor.status.term + 1).max().unwrap_or_default();
-        let request = RecoverIndex { term, members: new_survey.members(), expelled, at: cx.env.clock.wall() };
-        Ok(cx.cells.recover_index(id, new_survey.survivors[0].node.admin, &request).await?)
+        let request = RecoverIndex { term, members: new_survey.members(), expelled, at: cx.env.clock.wall_time() };
+        Ok(cx.cell_admin.recover_index(id, new_survey.survivors[0].node.admin, &request).await?)
     }
 
     /// Returns the members of the recovered Raft group, one for each slot of the cell. If the new node of a replacement
@@ -126,8 +130,8 @@ impl<'a> Survey<'a> {
 
         let to_member = |node: &CellNode| {
             let successor = finished_replacement.filter(|replacement| replacement.old == node.node);
-            let slot_holder = successor.and_then(|replacement| replacement.planned.as_ref()).unwrap_or(node);
-            Member { node: slot_holder.node, az: slot_holder.az.clone(), peer: slot_holder.peer }
+            let slot_holder = successor.and_then(|replacement| replacement.planned_node.as_ref()).unwrap_or(node);
+            Member { node: slot_holder.node, az: slot_holder.az.clone(), peer_address: slot_holder.peer }
         };
 
         self.cell.nodes.iter().map(to_member).collect()

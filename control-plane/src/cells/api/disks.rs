@@ -4,7 +4,7 @@
 //! old disk does not hold the last copy of any chunk.
 
 use crate::{
-    accounts::api::identities::{audit, to_failure},
+    accounts::api::identities::{record_audit_entry, to_failure},
     cell_client::CellError,
     cells::{
         plan::fetch_chunk_reports,
@@ -12,8 +12,8 @@ use crate::{
     },
     context::Context,
     http::{
-        error::{Failure, Reply},
-        extract::{self, Body},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody},
     },
 };
 use axum::{
@@ -28,33 +28,45 @@ use bulkhead_model::{
 
 type NodePath = Path<(String, u64)>;
 
-pub async fn add(State(cx): State<Context>, path: NodePath, Body(request): Body<AddDisk>) -> Reply<NodeDisk> {
+pub async fn add(
+    State(cx): State<Context>,
+    path: NodePath,
+    JsonBody(request): JsonBody<AddDisk>,
+) -> ApiResult<NodeDisk> {
     let owner = DiskOwner::find(cx, path).await?;
-    let result = owner.cx.cells.add_disk(&owner.cell, owner.node.admin, &request).await;
+    let result = owner.cx.cell_admin.add_disk(&owner.cell, owner.node.admin, &request).await;
     owner.audit_change("AddDisk", &request.path, result).await.map(Json)
 }
 
-pub async fn replace(State(cx): State<Context>, path: NodePath, Body(request): Body<ReplaceDisk>) -> Reply<NodeDisk> {
+pub async fn replace(
+    State(cx): State<Context>,
+    path: NodePath,
+    JsonBody(request): JsonBody<ReplaceDisk>,
+) -> ApiResult<NodeDisk> {
     DiskOwner::find(cx, path).await?.replace(&request, false).await.map(Json)
 }
 
 pub async fn replace_lost(
     State(cx): State<Context>,
     path: NodePath,
-    Body(request): Body<ReplaceDisk>,
-) -> Reply<NodeDisk> {
+    JsonBody(request): JsonBody<ReplaceDisk>,
+) -> ApiResult<NodeDisk> {
     DiskOwner::find(cx, path).await?.replace(&request, true).await.map(Json)
 }
 
-pub async fn remove(State(cx): State<Context>, path: NodePath, Body(request): Body<RemoveDisk>) -> Reply<NodeDisk> {
+pub async fn remove(
+    State(cx): State<Context>,
+    path: NodePath,
+    JsonBody(request): JsonBody<RemoveDisk>,
+) -> ApiResult<NodeDisk> {
     DiskOwner::find(cx, path).await?.remove(&request, false).await.map(Json)
 }
 
 pub async fn remove_lost(
     State(cx): State<Context>,
     path: NodePath,
-    Body(request): Body<RemoveDisk>,
-) -> Reply<NodeDisk> {
+    JsonBody(request): JsonBody<RemoveDisk>,
+) -> ApiResult<NodeDisk> {
     DiskOwner::find(cx, path).await?.remove(&request, true).await.map(Json)
 }
 
@@ -75,25 +87,25 @@ struct DiskOwner {
 }
 
 impl DiskOwner {
-    async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, Failure> {
-        let cell: CellId = extract::id(&cell)?;
+    async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, HttpError> {
+        let cell: CellId = extract::parse_id(&cell)?;
         let nodes = super::read_cell_record(&cx, &cell).await?.nodes;
         let name = format!("{cell}-{node}");
         let not_found_error =
-            || Failure::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
+            || HttpError::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
         let node = nodes.iter().find(|entry| entry.node.0 == node).cloned().ok_or_else(not_found_error)?;
         Ok(Self { cx, cell, node, name, nodes })
     }
 
-    async fn replace(&self, request: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
-        let call = || self.cx.cells.replace_disk(&self.cell, self.node.admin, request);
+    async fn replace(&self, request: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
+        let call = || self.cx.cell_admin.replace_disk(&self.cell, self.node.admin, request);
         let result = self.retire_disk(&request.disk, DiskChange::Replacement, is_lost, call).await?;
         let disks = format!("{} with {}", request.disk, request.new_mount_point.as_deref().unwrap_or("a new disk"));
         self.audit_change(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, result).await
     }
 
-    async fn remove(&self, request: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
-        let call = || self.cx.cells.remove_disk(&self.cell, self.node.admin, request);
+    async fn remove(&self, request: &RemoveDisk, is_lost: bool) -> Result<NodeDisk, HttpError> {
+        let call = || self.cx.cell_admin.remove_disk(&self.cell, self.node.admin, request);
         let result = self.retire_disk(&request.disk, DiskChange::Removal, is_lost, call).await?;
         self.audit_change(if is_lost { "RemoveLostDisk" } else { "RemoveDisk" }, &request.disk, result).await
     }
@@ -109,7 +121,7 @@ impl DiskOwner {
         change: DiskChange,
         is_lost: bool,
         call: impl Fn() -> F,
-    ) -> Result<F::Output, Failure> {
+    ) -> Result<F::Output, HttpError> {
         for _ in 0..2 {
             if !is_lost {
                 self.check_no_last_copy(disk, change).await?;
@@ -123,13 +135,13 @@ impl DiskOwner {
             };
         }
 
-        Err(Failure::conflict(format!("disk {disk} returned to service meanwhile; retry")))
+        Err(HttpError::conflict(format!("disk {disk} returned to service meanwhile; retry")))
     }
 
-    async fn check_no_last_copy(&self, disk: &str, change: DiskChange) -> Result<(), Failure> {
+    async fn check_no_last_copy(&self, disk: &str, change: DiskChange) -> Result<(), HttpError> {
         let Self { cx, cell, name, nodes, .. } = self;
-        let chunk_reports = fetch_chunk_reports(&cx.cells, cell, nodes).await?;
-        let unreachable_error = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
+        let chunk_reports = fetch_chunk_reports(&cx.cell_admin, cell, nodes).await?;
+        let unreachable_error = || HttpError::unavailable(format!("node {name} does not answer; start it and retry"));
         let owner = chunk_reports
             .iter()
             .find(|entry| entry.node == self.node.node && entry.disks.is_some())
@@ -154,7 +166,7 @@ impl DiskOwner {
         }
 
         check_disk_removable(cell, owner, out_of_service_state.is_none(), &chunk_reports).map_err(|reason| {
-            Failure::conflict(format!(
+            HttpError::conflict(format!(
                 "disk {disk} is still needed, because it may hold the last copy of some data: {reason}. Keep the disk, \
                  check `bulkhead health` and retry. If its data is permanently lost, add --lost"
             ))
@@ -168,16 +180,16 @@ impl DiskOwner {
         change_name: &str,
         disk: &str,
         result: Result<NodeDisk, CellError>,
-    ) -> Result<NodeDisk, Failure> {
+    ) -> Result<NodeDisk, HttpError> {
         let name = &self.name;
         match result {
             Ok(changed_disk) => {
-                audit(&self.cx, change_name, format!("disk {disk} on node {name}")).await;
+                record_audit_entry(&self.cx, change_name, format!("disk {disk} on node {name}")).await;
                 Ok(changed_disk)
             }
-            Err(CellError::Unknown { reason, .. }) => {
-                audit(&self.cx, change_name, format!("disk {disk} on node {name} (unconfirmed)")).await;
-                Err(Failure::failed(format!(
+            Err(CellError::OutcomeUnknown { reason, .. }) => {
+                record_audit_entry(&self.cx, change_name, format!("disk {disk} on node {name} (unconfirmed)")).await;
+                Err(HttpError::failed(format!(
                     "node {name} did not confirm the change: {reason}. Check `bulkhead disk list {name}` before you \
                      retry"
                 )))

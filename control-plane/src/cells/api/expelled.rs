@@ -3,15 +3,15 @@
 //! A node is expelled if its cell was recovered without it. It may hold acknowledged writes that the recovered cell
 //! lacks, and these are "unsaved" until they have been copied off the node.
 
-use crate::{context::Context, directory::read, http::error::Failure};
+use crate::{context::Context, directory::read, http::error::HttpError};
 use bulkhead_model::{CellId, NodeId};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Fails if replacing `node` could lose unsaved writes. `is_lost` means that the operator accepts losing the data of
 /// unreachable nodes.
-pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), Failure> {
-    let view = cx.directory.view().await?;
-    if read::expelled_writes(&view, id, node)?.is_none() {
+pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool) -> Result<(), HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    if read::expelled_write_recovery(&view, id, node)?.is_none() {
         return Ok(());
     }
     let unsaved_nodes = nodes_with_unsaved_writes(&view, id)?;
@@ -24,7 +24,7 @@ pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool)
 
     for other in unsaved_nodes {
         if advice_for_saving(cx, id, other, is_lost).await?.is_some() {
-            return Err(Failure::conflict(format!(
+            return Err(HttpError::conflict(format!(
                 "node {id}-{node} may have chunks of the unsaved writes of the expelled node {id}-{other}. Save or \
                  give up those writes first; see `bulkhead health`"
             )));
@@ -35,8 +35,8 @@ pub async fn check_saved(cx: &Context, id: &CellId, node: NodeId, is_lost: bool)
 }
 
 /// Checks that removing the whole cell deletes no unsaved writes.
-pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), Failure> {
-    let unsaved_nodes = nodes_with_unsaved_writes(&cx.directory.view().await?, id)?;
+pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), HttpError> {
+    let unsaved_nodes = nodes_with_unsaved_writes(&cx.directory.linearizable_view().await?, id)?;
     for node in unsaved_nodes {
         if let Some(advice) = advice_for_saving(cx, id, node, false).await? {
             return Err(unsaved_writes_error(id, node, advice));
@@ -45,7 +45,7 @@ pub async fn check_all_saved(cx: &Context, id: &CellId) -> Result<(), Failure> {
     Ok(())
 }
 
-fn nodes_with_unsaved_writes(view: &dyn Reader, id: &CellId) -> Result<Vec<NodeId>, StoreError> {
+fn nodes_with_unsaved_writes(view: &dyn StateReader, id: &CellId) -> Result<Vec<NodeId>, StoreError> {
     let mut unsaved_nodes = Vec::new();
     for member in read::cell(view, id)?.into_iter().flat_map(|cell| cell.nodes) {
         if read::has_unsaved_writes(view, id, member.node)? {
@@ -55,8 +55,8 @@ fn nodes_with_unsaved_writes(view: &dyn Reader, id: &CellId) -> Result<Vec<NodeI
     Ok(unsaved_nodes)
 }
 
-fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> Failure {
-    Failure::conflict(format!(
+fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> HttpError {
+    HttpError::conflict(format!(
         "node {id}-{node} was expelled by a recovery, and may have writes that have not been saved. {advice}. To give \
          them up, replace the node with --lost while it is stopped"
     ))
@@ -69,9 +69,9 @@ async fn advice_for_saving(
     id: &CellId,
     node: NodeId,
     is_lost: bool,
-) -> Result<Option<&'static str>, Failure> {
-    Ok(match cx.cells.status(id, cx.cells.address_of(id, node)?).await {
-        Ok(status) if status.applied == 0 => None,
+) -> Result<Option<&'static str>, HttpError> {
+    Ok(match cx.cell_admin.node_status(id, cx.cell_admin.address_of(id, node)?).await {
+        Ok(status) if status.applied_index == 0 => None,
         Ok(_) => Some("Wait until `bulkhead health` reports that they are saved"),
         Err(_) if is_lost => None,
         Err(_) => Some("Start the node to save them"),

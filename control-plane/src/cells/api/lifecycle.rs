@@ -4,19 +4,19 @@ use crate::{
     cell_client::CellError,
     context::Context,
     http::{
-        error::{Failure, Reply},
-        extract::Id,
+        error::{ApiResult, HttpError},
+        extract::PathId,
     },
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{CellId, api::cell::CellLifecycle};
 use http::StatusCode;
 
-pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLifecycle> {
+pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLifecycle> {
     super::read_cell_record(&cx, &id).await?;
-    match cx.cells.lifecycle(&id).await {
+    match cx.cell_admin.lifecycle(&id).await {
         Ok(report) => Ok(Json(report)),
-        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Err(Failure::conflict(format!(
+        Err(CellError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Err(HttpError::conflict(format!(
             "cell {id} runs a build that does not support lifecycle rules; upgrade the cell first"
         ))),
         Err(error) => Err(error.into()),
@@ -26,22 +26,22 @@ pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
     use bulkhead_model::api::cell::BucketLifecycle;
     use http::Method;
 
     #[tokio::test]
     async fn lifecycle_report_is_forwarded_and_unknown_cell_is_not_found() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let account = "123456789012".parse().expect("twelve digits");
         let bucket =
             BucketLifecycle { bucket: "b".into(), account, started_at: None, finished_at: None, rules: Vec::new() };
         let lifecycle = CellLifecycle { pass: None, buckets: vec![bucket], omitted_buckets: 3 };
-        world.cell.lock().lifecycle = lifecycle.clone();
+        world.fake_cell.lock().lifecycle = lifecycle.clone();
 
-        let (status, body) = world.call(Method::GET, "/v1/cells/c1/lifecycle", None).await;
+        let (status, body) = world.call_api(Method::GET, "/v1/cells/c1/lifecycle", None).await;
         assert_eq!(status, StatusCode::OK, "{body}");
         assert_eq!(serde_json::from_value::<CellLifecycle>(body).expect("a report"), lifecycle);
-        assert_eq!(world.call(Method::GET, "/v1/cells/c9/lifecycle", None).await.0, StatusCode::NOT_FOUND);
+        assert_eq!(world.call_api(Method::GET, "/v1/cells/c9/lifecycle", None).await.0, StatusCode::NOT_FOUND);
     }
 }

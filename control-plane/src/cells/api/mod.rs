@@ -18,12 +18,12 @@ use crate::{
         rules::cell,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody, PathId},
         routes::Routes,
     },
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
-    operations::{self, api::Accepted},
+    operations::{self, api::AcceptedResponse},
     placement::plan::{
         cells::{down_reason, rejection_reason, to_api_certificate},
         headroom,
@@ -69,20 +69,23 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REPLACE_LOST_NODE, replace_lost)
 }
 
-pub async fn stamp(State(cx): State<Context>, Body(request): Body<StampCell>) -> Result<Accepted, Failure> {
-    cell::check_name(&request.name).map_err(Failure::invalid)?;
+pub async fn stamp(
+    State(cx): State<Context>,
+    JsonBody(request): JsonBody<StampCell>,
+) -> Result<AcceptedResponse, HttpError> {
+    cell::check_name(&request.name).map_err(HttpError::bad_request)?;
     cx.require_directory_not_on_hold().await?;
     let region = resolve_region(&cx, &request.name, request.region).await?;
     if region.is_empty() || region.len() > LABEL_CHARS_MAX || !region.bytes().all(|b| b.is_ascii_graphic()) {
         let message =
             format!("a region name must have 1 to {LABEL_CHARS_MAX} visible ASCII characters, such as eu-west");
-        return Err(Failure::invalid(message));
+        return Err(HttpError::bad_request(message));
     }
 
     let blueprint =
         resolve_blueprint(&cx, &request.name, &request.blueprint, request.blueprint_text.as_deref()).await?;
-    if !cx.certifier.waives(&blueprint.name) && !blueprint.is_certifiable() {
-        return Err(Failure::invalid(format!(
+    if !cx.certifier.is_waived_for(&blueprint.name) && !blueprint.is_certifiable() {
+        return Err(HttpError::bad_request(format!(
             "blueprint {} declares no rates or objectives, so its cells cannot be certified; add [capacity] and [slo] \
              as in blueprints/dev.toml",
             blueprint.name
@@ -98,71 +101,72 @@ pub async fn stamp(State(cx): State<Context>, Body(request): Body<StampCell>) ->
     };
 
     let outcome = cx.directory.propose(command).await?;
-    operations::api::accepted(&cx, outcome).await
+    operations::api::accepted_response(&cx, outcome).await
 }
 
 /// Returns the region for a cell. An existing cell keeps its region.
-async fn resolve_region(cx: &Context, cell: &CellId, requested: Option<String>) -> Result<String, Failure> {
-    let existing = read::cell(&cx.directory.view().await?, cell)?.map(|existing| existing.region);
+async fn resolve_region(cx: &Context, cell: &CellId, requested: Option<String>) -> Result<String, HttpError> {
+    let existing = read::cell(&cx.directory.linearizable_view().await?, cell)?.map(|existing| existing.region);
     // A cell that was created in directory format 1 has no region.
     let existing = existing.filter(|region| !region.is_empty());
     match (existing, requested) {
-        (Some(existing), Some(requested)) if existing != requested => Err(Failure::conflict(format!(
+        (Some(existing), Some(requested)) if existing != requested => Err(HttpError::conflict(format!(
             "cell {cell} is in {existing} and cannot move to {requested}; choose another name, or specify region \
              {existing}"
         ))),
         (Some(existing), _) => Ok(existing),
         (None, Some(requested)) => Ok(requested),
-        (None, None) => Ok(cx.provisioner.region().to_owned()),
+        (None, None) => Ok(cx.provisioner.default_region().to_owned()),
     }
 }
 
 /// Retries stamping a failed cell.
-pub async fn resume(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
+pub async fn resume(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
     let outcome = cx.directory.propose(Command::ResumeCell { cell }).await?;
-    operations::api::accepted(&cx, outcome).await
+    operations::api::accepted_response(&cx, outcome).await
 }
 
 /// Removes a cell that never had an account. Its name may be used again.
-pub async fn teardown(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
+pub async fn teardown(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
     dismantle(&cx, cell, true).await
 }
 
 /// Removes a drained cell. Its name cannot be reused.
-pub async fn retire(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
+pub async fn retire(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
     dismantle(&cx, cell, false).await
 }
 
-async fn dismantle(cx: &Context, cell: CellId, delete_record: bool) -> Result<Accepted, Failure> {
+async fn dismantle(cx: &Context, cell: CellId, delete_record: bool) -> Result<AcceptedResponse, HttpError> {
     cx.require_directory_not_on_hold().await?;
     expelled::check_all_saved(cx, &cell).await?;
-    let outcome = cx.directory.propose(Command::DismantleCell { cell, forget: delete_record }).await?;
-    operations::api::accepted(cx, outcome).await
+    let outcome = cx.directory.propose(Command::DismantleCell { cell, delete_record }).await?;
+    operations::api::accepted_response(cx, outcome).await
 }
 
-pub async fn close(State(cx): State<Context>, Id(cell): Id<CellId>) -> Reply<Cell> {
+pub async fn close(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> ApiResult<Cell> {
     transition_cell(cx, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
 }
 
 /// Opens a cell to new accounts. A cell that is full or has no valid certificate closes again immediately.
-pub async fn open(State(cx): State<Context>, Id(cell): Id<CellId>) -> Reply<Cell> {
+pub async fn open(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> ApiResult<Cell> {
     transition_cell(cx, cell, CellState::Active, "opened by an operator").await
 }
 
-pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str) -> Reply<Cell> {
+pub async fn transition_cell(cx: Context, id: CellId, to: CellState, note: &str) -> ApiResult<Cell> {
     let record = read_cell_record(&cx, &id).await?;
-    let command = Command::AdvanceCell { cell: id.clone(), expected_since: record.since, to, note: note.into() };
+    let command =
+        Command::AdvanceCell { cell: id.clone(), expected_since: record.state_entered_at, to, note: note.into() };
     cx.directory.propose(command).await?;
-    cx.wake.notify_waiters();
-    show(State(cx), Id(id)).await
+    cx.controller_wakeup.notify_waiters();
+    show(State(cx), PathId(id)).await
 }
 
 /// Returns the signed certificate document, byte for byte.
-pub async fn certificate(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Response, Failure> {
+pub async fn certificate(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Result<Response, HttpError> {
     read_cell_record(&cx, &id).await?;
-    let certificate = read::certificate(&cx.directory.view().await?, &id)?;
+    let certificate = read::certificate(&cx.directory.linearizable_view().await?, &id)?;
     let certificate = certificate.ok_or_else(|| {
-        Failure::not_found(format!(
+        HttpError::not_found(format!(
             "cell {id} has no certificate; one is issued during stamping, or you can add one with `bulkhead cell \
              certify {id} --certificate FILE`"
         ))
@@ -172,66 +176,76 @@ pub async fn certificate(State(cx): State<Context>, Id(id): Id<CellId>) -> Resul
 }
 
 /// Stores a certificate from another run of the load test, if the certifier accepts it.
-pub async fn put_certificate(State(cx): State<Context>, Id(id): Id<CellId>, document: Bytes) -> Reply<Cell> {
+pub async fn put_certificate(
+    State(cx): State<Context>,
+    PathId(id): PathId<CellId>,
+    document: Bytes,
+) -> ApiResult<Cell> {
     if document.len() > CERTIFICATE_BYTES_MAX {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "the certificate is too large: {}, but the limit is {}",
-            text::bytes(document.len() as u64),
-            text::bytes(CERTIFICATE_BYTES_MAX as u64)
+            text::format_bytes(document.len() as u64),
+            text::format_bytes(CERTIFICATE_BYTES_MAX as u64)
         )));
     }
 
     let record = read_cell_record(&cx, &id).await?;
     if cell::is_being_stamped(&record.state) {
-        let state = cell::name(&record.state);
-        return Err(Failure::conflict(format!(
+        let state = cell::state_name(&record.state);
+        return Err(HttpError::conflict(format!(
             "cell {id} is {state}; it will be certified and opened automatically as part of stamping"
         )));
     }
 
-    let blueprint = cx.provisioner.blueprint(&id, &record).map_err(Failure::failed)?;
+    let blueprint = cx.provisioner.blueprint(&id, &record).map_err(HttpError::failed)?;
     let build = query_build(&cx, &id, &record).await?;
-    drop(cx.directory.view().await?);
+    drop(cx.directory.linearizable_view().await?);
 
     let evaluation = cx.certifier.evaluate(&cx.directory, &id, &record, &blueprint.certification, &document, &build)?;
-    let certificate_summary = evaluation.map_err(|error| Failure::rejected(error.to_string()))?.certificate_summary;
-    let document = String::from_utf8(document.to_vec()).map_err(Failure::invalid)?;
+    let certificate_summary =
+        evaluation.map_err(|error| HttpError::unprocessable(error.to_string()))?.certificate_summary;
+    let document = String::from_utf8(document.to_vec()).map_err(HttpError::bad_request)?;
     cx.directory.propose(Command::CertifyCell { cell: id.clone(), certificate_summary, document }).await?;
-    show(State(cx), Id(id)).await
+    show(State(cx), PathId(id)).await
 }
 
 /// Queries the nodes of a cell and returns the build that all of them run.
-async fn query_build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
+async fn query_build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, HttpError> {
     let requested_at = cx.env.clock.now();
-    cx.watch.observe(&cx.cells, id, record).await;
+    cx.cell_monitor.observe(&cx.cell_admin, id, record).await;
     match cx
-        .watch
-        .latest(id)
+        .cell_monitor
+        .recent_observation(id)
         .filter(|observation| observation.observed_at >= requested_at && observation.all_responded)
         .map(|observation| observation.build)
     {
         Some(Ok(build)) => Ok(build),
-        Some(Err(builds)) => Err(Failure::conflict(format!("the nodes of cell {id} run different builds: {builds}"))),
-        None => Err(Failure::unavailable(format!(
+        Some(Err(builds)) => Err(HttpError::conflict(format!("the nodes of cell {id} run different builds: {builds}"))),
+        None => Err(HttpError::unavailable(format!(
             "some nodes of cell {id} did not report their build; check that all nodes are running"
         ))),
     }
 }
 
-pub async fn read_cell_record(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
-    let record = read::cell(&cx.directory.view().await?, id)?;
+pub async fn read_cell_record(cx: &Context, id: &CellId) -> Result<record::Cell, HttpError> {
+    let record = read::cell(&cx.directory.linearizable_view().await?, id)?;
     Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
 /// Returns the blueprint for a new cell. If other cells already use a blueprint called `name`, that one is returned.
 /// Otherwise the submitted `text` is used, or else the blueprint file of that name.
-async fn resolve_blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
+async fn resolve_blueprint(
+    cx: &Context,
+    cell: &CellId,
+    name: &str,
+    text: Option<&str>,
+) -> Result<Blueprint, HttpError> {
     // Parse the name as a DNS label, so that it cannot be used for path traversal when the file is loaded.
     let label: CellId = name
         .parse()
-        .map_err(|_| Failure::invalid(format!("invalid blueprint name {name:?}; use a name such as dev")))?;
-    let view = cx.directory.view().await?;
-    let existing = cx.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
+        .map_err(|_| HttpError::bad_request(format!("invalid blueprint name {name:?}; use a name such as dev")))?;
+    let view = cx.directory.linearizable_view().await?;
+    let existing = cx.provisioner.blueprints.find_in_use(name, &view, &read::cells(&view)?);
 
     // When a failed cell is stamped again, reuse its stored blueprint. There may be no file, because the blueprint may
     // have been submitted as text.
@@ -246,16 +260,16 @@ async fn resolve_blueprint(cx: &Context, cell: &CellId, name: &str, text: Option
         .map(|stored| stored.text);
 
     drop(view);
-    let submitted = text.or(stored.as_deref()).map(Blueprint::parse).transpose().map_err(Failure::invalid)?;
-    match (existing.map_err(Failure::conflict)?, submitted) {
+    let submitted = text.or(stored.as_deref()).map(Blueprint::parse).transpose().map_err(HttpError::bad_request)?;
+    match (existing.map_err(HttpError::conflict)?, submitted) {
         (Some(existing), Some(submitted)) if text.is_some() && existing != submitted => {
-            return Err(Failure::conflict(format!(
+            return Err(HttpError::conflict(format!(
                 "existing cells use a different blueprint named {name}; give the changed blueprint a new name"
             )));
         }
         (Some(existing), _) => return Ok(existing),
         (None, Some(submitted)) if submitted.name != name => {
-            return Err(Failure::invalid(format!("the blueprint is named {}, not {name}", submitted.name)));
+            return Err(HttpError::bad_request(format!("the blueprint is named {}, not {name}", submitted.name)));
         }
         (None, Some(submitted)) => {
             check_new_blueprint(cx, &submitted).await?;
@@ -267,8 +281,8 @@ async fn resolve_blueprint(cx: &Context, cell: &CellId, name: &str, text: Option
 
     let from_file = cx.provisioner.blueprints.load_current(label.as_str());
     let from_file = from_file.map_err(|error| match error {
-        ProvisionError::NoBlueprint { .. } => Failure::not_found(error),
-        other => Failure::invalid(other),
+        ProvisionError::NoBlueprint { .. } => HttpError::not_found(error),
+        other => HttpError::bad_request(other),
     })?;
 
     check_new_blueprint(cx, &from_file).await?;
@@ -276,10 +290,10 @@ async fn resolve_blueprint(cx: &Context, cell: &CellId, name: &str, text: Option
 }
 
 /// Checks a blueprint that no cell uses yet.
-async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), Failure> {
-    blueprint.check_feasible().map_err(Failure::invalid)?;
+async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), HttpError> {
+    blueprint.check_feasible().map_err(HttpError::bad_request)?;
     if blueprint.requires_directory_format_12() && !cx.directory.supports_format(crate::directory::format::V12).await {
-        return Err(Failure::unavailable(format!(
+        return Err(HttpError::unavailable(format!(
             "blueprint {} uses keys that older builds cannot read; finish upgrading the control plane first",
             blueprint.name
         )));
@@ -291,8 +305,8 @@ async fn check_new_blueprint(cx: &Context, blueprint: &Blueprint) -> Result<(), 
 pub async fn replace(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
-) -> Result<(StatusCode, Json<Cell>), Failure> {
-    let id: CellId = extract::id(&cell)?;
+) -> Result<(StatusCode, Json<Cell>), HttpError> {
+    let id: CellId = extract::parse_id(&cell)?;
     let node = NodeId(node);
     expelled::check_saved(&cx, &id, node, false).await?;
     match cx.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
@@ -303,25 +317,29 @@ pub async fn replace(
         }
         result => result?,
     };
-    cx.wake.notify_waiters();
-    Ok((StatusCode::ACCEPTED, show(State(cx), Id(id)).await?))
+    cx.controller_wakeup.notify_waiters();
+    Ok((StatusCode::ACCEPTED, show(State(cx), PathId(id)).await?))
 }
 
 /// Starts the replacement of a node whose data is lost, even if it may have held the last copy of a chunk.
 pub async fn replace_lost(
     State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
-) -> Result<(StatusCode, Json<Cell>), Failure> {
-    let id: CellId = extract::id(&cell)?;
+) -> Result<(StatusCode, Json<Cell>), HttpError> {
+    let id: CellId = extract::parse_id(&cell)?;
     let node = NodeId(node);
     let record = read_cell_record(&cx, &id).await?;
     let fetch_intact_status = async |node| {
         let cell_node = record.nodes.iter().find(|cell_node| cell_node.node == node)?;
-        cx.cells.status(&id, cell_node.admin).await.ok().filter(|status| status.node == node && !status.wiped)
+        cx.cell_admin
+            .node_status(&id, cell_node.admin)
+            .await
+            .ok()
+            .filter(|status| status.node == node && !status.is_wiped)
     };
 
     if fetch_intact_status(node).await.is_some() {
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "node {id}-{node} is not lost: it is running and has its data. Replace it without --lost"
         )));
     }
@@ -339,7 +357,7 @@ pub async fn replace_lost(
         });
 
         if !are_voters_unchanged {
-            return Err(Failure::conflict(format!(
+            return Err(HttpError::conflict(format!(
                 "node {id}-{} is leaving the cell, and this step cannot be interrupted. Wait for it to finish. If that \
                  node has also lost its data, replace it with --lost first",
                 other.old
@@ -348,59 +366,59 @@ pub async fn replace_lost(
     }
 
     cx.directory.propose(DisasterCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
-    cx.wake.notify_waiters();
-    Ok((StatusCode::ACCEPTED, show(State(cx), Id(id)).await?))
+    cx.controller_wakeup.notify_waiters();
+    Ok((StatusCode::ACCEPTED, show(State(cx), PathId(id)).await?))
 }
 
 /// Fails if the new node of a replacement still responds, because the cell may need it for its majority.
-async fn check_node_is_down(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure> {
+async fn check_node_is_down(cx: &Context, id: &CellId, node: NodeId) -> Result<(), HttpError> {
     let Some(cell) = cx.directory.local_cell(id)? else { return Ok(()) };
-    let planned = cell.replacement.as_ref().and_then(|replacement| replacement.planned.as_ref());
+    let planned = cell.replacement.as_ref().and_then(|replacement| replacement.planned_node.as_ref());
     let Some(cell_node) = cell.nodes.iter().chain(planned).find(|cell_node| cell_node.node == node) else {
         return Ok(());
     };
-    if cx.cells.status(id, cell_node.admin).await.is_err() {
+    if cx.cell_admin.node_status(id, cell_node.admin).await.is_err() {
         return Ok(());
     }
 
-    Err(Failure::conflict(format!(
+    Err(HttpError::conflict(format!(
         "node {id}-{node} is running and is replacing another node. Wait for it to finish (see `bulkhead cell show \
          {id}`), or stop the node first to abandon it"
     )))
 }
 
-pub async fn list(State(cx): State<Context>) -> Reply<Vec<Cell>> {
-    let cells = read::cells(&cx.directory.view().await?)?;
+pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<Cell>> {
+    let cells = read::cells(&cx.directory.linearizable_view().await?)?;
     Ok(Json(cells.into_iter().map(|(id, record)| to_api_cell(&cx, id, record)).collect()))
 }
 
-pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
+pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Cell> {
     let record = read_cell_record(&cx, &id).await?;
     Ok(Json(to_api_cell(&cx, id, record)))
 }
 
 /// Returns the chunk storage reports of all nodes of a cell.
-pub async fn storage(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellStorage> {
+pub async fn storage(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellStorage> {
     let record = read_cell_record(&cx, &id).await?;
     let is_in_service = matches!(record.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
-    let responses = match cx.cells.storage(&id, &record.nodes).await {
+    let responses = match cx.cell_admin.storage_reports(&id, &record.nodes).await {
         // A cell that is not provisioned yet, or was removed, has no admin token. Report no nodes instead of an error.
-        Err(CellError::Token(_)) if !is_in_service => Vec::new(),
+        Err(CellError::AdminToken(_)) if !is_in_service => Vec::new(),
         responses => responses?,
     };
     Ok(Json(CellStorage { nodes: compare_disk_latencies(responses) }))
 }
 
 /// Returns the load reports of all nodes of a cell.
-pub async fn load(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLoad> {
+pub async fn load(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<CellLoad> {
     let record = read_cell_record(&cx, &id).await?;
-    Ok(Json(cx.cells.load(&id, &record.nodes).await?))
+    Ok(Json(cx.cell_admin.load_report(&id, &record.nodes).await?))
 }
 
 /// Returns the background jobs of all nodes of a cell.
-pub async fn jobs(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<CellNodeJobs>> {
+pub async fn jobs(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<CellNodeJobs>> {
     let record = read_cell_record(&cx, &id).await?;
-    Ok(Json(cx.cells.jobs(&id, &record.nodes).await?))
+    Ok(Json(cx.cell_admin.jobs(&id, &record.nodes).await?))
 }
 
 fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
@@ -408,39 +426,43 @@ fn to_api_cell(cx: &Context, id: CellId, record: record::Cell) -> Cell {
     let closed_reason = rejection_reason(cx, &id, &record);
     let reason_if_down = down_reason(cx, &id, &record);
     Cell {
-        roles: cx.watch.roles(&id),
+        roles: cx.cell_monitor.member_roles(&id),
         cell: id,
         down_reason: reason_if_down,
         certificate: to_api_certificate(&record.certificate),
         closed_reason,
         capacity,
-        region: record.region(cx.provisioner.region()).into(),
-        operation: record.operation,
+        region: record.region_or(cx.provisioner.default_region()).into(),
+        operation: record.last_operation_id,
         blueprint: record.blueprint,
         blueprint_hash: record.blueprint_hash,
         state: record.state,
         nodes: record.nodes,
         replacement: record.replacement,
-        accounts: record.accounts,
+        accounts: record.account_count,
         created_at: record.created,
-        since: record.since,
+        since: record.state_entered_at,
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
     use http::{Method, StatusCode};
     use serde_json::json;
 
     #[tokio::test]
     async fn cell_without_nodes_or_admin_token_has_empty_reports() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let stamp = json!({ "name": "c9", "blueprint": "dev" });
-        assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::ACCEPTED);
+        assert_eq!(world.call_api(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::ACCEPTED);
         for path in ["/v1/cells/c9/storage", "/v1/cells/c9/load"] {
-            assert_eq!(world.call(Method::GET, path, None).await, (StatusCode::OK, json!({ "nodes": [] })), "{path}");
+            assert_eq!(
+                world.call_api(Method::GET, path, None).await,
+                (StatusCode::OK, json!({ "nodes": [] })),
+                "{path}"
+            );
         }
     }
 }

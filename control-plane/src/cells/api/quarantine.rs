@@ -5,8 +5,8 @@ use crate::{
     cell_client::CellError,
     context::Context,
     http::{
-        error::{Failure, Reply},
-        extract::{self, Id},
+        error::{ApiResult, HttpError},
+        extract::{self, PathId},
     },
 };
 use axum::{
@@ -17,23 +17,23 @@ use bulkhead_api::NodeQuarantine;
 use bulkhead_model::CellId;
 use http::StatusCode;
 
-pub async fn list(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<NodeQuarantine>> {
+pub async fn list(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Vec<NodeQuarantine>> {
     let nodes = super::read_cell_record(&cx, &id).await?.nodes;
-    Ok(Json(cx.cells.quarantine(&id, &nodes).await?))
+    Ok(Json(cx.cell_admin.quarantine(&id, &nodes).await?))
 }
 
 /// Lifts a quarantine on every node, because a shape may be quarantined on only one of them.
 pub async fn lift(
     State(cx): State<Context>,
     Path((cell, shape)): Path<(String, String)>,
-) -> Result<StatusCode, Failure> {
-    let id: CellId = extract::id(&cell)?;
+) -> Result<StatusCode, HttpError> {
+    let id: CellId = extract::parse_id(&cell)?;
     if shape.len() != 16 || !shape.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(Failure::invalid(format!("{shape:?} is not a request shape; expected 16 hex digits")));
+        return Err(HttpError::bad_request(format!("{shape:?} is not a request shape; expected 16 hex digits")));
     }
 
     let nodes = super::read_cell_record(&cx, &id).await?.nodes;
-    let requests = nodes.iter().map(|node| cx.cells.lift_quarantine(&id, node.admin, &shape));
+    let requests = nodes.iter().map(|node| cx.cell_admin.lift_quarantine(&id, node.admin, &shape));
     let results = futures::future::join_all(requests).await;
     if results.iter().any(Result::is_ok) {
         return Ok(StatusCode::NO_CONTENT);
@@ -43,17 +43,17 @@ pub async fn lift(
 
 /// Returns `not_found` only if every node reports that the shape is not quarantined. A node that is unreachable may
 /// still reject the shape, and a node that did not confirm may have lifted the quarantine.
-fn lift_failure(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
+fn lift_failure(cell: &CellId, shape: &str, errors: Vec<CellError>) -> HttpError {
     let is_not_quarantined = |error: &CellError| match error {
         CellError::Rejected { status, .. } => *status == StatusCode::NOT_FOUND,
         CellError::Unreachable { .. }
-        | CellError::Untrusted { .. }
-        | CellError::Unknown { .. }
+        | CellError::TlsRejected { .. }
+        | CellError::OutcomeUnknown { .. }
         | CellError::Directory(_)
-        | CellError::Token(_) => false,
+        | CellError::AdminToken(_) => false,
     };
 
-    let is_indeterminate = errors.iter().any(|error| matches!(error, CellError::Unknown { .. }));
+    let is_indeterminate = errors.iter().any(|error| matches!(error, CellError::OutcomeUnknown { .. }));
     let is_absent_everywhere = errors.iter().all(is_not_quarantined);
     let mut reasons: Vec<String> =
         errors.iter().filter(|error| !is_not_quarantined(error)).map(ToString::to_string).collect();
@@ -61,11 +61,11 @@ fn lift_failure(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
 
     let reason = reasons.join("; ");
     match (is_indeterminate, is_absent_everywhere) {
-        (true, _) => Failure::outcome_unknown(format!(
+        (true, _) => HttpError::outcome_unknown(format!(
             "it is unknown whether cell {cell} lifted the quarantine of {shape}: {reason}"
         )),
-        (false, true) => Failure::not_found(format!("{shape} is not quarantined on any node of cell {cell}")),
-        (false, false) => Failure::unavailable(format!(
+        (false, true) => HttpError::not_found(format!("{shape} is not quarantined on any node of cell {cell}")),
+        (false, false) => HttpError::unavailable(format!(
             "could not check the quarantine of {shape} on every node of cell {cell}: {reason}"
         )),
     }
@@ -87,7 +87,8 @@ mod tests {
         };
 
         let unreachable = || CellError::Unreachable { cell: cell.clone(), reason: "no answer".into() };
-        let unconfirmed = || CellError::Unknown { cell: cell.clone(), reason: "no answer".into(), no_response: true };
+        let unconfirmed =
+            || CellError::OutcomeUnknown { cell: cell.clone(), reason: "no answer".into(), no_response: true };
         let failure = lift_failure(&cell, "00c0ffee00c0ffee", vec![absent(), absent(), absent()]);
         assert_eq!(failure.message(), "00c0ffee00c0ffee is not quarantined on any node of cell c1");
 

@@ -3,7 +3,7 @@
 use crate::{
     context::Context,
     directory::read,
-    http::{error::Failure, extract::Id},
+    http::{error::HttpError, extract::PathId},
 };
 use axum::{
     extract::State,
@@ -12,15 +12,15 @@ use axum::{
 use bulkhead_model::CellId;
 use http::header;
 
-pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Response, Failure> {
+pub async fn show(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Result<Response, HttpError> {
     super::read_cell_record(&cx, &id).await?;
-    let certificate = read::certificate(&cx.directory.view().await?, &id)?;
-    let certificate = certificate.ok_or_else(|| Failure::not_found(format!("cell {id} has no certificate")))?;
+    let certificate = read::certificate(&cx.directory.linearizable_view().await?, &id)?;
+    let certificate = certificate.ok_or_else(|| HttpError::not_found(format!("cell {id} has no certificate")))?;
 
     // Only the control-plane node that ran the load test has the measurements. Return `unavailable`, so that the client
     // tries the other nodes.
     let trace = cx.provisioner.certifications.trace(&id, &certificate.document)?.ok_or_else(|| {
-        Failure::unavailable(format!("the measurements of cell {id} are kept only on the machine that certified it"))
+        HttpError::unavailable(format!("the measurements of cell {id} are kept only on the machine that certified it"))
     })?;
     Ok(([(header::CONTENT_TYPE, "application/json")], trace).into_response())
 }

@@ -6,7 +6,7 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         read,
         record::{Cell, CertificateStatus, CertificateSummary},
@@ -16,7 +16,7 @@ use crate::{
     rollouts,
 };
 use bulkhead_api::{CellState, OperationKind, OperationState};
-use bulkhead_model::{CellId, Timestamp, api::control_plane::Stats, routing::Change};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
 /// Records a cell to be stamped. If the cell already exists, returns its operation, or retries stamping if that failed.
@@ -26,8 +26,8 @@ pub fn request(
     blueprint: String,
     blueprint_hash: String,
     region: String,
-    capacity: Stats,
-) -> Decision {
+    capacity: ResourceAmounts,
+) -> ApplyResult {
     if let Some(existing) = read::cell(set.view, &id)? {
         if existing.blueprint_hash != blueprint_hash || existing.region != region {
             let blueprint = existing.blueprint;
@@ -35,17 +35,17 @@ pub fn request(
             return Err(Rejection::CellExists { cell: id, blueprint, blueprint_hash }.into());
         }
 
-        return match (&existing.state, existing.operation) {
+        return match (&existing.state, existing.last_operation_id) {
             (CellState::Failed { .. }, _) => resume(set, id),
             (CellState::Dismantling { .. } | CellState::Retired | CellState::Lost, _) | (_, None) => {
                 reject_wrong_state(id, &existing, "new, or being stamped")
             }
-            (_, Some(operation)) => Ok(CommandResult::Operation { operation }),
+            (_, Some(operation)) => Ok(CommandResult::OperationStarted { operation }),
         };
     }
 
-    if set.meta.cells >= CELLS_MAX {
-        return Err(Rejection::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
+    if set.meta.cell_count >= CELLS_MAX {
+        return Err(Rejection::TooManyCells { cells: set.meta.cell_count, max: CELLS_MAX }.into());
     }
 
     let description = format!("requested: blueprint {blueprint}, region {region}");
@@ -53,25 +53,25 @@ pub fn request(
     let record = Cell {
         region,
         declared_capacity: capacity,
-        operation: Some(operation),
-        ..Cell::new(blueprint, blueprint_hash, CellState::Requested, capacity.accounts, set.time())
+        last_operation_id: Some(operation),
+        ..Cell::new(blueprint, blueprint_hash, CellState::Requested, capacity.accounts, set.command_time())
     };
 
     set.put_cell(&id, &record)?;
-    set.meta.cells += 1;
-    Ok(CommandResult::Operation { operation })
+    set.meta.cell_count += 1;
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Retries stamping a failed cell.
-pub fn resume(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+pub fn resume(set: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
     let mut record = set.require_cell(&id)?;
     if !matches!(record.state, CellState::Failed { .. }) {
         return reject_wrong_state(id, &record, "failed");
     }
     let operation = set.start_operation(OperationKind::StampCell, id.to_string(), "resumed")?;
-    record.operation = Some(operation);
+    record.last_operation_id = Some(operation);
     enter_state(set, &id, record, CellState::Provisioning)?;
-    Ok(CommandResult::Operation { operation })
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Moves a cell to another state. Idempotent.
@@ -81,26 +81,26 @@ pub fn advance(
     expected_since: Timestamp,
     to: CellState,
     note: String,
-) -> Decision {
+) -> ApplyResult {
     let record = set.require_cell(&id)?;
     if record.state == to {
         return Ok(CommandResult::Ok);
     }
-    if record.since != expected_since {
-        return Err(Rejection::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
+    if record.state_entered_at != expected_since {
+        return Err(Rejection::CellStateChanged { cell: id, state: cell::state_name(&record.state).into() }.into());
     }
 
     if !cell::is_valid_transition(&record.state, &to) {
-        let from = cell::name(&record.state).into();
-        let to = cell::name(&to).into();
-        return Err(Rejection::IllegalCellMove { cell: id, from, to }.into());
+        let from = cell::state_name(&record.state).into();
+        let to = cell::state_name(&to).into();
+        return Err(Rejection::InvalidCellTransition { cell: id, from, to }.into());
     }
 
-    if matches!(to, CellState::Draining | CellState::Dismantling { .. }) && record.accounts > 0 {
-        return Err(Rejection::CellHasAccounts { cell: id, accounts: record.accounts }.into());
+    if matches!(to, CellState::Draining | CellState::Dismantling { .. }) && record.account_count > 0 {
+        return Err(Rejection::CellHasAccounts { cell: id, accounts: record.account_count }.into());
     }
-    if let Some(reason) = record.invalid_certificate_reason(set.time()).filter(|_| to == CellState::Active) {
-        return Err(Rejection::CellUnvouched { cell: id, reason }.into());
+    if let Some(reason) = record.invalid_certificate_reason(set.command_time()).filter(|_| to == CellState::Active) {
+        return Err(Rejection::CellNotCertified { cell: id, reason }.into());
     }
 
     let state = match &to {
@@ -117,7 +117,7 @@ pub fn advance(
         | CellState::Lost => OperationState::Running,
     };
 
-    set.update_operation(record.operation, Some(note), state)?;
+    set.update_operation(record.last_operation_id, Some(note), state)?;
     enter_state(set, &id, record, to)?;
     Ok(CommandResult::Ok)
 }
@@ -128,7 +128,7 @@ pub fn certify(
     id: CellId,
     certificate_summary: CertificateSummary,
     document: String,
-) -> Decision {
+) -> ApplyResult {
     let mut record = set.require_cell(&id)?;
     if !cell::may_be_certified(&record.state) {
         return reject_wrong_state(id, &record, "certifying, active or closed");
@@ -138,8 +138,8 @@ pub fn certify(
     record.certificate = CertificateStatus::Certified(certificate_summary);
     // The node that proposed this command has verified the signature. Every replica repeats the checks that do not need
     // the signing key.
-    if let Some(reason) = record.invalid_certificate_reason(set.time()) {
-        return Err(Rejection::CellUnvouched { cell: id, reason }.into());
+    if let Some(reason) = record.invalid_certificate_reason(set.command_time()) {
+        return Err(Rejection::CellNotCertified { cell: id, reason }.into());
     }
 
     set.put_certificate(&id, document);
@@ -147,31 +147,31 @@ pub fn certify(
 }
 
 /// Opens a cell that needs no certificate.
-pub fn waive(set: &mut ChangeSet<'_>, id: CellId, expected_since: Timestamp) -> Decision {
+pub fn waive(set: &mut ChangeSet<'_>, id: CellId, expected_since: Timestamp) -> ApplyResult {
     let mut record = set.require_cell(&id)?;
-    if record.state != CellState::Certifying || record.since != expected_since {
-        return Err(Rejection::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
+    if record.state != CellState::Certifying || record.state_entered_at != expected_since {
+        return Err(Rejection::CellStateChanged { cell: id, state: cell::state_name(&record.state).into() }.into());
     }
     record.certificate = CertificateStatus::Waived;
     open(set, &id, record, "not certified: certification is disabled in the configuration".into())
 }
 
-fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Decision {
+fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> ApplyResult {
     if !cell::may_be_opened(&record.state) {
         set.put_cell(id, &record)?;
         return Ok(CommandResult::Ok);
     }
 
-    if record.state == CellState::Certifying && rollouts::apply::finish_trial(set, id, record.proof(id))? {
-        set.update_operation(record.operation, Some(note), OperationState::Running)?;
-        enter_state(set, id, record, CellState::Dismantling { forget: true })?;
+    if record.state == CellState::Certifying && rollouts::apply::finish_trial(set, id, record.build_proof(id))? {
+        set.update_operation(record.last_operation_id, Some(note), OperationState::Running)?;
+        enter_state(set, id, record, CellState::Dismantling { release_name: true })?;
         return Ok(CommandResult::Ok);
     }
 
     // Complete the operation only during stamping. If a closed cell is being reopened, its latest operation is
     // unrelated to this certificate.
     if record.state == CellState::Certifying {
-        set.update_operation(record.operation, Some(note), OperationState::Succeeded)?;
+        set.update_operation(record.last_operation_id, Some(note), OperationState::Succeeded)?;
     }
 
     enter_state(set, id, record, CellState::Active)?;
@@ -179,13 +179,13 @@ fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Dec
 }
 
 /// Starts removing a cell.
-pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> Decision {
+pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> ApplyResult {
     let mut record = set.require_cell(&id)?;
-    if let (CellState::Dismantling { .. }, Some(operation)) = (&record.state, record.operation) {
-        return Ok(CommandResult::Operation { operation });
+    if let (CellState::Dismantling { .. }, Some(operation)) = (&record.state, record.last_operation_id) {
+        return Ok(CommandResult::OperationStarted { operation });
     }
-    if record.accounts > 0 {
-        return Err(Rejection::CellHasAccounts { cell: id, accounts: record.accounts }.into());
+    if record.account_count > 0 {
+        return Err(Rejection::CellHasAccounts { cell: id, accounts: record.account_count }.into());
     }
 
     if !cell::may_be_dismantled(&record.state, delete_record) {
@@ -195,26 +195,26 @@ pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, delete_record: bool) -> De
 
     // Removal fails any operation that is still running on the cell.
     let reason = "the cell is being removed".to_owned();
-    set.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+    set.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
 
     let operation = set.start_operation(OperationKind::DismantleCell, id.to_string(), "removing processes and data")?;
-    record.operation = Some(operation);
+    record.last_operation_id = Some(operation);
     record.replacement = None;
-    enter_state(set, &id, record, CellState::Dismantling { forget: delete_record })?;
-    Ok(CommandResult::Operation { operation })
+    enter_state(set, &id, record, CellState::Dismantling { release_name: delete_record })?;
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Deletes the record of a cell whose processes and data were removed. Idempotent.
-pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
     let Some(record) = read::cell(set.view, &id)? else { return Ok(CommandResult::Ok) };
-    if record.state != (CellState::Dismantling { forget: true }) {
+    if record.state != (CellState::Dismantling { release_name: true }) {
         return reject_wrong_state(id, &record, "dismantling");
     }
 
     let final_step = Some("removed the cell".to_owned());
-    set.update_operation(record.operation, final_step, OperationState::Succeeded)?;
+    set.update_operation(record.last_operation_id, final_step, OperationState::Succeeded)?;
     set.delete_cell(&id)?;
-    set.meta.cells = set.meta.cells.saturating_sub(1);
+    set.meta.cell_count = set.meta.cell_count.saturating_sub(1);
     Ok(CommandResult::Ok)
 }
 
@@ -223,15 +223,15 @@ pub fn enter_state(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: C
     let was_routed = cell::is_routed(&record.state);
     let is_routed = cell::is_routed(&to);
     record.state = to;
-    record.since = set.time();
+    record.state_entered_at = set.command_time();
     if record.state == CellState::Retired {
         record.nodes = Vec::new();
     }
 
     set.put_cell(id, &record)?;
     match (was_routed, is_routed) {
-        (false, true) => super::publish(set, id.clone(), record.nodes)?,
-        (true, false) => set.publish(&Change::CellGone { cell: id.clone() }),
+        (false, true) => super::publish_to_routers(set, id.clone(), record.nodes)?,
+        (true, false) => set.publish_routing_change(&RoutingChange::CellGone { cell: id.clone() }),
         (true, true) | (false, false) => {}
     }
 
@@ -239,10 +239,10 @@ pub fn enter_state(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: C
 }
 
 /// Rejects a command because the cell is not in one of the `accepted_states`.
-pub fn reject_wrong_state<T>(id: CellId, record: &Cell, accepted_states: &str) -> Decision<T> {
-    Err(Rejection::CellCannot {
+pub fn reject_wrong_state<T>(id: CellId, record: &Cell, accepted_states: &str) -> ApplyResult<T> {
+    Err(Rejection::WrongCellState {
         cell: id,
-        state: cell::name(&record.state).into(),
+        state: cell::state_name(&record.state).into(),
         accepted_states: accepted_states.into(),
     }
     .into())

@@ -12,7 +12,7 @@ mod replacements_tests;
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         read,
         record::Cell,
@@ -21,7 +21,7 @@ use crate::{
     limits::CELLS_MAX,
 };
 use bulkhead_api::{CellNode, CellState, OperationState};
-use bulkhead_model::{CellId, routing::Change};
+use bulkhead_model::{CellId, routing::RoutingChange};
 use bulkhead_raft_store::StoreError;
 
 /// Records a cell to be stamped. A failed cell with the same blueprint is retried, with the same addresses.
@@ -31,7 +31,7 @@ pub fn stamp(
     blueprint: String,
     blueprint_hash: String,
     capacity: u64,
-) -> Decision {
+) -> ApplyResult {
     if let Some(mut cell) = read::cell(set.view, &id)? {
         if cell.blueprint_hash != blueprint_hash {
             let blueprint = cell.blueprint;
@@ -41,69 +41,73 @@ pub fn stamp(
 
         if cell::v1::is_valid_transition(&cell.state, &CellState::Provisioning) {
             cell.state = CellState::Provisioning;
-            cell.since = set.time();
+            cell.state_entered_at = set.command_time();
             set.put_cell(&id, &cell)?;
         }
 
         return Ok(CommandResult::Ok);
     }
 
-    if set.meta.cells >= CELLS_MAX {
-        return Err(Rejection::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
+    if set.meta.cell_count >= CELLS_MAX {
+        return Err(Rejection::TooManyCells { cells: set.meta.cell_count, max: CELLS_MAX }.into());
     }
 
-    let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, capacity, set.time());
+    let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, capacity, set.command_time());
     set.put_cell(&id, &cell)?;
-    set.meta.cells += 1;
+    set.meta.cell_count += 1;
     Ok(CommandResult::Ok)
 }
 
 /// Records the addresses of a cell's nodes. They cannot change afterwards, because a restarted provisioner must find
 /// the same processes.
-pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Decision {
+pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> ApplyResult {
     let mut cell = set.require_cell(&id)?;
     if cell.nodes == nodes {
         return Ok(CommandResult::Ok);
     }
     if !cell.nodes.is_empty() {
-        return Err(Rejection::CellPlanned(id).into());
+        return Err(Rejection::CellAlreadyPlanned(id).into());
     }
 
-    cell.last_node = nodes.iter().map(|node| node.node).max().unwrap_or(cell.last_node);
+    cell.last_node_id = nodes.iter().map(|node| node.node).max().unwrap_or(cell.last_node_id);
     cell.nodes = nodes;
     set.put_cell(&id, &cell)?;
 
     let node_list =
         cell.nodes.iter().map(|node| format!("node {id}-{} in {}", node.node, node.az)).collect::<Vec<_>>().join(", ");
-    set.update_operation(cell.operation, Some(format!("assigned addresses: {node_list}")), OperationState::Running)?;
+    set.update_operation(
+        cell.last_operation_id,
+        Some(format!("assigned addresses: {node_list}")),
+        OperationState::Running,
+    )?;
     Ok(CommandResult::Ok)
 }
 
 /// Moves a cell to another state. Idempotent.
-pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Decision {
+pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> ApplyResult {
     let mut cell = set.require_cell(&id)?;
     if cell.state == to {
         return Ok(CommandResult::Ok);
     }
 
     if !cell::v1::is_valid_transition(&cell.state, &to) {
-        let from = cell::name(&cell.state).into();
-        let to = cell::name(&to).into();
-        return Err(Rejection::IllegalCellMove { cell: id, from, to }.into());
+        let from = cell::state_name(&cell.state).into();
+        let to = cell::state_name(&to).into();
+        return Err(Rejection::InvalidCellTransition { cell: id, from, to }.into());
     }
 
     cell.state = to;
-    cell.since = set.time();
+    cell.state_entered_at = set.command_time();
     set.put_cell(&id, &cell)?;
     if cell.state == CellState::Active {
-        publish(set, id, cell.nodes)?;
+        publish_to_routers(set, id, cell.nodes)?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Publishes the S3 addresses of a cell's nodes to routers.
-pub fn publish(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result<(), StoreError> {
-    let nodes = cell::routes(&id, nodes, &read::restrictions(set.view, None)?);
-    set.publish(&Change::Cell { cell: id, nodes });
+pub fn publish_to_routers(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result<(), StoreError> {
+    let nodes = cell::node_routes(&id, nodes, &read::restrictions(set.view, None)?);
+    set.publish_routing_change(&RoutingChange::Cell { cell: id, nodes });
     Ok(())
 }

@@ -4,29 +4,29 @@
 use crate::{
     cells::rules::replacement,
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         keys, read,
         record::{Cell, lost_node::LostNode},
         rules::cell,
     },
 };
-use bulkhead_api::{CellNode, OperationKind, OperationState, ReplaceStep, Replacement};
+use bulkhead_api::{CellNode, NodeReplacement, OperationKind, OperationState, ReplaceStep};
 use bulkhead_model::{CellId, NodeId};
 
 /// Starts replacing `node` with a new node that has the next unused id.
-pub fn start(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+pub fn start(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     let cell = set.require_cell(&id)?;
     match &cell.replacement {
         Some(current) if current.old == node => return Ok(CommandResult::Ok),
-        Some(Replacement { old, new, .. }) => {
+        Some(NodeReplacement { old, new, .. }) => {
             return Err(Rejection::ReplacementUnderWay { cell: id, old: *old, new: *new }.into());
         }
         None => {}
     }
 
     if !cell::is_routed(&cell.state) {
-        return Err(Rejection::CellNotActive { cell: id, state: cell::name(&cell.state).into() }.into());
+        return Err(Rejection::CellNotActive { cell: id, state: cell::state_name(&cell.state).into() }.into());
     }
     if !cell.nodes.iter().any(|member| member.node == node) {
         return Err(Rejection::NoSuchNode { cell: id, node }.into());
@@ -36,13 +36,13 @@ pub fn start(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
 
 /// Records that the data of `node` is lost, and replaces the node. Any replacement of another node is abandoned, since
 /// it may be waiting for the lost node.
-pub fn start_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+pub fn start_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     let cell = set.require_cell(&id)?;
     let lost = LostNode { cell_created: cell.created, node };
     let outcome = match &cell.replacement {
         Some(other) if other.old != node && cell.nodes.iter().any(|member| member.node == node) => {
             let reason = format!("node {id}-{node} is lost and must be replaced first");
-            set.update_operation(cell.operation, None, OperationState::Failed { why: reason })?;
+            set.update_operation(cell.last_operation_id, None, OperationState::Failed { why: reason })?;
             record_new_replacement(set, id.clone(), cell, node)?
         }
         Some(_) | None => start(set, id.clone(), node)?,
@@ -54,7 +54,7 @@ pub fn start_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision
 
 /// Abandons the new node of a replacement because it is dead, and starts again with the next id. If the dead node is
 /// already a member, it becomes the node to replace.
-pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     let cell = set.require_cell(&id)?;
     let Some(abandoned) = cell.replacement.as_ref().filter(|replacement| replacement.new == node) else {
         return Err(Rejection::NoSuchReplacement { cell: id, node }.into());
@@ -65,22 +65,22 @@ pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
     };
 
     let reason = format!("node {id}-{node} was abandoned");
-    set.update_operation(cell.operation, None, OperationState::Failed { why: reason })?;
+    set.update_operation(cell.last_operation_id, None, OperationState::Failed { why: reason })?;
     record_new_replacement(set, id, cell, old)
 }
 
-fn record_new_replacement(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> Decision {
-    cell.last_node = NodeId(cell.last_node.0 + 1);
-    let new = cell.last_node;
+fn record_new_replacement(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> ApplyResult {
+    cell.last_node_id = NodeId(cell.last_node_id.0 + 1);
+    let new = cell.last_node_id;
     let step = ReplaceStep::Joining;
-    let since = set.time();
-    cell.replacement = Some(Replacement { old: node, new, planned: None, step, since });
+    let since = set.command_time();
+    cell.replacement = Some(NodeReplacement { old: node, new, planned_node: None, step, step_entered_at: since });
 
     // Track the replacement in an operation record, unless the command was logged in directory format 1, which has
     // neither callers nor operations.
     if set.has_caller() {
         let description = format!("replacing node {id}-{node} with node {id}-{new}");
-        cell.operation = Some(set.start_operation(OperationKind::ReplaceNode, id.to_string(), &description)?);
+        cell.last_operation_id = Some(set.start_operation(OperationKind::ReplaceNode, id.to_string(), &description)?);
     }
 
     set.put_cell(&id, &cell)?;
@@ -89,13 +89,13 @@ fn record_new_replacement(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, n
 
 /// Records the new node's addresses. They cannot change afterwards, because a restarted provisioner must find the same
 /// process.
-pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Decision {
+pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> ApplyResult {
     let node = planned.node;
     update_replacement(set, id, node, |_, cell, mut replacement| {
-        if replacement.planned.as_ref().is_some_and(|existing| *existing != planned) {
+        if replacement.planned_node.as_ref().is_some_and(|existing| *existing != planned) {
             return false;
         }
-        replacement.planned = Some(planned);
+        replacement.planned_node = Some(planned);
         cell.replacement = Some(replacement);
         true
     })
@@ -103,10 +103,10 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Decision 
 
 /// Moves a replacement to its next step. Once the new node is a member, it takes the old node's place in the cell's
 /// list of nodes, and routers are notified.
-pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> Decision {
+pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> ApplyResult {
     let mut nodes_to_publish = None;
     update_replacement(set, id.clone(), node, |set, cell, mut replacement| {
-        let Some(planned) = replacement.planned.clone() else { return false };
+        let Some(planned) = replacement.planned_node.clone() else { return false };
         if replacement.step == to {
             return true;
         }
@@ -121,19 +121,19 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceSte
         }
 
         replacement.step = to;
-        replacement.since = set.time();
+        replacement.step_entered_at = set.command_time();
         cell.replacement = Some(replacement);
         true
     })?;
 
     if let Some(nodes) = nodes_to_publish {
-        super::publish(set, id, nodes)?;
+        super::publish_to_routers(set, id, nodes)?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Finishes a replacement. Idempotent.
-pub fn finish(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+pub fn finish(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> ApplyResult {
     let existing = read::cell(set.view, &id)?;
     if existing.is_some_and(|cell| cell.replacement.is_none() && cell.nodes.iter().any(|member| member.node == node)) {
         return Ok(CommandResult::Ok);
@@ -149,8 +149,8 @@ fn update_replacement(
     set: &mut ChangeSet<'_>,
     id: CellId,
     node: NodeId,
-    change: impl FnOnce(&mut ChangeSet<'_>, &mut Cell, Replacement) -> bool,
-) -> Decision {
+    change: impl FnOnce(&mut ChangeSet<'_>, &mut Cell, NodeReplacement) -> bool,
+) -> ApplyResult {
     let mut cell = set.require_cell(&id)?;
     let current = cell.replacement.clone().filter(|replacement| replacement.new == node);
     let is_changed = current.is_some_and(|replacement| change(set, &mut cell, replacement));
@@ -171,7 +171,7 @@ fn update_replacement(
         None => ("replacement finished".to_owned(), OperationState::Succeeded),
     };
 
-    set.update_operation(cell.operation, Some(description), state)?;
+    set.update_operation(cell.last_operation_id, Some(description), state)?;
     set.put_cell(&id, &cell)?;
     Ok(CommandResult::Ok)
 }

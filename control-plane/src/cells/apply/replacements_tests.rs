@@ -5,7 +5,7 @@ use crate::{
         command::{Command, DisasterCommand, Rejection},
         keys,
     },
-    machine::tests::Fleet,
+    machine::tests::DirectoryFixture,
 };
 use bulkhead_api::{CellNode, CellState, ReplaceStep};
 use bulkhead_model::{CellId, NodeId};
@@ -37,8 +37,8 @@ fn finish(number: u64) -> Command {
 }
 
 /// A cell of nodes 1 to 3.
-fn fleet() -> Fleet {
-    let mut fleet = Fleet::default();
+fn fleet() -> DirectoryFixture {
+    let mut fleet = DirectoryFixture::default();
     let blueprint = "dev".into();
     let blueprint_hash = "h1".into();
     fleet.apply_ok(Command::StampCell { cell: c1(), blueprint, blueprint_hash, capacity: 10 });
@@ -50,14 +50,14 @@ fn fleet() -> Fleet {
     fleet
 }
 
-fn node_ids(fleet: &Fleet) -> Vec<u64> {
-    fleet.cell("c1").nodes.iter().map(|node| node.node.0).collect()
+fn node_ids(fleet: &DirectoryFixture) -> Vec<u64> {
+    fleet.cell_record("c1").nodes.iter().map(|node| node.node.0).collect()
 }
 
 #[test]
 fn replacement_steps_are_ordered_and_idempotent() {
     let mut fleet = fleet();
-    let change_count = fleet.store.len(keys::CHANGES);
+    let change_count = fleet.store.len(keys::ROUTING_CHANGES);
     for _ in 0..2 {
         fleet.apply_ok(replace(2));
     }
@@ -85,11 +85,11 @@ fn replacement_steps_are_ordered_and_idempotent() {
     }
 
     assert_eq!(node_ids(&fleet), [1, 4, 3]);
-    assert_eq!(fleet.store.len(keys::CHANGES), change_count + 1, "the new node is published to routers once");
+    assert_eq!(fleet.store.len(keys::ROUTING_CHANGES), change_count + 1, "the new node is published to routers once");
     for _ in 0..2 {
         fleet.apply_ok(finish(4));
     }
-    assert_eq!(fleet.cell("c1").replacement, None);
+    assert_eq!(fleet.cell_record("c1").replacement, None);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn nodes_are_replaced_one_at_a_time_and_ids_are_not_reused() {
     fleet.apply_ok(finish(4));
     assert!(matches!(fleet.apply(replace(3)), Err(Rejection::NoSuchNode { .. })));
     fleet.apply_ok(replace(4));
-    assert_eq!(fleet.cell("c1").replacement.map(|replacement| replacement.new), Some(NodeId(5)));
+    assert_eq!(fleet.cell_record("c1").replacement.map(|replacement| replacement.new), Some(NodeId(5)));
 }
 
 fn restart(number: u64) -> Command {
@@ -114,8 +114,8 @@ fn restart(number: u64) -> Command {
 }
 
 /// The old and the new node of the replacement in progress.
-fn old_and_new_ids(fleet: &Fleet) -> Option<(u64, u64)> {
-    fleet.cell("c1").replacement.map(|replacement| (replacement.old.0, replacement.new.0))
+fn old_and_new_ids(fleet: &DirectoryFixture) -> Option<(u64, u64)> {
+    fleet.cell_record("c1").replacement.map(|replacement| (replacement.old.0, replacement.new.0))
 }
 
 #[test]
@@ -134,8 +134,8 @@ fn replacement_restarts_with_another_node_from_any_step() {
     fleet.apply_ok(advance(5, ReplaceStep::Swapping));
     fleet.apply_ok(restart(5));
 
-    let restarted = fleet.cell("c1").replacement.expect("under way");
-    assert_eq!((restarted.new, restarted.planned, restarted.step), (NodeId(6), None, ReplaceStep::Joining));
+    let restarted = fleet.cell_record("c1").replacement.expect("under way");
+    assert_eq!((restarted.new, restarted.planned_node, restarted.step), (NodeId(6), None, ReplaceStep::Joining));
     assert!(matches!(fleet.apply(plan(5)), Err(Rejection::NoSuchReplacement { .. })), "node 5 was abandoned");
     fleet.apply_ok(plan(6));
     for to in [ReplaceStep::Swapping, ReplaceStep::Repairing] {
@@ -162,8 +162,9 @@ fn replacement_restarts_with_another_node_from_any_step() {
 fn replacing_lost_node_supersedes_blocked_replacement() {
     let mut fleet = fleet();
     let replace_lost = |number| DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) };
-    let lost_node_id =
-        |fleet: &Fleet| crate::directory::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.0);
+    let lost_node_id = |fleet: &DirectoryFixture| {
+        crate::directory::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.0)
+    };
     assert!(matches!(fleet.apply(replace_lost(9)), Err(Rejection::NoSuchNode { .. })));
     fleet.apply_ok(replace(1));
     assert_eq!(lost_node_id(&fleet), None);

@@ -14,12 +14,12 @@ use super::rules::{
     stamping::{self, CertificationStatus, StampingInput, Step},
 };
 use crate::{
-    cell_client::{CellError, Cells},
-    certification::{Certifier, gate},
+    cell_client::{CellAdminClient, CellError},
+    certification::{CertificateVerifier, gate},
     context::{
         Context,
         observation::NodeObservation,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{
         Directory, DirectoryError,
@@ -40,7 +40,7 @@ use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::files::to_toml;
 use bulkhead_model::{
     CellId, Timestamp,
-    api::cell::{FormGroup, HeldAccount, Member},
+    api::cell::{FormRaftGroup, Member, StoredAccount},
 };
 use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
 use futures::{FutureExt as _, future::join_all};
@@ -68,9 +68,9 @@ pub(super) enum StepError {
 #[derive(Clone)]
 pub struct CellController {
     pub(super) directory: Directory,
-    pub(super) cells: Cells,
+    pub(super) cells: CellAdminClient,
     pub(super) provisioner: Provisioner,
-    pub(super) certifier: Certifier,
+    pub(super) certifier: CertificateVerifier,
     pub(super) env: Env,
     /// The time at which this node became leader. Step timeouts start no earlier than this, because no work is done
     /// without a leader.
@@ -87,8 +87,8 @@ impl PerCellController for CellController {
     const NAME: &'static str = "cells";
     const RUNS_ON_HOLD: bool = true;
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
-        if let Some(Err(error)) = self.provisioner.local().map(LocalProvisioner::keep_routers_running) {
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
+        if let Some(Err(error)) = self.provisioner.local_provisioner().map(LocalProvisioner::keep_routers_running) {
             tracing::warn!(%error, "failed to restart a local router");
         }
 
@@ -109,13 +109,19 @@ impl PerCellController for CellController {
     }
 
     fn start_term(&mut self) {
-        self.leader_since = self.env.clock.wall();
+        self.leader_since = self.env.clock.wall_time();
     }
 }
 
 impl CellController {
-    pub fn new(directory: Directory, cells: Cells, provisioner: Provisioner, certifier: Certifier, env: Env) -> Self {
-        let leader_since = env.clock.wall();
+    pub fn new(
+        directory: Directory,
+        cells: CellAdminClient,
+        provisioner: Provisioner,
+        certifier: CertificateVerifier,
+        env: Env,
+    ) -> Self {
+        let leader_since = env.clock.wall_time();
         let (failures, stored_blueprints, planning_lock) = Default::default();
         Self {
             directory,
@@ -176,7 +182,7 @@ impl CellController {
         FailPoint::CellStepTaken.hit();
         match self.directory.propose(command).await {
             // The cell has changed since this pass read it. The next pass reads the new state.
-            Ok(_) | Err(DirectoryError::Rejected(Rejection::CellMoved { .. })) => {}
+            Ok(_) | Err(DirectoryError::Rejected(Rejection::CellStateChanged { .. })) => {}
             Err(error) => return Err(error),
         }
         FailPoint::CellStepRecorded.hit();
@@ -185,7 +191,8 @@ impl CellController {
 
     async fn transition_to(&self, id: &CellId, cell: &Cell, to: CellState, note: String) -> Result<(), DirectoryError> {
         tracing::info!(cell = %id, ?to, note, "cell state changed");
-        self.record_step(Command::AdvanceCell { cell: id.clone(), expected_since: cell.since, to, note }).await
+        self.record_step(Command::AdvanceCell { cell: id.clone(), expected_since: cell.state_entered_at, to, note })
+            .await
     }
 
     /// Handles the result of a step. A provisioner error fails a cell that is being stamped (created). All other errors
@@ -214,12 +221,12 @@ impl CellController {
     /// Waits until no other cell is being planned, and returns the ports in use.
     async fn lock_planning(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, BTreeSet<u16>), DirectoryError> {
         let guard = self.planning_lock.lock().await;
-        Ok((guard, ports_in_use(&read::cells(&self.directory.view().await?)?)))
+        Ok((guard, ports_in_use(&read::cells(&self.directory.linearizable_view().await?)?)))
     }
 
     async fn plan_nodes(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         let (_guard, used_ports) = self.lock_planning().await?;
-        let nodes = match self.provisioner.plan(CellRef { id, cell }, &used_ports).await? {
+        let nodes = match self.provisioner.plan_nodes(CellRef { id, record: cell }, &used_ports).await? {
             Progress::Done(nodes) => nodes,
             Progress::Pending(reason) => return Ok(self.record_progress_once(cell, &reason).await?),
         };
@@ -229,7 +236,7 @@ impl CellController {
 
     async fn step(&self, id: &CellId, cell: &Cell, certifying_cell: Option<CellId>) -> Result<(), StepError> {
         if cell::is_being_stamped(&cell.state) && cell.state != CellState::Requested {
-            self.provisioner.prepare(CellRef { id, cell }, &cell.nodes)?;
+            self.provisioner.prepare_files(CellRef { id, record: cell }, &cell.nodes)?;
         }
         if cell::should_run(&cell.state) {
             self.keep_running(id, cell).await?;
@@ -243,7 +250,7 @@ impl CellController {
 
         if matches!(cell.state, CellState::Failed { .. } | CellState::Lost) {
             // Stop the nodes on every pass, because an operator may have started the processes manually.
-            return Ok(self.provisioner.nodes.stop(CellRef { id, cell }).await?);
+            return Ok(self.provisioner.node_provisioner.stop(CellRef { id, record: cell }).await?);
         }
 
         if !cell::is_being_stamped(&cell.state) && !matches!(cell.state, CellState::Dismantling { .. }) {
@@ -253,8 +260,8 @@ impl CellController {
         let should_poll = cell::should_run(&cell.state);
         let observations =
             join_all(cell.nodes.iter().filter(|_| should_poll).map(|node| self.observe_node(id, node))).await;
-        let now = self.env.clock.wall();
-        let time_in_state = Duration::from_millis(now.0.saturating_sub(cell.since.max(self.leader_since).0));
+        let now = self.env.clock.wall_time();
+        let time_in_state = Duration::from_millis(now.0.saturating_sub(cell.state_entered_at.max(self.leader_since).0));
         let certification = self.certification_status(id, cell, certifying_cell)?;
 
         let step = stamping::decide(&StampingInput {
@@ -263,7 +270,7 @@ impl CellController {
             observations: &observations,
             certification,
             time_in_state,
-            timeout: self.provisioner.nodes.startup_timeout(),
+            timeout: self.provisioner.node_provisioner.startup_timeout(),
         });
 
         self.execute_step(id, cell, step).await
@@ -278,7 +285,8 @@ impl CellController {
                 self.evaluate_certificate(id, cell, document, &build).await?
             }
             Step::WaiveCertification => {
-                self.record_step(Command::WaiveCertificate { cell: id.clone(), expected_since: cell.since }).await?
+                self.record_step(Command::WaiveCertificate { cell: id.clone(), expected_since: cell.state_entered_at })
+                    .await?
             }
             Step::TransitionTo(CellState::Failed { why: reason }) => self.fail(id, cell, reason).await?,
             Step::TransitionTo(to) => {
@@ -286,7 +294,7 @@ impl CellController {
                     CellState::Provisioning => "provisioning: starting the nodes",
                     CellState::Forming => "all nodes are running; forming the Raft group",
                     CellState::Certifying => "all nodes are ready",
-                    _ => cell::name(&to),
+                    _ => cell::state_name(&to),
                 };
                 self.transition_to(id, cell, to.clone(), note.into()).await?;
             }
@@ -300,7 +308,7 @@ impl CellController {
     /// cell with real objects, if the certification profile requires it.
     async fn start_certification(&self, id: &CellId, cell: &Cell, build: &str) -> Result<(), StepError> {
         let profile = self.provisioner.blueprint(id, cell)?.certification.profile;
-        let view = self.directory.view().await?;
+        let view = self.directory.linearizable_view().await?;
         let is_first = self.certifier.is_first_to_be_certified(&view, id, cell, build).map_err(DirectoryError::from)?;
         drop(view);
         self.provisioner.certifications.start(id, cell, profile, is_first, &self.env.clock).await?;
@@ -317,7 +325,7 @@ impl CellController {
     /// tenant data.
     async fn fail(&self, id: &CellId, cell: &Cell, reason: String) -> Result<(), StepError> {
         self.provisioner.certifications.stop(id, &self.env.clock).await?;
-        self.provisioner.nodes.stop(CellRef { id, cell }).await?;
+        self.provisioner.node_provisioner.stop(CellRef { id, record: cell }).await?;
         let note = format!("failed: {reason}");
         self.transition_to(id, cell, CellState::Failed { why: reason }, note).await?;
         Ok(())
@@ -332,7 +340,7 @@ impl CellController {
         build: &str,
     ) -> Result<(), StepError> {
         let blueprint = self.provisioner.blueprint(id, cell)?;
-        drop(self.directory.view().await?);
+        drop(self.directory.linearizable_view().await?);
         let verdict =
             self.certifier.evaluate(&self.directory, id, cell, &blueprint.certification, document.as_bytes(), build);
         match verdict.map_err(DirectoryError::from)? {
@@ -353,12 +361,14 @@ impl CellController {
         if let Some(reason) = self.removal_blocker(id, cell).await? {
             return Ok(self.record_progress_once(cell, &format!("not removed: {reason}")).await?);
         }
-        if let Progress::Pending(reason) = self.provisioner.dismantle(CellRef { id, cell }, &self.env.clock).await? {
+        if let Progress::Pending(reason) =
+            self.provisioner.dismantle(CellRef { id, record: cell }, &self.env.clock).await?
+        {
             return Ok(self.record_progress_once(cell, &reason).await?);
         }
 
         self.cells.forget(id);
-        if cell.state == (CellState::Dismantling { forget: true }) {
+        if cell.state == (CellState::Dismantling { release_name: true }) {
             tracing::info!(cell = %id, "cell removed");
             self.record_step(Command::ForgetCell { cell: id.clone() }).await?;
         } else {
@@ -375,12 +385,12 @@ impl CellController {
         let recovery_state =
             read::written_off_cell(&self.directory.local_view(), id)?.map(|record| record.write_recovery);
         let recovery_state = recovery_state.as_ref();
-        let started_nodes = self.provisioner.nodes.known_nodes()?;
+        let started_nodes = self.provisioner.node_provisioner.known_nodes()?;
 
         // A host that has just come back online may still be starting its node.
-        let may_have_starting_node = self.provisioner.hosts().is_some()
+        let may_have_starting_node = self.provisioner.host_provisioner().is_some()
             && started_nodes.iter().any(|(cell_id, _)| cell_id == id)
-            && self.env.clock.wall() > cell.since.plus(WRITTEN_OFF_REMOVAL_TIMEOUT);
+            && self.env.clock.wall_time() > cell.state_entered_at.plus(WRITTEN_OFF_REMOVAL_TIMEOUT);
         if matches!(recovery_state, Some(WriteRecoveryState::Running(_)))
             || recovery_state == Some(&WriteRecoveryState::Waiting) && may_have_starting_node
         {
@@ -394,14 +404,14 @@ impl CellController {
         let nodes: BTreeMap<SocketAddr, CellNode> =
             started_in_cell.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
         let blocker_checks = join_all(nodes.into_values().map(|node| async move {
-            let status = self.cells.status(id, node.admin).await;
+            let status = self.cells.node_status(id, node.admin).await;
             // A node that has never been in a Raft group holds no data.
             if !status.as_ref().is_ok_and(|status| status.cell == *id && !status.members.is_empty()) {
                 return status.err().filter(CellError::is_of_another_fleet).map(|error| error.to_string());
             }
 
             if let Some(recovery_state) = recovery_state {
-                let has_data = status.is_ok_and(|status| status.applied > 0);
+                let has_data = status.is_ok_and(|status| status.applied_index > 0);
                 let reason = format!("node {id}-{} has returned with data; see `bulkhead health`", node.node);
                 return (has_data
                     && !matches!(recovery_state, WriteRecoveryState::Saved | WriteRecoveryState::Discarded)
@@ -419,7 +429,7 @@ impl CellController {
                 Ok(accounts) if accounts.is_empty() => None,
                 Ok(accounts) => {
                     let node = node.node;
-                    let account = accounts[0].account;
+                    let account = accounts[0].account_id;
                     let count = accounts.len();
                     Some(format!(
                         "node {id}-{node} holds accounts that are missing from the directory (at least {count}, \
@@ -435,21 +445,21 @@ impl CellController {
     }
 
     /// Filters out the accounts that were written off together with their cell.
-    fn exclude_written_off(&self, mut accounts: Vec<HeldAccount>) -> Result<Vec<HeldAccount>, CellError> {
+    fn exclude_written_off(&self, mut accounts: Vec<StoredAccount>) -> Result<Vec<StoredAccount>, CellError> {
         let view = self.directory.local_view();
         let mut written_off = BTreeSet::new();
-        for account in accounts.iter().map(|entry| entry.account) {
+        for account in accounts.iter().map(|entry| entry.account_id) {
             written_off
                 .extend(read::written_off_account(&view, account).map_err(DirectoryError::from)?.map(|_| account));
         }
-        accounts.retain(|entry| !written_off.contains(&entry.account));
+        accounts.retain(|entry| !written_off.contains(&entry.account_id));
         Ok(accounts)
     }
 
     /// Adds a step to the cell's operation unless it is already the last one, so that a step that spans several passes
     /// appears once.
     pub(super) async fn record_progress_once(&self, cell: &Cell, step: &str) -> Result<(), DirectoryError> {
-        let Some(operation) = cell.operation else { return Ok(()) };
+        let Some(operation) = cell.last_operation_id else { return Ok(()) };
         let record = read::operation(&self.directory.local_view(), operation)?;
         if record.is_some_and(|record| record.steps.last().is_some_and(|last| last.description == step)) {
             return Ok(());
@@ -458,7 +468,7 @@ impl CellController {
     }
 
     async fn record_progress(&self, cell: &Cell, step: String) -> Result<(), DirectoryError> {
-        let Some(operation) = cell.operation else { return Ok(()) };
+        let Some(operation) = cell.last_operation_id else { return Ok(()) };
         let state = bulkhead_api::OperationState::Running;
         self.directory.propose(Command::NoteOperation { operation, step: Some(step), state }).await.map(|_| ())
     }
@@ -468,7 +478,7 @@ impl CellController {
     fn current_certifying_cell(&self, cells: &BTreeMap<CellId, Cell>) -> Option<CellId> {
         let mut certifying_cells = cells.iter().filter(|(_, cell)| cell.state == CellState::Certifying);
         let longest_waiting =
-            certifying_cells.clone().min_by_key(|(id, cell)| (cell.since, *id)).map(|(id, _)| id.clone());
+            certifying_cells.clone().min_by_key(|(id, cell)| (cell.state_entered_at, *id)).map(|(id, _)| id.clone());
         let running = certifying_cells.find(|(id, cell)| {
             matches!(self.provisioner.certifications.attempt_state(id, cell), Ok(AttemptState::Running))
         });
@@ -484,7 +494,7 @@ impl CellController {
         if cell.state != CellState::Certifying {
             return Ok(CertificationStatus::NotStarted);
         }
-        if self.certifier.waives(&cell.blueprint) {
+        if self.certifier.is_waived_for(&cell.blueprint) {
             return Ok(CertificationStatus::Waived);
         }
 
@@ -500,13 +510,13 @@ impl CellController {
 
     async fn keep_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         for node in &cell.nodes {
-            self.provisioner.nodes.keep_running(CellRef { id, cell }, node).await?;
+            self.provisioner.node_provisioner.ensure_running(CellRef { id, record: cell }, node).await?;
         }
         Ok(())
     }
 
     async fn observe_node(&self, id: &CellId, node: &CellNode) -> NodeObservation {
-        match self.cells.status(id, node.admin).await {
+        match self.cells.node_status(id, node.admin).await {
             Ok(status) if status.cell != *id || status.node != node.node => {
                 let cell = &status.cell;
                 let node_id = status.node;
@@ -516,20 +526,20 @@ impl CellController {
                 ))
             }
             Ok(status) if status.ready => NodeObservation::Ready { build: status.build },
-            Ok(status) => NodeObservation::WaitingFor(status.waits_for),
+            Ok(status) => NodeObservation::WaitingFor(status.readiness_blockers),
             Err(error) => NodeObservation::Unreachable(error.to_string()),
         }
     }
 
     async fn form_raft_group(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        let to_member = |node: &CellNode| Member { node: node.node, az: node.az.clone(), peer: node.peer };
-        let body = FormGroup { members: cell.nodes.iter().map(to_member).collect() };
+        let to_member = |node: &CellNode| Member { node: node.node, az: node.az.clone(), peer_address: node.peer };
+        let body = FormRaftGroup { members: cell.nodes.iter().map(to_member).collect() };
         let Some(mut target_node) = cell.nodes.first() else { return Ok(()) };
 
         // With several nodes per AZ, some nodes join as learners. If an earlier attempt has already formed the group of
         // voters, only its leader can add them, so send the request to the leader.
         if cell.nodes[1..].iter().any(|node| node.az == target_node.az) {
-            let leader = self.cells.status(id, target_node.admin).await?.leader;
+            let leader = self.cells.node_status(id, target_node.admin).await?.leader;
             target_node = cell.nodes.iter().find(|node| Some(node.node) == leader).unwrap_or(target_node);
         }
         Ok(self.cells.form_raft_group(id, target_node.admin, &body).await?)
@@ -547,7 +557,7 @@ impl Job for CertificationCanceller {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.0;
-        let replica = self.0.directory.replica();
+        let replica = self.0.directory.raft_replica();
         if replica.status().leader.is_some() && !replica.is_leader() {
             let stopped_count = cx.provisioner.certifications.stop_all(&cx.env.clock).await?;
             if stopped_count > 0 {
@@ -577,8 +587,9 @@ fn cells_in_round(cells: &BTreeMap<CellId, Cell>, round: usize) -> impl Iterator
 
 /// Returns the ports in use by all cells.
 fn ports_in_use(cells: &[(CellId, Cell)]) -> BTreeSet<u16> {
-    let planned_nodes =
-        |cell: &Cell| cell.replacement.iter().flat_map(|replacement| replacement.planned.clone()).collect::<Vec<_>>();
+    let planned_nodes = |cell: &Cell| {
+        cell.replacement.iter().flat_map(|replacement| replacement.planned_node.clone()).collect::<Vec<_>>()
+    };
     let nodes = cells.iter().flat_map(|(_, cell)| cell.nodes.iter().cloned().chain(planned_nodes(cell)));
     nodes.flat_map(|node| [node.s3, node.admin, node.peer]).map(|address| address.port()).collect()
 }

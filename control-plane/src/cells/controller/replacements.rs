@@ -2,26 +2,31 @@
 
 use super::{CellController, StepError};
 use crate::{
-    cells::rules::replacement::{Action, ReplacementObservation},
+    cells::rules::replacement::{ReplacementAction, ReplacementObservation},
     directory::{DirectoryError, command::Command, read, record::Cell},
     limits::REPORT_FAILURE_AFTER,
     provision::nodes::{CellRef, Progress},
 };
-use bulkhead_api::{CellNode, OperationState, ReplaceStep, Replacement};
+use bulkhead_api::{CellNode, NodeReplacement, OperationState, ReplaceStep};
 use bulkhead_model::{
     CellId, NodeId,
-    api::cell::{Member, NodeStatus, ScrubRequest, Voters},
+    api::cell::{Member, NodeStatus, ScrubRequest, SetMembers},
     error_text::{BLOCKED_STEP_PREFIX, VERIFYING_STEP_PREFIX},
 };
 use futures::future::join_all;
 
 impl CellController {
     /// Executes one step of a replacement.
-    pub(super) async fn replace(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {
+    pub(super) async fn replace(
+        &self,
+        id: &CellId,
+        cell: &Cell,
+        replacement: &NodeReplacement,
+    ) -> Result<(), StepError> {
         self.keep_running(id, cell).await?;
-        let Some(new) = &replacement.planned else { return self.plan_replacement(id, cell, replacement).await };
-        self.provisioner.prepare(CellRef { id, cell }, std::slice::from_ref(new))?;
-        self.provisioner.nodes.keep_running(CellRef { id, cell }, new).await?;
+        let Some(new) = &replacement.planned_node else { return self.plan_replacement(id, cell, replacement).await };
+        self.provisioner.prepare_files(CellRef { id, record: cell }, std::slice::from_ref(new))?;
+        self.provisioner.node_provisioner.ensure_running(CellRef { id, record: cell }, new).await?;
 
         let old = cell.nodes.iter().find(|node| node.node == replacement.old);
         let is_remaining = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
@@ -54,8 +59,11 @@ impl CellController {
             return Ok(());
         }
 
-        let is_old_running =
-            self.provisioner.nodes.may_be_running(CellRef { id, cell }, replacement.old, old_status.is_some())?;
+        let is_old_running = self.provisioner.node_provisioner.may_be_running(
+            CellRef { id, record: cell },
+            replacement.old,
+            old_status.is_some(),
+        )?;
         let has_lost_chunks = if must_protect_shards && step == ReplaceStep::Repairing {
             self.has_lost_chunks(id, cell, &node_statuses).await?
         } else {
@@ -71,7 +79,7 @@ impl CellController {
             nodes: &node_statuses,
             old_status: old_status.as_ref(),
             scheme,
-            verified_nodes: &verified_nodes,
+            scrubbed_nodes: &verified_nodes,
             has_lost_chunks,
         };
 
@@ -86,7 +94,7 @@ impl CellController {
         cell: &Cell,
         old: Option<&NodeStatus>,
     ) -> Result<bool, DirectoryError> {
-        let Some(node) = old.filter(|old| old.applied > 0).map(|old| old.node) else { return Ok(false) };
+        let Some(node) = old.filter(|old| old.applied_index > 0).map(|old| old.node) else { return Ok(false) };
         if !read::has_unsaved_writes(&self.directory.local_view(), id, node)? {
             return Ok(false);
         }
@@ -120,30 +128,30 @@ impl CellController {
         node_statuses: &[(NodeId, Option<NodeStatus>)],
     ) -> Result<Option<bool>, StepError> {
         let mut running_nodes = Vec::new();
-        for status in node_statuses.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.wiped) {
+        for status in node_statuses.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.is_wiped) {
             if status.missing_copies != Some(0) {
                 return Ok(None);
             }
             running_nodes.extend(cell.nodes.iter().find(|node| node.node == status.node).cloned());
         }
 
-        for response in self.cells.storage(id, &running_nodes).await? {
+        for response in self.cells.storage_reports(id, &running_nodes).await? {
             let Ok(storage) = response.storage else { return Ok(None) };
-            running_nodes.retain(|node| node.node != response.node || storage.without_source > 0);
+            running_nodes.retain(|node| node.node != response.node || storage.chunks_without_source > 0);
         }
         Ok(Some(!running_nodes.is_empty() && !self.cells.has_lost_only_deleted_objects(id, &running_nodes).await?))
     }
 
-    async fn plan_replacement(&self, id: &CellId, cell: &Cell, replacement: &Replacement) -> Result<(), StepError> {
+    async fn plan_replacement(&self, id: &CellId, cell: &Cell, replacement: &NodeReplacement) -> Result<(), StepError> {
         // Stop the new nodes of abandoned replacements first. A node that does not know that it was removed from the
         // Raft group would still count its own chunks as valid copies.
-        self.provisioner.nodes.stop_abandoned_replacements(CellRef { id, cell }).await?;
+        self.provisioner.node_provisioner.stop_abandoned_replacements(CellRef { id, record: cell }).await?;
         if let Some(old) = cell.nodes.iter().find(|node| node.node == replacement.old) {
             let (_guard, used_ports) = self.lock_planning().await?;
             let node = match self
                 .provisioner
-                .nodes
-                .plan_replacement(CellRef { id, cell }, replacement.new, old, &used_ports)
+                .node_provisioner
+                .plan_replacement(CellRef { id, record: cell }, replacement.new, old, &used_ports)
                 .await?
             {
                 Progress::Done(node) => node,
@@ -160,7 +168,7 @@ impl CellController {
         &self,
         id: &CellId,
         cell: &Cell,
-        replacement: &Replacement,
+        replacement: &NodeReplacement,
         observation: &ReplacementObservation<'_>,
     ) -> Result<(), StepError> {
         let new = observation.new;
@@ -171,39 +179,41 @@ impl CellController {
         tracing::debug!(cell = %id, old = %replacement.old, new = %new.node, ?action, "a node is being replaced");
 
         match action {
-            Action::Wait(_)
-            | Action::WaitFor(_)
-            | Action::WaitForScrub
-            | Action::WaitForShards
-            | Action::KeepOldData => {
-                if replacement.since.plus(REPORT_FAILURE_AFTER) <= self.env.clock.wall()
+            ReplacementAction::Wait(_)
+            | ReplacementAction::WaitFor(_)
+            | ReplacementAction::WaitForScrub
+            | ReplacementAction::WaitForShards
+            | ReplacementAction::KeepOldData => {
+                if replacement.step_entered_at.plus(REPORT_FAILURE_AFTER) <= self.env.clock.wall_time()
                     && let Some(message) = waiting_message(id, observation.old, &action)
                 {
                     self.record_progress_once(cell, &message).await?;
                 }
             }
-            Action::Add { leader } => {
-                let member = Member { node: new.node, az: new.az.clone(), peer: new.peer };
+            ReplacementAction::Add { leader } => {
+                let member = Member { node: new.node, az: new.az.clone(), peer_address: new.peer };
                 self.cells.add_member(id, admin_address(leader), &member).await?;
             }
-            Action::SetVoters { leader, voters } => {
-                self.cells.set_voters(id, admin_address(leader), &Voters { voters }).await?;
+            ReplacementAction::SetVoters { leader, voters } => {
+                self.cells.set_voters(id, admin_address(leader), &SetMembers { members: voters }).await?;
             }
-            Action::StopOld => self.provisioner.nodes.retire(CellRef { id, cell }, replacement.old).await?,
-            Action::Move(to) => {
+            ReplacementAction::StopOld => {
+                self.provisioner.node_provisioner.retire(CellRef { id, record: cell }, replacement.old).await?
+            }
+            ReplacementAction::AdvanceTo(to) => {
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, ?to, "next step of a node replacement");
                 self.directory.propose(Command::MoveReplacement { cell: id.clone(), node: new.node, to }).await?;
             }
-            Action::Finish => {
+            ReplacementAction::Finish => {
                 if let Progress::Pending(message) =
-                    self.provisioner.nodes.release(CellRef { id, cell }, replacement.old).await?
+                    self.provisioner.node_provisioner.release(CellRef { id, record: cell }, replacement.old).await?
                 {
                     return Ok(self.record_progress_once(cell, &message).await?);
                 }
 
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, "node replacement finished");
                 let down_nodes = observation.down_nodes();
-                if let Some(operation) = cell.operation.filter(|_| !down_nodes.is_empty()) {
+                if let Some(operation) = cell.last_operation_id.filter(|_| !down_nodes.is_empty()) {
                     // List the nodes that are still down. Otherwise the operation's final message would suggest that
                     // the cell is fully healthy.
                     let step = Some(format!(
@@ -225,44 +235,44 @@ impl CellController {
 
     /// Returns the status of a node, or `None` if it does not respond or a different node responds at its address.
     async fn fetch_status(&self, id: &CellId, node: &CellNode) -> Option<NodeStatus> {
-        let status = self.cells.status(id, node.admin).await.ok()?;
+        let status = self.cells.node_status(id, node.admin).await.ok()?;
         (status.cell == *id && status.node == node.node).then_some(status)
     }
 }
 
 /// Returns the message that tells an operator why the replacement of `old` is waiting.
-fn waiting_message(id: &CellId, old: NodeId, action: &Action) -> Option<String> {
+fn waiting_message(id: &CellId, old: NodeId, action: &ReplacementAction) -> Option<String> {
     let declare_lost_hint = |node: NodeId| format!("run: bulkhead node replace {id}-{node} --lost");
     match action {
-        Action::WaitFor(down_nodes) => Some(format!(
+        ReplacementAction::WaitFor(down_nodes) => Some(format!(
             "{BLOCKED_STEP_PREFIX} without {}, which may be needed for a majority or hold the last copy of a chunk. \
              Start each node, or if its data is lost, {}",
             format_nodes(id, down_nodes),
             declare_lost_hint(down_nodes[0])
         )),
-        Action::WaitForScrub => Some(format!(
+        ReplacementAction::WaitForScrub => Some(format!(
             "{VERIFYING_STEP_PREFIX} (see `bulkhead cell jobs {id}`). To rebuild at once if the old node's data is \
              lost, {}",
             declare_lost_hint(old)
         )),
-        Action::WaitForShards => Some(format!(
+        ReplacementAction::WaitForShards => Some(format!(
             "{BLOCKED_STEP_PREFIX} because other nodes are down or lack shards, so those on node {id}-{old} may be \
              needed. Start stopped nodes, return disks to service, and wait for repair (see `bulkhead health`). To \
              give up the node's shards, {}",
             declare_lost_hint(old)
         )),
-        Action::KeepOldData => Some(format!(
+        ReplacementAction::KeepOldData => Some(format!(
             "{BLOCKED_STEP_PREFIX} because some chunks cannot be rebuilt, and the disks of node {id}-{old} may hold \
              their shards. Overwrite or delete the versions that `bulkhead cell damaged {id}` lists. To finish anyway \
              and give up the node's data, {}",
             declare_lost_hint(old)
         )),
-        Action::Wait(_)
-        | Action::Add { .. }
-        | Action::SetVoters { .. }
-        | Action::StopOld
-        | Action::Move(_)
-        | Action::Finish => None,
+        ReplacementAction::Wait(_)
+        | ReplacementAction::Add { .. }
+        | ReplacementAction::SetVoters { .. }
+        | ReplacementAction::StopOld
+        | ReplacementAction::AdvanceTo(_)
+        | ReplacementAction::Finish => None,
     }
 }
 

@@ -1,19 +1,19 @@
 //! Tests of node replacement. The controller is restarted after every step, because the leader may crash at any point.
 
 use super::tests::{c2, cell_record, kill_all, local_provisioner, run_fresh_controller_once, stamp};
-use crate::{directory::command::Command, provision::Provisioner, testing::World};
+use crate::{directory::command::Command, provision::Provisioner, testing::ControlPlaneFixture};
 use axum::{
     Json, Router,
     extract::State,
     routing::{get, post, put},
 };
 use bulkhead_api::{CellNode, CellState};
-use bulkhead_hosting::process::Processes;
+use bulkhead_hosting::process::ProcessManager;
 use bulkhead_model::{
     NodeId,
-    api::cell::{CellUsage, Member, NodeStatus, Voters},
+    api::cell::{CellUsage, Member, NodeStatus, SetMembers},
 };
-use bulkhead_service::http::{self as server, Options};
+use bulkhead_service::http::{self as server, ListenerOptions};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use std::{net::SocketAddr, sync::Arc};
@@ -33,7 +33,7 @@ type SharedGroup = Arc<Mutex<MockRaftGroup>>;
 
 fn member(node: u64) -> Member {
     let az = "az-a".parse().expect("a label");
-    Member { node: NodeId(node), az, peer: ([127, 0, 0, 1], 1).into() }
+    Member { node: NodeId(node), az, peer_address: ([127, 0, 0, 1], 1).into() }
 }
 
 fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
@@ -44,20 +44,20 @@ fn status(node: u64, group: &MockRaftGroup) -> NodeStatus {
         blueprint_hash: String::new(),
         build: String::new(),
         ready: true,
-        serves: None,
-        waits_for: Vec::new(),
+        is_serving: None,
+        readiness_blockers: Vec::new(),
         leader: Some(NodeId(group.leader)),
         term: group.term,
-        applied: 10,
+        applied_index: 10,
         members: group.voters.iter().copied().map(member).collect(),
         learners: group.learners.iter().copied().map(member).collect(),
         roles: Vec::new(),
-        wiped: false,
+        is_wiped: false,
         missing_copies: Some(group.missing_copies),
         usage: CellUsage::default(),
         fleet: None,
         region: None,
-        s3: None,
+        s3_address: None,
     }
 }
 
@@ -70,9 +70,9 @@ async fn add_member(State((node, group)): State<(u64, SharedGroup)>, Json(member
     StatusCode::NO_CONTENT
 }
 
-async fn set_voters(State((node, group)): State<(u64, SharedGroup)>, Json(body): Json<Voters>) -> StatusCode {
+async fn set_voters(State((node, group)): State<(u64, SharedGroup)>, Json(body): Json<SetMembers>) -> StatusCode {
     let mut group = group.lock();
-    let voters: Vec<u64> = body.voters.iter().map(|node| node.0).collect();
+    let voters: Vec<u64> = body.members.iter().map(|node| node.0).collect();
     if group.leader != node {
         return StatusCode::CONFLICT;
     }
@@ -90,7 +90,7 @@ async fn set_voters(State((node, group)): State<(u64, SharedGroup)>, Json(body):
 }
 
 /// Starts a mock node of the group that listens on `address`.
-async fn spawn_mock_node(world: &World, node: u64, group: &SharedGroup, address: SocketAddr) -> CellNode {
+async fn spawn_mock_node(world: &ControlPlaneFixture, node: u64, group: &SharedGroup, address: SocketAddr) -> CellNode {
     let shared_group = Arc::clone(group);
     let status_handler = move || {
         let group = shared_group.lock();
@@ -105,13 +105,13 @@ async fn spawn_mock_node(world: &World, node: u64, group: &SharedGroup, address:
         .with_state((node, Arc::clone(group)));
 
     let running_server =
-        server::serve(&world.cx.env, address, Options::new("node"), routes).await.expect("a free port");
+        server::serve(&world.cx.env, address, ListenerOptions::new("node"), routes).await.expect("a free port");
     let az = format!("az-{node}").parse().expect("a label");
     CellNode { node: NodeId(node), az, s3: address, admin: running_server.address, peer: address }
 }
 
 /// Stamps a cell with nodes 1 to 3 and waits until its processes are running.
-async fn start_active_cell(world: &World, provisioner: &Provisioner) -> SharedGroup {
+async fn start_active_cell(world: &ControlPlaneFixture, provisioner: &Provisioner) -> SharedGroup {
     let group = MockRaftGroup {
         leader: 1,
         term: 1,
@@ -138,11 +138,11 @@ async fn start_active_cell(world: &World, provisioner: &Provisioner) -> SharedGr
 
 #[tokio::test]
 async fn replacement_finishes_despite_restart_after_every_step() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let provisioner = local_provisioner(dir.path(), &world);
     let group = start_active_cell(&world, &provisioner).await;
-    let processes = Processes::new(dir.path().join("run"));
+    let processes = ProcessManager::new(dir.path().join("run"));
     let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
     assert!(is_alive("c2-1") && is_alive("c2-3"));
 
@@ -150,7 +150,7 @@ async fn replacement_finishes_despite_restart_after_every_step() {
     run_fresh_controller_once(&world, &provisioner).await;
     let planned = cell_record(&world)
         .replacement
-        .and_then(|replacement| replacement.planned)
+        .and_then(|replacement| replacement.planned_node)
         .expect("the first pass plans the new node");
     assert_eq!((planned.node, planned.az.as_str()), (NodeId(4), "az-1"));
     spawn_mock_node(&world, 4, &group, planned.admin).await;
@@ -183,16 +183,16 @@ async fn replacement_finishes_despite_restart_after_every_step() {
 
 #[tokio::test]
 async fn dead_new_node_does_not_block_next_replacement() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let provisioner = local_provisioner(dir.path(), &world);
     let group = start_active_cell(&world, &provisioner).await;
-    let processes = Processes::new(dir.path().join("run"));
+    let processes = ProcessManager::new(dir.path().join("run"));
     let is_alive = |name: &str| processes.find(name).expect("readable").is_some_and(|process| process.is_alive());
 
     let replace = async |node: u64| {
         let path = format!("/v1/cells/c2/nodes/{node}/replace");
-        let (status, response) = world.call(Method::POST, &path, None).await;
+        let (status, response) = world.call_api(Method::POST, &path, None).await;
         assert_eq!(status, StatusCode::ACCEPTED, "{response}");
         response["replacement"]["new"].as_u64()
     };
@@ -208,7 +208,7 @@ async fn dead_new_node_does_not_block_next_replacement() {
     run_fresh_controller_once(&world, &provisioner).await;
     assert!(processes.find("c2-4").expect("readable").is_none(), "nobody starts it again");
 
-    let planned = cell_record(&world).replacement.and_then(|replacement| replacement.planned).expect("planned");
+    let planned = cell_record(&world).replacement.and_then(|replacement| replacement.planned_node).expect("planned");
     spawn_mock_node(&world, 5, &group, planned.admin).await;
     for passes in 0.. {
         assert!(passes < 20, "{:?}", cell_record(&world).replacement);
@@ -222,7 +222,7 @@ async fn dead_new_node_does_not_block_next_replacement() {
 
     // Node 5 dies after it has become a member, but before it has copied all its chunks.
     let path = "/v1/cells/c2/nodes/5/replace";
-    let (status, response) = world.call(Method::POST, path, None).await;
+    let (status, response) = world.call_api(Method::POST, path, None).await;
     assert!(status == StatusCode::CONFLICT && response["message"].to_string().contains("is running"), "{response}");
     group.lock().dead_nodes.push(5);
     assert_eq!(replace(5).await, Some(6));

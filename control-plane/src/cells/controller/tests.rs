@@ -10,21 +10,21 @@ use crate::{
         ProvisionConfig, Provisioner,
         local::{LocalConfig, files::FleetNodeSettings},
     },
-    recovery::rules::compare::CellHoldings,
-    testing::{BLUEPRINT, BUILD, World},
+    recovery::rules::compare::CellContents,
+    testing::{BLUEPRINT, BUILD, ControlPlaneFixture},
 };
 use axum::{
     Json, Router,
     routing::{get, post},
 };
 use bulkhead_api::{CellNode, CellState};
-use bulkhead_hosting::process::{Processes, StopMode};
+use bulkhead_hosting::process::{ProcessManager, StopMode};
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
-    api::cell::{CellUsage, HeldAccount, NodeStatus},
+    api::cell::{CellUsage, NodeStatus, StoredAccount},
     error_text::BLOCKED_STEP_PREFIX,
 };
-use bulkhead_service::http::{self, Options};
+use bulkhead_service::http::{self, ListenerOptions};
 use std::{
     fs,
     net::SocketAddr,
@@ -43,7 +43,7 @@ pub(super) fn c2() -> CellId {
 
 /// Returns a provisioner whose cell binary only sleeps, and whose load test outputs the certificate in `signed.json` if
 /// that file exists.
-pub(super) fn local_provisioner(dir: &Path, world: &World) -> Provisioner {
+pub(super) fn local_provisioner(dir: &Path, world: &ControlPlaneFixture) -> Provisioner {
     let write_script = |name: &str, script: String| {
         let file = dir.join(name);
         fs::write(&file, script).expect("writable");
@@ -61,15 +61,16 @@ pub(super) fn local_provisioner(dir: &Path, world: &World) -> Provisioner {
     write_script("bulkhead-loadtest", script);
     fs::write(dir.join("dev.toml"), BLUEPRINT).expect("writable");
 
-    // No process binds the planned ports, so another test could plan them too. The admin port of the test `World` is
-    // unique on this machine, so it is used to derive a separate loopback address for each test.
-    let [high, low] = world.admin.port().to_be_bytes();
+    // No process binds the planned ports, so another test could plan them too. The admin port of the test
+    // `ControlPlaneFixture` is unique on this machine, so it is used to derive a separate loopback address for each
+    // test.
+    let [high, low] = world.cell_admin_address.port().to_be_bytes();
     let config = LocalConfig {
-        dir: world.cells_dir(),
-        run: dir.join("run"),
-        binaries: dir.into(),
+        cells_dir: world.cells_dir(),
+        run_dir: dir.join("run"),
+        binaries_dir: dir.into(),
         port_base: 9_100,
-        hosts: vec![[127, 1, high, low].into()],
+        node_addresses: vec![[127, 1, high, low].into()],
         region: "us-east-1".into(),
         domains: Vec::new(),
         otlp_endpoint: None,
@@ -77,7 +78,8 @@ pub(super) fn local_provisioner(dir: &Path, world: &World) -> Provisioner {
 
     let rng = world.cx.env.rng.clone();
     let machine_token_file = dir.join("machine.token");
-    let fleet_node_settings = FleetNodeSettings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
+    let fleet_node_settings =
+        FleetNodeSettings { control_plane_addresses: Vec::new(), machine_token_file, tls: None, rng };
     let key_path = dir.join("certification.key");
     Provisioner::new(
         &ProvisionConfig::Local(config),
@@ -90,7 +92,7 @@ pub(super) fn local_provisioner(dir: &Path, world: &World) -> Provisioner {
 }
 
 /// Starts a mock node, which becomes ready once the group has been formed.
-async fn spawn_mock_node(world: &World, node: u64, form_count: Arc<AtomicUsize>) -> CellNode {
+async fn spawn_mock_node(world: &ControlPlaneFixture, node: u64, form_count: Arc<AtomicUsize>) -> CellNode {
     let az: bulkhead_model::Az = format!("az-{node}").parse().expect("a label");
     let status_az = az.clone();
     let status_form_count = Arc::clone(&form_count);
@@ -103,20 +105,20 @@ async fn spawn_mock_node(world: &World, node: u64, form_count: Arc<AtomicUsize>)
             blueprint_hash: String::new(),
             build: BUILD.into(),
             ready,
-            serves: None,
-            waits_for: Vec::new(),
+            is_serving: None,
+            readiness_blockers: Vec::new(),
             leader: None,
             term: 0,
-            applied: 0,
+            applied_index: 0,
             members: Vec::new(),
             learners: Vec::new(),
             roles: Vec::new(),
-            wiped: false,
+            is_wiped: false,
             missing_copies: None,
             usage: CellUsage::default(),
             fleet: None,
             region: None,
-            s3: None,
+            s3_address: None,
         };
 
         std::future::ready(Json(status))
@@ -130,25 +132,25 @@ async fn spawn_mock_node(world: &World, node: u64, form_count: Arc<AtomicUsize>)
     let routes =
         Router::new().route("/admin/v1/status", get(status_handler)).route("/admin/v1/form", post(form_handler));
     let any_port: SocketAddr = ([127, 0, 0, 1], 0).into();
-    let server = http::serve(&world.cx.env, any_port, Options::new("node"), routes).await.expect("a free port");
+    let server = http::serve(&world.cx.env, any_port, ListenerOptions::new("node"), routes).await.expect("a free port");
     CellNode { node: NodeId(node), az, s3: any_port, admin: server.address, peer: any_port }
 }
 
-pub(super) fn cell_record(world: &World) -> Cell {
+pub(super) fn cell_record(world: &ControlPlaneFixture) -> Cell {
     read::cell(&world.cx.directory.local_view(), &c2()).expect("readable").expect("stamped")
 }
 
 /// Runs one pass of a newly created controller, as if the control plane had restarted.
-pub async fn run_fresh_controller_once(world: &World, provisioner: &Provisioner) {
+pub async fn run_fresh_controller_once(world: &ControlPlaneFixture, provisioner: &Provisioner) {
     let cx = &world.cx;
     let directory = cx.directory.clone();
-    let cells = cx.cells.clone();
+    let cells = cx.cell_admin.clone();
     let mut controller =
         CellController::new(directory, cells, provisioner.clone(), cx.certifier.clone(), cx.env.clone());
     run_once(&mut controller).await.expect("readable");
 }
 
-pub(super) async fn request_cell(world: &World, nodes: Vec<CellNode>) {
+pub(super) async fn request_cell(world: &ControlPlaneFixture, nodes: Vec<CellNode>) {
     let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
     let capacity = crate::placement::plan::headroom::declared_capacity(&blueprint.capacity);
     let blueprint_hash = blueprint.hash();
@@ -159,7 +161,7 @@ pub(super) async fn request_cell(world: &World, nodes: Vec<CellNode>) {
 }
 
 /// Requests a cell as [`request_cell`] does, and advances it until it accepts accounts.
-pub(super) async fn stamp(world: &World, nodes: Vec<CellNode>) {
+pub(super) async fn stamp(world: &ControlPlaneFixture, nodes: Vec<CellNode>) {
     request_cell(world, nodes).await;
     for to in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
         world.set_cell_state("c2", to).await;
@@ -167,14 +169,14 @@ pub(super) async fn stamp(world: &World, nodes: Vec<CellNode>) {
     world.certify("c2", &world.certificate("c2")).await;
 }
 
-pub(super) async fn kill_all(processes: &Processes, world: &World) {
+pub(super) async fn kill_all(processes: &ProcessManager, world: &ControlPlaneFixture) {
     for process in processes.list().expect("readable") {
-        processes.stop_mode(&process.name, StopMode::Kill, &world.cx.env.clock).await.expect("killed");
+        processes.stop(&process.name, StopMode::Kill, &world.cx.env.clock).await.expect("killed");
     }
 }
 
 /// Returns three mock nodes of `c2`, and a counter of how often their group was formed.
-async fn spawn_three_mock_nodes(world: &World) -> (Vec<CellNode>, Arc<AtomicUsize>) {
+async fn spawn_three_mock_nodes(world: &ControlPlaneFixture) -> (Vec<CellNode>, Arc<AtomicUsize>) {
     let form_count = Arc::new(AtomicUsize::new(0));
     let mut nodes = Vec::new();
     for node in 1..=3 {
@@ -185,7 +187,7 @@ async fn spawn_three_mock_nodes(world: &World) -> (Vec<CellNode>, Arc<AtomicUsiz
 
 /// Runs one pass after another, each with a new controller, until the cell reaches the expected state.
 async fn run_until(
-    world: &World,
+    world: &ControlPlaneFixture,
     provisioner: &Provisioner,
     is_expected: impl Fn(&CellState) -> bool,
 ) -> Vec<CellState> {
@@ -205,15 +207,15 @@ async fn run_until(
     }
 }
 
-fn operation_steps(world: &World) -> Vec<String> {
-    let operation = cell_record(world).operation.expect("the cell has an operation");
+fn operation_steps(world: &ControlPlaneFixture) -> Vec<String> {
+    let operation = cell_record(world).last_operation_id.expect("the cell has an operation");
     let record = read::operation(&world.cx.directory.local_view(), operation).expect("readable").expect("kept");
     record.steps.into_iter().map(|step| step.description).collect()
 }
 
 #[tokio::test]
 async fn stamp_survives_restart_after_every_step_and_keeps_its_processes() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let provisioner = local_provisioner(dir.path(), &world);
     fs::write(dir.path().join("signed.json"), world.certificate("c2")).expect("writable");
@@ -224,7 +226,7 @@ async fn stamp_survives_restart_after_every_step_and_keeps_its_processes() {
     use CellState::{Active, Certifying, Forming, Provisioning, Requested};
     assert_eq!(states, [Requested, Provisioning, Forming, Certifying, Active]);
 
-    let processes = Processes::new(dir.path().join("run"));
+    let processes = ProcessManager::new(dir.path().join("run"));
     let pids = || {
         processes
             .list()
@@ -245,13 +247,13 @@ async fn stamp_survives_restart_after_every_step_and_keeps_its_processes() {
         assert!(operation_steps.iter().any(|step| step.contains(part)), "{part} is not in {operation_steps:?}");
     }
 
-    assert_eq!(cell_record(&world).invalid_certificate_reason(world.cx.env.clock.wall()), None);
+    assert_eq!(cell_record(&world).invalid_certificate_reason(world.cx.env.clock.wall_time()), None);
     kill_all(&processes, &world).await;
 }
 
 #[tokio::test]
 async fn invalid_certificate_fails_cell_with_reason_and_resume_succeeds() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let provisioner = local_provisioner(dir.path(), &world);
     let tampered = world.certificate("c2").replace(BUILD, "0.0.9");
@@ -268,12 +270,12 @@ async fn invalid_certificate_fails_cell_with_reason_and_resume_succeeds() {
     world.advance_clock(Duration::from_secs(1));
     world.propose(Command::ResumeCell { cell: c2() }).await;
     run_until(&world, &provisioner, |state| *state == CellState::Active).await;
-    kill_all(&Processes::new(dir.path().join("run")), &world).await;
+    kill_all(&ProcessManager::new(dir.path().join("run")), &world).await;
 }
 
 #[tokio::test]
 async fn blocked_stamp_is_reported_in_operation_until_it_resumes() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cx = &world.cx;
     let provisioner = local_provisioner(dir.path(), &world);
@@ -281,8 +283,13 @@ async fn blocked_stamp_is_reported_in_operation_until_it_resumes() {
 
     let blocking_file = world.cells_dir().join("c2");
     fs::write(&blocking_file, "a file").expect("writable");
-    let mut controller =
-        CellController::new(cx.directory.clone(), cx.cells.clone(), provisioner, cx.certifier.clone(), cx.env.clone());
+    let mut controller = CellController::new(
+        cx.directory.clone(),
+        cx.cell_admin.clone(),
+        provisioner,
+        cx.certifier.clone(),
+        cx.env.clone(),
+    );
     for _ in 0..FAILED_PASSES_BEFORE_REPORT {
         run_once(&mut controller).await.expect("readable");
     }
@@ -292,12 +299,12 @@ async fn blocked_stamp_is_reported_in_operation_until_it_resumes() {
     fs::remove_file(blocking_file).expect("the test owns the file");
     run_once(&mut controller).await.expect("readable");
     assert!(operation_steps(&world).iter().any(|step| step == "resumed"), "{:?}", operation_steps(&world));
-    kill_all(&Processes::new(dir.path().join("run")), &world).await;
+    kill_all(&ProcessManager::new(dir.path().join("run")), &world).await;
 }
 
 #[tokio::test]
 async fn next_leader_uses_original_blueprint_of_cell() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let provisioner = local_provisioner(dir.path(), &world);
     request_cell(&world, Vec::new()).await;
@@ -324,18 +331,18 @@ async fn next_leader_uses_original_blueprint_of_cell() {
 
     let view = world.cx.directory.local_view();
     let cells = vec![(c2(), Cell { state: CellState::Active, ..cell.clone() })];
-    let in_use = provisioner.blueprints.in_use("dev", &view, &cells).expect("out of the directory").expect("used");
+    let in_use = provisioner.blueprints.find_in_use("dev", &view, &cells).expect("out of the directory").expect("used");
     assert_eq!(in_use.hash(), cell.blueprint_hash);
     run_fresh_controller_once(&world, &provisioner).await;
 
     let copy = provisioner.blueprints.for_cell(&c2(), "dev", &cell.blueprint_hash).expect("written by the pass");
     assert_eq!(copy.hash(), cell.blueprint_hash);
-    kill_all(&Processes::new(dir.path().join("run")), &world).await;
+    kill_all(&ProcessManager::new(dir.path().join("run")), &world).await;
 }
 
 #[tokio::test]
 async fn teardown_of_failed_cell_leaves_nothing_behind() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let provisioner = local_provisioner(dir.path(), &world);
     let (nodes, _) = spawn_three_mock_nodes(&world).await;
@@ -352,11 +359,11 @@ async fn teardown_of_failed_cell_leaves_nothing_behind() {
         "the reason includes the load test's output: {reason}"
     );
 
-    world.propose(Command::DismantleCell { cell: c2(), forget: true }).await;
+    world.propose(Command::DismantleCell { cell: c2(), delete_record: true }).await;
     run_fresh_controller_once(&world, &provisioner).await;
     assert_eq!(world.cx.directory.local_cell(&c2()).expect("readable"), None);
 
-    let processes = Processes::new(dir.path().join("run"));
+    let processes = ProcessManager::new(dir.path().join("run"));
     let remaining: Vec<_> =
         processes.list().expect("readable").into_iter().filter(|process| process.cell == Some(c2())).collect();
     assert!(remaining.is_empty(), "{remaining:?}");
@@ -366,34 +373,34 @@ async fn teardown_of_failed_cell_leaves_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cell_with_accounts_missing_from_directory_is_not_removed() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let text = r#"{
         "account": "100000000001", "display_name": "n", "email": "n@e", "epoch": 1, "keys": [], "limits": {}, "limits_version": 0,
         "quota": {}, "suspended": false, "disabled_keys": [], "settings_version": 0
     }"#;
 
-    let account: HeldAccount = serde_json::from_str(text).expect("an account");
-    world.cell.lock().holdings = Some(CellHoldings { accounts: vec![account], buckets: Vec::new() });
+    let account: StoredAccount = serde_json::from_str(text).expect("an account");
+    world.fake_cell.lock().inventory = Some(CellContents { accounts: vec![account], buckets: Vec::new() });
     world.set_cell_state("c1", CellState::Draining).await;
-    world.propose(Command::DismantleCell { cell: "c1".parse().expect("a label"), forget: false }).await;
+    world.propose(Command::DismantleCell { cell: "c1".parse().expect("a label"), delete_record: false }).await;
     run_fresh_controller_once(&world, &world.cx.provisioner).await;
-    assert!(matches!(world.record("c1").state, CellState::Dismantling { .. }), "the cell has not been removed");
+    assert!(matches!(world.cell_record("c1").state, CellState::Dismantling { .. }), "the cell has not been removed");
     assert!(world.cells_dir().join("c1").is_dir());
 
-    let operation = world.record("c1").operation.expect("an operation");
+    let operation = world.cell_record("c1").last_operation_id.expect("an operation");
     let record = read::operation(&world.cx.directory.local_view(), operation).expect("readable").expect("kept");
     let last_step = record.steps.last().map(|step| step.description.clone()).unwrap_or_default();
     assert!(last_step.contains("holds accounts that are missing from the directory"), "{last_step}");
 
     // Once the accounts are deleted, the cell can be removed.
-    world.cell.lock().holdings = Some(CellHoldings::default());
+    world.fake_cell.lock().inventory = Some(CellContents::default());
     run_fresh_controller_once(&world, &world.cx.provisioner).await;
-    assert_eq!(world.record("c1").state, CellState::Retired);
+    assert_eq!(world.cell_record("c1").state, CellState::Retired);
 }
 
 #[tokio::test]
 async fn steady_cells_rotate_and_changing_cell_steps_every_round() {
-    let steady = World::start().await.record("c1");
+    let steady = ControlPlaneFixture::start().await.cell_record("c1");
     let forming = super::Cell { state: super::CellState::Forming, ..steady.clone() };
     let cell = |n| (format!("c{n}").parse().expect("a label"), if n == 7 { forming.clone() } else { steady.clone() });
     let cells = (0..3 * super::STEADY_CELLS_PER_ROUND).map(cell).collect();

@@ -1,8 +1,8 @@
 //! Pure rules that decide whether a disk can be removed without losing the last copy of a chunk, and whether a cell can
 //! run without one AZ.
 
-use super::margin::{ShardGap, is_decodable};
-use bulkhead_model::{Az, CellId, NodeId, api::cell::NodeDisk, erasure::Scheme, text::count};
+use super::margin::{MissingShards, is_decodable};
+use bulkhead_model::{Az, CellId, NodeId, api::cell::NodeDisk, erasure::ErasureScheme, text::format_count};
 
 /// A node's report of the chunks that it should hold.
 #[derive(Debug, Clone)]
@@ -20,17 +20,17 @@ pub struct ChunkReport {
     /// Whether the node has all its chunks, except the shards for which it has no disk.
     pub is_settled: bool,
     /// `None` if the node reports no erasure coding.
-    pub scheme: Option<Scheme>,
+    pub scheme: Option<ErasureScheme>,
 }
 
 impl ChunkReport {
-    fn shard_gap(&self) -> ShardGap {
+    fn shard_gap(&self) -> MissingShards {
         if self.missing_copies == Some(0) {
-            ShardGap::None
+            MissingShards::None
         } else if self.is_settled && self.missing_disks > 0 {
-            ShardGap::Disks(self.missing_disks)
+            MissingShards::Disks(self.missing_disks)
         } else {
-            ShardGap::All
+            MissingShards::All
         }
     }
 }
@@ -40,9 +40,9 @@ impl ChunkReport {
 /// This is a weaker condition than [`check_disk_removable`], which requires repair to have finished. A node without a
 /// spare disk cannot finish repair, so under that rule alone, two such nodes would block each other's disk replacement
 /// forever.
-pub fn tolerates_failed_disks(scheme: Scheme, reports: &[ChunkReport]) -> bool {
+pub fn tolerates_failed_disks(scheme: ErasureScheme, reports: &[ChunkReport]) -> bool {
     // Chunks that are not erasure-coded need one AZ that has all its replicas.
-    let is_complete = |az: &Az| reports.iter().all(|node| node.az != *az || node.shard_gap() != ShardGap::All);
+    let is_complete = |az: &Az| reports.iter().all(|node| node.az != *az || node.shard_gap() != MissingShards::All);
     reports.iter().all(|node| node.chunks_without_source == 0)
         && reports.iter().any(|node| is_complete(&node.az))
         && is_decodable(scheme, reports.iter().map(|node| (&node.az, node.shard_gap())))
@@ -50,14 +50,14 @@ pub fn tolerates_failed_disks(scheme: Scheme, reports: &[ChunkReport]) -> bool {
 
 /// Returns whether the other AZs have finished their repairs, and erasure-coded chunks stay readable without `az`. If
 /// `scheme` is `None`, the scheme that the nodes report is used.
-pub fn can_stop_az(scheme: Option<Scheme>, az: &Az, reports: &[ChunkReport]) -> bool {
-    if reports.iter().any(|node| node.az != *az && node.shard_gap() == ShardGap::All) {
+pub fn can_stop_az(scheme: Option<ErasureScheme>, az: &Az, reports: &[ChunkReport]) -> bool {
+    if reports.iter().any(|node| node.az != *az && node.shard_gap() == MissingShards::All) {
         return false;
     }
     let Some(scheme) = scheme.or_else(|| reports.iter().find_map(|node| node.scheme)) else { return true };
     is_decodable(
         scheme,
-        reports.iter().map(|node| (&node.az, if node.az == *az { ShardGap::All } else { node.shard_gap() })),
+        reports.iter().map(|node| (&node.az, if node.az == *az { MissingShards::All } else { node.shard_gap() })),
     )
 }
 
@@ -76,7 +76,7 @@ pub fn check_disk_removable(
         return Err(format!(
             "node {cell}-{} finds no copy of {}",
             node.node,
-            count(node.chunks_without_source, "chunk")
+            format_count(node.chunks_without_source, "chunk")
         ));
     }
 
@@ -87,7 +87,7 @@ pub fn check_disk_removable(
     reports.iter().filter(|other| other.az != owner.az).try_for_each(|ChunkReport { node, missing_copies, .. }| {
         match missing_copies {
             Some(0) => Ok(()),
-            Some(missing_copies) => Err(format!("node {cell}-{node} lacks {}", count(missing_copies, "chunk"))),
+            Some(missing_copies) => Err(format!("node {cell}-{node} lacks {}", format_count(missing_copies, "chunk"))),
             None => Err(format!("node {cell}-{node} has not confirmed that it has all its chunks")),
         }
     })
@@ -124,9 +124,9 @@ mod tests {
             ([Some(2), Some(2), Some(1)], false),
         ] {
             let mut reports = reports_with_missing_disks(disks);
-            assert_eq!(tolerates_failed_disks(Scheme::FivePlusFour, &reports), is_allowed, "{disks:?}");
+            assert_eq!(tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports), is_allowed, "{disks:?}");
             reports[0].chunks_without_source = 1;
-            assert!(!tolerates_failed_disks(Scheme::FivePlusFour, &reports));
+            assert!(!tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports));
         }
     }
 
@@ -134,8 +134,8 @@ mod tests {
     fn repairing_node_counts_as_missing_all_its_shards() {
         let mut reports = reports_with_missing_disks([Some(2), Some(1), Some(0)]);
         reports[1].is_settled = false;
-        assert!(!tolerates_failed_disks(Scheme::FivePlusFour, &reports));
-        assert!(!can_stop_az(Some(Scheme::FivePlusFour), &reports[0].az, &reports));
+        assert!(!tolerates_failed_disks(ErasureScheme::FivePlusFour, &reports));
+        assert!(!can_stop_az(Some(ErasureScheme::FivePlusFour), &reports[0].az, &reports));
     }
 
     #[test]
@@ -152,18 +152,18 @@ mod tests {
     fn reported_scheme_applies_without_blueprint() {
         let mut reports = reports_with_missing_disks([Some(0), Some(2), Some(0)]);
         assert!(can_stop_az(None, &reports[0].az, &reports));
-        reports[2].scheme = Some(Scheme::FivePlusFour);
+        reports[2].scheme = Some(ErasureScheme::FivePlusFour);
         assert!(!can_stop_az(None, &reports[0].az, &reports));
     }
 
     #[test]
     fn az_is_stopped_only_if_other_azs_have_enough_shards() {
         for (scheme, disks, is_allowed) in [
-            (Scheme::FivePlusFour, [Some(2), Some(1), Some(0)], true),
-            (Scheme::FivePlusFour, [Some(0), Some(1), Some(1)], false),
-            (Scheme::FivePlusFour, [Some(0), None, Some(0)], false),
-            (Scheme::FourPlusTwo, [Some(1), Some(0), Some(0)], true),
-            (Scheme::FourPlusTwo, [Some(0), Some(1), Some(0)], false),
+            (ErasureScheme::FivePlusFour, [Some(2), Some(1), Some(0)], true),
+            (ErasureScheme::FivePlusFour, [Some(0), Some(1), Some(1)], false),
+            (ErasureScheme::FivePlusFour, [Some(0), None, Some(0)], false),
+            (ErasureScheme::FourPlusTwo, [Some(1), Some(0), Some(0)], true),
+            (ErasureScheme::FourPlusTwo, [Some(0), Some(1), Some(0)], false),
         ] {
             let reports = reports_with_missing_disks(disks);
             assert_eq!(can_stop_az(Some(scheme), &reports[0].az, &reports), is_allowed, "{scheme}: {disks:?}");

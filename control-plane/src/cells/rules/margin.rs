@@ -1,12 +1,12 @@
 //! Pure rules that decide whether the chunks of an erasure-coded cell have enough shards without some of its nodes and
 //! disks.
 
-use bulkhead_model::{Az, erasure::Scheme};
+use bulkhead_model::{Az, erasure::ErasureScheme};
 use std::collections::BTreeMap;
 
 /// How many of its shards of any one chunk a node may be unable to supply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ShardGap {
+pub enum MissingShards {
     None,
     /// The node lacks this many disks, and so may lack up to this many shards of a chunk.
     Disks(usize),
@@ -15,15 +15,15 @@ pub enum ShardGap {
 
 /// Returns whether every chunk can be decoded, even one that has a shard on each unavailable disk. `nodes` must list
 /// every node of the cell.
-pub fn is_decodable<'a>(scheme: Scheme, nodes: impl Iterator<Item = (&'a Az, ShardGap)>) -> bool {
-    let mut azs = BTreeMap::<&Az, Vec<ShardGap>>::new();
+pub fn is_decodable<'a>(scheme: ErasureScheme, nodes: impl Iterator<Item = (&'a Az, MissingShards)>) -> bool {
+    let mut azs = BTreeMap::<&Az, Vec<MissingShards>>::new();
     nodes.for_each(|(az, gap)| azs.entry(az).or_default().push(gap));
     let available_per_az = azs.values().map(|gaps| {
         let shards_per_node = scheme.shards_per_az().div_ceil(gaps.len());
         let lost_shards = gaps.iter().map(|gap| match gap {
-            ShardGap::None => 0,
-            ShardGap::Disks(disks) => shards_per_node.min(*disks),
-            ShardGap::All => shards_per_node,
+            MissingShards::None => 0,
+            MissingShards::Disks(disks) => shards_per_node.min(*disks),
+            MissingShards::All => shards_per_node,
         });
         scheme.shards_per_az().saturating_sub(lost_shards.sum())
     });

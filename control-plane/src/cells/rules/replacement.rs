@@ -19,12 +19,12 @@ use bulkhead_api::{CellNode, ReplaceStep};
 use bulkhead_model::{
     NodeId,
     api::cell::{Member, NodeStatus},
-    erasure::Scheme,
+    erasure::ErasureScheme,
     text,
 };
 use std::collections::BTreeSet;
 
-use super::margin::{ShardGap, is_decodable};
+use super::margin::{MissingShards, is_decodable};
 use crate::limits::CAUGHT_UP_LAG_ENTRIES_MAX;
 
 /// Whether a replacement may go from one step to another.
@@ -50,16 +50,16 @@ pub struct ReplacementObservation<'a> {
     /// The old node's status, if it responds.
     pub old_status: Option<&'a NodeStatus>,
     /// The erasure coding scheme, or `None` if the cell only replicates.
-    pub scheme: Option<Scheme>,
+    pub scheme: Option<ErasureScheme>,
     /// The nodes that had finished a scrub for this replacement before they reported their status.
-    pub verified_nodes: &'a [NodeId],
+    pub scrubbed_nodes: &'a [NodeId],
     /// Whether a node that is up knows of a chunk that cannot be rebuilt. `None` if unknown.
     pub has_lost_chunks: Option<bool>,
 }
 
 /// The next action of a node replacement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum ReplacementAction {
     Wait(String),
     /// Wait for these nodes, which are down and may be needed. An operator may have to start or replace them.
     WaitFor(Vec<NodeId>),
@@ -79,13 +79,13 @@ pub enum Action {
         voters: Vec<NodeId>,
     },
     StopOld,
-    Move(ReplaceStep),
+    AdvanceTo(ReplaceStep),
     Finish,
 }
 
 impl ReplacementObservation<'_> {
     /// Decides the next action.
-    pub fn decide(&self) -> Action {
+    pub fn decide(&self) -> ReplacementAction {
         match self.step {
             ReplaceStep::Joining => self.decide_joining(),
             ReplaceStep::Swapping => self.decide_swapping(),
@@ -93,44 +93,51 @@ impl ReplacementObservation<'_> {
         }
     }
 
-    fn decide_joining(&self) -> Action {
+    fn decide_joining(&self) -> ReplacementAction {
         let Some(new) = self.status_of(self.new.node) else { return wait("the new node does not answer yet") };
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         let is_new = |member: &Member| member.node == self.new.node;
         if !leader.learners.iter().chain(&leader.members).any(is_new) {
-            return Action::Add { leader: leader.node };
+            return ReplacementAction::Add { leader: leader.node };
         }
 
-        let lag_entries = leader.applied.saturating_sub(new.applied);
+        let lag_entries = leader.applied_index.saturating_sub(new.applied_index);
         if lag_entries > CAUGHT_UP_LAG_ENTRIES_MAX {
-            return Action::Wait(format!("the new node is {} behind", text::count(lag_entries, "entry")));
+            return ReplacementAction::Wait(format!(
+                "the new node is {} behind",
+                text::format_count(lag_entries, "entry")
+            ));
         }
 
         if self.must_protect_shards() {
-            if self.surviving_nodes().any(|status| !self.verified_nodes.contains(&status.node)) {
-                return Action::WaitForScrub;
+            if self.surviving_nodes().any(|status| !self.scrubbed_nodes.contains(&status.node)) {
+                return ReplacementAction::WaitForScrub;
             }
 
             if !self.has_all_data(leader) {
                 if !self.is_old_serving() {
-                    return Action::WaitForShards;
+                    return ReplacementAction::WaitForShards;
                 }
                 return self.wait_for_down_nodes().unwrap_or_else(|| wait("shards are missing"));
             }
         }
 
-        Action::Move(ReplaceStep::Swapping)
+        ReplacementAction::AdvanceTo(ReplaceStep::Swapping)
     }
 
-    fn decide_swapping(&self) -> Action {
+    fn decide_swapping(&self) -> ReplacementAction {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         if self.has_new_membership(leader) {
             // An operator may have restarted the old node manually.
-            return if self.is_old_running { Action::StopOld } else { Action::Move(ReplaceStep::Repairing) };
+            return if self.is_old_running {
+                ReplacementAction::StopOld
+            } else {
+                ReplacementAction::AdvanceTo(ReplaceStep::Repairing)
+            };
         }
 
         if self.must_protect_shards() && !self.is_old_serving() && !self.has_all_data(leader) {
-            return Action::WaitForShards;
+            return ReplacementAction::WaitForShards;
         }
         if !self.is_old_running {
             return self.swap_action(leader);
@@ -138,14 +145,14 @@ impl ReplacementObservation<'_> {
 
         let wait_action = match self.old_status {
             // The old node is serving. Stop it only when all other nodes are up, ready and have all their chunks.
-            Some(old) if !old.wiped => self
+            Some(old) if !old.is_wiped => self
                 .wait_for_down_nodes()
                 .or_else(|| self.wait_for_readiness())
                 .or_else(|| wait_for_missing_copies(self.surviving_nodes())),
             // The old node does not respond and may hold the last copy of a chunk. Wait for it, unless it was declared
             // lost.
             None if !self.is_old_lost && !self.has_all_data(leader) => {
-                Some(Action::WaitFor([self.old].into_iter().chain(self.down_nodes()).collect()))
+                Some(ReplacementAction::WaitFor([self.old].into_iter().chain(self.down_nodes()).collect()))
             }
             Some(_) | None if self.has_majority(leader) => self.wait_for_readiness(),
             Some(_) | None => self.wait_for_down_nodes(),
@@ -153,10 +160,12 @@ impl ReplacementObservation<'_> {
 
         // If the old node is the leader, change the voters before stopping it. It then hands over leadership, which
         // avoids an election.
-        wait_action.unwrap_or_else(|| if leader.node == self.old { self.swap_action(leader) } else { Action::StopOld })
+        wait_action.unwrap_or_else(|| {
+            if leader.node == self.old { self.swap_action(leader) } else { ReplacementAction::StopOld }
+        })
     }
 
-    fn decide_repairing(&self) -> Action {
+    fn decide_repairing(&self) -> ReplacementAction {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         // A leader reports a membership change before it is committed, so the change can be lost when the leader
         // changes. If so, request it again.
@@ -172,7 +181,7 @@ impl ReplacementObservation<'_> {
             return wait_action;
         }
         if self.is_old_running {
-            return Action::StopOld;
+            return ReplacementAction::StopOld;
         }
         if !self.running_nodes().all(|status| self.has_new_membership(status)) {
             return wait("some nodes do not know the new member yet");
@@ -180,8 +189,8 @@ impl ReplacementObservation<'_> {
 
         wait_for_missing_copies(self.running_nodes()).unwrap_or_else(|| match self.has_lost_chunks {
             None if self.must_protect_shards() => wait("the cell has not reported yet whether chunks are lost"),
-            Some(true) if self.must_protect_shards() => Action::KeepOldData,
-            Some(_) | None => Action::Finish,
+            Some(true) if self.must_protect_shards() => ReplacementAction::KeepOldData,
+            Some(_) | None => ReplacementAction::Finish,
         })
     }
 
@@ -191,7 +200,7 @@ impl ReplacementObservation<'_> {
     }
 
     fn is_old_serving(&self) -> bool {
-        self.is_old_running && self.old_status.is_some_and(|old| !old.wiped)
+        self.is_old_running && self.old_status.is_some_and(|old| !old.is_wiped)
     }
 
     /// The nodes that are up, other than the new one.
@@ -208,30 +217,30 @@ impl ReplacementObservation<'_> {
         self.desired_members() == status.members.iter().map(|member| member.node).collect()
     }
 
-    fn swap_action(&self, leader: &NodeStatus) -> Action {
-        Action::SetVoters { leader: leader.node, voters: self.desired_members().into_iter().collect() }
+    fn swap_action(&self, leader: &NodeStatus) -> ReplacementAction {
+        ReplacementAction::SetVoters { leader: leader.node, voters: self.desired_members().into_iter().collect() }
     }
 
     /// Returns the remaining nodes that do not respond or have lost their data.
     pub fn down_nodes(&self) -> Vec<NodeId> {
-        let is_down = |status: &Option<NodeStatus>| status.as_ref().is_none_or(|status| status.wiped);
+        let is_down = |status: &Option<NodeStatus>| status.as_ref().is_none_or(|status| status.is_wiped);
         self.nodes.iter().filter(|(_, status)| is_down(status)).map(|(node, _)| *node).collect()
     }
 
     /// The remaining nodes that are not down.
     fn running_nodes(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.wiped)
+        self.nodes.iter().filter_map(|(_, status)| status.as_ref()).filter(|status| !status.is_wiped)
     }
 
-    fn wait_for_down_nodes(&self) -> Option<Action> {
-        Some(self.down_nodes()).filter(|down_nodes| !down_nodes.is_empty()).map(Action::WaitFor)
+    fn wait_for_down_nodes(&self) -> Option<ReplacementAction> {
+        Some(self.down_nodes()).filter(|down_nodes| !down_nodes.is_empty()).map(ReplacementAction::WaitFor)
     }
 
     /// Whether the new node is up, and the other voters that are up are a majority both before and after the swap.
     fn has_majority(&self, leader: &NodeStatus) -> bool {
-        let learner_count = leader.roles.iter().filter(|role| !role.votes).count();
+        let learner_count = leader.roles.iter().filter(|role| !role.is_voter).count();
         let other_voters_up =
-            self.running_nodes().filter(|status| status.node != self.new.node && leader.votes(status.node)).count();
+            self.running_nodes().filter(|status| status.node != self.new.node && leader.is_voter(status.node)).count();
         !self.down_nodes().contains(&self.new.node)
             && other_voters_up * 2 > self.nodes.len().saturating_sub(learner_count)
     }
@@ -245,8 +254,8 @@ impl ReplacementObservation<'_> {
         // While the old and the new node are both members, they share one slot.
         let has_old = leader.members.iter().any(|member| member.node == self.old);
         let slots = leader.members.iter().filter(|member| !has_old || member.node != self.new.node);
-        let gaps =
-            slots.map(|member| (&member.az, if has_all_chunks(member) { ShardGap::None } else { ShardGap::All }));
+        let gaps = slots
+            .map(|member| (&member.az, if has_all_chunks(member) { MissingShards::None } else { MissingShards::All }));
 
         self.scheme.is_none_or(|scheme| is_decodable(scheme, gaps))
             && leader
@@ -256,13 +265,13 @@ impl ReplacementObservation<'_> {
     }
 
     /// Returns a wait action for the first node that is up but not ready, if there is one.
-    fn wait_for_readiness(&self) -> Option<Action> {
+    fn wait_for_readiness(&self) -> Option<ReplacementAction> {
         let status = self.running_nodes().find(|status| !status.ready)?;
-        Some(Action::Wait(format!(
+        Some(ReplacementAction::Wait(format!(
             "node {}-{} is waiting for {}",
             status.cell,
             status.node,
-            status.waits_for.join(", ")
+            status.readiness_blockers.join(", ")
         )))
     }
 
@@ -279,16 +288,18 @@ impl ReplacementObservation<'_> {
 
 /// Waits while chunk copies are missing. An unknown count is treated as nonzero, because stopping another node could
 /// remove the last copy.
-fn wait_for_missing_copies<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<Action> {
+fn wait_for_missing_copies<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<ReplacementAction> {
     match nodes.try_fold(0_u64, |sum, status| Some(sum + status.missing_copies?)) {
         None => Some(wait("the cell has not reported yet whether copies are missing")),
         Some(0) => None,
-        Some(missing) => Some(Action::Wait(format!("{} missing", text::count(missing, "chunk copy")))),
+        Some(missing) => {
+            Some(ReplacementAction::Wait(format!("{} missing", text::format_count(missing, "chunk copy"))))
+        }
     }
 }
 
-fn wait(reason: &str) -> Action {
-    Action::Wait(reason.into())
+fn wait(reason: &str) -> ReplacementAction {
+    ReplacementAction::Wait(reason.into())
 }
 
 #[cfg(test)]
@@ -305,7 +316,7 @@ pub mod tests {
 
     fn member(node: u64) -> Member {
         let az = ["az-c", "az-a", "az-b"][node as usize % 3].parse().expect("a label");
-        Member { node: NodeId(node), az, peer: any_address() }
+        Member { node: NodeId(node), az, peer_address: any_address() }
     }
 
     fn az() -> Az {
@@ -316,7 +327,7 @@ pub mod tests {
         ([127, 0, 0, 1], 1).into()
     }
 
-    pub fn status(node: u64, leader: u64, voters: &[u64], learners: &[u64]) -> NodeStatus {
+    pub fn node_status(node: u64, leader: u64, voters: &[u64], learners: &[u64]) -> NodeStatus {
         let cell: CellId = "c1".parse().expect("a label");
         NodeStatus {
             cell,
@@ -325,20 +336,20 @@ pub mod tests {
             blueprint_hash: String::new(),
             build: String::new(),
             ready: true,
-            serves: None,
-            waits_for: Vec::new(),
+            is_serving: None,
+            readiness_blockers: Vec::new(),
             leader: Some(NodeId(leader)),
             term: 1,
-            applied: 5_000,
+            applied_index: 5_000,
             members: voters.iter().copied().map(member).collect(),
             learners: learners.iter().copied().map(member).collect(),
             roles: Vec::new(),
-            wiped: false,
+            is_wiped: false,
             missing_copies: Some(0),
             usage: CellUsage::default(),
             fleet: None,
             region: None,
-            s3: None,
+            s3_address: None,
         }
     }
 
@@ -347,7 +358,7 @@ pub mod tests {
         is_old_running: bool,
         statuses: [Option<NodeStatus>; 3],
         old: Option<NodeStatus>,
-    ) -> Action {
+    ) -> ReplacementAction {
         let new = CellNode { node: NEW, az: az(), s3: any_address(), admin: any_address(), peer: any_address() };
         let nodes: Vec<_> = [NodeId(2), NodeId(3), NEW].into_iter().zip(statuses).collect();
         ReplacementObservation {
@@ -359,7 +370,7 @@ pub mod tests {
             nodes: &nodes,
             old_status: old.as_ref(),
             scheme: None,
-            verified_nodes: &[],
+            scrubbed_nodes: &[],
             has_lost_chunks: None,
         }
         .decide()
@@ -367,67 +378,73 @@ pub mod tests {
 
     #[test]
     fn new_node_is_swapped_in_only_after_catching_up() {
-        let leader = status(2, 2, &[1, 2, 3], &[]);
-        let learner = status(4, 2, &[], &[]);
+        let leader = node_status(2, 2, &[1, 2, 3], &[]);
+        let learner = node_status(4, 2, &[], &[]);
         let action = decide(ReplaceStep::Joining, false, [Some(leader.clone()), None, None], None);
-        assert!(matches!(action, Action::Wait(_)));
+        assert!(matches!(action, ReplacementAction::Wait(_)));
 
         let action = decide(ReplaceStep::Joining, false, [Some(leader), None, Some(learner.clone())], None);
-        assert_eq!(action, Action::Add { leader: NodeId(2) });
-        let leader_with_learner = status(2, 2, &[1, 2, 3], &[4]);
-        let lagging_learner = NodeStatus { applied: 5_000 - CAUGHT_UP_LAG_ENTRIES_MAX - 1, ..learner.clone() };
+        assert_eq!(action, ReplacementAction::Add { leader: NodeId(2) });
+        let leader_with_learner = node_status(2, 2, &[1, 2, 3], &[4]);
+        let lagging_learner = NodeStatus { applied_index: 5_000 - CAUGHT_UP_LAG_ENTRIES_MAX - 1, ..learner.clone() };
         let action =
             decide(ReplaceStep::Joining, true, [Some(leader_with_learner.clone()), None, Some(lagging_learner)], None);
-        assert!(matches!(action, Action::Wait(_)));
+        assert!(matches!(action, ReplacementAction::Wait(_)));
 
         let action = decide(ReplaceStep::Joining, true, [Some(leader_with_learner), None, Some(learner)], None);
-        assert_eq!(action, Action::Move(ReplaceStep::Swapping));
+        assert_eq!(action, ReplacementAction::AdvanceTo(ReplaceStep::Swapping));
     }
 
     #[test]
     fn old_leader_hands_over_then_stops_then_leaves() {
         let expected_voters = vec![NodeId(2), NodeId(3), NEW];
-        let statuses = |leader: u64| [2, 3, 4].map(|node| Some(status(node, leader, &[1, 2, 3], &[4])));
-        let old_as_leader = status(1, 1, &[1, 2, 3], &[4]);
+        let statuses = |leader: u64| [2, 3, 4].map(|node| Some(node_status(node, leader, &[1, 2, 3], &[4])));
+        let old_as_leader = node_status(1, 1, &[1, 2, 3], &[4]);
         let action = decide(ReplaceStep::Swapping, true, statuses(1), Some(old_as_leader));
-        assert_eq!(action, Action::SetVoters { leader: OLD, voters: expected_voters.clone() });
+        assert_eq!(action, ReplacementAction::SetVoters { leader: OLD, voters: expected_voters.clone() });
 
-        let successor = || Some(status(2, 2, &[1, 2, 3], &[4]));
+        let successor = || Some(node_status(2, 2, &[1, 2, 3], &[4]));
         let action = decide(ReplaceStep::Swapping, true, [successor(), None, None], None);
-        assert!(matches!(action, Action::WaitFor(_)), "two nodes are unreachable, so the old node is still needed");
-        assert_eq!(decide(ReplaceStep::Swapping, true, statuses(2), None), Action::StopOld);
+        assert!(
+            matches!(action, ReplacementAction::WaitFor(_)),
+            "two nodes are unreachable, so the old node is still needed"
+        );
+        assert_eq!(decide(ReplaceStep::Swapping, true, statuses(2), None), ReplacementAction::StopOld);
 
         let with_missing_copies =
             statuses(2).map(|status| status.map(|status| NodeStatus { missing_copies: Some(5), ..status }));
-        let old_as_follower = status(1, 2, &[1, 2, 3], &[4]);
+        let old_as_follower = node_status(1, 2, &[1, 2, 3], &[4]);
         let action = decide(ReplaceStep::Swapping, true, with_missing_copies.clone(), Some(old_as_follower.clone()));
-        assert!(matches!(action, Action::Wait(_)), "the old node may have the last copies");
+        assert!(matches!(action, ReplacementAction::Wait(_)), "the old node may have the last copies");
 
-        let wiped = NodeStatus { wiped: true, ..old_as_follower };
-        assert_eq!(decide(ReplaceStep::Swapping, true, with_missing_copies, Some(wiped)), Action::StopOld);
+        let wiped = NodeStatus { is_wiped: true, ..old_as_follower };
+        assert_eq!(decide(ReplaceStep::Swapping, true, with_missing_copies, Some(wiped)), ReplacementAction::StopOld);
         let action = decide(ReplaceStep::Swapping, false, [successor(), None, None], None);
-        assert_eq!(action, Action::SetVoters { leader: NodeId(2), voters: expected_voters });
+        assert_eq!(action, ReplacementAction::SetVoters { leader: NodeId(2), voters: expected_voters });
 
-        let swapped_leader = Some(status(2, 2, &[2, 3, 4], &[]));
+        let swapped_leader = Some(node_status(2, 2, &[2, 3, 4], &[]));
         let action = decide(ReplaceStep::Swapping, false, [swapped_leader.clone(), None, None], None);
-        assert_eq!(action, Action::Move(ReplaceStep::Repairing));
-        assert_eq!(decide(ReplaceStep::Swapping, true, [swapped_leader, None, None], None), Action::StopOld);
+        assert_eq!(action, ReplacementAction::AdvanceTo(ReplaceStep::Repairing));
+        assert_eq!(decide(ReplaceStep::Swapping, true, [swapped_leader, None, None], None), ReplacementAction::StopOld);
     }
 
     #[test]
     fn replacement_finishes_when_nodes_are_ready_and_no_copy_is_missing() {
         let statuses = |missing| {
-            [2, 3, 4].map(|node| Some(NodeStatus { missing_copies: missing, ..status(node, 2, &[2, 3, 4], &[]) }))
+            [2, 3, 4].map(|node| Some(NodeStatus { missing_copies: missing, ..node_status(node, 2, &[2, 3, 4], &[]) }))
         };
-        assert!(matches!(decide(ReplaceStep::Repairing, false, statuses(Some(1)), None), Action::Wait(_)));
-        assert_eq!(decide(ReplaceStep::Repairing, false, statuses(Some(0)), None), Action::Finish);
+        assert!(matches!(decide(ReplaceStep::Repairing, false, statuses(Some(1)), None), ReplacementAction::Wait(_)));
+        assert_eq!(decide(ReplaceStep::Repairing, false, statuses(Some(0)), None), ReplacementAction::Finish);
         assert!(
-            matches!(decide(ReplaceStep::Repairing, false, statuses(None), None), Action::Wait(_)),
+            matches!(decide(ReplaceStep::Repairing, false, statuses(None), None), ReplacementAction::Wait(_)),
             "the number of missing copies is unknown"
         );
 
         let [node_2, node_3, _] = statuses(Some(0));
-        assert_eq!(decide(ReplaceStep::Repairing, false, [node_2, node_3, None], None), Action::WaitFor(vec![NEW]));
+        assert_eq!(
+            decide(ReplaceStep::Repairing, false, [node_2, node_3, None], None),
+            ReplacementAction::WaitFor(vec![NEW])
+        );
     }
 
     /// Decides the next action in a cell of nine nodes, where node 10 replaces the unresponsive node 1. Nodes 1, 4, 7
@@ -436,19 +453,19 @@ pub mod tests {
         step: ReplaceStep,
         is_old_lost: bool,
         change: impl Fn(NodeStatus) -> Option<NodeStatus>,
-    ) -> Action {
+    ) -> ReplacementAction {
         decide_for_nine_nodes_with_scheme(None, step, is_old_lost, change)
     }
 
     fn decide_for_nine_nodes_with_scheme(
-        scheme: Option<Scheme>,
+        scheme: Option<ErasureScheme>,
         step: ReplaceStep,
         is_old_lost: bool,
         change: impl Fn(NodeStatus) -> Option<NodeStatus>,
-    ) -> Action {
+    ) -> ReplacementAction {
         let is_swap_done = step == ReplaceStep::Repairing;
         let voters: Vec<u64> = if is_swap_done { (2..=10).collect() } else { (1..=9).collect() };
-        let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(status(node, 9, &voters, &[])))).collect();
+        let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(node_status(node, 9, &voters, &[])))).collect();
         let new = CellNode { node: NodeId(10), az: az(), s3: any_address(), admin: any_address(), peer: any_address() };
         ReplacementObservation {
             old: OLD,
@@ -459,7 +476,7 @@ pub mod tests {
             nodes: &nodes,
             old_status: None,
             scheme,
-            verified_nodes: &[],
+            scrubbed_nodes: &[],
             has_lost_chunks: None,
         }
         .decide()
@@ -474,35 +491,41 @@ pub mod tests {
         for down_nodes in [&[4, 7][..], &[2], &[4, 2]] {
             assert_eq!(
                 decide_for_nine_nodes(ReplaceStep::Swapping, false, with_nodes_down(down_nodes)),
-                Action::StopOld,
+                ReplacementAction::StopOld,
                 "{down_nodes:?}"
             );
 
             assert_eq!(
                 decide_for_nine_nodes(ReplaceStep::Repairing, false, with_nodes_down(down_nodes)),
-                Action::Finish,
+                ReplacementAction::Finish,
                 "{down_nodes:?}"
             );
         }
 
         let with_node_4_wiped = |status: NodeStatus| match status.node.0 {
-            4 => Some(NodeStatus { wiped: true, ready: false, missing_copies: None, ..status }),
+            4 => Some(NodeStatus { is_wiped: true, ready: false, missing_copies: None, ..status }),
             _ => Some(status),
         };
 
-        assert_eq!(decide_for_nine_nodes(ReplaceStep::Repairing, false, with_node_4_wiped), Action::Finish);
+        assert_eq!(decide_for_nine_nodes(ReplaceStep::Repairing, false, with_node_4_wiped), ReplacementAction::Finish);
         let with_new_node_copying = |status: NodeStatus| {
             let missing_copies = Some(u64::from(status.node.0 == 10));
             with_nodes_down(&[4, 7])(NodeStatus { missing_copies, ..status })
         };
-        assert!(matches!(decide_for_nine_nodes(ReplaceStep::Repairing, false, with_new_node_copying), Action::Wait(_)));
+        assert!(matches!(
+            decide_for_nine_nodes(ReplaceStep::Repairing, false, with_new_node_copying),
+            ReplacementAction::Wait(_)
+        ));
     }
 
     #[test]
     fn node_with_possible_last_copy_is_kept_until_declared_lost() {
-        let wait_for = |nodes: &[u64]| Action::WaitFor(nodes.iter().copied().map(NodeId).collect());
+        let wait_for = |nodes: &[u64]| ReplacementAction::WaitFor(nodes.iter().copied().map(NodeId).collect());
         assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, false, with_nodes_down(&[2, 3])), wait_for(&[1, 2, 3]));
-        assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, true, with_nodes_down(&[2, 3])), Action::StopOld);
+        assert_eq!(
+            decide_for_nine_nodes(ReplaceStep::Swapping, true, with_nodes_down(&[2, 3])),
+            ReplacementAction::StopOld
+        );
         assert_eq!(
             decide_for_nine_nodes(ReplaceStep::Repairing, true, with_nodes_down(&[2, 3, 4])),
             wait_for(&[2, 3, 4])
@@ -511,7 +534,10 @@ pub mod tests {
         for missing_copies in [Some(1), None] {
             let with_missing_copies = |status| Some(NodeStatus { missing_copies, ..status });
             assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, false, with_missing_copies), wait_for(&[1]));
-            assert_eq!(decide_for_nine_nodes(ReplaceStep::Swapping, true, with_missing_copies), Action::StopOld);
+            assert_eq!(
+                decide_for_nine_nodes(ReplaceStep::Swapping, true, with_missing_copies),
+                ReplacementAction::StopOld
+            );
         }
 
         assert_eq!(
@@ -524,32 +550,36 @@ pub mod tests {
     #[test]
     fn unresponsive_node_is_kept_unless_others_have_enough_shards() {
         for (scheme, incomplete_nodes, is_stopped) in [
-            (Scheme::FivePlusFour, &[4, 7, 2][..], true),
-            (Scheme::FivePlusFour, &[4, 7, 2, 5], false),
-            (Scheme::NinePlusSix, &[4, 7], true),
-            (Scheme::NinePlusSix, &[4, 7, 2], false),
-            (Scheme::FourPlusTwo, &[4, 2], false),
+            (ErasureScheme::FivePlusFour, &[4, 7, 2][..], true),
+            (ErasureScheme::FivePlusFour, &[4, 7, 2, 5], false),
+            (ErasureScheme::NinePlusSix, &[4, 7], true),
+            (ErasureScheme::NinePlusSix, &[4, 7, 2], false),
+            (ErasureScheme::FourPlusTwo, &[4, 2], false),
         ] {
             let action = decide_for_nine_nodes_with_scheme(Some(scheme), ReplaceStep::Swapping, false, |status| {
                 Some(NodeStatus { missing_copies: Some(incomplete_nodes.contains(&status.node.0).into()), ..status })
             });
-            assert_eq!(action == Action::StopOld, is_stopped, "{scheme}, {incomplete_nodes:?}: {action:?}");
+            assert_eq!(action == ReplacementAction::StopOld, is_stopped, "{scheme}, {incomplete_nodes:?}: {action:?}");
         }
     }
 
     #[test]
     fn only_voters_count_towards_the_majority() {
         let decide = |voters: [u64; 3], down_nodes: &[u64]| {
-            let role = |node| MemberRole { node: NodeId(node), slot: node, votes: voters.contains(&node) };
+            let role = |node| MemberRole { node: NodeId(node), slot: node, is_voter: voters.contains(&node) };
             let with_roles = |status| NodeStatus { roles: (1..=9).map(role).collect(), ..status };
             decide_for_nine_nodes(ReplaceStep::Swapping, false, |status| {
                 with_nodes_down(down_nodes)(with_roles(status))
             })
         };
 
-        assert_eq!(decide([1, 2, 9], &[2]), Action::WaitFor(vec![NodeId(2)]), "the unreachable node is a voter");
-        assert_eq!(decide([1, 2, 9], &[4, 5, 7, 8]), Action::StopOld);
-        assert_eq!(decide([4, 2, 9], &[2]), Action::StopOld, "the old node is a learner");
+        assert_eq!(
+            decide([1, 2, 9], &[2]),
+            ReplacementAction::WaitFor(vec![NodeId(2)]),
+            "the unreachable node is a voter"
+        );
+        assert_eq!(decide([1, 2, 9], &[4, 5, 7, 8]), ReplacementAction::StopOld);
+        assert_eq!(decide([4, 2, 9], &[2]), ReplacementAction::StopOld, "the old node is a learner");
     }
 
     #[test]
@@ -563,18 +593,18 @@ pub mod tests {
 
         assert_eq!(
             decide_with_stale_node(9),
-            Action::SetVoters { leader: NodeId(9), voters: (2..=10).map(NodeId).collect() }
+            ReplacementAction::SetVoters { leader: NodeId(9), voters: (2..=10).map(NodeId).collect() }
         );
-        assert!(matches!(decide_with_stale_node(2), Action::Wait(_)));
+        assert!(matches!(decide_with_stale_node(2), ReplacementAction::Wait(_)));
     }
 
     #[test]
     fn leader_of_earlier_term_is_ignored() {
-        let old_leader = status(3, 3, &[1, 2, 3], &[]);
-        let new_leader = status(2, 2, &[1, 2, 3], &[4]);
+        let old_leader = node_status(3, 3, &[1, 2, 3], &[]);
+        let new_leader = node_status(2, 2, &[1, 2, 3], &[4]);
         let new_leader = NodeStatus { term: 2, ..new_leader };
         let action = decide(ReplaceStep::Swapping, false, [Some(new_leader), Some(old_leader), None], None);
-        assert!(matches!(action, Action::SetVoters { leader: NodeId(2), .. }), "{action:?}");
+        assert!(matches!(action, ReplacementAction::SetVoters { leader: NodeId(2), .. }), "{action:?}");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Tests of the conditions under which node 4 replaces node 1 in an erasure-coded cell of three nodes.
 
-use super::replacement::{Action, ReplacementObservation, tests::status};
+use super::replacement::{ReplacementAction, ReplacementObservation, tests::node_status};
 use bulkhead_api::{CellNode, ReplaceStep};
-use bulkhead_model::{NodeId, api::cell::NodeStatus, erasure::Scheme};
+use bulkhead_model::{NodeId, api::cell::NodeStatus, erasure::ErasureScheme};
 
 /// Calls `check` with the observation of a cell whose shards have been verified. The old node serves until it leaves
 /// the Raft group, and node 3 is missing `missing_shards` shards.
@@ -10,7 +10,7 @@ fn with_cell(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(Replacem
     let is_old_running = step != ReplaceStep::Repairing;
     let status_of = |node| NodeStatus {
         missing_copies: Some(if node == 3 { missing_shards } else { 0 }),
-        ..if is_old_running { status(node, 2, &[1, 2, 3], &[4]) } else { status(node, 2, &[2, 3, 4], &[]) }
+        ..if is_old_running { node_status(node, 2, &[1, 2, 3], &[4]) } else { node_status(node, 2, &[2, 3, 4], &[]) }
     };
 
     let old = status_of(1);
@@ -23,43 +23,48 @@ fn with_cell(step: ReplaceStep, missing_shards: u64, check: impl FnOnce(Replacem
         is_old_lost: false,
         nodes: &[2, 3, 4].map(|node| (NodeId(node), Some(status_of(node)))),
         old_status: is_old_running.then_some(&old),
-        scheme: Some(Scheme::FivePlusFour),
-        verified_nodes: &[NodeId(2), NodeId(3)],
+        scheme: Some(ErasureScheme::FivePlusFour),
+        scrubbed_nodes: &[NodeId(2), NodeId(3)],
         has_lost_chunks: Some(false),
     });
 }
 
 #[test]
 fn shards_are_verified_and_repaired_before_the_swap() {
-    let swap = Action::Move(ReplaceStep::Swapping);
+    let swap = ReplacementAction::AdvanceTo(ReplaceStep::Swapping);
     with_cell(ReplaceStep::Joining, 0, |observation| {
         assert_eq!(observation.decide(), swap);
-        let unverified = ReplacementObservation { verified_nodes: &[NodeId(2)], ..observation };
-        assert_eq!(unverified.decide(), Action::WaitForScrub);
+        let unverified = ReplacementObservation { scrubbed_nodes: &[NodeId(2)], ..observation };
+        assert_eq!(unverified.decide(), ReplacementAction::WaitForScrub);
         assert_eq!(ReplacementObservation { is_old_lost: true, ..unverified }.decide(), swap);
     });
 
     with_cell(ReplaceStep::Joining, 1, |observation| {
-        assert!(matches!(observation.decide(), Action::Wait(_)));
-        assert_eq!(ReplacementObservation { old_status: None, ..observation }.decide(), Action::WaitForShards);
+        assert!(matches!(observation.decide(), ReplacementAction::Wait(_)));
+        assert_eq!(
+            ReplacementObservation { old_status: None, ..observation }.decide(),
+            ReplacementAction::WaitForShards
+        );
     });
 }
 
 #[test]
 fn stopped_or_wiped_node_stays_member_while_shards_may_be_needed() {
-    let wiped = NodeStatus { wiped: true, ..status(1, 2, &[], &[]) };
-    let swap = Action::SetVoters { leader: NodeId(2), voters: [2, 3, 4].map(NodeId).into() };
-    for (is_old_running, old_status, expected_action) in [(false, None, swap), (true, Some(&wiped), Action::StopOld)] {
+    let wiped = NodeStatus { is_wiped: true, ..node_status(1, 2, &[], &[]) };
+    let swap = ReplacementAction::SetVoters { leader: NodeId(2), voters: [2, 3, 4].map(NodeId).into() };
+    for (is_old_running, old_status, expected_action) in
+        [(false, None, swap), (true, Some(&wiped), ReplacementAction::StopOld)]
+    {
         with_cell(ReplaceStep::Swapping, 0, |observation| {
             assert_eq!(
-                ReplacementObservation { is_old_running, old_status, verified_nodes: &[], ..observation }.decide(),
+                ReplacementObservation { is_old_running, old_status, scrubbed_nodes: &[], ..observation }.decide(),
                 expected_action
             );
         });
 
         with_cell(ReplaceStep::Swapping, 1, |observation| {
             let observation = ReplacementObservation { is_old_running, old_status, ..observation };
-            assert_eq!(observation.decide(), Action::WaitForShards);
+            assert_eq!(observation.decide(), ReplacementAction::WaitForShards);
             assert_eq!(ReplacementObservation { is_old_lost: true, ..observation }.decide(), expected_action);
         });
     }
@@ -68,10 +73,13 @@ fn stopped_or_wiped_node_stays_member_while_shards_may_be_needed() {
 #[test]
 fn old_data_is_kept_while_chunks_may_be_lost() {
     with_cell(ReplaceStep::Repairing, 0, |observation| {
-        assert_eq!(observation.decide(), Action::Finish);
-        assert!(matches!(ReplacementObservation { has_lost_chunks: None, ..observation }.decide(), Action::Wait(_)));
+        assert_eq!(observation.decide(), ReplacementAction::Finish);
+        assert!(matches!(
+            ReplacementObservation { has_lost_chunks: None, ..observation }.decide(),
+            ReplacementAction::Wait(_)
+        ));
         let damaged = ReplacementObservation { has_lost_chunks: Some(true), ..observation };
-        assert_eq!(damaged.decide(), Action::KeepOldData);
-        assert_eq!(ReplacementObservation { is_old_lost: true, ..damaged }.decide(), Action::Finish);
+        assert_eq!(damaged.decide(), ReplacementAction::KeepOldData);
+        assert_eq!(ReplacementObservation { is_old_lost: true, ..damaged }.decide(), ReplacementAction::Finish);
     });
 }

@@ -77,7 +77,7 @@ pub fn decide(input: &StampingInput<'_>) -> Step {
         CellState::Forming if all_ready => Step::TransitionTo(CellState::Certifying),
         CellState::Provisioning | CellState::Forming if is_timed_out => fail(format!(
             "timed out after {}: {}",
-            text::duration(*timeout),
+            text::format_duration(*timeout),
             describe_unready_nodes(input.cell, observations)
         )),
         CellState::Forming if all_responded => Step::FormRaftGroup,
@@ -99,7 +99,7 @@ fn decide_certifying(input: &StampingInput<'_>, all_ready: bool) -> Step {
         CertificationStatus::Waived => Step::WaiveCertification,
         CertificationStatus::Failed(reason) => fail(format!("certification failed: {reason}")),
         CertificationStatus::Running if *time_in_state > CERTIFICATION_DEADLINE => {
-            fail(format!("certification timed out after {}", text::duration(CERTIFICATION_DEADLINE)))
+            fail(format!("certification timed out after {}", text::format_duration(CERTIFICATION_DEADLINE)))
         }
         CertificationStatus::Running => Step::Wait("its certification".into()),
         CertificationStatus::WaitingForOtherCell(cell) => {
@@ -117,7 +117,7 @@ fn decide_certifying(input: &StampingInput<'_>, all_ready: bool) -> Step {
         {
             fail(format!(
                 "not ready after {}: {}",
-                text::duration(CERTIFICATION_DEADLINE),
+                text::format_duration(CERTIFICATION_DEADLINE),
                 describe_unready_nodes(input.cell, observations)
             ))
         }
@@ -211,7 +211,7 @@ mod tests {
             (CellState::Forming, vec![ready(), unreachable()], within_timeout, wait(&[ready(), unreachable()])),
             (CellState::Forming, vec![ready(), ready()], past_timeout, Step::TransitionTo(CellState::Certifying)),
             (CellState::Active, vec![unreachable()], past_timeout, Step::Wait("nothing".into())),
-            (CellState::Dismantling { forget: true }, vec![unreachable()], past_timeout, Step::Remove),
+            (CellState::Dismantling { release_name: true }, vec![unreachable()], past_timeout, Step::Remove),
         ];
 
         for (state, observations, time_in_state, expected) in table {

@@ -10,10 +10,12 @@
 //! After an upgrade, the new build must have been proven in some cell with the same blueprint ([`check_still_valid`]).
 
 use crate::directory::record::CertificateSummary;
-use bulkhead_api::certificate::{self, Certificate, Expectations, ParseError, Reference, Statement, VerifyingKey};
+use bulkhead_api::certificate::{
+    self, Certificate, CertificateStatement, ExpectedCertificate, ParseError, ReferenceCertificate, VerifyingKey,
+};
 use bulkhead_model::{
     CellId, Timestamp,
-    certification::{Certification, Profile},
+    certification::{Certification, CertificationProfile},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -28,14 +30,14 @@ pub struct CertificateRequirements<'a> {
     pub build: &'a str,
     pub now: Timestamp,
     /// The key that certificates must be signed with.
-    pub key: &'a VerifyingKey,
+    pub trusted_key: &'a VerifyingKey,
     /// The reference certificate of this blueprint; `None` for the first cell.
-    pub reference: Option<&'a Statement>,
+    pub reference: Option<&'a CertificateStatement>,
 }
 
 /// The reason that a certificate is rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum GateError {
+pub enum CertificateRejection {
     #[error(transparent)]
     Unreadable(#[from] ParseError),
     #[error("the certificate is not valid: {0}")]
@@ -58,26 +60,30 @@ pub struct AcceptedCertificate {
 /// Verifies a certificate against `requirements`.
 ///
 /// # Errors
-/// Returns a [`GateError`] for the first check that fails.
-pub fn verify(document: &[u8], requirements: &CertificateRequirements<'_>) -> Result<AcceptedCertificate, GateError> {
+/// Returns a [`CertificateRejection`] for the first check that fails.
+pub fn verify(
+    document: &[u8],
+    requirements: &CertificateRequirements<'_>,
+) -> Result<AcceptedCertificate, CertificateRejection> {
     let certificate = Certificate::parse(document)?;
-    let band_percent = requirements.certification.band_percent;
-    let reference = requirements.reference.map(|statement| Reference { statement, band_percent });
-    let enforces_band = requirements.certification.profile == Profile::Full;
-    let expected = Expectations {
+    let band_percent = requirements.certification.tolerance_percent;
+    let reference =
+        requirements.reference.map(|statement| ReferenceCertificate { statement, tolerance_percent: band_percent });
+    let enforces_band = requirements.certification.profile == CertificationProfile::Full;
+    let expected = ExpectedCertificate {
         blueprint_hash: requirements.blueprint_hash,
         build: requirements.build,
         now: requirements.now,
-        key: requirements.key,
+        trusted_key: requirements.trusted_key,
         cell: Some(requirements.cell),
-        profile: requirements.certification.profile,
+        profile_min: requirements.certification.profile,
         reference: reference.filter(|_| enforces_band),
     };
 
     certificate::verify(&certificate, &expected)?;
     let statement = &certificate.statement;
     let deviations =
-        reference.filter(|_| !enforces_band).map(|reference| certificate::band_violations(statement, &reference));
+        reference.filter(|_| !enforces_band).map(|reference| certificate::tolerance_violations(statement, &reference));
     let warnings = deviations.unwrap_or_default().iter().map(ToString::to_string).collect();
 
     let certificate_summary = CertificateSummary {
@@ -95,19 +101,19 @@ pub fn verify(document: &[u8], requirements: &CertificateRequirements<'_>) -> Re
 /// on its nodes has already worked in some cell with the same blueprint.
 ///
 /// # Errors
-/// Returns a [`GateError`] for the first check that fails.
+/// Returns a [`CertificateRejection`] for the first check that fails.
 pub fn check_still_valid(
     document: &str,
     requirements: &CertificateRequirements<'_>,
     is_proven: bool,
-) -> Result<(), GateError> {
+) -> Result<(), CertificateRejection> {
     let check_for_build =
         |build: &str| verify(document.as_bytes(), &CertificateRequirements { build, ..*requirements });
     let certified_build = match check_for_build(requirements.build) {
         Ok(_) => return Ok(()),
-        Err(GateError::Rejected(certificate::VerifyError::OtherBuild { actual: certified_build, .. })) => {
-            certified_build
-        }
+        Err(CertificateRejection::Rejected(certificate::VerifyError::OtherBuild {
+            actual: certified_build, ..
+        })) => certified_build,
         Err(error) => return Err(error),
     };
 
@@ -115,13 +121,13 @@ pub fn check_still_valid(
     if is_proven {
         Ok(())
     } else {
-        Err(GateError::UnprovenBuild { found: certified_build, running: requirements.build.into() })
+        Err(CertificateRejection::UnprovenBuild { found: certified_build, running: requirements.build.into() })
     }
 }
 
 /// Returns the statement of an accepted certificate, for use as the reference for other cells. Returns `None` if the
 /// document cannot be parsed.
-pub fn parse_statement(document: &str) -> Option<Statement> {
+pub fn parse_statement(document: &str) -> Option<CertificateStatement> {
     Certificate::parse(document.as_bytes()).ok().map(|certificate| certificate.statement)
 }
 

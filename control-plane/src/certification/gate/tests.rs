@@ -2,7 +2,7 @@
 
 use super::*;
 use bulkhead_api::certificate::{
-    BANDED_METRICS, CERTIFICATE_VERSION, Criterion, Machine, PhaseMeasurements, SigningKey, Threshold,
+    CERTIFICATE_VERSION, Criterion, MachineInfo, PhaseMeasurements, SigningKey, TOLERANCE_METRICS, Threshold,
 };
 use bulkhead_model::certification::Phase;
 use std::{collections::BTreeMap, time::Duration};
@@ -12,17 +12,17 @@ const NOW: Timestamp = Timestamp(1_750_000_000_000);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A statement in which every phase passed.
-pub fn statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Timestamp) -> Statement {
+pub fn passing_statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Timestamp) -> CertificateStatement {
     let mut phases: Vec<PhaseMeasurements> = Vec::new();
-    for (phase, metric) in BANDED_METRICS {
+    for (phase, metric) in TOLERANCE_METRICS {
         let stats = BTreeMap::from([(metric.to_owned(), 1_000)]);
         match phases.iter_mut().find(|existing| existing.phase == phase) {
             Some(existing) => existing.measurements.extend(stats),
-            None => phases.push(PhaseMeasurements { phase, started_ms: 0, duration_ms: 1, measurements: stats }),
+            None => phases.push(PhaseMeasurements { phase, start_offset_ms: 0, duration_ms: 1, measurements: stats }),
         }
     }
 
-    let machine = Machine {
+    let machine = MachineInfo {
         cpus: 2,
         cpu_model: "some".into(),
         memory_bytes: 1 << 33,
@@ -30,14 +30,14 @@ pub fn statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Times
         shared_with_load_test: true,
     };
 
-    Statement {
+    CertificateStatement {
         version: CERTIFICATE_VERSION,
         blueprint: "dev".into(),
         blueprint_hash: blueprint_hash.into(),
         build: build.into(),
         cell: cell.clone(),
         machine,
-        profile: Profile::Quick,
+        profile: CertificationProfile::Quick,
         issued,
         expires: issued.plus(DAY * 30),
         phases,
@@ -46,7 +46,7 @@ pub fn statement(cell: &CellId, blueprint_hash: &str, build: &str, issued: Times
 }
 
 /// The statement, signed with the key that the tests trust.
-pub fn signed_document(statement: Statement) -> String {
+pub fn signed_document(statement: CertificateStatement) -> String {
     statement.sign(&SigningKey::from_seed(&SEED)).to_json()
 }
 
@@ -54,26 +54,33 @@ fn cell() -> CellId {
     "c1".parse().expect("a label")
 }
 
-fn valid_statement() -> Statement {
-    statement(&cell(), "h1", "0.1.0", NOW.minus(DAY))
+fn valid_statement() -> CertificateStatement {
+    passing_statement(&cell(), "h1", "0.1.0", NOW.minus(DAY))
 }
 
 fn evaluate(
     document: &str,
     certification: &Certification,
-    reference: Option<&Statement>,
-) -> Result<AcceptedCertificate, GateError> {
+    reference: Option<&CertificateStatement>,
+) -> Result<AcceptedCertificate, CertificateRejection> {
     let cell = cell();
     let key = SigningKey::from_seed(&SEED).verifying_key();
     let blueprint_hash = "h1";
     let build = "0.1.0";
-    let requirements =
-        CertificateRequirements { cell: &cell, blueprint_hash, certification, build, now: NOW, key: &key, reference };
+    let requirements = CertificateRequirements {
+        cell: &cell,
+        blueprint_hash,
+        certification,
+        build,
+        now: NOW,
+        trusted_key: &key,
+        reference,
+    };
     verify(document.as_bytes(), &requirements)
 }
 
 fn quick_certification() -> Certification {
-    Certification { profile: Profile::Quick, ..Certification::default() }
+    Certification { profile: CertificationProfile::Quick, ..Certification::default() }
 }
 
 fn rejection_reason(document: &str) -> String {
@@ -89,17 +96,26 @@ fn valid_certificate_is_accepted_and_invalid_ones_give_a_reason() {
         ("0.1.0", 0)
     );
 
-    let cases: [(Statement, &str); 6] = [
-        (Statement { expires: NOW, ..valid_statement() }, "it expired 0s ago"),
-        (Statement { issued: NOW.plus(DAY), ..valid_statement() }, "in the future"),
+    let cases: [(CertificateStatement, &str); 6] = [
+        (CertificateStatement { expires: NOW, ..valid_statement() }, "it expired 0s ago"),
+        (CertificateStatement { issued: NOW.plus(DAY), ..valid_statement() }, "in the future"),
         (
-            Statement { blueprint_hash: "h2".into(), ..valid_statement() },
+            CertificateStatement { blueprint_hash: "h2".into(), ..valid_statement() },
             "for another blueprint, dev (h2); expected h1",
         ),
-        (Statement { build: "0.0.9".into(), ..valid_statement() }, "for another build, 0.0.9; expected 0.1.0"),
-        (Statement { cell: "c2".parse().expect("a label"), ..valid_statement() }, "for another cell, c2; expected c1"),
         (
-            Statement { criteria: valid_statement().criteria.into_iter().skip(1).collect(), ..valid_statement() },
+            CertificateStatement { build: "0.0.9".into(), ..valid_statement() },
+            "for another build, 0.0.9; expected 0.1.0",
+        ),
+        (
+            CertificateStatement { cell: "c2".parse().expect("a label"), ..valid_statement() },
+            "for another cell, c2; expected c1",
+        ),
+        (
+            CertificateStatement {
+                criteria: valid_statement().criteria.into_iter().skip(1).collect(),
+                ..valid_statement()
+            },
             "no checks ran in phase",
         ),
     ];
@@ -113,10 +129,11 @@ fn valid_certificate_is_accepted_and_invalid_ones_give_a_reason() {
 
 #[test]
 fn tampered_failed_or_wrongly_signed_certificate_is_rejected() {
-    let tampered = signed_document(Statement { build: "0.0.9".into(), ..valid_statement() }).replace("0.0.9", "0.1.0");
+    let tampered =
+        signed_document(CertificateStatement { build: "0.0.9".into(), ..valid_statement() }).replace("0.0.9", "0.1.0");
     assert!(rejection_reason(&tampered).contains("tampered with"), "{}", rejection_reason(&tampered));
     let failed_criterion = Criterion::new(Phase::ALL[0], "failed requests", 9, Threshold::AtMost(0));
-    let failed = Statement {
+    let failed = CertificateStatement {
         criteria: valid_statement().criteria.into_iter().chain([failed_criterion]).collect(),
         ..valid_statement()
     };
@@ -141,7 +158,7 @@ fn proven_build_opens_cell_certified_with_another_build() {
         certification: &certification,
         build: "0.2.0",
         now: NOW,
-        key: &key,
+        trusted_key: &key,
         reference: None,
     };
 
@@ -150,7 +167,7 @@ fn proven_build_opens_cell_certified_with_another_build() {
     };
     assert_eq!(evaluate(valid_statement(), true), Ok(()));
     assert_eq!(
-        evaluate(Statement { build: "0.2.0".into(), ..valid_statement() }, false),
+        evaluate(CertificateStatement { build: "0.2.0".into(), ..valid_statement() }, false),
         Ok(()),
         "the certificate is for the running build"
     );
@@ -162,11 +179,11 @@ fn proven_build_opens_cell_certified_with_another_build() {
     );
 
     // A proven build only replaces the build check. All other checks still apply.
-    let error =
-        evaluate(Statement { expires: NOW, ..valid_statement() }, true).expect_err("the certificate has expired");
+    let error = evaluate(CertificateStatement { expires: NOW, ..valid_statement() }, true)
+        .expect_err("the certificate has expired");
     assert!(error.contains("it expired"), "{error}");
 
-    let error = evaluate(Statement { cell: "c2".parse().expect("a label"), ..valid_statement() }, true)
+    let error = evaluate(CertificateStatement { cell: "c2".parse().expect("a label"), ..valid_statement() }, true)
         .expect_err("it has none");
     assert!(error.contains("for another cell"), "{error}");
 }
@@ -180,10 +197,10 @@ fn band_is_enforced_for_full_profile_and_only_reported_for_quick() {
 
     let accepted = evaluate(&signed_document(slow_statement.clone()), &quick_certification(), Some(&valid_statement()))
         .expect("the quick profile does not enforce the band");
-    assert_eq!(accepted.warnings.len(), BANDED_METRICS.len(), "{:?}", accepted.warnings);
+    assert_eq!(accepted.warnings.len(), TOLERANCE_METRICS.len(), "{:?}", accepted.warnings);
 
-    let full = Certification { profile: Profile::Full, ..Certification::default() };
-    let slow_statement = Statement { profile: Profile::Full, ..slow_statement };
+    let full = Certification { profile: CertificationProfile::Full, ..Certification::default() };
+    let slow_statement = CertificateStatement { profile: CertificationProfile::Full, ..slow_statement };
     let error = evaluate(&signed_document(slow_statement), &full, Some(&valid_statement()))
         .expect_err("outside the band")
         .to_string();

@@ -3,24 +3,25 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         keys, read,
-        record::generation::Generation,
+        record::generation::VersionGeneration,
     },
     limits::GENERATION_VERSIONS,
 };
 
-pub fn start(changes: &mut ChangeSet<'_>) -> Decision {
-    let generation_number = changes.time().seconds().max(changes.meta.routing_version / GENERATION_VERSIONS + 1);
+pub fn start(changes: &mut ChangeSet<'_>) -> ApplyResult {
+    let generation_number =
+        changes.command_time().unix_seconds().max(changes.meta.routing_version / GENERATION_VERSIONS + 1);
     let settings_counter = read::settings_version(changes.view)?;
-    let generation = Generation {
+    let generation = VersionGeneration {
         first_routing_version: generation_number * GENERATION_VERSIONS,
         settings_counter: settings_counter.0,
         settings_version: read::generation(changes.view)?.published_version(settings_counter),
     };
 
-    changes.put_or_delete(keys::GENERATION_KEY.into(), Some(&generation));
+    changes.put_or_delete_meta(keys::GENERATION_KEY.into(), Some(&generation));
     changes.meta.routing_version = generation.first_routing_version;
     // Routers cannot update incrementally across generations. Delete the stored routing changes, so that every router
     // checks its whole table.

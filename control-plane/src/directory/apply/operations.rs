@@ -2,16 +2,16 @@
 //! purge. The operations of a cell's lifecycle are updated by the cell commands instead.
 
 use crate::directory::{
-    change_set::{ChangeSet, Decision},
+    change_set::{ApplyResult, ChangeSet},
     command::{CommandResult, Rejection},
     read,
 };
 use bulkhead_api::{OperationKind, OperationState};
 
 /// Starts an operation.
-pub fn start(changes: &mut ChangeSet<'_>, kind: OperationKind, target: String) -> Decision {
+pub fn start(changes: &mut ChangeSet<'_>, kind: OperationKind, target: String) -> ApplyResult {
     let operation = changes.start_operation(kind, target, "begun")?;
-    Ok(CommandResult::Operation { operation })
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Adds a step, or finishes the operation. A finished operation does not change.
@@ -20,7 +20,7 @@ pub fn record_step(
     operation: u64,
     step: Option<String>,
     state: OperationState,
-) -> Decision {
+) -> ApplyResult {
     if read::operation(changes.view, operation)?.is_none() {
         return Err(Rejection::NoSuchOperation(operation).into());
     }

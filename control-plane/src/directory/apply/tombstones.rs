@@ -2,21 +2,21 @@
 //! and before the directory deletes the record.
 
 use crate::directory::{
-    change_set::{ChangeSet, Decision},
+    change_set::{ApplyResult, ChangeSet},
     command::CommandResult,
     keys, read,
     record::deleted_or_lost::StoredTombstone,
 };
 use bulkhead_model::tombstone::Tombstone;
 
-pub fn add(changes: &mut ChangeSet<'_>, tombstones: Vec<Tombstone>) -> Decision {
+pub fn add(changes: &mut ChangeSet<'_>, tombstones: Vec<Tombstone>) -> ApplyResult {
     for new in tombstones {
         if read::tombstones::latest(changes.view, new.account, &new.resource)?
             .is_none_or(|existing| new.supersedes(&existing))
         {
             let key = keys::tombstone(&new.path());
-            let recorded_at = changes.time();
-            changes.put_or_delete(key, Some(&StoredTombstone { tombstone: new, recorded_at }));
+            let recorded_at = changes.command_time();
+            changes.put_or_delete_meta(key, Some(&StoredTombstone { tombstone: new, recorded_at }));
         }
     }
 

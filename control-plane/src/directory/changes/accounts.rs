@@ -1,22 +1,22 @@
 //! Wakes the background work for one account when a directory record that the work depends on changes.
 
-use super::Listeners;
+use super::ChangeListeners;
 use crate::directory::{format, keys, read, record::Cell};
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::Family;
+use bulkhead_raft_store::StateColumnFamily;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
-/// Waits for changes that concern one account. See [`crate::directory::Directory::watch`].
+/// Waits for changes that concern one account. See [`crate::directory::Directory::watch_account`].
 pub struct AccountWatch {
     account: AccountId,
-    listeners: Arc<Listeners>,
+    listeners: Arc<ChangeListeners>,
     changes: watch::Receiver<()>,
 }
 
 impl AccountWatch {
-    pub(in crate::directory) fn new(listeners: Arc<Listeners>, account: AccountId) -> Self {
+    pub(in crate::directory) fn new(listeners: Arc<ChangeListeners>, account: AccountId) -> Self {
         let changes = {
             let mut watchers = listeners.accounts.lock();
             let (watch_count, sender) = watchers.accounts.entry(account).or_default();
@@ -43,7 +43,7 @@ impl Drop for AccountWatch {
     }
 }
 
-type Row<'a> = (Family, &'a [u8], Option<&'a [u8]>);
+type Row<'a> = (StateColumnFamily, &'a [u8], Option<&'a [u8]>);
 
 #[derive(Default)]
 pub(super) struct AccountWatchers {
@@ -91,11 +91,12 @@ impl AccountWatchers {
 }
 
 fn is_fleet_wide(key: &[u8]) -> bool {
-    [keys::BACKUP_PLAN_KEY, keys::HOLD_KEY, keys::FLEET_KEY].contains(&key) || key.starts_with(keys::DRAINS.as_bytes())
+    [keys::BACKUP_PLAN_KEY, keys::HOLD_KEY, keys::FLEET_KEY].contains(&key)
+        || key.starts_with(keys::DRAIN_PREFIX.as_bytes())
 }
 
 /// The account that a row belongs to. In [`keys::META`] the keys of such rows are `KIND/ACCOUNT` or `KIND/ACCOUNT/...`.
-fn account_of(family: Family, key: &[u8]) -> Option<AccountId> {
+fn account_of(family: StateColumnFamily, key: &[u8]) -> Option<AccountId> {
     if family == keys::META {
         read::parse_text_id("an account", key.split(|byte| *byte == b'/').nth(1)?).ok()
     } else if [keys::ACCOUNTS, keys::DELETIONS, keys::WRITTEN_OFF].contains(&family) {

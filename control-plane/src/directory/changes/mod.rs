@@ -2,7 +2,8 @@
 //! tables that grow with the fleet.
 //!
 //! The notifications are kept only in memory. Each is delivered before the proposal or linearizable read that includes
-//! the change returns, so data read through this module after [`Directory::view`] is at least as new as that view.
+//! the change returns, so data read through this module after [`Directory::linearizable_view`] is at least as new as
+//! that view.
 
 mod accounts;
 #[cfg(test)]
@@ -12,7 +13,7 @@ pub use accounts::AccountWatch;
 
 use super::Directory;
 use crate::limits::TRACKED_KEYS_MAX;
-use bulkhead_raft_store::{Family, Observer, Reader, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StateObserver, StateReader, StoreError};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,19 +22,19 @@ use std::{
 
 /// The trackers and watches of one directory.
 #[derive(Default)]
-pub(super) struct Listeners {
+pub(super) struct ChangeListeners {
     tables: Mutex<Vec<Weak<TrackedTable>>>,
     accounts: Mutex<accounts::AccountWatchers>,
 }
 
 struct TrackedTable {
-    family: Family,
+    family: StateColumnFamily,
     prefix: &'static str,
     /// The keys that were written since the last update. `None` if every row must be read again.
     changed_keys: Mutex<Option<BTreeSet<Vec<u8>>>>,
 }
 
-impl Listeners {
+impl ChangeListeners {
     fn tables(&self) -> Vec<Arc<TrackedTable>> {
         let mut tables = self.tables.lock();
         tables.retain(|table| table.strong_count() > 0);
@@ -41,8 +42,8 @@ impl Listeners {
     }
 }
 
-impl Observer for Listeners {
-    fn on_rows_written(&self, rows: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>) {
+impl StateObserver for ChangeListeners {
+    fn on_rows_written(&self, rows: &mut dyn Iterator<Item = (StateColumnFamily, &[u8], Option<&[u8]>)>) {
         let rows: Vec<_> = rows.collect();
         for table in self.tables() {
             let mut changed_keys = table.changed_keys.lock();
@@ -65,9 +66,9 @@ impl Observer for Listeners {
     }
 }
 
-/// A change to a table, as reported by [`Tracker::update`].
+/// A change to a table, as reported by [`ChangeTracker::visit_changes`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Change<'a> {
+pub enum TableChange<'a> {
     /// The receiver must discard all rows. Every row of the table is reported next.
     Reset,
     /// One row. The key excludes the table's prefix. The value is `None` if the row does not exist.
@@ -76,18 +77,18 @@ pub enum Change<'a> {
 
 /// Tracks changes to a table, which consists of the rows of one family whose keys start with a prefix. Always use it
 /// with the same directory.
-pub struct Tracker {
+pub struct ChangeTracker {
     table: Arc<TrackedTable>,
     is_listening: bool,
 }
 
-impl Tracker {
-    pub fn new(family: Family, prefix: &'static str) -> Self {
+impl ChangeTracker {
+    pub fn new(family: StateColumnFamily, prefix: &'static str) -> Self {
         Self { table: Arc::new(TrackedTable { family, prefix, changed_keys: Mutex::new(None) }), is_listening: false }
     }
 
-    /// Returns whether a row was written since the last call of this method or of [`Tracker::update`]. The first call
-    /// returns true. Read the table after this call, not before.
+    /// Returns whether a row was written since the last call of this method or of [`ChangeTracker::visit_changes`]. The
+    /// first call returns true. Read the table after this call, not before.
     pub fn take_changed(&mut self, directory: &Directory) -> bool {
         self.take_changed_keys(directory).is_none_or(|keys| !keys.is_empty())
     }
@@ -99,10 +100,10 @@ impl Tracker {
 
     /// Reports the rows that were written since the last call. Reports the whole table on the first call, after an
     /// error, after a checkpoint was installed, and when more than [`TRACKED_KEYS_MAX`] rows have changed.
-    pub fn update(
+    pub fn visit_changes(
         &mut self,
         directory: &Directory,
-        mut visit: impl FnMut(Change<'_>) -> Result<(), StoreError>,
+        mut visit: impl FnMut(TableChange<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         // Take the changed keys first and the view second. In the other order, a key could be taken whose change is not
         // in the view, and that change would be lost.
@@ -122,25 +123,30 @@ impl Tracker {
     }
 }
 
-type Visitor<'a> = &'a mut dyn FnMut(Change<'_>) -> Result<(), StoreError>;
+type Visitor<'a> = &'a mut dyn FnMut(TableChange<'_>) -> Result<(), StoreError>;
 
 impl TrackedTable {
-    fn read_rows(&self, view: &dyn Reader, keys: &BTreeSet<Vec<u8>>, visit: Visitor<'_>) -> Result<(), StoreError> {
+    fn read_rows(
+        &self,
+        view: &dyn StateReader,
+        keys: &BTreeSet<Vec<u8>>,
+        visit: Visitor<'_>,
+    ) -> Result<(), StoreError> {
         for key in keys {
             let value = view.get(self.family, key)?;
-            visit(Change::Row { key: key.split_at(self.prefix.len()).1, value: value.as_deref() })?;
+            visit(TableChange::Row { key: key.split_at(self.prefix.len()).1, value: value.as_deref() })?;
         }
         Ok(())
     }
 
-    fn read_all(&self, view: &dyn Reader, visit: Visitor<'_>) -> Result<(), StoreError> {
-        visit(Change::Reset)?;
+    fn read_all(&self, view: &dyn StateReader, visit: Visitor<'_>) -> Result<(), StoreError> {
+        visit(TableChange::Reset)?;
         let mut cursor = view.cursor(self.family);
         cursor.seek(self.prefix.as_bytes())?;
         while let Some((key, value)) = cursor.entry()
             && let Some(key) = key.strip_prefix(self.prefix.as_bytes())
         {
-            visit(Change::Row { key, value: Some(value) })?;
+            visit(TableChange::Row { key, value: Some(value) })?;
             cursor.advance()?;
         }
 
@@ -152,7 +158,7 @@ type Parse<T> = fn(&[u8]) -> Result<T, StoreError>;
 
 /// The decoded rows of a table, in memory.
 pub struct CachedTable<K, V> {
-    tracker: Tracker,
+    tracker: ChangeTracker,
     parse_key: Parse<K>,
     parse_value: Parse<Option<V>>,
     rows: Arc<BTreeMap<K, V>>,
@@ -160,16 +166,16 @@ pub struct CachedTable<K, V> {
 
 impl<K: Ord + Clone, V: Clone> CachedTable<K, V> {
     /// Rows for which `parse_value` returns `None` are omitted.
-    pub fn new(tracker: Tracker, parse_key: Parse<K>, parse_value: Parse<Option<V>>) -> Self {
+    pub fn new(tracker: ChangeTracker, parse_key: Parse<K>, parse_value: Parse<Option<V>>) -> Self {
         Self { tracker, parse_key, parse_value, rows: Arc::default() }
     }
 
     /// Returns the current rows. If rows have changed while an earlier result is still in use, the map is copied.
     pub fn get(&mut self, directory: &Directory) -> Result<Arc<BTreeMap<K, V>>, StoreError> {
-        self.tracker.update(directory, |change| {
+        self.tracker.visit_changes(directory, |change| {
             match change {
-                Change::Reset => self.rows = Arc::default(),
-                Change::Row { key, value } => {
+                TableChange::Reset => self.rows = Arc::default(),
+                TableChange::Row { key, value } => {
                     let key = (self.parse_key)(key)?;
                     let rows = Arc::make_mut(&mut self.rows);
                     match value.map(self.parse_value).transpose()?.flatten() {
@@ -211,7 +217,7 @@ impl<K: Ord + Clone, T: Ord + Copy> Schedule<K, T> {
     }
 
     /// The items that are due at `now`, earliest first.
-    pub fn due(&self, now: T) -> impl Iterator<Item = &K> {
+    pub fn due_items(&self, now: T) -> impl Iterator<Item = &K> {
         self.order.iter().take_while(move |(due_at, _)| *due_at <= now).map(|(_, item)| item)
     }
 }

@@ -1,7 +1,7 @@
 //! Commands that prepare for the loss of a node, a cell or the directory, and that recover from such a loss. Added in
 //! format 12. Their encodings must not change.
 
-use super::{CommandSet, hold::HoldCommand, variant_name};
+use super::{DirectoryCommand, hold::HoldCommand, variant_name};
 use crate::directory::format::V12;
 use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ pub enum DisasterCommand {
     },
 }
 
-impl CommandSet for DisasterCommand {
+impl DirectoryCommand for DisasterCommand {
     const TAG: Option<u32> = Some(64);
 
     fn version(&self) -> u8 {

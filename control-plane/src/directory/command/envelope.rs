@@ -3,12 +3,12 @@
 use super::Command;
 use crate::directory::format::{self, NEWEST, Record, V2};
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::later_fields;
+use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::{self, Debug};
 
 /// An enum of the commands of one feature, such as hosts or backups. [`crate::machine`] dispatches on the tag.
-pub trait CommandSet: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
+pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync + 'static {
     /// The number that identifies this command set, written before each of its commands in the log. It must never
     /// change. [`Command`] has no tag: its variant indexes, 0 to 58, appear in that position instead.
     const TAG: Option<u32>;
@@ -29,8 +29,8 @@ pub fn variant_name(value: &impl Debug) -> String {
 
 /// A command as it is stored in the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(bound = "C: CommandSet")]
-pub struct Envelope<C = Command> {
+#[serde(bound = "C: DirectoryCommand")]
+pub struct CommandEnvelope<C = Command> {
     /// The proposer's wall-clock time. The directory's time never goes backwards.
     pub time: Timestamp,
     #[serde(with = "tagged")]
@@ -40,35 +40,36 @@ pub struct Envelope<C = Command> {
     pub caller: Option<String>,
 }
 
-impl<C: CommandSet> Record for Envelope<C> {
+impl<C: DirectoryCommand> Record for CommandEnvelope<C> {
     const TYPE_NAME: &'static str = "command";
     const NEWEST_FORMAT: u8 = NEWEST;
 
-    later_fields! { |envelope| envelope.command.version(); caller: V2 }
+    fields_added_later! { |envelope| envelope.command.version(); caller: V2 }
 }
 
 /// Encodes a command preceded by its tag. In postcard, this gives the same bytes as an enum variant whose index is the
 /// tag.
 mod tagged {
-    use super::CommandSet;
+    use super::DirectoryCommand;
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer, de::Error as _};
 
-    pub fn serialize<C: CommandSet, S: Serializer>(command: &C, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<C: DirectoryCommand, S: Serializer>(command: &C, serializer: S) -> Result<S::Ok, S::Error> {
         match C::TAG {
             Some(tag) => (tag, command).serialize(serializer),
             None => command.serialize(serializer),
         }
     }
 
-    pub fn deserialize<'de, C: CommandSet, D: Deserializer<'de>>(deserializer: D) -> Result<C, D::Error> {
+    pub fn deserialize<'de, C: DirectoryCommand, D: Deserializer<'de>>(deserializer: D) -> Result<C, D::Error> {
         let Some(expected) = C::TAG else { return C::deserialize(deserializer) };
         let (tag, command) = <(u32, C)>::deserialize(deserializer)?;
         if tag == expected { Ok(command) } else { Err(D::Error::custom("the command is of another subject")) }
     }
 }
 
-/// Returns the tag of the command in an encoded [`Envelope`], or `None` if the envelope is too short to have one.
-pub fn tag(envelope: &[u8]) -> Option<u32> {
+/// Returns the tag of the command in an encoded [`CommandEnvelope`], or `None` if the envelope is too short to have
+/// one.
+pub fn command_tag(envelope: &[u8]) -> Option<u32> {
     let ((_time, tag), _) = postcard::take_from_bytes::<(Timestamp, u32)>(envelope.get(1..)?).ok()?;
     Some(tag)
 }
@@ -78,26 +79,29 @@ type EncodeFn = Box<dyn FnOnce(Timestamp, Option<String>) -> Vec<u8> + Send + Sy
 /// A command of any command set that is about to be proposed.
 pub struct Proposal {
     /// The oldest format that has the command.
-    pub version: u8,
+    pub format_version: u8,
     encode_fn: EncodeFn,
 }
 
 impl Proposal {
-    /// The encoded [`Envelope`].
+    /// The encoded [`CommandEnvelope`].
     pub fn encode(self, time: Timestamp, caller: Option<String>) -> Vec<u8> {
         (self.encode_fn)(time, caller)
     }
 }
 
-impl<C: CommandSet> From<C> for Proposal {
+impl<C: DirectoryCommand> From<C> for Proposal {
     fn from(command: C) -> Self {
         let version = command.version();
-        Self { version, encode_fn: Box::new(move |time, caller| format::encode(&Envelope { time, command, caller })) }
+        Self {
+            format_version: version,
+            encode_fn: Box::new(move |time, caller| format::encode(&CommandEnvelope { time, command, caller })),
+        }
     }
 }
 
 impl Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a command of format {}", self.version)
+        write!(f, "a command of format {}", self.format_version)
     }
 }

@@ -1,11 +1,11 @@
 //! Directory commands for hosts, which are the servers that have joined the fleet.
 
-use super::{CommandSet, variant_name};
+use super::{DirectoryCommand, variant_name};
 use crate::directory::{
     format::{V10, V12},
     record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
 };
-use bulkhead_hosting::protocol::{NodeRef, Roles};
+use bulkhead_hosting::protocol::{HostRoles, NodeRef};
 use bulkhead_model::{Az, HostName};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub enum HostCommand {
     InviteHost {
         digest: String,
         az: Az,
-        roles: Roles,
+        roles: HostRoles,
         #[serde(rename = "seconds")]
         lifetime_seconds: u64,
     },
@@ -44,7 +44,7 @@ pub enum HostCommand {
     InviteHostV12 {
         digest: String,
         az: Az,
-        roles: Roles,
+        roles: HostRoles,
         #[serde(rename = "seconds")]
         lifetime_seconds: u64,
         worker: Option<WorkerRole>,
@@ -57,7 +57,7 @@ pub enum HostCommand {
     },
 }
 
-impl CommandSet for HostCommand {
+impl DirectoryCommand for HostCommand {
     const TAG: Option<u32> = Some(60);
 
     fn version(&self) -> u8 {

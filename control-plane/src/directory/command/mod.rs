@@ -3,7 +3,7 @@
 //!
 //! The proposer supplies the time, new ids and the placement candidates, and `apply` makes the decision. The commands
 //! of formats 1 to 8 share the enum [`Command`], to which no variants may be added. Later commands belong to the
-//! [`CommandSet`] of their feature.
+//! [`DirectoryCommand`] of their feature.
 
 pub use disaster::DisasterCommand;
 
@@ -12,7 +12,7 @@ use super::record::{CertificateSummary, StoredResponse};
 use bulkhead_api::{CellNode, CellState, OperationKind, OperationState, ReplaceStep, Role, SettingTarget};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
-    api::control_plane::{AccountState, Quota, Stats},
+    api::control_plane::{AccountState, Quota, ResourceAmounts},
     settings::SettingValue,
 };
 use probes::ProbeResults;
@@ -28,8 +28,8 @@ pub mod probes;
 pub mod recovery;
 pub mod workers;
 
-pub use envelope::{CommandSet, Envelope, Proposal, tag, variant_name};
-pub use outcome::{CommandResult, Outcome, Rejection};
+pub use envelope::{CommandEnvelope, DirectoryCommand, Proposal, command_tag, variant_name};
+pub use outcome::{CommandOutcome, CommandResult, Rejection};
 pub use recovery::RecoveryStep;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +135,7 @@ pub enum Command {
         blueprint: String,
         blueprint_hash: String,
         region: String,
-        capacity: Stats,
+        capacity: ResourceAmounts,
     },
     /// Retries stamping a failed cell, with the same addresses.
     ResumeCell {
@@ -164,11 +164,12 @@ pub enum Command {
         #[serde(rename = "seen")]
         expected_since: Timestamp,
     },
-    /// Starts removing a cell. With `forget`, its record is then deleted, which frees its name. Otherwise the cell is
-    /// retired.
+    /// Starts removing a cell. With `delete_record`, its record is then deleted, which frees its name. Otherwise the
+    /// cell is retired.
     DismantleCell {
         cell: CellId,
-        forget: bool,
+        #[serde(rename = "forget")]
+        delete_record: bool,
     },
     /// Removes the record of a cell whose processes and data were removed.
     ForgetCell {
@@ -266,7 +267,8 @@ pub enum Command {
         #[serde(rename = "place")]
         placement: PlaceAccount,
         /// One default for each candidate.
-        defaults: Vec<Quota>,
+        #[serde(rename = "defaults")]
+        default_quotas: Vec<Quota>,
     },
     // The following commands were added in version 6.
     /// Abandons the new node of a replacement, and starts again with another new node.
@@ -282,8 +284,9 @@ pub enum Command {
     PlaceAccountReserving {
         #[serde(rename = "place")]
         placement: PlaceAccount,
-        defaults: Vec<Quota>,
-        reserved: Stats,
+        #[serde(rename = "defaults")]
+        default_quotas: Vec<Quota>,
+        reserved: ResourceAmounts,
     },
     /// Like `SetLimits`, but does not change the account's reserved capacity.
     CapRequests {
@@ -300,9 +303,9 @@ pub enum Command {
     /// usage and reservations of the cell's other accounts.
     SetReservation {
         account: AccountId,
-        reserved: Stats,
+        reserved: ResourceAmounts,
         #[serde(rename = "others")]
-        other_accounts_usage: Stats,
+        other_accounts_usage: ResourceAmounts,
     },
     /// Marks an account as deleted. Its data is kept for `keep_seconds`, during which the account can be undeleted.
     SoftDeleteAccount {
@@ -369,10 +372,10 @@ pub struct SetSetting {
 
 /// A cell that may accept the account, with its last measured usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Candidate {
+pub struct CandidateCell {
     pub cell: CellId,
     #[serde(rename = "seen")]
-    pub usage: Stats,
+    pub usage: ResourceAmounts,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -387,13 +390,13 @@ pub struct PlaceAccount {
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
     /// The candidate cells, in the order of the hash ring.
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<CandidateCell>,
     /// The other cells, each with the reason why it is not a candidate. Recorded with the account.
     #[serde(rename = "left_out")]
     pub excluded_cells: Vec<(CellId, String)>,
 }
 
-impl CommandSet for Command {
+impl DirectoryCommand for Command {
     const TAG: Option<u32> = None;
 
     /// The format version that added the command.

@@ -10,7 +10,7 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 
 /// The result of a command, or the reason why it was rejected.
-pub type Outcome = Result<CommandResult, Rejection>;
+pub type CommandOutcome = Result<CommandResult, Rejection>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandResult {
@@ -19,24 +19,29 @@ pub enum CommandResult {
         cell: CellId,
         epoch: Epoch,
     },
-    Claimed {
+    #[serde(rename = "Claimed")]
+    BucketClaimed {
         claim: ClaimId,
     },
     // The following variants were added in version 2.
     /// The operation that shows the progress of the work.
-    Operation {
+    #[serde(rename = "Operation")]
+    OperationStarted {
         operation: u64,
     },
     /// The idempotency key has not been used before.
-    First,
+    #[serde(rename = "First")]
+    NewRequest,
     /// The same request was made before. Holds its response, or `None` if the response is unknown.
-    Again {
+    #[serde(rename = "Again")]
+    DuplicateRequest {
         #[serde(rename = "answer")]
         response: Option<StoredResponse>,
     },
     // The following variants were added in version 3.
     /// The new version of the setting.
-    Setting {
+    #[serde(rename = "Setting")]
+    SettingChanged {
         version: u64,
     },
 }
@@ -51,14 +56,15 @@ pub enum Rejection {
     #[error("the email address belongs to account {account}; {}", account::email_in_use_advice(*.state))]
     EmailTaken { account: AccountId, state: AccountState },
     #[error("no active cell has room for another account; stamp one with `bulkhead cell stamp`")]
-    NoRoom,
+    #[serde(rename = "NoRoom")]
+    NoCellHasCapacity,
     #[error("account {0} not found; list accounts with `bulkhead account list`")]
     NoSuchAccount(AccountId),
     #[error("account {account} is {state:?}, but this operation requires an active account{}", account::undelete_hint(*.state))]
     AccountNotActive { account: AccountId, state: AccountState },
     #[error("account {account} is {state:?} and is not being deleted")]
     AccountNotDeleting { account: AccountId, state: AccountState },
-    #[error("account {account} still has {}; delete all buckets first", text::count(.buckets, "bucket"))]
+    #[error("account {account} still has {}; delete all buckets first", text::format_count(.buckets, "bucket"))]
     AccountNotEmpty { account: AccountId, buckets: u64 },
     #[error("account {account} has reached the limit on access keys ({keys} of {max}); delete one first")]
     TooManyKeys { account: AccountId, keys: u64, max: u64 },
@@ -78,9 +84,11 @@ pub enum Rejection {
     #[error("the fleet has reached the limit on cells ({cells} of {max}); retire one first")]
     TooManyCells { cells: u64, max: u64 },
     #[error("cell {cell} is {from}, but must be {} to become {to}", cell::valid_source_states(.to))]
-    IllegalCellMove { cell: CellId, from: String, to: String },
+    #[serde(rename = "IllegalCellMove")]
+    InvalidCellTransition { cell: CellId, from: String, to: String },
     #[error("cell {0} already has addresses assigned")]
-    CellPlanned(CellId),
+    #[serde(rename = "CellPlanned")]
+    CellAlreadyPlanned(CellId),
     #[error("cell {cell} is {state}, and nodes can only be replaced in an active cell; stamp the cell again")]
     CellNotActive { cell: CellId, state: String },
     #[error("node {cell}-{node} not found; list the cell's nodes with `bulkhead cell show {cell}`")]
@@ -99,11 +107,13 @@ pub enum Rejection {
     TooManyBuckets { account: AccountId, buckets: u64, max: u64 },
     // The following variants were added in version 2.
     #[error("cell {cell} has changed to {state} in the meantime")]
-    CellMoved { cell: CellId, state: String },
-    #[error("cell {cell} still has {}; empty it with `bulkhead cell drain {cell}`", text::count(.accounts, "account"))]
+    #[serde(rename = "CellMoved")]
+    CellStateChanged { cell: CellId, state: String },
+    #[error("cell {cell} still has {}; empty it with `bulkhead cell drain {cell}`", text::format_count(.accounts, "account"))]
     CellHasAccounts { cell: CellId, accounts: u64 },
     #[error("cell {cell} is {state}; it must be {accepted_states}")]
-    CellCannot {
+    #[serde(rename = "CellCannot")]
+    WrongCellState {
         cell: CellId,
         state: String,
         #[serde(rename = "accepted")]
@@ -113,7 +123,8 @@ pub enum Rejection {
         "cell {cell} cannot be opened: {reason}; add a valid certificate with `bulkhead cell certify {cell} \
          --certificate FILE`"
     )]
-    CellUnvouched {
+    #[serde(rename = "CellUnvouched")]
+    CellNotCertified {
         cell: CellId,
         #[serde(rename = "why")]
         reason: String,
@@ -136,19 +147,22 @@ pub enum Rejection {
     #[error(
         "account {account} is {state:?}, but must be {} to become {to:?}{}", account::valid_source_states(*.to), account::undelete_hint(*.state)
     )]
-    IllegalAccountMove { account: AccountId, state: AccountState, to: AccountState },
+    #[serde(rename = "IllegalAccountMove")]
+    InvalidAccountTransition { account: AccountId, state: AccountState, to: AccountState },
     // The following variants were added in version 3.
     #[error(
         "{setting} is at version {version}, but the change expects version {expected}; review the current value and \
          retry"
     )]
-    SettingStale { setting: String, expected: u64, version: u64 },
+    #[serde(rename = "SettingStale")]
+    SettingVersionMismatch { setting: String, expected: u64, version: u64 },
     #[error(
         "a change to {setting} is in progress and has reached {reached} of {}; wait, or undo it with `bulkhead setting \
          rollback {setting}`",
-        text::count(.cells, "cell")
+        text::format_count(.cells, "cell")
     )]
-    SettingUnderWay { setting: String, reached: u64, cells: u64 },
+    #[serde(rename = "SettingUnderWay")]
+    SettingRolloutInProgress { setting: String, reached: u64, cells: u64 },
     #[error("{0} has no rollout in a state that allows this step")]
     NoRollout(String),
     #[error("{0} has no earlier value to roll back to; change it with `bulkhead setting set {0}`")]
@@ -157,12 +171,14 @@ pub enum Rejection {
         "the setting would have separate values for {targets} cells, but the limit is {max}; set it for the whole \
          fleet instead"
     )]
-    TooManyTargets { targets: u64, max: u64 },
+    #[serde(rename = "TooManyTargets")]
+    TooManySettingOverrides { targets: u64, max: u64 },
     // The following variants were added in version 7.
     #[error(
         "the directory already belongs to fleet {0}; recovery from a snapshot or from cells requires an empty directory"
     )]
-    FleetKnown(FleetId),
+    #[serde(rename = "FleetKnown")]
+    FleetIdAlreadySet(FleetId),
     #[error("the directory is not being recovered")]
     NotRecovering,
     #[error("cell {cell} cannot reserve this capacity for account {account}: {reason}")]
@@ -185,24 +201,28 @@ pub enum Rejection {
     #[error("host {0} not found; list hosts with `bulkhead host list`")]
     NoSuchHost(HostName),
     #[error("{reason}")]
-    Host {
+    #[serde(rename = "Host")]
+    HostConflict {
         #[serde(rename = "why")]
         reason: String,
     },
     #[error("{reason}")]
-    Rollout {
+    #[serde(rename = "Rollout")]
+    RolloutConflict {
         #[serde(rename = "why")]
         reason: String,
     },
     // The following variants were added in version 11.
     #[error("account {account}: {reason}")]
-    Standby {
+    #[serde(rename = "Standby")]
+    StandbyConflict {
         account: AccountId,
         #[serde(rename = "why")]
         reason: String,
     },
     #[error("{reason}")]
-    Backup {
+    #[serde(rename = "Backup")]
+    BackupConflict {
         #[serde(rename = "why")]
         reason: String,
     },

@@ -6,8 +6,8 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
     api::{
-        cell::HeldAccount,
-        control_plane::{Quota, Stats},
+        cell::StoredAccount,
+        control_plane::{Quota, ResourceAmounts},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -70,13 +70,15 @@ pub struct AdoptedCell {
     pub blueprint: String,
     pub blueprint_hash: String,
     pub region: String,
-    pub capacity: Stats,
+    pub capacity: ResourceAmounts,
     pub nodes: Vec<CellNode>,
     /// Node ids up to this one may have been used.
-    pub last_node: NodeId,
+    #[serde(rename = "last_node")]
+    pub last_node_id: NodeId,
     pub created: Timestamp,
     /// Whether the configuration exempts the cell from needing a certificate.
-    pub waived: bool,
+    #[serde(rename = "waived")]
+    pub is_certificate_waived: bool,
 }
 
 /// An account as its cell reports it.
@@ -90,7 +92,7 @@ pub struct AdoptedAccount {
     pub limits: AccountLimits,
     pub limits_version: u64,
     pub quota: Quota,
-    pub reserved: Stats,
+    pub reserved: ResourceAmounts,
     pub suspended: bool,
     pub disabled_keys: Vec<AccessKeyId>,
     pub settings_version: u64,
@@ -104,9 +106,9 @@ pub struct AdoptedBucket {
     pub claim: ClaimId,
 }
 
-pub fn to_adopted_account(account: &HeldAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
+pub fn to_adopted_account(account: &StoredAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
     AdoptedAccount {
-        account: account.account,
+        account: account.account_id,
         display_name: account.display_name.clone(),
         email: account.email.clone(),
         epoch: account.epoch,

@@ -1,6 +1,6 @@
 //! Directory commands for transfer workers. Their encodings must not change.
 
-use super::CommandSet;
+use super::DirectoryCommand;
 use crate::directory::{
     format::V12,
     record::workers::{StalledReplication, WorkerRecord},
@@ -17,7 +17,7 @@ pub enum WorkerCommand {
     NoteStalledReplication(StalledReplication),
 }
 
-impl CommandSet for WorkerCommand {
+impl DirectoryCommand for WorkerCommand {
     const TAG: Option<u32> = Some(66);
 
     fn version(&self) -> u8 {

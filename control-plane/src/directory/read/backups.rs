@@ -1,57 +1,59 @@
-//! Typed reads of backups and restores, on any [`Reader`].
+//! Typed reads of backups and restores, on any [`StateReader`].
 
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
     keys,
-    record::backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
+    record::backups::{BackupPlan, RestoreRecord, ScheduleChangedAt, TargetChangedAt},
 };
 use bulkhead_model::{AccountId, CellId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-pub fn plan(view: &dyn Reader) -> Result<BackupPlan, StoreError> {
+pub fn backup_plan(view: &dyn StateReader) -> Result<BackupPlan, StoreError> {
     Ok(get(view, keys::META, keys::BACKUP_PLAN_KEY)?.unwrap_or_default())
 }
 
 /// When the backup target or one of its options was last set.
-pub fn target_changed_at(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let TargetChanged(changed_at) = get(view, keys::META, keys::TARGET_CHANGED_KEY)?.unwrap_or_default();
-    Ok(changed_at.max(plan(view)?.since))
+pub fn target_changed_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+    let TargetChangedAt(changed_at) = get(view, keys::META, keys::BACKUP_TARGET_CHANGED_KEY)?.unwrap_or_default();
+    Ok(changed_at.max(backup_plan(view)?.target_set_at))
 }
 
 /// Returns the account's restore or restore drill that is in progress.
-pub fn running_restore(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    get(view, keys::META, &keys::account_record(keys::RUNNING_RESTORES, account))
+pub fn running_restore(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
+    get(view, keys::META, &keys::account_record(keys::RUNNING_RESTORE_PREFIX, account))
 }
 
-pub fn running_restores(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
-    scan_prefix(view, keys::RUNNING_RESTORES, |key_suffix| parse_text_id("a restore", key_suffix))
+pub fn running_restores(view: &dyn StateReader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
+    scan_prefix(view, keys::RUNNING_RESTORE_PREFIX, |key_suffix| parse_text_id("a restore", key_suffix))
 }
 
 /// Whether a restore or a restore drill is writing into this cell. The account that it creates is not included in the
 /// cell's account count.
-pub fn is_restoring_into(view: &dyn Reader, cell: &CellId) -> Result<bool, StoreError> {
-    Ok(running_restores(view)?.iter().any(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell)))
+pub fn is_restoring_into(view: &dyn StateReader, cell: &CellId) -> Result<bool, StoreError> {
+    Ok(running_restores(view)?.iter().any(|(_, record)| record.destination.as_ref().is_some_and(|(to, _)| to == cell)))
 }
 
 /// Returns the account's running restore or drill, or else the last finished one.
-pub fn latest_restore(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
-    let last_finished = || get(view, keys::META, &keys::account_record(keys::FINISHED_RESTORES, account));
+pub fn latest_restore(view: &dyn StateReader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
+    let last_finished = || get(view, keys::META, &keys::account_record(keys::FINISHED_RESTORE_PREFIX, account));
     running_restore(view, account)?.map_or_else(last_finished, |record| Ok(Some(record)))
 }
 
 /// Whether a restore or a drill has a copy of the account in this cell.
-pub fn has_copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
-    Ok(running_restore(view, account)?.and_then(|record| record.copy).is_some_and(|(copy_cell, _)| copy_cell == *cell))
+pub fn has_restore_copy(view: &dyn StateReader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
+    Ok(running_restore(view, account)?
+        .and_then(|record| record.destination)
+        .is_some_and(|(copy_cell, _)| copy_cell == *cell))
 }
 
 /// When backups were last started, or zero if they never were.
-pub fn last_started_at(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let ScheduleChanged(started_at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
+pub fn last_started_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+    let ScheduleChangedAt(started_at) = get(view, keys::META, keys::BACKUPS_STARTED_KEY)?.unwrap_or_default();
     Ok(started_at)
 }
 
 /// When backups were last stopped, or zero if they never were.
-pub fn last_stopped_at(view: &dyn Reader) -> Result<Timestamp, StoreError> {
-    let ScheduleChanged(stopped_at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
+pub fn last_stopped_at(view: &dyn StateReader) -> Result<Timestamp, StoreError> {
+    let ScheduleChangedAt(stopped_at) = get(view, keys::META, keys::BACKUPS_STOPPED_KEY)?.unwrap_or_default();
     Ok(stopped_at)
 }

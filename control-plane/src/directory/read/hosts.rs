@@ -1,4 +1,4 @@
-//! Typed reads of hosts and invitations, on any [`Reader`].
+//! Typed reads of hosts and invitations, on any [`StateReader`].
 
 use super::{get, parse_text_id, scan_prefix};
 use crate::directory::{
@@ -6,26 +6,26 @@ use crate::directory::{
     record::hosts::{HostRecord, RemovedHost, WorkerRole},
 };
 use bulkhead_model::HostName;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-pub fn host(view: &dyn Reader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
+pub fn host(view: &dyn StateReader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
     get(view, keys::META, &keys::host(name))
 }
 
-pub fn hosts(view: &dyn Reader) -> Result<Vec<(HostName, HostRecord)>, StoreError> {
-    scan_prefix(view, keys::HOSTS, |key_suffix| parse_text_id("a host", key_suffix))
+pub fn hosts(view: &dyn StateReader) -> Result<Vec<(HostName, HostRecord)>, StoreError> {
+    scan_prefix(view, keys::HOST_PREFIX, |key_suffix| parse_text_id("a host", key_suffix))
 }
 
 /// The worker role from a host's invitation.
-pub fn worker_role(view: &dyn Reader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
+pub fn worker_role(view: &dyn StateReader, name: &HostName) -> Result<Option<WorkerRole>, StoreError> {
     get(view, keys::META, &keys::worker_role(name))
 }
 
 /// The removed host that had the token with this digest.
-pub fn removed_host(view: &dyn Reader, digest: &str) -> Result<Option<RemovedHost>, StoreError> {
+pub fn removed_host(view: &dyn StateReader, digest: &str) -> Result<Option<RemovedHost>, StoreError> {
     get(view, keys::META, &keys::removed_host(digest))
 }
 
-pub fn removed_hosts(view: &dyn Reader) -> Result<Vec<(String, RemovedHost)>, StoreError> {
-    scan_prefix(view, keys::REMOVED_HOSTS, |key_suffix| parse_text_id("a removed host", key_suffix))
+pub fn removed_hosts(view: &dyn StateReader) -> Result<Vec<(String, RemovedHost)>, StoreError> {
+    scan_prefix(view, keys::REMOVED_HOST_PREFIX, |key_suffix| parse_text_id("a removed host", key_suffix))
 }

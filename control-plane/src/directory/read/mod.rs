@@ -1,4 +1,4 @@
-//! Typed reads of the directory, on any [`Reader`].
+//! Typed reads of the directory, on any [`StateReader`].
 
 pub mod backups;
 pub mod hosts;
@@ -10,45 +10,45 @@ use super::{
     format::{self, Record},
     keys,
     record::{
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        IdempotentRequest, Key, Meta, OperationRecord, TokenRecord,
+        AccessKeyRecord, Account, AuditRecord, BlueprintRecord, BucketRecord, Cell, CertificateRecord, Counters,
+        DirectoryMeta, EmailOwner, IdempotencyKey, IdempotentRequest, OperationRecord, TokenRecord,
         deleted_or_lost::{LastCheckpoint, StoredRestrictions, WrittenOffAccount, WrittenOffCell},
-        expelled::{ExpelledNode, ExpelledWrites},
-        fleet::{Fleet, Hold, Recovery},
+        expelled::{ExpelledNode, ExpelledWriteRecovery},
+        fleet::{FleetRecord, Recovery, RecoveryHold},
         lost_node::LostNode,
-        rollout::{BuildRollout, Proofs},
+        rollout::{BuildProofs, BuildRollout},
         setting::SettingsVersion,
     },
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, NodeId, Timestamp, restrictions::Restriction, restrictions::Restrictions,
 };
-use bulkhead_raft_store::{Family, Reader, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
 
-pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
+pub fn get<T: Record>(view: &dyn StateReader, family: StateColumnFamily, key: &[u8]) -> Result<Option<T>, StoreError> {
     Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
 }
 
 /// Returns the node that was most recently declared lost in a cell.
-pub fn lost_node(view: &dyn Reader, id: &CellId) -> Result<Option<NodeId>, StoreError> {
+pub fn lost_node(view: &dyn StateReader, id: &CellId) -> Result<Option<NodeId>, StoreError> {
     let created_at = cell(view, id)?.map(|cell| cell.created);
     let lost: Option<LostNode> = get(view, keys::META, &keys::lost_node(id))?;
     Ok(lost.filter(|lost| Some(lost.cell_created) == created_at).map(|lost| lost.node))
 }
 
 /// The last rollout of a build.
-pub fn rollout(view: &dyn Reader) -> Result<Option<BuildRollout>, StoreError> {
+pub fn last_rollout(view: &dyn StateReader) -> Result<Option<BuildRollout>, StoreError> {
     get(view, keys::META, keys::ROLLOUT_KEY)
 }
 
-pub fn proven_builds(view: &dyn Reader) -> Result<Proofs, StoreError> {
-    Ok(get(view, keys::META, keys::PROOFS_KEY)?.unwrap_or_default())
+pub fn proven_builds(view: &dyn StateReader) -> Result<BuildProofs, StoreError> {
+    Ok(get(view, keys::META, keys::BUILD_PROOFS_KEY)?.unwrap_or_default())
 }
 
 /// Decodes at most `max` entries of a family, starting at key `from`.
 pub fn scan<T>(
-    view: &dyn Reader,
-    family: Family,
+    view: &dyn StateReader,
+    family: StateColumnFamily,
     from: &[u8],
     max: usize,
     mut read: impl FnMut(&[u8], &[u8]) -> Result<T, StoreError>,
@@ -69,7 +69,7 @@ pub fn scan<T>(
 
 /// All records in [`keys::META`] whose keys begin with `prefix`, each with the id in the rest of its key.
 pub fn scan_prefix<K, T: Record>(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     prefix: &str,
     parse_id: impl Fn(&[u8]) -> Result<K, StoreError>,
 ) -> Result<Vec<(K, T)>, StoreError> {
@@ -77,7 +77,7 @@ pub fn scan_prefix<K, T: Record>(
 }
 
 pub fn scan_prefix_up_to<K, T: Record>(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     prefix: &str,
     max: usize,
     parse_id: impl Fn(&[u8]) -> Result<K, StoreError>,
@@ -119,47 +119,51 @@ pub fn parse_account_key(key: &[u8]) -> Result<AccountId, StoreError> {
 }
 
 /// The directory's counters; all zero in an empty directory.
-pub fn meta(view: &dyn Reader) -> Result<Meta, StoreError> {
+pub fn meta(view: &dyn StateReader) -> Result<DirectoryMeta, StoreError> {
     Ok(get(view, keys::META, keys::META_KEY)?.unwrap_or_default())
 }
 
 /// Returns the fleet that the directory belongs to. Returns `None` for an empty directory, and for a directory of an
 /// earlier format that has no identity yet.
-pub fn fleet(view: &dyn Reader) -> Result<Option<Fleet>, StoreError> {
+pub fn fleet(view: &dyn StateReader) -> Result<Option<FleetRecord>, StoreError> {
     get(view, keys::META, keys::FLEET_KEY)
 }
 
 /// Returns the hold record, which lists the cells that a recovery is waiting for.
-pub fn hold(view: &dyn Reader) -> Result<Option<Hold>, StoreError> {
+pub fn recovery_hold(view: &dyn StateReader) -> Result<Option<RecoveryHold>, StoreError> {
     get(view, keys::META, keys::HOLD_KEY)
 }
 
 /// Returns whether the directory may be behind the cells, in which case nothing may be deleted, reassigned or resumed.
-pub fn is_on_hold(view: &dyn Reader) -> Result<bool, StoreError> {
-    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || hold(view)?.is_some())
+pub fn is_on_hold(view: &dyn StateReader) -> Result<bool, StoreError> {
+    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || recovery_hold(view)?.is_some())
 }
 
 /// Whether a token made changes after it was revoked, and no operator has reviewed them yet.
-pub fn is_review_pending(view: &dyn Reader) -> Result<bool, StoreError> {
+pub fn is_review_pending(view: &dyn StateReader) -> Result<bool, StoreError> {
     Ok(restrictions(view, None)?.imposed().any(|restriction| matches!(restriction, Restriction::MisusedToken(_))))
 }
 
 /// An account.
-pub fn account(view: &dyn Reader, id: AccountId) -> Result<Option<Account>, StoreError> {
+pub fn account(view: &dyn StateReader, id: AccountId) -> Result<Option<Account>, StoreError> {
     get(view, keys::ACCOUNTS, &keys::account(id))
 }
 
 /// Returns the regions that an account may be in. An account without recorded regions stays in the region of its cell.
 /// `default_region` is the control plane's region.
-pub fn allowed_regions(view: &dyn Reader, account: &Account, default_region: &str) -> Result<Vec<String>, StoreError> {
-    if !account.regions.is_empty() {
-        return Ok(account.regions.clone());
+pub fn allowed_regions(
+    view: &dyn StateReader,
+    account: &Account,
+    default_region: &str,
+) -> Result<Vec<String>, StoreError> {
+    if !account.allowed_regions.is_empty() {
+        return Ok(account.allowed_regions.clone());
     }
-    Ok(Vec::from_iter(cell(view, &account.cell)?.map(|cell| cell.region(default_region).to_owned())))
+    Ok(Vec::from_iter(cell(view, &account.cell)?.map(|cell| cell.region_or(default_region).to_owned())))
 }
 
 /// Calls `visit` with every account. The accounts are not collected, because there may be a million.
-pub fn for_each_account(view: &dyn Reader, mut visit: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
+pub fn for_each_account(view: &dyn StateReader, mut visit: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
     let result = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
         visit(parse_account_key(key)?, format::decode(value)?);
         Ok(())
@@ -168,7 +172,7 @@ pub fn for_each_account(view: &dyn Reader, mut visit: impl FnMut(AccountId, Acco
 }
 
 /// Calls `visit` with every bucket name.
-pub fn for_each_bucket(view: &dyn Reader, mut visit: impl FnMut(String, Bucket)) -> Result<(), StoreError> {
+pub fn for_each_bucket(view: &dyn StateReader, mut visit: impl FnMut(String, BucketRecord)) -> Result<(), StoreError> {
     let result = scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| {
         visit(parse_text_id("bucket", key)?, format::decode(value)?);
         Ok(())
@@ -178,51 +182,51 @@ pub fn for_each_bucket(view: &dyn Reader, mut visit: impl FnMut(String, Bucket))
 
 /// Up to `max` accounts with an id above `after`, in the order of their ids.
 pub fn accounts_after(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     after: Option<AccountId>,
     max: usize,
 ) -> Result<Vec<(AccountId, Account)>, StoreError> {
-    scan(view, keys::ACCOUNTS, &key_after(after), max, |key, value| {
+    scan(view, keys::ACCOUNTS, &account_key_after(after), max, |key, value| {
         Ok((parse_account_key(key)?, format::decode(value)?))
     })
 }
 
-pub fn key_after(after: Option<AccountId>) -> Vec<u8> {
+pub fn account_key_after(after: Option<AccountId>) -> Vec<u8> {
     after.map_or_else(Vec::new, |after| after.value().saturating_add(1).to_be_bytes().to_vec())
 }
 
 /// The account that holds an email address, given in its normalised form.
-pub fn email(view: &dyn Reader, normalized_email: &str) -> Result<Option<AccountId>, StoreError> {
-    Ok(get(view, keys::EMAILS, normalized_email.as_bytes())?.map(|EmailHolder(account)| account))
+pub fn account_id_by_email(view: &dyn StateReader, normalized_email: &str) -> Result<Option<AccountId>, StoreError> {
+    Ok(get(view, keys::EMAILS, normalized_email.as_bytes())?.map(|EmailOwner(account)| account))
 }
 
 /// An access key.
-pub fn key(view: &dyn Reader, id: &AccessKeyId) -> Result<Option<Key>, StoreError> {
-    get(view, keys::KEYS, &keys::key(id))
+pub fn access_key(view: &dyn StateReader, id: &AccessKeyId) -> Result<Option<AccessKeyRecord>, StoreError> {
+    get(view, keys::ACCESS_KEYS, &keys::access_key(id))
 }
 
 /// A bucket name.
-pub fn bucket(view: &dyn Reader, name: &str) -> Result<Option<Bucket>, StoreError> {
+pub fn bucket(view: &dyn StateReader, name: &str) -> Result<Option<BucketRecord>, StoreError> {
     get(view, keys::BUCKETS, name.as_bytes())
 }
 
 /// An account whose cell was written off.
-pub fn written_off_account(view: &dyn Reader, id: AccountId) -> Result<Option<WrittenOffAccount>, StoreError> {
+pub fn written_off_account(view: &dyn StateReader, id: AccountId) -> Result<Option<WrittenOffAccount>, StoreError> {
     get(view, keys::WRITTEN_OFF, &keys::account(id))
 }
 
 /// A cell.
-pub fn cell(view: &dyn Reader, id: &CellId) -> Result<Option<Cell>, StoreError> {
+pub fn cell(view: &dyn StateReader, id: &CellId) -> Result<Option<Cell>, StoreError> {
     get(view, keys::CELLS, &keys::cell(id))
 }
 
 /// All cells, in the order of their names.
-pub fn cells(view: &dyn Reader) -> Result<Vec<(CellId, Cell)>, StoreError> {
+pub fn cells(view: &dyn StateReader) -> Result<Vec<(CellId, Cell)>, StoreError> {
     scan(view, keys::CELLS, &[], usize::MAX, |key, value| Ok((parse_text_id("cell", key)?, format::decode(value)?)))
 }
 
 /// Returns up to `max` pending items of all kinds, in key order, starting after the key `after`.
-pub fn pending(view: &dyn Reader, after: &[u8], max: usize) -> Result<Vec<keys::PendingItem>, StoreError> {
+pub fn pending_items(view: &dyn StateReader, after: &[u8], max: usize) -> Result<Vec<keys::PendingItem>, StoreError> {
     let from = [after, &[0]].concat();
     scan(view, keys::PENDING, &from, max, |key, _| parse_pending_key(key))
 }
@@ -233,86 +237,86 @@ pub fn parse_pending_key(key: &[u8]) -> Result<keys::PendingItem, StoreError> {
 }
 
 /// Returns the counters that version 2 added. They are all zero until one is first incremented.
-pub fn counters(view: &dyn Reader) -> Result<Counters, StoreError> {
+pub fn counters(view: &dyn StateReader) -> Result<Counters, StoreError> {
     Ok(get(view, keys::META, keys::COUNTERS_KEY)?.unwrap_or_default())
 }
 
 /// The signed certificate of a cell.
-pub fn certificate(view: &dyn Reader, cell: &CellId) -> Result<Option<CertificateRecord>, StoreError> {
+pub fn certificate(view: &dyn StateReader, cell: &CellId) -> Result<Option<CertificateRecord>, StoreError> {
     get(view, keys::CERTIFICATES, &keys::cell(cell))
 }
 
 /// The blueprint with this hash, if a cell was requested with it.
-pub fn blueprint(view: &dyn Reader, hash: &str) -> Result<Option<BlueprintRecord>, StoreError> {
+pub fn blueprint(view: &dyn StateReader, hash: &str) -> Result<Option<BlueprintRecord>, StoreError> {
     get(view, keys::BLUEPRINTS, hash.as_bytes())
 }
 
 /// Whether an anti-affinity group has an account in a cell.
-pub fn has_group_member(view: &dyn Reader, group: &str, cell: &CellId) -> Result<bool, StoreError> {
+pub fn has_anti_affinity_member(view: &dyn StateReader, group: &str, cell: &CellId) -> Result<bool, StoreError> {
     Ok(get::<()>(view, keys::ANTI_AFFINITY, &keys::anti_affinity(group, cell))?.is_some())
 }
 
 /// An operation.
-pub fn operation(view: &dyn Reader, number: u64) -> Result<Option<OperationRecord>, StoreError> {
-    get(view, keys::OPERATIONS, &keys::number(number))
+pub fn operation(view: &dyn StateReader, number: u64) -> Result<Option<OperationRecord>, StoreError> {
+    get(view, keys::OPERATIONS, &keys::numbered_record(number))
 }
 
 /// The last `max` operations, oldest first.
-pub fn operations(view: &dyn Reader, max: usize) -> Result<Vec<(u64, OperationRecord)>, StoreError> {
+pub fn recent_operations(view: &dyn StateReader, max: usize) -> Result<Vec<(u64, OperationRecord)>, StoreError> {
     let from = counters(view)?.last_operation.saturating_sub(max as u64) + 1;
-    scan(view, keys::OPERATIONS, &keys::number(from), max, |key, value| {
+    scan(view, keys::OPERATIONS, &keys::numbered_record(from), max, |key, value| {
         Ok((parse_big_endian("operation key", key)?, format::decode(value)?))
     })
 }
 
 /// An API token.
-pub fn token(view: &dyn Reader, name: &str) -> Result<Option<TokenRecord>, StoreError> {
+pub fn token(view: &dyn StateReader, name: &str) -> Result<Option<TokenRecord>, StoreError> {
     get(view, keys::TOKENS, name.as_bytes())
 }
 
 /// All API tokens, in the order of their names.
-pub fn tokens(view: &dyn Reader) -> Result<Vec<(String, TokenRecord)>, StoreError> {
+pub fn tokens(view: &dyn StateReader) -> Result<Vec<(String, TokenRecord)>, StoreError> {
     scan(view, keys::TOKENS, &[], usize::MAX, |key, value| Ok((parse_text_id("token", key)?, format::decode(value)?)))
 }
 
 /// The record of a request by its idempotency key.
-pub fn idempotent_request(view: &dyn Reader, key: &str) -> Result<Option<IdempotentRequest>, StoreError> {
-    get(view, keys::IDEMPOTENT, &keys::idempotent(key))
+pub fn idempotent_request(view: &dyn StateReader, key: &str) -> Result<Option<IdempotentRequest>, StoreError> {
+    get(view, keys::IDEMPOTENT_REQUESTS, &keys::idempotent_request(key))
 }
 
 /// Returns the idempotency key with this sequence number, if it is still retained.
-pub fn idempotency_key_by_number(view: &dyn Reader, number: u64) -> Result<Option<String>, StoreError> {
-    Ok(get(view, keys::IDEMPOTENT, &keys::idempotent_number(number))?.map(|IdempotencyKey(key)| key))
+pub fn idempotency_key_by_number(view: &dyn StateReader, number: u64) -> Result<Option<String>, StoreError> {
+    Ok(get(view, keys::IDEMPOTENT_REQUESTS, &keys::idempotent_number(number))?.map(|IdempotencyKey(key)| key))
 }
 
 /// The version counter of all settings; 0 before the first change.
-pub fn settings_version(view: &dyn Reader) -> Result<SettingsVersion, StoreError> {
+pub fn settings_version(view: &dyn StateReader) -> Result<SettingsVersion, StoreError> {
     Ok(get(view, keys::META, keys::SETTINGS_KEY)?.unwrap_or_default())
 }
 
 /// The current generation of version numbers.
-pub fn generation(view: &dyn Reader) -> Result<super::record::generation::Generation, StoreError> {
+pub fn generation(view: &dyn StateReader) -> Result<super::record::generation::VersionGeneration, StoreError> {
     Ok(get(view, keys::META, keys::GENERATION_KEY)?.unwrap_or_default())
 }
 
 /// Whether a controller must still finish this item.
-pub fn is_pending(view: &dyn Reader, item: &keys::PendingItem) -> Result<bool, StoreError> {
+pub fn is_pending(view: &dyn StateReader, item: &keys::PendingItem) -> Result<bool, StoreError> {
     Ok(view.get(keys::PENDING, &item.encode())?.is_some())
 }
 
 /// Whether the configuration's admin token with this digest is revoked.
-pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
+pub fn is_admin_token_revoked(view: &dyn StateReader, digest: &str) -> Result<bool, StoreError> {
     Ok(view.get(keys::META, &keys::revoked_token(digest))?.is_some())
 }
 
 /// The restrictions of an account, or with `None` those of the fleet.
-pub fn restrictions(view: &dyn Reader, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
+pub fn restrictions(view: &dyn StateReader, account: Option<AccountId>) -> Result<Restrictions, StoreError> {
     let stored = get(view, keys::META, &keys::restrictions(account))?;
     Ok(stored.map(|StoredRestrictions(restrictions)| restrictions).unwrap_or_default())
 }
 
 /// Returns the time of a cell's last checkpoint, or zero if it has none yet.
-pub fn last_checkpoint_at(view: &dyn Reader, id: &CellId) -> Result<Timestamp, StoreError> {
+pub fn last_checkpoint_at(view: &dyn StateReader, id: &CellId) -> Result<Timestamp, StoreError> {
     let created_at = cell(view, id)?.map(|record| record.created);
     let stored: Option<LastCheckpoint> = get(view, keys::META, &keys::checkpoint(id))?;
     Ok(stored.filter(|last| Some(last.cell_created) == created_at).map(|last| last.committed_at).unwrap_or_default())
@@ -320,7 +324,11 @@ pub fn last_checkpoint_at(view: &dyn Reader, id: &CellId) -> Result<Timestamp, S
 
 /// Returns the progress of saving the writes of a node that was expelled when its cell was recovered without it.
 /// Returns `None` if the node was not expelled, or has been replaced.
-pub fn expelled_writes(view: &dyn Reader, id: &CellId, node: NodeId) -> Result<Option<ExpelledWrites>, StoreError> {
+pub fn expelled_write_recovery(
+    view: &dyn StateReader,
+    id: &CellId,
+    node: NodeId,
+) -> Result<Option<ExpelledWriteRecovery>, StoreError> {
     if !restrictions(view, None)?.is_expelled(id, node) {
         return Ok(None);
     }
@@ -330,25 +338,25 @@ pub fn expelled_writes(view: &dyn Reader, id: &CellId, node: NodeId) -> Result<O
 
     let stored: Option<ExpelledNode> = get(view, keys::META, &keys::expelled_node(id, node))?;
     let stored = stored.filter(|stored| stored.cell_created == cell.created);
-    Ok(Some(stored.map_or(ExpelledWrites::Pending, |stored| stored.writes)))
+    Ok(Some(stored.map_or(ExpelledWriteRecovery::Pending, |stored| stored.write_recovery)))
 }
 
 /// Whether the node is expelled, and may have writes that no other node has.
-pub fn has_unsaved_writes(view: &dyn Reader, id: &CellId, node: NodeId) -> Result<bool, StoreError> {
-    Ok(expelled_writes(view, id, node)?.is_some_and(|writes| writes != ExpelledWrites::Saved))
+pub fn has_unsaved_writes(view: &dyn StateReader, id: &CellId, node: NodeId) -> Result<bool, StoreError> {
+    Ok(expelled_write_recovery(view, id, node)?.is_some_and(|writes| writes != ExpelledWriteRecovery::Saved))
 }
 
-pub fn written_off_cell(view: &dyn Reader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {
+pub fn written_off_cell(view: &dyn StateReader, cell: &CellId) -> Result<Option<WrittenOffCell>, StoreError> {
     get(view, keys::META, &keys::written_off_cell(cell))
 }
 
-pub fn written_off_cells(view: &dyn Reader) -> Result<Vec<(CellId, WrittenOffCell)>, StoreError> {
+pub fn written_off_cells(view: &dyn StateReader) -> Result<Vec<(CellId, WrittenOffCell)>, StoreError> {
     scan_prefix(view, keys::WRITTEN_OFF_CELLS, |key_suffix| parse_text_id("a written-off cell", key_suffix))
 }
 
 /// Up to `max` entries of the audit log after `after`, oldest first.
-pub fn audit(view: &dyn Reader, after: u64, max: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
-    scan(view, keys::AUDIT, &keys::number(after.saturating_add(1)), max, |key, value| {
+pub fn audit_entries(view: &dyn StateReader, after: u64, max: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+    scan(view, keys::AUDIT, &keys::numbered_record(after.saturating_add(1)), max, |key, value| {
         Ok((parse_big_endian("audit key", key)?, format::decode(value)?))
     })
 }

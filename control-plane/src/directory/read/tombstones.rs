@@ -4,18 +4,18 @@
 use super::get;
 use crate::directory::{
     keys, read,
-    record::deleted_or_lost::{ReservedName, StoredTombstone},
+    record::deleted_or_lost::{ReservedBucketName, StoredTombstone},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, ClaimId, Epoch, Timestamp,
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::BTreeSet;
 
 /// The latest tombstone of an account, or of one of its keys or bucket names.
 pub fn latest(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     resource: &DeletedResource,
 ) -> Result<Option<Tombstone>, StoreError> {
@@ -23,7 +23,7 @@ pub fn latest(
 }
 
 fn stored_tombstone(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     resource: &DeletedResource,
 ) -> Result<Option<StoredTombstone>, StoreError> {
@@ -31,13 +31,13 @@ fn stored_tombstone(
 }
 
 /// The tombstone of an account, even if the account has been restored from a backup since.
-pub fn account(view: &dyn Reader, id: AccountId) -> Result<Option<Tombstone>, StoreError> {
+pub fn account(view: &dyn StateReader, id: AccountId) -> Result<Option<Tombstone>, StoreError> {
     latest(view, id, &DeletedResource::Account)
 }
 
 /// Returns the tombstone of an account that was permanently deleted and has not been restored. The tombstone applies to
 /// the copies of the account that were created at or before the tombstone's epoch.
-pub fn purged_account(view: &dyn Reader, id: AccountId) -> Result<Option<Tombstone>, StoreError> {
+pub fn purged_account(view: &dyn StateReader, id: AccountId) -> Result<Option<Tombstone>, StoreError> {
     let Some(StoredTombstone { tombstone, recorded_at }) = stored_tombstone(view, id, &DeletedResource::Account)?
     else {
         return Ok(None);
@@ -49,7 +49,7 @@ pub fn purged_account(view: &dyn Reader, id: AccountId) -> Result<Option<Tombsto
 
 /// Returns when an account was purged, unless it has been restored. Unlike [`purged_account`], this also returns a
 /// result while the account's record still exists.
-pub fn purged_at(view: &dyn Reader, id: AccountId) -> Result<Option<Timestamp>, StoreError> {
+pub fn purged_at(view: &dyn StateReader, id: AccountId) -> Result<Option<Timestamp>, StoreError> {
     let Some(StoredTombstone { tombstone, recorded_at }) = stored_tombstone(view, id, &DeletedResource::Account)?
     else {
         return Ok(None);
@@ -59,13 +59,13 @@ pub fn purged_at(view: &dyn Reader, id: AccountId) -> Result<Option<Timestamp>, 
 }
 
 /// Whether an account had been deleted, but not yet purged, when its cell was written off, and has not been restored.
-pub fn was_deleted_when_lost(view: &dyn Reader, id: AccountId) -> Result<bool, StoreError> {
+pub fn was_deleted_when_lost(view: &dyn StateReader, id: AccountId) -> Result<bool, StoreError> {
     Ok(view.get(keys::META, &keys::deleted_when_lost(id))?.is_some() && read::account(view, id)?.is_none())
 }
 
 /// All accounts that have a tombstone.
-pub fn accounts(view: &dyn Reader) -> Result<BTreeSet<AccountId>, StoreError> {
-    let tombstones = read::scan_prefix::<(), StoredTombstone>(view, keys::TOMBSTONES, |_| Ok(()))?;
+pub fn accounts(view: &dyn StateReader) -> Result<BTreeSet<AccountId>, StoreError> {
+    let tombstones = read::scan_prefix::<(), StoredTombstone>(view, keys::TOMBSTONE_PREFIX, |_| Ok(()))?;
     let tombstones = tombstones.into_iter().map(|((), stored)| stored.tombstone);
     Ok(tombstones
         .filter(|tombstone| tombstone.resource == DeletedResource::Account)
@@ -74,14 +74,14 @@ pub fn accounts(view: &dyn Reader) -> Result<BTreeSet<AccountId>, StoreError> {
 }
 
 /// Whether a root access key was deleted, and has not been restored.
-pub fn is_key_deleted(view: &dyn Reader, account: AccountId, key: &AccessKeyId) -> Result<bool, StoreError> {
-    Ok(latest(view, account, &DeletedResource::Key(key.clone()))?.is_some() && read::key(view, key)?.is_none())
+pub fn is_key_deleted(view: &dyn StateReader, account: AccountId, key: &AccessKeyId) -> Result<bool, StoreError> {
+    Ok(latest(view, account, &DeletedResource::Key(key.clone()))?.is_some() && read::access_key(view, key)?.is_none())
 }
 
 /// Returns whether a bucket was deleted and has not been restored. The bucket was found in a copy of the account that
 /// was created at `copy_epoch`.
 pub fn is_bucket_deleted(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     (name, claim): (&str, ClaimId),
     copy_epoch: Epoch,
@@ -94,6 +94,6 @@ pub fn is_bucket_deleted(
 
 /// Returns the account that owned a bucket of this name until the bucket was lost in a write-off, a failover or a cell
 /// recovery. The name stays reserved for that account.
-pub fn lost_bucket_owner(view: &dyn Reader, name: &str) -> Result<Option<AccountId>, StoreError> {
-    Ok(get(view, keys::META, &keys::reserved_name(name))?.map(|ReservedName(account)| account))
+pub fn lost_bucket_owner(view: &dyn StateReader, name: &str) -> Result<Option<AccountId>, StoreError> {
+    Ok(get(view, keys::META, &keys::reserved_bucket_name(name))?.map(|ReservedBucketName(account)| account))
 }

@@ -5,16 +5,16 @@ use crate::directory::{
     keys,
     record::workers::{StalledReplication, WorkerRecord},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-pub fn worker(view: &dyn Reader, name: &str) -> Result<Option<WorkerRecord>, StoreError> {
+pub fn worker(view: &dyn StateReader, name: &str) -> Result<Option<WorkerRecord>, StoreError> {
     get(view, keys::META, &keys::worker(name))
 }
 
-pub fn all(view: &dyn Reader) -> Result<Vec<(String, WorkerRecord)>, StoreError> {
-    scan_prefix(view, keys::WORKERS, |key_suffix| parse_text_id("a transfer worker", key_suffix))
+pub fn all(view: &dyn StateReader) -> Result<Vec<(String, WorkerRecord)>, StoreError> {
+    scan_prefix(view, keys::WORKER_PREFIX, |key_suffix| parse_text_id("a transfer worker", key_suffix))
 }
 
-pub fn stalled_replication(view: &dyn Reader) -> Result<StalledReplication, StoreError> {
+pub fn stalled_replication(view: &dyn StateReader) -> Result<StalledReplication, StoreError> {
     Ok(get(view, keys::META, keys::STALLED_REPLICATION_KEY)?.unwrap_or_default())
 }

@@ -3,23 +3,24 @@
 use crate::directory::format::{Record, V11, V13};
 use bulkhead_api::{BackupRestore, BackupScope, BackupTarget};
 use bulkhead_model::{CellId, Epoch, Timestamp};
-use bulkhead_raft_store::later_fields;
+use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize};
 
 /// When the backup target or one of its options was last set. Since version 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetChanged(pub Timestamp);
+pub struct TargetChangedAt(pub Timestamp);
 
 /// When the backups of an account, a cell or the whole fleet were last started or stopped. Since version 13.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScheduleChanged(pub Timestamp);
+pub struct ScheduleChangedAt(pub Timestamp);
 
 /// Where backups are stored (the target), and which cells are backed up there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPlan {
     pub target: Option<BackupTarget>,
     /// The time since which backups have gone to this target.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub target_set_at: Timestamp,
     /// The cells, or the whole fleet, whose new accounts are also backed up.
     pub scopes: Vec<BackupScope>,
     /// Incremented by each change that may make a backup due.
@@ -34,7 +35,8 @@ pub struct RestoreRecord {
     pub restore: BackupRestore,
     /// The cell into which the whole account is restored, and the epoch of the restored copy. `None` if only objects
     /// are restored.
-    pub copy: Option<(CellId, Epoch)>,
+    #[serde(rename = "copy")]
+    pub destination: Option<(CellId, Epoch)>,
     /// Whether objects are restored with their retention and legal holds.
     pub keeps_locks: bool,
 }
@@ -43,5 +45,5 @@ impl Record for RestoreRecord {
     const TYPE_NAME: &'static str = "restore";
     const NEWEST_FORMAT: u8 = V13;
 
-    later_fields! { |_| V11; keeps_locks: V13 }
+    fields_added_later! { |_| V11; keeps_locks: V13 }
 }

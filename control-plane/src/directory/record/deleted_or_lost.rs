@@ -32,7 +32,7 @@ pub struct StoredRestrictions(pub Restrictions);
 
 /// The account that owned a lost bucket, and for which the bucket's name stays reserved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReservedName(pub AccountId);
+pub struct ReservedBucketName(pub AccountId);
 
 /// A cell that was declared permanently lost. Its nodes are recorded because they may only have been disconnected, and
 /// their writes can be saved if they return.

@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 pub struct ExpelledNode {
     /// Distinguishes the cell from a later one of the same name.
     pub cell_created: Timestamp,
-    pub writes: ExpelledWrites,
+    #[serde(rename = "writes")]
+    pub write_recovery: ExpelledWriteRecovery,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ExpelledWrites {
+pub enum ExpelledWriteRecovery {
     /// No scan of the node for unsaved writes has finished yet.
     Pending,
     Failed {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// The fleet that the directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fleet {
+pub struct FleetRecord {
     pub id: FleetId,
     /// When the directory was assigned this identity.
     pub since: Timestamp,
@@ -36,7 +36,7 @@ pub enum Recovery {
 /// A hold, during which nothing is deleted. The record exists while a recovery waits for cells, even after
 /// `control-plane recovery --finish`. Since version 12.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct RecoveryHold {
     /// The cells that have neither responded nor been written off.
     #[serde(rename = "unheard")]
     pub awaited_cells: BTreeSet<CellId>,

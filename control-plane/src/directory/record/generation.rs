@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The current generation. The default value describes a directory that has never started one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Generation {
+pub struct VersionGeneration {
     /// The first version of the routing table in this generation.
     #[serde(rename = "first")]
     pub first_routing_version: u64,
@@ -18,7 +18,7 @@ pub struct Generation {
     pub settings_version: u64,
 }
 
-impl Generation {
+impl VersionGeneration {
     /// Returns the version number under which routers and cells receive the settings.
     ///
     /// The number jumps into this generation's range only when a setting is next changed. Until then, a process that

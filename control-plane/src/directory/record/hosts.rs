@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_hosting::protocol::{Machine, NodeRef, Roles};
+use bulkhead_hosting::protocol::{HostRoles, MachineHardware, NodeRef};
 use bulkhead_model::{Az, CellId, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,12 @@ pub struct HostRecord {
     pub address: IpAddr,
     pub token_digest: String,
     pub public_key: String,
-    pub machine: Machine,
+    pub machine: MachineHardware,
     /// The id of the host's control plane node, if it has one.
-    pub control_plane: Option<NodeId>,
-    pub router: bool,
+    #[serde(rename = "control_plane")]
+    pub control_plane_node_id: Option<NodeId>,
+    #[serde(rename = "router")]
+    pub runs_router: bool,
     /// The build with which the host joined. Its processes run this build until the first rollout.
     pub build: String,
     #[serde(rename = "turn")]
@@ -30,8 +32,8 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
-    pub fn roles(&self) -> Roles {
-        Roles { control_plane: self.control_plane.is_some(), router: self.router }
+    pub fn roles(&self) -> HostRoles {
+        HostRoles { control_plane: self.control_plane_node_id.is_some(), router: self.runs_router }
     }
 
     pub fn placed_node(&self, cell: &CellId, node: NodeId) -> Option<&PlacedNode> {
@@ -105,8 +107,8 @@ pub struct RemovedHost {
     pub address: IpAddr,
 }
 
-/// The role of running a transfer worker. Stored separately, because [`Roles`] and [`HostRecord`] are part of released
-/// commands.
+/// The role of running a transfer worker. Stored separately, because [`HostRoles`] and [`HostRecord`] are part of
+/// released commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerRole {

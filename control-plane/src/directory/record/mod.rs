@@ -3,14 +3,15 @@
 //! They are written through [`super::format`]. Fields and variants may only be added together with a new format
 //! version.
 
-use super::rules::load::{self, Load, SOFT_LIMITS};
+use super::rules::load::{self, CapacityUsage, SOFT_LIMITS};
 use bulkhead_api::{
-    CellNode, CellState, ClosedBy, OperationKind, OperationState, OperationStep, PlacementDecision, Replacement, Role,
+    CellNode, CellState, ClosedBy, NodeReplacement, OperationKind, OperationState, OperationStep, PlacementDecision,
+    Role,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::{AccountState, Quota, Stats},
-    routing::Change,
+    api::control_plane::{AccountState, Quota, ResourceAmounts},
+    routing::RoutingChange,
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,32 +37,38 @@ pub struct Account {
     pub state: AccountState,
     pub created: Timestamp,
     /// When `state` was entered.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub state_entered_at: Timestamp,
     /// The number of bucket names that the account holds, including pending claims.
-    pub buckets: u64,
+    #[serde(rename = "buckets")]
+    pub bucket_count: u64,
     pub keys: Vec<AccessKeyId>,
     pub limits: AccountLimits,
     /// Counts the changes of `limits`; 0 when they were never changed.
     pub limits_version: u64,
     /// The latest version of `limits` that the cell has confirmed.
-    pub limits_in_cell: u64,
+    #[serde(rename = "limits_in_cell")]
+    pub confirmed_limits_version: u64,
     pub quota: Quota,
-    /// Capacity reserved for the account in its cell. Its `accounts` field is 0, because [`Cell::accounts`] counts the
-    /// account.
-    pub reserved: Stats,
+    /// Capacity reserved for the account in its cell. Its `account_count` field is 0, because [`Cell::accounts`] counts
+    /// the account.
+    pub reserved: ResourceAmounts,
     /// Regions that the account may be placed in; empty for any.
-    pub regions: Vec<String>,
+    #[serde(rename = "regions")]
+    pub allowed_regions: Vec<String>,
     /// Anti-affinity group: accounts of one group never share a cell.
     #[serde(rename = "apart")]
     pub anti_affinity_group: Option<String>,
     #[serde(rename = "placed")]
     pub placement: Option<PlacementDecision>,
     /// The latest operation on the account.
-    pub operation: Option<u64>,
+    #[serde(rename = "operation")]
+    pub last_operation_id: Option<u64>,
     /// Counts the changes of quota, suspension and disabled keys; 0 when there were none.
     pub settings_version: u64,
     /// The latest version of these settings that the cell has confirmed.
-    pub settings_in_cell: u64,
+    #[serde(rename = "settings_in_cell")]
+    pub confirmed_settings_version: u64,
 }
 
 impl Account {
@@ -74,47 +81,47 @@ impl Account {
             epoch: Epoch(1),
             state: AccountState::Creating,
             created,
-            since: created,
-            buckets: 0,
+            state_entered_at: created,
+            bucket_count: 0,
             keys: Vec::new(),
             limits: AccountLimits::default(),
             limits_version: 0,
-            limits_in_cell: 0,
+            confirmed_limits_version: 0,
             quota: Quota::default(),
-            reserved: Stats::default(),
-            regions: Vec::new(),
+            reserved: ResourceAmounts::default(),
+            allowed_regions: Vec::new(),
             anti_affinity_group: None,
             placement: None,
-            operation: None,
+            last_operation_id: None,
             settings_version: 0,
-            settings_in_cell: 0,
+            confirmed_settings_version: 0,
         }
     }
 
     /// Returns the account's reservation after a change to `limits` and `quota`, under the rules before format 7, in
     /// which limits and quotas implied a reservation. An unchanged quota value keeps its current reservation, because a
     /// value that came from the defaults must not start to reserve capacity.
-    pub fn legacy_reservation_with(&self, limits: &AccountLimits, quota: &Quota) -> Stats {
+    pub fn legacy_reservation_with(&self, limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
         let requested = legacy_reservation(limits, quota);
         let old_quota = &self.quota;
         let old_reservation = &self.reserved;
         let bytes = if quota.bytes == old_quota.bytes { old_reservation.bytes } else { requested.bytes };
         let objects = if quota.objects == old_quota.objects { old_reservation.objects } else { requested.objects };
-        Stats { bytes, objects, ..requested }
+        ResourceAmounts { bytes, objects, ..requested }
     }
 }
 
-/// Returns the capacity that these limits and this quota reserve under the rules before format 7. The `accounts` field
-/// is 0.
-pub fn legacy_reservation(limits: &AccountLimits, quota: &Quota) -> Stats {
+/// Returns the capacity that these limits and this quota reserve under the rules before format 7. The `account_count`
+/// field is 0.
+pub fn legacy_reservation(limits: &AccountLimits, quota: &Quota) -> ResourceAmounts {
     let rates = [limits.read_requests, limits.write_requests, limits.list_requests, limits.delete_requests];
     let requests = rates.into_iter().flatten().fold(0_u64, u64::saturating_add);
-    Stats { accounts: 0, bytes: quota.bytes.unwrap_or(0), objects: quota.objects.unwrap_or(0), requests }
+    ResourceAmounts { accounts: 0, bytes: quota.bytes.unwrap_or(0), objects: quota.objects.unwrap_or(0), requests }
 }
 
 /// An access key without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key {
+pub struct AccessKeyRecord {
     pub account: AccountId,
     pub state: KeyState,
     pub created: Timestamp,
@@ -137,7 +144,7 @@ pub enum KeyState {
 
 /// A claimed bucket name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bucket {
+pub struct BucketRecord {
     pub account: AccountId,
     pub claim: ClaimId,
     /// Whether the cell has confirmed that the bucket exists.
@@ -153,32 +160,37 @@ pub struct Cell {
     pub blueprint: String,
     pub blueprint_hash: String,
     /// Number of accounts that the blueprint allows.
-    pub capacity: u64,
+    #[serde(rename = "capacity")]
+    pub accounts_max: u64,
     /// The number of accounts in the cell, including accounts that are being created or deleted, and copies of
     /// accounts.
-    pub accounts: u64,
+    #[serde(rename = "accounts")]
+    pub account_count: u64,
     pub state: CellState,
     /// Empty until the addresses are planned.
     pub nodes: Vec<CellNode>,
     /// The highest node id ever used in the cell. Node ids are never reused.
-    pub last_node: NodeId,
+    #[serde(rename = "last_node")]
+    pub last_node_id: NodeId,
     /// The running node replacement. There is at most one, because the cell cannot lose another node until all chunks
     /// have their copies again.
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<NodeReplacement>,
     pub created: Timestamp,
     /// When `state` was entered.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub state_entered_at: Timestamp,
     pub region: String,
     /// The capacity that the blueprint declares in dimensions other than accounts. Not recorded for a cell from
     /// version 1.
     #[serde(rename = "declared")]
-    pub declared_capacity: Stats,
-    /// Capacity reserved by the accounts. The number of accounts is in [`Cell::accounts`].
-    pub reserved: Stats,
+    pub declared_capacity: ResourceAmounts,
+    /// Capacity reserved by the accounts. The number of accounts is in [`Cell::account_count`].
+    pub reserved: ResourceAmounts,
     #[serde(rename = "vouched")]
     pub certificate: CertificateStatus,
     /// The latest operation on the cell.
-    pub operation: Option<u64>,
+    #[serde(rename = "operation")]
+    pub last_operation_id: Option<u64>,
 }
 
 /// Whether a cell has the certificate or waiver that it needs to accept accounts.
@@ -210,19 +222,19 @@ impl Cell {
         Self {
             blueprint,
             blueprint_hash,
-            capacity,
-            accounts: 0,
+            accounts_max: capacity,
+            account_count: 0,
             state,
             nodes: Vec::new(),
-            last_node: NodeId(0),
+            last_node_id: NodeId(0),
             replacement: None,
             created,
-            since: created,
+            state_entered_at: created,
             region: String::new(),
-            declared_capacity: Stats::default(),
-            reserved: Stats::default(),
+            declared_capacity: ResourceAmounts::default(),
+            reserved: ResourceAmounts::default(),
             certificate: CertificateStatus::Missing,
-            operation: None,
+            last_operation_id: None,
         }
     }
 
@@ -233,13 +245,13 @@ impl Cell {
     }
 
     /// Returns the cell's region. A cell from version 1 has none on record, and is in `default_region`.
-    pub fn region<'a>(&'a self, default_region: &'a str) -> &'a str {
+    pub fn region_or<'a>(&'a self, default_region: &'a str) -> &'a str {
         if self.region.is_empty() { default_region } else { &self.region }
     }
 
     /// Returns the number of accounts and the account capacity, which were the only inputs to placement in version 1.
     pub fn v1_load(&self) -> load::AccountLoad {
-        load::AccountLoad { accounts: self.accounts, capacity: self.capacity }
+        load::AccountLoad { account_count: self.account_count, capacity: self.accounts_max }
     }
 
     /// Whether the cell accepts another account under the rules of version 1.
@@ -248,19 +260,19 @@ impl Cell {
     }
 
     /// Capacity that the blueprint declares, as far as it is recorded.
-    pub fn capacity(&self) -> Stats {
-        Stats { accounts: self.capacity, ..self.declared_capacity }
+    pub fn capacity(&self) -> ResourceAmounts {
+        ResourceAmounts { accounts: self.accounts_max, ..self.declared_capacity }
     }
 
     /// Returns the used capacity: in each dimension, the larger of the reserved and the `measured` value.
-    pub fn used(&self, measured: Stats) -> Stats {
-        let reserved = Stats { accounts: self.accounts, ..self.reserved };
-        reserved.zip(Stats { accounts: 0, ..measured }, u64::max)
+    pub fn used(&self, measured: ResourceAmounts) -> ResourceAmounts {
+        let reserved = ResourceAmounts { accounts: self.account_count, ..self.reserved };
+        reserved.zip_with(ResourceAmounts { accounts: 0, ..measured }, u64::max)
     }
 
     /// Used and declared capacity, for placement.
-    pub fn load(&self, measured: Stats) -> Load {
-        Load { used: self.used(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
+    pub fn load(&self, measured: ResourceAmounts) -> CapacityUsage {
+        CapacityUsage { used: self.used(measured), capacity: self.capacity(), soft_limits: SOFT_LIMITS }
     }
 
     /// Returns the reason why the cell accepts no new accounts at `now`, or `None` if it accepts them. Remaining
@@ -278,19 +290,25 @@ impl Cell {
             | CellState::Draining
             | CellState::Dismantling { .. }
             | CellState::Retired
-            | CellState::Lost => Some(format!("it is {}", super::rules::cell::name(&self.state))),
+            | CellState::Lost => Some(format!("it is {}", super::rules::cell::state_name(&self.state))),
         }
     }
 
     /// Returns the record that proves, based on the cell's certificate, that its build works with its blueprint.
     /// Returns `None` if the cell has no certificate.
-    pub fn proof(&self, id: &bulkhead_model::CellId) -> Option<rollout::Proof> {
+    pub fn build_proof(&self, id: &bulkhead_model::CellId) -> Option<rollout::BuildProof> {
         let CertificateStatus::Certified(CertificateSummary { blueprint_hash, build, digest, issued, .. }) =
             self.certificate.clone()
         else {
             return None;
         };
-        Some(rollout::Proof { build, blueprint_hash, cell: id.clone(), proven_at: issued, certificate: Some(digest) })
+        Some(rollout::BuildProof {
+            build,
+            blueprint_hash,
+            cell: id.clone(),
+            proven_at: issued,
+            certificate: Some(digest),
+        })
     }
 
     /// Returns the reason why the cell has no valid certificate at `now`, or `None` if it has one or needs none.
@@ -365,11 +383,11 @@ pub struct TokenRecord {
 
 /// The account that holds an email address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EmailHolder(pub AccountId);
+pub struct EmailOwner(pub AccountId);
 
 /// A change of the routing table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PublishedChange(pub Change);
+pub struct RoutingChangeRecord(pub RoutingChange);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotencyKey(pub String);
@@ -396,16 +414,20 @@ pub struct StoredResponse {
 
 /// Counters of the whole directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meta {
+pub struct DirectoryMeta {
     /// Version of the routing table; counts its changes.
     pub routing_version: u64,
     /// The latest id that was issued for a claim, which is a reservation of a bucket name.
     pub last_claim: ClaimId,
     /// The time of the last command, made monotonic.
-    pub time: Timestamp,
-    pub accounts: u64,
-    pub buckets: u64,
-    pub cells: u64,
+    #[serde(rename = "time")]
+    pub last_command_at: Timestamp,
+    #[serde(rename = "accounts")]
+    pub account_count: u64,
+    #[serde(rename = "buckets")]
+    pub bucket_count: u64,
+    #[serde(rename = "cells")]
+    pub cell_count: u64,
 }
 
 /// The counters that version 2 added.
@@ -414,5 +436,6 @@ pub struct Counters {
     pub last_operation: u64,
     pub last_audit: u64,
     /// The number of requests ever stored by idempotency key, including those that have since been deleted.
-    pub last_idempotent: u64,
+    #[serde(rename = "last_idempotent")]
+    pub idempotent_request_count: u64,
 }

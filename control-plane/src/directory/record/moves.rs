@@ -1,8 +1,8 @@
 //! Records of account moves between cells, of the copies that moves leave behind, and of cells that are being drained.
 
-use crate::limits::{backups::EPOCHS_SKIPPED, standbys::EPOCHS_SKIPPED_ON_HOLD};
+use crate::limits::{backups::EPOCHS_SKIPPED_ON_RESTORE, standbys::EPOCHS_SKIPPED_ON_HOLD};
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::Stats, error_text};
+use bulkhead_model::{CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts, error_text};
 use bulkhead_transfer::Move;
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +12,12 @@ pub struct MoveRecord {
     pub state: Move,
     /// The capacity that the target cell reserves for the account until the move is committed or abandoned.
     #[serde(rename = "room")]
-    pub reserved: Stats,
+    pub reserved: ResourceAmounts,
     #[serde(rename = "began")]
     pub started_at: Timestamp,
     /// When the move entered its current step.
-    pub since: Timestamp,
+    #[serde(rename = "since")]
+    pub step_entered_at: Timestamp,
     #[serde(rename = "by")]
     pub started_by: String,
     /// The error that is blocking the move, if any.
@@ -94,12 +95,13 @@ impl CopyRecord {
     /// Returns whether the account, now at `epoch`, was lost and restored after this copy was created. If so, the copy
     /// may have data that is missing from the account.
     ///
-    /// Restoring a lost account advances its epoch by `EPOCHS_SKIPPED`, so the loss is detected from the difference
-    /// between the epochs. This works even if the directory was lost too, because the cells store the epochs. A
-    /// failover during a recovery advances the epoch by the much larger `EPOCHS_SKIPPED_ON_HOLD`, which the modulo
-    /// cancels out.
+    /// Restoring a lost account advances its epoch by `EPOCHS_SKIPPED_ON_RESTORE`, so the loss is detected from the
+    /// difference between the epochs. This works even if the directory was lost too, because the cells store the
+    /// epochs. A failover during a recovery advances the epoch by the much larger `EPOCHS_SKIPPED_ON_HOLD`, which the
+    /// modulo cancels out.
     pub fn predates_loss(&self, epoch: Epoch) -> bool {
-        (epoch.0.saturating_sub(self.first_epoch.0) + EPOCHS_SKIPPED / 2) % EPOCHS_SKIPPED_ON_HOLD > EPOCHS_SKIPPED
+        (epoch.0.saturating_sub(self.first_epoch.0) + EPOCHS_SKIPPED_ON_RESTORE / 2) % EPOCHS_SKIPPED_ON_HOLD
+            > EPOCHS_SKIPPED_ON_RESTORE
     }
 
     pub fn needs_operator_decision(&self) -> bool {
@@ -107,7 +109,7 @@ impl CopyRecord {
     }
 
     /// Returns the phase if the copy is a standby and is not marked as unwanted.
-    pub fn phase(&self) -> Option<StandbyPhase> {
+    pub fn standby_phase(&self) -> Option<StandbyPhase> {
         self.standby.filter(|_| self.state != CopyState::Unwanted).map(|standby| standby.phase)
     }
 }
@@ -123,9 +125,11 @@ pub struct FailoverRecord {
     #[serde(rename = "in_sync")]
     pub sync_point: Option<SyncPoint>,
     /// The change feed position that the standby had reached. Set once the standby serves the account.
-    pub position: Option<Vec<u8>>,
-    /// The number of stored [`crate::transfers::standbys::record::UnsentPage`]s.
-    pub pages: u32,
+    #[serde(rename = "position")]
+    pub feed_position: Option<Vec<u8>>,
+    /// The number of stored [`crate::transfers::standbys::record::UnsentChangePage`]s.
+    #[serde(rename = "pages")]
+    pub unsent_page_count: u32,
     /// The number of unsent changes and, if the list is incomplete, the reason. Set once the changes have been listed.
     #[serde(rename = "unsent")]
     pub unsent_summary: Option<(u64, Option<String>)>,
@@ -149,14 +153,14 @@ pub struct Drain {
 
 #[cfg(test)]
 mod tests {
-    use super::{CopyRecord, EPOCHS_SKIPPED, EPOCHS_SKIPPED_ON_HOLD, Epoch, StandbyPhase};
+    use super::{CopyRecord, EPOCHS_SKIPPED_ON_HOLD, EPOCHS_SKIPPED_ON_RESTORE, Epoch, StandbyPhase};
 
     #[test]
     fn only_epoch_gap_from_restore_indicates_loss() {
         let copy = CopyRecord::for_standby(Epoch(5), StandbyPhase::Following, None);
         for epoch in [3, 5, 40, EPOCHS_SKIPPED_ON_HOLD + 3, 2 * EPOCHS_SKIPPED_ON_HOLD + 40] {
             assert!(!copy.predates_loss(Epoch(epoch)), "{epoch}");
-            assert!(copy.predates_loss(Epoch(epoch + EPOCHS_SKIPPED)), "{epoch}");
+            assert!(copy.predates_loss(Epoch(epoch + EPOCHS_SKIPPED_ON_RESTORE)), "{epoch}");
         }
     }
 }

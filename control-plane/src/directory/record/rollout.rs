@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_hosting::run_file::Instance;
+use bulkhead_hosting::run_file::ProcessInstance;
 use bulkhead_model::{CellId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,8 @@ pub struct BuildRollout {
 pub struct RolloutPace {
     pub bake_seconds: u64,
     /// The number of requests of each kind that the new build must have served.
-    pub requests: u64,
+    #[serde(rename = "requests")]
+    pub requests_min: u64,
     /// Whether the rollout finishes automatically after the last wave, so that new formats are written without
     /// `rollout finish`.
     #[serde(rename = "finishes")]
@@ -100,7 +101,7 @@ pub struct UpdatedProcess {
     pub process: String,
     /// The first instance that was observed running the build. A different instance in the same boot means that the
     /// process has crashed.
-    pub instance: Option<Instance>,
+    pub instance: Option<ProcessInstance>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -108,13 +109,14 @@ pub struct Restart {
     pub process: String,
     /// The instance that the restart replaces.
     #[serde(rename = "of")]
-    pub instance: Option<Instance>,
+    pub instance: Option<ProcessInstance>,
     pub since: Timestamp,
 }
 
 /// Evidence that a build has worked as expected with a blueprint. The record is kept after the cell is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Proof {
+#[schemars(rename = "Proof")]
+pub struct BuildProof {
     pub build: String,
     pub blueprint_hash: String,
     pub cell: CellId,
@@ -127,15 +129,15 @@ pub struct Proof {
 
 /// All proofs, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proofs(pub Vec<Proof>);
+pub struct BuildProofs(pub Vec<BuildProof>);
 
-impl Proofs {
-    pub fn find(&self, build: &str, blueprint_hash: &str) -> Option<&Proof> {
+impl BuildProofs {
+    pub fn find(&self, build: &str, blueprint_hash: &str) -> Option<&BuildProof> {
         self.0.iter().find(|proof| proof.build == build && proof.blueprint_hash == blueprint_hash)
     }
 
     /// Returns whether `proof` is new, or adds a certificate to an existing proof that has none.
-    pub fn would_add(&self, proof: &Proof) -> bool {
+    pub fn is_new_evidence(&self, proof: &BuildProof) -> bool {
         let existing = self.find(&proof.build, &proof.blueprint_hash);
         existing.is_none_or(|existing| existing.certificate.is_none() && proof.certificate.is_some())
     }
@@ -157,7 +159,7 @@ impl BuildRollout {
         self.is_in_progress() && matches!(self.waves.first(), Some(Wave::NewCell { cell, .. }) if cell == id)
     }
 
-    pub fn has_reached(&self, process: &str) -> bool {
+    pub fn has_updated(&self, process: &str) -> bool {
         self.updated_processes.iter().any(|updated_process| updated_process.process == process)
     }
 
@@ -166,11 +168,11 @@ impl BuildRollout {
     }
 
     /// Returns the build that a process should run. If the process is a cell node, `cell` is its cell.
-    pub fn build_of(&self, process: &str, cell: Option<&CellId>) -> &str {
+    pub fn desired_build(&self, process: &str, cell: Option<&CellId>) -> &str {
         // Until the rollout is finished, a new cell gets the old build. Otherwise it would start with the new format,
         // and could not be rolled back.
         let is_finished = self.state == RolloutState::Finished;
-        if is_finished || self.has_reached(process) || cell.is_some_and(|cell| self.is_trial_cell(cell)) {
+        if is_finished || self.has_updated(process) || cell.is_some_and(|cell| self.is_trial_cell(cell)) {
             return &self.build;
         }
         self.builds_before.get(process).unwrap_or(&self.previous_build)

@@ -14,9 +14,9 @@ pub use bulkhead_api::dates::format_time;
 pub struct ReservedName;
 
 /// Returns the nodes to which routers send requests. `restrictions` must be the fleet-wide restrictions.
-pub fn routes(id: &CellId, nodes: Vec<CellNode>, restrictions: &Restrictions) -> Vec<NodeRoute> {
+pub fn node_routes(id: &CellId, nodes: Vec<CellNode>, restrictions: &Restrictions) -> Vec<NodeRoute> {
     let serving_nodes = nodes.into_iter().filter(|node| !restrictions.is_expelled(id, node.node));
-    serving_nodes.map(|node| NodeRoute { node: node.node, az: node.az, s3: node.s3 }).collect()
+    serving_nodes.map(|node| NodeRoute { node: node.node, az: node.az, s3_address: node.s3 }).collect()
 }
 
 /// Checks the name of a new cell.
@@ -45,9 +45,9 @@ pub fn is_valid_transition(from: &CellState, to: &CellState) -> bool {
         // automatic reason (a soft limit or an invalid certificate).
         (Closed { by: ClosedBy::Operator }, Closed { .. }) => false,
         (Closed { .. }, Active | Draining | Closed { .. }) => true,
-        (Dismantling { forget: false }, Retired) => true,
+        (Dismantling { release_name: false }, Retired) => true,
         // A cell that is written off never serves again.
-        (Lost, Dismantling { forget: false }) => true,
+        (Lost, Dismantling { release_name: false }) => true,
         (
             Requested
             | Provisioning
@@ -73,7 +73,7 @@ pub fn valid_source_states(to: &str) -> String {
 
     let closed_by_operator = || Closed { by: ClosedBy::Operator };
     let all_states = || {
-        let dismantling = Dismantling { forget: false };
+        let dismantling = Dismantling { release_name: false };
         let failed = Failed { why: String::new() };
         [
             Requested,
@@ -90,8 +90,8 @@ pub fn valid_source_states(to: &str) -> String {
     };
 
     let can_reach_target =
-        |from: &CellState| all_states().iter().any(|next| name(next) == to && is_valid_transition(from, next));
-    all_states().iter().filter(|from| can_reach_target(from)).map(name).collect::<Vec<_>>().join(" or ")
+        |from: &CellState| all_states().iter().any(|next| state_name(next) == to && is_valid_transition(from, next));
+    all_states().iter().filter(|from| can_reach_target(from)).map(state_name).collect::<Vec<_>>().join(" or ")
 }
 
 /// Whether a certificate, or a configuration that requires none, opens a cell in this state to accounts.
@@ -131,7 +131,7 @@ pub fn may_be_written_off(from: &CellState) -> bool {
 /// Whether this state, found in an old snapshot of the directory, may be out of date because the cell has since been
 /// opened to accounts.
 pub fn may_be_outdated(state: &CellState) -> bool {
-    may_be_dismantled(state, true) || matches!(state, CellState::Dismantling { forget: true })
+    may_be_dismantled(state, true) || matches!(state, CellState::Dismantling { release_name: true })
 }
 
 /// Whether the cell's processes should run.
@@ -167,7 +167,7 @@ pub fn is_in_service(state: &CellState) -> bool {
 }
 
 /// The name of a state in one word, for tables and messages.
-pub fn name(state: &CellState) -> &'static str {
+pub fn state_name(state: &CellState) -> &'static str {
     match state {
         CellState::Requested => "requested",
         CellState::Provisioning => "provisioning",
@@ -215,8 +215,8 @@ mod tests {
             CellState::Closed { by: ClosedBy::SoftLimit { why: reason() } },
             CellState::Closed { by: ClosedBy::Certificate { why: reason() } },
             CellState::Draining,
-            CellState::Dismantling { forget: true },
-            CellState::Dismantling { forget: false },
+            CellState::Dismantling { release_name: true },
+            CellState::Dismantling { release_name: false },
             CellState::Retired,
             CellState::Failed { why: reason() },
             CellState::Lost,

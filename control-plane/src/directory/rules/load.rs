@@ -1,8 +1,8 @@
 //! Pure rules for how much of its capacity a cell uses, and whether it can accept more.
 
-use crate::limits::{ACCOUNT_SHARE_PERCENT, REOPEN_PERCENT, SOFT_LIMIT_PERCENT, SOFT_LIMIT_THROUGHPUT_PERCENT};
+use crate::limits::{ACCOUNT_SHARE_PERCENT_MAX, REOPEN_PERCENT, SOFT_LIMIT_PERCENT, SOFT_LIMIT_THROUGHPUT_PERCENT};
 use bulkhead_model::{
-    api::control_plane::{Dimension, Stats},
+    api::control_plane::{ResourceAmounts, ResourceKind},
     text,
 };
 
@@ -19,18 +19,18 @@ pub const SOFT_LIMITS: SoftLimits =
 
 /// Used and declared capacity of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Load {
-    pub used: Stats,
-    pub capacity: Stats,
+pub struct CapacityUsage {
+    pub used: ResourceAmounts,
+    pub capacity: ResourceAmounts,
     pub soft_limits: SoftLimits,
 }
 
-impl Load {
+impl CapacityUsage {
     /// Returns the soft limit of a dimension, or 0 if the cell declares no capacity in it.
-    pub fn soft_limit(&self, dimension: Dimension) -> u64 {
+    pub fn soft_limit(&self, dimension: ResourceKind) -> u64 {
         let percent = match dimension {
-            Dimension::Requests => self.soft_limits.throughput,
-            Dimension::Accounts | Dimension::Bytes | Dimension::Objects => self.soft_limits.storage,
+            ResourceKind::Requests => self.soft_limits.throughput,
+            ResourceKind::Accounts | ResourceKind::Bytes | ResourceKind::Objects => self.soft_limits.storage,
         };
         let exact = u128::from(self.capacity.get(dimension)) * u128::from(percent) / 100;
         u64::try_from(exact).unwrap_or(u64::MAX)
@@ -38,7 +38,7 @@ impl Load {
 
     /// Remaining capacity of each declared dimension.
     pub fn remaining(&self) -> impl Iterator<Item = RemainingCapacity> + '_ {
-        Dimension::ALL.into_iter().filter(|dimension| self.capacity.get(*dimension) > 0).map(|dimension| {
+        ResourceKind::ALL.into_iter().filter(|dimension| self.capacity.get(*dimension) > 0).map(|dimension| {
             let limit = self.soft_limit(dimension);
             RemainingCapacity { dimension, free: limit.saturating_sub(self.used.get(dimension)), limit }
         })
@@ -46,15 +46,15 @@ impl Load {
 
     /// Returns the dimension with the smallest share remaining, or the first of several equal ones. A cell that
     /// declares no capacity has nothing remaining.
-    pub fn scarcest(&self) -> RemainingCapacity {
-        let empty = RemainingCapacity { dimension: Dimension::Accounts, free: 0, limit: 0 };
+    pub fn scarcest_dimension(&self) -> RemainingCapacity {
+        let empty = RemainingCapacity { dimension: ResourceKind::Accounts, free: 0, limit: 0 };
         self.remaining()
             .reduce(|scarcest, other| if scarcest.has_larger_share_than(other) { other } else { scarcest })
             .unwrap_or(empty)
     }
 
     /// Returns the reason why `requested` does not fit below the soft limits, or `None` if it fits.
-    pub fn rejection_reason(&self, requested: Stats) -> Option<String> {
+    pub fn rejection_reason(&self, requested: ResourceAmounts) -> Option<String> {
         if self.remaining().next().is_none() {
             return Some("it declares no capacity".into());
         }
@@ -84,7 +84,7 @@ impl Load {
 
     /// Describes the condition under which a cell that was closed at a soft limit will reopen.
     pub fn describe_reopen_condition(&self) -> String {
-        let RemainingCapacity { dimension, limit, .. } = self.scarcest();
+        let RemainingCapacity { dimension, limit, .. } = self.scarcest_dimension();
         let used = self.used.get(dimension);
         let max_amount = limit - percent_of(limit, 100 - REOPEN_PERCENT);
         if used <= max_amount {
@@ -100,15 +100,16 @@ impl Load {
     }
 
     /// Returns the maximum that one account may reserve, regardless of other accounts.
-    pub fn max_per_account(&self, dimension: Dimension) -> u64 {
-        let exact = u128::from(self.capacity.get(dimension)) * u128::from(ACCOUNT_SHARE_PERCENT) / 100;
+    pub fn max_per_account(&self, dimension: ResourceKind) -> u64 {
+        let exact = u128::from(self.capacity.get(dimension)) * u128::from(ACCOUNT_SHARE_PERCENT_MAX) / 100;
         u64::try_from(exact).unwrap_or(u64::MAX)
     }
 
     /// Returns the reason why `requested` is too much for one account, or `None` if it is not.
-    pub fn share_rejection_reason(&self, requested: Stats) -> Option<String> {
-        let is_limited = |dimension: &Dimension| *dimension != Dimension::Accounts && self.capacity.get(*dimension) > 0;
-        let mut exceeded = Dimension::ALL
+    pub fn account_share_rejection_reason(&self, requested: ResourceAmounts) -> Option<String> {
+        let is_limited =
+            |dimension: &ResourceKind| *dimension != ResourceKind::Accounts && self.capacity.get(*dimension) > 0;
+        let mut exceeded = ResourceKind::ALL
             .into_iter()
             .filter(is_limited)
             .filter(|dimension| requested.get(*dimension) > self.max_per_account(*dimension));
@@ -117,7 +118,7 @@ impl Load {
             let requested_amount = requested.get(dimension);
             let max_amount = self.max_per_account(dimension);
             format!(
-                "{} requested, but one account can reserve at most {} ({ACCOUNT_SHARE_PERCENT}% of a cell)",
+                "{} requested, but one account can reserve at most {} ({ACCOUNT_SHARE_PERCENT_MAX}% of a cell)",
                 format_amount(dimension, requested_amount),
                 format_amount(dimension, max_amount)
             )
@@ -127,10 +128,10 @@ impl Load {
     /// Returns the reason why an existing account cannot raise its reservation from `current` to `requested`, or `None`
     /// if it can. `self.used` includes both `current` and the usage of other accounts. Lowering a reservation is never
     /// rejected. The soft limits do not apply, because the capacity above them is meant for growth.
-    pub fn increase_rejection_reason(&self, current: Stats, requested: Stats) -> Option<String> {
-        let raised = requested.zip(current, |requested, current| if requested > current { requested } else { 0 });
-        self.share_rejection_reason(raised).or_else(|| {
-            Dimension::ALL.into_iter().filter(|dimension| self.capacity.get(*dimension) > 0).find_map(|dimension| {
+    pub fn increase_rejection_reason(&self, current: ResourceAmounts, requested: ResourceAmounts) -> Option<String> {
+        let raised = requested.zip_with(current, |requested, current| if requested > current { requested } else { 0 });
+        self.account_share_rejection_reason(raised).or_else(|| {
+            ResourceKind::ALL.into_iter().filter(|dimension| self.capacity.get(*dimension) > 0).find_map(|dimension| {
                 let used_by_others = self.used.get(dimension).saturating_sub(current.get(dimension));
                 let requested_amount = raised.get(dimension);
                 let max_amount = self.capacity.get(dimension).saturating_sub(used_by_others);
@@ -149,21 +150,21 @@ impl Load {
     /// Whether this cell has a larger share remaining in its scarcest dimension than `other` has in its scarcest
     /// dimension.
     pub fn has_more_headroom_than(&self, other: &Self) -> bool {
-        self.scarcest().has_larger_share_than(other.scarcest())
+        self.scarcest_dimension().has_larger_share_than(other.scarcest_dimension())
     }
 }
 
 /// Capacity left below the soft limit of one dimension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemainingCapacity {
-    pub dimension: Dimension,
+    pub dimension: ResourceKind,
     pub free: u64,
     pub limit: u64,
 }
 
 impl RemainingCapacity {
     /// Returns the free capacity in thousandths of the soft limit.
-    pub fn permille(self) -> u64 {
+    pub fn free_permille(self) -> u64 {
         let exact = u128::from(self.free) * 1_000 / u128::from(self.limit.max(1));
         u64::try_from(exact).unwrap_or(u64::MAX)
     }
@@ -175,12 +176,12 @@ impl RemainingCapacity {
 }
 
 /// Formats a value with the unit of its dimension, such as `1.5 GiB` or `3 objects`.
-pub fn format_amount(dimension: Dimension, value: u64) -> String {
+pub fn format_amount(dimension: ResourceKind, value: u64) -> String {
     match dimension {
-        Dimension::Accounts => text::count(value, "account"),
-        Dimension::Bytes => text::bytes(value),
-        Dimension::Objects => text::count(value, "object"),
-        Dimension::Requests => format!("{}/s", text::count(value, "request")),
+        ResourceKind::Accounts => text::format_count(value, "account"),
+        ResourceKind::Bytes => text::format_bytes(value),
+        ResourceKind::Objects => text::format_count(value, "object"),
+        ResourceKind::Requests => format!("{}/s", text::format_count(value, "request")),
     }
 }
 
@@ -193,7 +194,7 @@ fn percent_of(value: u64, percent: u64) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AccountLoad {
     /// The number of accounts, including those that are being created.
-    pub accounts: u64,
+    pub account_count: u64,
     /// The number of accounts that the cell is declared to hold.
     pub capacity: u64,
 }
@@ -206,13 +207,13 @@ impl AccountLoad {
 
     /// Whether another account fits below the soft limit.
     pub fn has_capacity(self) -> bool {
-        self.accounts < self.soft_limit()
+        self.account_count < self.soft_limit()
     }
 
     /// Whether this cell has a larger share of free capacity than `other`. Compares the fractions exactly, without
     /// dividing.
     pub fn has_more_headroom_than(self, other: Self) -> bool {
-        let free = |load: Self| u128::from(load.soft_limit().saturating_sub(load.accounts));
+        let free = |load: Self| u128::from(load.soft_limit().saturating_sub(load.account_count));
         free(self) * u128::from(other.soft_limit()) > free(other) * u128::from(self.soft_limit())
     }
 }

@@ -15,9 +15,9 @@ use crate::{
         rules::check_invitation,
     },
     http::{
-        access::digest,
-        error::{Failure, Reply},
-        extract::Body,
+        access::token_digest,
+        error::{ApiResult, HttpError},
+        extract::JsonBody,
     },
     limits::hosts::ENROLMENT_BYTES_MAX,
 };
@@ -40,40 +40,43 @@ const PUBLIC_KEY_BYTES: usize = 65;
 impl Context {
     pub fn enrolment_routes(self) -> Router {
         let routes = Router::new()
-            .route(JOIN_REQUIREMENTS.call.path, post(join_requirements))
-            .route(ENROL.call.path, post(enrol));
+            .route(JOIN_REQUIREMENTS.spec.path, post(join_requirements))
+            .route(ENROL.spec.path, post(enrol));
         routes.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
     }
 }
 
-async fn invitation(cx: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
-    let record = crate::hosts::read::invitation(&cx.directory.view().await?, &digest(invitation.0.as_bytes()))?;
-    let token_digest = token.map(|token| digest(token.0.as_bytes()));
-    check_invitation(record, token_digest.as_deref(), cx.env.clock.wall()).map_err(Failure::forbidden)
+async fn invitation(cx: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, HttpError> {
+    let record = crate::hosts::read::invitation(
+        &cx.directory.linearizable_view().await?,
+        &token_digest(invitation.0.as_bytes()),
+    )?;
+    let token_digest = token.map(|token| token_digest(token.0.as_bytes()));
+    check_invitation(record, token_digest.as_deref(), cx.env.clock.wall_time()).map_err(HttpError::forbidden)
 }
 
 async fn join_requirements(
     State(cx): State<Context>,
-    Body(request): Body<JoinRequirementsRequest>,
-) -> Reply<JoinRequirements> {
+    JsonBody(request): JsonBody<JoinRequirementsRequest>,
+) -> ApiResult<JoinRequirements> {
     let Invitation { az, roles, .. } = invitation(&cx, &request.invitation, request.token.as_ref()).await?;
-    let all_hosts = hosts(&cx)?.with_reports(&cx.directory.local_view())?;
+    let all_hosts = hosts(&cx)?.observed_hosts(&cx.directory.local_view())?;
     let other_azs = all_hosts.into_iter().filter(|host| host.record.az != az && host.report.is_some());
     let other_azs: BTreeMap<_, _> = other_azs.map(|host| (host.record.az, host.record.address)).collect();
     let now = cx.env.clock.machine_time();
-    let build = build::current().into();
+    let build = build::current_build().into();
     Ok(Json(JoinRequirements { az, roles, now, build, other_hosts: other_azs.into_iter().collect() }))
 }
 
-async fn enrol(State(cx): State<Context>, Body(enrol): Body<EnrolRequest>) -> Reply<EnrolResponse> {
+async fn enrol(State(cx): State<Context>, JsonBody(enrol): JsonBody<EnrolRequest>) -> ApiResult<EnrolResponse> {
     let Invitation { az, roles, .. } = invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?;
     let hosts = hosts(&cx)?;
-    validate_request(&enrol).map_err(Failure::invalid)?;
+    validate_request(&enrol).map_err(HttpError::bad_request)?;
 
     let EnrolRequest { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
-    let raft_status = cx.directory.replica().status();
+    let raft_status = cx.directory.raft_replica().status();
     let recorded_ids =
-        read::hosts::hosts(&cx.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
+        read::hosts::hosts(&cx.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane_node_id);
     let highest_id =
         raft_status.members.iter().chain(&raft_status.learners).map(|member| member.node).chain(recorded_ids).max();
     let node = runs_control_plane.unwrap_or(NodeId(highest_id.map_or(1, |highest_id| highest_id.0 + 1)));
@@ -81,11 +84,11 @@ async fn enrol(State(cx): State<Context>, Body(enrol): Body<EnrolRequest>) -> Re
     let record = HostRecord {
         az: az.clone(),
         address,
-        token_digest: digest(token.0.as_bytes()),
+        token_digest: token_digest(token.0.as_bytes()),
         public_key,
         machine,
-        control_plane: roles.control_plane.then_some(node),
-        router: roles.router,
+        control_plane_node_id: roles.control_plane.then_some(node),
+        runs_router: roles.router,
         build,
         restart_permit: RestartPermit::None,
         nodes: Vec::new(),
@@ -98,21 +101,21 @@ async fn enrol(State(cx): State<Context>, Body(enrol): Body<EnrolRequest>) -> Re
         az,
         certificate: hosts.issue_certificate(&name, &record)?,
         ca: hosts.ca_certificate()?,
-        secrets: secrets.collect::<Result<_, Failure>>()?,
-        control_plane: hosts.control_plane(),
+        secrets: secrets.collect::<Result<_, HttpError>>()?,
+        control_plane: hosts.control_plane_addresses(),
         region: hosts.config.region.clone(),
         domains: hosts.config.domains.clone(),
     };
 
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST_CALLER_PREFIX), role: Role::ReadOnly };
-    let invitation = digest(invitation.0.as_bytes());
+    let invitation = token_digest(invitation.0.as_bytes());
     let record = Box::new(record);
-    let command = match cx.directory.replica().version() >= format::V12 {
+    let command = match cx.directory.raft_replica().format_version() >= format::V12 {
         true => HostCommand::EnrolHostV12 { invitation, name, record },
         false => HostCommand::EnrolHost { invitation, name, record },
     };
 
-    caller::scope(caller, cx.directory.propose(command)).await?;
+    caller::run_as(caller, cx.directory.propose(command)).await?;
     Ok(Json(enrol_response))
 }
 
@@ -132,10 +135,10 @@ fn validate_request(request: &EnrolRequest) -> Result<(), String> {
         return Err(format!("other machines cannot connect to {address}; specify another address with --address"));
     }
 
-    if build != build::current() {
+    if build != build::current_build() {
         return Err(format!(
             "the machine has build {build}, but the control plane runs {}; install the same package",
-            build::current()
+            build::current_build()
         ));
     }
 

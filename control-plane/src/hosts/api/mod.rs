@@ -14,13 +14,13 @@ use crate::{
     },
     hosts::endpoints::InviteRequest,
     http::{
-        access::{HOST_CALLER_PREFIX, digest},
-        error::{Failure, Reply},
-        extract::{self, Body},
+        access::{HOST_CALLER_PREFIX, token_digest},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody},
         routes::Routes,
     },
     limits::hosts::{CERTIFICATE_RENEWAL_MARGIN, INVITATION_SECONDS_MAX},
-    provision::{hosts::Hosts, long_poll},
+    provision::{hosts::HostProvisioner, long_poll},
     secrets,
 };
 use axum::{
@@ -50,84 +50,88 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SERVER_BUILD, servers::build)
 }
 
-pub(super) fn hosts(cx: &Context) -> Result<&Hosts, Failure> {
-    let hosts = cx.provisioner.hosts().map(|hosts| &**hosts);
+pub(super) fn hosts(cx: &Context) -> Result<&HostProvisioner, HttpError> {
+    let hosts = cx.provisioner.host_provisioner().map(|hosts| &**hosts);
     hosts.ok_or_else(|| {
-        Failure::conflict(
+        HttpError::conflict(
             "this fleet does not run on hosts; host commands require a fleet created with `bulkhead init`",
         )
     })
 }
 
-async fn propose(cx: &Context, command: HostCommand) -> Result<(), Failure> {
+async fn propose(cx: &Context, command: HostCommand) -> Result<(), HttpError> {
     cx.directory.propose(command).await?;
-    cx.wake.notify_waiters();
+    cx.controller_wakeup.notify_waiters();
     Ok(())
 }
 
 async fn invite(
     State(cx): State<Context>,
-    Body(InviteRequest { az, roles, seconds, worker }): Body<InviteRequest>,
-) -> Result<(StatusCode, Json<InviteResponse>), Failure> {
+    JsonBody(InviteRequest { az, roles, lifetime_seconds: seconds, worker }): JsonBody<InviteRequest>,
+) -> Result<(StatusCode, Json<InviteResponse>), HttpError> {
     let hosts = hosts(&cx)?;
     let blueprints = &cx.provisioner.blueprints;
     if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
         )));
     }
 
     if worker.iter().flat_map(|role| &role.region).any(|region| !(1..=LABEL_BYTES_MAX).contains(&region.len())) {
-        return Err(Failure::invalid(format!("a region must have 1 to {LABEL_BYTES_MAX} characters")));
+        return Err(HttpError::bad_request(format!("a region must have 1 to {LABEL_BYTES_MAX} characters")));
     }
 
     let available_blueprints = blueprints.names().into_iter().filter_map(|name| blueprints.load_current(&name).ok());
     let azs: BTreeSet<Az> = available_blueprints.flat_map(|blueprint| blueprint.topology.azs).collect();
     if !azs.contains(&az) {
         let azs = azs.iter().map(Az::as_str).collect::<Vec<_>>().join(", ");
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "AZ {az} is not in any blueprint, so no cell could use the host; choose one of {azs}"
         )));
     }
 
-    let fingerprint = tls::fingerprint(&hosts.ca_certificate()?)
-        .ok_or_else(|| Failure::failed("the CA file contains no certificate"))?;
-    let token = secrets::secret(&cx.env.rng);
-    let expires_at = cx.env.clock.wall().plus(Duration::from_secs(seconds));
-    let digest = digest(token.as_bytes());
+    let fingerprint = tls::certificate_fingerprint(&hosts.ca_certificate()?)
+        .ok_or_else(|| HttpError::failed("the CA file contains no certificate"))?;
+    let token = secrets::generate_secret(&cx.env.rng);
+    let expires_at = cx.env.clock.wall_time().plus(Duration::from_secs(seconds));
+    let digest = token_digest(token.as_bytes());
 
-    let command = match cx.directory.replica().version() >= format::V12 {
+    let command = match cx.directory.raft_replica().format_version() >= format::V12 {
         true => HostCommand::InviteHostV12 { digest, az, roles, lifetime_seconds: seconds, worker },
         false if worker.is_none() => HostCommand::InviteHost { digest, az, roles, lifetime_seconds: seconds },
-        false => return Err(Failure::conflict(WORKERS_NEED_UPGRADE)),
+        false => return Err(HttpError::conflict(WORKERS_NEED_UPGRADE)),
     };
 
     propose(&cx, command).await?;
-    let response =
-        InviteResponse { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };
+    let response = InviteResponse {
+        token: Secret(token),
+        fingerprint,
+        control_plane: hosts.control_plane_addresses(),
+        expires_at,
+    };
     Ok((StatusCode::CREATED, Json(response)))
 }
 
-async fn list(State(cx): State<Context>) -> Reply<Vec<Host>> {
-    Ok(Json(describe_hosts(&cx, hosts(&cx)?, &cx.directory.view().await?)?))
+async fn list(State(cx): State<Context>) -> ApiResult<Vec<Host>> {
+    Ok(Json(describe_hosts(&cx, hosts(&cx)?, &cx.directory.linearizable_view().await?)?))
 }
 
-async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
-    let name: HostName = extract::id(&name)?;
+async fn show(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
+    let name: HostName = extract::parse_id(&name)?;
     let Json(all_hosts) = list(State(cx)).await?;
     Ok(Json(all_hosts.into_iter().find(|host| host.name == name).ok_or(Rejection::NoSuchHost(name))?))
 }
 
-async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<StatusCode, HttpError> {
     hosts(&cx)?;
     cx.require_trusted_directory().await?;
-    propose(&cx, HostCommand::RemoveHost { name: extract::id(&name)? }).await?;
+    propose(&cx, HostCommand::RemoveHost { name: extract::parse_id(&name)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
+async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
     let Json(host) = show(State(cx.clone()), Path(name.clone())).await?;
-    let boot_id = host.report.map(|report| report.boot);
+    let boot_id = host.report.map(|report| report.boot_id);
     update_restart_permit(cx, name, |permit| match permit {
         RestartPermit::None => Some(RestartPermit::AwaitsDrain),
         // A restarting host is already out of service, so it need not wait for a restart permit.
@@ -137,7 +141,7 @@ async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Hos
     .await
 }
 
-async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
+async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> ApiResult<Host> {
     update_restart_permit(cx, name, |permit| match permit {
         RestartPermit::AwaitsDrain => Some(RestartPermit::None),
         RestartPermit::Drained { .. } => Some(RestartPermit::Restarting),
@@ -150,9 +154,9 @@ async fn update_restart_permit(
     cx: Context,
     raw_name: String,
     next_permit: impl FnOnce(&RestartPermit) -> Option<RestartPermit>,
-) -> Reply<Host> {
-    let name: HostName = extract::id(&raw_name)?;
-    let record = read::hosts::host(&cx.directory.view().await?, &name)?;
+) -> ApiResult<Host> {
+    let name: HostName = extract::parse_id(&raw_name)?;
+    let record = read::hosts::host(&cx.directory.linearizable_view().await?, &name)?;
     if let Some(from) = record.map(|record| record.restart_permit)
         && let Some(to) = next_permit(&from)
     {
@@ -161,34 +165,36 @@ async fn update_restart_permit(
     show(State(cx), Path(raw_name)).await
 }
 
-async fn report(State(cx): State<Context>, Body(mut report): Body<HostReport>) -> Reply<ReportResponse> {
+async fn report(State(cx): State<Context>, JsonBody(mut report): JsonBody<HostReport>) -> ApiResult<ReportResponse> {
     let hosts = hosts(&cx)?;
-    let Some(name) = caller::name().strip_prefix(HOST_CALLER_PREFIX).map(extract::id::<HostName>).transpose()? else {
-        return Ok(Json(ReportResponse { orders: hosts.leave_orders(), certificate: None, tag: None }));
+    let Some(name) =
+        caller::current_name().strip_prefix(HOST_CALLER_PREFIX).map(extract::parse_id::<HostName>).transpose()?
+    else {
+        return Ok(Json(ReportResponse { orders: hosts.leave_orders(), certificate: None, orders_tag: None }));
     };
     let needs_renewal = report
         .certificate_expires_at
         .is_some_and(|expires_at| expires_at < cx.env.clock.machine_time().plus(CERTIFICATE_RENEWAL_MARGIN));
-    let known_tag = report.known_tag.take().filter(|_| !needs_renewal);
+    let known_tag = report.last_orders_tag.take().filter(|_| !needs_renewal);
     hosts.reports.record(name.clone(), report);
     if let Some(known_tag) = known_tag {
-        cx.env.tasks.stopping().run_until_cancelled(hosts.wait_for_orders(&name, &known_tag)).await.transpose()?;
+        cx.env.tasks.stop_token().run_until_cancelled(hosts.wait_for_orders(&name, &known_tag)).await.transpose()?;
     }
 
     // Send orders only once the directory is known to be up to date. A directory restored from an old snapshot might
     // order a running node to stop.
     cx.require_trusted_directory().await?;
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;
     let certificate = needs_renewal.then(|| hosts.issue_certificate(&name, &record)).transpose()?;
-    let orders = hosts.orders(&view, &name, &record)?;
-    Ok(Json(ReportResponse { tag: Some(long_poll::tag(&orders)), orders, certificate }))
+    let orders = hosts.build_orders(&view, &name, &record)?;
+    Ok(Json(ReportResponse { orders_tag: Some(long_poll::orders_etag(&orders)), orders, certificate }))
 }
 
-async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
-    if !caller::name().starts_with(HOST_CALLER_PREFIX) {
-        return Err(Failure::forbidden("this host was removed"));
+async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, HttpError> {
+    if !caller::current_name().starts_with(HOST_CALLER_PREFIX) {
+        return Err(HttpError::forbidden("this host was removed"));
     }
     crate::rollouts::api::download_program(&cx, &build).await
 }

@@ -5,8 +5,8 @@ use crate::{
     directory::{caller, format},
     http::{
         access::WORKER_CALLER,
-        error::{Failure, Reply},
-        extract::Body,
+        error::{ApiResult, HttpError},
+        extract::JsonBody,
     },
     provision::{long_poll, terraform::programs::Supervisors},
     rollouts::api::download_program,
@@ -15,26 +15,29 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_hosting::protocol::{Server, ServerOrders, ServerReport};
+use bulkhead_hosting::protocol::{ServerOrders, ServerReport, SupervisedServer};
 
-fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
+fn supervisors(cx: &Context) -> Result<&Supervisors, HttpError> {
     cx.provisioner
         .supervisors()
-        .ok_or_else(|| Failure::not_found("supervisors exist only in fleets provisioned with Terraform"))
+        .ok_or_else(|| HttpError::not_found("supervisors exist only in fleets provisioned with Terraform"))
 }
 
-pub async fn report(State(cx): State<Context>, Body(mut report): Body<ServerReport>) -> Reply<ServerOrders> {
+pub async fn report(
+    State(cx): State<Context>,
+    JsonBody(mut report): JsonBody<ServerReport>,
+) -> ApiResult<ServerOrders> {
     let server = report.server.clone();
-    let known_tag = report.known_tag.take();
-    let is_worker = matches!(server, Server::Worker { .. });
-    if caller::name() == WORKER_CALLER && !is_worker {
-        return Err(Failure::forbidden("the workers' token can report only on workers"));
+    let known_tag = report.last_orders_tag.take();
+    let is_worker = matches!(server, SupervisedServer::Worker { .. });
+    if caller::current_name() == WORKER_CALLER && !is_worker {
+        return Err(HttpError::forbidden("the workers' token can report only on workers"));
     }
 
     // Until the fleet has finished upgrading to format 12, the worker could be told to run a build that does not
     // support the worker role.
-    if is_worker && cx.directory.replica().version() < format::V12 {
-        return Err(Failure::conflict(super::WORKERS_NEED_UPGRADE));
+    if is_worker && cx.directory.raft_replica().format_version() < format::V12 {
+        return Err(HttpError::conflict(super::WORKERS_NEED_UPGRADE));
     }
 
     let supervisors = supervisors(&cx)?;
@@ -42,19 +45,19 @@ pub async fn report(State(cx): State<Context>, Body(mut report): Body<ServerRepo
     if let Some(known_tag) = known_tag {
         cx.env
             .tasks
-            .stopping()
+            .stop_token()
             .run_until_cancelled(supervisors.wait_for_orders(&server, &known_tag))
             .await
             .transpose()?;
     }
 
     // The orders must include every change that was committed before this request.
-    drop(cx.directory.view().await?);
+    drop(cx.directory.linearizable_view().await?);
     let orders = supervisors.orders(&server)?;
-    Ok(Json(ServerOrders { tag: Some(long_poll::tag(&orders)), ..orders }))
+    Ok(Json(ServerOrders { orders_tag: Some(long_poll::orders_etag(&orders)), ..orders }))
 }
 
-pub async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
+pub async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, HttpError> {
     supervisors(&cx)?;
     download_program(&cx, &build).await
 }

@@ -7,8 +7,8 @@ pub(crate) mod tests;
 use super::{record::Invitation, rules};
 use crate::{
     directory::{
-        change_set::{ApplyError, ChangeSet, Decision},
-        command::{CommandResult, CommandSet as _, Rejection, hosts::HostCommand},
+        change_set::{ApplyError, ApplyResult, ChangeSet},
+        command::{CommandResult, DirectoryCommand as _, Rejection, hosts::HostCommand},
         format, keys, read,
         record::{
             hosts::{DesiredState, HostRecord, PlacedNode},
@@ -22,9 +22,9 @@ use bulkhead_hosting::protocol::NodeRef;
 use bulkhead_model::HostName;
 use std::time::Duration;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> ApplyResult {
     let all_hosts = read::hosts::hosts(changes.view)?;
-    let rollout = read::rollout(changes.view)?.filter(BuildRollout::is_in_progress);
+    let rollout = read::last_rollout(changes.view)?.filter(BuildRollout::is_in_progress);
     let restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
 
     // Increment the rollout's version, so that a rollout step that was decided before this permit change is rejected.
@@ -46,7 +46,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
             {
                 return Err(rejection(reason));
             }
-            let expires = changes.time().plus(Duration::from_secs(lifetime_seconds));
+            let expires = changes.command_time().plus(Duration::from_secs(lifetime_seconds));
             invite(changes, &digest, &Invitation { az, roles, expires, used_by: None, worker }, invitations_max)
         }
         HostCommand::EnrolHost { invitation, name, record }
@@ -95,12 +95,12 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
 }
 
 fn rejection(reason: String) -> ApplyError {
-    Rejection::Host { reason }.into()
+    Rejection::HostConflict { reason }.into()
 }
 
-fn invite(changes: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation, max: usize) -> Decision {
+fn invite(changes: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation, max: usize) -> ApplyResult {
     let is_expired =
-        |(_, existing): &(String, Invitation)| existing.expires.plus(INVITATION_RETENTION) < changes.time();
+        |(_, existing): &(String, Invitation)| existing.expires.plus(INVITATION_RETENTION) < changes.command_time();
     let (expired, retained): (Vec<_>, Vec<_>) =
         super::read::invitations(changes.view)?.into_iter().partition(is_expired);
     if retained.len() >= max {
@@ -120,10 +120,10 @@ fn enrol(
     name: &HostName,
     record: &HostRecord,
     max: usize,
-) -> Decision {
+) -> ApplyResult {
     let invitation = super::read::invitation(changes.view, digest)?;
     let invitation =
-        rules::check_invitation(invitation, Some(&record.token_digest), changes.time()).map_err(rejection)?;
+        rules::check_invitation(invitation, Some(&record.token_digest), changes.command_time()).map_err(rejection)?;
     if invitation.used_by.is_some() {
         let is_same_host = |(host_name, existing): &(HostName, HostRecord)| {
             host_name == name
@@ -192,7 +192,7 @@ fn update_host(
     changes: &mut ChangeSet<'_>,
     name: &HostName,
     change: impl FnOnce(&mut HostRecord) -> Result<(), String>,
-) -> Decision {
+) -> ApplyResult {
     let before = read::hosts::host(changes.view, name)?.ok_or_else(|| Rejection::NoSuchHost(name.clone()))?;
     let mut record = before.clone();
     change(&mut record).map_err(rejection)?;
@@ -204,6 +204,6 @@ fn update_host(
 
 impl ChangeSet<'_> {
     fn put_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
-        self.put_or_delete(keys::invitation(digest), record);
+        self.put_or_delete_meta(keys::invitation(digest), record);
     }
 }

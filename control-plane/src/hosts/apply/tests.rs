@@ -12,20 +12,20 @@ use crate::{
     },
     hosts::rules::fit,
     limits::hosts::{HOSTS_MAX, UNREACHABLE_AFTER},
-    machine::tests::Fleet,
+    machine::tests::DirectoryFixture,
     provision::{
         blueprints::built_in,
         hosts::{
             restart_permits::{self, PermitDecision},
             rules::{ObservedHost, choose_hosts},
         },
-        reports::Reports,
+        reports::LatestReports,
     },
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::{
     files::to_toml,
-    protocol::{Host, HostReport, HostState, Machine, NodeRef, ProcessReport, Roles},
+    protocol::{Host, HostReport, HostRoles, HostState, MachineHardware, NodeRef, ProcessReport},
 };
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp};
 
@@ -46,15 +46,15 @@ pub fn host_record(n: u8) -> HostRecord {
         address: [10, 0, 0, n].into(),
         token_digest: format!("t{n}"),
         public_key: "k".into(),
-        machine: Machine {
+        machine: MachineHardware {
             id: Some(format!("m{n}")),
             cores: 4,
             memory_bytes: 16 * GIB,
             syncs_per_second: 900,
             write_bytes_per_second: GIB,
         },
-        control_plane: None,
-        router: false,
+        control_plane_node_id: None,
+        runs_router: false,
         build: "1".into(),
         restart_permit: RestartPermit::None,
         nodes: Vec::new(),
@@ -65,10 +65,10 @@ pub fn host_record(n: u8) -> HostRecord {
 pub fn node(cell: &str, n: u8) -> NodeRef {
     let address = ([10, 0, 0, n], 9010).into();
     let node = CellNode { node: NodeId(n.into()), az: az(n), s3: address, admin: address, peer: address };
-    NodeRef { cell: cell.parse().expect("a label"), cell_created: Timestamp(5), node }
+    NodeRef { cell: cell.parse().expect("a label"), cell_created_at: Timestamp(5), node }
 }
 
-impl Fleet {
+impl DirectoryFixture {
     fn apply_host_command(&mut self, command: HostCommand) -> Result<(), String> {
         self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
     }
@@ -77,7 +77,7 @@ impl Fleet {
         self.apply_host_command(HostCommand::InviteHost {
             digest: digest.into(),
             az: az(1),
-            roles: Roles::default(),
+            roles: HostRoles::default(),
             lifetime_seconds: 60,
         })
         .expect("invited");
@@ -112,7 +112,7 @@ pub fn assert_error_contains(result: Result<(), String>, expected: &str) {
 
 #[test]
 fn invitation_admits_one_machine_before_it_expires() {
-    let mut fleet = Fleet::with_hosts(1);
+    let mut fleet = DirectoryFixture::with_hosts(1);
     assert_eq!(fleet.enrol("1", 1, host_record(1)), Ok(()), "a retry after a lost response succeeds");
     assert_error_contains(fleet.enrol("1", 2, host_record(2)), "already been used");
     assert_error_contains(
@@ -142,7 +142,7 @@ fn invitation_admits_one_machine_before_it_expires() {
 
 #[test]
 fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
-    let mut fleet = Fleet::with_hosts(1);
+    let mut fleet = DirectoryFixture::with_hosts(1);
     let place =
         |cell, n, desired| HostCommand::PlaceNode { name: name(1), node: node(cell, n), desired: Some(desired) };
     fleet.apply_host_command(place("c1", 1, DesiredState::Run)).expect("the host is free");
@@ -158,7 +158,7 @@ fn host_runs_at_most_one_node_and_is_removable_only_if_empty() {
 
 #[test]
 fn hosts_of_two_azs_are_never_out_of_service_together() {
-    let mut fleet = Fleet::with_hosts(4);
+    let mut fleet = DirectoryFixture::with_hosts(4);
     fleet.change_permit(1, RestartPermit::None, RestartPermit::Restarting).expect("no host is out of service");
     assert_error_contains(
         fleet.change_permit(2, RestartPermit::None, RestartPermit::Restarting),
@@ -178,7 +178,7 @@ pub fn serving_hosts() -> (Vec<ObservedHost>, Cell) {
     let observed_host = |n| {
         let process =
             ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
-        let report = HostReport { version: 1, processes: vec![process], ..HostReport::default() };
+        let report = HostReport { orders_version: 1, processes: vec![process], ..HostReport::default() };
         let nodes = vec![PlacedNode { node: node("c1", n), desired: DesiredState::Run }];
         ObservedHost { name: name(n), record: HostRecord { nodes, ..host_record(n) }, report: Some(report) }
     };
@@ -195,7 +195,7 @@ fn host_restarts_only_if_cell_tolerates_it_and_waits_for_its_node() {
     let decide_after = |change: fn(&mut [ObservedHost], &mut Cell)| {
         let (mut hosts, mut cell) = serving_hosts();
         change(&mut hosts, &mut cell);
-        restart_permits::FleetState::new(&hosts, &[("c1".parse().expect("a label"), cell)], 1).decide(&hosts[0])
+        restart_permits::FleetState::new(&hosts, &[("c1".parse().expect("a label"), cell)], 1).decide_permit(&hosts[0])
     };
 
     fn mark_not_ready(host: &mut ObservedHost) {
@@ -235,24 +235,24 @@ fn fitted_blueprint_is_valid_and_fits_its_machines() {
     for (free_bytes, memory_bytes, cores, syncs_per_second) in
         [(8 * GIB, GIB, 1, 10), (931 * GIB, 16 * GIB, 4, 900), (200 << 40, 1 << 40, 128, 50_000)]
     {
-        let machine = Machine { cores, memory_bytes, syncs_per_second, ..host_record(1).machine };
+        let machine = MachineHardware { cores, memory_bytes, syncs_per_second, ..host_record(1).machine };
         let report = Some(HostReport { free_bytes, ..HostReport::default() });
         let host = |n| Host {
             name: name(n),
             az: az(n),
             address: host_record(n).address,
-            roles: Roles::default(),
+            roles: HostRoles::default(),
             state: HostState::Serving,
-            waits_for: Vec::new(),
+            blockers: Vec::new(),
             build: String::new(),
             nodes: Vec::new(),
             machine: machine.clone(),
             report: report.clone(),
         };
 
-        let fitted = fit::propose("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
+        let fitted = fit::propose_blueprint("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
         assert!(Blueprint::parse(&to_toml(&fitted)).expect("valid").is_certifiable());
-        assert!(fitted.disk_space() > free_bytes / 2, "most of the disk is used");
+        assert!(fitted.disk_space_bytes() > free_bytes / 2, "most of the disk is used");
 
         let observed_hosts = [ObservedHost {
             name: name(1),
@@ -262,18 +262,20 @@ fn fitted_blueprint_is_valid_and_fits_its_machines() {
 
         assert_eq!(choose_hosts(&observed_hosts, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
         assert_eq!(choose_hosts(&observed_hosts, &az(1), &small, 1).is_ok(), cores >= 4);
-        assert!(fit::propose("fit", &[1, 2].map(host), None).is_err_and(|reason| reason.contains("--az az-c")));
+        assert!(
+            fit::propose_blueprint("fit", &[1, 2].map(host), None).is_err_and(|reason| reason.contains("--az az-c"))
+        );
     }
 }
 
 #[test]
 fn only_format_12_command_enrols_more_than_512_hosts() {
-    let mut fleet = Fleet::default();
+    let mut fleet = DirectoryFixture::default();
     for n in 0..=512_u32 {
         let invitation = n.to_string();
         let name: HostName = format!("h{n}").parse().expect("a label");
         let address = n.to_be_bytes().into();
-        let machine = Machine::default();
+        let machine = MachineHardware::default();
         let host_record = Box::new(HostRecord { address, machine, token_digest: n.to_string(), ..host_record(1) });
         fleet.invite(&invitation);
         if n == 512 {
@@ -291,7 +293,8 @@ fn worker_role_encoding_is_stable() {
     assert_eq!(hex::encode(crate::directory::format::encode(&role)), "0c010172");
     let digest = "d".into();
     let worker = Some(role);
-    let invite = HostCommand::InviteHostV12 { digest, az: az(1), roles: Roles::default(), lifetime_seconds: 9, worker };
+    let invite =
+        HostCommand::InviteHostV12 { digest, az: az(1), roles: HostRoles::default(), lifetime_seconds: 9, worker };
     assert_eq!(
         hex::encode(postcard::to_extend(&invite, Vec::new()).expect("plain data")),
         "05016404617a2d6100000901010172"
@@ -300,7 +303,7 @@ fn worker_role_encoding_is_stable() {
 
 #[tokio::test(start_paused = true)]
 async fn every_host_of_largest_fleet_can_report_and_restart() {
-    let reports = Reports::new(UNREACHABLE_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
+    let reports = LatestReports::new(UNREACHABLE_AFTER, bulkhead_service::Env::for_tests(1).clock.clone());
     let mut all_hosts = Vec::new();
     let mut cells = Vec::new();
     for id in (0..HOSTS_MAX / 3).map(|n| format!("c{n}")) {
@@ -317,25 +320,27 @@ async fn every_host_of_largest_fleet_can_report_and_restart() {
     }
 
     let fleet = restart_permits::FleetState::new(&all_hosts, &cells, 1);
-    assert!(all_hosts.iter().all(|host| fleet.decide(host) == PermitDecision::ChangeTo(RestartPermit::Restarting)));
+    assert!(
+        all_hosts.iter().all(|host| fleet.decide_permit(host) == PermitDecision::ChangeTo(RestartPermit::Restarting))
+    );
     all_hosts[0].record.restart_permit = RestartPermit::Restarting;
 
     let fleet = restart_permits::FleetState::new(&all_hosts, &cells, 1);
     assert!(
         all_hosts[1..]
             .iter()
-            .all(|host| fleet.decide(host) == PermitDecision::Wait("host c0-1 to return to service".into()))
+            .all(|host| fleet.decide_permit(host) == PermitDecision::Wait("host c0-1 to return to service".into()))
     );
 }
 
 #[test]
 fn host_removal_survives_restoring_an_older_directory() {
-    let [mut older, mut newer] = [2, 2].map(Fleet::with_hosts);
+    let [mut older, mut newer] = [2, 2].map(DirectoryFixture::with_hosts);
     newer.apply_host_command(HostCommand::RemoveHost { name: name(2) }).expect("unused");
     let restrictions = read::restrictions(&newer.store, None).expect("readable");
 
     older.apply_ok(MergeRestrictions { account: None, restrictions, needs_delivery: false });
 
     assert_eq!(read::hosts::hosts(&older.store).expect("readable").len(), 1);
-    assert!(read::is_revoked(&older.store, &host_record(2).token_digest).expect("readable"));
+    assert!(read::is_admin_token_revoked(&older.store, &host_record(2).token_digest).expect("readable"));
 }

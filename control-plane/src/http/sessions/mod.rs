@@ -6,7 +6,7 @@
 
 pub mod sso;
 
-use super::error::Failure;
+use super::error::HttpError;
 use crate::directory::caller::Caller;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_api::{CreatedSession, Role};
@@ -14,7 +14,7 @@ use bulkhead_model::{
     Timestamp,
     restrictions::{Restriction, Restrictions},
 };
-use bulkhead_oidc::{AllowedHosts, TokenError, Verifier};
+use bulkhead_oidc::{AllowedHosts, TokenError, TokenVerifier};
 use bulkhead_service::{Env, auth::Token, env::Clock};
 use ring::hmac::{self, HMAC_SHA256};
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ pub struct Sessions {
     fingerprint_key: hmac::Key,
     lifetime: Duration,
     sso: Option<SsoConfig>,
-    verifier: Verifier,
+    verifier: TokenVerifier,
     clock: Clock,
 }
 
@@ -66,7 +66,7 @@ impl Sessions {
     pub fn new(peer_token: Option<&Token>, lifetime_minutes: u64, sso: Option<SsoConfig>, env: &Env) -> Self {
         let root_key = match peer_token {
             Some(token) => hmac::Key::new(HMAC_SHA256, token.as_bytes()),
-            None => hmac::Key::new(HMAC_SHA256, crate::secrets::token(&env.rng).as_bytes()),
+            None => hmac::Key::new(HMAC_SHA256, crate::secrets::generate_token(&env.rng).as_bytes()),
         };
 
         let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&root_key, purpose.as_bytes()).as_ref());
@@ -75,7 +75,7 @@ impl Sessions {
             fingerprint_key: derive("operator session fingerprint v1"),
             lifetime: Duration::from_secs(lifetime_minutes * 60),
             sso,
-            verifier: Verifier::new(env.clone()),
+            verifier: TokenVerifier::new(env.clone()),
             clock: env.clock.clone(),
         }
     }
@@ -86,16 +86,18 @@ impl Sessions {
     }
 
     /// Verifies an ID token, and issues a session to the person that it identifies.
-    pub async fn for_id_token(&self, id_token: &str, deadline: Instant) -> Result<CreatedSession, Failure> {
+    pub async fn issue_for_id_token(&self, id_token: &str, deadline: Instant) -> Result<CreatedSession, HttpError> {
         let sso = self.sso.as_ref().ok_or_else(|| {
-            Failure::rejected("single sign-on is not enabled for operators; configure [sso] on the control plane")
+            HttpError::unprocessable(
+                "single sign-on is not enabled for operators; configure [sso] on the control plane",
+            )
         })?;
-        let token = bulkhead_oidc::Token::parse(id_token)?;
+        let token = bulkhead_oidc::IdentityToken::parse(id_token)?;
 
         // Check the issuer before the signature. Verification fetches keys from the issuer's URL, and callers must not
         // be able to choose that URL.
         sso.check_issuer_and_audience(&token.claims)?;
-        token.claims.check_time(self.clock.wall())?;
+        token.claims.check_validity_period(self.clock.wall_time())?;
         self.verifier.verify(None, &AllowedHosts::AnySecure, &token, deadline).await?;
 
         let (caller, membership) = sso.identify(&token.claims)?;
@@ -108,17 +110,17 @@ impl Sessions {
         &self,
         token: &str,
         revocations: &Restrictions,
-        token_digest: impl FnOnce(&str) -> Result<Option<String>, Failure>,
-    ) -> Result<Caller, Failure> {
-        let session_error = |reason: &str| Failure::unauthenticated(format!("{reason}; sign in again"));
+        token_digest: impl FnOnce(&str) -> Result<Option<String>, HttpError>,
+    ) -> Result<Caller, HttpError> {
+        let session_error = |reason: &str| HttpError::unauthenticated(format!("{reason}; sign in again"));
         let Payload { name, role, expires, grant, issued } =
             self.verify_payload(token).ok_or_else(|| session_error("the session is invalid"))?;
-        if expires <= self.clock.wall() {
+        if expires <= self.clock.wall_time() {
             return Err(session_error("the session has expired"));
         }
 
         if revocations.get(&session_revocation(token)).is_some()
-            || revocations.get(&Restriction::Operator(name.clone())).is_some_and(|entry| issued <= entry.imposed)
+            || revocations.get(&Restriction::Operator(name.clone())).is_some_and(|entry| issued <= entry.imposed_at)
         {
             return Err(session_error("the session was revoked"));
         }
@@ -140,7 +142,7 @@ impl Sessions {
     }
 
     fn issue(&self, Caller { name, role }: Caller, grant: Grant) -> CreatedSession {
-        let issued = self.clock.wall();
+        let issued = self.clock.wall_time();
         let expires = issued.plus(self.lifetime);
         let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, grant, issued });
         let payload = BASE64.encode(payload.expect("the payload has only string keys"));
@@ -164,14 +166,14 @@ impl Sessions {
 
 /// Returns the restriction that revokes this session.
 pub fn session_revocation(token: &str) -> Restriction {
-    Restriction::OperatorSession(super::access::digest(token.as_bytes()))
+    Restriction::OperatorSession(super::access::token_digest(token.as_bytes()))
 }
 
-impl From<TokenError> for Failure {
+impl From<TokenError> for HttpError {
     fn from(error: TokenError) -> Self {
         match error {
             TokenError::Invalid(_) | TokenError::Expired(_) => Self::unauthenticated(error),
-            TokenError::Unreachable(_) => Self::unavailable(error),
+            TokenError::IssuerUnreachable(_) => Self::unavailable(error),
         }
     }
 }

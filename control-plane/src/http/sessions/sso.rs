@@ -4,7 +4,7 @@
 
 use crate::{
     directory::caller::Caller,
-    http::error::Failure,
+    http::error::HttpError,
     limits::sessions::{PERSON_NAME_BYTES_MAX, SESSION_GROUPS_MAX},
 };
 use bulkhead_api::Role;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The prefix of a person's caller name. The names of tokens, hosts and machines never contain a colon.
-pub const PERSON_PREFIX: &str = "sso:";
+pub const SSO_CALLER_PREFIX: &str = "sso:";
 /// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
 const EMAIL_CLAIM: &str = "email";
@@ -73,17 +73,17 @@ impl SsoConfig {
 
     /// Checks the issuer and the audience of an ID token. This is stricter than STS, which ignores `aud` if there is an
     /// `azp`: a token that the client has obtained for another service must not let that service sign in here.
-    pub(super) fn check_issuer_and_audience(&self, claims: &Claims) -> Result<(), Failure> {
+    pub(super) fn check_issuer_and_audience(&self, claims: &Claims) -> Result<(), HttpError> {
         if claims.issuer != self.issuer {
             let message = format!("the ID token's issuer {:?} is not the control plane's sso.issuer", claims.issuer);
-            return Err(Failure::unauthenticated(message));
+            return Err(HttpError::unauthenticated(message));
         }
 
         let audiences = claims.values("aud");
         let authorized_party = claims.values("azp");
         let issued_to = if authorized_party.is_empty() { &audiences } else { &authorized_party };
         if !audiences.contains(&self.client_id) || *issued_to != [self.client_id.as_str()] {
-            return Err(Failure::unauthenticated(format!(
+            return Err(HttpError::unauthenticated(format!(
                 "the ID token was not issued for the control plane's sso.client_id: aud is {audiences:?} and azp is \
                  {authorized_party:?}"
             )));
@@ -93,14 +93,14 @@ impl SsoConfig {
     }
 
     /// The name and the highest role of the person in a verified ID token.
-    pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, Membership), Failure> {
+    pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, Membership), HttpError> {
         let name = self.caller_name(claims)?;
         let claim = self.groups_claim.clone();
         let mut groups = claims.values(&claim);
         let Some(role) = self.highest_role(&groups) else {
             let claim_state =
                 if groups.is_empty() { "is missing or empty".into() } else { format!("contains {groups:?}") };
-            return Err(Failure::forbidden(format!(
+            return Err(HttpError::forbidden(format!(
                 "no operator role is mapped to the groups of {name}: the claim {claim:?} {claim_state}. Ask an \
                  administrator to add you to a group in sso.roles"
             )));
@@ -123,7 +123,7 @@ impl SsoConfig {
         groups.iter().filter_map(|group| self.roles.get(group).copied()).max()
     }
 
-    fn caller_name(&self, claims: &Claims) -> Result<String, Failure> {
+    fn caller_name(&self, claims: &Claims) -> Result<String, HttpError> {
         let is_trusted = self.name_claim != EMAIL_CLAIM || claims.values("email_verified") == ["true"];
         let (name_prefix, name) = match claims.raw().get(&self.name_claim).and_then(|value| value.as_str()) {
             Some(name) if is_trusted && !name.is_empty() => ("", name),
@@ -131,8 +131,10 @@ impl SsoConfig {
         };
 
         if name.len() > PERSON_NAME_BYTES_MAX {
-            return Err(Failure::rejected(format!("the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes")));
+            return Err(HttpError::unprocessable(format!(
+                "the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes"
+            )));
         }
-        Ok(format!("{PERSON_PREFIX}{name_prefix}{}", utf8_percent_encode(name, ESCAPED)))
+        Ok(format!("{SSO_CALLER_PREFIX}{name_prefix}{}", utf8_percent_encode(name, ESCAPED)))
     }
 }

@@ -5,8 +5,8 @@
 
 use super::*;
 use crate::{
-    limits::sessions::{SESSION_MINUTES, SIGN_IN_BYTES_MAX},
-    testing::{ADMIN_TOKEN, MACHINE_TOKEN, World},
+    limits::sessions::{SESSION_LIFETIME_MINUTES, SIGN_IN_BYTES_MAX},
+    testing::{ADMIN_TOKEN, ControlPlaneFixture, MACHINE_TOKEN},
 };
 use axum::{Json, Router, routing::get};
 use http::{Method, StatusCode};
@@ -17,19 +17,19 @@ use ring::{
 use serde_json::{Value, json};
 
 /// Creates a token or a session, and returns its secret.
-async fn create(world: &World, bearer: &str, path: &str, body: Value) -> String {
-    let (status, response) = world.call_as(Some(bearer), Method::POST, path, Some(body)).await;
+async fn create(world: &ControlPlaneFixture, bearer: &str, path: &str, body: Value) -> String {
+    let (status, response) = world.call_api_as(Some(bearer), Method::POST, path, Some(body)).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
     response["token"].as_str().expect("a token").to_owned()
 }
 
-async fn status(world: &World, bearer: &str, method: Method, path: &str) -> u16 {
-    world.call_as(Some(bearer), method, path, None).await.0.as_u16()
+async fn status(world: &ControlPlaneFixture, bearer: &str, method: Method, path: &str) -> u16 {
+    world.call_api_as(Some(bearer), method, path, None).await.0.as_u16()
 }
 
 #[tokio::test]
 async fn session_has_role_of_its_token_and_ends_when_token_is_revoked() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let token = create(&world, ADMIN_TOKEN, "/v1/tokens", json!({ "name": "ci", "role": "read-only" })).await;
     let session = create(&world, &token, "/v1/sessions", json!({})).await;
     assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 200);
@@ -48,11 +48,11 @@ async fn session_has_role_of_its_token_and_ends_when_token_is_revoked() {
 
 #[tokio::test]
 async fn session_expires_and_cannot_renew_itself() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let session = create(&world, ADMIN_TOKEN, "/v1/sessions", json!({})).await;
     assert_eq!(status(&world, &session, Method::POST, "/v1/sessions").await, 403);
     assert_eq!(status(&world, &session, Method::POST, "/v1/tokens").await, 403);
-    world.advance_clock(Duration::from_secs(SESSION_MINUTES * 60 - 1));
+    world.advance_clock(Duration::from_secs(SESSION_LIFETIME_MINUTES * 60 - 1));
     assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 200);
     world.advance_clock(Duration::from_secs(1));
     assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 401);
@@ -60,7 +60,7 @@ async fn session_expires_and_cannot_renew_itself() {
 
 #[tokio::test]
 async fn machines_and_malformed_requests_get_no_session() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     for (bearer, body, expected) in [
         (None, json!({}), 401),
         (Some(MACHINE_TOKEN), json!({}), 401),
@@ -68,7 +68,7 @@ async fn machines_and_malformed_requests_get_no_session() {
         (None, json!({ "id_token": "x" }), 422),
         (None, json!({ "id_token": "x".repeat(SIGN_IN_BYTES_MAX) }), 400),
     ] {
-        let (status, response) = world.call_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
+        let (status, response) = world.call_api_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
         assert_eq!(status, expected, "{response}");
     }
 }
@@ -107,8 +107,8 @@ impl Provider {
     }
 
     /// Signs in with a valid ID token in which `changes` replace the usual claims.
-    async fn sign_in(&self, changes: Value) -> Result<CreatedSession, Failure> {
-        let now = self.env.clock.wall().seconds();
+    async fn sign_in(&self, changes: Value) -> Result<CreatedSession, HttpError> {
+        let now = self.env.clock.wall_time().unix_seconds();
         let mut claims = json!({
             "iss": self.config.issuer, "aud": "console", "iat": now, "exp": now + 60, "sub": "1042",
             "email": "analyst@example.org", "email_verified": true, "groups": ["team-a", "staff", "on-call"],
@@ -119,7 +119,7 @@ impl Provider {
         let signature = BASE64.encode(self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).expect("signed"));
         let deadline = self.env.clock.now() + Duration::from_secs(60);
         self.sessions_of_node("a", Some(self.config.clone()))
-            .for_id_token(&format!("{signing_input}.{signature}"), deadline)
+            .issue_for_id_token(&format!("{signing_input}.{signature}"), deadline)
             .await
     }
 }

@@ -4,31 +4,31 @@
 //! changed. Values that fit version 1 are still written in that version: see [`crate::directory::format`].
 
 use crate::directory::{
-    command::{Command, CommandResult, CommandSet, CreateAccount, Envelope, Outcome, Rejection},
+    command::{Command, CommandEnvelope, CommandOutcome, CommandResult, CreateAccount, DirectoryCommand, Rejection},
     format::{Record, decode, encode},
-    record::{Account, Bucket, Cell, EmailHolder, Key, KeyState, Meta, PublishedChange},
+    record::{AccessKeyRecord, Account, BucketRecord, Cell, DirectoryMeta, EmailOwner, KeyState, RoutingChangeRecord},
 };
-use bulkhead_api::{CellNode, CellState, ReplaceStep, Replacement};
+use bulkhead_api::{CellNode, CellState, NodeReplacement, ReplaceStep};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
     api::control_plane::AccountState,
-    routing::{AccountRoute, Change, NodeRoute},
+    routing::{AccountRoute, NodeRoute, RoutingChange},
 };
 use std::{fmt::Debug, net::SocketAddr};
 
-fn account() -> AccountId {
+fn sample_account_id() -> AccountId {
     AccountId::new(123_456_789_012).expect("twelve digits")
 }
 
-fn key() -> AccessKeyId {
+fn sample_key_id() -> AccessKeyId {
     "BKAAAAAAAAAAAAAAAAAA".parse().expect("twenty characters")
 }
 
-fn cell() -> CellId {
+fn sample_cell_id() -> CellId {
     "c1".parse().expect("a label")
 }
 
-fn node() -> CellNode {
+fn sample_node() -> CellNode {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     CellNode {
         node: NodeId(3),
@@ -39,21 +39,27 @@ fn node() -> CellNode {
     }
 }
 
-fn replacement() -> Replacement {
+fn replacement() -> NodeReplacement {
     let old = NodeId(1);
     let new = NodeId(4);
     let since = Timestamp(300);
-    Replacement { old, new, planned: Some(node()), step: ReplaceStep::Repairing, since }
+    NodeReplacement {
+        old,
+        new,
+        planned_node: Some(sample_node()),
+        step: ReplaceStep::Repairing,
+        step_entered_at: since,
+    }
 }
 
-fn limits() -> AccountLimits {
+fn sample_limits() -> AccountLimits {
     AccountLimits { write_requests: Some(50), bytes_in: Some(1 << 20), ..AccountLimits::default() }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let account = account();
-    let key = key();
-    let cell = cell();
+    let account = sample_account_id();
+    let key = sample_key_id();
+    let cell = sample_cell_id();
     let claim = ClaimId(7);
     let bucket = || "abc".to_owned();
 
@@ -63,7 +69,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         email: "n@e".into(),
         candidates: vec![cell.clone()],
         key: key.clone(),
-        limits: limits(),
+        limits: sample_limits(),
     };
 
     let stamp =
@@ -78,27 +84,27 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("BeginDeleteKey", Command::BeginDeleteKey { account, key: key.clone() }),
         ("ForgetKey", Command::ForgetKey { key }),
         ("StampCell", stamp),
-        ("PlanCell", Command::PlanCell { cell: cell.clone(), nodes: vec![node()] }),
+        ("PlanCell", Command::PlanCell { cell: cell.clone(), nodes: vec![sample_node()] }),
         ("MoveCell", Command::MoveCell { cell: cell.clone(), to: CellState::Failed { why: "w".into() } }),
         ("ClaimBucket", Command::ClaimBucket { bucket: bucket(), account }),
         ("CommitBucket", Command::CommitBucket { bucket: bucket(), claim }),
         ("ReleaseBucket", Command::ReleaseBucket { bucket: bucket(), claim }),
         ("ReplaceNode", Command::ReplaceNode { cell: cell.clone(), node: NodeId(1) }),
-        ("PlanReplacement", Command::PlanReplacement { cell: cell.clone(), node: node() }),
+        ("PlanReplacement", Command::PlanReplacement { cell: cell.clone(), node: sample_node() }),
         (
             "MoveReplacement",
             Command::MoveReplacement { cell: cell.clone(), node: NodeId(4), to: ReplaceStep::Swapping },
         ),
         ("FinishReplacement", Command::FinishReplacement { cell, node: NodeId(4) }),
-        ("SetLimits", Command::SetLimits { account, limits: limits() }),
+        ("SetLimits", Command::SetLimits { account, limits: sample_limits() }),
         ("LimitsInForce", Command::LimitsInForce { account, version: 3 }),
     ]
 }
 
 fn rejections() -> Vec<(&'static str, Rejection)> {
-    let account = account();
-    let key = key();
-    let cell = cell();
+    let account = sample_account_id();
+    let key = sample_key_id();
+    let cell = sample_cell_id();
     let text = || "t".to_owned();
     let cell_exists = Rejection::CellExists { cell: cell.clone(), blueprint: text(), blueprint_hash: text() };
     let replacement_in_progress = Rejection::ReplacementUnderWay { cell: cell.clone(), old: NodeId(1), new: NodeId(4) };
@@ -107,7 +113,7 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
         ("AccountIdTaken", Rejection::AccountIdTaken(account)),
         ("KeyIdTaken", Rejection::KeyIdTaken),
         ("EmailTaken", Rejection::EmailTaken { account, state: AccountState::Deleting }),
-        ("NoRoom", Rejection::NoRoom),
+        ("NoRoom", Rejection::NoCellHasCapacity),
         ("NoSuchAccount", Rejection::NoSuchAccount(account)),
         ("AccountNotActive", Rejection::AccountNotActive { account, state: AccountState::Creating }),
         ("AccountNotDeleting", Rejection::AccountNotDeleting { account, state: AccountState::Active }),
@@ -119,8 +125,8 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
         ("NoSuchCell", Rejection::NoSuchCell(cell.clone())),
         ("CellExists", cell_exists),
         ("TooManyCells", Rejection::TooManyCells { cells: 2, max: 2 }),
-        ("IllegalCellMove", Rejection::IllegalCellMove { cell: cell.clone(), from: text(), to: text() }),
-        ("CellPlanned", Rejection::CellPlanned(cell.clone())),
+        ("IllegalCellMove", Rejection::InvalidCellTransition { cell: cell.clone(), from: text(), to: text() }),
+        ("CellPlanned", Rejection::CellAlreadyPlanned(cell.clone())),
         ("CellNotActive", Rejection::CellNotActive { cell: cell.clone(), state: text() }),
         ("NoSuchNode", Rejection::NoSuchNode { cell: cell.clone(), node: NodeId(9) }),
         ("ReplacementUnderWay", replacement_in_progress),
@@ -130,23 +136,23 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
     ]
 }
 
-fn changes() -> Vec<(&'static str, Change)> {
-    let account = account();
-    let key = key();
-    let cell = cell();
+fn changes() -> Vec<(&'static str, RoutingChange)> {
+    let account = sample_account_id();
+    let key = sample_key_id();
+    let cell = sample_cell_id();
     let bucket = || "abc".to_owned();
-    let node = node();
-    let route = NodeRoute { node: node.node, az: node.az, s3: node.s3 };
+    let node = sample_node();
+    let route = NodeRoute { node: node.node, az: node.az, s3_address: node.s3 };
 
     vec![
-        ("Cell", Change::Cell { cell: cell.clone(), nodes: vec![route] }),
-        ("CellGone", Change::CellGone { cell: cell.clone() }),
-        ("Account", Change::Account { account, home: AccountRoute { cell, epoch: Epoch(1) } }),
-        ("AccountGone", Change::AccountGone { account }),
-        ("Bucket", Change::Bucket { bucket: bucket(), account }),
-        ("BucketGone", Change::BucketGone { bucket: bucket() }),
-        ("Key", Change::Key { key: key.clone(), account }),
-        ("KeyGone", Change::KeyGone { key }),
+        ("Cell", RoutingChange::Cell { cell: cell.clone(), nodes: vec![route] }),
+        ("CellGone", RoutingChange::CellGone { cell: cell.clone() }),
+        ("Account", RoutingChange::Account { account, home: AccountRoute { cell, epoch: Epoch(1) } }),
+        ("AccountGone", RoutingChange::AccountGone { account }),
+        ("Bucket", RoutingChange::Bucket { bucket: bucket(), account }),
+        ("BucketGone", RoutingChange::BucketGone { bucket: bucket() }),
+        ("Key", RoutingChange::Key { key: key.clone(), account }),
+        ("KeyGone", RoutingChange::KeyGone { key }),
     ]
 }
 
@@ -163,8 +169,11 @@ impl GoldenLines {
     }
 
     /// Adds a command with a fixed time and caller.
-    fn add_command(&mut self, name: &str, command: impl CommandSet + PartialEq) {
-        self.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, caller: Some("ci".into()) });
+    fn add_command(&mut self, name: &str, command: impl DirectoryCommand + PartialEq) {
+        self.add(
+            &format!("Command.{name}"),
+            &CommandEnvelope { time: Timestamp(300), command, caller: Some("ci".into()) },
+        );
     }
 
     #[track_caller]
@@ -184,35 +193,41 @@ impl GoldenLines {
         let record = Account {
             display_name: "n".into(),
             email: "n@e".into(),
-            cell: cell(),
+            cell: sample_cell_id(),
             epoch: Epoch(4),
             state: AccountState::Active,
             created,
-            since,
-            buckets: 2,
-            keys: vec![key()],
-            limits: limits(),
+            state_entered_at: since,
+            bucket_count: 2,
+            keys: vec![sample_key_id()],
+            limits: sample_limits(),
             limits_version: 3,
-            limits_in_cell: 2,
-            ..Account::new(String::new(), String::new(), cell(), created)
+            confirmed_limits_version: 2,
+            ..Account::new(String::new(), String::new(), sample_cell_id(), created)
         };
 
         self.add("Account", &record);
-        self.add("Email", &EmailHolder(account()));
-        self.add("Key", &Key { account: account(), state: KeyState::Active, created, disabled: false });
-        self.add("Bucket", &Bucket { account: account(), claim: ClaimId(7), committed: true, claimed_at: created });
+        self.add("Email", &EmailOwner(sample_account_id()));
+        self.add(
+            "Key",
+            &AccessKeyRecord { account: sample_account_id(), state: KeyState::Active, created, disabled: false },
+        );
+        self.add(
+            "Bucket",
+            &BucketRecord { account: sample_account_id(), claim: ClaimId(7), committed: true, claimed_at: created },
+        );
 
         let record = Cell {
             blueprint: "dev".into(),
             blueprint_hash: "h".into(),
-            capacity: 300,
-            accounts: 2,
+            accounts_max: 300,
+            account_count: 2,
             state: CellState::Active,
-            nodes: vec![node()],
-            last_node: NodeId(4),
+            nodes: vec![sample_node()],
+            last_node_id: NodeId(4),
             replacement: Some(replacement()),
             created,
-            since,
+            state_entered_at: since,
             ..Cell::new(String::new(), String::new(), CellState::Active, 0, created)
         };
 
@@ -220,7 +235,17 @@ impl GoldenLines {
         self.add("Unsettled", &());
         let last_claim = ClaimId(7);
         let time = created;
-        self.add("Meta", &Meta { routing_version: 9, last_claim, time, accounts: 1, buckets: 2, cells: 3 });
+        self.add(
+            "Meta",
+            &DirectoryMeta {
+                routing_version: 9,
+                last_claim,
+                last_command_at: time,
+                account_count: 1,
+                bucket_count: 2,
+                cell_count: 3,
+            },
+        );
     }
 }
 
@@ -229,23 +254,23 @@ fn version_1_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add_v1_records();
     for (name, change) in changes() {
-        lines.add(&format!("Change.{name}"), &PublishedChange(change));
+        lines.add(&format!("Change.{name}"), &RoutingChangeRecord(change));
     }
     for (name, command) in commands() {
-        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, caller: None });
+        lines.add(&format!("Command.{name}"), &CommandEnvelope { time: Timestamp(300), command, caller: None });
     }
 
-    let placed = CommandResult::AccountPlaced { cell: cell(), epoch: Epoch(1) };
+    let placed = CommandResult::AccountPlaced { cell: sample_cell_id(), epoch: Epoch(1) };
     for (name, result) in [
         ("Ok", CommandResult::Ok),
         ("AccountPlaced", placed),
-        ("Claimed", CommandResult::Claimed { claim: ClaimId(7) }),
+        ("Claimed", CommandResult::BucketClaimed { claim: ClaimId(7) }),
     ] {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Ok(result));
+        lines.add(&format!("Outcome.{name}"), &CommandOutcome::Ok(result));
     }
 
     for (name, rejection) in rejections() {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Err(rejection));
+        lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
     lines.assert_matches(include_str!("v1.txt"));
 }

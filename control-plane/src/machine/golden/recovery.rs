@@ -1,28 +1,28 @@
 //! Golden bytes of tombstones and of the recovery hold (the state in which a recovered directory waits for cells),
 //! which version 12 added.
 
-use super::{GoldenLines, account, cell, key};
+use super::{GoldenLines, sample_account_id, sample_cell_id, sample_key_id};
 use crate::directory::{
     command::{DisasterCommand, hold::HoldCommand, recovery::AdoptedCell},
     record::{
         deleted_or_lost::StoredTombstone,
-        fleet::Hold,
+        fleet::RecoveryHold,
         moves::{CopyRecord, StandbyPhase},
     },
 };
 use bulkhead_model::{
     ClaimId, Epoch, NodeId, Timestamp,
-    api::control_plane::Stats,
+    api::control_plane::ResourceAmounts,
     tombstone::{DeletedResource, Tombstone},
 };
 
 #[test]
 fn tombstone_and_hold_encodings_match_release() {
     let mut lines = GoldenLines::default();
-    let tombstone = |resource| Tombstone { account: account(), resource, epoch: Epoch(2) };
+    let tombstone = |resource| Tombstone { account: sample_account_id(), resource, epoch: Epoch(2) };
     let bucket = DeletedResource::Bucket { name: "abc".into(), claim: ClaimId(7) };
     for (name, resource) in
-        [("Account", DeletedResource::Account), ("Key", DeletedResource::Key(key())), ("Bucket", bucket)]
+        [("Account", DeletedResource::Account), ("Key", DeletedResource::Key(sample_key_id())), ("Bucket", bucket)]
     {
         lines.add(
             &format!("Tombstone.{name}"),
@@ -30,30 +30,33 @@ fn tombstone_and_hold_encodings_match_release() {
         );
     }
 
-    lines.add("Hold", &Hold { awaited_cells: [cell()].into() });
+    lines.add("Hold", &RecoveryHold { awaited_cells: [sample_cell_id()].into() });
     lines.add_command("AddTombstones", DisasterCommand::AddTombstones(vec![tombstone(DeletedResource::Account)]));
-    let account = account();
+    let account = sample_account_id();
     let epoch = Epoch(2);
     let copy = CopyRecord::for_standby(Epoch(1), StandbyPhase::Following, None);
 
     let placeholder = AdoptedCell {
-        cell: cell(),
+        cell: sample_cell_id(),
         blueprint: String::new(),
         blueprint_hash: String::new(),
         region: String::new(),
-        capacity: Stats::default(),
+        capacity: ResourceAmounts::default(),
         nodes: Vec::new(),
-        last_node: NodeId(9),
+        last_node_id: NodeId(9),
         created: Timestamp(300),
-        waived: false,
+        is_certificate_waived: false,
     };
 
     for (name, command) in [
-        ("AwaitCells", HoldCommand::AwaitCells { awaited_cells: [cell()].into() }),
+        ("AwaitCells", HoldCommand::AwaitCells { awaited_cells: [sample_cell_id()].into() }),
         ("LiftHold", HoldCommand::LiftHold),
         ("RecordCell", HoldCommand::RecordCell(placeholder)),
-        ("RelocateAccount", HoldCommand::RelocateAccount { account, expected_epoch: Epoch(1), to: cell(), epoch }),
-        ("RecordCopy", HoldCommand::RecordCopy { account, expected_epoch: Some(epoch), cell: cell(), copy }),
+        (
+            "RelocateAccount",
+            HoldCommand::RelocateAccount { account, expected_epoch: Epoch(1), to: sample_cell_id(), epoch },
+        ),
+        ("RecordCopy", HoldCommand::RecordCopy { account, expected_epoch: Some(epoch), cell: sample_cell_id(), copy }),
     ] {
         lines.add_command(name, DisasterCommand::Hold(command));
     }

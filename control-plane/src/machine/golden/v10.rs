@@ -3,31 +3,31 @@
 use super::GoldenLines;
 use crate::{
     directory::{
-        command::{Outcome, Rejection, hosts::HostCommand},
+        command::{CommandOutcome, Rejection, hosts::HostCommand},
         record::{
             hosts::{DesiredState, HostRecord, PlacedNode, RemovedHost, RestartPermit},
-            rollout::{BuildRollout, Proof, Proofs, Restart, RolloutState as State, UpdatedProcess, Wave},
+            rollout::{BuildProof, BuildProofs, BuildRollout, Restart, RolloutState as State, UpdatedProcess, Wave},
         },
     },
     hosts::{
         apply::tests::{host_record, node},
         record::Invitation,
     },
-    rollouts::{command::RolloutCommand, rules::tests::rollout},
+    rollouts::{command::RolloutCommand, rules::tests::sample_rollout},
 };
-use bulkhead_hosting::{protocol::Roles, run_file::Instance};
+use bulkhead_hosting::{protocol::HostRoles, run_file::ProcessInstance};
 use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 
 #[test]
 fn version_10_encodings_match_release() {
     let mut lines = GoldenLines::default();
-    let roles = Roles { control_plane: true, router: false };
+    let roles = HostRoles { control_plane: true, router: false };
     let name = || "h1".parse::<HostName>().expect("a label");
     let nodes = [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
         .map(|desired| PlacedNode { node: node("c1", 2), desired })
         .into();
     let permit = RestartPermit::Drained { boot_id: "b".into() };
-    let host = HostRecord { control_plane: Some(NodeId(3)), nodes, restart_permit: permit, ..host_record(1) };
+    let host = HostRecord { control_plane_node_id: Some(NodeId(3)), nodes, restart_permit: permit, ..host_record(1) };
     lines.add("HostRecord", &host);
     lines.add(
         "Invitation",
@@ -51,8 +51,8 @@ fn version_10_encodings_match_release() {
         lines.add_command(name, command);
     }
 
-    lines.add("Outcome.NoSuchHost", &Outcome::Err(Rejection::NoSuchHost(name())));
-    lines.add("Outcome.Host", &Outcome::Err(Rejection::Host { reason: "w".into() }));
+    lines.add("Outcome.NoSuchHost", &CommandOutcome::Err(Rejection::NoSuchHost(name())));
+    lines.add("Outcome.Host", &CommandOutcome::Err(Rejection::HostConflict { reason: "w".into() }));
     add_rollouts(&mut lines);
     lines.assert_version(10);
     lines.assert_matches(include_str!("v10.txt"));
@@ -65,13 +65,13 @@ fn add_rollouts(lines: &mut GoldenLines) {
     let first_waves =
         [Wave::NewCell { cell: cell(), template_cell: cell() }, Wave::FirstNode { cell: cell(), process: process() }];
     let other_waves = [Wave::Cells(vec![cell()]), Wave::OtherCells, Wave::Routers, Wave::ControlPlane];
-    let instance = Some(Instance { pid: 7, start_ticks: 8, boot: "b".into() });
+    let instance = Some(ProcessInstance { pid: 7, start_ticks: 8, boot_id: "b".into() });
 
     let full_rollout = BuildRollout {
         updated_processes: vec![UpdatedProcess { process: process(), instance: instance.clone() }],
         restart: Some(Restart { process: process(), instance, since: Timestamp(300) }),
         restart_seconds: vec![4],
-        ..rollout(first_waves.into_iter().chain(other_waves).collect())
+        ..sample_rollout(first_waves.into_iter().chain(other_waves).collect())
     };
 
     lines.add("BuildRollout", &full_rollout);
@@ -82,16 +82,19 @@ fn add_rollouts(lines: &mut GoldenLines) {
         ("RollingBack", State::RollingBack { reason: reason() }),
         ("RolledBack", State::RolledBack { reason: reason() }),
     ] {
-        lines.add(&format!("BuildRollout.{name}"), &BuildRollout { state, ..rollout(Vec::new()) });
+        lines.add(&format!("BuildRollout.{name}"), &BuildRollout { state, ..sample_rollout(Vec::new()) });
     }
 
     let proven_at = Timestamp(300);
     let certificate = Some("d".into());
-    let proof = Proof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), proven_at, certificate };
-    lines.add("Proofs", &Proofs(vec![proof.clone()]));
+    let proof = BuildProof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), proven_at, certificate };
+    lines.add("Proofs", &BuildProofs(vec![proof.clone()]));
     for (name, command) in [
-        ("StartRollout", RolloutCommand::StartRollout(Box::new(rollout(Vec::new())))),
-        ("StepRollout", RolloutCommand::StepRollout { next: Box::new(rollout(Vec::new())), step: Some(reason()) }),
+        ("StartRollout", RolloutCommand::StartRollout(Box::new(sample_rollout(Vec::new())))),
+        (
+            "StepRollout",
+            RolloutCommand::StepRollout { next: Box::new(sample_rollout(Vec::new())), step: Some(reason()) },
+        ),
         ("PauseRollout", RolloutCommand::PauseRollout),
         ("ResumeRollout", RolloutCommand::ResumeRollout),
         ("RollBackRollout", RolloutCommand::RollBackRollout),
@@ -101,5 +104,5 @@ fn add_rollouts(lines: &mut GoldenLines) {
         lines.add_command(name, command);
     }
 
-    lines.add("Outcome.Rollout", &Outcome::Err(Rejection::Rollout { reason: reason() }));
+    lines.add("Outcome.Rollout", &CommandOutcome::Err(Rejection::RolloutConflict { reason: reason() }));
 }

@@ -1,9 +1,9 @@
 //! Golden bytes of the formats that version 11 added.
 
-use super::{GoldenLines, cell};
+use super::{GoldenLines, sample_cell_id};
 use crate::{
     directory::{
-        command::{CommandSet as _, Outcome, Rejection},
+        command::{CommandOutcome, DirectoryCommand as _, Rejection},
         record::{
             backups::{BackupPlan, RestoreRecord},
             moves::{CopyRecord, FailoverRecord, MovePurpose, MoveRecord, StandbyPhase},
@@ -11,15 +11,15 @@ use crate::{
     },
     transfers::{
         backups::{command::BackupCommand, record::BackupRecord},
-        standbys::{command::StandbyCommand, record::UnsentPage},
+        standbys::{command::StandbyCommand, record::UnsentChangePage},
     },
 };
 use bulkhead_api::{
-    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreKind, RestoreOutcome, SyncPoint,
+    AccountBackupStatus, BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreKind, RestoreOutcome, SyncPoint,
 };
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,
-    api::control_plane::{Stats, UnsentChange},
+    api::control_plane::{ResourceAmounts, UnsentChange},
 };
 use bulkhead_transfer::Move;
 
@@ -30,20 +30,20 @@ fn text(text: &str) -> Option<String> {
 }
 
 fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
-    let sync_point = Some(SyncPoint { position: 1, at: TIME });
+    let sync_point = Some(SyncPoint { feed_position: 1, at: TIME });
     let epoch = Epoch(2);
-    let reserved = Stats { accounts: 1, bytes: 2, objects: 3, requests: 4 };
+    let reserved = ResourceAmounts { accounts: 1, bytes: 2, objects: 3, requests: 4 };
     for phase in [StandbyPhase::Deposed, StandbyPhase::Clearing, StandbyPhase::Copying, StandbyPhase::Following] {
         lines.add(&format!("CopyRecord.{phase:?}"), &CopyRecord::for_standby(epoch, phase, sync_point));
     }
 
     for purpose in [MovePurpose::Switchover, MovePurpose::Failover] {
-        let state = Move::new(cell(), cell(), epoch, None);
+        let state = Move::new(sample_cell_id(), sample_cell_id(), epoch, None);
         let record = MoveRecord {
             state,
             reserved,
             started_at: TIME,
-            since: TIME,
+            step_entered_at: TIME,
             started_by: "ci".into(),
             last_error: None,
             expected_pause_ms: None,
@@ -57,7 +57,15 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
     let unsent_summary = Some((3, text("w")));
     lines.add(
         "FailoverRecord",
-        &FailoverRecord { to: cell(), epoch, failed_over_at: TIME, sync_point, position, pages: 4, unsent_summary },
+        &FailoverRecord {
+            to: sample_cell_id(),
+            epoch,
+            failed_over_at: TIME,
+            sync_point,
+            feed_position: position,
+            unsent_page_count: 4,
+            unsent_summary,
+        },
     );
 
     let changes = vec![UnsentChange {
@@ -68,48 +76,60 @@ fn add_standbys(lines: &mut GoldenLines, account: AccountId) {
         version: text("v"),
     }];
 
-    lines.add("UnsentPage", &UnsentPage(changes.clone()));
+    lines.add("UnsentPage", &UnsentChangePage(changes.clone()));
     for command in [
         StandbyCommand::SetRegions { account, regions: vec!["r".into()] },
-        StandbyCommand::AddStandby { account, cell: cell(), observed_load: reserved, stored_usage: Stats::default() },
-        StandbyCommand::RemoveStandby { account, cell: cell() },
+        StandbyCommand::AddStandby {
+            account,
+            cell: sample_cell_id(),
+            observed_load: reserved,
+            stored_usage: ResourceAmounts::default(),
+        },
+        StandbyCommand::RemoveStandby { account, cell: sample_cell_id() },
         StandbyCommand::NoteStandby {
             account,
-            cell: cell(),
+            cell: sample_cell_id(),
             expected: (epoch, StandbyPhase::Copying),
             to: StandbyPhase::Following,
             in_sync: sync_point,
             last_error: text("t"),
         },
-        StandbyCommand::FailOver { account, to: cell() },
-        StandbyCommand::NoteFailover { account, from: cell(), epoch, position: vec![1] },
-        StandbyCommand::NoteUnsent { account, from: cell(), epoch, page: 1, changes },
-        StandbyCommand::EndUnsent { account, from: cell(), epoch, change_count: 1, reason: text("w") },
+        StandbyCommand::FailOver { account, to: sample_cell_id() },
+        StandbyCommand::NoteFailover { account, from: sample_cell_id(), epoch, position: vec![1] },
+        StandbyCommand::NoteUnsent { account, from: sample_cell_id(), epoch, page: 1, changes },
+        StandbyCommand::EndUnsent { account, from: sample_cell_id(), epoch, change_count: 1, reason: text("w") },
     ] {
         lines.add_command(&command.name(), command);
     }
 
-    lines.add("Outcome.Standby", &Outcome::Err(Rejection::Standby { account, reason: "w".into() }));
+    lines.add("Outcome.Standby", &CommandOutcome::Err(Rejection::StandbyConflict { account, reason: "w".into() }));
 }
 
 fn add_backups(lines: &mut GoldenLines, account: AccountId) {
     let target = BackupTarget {
-        to: "t".into(),
+        location: "t".into(),
         key_file: "k".into(),
         credentials_file: text("c"),
         ca_file: text("a"),
         signing_region: "s".into(),
         region: text("r"),
-        compliance: true,
+        use_compliance_mode: true,
         interval_hours: 2,
-        full_days: 3,
+        full_interval_days: 3,
         keep_days: 4,
-        drill_days: 5,
-        drill_cell: Some(cell()),
+        drill_interval_days: 5,
+        drill_cell: Some(sample_cell_id()),
     };
 
-    let point =
-        BackupPoint { at: TIME, chain: "c".into(), index: 1, cell: cell(), objects: 2, bytes: 3, written_bytes: 4 };
+    let point = BackupPoint {
+        at: TIME,
+        chain: "c".into(),
+        last_index_number: 1,
+        cell: sample_cell_id(),
+        objects: 2,
+        bytes: 3,
+        written_bytes: 4,
+    };
     let outcome = RestoreOutcome {
         objects: 1,
         bytes: 2,
@@ -129,21 +149,33 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
         outcome: outcome.clone(),
     };
 
-    let scopes = vec![BackupScope::Account(account), BackupScope::Cell(cell()), BackupScope::All];
+    let scopes = vec![BackupScope::Account(account), BackupScope::Cell(sample_cell_id()), BackupScope::All];
     let last_drill = Some((TIME, text("w")));
     let last_good_drill = Some(restore(RestoreKind::Drill { to: None }));
     lines.add(
         "BackupPlan",
-        &BackupPlan { target: Some(target.clone()), since: TIME, scopes, revision: 1, last_drill, last_good_drill },
+        &BackupPlan {
+            target: Some(target.clone()),
+            target_set_at: TIME,
+            scopes,
+            revision: 1,
+            last_drill,
+            last_good_drill,
+        },
     );
 
-    let backup = AccountBackup { account_id: account, last: Some(point.clone()), due: TIME, last_error: text("w") };
+    let backup = AccountBackupStatus {
+        account_id: account,
+        last_point: Some(point.clone()),
+        due_at: TIME,
+        last_error: text("w"),
+    };
     lines.add("BackupRecord", &BackupRecord { backup, is_stopped: true, is_unusable: false });
     lines.add(
         "RestoreRecord",
         &RestoreRecord {
-            restore: restore(RestoreKind::Account { to: Some(cell()) }),
-            copy: Some((cell(), Epoch(2))),
+            restore: restore(RestoreKind::Account { to: Some(sample_cell_id()) }),
+            destination: Some((sample_cell_id(), Epoch(2))),
             keeps_locks: false,
         },
     );
@@ -157,14 +189,14 @@ fn add_backups(lines: &mut GoldenLines, account: AccountId) {
         BackupCommand::StopBackups { accounts: vec![account] },
         BackupCommand::NoteBackup { account, expected_due: Timestamp(1), result: Ok(point), next_due: TIME },
         BackupCommand::ForgetBackups { account },
-        BackupCommand::BeginRestore { restore: object_restore, copy: None },
+        BackupCommand::BeginRestore { restore: object_restore, destination: None },
         BackupCommand::NoteRestore { account, started_at: TIME, outcome, is_final: true },
         BackupCommand::RefuseDrill { reason: "w".into() },
     ] {
         lines.add_command(&command.name(), command);
     }
 
-    lines.add("Outcome.Backup", &Outcome::Err(Rejection::Backup { reason: "w".into() }));
+    lines.add("Outcome.Backup", &CommandOutcome::Err(Rejection::BackupConflict { reason: "w".into() }));
 }
 
 #[test]

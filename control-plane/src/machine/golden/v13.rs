@@ -1,13 +1,13 @@
 //! Golden bytes of the formats that version 13 added.
 
-use super::{GoldenLines, account, cell};
+use super::{GoldenLines, sample_account_id, sample_cell_id};
 use crate::{
     accounts::command::MergeRestrictions,
     cell_recovery::command::{RecordCheckpoint, RecordExpelledWrites},
     directory::record::{
-        backups::{ScheduleChanged, TargetChanged},
-        deleted_or_lost::{LastCheckpoint, ReservedName, StoredRestrictions, WriteRecoveryState, WrittenOffCell},
-        expelled::{ExpelledNode, ExpelledWrites},
+        backups::{ScheduleChangedAt, TargetChangedAt},
+        deleted_or_lost::{LastCheckpoint, ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffCell},
+        expelled::{ExpelledNode, ExpelledWriteRecovery},
     },
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
@@ -24,7 +24,7 @@ fn version_13_encodings_match_release() {
 
     let mut lines = GoldenLines::default();
     lines.add("Restrictions", &StoredRestrictions(restrictions.clone()));
-    lines.add("ReservedName", &ReservedName(account()));
+    lines.add("ReservedName", &ReservedBucketName(sample_account_id()));
     lines.add_command("MergeRestrictions", MergeRestrictions { account: None, restrictions, needs_delivery: true });
     lines.add(
         "WrittenOffCell",
@@ -32,15 +32,22 @@ fn version_13_encodings_match_release() {
     );
 
     lines.add_command("ReserveName", StandbyCommand::ReserveName { bucket: "b".into(), claim: ClaimId(2) });
-    lines.add_command("NoteRescue", StandbyCommand::NoteRescue { cell: cell(), rescue: WriteRecoveryState::Discarded });
+    lines.add_command(
+        "NoteRescue",
+        StandbyCommand::NoteRescue { cell: sample_cell_id(), rescue: WriteRecoveryState::Discarded },
+    );
     lines.add_command(
         "AddStandbyOfWrittenOff",
-        StandbyCommand::AddStandbyOfWrittenOff { account: account(), cell: cell(), copy_epoch: Epoch(4) },
+        StandbyCommand::AddStandbyOfWrittenOff {
+            account: sample_account_id(),
+            cell: sample_cell_id(),
+            copy_epoch: Epoch(4),
+        },
     );
 
     let mut losses = Restrictions::default();
     losses.impose(Restriction::LostReplicas(Timestamp(2)), Timestamp(3));
-    losses.impose(Restriction::LostChanges { cell: Some(cell()), position: 5 }, Timestamp(3));
+    losses.impose(Restriction::LostChanges { cell: Some(sample_cell_id()), position: 5 }, Timestamp(3));
     lines.add("Losses", &StoredRestrictions(losses));
 
     let mut deletion = Restrictions::default();
@@ -52,18 +59,25 @@ fn version_13_encodings_match_release() {
     lines.add("MisusedToken", &StoredRestrictions(misuse));
 
     let mut expulsion = Restrictions::default();
-    expulsion.impose(Restriction::ExpelledNode { cell: cell(), node: bulkhead_model::NodeId(2) }, Timestamp(3));
+    expulsion
+        .impose(Restriction::ExpelledNode { cell: sample_cell_id(), node: bulkhead_model::NodeId(2) }, Timestamp(3));
     lines.add("ExpelledNode", &StoredRestrictions(expulsion));
-    lines.add("TargetChanged", &TargetChanged(Timestamp(3)));
-    lines.add("ScheduleChanged", &ScheduleChanged(Timestamp(3)));
-    lines.add_command("ReserveNames", BackupCommand::ReserveNames { account: account(), names: vec!["b".into()] });
+    lines.add("TargetChanged", &TargetChangedAt(Timestamp(3)));
+    lines.add("ScheduleChanged", &ScheduleChangedAt(Timestamp(3)));
+    lines.add_command(
+        "ReserveNames",
+        BackupCommand::ReserveNames { account: sample_account_id(), names: vec!["b".into()] },
+    );
     lines.add("LastCheckpoint", &LastCheckpoint { cell_created: Timestamp(2), committed_at: Timestamp(3) });
-    lines.add_command("RecordCheckpoint", RecordCheckpoint { cell: cell(), created: Timestamp(2), at: Timestamp(3) });
+    lines.add_command(
+        "RecordCheckpoint",
+        RecordCheckpoint { cell: sample_cell_id(), created: Timestamp(2), at: Timestamp(3) },
+    );
 
-    let writes = ExpelledWrites::Failed { accounts: Some(vec![account()]), reason: "a".into() };
-    lines.add("ExpelledWrites", &ExpelledNode { cell_created: Timestamp(2), writes });
-    let record = ExpelledNode { cell_created: Timestamp(2), writes: ExpelledWrites::Saved };
+    let writes = ExpelledWriteRecovery::Failed { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
+    lines.add("ExpelledWrites", &ExpelledNode { cell_created: Timestamp(2), write_recovery: writes });
+    let record = ExpelledNode { cell_created: Timestamp(2), write_recovery: ExpelledWriteRecovery::Saved };
     let node = bulkhead_model::NodeId(3);
-    lines.add_command("RecordExpelledWrites", RecordExpelledWrites { cell: cell(), node, record });
+    lines.add_command("RecordExpelledWrites", RecordExpelledWrites { cell: sample_cell_id(), node, record });
     lines.assert_matches(include_str!("v13.txt"));
 }

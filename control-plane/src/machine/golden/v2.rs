@@ -1,11 +1,11 @@
 //! Golden bytes of the formats that version 2 added.
 
-use super::{GoldenLines, account, cell, key, limits, node};
+use super::{GoldenLines, sample_account_id, sample_cell_id, sample_key_id, sample_limits, sample_node};
 use crate::directory::{
-    command::{Candidate, Command, CommandResult, Outcome, PlaceAccount, Rejection},
+    command::{CandidateCell, Command, CommandOutcome, CommandResult, PlaceAccount, Rejection},
     record::{
-        Account, AuditRecord, Cell, CertificateRecord, CertificateStatus, CertificateSummary, Counters, IdempotencyKey,
-        IdempotentRequest, Key, KeyState, OperationRecord, StoredResponse, TokenRecord,
+        AccessKeyRecord, Account, AuditRecord, Cell, CertificateRecord, CertificateStatus, CertificateSummary,
+        Counters, IdempotencyKey, IdempotentRequest, KeyState, OperationRecord, StoredResponse, TokenRecord,
     },
 };
 use bulkhead_api::{
@@ -13,14 +13,14 @@ use bulkhead_api::{
 };
 use bulkhead_model::{
     Epoch, NodeId, Timestamp,
-    api::control_plane::{AccountState, Dimension, Quota, Stats},
+    api::control_plane::{AccountState, Quota, ResourceAmounts, ResourceKind},
 };
 
-pub(super) fn stats() -> Stats {
-    Stats { accounts: 1, bytes: 300, objects: 3, requests: 4 }
+pub(super) fn stats() -> ResourceAmounts {
+    ResourceAmounts { accounts: 1, bytes: 300, objects: 3, requests: 4 }
 }
 
-pub(super) fn quota() -> Quota {
+pub(super) fn sample_quota() -> Quota {
     Quota { bytes: Some(300), objects: None, buckets: Some(2) }
 }
 
@@ -31,25 +31,25 @@ fn certificate_summary() -> CertificateSummary {
     CertificateSummary { blueprint_hash, build, digest, issued: Timestamp(300), expires: Timestamp(301) }
 }
 
-pub(super) fn place_account() -> PlaceAccount {
+pub(super) fn sample_place_account() -> PlaceAccount {
     PlaceAccount {
-        account: account(),
+        account: sample_account_id(),
         display_name: "n".into(),
         email: "n@e".into(),
-        key: key(),
-        limits: limits(),
-        quota: quota(),
+        key: sample_key_id(),
+        limits: sample_limits(),
+        quota: sample_quota(),
         regions: vec!["eu".into()],
         anti_affinity_group: Some("g".into()),
-        candidates: vec![Candidate { cell: cell(), usage: stats() }],
-        excluded_cells: vec![(cell(), "w".into())],
+        candidates: vec![CandidateCell { cell: sample_cell_id(), usage: stats() }],
+        excluded_cells: vec![(sample_cell_id(), "w".into())],
     }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
-    let account = account();
-    let key = key();
-    let cell = cell();
+    let account = sample_account_id();
+    let key = sample_key_id();
+    let cell = sample_cell_id();
     let name = || "n".to_owned();
     let response = Some(StoredResponse { status: 201, body: "b".into() });
 
@@ -74,16 +74,16 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("AdvanceCell.Requested", advance(CellState::Requested)),
         ("AdvanceCell.Draining", advance(CellState::Draining)),
         ("AdvanceCell.Retired", advance(CellState::Retired)),
-        ("AdvanceCell.Dismantling", advance(CellState::Dismantling { forget: true })),
+        ("AdvanceCell.Dismantling", advance(CellState::Dismantling { release_name: true })),
         ("AdvanceCell.Operator", advance(CellState::Closed { by: ClosedBy::Operator })),
         ("AdvanceCell.SoftLimit", advance(CellState::Closed { by: ClosedBy::SoftLimit { why: name() } })),
         ("AdvanceCell.Certificate", advance(CellState::Closed { by: ClosedBy::Certificate { why: name() } })),
         ("CertifyCell", certify),
         ("WaiveCertificate", Command::WaiveCertificate { cell: cell.clone(), expected_since: Timestamp(300) }),
-        ("DismantleCell", Command::DismantleCell { cell: cell.clone(), forget: true }),
+        ("DismantleCell", Command::DismantleCell { cell: cell.clone(), delete_record: true }),
         ("ForgetCell", Command::ForgetCell { cell }),
-        ("PlaceAccount", Command::PlaceAccount(place_account())),
-        ("SetQuota", Command::SetQuota { account, quota: quota() }),
+        ("PlaceAccount", Command::PlaceAccount(sample_place_account())),
+        ("SetQuota", Command::SetQuota { account, quota: sample_quota() }),
         ("MoveAccount.Suspended", Command::MoveAccount { account, to: AccountState::Suspended }),
         ("MoveAccount.Purging", Command::MoveAccount { account, to: AccountState::Purging }),
         ("SwitchKey", Command::SwitchKey { account, key, disabled: true }),
@@ -98,14 +98,14 @@ fn commands() -> Vec<(&'static str, Command)> {
 }
 
 fn rejections() -> Vec<(&'static str, Rejection)> {
-    let account = account();
-    let cell = cell();
+    let account = sample_account_id();
+    let cell = sample_cell_id();
     let text = || "t".to_owned();
     vec![
-        ("CellMoved", Rejection::CellMoved { cell: cell.clone(), state: text() }),
+        ("CellMoved", Rejection::CellStateChanged { cell: cell.clone(), state: text() }),
         ("CellHasAccounts", Rejection::CellHasAccounts { cell: cell.clone(), accounts: 2 }),
-        ("CellCannot", Rejection::CellCannot { cell: cell.clone(), state: text(), accepted_states: text() }),
-        ("CellUnvouched", Rejection::CellUnvouched { cell, reason: text() }),
+        ("CellCannot", Rejection::WrongCellState { cell: cell.clone(), state: text(), accepted_states: text() }),
+        ("CellUnvouched", Rejection::CellNotCertified { cell, reason: text() }),
         ("NoCellFits", Rejection::NoCellFits { reason: text() }),
         ("NoSuchOperation", Rejection::NoSuchOperation(7)),
         ("TokenExists", Rejection::TokenExists(text())),
@@ -114,42 +114,45 @@ fn rejections() -> Vec<(&'static str, Rejection)> {
         ("IdempotencyMismatch", Rejection::IdempotencyMismatch(text())),
         (
             "IllegalAccountMove",
-            Rejection::IllegalAccountMove { account, state: AccountState::Purging, to: AccountState::Active },
+            Rejection::InvalidAccountTransition { account, state: AccountState::Purging, to: AccountState::Active },
         ),
     ]
 }
 
 pub(super) fn suspended_account(created: Timestamp, since: Timestamp) -> Account {
     let placement_candidate = PlacementCandidate {
-        cell: cell(),
-        scarcest: Dimension::Bytes,
+        cell: sample_cell_id(),
+        scarcest_dimension: ResourceKind::Bytes,
         free_permille: 500,
         rejection_reason: Some("w".into()),
     };
 
-    let placement_decision =
-        PlacementDecision { at: created, candidates: vec![placement_candidate], excluded: vec![(cell(), "w".into())] };
+    let placement_decision = PlacementDecision {
+        at: created,
+        candidates: vec![placement_candidate],
+        excluded: vec![(sample_cell_id(), "w".into())],
+    };
     Account {
         display_name: "n".into(),
         email: "n@e".into(),
-        cell: cell(),
+        cell: sample_cell_id(),
         epoch: Epoch(4),
         state: AccountState::Suspended,
         created,
-        since,
-        buckets: 2,
-        keys: vec![key()],
-        limits: limits(),
+        state_entered_at: since,
+        bucket_count: 2,
+        keys: vec![sample_key_id()],
+        limits: sample_limits(),
         limits_version: 3,
-        limits_in_cell: 2,
-        quota: quota(),
+        confirmed_limits_version: 2,
+        quota: sample_quota(),
         reserved: stats(),
-        regions: vec!["eu".into()],
+        allowed_regions: vec!["eu".into()],
         anti_affinity_group: Some("g".into()),
         placement: Some(placement_decision),
-        operation: Some(7),
+        last_operation_id: Some(7),
         settings_version: 2,
-        settings_in_cell: 1,
+        confirmed_settings_version: 1,
     }
 }
 
@@ -157,19 +160,19 @@ pub(super) fn certifying_cell(certificate: CertificateStatus) -> Cell {
     Cell {
         blueprint: "dev".into(),
         blueprint_hash: "h".into(),
-        capacity: 300,
-        accounts: 2,
+        accounts_max: 300,
+        account_count: 2,
         state: CellState::Certifying,
-        nodes: vec![node()],
-        last_node: NodeId(4),
+        nodes: vec![sample_node()],
+        last_node_id: NodeId(4),
         replacement: None,
         created: Timestamp(300),
-        since: Timestamp(301),
+        state_entered_at: Timestamp(301),
         region: "eu".into(),
         declared_capacity: stats(),
         reserved: stats(),
         certificate,
-        operation: Some(7),
+        last_operation_id: Some(7),
     }
 }
 
@@ -177,7 +180,10 @@ fn add_records(lines: &mut GoldenLines) {
     let created = Timestamp(300);
     let since = Timestamp(301);
     lines.add("Account", &suspended_account(created, since));
-    lines.add("Key", &Key { account: account(), state: KeyState::Active, created, disabled: true });
+    lines.add(
+        "Key",
+        &AccessKeyRecord { account: sample_account_id(), state: KeyState::Active, created, disabled: true },
+    );
     for (name, certificate) in
         [("Cell.Waived", CertificateStatus::Waived), ("Cell.By", CertificateStatus::Certified(certificate_summary()))]
     {
@@ -210,7 +216,7 @@ fn add_records(lines: &mut GoldenLines) {
     let response = Some(StoredResponse { status: 201, body: "b".into() });
     lines.add("Idempotent", &IdempotentRequest { request_digest: "r".into(), started_at: created, response });
     lines.add("IdempotentNumber", &IdempotencyKey("k".into()));
-    lines.add("Counters", &Counters { last_operation: 1, last_audit: 2, last_idempotent: 3 });
+    lines.add("Counters", &Counters { last_operation: 1, last_audit: 2, idempotent_request_count: 3 });
 }
 
 #[test]
@@ -223,15 +229,15 @@ fn version_2_encodings_match_release() {
 
     let response = Some(StoredResponse { status: 201, body: "b".into() });
     for (name, result) in [
-        ("Operation", CommandResult::Operation { operation: 7 }),
-        ("First", CommandResult::First),
-        ("Again", CommandResult::Again { response }),
+        ("Operation", CommandResult::OperationStarted { operation: 7 }),
+        ("First", CommandResult::NewRequest),
+        ("Again", CommandResult::DuplicateRequest { response }),
     ] {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Ok(result));
+        lines.add(&format!("Outcome.{name}"), &CommandOutcome::Ok(result));
     }
 
     for (name, rejection) in rejections() {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Err(rejection));
+        lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
 
     lines.assert_version(2);

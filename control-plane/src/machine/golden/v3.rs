@@ -1,39 +1,42 @@
 //! Golden bytes of the formats that version 3 added.
 
-use super::{GoldenLines, cell};
+use super::{GoldenLines, sample_cell_id};
 use crate::{
     directory::{
-        command::{Command, CommandResult, Outcome, Rejection, SetSetting},
+        command::{Command, CommandOutcome, CommandResult, Rejection, SetSetting},
         record::setting::SettingsVersion,
     },
     settings::record::SettingRecord,
 };
-use bulkhead_api::{ConfiguredValues, PastValues, Rollout, SettingTarget, UpdatedCell};
+use bulkhead_api::{ConfiguredValues, PastValues, SettingRollout, SettingTarget, UpdatedCell};
 use bulkhead_model::{
     Timestamp,
-    settings::{SettingValue, Share, Value},
+    settings::{PercentOverride, SettingValue, Value},
 };
 use std::collections::BTreeMap;
 
 fn setting_value() -> SettingValue {
-    SettingValue { value: Value::Number(300), shares: vec![Share { percent: 10, value: Value::Switch(true) }] }
+    SettingValue {
+        value: Value::Number(300),
+        percent_overrides: vec![PercentOverride { percent: 10, value: Value::Switch(true) }],
+    }
 }
 
 fn record() -> SettingRecord {
     let choice = SettingValue::for_all_accounts(Value::Choice("off".into()));
-    let cells = BTreeMap::from([(cell(), choice)]);
+    let cells = BTreeMap::from([(sample_cell_id(), choice)]);
     let configured = ConfiguredValues { fleet: Some(setting_value()), waves: cells.clone(), cells };
-    let rollout = Rollout {
-        target: SettingTarget::Wave(vec![cell()]),
-        to: None,
-        updated_cells: vec![UpdatedCell { cell: cell(), ready: 3 }],
-        remaining: vec![cell()],
+    let rollout = SettingRollout {
+        target: SettingTarget::Wave(vec![sample_cell_id()]),
+        new_value: None,
+        updated_cells: vec![UpdatedCell { cell: sample_cell_id(), ready_nodes: 3 }],
+        remaining: vec![sample_cell_id()],
         bake_seconds: 60,
-        since: Timestamp(300),
+        last_step_at: Timestamp(300),
         author: "ci".into(),
     };
 
-    let history = vec![PastValues { values: configured.clone(), until: Timestamp(301), author: "ci".into() }];
+    let history = vec![PastValues { values: configured.clone(), replaced_at: Timestamp(301), author: "ci".into() }];
     SettingRecord { version: 7, configured, rollout: Some(rollout), history, note: "n".into() }
 }
 
@@ -44,8 +47,8 @@ fn commands() -> Vec<(&'static str, Command)> {
     };
     vec![
         ("SetSetting.Fleet", set(SettingTarget::Fleet, Some(setting_value()))),
-        ("SetSetting.Wave", set(SettingTarget::Wave(vec![cell()]), None)),
-        ("SetSetting.Cell", set(SettingTarget::Cell(cell()), None)),
+        ("SetSetting.Wave", set(SettingTarget::Wave(vec![sample_cell_id()]), None)),
+        ("SetSetting.Cell", set(SettingTarget::Cell(sample_cell_id()), None)),
         ("StepSetting", Command::StepSetting { setting: setting(), expected_version: 7, ready_nodes: Some(3) }),
         ("FinishSetting", Command::FinishSetting { setting: setting(), expected_version: 7 }),
         (
@@ -64,16 +67,16 @@ fn version_3_encodings_match_release() {
         lines.add_command(name, command);
     }
 
-    lines.add("Outcome.Setting", &Outcome::Ok(CommandResult::Setting { version: 7 }));
+    lines.add("Outcome.Setting", &CommandOutcome::Ok(CommandResult::SettingChanged { version: 7 }));
     let setting = || "s".to_owned();
     for (name, rejection) in [
-        ("SettingStale", Rejection::SettingStale { setting: setting(), expected: 6, version: 7 }),
-        ("SettingUnderWay", Rejection::SettingUnderWay { setting: setting(), reached: 1, cells: 2 }),
+        ("SettingStale", Rejection::SettingVersionMismatch { setting: setting(), expected: 6, version: 7 }),
+        ("SettingUnderWay", Rejection::SettingRolloutInProgress { setting: setting(), reached: 1, cells: 2 }),
         ("NoRollout", Rejection::NoRollout(setting())),
         ("NothingToRollBack", Rejection::NothingToRollBack(setting())),
-        ("TooManyTargets", Rejection::TooManyTargets { targets: 2, max: 2 }),
+        ("TooManyTargets", Rejection::TooManySettingOverrides { targets: 2, max: 2 }),
     ] {
-        lines.add(&format!("Outcome.{name}"), &Outcome::Err(rejection));
+        lines.add(&format!("Outcome.{name}"), &CommandOutcome::Err(rejection));
     }
 
     lines.assert_version(3);

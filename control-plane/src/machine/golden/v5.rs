@@ -2,7 +2,7 @@
 
 use super::{
     GoldenLines,
-    v2::{place_account, quota},
+    v2::{sample_place_account, sample_quota},
 };
 use crate::directory::command::Command;
 
@@ -11,7 +11,7 @@ fn version_5_encodings_match_release() {
     let mut lines = GoldenLines::default();
     lines.add_command(
         "PlaceAccountWithin",
-        Command::PlaceAccountWithin { placement: place_account(), defaults: vec![quota()] },
+        Command::PlaceAccountWithin { placement: sample_place_account(), default_quotas: vec![sample_quota()] },
     );
     lines.assert_version(5);
     lines.assert_matches(include_str!("v5.txt"));

@@ -1,6 +1,6 @@
 //! Golden bytes of the formats that version 8 added.
 
-use super::{GoldenLines, cell};
+use super::{GoldenLines, sample_cell_id};
 use crate::{
     directory::command::{
         Command,
@@ -23,7 +23,7 @@ fn version_8_encodings_match_release() {
     history.add(Timestamp(300), results.clone());
     lines.add("Probed", &history);
     for (name, command) in [
-        ("NoteProbes", Command::NoteProbes { cell: cell(), results }),
+        ("NoteProbes", Command::NoteProbes { cell: sample_cell_id(), results }),
         ("NoteChange", Command::NoteChange { action: "w".into(), target: "t".into() }),
         ("RevokeFirstToken", Command::RevokeFirstToken { digest: "d".into() }),
     ] {

@@ -1,29 +1,36 @@
 //! Golden bytes of the formats that version 9 added.
 
-use super::{GoldenLines, cell};
+use super::{GoldenLines, sample_cell_id};
 use crate::{
     directory::{
-        command::{Outcome, Rejection},
+        command::{CommandOutcome, Rejection},
         record::moves::{CopyRecord, CopyState, Drain, MoveRecord},
     },
     transfers::moves::command::MoveCommand,
 };
-use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::control_plane::Stats};
-use bulkhead_transfer::{Event, Move, Step};
+use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
+use bulkhead_transfer::{Move, MoveEvent, MoveStep};
 
-const RESERVED: Stats = Stats { accounts: 1, bytes: 300, objects: 2, requests: 3 };
+const RESERVED: ResourceAmounts = ResourceAmounts { accounts: 1, bytes: 300, objects: 2, requests: 3 };
 
 fn add_records(lines: &mut GoldenLines) {
     for (name, step) in [
-        ("Copying", Step::Copying),
-        ("Fencing", Step::Fencing),
-        ("Switched", Step::Switched { last_claim_id: ClaimId(4) }),
-        ("Resuming", Step::Resuming { fatal_error: Some("w".into()) }),
-        ("Done", Step::Done { pause_ms: Some(300) }),
-        ("Failed", Step::Failed { reason: "w".into() }),
+        ("Copying", MoveStep::Copying),
+        ("Fencing", MoveStep::Fencing),
+        ("Switched", MoveStep::Switched { last_claim_id: ClaimId(4) }),
+        ("Resuming", MoveStep::Resuming { fatal_error: Some("w".into()) }),
+        ("Done", MoveStep::Done { pause_ms: Some(300) }),
+        ("Failed", MoveStep::Failed { reason: "w".into() }),
     ] {
         let to = "c2".parse().expect("a label");
-        let state = Move { from: cell(), to, start_epoch: Epoch(2), epoch: Epoch(4), kept_copy: Some(Epoch(1)), step };
+        let state = Move {
+            from: sample_cell_id(),
+            to,
+            start_epoch: Epoch(2),
+            epoch: Epoch(4),
+            kept_copy: Some(Epoch(1)),
+            step,
+        };
         let started_at = Timestamp(1);
         let since = Timestamp(2);
         let started_by = "ci".into();
@@ -33,7 +40,7 @@ fn add_records(lines: &mut GoldenLines) {
             state,
             reserved: RESERVED,
             started_at,
-            since,
+            step_entered_at: since,
             started_by,
             last_error,
             expected_pause_ms: Some(5),
@@ -68,34 +75,39 @@ fn version_9_encodings_match_release() {
     for (name, command) in [
         (
             "BeginMove",
-            MoveCommand::BeginMove { account, to: cell(), observed_load: RESERVED, stored_usage: Stats::default() },
+            MoveCommand::BeginMove {
+                account,
+                to: sample_cell_id(),
+                observed_load: RESERVED,
+                stored_usage: ResourceAmounts::default(),
+            },
         ),
         ("RefuseMove", MoveCommand::RefuseMove { account, reason: "w".into() }),
-        ("AdvanceMove.Fence", advance(Event::Fence)),
-        ("AdvanceMove.Switch", advance(Event::Switch)),
-        ("AdvanceMove.Retreat", advance(Event::Abort { fatal_error: Some("w".into()) })),
-        ("AdvanceMove.Resumed", advance(Event::Resumed)),
-        ("AdvanceMove.Finish", advance(Event::Finish { pause_ms: Some(5) })),
+        ("AdvanceMove.Fence", advance(MoveEvent::Fence)),
+        ("AdvanceMove.Switch", advance(MoveEvent::Switch)),
+        ("AdvanceMove.Retreat", advance(MoveEvent::Abort { fatal_error: Some("w".into()) })),
+        ("AdvanceMove.Resumed", advance(MoveEvent::Resumed)),
+        ("AdvanceMove.Finish", advance(MoveEvent::Finish { pause_ms: Some(5) })),
         ("NoteMove", MoveCommand::NoteMove { account, last_error: Some("t".into()), expected_pause_ms: Some(5) }),
         ("ForgetMoves", MoveCommand::ForgetMoves { accounts: vec![account] }),
         (
             "NoteCopy",
             MoveCommand::NoteCopy {
                 account,
-                cell: cell(),
+                cell: sample_cell_id(),
                 copy_epoch: first_epoch,
                 state: CopyState::Stale,
                 last_error: None,
             },
         ),
-        ("ForgetCopy", MoveCommand::ForgetCopy { account, cell: cell(), copy_epoch: first_epoch }),
-        ("BeginDrain", MoveCommand::BeginDrain { cell: cell() }),
-        ("EndDrain", MoveCommand::EndDrain { cell: cell() }),
+        ("ForgetCopy", MoveCommand::ForgetCopy { account, cell: sample_cell_id(), copy_epoch: first_epoch }),
+        ("BeginDrain", MoveCommand::BeginDrain { cell: sample_cell_id() }),
+        ("EndDrain", MoveCommand::EndDrain { cell: sample_cell_id() }),
     ] {
         lines.add_command(name, command);
     }
 
-    lines.add("Outcome.CannotMove", &Outcome::Err(Rejection::CannotMove { account, reason: "w".into() }));
+    lines.add("Outcome.CannotMove", &CommandOutcome::Err(Rejection::CannotMove { account, reason: "w".into() }));
     lines.assert_version(9);
     lines.assert_matches(include_str!("v9.txt"));
 }

@@ -1,24 +1,24 @@
 //! `/v1/certificates`: processes report which TLS certificates they use.
 
-use crate::{context::Context, http::extract::Body};
+use crate::{context::Context, http::extract::JsonBody};
 use axum::{Extension, extract::State};
-use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates};
-use bulkhead_service::http::Peer;
+use bulkhead_model::api::control_plane::{FleetProcess, ReportTlsCertificates};
+use bulkhead_service::http::ClientAddress;
 
 pub async fn report(
     State(cx): State<Context>,
-    peer: Option<Extension<Peer>>,
-    Body(mut report): Body<ReportTlsCertificates>,
+    peer: Option<Extension<ClientAddress>>,
+    JsonBody(mut report): JsonBody<ReportTlsCertificates>,
 ) {
     // A router that listens on all addresses does not know at which one it can be reached, so use the source address of
     // this connection.
-    if let (Process::Router { admin }, Some(Extension(Peer(peer_address)))) = (&mut report.process, peer)
+    if let (FleetProcess::Router { admin }, Some(Extension(ClientAddress(peer_address)))) = (&mut report.process, peer)
         && admin.ip().is_unspecified()
     {
         admin.set_ip(peer_address.ip());
     }
 
-    if let (Some(s3), Some(Extension(Peer(peer_address)))) = (&mut report.s3, peer) {
+    if let (Some(s3), Some(Extension(ClientAddress(peer_address)))) = (&mut report.s3, peer) {
         if s3.ip().is_unspecified() {
             s3.set_ip(peer_address.ip());
         } else if s3.ip().is_loopback() && !peer_address.ip().is_loopback() {

@@ -4,7 +4,7 @@ use super::slo;
 use crate::{
     context::Context,
     directory::{read, rules::cell},
-    limits::OPERATIONS_CHECKED,
+    limits::OPERATIONS_PER_HEALTH_CHECK,
 };
 use bulkhead_api::OperationState;
 use bulkhead_raft_store::StoreError;
@@ -21,13 +21,17 @@ pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
 
 fn sample(cx: &Context) -> Result<(), StoreError> {
     let view = cx.directory.local_view();
-    let now = cx.env.clock.wall();
+    let now = cx.env.clock.wall_time();
     let mut cells = read::cells(&view)?;
     cells.retain(|(_, record)| cell::is_routed(&record.state));
     for (cell_slo, (id, record)) in slo::cell_slos(&view, &cells, now)?.into_iter().zip(cells) {
         let cell_label = ("cell", id.to_string());
-        let is_down = cx.watch.outage(&id).is_some();
-        let ready_nodes = cx.watch.latest(&id).filter(|_| !is_down).map_or(0, |observation| observation.ready_nodes);
+        let is_down = cx.cell_monitor.outage(&id).is_some();
+        let ready_nodes = cx
+            .cell_monitor
+            .recent_observation(&id)
+            .filter(|_| !is_down)
+            .map_or(0, |observation| observation.ready_node_count);
         let labels = [cell_label.clone()];
         gauge!("bulkhead_cell_nodes", &labels).set(record.nodes.len() as f64);
         gauge!("bulkhead_cell_nodes_ready", &labels).set(ready_nodes as f64);
@@ -35,7 +39,7 @@ fn sample(cx: &Context) -> Result<(), StoreError> {
 
         for (outcome, budget) in [("failed", cell_slo.availability), ("slow", cell_slo.latency)] {
             let labels = [cell_label.clone(), ("outcome", outcome.to_owned())];
-            gauge!("bulkhead_slo_allowed_ratio", &labels).set(budget.allowed);
+            gauge!("bulkhead_slo_allowed_ratio", &labels).set(budget.allowed_fraction);
             budget
                 .remaining
                 .into_iter()
@@ -43,7 +47,7 @@ fn sample(cx: &Context) -> Result<(), StoreError> {
         }
     }
 
-    let operations = read::operations(&view, OPERATIONS_CHECKED)?;
+    let operations = read::recent_operations(&view, OPERATIONS_PER_HEALTH_CHECK)?;
     let failed_operations =
         operations.iter().filter(|(_, operation)| matches!(operation.state, OperationState::Failed { .. }));
     gauge!("bulkhead_control_plane_failed_operations").set(failed_operations.count() as f64);

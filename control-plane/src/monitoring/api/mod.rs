@@ -9,10 +9,10 @@ pub mod usage;
 use super::{endpoints, plan};
 use crate::{
     context::Context,
-    http::{error::Reply, routes::Routes},
+    http::{error::ApiResult, routes::Routes},
 };
 use axum::{Json, extract::State};
-use bulkhead_api::health::Health;
+use bulkhead_api::health::HealthReport;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -25,6 +25,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REPORT_CERTIFICATES, certificates::report)
 }
 
-pub async fn show(State(cx): State<Context>) -> Reply<Health> {
+pub async fn show(State(cx): State<Context>) -> ApiResult<HealthReport> {
     Ok(Json(plan::check_health(&cx).await?))
 }

@@ -3,27 +3,28 @@
 use crate::{
     context::Context,
     directory::{read, rules::cell},
-    http::error::Reply,
+    http::error::ApiResult,
 };
 use axum::{Json, extract::State};
 use bulkhead_api::MetricsTarget;
-use bulkhead_model::api::control_plane::Process;
+use bulkhead_model::api::control_plane::FleetProcess;
 
-pub async fn list(State(cx): State<Context>) -> Reply<Vec<MetricsTarget>> {
+pub async fn list(State(cx): State<Context>) -> ApiResult<Vec<MetricsTarget>> {
     let target = |address: std::net::SocketAddr, labels: &[(&str, String)]| MetricsTarget {
         targets: vec![address.to_string()],
         labels: labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
     };
 
     let role = |role: &str| ("role", role.to_owned());
-    let mut targets: Vec<_> = cx.apis.iter().map(|address| target(*address, &[role("control-plane")])).collect();
+    let mut targets: Vec<_> =
+        cx.api_addresses.iter().map(|address| target(*address, &[role("control-plane")])).collect();
     for (process, _) in cx.tls_expiry_tracker.last_report_times() {
-        if let Process::Router { admin } = process {
+        if let FleetProcess::Router { admin } = process {
             targets.push(target(admin, &[role("router")]));
         }
     }
 
-    for (id, record) in read::cells(&cx.directory.view().await?)? {
+    for (id, record) in read::cells(&cx.directory.linearizable_view().await?)? {
         for node in record.nodes.iter().filter(|_| cell::should_run(&record.state)) {
             let labels =
                 [role("cell"), ("cell", id.to_string()), ("node", node.node.to_string()), ("az", node.az.to_string())];
@@ -32,7 +33,7 @@ pub async fn list(State(cx): State<Context>) -> Reply<Vec<MetricsTarget>> {
     }
 
     for (_, worker) in read::workers::all(&cx.directory.local_view())? {
-        targets.push(target(worker.admin, &[role("worker")]));
+        targets.push(target(worker.admin_address, &[role("worker")]));
     }
     Ok(Json(targets))
 }

@@ -4,8 +4,8 @@ use crate::{
     context::Context,
     directory::{command::Rejection, read},
     http::{
-        error::{Failure, Reply},
-        extract::Id,
+        error::{ApiResult, HttpError},
+        extract::PathId,
         periods,
     },
 };
@@ -35,41 +35,41 @@ pub struct UsageQuery {
 }
 
 impl UsageQuery {
-    fn to_request(&self, now: Timestamp) -> Result<UsageRequest, Failure> {
+    fn to_request(&self, now: Timestamp) -> Result<UsageRequest, HttpError> {
         let parse =
             |name, text: &Option<String>| text.as_deref().map(|text| periods::parse_hour(name, text)).transpose();
         let bounds = parse("from", &self.from).and_then(|from| {
             let to = parse("to", &self.to)?;
             periods::period_boundaries(from, to, self.granularity, now)
         });
-        Ok(UsageRequest { bounds: bounds.map_err(Failure::invalid)? })
+        Ok(UsageRequest { period_bounds: bounds.map_err(HttpError::bad_request)? })
     }
 }
 
 pub async fn get_account_usage(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
+    PathId(id): PathId<AccountId>,
     Query(query): Query<UsageQuery>,
-) -> Reply<UsageReport> {
-    let now = cx.env.clock.wall();
+) -> ApiResult<UsageReport> {
+    let now = cx.env.clock.wall_time();
     let request = query.to_request(now)?;
-    let record = read::account(&cx.directory.view().await?, id)?;
+    let record = read::account(&cx.directory.linearizable_view().await?, id)?;
     let record = record.ok_or(Rejection::NoSuchAccount(id))?;
-    let usage = cx.cells.account_usage_history(&record.cell, id, &request).await?;
+    let usage = cx.cell_admin.account_usage_history(&record.cell, id, &request).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts: vec![usage] }))
 }
 
 /// Returns one page of the usage of a cell's accounts, in the order of their ids.
 pub async fn get_cell_usage(
     State(cx): State<Context>,
-    Id(id): Id<CellId>,
+    PathId(id): PathId<CellId>,
     Query(query): Query<UsageQuery>,
-) -> Reply<UsageReport> {
-    let now = cx.env.clock.wall();
+) -> ApiResult<UsageReport> {
+    let now = cx.env.clock.wall_time();
     let request = query.to_request(now)?;
-    let record = read::cell(&cx.directory.view().await?, &id)?;
+    let record = read::cell(&cx.directory.linearizable_view().await?, &id)?;
     record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?;
-    let accounts = cx.cells.usage_history_page(&id, query.after, &request).await?;
+    let accounts = cx.cell_admin.usage_history_page(&id, query.after, &request).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts }))
 }
 

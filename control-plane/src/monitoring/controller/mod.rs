@@ -13,9 +13,9 @@ use super::{
 use crate::{
     context::{Context, workers::Workers},
     directory::DirectoryError,
-    limits::{HEALTH_INTERVAL, POLL_PAUSE, RECONCILE_INTERVAL, STAGGER_DELAY_MAX, USAGE_INTERVAL},
+    limits::{CELL_OBSERVATION_INTERVAL, HEALTH_INTERVAL, POLL_PAUSE, RECONCILE_INTERVAL, STAGGER_DELAY_MAX},
 };
-use bulkhead_api::health::{Health, ProblemKind, Severity};
+use bulkhead_api::health::{HealthReport, ProblemKind, Severity};
 use bulkhead_model::CellId;
 use bulkhead_service::jobs::Job;
 use std::time::Duration;
@@ -31,13 +31,13 @@ impl Job for HealthCheckJob {
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let health = check_health(&self.0).await.inspect_err(|error| {
             // Publish the failure as a problem, so that the metrics do not keep showing the last good result.
-            let now = self.0.env.clock.wall();
+            let now = self.0.env.clock.wall_time();
             let problem = rules::health_unknown("control plane", error.to_string());
-            publish_metrics(&Health {
+            publish_metrics(&HealthReport {
                 at: now,
-                checked: String::new(),
+                checked_summary: String::new(),
                 problems: with_start_times(vec![problem], None, now),
-                backups: String::new(),
+                backup_summary: String::new(),
             });
         })?;
 
@@ -67,27 +67,27 @@ impl Job for CellObserverJob {
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let Self { cx, observers } = self;
         let start_result = cx.directory.local_cells().map(|all_cells| {
-            cx.watch.retain(|id| all_cells.get(id).is_some_and(cells::is_observed));
+            cx.cell_monitor.retain(|id| all_cells.get(id).is_some_and(cells::should_observe));
             for (position, (id, _)) in
-                all_cells.iter().enumerate().filter(|(_, (_, record))| cells::is_observed(record))
+                all_cells.iter().enumerate().filter(|(_, (_, record))| cells::should_observe(record))
             {
-                let delay = stagger_delay(position, all_cells.len(), USAGE_INTERVAL);
+                let delay = stagger_delay(position, all_cells.len(), CELL_OBSERVATION_INTERVAL);
                 observers.start(id.clone(), |id| keep_observing(cx.clone(), id, delay));
             }
         });
 
-        observers.run(&cx.env.clock, &cx.wake, RECONCILE_INTERVAL).await?;
+        observers.run(&cx.env.clock, &cx.controller_wakeup, RECONCILE_INTERVAL).await?;
         start_result.map(|()| Duration::ZERO).map_err(|error| error.to_string())
     }
 }
 
 async fn keep_observing(cx: Context, id: CellId, delay: Duration) -> Result<(), DirectoryError> {
-    cx.env.clock.pause(delay).await;
+    cx.env.clock.sleep_coarse(delay).await;
     for round in 0.. {
-        let Some(record) = cx.directory.local_cells()?.get(&id).cloned().filter(cells::is_observed) else { break };
-        let next_round_at = cx.env.clock.now() + USAGE_INTERVAL;
+        let Some(record) = cx.directory.local_cells()?.get(&id).cloned().filter(cells::should_observe) else { break };
+        let next_round_at = cx.env.clock.now() + CELL_OBSERVATION_INTERVAL;
         cells::observe(&cx, &id, &record, round).await;
-        cx.env.clock.pause(next_round_at.saturating_duration_since(cx.env.clock.now()).max(POLL_PAUSE)).await;
+        cx.env.clock.sleep_coarse(next_round_at.saturating_duration_since(cx.env.clock.now()).max(POLL_PAUSE)).await;
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ fn stagger_delay(position: usize, cell_count: usize, interval: Duration) -> Dura
 }
 
 /// Publishes the number of problems of each kind and severity as metrics.
-fn publish_metrics(health: &Health) {
+fn publish_metrics(health: &HealthReport) {
     for (kind, name) in ProblemKind::ALL {
         for severity in [Severity::Warning, Severity::Outage] {
             let count =

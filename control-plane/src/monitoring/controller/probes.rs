@@ -23,7 +23,7 @@ use crate::{
     rollouts::synthetic_load::TestObject,
     s3::{Signer, responses},
 };
-use bulkhead_api::health::{Health, Problem, ProblemKind};
+use bulkhead_api::health::{HealthReport, Problem, ProblemKind};
 use bulkhead_model::{CellId, certification::Slo, comparison, error_text::ProblemSubject, probe};
 use bulkhead_service::client::Client;
 use bytes::Bytes;
@@ -56,7 +56,7 @@ impl WorkerPool for ProbeController {
     type Error = DirectoryError;
 
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
-        if cx.tls_expiry_tracker.routers().is_empty() || cx.directory.replica().version() < format::V8 {
+        if cx.tls_expiry_tracker.routers().is_empty() || cx.directory.raft_replica().format_version() < format::V8 {
             return Ok(Vec::new());
         }
         let cells = cx.directory.local_cells()?;
@@ -73,7 +73,7 @@ impl WorkerPool for ProbeController {
 async fn keep_probing(cx: Context, client: Client, id: CellId, interval: Duration) -> Result<(), DirectoryError> {
     let (position, cell_count) =
         cx.directory.local_cells().map(|all_cells| (all_cells.range(..id.clone()).count(), all_cells.len()))?;
-    cx.env.clock.pause(stagger_delay(position, cell_count, interval)).await;
+    cx.env.clock.sleep_coarse(stagger_delay(position, cell_count, interval)).await;
 
     let Some(initial_record) = cx.directory.local_cell(&id)? else { return Ok(()) };
     let mut prober = Prober::new(cx.clone(), client, id.clone(), &initial_record)?;
@@ -88,7 +88,10 @@ async fn keep_probing(cx: Context, client: Client, id: CellId, interval: Duratio
             break;
         }
         prober.run_round(&routers).await;
-        cx.env.clock.pause(interval.saturating_sub(cx.env.clock.now() - started_at).max(RECONCILE_INTERVAL)).await;
+        cx.env
+            .clock
+            .sleep_coarse(interval.saturating_sub(cx.env.clock.now() - started_at).max(RECONCILE_INTERVAL))
+            .await;
     }
 
     Ok(())
@@ -201,7 +204,7 @@ impl Prober {
         if let Some(signer) = &self.signer {
             return Ok(signer.clone());
         }
-        let secret_access_key = self.cx.cells.probe_key(&self.cell).await?.secret_access_key;
+        let secret_access_key = self.cx.cell_admin.probe_account_key(&self.cell).await?.secret_access_key;
         Ok(self.signer.insert(Signer::for_probes(secret_access_key)).clone())
     }
 
@@ -209,7 +212,7 @@ impl Prober {
     /// the same weight as a successful one.
     async fn probe(&self, signer: &Signer, address: SocketAddr) -> Vec<ProbeOutcome> {
         let clock = &self.cx.env.clock;
-        let bucket = probe::bucket(&self.cell);
+        let bucket = probe::bucket_name(&self.cell);
         let key = address.to_string().replace(|character: char| !character.is_ascii_alphanumeric(), "-");
         let content = format!("{:032x}", self.cx.env.rng.u128()).repeat(32);
         let object = TestObject::new(&bucket, &key, content);
@@ -218,10 +221,12 @@ impl Prober {
         let deadline = clock.now() + PROBE_TIMEOUT;
         let mut outcomes = Vec::new();
 
-        for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(OPERATION_NAMES).zip(objectives) {
+        for ((kind, step), p99_ms) in comparison::RequestKind::ALL.into_iter().zip(OPERATION_NAMES).zip(objectives) {
             let started_at = clock.now();
-            let response =
-                object.request(kind).send(signer, &self.client, address, clock.wall(), deadline - started_at).await;
+            let response = object
+                .request(kind)
+                .send(signer, &self.client, address, clock.wall_time(), deadline - started_at)
+                .await;
             let elapsed = clock.now() - started_at;
             if response.as_ref().is_ok_and(|response| response.status() == StatusCode::FORBIDDEN) {
                 self.is_denied.store(true, Ordering::Relaxed);
@@ -261,8 +266,8 @@ impl Prober {
         // A `StillFailing` outcome is normally stored as a symptom without any failed request. The directory interprets
         // that as a failure only from format 12, and only if the results have no slow requests. Otherwise, count it as
         // an ordinary failed request.
-        let can_omit_extra_failures =
-            slow + self.unrecorded_results.counts.slow == 0 && self.cx.directory.replica().version() >= format::V12;
+        let can_omit_extra_failures = slow + self.unrecorded_results.counts.slow == 0
+            && self.cx.directory.raft_replica().format_version() >= format::V12;
         let uncounted = if can_omit_extra_failures { still_failing } else { 0 };
         let requests = outcomes.len() as u64 - uncounted;
         let failed = failed + still_failing - uncounted;
@@ -286,7 +291,7 @@ impl Prober {
             let cause = self
                 .cx
                 .health
-                .latest
+                .latest_report
                 .lock()
                 .as_ref()
                 .and_then(|health| likely_cause(health, &self.cell, failed + still_failing > 0));
@@ -319,7 +324,11 @@ impl Prober {
 }
 
 /// Checks that a response is a success and contains the data that was just written.
-fn check_response(response: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) -> Result<(), String> {
+fn check_response(
+    response: &Response<Bytes>,
+    object: &TestObject,
+    kind: comparison::RequestKind,
+) -> Result<(), String> {
     if !response.status().is_success() {
         return Err(format!("{} {}", response.status().as_u16(), responses::parse_error(response.body()).code));
     }
@@ -331,7 +340,7 @@ fn check_response(response: &Response<Bytes>, object: &TestObject, kind: compari
 }
 
 /// The worst problem that can explain failed or slow probes of a cell.
-fn likely_cause(health: &Health, cell: &CellId, has_failed: bool) -> Option<String> {
+fn likely_cause(health: &HealthReport, cell: &CellId, has_failed: bool) -> Option<String> {
     let concerns_cell = |subject: &str| match ProblemSubject::from_text(subject) {
         ProblemSubject::Cell(name) | ProblemSubject::Node { cell: name } => name == cell.as_str(),
         ProblemSubject::Other => false,
@@ -355,24 +364,26 @@ fn likely_cause(health: &Health, cell: &CellId, has_failed: bool) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
 
-    async fn prober(world: &World, cell: &str) -> Prober {
+    async fn prober(world: &ControlPlaneFixture, cell: &str) -> Prober {
         assert!(world.cx.directory.supports_format(format::V8).await);
         let client = Client::new(None, None);
         let id = cell.parse().expect("a label");
-        Prober::new(world.cx.clone(), client, id, &world.record(cell)).expect("readable")
+        Prober::new(world.cx.clone(), client, id, &world.cell_record(cell)).expect("readable")
     }
 
     #[tokio::test]
     async fn cell_that_never_responded_fails_its_probes() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         std::fs::remove_file(world.cells_dir().join("c1/admin.token")).expect("removable");
         let mut prober = prober(&world, "c1").await;
         prober.run_round(&[([127, 0, 0, 1], 0).into()]).await;
-        let history =
-            crate::monitoring::read::probe_history(&world.cx.directory.view().await.expect("a view"), &prober.cell)
-                .expect("readable");
+        let history = crate::monitoring::read::probe_history(
+            &world.cx.directory.linearizable_view().await.expect("a view"),
+            &prober.cell,
+        )
+        .expect("readable");
         assert_eq!(history.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
     }
 
@@ -381,7 +392,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let router = listener.local_addr().expect("an address");
         let server = axum::serve(listener, axum::Router::new().fallback(async || StatusCode::FORBIDDEN));
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let mut prober = prober(&world, "c1").await;
         prober.signer = Some(Signer::for_probes("secret".into()));
 
@@ -396,7 +407,7 @@ mod tests {
 
     #[tokio::test]
     async fn round_uses_two_routers_and_remembers_failing_one() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let mut prober = prober(&world, "c1").await;
         prober.signer = Some(Signer::for_probes("secret".into()));
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
@@ -408,7 +419,7 @@ mod tests {
 
     #[tokio::test]
     async fn extra_probe_of_failing_router_extends_breach_without_using_budget() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         assert!(world.cx.directory.supports_format(format::V12).await);
         let mut prober = prober(&world, "c1").await;
         let routers = [1, 2, 3].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
@@ -427,16 +438,16 @@ mod tests {
 
     #[tokio::test]
     async fn unrecorded_failure_is_recorded_with_next_round() {
-        let stopped_world = World::start().await;
-        let running_world = World::start().await;
+        let stopped_world = ControlPlaneFixture::start().await;
+        let running_world = ControlPlaneFixture::start().await;
         let mut prober = prober(&stopped_world, "c1").await;
-        stopped_world.cx.directory.replica().shutdown().await;
+        stopped_world.cx.directory.raft_replica().shutdown().await;
         prober.record_round(vec![ProbeOutcome::Failed("503".into())]).await;
         prober.cx = running_world.cx.clone();
         prober.record_round(vec![ProbeOutcome::Good]).await;
 
         let history = crate::monitoring::read::probe_history(
-            &running_world.cx.directory.view().await.expect("a view"),
+            &running_world.cx.directory.linearizable_view().await.expect("a view"),
             &prober.cell,
         )
         .expect("readable");

@@ -29,9 +29,9 @@ impl EndpointRotation {
         let nodes = cx.directory.local_cell(cell)?.map(|record| record.nodes).unwrap_or_default();
         self.reachable.retain(|id, _| nodes.iter().any(|node| node.node == *id));
         let Some(node) = nodes.get(self.position % nodes.len().max(1)) else { return Ok(None) };
-        let Some(address) = cx.cells.plain_endpoint(cell, node.admin).await? else { return Ok(None) };
+        let Some(address) = cx.cell_admin.plain_http_endpoint(cell, node.admin).await? else { return Ok(None) };
         let was_reached = self.reachable.get(&node.node) == Some(&address);
-        if !was_reached && !is_responding(client, signer, address, &probe::bucket(cell), &cx.env).await {
+        if !was_reached && !is_responding(client, signer, address, &probe::bucket_name(cell), &cx.env).await {
             return Ok(None);
         }
 

@@ -3,13 +3,13 @@
 use super::{CellObserverJob, cells, check_health};
 use crate::{
     cell_client::disks,
-    cells::rules::replacement::tests::status,
+    cells::rules::replacement::tests::node_status,
     directory::{
         format,
         record::{Cell, moves::StandbyPhase},
     },
     limits::REQUEST_DEADLINE,
-    testing::World,
+    testing::ControlPlaneFixture,
     transfers::{backups::command::BackupCommand, standbys::command::StandbyCommand},
 };
 use axum::{Json, Router, response::IntoResponse as _};
@@ -18,11 +18,11 @@ use bulkhead_model::{
     AccountId, CellId, Epoch, NodeId, Timestamp,
     api::{
         cell::{CellSummary, NodeJobs, NodeSummary},
-        control_plane::Stats,
+        control_plane::ResourceAmounts,
     },
 };
 use bulkhead_service::{
-    http::{Options, serve},
+    http::{ListenerOptions, serve},
     jobs::Job as _,
 };
 use http::{Method, StatusCode, Uri};
@@ -39,7 +39,7 @@ fn parse<T: serde::de::DeserializeOwned>(text: &str) -> T {
 
 fn summary(node: u64) -> NodeSummary {
     NodeSummary {
-        status: status(node, 1, &[1, 2, 3], &[]),
+        status: node_status(node, 1, &[1, 2, 3], &[]),
         load: parse(
             r#"{"node": 1, "isolation": true, "limit_units": 1, "held_units": 0, "queued": 0, "admitted": 0,
             "refused": {}, "accounts": []}"#,
@@ -51,7 +51,7 @@ fn summary(node: u64) -> NodeSummary {
         index_damage: None,
         recovery: None,
         requests: Vec::new(),
-        pending: Default::default(),
+        accounts_needing_action: Default::default(),
     }
 }
 
@@ -64,8 +64,8 @@ struct MockNodes {
     calls: Vec<String>,
 }
 
-async fn spawn_three_nodes(world: &World, mock_nodes: &Arc<Mutex<MockNodes>>) -> Cell {
-    let mut record = world.record("c1");
+async fn spawn_three_nodes(world: &ControlPlaneFixture, mock_nodes: &Arc<Mutex<MockNodes>>) -> Cell {
+    let mut record = world.cell_record("c1");
     let template_node = record.nodes.remove(0);
     for node in 1..=3 {
         let mock_nodes = Arc::clone(mock_nodes);
@@ -84,7 +84,7 @@ async fn spawn_three_nodes(world: &World, mock_nodes: &Arc<Mutex<MockNodes>>) ->
             }
         });
 
-        let server = serve(&world.cx.env, ([127, 0, 0, 1], 0).into(), Options::new("node"), routes).await;
+        let server = serve(&world.cx.env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("node"), routes).await;
         record.nodes.push(CellNode {
             node: NodeId(node),
             admin: server.expect("a free port").address,
@@ -97,7 +97,7 @@ async fn spawn_three_nodes(world: &World, mock_nodes: &Arc<Mutex<MockNodes>>) ->
 
 #[tokio::test]
 async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let mock_nodes = Arc::default();
     let cell = id("c1");
     let record = spawn_three_nodes(&world, &mock_nodes).await;
@@ -126,16 +126,16 @@ async fn summary_takes_one_call_and_down_node_is_confirmed_directly() {
     }
 }
 
-async fn problems(world: &World, kind: ProblemKind) -> Vec<String> {
+async fn problems(world: &ControlPlaneFixture, kind: ProblemKind) -> Vec<String> {
     let problems = check_health(&world.cx).await.expect("readable").problems;
     problems.into_iter().filter(|problem| problem.kind == kind).map(|problem| problem.subject).collect()
 }
 
 #[tokio::test]
 async fn hung_cell_delays_neither_health_check_nor_other_observations() {
-    let mut world = World::start().await;
+    let mut world = ControlPlaneFixture::start().await;
     let hung_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    world.admin = hung_listener.local_addr().expect("bound");
+    world.cell_admin_address = hung_listener.local_addr().expect("bound");
     world.add_cell("c0", "us-east-1", 100).await;
     assert!(problems(&world, ProblemKind::HealthUnknown).await.contains(&"cell c0".into()));
 
@@ -143,14 +143,18 @@ async fn hung_cell_delays_neither_health_check_nor_other_observations() {
     let mut report_times = Vec::new();
     let started_at = world.cx.env.clock.now();
     while report_times.len() < 2 {
-        assert_eq!(world.cx.watch.outage(&id("c0")), None, "the observation of c1 was delayed until c0 timed out");
+        assert_eq!(
+            world.cx.cell_monitor.outage(&id("c0")),
+            None,
+            "the observation of c1 was delayed until c0 timed out"
+        );
         assert!(world.cx.env.clock.now() < started_at + REQUEST_DEADLINE);
         job.step().await.expect("readable");
         report_times.extend(
             world
                 .cx
-                .watch
-                .report(&id("c1"))
+                .cell_monitor
+                .recent_report(&id("c1"))
                 .map(|report| report.polled_at)
                 .filter(|queried_at| *queried_at >= started_at),
         );
@@ -159,11 +163,11 @@ async fn hung_cell_delays_neither_health_check_nor_other_observations() {
     }
 }
 
-async fn start_world_with_account() -> (World, AccountId) {
-    let world = World::start().await;
+async fn start_world_with_account() -> (ControlPlaneFixture, AccountId) {
+    let world = ControlPlaneFixture::start().await;
     assert!(world.cx.directory.supports_format(format::V12).await);
     let body = parse(r#"{"name": "a", "email": "a@example.com"}"#);
-    let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+    let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
     (world, parse(&response["account_id"].to_string()))
 }
 
@@ -198,7 +202,7 @@ async fn unchanged_backup_becomes_overdue_with_time_or_new_plan() {
 #[tokio::test]
 async fn health_reports_standby_until_it_can_take_over() {
     let (world, account) = start_world_with_account().await;
-    let zero = Stats::default();
+    let zero = ResourceAmounts::default();
     world.add_cell("c2", "us-east-1", 100).await;
     world
         .propose(StandbyCommand::AddStandby { account, cell: id("c2"), observed_load: zero, stored_usage: zero })
@@ -215,8 +219,8 @@ async fn health_reports_standby_until_it_can_take_over() {
         assert_eq!(problems(&world, ProblemKind::StandbyBehind).await.len(), behind_count);
     }
 
-    world.cell.lock().unready = true;
-    cells::observe(&world.cx, &id("c1"), &world.record("c1"), 0).await;
+    world.fake_cell.lock().is_unready = true;
+    cells::observe(&world.cx, &id("c1"), &world.cell_record("c1"), 0).await;
     let worst_problem = check_health(&world.cx).await.expect("readable").problems.remove(0);
     assert!(worst_problem.help.ends_with("--to c2"), "{worst_problem:?}");
 }

@@ -17,20 +17,20 @@ use std::sync::Arc;
 
 /// Returns whether a cell is observed. A cell that is being stamped (created) is not, because its usage during
 /// certification is unrelated to its later usage.
-pub fn is_observed(record: &Cell) -> bool {
+pub fn should_observe(record: &Cell) -> bool {
     cell::should_run(&record.state) && !cell::is_being_stamped(&record.state)
 }
 
 /// Queries a cell for the state of its nodes, and stores the result. `round` selects the node that is queried first.
 pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
-    let mut report = cx.cells.report(id, &record.nodes, round, cx.watch.report(id).as_deref()).await;
-    cx.watch.record_report(id, &report);
+    let mut report = cx.cell_admin.report(id, &record.nodes, round, cx.cell_monitor.recent_report(id).as_deref()).await;
+    cx.cell_monitor.record_report(id, &report);
     if report.has_lost_chunks() {
         let nodes: Vec<_> = record.nodes.iter().filter(|node| !report.is_unresponsive(node.node)).cloned().collect();
         let is_replicated = cx.provisioner.blueprint(id, record).is_ok_and(|blueprint| blueprint.erasure().is_none());
         let coded_nodes = if is_replicated { &[] } else { &nodes[..] };
         let (lost, unavailable) =
-            join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, coded_nodes)).await;
+            join(cx.cell_admin.lost_chunks(id, &nodes), cx.cell_admin.unavailable_chunks(id, coded_nodes)).await;
 
         // If these queries fail, the lists stay empty, and the health check reports each node's count of unreadable
         // chunks instead of the affected objects.
@@ -38,24 +38,24 @@ pub async fn observe(cx: &Context, id: &CellId, record: &Cell, round: usize) {
         report.unavailable = damaged_objects(unavailable.unwrap_or_default());
     }
 
-    cx.watch.store_report(id, report);
+    cx.cell_monitor.store_report(id, report);
 }
 
 /// Returns the last report of a cell, if it covers the cell's current nodes.
 pub fn current_report(cx: &Context, id: &CellId, record: &Cell) -> Option<Arc<CellReport>> {
-    cx.watch
-        .report(id)
+    cx.cell_monitor
+        .recent_report(id)
         .filter(|report| report.nodes.iter().map(|node| node.node).eq(record.nodes.iter().map(|node| node.node)))
 }
 
 pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool) -> Vec<DetectedProblem> {
-    let outage_reason = cx.watch.outage(id).map(|outage| outage.reason);
-    let differing_builds = cx.watch.latest(id).and_then(|observation| observation.build.err());
+    let outage_reason = cx.cell_monitor.outage(id).map(|outage| outage.reason);
+    let differing_builds = cx.cell_monitor.recent_observation(id).and_then(|observation| observation.build.err());
     let mut all_problems = rules::check_cell(id, record, outage_reason.as_deref(), differing_builds.as_deref());
 
     // Report failed checkpoints only on the leader, which writes them, and not for a cell that is already reported as
     // down.
-    if outage_reason.is_none() && cx.directory.replica().is_leader() {
+    if outage_reason.is_none() && cx.directory.raft_replica().is_leader() {
         all_problems.extend(
             cx.health
                 .failed_checkpoints
@@ -74,7 +74,7 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool
     // Every node reports on the cell's queues, but a partitioned node has a stale index, so use the node that has
     // applied the most entries.
     let queue_reports = report.nodes.iter().filter_map(|node_report| {
-        Some((node_report.status.as_ref().ok()?.applied, node_report.jobs.as_ref()?.queues.as_ref()?))
+        Some((node_report.status.as_ref().ok()?.applied_index, node_report.jobs.as_ref()?.queues.as_ref()?))
     });
     if let Some((_, queue_report)) = queue_reports.max_by_key(|(applied, _)| *applied) {
         all_problems.extend(rules::queue_problems(id, queue_report));
@@ -87,12 +87,12 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool
 
     for (node_report, disks) in report.nodes.iter().zip(compare_disk_latencies(disks.collect())) {
         let status = node_report.status.as_ref().cloned().map_err(|error| match error {
-            CellError::Unreachable { reason, .. } | CellError::Unknown { reason, .. } => reason.clone(),
+            CellError::Unreachable { reason, .. } | CellError::OutcomeUnknown { reason, .. } => reason.clone(),
             other => other.to_string(),
         });
 
-        let expelled_writes =
-            read::expelled_writes(&cx.directory.local_view(), id, node_report.node).unwrap_or_else(|error| {
+        let expelled_writes = read::expelled_write_recovery(&cx.directory.local_view(), id, node_report.node)
+            .unwrap_or_else(|error| {
                 all_problems.push(rules::health_unknown(&format!("node {id}-{}", node_report.node), error.to_string()));
                 None
             });
@@ -101,7 +101,7 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool
             node: node_report.node,
             status,
             storage: disks.storage,
-            slow_operations: disks.slow,
+            slow_operations: disks.slow_operations,
             jobs: node_report.jobs.clone(),
             expelled_writes,
         };
@@ -137,13 +137,17 @@ pub fn cell_problems(cx: &Context, id: &CellId, record: &Cell, has_routers: bool
     ));
 
     all_problems.extend(
-        report.recovery().filter(|recovery| !recovery.is_finished).map(|_| rules::unchecked_accounts_problem(id)),
+        report
+            .latest_recovery()
+            .filter(|recovery| !recovery.is_finished)
+            .map(|_| rules::unchecked_accounts_problem(id)),
     );
 
-    all_problems
-        .extend(report.recovery().and_then(|recovery| rules::check_disk_rollback(id, recovery, report.polled_at_wall)));
-    all_problems.extend(report.pending().into_iter().flat_map(rules::decisions::pending_account_problems));
-    rules::mark_voters(id, &cx.watch.roles(id), &mut all_problems);
-    rules::list_damaged(id, &report.damaged, &report.unavailable, &mut all_problems);
+    all_problems.extend(
+        report.latest_recovery().and_then(|recovery| rules::check_disk_rollback(id, recovery, report.polled_at_wall)),
+    );
+    all_problems.extend(report.pending_accounts().into_iter().flat_map(rules::decisions::pending_account_problems));
+    rules::annotate_down_voters(id, &cx.cell_monitor.member_roles(id), &mut all_problems);
+    rules::replace_counts_with_damaged_objects(id, &report.damaged, &report.unavailable, &mut all_problems);
     all_problems
 }

@@ -11,15 +11,16 @@ use crate::{
         record::{Cell, deleted_or_lost::WriteRecoveryState},
     },
     limits::{
-        OPERATIONS_CHECKED, PROBLEMS_MAX, RECHECK_TIMEOUT, RETURNED_CELL_REPORT_DURATION, UNOBSERVED_CELLS_QUERIED_MAX,
+        DOWN_CELL_RECHECK_TIMEOUT, HEALTH_PROBLEMS_MAX, OPERATIONS_PER_HEALTH_CHECK, RETURNED_CELL_REPORT_DURATION,
+        UNOBSERVED_CELLS_QUERIED_MAX,
     },
     placement::plan::headroom,
     recovery,
-    transfers::{backups::plan::IMPORT_RESTRICTIONS_JOB, moves},
+    transfers::{backups::plan::IMPORT_RESTRICTIONS_JOB_NAME, moves},
 };
-use bulkhead_api::health::{Health, Problem, ProblemKind, Severity};
-use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::Process, text};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_api::health::{HealthReport, Problem, ProblemKind, Severity};
+use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::FleetProcess, text};
+use bulkhead_raft_store::{StateReader, StoreError};
 use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -28,34 +29,34 @@ use std::{
 
 /// Returns the current problems. Queries only the cells that are new or have new nodes, and waits only briefly for
 /// them.
-pub async fn check_health(cx: &Context) -> Result<Health, DirectoryError> {
+pub async fn check_health(cx: &Context) -> Result<HealthReport, DirectoryError> {
     let all_cells = cx.directory.local_cells()?;
     let mut calls = Vec::new();
     for (id, record) in all_cells.iter() {
         if calls.len() < UNOBSERVED_CELLS_QUERIED_MAX
-            && cells::is_observed(record)
+            && cells::should_observe(record)
             && cells::current_report(cx, id, record).is_none()
         {
-            calls.push(tokio::time::timeout(RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
+            calls.push(tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, cells::observe(cx, id, record, 0)));
         }
     }
 
     // A cell that does not respond in time is reported as unknown.
     join_all(calls).await;
     let task_cx = cx.clone();
-    let health = cx.env.tasks.blocking(move || evaluate(&task_cx)).await;
+    let health = cx.env.tasks.run_blocking_work(move || evaluate(&task_cx)).await;
     health.map_err(|error| StoreError::Store(format!("the health check did not finish: {error}")))?
 }
 
-fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
+fn evaluate(cx: &Context) -> Result<HealthReport, DirectoryError> {
     // Hold this lock throughout, so that an older result cannot replace a newer one.
     let mut indexes = cx.health.protection.lock();
     let view = cx.directory.local_view();
-    let now = cx.env.clock.wall();
+    let now = cx.env.clock.wall_time();
     let all_cells = read::cells(&view)?;
-    let running_cells: Vec<_> = all_cells.iter().filter(|(_, record)| cells::is_observed(record)).collect();
+    let running_cells: Vec<_> = all_cells.iter().filter(|(_, record)| cells::should_observe(record)).collect();
     let mut detected_problems = control_plane_problems(cx, &running_cells, &last_reports(cx, &view)?, now);
-    let conflict_count = cx.trust.conflicts(&view)?.len();
+    let conflict_count = cx.directory_trust.conflicts(&view)?.len();
 
     detected_problems.extend(rules::recovery_problem(
         read::is_on_hold(&view)?,
@@ -63,7 +64,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
         conflict_count,
     ));
 
-    if let Some(hosts) = cx.provisioner.hosts() {
+    if let Some(hosts) = cx.provisioner.host_provisioner() {
         let problem_hosts = crate::hosts::plan::hosts_with_problems(cx, hosts)?;
         let mut problems = problem_hosts.iter().filter_map(rules::host_problem);
         if hosts.reports.is_report_grace_period_over() {
@@ -76,11 +77,11 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
         }
     }
 
-    for (id, operation) in read::operations(&view, OPERATIONS_CHECKED)? {
+    for (id, operation) in read::recent_operations(&view, OPERATIONS_PER_HEALTH_CHECK)? {
         detected_problems.extend(rules::operation_problem(id, &operation, now));
     }
 
-    if let Some(rollout) = read::rollout(&view)? {
+    if let Some(rollout) = read::last_rollout(&view)? {
         detected_problems.extend(rules::rollout_problem(
             &rollout,
             read::operation(&view, rollout.operation)?.as_ref(),
@@ -93,7 +94,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     );
 
     detected_problems.extend(rules::stalled_replication_problems(&read::workers::stalled_replication(&view)?));
-    let moves = moves::read::all_running(&view)?;
+    let moves = moves::read::running_moves(&view)?;
     detected_problems.extend(moves.iter().filter_map(|(account, record)| rules::move_problem(*account, record, now)));
     detected_problems.extend(protection::copy_problems(&mut indexes, &cx.directory, now)?);
     detected_problems.extend(write_off_problems(cx, &view)?);
@@ -101,7 +102,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
     let (backup_problems, coverage) = protection::backup_problems(&mut indexes, &cx.directory, now)?;
     detected_problems.extend(backup_problems);
     let (_, headroom) = headroom::headroom(cx, &view, &all_cells)?;
-    let unobserved_cells = all_cells.iter().filter(|(_, record)| !cells::is_observed(record));
+    let unobserved_cells = all_cells.iter().filter(|(_, record)| !cells::should_observe(record));
     detected_problems.extend(unobserved_cells.flat_map(|(id, record)| rules::check_cell(id, record, None, None)));
 
     let has_routers = !detected_problems
@@ -114,7 +115,7 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
         rules::check_headroom(
             &region_headroom.region,
             region_headroom.percent,
-            cx.headroom.floor_percent,
+            cx.headroom_config.floor_percent,
             &region_headroom.next_action,
         )
     }));
@@ -137,37 +138,37 @@ fn evaluate(cx: &Context) -> Result<Health, DirectoryError> {
         .tls_expiry_tracker
         .last_report_times()
         .iter()
-        .filter(|(process, _)| matches!(process, Process::Router { .. }))
+        .filter(|(process, _)| matches!(process, FleetProcess::Router { .. }))
         .count();
 
     let scope = format!(
         "{} in {}, {}",
-        text::count(node_count, "node"),
-        text::count(running_cells.len(), "cell"),
-        text::count(router_count, "router")
+        text::format_count(node_count, "node"),
+        text::format_count(running_cells.len(), "cell"),
+        text::format_count(router_count, "router")
     );
 
-    let mut latest = cx.health.latest.lock();
-    let health = Health {
+    let mut latest = cx.health.latest_report.lock();
+    let health = HealthReport {
         at: now,
-        checked: scope,
+        checked_summary: scope,
         problems: with_start_times(detected_problems, latest.as_ref(), now),
-        backups: coverage.summary(),
+        backup_summary: coverage.summary(),
     };
 
     *latest = Some(health.clone());
     Ok(health)
 }
 
-fn write_off_problems(cx: &Context, view: &dyn Reader) -> Result<Vec<DetectedProblem>, StoreError> {
+fn write_off_problems(cx: &Context, view: &dyn StateReader) -> Result<Vec<DetectedProblem>, StoreError> {
     let mut detected_problems = Vec::new();
     for (account, cell) in read::moves::lost_standbys(view)? {
-        if detected_problems.len() < PROBLEMS_MAX && read::account(view, account)?.is_some() {
+        if detected_problems.len() < HEALTH_PROBLEMS_MAX && read::account(view, account)?.is_some() {
             detected_problems.push(rules::decisions::lost_standby_problem(account, &cell));
         }
     }
 
-    let mut returned_cells = cx.health.returned_cells.lock();
+    let mut returned_cells = cx.health.retired_cell_contacts.lock();
     returned_cells.retain(|_, last_contact| cx.env.clock.now() < *last_contact + RETURNED_CELL_REPORT_DURATION);
     let written_off = BTreeMap::from_iter(read::written_off_cells(view)?);
     let cells_saving_writes =
@@ -184,16 +185,16 @@ fn write_off_problems(cx: &Context, view: &dyn Reader) -> Result<Vec<DetectedPro
 }
 
 /// Returns the last report times of the routers and control plane nodes, except the routers of removed hosts.
-fn last_reports(cx: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
+fn last_reports(cx: &Context, view: &dyn StateReader) -> Result<Vec<(FleetProcess, Timestamp)>, StoreError> {
     let removed_hosts = read::hosts::removed_hosts(view)?;
-    let hosts = cx.provisioner.hosts().map(|hosts| hosts.index()).transpose()?.unwrap_or_default();
+    let hosts = cx.provisioner.host_provisioner().map(|hosts| hosts.index()).transpose()?.unwrap_or_default();
     let mut last_reports = cx.tls_expiry_tracker.last_report_times();
     let is_removed = |address| {
         removed_hosts.iter().any(|(_, host)| host.address == address)
             && !hosts.routers.iter().any(|(_, host)| host.address == address)
     };
 
-    last_reports.retain(|(process, _)| !matches!(process, Process::Router { admin } if is_removed(admin.ip())));
+    last_reports.retain(|(process, _)| !matches!(process, FleetProcess::Router { admin } if is_removed(admin.ip())));
     Ok(last_reports)
 }
 
@@ -201,26 +202,26 @@ fn last_reports(cx: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timesta
 fn control_plane_problems(
     cx: &Context,
     running_cells: &[&(CellId, Cell)],
-    report_times: &[(Process, Timestamp)],
+    report_times: &[(FleetProcess, Timestamp)],
     now: Timestamp,
 ) -> Vec<DetectedProblem> {
-    let raft_status = cx.directory.replica().status();
+    let raft_status = cx.directory.raft_replica().status();
     let members: Vec<NodeId> = raft_status.members.iter().map(|member| member.node).collect();
     let mut detected_problems = Vec::new();
-    if let Some(condition) = cx.directory.replica().describe_quorum_wait() {
+    if let Some(condition) = cx.directory.raft_replica().describe_quorum_wait() {
         detected_problems.push(DetectedProblem {
             severity: Severity::Outage,
             kind: ProblemKind::ControlPlaneDown,
             subject: "control plane".into(),
             description: format!("waiting for {condition}"),
             tenant_impact: "buckets cannot be created; other requests work".into(),
-            help: "start the other nodes of the control plane".into(),
+            remediation: "start the other nodes of the control plane".into(),
         });
     }
 
     let nodes = running_cells.iter().flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
-    let nodes = nodes.map(|(cell, node)| Process::Node { cell, node });
-    let control_plane = members.iter().map(|node| Process::ControlPlane { node: *node });
+    let nodes = nodes.map(|(cell, node)| FleetProcess::Node { cell, node });
+    let control_plane = members.iter().map(|node| FleetProcess::ControlPlane { node: *node });
     if let Some(tls) = cx.tls_expiry_tracker.status(&nodes.chain(control_plane).collect()) {
         detected_problems.extend(rules::certificate_problems(&tls, now));
     }
@@ -228,19 +229,23 @@ fn control_plane_problems(
     let uptime = cx.env.clock.now().saturating_duration_since(cx.health.started_at);
     if let Some(backup) = &cx.health.backup {
         let age = recovery::read::newest_snapshot_age(&backup.dir, now).unwrap_or(uptime);
-        detected_problems.extend(rules::snapshot_problem(cx.node, age, Duration::from_secs(backup.interval_seconds)));
+        detected_problems.extend(rules::snapshot_problem(
+            cx.node_id,
+            age,
+            Duration::from_secs(backup.interval_seconds),
+        ));
     }
 
-    let import_job = cx.jobs.list().into_iter().find(|job| job.job == IMPORT_RESTRICTIONS_JOB);
+    let import_job = cx.job_runner.list().into_iter().find(|job| job.job == IMPORT_RESTRICTIONS_JOB_NAME);
     detected_problems.extend(import_job.as_ref().and_then(rules::decisions::restriction_import_problem));
-    detected_problems.extend(rules::process_problems(report_times, &members, cx.node, uptime, now));
+    detected_problems.extend(rules::process_problems(report_times, &members, cx.node_id, uptime, now));
     detected_problems
 }
 
 /// Adds the start time to each problem, and sorts the most severe first.
 pub fn with_start_times(
     detected_problems: Vec<DetectedProblem>,
-    previous: Option<&Health>,
+    previous: Option<&HealthReport>,
     now: Timestamp,
 ) -> Vec<Problem> {
     let start_times: HashMap<_, _> = previous
@@ -251,7 +256,7 @@ pub fn with_start_times(
 
     let mut problems: Vec<_> = detected_problems
         .into_iter()
-        .map(|DetectedProblem { severity, kind, subject, description, tenant_impact, help }| {
+        .map(|DetectedProblem { severity, kind, subject, description, tenant_impact, remediation: help }| {
             let since = start_times.get(&(subject.clone(), kind)).copied().unwrap_or(now);
             Problem { severity, kind, subject, description, tenant_impact, since, help }
         })
@@ -260,7 +265,7 @@ pub fn with_start_times(
     problems.sort_by(|a, b| (b.severity, a.since, &a.subject).cmp(&(a.severity, b.since, &b.subject)));
     // Problems with tenants' queues must not displace the fleet's own problems when the list is truncated.
     problems.sort_by_key(|problem| matches!(problem.kind, ProblemKind::QueuesFull | ProblemKind::MessagesLost));
-    problems.truncate(PROBLEMS_MAX);
+    problems.truncate(HEALTH_PROBLEMS_MAX);
     problems
 }
 
@@ -268,7 +273,7 @@ pub fn with_start_times(
 mod tests {
     use super::with_start_times;
     use crate::monitoring::rules::DetectedProblem;
-    use bulkhead_api::health::{Health, ProblemKind, Severity};
+    use bulkhead_api::health::{HealthReport, ProblemKind, Severity};
     use bulkhead_model::Timestamp;
 
     #[test]
@@ -279,7 +284,7 @@ mod tests {
             subject: "node c1-1".into(),
             description: description.into(),
             tenant_impact: String::new(),
-            help: String::new(),
+            remediation: String::new(),
         };
 
         let first = Timestamp(1_000);
@@ -290,7 +295,8 @@ mod tests {
             first,
         );
 
-        let previous = Health { at: first, checked: String::new(), problems, backups: String::new() };
+        let previous =
+            HealthReport { at: first, checked_summary: String::new(), problems, backup_summary: String::new() };
         let current_problems = vec![
             problem(Severity::Warning, ProblemKind::CopiesMissing, "5 copies are missing"),
             problem(Severity::Outage, ProblemKind::DataUnreadable, "it is gone"),

@@ -5,7 +5,7 @@ use crate::{
     context::health::{BackupIndex, CopyIndex, ProtectionIndexes},
     directory::{
         Directory,
-        changes::{Change, Schedule},
+        changes::{Schedule, TableChange},
         format, read,
         record::{
             Account,
@@ -13,7 +13,7 @@ use crate::{
             moves::{CopyRecord, CopyState, StandbyPhase},
         },
     },
-    limits::PROBLEMS_MAX,
+    limits::HEALTH_PROBLEMS_MAX,
     monitoring::rules::{
         self, DetectedProblem, FailoverCandidate,
         protection::{self, BackupCoverage},
@@ -30,18 +30,18 @@ pub fn backup_problems(
     directory: &Directory,
     now: Timestamp,
 ) -> Result<(Vec<DetectedProblem>, BackupCoverage), StoreError> {
-    let plan = read::backups::plan(&directory.local_view())?;
+    let plan = read::backups::backup_plan(&directory.local_view())?;
     index_backups(indexes, directory, &plan)?;
     let view = directory.local_view();
     let index = &indexes.backups.1;
     let mut problems = Vec::new();
-    for account in index.overdue_at.due(now).take(PROBLEMS_MAX) {
+    for account in index.overdue_at.due_items(now).take(HEALTH_PROBLEMS_MAX) {
         let record = backups::read::backup(&view, *account)?;
         problems.extend(record.and_then(|record| protection::backup_problem(&plan, &record, now)));
     }
 
     let oldest = earliest(&index.last_backup_at).map(|account| backups::read::backup(&view, *account)).transpose()?;
-    let oldest = oldest.flatten().and_then(|record| Some(record.backup.last?.at));
+    let oldest = oldest.flatten().and_then(|record| Some(record.backup.last_point?.at));
     metrics::gauge!("bulkhead_control_plane_account_backup_age_seconds").set(age_seconds(oldest, now));
     problems.extend(protection::drill_schedule_problem(&plan, oldest.is_some(), now));
 
@@ -57,7 +57,7 @@ pub fn backup_problems(
 
     let coverage = BackupCoverage::new(
         &plan,
-        read::meta(&view)?.accounts,
+        read::meta(&view)?.account_count,
         index.selected_accounts.len(),
         index.backed_up_accounts.len(),
     );
@@ -68,20 +68,20 @@ pub fn backup_problems(
 
 fn index_backups(indexes: &mut ProtectionIndexes, directory: &Directory, plan: &BackupPlan) -> Result<(), StoreError> {
     let (tracker, index) = &mut indexes.backups;
-    let plan_key = Some((plan.since, plan.target.as_ref().map(|target| target.interval_hours)));
+    let plan_key = Some((plan.target_set_at, plan.target.as_ref().map(|target| target.interval_hours)));
     if index.plan != plan_key {
         tracker.reset();
     }
 
-    tracker.update(directory, |change| {
-        let Change::Row { key, value } = change else {
+    tracker.visit_changes(directory, |change| {
+        let TableChange::Row { key, value } = change else {
             *index = BackupIndex { plan: plan_key, ..BackupIndex::default() };
             return Ok(());
         };
 
         let account: AccountId = read::parse_text_id("a backup", key)?;
         let record = value.map(format::decode::<BackupRecord>).transpose()?;
-        let last_backup_at = record.as_ref().and_then(|record| Some(record.backup.last.as_ref()?.at));
+        let last_backup_at = record.as_ref().and_then(|record| Some(record.backup.last_point.as_ref()?.at));
         index.overdue_at.set(account, record.as_ref().and_then(|record| protection::backup_deadline(plan, record)));
         index.last_backup_at.set(account, last_backup_at);
         index.selected_accounts.remove(&account);
@@ -91,7 +91,7 @@ fn index_backups(indexes: &mut ProtectionIndexes, directory: &Directory, plan: &
             index.selected_accounts.insert(account);
             index
                 .backed_up_accounts
-                .extend((!record.is_unusable && last_backup_at >= Some(plan.since)).then_some(account));
+                .extend((!record.is_unusable && last_backup_at >= Some(plan.target_set_at)).then_some(account));
         }
 
         Ok(())
@@ -109,8 +109,8 @@ pub fn copy_problems(
     let view = directory.local_view();
     let index = &indexes.copies.1;
     let mut problems = Vec::new();
-    for (account, cell) in index.overdue_at.due(now).take(PROBLEMS_MAX) {
-        if let Some(copy) = read::moves::copy(&view, *account, cell)? {
+    for (account, cell) in index.overdue_at.due_items(now).take(HEALTH_PROBLEMS_MAX) {
+        if let Some(copy) = read::moves::account_copy(&view, *account, cell)? {
             problems.extend(rules::copy_problem(*account, cell, &copy, now));
             problems.extend(protection::standby_problem(
                 *account,
@@ -122,8 +122,9 @@ pub fn copy_problems(
         }
     }
 
-    let oldest =
-        earliest(&index.last_in_sync_at).map(|(account, cell)| read::moves::copy(&view, *account, cell)).transpose()?;
+    let oldest = earliest(&index.last_in_sync_at)
+        .map(|(account, cell)| read::moves::account_copy(&view, *account, cell))
+        .transpose()?;
     let oldest = oldest.flatten().and_then(|copy| Some(copy.standby?.sync_point?.at));
     metrics::gauge!("bulkhead_control_plane_standby_sync_age_seconds").set(age_seconds(oldest, now));
     Ok(problems)
@@ -137,8 +138,8 @@ fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Resul
         tracker.reset();
     }
 
-    tracker.update(directory, |change| {
-        let Change::Row { key, value } = change else {
+    tracker.visit_changes(directory, |change| {
+        let TableChange::Row { key, value } = change else {
             *index = CopyIndex { drained_cells: drained_cells.clone(), ..CopyIndex::default() };
             return Ok(());
         };
@@ -167,8 +168,8 @@ fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Resul
         return Ok(());
     }
 
-    indexes.accounts.update(directory, |change| {
-        if let Change::Row { key, value } = change
+    indexes.accounts.visit_changes(directory, |change| {
+        if let TableChange::Row { key, value } = change
             && let Some(failover_targets) = index.failover_targets.get_mut(&read::parse_account_key(key)?)
         {
             failover_targets.current_cell = value.map(format::decode::<Account>).transpose()?.map(|record| record.cell);
@@ -180,7 +181,7 @@ fn index_copies(indexes: &mut ProtectionIndexes, directory: &Directory) -> Resul
 /// Returns whether a copy is complete and is being kept up to date with its account. The phase is `None` for a copy
 /// that was kept after a move.
 fn is_following(copy: &CopyRecord) -> bool {
-    copy.state == CopyState::Following && matches!(copy.phase(), None | Some(StandbyPhase::Following))
+    copy.state == CopyState::Following && matches!(copy.standby_phase(), None | Some(StandbyPhase::Following))
 }
 
 /// The copies to which the accounts of the given cells can fail over.
@@ -208,9 +209,9 @@ pub fn failover_candidates(indexes: &ProtectionIndexes, failed_cells: &BTreeSet<
 }
 
 fn earliest<K: Ord + Clone>(times: &Schedule<K, Timestamp>) -> Option<&K> {
-    times.due(Timestamp(u64::MAX)).next()
+    times.due_items(Timestamp(u64::MAX)).next()
 }
 
 fn age_seconds(time: Option<Timestamp>, now: Timestamp) -> f64 {
-    time.map_or(0, |time| now.seconds().saturating_sub(time.seconds())) as f64
+    time.map_or(0, |time| now.unix_seconds().saturating_sub(time.unix_seconds())) as f64
 }

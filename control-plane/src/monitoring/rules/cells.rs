@@ -102,7 +102,7 @@ pub fn unchecked_accounts_problem(id: &CellId) -> DetectedProblem {
 /// the nodes were started from older snapshots of their disks.
 pub fn check_disk_rollback(id: &CellId, recovery: &IndexRecovery, now: Timestamp) -> Option<DetectedProblem> {
     (recovery.expelled.is_empty() && now < recovery.at.plus(DISK_ROLLBACK_REPORT_DURATION)).then(|| {
-        let impact = format!("their changes after {} may be missing", format_time(recovery.last_change));
+        let impact = format!("their changes after {} may be missing", format_time(recovery.last_change_at));
         let help = format!("bulkhead cell recover {id}");
         warning(
             ProblemKind::CellFailed,
@@ -127,8 +127,9 @@ pub fn check_checkpoints(id: &CellId, failures: &FailedCheckpoints) -> Option<De
 }
 
 /// Adds a note to the problems of voters that are down, in a cell that also has learners.
-pub fn mark_voters(cell: &CellId, roles: &[MemberRole], problems: &mut [DetectedProblem]) {
-    let voters: Vec<_> = roles.iter().filter(|role| role.votes).map(|role| format!("{cell}-{}", role.node)).collect();
+pub fn annotate_down_voters(cell: &CellId, roles: &[MemberRole], problems: &mut [DetectedProblem]) {
+    let voters: Vec<_> =
+        roles.iter().filter(|role| role.is_voter).map(|role| format!("{cell}-{}", role.node)).collect();
     if voters.len() == roles.len() {
         return;
     }
@@ -156,7 +157,7 @@ pub fn check_probes(
             && (problem.subject == subject || problem.kind == ProblemKind::RouterDown)
     };
 
-    let breach = history.outage(now).filter(|_| !problems.iter().any(is_explanation))?;
+    let breach = history.current_outage(now).filter(|_| !problems.iter().any(is_explanation))?;
     let description = format!("probes are failing: {}", breach.symptom);
     let help = "check `bulkhead slo` and the log of that router or node";
     if history.days.values().all(|day| day.failed == day.requests) {
@@ -216,7 +217,7 @@ mod tests {
     fn low_headroom_is_reported_before_it_reaches_zero() {
         assert_eq!(check_headroom("eu", HEADROOM_LOW_PERCENT, 0, ""), None);
         let low = check_headroom("eu", 40, 50, "stamp another cell now").expect("the headroom is below the floor");
-        assert_eq!((low.tenant_impact.as_str(), low.help.as_str()), ("none yet", "stamp another cell now"));
+        assert_eq!((low.tenant_impact.as_str(), low.remediation.as_str()), ("none yet", "stamp another cell now"));
         assert_eq!(
             check_headroom("eu", 0, 0, "").expect("zero headroom is a problem").tenant_impact,
             "new accounts are refused"

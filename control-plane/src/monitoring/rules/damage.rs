@@ -7,7 +7,7 @@ use bulkhead_model::{CellId, api::control_plane::DamagedObject, text};
 
 /// Replaces the per-node counts of lost chunks in a cell's `problems` with the affected objects. The counts stay if no
 /// object is known.
-pub fn list_damaged(
+pub fn replace_counts_with_damaged_objects(
     cell: &CellId,
     objects: &[DamagedObject],
     unavailable: &[DamagedObject],
@@ -21,7 +21,8 @@ pub fn list_damaged(
 
     let (deleted, objects): (Vec<_>, Vec<_>) = objects.iter().partition(|object| object.is_deleted);
     if !deleted.is_empty() {
-        let description = format!("undo logs have {} with damaged data", text::count(deleted.len(), "deleted object"));
+        let description =
+            format!("undo logs have {} with damaged data", text::format_count(deleted.len(), "deleted object"));
         let impact = "a rewind would bring them back unreadable";
         let help = "wait until they expire from the undo logs; to list them, run bulkhead cell damaged";
         problems.push(warning(
@@ -52,7 +53,7 @@ pub fn list_damaged(
     if objects.len() > DAMAGED_OBJECTS_LISTED_MAX {
         let description = format!(
             "at least {} damaged on all nodes",
-            text::count(objects.len() - DAMAGED_OBJECTS_LISTED_MAX, "more object")
+            text::format_count(objects.len() - DAMAGED_OBJECTS_LISTED_MAX, "more object")
         );
 
         let subject = format!("cell {cell}");

@@ -5,11 +5,11 @@ use crate::{directory::record::deleted_or_lost::WriteRecoveryState, limits::JOB_
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
     AccountId, CellId,
-    api::cell::{JobStatus, PendingAccounts},
+    api::cell::{AccountsNeedingAction, JobStatus},
 };
 
-pub fn pending_account_problems(pending: &PendingAccounts) -> impl Iterator<Item = DetectedProblem> {
-    let paused_rule_problems = pending.paused.iter().map(|account| {
+pub fn pending_account_problems(pending: &AccountsNeedingAction) -> impl Iterator<Item = DetectedProblem> {
+    let paused_rule_problems = pending.with_paused_rules.iter().map(|account| {
         warning(
             ProblemKind::OperationStuck,
             &format!("paused rules of account {account}"),
@@ -20,7 +20,7 @@ pub fn pending_account_problems(pending: &PendingAccounts) -> impl Iterator<Item
         )
     });
 
-    let replication_problems = pending.replication_failed.iter().map(|account| {
+    let replication_problems = pending.with_failed_replication.iter().map(|account| {
         warning(
             ProblemKind::JobFails,
             &format!("replication of account {account}"),
@@ -30,7 +30,7 @@ pub fn pending_account_problems(pending: &PendingAccounts) -> impl Iterator<Item
         )
     });
 
-    let unsent_write_problems = pending.unsent.iter().map(|account| {
+    let unsent_write_problems = pending.with_unsent_writes.iter().map(|account| {
         warning(
             ProblemKind::OperationStuck,
             &format!("unsent writes of account {account}"),
@@ -59,7 +59,7 @@ pub fn lost_standby_problem(account: AccountId, cell: &CellId) -> DetectedProble
 
 /// Reports repeated failures of `job`, the job that imports restrictions from the backup target.
 pub fn restriction_import_problem(job: &JobStatus) -> Option<DetectedProblem> {
-    let error = job.last_error.as_ref().filter(|_| job.failures >= JOB_FAILURES_BEFORE_REPORT)?;
+    let error = job.last_error.as_ref().filter(|_| job.consecutive_failures >= JOB_FAILURES_BEFORE_REPORT)?;
     Some(warning(
         ProblemKind::JobFails,
         "revocations in backups",

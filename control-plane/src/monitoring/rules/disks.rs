@@ -3,7 +3,7 @@
 use super::{DetectedProblem, NO_IMPACT_YET, outage, warning};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_model::{
-    api::cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, Redundancy, ShardDisks},
+    api::cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, RepairProgress, ShardDiskCounts},
     text,
 };
 use std::time::Duration;
@@ -13,12 +13,12 @@ use std::time::Duration;
 pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operations: &[String]) -> Vec<DetectedProblem> {
     let subject = &format!("node {node}");
     let mut problems = match storage.disks.len() {
-        0 | 1 => single_disk_problems(node, &storage.disk.condition, slow_operations),
+        0 | 1 => single_disk_problems(node, &storage.disk_totals.condition, slow_operations),
         _ => storage.disks.iter().filter_map(|disk| disk_problem(node, disk)).collect(),
     };
 
     let shortage = storage.shard_disks.and_then(|disks| shard_disks_problem(node, disks));
-    if storage.disk.full {
+    if storage.disk_totals.full {
         let tenant_impact = "writes are refused once most disks of the cell are full";
         problems.push(warning(
             ProblemKind::DiskFull,
@@ -33,12 +33,13 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
     // if a disk is out of service.
     let has_disk_out_of_service = storage.disks.iter().any(|disk| !disk.state.is_in_service());
     let is_repairing =
-        storage.redundancy.is_some_and(|redundancy| has_disk_out_of_service || redundancy.missing_bytes > 0);
+        storage.repair_progress.is_some_and(|redundancy| has_disk_out_of_service || redundancy.missing_bytes > 0);
     let waits_for_disk =
         shortage.as_ref().is_some_and(|detected_problem| detected_problem.kind == ProblemKind::CopiesMissing);
 
-    if storage.without_source > 0 {
-        let description = format!("no node has a copy of {}", text::count(storage.without_source, "chunk"));
+    if storage.chunks_without_source > 0 {
+        let description =
+            format!("no node has a copy of {}", text::format_count(storage.chunks_without_source, "chunk"));
         problems.push(outage(
             ProblemKind::DataUnreadable,
             subject,
@@ -46,9 +47,10 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
             "objects cannot be read",
             "bulkhead cell damaged",
         ));
-    } else if !waits_for_disk && (storage.missing > 0 || is_repairing) {
-        let describe_count = || format!("rebuilding {}", text::count(storage.missing, "missing chunk copy"));
-        let description = storage.redundancy.map_or_else(describe_count, repair_progress);
+    } else if !waits_for_disk && (storage.missing_copies > 0 || is_repairing) {
+        let describe_count =
+            || format!("rebuilding {}", text::format_count(storage.missing_copies, "missing chunk copy"));
+        let description = storage.repair_progress.map_or_else(describe_count, repair_progress);
         problems.push(warning(
             ProblemKind::CopiesMissing,
             subject,
@@ -63,15 +65,17 @@ pub(super) fn storage_problems(node: &str, storage: &NodeStorage, slow_operation
 }
 
 /// Explains why a node cannot store all its shards, if it cannot.
-pub fn shard_disk_shortage(ShardDisks { needed, writable, with_free_space, .. }: ShardDisks) -> Option<String> {
+pub fn shard_disk_shortage(
+    ShardDiskCounts { needed, writable, with_free_space, .. }: ShardDiskCounts,
+) -> Option<String> {
     let (usable, state) =
         if writable < needed { (writable, "in service") } else { (with_free_space, "with free space") };
-    let disks = text::count(usable, "data disk");
+    let disks = text::format_count(usable, "data disk");
     (usable < needed)
         .then(|| format!("cannot store or rebuild all its shards: it has {disks} {state} and needs {needed}"))
 }
 
-fn shard_disks_problem(node: &str, disks: ShardDisks) -> Option<DetectedProblem> {
+fn shard_disks_problem(node: &str, disks: ShardDiskCounts) -> Option<DetectedProblem> {
     let (kind, first_step) = if disks.writable < disks.needed {
         (ProblemKind::CopiesMissing, "replace the failed disk")
     } else {
@@ -83,14 +87,14 @@ fn shard_disks_problem(node: &str, disks: ShardDisks) -> Option<DetectedProblem>
 }
 
 /// Describes the remaining repair work, with the time until full redundancy.
-pub fn repair_progress(redundancy: Redundancy) -> String {
-    let bytes = text::bytes(redundancy.missing_bytes);
-    let rate = text::bytes(redundancy.bytes_per_second);
+pub fn repair_progress(redundancy: RepairProgress) -> String {
+    let bytes = text::format_bytes(redundancy.missing_bytes);
+    let rate = text::format_bytes(redundancy.bytes_per_second);
     match (redundancy.missing_bytes, redundancy.seconds_left) {
         (0, _) => "checking for missing chunk copies; the time until full redundancy is not known yet".into(),
         (_, None) => format!("rebuilding {bytes} of chunk copies; the time until full redundancy is not known yet"),
         (_, Some(seconds)) => {
-            let time = text::duration(Duration::from_secs(seconds));
+            let time = text::format_duration(Duration::from_secs(seconds));
             format!("rebuilding {bytes} of chunk copies at {rate}/s; full redundancy in about {time}")
         }
     }
@@ -162,14 +166,15 @@ mod tests {
     #[test]
     fn too_few_shard_disks_are_reported() {
         let problem_for = |writable, with_free_space| {
-            shard_disks_problem("c1-2", ShardDisks { needed: 3, writable, with_free_space, settled: true })
+            shard_disks_problem(
+                "c1-2",
+                ShardDiskCounts { needed: 3, writable, with_free_space, is_repair_settled: true },
+            )
         };
         assert_eq!(problem_for(4, 3), None);
-        assert!(
-            problem_for(2, 2).is_some_and(
-                |problem| problem.kind == ProblemKind::CopiesMissing && problem.help.starts_with("replace")
-            )
-        );
+        assert!(problem_for(2, 2).is_some_and(
+            |problem| problem.kind == ProblemKind::CopiesMissing && problem.remediation.starts_with("replace")
+        ));
 
         assert!(problem_for(3, 2).is_some_and(
             |problem| problem.kind == ProblemKind::DiskFull && problem.description.contains("2 data disks")
@@ -181,15 +186,18 @@ mod tests {
         for (has_index, command) in [(false, "disk replace c1-2 /d/3"), (true, "node replace c1-2")] {
             let disk = NodeDisk { path: "/d/3".into(), state: NodeDiskState::Hung, has_index, ..NodeDisk::default() };
             let problem = disk_problem("c1-2", &disk).expect("a problem");
-            assert!(problem.description == "disk /d/3 is hung" && problem.help.ends_with(command), "{problem:?}");
+            assert!(
+                problem.description == "disk /d/3 is hung" && problem.remediation.ends_with(command),
+                "{problem:?}"
+            );
         }
     }
 
     #[test]
     fn time_until_full_redundancy_is_shown_only_if_known() {
         let redundancy =
-            Redundancy { missing_bytes: 7_200 << 20, bytes_per_second: 1 << 20, seconds_left: Some(7_200) };
+            RepairProgress { missing_bytes: 7_200 << 20, bytes_per_second: 1 << 20, seconds_left: Some(7_200) };
         assert!(repair_progress(redundancy).ends_with("at 1.0 MiB/s; full redundancy in about 2h"));
-        assert!(repair_progress(Redundancy { seconds_left: None, ..redundancy }).ends_with("not known yet"));
+        assert!(repair_progress(RepairProgress { seconds_left: None, ..redundancy }).ends_with("not known yet"));
     }
 }

@@ -53,7 +53,7 @@ pub fn suggest_failover(problems: &mut [DetectedProblem], candidates: &[Failover
             ),
         };
 
-        outage.help = format!("{}. If that takes too long, {advice}", outage.help);
+        outage.remediation = format!("{}. If that takes too long, {advice}", outage.remediation);
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
         let mut problems =
             ["cell c1", "cell c2"].map(|cell| outage(ProblemKind::CellDown, cell, "", "", "start its nodes"));
         suggest_failover(&mut problems, candidates);
-        problems[0].help.clone()
+        problems[0].remediation.clone()
     }
 
     #[test]

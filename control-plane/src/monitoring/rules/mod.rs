@@ -19,10 +19,10 @@ mod workers;
 
 pub use cell_endpoints::check_endpoint;
 pub use cells::{
-    check_cell, check_checkpoints, check_disk_rollback, check_headroom, check_probes, mark_voters,
+    annotate_down_voters, check_cell, check_checkpoints, check_disk_rollback, check_headroom, check_probes,
     unchecked_accounts_problem,
 };
-pub use damage::list_damaged;
+pub use damage::replace_counts_with_damaged_objects;
 pub use failover::{FailoverCandidate, down_cell, suggest_failover};
 pub use nodes::{NodeReports, index_damage_problem, node_problems};
 pub use operations::{copy_problem, move_problem, operation_problem, rollout_problem};
@@ -42,7 +42,7 @@ pub struct DetectedProblem {
     pub subject: String,
     pub description: String,
     pub tenant_impact: String,
-    pub help: String,
+    pub remediation: String,
 }
 
 /// The impact on tenants while the other nodes still serve the data.
@@ -58,7 +58,7 @@ fn warning(
     let subject = subject.to_owned();
     let description = description.into();
     let tenant_impact = tenant_impact.to_owned();
-    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, help: help.into() }
+    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, remediation: help.into() }
 }
 
 fn outage(
@@ -81,7 +81,7 @@ pub fn recovery_problem(is_on_hold: bool, is_review_pending: bool, conflict_coun
         (true, _) => ("being recovered; backups are paused".to_owned(), "buckets cannot be created"),
         (false, 0) => return None,
         (false, _) => (
-            format!("{} with the cells", text::count(conflict_count, "conflict")),
+            format!("{} with the cells", text::format_count(conflict_count, "conflict")),
             "some buckets or accounts may be unreachable",
         ),
     };

@@ -1,7 +1,7 @@
 //! Detects problems of one node of a cell: its process, its disks, its clock and its jobs.
 
 use super::{DetectedProblem, NO_IMPACT_YET, health_unknown, outage, warning};
-use crate::{directory::record::expelled::ExpelledWrites, limits::JOB_FAILURES_BEFORE_REPORT};
+use crate::{directory::record::expelled::ExpelledWriteRecovery, limits::JOB_FAILURES_BEFORE_REPORT};
 use bulkhead_api::health::ProblemKind;
 use bulkhead_hosting::limits::CLOCK_SKEW_MAX;
 use bulkhead_model::{
@@ -22,7 +22,7 @@ pub struct NodeReports {
     pub jobs: Option<NodeJobs>,
     /// The progress of saving the node's writes. `None` unless the directory records that a cell recovery has expelled
     /// the node.
-    pub expelled_writes: Option<ExpelledWrites>,
+    pub expelled_writes: Option<ExpelledWriteRecovery>,
 }
 
 /// Returns the problems of one node. `is_being_replaced` is true if its replacement has already started.
@@ -38,7 +38,9 @@ pub fn node_problems(
     let replace_command = format!("bulkhead node replace {cell}-{node}");
     let status = match &reports.status {
         Ok(status) => status,
-        Err(error) if reports.expelled_writes.as_ref().is_some_and(|writes| *writes != ExpelledWrites::Saved) => {
+        Err(error)
+            if reports.expelled_writes.as_ref().is_some_and(|writes| *writes != ExpelledWriteRecovery::Saved) =>
+        {
             let description = format!("was expelled by a recovery, and does not answer: {error}");
             let help =
                 format!("to save its writes: bulkhead node start {name}; to give them up: {replace_command} --lost");
@@ -57,7 +59,7 @@ pub fn node_problems(
     };
 
     let mut problems = Vec::new();
-    if status.wiped {
+    if status.is_wiped {
         let help = if is_being_replaced {
             format!("wait; node {name} is already being replaced")
         } else {
@@ -76,7 +78,7 @@ pub fn node_problems(
             )
         });
     } else if !status.ready {
-        let description = format!("not ready: waiting for {}", status.waits_for.join(", "));
+        let description = format!("not ready: waiting for {}", status.readiness_blockers.join(", "));
         problems.push(warning(
             ProblemKind::NodeWaits,
             &subject,
@@ -107,7 +109,7 @@ pub fn node_problems(
     if u128::from(clock_skew_ms) > CLOCK_SKEW_MAX.as_millis() {
         let description = format!(
             "its clock differs from the control plane's by {}",
-            text::duration(std::time::Duration::from_millis(clock_skew_ms))
+            text::format_duration(std::time::Duration::from_millis(clock_skew_ms))
         );
 
         problems.push(warning(
@@ -131,12 +133,16 @@ pub fn node_problems(
 }
 
 /// Reports an expelled node that is running and still has its index.
-fn expelled_node_problem(name: &str, writes: Option<&ExpelledWrites>, replace_advice: String) -> DetectedProblem {
+fn expelled_node_problem(
+    name: &str,
+    writes: Option<&ExpelledWriteRecovery>,
+    replace_advice: String,
+) -> DetectedProblem {
     let subject = format!("node {name}");
     let expelled_description = "was expelled by a recovery and cannot rejoin the cell";
     match writes {
         None => warning(ProblemKind::NodeWiped, &subject, expelled_description, WRITES_MISSING, replace_advice),
-        Some(ExpelledWrites::Pending) => {
+        Some(ExpelledWriteRecovery::Pending) => {
             let description = format!("{expelled_description}; its writes have not been saved yet");
             warning(
                 ProblemKind::NodeWiped,
@@ -146,7 +152,7 @@ fn expelled_node_problem(name: &str, writes: Option<&ExpelledWrites>, replace_ad
                 "keep the node running while they are saved",
             )
         }
-        Some(ExpelledWrites::Failed { reason, .. }) => {
+        Some(ExpelledWriteRecovery::Failed { reason, .. }) => {
             let description = format!("{expelled_description}; some of its writes cannot be saved yet: {reason}");
             let help = format!(
                 "start all nodes of the cell with their disks, and wait for the next attempt; to give up these writes: \
@@ -154,7 +160,7 @@ fn expelled_node_problem(name: &str, writes: Option<&ExpelledWrites>, replace_ad
             );
             warning(ProblemKind::NodeWiped, &subject, description, WRITES_MISSING, help)
         }
-        Some(ExpelledWrites::Saved) => {
+        Some(ExpelledWriteRecovery::Saved) => {
             let description = format!("{expelled_description}; its writes have been saved");
             warning(
                 ProblemKind::NodeWiped,
@@ -182,8 +188,8 @@ pub fn index_damage_problem(cell: &CellId, node: NodeId, damage: &str) -> Detect
 
 fn job_problem(cell: &CellId, subject: &str, job: &JobStatus) -> Option<DetectedProblem> {
     // Report a job that has panicked at once. It does not run again, so it would never reach the failure threshold.
-    let has_panicked = job.state == JobState::Ended && job.failures > 0;
-    if job.failures < JOB_FAILURES_BEFORE_REPORT && !has_panicked {
+    let has_panicked = job.state == JobState::Ended && job.consecutive_failures > 0;
+    if job.consecutive_failures < JOB_FAILURES_BEFORE_REPORT && !has_panicked {
         return None;
     }
 
@@ -218,13 +224,13 @@ mod tests {
 
         let problems = node_problems(&cell, &reports, false, NOW);
         assert_eq!(problems.len(), 1);
-        assert!(problems[0].help.contains("bulkhead node start c1-2"), "{problems:?}");
+        assert!(problems[0].remediation.contains("bulkhead node start c1-2"), "{problems:?}");
     }
 
     #[test]
     fn node_without_disk_status_is_not_healthy() {
         let cell: CellId = "c1".parse().expect("a label");
-        let status = crate::cells::rules::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
+        let status = crate::cells::rules::replacement::tests::node_status(2, 1, &[1, 2, 3], &[]);
         let reports = NodeReports {
             node: NodeId(2),
             status: Ok(status),
@@ -246,10 +252,10 @@ mod tests {
                 state,
                 activity: String::new(),
                 progress: counts.iter().map(|count| ((*count).to_owned(), 1)).collect(),
-                last_step: None,
+                last_step_at: None,
                 last_step_ms: None,
-                next_step: None,
-                failures,
+                next_step_at: None,
+                consecutive_failures: failures,
                 last_error: None,
             };
 

@@ -11,7 +11,7 @@ use crate::{
 };
 use bulkhead_api::{OperationKind, OperationState, health::ProblemKind};
 use bulkhead_model::{AccountId, CellId, Timestamp, error_text::StepKind, text};
-use bulkhead_transfer::{Move, Step};
+use bulkhead_transfer::{Move, MoveStep};
 use std::time::Duration;
 
 /// Reports an operation that has stopped making progress, or whose last step states that it cannot continue.
@@ -29,7 +29,7 @@ pub fn operation_problem(id: u64, operation: &OperationRecord, now: Timestamp) -
         let description = if is_blocked {
             format!("the operation {last_step}")
         } else {
-            format!("no progress for {}; last step: {last_step}", text::count(minutes, "minute"))
+            format!("no progress for {}; last step: {last_step}", text::format_count(minutes, "minute"))
         };
 
         warning(
@@ -81,9 +81,11 @@ pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> 
     let description = format!("the move cannot go on: {}", last_error.unwrap_or("no worker is running it"));
 
     match step {
-        Step::Copying => last_error.map(|_| warning(ProblemKind::OperationStuck, &subject, description, "none", help)),
-        Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => {
-            (record.since.plus(REPORT_FAILURE_AFTER) < now).then(|| {
+        MoveStep::Copying => {
+            last_error.map(|_| warning(ProblemKind::OperationStuck, &subject, description, "none", help))
+        }
+        MoveStep::Fencing | MoveStep::Switched { .. } | MoveStep::Resuming { .. } => {
+            (record.step_entered_at.plus(REPORT_FAILURE_AFTER) < now).then(|| {
                 outage(
                     ProblemKind::OperationStuck,
                     &subject,
@@ -93,13 +95,13 @@ pub fn move_problem(account: AccountId, record: &MoveRecord, now: Timestamp) -> 
                 )
             })
         }
-        Step::Done { .. } | Step::Failed { .. } => None,
+        MoveStep::Done { .. } | MoveStep::Failed { .. } => None,
     }
 }
 
 /// Reports an account's kept copy or removed standby that needs an operator's decision or cannot be deleted.
 pub fn copy_problem(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<DetectedProblem> {
-    let last_error = record.last_error.as_ref().filter(|_| record.phase().is_none())?;
+    let last_error = record.last_error.as_ref().filter(|_| record.standby_phase().is_none())?;
     let subject = format!("copy of account {account} in {cell}");
     if record.needs_operator_decision() {
         let impact = "the account may lack writes that this copy has";

@@ -4,20 +4,21 @@ use super::{DetectedProblem, NO_IMPACT_YET, health_unknown, outage, warning};
 use crate::limits::PROCESS_DOWN_AFTER;
 use bulkhead_api::{TlsStatus, health::ProblemKind};
 use bulkhead_hosting::protocol::{Host, HostState};
-use bulkhead_model::{NodeId, Timestamp, api::control_plane::Process, text};
+use bulkhead_model::{NodeId, Timestamp, api::control_plane::FleetProcess, text};
 use std::time::Duration;
 
 /// Returns the problems of routers and of the control plane's other nodes, based on when each last reported. `uptime`
 /// is how long this node has been receiving reports.
 pub fn process_problems(
-    last_seen: &[(Process, Timestamp)],
+    last_seen: &[(FleetProcess, Timestamp)],
     control_plane_nodes: &[NodeId],
     own_id: NodeId,
     uptime: Duration,
     now: Timestamp,
 ) -> Vec<DetectedProblem> {
     let is_stale = |reported_at: &Timestamp| reported_at.plus(PROCESS_DOWN_AFTER) < now;
-    let routers: Vec<_> = last_seen.iter().filter(|(process, _)| matches!(process, Process::Router { .. })).collect();
+    let routers: Vec<_> =
+        last_seen.iter().filter(|(process, _)| matches!(process, FleetProcess::Router { .. })).collect();
     let down_routers: Vec<_> = routers.iter().filter(|(_, reported_at)| is_stale(reported_at)).collect();
     let all_routers_down = down_routers.len() == routers.len();
     let start_help = "start the router; in a local fleet: bulkhead node start router-1";
@@ -44,9 +45,9 @@ pub fn process_problems(
 
     if uptime < PROCESS_DOWN_AFTER {
         let has_reported =
-            |node: &NodeId| last_seen.iter().any(|(process, _)| *process == Process::ControlPlane { node: *node });
+            |node: &NodeId| last_seen.iter().any(|(process, _)| *process == FleetProcess::ControlPlane { node: *node });
         if routers.is_empty() || !control_plane_nodes.iter().all(|node| *node == own_id || has_reported(node)) {
-            let subject = Process::ControlPlane { node: own_id }.to_string();
+            let subject = FleetProcess::ControlPlane { node: own_id }.to_string();
             problems.push(health_unknown(
                 &subject,
                 "the node has just started, and has not heard from all other processes yet",
@@ -69,7 +70,7 @@ pub fn process_problems(
     }
 
     for node in control_plane_nodes.iter().filter(|node| **node != own_id) {
-        let process = Process::ControlPlane { node: *node };
+        let process = FleetProcess::ControlPlane { node: *node };
         if last_seen.iter().all(|(other, reported_at)| *other != process || is_stale(reported_at)) {
             let tenant_impact = "none while a majority is running; otherwise accounts and buckets cannot be created";
             let help = format!("start the node; if its data is lost: bulkhead control-plane replace-node {node}");
@@ -89,7 +90,7 @@ pub fn process_problems(
 /// Reports a host that does not report, is out of service, or cannot carry out its assignment.
 pub fn host_problem(host: &Host) -> Option<DetectedProblem> {
     let name = &host.name;
-    let details = host.waits_for.join("; ");
+    let details = host.blockers.join("; ");
     let has_errors = host.report.as_ref().is_some_and(|report| !report.errors.is_empty());
     let (kind, description, help) = match host.state {
         HostState::Unreachable => (
@@ -148,9 +149,9 @@ pub fn certificate_problems(tls: &TlsStatus, now: Timestamp) -> Vec<DetectedProb
 /// `interval` is the time between snapshots.
 pub fn snapshot_problem(node: NodeId, age: Duration, interval: Duration) -> Option<DetectedProblem> {
     let description =
-        format!("its last snapshot of the directory is {} old", text::count(age.as_secs() / 60, "minute"));
+        format!("its last snapshot of the directory is {} old", text::format_count(age.as_secs() / 60, "minute"));
     let help = "check the node's log to see why snapshots are failing";
-    let subject = Process::ControlPlane { node }.to_string();
+    let subject = FleetProcess::ControlPlane { node }.to_string();
     (age > interval * 2).then(|| warning(ProblemKind::BackupOld, &subject, description, "none", help))
 }
 
@@ -161,15 +162,15 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_772_323_200_000);
 
-    fn router(port: u16) -> Process {
-        Process::Router { admin: ([10, 0, 0, 7], port).into() }
+    fn router(port: u16) -> FleetProcess {
+        FleetProcess::Router { admin: ([10, 0, 0, 7], port).into() }
     }
 
-    fn control_plane(node: u64) -> Process {
-        Process::ControlPlane { node: NodeId(node) }
+    fn control_plane(node: u64) -> FleetProcess {
+        FleetProcess::ControlPlane { node: NodeId(node) }
     }
 
-    fn problem_subjects(last_seen: &[(Process, Timestamp)]) -> Vec<(Severity, String)> {
+    fn problem_subjects(last_seen: &[(FleetProcess, Timestamp)]) -> Vec<(Severity, String)> {
         let members = [1, 2].map(NodeId);
         let problems = process_problems(last_seen, &members, NodeId(1), Duration::from_secs(60), NOW);
         problems.into_iter().map(|problem| (problem.severity, problem.subject)).collect()
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn health_is_unknown_until_a_router_has_reported() {
-        let kinds = |last_seen: &[(Process, Timestamp)]| -> Vec<ProblemKind> {
+        let kinds = |last_seen: &[(FleetProcess, Timestamp)]| -> Vec<ProblemKind> {
             process_problems(last_seen, &[NodeId(1)], NodeId(1), Duration::ZERO, NOW)
                 .iter()
                 .map(|problem| problem.kind)

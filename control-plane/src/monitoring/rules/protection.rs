@@ -22,7 +22,7 @@ use std::time::Duration;
 
 fn warning(kind: ProblemKind, subject: String, description: String, help: &str) -> DetectedProblem {
     let tenant_impact = "none, unless their cell is lost".into();
-    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, help: help.into() }
+    DetectedProblem { severity: Severity::Warning, kind, subject, description, tenant_impact, remediation: help.into() }
 }
 
 /// Reports a standby that could not take over, or that would lose many writes if it did.
@@ -34,7 +34,7 @@ pub fn standby_problem(
     now: Timestamp,
 ) -> Option<DetectedProblem> {
     let last_synced_at = copy.standby?.sync_point.map(|sync_point| sync_point.at);
-    let (description, help) = match (copy.phase()?, &copy.last_error) {
+    let (description, help) = match (copy.standby_phase()?, &copy.last_error) {
         (StandbyPhase::Deposed, Some(error)) => (
             format!("unsent writes have not been collected from this cell since the failover: {error}"),
             "start that cell, or write it off and add another standby; see `bulkhead account unsent`",
@@ -59,7 +59,7 @@ pub fn standby_problem(
 
     let mut problem =
         warning(ProblemKind::StandbyBehind, format!("standby of account {account} in {cell}"), description, help);
-    if copy.phase() == Some(StandbyPhase::Deposed) {
+    if copy.standby_phase() == Some(StandbyPhase::Deposed) {
         problem.tenant_impact = "their last writes and revocations before the failover may be missing".into();
     }
     Some(problem)
@@ -72,7 +72,7 @@ pub fn backup_problem(
     now: Timestamp,
 ) -> Option<DetectedProblem> {
     let interval = Duration::from_secs(u64::from(plan.target.as_ref().filter(|_| !is_stopped)?.interval_hours) * 3_600);
-    let last_backup_text = backup.last.as_ref().map_or_else(
+    let last_backup_text = backup.last_point.as_ref().map_or_else(
         || "no backup exists yet".into(),
         |last| format!("the last backup was at {}", format_time(last.at)),
     );
@@ -80,12 +80,12 @@ pub fn backup_problem(
     let description = match &backup.last_error {
         Some(reason) => format!("{last_backup_text}; the latest attempt failed: {reason}"),
         None if *is_unusable => "a backup is missing or damaged, and its replacement has not finished".into(),
-        None if backup.due.plus(interval) < now => {
-            format!("{last_backup_text}, and the next has been due since {}", format_time(backup.due))
+        None if backup.due_at.plus(interval) < now => {
+            format!("{last_backup_text}, and the next has been due since {}", format_time(backup.due_at))
         }
         // Also check the age of the last backup. `backup start` resets both the error and the due time, which would
         // otherwise hide an old backup.
-        None if backup.last.as_ref().is_some_and(|last| last.at.plus(2 * interval) < now) => last_backup_text,
+        None if backup.last_point.as_ref().is_some_and(|last| last.at.plus(2 * interval) < now) => last_backup_text,
         None => return None,
     };
 
@@ -101,14 +101,14 @@ pub fn backup_problem(
 pub fn backup_deadline(plan: &BackupPlan, record: &BackupRecord) -> Option<Timestamp> {
     let interval = Duration::from_hours(plan.target.as_ref().filter(|_| !record.is_stopped)?.interval_hours.into());
     let immediate_deadline = backup_problem(plan, record, Timestamp(0)).map(|_| Timestamp(0));
-    let age_deadline = record.backup.last.as_ref().map(|last| last.at.plus(2 * interval));
-    [immediate_deadline, age_deadline, Some(record.backup.due.plus(interval))].into_iter().flatten().min()
+    let age_deadline = record.backup.last_point.as_ref().map(|last| last.at.plus(2 * interval));
+    [immediate_deadline, age_deadline, Some(record.backup.due_at.plus(interval))].into_iter().flatten().min()
 }
 
 /// Returns the time after which [`standby_problem`] or [`super::copy_problem`] reports this record, if one of them ever
 /// does.
 pub fn copy_deadline(account: AccountId, cell: &CellId, copy: &CopyRecord, is_drained: bool) -> Option<Timestamp> {
-    match copy.phase().and(copy.standby) {
+    match copy.standby_phase().and(copy.standby) {
         Some(_) if standby_problem(account, cell, copy, is_drained, Timestamp(0)).is_some() => Some(Timestamp(0)),
         Some(standby) => standby.sync_point.map(|sync_point| sync_point.at.plus(OUT_OF_SYNC_AFTER)),
         None if copy.needs_operator_decision() => Some(Timestamp(0)),
@@ -144,7 +144,10 @@ impl BackupCoverage {
             let missing = self.selected - self.backed_up;
             let selected = self.selected;
             (
-                format!("no backup in the target yet for {missing} of {}", text::count(selected, "selected account")),
+                format!(
+                    "no backup in the target yet for {missing} of {}",
+                    text::format_count(selected, "selected account")
+                ),
                 "bulkhead backup list",
             )
         } else {
@@ -158,7 +161,11 @@ impl BackupCoverage {
         if self.has_target {
             // Cap the count at the number of accounts, because the backup record of a purged account stays until its
             // next backup is due.
-            format!("{} of {} backed up", self.backed_up.min(self.accounts), text::count(self.accounts, "account"))
+            format!(
+                "{} of {} backed up",
+                self.backed_up.min(self.accounts),
+                text::format_count(self.accounts, "account")
+            )
         } else {
             "no account is backed up, because no target is set".into()
         }
@@ -171,7 +178,7 @@ pub fn drill_schedule_problem(plan: &BackupPlan, has_backups: bool, now: Timesta
     let interval_days = plan
         .target
         .as_ref()
-        .map(|target| target.drill_days)
+        .map(|target| target.drill_interval_days)
         .filter(|interval_days| *interval_days > 0 && has_backups)?;
 
     let last_success_at = plan.last_good_drill.as_ref().and_then(|drill| drill.finished_at);
@@ -182,7 +189,7 @@ pub fn drill_schedule_problem(plan: &BackupPlan, has_backups: bool, now: Timesta
 
     let description = match &plan.last_drill {
         Some((_, Some(reason))) => format!("{last_success_text}; the latest drill failed: {reason}"),
-        Some((_, None)) | None if last_success_at.unwrap_or(plan.since).plus(days(interval_days + 1)) < now => {
+        Some((_, None)) | None if last_success_at.unwrap_or(plan.target_set_at).plus(days(interval_days + 1)) < now => {
             last_success_text
         }
         Some((_, None)) | None => return None,
@@ -194,7 +201,7 @@ pub fn drill_schedule_problem(plan: &BackupPlan, has_backups: bool, now: Timesta
 /// Reports an account whose last drill in the current target has failed. A successful drill of another account does not
 /// clear the problem.
 pub fn failed_drill_problem(plan: &BackupPlan, last_drill: &BackupRestore) -> Option<DetectedProblem> {
-    let reason = last_drill.outcome.failure_reason.as_ref().filter(|_| last_drill.started_at >= plan.since)?;
+    let reason = last_drill.outcome.failure_reason.as_ref().filter(|_| last_drill.started_at >= plan.target_set_at)?;
     let account = last_drill.account_id;
     let description = format!("the latest drill failed: {reason}");
     let help = format!("bulkhead backup drill {account}");
@@ -204,7 +211,7 @@ pub fn failed_drill_problem(plan: &BackupPlan, last_drill: &BackupRestore) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_api::{AccountBackup, BackupPoint};
+    use bulkhead_api::{AccountBackupStatus, BackupPoint};
 
     #[test]
     fn starting_backup_does_not_hide_old_last_backup() {
@@ -214,9 +221,21 @@ mod tests {
         let is_reported_after = |age| {
             let at = Timestamp(1);
             let cell = "c1".parse().expect("a label");
-            let last =
-                Some(BackupPoint { at, chain: String::new(), index: 0, cell, objects: 0, bytes: 0, written_bytes: 0 });
-            let backup = AccountBackup { account_id: AccountId::PROBE, last, due: at.plus(age), last_error: None };
+            let last = Some(BackupPoint {
+                at,
+                chain: String::new(),
+                last_index_number: 0,
+                cell,
+                objects: 0,
+                bytes: 0,
+                written_bytes: 0,
+            });
+            let backup = AccountBackupStatus {
+                account_id: AccountId::PROBE,
+                last_point: last,
+                due_at: at.plus(age),
+                last_error: None,
+            };
             backup_problem(&plan, &BackupRecord { backup, is_stopped: false, is_unusable: false }, at.plus(age))
                 .is_some()
         };

@@ -9,7 +9,7 @@ use bulkhead_model::{
         cell::{QueueFault, QueueProblem, QueueSurvey},
         usage::QueueUsage,
     },
-    text::{bytes, count},
+    text::{format_bytes, format_count},
 };
 
 const QUEUES_FULL_IMPACT: &str =
@@ -32,8 +32,9 @@ pub fn queue_problems(cell: &CellId, survey: &QueueSurvey) -> Vec<DetectedProble
         ));
     }
 
-    if survey.more_full > 0 {
-        let description = format!("the queues of {} are full", count(survey.more_full, "more account"));
+    if survey.omitted_full_accounts > 0 {
+        let description =
+            format!("the queues of {} are full", format_count(survey.omitted_full_accounts, "more account"));
         problems.push(warning(
             ProblemKind::QueuesFull,
             &other_queues,
@@ -43,8 +44,8 @@ pub fn queue_problems(cell: &CellId, survey: &QueueSurvey) -> Vec<DetectedProble
         ));
     }
 
-    if survey.more_losses > 0 {
-        let description = format!("{} of lost messages", count(survey.more_losses, "more report"));
+    if survey.omitted_losses > 0 {
+        let description = format!("{} of lost messages", format_count(survey.omitted_losses, "more report"));
         problems.push(warning(
             ProblemKind::MessagesLost,
             &other_queues,
@@ -58,7 +59,7 @@ pub fn queue_problems(cell: &CellId, survey: &QueueSurvey) -> Vec<DetectedProble
 }
 
 fn describe_usage(usage: QueueUsage) -> String {
-    format!("its queues hold {}, and their quota is {}", bytes(usage.bytes), bytes(usage.quota_bytes))
+    format!("its queues hold {}, and their quota is {}", format_bytes(usage.bytes), format_bytes(usage.quota_bytes))
 }
 
 fn queue_problem(QueueProblem { account, queue, fault }: &QueueProblem) -> DetectedProblem {
@@ -100,7 +101,7 @@ fn queue_problem(QueueProblem { account, queue, fault }: &QueueProblem) -> Detec
     warning(
         ProblemKind::MessagesLost,
         &subject,
-        format!("{} {reason}, most recently at {}", count(total, "message"), format_time(last_lost_at)),
+        format!("{} {reason}, most recently at {}", format_count(total, "message"), format_time(last_lost_at)),
         MESSAGES_LOST_IMPACT,
         help,
     )

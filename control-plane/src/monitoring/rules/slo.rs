@@ -5,7 +5,7 @@ mod tests {
 
     use crate::{
         directory::command::probes::{ProbeCounts, ProbeResults},
-        limits::BREACHES_MAX,
+        limits::SLO_BREACHES_MAX,
         monitoring::record::{DAY_MS, ProbeHistory},
     };
     use bulkhead_api::slo::CellSlo;
@@ -20,7 +20,7 @@ mod tests {
     }
 
     fn report(history: &ProbeHistory, now: u64) -> CellSlo {
-        history.clone().report("c1".parse().expect("a label"), &Slo::default(), Timestamp(now))
+        history.clone().into_slo_report("c1".parse().expect("a label"), &Slo::default(), Timestamp(now))
     }
 
     #[test]
@@ -35,7 +35,7 @@ mod tests {
             (25, probe_result(4, 1, None), false),
         ] {
             history.add(Timestamp(second * 1_000), probe_result);
-            assert_eq!(history.outage(history.recorded_at).is_some(), is_outage, "{second}");
+            assert_eq!(history.current_outage(history.recorded_at).is_some(), is_outage, "{second}");
         }
 
         let last_day_report = report(&history, 28 * DAY_MS - 1);
@@ -56,6 +56,6 @@ mod tests {
         let mut history = ProbeHistory::default();
         history.add(Timestamp(1), probe_result(9, 9, None));
         (2..1_000).for_each(|at| history.add(Timestamp(at), probe_result(4, at % 2, None)));
-        assert_eq!((history.breaches.len(), history.breaches[0].failed), (BREACHES_MAX, 9));
+        assert_eq!((history.breaches.len(), history.breaches[0].failed), (SLO_BREACHES_MAX, 9));
     }
 }

@@ -11,21 +11,21 @@ use super::{
 use crate::{
     context::Context,
     directory::{read, record, rules::cell},
-    http::{error::Reply, routes::Routes},
+    http::{error::ApiResult, routes::Routes},
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{CellState, ClosedBy, Fleet, FleetCell, FleetDimension};
-use bulkhead_model::{CellId, api::control_plane::Dimension};
+use bulkhead_api::{CellState, ClosedBy, DimensionUsage, FleetCell, FleetOverview};
+use bulkhead_model::{CellId, api::control_plane::ResourceKind};
 
 pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::FLEET, show)
 }
 
-pub async fn show(State(cx): State<Context>) -> Reply<Fleet> {
-    let view = cx.directory.view().await?;
+pub async fn show(State(cx): State<Context>) -> ApiResult<FleetOverview> {
+    let view = cx.directory.linearizable_view().await?;
     let cell_records = read::cells(&view)?;
     let (regions, headroom) = headroom(&cx, &view, &cell_records)?;
-    let configured_blueprint = &cx.headroom.blueprint;
+    let configured_blueprint = &cx.headroom_config.blueprint;
     let scarcest_region = regions::scarcest(&regions, configured_blueprint).map(|(region, percent)| {
         let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
         let region_headroom =
@@ -34,18 +34,18 @@ pub async fn show(State(cx): State<Context>) -> Reply<Fleet> {
     });
 
     let (headroom_percent, next_step) = scarcest_region.unwrap_or_default();
-    let floor_percent = Some(cx.headroom.floor_percent).filter(|floor| *floor > 0);
+    let floor_percent = Some(cx.headroom_config.floor_percent).filter(|floor| *floor > 0);
     let drains = read::moves::drains(&view)?;
     let is_drained = |id: &CellId| drains.iter().any(|(drained_cell, _)| drained_cell == id);
     let cells = cell_records.into_iter().map(|(id, record)| fleet_cell(&cx, is_drained(&id), id, record)).collect();
-    Ok(Json(Fleet { cells, headroom_percent, floor_percent, next_action: next_step, headroom }))
+    Ok(Json(FleetOverview { cells, headroom_percent, floor_percent, next_action: next_step, headroom }))
 }
 
 fn fleet_cell(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
-    let observation = cx.watch.latest(&id);
-    let load = record.load(cx.watch.used_capacity(&id, &record));
+    let observation = cx.cell_monitor.recent_observation(&id);
+    let load = record.load(cx.cell_monitor.used_capacity(&id, &record));
     let down_reason = cells::down_reason(cx, &id, &record);
-    let to_fleet_dimension = |to_fleet_dimension: Dimension| FleetDimension {
+    let to_fleet_dimension = |to_fleet_dimension: ResourceKind| DimensionUsage {
         dimension: to_fleet_dimension,
         used: load.used.get(to_fleet_dimension),
         capacity: load.capacity.get(to_fleet_dimension),
@@ -56,18 +56,21 @@ fn fleet_cell(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) 
     FleetCell {
         next_action: match &down_reason {
             Some(reason) => format!("resume service when a majority of its nodes is running: {reason}"),
-            None if is_drained => format!("finish draining (accounts and copies left: {})", record.accounts),
+            None if is_drained => format!("finish draining (accounts and copies left: {})", record.account_count),
             None => next_step(&record, cells::rejection_reason(cx, &id, &record)),
         },
         certificate: cells::to_api_certificate(&record.certificate),
         build,
-        ready: observation.as_ref().filter(|_| down_reason.is_none()).map_or(0, |observation| observation.ready_nodes),
+        ready_nodes: observation
+            .as_ref()
+            .filter(|_| down_reason.is_none())
+            .map_or(0, |observation| observation.ready_node_count),
         down_reason,
         nodes: record.nodes.len() as u64,
-        dimensions: Dimension::ALL.map(to_fleet_dimension).to_vec(),
+        dimensions: ResourceKind::ALL.map(to_fleet_dimension).to_vec(),
         drain_running: is_drained,
         cell: id,
-        region: record.region(cx.provisioner.region()).into(),
+        region: record.region_or(cx.provisioner.default_region()).into(),
         blueprint: record.blueprint,
         state: record.state,
     }
@@ -89,7 +92,7 @@ fn next_step(record: &record::Cell, rejection_reason: Option<String>) -> String 
         (CellState::Draining, _) => "nothing: it is drained, and can be retired".into(),
         (CellState::Retired, _) => "nothing: it is retired".into(),
         (CellState::Lost, _) => "release its accounts' names, then remove its machines and files".into(),
-        (state, _) if record.replacement.is_some() => format!("{}; a node is being replaced", cell::name(state)),
-        (state, _) => format!("continue: it is {}", cell::name(state)),
+        (state, _) if record.replacement.is_some() => format!("{}; a node is being replaced", cell::state_name(state)),
+        (state, _) => format!("continue: it is {}", cell::state_name(state)),
     }
 }

@@ -4,49 +4,54 @@
 
 use crate::{
     directory::command::Command,
-    testing::{ADMIN_TOKEN, World},
+    testing::{ADMIN_TOKEN, ControlPlaneFixture},
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, AccountLimits, CellId,
-    api::{cell::CellUsage, control_plane::Stats},
+    api::{cell::CellUsage, control_plane::ResourceAmounts},
 };
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 const GIB: u64 = 1 << 30;
 
-async fn create(world: &World, name: &str, extra_fields: Value) -> (StatusCode, Value) {
+async fn create(world: &ControlPlaneFixture, name: &str, extra_fields: Value) -> (StatusCode, Value) {
     let mut body = json!({ "name": name, "email": format!("{name}@example.com") });
     body.as_object_mut().expect("fields").extend(extra_fields.as_object().cloned().unwrap_or_default());
-    world.call(Method::POST, "/v1/accounts", Some(body)).await
+    world.call_api(Method::POST, "/v1/accounts", Some(body)).await
 }
 
-async fn create_ok(world: &World, name: &str, extra_fields: Value) -> AccountId {
+async fn create_ok(world: &ControlPlaneFixture, name: &str, extra_fields: Value) -> AccountId {
     let (status, response) = create(world, name, extra_fields).await;
     assert_eq!(status, StatusCode::CREATED, "{response}");
     response["account_id"].as_str().expect("an id").parse().expect("an id")
 }
 
-async fn put_setting(world: &World, account: AccountId, setting: &str, value: Value) -> (StatusCode, Value) {
-    world.call(Method::PUT, &format!("/v1/accounts/{account}/{setting}"), Some(value)).await
+async fn put_setting(
+    world: &ControlPlaneFixture,
+    account: AccountId,
+    setting: &str,
+    value: Value,
+) -> (StatusCode, Value) {
+    world.call_api(Method::PUT, &format!("/v1/accounts/{account}/{setting}"), Some(value)).await
 }
 
 #[tokio::test]
 async fn request_limit_can_be_set_regardless_of_cell_capacity() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let noisy_account = create_ok(&world, "noisy", json!({ "limits": { "read_requests": 50_000 } })).await;
     let other_account = create_ok(&world, "others", json!({ "limits": { "read_requests": 50_000 } })).await;
     let read_limit =
-        |account: AccountId| world.cell.lock().limits.get(&account).and_then(|update| update.limits.read_requests);
+        |account: AccountId| world.fake_cell.lock().limits.get(&account).and_then(|update| update.limits.read_requests);
     for limit in [200, 1_000_000, 1] {
         let (status, response) = put_setting(&world, noisy_account, "limits", json!({ "read_requests": limit })).await;
         assert_eq!((status, read_limit(noisy_account)), (StatusCode::OK, Some(limit)), "{response}");
     }
 
-    assert_eq!((read_limit(other_account), world.record("c1").reserved.requests), (Some(50_000), 0));
+    assert_eq!((read_limit(other_account), world.cell_record("c1").reserved.requests), (Some(50_000), 0));
     assert_eq!(
-        world.call(Method::POST, &format!("/v1/accounts/{noisy_account}/suspend"), None).await.0,
+        world.call_api(Method::POST, &format!("/v1/accounts/{noisy_account}/suspend"), None).await.0,
         StatusCode::OK
     );
 
@@ -59,13 +64,13 @@ async fn request_limit_can_be_set_regardless_of_cell_capacity() {
 
 #[tokio::test]
 async fn legacy_reservation_from_limit_stays_until_changed() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let ada = create_ok(&world, "ada", json!({})).await;
     let limits = AccountLimits { read_requests: Some(300), ..AccountLimits::default() };
 
     // Older builds send this command, which also reserves capacity equal to the limit.
     world.propose(Command::SetLimits { account: ada, limits }).await;
-    let reserved = || world.record("c1").reserved.requests;
+    let reserved = || world.cell_record("c1").reserved.requests;
     assert_eq!(reserved(), 300);
 
     let (status, response) = put_setting(&world, ada, "limits", json!({ "read_requests": 200 })).await;
@@ -86,7 +91,7 @@ async fn legacy_reservation_from_limit_stays_until_changed() {
 
 #[tokio::test]
 async fn new_account_reserves_quota_by_default_and_cell_is_notified() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let table = [
         (json!({ "quota": { "bytes": GIB } }), (GIB, 0)),
         (json!({ "quota": { "bytes": 15 * GIB, "objects": 7 }, "reserve": { "bytes": 0 } }), (0, 7)),
@@ -97,11 +102,11 @@ async fn new_account_reserves_quota_by_default_and_cell_is_notified() {
     for (index, (fields, (bytes, objects))) in table.into_iter().enumerate() {
         let account = create_ok(&world, &format!("a{index}"), fields).await;
         let reserved_in_cell =
-            world.cell.lock().settings.get(&account).and_then(|reserved_in_cell| reserved_in_cell.reserved);
-        assert_eq!(reserved_in_cell, Some(Stats { bytes, objects, ..Stats::default() }), "{index}");
+            world.fake_cell.lock().settings.get(&account).and_then(|reserved_in_cell| reserved_in_cell.reserved);
+        assert_eq!(reserved_in_cell, Some(ResourceAmounts { bytes, objects, ..ResourceAmounts::default() }), "{index}");
     }
 
-    assert_eq!(world.record("c1").reserved.bytes, 4 * GIB);
+    assert_eq!(world.cell_record("c1").reserved.bytes, 4 * GIB);
     // The default quota is at least as large as the reservation.
     let (_, large_account) = create(&world, "roomy", json!({ "reserve": { "bytes": 6 * GIB } })).await;
     assert_eq!(large_account["quota"]["bytes"], 6 * GIB, "{large_account}");
@@ -112,11 +117,15 @@ async fn new_account_reserves_quota_by_default_and_cell_is_notified() {
 
 #[tokio::test]
 async fn bytes_used_by_other_accounts_cannot_be_reserved() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let ada = create_ok(&world, "ada", json!({ "unlimited": ["bytes"] })).await;
-    world.cell.lock().usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
-    world.cell.lock().stored_bytes.insert(ada, 2 * GIB);
-    world.cx.watch.observe(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
+    world.fake_cell.lock().extra_usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
+    world.fake_cell.lock().stored_bytes.insert(ada, 2 * GIB);
+    world
+        .cx
+        .cell_monitor
+        .observe(&world.cx.cell_admin, &"c1".parse().expect("a label"), &world.cell_record("c1"))
+        .await;
 
     let (status, response) = put_setting(&world, ada, "reservation", json!({ "bytes": 8 * GIB })).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{response}");
@@ -127,7 +136,7 @@ async fn bytes_used_by_other_accounts_cannot_be_reserved() {
 
 #[tokio::test]
 async fn account_without_region_stays_in_default_region() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     world.add_cell("c2", "eu-west", 100).await;
     for name in ["ada", "bob", "carl", "dora"] {
         let (_, account) = create(&world, name, json!({})).await;
@@ -145,7 +154,7 @@ async fn account_without_region_stays_in_default_region() {
 
 #[tokio::test]
 async fn region_is_not_guessed_when_there_are_several() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     world.add_cell("c2", "eu-west", 100).await;
     world.set_cell_state("c1", CellState::Draining).await;
     assert_eq!(create(&world, "ada", json!({})).await.1["cell"], "c2", "only one region has a cell in service");
@@ -159,11 +168,11 @@ async fn region_is_not_guessed_when_there_are_several() {
 
 #[tokio::test]
 async fn cell_from_version_1_is_in_configured_region() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let cell: CellId = "c0".parse().expect("a label");
-    let nodes = world.record("c1").nodes;
+    let nodes = world.cell_record("c1").nodes;
     let blueprint = "dev".to_owned();
-    let blueprint_hash = world.record("c1").blueprint_hash;
+    let blueprint_hash = world.cell_record("c1").blueprint_hash;
     let cell_dir = world.cells_dir().join("c0");
     std::fs::create_dir_all(&cell_dir).expect("writable");
     std::fs::write(cell_dir.join("admin.token"), ADMIN_TOKEN).expect("writable");
@@ -179,5 +188,5 @@ async fn cell_from_version_1_is_in_configured_region() {
         let (_, account) = create(&world, name, fields).await;
         assert_eq!(account["cell"], "c0", "{account}");
     }
-    assert_eq!(world.call(Method::GET, "/v1/cells/c0", None).await.1["region"], "us-east-1");
+    assert_eq!(world.call_api(Method::GET, "/v1/cells/c0", None).await.1["region"], "us-east-1");
 }

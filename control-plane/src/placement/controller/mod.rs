@@ -9,26 +9,26 @@ use super::{
     plan::headroom::{by_region, count_blocked_stamp, count_cells, declared_capacity, stamp_attempts},
     rules::{
         headroom::{self, CellHeadroom, StampDecision},
-        regions::{self, Region},
+        regions::{self, RegionHeadroom},
     },
 };
 use crate::{
-    certification::Certifier,
-    context::{Context, config::HeadroomConfig, controller::Controller, watch::CellWatch},
+    certification::CertificateVerifier,
+    context::{Context, config::HeadroomConfig, controller::Controller, watch::CellMonitor},
     directory::{
         Directory, DirectoryError,
         command::Command,
         format, read,
-        record::{Cell, CertificateStatus, rollout::Proofs},
+        record::{Cell, CertificateStatus, rollout::BuildProofs},
         rules::cell,
     },
-    limits::{CERTIFICATE_VERIFICATION_TTL, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
+    limits::{CELL_OBSERVATION_INTERVAL, CERTIFICATE_VERIFICATION_TTL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
     rollouts::command::RolloutCommand,
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{CellId, Timestamp};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::{env::Clock, jobs::Job};
 use parking_lot::Mutex;
 use std::{
@@ -42,8 +42,8 @@ use std::{
 pub struct HeadroomController {
     pub directory: Directory,
     pub provisioner: Provisioner,
-    pub certifier: Certifier,
-    pub watch: CellWatch,
+    pub certifier: CertificateVerifier,
+    pub watch: CellMonitor,
     pub config: HeadroomConfig,
     pub clock: Clock,
     certificate_cache: Arc<Mutex<VerifiedCertificates>>,
@@ -54,7 +54,7 @@ pub struct HeadroomController {
 #[derive(Default)]
 struct VerifiedCertificates {
     expires_at: Timestamp,
-    proven_builds: Proofs,
+    proven_builds: BuildProofs,
     cells: BTreeMap<CellId, (Cell, Option<String>)>,
 }
 
@@ -63,7 +63,7 @@ impl Job for HeadroomController {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        self.check_cells().await.map(|()| USAGE_INTERVAL)
+        self.check_cells().await.map(|()| CELL_OBSERVATION_INTERVAL)
     }
 }
 
@@ -80,13 +80,14 @@ impl Job for HeadroomGaugeJob {
     type Error = StoreError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        self.0.update_gauges(&mut self.1).map(|()| USAGE_INTERVAL)
+        self.0.update_gauges(&mut self.1).map(|()| CELL_OBSERVATION_INTERVAL)
     }
 }
 
 impl HeadroomController {
     pub fn new(cx: &Context) -> Self {
-        let Context { directory, provisioner, certifier, watch, headroom, env, .. } = cx.clone();
+        let Context { directory, provisioner, certifier, cell_monitor: watch, headroom_config: headroom, env, .. } =
+            cx.clone();
         Self {
             directory,
             provisioner,
@@ -110,7 +111,7 @@ impl HeadroomController {
         };
 
         for region in self.by_region(&view, &read::cells(&view)?)? {
-            for (blueprint, percent) in region.blueprints() {
+            for (blueprint, percent) in region.headroom_by_blueprint() {
                 let labels = (region.name.clone(), blueprint.to_owned());
                 set_gauge(&labels, percent as f64);
                 current_labels.insert(labels);
@@ -122,13 +123,20 @@ impl HeadroomController {
         Ok(())
     }
 
-    fn by_region(&self, view: &dyn Reader, cells: &[(CellId, Cell)]) -> Result<Vec<Region>, StoreError> {
-        by_region(view, cells, &self.watch, self.clock.wall(), self.provisioner.region(), &self.config.blueprint)
+    fn by_region(&self, view: &dyn StateReader, cells: &[(CellId, Cell)]) -> Result<Vec<RegionHeadroom>, StoreError> {
+        by_region(
+            view,
+            cells,
+            &self.watch,
+            self.clock.wall_time(),
+            self.provisioner.default_region(),
+            &self.config.blueprint,
+        )
     }
 
     /// Checks every cell once, and stamps another if needed.
     pub async fn check_cells(&self) -> Result<(), DirectoryError> {
-        let cells = read::cells(&self.directory.view().await?)?;
+        let cells = read::cells(&self.directory.linearizable_view().await?)?;
         self.record_proofs(&cells).await?;
         self.expire_certificate_cache()?;
         for (id, cell) in &cells {
@@ -150,7 +158,8 @@ impl HeadroomController {
 
             if let Some((to, note)) = transition {
                 tracing::warn!(cell = %id, ?to, note, "opening or closing the cell to new accounts");
-                let command = Command::AdvanceCell { cell: id.clone(), expected_since: cell.since, to, note };
+                let command =
+                    Command::AdvanceCell { cell: id.clone(), expected_since: cell.state_entered_at, to, note };
                 if let Err(error) = self.directory.propose(command).await {
                     tracing::warn!(cell = %id, %error, "failed to record the cell's new state");
                 }
@@ -163,10 +172,10 @@ impl HeadroomController {
     /// Records each build that has been proven by a cell's certificate, regardless of how the certificate entered the
     /// directory.
     async fn record_proofs(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
-        let supports_proofs = self.directory.replica().version() >= format::V10;
+        let supports_proofs = self.directory.raft_replica().format_version() >= format::V10;
         let mut proofs = read::proven_builds(&self.directory.local_view())?;
-        for proof in cells.iter().filter(|_| supports_proofs).filter_map(|(id, cell)| cell.proof(id)) {
-            if proofs.would_add(&proof) {
+        for proof in cells.iter().filter(|_| supports_proofs).filter_map(|(id, cell)| cell.build_proof(id)) {
+            if proofs.is_new_evidence(&proof) {
                 self.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
                 proofs = read::proven_builds(&self.directory.local_view())?;
             }
@@ -182,7 +191,7 @@ impl HeadroomController {
             return Ok(None);
         }
 
-        let observation = self.watch.latest(id);
+        let observation = self.watch.recent_observation(id);
         // A cell reopens only when its usage is known, and request rates cannot be computed from a single observation.
         let is_fully_observed = observation.as_ref().is_some_and(|observation| {
             observation.has_previous && observation.all_responded && observation.build.is_ok()
@@ -221,7 +230,7 @@ impl HeadroomController {
 
     fn expire_certificate_cache(&self) -> Result<(), StoreError> {
         let proofs = read::proven_builds(&self.directory.local_view())?;
-        let now = self.clock.wall();
+        let now = self.clock.wall_time();
         let mut cache = self.certificate_cache.lock();
         if cache.proven_builds != proofs || now >= cache.expires_at {
             *cache = VerifiedCertificates {
@@ -234,7 +243,7 @@ impl HeadroomController {
         Ok(())
     }
 
-    /// Like [`Certifier::invalid_certificate_reason`], but does not repeat a recent successful check.
+    /// Like [`CertificateVerifier::invalid_certificate_reason`], but does not repeat a recent successful check.
     fn certificate_problem(
         &self,
         id: &CellId,
@@ -271,7 +280,7 @@ impl HeadroomController {
             return Ok(());
         }
 
-        let view = self.directory.view().await?;
+        let view = self.directory.linearizable_view().await?;
         let cells = read::cells(&view)?;
         if self.may_rollout_reopen_cell(&view, &cells)? {
             return Ok(());
@@ -282,15 +291,15 @@ impl HeadroomController {
             regions::stamp_decisions(&all_regions, blueprint, *floor_percent, count_cells(&cells) < *cells_max)
         {
             match stamp_decision {
-                StampDecision::Sufficient | StampDecision::Wait => {}
-                StampDecision::Retry => match self.cell_to_retry(&view, &cells, &region.name)? {
+                StampDecision::HeadroomSufficient | StampDecision::WaitForStamp => {}
+                StampDecision::RetryFailedCell => match self.cell_to_retry(&view, &cells, &region.name)? {
                     Some(cell) => {
                         tracing::info!(%cell, region = region.name, "headroom is low; retrying the failed cell");
                         self.directory.propose(Command::ResumeCell { cell }).await?;
                     }
                     None => count_blocked_stamp(region),
                 },
-                StampDecision::WaitForDownCell | StampDecision::Blocked | StampDecision::AtCellLimit => {
+                StampDecision::WaitForDownCell | StampDecision::TooManyFailedCells | StampDecision::AtCellLimit => {
                     count_blocked_stamp(region)
                 }
                 StampDecision::Stamp => {
@@ -306,23 +315,31 @@ impl HeadroomController {
 
     /// Whether a cell is closed because of its build and a rollout may reopen it soon. Stamping another cell would then
     /// enlarge the fleet unnecessarily.
-    fn may_rollout_reopen_cell(&self, view: &dyn Reader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
-        let is_rollout_running = read::rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
+    fn may_rollout_reopen_cell(&self, view: &dyn StateReader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
+        let is_rollout_running = read::last_rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
         Ok(cells.iter().any(|(id, cell)| {
-            let running_build = self.watch.latest(id).and_then(|observation| observation.build.ok());
-            let has_other_build =
-                running_build.zip(cell.proof(id)).is_some_and(|(running_build, proof)| running_build != proof.build);
+            let running_build = self.watch.recent_observation(id).and_then(|observation| observation.build.ok());
+            let has_other_build = running_build
+                .zip(cell.build_proof(id))
+                .is_some_and(|(running_build, proof)| running_build != proof.build);
             let is_closed = matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
-            is_closed && has_other_build && (is_rollout_running || self.clock.wall() < cell.since.plus(UNPROVEN_GRACE))
+            is_closed
+                && has_other_build
+                && (is_rollout_running || self.clock.wall_time() < cell.state_entered_at.plus(UNPROVEN_GRACE))
         }))
     }
 
     /// Returns the command that requests the next cell in this region, or `None` if there is no valid blueprint.
-    fn next_cell_command(&self, view: &dyn Reader, cells: &[(CellId, Cell)], region: &Region) -> Option<Command> {
+    fn next_cell_command(
+        &self,
+        view: &dyn StateReader,
+        cells: &[(CellId, Cell)],
+        region: &RegionHeadroom,
+    ) -> Option<Command> {
         let name = next_name(cells);
         let blueprints = &self.provisioner.blueprints;
         let blueprint_name = &self.config.blueprint;
-        let existing_blueprint = blueprints.in_use(blueprint_name, view, cells);
+        let existing_blueprint = blueprints.find_in_use(blueprint_name, view, cells);
         let result = existing_blueprint.and_then(|existing_blueprint| {
             existing_blueprint.map_or_else(|| blueprints.load_feasible(blueprint_name), Ok)
         });
@@ -335,7 +352,7 @@ impl HeadroomController {
             }
         };
 
-        if blueprint.requires_directory_format_12() && self.directory.replica().version() < format::V12 {
+        if blueprint.requires_directory_format_12() && self.directory.raft_replica().format_version() < format::V12 {
             tracing::warn!("headroom is low, but the blueprint cannot be stamped until the control plane is upgraded");
             return None;
         }
@@ -356,16 +373,18 @@ impl HeadroomController {
     /// Returns a failed cell of the region that is due for another attempt.
     fn cell_to_retry(
         &self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         cells: &[(CellId, Cell)],
         region: &str,
     ) -> Result<Option<CellId>, StoreError> {
         let is_failed = |cell: &Cell| matches!(cell.state, CellState::Failed { .. });
-        let is_in_region = |cell: &Cell| cell.region(self.provisioner.region()) == region;
+        let is_in_region = |cell: &Cell| cell.region_or(self.provisioner.default_region()) == region;
         for (id, cell) in cells.iter().filter(|(_, cell)| is_failed(cell) && is_in_region(cell)) {
             let attempts = stamp_attempts(view, id, cell)?;
-            let retry_at = cell.since.plus(headroom::retry_backoff(attempts));
-            if headroom::after_failed_attempts(attempts) == CellHeadroom::Failed && retry_at <= self.clock.wall() {
+            let retry_at = cell.state_entered_at.plus(headroom::retry_backoff(attempts));
+            if headroom::headroom_after_failed_stamps(attempts) == CellHeadroom::StampFailed
+                && retry_at <= self.clock.wall_time()
+            {
                 return Ok(Some(id.clone()));
             }
         }

@@ -4,12 +4,12 @@
 
 use super::HeadroomController;
 use crate::{
-    certification::gate::tests::{signed_document, statement},
+    certification::gate::tests::{passing_statement, signed_document},
     context::config::HeadroomConfig,
     directory::{format, read},
-    limits::STAMP_ATTEMPTS,
-    placement::rules::{headroom::retry_backoff, regions::Region},
-    testing::World,
+    limits::STAMP_ATTEMPTS_MAX,
+    placement::rules::{headroom::retry_backoff, regions::RegionHeadroom},
+    testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::api::cell::{CellUsage, StorageAmount};
@@ -19,13 +19,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 const GIB: u64 = 1 << 30;
 
-fn new_controller(world: &World, floor_percent: u64, cells_max: u64) -> HeadroomController {
+fn new_controller(world: &ControlPlaneFixture, floor_percent: u64, cells_max: u64) -> HeadroomController {
     let cx = &world.cx;
     HeadroomController {
         directory: cx.directory.clone(),
         provisioner: cx.provisioner.clone(),
         certifier: cx.certifier.clone(),
-        watch: cx.watch.clone(),
+        watch: cx.cell_monitor.clone(),
         certificate_cache: Default::default(),
         config: HeadroomConfig { floor_percent, cells_max, blueprint: "dev".into() },
         clock: cx.env.clock.clone(),
@@ -33,20 +33,20 @@ fn new_controller(world: &World, floor_percent: u64, cells_max: u64) -> Headroom
 }
 
 /// Sets the usage that the simulated cell reports, and observes it.
-async fn set_used_bytes(world: &World, bytes: u64) {
-    world.cell.lock().usage = CellUsage { bytes, ..CellUsage::default() };
+async fn set_used_bytes(world: &ControlPlaneFixture, bytes: u64) {
+    world.fake_cell.lock().extra_usage = CellUsage { bytes, ..CellUsage::default() };
     let cell = "c1".parse().expect("a label");
-    world.cx.watch.observe(&world.cx.cells, &cell, &world.record("c1")).await;
+    world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record("c1")).await;
 }
 
-async fn create_account(world: &World, n: usize) -> (StatusCode, Value) {
+async fn create_account(world: &ControlPlaneFixture, n: usize) -> (StatusCode, Value) {
     let body = json!({ "name": "a", "email": format!("a{n}@example.com") });
-    world.call(Method::POST, "/v1/accounts", Some(body)).await
+    world.call_api(Method::POST, "/v1/accounts", Some(body)).await
 }
 
 #[tokio::test]
 async fn full_cell_closes_and_reopens_well_below_soft_limit() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 0, 8);
     set_used_bytes(&world, 14 * GIB).await;
 
@@ -58,13 +58,13 @@ async fn full_cell_closes_and_reopens_well_below_soft_limit() {
     );
 
     controller.check_cells().await.expect("readable");
-    let closed_state = world.record("c1").state;
+    let closed_state = world.cell_record("c1").state;
     assert!(
         matches!(&closed_state, CellState::Closed { by: ClosedBy::SoftLimit { why: reason } } if reason.contains("GiB used")),
         "{closed_state:?}"
     );
 
-    let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
+    let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
     assert!(
         fleet["cells"][0]["next"].as_str().is_some_and(|next| next.starts_with("reopen when it has room")),
         "{fleet}"
@@ -72,31 +72,31 @@ async fn full_cell_closes_and_reopens_well_below_soft_limit() {
 
     set_used_bytes(&world, 13 * GIB).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, closed_state, "the cell stays closed just below the soft limit");
+    assert_eq!(world.cell_record("c1").state, closed_state, "the cell stays closed just below the soft limit");
 
-    let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
+    let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
     let next = fleet["cells"][0]["next"].as_str().unwrap_or_default();
     assert!(next.contains("it uses 13.0 GiB"), "the message gives the current usage: {next}");
     set_used_bytes(&world, 12 * GIB).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, CellState::Active);
+    assert_eq!(world.cell_record("c1").state, CellState::Active);
     assert_eq!(create_account(&world, 2).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
     for is_observed_first in [true, false] {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let controller = new_controller(&world, 50, 8);
         let cell_count = || read::cells(&world.cx.directory.local_view()).expect("readable").len();
-        let get_fleet = async || world.call(Method::GET, "/v1/fleet", None).await.1;
+        let get_fleet = async || world.call_api(Method::GET, "/v1/fleet", None).await.1;
         if is_observed_first {
             set_used_bytes(&world, 0).await;
             let fleet = get_fleet().await;
             assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["down"]), (&json!(100), &Value::Null));
         }
 
-        world.cell.lock().unready = true;
+        world.fake_cell.lock().is_unready = true;
         if is_observed_first {
             set_used_bytes(&world, 0).await;
         }
@@ -111,12 +111,12 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
         assert_eq!(fleet["cells"][0]["down"], "node c1-1 is waiting for a majority");
         controller.check_cells().await.expect("readable");
         assert_eq!(
-            (cell_count(), world.record("c1").state),
+            (cell_count(), world.cell_record("c1").state),
             (1, CellState::Active),
             "a short outage neither adds a cell nor closes one"
         );
 
-        world.cell.lock().unready = false;
+        world.fake_cell.lock().is_unready = false;
         set_used_bytes(&world, 0).await;
         assert_eq!(get_fleet().await["headroom_percent"], 100);
         assert_eq!(
@@ -129,13 +129,13 @@ async fn down_cell_gets_no_accounts_and_adds_no_headroom_until_it_returns() {
 
 #[tokio::test]
 async fn commands_notice_cell_that_returned_since_last_observation() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let cell = "c1".parse().expect("a label");
     let restart = async || {
-        world.cell.lock().unready = true;
+        world.fake_cell.lock().is_unready = true;
         set_used_bytes(&world, 0).await;
-        world.cell.lock().unready = false;
-        assert!(world.cx.watch.outage(&cell).is_some());
+        world.fake_cell.lock().is_unready = false;
+        assert!(world.cx.cell_monitor.outage(&cell).is_some());
     };
 
     restart().await;
@@ -146,16 +146,16 @@ async fn commands_notice_cell_that_returned_since_last_observation() {
     for command in ["move", "failover"] {
         restart().await;
         let path = format!("/v1/accounts/{}/{command}", account["account_id"].as_str().expect("an id"));
-        let (_, response) = world.call(Method::POST, &path, Some(json!({}))).await;
-        assert_eq!(world.cx.watch.outage(&cell), None, "{command}: {response}");
+        let (_, response) = world.call_api(Method::POST, &path, Some(json!({}))).await;
+        assert_eq!(world.cx.cell_monitor.outage(&cell), None, "{command}: {response}");
     }
 }
 
 #[tokio::test]
 async fn cell_without_majority_gets_no_account_and_email_stays_free() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     set_used_bytes(&world, 0).await;
-    world.cell.lock().has_lost_quorum = true;
+    world.fake_cell.lock().has_lost_quorum = true;
 
     let (status, response) = create_account(&world, 1).await;
     assert_eq!((status, &response["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{response}");
@@ -164,21 +164,22 @@ async fn cell_without_majority_gets_no_account_and_email_stays_free() {
         "{response}"
     );
 
-    world.cell.lock().has_lost_quorum = false;
+    world.fake_cell.lock().has_lost_quorum = false;
     assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let body = json!({ "name": "a", "email": "a@example.com", "quota": { "bytes": 6 * GIB } });
-    assert_eq!(world.call(Method::POST, "/v1/accounts", Some(body)).await.0, StatusCode::CREATED);
+    assert_eq!(world.call_api(Method::POST, "/v1/accounts", Some(body)).await.0, StatusCode::CREATED);
     for (stored_gib, reserved_unused, used_gib) in [(9, Some(5), 14), (9, Some(0), 9), (9, None, 9), (2, Some(4), 6)] {
         let reserved_unused = reserved_unused.map(|gib| StorageAmount { bytes: gib * GIB, objects: 0 });
-        world.cell.lock().usage = CellUsage { bytes: stored_gib * GIB, reserved_unused, ..CellUsage::default() };
+        world.fake_cell.lock().extra_usage =
+            CellUsage { bytes: stored_gib * GIB, reserved_unused, ..CellUsage::default() };
         let cell = "c1".parse().expect("a label");
-        world.cx.watch.observe(&world.cx.cells, &cell, &world.record("c1")).await;
-        let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
+        world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record("c1")).await;
+        let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
         assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used_gib * GIB, "{stored_gib} {reserved_unused:?}");
         let (status, response) = create_account(&world, usize::from(used_gib == 9)).await;
         assert_eq!(status == StatusCode::SERVICE_UNAVAILABLE, used_gib == 14, "{response}");
@@ -187,14 +188,14 @@ async fn used_capacity_includes_stored_bytes_and_unused_reservations() {
 
 #[tokio::test]
 async fn cell_with_other_build_is_closed_until_build_is_certified() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 0, 8);
     controller.check_cells().await.expect("readable");
-    world.cell.lock().build = Some("0.2.0".into());
+    world.fake_cell.lock().build = Some("0.2.0".into());
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
 
-    let closed_state = world.record("c1").state;
+    let closed_state = world.cell_record("c1").state;
     let is_expected_reason = |reason: &str| {
         reason.contains("is for another build, 0.1.0;") && reason.contains("0.2.0, which is not yet certified")
     };
@@ -206,26 +207,26 @@ async fn cell_with_other_build_is_closed_until_build_is_certified() {
     let (status, response) = create_account(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(response["message"].as_str().is_some_and(|reason| reason.contains("`bulkhead cell stamp`")), "{response}");
-    world.cell.lock().build = None;
+    world.fake_cell.lock().build = None;
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, CellState::Active, "the cell runs its certified build again");
+    assert_eq!(world.cell_record("c1").state, CellState::Active, "the cell runs its certified build again");
 
     // Both cells run the new build, and the second was certified with it.
-    world.cell.lock().build = Some("0.2.0".into());
+    world.fake_cell.lock().build = Some("0.2.0".into());
     world.add_cell("c2", "us-east-1", 100).await;
     let c2 = "c2".parse().expect("a label");
-    let hash = world.record("c2").blueprint_hash;
-    world.certify("c2", &signed_document(statement(&c2, &hash, "0.2.0", world.cx.env.clock.wall()))).await;
+    let hash = world.cell_record("c2").blueprint_hash;
+    world.certify("c2", &signed_document(passing_statement(&c2, &hash, "0.2.0", world.cx.env.clock.wall_time()))).await;
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, CellState::Active);
+    assert_eq!(world.cell_record("c1").state, CellState::Active);
 }
 
 #[tokio::test]
 async fn unobserved_cell_is_observed_before_placement() {
-    let world = World::start().await;
-    world.cell.lock().build = Some("0.2.0".into());
+    let world = ControlPlaneFixture::start().await;
+    world.fake_cell.lock().build = Some("0.2.0".into());
     let (status, response) = create_account(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(
@@ -236,7 +237,7 @@ async fn unobserved_cell_is_observed_before_placement() {
 
 #[tokio::test]
 async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 0, 8);
     world.add_cell("c2", "us-east-1", 100).await;
 
@@ -246,10 +247,10 @@ async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
     for days in [29, 1, 89, 40, 60] {
         world.advance_clock(Duration::from_hours(24 * days));
         controller.check_cells().await.expect("readable");
-        assert_eq!(world.record(tenant_cell).state, CellState::Active, "{days} days later");
+        assert_eq!(world.cell_record(tenant_cell).state, CellState::Active, "{days} days later");
     }
 
-    let closed_state = world.record(empty_cell).state;
+    let closed_state = world.cell_record(empty_cell).state;
     assert!(
         matches!(&closed_state, CellState::Closed { by: ClosedBy::Certificate { why: reason } } if reason.contains("expired")),
         "an empty cell can be certified again, so its certificate expires: {closed_state:?}"
@@ -261,51 +262,51 @@ async fn certificate_expires_for_empty_cell_but_not_for_cell_with_tenants() {
 
 #[tokio::test]
 async fn cell_closed_past_certificate_expiry_reopens_only_with_proven_build() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 0, 8);
     assert_eq!(create_account(&world, 1).await.0, StatusCode::CREATED);
-    world.cell.lock().build = Some("0.2.0".into());
+    world.fake_cell.lock().build = Some("0.2.0".into());
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
 
-    let closed_state = world.record("c1").state;
+    let closed_state = world.cell_record("c1").state;
     assert!(matches!(closed_state, CellState::Closed { by: ClosedBy::Certificate { .. } }), "{closed_state:?}");
     for hours in [29 * 24 + 12, 24] {
         world.advance_clock(Duration::from_hours(hours));
         controller.check_cells().await.expect("readable");
-        assert_eq!(world.record("c1").state, closed_state, "the cell stays closed while its build is unknown");
+        assert_eq!(world.cell_record("c1").state, closed_state, "the cell stays closed while its build is unknown");
     }
 
-    world.cell.lock().build = None;
+    world.fake_cell.lock().build = None;
     set_used_bytes(&world, 0).await;
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, CellState::Active);
+    assert_eq!(world.cell_record("c1").state, CellState::Active);
     assert_eq!(create_account(&world, 2).await.0, StatusCode::CREATED);
 }
 
 #[tokio::test]
 async fn cell_closed_by_operator_stays_closed_at_any_usage() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 0, 8);
     let closed_by_operator = || CellState::Closed { by: ClosedBy::Operator };
     world.set_cell_state("c1", closed_by_operator()).await;
     for bytes in [0, 20 * GIB, 0] {
         set_used_bytes(&world, bytes).await;
         controller.check_cells().await.expect("readable");
-        assert_eq!(world.record("c1").state, closed_by_operator());
+        assert_eq!(world.cell_record("c1").state, closed_by_operator());
     }
 }
 
 #[tokio::test]
 async fn low_headroom_requests_one_cell_up_to_the_maximum() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 50, 2);
     set_used_bytes(&world, 7 * GIB).await;
     controller.check_cells().await.expect("readable");
 
-    let list_cells = async |world: &World| {
-        let (_, response) = world.call(Method::GET, "/v1/cells", None).await;
+    let list_cells = async |world: &ControlPlaneFixture| {
+        let (_, response) = world.call_api(Method::GET, "/v1/cells", None).await;
         response
             .as_array()
             .expect("cells")
@@ -321,7 +322,7 @@ async fn low_headroom_requests_one_cell_up_to_the_maximum() {
     }
 
     assert_eq!(list_cells(&world).await, ["c1", "c2"]);
-    assert_eq!(world.record("c2").state, CellState::Requested);
+    assert_eq!(world.cell_record("c2").state, CellState::Requested);
     world.set_cell_state("c2", CellState::Failed { why: "w".into() }).await;
     controller.check_cells().await.expect("readable");
     assert_eq!(list_cells(&world).await, ["c1", "c2"], "the failed cell is retried before another is created");
@@ -330,7 +331,7 @@ async fn low_headroom_requests_one_cell_up_to_the_maximum() {
 
 #[tokio::test]
 async fn failed_stamps_are_retried_and_stop_after_two_cells() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 200, 8);
     let fail = async |cell: &str| world.set_cell_state(cell, CellState::Failed { why: "w".into() }).await;
     let run_and_count_cells = async || {
@@ -341,14 +342,14 @@ async fn failed_stamps_are_retried_and_stop_after_two_cells() {
     set_used_bytes(&world, 0).await;
     for (cell, expected_count) in [("c2", 2), ("c3", 3)] {
         assert_eq!(run_and_count_cells().await, expected_count);
-        for attempt in 1..STAMP_ATTEMPTS {
+        for attempt in 1..STAMP_ATTEMPTS_MAX {
             fail(cell).await;
             world.advance_clock(retry_backoff(attempt) - Duration::from_secs(1));
             run_and_count_cells().await;
-            assert!(matches!(world.record(cell).state, CellState::Failed { .. }), "{cell}, {attempt}: too early");
+            assert!(matches!(world.cell_record(cell).state, CellState::Failed { .. }), "{cell}, {attempt}: too early");
             world.advance_clock(Duration::from_secs(1));
             run_and_count_cells().await;
-            assert_eq!(world.record(cell).state, CellState::Provisioning, "{cell}, {attempt}");
+            assert_eq!(world.cell_record(cell).state, CellState::Provisioning, "{cell}, {attempt}");
         }
 
         fail(cell).await;
@@ -360,28 +361,28 @@ async fn failed_stamps_are_retried_and_stop_after_two_cells() {
 
 #[tokio::test]
 async fn closed_cell_stays_closed_until_observed_twice() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let controller = new_controller(&world, 0, 8);
     let closed_state = || CellState::Closed { by: ClosedBy::Certificate { why: "it ran another build".into() } };
     world.set_cell_state("c1", closed_state()).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, closed_state(), "the cell has not been observed yet");
+    assert_eq!(world.cell_record("c1").state, closed_state(), "the cell has not been observed yet");
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, closed_state(), "one observation gives no request rate");
+    assert_eq!(world.cell_record("c1").state, closed_state(), "one observation gives no request rate");
     set_used_bytes(&world, 0).await;
     controller.check_cells().await.expect("readable");
-    assert_eq!(world.record("c1").state, CellState::Active);
+    assert_eq!(world.cell_record("c1").state, CellState::Active);
 }
 
 #[tokio::test]
 async fn full_region_gets_next_cell_regardless_of_other_regions() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let mut controller = new_controller(&world, 50, 8);
     world.add_cell("c2", "eu-west", 100).await;
     world.set_cell_state("c1", CellState::Closed { by: ClosedBy::Operator }).await;
 
-    let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
+    let (_, fleet) = world.call_api(Method::GET, "/v1/fleet", None).await;
     let rows = json!([
         { "region": "eu-west", "blueprint": "dev", "percent": 100, "next": "nothing: automatic stamping is off" },
         { "region": "us-east-1", "blueprint": "dev", "percent": 0, "next": "nothing: automatic stamping is off" },
@@ -407,7 +408,10 @@ async fn full_region_gets_next_cell_regardless_of_other_regions() {
         controller.check_cells().await.expect("readable");
     }
 
-    assert_eq!((world.record("c3").region.as_str(), world.record("c3").state), ("us-east-1", CellState::Requested));
+    assert_eq!(
+        (world.cell_record("c3").region.as_str(), world.cell_record("c3").state),
+        ("us-east-1", CellState::Requested)
+    );
     assert_eq!(read::cells(&world.cx.directory.local_view()).expect("readable").len(), 3, "one is enough");
     world.set_cell_state("c2", CellState::Draining).await;
     controller.config.floor_percent = 0;
@@ -420,25 +424,33 @@ async fn full_region_gets_next_cell_regardless_of_other_regions() {
 
 #[tokio::test]
 async fn erasure_coded_cell_full_of_small_objects_gets_no_accounts() {
-    let world = World::start().await;
-    world.cell.lock().usage = CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
-    world.cx.watch.observe(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
+    let world = ControlPlaneFixture::start().await;
+    world.fake_cell.lock().extra_usage =
+        CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
+    world
+        .cx
+        .cell_monitor
+        .observe(&world.cx.cell_admin, &"c1".parse().expect("a label"), &world.cell_record("c1"))
+        .await;
     assert_eq!(create_account(&world, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
 }
 
 #[tokio::test]
 async fn blueprint_with_newer_keys_requires_upgraded_control_plane() {
     for (version, is_stamped) in [(format::V11, false), (format::V12, true)] {
-        let world = World::start_at_format(version).await;
+        let world = ControlPlaneFixture::start_at_format(version).await;
         let coded_blueprint = include_str!("../../../../blueprints/dev-coded.toml");
         std::fs::write(world.dir.path().join("dev-coded.toml"), coded_blueprint).expect("writable");
 
         let mut controller = new_controller(&world, 50, 8);
         let view = world.cx.directory.local_view();
-        assert!(controller.next_cell_command(&view, &[], &Region::default()).is_some(), "dev has no newer keys");
+        assert!(
+            controller.next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
+            "dev has no newer keys"
+        );
         controller.config.blueprint = "dev-coded".into();
         assert_eq!(
-            controller.next_cell_command(&view, &[], &Region::default()).is_some(),
+            controller.next_cell_command(&view, &[], &RegionHeadroom::default()).is_some(),
             is_stamped,
             "format {version}"
         );

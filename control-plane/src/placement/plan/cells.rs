@@ -5,32 +5,32 @@ use crate::{
     directory::{record, rules::cell},
 };
 use bulkhead_api::{CellCertificate, CellState, ClosedBy};
-use bulkhead_model::{CellId, api::control_plane::Stats};
+use bulkhead_model::{CellId, api::control_plane::ResourceAmounts};
 
 /// Returns why a cell accepts no accounts at all: it is closed or down. For a full cell, the reason includes the
 /// current usage.
 pub fn closed_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
-        return Some(record.load(cx.watch.used_capacity(id, record)).describe_reopen_condition());
+        return Some(record.load(cx.cell_monitor.used_capacity(id, record)).describe_reopen_condition());
     }
-    let closed_reason = record.closed_reason(cx.env.clock.wall());
+    let closed_reason = record.closed_reason(cx.env.clock.wall_time());
     closed_reason.or_else(|| down_reason(cx, id, record).map(|reason| format!("it is down: {reason}")))
 }
 
 /// Returns why a cell that should serve requests does not, and how to start it. Returns `None` while it serves
 /// requests.
 pub fn down_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    let outage = cx.watch.outage(id).filter(|_| cell::is_routed(&record.state))?;
-    let unreachable_node = outage.unreachable_node.filter(|_| cx.provisioner.local().is_some());
+    let outage = cx.cell_monitor.outage(id).filter(|_| cell::is_routed(&record.state))?;
+    let unreachable_node = outage.unreachable_node.filter(|_| cx.provisioner.local_provisioner().is_some());
     let start_hint = unreachable_node.map(|node| format!(" (`bulkhead node start {id}-{node}`)")).unwrap_or_default();
     Some(outage.reason + &start_hint)
 }
 
 /// Returns why a cell rejects even an account without reservations.
 pub fn rejection_reason(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    let one_account = Stats { accounts: 1, ..Stats::default() };
+    let one_account = ResourceAmounts { accounts: 1, ..ResourceAmounts::default() };
     closed_reason(cx, id, record)
-        .or_else(|| record.load(cx.watch.used_capacity(id, record)).rejection_reason(one_account))
+        .or_else(|| record.load(cx.cell_monitor.used_capacity(id, record)).rejection_reason(one_account))
 }
 
 /// Converts the certificate of a cell to its API representation.
@@ -38,7 +38,7 @@ pub fn to_api_certificate(certificate_status: &record::CertificateStatus) -> Cel
     match certificate_status {
         record::CertificateStatus::Missing => CellCertificate::None,
         record::CertificateStatus::Waived => CellCertificate::Waived,
-        record::CertificateStatus::Certified(certificate_summary) => CellCertificate::Held {
+        record::CertificateStatus::Certified(certificate_summary) => CellCertificate::Issued {
             build: certificate_summary.build.clone(),
             digest: certificate_summary.digest.clone(),
             issued_at: certificate_summary.issued,

@@ -1,7 +1,7 @@
 //! Calculates the headroom of each region: the free capacity of its cells, as a percentage of one cell.
 
 use crate::{
-    context::{Context, config::HeadroomConfig, watch::CellWatch},
+    context::{Context, config::HeadroomConfig, watch::CellMonitor},
     directory::{
         read,
         record::{self, Cell},
@@ -11,22 +11,28 @@ use crate::{
     placement::rules::{
         self,
         headroom::{CellHeadroom, StampDecision},
-        regions::{self, Region, RegionCell},
+        regions::{self, RegionCell, RegionHeadroom},
     },
 };
 use bulkhead_api::{BlueprintHeadroom, CellState, OperationKind};
-use bulkhead_model::{CellId, Timestamp, api::control_plane::Stats, blueprint::Capacity};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts, blueprint::Capacity};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 /// Returns the regions, and the headroom and next automatic step for each region and blueprint.
 pub fn headroom(
     cx: &Context,
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cell_records: &[(CellId, record::Cell)],
-) -> Result<(Vec<Region>, Vec<BlueprintHeadroom>), StoreError> {
-    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured_blueprint } = &cx.headroom;
-    let regions =
-        by_region(view, cell_records, &cx.watch, cx.env.clock.wall(), cx.provisioner.region(), configured_blueprint)?;
+) -> Result<(Vec<RegionHeadroom>, Vec<BlueprintHeadroom>), StoreError> {
+    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured_blueprint } = &cx.headroom_config;
+    let regions = by_region(
+        view,
+        cell_records,
+        &cx.cell_monitor,
+        cx.env.clock.wall_time(),
+        cx.provisioner.default_region(),
+        configured_blueprint,
+    )?;
     let mut rows = Vec::new();
     let cell_count = count_cells(cell_records);
 
@@ -34,23 +40,23 @@ pub fn headroom(
         regions::stamp_decisions(&regions, configured_blueprint, *floor, cell_count < *cells_max)
     {
         let (deciding_blueprint, _) = region.deciding_blueprint(configured_blueprint);
-        for (blueprint, percent) in region.blueprints() {
+        for (blueprint, percent) in region.headroom_by_blueprint() {
             let next_step = match stamp_decision {
                 _ if *floor == 0 => "nothing: automatic stamping is off".to_owned(),
                 _ if blueprint != deciding_blueprint => {
                     format!("nothing: automatic stamping in this region is based on {deciding_blueprint}")
                 }
-                StampDecision::Sufficient => {
+                StampDecision::HeadroomSufficient => {
                     format!("stamp another cell when headroom falls below {floor}% of one cell")
                 }
-                StampDecision::Wait => "wait for the cell that is being stamped".to_owned(),
+                StampDecision::WaitForStamp => "wait for the cell that is being stamped".to_owned(),
                 StampDecision::WaitForDownCell => {
                     let minutes = PROLONGED_OUTAGE_AFTER.as_secs() / 60;
                     format!("stamp another cell if the one that is down stays down for {minutes} minutes")
                 }
                 StampDecision::Stamp => "stamp another cell now".to_owned(),
-                StampDecision::Retry => "retry the failed cell after a pause".to_owned(),
-                StampDecision::Blocked => "nothing until a failed cell is resumed or torn down".to_owned(),
+                StampDecision::RetryFailedCell => "retry the failed cell after a pause".to_owned(),
+                StampDecision::TooManyFailedCells => "nothing until a failed cell is resumed or torn down".to_owned(),
                 StampDecision::AtCellLimit => {
                     format!("nothing: the limit on cells has been reached ({cell_count} of {cells_max})")
                 }
@@ -71,23 +77,23 @@ pub fn headroom(
 /// Returns the regions of the fleet with the headroom of their cells. `default_region` and `blueprint` come from the
 /// configuration.
 pub fn by_region(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cells: &[(CellId, Cell)],
-    watch: &CellWatch,
+    watch: &CellMonitor,
     now: Timestamp,
     default_region: &str,
     blueprint: &str,
-) -> Result<Vec<Region>, StoreError> {
+) -> Result<Vec<RegionHeadroom>, StoreError> {
     let mut region_cells = Vec::new();
     for (id, cell) in
         cells.iter().filter(|(_, cell)| !is_decommissioned(&cell.state) && cell.state != CellState::Draining)
     {
         let headroom = match &cell.state {
-            CellState::Failed { .. } => rules::headroom::after_failed_attempts(stamp_attempts(view, id, cell)?),
+            CellState::Failed { .. } => rules::headroom::headroom_after_failed_stamps(stamp_attempts(view, id, cell)?),
             state if cell::is_being_stamped(state) => CellHeadroom::BeingStamped,
             _ if cell.closed_reason(now).is_some() => CellHeadroom::Closed,
             _ => {
-                let percent = cell.load(watch.used_capacity(id, cell)).scarcest().permille() / 10;
+                let percent = cell.load(watch.used_capacity(id, cell)).scarcest_dimension().free_permille() / 10;
                 match watch.outage(id) {
                     Some(outage) => {
                         CellHeadroom::Down { percent_on_return: if outage.is_prolonged { 0 } else { percent } }
@@ -98,13 +104,13 @@ pub fn by_region(
         };
 
         region_cells.push(RegionCell {
-            region: cell.region(default_region).into(),
+            region: cell.region_or(default_region).into(),
             blueprint: cell.blueprint.clone(),
             headroom,
         });
     }
 
-    Ok(Region::from_cells(region_cells, default_region, blueprint))
+    Ok(RegionHeadroom::from_cells(region_cells, default_region, blueprint))
 }
 
 /// Number of cells that count towards the configured maximum.
@@ -117,8 +123,8 @@ fn is_decommissioned(state: &CellState) -> bool {
 }
 
 /// Returns the capacity that a blueprint declares.
-pub fn declared_capacity(capacity: &Capacity) -> Stats {
-    Stats {
+pub fn declared_capacity(capacity: &Capacity) -> ResourceAmounts {
+    ResourceAmounts {
         accounts: capacity.accounts,
         bytes: capacity.bytes,
         objects: capacity.objects,
@@ -127,8 +133,8 @@ pub fn declared_capacity(capacity: &Capacity) -> Stats {
 }
 
 /// Counts the attempts to stamp a cell among the operations that are still retained.
-pub fn stamp_attempts(view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
-    let operations = read::operations(view, OPERATIONS_KEPT as usize)?;
+pub fn stamp_attempts(view: &dyn StateReader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
+    let operations = read::recent_operations(view, OPERATIONS_KEPT as usize)?;
     let stamps_of_cell = operations.iter().filter(|(_, operation)| {
         operation.kind == OperationKind::StampCell
             && operation.target == id.as_str()
@@ -138,6 +144,6 @@ pub fn stamp_attempts(view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<u32
 }
 
 /// Increments the metric of checks that found too little headroom but could not stamp a cell.
-pub fn count_blocked_stamp(region: &Region) {
+pub fn count_blocked_stamp(region: &RegionHeadroom) {
     metrics::counter!("bulkhead_control_plane_headroom_stuck_total", "region" => region.name.clone()).increment(1);
 }

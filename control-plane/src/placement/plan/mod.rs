@@ -9,18 +9,18 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{self, Candidate, Command, CommandResult, Rejection},
+        command::{self, CandidateCell, Command, CommandResult, Rejection},
         format, read, record,
         rules::{account, cell},
     },
-    http::error::Failure,
+    http::error::HttpError,
     limits::{EXCLUDED_CELLS_LISTED_MAX, LABEL_CHARS_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
     secrets,
 };
 use bulkhead_api::CreateAccount;
 use bulkhead_model::{
     AccessKeyId, AccountId, Blueprint, CellId,
-    api::control_plane::{Dimension, Quota, Reservation, Stats},
+    api::control_plane::{Quota, Reservation, ResourceAmounts, ResourceKind},
 };
 use bulkhead_raft_store::View;
 use futures::future::join_all;
@@ -39,12 +39,12 @@ pub struct ReservedAccount {
 
 /// Reserves ids and capacity in a cell. Retries a few times, because a random id may be in use and candidates may fill
 /// up.
-pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAccount, Failure> {
+pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAccount, HttpError> {
     let mut last_rejection =
         Rejection::NoCellFits { reason: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
         let account = account::random_id(&cx.env.rng);
-        let key = secrets::access_key_id(&cx.env.rng);
+        let key = secrets::generate_access_key_id(&cx.env.rng);
         let Candidates { nearest, defaults, excluded_cells, regions } = find_candidates(cx, account, request).await?;
         let placement = command::PlaceAccount {
             account,
@@ -67,14 +67,14 @@ pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAc
             }
             Ok((
                 CommandResult::Ok
-                | CommandResult::Claimed { .. }
-                | CommandResult::Operation { .. }
-                | CommandResult::Setting { .. }
-                | CommandResult::First
-                | CommandResult::Again { .. },
+                | CommandResult::BucketClaimed { .. }
+                | CommandResult::OperationStarted { .. }
+                | CommandResult::SettingChanged { .. }
+                | CommandResult::NewRequest
+                | CommandResult::DuplicateRequest { .. },
                 _,
             )) => {
-                return Err(Failure::failed("the directory returned an unexpected result"));
+                return Err(HttpError::failed("the directory returned an unexpected result"));
             }
             // There were no candidates at all, so another attempt would fail in the same way.
             Err(error @ DirectoryError::Rejected(Rejection::NoCellFits { .. })) if nearest.is_empty() => {
@@ -92,7 +92,7 @@ pub async fn reserve(cx: &Context, request: &CreateAccount) -> Result<ReservedAc
 
 /// Returns the capacity to reserve for a new account: the requested reservation, or otherwise its quota of bytes and
 /// objects. This guarantees that the account can store as much as its quota allows.
-fn reservation(request: &CreateAccount) -> Stats {
+fn reservation(request: &CreateAccount) -> ResourceAmounts {
     let reserve = request.reserve;
     let quota = request.quota;
     let bytes = reserve.bytes.or(quota.bytes);
@@ -115,7 +115,7 @@ async fn propose(
     if !request.reserve.is_default() || cx.directory.supports_format(format::V7).await {
         let placement = command::PlaceAccount { regions, ..placement };
         let reserved = reservation(request);
-        let command = Command::PlaceAccountReserving { placement, defaults, reserved };
+        let command = Command::PlaceAccountReserving { placement, default_quotas: defaults, reserved };
         return Ok((cx.directory.propose(command).await?, true));
     }
 
@@ -125,13 +125,13 @@ async fn propose(
         return Ok((cx.directory.propose(Command::PlaceAccount(placement)).await?, false));
     }
 
-    Ok((cx.directory.propose(Command::PlaceAccountWithin { placement, defaults }).await?, true))
+    Ok((cx.directory.propose(Command::PlaceAccountWithin { placement, default_quotas: defaults }).await?, true))
 }
 
 /// The candidates for an account.
 struct Candidates {
     /// The nearest eligible cells, in the order of the hash ring.
-    nearest: Vec<Candidate>,
+    nearest: Vec<CandidateCell>,
     /// The default quota in each candidate.
     defaults: Vec<Quota>,
     /// The other cells, each with the reason why it is not a candidate.
@@ -142,9 +142,9 @@ struct Candidates {
 
 /// Finds the candidates: the nearest eligible cells on the hash ring. Their certificates, including the signatures, are
 /// verified here, because a cell's open state alone does not prove that its certificate is still valid.
-async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccount) -> Result<Candidates, Failure> {
-    let view = cx.directory.view().await?;
-    let required = Stats { accounts: 1, ..reservation(request) };
+async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccount) -> Result<Candidates, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let required = ResourceAmounts { accounts: 1, ..reservation(request) };
     let cell_records = read::cells(&view)?;
     let regions = allowed_regions(cx, request, &cell_records)?;
     reject_if_too_large(&cell_records, required)?;
@@ -156,21 +156,21 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
         let mut hint = Some(RESERVE_LESS_HINT);
         for (id, cell) in &cell_records {
             let group_conflict = match &request.anti_affinity_group {
-                Some(group) if read::has_group_member(&view, group, id)? => {
+                Some(group) if read::has_anti_affinity_member(&view, group, id)? => {
                     Some(format!("it already has an account in anti-affinity group {group}"))
                 }
                 Some(_) | None => None,
             };
 
             let reason = cells::closed_reason(cx, id, cell)
-                .or_else(|| region_mismatch(cell.region(cx.provisioner.region()), &regions, request))
+                .or_else(|| region_mismatch(cell.region_or(cx.provisioner.default_region()), &regions, request))
                 .or(group_conflict)
                 .or_else(|| {
-                    cell.load(Stats::default())
-                        .share_rejection_reason(required)
+                    cell.load(ResourceAmounts::default())
+                        .account_share_rejection_reason(required)
                         .map(|reason| reason + hint.take().unwrap_or_default())
                 })
-                .or_else(|| cell.load(cx.watch.used_capacity(id, cell)).rejection_reason(required));
+                .or_else(|| cell.load(cx.cell_monitor.used_capacity(id, cell)).rejection_reason(required));
 
             match reason {
                 Some(reason) => excluded_cells.push((id.clone(), reason)),
@@ -178,14 +178,14 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
             }
         }
 
-        Ok::<_, Failure>((eligible, excluded_cells))
+        Ok::<_, HttpError>((eligible, excluded_cells))
     };
 
     let (mut eligible, mut excluded_cells) = partition_cells()?;
     // Query the cells that were down again only if no other cell is eligible. The query can take seconds, and must not
     // delay accounts that fit elsewhere.
     if eligible.is_empty() {
-        cx.watch.recheck(&cx.cells, &cell_records, |_| true).await;
+        cx.cell_monitor.recheck_down_cells(&cx.cell_admin, &cell_records, |_| true).await;
         (eligible, excluded_cells) = partition_cells()?;
     }
 
@@ -209,7 +209,7 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
     for id in nearest {
         let Some((_, cell)) = cell_records.iter().find(|(cell_id, _)| *cell_id == id) else { continue };
         defaults.push(default_quota(cx, &view, &id, cell, request)?);
-        candidates.push(Candidate { usage: cx.watch.used_capacity(&id, cell), cell: id });
+        candidates.push(CandidateCell { usage: cx.cell_monitor.used_capacity(&id, cell), cell: id });
     }
 
     Ok(Candidates { nearest: candidates, defaults, excluded_cells, regions })
@@ -217,10 +217,11 @@ async fn find_candidates(cx: &Context, account: AccountId, request: &CreateAccou
 
 /// Rejects a reservation that exceeds the per-account share of every cell, even an empty one. Stamping another such
 /// cell would not help.
-fn reject_if_too_large(cell_records: &[(CellId, record::Cell)], required: Stats) -> Result<(), Rejection> {
+fn reject_if_too_large(cell_records: &[(CellId, record::Cell)], required: ResourceAmounts) -> Result<(), Rejection> {
     let serving_cells = cell_records.iter().filter(|(_, cell)| cell::is_in_service(&cell.state));
-    let reasons: Option<Vec<_>> =
-        serving_cells.map(|(_, cell)| cell.load(Stats::default()).share_rejection_reason(required)).collect();
+    let reasons: Option<Vec<_>> = serving_cells
+        .map(|(_, cell)| cell.load(ResourceAmounts::default()).account_share_rejection_reason(required))
+        .collect();
     let Some(reason) = reasons.and_then(|mut reasons| reasons.pop()) else { return Ok(()) };
     Err(Rejection::NoCellFits {
         reason: format!("{reason}{RESERVE_LESS_HINT}; a larger reservation requires a cell with a larger blueprint"),
@@ -232,19 +233,20 @@ fn allowed_regions(
     cx: &Context,
     request: &CreateAccount,
     cell_records: &[(CellId, record::Cell)],
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, HttpError> {
     if !request.regions.is_empty() {
         return Ok(request.regions.clone());
     }
 
-    let default_region = cx.provisioner.region();
+    let default_region = cx.provisioner.default_region();
     let regions_with_cells: BTreeSet<&str> = cell_records
         .iter()
         .filter(|(_, cell)| cell::is_in_service(&cell.state))
-        .map(|(_, cell)| cell.region(default_region))
+        .map(|(_, cell)| cell.region_or(default_region))
         .collect();
 
-    let region = regions::default_account_region(default_region, &regions_with_cells).map_err(Failure::rejected)?;
+    let region =
+        regions::default_account_region(default_region, &regions_with_cells).map_err(HttpError::unprocessable)?;
     Ok(vec![region.to_owned()])
 }
 
@@ -262,7 +264,7 @@ fn default_quota(
     id: &CellId,
     cell: &record::Cell,
     request: &CreateAccount,
-) -> Result<Quota, Failure> {
+) -> Result<Quota, HttpError> {
     let stored_blueprint = read::blueprint(view, &cell.blueprint_hash)?
         .and_then(|stored_blueprint| Blueprint::parse(&stored_blueprint.text).ok());
     let blueprint = stored_blueprint.or_else(|| cx.provisioner.blueprint(id, cell).ok());
@@ -278,8 +280,8 @@ fn default_quota(
     };
 
     Ok(Quota {
-        bytes: default_unless_unlimited(Dimension::Bytes, blueprint_quota.bytes),
-        objects: default_unless_unlimited(Dimension::Objects, blueprint_quota.objects),
+        bytes: default_unless_unlimited(ResourceKind::Bytes, blueprint_quota.bytes),
+        objects: default_unless_unlimited(ResourceKind::Objects, blueprint_quota.objects),
         buckets: None,
     })
 }
@@ -291,27 +293,29 @@ pub async fn find_unusable_cells(
     view: &View,
     cell_records: &[(CellId, record::Cell)],
     selected: &[CellId],
-) -> Result<Vec<(CellId, String)>, Failure> {
+) -> Result<Vec<(CellId, String)>, HttpError> {
     let selected = || cell_records.iter().filter(|(id, _)| selected.contains(id));
-    let unobserved = selected().filter(|(id, _)| cx.watch.latest(id).is_none());
-    join_all(unobserved.map(|(id, cell)| cx.watch.observe(&cx.cells, id, cell))).await;
+    let unobserved = selected().filter(|(id, _)| cx.cell_monitor.recent_observation(id).is_none());
+    join_all(unobserved.map(|(id, cell)| cx.cell_monitor.observe(&cx.cell_admin, id, cell))).await;
 
-    let is_rollout_running = read::rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
+    let is_rollout_running = read::last_rollout(view)?.is_some_and(|rollout| rollout.is_in_progress());
     let mut unusable = Vec::new();
     let mut usable = Vec::new();
     for (id, cell) in selected() {
-        let reason =
-            match (cells::closed_reason(cx, id, cell), cx.watch.latest(id).map(|observation| observation.build)) {
-                (Some(reason), _) => Some(reason),
-                (None, Some(Ok(build))) => cx.certifier.invalid_certificate_reason(view, id, cell, Some(&build))?,
-                // During a rollout, a cell's nodes can run different builds for hours. Skip the build check then,
-                // because the rollout monitors the cell.
-                (None, Some(Err(_))) if is_rollout_running => {
-                    cx.certifier.invalid_certificate_reason(view, id, cell, None)?
-                }
-                (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
-                (None, None) => Some("none of its nodes answers".into()),
-            };
+        let reason = match (
+            cells::closed_reason(cx, id, cell),
+            cx.cell_monitor.recent_observation(id).map(|observation| observation.build),
+        ) {
+            (Some(reason), _) => Some(reason),
+            (None, Some(Ok(build))) => cx.certifier.invalid_certificate_reason(view, id, cell, Some(&build))?,
+            // During a rollout, a cell's nodes can run different builds for hours. Skip the build check then,
+            // because the rollout monitors the cell.
+            (None, Some(Err(_))) if is_rollout_running => {
+                cx.certifier.invalid_certificate_reason(view, id, cell, None)?
+            }
+            (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
+            (None, None) => Some("none of its nodes answers".into()),
+        };
 
         match reason {
             Some(reason) => unusable.push((id.clone(), reason)),
@@ -321,7 +325,7 @@ pub async fn find_unusable_cells(
 
     // Check that each remaining cell serves requests right now. A cell that has lost its majority since the last
     // observation could not create the account.
-    let results = join_all(usable.iter().map(|id| cx.cells.check_serving(id))).await;
+    let results = join_all(usable.iter().map(|id| cx.cell_admin.check_serving(id))).await;
     for (id, result) in usable.into_iter().zip(results) {
         unusable.extend(result.err().map(|error| (id.clone(), format!("it is not serving requests: {error}"))));
     }
@@ -329,18 +333,18 @@ pub async fn find_unusable_cells(
 }
 
 /// Validates the placement options of a new account.
-pub fn validate_request(request: &CreateAccount) -> Result<(), Failure> {
+pub fn validate_request(request: &CreateAccount) -> Result<(), HttpError> {
     for dimension in &request.unlimited {
         let quota_value = match dimension {
-            Dimension::Bytes => request.quota.bytes,
-            Dimension::Objects => request.quota.objects,
-            Dimension::Accounts | Dimension::Requests => {
-                return Err(Failure::invalid(format!("unlimited accepts bytes and objects, not {dimension}")));
+            ResourceKind::Bytes => request.quota.bytes,
+            ResourceKind::Objects => request.quota.objects,
+            ResourceKind::Accounts | ResourceKind::Requests => {
+                return Err(HttpError::bad_request(format!("unlimited accepts bytes and objects, not {dimension}")));
             }
         };
 
         if let Some(quota_value) = quota_value {
-            return Err(Failure::invalid(format!(
+            return Err(HttpError::bad_request(format!(
                 "quota.{dimension} is {quota_value}, but {dimension} is also listed as unlimited; specify only one of \
                  the two"
             )));
@@ -350,14 +354,14 @@ pub fn validate_request(request: &CreateAccount) -> Result<(), Failure> {
     let is_label =
         |text: &str| !text.is_empty() && text.len() <= LABEL_CHARS_MAX && text.bytes().all(|b| b.is_ascii_graphic());
     if request.regions.len() > REGIONS_MAX || !request.regions.iter().all(|region| is_label(region)) {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "an account can have at most {REGIONS_MAX} regions, each with 1 to {LABEL_CHARS_MAX} visible ASCII \
              characters"
         )));
     }
 
     match &request.anti_affinity_group {
-        Some(group) if !is_label(group) => Err(Failure::invalid(format!(
+        Some(group) if !is_label(group) => Err(HttpError::bad_request(format!(
             "the group name in apart must have 1 to {LABEL_CHARS_MAX} visible ASCII characters"
         ))),
         Some(_) | None => Ok(()),

@@ -6,17 +6,17 @@
 //! capacity is the larger of the measured usage and the reservations.
 
 use crate::{
-    directory::rules::load::{Load, format_amount},
-    limits::{ABANDONED_CELLS_MAX, REOPEN_PERCENT, STAMP_ATTEMPTS, STAMP_PAUSE},
+    directory::rules::load::{CapacityUsage, format_amount},
+    limits::{ABANDONED_CELLS_MAX, REOPEN_PERCENT, STAMP_ATTEMPTS_MAX, STAMP_PAUSE},
 };
 use bulkhead_api::{CellState, ClosedBy};
-use bulkhead_model::api::control_plane::Stats;
+use bulkhead_model::api::control_plane::ResourceAmounts;
 use std::time::Duration;
 
 /// Returns the position of the cell that should take an account with this reservation: the cell with the most headroom,
 /// or the earlier one in a tie. Returns `None` if no cell has enough free capacity.
-pub fn choose(loads: &[Load], requested: Stats) -> Option<usize> {
-    let mut best: Option<(usize, &Load)> = None;
+pub fn choose_cell(loads: &[CapacityUsage], requested: ResourceAmounts) -> Option<usize> {
+    let mut best: Option<(usize, &CapacityUsage)> = None;
     for (position, load) in loads.iter().enumerate().filter(|(_, load)| load.rejection_reason(requested).is_none()) {
         if best.is_none_or(|(_, best_load)| load.has_more_headroom_than(best_load)) {
             best = Some((position, load));
@@ -27,8 +27,8 @@ pub fn choose(loads: &[Load], requested: Stats) -> Option<usize> {
 
 /// Returns the state that a cell enters because of its load, or `None` if nothing changes. A closed cell reopens only
 /// well below the soft limit, so that small changes in usage do not open and close it repeatedly.
-pub fn next_state(state: &CellState, load: &Load) -> Option<CellState> {
-    let scarcest = load.scarcest();
+pub fn next_state(state: &CellState, load: &CapacityUsage) -> Option<CellState> {
+    let scarcest = load.scarcest_dimension();
     match state {
         CellState::Active if scarcest.free == 0 => {
             let used = load.used.get(scarcest.dimension);
@@ -40,7 +40,9 @@ pub fn next_state(state: &CellState, load: &Load) -> Option<CellState> {
             );
             Some(CellState::Closed { by: ClosedBy::SoftLimit { why: reason } })
         }
-        CellState::Closed { by: ClosedBy::SoftLimit { .. } } if scarcest.permille() >= (100 - REOPEN_PERCENT) * 10 => {
+        CellState::Closed { by: ClosedBy::SoftLimit { .. } }
+            if scarcest.free_permille() >= (100 - REOPEN_PERCENT) * 10 =>
+        {
             Some(CellState::Active)
         }
         CellState::Active
@@ -65,7 +67,7 @@ pub enum CellHeadroom {
     /// The cell is being stamped, and will be empty.
     BeingStamped,
     /// Stamping failed, and is retried after a pause.
-    Failed,
+    StampFailed,
     /// Stamping failed too often and is not retried.
     Abandoned,
     /// The cell is down. `percent_on_return` is the percentage that will be free when it recovers, or 0 after a long
@@ -79,15 +81,15 @@ pub enum CellHeadroom {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StampDecision {
     /// Headroom is sufficient.
-    Sufficient,
+    HeadroomSufficient,
     /// Another cell is being stamped.
-    Wait,
+    WaitForStamp,
     /// Headroom is short only because a cell is down, and the outage has been brief so far.
     WaitForDownCell,
     /// Headroom is short; a failed cell is retried first, after a pause.
-    Retry,
+    RetryFailedCell,
     /// Headroom is short, but so many cells have failed that another would probably fail too.
-    Blocked,
+    TooManyFailedCells,
     /// Headroom is short, but the fleet has its maximum number of cells.
     AtCellLimit,
     Stamp,
@@ -99,7 +101,7 @@ pub fn total_percent(cells: &[CellHeadroom]) -> u64 {
     let cell_percent = |cell: &CellHeadroom| match cell {
         CellHeadroom::Open { percent } => *percent,
         CellHeadroom::BeingStamped => 100,
-        CellHeadroom::Failed | CellHeadroom::Abandoned | CellHeadroom::Closed | CellHeadroom::Down { .. } => 0,
+        CellHeadroom::StampFailed | CellHeadroom::Abandoned | CellHeadroom::Closed | CellHeadroom::Down { .. } => 0,
     };
     cells.iter().map(cell_percent).sum()
 }
@@ -115,19 +117,19 @@ pub fn stamp_decision(cells: &[CellHeadroom], floor_percent: u64, may_grow: bool
     let abandoned_count = cells.iter().filter(|cell| **cell == CellHeadroom::Abandoned).count();
 
     match total_percent(cells) >= floor_percent {
-        true if is_stamping => StampDecision::Wait,
-        true => StampDecision::Sufficient,
+        true if is_stamping => StampDecision::WaitForStamp,
+        true => StampDecision::HeadroomSufficient,
         false if total_percent(cells) + down_percent_total >= floor_percent => StampDecision::WaitForDownCell,
-        false if cells.contains(&CellHeadroom::Failed) => StampDecision::Retry,
-        false if abandoned_count >= ABANDONED_CELLS_MAX => StampDecision::Blocked,
+        false if cells.contains(&CellHeadroom::StampFailed) => StampDecision::RetryFailedCell,
+        false if abandoned_count >= ABANDONED_CELLS_MAX => StampDecision::TooManyFailedCells,
         false if !may_grow => StampDecision::AtCellLimit,
         false => StampDecision::Stamp,
     }
 }
 
 /// Returns whether a cell that has failed after `attempts` attempts is retried or abandoned.
-pub fn after_failed_attempts(attempts: u32) -> CellHeadroom {
-    if attempts < STAMP_ATTEMPTS { CellHeadroom::Failed } else { CellHeadroom::Abandoned }
+pub fn headroom_after_failed_stamps(attempts: u32) -> CellHeadroom {
+    if attempts < STAMP_ATTEMPTS_MAX { CellHeadroom::StampFailed } else { CellHeadroom::Abandoned }
 }
 
 /// Returns the delay before the next attempt to stamp a cell. It doubles with each attempt.
@@ -139,18 +141,22 @@ pub fn retry_backoff(attempts: u32) -> Duration {
 mod tests {
     use super::*;
     use crate::directory::rules::load::SOFT_LIMITS;
-    use bulkhead_model::api::control_plane::Dimension;
+    use bulkhead_model::api::control_plane::ResourceKind;
 
-    fn load(accounts: u64, bytes: u64) -> Load {
-        let capacity = Stats { accounts: 100, bytes: 1_000, ..Stats::default() };
-        Load { used: Stats { accounts, bytes, ..Stats::default() }, capacity, soft_limits: SOFT_LIMITS }
+    fn load(accounts: u64, bytes: u64) -> CapacityUsage {
+        let capacity = ResourceAmounts { accounts: 100, bytes: 1_000, ..ResourceAmounts::default() };
+        CapacityUsage {
+            used: ResourceAmounts { accounts, bytes, ..ResourceAmounts::default() },
+            capacity,
+            soft_limits: SOFT_LIMITS,
+        }
     }
 
-    const ONE_ACCOUNT: Stats = Stats { accounts: 1, bytes: 0, objects: 0, requests: 0 };
+    const ONE_ACCOUNT: ResourceAmounts = ResourceAmounts { accounts: 1, bytes: 0, objects: 0, requests: 0 };
 
     #[test]
     fn cell_with_most_headroom_is_chosen_and_ties_keep_order() {
-        let table: [(&[Load], Option<usize>); 6] = [
+        let table: [(&[CapacityUsage], Option<usize>); 6] = [
             (&[], None),
             (&[load(70, 0)], None),
             (&[load(69, 0)], Some(0)),
@@ -161,14 +167,14 @@ mod tests {
         ];
 
         for (loads, expected) in table {
-            assert_eq!(choose(loads, ONE_ACCOUNT), expected, "{loads:?}");
+            assert_eq!(choose_cell(loads, ONE_ACCOUNT), expected, "{loads:?}");
         }
     }
 
     #[test]
     fn rejection_states_requested_and_available_capacity() {
-        let requested = Stats { bytes: 200, ..ONE_ACCOUNT };
-        assert_eq!(choose(&[load(0, 501), load(60, 400)], requested), Some(1));
+        let requested = ResourceAmounts { bytes: 200, ..ONE_ACCOUNT };
+        assert_eq!(choose_cell(&[load(0, 501), load(60, 400)], requested), Some(1));
         assert_eq!(
             load(0, 501).rejection_reason(requested).as_deref(),
             Some("200 B requested, but only 199 B available")
@@ -179,7 +185,7 @@ mod tests {
 
     #[test]
     fn reservation_can_grow_within_free_capacity_and_account_share() {
-        let bytes = |bytes| Stats { bytes, ..Stats::default() };
+        let bytes = |bytes| ResourceAmounts { bytes, ..ResourceAmounts::default() };
         let change_reservation =
             |used, current, requested| load(1, used).increase_rejection_reason(bytes(current), bytes(requested));
         assert_eq!(change_reservation(900, 300, 400), None, "an existing account may grow beyond the soft limit");
@@ -203,11 +209,11 @@ mod tests {
 
     #[test]
     fn throughput_has_own_limit_and_undeclared_dimensions_have_none() {
-        let capacity = Stats { accounts: 100, requests: 1_000, ..Stats::default() };
-        let used = Stats { requests: 600, bytes: u64::MAX, ..Stats::default() };
-        let load = Load { used, capacity, soft_limits: SOFT_LIMITS };
-        assert_eq!((load.scarcest().dimension, load.scarcest().free), (Dimension::Requests, 0));
-        let undeclared = Load { used, capacity: Stats::default(), soft_limits: SOFT_LIMITS };
+        let capacity = ResourceAmounts { accounts: 100, requests: 1_000, ..ResourceAmounts::default() };
+        let used = ResourceAmounts { requests: 600, bytes: u64::MAX, ..ResourceAmounts::default() };
+        let load = CapacityUsage { used, capacity, soft_limits: SOFT_LIMITS };
+        assert_eq!((load.scarcest_dimension().dimension, load.scarcest_dimension().free), (ResourceKind::Requests, 0));
+        let undeclared = CapacityUsage { used, capacity: ResourceAmounts::default(), soft_limits: SOFT_LIMITS };
         assert_eq!(undeclared.rejection_reason(ONE_ACCOUNT).as_deref(), Some("it declares no capacity"));
     }
 
@@ -230,18 +236,18 @@ mod tests {
 
     #[test]
     fn cells_are_stamped_one_at_a_time_when_headroom_is_short() {
-        use CellHeadroom::{Abandoned, BeingStamped, Closed, Down, Failed, Open};
+        use CellHeadroom::{Abandoned, BeingStamped, Closed, Down, Open, StampFailed};
         let open = |percent| Open { percent };
         let table: [(&[CellHeadroom], StampDecision); 11] = [
             (&[], StampDecision::Stamp),
-            (&[open(50)], StampDecision::Sufficient),
+            (&[open(50)], StampDecision::HeadroomSufficient),
             (&[open(49)], StampDecision::Stamp),
             (&[Closed, open(20), open(20)], StampDecision::Stamp),
-            (&[open(20), BeingStamped], StampDecision::Wait),
-            (&[open(20), Failed], StampDecision::Retry),
+            (&[open(20), BeingStamped], StampDecision::WaitForStamp),
+            (&[open(20), StampFailed], StampDecision::RetryFailedCell),
             (&[open(20), Abandoned], StampDecision::Stamp),
-            (&[open(20), Abandoned, Abandoned], StampDecision::Blocked),
-            (&[open(50), Down { percent_on_return: 90 }], StampDecision::Sufficient),
+            (&[open(20), Abandoned, Abandoned], StampDecision::TooManyFailedCells),
+            (&[open(50), Down { percent_on_return: 90 }], StampDecision::HeadroomSufficient),
             (&[open(20), Down { percent_on_return: 90 }], StampDecision::WaitForDownCell),
             (&[open(20), Down { percent_on_return: 0 }], StampDecision::Stamp),
         ];
@@ -252,7 +258,7 @@ mod tests {
 
         assert_eq!(
             (stamp_decision(&[open(49)], 50, false), stamp_decision(&[open(50)], 50, false)),
-            (StampDecision::AtCellLimit, StampDecision::Sufficient)
+            (StampDecision::AtCellLimit, StampDecision::HeadroomSufficient)
         );
     }
 }

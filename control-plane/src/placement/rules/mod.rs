@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn cell_with_most_headroom_wins_and_ties_keep_ring_order() {
-        let load = |accounts, capacity| AccountLoad { accounts, capacity };
+        let load = |accounts, capacity| AccountLoad { account_count: accounts, capacity };
         let table: [(&[AccountLoad], Option<usize>); 6] = [
             (&[], None),
             (&[load(70, 100)], None),

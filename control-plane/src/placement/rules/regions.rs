@@ -38,7 +38,7 @@ pub struct RegionCell {
 
 /// The cells of one region.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Region {
+pub struct RegionHeadroom {
     pub name: String,
     /// The headroom of the cells, grouped by blueprint. Never empty.
     blueprints: BTreeMap<String, Vec<CellHeadroom>>,
@@ -46,7 +46,7 @@ pub struct Region {
     failed: Vec<CellHeadroom>,
 }
 
-impl Region {
+impl RegionHeadroom {
     /// Groups the cells by region. A region in which every attempt to stamp a cell failed is omitted, because its name
     /// may be misspelt. If no region remains, returns the default region with no cells of the configured blueprint.
     pub fn from_cells(cells: Vec<RegionCell>, default_region: &str, configured_blueprint: &str) -> Vec<Self> {
@@ -54,7 +54,7 @@ impl Region {
         for RegionCell { region: name, blueprint, headroom } in cells {
             let region = regions.entry(name.clone()).or_insert_with(|| Self { name, ..Self::default() });
             match headroom {
-                CellHeadroom::Failed | CellHeadroom::Abandoned => region.failed.push(headroom),
+                CellHeadroom::StampFailed | CellHeadroom::Abandoned => region.failed.push(headroom),
                 CellHeadroom::Open { .. }
                 | CellHeadroom::BeingStamped
                 | CellHeadroom::Down { .. }
@@ -72,15 +72,15 @@ impl Region {
     }
 
     /// The headroom of each blueprint, in percent of one of its cells.
-    pub fn blueprints(&self) -> impl Iterator<Item = (&str, u64)> {
+    pub fn headroom_by_blueprint(&self) -> impl Iterator<Item = (&str, u64)> {
         self.blueprints.iter().map(|(name, cells)| (name.as_str(), headroom::total_percent(cells)))
     }
 
     /// Returns the blueprint that decides whether the region needs a cell, and its headroom. This is the configured
     /// blueprint, which the next cell will use. If no cell uses it, it is the blueprint with the least headroom.
     pub fn deciding_blueprint(&self, configured_blueprint: &str) -> (&str, u64) {
-        let configured_entry = self.blueprints().find(|(name, _)| *name == configured_blueprint);
-        let scarcest_entry = || self.blueprints().min_by_key(|(_, percent)| *percent);
+        let configured_entry = self.headroom_by_blueprint().find(|(name, _)| *name == configured_blueprint);
+        let scarcest_entry = || self.headroom_by_blueprint().min_by_key(|(_, percent)| *percent);
         configured_entry.or_else(scarcest_entry).unwrap_or((&self.name, 0))
     }
 
@@ -96,37 +96,37 @@ impl Region {
 /// The control plane's leader runs the load test of every new cell. Also, once a new cell has certified a new build,
 /// the cells that were closed for running that build reopen in all regions, so more cells may not be needed.
 pub fn stamp_decisions<'a>(
-    regions: &'a [Region],
+    regions: &'a [RegionHeadroom],
     configured_blueprint: &str,
     floor_percent: u64,
     may_grow: bool,
-) -> Vec<(&'a Region, StampDecision)> {
+) -> Vec<(&'a RegionHeadroom, StampDecision)> {
     let is_stamping =
-        |region: &&Region| region.blueprints.values().flatten().any(|cell| *cell == CellHeadroom::BeingStamped);
+        |region: &&RegionHeadroom| region.blueprints.values().flatten().any(|cell| *cell == CellHeadroom::BeingStamped);
     let stamping_region = regions.iter().find(is_stamping).map(|region| region.name.as_str());
     let mut next_region = stamping_region;
-    let decide = |region: &'a Region| {
+    let decide = |region: &'a RegionHeadroom| {
         let name = region.name.as_str();
         let stamp_decision = region.stamp_decision(configured_blueprint, floor_percent, may_grow);
         let must_wait = match stamp_decision {
             StampDecision::Stamp => *next_region.get_or_insert(name) != name,
             // A failed cell that is waiting for its next attempt does not block other regions.
-            StampDecision::Retry => stamping_region.is_some_and(|other| other != name),
-            StampDecision::Sufficient
-            | StampDecision::Wait
+            StampDecision::RetryFailedCell => stamping_region.is_some_and(|other| other != name),
+            StampDecision::HeadroomSufficient
+            | StampDecision::WaitForStamp
             | StampDecision::WaitForDownCell
-            | StampDecision::Blocked
+            | StampDecision::TooManyFailedCells
             | StampDecision::AtCellLimit => false,
         };
 
-        (region, if must_wait { StampDecision::Wait } else { stamp_decision })
+        (region, if must_wait { StampDecision::WaitForStamp } else { stamp_decision })
     };
 
     regions.iter().map(decide).collect()
 }
 
 /// Returns the region with the least headroom, together with that headroom.
-pub fn scarcest<'a>(regions: &'a [Region], configured_blueprint: &str) -> Option<(&'a Region, u64)> {
+pub fn scarcest<'a>(regions: &'a [RegionHeadroom], configured_blueprint: &str) -> Option<(&'a RegionHeadroom, u64)> {
     let headrooms = regions.iter().map(|region| (region, region.deciding_blueprint(configured_blueprint).1));
     headrooms.min_by_key(|(_, percent)| *percent)
 }
@@ -134,21 +134,21 @@ pub fn scarcest<'a>(regions: &'a [Region], configured_blueprint: &str) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::rules::headroom::CellHeadroom::{Abandoned, BeingStamped, Closed, Failed, Open};
+    use crate::placement::rules::headroom::CellHeadroom::{Abandoned, BeingStamped, Closed, Open, StampFailed};
 
     /// The regions of a fleet in `us`, where the next cells are of blueprint `small`.
-    fn fleet(cells: &[(&str, &str, CellHeadroom)]) -> Vec<Region> {
+    fn fleet(cells: &[(&str, &str, CellHeadroom)]) -> Vec<RegionHeadroom> {
         let region_cell = |(region, blueprint, headroom): &(&str, &str, CellHeadroom)| RegionCell {
             region: (*region).into(),
             blueprint: (*blueprint).into(),
             headroom: *headroom,
         };
-        Region::from_cells(cells.iter().map(region_cell).collect(), "us", "small")
+        RegionHeadroom::from_cells(cells.iter().map(region_cell).collect(), "us", "small")
     }
 
     fn decisions(cells: &[(&str, &str, CellHeadroom)]) -> Vec<(String, u64, StampDecision)> {
         let regions = fleet(cells);
-        let to_row = |(region, stamp_decision): (&Region, StampDecision)| {
+        let to_row = |(region, stamp_decision): (&RegionHeadroom, StampDecision)| {
             (region.name.clone(), region.deciding_blueprint("small").1, stamp_decision)
         };
         super::stamp_decisions(&regions, "small", 50, true).into_iter().map(to_row).collect()
@@ -172,7 +172,7 @@ mod tests {
         let cells = [("us", "small", Closed), ("eu", "small", open), ("eu", "small", Open { percent: 14 })];
         assert_eq!(
             decisions(&cells),
-            [("eu".into(), 114, StampDecision::Sufficient), ("us".into(), 0, StampDecision::Stamp)]
+            [("eu".into(), 114, StampDecision::HeadroomSufficient), ("us".into(), 0, StampDecision::Stamp)]
         );
 
         assert_eq!(
@@ -181,9 +181,9 @@ mod tests {
         );
 
         let with_new_cell = [&cells[..], &[("us", "small", BeingStamped)]].concat();
-        assert_eq!(decisions(&with_new_cell)[1], ("us".into(), 100, StampDecision::Wait));
-        let with_failed_cell = [&cells[..], &[("us", "small", Failed)]].concat();
-        assert_eq!(decisions(&with_failed_cell)[1], ("us".into(), 0, StampDecision::Retry));
+        assert_eq!(decisions(&with_new_cell)[1], ("us".into(), 100, StampDecision::WaitForStamp));
+        let with_failed_cell = [&cells[..], &[("us", "small", StampFailed)]].concat();
+        assert_eq!(decisions(&with_failed_cell)[1], ("us".into(), 0, StampDecision::RetryFailedCell));
     }
 
     #[test]
@@ -196,12 +196,18 @@ mod tests {
                 .collect::<Vec<_>>()
         };
 
-        assert_eq!(decisions_with(&[]), [StampDecision::Stamp, StampDecision::Wait]);
-        assert_eq!(decisions_with(&[("us", "small", BeingStamped)]), [StampDecision::Wait, StampDecision::Wait]);
-        assert_eq!(decisions_with(&[("eu", "small", Failed)]), [StampDecision::Retry, StampDecision::Stamp]);
+        assert_eq!(decisions_with(&[]), [StampDecision::Stamp, StampDecision::WaitForStamp]);
         assert_eq!(
-            decisions_with(&[("eu", "small", Failed), ("us", "small", BeingStamped)]),
-            [StampDecision::Wait, StampDecision::Wait]
+            decisions_with(&[("us", "small", BeingStamped)]),
+            [StampDecision::WaitForStamp, StampDecision::WaitForStamp]
+        );
+        assert_eq!(
+            decisions_with(&[("eu", "small", StampFailed)]),
+            [StampDecision::RetryFailedCell, StampDecision::Stamp]
+        );
+        assert_eq!(
+            decisions_with(&[("eu", "small", StampFailed), ("us", "small", BeingStamped)]),
+            [StampDecision::WaitForStamp, StampDecision::WaitForStamp]
         );
     }
 
@@ -213,7 +219,7 @@ mod tests {
         assert_eq!(decisions_with(49, 300), [("us".into(), 49, StampDecision::Stamp)]);
         assert_eq!(
             decisions_with(50, 0),
-            [("us".into(), 50, StampDecision::Sufficient)],
+            [("us".into(), 50, StampDecision::HeadroomSufficient)],
             "only the configured blueprint counts"
         );
 
@@ -229,14 +235,14 @@ mod tests {
     fn region_with_only_failed_stamps_gets_no_new_cell() {
         let open = Open { percent: 100 };
         assert_eq!(
-            decisions(&[("us", "small", open), ("uss", "small", Failed)]),
-            [("us".into(), 100, StampDecision::Sufficient)]
+            decisions(&[("us", "small", open), ("uss", "small", StampFailed)]),
+            [("us".into(), 100, StampDecision::HeadroomSufficient)]
         );
 
         assert_eq!(decisions(&[]), [("us".into(), 0, StampDecision::Stamp)]);
         assert_eq!(
-            decisions(&[("us", "small", Failed), ("eu", "small", Abandoned)]),
-            [("us".into(), 0, StampDecision::Retry)]
+            decisions(&[("us", "small", StampFailed), ("eu", "small", Abandoned)]),
+            [("us".into(), 0, StampDecision::RetryFailedCell)]
         );
     }
 }

@@ -1,6 +1,6 @@
 //! An in-memory index of the host records, grouped by role and cell, so that periodic work does not read all hosts.
 
-use super::{Hosts, rules::ObservedHost};
+use super::{HostProvisioner, rules::ObservedHost};
 use crate::directory::{
     read,
     record::hosts::{HostRecord, PlacedNode},
@@ -18,7 +18,7 @@ pub struct HostIndex {
     cells: BTreeMap<CellId, Vec<(HostName, HostRecord)>>,
 }
 
-impl Hosts {
+impl HostProvisioner {
     /// Returns the host index for this node's copy of the directory. It is rebuilt only after a host's record has
     /// changed.
     pub fn index(&self) -> Result<Arc<HostIndex>, StoreError> {
@@ -28,8 +28,8 @@ impl Hosts {
             let mut rebuilt = HostIndex { version: index.version + 1, ..HostIndex::default() };
             for host in read::hosts::hosts(&self.directory.local_view()).inspect_err(|_| tracker.reset())? {
                 let (_, record) = &host;
-                rebuilt.routers.extend(record.router.then(|| host.clone()));
-                rebuilt.control_planes.extend(record.control_plane.map(|_| host.clone()));
+                rebuilt.routers.extend(record.runs_router.then(|| host.clone()));
+                rebuilt.control_planes.extend(record.control_plane_node_id.map(|_| host.clone()));
                 if let Some(placed_node) = record.nodes.first() {
                     rebuilt.cells.entry(placed_node.node.cell.clone()).or_default().push(host);
                 }

@@ -14,9 +14,11 @@ pub mod rules;
 #[cfg(test)]
 mod tests;
 
-use super::{ProvisionError, blueprints::Blueprints, long_poll::LongPoll, reports::Reports};
+use super::{ProvisionError, blueprints::BlueprintStore, long_poll::LongPoll, reports::LatestReports};
 use crate::{
-    directory::{Directory, changes::Tracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState},
+    directory::{
+        Directory, changes::ChangeTracker, command::hosts::HostCommand, keys, read, record::hosts::DesiredState,
+    },
     limits::hosts::UNREACHABLE_AFTER,
 };
 use bulkhead_hosting::{
@@ -24,7 +26,7 @@ use bulkhead_hosting::{
     protocol::{Host, HostReport, NodeRef},
 };
 use bulkhead_model::{CellId, HostName};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use rules::ObservedHost;
@@ -41,9 +43,11 @@ pub struct HostsConfig {
     /// This host's data directory, which contains the fleet's secrets and the builds.
     pub dir: PathBuf,
     /// Directory containing `bulkhead-loadtest`, which certifies cells.
-    pub binaries: PathBuf,
+    #[serde(rename = "binaries")]
+    pub binaries_dir: PathBuf,
     /// TLS listen address for joining machines, which authenticate with an invitation instead of a certificate.
-    pub enrolment: SocketAddr,
+    #[serde(rename = "enrolment")]
+    pub enrolment_address: SocketAddr,
     /// Default region for new cells.
     pub region: String,
     /// Base domains for virtual-host style requests. Hosts receive them when they join.
@@ -57,19 +61,19 @@ impl HostsConfig {
     }
 }
 
-pub struct Hosts {
+pub struct HostProvisioner {
     pub config: HostsConfig,
     directory: Directory,
-    blueprints: Blueprints,
-    pub reports: Reports<HostName, HostReport>,
+    blueprints: BlueprintStore,
+    pub reports: LatestReports<HostName, HostReport>,
     /// The hosts whose drain or restart is delayed because a cell needs their data, as of the last check.
-    pub needed_for_data: Mutex<Vec<(HostName, CellId)>>,
-    /// The cached value of [`bulkhead_hosting::protocol::Orders::routers_are_unrestricted`], with the time at which it
-    /// was computed.
+    pub hosts_needed_for_data: Mutex<Vec<(HostName, CellId)>>,
+    /// The cached value of [`bulkhead_hosting::protocol::HostOrders::routers_are_unrestricted`], with the time at which
+    /// it was computed.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
     /// The cached list of hosts that are not serving or report a problem, with the revision for which it is valid.
     pub hosts_needing_attention: Mutex<Option<(HostsRevision, Vec<Host>)>>,
-    index: Mutex<(Tracker, Arc<index::HostIndex>)>,
+    index: Mutex<(ChangeTracker, Arc<index::HostIndex>)>,
     long_poll: LongPoll<orders::SharedInputs>,
     clock: Clock,
 }
@@ -78,24 +82,24 @@ pub struct Hosts {
 /// number of hosts that are reporting.
 pub type HostsRevision = (u64, u64, usize);
 
-impl Hosts {
-    pub fn new(config: HostsConfig, directory: Directory, blueprints: Blueprints, clock: Clock) -> Self {
+impl HostProvisioner {
+    pub fn new(config: HostsConfig, directory: Directory, blueprints: BlueprintStore, clock: Clock) -> Self {
         Self {
             config,
             hosts_needing_attention: Mutex::default(),
-            index: Mutex::new((Tracker::new(keys::META, keys::HOSTS), Arc::default())),
+            index: Mutex::new((ChangeTracker::new(keys::META, keys::HOST_PREFIX), Arc::default())),
             long_poll: LongPoll::new(directory.clone()),
             directory,
             blueprints,
-            reports: Reports::new(UNREACHABLE_AFTER, clock.clone()),
-            needed_for_data: Mutex::default(),
+            reports: LatestReports::new(UNREACHABLE_AFTER, clock.clone()),
+            hosts_needed_for_data: Mutex::default(),
             unrestricted_routers: Mutex::default(),
             clock,
         }
     }
 
     /// Returns all hosts with their reports.
-    pub fn with_reports(&self, view: &dyn Reader) -> Result<Vec<ObservedHost>, StoreError> {
+    pub fn observed_hosts(&self, view: &dyn StateReader) -> Result<Vec<ObservedHost>, StoreError> {
         let attach_report = |(name, record)| ObservedHost { report: self.reports.get(&name), name, record };
         Ok(read::hosts::hosts(view)?.into_iter().map(attach_report).collect())
     }
@@ -103,7 +107,7 @@ impl Hosts {
     /// Returns all hosts from this node's copy of the directory, which may be stale. This is safe because the leader
     /// sees all its own writes, and `apply` validates each command again.
     fn local_hosts(&self) -> Result<Vec<ObservedHost>, StoreError> {
-        self.with_reports(&self.directory.local_view())
+        self.observed_hosts(&self.directory.local_view())
     }
 
     async fn set_desired_state(
@@ -120,7 +124,7 @@ impl Hosts {
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.
-    pub async fn forget_removed(&self, hosts: &[ObservedHost]) -> Result<(), ProvisionError> {
+    pub async fn forget_removed_nodes(&self, hosts: &[ObservedHost]) -> Result<(), ProvisionError> {
         for host in hosts {
             let Some(report) = host.current_report() else { continue };
             let is_removed =

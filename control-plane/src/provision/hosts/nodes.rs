@@ -2,8 +2,8 @@
 //! desired state of nodes in the directory, and the agent on each host carries it out.
 
 use super::{
-    Hosts,
-    restart_permits::is_ready,
+    HostProvisioner,
+    restart_permits::is_process_ready,
     rules::{ObservedHost, allocate_node, choose_hosts},
 };
 use crate::{
@@ -31,7 +31,7 @@ fn find_node<'h>(hosts: &'h [ObservedHost], cell: &CellId, node: NodeId) -> Opti
     hosts.iter().find_map(|host| Some((host, host.record.placed_node(cell, node)?)))
 }
 
-impl Hosts {
+impl HostProvisioner {
     async fn place_node(
         &self,
         target: CellRef<'_>,
@@ -40,7 +40,7 @@ impl Hosts {
     ) -> Result<CellNode, ProvisionError> {
         let node = allocate_node(&host.record, node);
         let node = node.ok_or_else(|| ProvisionError::NoHost(format!("host {} has no ports left", host.name)))?;
-        let node_ref = NodeRef { cell: target.id.clone(), cell_created: target.cell.created, node };
+        let node_ref = NodeRef { cell: target.id.clone(), cell_created_at: target.record.created, node };
         self.set_desired_state(host, &node_ref, Some(DesiredState::Run)).await?;
         Ok(node_ref.node)
     }
@@ -97,9 +97,9 @@ fn find_host_for_in_place_replacement<'h>(
     is_lost: bool,
 ) -> Option<&'h ObservedHost> {
     let is_working = |node: &CellNode| {
-        hosts.iter().any(|host| is_ready(host, &LocalProvisioner::process_name(target.id, node.node)))
+        hosts.iter().any(|host| is_process_ready(host, &LocalProvisioner::process_name(target.id, node.node)))
     };
-    if !is_lost && !target.cell.nodes.iter().all(|node| is_working(node) != (node.node == old.node)) {
+    if !is_lost && !target.record.nodes.iter().all(|node| is_working(node) != (node.node == old.node)) {
         return None;
     }
 
@@ -115,7 +115,7 @@ fn find_host_for_in_place_replacement<'h>(
 }
 
 #[async_trait]
-impl NodeProvisioner for Hosts {
+impl NodeProvisioner for HostProvisioner {
     fn startup_timeout(&self) -> Duration {
         CELL_STEP_DEADLINE
     }
@@ -167,7 +167,7 @@ impl NodeProvisioner for Hosts {
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
         let hosts = self.local_hosts()?;
-        let blueprint = self.blueprints.for_cell(target.id, &target.cell.blueprint, &target.cell.blueprint_hash)?;
+        let blueprint = self.blueprints.for_cell(target.id, &target.record.blueprint, &target.record.blueprint_hash)?;
         if let Some((_, placed)) = find_node(&hosts, target.id, new) {
             return Ok(Progress::Done(placed.node.node.clone()));
         }
@@ -196,11 +196,11 @@ impl NodeProvisioner for Hosts {
         Ok(())
     }
 
-    async fn keep_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+    async fn ensure_running(&self, target: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
         let hosts = self.hosts_of_cell(target.id, |placed| placed.node.node.node == node.node)?;
         let hosts = if hosts.is_empty() { self.local_hosts()? } else { hosts };
         let is_being_replaced =
-            target.cell.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
+            target.record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
         let to_start = match find_node(&hosts, target.id, node.node) {
             Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node)),
             // No host record lists the node. This happens if the directory was lost and the cell's record was rebuilt
@@ -258,7 +258,7 @@ impl NodeProvisioner for Hosts {
 
     async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
         self.set_desired_state_where(target.id, DesiredState::Remove, |_| true).await?;
-        self.forget_removed(&self.hosts_of_cell(target.id, |_| true)?).await?;
+        self.forget_removed_nodes(&self.hosts_of_cell(target.id, |_| true)?).await?;
         let remaining = self.hosts_of_cell(target.id, |_| true)?;
         Ok(match remaining.iter().find(|host| host.report.is_none() && self.reports.is_report_grace_period_over()) {
             Some(ObservedHost { name, .. }) => Progress::Pending(format!(

@@ -1,17 +1,17 @@
 //! Builds a host's orders (the desired state that its agent carries out) from its record, and issues its TLS
 //! certificate.
 
-use super::{Hosts, programs};
+use super::{HostProvisioner, programs};
 use crate::{
     authority,
     directory::{
         format, read,
         record::hosts::{DesiredState, HostRecord, RestartPermit, WorkerRole},
     },
-    limits::hosts::CERTIFICATE_DAYS,
+    limits::hosts::CERTIFICATE_VALIDITY_DAYS,
     provision::{
         ProvisionError,
-        long_poll::tag,
+        long_poll::orders_etag,
         tokens::{self, derive_cell_secret},
     },
 };
@@ -19,10 +19,13 @@ use bulkhead_api::CellState;
 use bulkhead_hosting::{
     files::to_toml,
     limits::REPORT_INTERVAL,
-    protocol::{Builds, Duty, FleetSecret, NodeAction, NodeOrder, NodeRef, NodeSetup, Orders, Secret, WorkerSetup},
+    protocol::{
+        BuildAssignments, FleetSecret, HostMode, HostOrders, NodeAction, NodeOrder, NodeRef, NodeSetup, Secret,
+        WorkerSetup,
+    },
 };
 use bulkhead_model::HostName;
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_service::auth::Token;
 use std::{fs, net::IpAddr, path::Path};
 
@@ -35,17 +38,22 @@ fn read_text(file: &Path) -> Result<String, ProvisionError> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-impl Hosts {
+impl HostProvisioner {
     /// The addresses of the control plane's voters.
-    pub fn control_plane(&self) -> Vec<IpAddr> {
-        self.directory.replica().status().members.iter().map(|member| member.peer.ip()).collect()
+    pub fn control_plane_addresses(&self) -> Vec<IpAddr> {
+        self.directory.raft_replica().status().members.iter().map(|member| member.peer_address.ip()).collect()
     }
 
     /// Builds the current orders of a host.
     ///
     /// # Errors
     /// Fails if the directory or a file cannot be read. The same applies to all methods below.
-    pub fn orders(&self, view: &dyn Reader, name: &HostName, host: &HostRecord) -> Result<Orders, ProvisionError> {
+    pub fn build_orders(
+        &self,
+        view: &dyn StateReader,
+        name: &HostName,
+        host: &HostRecord,
+    ) -> Result<HostOrders, ProvisionError> {
         let rollout = self.long_poll.rollout()?;
         let mut nodes = Vec::new();
         for placed_node in &host.nodes {
@@ -61,19 +69,22 @@ impl Hosts {
 
         let worker = self.worker_setup(view, name, host)?;
         let duty = match &host.restart_permit {
-            RestartPermit::None | RestartPermit::AwaitsDrain => Duty::Serve,
-            RestartPermit::Restarting => Duty::Restart,
-            RestartPermit::Drained { boot_id } => Duty::StopUntilReboot { boot: boot_id.clone() },
+            RestartPermit::None | RestartPermit::AwaitsDrain => HostMode::Serve,
+            RestartPermit::Restarting => HostMode::RestartOutdated,
+            RestartPermit::Drained { boot_id } => HostMode::StopUntilReboot { boot_id: boot_id.clone() },
         };
 
-        Ok(Orders {
+        Ok(HostOrders {
             version: host.version,
-            duty,
-            build: rollout.as_ref().map_or(host.build.as_str(), |rollout| rollout.build_of("", None)).into(),
+            mode: duty,
+            default_build: rollout
+                .as_ref()
+                .map_or(host.build.as_str(), |rollout| rollout.desired_build("", None))
+                .into(),
             builds: rollout.map(|rollout| programs::builds(name, host, worker.is_some(), &rollout)).unwrap_or_default(),
-            control_plane: self.control_plane(),
-            control_plane_node: host.control_plane,
-            router: host.router,
+            control_plane: self.control_plane_addresses(),
+            control_plane_node: host.control_plane_node_id,
+            router: host.runs_router,
             routers_are_unrestricted: self.routers_are_unrestricted()?,
             worker,
             nodes,
@@ -83,14 +94,14 @@ impl Hosts {
     /// Waits until the host's orders no longer have the tag `known_tag`, or until the next report is due.
     pub async fn wait_for_orders(&self, name: &HostName, known_tag: &str) -> Result<(), ProvisionError> {
         let shared_inputs = || {
-            let format = self.directory.replica().version();
-            Ok((self.index()?.version, self.control_plane(), format, self.routers_are_unrestricted()?))
+            let format = self.directory.raft_replica().format_version();
+            Ok((self.index()?.version, self.control_plane_addresses(), format, self.routers_are_unrestricted()?))
         };
 
         let is_unchanged = || {
             let view = self.directory.local_view();
             let Some(host) = read::hosts::host(&view, name)? else { return Ok(false) };
-            Ok(tag(&self.orders(&view, name, &host)?) == known_tag)
+            Ok(orders_etag(&self.build_orders(&view, name, &host)?) == known_tag)
         };
 
         self.long_poll.wait(shared_inputs, is_unchanged).await
@@ -100,17 +111,17 @@ impl Hosts {
     /// roll back to a build without the role.
     pub(super) fn worker_role(
         &self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerRole>, ProvisionError> {
-        let role = read::hosts::worker_role(view, name)?.or(host.control_plane.map(|_| WorkerRole::default()));
-        Ok(role.filter(|_| self.directory.replica().version() >= format::V12))
+        let role = read::hosts::worker_role(view, name)?.or(host.control_plane_node_id.map(|_| WorkerRole::default()));
+        Ok(role.filter(|_| self.directory.raft_replica().format_version() >= format::V12))
     }
 
     fn worker_setup(
         &self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         name: &HostName,
         host: &HostRecord,
     ) -> Result<Option<WorkerSetup>, ProvisionError> {
@@ -150,13 +161,13 @@ impl Hosts {
     }
 
     /// Returns the orders for a host that was removed, which tell it to leave the fleet.
-    pub fn leave_orders(&self) -> Orders {
-        Orders {
+    pub fn leave_orders(&self) -> HostOrders {
+        HostOrders {
             version: 0,
-            duty: Duty::Leave,
-            build: String::new(),
-            builds: Builds::default(),
-            control_plane: self.control_plane(),
+            mode: HostMode::Leave,
+            default_build: String::new(),
+            builds: BuildAssignments::default(),
+            control_plane: self.control_plane_addresses(),
             control_plane_node: None,
             router: false,
             routers_are_unrestricted: None,
@@ -165,7 +176,7 @@ impl Hosts {
         }
     }
 
-    fn node_setup(&self, view: &dyn Reader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
+    fn node_setup(&self, view: &dyn StateReader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
         let Some(cell) = read::cell(view, &node.cell)? else { return Ok(None) };
         let blueprint = match read::blueprint(view, &cell.blueprint_hash)? {
             Some(record) => record.text,
@@ -175,11 +186,11 @@ impl Hosts {
         let fleet_key_file = self.config.host_dir().secret_file(FleetSecret::FleetKey);
         let derive_secret = |purpose| derive_cell_secret(&fleet_key_file, &node.cell, purpose).map(Secret);
         Ok(Some(NodeSetup {
-            region: cell.region(&self.config.region).into(),
+            region: cell.region_or(&self.config.region).into(),
             blueprint,
             admin_token: derive_secret("admin")?,
             peer_token: derive_secret("peer")?,
-            key: derive_secret("key")?,
+            cell_key: derive_secret("key")?,
             is_certifying: cell.state == CellState::Certifying,
         }))
     }
@@ -203,7 +214,7 @@ impl Hosts {
             name.as_str(),
             host.address,
             &key,
-            CERTIFICATE_DAYS,
+            CERTIFICATE_VALIDITY_DAYS,
             &self.clock,
         );
 

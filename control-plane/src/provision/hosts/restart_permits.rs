@@ -4,12 +4,12 @@
 //! A host gets a permit only while its peers in the other AZs are ready. A cell, the control plane and the routers
 //! therefore lose at most one AZ, and a bad configuration does not spread beyond one host.
 
-use super::rules::{CONTROL_PLANE_NODES, ObservedHost};
+use super::rules::{CONTROL_PLANE_NODE_COUNT, ObservedHost};
 use crate::directory::{
     record::{Cell, hosts::RestartPermit},
     rules::cell,
 };
-use bulkhead_hosting::protocol::{CONTROL_PLANE, HostState, ROUTER};
+use bulkhead_hosting::protocol::{CONTROL_PLANE_PROCESS, HostState, ROUTER_PROCESS};
 use bulkhead_model::CellId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,9 @@ pub enum PermitDecision {
 impl<'a> FleetState<'a> {
     pub fn new(hosts: &'a [ObservedHost], cells: &'a [(CellId, Cell)], voter_count: usize) -> Self {
         let is_relevant = |host: &&ObservedHost| {
-            host.record.restart_permit.is_out_of_service() || host.record.router || host.record.control_plane.is_some()
+            host.record.restart_permit.is_out_of_service()
+                || host.record.runs_router
+                || host.record.control_plane_node_id.is_some()
         };
         let processes = hosts.iter().flat_map(|host| &host.report).flat_map(|report| &report.processes);
         Self {
@@ -50,7 +52,7 @@ impl<'a> FleetState<'a> {
         }
     }
 
-    pub fn decide(&self, host: &ObservedHost) -> PermitDecision {
+    pub fn decide_permit(&self, host: &ObservedHost) -> PermitDecision {
         let Some(report) = &host.report else { return PermitDecision::NoChange };
         let change_or_wait =
             |reason: Option<String>, to| reason.map_or(PermitDecision::ChangeTo(to), PermitDecision::Wait);
@@ -59,10 +61,11 @@ impl<'a> FleetState<'a> {
                 PermitDecision::NoChange
             }
             RestartPermit::None => change_or_wait(self.stop_blocker(host, true), RestartPermit::Restarting),
-            RestartPermit::AwaitsDrain => {
-                change_or_wait(self.stop_blocker(host, false), RestartPermit::Drained { boot_id: report.boot.clone() })
-            }
-            RestartPermit::Drained { boot_id: boot } if *boot == report.boot => PermitDecision::NoChange,
+            RestartPermit::AwaitsDrain => change_or_wait(
+                self.stop_blocker(host, false),
+                RestartPermit::Drained { boot_id: report.boot_id.clone() },
+            ),
+            RestartPermit::Drained { boot_id: boot } if *boot == report.boot_id => PermitDecision::NoChange,
             RestartPermit::Drained { .. } => PermitDecision::ChangeTo(RestartPermit::Restarting),
             RestartPermit::Restarting => change_or_wait(self.startup_blocker(host), RestartPermit::None),
         }
@@ -78,7 +81,7 @@ impl<'a> FleetState<'a> {
             RestartPermit::Drained { .. } => HostState::Stopping,
             _ if host.report.is_none() => HostState::Unreachable,
             RestartPermit::Restarting => HostState::Starting,
-            RestartPermit::None if self.decide(host) == PermitDecision::NoChange => HostState::Serving,
+            RestartPermit::None if self.decide_permit(host) == PermitDecision::NoChange => HostState::Serving,
             RestartPermit::None | RestartPermit::AwaitsDrain => HostState::Waiting,
         }
     }
@@ -86,8 +89,9 @@ impl<'a> FleetState<'a> {
     /// Returns the processes that a host should run.
     fn expected_processes(&self, host: &ObservedHost) -> Vec<String> {
         // A router cannot become ready until a cell exists.
-        let runs_router = host.record.router && self.cells.values().any(|cell| cell::is_routed(&cell.state));
-        let roles = [host.record.control_plane.map(|_| CONTROL_PLANE), runs_router.then_some(ROUTER)];
+        let runs_router = host.record.runs_router && self.cells.values().any(|cell| cell::is_routed(&cell.state));
+        let roles =
+            [host.record.control_plane_node_id.map(|_| CONTROL_PLANE_PROCESS), runs_router.then_some(ROUTER_PROCESS)];
         roles
             .into_iter()
             .flatten()
@@ -100,7 +104,7 @@ impl<'a> FleetState<'a> {
     fn startup_blocker(&self, host: &ObservedHost) -> Option<String> {
         let Some(report) = host.current_report() else { return Some("the host to apply its new configuration".into()) };
         // If the host reports a problem, a process may still have its old configuration.
-        let unready_process = self.expected_processes(host).into_iter().find(|name| !is_ready(host, name));
+        let unready_process = self.expected_processes(host).into_iter().find(|name| !is_process_ready(host, name));
         unready_process
             .map(|name| format!("{name} to be ready"))
             .or_else(|| report.errors.first().map(|_| "the host's reported problem to be fixed".into()))
@@ -116,21 +120,23 @@ impl<'a> FleetState<'a> {
             return Some(format!("host {} to return to service", out_of_service.name));
         }
 
-        if host.record.control_plane.is_some() {
+        if host.record.control_plane_node_id.is_some() {
             if let Some((id, _)) = self.cells.iter().find(|(_, cell)| cell::is_being_stamped(&cell.state)) {
                 return Some(format!("cell {id} to be certified"));
             }
-            let ready_peers =
-                others().filter(|other| other.record.control_plane.is_some() && is_ready(other, CONTROL_PLANE));
-            if self.voter_count > 1 && ready_peers.count() + 1 < CONTROL_PLANE_NODES {
+            let ready_peers = others().filter(|other| {
+                other.record.control_plane_node_id.is_some() && is_process_ready(other, CONTROL_PLANE_PROCESS)
+            });
+            if self.voter_count > 1 && ready_peers.count() + 1 < CONTROL_PLANE_NODE_COUNT {
                 return Some("the other nodes of the control plane to be ready".into());
             }
         }
 
-        let mut routers = others().filter(|other| other.record.router).peekable();
-        let is_serving =
-            |other: &ObservedHost| !other.record.restart_permit.is_out_of_service() && is_ready(other, ROUTER);
-        if is_ready(host, ROUTER) && routers.peek().is_some() && !routers.any(is_serving) {
+        let mut routers = others().filter(|other| other.record.runs_router).peekable();
+        let is_serving = |other: &ObservedHost| {
+            !other.record.restart_permit.is_out_of_service() && is_process_ready(other, ROUTER_PROCESS)
+        };
+        if is_process_ready(host, ROUTER_PROCESS) && routers.peek().is_some() && !routers.any(is_serving) {
             return Some("another router to be ready".into());
         }
         host.record.running_nodes().find_map(|node| self.cell_blocker(host, &node.cell))
@@ -155,6 +161,6 @@ impl<'a> FleetState<'a> {
 }
 
 /// Whether a host reports that one of its processes is ready.
-pub fn is_ready(host: &ObservedHost, process: &str) -> bool {
+pub fn is_process_ready(host: &ObservedHost, process: &str) -> bool {
     host.report.as_ref().and_then(|report| report.process(process)).is_some_and(|process| process.is_ready)
 }

@@ -10,7 +10,7 @@ use bulkhead_model::{Az, Blueprint, HostName, NodeId, text};
 use std::net::SocketAddr;
 
 /// The number of nodes that a control plane needs to survive the loss of one.
-pub const CONTROL_PLANE_NODES: usize = 3;
+pub const CONTROL_PLANE_NODE_COUNT: usize = 3;
 
 pub const INVITATION_USED_MESSAGE: &str =
     "this token has already been used; create one for each machine with `bulkhead host invite`";
@@ -28,17 +28,18 @@ pub struct ObservedHost {
 impl ObservedHost {
     /// Returns the report if the host has carried out the orders of its current record.
     pub fn current_report(&self) -> Option<&HostReport> {
-        self.report.as_ref().filter(|report| report.version == self.record.version)
+        self.report.as_ref().filter(|report| report.orders_version == self.record.version)
     }
 }
 
 /// Returns why no further host in this AZ may run the control plane, or `None` if one may.
 pub fn control_plane_rejection(hosts: &[(HostName, HostRecord)], az: &Az) -> Option<String> {
-    let control_plane_hosts: Vec<_> = hosts.iter().filter(|(_, record)| record.control_plane.is_some()).collect();
+    let control_plane_hosts: Vec<_> =
+        hosts.iter().filter(|(_, record)| record.control_plane_node_id.is_some()).collect();
     let (name, _) = control_plane_hosts
         .iter()
         .find(|(_, record)| record.az == *az)
-        .or(control_plane_hosts.get(CONTROL_PLANE_NODES - 1))?;
+        .or(control_plane_hosts.get(CONTROL_PLANE_NODE_COUNT - 1))?;
 
     Some(format!(
         "host {name} already runs a control plane node, and the limit is one in each of three AZs; choose another AZ, \
@@ -70,7 +71,8 @@ pub fn join_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, new: &H
                 record.address
             ))
         } else {
-            let is_taken = new.control_plane.is_some() && record.control_plane == new.control_plane;
+            let is_taken =
+                new.control_plane_node_id.is_some() && record.control_plane_node_id == new.control_plane_node_id;
             is_taken
                 .then(|| format!("host {existing_name} was just assigned the same control plane node id; try again"))
         }
@@ -79,7 +81,7 @@ pub fn join_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, new: &H
     hosts
         .iter()
         .find_map(conflict_with)
-        .or_else(|| new.control_plane.and_then(|_| control_plane_rejection(hosts, &new.az)))
+        .or_else(|| new.control_plane_node_id.and_then(|_| control_plane_rejection(hosts, &new.az)))
 }
 
 /// Returns why a host cannot be removed, or `None` if it can.
@@ -92,8 +94,8 @@ pub fn removal_rejection(hosts: &[(HostName, HostRecord)], name: &HostName, reco
         ));
     }
 
-    let control_plane_count = hosts.iter().filter(|(_, record)| record.control_plane.is_some()).count();
-    (record.control_plane.is_some() && control_plane_count < CONTROL_PLANE_NODES).then(|| {
+    let control_plane_count = hosts.iter().filter(|(_, record)| record.control_plane_node_id.is_some()).count();
+    (record.control_plane_node_id.is_some() && control_plane_count < CONTROL_PLANE_NODE_COUNT).then(|| {
         format!(
             "cannot remove host {name} until the control plane runs on three hosts; add hosts with `bulkhead host \
              invite --control-plane`"
@@ -109,7 +111,7 @@ fn unsuitable_reason(host: &ObservedHost, blueprint: &Blueprint) -> Option<Strin
     } else if host.record.restart_permit != RestartPermit::None {
         Some("is being drained or restarted".into())
     } else {
-        hardware::shortfall(&host.record.machine, report, blueprint)
+        hardware::too_small_reason(&host.record.machine, report, blueprint)
     }
 }
 
@@ -138,11 +140,11 @@ pub fn choose_hosts<'h>(
         return Err(format!(
             "{az} has {} but needs {count}{reasons_text}; add a host with `bulkhead host invite --az {az}`, or create \
              a blueprint for smaller hosts with `bulkhead blueprint fit`",
-            text::count(free_hosts.len(), "free host")
+            text::format_count(free_hosts.len(), "free host")
         ));
     }
 
-    free_hosts.sort_by_key(|host| (host.record.control_plane.is_some(), host.record.router, &host.name));
+    free_hosts.sort_by_key(|host| (host.record.control_plane_node_id.is_some(), host.record.runs_router, &host.name));
     free_hosts.truncate(count);
     Ok(free_hosts)
 }

@@ -1,6 +1,6 @@
 //! Tests of the orders (desired state) that hosts receive, and of the reports that they send.
 
-use super::{Hosts, HostsConfig};
+use super::{HostProvisioner, HostsConfig};
 use crate::{
     directory::{
         command::{hosts::HostCommand, workers::WorkerCommand},
@@ -12,12 +12,12 @@ use crate::{
     },
     hosts::{apply::tests::host_record, plan::hosts_with_problems},
     limits::hosts::UNREACHABLE_AFTER,
-    provision::{long_poll::tag, rollouts::RolloutProvisioner as _},
-    testing::World,
+    provision::{long_poll::orders_etag, rollouts::RolloutProvisioner as _},
+    testing::ControlPlaneFixture,
 };
 use bulkhead_hosting::{
     limits::HEARTBEAT_INTERVAL,
-    protocol::{HostReport, Orders, Roles},
+    protocol::{HostOrders, HostReport, HostRoles},
 };
 use bulkhead_model::{HostName, NodeId};
 use std::pin::pin;
@@ -28,22 +28,28 @@ fn host_name(n: u8) -> HostName {
 }
 
 /// Host 1 runs the control plane, and host 2 has no role.
-async fn two_hosts(world: &World) -> Hosts {
+async fn two_hosts(world: &ControlPlaneFixture) -> HostProvisioner {
     let cx = &world.cx;
     let dir = world.dir.path().to_owned();
     std::fs::write(dir.join("fleet.key"), "7".repeat(64)).expect("writable");
     let enrolment = ([127, 0, 0, 1], 0).into();
-    let config = HostsConfig { binaries: dir.clone(), dir, enrolment, region: "r".into(), domains: Vec::new() };
-    join(world, 1, HostRecord { control_plane: Some(NodeId(1)), ..host_record(1) }, None).await;
+    let config = HostsConfig {
+        binaries_dir: dir.clone(),
+        dir,
+        enrolment_address: enrolment,
+        region: "r".into(),
+        domains: Vec::new(),
+    };
+    join(world, 1, HostRecord { control_plane_node_id: Some(NodeId(1)), ..host_record(1) }, None).await;
     join(world, 2, host_record(2), None).await;
-    Hosts::new(config, cx.directory.clone(), cx.provisioner.blueprints.clone(), cx.env.clock.clone())
+    HostProvisioner::new(config, cx.directory.clone(), cx.provisioner.blueprints.clone(), cx.env.clock.clone())
 }
 
-async fn join(world: &World, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
+async fn join(world: &ControlPlaneFixture, n: u8, record: HostRecord, worker: Option<WorkerRole>) {
     let invitation = record.token_digest.clone();
     let digest = invitation.clone();
     let az = record.az.clone();
-    let roles = Roles::default();
+    let roles = HostRoles::default();
     let lifetime_seconds = 60;
     let invite = match worker {
         Some(_) => HostCommand::InviteHostV12 { digest, az, roles, lifetime_seconds, worker },
@@ -55,15 +61,15 @@ async fn join(world: &World, n: u8, record: HostRecord, worker: Option<WorkerRol
     }
 }
 
-fn orders(hosts: &Hosts, n: u8) -> Orders {
+fn orders(hosts: &HostProvisioner, n: u8) -> HostOrders {
     let view = hosts.directory.local_view();
     let record = read::hosts::host(&view, &host_name(n)).expect("readable").expect("enrolled");
-    hosts.orders(&view, &host_name(n), &record).expect("readable")
+    hosts.build_orders(&view, &host_name(n), &record).expect("readable")
 }
 
 #[tokio::test]
 async fn only_current_hosts_with_the_worker_role_have_a_token() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let hosts = two_hosts(&world).await;
     join(&world, 3, host_record(3), Some(WorkerRole { region: Some("eu".into()) })).await;
     let token = |name: &str| hosts.worker_token(name).expect("readable");
@@ -83,18 +89,18 @@ async fn only_current_hosts_with_the_worker_role_have_a_token() {
 
 #[tokio::test]
 async fn no_worker_is_ordered_before_format_12() {
-    let world = World::start_at_format(format::V11).await;
+    let world = ControlPlaneFixture::start_at_format(format::V11).await;
     assert_eq!(orders(&two_hosts(&world).await, 1).worker, None);
 }
 
 #[tokio::test]
 async fn long_poll_returns_when_orders_change_or_next_report_is_due() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let hosts = two_hosts(&world).await;
     let names = [1, 2].map(host_name);
     assert!(world.cx.directory.supports_format(format::V12).await);
 
-    let tags = [1, 2].map(|n| tag(&orders(&hosts, n)));
+    let tags = [1, 2].map(|n| orders_etag(&orders(&hosts, n)));
     let mut first_poll = pin!(hosts.wait_for_orders(&names[0], &tags[0]));
     let mut second_poll = pin!(hosts.wait_for_orders(&names[1], &tags[1]));
     assert!(futures::poll!(&mut first_poll).is_pending() && futures::poll!(&mut second_poll).is_pending());
@@ -113,7 +119,7 @@ async fn long_poll_returns_when_orders_change_or_next_report_is_due() {
 
 #[tokio::test]
 async fn errors_and_missing_reports_are_detected_but_heartbeats_are_ignored() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let hosts = two_hosts(&world).await;
     pause();
 
@@ -136,7 +142,7 @@ async fn errors_and_missing_reports_are_detected_but_heartbeats_are_ignored() {
 
 #[tokio::test]
 async fn rollout_includes_worker_of_unreachable_host() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let hosts = two_hosts(&world).await;
     join(&world, 3, host_record(3), Some(WorkerRole::default())).await;
 
@@ -146,7 +152,8 @@ async fn rollout_includes_worker_of_unreachable_host() {
     hosts.reports.record(host_name(1), HostReport::default());
     assert_eq!(process_names(), ["control-plane-h1", "worker-h3"], "an older agent runs no worker to upgrade");
 
-    let record = WorkerRecord { region: None, admin: world.admin, build: "1".into(), down_since: None };
+    let record =
+        WorkerRecord { region: None, admin_address: world.cell_admin_address, build: "1".into(), down_since: None };
     world.propose(WorkerCommand::NoteWorker { name: "h1".into(), record }).await;
     assert_eq!(process_names().len(), 3, "the agent has run a worker before");
     assert!(

@@ -6,7 +6,7 @@
 use super::{LocalConfig, endpoints};
 use crate::{provision::ProvisionError, secrets};
 use bulkhead_api::CellNode;
-use bulkhead_hosting::files::{NodeConfig, Telemetry, create_private_dir, replace, to_toml, write_if_missing};
+use bulkhead_hosting::files::{NodeConfig, Telemetry, create_private_dir, to_toml, write_atomically, write_if_missing};
 use bulkhead_model::{Blueprint, CellId, NodeId, Timestamp};
 use bulkhead_service::{env::Rng, tls::TlsConfig};
 use std::{
@@ -19,7 +19,7 @@ use std::{
 #[derive(Debug, Clone)]
 pub struct FleetNodeSettings {
     /// The API addresses of the control plane.
-    pub control_plane: Vec<SocketAddr>,
+    pub control_plane_addresses: Vec<SocketAddr>,
     /// The file with the token that cells present to the control plane.
     pub machine_token_file: PathBuf,
     /// The control plane's TLS files. The nodes run on the same machine, so they use the same certificate.
@@ -45,12 +45,12 @@ pub(super) fn write_cell(
     blueprint: &Blueprint,
     nodes: &[CellNode],
 ) -> Result<(), ProvisionError> {
-    let cell_dir = config.dir.join(cell.as_str());
+    let cell_dir = config.cells_dir.join(cell.as_str());
     create_private_dir(&cell_dir)?;
-    let blueprint_file = blueprint_file(&config.dir, cell);
+    let blueprint_file = blueprint_file(&config.cells_dir, cell);
     let ensure_secret = |name: &str| {
         let file = cell_dir.join(name);
-        write_if_missing(&file, || secrets::token(&fleet_settings.rng)).map(|()| file)
+        write_if_missing(&file, || secrets::generate_token(&fleet_settings.rng)).map(|()| file)
     };
 
     let key_file = cell_dir.join("cell.key");
@@ -61,9 +61,9 @@ pub(super) fn write_cell(
     let admin_token_file = ensure_secret("admin.token")?;
     let peer_token_file = ensure_secret("peer.token")?;
     let key_file = ensure_secret("cell.key")?;
-    let extra_disks = blueprint.data_disks() - u32::from(!blueprint.has_index_disk());
+    let extra_disks = blueprint.data_disk_count() - u32::from(!blueprint.has_index_disk());
     for node in nodes {
-        let dir = node_dir(&config.dir, cell, node.node);
+        let dir = node_dir(&config.cells_dir, cell, node.node);
         create_private_dir(&dir)?;
         let text = to_toml(&NodeConfig {
             cell,
@@ -78,7 +78,7 @@ pub(super) fn write_cell(
             admin_token_file: admin_token_file.clone(),
             peer_token_file: peer_token_file.clone(),
             cell_key_file: key_file.clone(),
-            control_plane: &fleet_settings.control_plane,
+            control_plane: &fleet_settings.control_plane_addresses,
             control_plane_token_file: &fleet_settings.machine_token_file,
             region: &config.region,
             domains: &config.domains,
@@ -90,8 +90,8 @@ pub(super) fn write_cell(
         });
 
         let file = dir.join("config.toml");
-        replace(&file, &text)?;
-        endpoints::configure(&config.dir, &file, node.s3)?;
+        write_atomically(&file, &text)?;
+        endpoints::configure(&config.cells_dir, &file, node.s3)?;
     }
 
     Ok(())
@@ -125,7 +125,7 @@ pub fn claim_cell_dir(cell_dir: &Path, requested_at: Timestamp, is_new: bool) ->
                 && !(is_new && has_data(cell_dir).map_err(|reason| file_error(cell_dir, reason))?) =>
         {
             create_private_dir(cell_dir)?;
-            Ok(replace(&marker_file, &format!("{}\n", requested_at.0))?)
+            Ok(write_atomically(&marker_file, &format!("{}\n", requested_at.0))?)
         }
         Err(reason) if reason.kind() != io::ErrorKind::NotFound => Err(file_error(&marker_file, reason)),
         Ok(_) | Err(_) => Err(ProvisionError::OtherCell { cell_dir: cell_dir.into() }),
@@ -200,18 +200,18 @@ mod tests {
     fn secrets_are_private_and_survive_a_second_preparation() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = LocalConfig {
-            dir: dir.path().join("cells"),
-            run: dir.path().join("run"),
-            binaries: dir.path().into(),
+            cells_dir: dir.path().join("cells"),
+            run_dir: dir.path().join("run"),
+            binaries_dir: dir.path().into(),
             port_base: 9100,
-            hosts: Vec::new(),
+            node_addresses: Vec::new(),
             region: "us-east-1".into(),
             domains: vec!["localhost".into()],
             otlp_endpoint: None,
         };
 
         let fleet_settings = FleetNodeSettings {
-            control_plane: vec!["127.0.0.1:9002".parse().expect("an address")],
+            control_plane_addresses: vec!["127.0.0.1:9002".parse().expect("an address")],
             machine_token_file: dir.path().join("machine.token"),
             tls: Some(TlsConfig {
                 certificate: "/t/fleet.crt".into(),
@@ -222,23 +222,23 @@ mod tests {
         };
 
         let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
-        let nodes = super::super::plan::nodes(&blueprint, 9100, &[], |_| true).expect("ports");
+        let nodes = super::super::plan::plan_nodes(&blueprint, 9100, &[], |_| true).expect("ports");
         let cell: CellId = "c1".parse().expect("a label");
         let write = || write_cell(&config, &fleet_settings, &cell, &blueprint, &nodes).expect("writable");
         write();
 
-        let key_file = config.dir.join("c1/cell.key");
+        let key_file = config.cells_dir.join("c1/cell.key");
         let original_key = fs::read_to_string(&key_file).expect("written");
         write();
         assert_eq!(fs::read_to_string(&key_file).expect("written"), original_key);
         assert_eq!(original_key.len(), 64);
         assert_eq!(fs::metadata(&key_file).expect("written").permissions().mode() & 0o777, 0o600);
-        fs::create_dir_all(config.dir.join("c1/2/data/index")).expect("writable");
+        fs::create_dir_all(config.cells_dir.join("c1/2/data/index")).expect("writable");
         fs::remove_file(&key_file).expect("written");
 
         let result = write_cell(&config, &fleet_settings, &cell, &blueprint, &nodes);
         assert!(matches!(result, Err(ProvisionError::KeyLost { .. })) && !key_file.exists(), "{result:?}");
-        let text = fs::read_to_string(config.dir.join("c1/2/config.toml")).expect("written");
+        let text = fs::read_to_string(config.cells_dir.join("c1/2/config.toml")).expect("written");
         for line in [
             "cell = \"c1\"",
             "node = 2",

@@ -12,16 +12,16 @@ pub mod programs;
 
 use super::{
     ProvisionError,
-    blueprints::Blueprints,
+    blueprints::BlueprintStore,
     nodes::{CellRef, NodeProvisioner, Progress},
 };
 use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
 use async_trait::async_trait;
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_hosting::{
-    process::{self, ProcessSpec, Processes, StartOutcome, StopMode, addresses, path_to_string},
+    process::{self, ProcessManager, ProcessSpec, StartOutcome, StopMode, listener_addresses, path_to_string},
     restarts::RestartBackoff,
-    run_file::{Role, RunFile},
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use bulkhead_service::Env;
@@ -35,17 +35,21 @@ use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, time::Duration};
 #[serde(deny_unknown_fields)]
 pub struct LocalConfig {
     /// Directory containing one subdirectory per cell.
-    pub dir: PathBuf,
+    #[serde(rename = "dir")]
+    pub cells_dir: PathBuf,
     /// Directory for the files that record each process's PID and command line.
-    pub run: PathBuf,
+    #[serde(rename = "run")]
+    pub run_dir: PathBuf,
     /// Directory containing the `bulkhead-cell` binary.
-    pub binaries: PathBuf,
+    #[serde(rename = "binaries")]
+    pub binaries_dir: PathBuf,
     /// Lowest port to assign to nodes. Ports that are in use are skipped.
     pub port_base: u16,
     /// Local addresses, assigned round-robin to each cell's nodes. For tests that put every node into its own network;
     /// by default all listen on the loopback interface.
     #[serde(default)]
-    pub hosts: Vec<IpAddr>,
+    #[serde(rename = "hosts")]
+    pub node_addresses: Vec<IpAddr>,
     /// The region that cells report to S3 clients.
     pub region: String,
     /// Base domains for virtual-host style requests.
@@ -59,7 +63,7 @@ pub struct LocalConfig {
 /// The local provisioner.
 pub struct LocalProvisioner {
     config: LocalConfig,
-    processes: Processes,
+    processes: ProcessManager,
     fleet_settings: files::FleetNodeSettings,
     restarts: Mutex<RestartBackoff>,
     directory: Directory,
@@ -69,7 +73,7 @@ pub struct LocalProvisioner {
 impl LocalProvisioner {
     /// `fleet_settings` goes into the configuration of every node.
     pub fn new(config: LocalConfig, fleet_settings: files::FleetNodeSettings, directory: Directory, env: Env) -> Self {
-        let processes = Processes::new(config.run.clone());
+        let processes = ProcessManager::new(config.run_dir.clone());
         Self { config, processes, fleet_settings, restarts: Mutex::default(), directory, env }
     }
 
@@ -78,16 +82,19 @@ impl LocalProvisioner {
     /// # Errors
     /// Fails if a process cannot be started.
     pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
-        for run_file in
-            self.processes.list()?.into_iter().filter(|run_file| matches!(run_file.role, Role::Router | Role::Worker))
+        for run_file in self
+            .processes
+            .list()?
+            .into_iter()
+            .filter(|run_file| matches!(run_file.role, ProcessRole::Router | ProcessRole::Worker))
         {
             let name = run_file.name.clone();
             let now = self.env.clock.now();
             if run_file.is_alive() {
                 self.restarts.lock().record_alive(&name, now);
-            } else if !run_file.held
-                && self.restarts.lock().may_start(&name, now)
-                && self.processes.restart_unless_held(run_file)? == StartOutcome::Started
+            } else if !run_file.is_stopped_by_operator
+                && self.restarts.lock().poll_restart(&name, now)
+                && self.processes.restart_unless_stopped(run_file)? == StartOutcome::Started
             {
                 tracing::warn!(name, "restarted the process after it exited");
             }
@@ -102,22 +109,22 @@ impl LocalProvisioner {
     }
 
     /// Returns the run files of a cell's nodes, including nodes that have been replaced.
-    fn run_files(&self, cell: &CellId) -> Result<Vec<RunFile>, ProvisionError> {
+    fn run_files(&self, cell: &CellId) -> Result<Vec<ProcessRecord>, ProvisionError> {
         Ok(self.processes.list()?.into_iter().filter(|run_file| run_file.cell.as_ref() == Some(cell)).collect())
     }
 
     fn spec(&self, cell: &CellId, node: &CellNode) -> Result<ProcessSpec, ProvisionError> {
-        let node_dir = files::node_dir(&self.config.dir, cell, node.node);
+        let node_dir = files::node_dir(&self.config.cells_dir, cell, node.node);
         let binary = self.program_dir(&Self::process_name(cell, node.node), cell)?.join("bulkhead-cell");
         Ok(ProcessSpec {
             name: Self::process_name(cell, node.node),
-            role: Role::Cell,
+            role: ProcessRole::Cell,
             cell: Some(cell.clone()),
             az: Some(node.az.clone()),
             node: node.node,
             argv: vec![path_to_string(&binary), "--config".into(), path_to_string(&node_dir.join("config.toml"))],
-            addresses: addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
-            log: node_dir.join("log"),
+            addresses: listener_addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
+            log_file: node_dir.join("log"),
         })
     }
 }
@@ -134,8 +141,8 @@ impl NodeProvisioner for LocalProvisioner {
         blueprint: &Blueprint,
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let is_free = |port| !used_ports.contains(&port) && plan::is_free(port);
-        plan::nodes(blueprint, self.config.port_base, &self.config.hosts, is_free).map(Progress::Done)
+        let is_free = |port| !used_ports.contains(&port) && plan::is_port_free(port);
+        plan::plan_nodes(blueprint, self.config.port_base, &self.config.node_addresses, is_free).map(Progress::Done)
     }
 
     async fn plan_replacement(
@@ -145,24 +152,32 @@ impl NodeProvisioner for LocalProvisioner {
         old: &CellNode,
         used_ports: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let is_free = |port| !used_ports.contains(&port) && plan::is_free(port);
-        plan::node(new, old.az.clone(), self.config.port_base, &self.config.hosts, is_free).map(Progress::Done)
+        let is_free = |port| !used_ports.contains(&port) && plan::is_port_free(port);
+        plan::node(new, old.az.clone(), self.config.port_base, &self.config.node_addresses, is_free).map(Progress::Done)
     }
 
-    fn prepare(&self, CellRef { id, cell }: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        files::claim_cell_dir(&self.config.dir.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
+    fn prepare(&self, CellRef { id, record: cell }: CellRef<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        files::claim_cell_dir(
+            &self.config.cells_dir.join(id.as_str()),
+            cell.created,
+            cell.state == CellState::Provisioning,
+        )?;
         // Cell records in format version 1 have no region, so use the configured region for them.
-        let config = LocalConfig { region: cell.region(&self.config.region).into(), ..self.config.clone() };
+        let config = LocalConfig { region: cell.region_or(&self.config.region).into(), ..self.config.clone() };
         let blueprint =
-            Blueprints::new(config.dir.clone(), None).for_cell(id, &cell.blueprint, &cell.blueprint_hash)?;
+            BlueprintStore::new(config.cells_dir.clone(), None).for_cell(id, &cell.blueprint, &cell.blueprint_hash)?;
         files::write_cell(&config, &self.fleet_settings, id, &blueprint, nodes)
     }
 
-    async fn keep_running(&self, CellRef { id, cell }: CellRef<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+    async fn ensure_running(
+        &self,
+        CellRef { id, record: cell }: CellRef<'_>,
+        node: &CellNode,
+    ) -> Result<(), ProvisionError> {
         let name = Self::process_name(id, node.node);
         let now = self.env.clock.now();
         let run_file = self.processes.find(&name)?;
-        if run_file.as_ref().is_some_and(RunFile::is_alive) {
+        if run_file.as_ref().is_some_and(ProcessRecord::is_alive) {
             let mut restarts = self.restarts.lock();
             restarts.record_alive(&name, now);
             if cell.state == CellState::Certifying {
@@ -172,9 +187,10 @@ impl NodeProvisioner for LocalProvisioner {
         }
 
         // The first start does not count as a restart.
-        let may_start = run_file.is_none() || self.restarts.lock().may_start(&name, now);
+        let may_start = run_file.is_none() || self.restarts.lock().poll_restart(&name, now);
         if may_start
-            && self.processes.start(&self.spec(id, node)?, process::HoldPolicy::Respect)? == StartOutcome::Started
+            && self.processes.start(&self.spec(id, node)?, process::OperatorStopPolicy::Respect)?
+                == StartOutcome::Started
         {
             tracing::info!(cell = %id, node = %node.node, "node process started");
             metrics::counter!("bulkhead_control_plane_processes_started_total", "cell" => id.to_string()).increment(1);
@@ -191,8 +207,8 @@ impl NodeProvisioner for LocalProvisioner {
     async fn retire(&self, target: CellRef<'_>, node: NodeId) -> Result<(), ProvisionError> {
         let name = Self::process_name(target.id, node);
         match self.processes.find(&name)? {
-            Some(run_file) if run_file.is_alive() || !run_file.held => {
-                Ok(self.processes.stop_mode(&name, StopMode::Graceful, &self.env.clock).await?)
+            Some(run_file) if run_file.is_alive() || !run_file.is_stopped_by_operator => {
+                Ok(self.processes.stop(&name, StopMode::Graceful, &self.env.clock).await?)
             }
             Some(_) | None => Ok(()),
         }
@@ -200,14 +216,14 @@ impl NodeProvisioner for LocalProvisioner {
 
     /// Removes the node's run file. Its directory is kept for an operator to delete.
     async fn release(&self, target: CellRef<'_>, node: NodeId) -> Result<Progress<()>, ProvisionError> {
-        Ok(self.processes.forget(&Self::process_name(target.id, node)).map(Progress::Done)?)
+        Ok(self.processes.remove_record(&Self::process_name(target.id, node)).map(Progress::Done)?)
     }
 
     async fn stop_abandoned_replacements(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
         for run_file in self
             .run_files(target.id)?
             .into_iter()
-            .filter(|run_file| run_file.role == Role::Cell && !target.has_node(run_file.node))
+            .filter(|run_file| run_file.role == ProcessRole::Cell && !target.has_node(run_file.node))
         {
             self.retire(target, run_file.node).await?;
             self.release(target, run_file.node).await?;
@@ -217,9 +233,9 @@ impl NodeProvisioner for LocalProvisioner {
     }
 
     async fn stop(&self, target: CellRef<'_>) -> Result<(), ProvisionError> {
-        for node in &target.cell.nodes {
+        for node in &target.record.nodes {
             if let Some(run_file) = self.processes.find(&Self::process_name(target.id, node.node))? {
-                run_file.signal(rustix::process::Signal::TERM)?;
+                run_file.send_signal(rustix::process::Signal::TERM)?;
             }
         }
         Ok(())
@@ -230,15 +246,15 @@ impl NodeProvisioner for LocalProvisioner {
     async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
         for run_file in self.run_files(target.id)? {
             if run_file.is_alive() {
-                self.processes.stop_mode(&run_file.name, StopMode::Kill, &self.env.clock).await?;
+                self.processes.stop(&run_file.name, StopMode::Kill, &self.env.clock).await?;
             }
-            self.processes.forget(&run_file.name)?;
+            self.processes.remove_record(&run_file.name)?;
         }
         Ok(Progress::Done(()))
     }
 
     fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
-        let to_cell_node = |run_file: RunFile| {
+        let to_cell_node = |run_file: ProcessRecord| {
             let address_of = |listener: &str| run_file.addresses.get(listener).copied();
             let node = CellNode {
                 node: run_file.node,
@@ -255,7 +271,7 @@ impl NodeProvisioner for LocalProvisioner {
             .processes
             .list()?
             .into_iter()
-            .filter(|run_file| run_file.role == Role::Cell)
+            .filter(|run_file| run_file.role == ProcessRole::Cell)
             .filter_map(to_cell_node)
             .collect())
     }

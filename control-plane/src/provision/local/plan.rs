@@ -15,7 +15,7 @@ const LISTENERS_PER_NODE: usize = 3;
 ///
 /// # Errors
 /// Returns [`ProvisionError::NoPorts`] if there are too few free ports.
-pub fn nodes(
+pub fn plan_nodes(
     blueprint: &Blueprint,
     port_base: u16,
     hosts: &[IpAddr],
@@ -71,7 +71,7 @@ pub fn node(
 }
 
 /// Whether a port of the loopback interface is free.
-pub fn is_free(port: u16) -> bool {
+pub fn is_port_free(port: u16) -> bool {
     TcpListener::bind(loopback(port)).is_ok()
 }
 
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn each_node_gets_an_az_and_three_free_ports() {
-        let nodes = nodes(&dev_blueprint(), 9100, &[], |port| port != 9101).expect("enough ports");
+        let nodes = plan_nodes(&dev_blueprint(), 9100, &[], |port| port != 9101).expect("enough ports");
         let layout: Vec<_> = nodes
             .iter()
             .map(|node| (node.node.0, node.az.as_str(), node.s3.port(), node.admin.port(), node.peer.port()))
@@ -105,14 +105,14 @@ mod tests {
     #[test]
     fn hosts_are_assigned_round_robin() {
         let hosts = ["10.0.0.1", "10.0.0.2"].map(|host| host.parse().expect("an address"));
-        let nodes = nodes(&dev_blueprint(), 9100, &hosts, |_| true).expect("enough ports");
+        let nodes = plan_nodes(&dev_blueprint(), 9100, &hosts, |_| true).expect("enough ports");
         let peers: Vec<_> = nodes.iter().map(|node| node.peer.to_string()).collect();
         assert_eq!(peers, ["10.0.0.1:9102", "10.0.0.2:9105", "10.0.0.1:9108"]);
     }
 
     #[test]
     fn too_few_ports_are_rejected() {
-        let error = nodes(&dev_blueprint(), 65_530, &[], |_| true)
+        let error = plan_nodes(&dev_blueprint(), 65_530, &[], |_| true)
             .expect_err("only six ports remain, but nine are needed")
             .to_string();
         assert_eq!(error, "cannot find 9 free ports among the 10000 starting at 65530");

@@ -14,9 +14,9 @@ use async_trait::async_trait;
 use bulkhead_hosting::{
     builds,
     host_dir::HostDir,
-    limits::POLL_PAUSE,
-    process::{HoldPolicy, ProcessSpec, Processes, StopMode, addresses, path_to_string},
-    run_file::{Role, RunFile},
+    limits::POLL_INTERVAL,
+    process::{OperatorStopPolicy, ProcessManager, ProcessSpec, StopMode, listener_addresses, path_to_string},
+    run_file::{ProcessRecord, ProcessRole},
 };
 use bulkhead_model::{CellId, NodeId};
 use bulkhead_service::env::Clock;
@@ -29,10 +29,11 @@ impl LocalProvisioner {
 
     /// Returns the directory of the programs with which a node should start.
     pub(super) fn program_dir(&self, name: &str, cell: &CellId) -> Result<PathBuf, ProvisionError> {
-        let rollout = read::rollout(&self.directory.local_view())?;
-        let installed_dir =
-            rollout.map(|rollout| builds::dir(&self.host_layout(), rollout.build_of(name, Some(cell)))).transpose()?;
-        Ok(installed_dir.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.config.binaries.clone()))
+        let rollout = read::last_rollout(&self.directory.local_view())?;
+        let installed_dir = rollout
+            .map(|rollout| builds::dir(&self.host_layout(), rollout.desired_build(name, Some(cell))))
+            .transpose()?;
+        Ok(installed_dir.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.config.binaries_dir.clone()))
     }
 
     /// Installs copies of the running programs so that a rollback is possible, because their files may already have
@@ -41,8 +42,10 @@ impl LocalProvisioner {
         let host_dir = self.host_layout();
         let processes = self.processes.clone();
         let install = move || -> Result<(), ProvisionError> {
-            for run_file in
-                processes.list()?.into_iter().filter(|run_file| !run_file.has_program_under(&host_dir.file("builds")))
+            for run_file in processes
+                .list()?
+                .into_iter()
+                .filter(|run_file| !run_file.has_program_under(&host_dir.file_path("builds")))
             {
                 let Some(running) = run_file.inspect_running() else { continue };
                 if builds::install_running(&host_dir, &running)? {
@@ -55,41 +58,41 @@ impl LocalProvisioner {
             Ok(())
         };
 
-        let result = self.env.tasks.blocking(install).await;
+        let result = self.env.tasks.run_blocking_work(install).await;
         result.map_err(|reason| ProvisionError::File { file: self.home(), reason: std::io::Error::other(reason) })?
     }
 
     /// Restarts this control plane process with the build in `build_dir`. A process cannot restart itself, so a helper
     /// process does it. The helper runs the current program, which is known to work.
-    fn switch_self(&self, run_file: &RunFile, build_dir: &Path) -> Result<(), ProvisionError> {
+    fn switch_self(&self, run_file: &ProcessRecord, build_dir: &Path) -> Result<(), ProvisionError> {
         let argv = [
             "/proc/self/exe",
             "node",
             "switch",
-            &path_to_string(&self.config.run),
+            &path_to_string(&self.config.run_dir),
             &run_file.name,
             &path_to_string(build_dir),
         ];
 
         let helper = ProcessSpec {
             name: "switch".into(),
-            role: Role::ControlPlane,
+            role: ProcessRole::ControlPlane,
             cell: None,
             az: None,
             node: NodeId(0),
             argv: argv.map(String::from).into(),
-            addresses: addresses([]),
-            log: run_file.log.clone(),
+            addresses: listener_addresses([]),
+            log_file: run_file.log_file.clone(),
         };
 
-        Ok(Processes::new(self.home().join("switch")).start(&helper, HoldPolicy::Override).map(drop)?)
+        Ok(ProcessManager::new(self.home().join("switch")).start(&helper, OperatorStopPolicy::Override).map(drop)?)
     }
 }
 
 #[async_trait]
 impl RolloutProvisioner for LocalProvisioner {
     fn home(&self) -> PathBuf {
-        self.config.run.parent().unwrap_or(&self.config.run).to_owned()
+        self.config.run_dir.parent().unwrap_or(&self.config.run_dir).to_owned()
     }
 
     fn is_report_grace_period_over(&self) -> bool {
@@ -98,25 +101,25 @@ impl RolloutProvisioner for LocalProvisioner {
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
         let has_build = builds::list(&self.host_layout())?.iter().any(|installed| installed == build);
-        let to_process = |run_file: RunFile| {
+        let to_process = |run_file: ProcessRecord| {
             let group = match run_file.role {
-                Role::Cell => ProcessGroup::Cell(run_file.cell.clone()?),
-                Role::Router => ProcessGroup::Routers,
-                Role::Worker => ProcessGroup::Workers,
-                Role::ControlPlane => ProcessGroup::ControlPlane,
-                Role::Dns | Role::Certification => return None,
+                ProcessRole::Cell => ProcessGroup::Cell(run_file.cell.clone()?),
+                ProcessRole::Router => ProcessGroup::Routers,
+                ProcessRole::Worker => ProcessGroup::Workers,
+                ProcessRole::ControlPlane => ProcessGroup::ControlPlane,
+                ProcessRole::Dns | ProcessRole::Certification => return None,
             };
 
             Some(Process {
                 group,
-                node: run_file.node,
-                admin: *run_file.addresses.get("admin").or(run_file.addresses.get("api"))?,
-                s3: run_file.addresses.get("s3").copied(),
+                node_id: run_file.node,
+                admin_address: *run_file.addresses.get("admin").or(run_file.addresses.get("api"))?,
+                s3_address: run_file.addresses.get("s3").copied(),
                 running: run_file.inspect_running(),
-                started_with: run_file.program_dir_name().map(str::to_owned),
-                stopped: run_file.stopped.clone(),
-                is_expected_down: run_file.held,
-                has_build,
+                started_with_build: run_file.program_dir_name().map(str::to_owned),
+                stopped_instance: run_file.last_stopped_instance.clone(),
+                is_expected_down: run_file.is_stopped_by_operator,
+                has_rollout_build: has_build,
                 is_ready: false,
                 has_all_chunk_replicas: false,
                 is_leader: false,
@@ -138,7 +141,7 @@ impl RolloutProvisioner for LocalProvisioner {
         self.install_running_programs().await?;
         let Some(restart) = &rollout.restart else { return Ok(()) };
         let Some(run_file) = self.processes.find(&restart.process)? else { return Ok(()) };
-        let build = rollout.build_of(&run_file.name, run_file.cell.as_ref());
+        let build = rollout.desired_build(&run_file.name, run_file.cell.as_ref());
         let build_dir = builds::dir(&host_dir, build)?;
         let running = run_file.inspect_running();
 
@@ -147,8 +150,8 @@ impl RolloutProvisioner for LocalProvisioner {
             // The new build failed, and the helper process has restarted the old one. Do not switch again: the
             // rollout's next step reports the failure.
             Some(running)
-                if run_file.role == Role::ControlPlane
-                    && rollout.has_reached(&run_file.name)
+                if run_file.role == ProcessRole::ControlPlane
+                    && rollout.has_updated(&run_file.name)
                     && restart.instance.as_ref().is_some_and(|instance| *instance != running.instance) =>
             {
                 Ok(())
@@ -168,15 +171,15 @@ impl RolloutProvisioner for LocalProvisioner {
 /// # Errors
 /// Fails if the process does not exit or cannot be started.
 pub async fn switch_build(
-    processes: &Processes,
+    processes: &ProcessManager,
     name: &str,
     build_dir: &Path,
     clock: &Clock,
 ) -> Result<(), ProvisionError> {
     // Update the run file first, so that any start from now on uses the new program.
     let run_file = processes.set_program_dir(name, build_dir)?;
-    run_file.stop_mode(StopMode::Graceful, clock).await?;
-    Ok(processes.restart_unless_held(run_file).map(drop)?)
+    run_file.stop(StopMode::Graceful, clock).await?;
+    Ok(processes.restart_unless_stopped(run_file).map(drop)?)
 }
 
 /// Like [`switch_build`], for a process that nothing else supervises. If the process exits soon afterwards, it is
@@ -190,18 +193,19 @@ pub async fn switch_or_roll_back(
     build_dir: &Path,
     clock: &Clock,
 ) -> Result<bool, ProvisionError> {
-    let processes = Processes::new(run_dir.to_owned());
+    let processes = ProcessManager::new(run_dir.to_owned());
     let old_build_dir = processes.get(name)?.inspect_running().map(|running| build_dir.with_file_name(running.build));
     let switch_result = switch_build(&processes, name, build_dir, clock).await;
     let deadline = clock.now() + SWITCH_WATCH_DURATION;
-    let has_exited =
-        |run_file: RunFile| !run_file.is_alive() && !run_file.held && run_file.has_program_under(build_dir);
+    let has_exited = |run_file: ProcessRecord| {
+        !run_file.is_alive() && !run_file.is_stopped_by_operator && run_file.has_program_under(build_dir)
+    };
 
     while switch_result.is_ok() && !has_exited(processes.get(name)?) {
         if clock.now() >= deadline {
             return Ok(true);
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     if let Some(old_build_dir) = old_build_dir {

@@ -28,7 +28,7 @@ pub enum TerraformError {
     NotInstalled { program: PathBuf, reason: String },
     #[error("terraform {step} failed: {reason}")]
     Failed { step: &'static str, reason: String },
-    #[error("terraform {step} timed out after {} and was interrupted: {reason}", text::duration(*.timeout))]
+    #[error("terraform {step} timed out after {} and was interrupted: {reason}", text::format_duration(*.timeout))]
     TimedOut { step: &'static str, timeout: Duration, reason: String },
     #[error("terraform returned invalid output for cell {cell}: {reason}")]
     InvalidOutput { cell: String, reason: String },

@@ -12,7 +12,7 @@ use crate::{
     limits::{TERRAFORM_ATTEMPTS, TERRAFORM_LOCK_TIMEOUT},
 };
 use bulkhead_api::CellNode;
-use bulkhead_hosting::files::{create_private_dir, replace};
+use bulkhead_hosting::files::{create_private_dir, write_atomically};
 use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp, error_text};
 use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl DesiredMachines {
     pub fn for_cell(id: &CellId, cell: &Cell, blueprint: &Blueprint) -> Self {
         let azs = blueprint.topology.azs.iter().cycle().take(blueprint.node_count() as usize);
         let initial_nodes: BTreeMap<NodeId, Az> = (1..).map(NodeId).zip(azs.cloned()).collect();
-        let replacement_nodes = cell.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
+        let replacement_nodes = cell.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
         let recorded_nodes = cell.nodes.iter().chain(replacement_nodes).map(|node| (node.node, node.az.clone()));
         let nodes = if cell.nodes.is_empty() { initial_nodes } else { recorded_nodes.collect() };
 
@@ -70,7 +70,7 @@ impl DesiredMachines {
             kept_volumes: BTreeMap::new(),
         };
 
-        Self { requested_at: cell.created, variables, blueprint: blueprint.canonical(), nodes }
+        Self { requested_at: cell.created, variables, blueprint: blueprint.canonical_json(), nodes }
             .with_differences(blueprint)
     }
 
@@ -89,7 +89,7 @@ impl DesiredMachines {
         let replaced_nodes = cell
             .replacement
             .iter()
-            .filter_map(|replacement| Some((replacement.old, replacement.planned.as_ref()?.az.clone())));
+            .filter_map(|replacement| Some((replacement.old, replacement.planned_node.as_ref()?.az.clone())));
         self.variables.kept_volumes.extend(replaced_nodes);
         self
     }
@@ -167,7 +167,7 @@ async fn prepare(config: &TerraformConfig, desired: &DesiredMachines) -> Result<
     if !module.try_exists().map_err(|reason| file_error(&module, &reason))? {
         let temp_dir = work_dir.join("module.new");
         copy_dir(&config.modules, &temp_dir)
-            .and_then(|()| durable::publish(&temp_dir, &module))
+            .and_then(|()| durable::sync_and_rename(&temp_dir, &module))
             .map_err(|reason| file_error(&config.modules, &reason))?;
     }
 
@@ -178,7 +178,7 @@ async fn prepare(config: &TerraformConfig, desired: &DesiredMachines) -> Result<
         files.push(("fleet.auto.tfvars.json", fs::read_to_string(file).map_err(|reason| file_error(file, &reason))?));
     }
     for (name, content) in files {
-        replace(&root.join(name), &content).map_err(|error| file_error(&root, &error))?;
+        write_atomically(&root.join(name), &content).map_err(|error| file_error(&root, &error))?;
     }
 
     let terraform_runner = TerraformRunner { program: config.program.clone(), root, log_dir: work_dir };

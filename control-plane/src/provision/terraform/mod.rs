@@ -12,7 +12,7 @@ pub mod programs;
 
 pub use command::TerraformError;
 
-use super::blueprints::Blueprints;
+use super::blueprints::BlueprintStore;
 use crate::limits::TERRAFORM_PAUSE;
 use bulkhead_api::CellNode;
 use bulkhead_model::{CellId, NodeId};
@@ -112,16 +112,16 @@ enum RunState {
 }
 
 /// The Terraform provisioner.
-pub struct Terraform {
+pub struct TerraformProvisioner {
     config: Arc<TerraformConfig>,
-    blueprints: Blueprints,
+    blueprints: BlueprintStore,
     /// The last run for each cell.
     runs: Arc<Mutex<HashMap<CellId, Run>>>,
     env: Env,
 }
 
-impl Terraform {
-    pub fn new(config: TerraformConfig, blueprints: Blueprints, env: Env) -> Self {
+impl TerraformProvisioner {
+    pub fn new(config: TerraformConfig, blueprints: BlueprintStore, env: Env) -> Self {
         Self { config: Arc::new(config), blueprints, runs: Arc::default(), env }
     }
 
@@ -180,7 +180,7 @@ impl Terraform {
         let env = self.env.clone();
         self.env.tasks.spawn("terraform", async move {
             // When this process stops, Terraform is left to finish by itself.
-            let Some(result) = env.tasks.stopping().run_until_cancelled(work).await else { return };
+            let Some(result) = env.tasks.stop_token().run_until_cancelled(work).await else { return };
             tracing::info!(cell = %id, ok = result.is_ok(), "terraform finished");
             if let Some(run) = runs.lock().get_mut(&id) {
                 run.state = match result {

@@ -1,7 +1,7 @@
 //! Implements the node provisioner with Terraform. The machines configure themselves, and restart their own processes.
 
 use super::{
-    RunState, Terraform,
+    RunState, TerraformProvisioner,
     machines::{self, DesiredMachines},
 };
 use crate::{
@@ -16,14 +16,14 @@ use bulkhead_api::CellNode;
 use bulkhead_model::{Blueprint, CellId, NodeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-impl Terraform {
+impl TerraformProvisioner {
     fn blueprint(&self, target: CellRef<'_>) -> Result<Blueprint, ProvisionError> {
-        self.blueprints.for_cell(target.id, &target.cell.blueprint, &target.cell.blueprint_hash)
+        self.blueprints.for_cell(target.id, &target.record.blueprint, &target.record.blueprint_hash)
     }
 }
 
 #[async_trait]
-impl NodeProvisioner for Terraform {
+impl NodeProvisioner for TerraformProvisioner {
     fn startup_timeout(&self) -> Duration {
         MACHINE_STEP_DEADLINE
     }
@@ -34,7 +34,7 @@ impl NodeProvisioner for Terraform {
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        let nodes = self.reconcile(target.id, DesiredMachines::for_cell(target.id, target.cell, blueprint))?;
+        let nodes = self.reconcile(target.id, DesiredMachines::for_cell(target.id, target.record, blueprint))?;
         Ok(Progress::from_option(nodes, "terraform is creating the cell's machines"))
     }
 
@@ -47,7 +47,7 @@ impl NodeProvisioner for Terraform {
     ) -> Result<Progress<CellNode>, ProvisionError> {
         let blueprint = self.blueprint(target)?;
         let mut desired =
-            DesiredMachines::for_cell(target.id, target.cell, &blueprint).with_node(&blueprint, new, &old.az);
+            DesiredMachines::for_cell(target.id, target.record, &blueprint).with_node(&blueprint, new, &old.az);
 
         // An earlier replacement that failed may have destroyed the old machine already.
         if !self.may_have_machine(target.id, old.node) {
@@ -63,7 +63,7 @@ impl NodeProvisioner for Terraform {
         Ok(())
     }
 
-    async fn keep_running(&self, _: CellRef<'_>, _: &CellNode) -> Result<(), ProvisionError> {
+    async fn ensure_running(&self, _: CellRef<'_>, _: &CellNode) -> Result<(), ProvisionError> {
         Ok(())
     }
 
@@ -76,9 +76,9 @@ impl NodeProvisioner for Terraform {
         let blueprint = self.blueprint(target)?;
         self.reconcile(
             target.id,
-            DesiredMachines::for_cell(target.id, target.cell, &blueprint)
+            DesiredMachines::for_cell(target.id, target.record, &blueprint)
                 .without_node(&blueprint, node)
-                .keeping_volume(target.cell),
+                .keeping_volume(target.record),
         )?;
         Ok(())
     }
@@ -87,7 +87,7 @@ impl NodeProvisioner for Terraform {
         let blueprint = self.blueprint(target)?;
         let result = self.reconcile(
             target.id,
-            DesiredMachines::for_cell(target.id, target.cell, &blueprint).without_node(&blueprint, node),
+            DesiredMachines::for_cell(target.id, target.record, &blueprint).without_node(&blueprint, node),
         )?;
         Ok(Progress::from_option(result.map(drop), "terraform is deleting the old node's volume"))
     }
@@ -108,7 +108,7 @@ impl NodeProvisioner for Terraform {
     }
 
     async fn dismantle(&self, target: CellRef<'_>) -> Result<Progress<()>, ProvisionError> {
-        let machines = DesiredMachines::for_cell(target.id, target.cell, &self.blueprint(target)?);
+        let machines = DesiredMachines::for_cell(target.id, target.record, &self.blueprint(target)?);
         let config = Arc::clone(&self.config);
         let result = self.start_or_poll(target.id, None, async move {
             machines::destroy(&config, &machines).await.map(|()| Vec::new())

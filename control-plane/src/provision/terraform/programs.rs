@@ -9,13 +9,13 @@ use crate::{
     limits::rollouts::UNREACHABLE_ROUTER_TIMEOUT,
     provision::{
         ProvisionError,
-        long_poll::{LongPoll, tag},
-        reports::Reports,
+        long_poll::{LongPoll, orders_etag},
+        reports::LatestReports,
         rollouts::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
 use async_trait::async_trait;
-use bulkhead_hosting::protocol::{Server, ServerOrders, ServerReport, node_name};
+use bulkhead_hosting::protocol::{ServerOrders, ServerReport, SupervisedServer, node_name};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use std::path::PathBuf;
 pub struct Supervisors {
     /// The directory of this machine's supervisor.
     supervisor_dir: PathBuf,
-    reports: Reports<String, ServerReport>,
+    reports: LatestReports<String, ServerReport>,
     long_poll: LongPoll<()>,
     directory: Directory,
 }
@@ -36,25 +36,25 @@ fn worker_name(name: &str) -> String {
     format!("worker-{name}")
 }
 
-fn process_name(server: &Server) -> String {
+fn process_name(server: &SupervisedServer) -> String {
     match server {
-        Server::Node { cell, node } => node_name(cell, *node),
-        Server::Router { admin, .. } => format!("router-{admin}"),
-        Server::ControlPlane { node, .. } => control_plane_name(*node),
-        Server::Worker { name, .. } => worker_name(name.as_str()),
+        SupervisedServer::Node { cell, node } => node_name(cell, *node),
+        SupervisedServer::Router { admin, .. } => format!("router-{admin}"),
+        SupervisedServer::ControlPlane { node, .. } => control_plane_name(*node),
+        SupervisedServer::Worker { name, .. } => worker_name(name.as_str()),
     }
 }
 
 /// Returns the orders for a server, derived from the latest rollout.
-fn orders(server: &Server, rollout: &BuildRollout) -> ServerOrders {
+fn orders(server: &SupervisedServer, rollout: &BuildRollout) -> ServerOrders {
     let name = process_name(server);
-    let cell = if let Server::Node { cell, .. } = server { Some(cell) } else { None };
+    let cell = if let SupervisedServer::Node { cell, .. } = server { Some(cell) } else { None };
     ServerOrders {
-        build: Some(rollout.build_of(&name, cell).into()),
+        build: Some(rollout.desired_build(&name, cell).into()),
         may_restart: rollout.is_restarting(&name),
         next_build: rollout.is_in_progress().then(|| rollout.build.clone()),
-        on_trial: rollout.trial_build().map(str::to_owned),
-        tag: None,
+        trial_build: rollout.trial_build().map(str::to_owned),
+        orders_tag: None,
     }
 }
 
@@ -62,19 +62,19 @@ impl Supervisors {
     pub fn new(supervisor_dir: PathBuf, directory: Directory, clock: Clock) -> Self {
         Self {
             supervisor_dir,
-            reports: Reports::new(UNREACHABLE_ROUTER_TIMEOUT, clock),
+            reports: LatestReports::new(UNREACHABLE_ROUTER_TIMEOUT, clock),
             long_poll: LongPoll::new(directory.clone()),
             directory,
         }
     }
 
-    pub fn orders(&self, server: &Server) -> Result<ServerOrders, ProvisionError> {
+    pub fn orders(&self, server: &SupervisedServer) -> Result<ServerOrders, ProvisionError> {
         Ok(self.long_poll.rollout()?.map(|rollout| orders(server, &rollout)).unwrap_or_default())
     }
 
     /// Waits until the server's orders no longer have the tag `known_tag`, or until the next report is due.
-    pub async fn wait_for_orders(&self, server: &Server, known_tag: &str) -> Result<(), ProvisionError> {
-        self.long_poll.wait(|| Ok(()), || Ok(tag(&self.orders(server)?) == known_tag)).await
+    pub async fn wait_for_orders(&self, server: &SupervisedServer, known_tag: &str) -> Result<(), ProvisionError> {
+        self.long_poll.wait(|| Ok(()), || Ok(orders_etag(&self.orders(server)?) == known_tag)).await
     }
 
     pub fn record_report(&self, report: ServerReport) {
@@ -96,17 +96,17 @@ impl RolloutProvisioner for Supervisors {
     /// so they are known only from their reports.
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
         let mut processes = Vec::new();
-        for member in self.directory.replica().status().members {
+        for member in self.directory.raft_replica().status().members {
             let name = control_plane_name(member.node);
             let api = match self.reports.get(&name).map(|report| report.server) {
-                Some(Server::ControlPlane { api, .. }) => api,
-                Some(_) | None => member.peer,
+                Some(SupervisedServer::ControlPlane { api, .. }) => api,
+                Some(_) | None => member.peer_address,
             };
             processes.push(Process::unreported(name, ProcessGroup::ControlPlane, member.node, api, None));
         }
 
         for ServerReport { server, .. } in self.reports.retained() {
-            if let Server::Router { admin, s3 } = server {
+            if let SupervisedServer::Router { admin, s3 } = server {
                 processes.push(Process::unreported(
                     process_name(&server),
                     ProcessGroup::Routers,
@@ -114,7 +114,7 @@ impl RolloutProvisioner for Supervisors {
                     admin,
                     Some(s3),
                 ));
-            } else if let Server::Worker { admin, .. } = server {
+            } else if let SupervisedServer::Worker { admin, .. } = server {
                 processes.push(Process::unreported(
                     process_name(&server),
                     ProcessGroup::Workers,
@@ -136,9 +136,9 @@ impl RolloutProvisioner for Supervisors {
             // A worker without a supervisor is upgraded and rolled back by hand, so omit it once it has the desired
             // build.
             let has_desired_build = if is_rollback { record.build != build } else { record.build == build };
-            let is_done = || has_desired_build && !rollout.as_ref().is_some_and(|rollout| rollout.has_reached(&name));
+            let is_done = || has_desired_build && !rollout.as_ref().is_some_and(|rollout| rollout.has_updated(&name));
             if processes.iter().all(|process| process.name != name) && !is_done() {
-                processes.push(Process::unreported(name, ProcessGroup::Workers, NodeId(1), record.admin, None));
+                processes.push(Process::unreported(name, ProcessGroup::Workers, NodeId(1), record.admin_address, None));
             }
         }
 
@@ -147,9 +147,22 @@ impl RolloutProvisioner for Supervisors {
         }
 
         let with_report = |process: Process| match self.reports.get(&process.name) {
-            Some(ServerReport { running, started_with, stopped, builds, .. }) => {
+            Some(ServerReport {
+                running,
+                last_started_build: started_with,
+                last_stopped_instance: stopped,
+                builds,
+                ..
+            }) => {
                 let has_build = builds.iter().any(|installed| installed == build);
-                Process { running, started_with, stopped, is_expected_down: false, has_build, ..process }
+                Process {
+                    running,
+                    started_with_build: started_with,
+                    stopped_instance: stopped,
+                    is_expected_down: false,
+                    has_rollout_build: has_build,
+                    ..process
+                }
             }
             None => process,
         };
@@ -168,12 +181,12 @@ mod tests {
     use crate::{
         directory::{command::workers::WorkerCommand, record::workers::WorkerRecord},
         rollouts::{command::RolloutCommand, rules},
-        testing::World,
+        testing::ControlPlaneFixture,
     };
 
     #[tokio::test]
     async fn rollout_includes_registered_worker_without_supervisor_report() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let supervisors = Supervisors::new(PathBuf::new(), world.cx.directory.clone(), world.cx.env.clock.clone());
         let expected_down_flags = |build| {
             let processes = supervisors.processes(build).expect("readable");
@@ -185,28 +198,29 @@ mod tests {
             )
         };
 
-        let record = WorkerRecord { region: None, admin: world.admin, build: "1".into(), down_since: None };
+        let record =
+            WorkerRecord { region: None, admin_address: world.cell_admin_address, build: "1".into(), down_since: None };
         world.propose(WorkerCommand::NoteWorker { name: "w".into(), record }).await;
         assert_eq!(expected_down_flags("2"), [true]);
         assert!(expected_down_flags("1").is_empty(), "the worker already has the build");
-        world.propose(RolloutCommand::StartRollout(Box::new(rules::tests::rollout(Vec::new())))).await;
+        world.propose(RolloutCommand::StartRollout(Box::new(rules::tests::sample_rollout(Vec::new())))).await;
 
         let mut next_rollout =
-            Box::new(read::rollout(&world.cx.directory.local_view()).expect("readable").expect("started"));
+            Box::new(read::last_rollout(&world.cx.directory.local_view()).expect("readable").expect("started"));
         next_rollout.state = RolloutState::RollingBack { reason: "requested".into() };
         world.propose(RolloutCommand::StepRollout { next: next_rollout, step: None }).await;
         assert_eq!(expected_down_flags("1"), [true], "the worker has the build that is being rolled back");
         assert!(expected_down_flags("2").is_empty());
 
-        let server = Server::Worker { name: "w".parse().expect("a label"), admin: world.admin };
+        let server = SupervisedServer::Worker { name: "w".parse().expect("a label"), admin: world.cell_admin_address };
         let builds = Vec::new();
         supervisors.record_report(ServerReport {
             server,
             running: None,
-            started_with: None,
-            stopped: None,
+            last_started_build: None,
+            last_stopped_instance: None,
             builds,
-            known_tag: None,
+            last_orders_tag: None,
         });
 
         assert_eq!(expected_down_flags("2"), [false]);

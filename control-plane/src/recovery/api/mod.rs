@@ -15,11 +15,11 @@ use crate::{
         record::fleet::Recovery as RecoveryStage,
     },
     http::{
-        error::{Failure, Reply},
+        error::{ApiResult, HttpError},
         extract,
         routes::Routes,
     },
-    limits::{OPERATOR_NODES_MAX, POLL_PAUSE, RECOVERY_FINISH_WAIT},
+    limits::{OPERATOR_SUPPLIED_NODES_MAX, POLL_PAUSE, RECOVERY_FINISH_WAIT},
 };
 use axum::{
     Json,
@@ -27,7 +27,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_api::Recovery;
+use bulkhead_api::RecoveryStatus;
 use bulkhead_hosting::bootstrap::CellNodeAddress;
 use bulkhead_model::{ClaimId, restrictions::Restriction};
 use bulkhead_raft_store::View;
@@ -55,14 +55,14 @@ const BUFFERED_FRAMES: usize = 4;
 const FRAME_BYTES: usize = 256 << 10;
 
 /// Streams a consistent snapshot of the directory. Clients detect an interrupted download by its missing trailer.
-pub async fn download_snapshot(State(cx): State<Context>) -> Result<Response, Failure> {
-    let view = cx.directory.view().await?;
-    read::fleet(&view)?.ok_or_else(|| Failure::unavailable(SnapshotError::NoFleet))?;
+pub async fn download_snapshot(State(cx): State<Context>) -> Result<Response, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    read::fleet(&view)?.ok_or_else(|| HttpError::unavailable(SnapshotError::NoFleet))?;
     let (sender, mut frames) = mpsc::channel::<io::Result<Bytes>>(BUFFERED_FRAMES);
-    let now = cx.env.clock.wall();
+    let now = cx.env.clock.wall_time();
     let write_snapshot = move || {
         let mut writer = io::BufWriter::with_capacity(FRAME_BYTES, ChannelWriter(sender.clone()));
-        if let Err(error) = snapshot::write(&view, build::current(), now, &mut writer) {
+        if let Err(error) = snapshot::write(&view, build::current_build(), now, &mut writer) {
             tracing::warn!(%error, "the download of a directory snapshot was interrupted");
             // Ignore the result: sending fails only if the client has disconnected.
             drop(block_on(sender.send(Err(io::Error::other(error.to_string())))));
@@ -70,7 +70,9 @@ pub async fn download_snapshot(State(cx): State<Context>) -> Result<Response, Fa
     };
 
     let tasks = cx.env.tasks.clone();
-    cx.env.tasks.spawn("send a snapshot of the directory", async move { drop(tasks.blocking(write_snapshot).await) });
+    cx.env
+        .tasks
+        .spawn("send a snapshot of the directory", async move { drop(tasks.run_blocking_work(write_snapshot).await) });
     let body = Body::from_stream(futures::stream::poll_fn(move |context| frames.poll_recv(context)));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }
@@ -91,14 +93,15 @@ impl Write for ChannelWriter {
 }
 
 /// Reports the status of the recovery.
-pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
-    let view = cx.directory.view().await?;
+pub async fn show(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
+    let view = cx.directory.linearizable_view().await?;
     let fleet = read::fleet(&view)?;
     let is_on_hold = read::is_on_hold(&view)?;
     let is_publishing =
-        fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::Done) && cx.trust.is_compared();
-    let hold = read::hold(&view)?;
-    let mut pending_conditions = cx.trust.waiting_for_including(hold.iter().flat_map(|hold| &hold.awaited_cells));
+        fleet.as_ref().is_none_or(|fleet| fleet.recovery == RecoveryStage::Done) && cx.directory_trust.is_compared();
+    let hold = read::recovery_hold(&view)?;
+    let mut pending_conditions =
+        cx.directory_trust.waiting_for_including(hold.iter().flat_map(|hold| &hold.awaited_cells));
 
     if hold.is_some() && !is_publishing {
         pending_conditions.push(
@@ -108,11 +111,11 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
         );
     }
 
-    Ok(Json(Recovery {
+    Ok(Json(RecoveryStatus {
         fleet: fleet.map(|fleet| fleet.id),
         is_complete: is_publishing && !is_on_hold,
-        waits_for: pending_conditions,
-        conflicts: cx.trust.conflicts(&view)?,
+        blockers: pending_conditions,
+        conflicts: cx.directory_trust.conflicts(&view)?,
         unresponsive_cells: hold.into_iter().flat_map(|hold| hold.awaited_cells).collect(),
         publishes_routes: is_publishing,
     }))
@@ -121,22 +124,23 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
 /// Publishes the routing table although some cells have not responded. The directory stays on hold (nothing is deleted
 /// or assigned) until they respond or are written off. Once all cells have responded, this call instead dismisses the
 /// reports of revoked tokens.
-pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
+pub async fn finish(State(cx): State<Context>) -> ApiResult<RecoveryStatus> {
     let deadline = cx.env.clock.now() + RECOVERY_FINISH_WAIT;
     // Wait until the hold has been recorded, which happens after all reachable cells have been imported.
-    let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
-    while is_comparing(cx.directory.view().await?)? {
+    let is_comparing =
+        |view: View| Ok::<_, HttpError>(read::is_on_hold(&view)? && read::recovery_hold(&view)?.is_none());
+    while is_comparing(cx.directory.linearizable_view().await?)? {
         if cx.env.clock.now() >= deadline {
-            let pending = cx.trust.waiting_for().join("; ");
-            return Err(Failure::unavailable(format!(
+            let pending = cx.directory_trust.waiting_for().join("; ");
+            return Err(HttpError::unavailable(format!(
                 "the directory is still being compared with the reachable cells; try again shortly. {pending}"
             )));
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
 
-    let hold = read::hold(&cx.directory.view().await?)?;
-    let is_published = cx.trust.untrusted_reason(&cx.directory)?.is_none();
+    let hold = read::recovery_hold(&cx.directory.linearizable_view().await?)?;
+    let is_published = cx.directory_trust.untrusted_reason(&cx.directory)?.is_none();
     if hold.is_some_and(|hold| !hold.awaited_cells.is_empty() || !is_published) {
         cx.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
     } else {
@@ -145,8 +149,8 @@ pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
     show(State(cx)).await
 }
 
-async fn dismiss_misused_tokens(cx: &Context) -> Result<(), Failure> {
-    let misuse_reports = read::restrictions(&cx.directory.view().await?, None)?
+async fn dismiss_misused_tokens(cx: &Context) -> Result<(), HttpError> {
+    let misuse_reports = read::restrictions(&cx.directory.linearizable_view().await?, None)?
         .filter(|restriction, entry| matches!(restriction, Restriction::MisusedToken(_)) && !entry.is_lifted);
     if !misuse_reports.is_empty() {
         let mut restrictions = misuse_reports.clone();
@@ -159,16 +163,18 @@ async fn dismiss_misused_tokens(cx: &Context) -> Result<(), Failure> {
 /// Adds the address of a node that no provisioner knows, so that the recovery queries it.
 pub async fn add_node(
     State(cx): State<Context>,
-    extract::Body(node): extract::Body<CellNodeAddress>,
-) -> Reply<Recovery> {
-    let view = cx.directory.view().await?;
+    extract::JsonBody(node): extract::JsonBody<CellNodeAddress>,
+) -> ApiResult<RecoveryStatus> {
+    let view = cx.directory.linearizable_view().await?;
     if read::fleet(&view)?.is_some() && !read::is_on_hold(&view)? {
-        return Err(Failure::conflict("cannot add a node address, because no recovery is running"));
+        return Err(HttpError::conflict("cannot add a node address, because no recovery is running"));
     }
 
     drop(view);
-    if !cx.trust.add_operator_node(node) {
-        return Err(Failure::invalid(format!("a recovery accepts at most {OPERATOR_NODES_MAX} node addresses")));
+    if !cx.directory_trust.add_operator_node(node) {
+        return Err(HttpError::bad_request(format!(
+            "a recovery accepts at most {OPERATOR_SUPPLIED_NODES_MAX} node addresses"
+        )));
     }
     show(State(cx)).await
 }

@@ -10,11 +10,11 @@ use crate::{
         rules::cell,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{Id, PageQuery, Params},
+        error::{ApiResult, HttpError},
+        extract::{PageQuery, PathId, QueryParams},
     },
     limits::{ACCOUNTS_PER_RESPONSE, AFFECTED_ACCOUNTS_LISTED_MAX, WRITTEN_OFF_BUCKETS_PER_RESPONSE},
-    operations::{self, api::Accepted},
+    operations::{self, api::AcceptedResponse},
     provision::local::LocalProvisioner,
     transfers::standbys::command::StandbyCommand,
 };
@@ -26,36 +26,40 @@ use http::StatusCode;
 use std::cmp::Reverse;
 
 /// Reports the accounts, buckets and copies that a write-off would lose.
-pub async fn impact(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<WriteOffImpact> {
+pub async fn impact(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<WriteOffImpact> {
     let record = require_cell(&cx, &id).await?;
     assess_loss(&cx, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
-pub async fn start(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Accepted, Failure> {
+pub async fn start(State(cx): State<Context>, PathId(id): PathId<CellId>) -> Result<AcceptedResponse, HttpError> {
     cx.require_trusted_directory().await?;
     let record = require_cell(&cx, &id).await?;
     let WriteOffImpact { rejection_reason: blocker, accounts, buckets, last_reported_storage: last_size, .. } =
         assess_loss(&cx, id.clone(), &record).await?;
     if let Some(reason) = blocker {
-        return Err(Failure::conflict(reason));
+        return Err(HttpError::conflict(reason));
     }
 
-    let size = last_size.map_or_else(String::new, |size| format!("; last known size: {}", text::bytes(size.bytes)));
-    let mut note =
-        format!("written off with {} and {}{size}", text::count(accounts, "account"), text::count(buckets, "bucket"));
-    if read::is_on_hold(&cx.directory.view().await?)? {
+    let size =
+        last_size.map_or_else(String::new, |size| format!("; last known size: {}", text::format_bytes(size.bytes)));
+    let mut note = format!(
+        "written off with {} and {}{size}",
+        text::format_count(accounts, "account"),
+        text::format_count(buckets, "bucket")
+    );
+    if read::is_on_hold(&cx.directory.linearizable_view().await?)? {
         note += "; the recovered directory may not know all accounts that had moved here, and they now lack the writes \
             of that time; look for backups from this cell with `bulkhead backup list --stored`";
     }
 
     let output = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
-    operations::api::accepted(&cx, output).await
+    operations::api::accepted_response(&cx, output).await
 }
 
-pub async fn discard_writes(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<StatusCode, Failure> {
-    if read::written_off_cell(&cx.directory.view().await?, &cell)?.is_none() {
-        return Err(Failure::conflict(format!("cell {cell} has not been written off")));
+pub async fn discard_writes(State(cx): State<Context>, PathId(cell): PathId<CellId>) -> Result<StatusCode, HttpError> {
+    if read::written_off_cell(&cx.directory.linearizable_view().await?, &cell)?.is_none() {
+        return Err(HttpError::conflict(format!("cell {cell} has not been written off")));
     }
     cx.directory
         .propose(StandbyCommand::NoteRescue { cell, rescue: record::deleted_or_lost::WriteRecoveryState::Discarded })
@@ -66,12 +70,13 @@ pub async fn discard_writes(State(cx): State<Context>, Id(cell): Id<CellId>) -> 
 /// Lists the accounts that were written off with a cell.
 pub async fn list(
     State(cx): State<Context>,
-    Id(id): Id<CellId>,
-    Params(PageQuery { after }): Params<PageQuery>,
-) -> Reply<Vec<WrittenOffAccount>> {
+    PathId(id): PathId<CellId>,
+    QueryParams(PageQuery { after }): QueryParams<PageQuery>,
+) -> ApiResult<Vec<WrittenOffAccount>> {
     require_cell(&cx, &id).await?;
     let page_limits = (ACCOUNTS_PER_RESPONSE, WRITTEN_OFF_BUCKETS_PER_RESPONSE);
-    let accounts = crate::recovery::read::written_off_accounts(&cx.directory.view().await?, &id, after, page_limits)?;
+    let accounts =
+        crate::recovery::read::written_off_accounts(&cx.directory.linearizable_view().await?, &id, after, page_limits)?;
     let to_api_account =
         |(account_id, record, buckets): (AccountId, record::deleted_or_lost::WrittenOffAccount, Vec<String>)| {
             WrittenOffAccount {
@@ -86,25 +91,31 @@ pub async fn list(
     Ok(Json(accounts.into_iter().map(to_api_account).collect()))
 }
 
-async fn require_cell(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
-    let record = read::cell(&cx.directory.view().await?, id)?;
+async fn require_cell(cx: &Context, id: &CellId) -> Result<record::Cell, HttpError> {
+    let record = read::cell(&cx.directory.linearizable_view().await?, id)?;
     Ok(record.ok_or_else(|| Rejection::NoSuchCell(id.clone()))?)
 }
 
-async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, Failure> {
+async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Result<WriteOffImpact, HttpError> {
     // Also check the new node of a replacement in progress, because it may already have copied the data.
-    let joining_nodes = record.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
+    let joining_nodes = record.replacement.iter().filter_map(|replacement| replacement.planned_node.as_ref());
     let nodes = record.nodes.iter().chain(joining_nodes).filter(|_| cell::may_be_written_off(&record.state));
     let blockers = join_all(nodes.map(|node| write_off_blocker(cx, &cell, node))).await;
     let blocker = blockers.into_iter().flatten().next().map(|reason| format!("cell {cell} is not lost: {reason}"));
-    let blocker = blocker.or(crate::transfers::standbys::api::write_off_blocker(&cx.directory.view().await?, &cell)?);
-    let copies = crate::transfers::standbys::api::copies::affected_copies(&cx.directory.view().await?, &cell)?;
+    let blocker = blocker
+        .or(crate::transfers::standbys::api::write_off_blocker(&cx.directory.linearizable_view().await?, &cell)?);
+    let copies =
+        crate::transfers::standbys::api::copies::affected_copies(&cx.directory.linearizable_view().await?, &cell)?;
     let cells = read::cells(&cx.directory.local_view())?;
-    cx.watch.recheck(&cx.cells, &cells, |id| copies.iter().any(|copy| copy.follows && copy.cell == *id)).await;
+    cx.cell_monitor
+        .recheck_down_cells(&cx.cell_admin, &cells, |id| {
+            copies.iter().any(|copy| copy.is_following && copy.cell == *id)
+        })
+        .await;
 
     // A copy whose cell is also down must not block the write-off. The account can still fail over to that copy
     // afterwards.
-    let usable_copy = copies.iter().find(|copy| copy.follows && cx.watch.outage(&copy.cell).is_none());
+    let usable_copy = copies.iter().find(|copy| copy.is_following && cx.cell_monitor.outage(&copy.cell).is_none());
     let blocker = blocker.or(usable_copy.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
         let account = copy.account_id;
         let copy_cell = &copy.cell;
@@ -119,13 +130,13 @@ async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Resul
     let mut largest_accounts = Vec::new();
     let mut after = None;
     loop {
-        let batch = read::accounts_after(&cx.directory.view().await?, after, ACCOUNTS_PER_RESPONSE)?;
+        let batch = read::accounts_after(&cx.directory.linearizable_view().await?, after, ACCOUNTS_PER_RESPONSE)?;
         let Some((last_id, _)) = batch.last() else { break };
         after = Some(*last_id);
         for (account_id, record) in batch.into_iter().filter(|(_, record)| record.cell == cell) {
             account_count += 1;
-            bucket_count += record.buckets;
-            let record::Account { display_name, email, buckets, .. } = record;
+            bucket_count += record.bucket_count;
+            let record::Account { display_name, email, bucket_count: buckets, .. } = record;
             largest_accounts.push(AffectedAccount { account_id, display_name, email, buckets });
         }
 
@@ -134,14 +145,14 @@ async fn assess_loss(cx: &Context, cell: CellId, record: &record::Cell) -> Resul
     }
 
     let last_size =
-        cx.watch.last_stats(&cell).map(|stats| StorageAmount { bytes: stats.bytes, objects: stats.objects });
+        cx.cell_monitor.last_stats(&cell).map(|stats| StorageAmount { bytes: stats.bytes, objects: stats.objects });
     Ok(WriteOffImpact {
         cell,
         rejection_reason: blocker,
         accounts: account_count,
         buckets: bucket_count,
         last_reported_storage: last_size,
-        largest: largest_accounts,
+        largest_accounts,
         copies,
     })
 }
@@ -151,20 +162,22 @@ async fn write_off_blocker(cx: &Context, id: &CellId, node: &CellNode) -> Option
     let node_id = node.node;
     let stop_hint = cx
         .provisioner
-        .local()
+        .local_provisioner()
         .map(|_| format!(" (`bulkhead node stop {}`)", LocalProvisioner::process_name(id, node_id)));
 
     let stop_hint = format!("stop this node if you accept losing its data{}", stop_hint.unwrap_or_default());
-    match cx.cells.status(id, node.admin).await {
-        Ok(status) if status.cell != *id || status.node != node_id || status.wiped || status.applied == 0 => None,
+    match cx.cell_admin.node_status(id, node.admin).await {
+        Ok(status) if status.cell != *id || status.node != node_id || status.is_wiped || status.applied_index == 0 => {
+            None
+        }
         Ok(_) => Some(format!(
             "node {node_id} is running and still has data; start the other nodes, run `bulkhead cell recover {id}`, or \
              {stop_hint}"
         )),
-        Err(CellError::Unreachable { .. } | CellError::Unknown { no_response: true, .. }) => None,
+        Err(CellError::Unreachable { .. } | CellError::OutcomeUnknown { no_response: true, .. }) => None,
         // The admin token may have been lost with the cell's files. In that case, check only whether the node responds
         // at all.
-        Err(CellError::Token(_)) if cx.cells.is_unresponsive(node).await => None,
+        Err(CellError::AdminToken(_)) if cx.cell_admin.is_unresponsive(node).await => None,
         Err(error) => Some(format!(
             "a process is still listening at {}, the address of node {node_id}: {error}; {stop_hint}",
             node.admin
@@ -176,14 +189,14 @@ async fn write_off_blocker(cx: &Context, id: &CellId, node: &CellNode) -> Option
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::{recovery::controller::write_off, testing::World};
+    use crate::{recovery::controller::write_off, testing::ControlPlaneFixture};
     use bulkhead_api::CellState;
     use http::Method;
     use serde_json::{Value, json};
 
-    async fn create_account(world: &World, name: &str) -> String {
+    async fn create_account(world: &ControlPlaneFixture, name: &str) -> String {
         let body = json!({ "name": name, "email": format!("{name}@example.com") });
-        let (status, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (status, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         assert_eq!(status, StatusCode::CREATED, "{response}");
         response["account_id"].as_str().expect("an id").to_owned()
     }
@@ -194,8 +207,8 @@ mod tests {
 
     #[tokio::test]
     async fn write_off_requires_cell_without_data_and_lists_its_accounts() {
-        let mut world = World::start().await;
-        world.keep_deleted_for_a_week();
+        let mut world = ControlPlaneFixture::start().await;
+        world.allow_undelete_for_a_week();
         let ada_id = create_account(&world, "ada").await;
         let eve_id = create_account(&world, "eve").await;
         let account = ada_id.parse().expect("an id");
@@ -203,37 +216,37 @@ mod tests {
             world.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;
         }
 
-        let record = world.record("c1");
-        world.cx.watch.observe(&world.cx.cells, &"c1".parse().expect("a label"), &record).await;
-        let (_, impact) = world.call(Method::GET, "/v1/cells/c1/write-off", None).await;
+        let record = world.cell_record("c1");
+        world.cx.cell_monitor.observe(&world.cx.cell_admin, &"c1".parse().expect("a label"), &record).await;
+        let (_, impact) = world.call_api(Method::GET, "/v1/cells/c1/write-off", None).await;
         assert_eq!((&impact["accounts"], &impact["buckets"]), (&json!(2), &json!(2)), "{impact}");
         assert_eq!((&impact["held"]["bytes"], &impact["largest"][0]["account_id"]), (&json!(0), &json!(ada_id)));
         assert!(impact["not_lost"].as_str().is_some_and(|reason| reason.contains("not lost: node 1")), "{impact}");
 
-        let write_off = async || world.call(Method::POST, "/v1/cells/c1/write-off", None).await;
+        let write_off = async || world.call_api(Method::POST, "/v1/cells/c1/write-off", None).await;
         let (status, response) = write_off().await;
         assert_eq!(status, StatusCode::CONFLICT);
         assert!(message(&response).contains("node 1 is running and still has data"), "{response}");
 
-        world.cell.lock().is_empty = true;
+        world.fake_cell.lock().is_empty = true;
         assert_eq!(
-            world.call(Method::POST, &format!("/v1/accounts/{eve_id}/purge"), None).await.0,
+            world.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/purge"), None).await.0,
             StatusCode::ACCEPTED
         );
 
         let (status, operation) = write_off().await;
         assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("running")), "{operation}");
-        let restore = async || world.call(Method::POST, &format!("/v1/accounts/{eve_id}/restore"), None).await;
+        let restore = async || world.call_api(Method::POST, &format!("/v1/accounts/{eve_id}/restore"), None).await;
         assert!(message(&restore().await.1).contains("only be restored from a backup"), "{:?}", restore().await);
         write_off::run_pass(&world.cx.directory).await.expect("readable");
 
         let (status, response) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);
         assert!(message(&response).contains("written off with its cell c1"), "{response}");
-        assert_eq!(world.record("c1").state, CellState::Dismantling { forget: false });
+        assert_eq!(world.cell_record("c1").state, CellState::Dismantling { release_name: false });
         assert_eq!(write_off().await.0, StatusCode::CONFLICT);
 
-        let (_, response) = world.call(Method::GET, "/v1/cells/c1/written-off", None).await;
+        let (_, response) = world.call_api(Method::GET, "/v1/cells/c1/written-off", None).await;
         let ada_entry =
             response.as_array().expect("accounts").iter().find(|entry| entry["account_id"] == ada_id).expect("listed");
         assert_eq!(
@@ -242,7 +255,7 @@ mod tests {
         );
 
         let (_, next_page) =
-            world.call(Method::GET, &format!("/v1/cells/c1/written-off?after={}", ada_id.max(eve_id)), None).await;
+            world.call_api(Method::GET, &format!("/v1/cells/c1/written-off?after={}", ada_id.max(eve_id)), None).await;
         assert_eq!(next_page, json!([]));
     }
 }

@@ -3,51 +3,54 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         keys, read,
-        record::{Cell, deleted_or_lost::ReservedName, rollout::BuildRollout, setting::SettingsVersion},
+        record::{Cell, deleted_or_lost::ReservedBucketName, rollout::BuildRollout, setting::SettingsVersion},
     },
     recovery::command::{RestoreConfiguration, SavedWriteOff},
     settings::{self, record::SettingRecord},
 };
 use bulkhead_api::{CellState, OperationState, PastValues};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
 const RECOVERED_NOTE: &str = "recovered from the cells";
 
 /// Removes the records that the directory already has in the same or a newer version. Returns the rest of the command,
 /// or `None` if nothing remains.
 pub fn without_outdated(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     mut command: RestoreConfiguration,
 ) -> Result<Option<RestoreConfiguration>, StoreError> {
     for setting in std::mem::take(&mut command.settings) {
         let existing = settings::read::setting(view, &setting.name)?.unwrap_or_default();
         // Compare the times as well as the versions, because a setting that was changed after the recovery started is
         // newer but has a low version.
-        let changed_at =
-            existing.history.last().map(|past| past.until).max(existing.rollout.map(|rollout| rollout.since));
-        if existing.version < setting.version && changed_at < Some(command.noted_at) {
+        let changed_at = existing
+            .history
+            .last()
+            .map(|past| past.replaced_at)
+            .max(existing.rollout.map(|rollout| rollout.last_step_at));
+        if existing.version < setting.version && changed_at < Some(command.saved_at) {
             command.settings.push(setting);
         }
     }
 
     for (name, account) in std::mem::take(&mut command.reserved_names) {
-        if view.get(keys::META, &keys::reserved_name(&name))?.is_none() {
+        if view.get(keys::META, &keys::reserved_bucket_name(&name))?.is_none() {
             command.reserved_names.push((name, account));
         }
     }
 
-    for write_off in std::mem::take(&mut command.written_off) {
+    for write_off in std::mem::take(&mut command.written_off_cells) {
         if read::cell(view, &write_off.id)?.is_none() {
-            command.written_off.push(write_off);
+            command.written_off_cells.push(write_off);
         }
     }
 
-    let existing = read::rollout(view)?;
+    let existing = read::last_rollout(view)?;
     let operation = existing.as_ref().map(|existing| read::operation(view, existing.operation)).transpose()?.flatten();
-    let is_started_after_notes = operation.is_some_and(|operation| operation.started_at > command.noted_at);
+    let is_started_after_notes = operation.is_some_and(|operation| operation.started_at > command.saved_at);
     command.rollout.take_if(|rollout| {
         is_started_after_notes || existing.is_some_and(|existing| existing.version >= rollout.version)
     });
@@ -55,31 +58,37 @@ pub fn without_outdated(
     let is_empty = command.rollout.is_none()
         && command.settings.is_empty()
         && command.reserved_names.is_empty()
-        && command.written_off.is_empty();
+        && command.written_off_cells.is_empty();
     Ok((!is_empty).then_some(command))
 }
 
-pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> Decision {
-    let Some(RestoreConfiguration { noted_at, settings, reserved_names, rollout, written_off }) =
-        without_outdated(changes.view, command)?
+pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> ApplyResult {
+    let Some(RestoreConfiguration {
+        saved_at: noted_at,
+        settings,
+        reserved_names,
+        rollout,
+        written_off_cells: written_off,
+    }) = without_outdated(changes.view, command)?
     else {
         return Ok(CommandResult::Ok);
     };
 
     for (name, account) in reserved_names {
-        changes.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
+        changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(account));
     }
 
     for SavedWriteOff { id, cell, record } in written_off {
-        changes.put_cell(&id, &Cell { state: CellState::Retired, nodes: Vec::new(), operation: None, ..cell })?;
+        changes
+            .put_cell(&id, &Cell { state: CellState::Retired, nodes: Vec::new(), last_operation_id: None, ..cell })?;
         changes.put(keys::META, keys::written_off_cell(&id), &record);
-        changes.meta.cells += 1;
+        changes.meta.cell_count += 1;
     }
 
     let mut version = read::settings_version(changes.view)?.0;
     for setting in settings {
         let existing = settings::read::setting(changes.view, &setting.name)?.unwrap_or_default();
-        let history = vec![PastValues { values: existing.configured, until: noted_at, author: changes.caller() }];
+        let history = vec![PastValues { values: existing.configured, replaced_at: noted_at, author: changes.caller() }];
         let record = SettingRecord {
             version: setting.version,
             configured: setting.values,
@@ -96,7 +105,7 @@ pub fn restore(changes: &mut ChangeSet<'_>, command: RestoreConfiguration) -> De
 
     if let Some(rollout) = rollout {
         let interrupted_operation =
-            read::rollout(changes.view)?.filter(BuildRollout::is_in_progress).map(|existing| existing.operation);
+            read::last_rollout(changes.view)?.filter(BuildRollout::is_in_progress).map(|existing| existing.operation);
         changes.update_operation(
             interrupted_operation,
             None,

@@ -3,28 +3,28 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection, hold::HoldCommand},
         read,
-        record::{Account, Cell, fleet::Hold},
+        record::{Account, Cell, fleet::RecoveryHold},
         rules::account::is_routed,
     },
     transfers::moves,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::control_plane::Stats,
-    routing::{AccountRoute, Change},
+    api::control_plane::ResourceAmounts,
+    routing::{AccountRoute, RoutingChange},
 };
 use std::collections::BTreeMap;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: HoldCommand) -> ApplyResult {
     if !read::is_on_hold(changes.view)? {
         return Err(Rejection::NotRecovering.into());
     }
 
     match command {
-        HoldCommand::AwaitCells { awaited_cells } => changes.put_hold(Some(&Hold { awaited_cells }))?,
+        HoldCommand::AwaitCells { awaited_cells } => changes.put_hold(Some(&RecoveryHold { awaited_cells }))?,
         // Keep the hold while an operator must review the misuse of a revoked token. The misuse may have been detected
         // after this command was proposed.
         HoldCommand::LiftHold if read::is_review_pending(changes.view)? => {}
@@ -36,7 +36,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
         HoldCommand::RecordCopy { account, expected_epoch, cell, copy } => {
             let mut record = changes.require_cell(&cell)?;
             if read::account(changes.view, account)?.map(|existing| existing.epoch) == expected_epoch {
-                record.accounts += u64::from(read::moves::copy(changes.view, account, &cell)?.is_none());
+                record.account_count += u64::from(read::moves::account_copy(changes.view, account, &cell)?.is_none());
                 changes.put_cell_reservation(&cell, &record);
                 changes.put_copy(account, &cell, Some(&copy))?;
             }
@@ -51,16 +51,17 @@ fn relocate(
     id: AccountId,
     expected_epoch: Epoch,
     (to, epoch): (CellId, Epoch),
-) -> Decision {
+) -> ApplyResult {
     let Some(account) = read::account(changes.view, id)?.filter(|existing| existing.epoch == expected_epoch) else {
         return Ok(CommandResult::Ok);
     };
     let mut target = changes.require_cell(&to)?;
-    target.accounts += 1;
-    target.reserved = target.reserved.zip(account.reserved, u64::saturating_add);
+    target.account_count += 1;
+    target.reserved = target.reserved.zip_with(account.reserved, u64::saturating_add);
 
     let mut cells: BTreeMap<CellId, Cell> = BTreeMap::from([(to.clone(), target)]);
-    let mut released_reservations: Vec<(CellId, Stats)> = moves::apply::end_superseded_move(changes, id, &to)?;
+    let mut released_reservations: Vec<(CellId, ResourceAmounts)> =
+        moves::apply::end_superseded_move(changes, id, &to)?;
     released_reservations.push((account.cell.clone(), account.reserved));
     super::release_capacity(changes, &mut cells, released_reservations)?;
     for (cell, record) in &cells {
@@ -73,7 +74,10 @@ fn relocate(
     }
 
     if is_routed(account.state) {
-        changes.publish(&Change::Account { account: id, home: AccountRoute { cell: to.clone(), epoch } });
+        changes.publish_routing_change(&RoutingChange::Account {
+            account: id,
+            home: AccountRoute { cell: to.clone(), epoch },
+        });
     }
 
     changes.put_account(id, &Account { cell: to, epoch, ..account })?;

@@ -16,7 +16,7 @@ use crate::{
     accounts::{self, apply},
     buckets, cells,
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{
             CommandResult, RecoveryStep, Rejection,
             recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
@@ -25,8 +25,8 @@ use crate::{
         keys::{self, PendingItem},
         read,
         record::{
-            Account, Bucket, Cell, CertificateStatus, Key, KeyState,
-            fleet::{Fleet, Recovery},
+            AccessKeyRecord, Account, BucketRecord, Cell, CertificateStatus, KeyState,
+            fleet::{FleetRecord, Recovery},
         },
         rules::{account, cell},
     },
@@ -35,13 +35,13 @@ use crate::{
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, FleetId,
-    api::control_plane::{AccountState, Stats},
-    routing::{AccountRoute, Change},
+    api::control_plane::{AccountState, ResourceAmounts},
+    routing::{AccountRoute, RoutingChange},
 };
 use bulkhead_raft_store::StoreError;
 use std::collections::BTreeMap;
 
-pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
+pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> ApplyResult {
     changes.is_import = true;
     match step {
         RecoveryStep::Found { fleet } => create_fleet(changes, fleet),
@@ -63,28 +63,28 @@ pub fn apply_step(changes: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
     }
 }
 
-fn create_fleet(changes: &mut ChangeSet<'_>, id: FleetId) -> Decision {
+fn create_fleet(changes: &mut ChangeSet<'_>, id: FleetId) -> ApplyResult {
     if read::fleet(changes.view)?.is_none() {
-        changes.put_fleet(&Fleet { id, since: changes.time(), recovery: Recovery::Done })?;
+        changes.put_fleet(&FleetRecord { id, since: changes.command_time(), recovery: Recovery::Done })?;
     }
     Ok(CommandResult::Ok)
 }
 
 /// Starts importing into an empty directory. Safe to retry with the same snapshot.
-fn start_recovery(changes: &mut ChangeSet<'_>, id: FleetId, snapshot_hash: Option<String>) -> Decision {
+fn start_recovery(changes: &mut ChangeSet<'_>, id: FleetId, snapshot_hash: Option<String>) -> ApplyResult {
     let recovery = snapshot_hash.map_or(Recovery::Comparing, |snapshot_hash| Recovery::Importing { snapshot_hash });
     match read::fleet(changes.view)? {
         Some(existing) if existing.id == id && existing.recovery == recovery => Ok(CommandResult::Ok),
-        Some(existing) => Err(Rejection::FleetKnown(existing.id).into()),
+        Some(existing) => Err(Rejection::FleetIdAlreadySet(existing.id).into()),
         None => {
-            changes.put_fleet(&Fleet { id, since: changes.time(), recovery })?;
+            changes.put_fleet(&FleetRecord { id, since: changes.command_time(), recovery })?;
             Ok(CommandResult::Ok)
         }
     }
 }
 
-fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Decision {
-    if !matches!(read::fleet(changes.view)?, Some(Fleet { recovery: Recovery::Importing { .. }, .. })) {
+fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> ApplyResult {
+    if !matches!(read::fleet(changes.view)?, Some(FleetRecord { recovery: Recovery::Importing { .. }, .. })) {
         return Err(Rejection::NotRecovering.into());
     }
 
@@ -100,29 +100,29 @@ fn import(changes: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Decision {
     Ok(CommandResult::Ok)
 }
 
-fn finish_import(changes: &mut ChangeSet<'_>) -> Decision {
+fn finish_import(changes: &mut ChangeSet<'_>) -> ApplyResult {
     match read::fleet(changes.view)? {
         Some(fleet) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
-            changes.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
+            changes.put_fleet(&FleetRecord { recovery: Recovery::Comparing, ..fleet })?;
             Ok(CommandResult::Ok)
         }
-        Some(Fleet { recovery: Recovery::Comparing, .. }) => Ok(CommandResult::Ok),
+        Some(FleetRecord { recovery: Recovery::Comparing, .. }) => Ok(CommandResult::Ok),
         Some(_) | None => Err(Rejection::NotRecovering.into()),
     }
 }
 
-fn start_comparison(changes: &mut ChangeSet<'_>) -> Decision {
+fn start_comparison(changes: &mut ChangeSet<'_>) -> ApplyResult {
     if let Some(fleet) = read::fleet(changes.view)?.filter(|fleet| fleet.recovery == Recovery::Done) {
-        changes.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
+        changes.put_fleet(&FleetRecord { recovery: Recovery::Comparing, ..fleet })?;
     }
     Ok(CommandResult::Ok)
 }
 
-fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decision {
+fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> ApplyResult {
     match read::fleet(changes.view)? {
-        Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Err(Rejection::NotRecovering.into()),
+        Some(FleetRecord { recovery: Recovery::Importing { .. }, .. }) => return Err(Rejection::NotRecovering.into()),
         Some(fleet) if fleet.recovery == Recovery::Comparing => {
-            changes.put_fleet(&Fleet { recovery: Recovery::Done, ..fleet })?;
+            changes.put_fleet(&FleetRecord { recovery: Recovery::Done, ..fleet })?;
             if read::is_review_pending(changes.view)? {
                 changes.hold_for_review()?;
             }
@@ -136,7 +136,7 @@ fn finish_comparison(changes: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decisi
 
 /// Records a discovered cell with its current node addresses. If the snapshot shows the cell as still being stamped
 /// (created), stamping is treated as finished.
-fn import_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
+fn import_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
     let existing = read::cell(changes.view, &adopted.cell)?;
     if existing.is_some_and(|existing| cell::is_routed(&existing.state) && existing.nodes == adopted.nodes) {
         return Ok(CommandResult::Ok);
@@ -145,7 +145,7 @@ fn import_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
 }
 
 /// See [`crate::directory::command::hold::HoldCommand::RecordCell`].
-pub(super) fn record_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
+pub(super) fn record_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
     let existing = read::cell(changes.view, &adopted.cell)?;
     if existing.is_none_or(|existing| cell::may_be_outdated(&existing.state) || existing.is_placeholder()) {
         return put_cell(changes, adopted);
@@ -153,27 +153,36 @@ pub(super) fn record_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> 
     Ok(CommandResult::Ok)
 }
 
-fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
-    let AdoptedCell { cell: id, blueprint, blueprint_hash, region, capacity, nodes, last_node, created, waived } =
-        adopted;
+fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> ApplyResult {
+    let AdoptedCell {
+        cell: id,
+        blueprint,
+        blueprint_hash,
+        region,
+        capacity,
+        nodes,
+        last_node_id: last_node,
+        created,
+        is_certificate_waived: waived,
+    } = adopted;
     let existing = read::cell(changes.view, &id)?;
     let new_record = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
     let previous = existing.as_ref().unwrap_or(&new_record);
 
     let mut record = Cell {
-        accounts: previous.accounts,
-        last_node: previous.last_node.max(last_node),
+        account_count: previous.account_count,
+        last_node_id: previous.last_node_id.max(last_node),
         created: previous.created,
         reserved: previous.reserved,
         certificate: if waived { CertificateStatus::Waived } else { previous.certificate.clone() },
         nodes,
-        since: changes.time(),
+        state_entered_at: changes.command_time(),
         region,
         declared_capacity: capacity,
         ..new_record.clone()
     };
 
-    if let Some(reason) = record.invalid_certificate_reason(changes.time()) {
+    if let Some(reason) = record.invalid_certificate_reason(changes.command_time()) {
         let reason = if record.is_placeholder() {
             "it has not answered since the directory was restored".into()
         } else {
@@ -183,17 +192,17 @@ fn put_cell(changes: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     }
 
     changes.put_cell(&id, &record)?;
-    changes.meta.cells += u64::from(existing.is_none());
-    cells::apply::publish(changes, id, record.nodes)?;
+    changes.meta.cell_count += u64::from(existing.is_none());
+    cells::apply::publish_to_routers(changes, id, record.nodes)?;
     Ok(CommandResult::Ok)
 }
 
 /// Adds missing accounts, and updates existing ones from their cell.
-fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> Decision {
+fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> ApplyResult {
     let original_cell = changes.require_cell(cell)?;
     let mut updated_cell = original_cell.clone();
     // Reservations to release, by cell.
-    let mut released_reservations: Vec<(CellId, Stats)> = Vec::new();
+    let mut released_reservations: Vec<(CellId, ResourceAmounts)> = Vec::new();
     for adopted in accounts {
         let id = adopted.account;
         let reserved = adopted.reserved;
@@ -216,20 +225,25 @@ fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<Ado
                     changes.delete_anti_affinity(group, &existing.cell);
                     changes.put_anti_affinity(group, cell);
                 }
-                updated_cell.accounts += 1;
-                (Stats::default(), update_account(changes, Account { cell: cell.clone(), ..existing }, adopted)?)
+                updated_cell.account_count += 1;
+                (
+                    ResourceAmounts::default(),
+                    update_account(changes, Account { cell: cell.clone(), ..existing }, adopted)?,
+                )
             }
             None if add_account(changes, cell, adopted)? => {
-                updated_cell.accounts += 1;
-                changes.meta.accounts += 1;
-                (Stats::default(), reserved)
+                updated_cell.account_count += 1;
+                changes.meta.account_count += 1;
+                (ResourceAmounts::default(), reserved)
             }
             // Skip the account if another cell serves it, or if another account has its email address.
             Some(_) | None => continue,
         };
 
-        updated_cell.reserved =
-            updated_cell.reserved.zip(old_reservation, u64::saturating_sub).zip(new_reservation, u64::saturating_add);
+        updated_cell.reserved = updated_cell
+            .reserved
+            .zip_with(old_reservation, u64::saturating_sub)
+            .zip_with(new_reservation, u64::saturating_add);
     }
 
     let mut cells = BTreeMap::from([(cell.clone(), updated_cell)]);
@@ -245,15 +259,15 @@ fn import_accounts(changes: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<Ado
 fn release_capacity(
     changes: &ChangeSet<'_>,
     cells: &mut BTreeMap<CellId, Cell>,
-    released_reservations: Vec<(CellId, Stats)>,
+    released_reservations: Vec<(CellId, ResourceAmounts)>,
 ) -> Result<(), StoreError> {
     for (id, reservation) in released_reservations {
         if !cells.contains_key(&id) {
             cells.extend(read::cell(changes.view, &id)?.map(|record| (id.clone(), record)));
         }
         if let Some(record) = cells.get_mut(&id) {
-            record.accounts = record.accounts.saturating_sub(1);
-            record.reserved = record.reserved.zip(reservation, u64::saturating_sub);
+            record.account_count = record.account_count.saturating_sub(1);
+            record.reserved = record.reserved.zip_with(reservation, u64::saturating_sub);
         }
     }
 
@@ -263,7 +277,7 @@ fn release_capacity(
 fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
     let id = adopted.account;
     let unique_email = account::normalize_email(&adopted.email);
-    if read::email(changes.view, &unique_email)?.is_some_and(|owner| owner != id) {
+    if read::account_id_by_email(changes.view, &unique_email)?.is_some_and(|owner| owner != id) {
         return Ok(false);
     }
 
@@ -273,17 +287,20 @@ fn add_account(changes: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccou
         keys: add_keys(changes, id, &adopted.keys, &adopted.disabled_keys)?,
         limits: adopted.limits,
         limits_version: adopted.limits_version,
-        limits_in_cell: adopted.limits_version,
+        confirmed_limits_version: adopted.limits_version,
         quota: adopted.quota,
         reserved: adopted.reserved,
         settings_version: adopted.settings_version,
-        settings_in_cell: adopted.settings_version,
-        ..Account::new(adopted.display_name, adopted.email, cell.clone(), changes.time())
+        confirmed_settings_version: adopted.settings_version,
+        ..Account::new(adopted.display_name, adopted.email, cell.clone(), changes.command_time())
     };
 
     changes.put_email(&unique_email, id);
     changes.put_account(id, &record)?;
-    changes.publish(&Change::Account { account: id, home: AccountRoute { cell: record.cell, epoch: record.epoch } });
+    changes.publish_routing_change(&RoutingChange::Account {
+        account: id,
+        home: AccountRoute { cell: record.cell, epoch: record.epoch },
+    });
     Ok(true)
 }
 
@@ -292,7 +309,7 @@ fn update_account(
     changes: &mut ChangeSet<'_>,
     mut existing: Account,
     adopted: AdoptedAccount,
-) -> Result<Stats, StoreError> {
+) -> Result<ResourceAmounts, StoreError> {
     if !account::is_settled(existing.state) {
         return Ok(existing.reserved);
     }
@@ -304,12 +321,12 @@ fn update_account(
     existing.keys.extend(added_keys);
     if adopted.limits_version > existing.limits_version {
         existing.limits = adopted.limits;
-        (existing.limits_version, existing.limits_in_cell) = (adopted.limits_version, adopted.limits_version);
+        (existing.limits_version, existing.confirmed_limits_version) = (adopted.limits_version, adopted.limits_version);
     }
 
     // An account that was restored from a backup has the backup's settings version, which may be lower than the
     // directory's. Its settings must still be imported.
-    let may_be_restored = changes.format >= V13
+    let may_be_restored = changes.format_version >= V13
         && existing.state == AccountState::Deleted
         && adopted.epoch > existing.epoch
         && is_recovering(changes)?;
@@ -318,33 +335,34 @@ fn update_account(
         // Copy the disabled flag from the cell, because keys that were disabled before format 13 have no restriction
         // record that could restore it.
         for key in &adopted.disabled_keys {
-            if let Some(record) =
-                read::key(changes.view, key)?.filter(|record| changes.format >= V13 && record.account == id)
+            if let Some(record) = read::access_key(changes.view, key)?
+                .filter(|record| changes.format_version >= V13 && record.account == id)
             {
-                changes.put_key(key, &Key { disabled: true, ..record })?;
+                changes.put_key(key, &AccessKeyRecord { disabled: true, ..record })?;
             }
         }
 
         existing.quota = adopted.quota;
         existing.reserved = adopted.reserved;
-        (existing.settings_version, existing.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
+        (existing.settings_version, existing.confirmed_settings_version) =
+            (adopted.settings_version, adopted.settings_version);
 
         let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
         if existing.state == AccountState::Deleted {
             // Cancel the scheduled purge, because the account may have been undeleted after the snapshot. If it was in
             // fact still deleted, it becomes suspended, which also blocks access but never leads to a purge.
-            changes.delete_deletion(id);
+            changes.remove_deletion_record(id);
         }
 
         if existing.state != state {
             existing.state = state;
-            existing.since = changes.time();
+            existing.state_entered_at = changes.command_time();
         }
     }
 
     if adopted.epoch > existing.epoch {
         existing.epoch = adopted.epoch;
-        changes.publish(&Change::Account {
+        changes.publish_routing_change(&RoutingChange::Account {
             account: id,
             home: AccountRoute { cell: existing.cell.clone(), epoch: existing.epoch },
         });
@@ -370,20 +388,24 @@ fn add_keys(
 ) -> Result<Vec<AccessKeyId>, StoreError> {
     let mut added_keys = Vec::new();
     for key in keys {
-        if read::key(changes.view, key)?.is_some_and(|existing| existing.account != account) {
+        if read::access_key(changes.view, key)?.is_some_and(|existing| existing.account != account) {
             continue;
         }
-        let record =
-            Key { account, state: KeyState::Active, created: changes.time(), disabled: disabled.contains(key) };
+        let record = AccessKeyRecord {
+            account,
+            state: KeyState::Active,
+            created: changes.command_time(),
+            disabled: disabled.contains(key),
+        };
         changes.put_key(key, &record)?;
-        changes.publish(&Change::Key { key: key.clone(), account });
+        changes.publish_routing_change(&RoutingChange::Key { key: key.clone(), account });
         added_keys.push(key.clone());
     }
 
     Ok(added_keys)
 }
 
-fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Decision {
+fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> ApplyResult {
     let mut bucket_counts_by_account = BTreeMap::new();
     for AdoptedBucket { bucket: name, account, claim } in buckets {
         let existing = read::bucket(changes.view, &name)?;
@@ -397,19 +419,20 @@ fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> D
             continue;
         }
 
-        changes.put_bucket(&name, &Bucket { account, claim, committed: true, claimed_at: changes.time() });
-        changes.clear_pending(&PendingItem::Bucket(name.clone()));
+        changes
+            .put_bucket(&name, &BucketRecord { account, claim, committed: true, claimed_at: changes.command_time() });
+        changes.clear_pending(&PendingItem::BucketClaim(name.clone()));
         changes.meta.last_claim = changes.meta.last_claim.max(claim);
         if existing.is_none() {
-            changes.publish(&Change::Bucket { bucket: name, account });
-            changes.meta.buckets += 1;
+            changes.publish_routing_change(&RoutingChange::Bucket { bucket: name, account });
+            changes.meta.bucket_count += 1;
             *bucket_counts_by_account.entry(account).or_insert(0_u64) += 1;
         }
     }
 
     for (id, added_count) in bucket_counts_by_account {
         if let Some(mut account) = read::account(changes.view, id)? {
-            account.buckets += added_count;
+            account.bucket_count += added_count;
             changes.put_account_bucket_count(id, &account);
         }
     }
@@ -419,10 +442,10 @@ fn import_buckets(changes: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> D
 
 fn is_recovering(changes: &ChangeSet<'_>) -> Result<bool, StoreError> {
     Ok(read::fleet(changes.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing)
-        || read::hold(changes.view)?.is_some())
+        || read::recovery_hold(changes.view)?.is_some())
 }
 
-fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Decision {
+fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> ApplyResult {
     if !is_recovering(changes)? {
         return Err(Rejection::NotRecovering.into());
     }
@@ -430,13 +453,13 @@ fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> D
     let mut bucket_counts_by_account = BTreeMap::new();
     for (name, claim) in buckets {
         let Some(bucket) = read::bucket(changes.view, name)?.filter(|bucket| bucket.claim == *claim) else { continue };
-        buckets::apply::free(changes, name.clone());
+        buckets::apply::release_name(changes, name.clone());
         *bucket_counts_by_account.entry(bucket.account).or_insert(0_u64) += 1;
     }
 
     for (id, removed_count) in bucket_counts_by_account {
         if let Some(mut account) = read::account(changes.view, id)? {
-            account.buckets = account.buckets.saturating_sub(removed_count);
+            account.bucket_count = account.bucket_count.saturating_sub(removed_count);
             changes.put_account_bucket_count(id, &account);
         }
     }
@@ -444,14 +467,15 @@ fn drop_buckets(changes: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> D
     Ok(CommandResult::Ok)
 }
 
-fn drop_accounts(changes: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<AccountId>) -> Decision {
+fn drop_accounts(changes: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<AccountId>) -> ApplyResult {
     if !is_recovering(changes)? {
         return Err(Rejection::NotRecovering.into());
     }
 
     let mut removed_keys_by_account: BTreeMap<AccountId, Vec<AccessKeyId>> = BTreeMap::new();
     for key in keys {
-        if let Some(record) = read::key(changes.view, &key)?.filter(|record| !accounts.contains(&record.account)) {
+        if let Some(record) = read::access_key(changes.view, &key)?.filter(|record| !accounts.contains(&record.account))
+        {
             apply::keys::remove(changes, &key)?;
             removed_keys_by_account.entry(record.account).or_default().push(key);
         }
@@ -464,20 +488,20 @@ fn drop_accounts(changes: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: 
         }
     }
 
-    let mut released_by_cell: BTreeMap<CellId, (u64, Stats)> = BTreeMap::new();
+    let mut released_by_cell: BTreeMap<CellId, (u64, ResourceAmounts)> = BTreeMap::new();
     for id in accounts {
         let Some(record) = read::account(changes.view, id)? else { continue };
-        accounts::apply::unpublish(changes, id, &record)?;
-        accounts::apply::remove(changes, id, &record)?;
+        accounts::apply::unpublish_routes(changes, id, &record)?;
+        accounts::apply::remove_account_records(changes, id, &record)?;
         let (count, reserved) = released_by_cell.entry(record.cell.clone()).or_default();
         *count += 1;
-        *reserved = reserved.zip(record.reserved, u64::saturating_add);
+        *reserved = reserved.zip_with(record.reserved, u64::saturating_add);
     }
 
     for (id, (count, reserved)) in released_by_cell {
         if let Some(mut cell) = read::cell(changes.view, &id)? {
-            cell.accounts = cell.accounts.saturating_sub(count);
-            cell.reserved = cell.reserved.zip(reserved, u64::saturating_sub);
+            cell.account_count = cell.account_count.saturating_sub(count);
+            cell.reserved = cell.reserved.zip_with(reserved, u64::saturating_sub);
             changes.put_cell_reservation(&id, &cell);
         }
     }

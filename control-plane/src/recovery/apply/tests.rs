@@ -9,13 +9,13 @@ use crate::{
         format, keys, read,
         record::fleet::Recovery,
     },
-    machine::tests::{Fleet, account, cell, key},
+    machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
     routing,
 };
 use bulkhead_api::{CellNode, CellState};
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
-    api::control_plane::{AccountState, Quota, Stats},
+    api::control_plane::{AccountState, Quota, ResourceAmounts},
 };
 
 const FLEET: FleetId = FleetId(7);
@@ -26,15 +26,15 @@ fn recover(step: RecoveryStep) -> Command {
 
 pub fn adopted_account(n: u64) -> AdoptedAccount {
     AdoptedAccount {
-        account: account(n),
+        account: account_id(n),
         display_name: format!("Account {n}"),
         email: format!("A{n}@example.com"),
         epoch: Epoch(1),
-        keys: vec![key(n)],
+        keys: vec![key_id(n)],
         limits: Default::default(),
         limits_version: 0,
         quota: Quota::default(),
-        reserved: Stats::default(),
+        reserved: ResourceAmounts::default(),
         suspended: false,
         disabled_keys: Vec::new(),
         settings_version: 0,
@@ -42,39 +42,42 @@ pub fn adopted_account(n: u64) -> AdoptedAccount {
 }
 
 fn bucket(name: &str, n: u64, claim: u64) -> AdoptedBucket {
-    AdoptedBucket { bucket: name.into(), account: account(n), claim: ClaimId(claim) }
+    AdoptedBucket { bucket: name.into(), account: account_id(n), claim: ClaimId(claim) }
 }
 
-fn owner(fleet: &Fleet, name: &str) -> Option<(AccountId, bool)> {
+fn owner(fleet: &DirectoryFixture, name: &str) -> Option<(AccountId, bool)> {
     read::bucket(&fleet.store, name).expect("readable").map(|bucket| (bucket.account, bucket.committed))
 }
 
 #[test]
 fn fleet_id_never_changes() {
-    let mut fleet = Fleet::default();
+    let mut fleet = DirectoryFixture::default();
     fleet.apply_ok(recover(RecoveryStep::Found { fleet: FLEET }));
     fleet.apply_ok(recover(RecoveryStep::Found { fleet: FleetId(8) }));
     assert_eq!(read::fleet(&fleet.store).expect("readable").map(|fleet| fleet.id), Some(FLEET));
     let result = fleet.apply(recover(RecoveryStep::Begin { fleet: FleetId(8), snapshot_hash: None }));
-    assert_eq!(result, Err(Rejection::FleetKnown(FLEET)), "a recovery can start only in an empty directory");
+    assert_eq!(result, Err(Rejection::FleetIdAlreadySet(FLEET)), "a recovery can start only in an empty directory");
 }
 
 #[test]
 fn import_from_cell_never_reassigns_names() {
-    let mut fleet = Fleet::with_cells(&["c1", "c2"], 10).with_account(1);
-    fleet.apply_ok(Command::ClaimBucket { bucket: "mine".into(), account: account(1) });
+    let mut fleet = DirectoryFixture::with_cells(&["c1", "c2"], 10).with_account(1);
+    fleet.apply_ok(Command::ClaimBucket { bucket: "mine".into(), account: account_id(1) });
     let same_email = AdoptedAccount { email: "a1@example.com".into(), ..adopted_account(3) };
     let suspended = AdoptedAccount { suspended: true, settings_version: 2, ..adopted_account(4) };
     let accounts = vec![adopted_account(2), same_email, suspended];
     for _ in 0..2 {
-        fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell("c2"), accounts: accounts.clone() }));
+        fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c2"), accounts: accounts.clone() }));
     }
 
-    let stored = |n| read::account(&fleet.store, account(n)).expect("readable");
-    assert_eq!(stored(2).map(|stored| (stored.cell, stored.state)), Some((cell("c2"), AccountState::Active)));
+    let stored = |n| read::account(&fleet.store, account_id(n)).expect("readable");
+    assert_eq!(stored(2).map(|stored| (stored.cell, stored.state)), Some((cell_id("c2"), AccountState::Active)));
     assert!(stored(3).is_none(), "its email address belongs to account 1");
     assert_eq!(stored(4).map(|stored| stored.state), Some(AccountState::Suspended));
-    assert_eq!(read::key(&fleet.store, &key(2)).expect("readable").map(|key| key.account), Some(account(2)));
+    assert_eq!(
+        read::access_key(&fleet.store, &key_id(2)).expect("readable").map(|key| key.account),
+        Some(account_id(2))
+    );
 
     let buckets =
         vec![bucket("theirs", 2, 40), bucket("mine", 2, 41), bucket("nobody's", 9, 42), bucket("more", 2, 43)];
@@ -82,41 +85,42 @@ fn import_from_cell_never_reassigns_names() {
         fleet.apply_ok(recover(RecoveryStep::AdoptBuckets { buckets: buckets.clone() }));
     }
 
-    assert_eq!(owner(&fleet, "theirs"), Some((account(2), true)));
-    assert_eq!(owner(&fleet, "mine"), Some((account(1), false)), "the name has an owner");
+    assert_eq!(owner(&fleet, "theirs"), Some((account_id(2), true)));
+    assert_eq!(owner(&fleet, "mine"), Some((account_id(1), false)), "the name has an owner");
     assert_eq!(owner(&fleet, "nobody's"), None);
 
     let meta = read::meta(&fleet.store).expect("readable");
-    assert_eq!((meta.accounts, meta.buckets, meta.last_claim), (3, 3, ClaimId(43)));
-    let bucket_count = read::account(&fleet.store, account(2)).expect("readable").expect("adopted").buckets;
-    let accounts_in_cell = fleet.cell("c2").accounts;
+    assert_eq!((meta.account_count, meta.bucket_count, meta.last_claim), (3, 3, ClaimId(43)));
+    let bucket_count = read::account(&fleet.store, account_id(2)).expect("readable").expect("adopted").bucket_count;
+    let accounts_in_cell = fleet.cell_record("c2").account_count;
     assert_eq!((bucket_count, accounts_in_cell), (2, 2), "a repeated import is counted once");
 }
 
 #[test]
 fn newer_limits_and_settings_of_a_cell_win_over_older_ones() {
-    let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
     let quota = Quota { bytes: Some(5), ..Quota::default() };
     let newer =
-        AdoptedAccount { quota, settings_version: 3, suspended: true, keys: vec![key(8)], ..adopted_account(1) };
-    fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell("c1"), accounts: vec![newer] }));
+        AdoptedAccount { quota, settings_version: 3, suspended: true, keys: vec![key_id(8)], ..adopted_account(1) };
+    fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts: vec![newer] }));
 
     let older = AdoptedAccount { settings_version: 2, ..adopted_account(1) };
-    fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell("c1"), accounts: vec![older] }));
-    let stored = read::account(&fleet.store, account(1)).expect("readable").expect("known");
+    fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts: vec![older] }));
+    let stored = read::account(&fleet.store, account_id(1)).expect("readable").expect("known");
     assert_eq!((stored.state, stored.quota, stored.settings_version), (AccountState::Suspended, quota, 3));
-    assert_eq!(stored.keys, [key(1), key(8)]);
+    assert_eq!(stored.keys, [key_id(1), key_id(8)]);
 }
 
 #[test]
 fn reservations_are_adopted_from_the_cell() {
-    let mut fleet = Fleet::with_cells(&["c1"], 10);
-    let reserved = |bytes| Stats { bytes, requests: 5, ..Stats::default() };
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10);
+    let reserved = |bytes| ResourceAmounts { bytes, requests: 5, ..ResourceAmounts::default() };
     for (settings_version, bytes, expected) in [(1, 100, 100), (1, 100, 100), (2, 30, 30), (1, 100, 30)] {
         let adopted = AdoptedAccount { reserved: reserved(bytes), settings_version, ..adopted_account(1) };
-        fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell("c1"), accounts: vec![adopted] }));
-        let account_reserved = read::account(&fleet.store, account(1)).expect("readable").map(|stored| stored.reserved);
-        let cell_reserved = read::cell(&fleet.store, &cell("c1")).expect("readable").map(|stored| stored.reserved);
+        fleet.apply_ok(recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts: vec![adopted] }));
+        let account_reserved =
+            read::account(&fleet.store, account_id(1)).expect("readable").map(|stored| stored.reserved);
+        let cell_reserved = read::cell(&fleet.store, &cell_id("c1")).expect("readable").map(|stored| stored.reserved);
         assert_eq!((account_reserved, cell_reserved), (Some(reserved(expected)), Some(reserved(expected))));
     }
 }
@@ -124,30 +128,31 @@ fn reservations_are_adopted_from_the_cell() {
 #[test]
 fn account_possibly_undeleted_since_snapshot_is_not_purged() {
     for (suspended, state) in [(true, AccountState::Suspended), (false, AccountState::Active)] {
-        let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
-        fleet.apply_ok(Command::SoftDeleteAccount { account: account(1), keep_seconds: 0 });
+        let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+        fleet.apply_ok(Command::SoftDeleteAccount { account: account_id(1), keep_seconds: 0 });
         let adopt = |suspended, settings_version| {
             let accounts = vec![AdoptedAccount { suspended, settings_version, ..adopted_account(1) }];
-            recover(RecoveryStep::AdoptAccounts { cell: cell("c1"), accounts })
+            recover(RecoveryStep::AdoptAccounts { cell: cell_id("c1"), accounts })
         };
 
-        let stored =
-            |fleet: &Fleet| read::account(&fleet.store, account(1)).expect("readable").map(|stored| stored.state);
+        let stored = |fleet: &DirectoryFixture| {
+            read::account(&fleet.store, account_id(1)).expect("readable").map(|stored| stored.state)
+        };
         fleet.apply_ok(adopt(true, 1));
         assert_eq!(stored(&fleet), Some(AccountState::Deleted), "the cell's settings version is not newer");
         fleet.apply_ok(adopt(suspended, 3));
-        fleet.apply_ok(Command::PurgeDeletedAccount { account: account(1) });
+        fleet.apply_ok(Command::PurgeDeletedAccount { account: account_id(1) });
         assert_eq!((stored(&fleet), fleet.store.len(keys::DELETIONS)), (Some(state), 0));
     }
 }
 
 #[test]
 fn stale_records_are_dropped_only_during_recovery() {
-    let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2);
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1).with_account(2);
     fleet.apply_ok(recover(RecoveryStep::AdoptBuckets { buckets: vec![bucket("a", 1, 5), bucket("b", 1, 6)] }));
     let drop_buckets =
         || recover(RecoveryStep::DropBuckets { buckets: vec![("a".into(), ClaimId(5)), ("b".into(), ClaimId(5))] });
-    let drop_accounts = || recover(RecoveryStep::DropAccounts { keys: vec![key(1)], accounts: vec![account(2)] });
+    let drop_accounts = || recover(RecoveryStep::DropAccounts { keys: vec![key_id(1)], accounts: vec![account_id(2)] });
     for command in [drop_buckets(), drop_accounts()] {
         assert_eq!(fleet.apply(command), Err(Rejection::NotRecovering));
     }
@@ -156,13 +161,13 @@ fn stale_records_are_dropped_only_during_recovery() {
     fleet.apply_ok(recover(RecoveryStep::Doubt));
     fleet.apply_ok(drop_buckets());
     fleet.apply_ok(drop_accounts());
-    assert_eq!((owner(&fleet, "a"), owner(&fleet, "b")), (None, Some((account(1), true))), "b was claimed again");
+    assert_eq!((owner(&fleet, "a"), owner(&fleet, "b")), (None, Some((account_id(1), true))), "b was claimed again");
 
-    let stored = read::account(&fleet.store, account(1)).expect("readable").expect("known");
-    assert_eq!((stored.keys.len(), stored.buckets), (0, 1));
-    assert!(read::account(&fleet.store, account(2)).expect("readable").is_none());
-    assert!(read::email(&fleet.store, "a2@example.com").expect("readable").is_none());
-    assert_eq!(read::cell(&fleet.store, &cell("c1")).expect("readable").map(|cell| cell.accounts), Some(1));
+    let stored = read::account(&fleet.store, account_id(1)).expect("readable").expect("known");
+    assert_eq!((stored.keys.len(), stored.bucket_count), (0, 1));
+    assert!(read::account(&fleet.store, account_id(2)).expect("readable").is_none());
+    assert!(read::account_id_by_email(&fleet.store, "a2@example.com").expect("readable").is_none());
+    assert_eq!(read::cell(&fleet.store, &cell_id("c1")).expect("readable").map(|cell| cell.account_count), Some(1));
     fleet.apply_ok(recover(RecoveryStep::Trust { last_claim: ClaimId(70) }));
     fleet.apply_ok(recover(RecoveryStep::SkipVersions { to: 900 }));
 
@@ -170,18 +175,18 @@ fn stale_records_are_dropped_only_during_recovery() {
     assert_eq!((meta.routing_version, meta.last_claim), (900, ClaimId(70)));
     assert_eq!(read::fleet(&fleet.store).expect("readable").map(|fleet| fleet.recovery), Some(Recovery::Done));
     assert!(
-        routing::read::changes(&fleet.store, 899, 10).expect("readable").is_none(),
+        routing::read::routing_changes_after(&fleet.store, 899, 10).expect("readable").is_none(),
         "a router fetches the whole table"
     );
 }
 
 #[test]
 fn snapshot_import_into_empty_directory_preserves_counts() {
-    let mut old = Fleet::with_cells(&["c1"], 10).with_account(1);
-    old.apply_ok(Command::ClaimBucket { bucket: "a".into(), account: account(1) });
+    let mut old = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
+    old.apply_ok(Command::ClaimBucket { bucket: "a".into(), account: account_id(1) });
     let mut rows = Vec::new();
-    for family in keys::FAMILIES.iter().filter(|family| **family != keys::CHANGES) {
-        let mut cursor = bulkhead_raft_store::Reader::cursor(&old.store, *family);
+    for family in keys::FAMILIES.iter().filter(|family| **family != keys::ROUTING_CHANGES) {
+        let mut cursor = bulkhead_raft_store::StateReader::cursor(&old.store, *family);
         cursor.seek(&[]).expect("readable");
         while let Some((key, value)) = cursor.entry() {
             rows.push(ImportedRow { family: family.index, key: key.into(), value: value.into() });
@@ -189,7 +194,7 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
         }
     }
 
-    let mut new = Fleet::default();
+    let mut new = DirectoryFixture::default();
     let import = |rows: &[ImportedRow]| recover(RecoveryStep::Import { rows: rows.to_vec() });
     assert_eq!(new.apply(import(&rows)), Err(Rejection::NotRecovering));
     new.apply_ok(recover(RecoveryStep::Begin { fleet: FLEET, snapshot_hash: Some("digest".into()) }));
@@ -202,8 +207,8 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
     new.apply_ok(recover(RecoveryStep::FinishImport));
     assert_eq!(new.apply(import(&rows)), Err(Rejection::NotRecovering));
 
-    let read_state = |fleet: &Fleet| {
-        let account = read::account(&fleet.store, account(1)).expect("readable").expect("known");
+    let read_state = |fleet: &DirectoryFixture| {
+        let account = read::account(&fleet.store, account_id(1)).expect("readable").expect("known");
         (format::encode(&account), read::meta(&fleet.store).expect("readable"), owner(fleet, "a"))
     };
     assert_eq!(read_state(&new), read_state(&old));
@@ -211,7 +216,7 @@ fn snapshot_import_into_empty_directory_preserves_counts() {
 
 #[test]
 fn cell_stamped_after_snapshot_serves_its_accounts_again() {
-    let mut fleet = Fleet::default();
+    let mut fleet = DirectoryFixture::default();
     let address = |port| ([127, 0, 0, 1], port).into();
     let node = CellNode {
         node: NodeId(1),
@@ -221,12 +226,12 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
         peer: address(3),
     };
 
-    let capacity = Stats { accounts: 10, bytes: 100, objects: 100, requests: 0 };
+    let capacity = ResourceAmounts { accounts: 10, bytes: 100, objects: 100, requests: 0 };
     let region = "us-east-1".to_owned();
     let blueprint = "dev".to_owned();
     let blueprint_hash = "h".to_owned();
     fleet.apply_ok(Command::RequestCell {
-        cell: cell("c1"),
+        cell: cell_id("c1"),
         blueprint: blueprint.clone(),
         blueprint_hash: blueprint_hash.clone(),
         region: region.clone(),
@@ -234,26 +239,26 @@ fn cell_stamped_after_snapshot_serves_its_accounts_again() {
     });
 
     let adopted_cell = |name: &str, waived| AdoptedCell {
-        cell: cell(name),
+        cell: cell_id(name),
         blueprint: blueprint.clone(),
         blueprint_hash: blueprint_hash.clone(),
         region: region.clone(),
         capacity,
         nodes: vec![node.clone()],
-        last_node: NodeId(1_001),
+        last_node_id: NodeId(1_001),
         created: Timestamp(5),
-        waived,
+        is_certificate_waived: waived,
     };
 
     for (name, waived) in [("c1", true), ("c2", false)] {
         fleet.apply_ok(recover(RecoveryStep::AdoptCell(adopted_cell(name, waived))));
     }
 
-    let stored = |name| read::cell(&fleet.store, &cell(name)).expect("readable").expect("known");
+    let stored = |name| read::cell(&fleet.store, &cell_id(name)).expect("readable").expect("known");
     assert_eq!((stored("c1").state, stored("c1").nodes), (CellState::Active, vec![node.clone()]));
     assert!(
         matches!(stored("c2").state, CellState::Closed { .. }),
         "a cell without a certificate accepts no new accounts"
     );
-    assert_eq!((stored("c2").last_node, read::meta(&fleet.store).expect("readable").cells), (NodeId(1_001), 2));
+    assert_eq!((stored("c2").last_node_id, read::meta(&fleet.store).expect("readable").cell_count), (NodeId(1_001), 2));
 }

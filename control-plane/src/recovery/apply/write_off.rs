@@ -5,18 +5,18 @@
 //! bucket names, and the names are released last. Each command is bounded and idempotent.
 
 use crate::{
-    accounts::apply::{release_capacity, remove, unpublish},
-    buckets::apply::free,
+    accounts::apply::{release_capacity, remove_account_records, unpublish_routes},
+    buckets::apply::release_name,
     cells::apply::lifecycle,
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::CommandResult,
         format::V13,
         keys, read,
         record::{
             Cell,
             deleted_or_lost::{
-                ReservedName, StoredRestrictions, WriteRecoveryState, WrittenOffAccount, WrittenOffCell,
+                ReservedBucketName, StoredRestrictions, WriteRecoveryState, WrittenOffAccount, WrittenOffCell,
             },
             moves::StandbyPhase,
         },
@@ -30,10 +30,10 @@ use bulkhead_raft_store::StoreError;
 use std::collections::BTreeSet;
 
 /// Writes off a cell. Safe to retry.
-pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
+pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> ApplyResult {
     let mut record = changes.require_cell(&id)?;
-    if let (CellState::Lost, Some(operation)) = (&record.state, record.operation) {
-        return Ok(CommandResult::Operation { operation });
+    if let (CellState::Lost, Some(operation)) = (&record.state, record.last_operation_id) {
+        return Ok(CommandResult::OperationStarted { operation });
     }
     if !rules::may_be_written_off(&record.state) {
         return lifecycle::reject_wrong_state(id, &record, "active, closed or draining");
@@ -41,12 +41,12 @@ pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> De
 
     // Fail any operation that is running on the cell.
     let reason = "the cell is written off".to_owned();
-    changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
+    changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
 
     let operation = changes.start_operation(OperationKind::DismantleCell, id.to_string(), note)?;
-    record.operation = Some(operation);
+    record.last_operation_id = Some(operation);
     record.replacement = None;
-    if changes.format >= V13 {
+    if changes.format_version >= V13 {
         let nodes = record.nodes.clone();
         changes.put(
             keys::META,
@@ -59,40 +59,40 @@ pub fn mark_cell_lost(changes: &mut ChangeSet<'_>, id: CellId, note: &str) -> De
         {
             // Record the loss of the standby, unless it is a deposed copy (left behind by a failover). For those,
             // `bulkhead health` has already told the operator to add a new standby.
-            if copy.phase().is_some_and(|phase| phase != StandbyPhase::Deposed) {
+            if copy.standby_phase().is_some_and(|phase| phase != StandbyPhase::Deposed) {
                 changes.put(keys::META, keys::lost_standby(account, &id), &());
             }
         }
     }
 
     lifecycle::enter_state(changes, &id, record, CellState::Lost)?;
-    Ok(CommandResult::Operation { operation })
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 /// Removes accounts of a written-off cell. Skips accounts that no longer exist or are in another cell.
-pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTreeSet<AccountId>) -> Decision {
+pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTreeSet<AccountId>) -> ApplyResult {
     let mut cell_record = require_lost_cell(changes, &id)?;
     let mut last_account = None;
     for account in account_ids {
         let Some(record) = read::account(changes.view, account)?.filter(|record| record.cell == id) else { continue };
         if account::is_routed(record.state) {
-            unpublish(changes, account, &record)?;
+            unpublish_routes(changes, account, &record)?;
         }
 
         let reason = format!("its cell {id} is written off");
-        changes.update_operation(record.operation, None, OperationState::Failed { why: reason })?;
-        if changes.format >= V13 && record.buckets > 0 {
+        changes.update_operation(record.last_operation_id, None, OperationState::Failed { why: reason })?;
+        if changes.format_version >= V13 && record.bucket_count > 0 {
             record_lost_replicas(changes, account)?;
         }
-        if changes.format >= V13 {
+        if changes.format_version >= V13 {
             expire_kept_copies(changes, account)?;
         }
 
         release_capacity(&mut cell_record, &record);
-        remove(changes, account, &record)?;
+        remove_account_records(changes, account, &record)?;
         let display_name = record.display_name;
         let email = record.email;
-        let written_off_at = changes.time();
+        let written_off_at = changes.command_time();
         changes.put_written_off_account(
             account,
             &WrittenOffAccount { cell: id.clone(), display_name, email, written_off_at },
@@ -101,7 +101,7 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
     }
 
     let progress = last_account.map(|last_account| format!("wrote off accounts up to {last_account}"));
-    changes.update_operation(cell_record.operation, progress, OperationState::Running)?;
+    changes.update_operation(cell_record.last_operation_id, progress, OperationState::Running)?;
     changes.put_cell_reservation(&id, &cell_record);
     Ok(CommandResult::Ok)
 }
@@ -109,9 +109,9 @@ pub fn remove_accounts(changes: &mut ChangeSet<'_>, id: CellId, account_ids: BTr
 /// Marks the account's kept copies (left in the source cell after a move) as expired. The copies are not deleted, but
 /// `bulkhead health` now asks the operator to fail over to them or release them.
 fn expire_kept_copies(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
-    for (cell, mut copy) in read::moves::copies(changes.view, account)? {
+    for (cell, mut copy) in read::moves::account_copies(changes.view, account)? {
         if copy.standby.is_none() {
-            copy.expires_at = copy.expires_at.min(changes.time());
+            copy.expires_at = copy.expires_at.min(changes.command_time());
             changes.put_copy(account, &cell, Some(&copy))?;
         }
     }
@@ -121,10 +121,12 @@ fn expire_kept_copies(changes: &mut ChangeSet<'_>, account: AccountId) -> Result
 /// Records that the S3 replicas in the account's buckets are lost, so that the source buckets do not wait for a restore
 /// that may never happen.
 fn record_lost_replicas(changes: &mut ChangeSet<'_>, account: AccountId) -> Result<(), StoreError> {
-    let last_backup = backups::read::backup(changes.view, account)?.and_then(|record| record.backup.last);
+    let last_backup = backups::read::backup(changes.view, account)?.and_then(|record| record.backup.last_point);
     let mut restrictions = read::restrictions(changes.view, Some(account))?;
-    restrictions
-        .impose(Restriction::LostReplicas(last_backup.map(|backup| backup.at).unwrap_or_default()), changes.time());
+    restrictions.impose(
+        Restriction::LostReplicas(last_backup.map(|backup| backup.at).unwrap_or_default()),
+        changes.command_time(),
+    );
     changes.put(keys::META, keys::restrictions(Some(account)), &StoredRestrictions(restrictions));
     Ok(())
 }
@@ -135,39 +137,39 @@ pub fn remove_accounts_recording_deletions(
     changes: &mut ChangeSet<'_>,
     id: CellId,
     account_ids: BTreeSet<AccountId>,
-) -> Decision {
+) -> ApplyResult {
     for &account in &account_ids {
         if let Some(record) = read::account(changes.view, account)?.filter(|record| record.cell == id) {
             let is_deleted =
                 matches!(record.state, AccountState::Deleted | AccountState::Purging | AccountState::Deleting);
-            changes.put_or_delete(keys::deleted_when_lost(account), is_deleted.then_some(&()));
+            changes.put_or_delete_meta(keys::deleted_when_lost(account), is_deleted.then_some(&()));
         }
     }
     remove_accounts(changes, id, account_ids)
 }
 
 /// Frees bucket names of accounts that were written off with the cell. Skips other names.
-pub fn release_buckets(changes: &mut ChangeSet<'_>, id: CellId, names: BTreeSet<String>) -> Decision {
+pub fn release_buckets(changes: &mut ChangeSet<'_>, id: CellId, names: BTreeSet<String>) -> ApplyResult {
     let cell_record = require_lost_cell(changes, &id)?;
     let mut last_bucket = None;
     for name in names {
         let Some(bucket) = read::bucket(changes.view, &name)? else { continue };
         if read::written_off_account(changes.view, bucket.account)?.is_some_and(|record| record.cell == id) {
             changes.put_written_off_bucket(bucket.account, &name);
-            if changes.format >= V13 {
-                changes.put(keys::META, keys::reserved_name(&name), &ReservedName(bucket.account));
+            if changes.format_version >= V13 {
+                changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(bucket.account));
             }
-            free(changes, name.clone());
+            release_name(changes, name.clone());
             last_bucket = Some(name);
         }
     }
 
     let progress = last_bucket.map(|last_bucket| format!("wrote off buckets up to {last_bucket}"));
-    changes.update_operation(cell_record.operation, progress, OperationState::Running)?;
+    changes.update_operation(cell_record.last_operation_id, progress, OperationState::Running)?;
     Ok(CommandResult::Ok)
 }
 
-fn require_lost_cell(changes: &ChangeSet<'_>, id: &CellId) -> Decision<Cell> {
+fn require_lost_cell(changes: &ChangeSet<'_>, id: &CellId) -> ApplyResult<Cell> {
     let record = changes.require_cell(id)?;
     if record.state != CellState::Lost {
         return lifecycle::reject_wrong_state(id.clone(), &record, "lost (bulkhead cell write-off)");

@@ -5,39 +5,40 @@ use crate::{
         command::{Command, CommandResult, Rejection},
         keys, read,
     },
-    machine::tests::{Fleet, account, cell, key},
+    machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
 };
 use bulkhead_api::{CellState, OperationState};
 use bulkhead_model::{ClaimId, Timestamp};
 
 /// Two accounts in c1, one of them deleted, and one in c2. Each has a bucket.
-fn fleet() -> Fleet {
-    let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2).add_cells(&["c2"], 1_000);
+fn fleet() -> DirectoryFixture {
+    let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1).with_account(2).add_cells(&["c2"], 1_000);
     fleet.caller = Some("ci".into());
     fleet.time = Timestamp(1_000);
     fleet.create_account(3, &["c2"]).expect("the cell has capacity");
-    fleet.apply_ok(Command::ActivateAccount { account: account(3), key: key(3) });
+    fleet.apply_ok(Command::ActivateAccount { account: account_id(3), key: key_id(3) });
     for (name, n) in [("photos", 1), ("films", 2), ("books", 3)] {
-        fleet.apply_ok(Command::ClaimBucket { bucket: name.into(), account: account(n) });
+        fleet.apply_ok(Command::ClaimBucket { bucket: name.into(), account: account_id(n) });
     }
 
-    fleet.apply_ok(Command::SoftDeleteAccount { account: account(2), keep_seconds: 60 });
+    fleet.apply_ok(Command::SoftDeleteAccount { account: account_id(2), keep_seconds: 60 });
     fleet
 }
 
 fn write_off() -> Command {
-    Command::WriteOffCell { cell: cell("c1"), note: "n".into() }
+    Command::WriteOffCell { cell: cell_id("c1"), note: "n".into() }
 }
 
 #[test]
 fn write_off_releases_names_and_lists_their_owners() {
     let mut fleet = fleet();
-    let Ok(CommandResult::Operation { operation }) = fleet.apply(write_off()) else {
+    let Ok(CommandResult::OperationStarted { operation }) = fleet.apply(write_off()) else {
         panic!("the write-off did not start an operation")
     };
-    let write_off_accounts = || Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2, 3].map(account).into() };
+    let write_off_accounts =
+        || Command::WriteOffAccounts { cell: cell_id("c1"), accounts: [1, 2, 3].map(account_id).into() };
     let names = ["photos", "films", "books"].map(str::to_owned);
-    let write_off_buckets = || Command::WriteOffBuckets { cell: cell("c1"), buckets: names.clone().into() };
+    let write_off_buckets = || Command::WriteOffBuckets { cell: cell_id("c1"), buckets: names.clone().into() };
     fleet.apply_ok(write_off_buckets());
     assert_eq!(fleet.store.len(keys::BUCKETS), 3, "names are not released while their account exists");
 
@@ -47,30 +48,31 @@ fn write_off_releases_names_and_lists_their_owners() {
         fleet.apply_ok(write_off_buckets());
     }
 
-    let remaining = [keys::ACCOUNTS, keys::EMAILS, keys::KEYS, keys::BUCKETS].map(|family| fleet.store.len(family));
+    let remaining =
+        [keys::ACCOUNTS, keys::EMAILS, keys::ACCESS_KEYS, keys::BUCKETS].map(|family| fleet.store.len(family));
     assert_eq!(remaining, [1; 4], "only the rows of the account in c2 remain");
-    assert_eq!((fleet.cell("c1").accounts, fleet.store.len(keys::DELETIONS)), (0, 0));
+    assert_eq!((fleet.cell_record("c1").account_count, fleet.store.len(keys::DELETIONS)), (0, 0));
 
     let meta = read::meta(&fleet.store).expect("readable");
-    assert_eq!((meta.accounts, meta.buckets), (1, 1));
+    assert_eq!((meta.account_count, meta.bucket_count), (1, 1));
 
     let page_limits = (10, 10);
     let written_off =
-        crate::recovery::read::written_off_accounts(&fleet.store, &cell("c1"), None, page_limits).expect("readable");
+        crate::recovery::read::written_off_accounts(&fleet.store, &cell_id("c1"), None, page_limits).expect("readable");
     let rows: Vec<_> =
         written_off.iter().map(|(id, record, names)| (*id, record.email.as_str(), names.clone())).collect();
     let expected = [(1, "A1@example.com", "photos"), (2, "A2@example.com", "films")];
-    assert_eq!(rows, expected.map(|(n, email, name)| (account(n), email, vec![name.to_owned()])));
+    assert_eq!(rows, expected.map(|(n, email, name)| (account_id(n), email, vec![name.to_owned()])));
 
     let page = |after, page_limits| {
-        crate::recovery::read::written_off_accounts(&fleet.store, &cell("c1"), after, page_limits)
+        crate::recovery::read::written_off_accounts(&fleet.store, &cell_id("c1"), after, page_limits)
             .expect("readable")
             .len()
     };
 
-    assert_eq!((page(None, (1, 10)), page(None, (10, 1)), page(Some(account(1)), page_limits)), (1, 1, 1));
+    assert_eq!((page(None, (1, 10)), page(None, (10, 1)), page(Some(account_id(1)), page_limits)), (1, 1, 1));
     assert_eq!(
-        crate::recovery::read::written_off_accounts(&fleet.store, &cell("c2"), None, page_limits).expect("readable"),
+        crate::recovery::read::written_off_accounts(&fleet.store, &cell_id("c2"), None, page_limits).expect("readable"),
         []
     );
 
@@ -78,19 +80,19 @@ fn write_off_releases_names_and_lists_their_owners() {
     assert_eq!(operation.state, OperationState::Running, "machines and files have not been removed yet");
     assert_eq!(
         fleet.create_account(1, &["c2"]),
-        Err(Rejection::AccountIdTaken(account(1))),
+        Err(Rejection::AccountIdTaken(account_id(1))),
         "the id is not reused, because policies and ACLs refer to it"
     );
-    fleet.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account(3) });
+    fleet.apply_ok(Command::ClaimBucket { bucket: "photos".into(), account: account_id(3) });
 }
 
 #[test]
 fn written_off_cell_cannot_be_reactivated_at_any_stage() {
     let mut fleet = fleet();
-    let change_count = fleet.store.len(keys::CHANGES);
+    let change_count = fleet.store.len(keys::ROUTING_CHANGES);
     fleet.apply_ok(write_off());
     assert_eq!(
-        fleet.store.len(keys::CHANGES),
+        fleet.store.len(keys::ROUTING_CHANGES),
         change_count + 1,
         "the cell is removed from the routing table immediately"
     );
@@ -100,25 +102,25 @@ fn written_off_cell_cannot_be_reactivated_at_any_stage() {
         assert_eq!(outcome.is_ok(), to == CellState::Lost, "{to:?}: {outcome:?}");
     }
 
-    let early_result = fleet.advance_cell("c1", CellState::Dismantling { forget: false });
+    let early_result = fleet.advance_cell("c1", CellState::Dismantling { release_name: false });
     assert!(matches!(early_result, Err(Rejection::CellHasAccounts { accounts: 2, .. })), "{early_result:?}");
-    assert_eq!(fleet.create_account(4, &["c1"]), Err(Rejection::NoRoom));
-    fleet.apply_ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
-    fleet.advance_cell("c1", CellState::Dismantling { forget: false }).expect("it has no accounts");
+    assert_eq!(fleet.create_account(4, &["c1"]), Err(Rejection::NoCellHasCapacity));
+    fleet.apply_ok(Command::WriteOffAccounts { cell: cell_id("c1"), accounts: [1, 2].map(account_id).into() });
+    fleet.advance_cell("c1", CellState::Dismantling { release_name: false }).expect("it has no accounts");
     fleet.advance_cell("c1", CellState::Retired).expect("the cell has been dismantled");
 
     let retry_result = fleet.apply(write_off());
-    assert!(matches!(retry_result, Err(Rejection::CellCannot { .. })), "{retry_result:?}");
+    assert!(matches!(retry_result, Err(Rejection::WrongCellState { .. })), "{retry_result:?}");
 }
 
 #[test]
 fn write_off_requires_lost_cell_and_frees_each_name_once() {
     let mut fleet = fleet();
-    let accounts = Command::WriteOffAccounts { cell: cell("c2"), accounts: [account(3)].into() };
-    assert!(matches!(fleet.apply(accounts), Err(Rejection::CellCannot { .. })));
+    let accounts = Command::WriteOffAccounts { cell: cell_id("c2"), accounts: [account_id(3)].into() };
+    assert!(matches!(fleet.apply(accounts), Err(Rejection::WrongCellState { .. })));
     fleet.apply_ok(write_off());
-    fleet.apply_ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
+    fleet.apply_ok(Command::WriteOffAccounts { cell: cell_id("c1"), accounts: [1, 2].map(account_id).into() });
     fleet.apply_ok(Command::ReleaseBucket { bucket: "photos".into(), claim: ClaimId(1) });
-    fleet.apply_ok(Command::WriteOffBuckets { cell: cell("c1"), buckets: ["photos".to_owned()].into() });
-    assert_eq!(read::meta(&fleet.store).expect("readable").buckets, 2);
+    fleet.apply_ok(Command::WriteOffBuckets { cell: cell_id("c1"), buckets: ["photos".to_owned()].into() });
+    assert_eq!(read::meta(&fleet.store).expect("readable").bucket_count, 2);
 }

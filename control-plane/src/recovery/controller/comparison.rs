@@ -6,7 +6,7 @@
 
 use super::RecoveryError;
 use crate::{
-    accounts::plan::restrictions::{import, suspend_purged_accounts},
+    accounts::plan::restrictions::{merge_into_directory, suspend_purged_accounts},
     cell_client::CellError,
     directory::{
         command::{DisasterCommand, RecoveryStep},
@@ -19,20 +19,20 @@ use crate::{
         CONCURRENT_CELL_LISTINGS, CONCURRENT_CELL_SUMMARIES, HOLDINGS_DEADLINE,
     },
     recovery::{
-        Reconciler,
+        DirectoryReconciler,
         rules::{
-            compare::{self, CellHoldings, Differences, DirectoryRecords},
-            ownership::CellReport,
+            compare::{self, CellContents, DirectoryDiff, DirectoryRecords},
+            ownership::OwnershipReport,
         },
     },
 };
 use bulkhead_api::CellState;
 use bulkhead_model::{
     CellId, ClaimId,
-    holdings::HoldingsSum,
+    holdings::InventoryDigest,
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_raft_store::{Reader, StoreError, View};
+use bulkhead_raft_store::{StateReader, StoreError, View};
 use futures::future::{join_all, try_join_all};
 use http::StatusCode;
 use std::{
@@ -44,7 +44,7 @@ use tokio::sync::Semaphore;
 /// The result of one comparison with the cells.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    pub reports: Arc<BTreeMap<CellId, CellReport>>,
+    pub reports: Arc<BTreeMap<CellId, OwnershipReport>>,
     /// The cells that did not respond, each with the error.
     pub unreachable: BTreeMap<CellId, String>,
     pub conflicts: Vec<String>,
@@ -54,13 +54,13 @@ pub struct Comparison {
 }
 
 struct CellListing {
-    holdings: Option<CellHoldings>,
-    report: CellReport,
+    holdings: Option<CellContents>,
+    report: OwnershipReport,
     /// Whether the cell has changed since it reported its checksum.
     has_changed: bool,
 }
 
-impl Reconciler {
+impl DirectoryReconciler {
     /// Compares the directory with its cells and imports missing records. `view_before` was taken before any cell was
     /// queried. After the first pass of a normal start, only the cells in `only_cells` are queried.
     pub(super) async fn compare_with_cells(
@@ -79,8 +79,8 @@ impl Reconciler {
             return Ok(comparison);
         }
 
-        let view = self.directory.view().await?;
-        let directory_checksums = self.directory.read_blocking(move || compare::checksums(&view)).await?;
+        let view = self.directory.linearizable_view().await?;
+        let directory_checksums = self.directory.read_blocking(move || compare::inventory_checksums(&view)).await?;
         let mut reports = BTreeMap::new();
         let mut differing_holdings = BTreeMap::new();
         for batch in checksums.chunks(CONCURRENT_CELL_LISTINGS) {
@@ -125,9 +125,9 @@ impl Reconciler {
         view_before: &View,
         only_cells: &BTreeSet<CellId>,
         comparison: &mut Comparison,
-    ) -> Result<Vec<(CellId, HoldingsSum)>, StoreError> {
+    ) -> Result<Vec<(CellId, InventoryDigest)>, StoreError> {
         let is_on_hold = read::is_on_hold(view_before)?;
-        let is_compared = self.trust.is_compared();
+        let is_compared = self.directory_trust.is_compared();
         let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
         let is_due =
             |id: &CellId, cell: &Cell| has_tenants(cell) && (!is_compared || is_on_hold || only_cells.contains(id));
@@ -139,7 +139,7 @@ impl Reconciler {
         let permits = Semaphore::new(CONCURRENT_CELL_SUMMARIES);
         let requests = join_all(cells.map(|id| async {
             let _permit = permits.acquire().await;
-            (self.cells.holdings(&id, timeout).await, id)
+            (self.cell_admin.holdings(&id, timeout).await, id)
         }));
 
         let mut checksums = Vec::new();
@@ -163,7 +163,7 @@ impl Reconciler {
     async fn compare_cells(
         &self,
         view_before: &Arc<View>,
-        differing_holdings: BTreeMap<CellId, CellHoldings>,
+        differing_holdings: BTreeMap<CellId, CellContents>,
         comparison: &mut Comparison,
     ) -> Result<(), RecoveryError> {
         if differing_holdings.is_empty() {
@@ -188,17 +188,17 @@ impl Reconciler {
         &self,
         view_before: &Arc<View>,
         id: &CellId,
-        holdings: CellHoldings,
+        holdings: CellContents,
         directory_records: DirectoryRecords,
         comparison: &mut Comparison,
     ) -> Result<(), RecoveryError> {
         let cell = id.clone();
         let view_before = Arc::clone(view_before);
-        let view_after = self.directory.view().await?;
+        let view_after = self.directory.linearizable_view().await?;
         let differences = self
             .directory
             .read_blocking(move || {
-                compare::differences(&cell, &holdings, &directory_records, &*view_before, &view_after)
+                compare::diff_against_cell(&cell, &holdings, &directory_records, &*view_before, &view_after)
             })
             .await?;
 
@@ -211,27 +211,27 @@ impl Reconciler {
     async fn list_cell(
         &self,
         cell: &CellId,
-        checksum: &HoldingsSum,
-        directory_checksum: Option<&HoldingsSum>,
+        checksum: &InventoryDigest,
+        directory_checksum: Option<&InventoryDigest>,
         is_on_hold: bool,
     ) -> Result<CellListing, CellError> {
         let mut holdings = None;
-        let mut report = CellReport::default();
-        if !checksum.matches(directory_checksum.unwrap_or(&HoldingsSum::empty())) {
-            let accounts = self.cells.held_accounts(cell).await?;
-            let buckets = self.cells.held_buckets(cell).await?;
-            report.accounts = Some(accounts.iter().map(|account| (account.account, account.epoch)).collect());
-            holdings = Some(CellHoldings { accounts, buckets });
+        let mut report = OwnershipReport::default();
+        if !checksum.matches(directory_checksum.unwrap_or(&InventoryDigest::empty())) {
+            let accounts = self.cell_admin.stored_accounts(cell).await?;
+            let buckets = self.cell_admin.stored_buckets(cell).await?;
+            report.accounts = Some(accounts.iter().map(|account| (account.account_id, account.epoch)).collect());
+            holdings = Some(CellContents { accounts, buckets });
         }
 
-        if is_on_hold || self.directory.replica().version() >= format::V12 {
-            report.copies = if_supported(self.cells.held_copies(cell).await)?;
-            report.configuration = if_supported(self.cells.held_configuration(cell).await)?.unwrap_or_default();
+        if is_on_hold || self.directory.raft_replica().format_version() >= format::V12 {
+            report.copies = if_supported(self.cell_admin.stored_copies(cell).await)?;
+            report.configuration = if_supported(self.cell_admin.stored_configuration(cell).await)?.unwrap_or_default();
         }
 
         // Fetch the checksum again to detect a change. An account copy that started serving between the listing of
         // accounts and the listing of copies is in neither list, and would appear to have been deleted.
-        let has_changed = is_on_hold && !self.cells.holdings(cell, HOLDINGS_DEADLINE).await?.matches(checksum);
+        let has_changed = is_on_hold && !self.cell_admin.holdings(cell, HOLDINGS_DEADLINE).await?.matches(checksum);
         Ok(CellListing { holdings, report, has_changed })
     }
 
@@ -239,13 +239,18 @@ impl Reconciler {
     async fn import_differences(
         &self,
         cell: &CellId,
-        differences: Differences,
+        differences: DirectoryDiff,
         conflicts: &mut Vec<String>,
     ) -> Result<bool, RecoveryError> {
         let is_missing_records = differences.has_missing_records();
         let is_on_hold = self.is_on_hold()?;
-        let Differences { accounts, buckets, undeleted, removed: removed_records, conflicts: cell_conflicts } =
-            differences;
+        let DirectoryDiff {
+            accounts_to_adopt: accounts,
+            buckets_to_adopt: buckets,
+            undeleted_accounts: undeleted,
+            removed: removed_records,
+            conflicts: cell_conflicts,
+        } = differences;
         conflicts.extend(cell_conflicts);
         if !is_missing_records && (removed_records.is_empty() || !is_on_hold) {
             return Ok(false);
@@ -295,18 +300,18 @@ impl Reconciler {
     /// must already agree with those cells.
     pub(super) async fn import_tombstones(&self, comparison: &mut Comparison) -> Result<(), RecoveryError> {
         let cells: Vec<_> =
-            comparison.reports.keys().filter(|cell| !self.trust.has_tombstones_of(cell)).cloned().collect();
+            comparison.reports.keys().filter(|cell| !self.directory_trust.has_tombstones_of(cell)).cloned().collect();
         for batch in cells.chunks(CONCURRENT_CELL_LISTINGS) {
-            let responses = join_all(batch.iter().map(|cell| self.cells.held_tombstones(cell))).await;
+            let responses = join_all(batch.iter().map(|cell| self.cell_admin.stored_tombstones(cell))).await;
             for (cell, response) in batch.iter().zip(responses) {
-                let missing = missing_tombstones(&self.directory.view().await?, cell, response?)?;
-                suspend_purged_accounts(&self.directory, &missing, self.env.clock.wall()).await?;
+                let missing = missing_tombstones(&self.directory.linearizable_view().await?, cell, response?)?;
+                suspend_purged_accounts(&self.directory, &missing, self.env.clock.wall_time()).await?;
                 for batch in missing.chunks(ADOPTED_BUCKETS_PER_COMMAND) {
                     self.directory.add_tombstones(batch.to_vec()).await?;
                     comparison.has_changed = true;
                 }
                 comparison.has_changed |= self.import_restrictions(cell).await?;
-                self.trust.record_tombstones_read(cell);
+                self.directory_trust.record_tombstones_read(cell);
             }
         }
 
@@ -315,10 +320,11 @@ impl Reconciler {
 
     /// Imports a cell's restrictions, and returns whether the cell has any.
     async fn import_restrictions(&self, cell: &CellId) -> Result<bool, RecoveryError> {
-        let restrictions = self.cells.held_restrictions(cell).await?;
+        let restrictions = self.cell_admin.stored_restrictions(cell).await?;
         for batch in restrictions.chunks(ADOPTED_ACCOUNTS_PER_COMMAND) {
-            let imports =
-                batch.iter().map(|entry| import(&self.directory, entry.account, Some(cell), &entry.restrictions));
+            let imports = batch
+                .iter()
+                .map(|entry| merge_into_directory(&self.directory, entry.account, Some(cell), &entry.restrictions));
             try_join_all(Vec::from_iter(imports)).await?;
         }
         Ok(!restrictions.is_empty())
@@ -327,7 +333,7 @@ impl Reconciler {
 
 /// Returns the tombstones of a cell that the directory should add.
 fn missing_tombstones(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cell: &CellId,
     tombstones: Vec<Tombstone>,
 ) -> Result<Vec<Tombstone>, StoreError> {

@@ -11,13 +11,13 @@ use crate::{
     },
     limits::NODE_IDS_SKIPPED,
     recovery::{
-        Reconciler,
+        DirectoryReconciler,
         plan::discovery::{self, DiscoveredCell},
     },
 };
 use bulkhead_api::CellNode;
 use bulkhead_hosting::bootstrap::BootstrapMode;
-use bulkhead_model::{CellId, FleetId, NodeId, api::control_plane::Stats};
+use bulkhead_model::{CellId, FleetId, NodeId, api::control_plane::ResourceAmounts};
 use std::collections::BTreeMap;
 
 /// The result of one search for cells.
@@ -28,17 +28,17 @@ pub(super) struct CellDiscovery {
     pub has_changed: bool,
 }
 
-impl Reconciler {
+impl DirectoryReconciler {
     /// Records the cells that the provisioner knows, or whose addresses an operator has given.
     pub(super) async fn record_missing_cells(&self, fleet: FleetId) -> Result<CellDiscovery, RecoveryError> {
-        let mut operator_nodes = self.trust.operator_nodes();
-        if let Some(BootstrapMode::Cells { nodes }) = BootstrapMode::load(&self.data_dir)? {
+        let mut operator_nodes = self.directory_trust.operator_supplied_nodes();
+        if let Some(BootstrapMode::FromCells { nodes }) = BootstrapMode::load(&self.data_dir)? {
             operator_nodes.extend(nodes);
         }
 
         let mut provisioned = self
             .provisioner
-            .nodes
+            .node_provisioner
             .known_nodes()
             .map_err(|error| RecoveryError::Pending(format!("cannot list the provisioner's nodes: {error}")))?;
 
@@ -54,13 +54,13 @@ impl Reconciler {
         }
 
         let mut cell_discovery = CellDiscovery::default();
-        for discovered in discovery::discover_cells(&provisioned, &self.cells, &operator_nodes).await {
+        for discovered in discovery::discover_cells(&provisioned, &self.cell_admin, &operator_nodes).await {
             expected_cells.remove(&discovered.cell);
             if discovered.status.fleet.is_none_or(|cell_fleet| cell_fleet == fleet)
                 && self.is_missing(&discovered.cell)?
             {
                 self.start_recovery().await?;
-                match discovered.to_record(&self.provisioner, &self.certifier, self.env.clock.wall()) {
+                match discovered.to_record(&self.provisioner, &self.certifier, self.env.clock.wall_time()) {
                     Ok(record) => {
                         self.import_cell(&discovered, record).await?;
                         cell_discovery.has_changed = true;
@@ -109,11 +109,11 @@ impl Reconciler {
             blueprint: String::new(),
             blueprint_hash: String::new(),
             region: String::new(),
-            capacity: Stats::default(),
-            last_node: NodeId(nodes.last().map_or(0, |node| node.node.0) + NODE_IDS_SKIPPED),
+            capacity: ResourceAmounts::default(),
+            last_node_id: NodeId(nodes.last().map_or(0, |node| node.node.0) + NODE_IDS_SKIPPED),
             nodes,
-            created: self.provisioner.requested_at(id).unwrap_or(self.env.clock.wall()),
-            waived: false,
+            created: self.provisioner.cell_requested_at(id).unwrap_or(self.env.clock.wall_time()),
+            is_certificate_waived: false,
         };
 
         self.propose(DisasterCommand::Hold(HoldCommand::RecordCell(placeholder))).await?;
@@ -132,15 +132,15 @@ impl Reconciler {
 
         self.propose(command).await?;
         tracing::warn!(cell = %id, "added a cell that was missing from the directory");
-        let view = self.directory.view().await?;
+        let view = self.directory.linearizable_view().await?;
         let Some(cell) =
-            read::cell(&view, id)?.filter(|cell| cell.invalid_certificate_reason(self.env.clock.wall()).is_some())
+            read::cell(&view, id)?.filter(|cell| cell.invalid_certificate_reason(self.env.clock.wall_time()).is_some())
         else {
             return Ok(());
         };
 
         let document = self.provisioner.certifications.latest_certificate(id).unwrap_or_default();
-        let blueprint = self.provisioner.blueprints.with_hash(id, &cell.blueprint_hash);
+        let blueprint = self.provisioner.blueprints.find_by_hash(id, &cell.blueprint_hash);
         let (Some(document), Some(blueprint)) = (document, blueprint) else { return Ok(()) };
         let build = &discovered.status.build;
         let verdict = self.certifier.evaluate(

@@ -18,16 +18,18 @@ use super::{
     snapshot::{DirectorySnapshot, SnapshotError},
 };
 use crate::{
-    cell_client::{CellError, Cells},
-    certification::Certifier,
+    cell_client::{CellAdminClient, CellError},
+    certification::CertificateVerifier,
     context::{Context, trust::DirectoryTrust},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
-        record::fleet::{Fleet, Recovery},
+        record::fleet::{FleetRecord, Recovery},
     },
-    limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES_PER_COMMAND, NEW_FLEET_UNDO_DAYS, RECONCILE_INTERVAL},
+    limits::{
+        COMPARE_PAUSE, IMPORT_BYTES_PER_COMMAND, NEW_FLEET_UNDO_DAYS, RECONCILE_INTERVAL, RECOVERY_CONFLICTS_MAX,
+    },
     provision::Provisioner,
     settings,
 };
@@ -39,7 +41,7 @@ use bulkhead_model::{
 };
 use bulkhead_raft_store::View;
 use bulkhead_service::{Env, jobs::Job};
-use bulkhead_transfer::{Order, call::OrderParams};
+use bulkhead_transfer::{PresenceOrder, call::OrderParams};
 use comparison::Comparison;
 use missing_cells::CellDiscovery;
 use std::{
@@ -69,12 +71,12 @@ pub enum RecoveryError {
 
 /// Initialises the directory and compares it with the cells.
 #[derive(Clone)]
-pub struct Reconciler {
+pub struct DirectoryReconciler {
     pub directory: Directory,
-    pub cells: Cells,
+    pub cell_admin: CellAdminClient,
     pub provisioner: Provisioner,
-    pub certifier: Certifier,
-    pub trust: DirectoryTrust,
+    pub certifier: CertificateVerifier,
+    pub directory_trust: DirectoryTrust,
     /// The data directory of this node.
     pub data_dir: PathBuf,
     /// How long the kept copy of a move is retained.
@@ -82,16 +84,16 @@ pub struct Reconciler {
     pub env: Env,
 }
 
-/// Runs the [`Reconciler`] on every node. Once every cell has been compared, it only watches for a recovery that
-/// another node starts.
+/// Runs the [`DirectoryReconciler`] on every node. Once every cell has been compared, it only watches for a recovery
+/// that another node starts.
 pub struct RecoveryJob {
-    reconciler: Reconciler,
+    reconciler: DirectoryReconciler,
     unreachable_cells: BTreeSet<CellId>,
     is_done: bool,
 }
 
 impl RecoveryJob {
-    pub fn new(reconciler: Reconciler) -> Self {
+    pub fn new(reconciler: DirectoryReconciler) -> Self {
         Self { reconciler, unreachable_cells: BTreeSet::new(), is_done: false }
     }
 }
@@ -106,22 +108,32 @@ impl Job for RecoveryJob {
         let is_idle = *is_done && matches!(reconciler.is_on_hold(), Ok(false));
         let result = if is_idle { Ok(true) } else { reconciler.run_pass(unreachable_cells).await };
         *is_done = matches!(result, Ok(true)) && unreachable_cells.is_empty() && reconciler.has_fleet_id();
-        let is_compared = result.inspect_err(|error| reconciler.trust.set_waiting_for(vec![error.to_string()]))?;
+        let is_compared =
+            result.inspect_err(|error| reconciler.directory_trust.set_waiting_for(vec![error.to_string()]))?;
         Ok(if is_compared { COMPARE_PAUSE } else { RECONCILE_INTERVAL })
     }
 }
 
-impl Reconciler {
+impl DirectoryReconciler {
     pub fn new(cx: &Context, data_dir: PathBuf) -> Self {
-        let Context { directory, cells, provisioner, certifier, trust, moves, env, .. } = cx.clone();
-        Self {
+        let Context {
             directory,
-            cells,
+            cell_admin: cells,
             provisioner,
             certifier,
-            trust,
+            directory_trust: trust,
+            moves_config: moves,
+            env,
+            ..
+        } = cx.clone();
+        Self {
+            directory,
+            cell_admin: cells,
+            provisioner,
+            certifier,
+            directory_trust: trust,
             data_dir,
-            kept_copy_retention: moves.keep_duration(),
+            kept_copy_retention: moves.kept_copy_retention(),
             env,
         }
     }
@@ -140,7 +152,7 @@ impl Reconciler {
     pub async fn run_pass(&self, uncompared_cells: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
         let Some(fleet) = self.get_or_create_fleet().await? else {
             // Skip the comparison, because another control plane node runs a build without fleet ids.
-            self.trust.finish_comparison(Vec::new());
+            self.directory_trust.finish_comparison(Vec::new());
             return Ok(true);
         };
 
@@ -150,11 +162,11 @@ impl Reconciler {
 
         let unreported_hosts = self.unreported_hosts()?;
         let cell_discovery = self.record_missing_cells(fleet.id).await?;
-        let view_before = Arc::new(self.directory.view().await?);
+        let view_before = Arc::new(self.directory.linearizable_view().await?);
         let mut comparison = self.compare_with_cells(&view_before, uncompared_cells).await?;
         *uncompared_cells = comparison.unreachable.keys().cloned().collect();
 
-        if self.directory.replica().version() >= format::V13 {
+        if self.directory.raft_replica().format_version() >= format::V13 {
             for command in notes::restore_commands(&*view_before, &comparison.reports)? {
                 self.propose(command).await?;
             }
@@ -190,7 +202,7 @@ impl Reconciler {
                 return Ok(is_published);
             }
 
-            let commands = notes::finishing_commands(&self.directory.view().await?, &comparison.reports)?;
+            let commands = notes::finishing_commands(&self.directory.linearizable_view().await?, &comparison.reports)?;
             for command in commands {
                 self.propose(command).await?;
             }
@@ -207,12 +219,12 @@ impl Reconciler {
     /// Returns why the directory stays on hold although every cell has responded.
     async fn remaining_blocker(
         &self,
-        fleet: &Fleet,
+        fleet: &FleetRecord,
         view_before: &View,
     ) -> Result<Option<&'static str>, RecoveryError> {
         // Read a new view, because this pass may have imported the token's revocation. Backups, moves and settings must
         // not act on changes that were made with the revoked token.
-        if read::is_review_pending(&self.directory.view().await?)? {
+        if read::is_review_pending(&self.directory.linearizable_view().await?)? {
             return Ok(Some("an operator must review the changes of a revoked token"));
         }
 
@@ -224,16 +236,16 @@ impl Reconciler {
 
     /// Returns whether the hold must continue until the backup target has been read. Otherwise another account could
     /// claim a bucket name that exists only in a lost cell's backup.
-    fn awaits_backups(&self, fleet: &Fleet, view: &View) -> Result<bool, RecoveryError> {
+    fn awaits_backups(&self, fleet: &FleetRecord, view: &View) -> Result<bool, RecoveryError> {
         let may_be_missing_bucket_names =
             fleet.recovery == Recovery::Done || !read::written_off_cells(view)?.is_empty();
-        let has_read_backups = self.trust.has_read_backups() && self.directory.replica().is_leader();
-        Ok(may_be_missing_bucket_names && !has_read_backups && read::hold(view)?.is_some())
+        let has_read_backups = self.directory_trust.has_read_backups() && self.directory.raft_replica().is_leader();
+        Ok(may_be_missing_bucket_names && !has_read_backups && read::recovery_hold(view)?.is_some())
     }
 
     async fn is_rolled_back(&self, view_before: &Arc<View>, comparison: &Comparison) -> Result<bool, RecoveryError> {
         let view_before = Arc::clone(view_before);
-        let view_after = self.directory.view().await?;
+        let view_after = self.directory.linearizable_view().await?;
         let reports = Arc::clone(&comparison.reports);
         let check = move || {
             Ok(rollback_detection::is_directory_behind_cells(&*view_before, &view_after, &reports)?
@@ -241,7 +253,7 @@ impl Reconciler {
         };
 
         // Check only from format 12 onwards, because the recovery that a rollback triggers requires that format.
-        Ok(self.directory.replica().version() >= format::V12 && self.directory.read_blocking(check).await?)
+        Ok(self.directory.raft_replica().format_version() >= format::V12 && self.directory.read_blocking(check).await?)
     }
 
     /// Imports the cells' tombstones and copies, and the other cells that they know of. Returns whether anything
@@ -262,7 +274,7 @@ impl Reconciler {
 
         let view = Arc::clone(view_before);
         let reports = Arc::clone(&comparison.reports);
-        let keep_until = self.env.clock.wall().plus(self.kept_copy_retention);
+        let keep_until = self.env.clock.wall_time().plus(self.kept_copy_retention);
         let plan = self.directory.read_blocking(move || ownership::plan(&*view, &reports, keep_until)).await?;
         comparison.conflicts.extend(plan.conflicts);
 
@@ -278,10 +290,11 @@ impl Reconciler {
         }
 
         for (cell, account, epoch) in &plan.fenced_accounts {
-            let Some(link) = self.cells.transfer_client(cell, *account).await? else { continue };
+            let Some(link) = self.cell_admin.transfer_client(cell, *account).await? else { continue };
             // Resume the fenced account two epochs later, as a cancelled move does. The next epoch was reserved for the
             // move's target cell.
-            let result = link.order(Order::Resume { epoch: Epoch(epoch.0 + 2) }, OrderParams::default()).await;
+            let result =
+                link.send_order(PresenceOrder::Resume { epoch: Epoch(epoch.0 + 2) }, OrderParams::default()).await;
             result.map_err(|reason| {
                 RecoveryError::Pending(format!("cannot resume serving account {account}: {reason}"))
             })?;
@@ -294,18 +307,19 @@ impl Reconciler {
     /// Records the conditions that the recovery is waiting for, and returns whether the routing table is published.
     async fn record_hold(
         &self,
-        fleet: &Fleet,
+        fleet: &FleetRecord,
         unreachable_cells: BTreeMap<CellId, String>,
         other_blockers: Vec<String>,
         conflicts: Vec<String>,
     ) -> Result<bool, RecoveryError> {
         let cells = unreachable_cells.keys().cloned().collect();
-        let existing = read::hold(&self.directory.view().await?)?;
+        let existing = read::recovery_hold(&self.directory.linearizable_view().await?)?;
         // Nodes may reach different cells, so only the leader updates the list.
-        if existing.is_none_or(|existing| existing.awaited_cells != cells && self.directory.replica().is_leader()) {
+        if existing.is_none_or(|existing| existing.awaited_cells != cells && self.directory.raft_replica().is_leader())
+        {
             self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { awaited_cells: cells })).await?;
         }
-        self.trust.record_partial_comparison(unreachable_cells, other_blockers, conflicts);
+        self.directory_trust.record_partial_comparison(unreachable_cells, other_blockers, conflicts);
         Ok(fleet.recovery == Recovery::Done)
     }
 
@@ -315,24 +329,28 @@ impl Reconciler {
         if read::is_on_hold(view_before)? || last_claim > read::meta(view_before)?.last_claim {
             self.propose_step(RecoveryStep::Trust { last_claim }).await?;
         }
-        if read::is_on_hold(view_before)? && read::hold(&self.directory.view().await?)?.is_some() {
+        if read::is_on_hold(view_before)? && read::recovery_hold(&self.directory.linearizable_view().await?)?.is_some()
+        {
             self.propose(DisasterCommand::Hold(HoldCommand::LiftHold)).await?;
         }
 
-        conflicts.truncate(CONFLICTS_MAX);
+        conflicts.truncate(RECOVERY_CONFLICTS_MAX);
         for conflict in &conflicts {
             tracing::error!(conflict, "the directory conflicts with a cell; see `bulkhead control-plane recovery`");
         }
 
-        self.trust.set_unreachable(unreachable_cells.into_keys().collect());
-        self.trust.finish_comparison(conflicts);
+        self.directory_trust.set_unreachable(unreachable_cells.into_keys().collect());
+        self.directory_trust.finish_comparison(conflicts);
         Ok(())
     }
 
     /// Describes the hosts that have not reported. Such a host may have a cell that is missing from the directory.
     fn unreported_hosts(&self) -> Result<Vec<String>, RecoveryError> {
-        let hosts =
-            self.provisioner.hosts().map(|hosts| hosts.with_reports(&self.directory.local_view())).transpose()?;
+        let hosts = self
+            .provisioner
+            .host_provisioner()
+            .map(|hosts| hosts.observed_hosts(&self.directory.local_view()))
+            .transpose()?;
         let unreported = hosts.into_iter().flatten().filter(|host| host.report.is_none());
         Ok(unreported.map(|host| format!("host {} is not reporting; start its agent", host.name)).collect())
     }
@@ -343,7 +361,7 @@ impl Reconciler {
 
     pub(super) async fn propose(&self, command: impl Into<Proposal>) -> Result<(), RecoveryError> {
         let command = command.into();
-        if !self.directory.supports_format(command.version).await {
+        if !self.directory.supports_format(command.format_version).await {
             let reason = "a control plane node runs a build that is too old for this recovery; upgrade it";
             return Err(RecoveryError::Pending(reason.into()));
         }
@@ -352,16 +370,18 @@ impl Reconciler {
 
     /// Returns the fleet's record, and creates it if there is none. Returns `None` while some node's build cannot read
     /// it.
-    async fn get_or_create_fleet(&self) -> Result<Option<Fleet>, RecoveryError> {
-        let existing = read::fleet(&self.directory.view().await?)?;
+    async fn get_or_create_fleet(&self) -> Result<Option<FleetRecord>, RecoveryError> {
+        let existing = read::fleet(&self.directory.linearizable_view().await?)?;
         let mode = BootstrapMode::load(&self.data_dir)?;
         match (existing, mode) {
-            (Some(fleet), Some(BootstrapMode::Copy)) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
+            (Some(fleet), Some(BootstrapMode::FromSnapshot))
+                if matches!(fleet.recovery, Recovery::Importing { .. }) =>
+            {
                 self.import_snapshot().await?;
             }
             (Some(fleet), mode) => {
                 // The addresses given with `--node` are needed until their cells have responded.
-                let is_needed = matches!(mode, Some(BootstrapMode::Cells { .. })) && self.is_on_hold()?;
+                let is_needed = matches!(mode, Some(BootstrapMode::FromCells { .. })) && self.is_on_hold()?;
                 if mode.is_some() && !is_needed {
                     BootstrapMode::clear(&self.data_dir)?;
                 }
@@ -377,19 +397,19 @@ impl Reconciler {
                     "waiting for the first control plane node to initialise the directory".into(),
                 ));
             }
-            (None, Some(BootstrapMode::Copy)) => self.import_snapshot().await?,
-            (None, Some(BootstrapMode::Cells { nodes })) => {
+            (None, Some(BootstrapMode::FromSnapshot)) => self.import_snapshot().await?,
+            (None, Some(BootstrapMode::FromCells { nodes })) => {
                 let fleet = self.fleet_of_cells(&nodes).await?;
                 self.propose_step(RecoveryStep::Begin { fleet, snapshot_hash: None }).await?;
             }
         }
 
-        Ok(read::fleet(&self.directory.view().await?)?)
+        Ok(read::fleet(&self.directory.linearizable_view().await?)?)
     }
 
     /// Enables undo logs in a new fleet. A fleet that already has cells predates fleet ids, and is left unchanged.
     async fn enable_undo_logs(&self) -> Result<(), RecoveryError> {
-        let view = self.directory.view().await?;
+        let view = self.directory.linearizable_view().await?;
         if read::cells(&view)?.is_empty() && settings::read::setting(&view, UNDO_DAYS.name)?.is_none() {
             let setting = UNDO_DAYS.name.into();
             let to = Some(SettingValue::for_all_accounts(Value::Number(NEW_FLEET_UNDO_DAYS)));
@@ -419,12 +439,15 @@ impl Reconciler {
 
     /// Returns the id of the fleet to which all reachable cells belong.
     async fn fleet_of_cells(&self, operator_nodes: &[CellNodeAddress]) -> Result<FleetId, RecoveryError> {
-        let provisioned =
-            self.provisioner.nodes.known_nodes().map_err(|error| RecoveryError::Pending(error.to_string()))?;
+        let provisioned = self
+            .provisioner
+            .node_provisioner
+            .known_nodes()
+            .map_err(|error| RecoveryError::Pending(error.to_string()))?;
         let discovered_cells = discovery::discover_cells(
             &provisioned,
-            &self.cells,
-            &[operator_nodes.to_vec(), self.trust.operator_nodes()].concat(),
+            &self.cell_admin,
+            &[operator_nodes.to_vec(), self.directory_trust.operator_supplied_nodes()].concat(),
         )
         .await;
 

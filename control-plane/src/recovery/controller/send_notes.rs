@@ -2,10 +2,10 @@
 //! configuration, to every cell. Cells reject requests from other fleets.
 
 use crate::{
-    cell_client::{CellError, Cells},
+    cell_client::{CellAdminClient, CellError},
     context::{
         Context,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{DirectoryError, read},
     limits::{RECONCILE_INTERVAL, STEADY_CELLS_PER_ROUND},
@@ -49,7 +49,7 @@ impl RecoveryNotesSender {
         let (has_joined, response) = if self.is_on_hold {
             (false, self.send_restrictions(&cell.0).await)
         } else {
-            join_and_send_notes(&self.cx.cells, &cell.0, fleet, &self.notes.to_json(now)).await
+            join_and_send_notes(&self.cx.cell_admin, &cell.0, fleet, &self.notes.to_json(now)).await
         };
 
         self.joined_cells.lock().extend(has_joined.then(|| cell.clone()));
@@ -61,7 +61,7 @@ impl RecoveryNotesSender {
             // A cell that is down or runs an older build is retried later.
             Err(error) => {
                 tracing::debug!(cell = %cell.0, %error, "could not send the fleet id or recovery notes to the cell");
-                return self.cx.env.clock.pause(retry_delay).await;
+                return self.cx.env.clock.sleep_coarse(retry_delay).await;
             }
         }
 
@@ -69,9 +69,9 @@ impl RecoveryNotesSender {
     }
 
     async fn send_restrictions(&self, cell: &CellId) -> Result<(), CellError> {
-        let stored_notes = self.cx.cells.held_configuration(cell).await?.fleet_config_text;
+        let stored_notes = self.cx.cell_admin.stored_configuration(cell).await?.fleet_config_text;
         match self.notes.add_restrictions_to(stored_notes.as_deref()) {
-            Ok(text) if stored_notes.as_ref() != Some(&text) => self.cx.cells.put_notes(cell, &text).await?,
+            Ok(text) if stored_notes.as_ref() != Some(&text) => self.cx.cell_admin.put_notes(cell, &text).await?,
             Ok(_) => {}
             Err(error) => tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"),
         }
@@ -83,10 +83,10 @@ impl PerCellController for RecoveryNotesSender {
     const NAME: &'static str = "recovery notes";
     const RUNS_ON_HOLD: bool = true;
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let cells = self.cx.directory.local_cells()?;
         let view = self.cx.directory.local_view();
-        let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(Round::new()) };
+        let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(CellSteps::new()) };
         self.is_on_hold = read::is_on_hold(&view)?;
 
         let notes = if self.is_on_hold {
@@ -102,16 +102,16 @@ impl PerCellController for RecoveryNotesSender {
 
         // Skip cells that have not been compared yet, because their notes may be newer than the directory.
         let pending_cells =
-            cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.trust.is_unreachable(id));
+            cells.iter().filter(|(id, cell)| is_formed(&cell.state) && !self.cx.directory_trust.is_unreachable(id));
 
         // Include the recovery time in the cell's key, so that the notes are sent again. A cell that was recovered from
         // an older index may have lost them.
-        let recovered_at = |id| Some(self.cx.watch.report(id)?.recovery()?.at);
+        let recovered_at = |id| Some(self.cx.cell_monitor.recent_report(id)?.latest_recovery()?.at);
         let pending_cells = pending_cells.map(|(id, cell)| (id.clone(), recovered_at(id).unwrap_or(cell.created)));
         let pending_cells: Vec<_> = pending_cells.filter(|cell| !self.up_to_date_cells.lock().contains(cell)).collect();
         let retry_delay = RECONCILE_INTERVAL * (pending_cells.len() / STEADY_CELLS_PER_ROUND) as u32;
         let sender = Arc::new(self.clone());
-        let now = self.cx.env.clock.wall();
+        let now = self.cx.env.clock.wall_time();
         let send = |cell| Arc::clone(&sender).send(cell, fleet, now, retry_delay).map(Ok).boxed();
         Ok(pending_cells.into_iter().map(|cell| (cell.0.clone(), send(cell))).collect())
     }
@@ -126,7 +126,7 @@ impl PerCellController for RecoveryNotesSender {
 /// older build rejects the notes until it is upgraded, so the caller omits the fleet id in retries: sending it causes a
 /// write in the cell.
 async fn join_and_send_notes(
-    cells: &Cells,
+    cells: &CellAdminClient,
     cell: &CellId,
     fleet: Option<FleetId>,
     notes: &str,

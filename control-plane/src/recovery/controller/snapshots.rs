@@ -31,7 +31,7 @@ impl Job for SnapshotJob {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let Self(cx, config) = self;
-        let now = cx.env.clock.wall();
+        let now = cx.env.clock.wall_time();
         let interval = Duration::from_secs(config.interval_seconds);
         let age = newest_snapshot_age(&config.dir, now).unwrap_or(interval);
         metrics::gauge!("bulkhead_control_plane_backup_age_seconds").set(age.as_secs_f64());
@@ -57,13 +57,13 @@ async fn take_snapshot(
 ) -> Result<PathBuf, SnapshotError> {
     let file_error =
         |reason: String| SnapshotError::File { file: config.dir.clone(), reason: io::Error::other(reason) };
-    let view = directory.view().await.map_err(|error| file_error(error.to_string()))?;
+    let view = directory.linearizable_view().await.map_err(|error| file_error(error.to_string()))?;
     let dir = config.dir.clone();
     let keep_days = config.keep_days;
 
-    let write_task = env.tasks.blocking(move || {
+    let write_task = env.tasks.run_blocking_work(move || {
         let file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", now.0));
-        save(&dir, &file, |writer| snapshot::write(&view, build::current(), now, writer))?;
+        save(&dir, &file, |writer| snapshot::write(&view, build::current_build(), now, writer))?;
         for expired_time in snapshots_to_delete(snapshot_times(&dir), now, keep_days) {
             let expired_file = dir.join(format!("{SNAPSHOT_PREFIX}{}{SNAPSHOT_SUFFIX}", expired_time.0));
             fs::remove_file(&expired_file).map_err(|reason| SnapshotError::File { file: expired_file, reason })?;
@@ -89,7 +89,7 @@ pub fn save(
     let temp_file = dir.join("unfinished");
     let mut writer = io::BufWriter::new(fs::File::create(&temp_file).map_err(file_error)?);
     write(&mut writer)?;
-    io::Write::flush(&mut writer).and_then(|()| durable::publish(&temp_file, file)).map_err(file_error)
+    io::Write::flush(&mut writer).and_then(|()| durable::sync_and_rename(&temp_file, file)).map_err(file_error)
 }
 
 /// Selects the snapshots to delete: expired ones, and all but the last of each day once they are a day old. The newest

@@ -37,15 +37,15 @@ impl Controller for WriteOffController {}
 /// # Errors
 /// Fails if the directory cannot be read or changed.
 pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
-    directory.view().await?;
+    directory.linearizable_view().await?;
     let cells = directory.local_cells()?;
     for (id, cell) in cells.iter().filter(|(_, cell)| cell.state == CellState::Lost) {
         remove_accounts(directory, id).await?;
         // No account is left that could claim another name, so a single scan of all names finds every one.
         free_buckets(directory, id).await?;
 
-        let expected_since = cell.since;
-        let to = CellState::Dismantling { forget: false };
+        let expected_since = cell.state_entered_at;
+        let to = CellState::Dismantling { release_name: false };
         let note = "wrote off the cell's accounts and buckets; removing its remaining machines and files".to_owned();
         match directory.propose(Command::AdvanceCell { cell: id.clone(), expected_since, to, note }).await {
             Ok(_) => {
@@ -53,7 +53,7 @@ pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
                 tracing::info!(cell = %id, "cell written off");
             }
             // Another leader has already changed the cell's state.
-            Err(DirectoryError::Rejected(Rejection::CellMoved { .. })) => {}
+            Err(DirectoryError::Rejected(Rejection::CellStateChanged { .. })) => {}
             Err(error) => return Err(error),
         }
     }
@@ -64,7 +64,7 @@ pub async fn run_pass(directory: &Directory) -> Result<(), DirectoryError> {
 async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), DirectoryError> {
     let mut after = None;
     loop {
-        let batch = read::accounts_after(&directory.view().await?, after, WRITE_OFF_SCAN_BATCH)?;
+        let batch = read::accounts_after(&directory.linearizable_view().await?, after, WRITE_OFF_SCAN_BATCH)?;
         let Some((last_account, _)) = batch.last() else { return Ok(()) };
         after = Some(*last_account);
 
@@ -72,7 +72,7 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
         for group in cell_accounts.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS_PER_COMMAND) {
             let cell = id.clone();
             let accounts = group.iter().copied().collect();
-            let command: Proposal = if directory.replica().version() >= format::V12 {
+            let command: Proposal = if directory.raft_replica().format_version() >= format::V12 {
                 DisasterCommand::WriteOffAccounts { cell, accounts }.into()
             } else {
                 Command::WriteOffAccounts { cell, accounts }.into()
@@ -87,7 +87,7 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
 async fn free_buckets(directory: &Directory, id: &CellId) -> Result<(), DirectoryError> {
     let mut after = String::new();
     loop {
-        let view = directory.view().await?;
+        let view = directory.linearizable_view().await?;
         let batch = crate::recovery::read::bucket_owners_after(&view, &after, WRITE_OFF_SCAN_BATCH)?;
         let Some((last_bucket, _)) = batch.last() else { return Ok(()) };
         after.clone_from(last_bucket);

@@ -8,15 +8,15 @@ use crate::{
         keys, read,
     },
     limits::{WRITE_OFF_ACCOUNTS_PER_COMMAND, WRITE_OFF_SCAN_BATCH},
-    recovery::rules::compare::CellHoldings,
-    testing::World,
+    recovery::rules::compare::CellContents,
+    testing::ControlPlaneFixture,
 };
 use bulkhead_api::{CellState, OperationState};
 use bulkhead_model::{
     AccountId, AccountLimits, CellId, Epoch,
-    api::{cell::HeldAccount, control_plane::Quota},
+    api::{cell::StoredAccount, control_plane::Quota},
 };
-use bulkhead_raft_store::Reader as _;
+use bulkhead_raft_store::StateReader as _;
 use futures::{StreamExt as _, stream};
 
 fn c1() -> CellId {
@@ -28,7 +28,7 @@ fn account(n: usize) -> AccountId {
 }
 
 /// Proposes the commands concurrently, so that they share disk syncs.
-async fn propose_all(world: &World, commands: impl Iterator<Item = Command>) {
+async fn propose_all(world: &ControlPlaneFixture, commands: impl Iterator<Item = Command>) {
     stream::iter(commands).for_each_concurrent(64, |command| world.propose(command)).await;
 }
 
@@ -44,8 +44,8 @@ fn create_account(n: usize, cell: &str) -> Command {
 }
 
 /// Creates more accounts and bucket names than a single command can write off.
-async fn populated_world() -> World {
-    let world = World::start().await;
+async fn populated_world() -> ControlPlaneFixture {
+    let world = ControlPlaneFixture::start().await;
     world.add_cell("c2", "us-east-1", 10_000).await;
     let activate = |n: usize| {
         let key = format!("BK{n:018}").parse().expect("20 characters");
@@ -61,7 +61,7 @@ async fn populated_world() -> World {
     world
 }
 
-fn row_count(world: &World, family: bulkhead_raft_store::Family) -> usize {
+fn row_count(world: &ControlPlaneFixture, family: bulkhead_raft_store::StateColumnFamily) -> usize {
     let view = world.cx.directory.local_view();
     let mut cursor = view.cursor(family);
     let mut count = 0;
@@ -83,30 +83,30 @@ async fn interrupted_write_off_finishes_and_affects_no_other_cell() {
     world.propose(Command::WriteOffAccounts { cell: c1(), accounts: [account(0), account(7)].into() }).await;
     world.propose(Command::WriteOffBuckets { cell: c1(), buckets: ["b00000".to_owned()].into() }).await;
     write_off::run_pass(&world.cx.directory).await.expect("readable");
-    assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::KEYS].map(|family| row_count(&world, family)), [1; 3]);
+    assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::ACCESS_KEYS].map(|family| row_count(&world, family)), [1; 3]);
     assert_eq!(row_count(&world, keys::BUCKETS), c2_buckets);
     assert_eq!(
         row_count(&world, keys::WRITTEN_OFF),
         WRITE_OFF_ACCOUNTS_PER_COMMAND + 1 + 2 * WRITE_OFF_SCAN_BATCH - c2_buckets
     );
 
-    let record = world.record("c1");
-    assert_eq!((record.state, record.accounts), (CellState::Dismantling { forget: false }, 0));
+    let record = world.cell_record("c1");
+    assert_eq!((record.state, record.account_count), (CellState::Dismantling { release_name: false }, 0));
     let view = world.cx.directory.local_view();
-    let operation = read::operation(&view, record.operation.expect("it is watched")).expect("readable");
+    let operation = read::operation(&view, record.last_operation_id.expect("it is watched")).expect("readable");
     assert_eq!(operation.expect("kept").state, OperationState::Running, "machines and files are left");
     write_off::run_pass(&world.cx.directory).await.expect("nothing is left to do");
 }
 
 #[tokio::test]
 async fn returned_node_is_removed_only_after_writes_are_saved_or_discarded() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     world.propose(create_account(1, "c1")).await;
     world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
     write_off::run_pass(&world.cx.directory).await.expect("readable");
 
-    let held_account = |n| HeldAccount {
-        account: account(n),
+    let held_account = |n| StoredAccount {
+        account_id: account(n),
         display_name: "n".into(),
         email: format!("a{n}@example.com"),
         epoch: Epoch(1),
@@ -120,11 +120,11 @@ async fn returned_node_is_removed_only_after_writes_are_saved_or_discarded() {
         settings_version: 0,
     };
 
-    world.cell.lock().holdings = Some(CellHoldings { accounts: vec![held_account(1)], buckets: Vec::new() });
+    world.fake_cell.lock().inventory = Some(CellContents { accounts: vec![held_account(1)], buckets: Vec::new() });
     run_fresh_controller_once(&world, &world.cx.provisioner).await;
-    assert_eq!(world.record("c1").state, CellState::Dismantling { forget: false });
+    assert_eq!(world.cell_record("c1").state, CellState::Dismantling { release_name: false });
 
-    assert_eq!(world.call(http::Method::DELETE, "/v1/cells/c1/unsent", None).await.0, 204);
+    assert_eq!(world.call_api(http::Method::DELETE, "/v1/cells/c1/unsent", None).await.0, 204);
     run_fresh_controller_once(&world, &world.cx.provisioner).await;
-    assert_eq!(world.record("c1").state, CellState::Retired);
+    assert_eq!(world.cell_record("c1").state, CellState::Retired);
 }

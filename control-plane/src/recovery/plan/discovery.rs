@@ -2,8 +2,8 @@
 //! the operator.
 
 use crate::{
-    cell_client::Cells,
-    certification::Certifier,
+    cell_client::CellAdminClient,
+    certification::CertificateVerifier,
     directory::command::recovery::AdoptedCell,
     limits::{CONCURRENT_NODE_IDENTIFICATIONS, CONCURRENT_TOKEN_FETCHES, NODE_IDS_SKIPPED},
     provision::Provisioner,
@@ -29,7 +29,7 @@ pub struct DiscoveredCell {
 /// `provisioned` are the nodes that the provisioner knows, and `operator_nodes` are those that an operator specified.
 pub async fn discover_cells(
     provisioned: &[(CellId, CellNode)],
-    cells: &Cells,
+    cells: &CellAdminClient,
     operator_nodes: &[CellNodeAddress],
 ) -> Vec<DiscoveredCell> {
     let provisioned_nodes = provisioned.iter().cloned().map(|(cell, node)| (cell, node.admin, Some(node)));
@@ -42,7 +42,7 @@ pub async fn discover_cells(
     let permits = &Semaphore::new(CONCURRENT_NODE_IDENTIFICATIONS);
     let requests = nodes.into_iter().map(|(cell, admin, node)| async move {
         let _permit = permits.acquire().await;
-        let status = cells.status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
+        let status = cells.node_status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
         let node = node.or_else(|| addresses(&status, admin))?;
         (node.node == status.node && is_member(&status)).then_some((cell, node, status))
     });
@@ -57,7 +57,7 @@ pub async fn discover_cells(
         if entry.nodes.iter().all(|other| other.node != node.node) {
             entry.nodes.push(node);
         }
-        if status.applied > entry.status.applied {
+        if status.applied_index > entry.status.applied_index {
             entry.status = status;
         }
     }
@@ -75,7 +75,7 @@ pub async fn discover_cells(
 
 /// Returns the cells whose admin tokens are available. The tokens are fetched before any node is queried, because
 /// starting a token command blocks the task and could make concurrent requests time out.
-async fn fetch_tokens(cells: &Cells, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
+async fn fetch_tokens(cells: &CellAdminClient, ids: BTreeSet<CellId>) -> BTreeSet<CellId> {
     let permits = &Semaphore::new(CONCURRENT_TOKEN_FETCHES);
     let fetches = ids.into_iter().map(|cell| async move {
         let _permit = permits.acquire().await;
@@ -91,12 +91,12 @@ async fn fetch_tokens(cells: &Cells, ids: BTreeSet<CellId>) -> BTreeSet<CellId> 
 
 /// Whether the node belongs to its cell's Raft group. A node that was replaced may still be running.
 fn is_member(status: &NodeStatus) -> bool {
-    !status.wiped && status.members.iter().any(|member| member.node == status.node)
+    !status.is_wiped && status.members.iter().any(|member| member.node == status.node)
 }
 
 fn addresses(status: &NodeStatus, admin: std::net::SocketAddr) -> Option<CellNode> {
-    let peer = status.members.iter().find(|member| member.node == status.node)?.peer;
-    Some(CellNode { node: status.node, az: status.az.clone(), s3: status.s3?, admin, peer })
+    let peer = status.members.iter().find(|member| member.node == status.node)?.peer_address;
+    Some(CellNode { node: status.node, az: status.az.clone(), s3: status.s3_address?, admin, peer })
 }
 
 impl DiscoveredCell {
@@ -113,7 +113,7 @@ impl DiscoveredCell {
     pub fn to_record(
         &self,
         provisioner: &Provisioner,
-        certifier: &Certifier,
+        certifier: &CertificateVerifier,
         now: Timestamp,
     ) -> Result<AdoptedCell, String> {
         let cell = &self.cell;
@@ -125,7 +125,7 @@ impl DiscoveredCell {
             ));
         }
 
-        let blueprint = provisioner.blueprints.with_hash(cell, hash);
+        let blueprint = provisioner.blueprints.find_by_hash(cell, hash);
         let not_found_error = || {
             format!(
                 "the blueprint of cell {cell} (hash {hash}) was not found; add its file to the blueprints directory"
@@ -140,12 +140,12 @@ impl DiscoveredCell {
         Ok(AdoptedCell {
             cell: cell.clone(),
             blueprint_hash: hash.clone(),
-            region: self.status.region.clone().unwrap_or_else(|| provisioner.region().into()),
+            region: self.status.region.clone().unwrap_or_else(|| provisioner.default_region().into()),
             capacity: crate::placement::plan::headroom::declared_capacity(&blueprint.capacity),
             nodes,
-            last_node: NodeId(last_node_id + NODE_IDS_SKIPPED),
-            created: provisioner.requested_at(cell).unwrap_or(now),
-            waived: certifier.waives(&blueprint.name),
+            last_node_id: NodeId(last_node_id + NODE_IDS_SKIPPED),
+            created: provisioner.cell_requested_at(cell).unwrap_or(now),
+            is_certificate_waived: certifier.is_waived_for(&blueprint.name),
             blueprint: blueprint.name,
         })
     }

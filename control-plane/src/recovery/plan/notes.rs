@@ -11,7 +11,7 @@ use crate::{
         record::{
             Cell,
             backups::RestoreRecord,
-            deleted_or_lost::{ReservedName, WriteRecoveryState},
+            deleted_or_lost::{ReservedBucketName, WriteRecoveryState},
             rollout::{BuildRollout, RolloutState},
         },
         rules::cell,
@@ -23,7 +23,7 @@ use crate::{
     recovery::{
         apply::configuration,
         command::{RestoreConfiguration, SavedSetting, SavedWriteOff},
-        rules::ownership::CellReport,
+        rules::ownership::OwnershipReport,
     },
     settings::{self, record::SettingRecord},
     transfers::backups::{self, command::BackupCommand},
@@ -34,15 +34,15 @@ use bulkhead_model::{
     restrictions::Restrictions,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use serde::{Deserialize, Serialize};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-/// The recovery notes, stored as JSON. Fields may be added. [`backups::plan::target::current_target`] also reads the
-/// backup target from them.
+/// The recovery notes, stored as JSON. Fields may be added. [`backups::backup_plan::target::current_target`] also reads
+/// the backup target from them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecoveryNotes {
@@ -73,19 +73,19 @@ pub struct RecoveryNotes {
 impl RecoveryNotes {
     /// Builds the notes from the directory, without a timestamp.
     pub fn from_directory(
-        view: &dyn Reader,
+        view: &dyn StateReader,
         cells: &BTreeMap<CellId, Cell>,
         previous: &Self,
     ) -> Result<Self, StoreError> {
         let in_service = cells.iter().filter(|(_, record)| cell::is_routed(&record.state));
-        let plan = read::backups::plan(view)?;
+        let plan = read::backups::backup_plan(view)?;
         let to_saved_setting = |(name, record): (String, SettingRecord)| SavedSetting {
             name,
             version: record.version,
             values: record.configured,
         };
 
-        let rollout = match read::rollout(view)? {
+        let rollout = match read::last_rollout(view)? {
             Some(rollout)
                 if rollout.state == RolloutState::Finished
                     && rollout.builds_before.len() > RECOVERY_NOTES_PROCESSES_MAX =>
@@ -120,7 +120,7 @@ impl RecoveryNotes {
 
     /// Builds notes that contain only the restrictions. A directory on hold may send nothing else, because the cells
     /// can have a newer configuration.
-    pub fn restrictions_only(view: &dyn Reader) -> Result<Self, StoreError> {
+    pub fn restrictions_only(view: &dyn StateReader) -> Result<Self, StoreError> {
         Ok(Self { restrictions: read::restrictions(view, None)?, ..Self::default() })
     }
 
@@ -142,7 +142,7 @@ impl RecoveryNotes {
 }
 
 /// The latest write-offs that have removed all of their accounts.
-fn write_offs(view: &dyn Reader, cells: &BTreeMap<CellId, Cell>) -> Result<Vec<SavedWriteOff>, StoreError> {
+fn write_offs(view: &dyn StateReader, cells: &BTreeMap<CellId, Cell>) -> Result<Vec<SavedWriteOff>, StoreError> {
     let mut write_offs = Vec::new();
     for (id, mut record) in read::written_off_cells(view)? {
         // Record only whether the recovery of unsent writes has finished. Its progress changes too often to be sent to
@@ -155,15 +155,15 @@ fn write_offs(view: &dyn Reader, cells: &BTreeMap<CellId, Cell>) -> Result<Vec<S
         write_offs.extend(cell.map(|cell| SavedWriteOff { id, cell: cell.clone(), record }));
     }
 
-    write_offs.sort_by_key(|write_off| Reverse(write_off.cell.since));
+    write_offs.sort_by_key(|write_off| Reverse(write_off.cell.state_entered_at));
     write_offs.truncate(RECOVERY_NOTES_WRITE_OFFS_MAX);
     Ok(write_offs)
 }
 
 /// Returns the names of lost buckets that have not been restored, up to a limit.
-fn reserved_names(view: &dyn Reader) -> Result<Vec<(String, AccountId)>, StoreError> {
+fn reserved_names(view: &dyn StateReader) -> Result<Vec<(String, AccountId)>, StoreError> {
     let mut names = Vec::new();
-    for (name, ReservedName(account)) in
+    for (name, ReservedBucketName(account)) in
         read::scan_prefix(view, keys::RESERVED_NAMES, |name| read::parse_text_id::<String>("a bucket", name))?
     {
         if names.len() < RECOVERY_NOTES_NAMES_MAX && read::bucket(view, &name)?.is_none() {
@@ -174,20 +174,23 @@ fn reserved_names(view: &dyn Reader) -> Result<Vec<(String, AccountId)>, StoreEr
     Ok(names)
 }
 
-fn parse_all(reports: &BTreeMap<CellId, CellReport>) -> impl Iterator<Item = RecoveryNotes> {
-    let parse = |(cell, report): (&CellId, &CellReport)| {
+fn parse_all(reports: &BTreeMap<CellId, OwnershipReport>) -> impl Iterator<Item = RecoveryNotes> {
+    let parse = |(cell, report): (&CellId, &OwnershipReport)| {
         let parsed = serde_json::from_str::<RecoveryNotes>(report.configuration.fleet_config_text.as_ref()?);
         parsed.inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes")).ok()
     };
     reports.iter().filter_map(parse)
 }
 
-fn newest_notes(reports: &BTreeMap<CellId, CellReport>) -> RecoveryNotes {
+fn newest_notes(reports: &BTreeMap<CellId, OwnershipReport>) -> RecoveryNotes {
     parse_all(reports).max_by_key(|notes| notes.sent_at).unwrap_or_default()
 }
 
 /// Returns the revocations of tokens and sessions that are in the cells' notes but not in the directory.
-fn revocations(view: &dyn Reader, reports: &BTreeMap<CellId, CellReport>) -> Result<Restrictions, StoreError> {
+fn revocations(
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
+) -> Result<Restrictions, StoreError> {
     let saved_restrictions =
         parse_all(reports).fold(Restrictions::default(), |merged, notes| merged.merge(&notes.restrictions));
     Ok(saved_restrictions.newer_than(&read::restrictions(view, None)?))
@@ -196,8 +199,8 @@ fn revocations(view: &dyn Reader, reports: &BTreeMap<CellId, CellReport>) -> Res
 /// Returns the commands that add the restrictions and configuration that are in the cells' notes but not in the
 /// directory.
 pub fn restore_commands(
-    view: &dyn Reader,
-    reports: &BTreeMap<CellId, CellReport>,
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<Vec<Proposal>, StoreError> {
     let restrictions = revocations(view, reports)?;
     let merge =
@@ -206,20 +209,23 @@ pub fn restore_commands(
     let RecoveryNotes { sent_at, settings, reserved_names, rollout, written_off, .. } = newest_notes(reports);
     let restore = configuration::without_outdated(
         view,
-        RestoreConfiguration { noted_at: sent_at, settings, reserved_names, rollout, written_off },
+        RestoreConfiguration { saved_at: sent_at, settings, reserved_names, rollout, written_off_cells: written_off },
     )?;
     Ok(merge.map(Proposal::from).into_iter().chain(restore.map(Proposal::from)).collect())
 }
 
 /// The cells that were last in service.
-pub fn cells_in_service(reports: &BTreeMap<CellId, CellReport>) -> Vec<CellId> {
+pub fn cells_in_service(reports: &BTreeMap<CellId, OwnershipReport>) -> Vec<CellId> {
     newest_notes(reports).cells
 }
 
 /// Whether the cells know a backup target that was set later than the directory's.
-pub fn has_newer_backup_target(view: &dyn Reader, reports: &BTreeMap<CellId, CellReport>) -> Result<bool, StoreError> {
+pub fn has_newer_backup_target(
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
+) -> Result<bool, StoreError> {
     let notes = newest_notes(reports);
-    let plan = read::backups::plan(view)?;
+    let plan = read::backups::backup_plan(view)?;
     let differs = |saved_target: BackupTarget| plan.target.is_none_or(|current| current != saved_target);
     Ok(read::backups::target_changed_at(view)? < notes.backup_target_since && notes.backup_target.is_some_and(differs))
 }
@@ -227,11 +233,11 @@ pub fn has_newer_backup_target(view: &dyn Reader, reports: &BTreeMap<CellId, Cel
 /// Returns the commands that finish a recovery. They restore the undo log retention and the backup configuration, and
 /// cancel restores that may have finished since the snapshot was taken.
 pub fn finishing_commands(
-    view: &dyn Reader,
-    reports: &BTreeMap<CellId, CellReport>,
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<Vec<Proposal>, StoreError> {
     let notes = newest_notes(reports);
-    let plan = read::backups::plan(view)?;
+    let plan = read::backups::backup_plan(view)?;
     let is_newer_target = plan.target.is_none() || read::backups::target_changed_at(view)? < notes.backup_target_since;
     let mut backup_commands = missed_backup_stops(view, &notes)?;
     let target = notes.backup_target.filter(|_| is_newer_target);
@@ -243,7 +249,7 @@ pub fn finishing_commands(
     }
 
     let mut accounts = Vec::new();
-    let backed_up_in_cells = reports.values().flat_map(|report| &report.configuration.backed_up);
+    let backed_up_in_cells = reports.values().flat_map(|report| &report.configuration.backed_up_accounts);
     for id in BTreeSet::from_iter(backed_up_in_cells.chain(&notes.backed_up)) {
         let is_missing = read::account(view, *id)?.is_some() && backups::read::backup(view, *id)?.is_none();
         accounts.extend((is_missing && (target.is_some() || plan.target.is_some())).then_some(*id));
@@ -282,7 +288,10 @@ pub fn finishing_commands(
 
 /// Describes the operator actions that are missing from the directory and that the recovery cannot reapply
 /// automatically.
-pub fn conflicts(view: &dyn Reader, reports: &BTreeMap<CellId, CellReport>) -> Result<Vec<String>, StoreError> {
+pub fn conflicts(
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
+) -> Result<Vec<String>, StoreError> {
     let notes = newest_notes(reports);
     let mut conflicts = Vec::new();
     for SavedWriteOff { id, .. } in &notes.written_off {
@@ -304,7 +313,7 @@ pub fn conflicts(view: &dyn Reader, reports: &BTreeMap<CellId, CellReport>) -> R
 }
 
 /// Returns the commands that reapply each `backup stop` that happened after the directory's state was saved.
-fn missed_backup_stops(view: &dyn Reader, notes: &RecoveryNotes) -> Result<Vec<BackupCommand>, StoreError> {
+fn missed_backup_stops(view: &dyn StateReader, notes: &RecoveryNotes) -> Result<Vec<BackupCommand>, StoreError> {
     // Do nothing if the directory already has the stop, or a later start. An operator may have started backups again
     // before the rollback of the directory was detected.
     if read::backups::last_stopped_at(view)?.max(read::backups::last_started_at(view)?) >= notes.backups_stopped_at {
@@ -312,7 +321,7 @@ fn missed_backup_stops(view: &dyn Reader, notes: &RecoveryNotes) -> Result<Vec<B
     }
 
     let mut commands = Vec::new();
-    for scope in read::backups::plan(view)?.scopes {
+    for scope in read::backups::backup_plan(view)?.scopes {
         if notes.backup_scopes.len() < RECOVERY_NOTES_CELLS_MAX && !notes.backup_scopes.contains(&scope) {
             commands.push(BackupCommand::SetBackupScope { scope, is_enabled: false });
         }
@@ -329,7 +338,7 @@ fn missed_backup_stops(view: &dyn Reader, notes: &RecoveryNotes) -> Result<Vec<B
 }
 
 /// Returns the commands that raise `cell.undo-days` so that no cell gets fewer days than it has now.
-fn undo_days_commands(record: &SettingRecord, reports: &BTreeMap<CellId, CellReport>) -> Vec<Command> {
+fn undo_days_commands(record: &SettingRecord, reports: &BTreeMap<CellId, OwnershipReport>) -> Vec<Command> {
     let values = &record.configured;
     let mut raised_days = BTreeMap::<Option<&CellId>, u64>::new();
     for (cell, report) in reports {
@@ -364,16 +373,16 @@ fn undo_days_commands(record: &SettingRecord, reports: &BTreeMap<CellId, CellRep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::{Fleet, account};
+    use crate::machine::tests::{DirectoryFixture, account_id};
 
     #[test]
     fn recovery_reports_incomplete_backup_schedules_in_notes() {
         for (count, expected) in [(1, 0), (RECOVERY_NOTES_ACCOUNTS_MAX as u64 + 1, 1)] {
-            let mut fleet = Fleet::with_cells(&["c1"], 10);
-            fleet.apply_ok(BackupCommand::StartBackups { accounts: (1..=count).map(account).collect() });
+            let mut fleet = DirectoryFixture::with_cells(&["c1"], 10);
+            fleet.apply_ok(BackupCommand::StartBackups { accounts: (1..=count).map(account_id).collect() });
             let notes = RecoveryNotes::from_directory(&fleet.store, &BTreeMap::new(), &RecoveryNotes::default())
                 .expect("readable");
-            let mut report = CellReport::default();
+            let mut report = OwnershipReport::default();
             report.configuration.fleet_config_text = Some(notes.to_json(Timestamp(1)));
             let reports = BTreeMap::from([("c1".parse().expect("a label"), report)]);
 
@@ -386,9 +395,9 @@ mod tests {
         let notes =
             RecoveryNotes { backups_stopped_at: Timestamp(20), lists_all_backed_up: true, ..RecoveryNotes::default() };
         for (started_at, is_repeated) in [(10, true), (30, false)] {
-            let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1);
+            let mut fleet = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
             fleet.time = Timestamp(started_at);
-            fleet.apply_ok(BackupCommand::StartBackups { accounts: vec![account(1)] });
+            fleet.apply_ok(BackupCommand::StartBackups { accounts: vec![account_id(1)] });
 
             let commands = missed_backup_stops(&fleet.store, &notes).expect("readable");
 

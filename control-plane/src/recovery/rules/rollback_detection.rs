@@ -4,25 +4,25 @@
 //! The fleet keeps running during the check, so a difference counts only if it exists both before and after the cells
 //! are queried.
 
-use super::ownership::CellReport;
+use super::ownership::OwnershipReport;
 use crate::directory::{read, rules::account::is_settled};
 use bulkhead_model::{AccountId, CellId, api::cell::CopyKind};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether a cell has a copy or an epoch that the directory does not know of, or no longer has an account that the
 /// directory expects there.
 pub fn is_directory_behind_cells(
-    view_before: &dyn Reader,
-    view_after: &dyn Reader,
-    reports: &BTreeMap<CellId, CellReport>,
+    view_before: &dyn StateReader,
+    view_after: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<bool, StoreError> {
     Ok(!differences(view_before, reports)?.is_disjoint(&differences(view_after, reports)?))
 }
 
 fn differences(
-    view: &dyn Reader,
-    reports: &BTreeMap<CellId, CellReport>,
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
 ) -> Result<BTreeSet<(AccountId, CellId)>, StoreError> {
     let mut mismatches = Vec::new();
     for (cell, report) in reports {
@@ -33,11 +33,11 @@ fn differences(
         }
 
         for copy in report.copies.iter().flatten() {
-            let id = copy.account.account;
+            let id = copy.account.account_id;
             let first_epoch = copy.account.epoch;
-            let is_recorded = read::moves::copy(view, id, cell)?
+            let is_recorded = read::moves::account_copy(view, id, cell)?
                 .is_some_and(|record| record.first_epoch >= first_epoch)
-                || copy.kind == CopyKind::Restore && read::backups::has_copy(view, id, cell)?;
+                || copy.kind == CopyKind::Restore && read::backups::has_restore_copy(view, id, cell)?;
             mismatches.extend((!is_recorded).then(|| (id, cell.clone(), first_epoch)));
         }
     }
@@ -66,7 +66,7 @@ fn differences(
     Ok(unexplained_mismatches)
 }
 
-impl CellReport {
+impl OwnershipReport {
     /// Whether the cell serves or has fenced an account that the directory expects there.
     fn has_account(&self, account: AccountId) -> bool {
         self.accounts.as_ref().is_none_or(|listed_accounts| listed_accounts.contains_key(&account))

@@ -9,10 +9,10 @@ mod tests;
 use super::command::RolloutCommand;
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         read,
-        record::rollout::{BuildRollout, Proof, RolloutState as State},
+        record::rollout::{BuildProof, BuildRollout, RolloutState as State},
     },
     limits::rollouts::PROOFS_KEPT,
 };
@@ -20,8 +20,8 @@ use bulkhead_api::{OperationKind, OperationState};
 use bulkhead_model::CellId;
 use bulkhead_raft_store::StoreError;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
-    let current = read::rollout(changes.view)?;
+pub fn run(changes: &mut ChangeSet<'_>, command: RolloutCommand) -> ApplyResult {
+    let current = read::last_rollout(changes.view)?;
     let operator = changes.caller();
     let (current, state, step) = match (command, current) {
         (RolloutCommand::ProveBuild(proof), _) => {
@@ -74,14 +74,14 @@ pub fn run(changes: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
     store(changes, &current, next, Some(step))
 }
 
-fn reject(reason: impl Into<String>) -> Decision {
-    Err(Rejection::Rollout { reason: reason.into() }.into())
+fn reject(reason: impl Into<String>) -> ApplyResult {
+    Err(Rejection::RolloutConflict { reason: reason.into() }.into())
 }
 
-fn start(changes: &mut ChangeSet<'_>, new: BuildRollout, current: Option<BuildRollout>) -> Decision {
+fn start(changes: &mut ChangeSet<'_>, new: BuildRollout, current: Option<BuildRollout>) -> ApplyResult {
     if let Some(current @ BuildRollout { build, state, .. }) = &current {
         if matches!(state, State::Running | State::Paused) && *build == new.build {
-            return Ok(CommandResult::Operation { operation: current.operation });
+            return Ok(CommandResult::OperationStarted { operation: current.operation });
         }
 
         if current.is_in_progress() {
@@ -102,7 +102,7 @@ fn start(changes: &mut ChangeSet<'_>, new: BuildRollout, current: Option<BuildRo
         current.map(|current| (current.version, current.restart_seconds)).unwrap_or_default();
     changes.audit_command(format!("rollout of {}", new.build));
     changes.put_rollout(&BuildRollout { operation, version: version + 1, restart_seconds, ..new });
-    Ok(CommandResult::Operation { operation })
+    Ok(CommandResult::OperationStarted { operation })
 }
 
 fn apply_step(
@@ -110,7 +110,7 @@ fn apply_step(
     current: &BuildRollout,
     next: BuildRollout,
     step: Option<String>,
-) -> Decision {
+) -> ApplyResult {
     if next.version != current.version {
         return reject("the rollout has changed in the meantime");
     }
@@ -130,7 +130,7 @@ fn store(
     current: &BuildRollout,
     mut next: BuildRollout,
     step: Option<String>,
-) -> Decision {
+) -> ApplyResult {
     let state = match &next.state {
         State::Running | State::Paused | State::RollingBack { .. } => OperationState::Running,
         State::Done | State::Finished => OperationState::Succeeded,
@@ -156,9 +156,9 @@ fn store(
     Ok(CommandResult::Ok)
 }
 
-fn record_proof(changes: &mut ChangeSet<'_>, proof: Proof) -> Result<(), StoreError> {
+fn record_proof(changes: &mut ChangeSet<'_>, proof: BuildProof) -> Result<(), StoreError> {
     let mut proofs = read::proven_builds(changes.view)?;
-    if proofs.would_add(&proof) {
+    if proofs.is_new_evidence(&proof) {
         proofs
             .0
             .retain(|existing| (&existing.build, &existing.blueprint_hash) != (&proof.build, &proof.blueprint_hash));
@@ -172,8 +172,8 @@ fn record_proof(changes: &mut ChangeSet<'_>, proof: Proof) -> Result<(), StoreEr
 
 /// If `id` is the temporary cell that was created only to certify the build, records the proof and finishes that cell's
 /// wave. Returns whether `id` is that cell.
-pub fn finish_trial(changes: &mut ChangeSet<'_>, id: &CellId, proof: Option<Proof>) -> Result<bool, StoreError> {
-    let Some(current) = read::rollout(changes.view)?.filter(|rollout| rollout.is_trial_cell(id)) else {
+pub fn finish_trial(changes: &mut ChangeSet<'_>, id: &CellId, proof: Option<BuildProof>) -> Result<bool, StoreError> {
+    let Some(current) = read::last_rollout(changes.view)?.filter(|rollout| rollout.is_trial_cell(id)) else {
         return Ok(false);
     };
     let step = match proof {

@@ -7,17 +7,17 @@ use crate::{
         record::{
             CertificateSummary,
             hosts::RestartPermit,
-            rollout::{BuildRollout, Proof, Restart, RolloutState, UpdatedProcess, Wave},
+            rollout::{BuildProof, BuildRollout, Restart, RolloutState, UpdatedProcess, Wave},
         },
     },
     hosts::apply::tests::assert_error_contains,
-    machine::tests::Fleet,
-    rollouts::{command::RolloutCommand, rules::tests::rollout},
+    machine::tests::DirectoryFixture,
+    rollouts::{command::RolloutCommand, rules::tests::sample_rollout},
 };
 use bulkhead_api::CellState;
-use bulkhead_model::{CellId, Timestamp, api::control_plane::Stats};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::ResourceAmounts};
 
-impl Fleet {
+impl DirectoryFixture {
     fn apply_rollout(&mut self, command: RolloutCommand) -> Result<(), String> {
         self.apply(command).map(drop).map_err(|rejection| rejection.to_string())
     }
@@ -25,12 +25,12 @@ impl Fleet {
     fn start(&mut self, build: &str, waves: Vec<Wave>) -> Result<(), String> {
         self.apply_rollout(RolloutCommand::StartRollout(Box::new(BuildRollout {
             build: build.into(),
-            ..rollout(waves)
+            ..sample_rollout(waves)
         })))
     }
 
     fn rollout(&self) -> BuildRollout {
-        read::rollout(&self.store).expect("readable").expect("started")
+        read::last_rollout(&self.store).expect("readable").expect("started")
     }
 
     fn step(&mut self, next: BuildRollout) -> Result<(), String> {
@@ -49,7 +49,7 @@ fn with_restart(rollout: BuildRollout) -> BuildRollout {
 
 #[test]
 fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
-    let mut fleet = Fleet::default();
+    let mut fleet = DirectoryFixture::default();
     fleet.start("2", Vec::new()).expect("no other rollout exists");
     assert_error_contains(fleet.start("3", Vec::new()), "is under way");
     assert_error_contains(fleet.apply_rollout(RolloutCommand::FinishRollout), "has not reached every process");
@@ -61,7 +61,7 @@ fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
     assert_error_contains(fleet.start("3", Vec::new()), "still on trial");
 
     assert_eq!(
-        fleet.rollout().build_of("c9-1", None),
+        fleet.rollout().desired_build("c9-1", None),
         "1",
         "a new cell starts with the previous build, so that a rollback stays possible"
     );
@@ -83,7 +83,7 @@ fn build_is_on_trial_until_finished_and_then_cannot_be_rolled_back() {
 
 #[test]
 fn rollout_restart_and_host_restart_exclude_each_other() {
-    let mut fleet = Fleet::with_hosts(3);
+    let mut fleet = DirectoryFixture::with_hosts(3);
     fleet.start("2", Vec::new()).expect("no other rollout exists");
     let before = fleet.rollout();
     fleet.change_permit(2, RestartPermit::None, RestartPermit::Restarting).expect("no process is restarting");
@@ -99,7 +99,7 @@ fn rollout_restart_and_host_restart_exclude_each_other() {
 
 #[test]
 fn trial_cell_never_opens_and_its_proof_survives_removal_and_rollback() {
-    let mut fleet = Fleet::default();
+    let mut fleet = DirectoryFixture::default();
     let cell = "trial-1".parse::<CellId>().expect("a label");
     let id = || cell.clone();
     fleet
@@ -109,7 +109,8 @@ fn trial_cell_never_opens_and_its_proof_survives_removal_and_rollback() {
     let blueprint = "dev".into();
     let blueprint_hash = "h1".into();
     let region = "eu".into();
-    let request = Command::RequestCell { cell: id(), blueprint, blueprint_hash, region, capacity: Stats::default() };
+    let request =
+        Command::RequestCell { cell: id(), blueprint, blueprint_hash, region, capacity: ResourceAmounts::default() };
     fleet.apply(request).expect("a new name");
     for to in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
         fleet.advance_cell("trial-1", to).expect("the next state");
@@ -121,18 +122,18 @@ fn trial_cell_never_opens_and_its_proof_survives_removal_and_rollback() {
         CertificateSummary { blueprint_hash: "h1".into(), build: "2".into(), digest: "d".into(), issued, expires };
     fleet.apply(Command::CertifyCell { cell: id(), certificate_summary, document: "{}".into() }).expect("valid");
     assert_eq!(
-        (fleet.cell("trial-1").state, fleet.rollout().waves),
-        (CellState::Dismantling { forget: true }, vec![Wave::Routers])
+        (fleet.cell_record("trial-1").state, fleet.rollout().waves),
+        (CellState::Dismantling { release_name: true }, vec![Wave::Routers])
     );
     fleet.apply(Command::ForgetCell { cell: id() }).expect("it is removed");
 
     for blueprint_hash in ["h1".into(), "h2".into()] {
         let proof_from_bake =
-            Proof { build: "2".into(), blueprint_hash, cell: id(), proven_at: issued, certificate: None };
+            BuildProof { build: "2".into(), blueprint_hash, cell: id(), proven_at: issued, certificate: None };
         fleet.apply_rollout(RolloutCommand::ProveBuild(proof_from_bake)).expect("a proof is never rejected");
     }
 
-    let proofs = |fleet: &Fleet| {
+    let proofs = |fleet: &DirectoryFixture| {
         let proofs = read::proven_builds(&fleet.store).expect("readable");
         ["h1", "h2"].map(|blueprint| proofs.find("2", blueprint).map(|proof| proof.certificate.is_some()))
     };

@@ -10,12 +10,12 @@ use crate::{
     limits::CELL_CALL_DEADLINE,
     provision::rollouts::{Process, ProcessGroup},
     rollouts::{
-        rules::comparison::{Comparison, Verdict},
+        rules::comparison::{BuildComparison, Verdict},
         synthetic_load::SyntheticLoad,
     },
 };
 use bulkhead_api::CellNode;
-use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, comparison::RequestStats, text::duration};
+use bulkhead_model::{CellId, NodeId, api::cell::DiskCondition, comparison::RequestStats, text::format_duration};
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use http::Method;
@@ -32,9 +32,9 @@ pub struct Bake {
     /// Identifies the wave by the rollout's operation and the number of remaining waves.
     wave_key: (u64, usize),
     ends_at: Instant,
-    comparison: Comparison,
+    comparison: BuildComparison,
     /// The results of synthetic requests to cell endpoints.
-    endpoint_comparison: Comparison,
+    endpoint_comparison: BuildComparison,
     /// The request statistics of each router and cell endpoint at the last poll.
     last_stats: BTreeMap<SocketAddr, StatsByNode>,
     /// The number of damaged chunks on each node at the first poll.
@@ -47,8 +47,8 @@ impl Bake {
         Self {
             wave_key: (rollout.operation, rollout.waves.len()),
             ends_at: clock.now() + Duration::from_secs(rollout.pace.bake_seconds),
-            comparison: Comparison::default(),
-            endpoint_comparison: Comparison::default(),
+            comparison: BuildComparison::default(),
+            endpoint_comparison: BuildComparison::default(),
             last_stats: BTreeMap::new(),
             initial_damage_counts: BTreeMap::new(),
             load: None,
@@ -89,7 +89,7 @@ impl Bake {
             let tenant_traffic = self.poll_tenant_stats(cx, cell, processes).await;
             self.add_stats(
                 &rollout.build,
-                members.iter().filter_map(|process| Some((*process, tenant_traffic.get(&process.node)?))),
+                members.iter().filter_map(|process| Some((*process, tenant_traffic.get(&process.node_id)?))),
             );
         }
 
@@ -110,7 +110,7 @@ impl Bake {
             (Verdict::Good(_), Some(reason)) => Verdict::Undecided(reason),
             (Verdict::Good(summary), None) if !remaining.is_zero() => Verdict::Undecided(format!(
                 "{} left in this wave; {summary}",
-                duration(remaining + Duration::from_secs(1))
+                format_duration(remaining + Duration::from_secs(1))
             )),
             (verdict, _) => verdict,
         })
@@ -123,7 +123,7 @@ impl Bake {
         members: &[&Process],
         cell: &CellId,
     ) -> Result<Verdict, CellError> {
-        if let Verdict::Undecided(_) = self.comparison.verdict(rollout.pace.requests) {
+        if let Verdict::Undecided(_) = self.comparison.verdict(rollout.pace.requests_min) {
             let load = match self.load.take() {
                 Some(load) => load,
                 None => {
@@ -142,7 +142,7 @@ impl Bake {
             }
         }
 
-        Ok(self.comparison.verdict(rollout.pace.requests))
+        Ok(self.comparison.verdict(rollout.pace.requests_min))
     }
 
     /// Evaluates tenant traffic alone, for a cell whose format does not support probes until the rollout is finished.
@@ -174,13 +174,17 @@ impl Bake {
     /// Returns the tenants' requests since the last poll. Each attempt is counted by the router or cell endpoint that
     /// made it. A process that does not respond, or whose build is too old to count requests, adds nothing.
     async fn poll_tenant_stats(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> StatsByNode {
-        let client = cx.cells.s3_client();
+        let client = cx.cell_admin.s3_client();
         let path = format!("/tallies/{cell}");
         let groups = [ProcessGroup::Routers, ProcessGroup::Cell(cell.clone())];
-        let sources: Vec<_> =
-            processes.iter().filter(|process| groups.contains(&process.group)).map(|process| process.admin).collect();
-        let fetch =
-            |source: &SocketAddr| client.json::<(), StatsByNode>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE);
+        let sources: Vec<_> = processes
+            .iter()
+            .filter(|process| groups.contains(&process.group))
+            .map(|process| process.admin_address)
+            .collect();
+        let fetch = |source: &SocketAddr| {
+            client.call_json::<(), StatsByNode>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE)
+        };
         let responses = join_all(sources.iter().map(fetch)).await;
         let mut increments = StatsByNode::new();
 
@@ -209,10 +213,13 @@ impl Bake {
     ) -> Result<Verdict, CellError> {
         let record = cx.directory.local_cell(cell)?;
         let nodes: Vec<CellNode> = record.map(|record| record.nodes).unwrap_or_default();
-        let (replicas, storage) =
-            futures::future::try_join(cx.cells.replicas(cell, &nodes), cx.cells.storage(cell, &nodes)).await?;
+        let (replicas, storage) = futures::future::try_join(
+            cx.cell_admin.replicas(cell, &nodes),
+            cx.cell_admin.storage_reports(cell, &nodes),
+        )
+        .await?;
         let runs_new_build =
-            |node: NodeId| members.iter().any(|process| process.node == node && process.runs_build(build));
+            |node: NodeId| members.iter().any(|process| process.node_id == node && process.runs_build(build));
         let failures = replicas.iter().map(|(node, replica)| (*node, replica.as_ref().err()));
         let mut failures = failures.chain(storage.iter().map(|entry| (entry.node, entry.storage.as_ref().err())));
 
@@ -243,8 +250,8 @@ impl Bake {
             let storage = entry.storage.ok()?;
             // Count an unhealthy disk as damage too. Repair can clear a corrupt chunk between two polls, but the disk
             // stays marked as suspect.
-            let is_suspect = storage.disk.condition != DiskCondition::Healthy;
-            Some((entry.node, storage.corrupt + storage.scrub.damaged + u64::from(is_suspect)))
+            let is_suspect = storage.disk_totals.condition != DiskCondition::Healthy;
+            Some((entry.node, storage.corrupt_chunks + storage.scrub.damaged + u64::from(is_suspect)))
         });
 
         let newly_damaged = damage_counts.find(|(node, newly_damaged)| {
@@ -261,14 +268,14 @@ impl Bake {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{rollouts::rules::tests, testing::World};
+    use crate::{rollouts::rules::tests, testing::ControlPlaneFixture};
 
     #[tokio::test]
     async fn upgraded_node_that_cannot_be_checked_for_damage_does_not_pass() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let cell = "c1".parse().expect("a label");
-        let rollout = tests::rollout(vec![Wave::OtherCells]);
-        let node = Process::for_node(&cell, &world.record("c1").nodes[0]);
+        let rollout = tests::sample_rollout(vec![Wave::OtherCells]);
+        let node = Process::for_node(&cell, &world.cell_record("c1").nodes[0]);
         let node = Process { running: tests::running(&rollout.build, 1), ..node };
 
         // The simulated cell responds to neither the replica query nor the storage query.

@@ -10,7 +10,7 @@ use crate::{
     context::Context,
     provision::rollouts::Process,
     rollouts::{
-        rules::comparison::{Comparison, Verdict},
+        rules::comparison::{BuildComparison, Verdict},
         synthetic_load::SyntheticLoad,
     },
 };
@@ -24,9 +24,10 @@ pub async fn check(
     cell: &CellId,
     nodes: &[&Process],
     build: &str,
-    comparison: &mut Comparison,
+    comparison: &mut BuildComparison,
 ) -> Result<Option<Verdict>, CellError> {
-    let addresses = try_join_all(nodes.iter().map(|node| cx.cells.plain_endpoint(cell, node.admin))).await?;
+    let addresses =
+        try_join_all(nodes.iter().map(|node| cx.cell_admin.plain_http_endpoint(cell, node.admin_address))).await?;
     if addresses.iter().all(Option::is_none) {
         return Ok(None);
     }
@@ -55,7 +56,7 @@ struct Round<'a> {
     stats: Option<RequestStats>,
 }
 
-fn evaluate(rounds: &[Round<'_>], comparison: &mut Comparison) -> Option<Verdict> {
+fn evaluate(rounds: &[Round<'_>], comparison: &mut BuildComparison) -> Option<Verdict> {
     let sum = |is_included: fn(&&Round<'_>) -> bool| {
         let mut sum = RequestStats::default();
         rounds.iter().filter(is_included).flat_map(|round| &round.stats).for_each(|stats| sum.add(stats));
@@ -78,14 +79,14 @@ fn evaluate(rounds: &[Round<'_>], comparison: &mut Comparison) -> Option<Verdict
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::comparison::Kind;
+    use bulkhead_model::comparison::RequestKind;
     use std::time::Duration;
 
     /// The verdict after some rounds, each with these numbers of errors at a new and an old endpoint.
     fn verdict(rounds: usize, new_errors: Option<u64>, old_errors: Option<u64>) -> Option<Verdict> {
         let stats_with_errors = |errors| {
             let mut stats = RequestStats::default();
-            (errors..4).for_each(|_| stats.record(Kind::Read, Duration::ZERO));
+            (errors..4).for_each(|_| stats.record(RequestKind::Read, Duration::ZERO));
             stats.errors = errors;
             stats
         };
@@ -97,7 +98,7 @@ mod tests {
             stats: errors.map(stats_with_errors),
         });
 
-        let mut comparison = Comparison::default();
+        let mut comparison = BuildComparison::default();
         (0..rounds).fold(None, |_, _| evaluate(&endpoint_rounds, &mut comparison))
     }
 

@@ -18,7 +18,7 @@ use crate::{
         read,
         record::{
             Cell,
-            rollout::{BuildRollout, Proof, RolloutState, Wave},
+            rollout::{BuildProof, BuildRollout, RolloutState, Wave},
         },
         rules::cell,
     },
@@ -52,7 +52,7 @@ pub struct RolloutController {
 
 impl RolloutController {
     pub fn new(cx: Context) -> Self {
-        Self { leader_since: cx.env.clock.wall(), bake: None, next_progress_at: cx.env.clock.now(), cx }
+        Self { leader_since: cx.env.clock.wall_time(), bake: None, next_progress_at: cx.env.clock.now(), cx }
     }
 }
 
@@ -67,19 +67,19 @@ impl Job for RolloutController {
 
 impl Controller for RolloutController {
     fn start_term(&mut self) {
-        self.leader_since = self.cx.env.clock.wall();
+        self.leader_since = self.cx.env.clock.wall_time();
         self.bake = None;
     }
 }
 
 impl RolloutController {
     async fn run_pass(&mut self) -> Result<(), ProvisionError> {
-        if read::rollout(&self.cx.directory.local_view())?.is_none() {
+        if read::last_rollout(&self.cx.directory.local_view())?.is_none() {
             return Ok(());
         }
 
-        let view = self.cx.directory.view().await?;
-        let Some(rollout) = read::rollout(&view)? else { return Ok(()) };
+        let view = self.cx.directory.linearizable_view().await?;
+        let Some(rollout) = read::last_rollout(&view)? else { return Ok(()) };
         let (cells, hosts) = if rollout.is_in_progress() {
             (read::cells(&view)?, read::hosts::hosts(&view)?)
         } else {
@@ -88,7 +88,7 @@ impl RolloutController {
 
         drop(view);
         // Continue after an error here, because a build that cannot be started must still be rolled back.
-        let provisioner = &*self.cx.provisioner.rollouts;
+        let provisioner = &*self.cx.provisioner.rollout_provisioner;
         let apply_error = provisioner.apply_rollout(&rollout).await.err();
         if !rollout.is_in_progress() || !provisioner.is_report_grace_period_over() {
             self.bake = None;
@@ -108,7 +108,7 @@ impl RolloutController {
             .map(|(name, _)| format!("host {name} to be back"));
 
         let blocker = host_out_of_service.or_else(|| cells.iter().find_map(|(id, cell)| blocking_work(id, cell)));
-        let now = self.cx.env.clock.wall();
+        let now = self.cx.env.clock.wall_time();
         let leader_since = self.leader_since;
         let restarting = processes.iter().find(|process| rollout.is_restarting(&process.name));
         let disk_start_time = restarting.and_then(|process| self.disk_start_time(process, &cells)).unwrap_or_default();
@@ -119,12 +119,12 @@ impl RolloutController {
             blocker: blocker.as_deref(),
             now,
             leader_since,
-            disk_start_time,
+            disk_scan_allowance: disk_start_time,
         };
 
         let rollout_action = match rules::next_action(&rollout, &fleet_status) {
             RolloutAction::Bake(cell) => self.bake(&rollout, &fleet_status, cell).await?,
-            RolloutAction::Change(next, _)
+            RolloutAction::UpdateRecord(next, _)
                 if apply_error.is_some() && next.updated_processes.len() > rollout.updated_processes.len() =>
             {
                 RolloutAction::Nothing
@@ -152,16 +152,16 @@ impl RolloutController {
         let (id, cell) = cells.iter().find(|(id, _)| process.group == ProcessGroup::Cell(id.clone()))?;
         let blueprint = self.cx.provisioner.blueprint(id, cell);
         let warn = |error: &_| tracing::warn!(cell = %id, %error, "cannot estimate the start time of a node");
-        Some(blueprint.inspect_err(warn).ok()?.disk_start_time())
+        Some(blueprint.inspect_err(warn).ok()?.startup_seek_time())
     }
 
     /// Fills in the status that the process reports.
     async fn query_status(&self, process: &mut Process) {
         if let ProcessGroup::Cell(cell) = &process.group {
-            if let Ok(status) = self.cx.cells.status(cell, process.admin).await {
+            if let Ok(status) = self.cx.cell_admin.node_status(cell, process.admin_address).await {
                 process.is_ready = status.ready;
                 process.has_all_chunk_replicas = status.missing_copies == Some(0);
-                process.is_leader = status.leader == Some(process.node);
+                process.is_leader = status.leader == Some(process.node_id);
             }
         } else if process.group == ProcessGroup::Workers && process.is_ready {
             // The host has already reported that the worker is ready. The worker is not queried, because an existing
@@ -169,8 +169,8 @@ impl RolloutController {
             process.has_all_chunk_replicas = true;
         } else {
             (process.is_ready, process.has_all_chunk_replicas) =
-                (is_ready(&self.cx.cells.s3_client(), process.admin).await, true);
-            process.is_leader = process.group == ProcessGroup::ControlPlane && process.node == self.cx.node;
+                (is_ready(&self.cx.cell_admin.s3_client(), process.admin_address).await, true);
+            process.is_leader = process.group == ProcessGroup::ControlPlane && process.node_id == self.cx.node_id;
         }
     }
 
@@ -207,7 +207,7 @@ impl RolloutController {
         };
 
         let verdict = with_upgraded_cells(verdict, rollout, fleet_status.cells, |id, cell| {
-            cell_health(Some(cell), id, &self.cx.watch)
+            cell_health(Some(cell), id, &self.cx.cell_monitor)
         });
         if !matches!(verdict, Verdict::Undecided(_)) {
             self.set_node_comparison(rollout, false).await?;
@@ -223,7 +223,7 @@ impl RolloutController {
                 {
                     let build = rollout.build.clone();
                     let blueprint_hash = cell.blueprint_hash.clone();
-                    let proof = Proof {
+                    let proof = BuildProof {
                         build,
                         blueprint_hash,
                         cell: id.clone(),
@@ -253,7 +253,7 @@ impl RolloutController {
                 return Ok(());
             }
             RolloutAction::Wait(progress) => step(Box::new(BuildRollout { progress, ..rollout.clone() }), None),
-            RolloutAction::Change(next, description) => {
+            RolloutAction::UpdateRecord(next, description) => {
                 match (&next.state, &description) {
                     (RolloutState::RollingBack { .. }, Some(description)) => {
                         tracing::warn!(build = next.build, "rollout: {description}")
@@ -263,18 +263,18 @@ impl RolloutController {
                 }
                 step(next, description)
             }
-            RolloutAction::Stamp { cell, template: template_id } => {
+            RolloutAction::StampCell { cell, template: template_id } => {
                 let Some((_, template)) = cells.iter().find(|(id, _)| *id == template_id) else { return Ok(()) };
                 Command::RequestCell {
                     cell,
                     blueprint: template.blueprint.clone(),
                     blueprint_hash: template.blueprint_hash.clone(),
-                    region: template.region(self.cx.provisioner.region()).into(),
+                    region: template.region_or(self.cx.provisioner.default_region()).into(),
                     capacity: template.declared_capacity,
                 }
                 .into()
             }
-            RolloutAction::Remove(cell) => Command::DismantleCell { cell, forget: true }.into(),
+            RolloutAction::RemoveCell(cell) => Command::DismantleCell { cell, delete_record: true }.into(),
         };
 
         self.next_progress_at = now + PROGRESS_INTERVAL;
@@ -293,7 +293,7 @@ fn with_upgraded_cells(
 ) -> Verdict {
     let upgraded = rules::upgrade_order(rollout);
     let has_build = |(id, cell): &&(CellId, Cell)| {
-        rules::participates(cell)
+        rules::takes_part_in_rollouts(cell)
             && cell.nodes.iter().all(|node| upgraded.contains_key(node_name(id, node.node).as_str()))
     };
 
@@ -316,24 +316,24 @@ fn blocking_work(id: &CellId, cell: &Cell) -> Option<String> {
     }
     cell.replacement
         .as_ref()
-        .filter(|_| rules::participates(cell))
+        .filter(|_| rules::takes_part_in_rollouts(cell))
         .map(|_| format!("a node replacement in cell {id} to finish"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{directory::record::rollout::UpdatedProcess, testing::World};
+    use crate::{directory::record::rollout::UpdatedProcess, testing::ControlPlaneFixture};
 
     #[tokio::test]
     async fn wave_does_not_pass_while_upgraded_cell_is_unobserved() {
-        let world = World::start().await;
-        let cells = [("c1".parse().expect("a label"), world.record("c1"))];
+        let world = ControlPlaneFixture::start().await;
+        let cells = [("c1".parse().expect("a label"), world.cell_record("c1"))];
         let updated_processes = vec![UpdatedProcess { process: "c1-1".into(), instance: None }];
-        let rollout = BuildRollout { updated_processes, ..rules::tests::rollout(vec![Wave::OtherCells]) };
+        let rollout = BuildRollout { updated_processes, ..rules::tests::sample_rollout(vec![Wave::OtherCells]) };
         let evaluate =
             |health: CellHealth| with_upgraded_cells(Verdict::Good("fine".into()), &rollout, &cells, |_, _| health);
-        assert!(matches!(evaluate(CellHealth::Ready(1)), Verdict::Good(_)));
+        assert!(matches!(evaluate(CellHealth::ReadyNodes(1)), Verdict::Good(_)));
         assert!(matches!(evaluate(CellHealth::Unknown), Verdict::Undecided(_)));
         assert!(matches!(evaluate(CellHealth::Unreachable), Verdict::Worse(_)));
     }

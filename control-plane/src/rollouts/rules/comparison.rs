@@ -10,11 +10,11 @@ use crate::{
         SUSPICIOUS_EVIDENCE, SUSPICIOUS_REQUESTS_FACTOR,
     },
 };
-use bulkhead_model::comparison::{HISTOGRAM_BUCKETS, Kind, RequestStats, bucket_upper_bound};
+use bulkhead_model::comparison::{HISTOGRAM_BUCKETS, RequestKind, RequestStats, bucket_upper_bound};
 
 /// The requests of one wave so far.
 #[derive(Debug, Clone, Default)]
-pub struct Comparison {
+pub struct BuildComparison {
     new: RequestStats,
     old: RequestStats,
     /// The logarithm of the evidence that the new build is slower.
@@ -29,7 +29,7 @@ pub enum Verdict {
     Good(String),
 }
 
-impl Comparison {
+impl BuildComparison {
     /// Adds the requests of one poll. `peers` are the old nodes whose latency should match that of the new nodes. They
     /// exclude the leader, which is faster.
     pub fn add(&mut self, new: &RequestStats, old: &RequestStats, peers: &RequestStats) {
@@ -37,7 +37,7 @@ impl Comparison {
         self.old.add(old);
         let mut pairs = 0.0;
         let mut slower_pairs = 0.0;
-        for kind in Kind::ALL {
+        for kind in RequestKind::ALL {
             let kind_pairs = new.success_count(kind).min(peers.success_count(kind)) as f64;
             if kind_pairs > 0.0 {
                 pairs += kind_pairs;
@@ -80,7 +80,7 @@ impl Comparison {
 
         let is_suspicious = errors_evidence >= SUSPICIOUS_EVIDENCE.ln() || self.slowdown_evidence > 0.0;
         let min_requests = if is_suspicious { min_requests * SUSPICIOUS_REQUESTS_FACTOR } else { min_requests };
-        match Kind::ALL
+        match RequestKind::ALL
             .into_iter()
             .min_by_key(|kind| new.success_count(*kind))
             .filter(|kind| new.success_count(*kind) < min_requests)
@@ -137,7 +137,7 @@ fn median_ms(stats: &RequestStats) -> f64 {
     let half = (stats.requests() - stats.errors).div_ceil(2);
     let mut cumulative = 0;
     let buckets_below_median = (0..HISTOGRAM_BUCKETS).take_while(|bucket| {
-        cumulative += Kind::ALL.iter().map(|kind| stats.latencies(*kind)[*bucket]).sum::<u64>();
+        cumulative += RequestKind::ALL.iter().map(|kind| stats.latencies(*kind)[*bucket]).sum::<u64>();
         cumulative < half
     });
     bucket_upper_bound(buckets_below_median.count()) * 1_000.0
@@ -170,13 +170,13 @@ mod tests {
         /// polled as often as it would be in ten minutes.
         fn is_stopped(&self, seed: u64) -> bool {
             let rng = Rng::from_seed(seed);
-            let mut comparison = Comparison::default();
+            let mut comparison = BuildComparison::default();
             for poll in 1.. {
                 let mut node_stats = <[RequestStats; 3]>::default();
                 let stalls_ms = [(); 3].map(|()| if rng.below(20) == 0 { 300 } else { 0 });
                 for _ in 0..self.requests_per_poll {
                     let node = rng.below(3) as usize;
-                    let kind = Kind::ALL[rng.below(4) as usize];
+                    let kind = RequestKind::ALL[rng.below(4) as usize];
                     let (fail_one_in, extra_ms) =
                         if node == 0 { (self.new_fail_one_in, self.slower_ms) } else { (self.old_fail_one_in, 0) };
                     match rng.below(fail_one_in) {
@@ -226,9 +226,11 @@ mod tests {
 
     #[test]
     fn wave_missing_one_request_kind_is_undecided() {
-        let mut comparison = Comparison::default();
+        let mut comparison = BuildComparison::default();
         let mut stats = RequestStats::default();
-        [Kind::Write, Kind::Read, Kind::Delete].into_iter().for_each(|kind| stats.record(kind, Duration::ZERO));
+        [RequestKind::Write, RequestKind::Read, RequestKind::Delete]
+            .into_iter()
+            .for_each(|kind| stats.record(kind, Duration::ZERO));
         comparison.add(&stats, &stats, &stats);
         assert!(matches!(comparison.verdict(1), Verdict::Undecided(reason) if reason.starts_with("0 of 1 listings")));
     }

@@ -24,7 +24,7 @@ use bulkhead_api::CellState;
 use bulkhead_hosting::protocol::{RunningProcess, node_name};
 use bulkhead_model::{
     CellId, Timestamp,
-    text::{bytes, duration},
+    text::{format_bytes, format_duration},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +43,7 @@ pub struct FleetStatus<'a> {
     pub leader_since: Timestamp,
     /// The time that the restarting process may need to read its disks. It is added to the timeout, because earlier
     /// restarts may have been of nodes with less data.
-    pub disk_start_time: Duration,
+    pub disk_scan_allowance: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,27 +51,27 @@ pub enum RolloutAction {
     Nothing,
     Wait(String),
     /// Store this rollout record, and optionally add a step description to the rollout's operation.
-    Change(Box<BuildRollout>, Option<String>),
-    Stamp {
+    UpdateRecord(Box<BuildRollout>, Option<String>),
+    StampCell {
         cell: CellId,
         template: CellId,
     },
-    Remove(CellId),
+    RemoveCell(CellId),
     /// Every process in the wave is upgraded. Monitor them, using this cell for synthetic requests.
     Bake(Option<CellId>),
 }
 
 /// Whether a cell's nodes take part in rollouts.
-pub fn participates(cell: &Cell) -> bool {
+pub fn takes_part_in_rollouts(cell: &Cell) -> bool {
     cell::should_run(&cell.state) && !cell::is_being_stamped(&cell.state)
 }
 
 /// Plans the waves for a fleet. Given a cell, `trial_cell_name` returns the name of a temporary cell in which to
 /// certify the build for that cell's blueprint, or `None` if no certification is needed.
-pub fn plan(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cell) -> Option<CellId>) -> Vec<Wave> {
+pub fn plan_waves(cells: &[(CellId, Cell)], mut trial_cell_name: impl FnMut(&Cell) -> Option<CellId>) -> Vec<Wave> {
     let mut cells: Vec<_> = cells.iter().filter(|(_, cell)| cell::is_routed(&cell.state)).collect();
     // Upgrade small cells first, but put cells without tenants last, because they reveal little about a build.
-    cells.sort_by_key(|(id, cell)| (cell.accounts == 0, cell.accounts, id));
+    cells.sort_by_key(|(id, cell)| (cell.account_count == 0, cell.account_count, id));
 
     let mut blueprints = BTreeSet::new();
     let (first_cells, other_cells): (Vec<_>, Vec<_>) =
@@ -132,7 +132,7 @@ pub fn finish_wave(rollout: &BuildRollout, summary: &str) -> RolloutAction {
 }
 
 fn change(rollout: BuildRollout, step: String) -> RolloutAction {
-    RolloutAction::Change(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
+    RolloutAction::UpdateRecord(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
 }
 
 /// Returns the position of each upgraded process in [`BuildRollout::updated_processes`].
@@ -188,11 +188,12 @@ fn detect_crash_or_leak(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Opti
     let processes = fleet.processes_by_name();
     rollout.updated_processes.iter().find_map(|UpdatedProcess { process: name, instance }| {
         let process = processes.get(name).filter(|process| !process.is_expected_down)?;
-        let recorded_instance =
-            instance.as_ref().filter(|recorded_instance| process.stopped.as_ref() != Some(recorded_instance))?;
+        let recorded_instance = instance
+            .as_ref()
+            .filter(|recorded_instance| process.stopped_instance.as_ref() != Some(recorded_instance))?;
         let current = process.running.as_ref();
         let Some(current) = current.filter(|current| {
-            current.instance == *recorded_instance || current.instance.boot != recorded_instance.boot
+            current.instance == *recorded_instance || current.instance.boot_id != recorded_instance.boot_id
         }) else {
             return Some(format!("{name} has crashed"));
         };
@@ -201,8 +202,8 @@ fn detect_crash_or_leak(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Opti
         let old_peers = old_nodes.get(cell)?.iter().filter(|peer| peer.name != *name);
         let max_old_bytes = old_peers.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
         let is_leaking = current.memory_bytes > max_old_bytes * LEAK_FACTOR + LEAK_BYTES;
-        let new_memory = bytes(current.memory_bytes);
-        let old_memory = bytes(max_old_bytes);
+        let new_memory = format_bytes(current.memory_bytes);
+        let old_memory = format_bytes(max_old_bytes);
         is_leaking.then(|| {
             format!("{name} uses {new_memory} of memory, while nodes with the old build use at most {old_memory}")
         })
@@ -225,7 +226,7 @@ fn record_instances(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<R
 
     let updated_processes: Vec<_> = rollout.updated_processes.iter().map(with_instance).collect();
     (updated_processes != rollout.updated_processes)
-        .then(|| RolloutAction::Change(Box::new(BuildRollout { updated_processes, ..rollout.clone() }), None))
+        .then(|| RolloutAction::UpdateRecord(Box::new(BuildRollout { updated_processes, ..rollout.clone() }), None))
 }
 
 fn check_restart(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<RolloutAction> {
@@ -242,7 +243,7 @@ fn check_restart(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<Roll
     let typical_timeout =
         rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMEOUT_FACTOR);
     let timeout = typical_timeout.unwrap_or(RESTART_TIMEOUT_MAX).clamp(RESTART_TIMEOUT_MIN, RESTART_TIMEOUT_MAX);
-    let timeout = timeout + fleet.disk_start_time * RESTART_TIMEOUT_FACTOR;
+    let timeout = timeout + fleet.disk_scan_allowance * RESTART_TIMEOUT_FACTOR;
     let is_new_instance =
         |running: &RunningProcess| old_instance.as_ref().is_some_and(|old_instance| *old_instance != running.instance);
 
@@ -256,10 +257,12 @@ fn check_restart(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Option<Roll
         {
             start_rollback(rollout, format!("{name} reverted to its old build; check its log"))
         }
-        None if process.started_with.as_ref() == Some(&rollout.build) && !process.is_expected_down => {
+        None if process.started_with_build.as_ref() == Some(&rollout.build) && !process.is_expected_down => {
             start_rollback(rollout, format!("{name} exited right after starting; check its log"))
         }
-        _ if elapsed > timeout => start_rollback(rollout, format!("{name} is not ready after {}", duration(timeout))),
+        _ if elapsed > timeout => {
+            start_rollback(rollout, format!("{name} is not ready after {}", format_duration(timeout)))
+        }
         _ => RolloutAction::Wait(format!("waiting for {name} to be ready")),
     })
 }
@@ -339,7 +342,7 @@ fn next_upgrade_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>) -> Rollout
         remaining.min_by_key(|process| (is_unreachable_worker(process), process.is_ready, process.is_leader))
     {
         let awaiting_build =
-            (!process.has_build).then(|| format!("waiting for the build to arrive at {}", process.name));
+            (!process.has_rollout_build).then(|| format!("waiting for the build to arrive at {}", process.name));
         if let Some(reason) = fleet.restart_blocker(process).or(awaiting_build) {
             return RolloutAction::Wait(reason);
         }
@@ -369,12 +372,12 @@ fn next_trial_cell_step(
 ) -> RolloutAction {
     match fleet.cell(id).map(|cell| &cell.state) {
         None if fleet.cell(template).is_none() => start_rollback(rollout, format!("cell {template} no longer exists")),
-        None => match fleet.processes.iter().find(|process| !process.has_build && !process.is_expected_down) {
+        None => match fleet.processes.iter().find(|process| !process.has_rollout_build && !process.is_expected_down) {
             Some(process) => RolloutAction::Wait(format!("waiting for the build to arrive at {}", process.name)),
-            None => RolloutAction::Stamp { cell: id.clone(), template: template.clone() },
+            None => RolloutAction::StampCell { cell: id.clone(), template: template.clone() },
         },
         Some(state) if cell::is_being_stamped(state) => {
-            RolloutAction::Wait(format!("the new cell {id} is {}", cell::name(state)))
+            RolloutAction::Wait(format!("the new cell {id} is {}", cell::state_name(state)))
         }
         Some(CellState::Failed { why: reason }) => start_rollback(
             rollout,
@@ -382,7 +385,7 @@ fn next_trial_cell_step(
                 "the new cell {id} has failed: {reason}. If the fleet has no room for another cell, use --no-new-cell"
             ),
         ),
-        Some(state) => start_rollback(rollout, format!("the new cell {id} is {}", cell::name(state))),
+        Some(state) => start_rollback(rollout, format!("the new cell {id} is {}", cell::state_name(state))),
     }
 }
 
@@ -396,7 +399,7 @@ fn next_bake_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, wave: &Wave) 
     };
 
     let Some(observed_process) = observed_process else {
-        return RolloutAction::Change(
+        return RolloutAction::UpdateRecord(
             Box::new(BuildRollout { waves: rollout.waves[1..].into(), ..rollout.clone() }),
             None,
         );
@@ -427,7 +430,7 @@ fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &
     if let Some(Wave::NewCell { cell: id, .. }) = rollout.waves.first()
         && fleet.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
     {
-        return RolloutAction::Remove(id.clone());
+        return RolloutAction::RemoveCell(id.clone());
     }
 
     let order = upgrade_order(rollout);
@@ -436,7 +439,7 @@ fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &
         let is_newer = || {
             process.runs_build(&rollout.build)
                 && !process.is_expected_down
-                && rollout.build_of(&process.name, None) != rollout.build
+                && rollout.desired_build(&process.name, None) != rollout.build
         };
         position(process).is_some() || (is_newer() && !rollout.is_restarting(&process.name))
     };
@@ -447,9 +450,9 @@ fn next_rollback_step(rollout: &BuildRollout, fleet: &FleetStatus<'_>, reason: &
         .filter(has_new_build)
         .max_by_key(|process| (!process.is_ready, !process.has_all_chunk_replicas, position(process)));
 
-    let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_reached(&restart.process));
+    let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_updated(&restart.process));
     if let Some(process) = restarting.and_then(|restart| fleet.process(&restart.process)) {
-        let has_old_build = process.runs_build(rollout.build_of(&process.name, None));
+        let has_old_build = process.runs_build(rollout.desired_build(&process.name, None));
         // If another process is down, this one may be unable to become ready for lack of a majority.
         let may_continue = process.is_ready || next_process.is_some_and(|next_process| !next_process.is_ready);
         if !(process.is_expected_down || has_old_build && may_continue) {

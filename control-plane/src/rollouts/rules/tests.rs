@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{directory::record::rollout::RolloutPace, hosts::apply::tests::node};
-use bulkhead_hosting::run_file::Instance;
+use bulkhead_hosting::run_file::ProcessInstance;
 use bulkhead_model::{Blueprint, NodeId};
 
 fn id(name: &str) -> CellId {
@@ -11,13 +11,20 @@ fn id(name: &str) -> CellId {
 
 fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
     let nodes = (1..=3).map(|n| node(name, n).node).collect();
-    (id(name), Cell { nodes, accounts, ..Cell::new("b".into(), "h".into(), CellState::Active, 9, Timestamp(5)) })
+    (
+        id(name),
+        Cell {
+            nodes,
+            account_count: accounts,
+            ..Cell::new("b".into(), "h".into(), CellState::Active, 9, Timestamp(5))
+        },
+    )
 }
 
-pub fn rollout(waves: Vec<Wave>) -> BuildRollout {
+pub fn sample_rollout(waves: Vec<Wave>) -> BuildRollout {
     BuildRollout {
         build: "2".into(),
-        pace: RolloutPace { bake_seconds: 60, requests: 100, finishes_automatically: false },
+        pace: RolloutPace { bake_seconds: 60, requests_min: 100, finishes_automatically: false },
         has_new_format: true,
         state: RolloutState::Running,
         waves,
@@ -33,7 +40,7 @@ pub fn rollout(waves: Vec<Wave>) -> BuildRollout {
 }
 
 pub fn running(build: &str, pid: u32) -> Option<RunningProcess> {
-    let instance = Instance { pid, start_ticks: 1, boot: "b".into() };
+    let instance = ProcessInstance { pid, start_ticks: 1, boot_id: "b".into() };
     Some(RunningProcess { build: build.into(), instance, memory_bytes: 100 << 20 })
 }
 
@@ -59,14 +66,14 @@ impl World {
         let process = |name: &str, group: &ProcessGroup, n| Process {
             name: format!("{name}-{n}"),
             group: group.clone(),
-            node: NodeId(n),
-            admin: ([127, 0, 0, 1], 1).into(),
-            s3: None,
+            node_id: NodeId(n),
+            admin_address: ([127, 0, 0, 1], 1).into(),
+            s3_address: None,
             running: running("1", 0),
-            started_with: None,
-            stopped: None,
+            started_with_build: None,
+            stopped_instance: None,
             is_expected_down: false,
-            has_build: true,
+            has_rollout_build: true,
             is_ready: true,
             has_all_chunk_replicas: true,
             is_leader: n == 1,
@@ -74,7 +81,7 @@ impl World {
 
         let processes = groups.iter().flat_map(|(name, group)| [1, 2, 3].map(|n| process(name, group, n))).collect();
         Self {
-            rollout: rollout(plan(&cells, |_| None)),
+            rollout: sample_rollout(plan_waves(&cells, |_| None)),
             processes,
             cells,
             now: Timestamp(0),
@@ -115,7 +122,7 @@ impl World {
                 blocker: None,
                 now: self.now,
                 leader_since: Timestamp(0),
-                disk_start_time: self.disk_start_time,
+                disk_scan_allowance: self.disk_start_time,
             },
         )
     }
@@ -127,12 +134,12 @@ impl World {
             rollout_action => rollout_action,
         };
 
-        if let RolloutAction::Change(next, _) = rollout_action {
+        if let RolloutAction::UpdateRecord(next, _) = rollout_action {
             self.rollout = *next;
         }
 
         for process in &mut self.processes {
-            let build = self.rollout.build_of(&process.name, None);
+            let build = self.rollout.desired_build(&process.name, None);
             if self.rollout.is_restarting(&process.name) && !process.runs_build(build) {
                 self.restarted.push(process.name.clone());
                 process.running = running(build, self.restarted.len() as u32);
@@ -175,7 +182,7 @@ impl World {
 
     fn rollback_reason(&self) -> String {
         match self.next_action() {
-            RolloutAction::Change(ref next, _) if let RolloutState::RollingBack { reason } = &next.state => {
+            RolloutAction::UpdateRecord(ref next, _) if let RolloutState::RollingBack { reason } = &next.state => {
                 reason.clone()
             }
             _ => String::new(),
@@ -190,7 +197,7 @@ impl World {
 #[test]
 fn waves_start_with_small_cell_that_has_tenants_and_grow() {
     let cells: Vec<_> = (0..100).map(|n| cell(&format!("c{n}"), n)).collect();
-    let descriptions: Vec<_> = plan(&cells, |_| Some(id("trial-1"))).iter().map(ToString::to_string).collect();
+    let descriptions: Vec<_> = plan_waves(&cells, |_| Some(id("trial-1"))).iter().map(ToString::to_string).collect();
     let expected = "the new cell trial-1, node c1-3, cell c1, 4 more cells, 20 more cells, the other cells, the \
         routers, the control plane";
     assert_eq!(descriptions.join(", "), expected);
@@ -233,14 +240,14 @@ fn crash_or_leak_causes_rollback_but_stop_or_reboot_does_not() {
 
     assert_eq!(reason_after(|node| node.running.iter_mut().for_each(|running| running.memory_bytes = 456 << 20)), "");
     assert_eq!(
-        reason_after(|node| (node.stopped, node.running) =
+        reason_after(|node| (node.stopped_instance, node.running) =
             (node.running.take().map(|process| process.instance), running("2", 77))),
         ""
     );
 
     assert_eq!(reason_after(|node| (node.running, node.is_expected_down) = (None, true)), "");
     assert_eq!(
-        reason_after(|node| node.running.iter_mut().for_each(|running| running.instance.boot = "next".into())),
+        reason_after(|node| node.running.iter_mut().for_each(|running| running.instance.boot_id = "next".into())),
         ""
     );
 }
@@ -251,16 +258,16 @@ fn restart_that_takes_three_times_as_long_as_usual_causes_rollback() {
     world.rollout.restart_seconds = vec![30, 12];
     world.run_until(|world| world.rollout.restart.is_some());
     world.process("c2-3").running = None;
-    world.process("c2-3").started_with = Some("2".into());
+    world.process("c2-3").started_with_build = Some("2".into());
     assert!(world.rollback_reason().contains("exited right after starting"));
-    world.process("c2-3").started_with = Some("1".into());
+    world.process("c2-3").started_with_build = Some("1".into());
     world.now = Timestamp(89_000);
     assert_eq!(world.next_action(), RolloutAction::Wait("waiting for c2-3 to be ready".into()));
     world.now = Timestamp(91_000);
     assert_eq!(world.rollback_reason(), "c2-3 is not ready after 1m 30s");
 
     let dense = Blueprint::parse(include_str!("../../../../blueprints/dense.toml")).expect("valid");
-    world.disk_start_time = dense.disk_start_time();
+    world.disk_start_time = dense.startup_seek_time();
     world.now = Timestamp(20 * 60_000);
     assert_eq!(world.rollback_reason(), "", "a node with full spinning disks needs longer");
     world.now = Timestamp(30 * 60_000);
@@ -287,7 +294,7 @@ fn rollback_waits_for_drained_host_but_not_for_missing_replicas() {
     ) = (false, false, true);
 
     assert!(
-        matches!(world.next_action(), RolloutAction::Change(next, _) if next.is_restarting("c2-2")),
+        matches!(world.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting("c2-2")),
         "{:?}",
         world.next_action()
     );
@@ -309,7 +316,7 @@ fn down_nodes_roll_back_first_without_waiting_for_each_other() {
 
     world.run_until(|world| world.restarted.len() == 7);
     assert!(
-        matches!(world.next_action(), RolloutAction::Change(next, _) if next.is_restarting("c2-3")),
+        matches!(world.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting("c2-3")),
         "c2-1 has no majority yet"
     );
 
@@ -320,15 +327,15 @@ fn down_nodes_roll_back_first_without_waiting_for_each_other() {
 #[test]
 fn failed_trial_cell_is_removed_and_no_other_cell_gets_the_build() {
     let mut world = World::new();
-    world.rollout.waves = plan(&world.cells, |_| Some(id("trial-1")));
-    assert_eq!(world.next_action(), RolloutAction::Stamp { cell: id("trial-1"), template: id("c2") });
-    assert_eq!([id("trial-1"), id("c3")].map(|cell| world.rollout.build_of("n", Some(&cell))), ["2", "1"]);
+    world.rollout.waves = plan_waves(&world.cells, |_| Some(id("trial-1")));
+    assert_eq!(world.next_action(), RolloutAction::StampCell { cell: id("trial-1"), template: id("c2") });
+    assert_eq!([id("trial-1"), id("c3")].map(|cell| world.rollout.desired_build("n", Some(&cell))), ["2", "1"]);
 
     let (trial, record) = cell("trial-1", 0);
     world.cells.push((trial, Cell { state: CellState::Failed { why: "too slow".into() }, ..record }));
     assert!(world.rollback_reason().contains("too slow"));
     world.step();
-    assert_eq!((world.next_action(), world.restarted.len()), (RolloutAction::Remove(id("trial-1")), 0));
+    assert_eq!((world.next_action(), world.restarted.len()), (RolloutAction::RemoveCell(id("trial-1")), 0));
 }
 
 #[test]
@@ -344,7 +351,7 @@ fn workers_upgrade_last_and_roll_back_first_without_waiting() {
 
     for (is_unreachable, first) in [(true, "w-2"), (false, "w-1")] {
         world.process("w-1").is_expected_down = is_unreachable;
-        assert!(matches!(world.next_action(), RolloutAction::Change(next, _) if next.is_restarting(first)));
+        assert!(matches!(world.next_action(), RolloutAction::UpdateRecord(next, _) if next.is_restarting(first)));
     }
 
     (0..20).for_each(|_| world.step());

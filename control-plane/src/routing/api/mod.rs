@@ -13,12 +13,12 @@ use crate::{
         rules::cell,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Params},
+        error::{ApiResult, HttpError},
+        extract::{self, QueryParams},
         routes::Routes,
     },
     limits::{JSON_TABLE_ENTRIES_MAX, PROCESS_DOWN_AFTER, RECONCILE_INTERVAL, ROUTING_JUMP_MAX},
-    routing::publisher::Publisher,
+    routing::publisher::RoutingPublisher,
 };
 use axum::{
     Extension, Json,
@@ -29,7 +29,7 @@ use axum::{
 use bulkhead_model::{
     Timestamp,
     api::{
-        control_plane::{Changes, Process},
+        control_plane::{FleetProcess, RoutingChanges},
         endpoint::{CellRoutes, CheckpointLookup, RouteLookup},
     },
     routing::{TableDigest, binary},
@@ -52,9 +52,9 @@ pub fn routes(routes: Routes) -> Routes {
 
 pub async fn table(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
     headers: HeaderMap,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
     publisher.sync_with_leader(&cx.directory).await?;
@@ -70,7 +70,7 @@ pub async fn table(
     if table.len() > JSON_TABLE_ENTRIES_MAX {
         let entries = table.len();
         let accept = binary::CONTENT_TYPE;
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "the table has {entries} entries, but JSON is limited to {JSON_TABLE_ENTRIES_MAX}; send `Accept: {accept}`"
         )));
     }
@@ -83,9 +83,9 @@ pub async fn table(
 /// safe, because an outdated directory can only return an older checkpoint.
 async fn checkpoint(
     State(cx): State<Context>,
-    extract::Body(lookup): extract::Body<CheckpointLookup>,
-) -> Reply<Timestamp> {
-    let view = cx.directory.view().await?;
+    extract::JsonBody(lookup): extract::JsonBody<CheckpointLookup>,
+) -> ApiResult<Timestamp> {
+    let view = cx.directory.linearizable_view().await?;
     let is_in_service = read::cell(&view, &lookup.cell)?.is_some_and(|record| cell::is_routed(&record.state))
         && !read::restrictions(&view, None)?.is_expelled(&lookup.cell, lookup.node);
     Ok(Json(if is_in_service { read::last_checkpoint_at(&view, &lookup.cell)? } else { Timestamp::default() }))
@@ -95,25 +95,25 @@ async fn checkpoint(
 /// its own.
 async fn look_up(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
-    extract::Body(lookup): extract::Body<RouteLookup>,
-) -> Reply<CellRoutes> {
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
+    extract::JsonBody(lookup): extract::JsonBody<RouteLookup>,
+) -> ApiResult<CellRoutes> {
     cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
     publisher.sync_with_leader(&cx.directory).await?;
     if cx.directory.local_cells()?.get(&lookup.cell).is_some_and(|cell| cell.state == bulkhead_api::CellState::Retired)
     {
-        cx.health.returned_cells.lock().insert(lookup.cell.clone(), cx.env.clock.now());
+        cx.health.retired_cell_contacts.lock().insert(lookup.cell.clone(), cx.env.clock.now());
     }
 
     let cutoff = cx.env.clock.machine_time().minus(PROCESS_DOWN_AFTER);
     let routers =
         cx.tls_expiry_tracker.last_report_times().into_iter().filter_map(|(process, reported_at)| match process {
-            Process::Router { admin } => (reported_at >= cutoff).then_some(admin),
-            Process::Node { .. } | Process::ControlPlane { .. } => None,
+            FleetProcess::Router { admin } => (reported_at >= cutoff).then_some(admin),
+            FleetProcess::Node { .. } | FleetProcess::ControlPlane { .. } => None,
         });
 
-    Ok(Json(CellRoutes { routers: routers.collect(), ..lookup.run(&publisher.table(), true) }))
+    Ok(Json(CellRoutes { routers: routers.collect(), ..lookup.look_up_in(&publisher.table(), true) }))
 }
 
 #[derive(Deserialize)]
@@ -124,9 +124,9 @@ pub struct VersionQuery {
 
 async fn digest(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
-    Params(VersionQuery { after }): Params<VersionQuery>,
-) -> Reply<TableDigest> {
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
+    QueryParams(VersionQuery { after }): QueryParams<VersionQuery>,
+) -> ApiResult<TableDigest> {
     cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
     Ok(Json(publisher.digest(&cx.directory, after).await?))
@@ -143,39 +143,39 @@ pub struct FeedQuery {
 
 pub async fn changes(
     State(cx): State<Context>,
-    Extension(publisher): Extension<Arc<Publisher>>,
-    Params(FeedQuery { after, partial }): Params<FeedQuery>,
-) -> Reply<Changes> {
+    Extension(publisher): Extension<Arc<RoutingPublisher>>,
+    QueryParams(FeedQuery { after, partial }): QueryParams<FeedQuery>,
+) -> ApiResult<RoutingChanges> {
     cx.require_trusted_directory().await?;
     publisher.begin_generation(&cx.directory).await?;
     advance_version_past_router(&cx, after).await?;
 
     // End the long poll early if this process is stopping, or periodically during a recovery so that the router notices
     // when the recovery finishes. The router then gets no changes, and polls again.
-    let stopping = cx.env.tasks.stopping();
+    let stopping = cx.env.tasks.stop_token();
     let was_on_hold = partial || read::is_on_hold(&cx.directory.local_view())?;
     let changes = tokio::select! {
         biased;
         changes = publisher.changes_after(&cx.directory, after) => changes?,
-        () = stopping.cancelled() => Changes::default(),
-        () = cx.env.clock.pause(RECONCILE_INTERVAL), if was_on_hold => Changes::default(),
+        () = stopping.cancelled() => RoutingChanges::default(),
+        () = cx.env.clock.sleep_coarse(RECONCILE_INTERVAL), if was_on_hold => RoutingChanges::default(),
     };
 
-    Ok(Json(Changes { is_partial: read::is_on_hold(&cx.directory.local_view())?, ..changes }))
+    Ok(Json(RoutingChanges { is_partial: read::is_on_hold(&cx.directory.local_view())?, ..changes }))
 }
 
 /// Raises the table's version above `router_version` if the router is ahead, because the router would reject an older
 /// table. Normally the version is already higher, because each process start begins a new generation (range) of version
 /// numbers based on the clock. This function covers a recovery with a clock that is behind, or with a directory format
 /// that has no generations.
-async fn advance_version_past_router(cx: &Context, router_version: u64) -> Result<(), Failure> {
-    let current_version = read::meta(&cx.directory.view().await?)?.routing_version;
+async fn advance_version_past_router(cx: &Context, router_version: u64) -> Result<(), HttpError> {
+    let current_version = read::meta(&cx.directory.linearizable_view().await?)?.routing_version;
     if router_version <= current_version {
         return Ok(());
     }
 
     if router_version - current_version > ROUTING_JUMP_MAX {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "version {router_version} does not belong to this fleet's routing table, which is at version \
              {current_version}"
         )));

@@ -3,7 +3,7 @@
 
 use crate::{
     directory::command::{Command, DisasterCommand, RecoveryStep},
-    testing::World,
+    testing::ControlPlaneFixture,
 };
 use bulkhead_model::{FleetId, RoutingTable, routing::TableDigest};
 use http::{Method, StatusCode};
@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Returns the directory that is lost, and the one that is restored a minute later from an older snapshot.
-async fn lost_and_restored() -> (World, World) {
-    let lost = World::start().await;
-    let restored = World::start().await;
+async fn lost_and_restored() -> (ControlPlaneFixture, ControlPlaneFixture) {
+    let lost = ControlPlaneFixture::start().await;
+    let restored = ControlPlaneFixture::start().await;
     for world in [&lost, &restored] {
         world.propose(Command::Recover(RecoveryStep::Found { fleet: FleetId(1) })).await;
     }
@@ -21,15 +21,15 @@ async fn lost_and_restored() -> (World, World) {
     (lost, restored)
 }
 
-async fn get(world: &World, path: &str) -> Value {
-    let (status, response) = world.call(Method::GET, path, None).await;
+async fn get(world: &ControlPlaneFixture, path: &str) -> Value {
+    let (status, response) = world.call_api(Method::GET, path, None).await;
     assert_eq!(status, StatusCode::OK, "{response}");
     response
 }
 
-async fn set_retries(world: &World, percent: u64) {
+async fn set_retries(world: &ControlPlaneFixture, percent: u64) {
     let change = Value::from_iter([("value", percent), ("bake_seconds", 0), ("expected_version", 0)]);
-    let (status, response) = world.call(Method::PUT, "/v1/settings/router.retry-percent", Some(change)).await;
+    let (status, response) = world.call_api(Method::PUT, "/v1/settings/router.retry-percent", Some(change)).await;
     assert_eq!(status, StatusCode::ACCEPTED, "{response}");
 }
 
@@ -91,11 +91,12 @@ async fn cells_keep_their_settings_while_the_directory_is_recovered() {
 
 #[tokio::test]
 async fn digest_confirms_table_across_restart_but_not_from_lost_history() {
-    let fetch_table =
-        async |world: &World| serde_json::from_value::<RoutingTable>(get(world, "/v1/routing").await).expect("a table");
-    let reproduce_table = async |world: &World, router_table: &RoutingTable| {
+    let fetch_table = async |world: &ControlPlaneFixture| {
+        serde_json::from_value::<RoutingTable>(get(world, "/v1/routing").await).expect("a table")
+    };
+    let reproduce_table = async |world: &ControlPlaneFixture, router_table: &RoutingTable| {
         let digest = get(world, &format!("/v1/routing/digest?after={}", router_table.version)).await;
-        serde_json::from_value::<TableDigest>(digest).expect("a digest").reproduce(router_table)
+        serde_json::from_value::<TableDigest>(digest).expect("a digest").apply_and_verify(router_table)
     };
 
     let (lost, restored) = lost_and_restored().await;
@@ -104,7 +105,7 @@ async fn digest_confirms_table_across_restart_but_not_from_lost_history() {
     lost.propose(DisasterCommand::BeginGeneration).await;
 
     let ada = Value::from_iter([("name", "Ada"), ("email", "ada@example.com")]);
-    assert!(lost.call(Method::POST, "/v1/accounts", Some(ada)).await.0.is_success());
+    assert!(lost.call_api(Method::POST, "/v1/accounts", Some(ada)).await.0.is_success());
     let later_table = fetch_table(&lost).await;
     assert_eq!(reproduce_table(&lost, &earlier_table).await.as_ref(), Some(&later_table));
     assert_eq!(reproduce_table(&restored, &later_table).await, None);

@@ -3,27 +3,27 @@
 //!
 //! Invariant: the table at version *v* is the same whether it is built from the records or from the changes that lead
 //! to *v*. A version never identifies two different tables, even if the directory is restored to an earlier state. See
-//! [`Publisher::begin_generation`].
+//! [`RoutingPublisher::begin_generation`].
 
 use crate::{
     directory::{
         Directory, DirectoryError, command::DisasterCommand, format, read, record::fleet::Recovery, rules::cell,
     },
-    limits::{CHANGES_KEPT, CHANGES_PER_RESPONSE, FEED_CONFIRM_INTERVAL, PUBLISH_INTERVAL},
+    limits::{CHANGES_PER_RESPONSE, FEED_CONFIRM_INTERVAL, PUBLISH_INTERVAL, ROUTING_CHANGES_KEPT},
 };
 use bulkhead_model::{
     RoutingTable,
-    api::control_plane::{Changes, FEED_WAIT_SECONDS},
+    api::control_plane::{ROUTING_LONG_POLL_SECONDS, RoutingChanges},
     routing::TableDigest,
 };
-use bulkhead_raft_store::{Reader, StoreError, View};
+use bulkhead_raft_store::{StateReader, StoreError, View};
 use bulkhead_service::jobs::Job;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{Notify, OnceCell, watch};
 
 /// The routing table as one control-plane node publishes it.
-pub struct Publisher {
+pub struct RoutingPublisher {
     table: Mutex<Arc<RoutingTable>>,
     version: watch::Sender<u64>,
     /// Held while the table is refreshed.
@@ -31,12 +31,13 @@ pub struct Publisher {
     /// The last digest that was computed, with the version of its table.
     digest: tokio::sync::Mutex<Option<(u64, String)>>,
     settings_version: watch::Sender<u64>,
-    /// Set once this process has started a new generation of version numbers. See [`Publisher::begin_generation`].
+    /// Set once this process has started a new generation of version numbers. See
+    /// [`RoutingPublisher::begin_generation`].
     generation: OnceCell<()>,
 }
 
 /// Keeps the published table current. Runs on every node.
-pub struct RoutingTableJob(pub Arc<Publisher>, pub Directory);
+pub struct RoutingTableJob(pub Arc<RoutingPublisher>, pub Directory);
 
 impl Job for RoutingTableJob {
     const NAME: &'static str = "routing table";
@@ -64,7 +65,7 @@ impl Job for RoutingTableJob {
     }
 }
 
-impl Publisher {
+impl RoutingPublisher {
     /// Starts with an empty table, which [`RoutingTableJob`] fills.
     pub fn new() -> Self {
         Self {
@@ -88,12 +89,12 @@ impl Publisher {
     /// # Errors
     /// Fails if the directory cannot be changed.
     pub async fn begin_generation(&self, directory: &Directory) -> Result<(), DirectoryError> {
-        if self.generation.initialized() || directory.replica().version() < format::V12 {
+        if self.generation.initialized() || directory.raft_replica().format_version() < format::V12 {
             return Ok(());
         }
 
         // Do not start a generation before a snapshot import has finished, because the import would overwrite it.
-        let fleet = read::fleet(&directory.view().await?)?;
+        let fleet = read::fleet(&directory.linearizable_view().await?)?;
         if fleet.is_none_or(|fleet| matches!(fleet.recovery, Recovery::Importing { .. })) {
             return Ok(());
         }
@@ -122,7 +123,7 @@ impl Publisher {
     /// # Errors
     /// Fails if the directory cannot be read, or if no leader confirms that this node is up to date.
     pub async fn sync_with_leader(self: &Arc<Self>, directory: &Directory) -> Result<(), DirectoryError> {
-        let view = directory.view().await?;
+        let view = directory.linearizable_view().await?;
         Ok(self.update(directory, &view).await?)
     }
 
@@ -136,7 +137,7 @@ impl Publisher {
         let publisher = Arc::clone(self);
         let view = directory.local_view();
         let version = self.table().version;
-        if super::read::changes(&view, version, 1)?.is_some() {
+        if super::read::routing_changes_after(&view, version, 1)?.is_some() {
             return self.refresh(&view);
         }
 
@@ -145,10 +146,10 @@ impl Publisher {
     }
 
     /// Applies the directory's changes since the last call. Must not run concurrently with itself.
-    fn refresh(&self, view: &dyn Reader) -> Result<(), StoreError> {
+    fn refresh(&self, view: &dyn StateReader) -> Result<(), StoreError> {
         loop {
             let version = self.table().version;
-            match super::read::changes(view, version, CHANGES_PER_RESPONSE)? {
+            match super::read::routing_changes_after(view, version, CHANGES_PER_RESPONSE)? {
                 None => {
                     let table = Arc::new(build_table(view)?);
                     *self.table.lock() = table;
@@ -165,7 +166,7 @@ impl Publisher {
     /// Returns the digest of the current table, for a router that has version `after`.
     ///
     /// # Errors
-    /// Fails like [`Publisher::sync_with_leader`].
+    /// Fails like [`RoutingPublisher::sync_with_leader`].
     pub async fn digest(self: &Arc<Self>, directory: &Directory, after: u64) -> Result<TableDigest, DirectoryError> {
         self.sync_with_leader(directory).await?;
         let (version, digest) = {
@@ -181,20 +182,24 @@ impl Publisher {
             }
         };
 
-        let mut changes = super::read::retained_changes(&directory.local_view(), after, CHANGES_KEPT as usize)?;
+        let mut changes = super::read::retained_changes(&directory.local_view(), after, ROUTING_CHANGES_KEPT as usize)?;
         changes.retain(|change| change.version <= version);
         Ok(TableDigest { version, digest, changes })
     }
 
-    /// Returns the changes after a version. Waits up to [`FEED_WAIT_SECONDS`] if there are none yet. A version that is
-    /// newer than the table, or older than the retained changes, gets a reset.
+    /// Returns the changes after a version. Waits up to [`ROUTING_LONG_POLL_SECONDS`] if there are none yet. A version
+    /// that is newer than the table, or older than the retained changes, gets a reset.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or if no leader confirms that this node is up to date.
-    pub async fn changes_after(self: &Arc<Self>, directory: &Directory, after: u64) -> Result<Changes, DirectoryError> {
-        let reset = Changes { reset: true, ..Changes::default() };
+    pub async fn changes_after(
+        self: &Arc<Self>,
+        directory: &Directory,
+        after: u64,
+    ) -> Result<RoutingChanges, DirectoryError> {
+        let reset = RoutingChanges { needs_full_table: true, ..RoutingChanges::default() };
         let mut version = self.version.subscribe();
-        for _ in 0..Duration::from_secs(FEED_WAIT_SECONDS).as_millis() / FEED_CONFIRM_INTERVAL.as_millis() {
+        for _ in 0..Duration::from_secs(ROUTING_LONG_POLL_SECONDS).as_millis() / FEED_CONFIRM_INTERVAL.as_millis() {
             // Check with the leader periodically. A waiting router assumes that its table is current, so a node that is
             // cut off from the leader must return an error.
             self.sync_with_leader(directory).await?;
@@ -208,20 +213,22 @@ impl Publisher {
 
             // Return only changes up to the published version, because the directory may be ahead of the published
             // table.
-            return Ok(match super::read::changes(&directory.local_view(), after, CHANGES_PER_RESPONSE)? {
-                Some(mut changes) => {
-                    changes.retain(|change| change.version <= published_version);
-                    Changes { changes, ..Changes::default() }
-                }
-                None => reset,
-            });
+            return Ok(
+                match super::read::routing_changes_after(&directory.local_view(), after, CHANGES_PER_RESPONSE)? {
+                    Some(mut changes) => {
+                        changes.retain(|change| change.version <= published_version);
+                        RoutingChanges { changes, ..RoutingChanges::default() }
+                    }
+                    None => reset,
+                },
+            );
         }
 
-        Ok(Changes::default())
+        Ok(RoutingChanges::default())
     }
 }
 
-impl Default for Publisher {
+impl Default for RoutingPublisher {
     fn default() -> Self {
         Self::new()
     }
@@ -232,7 +239,7 @@ fn publish_version(sender: &watch::Sender<u64>, version: u64) {
 }
 
 /// Builds the table from the records.
-fn build_table(view: &dyn Reader) -> Result<RoutingTable, StoreError> {
+fn build_table(view: &dyn StateReader) -> Result<RoutingTable, StoreError> {
     let mut table = RoutingTable {
         version: read::meta(view)?.routing_version,
         accounts: super::read::account_locations(view)?.into_iter().collect(),
@@ -247,7 +254,7 @@ fn build_table(view: &dyn Reader) -> Result<RoutingTable, StoreError> {
     let restrictions = read::restrictions(view, None)?;
     for (id, cell) in read::cells(view)? {
         if cell::is_routed(&cell.state) {
-            let routes = cell::routes(&id, cell.nodes, &restrictions);
+            let routes = cell::node_routes(&id, cell.nodes, &restrictions);
             table.cells.insert(id, routes);
         }
     }

@@ -1,9 +1,9 @@
 //! Tests of dynamic settings on a directory in memory: versions, stages and rollbacks.
 
 use crate::{
-    directory::command::{Command, CommandResult, Outcome, Rejection, SetSetting},
-    limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
-    machine::tests::{Fleet, cell},
+    directory::command::{Command, CommandOutcome, CommandResult, Rejection, SetSetting},
+    limits::{SETTING_HISTORY_KEPT, SETTING_OVERRIDES_MAX},
+    machine::tests::{DirectoryFixture, cell_id},
     settings::{read, record::SettingRecord},
 };
 use bulkhead_api::SettingTarget;
@@ -14,8 +14,8 @@ use bulkhead_model::{
 
 const NAME: &str = "router.retry-percent";
 
-fn fleet(cells: &[&str]) -> Fleet {
-    Fleet { caller: Some("ci".into()), ..Fleet::with_cells(cells, 10) }
+fn fleet(cells: &[&str]) -> DirectoryFixture {
+    DirectoryFixture { caller: Some("ci".into()), ..DirectoryFixture::with_cells(cells, 10) }
 }
 
 fn set_command(number: u64, target: SettingTarget, expected_version: Option<u64>, bake_seconds: u64) -> Command {
@@ -31,20 +31,20 @@ fn step(expected_version: u64) -> Command {
     Command::StepSetting { setting: NAME.into(), expected_version, ready_nodes: Some(3) }
 }
 
-fn record(fleet: &Fleet) -> SettingRecord {
+fn record(fleet: &DirectoryFixture) -> SettingRecord {
     read::setting(&fleet.store, NAME).expect("readable").unwrap_or_default()
 }
 
-fn value(fleet: &Fleet) -> Option<Value> {
+fn value(fleet: &DirectoryFixture) -> Option<Value> {
     record(fleet).configured.fleet.map(|setting_value| setting_value.value)
 }
 
-fn remaining_cells(fleet: &Fleet) -> Vec<CellId> {
+fn remaining_cells(fleet: &DirectoryFixture) -> Vec<CellId> {
     record(fleet).rollout.map(|rollout| rollout.remaining).unwrap_or_default()
 }
 
-fn stale_rejection(expected: u64, version: u64) -> Outcome {
-    Err(Rejection::SettingStale { setting: NAME.into(), expected, version })
+fn stale_rejection(expected: u64, version: u64) -> CommandOutcome {
+    Err(Rejection::SettingVersionMismatch { setting: NAME.into(), expected, version })
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn stale_change_is_rejected_with_current_version() {
     let mut fleet = fleet(&["c1"]);
     assert_eq!(
         fleet.apply(set_command(1, SettingTarget::Fleet, Some(0), 0)),
-        Ok(CommandResult::Setting { version: 1 })
+        Ok(CommandResult::SettingChanged { version: 1 })
     );
 
     assert_eq!(fleet.apply(set_command(2, SettingTarget::Fleet, Some(0), 0)), stale_rejection(0, 1));
@@ -64,11 +64,11 @@ fn stale_change_is_rejected_with_current_version() {
         bake_seconds: 0,
     };
 
-    assert_eq!(fleet.apply(Command::SetSetting(other_setting)), Ok(CommandResult::Setting { version: 2 }));
+    assert_eq!(fleet.apply(Command::SetSetting(other_setting)), Ok(CommandResult::SettingChanged { version: 2 }));
     let result = fleet.apply(set_command(3, SettingTarget::Fleet, Some(1), 0));
     assert_eq!(
         result,
-        Ok(CommandResult::Setting { version: 3 }),
+        Ok(CommandResult::SettingChanged { version: 3 }),
         "a change to another setting does not make the version stale"
     );
 
@@ -80,11 +80,11 @@ fn stale_change_is_rejected_with_current_version() {
 fn rollout_steps_through_cells_and_sets_value_only_when_finished() {
     let mut fleet = fleet(&["c2", "c1"]);
     fleet.apply_ok(set_command(1, SettingTarget::Fleet, None, 60));
-    assert_eq!(remaining_cells(&fleet), [cell("c1"), cell("c2")]);
+    assert_eq!(remaining_cells(&fleet), [cell_id("c1"), cell_id("c2")]);
 
-    let in_progress = Rejection::SettingUnderWay { setting: NAME.into(), reached: 0, cells: 2 };
+    let in_progress = Rejection::SettingRolloutInProgress { setting: NAME.into(), reached: 0, cells: 2 };
     assert_eq!(fleet.apply(set_command(2, SettingTarget::Fleet, None, 60)), Err(in_progress));
-    assert_eq!(fleet.apply(step(1)), Ok(CommandResult::Setting { version: 2 }));
+    assert_eq!(fleet.apply(step(1)), Ok(CommandResult::SettingChanged { version: 2 }));
     assert_eq!(fleet.apply(step(1)), stale_rejection(1, 2), "a step cannot be applied twice");
 
     let finish = |expected_version| Command::FinishSetting { setting: NAME.into(), expected_version };
@@ -94,7 +94,7 @@ fn rollout_steps_through_cells_and_sets_value_only_when_finished() {
     fleet.apply_ok(finish(3));
     assert_eq!((value(&fleet), record(&fleet).rollout, record(&fleet).version), (Some(Value::Number(1)), None, 4));
 
-    let entries = crate::directory::read::audit(&fleet.store, 0, 100).expect("readable");
+    let entries = crate::directory::read::audit_entries(&fleet.store, 0, 100).expect("readable");
     let setting_entries: Vec<_> =
         entries.iter().filter(|(_, entry)| entry.target == format!("setting {NAME}")).collect();
     assert_eq!(
@@ -128,23 +128,23 @@ fn rollback_reverts_running_rollout_then_earlier_changes() {
 #[test]
 fn wave_keeps_its_order_and_rejects_unknown_cells() {
     let mut fleet = fleet(&["c1", "c2", "c3"]);
-    let wave = |names: &[&str]| SettingTarget::Wave(names.iter().map(|name| cell(name)).collect());
-    assert_eq!(fleet.apply(set_command(1, wave(&["c2", "c9"]), None, 60)), Err(Rejection::NoSuchCell(cell("c9"))));
+    let wave = |names: &[&str]| SettingTarget::Wave(names.iter().map(|name| cell_id(name)).collect());
+    assert_eq!(fleet.apply(set_command(1, wave(&["c2", "c9"]), None, 60)), Err(Rejection::NoSuchCell(cell_id("c9"))));
     fleet.apply_ok(set_command(1, wave(&["c3", "c1", "c3"]), None, 60));
-    assert_eq!(remaining_cells(&fleet), [cell("c3"), cell("c1")]);
+    assert_eq!(remaining_cells(&fleet), [cell_id("c3"), cell_id("c1")]);
     fleet.apply_ok(roll_back(None));
-    fleet.apply_ok(set_command(1, SettingTarget::Cell(cell("c2")), None, 60));
-    assert_eq!(remaining_cells(&fleet), [cell("c2")]);
+    fleet.apply_ok(set_command(1, SettingTarget::Cell(cell_id("c2")), None, 60));
+    assert_eq!(remaining_cells(&fleet), [cell_id("c2")]);
     fleet.apply_ok(roll_back(None));
 
-    let cell_names: Vec<String> = (0..=SETTING_TARGETS_MAX).map(|n| format!("x{n}")).collect();
+    let cell_names: Vec<String> = (0..=SETTING_OVERRIDES_MAX).map(|n| format!("x{n}")).collect();
     let cell_names: Vec<&str> = cell_names.iter().map(String::as_str).collect();
     let result = fleet.apply(set_command(1, wave(&cell_names), None, 60));
-    assert!(matches!(result, Err(Rejection::TooManyTargets { max: SETTING_TARGETS_MAX, .. })), "{result:?}");
+    assert!(matches!(result, Err(Rejection::TooManySettingOverrides { max: SETTING_OVERRIDES_MAX, .. })), "{result:?}");
 
     let remove_value = SetSetting {
         setting: NAME.into(),
-        target: SettingTarget::Cell(cell("c9")),
+        target: SettingTarget::Cell(cell_id("c9")),
         to: None,
         expected_version: None,
         bake_seconds: 0,

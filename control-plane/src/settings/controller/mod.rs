@@ -8,7 +8,7 @@ use super::{
     rules::{NextStep, next_step},
 };
 use crate::{
-    context::{Context, controller::Controller, watch::CellWatch},
+    context::{Context, controller::Controller, watch::CellMonitor},
     directory::{Directory, DirectoryError, command::Command},
     limits::RECONCILE_INTERVAL,
 };
@@ -25,14 +25,14 @@ impl Job for SettingsController {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let cx = &self.0;
-        reconcile(&cx.directory, &cx.watch, cx.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
+        reconcile(&cx.directory, &cx.cell_monitor, cx.env.clock.wall_time()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
 impl Controller for SettingsController {}
 
 /// Takes the next step of every rollout.
-pub async fn reconcile(directory: &Directory, watch: &CellWatch, now: Timestamp) -> Result<(), DirectoryError> {
+pub async fn reconcile(directory: &Directory, watch: &CellMonitor, now: Timestamp) -> Result<(), DirectoryError> {
     // The local view may be stale, in which case the directory rejects the step.
     let view = directory.local_view();
     let settings = super::read::settings(&view)?;

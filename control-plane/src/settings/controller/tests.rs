@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::reconcile;
-use crate::testing::{MACHINE_TOKEN, World};
+use crate::testing::{ControlPlaneFixture, MACHINE_TOKEN};
 use bulkhead_model::{CellId, api::control_plane::ProcessSettings};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -13,40 +13,40 @@ const HEDGING_PATH: &str = "/v1/settings/router.second-tries";
 const RETRIES_PATH: &str = "/v1/settings/router.retry-percent";
 const COMPACTION_PATH: &str = "/v1/settings/cell.compaction";
 
-async fn put(world: &World, path: &str, body: Value) -> (StatusCode, Value) {
-    world.call(Method::PUT, path, Some(body)).await
+async fn put(world: &ControlPlaneFixture, path: &str, body: Value) -> (StatusCode, Value) {
+    world.call_api(Method::PUT, path, Some(body)).await
 }
 
-async fn show(world: &World, path: &str) -> Value {
-    world.call(Method::GET, path, None).await.1
+async fn show(world: &ControlPlaneFixture, path: &str) -> Value {
+    world.call_api(Method::GET, path, None).await.1
 }
 
 /// Observes every cell, and takes one step of the rollout.
-async fn step_rollout(world: &World) {
+async fn step_rollout(world: &ControlPlaneFixture) {
     for name in ["c1", "c2"] {
         let cell: CellId = name.parse().expect("a label");
-        world.cx.watch.observe(&world.cx.cells, &cell, &world.record(name)).await;
+        world.cx.cell_monitor.observe(&world.cx.cell_admin, &cell, &world.cell_record(name)).await;
     }
-    reconcile(&world.cx.directory, &world.cx.watch, world.cx.env.clock.wall()).await.expect("readable");
+    reconcile(&world.cx.directory, &world.cx.cell_monitor, world.cx.env.clock.wall_time()).await.expect("readable");
 }
 
 /// The settings that the nodes of a cell receive, or a router if `cell` is `None`.
-async fn fetch_settings(world: &World, cell: Option<&str>, known_version: u64) -> ProcessSettings {
+async fn fetch_settings(world: &ControlPlaneFixture, cell: Option<&str>, known_version: u64) -> ProcessSettings {
     let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
     let path = format!("/v1/settings/for?known={known_version}{cell}");
-    let (status, response) = world.call_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
+    let (status, response) = world.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None).await;
     assert_eq!(status, StatusCode::OK, "{response}");
     serde_json::from_value(response).expect("settings")
 }
 
-async fn compaction(world: &World, cell: &str) -> String {
+async fn compaction(world: &ControlPlaneFixture, cell: &str) -> String {
     let rules = fetch_settings(world, Some(cell), u64::MAX).await.rules.expect("another version");
     let setting_value = rules.get("cell.compaction").and_then(|rule| rule.fleet.clone());
     setting_value.map_or_else(|| "default".into(), |setting_value| setting_value.value.to_string())
 }
 
-async fn two_cells() -> World {
-    let world = World::start().await;
+async fn two_cells() -> ControlPlaneFixture {
+    let world = ControlPlaneFixture::start().await;
     world.add_cell("c2", "us-east-1", 100).await;
     world
 }
@@ -92,7 +92,7 @@ async fn degraded_cell_triggers_automatic_rollback_with_reason() {
     put(&world, COMPACTION_PATH, json!({ "value": "gentle" })).await;
     step_rollout(&world).await;
     assert_eq!(compaction(&world, "c1").await, "gentle");
-    world.cell.lock().unready = true;
+    world.fake_cell.lock().is_unready = true;
     step_rollout(&world).await;
 
     let setting = show(&world, COMPACTION_PATH).await;
@@ -100,19 +100,19 @@ async fn degraded_cell_triggers_automatic_rollback_with_reason() {
     assert_eq!(setting["note"], "rolled back automatically: cell c1 has 0 nodes ready, down from 1 before the change");
     assert_eq!(compaction(&world, "c1").await, "default");
 
-    let (_, log) = world.call(Method::GET, "/v1/audit", None).await;
+    let (_, log) = world.call_api(Method::GET, "/v1/audit", None).await;
     let last = log.as_array().and_then(|entries| entries.last()).cloned().unwrap_or_default();
     assert_eq!((&last["what"], &last["who"]), (&json!("RollBackSetting"), &json!("control-plane")), "{last}");
-    world.cell.lock().unready = false;
+    world.fake_cell.lock().is_unready = false;
     put(&world, COMPACTION_PATH, json!({ "value": "gentle" })).await;
     step_rollout(&world).await;
     assert_eq!(compaction(&world, "c1").await, "gentle");
-    world.cell.lock().failed_requests = 30;
+    world.fake_cell.lock().failed_requests = 30;
     step_rollout(&world).await;
 
     let note = &show(&world, COMPACTION_PATH).await["note"];
     assert_eq!(note, "rolled back automatically: 30 of 30 requests to cell c1 failed");
-    world.cell.lock().unready = true;
+    world.fake_cell.lock().is_unready = true;
     put(&world, COMPACTION_PATH, json!({ "value": "gentle" })).await;
     step_rollout(&world).await;
 
@@ -138,10 +138,10 @@ async fn critical_change_requires_current_expected_version() {
     assert_eq!(show(&world, RETRIES_PATH).await["fleet"]["value"], 5);
 
     let rollback_path = format!("{RETRIES_PATH}/rollback");
-    let (status, response) = world.call(Method::POST, &rollback_path, Some(json!({ "expected_version": 0 }))).await;
+    let (status, response) = world.call_api(Method::POST, &rollback_path, Some(json!({ "expected_version": 0 }))).await;
     assert_eq!(status, StatusCode::CONFLICT, "{response}");
 
-    let (status, rolled_back) = world.call(Method::POST, &rollback_path, Some(json!({}))).await;
+    let (status, rolled_back) = world.call_api(Method::POST, &rollback_path, Some(json!({}))).await;
     assert_eq!(
         (status, &rolled_back["fleet"], &rolled_back["note"]),
         (StatusCode::OK, &Value::Null, &json!("rolled back by admin"))
@@ -180,7 +180,7 @@ async fn invalid_setting_values_are_rejected_when_proposed() {
     assert_eq!(status, StatusCode::NOT_FOUND);
     assert!(response["message"].as_str().is_some_and(|message| message.contains("router.second-tries")), "{response}");
 
-    let (_, settings) = world.call(Method::GET, "/v1/settings", None).await;
+    let (_, settings) = world.call_api(Method::GET, "/v1/settings", None).await;
     assert!(
         settings.as_array().is_some_and(|settings| settings.iter().all(|setting| setting["version"] == 0)),
         "nothing was changed: {settings}"
@@ -197,21 +197,24 @@ async fn router_receives_per_cell_values_with_account_shares() {
     let rules = fetch_settings(&world, None, 0).await.rules.expect("new");
     let rule = rules.get("router.second-tries").expect("routers read this setting");
     let c2_value = rule.cells.get(&"c2".parse().expect("a label")).cloned().flatten().expect("said of it");
-    assert_eq!((rule.fleet.as_ref(), c2_value.value.to_string(), c2_value.shares.len()), (None, "off".into(), 1));
+    assert_eq!(
+        (rule.fleet.as_ref(), c2_value.value.to_string(), c2_value.percent_overrides.len()),
+        (None, "off".into(), 1)
+    );
 
     let node_rules = fetch_settings(&world, Some("c2"), 0).await.rules.expect("new");
     assert_eq!(node_rules["router.second-tries"].fleet, Some(c2_value), "cell endpoints read it too");
     let (status, _) =
-        world.call_as(Some(MACHINE_TOKEN), Method::PUT, COMPACTION_PATH, Some(json!({ "value": "eager" }))).await;
+        world.call_api_as(Some(MACHINE_TOKEN), Method::PUT, COMPACTION_PATH, Some(json!({ "value": "eager" }))).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "the machine token cannot change settings");
 }
 
 #[tokio::test]
 async fn long_poll_waits_for_next_change() {
-    let world = World::start().await;
+    let world = ControlPlaneFixture::start().await;
     let known_version = fetch_settings(&world, Some("c1"), 0).await.version;
     let path = format!("/v1/settings/for?known={known_version}&cell=c1&wait=true");
-    let mut poll = std::pin::pin!(world.call_as(Some(MACHINE_TOKEN), Method::GET, &path, None));
+    let mut poll = std::pin::pin!(world.call_api_as(Some(MACHINE_TOKEN), Method::GET, &path, None));
     assert!(futures::FutureExt::now_or_never(&mut poll).is_none(), "nothing has changed");
     put(&world, COMPACTION_PATH, json!({ "value": "eager", "bake_seconds": 0 })).await;
     let poll_result = tokio::time::timeout(bulkhead_service::limits::SETTINGS_LONG_POLL_WAIT / 2, poll).await;

@@ -9,10 +9,10 @@
 pub mod waves;
 
 use crate::context::observation::CellHealth;
-use bulkhead_api::{ConfiguredValues, Rollout, SettingTarget};
+use bulkhead_api::{ConfiguredValues, SettingRollout, SettingTarget};
 use bulkhead_model::{
     CellId, Timestamp,
-    settings::{Rule, SettingValue},
+    settings::{SettingRule, SettingValue},
 };
 use std::time::Duration;
 
@@ -42,10 +42,11 @@ pub enum NextStep {
 }
 
 /// Decides the next step of a rollout.
-pub fn next_step(rollout: &Rollout, now: Timestamp, health_of: impl Fn(&CellId) -> CellHealth) -> NextStep {
-    let Rollout { updated_cells, remaining, target, .. } = rollout;
-    if let Some(reason) =
-        updated_cells.iter().find_map(|updated| health_of(&updated.cell).rollback_reason(&updated.cell, updated.ready))
+pub fn next_step(rollout: &SettingRollout, now: Timestamp, health_of: impl Fn(&CellId) -> CellHealth) -> NextStep {
+    let SettingRollout { updated_cells, remaining, target, .. } = rollout;
+    if let Some(reason) = updated_cells
+        .iter()
+        .find_map(|updated| health_of(&updated.cell).rollback_reason(&updated.cell, updated.ready_nodes))
     {
         return NextStep::RollBack { reason };
     }
@@ -54,7 +55,7 @@ pub fn next_step(rollout: &Rollout, now: Timestamp, health_of: impl Fn(&CellId) 
     let is_wave_end = *target != SettingTarget::Fleet
         || waves::wave_boundaries(updated_cells.len() + remaining.len()).any(|end| end == updated_cells.len());
     if is_wave_end && !updated_cells.is_empty() {
-        if now < rollout.since.plus(Duration::from_secs(rollout.bake_seconds)) {
+        if now < rollout.last_step_at.plus(Duration::from_secs(rollout.bake_seconds)) {
             return NextStep::Bake;
         }
         if let Some(unobserved) = updated_cells.iter().find(|updated| health_of(&updated.cell) == CellHealth::Unknown) {
@@ -65,8 +66,8 @@ pub fn next_step(rollout: &Rollout, now: Timestamp, health_of: impl Fn(&CellId) 
     let Some(cell) = rollout.remaining.first().cloned() else { return NextStep::Finish };
     match health_of(&cell) {
         CellHealth::Gone => NextStep::Skip { cell },
-        CellHealth::Ready(ready_nodes) if ready_nodes > 0 => NextStep::Step { cell, ready_nodes },
-        CellHealth::Ready(_) | CellHealth::Failing { .. } | CellHealth::Unknown | CellHealth::Unreachable => {
+        CellHealth::ReadyNodes(ready_nodes) if ready_nodes > 0 => NextStep::Step { cell, ready_nodes },
+        CellHealth::ReadyNodes(_) | CellHealth::Failing { .. } | CellHealth::Unknown | CellHealth::Unreachable => {
             NextStep::WaitForCell { cell }
         }
     }
@@ -107,11 +108,15 @@ pub fn values_after_change(
 }
 
 /// The value that applies in a cell, a rollout in progress included.
-pub fn value_for_cell(configured: &ConfiguredValues, rollout: Option<&Rollout>, cell: &CellId) -> Option<SettingValue> {
+pub fn value_for_cell(
+    configured: &ConfiguredValues,
+    rollout: Option<&SettingRollout>,
+    cell: &CellId,
+) -> Option<SettingValue> {
     let active_rollout = rollout.filter(|rollout| rollout.updated_cells.iter().any(|updated| updated.cell == *cell));
     let overlay =
         |matches_target_kind: fn(&SettingTarget) -> bool, setting_value: Option<&SettingValue>| match active_rollout {
-            Some(rollout) if matches_target_kind(&rollout.target) => rollout.to.clone(),
+            Some(rollout) if matches_target_kind(&rollout.target) => rollout.new_value.clone(),
             Some(_) | None => setting_value.cloned(),
         };
 
@@ -122,12 +127,12 @@ pub fn value_for_cell(configured: &ConfiguredValues, rollout: Option<&Rollout>, 
 }
 
 /// Returns the values for all cells. A router needs them because it serves every cell.
-pub fn fleet_rule(configured: &ConfiguredValues, rollout: Option<&Rollout>) -> Rule {
+pub fn fleet_rule(configured: &ConfiguredValues, rollout: Option<&SettingRollout>) -> SettingRule {
     let updated_cells =
         rollout.into_iter().flat_map(|rollout| rollout.updated_cells.iter().map(|updated_cells| &updated_cells.cell));
     let cells = configured.waves.keys().chain(configured.cells.keys()).chain(updated_cells);
     let cells = cells.map(|cell| (cell.clone(), value_for_cell(configured, rollout, cell))).collect();
-    Rule { fleet: configured.fleet.clone(), cells }
+    SettingRule { fleet: configured.fleet.clone(), cells }
 }
 
 #[cfg(test)]
@@ -146,24 +151,24 @@ mod tests {
         SettingValue::for_all_accounts(Value::Number(number))
     }
 
-    fn rollout(target: SettingTarget, updated_cells: &[(&str, u64)], remaining: &[&str]) -> Rollout {
-        Rollout {
+    fn rollout(target: SettingTarget, updated_cells: &[(&str, u64)], remaining: &[&str]) -> SettingRollout {
+        SettingRollout {
             target,
-            to: Some(setting_value(9)),
+            new_value: Some(setting_value(9)),
             updated_cells: updated_cells
                 .iter()
-                .map(|(name, ready)| UpdatedCell { cell: cell(name), ready: *ready })
+                .map(|(name, ready)| UpdatedCell { cell: cell(name), ready_nodes: *ready })
                 .collect(),
             remaining: remaining.iter().map(|name| cell(name)).collect(),
             bake_seconds: 60,
-            since: STARTED_AT,
+            last_step_at: STARTED_AT,
             author: "ci".into(),
         }
     }
 
     #[test]
     fn rollout_continues_after_bake_and_rolls_back_on_degraded_cell() {
-        use CellHealth::{Failing, Gone, Ready, Unknown, Unreachable};
+        use CellHealth::{Failing, Gone, ReadyNodes, Unknown, Unreachable};
         let roll_back = |reason: &str| NextStep::RollBack { reason: reason.into() };
         let step = |name| NextStep::Step { cell: cell(name), ready_nodes: 3 };
         let wait_for = |name| NextStep::WaitForCell { cell: cell(name) };
@@ -173,26 +178,26 @@ mod tests {
         type Row<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [CellHealth; 2], NextStep);
 
         let cases: [Row<'_>; 19] = [
-            (&[], &["c1", "c2"], 0, [Ready(3), Ready(3)], step("c1")),
-            (&[], &["c1"], 0, [Ready(0), Ready(3)], wait_for("c1")),
-            (&[], &["c1"], 0, [Unreachable, Ready(3)], wait_for("c1")),
-            (&[], &["c1"], 0, [Gone, Ready(3)], NextStep::Skip { cell: cell("c1") }),
+            (&[], &["c1", "c2"], 0, [ReadyNodes(3), ReadyNodes(3)], step("c1")),
+            (&[], &["c1"], 0, [ReadyNodes(0), ReadyNodes(3)], wait_for("c1")),
+            (&[], &["c1"], 0, [Unreachable, ReadyNodes(3)], wait_for("c1")),
+            (&[], &["c1"], 0, [Gone, ReadyNodes(3)], NextStep::Skip { cell: cell("c1") }),
             (&[], &[], 0, [Gone, Gone], NextStep::Finish),
-            (&[("c1", 3)], &["c2"], 59, [Ready(3), Ready(3)], NextStep::Bake),
-            (&[("c1", 3)], &["c2"], 1, [Ready(2), Ready(3)], fewer_nodes()),
-            (&[("c1", 3)], &["c2"], 1, [Unreachable, Ready(3)], no_response()),
-            (&[("c1", 3)], &["c2"], 1, [failing, Ready(3)], roll_back("12 of 900 requests to cell c1 failed")),
-            (&[("c1", 3)], &["c2"], 60, [Ready(3), failing], wait_for("c2")),
-            (&[("c1", 3)], &["c2"], 1, [Unknown, Ready(3)], NextStep::Bake),
-            (&[("c1", 3)], &["c2"], 60, [Ready(3), Ready(3)], step("c2")),
-            (&[("c1", 2)], &["c2"], 60, [Ready(3), Ready(3)], step("c2")),
-            (&[("c1", 3)], &["c2"], 60, [Unknown, Ready(3)], wait_for("c1")),
-            (&[("c1", 3)], &["c2"], 60, [Gone, Ready(3)], step("c2")),
-            (&[("c1", 3)], &[], 60, [Unknown, Ready(3)], wait_for("c1")),
-            (&[("c1", 3)], &[], 60, [Ready(3), Ready(3)], NextStep::Finish),
+            (&[("c1", 3)], &["c2"], 59, [ReadyNodes(3), ReadyNodes(3)], NextStep::Bake),
+            (&[("c1", 3)], &["c2"], 1, [ReadyNodes(2), ReadyNodes(3)], fewer_nodes()),
+            (&[("c1", 3)], &["c2"], 1, [Unreachable, ReadyNodes(3)], no_response()),
+            (&[("c1", 3)], &["c2"], 1, [failing, ReadyNodes(3)], roll_back("12 of 900 requests to cell c1 failed")),
+            (&[("c1", 3)], &["c2"], 60, [ReadyNodes(3), failing], wait_for("c2")),
+            (&[("c1", 3)], &["c2"], 1, [Unknown, ReadyNodes(3)], NextStep::Bake),
+            (&[("c1", 3)], &["c2"], 60, [ReadyNodes(3), ReadyNodes(3)], step("c2")),
+            (&[("c1", 2)], &["c2"], 60, [ReadyNodes(3), ReadyNodes(3)], step("c2")),
+            (&[("c1", 3)], &["c2"], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
+            (&[("c1", 3)], &["c2"], 60, [Gone, ReadyNodes(3)], step("c2")),
+            (&[("c1", 3)], &[], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
+            (&[("c1", 3)], &[], 60, [ReadyNodes(3), ReadyNodes(3)], NextStep::Finish),
             // Every cell that has the value is watched, not only the last.
-            (&[("c1", 3), ("c2", 3)], &[], 60, [Ready(2), Ready(3)], fewer_nodes()),
-            (&[("c1", 3), ("c2", 3)], &[], 60, [Unknown, Ready(3)], wait_for("c1")),
+            (&[("c1", 3), ("c2", 3)], &[], 60, [ReadyNodes(2), ReadyNodes(3)], fewer_nodes()),
+            (&[("c1", 3), ("c2", 3)], &[], 60, [Unknown, ReadyNodes(3)], wait_for("c1")),
         ];
 
         for (updated_cells, remaining, elapsed_seconds, [c1, c2], expected) in cases {
@@ -210,8 +215,9 @@ mod tests {
             let bakes = |count: &usize| {
                 let updated_cells: Vec<_> = names[..*count].iter().map(|name| (name.as_str(), 3)).collect();
                 let remaining: Vec<_> = names[*count..].iter().map(String::as_str).collect();
-                next_step(&rollout(target.clone(), &updated_cells, &remaining), STARTED_AT, |_| CellHealth::Ready(3))
-                    == NextStep::Bake
+                next_step(&rollout(target.clone(), &updated_cells, &remaining), STARTED_AT, |_| {
+                    CellHealth::ReadyNodes(3)
+                }) == NextStep::Bake
             };
             (0..=names.len()).filter(bakes).collect::<Vec<_>>()
         };
@@ -227,7 +233,7 @@ mod tests {
         configured.waves.insert(cell("c3"), setting_value(2));
         configured.cells.insert(cell("c3"), setting_value(3));
 
-        let effective_values = |rollout: Option<&Rollout>| {
+        let effective_values = |rollout: Option<&SettingRollout>| {
             ["c1", "c2", "c3", "c4"].map(|name| {
                 let value = value_for_cell(&configured, rollout, &cell(name)).map(|setting_value| setting_value.value);
                 // A router derives the same value from the fleet's rule.
@@ -254,7 +260,8 @@ mod tests {
             [1, 2, 9, 1]
         );
 
-        let reset_to_default = Rollout { to: None, ..rollout(SettingTarget::Fleet, &updated_cells, &["c4"]) };
+        let reset_to_default =
+            SettingRollout { new_value: None, ..rollout(SettingTarget::Fleet, &updated_cells, &["c4"]) };
         assert_eq!(
             effective_values(Some(&reset_to_default)),
             [0, 2, 3, 1],

@@ -4,36 +4,36 @@
 use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         format::V13,
         keys, read,
         record::{
-            backups::{BackupPlan, RestoreRecord, ScheduleChanged, TargetChanged},
-            deleted_or_lost::ReservedName,
+            backups::{BackupPlan, RestoreRecord, ScheduleChangedAt, TargetChangedAt},
+            deleted_or_lost::ReservedBucketName,
         },
     },
     limits::backups::RESTORES_MAX,
 };
-use bulkhead_api::{AccountBackup, BackupPoint, RestoreKind, RestoreOutcome};
+use bulkhead_api::{AccountBackupStatus, BackupPoint, RestoreKind, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, Timestamp};
 use bulkhead_raft_store::StoreError;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
-    let old_plan = read::backups::plan(changes.view)?;
-    let now = changes.time();
+pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> ApplyResult {
+    let old_plan = read::backups::backup_plan(changes.view)?;
+    let now = changes.command_time();
     let mut plan = old_plan.clone();
     match command {
         BackupCommand::SetBackupTarget(target) => {
-            changes.audit("target of backups".into(), old_plan.target.as_ref(), Some(&target));
-            if old_plan.target.as_ref().is_none_or(|old_target| old_target.to != target.to) {
-                plan.since = now;
+            changes.audit_change("target of backups".into(), old_plan.target.as_ref(), Some(&target));
+            if old_plan.target.as_ref().is_none_or(|old_target| old_target.location != target.location) {
+                plan.target_set_at = now;
                 plan.last_drill = None;
                 plan.last_good_drill = None;
             }
 
-            if changes.format >= V13 {
-                changes.put(keys::META, keys::TARGET_CHANGED_KEY.into(), &TargetChanged(now));
+            if changes.format_version >= V13 {
+                changes.put(keys::META, keys::BACKUP_TARGET_CHANGED_KEY.into(), &TargetChangedAt(now));
             }
 
             plan.target = Some(target);
@@ -46,7 +46,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
             );
             plan.scopes.retain(|existing| *existing != scope);
             plan.scopes.extend(is_enabled.then_some(scope));
-            changes.audit("scopes of backups".into(), Some(&old_plan.scopes), Some(&plan.scopes));
+            changes.audit_change("scopes of backups".into(), Some(&old_plan.scopes), Some(&plan.scopes));
         }
         BackupCommand::StartBackups { accounts } => start_backups(changes, &mut plan, accounts)?,
         BackupCommand::StopBackups { accounts } => {
@@ -68,11 +68,11 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
                 put_backup_record(changes, account, None);
             }
         }
-        BackupCommand::BeginRestore { restore, copy } => {
-            return start_restore(changes, RestoreRecord { restore, copy, keeps_locks: false });
+        BackupCommand::BeginRestore { restore, destination: copy } => {
+            return start_restore(changes, RestoreRecord { restore, destination: copy, keeps_locks: false });
         }
         BackupCommand::BeginRestoreWithLocks(record) => {
-            return start_restore(changes, RestoreRecord { restore: record, copy: None, keeps_locks: true });
+            return start_restore(changes, RestoreRecord { restore: record, destination: None, keeps_locks: true });
         }
         BackupCommand::NoteRestore { account, started_at, outcome, is_final } => {
             record_restore_progress(changes, &mut plan, (account, started_at), outcome, is_final)?;
@@ -81,7 +81,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
         BackupCommand::ReplaceBackup { account } => {
             if let Some(mut record) = super::read::backup(changes.view, account)? {
                 record.is_unusable = true;
-                record.backup.due = now;
+                record.backup.due_at = now;
                 record.backup.last_error = None;
                 put_backup_record(changes, account, Some(&record));
                 plan.revision += 1;
@@ -89,17 +89,17 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
         }
         BackupCommand::KeepDrill { account } => {
             let drill = super::read::last_drill(changes.view, account)?;
-            changes.put_or_delete(keys::account_record(keys::PRESERVED_DRILLS, account), drill.as_ref());
+            changes.put_or_delete_meta(keys::account_record(keys::PRESERVED_DRILL_PREFIX, account), drill.as_ref());
         }
         BackupCommand::ReserveNames { account, names } => {
             for name in names {
-                changes.put(keys::META, keys::reserved_name(&name), &ReservedName(account));
+                changes.put(keys::META, keys::reserved_bucket_name(&name), &ReservedBucketName(account));
             }
         }
     }
 
     if plan != old_plan {
-        changes.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
+        changes.put_or_delete_meta(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
     }
     Ok(CommandResult::Ok)
 }
@@ -107,13 +107,13 @@ pub fn run(changes: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
 /// Records the time of a start or stop, so that a recovery can tell whether the directory or the cells have the latest
 /// change.
 fn record_schedule_change_time(changes: &mut ChangeSet<'_>, key: &[u8]) {
-    if changes.format >= V13 {
-        changes.put(keys::META, key.into(), &ScheduleChanged(changes.time()));
+    if changes.format_version >= V13 {
+        changes.put(keys::META, key.into(), &ScheduleChangedAt(changes.command_time()));
     }
 }
 
 fn put_backup_record(changes: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
-    changes.put_or_delete(keys::account_record(keys::BACKUPS, account), record);
+    changes.put_or_delete_meta(keys::account_record(keys::BACKUP_PREFIX, account), record);
 }
 
 fn start_backups(
@@ -129,10 +129,10 @@ fn start_backups(
         }
 
         let is_unusable = existing.as_ref().is_some_and(|existing| existing.is_unusable);
-        let backup = AccountBackup {
+        let backup = AccountBackupStatus {
             account_id,
-            last: existing.and_then(|existing| existing.backup.last),
-            due: changes.time(),
+            last_point: existing.and_then(|existing| existing.backup.last_point),
+            due_at: changes.command_time(),
             last_error: None,
         };
 
@@ -152,20 +152,20 @@ fn record_backup_result(
 ) -> Result<(), StoreError> {
     let Some(mut record) = super::read::backup(changes.view, account)? else { return Ok(()) };
     let backup = &mut record.backup;
-    if backup.due == expected_due {
-        backup.due = next_due;
+    if backup.due_at == expected_due {
+        backup.due_at = next_due;
         backup.last_error = result.as_ref().err().cloned();
         // A successful backup clears `is_unusable`. This is safe because setting the flag also changes `due`, so a
         // backup with the expected due time started after the flag was set.
         record.is_unusable &= result.is_err();
     }
 
-    backup.last = result.ok().or(backup.last.take());
+    backup.last_point = result.ok().or(backup.last_point.take());
     put_backup_record(changes, account, Some(&record));
     Ok(())
 }
 
-fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
+fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> ApplyResult {
     let id = record.restore.account_id;
     let account = read::account(changes.view, id)?;
     let running_restores = read::backups::running_restores(changes.view)?;
@@ -173,10 +173,12 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Deci
         let is_in_move = read::moves::running_move(changes.view, id)?
             .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);
         let is_current_cell = account.as_ref().is_some_and(|account| account.cell == *cell);
-        Ok::<_, StoreError>(is_in_move || is_current_cell || read::moves::copy(changes.view, id, cell)?.is_some())
+        Ok::<_, StoreError>(
+            is_in_move || is_current_cell || read::moves::account_copy(changes.view, id, cell)?.is_some(),
+        )
     };
 
-    let reason = match (&record.restore.kind, &record.copy) {
+    let reason = match (&record.restore.kind, &record.destination) {
         _ if running_restores.iter().any(|(restoring_account, _)| *restoring_account == id) => {
             format!(
                 "a restore or drill of account {id} is under way; wait for it, or run `bulkhead backup cancel {id}`"
@@ -188,20 +190,20 @@ fn start_restore(changes: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Deci
         (RestoreKind::Account { .. }, _) if account.is_some() => format!("account {id} already exists"),
         (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} already has account {id} or a copy of it"),
         _ => {
-            record.restore.started_at = changes.time();
+            record.restore.started_at = changes.command_time();
             let target = if record.keeps_locks { "restore with locks" } else { "restore" };
-            changes.audit(
+            changes.audit_change(
                 format!("{target} of account {id}"),
                 None,
                 Some(&(&record.restore.kind, record.restore.point.at)),
             );
 
-            changes.put_or_delete(keys::account_record(keys::RUNNING_RESTORES, id), Some(&record));
+            changes.put_or_delete_meta(keys::account_record(keys::RUNNING_RESTORE_PREFIX, id), Some(&record));
             return Ok(CommandResult::Ok);
         }
     };
 
-    Err(Rejection::Backup { reason }.into())
+    Err(Rejection::BackupConflict { reason }.into())
 }
 
 fn record_restore_progress(
@@ -214,25 +216,25 @@ fn record_restore_progress(
     let existing = read::backups::running_restore(changes.view, account)?;
     let Some(mut record) = existing.filter(|record| record.restore.started_at == started_at) else { return Ok(()) };
     let restore = &mut record.restore;
-    let running_key = keys::account_record(keys::RUNNING_RESTORES, account);
+    let running_key = keys::account_record(keys::RUNNING_RESTORE_PREFIX, account);
     if !is_final {
         outcome.failure_reason = restore.outcome.failure_reason.take().or(outcome.failure_reason);
         restore.outcome = outcome;
-        changes.put_or_delete(running_key, Some(&record));
+        changes.put_or_delete_meta(running_key, Some(&record));
         return Ok(());
     }
 
     restore.outcome = outcome;
-    restore.finished_at = Some(changes.time());
+    restore.finished_at = Some(changes.command_time());
     if matches!(restore.kind, RestoreKind::Drill { .. }) {
         let failure = restore.outcome.failure_reason.as_ref().map(|reason| format!("account {account}: {reason}"));
         if failure.is_none() {
             plan.last_good_drill = Some(restore.clone());
         }
-        plan.last_drill = Some((changes.time(), failure));
+        plan.last_drill = Some((changes.command_time(), failure));
     }
 
-    changes.put_or_delete::<RestoreRecord>(running_key, None);
-    changes.put_or_delete(keys::account_record(keys::FINISHED_RESTORES, account), Some(&record));
+    changes.put_or_delete_meta::<RestoreRecord>(running_key, None);
+    changes.put_or_delete_meta(keys::account_record(keys::FINISHED_RESTORE_PREFIX, account), Some(&record));
     Ok(())
 }

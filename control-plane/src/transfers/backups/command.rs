@@ -1,7 +1,7 @@
 //! Directory commands for backups and restores. Their encoding is persisted in the Raft log, and must not change.
 
 use crate::directory::{
-    command::CommandSet,
+    command::DirectoryCommand,
     format::{V11, V12, V13},
 };
 use bulkhead_api::{BackupPoint, BackupRestore, BackupScope, BackupTarget, RestoreOutcome};
@@ -42,7 +42,8 @@ pub enum BackupCommand {
     /// Starts a restore. Its start time is set to the command's timestamp.
     BeginRestore {
         restore: BackupRestore,
-        copy: Option<(CellId, Epoch)>,
+        #[serde(rename = "copy")]
+        destination: Option<(CellId, Epoch)>,
     },
     /// Records the progress of a restore, identified by its start time. A recorded failure is kept unless `is_final` is
     /// set.
@@ -76,7 +77,7 @@ pub enum BackupCommand {
     BeginRestoreWithLocks(BackupRestore),
 }
 
-impl CommandSet for BackupCommand {
+impl DirectoryCommand for BackupCommand {
     const TAG: Option<u32> = Some(63);
 
     fn version(&self) -> u8 {

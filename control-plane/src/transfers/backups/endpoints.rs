@@ -2,23 +2,23 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_api::{
-    BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, Backups, StoredBackups,
+    BackupOverview, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, StoredBackups,
 };
 use bulkhead_model::api::control_plane::DamagedObject;
 
-pub const LIST: Endpoint<(), Backups> =
+pub const LIST: Endpoint<(), BackupOverview> =
     Endpoint::get("/v1/backups", "Show the backup target and each account's latest backup.");
-pub const SET_TARGET: Endpoint<BackupTarget, Backups> =
+pub const SET_TARGET: Endpoint<BackupTarget, BackupOverview> =
     Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").require_admin();
-pub const TAKE_OVER: Endpoint<(), Backups> =
+pub const TAKE_OVER: Endpoint<(), BackupOverview> =
     Endpoint::post("/v1/backups/take-over", "Make this fleet the owner of the backup target.").require_admin();
-pub const START: Endpoint<BackupScope, Backups> =
+pub const START: Endpoint<BackupScope, BackupOverview> =
     Endpoint::post("/v1/backups/start", "Back up accounts now and enable their scheduled backups.");
-pub const STOP: Endpoint<BackupScope, Backups> =
+pub const STOP: Endpoint<BackupScope, BackupOverview> =
     Endpoint::post("/v1/backups/stop", "Disable scheduled backups of accounts.").require_admin();
 pub const LIST_STORED: Endpoint<(), Vec<StoredBackups>> =
     Endpoint::get("/v1/backups/stored", "List the backups in the target, one page of accounts at a time.")
-        .query(&[("after", "start listing after this account id")]);
+        .with_query_params(&[("after", "start listing after this account id")]);
 pub const LIST_STORED_FOR_ACCOUNT: Endpoint<(), StoredBackups, 1> =
     Endpoint::get("/v1/accounts/{account}/backups", "List the account's backups.");
 pub const PROGRESS: Endpoint<(), BackupProgress, 1> = Endpoint::get(

@@ -1,13 +1,13 @@
 //! The state of an account's backups.
 
 use crate::directory::format::{Record, V11, V12};
-use bulkhead_api::AccountBackup;
-use bulkhead_raft_store::later_fields;
+use bulkhead_api::AccountBackupStatus;
+use bulkhead_raft_store::fields_added_later;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
-    pub backup: AccountBackup,
+    pub backup: AccountBackupStatus,
     /// Whether backups are disabled. The record is deleted once the backup's change feed consumer has been removed from
     /// the cell.
     pub is_stopped: bool,
@@ -19,5 +19,5 @@ impl Record for BackupRecord {
     const TYPE_NAME: &'static str = "backups of an account";
     const NEWEST_FORMAT: u8 = V12;
 
-    later_fields! { |_| V11; is_unusable: V12 }
+    fields_added_later! { |_| V11; is_unusable: V12 }
 }

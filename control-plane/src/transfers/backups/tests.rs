@@ -3,14 +3,14 @@
 use super::{command::BackupCommand, controller::wait_until_stopped, plan::history::HistoryRecorder};
 use crate::{
     directory::command::{Command, CreateAccount, DisasterCommand, RecoveryStep},
-    testing::World,
+    testing::ControlPlaneFixture,
 };
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{
     AccountId, AccountLimits, CellId, Epoch, FleetId,
     tombstone::{DeletedResource, Tombstone},
 };
-use bulkhead_worker::backups::archive::{Archive, HistoryEvent};
+use bulkhead_worker::backups::archive::{BackupRepository, HistoryEvent};
 use futures::FutureExt as _;
 use std::{fs, path::Path};
 
@@ -21,28 +21,28 @@ fn account() -> AccountId {
 }
 
 /// A fleet with one account in cell `c1`, and the backup target that the fleet owns.
-async fn fleet() -> (World, Archive) {
-    let world = World::start().await;
+async fn fleet() -> (ControlPlaneFixture, BackupRepository) {
+    let world = ControlPlaneFixture::start().await;
     let path = |name: &str| world.dir.path().join(name).to_string_lossy().into_owned();
     fs::write(path("backup.key"), "0f".repeat(32)).expect("writable");
 
     let target = BackupTarget {
-        to: path("backup-target"),
+        location: path("backup-target"),
         key_file: path("backup.key"),
         credentials_file: None,
         ca_file: None,
         signing_region: "us-east-1".into(),
         region: None,
-        compliance: false,
+        use_compliance_mode: false,
         interval_hours: 24,
-        full_days: 30,
+        full_interval_days: 30,
         keep_days: 30,
-        drill_days: 0,
+        drill_interval_days: 0,
         drill_cell: None,
     };
 
-    let mut archive = Archive::create(target.clone(), &world.cx.env).await.expect("a usable target");
-    archive.claim(FLEET, world.cx.env.clock.wall(), || Ok(false)).await.expect("its own target");
+    let mut archive = BackupRepository::create(target.clone(), &world.cx.env).await.expect("a usable target");
+    archive.claim_ownership(FLEET, world.cx.env.clock.wall_time(), || Ok(false)).await.expect("its own target");
 
     world.propose(Command::Recover(RecoveryStep::Found { fleet: FLEET })).await;
     world.propose(BackupCommand::SetBackupTarget(target)).await;
@@ -66,7 +66,7 @@ async fn failed_purge_record_is_retried_without_delaying_other_accounts() {
     let is_purged = async |account| archive.list_backups(account, Vec::new()).await.expect("listed").backups.purged;
     let mut recorder = HistoryRecorder::default();
 
-    archive.record_events(AccountId::PROBE, &[HistoryEvent::Started]).await.expect("recorded");
+    archive.record_events(AccountId::PROBE, &[HistoryEvent::ChainStarted]).await.expect("recorded");
     let tombstones = [AccountId::PROBE, account()].map(|account| Tombstone {
         account,
         resource: DeletedResource::Account,
@@ -75,13 +75,13 @@ async fn failed_purge_record_is_retried_without_delaying_other_accounts() {
     world.propose(DisasterCommand::AddTombstones(tombstones.into())).await;
     assert!(recorder.update(&world.cx.directory).expect("readable"));
 
-    let account_dir = Path::new(&archive.target.to).join(account().to_string());
+    let account_dir = Path::new(&archive.target.location).join(account().to_string());
     fs::write(&account_dir, "not a directory").expect("writable");
     recorder.write_pending(&world.cx).await.expect_err("the first account fails");
     assert!(is_purged(AccountId::PROBE).await);
 
     fs::remove_file(&account_dir).expect("removable");
-    archive.record_events(account(), &[HistoryEvent::Started]).await.expect("recorded");
+    archive.record_events(account(), &[HistoryEvent::ChainStarted]).await.expect("recorded");
     recorder.write_pending(&world.cx).await.expect("recorded");
     assert!(is_purged(account()).await);
 }
@@ -92,6 +92,6 @@ async fn backup_is_abandoned_when_account_has_left_the_cell() {
     let [current_cell, former_cell] = ["c1", "c2"].map(|name| name.parse::<CellId>().expect("a label"));
     world.propose(BackupCommand::StartBackups { accounts: vec![account()] }).await;
 
-    let outcome = |cell| wait_until_stopped(&world.cx, account(), cell, &archive.target.to).now_or_never();
+    let outcome = |cell| wait_until_stopped(&world.cx, account(), cell, &archive.target.location).now_or_never();
     assert_eq!((outcome(&current_cell), outcome(&former_cell)), (None, Some(Ok(()))));
 }

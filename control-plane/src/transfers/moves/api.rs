@@ -16,16 +16,18 @@ use crate::{
         rules::cell::is_routed,
     },
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id, Params},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId, QueryParams},
         routes::Routes,
     },
     limits::MOVES_LISTED_MAX,
 };
 use axum::{Json, extract::State};
-use bulkhead_api::{AccountMove, Cell, CellState, KeptCopy, MoveProgress, MoveRequest, MoveState, Moves, ProposedMove};
+use bulkhead_api::{
+    AccountMove, Cell, CellState, KeptCopy, MoveOverview, MoveProgress, MoveRequest, MoveState, ProposedMove,
+};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_transfer::{Event, Presence, Step, call::Status};
+use bulkhead_transfer::{AccountPresence, MoveEvent, MoveStep, call::AccountStatus};
 use futures::future::{join, join_all};
 use serde::Deserialize;
 
@@ -43,77 +45,79 @@ pub fn routes(routes: Routes) -> Routes {
 
 async fn start(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Body(request): Body<MoveRequest>,
-) -> Reply<AccountMove> {
+    PathId(id): PathId<AccountId>,
+    JsonBody(request): JsonBody<MoveRequest>,
+) -> ApiResult<AccountMove> {
     if request.dry_run {
         let plan = plan::plan(&cx, id, request.to).await?;
-        let now = cx.env.clock.wall();
+        let now = cx.env.clock.wall_time();
         return Ok(Json(AccountMove {
             account_id: id,
-            progress: Some(progress(&cx, &plan.source, &plan.target)),
-            from: plan.from,
-            to: Some(plan.to),
+            progress: Some(progress(&cx, &plan.source_status, &plan.target)),
+            from: plan.source_cell,
+            to: Some(plan.target_cell),
             state: MoveState::Possible,
             reason: None,
             started_at: now,
-            since: now,
-            requested_by: caller::name(),
+            state_entered_at: now,
+            requested_by: caller::current_name(),
             expected_pause_ms: None,
             pause_ms: None,
             is_failover: false,
         }));
     }
 
-    let running_move = read::moves::running_move(&cx.directory.view().await?, id)?;
+    let running_move = read::moves::running_move(&cx.directory.linearizable_view().await?, id)?;
     let is_retry = running_move.is_some_and(|record| request.to.as_ref().is_none_or(|to| *to == record.state.to));
     if !is_retry {
         plan::start_move(&cx, id, request.to).await?;
     }
-    show(State(cx), Id(id)).await
+    show(State(cx), PathId(id)).await
 }
 
-pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
+pub async fn show(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<AccountMove> {
     let record = latest_move(&cx, id).await?;
     Ok(Json(describe_move(&cx, id, record).await))
 }
 
-async fn latest_move(cx: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
-    let view = cx.directory.view().await?;
-    let record = super::read::latest(&view, id)?;
+async fn latest_move(cx: &Context, id: AccountId) -> Result<MoveRecord, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let record = super::read::latest_move(&view, id)?;
     if record.is_none() {
         read::account(&view, id)?.ok_or(Rejection::NoSuchAccount(id))?;
     }
 
     record.ok_or_else(|| {
-        Failure::not_found(format!(
+        HttpError::not_found(format!(
             "account {id} is not known to have moved recently; start a move with `bulkhead account move {id}`"
         ))
     })
 }
 
-async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
+async fn cancel(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<AccountMove> {
     let mut record = latest_move(&cx, id).await?;
-    if matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { fatal_error: None }) {
-        let event = Event::Abort { fatal_error: Some(format!("{} cancelled it", caller::name())) };
-        record = plan::record_event(&cx, id, record.state.epoch, event).await?.unwrap_or(record);
+    if matches!(record.state.step, MoveStep::Copying | MoveStep::Fencing | MoveStep::Resuming { fatal_error: None }) {
+        let event = MoveEvent::Abort { fatal_error: Some(format!("{} cancelled it", caller::current_name())) };
+        record = plan::record_move_event(&cx, id, record.state.epoch, event).await?.unwrap_or(record);
     }
 
     match record.state.step {
-        Step::Resuming { fatal_error: Some(_) } | Step::Failed { .. } => Ok(Json(describe_move(&cx, id, record).await)),
-        Step::Switched { .. } | Step::Done { .. } => Err(Failure::conflict(format!(
+        MoveStep::Resuming { fatal_error: Some(_) } | MoveStep::Failed { .. } => {
+            Ok(Json(describe_move(&cx, id, record).await))
+        }
+        MoveStep::Switched { .. } | MoveStep::Done { .. } => Err(HttpError::conflict(format!(
             "account {id} has already moved to cell {}; to move it back, run `bulkhead account moves undo {id}`",
             record.state.to
         ))),
-        Step::Copying | Step::Fencing | Step::Resuming { fatal_error: None } => {
-            Err(Failure::conflict("the move changed state before it could be cancelled; try again"))
+        MoveStep::Copying | MoveStep::Fencing | MoveStep::Resuming { fatal_error: None } => {
+            Err(HttpError::conflict("the move changed state before it could be cancelled; try again"))
         }
     }
 }
 
-async fn undo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
+async fn undo(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<AccountMove> {
     let record = latest_move(&cx, id).await?;
-    let copies = read::moves::copies(&cx.directory.view().await?, id)?;
+    let copies = read::moves::account_copies(&cx.directory.linearizable_view().await?, id)?;
     // A running move that reuses a kept copy is an undo that was already requested, so just report it.
     if record.state.kept_copy.is_some() && !record.state.is_finished() {
         return Ok(Json(describe_move(&cx, id, record).await));
@@ -122,8 +126,8 @@ async fn undo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account
     let Some((cell, _)) =
         copies.into_iter().find(|(_, copy)| copy.state == CopyState::Following && copy.standby.is_none())
     else {
-        return Err(Failure::conflict(match record.state.step {
-            Step::Done { .. } | Step::Failed { .. } => {
+        return Err(HttpError::conflict(match record.state.step {
+            MoveStep::Done { .. } | MoveStep::Failed { .. } => {
                 format!(
                     "no cell has an up-to-date copy of account {id}; start a new move with `bulkhead account move {id} \
                      --to CELL`"
@@ -134,7 +138,7 @@ async fn undo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account
     };
 
     plan::start_move(&cx, id, Some(cell)).await?;
-    show(State(cx), Id(id)).await
+    show(State(cx), PathId(id)).await
 }
 
 #[derive(Deserialize)]
@@ -146,15 +150,16 @@ struct ReleaseParams {
 
 async fn release(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-    Params(ReleaseParams { force }): Params<ReleaseParams>,
-) -> Reply<Vec<KeptCopy>> {
-    let mut copies = read::moves::copies(&cx.directory.view().await?, account)?;
-    let exists = read::account(&cx.directory.view().await?, account)?.is_some();
-    let is_abandoned = |copy: &CopyRecord| copy.phase().is_none_or(|phase| !exists && phase != StandbyPhase::Deposed);
+    PathId(account): PathId<AccountId>,
+    QueryParams(ReleaseParams { force }): QueryParams<ReleaseParams>,
+) -> ApiResult<Vec<KeptCopy>> {
+    let mut copies = read::moves::account_copies(&cx.directory.linearizable_view().await?, account)?;
+    let exists = read::account(&cx.directory.linearizable_view().await?, account)?.is_some();
+    let is_abandoned =
+        |copy: &CopyRecord| copy.standby_phase().is_none_or(|phase| !exists && phase != StandbyPhase::Deposed);
     copies.retain(|(_, copy)| copy.standby.is_none() || force && is_abandoned(copy));
     if copies.is_empty() {
-        return Err(Failure::not_found(format!("account {account} has no kept copy; see `bulkhead account moves`")));
+        return Err(HttpError::not_found(format!("account {account} has no kept copy; see `bulkhead account moves`")));
     }
 
     super::plan::release::release(&cx, account, &copies, force).await?;
@@ -164,17 +169,17 @@ async fn release(
     Ok(Json(copies.into_iter().map(describe_released).collect()))
 }
 
-async fn list(State(cx): State<Context>) -> Reply<Moves> {
-    let view = cx.directory.view().await?;
-    let running_moves = super::read::all_running(&view)?;
-    let mut finished_moves = super::read::all_finished(&view)?;
+async fn list(State(cx): State<Context>) -> ApiResult<MoveOverview> {
+    let view = cx.directory.linearizable_view().await?;
+    let running_moves = super::read::running_moves(&view)?;
+    let mut finished_moves = super::read::finished_moves(&view)?;
     let copies = read::moves::all_copies(&view)?;
     drop(view);
-    finished_moves.sort_by_key(|(_, record)| std::cmp::Reverse(record.since));
+    finished_moves.sort_by_key(|(_, record)| std::cmp::Reverse(record.step_entered_at));
 
     let records = running_moves.into_iter().chain(finished_moves.into_iter().take(MOVES_LISTED_MAX));
     let moves = join_all(records.map(|(account, record)| describe_move(&cx, account, record))).await;
-    Ok(Json(Moves {
+    Ok(Json(MoveOverview {
         moves,
         copies: copies
             .into_iter()
@@ -184,42 +189,61 @@ async fn list(State(cx): State<Context>) -> Reply<Moves> {
     }))
 }
 
-async fn proposals(State(cx): State<Context>) -> Reply<Vec<ProposedMove>> {
-    Ok(Json(plan::proposals(&cx).await?))
+async fn proposals(State(cx): State<Context>) -> ApiResult<Vec<ProposedMove>> {
+    Ok(Json(plan::propose_rebalancing_moves(&cx).await?))
 }
 
 fn describe_copy(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
     let until = if copy.state == CopyState::Unwanted { Default::default() } else { copy.expires_at };
-    KeptCopy { account_id, cell, until, follows: copy.state == CopyState::Following, reason: copy.last_error }
+    KeptCopy {
+        account_id,
+        cell,
+        kept_until: until,
+        is_following: copy.state == CopyState::Following,
+        reason: copy.last_error,
+    }
 }
 
 /// Converts a move to its API form. While the move is copying, both cells are queried for its progress.
 async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) -> AccountMove {
-    let MoveRecord { state, started_at, since, started_by, last_error, expected_pause_ms, reserved: _, purpose } =
-        record;
+    let MoveRecord {
+        state,
+        started_at,
+        step_entered_at: since,
+        started_by,
+        last_error,
+        expected_pause_ms,
+        reserved: _,
+        purpose,
+    } = record;
     let mut reason = last_error;
     let mut pause_ms = None;
     let mut copy_progress = None;
 
     let move_state = match state.step {
-        Step::Copying => {
-            match join(plan::status(cx, &state.from, account_id), plan::status(cx, &state.to, account_id)).await {
+        MoveStep::Copying => {
+            match join(
+                plan::fetch_account_status(cx, &state.from, account_id),
+                plan::fetch_account_status(cx, &state.to, account_id),
+            )
+            .await
+            {
                 (Ok(source), Ok(target)) => copy_progress = Some(progress(cx, &source, &target)),
                 (Err(error), _) | (_, Err(error)) => reason = reason.or(Some(error)),
             }
             MoveState::Copying
         }
-        Step::Fencing => MoveState::Fencing,
-        Step::Switched { .. } => MoveState::Switched,
-        Step::Resuming { fatal_error: abort_reason } => {
+        MoveStep::Fencing => MoveState::Fencing,
+        MoveStep::Switched { .. } => MoveState::Switched,
+        MoveStep::Resuming { fatal_error: abort_reason } => {
             reason = reason.or(abort_reason);
             MoveState::Resuming
         }
-        Step::Done { pause_ms: measured_pause_ms } => {
+        MoveStep::Done { pause_ms: measured_pause_ms } => {
             pause_ms = measured_pause_ms;
             MoveState::Done
         }
-        Step::Failed { reason: cause } => {
+        MoveStep::Failed { reason: cause } => {
             reason = Some(cause);
             MoveState::Failed
         }
@@ -233,7 +257,7 @@ async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) 
         state: move_state,
         reason,
         started_at,
-        since,
+        state_entered_at: since,
         requested_by: started_by,
         progress: copy_progress,
         expected_pause_ms,
@@ -242,8 +266,8 @@ async fn describe_move(cx: &Context, account_id: AccountId, record: MoveRecord) 
     }
 }
 
-fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
-    let is_copy = matches!(target.presence, Presence::Copy { .. });
+fn progress(cx: &Context, source: &AccountStatus, target: &AccountStatus) -> MoveProgress {
+    let is_copy = matches!(target.presence, AccountPresence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
     // Ignore a position left by an earlier copy in the target, because it refers to another change feed.
     let read_to = target.next_feed_entry.filter(|position| is_copy && *position >= source.first_served_entry.max(1));
@@ -253,24 +277,26 @@ fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
         bytes: source.bytes,
         bytes_copied,
         lag: read_to.map_or(0, |position| source.feed_end.saturating_sub(position)),
-        remaining_seconds: source.bytes.saturating_sub(bytes_copied).div_ceil(cx.moves.bytes_per_second),
+        remaining_seconds: source.bytes.saturating_sub(bytes_copied).div_ceil(cx.moves_config.bytes_per_second),
     }
 }
 
 /// Starts draining a cell. A cell that still has accounts is closed until they have moved out.
-pub async fn drain(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
+pub async fn drain(State(cx): State<Context>, PathId(id): PathId<CellId>) -> ApiResult<Cell> {
     // Reject a drain during a recovery, because the directory may count no accounts in a cell that has some.
     cx.require_directory_not_on_hold().await?;
     let cell_record = read_cell_record(&cx, &id).await?;
-    if cell_record.accounts == 0 && !is_routed(&cell_record.state) {
+    if cell_record.account_count == 0 && !is_routed(&cell_record.state) {
         return transition_cell(cx, id, CellState::Draining, "drained and permanently closed to new accounts").await;
     }
 
     cx.directory.propose(MoveCommand::BeginDrain { cell: id.clone() }).await?;
-    if cell_record.accounts == 0 && !read::backups::is_restoring_into(&cx.directory.view().await?, &id)? {
+    if cell_record.account_count == 0
+        && !read::backups::is_restoring_into(&cx.directory.linearizable_view().await?, &id)?
+    {
         plan::end_drain(&cx, id.clone()).await?;
     }
 
-    cx.wake.notify_waiters();
-    cells::api::show(State(cx), Id(id)).await
+    cx.controller_wakeup.notify_waiters();
+    cells::api::show(State(cx), PathId(id)).await
 }

@@ -1,8 +1,8 @@
 //! Directory commands for moves and drains. Their encoding is persisted in the Raft log, and must not change.
 
-use crate::directory::{command::CommandSet, format::V9, record::moves::CopyState};
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Stats};
-use bulkhead_transfer::Event;
+use crate::directory::{command::DirectoryCommand, format::V9, record::moves::CopyState};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
+use bulkhead_transfer::MoveEvent;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,9 +13,9 @@ pub enum MoveCommand {
         account: AccountId,
         to: CellId,
         #[serde(rename = "seen")]
-        observed_load: Stats,
+        observed_load: ResourceAmounts,
         #[serde(rename = "holds")]
-        stored_usage: Stats,
+        stored_usage: ResourceAmounts,
     },
     /// Records why a drain cannot move an account.
     RefuseMove {
@@ -23,13 +23,13 @@ pub enum MoveCommand {
         #[serde(rename = "why")]
         reason: String,
     },
-    /// Applies an event to a move, if [`bulkhead_transfer::Move::after`] allows it. After the move, the source cell
-    /// keeps its copy for `keep_seconds`.
+    /// Applies an event to a move, if [`bulkhead_transfer::Move::apply_event`] allows it. After the move, the source
+    /// cell keeps its copy for `keep_seconds`.
     AdvanceMove {
         account: AccountId,
         #[serde(rename = "seen")]
         expected_epoch: Epoch,
-        event: Event,
+        event: MoveEvent,
         keep_seconds: u64,
     },
     NoteMove {
@@ -64,7 +64,7 @@ pub enum MoveCommand {
     EndDrain { cell: CellId },
 }
 
-impl CommandSet for MoveCommand {
+impl DirectoryCommand for MoveCommand {
     const TAG: Option<u32> = Some(59);
 
     fn version(&self) -> u8 {

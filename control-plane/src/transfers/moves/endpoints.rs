@@ -1,7 +1,7 @@
 //! API endpoints for moves and drains, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_api::{AccountMove, Cell, KeptCopy, MoveRequest, Moves, ProposedMove};
+use bulkhead_api::{AccountMove, Cell, KeptCopy, MoveOverview, MoveRequest, ProposedMove};
 
 pub const DRAIN: Endpoint<(), Cell, 1> =
     Endpoint::post("/v1/cells/{cell}/drain", "Move all accounts out of the cell, then close it permanently.");
@@ -18,10 +18,10 @@ pub const RELEASE: Endpoint<(), Vec<KeptCopy>, 1> = Endpoint::post(
     "Delete the account's kept copies after verifying the data in its current cell.",
 )
 .require_admin()
-.query(&[(
+.with_query_params(&[(
     "force",
     "if true, delete kept copies and removed standbys without verification, even if no other copy exists",
 )]);
-pub const LIST: Endpoint<(), Moves> = Endpoint::get("/v1/moves", "List moves and kept copies.");
+pub const LIST: Endpoint<(), MoveOverview> = Endpoint::get("/v1/moves", "List moves and kept copies.");
 pub const PROPOSALS: Endpoint<(), Vec<ProposedMove>> =
     Endpoint::get("/v1/moves/proposals", "List proposed moves for accounts that exceed their share of a cell.");

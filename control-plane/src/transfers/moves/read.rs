@@ -6,18 +6,18 @@ use crate::directory::{
     record::moves::MoveRecord,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 
-pub fn all_finished(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+pub fn finished_moves(view: &dyn StateReader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
     scan_prefix(view, keys::FINISHED_MOVES, |rest| parse_text_id("a move", rest))
 }
 
 /// Returns the account's running move, or else its last one.
-pub fn latest(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
+pub fn latest_move(view: &dyn StateReader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
     running_move(view, account)?
         .map_or_else(|| get(view, keys::META, &keys::finished_move(account)), |record| Ok(Some(record)))
 }
 
-pub fn all_running(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+pub fn running_moves(view: &dyn StateReader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
     scan_prefix(view, keys::RUNNING_MOVES, |rest| parse_text_id("a move", rest))
 }

@@ -2,12 +2,12 @@
 
 use crate::directory::{
     record::{Account, Cell},
-    rules::{cell, load::Load},
+    rules::{cell, load::CapacityUsage},
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
-    api::control_plane::{AccountState, Dimension, Stats},
+    api::control_plane::{AccountState, ResourceAmounts, ResourceKind},
     text,
 };
 use bulkhead_transfer::Move;
@@ -30,8 +30,8 @@ pub fn already_moving_reason(account: AccountId, running_move: &Move) -> String 
 }
 
 /// Returns the capacity that an account needs in the target: its size, or its reservation if that is larger.
-pub fn required_capacity(account: &Account, stored_usage: Stats) -> Stats {
-    Stats { accounts: 0, ..account.reserved.zip(stored_usage, u64::max) }
+pub fn required_capacity(account: &Account, stored_usage: ResourceAmounts) -> ResourceAmounts {
+    ResourceAmounts { accounts: 0, ..account.reserved.zip_with(stored_usage, u64::max) }
 }
 
 /// Whether a cell in this state should still be drained. Reopening a cell ends its drain.
@@ -44,11 +44,11 @@ pub struct TargetCandidate<'t> {
     pub id: &'t CellId,
     pub cell: &'t Cell,
     /// The cell's measured load.
-    pub observed_load: Stats,
+    pub observed_load: ResourceAmounts,
     /// The cell has a copy that follows the account.
     pub has_copy: bool,
     /// The cell has an account of the same anti-affinity group.
-    pub has_group_member: bool,
+    pub has_anti_affinity_conflict: bool,
     pub is_draining: bool,
     /// The cell holds the account's data from before a failover, or a copy for a drill.
     pub has_conflicting_data: bool,
@@ -56,7 +56,7 @@ pub struct TargetCandidate<'t> {
 
 impl TargetCandidate<'_> {
     /// Returns why the cell cannot accept the account, or `None` if it can.
-    pub fn rejection_reason(&self, account: &Account, required: Stats, now: Timestamp) -> Option<String> {
+    pub fn rejection_reason(&self, account: &Account, required: ResourceAmounts, now: Timestamp) -> Option<String> {
         if *self.id == account.cell {
             return Some("the account is there already".into());
         }
@@ -67,7 +67,7 @@ impl TargetCandidate<'_> {
             return Some("it still holds the account's data from a failover or a drill".into());
         }
 
-        if self.has_group_member {
+        if self.has_anti_affinity_conflict {
             return account
                 .anti_affinity_group
                 .as_ref()
@@ -78,23 +78,31 @@ impl TargetCandidate<'_> {
         if self.has_copy && cell::is_routed(&self.cell.state) {
             return None;
         }
-        self.cell
-            .closed_reason(now)
-            .or_else(|| self.cell.load(self.observed_load).rejection_reason(Stats { accounts: 1, ..required }))
+        self.cell.closed_reason(now).or_else(|| {
+            self.cell.load(self.observed_load).rejection_reason(ResourceAmounts { accounts: 1, ..required })
+        })
     }
 }
 
 /// Returns the reason to propose a move to `target`, if any. The account must exceed the share of a cell that one
 /// account may use, and the target must have more headroom after the move than the source has now. The second condition
 /// prevents moves back and forth.
-pub fn rebalance_reason(stored_usage: Stats, source: &Load, target: &Load) -> Option<String> {
-    let exceeds_share = |dimension: &Dimension| {
+pub fn rebalance_reason(
+    stored_usage: ResourceAmounts,
+    source: &CapacityUsage,
+    target: &CapacityUsage,
+) -> Option<String> {
+    let exceeds_share = |dimension: &ResourceKind| {
         source.capacity.get(*dimension) > 0 && stored_usage.get(*dimension) > source.max_per_account(*dimension)
     };
-    let dimension = [Dimension::Bytes, Dimension::Objects].into_iter().find(exceeds_share)?;
-    let target_after_move = Load { used: target.used.zip(stored_usage, u64::saturating_add), ..*target };
+    let dimension = [ResourceKind::Bytes, ResourceKind::Objects].into_iter().find(exceeds_share)?;
+    let target_after_move = CapacityUsage { used: target.used.zip_with(stored_usage, u64::saturating_add), ..*target };
     let format_amount = |amount: u64| {
-        if matches!(dimension, Dimension::Bytes) { text::bytes(amount) } else { text::count(amount, "object") }
+        if matches!(dimension, ResourceKind::Bytes) {
+            text::format_bytes(amount)
+        } else {
+            text::format_count(amount, "object")
+        }
     };
     let stored = format_amount(stored_usage.get(dimension));
     let share = format_amount(source.max_per_account(dimension));
@@ -106,14 +114,14 @@ pub fn rebalance_reason(stored_usage: Stats, source: &Load, target: &Load) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{directory::rules::load::SOFT_LIMITS, limits::ACCOUNT_SHARE_PERCENT};
+    use crate::{directory::rules::load::SOFT_LIMITS, limits::ACCOUNT_SHARE_PERCENT_MAX};
 
     #[test]
     fn only_oversized_account_is_proposed_and_never_moved_back() {
-        let bytes = |bytes| Stats { bytes, ..Stats::default() };
-        let cell = |used| Load { used: bytes(used), capacity: bytes(1_000), soft_limits: SOFT_LIMITS };
-        let fair_share = ACCOUNT_SHARE_PERCENT * 10;
-        let oversized = ACCOUNT_SHARE_PERCENT * 10 + 1;
+        let bytes = |bytes| ResourceAmounts { bytes, ..ResourceAmounts::default() };
+        let cell = |used| CapacityUsage { used: bytes(used), capacity: bytes(1_000), soft_limits: SOFT_LIMITS };
+        let fair_share = ACCOUNT_SHARE_PERCENT_MAX * 10;
+        let oversized = ACCOUNT_SHARE_PERCENT_MAX * 10 + 1;
         assert_eq!(rebalance_reason(bytes(fair_share), &cell(fair_share + 100), &cell(0)), None);
         assert!(rebalance_reason(bytes(oversized), &cell(oversized + 100), &cell(0)).is_some());
 

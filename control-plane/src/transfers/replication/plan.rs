@@ -2,7 +2,7 @@
 //! before a worker needs them.
 
 use crate::{
-    cell_client::tickets::Access,
+    cell_client::tickets::TransferAccess,
     context::Context,
     directory::{DirectoryError, read, rules::cell},
 };
@@ -11,12 +11,12 @@ use bulkhead_model::{
     api::cell::{ReplicaLoss, ResendReplicas},
     restrictions::Restriction,
 };
-use bulkhead_transfer::{call::Failure, ticket::Grant};
+use bulkhead_transfer::{call::TransferFailure, ticket::TicketGrant};
 use bulkhead_worker::replication::task::{Replicate, Route};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The owner and cell of each destination bucket, or the reason why it cannot receive replicas.
-pub(super) type Destinations = BTreeMap<String, Result<(AccountId, CellId), Failure>>;
+pub(super) type Destinations = BTreeMap<String, Result<(AccountId, CellId), TransferFailure>>;
 
 /// Locates the buckets, and rejects those that may not receive data of the account `source`.
 pub(super) fn locate_destinations(
@@ -25,7 +25,7 @@ pub(super) fn locate_destinations(
     buckets: &BTreeSet<String>,
 ) -> Result<Destinations, DirectoryError> {
     let view = cx.directory.local_view();
-    let regions_of = |record| read::allowed_regions(&view, &record, cx.provisioner.region());
+    let regions_of = |record| read::allowed_regions(&view, &record, cx.provisioner.default_region());
     let allowed_regions = read::account(&view, source)?.map(regions_of).transpose()?;
     let locate_bucket = |bucket: &str| {
         let Some(owner) = read::bucket(&view, bucket)?.map(|record| record.account) else {
@@ -40,14 +40,17 @@ pub(super) fn locate_destinations(
         let Some(allowed_regions) = &allowed_regions else {
             return Ok(Err("the source account's allowed regions are missing from the directory".into()));
         };
-        let region = record.region(cx.provisioner.region()).to_owned();
+        let region = record.region_or(cx.provisioner.default_region()).to_owned();
         if !allowed_regions.contains(&region) {
             return Ok(Err(format!("it is in {region}, which is not an allowed region for the account")));
         }
         Ok::<_, DirectoryError>(Ok((owner, owner_cell)))
     };
 
-    buckets.iter().map(|bucket| Ok((bucket.clone(), locate_bucket(bucket)?.map_err(Failure::Permanent)))).collect()
+    buckets
+        .iter()
+        .map(|bucket| Ok((bucket.clone(), locate_bucket(bucket)?.map_err(TransferFailure::Permanent))))
+        .collect()
 }
 
 /// The accounts whose changes can affect where these buckets are.
@@ -74,7 +77,7 @@ pub(super) fn resend_requests(
         let mut losses = Vec::new();
         for (subject, entry) in read::restrictions(&view, Some(owner))?.entries() {
             if let Restriction::LostReplicas(since) = *subject {
-                losses.push(ReplicaLoss { at: entry.imposed, since });
+                losses.push(ReplicaLoss { at: entry.imposed_at, since });
             }
         }
 
@@ -88,7 +91,7 @@ pub(super) fn resend_requests(
 
 /// The sending side of a job.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'c> {
+pub(super) struct ReplicationSource<'c> {
     pub cell: &'c CellId,
     pub account: AccountId,
     /// The job number that the cell has assigned.
@@ -96,19 +99,27 @@ pub(super) struct Source<'c> {
 }
 
 /// Returns the access that lets the account's cell encrypt replicas for `peer`.
-pub(super) fn sender_access(Source { cell, account, job_number }: Source<'_>, peer: &CellId) -> Access {
-    Access { cell: cell.clone(), account, grant: Grant::SendReplicas { job: job_number }, peer: Some(peer.clone()) }
+pub(super) fn sender_access(
+    ReplicationSource { cell, account, job_number }: ReplicationSource<'_>,
+    peer: &CellId,
+) -> TransferAccess {
+    TransferAccess {
+        cell: cell.clone(),
+        account,
+        grant: TicketGrant::SendReplicas { job: job_number },
+        peer_cell: Some(peer.clone()),
+    }
 }
 
 /// Returns the accesses and the task of an account's job. Versions for `unreachable_cells` are postponed.
 pub(super) fn build_job(
-    source: Source<'_>,
+    source: ReplicationSource<'_>,
     destinations: &Destinations,
-    unreachable_cells: &BTreeMap<CellId, Failure>,
-) -> (Vec<Access>, Replicate) {
+    unreachable_cells: &BTreeMap<CellId, TransferFailure>,
+) -> (Vec<TransferAccess>, Replicate) {
     let mut accesses = Vec::new();
     let mut routes = BTreeMap::new();
-    let mut index_of = |access: Access| {
+    let mut index_of = |access: TransferAccess| {
         accesses.iter().position(|existing| *existing == access).unwrap_or_else(|| {
             accesses.push(access);
             accesses.len() - 1
@@ -119,15 +130,15 @@ pub(super) fn build_job(
         let route = match destination.clone() {
             Err(rejection) => Route::Unavailable(rejection),
             Ok((_, cell)) if unreachable_cells.contains_key(&cell) => {
-                Route::Unavailable(Failure::Transient(unreachable_cells[&cell].to_string()))
+                Route::Unavailable(TransferFailure::Transient(unreachable_cells[&cell].to_string()))
             }
             Ok((account, cell)) => Route::CellClients {
                 source: index_of(sender_access(source, &cell)),
-                target: index_of(Access {
+                target: index_of(TransferAccess {
                     cell,
                     account,
-                    grant: Grant::ReceiveReplicas,
-                    peer: Some(source.cell.clone()),
+                    grant: TicketGrant::ReceiveReplicas,
+                    peer_cell: Some(source.cell.clone()),
                 }),
             },
         };

@@ -1,18 +1,18 @@
 //! Tests of a replication job between simulated cells on loopback.
 
-use super::plan::{self, Destinations, Source};
-use crate::cell_client::tickets::Access;
+use super::plan::{self, Destinations, ReplicationSource};
+use crate::cell_client::tickets::TransferAccess;
 use axum::{Router, routing::post};
-use bulkhead_model::{AccountId, CellId, Epoch, error_text::ErrorCode};
+use bulkhead_model::{AccountId, CellId, Epoch, error_text::TransferErrorCode};
 use bulkhead_service::{
     Env,
     client::Client,
-    http::{self as server, Options},
+    http::{self as server, ListenerOptions},
 };
 use bulkhead_transfer::{
-    CellClient, Presence, Throttle, Window,
-    call::{self, Call, Failure, Receipt, Status},
-    replication::{self, Outcome, Queue, QueuedVersion, VersionOutcome},
+    AccountPresence, CellClient, InFlightWindow, Throttle,
+    call::{self, AccountStatus, Call, ImportReceipt, TransferFailure},
+    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionOutcome},
     response::{self, CodedFailure},
     ticket::PublicKey,
 };
@@ -37,15 +37,15 @@ fn cell(name: &str) -> CellId {
 }
 
 fn ok(response: impl serde::Serialize) -> Bytes {
-    call::encode(&Ok::<_, Failure>(response))
+    call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 /// Responds like a cell that cannot list its replication rules. The content of each fake replica is the name of the
 /// cell for which it is encrypted.
-fn respond(access: &Access, call: Call, update_sender: &mpsc::Sender<Vec<VersionOutcome>>) -> Bytes {
-    let peer = access.peer.as_ref().expect("a peer").to_string();
+fn respond(access: &TransferAccess, call: Call, update_sender: &mpsc::Sender<Vec<VersionOutcome>>) -> Bytes {
+    let peer = access.peer_cell.as_ref().expect("a peer").to_string();
     if call == Call::Queues {
-        ok(vec![Queue { account: account(), bucket: 1, has_failed: false }])
+        ok(vec![ReplicationQueue { account: account(), bucket_id: 1, is_failed_queue: false }])
     } else if let Call::ReadQueue { after, .. } = call {
         let version = |bucket: &'static str| QueuedVersion {
             position: bucket.into(),
@@ -54,11 +54,11 @@ fn respond(access: &Access, call: Call, update_sender: &mpsc::Sender<Vec<Version
         };
         ok(if after.is_empty() { BUCKETS.map(version).to_vec() } else { Vec::new() })
     } else if call == (Call::Deliver { replica: access.cell.to_string().into() }) {
-        let presence = Presence::Serving { epoch: Epoch(1) };
+        let presence = AccountPresence::Serving { epoch: Epoch(1) };
         let position = Bytes::new();
-        ok(Receipt::Imported(Status {
+        ok(ImportReceipt::Imported(AccountStatus {
             presence,
-            step: 0,
+            import_step: 0,
             position,
             next_feed_entry: None,
             feed_end: 0,
@@ -75,13 +75,17 @@ fn respond(access: &Access, call: Call, update_sender: &mpsc::Sender<Vec<Version
     }
 }
 
-async fn start_fake_cell(env: &Env, access: Access, update_sender: mpsc::Sender<Vec<VersionOutcome>>) -> CellClient {
+async fn start_fake_cell(
+    env: &Env,
+    access: TransferAccess,
+    update_sender: mpsc::Sender<Vec<VersionOutcome>>,
+) -> CellClient {
     let cell = access.cell.clone();
     let account = access.account;
     let serve =
         move |body: Bytes| std::future::ready(respond(&access, call::decode(&body).expect("a call"), &update_sender));
     let routes = Router::new().route("/admin/v1/accounts/{account}/move", post(serve));
-    let server_future = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
+    let server_future = server::serve(env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("simulated"), routes);
     CellClient::new(cell, account, Client::new(None, None), &[server_future.await.expect("a free port").address])
 }
 
@@ -92,11 +96,11 @@ async fn replicas_are_sealed_per_cell_and_only_rejection_fails_a_version() {
     let bucket_cells = [("first", "c2"), ("in-other-cell", "c3"), ("retagged", "c3"), ("unreachable", "c4")];
     let mut destinations =
         Destinations::from(bucket_cells.map(|(bucket, cell_name)| (bucket.into(), Ok((account(), cell(cell_name))))));
-    destinations.insert("refused".into(), Err(Failure::Permanent("not an allowed region".into())));
+    destinations.insert("refused".into(), Err(TransferFailure::Permanent("not an allowed region".into())));
 
-    let unreachable_cells = [(cell("c4"), Failure::Transient("no answer".into()))].into();
+    let unreachable_cells = [(cell("c4"), TransferFailure::Transient("no answer".into()))].into();
     let (accesses, task) = plan::build_job(
-        Source { cell: &cell("c1"), account: account(), job_number: 1 },
+        ReplicationSource { cell: &cell("c1"), account: account(), job_number: 1 },
         &destinations,
         &unreachable_cells,
     );
@@ -108,13 +112,13 @@ async fn replicas_are_sealed_per_cell_and_only_rejection_fails_a_version() {
     }
 
     let last_report = Arc::new(Mutex::new(ReplicationReport::default()));
-    let throttle = Throttle::new(env.clock.clone(), u64::MAX, &Window::default());
+    let throttle = Throttle::new(env.clock.clone(), u64::MAX, &InFlightWindow::default());
     let report_slot = Arc::clone(&last_report);
     let task_context = TaskContext {
         cell_clients,
         throttle,
         env: env.clone(),
-        report: Arc::new(move |report| *report_slot.lock() = report),
+        report_progress: Arc::new(move |report| *report_slot.lock() = report),
     };
 
     let mut status_updates = tokio::select! {
@@ -125,7 +129,11 @@ async fn replicas_are_sealed_per_cell_and_only_rejection_fails_a_version() {
     status_updates.sort_by_key(|version| version.position.clone());
     let status_updates: Vec<_> =
         status_updates.into_iter().map(|version| (version.position, version.outcome)).collect();
-    let expected = [("first", Outcome::Completed), ("in-other-cell", Outcome::Completed), ("refused", Outcome::Failed)];
+    let expected = [
+        ("first", ReplicationOutcome::Completed),
+        ("in-other-cell", ReplicationOutcome::Completed),
+        ("refused", ReplicationOutcome::Failed),
+    ];
     assert_eq!(status_updates, expected.map(|(position, outcome)| (Bytes::from(position), outcome)));
 
     let last_report = last_report.lock().clone();
@@ -140,7 +148,10 @@ async fn sources_of_older_cell_are_found_by_their_queues() {
     let env = Env::for_tests(1);
     let cell_client = start_fake_cell(
         &env,
-        plan::sender_access(Source { cell: &cell("c1"), account: AccountId::PROBE, job_number: 0 }, &cell("c1")),
+        plan::sender_access(
+            ReplicationSource { cell: &cell("c1"), account: AccountId::PROBE, job_number: 0 },
+            &cell("c1"),
+        ),
         mpsc::channel(1).0,
     )
     .await;
@@ -157,9 +168,9 @@ async fn job_starts_without_revocation_only_in_a_cell_without_tickets() {
     for (respond_fn, public_key, expected) in
         [(unknown, None, Some(0)), (unknown, Some(PublicKey([1; 32])), None), (malformed, None, None)]
     {
-        let world = crate::testing::World::start().await;
-        world.cell.lock().transfers = Some(respond_fn);
-        world.cell.lock().public_key = public_key;
+        let world = crate::testing::ControlPlaneFixture::start().await;
+        world.fake_cell.lock().transfer_handler = Some(respond_fn);
+        world.fake_cell.lock().public_key = public_key;
 
         assert_eq!(super::controller::begin_job(&world.cx, &cell("c1"), account()).await.ok(), expected);
     }
@@ -173,7 +184,7 @@ fn revocation_is_recognised_in_reports_of_older_and_current_workers() {
 
     for json in [older, current] {
         let report: ReplicationReport = serde_json::from_str(json).expect("a report");
-        assert_eq!(report.error_code(), Some(ErrorCode::TicketRevoked));
+        assert_eq!(report.error_code(), Some(TransferErrorCode::TicketRevoked));
     }
     assert_eq!(ReplicationReport::default().error_code(), None);
 }

@@ -1,14 +1,14 @@
 //! Directory commands for standbys and failovers. Their encoding is persisted in the Raft log, and must not change.
 
 use crate::directory::{
-    command::CommandSet,
+    command::DirectoryCommand,
     format::{V11, V12, V13},
     record::{deleted_or_lost::WriteRecoveryState, moves::StandbyPhase},
 };
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{
     AccountId, CellId, ClaimId, Epoch,
-    api::control_plane::{Stats, UnsentChange},
+    api::control_plane::{ResourceAmounts, UnsentChange},
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,9 +25,9 @@ pub enum StandbyCommand {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "seen")]
-        observed_load: Stats,
+        observed_load: ResourceAmounts,
         #[serde(rename = "holds")]
-        stored_usage: Stats,
+        stored_usage: ResourceAmounts,
     },
     RemoveStandby {
         account: AccountId,
@@ -86,9 +86,9 @@ pub enum StandbyCommand {
         account: AccountId,
         cell: CellId,
         #[serde(rename = "seen")]
-        observed_load: Stats,
+        observed_load: ResourceAmounts,
         #[serde(rename = "holds")]
-        stored_usage: Stats,
+        stored_usage: ResourceAmounts,
     },
     /// Records the latest points at which standbys were verified to match their accounts. An entry is ignored unless
     /// the standby is still following and its copy started at the given epoch. Requires format 12.
@@ -115,7 +115,7 @@ pub enum StandbyCommand {
     },
 }
 
-impl CommandSet for StandbyCommand {
+impl DirectoryCommand for StandbyCommand {
     const TAG: Option<u32> = Some(62);
 
     fn version(&self) -> u8 {

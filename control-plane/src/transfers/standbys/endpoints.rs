@@ -25,7 +25,7 @@ pub const FAIL_OVER: Endpoint<FailoverRequest, AccountMove, 1> = Endpoint::post(
 pub const LAST_FAILOVER: Endpoint<(), Failover, 1> =
     Endpoint::get("/v1/accounts/{account}/failover", "Show the account's latest failover and its unsent changes.")
         .require_admin()
-        .query(&[("page", "page of the list of changes, starting at 0")]);
+        .with_query_params(&[("page", "page of the list of changes, starting at 0")]);
 pub const LIST_UNSENT: Endpoint<ListUnsentRequest, UnsentVersions, 1> =
     Endpoint::post_read_only("/v1/accounts/{account}/unsent/list", "List unsent versions, one page at a time.")
         .require_admin();

@@ -6,6 +6,6 @@ use bulkhead_raft_store::records;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnsentPage(pub Vec<UnsentChange>);
+pub struct UnsentChangePage(pub Vec<UnsentChange>);
 
-records! { V11; UnsentPage => "unsent changes"; }
+records! { V11; UnsentChangePage => "unsent changes"; }

@@ -2,14 +2,14 @@
 
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection, workers::WorkerCommand},
         keys, read,
     },
     limits::workers::WORKERS_MAX,
 };
 
-pub fn run(changes: &mut ChangeSet<'_>, command: WorkerCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: WorkerCommand) -> ApplyResult {
     match command {
         WorkerCommand::NoteWorker { name, record } => {
             let is_new = read::workers::worker(changes.view, &name)?.is_none();

@@ -6,7 +6,7 @@ use crate::{
     limits::RECONCILE_INTERVAL,
 };
 use bulkhead_service::jobs::Job;
-use bulkhead_worker::limits::workers::UNATTENDED_AFTER;
+use bulkhead_worker::limits::workers::LEADER_CONTACT_TIMEOUT;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
@@ -30,12 +30,17 @@ impl Job for WorkerTracker {
         let Context { directory, dispatcher, env, .. } = &self.cx;
         let now = env.clock.now();
         // After this process was paused, workers need time to poll again before they count as down.
-        if self.last_step_at.replace(now).is_some_and(|previous_step_at| now > previous_step_at + UNATTENDED_AFTER) {
+        if self
+            .last_step_at
+            .replace(now)
+            .is_some_and(|previous_step_at| now > previous_step_at + LEADER_CONTACT_TIMEOUT)
+        {
             self.leading_since = None;
         }
 
-        let is_grace_period_over = dispatcher.connections.sweep(*self.leading_since.get_or_insert(now));
-        if directory.replica().version() < V12 {
+        let is_grace_period_over =
+            dispatcher.connections.disconnect_unresponsive(*self.leading_since.get_or_insert(now));
+        if directory.raft_replica().format_version() < V12 {
             return Ok(RECONCILE_INTERVAL);
         }
 
@@ -45,7 +50,7 @@ impl Job for WorkerTracker {
         absent_workers.retain(|_, record| is_grace_period_over && record.down_since.is_none());
         for (name, record) in absent_workers {
             tracing::warn!(worker = name, "a transfer worker is down");
-            let record = WorkerRecord { down_since: Some(env.clock.wall()), ..record };
+            let record = WorkerRecord { down_since: Some(env.clock.wall_time()), ..record };
             directory.propose(WorkerCommand::NoteWorker { name, record }).await?;
         }
 

@@ -16,7 +16,7 @@ pub const POLL: Endpoint<WorkerPoll, WorkerOrders, 1> =
 pub const REPORT: Endpoint<JobReports, (), 1> =
     Endpoint::post_read_only(REPORT_PATH, "Report the state of jobs. Requires the worker's token.")
         .allow_anonymous()
-        .status(204);
+        .with_status(204);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Worker {
@@ -27,5 +27,6 @@ pub struct Worker {
     pub build: String,
     pub down_since: Option<Timestamp>,
     /// The number of running jobs. Only the control plane's leader reports it.
-    pub jobs: Option<usize>,
+    #[serde(rename = "jobs")]
+    pub job_count: Option<usize>,
 }

@@ -4,9 +4,9 @@
 //! only that the worker could not run the job, and does not indicate damaged data.
 
 use super::archive::{
-    BackupError, ChainHandle, MissingData, SecretsKey,
+    BackupError, ChainHandle, MissingFiles, SecretsKey,
     damage::Repair,
-    reader::{LostBlobs, Reader, Selection},
+    reader::{LostBlobs, ObjectSelection, Reader},
     writer::{self, AccountInfo, ExportSource},
 };
 use crate::{
@@ -25,14 +25,14 @@ pub struct Report<S> {
     pub state: S,
     pub result: Result<(), BackupError>,
     /// The files that the worker found to be missing or too short. The control plane checks them with
-    /// [`super::archive::Archive::confirm_missing_data`].
+    /// [`super::archive::Archive::confirm_missing_files`].
     #[serde(rename = "gaps")]
-    pub missing_data: MissingData,
+    pub missing_files: MissingFiles,
 }
 
 impl<S> Report<S> {
     fn progress(state: S) -> Self {
-        Self { state, result: Ok(()), missing_data: MissingData::new() }
+        Self { state, result: Ok(()), missing_files: MissingFiles::new() }
     }
 }
 
@@ -44,9 +44,10 @@ fn decline(error: BackupError) -> TaskError {
 
 /// Adds a backup to a chain. Reports a transient failure as progress, and retries until it is stopped.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct BackUp {
+pub struct WriteBackup {
     pub chain: ChainHandle,
-    pub secrets: SecretsKey,
+    #[serde(rename = "secrets")]
+    pub secrets_key: SecretsKey,
     pub account: AccountInfo,
 }
 
@@ -56,7 +57,7 @@ pub struct BackupState {
     pub point: Option<BackupPoint>,
 }
 
-impl Task for BackUp {
+impl Task for WriteBackup {
     const KIND: &'static str = "back-up";
     const RUNS_UNATTENDED: bool = true;
     const STORES_DATES: bool = true;
@@ -73,7 +74,7 @@ impl Task for BackUp {
             let export = ExportSource {
                 cell_client,
                 account: &self.account,
-                secrets: &self.secrets,
+                secrets: &self.secrets_key,
                 throttle: &task_context.throttle,
                 copied_bytes,
             };
@@ -85,19 +86,19 @@ impl Task for BackUp {
                 let result = loop {
                     tokio::select! {
                         result = &mut attempt => break result,
-                        () = task_context.env.clock.pause(BYTES_REPORT_INTERVAL) => (task_context.report)(Report::progress(state_with(None))),
+                        () = task_context.env.clock.sleep_coarse(BYTES_REPORT_INTERVAL) => (task_context.report_progress)(Report::progress(state_with(None))),
                     }
                 };
 
                 let report = Report {
                     state: state_with(result.clone().ok()),
                     result: result.map(drop),
-                    missing_data: archive.missing_data(),
+                    missing_files: archive.missing_data(),
                 };
 
                 let Err(BackupError::Unavailable(error)) = &report.result else { return Ok(report) };
                 tracing::warn!(account = %cell_client.account, why = error, "the backup was interrupted");
-                (task_context.report)(report);
+                (task_context.report_progress)(report);
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(BACKUP_RETRY_PAUSE);
             }
@@ -120,7 +121,7 @@ impl Task for VerifyChain {
         Box::pin(async move {
             let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
             let result = chain.verify(&archive).await;
-            Ok(Report { state: (), result, missing_data: archive.missing_data() })
+            Ok(Report { state: (), result, missing_files: archive.missing_data() })
         })
     }
 }
@@ -130,7 +131,8 @@ impl Task for VerifyChain {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RestoreAccount {
     pub chain: ChainHandle,
-    pub secrets: SecretsKey,
+    #[serde(rename = "secrets")]
+    pub secrets_key: SecretsKey,
     #[serde(rename = "began")]
     pub copy_epoch: Epoch,
     /// The outcome so far.
@@ -168,9 +170,9 @@ impl Task for RestoreAccount {
             let mut outcome = self.outcome;
             let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
             let reader = Reader::new(&archive, &chain, cell_client, task_context.throttle.clone(), self.is_drill);
-            let progress = |outcome: &RestoreOutcome| (task_context.report)(RestoreState::progress(outcome));
+            let progress = |outcome: &RestoreOutcome| (task_context.report_progress)(RestoreState::progress(outcome));
             let result =
-                reader.import((self.copy_epoch, &self.secrets), self.blobs_to_skip, &mut outcome, &progress).await;
+                reader.import((self.copy_epoch, &self.secrets_key), self.blobs_to_skip, &mut outcome, &progress).await;
 
             let state = RestoreState {
                 outcome,
@@ -178,7 +180,7 @@ impl Task for RestoreAccount {
                 lost_blobs: result.clone().ok().flatten(),
             };
 
-            Ok(Report { state, result: result.map(drop), missing_data: archive.missing_data() })
+            Ok(Report { state, result: result.map(drop), missing_files: archive.missing_data() })
         })
     }
 }
@@ -188,7 +190,7 @@ impl Task for RestoreAccount {
 pub struct RestoreObjects {
     pub chain: ChainHandle,
     #[serde(rename = "wanted")]
-    pub selection: Selection,
+    pub selection: ObjectSelection,
 }
 
 impl Task for RestoreObjects {
@@ -227,10 +229,10 @@ impl RestoreObjects {
             let mut outcome = RestoreOutcome::default();
             let (archive, chain) = self.chain.open(&task_context.env).await.map_err(decline)?;
             let reader = Reader::new(&archive, &chain, cell_client, task_context.throttle.clone(), true);
-            let progress = |outcome: &RestoreOutcome| (task_context.report)(RestoreState::progress(outcome));
+            let progress = |outcome: &RestoreOutcome| (task_context.report_progress)(RestoreState::progress(outcome));
             let result = reader.restore_objects(&self.selection, restores_object_locks, &mut outcome, &progress).await;
             let state = RestoreState { outcome, has_found_damage: reader.has_found_damage(), lost_blobs: None };
-            Ok(Report { state, result, missing_data: archive.missing_data() })
+            Ok(Report { state, result, missing_files: archive.missing_data() })
         })
     }
 }
@@ -259,7 +261,7 @@ impl Task for RepairChunks {
                     repaired_ids: Vec::new(),
                 };
                 let result = repair.search_cell(source).await;
-                return Ok(Report { state: repair.repaired_ids, result, missing_data: MissingData::new() });
+                return Ok(Report { state: repair.repaired_ids, result, missing_files: MissingFiles::new() });
             };
 
             let [cell_client] = task_context.cell_clients()?;
@@ -267,7 +269,7 @@ impl Task for RepairChunks {
             let mut repair =
                 Repair { cell_client: cell_client.clone(), lost_chunks: self.lost_chunks, repaired_ids: Vec::new() };
             let result = repair.search_chain(&archive, &chain).await;
-            Ok(Report { state: repair.repaired_ids, result, missing_data: archive.missing_data() })
+            Ok(Report { state: repair.repaired_ids, result, missing_files: archive.missing_data() })
         })
     }
 }

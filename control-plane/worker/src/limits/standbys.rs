@@ -12,7 +12,7 @@ pub const CANARY_BYTES: usize = 1 << 10;
 /// The interval at which a replication job polls for new versions.
 pub const QUEUE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of destination buckets without a route that a replication job reports to the control plane.
-pub const UNLISTED_DESTINATIONS_MAX: usize = 1_024;
+pub const UNROUTED_DESTINATIONS_MAX: usize = 1_024;
 /// The number of replication queues of one account that are processed concurrently, and the number of concurrent
 /// versions per queue.
 pub const CONCURRENT_QUEUES: usize = 8;

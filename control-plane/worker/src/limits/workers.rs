@@ -9,16 +9,16 @@ pub const LABEL_BYTES_MAX: usize = 128;
 pub const TICKET_LIFETIME: Duration = Duration::from_secs(30 * 60);
 pub const TICKET_RENEWAL_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// How long the leader holds a poll if it has no orders.
-pub const POLL_WAIT: Duration = Duration::from_secs(1);
+pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a worker's request to one control plane node, and the pause after all nodes have failed.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 pub const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// After this long without a response from the leader, a worker stops the jobs that must not run without the control
 /// plane.
-pub const UNATTENDED_AFTER: Duration = Duration::from_secs(5);
+pub const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this long without a poll, the leader reassigns a worker's jobs.
-pub const DOWN_AFTER: Duration = Duration::from_secs(7);
-const _: () = assert!(UNATTENDED_AFTER.as_secs() + POLL_WAIT.as_secs() < DOWN_AFTER.as_secs());
+pub const WORKER_DOWN_TIMEOUT: Duration = Duration::from_secs(7);
+const _: () = assert!(LEADER_CONTACT_TIMEOUT.as_secs() + LONG_POLL_TIMEOUT.as_secs() < WORKER_DOWN_TIMEOUT.as_secs());
 /// How far a worker's clock may be ahead of the leader's for jobs that store timestamps. Includes the time to deliver
 /// the job to the worker.
 pub const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);

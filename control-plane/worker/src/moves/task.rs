@@ -6,22 +6,22 @@ use crate::{
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_transfer::{
-    copier::{CopyAccount, Progress},
+    copier::{CopyAccountJob, CopyProgress},
     kept_copy,
-    series::{Interruption, Series},
+    series::{ImportSeries, RoundError},
 };
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-impl Task for CopyAccount {
+impl Task for CopyAccountJob {
     const KIND: &'static str = "move";
     const RUNS_UNATTENDED: bool = true;
-    type Report = Progress;
+    type Report = CopyProgress;
 
-    fn run(self, task_context: TaskContext<Progress>) -> BoxFuture<'static, Result<Progress, TaskError>> {
+    fn run(self, task_context: TaskContext<CopyProgress>) -> BoxFuture<'static, Result<CopyProgress, TaskError>> {
         Box::pin(async move {
             let [source, target] = task_context.cell_clients()?;
-            Ok(self.run((source, target), &task_context.throttle, &*task_context.report).await?)
+            Ok(self.run((source, target), &task_context.throttle, &*task_context.report_progress).await?)
         })
     }
 }
@@ -29,7 +29,7 @@ impl Task for CopyAccount {
 /// Sends changes to the kept copy of a move, until the task fails or is stopped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UpdateKeptCopy {
-    pub series: Series,
+    pub series: ImportSeries,
 }
 
 impl Task for UpdateKeptCopy {
@@ -43,21 +43,21 @@ impl Task for UpdateKeptCopy {
             let [source, copy] = task_context.cell_clients()?;
             let mut is_healthy = false;
             loop {
-                match kept_copy::update(source, copy, self.series, &task_context.throttle).await {
+                match kept_copy::update_kept_copy(source, copy, self.series, &task_context.throttle).await {
                     Ok(has_caught_up) => {
                         if !std::mem::replace(&mut is_healthy, true) {
-                            (task_context.report)(Ok(()));
+                            (task_context.report_progress)(Ok(()));
                         }
                         if has_caught_up {
                             tokio::time::sleep(COPY_FOLLOW_INTERVAL).await;
                         }
                     }
-                    Err(Interruption::Retry(reason)) => {
+                    Err(RoundError::Retry(reason)) => {
                         is_healthy = false;
-                        (task_context.report)(Err(reason));
+                        (task_context.report_progress)(Err(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
-                    Err(Interruption::Stop(failure)) => return Err(failure.into()),
+                    Err(RoundError::Stop(failure)) => return Err(failure.into()),
                 }
             }
         })

@@ -6,15 +6,15 @@
 use crate::{
     limits::standbys::{
         CONCURRENT_QUEUES, CONCURRENT_REPLICAS, CONSECUTIVE_NO_RESPONSE_MAX, FAILED_PAUSE_MAX, PENDING_PAUSE_MAX,
-        QUEUE_PAUSE_FIRST, QUEUE_POLL_INTERVAL, UNLISTED_DESTINATIONS_MAX,
+        QUEUE_PAUSE_FIRST, QUEUE_POLL_INTERVAL, UNROUTED_DESTINATIONS_MAX,
     },
     task::{Task, TaskContext, TaskError},
 };
-use bulkhead_model::error_text::ErrorCode;
+use bulkhead_model::error_text::TransferErrorCode;
 use bulkhead_transfer::{
     CellClient,
-    call::{Call, Failure},
-    replication::{self, Outcome, Queue, QueuedVersion, VersionOutcome},
+    call::{Call, TransferFailure},
+    replication::{self, QueuedVersion, ReplicationOutcome, ReplicationQueue, VersionOutcome},
     response::CodedFailure,
 };
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub enum Route {
     CellClients { source: usize, target: usize },
     /// Every delivery fails with this error.
     #[serde(rename = "Closed")]
-    Unavailable(Failure),
+    Unavailable(TransferFailure),
 }
 
 /// The counts of replication attempts. They are cumulative since the task started, so a lost report does not affect the
@@ -63,13 +63,13 @@ pub struct ReplicationReport {
     pub last_error: Option<String>,
     /// The error code of `last_error`. Older workers do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub code: Option<ErrorCode>,
+    pub code: Option<TransferErrorCode>,
 }
 
 impl ReplicationReport {
     /// Why the last attempt to list the account's queues failed, if it did.
-    pub fn error_code(&self) -> Option<ErrorCode> {
-        self.code.or_else(|| self.last_error.as_deref().map(ErrorCode::from_text))
+    pub fn error_code(&self) -> Option<TransferErrorCode> {
+        self.code.or_else(|| self.last_error.as_deref().map(TransferErrorCode::from_text))
     }
 
     /// Returns the number of attempts made since the `earlier` report, by result.
@@ -138,7 +138,7 @@ impl QueuePass {
 
 /// The same page of a queue, read through each source cell client, by the client's index. Each copy has its secrets
 /// encrypted for a different destination cell.
-type PagesBySource = BTreeMap<usize, Result<Vec<QueuedVersion>, Failure>>;
+type PagesBySource = BTreeMap<usize, Result<Vec<QueuedVersion>, TransferFailure>>;
 
 struct Replicator {
     routes: BTreeMap<String, Route>,
@@ -153,7 +153,7 @@ impl Replicator {
 
     /// Processes the queues one page at a time, most overdue first.
     async fn process_queues(&self) -> ! {
-        let mut waiting_passes = BTreeMap::<Queue, QueuePass>::new();
+        let mut waiting_passes = BTreeMap::<ReplicationQueue, QueuePass>::new();
         let mut active_queues = BTreeSet::new();
         let mut running_passes = FuturesUnordered::new();
         let mut listings = FuturesUnordered::new();
@@ -183,7 +183,7 @@ impl Replicator {
                 }
                 Some(listing) = listings.next() => {
                     self.report_listing(&listing, std::mem::take(&mut is_first_listing));
-                    let Ok(mut listing): Result<Vec<Queue>, CodedFailure> = listing else {
+                    let Ok(mut listing): Result<Vec<ReplicationQueue>, CodedFailure> = listing else {
                         waiting_passes.clear();
                         continue;
                     };
@@ -195,7 +195,7 @@ impl Replicator {
                     }
                 }
                 _ = list_interval.tick() => if listings.is_empty() {
-                    listings.push(self.cell().call_with_code::<Vec<Queue>>(&Call::Queues).boxed());
+                    listings.push(self.cell().call_with_code::<Vec<ReplicationQueue>>(&Call::Queues).boxed());
                 }
             }
         }
@@ -203,18 +203,18 @@ impl Replicator {
 
     /// Reports a change in the result of listing the queues. Also reports the first success, which shows the control
     /// plane that an idle job is healthy.
-    fn report_listing(&self, listing: &Result<Vec<Queue>, CodedFailure>, is_first_listing: bool) {
+    fn report_listing(&self, listing: &Result<Vec<ReplicationQueue>, CodedFailure>, is_first_listing: bool) {
         let last_error = listing.as_ref().err().map(CodedFailure::to_string);
         let mut report = self.report.lock();
         if is_first_listing || report.last_error != last_error {
             report.last_error = last_error;
             report.code = listing.as_ref().err().map(|failure| failure.code);
-            (self.task_context.report)(report.clone());
+            (self.task_context.report_progress)(report.clone());
         }
     }
 
     /// Processes the next page of a queue. Returns the state from which to continue, or `None` if the queue is empty.
-    async fn advance(&self, queue: Queue, mut pass: QueuePass) -> Option<QueuePass> {
+    async fn advance(&self, queue: ReplicationQueue, mut pass: QueuePass) -> Option<QueuePass> {
         let has_more = self.process_page(queue, &mut pass).await.unwrap_or_else(|failure| {
             tracing::warn!(account = %queue.account, %failure, "replication failed and will be retried");
             pass.has_remaining_versions = true;
@@ -222,7 +222,7 @@ impl Replicator {
         });
 
         let now = self.task_context.env.clock.now();
-        let max_pause = if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX };
+        let max_pause = if queue.is_failed_queue { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX };
         if has_more {
             return Some(QueuePass { due_at: now, ..pass });
         }
@@ -230,7 +230,7 @@ impl Replicator {
     }
 
     /// Replicates one page of a queue. Returns false at the end of the queue.
-    async fn process_page(&self, queue: Queue, pass: &mut QueuePass) -> Result<bool, Failure> {
+    async fn process_page(&self, queue: ReplicationQueue, pass: &mut QueuePass) -> Result<bool, TransferFailure> {
         let cell = self.cell().fork();
         let read_call = Call::ReadQueue { queue, after: pass.cursor.clone() };
         let versions: Vec<QueuedVersion> = cell.call(&read_call).await?;
@@ -252,7 +252,7 @@ impl Replicator {
         pass.consecutive_failures = consecutive_failures.into_inner();
         pass.has_remaining_versions = pass.has_remaining_versions || status_updates.len() < version_count;
         if !status_updates.is_empty() {
-            cell.call::<()>(&Call::Settle { bucket: queue.bucket, versions: status_updates }).await?;
+            cell.call::<()>(&Call::Settle { bucket: queue.bucket_id, versions: status_updates }).await?;
         }
         Ok(true)
     }
@@ -270,17 +270,21 @@ impl Replicator {
 
     /// Counts and reports the results of a page's attempts. Returns the versions whose replication status must be
     /// updated.
-    fn count_results(&self, queue: Queue, results: Vec<(VersionOutcome, Option<Failure>)>) -> Vec<VersionOutcome> {
+    fn count_results(
+        &self,
+        queue: ReplicationQueue,
+        results: Vec<(VersionOutcome, Option<TransferFailure>)>,
+    ) -> Vec<VersionOutcome> {
         let mut status_updates = Vec::new();
         let mut last_failure = None;
         let mut report = self.report.lock();
         for (version, failure) in results {
             let (outcome, counter) = match &failure {
                 None => (Some(version.outcome), &mut report.completed),
-                Some(Failure::Permanent(_)) => {
-                    (Some(Outcome::Failed).filter(|_| !queue.has_failed), &mut report.failed)
+                Some(TransferFailure::Permanent(_)) => {
+                    (Some(ReplicationOutcome::Failed).filter(|_| !queue.is_failed_queue), &mut report.failed)
                 }
-                Some(Failure::Transient(_)) => (None, &mut report.postponed),
+                Some(TransferFailure::Transient(_)) => (None, &mut report.postponed),
             };
 
             *counter += 1;
@@ -292,7 +296,7 @@ impl Replicator {
             tracing::warn!(account = %queue.account, %failure, "some versions failed to replicate and will be retried");
         }
 
-        (self.task_context.report)(report.clone());
+        (self.task_context.report_progress)(report.clone());
         status_updates
     }
 
@@ -303,14 +307,19 @@ impl Replicator {
         version: QueuedVersion,
         pages: &PagesBySource,
         consecutive_failures: &Mutex<BTreeMap<String, usize>>,
-    ) -> (VersionOutcome, Option<Failure>) {
-        let outcome =
-            if version.replicas.as_ref().is_ok_and(Vec::is_empty) { Outcome::Dropped } else { Outcome::Completed };
+    ) -> (VersionOutcome, Option<TransferFailure>) {
+        let outcome = if version.replicas.as_ref().is_ok_and(Vec::is_empty) {
+            ReplicationOutcome::Dropped
+        } else {
+            ReplicationOutcome::Completed
+        };
         let mut failure = version.replicas.as_ref().err().cloned();
         for (bucket, _) in version.replicas.clone().unwrap_or_default() {
             let delivery = async {
                 if consecutive_failures.lock().get(&bucket) >= Some(&CONSECUTIVE_NO_RESPONSE_MAX) {
-                    return Err(Failure::Transient(format!("bucket {bucket} is temporarily not accepting replicas")));
+                    return Err(TransferFailure::Transient(format!(
+                        "bucket {bucket} is temporarily not accepting replicas"
+                    )));
                 }
 
                 let (source, target) = self.route(&bucket)?;
@@ -326,8 +335,8 @@ impl Replicator {
 
             match delivery.await {
                 Ok(()) => drop(consecutive_failures.lock().remove(&bucket)),
-                Err(Failure::Permanent(reason)) => {
-                    failure = Some(Failure::Permanent(format!("bucket {bucket}: {reason}")))
+                Err(TransferFailure::Permanent(reason)) => {
+                    failure = Some(TransferFailure::Permanent(format!("bucket {bucket}: {reason}")))
                 }
                 Err(transient) => {
                     *consecutive_failures.lock().entry(bucket).or_default() += 1;
@@ -339,16 +348,16 @@ impl Replicator {
         (VersionOutcome { position: version.position, revision: version.revision, outcome }, failure)
     }
 
-    fn route(&self, bucket: &str) -> Result<(usize, usize), Failure> {
+    fn route(&self, bucket: &str) -> Result<(usize, usize), TransferFailure> {
         match self.routes.get(bucket) {
             Some(Route::CellClients { source, target }) => Ok((*source, *target)),
             Some(Route::Unavailable(failure)) => Err(failure.clone()),
             None => {
                 let mut report = self.report.lock();
-                if report.unknown_buckets.len() < UNLISTED_DESTINATIONS_MAX {
+                if report.unknown_buckets.len() < UNROUTED_DESTINATIONS_MAX {
                     report.unknown_buckets.insert(bucket.to_owned());
                 }
-                Err(Failure::Transient(format!("the control plane has not located bucket {bucket} yet")))
+                Err(TransferFailure::Transient(format!("the control plane has not located bucket {bucket} yet")))
             }
         }
     }
@@ -357,11 +366,11 @@ impl Replicator {
 /// Finds the encoded replica of `version` for `bucket` in the page. The revision must match exactly, because that
 /// revision is the one that will be marked as replicated.
 fn find_replica(
-    page: &Result<Vec<QueuedVersion>, Failure>,
+    page: &Result<Vec<QueuedVersion>, TransferFailure>,
     version: &QueuedVersion,
     bucket: &str,
-) -> Result<Bytes, Failure> {
-    let page = page.as_ref().map_err(|failure| Failure::Transient(failure.to_string()))?;
+) -> Result<Bytes, TransferFailure> {
+    let page = page.as_ref().map_err(|failure| TransferFailure::Transient(failure.to_string()))?;
     let same_revision =
         page.iter().find(|other| other.position == version.position && other.revision == version.revision);
     let replica = same_revision.and_then(|same_revision| {
@@ -369,5 +378,5 @@ fn find_replica(
     });
     replica
         .map(|(_, replica)| replica.clone())
-        .ok_or_else(|| Failure::Transient("the queue changed while it was read".into()))
+        .ok_or_else(|| TransferFailure::Transient("the queue changed while it was read".into()))
 }

@@ -11,9 +11,9 @@ use crate::{
 use bulkhead_model::Timestamp;
 use bulkhead_transfer::{
     CellClient,
-    call::{Chunk, Failure, Status},
-    series::{Interruption, Series},
-    standby::{self, Digests},
+    call::{AccountStatus, Chunk, TransferFailure},
+    series::{ImportSeries, RoundError},
+    standby::{self, StandbyDigests},
     unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
 use futures::future::BoxFuture;
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// mismatch.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct UpdateStandby {
-    pub series: Series,
+    pub series: ImportSeries,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub enum StandbyReport {
     /// The result of a digest comparison. `elapsed` is the time from the start of the task until just before the
     /// account's digest was read.
     Digests {
-        digests: Digests,
+        digests: StandbyDigests,
         position: u64,
         #[serde(rename = "after")]
         elapsed: Duration,
@@ -69,11 +69,11 @@ impl Task for UpdateStandby {
                 match updater.run_round().await {
                     Ok(None) => {}
                     Ok(Some(mismatch)) => return Ok(mismatch),
-                    Err(Interruption::Retry(reason)) => {
-                        (task_context.report)(StandbyReport::Stalled(reason));
+                    Err(RoundError::Retry(reason)) => {
+                        (task_context.report_progress)(StandbyReport::Stalled(reason));
                         tokio::time::sleep(COPY_RETRY_PAUSE).await;
                     }
-                    Err(Interruption::Stop(failure)) => return Err(failure.into()),
+                    Err(RoundError::Stop(failure)) => return Err(failure.into()),
                 }
             }
         })
@@ -84,10 +84,10 @@ struct StandbyUpdater<'a> {
     task_context: &'a TaskContext<StandbyReport>,
     source: &'a CellClient,
     copy: &'a CellClient,
-    series: Series,
+    series: ImportSeries,
     started_at: Instant,
     /// The last known status of the copy. `None` at first, and after a failure.
-    status: Option<Status>,
+    status: Option<AccountStatus>,
     /// When the digests were last equal.
     compared_at: Option<Instant>,
     pause: Duration,
@@ -95,18 +95,20 @@ struct StandbyUpdater<'a> {
 
 impl StandbyUpdater<'_> {
     /// Transfers some pages. Returns the final report if the digests differ.
-    async fn run_round(&mut self) -> Result<Option<StandbyReport>, Interruption> {
-        let TaskContext { env, throttle, report, .. } = self.task_context;
+    async fn run_round(&mut self) -> Result<Option<StandbyReport>, RoundError> {
+        let TaskContext { env, throttle, report_progress: report, .. } = self.task_context;
         let is_first_round = self.status.is_none();
         let status = match self.series.checked_status(self.copy, self.status.take()).await {
             // Report the failure as transient. A permanent failure would cause the standby to be rebuilt, but it is
             // enough to stop this job.
-            Err(Interruption::Stop(reason)) => return Err(Interruption::Stop(Failure::Transient(reason.to_string()))),
+            Err(RoundError::Stop(reason)) => {
+                return Err(RoundError::Stop(TransferFailure::Transient(reason.to_string())));
+            }
             status => status?,
         };
 
         let now = env.clock.now();
-        let step_before = status.step;
+        let step_before = status.import_step;
         let should_compare = self.compared_at.is_none_or(|compared_at| now >= compared_at + COMPARE_INTERVAL);
         let round_result = Box::pin(standby::update(
             (self.source, self.copy),
@@ -118,7 +120,7 @@ impl StandbyUpdater<'_> {
         .await?;
 
         if let Some(digests) = round_result.digests {
-            let has_mismatch = digests.difference().is_some();
+            let has_mismatch = digests.first_difference().is_some();
             let position = round_result.status.next_feed_entry.unwrap_or(0);
             let digest_report = StandbyReport::Digests { digests, position, elapsed: now - self.started_at };
             if has_mismatch {
@@ -128,7 +130,7 @@ impl StandbyUpdater<'_> {
             let mut bytes = vec![0; CANARY_BYTES];
             env.rng.fill(&mut bytes);
             let canary_result = standby::check_canary_write(self.copy, Chunk::new(bytes.into())).await;
-            canary_result.map_err(|reason| Interruption::Retry(reason.to_string()))?;
+            canary_result.map_err(|reason| RoundError::Retry(reason.to_string()))?;
             self.compared_at = Some(env.clock.now());
             report(digest_report);
         } else {
@@ -136,7 +138,7 @@ impl StandbyUpdater<'_> {
                 report(StandbyReport::Running);
             }
             if round_result.has_caught_up {
-                let is_idle = round_result.status.step == step_before && !should_compare;
+                let is_idle = round_result.status.import_step == step_before && !should_compare;
                 self.pause = if is_idle { (self.pause * 2).min(FOLLOW_PAUSE_MAX) } else { FOLLOW_PAUSE_MIN };
                 tokio::time::sleep(self.pause).await;
             }
@@ -178,8 +180,8 @@ impl Task for CopyUnsent {
         Box::pin(async move {
             let [deposed_client, serving_client] = task_context.cell_clients()?;
             let pass = UnsentWriteSearch {
-                deposed: deposed_client,
-                serving: serving_client,
+                deposed_cell: deposed_client,
+                serving_cell: serving_client,
                 cursor: self.search,
                 failed_over_at: self.failed_over_at,
             };

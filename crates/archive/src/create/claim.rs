@@ -5,24 +5,24 @@
 //! runs use the same name, only the latest can finish.
 
 use crate::{
-    Bucket, Error, RawPath, Result,
-    archive::ManifestHead,
+    BucketClient, Error, RawPath, Result,
+    archive::ManifestMetadata,
     bucket::{etag, md5},
-    manifest::{self, FORMAT, Header},
+    manifest::{self, FORMAT, ManifestHeader},
     names::{ArchiveName, MANIFEST_SUFFIX},
 };
 use http::Method;
 
 pub struct Claim {
     pub name: ArchiveName,
-    pub header: Header,
+    pub header: ManifestHeader,
     pub etag: String,
     pub is_resumed: bool,
 }
 
 /// Claims an unused name, or an unfinished archive of the same directory.
-pub fn acquire(bucket: &Bucket, name: &ArchiveName, directory: RawPath) -> Result<Claim> {
-    let head = ManifestHead::find(bucket, name)?;
+pub fn acquire(bucket: &BucketClient, name: &ArchiveName, directory: RawPath) -> Result<Claim> {
+    let head = ManifestMetadata::find(bucket, name)?;
     let url = bucket.url(&name.0);
     let conflict = match head.as_ref().map(|head| &head.header) {
         Some(header) if header.summary.is_some() => format!("the archive {url} already exists"),
@@ -38,7 +38,7 @@ pub fn acquire(bucket: &Bucket, name: &ArchiveName, directory: RawPath) -> Resul
 
 /// Writes a new claim. `replaced_etag` is the ETag of the existing archive manifest, if there is one.
 pub fn write_claim(
-    bucket: &Bucket,
+    bucket: &BucketClient,
     name: &ArchiveName,
     directory: RawPath,
     replaced_etag: Option<&str>,
@@ -48,19 +48,19 @@ pub fn write_claim(
     }
 
     let id = format!("{:032x}", bucket.env.rng.u128());
-    let started_at = bucket.env.clock.wall();
-    let header = Header { bulkhead_archive: FORMAT, id, started: started_at, directory, has_acls: true, summary: None };
+    let started_at = bucket.env.clock.wall_time();
+    let header = ManifestHeader { bulkhead_archive: FORMAT, id, started_at, directory, has_acls: true, summary: None };
     let key = name.manifest_key();
     let body = manifest::encode_line(&header);
-    let put = bucket.call(Method::PUT, &key).if_etag(replaced_etag).content_md5(md5(&body)).body(body);
+    let put = bucket.request(Method::PUT, &key).require_etag(replaced_etag).content_md5(md5(&body)).body(body);
     let etag = confirm_write(bucket, name, &header, put.send().and_then(|response| etag(&response)))?;
     Ok(Claim { name: name.clone(), header, etag, is_resumed: replaced_etag.is_some() })
 }
 
 /// Fails if another archive exists under this archive's prefix. Without a finished manifest, this archive's objects
 /// could not be distinguished from those of the nested archive.
-fn reject_nested(bucket: &Bucket, name: &ArchiveName) -> Result<()> {
-    for object in bucket.listing(&name.prefix()).items() {
+fn reject_nested(bucket: &BucketClient, name: &ArchiveName) -> Result<()> {
+    for object in bucket.list_objects_request(&name.prefix()).paginate() {
         if let Some(inner_name) = object?.key.strip_suffix(MANIFEST_SUFFIX) {
             return Err(Error::Conflict(format!(
                 "the archive {} contains the archive {}; delete the inner archive first",
@@ -74,14 +74,14 @@ fn reject_nested(bucket: &Bucket, name: &ArchiveName) -> Result<()> {
 }
 
 /// Aborts the multipart uploads that earlier runs left, which would otherwise count against the quota forever.
-pub fn abort_uploads(bucket: &Bucket, claim: &Claim) -> Result<()> {
+pub fn abort_uploads(bucket: &BucketClient, claim: &Claim) -> Result<()> {
     let manifest_key = claim.name.manifest_key();
     let manifest_uploads = bucket
-        .uploads(&manifest_key)
-        .items()
+        .list_uploads_request(&manifest_key)
+        .paginate()
         .filter(|upload| !upload.as_ref().is_ok_and(|upload| upload.key != manifest_key));
 
-    for upload in bucket.uploads(&claim.name.prefix()).items().chain(manifest_uploads) {
+    for upload in bucket.list_uploads_request(&claim.name.prefix()).paginate().chain(manifest_uploads) {
         let upload = upload?;
         // Check that this run still holds the claim, so that the uploads of a newer run are not aborted.
         require_header(bucket, &claim.name, &claim.header)?;
@@ -94,9 +94,9 @@ pub fn abort_uploads(bucket: &Bucket, claim: &Claim) -> Result<()> {
 /// Returns the ETag that a conditional write of the manifest produced. A retry of a successful write also fails its
 /// condition, so after such a failure this checks whether the manifest already has `header`.
 pub fn confirm_write(
-    bucket: &Bucket,
+    bucket: &BucketClient,
     name: &ArchiveName,
-    header: &Header,
+    header: &ManifestHeader,
     write_result: Result<String>,
 ) -> Result<String> {
     match write_result {
@@ -106,8 +106,8 @@ pub fn confirm_write(
 }
 
 /// Returns the ETag of the archive manifest. Fails unless the manifest has this header.
-pub fn require_header(bucket: &Bucket, name: &ArchiveName, header: &Header) -> Result<String> {
-    let matching_head = ManifestHead::find(bucket, name)?
+pub fn require_header(bucket: &BucketClient, name: &ArchiveName, header: &ManifestHeader) -> Result<String> {
+    let matching_head = ManifestMetadata::find(bucket, name)?
         .filter(|head| manifest::encode_line(&head.header) == manifest::encode_line(header));
     matching_head.map(|head| head.etag).ok_or_else(|| {
         Error::Conflict(format!(

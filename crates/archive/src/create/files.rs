@@ -7,21 +7,21 @@
 
 use super::{
     claim::{self, Claim},
-    matcher::{AccountPieces, PieceMatcher},
-    upload::{Parts, Upload},
+    matcher::{AccountPieceLookup, PieceMatcher},
+    upload::{PartSplitter, Upload},
 };
 use crate::{
-    Bucket, Error, Result,
-    archive::ManifestHead,
+    BucketClient, Error, Result,
+    archive::ManifestMetadata,
     limits::{COPY_ROUNDS_MAX, PART_BYTES, SMALL_FILE_BYTES_MAX},
-    manifest::{Entry, Kind},
+    manifest::{EntryKind, ManifestEntry},
     pipeline::batches,
-    tree::{self, Tree},
+    tree::{self, DirectoryTree},
 };
 use bulkhead_pieces::{
     frame::Encoding,
     limits::BATCH_ITEMS_MAX,
-    messages::{CopyObjects, CopyOutcome, Outcomes, PutObjects, etags_digest},
+    messages::{BatchOutcomes, CopyObjects, CopyOutcome, PutObjects, etags_digest},
 };
 use bytes::Bytes;
 use std::{
@@ -32,20 +32,20 @@ use std::{
 
 pub struct BatchItem {
     /// The entry with the same path in the previous archive.
-    pub old: Option<Entry>,
+    pub old: Option<ManifestEntry>,
     /// The entry in the new archive. A file's entry has an ETag once the file is stored.
-    pub new: Entry,
+    pub new: ManifestEntry,
     /// The ETag of the object that an interrupted run stored for this file, if any.
     existing_etag: Option<String>,
 }
 
 impl BatchItem {
-    pub fn new(old: Option<Entry>, new: Entry) -> Self {
+    pub fn new(old: Option<ManifestEntry>, new: ManifestEntry) -> Self {
         Self { old, new, existing_etag: None }
     }
 
-    pub fn old_file(&self) -> Option<&Entry> {
-        self.old.as_ref().filter(|old| old.kind == Kind::File)
+    pub fn old_file(&self) -> Option<&ManifestEntry> {
+        self.old.as_ref().filter(|old| old.kind == EntryKind::File)
     }
 
     fn old_etag(&self) -> &str {
@@ -53,27 +53,27 @@ impl BatchItem {
     }
 
     fn is_pending(&self) -> bool {
-        self.new.kind == Kind::File && self.new.etag.is_empty()
+        self.new.kind == EntryKind::File && self.new.etag.is_empty()
     }
 }
 
 #[derive(Clone, Copy)]
-pub struct FileStore<'f> {
-    pub bucket: &'f Bucket,
+pub struct FileUploader<'f> {
+    pub bucket: &'f BucketClient,
     pub claim: &'f Claim,
-    pub account_pieces: &'f AccountPieces<'f>,
-    pub previous_archive: Option<&'f ManifestHead>,
+    pub account_pieces: &'f AccountPieceLookup<'f>,
+    pub previous_archive: Option<&'f ManifestMetadata>,
 }
 
-impl FileStore<'_> {
+impl FileUploader<'_> {
     pub fn is_unchanged(&self, item: &BatchItem) -> bool {
         item.old_file()
             .zip(self.previous_archive)
-            .is_some_and(|(old, head)| tree::is_unchanged(old, &item.new, head.header.started))
+            .is_some_and(|(old, head)| tree::is_unchanged(old, &item.new, head.header.started_at))
     }
 
     /// Stores the files of a batch. Returns the items, omitting those whose file could not be read.
-    pub fn store(&self, mut tree: Tree, mut items: Vec<BatchItem>) -> Result<Vec<BatchItem>> {
+    pub fn store(&self, mut tree: DirectoryTree, mut items: Vec<BatchItem>) -> Result<Vec<BatchItem>> {
         if self.claim.is_resumed {
             self.find_existing(&mut items)?;
         }
@@ -106,7 +106,7 @@ impl FileStore<'_> {
     }
 
     fn key(&self, item: &BatchItem) -> String {
-        self.claim.name.key(&item.new.path)
+        self.claim.name.object_key(&item.new.path)
     }
 
     /// Finds the objects that an interrupted run has stored, and records their ETags. Keys sort like their paths, with
@@ -115,14 +115,15 @@ impl FileStore<'_> {
         let Some(first_key) = items.iter().find(|item| item.is_pending()).map(|item| self.key(item)) else {
             return Ok(());
         };
-        let listing = self.bucket.listing(&self.claim.name.prefix());
-        let page = listing.query("start-after", &first_key).query("max-keys", BATCH_ITEMS_MAX).page()?;
+        let listing = self.bucket.list_objects_request(&self.claim.name.prefix());
+        let page = listing.query("start-after", &first_key).query("max-keys", BATCH_ITEMS_MAX).fetch_page()?;
         let listed_etags: BTreeMap<_, _> = page.entries.into_iter().map(|object| (object.key, object.e_tag)).collect();
 
         for item in items.iter_mut().filter(|item| item.is_pending()) {
             let key = self.key(item);
             let is_covered = key > first_key && (!page.is_truncated || listed_etags.keys().next_back() >= Some(&key));
-            item.existing_etag = if is_covered { listed_etags.get(&key).cloned() } else { self.bucket.etag(&key)? };
+            item.existing_etag =
+                if is_covered { listed_etags.get(&key).cloned() } else { self.bucket.fetch_etag(&key)? };
         }
 
         // Check that this run still holds the claim. Otherwise, the objects could belong to a newer run and must not be
@@ -133,12 +134,12 @@ impl FileStore<'_> {
     /// Returns whether the file can be copied from the previous archive. A large file with a new mtime has probably
     /// changed, so it is not hashed, to avoid reading it twice. Read errors are ignored here, because the upload
     /// reports them.
-    fn can_copy(&self, tree: &mut Tree, previous: &ManifestHead, item: &BatchItem) -> bool {
-        let Entry { path, size, mtime, .. } = &item.new;
-        let has_same_hash = |old: &Entry| {
+    fn can_copy(&self, tree: &mut DirectoryTree, previous: &ManifestMetadata, item: &BatchItem) -> bool {
+        let ManifestEntry { path, size, mtime, .. } = &item.new;
+        let has_same_hash = |old: &ManifestEntry| {
             old.size == *size
                 && (*size <= PART_BYTES || old.mtime == *mtime)
-                && tree.hash(path).is_ok_and(|hash| hash == old.blake3)
+                && tree.hash_file(path).is_ok_and(|hash| hash == old.blake3)
         };
         previous.name.relative_key(path) == self.claim.name.relative_key(path)
             && (self.is_unchanged(item) || item.old_file().is_some_and(has_same_hash))
@@ -154,27 +155,31 @@ impl FileStore<'_> {
 
     /// Copies files from the previous archive by reference. A file stays pending if its previous object is missing, was
     /// replaced or cannot be shared.
-    fn copy(&self, previous: &ManifestHead, items: Vec<&mut BatchItem>, round: u32) -> Result<()> {
+    fn copy(&self, previous: &ManifestMetadata, items: Vec<&mut BatchItem>, round: u32) -> Result<()> {
         if items.is_empty() || round == COPY_ROUNDS_MAX {
             return Ok(());
         }
 
         let request = CopyObjects {
-            from: previous.name.prefix(),
-            to: self.claim.name.prefix(),
+            source_prefix: previous.name.prefix(),
+            target_prefix: self.claim.name.prefix(),
             names: items.iter().map(|item| previous.name.relative_key(&item.new.path)).collect(),
             digest: etags_digest(items.iter().map(|item| item.old_etag())),
         };
 
-        let outcomes = match self.bucket.post("bulkhead-copy", &request, Encoding::Zstd).if_etag(None).send_and_decode()
+        let outcomes = match self
+            .bucket
+            .extension_request("bulkhead-copy", &request, Encoding::Zstd)
+            .require_etag(None)
+            .send_and_decode()
         {
             // A source object changed during the request. Retry, so that the response identifies that object.
             Err(error) if error.has_code(&["PreconditionFailed", "NoSuchKey"]) => {
                 return self.copy(previous, items, round + 1);
             }
             Err(error) => return Err(error),
-            Ok(CopyOutcome::Nothing(outcomes)) => outcomes.items,
-            Ok(CopyOutcome::All) => {
+            Ok(CopyOutcome::NoneCopied(outcomes)) => outcomes.items,
+            Ok(CopyOutcome::AllCopied) => {
                 items.into_iter().for_each(|item| self.mark_copied(item));
                 return Ok(());
             }
@@ -194,7 +199,7 @@ impl FileStore<'_> {
                 // The destination exists with the expected ETag, so an earlier attempt has already copied it.
                 Err(failure)
                     if failure.status == 412
-                        && self.bucket.etag(&self.key(item))?.as_deref() == Some(item.old_etag()) =>
+                        && self.bucket.fetch_etag(&self.key(item))?.as_deref() == Some(item.old_etag()) =>
                 {
                     self.mark_copied(item);
                 }
@@ -212,8 +217,8 @@ impl FileStore<'_> {
 
     /// Returns the contents of a small file that has no object yet, so that the caller can send it in a batch. Uploads
     /// any other file, and returns `None`.
-    fn read_or_upload(&self, tree: &mut Tree, item: &mut BatchItem) -> Result<Option<Bytes>> {
-        let (file, entry_at_open) = tree.file(&item.new.path)?;
+    fn read_or_upload(&self, tree: &mut DirectoryTree, item: &mut BatchItem) -> Result<Option<Bytes>> {
+        let (file, entry_at_open) = tree.open_file(&item.new.path)?;
         item.new = entry_at_open.clone();
         let small_contents = if entry_at_open.size > SMALL_FILE_BYTES_MAX || item.existing_etag.is_some() {
             self.upload(item, &file)?;
@@ -236,8 +241,11 @@ impl FileStore<'_> {
     fn put(&self, batch: Vec<(&mut BatchItem, Bytes)>) -> Result<()> {
         let request =
             PutObjects { objects: batch.iter().map(|(item, bytes)| (self.key(item), bytes.clone())).collect() };
-        let Outcomes::<String> { items } =
-            self.bucket.post("bulkhead-put", &request, Encoding::Zstd).if_etag(None).send_and_decode()?;
+        let BatchOutcomes::<String> { items } = self
+            .bucket
+            .extension_request("bulkhead-put", &request, Encoding::Zstd)
+            .require_etag(None)
+            .send_and_decode()?;
 
         let mut outcomes = items.into_iter();
         for (item, bytes) in batch {
@@ -257,7 +265,7 @@ impl FileStore<'_> {
     fn upload(&self, item: &mut BatchItem, mut contents: impl Read + Seek) -> Result<()> {
         let key = self.key(item);
         let progress = |bytes| self.bucket.monitor.done_bytes.add(bytes);
-        let mut parts = Parts::new(&mut contents, item.new.size);
+        let mut parts = PartSplitter::new(&mut contents, item.new.size);
         let etag = match &item.existing_etag {
             Some(etag) if *etag == parts.etag()? => {
                 progress(item.new.size);
@@ -271,8 +279,8 @@ impl FileStore<'_> {
                 }
 
                 contents.rewind()?;
-                parts = Parts::new(&mut contents, item.new.size);
-                let old = item.old_file().zip(self.previous_archive).map(|(old, head)| head.name.key(&old.path));
+                parts = PartSplitter::new(&mut contents, item.new.size);
+                let old = item.old_file().zip(self.previous_archive).map(|(old, head)| head.name.object_key(&old.path));
                 let matcher =
                     PieceMatcher::new(self.account_pieces, existing_etag.as_ref().map(|_| key.clone()).or(old));
 
@@ -310,6 +318,6 @@ impl FileStore<'_> {
     }
 }
 
-fn has_changed(file: &File, entry_at_open: &Entry) -> Result<bool> {
+fn has_changed(file: &File, entry_at_open: &ManifestEntry) -> Result<bool> {
     Ok(tree::read_entry(file, b"", &entry_at_open.path)?.as_ref() != Some(entry_at_open))
 }

@@ -4,11 +4,11 @@
 //! If the server rejects a lookup, the pieces are uploaded instead, which only costs bandwidth.
 
 use super::upload::Part;
-use crate::{Bucket, Result, limits::PIECE_WINDOW_BYTES};
+use crate::{BucketClient, Result, limits::PIECE_WINDOW_BYTES};
 use bulkhead_pieces::{
     Fingerprint, FingerprintKey,
     delta::DeltaWriter,
-    filter::Filter,
+    filter::BloomFilter,
     frame::Encoding,
     is_zeros,
     limits::PIECES_MAX,
@@ -18,18 +18,18 @@ use http::Method;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-pub struct AccountPieces<'b> {
-    bucket: &'b Bucket,
+pub struct AccountPieceLookup<'b> {
+    bucket: &'b BucketClient,
     pub fingerprint_key: FingerprintKey,
     /// The server's approximate set of the account's fingerprints, used to skip lookups that cannot match. Downloaded
     /// when it is first needed.
-    filter: Mutex<Option<Filter>>,
+    filter: Mutex<Option<BloomFilter>>,
 }
 
-impl<'b> AccountPieces<'b> {
+impl<'b> AccountPieceLookup<'b> {
     /// Fetches the account's fingerprint key, which the server returns with the piece list of any object. `object_key`
     /// must refer to an existing object.
-    pub fn new(bucket: &'b Bucket, object_key: &str) -> Result<Self> {
+    pub fn new(bucket: &'b BucketClient, object_key: &str) -> Result<Self> {
         Ok(Self {
             bucket,
             fingerprint_key: FingerprintKey(list_pieces(bucket, object_key, 0)?.key),
@@ -37,11 +37,11 @@ impl<'b> AccountPieces<'b> {
         })
     }
 
-    fn filter(&self) -> Result<Filter> {
+    fn filter(&self) -> Result<BloomFilter> {
         let mut filter = self.filter.lock();
         if filter.is_none() {
             let response = none_if_rejected(
-                self.bucket.call(Method::GET, "").query("bulkhead-filter", "").send_and_decode::<PieceFilter>(),
+                self.bucket.request(Method::GET, "").query("bulkhead-filter", "").send_and_decode::<PieceFilter>(),
             )?;
             *filter = Some(response.map(|response| response.filter).unwrap_or_default());
         }
@@ -53,8 +53,11 @@ impl<'b> AccountPieces<'b> {
         for group in fingerprints.chunks(PIECES_MAX) {
             let filter = self.filter()?;
             if group.iter().any(|fingerprint| filter.may_contain(*fingerprint)) {
-                let call =
-                    self.bucket.post("bulkhead-find", &FindPieces { fingerprints: group.into() }, Encoding::Plain);
+                let call = self.bucket.extension_request(
+                    "bulkhead-find",
+                    &FindPieces { fingerprints: group.into() },
+                    Encoding::Plain,
+                );
                 objects.extend(none_if_rejected(call.send_and_decode::<FoundPieces>())?.unwrap_or_default().objects);
             }
         }
@@ -63,8 +66,8 @@ impl<'b> AccountPieces<'b> {
     }
 }
 
-fn list_pieces(bucket: &Bucket, key: &str, offset: u64) -> Result<PieceList> {
-    bucket.call(Method::GET, key).query("bulkhead-pieces", "").query("offset", offset).send_and_decode()
+fn list_pieces(bucket: &BucketClient, key: &str, offset: u64) -> Result<PieceList> {
+    bucket.request(Method::GET, key).query("bulkhead-pieces", "").query("offset", offset).send_and_decode()
 }
 
 fn none_if_rejected<T>(lookup: Result<T>) -> Result<Option<T>> {
@@ -72,7 +75,7 @@ fn none_if_rejected<T>(lookup: Result<T>) -> Result<Option<T>> {
 }
 
 pub struct PieceMatcher<'a> {
-    account_pieces: &'a AccountPieces<'a>,
+    account_pieces: &'a AccountPieceLookup<'a>,
     previous_object: ObjectName,
     window: Mutex<PieceWindow>,
 }
@@ -84,7 +87,7 @@ struct PieceWindow {
 }
 
 impl<'a> PieceMatcher<'a> {
-    pub fn new(account_pieces: &'a AccountPieces<'a>, previous_key: Option<String>) -> Self {
+    pub fn new(account_pieces: &'a AccountPieceLookup<'a>, previous_key: Option<String>) -> Self {
         let window =
             Mutex::new(PieceWindow { pieces: HashMap::new(), next_page_offset: previous_key.is_some().then_some(0) });
         Self {
@@ -123,8 +126,8 @@ impl<'a> PieceMatcher<'a> {
         for (bytes, fingerprint) in part.pieces.iter().zip(fingerprints) {
             match fingerprint.map(|fingerprint| existing_pieces.get(&fingerprint)) {
                 None => delta.zeros(bytes.len() as u64),
-                Some(Some((source, piece))) => delta.reference(source, *piece),
-                Some(None) => delta.literal(bytes),
+                Some(Some((source, piece))) => delta.push_reference(source, *piece),
+                Some(None) => delta.push_literal(bytes),
             }
         }
 

@@ -8,17 +8,17 @@ mod spool;
 mod upload;
 
 use crate::{
-    Archive, Bucket, Error, RawPath, Result,
-    archive::ManifestHead,
+    Archive, BucketClient, Error, RawPath, Result,
+    archive::ManifestMetadata,
     dedup,
     limits::PREVIOUS_CANDIDATES_MAX,
-    manifest::{Totals, join_by_path},
+    manifest::{FileTotals, join_by_path},
     names::{ArchiveName, MANIFEST_SUFFIX},
     pipeline::{batches, process_in_order},
-    tree::Tree,
+    tree::DirectoryTree,
 };
-use files::{BatchItem, FileStore};
-use matcher::AccountPieces;
+use files::{BatchItem, FileUploader};
+use matcher::AccountPieceLookup;
 use serde::Serialize;
 use spool::ManifestSpool;
 use std::{collections::BTreeSet, os::unix::ffi::OsStringExt as _, path::Path};
@@ -26,7 +26,7 @@ use std::{collections::BTreeSet, os::unix::ffi::OsStringExt as _, path::Path};
 #[derive(Debug, Serialize)]
 pub struct CreateReport {
     #[serde(flatten)]
-    pub totals: Totals,
+    pub totals: FileTotals,
     /// Files with the same contents as in the previous archive.
     pub unchanged_files: u64,
     pub sent_bytes: u64,
@@ -36,9 +36,9 @@ pub struct CreateReport {
 
 /// Creates an archive of a directory. Files that change or cannot be read are reported as problems. Any other failure
 /// leaves the archive unfinished.
-pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&str>) -> Result<CreateReport> {
+pub fn create(bucket: &BucketClient, directory: &Path, name: &str, previous: Option<&str>) -> Result<CreateReport> {
     let name = ArchiveName::new(name)?;
-    let tree = Tree::open(directory)?;
+    let tree = DirectoryTree::open(directory)?;
     let monitor = &bucket.monitor;
     let absolute_path = std::path::absolute(directory)?.components().collect::<std::path::PathBuf>();
     let directory = RawPath(absolute_path.into_os_string().into_vec());
@@ -60,13 +60,13 @@ pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&s
     let mut spool = ManifestSpool::new()?;
     let mut unchanged_files = 0;
     let claim = claim::acquire(bucket, &name, directory)?;
-    let account_pieces = AccountPieces::new(bucket, &name.manifest_key())?;
+    let account_pieces = AccountPieceLookup::new(bucket, &name.manifest_key())?;
 
-    let file_store = FileStore {
+    let file_store = FileUploader {
         bucket,
         claim: &claim,
         account_pieces: &account_pieces,
-        previous_archive: previous.as_ref().map(|archive| &archive.head),
+        previous_archive: previous.as_ref().map(|archive| &archive.manifest),
     };
 
     let old_entries = previous.as_ref().map(Archive::entries).transpose()?.into_iter().flatten();
@@ -105,11 +105,11 @@ pub fn create(bucket: &Bucket, directory: &Path, name: &str, previous: Option<&s
 }
 
 /// Finds the latest finished archive with the same parent prefix as `name`, preferring one of the same directory.
-fn find_previous<'b>(bucket: &'b Bucket, name: &ArchiveName, directory: &RawPath) -> Result<Option<Archive<'b>>> {
+fn find_previous<'b>(bucket: &'b BucketClient, name: &ArchiveName, directory: &RawPath) -> Result<Option<Archive<'b>>> {
     let parent = name.0.trim_end_matches(|c| c != '/');
     let mut recent_archives = BTreeSet::new();
-    let mut best = None::<ManifestHead>;
-    for object in bucket.listing(parent).query("delimiter", "/").items() {
+    let mut best = None::<ManifestMetadata>;
+    for object in bucket.list_objects_request(parent).query("delimiter", "/").paginate() {
         let Some(object) = skip_if_unreadable(bucket, parent, object)? else { break };
         recent_archives
             .extend(object.key.strip_suffix(MANIFEST_SUFFIX).map(|name| (object.last_modified, name.to_owned())));
@@ -118,7 +118,7 @@ fn find_previous<'b>(bucket: &'b Bucket, name: &ArchiveName, directory: &RawPath
         }
     }
 
-    let rank = |head: &ManifestHead| (head.header.directory == *directory, head.header.started);
+    let rank = |head: &ManifestMetadata| (head.header.directory == *directory, head.header.started_at);
     let mut matched_at = None;
     for (modified_at, name) in recent_archives.into_iter().rev() {
         // After a match, continue only through archives with the same modification time, because the listing does not
@@ -126,7 +126,8 @@ fn find_previous<'b>(bucket: &'b Bucket, name: &ArchiveName, directory: &RawPath
         if matched_at.as_ref().is_some_and(|time| *time != modified_at) {
             break;
         }
-        let head = skip_if_unreadable(bucket, &name, ManifestHead::find(bucket, &ArchiveName(name.clone())))?.flatten();
+        let head =
+            skip_if_unreadable(bucket, &name, ManifestMetadata::find(bucket, &ArchiveName(name.clone())))?.flatten();
         best = best.into_iter().chain(head.filter(|head| head.header.summary.is_some())).max_by_key(rank);
         matched_at = best.as_ref().is_some_and(|head| rank(head).0).then_some(modified_at);
     }
@@ -135,9 +136,9 @@ fn find_previous<'b>(bucket: &'b Bucket, name: &ArchiveName, directory: &RawPath
 }
 
 /// Skips an unreadable old archive with a message, because it must not prevent the creation of a new one.
-fn skip_if_unreadable<T>(bucket: &Bucket, name: &str, result: Result<T>) -> Result<Option<T>> {
+fn skip_if_unreadable<T>(bucket: &BucketClient, name: &str, result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(error) if error.affects_only_one_file() || matches!(error, Error::Manifest(_)) => {
+        Err(error) if error.affects_only_one_file() || matches!(error, Error::InvalidManifest(_)) => {
             bucket.monitor.print_message(&format!(
                 "Skipped {} in the search for the previous archive: {error}",
                 bucket.url(name)

@@ -5,18 +5,18 @@
 
 use super::{
     claim,
-    files::FileStore,
-    upload::{Part, Parts, Upload},
+    files::FileUploader,
+    upload::{Part, PartSplitter, Upload},
 };
 use crate::{
     Error, Result,
     limits::{HEADER_BYTES_MAX, SHARED_RANGE_BYTES_MIN, SHARED_RANGES_MAX},
-    manifest::{self, Entry, Header, Kind, Summary, Totals},
+    manifest::{self, EntryKind, FileTotals, ManifestEntry, ManifestHeader, Summary},
 };
 use bulkhead_pieces::{
     PIECE_BYTES_MAX,
     delta::DeltaWriter,
-    limits::{BASE_STEPS_MAX, BYTES_PER_STEP, LITERAL_BYTES_MAX},
+    limits::{BASE_DELTA_STEPS_MAX, BYTES_PER_DELTA_STEP, LITERAL_BYTES_MAX},
     messages::{ObjectName, Piece},
 };
 use sha2::{Digest as _, Sha256};
@@ -38,9 +38,9 @@ pub struct ManifestSpool {
     lines: BufWriter<File>,
     len: u64,
     digest: Sha256,
-    totals: Totals,
+    totals: FileTotals,
     shared_ranges: Vec<SharedRange>,
-    first_file: Option<Entry>,
+    first_file: Option<ManifestEntry>,
 }
 
 impl ManifestSpool {
@@ -56,19 +56,19 @@ impl ManifestSpool {
         })
     }
 
-    pub fn add(&mut self, entry: Entry, old: Option<Entry>) -> Result<()> {
+    pub fn add(&mut self, entry: ManifestEntry, old: Option<ManifestEntry>) -> Result<()> {
         let line = manifest::encode_line(&entry);
         let new_offset = self.len;
         let len = line.len() as u64;
         self.len += len;
         self.totals.add(&entry);
-        if entry.kind == Kind::File {
+        if entry.kind == EntryKind::File {
             self.first_file.get_or_insert_with(|| entry.clone());
         }
 
         self.digest.update(&line);
         if let Some(old) = old
-            .filter(|old| *old == Entry { line_range: old.line_range.clone(), ..entry })
+            .filter(|old| *old == ManifestEntry { line_range: old.line_range.clone(), ..entry })
             .map(|old| old.line_range.start)
         {
             match self.shared_ranges.last_mut() {
@@ -88,13 +88,13 @@ impl ManifestSpool {
     }
 
     /// Uploads the manifest, which marks the archive as finished.
-    pub fn publish(mut self, file_store: &FileStore<'_>) -> Result<Totals> {
-        let FileStore { bucket, claim, .. } = *file_store;
+    pub fn publish(mut self, file_store: &FileUploader<'_>) -> Result<FileTotals> {
+        let FileUploader { bucket, claim, .. } = *file_store;
         let problems = bucket.monitor.problems();
         let summary = Summary {
             totals: self.totals,
             problem_count: problems.problem_count,
-            unreadable: problems.failed_paths(),
+            unreadable_paths: problems.failed_paths(),
             sha256: hex::encode(self.digest.finalize()),
             first_file: self.first_file.map(|file| (claim.name.relative_key(&file.path), file.etag)),
         };
@@ -107,7 +107,7 @@ impl ManifestSpool {
         self.lines.rewind().map_err(Error::TempFile)?;
 
         let mut parts =
-            Parts::new(header_line.as_slice().chain(self.lines.get_ref()), header_line.len() as u64 + self.len);
+            PartSplitter::new(header_line.as_slice().chain(self.lines.get_ref()), header_line.len() as u64 + self.len);
         let upload = Upload { bucket, key: &key, replaced_etag: Some(&claim.etag), is_resumed: false };
         let write_result = upload.send(&mut parts, &|part| Ok(delta(file_store, part, &self.shared_ranges)), &|_| ());
         claim::confirm_write(bucket, &claim.name, &header, write_result)?;
@@ -117,16 +117,16 @@ impl ManifestSpool {
 
 /// Builds the header of the finished archive. Drops unreadable paths from the summary until the header fits in the
 /// fixed number of bytes that readers fetch.
-fn finished_header(claim_header: &Header, mut summary: Summary) -> Header {
+fn finished_header(claim_header: &ManifestHeader, mut summary: Summary) -> ManifestHeader {
     loop {
-        let header = Header { summary: Some(summary.clone()), ..claim_header.clone() };
-        if manifest::encode_line(&header).len() as u64 <= HEADER_BYTES_MAX || summary.unreadable.pop().is_none() {
+        let header = ManifestHeader { summary: Some(summary.clone()), ..claim_header.clone() };
+        if manifest::encode_line(&header).len() as u64 <= HEADER_BYTES_MAX || summary.unreadable_paths.pop().is_none() {
             return header;
         }
     }
 }
 
-fn delta(file_store: &FileStore<'_>, part: &Part, shared_ranges: &[SharedRange]) -> DeltaWriter {
+fn delta(file_store: &FileUploader<'_>, part: &Part, shared_ranges: &[SharedRange]) -> DeltaWriter {
     let mut delta = DeltaWriter::default();
     let mut encoded_len = 0;
     if let Some(previous) = file_store.previous_archive {
@@ -134,10 +134,10 @@ fn delta(file_store: &FileStore<'_>, part: &Part, shared_ranges: &[SharedRange])
         for SharedRange { new_offset, old_offset, len } in longest_ranges_in_part(part, shared_ranges) {
             let start = (new_offset - part.offset) as usize;
             let mut offset = previous.header_len + old_offset;
-            delta.literal(&part.bytes[encoded_len..start]);
+            delta.push_literal(&part.bytes[encoded_len..start]);
             encoded_len = start + len as usize;
             for bytes in part.bytes[start..encoded_len].chunks(PIECE_BYTES_MAX) {
-                delta.reference(
+                delta.push_reference(
                     &source,
                     Piece {
                         offset,
@@ -151,7 +151,7 @@ fn delta(file_store: &FileStore<'_>, part: &Part, shared_ranges: &[SharedRange])
         }
     }
 
-    delta.literal(&part.bytes[encoded_len..]);
+    delta.push_literal(&part.bytes[encoded_len..]);
     delta
 }
 
@@ -170,7 +170,7 @@ fn longest_ranges_in_part(part: &Part, shared_ranges: &[SharedRange]) -> Vec<Sha
     };
 
     let mut selected: Vec<_> = shared_ranges.iter().filter_map(clip).collect();
-    let max_steps = BASE_STEPS_MAX + size / BYTES_PER_STEP - size / LITERAL_BYTES_MAX as u64 - 1;
+    let max_steps = BASE_DELTA_STEPS_MAX + size / BYTES_PER_DELTA_STEP - size / LITERAL_BYTES_MAX as u64 - 1;
     selected.sort_unstable_by_key(|range| Reverse(range.len));
     selected.truncate(max_steps as usize / 2);
     selected.sort_unstable_by_key(|range| range.new_offset);

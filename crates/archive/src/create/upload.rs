@@ -2,7 +2,7 @@
 //! multipart upload that an interrupted run started.
 
 use crate::{
-    Bucket, Error, Result,
+    BucketClient, Error, Result,
     bucket::{RequestBuilder, etag, md5},
     limits::{PART_BYTES, PARTS_MAX},
     pipeline::process_in_order,
@@ -11,7 +11,7 @@ use bulkhead_pieces::{
     cut,
     delta::{self, DeltaWriter},
 };
-use bulkhead_s3_client::responses::Entry as ResponseEntry;
+use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
 use bytes::Bytes;
 use http::Method;
 use std::{
@@ -27,7 +27,7 @@ pub struct Part {
 
 /// Splits a stream into one or more upload parts. Each part ends at the boundary of a piece, the content-defined unit
 /// of deduplication.
-pub struct Parts<R> {
+pub struct PartSplitter<R> {
     stream: Take<R>,
     size: u64,
     /// Bytes that were read but belong to the next part, or `None` after the last part.
@@ -36,7 +36,7 @@ pub struct Parts<R> {
     pub hasher: blake3::Hasher,
 }
 
-impl<R: Read> Parts<R> {
+impl<R: Read> PartSplitter<R> {
     /// Reads at most `size` bytes.
     pub fn new(stream: R, size: u64) -> Self {
         Self { stream: stream.take(size), size, leftover: Some(Vec::new()), hasher: blake3::Hasher::new() }
@@ -59,7 +59,7 @@ impl<R: Read> Parts<R> {
         let read_bytes = self.stream.by_ref().take(requested_bytes).read_to_end(&mut data)? as u64;
         let mut data = Bytes::from(data);
         let is_end = read_bytes < requested_bytes || self.stream.limit() == 0;
-        let pieces: Vec<_> = cut(&data, is_end).map(|piece| data.slice_ref(piece)).collect();
+        let pieces: Vec<_> = split_into_pieces(&data, is_end).map(|piece| data.slice_ref(piece)).collect();
         let offset = self.hasher.count();
         let bytes = data.split_to(pieces.iter().map(Bytes::len).sum());
         self.leftover = (!is_end).then(|| data.to_vec());
@@ -68,7 +68,7 @@ impl<R: Read> Parts<R> {
     }
 }
 
-impl<R: Read> Iterator for Parts<R> {
+impl<R: Read> Iterator for PartSplitter<R> {
     type Item = Result<Part>;
 
     fn next(&mut self) -> Option<Result<Part>> {
@@ -79,7 +79,7 @@ impl<R: Read> Iterator for Parts<R> {
 type EncodeFn<'e> = &'e (dyn Fn(&Part) -> Result<DeltaWriter> + Sync);
 
 pub struct Upload<'u> {
-    pub bucket: &'u Bucket,
+    pub bucket: &'u BucketClient,
     pub key: &'u str,
     /// The ETag of the object to replace. With `None`, the key must be unused.
     pub replaced_etag: Option<&'u str>,
@@ -88,15 +88,20 @@ pub struct Upload<'u> {
 
 impl Upload<'_> {
     /// Returns the object's ETag. Calls `progress` with the size of each stored part.
-    pub fn send(&self, parts: &mut Parts<impl Read>, encode: EncodeFn<'_>, progress: &dyn Fn(u64)) -> Result<String> {
-        let call = |method| self.bucket.call(method, self.key);
+    pub fn send(
+        &self,
+        parts: &mut PartSplitter<impl Read>,
+        encode: EncodeFn<'_>,
+        progress: &dyn Fn(u64),
+    ) -> Result<String> {
+        let call = |method| self.bucket.request(method, self.key);
         if parts.size <= PART_BYTES {
             let part = parts.read(Vec::new())?;
             let digest = md5(&part.bytes);
-            return match put(call(Method::PUT).if_etag(self.replaced_etag).content_md5(digest), &part, encode) {
+            return match put(call(Method::PUT).require_etag(self.replaced_etag).content_md5(digest), &part, encode) {
                 // If the object already has these contents, an earlier attempt of this request succeeded.
                 Err(error) if error.has_code(&["PreconditionFailed"]) => {
-                    self.bucket.etag(self.key)?.filter(|etag| *etag == hex::encode(digest)).ok_or(error)
+                    self.bucket.fetch_etag(self.key)?.filter(|etag| *etag == hex::encode(digest)).ok_or(error)
                 }
                 other => other,
             }
@@ -135,7 +140,7 @@ impl Upload<'_> {
 
         result?;
         let body = format!("<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>");
-        let complete = call(Method::POST).query("uploadId", &upload_id).if_etag(self.replaced_etag).body(body);
+        let complete = call(Method::POST).query("uploadId", &upload_id).require_etag(self.replaced_etag).body(body);
         Ok(complete
             .send_and_parse_xml::<ResponseEntry>("CompleteMultipartUploadResult")?
             .e_tag
@@ -147,17 +152,20 @@ impl Upload<'_> {
     fn resume_or_start(&self) -> Result<(String, BTreeMap<u32, String>)> {
         let Self { bucket, key, .. } = *self;
         if self.is_resumed
-            && let Some(upload) = bucket.uploads(key).page()?.entries.into_iter().rfind(|upload| upload.key == key)
+            && let Some(upload) =
+                bucket.list_uploads_request(key).fetch_page()?.entries.into_iter().rfind(|upload| upload.key == key)
         {
-            let parts = bucket.call(Method::GET, key).query("uploadId", upload.upload_id.clone()).items();
+            let parts = bucket.request(Method::GET, key).query("uploadId", upload.upload_id.clone()).paginate();
             return Ok((
                 upload.upload_id,
                 parts.map(|part| part.map(|part| (part.part_number, part.e_tag))).collect::<Result<_>>()?,
             ));
         }
 
-        let upload: ResponseEntry =
-            bucket.call(Method::POST, key).query("uploads", "").send_and_parse_xml("InitiateMultipartUploadResult")?;
+        let upload: ResponseEntry = bucket
+            .request(Method::POST, key)
+            .query("uploads", "")
+            .send_and_parse_xml("InitiateMultipartUploadResult")?;
         Ok((upload.upload_id, BTreeMap::new()))
     }
 }

@@ -12,7 +12,8 @@ pub const AUDIT_CHANGES_PER_RESPONSE: usize = 500;
 /// The audit record of one request that changed something. Nodes store it as a line of JSON, so new fields need
 /// defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Change {
+#[schemars(rename = "Change")]
+pub struct AuditedChange {
     pub at: Timestamp,
     pub request_id: String,
     /// The account whose data or users were changed.
@@ -23,7 +24,8 @@ pub struct Change {
     /// If the session was started with an OIDC identity token: the token's issuer, subject, and email address or user
     /// name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub person: Option<String>,
+    #[serde(rename = "person")]
+    pub oidc_identity: Option<String>,
     /// Absent for temporary credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<AccessKeyId>,
@@ -41,18 +43,20 @@ pub struct Change {
     pub object_hash: Option<String>,
     /// The request failed or its client disconnected, but it may have been executed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub uncertain: bool,
+    #[serde(rename = "uncertain")]
+    pub is_outcome_unknown: bool,
 }
 
 /// The filter of a search for changes. A field that is `None` matches all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct FindChanges {
+pub struct AuditQuery {
     pub from: Option<Timestamp>,
     /// The end of the time range, exclusive.
     pub to: Option<Timestamp>,
     pub account: Option<AccountId>,
-    /// A substring of the caller's ARN or of [`Change::person`], or the caller's access key id or address.
+    /// A substring of the caller's ARN or of [`AuditedChange::oidc_identity`], or the caller's access key id or
+    /// address.
     #[serde(rename = "who")]
     pub caller: Option<String>,
     /// A case-insensitive substring of the action's name.
@@ -64,24 +68,27 @@ pub struct FindChanges {
 
 /// The newest changes that match a search, sorted by time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct FoundChanges {
-    pub changes: Vec<Change>,
+#[schemars(rename = "FoundChanges")]
+pub struct AuditQueryResult {
+    pub changes: Vec<AuditedChange>,
     /// Set if more changes may match. To get them, repeat the search with this time as `to`.
-    pub more_before: Option<Timestamp>,
+    #[serde(rename = "more_before")]
+    pub next_page_before: Option<Timestamp>,
     /// The reasons why changes may be missing, such as a node that does not respond.
-    pub gaps: Vec<String>,
+    #[serde(rename = "gaps")]
+    pub gap_reasons: Vec<String>,
 }
 
-impl FoundChanges {
+impl AuditQueryResult {
     /// Merges the result of another search, keeping the newest changes. Changes with the same timestamp are kept or
     /// dropped together, so that the next page misses none.
     pub fn merge(&mut self, other: Self) {
         self.changes.extend(other.changes);
-        self.gaps.extend(other.gaps);
+        self.gap_reasons.extend(other.gap_reasons);
         self.changes.sort_by_key(|change| change.at);
         let surplus = self.changes.len().saturating_sub(AUDIT_CHANGES_PER_RESPONSE);
         let cutoff = self.changes.get(surplus).filter(|_| surplus > 0).map(|first| first.at);
-        self.more_before = self.more_before.max(other.more_before).max(cutoff);
-        self.changes.retain(|change| Some(change.at) >= self.more_before);
+        self.next_page_before = self.next_page_before.max(other.next_page_before).max(cutoff);
+        self.changes.retain(|change| Some(change.at) >= self.next_page_before);
     }
 }

@@ -2,40 +2,40 @@
 //!
 //! | call | body | response |
 //! |---|---|---|
-//! | `POST /admin/v1/form` | [`FormGroup`] | `204`; idempotent |
+//! | `POST /admin/v1/form` | [`FormRaftGroup`] | `204`; idempotent |
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
 //! | `GET /admin/v1/summary` | – | [`CellSummary`] |
-//! | `GET /admin/v1/replica` | – | [`NodeReplica`] |
+//! | `GET /admin/v1/replica` | – | [`IndexReplicaStatus`] |
 //! | `GET /admin/v1/recovery/index` | – | [`IndexCopy`] |
 //! | `POST /admin/v1/recovery/expel` | a list of node ids | `204`; idempotent |
 //! | `DELETE /admin/v1/recovery/expel` | – | `204`; clears the record of this node's expulsion |
-//! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`HeldRestrictions`]`]` from the node's own index |
+//! | `GET /admin/v1/recovery/restrictions?after=ACCOUNT` | – | `[`[`AccountRestrictions`]`]` from the node's own index |
 //! | `GET /admin/v1/recovery/expelled` | – | the accounts and the last change in an expelled node's index |
 //! | `GET /admin/v1/recovery/expelled/public-key` | – | the key with which an expelled node sends its writes |
 //! | `POST /admin/v1/recovery` | [`RecoverIndex`] | `204` |
-//! | `PUT /admin/v1/recovery/checkpoint` | [`Checkpoint`] | `204`; idempotent |
+//! | `PUT /admin/v1/recovery/checkpoint` | [`RollbackCheckpoint`] | `204`; idempotent |
 //! | `GET /admin/v1/recovery` | – | [`IndexRecovery`] or `null` |
-//! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`HELD_ACCOUNTS_PER_RESPONSE`] |
+//! | `GET /admin/v1/holdings/unchecked?after=ACCOUNT` | – | `[`[`UncheckedAccount`]`]`, up to [`INVENTORY_PAGE_ACCOUNTS_MAX`] |
 //! | `PUT /admin/v1/recovery/accounts/{account}` | [`AccountDocument`] | `204`; serves the account again |
 //! | `DELETE /admin/v1/recovery/accounts/{account}` | – | `204`; marks the account as checked |
 //! | `POST /admin/v1/recovery/finish` | – | `204`; idempotent |
 //! | `PUT /admin/v1/fleet` | [`JoinFleet`] | `204`; idempotent, or `409` in a cell of another fleet |
-//! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
-//! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_RESPONSE`] |
-//! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`HeldBucket`]`]`, up to [`HELD_BUCKETS_PER_RESPONSE`] |
-//! | `GET /admin/v1/holdings/copies?after=ACCOUNT` | – | `[`[`HeldCopy`]`]`, up to [`HELD_ACCOUNTS_PER_RESPONSE`] |
-//! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`HELD_BUCKETS_PER_RESPONSE`] |
-//! | `GET /admin/v1/holdings/configuration` | – | [`HeldConfiguration`] |
+//! | `GET /admin/v1/holdings` | – | [`InventoryDigest`](crate::holdings::InventoryDigest) |
+//! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`StoredAccount`]`]`, up to [`INVENTORY_PAGE_ACCOUNTS_MAX`] |
+//! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`StoredBucket`]`]`, up to [`INVENTORY_PAGE_BUCKETS_MAX`] |
+//! | `GET /admin/v1/holdings/copies?after=ACCOUNT` | – | `[`[`StoredCopy`]`]`, up to [`INVENTORY_PAGE_ACCOUNTS_MAX`] |
+//! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`INVENTORY_PAGE_BUCKETS_MAX`] |
+//! | `GET /admin/v1/holdings/configuration` | – | [`StoredConfiguration`] |
 //! | `PUT /admin/v1/fleet/notes` | a string | – |
 //! | `POST /admin/v1/public-key` | – | the 32 bytes of the cell's X25519 key, which the first call creates |
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: the few largest accounts |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |
-//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, in the state `missing`. A disk in service is only taken offline |
+//! | `POST /admin/v1/disks/remove` | [`RemoveDisk`] | [`NodeDisk`]: the disk, in the state `missing_copies`. A disk in service is only taken offline |
 //! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`]: the new disk. A disk in service is only taken offline, and is returned instead |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
-//! | `POST /admin/v1/changes` | [`FindChanges`](super::audit::FindChanges) | [`FoundChanges`](super::audit::FoundChanges): from this node only |
+//! | `POST /admin/v1/changes` | [`AuditQuery`](super::audit::AuditQuery) | [`AuditQueryResult`](super::audit::AuditQueryResult): from this node only |
 //! | `POST /admin/v1/probe` | – | [`PutKey`]: the secret of the account for [probes](crate::probe), which is created if necessary |
 //! | `GET /admin/v1/lifecycle` | – | [`CellLifecycle`] |
 //! | `PUT /admin/v1/accounts/{account}/document` | [`AccountDocument`] | `204`; idempotent. `404` while a node runs an older build |
@@ -44,7 +44,7 @@
 //! | `PUT /admin/v1/accounts/{account}/limits` | [`PutLimits`] | `204`; idempotent: an older version changes nothing |
 //! | `PUT /admin/v1/accounts/{account}/settings` | [`PutSettings`] | `204`; idempotent: an older version changes nothing |
 //! | `DELETE /admin/v1/accounts/{account}` | – | `204`, or `409` while it has buckets |
-//! | `POST /admin/v1/accounts/{account}/purge` | – | [`AccountPurge`]; call it repeatedly until no buckets remain |
+//! | `POST /admin/v1/accounts/{account}/purge` | – | [`AccountPurgeStatus`]; call it repeatedly until no buckets remain |
 //! | `POST /admin/v1/accounts/{account}/locks` | [`FindLocks`] | [`AccountLocks`]; changes nothing |
 //! | `POST /admin/v1/accounts/{account}/access` | [`ExplainAccess`] | [`AccessExplanation`]; changes nothing |
 //! | `POST /admin/v1/accounts/{account}/move` | a data transfer call | its response; both are postcard, and defined in `crates/transfer` |
@@ -55,13 +55,13 @@
 //! | `GET /admin/v1/quarantine` | – | `[`[`QuarantinedRequest`]`]`: the requests that this node rejects |
 //! | `DELETE /admin/v1/quarantine/{shape}` | – | `204`; takes effect on this node immediately, and on the other nodes within seconds |
 //! | `POST /admin/v1/destinations/check` | [`super::control_plane::CheckDestination`] | [`super::control_plane::DestinationCheckResult`] |
-//! | `POST /admin/v1/claims/settle` | [`SettleClaim`] | [`ClaimSettled`] |
+//! | `POST /admin/v1/claims/settle` | [`SettleClaim`] | [`ClaimOutcome`] |
 //! | `POST /admin/v1/members` | [`Member`] | `204`; idempotent: adds the node as a learner |
-//! | `PUT /admin/v1/voters` | [`Voters`] | `204`; idempotent. `400` if the AZs of an erasure-coded cell would change |
+//! | `PUT /admin/v1/voters` | [`SetMembers`] | `204`; idempotent. `400` if the AZs of an erasure-coded cell would change |
 //! | `POST /admin/v1/scrub` | [`ScrubRequest`] | [`ScrubProgress`] of this node; idempotent |
 //!
 //! Calls other than `status`, `summary`, `storage`, `scrub`, `load`, `jobs` and those of the quarantine respond after
-//! their change is committed. `members` and `voters` must be sent to the leader, which every node reports in its
+//! their change is committed. `members` and `members` must be sent to the leader, which every node reports in its
 //! status; other nodes reject them with `409`. Any node accepts the other calls.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
@@ -86,33 +86,35 @@ pub use access::{
     AccessBlock, AccessExplanation, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
 pub use coding::CodingStats;
-pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, RemoveDisk, ReplaceDisk, ShardDisks};
+pub use disks::{AddDisk, NodeDisk, NodeDiskState, RemoveDisk, RepairProgress, ReplaceDisk, ShardDiskCounts};
 pub use document::{AccountDocument, AccountVersion, NewKey};
-pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
+pub use holdings::{CopyKind, JoinFleet, LargeAccount, StoredAccount, StoredBucket, StoredConfiguration, StoredCopy};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
-pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_RESPONSE, RuleOutcome};
+pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_RESPONSE_MAX, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};
-pub use purge::AccountPurge;
+pub use purge::AccountPurgeStatus;
 pub use queues::{QueueFault, QueueProblem, QueueSurvey};
-pub use recovery::{Checkpoint, IndexCopy, IndexRecovery, LogEnd, RecoverIndex, UncheckedAccount};
-pub use restrictions::{Activation, HeldRestrictions, PendingAccounts, ReplicaLoss, ResendReplicas};
+pub use recovery::{IndexCopy, IndexRecovery, LogEnd, RecoverIndex, RollbackCheckpoint, UncheckedAccount};
+pub use restrictions::{AccountRestrictions, AccountsNeedingAction, ActivateCopy, ReplicaLoss, ResendReplicas};
 pub use rewind::{
-    BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange, RewindCounts, RewindPlan,
-    RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
+    BeginRewind, CancelRewind, ConfirmRules, KeyDeletion, PausedActions, PausedRules, PlannedChange, RewindCounts,
+    RewindEffect, RewindPlan, RewindPlanRequest, RewindStatus, RewindTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLogStatus,
 };
 pub use summary::{CellSummary, NodeSummary, RequestCounts, RequestGroup, SUMMARY_PATH};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserChangeResult, UserKey};
 
-use super::control_plane::{Quota, Stats};
-use crate::{AccessKeyId, AccountId, AccountLimits, Az, CellId, ClaimId, Epoch, FleetId, Limits, NodeId, Timestamp};
+use super::control_plane::{Quota, ResourceAmounts};
+use crate::{
+    AccessKeyId, AccountId, AccountLimits, Az, CellId, ClaimId, EffectiveLimits, Epoch, FleetId, NodeId, Timestamp,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr};
 
 /// The maximum number of accounts in one page of a `holdings` listing, which lists what the cell contains.
-pub const HELD_ACCOUNTS_PER_RESPONSE: usize = 500;
+pub const INVENTORY_PAGE_ACCOUNTS_MAX: usize = 500;
 /// The maximum number of buckets in one page of a `holdings` listing.
-pub const HELD_BUCKETS_PER_RESPONSE: usize = 5_000;
+pub const INVENTORY_PAGE_BUCKETS_MAX: usize = 5_000;
 
 /// A member of the cell's Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -121,7 +123,8 @@ pub struct Member {
     pub node: NodeId,
     pub az: Az,
     /// The address at which the other nodes reach this member.
-    pub peer: SocketAddr,
+    #[serde(rename = "peer")]
+    pub peer_address: SocketAddr,
 }
 
 /// Forms the cell's Raft group out of fresh nodes. Sent once, to one node; retrying it with the same members is
@@ -129,7 +132,7 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Form")]
-pub struct FormGroup {
+pub struct FormRaftGroup {
     pub members: Vec<Member>,
 }
 
@@ -137,8 +140,10 @@ pub struct FormGroup {
 /// node inherits the slot of the node that leaves its AZ, and votes only if that node did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Voters {
-    pub voters: Vec<NodeId>,
+#[schemars(rename = "Voters")]
+pub struct SetMembers {
+    #[serde(rename = "voters")]
+    pub members: Vec<NodeId>,
 }
 
 /// One node's own view of its cell.
@@ -153,12 +158,15 @@ pub struct NodeStatus {
     pub ready: bool,
     /// Whether the node serves tenants, which starts shortly before it is ready. `None` from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub serves: Option<bool>,
+    #[serde(rename = "serves")]
+    pub is_serving: Option<bool>,
     /// The conditions that the node is waiting for before it is ready. Empty when the node is ready.
-    pub waits_for: Vec<String>,
+    #[serde(rename = "waits_for")]
+    pub readiness_blockers: Vec<String>,
     pub leader: Option<NodeId>,
     pub term: u64,
-    pub applied: u64,
+    #[serde(rename = "applied")]
+    pub applied_index: u64,
     /// The nodes that hold chunks and serve requests, with or without a vote.
     pub members: Vec<Member>,
     /// The nodes that are joining: they follow the log, and have neither chunks nor a vote.
@@ -168,7 +176,8 @@ pub struct NodeStatus {
     pub roles: Vec<MemberRole>,
     /// Whether the node restarted without its earlier data. Such a node takes no part in the cell and must be replaced
     /// under a new id.
-    pub wiped: bool,
+    #[serde(rename = "wiped")]
+    pub is_wiped: bool,
     /// The number of missing chunk copies that this node knows of. `None` until it has checked all chunks that it
     /// should hold since the cell's members last changed. Chunks of which no node has a copy are not counted. A node
     /// replacement waits until every node that responds reports 0.
@@ -182,18 +191,19 @@ pub struct NodeStatus {
     pub region: Option<String>,
     /// The node's address for S3 requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub s3: Option<SocketAddr>,
+    #[serde(rename = "s3")]
+    pub s3_address: Option<SocketAddr>,
 }
 
 impl NodeStatus {
     /// Whether the node still has its index, but knows that a recovery has removed it from the cell's Raft group.
     pub fn is_expelled(&self) -> bool {
-        self.wiped && self.applied > 0
+        self.is_wiped && self.applied_index > 0
     }
 
     /// Whether this member has a vote.
-    pub fn votes(&self, member: NodeId) -> bool {
-        self.roles.iter().all(|role| role.node != member || role.votes)
+    pub fn is_voter(&self, member: NodeId) -> bool {
+        self.roles.iter().all(|role| role.node != member || role.is_voter)
     }
 }
 
@@ -203,12 +213,14 @@ pub struct MemberRole {
     pub node: NodeId,
     /// The node's position in its AZ, which determines the chunks that it holds.
     pub slot: u64,
-    pub votes: bool,
+    #[serde(rename = "votes")]
+    pub is_voter: bool,
 }
 
 /// The format and the digests of a node's index, for rollouts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NodeReplica {
+#[schemars(rename = "NodeReplica")]
+pub struct IndexReplicaStatus {
     /// The newest format that the cell writes.
     pub format: u8,
     /// Digests of the changes made by the latest blocks of log entries, by the last index of each block. They must be
@@ -254,7 +266,8 @@ pub struct StorageAmount {
 pub struct NodeLoad {
     pub node: NodeId,
     /// Whether tenants are isolated from each other. Off only in test cells.
-    pub isolation: bool,
+    #[serde(rename = "isolation")]
+    pub is_isolation_enabled: bool,
     /// The current concurrency limit in units of work. One unit is the work of a 4 KiB GET.
     pub limit_units: u64,
     /// Units in use.
@@ -306,32 +319,37 @@ pub struct NodeStorage {
     #[serde(default)]
     pub machine_clock: Option<Timestamp>,
     /// All disks together.
-    pub disk: DiskStorage,
+    #[serde(rename = "disk")]
+    pub disk_totals: DiskStatus,
     /// The individual disks. Empty from older builds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<NodeDisk>,
     /// `None` unless the node stores several shards of a chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shard_disks: Option<ShardDisks>,
+    pub shard_disks: Option<ShardDiskCounts>,
     /// The remaining repair work. `None` if no copies are missing, and from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub redundancy: Option<Redundancy>,
+    #[serde(rename = "redundancy")]
+    pub repair_progress: Option<RepairProgress>,
     /// `None` in a replicated cell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coding: Option<CodingStats>,
     pub chunks: u64,
     /// The extents, oldest first. If the blueprint declares its disks, a node with thousands of extents combines those
     /// with the fewest dead bytes into one last entry.
-    pub extents: Vec<ExtentStorage>,
-    pub trash: TrashStorage,
+    pub extents: Vec<ExtentStatus>,
+    pub trash: TrashStatus,
     /// Copies known to be missing on this node, damaged ones included.
-    pub missing: u64,
+    #[serde(rename = "missing")]
+    pub missing_copies: u64,
     /// Chunks whose only record on this node is damaged.
-    pub corrupt: u64,
+    #[serde(rename = "corrupt")]
+    pub corrupt_chunks: u64,
     /// The number of missing copies, on any node, that this node has queued for repair.
     pub repair_backlog: u64,
     /// Chunks in the backlog of which no node has a copy.
-    pub without_source: u64,
+    #[serde(rename = "without_source")]
+    pub chunks_without_source: u64,
     pub repaired_copies: u64,
     pub repaired_bytes: u64,
     /// The number of unreferenced chunks that were marked for removal by compaction. `freed_bytes` is the size of their
@@ -340,21 +358,23 @@ pub struct NodeStorage {
     pub freed_bytes: u64,
     /// The number of this node's open upload epochs (periods in which it writes blobs). Unreferenced blobs are freed
     /// only after their epoch closes.
-    pub open_epochs: u64,
-    pub census: CensusStorage,
-    pub scrub: ScrubStorage,
+    #[serde(rename = "open_epochs")]
+    pub open_upload_epochs: u64,
+    pub census: CensusStatus,
+    pub scrub: ScrubStatus,
 }
 
 impl NodeStorage {
     /// Live bytes, and dead bytes that compaction will free.
-    pub fn live_and_dead(&self) -> (u64, u64) {
-        self.extents.iter().fold((0, 0), |(live, dead), extent| (live + extent.live, dead + extent.dead))
+    pub fn live_and_dead_bytes(&self) -> (u64, u64) {
+        self.extents.iter().fold((0, 0), |(live, dead), extent| (live + extent.live_bytes, dead + extent.dead_bytes))
     }
 }
 
 /// Extents that compaction has emptied. They are removed once every record in them is proven dead or moved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TrashStorage {
+#[schemars(rename = "TrashStorage")]
+pub struct TrashStatus {
     /// Extents waiting for removal, and their bytes on the disk.
     pub extents: u64,
     pub bytes: u64,
@@ -362,18 +382,22 @@ pub struct TrashStorage {
     pub removed_extents: u64,
     pub removed_bytes: u64,
     /// Records in removed extents that were garbage according to the index, and their bytes.
-    pub dead: u64,
+    #[serde(rename = "dead")]
+    pub dead_records: u64,
     pub dead_bytes: u64,
     /// Records in removed extents that have a copy in another extent of the disk.
-    pub moved: u64,
+    #[serde(rename = "moved")]
+    pub moved_records: u64,
     /// Records in the trash that turned out to be still needed, and were therefore kept. Any value above 0 indicates a
     /// problem.
-    pub rescued: u64,
+    #[serde(rename = "rescued")]
+    pub still_needed_records: u64,
 }
 
 /// A node's chunk disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DiskStorage {
+#[schemars(rename = "DiskStorage")]
+pub struct DiskStatus {
     pub condition: DiskCondition,
     /// Writes are rejected because the free space has dropped to the reserve.
     pub full: bool,
@@ -381,8 +405,10 @@ pub struct DiskStorage {
     pub free_bytes: Option<u64>,
     pub reserve_bytes: u64,
     /// Latency of fsyncs and of reads over the last minute.
-    pub sync: DiskLatency,
-    pub read: DiskLatency,
+    #[serde(rename = "sync")]
+    pub sync_latency: DiskLatency,
+    #[serde(rename = "read")]
+    pub read_latency: DiskLatency,
 }
 
 /// The health of a disk.
@@ -409,18 +435,22 @@ pub struct DiskLatency {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ExtentStorage {
+#[schemars(rename = "ExtentStorage")]
+pub struct ExtentStatus {
     pub extent: String,
     pub state: String,
-    pub live: u64,
-    pub dead: u64,
+    #[serde(rename = "live")]
+    pub live_bytes: u64,
+    #[serde(rename = "dead")]
+    pub dead_bytes: u64,
     /// Damaged records that are neither replaced nor freed.
     pub corrupt: u64,
 }
 
 /// The census: a comparison of all chunks on this node with the index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct CensusStorage {
+#[schemars(rename = "CensusStorage")]
+pub struct CensusStatus {
     /// The start of the running census, or of the last one if none is running.
     #[serde(rename = "began")]
     pub started_at: Option<Timestamp>,
@@ -434,7 +464,8 @@ pub struct CensusStorage {
 
 /// The progress of the scrub, which reads and verifies every chunk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ScrubStorage {
+#[schemars(rename = "ScrubStorage")]
+pub struct ScrubStatus {
     /// All chunks that existed at this time have been verified since then.
     #[serde(rename = "whole_since")]
     pub verified_since: Option<Timestamp>,
@@ -499,7 +530,7 @@ pub struct PutSettings {
     /// The capacity that the cell reserves for the account. `None` means its quota, unless that is the cell's default.
     /// Older builds reject the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reserved: Option<Stats>,
+    pub reserved: Option<ResourceAmounts>,
     /// Increases with each change of these settings. If two changes arrive out of order, the higher version applies.
     pub version: u64,
 }
@@ -514,7 +545,7 @@ pub struct AccountUsage {
     pub objects: u64,
     pub bytes: u64,
     /// The limits in force, including the cell's defaults.
-    pub limits: Limits,
+    pub limits: EffectiveLimits,
     pub limits_version: u64,
     /// Messages that wait for a consumer or a webhook. Absent if the account does not use queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -539,7 +570,8 @@ impl std::fmt::Debug for PutKey {
 #[schemars(rename = "Quarantined")]
 pub struct QuarantinedRequest {
     /// The hash by which the request is recognised, 16 hex digits.
-    pub shape: String,
+    #[serde(rename = "shape")]
+    pub fingerprint: String,
     pub account: AccountId,
     pub operation: String,
     /// The number of crashes during which the request was running.
@@ -557,7 +589,8 @@ pub enum QuarantineScope {
     Node,
     /// Not rejected, but each node executes only one such request at a time, because it is unknown which of several
     /// requests caused the crash.
-    Alone,
+    #[serde(rename = "alone")]
+    OneAtATime,
     /// Rejected on every node.
     Cell,
 }
@@ -572,11 +605,14 @@ pub struct SettleClaim {
     pub claim: ClaimId,
 }
 
-/// The response to a [`SettleClaim`]. After `Absent`, a `CreateBucket` that still carries this claim (or an older one)
-/// is permanently rejected, so the name may be released.
+/// The response to a [`SettleClaim`]. After `BucketAbsent`, a `CreateBucket` that still carries this claim (or an older
+/// one) is permanently rejected, so the name may be released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum ClaimSettled {
-    Exists,
-    Absent,
+#[schemars(rename = "ClaimSettled")]
+pub enum ClaimOutcome {
+    #[serde(rename = "exists")]
+    BucketExists,
+    #[serde(rename = "absent")]
+    BucketAbsent,
 }

@@ -18,18 +18,18 @@ pub use acme::{AcmeState, ReplaceAcmeState};
 pub use damage::DamagedObject;
 pub use destinations::{CheckDestination, DestinationCheckResult};
 pub use dns::DnsZone;
-pub use fleet::{Dimension, Quota, Reservation, Stats};
+pub use fleet::{Quota, Reservation, ResourceAmounts, ResourceKind};
 pub use settings::ProcessSettings;
 pub use standbys::UnsentChange;
-pub use tls::{Process, ReportTlsCertificates, TlsCertificate, TlsPurpose};
-pub use unsent::KeptVersion;
+pub use tls::{FleetProcess, ReportTlsCertificates, TlsCertificate, TlsPurpose};
+pub use unsent::KeptUnsentVersion;
 
-use crate::{AccountId, ClaimId, routing::Versioned};
+use crate::{AccountId, ClaimId, routing::VersionedChange};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How long a long poll for routing changes waits before it returns an empty response.
-pub const FEED_WAIT_SECONDS: u64 = 20;
+pub const ROUTING_LONG_POLL_SECONDS: u64 = 20;
 /// The header with a write's idempotency key, 1 to 128 visible ASCII characters. A write that is retried with the same
 /// key is executed only once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -72,12 +72,14 @@ pub struct ClaimResponse {
     pub claim: ClaimId,
 }
 
-/// The changes of the routing table after a given version, in order. If `reset` is true, the control plane no longer
-/// has changes that old, and the caller must fetch the full table.
+/// The changes of the routing table after a given version, in order. If `needs_full_table` is true, the control plane
+/// no longer has changes that old, and the caller must fetch the full table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Changes {
-    pub reset: bool,
-    pub changes: Vec<Versioned>,
+#[schemars(rename = "Changes")]
+pub struct RoutingChanges {
+    #[serde(rename = "reset")]
+    pub needs_full_table: bool,
+    pub changes: Vec<VersionedChange>,
     /// Whether a recovery of the control plane's directory is still waiting for some cells, in which case the table may
     /// lack their accounts and buckets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -60,7 +60,8 @@ pub struct CellRoutes {
     /// False if the table comes from a router that has lost contact with the control plane.
     pub is_current: bool,
     /// The requested accounts that are not routed to the cell, with their epochs if they are routed to another.
-    pub elsewhere: BTreeMap<AccountId, Option<Epoch>>,
+    #[serde(rename = "elsewhere")]
+    pub accounts_not_routed_here: BTreeMap<AccountId, Option<Epoch>>,
     /// The nodes of the cell.
     pub nodes: Vec<NodeRoute>,
     /// The admin addresses of the routers that have reported recently. Only the control plane lists them.
@@ -69,13 +70,19 @@ pub struct CellRoutes {
 
 impl RouteLookup {
     /// Looks the accounts up in `table`.
-    pub fn run(&self, table: &RoutingTable, is_current: bool) -> CellRoutes {
+    pub fn look_up_in(&self, table: &RoutingTable, is_current: bool) -> CellRoutes {
         let routes = self.accounts.iter().map(|account| (*account, table.accounts.get(account)));
         let elsewhere = routes
             .filter(|(_, route)| route.as_ref().is_none_or(|route| route.cell != self.cell))
             .map(|(account, route)| (account, route.map(|route| route.epoch)))
             .collect();
         let nodes = table.cells.get(&self.cell).cloned().unwrap_or_default();
-        CellRoutes { version: table.version, is_current, elsewhere, nodes, routers: Vec::new() }
+        CellRoutes {
+            version: table.version,
+            is_current,
+            accounts_not_routed_here: elsewhere,
+            nodes,
+            routers: Vec::new(),
+        }
     }
 }

@@ -3,12 +3,12 @@
 //!
 //! | call | body | response |
 //! |---|---|---|
-//! | `PUT /admin/v1/drill` | [`Mark`] | `204`; `409` if the node must not be marked |
+//! | `PUT /admin/v1/drill` | [`FaultPermit`] | `204`; `409` if the node must not be marked |
 //! | `GET /admin/v1/drill` | – | [`FaultStatus`] |
 //! | `DELETE /admin/v1/drill` | – | `204`; idempotent: clears every fault and the mark |
 //! | `GET /admin/v1/drill/left` | – | each [`LeftoverBucket`] of interrupted certifications |
 //! | `POST /admin/v1/drill/fault` | [`Fault`] | `204`; `409` on a node that is not marked |
-//! | `PUT /admin/v1/drill/ballast` | [`Ballast`] | `204`; `409` on a node that is not marked for certification |
+//! | `PUT /admin/v1/drill/ballast` | [`SimulatedUsage`] | `204`; `409` on a node that is not marked for certification |
 //!
 //! The node itself enforces this: it rejects faults without a mark, even from a caller that has its admin token. A mark
 //! for certification is rejected if a tenant has a bucket in the cell. Once set, a mark lasts until it expires or its
@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 /// The longest duration of a mark, in seconds.
-pub const MARK_SECONDS_MAX: u64 = 24 * 60 * 60;
+pub const PERMIT_SECONDS_MAX: u64 = 24 * 60 * 60;
 
 /// The purpose for which a node is marked. Faults are injected only into marked nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Purpose {
+pub enum FaultPurpose {
     /// Certification of a cell that has no tenants yet. The cell must have no buckets, and only the certification can
     /// create any until the mark expires.
     Certify,
@@ -37,9 +37,9 @@ pub enum Purpose {
 /// Gives a node a temporary permission to inject faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mark {
-    pub purpose: Purpose,
-    /// The mark expires after this time. 1 to [`MARK_SECONDS_MAX`].
+pub struct FaultPermit {
+    pub purpose: FaultPurpose,
+    /// The mark expires after this time. 1 to [`PERMIT_SECONDS_MAX`].
     pub seconds: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct LeftoverBucket {
 /// A node's mark and its current faults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultStatus {
-    pub purpose: Option<Purpose>,
+    pub purpose: Option<FaultPurpose>,
     pub until: Option<Timestamp>,
     /// The delay added to every flush, in milliseconds.
     pub flush_delay_ms: u64,
@@ -122,7 +122,7 @@ pub enum Fault {
 /// it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Ballast {
+pub struct SimulatedUsage {
     pub bytes: u64,
     pub objects: u64,
 }

@@ -6,13 +6,14 @@ use crate::{AccountId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Requests the usage of a cell's accounts. `bounds` are the boundaries of consecutive periods, and must be whole
-/// hours.
+/// Requests the usage of a cell's accounts. `period_bounds` are the boundaries of consecutive periods, and must be
+/// whole hours.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "AskUsage")]
 pub struct UsageRequest {
-    pub bounds: Vec<Timestamp>,
+    #[serde(rename = "bounds")]
+    pub period_bounds: Vec<Timestamp>,
 }
 
 /// The length of a period.
@@ -59,12 +60,14 @@ pub struct AccountUsageReport {
     pub queues: Option<QueueUsage>,
     /// The account's current size, whatever the period. Absent if its cell runs a build that does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub current: Option<Sizes>,
+    #[serde(rename = "current")]
+    pub current_size: Option<DataSize>,
 }
 
 /// The size of a bucket or an account, including old versions and unfinished uploads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Sizes {
+#[schemars(rename = "Sizes")]
+pub struct DataSize {
     /// The sum of the objects' sizes. Quotas and byte-hours count these bytes.
     pub logical_bytes: u64,
     /// Data that several objects share counts once. Redundancy and the undo log do not count.
@@ -88,7 +91,7 @@ impl QueueUsage {
 
 impl AccountUsageReport {
     /// Returns the total usage of all buckets in each period.
-    pub fn sum(&self) -> Vec<PeriodUsage> {
+    pub fn totals_by_period(&self) -> Vec<PeriodUsage> {
         let mut sums: Vec<PeriodUsage> = Vec::new();
         for (i, period) in self.buckets.iter().flat_map(|bucket| bucket.periods.iter().enumerate()) {
             match sums.get_mut(i) {
@@ -109,7 +112,8 @@ pub struct BucketUsageReport {
     pub periods: Vec<PeriodUsage>,
     /// The bucket's current size. Absent if the bucket is deleted, or if its cell runs a build that does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub current: Option<Sizes>,
+    #[serde(rename = "current")]
+    pub current_size: Option<DataSize>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -124,7 +128,8 @@ pub struct PeriodUsage {
     /// The number of versions, including delete markers.
     pub objects: u64,
     /// The number of noncurrent versions and delete markers among `objects`.
-    pub versions: u64,
+    #[serde(rename = "versions")]
+    pub noncurrent_versions: u64,
     /// Unfinished uploads.
     pub uploads: u64,
     #[serde(flatten)]
@@ -134,12 +139,13 @@ pub struct PeriodUsage {
 impl PeriodUsage {
     /// Adds the usage of another bucket in the same period.
     pub fn add(&mut self, other: &Self) {
-        let Self { from: _, to: _, byte_hours, bytes, objects, versions, uploads, traffic } = other;
+        let Self { from: _, to: _, byte_hours, bytes, objects, noncurrent_versions: versions, uploads, traffic } =
+            other;
         for (sum, addend) in [
             (&mut self.byte_hours, byte_hours),
             (&mut self.bytes, bytes),
             (&mut self.objects, objects),
-            (&mut self.versions, versions),
+            (&mut self.noncurrent_versions, versions),
             (&mut self.uploads, uploads),
         ] {
             *sum = sum.saturating_add(*addend);
@@ -150,7 +156,7 @@ impl PeriodUsage {
 
     /// Whether nothing was stored or requested.
     pub fn is_empty(&self) -> bool {
-        let Self { from: _, to: _, byte_hours, bytes, objects, versions: _, uploads, traffic } = self;
+        let Self { from: _, to: _, byte_hours, bytes, objects, noncurrent_versions: _, uploads, traffic } = self;
         (*byte_hours, *bytes, *objects, *uploads) == (0, 0, 0, 0) && *traffic == Traffic::default()
     }
 }
@@ -165,7 +171,8 @@ pub struct Traffic {
     /// Requests that returned an error. The classes above include them.
     pub errors: u64,
     /// The errors that were caused by the cell, and not by the client or a limit.
-    pub faults: u64,
+    #[serde(rename = "faults")]
+    pub server_errors: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
@@ -177,14 +184,14 @@ impl Traffic {
     }
 
     pub fn add(&mut self, other: &Self) {
-        let Self { reads, writes, lists, deletes, errors, faults, bytes_in, bytes_out } = other;
+        let Self { reads, writes, lists, deletes, errors, server_errors: faults, bytes_in, bytes_out } = other;
         for (sum, addend) in [
             (&mut self.reads, reads),
             (&mut self.writes, writes),
             (&mut self.lists, lists),
             (&mut self.deletes, deletes),
             (&mut self.errors, errors),
-            (&mut self.faults, faults),
+            (&mut self.server_errors, faults),
             (&mut self.bytes_in, bytes_in),
             (&mut self.bytes_out, bytes_out),
         ] {

@@ -1,13 +1,13 @@
 //! The requirements that erasure coding places on a blueprint (the file that defines a cell).
 
 use super::{Blueprint, BlueprintError, MIB, Redundancy};
-use crate::{erasure::Erasure, raw_space::RawBudget};
+use crate::{erasure::ErasureConfig, raw_space::RawSpaceBudget};
 
 const CODING_DELAY_SECONDS_MAX: u64 = 365 * 24 * 60 * 60;
 
 impl Blueprint {
     /// Returns the erasure coding parameters, or `None` for a cell that keeps three copies of everything.
-    pub fn erasure(&self) -> Option<Erasure> {
+    pub fn erasure(&self) -> Option<ErasureConfig> {
         match self.redundancy {
             Redundancy::Replicate { .. } => None,
             Redundancy::Erasure(erasure) => Some(erasure),
@@ -16,8 +16,8 @@ impl Blueprint {
 
     /// Returns the raw disk capacity that copies and shards may use. Returns `None` for a replicated cell, whose raw
     /// bytes are proportional to its usage.
-    pub fn raw_budget(&self) -> Option<RawBudget> {
-        self.erasure().map(|erasure| RawBudget::new(erasure.scheme, self.capacity.bytes))
+    pub fn raw_space_budget(&self) -> Option<RawSpaceBudget> {
+        self.erasure().map(|erasure| RawSpaceBudget::new(erasure.scheme, self.capacity.bytes))
     }
 
     /// The number of data disks that a node needs to keep its shards of one chunk on different disks.
@@ -26,8 +26,8 @@ impl Blueprint {
         per_az.div_ceil(self.topology.nodes_per_az.max(1))
     }
 
-    pub(super) fn validate_erasure(&self, erasure: Erasure) -> Result<(), BlueprintError> {
-        let Erasure { scheme, after_seconds, blob_bytes_min } = erasure;
+    pub(super) fn validate_erasure(&self, erasure: ErasureConfig) -> Result<(), BlueprintError> {
+        let ErasureConfig { scheme, after_seconds, blob_bytes_min } = erasure;
         let reason = "use [redundancy.replicate] for data that should never be coded";
         self.check_range("redundancy.erasure.after_seconds", after_seconds, 0, CODING_DELAY_SECONDS_MAX, reason)?;
 
@@ -35,7 +35,7 @@ impl Blueprint {
         self.check_range("redundancy.erasure.blob_bytes_min", blob_bytes_min, 1, 5 * MIB, reason)?;
         let (disks, reason) = match self.machine {
             Some(_) => (1, "each shard needs its own disk, and a [machine] has one; raise topology.nodes_per_az"),
-            None => (self.data_disks(), "each shard needs its own disk; add disks or nodes, or use replication"),
+            None => (self.data_disk_count(), "each shard needs its own disk; add disks or nodes, or use replication"),
         };
 
         if disks >= self.disks_per_node_min() {

@@ -14,7 +14,7 @@ impl Capacity {
     /// addition to each PUT.
     ///
     /// Replicas reject writes based on this number, so changing the formula requires a new cell version.
-    pub fn outcomes_max(&self) -> u64 {
+    pub fn recorded_outcomes_max(&self) -> u64 {
         self.puts_per_second.saturating_mul(2 * OUTCOME_SECONDS).max(OUTCOMES_MIN)
     }
 }
@@ -22,12 +22,12 @@ impl Capacity {
 impl Blueprint {
     /// The number of nodes that vote in a new cell. With five, the index survives the loss of any two nodes, as the
     /// chunks do.
-    pub fn voters(&self) -> u32 {
+    pub fn voter_count(&self) -> u32 {
         self.topology.voters.unwrap_or(if self.topology.nodes_per_az > 1 { 5 } else { 3 })
     }
 
     /// The number of disks that hold chunks on each node.
-    pub fn data_disks(&self) -> u32 {
+    pub fn data_disk_count(&self) -> u32 {
         self.hardware.disks.map_or(self.disks_per_node_min(), |disks| disks.count)
     }
 
@@ -61,7 +61,7 @@ impl Blueprint {
     /// A buffer holds half a second of the declared traffic, and at least four chunks for each disk.
     pub fn peer_buffer_bytes(&self) -> u64 {
         let traffic_bytes = self.capacity.bytes_per_second / u64::from(self.topology.nodes_per_az.max(1)) / 2;
-        let queued_bytes = 4 * u64::from(self.sizes.chunk_bytes) * u64::from(self.data_disks());
+        let queued_bytes = 4 * u64::from(self.sizes.chunk_bytes) * u64::from(self.data_disk_count());
         traffic_bytes.max(queued_bytes).min(self.sizes.body_budget_bytes / 4).clamp(64 * MIB, 2 * GIB)
     }
 

@@ -22,7 +22,7 @@ impl Blueprint {
     /// Returns [`BlueprintError::Invalid`] with the first value that cannot be achieved, the reason and the remedy.
     pub fn check_feasible(&self) -> Result<(), BlueprintError> {
         Self::validated(self.clone())?.check_software_limits()?;
-        if self.machine.is_some() && (self.data_disks() > 1 || self.has_index_disk()) {
+        if self.machine.is_some() && (self.data_disk_count() > 1 || self.has_index_disk()) {
             let reason = "Terraform gives each node one volume; remove [machine] to use your own servers";
             return Err(self.invalid_error("hardware", "several disks".into(), "one disk".into(), reason));
         }
@@ -30,7 +30,7 @@ impl Blueprint {
         if let Some(actual) = self.hardware.index_disk_bytes {
             let reason = "a node holds two copies of the index while it catches up; lower capacity.objects or \
                 capacity.inline_bytes";
-            self.check_at_least("hardware.index_disk_bytes", actual, self.index_space(), reason)?;
+            self.check_at_least("hardware.index_disk_bytes", actual, self.index_space_bytes(), reason)?;
         }
 
         if let Some(actual) = self.hardware.network_bytes_per_second {
@@ -48,16 +48,21 @@ impl Blueprint {
         let reason = "a new node must copy the whole index; limit the bodies in it with capacity.inline_bytes";
         self.check_range("the largest index in bytes", self.index_bytes(), 0, INDEX_BYTES_MAX, reason)?;
         let reason = "a node keeps every extent file open, and can have 500,000; use larger extents or add nodes";
-        self.check_at_least("sizes.extent_bytes", self.sizes.extent_bytes, self.data_space() / EXTENTS_MAX, reason)
+        self.check_at_least(
+            "sizes.extent_bytes",
+            self.sizes.extent_bytes,
+            self.data_space_bytes() / EXTENTS_MAX,
+            reason,
+        )
     }
 
     fn check_disks(&self, disks: Disks) -> Result<(), BlueprintError> {
         let count = u64::from(disks.count);
         let reason = "data may fill at most 85% of a disk; lower capacity.bytes, or add disks or nodes";
-        self.check_at_least("hardware.disks.bytes", disks.bytes, self.data_space().div_ceil(count), reason)?;
+        self.check_at_least("hardware.disks.bytes", disks.bytes, self.data_space_bytes().div_ceil(count), reason)?;
         if !self.has_index_disk() {
             let reason = "the index must fit on one disk; lower capacity.objects or capacity.inline_bytes";
-            self.check_at_least("hardware.disks.bytes", disks.bytes, self.index_space(), reason)?;
+            self.check_at_least("hardware.disks.bytes", disks.bytes, self.index_space_bytes(), reason)?;
             let max_puts_per_second = 1000_u64.checked_div(INDEX_SEEKS_PER_PUT * disks.seek_ms).unwrap_or(u64::MAX);
             let reason = "the index is on a spinning disk; add a flash disk and set hardware.index_disk_bytes";
             self.check_range(
@@ -69,7 +74,7 @@ impl Blueprint {
             )?;
         }
 
-        let percent = (self.disk_load(disks) * 100.0).ceil();
+        let percent = (self.disk_utilization(disks) * 100.0).ceil();
         if percent > 100.0 {
             let reason = "the disks of two AZs must serve the declared rates; lower the rates, or add disks or nodes";
             return Err(self.invalid_error(

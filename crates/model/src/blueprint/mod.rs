@@ -12,11 +12,11 @@ mod tests;
 mod validate;
 
 use crate::{
-    Az, Limits,
+    Az, EffectiveLimits,
     api::control_plane::Quota,
     blueprint_sizes,
     certification::{Certification, Slo},
-    erasure::Erasure,
+    erasure::ErasureConfig,
     machine::Machine,
     text::without_bom,
 };
@@ -55,7 +55,7 @@ pub struct Blueprint {
     pub name: String,
     pub topology: Topology,
     pub redundancy: Redundancy,
-    pub sizes: Sizes,
+    pub sizes: NodeSizes,
     pub capacity: Capacity,
     #[serde(default)]
     pub background: Background,
@@ -64,7 +64,7 @@ pub struct Blueprint {
     pub isolation: Isolation,
     /// The default limits of an account. Omitted from the canonical form when it has its default.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub account_limits: Limits,
+    pub account_limits: EffectiveLimits,
     /// The default quota of a new account. Omitted from the canonical form when it has its default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub account_quota: AccountQuota,
@@ -94,7 +94,7 @@ pub struct Topology {
     /// Exactly three: a majority must survive the loss of any one.
     pub azs: Vec<Az>,
     pub nodes_per_az: u32,
-    /// Three or five; see [`Blueprint::voters`] for the default. The other nodes are learners.
+    /// Three or five; see [`Blueprint::voter_count`] for the default. The other nodes are learners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u32>,
 }
@@ -106,13 +106,13 @@ pub enum Redundancy {
     /// Whole copies, each in another AZ.
     Replicate { copies: u32 },
     /// Three copies at first, which are later replaced by data and parity shards.
-    Erasure(Erasure),
+    Erasure(ErasureConfig),
 }
 
 /// Sizes on one node, in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Sizes {
+pub struct NodeSizes {
     /// One chunk of an object's data.
     pub chunk_bytes: u32,
     /// Objects up to this size live in the index.
@@ -257,13 +257,13 @@ impl Blueprint {
     }
 
     /// The text that is hashed: JSON without spaces, fields in the order of their declaration.
-    pub fn canonical(&self) -> String {
+    pub fn canonical_json(&self) -> String {
         serde_json::to_string(self).expect("a blueprint has only string keys and plain values")
     }
 
     /// Hex SHA-256 of the canonical form: formatting and comments of the file do not change it.
     pub fn hash(&self) -> String {
-        hex::encode(Sha256::digest(self.canonical()))
+        hex::encode(Sha256::digest(self.canonical_json()))
     }
 
     /// Whether the blueprint declares all rates and objectives, which certification requires.

@@ -39,7 +39,7 @@ pub struct RepairTimes {
 impl Blueprint {
     /// Bytes of chunks on one node. In a coded cell, this includes the space for data that is not coded yet.
     pub fn node_chunk_bytes(&self) -> u64 {
-        self.node_share(self.raw_budget().map_or(self.capacity.bytes, |budget| budget.total() / 3))
+        self.node_share(self.raw_space_budget().map_or(self.capacity.bytes, |budget| budget.total_bytes() / 3))
     }
 
     /// The size of the index if as many bodies as possible are inline. Every node holds all of it.
@@ -49,43 +49,44 @@ impl Blueprint {
     }
 
     /// Disk space for the index and the Raft log.
-    pub fn index_space(&self) -> u64 {
+    pub fn index_space_bytes(&self) -> u64 {
         if !self.has_index_disk() {
             return self.index_bytes() * 100 / FILLED_PERCENT_MIN;
         }
         // Allow for two indexes, which a node has while it receives a checkpoint. A separate index disk cannot use the
         // free space of the data disks.
-        let index_bytes = self.index_bytes() + self.capacity.outcomes_max() * OUTCOME_BYTES;
+        let index_bytes = self.index_bytes() + self.capacity.recorded_outcomes_max() * OUTCOME_BYTES;
         2 * (index_bytes + self.sizes.checkpoint_log_bytes) + GIB
     }
 
     /// Space on all data disks together. Includes the index unless it has a disk of its own.
-    pub fn data_space(&self) -> u64 {
+    pub fn data_space_bytes(&self) -> u64 {
         let live_bytes = self.node_chunk_bytes();
-        let reserve_bytes = u64::from(self.data_disks()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
+        let reserve_bytes = u64::from(self.data_disk_count()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
         let dead_bytes = live_bytes / 9;
         let chunk_bytes = (live_bytes + dead_bytes + reserve_bytes)
             .clamp(live_bytes * 100 / FILLED_PERCENT_MAX, live_bytes * 100 / FILLED_PERCENT_MIN);
-        chunk_bytes + if self.has_index_disk() { 0 } else { self.index_space() * self.disks_limited_by_index() }
+        chunk_bytes + if self.has_index_disk() { 0 } else { self.index_space_bytes() * self.disks_limited_by_index() }
     }
 
     /// Returns the number of data disks on which as much space is unusable as the index takes on the first disk. If a
     /// node needs all its disks for the shards of one chunk, none can hold more shards than the first, so all are
     /// affected.
     pub fn disks_limited_by_index(&self) -> u64 {
-        if self.data_disks() == self.disks_per_node_min() { self.data_disks().into() } else { 1 }
+        if self.data_disk_count() == self.disks_per_node_min() { self.data_disk_count().into() } else { 1 }
     }
 
     /// Space on all disks of a node.
-    pub fn disk_space(&self) -> u64 {
-        self.data_space() + if self.has_index_disk() { self.index_space() } else { 0 }
+    pub fn disk_space_bytes(&self) -> u64 {
+        self.data_space_bytes() + if self.has_index_disk() { self.index_space_bytes() } else { 0 }
     }
 
     /// Raw bytes in the cell for each usable byte. Counts the declared disks, or else the space that a node needs.
-    pub fn raw_per_usable(&self) -> f64 {
+    pub fn raw_to_usable_ratio(&self) -> f64 {
         let index_disk_bytes = self.hardware.index_disk_bytes.unwrap_or(0);
-        let node_bytes =
-            self.disks().map_or(self.disk_space(), |disks| u64::from(disks.count) * disks.bytes + index_disk_bytes);
+        let node_bytes = self
+            .disks()
+            .map_or(self.disk_space_bytes(), |disks| u64::from(disks.count) * disks.bytes + index_disk_bytes);
         node_bytes as f64 * f64::from(self.node_count()) / self.capacity.bytes as f64
     }
 
@@ -113,9 +114,9 @@ impl Blueprint {
     }
 
     /// The time that a full node spends seeking when it starts. Zero for flash and for undeclared disks.
-    pub fn disk_start_time(&self) -> Duration {
+    pub fn startup_seek_time(&self) -> Duration {
         let Some(disks) = self.hardware.disks else { return Duration::ZERO };
-        let extents = self.data_space() / u64::from(disks.count) / self.sizes.extent_bytes;
+        let extents = self.data_space_bytes() / u64::from(disks.count) / self.sizes.extent_bytes;
         Duration::from_millis(extents * START_SEEKS_PER_EXTENT * disks.seek_ms)
     }
 
@@ -124,7 +125,7 @@ impl Blueprint {
         let disks = self.disks().unwrap_or(assumed_disks);
         let network_rate = self.hardware.network_bytes_per_second.unwrap_or(ASSUMED_NETWORK_BYTES_PER_SECOND);
         let spare_rate = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_SHARE;
-        let disk_repair_rate = spare_rate(self.chunk_bytes_per_second(disks), self.disk_load(disks));
+        let disk_repair_rate = spare_rate(self.chunk_bytes_per_second(disks), self.disk_utilization(disks));
         let network_repair_rate =
             spare_rate(network_rate, self.network_bytes_per_second() as f64 / network_rate as f64);
 
@@ -148,7 +149,7 @@ impl Blueprint {
     }
 
     /// The share of the disks' time that the declared rates take while an AZ is down and nothing is cached.
-    pub fn disk_load(&self, disks: Disks) -> f64 {
+    pub fn disk_utilization(&self, disks: Disks) -> f64 {
         let capacity = &self.capacity;
         let object_bytes = capacity.bytes_per_second / (capacity.puts_per_second + capacity.gets_per_second).max(1);
         let is_inline = object_bytes <= self.sizes.inline_bytes_max.into() && capacity.inline_bytes.is_none();

@@ -14,7 +14,7 @@ fn dev_blueprint_is_valid() {
 fn canonical_form_round_trips_with_same_hash() {
     for text in [DEV, include_str!("../../../../blueprints/aws-small.toml")] {
         let blueprint = Blueprint::parse(text).expect("valid");
-        let canonical = blueprint.canonical();
+        let canonical = blueprint.canonical_json();
         let reparsed = Blueprint::parse_canonical(&canonical).expect("the canonical form is valid");
         assert_eq!((reparsed.hash(), reparsed), (hex::encode(Sha256::digest(canonical)), blueprint));
     }
@@ -103,7 +103,10 @@ fn default_quota_is_configured_value_or_quarter_of_cell() {
     let parse_with = |text: &str| Blueprint::parse(&format!("{DEV}\n[account_quota]\n{text}\n"));
     let configured = parse_with("bytes = 7").expect("valid");
     assert_eq!(configured.account_quota(), quota(7, objects / 4));
-    assert_eq!(Blueprint::parse_canonical(&configured.canonical()).expect("the canonical form is valid"), configured);
+    assert_eq!(
+        Blueprint::parse_canonical(&configured.canonical_json()).expect("the canonical form is valid"),
+        configured
+    );
 
     let error = parse_with("objects = 2000001").expect_err("the quota exceeds the cell's capacity").to_string();
     assert!(error.contains("account_quota.objects is 2000001, but must be 1 to 2000000"), "{error}");
@@ -118,7 +121,7 @@ fn rates_and_objectives_are_declared_together_and_within_their_bounds() {
     assert!(error.contains("a cell that declares only some cannot be certified"), "{error}");
 
     let mut other = dev.clone();
-    other.certification.band_percent = 0;
+    other.certification.tolerance_percent = 0;
     let error = Blueprint::parse(&toml::to_string(&other).expect("plain values")).expect_err("no band").to_string();
     assert!(error.contains("certification.band_percent is 0, but must be 1 to 100"), "{error}");
     other = dev.clone();
@@ -131,7 +134,7 @@ fn rates_and_objectives_are_declared_together_and_within_their_bounds() {
 fn byte_order_mark_is_ignored() {
     let dev = Blueprint::parse(DEV).expect("valid");
     assert_eq!(Blueprint::parse(&format!("\u{feff}{DEV}")).expect("valid"), dev);
-    assert_eq!(Blueprint::parse_canonical(&format!("\u{feff}{}", dev.canonical())).expect("valid"), dev);
+    assert_eq!(Blueprint::parse_canonical(&format!("\u{feff}{}", dev.canonical_json())).expect("valid"), dev);
 }
 
 #[test]

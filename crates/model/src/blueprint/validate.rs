@@ -9,7 +9,7 @@ use super::{
 /// Formats a number, followed by its unit if `field` is a size.
 pub(super) fn format_value(field: &str, number: u64) -> String {
     match field.contains("bytes") && number >= 1024 {
-        true => format!("{number} ({})", crate::text::bytes(number)),
+        true => format!("{number} ({})", crate::text::format_bytes(number)),
         false => number.to_string(),
     }
 }
@@ -50,7 +50,7 @@ impl Blueprint {
 
         self.check_range(
             "slo.failed_per_million",
-            self.slo.failures_allowed(),
+            self.slo.failures_per_million_max(),
             1,
             50_000,
             "alerts are based on this error budget",
@@ -136,13 +136,13 @@ impl Blueprint {
     }
 
     fn validate_voters(&self) -> Result<(), BlueprintError> {
-        let (allowed, reason) = match self.voters() {
+        let (allowed, reason) = match self.voter_count() {
             3 => return Ok(()),
             5 if self.topology.nodes_per_az > 1 => return Ok(()),
             5 => ("3", "five voters need at least two nodes in each AZ"),
             _ => ("3 or 5", "an even number tolerates no more failures, and more voters slow down every write"),
         };
-        Err(self.invalid_error("topology.voters", self.voters().to_string(), allowed.into(), reason))
+        Err(self.invalid_error("topology.voters", self.voter_count().to_string(), allowed.into(), reason))
     }
 
     fn validate_background(&self) -> Result<(), BlueprintError> {

@@ -249,7 +249,7 @@ mod tests {
         let route = NodeRoute {
             node: NodeId(1),
             az: "az-a".parse().expect("a label"),
-            s3: "127.0.0.1:9000".parse().expect("an address"),
+            s3_address: "127.0.0.1:9000".parse().expect("an address"),
         };
 
         let account_route = |n| AccountRoute { cell: format!("c{}", n % 7).parse().expect("a label"), epoch: Epoch(n) };

@@ -1,12 +1,12 @@
 //! The definitions of all run-time settings. The name of a removed setting is never reused.
 
-use super::{Hosts, Value, hosts::HOSTS_MAX};
+use super::{HostAllowlist, Value, hosts::HOSTS_MAX};
 use crate::api::cell::UNDO_DAYS_MAX;
 use std::fmt;
 
 /// The allowed values of a setting, and its default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SettingKind {
     Switch {
         default: bool,
     },
@@ -20,13 +20,13 @@ pub enum Kind {
         options: &'static [&'static str],
         default: &'static str,
     },
-    /// A list of [`Hosts`], empty by default.
+    /// A list of [`HostAllowlist`], empty by default.
     Hosts,
 }
 
 /// The processes that read a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reader {
+pub enum SettingReader {
     /// Every router, which looks up the value by each request's cell and account.
     Routers,
     /// The nodes of each cell.
@@ -36,31 +36,31 @@ pub enum Reader {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setting {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: SettingKind,
     /// Whether a change must specify the version on which it is based, so that concurrent changes cannot overwrite each
     /// other.
     pub requires_base_version: bool,
-    pub reader: Reader,
+    pub read_by: SettingReader,
     /// Whether a percentage of the accounts may be given a different value.
-    pub per_account: bool,
+    pub allows_percent_overrides: bool,
     pub description: &'static str,
 }
 
 pub static HEDGED_REQUESTS: Setting = Setting {
     name: "router.second-tries",
-    kind: Kind::Choice { options: &["off", "reads", "all"], default: "all" },
+    kind: SettingKind::Choice { options: &["off", "reads", "all"], default: "all" },
     requires_base_version: false,
-    reader: Reader::Routers,
-    per_account: true,
+    read_by: SettingReader::Routers,
+    allows_percent_overrides: true,
     description: "Which requests a router also sends to a second node when the first is slow (hedged requests).",
 };
 
 pub static THROTTLE: Setting = Setting {
     name: "router.throttle",
-    kind: Kind::Switch { default: true },
+    kind: SettingKind::Switch { default: true },
     requires_base_version: false,
-    reader: Reader::Routers,
-    per_account: true,
+    read_by: SettingReader::Routers,
+    allows_percent_overrides: true,
     description: "Whether routers reject an account's requests when they far exceed the rate that its cell recently \
         accepted.",
 };
@@ -68,10 +68,10 @@ pub static THROTTLE: Setting = Setting {
 /// A rollout enables this setting for its first cell and disables it afterwards.
 pub static COMPARE_NODES: Setting = Setting {
     name: "router.compare-nodes",
-    kind: Kind::Switch { default: false },
+    kind: SettingKind::Switch { default: false },
     requires_base_version: false,
-    reader: Reader::Routers,
-    per_account: false,
+    read_by: SettingReader::Routers,
+    allows_percent_overrides: false,
     description: "Whether routers spread requests evenly over a cell's nodes and track errors and latency per node. \
         Set automatically during rollouts.",
 };
@@ -79,39 +79,39 @@ pub static COMPARE_NODES: Setting = Setting {
 /// The upper limit of 10 guarantees that retries never add more than 10% to a cell's requests.
 pub static RETRY_PERCENT: Setting = Setting {
     name: "router.retry-percent",
-    kind: Kind::Number { min: 0, max: 10, unit: "retries per 100 requests", default: 10 },
+    kind: SettingKind::Number { min: 0, max: 10, unit: "retries per 100 requests", default: 10 },
     requires_base_version: true,
-    reader: Reader::Routers,
-    per_account: false,
+    read_by: SettingReader::Routers,
+    allows_percent_overrides: false,
     description: "Maximum number of retries and hedged requests that a router sends to a cell per 100 requests.",
 };
 
 /// The lower limit of this setting is the repair rate that is guaranteed under any tenant load.
 pub static REPAIR_RATE: Setting = Setting {
     name: "cell.repair-bytes-per-second",
-    kind: Kind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes/s per node", default: 64 << 30 },
+    kind: SettingKind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes/s per node", default: 64 << 30 },
     requires_base_version: true,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Maximum rate at which a node repairs missing chunk copies.",
 };
 
 pub static CODING: Setting = Setting {
     name: "cell.coding",
-    kind: Kind::Choice { options: &["paused", "gentle", "normal"], default: "normal" },
+    kind: SettingKind::Choice { options: &["paused", "gentle", "normal"], default: "normal" },
     requires_base_version: true,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "How fast blobs are erasure coded: paused codes nothing and keeps the remaining copies, gentle uses \
         the minimum rate, and normal uses spare capacity.",
 };
 
 pub static COMPACTION: Setting = Setting {
     name: "cell.compaction",
-    kind: Kind::Choice { options: &["gentle", "normal", "eager"], default: "normal" },
+    kind: SettingKind::Choice { options: &["gentle", "normal", "eager"], default: "normal" },
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "How fast compaction frees disk space: gentle uses the minimum rate, normal uses spare capacity, and \
         eager does so even when the disk is busy.",
 };
@@ -120,19 +120,19 @@ pub static COMPACTION: Setting = Setting {
 /// objects too early.
 pub static LIFECYCLE_DAY: Setting = Setting {
     name: "cell.lifecycle-day-seconds",
-    kind: Kind::Number { min: 1, max: 86_400, unit: "seconds", default: 86_400 },
+    kind: SettingKind::Number { min: 1, max: 86_400, unit: "seconds", default: 86_400 },
     requires_base_version: true,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Length of a day for lifecycle rules, for testing. Applies only to the dev and dev-coded blueprints.",
 };
 
 pub static BUCKETS_WITH_ACLS: Setting = Setting {
     name: "cell.buckets-with-acls",
-    kind: Kind::Switch { default: false },
+    kind: SettingKind::Switch { default: false },
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Whether new buckets have ACLs enabled and Block Public Access disabled, as in S3 before April 2023. \
         Use this for clients that send ACLs.",
 };
@@ -140,56 +140,56 @@ pub static BUCKETS_WITH_ACLS: Setting = Setting {
 /// Tenants choose the issuers whose keys the nodes fetch, so the operator must control which hosts the nodes may call.
 pub static IDENTITY_PROVIDERS: Setting = Setting {
     name: "cell.identity-provider-hosts",
-    kind: Kind::Hosts,
+    kind: SettingKind::Hosts,
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Hosts from which nodes may fetch identity provider keys for AssumeRoleWithWebIdentity.",
 };
 
 pub static WEBHOOK_HOSTS: Setting = Setting {
     name: "cell.webhook-hosts",
-    kind: Kind::Hosts,
+    kind: SettingKind::Hosts,
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Hosts to which nodes may deliver the messages of SNS topics.",
 };
 
 pub static AUDIT_OBJECT_KEYS: Setting = Setting {
     name: "cell.audit-object-keys",
-    kind: Kind::Switch { default: false },
+    kind: SettingKind::Switch { default: false },
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Whether operators can see object keys in the change journal. If false, they can search only by exact \
         key.",
 };
 
 pub static AUDIT_BYTES: Setting = Setting {
     name: "cell.audit-bytes",
-    kind: Kind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes per node", default: 1 << 30 },
+    kind: SettingKind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes per node", default: 1 << 30 },
     requires_base_version: true,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Maximum disk space for the change journal. When it is full, the oldest entries are deleted.",
 };
 
 pub static ACCESS_LOG_SECONDS: Setting = Setting {
     name: "cell.access-log-seconds",
-    kind: Kind::Number { min: 1, max: 3_600, unit: "seconds", default: 60 },
+    kind: SettingKind::Number { min: 1, max: 3_600, unit: "seconds", default: 60 },
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "How long a node collects access logs before it delivers them to tenants' buckets.",
 };
 
 pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
     name: "cell.encrypt-old-objects",
-    kind: Kind::Switch { default: false },
+    kind: SettingKind::Switch { default: false },
     requires_base_version: false,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "Whether to encrypt existing unencrypted objects in the background. ETags, dates, versions and locks \
         are preserved.",
 };
@@ -198,10 +198,10 @@ pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
 /// deleted.
 pub static UNDO_DAYS: Setting = Setting {
     name: "cell.undo-days",
-    kind: Kind::Number { min: 0, max: UNDO_DAYS_MAX as u64, unit: "days", default: 0 },
+    kind: SettingKind::Number { min: 0, max: UNDO_DAYS_MAX as u64, unit: "days", default: 0 },
     requires_base_version: true,
-    reader: Reader::Cells,
-    per_account: false,
+    read_by: SettingReader::Cells,
+    allows_percent_overrides: false,
     description: "How far back accounts can be rewound. Overwritten and deleted objects use disk space for this long. \
         Lowering the value permanently deletes older records.",
 };
@@ -230,30 +230,30 @@ pub fn find_setting(name: &str) -> Option<&'static Setting> {
     ALL_SETTINGS.into_iter().find(|setting| setting.name == name)
 }
 
-impl Kind {
+impl SettingKind {
     /// Whether a value has this kind and is within its bounds.
     pub fn allows(&self, value: &Value) -> bool {
         match (self, value) {
             (Self::Switch { .. }, Value::Switch(_)) => true,
             (Self::Number { min, max, .. }, Value::Number(number)) => (min..=max).contains(&number),
             (Self::Choice { options, .. }, Value::Choice(word)) => options.contains(&word.as_str()),
-            (Self::Hosts, Value::Choice(word)) => Hosts::parse(word).is_some(),
+            (Self::Hosts, Value::Choice(word)) => HostAllowlist::parse(word).is_some(),
             (Self::Switch { .. } | Self::Number { .. } | Self::Choice { .. } | Self::Hosts, _) => false,
         }
     }
 
-    pub fn default(&self) -> Value {
+    pub fn default_value(&self) -> Value {
         match *self {
             Self::Switch { default } => Value::Switch(default),
             Self::Number { default, .. } => Value::Number(default),
             Self::Choice { default, .. } => Value::Choice(default.to_owned()),
-            Self::Hosts => Value::Choice(Hosts::NONE.to_owned()),
+            Self::Hosts => Value::Choice(HostAllowlist::NONE.to_owned()),
         }
     }
 }
 
 /// Describes the allowed values.
-impl fmt::Display for Kind {
+impl fmt::Display for SettingKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Switch { .. } => f.write_str("true or false"),
@@ -263,7 +263,7 @@ impl fmt::Display for Kind {
                 f,
                 "{} or up to {HOSTS_MAX} hosts separated by commas, such as token.example.org,k8s.example.org:6443 \
                  (http:// is allowed only for loopback addresses)",
-                Hosts::NONE
+                HostAllowlist::NONE
             ),
         }
     }

@@ -14,7 +14,7 @@ const HTTP_PORT: u16 = 80;
 
 /// Hosts that the processes of a fleet may call. The default is none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Hosts(Vec<Host>);
+pub struct HostAllowlist(Vec<Host>);
 
 /// A host with its port, and whether it is called without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Host {
     port: u16,
 }
 
-impl Hosts {
+impl HostAllowlist {
     /// The keyword for an empty list.
     pub const NONE: &'static str = "none";
 
@@ -126,15 +126,16 @@ mod tests {
             ("*.example.org", false),
             ("", false),
         ] {
-            assert_eq!(Hosts::parse(text).is_some(), is_valid, "{text}");
+            assert_eq!(HostAllowlist::parse(text).is_some(), is_valid, "{text}");
         }
 
-        assert_eq!(Hosts::parse(&vec!["a"; HOSTS_MAX + 1].join(",")), None);
+        assert_eq!(HostAllowlist::parse(&vec!["a"; HOSTS_MAX + 1].join(",")), None);
     }
 
     #[test]
     fn only_unambiguous_urls_of_listed_hosts_are_allowed() {
-        let hosts = Hosts::parse("token.example.org,k8s.example.org:6443,http://127.0.0.1:8080").expect("hosts");
+        let hosts =
+            HostAllowlist::parse("token.example.org,k8s.example.org:6443,http://127.0.0.1:8080").expect("hosts");
         for (url, is_allowed) in [
             ("https://token.example.org/a/b", true),
             ("https://TOKEN.example.org:443", true),

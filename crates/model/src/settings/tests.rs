@@ -11,24 +11,24 @@ fn cell(name: &str) -> CellId {
 }
 
 fn shares(shares: &[(u64, &str)]) -> SettingValue {
-    let share = |(percent, value): &(u64, &str)| Share { percent: *percent, value: (*value).into() };
-    SettingValue { value: "off".into(), shares: shares.iter().map(share).collect() }
+    let share = |(percent, value): &(u64, &str)| PercentOverride { percent: *percent, value: (*value).into() };
+    SettingValue { value: "off".into(), percent_overrides: shares.iter().map(share).collect() }
 }
 
 #[test]
 fn every_setting_has_valid_default_and_unique_name() {
     for setting in ALL_SETTINGS {
-        assert!(setting.kind.allows(&setting.kind.default()), "{}", setting.name);
+        assert!(setting.kind.allows(&setting.kind.default_value()), "{}", setting.name);
         assert_eq!(find_setting(setting.name), Some(setting), "the name is unique");
         assert!(setting.description.ends_with('.') && !setting.kind.to_string().is_empty(), "{}", setting.name);
         assert_eq!(
-            setting.kind.default().to_string().parse(),
-            Ok(setting.kind.default()),
+            setting.kind.default_value().to_string().parse(),
+            Ok(setting.kind.default_value()),
             "the default round-trips through text"
         );
 
         assert!(
-            setting.reader == Reader::Routers || !setting.per_account,
+            setting.read_by == SettingReader::Routers || !setting.allows_percent_overrides,
             "only router settings can differ by account"
         );
     }
@@ -67,7 +67,7 @@ fn invalid_value_error_describes_allowed_values() {
 
 impl SettingValue {
     fn with_share(mut self, percent: u64, value: &str) -> Self {
-        self.shares.push(Share { percent, value: value.into() });
+        self.percent_overrides.push(PercentOverride { percent, value: value.into() });
         self
     }
 }
@@ -111,19 +111,21 @@ fn share_covers_its_percentage_and_keeps_accounts_when_it_grows() {
 fn cell_value_overrides_fleet_value_and_unset_means_default() {
     let cells =
         BTreeMap::from([(cell("c1"), Some(SettingValue::for_all_accounts(Value::Number(3)))), (cell("c2"), None)]);
-    let rule = Rule { fleet: Some(SettingValue::for_all_accounts(Value::Number(5))), cells };
+    let rule = SettingRule { fleet: Some(SettingValue::for_all_accounts(Value::Number(5))), cells };
     let mut settings = Settings { version: 1, rules: BTreeMap::from([(RETRY_PERCENT.name.to_owned(), rule)]) };
     let value_in_cell =
-        |settings: &Settings, name: &str| settings.effective(&RETRY_PERCENT, Some(&cell(name)), None).to_string();
+        |settings: &Settings, name: &str| settings.effective_value(&RETRY_PERCENT, Some(&cell(name)), None).to_string();
     assert_eq!(["c1", "c2", "c3"].map(|name| value_in_cell(&settings, name)), ["3", "10", "5"]);
-    assert_eq!(settings.effective(&RETRY_PERCENT, None, None), Value::Number(5));
-    assert_eq!(settings.effective(&COMPACTION, None, None), "normal".into());
+    assert_eq!(settings.effective_value(&RETRY_PERCENT, None, None), Value::Number(5));
+    assert_eq!(settings.effective_value(&COMPACTION, None, None), "normal".into());
     assert_eq!(settings.check(), Ok(()));
-    settings.rules.insert("router.of-tomorrow".into(), Rule::default());
+    settings.rules.insert("router.of-tomorrow".into(), SettingRule::default());
     assert_eq!(settings.check(), Ok(()), "an unknown setting is ignored");
 
-    let invalid_rule =
-        Rule { fleet: None, cells: BTreeMap::from([(cell("c9"), Some(SettingValue::for_all_accounts("x".into())))]) };
+    let invalid_rule = SettingRule {
+        fleet: None,
+        cells: BTreeMap::from([(cell("c9"), Some(SettingValue::for_all_accounts("x".into())))]),
+    };
     settings.rules.insert(RETRY_PERCENT.name.into(), invalid_rule);
     assert!(settings.check().is_err());
     assert_eq!(value_in_cell(&settings, "c9"), "10", "an invalid value counts as the default");
@@ -131,10 +133,10 @@ fn cell_value_overrides_fleet_value_and_unset_means_default() {
 
 #[test]
 fn values_use_native_json_types() {
-    let rule = Rule { fleet: Some(shares(&[(10, "all")])), cells: BTreeMap::new() };
+    let rule = SettingRule { fleet: Some(shares(&[(10, "all")])), cells: BTreeMap::new() };
     let text = serde_json::to_string(&rule).expect("plain values");
     assert_eq!(text, r#"{"fleet":{"value":"off","shares":[{"percent":10,"value":"all"}]},"cells":{}}"#);
-    assert_eq!(serde_json::from_str::<Rule>(&text).ok(), Some(rule));
+    assert_eq!(serde_json::from_str::<SettingRule>(&text).ok(), Some(rule));
     let values: Vec<Value> = serde_json::from_str(r#"[true, 10, "10", "off"]"#).expect("values");
     assert_eq!(values, [Value::Switch(true), Value::Number(10), Value::Number(10), Value::Choice("off".into())]);
     assert_eq!(serde_json::to_string(&values).expect("plain values"), r#"[true,10,10,"off"]"#);

@@ -4,7 +4,7 @@
 //! account, so that one account's issuers cannot delay another account or evict its keys.
 
 use crate::{
-    AllowedHosts, Token, TokenError, fetch,
+    AllowedHosts, IdentityToken, TokenError, fetch,
     keys::IssuerKeys,
     limits::{
         CACHED_ISSUERS_MAX, CACHED_ISSUERS_PER_ACCOUNT_MAX, ISSUER_FETCH_INTERVAL, ISSUER_FETCH_TIMEOUT,
@@ -22,7 +22,7 @@ use std::{collections::HashMap, sync::Arc};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Verifies tokens, and caches the keys of each issuer for each account that trusts it.
-pub struct Verifier {
+pub struct TokenVerifier {
     env: Env,
     cache: Arc<Mutex<HashMap<CacheKey, CachedIssuer>>>,
 }
@@ -49,7 +49,7 @@ enum Step {
     Wait(Fetch),
 }
 
-impl Verifier {
+impl TokenVerifier {
     pub fn new(env: Env) -> Self {
         Self { env, cache: Arc::default() }
     }
@@ -58,19 +58,19 @@ impl Verifier {
     /// Fetches the issuer's keys if they are not cached.
     ///
     /// # Errors
-    /// [`TokenError`]; `Unreachable` if the keys are not available before `deadline`.
+    /// [`TokenError`]; `IssuerUnreachable` if the keys are not available before `deadline`.
     pub async fn verify(
         &self,
         account: Option<AccountId>,
         hosts: &AllowedHosts,
-        token: &Token,
+        token: &IdentityToken,
         deadline: Instant,
     ) -> Result<(), TokenError> {
         let issuer = &token.claims.issuer;
         hosts.check(issuer)?;
         loop {
             let fetch = match self.next_step((account, issuer.clone()), hosts, token)? {
-                Step::Verify(keys) if keys.verify(token) => return Ok(()),
+                Step::Verify(keys) if keys.is_signature_valid(token) => return Ok(()),
                 Step::Verify(_) => {
                     return Err(TokenError::Invalid("The ID token provided has an invalid signature.".into()));
                 }
@@ -85,7 +85,7 @@ impl Verifier {
     }
 
     /// Decides the next step for a token, and starts a fetch if one is needed and the limits allow it.
-    fn next_step(&self, cache_key: CacheKey, hosts: &AllowedHosts, token: &Token) -> Result<Step, TokenError> {
+    fn next_step(&self, cache_key: CacheKey, hosts: &AllowedHosts, token: &IdentityToken) -> Result<Step, TokenError> {
         let now = self.env.clock.now();
         let mut cache = self.cache.lock();
         if let Some(issuer) = cache.get_mut(&cache_key) {
@@ -137,7 +137,7 @@ impl Verifier {
 
 impl CachedIssuer {
     /// The next step for a token, or `None` if the keys must be fetched.
-    fn next_step(&self, token: &Token, now: Instant) -> Result<Option<Step>, TokenError> {
+    fn next_step(&self, token: &IdentityToken, now: Instant) -> Result<Option<Step>, TokenError> {
         let usable_keys = self
             .keys
             .as_ref()
@@ -212,11 +212,13 @@ fn admit_fetch(cache: &mut HashMap<CacheKey, CachedIssuer>, cache_key: &CacheKey
 }
 
 fn timeout_error(issuer: &str) -> TokenError {
-    TokenError::Unreachable(format!("The identity provider {issuer} did not answer in time."))
+    TokenError::IssuerUnreachable(format!("The identity provider {issuer} did not answer in time."))
 }
 
 fn busy_error() -> TokenError {
-    TokenError::Unreachable("Too many requests for identity provider keys are in progress. Please try again.".into())
+    TokenError::IssuerUnreachable(
+        "Too many requests for identity provider keys are in progress. Please try again.".into(),
+    )
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::{
     Timestamp,
-    settings::{Hosts, IDENTITY_PROVIDERS},
+    settings::{HostAllowlist, IDENTITY_PROVIDERS},
 };
 use ring::{
     rand::SystemRandom,
@@ -72,8 +72,8 @@ impl Signer {
     }
 }
 
-fn parse_token(text: &str) -> Token {
-    Token::parse(text).expect("a token")
+fn parse_token(text: &str) -> IdentityToken {
+    IdentityToken::parse(text).expect("a token")
 }
 
 fn key_set(signers: &[&Signer]) -> IssuerKeys {
@@ -104,7 +104,7 @@ fn invalid_token_is_rejected_with_reason() {
         (signer.token("https://a", json!({ "nbf": "now" })), "nbf"),
         (signer.token("", json!({})), "iss"),
     ] {
-        let reason = Token::parse(&text).expect_err(expected_text).to_string();
+        let reason = IdentityToken::parse(&text).expect_err(expected_text).to_string();
         assert!(reason.contains(expected_text), "{reason}");
     }
 }
@@ -113,7 +113,7 @@ fn invalid_token_is_rejected_with_reason() {
 fn token_is_valid_only_for_its_period_and_audience() {
     let signer = Signer::new("one");
     let claims = |overrides| parse_token(&signer.token("https://a", overrides)).claims;
-    let check_at = |claims: &Claims, seconds: u64| claims.check_time(Timestamp(seconds * 1_000));
+    let check_at = |claims: &Claims, seconds: u64| claims.check_validity_period(Timestamp(seconds * 1_000));
     let default_claims = claims(json!({}));
     assert_eq!((check_at(&default_claims, NOW), check_at(&default_claims, NOW + 59)), (Ok(()), Ok(())));
     assert!(matches!(check_at(&default_claims, NOW + 60), Err(TokenError::Expired(_))));
@@ -139,14 +139,14 @@ fn only_the_key_matching_the_key_id_verifies_a_token() {
     let signer_two = Signer::new("two");
     let impostor = Signer::new("one");
     let token = parse_token(&signer_one.token("https://a", json!({})));
-    assert!(key_set(&[&signer_two, &signer_one]).verify(&token));
-    assert!(!key_set(&[&signer_two]).has_key_for(&token) && !key_set(&[&impostor]).verify(&token));
+    assert!(key_set(&[&signer_two, &signer_one]).is_signature_valid(&token));
+    assert!(!key_set(&[&signer_two]).has_key_for(&token) && !key_set(&[&impostor]).is_signature_valid(&token));
 
-    let altered = Token { signing_input: token.signing_input.replace('.', "A."), ..token.clone() };
-    assert!(!key_set(&[&signer_one]).verify(&altered));
-    let without_key_id = Token { key_id: None, ..token };
+    let altered = IdentityToken { signing_input: token.signing_input.replace('.', "A."), ..token.clone() };
+    assert!(!key_set(&[&signer_one]).is_signature_valid(&altered));
+    let without_key_id = IdentityToken { key_id: None, ..token };
     assert!(
-        key_set(&[&signer_one]).verify(&without_key_id)
+        key_set(&[&signer_one]).is_signature_valid(&without_key_id)
             && !key_set(&[&signer_one, &signer_two]).has_key_for(&without_key_id)
     );
 
@@ -158,12 +158,15 @@ fn only_the_key_matching_the_key_id_verifies_a_token() {
     };
 
     let token = parse_token(include_str!("../token.txt").trim_end());
-    assert!(rsa_keys("").verify(&token) && rsa_keys(r#","alg":"RS256""#).verify(&token));
+    assert!(rsa_keys("").is_signature_valid(&token) && rsa_keys(r#","alg":"RS256""#).is_signature_valid(&token));
     assert!(!rsa_keys(r#","alg":"RS512""#).has_key_for(&token) && !rsa_keys(r#","use":"enc""#).has_key_for(&token));
 
-    let tampered =
-        Token { claims: token.claims.clone(), signing_input: token.signing_input.replace("ImEi", "ImIi"), ..token };
-    assert!(!rsa_keys("").verify(&tampered));
+    let tampered = IdentityToken {
+        claims: token.claims.clone(),
+        signing_input: token.signing_input.replace("ImEi", "ImIi"),
+        ..token
+    };
+    assert!(!rsa_keys("").is_signature_valid(&tampered));
 }
 
 #[test]
@@ -190,14 +193,14 @@ fn fetches_are_rate_limited_and_cached_keys_survive_failures() {
 
     let stale_at = start + ISSUER_KEYS_TTL;
     assert_eq!(outcome(&issuer, &known_key_token, stale_at), "fetch");
-    issuer.record_fetch(Err(TokenError::Unreachable("down".into())), stale_at);
+    issuer.record_fetch(Err(TokenError::IssuerUnreachable("down".into())), stale_at);
     assert_eq!(
         (outcome(&issuer, &known_key_token, stale_at), outcome(&issuer, &unknown_key_token, stale_at)),
         ("verify".into(), "down".into())
     );
 
     let expired_at = start + ISSUER_KEYS_AGE_MAX;
-    issuer.record_fetch(Err(TokenError::Unreachable("down".into())), expired_at);
+    issuer.record_fetch(Err(TokenError::IssuerUnreachable("down".into())), expired_at);
     assert_eq!(outcome(&issuer, &known_key_token, expired_at), "down");
 }
 
@@ -244,7 +247,7 @@ enum Behaviour {
 struct Server {
     url: String,
     request_count: Arc<AtomicUsize>,
-    verifier: Verifier,
+    verifier: TokenVerifier,
 }
 
 impl Server {
@@ -276,13 +279,13 @@ impl Server {
             .route("/keys", get(move || async move { keys }));
         let env = Env::for_tests(1);
         env.tasks.spawn("issuer", async move { axum::serve(listener, routes).await.expect("the test server runs") });
-        Self { verifier: Verifier::new(env), url, request_count }
+        Self { verifier: TokenVerifier::new(env), url, request_count }
     }
 
     async fn verify(&self, token: &str) -> Result<(), TokenError> {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let deadline = self.verifier.env.clock.now() + Duration::from_secs(60);
-        let hosts = AllowedHosts::Listed(Hosts::parse(&self.url).expect("a host"));
+        let hosts = AllowedHosts::Listed(HostAllowlist::parse(&self.url).expect("a host"));
         self.verifier.verify(Some(account), &hosts, &parse_token(token), deadline).await
     }
 }
@@ -327,10 +330,10 @@ async fn unresponsive_issuer_times_out_then_fails_fast() {
     let token = signer.token(&server.url, json!({}));
     let clock = server.verifier.env.clock.clone();
     let started_at = clock.now();
-    assert!(matches!(server.verify(&token).await, Err(TokenError::Unreachable(_))));
+    assert!(matches!(server.verify(&token).await, Err(TokenError::IssuerUnreachable(_))));
     assert_eq!(clock.now().duration_since(started_at).as_secs(), ISSUER_FETCH_TIMEOUT.as_secs());
 
     let retried_at = clock.now();
-    assert!(matches!(server.verify(&token).await, Err(TokenError::Unreachable(_))));
+    assert!(matches!(server.verify(&token).await, Err(TokenError::IssuerUnreachable(_))));
     assert_eq!(clock.now(), retried_at, "the second attempt fails without waiting for another fetch");
 }

@@ -7,7 +7,8 @@
 //! - No tokio thread waits for the disk. A dedicated thread writes the files ([`writer`]), the newest entries are read
 //!   from memory ([`tail`]), and older ones on a blocking thread.
 //! - Entries of an earlier process are read only after they are on stable storage (see [`page_cache`]).
-//! - The log is purged only up to the entry that the state store holds durably, which the [`PurgeGuard`] ensures first.
+//! - The log is purged only up to the entry that the state store holds durably, which the [`BeforePurgeHook`] ensures
+//!   first.
 //!
 //! This module must treat commands as opaque, and must not depend on the state store.
 
@@ -25,7 +26,7 @@ pub(crate) use record::payload_bytes;
 
 use crate::{
     limits::{APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, LOG_FILE_BYTES_MAX, LOG_QUEUE_BYTES_MAX, LOG_READ_BUFFER_BYTES},
-    types::{Entry, LogId, TypeConfig, Vote, position},
+    types::{Entry, LogId, TypeConfig, Vote, position_after},
 };
 use bulkhead_service::env::{Clock, Tasks};
 use futures::{Stream, StreamExt, stream};
@@ -50,13 +51,13 @@ use std::{
 };
 use tail::{EntryLookup, Tail};
 use tokio::sync::{Semaphore, oneshot};
-use writer::{Batch, Change, Files, SyncCallback, Write, WriteCompletion, Writer};
+use writer::{Batch, Files, LogChange, SyncCallback, Write, WriteCompletion, Writer};
 
 /// The queue space in bytes that is reserved for a write without entries.
 const WRITE_BYTES_MIN: usize = 64;
 
 /// Called before entries are purged: makes sure that the state store holds them durably.
-pub(crate) type PurgeGuard = Box<dyn Fn(&LogId) -> io::Result<()> + Send + Sync>;
+pub(crate) type BeforePurgeHook = Box<dyn Fn(&LogId) -> io::Result<()> + Send + Sync>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct LogTypes;
@@ -118,10 +119,10 @@ impl LogStore {
     ///
     /// Syncs the existing files before it returns, because a follower acknowledges existing entries by responding to a
     /// heartbeat, without writing anything more.
-    pub async fn open(dir: &Path, file_bytes_max: usize, purge_guard: PurgeGuard) -> io::Result<Self> {
+    pub async fn open(dir: &Path, file_bytes_max: usize, purge_guard: BeforePurgeHook) -> io::Result<Self> {
         let dir = dir.to_owned();
         let tasks = Tasks::default();
-        let log = tasks.blocking(move || open(&dir, file_bytes_max)).await.map_err(io::Error::other)??;
+        let log = tasks.run_blocking_work(move || open(&dir, file_bytes_max)).await.map_err(io::Error::other)??;
         let state = log.log_state();
         let tail = Tail::new(
             state.vote().map(|vote| vote.0),
@@ -147,7 +148,7 @@ impl LogStore {
     }
 
     /// Returns the number of syncs since the process started. Many appends share one sync.
-    pub fn syncs(&self) -> u64 {
+    pub fn sync_count(&self) -> u64 {
         self.inner.files.syncs()
     }
 
@@ -158,11 +159,11 @@ impl LogStore {
 
     /// Waits until everything written so far is on stable storage.
     pub async fn sync(&self) -> io::Result<()> {
-        self.write_and_sync(|_| Change::Nothing).await
+        self.write_and_sync(|_| LogChange::NoOp).await
     }
 
     /// Writes and waits until that write is on stable storage.
-    async fn write_and_sync(&self, change: impl FnOnce(&mut Tail) -> Change) -> io::Result<()> {
+    async fn write_and_sync(&self, change: impl FnOnce(&mut Tail) -> LogChange) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         // Ignore a send error, which only means that the caller is no longer waiting.
         self.write(0, |tail, _| change(tail), Box::new(move |result| drop(sender.send(result)))).await?;
@@ -173,7 +174,7 @@ impl LogStore {
     async fn write(
         &self,
         bytes: usize,
-        change: impl FnOnce(&mut Tail, u64) -> Change,
+        change: impl FnOnce(&mut Tail, u64) -> LogChange,
         callback: SyncCallback,
     ) -> io::Result<()> {
         let inner = &*self.inner;
@@ -200,7 +201,7 @@ impl LogStore {
 
             start = indexes.end;
             let files = Arc::clone(&self.inner.files);
-            let read = self.inner.tasks.blocking(move || read_files(&files.log.read(), indexes, bytes_max));
+            let read = self.inner.tasks.run_blocking_work(move || read_files(&files.log.read(), indexes, bytes_max));
             let entries = read.await.map_err(io::Error::other)??;
 
             // The result is empty if the log was purged in the meantime, or starts at a later index.
@@ -334,7 +335,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let vote = *vote;
         let change = |tail: &mut Tail| {
             tail.vote = Some(vote);
-            Change::Vote(vote)
+            LogChange::Vote(vote)
         };
         self.write_and_sync(change).await
     }
@@ -371,7 +372,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last_written_number = self.inner.files.last_written_number();
         let change = |tail: &mut Tail, write_number| {
             tail.append(&entries, write_number, last_written_number);
-            Change::Append(entries)
+            LogChange::Append(entries)
         };
         self.write(bytes, change, Box::new(on_synced)).await
     }
@@ -381,10 +382,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let change = |tail: &mut Tail, _| {
             if tail.last <= last {
-                return Change::Nothing;
+                return LogChange::NoOp;
             }
             tail.truncate(last);
-            Change::Truncate(position(last.as_ref()))
+            LogChange::Truncate(position_after(last.as_ref()))
         };
         self.write(0, change, Box::new(drop)).await
     }
@@ -394,7 +395,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, up_to: LogId) -> Result<(), io::Error> {
         let change = |tail: &mut Tail, _| {
             tail.purge(up_to);
-            Change::Purge(up_to)
+            LogChange::Purge(up_to)
         };
         self.write(0, change, Box::new(drop)).await
     }

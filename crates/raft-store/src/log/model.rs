@@ -119,7 +119,7 @@ impl Harness {
     }
 
     fn lengths(&self) -> BTreeMap<String, u64> {
-        let paths = files::children(self.dir.path()).expect("listable");
+        let paths = files::list_dir(self.dir.path()).expect("listable");
         let wal_files = paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
         wal_files
             .filter_map(|path| {

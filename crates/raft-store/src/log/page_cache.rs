@@ -14,7 +14,7 @@ use std::{fs::File, io, path::Path};
 /// # Errors
 /// Fails if a sync fails. The sync is not retried: the next start reads the data that reached the disk.
 pub(super) fn sync_and_evict(dir: &Path) -> io::Result<()> {
-    for path in files::children(dir)? {
+    for path in files::list_dir(dir)? {
         if path.extension().is_some_and(|extension| extension == "wal") {
             let file = File::open(&path)?;
             file.sync_all()?;

@@ -5,7 +5,7 @@
 use crate::{
     limits::{LOG_CACHE_BYTES_MAX, LOG_CACHE_ENTRIES_MAX},
     log::payload_bytes,
-    types::{Entry, LogId, Vote, position},
+    types::{Entry, LogId, Vote, position_after},
 };
 use std::{collections::VecDeque, ops::Range};
 
@@ -92,8 +92,8 @@ impl Tail {
     /// Returns entries from `start` to before `end`: about `bytes_max` at most, but at least one entry if the range has
     /// any.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> EntryLookup {
-        let start = start.max(position(self.purged.as_ref()));
-        let end = end.min(position(self.last.as_ref()));
+        let start = start.max(position_after(self.purged.as_ref()));
+        let end = end.min(position_after(self.last.as_ref()));
         let first_cached_index = self.newest_entries.front().map_or(end, |(_, entry)| entry.log_id.index());
         if start < end.min(first_cached_index) {
             return EntryLookup::InFiles(start..end.min(first_cached_index));

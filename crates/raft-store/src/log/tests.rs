@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    apply::StateMachine,
-    machine::{ApplyOutput, Family, Machine, Reader, StoreError},
+    apply::StateMachineAdapter,
+    machine::{ApplyOutput, StateColumnFamily, StateMachine, StateReader, StoreError},
     medium::StorageMedium,
     snapshot::Checkpoints,
     store::{OpenMode, Store},
@@ -26,20 +26,20 @@ use tempfile::TempDir;
 
 struct NoopMachine;
 
-impl Machine for NoopMachine {
-    fn families(&self) -> &'static [Family] {
-        &[Family { index: 0, name: "f", has_large_values: false }]
+impl StateMachine for NoopMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
+        &[StateColumnFamily { index: 0, name: "f", has_large_values: false }]
     }
 
-    fn apply(&self, _view: &dyn Reader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, _view: &dyn StateReader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
         Ok(ApplyOutput::default())
     }
 }
 
 struct TestStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStoreBuilder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for TestStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachineAdapter), StorageError<TypeConfig>> {
         let dir = TempDir::new().expect("a directory");
         let machine = Arc::new(NoopMachine);
         let store = Store::open(
@@ -57,7 +57,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStoreBuil
         let store = Arc::new(store);
         let checkpoints = Arc::new(checkpoints);
         let tasks = Tasks::default();
-        let state = StateMachine { store, machine, checkpoints, tasks };
+        let state = StateMachineAdapter { store, machine, checkpoints, tasks };
         Ok((dir, log, state))
     }
 }
@@ -131,7 +131,7 @@ async fn only_the_truncated_last_record_is_dropped() {
     let mut log = open(dir.path()).await;
     log.blocking_append((1..=3).map(|index| entry(index, 1000))).await.expect("appended");
     drop(log);
-    let files = crate::store::files::children(&dir.path().join("log")).expect("listable");
+    let files = crate::store::files::list_dir(&dir.path().join("log")).expect("listable");
     let newest_file = files.iter().rfind(|path| path.extension().is_some_and(|e| e == "wal")).expect("a log file");
     let file = std::fs::OpenOptions::new().write(true).open(newest_file).expect("writable");
     file.set_len(file.metadata().expect("a length").len() - 10).expect("cut");
@@ -148,7 +148,7 @@ async fn only_the_truncated_last_record_is_dropped() {
 async fn purge_deletes_files_unless_the_guard_rejects_it() {
     let dir = TempDir::new().expect("a directory");
     std::fs::create_dir_all(dir.path().join("log")).expect("a directory");
-    let guard: PurgeGuard = Box::new(|up_to| match up_to.index() {
+    let guard: BeforePurgeHook = Box::new(|up_to| match up_to.index() {
         ..=150 => Ok(()),
         _ => Err(io::Error::other("not durable yet")),
     });
@@ -196,7 +196,7 @@ async fn hung_disk_does_not_block_appends_reads_or_gauges() {
             writer.append([entry(index, 100)], IOFlushed::noop()).await.expect("the append is queued");
         }
         let entries = writer.try_get_log_entries(..).await.expect("readable");
-        (entries.len() as u64, writer.disk_bytes() + writer.syncs())
+        (entries.len() as u64, writer.disk_bytes() + writer.sync_count())
     };
 
     let result = tokio::time::timeout(Duration::from_secs(20), Tasks::default().run_in_task(work)).await;
@@ -217,7 +217,7 @@ async fn appends_that_arrive_during_a_sync_share_the_next_sync() {
         let _resumed = resume_receiver.recv();
     };
 
-    log.write(0, |_, _| Change::Nothing, Box::new(pause)).await.expect("queued");
+    log.write(0, |_, _| LogChange::NoOp, Box::new(pause)).await.expect("queued");
     paused_receiver.await.expect("reported").expect("synced");
     let before = syncs(&log);
     let mut acknowledgements = Vec::new();
@@ -239,7 +239,7 @@ async fn consensus_does_not_wait_while_the_state_is_synced_for_a_purge() {
     let dir = TempDir::new().expect("a directory");
     let (resume_sender, resume_receiver) = mpsc::channel::<()>();
     let resume_receiver = Mutex::new(resume_receiver);
-    let guard: PurgeGuard = Box::new(move |_| {
+    let guard: BeforePurgeHook = Box::new(move |_| {
         let _resumed = resume_receiver.lock().recv();
         Ok(())
     });
@@ -299,12 +299,12 @@ async fn slow_flush_covers_all_earlier_writes() {
     const WRITES: u32 = 50;
     let dir = TempDir::new().expect("a directory");
     let log = open(dir.path()).await;
-    bulkhead_service::faults::injected().set_flush_delay(DELAY);
+    bulkhead_service::faults::injected_faults().set_flush_delay(DELAY);
 
     let started_at = log.inner.clock.now();
     let results = futures::future::join_all((0..WRITES).map(|_| log.sync())).await;
     let elapsed = started_at.elapsed();
-    bulkhead_service::faults::injected().set_flush_delay(Duration::ZERO);
+    bulkhead_service::faults::injected_faults().set_flush_delay(Duration::ZERO);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert!((DELAY..DELAY * WRITES / 2).contains(&elapsed), "{WRITES} writes at once took {elapsed:?}");
 }

@@ -146,7 +146,7 @@ mod tests {
         log.blocking_append((1..=LAST_INDEX).map(entry)).await.expect("appended");
         drop(log);
 
-        let files = crate::store::files::children(dir).expect("listable");
+        let files = crate::store::files::list_dir(dir).expect("listable");
         let logs = || files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal"));
         assert!(logs().count() > 1, "the entries must span several files");
 

@@ -8,7 +8,7 @@
 //!
 //! Invariant: after a failed write nothing more is written, and every pending sync is reported as failed.
 
-use super::{LogKey, LogPayload, LogTypes, LogVote, PurgeGuard};
+use super::{BeforePurgeHook, LogKey, LogPayload, LogTypes, LogVote};
 use crate::types::{Entry, LogId, Vote};
 use bulkhead_service::fail_point::FailPoint;
 use parking_lot::RwLock;
@@ -26,8 +26,8 @@ use std::{
 use tokio::sync::OwnedSemaphorePermit;
 
 /// A change of the log.
-pub(super) enum Change {
-    Nothing,
+pub(super) enum LogChange {
+    NoOp,
     Append(Vec<Entry>),
     Vote(Vote),
     /// Removes entries from this index on.
@@ -41,7 +41,7 @@ pub(super) struct Write {
     pub number: u64,
     /// The committed log id, if the files do not have it yet. Written before the change.
     pub committed: Option<LogId>,
-    pub change: Change,
+    pub change: LogChange,
     pub completion: WriteCompletion,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct Batch {
 impl Callback for Batch {
     fn send(self, result: io::Result<()>) {
         FailPoint::LogSynced.hit();
-        bulkhead_service::faults::injected().delay_flush();
+        bulkhead_service::faults::injected_faults().delay_flush();
         for callback in self.writes.into_iter().filter_map(|mut write| write.callback.take()) {
             callback(result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
         }
@@ -82,14 +82,14 @@ impl Callback for Batch {
 /// The log's files. Locking them may block for as long as a disk operation takes.
 pub(super) struct Files {
     pub log: RwLock<RaftLog<LogTypes>>,
-    purge_guard: PurgeGuard,
+    purge_guard: BeforePurgeHook,
     last_written_number: AtomicU64,
     bytes: AtomicU64,
     syncs: AtomicU64,
 }
 
 impl Files {
-    pub fn new(log: RaftLog<LogTypes>, purge_guard: PurgeGuard) -> Self {
+    pub fn new(log: RaftLog<LogTypes>, purge_guard: BeforePurgeHook) -> Self {
         let bytes = AtomicU64::new(log.on_disk_size());
         let last_written_number = AtomicU64::new(0);
         let syncs = AtomicU64::new(0);
@@ -123,7 +123,7 @@ impl Files {
     }
 
     fn write(&self, write: Write) -> io::Result<WriteCompletion> {
-        if let Change::Purge(up_to) = &write.change {
+        if let LogChange::Purge(up_to) = &write.change {
             (self.purge_guard)(up_to)?;
         }
 
@@ -133,14 +133,14 @@ impl Files {
         }
 
         match write.change {
-            Change::Nothing => {}
-            Change::Append(entries) => {
+            LogChange::NoOp => {}
+            LogChange::Append(entries) => {
                 log.append(entries.into_iter().map(|entry| (LogKey(entry.log_id), LogPayload(entry.payload))))?;
                 FailPoint::LogAppended.hit();
             }
-            Change::Vote(vote) => drop(log.save_vote(LogVote(vote))?),
-            Change::Truncate(from) => drop(log.truncate(from)?),
-            Change::Purge(up_to) => {
+            LogChange::Vote(vote) => drop(log.save_vote(LogVote(vote))?),
+            LogChange::Truncate(from) => drop(log.truncate(from)?),
+            LogChange::Purge(up_to) => {
                 log.purge(LogKey(up_to))?;
                 FailPoint::LogPurged.hit();
             }

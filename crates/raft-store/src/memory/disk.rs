@@ -6,7 +6,7 @@
 
 use super::MemoryStore;
 use crate::{
-    machine::{Family, Mutation},
+    machine::{Mutation, StateColumnFamily},
     types::{Entry, LogId, Vote},
 };
 use bulkhead_service::env::Rng;
@@ -123,7 +123,7 @@ impl MemoryDisk {
 
     /// Simulates corruption of a column family. Reads of its rows fail after the next restart, and checkpoints taken
     /// after that restart are corrupt too.
-    pub fn corrupt_family(&self, family: Family) {
+    pub fn corrupt_family(&self, family: StateColumnFamily) {
         self.inner.lock().databases.values_mut().for_each(|contents| contents.durable.damaged = Some(family.index));
     }
 
@@ -143,7 +143,7 @@ impl MemoryDisk {
     }
 
     /// Makes the next sync of the log fail.
-    pub fn fail_sync(&self, rng: Rng) {
+    pub fn fail_next_sync(&self, rng: Rng) {
         self.inner.lock().log.next_sync_failure = Some(rng);
     }
 

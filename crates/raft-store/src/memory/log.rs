@@ -3,7 +3,7 @@
 
 use super::disk::{LogRecord, LogState, MemoryDisk};
 use crate::{
-    log::{PurgeGuard, payload_bytes},
+    log::{BeforePurgeHook, payload_bytes},
     types::{Entry, LogId, TypeConfig, Vote},
 };
 use bulkhead_service::{Env, env::Tasks};
@@ -35,7 +35,7 @@ struct Inner {
     state: Mutex<LogState>,
     waiters: Mutex<Vec<SyncWaiter>>,
     write_signal: Notify,
-    purge_guard: PurgeGuard,
+    purge_guard: BeforePurgeHook,
     appended_bytes: AtomicU64,
     syncs: AtomicU64,
 }
@@ -52,7 +52,7 @@ impl MemoryLog {
     ///
     /// # Errors
     /// Fails if the sync fails.
-    pub fn open(disk: &MemoryDisk, purge_guard: PurgeGuard, env: &Env) -> io::Result<Self> {
+    pub fn open(disk: &MemoryDisk, purge_guard: BeforePurgeHook, env: &Env) -> io::Result<Self> {
         disk.open_log();
         disk.sync_log(usize::MAX)?;
         disk.drop_cached_log();
@@ -99,7 +99,8 @@ impl MemoryLog {
             let waiters = std::mem::take(&mut *self.inner.waiters.lock());
             let disk = self.inner.disk.clone();
             let record_count = self.inner.disk.unsynced_records();
-            let result = tasks.blocking(move || disk.sync_log(record_count)).await.map_err(io::Error::other).flatten();
+            let result =
+                tasks.run_blocking_work(move || disk.sync_log(record_count)).await.map_err(io::Error::other).flatten();
             self.inner.syncs.fetch_add(1, Ordering::Relaxed);
 
             for waiter in waiters {

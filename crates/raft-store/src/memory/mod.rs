@@ -1,4 +1,4 @@
-//! An ordered in-memory store that holds the state in tests and simulations. It implements the same [`Reader`] as
+//! An ordered in-memory store that holds the state in tests and simulations. It implements the same [`StateReader`] as
 //! RocksDB.
 //!
 //! [`MemoryDisk`] holds such a store and a Raft log. It tracks what was synced, and a crash may lose the rest.
@@ -11,7 +11,7 @@ mod tests;
 pub use disk::{DiskCounters, MemoryDisk};
 pub(crate) use log::MemoryLog;
 
-use crate::machine::{Cursor, Family, Mutation, Reader, StoreError};
+use crate::machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -50,12 +50,12 @@ impl MemoryStore {
     }
 
     /// The number of entries in a family.
-    pub fn len(&self, family: Family) -> usize {
+    pub fn len(&self, family: StateColumnFamily) -> usize {
         self.map(family).len()
     }
 
     /// Whether a family has no entry.
-    pub fn is_empty(&self, family: Family) -> bool {
+    pub fn is_empty(&self, family: StateColumnFamily) -> bool {
         self.len(family) == 0
     }
 
@@ -64,13 +64,13 @@ impl MemoryStore {
         self.damaged.map_or(Ok(()), |family| Err(StoreError::Store(format!("checksum mismatch in family {family}"))))
     }
 
-    fn map(&self, family: Family) -> &Map {
+    fn map(&self, family: StateColumnFamily) -> &Map {
         self.families.get(&family.index).unwrap_or(&self.empty)
     }
 }
 
-impl Reader for MemoryStore {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for MemoryStore {
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self.map(family).get(key).cloned();
         if value.is_some() && self.damaged == Some(family.index) {
             self.verify()?;
@@ -78,7 +78,7 @@ impl Reader for MemoryStore {
         Ok(value)
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         Box::new(MemoryCursor { map: self.map(family), remaining: None, entry: None })
     }
 }

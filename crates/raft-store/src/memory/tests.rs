@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    apply::StateMachine,
-    machine::{ApplyOutput, Machine},
+    apply::StateMachineAdapter,
+    machine::{ApplyOutput, StateMachine},
     medium::StorageMedium,
     snapshot::Checkpoints,
     store::{OpenMode, StallPolicy, Store},
@@ -21,24 +21,24 @@ use openraft::{
 use std::sync::Arc;
 use tempfile::TempDir;
 
-const FAMILY: Family = Family { index: 0, name: "f", has_large_values: false };
+const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "f", has_large_values: false };
 
 struct NoopMachine;
 
-impl Machine for NoopMachine {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for NoopMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
         &[FAMILY]
     }
 
-    fn apply(&self, _view: &dyn Reader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, _view: &dyn StateReader, _command: &[u8]) -> Result<ApplyOutput, StoreError> {
         Ok(ApplyOutput::default())
     }
 }
 
 struct TestStoreBuilder;
 
-impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for TestStoreBuilder {
-    async fn build(&self) -> Result<(TempDir, MemoryLog, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, MemoryLog, StateMachineAdapter, TempDir> for TestStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, MemoryLog, StateMachineAdapter), StorageError<TypeConfig>> {
         let dir = TempDir::new().expect("a directory");
         let disk = MemoryDisk::default();
         let env = Env::for_tests(1);
@@ -47,7 +47,7 @@ impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for TestStoreBui
         let log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
         let machine = Arc::new(NoopMachine);
         let tasks = env.tasks;
-        Ok((dir, log, StateMachine { store: Arc::new(store), machine, checkpoints, tasks }))
+        Ok((dir, log, StateMachineAdapter { store: Arc::new(store), machine, checkpoints, tasks }))
     }
 }
 
@@ -68,7 +68,7 @@ fn log_id(index: u64) -> LogId {
 
 fn write(store: &Store, index: u64) {
     let database = store.database();
-    let mut batch = database.batch();
+    let mut batch = database.new_batch();
     database.put(&mut batch, FAMILY, &index.to_be_bytes(), b"v").expect("in-memory operations cannot fail");
     database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("in-memory operations cannot fail");
 }
@@ -86,7 +86,8 @@ fn crash_keeps_synced_writes_and_a_prefix_of_the_rest() {
         disk.crash(&Rng::from_seed(seed));
 
         let database = open_store(&dir, &disk).database();
-        let last_index = database.applied().expect("in-memory read").last.expect("ten were synced").index();
+        let last_index =
+            database.applied_state().expect("in-memory read").last_log_id.expect("ten were synced").index();
         assert!((9..20).contains(&last_index), "applied up to {last_index}");
         for index in 0..20_u64 {
             let is_present =
@@ -122,7 +123,7 @@ async fn failed_sync_is_reported_and_its_records_stay_lost() {
         let mut log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
         let entry = |index| Entry::new(log_id(index), EntryPayload::Normal(Command(vec![7; 9].into())));
         log.blocking_append((0..2).map(entry)).await.expect("appended");
-        disk.fail_sync(Rng::from_seed(seed));
+        disk.fail_next_sync(Rng::from_seed(seed));
         assert!(log.blocking_append((2..6).map(entry)).await.is_err(), "the injected sync failure is reported");
         assert!(log.blocking_append((6..8).map(entry)).await.is_err(), "appends are rejected after a failed sync");
 
@@ -139,7 +140,7 @@ async fn append_after_failed_sync_and_reopen_survives_a_crash() {
         let env = Env::for_tests(seed);
         let mut log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");
         let entry = |index| Entry::new(log_id(index), EntryPayload::Normal(Command(vec![7; 9].into())));
-        disk.fail_sync(Rng::from_seed(seed));
+        disk.fail_next_sync(Rng::from_seed(seed));
         assert!(log.blocking_append((0..4).map(entry)).await.is_err(), "the injected sync failure is reported");
 
         let mut log = MemoryLog::open(&disk, Box::new(|_| Ok(())), &env).expect("a log");

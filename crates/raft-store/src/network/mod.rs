@@ -11,7 +11,7 @@ mod resume;
 mod server;
 pub(crate) mod wire;
 
-pub(crate) use peers::{CallError, Peers};
+pub(crate) use peers::{CallError, PeerRpc};
 pub(crate) use raft::NetworkFactory;
 pub(crate) use server::{PeerServer, router};
 pub(crate) use wire::ProposeResponse;

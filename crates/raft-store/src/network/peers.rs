@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     expulsion::Expulsions,
-    identity::{self, Identity},
+    identity::{self, NodeIdentity},
     limits::{CHECKPOINT_SEND_STALL_TIMEOUT, PEER_RESPONSE_BYTES_MAX},
     types::Peer,
 };
@@ -39,14 +39,14 @@ pub(crate) enum CallError {
 
 /// Calls peers. Cheap to clone; clones share the pool.
 #[derive(Debug, Clone)]
-pub(crate) struct Peers {
+pub(crate) struct PeerRpc {
     client: Client,
     pub expulsions: Arc<Expulsions>,
     /// The last term in which this node transferred leadership, or 0 if it never has.
     last_transferred_term: Arc<AtomicU64>,
 }
 
-impl Peers {
+impl PeerRpc {
     pub fn new(client: Client, expulsions: Expulsions) -> Self {
         Self { client, expulsions: Arc::new(expulsions), last_transferred_term: Arc::default() }
     }
@@ -63,13 +63,14 @@ impl Peers {
     }
 
     /// Asks the node at `address` for its identity.
-    pub async fn fetch_identity(&self, address: SocketAddr, timeout: Duration) -> Result<Identity, CallError> {
-        let request = self.client.request(Method::POST, address, path::IDENTITY, client::full(Bytes::new()))?;
+    pub async fn fetch_identity(&self, address: SocketAddr, timeout: Duration) -> Result<NodeIdentity, CallError> {
+        let request =
+            self.client.build_request(Method::POST, address, path::IDENTITY, client::full_body(Bytes::new()))?;
         decode_response(self.client.call(request, timeout, PEER_RESPONSE_BYTES_MAX).await?)
     }
 
     /// Sends `message` to `node` and reads the whole response within `timeout`.
-    pub async fn query<Q: Serialize, A: DeserializeOwned>(
+    pub async fn send_and_decode<Q: Serialize, A: DeserializeOwned>(
         &self,
         node: u64,
         peer: &Peer,
@@ -77,10 +78,10 @@ impl Peers {
         message: &Q,
         timeout: Duration,
     ) -> Result<A, CallError> {
-        self.send(node, peer, path, client::full(wire::encode(message)?), timeout).await
+        self.send(node, peer, path, client::full_body(wire::encode(message)?), timeout).await
     }
 
-    /// Like [`Peers::query`], but with a body that is already encoded, or streamed.
+    /// Like [`PeerRpc::send_and_decode`], but with a body that is already encoded, or streamed.
     pub async fn send<A: DeserializeOwned>(
         &self,
         node: u64,
@@ -92,7 +93,7 @@ impl Peers {
         decode_response(self.post(node, peer, path, body, timeout).await?)
     }
 
-    /// Like [`Peers::send`], but returns the response whatever its status.
+    /// Like [`PeerRpc::send`], but returns the response whatever its status.
     pub async fn post(
         &self,
         node: u64,
@@ -115,8 +116,8 @@ impl Peers {
 
     /// Requests a checkpoint of a node's current state, as a stream.
     pub async fn download_state(&self, node: u64, peer: &Peer) -> Result<Body, ClientError> {
-        let request = self.request(node, peer, path::STATE, client::full(Bytes::new()))?;
-        Ok(self.client.open(request, CHECKPOINT_SEND_STALL_TIMEOUT).await?.into_body())
+        let request = self.request(node, peer, path::STATE, client::full_body(Bytes::new()))?;
+        Ok(self.client.open_stream(request, CHECKPOINT_SEND_STALL_TIMEOUT).await?.into_body())
     }
 
     fn request(&self, node: u64, peer: &Peer, path: &str, body: Body) -> Result<Request<Body>, ClientError> {
@@ -124,7 +125,7 @@ impl Peers {
             return Err(ClientError::Unreachable("a recovery has expelled one of the two nodes".into()));
         }
 
-        let mut request = self.client.request(Method::POST, peer.addr, path, body)?;
+        let mut request = self.client.build_request(Method::POST, peer.addr, path, body)?;
         let target_header = HeaderValue::try_from(identity::target_header_value(node, peer.incarnation))
             .expect("the value contains only hex digits and a slash");
         request.headers_mut().insert(TO_NODE_HEADER, target_header);
@@ -140,7 +141,7 @@ impl Peers {
         body: Vec<u8>,
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        let request = self.client.request(method, address, path, client::full(body))?;
+        let request = self.client.build_request(method, address, path, client::full_body(body))?;
         self.client.call(request, timeout, PEER_RESPONSE_BYTES_MAX).await
     }
 }

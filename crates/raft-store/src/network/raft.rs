@@ -1,16 +1,16 @@
-//! Implements openraft's network traits on top of [`Peers`].
+//! Implements openraft's network traits on top of [`PeerRpc`].
 
 use super::{
-    CallError, DAMAGED_CHECKPOINT_STATUS, Peers,
+    CallError, DAMAGED_CHECKPOINT_STATUS, PeerRpc,
     messages::{AppendResponse, WireVoteRequest},
     path, peers,
     resume::{Transfer, TransferError},
 };
 use crate::{
-    limits::{APPEND_TIMEOUT, CHECKPOINT_CALL_BYTES, CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
+    limits::{APPEND_TIMEOUT, CHECKPOINT_CALL_BYTES_MAX, CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
     snapshot::{self, CheckpointHeader, StoredCheckpoint},
-    transfers::{TransferGuard, Transfers},
-    types::{Peer, TypeConfig, Vote, position},
+    transfers::{LogPinGuard, LogPins},
+    types::{Peer, TypeConfig, Vote, position_after},
 };
 use bulkhead_service::{client::ClientError, env::Tasks};
 use futures::{StreamExt, TryStreamExt};
@@ -32,10 +32,10 @@ use tokio::{select, sync::Notify, time::timeout};
 
 /// Creates a [`PeerClient`] for each peer.
 pub(crate) struct NetworkFactory {
-    pub node: u64,
-    pub peers: Peers,
+    pub node_id: u64,
+    pub peers: PeerRpc,
     pub tasks: Tasks,
-    pub transfers: Arc<Transfers>,
+    pub log_pins: Arc<LogPins>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -44,8 +44,8 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     async fn new_client(&mut self, target: u64, peer: &Peer) -> PeerClient {
         let peers = self.peers.clone();
         let tasks = self.tasks.clone();
-        let transfers = Arc::clone(&self.transfers);
-        PeerClient { node: self.node, target, peer: peer.clone(), peers, tasks, transfers }
+        let transfers = Arc::clone(&self.log_pins);
+        PeerClient { node: self.node_id, target, peer: peer.clone(), peers, tasks, transfers }
     }
 }
 
@@ -54,9 +54,9 @@ pub(crate) struct PeerClient {
     node: u64,
     target: u64,
     peer: Peer,
-    peers: Peers,
+    peers: PeerRpc,
     tasks: Tasks,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LogPins>,
 }
 
 impl PeerClient {
@@ -67,14 +67,14 @@ impl PeerClient {
         message: &Q,
         rpc_timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        let response = self.peers.query(self.target, &self.peer, path, message, rpc_timeout).await;
+        let response = self.peers.send_and_decode(self.target, &self.peer, path, message, rpc_timeout).await;
         response.map_err(|error| self.to_rpc_error(action, error))
     }
 
     /// Sends a checkpoint, and returns the receiver's vote.
     async fn send_checkpoint(&self, vote: Vote, checkpoint: Arc<StoredCheckpoint>) -> Result<Vote, TransferError> {
         let log_pin = self.transfers.start(self.target, checkpoint.position());
-        let header = snapshot::header(vote, &checkpoint)?;
+        let header = snapshot::checkpoint_header(vote, &checkpoint)?;
         let bytes: u64 = header.files.iter().map(|(_, length)| length).sum();
         tracing::info!(target = self.target, bytes, files = header.files.len(), "sending a checkpoint");
 
@@ -91,7 +91,7 @@ impl PeerClient {
             checksums,
         };
 
-        let resumable_result = if bytes > CHECKPOINT_CALL_BYTES { Some(transfer.run().await) } else { None };
+        let resumable_result = if bytes > CHECKPOINT_CALL_BYTES_MAX { Some(transfer.run().await) } else { None };
         let vote = match resumable_result {
             None | Some(Err(TransferError::Unsupported)) => {
                 self.stream_checkpoint(&header, checkpoint, &log_pin).await?
@@ -108,12 +108,12 @@ impl PeerClient {
         &self,
         header: &CheckpointHeader,
         checkpoint: Arc<StoredCheckpoint>,
-        log_pin: &TransferGuard,
+        log_pin: &LogPinGuard,
     ) -> Result<Vote, TransferError> {
         let progress = Arc::new(Notify::new());
         let progress_sender = Arc::clone(&progress);
-        let blocks =
-            snapshot::body(header, checkpoint, self.tasks.clone())?.inspect(move |_| progress_sender.notify_one());
+        let blocks = snapshot::checkpoint_body(header, checkpoint, self.tasks.clone())?
+            .inspect(move |_| progress_sender.notify_one());
         let body = StreamBody::new(blocks.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
         let request = self.peers.post(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_TIMEOUT);
         let response = select! {
@@ -133,9 +133,8 @@ impl PeerClient {
                 RPCError::Timeout(Timeout { action, id: self.node, target: self.target, timeout })
             }
             // Report these errors as unreachable, so that openraft backs off before it calls the peer again.
-            CallError::Transport(ClientError::Unreachable(_) | ClientError::Untrusted(_)) | CallError::Rejected(_) => {
-                RPCError::Unreachable(Unreachable::new(&error))
-            }
+            CallError::Transport(ClientError::Unreachable(_) | ClientError::CertificateRejected(_))
+            | CallError::Rejected(_) => RPCError::Unreachable(Unreachable::new(&error)),
             CallError::Transport(_) | CallError::Wire(_) => RPCError::Network(NetworkError::new(&error)),
         }
     }
@@ -144,7 +143,7 @@ impl PeerClient {
 /// Resolves when the receiver has accepted no data for [`CHECKPOINT_SEND_STALL_TIMEOUT`], which is the only sign that
 /// it has lost power. Also resolves when `log_pin` is released, because the log entries that the receiver needs after
 /// the checkpoint may then be purged.
-async fn wait_for_stall(progress: &Notify, log_pin: &TransferGuard) -> TransferError {
+async fn wait_for_stall(progress: &Notify, log_pin: &LogPinGuard) -> TransferError {
     while timeout(CHECKPOINT_SEND_STALL_TIMEOUT, progress.notified()).await.is_ok() {
         if !log_pin.is_pinned() {
             return TransferError::LogReleased;
@@ -164,7 +163,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        if !rpc.entries.is_empty() && self.transfers.is_cut_off(position(rpc.prev_log_id.as_ref())) {
+        if !rpc.entries.is_empty() && self.transfers.is_cut_off(position_after(rpc.prev_log_id.as_ref())) {
             let error = std::io::Error::other("the node is further behind than the log can keep");
             return Err(RPCError::Network(NetworkError::new(&error)));
         }

@@ -4,10 +4,10 @@
 //! replaced files that were already sent. During the transfer the log is pinned: the entries after the checkpoint are
 //! not purged. Retries stop when [`crate::transfers`] releases that pin.
 
-use super::{CallError, Peers, path, peers, wire};
+use super::{CallError, PeerRpc, path, peers, wire};
 use crate::{
     limits::{
-        CHECKPOINT_CALL_BYTES, CHECKPOINT_CONCURRENT_FILES, CHECKPOINT_FILE_ATTEMPTS_MAX, CHECKPOINT_PASSES_MAX,
+        CHECKPOINT_CALL_BYTES_MAX, CHECKPOINT_CONCURRENT_FILES, CHECKPOINT_FILE_ATTEMPTS_MAX, CHECKPOINT_PASSES_MAX,
         CHECKPOINT_RETRY_DELAY, CHECKPOINT_SEND_STALL_TIMEOUT, IDENTITY_TIMEOUT,
     },
     snapshot::{
@@ -15,7 +15,7 @@ use crate::{
         frames::{TransferCall, TransferReply, file_checksum},
         run_blocking,
     },
-    transfers::TransferGuard,
+    transfers::LogPinGuard,
     types::{Peer, Vote},
 };
 use bulkhead_service::{
@@ -53,11 +53,11 @@ pub(super) enum TransferError {
 pub(super) struct Transfer<'a> {
     pub target: u64,
     pub peer: &'a Peer,
-    pub peers: &'a Peers,
+    pub peers: &'a PeerRpc,
     pub tasks: &'a Tasks,
     pub header: &'a CheckpointHeader,
     pub checkpoint: &'a StoredCheckpoint,
-    pub log_pin: &'a TransferGuard,
+    pub log_pin: &'a LogPinGuard,
     /// The checksums of the files that have been read.
     pub checksums: Mutex<BTreeMap<String, u64>>,
 }
@@ -100,7 +100,7 @@ impl Transfer<'_> {
         for _ in 0..CHECKPOINT_FILE_ATTEMPTS_MAX {
             match self.call(&verify_request).await? {
                 TransferReply::Ok => return Ok(()),
-                TransferReply::Has(offset) => self.send_from(&name, offset, length).await?,
+                TransferReply::ReceivedBytes(offset) => self.send_from(&name, offset, length).await?,
                 other => return Err(TransferError::Unexpected(other.into())),
             }
         }
@@ -110,16 +110,16 @@ impl Transfer<'_> {
 
     async fn send_from(&self, name: &str, mut offset: u64, length: u64) -> Result<(), TransferError> {
         while offset < length {
-            let path = self.checkpoint.database().join(name);
+            let path = self.checkpoint.database_dir().join(name);
             let read = move || {
-                let mut bytes = vec![0; (length - offset).min(CHECKPOINT_CALL_BYTES) as usize];
+                let mut bytes = vec![0; (length - offset).min(CHECKPOINT_CALL_BYTES_MAX) as usize];
                 File::open(path)?.read_exact_at(&mut bytes, offset).map(|()| bytes)
             };
 
             let bytes = run_blocking(self.tasks, read).await?.into();
             match self.call(&TransferCall::Append { name: name.to_owned(), offset, bytes }).await? {
-                TransferReply::Has(end) if end > offset => offset = end,
-                TransferReply::Has(_) => break,
+                TransferReply::ReceivedBytes(end) if end > offset => offset = end,
+                TransferReply::ReceivedBytes(_) => break,
                 other => return Err(TransferError::Unexpected(other.into())),
             }
         }
@@ -131,7 +131,7 @@ impl Transfer<'_> {
         if let Some(cached) = self.checksums.lock().get(name) {
             return Ok(*cached);
         }
-        let path = self.checkpoint.database().join(name);
+        let path = self.checkpoint.database_dir().join(name);
         let checksum = run_blocking(self.tasks, move || file_checksum(&path)).await?;
         self.checksums.lock().insert(name.to_owned(), checksum);
         Ok(checksum)
@@ -165,7 +165,7 @@ impl Transfer<'_> {
     }
 
     async fn send_once(&self, call: &TransferCall) -> Result<TransferReply, TransferError> {
-        let body = client::full(wire::encode(&(self.header.vote, call)).map_err(CallError::from)?);
+        let body = client::full_body(wire::encode(&(self.header.vote, call)).map_err(CallError::from)?);
         let response =
             self.peers.post(self.target, self.peer, path::CHECKPOINT, body, CHECKPOINT_SEND_STALL_TIMEOUT).await;
         let response = response.map_err(CallError::from)?;

@@ -15,14 +15,14 @@ use crate::{
     limits::{DEFAULT_PROPOSAL_TIMEOUT, PEER_BODY_BYTES_MAX},
     propose::LeaderOps,
     rebuild::StateHealth,
-    reports::{EncodedParts, Reports},
+    reports::{ExchangePayloads, Reports},
     slow_leader::Latencies,
     snapshot::{
         self, CallOutcome, Checkpoints, StoredCheckpoint,
         frames::{TransferCall, TransferReply},
     },
     store::verify::{VerifyError, VerifyPurpose, verify},
-    transfers::Transfers,
+    transfers::LogPins,
     types::{Raft, TypeConfig, Vote},
 };
 use axum::{
@@ -61,12 +61,12 @@ use tracing::Instrument;
 
 /// The state that the handlers share.
 pub(crate) struct PeerServer {
-    pub node: u64,
+    pub node_id: u64,
     pub incarnation: u64,
     pub raft: Raft,
     pub leader_ops: LeaderOps,
     pub checkpoints: Arc<Checkpoints>,
-    pub transfers: Arc<Transfers>,
+    pub log_pins: Arc<LogPins>,
     pub latencies: Arc<Latencies>,
     pub reports: Arc<Reports>,
     pub expulsions: Arc<Expulsions>,
@@ -89,7 +89,7 @@ impl PeerServer {
         if checkpoint.position() <= *self.leader_ops.format_gate.store.watch_applied().borrow() {
             return Ok(());
         }
-        verify(checkpoint.database(), VerifyPurpose::Installation, &self.leader_ops.env).await
+        verify(checkpoint.database_dir(), VerifyPurpose::Installation, &self.leader_ops.env).await
     }
 
     /// Whether this node has lost its data or was expelled, and must be replaced.
@@ -143,7 +143,7 @@ pub(crate) fn router(server: Arc<PeerServer>, token: Option<Token>) -> Router {
 async fn check_target_node(State(server): ServerState, request: Request, next: Next) -> Response {
     let requested_node =
         request.headers().get(TO_NODE_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let this_node = identity::target_header_value(server.node, server.incarnation);
+    let this_node = identity::target_header_value(server.node_id, server.incarnation);
     if server.expulsions.contains_self() {
         return unavailable("a recovery has expelled this node").into_response();
     }
@@ -156,7 +156,7 @@ async fn check_target_node(State(server): ServerState, request: Request, next: N
         return next.run(request).await;
     }
 
-    let is_same_node_id = requested_node.split_once('/').is_some_and(|(id, _)| id == server.node.to_string());
+    let is_same_node_id = requested_node.split_once('/').is_some_and(|(id, _)| id == server.node_id.to_string());
     if is_same_node_id && !server.was_called_as_earlier_incarnation.swap(true, Ordering::Relaxed) {
         tracing::error!(meant = requested_node, this = this_node, "this node has lost its data and must be replaced");
     }
@@ -165,14 +165,14 @@ async fn check_target_node(State(server): ServerState, request: Request, next: N
 
 async fn identity(State(server): ServerState) -> Result<Bytes, ErrorResponse> {
     let machine_time = server.leader_ops.env.clock.machine_time();
-    wire::encode(&server.leader_ops.format_gate.identity(server.node, server.incarnation, machine_time))
+    wire::encode(&server.leader_ops.format_gate.identity(server.node_id, server.incarnation, machine_time))
         .map_err(unavailable)
 }
 
 async fn report(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let machine_time = server.leader_ops.env.clock.machine_time();
-    let identity = server.leader_ops.format_gate.identity(server.node, server.incarnation, machine_time);
-    respond(request, |request_parts: EncodedParts| async move {
+    let identity = server.leader_ops.format_gate.identity(server.node_id, server.incarnation, machine_time);
+    respond(request, |request_parts: ExchangePayloads| async move {
         Ok::<_, Infallible>(server.reports.respond(identity, &request_parts))
     })
     .await
@@ -216,7 +216,7 @@ async fn transfer_leader(State(server): ServerState, request: Request) -> Result
 async fn latency(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let report = |()| async move {
         server.raft.metrics().borrow_watched().running_state.clone()?;
-        Ok::<_, Fatal<TypeConfig>>(server.latencies.report(server.node))
+        Ok::<_, Fatal<TypeConfig>>(server.latencies.report(server.node_id))
     };
     respond(request, report).await
 }
@@ -250,11 +250,11 @@ async fn propose(State(server): ServerState, request: Request) -> Result<Bytes, 
 async fn install_snapshot(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
     let stream = TryStreamExt::map_err(request.into_body().into_data_stream(), io::Error::other);
     let (vote, checkpoint) =
-        snapshot::receive(&server.checkpoints, &server.leader_ops.env.tasks, StreamReader::new(stream))
+        snapshot::receive_checkpoint(&server.checkpoints, &server.leader_ops.env.tasks, StreamReader::new(stream))
             .await
             .map_err(unavailable)?;
 
-    tracing::info!(applied = ?checkpoint.applied().last, "a checkpoint was received");
+    tracing::info!(applied = ?checkpoint.applied_state().last_log_id, "a checkpoint was received");
     server.verify(&checkpoint).await.map_err(|error| match error {
         VerifyError::Damaged(_) => ErrorResponse(DAMAGED_CHECKPOINT_STATUS, error.to_string()),
         VerifyError::Unreadable(_) | VerifyError::Interrupted(_) => unavailable(error),
@@ -286,18 +286,18 @@ async fn digests(State(server): ServerState, request: Request) -> Result<Bytes, 
 /// Streams a checkpoint to a node that [rebuilds](crate::rebuild) its state.
 async fn download_state(State(server): ServerState) -> Result<Body, ErrorResponse> {
     // The requesting node may reject the checkpoint as damaged, so start a scrub to find any damage on this node.
-    server.transfers.scrub_requested.notify_one();
+    server.log_pins.scrub_requested.notify_one();
 
     let tasks = server.leader_ops.env.tasks.clone();
     let take_checkpoint = move || {
         let store = &server.leader_ops.format_gate.store;
         let checkpoint =
             server.checkpoints.take_temporary(&store.database(), store.families()).map_err(io::Error::other)?;
-        Ok((snapshot::header(server.vote(), &checkpoint)?, checkpoint))
+        Ok((snapshot::checkpoint_header(server.vote(), &checkpoint)?, checkpoint))
     };
 
     let (header, checkpoint) = snapshot::run_blocking(&tasks, take_checkpoint).await.map_err(unavailable)?;
-    Ok(Body::from_stream(snapshot::body(&header, checkpoint, tasks).map_err(unavailable)?))
+    Ok(Body::from_stream(snapshot::checkpoint_body(&header, checkpoint, tasks).map_err(unavailable)?))
 }
 
 async fn checkpoint_transfer(State(server): ServerState, request: Request) -> Result<Bytes, ErrorResponse> {
@@ -322,12 +322,12 @@ async fn handle_transfer_request(server: Arc<PeerServer>, vote: Vote, call: Tran
         CallOutcome::Install(checkpoint) => checkpoint,
     };
 
-    tracing::info!(applied = ?checkpoint.applied().last, "a checkpoint was received");
+    tracing::info!(applied = ?checkpoint.applied_state().last_log_id, "a checkpoint was received");
     let (sender, install_result) = oneshot::channel();
     // Install in a separate task, which keeps holding the lock if the connection breaks. A retried request is then not
     // acknowledged before the installed state is durable.
     tasks.spawn("replica.install", async move {
-        let stopping = server.leader_ops.env.tasks.stopping();
+        let stopping = server.leader_ops.env.tasks.stop_token();
         let Some(verification) = stopping.run_until_cancelled(server.verify(&checkpoint)).await else { return };
         if let Err(error) = verification {
             tracing::error!(%error, "a received checkpoint was not installed");
@@ -366,7 +366,7 @@ async fn read_body(request: Request<Body>) -> Result<Bytes, ErrorResponse> {
 
 fn request_timeout(headers: &HeaderMap) -> Duration {
     let millis =
-        headers.get(headers::DEADLINE).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
+        headers.get(headers::DEADLINE_MS).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
     millis.map_or(DEFAULT_PROPOSAL_TIMEOUT, Duration::from_millis)
 }
 

@@ -66,7 +66,8 @@ pub(crate) enum TransferCall {
 pub(crate) enum TransferReply {
     Ok,
     /// The receiver has this many bytes of the file.
-    Has(u64),
+    #[serde(rename = "Has")]
+    ReceivedBytes(u64),
     /// The receiver has no transfer in progress, usually because it has restarted. The sender must send `Begin` again.
     /// Files that were already received are kept.
     NotBegun,
@@ -89,7 +90,7 @@ impl CheckpointHeader {
     }
 
     /// Returns the length of the header that follows this prefix.
-    pub fn length(prefix: [u8; PREFIX_BYTES]) -> io::Result<usize> {
+    pub fn len_from_prefix(prefix: [u8; PREFIX_BYTES]) -> io::Result<usize> {
         let [version, length @ ..] = prefix;
         let length = usize::try_from(u32::from_be_bytes(length)).map_err(io::Error::other)?;
         if version != VERSION {
@@ -157,7 +158,7 @@ mod tests {
     fn header_round_trips() {
         let bytes = header("000012.sst").encode().expect("the header encodes");
         let prefix = bytes[..PREFIX_BYTES].try_into().expect("five bytes");
-        assert_eq!(CheckpointHeader::length(prefix).expect("the prefix is valid"), bytes.len() - PREFIX_BYTES);
+        assert_eq!(CheckpointHeader::len_from_prefix(prefix).expect("the prefix is valid"), bytes.len() - PREFIX_BYTES);
         assert_eq!(
             CheckpointHeader::decode(&bytes[PREFIX_BYTES..]).expect("the header is valid"),
             header("000012.sst")

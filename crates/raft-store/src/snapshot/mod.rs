@@ -22,16 +22,16 @@ mod tests;
 
 pub(crate) use frames::CheckpointHeader;
 pub(crate) use partial::CallOutcome;
-pub(crate) use receive::{receive, run_blocking};
-pub(crate) use send::{body, header};
+pub(crate) use receive::{receive_checkpoint, run_blocking};
+pub(crate) use send::{checkpoint_body, checkpoint_header};
 
 use crate::{
-    machine::{Family, StoreError},
+    machine::{StateColumnFamily, StoreError},
     store::{
         AppliedState, Database,
         files::{self, DeleteOnDrop},
     },
-    types::{SnapshotMeta, position},
+    types::{SnapshotMeta, position_after},
 };
 use bulkhead_service::{env::Tasks, fail_point::FailPoint};
 use parking_lot::Mutex;
@@ -54,27 +54,30 @@ const META_V1: u8 = 1;
 #[derive(Debug)]
 pub(crate) struct StoredCheckpoint {
     dir: DeleteOnDrop,
-    applied: AppliedState,
+    applied_state: AppliedState,
 }
 
 impl StoredCheckpoint {
     /// The directory of the checkpoint's database.
-    pub fn database(&self) -> PathBuf {
+    pub fn database_dir(&self) -> PathBuf {
         self.dir.dir.join(DATABASE_DIR)
     }
 
-    pub fn applied(&self) -> &AppliedState {
-        &self.applied
+    pub fn applied_state(&self) -> &AppliedState {
+        &self.applied_state
     }
 
     /// The index of the first entry that the checkpoint does not cover.
     pub fn position(&self) -> u64 {
-        position(self.applied.last.as_ref())
+        position_after(self.applied_state.last_log_id.as_ref())
     }
 
     /// The checkpoint's metadata for openraft.
     pub fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.applied.last, last_membership: self.applied.membership.clone() }
+        SnapshotMeta {
+            last_log_id: self.applied_state.last_log_id,
+            last_membership: self.applied_state.membership.clone(),
+        }
     }
 }
 
@@ -100,7 +103,7 @@ impl Checkpoints {
         let partial =
             PartialCheckpoint::open(&incoming_dir).map_err(|error| io_error("prepare", &incoming_dir, &error))?;
         let mut current: Option<(u64, StoredCheckpoint)> = None;
-        for path in files::children(&dir).map_err(|error| io_error("list", &dir, &error))? {
+        for path in files::list_dir(&dir).map_err(|error| io_error("list", &dir, &error))? {
             let loaded = parse_number(&path).and_then(|number| Some((number, load(&path)?)));
             let stale = match loaded {
                 Some(newer) if current.as_ref().is_none_or(|(number, _)| *number < newer.0) => {
@@ -143,7 +146,7 @@ impl Checkpoints {
     pub fn take_temporary(
         &self,
         database: &Database,
-        families: &[Family],
+        families: &[StateColumnFamily],
     ) -> Result<Arc<StoredCheckpoint>, StoreError> {
         let _guard = self.creation_lock.lock();
         let path = self.incoming_dir.join(format!("t-{:010}", self.next_number.fetch_add(1, Ordering::Relaxed)));
@@ -153,7 +156,7 @@ impl Checkpoints {
 
         database.checkpoint(&dir.dir.join(DATABASE_DIR))?;
         let applied = database.peek_checkpoint(&dir.dir.join(DATABASE_DIR), families)?;
-        Ok(Arc::new(StoredCheckpoint { dir, applied }))
+        Ok(Arc::new(StoredCheckpoint { dir, applied_state: applied }))
     }
 
     /// The free space of the disk.
@@ -190,7 +193,11 @@ impl Checkpoints {
 
     /// Takes a checkpoint of `database`, which may be written to meanwhile. The applied state of the checkpoint is
     /// therefore read from its own files.
-    pub fn take(&self, database: &Database, families: &[Family]) -> Result<Arc<StoredCheckpoint>, StoreError> {
+    pub fn take(
+        &self,
+        database: &Database,
+        families: &[StateColumnFamily],
+    ) -> Result<Arc<StoredCheckpoint>, StoreError> {
         let _guard = self.creation_lock.lock();
         let name = format!("c-{:010}", self.next_number.fetch_add(1, Ordering::Relaxed));
         let dir = self.dir.join(&name);
@@ -206,12 +213,12 @@ impl Checkpoints {
         write_meta_and_sync(&tmp, &applied)
             .and_then(|()| {
                 FailPoint::CheckpointCreated.hit();
-                files::publish(&tmp, &dir)
+                files::sync_and_rename(&tmp, &dir)
             })
             .map_err(|error| io_error("keep", &dir, &error))?;
 
         unfinished.cancel_deletion();
-        let checkpoint = Arc::new(StoredCheckpoint { dir: DeleteOnDrop::new(dir), applied });
+        let checkpoint = Arc::new(StoredCheckpoint { dir: DeleteOnDrop::new(dir), applied_state: applied });
         let mut current = self.current.lock();
         if let Some(newer) = current.as_ref().filter(|current| current.position() > checkpoint.position()) {
             // A checkpoint of a later state was installed meanwhile.
@@ -223,7 +230,7 @@ impl Checkpoints {
             old.dir.mark_for_deletion();
         }
 
-        tracing::info!(applied = ?checkpoint.applied.last, "a checkpoint was taken");
+        tracing::info!(applied = ?checkpoint.applied_state.last_log_id, "a checkpoint was taken");
         Ok(checkpoint)
     }
 }
@@ -239,7 +246,7 @@ fn write_meta_and_sync(dir: &Path, applied: &AppliedState) -> io::Result<()> {
 fn load(dir: &Path) -> Option<StoredCheckpoint> {
     let meta = fs::read(dir.join(META_FILE)).ok()?;
     let (&META_V1, meta) = meta.split_first()? else { return None };
-    Some(StoredCheckpoint { dir: DeleteOnDrop::new(dir.to_owned()), applied: postcard::from_bytes(meta).ok()? })
+    Some(StoredCheckpoint { dir: DeleteOnDrop::new(dir.to_owned()), applied_state: postcard::from_bytes(meta).ok()? })
 }
 
 fn parse_number(path: &Path) -> Option<u64> {

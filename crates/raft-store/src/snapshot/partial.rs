@@ -11,7 +11,7 @@ use super::{
 use crate::{
     limits::CHECKPOINT_FREE_BYTES_MIN,
     store::files::{self, DeleteOnDrop},
-    types::{Vote, position},
+    types::{Vote, position_after},
 };
 use bulkhead_service::fail_point::FailPoint;
 use std::{
@@ -53,7 +53,7 @@ impl PartialCheckpoint {
     pub fn open(incoming_dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(incoming_dir)?;
         let mut position = None;
-        for path in files::children(incoming_dir)? {
+        for path in files::list_dir(incoming_dir)? {
             match path.file_name().and_then(|name| name.to_str()?.strip_prefix(DIR_PREFIX)?.parse().ok()) {
                 Some(parsed) if position.is_none() => position = Some(parsed),
                 Some(_) | None => files::remove(&path)?,
@@ -138,16 +138,16 @@ impl PartialCheckpoint {
         self.header = None;
         self.is_damaged = false;
 
-        let position = position(header.applied.last.as_ref());
+        let position = position_after(header.applied.last_log_id.as_ref());
         let dir = self.dir(position);
         let previous_dir = self.dir(self.position.unwrap_or(position));
         fs::create_dir_all(&previous_dir)?;
-        files::publish(&previous_dir, &dir)?;
+        files::sync_and_rename(&previous_dir, &dir)?;
         self.position = Some(position);
 
         let mut missing_bytes: BTreeMap<_, _> =
             header.files.iter().map(|(name, length)| (dir.join(name), *length)).collect();
-        for path in files::children(&dir)? {
+        for path in files::list_dir(&dir)? {
             let metadata = path.metadata()?;
             match missing_bytes.get_mut(&path) {
                 Some(length) if metadata.len() <= *length => *length -= metadata.len(),
@@ -182,19 +182,19 @@ impl PartialCheckpoint {
         let mut file = File::options().create(true).append(true).open(&path)?;
         let metadata = file.metadata()?;
         if metadata.len() != offset {
-            return Ok(TransferReply::Has(metadata.len()));
+            return Ok(TransferReply::ReceivedBytes(metadata.len()));
         }
 
         self.verified_checksums.remove(name);
         // An earlier installation has hard-linked this file into the live state, so it must not be modified. Remove
         // this link and receive the file again.
         if metadata.nlink() > 1 {
-            return fs::remove_file(&path).map(|()| TransferReply::Has(0));
+            return fs::remove_file(&path).map(|()| TransferReply::ReceivedBytes(0));
         }
 
         self.check_free_space(bytes.len() as u64)?;
         file.write_all(bytes)?;
-        Ok(TransferReply::Has(end))
+        Ok(TransferReply::ReceivedBytes(end))
     }
 
     fn verify(&mut self, name: String, checksum: u64) -> io::Result<TransferReply> {
@@ -203,7 +203,7 @@ impl PartialCheckpoint {
         let current_len = file.metadata()?.len();
         let was_verified = self.verified_checksums.remove(&name) == Some(checksum);
         if current_len < length {
-            return Ok(TransferReply::Has(current_len));
+            return Ok(TransferReply::ReceivedBytes(current_len));
         }
 
         let check = || Ok(file_checksum(&path)? == checksum && file.sync_all().map(|()| true)?);
@@ -216,7 +216,7 @@ impl PartialCheckpoint {
         // Delete the file after an error too, because a second sync could succeed without writing the pages that the
         // first one lost.
         fs::remove_file(&path)?;
-        is_intact.map(|_| TransferReply::Has(0))
+        is_intact.map(|_| TransferReply::ReceivedBytes(0))
     }
 
     /// Hard-links the files into a separate checkpoint directory. They also stay here, in case the installation is
@@ -233,6 +233,6 @@ impl PartialCheckpoint {
         dir.mark_for_deletion();
         files::link_or_copy(&self.dir(position), &dir.dir.join(DATABASE_DIR))?;
         FailPoint::CheckpointReceived.hit();
-        Ok(CallOutcome::Install(Arc::new(StoredCheckpoint { dir, applied: header.applied.clone() })))
+        Ok(CallOutcome::Install(Arc::new(StoredCheckpoint { dir, applied_state: header.applied.clone() })))
     }
 }

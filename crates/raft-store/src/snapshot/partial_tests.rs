@@ -74,27 +74,27 @@ fn files_with_same_name_and_different_content_are_never_mixed() {
     let [first, second, third, fourth] =
         [(1, "aaaa"), (2, "bbbb"), (3, "cccc"), (4, "dddddd")].map(|(term, content)| Sender { term, content });
     first.begin(receiver);
-    assert_eq!(first.append(receiver, 0, 2), TransferReply::Has(2));
-    assert_eq!(first.append(receiver, 0, 2), TransferReply::Has(2), "a retry adds nothing");
+    assert_eq!(first.append(receiver, 0, 2), TransferReply::ReceivedBytes(2));
+    assert_eq!(first.append(receiver, 0, 2), TransferReply::ReceivedBytes(2), "a retry adds nothing");
 
     second.begin(receiver);
     assert!(first.announce(receiver, FILE, 4).is_err(), "a newer leader has started a transfer");
-    assert_eq!(second.append(receiver, 2, 4), TransferReply::Has(4));
+    assert_eq!(second.append(receiver, 2, 4), TransferReply::ReceivedBytes(4));
     assert!(second.install(receiver).is_none());
-    assert_eq!(second.verify(receiver), TransferReply::Has(0));
+    assert_eq!(second.verify(receiver), TransferReply::ReceivedBytes(0));
     second.append(receiver, 0, 4);
     assert_eq!(second.verify(receiver), TransferReply::Ok);
 
     third.begin(receiver);
     assert!(third.install(receiver).is_none(), "the file was verified against another checksum");
-    assert_eq!(third.verify(receiver), TransferReply::Has(0));
+    assert_eq!(third.verify(receiver), TransferReply::ReceivedBytes(0));
     third.append(receiver, 0, 4);
     assert_eq!(third.verify(receiver), TransferReply::Ok);
     let installed = third.install(receiver).expect("complete");
 
     fourth.begin(receiver);
     fourth.append(receiver, 4, 6);
-    assert_eq!(fs::read_to_string(installed.database().join(FILE)).expect("linked"), "cccc");
+    assert_eq!(fs::read_to_string(installed.database_dir().join(FILE)).expect("linked"), "cccc");
 }
 
 #[test]

@@ -27,7 +27,7 @@ use tokio::{
 ///
 /// # Errors
 /// Fails if another checkpoint is being received, the stream stalls or ends early, or a checksum differs.
-pub(crate) async fn receive<R: AsyncRead + Unpin>(
+pub(crate) async fn receive_checkpoint<R: AsyncRead + Unpin>(
     checkpoints: &Checkpoints,
     tasks: &Tasks,
     mut reader: R,
@@ -37,7 +37,7 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     let mut prefix = [0; PREFIX_BYTES];
     read_exact_with_timeout(&mut reader, &mut prefix).await?;
 
-    let mut header = vec![0; CheckpointHeader::length(prefix)?];
+    let mut header = vec![0; CheckpointHeader::len_from_prefix(prefix)?];
     read_exact_with_timeout(&mut reader, &mut header).await?;
     let header = CheckpointHeader::decode(&header)?;
 
@@ -63,14 +63,14 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     let publish = move || {
         write_meta_and_sync(&tmp, &applied)?;
         FailPoint::CheckpointReceived.hit();
-        files::publish(&tmp, &final_dir)
+        files::sync_and_rename(&tmp, &final_dir)
     };
 
     run_blocking(tasks, publish).await?;
     unfinished.cancel_deletion();
     let dir = DeleteOnDrop::new(dir);
     dir.mark_for_deletion();
-    Ok((header.vote, Arc::new(StoredCheckpoint { dir, applied: header.applied })))
+    Ok((header.vote, Arc::new(StoredCheckpoint { dir, applied_state: header.applied })))
 }
 
 async fn receive_file<R: AsyncRead + Unpin>(reader: &mut R, tasks: &Tasks, path: &Path, length: u64) -> io::Result<()> {
@@ -102,7 +102,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     tasks: &Tasks,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tasks.blocking(work).await.map_err(io::Error::other)?
+    tasks.run_blocking_work(work).await.map_err(io::Error::other)?
 }
 
 async fn read_exact_with_timeout<R: AsyncRead + Unpin>(reader: &mut R, buffer: &mut [u8]) -> io::Result<()> {

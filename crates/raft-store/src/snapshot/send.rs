@@ -18,9 +18,9 @@ use std::{
 };
 
 /// Describes a checkpoint. Leaves out RocksDB's info logs and lock file.
-pub(crate) fn header(vote: Vote, checkpoint: &StoredCheckpoint) -> io::Result<CheckpointHeader> {
+pub(crate) fn checkpoint_header(vote: Vote, checkpoint: &StoredCheckpoint) -> io::Result<CheckpointHeader> {
     let mut files = Vec::new();
-    for path in files::children(&checkpoint.database())? {
+    for path in files::list_dir(&checkpoint.database_dir())? {
         let name =
             path.file_name().and_then(|name| name.to_str()).ok_or_else(|| io::Error::other("a non-UTF-8 file name"))?;
         if name.starts_with("LOG") || name == "LOCK" {
@@ -29,16 +29,16 @@ pub(crate) fn header(vote: Vote, checkpoint: &StoredCheckpoint) -> io::Result<Ch
         files.push((name.to_owned(), path.metadata()?.len()));
     }
 
-    Ok(CheckpointHeader { vote, applied: checkpoint.applied().clone(), files })
+    Ok(CheckpointHeader { vote, applied: checkpoint.applied_state().clone(), files })
 }
 
 /// Returns the bytes of the checkpoint that `header` describes. Keeps the checkpoint until they are sent.
-pub(crate) fn body(
+pub(crate) fn checkpoint_body(
     header: &CheckpointHeader,
     checkpoint: Arc<StoredCheckpoint>,
     tasks: Tasks,
 ) -> io::Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>> {
-    let dir = checkpoint.database();
+    let dir = checkpoint.database_dir();
     let files = header.files.iter().map(|(name, length)| (dir.join(name), *length)).collect();
     let reader =
         CheckpointReader { header: Some(header.encode()?), files, current_file: None, tasks, _checkpoint: checkpoint };
@@ -69,7 +69,7 @@ impl CheckpointReader {
             Some(open_file) => open_file,
             None => {
                 let Some((path, remaining_bytes)) = self.files.pop_front() else { return Ok(None) };
-                let file = self.tasks.blocking(move || File::open(path)).await.map_err(io::Error::other)??;
+                let file = self.tasks.run_blocking_work(move || File::open(path)).await.map_err(io::Error::other)??;
                 OpenFile { file, remaining_bytes, hasher: new_hasher() }
             }
         };
@@ -80,7 +80,7 @@ impl CheckpointReader {
 
         let block_len = usize::try_from(open_file.remaining_bytes)
             .map_or(CHECKPOINT_BLOCK_BYTES, |remaining_bytes| remaining_bytes.min(CHECKPOINT_BLOCK_BYTES));
-        let read = self.tasks.blocking(move || {
+        let read = self.tasks.run_blocking_work(move || {
             let mut block = vec![0; block_len];
             open_file.file.read_exact(&mut block)?;
             Ok::<_, io::Error>((open_file, block))

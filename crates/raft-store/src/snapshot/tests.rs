@@ -3,11 +3,11 @@
 use super::*;
 use crate::{
     limits::{CHECKPOINT_SEND_STALL_TIMEOUT, CHECKPOINT_TRANSFER_TIMEOUT},
-    machine::{Family, Reader},
+    machine::{StateColumnFamily, StateReader},
     medium::StorageMedium,
-    network::{NetworkFactory, Peers},
+    network::{NetworkFactory, PeerRpc},
     store::{OpenMode, StallPolicy, Store},
-    transfers::Transfers,
+    transfers::LogPins,
     types::{LogId, Peer, Vote},
 };
 use bulkhead_service::{
@@ -25,8 +25,8 @@ use openraft::{
 };
 use tempfile::TempDir;
 
-const LARGE_VALUES_FAMILY: Family = Family { index: 0, name: "large", has_large_values: true };
-static FAMILIES: [Family; 1] = [LARGE_VALUES_FAMILY];
+const LARGE_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "large", has_large_values: true };
+static FAMILIES: [StateColumnFamily; 1] = [LARGE_VALUES_FAMILY];
 
 fn log_id(index: u64) -> LogId {
     LogId::new(LeaderId { term: 1, node_id: 1 }, index)
@@ -44,7 +44,7 @@ fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
     .expect("a state");
 
     let database = store.database();
-    let mut batch = database.batch();
+    let mut batch = database.new_batch();
     database.put(&mut batch, LARGE_VALUES_FAMILY, b"k", &vec![7; 300_000]).expect("a family");
     database.commit(batch, &log_id(index), None, None, StallPolicy::Wait).expect("written");
     drop(database);
@@ -52,13 +52,13 @@ fn store_with_one_row(dir: &TempDir, index: u64) -> Store {
 }
 
 fn file_names(dir: &Path) -> Vec<String> {
-    let paths = files::children(dir).expect("listable");
+    let paths = files::list_dir(dir).expect("listable");
     paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
 }
 
 async fn encode_checkpoint(checkpoint: &Arc<StoredCheckpoint>) -> Vec<u8> {
-    let checkpoint_header = header(Vote::new_committed(1, 1), checkpoint).expect("readable");
-    let encoded: BytesMut = body(&checkpoint_header, Arc::clone(checkpoint), Tasks::default())
+    let checkpoint_header = checkpoint_header(Vote::new_committed(1, 1), checkpoint).expect("readable");
+    let encoded: BytesMut = checkpoint_body(&checkpoint_header, Arc::clone(checkpoint), Tasks::default())
         .expect("the header encodes")
         .try_collect::<Vec<Bytes>>()
         .await
@@ -77,7 +77,7 @@ fn reopening_keeps_only_the_newest_complete_checkpoint() {
     let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
     let first = checkpoints.take(&store.database(), &FAMILIES).expect("taken");
     let second = checkpoints.take(&store.database(), &FAMILIES).expect("taken");
-    assert!(first.database().exists(), "the first is still in use");
+    assert!(first.database_dir().exists(), "the first is still in use");
     drop(first);
     assert_eq!(file_names(&dir.path().join("checkpoints")), ["c-0000000002"]);
     drop((second, checkpoints));
@@ -87,7 +87,7 @@ fn reopening_keeps_only_the_newest_complete_checkpoint() {
     fs::create_dir_all(dir.path().join("incoming/i-0000000009.tmp/db")).expect("half received");
     fs::create_dir_all(dir.path().join("incoming/i-0000000010/db")).expect("received, never installed");
     let checkpoints = Checkpoints::open(dir.path()).expect("checkpoints");
-    assert_eq!(checkpoints.current().expect("a checkpoint exists").applied().last, Some(log_id(5)));
+    assert_eq!(checkpoints.current().expect("a checkpoint exists").applied_state().last_log_id, Some(log_id(5)));
     assert_eq!(file_names(&dir.path().join("checkpoints")), ["c-0000000002"]);
     assert!(file_names(&dir.path().join("incoming")).is_empty());
 }
@@ -103,8 +103,8 @@ async fn received_checkpoint_can_be_installed() {
 
     let receiver_checkpoints = Checkpoints::open(to.path()).expect("checkpoints");
     let (vote, received) =
-        receive(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.expect("received");
-    assert_eq!((vote, received.applied().last), (Vote::new_committed(1, 1), Some(log_id(5))));
+        receive_checkpoint(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.expect("received");
+    assert_eq!((vote, received.applied_state().last_log_id), (Vote::new_committed(1, 1), Some(log_id(5))));
 
     let receiver_store = Store::open(
         to.path().join("state"),
@@ -116,7 +116,7 @@ async fn received_checkpoint_can_be_installed() {
     )
     .expect("a state");
 
-    receiver_store.replace(&received.database(), Some(&log_id(5))).expect("installed");
+    receiver_store.install_checkpoint(&received.database_dir(), Some(&log_id(5))).expect("installed");
     drop(received);
     assert!(file_names(&to.path().join("incoming")).is_empty(), "the received files are deleted after installation");
 
@@ -136,11 +136,11 @@ async fn damaged_or_truncated_checkpoint_is_rejected_and_deleted() {
     let mut flipped = encoded.clone();
     let middle = flipped.len() / 2;
     flipped[middle] ^= 1;
-    assert!(receive(&receiver_checkpoints, &Tasks::default(), flipped.as_slice()).await.is_err());
-    assert!(receive(&receiver_checkpoints, &Tasks::default(), &encoded[..encoded.len() - 4]).await.is_err());
-    assert!(receive(&receiver_checkpoints, &Tasks::default(), &encoded[..3]).await.is_err());
+    assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), flipped.as_slice()).await.is_err());
+    assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), &encoded[..encoded.len() - 4]).await.is_err());
+    assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), &encoded[..3]).await.is_err());
     assert!(file_names(&to.path().join("incoming")).is_empty());
-    assert!(receive(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.is_ok());
+    assert!(receive_checkpoint(&receiver_checkpoints, &Tasks::default(), encoded.as_slice()).await.is_ok());
 }
 
 /// A peer that reads the given number of body frames from each request, and then neither reads more nor responds.
@@ -172,9 +172,9 @@ async fn stalled_receiver_times_out_long_before_the_transfer_timeout() {
     // The receiver stops responding either in the middle of the checkpoint or after reading all of it.
     for frame_count in [2, usize::MAX] {
         let env = Env::for_tests(1);
-        let transfers = Arc::new(Transfers::new(env.clock.clone(), u64::MAX));
-        let peers = Peers::new(Client::with_transport(Arc::new(StallingPeer(frame_count)), None), Default::default());
-        let mut factory = NetworkFactory { node: 1, peers, tasks: env.tasks.clone(), transfers };
+        let transfers = Arc::new(LogPins::new(env.clock.clone(), u64::MAX));
+        let peers = PeerRpc::new(Client::with_transport(Arc::new(StallingPeer(frame_count)), None), Default::default());
+        let mut factory = NetworkFactory { node_id: 1, peers, tasks: env.tasks.clone(), log_pins: transfers };
         let mut client = factory.new_client(2, &Peer::default()).await;
         let snapshot = openraft::Snapshot { meta: checkpoint.meta(), snapshot: Arc::clone(&checkpoint) };
         let started_at = env.clock.now();

@@ -5,16 +5,16 @@
 
 use super::{
     AppliedState, DamageRecord,
-    engine::{OpenMode, StallPolicy, StoreMemory},
+    engine::{OpenMode, StallPolicy, StoreMemoryUsage},
     files::{self, DeleteOnDrop},
     garbage::BlobGcSwitch,
     options,
 };
 use crate::{
-    machine::{Cursor, Family, Reader, StoreError},
-    resources::Resources,
+    machine::{Cursor, StateColumnFamily, StateReader, StoreError},
+    resources::ResourceLimits,
     types::{LogId, StoredMembership},
-    version::BASE_VERSION,
+    version::BASE_FORMAT_VERSION,
 };
 use bytes::Bytes;
 use rocksdb::{
@@ -50,9 +50,9 @@ impl RocksDatabase {
     /// Opens the database in `dir`, or creates it if `open_mode` allows that.
     pub fn open(
         dir: PathBuf,
-        families: &[Family],
+        families: &[StateColumnFamily],
         cache_bytes: usize,
-        resources: Resources,
+        resources: ResourceLimits,
         open_mode: OpenMode,
     ) -> Result<Self, StoreError> {
         let damage = DamageRecord::load(&dir)?;
@@ -82,10 +82,10 @@ impl RocksDatabase {
 
     /// Reads the applied state of a checkpoint. The checkpoint shares its files with this database, so any damage found
     /// in it is recorded as damage of this database.
-    pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
+    pub fn peek_checkpoint(&self, dir: &Path, families: &[StateColumnFamily]) -> Result<AppliedState, StoreError> {
         let map_error = |error| self.damage.record_if_damage(error);
         let cache = Cache::new_lru_cache(0);
-        let resources = Resources::default();
+        let resources = ResourceLimits::default();
         let mut options = options::for_database(resources);
         options.create_missing_column_families(false);
         let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors(families, &cache, resources), false)
@@ -131,28 +131,34 @@ impl RocksDatabase {
 
     /// Returns the size of the write-ahead log. Files that RocksDB deletes during the call are skipped.
     pub fn wal_bytes(&self) -> io::Result<u64> {
-        let paths = files::children(&self.dir.dir)?;
+        let paths = files::list_dir(&self.dir.dir)?;
         let logs = paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == "log"));
         Ok(logs.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum())
     }
 
-    pub fn memory_usage(&self) -> Result<StoreMemory, StoreError> {
+    pub fn memory_usage(&self) -> Result<StoreMemoryUsage, StoreError> {
         let usage = get_memory_usage_stats(Some(&[&self.db]), Some(&[&self.cache])).map_err(store_error)?;
-        Ok(StoreMemory {
-            cache: usage.cache_total,
-            memtables: usage.mem_table_total,
-            files: usage.mem_table_readers_total,
+        Ok(StoreMemoryUsage {
+            cache_bytes: usage.cache_total,
+            memtable_bytes: usage.mem_table_total,
+            open_file_bytes: usage.mem_table_readers_total,
         })
     }
 
     /// Adds a change to a batch.
-    pub fn put(&self, batch: &mut WriteBatch, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    pub fn put(
+        &self,
+        batch: &mut WriteBatch,
+        family: StateColumnFamily,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), StoreError> {
         batch.put_cf(family_handle(&self.db, family.name)?, key, value);
         Ok(())
     }
 
     /// Adds a deletion to a batch.
-    pub fn delete(&self, batch: &mut WriteBatch, family: Family, key: &[u8]) -> Result<(), StoreError> {
+    pub fn delete(&self, batch: &mut WriteBatch, family: StateColumnFamily, key: &[u8]) -> Result<(), StoreError> {
         batch.delete_cf(family_handle(&self.db, family.name)?, key);
         Ok(())
     }
@@ -160,7 +166,7 @@ impl RocksDatabase {
     pub fn delete_range(
         &self,
         batch: &mut WriteBatch,
-        family: Family,
+        family: StateColumnFamily,
         keys: &Range<Vec<u8>>,
     ) -> Result<(), StoreError> {
         batch.delete_range_cf(family_handle(&self.db, family.name)?, &keys.start, &keys.end);
@@ -196,8 +202,8 @@ impl RocksDatabase {
     }
 }
 
-impl Reader for RocksDatabase {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for RocksDatabase {
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self
             .db
             .get_cf(family_handle(&self.db, family.name)?, key)
@@ -205,13 +211,13 @@ impl Reader for RocksDatabase {
         Ok(value.map(Bytes::from))
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         let iterator = family_handle(&self.db, family.name)
             .map(|handle| self.db.raw_iterator_cf_opt(handle, ReadOptions::default()));
         Box::new(RocksCursor { iterator, family, damage: &self.damage })
     }
 
-    fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
+    fn cursor_with_upper_bound(&self, family: StateColumnFamily, end: &[u8]) -> Box<dyn Cursor + '_> {
         let iterator = family_handle(&self.db, family.name)
             .map(|handle| self.db.raw_iterator_cf_opt(handle, read_options_before(end)));
         Box::new(RocksCursor { iterator, family, damage: &self.damage })
@@ -228,7 +234,7 @@ pub(super) fn read_options_before(end: &[u8]) -> ReadOptions {
 pub(super) struct RocksCursor<'a> {
     /// The iterator, or an error if the family does not exist. That error is returned by the first seek.
     pub iterator: Result<DBRawIterator<'a>, StoreError>,
-    pub family: Family,
+    pub family: StateColumnFamily,
     pub damage: &'a DamageRecord,
 }
 
@@ -274,9 +280,12 @@ fn read_applied_state(db: &DB, map_error: &dyn Fn(rocksdb::Error) -> StoreError)
     let membership = db.get_cf(internal_family, MEMBERSHIP_KEY).map_err(map_error)?;
     let version = db.get_cf(internal_family, VERSION_KEY).map_err(map_error)?;
     Ok(AppliedState {
-        last: last_applied.map(|bytes| decode("the applied log id", &bytes)).transpose()?,
+        last_log_id: last_applied.map(|bytes| decode("the applied log id", &bytes)).transpose()?,
         membership: membership.map(|bytes| decode("the membership", &bytes)).transpose()?.unwrap_or_default(),
-        version: version.map(|bytes| decode("the group's version", &bytes)).transpose()?.unwrap_or(BASE_VERSION),
+        format_version: version
+            .map(|bytes| decode("the group's version", &bytes))
+            .transpose()?
+            .unwrap_or(BASE_FORMAT_VERSION),
     })
 }
 
@@ -293,7 +302,11 @@ pub(super) fn decode<T: serde::de::DeserializeOwned>(subject: &'static str, byte
     }
 }
 
-fn descriptors(families: &[Family], cache: &Cache, resources: Resources) -> Vec<ColumnFamilyDescriptor> {
+fn descriptors(
+    families: &[StateColumnFamily],
+    cache: &Cache,
+    resources: ResourceLimits,
+) -> Vec<ColumnFamilyDescriptor> {
     let internal_family =
         ColumnFamilyDescriptor::new(INTERNAL_FAMILY_NAME, options::for_family(false, cache, resources));
     let machine_families = families.iter().map(|family| {
@@ -307,7 +320,7 @@ fn descriptors(families: &[Family], cache: &Cache, resources: Resources) -> Vec<
 fn unknown_families(
     options: &Options,
     dir: &Path,
-    families: &[Family],
+    families: &[StateColumnFamily],
 ) -> Result<impl Iterator<Item = String>, rocksdb::Error> {
     let exists = dir.join("CURRENT").exists();
     let existing = if exists { DB::list_cf(options, dir)? } else { Vec::new() };

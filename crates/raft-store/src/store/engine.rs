@@ -2,9 +2,9 @@
 
 use super::{AppliedState, DamageRecord, View, database::RocksDatabase, memory::MemoryDatabase};
 use crate::{
-    machine::{Cursor, Family, Mutation, Reader, StoreError},
+    machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError},
     medium::StorageMedium,
-    resources::Resources,
+    resources::ResourceLimits,
     types::{LogId, StoredMembership},
 };
 use bytes::Bytes;
@@ -42,12 +42,12 @@ pub(crate) enum StallPolicy {
 
 /// Bytes of memory that a RocksDB uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StoreMemory {
+pub struct StoreMemoryUsage {
     /// Blocks of data, and the parts of indexes and filters that are in use. Bounded by the size of the cache.
-    pub cache: u64,
-    pub memtables: u64,
+    pub cache_bytes: u64,
+    pub memtable_bytes: u64,
     /// The memory used for open files, outside of the cache.
-    pub files: u64,
+    pub open_file_bytes: u64,
 }
 
 /// Changes that are written atomically.
@@ -60,9 +60,9 @@ impl Database {
     /// Opens the database in `dir`, or creates it if `open_mode` allows that.
     pub fn open(
         dir: PathBuf,
-        families: &[Family],
+        families: &[StateColumnFamily],
         cache_bytes: usize,
-        resources: Resources,
+        resources: ResourceLimits,
         medium: &StorageMedium,
         open_mode: OpenMode,
     ) -> Result<Self, StoreError> {
@@ -75,7 +75,7 @@ impl Database {
     }
 
     /// Reads the applied state of a checkpoint of this database, without changing the checkpoint.
-    pub fn peek_checkpoint(&self, dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
+    pub fn peek_checkpoint(&self, dir: &Path, families: &[StateColumnFamily]) -> Result<AppliedState, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.peek_checkpoint(dir, families),
             Self::Memory(_) => MemoryDatabase::read_applied_state(dir),
@@ -83,7 +83,7 @@ impl Database {
     }
 
     /// Returns the damage record, or `None` for an intact in-memory database.
-    pub fn damage(&self) -> Option<&DamageRecord> {
+    pub fn damage_record(&self) -> Option<&DamageRecord> {
         match self {
             Self::Rocks(rocks) => Some(&rocks.damage),
             Self::Memory(memory) => memory.damage.as_ref(),
@@ -99,7 +99,7 @@ impl Database {
     }
 
     /// Returns the last log id, the membership and the version that this database has applied.
-    pub fn applied(&self) -> Result<AppliedState, StoreError> {
+    pub fn applied_state(&self) -> Result<AppliedState, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.applied(),
             Self::Memory(memory) => memory.applied(),
@@ -134,10 +134,10 @@ impl Database {
     }
 
     /// Returns the memory that RocksDB uses. All values are zero for a simulated database.
-    pub fn memory_usage(&self) -> Result<StoreMemory, StoreError> {
+    pub fn memory_usage(&self) -> Result<StoreMemoryUsage, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.memory_usage(),
-            Self::Memory(_) => Ok(StoreMemory::default()),
+            Self::Memory(_) => Ok(StoreMemoryUsage::default()),
         }
     }
 
@@ -150,7 +150,7 @@ impl Database {
     }
 
     /// An empty batch.
-    pub fn batch(&self) -> Batch {
+    pub fn new_batch(&self) -> Batch {
         match self {
             Self::Rocks(_) => Batch::Rocks(WriteBatch::default()),
             Self::Memory(_) => Batch::Memory(Vec::new()),
@@ -158,7 +158,13 @@ impl Database {
     }
 
     /// Adds a change to a batch.
-    pub fn put(&self, batch: &mut Batch, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    pub fn put(
+        &self,
+        batch: &mut Batch,
+        family: StateColumnFamily,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.put(batch, family, key, value),
             (Self::Memory(_), Batch::Memory(batch)) => {
@@ -170,7 +176,7 @@ impl Database {
     }
 
     /// Adds a deletion to a batch.
-    pub fn delete(&self, batch: &mut Batch, family: Family, key: &[u8]) -> Result<(), StoreError> {
+    pub fn delete(&self, batch: &mut Batch, family: StateColumnFamily, key: &[u8]) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.delete(batch, family, key),
             (Self::Memory(_), Batch::Memory(batch)) => {
@@ -182,7 +188,12 @@ impl Database {
     }
 
     /// Adds the deletion of a range to a batch.
-    pub fn delete_range(&self, batch: &mut Batch, family: Family, keys: &Range<Vec<u8>>) -> Result<(), StoreError> {
+    pub fn delete_range(
+        &self,
+        batch: &mut Batch,
+        family: StateColumnFamily,
+        keys: &Range<Vec<u8>>,
+    ) -> Result<(), StoreError> {
         match (self, batch) {
             (Self::Rocks(rocks), Batch::Rocks(batch)) => rocks.delete_range(batch, family, keys),
             (Self::Memory(_), Batch::Memory(batch)) => {
@@ -219,24 +230,24 @@ fn wrong_batch_kind() -> StoreError {
     StoreError::Store("the batch belongs to another kind of database".into())
 }
 
-impl Reader for Database {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for Database {
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self {
             Self::Rocks(rocks) => rocks.get(family, key),
             Self::Memory(memory) => memory.snapshot().get(family, key),
         }
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         match self {
             Self::Rocks(rocks) => rocks.cursor(family),
             Self::Memory(_) => Box::new(OwnedViewCursor { view: View::new(self), family, entry: None }),
         }
     }
 
-    fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
+    fn cursor_with_upper_bound(&self, family: StateColumnFamily, end: &[u8]) -> Box<dyn Cursor + '_> {
         match self {
-            Self::Rocks(rocks) => rocks.cursor_before(family, end),
+            Self::Rocks(rocks) => rocks.cursor_with_upper_bound(family, end),
             Self::Memory(_) => self.cursor(family),
         }
     }
@@ -245,7 +256,7 @@ impl Reader for Database {
 /// A cursor over one family that owns its view.
 struct OwnedViewCursor {
     view: View,
-    family: Family,
+    family: StateColumnFamily,
     entry: Option<(Vec<u8>, Vec<u8>)>,
 }
 

@@ -3,7 +3,7 @@
 //! Nothing here is visible under its final name before its bytes are on stable storage.
 
 use bulkhead_service::durable;
-pub use bulkhead_service::durable::publish;
+pub use bulkhead_service::durable::sync_and_rename;
 use std::{
     fs::{self, File},
     io,
@@ -11,7 +11,7 @@ use std::{
 };
 
 /// The paths in a directory, sorted.
-pub fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn list_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.sort();
     Ok(paths)
@@ -24,7 +24,7 @@ pub fn sync(path: &Path) -> io::Result<()> {
 
 /// Syncs every file and directory below `dir`, and `dir`.
 pub fn sync_tree(dir: &Path) -> io::Result<()> {
-    for path in children(dir)? {
+    for path in list_dir(dir)? {
         if path.is_dir() {
             sync_tree(&path)?;
         } else {
@@ -46,7 +46,7 @@ pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     }
 
     fs::create_dir_all(to)?;
-    for path in children(from)? {
+    for path in list_dir(from)? {
         let Some(name) = path.file_name() else { continue };
         let target = to.join(name);
         let is_immutable = path.extension().is_some_and(|extension| extension == "sst" || extension == "blob");

@@ -7,7 +7,7 @@
 use super::database::{family_handle, store_error};
 use crate::{
     limits::{BLOB_GARBAGE_PERCENT_MAX, BLOB_GARBAGE_PERCENT_TARGET},
-    machine::{Family, StoreError},
+    machine::{StateColumnFamily, StoreError},
 };
 use rocksdb::DB;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ pub(super) struct BlobGcSwitch {
 
 impl BlobGcSwitch {
     /// Returns a switch for each family with large values.
-    pub fn for_families(families: &[Family]) -> Vec<Self> {
+    pub fn for_families(families: &[StateColumnFamily]) -> Vec<Self> {
         let large_value_families = families.iter().filter(|family| family.has_large_values);
         large_value_families.map(|family| Self { family: family.name, is_on: AtomicBool::new(false) }).collect()
     }

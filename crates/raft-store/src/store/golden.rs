@@ -49,7 +49,7 @@ fn internal_records_keep_version_one_encoding() {
     );
 
     assert_encoding("the group's version", &2_u8, "0102");
-    let applied = AppliedState { last: Some(log_id()), membership: membership(), version: 2 };
+    let applied = AppliedState { last_log_id: Some(log_id()), membership: membership(), format_version: 2 };
     assert_encoding(
         "a checkpoint's META",
         &applied,
@@ -68,8 +68,8 @@ fn internal_records_keep_version_one_encoding() {
 fn build_without_slots_decodes_only_members_without_a_slot() {
     for (addr, slot, golden) in [
         ("[::1]:9103", None, "0101000000000000000000000000000000018f4704617a2d61ac02"),
-        ("127.0.0.1:9103", Some(Slot::Ring(7)), "0102007f0000018f4704617a2d61ac020007"),
-        ("127.0.0.1:9103", Some(Slot::Even(7)), "0102007f0000018f4704617a2d61ac020107"),
+        ("127.0.0.1:9103", Some(Slot::HashRing(7)), "0102007f0000018f4704617a2d61ac020007"),
+        ("127.0.0.1:9103", Some(Slot::EvenSpread(7)), "0102007f0000018f4704617a2d61ac020107"),
     ] {
         let peer = Peer {
             addr: addr.parse().expect("an address"),

@@ -12,10 +12,10 @@ use super::{
     files::DeleteOnDrop,
 };
 use crate::{
-    machine::{Family, Mutation, Reader, StoreError},
+    machine::{Mutation, StateColumnFamily, StateReader, StoreError},
     memory::{MemoryDisk, MemoryStore},
     types::{LogId, StoredMembership},
-    version::BASE_VERSION,
+    version::BASE_FORMAT_VERSION,
 };
 use parking_lot::RwLock;
 use std::{
@@ -27,7 +27,8 @@ use std::{
 const STATE_FILE: &str = "STATE";
 const LIVE_FILE: &str = "LIVE";
 /// This crate's internal family, which comes after all families of a state machine.
-const INTERNAL_FAMILY: Family = Family { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false };
+const INTERNAL_FAMILY: StateColumnFamily =
+    StateColumnFamily { index: u8::MAX, name: INTERNAL_FAMILY_NAME, has_large_values: false };
 
 /// An open database in memory.
 pub(crate) struct MemoryDatabase {
@@ -140,9 +141,12 @@ fn read_applied(store: &MemoryStore) -> Result<AppliedState, StoreError> {
     let membership = store.get(INTERNAL_FAMILY, MEMBERSHIP_KEY)?;
     let version = store.get(INTERNAL_FAMILY, VERSION_KEY)?;
     Ok(AppliedState {
-        last: last_applied.map(|bytes| decode("the applied log id", &bytes)).transpose()?,
+        last_log_id: last_applied.map(|bytes| decode("the applied log id", &bytes)).transpose()?,
         membership: membership.map(|bytes| decode("the membership", &bytes)).transpose()?.unwrap_or_default(),
-        version: version.map(|bytes| decode("the group's version", &bytes)).transpose()?.unwrap_or(BASE_VERSION),
+        format_version: version
+            .map(|bytes| decode("the group's version", &bytes))
+            .transpose()?
+            .unwrap_or(BASE_FORMAT_VERSION),
     })
 }
 

@@ -34,16 +34,16 @@ pub(crate) mod verify;
 mod view;
 
 pub(crate) use damage::DamageRecord;
-pub use engine::StoreMemory;
+pub use engine::StoreMemoryUsage;
 pub(crate) use engine::{Database, OpenMode, StallPolicy};
 pub(crate) use overlay::{Overlay, OwnedOverlay};
 pub use view::{SharedState, View};
 
 use crate::{
-    machine::{Family, Observer, StoreError},
+    machine::{StateColumnFamily, StateObserver, StoreError},
     medium::StorageMedium,
-    resources::Resources,
-    types::{LogId, StoredMembership, position},
+    resources::ResourceLimits,
+    types::{LogId, StoredMembership, position_after},
     version,
 };
 use bulkhead_service::{directory, fail_point::FailPoint};
@@ -64,9 +64,9 @@ const CURRENT_FILE: &str = "CURRENT";
 /// The replicated state as stored on one node.
 pub(crate) struct Store {
     dir: PathBuf,
-    families: &'static [Family],
+    families: &'static [StateColumnFamily],
     cache_bytes: usize,
-    resources: Resources,
+    resources: ResourceLimits,
     medium: StorageMedium,
     current: RwLock<Arc<Database>>,
     /// The position up to which the state survives a power failure.
@@ -77,21 +77,27 @@ pub(crate) struct Store {
     /// The group's format version, as applied on this node.
     version: AtomicU8,
     pub digests: Mutex<crate::digests::Digests>,
-    pub observers: RwLock<Vec<Arc<dyn Observer>>>,
+    pub observers: RwLock<Vec<Arc<dyn StateObserver>>>,
 }
 
 /// The last log id, the membership and the version that a database has applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AppliedState {
-    pub last: Option<LogId>,
+    #[serde(rename = "last")]
+    pub last_log_id: Option<LogId>,
     pub membership: StoredMembership,
-    /// See [`crate::version`].
-    pub version: u8,
+    /// See [`crate::format_version`].
+    #[serde(rename = "version")]
+    pub format_version: u8,
 }
 
 impl Default for AppliedState {
     fn default() -> Self {
-        Self { last: None, membership: StoredMembership::default(), version: version::BASE_VERSION }
+        Self {
+            last_log_id: None,
+            membership: StoredMembership::default(),
+            format_version: version::BASE_FORMAT_VERSION,
+        }
     }
 }
 
@@ -100,15 +106,15 @@ impl Store {
     /// allows it. Deletes all other generations, which were left by a crash during an installation.
     pub fn open(
         dir: PathBuf,
-        families: &'static [Family],
+        families: &'static [StateColumnFamily],
         cache_bytes: usize,
-        resources: Resources,
+        resources: ResourceLimits,
         medium: StorageMedium,
         open_mode: OpenMode,
     ) -> Result<Self, StoreError> {
         directory::create_durably(&dir).map_err(|error| io_error("make", &dir, &error))?;
         let name = current_generation_name(&dir)?;
-        for entry in files::children(&dir).map_err(|error| io_error("list", &dir, &error))? {
+        for entry in files::list_dir(&dir).map_err(|error| io_error("list", &dir, &error))? {
             if entry.is_dir() && entry.file_name().is_some_and(|file_name| file_name != name.as_str()) {
                 fs::remove_dir_all(&entry).map_err(|error| io_error("delete", &entry, &error))?;
             }
@@ -120,8 +126,8 @@ impl Store {
         // power failure would lose all of its contents.
         files::sync(&dir).map_err(|error| io_error("sync", &dir, &error))?;
 
-        let applied_state = database.applied()?;
-        let applied_position = position(applied_state.last.as_ref());
+        let applied_state = database.applied_state()?;
+        let applied_position = position_after(applied_state.last_log_id.as_ref());
         Ok(Self {
             digests: Mutex::default(),
             observers: RwLock::default(),
@@ -134,7 +140,7 @@ impl Store {
             durable_position: AtomicU64::new(applied_position),
             durability_lock: Mutex::new(()),
             applied: watch::Sender::new(applied_position),
-            version: AtomicU8::new(applied_state.version),
+            version: AtomicU8::new(applied_state.format_version),
         })
     }
 
@@ -145,7 +151,7 @@ impl Store {
 
     /// Describes the damage that was found in the current database, if any.
     pub fn damage(&self) -> Option<String> {
-        self.database().damage()?.reason().map(str::to_owned)
+        self.database().damage_record()?.reason().map(str::to_owned)
     }
 
     /// Whether the store in `dir`, which is not open, is known to be damaged.
@@ -167,13 +173,13 @@ impl Store {
     }
 
     /// The column families, in the order in which the state machine declares them.
-    pub fn families(&self) -> &'static [Family] {
+    pub fn families(&self) -> &'static [StateColumnFamily] {
         self.families
     }
 
     /// Returns the group's format version as applied on this node. It may lag behind the group's actual version, but
     /// never exceeds it.
-    pub fn version(&self) -> u8 {
+    pub fn format_version(&self) -> u8 {
         self.version.load(Ordering::Acquire)
     }
 
@@ -189,7 +195,7 @@ impl Store {
 
     /// Notifies readers that commands up to `last` are in the database.
     pub fn publish_applied(&self, last: &LogId) {
-        self.applied.send_replace(position(Some(last)));
+        self.applied.send_replace(position_after(Some(last)));
     }
 
     /// Ensures that everything up to `up_to` survives a power failure.
@@ -197,7 +203,7 @@ impl Store {
     /// # Errors
     /// Fails if that entry has not been applied yet, or the sync fails.
     pub fn make_durable(&self, up_to: &LogId) -> Result<(), StoreError> {
-        let required_position = position(Some(up_to));
+        let required_position = position_after(Some(up_to));
         let is_durable = || required_position <= self.durable_position.load(Ordering::Acquire);
         // Checked before locking, because the lock may be held for the duration of a disk sync.
         if is_durable() {
@@ -210,7 +216,7 @@ impl Store {
         }
 
         let database = self.database();
-        let applied = position(database.applied()?.last.as_ref());
+        let applied = position_after(database.applied_state()?.last_log_id.as_ref());
         database.sync()?;
         self.durable_position.fetch_max(applied, Ordering::AcqRel);
         if is_durable() {
@@ -222,7 +228,7 @@ impl Store {
     /// Installs a checkpoint: copies it to a new generation, checks that its last applied entry is `expected`, and
     /// makes it the current generation. Returns the new database. The old one is deleted when its last reader is
     /// dropped.
-    pub fn replace(&self, checkpoint: &Path, expected: Option<&LogId>) -> Result<Arc<Database>, StoreError> {
+    pub fn install_checkpoint(&self, checkpoint: &Path, expected: Option<&LogId>) -> Result<Arc<Database>, StoreError> {
         let name = next_generation_name(&current_generation_name(&self.dir)?)?;
         let dir = self.dir.join(&name);
         let database = files::link_or_copy(checkpoint, &dir)
@@ -238,7 +244,7 @@ impl Store {
                 )
             })?;
 
-        let AppliedState { last: applied, version, .. } = database.applied()?;
+        let AppliedState { last_log_id: applied, format_version: version, .. } = database.applied_state()?;
         if applied.as_ref() != expected {
             database.mark_for_deletion();
             return Err(StoreError::Corrupt {
@@ -258,7 +264,7 @@ impl Store {
         old.mark_for_deletion();
         self.observers.read().iter().for_each(|observer| observer.on_state_replaced());
 
-        let applied_position = position(expected);
+        let applied_position = position_after(expected);
         let guard = self.durability_lock.lock();
         self.durable_position.store(applied_position, Ordering::Release);
         drop(guard);
@@ -280,7 +286,7 @@ fn current_generation_name(dir: &Path) -> Result<String, StoreError> {
             reason: format!("{name:?} is not a generation name"),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let children = files::children(dir).map_err(|error| io_error("list", dir, &error))?;
+            let children = files::list_dir(dir).map_err(|error| io_error("list", dir, &error))?;
             if children.iter().any(|path| path.is_dir()) {
                 let reason = format!("{} is missing, although state directories exist", path.display());
                 return Err(StoreError::Corrupt { subject: "the state's CURRENT", reason });

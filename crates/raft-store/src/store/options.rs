@@ -5,12 +5,12 @@ use crate::{
         BACKGROUND_REFILL_PERIOD, BLOB_BYTES_MIN, BLOB_GARBAGE_PERCENT_TARGET, BLOB_GC_AGE_CUTOFF, LEVEL0_FILES_MAX,
         METADATA_BLOCK_BYTES, OPEN_FILES_DIVISOR, OPEN_FILES_MIN, STATE_WAL_MEMTABLES, UNWRITTEN_BYTES_MAX,
     },
-    resources::Resources,
+    resources::ResourceLimits,
 };
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Options};
 use rustix::process::{Resource, getrlimit};
 
-pub(super) fn for_database(resources: Resources) -> Options {
+pub(super) fn for_database(resources: ResourceLimits) -> Options {
     // Disable preallocation. Otherwise RocksDB reserves the size of a whole memtable for its write-ahead log, even in
     // an empty database.
     let mut options = Options::default().get_options_from_string("allow_fallocate=false").expect("a valid option");
@@ -42,7 +42,7 @@ fn max_open_files(requested: u64, limit: Option<u64>) -> i32 {
     i32::try_from(requested.min(allowed)).unwrap_or(i32::MAX)
 }
 
-pub(super) fn for_family(has_large_values: bool, cache: &Cache, resources: Resources) -> Options {
+pub(super) fn for_family(has_large_values: bool, cache: &Cache, resources: ResourceLimits) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&table_options(cache));
     options.set_level_compaction_dynamic_level_bytes(true);

@@ -5,7 +5,7 @@
 use super::View;
 use crate::{
     limits::{APPLY_CACHED_ROWS_MAX, APPLY_CACHED_VALUE_BYTES_MAX},
-    machine::{Cursor, Family, Mutation, Reader, StoreError},
+    machine::{Cursor, Mutation, StateColumnFamily, StateReader, StoreError},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,12 +18,12 @@ use std::{
 /// The new value of each key, or `None` if the key was deleted.
 type Changes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
-type DeletedRange = (Family, std::ops::Range<Vec<u8>>);
+type DeletedRange = (StateColumnFamily, std::ops::Range<Vec<u8>>);
 
 /// Pending changes on top of a base reader. An overlay is used for one batch.
 pub(crate) struct Overlay<'a> {
-    base: &'a dyn Reader,
-    families: BTreeMap<u8, (Family, Changes)>,
+    base: &'a dyn StateReader,
+    families: BTreeMap<u8, (StateColumnFamily, Changes)>,
     /// These ranges hide entries of the base, but not the entries in `families`, which are newer.
     deleted_ranges: Vec<DeletedRange>,
     no_changes: Changes,
@@ -33,7 +33,7 @@ pub(crate) struct Overlay<'a> {
 
 impl<'a> Overlay<'a> {
     /// An overlay without changes.
-    pub fn new(base: &'a dyn Reader) -> Self {
+    pub fn new(base: &'a dyn StateReader) -> Self {
         Self {
             base,
             families: BTreeMap::new(),
@@ -69,13 +69,13 @@ impl<'a> Overlay<'a> {
     }
 
     /// Each changed key once, with its last value or `None` if it is deleted. Sorted by family and key.
-    pub fn rows(&self) -> impl Iterator<Item = (Family, &[u8], Option<&[u8]>)> {
+    pub fn rows(&self) -> impl Iterator<Item = (StateColumnFamily, &[u8], Option<&[u8]>)> {
         self.families.values().flat_map(|(family, changes)| {
             changes.iter().map(|(key, value)| (*family, key.as_slice(), value.as_deref()))
         })
     }
 
-    fn merged_cursor<'c>(&'c self, family: Family, base: Box<dyn Cursor + 'c>) -> Box<dyn Cursor + 'c> {
+    fn merged_cursor<'c>(&'c self, family: StateColumnFamily, base: Box<dyn Cursor + 'c>) -> Box<dyn Cursor + 'c> {
         let changes = self.changes(family);
         let deleted_ranges = &self.deleted_ranges[..];
         Box::new(MergedCursor {
@@ -88,7 +88,7 @@ impl<'a> Overlay<'a> {
         })
     }
 
-    fn read_base(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn read_base(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let mut base_cache = self.base_cache.lock();
         let rows = base_cache.entry(family.index).or_default();
         if let Some(value) = rows.get(key) {
@@ -102,13 +102,13 @@ impl<'a> Overlay<'a> {
         Ok(value)
     }
 
-    fn changes(&self, family: Family) -> &Changes {
+    fn changes(&self, family: StateColumnFamily) -> &Changes {
         self.families.get(&family.index).map_or(&self.no_changes, |(_, changes)| changes)
     }
 }
 
-impl Reader for Overlay<'_> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for Overlay<'_> {
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.changes(family).get(key) {
             Some(change) => Ok(change.clone()),
             None if deleted_range_end(&self.deleted_ranges, family, key).is_some() => Ok(None),
@@ -116,19 +116,19 @@ impl Reader for Overlay<'_> {
         }
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         self.merged_cursor(family, self.base.cursor(family))
     }
 
-    fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
-        self.merged_cursor(family, self.base.cursor_before(family, end))
+    fn cursor_with_upper_bound(&self, family: StateColumnFamily, end: &[u8]) -> Box<dyn Cursor + '_> {
+        self.merged_cursor(family, self.base.cursor_with_upper_bound(family, end))
     }
 }
 
 /// A view of the stored state with in-memory changes on top. The changes are never written to the database.
 pub(crate) struct OwnedOverlay {
     base: View,
-    families: BTreeMap<u8, (Family, Changes)>,
+    families: BTreeMap<u8, (StateColumnFamily, Changes)>,
     deleted_ranges: Vec<DeletedRange>,
     no_changes: Changes,
 }
@@ -146,13 +146,13 @@ impl OwnedOverlay {
         Ok(Self { base, families, deleted_ranges, no_changes })
     }
 
-    fn changes(&self, family: Family) -> &Changes {
+    fn changes(&self, family: StateColumnFamily) -> &Changes {
         self.families.get(&family.index).map_or(&self.no_changes, |(_, changes)| changes)
     }
 }
 
-impl Reader for OwnedOverlay {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for OwnedOverlay {
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.changes(family).get(key) {
             Some(change) => Ok(change.clone()),
             None if deleted_range_end(&self.deleted_ranges, family, key).is_some() => Ok(None),
@@ -160,7 +160,7 @@ impl Reader for OwnedOverlay {
         }
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         let base = self.base.cursor(family);
         let changes = self.changes(family);
         Box::new(MergedCursor {
@@ -175,7 +175,11 @@ impl Reader for OwnedOverlay {
 }
 
 /// The end of a deleted range that contains `key`.
-fn deleted_range_end<'d>(deleted_ranges: &'d [DeletedRange], family: Family, key: &[u8]) -> Option<&'d [u8]> {
+fn deleted_range_end<'d>(
+    deleted_ranges: &'d [DeletedRange],
+    family: StateColumnFamily,
+    key: &[u8],
+) -> Option<&'d [u8]> {
     let mut ranges = deleted_ranges
         .iter()
         .filter(|(range_family, _)| *range_family == family)
@@ -192,7 +196,7 @@ enum Source {
 
 struct MergedCursor<'a> {
     base: Box<dyn Cursor + 'a>,
-    family: Family,
+    family: StateColumnFamily,
     deleted_ranges: &'a [DeletedRange],
     changes: &'a Changes,
     remaining_changes: Option<Peekable<Range<'a, Vec<u8>, Option<Bytes>>>>,
@@ -277,7 +281,7 @@ mod tests {
     use crate::memory::MemoryStore;
     use proptest::prelude::*;
 
-    const FAMILY: Family = Family { index: 0, name: "f", has_large_values: false };
+    const FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "f", has_large_values: false };
 
     fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
         let key = prop::collection::vec(0_u8..4, 0..3);
@@ -290,7 +294,7 @@ mod tests {
         prop::collection::vec(prop_oneof![8 => single_key, 1 => range], 0..24)
     }
 
-    fn collect_entries(reader: &dyn Reader, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    fn collect_entries(reader: &dyn StateReader, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut cursor = reader.cursor(FAMILY);
         cursor.seek(from).expect("in-memory operations cannot fail");
         let mut entries = Vec::new();
@@ -315,7 +319,7 @@ mod tests {
             let mut overlay = Overlay::new(&base);
             overlay.add(pending);
             prop_assert!(overlay.rows().is_sorted_by(|(_, key, _), (_, next, _)| key < next));
-            let mutation = |(family, key, value): (Family, &[u8], Option<&[u8]>)| match value {
+            let mutation = |(family, key, value): (StateColumnFamily, &[u8], Option<&[u8]>)| match value {
                 Some(value) => Mutation::Put { family, key: key.to_vec(), value: value.to_vec() },
                 None => Mutation::Delete { family, key: key.to_vec() },
             };

@@ -1,14 +1,14 @@
 //! Tests of generations, durability and replacement, on a real RocksDB.
 
 use super::*;
-use crate::{machine::Reader, unreplicated::BlocksRead};
+use crate::{machine::StateReader, unreplicated::BlocksRead};
 use openraft::impls::leader_id_adv::LeaderId;
 use rocksdb::{BlockBasedOptions, DB, Options};
 use tempfile::TempDir;
 
-const PLAIN_FAMILY: Family = Family { index: 0, name: "plain", has_large_values: false };
-const LARGE_VALUES_FAMILY: Family = Family { index: 1, name: "large", has_large_values: true };
-static FAMILIES: [Family; 2] = [PLAIN_FAMILY, LARGE_VALUES_FAMILY];
+const PLAIN_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "plain", has_large_values: false };
+const LARGE_VALUES_FAMILY: StateColumnFamily = StateColumnFamily { index: 1, name: "large", has_large_values: true };
+static FAMILIES: [StateColumnFamily; 2] = [PLAIN_FAMILY, LARGE_VALUES_FAMILY];
 
 fn open(dir: &TempDir) -> Store {
     Store::open(
@@ -29,7 +29,7 @@ fn log_id(index: u64) -> LogId {
 /// Applies one entry that sets `k` in both families.
 fn apply(store: &Store, index: u64, value: &[u8]) {
     let database = store.database();
-    let mut batch = database.batch();
+    let mut batch = database.new_batch();
     for family in FAMILIES {
         database.put(&mut batch, family, b"k", value).expect("a family");
     }
@@ -37,7 +37,7 @@ fn apply(store: &Store, index: u64, value: &[u8]) {
     store.publish_applied(&log_id(index));
 }
 
-fn read_value(reader: &dyn Reader, family: Family) -> Option<Vec<u8>> {
+fn read_value(reader: &dyn StateReader, family: StateColumnFamily) -> Option<Vec<u8>> {
     reader.get(family, b"k").expect("readable").map(Vec::from)
 }
 
@@ -65,7 +65,7 @@ fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
     apply(&store, 1, b"old");
 
     let database = store.database();
-    let mut batch = database.batch();
+    let mut batch = database.new_batch();
     database.delete_range(&mut batch, PLAIN_FAMILY, &(b"k".to_vec()..b"l".to_vec())).expect("a family");
     database.put(&mut batch, PLAIN_FAMILY, b"k2", b"new").expect("a family");
     database.commit(batch, &log_id(2), None, None, StallPolicy::Wait).expect("written");
@@ -76,9 +76,9 @@ fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
         (None, Some(b"old".to_vec()))
     );
 
-    for reader in [&view as &dyn Reader, &*database] {
+    for reader in [&view as &dyn StateReader, &*database] {
         for (end, expected_key) in [(b"k2", None), (b"k3", Some(&b"k2"[..]))] {
-            let mut cursor = reader.cursor_before(PLAIN_FAMILY, end);
+            let mut cursor = reader.cursor_with_upper_bound(PLAIN_FAMILY, end);
             cursor.seek(b"").expect("readable");
             assert_eq!(cursor.entry().map(|(key, _)| key), expected_key);
         }
@@ -88,7 +88,7 @@ fn range_deletion_keeps_later_writes_and_cursor_stops_at_bound() {
 /// Applies one entry that sets many keys, in one file of the lowest level. The values do not compress.
 fn apply_many(store: &Store, key_count: u64) {
     let database = store.database();
-    let mut batch = database.batch();
+    let mut batch = database.new_batch();
     let mut random = 1_u64;
     for key in 0..key_count {
         let value: Vec<u8> = (0..12)
@@ -119,7 +119,7 @@ fn space_of_overwritten_large_values_is_freed_from_shared_files() {
     let overwritten_keys = 20_u64;
 
     for round in 0..rounds {
-        let mut batch = database.batch();
+        let mut batch = database.new_batch();
         // Each round overwrites the shared keys, and writes one new key that is never overwritten.
         for key in (0..overwritten_keys).chain([overwritten_keys + round]) {
             database.put(&mut batch, LARGE_VALUES_FAMILY, &key.to_be_bytes(), &[7; 4 << 10]).expect("a family");
@@ -161,8 +161,8 @@ fn lookup_reads_and_memory_stay_small_with_many_keys() {
     let pinned_bytes =
         rocks.db().property_int_value("rocksdb.block-cache-pinned-usage").expect("a property").expect("an int");
     let memory = database.memory_usage().expect("RocksDB reports its memory usage");
-    assert!(pinned_bytes + memory.files < key_count / 4, "{pinned_bytes} bytes are pinned, and {memory:?}");
-    assert!(memory.cache <= (1 << 20) + pinned_bytes, "{memory:?}");
+    assert!(pinned_bytes + memory.open_file_bytes < key_count / 4, "{pinned_bytes} bytes are pinned, and {memory:?}");
+    assert!(memory.cache_bytes <= (1 << 20) + pinned_bytes, "{memory:?}");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn replaced_state_stays_readable_until_its_last_view_is_dropped() {
     apply(&store, 4, b"later");
     let old_generation_dir = dir.path().join("state/g-0000000001");
     let view = store.view();
-    store.replace(&checkpoint_dir, Some(&log_id(3))).expect("replaced");
+    store.install_checkpoint(&checkpoint_dir, Some(&log_id(3))).expect("replaced");
     assert_eq!(*store.watch_applied().borrow(), 4);
     assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(vec![3; 5000]));
     assert_eq!(read_value(&view, LARGE_VALUES_FAMILY), Some(b"later".to_vec()));
@@ -251,7 +251,7 @@ fn checkpoint_with_unexpected_log_id_changes_nothing() {
 
     let checkpoint_dir = checkpoint(&store, &dir);
     apply(&store, 4, b"four");
-    assert!(store.replace(&checkpoint_dir, Some(&log_id(9))).is_err());
+    assert!(store.install_checkpoint(&checkpoint_dir, Some(&log_id(9))).is_err());
     assert_eq!(read_value(&store.view(), PLAIN_FAMILY), Some(b"four".to_vec()));
     assert!(!dir.path().join("state/g-0000000002").exists());
     drop(store);
@@ -339,7 +339,7 @@ fn crash_during_installation_leaves_old_or_new_state_intact() {
         ("an empty generation", false, |_, state| fs::create_dir(state.join("g-0000000002")).expect("made")),
         ("half of the files", false, |checkpoint_dir, state| {
             files::link_or_copy(checkpoint_dir, &state.join("g-0000000002")).expect("linked");
-            for file in files::children(&state.join("g-0000000002")).expect("listable").iter().step_by(2) {
+            for file in files::list_dir(&state.join("g-0000000002")).expect("listable").iter().step_by(2) {
                 fs::remove_file(file).expect("the file exists");
             }
         }),
@@ -389,10 +389,10 @@ fn crash_during_installation_leaves_old_or_new_state_intact() {
             "{crash_point}"
         );
 
-        let generations = files::children(&dir.path().join("state")).expect("listable");
+        let generations = files::list_dir(&dir.path().join("state")).expect("listable");
         assert_eq!(generations.iter().filter(|path| path.is_dir()).count(), 1, "{crash_point}");
         // The checkpoint can be installed again after the crash.
-        store.replace(&checkpoint_dir, Some(&log_id(3))).expect("installed");
+        store.install_checkpoint(&checkpoint_dir, Some(&log_id(3))).expect("installed");
         assert_eq!(read_value(&store.view(), LARGE_VALUES_FAMILY), Some(b"three".to_vec()), "{crash_point}");
     }
 }
@@ -401,8 +401,8 @@ fn crash_during_installation_leaves_old_or_new_state_intact() {
 fn observers_learn_that_a_checkpoint_was_installed() {
     struct ReplacementObserver(parking_lot::Mutex<bool>);
 
-    impl crate::Observer for ReplacementObserver {
-        fn on_rows_written(&self, _: &mut dyn Iterator<Item = (Family, &[u8], Option<&[u8]>)>) {}
+    impl crate::StateObserver for ReplacementObserver {
+        fn on_rows_written(&self, _: &mut dyn Iterator<Item = (StateColumnFamily, &[u8], Option<&[u8]>)>) {}
 
         fn on_state_replaced(&self) {
             *self.0.lock() = true;
@@ -414,6 +414,6 @@ fn observers_learn_that_a_checkpoint_was_installed() {
     let store = open(&dir);
     apply(&store, 3, b"three");
     store.observers.write().push(Arc::<ReplacementObserver>::clone(&replacement_observer));
-    store.replace(&checkpoint(&store, &dir), Some(&log_id(3))).expect("replaced");
+    store.install_checkpoint(&checkpoint(&store, &dir), Some(&log_id(3))).expect("replaced");
     assert!(*replacement_observer.0.lock());
 }

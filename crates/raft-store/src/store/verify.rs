@@ -3,7 +3,7 @@
 use super::{damage::is_damage, memory::MemoryDatabase, options};
 use crate::{
     limits::{SCRUB_IDLE_FACTOR, VERIFY_STEP_BYTES},
-    resources::Resources,
+    resources::ResourceLimits,
 };
 use bulkhead_service::{Env, env::BlockingError};
 use rocksdb::{Cache, ColumnFamilyDescriptor, DB, ReadOptions};
@@ -42,11 +42,11 @@ pub(crate) async fn verify(dir: PathBuf, purpose: VerifyPurpose, env: &Env) -> R
         VerifyPurpose::Installation => Scan::open(&dir, false),
         VerifyPurpose::Scrub => Scan::open(&dir, true).or_else(|_| Scan::open(&dir, false)),
     };
-    let mut scan = env.tasks.blocking(open).await??;
+    let mut scan = env.tasks.run_blocking_work(open).await??;
 
     while !scan.remaining_families.is_empty() {
         let started_at = env.clock.now();
-        scan = env.tasks.blocking(move || scan.step().map(|()| scan)).await??;
+        scan = env.tasks.run_blocking_work(move || scan.step().map(|()| scan)).await??;
         if purpose == VerifyPurpose::Scrub {
             tokio::time::sleep((env.clock.now() - started_at) * SCRUB_IDLE_FACTOR).await;
         }
@@ -63,7 +63,7 @@ struct Scan {
 
 impl Scan {
     fn open(dir: &Path, use_direct_reads: bool) -> Result<Self, rocksdb::Error> {
-        let resources = Resources::default();
+        let resources = ResourceLimits::default();
         let mut options = options::for_database(resources);
         options.set_use_direct_reads(use_direct_reads);
 

@@ -5,7 +5,7 @@ use super::{
     database::{RocksCursor, RocksDatabase, family_handle, read_options_before},
 };
 use crate::{
-    machine::{Cursor, Family, Reader, StoreError},
+    machine::{Cursor, StateColumnFamily, StateReader, StoreError},
     memory::MemoryStore,
 };
 use bytes::Bytes;
@@ -33,7 +33,7 @@ mod owned_snapshot {
 pub struct View(ViewSource);
 
 /// An immutable state that several views can share.
-pub type SharedState = Arc<dyn Reader + Send + Sync>;
+pub type SharedState = Arc<dyn StateReader + Send + Sync>;
 
 enum ViewSource {
     Rocks(Owned),
@@ -56,8 +56,8 @@ impl From<SharedState> for View {
     }
 }
 
-impl Reader for View {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+impl StateReader for View {
+    fn get(&self, family: StateColumnFamily, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match &self.0 {
             ViewSource::Rocks(owned_snapshot) => {
                 let handle = family_handle(owned_snapshot.borrow_owner().db(), family.name)?;
@@ -71,17 +71,17 @@ impl Reader for View {
         }
     }
 
-    fn cursor(&self, family: Family) -> Box<dyn Cursor + '_> {
+    fn cursor(&self, family: StateColumnFamily) -> Box<dyn Cursor + '_> {
         self.cursor_with(family, ReadOptions::default)
     }
 
-    fn cursor_before(&self, family: Family, end: &[u8]) -> Box<dyn Cursor + '_> {
+    fn cursor_with_upper_bound(&self, family: StateColumnFamily, end: &[u8]) -> Box<dyn Cursor + '_> {
         self.cursor_with(family, || read_options_before(end))
     }
 }
 
 impl View {
-    fn cursor_with(&self, family: Family, options: impl FnOnce() -> ReadOptions) -> Box<dyn Cursor + '_> {
+    fn cursor_with(&self, family: StateColumnFamily, options: impl FnOnce() -> ReadOptions) -> Box<dyn Cursor + '_> {
         match &self.0 {
             ViewSource::Rocks(owned_snapshot) => {
                 let snapshot = owned_snapshot.borrow_dependent();

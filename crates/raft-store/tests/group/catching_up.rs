@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::{Cluster, PINNED_ENTRIES_MAX, StoppedNode, deadline, read_value},
-    guarantees::{dir_size_bytes, is_purged, write_many},
+    guarantees::{dir_size_bytes, is_log_purged, write_many},
 };
 use axum::{
     body::{Body, to_bytes},
@@ -75,7 +75,7 @@ impl FaultyLink {
 
 /// Returns a group that takes a checkpoint after each MiB, the id of its leader, and a stopped follower.
 async fn cluster_with_stopped_follower() -> (Cluster, u64, StoppedNode) {
-    let mut cluster = Cluster::formed(MIB).await;
+    let mut cluster = Cluster::start_formed(MIB).await;
     let leader = cluster.leader().await.0;
     let stopped = cluster.kill(NodeId(leader % 3 + 1)).await;
     (cluster, leader, stopped)
@@ -84,11 +84,11 @@ async fn cluster_with_stopped_follower() -> (Cluster, u64, StoppedNode) {
 /// Writes 25 MiB and waits until the leader has purged its log.
 async fn write_until_purged(cluster: &Cluster, leader: u64, prefix: &str) {
     write_many(cluster.node(leader), prefix, 20, &"x".repeat(16 << 10)).await;
-    cluster.wait_until("the log is purged", |cluster| is_purged(cluster.node(leader))).await;
+    cluster.wait_until("the log is purged", |cluster| is_log_purged(cluster.node(leader))).await;
 }
 
 async fn assert_caught_up(cluster: &Cluster, node: u64, prefix: &str) {
-    let view = cluster.node(node).replica.view(deadline()).await.expect("a view");
+    let view = cluster.node(node).replica.linearizable_view(deadline()).await.expect("a view");
     assert!((0..20).all(|round| read_value(&view, &format!("{prefix}{round}-79")).is_some()));
     assert!(cluster.node(node).dir.path().join("state/g-0000000002").exists(), "exactly one checkpoint is installed");
 }
@@ -98,13 +98,13 @@ async fn interrupted_transfer_resumes_while_writes_continue() {
     let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
     write_until_purged(&cluster, leader, "before-").await;
     let link = FaultyLink::attach(&mut cluster, 10 * MIB, Semaphore::MAX_PERMITS);
-    let follower = cluster.start(stopped).await;
+    let follower = cluster.start_node(stopped).await;
     cluster.wait_until("the connection breaks", |_| link.is_broken()).await;
     let stopped = cluster.kill(NodeId(follower)).await;
     write_until_purged(&cluster, leader, "meanwhile-").await;
 
     link.break_after_bytes.store(u64::MAX, Relaxed);
-    cluster.start(stopped).await;
+    cluster.start_node(stopped).await;
     assert_caught_up(&cluster, follower, "before-").await;
     assert_caught_up(&cluster, follower, "meanwhile-").await;
 
@@ -132,7 +132,7 @@ async fn older_build_gets_the_checkpoint_in_one_request() {
     write_until_purged(&cluster, leader, "").await;
     cluster.wrap_api = Box::new(|api| api.layer(from_fn(emulate_older_build)));
 
-    let follower = cluster.start(stopped).await;
+    let follower = cluster.start_node(stopped).await;
     assert_caught_up(&cluster, follower, "").await;
     cluster.stop().await;
 }
@@ -141,8 +141,8 @@ async fn older_build_gets_the_checkpoint_in_one_request() {
 async fn follower_slower_than_the_writes_does_not_pin_the_log() {
     let (mut cluster, leader, stopped) = cluster_with_stopped_follower().await;
     let link = FaultyLink::attach(&mut cluster, 0, 0);
-    let follower = cluster.start(stopped).await;
-    cluster.node(follower).replica.view(deadline()).await.expect("a view");
+    let follower = cluster.start_node(stopped).await;
+    cluster.node(follower).replica.linearizable_view(deadline()).await.expect("a view");
 
     // An append has at most 1,024 entries, so the follower falls behind by over 1,000 in each round.
     for _ in 0..3 * PINNED_ENTRIES_MAX / 1_000 {

@@ -9,13 +9,14 @@ use axum::{
 };
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_raft_store::{
-    ApplyOutput, Family, Machine, Mutation, Reader, Replica, ReplicaConfig, ReportPart, Resources, StoreError, View,
+    ApplyOutput, Mutation, PeerStatusExchange, Replica, ReplicaConfig, ResourceLimits, StateColumnFamily, StateMachine,
+    StateReader, StoreError, View,
 };
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, full},
-    http::{Options, ServerHandle, serve},
+    client::{Client, full_body},
+    http::{ListenerOptions, ServerHandle, serve},
 };
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -31,7 +32,7 @@ use tokio::{net::TcpSocket, time::Instant};
 
 /// The timeout of all operations in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-pub const KEYS: Family = Family { index: 0, name: "keys", has_large_values: true };
+pub const KEYS_FAMILY: StateColumnFamily = StateColumnFamily { index: 0, name: "keys", has_large_values: true };
 /// The format of [`put_newer`].
 pub const NEWER_FORMAT: u8 = 2;
 pub const PINNED_ENTRIES_MAX: u64 = 4_000;
@@ -43,9 +44,9 @@ pub struct KeyValueMachine {
     pub newest_format: u8,
 }
 
-impl Machine for KeyValueMachine {
-    fn families(&self) -> &'static [Family] {
-        &[KEYS]
+impl StateMachine for KeyValueMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
+        &[KEYS_FAMILY]
     }
 
     fn newest_format(&self) -> u8 {
@@ -56,14 +57,14 @@ impl Machine for KeyValueMachine {
         if command.starts_with(b"P") { NEWER_FORMAT } else { 1 }
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         assert!(self.format_of(command) <= self.newest_format, "a command in an unknown format reached apply");
         let text = String::from_utf8_lossy(command);
         let mut words = text.splitn(3, ' ');
         let verb = words.next();
         let key = words.next().unwrap_or_default();
         let value = words.next().unwrap_or_default();
-        let old = view.get(KEYS, key.as_bytes())?.unwrap_or_default();
+        let old = view.get(KEYS_FAMILY, key.as_bytes())?.unwrap_or_default();
 
         let (value, outcome) = match verb {
             Some("a") => ([&old, value.as_bytes()].concat(), Bytes::from(old.len().to_string())),
@@ -71,25 +72,25 @@ impl Machine for KeyValueMachine {
             _ => (value.as_bytes().to_vec(), Bytes::from_static(b"put")),
         };
 
-        Ok(ApplyOutput { mutations: vec![Mutation::Put { family: KEYS, key: key.into(), value }], outcome })
+        Ok(ApplyOutput { mutations: vec![Mutation::Put { family: KEYS_FAMILY, key: key.into(), value }], outcome })
     }
 }
 
-pub fn put(key: &str, value: &str) -> Bytes {
+pub fn put_command(key: &str, value: &str) -> Bytes {
     format!("p {key} {value}").into()
 }
 
-/// As [`put`], in the newer format.
+/// As [`put_command`], in the newer format.
 pub fn put_newer(key: &str, value: &str) -> Bytes {
     format!("P {key} {value}").into()
 }
 
-pub fn append(key: &str, value: &str) -> Bytes {
+pub fn append_command(key: &str, value: &str) -> Bytes {
     format!("a {key} {value}").into()
 }
 
 pub fn read_value(view: &View, key: &str) -> Option<String> {
-    let value = view.get(KEYS, key.as_bytes()).expect("readable")?;
+    let value = view.get(KEYS_FAMILY, key.as_bytes()).expect("readable")?;
     Some(String::from_utf8(value.to_vec()).expect("text"))
 }
 
@@ -112,7 +113,7 @@ pub struct NodeNumberReport {
     received_numbers: Mutex<Vec<u8>>,
 }
 
-impl ReportPart for NodeNumberReport {
+impl PeerStatusExchange for NodeNumberReport {
     fn route(&self) -> (Method, &'static str) {
         (Method::POST, "/number")
     }
@@ -169,7 +170,9 @@ impl Node {
     /// Requests the node's number in the way that a build without combined reports does.
     pub async fn request_number_via_legacy_call(&self) -> (StatusCode, Bytes) {
         let client = Client::new(Some(&Token::new(TOKEN).expect("long enough")), None);
-        let request = client.request(Method::POST, self.member.peer, "/number", full("number")).expect("a request");
+        let request = client
+            .build_request(Method::POST, self.member.peer_address, "/number", full_body("number"))
+            .expect("a request");
         let response = client.call(request, TIMEOUT, 100).await.expect("a response");
         (response.status(), response.into_body())
     }
@@ -189,7 +192,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts three nodes, forms a group from them and waits until they are ready.
-    pub async fn formed(checkpoint_log_bytes: u64) -> Self {
+    pub async fn start_formed(checkpoint_log_bytes: u64) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             checkpoint_log_bytes,
@@ -199,10 +202,10 @@ impl Cluster {
         };
 
         for id in 1..=3 {
-            cluster.add(id).await;
+            cluster.add_node(id).await;
         }
 
-        cluster.node(1).replica.form(&cluster.members()).await.expect("formed");
+        cluster.node(1).replica.form_group(&cluster.members()).await.expect("formed");
         for node in cluster.nodes() {
             assert!(node.replica.wait_ready(deadline()).await, "node {} is not ready", node.member.node);
         }
@@ -210,18 +213,18 @@ impl Cluster {
     }
 
     /// Starts a new node that belongs to no group.
-    pub async fn add(&mut self, id: u64) -> u64 {
+    pub async fn add_node(&mut self, id: u64) -> u64 {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_reuseaddr(true).expect("the node may listen on the same port");
         socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let peer = socket.local_addr().expect("an address");
         self.port_reservations.push(socket);
         let az = format!("az-{id}").parse().expect("an AZ");
-        let member = Member { node: NodeId(id), az, peer };
-        self.start(StoppedNode { member, dir: TempDir::new().expect("a directory"), newest_format: 1 }).await
+        let member = Member { node: NodeId(id), az, peer_address: peer };
+        self.start_node(StoppedNode { member, dir: TempDir::new().expect("a directory"), newest_format: 1 }).await
     }
 
-    pub async fn start(&mut self, stopped: StoppedNode) -> u64 {
+    pub async fn start_node(&mut self, stopped: StoppedNode) -> u64 {
         let StoppedNode { member, dir, newest_format } = stopped;
         self.start_count += 1;
         let env = Env::for_tests(member.node.0 + 1_000 * self.start_count);
@@ -238,11 +241,11 @@ impl Cluster {
         };
 
         let node_number_report = Arc::new(NodeNumberReport { node: member.node, received_numbers: Mutex::default() });
-        replica.add_report_part(node_number_report.clone());
+        replica.add_peer_status_exchange(node_number_report.clone());
         let api = replica.peer_api();
         let api = if newest_format == 1 { api.layer(from_fn(without_reports)) } else { api };
         let api = (self.wrap_api)(api);
-        let server = Some(listen(&env, member.peer, api).await);
+        let server = Some(listen(&env, member.peer_address, api).await);
         let id = member.node.0;
         self.nodes.insert(id, Node { member, replica, node_number_report, dir, env, server, newest_format });
         id
@@ -284,7 +287,7 @@ impl Cluster {
     /// response.
     pub async fn hang(&mut self, id: NodeId) -> (StoppedNode, TcpListener) {
         let stopped = self.kill(id).await;
-        let listener = bind_when_free(stopped.member.peer).await;
+        let listener = bind_when_free(stopped.member.peer_address).await;
         (stopped, listener)
     }
 
@@ -293,7 +296,7 @@ impl Cluster {
     pub async fn block_incoming(&mut self, id: NodeId) -> TcpListener {
         let node = self.nodes.get_mut(&id.0).expect("a running node");
         node.server.take().expect("the node is still listening").stop().await;
-        bind_when_free(node.member.peer).await
+        bind_when_free(node.member.peer_address).await
     }
 
     pub async fn stop(mut self) {
@@ -351,11 +354,11 @@ async fn bind_when_free(address: SocketAddr) -> TcpListener {
 pub fn config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64) -> ReplicaConfig {
     ReplicaConfig {
         dir: dir.path().to_owned(),
-        node: member.node,
+        node_id: member.node,
         az: member.az.clone(),
-        peer_address: member.peer,
+        peer_address: member.peer_address,
         cache_bytes: 8 << 20,
-        resources: Resources { pinned_entries_max: PINNED_ENTRIES_MAX, ..Resources::default() },
+        resources: ResourceLimits { pinned_entries_max: PINNED_ENTRIES_MAX, ..ResourceLimits::default() },
         checkpoint_log_bytes,
         peer_token: Some(Token::new(TOKEN).expect("long enough")),
         transport_security: Default::default(),
@@ -365,7 +368,7 @@ pub fn config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64) -> Repl
 async fn listen(env: &Env, address: SocketAddr, api: Router) -> ServerHandle {
     let retry_deadline = deadline();
     loop {
-        match serve(env, address, Options::new("peer"), api.clone()).await {
+        match serve(env, address, ListenerOptions::new("peer"), api.clone()).await {
             Ok(server) => return server,
             Err(error) => assert!(now() < retry_deadline, "{error}"),
         }

@@ -1,11 +1,11 @@
 //! Tests of the detection and repair of corruption in a node's stored state.
 
 use crate::{
-    cluster::{Cluster, KEYS, Node, TIMEOUT, deadline, put, read_value},
-    guarantees::{is_purged, write_many},
+    cluster::{Cluster, KEYS_FAMILY, Node, TIMEOUT, deadline, put_command, read_value},
+    guarantees::{is_log_purged, write_many},
 };
 use bulkhead_model::NodeId;
-use bulkhead_raft_store::Reader as _;
+use bulkhead_raft_store::StateReader as _;
 use std::{fs, os::unix::fs::FileExt as _, path::Path};
 
 const MIB: u64 = 1 << 20;
@@ -16,13 +16,13 @@ fn large_value() -> String {
 
 /// Returns a group in which every node has flushed [`large_value`] under the key `precious`.
 async fn cluster_with_flushed_value() -> Cluster {
-    let cluster = Cluster::formed(MIB).await;
-    for command in [put("precious", &large_value()), put("other", "intact")] {
+    let cluster = Cluster::start_formed(MIB).await;
+    for command in [put_command("precious", &large_value()), put_command("other", "intact")] {
         cluster.node(1).replica.propose(command, deadline()).await.expect("written");
     }
 
     for node in cluster.nodes() {
-        node.replica.view(deadline()).await.expect("a view");
+        node.replica.linearizable_view(deadline()).await.expect("a view");
         node.replica.flush_state().expect("flushed");
     }
     cluster
@@ -56,21 +56,21 @@ fn corrupt_value(node: &Node) {
 
 fn corrupt_and_read(node: &Node) {
     corrupt_value(node);
-    assert!(node.replica.local_view().get(KEYS, b"precious").is_err());
+    assert!(node.replica.local_view().get(KEYS_FAMILY, b"precious").is_err());
     assert!(node.replica.damage().is_some());
 }
 
 async fn restart_on_request(cluster: &mut Cluster, id: NodeId) {
-    tokio::time::timeout(TIMEOUT, cluster.node(id.0).replica.wait_for_exit())
+    tokio::time::timeout(TIMEOUT, cluster.node(id.0).replica.wait_for_fatal_error())
         .await
         .expect("the node asks for a restart");
     let stopped = cluster.kill(id).await;
-    cluster.start(stopped).await;
+    cluster.start_node(stopped).await;
 }
 
 async fn assert_intact(cluster: &Cluster) {
     for node in cluster.nodes() {
-        let view = node.replica.view(deadline()).await.expect("a view");
+        let view = node.replica.linearizable_view(deadline()).await.expect("a view");
         assert!(read_value(&view, "precious") == Some(large_value()), "node {}", node.member.node);
         assert_eq!(node.replica.damage(), None);
     }
@@ -81,11 +81,11 @@ async fn damaged_checkpoint_is_not_installed_and_its_sender_is_rebuilt() {
     let mut cluster = cluster_with_flushed_value().await;
     let leader = cluster.leader().await;
     write_many(cluster.node(leader.0), "", 20, &"x".repeat(16 << 10)).await;
-    cluster.wait_until("the logs are purged", |cluster| cluster.nodes().all(is_purged)).await;
+    cluster.wait_until("the logs are purged", |cluster| cluster.nodes().all(is_log_purged)).await;
 
     let leader = cluster.leader().await;
     corrupt_value(cluster.node(leader.0));
-    cluster.add(4).await;
+    cluster.add_node(4).await;
     cluster.node(leader.0).replica.add_learner(&cluster.node(4).member).await.expect("added");
 
     restart_on_request(&mut cluster, leader).await;
@@ -103,14 +103,14 @@ async fn two_damaged_nodes_are_rebuilt_from_the_third() {
 
     let stopped_node_3 = cluster.kill(NodeId(3)).await;
     let stopped_node_1 = cluster.kill(NodeId(1)).await;
-    cluster.start(stopped_node_1).await;
+    cluster.start_node(stopped_node_1).await;
     assert!(cluster.node(1).replica.damage().is_some(), "the damage is remembered, and the damaged copy is rejected");
     assert_eq!(read_value(&cluster.node(1).replica.local_view(), "other").as_deref(), Some("intact"));
     cluster.wait_until("node 2 is scrubbed", |cluster| cluster.node(2).replica.damage().is_some()).await;
 
-    cluster.start(stopped_node_3).await;
+    cluster.start_node(stopped_node_3).await;
     let stopped_node_1 = cluster.kill(NodeId(1)).await;
-    cluster.start(stopped_node_1).await;
+    cluster.start_node(stopped_node_1).await;
     restart_on_request(&mut cluster, NodeId(2)).await;
     assert_intact(&cluster).await;
     cluster.stop().await;
@@ -125,17 +125,18 @@ async fn state_that_does_not_open_is_rebuilt_despite_uncommitted_entries() {
         followers.push(cluster.kill(NodeId(id)).await);
     }
 
-    let proposals = (0..20).map(|_| cluster.node(leader.0).replica.propose(put("other", "uncommitted"), deadline()));
+    let proposals =
+        (0..20).map(|_| cluster.node(leader.0).replica.propose(put_command("other", "uncommitted"), deadline()));
     assert!(futures::future::join_all(proposals).await.iter().all(Result::is_err));
     let stopped = cluster.kill(leader).await;
 
     for follower in followers {
-        cluster.start(follower).await;
+        cluster.start_node(follower).await;
     }
     let successor = cluster.leader().await;
-    cluster.node(successor.0).replica.propose(put("later", "committed"), deadline()).await.expect("written");
+    cluster.node(successor.0).replica.propose(put_command("later", "committed"), deadline()).await.expect("written");
     corrupt(stopped.dir.path(), "MANIFEST", b"BytewiseComparator");
-    cluster.start(stopped).await;
+    cluster.start_node(stopped).await;
 
     assert_intact(&cluster).await;
     let view = cluster.node(leader.0).replica.local_view();

@@ -1,13 +1,13 @@
 //! Tests of Raft groups in a simulated network, in which links are cut in one direction or both.
 
-use crate::cluster::{KeyValueMachine, config, deadline, now, put, read_value};
+use crate::cluster::{KeyValueMachine, config, deadline, now, put_command, read_value};
 use axum::Router;
 use bulkhead_model::{NodeId, api::cell::Member};
-use bulkhead_raft_store::{Machine, MemoryDisk, ProposeError, Replica};
+use bulkhead_raft_store::{MemoryDisk, ProposeError, Replica, StateMachine};
 use bulkhead_service::{
     Env,
     client::{Body, Client, ClientError, Transport},
-    env::{Clock, Rng, SimulatedDelay},
+    env::{Clock, Rng, SimulatedDiskDelay},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{Request, Response};
@@ -106,19 +106,19 @@ impl Group {
         for id in 1..=voters {
             group.add(&format!("az-{id}"), Arc::new(KeyValueMachine { newest_format: 1 })).await;
         }
-        group.nodes[0].form(&group.members).await.expect("formed");
+        group.nodes[0].form_group(&group.members).await.expect("formed");
         group
     }
 
     /// Starts a fresh node with the next id.
-    pub async fn add(&mut self, az: &str, machine: Arc<dyn Machine>) {
+    pub async fn add(&mut self, az: &str, machine: Arc<dyn StateMachine>) {
         let Self { network, nodes, members, dirs } = self;
         let id = nodes.len() as u16 + 1;
         let az = az.parse().expect("an AZ");
-        let member = Member { node: NodeId(id.into()), az, peer: SocketAddr::from(([127, 0, 0, 1], id)) };
+        let member = Member { node: NodeId(id.into()), az, peer_address: SocketAddr::from(([127, 0, 0, 1], id)) };
         let dir = TempDir::new().expect("a directory");
         let rng = Rng::from_seed(id.into());
-        let delay = SimulatedDelay::new(rng.clone(), Duration::from_millis(1));
+        let delay = SimulatedDiskDelay::new(rng.clone(), Duration::from_millis(1));
         let env = Env::simulated(Clock::system(), rng, delay);
         let client = Client::with_transport(Arc::new(NodeTransport { from: id, network: Arc::clone(network) }), None);
         let mut config = config(&member, &dir, u64::MAX);
@@ -139,7 +139,7 @@ impl Group {
 
     /// Replaces the set of links that are cut. Nodes are identified by their index in the group.
     pub fn set_cut_links(&self, links: impl IntoIterator<Item = (usize, usize)>) {
-        let port = |index: usize| self.members[index].peer.port();
+        let port = |index: usize| self.members[index].peer_address.port();
         let cut_links = links.into_iter().map(|(from, to)| (port(from), port(to))).collect();
         self.network.lock().expect("the lock is not poisoned").cut_links = cut_links;
     }
@@ -153,9 +153,9 @@ impl Group {
     async fn with_initial_value() -> (Self, [usize; 3]) {
         let group = Self::formed(3).await;
         let leader = group.leader(&[0, 1, 2]).await;
-        group.nodes[leader].propose(put("k", "old"), deadline()).await.expect("all nodes are connected");
+        group.nodes[leader].propose(put_command("k", "old"), deadline()).await.expect("all nodes are connected");
         for node in &group.nodes {
-            node.view(deadline()).await.expect("all nodes are connected");
+            node.linearizable_view(deadline()).await.expect("all nodes are connected");
         }
         (group, [leader, (leader + 1) % 3, (leader + 2) % 3])
     }
@@ -187,7 +187,7 @@ async fn partially_connected_leader_does_not_block_an_election() {
 
     let new_leader = group.leader(&[bridge, follower_a, follower_b]).await;
     let deadline = Clock::system().now() + TIMEOUT;
-    group.nodes[new_leader].propose(put("k", "v"), deadline).await.expect("the new leader has a quorum");
+    group.nodes[new_leader].propose(put_command("k", "v"), deadline).await.expect("the new leader has a quorum");
     group.stop().await;
 }
 
@@ -198,24 +198,24 @@ async fn replaced_leader_serves_no_stale_reads() {
     let follower_a = (old_leader + 1) % 3;
     let follower_b = (old_leader + 2) % 3;
     let deadline = Clock::system().now() + TIMEOUT;
-    group.nodes[old_leader].propose(put("k", "old"), deadline).await.expect("all nodes are connected");
+    group.nodes[old_leader].propose(put_command("k", "old"), deadline).await.expect("all nodes are connected");
 
     // The other nodes receive no heartbeats from the old leader, and their calls do not reach it. They still respond to
     // its other requests.
-    group.drop_appends_from(Some(group.members[old_leader].peer.port()));
+    group.drop_appends_from(Some(group.members[old_leader].peer_address.port()));
     group.set_cut_links([(follower_a, old_leader), (follower_b, old_leader)]);
 
     let new_leader = group.leader(&[follower_a, follower_b]).await;
-    group.nodes[new_leader].propose(put("k", "new"), deadline).await.expect("the new leader has a quorum");
+    group.nodes[new_leader].propose(put_command("k", "new"), deadline).await.expect("the new leader has a quorum");
     assert!(!group.nodes[old_leader].is_quorum_lost());
 
     let short_deadline = Clock::system().now() + Duration::from_secs(1);
-    let result = group.nodes[old_leader].view(short_deadline).await.map(|view| read_value(&view, "k"));
+    let result = group.nodes[old_leader].linearizable_view(short_deadline).await.map(|view| read_value(&view, "k"));
     assert!(result.is_err(), "the replaced leader served a read: {result:?}");
 
     group.drop_appends_from(None);
     group.set_cut_links([]);
-    let result = group.nodes[old_leader].view(deadline).await.map(|view| read_value(&view, "k"));
+    let result = group.nodes[old_leader].linearizable_view(deadline).await.map(|view| read_value(&view, "k"));
     assert_eq!(result, Ok(Some("new".into())));
     group.stop().await;
 }
@@ -224,10 +224,18 @@ async fn replaced_leader_serves_no_stale_reads() {
 async fn new_leader_accepts_writes_within_three_seconds() {
     let (group, [old_leader, follower_a, follower_b]) = Group::with_initial_value().await;
     // Like a killed process, the leader refuses connections and sends nothing.
-    group.network.lock().expect("the lock is not poisoned").nodes.remove(&group.members[old_leader].peer.port());
+    group
+        .network
+        .lock()
+        .expect("the lock is not poisoned")
+        .nodes
+        .remove(&group.members[old_leader].peer_address.port());
     group.set_cut_links([(old_leader, follower_a), (old_leader, follower_b)]);
     let killed_at = now();
-    group.nodes[follower_a].propose(put("k", "new"), deadline()).await.expect("the write waits for the next leader");
+    group.nodes[follower_a]
+        .propose(put_command("k", "new"), deadline())
+        .await
+        .expect("the write waits for the next leader");
     assert!(killed_at.elapsed() < Duration::from_secs(3), "{:?}", killed_at.elapsed());
     group.stop().await;
 }
@@ -236,7 +244,7 @@ async fn new_leader_accepts_writes_within_three_seconds() {
 async fn read_sent_to_hung_leader_is_retried_on_the_new_leader() {
     let (group, [old_leader, new_leader, follower_b]) = Group::with_initial_value().await;
     group.set_cut_links([(new_leader, old_leader), (follower_b, old_leader)]);
-    let mut read = group.nodes[follower_b].view(deadline());
+    let mut read = group.nodes[follower_b].linearizable_view(deadline());
 
     // Simulated time advances only when all tasks are idle, so the read has been sent by the time this timeout expires.
     assert!(timeout(Duration::from_millis(100), &mut read).await.is_err(), "the read waits for the hung leader");
@@ -261,17 +269,17 @@ async fn write_sent_to_hung_leader_fails_after_the_election() {
         now()
     };
 
-    let (outcome, elected_at) = tokio::join!(survivor.propose(put("k", "lost"), deadline()), election);
+    let (outcome, elected_at) = tokio::join!(survivor.propose(put_command("k", "lost"), deadline()), election);
     assert!(
-        matches!(&outcome, Err(ProposeError::Unknown(reason)) if reason.contains("no longer the leader")),
+        matches!(&outcome, Err(ProposeError::OutcomeUnknown(reason)) if reason.contains("no longer the leader")),
         "{outcome:?}"
     );
 
     assert!(elected_at.elapsed() < WAIT_AFTER_ELECTION_MAX, "{:?} after the election", elected_at.elapsed());
     assert!(started_at.elapsed() < Duration::from_secs(6), "{:?}", started_at.elapsed());
-    survivor.propose(put("k", "new"), deadline()).await.expect("a new leader was elected");
+    survivor.propose(put_command("k", "new"), deadline()).await.expect("a new leader was elected");
 
-    let result = survivor.view(deadline()).await.map(|view| read_value(&view, "k"));
+    let result = survivor.linearizable_view(deadline()).await.map(|view| read_value(&view, "k"));
     assert_eq!(result, Ok(Some("new".into())));
     group.stop().await;
 }
@@ -281,7 +289,7 @@ async fn forwarded_write_waits_briefly_for_a_slow_leader_that_has_handed_over() 
     for (delay_seconds, should_succeed) in [(2, true), (4, false)] {
         let (group, [old_leader, new_leader, follower_b]) = Group::with_initial_value().await;
         group.network.lock().expect("the lock is not poisoned").proposal_delay = Duration::from_secs(delay_seconds);
-        let mut write = Box::pin(group.nodes[follower_b].propose(put("k", "new"), deadline()));
+        let mut write = Box::pin(group.nodes[follower_b].propose(put_command("k", "new"), deadline()));
         assert!(timeout(Duration::from_secs(1), &mut write).await.is_err(), "the response is delayed");
 
         group.nodes[old_leader]

@@ -1,6 +1,6 @@
 //! Without a majority, requests to the remaining member fail long before their deadline.
 
-use crate::cluster::{Cluster, TIMEOUT, deadline, now, put, read_value};
+use crate::cluster::{Cluster, TIMEOUT, deadline, now, put_command, read_value};
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::ProposeError;
 
@@ -15,12 +15,15 @@ async fn assert_requests_fail_fast(cluster: &Cluster, survivor: NodeId) {
     let replica = &cluster.node(survivor.0).replica;
     let started_at = now();
     let (write_result, read_result) =
-        tokio::join!(replica.propose(put("k", "lost"), deadline()), replica.view(deadline()));
-    assert!(matches!(write_result, Err(ProposeError::Unknown(_) | ProposeError::NotExecuted(_))), "{write_result:?}");
+        tokio::join!(replica.propose(put_command("k", "lost"), deadline()), replica.linearizable_view(deadline()));
+    assert!(
+        matches!(write_result, Err(ProposeError::OutcomeUnknown(_) | ProposeError::NotExecuted(_))),
+        "{write_result:?}"
+    );
     assert!(read_result.is_err(), "a read without a majority may be stale");
     assert!(replica.is_quorum_lost());
 
-    let later_result = replica.propose(put("k", "never sent"), deadline()).await;
+    let later_result = replica.propose(put_command("k", "never sent"), deadline()).await;
     assert!(matches!(later_result, Err(ProposeError::NotExecuted(_))), "{later_result:?}");
     assert!(started_at.elapsed() < TIMEOUT / 3, "{:?}", started_at.elapsed());
 }
@@ -29,29 +32,29 @@ async fn assert_requests_fail_fast(cluster: &Cluster, survivor: NodeId) {
 async fn assert_recovered(cluster: Cluster, survivor: NodeId) {
     let replica = &cluster.node(survivor.0).replica;
     cluster.wait_until("the majority is noticed", |_| !replica.is_quorum_lost()).await;
-    let view = replica.view(deadline()).await.expect("there is a leader again");
+    let view = replica.linearizable_view(deadline()).await.expect("there is a leader again");
     assert_ne!(read_value(&view, "k"), Some("never sent".into()));
-    replica.propose(put("k", "after"), deadline()).await.expect("there is a leader again");
+    replica.propose(put_command("k", "after"), deadline()).await.expect("there is a leader again");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_hung_followers_fails_requests_fast() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
     let survivor = cluster.leader().await;
     let [follower, other] = other_nodes(survivor);
     let hung = [cluster.hang(follower).await, cluster.hang(other).await];
     assert_requests_fail_fast(&cluster, survivor).await;
     for (stopped, listener) in hung {
         drop(listener);
-        cluster.start(stopped).await;
+        cluster.start_node(stopped).await;
     }
     assert_recovered(cluster, survivor).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stepping_down_elects_another_leader() {
-    let cluster = Cluster::formed(u64::MAX).await;
+    let cluster = Cluster::start_formed(u64::MAX).await;
     let leader = cluster.leader().await;
     cluster.node(leader.0).replica.step_down().await;
     cluster
@@ -65,13 +68,13 @@ async fn stepping_down_elects_another_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_remaining_follower_fails_requests_fast() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
     let leader = cluster.leader().await;
     let [survivor, other] = other_nodes(leader);
     let stopped_nodes = [cluster.kill(leader).await, cluster.kill(other).await];
     assert_requests_fail_fast(&cluster, survivor).await;
     for stopped in stopped_nodes {
-        cluster.start(stopped).await;
+        cluster.start_node(stopped).await;
     }
     assert_recovered(cluster, survivor).await;
 }

@@ -1,6 +1,6 @@
 //! Tests of membership changes: leadership transfer, replacement of voters, and a node that has lost its data.
 
-use crate::cluster::{Cluster, POLL_INTERVAL, TIMEOUT, append, deadline, now, put, read_value};
+use crate::cluster::{Cluster, POLL_INTERVAL, TIMEOUT, append_command, deadline, now, put_command, read_value};
 use bulkhead_model::NodeId;
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -23,7 +23,7 @@ async fn set_voters(cluster: &Cluster, voters: &[u64]) {
 
 /// Adds a new node and waits until it has caught up with the leader.
 async fn add_learner(cluster: &mut Cluster, id: u64) {
-    let new_id = cluster.add(id).await;
+    let new_id = cluster.add_node(id).await;
     let member = cluster.node(new_id).member.clone();
     let retry_deadline = deadline();
     loop {
@@ -36,16 +36,18 @@ async fn add_learner(cluster: &mut Cluster, id: u64) {
     }
 
     let leader = cluster.leader().await;
-    let leader_applied = cluster.node(leader.0).replica.status().applied;
+    let leader_applied = cluster.node(leader.0).replica.status().applied_entries;
     cluster
-        .wait_until("the learner caught up", |cluster| cluster.node(id).replica.status().applied >= leader_applied)
+        .wait_until("the learner caught up", |cluster| {
+            cluster.node(id).replica.status().applied_entries >= leader_applied
+        })
         .await;
     assert!(cluster.node(leader.0).replica.status().learners.contains(&member));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_can_be_transferred_and_a_voter_replaced() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
     let leader = cluster.leader().await;
     let successor = NodeId(leader.0 % 3 + 1);
     cluster.node(leader.0).replica.transfer_leader(successor).await.expect("the transfer is requested");
@@ -65,16 +67,16 @@ async fn leadership_can_be_transferred_and_a_voter_replaced() {
 
     let learners = |cluster: &Cluster| cluster.node(successor.0).replica.status().learners;
     cluster.wait_until("the dead learner has left the group", |cluster| learners(cluster).is_empty()).await;
-    cluster.node(successor.0).replica.propose(put("k", "v"), deadline()).await.expect("proposed");
+    cluster.node(successor.0).replica.propose(put_command("k", "v"), deadline()).await.expect("proposed");
 
-    let view = cluster.node(5).replica.view(deadline()).await.expect("a view");
+    let view = cluster.node(5).replica.linearizable_view(deadline()).await.expect("a view");
     assert_eq!(read_value(&view, "k"), Some("v".into()));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replacing_all_voters_under_load_loses_no_writes() {
-    let mut cluster = Cluster::formed(1 << 20).await;
+    let mut cluster = Cluster::start_formed(1 << 20).await;
     let stop = AtomicBool::new(false);
     // The writer is a node that stays in the group. `acknowledged` collects each value whose append was acknowledged.
     let mut acknowledged = Vec::new();
@@ -92,11 +94,11 @@ async fn replacing_all_voters_under_load_loses_no_writes() {
             let mut written = Vec::new();
             for n in 0_u64.. {
                 let value = format!("{old_node}-{n},");
-                if writer.replica.propose(append("list", &value), deadline()).await.is_ok() {
+                if writer.replica.propose(append_command("list", &value), deadline()).await.is_ok() {
                     written.push(value);
                 }
 
-                let filler_command = put(&format!("f{}", n % 50), &filler);
+                let filler_command = put_command(&format!("f{}", n % 50), &filler);
                 let _ignored_outcome = writer.replica.propose(filler_command, deadline()).await;
                 if stop.load(Ordering::SeqCst) && n > 20 {
                     break;
@@ -119,7 +121,7 @@ async fn replacing_all_voters_under_load_loses_no_writes() {
 
     assert_eq!(replaced_count, 3);
     for node in cluster.nodes() {
-        let view = node.replica.view(deadline()).await.expect("a view");
+        let view = node.replica.linearizable_view(deadline()).await.expect("a view");
         let list = read_value(&view, "list").expect("the key exists");
         let lost_count = acknowledged.iter().filter(|value| !list.contains(value.as_str())).count();
         assert_eq!(lost_count, 0, "of {} on node {}", acknowledged.len(), node.member.node);
@@ -132,42 +134,42 @@ async fn replacing_all_voters_under_load_loses_no_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_does_not_vote_and_reports_that_it_is_wiped() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
-    cluster.node(1).replica.propose(put("k", "v"), deadline()).await.expect("proposed");
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
+    cluster.node(1).replica.propose(put_command("k", "v"), deadline()).await.expect("proposed");
     let leader = cluster.leader().await;
     let wiped_node = NodeId(leader.0 % 3 + 1);
     let healthy_node = NodeId((leader.0 + 1) % 3 + 1);
     let stopped = cluster.kill(wiped_node).await.wiped();
-    cluster.start(stopped).await;
-    cluster.wait_until("it knows", |cluster| cluster.node(wiped_node.0).replica.status().wiped).await;
-    assert!(!cluster.node(wiped_node.0).replica.status().ready);
+    cluster.start_node(stopped).await;
+    cluster.wait_until("it knows", |cluster| cluster.node(wiped_node.0).replica.status().is_wiped).await;
+    assert!(!cluster.node(wiped_node.0).replica.status().is_ready);
 
     let started_at = now();
-    assert!(cluster.node(wiped_node.0).replica.view(deadline()).await.is_err());
-    assert!(cluster.node(wiped_node.0).replica.propose(put("k", "?"), deadline()).await.is_err());
+    assert!(cluster.node(wiped_node.0).replica.linearizable_view(deadline()).await.is_err());
+    assert!(cluster.node(wiped_node.0).replica.propose(put_command("k", "?"), deadline()).await.is_err());
     assert!(started_at.elapsed() < Duration::from_secs(1), "a wiped node must reject requests immediately");
-    cluster.node(leader.0).replica.propose(put("k", "w"), deadline()).await.expect("two healthy voters remain");
+    cluster.node(leader.0).replica.propose(put_command("k", "w"), deadline()).await.expect("two healthy voters remain");
 
     // Without the other voter nothing may be acknowledged, regardless of the wiped node's responses.
     let stopped = cluster.kill(healthy_node).await;
     let short_deadline = now() + Duration::from_millis(1_500);
-    assert!(cluster.node(leader.0).replica.propose(put("k", "x"), short_deadline).await.is_err());
-    assert!(cluster.node(leader.0).replica.view(now() + Duration::from_millis(500)).await.is_err());
-    cluster.start(stopped).await;
+    assert!(cluster.node(leader.0).replica.propose(put_command("k", "x"), short_deadline).await.is_err());
+    assert!(cluster.node(leader.0).replica.linearizable_view(now() + Duration::from_millis(500)).await.is_err());
+    cluster.start_node(stopped).await;
 
     add_learner(&mut cluster, 4).await;
     set_voters(&cluster, &[leader.0, healthy_node.0, 4]).await;
     cluster.kill(wiped_node).await;
-    let view = cluster.node(4).replica.view(now() + TIMEOUT).await.expect("a view");
+    let view = cluster.node(4).replica.linearizable_view(now() + TIMEOUT).await.expect("a view");
     assert!(read_value(&view, "k").is_some_and(|value| value == "w" || value == "x"), "{:?}", read_value(&view, "k"));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_with_wrong_node_id_is_rejected() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
     let leader = cluster.leader().await;
-    let other = cluster.add(4).await;
+    let other = cluster.add_node(4).await;
     let mut impostor = cluster.node(other).member.clone();
     impostor.node = NodeId(5);
 

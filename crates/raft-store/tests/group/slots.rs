@@ -2,19 +2,19 @@
 //! node's position in its cell, which determines the chunks that it stores.
 
 use crate::{
-    cluster::{KeyValueMachine, NEWER_FORMAT, POLL_INTERVAL, deadline, now, put, read_value},
+    cluster::{KeyValueMachine, NEWER_FORMAT, POLL_INTERVAL, deadline, now, put_command, read_value},
     partition::{Group, wait_until},
 };
 use bulkhead_model::NodeId;
-use bulkhead_raft_store::{ApplyOutput, Family, Machine, Reader, Replica, Slot, StoreError, View};
+use bulkhead_raft_store::{ApplyOutput, Replica, Slot, StateColumnFamily, StateMachine, StateReader, StoreError, View};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// A state machine that allows slots from format [`NEWER_FORMAT`] on.
 struct SlotAwareMachine(KeyValueMachine);
 
-impl Machine for SlotAwareMachine {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for SlotAwareMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
         self.0.families()
     }
 
@@ -30,7 +30,7 @@ impl Machine for SlotAwareMachine {
         self.0.format_of(command)
     }
 
-    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, view: &dyn StateReader, command: &[u8]) -> Result<ApplyOutput, StoreError> {
         self.0.apply(view, command)
     }
 }
@@ -56,9 +56,10 @@ impl NineNodeGroup {
 
     async fn formed(voters: usize, last_node_format: u8) -> Self {
         let fixture = Self::started(last_node_format).await;
-        fixture.node(1).form_with_voters(&fixture.group.members, voters).await.expect("formed");
+        fixture.node(1).form_group_with_voters(&fixture.group.members, voters).await.expect("formed");
         fixture.assert_serves("formed").await;
-        wait_until("the version is raised", || (fixture.node(1).version() == last_node_format).then_some(())).await;
+        wait_until("the version is raised", || (fixture.node(1).format_version() == last_node_format).then_some(()))
+            .await;
         fixture
     }
 
@@ -92,9 +93,12 @@ impl NineNodeGroup {
 
     /// Checks that every member reads a value written through the last member, and reports the same members.
     async fn assert_serves(&self, text: &str) {
-        self.node(self.desired_members[8].0).propose(put("k", text), deadline()).await.expect("written");
+        self.node(self.desired_members[8].0).propose(put_command("k", text), deadline()).await.expect("written");
         for node in self.desired_members.iter().map(|id| self.node(id.0)) {
-            assert_eq!(read_value(&node.view(deadline()).await.expect("read"), "k").as_deref(), Some(text));
+            assert_eq!(
+                read_value(&node.linearizable_view(deadline()).await.expect("read"), "k").as_deref(),
+                Some(text)
+            );
             assert_eq!(
                 node.status().members.iter().map(|member| member.node).collect::<Vec<_>>(),
                 self.desired_members
@@ -143,7 +147,7 @@ async fn replacements_inherit_the_slots_and_votes_of_a_leader_and_of_a_lost_az()
 
         fixture.assert_serves("replaced").await;
         assert_eq!(fixture.voters(), voters_after);
-        assert_eq!([10, 11, 12, 13].map(|node| fixture.slot(node)), [4, 6, 5, 1].map(Slot::Even));
+        assert_eq!([10, 11, 12, 13].map(|node| fixture.slot(node)), [4, 6, 5, 1].map(Slot::EvenSpread));
         fixture.group.stop().await;
     }
 }
@@ -159,7 +163,7 @@ async fn dead_voter_loses_its_vote_only_to_a_learner_of_its_az() {
         fixture.isolate(&[4, 5]);
         wait_until("node 6 votes", || (fixture.voters() == [1, 6, 7]).then_some(())).await;
         fixture.isolate(&[4, 7]);
-        fixture.node(9).propose(put("k", "promoted"), deadline()).await.expect("nodes 1 and 6 are a majority");
+        fixture.node(9).propose(put_command("k", "promoted"), deadline()).await.expect("nodes 1 and 6 are a majority");
         fixture.isolate(&[]);
         // Advance simulated time, so that the nodes detect that the others respond again.
         sleep(Duration::from_secs(5)).await;
@@ -176,26 +180,30 @@ async fn learner_recovers_the_group_and_the_old_majority_never_serves_again() {
     let lost_voters = [1, 4, 7];
     let scenario = async {
         fixture.isolate(&lost_voters);
-        fixture.node(1).propose(put("k", "lost"), deadline()).await.expect("the voters reach each other");
+        fixture.node(1).propose(put_command("k", "lost"), deadline()).await.expect("the voters reach each other");
         for survivor in [2, 3, 5, 6, 8, 9] {
             fixture.node(survivor).expel(lost_voters.map(NodeId).into()).await.expect("saved");
         }
         let term = fixture.node(9).status().term + 1;
-        fixture.node(9).recover(term, fixture.group.members.clone(), put("recovered", "yes")).await.expect("appended");
+        fixture
+            .node(9)
+            .recover_as_sole_voter(term, fixture.group.members.clone(), put_command("recovered", "yes"))
+            .await
+            .expect("appended");
         wait_until("three survivors vote", || (fixture.voters() == [2, 5, 9]).then_some(())).await;
 
         fixture.isolate(&[]);
         for old_voter in lost_voters.map(|id| fixture.node(id)) {
-            wait_until("the node knows of its expulsion", || old_voter.status().wiped.then_some(())).await;
+            wait_until("the node knows of its expulsion", || old_voter.status().is_wiped.then_some(())).await;
             assert!(
-                old_voter.view(deadline()).await.is_err()
-                    && old_voter.propose(put("k", "late"), deadline()).await.is_err()
+                old_voter.linearizable_view(deadline()).await.is_err()
+                    && old_voter.propose(put_command("k", "late"), deadline()).await.is_err()
             );
         }
 
-        let view = fixture.node(3).view(deadline()).await.expect("the group serves");
+        let view = fixture.node(3).linearizable_view(deadline()).await.expect("the group serves");
         assert_eq!(["k", "recovered"].map(|key| read_value(&view, key)), [Some("formed".into()), Some("yes".into())]);
-        assert_eq!(lost_voters.map(|node| fixture.slot(node)), lost_voters.map(Slot::Even));
+        assert_eq!(lost_voters.map(|node| fixture.slot(node)), lost_voters.map(Slot::EvenSpread));
     };
 
     fixture.run_with_promotions(scenario).await;
@@ -210,7 +218,7 @@ async fn expelled_state_includes_entries_that_are_not_known_to_be_committed() {
     assert!(leader.expelled_state().await.is_err(), "only an expelled node has an expelled state");
 
     fixture.isolate(&[id.0]);
-    assert!(leader.propose(put("k", "last"), deadline()).await.is_err());
+    assert!(leader.propose(put_command("k", "last"), deadline()).await.is_err());
     leader.expel(vec![id]).await.expect("saved");
 
     let state = View::from(leader.expelled_state().await.expect("readable"));
@@ -236,7 +244,7 @@ async fn change_that_drops_a_learner_or_moves_a_slot_across_azs_is_rejected() {
 
     fixture.apply_desired_members().await;
     fixture.leader().await.add_learner(&fixture.group.members[9]).await.expect("a retried request succeeds");
-    fixture.node(1).form_with_voters(&fixture.group.members[..9], 3).await.expect_err("node 2 must not return");
+    fixture.node(1).form_group_with_voters(&fixture.group.members[..9], 3).await.expect_err("node 2 must not return");
     fixture.assert_serves("replaced").await;
     fixture.group.stop().await;
 }
@@ -246,11 +254,11 @@ async fn forming_and_replacing_continue_after_an_interruption() {
     let mut fixture = NineNodeGroup::started(NEWER_FORMAT).await;
     let members = fixture.group.members.clone();
     fixture.group.drop_appends_from(Some(1));
-    fixture.node(1).form_with_voters(&members, 3).await.expect_err("nothing is committed");
+    fixture.node(1).form_group_with_voters(&members, 3).await.expect_err("nothing is committed");
     fixture.group.drop_appends_from(None);
-    fixture.node(1).view(deadline()).await.expect("the voters have a leader");
+    fixture.node(1).linearizable_view(deadline()).await.expect("the voters have a leader");
     for _ in 0..2 {
-        fixture.leader().await.form_with_voters(&members, 3).await.expect("formed");
+        fixture.leader().await.form_group_with_voters(&members, 3).await.expect("formed");
     }
     fixture.assert_serves("formed").await;
 
@@ -263,13 +271,13 @@ async fn forming_and_replacing_continue_after_an_interruption() {
         .expect_err("the change cannot commit without node 7");
 
     fixture.group.set_cut_links([]);
-    fixture.node(9).propose(put("k", "joint"), deadline()).await.expect("written");
+    fixture.node(9).propose(put_command("k", "joint"), deadline()).await.expect("written");
     assert_eq!(fixture.voters(), [1, 4, 7, 10]);
     fixture.node(10).shutdown().await;
     fixture.add_replacement_for(10).await;
     fixture.apply_desired_members().await;
     fixture.assert_serves("replaced").await;
-    assert_eq!((fixture.voters(), fixture.slot(11)), (vec![1, 7, 11], Slot::Even(4)));
+    assert_eq!((fixture.voters(), fixture.slot(11)), (vec![1, 7, 11], Slot::EvenSpread(4)));
     fixture.group.stop().await;
 }
 
@@ -285,7 +293,7 @@ async fn group_without_slots_inherits_slots_once_all_nodes_support_them() {
         fixture.assert_serves("replaced").await;
         assert_eq!(
             (fixture.voters().len(), fixture.slot(3), fixture.slot(11)),
-            (9, Slot::Ring(3), Slot::Ring(expected_slot))
+            (9, Slot::HashRing(3), Slot::HashRing(expected_slot))
         );
         fixture.group.stop().await;
     }

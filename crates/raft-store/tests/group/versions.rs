@@ -3,14 +3,15 @@
 use crate::cluster::{Cluster, NEWER_FORMAT, deadline, put_newer, read_value};
 use bulkhead_model::NodeId;
 use bulkhead_raft_store::{
-    ApplyOutput, Family, Machine, ProposeError, Reader, StoreError, unreplicated::UnreplicatedStore,
+    ApplyOutput, ProposeError, StateColumnFamily, StateMachine, StateReader, StoreError,
+    unreplicated::UnreplicatedStore,
 };
 use bytes::Bytes;
 use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn newer_format_is_rejected_until_every_member_reads_it() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
     for id in 1..=3 {
         for node in cluster.nodes() {
             let result = node.replica.propose(put_newer("k", "v"), deadline()).await;
@@ -18,16 +19,18 @@ async fn newer_format_is_rejected_until_every_member_reads_it() {
         }
         let mut stopped = cluster.kill(NodeId(id)).await;
         stopped.newest_format = NEWER_FORMAT;
-        cluster.start(stopped).await;
+        cluster.start_node(stopped).await;
         assert!(cluster.node(id).replica.wait_ready(deadline()).await);
     }
 
     cluster
-        .wait_until("the version is raised", |cluster| cluster.nodes().all(|n| n.replica.version() == NEWER_FORMAT))
+        .wait_until("the version is raised", |cluster| {
+            cluster.nodes().all(|n| n.replica.format_version() == NEWER_FORMAT)
+        })
         .await;
 
     cluster.node(1).replica.propose(put_newer("k", "v"), deadline()).await.expect("every member reads it");
-    let view = cluster.node(2).replica.view(deadline()).await.expect("a view");
+    let view = cluster.node(2).replica.linearizable_view(deadline()).await.expect("a view");
     assert_eq!(read_value(&view, "k"), Some("v".into()));
 
     // An older build can neither open the node's data nor join the group.
@@ -35,10 +38,10 @@ async fn newer_format_is_rejected_until_every_member_reads_it() {
     stopped.newest_format = 1;
     cluster.assert_open_fails(&stopped, "format version 2").await;
     stopped.newest_format = NEWER_FORMAT;
-    cluster.start(stopped).await;
+    cluster.start_node(stopped).await;
 
     let leader = cluster.leader().await;
-    let old_build_node = cluster.add(4).await;
+    let old_build_node = cluster.add_node(4).await;
     let member = cluster.node(old_build_node).member.clone();
     let result = cluster.node(leader.0).replica.add_learner(&member).await;
     assert!(result.is_err_and(|error| error.to_string().contains("reads formats up to 1")));
@@ -47,15 +50,20 @@ async fn newer_format_is_rejected_until_every_member_reads_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn build_without_combined_reports_uses_legacy_calls() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
+    let mut cluster = Cluster::start_formed(u64::MAX).await;
     let mut stopped = cluster.kill(NodeId(1)).await;
     stopped.newest_format = NEWER_FORMAT;
-    cluster.start(stopped).await;
+    cluster.start_node(stopped).await;
     cluster.wait_until("node 1 hears older nodes", |cluster| cluster.node(1).received_numbers() == [2, 3]).await;
     cluster.wait_until("node 2 hears both", |cluster| cluster.node(2).received_numbers() == [1, 3]).await;
 
-    let has_peer_clocks =
-        cluster.node(1).replica.clocks().wait_for(|has_peer_clocks| has_peer_clocks.len() == 2).await.is_ok();
+    let has_peer_clocks = cluster
+        .node(1)
+        .replica
+        .watch_peer_clocks()
+        .wait_for(|has_peer_clocks| has_peer_clocks.len() == 2)
+        .await
+        .is_ok();
     assert!(has_peer_clocks, "older nodes also report their clocks");
     assert_eq!(cluster.node(1).request_number_via_legacy_call().await, (http::StatusCode::OK, vec![1].into()));
     cluster.stop().await;
@@ -64,8 +72,8 @@ async fn build_without_combined_reports_uses_legacy_calls() {
 /// A state machine in which each command returns the version at which it was applied.
 struct VersionReportingMachine;
 
-impl Machine for VersionReportingMachine {
-    fn families(&self) -> &'static [Family] {
+impl StateMachine for VersionReportingMachine {
+    fn families(&self) -> &'static [StateColumnFamily] {
         &[]
     }
 
@@ -73,11 +81,11 @@ impl Machine for VersionReportingMachine {
         2
     }
 
-    fn apply(&self, _: &dyn Reader, _: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply(&self, _: &dyn StateReader, _: &[u8]) -> Result<ApplyOutput, StoreError> {
         Ok(ApplyOutput::default())
     }
 
-    fn apply_at_version(&self, version: u8, _: &dyn Reader, _: &[u8]) -> Result<ApplyOutput, StoreError> {
+    fn apply_at_version(&self, version: u8, _: &dyn StateReader, _: &[u8]) -> Result<ApplyOutput, StoreError> {
         Ok(ApplyOutput { mutations: Vec::new(), outcome: vec![version].into() })
     }
 }

@@ -31,7 +31,7 @@ use tokio::{
 };
 
 /// Opens connections in place of the real network.
-pub trait Dial: Send + Sync {
+pub trait Dialer: Send + Sync {
     /// Opens a connection to the host and port of `uri`.
     ///
     /// # Errors
@@ -39,16 +39,16 @@ pub trait Dial: Send + Sync {
     fn dial(&self, uri: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>>;
 }
 
-/// A connection that a [`Dial`] opened.
+/// A connection that a [`Dialer`] opened.
 pub trait DialedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> DialedStream for T {}
 
-/// Opens connections: over TCP with `TCP_NODELAY`, and with TLS for `https`; or through a [`Dial`].
+/// Opens connections: over TCP with `TCP_NODELAY`, and with TLS for `https`; or through a [`Dialer`].
 #[derive(Clone)]
 pub enum Connector {
     Network { https: HttpsConnector<TcpConnector>, tls: Arc<rustls::ClientConfig> },
-    Custom(Arc<dyn Dial>),
+    Custom(Arc<dyn Dialer>),
 }
 
 impl Connector {

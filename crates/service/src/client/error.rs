@@ -16,7 +16,7 @@ pub enum ClientError {
     Unreachable(String),
     /// No connection, because a certificate was rejected: the peer's, or that of this process. Nothing was executed.
     #[error("no connection: {0}")]
-    Untrusted(String),
+    CertificateRejected(String),
     /// The connection was lost: the call may have been executed.
     #[error("the connection was lost: {0}")]
     ConnectionLost(String),
@@ -28,15 +28,15 @@ pub enum ClientError {
     Rejected { status: StatusCode, error: ApiError },
     /// The call was executed, but its response cannot be read.
     #[error("the response cannot be read: {0}")]
-    Malformed(String),
+    MalformedResponse(String),
 }
 
 impl ClientError {
     /// Returns whether the peer has certainly read nothing of the request, so that any call may be retried elsewhere.
-    pub fn certainly_not_sent(&self) -> bool {
+    pub fn is_certainly_unsent(&self) -> bool {
         match self {
-            Self::InvalidRequest(_) | Self::Unreachable(_) | Self::Untrusted(_) => true,
-            Self::ConnectionLost(_) | Self::TimedOut(_) | Self::Rejected { .. } | Self::Malformed(_) => false,
+            Self::InvalidRequest(_) | Self::Unreachable(_) | Self::CertificateRejected(_) => true,
+            Self::ConnectionLost(_) | Self::TimedOut(_) | Self::Rejected { .. } | Self::MalformedResponse(_) => false,
         }
     }
 
@@ -46,10 +46,10 @@ impl ClientError {
             Self::Rejected { status, .. } => Some(*status),
             Self::InvalidRequest(_)
             | Self::Unreachable(_)
-            | Self::Untrusted(_)
+            | Self::CertificateRejected(_)
             | Self::ConnectionLost(_)
             | Self::TimedOut(_)
-            | Self::Malformed(_) => None,
+            | Self::MalformedResponse(_) => None,
         }
     }
 
@@ -57,7 +57,7 @@ impl ClientError {
     pub fn from_pool(error: &PoolError) -> Self {
         match error {
             PoolError::Unreachable(cause) => Self::Unreachable(format_with_causes(&**cause)),
-            PoolError::Untrusted(reason) => Self::Untrusted(reason.clone()),
+            PoolError::CertificateRejected(reason) => Self::CertificateRejected(reason.clone()),
             PoolError::ConnectionLost(cause) => Self::ConnectionLost(format_with_causes(cause)),
         }
     }

@@ -1,6 +1,6 @@
 //! Calls to servers outside the fleet. Adds none of the fleet's headers, follows no redirects and does not retry.
 
-use super::{Body, ClientError, Connector, Pool, Transport, collect_body, full};
+use super::{Body, ClientError, Connector, Pool, Transport, collect_body, full_body};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -27,7 +27,7 @@ impl ExternalClient {
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<Response<Bytes>, ClientError>> {
         let read_response = async move {
-            let (head, body) = self.0.send(request.map(full)).await?.into_parts();
+            let (head, body) = self.0.send(request.map(full_body)).await?.into_parts();
             Ok(Response::from_parts(head, collect_body(body, bytes_max).await?))
         };
         Box::pin(async move {

@@ -1,6 +1,6 @@
 //! Failover between the addresses of one service.
 
-use super::{Body, Client, ClientError, full};
+use super::{Body, Client, ClientError, full_body};
 use futures::future::join_all;
 use http::{HeaderValue, Method, Response, header};
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,24 +18,24 @@ use std::{
 /// Tries the next address when nothing was sent. For idempotent calls, such as `GET`, it also does so after a lost
 /// connection, a timeout or a `5xx`. Each address is tried once.
 #[derive(Debug, Clone)]
-pub struct Endpoints {
+pub struct FailoverClient {
     client: Client,
     addresses: Arc<[SocketAddr]>,
     preferred_index: Arc<AtomicUsize>,
 }
 
-impl Endpoints {
+impl FailoverClient {
     /// Creates a client for `addresses`, in order of preference. If the list is empty, every call fails with
     /// [`ClientError::Unreachable`].
     pub fn new(client: Client, addresses: &[SocketAddr]) -> Self {
         Self { client, addresses: addresses.into(), preferred_index: Arc::default() }
     }
 
-    /// Like [`Client::json`]; `timeout` applies to each address.
+    /// Like [`Client::call_json`]; `timeout` applies to each address.
     ///
     /// # Errors
     /// Returns the error of the last address that was tried.
-    pub async fn json<Q, R>(
+    pub async fn call_json<Q, R>(
         &self,
         method: Method,
         path: &str,
@@ -50,12 +50,13 @@ impl Endpoints {
         self.call_with_failover(method, path, body, timeout, is_idempotent).await
     }
 
-    /// Like [`Endpoints::json`], but for an idempotent call: even if it may have been executed, it is retried at the
-    /// next address. `timeout` is divided among the addresses, so that one that hangs leaves time for the others.
+    /// Like [`FailoverClient::call_json`], but for an idempotent call: even if it may have been executed, it is retried
+    /// at the next address. `timeout` is divided among the addresses, so that one that hangs leaves time for the
+    /// others.
     ///
     /// # Errors
     /// Returns the error of the last address that was tried.
-    pub async fn json_idempotent<Q, R>(
+    pub async fn call_json_idempotent<Q, R>(
         &self,
         method: Method,
         path: &str,
@@ -85,7 +86,7 @@ impl Endpoints {
         Q: Serialize + ?Sized,
     {
         let send = async |address: SocketAddr| {
-            let result = self.client.json::<Q, ()>(method.clone(), address, path, Some(body), timeout).await;
+            let result = self.client.call_json::<Q, ()>(method.clone(), address, path, Some(body), timeout).await;
             Some((address, result.err()?))
         };
         join_all(self.addresses.iter().copied().map(send)).await.into_iter().flatten().collect()
@@ -107,7 +108,7 @@ impl Endpoints {
         let mut last_error = ClientError::Unreachable("no address is configured".into());
         for attempt in 0..self.addresses.len() {
             let index = (first_index + attempt) % self.addresses.len();
-            match self.client.json(method.clone(), self.addresses[index], path, body, timeout).await {
+            match self.client.call_json(method.clone(), self.addresses[index], path, body, timeout).await {
                 Ok(response) => {
                     self.preferred_index.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -135,9 +136,10 @@ impl Endpoints {
         let mut last_error = ClientError::Unreachable("no address is configured".into());
         for attempt in 0..self.addresses.len() {
             let index = (first_index + attempt) % self.addresses.len();
-            let mut request = self.client.request(Method::GET, self.addresses[index], path, full(Vec::new()))?;
+            let mut request =
+                self.client.build_request(Method::GET, self.addresses[index], path, full_body(Vec::new()))?;
             request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(accept));
-            match self.client.open(request, timeout).await {
+            match self.client.open_stream(request, timeout).await {
                 Ok(response) => {
                     self.preferred_index.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -154,9 +156,9 @@ impl Endpoints {
 /// Returns whether a failed call may be sent to another address.
 pub fn may_try_next_address(is_idempotent: bool, error: &ClientError) -> bool {
     match error {
-        ClientError::Unreachable(_) | ClientError::Untrusted(_) => true,
+        ClientError::Unreachable(_) | ClientError::CertificateRejected(_) => true,
         ClientError::ConnectionLost(_) | ClientError::TimedOut(_) => is_idempotent,
         ClientError::Rejected { status, .. } => is_idempotent && status.is_server_error(),
-        ClientError::InvalidRequest(_) | ClientError::Malformed(_) => false,
+        ClientError::InvalidRequest(_) | ClientError::MalformedResponse(_) => false,
     }
 }

@@ -13,10 +13,10 @@ mod proxy;
 mod resolver;
 mod transport;
 
-pub use connector::{Connector, Dial, DialedStream, Stream};
+pub use connector::{Connector, DialedStream, Dialer, Stream};
 pub use error::ClientError;
 pub use external::ExternalClient;
-pub use failover::{Endpoints, may_try_next_address};
+pub use failover::{FailoverClient, may_try_next_address};
 pub use pool::{Pool, PoolError, ResponseBody};
 pub use transport::Transport;
 
@@ -43,7 +43,7 @@ use tracing::Span;
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
 /// A body that is in memory.
-pub fn full(bytes: impl Into<Bytes>) -> Body {
+pub fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
@@ -63,7 +63,7 @@ impl Client {
         let scheme = if tls.is_some() { "https" } else { "http" };
         Self {
             transport: Arc::new(Pool::<Body>::new(Connector::network(tls, None), None)),
-            authorization: token.map(Token::header),
+            authorization: token.map(Token::authorization_header),
             fleet: Arc::default(),
             scheme,
         }
@@ -71,28 +71,29 @@ impl Client {
 
     /// Sends the caller's fleet id with every call, so that a process of another fleet rejects the call.
     #[must_use]
-    pub fn with_fleet(self, fleet: FleetId) -> Self {
+    pub fn with_fleet_id(self, fleet: FleetId) -> Self {
         let client = Self { fleet: Arc::default(), ..self };
-        client.join_fleet(fleet);
+        client.set_fleet_id(fleet);
         client
     }
 
-    /// Like [`Client::with_fleet`], but for this client and all its clones. Does nothing if they already have a fleet.
-    pub fn join_fleet(&self, fleet: FleetId) {
+    /// Like [`Client::with_fleet_id`], but for this client and all its clones. Does nothing if they already have a
+    /// fleet.
+    pub fn set_fleet_id(&self, fleet: FleetId) {
         self.fleet.get_or_init(|| HeaderValue::try_from(fleet.to_string()).expect("a fleet id consists of hex digits"));
     }
 
     /// Returns a client that presents `token` on every call, and sends the calls through `transport` instead of the
     /// network.
     pub fn with_transport(transport: Arc<dyn Transport>, token: Option<&Token>) -> Self {
-        Self { transport, authorization: token.map(Token::header), fleet: Arc::default(), scheme: "http" }
+        Self { transport, authorization: token.map(Token::authorization_header), fleet: Arc::default(), scheme: "http" }
     }
 
     /// Builds a request for [`Client::send`] to `path` (with its query) at `address`.
     ///
     /// # Errors
     /// Returns [`ClientError::InvalidRequest`] if the path is not valid.
-    pub fn request(
+    pub fn build_request(
         &self,
         method: Method,
         address: SocketAddr,
@@ -122,7 +123,7 @@ impl Client {
         }
 
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        request_headers.insert(headers::DEADLINE, HeaderValue::from(timeout_ms));
+        request_headers.insert(headers::DEADLINE_MS, HeaderValue::from(timeout_ms));
         trace_context::inject(&Span::current(), request_headers);
 
         let result = tokio::time::timeout(timeout, self.transport.send(request)).await;
@@ -153,7 +154,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`ClientError::Rejected`] with the peer's reason for any status but 2xx.
-    pub fn open(
+    pub fn open_stream(
         &self,
         request: Request<Body>,
         timeout: Duration,
@@ -165,10 +166,10 @@ impl Client {
             }
 
             let (head, body) = response.into_parts();
-            let reason = tokio::time::timeout(timeout, collect_body(body, limits::REJECTION_BYTES_MAX)).await;
+            let reason = tokio::time::timeout(timeout, collect_body(body, limits::ERROR_RESPONSE_BYTES_MAX)).await;
             let reason = reason.unwrap_or(Err(ClientError::TimedOut(timeout)))?;
             read_json::<()>(head.status, &reason)
-                .and(Err(ClientError::Malformed("the error response has no details".into())))
+                .and(Err(ClientError::MalformedResponse("the error response has no details".into())))
         })
     }
 
@@ -177,7 +178,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`ClientError::Rejected`] with the peer's reason for any status but 2xx.
-    pub async fn json<Q, R>(
+    pub async fn call_json<Q, R>(
         &self,
         method: Method,
         address: SocketAddr,
@@ -196,7 +197,7 @@ impl Client {
             None => Vec::new(),
         };
 
-        let mut request = self.request(method, address, path, full(body))?;
+        let mut request = self.build_request(method, address, path, full_body(body))?;
         if payload.is_some() {
             request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
@@ -229,7 +230,7 @@ pub async fn collect_body(mut body: Body, bytes_max: usize) -> Result<Bytes, Cli
 fn read_json<R: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<R, ClientError> {
     if status.is_success() {
         let text = if body.is_empty() { b"null" } else { body };
-        return serde_json::from_slice(text).map_err(|error| ClientError::Malformed(error.to_string()));
+        return serde_json::from_slice(text).map_err(|error| ClientError::MalformedResponse(error.to_string()));
     }
 
     let error = serde_json::from_slice(body).unwrap_or_else(|_| {

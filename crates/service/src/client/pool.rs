@@ -5,7 +5,7 @@
 
 use super::{Connector, Stream};
 use crate::{
-    buffers::{Buffer, Buffers},
+    buffers::{Buffer, BufferSizePolicy},
     env::Clock,
     limits,
     tls::rejection,
@@ -51,7 +51,7 @@ pub enum PoolError {
     Unreachable(#[source] BoxError),
     /// A certificate was rejected, by this process or by the server: nothing was executed.
     #[error("{0}")]
-    Untrusted(String),
+    CertificateRejected(String),
     /// The connection ended: the request may have been executed.
     #[error("the connection was lost")]
     ConnectionLost(#[source] hyper::Error),
@@ -67,7 +67,7 @@ pub struct Pool<B: PoolRequestBody>(Arc<Shared<B>>);
 
 struct Shared<B: PoolRequestBody> {
     connector: Connector,
-    buffers: Option<Buffers>,
+    buffers: Option<BufferSizePolicy>,
     clock: Clock,
     hosts: Mutex<Hosts<B>>,
 }
@@ -88,7 +88,7 @@ struct Host<B: PoolRequestBody> {
 
 impl<B: PoolRequestBody> Pool<B> {
     /// Creates a pool. Without `buffers`, connections use hyper's default buffer size.
-    pub fn new(connector: Connector, buffers: Option<Buffers>) -> Self {
+    pub fn new(connector: Connector, buffers: Option<BufferSizePolicy>) -> Self {
         let clock = Clock::system();
         let hosts = Mutex::new(Hosts { by_address: HashMap::new(), last_swept_at: clock.now() });
         Self(Arc::new(Shared { connector, buffers, clock, hosts }))
@@ -168,8 +168,8 @@ impl<B: PoolRequestBody> Shared<B> {
     /// it, because many callers only count failures.
     fn certificate_error(&self, server: &Authority, error: &(dyn Error + 'static)) -> Option<PoolError> {
         let reason = self.connector.certificate_error(error, server.as_str())?;
-        rejection::warn(&reason, self.clock.now());
-        Some(PoolError::Untrusted(reason))
+        rejection::warn_rate_limited(&reason, self.clock.now());
+        Some(PoolError::CertificateRejected(reason))
     }
 
     async fn connect(&self, uri: &Uri, address: &Authority) -> Result<Box<Conn<B>>, PoolError> {
@@ -183,7 +183,7 @@ impl<B: PoolRequestBody> Shared<B> {
         };
 
         let mut http = http1::Builder::new();
-        let buffer = self.buffers.as_ref().map(Buffers::acquire);
+        let buffer = self.buffers.as_ref().map(BufferSizePolicy::acquire);
         if let Some(buffer) = &buffer {
             http.max_buf_size(buffer.bytes);
         }

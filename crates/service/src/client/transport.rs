@@ -32,7 +32,10 @@ impl Transport for Pool<Body> {
 /// Returns whether an injected fault cuts this process off from the request's destination. The call then hangs until it
 /// times out.
 fn is_dropped_by_fault(request: &Request<Body>) -> bool {
-    request.uri().authority().is_some_and(|authority| crate::faults::injected().drops_calls_to(authority.as_str()))
+    request
+        .uri()
+        .authority()
+        .is_some_and(|authority| crate::faults::injected_faults().drops_calls_to(authority.as_str()))
 }
 
 fn boxed(error: hyper::Error) -> Box<dyn Error + Send + Sync> {

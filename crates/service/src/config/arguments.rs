@@ -1,13 +1,13 @@
 //! The configuration arguments that all servers share.
 
-use super::{Documented, example, problems};
+use super::{DocumentedConfig, example, find_problems};
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct ConfigArguments {
     /// Path to the configuration file (TOML).
     #[arg(long, value_name = "FILE", required_unless_present = "example")]
     config: Option<PathBuf>,
@@ -19,7 +19,7 @@ pub struct Arguments {
     example: bool,
 }
 
-impl Arguments {
+impl ConfigArguments {
     /// Returns the configuration file if `--check` was given.
     pub fn file_to_check(&self) -> Option<&Path> {
         self.config.as_deref().filter(|_| self.check)
@@ -30,7 +30,7 @@ impl Arguments {
     /// # Errors
     /// Returns the exit code if the arguments requested a check or an example instead of a start. That action has been
     /// performed by then.
-    pub fn file<T: Documented>(&self) -> Result<&Path, ExitCode> {
+    pub fn config_file_or_exit<T: DocumentedConfig>(&self) -> Result<&Path, ExitCode> {
         let Some(file) = &self.config else {
             print!("{}", example::<T>());
             return Err(ExitCode::SUCCESS);
@@ -40,7 +40,7 @@ impl Arguments {
             return Ok(file);
         }
 
-        let problems = problems::<T>(file);
+        let problems = find_problems::<T>(file);
         if problems.is_empty() {
             println!("{} is valid", file.display());
             return Err(ExitCode::SUCCESS);

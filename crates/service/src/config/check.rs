@@ -4,7 +4,7 @@
 //! omitted once to find out whether it is required. This module therefore needs no knowledge of the type that it
 //! checks.
 
-use super::{Documented, localhost};
+use super::{DocumentedConfig, localhost};
 use std::{fs, path::Path};
 use toml::{Table, Value};
 
@@ -13,7 +13,7 @@ use toml::{Table, Value};
 const FILE_KEYS: [&str; 4] = ["certificate", "key", "ca", "blueprint"];
 
 /// Returns the problems in the file, one line each. The result is empty if a server configured by `T` can use the file.
-pub fn problems<T: Documented>(file: &Path) -> Vec<String> {
+pub fn find_problems<T: DocumentedConfig>(file: &Path) -> Vec<String> {
     let read_result = fs::read_to_string(file).map_err(|error| format!("the file cannot be read: {error}"));
     let mut table = match read_result.and_then(|text| text.parse::<Table>().map_err(|error| error.to_string())) {
         Ok(table) => table,
@@ -40,7 +40,7 @@ pub fn problems<T: Documented>(file: &Path) -> Vec<String> {
     problems
 }
 
-fn parse<T: Documented>(table: &Table) -> Result<T, String> {
+fn parse<T: DocumentedConfig>(table: &Table) -> Result<T, String> {
     let parsed = T::deserialize(table.clone());
     // Keep only the first line. The others give the position of the error in the source text, and there is no source
     // text here.
@@ -135,7 +135,7 @@ mod tests {
         }
     }
 
-    impl Documented for Sample {
+    impl DocumentedConfig for Sample {
         const SAMPLES: &[&str] =
             &["listen = \"0.0.0.0:1\"\nadmin = \"0.0.0.0:2\"\ntoken_file = \"/t\"\n[limits]\nleast = 1\nmost = 2\n"];
     }
@@ -144,7 +144,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let config_path = file.path().display().to_string();
         fs::write(file.path(), text.replace("OWN", &config_path)).expect("writable");
-        problems::<Sample>(file.path()).into_iter().map(|problem| problem.replace(&config_path, "OWN")).collect()
+        find_problems::<Sample>(file.path()).into_iter().map(|problem| problem.replace(&config_path, "OWN")).collect()
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Generates an example configuration file with every key and its description. The values come from a sample, and the
 //! descriptions from the doc comments in the code.
 
-use super::Documented;
+use super::DocumentedConfig;
 use serde_json::Value;
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ struct KeyInfo<'a> {
 
 /// Returns an example with every key of `T`. Optional keys are commented out with `#`. The first sample is included in
 /// full, and the others contribute only the tables that have not appeared yet.
-pub fn example<T: Documented>() -> String {
+pub fn example<T: DocumentedConfig>() -> String {
     let schema = schemars::schema_for!(T).to_value();
     let mut text = String::new();
     let mut headings = Vec::new();
@@ -94,7 +94,7 @@ fn variants<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
 }
 
 /// The names of all keys of `T`, such as `tls.key`.
-pub fn keys<T: Documented>() -> Vec<String> {
+pub fn keys<T: DocumentedConfig>() -> Vec<String> {
     let schema = schemars::schema_for!(T).to_value();
     let mut names = Vec::new();
     collect_keys(&schema, &schema, "", &mut names);

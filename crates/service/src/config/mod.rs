@@ -7,8 +7,8 @@ mod check;
 mod example;
 mod localhost;
 
-pub use arguments::Arguments;
-pub use check::problems;
+pub use arguments::ConfigArguments;
+pub use check::find_problems;
 pub use example::{example, keys};
 
 use crate::auth::Token;
@@ -25,7 +25,7 @@ pub trait Validate {
 }
 
 /// The configuration of a server, for which a documented example can be generated.
-pub trait Documented: DeserializeOwned + Validate + JsonSchema {
+pub trait DocumentedConfig: DeserializeOwned + Validate + JsonSchema {
     /// Valid configurations (TOML) that together have every key. Where a table can have one of several forms, there is
     /// a sample for each.
     const SAMPLES: &[&str];

@@ -4,7 +4,7 @@
 //! with `Expect: 100-continue`, and a client that still waits for the `100` would mistake the next response for it.
 
 use super::{
-    BoxError, Options, Peer, RequestBody, TlsVersion,
+    BoxError, ClientAddress, ListenerOptions, RequestBody, TlsVersion,
     body::ReadProgress,
     erased::{ErasedHandler, ResponseBody, ResponseFuture},
     guard::GuardedStream,
@@ -39,17 +39,20 @@ use tokio_util::sync::CancellationToken;
 /// Returns `None` if the proxy does not speak the PROXY protocol, or the server stops.
 pub(super) async fn identify_client(
     stream: &mut TcpStream,
-    peer: Peer,
-    options: &Options,
+    peer: ClientAddress,
+    options: &ListenerOptions,
     stop: &CancellationToken,
 ) -> Option<ClientInfo> {
-    if !options.proxies.iter().any(|proxy| proxy.contains(peer.0.ip())) {
-        return Some(ClientInfo { peer, tls: None });
+    if !options.trusted_proxies.iter().any(|proxy| proxy.contains(peer.0.ip())) {
+        return Some(ClientInfo { address: peer, tls_version: None });
     }
 
     let reason = match stop.run_until_cancelled(timeout(options.header_timeout, proxy_protocol::read(stream))).await? {
         Ok(Ok(proxy_header)) => {
-            return Some(ClientInfo { peer: proxy_header.address.map_or(peer, Peer), tls: proxy_header.tls });
+            return Some(ClientInfo {
+                address: proxy_header.address.map_or(peer, ClientAddress),
+                tls_version: proxy_header.tls,
+            });
         }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "timed out waiting for the PROXY protocol header".to_owned(),
@@ -65,7 +68,7 @@ pub(super) async fn run(
     stream: TcpStream,
     client: ClientInfo,
     handler: ErasedHandler,
-    options: &Options,
+    options: &ListenerOptions,
     clock: &Clock,
     stop: &CancellationToken,
 ) {
@@ -85,7 +88,8 @@ pub(super) async fn run(
     match timeout(limits::HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(tls)).accept(stream)).await {
         Ok(Ok(stream)) => {
             let session = stream.get_ref().1;
-            let client = ClientInfo { tls: session.protocol_version().and_then(TlsVersion::from_rustls), ..client };
+            let client =
+                ClientInfo { tls_version: session.protocol_version().and_then(TlsVersion::from_rustls), ..client };
             if session.alpn_protocol() == Some(http2::ALPN) {
                 http2::serve(stream, client, handler, options, clock, stop).await;
             } else {
@@ -94,14 +98,14 @@ pub(super) async fn run(
         }
         Ok(Err(error)) => {
             metrics::counter!("bulkhead_http_tls_handshakes_failed_total", "server" => options.name).increment(1);
-            tracing::debug!(server = options.name, peer = %client.peer.0, %error, "a TLS handshake failed");
-            if let Some(reason) = rejection::describe_handshake_failure(&error, client.peer.0.ip()) {
-                rejection::warn(&reason, clock.now());
+            tracing::debug!(server = options.name, peer = %client.address.0, %error, "a TLS handshake failed");
+            if let Some(reason) = rejection::describe_handshake_failure(&error, client.address.0.ip()) {
+                rejection::warn_rate_limited(&reason, clock.now());
             }
         }
         Err(_) => {
             metrics::counter!("bulkhead_http_tls_handshakes_failed_total", "server" => options.name).increment(1);
-            tracing::debug!(server = options.name, peer = %client.peer.0, "a TLS handshake took too long");
+            tracing::debug!(server = options.name, peer = %client.address.0, "a TLS handshake took too long");
         }
     }
 }
@@ -121,15 +125,15 @@ fn limit_unsent_bytes(_: &TcpStream) -> io::Result<()> {
 /// The client's address and TLS version, which are added to the extensions of each request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientInfo {
-    pub peer: Peer,
-    pub tls: Option<TlsVersion>,
+    pub address: ClientAddress,
+    pub tls_version: Option<TlsVersion>,
 }
 
 impl ClientInfo {
     /// Adds the client's address and TLS version to the request's extensions.
     pub fn attach_to<B>(self, mut request: Request<B>) -> Request<B> {
-        request.extensions_mut().insert(self.peer);
-        if let Some(tls) = self.tls {
+        request.extensions_mut().insert(self.address);
+        if let Some(tls) = self.tls_version {
             request.extensions_mut().insert(tls);
         }
         request
@@ -141,13 +145,13 @@ pub(super) async fn serve<IO>(
     io: IO,
     client: ClientInfo,
     handler: ErasedHandler,
-    options: &Options,
+    options: &ListenerOptions,
     clock: &Clock,
     stop: &CancellationToken,
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let peer = client.peer;
+    let peer = client.address;
     let minimum_rate = MinimumRate::new(clock.clone(), options.slow_client_grace, options.bytes_per_second_min);
     let guarded_stream = GuardedStream::new(io, options.header_timeout, options.stall_timeout, minimum_rate.clone());
     let service = ConnectionService {
@@ -165,7 +169,7 @@ pub(super) async fn serve<IO>(
         // hyper's timeout also covers the idle time between requests; `GuardedStream` enforces the shorter timeout for
         // request headers.
         .header_read_timeout(options.idle_timeout)
-        .max_header_size(limits::HEAD_BYTES_MAX)
+        .max_header_size(limits::REQUEST_HEAD_BYTES_MAX)
         .max_buf_size(buffer.bytes)
         .serve_connection(TokioIo::new(guarded_stream), service);
 
@@ -229,7 +233,7 @@ impl Service<Request<Incoming>> for ConnectionService {
 
         Box::pin(async move {
             let mut response = response_future.await?;
-            is_pausable.store(response.extensions().get::<super::Pausable>().is_some(), Ordering::Relaxed);
+            is_pausable.store(response.extensions().get::<super::AllowReadPauses>().is_some(), Ordering::Relaxed);
             if must_close(has_expect_header, &progress) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }

@@ -2,7 +2,7 @@
 //!
 //! hyper rejects most of them, but accepts `Content-Length` together with `Transfer-Encoding` and drops the former, so
 //! that a handler cannot see it. This module independently finds where each request begins and ends. It does not affect
-//! unambiguous requests. Once a connection is [`Framing::is_ambiguous`], it stays so.
+//! unambiguous requests. Once a connection is [`FramingTracker::is_ambiguous`], it stays so.
 
 /// The number of bytes of a header line that are examined. It is enough for `Content-Length` and `Transfer-Encoding`
 /// with any reasonable value.
@@ -10,7 +10,7 @@ const LINE_PREFIX_BYTES: usize = 64;
 
 /// Tracks the position of a connection in its stream of requests.
 #[derive(Debug)]
-pub(super) struct Framing {
+pub(super) struct FramingTracker {
     state: ParserState,
     line: Line,
     head: Head,
@@ -52,7 +52,7 @@ struct Line {
     last_byte: u8,
 }
 
-impl Framing {
+impl FramingTracker {
     pub(super) fn new() -> Self {
         let line = Line { bytes: [0; LINE_PREFIX_BYTES], length: 0, is_truncated: false, last_byte: 0 };
         Self { state: ParserState::Head, line, head: Head::default(), is_ambiguous: false }
@@ -220,8 +220,8 @@ mod tests {
     use super::*;
 
     /// Feeds `stream` in slices of `slice_len` bytes, to test input that is split at arbitrary points.
-    fn feed_in_slices(stream: &str, slice_len: usize) -> Framing {
-        let mut framing = Framing::new();
+    fn feed_in_slices(stream: &str, slice_len: usize) -> FramingTracker {
+        let mut framing = FramingTracker::new();
         stream.as_bytes().chunks(slice_len).for_each(|slice| framing.feed(slice));
         framing
     }

@@ -1,7 +1,7 @@
 //! Fuzz targets for PROXY protocol headers, and for agreement between this crate and hyper on request boundaries.
 
 use super::{
-    framing::Framing,
+    framing::FramingTracker,
     proxy_protocol::{self, HeaderError},
 };
 use bulkhead_fuzzing::Target;
@@ -47,11 +47,11 @@ fn proxy_headers(input: &[u8]) {
     }
 }
 
-/// Feeds the bytes of a connection to hyper one at a time. Whenever hyper has parsed a request head, [`Framing`] must
-/// have seen the same number of complete heads, unless it has flagged one of the requests as ambiguous.
+/// Feeds the bytes of a connection to hyper one at a time. Whenever hyper has parsed a request head, [`FramingTracker`]
+/// must have seen the same number of complete heads, unless it has flagged one of the requests as ambiguous.
 fn requests(input: &[u8]) {
     let counts = Arc::new(Mutex::new(RequestCounts {
-        framing: Framing::new(),
+        framing: FramingTracker::new(),
         has_started: false,
         framing_heads: 0,
         hyper_requests: 0,
@@ -80,9 +80,9 @@ fn requests(input: &[u8]) {
     }
 }
 
-/// The requests that [`Framing`] saw, and those that hyper saw.
+/// The requests that [`FramingTracker`] saw, and those that hyper saw.
 struct RequestCounts {
-    framing: Framing,
+    framing: FramingTracker,
     /// Whether a request head has started. Empty lines before it do not count.
     has_started: bool,
     framing_heads: usize,

@@ -1,10 +1,10 @@
 //! Wraps the stream of one connection to add timeouts that hyper lacks: for request headers that arrive too slowly, and
 //! for a client that does not read.
 //!
-//! It also passes all input to [`Framing`], so that the server can reject requests whose length is ambiguous (request
-//! smuggling).
+//! It also passes all input to [`FramingTracker`], so that the server can reject requests whose length is ambiguous
+//! (request smuggling).
 
-use super::{framing::Framing, minimum_rate::MinimumRate};
+use super::{framing::FramingTracker, minimum_rate::MinimumRate};
 use crate::limits;
 use std::{
     future::Future as _,
@@ -25,13 +25,13 @@ use tokio::{
 /// A connection with time limits.
 pub(super) struct GuardedStream<IO> {
     io: IO,
-    framing: Framing,
+    framing: FramingTracker,
     /// Set once the framing is ambiguous; the server reads it for every request.
     is_ambiguous: Arc<AtomicBool>,
     header_timeout: IdleTimeout,
     stall_timeout: IdleTimeout,
-    /// Whether the current response is [`Pausable`](super::Pausable). If so, `pause_timeout` replaces `stall_timeout`
-    /// and `minimum_rate`.
+    /// Whether the current response is [`AllowReadPauses`](super::AllowReadPauses). If so, `pause_timeout` replaces
+    /// `stall_timeout` and `minimum_rate`.
     is_pausable: Arc<AtomicBool>,
     pause_timeout: IdleTimeout,
     /// The minimum rate at which the client must read responses.
@@ -42,12 +42,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> GuardedStream<IO> {
     pub(super) fn new(io: IO, header_timeout: Duration, stall_timeout: Duration, minimum_rate: MinimumRate) -> Self {
         Self {
             io,
-            framing: Framing::new(),
+            framing: FramingTracker::new(),
             is_ambiguous: Arc::default(),
             header_timeout: IdleTimeout::new(header_timeout),
             stall_timeout: IdleTimeout::new(stall_timeout),
             is_pausable: Arc::default(),
-            pause_timeout: IdleTimeout::new(limits::PAUSE_TIMEOUT),
+            pause_timeout: IdleTimeout::new(limits::READ_PAUSE_TIMEOUT),
             minimum_rate,
         }
     }

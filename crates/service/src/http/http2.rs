@@ -5,7 +5,7 @@
 //! a client that stops reading one of several responses.
 
 use super::{
-    BoxError, Options, RequestBody,
+    BoxError, ListenerOptions, RequestBody,
     connection::ClientInfo,
     erased::{ErasedHandler, ResponseBody},
     guard::IdleTimeout,
@@ -61,21 +61,21 @@ pub(super) async fn serve<IO>(
     io: IO,
     client: ClientInfo,
     handler: ErasedHandler,
-    options: &Options,
+    options: &ListenerOptions,
     clock: &Clock,
     stop: &CancellationToken,
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let name = options.name;
-    let peer = client.peer.0;
+    let peer = client.address.0;
     let handshake = Builder::new()
         // This is the window of each stream. It can be large, because the connection window limits the sum over all
         // streams.
         .initial_window_size(limits::HTTP2_LARGE_WINDOW_BYTES / 2)
         .initial_connection_window_size(limits::HTTP2_WINDOW_BYTES)
         .max_concurrent_streams(limits::HTTP2_REQUESTS_PER_CONNECTION_MAX)
-        .max_header_list_size(limits::HEAD_BYTES_MAX as u32)
+        .max_header_list_size(limits::REQUEST_HEAD_BYTES_MAX as u32)
         .max_send_buffer_size(limits::CONNECTION_BUFFER_BYTES)
         .handshake(io);
 
@@ -159,7 +159,7 @@ async fn handle_request(
     responder: SendResponse<Bytes>,
     client: ClientInfo,
     handler: ErasedHandler,
-    options: &Options,
+    options: &ListenerOptions,
     minimum_rate: MinimumRate,
     clock: &Clock,
 ) -> Result<(), BoxError> {
@@ -177,7 +177,7 @@ async fn handle_request(
 
     let (mut head, body) = response.into_parts();
     HTTP1_ONLY_HEADERS.iter().for_each(|name| drop(head.headers.remove(name)));
-    let date = || HeaderValue::try_from(httpdate::fmt_http_date(clock.wall().into()));
+    let date = || HeaderValue::try_from(httpdate::fmt_http_date(clock.wall_time().into()));
     if !head.headers.contains_key(header::DATE) {
         head.headers.insert(header::DATE, date()?);
     }
@@ -187,8 +187,8 @@ async fn handle_request(
         head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
 
-    let (timeout, minimum_rate) = match head.extensions.get::<super::Pausable>() {
-        Some(_) => (limits::PAUSE_TIMEOUT, MinimumRate::new(clock.clone(), limits::PAUSE_TIMEOUT, 1)),
+    let (timeout, minimum_rate) = match head.extensions.get::<super::AllowReadPauses>() {
+        Some(_) => (limits::READ_PAUSE_TIMEOUT, MinimumRate::new(clock.clone(), limits::READ_PAUSE_TIMEOUT, 1)),
         None => (options.stall_timeout, minimum_rate),
     };
 

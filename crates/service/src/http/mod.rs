@@ -2,7 +2,7 @@
 //! connection limits, header limits, timeouts and graceful draining.
 //!
 //! A handler is a `tower` service over [`RequestBody`], such as an axum `Router`. The peer's address is in the
-//! request's extensions as [`Peer`]. This module does not depend on the API that is served.
+//! request's extensions as [`ClientAddress`]. This module does not depend on the API that is served.
 
 mod body;
 mod connection;
@@ -21,8 +21,8 @@ pub use body::{BodyError, RequestBody};
 pub use header_case::HeaderCase;
 pub use http2::ALPN as HTTP2_ALPN;
 
-use crate::{Env, buffers::Buffers, client::DialedStream, limits, simulated, tls::TransportSecurity};
-use bulkhead_model::Network;
+use crate::{Env, buffers::BufferSizePolicy, client::DialedStream, limits, simulated, tls::TransportSecurity};
+use bulkhead_model::IpNetwork;
 use bytes::Bytes;
 use erased::ErasedHandler;
 use http::{Request, Response};
@@ -45,16 +45,16 @@ use tower::Service;
 /// A response extension that allows the client to read at any rate, with pauses of up to an hour. The handler must
 /// bound the number of such responses.
 #[derive(Debug, Clone, Copy)]
-pub struct Pausable;
+pub struct AllowReadPauses;
 
-/// A request extension with the client's address. For a connection through one of [`Options::proxies`], it is the
-/// client address that the proxy reports.
+/// A request extension with the client's address. For a connection through one of [`ListenerOptions::trusted_proxies`],
+/// it is the client address that the proxy reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Peer(pub SocketAddr);
+pub struct ClientAddress(pub SocketAddr);
 
-impl Peer {
+impl ClientAddress {
     /// Returns the source to which connection limits apply: an IPv4 address, or the first 64 bits of an IPv6 address.
-    pub fn source(self) -> IpAddr {
+    pub fn source_ip(self) -> IpAddr {
         sources::source_network(self.0.ip())
     }
 }
@@ -78,14 +78,14 @@ impl TlsVersion {
 
 /// The options of a listener. Defaults come from [`limits`]; tests may tighten them.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct ListenerOptions {
     /// The listener's name in logs and metrics: `s3`, `admin`, `peer` or `api`.
     pub name: &'static str,
     pub connections_max: usize,
     /// The maximum number of connections from one source address. Further connections are closed as soon as they are
     /// accepted.
     pub connections_per_source_max: usize,
-    pub buffers: Buffers,
+    pub buffers: BufferSizePolicy,
     pub header_timeout: Duration,
     pub idle_timeout: Duration,
     pub stall_timeout: Duration,
@@ -96,12 +96,12 @@ pub struct Options {
     pub drain_timeout: Duration,
     /// Peers that must start each connection with a PROXY protocol header, which identifies the client. From any other
     /// peer, such a header is rejected as invalid HTTP.
-    pub proxies: Arc<[Network]>,
+    pub trusted_proxies: Arc<[IpNetwork]>,
     /// The TLS configuration, or `None` for plain HTTP.
     pub tls: Option<Arc<rustls::ServerConfig>>,
 }
 
-impl Options {
+impl ListenerOptions {
     /// Returns the options for plain HTTP, with the defaults from [`limits`].
     pub fn new(name: &'static str) -> Self {
         Self {
@@ -109,14 +109,14 @@ impl Options {
             connections_max: limits::CONNECTIONS_MAX,
             // All Bulkhead processes may share one source address; public listeners set a lower limit.
             connections_per_source_max: limits::CONNECTIONS_MAX,
-            buffers: Buffers::with_some_large(),
+            buffers: BufferSizePolicy::with_limited_large_buffers(),
             header_timeout: limits::HEADER_TIMEOUT,
             idle_timeout: limits::IDLE_TIMEOUT,
             stall_timeout: limits::STALL_TIMEOUT,
             slow_client_grace: limits::SLOW_CLIENT_GRACE,
             bytes_per_second_min: limits::BYTES_PER_SECOND_MIN,
             drain_timeout: limits::DRAIN_TIMEOUT,
-            proxies: Arc::default(),
+            trusted_proxies: Arc::default(),
             tls: None,
         }
     }
@@ -167,7 +167,7 @@ pub struct ServerHandle {
 }
 
 impl ServerHandle {
-    /// Stops accepting, and waits for the requests in flight for at most [`Options::drain_timeout`].
+    /// Stops accepting, and waits for the requests in flight for at most [`ListenerOptions::drain_timeout`].
     pub async fn stop(self) {
         self.stop.cancel();
         self.connections.wait().await;
@@ -199,7 +199,12 @@ fn with_advice(error: io::Error) -> io::Error {
 ///
 /// # Errors
 /// Fails if the address cannot be bound.
-pub async fn serve<S, B>(env: &Env, address: SocketAddr, options: Options, handler: S) -> io::Result<ServerHandle>
+pub async fn serve<S, B>(
+    env: &Env,
+    address: SocketAddr,
+    options: ListenerOptions,
+    handler: S,
+) -> io::Result<ServerHandle>
 where
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
@@ -207,8 +212,8 @@ where
     start(env, address, options, ErasedHandler::new(handler))
 }
 
-fn start(env: &Env, address: SocketAddr, options: Options, handler: ErasedHandler) -> io::Result<ServerHandle> {
-    let stop = env.tasks.stopping().child_token();
+fn start(env: &Env, address: SocketAddr, options: ListenerOptions, handler: ErasedHandler) -> io::Result<ServerHandle> {
+    let stop = env.tasks.stop_token().child_token();
     let mut server = ServerHandle { name: options.name, address, stop, connections: TaskTracker::new() };
     if let Some(machine) = simulated::current() {
         machine.listen(address, acceptor(env.clone(), options, handler));
@@ -233,21 +238,21 @@ fn start(env: &Env, address: SocketAddr, options: Options, handler: ErasedHandle
     Ok(server)
 }
 
-fn acceptor(env: Env, options: Options, handler: ErasedHandler) -> simulated::Acceptor {
+fn acceptor(env: Env, options: ListenerOptions, handler: ErasedHandler) -> simulated::Acceptor {
     Arc::new(move |stream, peer| {
         let env = env.clone();
         let options = options.clone();
         let handler = handler.clone();
-        let client = connection::ClientInfo { peer: Peer(peer), tls: None };
+        let client = connection::ClientInfo { address: ClientAddress(peer), tls_version: None };
         Box::pin(async move {
-            connection::serve(stream, client, handler, &options, &env.clock, &env.tasks.stopping()).await
+            connection::serve(stream, client, handler, &options, &env.clock, &env.tasks.stop_token()).await
         })
     })
 }
 
 /// Serves one connection that the caller accepted from `peer`, until it closes or the tasks of `env` are stopped. Uses
 /// no TLS and applies no connection limit.
-pub async fn serve_connection<IO, S, B>(env: &Env, io: IO, peer: SocketAddr, options: &Options, handler: S)
+pub async fn serve_connection<IO, S, B>(env: &Env, io: IO, peer: SocketAddr, options: &ListenerOptions, handler: S)
 where
     IO: DialedStream + 'static,
     S: Handler<B>,
@@ -280,7 +285,7 @@ struct AcceptLoop {
     env: Env,
     connection_permits: Arc<Semaphore>,
     sources: SourceLimiter,
-    options: Arc<Options>,
+    options: Arc<ListenerOptions>,
     stop: CancellationToken,
     connections: TaskTracker,
 }
@@ -301,12 +306,13 @@ impl AcceptLoop {
 
             let connection = async move {
                 let gauge_guard = ConnectionGaugeGuard::new(open_connections);
-                let Some(client) = connection::identify_client(&mut stream, Peer(peer), &options, &stop).await else {
+                let Some(client) = connection::identify_client(&mut stream, ClientAddress(peer), &options, &stop).await
+                else {
                     return;
                 };
 
                 // Behind a proxy, the limit is for each client and not for the proxy.
-                let Some(source_permit) = sources.try_acquire(client.peer.0.ip()) else {
+                let Some(source_permit) = sources.try_acquire(client.address.0.ip()) else {
                     rejected_connections.increment(1);
                     return;
                 };

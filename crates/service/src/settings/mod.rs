@@ -9,14 +9,14 @@ mod saved;
 
 use crate::{
     Env,
-    client::{ClientError, Endpoints},
+    client::{ClientError, FailoverClient},
     limits::{SETTINGS_LONG_POLL_WAIT, SETTINGS_POLL_INTERVAL, SETTINGS_POLLS_PER_FULL_FETCH, SETTINGS_TIMEOUT},
 };
 use arc_swap::ArcSwap;
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::ProcessSettings,
-    settings::{ALL_SETTINGS, Hosts, InvalidSetting, Kind, Reader, Setting, Settings, Value},
+    settings::{ALL_SETTINGS, HostAllowlist, InvalidSetting, Setting, SettingKind, SettingReader, Settings, Value},
 };
 use futures::future::BoxFuture;
 use http::Method;
@@ -59,12 +59,12 @@ pub struct LiveSettings(Arc<Shared>);
 struct Shared {
     current: ArcSwap<Settings>,
     /// The settings in the last response, even if they were not applied because this process rejected them or the
-    /// control plane held them back. [`LiveSettings::hosts`] still uses them to restrict the allowed hosts.
+    /// control plane held them back. [`LiveSettings::allowed_hosts`] still uses them to restrict the allowed hosts.
     last_received: ArcSwap<Settings>,
     /// The directory in which the settings are saved, or `None` if they are not saved.
     dir: Option<PathBuf>,
     /// The kind of this process (cell node or router), which determines the settings that it reads, and its cell.
-    reader: Option<(Reader, Option<CellId>)>,
+    reader: Option<(SettingReader, Option<CellId>)>,
     poll_count: AtomicU64,
     /// Whether the last poll succeeded and its response enabled long polling.
     use_long_poll: AtomicBool,
@@ -86,7 +86,7 @@ impl LiveSettings {
         let validation =
             settings.check().inspect_err(|error| tracing::error!(%error, "the saved settings are invalid"));
         let settings = if is_usable && validation.is_ok() { settings } else { Settings::default() };
-        let reader = if cell.is_some() { Reader::Cells } else { Reader::Routers };
+        let reader = if cell.is_some() { SettingReader::Cells } else { SettingReader::Routers };
         let shared = Shared { dir: Some(dir.to_owned()), reader: Some((reader, cell)), ..Shared::default() };
         shared.current.store(Arc::new(settings));
         shared.publish_gauges();
@@ -94,9 +94,9 @@ impl LiveSettings {
     }
 
     /// Polls the control plane for changes until the process stops.
-    pub fn poll_until_stopped(self, control_plane: Endpoints, env: Env) -> BoxFuture<'static, ()> {
+    pub fn poll_until_stopped(self, control_plane: FailoverClient, env: Env) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let stopping = env.tasks.stopping();
+            let stopping = env.tasks.stop_token();
             let mut did_last_poll_succeed = true;
             while let Some(result) = stopping.run_until_cancelled(self.poll_and_save(&control_plane, &env)).await {
                 if let Err(error) = &result {
@@ -110,13 +110,13 @@ impl LiveSettings {
                 did_last_poll_succeed = result.is_ok();
                 // Jitter keeps processes that started together from polling at the same time.
                 let pause = SETTINGS_POLL_INTERVAL / 2 + env.rng.jitter(SETTINGS_POLL_INTERVAL);
-                stopping.run_until_cancelled(env.clock.pause(pause)).await;
+                stopping.run_until_cancelled(env.clock.sleep_coarse(pause)).await;
             }
         })
     }
 
     /// Polls once, and saves new settings.
-    async fn poll_and_save(&self, control_plane: &Endpoints, env: &Env) -> Result<(), PollError> {
+    async fn poll_and_save(&self, control_plane: &FailoverClient, env: &Env) -> Result<(), PollError> {
         if self.poll(control_plane).await? {
             self.save(env).await;
         }
@@ -124,7 +124,7 @@ impl LiveSettings {
     }
 
     /// Polls once. Returns whether there was a change.
-    async fn poll(&self, control_plane: &Endpoints) -> Result<bool, PollError> {
+    async fn poll(&self, control_plane: &FailoverClient) -> Result<bool, PollError> {
         let cell = self.0.reader.as_ref().and_then(|(_, cell)| cell.as_ref());
         let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
         // Occasionally request all settings regardless of their version, because an upgraded control plane may have
@@ -142,10 +142,10 @@ impl LiveSettings {
         };
 
         let path = format!("/v1/settings/for?known={known_version}{cell}{wait_parameter}");
-        let response: ProcessSettings = control_plane.json(Method::GET, &path, None::<&()>, timeout).await?;
+        let response: ProcessSettings = control_plane.call_json(Method::GET, &path, None::<&()>, timeout).await?;
         self.0.use_long_poll.store(response.long_poll, Ordering::Relaxed);
 
-        let received_rules = response.rules.clone().or(response.held_back).unwrap_or_default();
+        let received_rules = response.rules.clone().or(response.rules_during_recovery).unwrap_or_default();
         self.0.last_received.store(Arc::new(Settings { version: response.version, rules: received_rules }));
 
         let Some(rules) = response.rules else { return Ok(false) };
@@ -175,7 +175,7 @@ impl LiveSettings {
 
     async fn save(&self, env: &Env) {
         let (settings, Some(dir)) = (self.0.current.load_full(), self.0.dir.clone()) else { return };
-        match env.tasks.blocking(move || saved::save(&dir, &settings)).await {
+        match env.tasks.run_blocking_work(move || saved::save(&dir, &settings)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "settings were not saved"),
             Err(error) => tracing::error!(%error, "saving settings did not finish"),
@@ -188,7 +188,7 @@ impl LiveSettings {
     }
 
     fn value(&self, setting: &Setting, cell: Option<&CellId>, account: Option<AccountId>) -> Value {
-        self.0.current.load().effective(setting, cell, account)
+        self.0.current.load().effective_value(setting, cell, account)
     }
 
     /// Returns whether an on/off setting is on for an account of a cell. Returns `false` for settings of other kinds.
@@ -212,7 +212,7 @@ impl LiveSettings {
     /// Returns the selected option of a choice setting for an account of a cell. Empty for settings that are not
     /// choices.
     pub fn choice(&self, setting: &Setting, cell: Option<&CellId>, account: Option<AccountId>) -> &'static str {
-        let Kind::Choice { options, default } = setting.kind else { return "" };
+        let SettingKind::Choice { options, default } = setting.kind else { return "" };
         match self.value(setting, cell, account) {
             Value::Choice(selected) => options.iter().find(|option| **option == selected).copied().unwrap_or(default),
             Value::Switch(_) | Value::Number(_) => default,
@@ -222,10 +222,10 @@ impl LiveSettings {
     /// Returns the hosts that a setting allows, or none for settings of other kinds. If the last response had a
     /// different list that was not applied, as can happen after a recovery of the control plane, either list may be the
     /// newer one. A host must then be in both.
-    pub fn hosts(&self, setting: &Setting) -> Hosts {
-        let hosts_in = |settings: &Settings| match settings.effective(setting, None, None) {
-            Value::Choice(hosts) => Hosts::parse(&hosts).unwrap_or_default(),
-            Value::Switch(_) | Value::Number(_) => Hosts::default(),
+    pub fn allowed_hosts(&self, setting: &Setting) -> HostAllowlist {
+        let hosts_in = |settings: &Settings| match settings.effective_value(setting, None, None) {
+            Value::Choice(hosts) => HostAllowlist::parse(&hosts).unwrap_or_default(),
+            Value::Switch(_) | Value::Number(_) => HostAllowlist::default(),
         };
 
         let current_hosts = hosts_in(&self.0.current.load());
@@ -263,14 +263,14 @@ impl Shared {
 /// Returns the variants of each setting that `reader` uses, with the percentage of accounts that have each variant.
 fn variant_percentages(
     settings: &Settings,
-    reader: Reader,
+    reader: SettingReader,
     cell: Option<&CellId>,
 ) -> BTreeMap<(&'static str, String), u64> {
     let mut variants = BTreeMap::new();
-    for setting in ALL_SETTINGS.into_iter().filter(|setting| setting.reader == reader) {
+    for setting in ALL_SETTINGS.into_iter().filter(|setting| setting.read_by == reader) {
         let shares = settings
             .configured_value(setting, cell)
-            .map(|configured_value| configured_value.shares.as_slice())
+            .map(|configured_value| configured_value.percent_overrides.as_slice())
             .unwrap_or_default();
 
         let mut remaining_percent = 100_u64;
@@ -279,7 +279,7 @@ fn variant_percentages(
             *variants.entry((setting.name, share.value.to_string())).or_insert(0) += share.percent;
         }
 
-        let value = settings.effective(setting, cell, None).to_string();
+        let value = settings.effective_value(setting, cell, None).to_string();
         *variants.entry((setting.name, value)).or_insert(0) += remaining_percent;
     }
 

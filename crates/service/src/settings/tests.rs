@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::{
-    client::{Client, Endpoints},
-    http::{Options, serve},
+    client::{Client, FailoverClient},
+    http::{ListenerOptions, serve},
 };
 use axum::{Json, Router, routing::get};
-use bulkhead_model::settings::{HEDGED_REQUESTS, RETRY_PERCENT, Rule, SettingValue, Share};
+use bulkhead_model::settings::{HEDGED_REQUESTS, PercentOverride, RETRY_PERCENT, SettingRule, SettingValue};
 use http::Uri;
 
 fn settings(version: u64, setting: &Setting, value: SettingValue) -> Settings {
-    let rule = Rule { fleet: Some(value), cells: BTreeMap::new() };
+    let rule = SettingRule { fleet: Some(value), cells: BTreeMap::new() };
     Settings { version, rules: BTreeMap::from([(setting.name.to_owned(), rule)]) }
 }
 
@@ -35,7 +35,10 @@ fn invalid_or_older_settings_are_rejected_and_current_ones_kept() {
 #[test]
 fn choice_setting_is_split_among_accounts_by_percentage() {
     let live_settings = LiveSettings::default();
-    let value = SettingValue { value: "off".into(), shares: vec![Share { percent: 50, value: "reads".into() }] };
+    let value = SettingValue {
+        value: "off".into(),
+        percent_overrides: vec![PercentOverride { percent: 50, value: "reads".into() }],
+    };
     assert_eq!(live_settings.apply(settings(1, &HEDGED_REQUESTS, value)), Ok(true));
 
     let choice_for_account =
@@ -49,10 +52,12 @@ fn choice_setting_is_split_among_accounts_by_percentage() {
 
 #[test]
 fn gauges_report_the_percentage_of_accounts_per_variant() {
-    let share = |percent, value: &str| Share { percent, value: value.into() };
-    let value =
-        SettingValue { value: "off".into(), shares: vec![share(10, "reads"), share(20, "all"), share(5, "off")] };
-    let percentages = variant_percentages(&settings(1, &HEDGED_REQUESTS, value), Reader::Routers, None);
+    let share = |percent, value: &str| PercentOverride { percent, value: value.into() };
+    let value = SettingValue {
+        value: "off".into(),
+        percent_overrides: vec![share(10, "reads"), share(20, "all"), share(5, "off")],
+    };
+    let percentages = variant_percentages(&settings(1, &HEDGED_REQUESTS, value), SettingReader::Routers, None);
     let percent_for = |setting: &Setting, variant: &str| percentages.get(&(setting.name, variant.to_owned())).copied();
     assert_eq!(
         ["reads", "all", "off"].map(|variant| percent_for(&HEDGED_REQUESTS, variant)),
@@ -75,8 +80,9 @@ async fn poll_once(dir: &Path, response: ProcessSettings) -> (LiveSettings, Stri
     };
 
     let routes = Router::new().route("/v1/settings/for", get(handler));
-    let server = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
-    let control_plane = Endpoints::new(Client::new(None, None), &[server.address]);
+    let server =
+        serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
+    let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
     let live_settings = LiveSettings::open(dir, Some("c1".parse().expect("a label")));
     let is_ok = live_settings.poll_and_save(&control_plane, &env).await.is_ok();
     let request_uri = recorded_uri.lock().clone();
@@ -136,8 +142,9 @@ async fn full_poll_fetches_settings_added_under_the_same_version() {
     };
 
     let routes = Router::new().route("/v1/settings/for", get(handler));
-    let server = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
-    let control_plane = Endpoints::new(Client::new(None, None), &[server.address]);
+    let server =
+        serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
+    let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
     for _ in 0..crate::limits::SETTINGS_POLLS_PER_FULL_FETCH {
         live_settings.poll_and_save(&control_plane, &env).await.expect("a response");
     }
@@ -174,8 +181,9 @@ async fn long_poll_is_sent_only_if_enabled_and_not_after_a_rejection() {
     };
 
     let routes = Router::new().route("/v1/settings/for", get(handler));
-    let server = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
-    let control_plane = Endpoints::new(Client::new(None, None), &[server.address]);
+    let server =
+        serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("test"), routes).await.expect("a free port");
+    let control_plane = FailoverClient::new(Client::new(None, None), &[server.address]);
     for is_long_poll in [false, true, false] {
         assert_eq!(live_settings.poll_and_save(&control_plane, &env).await.is_err(), is_long_poll);
     }

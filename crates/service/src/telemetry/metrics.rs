@@ -1,7 +1,7 @@
 //! The Prometheus recorder. Histograms have fixed buckets, and every series is labelled with the identity of the
 //! process.
 
-use super::{Identity, TelemetryError, help};
+use super::{ProcessIdentity, TelemetryError, help};
 use crate::{Env, limits};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use metrics_process::Collector;
@@ -136,7 +136,7 @@ fn builder_with_labels(labels: &[(&str, String)]) -> PrometheusBuilder {
     labels.iter().fold(PrometheusBuilder::new(), |builder, (label, value)| builder.add_global_label(*label, value))
 }
 
-pub(super) fn install(env: &Env, identity: &Identity) -> Result<Metrics, TelemetryError> {
+pub(super) fn install(env: &Env, identity: &ProcessIdentity) -> Result<Metrics, TelemetryError> {
     let labels: Vec<_> =
         [("service", identity.service.to_owned())].into_iter().chain(identity.labels.clone()).collect();
     let already_initialized =
@@ -148,7 +148,7 @@ pub(super) fn install(env: &Env, identity: &Identity) -> Result<Metrics, Telemet
         .map_err(already_initialized)?;
 
     let upkeep_handle = handle.clone();
-    let stopping = env.tasks.stopping();
+    let stopping = env.tasks.stop_token();
     // Without upkeep, observations accumulate in memory until the next scrape.
     env.tasks.spawn("metrics upkeep", async move {
         let mut ticks = tokio::time::interval(limits::METRICS_UPKEEP_INTERVAL);

@@ -35,13 +35,14 @@ pub struct TelemetryConfig {
     /// Log filter in `tracing-subscriber` syntax, for example `info,bulkhead_router=debug`.
     pub log: String,
     /// Log format: `json` or `text`.
-    pub format: Format,
+    pub format: LogFormat,
 }
 
 /// Log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Format {
+#[schemars(rename = "Format")]
+pub enum LogFormat {
     #[default]
     Json,
     Text,
@@ -54,7 +55,7 @@ impl Default for TelemetryConfig {
             otlp_ca_file: None,
             otlp_headers_file: None,
             log: "info".into(),
-            format: Format::default(),
+            format: LogFormat::default(),
         }
     }
 }
@@ -81,7 +82,7 @@ impl Validate for TelemetryConfig {
 
 /// The identity of the process: resource attributes on every span, labels on every metric.
 #[derive(Debug, Clone)]
-pub struct Identity {
+pub struct ProcessIdentity {
     /// The binary, for example `bulkhead-cell`.
     pub service: &'static str,
     /// For example `("cell", "c1")`, `("az", "az-a")`.
@@ -124,14 +125,14 @@ impl Telemetry {
 ///
 /// # Errors
 /// Fails if the filter or the endpoint is unusable, or if telemetry is already set up.
-pub fn init(env: &Env, config: &TelemetryConfig, identity: &Identity) -> Result<Telemetry, TelemetryError> {
+pub fn init(env: &Env, config: &TelemetryConfig, identity: &ProcessIdentity) -> Result<Telemetry, TelemetryError> {
     let tracer_provider = match &config.otlp_endpoint {
         Some(endpoint) => Some(otlp::tracer_provider(endpoint, config, identity)?),
         None => None,
     };
 
     let log_layer: Box<dyn Layer<Registry> + Send + Sync> = match config.format {
-        Format::Json => Box::new(
+        LogFormat::Json => Box::new(
             tracing_subscriber::fmt::layer()
                 .json()
                 .flatten_event(true)
@@ -139,7 +140,7 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &Identity) -> Result<
                 .fmt_fields(span_fields::SpanFields)
                 .with_writer(std::io::stderr),
         ),
-        Format::Text => Box::new(tracing_subscriber::fmt::layer().with_writer(std::io::stderr)),
+        LogFormat::Text => Box::new(tracing_subscriber::fmt::layer().with_writer(std::io::stderr)),
     };
 
     let log_layer = log_layer.with_filter(EnvFilter::try_new(former_targets::translate(&config.log))?);
@@ -155,7 +156,7 @@ pub fn init(env: &Env, config: &TelemetryConfig, identity: &Identity) -> Result<
         .map_err(|error| TelemetryError::AlreadyInitialized(error.to_string()))?;
 
     let metrics = metrics::install(env, identity)?;
-    ::metrics::gauge!("bulkhead_build_info", "build" => build::current()).set(1.0);
+    ::metrics::gauge!("bulkhead_build_info", "build" => build::current_build()).set(1.0);
     Ok(Telemetry { metrics, tracer_provider })
 }
 

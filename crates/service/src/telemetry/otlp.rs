@@ -2,7 +2,7 @@
 //!
 //! The SDK exports from its own thread, outside tokio, so each HTTP request is spawned onto the tokio runtime.
 
-use super::{Identity, TelemetryConfig, TelemetryError};
+use super::{ProcessIdentity, TelemetryConfig, TelemetryError};
 use crate::{client::ExternalClient, limits, tls};
 use async_trait::async_trait;
 use bulkhead_model::text::without_bom;
@@ -19,9 +19,14 @@ use tokio::runtime::Handle;
 pub(super) fn tracer_provider(
     endpoint: &str,
     config: &TelemetryConfig,
-    identity: &Identity,
+    identity: &ProcessIdentity,
 ) -> Result<SdkTracerProvider, TelemetryError> {
-    let roots = || config.otlp_ca_file.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
+    let roots = || {
+        config
+            .otlp_ca_file
+            .as_deref()
+            .map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
+    };
     let roots = endpoint.starts_with("https://").then(roots).transpose();
     let client = RuntimeHttpClient {
         runtime: Handle::current(),
@@ -85,7 +90,7 @@ impl HttpClient for RuntimeHttpClient {
     async fn send_bytes(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         request.headers_mut().extend(self.headers.clone());
-        let call = async move { client.call(request, limits::EXPORT_TIMEOUT, limits::REJECTION_BYTES_MAX).await };
+        let call = async move { client.call(request, limits::EXPORT_TIMEOUT, limits::ERROR_RESPONSE_BYTES_MAX).await };
         Ok(self.runtime.spawn(call).await??)
     }
 }

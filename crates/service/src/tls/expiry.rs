@@ -13,11 +13,11 @@ use time::OffsetDateTime;
 /// Returns advice on how to renew a certificate with this purpose.
 pub fn renewal_advice(purpose: TlsPurpose) -> &'static str {
     match purpose {
-        TlsPurpose::Process => "renew it with `bulkhead tls renew`",
-        TlsPurpose::Authority => {
+        TlsPurpose::ProcessIdentity => "renew it with `bulkhead tls renew`",
+        TlsPurpose::CertificateAuthority => {
             "create a new CA with `bulkhead tls authority`, then follow docs/operators/tls.md to switch to it"
         }
-        TlsPurpose::Clients => "get a new one from its CA, and replace the file",
+        TlsPurpose::S3Clients => "get a new one from its CA, and replace the file",
     }
 }
 
@@ -27,11 +27,11 @@ pub fn expires_soon(expires_at: Timestamp, now: Timestamp) -> bool {
 }
 
 /// Returns a message that says which certificate expires, when, and how to renew it.
-pub fn describe(purpose: TlsPurpose, file: &str, expires_at: Timestamp, now: Timestamp) -> String {
+pub fn describe_expiry(purpose: TlsPurpose, file: &str, expires_at: Timestamp, now: Timestamp) -> String {
     let subject = match purpose {
-        TlsPurpose::Process => "the certificate in",
-        TlsPurpose::Authority => "the CA in",
-        TlsPurpose::Clients => "the certificate for S3 clients in",
+        TlsPurpose::ProcessIdentity => "the certificate in",
+        TlsPurpose::CertificateAuthority => "the CA in",
+        TlsPurpose::S3Clients => "the certificate for S3 clients in",
     };
     let verb = if expires_at <= now { "expired" } else { "expires" };
     format!("{subject} {file} {verb} on {}; {}", format_date(expires_at), renewal_advice(purpose))
@@ -39,7 +39,7 @@ pub fn describe(purpose: TlsPurpose, file: &str, expires_at: Timestamp, now: Tim
 
 /// Formats the UTC date of a timestamp, such as `2026-03-01`.
 pub fn format_date(time: Timestamp) -> String {
-    let seconds = i64::try_from(time.seconds()).unwrap_or(i64::MAX);
+    let seconds = i64::try_from(time.unix_seconds()).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds)
         .map_or_else(|_| format!("{seconds} s after 1970"), |time| time.date().to_string())
 }
@@ -69,7 +69,7 @@ impl ExpiryMonitor {
     /// once a day.
     pub fn poll(&mut self, certificates: &[TlsCertificate], now: Timestamp) -> Vec<String> {
         for TlsCertificate { purpose, file, expires_at } in certificates {
-            let remaining_seconds = expires_at.seconds() as f64 - now.seconds() as f64;
+            let remaining_seconds = expires_at.unix_seconds() as f64 - now.unix_seconds() as f64;
             metrics::gauge!("bulkhead_tls_certificate_remaining_seconds", "purpose" => purpose.name(), "file" => file.clone())
                 .set(remaining_seconds);
         }
@@ -82,7 +82,7 @@ impl ExpiryMonitor {
 
         let expiring = certificates.iter().filter(|certificate| expires_soon(certificate.expires_at, now));
         let warnings: Vec<_> = expiring
-            .map(|certificate| describe(certificate.purpose, &certificate.file, certificate.expires_at, now))
+            .map(|certificate| describe_expiry(certificate.purpose, &certificate.file, certificate.expires_at, now))
             .collect();
         if !warnings.is_empty() {
             self.warned_at = Some(now);
@@ -102,7 +102,7 @@ mod tests {
     const EXPIRY: Timestamp = Timestamp(1_772_323_200_000);
 
     fn process_certificate(expires_at: Timestamp) -> [TlsCertificate; 1] {
-        [TlsCertificate { purpose: TlsPurpose::Process, file: "/tls/node.crt".into(), expires_at }]
+        [TlsCertificate { purpose: TlsPurpose::ProcessIdentity, file: "/tls/node.crt".into(), expires_at }]
     }
 
     #[test]

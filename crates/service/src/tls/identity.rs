@@ -1,7 +1,7 @@
 //! Reads and parses the files with a process's certificate, key and CA, and validates them in the same way that peers
 //! will.
 
-use super::{TlsConfig, TlsError, expiry, provider, rejection};
+use super::{TlsConfig, TlsError, crypto_provider, expiry, rejection};
 use crate::env::Clock;
 use bulkhead_model::{
     Timestamp,
@@ -28,9 +28,9 @@ pub(super) struct PemFiles {
 impl PemFiles {
     pub fn read(config: &TlsConfig) -> Result<Self, TlsError> {
         Ok(Self {
-            certificate: read(&config.certificate, CERTIFICATE_LABEL)?,
-            key: read(&config.key, KEY_LABEL)?,
-            ca: read(&config.ca, CA_LABEL)?,
+            certificate: read_pem_file(&config.certificate, CERTIFICATE_LABEL)?,
+            key: read_pem_file(&config.key, KEY_LABEL)?,
+            ca: read_pem_file(&config.ca, CA_LABEL)?,
         })
     }
 
@@ -53,7 +53,7 @@ impl PemFiles {
         let certificate = config.certificate.clone();
         let key_file = config.key.clone();
         let mismatch = |reason| TlsError::KeyMismatch { certificate, key: key_file, reason };
-        let identity = CertifiedKey::from_der(chain, key, &provider()).map_err(mismatch)?;
+        let identity = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(mismatch)?;
         verify_chain(config, &identity.cert, &Arc::new(self.roots(config)?), listeners, clock)?;
         Ok(identity)
     }
@@ -65,7 +65,11 @@ impl PemFiles {
 
     /// Returns the expiry information of the CA certificates.
     pub fn ca_summary(&self, config: &TlsConfig) -> Option<TlsCertificate> {
-        expiry::summarize_chain(TlsPurpose::Authority, &config.ca, &parse_chain(&self.ca, &config.ca, CA_LABEL).ok()?)
+        expiry::summarize_chain(
+            TlsPurpose::CertificateAuthority,
+            &config.ca,
+            &parse_chain(&self.ca, &config.ca, CA_LABEL).ok()?,
+        )
     }
 }
 
@@ -82,9 +86,9 @@ impl CertificateAuthority {
     /// # Errors
     /// Fails if the file contains no usable certificate.
     pub fn open(ca: &Path) -> Result<Self, TlsError> {
-        let pem = read(ca, CA_LABEL)?;
+        let pem = read_pem_file(ca, CA_LABEL)?;
         let verifier = client_verifier(ca, &Arc::new(roots(&pem, ca)?))?;
-        let summary = expiry::summarize_chain(TlsPurpose::Authority, ca, &parse_chain(&pem, ca, CA_LABEL)?);
+        let summary = expiry::summarize_chain(TlsPurpose::CertificateAuthority, ca, &parse_chain(&pem, ca, CA_LABEL)?);
         let expires_at = summary.ok_or_else(|| pem_error(ca, CA_LABEL, "its dates cannot be read"))?.expires_at;
         Ok(Self { verifier, expires_at })
     }
@@ -95,7 +99,7 @@ impl CertificateAuthority {
     /// # Errors
     /// Returns the reason why processes would reject the certificate.
     pub fn verify(&self, certificate: &[u8], time: Timestamp) -> Result<(), String> {
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(time.seconds()));
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(time.unix_seconds()));
         let result = self.verifier.verify_client_cert(&CertificateDer::from(certificate), &[], time);
         result.map(|_| ()).map_err(|reason| match reason {
             rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
@@ -120,7 +124,7 @@ const CA_LABEL: &str = "CA certificate";
 
 /// Returns a verifier that accepts client certificates issued by the CA.
 pub(super) fn client_verifier(ca: &Path, roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let result = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider()).build();
+    let result = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider()).build();
     result.map_err(|reason| TlsError::Verifier { ca: ca.to_owned(), reason: reason.to_string() })
 }
 
@@ -146,7 +150,7 @@ fn verify_chain(
     let [leaf, intermediates @ ..] = chain else {
         return Err(pem_error(&config.certificate, CERTIFICATE_LABEL, "it is empty"));
     };
-    let now = UnixTime::since_unix_epoch(Duration::from_secs(clock.machine_time().seconds()));
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(clock.machine_time().unix_seconds()));
     let result = client_verifier(&config.ca, roots)?.verify_client_cert(leaf, intermediates, now);
     result.map_err(|reason| rejection_error("a client", reason))?;
     if listeners.is_empty() {
@@ -154,7 +158,7 @@ fn verify_chain(
     }
 
     let parsed = ParsedCertificate::try_from(leaf).map_err(|reason| rejection_error("a server", reason))?;
-    let algorithms = provider().signature_verification_algorithms.all;
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
         .map_err(|reason| rejection_error("a server", reason))?;
     for address in listeners.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()) {
@@ -178,7 +182,7 @@ pub(super) fn parse_key(pem: &[u8], file: &Path) -> Result<PrivateKeyDer<'static
     PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| pem_error(file, KEY_LABEL, error))
 }
 
-pub(super) fn read(file: &Path, kind: &'static str) -> Result<Vec<u8>, TlsError> {
+pub(super) fn read_pem_file(file: &Path, kind: &'static str) -> Result<Vec<u8>, TlsError> {
     std::fs::read(file).map_err(|error| pem_error(file, kind, error))
 }
 

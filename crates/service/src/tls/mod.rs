@@ -19,14 +19,14 @@ mod report;
 pub mod x509;
 
 pub use identity::CertificateAuthority;
-pub use pinned::{fingerprint, with_pinned_root};
+pub use pinned::{certificate_fingerprint, client_config_with_pinned_ca};
 pub use public::{PublicTls, TlsFiles, open_public_tls};
-pub use report::report;
+pub use report::report_until_stopped;
 
 use crate::{Env, env::Clock};
 use bulkhead_model::api::control_plane::TlsCertificate;
 use identity::PemFiles;
-use renewal::{CurrentIdentity, Renewable};
+use renewal::{CurrentIdentity, RenewableCertificates};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
@@ -122,12 +122,12 @@ impl MutualTls {
         let ca = files.ca_summary(config);
         let current = Arc::new(CurrentIdentity::new(key, files));
         let verifier = identity::client_verifier(&config.ca, &roots)?;
-        let server = ServerConfig::builder_with_provider(provider())
+        let server = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(current.clone());
 
-        let client = ClientConfig::builder_with_provider(provider())
+        let client = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_cert_resolver(current.clone());
@@ -145,7 +145,7 @@ impl MutualTls {
     }
 
     /// Returns a client configuration that trusts only the CA, and presents this identity.
-    pub fn client(&self) -> ClientConfig {
+    pub fn client_config(&self) -> ClientConfig {
         self.client.clone()
     }
 
@@ -171,7 +171,7 @@ impl MutualTls {
     }
 }
 
-impl Renewable for MutualTls {
+impl RenewableCertificates for MutualTls {
     fn renew(&self) -> Result<bool, TlsError> {
         Self::renew(self)
     }
@@ -221,10 +221,10 @@ impl TransportSecurity {
     }
 
     /// Returns the TLS configuration for outgoing calls, or `None` with plain HTTP.
-    pub fn client(&self) -> Option<ClientConfig> {
+    pub fn client_config(&self) -> Option<ClientConfig> {
         match self {
             Self::Plain => None,
-            Self::Mutual(mutual) => Some(mutual.client()),
+            Self::Mutual(mutual) => Some(mutual.client_config()),
         }
     }
 }
@@ -233,7 +233,7 @@ impl TransportSecurity {
 ///
 /// # Errors
 /// Fails if the system has no trusted CAs.
-pub fn with_system_roots() -> Result<ClientConfig, TlsError> {
+pub fn client_config_with_system_roots() -> Result<ClientConfig, TlsError> {
     let mut roots = RootCertStore::empty();
     let native_certs = rustls_native_certs::load_native_certs();
     if roots.add_parsable_certificates(native_certs.certs).0 == 0 {
@@ -243,28 +243,28 @@ pub fn with_system_roots() -> Result<ClientConfig, TlsError> {
     client_config_with_roots(roots)
 }
 
-/// Like [`with_system_roots`], but trusts the CAs in `file`.
+/// Like [`client_config_with_system_roots`], but trusts the CAs in `file`.
 ///
 /// # Errors
 /// Fails if the file contains no certificate.
-pub fn with_roots_in(file: &Path) -> Result<ClientConfig, TlsError> {
-    client_config_with_roots(identity::roots(&identity::read(file, "CA")?, file)?)
+pub fn client_config_with_ca_file(file: &Path) -> Result<ClientConfig, TlsError> {
+    client_config_with_roots(identity::roots(&identity::read_pem_file(file, "CA")?, file)?)
 }
 
 fn client_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, TlsError> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    let builder = ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
 /// Returns a client configuration that trusts no CA, for clients that use only plain HTTP.
 pub(crate) fn with_no_roots() -> ClientConfig {
-    ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth()
 }
 
-fn provider() -> Arc<CryptoProvider> {
+fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -2,7 +2,7 @@
 //!
 //! The server sends the CA's certificate along with its own. Everything else is verified as for any other call.
 
-use super::{TlsError, provider};
+use super::{TlsError, crypto_provider};
 use bulkhead_model::text::without_bom;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
 /// The SHA-256 of the first certificate in a PEM text, in hex; `None` if there is none.
-pub fn fingerprint(pem: &str) -> Option<String> {
+pub fn certificate_fingerprint(pem: &str) -> Option<String> {
     CertificateDer::from_pem_slice(without_bom(pem).as_bytes()).ok().map(|certificate| der_fingerprint(&certificate))
 }
 
@@ -25,14 +25,15 @@ fn der_fingerprint(certificate: &CertificateDer<'_>) -> String {
     hex::encode(Sha256::digest(certificate))
 }
 
-/// Returns a client configuration that trusts only the CA with this [`fingerprint`], and presents no certificate.
+/// Returns a client configuration that trusts only the CA with this [`certificate_fingerprint`], and presents no
+/// certificate.
 ///
 /// # Errors
 /// Fails if TLS cannot be set up.
-pub fn with_pinned_root(fingerprint: &str) -> Result<ClientConfig, TlsError> {
-    let algorithms = provider().signature_verification_algorithms;
+pub fn client_config_with_pinned_ca(fingerprint: &str) -> Result<ClientConfig, TlsError> {
+    let algorithms = crypto_provider().signature_verification_algorithms;
     let verifier = Arc::new(PinnedCaVerifier { fingerprint: fingerprint.to_ascii_lowercase(), algorithms });
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    let builder = ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions()?;
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
@@ -57,7 +58,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
             .ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider()).build();
         verifier.map_err(|reason| Error::General(reason.to_string()))?.verify_server_cert(leaf, &[], name, ocsp, now)
     }
 
@@ -99,8 +100,9 @@ mod tests {
     fn server_certificate_must_be_signed_by_the_pinned_ca() {
         let pinned_ca = ca();
         let other_ca = ca();
-        let algorithms = provider().signature_verification_algorithms;
-        let verifier = PinnedCaVerifier { fingerprint: fingerprint(&pinned_ca.pem()).expect("PEM"), algorithms };
+        let algorithms = crypto_provider().signature_verification_algorithms;
+        let verifier =
+            PinnedCaVerifier { fingerprint: certificate_fingerprint(&pinned_ca.pem()).expect("PEM"), algorithms };
         let accepts =
             |signer: &CertifiedIssuer<'_, KeyPair>, presented_ca: &CertifiedIssuer<'_, KeyPair>, server_name: &str| {
                 let params = CertificateParams::new(["10.0.0.1".to_owned()]).expect("an address");

@@ -4,10 +4,9 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use super::{
-    TlsError, expiry,
-    identity::{CERTIFICATE_LABEL, KEY_LABEL, parse_chain, parse_key, read},
-    provider,
-    renewal::{self, Renewable},
+    TlsError, crypto_provider, expiry,
+    identity::{CERTIFICATE_LABEL, KEY_LABEL, parse_chain, parse_key, read_pem_file},
+    renewal::{self, RenewableCertificates},
 };
 use crate::{Env, http::HTTP2_ALPN};
 use arc_swap::ArcSwap;
@@ -36,7 +35,7 @@ pub struct TlsFiles {
 /// TLS for a listener that serves external clients. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct PublicTls {
-    pub server: Arc<ServerConfig>,
+    pub server_config: Arc<ServerConfig>,
     certificates: Arc<ServerCertificates>,
 }
 
@@ -55,7 +54,7 @@ impl PublicTls {
 /// Reports the file that cannot be used.
 pub fn open_public_tls(files: &[TlsFiles], http2: bool, env: &Env) -> Result<PublicTls, TlsError> {
     let certificates = Arc::new(ServerCertificates::open(files)?);
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(Arc::clone(&certificates) as Arc<dyn ResolvesServerCert>);
@@ -67,7 +66,7 @@ pub fn open_public_tls(files: &[TlsFiles], http2: bool, env: &Env) -> Result<Pub
         env.tasks.spawn("certificates for clients", renewal_task);
     }
 
-    Ok(PublicTls { server: Arc::new(config), certificates })
+    Ok(PublicTls { server_config: Arc::new(config), certificates })
 }
 
 /// The certificates in use, and the file contents that were last read.
@@ -95,7 +94,7 @@ impl ServerCertificates {
     }
 }
 
-impl Renewable for Arc<ServerCertificates> {
+impl RenewableCertificates for Arc<ServerCertificates> {
     fn renew(&self) -> Result<bool, TlsError> {
         let contents = read_contents(&self.files)?;
         if *self.last_contents.lock() == contents {
@@ -109,7 +108,7 @@ impl Renewable for Arc<ServerCertificates> {
     fn active_certificates(&self) -> Vec<TlsCertificate> {
         let current = self.current.load();
         let summarize = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
-            expiry::summarize_chain(TlsPurpose::Clients, &files.certificate, &key.cert)
+            expiry::summarize_chain(TlsPurpose::S3Clients, &files.certificate, &key.cert)
         };
         self.files.iter().zip(current.iter()).filter_map(summarize).collect()
     }
@@ -133,7 +132,10 @@ fn is_valid_for(key: &CertifiedKey, name: &ServerName<'_>) -> bool {
 }
 
 fn read_contents(files: &[TlsFiles]) -> Result<FileContents, TlsError> {
-    files.iter().map(|files| Ok((read(&files.certificate, CERTIFICATE_LABEL)?, read(&files.key, KEY_LABEL)?))).collect()
+    files
+        .iter()
+        .map(|files| Ok((read_pem_file(&files.certificate, CERTIFICATE_LABEL)?, read_pem_file(&files.key, KEY_LABEL)?)))
+        .collect()
 }
 
 fn parse_keys(files: &[TlsFiles], contents: &FileContents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
@@ -141,7 +143,7 @@ fn parse_keys(files: &[TlsFiles], contents: &FileContents) -> Result<Vec<Arc<Cer
         let chain = parse_chain(certificate, &files.certificate, CERTIFICATE_LABEL)?;
         let secret = parse_key(parse_pair, &files.key)?;
         let TlsFiles { certificate, key } = files.clone();
-        let identity = CertifiedKey::from_der(chain, secret, &provider());
+        let identity = CertifiedKey::from_der(chain, secret, &crypto_provider());
         identity.map(Arc::new).map_err(|reason| TlsError::KeyMismatch { certificate, key, reason })
     };
     files.iter().zip(contents).map(parse_pair).collect()

@@ -43,7 +43,11 @@ pub(crate) fn describe_handshake_failure(error: &(dyn Error + 'static), client: 
 
 /// Returns a message that says when a fleet certificate expired, and how to renew it.
 pub(super) fn expired_message(subject: &str, expired_at: Timestamp) -> String {
-    format!("{subject} expired on {}; {}", format_date(expired_at), super::expiry::renewal_advice(TlsPurpose::Process))
+    format!(
+        "{subject} expired on {}; {}",
+        format_date(expired_at),
+        super::expiry::renewal_advice(TlsPurpose::ProcessIdentity)
+    )
 }
 
 pub(super) fn to_timestamp(time: UnixTime) -> Timestamp {
@@ -98,7 +102,7 @@ static RECENT_WARNINGS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::
 
 /// Logs a warning, at most once an hour for each reason. The limit is needed because a process that cannot connect
 /// retries indefinitely. The warning is logged here because most callers log nothing themselves.
-pub(crate) fn warn(reason: &str, now: Instant) {
+pub(crate) fn warn_rate_limited(reason: &str, now: Instant) {
     if should_log(&mut RECENT_WARNINGS.lock(), reason, now) {
         tracing::warn!("{reason}");
     }

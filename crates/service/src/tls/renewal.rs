@@ -44,7 +44,7 @@ impl CurrentIdentity {
 
     /// Returns the expiry information of the certificate in use, which was read from `file`.
     pub fn expiry(&self, file: &Path) -> Option<TlsCertificate> {
-        expiry::summarize_chain(TlsPurpose::Process, file, &self.key.load().cert)
+        expiry::summarize_chain(TlsPurpose::ProcessIdentity, file, &self.key.load().cert)
     }
 }
 
@@ -71,7 +71,7 @@ impl ResolvesClientCert for CurrentIdentity {
 }
 
 /// Certificates in files that are replaced when they are renewed. Cheap to clone.
-pub(super) trait Renewable: Clone + Send + Sync + 'static {
+pub(super) trait RenewableCertificates: Clone + Send + Sync + 'static {
     /// Reads the files again. Returns whether they had changed.
     ///
     /// # Errors
@@ -84,19 +84,19 @@ pub(super) trait Renewable: Clone + Send + Sync + 'static {
 
 /// Polls for renewed certificates until the process stops, and reports how long the current ones are valid. `file`
 /// identifies them in the log.
-pub(super) async fn watch_for_renewal(env: Env, file: PathBuf, certificates: impl Renewable) {
-    let stopping = env.tasks.stopping();
+pub(super) async fn watch_for_renewal(env: Env, file: PathBuf, certificates: impl RenewableCertificates) {
+    let stopping = env.tasks.stop_token();
     let mut expiry_monitor = expiry::ExpiryMonitor::default();
     loop {
         for warning in expiry_monitor.poll(&certificates.active_certificates(), env.clock.machine_time()) {
             tracing::warn!("{warning}");
         }
-        if stopping.run_until_cancelled(env.clock.pause(RENEWAL_POLL_INTERVAL)).await.is_none() {
+        if stopping.run_until_cancelled(env.clock.sleep_coarse(RENEWAL_POLL_INTERVAL)).await.is_none() {
             return;
         }
 
         let certificates_handle = certificates.clone();
-        match env.tasks.blocking(move || certificates_handle.renew()).await {
+        match env.tasks.run_blocking_work(move || certificates_handle.renew()).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => tracing::info!(file = %file.display(), "the certificate was renewed"),
             Ok(Err(error)) => {

@@ -3,12 +3,12 @@
 
 use crate::{
     Env,
-    client::Endpoints,
+    client::FailoverClient,
     limits::{
         CERTIFICATE_REPORT_INTERVAL, CERTIFICATE_REPORT_RETRY_DELAY, CERTIFICATE_REPORT_TIMEOUT, PRESENCE_INTERVAL,
     },
 };
-use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates, TlsCertificate};
+use bulkhead_model::api::control_plane::{FleetProcess, ReportTlsCertificates, TlsCertificate};
 use http::Method;
 
 /// Reports `process` and its certificates until the process stops. The report goes to every control-plane node, because
@@ -16,15 +16,15 @@ use http::Method;
 ///
 /// The control plane polls cell nodes anyway, so they need not report that they are running. They send no report if
 /// they have no certificates, and otherwise report only rarely or when the certificates change.
-pub async fn report(
-    process: Process,
+pub async fn report_until_stopped(
+    process: FleetProcess,
     s3_address: Option<std::net::SocketAddr>,
     active_certificates: impl Fn() -> Vec<TlsCertificate> + Send,
-    control_plane: Endpoints,
+    control_plane: FailoverClient,
     env: Env,
 ) {
-    let stopping = env.tasks.stopping();
-    let is_cell_node = matches!(process, Process::Node { .. });
+    let stopping = env.tasks.stop_token();
+    let is_cell_node = matches!(process, FleetProcess::Node { .. });
     let interval = if is_cell_node { CERTIFICATE_REPORT_INTERVAL } else { PRESENCE_INTERVAL };
     let mut pause = CERTIFICATE_REPORT_RETRY_DELAY.min(interval);
     loop {
@@ -49,7 +49,7 @@ pub async fn report(
         let mut remaining = pause / 2 + env.rng.jitter(pause);
         while !remaining.is_zero() && active_certificates() == report.certificates {
             let step = remaining.min(PRESENCE_INTERVAL);
-            if stopping.run_until_cancelled(env.clock.pause(step)).await.is_none() {
+            if stopping.run_until_cancelled(env.clock.sleep_coarse(step)).await.is_none() {
                 return;
             }
             remaining -= step;

@@ -121,7 +121,7 @@ fn read_time(time: &Any) -> der::Result<Timestamp> {
 /// Writes a time in whole seconds, in the format that RFC 5280 requires for its year.
 fn write_time(time: Timestamp) -> Any {
     // The end of the year 9999 is the last time that a certificate can express.
-    let time = DateTime::from_unix_duration(Duration::from_secs(time.seconds())).unwrap_or(DateTime::INFINITY);
+    let time = DateTime::from_unix_duration(Duration::from_secs(time.unix_seconds())).unwrap_or(DateTime::INFINITY);
     match UtcTime::from_date_time(time) {
         Ok(utc_time) => encode(&utc_time),
         Err(_) => encode(&GeneralizedTime::from_date_time(time)),

@@ -9,8 +9,8 @@ use bulkhead_model::{api::error::ApiError, headers};
 use bulkhead_service::{
     Env,
     auth::Token,
-    client::{Client, ClientError, Connector, Endpoints, Stream},
-    http::{Options, ServerHandle, serve},
+    client::{Client, ClientError, Connector, FailoverClient, Stream},
+    http::{ListenerOptions, ServerHandle, serve},
 };
 use http::Method;
 use hyper_rustls::MaybeHttpsStream;
@@ -27,14 +27,14 @@ fn token() -> Token {
 
 async fn echo_request(headers: HeaderMap, body: String) -> Json<Vec<String>> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("-").to_owned();
-    Json(vec![header("authorization"), header("content-type"), header(headers::DEADLINE), body])
+    Json(vec![header("authorization"), header("content-type"), header(headers::DEADLINE_MS), body])
 }
 
 async fn conflict() -> (StatusCode, Json<ApiError>) {
     (StatusCode::CONFLICT, Json(ApiError::new("conflict", "the name is taken")))
 }
 
-async fn start_server(options: Options) -> ServerHandle {
+async fn start_server(options: ListenerOptions) -> ServerHandle {
     let routes = Router::new()
         .route("/describe", post(echo_request))
         .route("/conflict", get(conflict))
@@ -53,29 +53,29 @@ async fn unused_address() -> SocketAddr {
 
 #[tokio::test]
 async fn call_sends_token_deadline_and_json_body() {
-    let server = start_server(Options::new("test")).await;
+    let server = start_server(ListenerOptions::new("test")).await;
     let client = Client::new(Some(&token()), None);
     let echoed: Vec<String> =
-        client.json(Method::POST, server.address, "/describe", Some(&[1, 2]), TIMEOUT).await.expect("a response");
+        client.call_json(Method::POST, server.address, "/describe", Some(&[1, 2]), TIMEOUT).await.expect("a response");
     assert_eq!(echoed, [&format!("Bearer {}", "t".repeat(32)), "application/json", "10000", "[1,2]"]);
-    let () = client.json(Method::GET, server.address, "/nothing", NO_BODY, TIMEOUT).await.expect("no content");
+    let () = client.call_json(Method::GET, server.address, "/nothing", NO_BODY, TIMEOUT).await.expect("no content");
 }
 
 #[tokio::test]
 async fn errors_distinguish_rejection_unreachable_peer_and_timeout() {
-    let server = start_server(Options::new("test")).await;
+    let server = start_server(ListenerOptions::new("test")).await;
     let client = Client::new(None, None);
-    let result = client.json::<(), ()>(Method::GET, server.address, "/conflict", None, TIMEOUT).await;
+    let result = client.call_json::<(), ()>(Method::GET, server.address, "/conflict", None, TIMEOUT).await;
     let rejection = result.expect_err("a conflict");
     assert_eq!(rejection.status(), Some(StatusCode::CONFLICT));
     assert_eq!(rejection.to_string(), "the name is taken (conflict) [409 Conflict]");
-    assert!(!rejection.certainly_not_sent());
+    assert!(!rejection.is_certainly_unsent());
 
-    let unreachable = client.json::<(), ()>(Method::GET, unused_address().await, "/nothing", None, TIMEOUT).await;
-    assert!(unreachable.expect_err("nothing listens on the address").certainly_not_sent());
+    let unreachable = client.call_json::<(), ()>(Method::GET, unused_address().await, "/nothing", None, TIMEOUT).await;
+    assert!(unreachable.expect_err("nothing listens on the address").is_certainly_unsent());
 
     let short_timeout = Duration::from_millis(50);
-    let timeout_result = client.json::<(), ()>(Method::GET, server.address, "/never", None, short_timeout).await;
+    let timeout_result = client.call_json::<(), ()>(Method::GET, server.address, "/never", None, short_timeout).await;
     assert_eq!(timeout_result, Err(ClientError::TimedOut(short_timeout)));
 }
 
@@ -84,7 +84,7 @@ async fn lost_connection_leaves_the_outcome_unknown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     let client = Client::new(None, None);
-    let call = client.json::<(), ()>(Method::POST, address, "/", None, TIMEOUT);
+    let call = client.call_json::<(), ()>(Method::POST, address, "/", None, TIMEOUT);
     let hang_up = async {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         tokio::io::AsyncReadExt::read(&mut stream, &mut [0; 1]).await.expect("a request");
@@ -92,43 +92,46 @@ async fn lost_connection_leaves_the_outcome_unknown() {
 
     let (outcome, ()) = tokio::join!(call, hang_up);
     let error = outcome.expect_err("the connection closes without a response");
-    assert!(matches!(error, ClientError::ConnectionLost(_)) && !error.certainly_not_sent(), "{error}");
+    assert!(matches!(error, ClientError::ConnectionLost(_)) && !error.is_certainly_unsent(), "{error}");
 }
 
 #[tokio::test]
 async fn write_fails_over_if_nothing_was_sent() {
-    let server = start_server(Options::new("test")).await;
+    let server = start_server(ListenerOptions::new("test")).await;
     let client = Client::new(None, None);
-    let endpoints = Endpoints::new(client.clone(), &[unused_address().await, server.address]);
-    let echoed: Vec<String> =
-        endpoints.json(Method::POST, "/describe", Some("hello"), TIMEOUT).await.expect("the second address responds");
+    let endpoints = FailoverClient::new(client.clone(), &[unused_address().await, server.address]);
+    let echoed: Vec<String> = endpoints
+        .call_json(Method::POST, "/describe", Some("hello"), TIMEOUT)
+        .await
+        .expect("the second address responds");
     assert_eq!(echoed[3], "\"hello\"");
-    let no_endpoints = Endpoints::new(client, &[]);
-    assert!(no_endpoints.json::<(), ()>(Method::GET, "/nothing", None, TIMEOUT).await.is_err());
+    let no_endpoints = FailoverClient::new(client, &[]);
+    assert!(no_endpoints.call_json::<(), ()>(Method::GET, "/nothing", None, TIMEOUT).await.is_err());
 }
 
 #[tokio::test]
 async fn read_fails_over_after_a_server_error() {
-    let failing_server = start_server(Options::new("sick")).await;
+    let failing_server = start_server(ListenerOptions::new("sick")).await;
     let routes = Router::new().route("/broken", get(|| async { Json("well") }));
     let any_port = "127.0.0.1:0".parse().expect("an address");
-    let healthy_server = serve(&Env::for_tests(1), any_port, Options::new("well"), routes).await.expect("a free port");
-    let endpoints = Endpoints::new(Client::new(None, None), &[failing_server.address, healthy_server.address]);
+    let healthy_server =
+        serve(&Env::for_tests(1), any_port, ListenerOptions::new("well"), routes).await.expect("a free port");
+    let endpoints = FailoverClient::new(Client::new(None, None), &[failing_server.address, healthy_server.address]);
     let response: String =
-        endpoints.json(Method::GET, "/broken", NO_BODY, TIMEOUT).await.expect("the second address responds");
+        endpoints.call_json(Method::GET, "/broken", NO_BODY, TIMEOUT).await.expect("the second address responds");
     assert_eq!(response, "well");
 }
 
 #[tokio::test]
 async fn only_idempotent_call_fails_over_from_a_hung_address() {
-    let server = start_server(Options::new("test")).await;
+    let server = start_server(ListenerOptions::new("test")).await;
     // A server that accepts connections and never responds.
     let hung_listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let addresses = [hung_listener.local_addr().expect("bound"), server.address];
-    let endpoints = Endpoints::new(Client::new(None, None), &addresses);
+    let endpoints = FailoverClient::new(Client::new(None, None), &addresses);
     let short_timeout = Duration::from_millis(100);
     let non_idempotent_result =
-        endpoints.json::<_, Vec<String>>(Method::POST, "/describe", Some("hello"), short_timeout).await;
+        endpoints.call_json::<_, Vec<String>>(Method::POST, "/describe", Some("hello"), short_timeout).await;
 
     assert_eq!(
         non_idempotent_result,
@@ -137,7 +140,7 @@ async fn only_idempotent_call_fails_over_from_a_hung_address() {
     );
 
     let echoed: Vec<String> = endpoints
-        .json_idempotent(Method::POST, "/describe", Some("hello"), Duration::from_secs(2))
+        .call_json_idempotent(Method::POST, "/describe", Some("hello"), Duration::from_secs(2))
         .await
         .expect("a response");
     assert_eq!(echoed[3], "\"hello\"");

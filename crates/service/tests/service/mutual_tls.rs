@@ -7,7 +7,7 @@ use bulkhead_service::{
     Env,
     client::{Client, ClientError},
     env::Clock,
-    http::{Options, ServerHandle, serve},
+    http::{ListenerOptions, ServerHandle, serve},
     tls::{MutualTls, TlsConfig, TransportSecurity},
 };
 use http::Method;
@@ -84,14 +84,19 @@ fn loopback_address() -> SocketAddr {
 }
 
 fn client(files: &TlsConfig) -> Client {
-    Client::new(None, Some(MutualTls::open(files, &[], &Clock::system()).expect("an identity").client()))
+    Client::new(None, Some(MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config()))
 }
 
 async fn start_server(security: &TransportSecurity) -> ServerHandle {
     let routes = Router::new().route("/nothing", get(|| async { StatusCode::NO_CONTENT }));
-    serve(&Env::for_tests(1), loopback_address(), Options::new("test").with_transport_security(security), routes)
-        .await
-        .expect("a free port")
+    serve(
+        &Env::for_tests(1),
+        loopback_address(),
+        ListenerOptions::new("test").with_transport_security(security),
+        routes,
+    )
+    .await
+    .expect("a free port")
 }
 
 fn open_security(files: &TlsConfig) -> TransportSecurity {
@@ -99,7 +104,7 @@ fn open_security(files: &TlsConfig) -> TransportSecurity {
 }
 
 async fn call(client: Client, server: &ServerHandle) -> Result<(), ClientError> {
-    client.json(Method::GET, server.address, "/nothing", None::<&()>, TIMEOUT).await
+    client.call_json(Method::GET, server.address, "/nothing", None::<&()>, TIMEOUT).await
 }
 
 #[tokio::test]
@@ -153,7 +158,7 @@ async fn server_with_wrong_ca_or_name_is_rejected() {
     for files in [other_ca.issue("server", LOOPBACK), fleet_ca.issue("server", "127.0.0.2")] {
         let server = start_server(&open_security(&files)).await;
         let error = call(caller.clone(), &server).await.expect_err("the server's certificate must be rejected");
-        assert!(error.certainly_not_sent(), "{error}");
+        assert!(error.is_certainly_unsent(), "{error}");
     }
 }
 
@@ -181,19 +186,23 @@ async fn expired_certificate_error_reports_the_owner_and_date() {
     let address = server.address;
     assert_eq!(
         error,
-        ClientError::Untrusted(format!("the certificate of {address} expired on 2018-01-01; {renewal_advice}"))
+        ClientError::CertificateRejected(format!(
+            "the certificate of {address} expired on 2018-01-01; {renewal_advice}"
+        ))
     );
     log.assert_contains(&error.to_string().replace("no connection: ", ""));
 
     let server = start_server(&open_security(&valid_files)).await;
-    let caller = Client::new(None, Some(open_before_expiry(&authority.issue_expired("client", 2019)).client()));
+    let caller = Client::new(None, Some(open_before_expiry(&authority.issue_expired("client", 2019)).client_config()));
     // The server closes the connection while the client is still sending.
     let body = "x".repeat(1 << 20);
-    let result = caller.json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
+    let result = caller.call_json::<_, ()>(Method::POST, server.address, "/nothing", Some(&body), TIMEOUT).await;
     let error = result.expect_err("the client's certificate has expired");
     assert_eq!(
         error,
-        ClientError::Untrusted(format!("the certificate of this process expired on 2019-01-01; {renewal_advice}"))
+        ClientError::CertificateRejected(format!(
+            "the certificate of this process expired on 2019-01-01; {renewal_advice}"
+        ))
     );
 
     log.assert_contains(&format!("the certificate of the client {LOOPBACK} expired on 2019-01-01; {renewal_advice}"));
@@ -275,7 +284,7 @@ fn unusable_files_are_rejected_at_startup_with_path_and_reason() {
 
 /// The certificate that a server presents.
 async fn presented_certificate(server: &ServerHandle, files: &TlsConfig) -> Vec<u8> {
-    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client();
+    let config = MutualTls::open(files, &[], &Clock::system()).expect("an identity").client_config();
     let stream = TcpStream::connect(server.address).await.expect("the server accepts connections");
     let name = ServerName::from(server.address.ip());
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("the handshake succeeds");

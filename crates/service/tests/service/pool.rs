@@ -3,8 +3,8 @@
 use axum::{Extension, Router, routing::get};
 use bulkhead_service::{
     Env,
-    client::{Connector, Dial, DialedStream, Pool},
-    http::{Options, Peer, ServerHandle, serve},
+    client::{Connector, DialedStream, Dialer, Pool},
+    http::{ClientAddress, ListenerOptions, ServerHandle, serve},
     limits::POOL_IDLE_TIMEOUT,
 };
 use bytes::Bytes;
@@ -41,10 +41,12 @@ async fn fetch(pool: &Pool<Empty<Bytes>>, address: SocketAddr) -> Bytes {
 
 /// Starts a server that responds with the client's port at `/`, and with a large body at `/long`.
 async fn start_server() -> ServerHandle {
-    let report_port = |Extension(Peer(peer_address)): Extension<Peer>| async move { peer_address.port().to_string() };
+    let report_port = |Extension(ClientAddress(peer_address)): Extension<ClientAddress>| async move {
+        peer_address.port().to_string()
+    };
     let routes = Router::new().route("/", get(report_port)).route("/long", get(async || vec![0; 16 << 20]));
     let any_port = "127.0.0.1:0".parse().expect("an address");
-    serve(&Env::for_tests(1), any_port, Options::new("test"), routes).await.expect("a free port")
+    serve(&Env::for_tests(1), any_port, ListenerOptions::new("test"), routes).await.expect("a free port")
 }
 
 /// Responds to one request.
@@ -67,12 +69,12 @@ struct CountingDialer {
 impl CountingDialer {
     fn pool(connections_max: usize) -> (Arc<Self>, Pool<Empty<Bytes>>) {
         let dialer = Arc::new(Self { env: Env::for_tests(1), connections_max, connections: AtomicUsize::new(0) });
-        let pool = Pool::new(Connector::Custom(Arc::clone(&dialer) as Arc<dyn Dial>), None);
+        let pool = Pool::new(Connector::Custom(Arc::clone(&dialer) as Arc<dyn Dialer>), None);
         (dialer, pool)
     }
 }
 
-impl Dial for CountingDialer {
+impl Dialer for CountingDialer {
     fn dial(&self, _: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
         if self.connections.fetch_add(1, Ordering::Relaxed) >= self.connections_max {
             return Box::pin(std::future::pending());

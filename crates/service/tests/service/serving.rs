@@ -9,10 +9,10 @@ use axum::{
     response::Response,
     routing::{get, put},
 };
-use bulkhead_model::Network;
+use bulkhead_model::IpNetwork;
 use bulkhead_service::{
     Env,
-    http::{HeaderCase, Options, Peer, ServerHandle, serve},
+    http::{ClientAddress, HeaderCase, ListenerOptions, ServerHandle, serve},
 };
 use http_body_util::BodyExt as _;
 use std::{
@@ -33,8 +33,8 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn options() -> Options {
-    Options::new("test")
+fn options() -> ListenerOptions {
+    ListenerOptions::new("test")
 }
 
 async fn store(request: Request<Body>) -> (StatusCode, String) {
@@ -48,10 +48,10 @@ fn routes() -> Router {
     Router::new()
         .route("/store", put(store))
         .route("/refuse", put(|| async { StatusCode::FORBIDDEN }))
-        .route("/peer", get(|Extension(peer): Extension<Peer>| async move { peer.0.to_string() }))
+        .route("/peer", get(|Extension(peer): Extension<ClientAddress>| async move { peer.0.to_string() }))
 }
 
-async fn start_server(options: Options, routes: Router) -> ServerHandle {
+async fn start_server(options: ListenerOptions, routes: Router) -> ServerHandle {
     let any_port = "127.0.0.1:0".parse().expect("an address");
     serve(&Env::for_tests(1), any_port, options, routes).await.expect("a free port")
 }
@@ -161,7 +161,7 @@ async fn early_response_reaches_a_client_that_is_still_sending() {
 
 #[tokio::test]
 async fn header_timeout_closes_slow_requests_but_not_idle_connections() {
-    let options = Options { header_timeout: Duration::from_millis(100), ..options() };
+    let options = ListenerOptions { header_timeout: Duration::from_millis(100), ..options() };
     let server = start_server(options, routes()).await;
     let mut idle_stream = connect(&server).await;
     let mut slow_stream = connect(&server).await;
@@ -173,14 +173,14 @@ async fn header_timeout_closes_slow_requests_but_not_idle_connections() {
 
 #[tokio::test]
 async fn idle_connection_is_closed() {
-    let options = Options { idle_timeout: Duration::from_millis(100), ..options() };
+    let options = ListenerOptions { idle_timeout: Duration::from_millis(100), ..options() };
     let server = start_server(options, routes()).await;
     assert!(is_closed_by_server(&mut connect(&server).await).await);
 }
 
 #[tokio::test]
 async fn stalled_body_is_an_error_for_the_handler() {
-    let options = Options { stall_timeout: Duration::from_millis(100), ..options() };
+    let options = ListenerOptions { stall_timeout: Duration::from_millis(100), ..options() };
     let server = start_server(options, routes()).await;
     let mut stream = connect(&server).await;
     let request = "PUT /store HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nabc";
@@ -190,7 +190,7 @@ async fn stalled_body_is_an_error_for_the_handler() {
 
 #[tokio::test]
 async fn non_reading_client_is_disconnected_with_little_data_buffered() {
-    let options = Options { stall_timeout: Duration::from_millis(100), ..options() };
+    let options = ListenerOptions { stall_timeout: Duration::from_millis(100), ..options() };
     let body_dropped = Arc::new(Notify::new());
     let produced_bytes = Arc::new(AtomicUsize::new(0));
     let drop_notifier = Arc::clone(&body_dropped);
@@ -221,7 +221,7 @@ async fn non_reading_client_is_disconnected_with_little_data_buffered() {
 #[tokio::test]
 async fn pausable_response_is_exempt_from_the_stall_timeout() {
     const BYTES: usize = 8 << 20;
-    let options = Options { stall_timeout: Duration::from_millis(100), ..options() };
+    let options = ListenerOptions { stall_timeout: Duration::from_millis(100), ..options() };
     let body_dropped = Arc::new(Notify::new());
     let drop_notifier = Arc::clone(&body_dropped);
     let endless_route = get(move || {
@@ -232,7 +232,7 @@ async fn pausable_response_is_exempt_from_the_stall_timeout() {
         })))
     });
 
-    let pausable = get(|| async { (axum::Extension(bulkhead_service::http::Pausable), vec![0_u8; BYTES]) });
+    let pausable = get(|| async { (axum::Extension(bulkhead_service::http::AllowReadPauses), vec![0_u8; BYTES]) });
     let server =
         start_server(options, Router::new().route("/endless", endless_route).route("/pausable", pausable)).await;
     let mut paused_stream = connect(&server).await;
@@ -246,7 +246,8 @@ async fn pausable_response_is_exempt_from_the_stall_timeout() {
 
 #[tokio::test]
 async fn slow_reader_is_disconnected_even_without_stalling() {
-    let options = Options { slow_client_grace: Duration::from_millis(200), bytes_per_second_min: 1 << 40, ..options() };
+    let options =
+        ListenerOptions { slow_client_grace: Duration::from_millis(200), bytes_per_second_min: 1 << 40, ..options() };
     let body_dropped = Arc::new(Notify::new());
     let drop_notifier = Arc::clone(&body_dropped);
     let endless_route = get(move || {
@@ -278,7 +279,7 @@ async fn slow_reader_is_disconnected_even_without_stalling() {
 
 #[tokio::test]
 async fn slow_upload_is_rejected_even_without_stalling() {
-    let options = Options { slow_client_grace: Duration::from_millis(200), ..options() };
+    let options = ListenerOptions { slow_client_grace: Duration::from_millis(200), ..options() };
     let server = start_server(options, routes()).await;
     let (mut reader, mut writer) = connect(&server).await.into_split();
     writer.write_all(b"PUT /store HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n").await.expect("connected");
@@ -305,7 +306,7 @@ async fn slow_upload_is_rejected_even_without_stalling() {
 
 #[tokio::test]
 async fn per_source_connection_limit_does_not_affect_other_sources() {
-    let server = start_server(Options { connections_per_source_max: 2, ..options() }, routes()).await;
+    let server = start_server(ListenerOptions { connections_per_source_max: 2, ..options() }, routes()).await;
     let request = "GET /peer HTTP/1.1\r\nHost: h\r\n\r\n";
     let mut open_streams = Vec::new();
     for _ in 0..2 {
@@ -334,8 +335,12 @@ async fn per_source_connection_limit_does_not_affect_other_sources() {
 
 #[tokio::test]
 async fn connection_limit_applies_per_client_behind_a_proxy() {
-    let proxies = [Network::parse("127.0.0.1").expect("an address")].into();
-    let server = start_server(Options { connections_per_source_max: 1, proxies, ..options() }, routes()).await;
+    let proxies = [IpNetwork::parse("127.0.0.1").expect("an address")].into();
+    let server = start_server(
+        ListenerOptions { connections_per_source_max: 1, trusted_proxies: proxies, ..options() },
+        routes(),
+    )
+    .await;
     let request =
         |client: &str| format!("PROXY TCP4 {client} 192.0.2.9 5000 80\r\nGET /peer HTTP/1.1\r\nHost: h\r\n\r\n");
     let mut first = connect(&server).await;
@@ -354,8 +359,8 @@ async fn connection_limit_applies_per_client_behind_a_proxy() {
 
 #[tokio::test]
 async fn incomplete_proxy_header_times_out() {
-    let proxies = [Network::parse("127.0.0.1").expect("an address")].into();
-    let options = Options { header_timeout: Duration::from_millis(100), proxies, ..options() };
+    let proxies = [IpNetwork::parse("127.0.0.1").expect("an address")].into();
+    let options = ListenerOptions { header_timeout: Duration::from_millis(100), trusted_proxies: proxies, ..options() };
     let server = start_server(options, routes()).await;
     let mut stream = connect(&server).await;
     stream.write_all(b"PROXY TCP4 192.0.2.1").await.expect("connected");
@@ -393,7 +398,7 @@ async fn oversized_headers_are_rejected() {
 
 #[tokio::test]
 async fn connection_beyond_the_limit_waits_until_another_closes() {
-    let server = start_server(Options { connections_max: 1, ..options() }, routes()).await;
+    let server = start_server(ListenerOptions { connections_max: 1, ..options() }, routes()).await;
     let request = "GET /peer HTTP/1.1\r\nHost: h\r\n\r\n";
     let mut first = connect(&server).await;
     send_and_read(&mut first, request, "127.0.0.1").await;

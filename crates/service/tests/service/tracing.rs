@@ -5,8 +5,8 @@ use axum::{Router, body::Bytes, http::HeaderMap, routing::post};
 use bulkhead_service::{
     Env,
     client::Client,
-    http::{Options, serve},
-    telemetry::{self, Format, Identity, TelemetryConfig, trace_context},
+    http::{ListenerOptions, serve},
+    telemetry::{self, LogFormat, ProcessIdentity, TelemetryConfig, trace_context},
 };
 use http::Method;
 use std::{sync::Arc, time::Duration};
@@ -35,16 +35,16 @@ async fn trace_propagates_across_a_call_and_both_spans_are_exported() {
 
     let routes = Router::new().route("/v1/traces", collector).route("/hop", callee);
     let any_port = "127.0.0.1:0".parse().expect("an address");
-    let server = serve(&env, any_port, Options::new("test"), routes).await.expect("a free port");
+    let server = serve(&env, any_port, ListenerOptions::new("test"), routes).await.expect("a free port");
 
     let config = TelemetryConfig {
         otlp_endpoint: Some(format!("http://{}", server.address)),
         log: "warn".into(),
-        format: Format::Text,
+        format: LogFormat::Text,
         ..TelemetryConfig::default()
     };
 
-    let identity = Identity { service: "bulkhead-test", labels: vec![("cell", "c1".into())] };
+    let identity = ProcessIdentity { service: "bulkhead-test", labels: vec![("cell", "c1".into())] };
     let telemetry = telemetry::init(&env, &config, &identity).expect("telemetry is not yet initialized");
     metrics::counter!("things").increment(3);
     assert!(telemetry.metrics().render().contains("things{service=\"bulkhead-test\",cell=\"c1\"} 3"));
@@ -52,7 +52,7 @@ async fn trace_propagates_across_a_call_and_both_spans_are_exported() {
     let span = tracing::info_span!("client side");
     let trace_id = trace_context::trace_id(&span).expect("a trace");
     let client = Client::new(None, None);
-    let call = client.json::<(), String>(Method::POST, server.address, "/hop", None, TIMEOUT);
+    let call = client.call_json::<(), String>(Method::POST, server.address, "/hop", None, TIMEOUT);
     assert_eq!(call.instrument(span).await.expect("an answer"), trace_id, "the same trace on both sides");
 
     telemetry.shutdown().await;

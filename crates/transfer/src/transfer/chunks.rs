@@ -3,7 +3,7 @@
 
 use crate::{
     CellClient, Throttle,
-    call::{Blob, Call, Chunk, Failure, Receipt, Status},
+    call::{AccountStatus, Blob, Call, Chunk, ImportReceipt, TransferFailure},
     response::CodedFailure,
 };
 use bulkhead_model::CellId;
@@ -14,45 +14,45 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 ///
 /// # Errors
 /// If a chunk cannot be read, or the target fails.
-pub async fn complete_import<F: Future<Output = Result<Chunk, Failure>>>(
-    receipt: Receipt,
+pub async fn complete_import<F: Future<Output = Result<Chunk, TransferFailure>>>(
+    receipt: ImportReceipt,
     target: &CellClient,
     throttle: &Throttle,
     read: impl Fn(Blob, (u32, u32)) -> F,
-) -> Result<Status, Failure> {
-    Ok(relay(receipt, (None, target), throttle, read).await?)
+) -> Result<AccountStatus, TransferFailure> {
+    Ok(complete_import_from(receipt, (None, target), throttle, read).await?)
 }
 
 /// Like [`complete_import`], but counts the chunks against the budget of their source cell.
-pub(crate) async fn relay<F: Future<Output = Result<Chunk, Failure>>>(
-    receipt: Receipt,
+pub(crate) async fn complete_import_from<F: Future<Output = Result<Chunk, TransferFailure>>>(
+    receipt: ImportReceipt,
     (source, target): (Option<&CellId>, &CellClient),
     throttle: &Throttle,
     read: impl Fn(Blob, (u32, u32)) -> F,
-) -> Result<Status, CodedFailure> {
+) -> Result<AccountStatus, CodedFailure> {
     let (import_id, blobs) = match receipt {
-        Receipt::Imported(status) => return Ok(status),
-        Receipt::NeedsChunks { import_id, blobs } => (import_id, blobs),
+        ImportReceipt::Imported(status) => return Ok(status),
+        ImportReceipt::NeedsChunks { import_id, blobs } => (import_id, blobs),
     };
     send((import_id, blobs), (source, target), throttle, read).await?;
-    let status: Status = target.call_same_node(&Call::Commit { import_id }).await?;
+    let status: AccountStatus = target.call_same_node(&Call::Commit { import_id }).await?;
     throttle.window.set_busy(status.is_busy);
     Ok(status)
 }
 
 /// Reads each chunk in order, once the window has capacity for it, and writes it to the target.
-pub(super) async fn send<F: Future<Output = Result<Chunk, Failure>>>(
+pub(super) async fn send<F: Future<Output = Result<Chunk, TransferFailure>>>(
     (import_id, blobs): (u64, Vec<Blob>),
     (source, target): (Option<&CellId>, &CellClient),
     throttle: &Throttle,
     mut read: impl FnMut(Blob, (u32, u32)) -> F,
-) -> Result<(), Failure> {
+) -> Result<(), TransferFailure> {
     let route = &throttle.window.route(source, &target.cell);
     let chunks =
         (0..).zip(blobs).flat_map(|(blob_index, blob)| blob.chunks().map(move |chunk| (blob_index, blob, chunk)));
     let admit = |(blob_index, blob, (index, len)): (u32, Blob, (u32, u32))| async move {
         let permit = throttle.admit(route, len).await;
-        Ok::<_, Failure>((blob_index, blob, (index, len), permit))
+        Ok::<_, TransferFailure>((blob_index, blob, (index, len), permit))
     };
 
     let transfers =

@@ -15,20 +15,20 @@ mod chunks;
 mod run;
 
 pub use chunks::complete_import;
-pub(crate) use chunks::relay;
+pub(crate) use chunks::complete_import_from;
 
 use crate::{
-    CellClient, Presence, Throttle,
-    call::{Call, ExportedPage, Failure, Status},
+    AccountPresence, CellClient, Throttle,
+    call::{AccountStatus, Call, ExportedPage, TransferFailure},
 };
 use bulkhead_model::Epoch;
 use futures::FutureExt as _;
 
 /// The result of one run.
 #[derive(Debug)]
-pub struct RunOutcome {
+pub struct CopyPagesOutcome {
     /// The status of the copy after the run.
-    pub status: Status,
+    pub status: AccountStatus,
     /// Whether the copy is up to date with the source as of the start of the run.
     pub has_caught_up: bool,
     pub is_busy: bool,
@@ -42,32 +42,32 @@ pub struct RunOutcome {
 pub async fn copy_pages(
     (source, target): (&CellClient, &CellClient),
     start_epoch: Epoch,
-    status: Status,
+    status: AccountStatus,
     throttle: &Throttle,
-) -> Result<RunOutcome, Failure> {
+) -> Result<CopyPagesOutcome, TransferFailure> {
     ensure_is_copy(target, start_epoch, &status)?;
     let export = Call::Export { feed_consumer: target.feed_consumer_name(), position: status.position.clone() };
     copy_from_exported((source, target), start_epoch, status, source.call(&export).await?, throttle).await
 }
 
-fn ensure_is_copy(target: &CellClient, start_epoch: Epoch, status: &Status) -> Result<(), Failure> {
-    if status.presence == (Presence::Copy { start_epoch }) {
+fn ensure_is_copy(target: &CellClient, start_epoch: Epoch, status: &AccountStatus) -> Result<(), TransferFailure> {
+    if status.presence == (AccountPresence::Copy { start_epoch }) {
         return Ok(());
     }
-    Err(Failure::Permanent(status.presence.to_string()).in_cell(&target.cell))
+    Err(TransferFailure::Permanent(status.presence.to_string()).in_cell(&target.cell))
 }
 
 /// Like [`copy_pages`], for a caller that has just exported the first page.
 pub(crate) async fn copy_from_exported(
     (source, target): (&CellClient, &CellClient),
     start_epoch: Epoch,
-    status: Status,
+    status: AccountStatus,
     first_page: ExportedPage,
     throttle: &Throttle,
-) -> Result<RunOutcome, Failure> {
+) -> Result<CopyPagesOutcome, TransferFailure> {
     ensure_is_copy(target, start_epoch, &status)?;
     if first_page.page.is_none() {
-        return Ok(RunOutcome { status, has_caught_up: true, is_busy: first_page.is_busy });
+        return Ok(CopyPagesOutcome { status, has_caught_up: true, is_busy: first_page.is_busy });
     }
     run::Run::new((source, target), start_epoch, status, throttle).transfer(first_page).boxed().await
 }

@@ -1,15 +1,15 @@
 //! Implements one run: a pipeline that exports batches of pages (index rows) from the source cell, stages their chunks
 //! in the target cell and imports them in order. It spreads the calls over the nodes that respond.
 
-use super::{RunOutcome, chunks};
+use super::{CopyPagesOutcome, chunks};
 use crate::{
-    CellClient, Presence, Throttle,
-    batch::{Batch, ExportPages, ImportPages, ImportedPages, StagePages, StagedBlobs},
-    call::{Blob, Call, Chunk, ExportedPage, Failure, Status},
-    limits::{BATCH_PAGES_MAX, BATCHES_PER_RUN, CALL_TIME_TARGET, NODE_POLL_INTERVAL, RUN_TIME},
+    AccountPresence, CellClient, Throttle,
+    batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
+    call::{AccountStatus, Blob, Call, Chunk, ExportedPage, TransferFailure},
+    limits::{BATCH_PAGES_MAX, BATCHES_PER_RUN_MAX, CALL_TIME_TARGET, NODE_POLL_INTERVAL, RUN_TIME},
     response::CodedFailure,
 };
-use bulkhead_model::{Epoch, error_text::ErrorCode};
+use bulkhead_model::{Epoch, error_text::TransferErrorCode};
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -36,7 +36,7 @@ pub(super) struct Run<'r> {
 
 struct State {
     /// The status of the copy after the last import.
-    status: Status,
+    status: AccountStatus,
     /// The staged blobs of each batch that has not been imported.
     staged_blobs: VecDeque<Vec<Blob>>,
     /// The number of pages for the next batch.
@@ -74,13 +74,13 @@ struct PendingBatch {
     _memory_permit: Option<OwnedSemaphorePermit>,
 }
 
-type ExportFuture<'a> = BoxFuture<'a, Result<Option<PendingBatch>, Failure>>;
+type ExportFuture<'a> = BoxFuture<'a, Result<Option<PendingBatch>, TransferFailure>>;
 
 impl<'r> Run<'r> {
     pub fn new(
         (source, target): (&'r CellClient, &'r CellClient),
         start_epoch: Epoch,
-        status: Status,
+        status: AccountStatus,
         throttle: &'r Throttle,
     ) -> Self {
         let state = State {
@@ -97,7 +97,7 @@ impl<'r> Run<'r> {
         Self { source, target, start_epoch, throttle, state: state.into(), needs_batch: Notify::new() }
     }
 
-    pub async fn transfer(self, first_page: ExportedPage) -> Result<RunOutcome, Failure> {
+    pub async fn transfer(self, first_page: ExportedPage) -> Result<CopyPagesOutcome, TransferFailure> {
         let was_busy = self.state.lock().status.is_busy;
         let is_single_page = self.record_busy(first_page.is_busy || was_busy) || first_page.is_last;
         let has_caught_up = tokio::select! {
@@ -107,20 +107,20 @@ impl<'r> Run<'r> {
         };
 
         let State { status, is_busy, .. } = self.state.into_inner();
-        let has_caught_up = has_caught_up && status.presence == Presence::Copy { start_epoch: self.start_epoch };
-        Ok(RunOutcome { status, has_caught_up, is_busy })
+        let has_caught_up = has_caught_up && status.presence == AccountPresence::Copy { start_epoch: self.start_epoch };
+        Ok(CopyPagesOutcome { status, has_caught_up, is_busy })
     }
 
     /// Returns whether the copy has caught up. A failure is returned only after all earlier batches are imported.
-    async fn pipeline(&self, first_page: ExportedPage, is_single_page: bool) -> Result<bool, Failure> {
+    async fn pipeline(&self, first_page: ExportedPage, is_single_page: bool) -> Result<bool, TransferFailure> {
         let started_at = self.throttle.clock.now();
         // Do not stage the chunks if the run has a single page, because that would only add a round trip.
-        let first_batch = self.stage(Batch { pages: vec![first_page], has_blobs: !is_single_page });
+        let first_batch = self.stage(PageBatch { pages: vec![first_page], has_blobs: !is_single_page });
         let mut pending_export: Option<ExportFuture<'_>> =
             Some(first_batch.map(|first_batch| first_batch.map(Some)).boxed());
         let mut pending_sends = FuturesOrdered::new();
-        let mut sent_batches: VecDeque<Result<PendingBatch, Failure>> = VecDeque::new();
-        let mut pending_import: Option<BoxFuture<'_, Result<Option<bool>, Failure>>> = None;
+        let mut sent_batches: VecDeque<Result<PendingBatch, TransferFailure>> = VecDeque::new();
+        let mut pending_import: Option<BoxFuture<'_, Result<Option<bool>, TransferFailure>>> = None;
 
         loop {
             if pending_import.is_none()
@@ -130,7 +130,7 @@ impl<'r> Run<'r> {
             }
 
             let has_capacity =
-                pending_sends.len() + sent_batches.len() + usize::from(pending_import.is_some()) < BATCHES_PER_RUN;
+                pending_sends.len() + sent_batches.len() + usize::from(pending_import.is_some()) < BATCHES_PER_RUN_MAX;
             tokio::select! {
                 biased;
                 Some(outcome) = OptionFuture::from(pending_import.as_mut()) => match outcome? {
@@ -153,7 +153,7 @@ impl<'r> Run<'r> {
     }
 
     /// Exports and stages the batch after `position`, or returns `None` to end the run.
-    async fn export(&self, position: Bytes, run_started_at: Instant) -> Result<Option<PendingBatch>, Failure> {
+    async fn export(&self, position: Bytes, run_started_at: Instant) -> Result<Option<PendingBatch>, TransferFailure> {
         let throttle = self.throttle;
         self.needs_batch.notified().await;
         let (committed_position, desired_pages) = {
@@ -173,17 +173,17 @@ impl<'r> Run<'r> {
             position,
             committed_position,
             pages_max,
-            blob_bytes,
+            blob_bytes_max: blob_bytes,
         };
 
-        let batch: Batch = match self.source.call_if_supported(&Call::ExportPages(export)).await {
+        let batch: PageBatch = match self.source.call_if_supported(&Call::ExportPages(export)).await {
             Ok(Some(batch)) => batch,
             // The source runs an older build, so end the run. Its single-page export would trim the change feed up to a
             // position that the copy has not committed yet.
             Ok(None) => return Ok(None),
             // Treat the failure as transient. Only an export from the copy's committed position can show that the copy
             // is too far behind.
-            Err(failure) => return Err(Failure::Transient(failure.to_string())),
+            Err(failure) => return Err(TransferFailure::Transient(failure.to_string())),
         };
 
         self.record_busy(batch.pages.iter().any(|page| page.is_busy));
@@ -191,9 +191,10 @@ impl<'r> Run<'r> {
         Ok(Some(PendingBatch { export_time: self.elapsed(started_at), _memory_permit: memory_permit, ..staged }))
     }
 
-    async fn stage(&self, Batch { pages, has_blobs }: Batch) -> Result<PendingBatch, Failure> {
-        let last =
-            pages.last().ok_or_else(|| Failure::Transient("an export was empty".into()).in_cell(&self.source.cell))?;
+    async fn stage(&self, PageBatch { pages, has_blobs }: PageBatch) -> Result<PendingBatch, TransferFailure> {
+        let last = pages
+            .last()
+            .ok_or_else(|| TransferFailure::Transient("an export was empty".into()).in_cell(&self.source.cell))?;
         let end_position = last.position.clone();
         let is_last = last.is_last || last.page.is_none();
         let pages: Vec<_> =
@@ -219,7 +220,7 @@ impl<'r> Run<'r> {
         Ok(PendingBatch { pages, end_position, is_last, staged, export_time: Duration::ZERO, _memory_permit: None })
     }
 
-    async fn send_chunks(&self, batch: Result<PendingBatch, Failure>) -> Result<PendingBatch, Failure> {
+    async fn send_chunks(&self, batch: Result<PendingBatch, TransferFailure>) -> Result<PendingBatch, TransferFailure> {
         let batch = batch?;
         let mut signal = Some(&self.needs_batch);
         if let Some((node, StagedBlobs { import_id, blobs })) = &batch.staged {
@@ -241,14 +242,18 @@ impl<'r> Run<'r> {
         Ok(batch)
     }
 
-    fn read_chunk(&self, blob: Blob, chunk: (u32, u32)) -> impl Future<Output = Result<Chunk, Failure>> + use<> {
+    fn read_chunk(
+        &self,
+        blob: Blob,
+        chunk: (u32, u32),
+    ) -> impl Future<Output = Result<Chunk, TransferFailure>> + use<> {
         let node = self.state.lock().sources.next_client();
         async move { node.read_chunk(blob.id, chunk).await }
     }
 
     /// Imports a batch. If the run ends with this batch, returns whether the copy has caught up. Otherwise returns
     /// `None`.
-    async fn import(&self, batch: PendingBatch) -> Result<Option<bool>, Failure> {
+    async fn import(&self, batch: PendingBatch) -> Result<Option<bool>, TransferFailure> {
         let node = batch.staged.as_ref().map_or(self.target, |(node, _)| node);
         let staged_import_id = batch.staged.as_ref().map(|(_, staged_import_id)| staged_import_id.import_id);
         let started_at = self.throttle.clock.now();
@@ -259,15 +264,16 @@ impl<'r> Run<'r> {
                 self.send_pages(node, &previous_status, page_contents(remaining_pages), staged_import_id).await?;
             let read = |blob, chunk| self.read_chunk(blob, chunk);
             let (count, status) =
-                match chunks::relay(receipt, (Some(&self.source.cell), node), self.throttle, read).await {
-                    Err(CodedFailure { code: ErrorCode::Overtaken, .. }) => (0, node.status().await?),
+                match chunks::complete_import_from(receipt, (Some(&self.source.cell), node), self.throttle, read).await
+                {
+                    Err(CodedFailure { code: TransferErrorCode::CopyChanged, .. }) => (0, node.status().await?),
                     status => (count, status?),
                 };
 
             let expected_position =
                 count.checked_sub(1).and_then(|last| remaining_pages.get(last)).map(|(_, position)| position);
-            let is_own_import =
-                expected_position == Some(&status.position) && status.step == previous_status.step + count as u64;
+            let is_own_import = expected_position == Some(&status.position)
+                && status.import_step == previous_status.import_step + count as u64;
             let has_caught_up = batch.is_last && status.position == batch.end_position;
             self.record_busy(status.is_busy);
             self.state.lock().status = status;
@@ -292,16 +298,21 @@ impl<'r> Run<'r> {
     async fn send_pages(
         &self,
         node: &CellClient,
-        copy_status: &Status,
+        copy_status: &AccountStatus,
         pages: Vec<Bytes>,
         staged_import_id: Option<u64>,
-    ) -> Result<ImportedPages, Failure> {
+    ) -> Result<ImportedPages, TransferFailure> {
         let start_epoch = self.start_epoch;
-        let step = copy_status.step;
+        let step = copy_status.import_step;
         let page = pages[0].clone();
         if staged_import_id.is_some() || !self.state.lock().is_legacy_target {
-            let import =
-                ImportPages { start_epoch, step, position: copy_status.position.clone(), pages, staged_import_id };
+            let import = ImportPages {
+                start_epoch,
+                expected_import_step: step,
+                position: copy_status.position.clone(),
+                pages,
+                staged_import_id,
+            };
             match node.call_if_supported(&Call::ImportPages(import)).await? {
                 None => self.state.lock().is_legacy_target = true,
                 Some(imported) => return Ok(imported),
@@ -348,7 +359,7 @@ impl<'r> Run<'r> {
 
 /// The nodes of a cell that respond, and whether any of them is busy.
 async fn poll_nodes(cell: &CellClient) -> (Vec<CellClient>, bool) {
-    let responses = cell.call_all::<Status>(&Call::Status, NODE_POLL_INTERVAL).await;
+    let responses = cell.call_all_nodes::<AccountStatus>(&Call::Status, NODE_POLL_INTERVAL).await;
     let nodes = (0..responses.len()).filter(|node| responses[*node].is_ok()).map(|node| cell.fork_at(node));
     (nodes.collect(), responses.iter().flatten().any(|status| status.is_busy))
 }

@@ -3,15 +3,15 @@
 
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_service::{
-    client::{Body, Client, ClientError, Transport, collect_body, full},
+    client::{Body, Client, ClientError, Transport, collect_body, full_body},
     env::Clock,
 };
 use bulkhead_transfer::{
-    CellClient, Presence, Throttle,
-    batch::{Batch, ImportedPages, StagedBlobs},
-    call::{self, Blob, Call, Chunk, ExportedPage, Failure, Receipt, Status},
+    AccountPresence, CellClient, Throttle,
+    batch::{ImportedPages, PageBatch, StagedBlobs},
+    call::{self, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, TransferFailure},
     response::{self, CodedFailure},
-    transfer::{self, RunOutcome},
+    transfer::{self, CopyPagesOutcome},
 };
 use bytes::Bytes;
 use futures::future::{BoxFuture, pending};
@@ -49,14 +49,14 @@ fn decode_number(bytes: &[u8]) -> u64 {
 }
 
 fn ok_response(response: impl Serialize) -> Bytes {
-    call::encode(&Ok::<_, Failure>(response))
+    call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 impl State {
-    pub fn status(&self) -> Status {
-        Status {
-            presence: Presence::Copy { start_epoch: Epoch(1) },
-            step: self.step,
+    pub fn status(&self) -> AccountStatus {
+        AccountStatus {
+            presence: AccountPresence::Copy { start_epoch: Epoch(1) },
+            import_step: self.step,
             position: call::encode(&self.step),
             next_feed_entry: None,
             feed_end: 0,
@@ -82,11 +82,11 @@ impl State {
         if self.chunks_per_page > 0 && !is_staged {
             return ImportedPages {
                 count: 1,
-                receipt: Receipt::NeedsChunks { import_id: decode_number(&pages[0]), blobs: self.blobs(1) },
+                receipt: ImportReceipt::NeedsChunks { import_id: decode_number(&pages[0]), blobs: self.blobs(1) },
             };
         }
         pages.iter().for_each(|page| self.commit(decode_number(page)));
-        ImportedPages { count: pages.len(), receipt: Receipt::Imported(self.status()) }
+        ImportedPages { count: pages.len(), receipt: ImportReceipt::Imported(self.status()) }
     }
 
     fn commit(&mut self, page: u64) {
@@ -109,19 +109,21 @@ impl State {
             }
             Call::ExportPages(request) => {
                 let count =
-                    request.blob_bytes.div_ceil((self.chunks_per_page << 20).max(1)).min(request.pages_max.into());
+                    request.blob_bytes_max.div_ceil((self.chunks_per_page << 20).max(1)).min(request.pages_max.into());
                 let from = decode_number(&request.position);
                 let committed = decode_number(&request.committed_position);
                 let pages = (from..self.pages.min(from + count)).map(|from| self.export(from, committed)).collect();
-                ok_response(Batch { pages, has_blobs: self.chunks_per_page > 0 })
+                ok_response(PageBatch { pages, has_blobs: self.chunks_per_page > 0 })
             }
             Call::Stage(stage) => ok_response(
                 (self.chunks_per_page > 0).then(|| StagedBlobs { import_id: 0, blobs: self.blobs(stage.pages.len()) }),
             ),
-            Call::ImportPages(request) if request.step == self.step => {
+            Call::ImportPages(request) if request.expected_import_step == self.step => {
                 ok_response(self.import(&request.pages, request.staged_import_id.is_some()))
             }
-            Call::ImportPages(_) => ok_response(ImportedPages { count: 0, receipt: Receipt::Imported(self.status()) }),
+            Call::ImportPages(_) => {
+                ok_response(ImportedPages { count: 0, receipt: ImportReceipt::Imported(self.status()) })
+            }
             Call::Import { page, .. } => ok_response(self.import(&[page], false).receipt),
             Call::Commit { import_id: import } => {
                 self.commit(import);
@@ -163,7 +165,7 @@ impl Transport for FakeCells {
             }
 
             let response = state.lock().handle(node, call);
-            Ok(Response::new(full(response)))
+            Ok(Response::new(full_body(response)))
         })
     }
 }
@@ -188,9 +190,9 @@ impl FakeCells {
     pub async fn run(
         &self,
         (source, target): (&str, &str),
-        status: Status,
+        status: AccountStatus,
         throttle: &Throttle,
-    ) -> Result<RunOutcome, Failure> {
+    ) -> Result<CopyPagesOutcome, TransferFailure> {
         transfer::copy_pages(
             (&self.client(source, SOURCE_PORTS), &self.client(target, TARGET_PORTS)),
             Epoch(1),
@@ -207,7 +209,7 @@ impl FakeCells {
         loop {
             let outcome = self.run(names, status, &throttle).await.expect("no call fails");
             if outcome.has_caught_up {
-                assert_eq!(outcome.status.step, self.0.lock().pages);
+                assert_eq!(outcome.status.import_step, self.0.lock().pages);
                 return (throttle.clock.now() - started_at).as_millis();
             }
             status = outcome.status;

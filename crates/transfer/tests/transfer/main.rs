@@ -3,19 +3,19 @@
 mod cells;
 
 use bulkhead_service::env::Clock;
-use bulkhead_transfer::{Throttle, Window};
+use bulkhead_transfer::{InFlightWindow, Throttle};
 use cells::{FakeCells, SOURCE_PORTS, TARGET_PORTS};
 use futures::future::{join, join_all};
 use std::time::Duration;
 
 const CELL_PAIR: (&str, &str) = ("c1", "c2");
 
-fn job_throttle(window: &Window) -> Throttle {
+fn job_throttle(window: &InFlightWindow) -> Throttle {
     Throttle::new(Clock::system(), u64::MAX, window)
 }
 
 fn standalone_throttle() -> Throttle {
-    job_throttle(&Window::default())
+    job_throttle(&InFlightWindow::default())
 }
 
 /// Runs `check` while transfers that take much longer are in progress.
@@ -48,8 +48,9 @@ async fn large_objects_fill_the_window_across_pages_and_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn job_respects_its_rate_limit() {
-    let elapsed_ms =
-        FakeCells::new(10, 32).copy(CELL_PAIR, Throttle::new(Clock::system(), 16 << 20, &Window::default())).await;
+    let elapsed_ms = FakeCells::new(10, 32)
+        .copy(CELL_PAIR, Throttle::new(Clock::system(), 16 << 20, &InFlightWindow::default()))
+        .await;
     assert!((19_500..24_000).contains(&elapsed_ms), "{elapsed_ms} ms");
 }
 
@@ -85,15 +86,19 @@ async fn busy_cell_slows_transfer_mid_object_but_not_cutover() {
     cells.0.lock().is_busy = true;
     let status = cells.0.lock().status();
     let outcome = cells.run(CELL_PAIR, status, &standalone_throttle()).await.expect("one page");
-    assert!(outcome.is_busy && outcome.status.step == 1, "{outcome:?}");
+    assert!(outcome.is_busy && outcome.status.import_step == 1, "{outcome:?}");
     assert!(
-        cells.run(CELL_PAIR, outcome.status, &standalone_throttle().urgent()).await.expect("all pages").has_caught_up
+        cells
+            .run(CELL_PAIR, outcome.status, &standalone_throttle().for_cutover())
+            .await
+            .expect("all pages")
+            .has_caught_up
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn jobs_sharing_a_window_each_get_two_thirds_of_a_fair_share() {
-    let window = Window::default();
+    let window = InFlightWindow::default();
     let jobs = [32, 32, 640, 100_000].map(|chunks| FakeCells::new(1_000, chunks));
     let check = async {
         let written_mib = join_all(jobs.iter().map(|cells| cells.mib_written_in(20))).await;
@@ -110,7 +115,7 @@ async fn jobs_sharing_a_window_each_get_two_thirds_of_a_fair_share() {
 #[tokio::test(start_paused = true)]
 async fn hung_cell_does_not_block_other_jobs_even_to_same_target() {
     for targets in [["c2"; 6], ["c2", "c3", "c4", "c5", "c6", "c7"]] {
-        let window = Window::default();
+        let window = InFlightWindow::default();
         let hung = FakeCells::new(1, 100_000);
         let healthy = FakeCells::new(10, 32);
         let check = async {
@@ -151,5 +156,5 @@ async fn stale_worker_continues_from_current_copy_position() {
         .run(CELL_PAIR, stale_status, &standalone_throttle())
         .await
         .expect("a concurrent import by another worker is not a failure");
-    assert!(!outcome.has_caught_up && outcome.status.step == 200, "{outcome:?}");
+    assert!(!outcome.has_caught_up && outcome.status.import_step == 200, "{outcome:?}");
 }

@@ -23,13 +23,13 @@ pub enum KillError {
 /// A process from `bulkhead node list` that a test will signal. Its start time distinguishes it from a later process
 /// with the same pid.
 #[derive(Debug, Clone)]
-pub struct Victim {
+pub struct VictimProcess {
     pub name: String,
     pid: u32,
     start_time: u64,
 }
 
-impl Victim {
+impl VictimProcess {
     /// Checks that the listed process is still running with the listed command line, and records its start time.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl Victim {
     pub fn identify(listed_process: &ProcessInfo) -> Result<Self, KillError> {
         let not_running = || KillError::NotRunning(listed_process.name.clone());
         let pid = listed_process.pid.filter(|_| listed_process.alive).ok_or_else(not_running)?;
-        let start_time = machine::process(pid).ok_or_else(not_running)?.start_ticks;
+        let start_time = machine::process_stats(pid).ok_or_else(not_running)?.start_ticks;
 
         // The command line of a process that is exiting, or is a zombie, is empty.
         let command_line = machine::command_line(pid).filter(|line| !line.is_empty()).ok_or_else(not_running)?;
@@ -91,14 +91,14 @@ impl Victim {
     }
 
     fn is_alive(&self) -> bool {
-        machine::process(self.pid).is_some_and(|process| process.start_ticks == self.start_time)
+        machine::process_stats(self.pid).is_some_and(|process| process.start_ticks == self.start_time)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_loadtest::fleet::Role;
+    use bulkhead_loadtest::fleet::ProcessRole;
     use std::{
         collections::BTreeMap,
         process::{Child, Command},
@@ -107,7 +107,7 @@ mod tests {
     fn process_info(pid: u32, argv: &[&str]) -> ProcessInfo {
         ProcessInfo {
             name: "c1-1".into(),
-            role: Role::Cell,
+            role: ProcessRole::Cell,
             cell: None,
             az: None,
             node: None,
@@ -129,8 +129,8 @@ mod tests {
     #[tokio::test]
     async fn listed_process_is_killed_and_exits() {
         let mut child = spawn_sleep().await;
-        let victim =
-            Victim::identify(&process_info(child.id(), &["sleep", "100"])).expect("the process matches the listing");
+        let victim = VictimProcess::identify(&process_info(child.id(), &["sleep", "100"]))
+            .expect("the process matches the listing");
         victim.kill().expect("the child can be signalled");
         victim.wait_for_exit(Duration::from_secs(5)).await.expect("the child exits");
         child.wait().expect("the child is reaped");
@@ -147,7 +147,7 @@ mod tests {
         child.kill().expect("the child can be killed");
         let has_empty_command_line = async || machine::command_line(pid).is_none_or(|line| line.is_empty());
         assert!(clock::wait_until(Duration::from_secs(5), has_empty_command_line).await);
-        let result = Victim::identify(&process_info(pid, &["sleep", "100"]));
+        let result = VictimProcess::identify(&process_info(pid, &["sleep", "100"]));
         assert!(matches!(result, Err(KillError::NotRunning(_))), "{result:?}");
         child.wait().expect("the child is reaped");
     }
@@ -155,8 +155,8 @@ mod tests {
     #[tokio::test]
     async fn pid_with_a_different_command_line_is_rejected() {
         let mut child = spawn_sleep().await;
-        let wrong_argv_result = Victim::identify(&process_info(child.id(), &["bulkhead-cell", "--config", "x"]));
-        let empty_argv_result = Victim::identify(&process_info(child.id(), &[]));
+        let wrong_argv_result = VictimProcess::identify(&process_info(child.id(), &["bulkhead-cell", "--config", "x"]));
+        let empty_argv_result = VictimProcess::identify(&process_info(child.id(), &[]));
         assert!(matches!(wrong_argv_result, Err(KillError::PidReused { .. })));
         assert!(matches!(empty_argv_result, Err(KillError::PidReused { .. })));
         child.kill().expect("the child can be killed");

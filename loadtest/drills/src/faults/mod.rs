@@ -11,6 +11,6 @@ mod private;
 
 pub use disks::check_supported as check_disks_supported;
 pub use flips::flip_bits;
-pub use kill::{KillError, Victim};
+pub use kill::{KillError, VictimProcess};
 pub use network::{Host, Network};
 pub use private::{CapacityLimits, ClusterOptions, PrivateCluster};

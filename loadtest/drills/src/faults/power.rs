@@ -1,7 +1,7 @@
 //! Simulates power cuts: each process of a private (temporary) cluster has its own volume, which loses unsynced writes
 //! when its power is cut.
 
-use crate::powercut::{Losses, Mount, Volume};
+use crate::powercut::{Mount, PowerCutLosses, Volume};
 use anyhow::Context;
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -47,8 +47,8 @@ impl PowerCutVolumes {
     ///
     /// # Errors
     /// Fails if a process is still running or has no volume, or its volume cannot be mounted again.
-    pub async fn cut(&mut self, names: &[&str]) -> anyhow::Result<Losses> {
-        let mut losses = Losses::default();
+    pub async fn cut(&mut self, names: &[&str]) -> anyhow::Result<PowerCutLosses> {
+        let mut losses = PowerCutLosses::default();
         for name in names {
             let mount = self.mounts.get_mut(*name).with_context(|| format!("{name} has no volume"))?;
             losses += mount.power_cut().await.with_context(|| format!("cutting the power of {name}"))?;

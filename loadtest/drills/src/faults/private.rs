@@ -6,12 +6,12 @@ use super::{
     power::PowerCutVolumes,
 };
 use crate::limits::{
-    FAST_CENSUS_SECONDS, FAST_GRACE_SECONDS, FAST_SCRUB_SECONDS, HIGH_CAPACITY_GETS_PER_SECOND,
+    FAST_CENSUS_SECONDS, FAST_GC_GRACE_SECONDS, FAST_SCRUB_SECONDS, HIGH_CAPACITY_GETS_PER_SECOND,
     SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES, SMALL_EXTENT_BYTES,
 };
 use bulkhead_loadtest::{
-    fleet::{Role, TemporaryFleet},
-    limits::CLUSTER_FREE_BYTES,
+    fleet::{ProcessRole, TemporaryFleet},
+    limits::CLUSTER_FREE_BYTES_MIN,
 };
 use bulkhead_model::Blueprint;
 use std::{
@@ -27,7 +27,7 @@ pub struct ClusterOptions {
     /// If set, every process has a volume whose power can be cut. The seed decides which writes survive a cut.
     pub power_cut_seed: Option<u64>,
     /// Uses small logs and extents, so that checkpoints, log purges and new extents occur after a few MiB.
-    pub small_files: bool,
+    pub small_logs_and_extents: bool,
     /// Cells run without admission control and limits.
     pub without_isolation: bool,
     /// Nodes run in their own network namespaces.
@@ -58,13 +58,13 @@ pub struct CapacityLimits {
 impl ClusterOptions {
     /// Applies the options to a blueprint.
     fn apply_to(&self, mut blueprint: Blueprint) -> Blueprint {
-        if self.small_files {
+        if self.small_logs_and_extents {
             blueprint.sizes.checkpoint_log_bytes = SMALL_CHECKPOINT_LOG_BYTES;
             blueprint.sizes.extent_bytes = SMALL_EXTENT_BYTES;
         }
 
         if self.fast_background_jobs {
-            blueprint.background.grace_seconds = FAST_GRACE_SECONDS;
+            blueprint.background.grace_seconds = FAST_GC_GRACE_SECONDS;
             blueprint.background.scrub_seconds = FAST_SCRUB_SECONDS;
             blueprint.background.census_seconds = FAST_CENSUS_SECONDS;
         }
@@ -132,7 +132,8 @@ impl PrivateCluster {
         let mut blueprint = options.apply_to(TemporaryFleet::blueprint()?);
         modify_blueprint(&mut blueprint);
 
-        let needed_bytes = if options.small_files { SMALL_CLUSTER_FREE_BYTES } else { CLUSTER_FREE_BYTES };
+        let needed_bytes =
+            if options.small_logs_and_extents { SMALL_CLUSTER_FREE_BYTES } else { CLUSTER_FREE_BYTES_MIN };
         let directory = TemporaryFleet::create_directory(binaries, needed_bytes)?;
         let binaries = match options.network {
             Some(network) => network::create_wrapper_dir(network, binaries, directory.path().join("bin"))?,
@@ -149,7 +150,7 @@ impl PrivateCluster {
         if options.fast_background_jobs {
             let disable_undo_log =
                 ["setting", "set", "cell.undo-days", "0", "--expected-version", "1", "--bake-seconds", "0"];
-            cluster.fleet.cluster().command(&disable_undo_log).await?;
+            cluster.fleet.cluster().run_cli(&disable_undo_log).await?;
         }
 
         Ok(cluster)
@@ -180,7 +181,9 @@ impl PrivateCluster {
     async fn check_data_on_volumes(&self) -> anyhow::Result<()> {
         let Some(volumes) = &self.power_cut_volumes else { return Ok(()) };
         // Transfer workers are stateless, so they have no volume.
-        for process in self.fleet.cluster().list().await?.iter().filter(|process| process.role != Role::Worker) {
+        for process in
+            self.fleet.cluster().all_processes().await?.iter().filter(|process| process.role != ProcessRole::Worker)
+        {
             volumes.check_on_volume(&process.name, &process.data_dir()?)?;
         }
         Ok(())

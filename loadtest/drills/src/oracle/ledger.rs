@@ -7,23 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The history of one writer's keys. Any number of clients may read them.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct WriteLedger {
     inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     registers: BTreeMap<String, Register>,
-    summary: Summary,
+    summary: OperationCounts,
 }
 
 /// Counts of operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Summary {
+pub struct OperationCounts {
     pub puts_acknowledged: u64,
     pub deletes_acknowledged: u64,
     pub writes_unknown: u64,
-    pub writes_refused: u64,
+    #[serde(rename = "writes_refused")]
+    pub writes_rejected: u64,
     pub reads_checked: u64,
     pub listings_checked: u64,
 }
@@ -34,7 +35,7 @@ pub struct PendingListing {
     pending_reads: BTreeMap<String, PendingRead>,
 }
 
-impl Ledger {
+impl WriteLedger {
     /// Starts a put of `key`.
     pub fn begin_put(&self, key: &str) -> WriteId {
         self.with_register(key, Register::begin_put)
@@ -47,13 +48,13 @@ impl Ledger {
 
     /// Ends the put in progress on `key`.
     pub fn end_put(&self, key: &str, outcome: WriteOutcome) {
-        self.with_register(key, |register| register.end(outcome));
+        self.with_register(key, |register| register.end_write(outcome));
         self.inner.lock().summary.record_write(outcome, |summary| &mut summary.puts_acknowledged);
     }
 
     /// Ends the delete in progress on `key`.
     pub fn end_delete(&self, key: &str, outcome: WriteOutcome) {
-        self.with_register(key, |register| register.end(outcome));
+        self.with_register(key, |register| register.end_write(outcome));
         self.inner.lock().summary.record_write(outcome, |summary| &mut summary.deletes_acknowledged);
     }
 
@@ -116,7 +117,7 @@ impl Ledger {
     }
 
     /// The counts so far.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> OperationCounts {
         self.inner.lock().summary
     }
 
@@ -129,22 +130,22 @@ impl Ledger {
     }
 }
 
-impl Summary {
+impl OperationCounts {
     fn record_write(&mut self, outcome: WriteOutcome, acknowledged_counter: fn(&mut Self) -> &mut u64) {
         match outcome {
             WriteOutcome::Acknowledged => *acknowledged_counter(self) += 1,
-            WriteOutcome::Rejected => self.writes_refused += 1,
+            WriteOutcome::Rejected => self.writes_rejected += 1,
             WriteOutcome::Unknown => self.writes_unknown += 1,
         }
     }
 }
 
-impl std::ops::AddAssign for Summary {
+impl std::ops::AddAssign for OperationCounts {
     fn add_assign(&mut self, other: Self) {
         self.puts_acknowledged += other.puts_acknowledged;
         self.deletes_acknowledged += other.deletes_acknowledged;
         self.writes_unknown += other.writes_unknown;
-        self.writes_refused += other.writes_refused;
+        self.writes_rejected += other.writes_rejected;
         self.reads_checked += other.reads_checked;
         self.listings_checked += other.listings_checked;
     }
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn listing_must_contain_exactly_the_existing_keys() {
-        let ledger = Ledger::default();
+        let ledger = WriteLedger::default();
         for key in ["a", "b", "gone", "perhaps"] {
             ledger.begin_put(key);
             ledger.end_put(key, if key == "perhaps" { WriteOutcome::Unknown } else { WriteOutcome::Acknowledged });
@@ -178,7 +179,7 @@ mod tests {
 
     #[test]
     fn listing_resolves_a_write_with_unknown_outcome() {
-        let ledger = Ledger::default();
+        let ledger = WriteLedger::default();
         ledger.begin_put("k");
         ledger.end_put("k", WriteOutcome::Unknown);
         assert_eq!(ledger.end_list(&ledger.begin_list(), &key_set(&["k"])), Ok(()));

@@ -8,5 +8,5 @@ pub mod register;
 #[cfg(test)]
 mod soundness;
 
-pub use ledger::{Ledger, Summary};
+pub use ledger::{OperationCounts, WriteLedger};
 pub use register::{ReadResult, WriteId, WriteOutcome};

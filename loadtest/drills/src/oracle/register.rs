@@ -116,7 +116,7 @@ impl Register {
     }
 
     /// Ends the write in progress.
-    pub fn end(&mut self, outcome: WriteOutcome) {
+    pub fn end_write(&mut self, outcome: WriteOutcome) {
         let Some(InFlightWrite { write, is_observed, is_order_ambiguous }) = self.in_flight.take() else { return };
         match outcome {
             // A read has already observed this write, so the register already accounts for it.
@@ -219,13 +219,13 @@ mod tests {
 
     fn put(register: &mut Register, outcome: WriteOutcome) -> WriteId {
         let id = register.begin_put();
-        register.end(outcome);
+        register.end_write(outcome);
         id
     }
 
     fn delete(register: &mut Register, outcome: WriteOutcome) {
         register.begin_delete();
-        register.end(outcome);
+        register.end_write(outcome);
     }
 
     fn read(register: &mut Register, result: ReadResult) -> Result<(), Violation> {
@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(read(&mut register, ReadResult::Version(old)), Ok(()));
         assert_eq!(read(&mut register, ReadResult::Version(in_flight)), Ok(()));
         assert!(read(&mut register, ReadResult::Version(old)).is_err(), "reads went back in time");
-        register.end(WriteOutcome::Unknown);
+        register.end_write(WriteOutcome::Unknown);
 
         assert_eq!(
             register.certain_version(),
@@ -328,7 +328,7 @@ mod tests {
         let pending = put(&mut register, WriteOutcome::Unknown);
         let in_flight = register.begin_put();
         assert_eq!(read(&mut register, ReadResult::Version(pending)), Ok(()));
-        register.end(WriteOutcome::Acknowledged);
+        register.end_write(WriteOutcome::Acknowledged);
         assert_eq!(read(&mut register.clone(), ReadResult::Version(pending)), Ok(()));
         assert_eq!(read(&mut register, ReadResult::Version(in_flight)), Ok(()));
         assert!(read(&mut register, ReadResult::Version(pending)).is_err());

@@ -57,7 +57,7 @@ impl Model {
                 if let Some(write) = self.in_flight.take() {
                     let has_taken_effect = self.unapplied_writes.iter().all(|unapplied| unapplied.id != write.id);
                     // A store acknowledges a write only after it took effect.
-                    self.register.end(if has_response && has_taken_effect {
+                    self.register.end_write(if has_response && has_taken_effect {
                         WriteOutcome::Acknowledged
                     } else {
                         WriteOutcome::Unknown
@@ -125,7 +125,7 @@ proptest! {
         let old = model.value.unwrap_or(ReadResult::Absent);
         read(&mut model.register, old).map_err(TestCaseError::fail)?;
         let id = model.register.begin_put();
-        model.register.end(WriteOutcome::Acknowledged);
+        model.register.end_write(WriteOutcome::Acknowledged);
         if old != ReadResult::Absent {
             // Skip the check if the old value was "absent": a pending delete could correctly make the key absent again.
             prop_assert!(read(&mut model.register.clone(), old).is_err(), "{old:?} came back");

@@ -1,39 +1,40 @@
 //! The directory entries of a simulated power-cut volume: the state that processes see, the durable state, and the
 //! unsynced changes between the two. Does no I/O.
 
-use super::{Ino, Losses, ROOT};
+use super::{InodeNumber, PowerCutLosses, ROOT_INODE};
 use rand::{RngExt as _, rngs::StdRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One directory's entries.
-pub type Entries = BTreeMap<String, Ino>;
+pub type Entries = BTreeMap<String, InodeNumber>;
 
 /// An unsynced change of directory entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Change {
-    Add { dir: Ino, name: String, ino: Ino },
-    Remove { dir: Ino, name: String },
-    Move { from: (Ino, String), to: (Ino, String), ino: Ino },
+    Add { dir: InodeNumber, name: String, ino: InodeNumber },
+    Remove { dir: InodeNumber, name: String },
+    Move { from: (InodeNumber, String), to: (InodeNumber, String), ino: InodeNumber },
 }
 
 /// The directories of a volume.
 #[derive(Debug)]
 pub struct DirectoryTree {
-    visible: BTreeMap<Ino, Entries>,
-    durable: BTreeMap<Ino, Entries>,
+    visible: BTreeMap<InodeNumber, Entries>,
+    durable: BTreeMap<InodeNumber, Entries>,
     pending: Vec<Change>,
 }
 
 impl Change {
-    fn dirs(&self) -> [Ino; 2] {
+    fn dirs(&self) -> [InodeNumber; 2] {
         match self {
             Self::Add { dir, .. } | Self::Remove { dir, .. } => [*dir, *dir],
             Self::Move { from, to, .. } => [from.0, to.0],
         }
     }
 
-    fn apply(&self, dirs: &mut BTreeMap<Ino, Entries>) {
-        let mut insert = |dir: Ino, name: &str, ino: Ino| dirs.entry(dir).or_default().insert(name.to_owned(), ino);
+    fn apply(&self, dirs: &mut BTreeMap<InodeNumber, Entries>) {
+        let mut insert =
+            |dir: InodeNumber, name: &str, ino: InodeNumber| dirs.entry(dir).or_default().insert(name.to_owned(), ino);
         match self {
             Self::Add { dir, name, ino } => {
                 insert(*dir, name, *ino);
@@ -52,44 +53,44 @@ impl Change {
 impl DirectoryTree {
     /// A volume with an empty root directory.
     pub fn new() -> Self {
-        let root = BTreeMap::from([(ROOT, Entries::new())]);
+        let root = BTreeMap::from([(ROOT_INODE, Entries::new())]);
         Self { visible: root.clone(), durable: root, pending: Vec::new() }
     }
 
     /// The current entries of `dir`; `None` if it is not a directory.
-    pub fn entries(&self, dir: Ino) -> Option<&Entries> {
+    pub fn entries(&self, dir: InodeNumber) -> Option<&Entries> {
         self.visible.get(&dir)
     }
 
     /// Returns the number of directory entries that refer to `ino`.
-    pub fn links(&self, ino: Ino) -> usize {
+    pub fn links(&self, ino: InodeNumber) -> usize {
         self.visible.values().flat_map(Entries::values).filter(|entry_ino| **entry_ino == ino).count()
     }
 
     /// Whether `ino` is a directory.
-    pub fn is_directory(&self, ino: Ino) -> bool {
+    pub fn is_directory(&self, ino: InodeNumber) -> bool {
         self.visible.contains_key(&ino)
     }
 
     /// Creates a directory that no directory entry refers to yet.
-    pub fn make_directory(&mut self, ino: Ino) {
+    pub fn make_directory(&mut self, ino: InodeNumber) {
         self.visible.insert(ino, Entries::new());
         // The directory is unreachable until an entry that leads to it is durable.
         self.durable.insert(ino, Entries::new());
     }
 
     /// Adds a directory entry for a file or directory.
-    pub fn add(&mut self, dir: Ino, name: &str, ino: Ino) {
+    pub fn add(&mut self, dir: InodeNumber, name: &str, ino: InodeNumber) {
         self.record_change(Change::Add { dir, name: name.to_owned(), ino });
     }
 
     /// Removes a directory entry.
-    pub fn remove(&mut self, dir: Ino, name: &str) {
+    pub fn remove(&mut self, dir: InodeNumber, name: &str) {
         self.record_change(Change::Remove { dir, name: name.to_owned() });
     }
 
     /// Renames, replacing an existing target.
-    pub fn rename(&mut self, from: (Ino, &str), to: (Ino, &str), ino: Ino) {
+    pub fn rename(&mut self, from: (InodeNumber, &str), to: (InodeNumber, &str), ino: InodeNumber) {
         self.record_change(Change::Move { from: (from.0, from.1.to_owned()), to: (to.0, to.1.to_owned()), ino });
     }
 
@@ -100,7 +101,7 @@ impl DirectoryTree {
 
     /// Implements `fsync` of a directory: makes its changes durable. If they include a rename between two directories,
     /// the earlier changes of the other directory become durable too.
-    pub fn sync(&mut self, dir: Ino) {
+    pub fn sync(&mut self, dir: InodeNumber) {
         let mut dirs = BTreeSet::from([dir]);
         let mut is_synced = vec![false; self.pending.len()];
         for (index, change) in self.pending.iter().enumerate().rev() {
@@ -119,10 +120,11 @@ impl DirectoryTree {
     }
 
     /// Simulates a power cut: each directory keeps a prefix of its unsynced changes.
-    pub fn cut(&mut self, rng: &mut StdRng) -> Losses {
+    pub fn cut(&mut self, rng: &mut StdRng) -> PowerCutLosses {
         let survival_probability = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
         let mut dirs_with_lost_change = BTreeSet::new();
-        let mut losses = Losses { unsynced_dir_changes: self.pending.len() as u64, ..Losses::default() };
+        let mut losses =
+            PowerCutLosses { unsynced_dir_changes: self.pending.len() as u64, ..PowerCutLosses::default() };
         for change in std::mem::take(&mut self.pending) {
             let dirs = change.dirs();
             if dirs.iter().any(|dir| dirs_with_lost_change.contains(dir)) || !rng.random_bool(survival_probability) {
@@ -133,7 +135,7 @@ impl DirectoryTree {
             }
         }
 
-        let reachable = reachable_from([ROOT].into_iter(), &[&self.durable]);
+        let reachable = reachable_from([ROOT_INODE].into_iter(), &[&self.durable]);
         self.durable.retain(|dir, _| reachable.contains(dir));
         self.visible = self.durable.clone();
         losses
@@ -141,19 +143,22 @@ impl DirectoryTree {
 
     /// Returns all files and directories that a process can reach, or that may be reachable after a cut, through any
     /// visible, durable or pending entry.
-    pub fn reachable_inodes(&self) -> BTreeSet<Ino> {
+    pub fn reachable_inodes(&self) -> BTreeSet<InodeNumber> {
         let pending_inodes = self.pending.iter().filter_map(|change| match change {
             Change::Add { ino, .. } | Change::Move { ino, .. } => Some(*ino),
             Change::Remove { .. } => None,
         });
-        reachable_from(pending_inodes.chain([ROOT]), &[&self.visible, &self.durable])
+        reachable_from(pending_inodes.chain([ROOT_INODE]), &[&self.visible, &self.durable])
     }
 }
 
 /// Returns the inodes that are reachable from `roots` through the entries of any of the given states.
-fn reachable_from(roots: impl Iterator<Item = Ino>, states: &[&BTreeMap<Ino, Entries>]) -> BTreeSet<Ino> {
-    let mut stack: Vec<Ino> = roots.collect();
-    let mut reachable: BTreeSet<Ino> = stack.iter().copied().collect();
+fn reachable_from(
+    roots: impl Iterator<Item = InodeNumber>,
+    states: &[&BTreeMap<InodeNumber, Entries>],
+) -> BTreeSet<InodeNumber> {
+    let mut stack: Vec<InodeNumber> = roots.collect();
+    let mut reachable: BTreeSet<InodeNumber> = stack.iter().copied().collect();
     while let Some(dir) = stack.pop() {
         for ino in states.iter().filter_map(|dirs| dirs.get(&dir)).flat_map(Entries::values) {
             if reachable.insert(*ino) {
@@ -170,14 +175,14 @@ mod tests {
     use super::*;
     use rand::SeedableRng as _;
 
-    const DIR: Ino = 2;
+    const DIR: InodeNumber = 2;
 
     /// A volume with a durable directory `DIR` in the root.
     fn new_tree() -> DirectoryTree {
         let mut tree = DirectoryTree::new();
         tree.make_directory(DIR);
-        tree.add(ROOT, "dir", DIR);
-        tree.sync(ROOT);
+        tree.add(ROOT_INODE, "dir", DIR);
+        tree.sync(ROOT_INODE);
         tree
     }
 
@@ -189,7 +194,7 @@ mod tests {
             tree.cut(&mut StdRng::seed_from_u64(seed));
             let entry_names =
                 |dir| tree.entries(dir).map(|entries| entries.keys().cloned().collect()).unwrap_or_default();
-            (entry_names(ROOT), entry_names(DIR))
+            (entry_names(ROOT_INODE), entry_names(DIR))
         };
 
         (0..200).map(outcome_for_seed).collect()
@@ -218,7 +223,7 @@ mod tests {
         let results = outcomes(|tree| {
             tree.add(DIR, "new", 10);
             tree.sync(DIR);
-            tree.rename((DIR, "new"), (ROOT, "final"), 10);
+            tree.rename((DIR, "new"), (ROOT_INODE, "final"), 10);
         });
         let before = (strings(["dir"]), strings(["new"]));
         let after = (strings(["dir", "final"]), strings([]));
@@ -230,9 +235,9 @@ mod tests {
         let results = outcomes(|tree| {
             tree.add(DIR, "earlier", 9);
             tree.add(DIR, "new", 10);
-            tree.rename((DIR, "new"), (ROOT, "final"), 10);
+            tree.rename((DIR, "new"), (ROOT_INODE, "final"), 10);
             tree.add(DIR, "later", 11);
-            tree.sync(ROOT);
+            tree.sync(ROOT_INODE);
         });
 
         let root = || strings(["dir", "final"]);
@@ -269,7 +274,7 @@ mod tests {
     fn durable_contents_of_an_unsynced_directory_stay_reachable() {
         let mut tree = DirectoryTree::new();
         tree.make_directory(3);
-        tree.add(ROOT, "dir", 3);
+        tree.add(ROOT_INODE, "dir", 3);
         tree.add(3, "file", 10);
         tree.sync(3);
         tree.remove(3, "file");

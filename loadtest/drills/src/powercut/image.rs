@@ -1,7 +1,7 @@
 //! One file of a simulated power-cut volume. Its durable bytes are kept in a real file, and its unsynced changes in
 //! memory.
 
-use super::Losses;
+use super::PowerCutLosses;
 use rand::{RngExt as _, rngs::StdRng};
 use std::{
     collections::BTreeSet,
@@ -141,7 +141,7 @@ impl FileImage {
     }
 
     /// Simulates a power cut.
-    pub fn cut(&mut self, rng: &mut StdRng) -> io::Result<Losses> {
+    pub fn cut(&mut self, rng: &mut StdRng) -> io::Result<PowerCutLosses> {
         let pending = std::mem::take(&mut self.pending);
         let unsynced_bytes = std::mem::take(&mut self.pending_bytes);
         let dirty_files = u64::from(!pending.is_empty());
@@ -173,7 +173,12 @@ impl FileImage {
         }
 
         self.len = self.durable.metadata()?.len();
-        Ok(Losses { dirty_files, unsynced_bytes, lost_bytes: unsynced_bytes - surviving_bytes, ..Losses::default() })
+        Ok(PowerCutLosses {
+            dirty_files,
+            unsynced_bytes,
+            lost_bytes: unsynced_bytes - surviving_bytes,
+            ..PowerCutLosses::default()
+        })
     }
 
     /// Applies each sector of each change with the given probability. A sector always ends up in one of its earlier

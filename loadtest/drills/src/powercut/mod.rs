@@ -25,14 +25,14 @@ pub use mount::{Mount, check_supported};
 pub use volume::Volume;
 
 /// The root directory's inode number in FUSE.
-pub const ROOT: Ino = 1;
+pub const ROOT_INODE: InodeNumber = 1;
 
 /// Inode number of a file or directory. Never reused.
-pub type Ino = u64;
+pub type InodeNumber = u64;
 
 /// The data that a power cut discarded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Losses {
+pub struct PowerCutLosses {
     /// Files with unsynced changes.
     pub dirty_files: u64,
     /// Unsynced bytes before the cut.
@@ -45,7 +45,7 @@ pub struct Losses {
     pub lost_dir_changes: u64,
 }
 
-impl std::ops::AddAssign for Losses {
+impl std::ops::AddAssign for PowerCutLosses {
     fn add_assign(&mut self, other: Self) {
         self.dirty_files += other.dirty_files;
         self.unsynced_bytes += other.unsynced_bytes;

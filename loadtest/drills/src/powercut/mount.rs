@@ -1,7 +1,7 @@
 //! Serves a simulated power-cut volume at a mount point over FUSE. This module only translates system calls; [`Volume`]
 //! implements their behaviour.
 
-use super::{Ino, Losses, Volume, volume::InodeStatus};
+use super::{InodeNumber, PowerCutLosses, Volume, volume::InodeStatus};
 use crate::limits::UNMOUNT_TIMEOUT;
 use bulkhead_loadtest::clock;
 use fuser::{
@@ -54,7 +54,7 @@ impl Mount {
     ///
     /// # Errors
     /// Fails if a process is still using the volume, or if unmounting or mounting fails.
-    pub async fn power_cut(&mut self) -> io::Result<Losses> {
+    pub async fn power_cut(&mut self) -> io::Result<PowerCutLosses> {
         let mut last_result = Ok(());
         // The threads of a killed process may still be closing their files.
         let retry_unmount = clock::wait_until(UNMOUNT_TIMEOUT, async || {
@@ -135,7 +135,7 @@ struct FuseHandler {
 #[derive(Default)]
 struct Listings {
     last_handle: u64,
-    entries_by_handle: BTreeMap<u64, Vec<(Ino, FileType, String)>>,
+    entries_by_handle: BTreeMap<u64, Vec<(InodeNumber, FileType, String)>>,
 }
 
 fn to_fuse_errno(error: rustix::io::Errno) -> Errno {

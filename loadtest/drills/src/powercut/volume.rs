@@ -2,7 +2,7 @@
 //! the files.
 
 use super::{
-    Ino, Losses, ROOT,
+    InodeNumber, PowerCutLosses, ROOT_INODE,
     directory_tree::{DirectoryTree, Entries},
     image::FileImage,
 };
@@ -18,7 +18,7 @@ use std::{
 /// The attributes of a file or directory, as in `stat`.
 #[derive(Debug, Clone, Copy)]
 pub struct InodeStatus {
-    pub ino: Ino,
+    pub ino: InodeNumber,
     pub is_directory: bool,
     pub len: u64,
     pub links: u32,
@@ -31,11 +31,11 @@ pub struct InodeStatus {
 pub struct Volume {
     backing_dir: PathBuf,
     tree: DirectoryTree,
-    files: BTreeMap<Ino, FileImage>,
-    modes: BTreeMap<Ino, u16>,
-    modified_at: BTreeMap<Ino, SystemTime>,
-    open_counts: BTreeMap<Ino, u64>,
-    last_ino: Ino,
+    files: BTreeMap<InodeNumber, FileImage>,
+    modes: BTreeMap<InodeNumber, u16>,
+    modified_at: BTreeMap<InodeNumber, SystemTime>,
+    open_counts: BTreeMap<InodeNumber, u64>,
+    last_ino: InodeNumber,
     rng: StdRng,
 }
 
@@ -47,10 +47,10 @@ impl Volume {
             backing_dir: backing_dir.to_owned(),
             tree: DirectoryTree::new(),
             files: BTreeMap::new(),
-            modes: BTreeMap::from([(ROOT, 0o700)]),
+            modes: BTreeMap::from([(ROOT_INODE, 0o700)]),
             modified_at: BTreeMap::new(),
             open_counts: BTreeMap::new(),
-            last_ino: ROOT,
+            last_ino: ROOT_INODE,
             rng: StdRng::seed_from_u64(seed),
         }
     }
@@ -59,7 +59,7 @@ impl Volume {
     ///
     /// # Errors
     /// Fails if the durable bytes cannot be written.
-    pub fn cut(&mut self) -> std::io::Result<Losses> {
+    pub fn cut(&mut self) -> std::io::Result<PowerCutLosses> {
         self.open_counts.clear();
         let mut losses = self.tree.cut(&mut self.rng);
         self.delete_unreachable_files();
@@ -74,11 +74,11 @@ impl Volume {
         &self.backing_dir
     }
 
-    pub fn lookup(&self, dir: Ino, name: &str) -> Result<InodeStatus, Errno> {
+    pub fn lookup(&self, dir: InodeNumber, name: &str) -> Result<InodeStatus, Errno> {
         self.status(self.find(dir, name)?)
     }
 
-    pub fn status(&self, ino: Ino) -> Result<InodeStatus, Errno> {
+    pub fn status(&self, ino: InodeNumber) -> Result<InodeStatus, Errno> {
         let is_directory = self.tree.is_directory(ino);
         let len = match self.files.get(&ino) {
             Some(image) => image.len(),
@@ -92,24 +92,24 @@ impl Volume {
         Ok(InodeStatus { ino, is_directory, len, links, mode, modified_at })
     }
 
-    pub fn entries(&self, dir: Ino) -> Result<&Entries, Errno> {
+    pub fn entries(&self, dir: InodeNumber) -> Result<&Entries, Errno> {
         self.tree.entries(dir).ok_or(Errno::NOTDIR)
     }
 
-    pub fn create(&mut self, dir: Ino, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
+    pub fn create(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
         let ino = self.allocate_ino(dir, name)?;
         let image = FileImage::create(&self.backing_file(ino)).map_err(to_errno)?;
         self.files.insert(ino, image);
         self.add_new_entry(dir, name, ino, mode)
     }
 
-    pub fn mkdir(&mut self, dir: Ino, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
+    pub fn mkdir(&mut self, dir: InodeNumber, name: &str, mode: u16) -> Result<InodeStatus, Errno> {
         let ino = self.allocate_ino(dir, name)?;
         self.tree.make_directory(ino);
         self.add_new_entry(dir, name, ino, mode)
     }
 
-    pub fn link(&mut self, ino: Ino, dir: Ino, name: &str) -> Result<InodeStatus, Errno> {
+    pub fn link(&mut self, ino: InodeNumber, dir: InodeNumber, name: &str) -> Result<InodeStatus, Errno> {
         if self.tree.is_directory(ino) {
             return Err(Errno::PERM);
         }
@@ -118,7 +118,7 @@ impl Volume {
         self.status(ino)
     }
 
-    pub fn unlink(&mut self, dir: Ino, name: &str) -> Result<(), Errno> {
+    pub fn unlink(&mut self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
         if self.tree.is_directory(self.find(dir, name)?) {
             return Err(Errno::ISDIR);
         }
@@ -126,7 +126,7 @@ impl Volume {
         Ok(())
     }
 
-    pub fn rmdir(&mut self, dir: Ino, name: &str) -> Result<(), Errno> {
+    pub fn rmdir(&mut self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
         let ino = self.find(dir, name)?;
         if !self.entries(ino)?.is_empty() {
             return Err(Errno::NOTEMPTY);
@@ -135,7 +135,7 @@ impl Volume {
         Ok(())
     }
 
-    pub fn rename(&mut self, from: (Ino, &str), to: (Ino, &str), replace: bool) -> Result<(), Errno> {
+    pub fn rename(&mut self, from: (InodeNumber, &str), to: (InodeNumber, &str), replace: bool) -> Result<(), Errno> {
         let ino = self.find(from.0, from.1)?;
         match self.find(to.0, to.1) {
             Ok(_) if !replace => return Err(Errno::EXIST),
@@ -154,13 +154,13 @@ impl Volume {
         Ok(())
     }
 
-    pub fn open(&mut self, ino: Ino) -> Result<(), Errno> {
+    pub fn open(&mut self, ino: InodeNumber) -> Result<(), Errno> {
         self.status(ino)?;
         *self.open_counts.entry(ino).or_default() += 1;
         Ok(())
     }
 
-    pub fn close(&mut self, ino: Ino) {
+    pub fn close(&mut self, ino: InodeNumber) {
         let Some(count) = self.open_counts.get_mut(&ino) else { return };
         *count -= 1;
         if *count == 0 {
@@ -171,34 +171,34 @@ impl Volume {
         }
     }
 
-    pub fn read(&self, ino: Ino, offset: u64, size: usize) -> Result<Vec<u8>, Errno> {
+    pub fn read(&self, ino: InodeNumber, offset: u64, size: usize) -> Result<Vec<u8>, Errno> {
         self.files.get(&ino).ok_or(Errno::NOENT)?.read(offset, size).map_err(to_errno)
     }
 
-    pub fn write(&mut self, ino: Ino, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
+    pub fn write(&mut self, ino: InodeNumber, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
         self.image_mut(ino)?.write(offset, bytes).map_err(to_errno)
     }
 
-    pub fn set_len(&mut self, ino: Ino, len: u64) -> Result<(), Errno> {
+    pub fn set_len(&mut self, ino: InodeNumber, len: u64) -> Result<(), Errno> {
         self.image_mut(ino)?.set_len(len).map_err(to_errno)
     }
 
-    pub fn set_mode(&mut self, ino: Ino, mode: u16) {
+    pub fn set_mode(&mut self, ino: InodeNumber, mode: u16) {
         self.modes.insert(ino, mode);
     }
 
     /// Implements `fallocate`. It only changes the length, because the volume does not limit space.
-    pub fn allocate(&mut self, ino: Ino, offset: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
+    pub fn allocate(&mut self, ino: InodeNumber, offset: u64, len: u64, keep_length: bool) -> Result<(), Errno> {
         let image = self.image_mut(ino)?;
         let end = offset.checked_add(len).ok_or(Errno::FBIG)?;
         if keep_length || end <= image.len() { Ok(()) } else { image.set_len(end).map_err(to_errno) }
     }
 
-    pub fn zero(&mut self, ino: Ino, offset: u64, len: u64) -> Result<(), Errno> {
+    pub fn zero(&mut self, ino: InodeNumber, offset: u64, len: u64) -> Result<(), Errno> {
         self.image_mut(ino)?.zero(offset, len).map_err(to_errno)
     }
 
-    pub fn fsync(&mut self, ino: Ino) -> Result<(), Errno> {
+    pub fn fsync(&mut self, ino: InodeNumber) -> Result<(), Errno> {
         if self.tree.is_directory(ino) {
             self.tree.sync(ino);
             self.delete_unreachable_files();
@@ -207,11 +207,11 @@ impl Volume {
         self.files.get_mut(&ino).ok_or(Errno::NOENT)?.sync().map_err(to_errno)
     }
 
-    fn find(&self, dir: Ino, name: &str) -> Result<Ino, Errno> {
+    fn find(&self, dir: InodeNumber, name: &str) -> Result<InodeNumber, Errno> {
         self.entries(dir)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
-    fn ensure_absent(&self, dir: Ino, name: &str) -> Result<(), Errno> {
+    fn ensure_absent(&self, dir: InodeNumber, name: &str) -> Result<(), Errno> {
         match self.find(dir, name) {
             Ok(_) => Err(Errno::EXIST),
             Err(Errno::NOENT) => Ok(()),
@@ -219,13 +219,19 @@ impl Volume {
         }
     }
 
-    fn allocate_ino(&mut self, dir: Ino, name: &str) -> Result<Ino, Errno> {
+    fn allocate_ino(&mut self, dir: InodeNumber, name: &str) -> Result<InodeNumber, Errno> {
         self.ensure_absent(dir, name)?;
         self.last_ino += 1;
         Ok(self.last_ino)
     }
 
-    fn add_new_entry(&mut self, dir: Ino, name: &str, ino: Ino, mode: u16) -> Result<InodeStatus, Errno> {
+    fn add_new_entry(
+        &mut self,
+        dir: InodeNumber,
+        name: &str,
+        ino: InodeNumber,
+        mode: u16,
+    ) -> Result<InodeStatus, Errno> {
         self.modes.insert(ino, mode);
         self.modified_at.insert(ino, clock::wall_time().into());
         self.tree.add(dir, name, ino);
@@ -233,7 +239,7 @@ impl Volume {
     }
 
     /// Returns a file for modification, and updates its modification time.
-    fn image_mut(&mut self, ino: Ino) -> Result<&mut FileImage, Errno> {
+    fn image_mut(&mut self, ino: InodeNumber) -> Result<&mut FileImage, Errno> {
         self.modified_at.insert(ino, clock::wall_time().into());
         self.files.get_mut(&ino).ok_or(Errno::NOENT)
     }
@@ -242,7 +248,7 @@ impl Volume {
     /// cut.
     fn delete_unreachable_files(&mut self) {
         let reachable = self.tree.reachable_inodes();
-        let unreachable_inodes: Vec<Ino> = self
+        let unreachable_inodes: Vec<InodeNumber> = self
             .files
             .keys()
             .filter(|ino| !reachable.contains(ino) && !self.open_counts.contains_key(ino))
@@ -259,7 +265,7 @@ impl Volume {
         }
     }
 
-    fn backing_file(&self, ino: Ino) -> PathBuf {
+    fn backing_file(&self, ino: InodeNumber) -> PathBuf {
         self.backing_dir.join(ino.to_string())
     }
 }

@@ -4,15 +4,15 @@
 //! The load is closed-loop: use it to compare builds, not to predict latency under an open-loop load. Every GET is
 //! compared byte for byte.
 
-use crate::settings::{ServiceOptions, TestSite};
+use crate::settings::{ServiceOptions, ServiceUnderTest};
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Put, Session, Target},
-    driver::{StepResult, WRONG_BYTES, Worker},
-    fleet::{ProcessInfo, Role},
-    meter::Meter,
+    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
+    driver::{LoadWorker, OperationResult, WRONG_BYTES_ERROR},
+    fleet::{ProcessInfo, ProcessRole},
+    meter::CostMeter,
     report::{BenchmarkRow, parse_size},
-    workload::{Content, content::Mismatch},
+    workload::{ObjectContent, content::ContentMismatch},
 };
 use clap::Args;
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -50,7 +50,7 @@ pub struct BenchOptions {
 /// A path to the service: through the router, or directly to a node.
 struct Route {
     name: &'static str,
-    target: Arc<Target>,
+    target: Arc<S3Target>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,12 +65,12 @@ enum Operation {
 /// Fails if the service cannot be reached, the bucket cannot be created, or a read returned wrong bytes. Other failed
 /// operations are only counted.
 pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let target = site.target.clone();
-    let bucket = super::new_bucket(&target, &options.bucket_prefix).await?;
+    let bucket = super::create_unique_bucket(&target, &options.bucket_prefix).await?;
     let processes = local_processes(&site).await;
     let routes = routes(options, &target, &bucket, &processes).await?;
-    let meter = Meter::new(&processes, site.cluster.data_dir());
+    let meter = CostMeter::new(&processes, site.cluster.data_dir());
     println!("{}", BenchmarkRow::header());
 
     let mut rows = Vec::new();
@@ -97,8 +97,8 @@ pub async fn run(options: &BenchOptions) -> anyhow::Result<()> {
 
 /// Returns the processes of the local cluster. If there is no local cluster, the list is empty and the results omit the
 /// servers' CPU time and flushes.
-pub(super) async fn local_processes(site: &TestSite) -> Vec<ProcessInfo> {
-    match site.cluster.list().await {
+pub(super) async fn local_processes(site: &ServiceUnderTest) -> Vec<ProcessInfo> {
+    match site.cluster.all_processes().await {
         Ok(processes) => processes,
         Err(error) => {
             eprintln!("the servers' CPU time and flushes are unknown: {error:#}");
@@ -109,7 +109,7 @@ pub(super) async fn local_processes(site: &TestSite) -> Vec<ProcessInfo> {
 
 async fn routes(
     options: &BenchOptions,
-    target: &Arc<Target>,
+    target: &Arc<S3Target>,
     bucket: &str,
     processes: &[ProcessInfo],
 ) -> anyhow::Result<Vec<Route>> {
@@ -134,13 +134,13 @@ async fn routes(
 
 /// Finds a node that serves the account. Only the nodes of the account's cell have its bucket.
 pub(super) async fn find_serving_node(
-    target: &Arc<Target>,
+    target: &Arc<S3Target>,
     bucket: &str,
     processes: &[ProcessInfo],
-) -> Option<Arc<Target>> {
-    for process in processes.iter().filter(|process| process.role == Role::Cell && process.alive) {
+) -> Option<Arc<S3Target>> {
+    for process in processes.iter().filter(|process| process.role == ProcessRole::Cell && process.alive) {
         let node = Arc::new(target.with_address(process.address("s3").ok()?).with_tls(process.tls().ok()?));
-        let mut session = Session::new(node.clone(), PayloadHash::Unsigned);
+        let mut session = Session::new(node.clone(), PayloadSigning::Unsigned);
         let query = bulkhead_loadtest::client::ListQuery { bucket, ..Default::default() };
         if let Outcome::Ok(_) = session.list_page(&query, None).await {
             return Some(node);
@@ -157,7 +157,7 @@ async fn measure(
     operation: Operation,
     object_bytes: u64,
     clients: usize,
-    meter: &Meter,
+    meter: &CostMeter,
 ) -> anyhow::Result<BenchmarkRow> {
     let window = Duration::from_secs(options.seconds.max(1));
     let mut workers: Vec<Client> =
@@ -189,7 +189,7 @@ struct Client {
 impl Client {
     fn new(route: &Route, operation: Operation, bucket: &str, object_bytes: u64, clients: usize, index: usize) -> Self {
         Self {
-            session: Session::new(route.target.clone(), PayloadHash::Unsigned),
+            session: Session::new(route.target.clone(), PayloadSigning::Unsigned),
             operation,
             bucket: bucket.to_owned(),
             prefix: format!("{}/{object_bytes}/{clients}/{index}", route.name),
@@ -207,25 +207,25 @@ impl Client {
         for request_number in 0..KEYS_PER_CLIENT {
             let key = self.key(request_number);
             if !matches!(self.session.head(&self.bucket, &key).await, Outcome::Ok(_)) {
-                self.put(&key).await.required("preparing the objects to read")?;
+                self.put(&key).await.require_ok("preparing the objects to read")?;
             }
         }
         Ok(())
     }
 
     async fn put(&mut self, key: &str) -> Outcome<u64> {
-        let put = Put::generated(&self.bucket, key, 1, self.object_bytes);
+        let put = PutRequest::with_generated_content(&self.bucket, key, 1, self.object_bytes);
         self.session.put(&put).await.map(|_| self.object_bytes)
     }
 
-    async fn get(&mut self, key: &str) -> Outcome<Result<u64, Mismatch>> {
-        let expected = Content::new(key, 1, self.object_bytes);
+    async fn get(&mut self, key: &str) -> Outcome<Result<u64, ContentMismatch>> {
+        let expected = ObjectContent::new(key, 1, self.object_bytes);
         self.session.get_verified(&self.bucket, key, expected).await
     }
 }
 
-impl Worker for Client {
-    async fn step(&mut self) -> StepResult {
+impl LoadWorker for Client {
+    async fn step(&mut self) -> OperationResult {
         let key = self.key(self.request_number);
         self.request_number += 1;
         let outcome = match self.operation {
@@ -244,7 +244,7 @@ fn report_errors(rows: &[BenchmarkRow]) -> anyhow::Result<()> {
                 "{} {} {}: {count} times {error}",
                 benchmark_row.operation, benchmark_row.via, benchmark_row.clients
             );
-            wrong_reads += if error.starts_with(WRONG_BYTES) { *count } else { 0 };
+            wrong_reads += if error.starts_with(WRONG_BYTES_ERROR) { *count } else { 0 };
         }
     }
 

@@ -1,17 +1,17 @@
 //! `bigobject`: uploads one large object in parts and downloads it in one stream, while sampling the memory of router
 //! and nodes.
 
-use super::peak_memory::{self, PeakMemory};
+use super::peak_memory::{self, PeakMemoryMonitor};
 use crate::{
     limits::{PART_BYTES, RESIDENT_BYTES_MAX},
     settings::ServiceOptions,
 };
 use bulkhead_loadtest::{
-    client::{Condition, Part, PayloadHash, Session, Target, Upload},
+    client::{MultipartUpload, Part, PayloadSigning, S3Target, Session, WriteCondition},
     clock,
     driver::join_tasks,
     report::{format_size, parse_size},
-    workload::Content,
+    workload::ObjectContent,
 };
 use clap::Args;
 use std::{sync::Arc, time::Duration};
@@ -40,48 +40,48 @@ pub struct BigObjectOptions {
 /// # Errors
 /// Fails if an operation fails, a byte is wrong, or a router or node used more than 300 MiB of memory.
 pub async fn run(options: &BigObjectOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let target = site.target.clone();
     let bucket = format!("bigobject-{}", clock::unix_millis());
     let key = "one/large object";
-    let content = Content::new(key, 1, options.size);
-    let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
+    let content = ObjectContent::new(key, 1, options.size);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(PART_TIMEOUT);
     super::create_first_bucket(&target, &bucket).await?;
 
     // This fails if no server runs on this machine. The error is returned only after the transfers, so that their rates
     // are still printed.
-    let memory_watcher = PeakMemory::watch(&site.cluster).await;
+    let memory_watcher = PeakMemoryMonitor::start(&site.cluster).await;
 
     let started_at = clock::now();
     upload(options, &target, &bucket, key, content).await?;
     print_rate("uploaded", options.size, clock::now() - started_at);
     let started_at = clock::now();
-    let download = session.get(&bucket, key).await.required("reading the object")?;
+    let download = session.get(&bucket, key).await.require_ok("reading the object")?;
     anyhow::ensure!(download.length == options.size, "the object has {} bytes", download.length);
-    download.verify(content, 0).await.required("reading the object")??;
+    download.verify(content, 0).await.require_ok("reading the object")??;
     print_rate("downloaded and verified", options.size, clock::now() - started_at);
 
-    let peaks = memory_watcher?.take();
+    let peaks = memory_watcher?.take_peaks();
     for (name, bytes) in &peaks {
         println!("{name}: at most {} MiB resident", bytes >> 20);
     }
 
     if !options.keep {
-        session.delete(&bucket, key).await.required("deleting the object")?;
-        session.delete_bucket(&bucket).await.required("deleting the bucket")?;
+        session.delete(&bucket, key).await.require_ok("deleting the object")?;
+        session.delete_bucket(&bucket).await.require_ok("deleting the bucket")?;
     }
     peak_memory::check(&peaks, RESIDENT_BYTES_MAX)
 }
 
 async fn upload(
     options: &BigObjectOptions,
-    target: &Arc<Target>,
+    target: &Arc<S3Target>,
     bucket: &str,
     key: &str,
-    content: Content,
+    content: ObjectContent,
 ) -> anyhow::Result<()> {
-    let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
-    let upload = session.create_upload(bucket, key, 1).await.required("starting the upload")?;
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(PART_TIMEOUT);
+    let upload = session.create_upload(bucket, key, 1).await.require_ok("starting the upload")?;
     let part_count = content.len().div_ceil(PART_BYTES);
     let mut tasks = JoinSet::new();
     for worker in 0..options.parallel.max(1) {
@@ -91,23 +91,23 @@ async fn upload(
 
     let mut parts = join_tasks(tasks).await?.concat();
     parts.sort_unstable_by_key(|part| part.number);
-    session.complete_upload(&upload, &parts, &Condition::Always).await.required("completing the upload")?;
+    session.complete_upload(&upload, &parts, &WriteCondition::Always).await.require_ok("completing the upload")?;
     println!("{} parts of {}", parts.len(), format_size(PART_BYTES));
     Ok(())
 }
 
 async fn upload_parts(
-    target: Arc<Target>,
-    upload: Upload,
-    content: Content,
+    target: Arc<S3Target>,
+    upload: MultipartUpload,
+    content: ObjectContent,
     part_indexes: Vec<u64>,
 ) -> anyhow::Result<Vec<Part>> {
-    let mut session = Session::new(target, PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
+    let mut session = Session::new(target, PayloadSigning::Unsigned).with_timeout(PART_TIMEOUT);
     let mut parts = Vec::with_capacity(part_indexes.len());
     for part_index in part_indexes {
         let range = part_index * PART_BYTES..((part_index + 1) * PART_BYTES).min(content.len());
         let part = session.upload_part(&upload, u32::try_from(part_index + 1)?, content, range).await;
-        parts.push(part.required("uploading a part")?);
+        parts.push(part.require_ok("uploading a part")?);
     }
     Ok(parts)
 }

@@ -6,23 +6,23 @@
 //! response. It is replaced at the end.
 
 use super::{
-    harness::{RequiredChecks, Scenario, node_reports},
-    objects::{self, BucketLocation, Objects},
+    harness::{RequiredChecks, ScenarioFixture, node_reports},
+    objects::{self, BucketLocation, ObjectSet},
 };
 use crate::{
     faults::{ClusterOptions, flip_bits},
-    limits::{DAMAGED_NODE_WATCH_DURATION, FULL_REDUNDANCY_TIMEOUT, OBJECT_CLIENTS},
+    limits::{DAMAGED_NODE_WATCH_DURATION, FULL_REDUNDANCY_TIMEOUT, OBJECT_CLIENT_COUNT},
     settings::ServiceOptions,
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Session},
+    client::{Outcome, PayloadSigning, Session},
     clock,
     fleet::ProcessInfo,
     limits::{POLL_INTERVAL, RESTART_TIMEOUT},
     report::parse_size,
-    workload::Content,
+    workload::ObjectContent,
 };
 use bulkhead_model::{NodeId, api::cell::NodeStorage};
 use clap::Args;
@@ -81,18 +81,19 @@ struct AffectedNodes {
 /// # Errors
 /// Fails if an object is lost or damaged, or the damage is not detected or not repaired.
 pub async fn run(options: &CorruptOptions) -> anyhow::Result<()> {
-    let cluster_options = ClusterOptions { small_files: true, fast_background_jobs: true, ..ClusterOptions::default() };
+    let cluster_options =
+        ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let data_bytes = if options.short { 24 << 20 } else { options.size };
     let mut scenario =
-        Scenario::open(&options.service, cluster_options, "corrupt", options.seed, data_bytes * 12).await?;
+        ScenarioFixture::start(&options.service, cluster_options, "corrupt", options.seed, data_bytes * 12).await?;
     scenario.run(async |scenario| run_parts(scenario, options, data_bytes).await).await?;
     println!("corrupt passed: {} bits in each part, seed {}", options.bits, options.seed);
     Ok(())
 }
 
-async fn run_parts(scenario: &mut Scenario, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
+async fn run_parts(scenario: &mut ScenarioFixture, options: &CorruptOptions, data_bytes: u64) -> anyhow::Result<()> {
     let lengths = objects::random_lengths(OBJECT_SIZE_RANGE, data_bytes, &mut scenario.rng);
-    let mut objects = Objects::default();
+    let mut objects = ObjectSet::default();
     let target = scenario.target.clone();
     let bucket = scenario.bucket.clone();
     let write_stats = objects.write(BucketLocation { target: &target, bucket: &bucket }, "object", &lengths).await?;
@@ -107,7 +108,7 @@ async fn run_parts(scenario: &mut Scenario, options: &CorruptOptions, data_bytes
 }
 
 /// Chooses two nodes of the cell at random.
-async fn choose_nodes(scenario: &mut Scenario) -> anyhow::Result<AffectedNodes> {
+async fn choose_nodes(scenario: &mut ScenarioFixture) -> anyhow::Result<AffectedNodes> {
     let mut nodes = scenario.nodes().await?;
     nodes.shuffle(&mut scenario.rng);
     let mut take_node = || nodes.pop().context("the cell has too few nodes");
@@ -115,9 +116,9 @@ async fn choose_nodes(scenario: &mut Scenario) -> anyhow::Result<AffectedNodes> 
 }
 
 async fn corrupt_extents(
-    scenario: &mut Scenario,
+    scenario: &mut ScenarioFixture,
     options: &CorruptOptions,
-    objects: &Objects,
+    objects: &ObjectSet,
     victim_state: VictimState,
 ) -> anyhow::Result<()> {
     // All three copies must exist, because one becomes unavailable and another is damaged.
@@ -141,11 +142,12 @@ async fn corrupt_extents(
     }
 
     let mut detected_damage = DetectedDamage::default();
-    let router_reads = objects.read(scenario.location()).await.context("one node down, another damaged")?;
+    let router_reads =
+        objects.read_and_verify(scenario.bucket_location()).await.context("one node down, another damaged")?;
     // The victim reads its own copies first, and therefore encounters the damage.
     let direct_target = Arc::new(scenario.target.with_address(victim.address("s3")?).with_tls(victim.tls()?));
     let victim_reads = objects
-        .read(BucketLocation { target: &direct_target, bucket: &scenario.bucket })
+        .read_and_verify(BucketLocation { target: &direct_target, bucket: &scenario.bucket })
         .await
         .context("at the damaged node")?;
 
@@ -155,7 +157,7 @@ async fn corrupt_extents(
         scenario.wait_for_full_redundancy(required_checks, |storage| detected_damage.update(storage, node_id)).await?;
     detected_damage.update(&repaired_storage, node_id);
 
-    let final_reads = objects.read(scenario.location()).await.context("after the repair")?;
+    let final_reads = objects.read_and_verify(scenario.bucket_location()).await.context("after the repair")?;
     println!(
         "{}: {} bits of {} files ({} MiB) flipped, {} stopped\n  read meanwhile through the router: {router_reads}\n  \
          read meanwhile at the damaged node: {victim_reads}\n  whole {:.0} s after the stopped node was started: \
@@ -173,23 +175,28 @@ async fn corrupt_extents(
 }
 
 /// Starts a node and waits until all nodes except `excluded` are ready.
-async fn start_node(scenario: &Scenario, node: &ProcessInfo, excluded: &[&str]) -> anyhow::Result<()> {
+async fn start_node(scenario: &ScenarioFixture, node: &ProcessInfo, excluded: &[&str]) -> anyhow::Result<()> {
     scenario.cluster.start(&node.name).await?;
     let mut unready = Vec::new();
-    let wait_until_ready =
-        clock::wait_until(RESTART_TIMEOUT, async || match scenario.cluster.unready_after(POLL_INTERVAL).await {
+    let wait_until_ready = clock::wait_until(RESTART_TIMEOUT, async || {
+        match scenario.cluster.wait_and_list_unready(POLL_INTERVAL).await {
             Ok(names) => {
                 unready = names;
                 unready.iter().all(|name| excluded.contains(&name.as_str()))
             }
             Err(_) => false,
-        });
+        }
+    });
 
     anyhow::ensure!(wait_until_ready.await, "not ready {RESTART_TIMEOUT:?} after the start: {}", unready.join(", "));
     Ok(())
 }
 
-async fn corrupt_index(scenario: &mut Scenario, options: &CorruptOptions, objects: &Objects) -> anyhow::Result<()> {
+async fn corrupt_index(
+    scenario: &mut ScenarioFixture,
+    options: &CorruptOptions,
+    objects: &ObjectSet,
+) -> anyhow::Result<()> {
     let required_checks = RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() };
     scenario.wait_for_full_redundancy(required_checks, |_| {}).await.context("before the damage")?;
     let victim = choose_nodes(scenario).await?.victim;
@@ -209,7 +216,7 @@ async fn corrupt_index(scenario: &mut Scenario, options: &CorruptOptions, object
         flip_summary.total_bytes >> 10
     );
 
-    let interim_reads = objects.read(scenario.location()).await.context("with a damaged index")?;
+    let interim_reads = objects.read_and_verify(scenario.bucket_location()).await.context("with a damaged index")?;
     let started_at = clock::now();
     scenario.cluster.replace_node(&scenario.cell, node_id, FULL_REDUNDANCY_TIMEOUT).await?;
 
@@ -218,7 +225,7 @@ async fn corrupt_index(scenario: &mut Scenario, options: &CorruptOptions, object
         .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
         .await?;
 
-    let final_reads = objects.read(scenario.location()).await.context("after the replacement")?;
+    let final_reads = objects.read_and_verify(scenario.bucket_location()).await.context("after the replacement")?;
     println!(
         "  read meanwhile through the router: {interim_reads}\n  replaced by one command in {:.0} s; read again: \
          {final_reads}",
@@ -253,15 +260,19 @@ impl std::fmt::Display for NodeObservations {
 }
 
 /// Reads every object directly from a node, repeatedly, whatever state the node is in.
-async fn observe_node(scenario: &Scenario, node: &ProcessInfo, objects: &Objects) -> anyhow::Result<NodeObservations> {
+async fn observe_node(
+    scenario: &ScenarioFixture,
+    node: &ProcessInfo,
+    objects: &ObjectSet,
+) -> anyhow::Result<NodeObservations> {
     let direct_target = Arc::new(scenario.target.with_address(node.address("s3")?).with_tls(node.tls()?));
     let mut observations = NodeObservations::default();
     let deadline = clock::now() + DAMAGED_NODE_WATCH_DURATION;
-    let mut session = Session::new(direct_target, PayloadHash::Unsigned);
+    let mut session = Session::new(direct_target, PayloadSigning::Unsigned);
     let mut object_cycle = objects.length_by_key.iter().cycle();
 
     while clock::now() < deadline {
-        for (key, length) in object_cycle.by_ref().take(OBJECT_CLIENTS) {
+        for (key, length) in object_cycle.by_ref().take(OBJECT_CLIENT_COUNT) {
             observations.read_object(&mut session, &scenario.bucket, key, *length).await?;
         }
         let processes = scenario.nodes().await?;
@@ -277,7 +288,7 @@ async fn observe_node(scenario: &Scenario, node: &ProcessInfo, objects: &Objects
 impl NodeObservations {
     /// Reads one object. The node may fail the request, but must not return a wrong response.
     async fn read_object(&mut self, session: &mut Session, bucket: &str, key: &str, length: u64) -> anyhow::Result<()> {
-        let read = session.get_verified(bucket, key, Content::new(key, 1, length)).await;
+        let read = session.get_verified(bucket, key, ObjectContent::new(key, 1, length)).await;
         let reason = match read {
             Outcome::Ok(Ok(_)) => {
                 self.correct_reads += 1;
@@ -301,7 +312,7 @@ impl NodeObservations {
 
 impl DetectedDamage {
     fn update(&mut self, storage: &CellStorage, victim: NodeId) {
-        if let Some(NodeStorage { corrupt, scrub, repaired_copies, .. }) =
+        if let Some(NodeStorage { corrupt_chunks: corrupt, scrub, repaired_copies, .. }) =
             node_reports(storage).find(|node| node.node == victim)
         {
             self.corrupt = self.corrupt.max(*corrupt);

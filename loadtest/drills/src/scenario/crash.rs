@@ -1,9 +1,9 @@
 //! `crash`: kills nodes under load, at random times and at fail points in their code, and verifies every key after each
 //! crash.
 
-use super::rounds::{FailureScope, FaultRun, Options};
+use super::rounds::{FailureScope, FaultRun, RoundOptions};
 use crate::{
-    faults::{ClusterOptions, KillError, Victim},
+    faults::{ClusterOptions, KillError, VictimProcess},
     limits::{FAIL_POINT_TIMEOUT, WRITES_TO_FORCE_CHECKPOINT},
 };
 use anyhow::Context;
@@ -58,9 +58,9 @@ impl CrashPoint {
 ///
 /// # Errors
 /// Fails if any acknowledged write is lost, stale or damaged, or a node does not restart.
-pub async fn run(options: &Options) -> anyhow::Result<()> {
+pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
     let mut stats = PointStats::new();
-    let cluster_options = |_| ClusterOptions { small_files: true, ..ClusterOptions::default() };
+    let cluster_options = |_| ClusterOptions { small_logs_and_extents: true, ..ClusterOptions::default() };
     options
         .run_rounds("crash", cluster_options, async |fault_run, round| run_round(fault_run, round, &mut stats).await)
         .await?;
@@ -86,7 +86,7 @@ async fn crash_at_random_time(fault_run: &mut FaultRun, round: u32) -> anyhow::R
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let delay = fault_run.run_traffic().await?;
     fault_run.cluster.kill(&names).await?;
-    let recovery = fault_run.recover(&names).await?;
+    let recovery = fault_run.restart_and_verify(&names).await?;
     println!("round {round}: kill -9 {} after {} ms; {recovery}", names.join(", "), delay.as_millis());
     Ok(())
 }
@@ -118,11 +118,11 @@ async fn crash_at_point(
         counts.1 += 1
     }
 
-    // Use `node kill`, so that the control plane does not restart the node on its own. `recover` then starts it without
-    // a fail point.
+    // Use `node kill`, so that the control plane does not restart the node on its own. `restart_and_verify` then starts
+    // it without a fail point.
     fault_run.cluster.kill(&[name]).await?;
 
-    let recovery = fault_run.recover(&[name]).await?;
+    let recovery = fault_run.restart_and_verify(&[name]).await?;
     let verb = if has_aborted { "aborted at" } else { "did not reach" };
     println!("round {round}: {name} {verb} {} (passing {hit_count}); {recovery}", point.name);
     Ok(())
@@ -130,10 +130,10 @@ async fn crash_at_point(
 
 /// Waits for the node to exit. Returns `false` if it is still running after the timeout.
 async fn wait_for_abort(fault_run: &FaultRun, name: &str) -> anyhow::Result<bool> {
-    let processes = fault_run.cluster.list().await?;
+    let processes = fault_run.cluster.all_processes().await?;
     let process =
         processes.iter().find(|process| process.name == name).with_context(|| format!("{name} is not listed"))?;
-    let victim = match Victim::identify(process) {
+    let victim = match VictimProcess::identify(process) {
         Ok(victim) => victim,
         Err(KillError::NotRunning(_)) => return Ok(true),
         Err(error @ (KillError::PidReused { .. } | KillError::Kill { .. } | KillError::StillRunning(_))) => {

@@ -5,13 +5,13 @@
 //! paused for a part of the time.
 
 use super::probes::ProbeClients;
-use crate::{faults::Victim, settings::ServiceOptions};
+use crate::{faults::VictimProcess, settings::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
-    fleet::{Cluster, Role},
-    limits::VERIFY_TIMEOUT,
-    report::Summary,
+    fleet::{Cluster, ProcessRole},
+    limits::AVAILABILITY_TIMEOUT,
+    report::RequestSummary,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -43,7 +43,7 @@ pub struct GrayNodeOptions {
 }
 
 /// Resumes a paused process when dropped.
-struct ResumeGuard<'a>(&'a Victim);
+struct ResumeGuard<'a>(&'a VictimProcess);
 
 impl Drop for ResumeGuard<'_> {
     fn drop(&mut self) {
@@ -58,16 +58,16 @@ impl Drop for ResumeGuard<'_> {
 /// # Errors
 /// Fails if a request fails, or latency does not recover in time.
 pub async fn run(options: &GrayNodeOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
-    let (target, cell) = site.new_account("graynode").await?;
-    let bucket = super::new_bucket(&target, "graynode").await?;
+    let site = options.service.connect_or_start().await?;
+    let (target, cell) = site.create_account_target("graynode").await?;
+    let bucket = super::create_unique_bucket(&target, "graynode").await?;
     let probe_clients = ProbeClients::start(&target, &bucket, options.clients, Duration::from_millis(20));
     let mut violations = Vec::new();
 
     for is_leader in [false, true] {
         anyhow::ensure!(
             wait_until_steady(&probe_clients).await,
-            "the clients' requests did not become steady within {VERIFY_TIMEOUT:?}"
+            "the clients' requests did not become steady within {AVAILABILITY_TIMEOUT:?}"
         );
 
         let started_at = clock::now();
@@ -110,7 +110,7 @@ async fn wait_until_steady(probes: &ProbeClients) -> bool {
     const WINDOW: Duration = Duration::from_secs(1);
     // Each client sends 50 requests per second, of which 10% may be late.
     let min_requests = probes.client_count() * 45;
-    clock::wait_until(VERIFY_TIMEOUT, async || {
+    clock::wait_until(AVAILABILITY_TIMEOUT, async || {
         let now = clock::now();
         let Some(from) = now.checked_sub(WINDOW) else { return false };
         let stats = probes.stats_between(from, now);
@@ -119,15 +119,15 @@ async fn wait_until_steady(probes: &ProbeClients) -> bool {
     .await
 }
 
-async fn choose_node(cluster: &Cluster, cell: &CellId, is_leader: bool) -> anyhow::Result<Victim> {
-    let leader = cluster.wait_for_leader(cell, VERIFY_TIMEOUT).await?;
-    let processes = cluster.processes(Role::Cell, Some(cell)).await?;
+async fn choose_node(cluster: &Cluster, cell: &CellId, is_leader: bool) -> anyhow::Result<VictimProcess> {
+    let leader = cluster.wait_for_leader(cell, AVAILABILITY_TIMEOUT).await?;
+    let processes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
     let process = processes.into_iter().find(|process| process.alive && (process.name == leader.name) == is_leader);
-    Ok(Victim::identify(&process.with_context(|| format!("cell {cell} has no such node"))?)?)
+    Ok(VictimProcess::identify(&process.with_context(|| format!("cell {cell} has no such node"))?)?)
 }
 
 /// Waits for `duration` and prints the stats of each second. Returns the stats of the whole phase.
-async fn measure_phase(probes: &ProbeClients, name: &str, duration: Duration) -> Summary {
+async fn measure_phase(probes: &ProbeClients, name: &str, duration: Duration) -> RequestSummary {
     let started_at = clock::now();
     let mut interval_start = started_at;
     while interval_start < started_at + duration {
@@ -145,7 +145,7 @@ async fn measure_phase(probes: &ProbeClients, name: &str, duration: Duration) ->
 }
 
 /// Slows the node down for the configured time.
-async fn slow_down(options: &GrayNodeOptions, probes: &ProbeClients, node: &Victim) -> anyhow::Result<()> {
+async fn slow_down(options: &GrayNodeOptions, probes: &ProbeClients, node: &VictimProcess) -> anyhow::Result<()> {
     let _resume_guard = ResumeGuard(node);
     let pause_duration = Duration::from_millis(options.slow_percent.min(99));
     tokio::select! {
@@ -155,7 +155,7 @@ async fn slow_down(options: &GrayNodeOptions, probes: &ProbeClients, node: &Vict
 }
 
 /// Pauses and resumes the node in a loop.
-async fn throttle(node: &Victim, pause_duration: Duration) -> anyhow::Result<()> {
+async fn throttle(node: &VictimProcess, pause_duration: Duration) -> anyhow::Result<()> {
     loop {
         node.pause()?;
         tokio::time::sleep(pause_duration).await;
@@ -165,7 +165,12 @@ async fn throttle(node: &Victim, pause_duration: Duration) -> anyhow::Result<()>
 }
 
 /// Returns a violation if the p99 latency took too long to return to normal.
-fn check_recovery_time(probes: &ProbeClients, started_at: Instant, seconds: u64, baseline: &Summary) -> Option<String> {
+fn check_recovery_time(
+    probes: &ProbeClients,
+    started_at: Instant,
+    seconds: u64,
+    baseline: &RequestSummary,
+) -> Option<String> {
     let p99_limit = (baseline.p99 * 3).max(Duration::from_millis(50));
     let last_slow_second = (0..seconds).rev().find(|second| {
         let from = started_at + Duration::from_secs(*second);

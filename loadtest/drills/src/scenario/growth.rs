@@ -5,15 +5,15 @@
 use crate::settings::ServiceOptions;
 use anyhow::ensure;
 use bulkhead_loadtest::{
-    client::{Condition, ListQuery, PayloadHash, Put, Session, Target},
+    client::{ListQuery, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
     clock,
-    driver::{StepResult, Worker},
-    fleet::{ProcessInfo, Role},
+    driver::{LoadWorker, OperationResult},
+    fleet::{ProcessInfo, ProcessRole},
     machine,
-    meter::Meter,
+    meter::CostMeter,
     populate::populate,
     report::parse_size,
-    workload::Content,
+    workload::ObjectContent,
 };
 use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -60,14 +60,14 @@ enum Operation {
 
 /// The test bucket. Its objects are numbered from 0, and each key is derived from the number.
 struct Bucket {
-    target: Arc<Target>,
+    target: Arc<S3Target>,
     name: String,
     object_bytes: u64,
 }
 
 impl Bucket {
     fn session(&self) -> Session {
-        Session::new(self.target.clone(), PayloadHash::Unsigned)
+        Session::new(self.target.clone(), PayloadSigning::Unsigned)
     }
 }
 
@@ -76,9 +76,9 @@ fn key(number: u64) -> String {
 }
 
 /// The key and the content of the object with this number.
-pub fn object(number: u64, bytes: u64) -> (String, Content) {
+pub fn object(number: u64, bytes: u64) -> (String, ObjectContent) {
     let key = key(number);
-    let content = Content::new(&key, 1, bytes);
+    let content = ObjectContent::new(&key, 1, bytes);
     (key, content)
 }
 
@@ -94,13 +94,13 @@ pub async fn run(options: &GrowthOptions) -> anyhow::Result<()> {
         "--objects must be at least --held, which is {stored_count}"
     );
 
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let name = options.bucket.clone().unwrap_or_else(|| format!("growth-{}", clock::unix_millis()));
     super::create_first_bucket(&site.target, &name).await?;
     println!("The objects stay in the bucket {name}. LIST counts pages of up to 1,000 keys.");
 
     let bucket = Arc::new(Bucket { target: site.target.clone(), name, object_bytes: options.size });
-    let processes = site.cluster.list().await.unwrap_or_else(|error| {
+    let processes = site.cluster.all_processes().await.unwrap_or_else(|error| {
         println!("CPU time and memory are not measured: {error:#}");
         Vec::new()
     });
@@ -136,7 +136,7 @@ async fn measure(
     operation: Operation,
     object_count: u64,
 ) -> anyhow::Result<()> {
-    let meter = Meter::for_pids(
+    let meter = CostMeter::for_pids(
         processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect(),
         None,
     );
@@ -159,7 +159,7 @@ async fn measure(
     ensure!(sample.errors.is_empty(), "{operation:?} failed: {:?}", sample.errors);
 
     let cpu_ms = cost.server_cpu_ms_per_operation;
-    let nodes = processes.iter().filter(|process| process.role == Role::Cell);
+    let nodes = processes.iter().filter(|process| process.role == ProcessRole::Cell);
     let max_resident_bytes = nodes.filter_map(|process| machine::resident_bytes(process.pid?)).max();
     println!(
         "  {:<4} {:>7.0}/s   p50 {:>6.1} ms   p99 {:>6.1} ms   CPU time {:>5} ms   largest node {:>4} MiB",
@@ -190,18 +190,18 @@ impl Client {
         let bucket = self.bucket.name.as_str();
         match self.operation {
             Operation::Put => {
-                let put = Put { bucket, key: &key, version: 1, content, condition: Condition::Always };
-                self.session.put(&put).await.required("writing")?;
+                let put = PutRequest { bucket, key: &key, version: 1, content, condition: WriteCondition::Always };
+                self.session.put(&put).await.require_ok("writing")?;
             }
             Operation::Get => {
-                let download = self.session.get(bucket, &key).await.required("reading")?;
+                let download = self.session.get(bucket, &key).await.require_ok("reading")?;
                 ensure!(download.length == content.len(), "an object has {} bytes", download.length);
-                download.verify(content, 0).await.required("reading")??;
+                download.verify(content, 0).await.require_ok("reading")??;
             }
             Operation::List => {
                 let query = ListQuery { bucket, ..ListQuery::default() };
                 self.token =
-                    self.session.list_page(&query, self.token.as_deref()).await.required("listing")?.next_token;
+                    self.session.list_page(&query, self.token.as_deref()).await.require_ok("listing")?.next_token;
             }
         }
 
@@ -209,8 +209,8 @@ impl Client {
     }
 }
 
-impl Worker for Client {
-    async fn step(&mut self) -> StepResult {
-        StepResult { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
+impl LoadWorker for Client {
+    async fn step(&mut self) -> OperationResult {
+        OperationResult { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
     }
 }

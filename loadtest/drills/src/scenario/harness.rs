@@ -5,14 +5,14 @@ use super::objects::BucketLocation;
 use crate::{
     faults::ClusterOptions,
     limits::{FULL_REDUNDANCY_TIMEOUT, MACHINE_FREE_BYTES_MIN, STATUS_POLL_INTERVAL},
-    settings::{NewAccount, ServiceOptions, TestSite},
+    settings::{NewAccount, ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
-    client::Target,
+    client::S3Target,
     clock,
-    fleet::{Cluster, ProcessInfo, Role},
+    fleet::{Cluster, ProcessInfo, ProcessRole},
     machine,
 };
 use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStorage};
@@ -20,12 +20,12 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use std::{sync::Arc, time::Duration};
 
 /// A cluster and the account that the scenario uses.
-pub struct Scenario {
-    pub site: TestSite,
+pub struct ScenarioFixture {
+    pub site: ServiceUnderTest,
     pub account: AccountId,
     pub cluster: Cluster,
     pub cell: CellId,
-    pub target: Arc<Target>,
+    pub target: Arc<S3Target>,
     pub bucket: String,
     pub rng: StdRng,
 }
@@ -48,19 +48,19 @@ impl RequiredChecks {
     }
 }
 
-impl Scenario {
+impl ScenarioFixture {
     /// Starts the cluster.
     ///
     /// # Errors
     /// Fails if the cluster does not start, or less than `required_bytes` of disk space is free beyond the minimum.
-    pub async fn open(
+    pub async fn start(
         service: &ServiceOptions,
         cluster_options: ClusterOptions,
         name: &str,
         seed: u64,
         required_bytes: u64,
     ) -> anyhow::Result<Self> {
-        let site = service.open_private(cluster_options).await?;
+        let site = service.start_private_cluster(cluster_options).await?;
         let free_bytes = machine::free_bytes(site.cluster.data_dir()).context("the free disk space is unknown")?;
         let needed_bytes = required_bytes.saturating_add(MACHINE_FREE_BYTES_MIN);
         let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
@@ -72,7 +72,7 @@ impl Scenario {
         );
 
         let NewAccount { target, cell, id: account, .. } = site.create_account(name).await?;
-        let bucket = super::new_bucket(&target, name).await?;
+        let bucket = super::create_unique_bucket(&target, name).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
 
         let cluster = site.cluster.clone();
@@ -90,14 +90,14 @@ impl Scenario {
                 Ok(details) => eprintln!("{:#?}", details.storage),
                 Err(error) => eprintln!("the cell cannot be shown: {error:#}"),
             }
-            eprintln!("{}", self.site.logs());
+            eprintln!("{}", self.site.log_tails());
         }
 
         result
     }
 
     /// The bucket, reached through the router.
-    pub fn location(&self) -> BucketLocation<'_> {
+    pub fn bucket_location(&self) -> BucketLocation<'_> {
         BucketLocation { target: &self.target, bucket: &self.bucket }
     }
 
@@ -106,7 +106,7 @@ impl Scenario {
     /// # Errors
     /// Fails if they cannot be listed.
     pub async fn nodes(&self) -> anyhow::Result<Vec<ProcessInfo>> {
-        self.cluster.processes(Role::Cell, Some(&self.cell)).await
+        self.cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await
     }
 
     /// Waits until every node has finished `checks` and reports no missing or damaged copy. `on_poll` is called with
@@ -157,10 +157,10 @@ fn redundancy_problem(storage: &CellStorage, checks: RequiredChecks) -> Option<S
 
 fn node_problem(node: &NodeStorage, checks: RequiredChecks) -> Option<String> {
     let counts = [
-        (node.missing, "copies are missing"),
-        (node.corrupt, "copies are damaged"),
+        (node.missing_copies, "copies are missing"),
+        (node.corrupt_chunks, "copies are damaged"),
         (node.repair_backlog, "copies must still be made"),
-        (node.without_source, "chunks are on no node"),
+        (node.chunks_without_source, "chunks are on no node"),
     ];
 
     if let Some((count, description)) = counts.into_iter().find(|(count, _)| *count > 0) {
@@ -183,19 +183,19 @@ mod tests {
     use super::*;
     use bulkhead_model::{
         NodeId,
-        api::cell::{CensusStorage, DiskCondition, DiskLatency, DiskStorage, ScrubStorage, TrashStorage},
+        api::cell::{CensusStatus, DiskCondition, DiskLatency, DiskStatus, ScrubStatus, TrashStatus},
     };
 
     /// Builds a node report. `timestamps` holds the start and end of its census and the time of its scrub.
     fn node(missing: u64, corrupt: u64, timestamps: [u64; 3]) -> NodeStorage {
         let [started_at, finished_at, scrubbed_at] = timestamps.map(|timestamp| Some(Timestamp(timestamp)));
-        let disk = DiskStorage {
+        let disk = DiskStatus {
             condition: DiskCondition::Healthy,
             full: false,
             free_bytes: None,
             reserve_bytes: 0,
-            sync: DiskLatency::default(),
-            read: DiskLatency::default(),
+            sync_latency: DiskLatency::default(),
+            read_latency: DiskLatency::default(),
         };
 
         NodeStorage {
@@ -203,31 +203,38 @@ mod tests {
             az: "az-a".parse().expect("a label"),
             now: Timestamp(9),
             machine_clock: None,
-            disk,
+            disk_totals: disk,
             disks: Vec::new(),
             shard_disks: None,
-            redundancy: None,
+            repair_progress: None,
             coding: None,
             chunks: 1,
             extents: Vec::new(),
-            trash: TrashStorage::default(),
-            missing,
-            corrupt,
+            trash: TrashStatus::default(),
+            missing_copies: missing,
+            corrupt_chunks: corrupt,
             repair_backlog: 0,
-            without_source: 0,
+            chunks_without_source: 0,
             repaired_copies: 0,
             repaired_bytes: 0,
             freed_chunks: 0,
             freed_bytes: 0,
-            open_epochs: 1,
-            census: CensusStorage { started_at, finished_at, ..CensusStorage::default() },
-            scrub: ScrubStorage { verified_since: scrubbed_at, ..ScrubStorage::default() },
+            open_upload_epochs: 1,
+            census: CensusStatus { started_at, finished_at, ..CensusStatus::default() },
+            scrub: ScrubStatus { verified_since: scrubbed_at, ..ScrubStatus::default() },
         }
     }
 
     fn cell(storage: Option<NodeStorage>) -> CellStorage {
         use bulkhead_api::CellNodeStorage;
-        CellStorage { nodes: vec![CellNodeStorage { node: NodeId(1), storage, unreachable: None, slow: Vec::new() }] }
+        CellStorage {
+            nodes: vec![CellNodeStorage {
+                node: NodeId(1),
+                storage,
+                unreachable_reason: None,
+                slow_operations: Vec::new(),
+            }],
+        }
     }
 
     #[test]

@@ -3,9 +3,9 @@
 
 use crate::settings::ServiceOptions;
 use bulkhead_loadtest::{
-    client::{FullListing, ListQuery, PayloadHash, Session, Target},
+    client::{FullListing, ListQuery, PayloadSigning, S3Target, Session},
     clock,
-    fleet::{Cluster, Role},
+    fleet::{Cluster, ProcessRole},
     populate::populate,
 };
 use clap::Args;
@@ -51,13 +51,13 @@ struct Measurement {
 /// Fails if a listing does not return exactly the keys in order, or the delimiter listing reads far more entries than
 /// there are prefixes.
 pub async fn run(options: &ListingOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let bucket = match &options.bucket {
         Some(bucket) => bucket.clone(),
         None => create_keys(options, &site.target).await?,
     };
 
-    let mut session = Session::new(site.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(site.target.clone(), PayloadSigning::Unsigned);
     let plain_query = ListQuery { bucket: &bucket, max_keys: Some(options.page), ..Default::default() };
     let plain_result = measure(&mut session, &plain_query, &site.cluster).await?;
     let keys: Vec<String> = (0..options.keys).map(|index| key(options.prefixes, index)).collect();
@@ -97,8 +97,8 @@ fn key(prefix_count: u64, index: u64) -> String {
     format!("prefix-{:02}/{:08}", index % prefix_count, index / prefix_count)
 }
 
-async fn create_keys(options: &ListingOptions, target: &Arc<Target>) -> anyhow::Result<String> {
-    let bucket = super::new_bucket(target, "listing").await?;
+async fn create_keys(options: &ListingOptions, target: &Arc<S3Target>) -> anyhow::Result<String> {
+    let bucket = super::create_unique_bucket(target, "listing").await?;
     let started_at = clock::now();
     let prefix_count = options.prefixes;
     populate(target, &bucket, 0..options.keys, options.clients, move |index| (key(prefix_count, index), 16)).await?;
@@ -116,7 +116,7 @@ async fn create_keys(options: &ListingOptions, target: &Arc<Target>) -> anyhow::
 async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &Cluster) -> anyhow::Result<Measurement> {
     let before = total_entries_read(cluster).await?;
     let started_at = clock::now();
-    let listing = session.list(query).await.required("listing")?;
+    let listing = session.list_all(query).await.require_ok("listing")?;
     let elapsed = clock::now() - started_at;
     let entries_read = before.zip(total_entries_read(cluster).await?).map(|(before, after)| after - before);
     Ok(Measurement { listing, elapsed, entries_read })
@@ -124,7 +124,7 @@ async fn measure(session: &mut Session, query: &ListQuery<'_>, cluster: &Cluster
 
 /// Sums the metric over all nodes. Returns `None` if their metrics are unavailable.
 async fn total_entries_read(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
-    let Ok(nodes) = cluster.processes(Role::Cell, None).await else { return Ok(None) };
+    let Ok(nodes) = cluster.processes_with_role(ProcessRole::Cell, None).await else { return Ok(None) };
     let mut sum = 0;
     for process in nodes.iter().filter(|process| process.alive) {
         let Some(text) = process.listener("admin")?.get("/metrics").await else { return Ok(None) };

@@ -1,13 +1,13 @@
 //! `load`: runs a workload on accounts that it creates. The load is open-loop: requests are sent on a schedule, without
 //! waiting for earlier responses.
 
-use crate::settings::{ServiceOptions, TestSite};
+use crate::settings::{ServiceOptions, ServiceUnderTest};
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::Target,
+    client::S3Target,
     clock,
-    limits::ACCOUNT_ATTEMPTS_MAX,
-    load::{Account, Engine, Phase, ProgressDisplay, ProgressMode, Workload},
+    limits::ACCOUNT_PLACEMENT_ATTEMPTS_MAX,
+    load::{LoadAccount, LoadEngine, LoadPhase, ProgressDisplay, ProgressMode, Workload},
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -55,7 +55,7 @@ pub async fn run(options: &LoadOptions) -> anyhow::Result<()> {
     );
 
     let workload = read_workload(&options.workload)?;
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let accounts = create_accounts(
         &site,
         &workload,
@@ -64,17 +64,17 @@ pub async fn run(options: &LoadOptions) -> anyhow::Result<()> {
     .await?;
 
     eprintln!("filling {} accounts", accounts.len());
-    let engine = Engine::prepare(workload, accounts, options.seed).await?;
-    let phase = |name: &str, seconds| Phase::new(name, Duration::from_secs(seconds), options.scale);
+    let engine = LoadEngine::prepare(workload, accounts, options.seed).await?;
+    let phase = |name: &str, seconds| LoadPhase::new(name, Duration::from_secs(seconds), options.scale);
     let mut progress_display = ProgressDisplay::with_mode(options.progress);
     let report = engine
         .run(&[phase("ramp-up", options.ramp_up), phase("hold", options.seconds)], |progress| {
-            progress_display.tick(progress)
+            progress_display.print_tick(progress)
         })
         .await?;
 
     progress_display.finish();
-    println!("{}", report.text());
+    println!("{}", report.to_text_table());
     if let Some(path) = &options.json {
         std::fs::write(path, serde_json::to_vec_pretty(&report)?)
             .with_context(|| format!("writing {}", path.display()))?;
@@ -112,10 +112,10 @@ pub enum AccountSource {
 /// # Errors
 /// Fails if an account or a bucket cannot be created.
 pub async fn create_accounts(
-    site: &TestSite,
+    site: &ServiceUnderTest,
     workload: &Workload,
     source: AccountSource,
-) -> anyhow::Result<Vec<Account>> {
+) -> anyhow::Result<Vec<LoadAccount>> {
     let timestamp = clock::unix_millis();
     let mut accounts = Vec::new();
     let mut cell = None;
@@ -123,7 +123,7 @@ pub async fn create_accounts(
         for number in 0..group.accounts {
             let target = match source {
                 AccountSource::Configured => site.target.clone(),
-                AccountSource::New => site.new_account(&format!("load-{}", group.name)).await?.0,
+                AccountSource::New => site.create_account_target(&format!("load-{}", group.name)).await?.0,
                 AccountSource::NewInOneCell => {
                     create_account_in_cell(site, &mut cell, &format!("load-{}", group.name)).await?
                 }
@@ -131,7 +131,7 @@ pub async fn create_accounts(
 
             let bucket = format!("load-{timestamp}-{}-{number}", group.name);
             super::create_first_bucket(&target, &bucket).await?;
-            accounts.push(Account { target, bucket });
+            accounts.push(LoadAccount { target, bucket });
         }
     }
 
@@ -140,12 +140,16 @@ pub async fn create_accounts(
 
 /// Creates accounts until one is placed in `cell`, and returns that one. If `cell` is `None`, it is set to the cell of
 /// the first account.
-async fn create_account_in_cell(site: &TestSite, cell: &mut Option<CellId>, name: &str) -> anyhow::Result<Arc<Target>> {
-    for _ in 0..ACCOUNT_ATTEMPTS_MAX {
-        let (target, assigned_cell) = site.new_account(name).await?;
+async fn create_account_in_cell(
+    site: &ServiceUnderTest,
+    cell: &mut Option<CellId>,
+    name: &str,
+) -> anyhow::Result<Arc<S3Target>> {
+    for _ in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
+        let (target, assigned_cell) = site.create_account_target(name).await?;
         if *cell.get_or_insert_with(|| assigned_cell.clone()) == assigned_cell {
             return Ok(target);
         }
     }
-    anyhow::bail!("none of {ACCOUNT_ATTEMPTS_MAX} accounts was placed in cell {cell:?}")
+    anyhow::bail!("none of {ACCOUNT_PLACEMENT_ATTEMPTS_MAX} accounts was placed in cell {cell:?}")
 }

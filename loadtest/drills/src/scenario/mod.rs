@@ -37,30 +37,30 @@ mod traffic;
 pub mod warp;
 pub mod wipe;
 
-use crate::settings::TestSite;
+use crate::settings::ServiceUnderTest;
 use bulkhead_loadtest::{
-    client::{Target, create_first_bucket},
+    client::{S3Target, create_first_bucket},
     clock,
-    limits::ACCOUNT_ATTEMPTS_MAX,
+    limits::ACCOUNT_PLACEMENT_ATTEMPTS_MAX,
 };
 use bulkhead_model::CellId;
 use std::sync::Arc;
 
 /// Creates a bucket whose name is `prefix` and a timestamp, and returns the name.
-async fn new_bucket(target: &Arc<Target>, prefix: &str) -> anyhow::Result<String> {
+async fn create_unique_bucket(target: &Arc<S3Target>, prefix: &str) -> anyhow::Result<String> {
     let bucket = format!("{prefix}-{}", clock::unix_millis());
     create_first_bucket(target, &bucket).await?;
     Ok(bucket)
 }
 
 /// Creates another account in the cell, with a bucket.
-async fn create_neighbour(site: &TestSite, cell: &CellId) -> anyhow::Result<(Arc<Target>, String)> {
-    for number in 0..ACCOUNT_ATTEMPTS_MAX {
-        let (target, assigned_cell) = site.new_account(&format!("quiet-{number}")).await?;
+async fn create_neighbour_account(site: &ServiceUnderTest, cell: &CellId) -> anyhow::Result<(Arc<S3Target>, String)> {
+    for number in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
+        let (target, assigned_cell) = site.create_account_target(&format!("quiet-{number}")).await?;
         if assigned_cell == *cell {
-            let bucket = new_bucket(&target, "quiet").await?;
+            let bucket = create_unique_bucket(&target, "quiet").await?;
             return Ok((target, bucket));
         }
     }
-    anyhow::bail!("none of {ACCOUNT_ATTEMPTS_MAX} accounts was placed in cell {cell}")
+    anyhow::bail!("none of {ACCOUNT_PLACEMENT_ATTEMPTS_MAX} accounts was placed in cell {cell}")
 }

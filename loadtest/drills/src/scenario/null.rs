@@ -32,7 +32,7 @@ pub async fn run(options: &NullServerOptions) -> anyhow::Result<()> {
     let (listener, address) = listen(options.port).await?;
     println!("http://{address}");
     let stall = options.stall_after.map(|seconds| Stall {
-        from: clock::now() + Duration::from_secs(seconds),
+        starts_at: clock::now() + Duration::from_secs(seconds),
         duration: Duration::from_millis(options.stall_ms),
     });
 

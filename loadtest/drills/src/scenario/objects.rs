@@ -2,12 +2,12 @@
 //!
 //! An object's bytes are derived from its key, so a write can be retried until it is acknowledged.
 
-use crate::limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT};
+use crate::limits::{OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT};
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session},
     clock,
     limits::POLL_INTERVAL,
-    workload::Content,
+    workload::ObjectContent,
 };
 use futures::future::try_join_all;
 use rand::{RngExt as _, rngs::StdRng};
@@ -24,9 +24,9 @@ const VERSION: u64 = 1;
 
 /// The set of objects that a test has written, with the length of each.
 #[derive(Debug, Clone, Default)]
-pub struct Objects {
+pub struct ObjectSet {
     pub length_by_key: BTreeMap<String, u64>,
-    /// The number of concurrent requests. The default is [`OBJECT_CLIENTS`].
+    /// The number of concurrent requests. The default is [`OBJECT_CLIENT_COUNT`].
     pub clients: Option<usize>,
 }
 
@@ -43,7 +43,7 @@ pub struct BatchStats {
 /// An endpoint, an account and a bucket in which objects are stored.
 #[derive(Debug, Clone, Copy)]
 pub struct BucketLocation<'a> {
-    pub target: &'a Arc<Target>,
+    pub target: &'a Arc<S3Target>,
     pub bucket: &'a str,
 }
 
@@ -93,11 +93,11 @@ pub fn random_lengths(range: RangeInclusive<u64>, total: u64, rng: &mut StdRng) 
     lengths
 }
 
-impl Objects {
+impl ObjectSet {
     /// Writes objects of these lengths, under keys that begin with `prefix`.
     ///
     /// # Errors
-    /// Fails if a write is not acknowledged within [`OBJECT_TIMEOUT`].
+    /// Fails if a write is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
     pub async fn write(
         &mut self,
         location: BucketLocation<'_>,
@@ -112,7 +112,7 @@ impl Objects {
     /// Writes objects with these keys and lengths.
     ///
     /// # Errors
-    /// See [`Objects::write`].
+    /// See [`ObjectSet::write`].
     pub async fn write_keys(
         &mut self,
         location: BucketLocation<'_>,
@@ -126,8 +126,9 @@ impl Objects {
     /// Reads every object and compares it byte for byte.
     ///
     /// # Errors
-    /// Fails at the first object that has wrong bytes, is missing, or cannot be read within [`OBJECT_TIMEOUT`].
-    pub async fn read(&self, location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
+    /// Fails at the first object that has wrong bytes, is missing, or cannot be read within
+    /// [`OBJECT_OPERATION_TIMEOUT`].
+    pub async fn read_and_verify(&self, location: BucketLocation<'_>) -> anyhow::Result<BatchStats> {
         let keys: Vec<_> = self.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
         self.run_batch(location, Operation::Read, &keys).await
     }
@@ -135,7 +136,7 @@ impl Objects {
     /// Deletes objects.
     ///
     /// # Errors
-    /// Fails if a deletion is not acknowledged within [`OBJECT_TIMEOUT`].
+    /// Fails if a deletion is not acknowledged within [`OBJECT_OPERATION_TIMEOUT`].
     pub async fn delete(&mut self, location: BucketLocation<'_>, keys: &[(String, u64)]) -> anyhow::Result<BatchStats> {
         let stats = self.run_batch(location, Operation::Delete, keys).await?;
         for (key, _) in keys {
@@ -157,9 +158,9 @@ impl Objects {
         keys: &[(String, u64)],
     ) -> anyhow::Result<BatchStats> {
         let started_at = clock::now();
-        let client_count = self.clients.unwrap_or(OBJECT_CLIENTS);
+        let client_count = self.clients.unwrap_or(OBJECT_CLIENT_COUNT);
         let clients = (0..client_count).map(|number| async move {
-            let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
+            let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
             let mut stats = BatchStats::default();
             for (key, length) in keys.iter().skip(number).step_by(client_count) {
                 stats.retries += run_with_retries(&mut session, location.bucket, operation, key, *length).await?;
@@ -187,7 +188,7 @@ async fn run_with_retries(
     key: &str,
     length: u64,
 ) -> anyhow::Result<u64> {
-    let deadline = clock::now() + OBJECT_TIMEOUT;
+    let deadline = clock::now() + OBJECT_OPERATION_TIMEOUT;
     let mut failed_attempts = 0;
     loop {
         let reason = match run_once(session, bucket, operation, key, length).await {
@@ -204,7 +205,7 @@ async fn run_with_retries(
         failed_attempts += 1;
         anyhow::ensure!(
             clock::now() < deadline,
-            "{key}: {operation:?} did not succeed in {OBJECT_TIMEOUT:?}: {reason}"
+            "{key}: {operation:?} did not succeed in {OBJECT_OPERATION_TIMEOUT:?}: {reason}"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -217,7 +218,7 @@ async fn run_once(
     key: &str,
     length: u64,
 ) -> Outcome<Result<(), String>> {
-    let content = Content::new(key, VERSION, length);
+    let content = ObjectContent::new(key, VERSION, length);
     match operation {
         Operation::Write => put(session, bucket, key, length).await.map(Ok),
         Operation::Delete => session.delete(bucket, key).await.map(Ok),
@@ -230,7 +231,7 @@ async fn run_once(
 
 /// Writes one object, without retries.
 pub async fn put(session: &mut Session, bucket: &str, key: &str, length: u64) -> Outcome<()> {
-    let put = Put::generated(bucket, key, VERSION, length);
+    let put = PutRequest::with_generated_content(bucket, key, VERSION, length);
     session.put(&put).await.map(|_| ())
 }
 
@@ -254,12 +255,12 @@ mod tests {
     async fn write_delete_and_read(defect: Defect) -> anyhow::Result<()> {
         let store = FakeStore::start(defect).await;
         let location = BucketLocation { target: &store.target, bucket: "bucket" };
-        let mut objects = Objects::default();
+        let mut objects = ObjectSet::default();
         objects.write(location, "k", &[100; 200]).await?;
         let deleted_keys = objects.random_subset(50, &mut StdRng::seed_from_u64(1));
         objects.delete(location, &deleted_keys).await?;
         assert_eq!(objects.length_by_key.len(), 200 - deleted_keys.len());
-        objects.read(location).await.map(|_| ())
+        objects.read_and_verify(location).await.map(|_| ())
     }
 
     #[tokio::test]

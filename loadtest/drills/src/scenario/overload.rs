@@ -10,16 +10,16 @@
 //! is invalid and fails. On a single machine the load test competes with the cell for CPU, so options can reserve cores
 //! for the test and limit the nodes' CPU time.
 
-use super::{load, peak_memory::PeakMemory};
+use super::{load, peak_memory::PeakMemoryMonitor};
 use crate::{
     cpu_share::CpuShare,
     limits::{OVERLOAD_P99_MS, OVERLOAD_WAITED_FRACTION_MAX},
-    settings::{ServiceOptions, TestSite},
+    settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    fleet::{ProcessInfo, Role},
-    load::{Engine, Phase, PhaseResult, ProgressDisplay, Report},
+    fleet::{ProcessInfo, ProcessRole},
+    load::{LoadEngine, LoadPhase, LoadReport, PhaseResult, ProgressDisplay},
     machine,
 };
 use clap::Args;
@@ -92,16 +92,16 @@ pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
     let mut workload = load::read_workload(&options.workload)?;
     workload.groups.iter_mut().for_each(|group| group.connections = options.connections);
     let group_connections =
-        |group: &bulkhead_loadtest::load::Group| group.accounts as usize * usize::from(group.connections);
+        |group: &bulkhead_loadtest::load::AccountGroup| group.accounts as usize * usize::from(group.connections);
     let connections = workload.groups.iter().map(group_connections).sum::<usize>();
-    machine::raise_open_files(connections + EXTRA_OPEN_FILES)?;
+    machine::raise_open_file_limit(connections + EXTRA_OPEN_FILES)?;
 
     let base_rate: f64 = workload.groups.iter().map(|group| group.rate * f64::from(group.accounts)).sum();
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let accounts = load::create_accounts(&site, &workload, load::AccountSource::NewInOneCell).await?;
     eprintln!("filling {} accounts", accounts.len());
 
-    let engine = Engine::prepare(workload, accounts, 1).await?.with_source_addresses(options.per_source);
+    let engine = LoadEngine::prepare(workload, accounts, 1).await?.with_source_addresses(options.per_source);
     if options.own_cores > 0 {
         partition_cores(&site, options.own_cores).await?;
     }
@@ -110,7 +110,7 @@ pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
     let max_rate = find_max_rate(&engine, base_rate, options).await?;
     println!("highest load within the objective: {max_rate:.0} requests/s");
 
-    let peaks = PeakMemory::watch(&site.cluster).await?;
+    let peaks = PeakMemoryMonitor::start(&site.cluster).await?;
     let mut reports = Vec::new();
     let mut memory_peaks_by_run = Vec::new();
 
@@ -128,12 +128,12 @@ pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
     ] {
         let before = CpuUsage::read(&site).await?;
         let mut progress_display = ProgressDisplay::new();
-        let report = engine.run(&phases, |progress| progress_display.tick(progress)).await?;
+        let report = engine.run(&phases, |progress| progress_display.print_tick(progress)).await?;
         progress_display.finish();
-        println!("{}", report.text());
+        println!("{}", report.to_text_table());
         println!("CPU: {}", CpuUsage::read(&site).await?.format_since(&before));
         reports.push(report);
-        memory_peaks_by_run.push(peaks.take());
+        memory_peaks_by_run.push(peaks.take_peaks());
     }
 
     let [_, report] = reports.as_slice() else { anyhow::bail!("two runs were made") };
@@ -154,15 +154,18 @@ pub async fn run(options: &OverloadOptions) -> anyhow::Result<()> {
 }
 
 /// Reserves the first cores of the machine for this program, router and control plane; the nodes get the others.
-async fn partition_cores(site: &TestSite, own_cores: usize) -> anyhow::Result<()> {
-    let cores = machine::cores();
+async fn partition_cores(site: &ServiceUnderTest, own_cores: usize) -> anyhow::Result<()> {
+    let cores = machine::core_count();
     anyhow::ensure!(own_cores < cores, "the machine has {cores} cores, and {own_cores} of them leave the cells none");
     machine::pin_to_cores(std::process::id(), 0..own_cores)?;
-    for ProcessInfo { role, pid, .. } in site.cluster.list().await?.into_iter().filter(|process| process.alive) {
+    for ProcessInfo { role, pid, .. } in site.cluster.all_processes().await?.into_iter().filter(|process| process.alive)
+    {
         let Some(pid) = pid else { continue };
         match role {
-            Role::Router | Role::Dns | Role::Worker | Role::ControlPlane => machine::pin_to_cores(pid, 0..own_cores)?,
-            Role::Cell => machine::pin_to_cores(pid, own_cores..cores)?,
+            ProcessRole::Router | ProcessRole::Dns | ProcessRole::Worker | ProcessRole::ControlPlane => {
+                machine::pin_to_cores(pid, 0..own_cores)?
+            }
+            ProcessRole::Cell => machine::pin_to_cores(pid, own_cores..cores)?,
         }
     }
 
@@ -170,8 +173,13 @@ async fn partition_cores(site: &TestSite, own_cores: usize) -> anyhow::Result<()
 }
 
 /// Limits the nodes to `percent` of one core, unless it is 0.
-async fn limit_node_cpu(site: &TestSite, percent: u32) -> anyhow::Result<Option<CpuShare>> {
-    let nodes = site.cluster.list().await?.into_iter().filter(|process| process.alive && process.role == Role::Cell);
+async fn limit_node_cpu(site: &ServiceUnderTest, percent: u32) -> anyhow::Result<Option<CpuShare>> {
+    let nodes = site
+        .cluster
+        .all_processes()
+        .await?
+        .into_iter()
+        .filter(|process| process.alive && process.role == ProcessRole::Cell);
     let pids: Vec<u32> = nodes.filter_map(|process| process.pid).collect();
     (percent > 0).then(|| CpuShare::new(&pids, percent)).transpose()
 }
@@ -180,15 +188,15 @@ async fn limit_node_cpu(site: &TestSite, percent: u32) -> anyhow::Result<Option<
 struct CpuUsage(BTreeMap<&'static str, u64>);
 
 impl CpuUsage {
-    async fn read(site: &TestSite) -> anyhow::Result<Self> {
-        let cpu_millis = |pid: u32| machine::process(pid).map_or(0, |process| process.cpu_millis);
+    async fn read(site: &ServiceUnderTest) -> anyhow::Result<Self> {
+        let cpu_millis = |pid: u32| machine::process_stats(pid).map_or(0, |process| process.cpu_millis);
         let mut millis_by_role = BTreeMap::from([("load test", cpu_millis(std::process::id()))]);
-        for ProcessInfo { role, pid, .. } in site.cluster.list().await? {
+        for ProcessInfo { role, pid, .. } in site.cluster.all_processes().await? {
             let role_name = match role {
-                Role::Router => "router",
-                Role::Dns => "dns",
-                Role::Cell => "nodes",
-                Role::Worker | Role::ControlPlane => "control plane",
+                ProcessRole::Router => "router",
+                ProcessRole::Dns => "dns",
+                ProcessRole::Cell => "nodes",
+                ProcessRole::Worker | ProcessRole::ControlPlane => "control plane",
             };
             *millis_by_role.entry(role_name).or_default() += pid.map_or(0, cpu_millis);
         }
@@ -216,19 +224,19 @@ fn seconds_to_use_all_connections(connections: usize, per_second: f64) -> u64 {
     (connections as f64 * 1.2 / per_second).ceil() as u64
 }
 
-fn phase(percent: f64, full_load_scale: f64, seconds: u64) -> Phase {
-    Phase::new(format!("{percent:.0}%"), Duration::from_secs(seconds), full_load_scale * percent / 100.0)
+fn phase(percent: f64, full_load_scale: f64, seconds: u64) -> LoadPhase {
+    LoadPhase::new(format!("{percent:.0}%"), Duration::from_secs(seconds), full_load_scale * percent / 100.0)
 }
 
 /// Returns the highest request rate that meets the latency objective. Raises the load until the objective is missed
 /// twice in a row, because a single miss may be caused by other activity on the machine. If the objective has not been
 /// met at any load yet, two misses halve the load instead.
-async fn find_max_rate(engine: &Engine, base_rate: f64, options: &OverloadOptions) -> anyhow::Result<f64> {
+async fn find_max_rate(engine: &LoadEngine, base_rate: f64, options: &OverloadOptions) -> anyhow::Result<f64> {
     let mut max_rate = 0.0_f64;
     let mut offered_rate = options.from;
     let mut has_missed = false;
     for _ in 0..STEPS_MAX {
-        let step = Phase::new(
+        let step = LoadPhase::new(
             format!("{offered_rate:.0}/s"),
             Duration::from_secs(EVALUATION_SECONDS),
             offered_rate / base_rate,
@@ -280,21 +288,21 @@ fn p99_ms(phase: &PhaseResult) -> f64 {
 
 /// Returns the reason if the load test itself was the bottleneck: requests waited for a connection, or were sent late
 /// by more than 5% of the objective. Latency counts from when a request was due, so it is never underestimated.
-fn client_bottleneck(options: &OverloadOptions, report: &Report) -> Option<String> {
-    let waited_share = report.client.waited_share;
+fn client_bottleneck(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
+    let waited_share = report.client_stats.waited_share;
     let wait_reason = (waited_share > OVERLOAD_WAITED_FRACTION_MAX)
         .then(|| format!("{:.1}% of requests waited for a connection", waited_share * 100.0));
-    wait_reason.or_else(|| report.client.bottleneck_with_limit(options.slo_p99_ms / 20.0))
+    wait_reason.or_else(|| report.client_stats.bottleneck_with_limit(options.slo_p99_ms / 20.0))
 }
 
 /// Returns the requests served per second during the phase with this index.
-fn goodput(report: &Report, phase_index: usize) -> f64 {
+fn goodput(report: &LoadReport, phase_index: usize) -> f64 {
     let ticks: Vec<_> = report.ticks.iter().filter(|tick| tick.phase == phase_index).collect();
     ticks.iter().map(|tick| tick.completed).sum::<u64>() as f64 / ticks.len().max(1) as f64
 }
 
 /// Returns all violations. The report's phases are those of [`OVERLOAD_PERCENTS`], followed by the recovery phases.
-fn evaluate(options: &OverloadOptions, max_rate: f64, report: &Report) -> Vec<String> {
+fn evaluate(options: &OverloadOptions, max_rate: f64, report: &LoadReport) -> Vec<String> {
     let mut violations: Vec<String> =
         report.wrong_responses.iter().map(|description| format!("wrong: {description}")).collect();
     violations.extend(client_bottleneck(options, report));
@@ -331,7 +339,7 @@ fn evaluate(options: &OverloadOptions, max_rate: f64, report: &Report) -> Vec<St
 }
 
 /// Returns a violation if the objective was met too late after the overload ended.
-fn check_recovery_time(options: &OverloadOptions, report: &Report) -> Option<String> {
+fn check_recovery_time(options: &OverloadOptions, report: &LoadReport) -> Option<String> {
     let recovery_phases = report.phases.get(OVERLOAD_PERCENTS.len()..)?;
     let first_recovered =
         recovery_phases.iter().rposition(|phase| !meets_objective(options, phase)).map_or(0, |last| last + 1);
@@ -363,7 +371,7 @@ fn check_memory_growth(before: &BTreeMap<String, u64>, during: &BTreeMap<String,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_loadtest::load::{ClientStats, GroupResult, KindResult, Quantiles, TickResult};
+    use bulkhead_loadtest::load::{ClientStats, GroupResult, LatencyQuantiles, RequestStats, TickResult};
 
     fn default_options() -> OverloadOptions {
         #[derive(clap::Parser)]
@@ -376,15 +384,15 @@ mod tests {
 
     /// A phase in which a thousand requests were due each second.
     fn phase_result(seconds: u64, per_second: f64, p99_ms: f64, failures: &[(&str, u64)]) -> PhaseResult {
-        let total = KindResult {
-            done: 1,
+        let total = RequestStats {
+            succeeded: 1,
             per_second,
             bytes: 0,
             shed: 9,
             unsent: 0,
-            without_key: 0,
+            skipped_without_key: 0,
             failures: failures.iter().map(|(description, count)| ((*description).to_owned(), *count)).collect(),
-            latency: Quantiles { p99_ms, ..Quantiles::default() },
+            latency: LatencyQuantiles { p99_ms, ..LatencyQuantiles::default() },
         };
 
         let group = GroupResult { offered: seconds * 1_000, total, kinds: BTreeMap::new() };
@@ -398,7 +406,7 @@ mod tests {
 
     /// Builds a report with phases at 150% and 300% that serve `served_rates` requests per second, then 20 s of
     /// recovery of which the first `slow_seconds` are slow.
-    fn report(overload_phases: [PhaseResult; 2], served_rates: [u64; 2], slow_seconds: u64) -> Report {
+    fn report(overload_phases: [PhaseResult; 2], served_rates: [u64; 2], slow_seconds: u64) -> LoadReport {
         let second = |second: u32| TickResult {
             tick_number: second,
             phase: second as usize / 20,
@@ -411,13 +419,13 @@ mod tests {
             phase_result(EVALUATION_SECONDS, 1_000.0, p99, &[])
         });
 
-        Report {
+        LoadReport {
             workload: "mixed".into(),
             seed: 1,
             phases: overload_phases.into_iter().chain(recovery_phases).collect(),
             tick_seconds: 1.0,
             ticks: (0..40).map(second).collect(),
-            client: ClientStats::default(),
+            client_stats: ClientStats::default(),
             wrong_responses: Vec::new(),
             uncertain_keys: 0,
         }
@@ -452,9 +460,9 @@ mod tests {
     fn client_side_waiting_invalidates_the_run() {
         let mut report = report([phase_result(20, 1.0, 1.0, &[]), phase_result(20, 1.0, 1.0, &[])], [0; 2], 0);
         assert_eq!(client_bottleneck(&default_options(), &report), None);
-        report.client.waited_share = OVERLOAD_WAITED_FRACTION_MAX * 2.0;
+        report.client_stats.waited_share = OVERLOAD_WAITED_FRACTION_MAX * 2.0;
         assert!(client_bottleneck(&default_options(), &report).is_some());
-        report.client = ClientStats { late_p99_ms: 50.0, ..ClientStats::default() };
+        report.client_stats = ClientStats { scheduling_delay_p99_ms: 50.0, ..ClientStats::default() };
         assert!(client_bottleneck(&default_options(), &report).is_some());
     }
 

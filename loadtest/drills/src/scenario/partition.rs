@@ -4,7 +4,7 @@
 //! Each node runs in its own network namespace (see [`Network`]). A cut drops packets silently. If a majority of the
 //! cell can communicate and clients can reach it, writes must continue.
 
-use super::rounds::{FaultRun, Options};
+use super::rounds::{FaultRun, RoundOptions};
 use crate::{
     faults::{ClusterOptions, Host, Network},
     limits::{PARTITION_DURATION, PARTITION_GAP_MAX},
@@ -12,7 +12,7 @@ use crate::{
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
-    limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
+    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
 };
 use rand::seq::IndexedRandom as _;
 use std::{fmt, time::Duration};
@@ -120,7 +120,7 @@ impl fmt::Display for Cut {
 ///
 /// # Errors
 /// Fails if an acknowledged write is lost, stale or damaged, or writes stop although a majority remains.
-pub async fn run(options: &Options) -> anyhow::Result<()> {
+pub async fn run(options: &RoundOptions) -> anyhow::Result<()> {
     match Network::enter() {
         Ok(None) => {}
         Ok(Some(status)) => {
@@ -134,7 +134,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     }
 
     let network = Network::create()?;
-    let cluster_options = |_| ClusterOptions { network: Some(network), small_files: true, ..ClusterOptions::default() };
+    let cluster_options =
+        |_| ClusterOptions { network: Some(network), small_logs_and_extents: true, ..ClusterOptions::default() };
     options
         .run_rounds("partition", cluster_options, async |fault_run, round| run_round(fault_run, network, round).await)
         .await
@@ -153,7 +154,7 @@ async fn run_round(fault_run: &mut FaultRun, network: Network, round: u32) -> an
     let longest_pause = longest_pause.with_context(|| description.clone())?;
     let healed_at = clock::now();
     let recovery = async {
-        fault_run.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        fault_run.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         let recovery_time = clock::now() - healed_at;
         anyhow::Ok((recovery_time, fault_run.verify().await?))
     };
@@ -168,7 +169,7 @@ async fn run_round(fault_run: &mut FaultRun, network: Network, round: u32) -> an
         verify_stats.bytes >> 20
     );
 
-    fault_run.cluster.expect_ready(RESTART_TIMEOUT, &format!("{description}: not ready after healing")).await
+    fault_run.cluster.wait_until_ready(RESTART_TIMEOUT, &format!("{description}: not ready after healing")).await
 }
 
 /// Cuts the links for [`PARTITION_DURATION`]. Returns the longest time without an acknowledged write.
@@ -187,7 +188,7 @@ async fn cut_links(
     tokio::time::sleep(PARTITION_DURATION).await;
     drop(pause_guard);
     let longest_pause = fault_run.traffic.acks.longest_pause(clock::now());
-    fault_run.traffic.check()?;
+    fault_run.traffic.check_no_violations()?;
     anyhow::ensure!(
         !cut.expects_writes_to_continue() || longest_pause <= PARTITION_GAP_MAX,
         "writes paused for {longest_pause:?}"

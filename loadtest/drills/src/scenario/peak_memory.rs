@@ -1,7 +1,7 @@
 //! Tracks the peak memory use of the router and the cell nodes.
 
 use bulkhead_loadtest::{
-    fleet::{Cluster, Role},
+    fleet::{Cluster, ProcessRole},
     limits::POLL_INTERVAL,
     machine,
 };
@@ -10,20 +10,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::{task::JoinSet, time::sleep};
 
 /// Samples the processes' memory until dropped.
-pub struct PeakMemory {
+pub struct PeakMemoryMonitor {
     peak_bytes_by_process: Arc<Mutex<BTreeMap<String, u64>>>,
     _watcher: JoinSet<()>,
 }
 
-impl PeakMemory {
+impl PeakMemoryMonitor {
     /// Starts sampling the router and the nodes.
     ///
     /// # Errors
     /// Fails if none of them runs on this machine.
-    pub async fn watch(cluster: &Cluster) -> anyhow::Result<Self> {
-        let processes = cluster.list().await?.into_iter();
+    pub async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+        let processes = cluster.all_processes().await?.into_iter();
         let servers: Vec<(String, u32)> = processes
-            .filter(|process| process.alive && matches!(process.role, Role::Router | Role::Cell))
+            .filter(|process| process.alive && matches!(process.role, ProcessRole::Router | ProcessRole::Cell))
             .filter_map(|process| process.pid.map(|pid| (process.name, pid)))
             .collect();
 
@@ -47,7 +47,7 @@ impl PeakMemory {
     }
 
     /// Returns the peaks by process in bytes, and resets them.
-    pub fn take(&self) -> BTreeMap<String, u64> {
+    pub fn take_peaks(&self) -> BTreeMap<String, u64> {
         std::mem::take(&mut *self.peak_bytes_by_process.lock())
     }
 
@@ -66,7 +66,7 @@ impl PeakMemory {
     }
 }
 
-/// Like [`PeakMemory::check`], but for the result of [`PeakMemory::take`].
+/// Like [`PeakMemoryMonitor::check`], but for the result of [`PeakMemoryMonitor::take_peaks`].
 pub fn check(peaks: &BTreeMap<String, u64>, max_bytes: u64) -> anyhow::Result<()> {
     for (name, bytes) in peaks {
         anyhow::ensure!(*bytes <= max_bytes, "{name} held {} MiB; {} MiB are allowed", bytes >> 20, max_bytes >> 20);

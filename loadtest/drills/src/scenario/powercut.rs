@@ -7,7 +7,7 @@
 use super::rounds::{self, FailureScope, FaultRun};
 use crate::{
     faults::{ClusterOptions, PrivateCluster},
-    powercut::{self, Losses},
+    powercut::{self, PowerCutLosses},
 };
 use anyhow::Context;
 use bulkhead_loadtest::limits::RESTART_TIMEOUT;
@@ -18,7 +18,7 @@ use std::fs;
 #[group(skip)]
 pub struct Options {
     #[command(flatten)]
-    rounds: rounds::Options,
+    rounds: rounds::RoundOptions,
     /// Instead of cutting the power of nodes under load, cut that of the router right after each start, and finally
     /// that of the control plane
     #[arg(long)]
@@ -32,17 +32,17 @@ pub struct Options {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     powercut::check_supported().context("power cuts need /dev/fuse and the right to mount")?;
     let cluster_options =
-        |seed| ClusterOptions { power_cut_seed: Some(seed), small_files: true, ..ClusterOptions::default() };
+        |seed| ClusterOptions { power_cut_seed: Some(seed), small_logs_and_extents: true, ..ClusterOptions::default() };
     let Options { rounds, outside_cells } = options;
     if *outside_cells {
-        let mut site = rounds.service.open_private(cluster_options(rounds.seed)).await?;
+        let mut site = rounds.service.start_private_cluster(cluster_options(rounds.seed)).await?;
         let private_cluster = site.private_cluster().context("there is no private cluster")?;
         return run_outside_cells(private_cluster, rounds.rounds)
             .await
-            .inspect_err(|_| eprintln!("{}", private_cluster.fleet().logs()));
+            .inspect_err(|_| eprintln!("{}", private_cluster.fleet().log_tails()));
     }
 
-    let mut total = Losses::default();
+    let mut total = PowerCutLosses::default();
     rounds
         .run_rounds("powercut", cluster_options, async |fault_run, round| run_round(fault_run, round, &mut total).await)
         .await?;
@@ -50,7 +50,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run_round(fault_run: &mut FaultRun, round: u32, total: &mut Losses) -> anyhow::Result<()> {
+async fn run_round(fault_run: &mut FaultRun, round: u32, total: &mut PowerCutLosses) -> anyhow::Result<()> {
     let scope = FailureScope::random(&mut fault_run.rng);
     let names = fault_run.choose_victims(scope).await?;
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -59,7 +59,7 @@ async fn run_round(fault_run: &mut FaultRun, round: u32, total: &mut Losses) -> 
         let delay = fault_run.run_traffic().await?;
         let losses =
             cut_power(fault_run.site().private_cluster().context("there is no private cluster")?, &names).await?;
-        let recovery = fault_run.recover(&names).await?;
+        let recovery = fault_run.restart_and_verify(&names).await?;
         println!("{description} after {} ms: {}; {recovery}", delay.as_millis(), format_losses(&losses));
         anyhow::Ok(losses)
     };
@@ -93,17 +93,17 @@ async fn run_outside_cells(private_cluster: &mut PrivateCluster, rounds: u32) ->
     Ok(())
 }
 
-async fn cut_power(private_cluster: &mut PrivateCluster, names: &[&str]) -> anyhow::Result<Losses> {
+async fn cut_power(private_cluster: &mut PrivateCluster, names: &[&str]) -> anyhow::Result<PowerCutLosses> {
     private_cluster.fleet().cluster().kill(names).await?;
     private_cluster.power_cut_volumes().context("there is no power to cut")?.cut(names).await
 }
 
 async fn start(private_cluster: &PrivateCluster, names: &[&str]) -> anyhow::Result<()> {
     private_cluster.fleet().cluster().start_all(names).await?;
-    private_cluster.fleet().cluster().expect_ready(RESTART_TIMEOUT, "not ready after the restart").await
+    private_cluster.fleet().cluster().wait_until_ready(RESTART_TIMEOUT, "not ready after the restart").await
 }
 
-fn format_losses(losses: &Losses) -> String {
+fn format_losses(losses: &PowerCutLosses) -> String {
     format!(
         "{} files not synced, {} of {} unsynced KiB and {} of {} unsynced names lost",
         losses.dirty_files,

@@ -4,10 +4,10 @@
 use super::objects::put;
 use crate::limits::PROBE_SAMPLES_MAX;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Session, Target},
-    driver::{StepResult, TimedResult, WRONG_BYTES, Worker, run_worker},
-    report::Summary,
-    workload::Content,
+    client::{Outcome, PayloadSigning, S3Target, Session},
+    driver::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
+    report::RequestSummary,
+    workload::ObjectContent,
 };
 use parking_lot::Mutex;
 use std::{
@@ -50,11 +50,11 @@ impl Shared {
 impl ProbeClients {
     /// Starts `clients` clients on `bucket`. Each sends one request per `interval`, or as soon as its previous request
     /// has finished if that takes longer.
-    pub fn start(target: &Arc<Target>, bucket: &str, clients: u64, interval: Duration) -> Self {
+    pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, interval: Duration) -> Self {
         let shared = Arc::<Shared>::default();
         let mut tasks = JoinSet::new();
         for number in 0..clients {
-            let session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(TIMEOUT);
+            let session = Session::new(target.clone(), PayloadSigning::Unsigned).with_timeout(TIMEOUT);
             let client = Client { session, bucket: bucket.to_owned(), number, step_number: 0 };
             let shared = shared.clone();
             tasks.spawn(async move {
@@ -72,17 +72,17 @@ impl ProbeClients {
     }
 
     /// Returns the stats of the requests that finished between `from` and `to`.
-    pub fn stats_between(&self, from: Instant, to: Instant) -> Summary {
+    pub fn stats_between(&self, from: Instant, to: Instant) -> RequestSummary {
         self.stats_within(std::slice::from_ref(&(from..to)))
     }
 
     /// Returns the stats of the requests that finished in any of these spans.
-    pub fn stats_within(&self, spans: &[Range<Instant>]) -> Summary {
+    pub fn stats_within(&self, spans: &[Range<Instant>]) -> RequestSummary {
         let results = self.shared.results.lock();
         let is_within = |result: &&TimedResult| spans.iter().any(|span| span.contains(&result.ended_at));
         let matching: Vec<TimedResult> = results.iter().filter(is_within).cloned().collect();
         drop(results);
-        Summary::new(matching.iter().map(|request| (&request.result, request.latency())))
+        RequestSummary::new(matching.iter().map(|request| (&request.result, request.latency())))
     }
 
     /// Stops the clients.
@@ -106,26 +106,26 @@ struct Client {
     step_number: u64,
 }
 
-impl Worker for Client {
-    async fn step(&mut self) -> StepResult {
+impl LoadWorker for Client {
+    async fn step(&mut self) -> OperationResult {
         let key = format!("pulse/{}/{}", self.number, self.step_number / 2 % KEYS_PER_CLIENT);
         let error = if self.step_number.is_multiple_of(2) {
-            put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure()
+            put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure_label()
         } else {
             get(&mut self.session, &self.bucket, &key).await
         };
 
         // After a failed write there is nothing to read, so skip the next step.
         self.step_number += if error.is_some() { 2 } else { 1 };
-        StepResult { bytes: OBJECT_BYTES, error }
+        OperationResult { bytes: OBJECT_BYTES, error }
     }
 }
 
 async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
-    let expected = Content::new(key, 1, OBJECT_BYTES);
+    let expected = ObjectContent::new(key, 1, OBJECT_BYTES);
     match session.get_verified(bucket, key, expected).await {
-        Outcome::Ok(Err(mismatch)) => Some(format!("{WRONG_BYTES}: {mismatch}")),
-        other => other.failure(),
+        Outcome::Ok(Err(mismatch)) => Some(format!("{WRONG_BYTES_ERROR}: {mismatch}")),
+        other => other.failure_label(),
     }
 }
 

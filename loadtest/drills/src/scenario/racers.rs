@@ -4,14 +4,14 @@
 //! an unknown outcome may have taken effect, which reading the key reveals, but a round in which no writer gets a
 //! success response fails. With `--kill-leader`, the cell's leader is killed in the middle of every round.
 
-use crate::{faults::Victim, settings::ServiceOptions};
+use crate::{faults::VictimProcess, settings::ServiceOptions};
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadSigning, PutRequest, S3Target, Session, WriteCondition},
     clock,
     fleet::Cluster,
     limits::RESTART_TIMEOUT,
-    workload::Content,
+    workload::ObjectContent,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -64,16 +64,16 @@ enum RaceOutcome {
 /// # Errors
 /// Fails at the first round that does not have exactly one winner.
 pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let (target, cell) = if options.kill_leader {
-        let (target, cell) = site.new_account("racers").await?;
+        let (target, cell) = site.create_account_target("racers").await?;
         (target, Some(cell))
     } else {
         (site.target.clone(), None)
     };
 
-    let bucket = super::new_bucket(&target, "racers").await?;
-    let mut session = Session::new(target.clone(), PayloadHash::Signed);
+    let bucket = super::create_unique_bucket(&target, "racers").await?;
+    let mut session = Session::new(target.clone(), PayloadSigning::Signed);
     let race = Race {
         writer_count: options.racers,
         target,
@@ -82,15 +82,15 @@ pub async fn run(options: &RacersOptions) -> anyhow::Result<()> {
     };
 
     for round in 1..=options.rounds {
-        let tally = race.run(&format!("absent/{round}"), Condition::Absent).await?;
+        let tally = race.run(&format!("absent/{round}"), WriteCondition::Absent).await?;
         report("If-None-Match: *", round, &tally)?;
     }
 
     for round in 1..=options.rounds {
         let key = format!("matches/{round}");
-        let put = Put::generated(&race.bucket, &key, 0, CONTENT_BYTES);
-        let put_response = session.put(&put).await.required("writing what the racers replace")?;
-        let tally = race.run(&key, Condition::Matches(put_response.etag)).await?;
+        let put = PutRequest::with_generated_content(&race.bucket, &key, 0, CONTENT_BYTES);
+        let put_response = session.put(&put).await.require_ok("writing what the racers replace")?;
+        let tally = race.run(&key, WriteCondition::Matches(put_response.etag)).await?;
         report("If-Match", round, &tally)?;
     }
 
@@ -114,14 +114,14 @@ fn report(condition_name: &str, round: u64, tally: &Tally) -> anyhow::Result<()>
 /// The parameters that all rounds share.
 struct Race {
     writer_count: u64,
-    target: Arc<Target>,
+    target: Arc<S3Target>,
     bucket: String,
     /// The cell whose leader is killed in every round.
     kill_leader_of: Option<(Cluster, CellId)>,
 }
 
 impl Race {
-    async fn run(&self, key: &str, condition: Condition) -> anyhow::Result<Tally> {
+    async fn run(&self, key: &str, condition: WriteCondition) -> anyhow::Result<Tally> {
         let barrier = Arc::new(Barrier::new(usize::try_from(self.writer_count)? + 1));
         let mut tasks = JoinSet::new();
         for racer in 1..=self.writer_count {
@@ -132,9 +132,9 @@ impl Race {
             let key = key.to_owned();
 
             tasks.spawn(async move {
-                let mut session = Session::new(target, PayloadHash::Signed).with_timeout(RACER_TIMEOUT);
-                let content = Content::new(&key, racer, CONTENT_BYTES);
-                let put = Put { bucket: &bucket, key: &key, version: racer, content, condition };
+                let mut session = Session::new(target, PayloadSigning::Signed).with_timeout(RACER_TIMEOUT);
+                let content = ObjectContent::new(&key, racer, CONTENT_BYTES);
+                let put = PutRequest { bucket: &bucket, key: &key, version: racer, content, condition };
                 barrier.wait().await;
                 (racer, classify(session.put(&put).await))
             });
@@ -146,21 +146,21 @@ impl Race {
         if let Some((cluster, victim)) = killed_leader {
             victim.wait_for_exit(RESTART_TIMEOUT).await?;
             cluster.start(&victim.name).await?;
-            cluster.expect_ready(RESTART_TIMEOUT, "not ready again after the round").await?;
+            cluster.wait_until_ready(RESTART_TIMEOUT, "not ready again after the round").await?;
         }
 
         evaluate(&outcomes, stored_writer).with_context(|| format!("{key}: held by {stored_writer}"))
     }
 
     /// Starts the writers together, and kills the leader if configured.
-    async fn start(&self, barrier: &Barrier) -> anyhow::Result<Option<(&Cluster, Victim)>> {
+    async fn start(&self, barrier: &Barrier) -> anyhow::Result<Option<(&Cluster, VictimProcess)>> {
         let Some((cluster, cell)) = &self.kill_leader_of else {
             barrier.wait().await;
             return Ok(None);
         };
 
         let leader = cluster.leader(cell).await?.with_context(|| format!("cell {cell} has no leader"))?;
-        let victim = Victim::identify(&leader)?;
+        let victim = VictimProcess::identify(&leader)?;
         barrier.wait().await;
         tokio::time::sleep(KILL_AFTER).await;
         victim.kill()?;
@@ -181,15 +181,15 @@ fn classify(outcome: Outcome<bulkhead_loadtest::client::PutResponse>) -> RaceOut
 
 /// Returns the number of the writer whose data the key holds, or 0 if the key is absent or unchanged since before the
 /// round.
-async fn read_version(target: &Arc<Target>, bucket: &str, key: &str) -> anyhow::Result<u64> {
-    let mut session = Session::new(target.clone(), PayloadHash::Signed).with_timeout(RACER_TIMEOUT);
+async fn read_version(target: &Arc<S3Target>, bucket: &str, key: &str) -> anyhow::Result<u64> {
+    let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(RACER_TIMEOUT);
     let deadline = clock::now() + READ_TIMEOUT;
     loop {
         let read = session.get(bucket, key).await;
         let outcome = read
             .and_then(async |download| {
                 let version = download.version.unwrap_or(0);
-                let expected = Content::new(key, version, CONTENT_BYTES);
+                let expected = ObjectContent::new(key, version, CONTENT_BYTES);
                 download.verify(expected, 0).await.map(|result| result.map(|_| version))
             })
             .await;
@@ -201,7 +201,7 @@ async fn read_version(target: &Arc<Target>, bucket: &str, key: &str) -> anyhow::
                 anyhow::bail!("reading {key} after the race: {rejection}")
             }
             other if clock::now() > deadline => {
-                other.required("reading the key after the race")??;
+                other.require_ok("reading the key after the race")??;
             }
             Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => {
                 tokio::time::sleep(bulkhead_loadtest::limits::POLL_INTERVAL).await
@@ -246,7 +246,7 @@ mod tests {
             let store = FakeStore::start(defect).await;
             let race =
                 Race { writer_count: 20, target: store.target.clone(), bucket: "b".into(), kill_leader_of: None };
-            let tally = race.run("key", Condition::Absent).await;
+            let tally = race.run("key", WriteCondition::Absent).await;
             assert_eq!(tally.is_ok(), is_valid, "{defect:?}: {tally:?}");
         }
     }

@@ -2,8 +2,8 @@
 //! the counts of freed chunks and removed records must agree.
 
 use super::{
-    harness::{RequiredChecks, Scenario, node_reports},
-    objects::{self, Objects},
+    harness::{RequiredChecks, ScenarioFixture, node_reports},
+    objects::{self, ObjectSet},
 };
 use crate::{
     faults::ClusterOptions,
@@ -55,18 +55,19 @@ struct NodeSample {
 /// # Errors
 /// Fails if space is not freed, an object is lost, or the counts do not agree.
 pub async fn run(options: &ReclaimOptions) -> anyhow::Result<()> {
-    let cluster_options = ClusterOptions { small_files: true, fast_background_jobs: true, ..ClusterOptions::default() };
+    let cluster_options =
+        ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let mut scenario =
-        Scenario::open(&options.service, cluster_options, "reclaim", options.seed, options.size * 5).await?;
+        ScenarioFixture::start(&options.service, cluster_options, "reclaim", options.seed, options.size * 5).await?;
     scenario.run(async |scenario| run_scenario(scenario, options).await).await
 }
 
-async fn run_scenario(scenario: &mut Scenario, options: &ReclaimOptions) -> anyhow::Result<()> {
+async fn run_scenario(scenario: &mut ScenarioFixture, options: &ReclaimOptions) -> anyhow::Result<()> {
     let blueprint = std::fs::read_to_string(scenario.cluster.data_dir().join("blueprints/dev.toml"))?;
     let blueprint = Blueprint::parse(&blueprint)?;
     let lengths = objects::random_lengths(LENGTHS, options.size, &mut scenario.rng);
-    let mut objects = Objects::default();
-    let write_stats = objects.write(scenario.location(), "object", &lengths).await?;
+    let mut objects = ObjectSet::default();
+    let write_stats = objects.write(scenario.bucket_location(), "object", &lengths).await?;
     let scale = FULL_SCALE_BYTES as f64 / options.size as f64;
     println!("written: {write_stats}; this is 1/{scale:.0} of 50 GiB");
     scenario
@@ -82,7 +83,7 @@ async fn run_scenario(scenario: &mut Scenario, options: &ReclaimOptions) -> anyh
     );
 
     let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut scenario.rng);
-    let delete_stats = objects.delete(scenario.location(), &keys_to_delete).await?;
+    let delete_stats = objects.delete(scenario.bucket_location(), &keys_to_delete).await?;
     println!("deleted: {delete_stats}");
 
     let remaining_chunks = count_chunks(&objects, &blueprint);
@@ -99,27 +100,27 @@ async fn run_scenario(scenario: &mut Scenario, options: &ReclaimOptions) -> anyh
             .with_context(|| format!("node {number}"))?;
     }
 
-    let read_stats = objects.read(scenario.location()).await?;
+    let read_stats = objects.read_and_verify(scenario.bucket_location()).await?;
     println!("reclaim passed: the remaining objects are intact: {read_stats}");
     Ok(())
 }
 
 /// Returns the number of chunks of all objects. In a cell of three nodes, every node stores every chunk.
-fn count_chunks(objects: &Objects, blueprint: &Blueprint) -> u64 {
+fn count_chunks(objects: &ObjectSet, blueprint: &Blueprint) -> u64 {
     let sizes = &blueprint.sizes;
     let chunked_lengths = objects.length_by_key.values().filter(|length| **length > u64::from(sizes.inline_bytes_max));
     chunked_lengths.map(|length| length.div_ceil(u64::from(sizes.chunk_bytes))).sum()
 }
 
-async fn sample_nodes(scenario: &Scenario) -> anyhow::Result<BTreeMap<NodeId, NodeSample>> {
+async fn sample_nodes(scenario: &ScenarioFixture) -> anyhow::Result<BTreeMap<NodeId, NodeSample>> {
     let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
     let processes = scenario.nodes().await?;
     let sample_node = |node: &NodeStorage| {
         let process =
             processes.iter().find(|process| process.node == Some(node.node)).context("a node that is not listed")?;
-        let (live_bytes, dead_bytes) = node.live_and_dead();
+        let (live_bytes, dead_bytes) = node.live_and_dead_bytes();
         let data_dir = ProcessInfo::data_dir(process)?;
-        let disk_bytes = machine::disk_bytes(&data_dir).saturating_sub(reserved_bytes(&data_dir));
+        let disk_bytes = machine::disk_usage_bytes(&data_dir).saturating_sub(reserved_bytes(&data_dir));
         anyhow::Ok((
             node.node,
             NodeSample { chunks: node.chunks, live_bytes, dead_bytes, disk_bytes, storage: node.clone() },
@@ -134,7 +135,7 @@ async fn sample_nodes(scenario: &Scenario) -> anyhow::Result<BTreeMap<NodeId, No
 fn reserved_bytes(data_dir: &Path) -> u64 {
     let chunks = std::fs::read_dir(data_dir.join("chunks")).into_iter().flatten().flatten().map(|entry| entry.path());
     let spares = chunks.filter(|file| file.extension().is_some_and(|extension| extension == "new"));
-    spares.chain([data_dir.join("start-room")]).map(|file| machine::disk_bytes(&file)).sum()
+    spares.chain([data_dir.join("start-room")]).map(|file| machine::disk_usage_bytes(&file)).sum()
 }
 
 fn print_samples(label: &str, nodes: &BTreeMap<NodeId, NodeSample>) {
@@ -150,15 +151,15 @@ fn print_samples(label: &str, nodes: &BTreeMap<NodeId, NodeSample>) {
             storage.freed_bytes / MIB,
             trash.removed_extents,
             trash.removed_bytes / MIB,
-            trash.dead,
-            trash.moved,
-            trash.rescued
+            trash.dead_records,
+            trash.moved_records,
+            trash.still_needed_records
         );
     }
 }
 
 /// Waits until every node holds exactly the chunks of the remaining objects and compaction has nothing left to do.
-async fn wait_until_reclaimed(scenario: &Scenario, remaining_chunks: u64) -> anyhow::Result<Duration> {
+async fn wait_until_reclaimed(scenario: &ScenarioFixture, remaining_chunks: u64) -> anyhow::Result<Duration> {
     let started_at = clock::now();
     let mut last_printed_at = started_at;
     loop {
@@ -200,8 +201,13 @@ fn pending_reclaim_reason(storage: &CellStorage, remaining_chunks: u64) -> Optio
         }
 
         let uncompacted =
-            node.extents.iter().find(|extent| needs_compaction(&extent.state, extent.live, extent.dead))?;
-        Some(format!("extent {} of node {} has {} MiB to free", uncompacted.extent, node.node, uncompacted.dead / MIB))
+            node.extents.iter().find(|extent| needs_compaction(&extent.state, extent.live_bytes, extent.dead_bytes))?;
+        Some(format!(
+            "extent {} of node {} has {} MiB to free",
+            uncompacted.extent,
+            node.node,
+            uncompacted.dead_bytes / MIB
+        ))
     })
 }
 
@@ -215,7 +221,11 @@ fn needs_compaction(state: &str, live_bytes: u64, dead_bytes: u64) -> bool {
 /// chunks.
 fn check_counts(after: &NodeSample, before: &NodeSample) -> anyhow::Result<()> {
     let NodeStorage { trash, freed_chunks, freed_bytes, .. } = &after.storage;
-    anyhow::ensure!(trash.rescued == 0, "{} records in trash were needed after all", trash.rescued);
+    anyhow::ensure!(
+        trash.still_needed_records == 0,
+        "{} records in trash were needed after all",
+        trash.still_needed_records
+    );
     let total_dead_bytes = trash.dead_bytes + after.dead_bytes;
     anyhow::ensure!(
         *freed_bytes == total_dead_bytes,
@@ -231,9 +241,9 @@ fn check_counts(after: &NodeSample, before: &NodeSample) -> anyhow::Result<()> {
         "{newly_freed_chunks} chunks were freed since, and {removed_chunks} are gone"
     );
 
-    let remaining_dead_records = freed_chunks.checked_sub(trash.dead);
+    let remaining_dead_records = freed_chunks.checked_sub(trash.dead_records);
     let remaining_dead_records = remaining_dead_records
-        .with_context(|| format!("{} records were removed as dead, and {freed_chunks} freed", trash.dead))?;
+        .with_context(|| format!("{} records were removed as dead, and {freed_chunks} freed", trash.dead_records))?;
     anyhow::ensure!(
         (remaining_dead_records == 0) == (after.dead_bytes == 0),
         "{remaining_dead_records} dead records take {} bytes",

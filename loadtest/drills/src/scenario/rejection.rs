@@ -8,13 +8,13 @@ use super::bench::{find_serving_node, local_processes};
 use crate::settings::{NewAccount, ServiceOptions};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Call, Outcome, Payload, PayloadHash, Session, Target},
+    client::{Outcome, Payload, PayloadSigning, RawRequest, S3Target, Session},
     clock,
-    driver::{StepResult, Worker},
-    limits::VERIFY_TIMEOUT,
-    meter::Meter,
+    driver::{LoadWorker, OperationResult},
+    limits::AVAILABILITY_TIMEOUT,
+    meter::CostMeter,
     report::parse_size,
-    workload::Content,
+    workload::ObjectContent,
 };
 use bulkhead_model::headers;
 use clap::Args;
@@ -80,20 +80,21 @@ pub struct RejectionOptions {
 /// # Errors
 /// Fails if a rejection costs too much, or the service is not on this machine.
 pub async fn run(options: &RejectionOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let NewAccount { id, target, .. } = site.create_account("refusal").await?;
-    let bucket = super::new_bucket(&target, "refusal").await?;
+    let bucket = super::create_unique_bucket(&target, "refusal").await?;
     let processes = local_processes(&site).await;
     let node =
         find_serving_node(&target, &bucket, &processes).await.context("no node of the cell is on this machine")?;
-    let meter = Meter::new(&processes, site.cluster.data_dir());
+    let meter = CostMeter::new(&processes, site.cluster.data_dir());
     let mut costs = Vec::new();
 
     for expected in ExpectedOutcome::ALL {
-        site.cluster.limit_account(id, &["--write-requests", expected.limit()]).await?;
+        site.cluster.set_account_limits(id, &["--write-requests", expected.limit()]).await?;
         let new_client = |index| Client::new(&node, &bucket, options.size, index, expected);
         let mut first_client = new_client(0);
-        let limit_applied = clock::wait_until(VERIFY_TIMEOUT, async || first_client.step().await.error.is_none()).await;
+        let limit_applied =
+            clock::wait_until(AVAILABILITY_TIMEOUT, async || first_client.step().await.error.is_none()).await;
         anyhow::ensure!(limit_applied, "no PUT was {}", expected.name());
 
         let workers = (0..options.clients).map(new_client).collect();
@@ -134,21 +135,21 @@ struct Client {
 }
 
 impl Client {
-    fn new(node: &Arc<Target>, bucket: &str, bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
-        let session = Session::new(node.clone(), PayloadHash::Unsigned);
+    fn new(node: &Arc<S3Target>, bucket: &str, bytes: u64, index: usize, expected: ExpectedOutcome) -> Self {
+        let session = Session::new(node.clone(), PayloadSigning::Unsigned);
         Self { session, bucket: bucket.to_owned(), key: format!("key/{index}"), bytes, expected }
     }
 }
 
-impl Worker for Client {
-    async fn step(&mut self) -> StepResult {
-        let payload = Payload::from_content(Content::new(&self.key, 1, self.bytes));
-        let mut call = Call::new(Method::PUT, &self.bucket, &self.key).payload(payload);
+impl LoadWorker for Client {
+    async fn step(&mut self) -> OperationResult {
+        let payload = Payload::from_content(ObjectContent::new(&self.key, 1, self.bytes));
+        let mut call = RawRequest::new(Method::PUT, &self.bucket, &self.key).with_payload(payload);
         if self.expected == ExpectedOutcome::RejectedByAdmission {
-            call = call.header(headers::DEADLINE, "0");
+            call = call.with_header(headers::DEADLINE_MS, "0");
         }
-        let outcome = self.session.call(call).await;
-        StepResult { bytes: self.bytes, error: describe_mismatch(self.expected, outcome.map(drop)) }
+        let outcome = self.session.send(call).await;
+        OperationResult { bytes: self.bytes, error: describe_mismatch(self.expected, outcome.map(drop)) }
     }
 }
 

@@ -2,13 +2,13 @@
 //! command. Every object is then compared byte for byte.
 
 use super::{
-    harness::Scenario,
-    objects::{BucketLocation, Objects},
+    harness::ScenarioFixture,
+    objects::{BucketLocation, ObjectSet},
 };
 use crate::{faults::ClusterOptions, limits::REWIND_TIMEOUT, settings::ServiceOptions};
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::clock;
-use bulkhead_model::api::cell::{RewindStatus, UndoLog};
+use bulkhead_model::api::cell::{RewindStatus, UndoLogStatus};
 use clap::Args;
 use std::time::Duration;
 use time::format_description::well_known::Rfc3339;
@@ -40,26 +40,27 @@ pub struct RewindOptions {
 pub async fn run(options: &RewindOptions) -> anyhow::Result<()> {
     let required_bytes = options.objects as u64 * 4_096;
     let mut scenario =
-        Scenario::open(&options.service, ClusterOptions::default(), "restore", options.seed, required_bytes).await?;
+        ScenarioFixture::start(&options.service, ClusterOptions::default(), "restore", options.seed, required_bytes)
+            .await?;
     scenario.run(async |scenario| run_scenario(scenario, options.objects).await).await
 }
 
-async fn run_scenario(scenario: &mut Scenario, count: usize) -> anyhow::Result<()> {
+async fn run_scenario(scenario: &mut ScenarioFixture, count: usize) -> anyhow::Result<()> {
     // Create the neighbour before writing any objects. New accounts are placed in the emptier cell, so later it would
     // not be placed in this one.
-    let neighbour = super::create_neighbour(&scenario.site, &scenario.cell).await?;
+    let neighbour = super::create_neighbour_account(&scenario.site, &scenario.cell).await?;
     let neighbour = BucketLocation { target: &neighbour.0, bucket: &neighbour.1 };
     let lengths: Vec<u64> = (0..count).map(|index| LENGTHS[usize::from(index % LARGE_ONE_IN == 0)]).collect();
-    let mut original_objects = Objects { clients: Some(CLIENTS), ..Objects::default() };
-    println!("written: {}", original_objects.write(scenario.location(), "object", &lengths).await?);
+    let mut original_objects = ObjectSet { clients: Some(CLIENTS), ..ObjectSet::default() };
+    println!("written: {}", original_objects.write(scenario.bucket_location(), "object", &lengths).await?);
     let rewind_time = clock::wall_time().format(&Rfc3339)?;
 
     let damaged = original_objects.random_subset(DAMAGED_PERCENT, &mut scenario.rng);
     let (overwritten, deleted) = damaged.split_at(damaged.len() / 2);
     let mut damaged_objects = original_objects.clone();
     let overwritten: Vec<_> = overwritten.iter().map(|(key, length)| (key.clone(), length + 1)).collect();
-    println!("overwritten: {}", damaged_objects.write_keys(scenario.location(), overwritten).await?);
-    println!("deleted: {}", damaged_objects.delete(scenario.location(), deleted).await?);
+    println!("overwritten: {}", damaged_objects.write_keys(scenario.bucket_location(), overwritten).await?);
+    println!("deleted: {}", damaged_objects.delete(scenario.bucket_location(), deleted).await?);
     let log = undo_log(scenario).await?;
     println!("the undo log keeps {} bytes in {} records", log.bytes, log.records);
 
@@ -67,7 +68,7 @@ async fn run_scenario(scenario: &mut Scenario, count: usize) -> anyhow::Result<(
     let mut slowest = Duration::ZERO;
     scenario
         .cluster
-        .command(&["account", "rewind", &scenario.account.to_string(), "--at", &rewind_time, "--wait", "0"])
+        .run_cli(&["account", "rewind", &scenario.account.to_string(), "--at", &rewind_time, "--wait", "0"])
         .await?;
 
     let deadline = clock::now() + REWIND_TIMEOUT;
@@ -89,19 +90,19 @@ async fn run_scenario(scenario: &mut Scenario, count: usize) -> anyhow::Result<(
 
     println!("a neighbour's {ROUND_OBJECTS} writes and reads: {baseline:.0?} before, {slowest:.0?} at most meanwhile");
     ensure!((counts.restored, counts.deleted, counts.failed) == (damaged.len() as u64, 0, 0), "{counts:?}");
-    println!("compared: {}", original_objects.read(scenario.location()).await?);
+    println!("compared: {}", original_objects.read_and_verify(scenario.bucket_location()).await?);
     Ok(())
 }
 
-async fn undo_log(scenario: &Scenario) -> anyhow::Result<UndoLog> {
-    let output = scenario.cluster.command(&["--json", "account", "undo-log", &scenario.account.to_string()]).await?;
+async fn undo_log(scenario: &ScenarioFixture) -> anyhow::Result<UndoLogStatus> {
+    let output = scenario.cluster.run_cli(&["--json", "account", "undo-log", &scenario.account.to_string()]).await?;
     Ok(serde_json::from_str(&output)?)
 }
 
 async fn time_write_and_read(location: BucketLocation<'_>) -> anyhow::Result<Duration> {
     let started_at = clock::now();
-    let mut objects = Objects::default();
+    let mut objects = ObjectSet::default();
     objects.write(location, "object", &[LENGTHS[0]; ROUND_OBJECTS]).await?;
-    objects.read(location).await?;
+    objects.read_and_verify(location).await?;
     Ok(clock::now() - started_at)
 }

@@ -2,20 +2,20 @@
 //! and restarted, and every key is verified. A round takes a few seconds.
 
 use super::traffic::{
-    Sizes, Traffic,
+    SizeDistribution, TrafficClients,
     verify::{self, VerifyStats},
 };
 use crate::{
     faults::ClusterOptions,
     limits::{DOWNTIME_MAX, FAULT_DELAY_MAX, ROUNDS_PER_CLUSTER},
-    oracle::Summary,
-    settings::{ServiceOptions, TestSite},
+    oracle::OperationCounts,
+    settings::{ServiceOptions, ServiceUnderTest},
 };
 use bulkhead_loadtest::{
-    client::Target,
+    client::S3Target,
     clock,
-    fleet::{Cluster, ProcessInfo, Role},
-    limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
+    fleet::{Cluster, ProcessInfo, ProcessRole},
+    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -23,7 +23,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct RoundOptions {
     #[command(flatten)]
     pub service: ServiceOptions,
     /// Number of rounds
@@ -49,12 +49,12 @@ pub enum FailureScope {
 
 /// A test cluster with its running clients, on which rounds of faults are run.
 pub struct FaultRun {
-    site: TestSite,
+    site: ServiceUnderTest,
     pub cluster: Cluster,
     pub cell: CellId,
-    pub traffic: Traffic,
+    pub traffic: TrafficClients,
     pub rng: StdRng,
-    target: Arc<Target>,
+    target: Arc<S3Target>,
     bucket: String,
     total_verify_stats: VerifyStats,
 }
@@ -62,7 +62,7 @@ pub struct FaultRun {
 /// Totals over all clusters of a run.
 #[derive(Debug, Default)]
 pub struct RunTotals {
-    traffic: Summary,
+    traffic: OperationCounts,
     verify_stats: VerifyStats,
 }
 
@@ -75,7 +75,7 @@ pub struct Recovery {
 
 impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let VerifyStats { objects, bytes, absent } = self.verify_stats;
+        let VerifyStats { objects, bytes, absent_keys: absent } = self.verify_stats;
         let seconds = self.duration.as_secs_f64();
         let mib = bytes >> 20;
         write!(
@@ -94,11 +94,10 @@ impl std::ops::AddAssign for RunTotals {
 
 impl fmt::Display for RunTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary {
-            puts_acknowledged, deletes_acknowledged, writes_unknown, writes_refused: writes_rejected, ..
-        } = self.traffic;
-        let Summary { reads_checked, listings_checked, .. } = self.traffic;
-        let VerifyStats { objects, bytes, absent } = self.verify_stats;
+        let OperationCounts { puts_acknowledged, deletes_acknowledged, writes_unknown, writes_rejected, .. } =
+            self.traffic;
+        let OperationCounts { reads_checked, listings_checked, .. } = self.traffic;
+        let VerifyStats { objects, bytes, absent_keys: absent } = self.verify_stats;
 
         writeln!(
             f,
@@ -115,7 +114,7 @@ impl fmt::Display for RunTotals {
     }
 }
 
-impl Options {
+impl RoundOptions {
     /// Calls `run_round` for each round number. `cluster_options` configures each cluster from its seed.
     ///
     /// # Errors
@@ -171,17 +170,17 @@ impl FaultRun {
     /// # Errors
     /// Fails if the cluster does not start.
     pub async fn open(
-        options: &Options,
+        options: &RoundOptions,
         seed: u64,
         cluster_options: ClusterOptions,
         name: &str,
     ) -> anyhow::Result<Self> {
-        let site = options.service.open_private(cluster_options).await?;
-        let (target, cell) = site.new_account(name).await?;
-        let bucket = super::new_bucket(&target, name).await?;
+        let site = options.service.start_private_cluster(cluster_options).await?;
+        let (target, cell) = site.create_account_target(name).await?;
+        let bucket = super::create_unique_bucket(&target, name).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
 
-        let traffic = Traffic::start(&target, &bucket, options.clients, seed, Sizes::Small);
+        let traffic = TrafficClients::start(&target, &bucket, options.clients, seed, SizeDistribution::Small);
         let rng = StdRng::seed_from_u64(seed);
         let cluster = site.cluster.clone();
         let total_verify_stats = VerifyStats::default();
@@ -189,7 +188,7 @@ impl FaultRun {
     }
 
     /// Returns the service under test.
-    pub fn site(&mut self) -> &mut TestSite {
+    pub fn site(&mut self) -> &mut ServiceUnderTest {
         &mut self.site
     }
 
@@ -198,7 +197,7 @@ impl FaultRun {
     /// # Errors
     /// Fails if no write succeeds, or a client receives a wrong response.
     pub async fn run_traffic(&mut self) -> anyhow::Result<Duration> {
-        self.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        self.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         let delay = self.rng.random_range(Duration::ZERO..FAULT_DELAY_MAX);
         tokio::time::sleep(delay).await;
         Ok(delay)
@@ -209,10 +208,12 @@ impl FaultRun {
     /// # Errors
     /// Fails if the processes cannot be listed.
     pub async fn choose_victims(&mut self, scope: FailureScope) -> anyhow::Result<Vec<String>> {
-        let mut processes = self.cluster.list().await?;
-        let is_node = |process: &ProcessInfo| process.role == Role::Cell && process.cell.as_ref() == Some(&self.cell);
-        processes
-            .retain(|process| (scope == FailureScope::Everything && process.role != Role::Worker) || is_node(process));
+        let mut processes = self.cluster.all_processes().await?;
+        let is_node =
+            |process: &ProcessInfo| process.role == ProcessRole::Cell && process.cell.as_ref() == Some(&self.cell);
+        processes.retain(|process| {
+            (scope == FailureScope::Everything && process.role != ProcessRole::Worker) || is_node(process)
+        });
         processes.shuffle(&mut self.rng);
 
         processes.truncate(match scope {
@@ -229,12 +230,14 @@ impl FaultRun {
     ///
     /// # Errors
     /// Fails if a process does not become ready, or an acknowledged write is missing.
-    pub async fn recover(&mut self, killed_names: &[&str]) -> anyhow::Result<Recovery> {
+    pub async fn restart_and_verify(&mut self, killed_names: &[&str]) -> anyhow::Result<Recovery> {
         tokio::time::sleep(self.rng.random_range(Duration::ZERO..DOWNTIME_MAX)).await;
         let started_at = clock::now();
         self.cluster.start_all(killed_names).await?;
-        self.cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready {RESTART_TIMEOUT:?} after the restart")).await?;
-        self.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        self.cluster
+            .wait_until_ready(RESTART_TIMEOUT, &format!("not ready {RESTART_TIMEOUT:?} after the restart"))
+            .await?;
+        self.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         let duration = clock::now() - started_at;
         let verify_stats = self.verify().await?;
         Ok(Recovery { duration, verify_stats })
@@ -243,10 +246,10 @@ impl FaultRun {
     /// Verifies every key of every client.
     ///
     /// # Errors
-    /// See [`verify::all_keys`].
+    /// See [`verify::verify_all_keys`].
     pub async fn verify(&mut self) -> anyhow::Result<VerifyStats> {
-        let verify_stats = verify::all_keys(&self.traffic, &self.target, &self.bucket).await?;
-        self.traffic.check()?;
+        let verify_stats = verify::verify_all_keys(&self.traffic, &self.target, &self.bucket).await?;
+        self.traffic.check_no_violations()?;
         self.total_verify_stats += verify_stats;
         Ok(verify_stats)
     }
@@ -254,14 +257,14 @@ impl FaultRun {
     /// Stops the clients and the cluster.
     ///
     /// # Errors
-    /// See [`Traffic::stop`].
+    /// See [`TrafficClients::stop`].
     pub async fn close(self) -> anyhow::Result<RunTotals> {
         Ok(RunTotals { traffic: self.traffic.stop().await?, verify_stats: self.total_verify_stats })
     }
 
     /// Prints the logs and keeps the files of a failed run.
     pub fn report_failure(&mut self) {
-        eprintln!("{}", self.site.logs());
+        eprintln!("{}", self.site.log_tails());
         match self.site.private_cluster().map(|private_cluster| private_cluster.preserve_files()) {
             Some(Ok(copy)) => eprintln!("all files are kept in {}", copy.display()),
             Some(Err(error)) => eprintln!("the files could not be kept: {error:#}"),
@@ -278,7 +281,7 @@ mod tests {
     #[derive(Parser)]
     struct Program {
         #[command(flatten)]
-        options: Options,
+        options: RoundOptions,
     }
 
     #[test]

@@ -4,20 +4,20 @@
 use crate::{
     faults::{ClusterOptions, check_disks_supported},
     limits::{FULL_REDUNDANCY_TIMEOUT, SCENARIO_DISK_BYTES, STATUS_POLL_INTERVAL},
-    settings::{ServiceOptions, TestSite},
+    settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context, ensure};
-use bulkhead_api::health::{Health, ProblemKind};
+use bulkhead_api::health::{HealthReport, ProblemKind};
 use bulkhead_loadtest::{
     admin::AdminClient,
     certify::CellUnderTest,
-    client::{PayloadHash, Put, Session, Target, create_first_bucket},
+    client::{PayloadSigning, PutRequest, S3Target, Session, create_first_bucket},
     clock,
-    fleet::Role,
+    fleet::ProcessRole,
 };
 use bulkhead_model::{
     CellId, NodeId,
-    api::faults::{Fault, Mark, Purpose},
+    api::faults::{Fault, FaultPermit, FaultPurpose},
 };
 use clap::{Args, ValueEnum};
 use std::{collections::BTreeSet, convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
@@ -87,7 +87,7 @@ impl Incident {
 pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
     let disk_support = check_disks_supported();
     let cluster_options = ClusterOptions {
-        small_files: true,
+        small_logs_and_extents: true,
         s3_tls: true,
         three_control_planes: true,
         disk_bytes: disk_support.is_ok().then_some(SCENARIO_DISK_BYTES),
@@ -96,7 +96,7 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
 
     let site = options.service.open_with(cluster_options).await?;
     let has_disks = site.cluster.data_dir().join("disks").is_dir();
-    let (target, cell) = site.new_account("runbooks").await?;
+    let (target, cell) = site.create_account_target("runbooks").await?;
     create_first_bucket(&target, "runbooks").await?;
 
     let runner = IncidentRunner { site: &site, cell, report_timeout: Duration::from_secs(options.within) };
@@ -125,17 +125,17 @@ pub async fn run(options: &RunbooksOptions) -> anyhow::Result<()> {
     };
 
     if result.is_err() {
-        eprintln!("{}", site.logs());
+        eprintln!("{}", site.log_tails());
     }
     result
 }
 
 /// Writes until cancelled. Failed writes are ignored.
-async fn write_continuously(target: &Arc<Target>) -> anyhow::Result<Infallible> {
+async fn write_continuously(target: &Arc<S3Target>) -> anyhow::Result<Infallible> {
     const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-    let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
     for version in 1.. {
-        let put = Put::generated("runbooks", "key", version, 64 << 10);
+        let put = PutRequest::with_generated_content("runbooks", "key", version, 64 << 10);
         session.put(&put).await;
         tokio::time::sleep(WRITE_INTERVAL).await;
     }
@@ -144,14 +144,14 @@ async fn write_continuously(target: &Arc<Target>) -> anyhow::Result<Infallible> 
 
 /// Returns the kinds of the most severe problems. `RequestsFail` is ignored, because it is a symptom of many incidents
 /// and not their cause.
-fn most_severe_kinds(health: &Health) -> BTreeSet<&'static str> {
+fn most_severe_kinds(health: &HealthReport) -> BTreeSet<&'static str> {
     let causes = || health.problems.iter().filter(|problem| problem.kind != ProblemKind::RequestsFail);
     let max_severity = causes().map(|problem| problem.severity).max();
     causes().filter(|problem| Some(problem.severity) == max_severity).map(|problem| problem.kind.name()).collect()
 }
 
 struct IncidentRunner<'a> {
-    site: &'a TestSite,
+    site: &'a ServiceUnderTest,
     cell: CellId,
     report_timeout: Duration,
 }
@@ -165,7 +165,7 @@ impl IncidentRunner<'_> {
         self.cause_incident(incident).await.context("making it")?;
 
         let kind = incident.kind();
-        let is_reported = |health: &Health| health.problems.iter().any(|problem| problem.kind == kind);
+        let is_reported = |health: &HealthReport| health.problems.iter().any(|problem| problem.kind == kind);
         let first_report = self.wait_for_health("it is not named", self.report_timeout, is_reported).await?;
         let detection_time = clock::now() - started_at;
         ensure!(
@@ -175,7 +175,7 @@ impl IncidentRunner<'_> {
         );
 
         // A busy machine can cause a brief warning of its own, such as a slow disk.
-        let is_only_problem = |health: &Health| most_severe_kinds(health) == BTreeSet::from([kind.name()]);
+        let is_only_problem = |health: &HealthReport| most_severe_kinds(health) == BTreeSet::from([kind.name()]);
         if !is_only_problem(&first_report) {
             println!(
                 "{:<20} was first reported together with others: {:?}",
@@ -206,8 +206,8 @@ impl IncidentRunner<'_> {
         &self,
         failure_message: &str,
         timeout: Duration,
-        condition: impl Fn(&Health) -> bool,
-    ) -> anyhow::Result<Health> {
+        condition: impl Fn(&HealthReport) -> bool,
+    ) -> anyhow::Result<HealthReport> {
         let deadline = clock::now() + timeout;
         loop {
             let health = self.site.cluster.health().await;
@@ -235,7 +235,7 @@ impl IncidentRunner<'_> {
             Incident::SlowDisk => self.inject(&Fault::SlowDisk { ms: 200 }).await,
             Incident::FullDisk => self.inject(&Fault::FillDisk { leave_bytes: 512 << 20 }).await,
             Incident::EmptyDisk => {
-                let processes = cluster.processes(Role::Cell, Some(&self.cell)).await?;
+                let processes = cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await?;
                 let name = self.node_name(2);
                 let data_dir =
                     processes.iter().find(|process| process.name == name).context("it is listed")?.data_dir()?;
@@ -248,11 +248,11 @@ impl IncidentRunner<'_> {
                 let short_lived_dir = tls_dir.join("short");
                 let out = short_lived_dir.to_string_lossy();
                 let days = "5";
-                cluster.command(&["tls", "authority", "--out", &out, "--days", days]).await?;
+                cluster.run_cli(&["tls", "authority", "--out", &out, "--days", days]).await?;
 
                 let issue_args = ["--name", "s3", "--address", "127.0.0.1", "--days", days];
                 cluster
-                    .command(&[&["tls", "issue", "--authority", &out, "--out", &out][..], &issue_args].concat())
+                    .run_cli(&[&["tls", "issue", "--authority", &out, "--out", &out][..], &issue_args].concat())
                     .await?;
 
                 for name in S3_CERTIFICATE_FILES {
@@ -264,7 +264,7 @@ impl IncidentRunner<'_> {
             Incident::Stamp => {
                 fs::write(cluster.data_dir().join("cells/c9"), "a file where a directory should be")?;
                 let stamp_args = ["cell", "stamp", "--name", "c9", "--blueprint", "dev", "--wait", "0"];
-                cluster.command(&stamp_args).await.map(|_| ())
+                cluster.run_cli(&stamp_args).await.map(|_| ())
             }
         }
     }
@@ -291,9 +291,9 @@ impl IncidentRunner<'_> {
 
     /// Injects a fault into the cell's last node.
     async fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
-        let cell = CellUnderTest::local(&self.site.cluster, &self.cell).await?;
-        let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin;
-        admin.allow_faults(&Mark { purpose: Purpose::Test, seconds: 600 }).await?;
+        let cell = CellUnderTest::connect_local(&self.site.cluster, &self.cell).await?;
+        let admin: &AdminClient = &cell.nodes.last().context("a cell has nodes")?.admin_client;
+        admin.allow_faults(&FaultPermit { purpose: FaultPurpose::Test, seconds: 600 }).await?;
         Ok(admin.inject_fault(fault).await?)
     }
 }

@@ -4,16 +4,16 @@
 
 use super::probes::ProbeClients;
 use crate::{
-    faults::Victim,
-    settings::{ServiceOptions, TestSite},
+    faults::VictimProcess,
+    settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::Context;
 use bulkhead_loadtest::{
-    client::Target,
+    client::S3Target,
     clock,
-    fleet::{Cluster, Listener, ProcessInfo, Role},
-    limits::{ACCOUNT_ATTEMPTS_MAX, RESTART_TIMEOUT, VERIFY_TIMEOUT},
-    report::Summary,
+    fleet::{Cluster, Listener, ProcessInfo, ProcessRole},
+    limits::{ACCOUNT_PLACEMENT_ATTEMPTS_MAX, AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
+    report::RequestSummary,
 };
 use bulkhead_model::CellId;
 use clap::Args;
@@ -84,7 +84,7 @@ struct Tenants {
 /// Fails if tenants of the healthy cell see errors or a higher p99, or the faulty cell does not recover, or it receives
 /// too many requests when it recovers.
 pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let (healthy, faulty) = create_accounts_in_two_cells(&site).await?;
     println!("cell {} stays healthy, cell {} gets the faults", healthy.1, faulty.1);
 
@@ -105,20 +105,20 @@ pub async fn run(options: &SickCellOptions) -> anyhow::Result<()> {
 
 /// Two accounts in different cells.
 async fn create_accounts_in_two_cells(
-    site: &TestSite,
-) -> anyhow::Result<((Arc<Target>, CellId), (Arc<Target>, CellId))> {
-    let first = site.new_account("well").await?;
-    for number in 0..ACCOUNT_ATTEMPTS_MAX {
-        let second = site.new_account(&format!("sick-{number}")).await?;
+    site: &ServiceUnderTest,
+) -> anyhow::Result<((Arc<S3Target>, CellId), (Arc<S3Target>, CellId))> {
+    let first = site.create_account_target("well").await?;
+    for number in 0..ACCOUNT_PLACEMENT_ATTEMPTS_MAX {
+        let second = site.create_account_target(&format!("sick-{number}")).await?;
         if second.1 != first.1 {
             return Ok((first, second));
         }
     }
-    anyhow::bail!("{ACCOUNT_ATTEMPTS_MAX} accounts were all placed in cell {}", first.1)
+    anyhow::bail!("{ACCOUNT_PLACEMENT_ATTEMPTS_MAX} accounts were all placed in cell {}", first.1)
 }
 
 async fn start_tenants(
-    (target, cell): (Arc<Target>, CellId),
+    (target, cell): (Arc<S3Target>, CellId),
     clients: u64,
     interval: Duration,
 ) -> anyhow::Result<Tenants> {
@@ -137,7 +137,7 @@ async fn run_round(
 ) -> anyhow::Result<Vec<String>> {
     let phase_duration = Duration::from_secs(options.seconds);
     let before = measure_phase(healthy, faulty, &format!("before {fault_kind}"), phase_duration).await;
-    let nodes: Vec<ProcessInfo> = cluster.processes(Role::Cell, Some(&faulty.cell)).await?;
+    let nodes: Vec<ProcessInfo> = cluster.processes_with_role(ProcessRole::Cell, Some(&faulty.cell)).await?;
     let mut counter = RequestCounter::new(&nodes).await?;
     let baseline_rate = counter.measure_rate(Duration::from_secs(1)).await;
     let fault = CellFault::inject(cluster, &nodes, fault_kind).await?;
@@ -160,7 +160,7 @@ async fn run_round(
         faulty.cell
     );
 
-    let has_recovered = clock::wait_until(VERIFY_TIMEOUT, async || {
+    let has_recovered = clock::wait_until(AVAILABILITY_TIMEOUT, async || {
         let from = clock::now();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let stats = faulty.probes.stats_between(from, clock::now());
@@ -197,7 +197,7 @@ async fn run_round(
     Ok(violations)
 }
 
-async fn measure_phase(healthy: &Tenants, faulty: &Tenants, name: &str, duration: Duration) -> Summary {
+async fn measure_phase(healthy: &Tenants, faulty: &Tenants, name: &str, duration: Duration) -> RequestSummary {
     let started_at = clock::now();
     tokio::time::sleep(duration).await;
     let healthy_stats = healthy.probes.stats_between(started_at, clock::now());
@@ -263,7 +263,7 @@ async fn fetch_request_count(admin: &Listener) -> Option<f64> {
 /// A cell with a fault. Dropping it resumes paused processes.
 struct CellFault {
     fault_kind: FaultKind,
-    paused_nodes: Vec<Victim>,
+    paused_nodes: Vec<VictimProcess>,
     killed_nodes: Vec<String>,
     garbage_servers: JoinSet<()>,
 }
@@ -276,7 +276,7 @@ impl CellFault {
         match fault_kind {
             FaultKind::Hung => {
                 for process in nodes {
-                    let victim = Victim::identify(process)?;
+                    let victim = VictimProcess::identify(process)?;
                     victim.pause()?;
                     fault.paused_nodes.push(victim);
                 }
@@ -311,7 +311,7 @@ impl CellFault {
         if !killed_names.is_empty() {
             cluster.start_all(&killed_names).await?;
         }
-        cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready after being {}", self.fault_kind)).await
+        cluster.wait_until_ready(RESTART_TIMEOUT, &format!("not ready after being {}", self.fault_kind)).await
     }
 }
 

@@ -5,14 +5,14 @@
 //! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source.
 //! They run on a thread with the lowest priority, so that their own CPU time does not distort the measurement.
 
-use super::{create_neighbour, peak_memory::PeakMemory, probes::ProbeClients};
+use super::{create_neighbour_account, peak_memory::PeakMemoryMonitor, probes::ProbeClients};
 use crate::{idle_priority::run_at_idle_priority, limits::SLOW_CLIENTS_RESIDENT_BYTES_MAX, settings::ServiceOptions};
 use bulkhead_loadtest::{
-    client::{Call, PayloadHash, Session, Target},
+    client::{PayloadSigning, RawRequest, S3Target, Session},
     clock,
     driver::join_tasks,
     machine,
-    workload::Content,
+    workload::ObjectContent,
 };
 use clap::Args;
 use http::Method;
@@ -95,20 +95,20 @@ struct ConnectionCounts {
 /// # Errors
 /// Fails if well-behaved clients see errors or a higher p99, or a process uses too much memory.
 pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
-    machine::raise_open_files(options.loris + options.deaf + 256)?;
-    let site = options.service.open().await?;
-    let (target, cell) = site.new_account("slowclients").await?;
+    machine::raise_open_file_limit(options.loris + options.deaf + 256)?;
+    let site = options.service.connect_or_start().await?;
+    let (target, cell) = site.create_account_target("slowclients").await?;
 
     // Create the neighbouring account before the cell has any load, because placement avoids busy cells.
-    let (neighbour_target, neighbour_bucket) = create_neighbour(&site, &cell).await?;
-    let bucket = super::new_bucket(&target, "slowclients").await?;
-    let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
+    let (neighbour_target, neighbour_bucket) = create_neighbour_account(&site, &cell).await?;
+    let bucket = super::create_unique_bucket(&target, "slowclients").await?;
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
     session
-        .ensure_object(&bucket, LARGE_KEY, 1, Content::new(LARGE_KEY, 1, LARGE_BYTES))
+        .ensure_object(&bucket, LARGE_KEY, 1, ObjectContent::new(LARGE_KEY, 1, LARGE_BYTES))
         .await
-        .required("writing the object that nobody reads")?;
+        .require_ok("writing the object that nobody reads")?;
 
-    let peaks = PeakMemory::watch(&site.cluster).await?;
+    let peaks = PeakMemoryMonitor::start(&site.cluster).await?;
     let probes = ProbeClients::start(&neighbour_target, &neighbour_bucket, options.clients, REQUEST_INTERVAL);
     sleep(Duration::from_secs(2)).await;
 
@@ -180,7 +180,7 @@ pub async fn run(options: &SlowClientsOptions) -> anyhow::Result<()> {
 async fn run_slow_clients(
     (slow_senders, non_readers): (usize, usize),
     ramp_up: Duration,
-    (target, bucket): (Arc<Target>, String),
+    (target, bucket): (Arc<S3Target>, String),
     connections: Arc<ConnectionCounts>,
     stop_receiver: oneshot::Receiver<()>,
 ) {
@@ -213,18 +213,18 @@ async fn run_slow_clients(
 async fn run_slow_client(
     behaviour: SlowBehaviour,
     source: IpAddr,
-    target: Arc<Target>,
+    target: Arc<S3Target>,
     bucket: String,
     connections: Arc<ConnectionCounts>,
 ) {
-    let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
     loop {
         let head = match behaviour {
             SlowBehaviour::SlowHead | SlowBehaviour::NeverReads => {
-                session.head_text(Call::new(Method::GET, &bucket, LARGE_KEY), None)
+                session.head_text(RawRequest::new(Method::GET, &bucket, LARGE_KEY), None)
             }
             SlowBehaviour::SlowBody => {
-                session.head_text(Call::new(Method::PUT, &bucket, "never"), Some(DECLARED_BYTES))
+                session.head_text(RawRequest::new(Method::PUT, &bucket, "never"), Some(DECLARED_BYTES))
             }
         };
 

@@ -4,7 +4,7 @@
 pub(super) struct PerformanceTargets(Vec<String>);
 
 impl PerformanceTargets {
-    pub fn check(&mut self, is_met: bool, message: String) {
+    pub fn record(&mut self, is_met: bool, message: String) {
         println!("{:<6} {message}", if is_met { "ok" } else { "MISSED" });
         if !is_met {
             self.0.push(message);
@@ -12,7 +12,7 @@ impl PerformanceTargets {
     }
 
     /// Fails if a target was missed.
-    pub fn finish(self, benchmark: &str) -> anyhow::Result<()> {
+    pub fn ensure_all_met(self, benchmark: &str) -> anyhow::Result<()> {
         anyhow::ensure!(self.0.is_empty(), "missed targets: {}", self.0.join("; "));
         println!("{benchmark} passed");
         Ok(())

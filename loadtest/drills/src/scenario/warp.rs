@@ -8,13 +8,13 @@
 use crate::settings::ServiceOptions;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{PayloadHash, Put, Session, Target},
+    client::{PayloadSigning, PutRequest, S3Target, Session},
     clock,
-    driver::{StepResult, TimedResult, WRONG_BYTES, Worker, run_worker},
+    driver::{LoadWorker, OperationResult, TimedResult, WRONG_BYTES_ERROR, run_worker},
     limits::COMPARE_FILL_CONNECTIONS,
     populate::populate,
-    report::{Summary, milliseconds, parse_size},
-    workload::Content,
+    report::{RequestSummary, milliseconds, parse_size},
+    workload::ObjectContent,
 };
 use clap::Args;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -93,7 +93,7 @@ struct Request {
     thread: usize,
     op: Op,
     key: String,
-    outcome: StepResult,
+    outcome: OperationResult,
     /// For a GET, the time at which the response headers arrived.
     first_byte_at: Option<Instant>,
 }
@@ -111,8 +111,8 @@ pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
         "--objects must be larger than --concurrent, and --concurrent above 0"
     );
 
-    let site = options.service.open().await?;
-    let bucket = super::new_bucket(&site.target, "warp").await?;
+    let site = options.service.connect_or_start().await?;
+    let bucket = super::create_unique_bucket(&site.target, "warp").await?;
     let connections = COMPARE_FILL_CONNECTIONS.min(options.concurrent as u64);
     let bytes = options.obj_size;
     populate(&site.target, &bucket, 0..options.objects, connections, move |number| (key(number), bytes)).await?;
@@ -139,7 +139,7 @@ pub async fn run(options: &WarpOptions) -> anyhow::Result<()> {
     }
 
     let errors = records.iter().filter_map(|record| record.result.outcome.error.as_ref());
-    let wrong_reads = errors.filter(|error| error.starts_with(WRONG_BYTES)).count();
+    let wrong_reads = errors.filter(|error| error.starts_with(WRONG_BYTES_ERROR)).count();
     anyhow::ensure!(wrong_reads == 0, "{wrong_reads} reads returned wrong bytes");
     Ok(())
 }
@@ -161,10 +161,16 @@ struct Client {
 }
 
 impl Client {
-    fn new(options: &WarpOptions, target: &Arc<Target>, bucket: &str, thread: usize, next_key: Arc<AtomicU64>) -> Self {
+    fn new(
+        options: &WarpOptions,
+        target: &Arc<S3Target>,
+        bucket: &str,
+        thread: usize,
+        next_key: Arc<AtomicU64>,
+    ) -> Self {
         let key_numbers = (0..options.objects).filter(|number| *number as usize % options.concurrent == thread);
         Self {
-            session: Session::new(target.clone(), PayloadHash::Unsigned),
+            session: Session::new(target.clone(), PayloadSigning::Unsigned),
             bucket: bucket.to_owned(),
             thread,
             bytes: options.obj_size,
@@ -195,7 +201,7 @@ impl Client {
     }
 }
 
-impl Worker<Request> for Client {
+impl LoadWorker<Request> for Client {
     async fn step(&mut self) -> Request {
         let op = self.choose_op();
         let index = self.rng.random_range(0..self.keys.len().max(1));
@@ -207,20 +213,22 @@ impl Worker<Request> for Client {
 
         let mut first_byte_at = None;
         let outcome = match op {
-            Op::Put => {
-                self.session.put(&Put::generated(&self.bucket, &key, 1, self.bytes)).await.map(|_| Ok(self.bytes))
-            }
+            Op::Put => self
+                .session
+                .put(&PutRequest::with_generated_content(&self.bucket, &key, 1, self.bytes))
+                .await
+                .map(|_| Ok(self.bytes)),
             Op::Delete => self.session.delete(&self.bucket, &key).await.map(|()| Ok(0)),
             Op::Stat => self.session.head(&self.bucket, &key).await.map(|_| Ok(0)),
             Op::Get => {
-                let expected = Content::new(&key, 1, self.bytes);
+                let expected = ObjectContent::new(&key, 1, self.bytes);
                 let read = self.session.get(&self.bucket, &key).await;
                 first_byte_at = Some(clock::now());
                 read.and_then(async |download| download.verify(expected, 0).await).await
             }
         };
 
-        let outcome = StepResult::from(outcome);
+        let outcome = OperationResult::from(outcome);
         if op == Op::Put && outcome.error.is_none() {
             self.keys.push(key.clone());
         }
@@ -252,7 +260,7 @@ fn format_summary(records: &[RequestRecord]) -> String {
         let in_window = records
             .iter()
             .filter(|record| record.result.op == op && record.started_at >= from && record.ended_at <= to);
-        let stats = Summary::new(in_window.map(|record| (&record.result.outcome, record.latency())));
+        let stats = RequestSummary::new(in_window.map(|record| (&record.result.outcome, record.latency())));
         let succeeded = stats.requests - stats.failed();
 
         writeln!(
@@ -315,7 +323,7 @@ mod tests {
     use super::*;
 
     fn record(thread: usize, started_at: Instant, from_ms: u64, to_ms: u64) -> RequestRecord {
-        let outcome = StepResult { bytes: 10, error: None };
+        let outcome = OperationResult { bytes: 10, error: None };
         RequestRecord {
             started_at: started_at + Duration::from_millis(from_ms),
             ended_at: started_at + Duration::from_millis(to_ms),

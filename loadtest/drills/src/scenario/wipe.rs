@@ -2,9 +2,9 @@
 //! cell has all copies again, and the clients' latencies before, during and after the replacement.
 
 use super::{
-    harness::{RequiredChecks, Scenario, node_reports},
-    objects::{self, Objects},
-    traffic::{Sizes, Traffic, verify},
+    harness::{RequiredChecks, ScenarioFixture, node_reports},
+    objects::{self, ObjectSet},
+    traffic::{SizeDistribution, TrafficClients, verify},
 };
 use crate::{
     faults::ClusterOptions,
@@ -16,7 +16,7 @@ use bulkhead_api::ReplaceStep;
 use bulkhead_loadtest::{
     clock,
     fleet::ProcessInfo,
-    limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
+    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
     report::parse_size,
 };
 use bulkhead_model::NodeId;
@@ -89,24 +89,32 @@ impl fmt::Display for StepTimes {
 /// # Errors
 /// Fails if an acknowledged write is lost or damaged, or copies stay missing.
 pub async fn run(options: &WipeOptions) -> anyhow::Result<()> {
-    let cluster_options = ClusterOptions { small_files: true, fast_background_jobs: true, ..ClusterOptions::default() };
+    let cluster_options =
+        ClusterOptions { small_logs_and_extents: true, fast_background_jobs: true, ..ClusterOptions::default() };
     let required_bytes = options.size * 8 + (6 << 30);
-    let mut scenario = Scenario::open(&options.service, cluster_options, "wipe", options.seed, required_bytes).await?;
+    let mut scenario =
+        ScenarioFixture::start(&options.service, cluster_options, "wipe", options.seed, required_bytes).await?;
     scenario.run(async |scenario| run_scenario(scenario, options).await).await
 }
 
-async fn run_scenario(scenario: &mut Scenario, options: &WipeOptions) -> anyhow::Result<()> {
+async fn run_scenario(scenario: &mut ScenarioFixture, options: &WipeOptions) -> anyhow::Result<()> {
     let lengths = objects::random_lengths(LENGTHS, options.size, &mut scenario.rng);
-    let mut initial_objects = Objects::default();
-    let write_stats = initial_objects.write(scenario.location(), "still", &lengths).await?;
+    let mut initial_objects = ObjectSet::default();
+    let write_stats = initial_objects.write(scenario.bucket_location(), "still", &lengths).await?;
     println!("written: {write_stats}");
     scenario
         .wait_for_full_redundancy(RequiredChecks { scrub: false, ..RequiredChecks::all_from_now() }, |_| {})
         .await?;
 
-    let traffic = Traffic::start(&scenario.target, &scenario.bucket, options.clients, options.seed, Sizes::Paced);
+    let traffic = TrafficClients::start(
+        &scenario.target,
+        &scenario.bucket,
+        options.clients,
+        options.seed,
+        SizeDistribution::Paced,
+    );
     let window = Duration::from_secs(options.seconds);
-    traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+    traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
     traffic.latencies.take();
     tokio::time::sleep(window).await;
     let before = traffic.latencies.take();
@@ -116,15 +124,15 @@ async fn run_scenario(scenario: &mut Scenario, options: &WipeOptions) -> anyhow:
     let times = wipe(scenario, &victim).await?;
     let pause_during = traffic.acks.longest_pause(clock::now());
     let during = traffic.latencies.take();
-    traffic.check()?;
+    traffic.check_no_violations()?;
 
     traffic.acks.reset(clock::now());
     tokio::time::sleep(window).await;
     let pause_after = traffic.acks.longest_pause(clock::now());
     let after = traffic.latencies.take();
-    let traffic_stats = verify::all_keys(&traffic, &scenario.target, &scenario.bucket).await?;
+    let traffic_stats = verify::verify_all_keys(&traffic, &scenario.target, &scenario.bucket).await?;
     let summary = traffic.stop().await?;
-    let read_stats = initial_objects.read(scenario.location()).await?;
+    let read_stats = initial_objects.read_and_verify(scenario.bucket_location()).await?;
     println!("wipe passed: {} ({:?}) wiped under load, seed {}\n{times}", victim.name, options.who, options.seed);
     for (name, phase) in [("before", &before), ("during", &during), ("after", &after)] {
         println!("{}", phase.format_lines(name));
@@ -142,7 +150,7 @@ async fn run_scenario(scenario: &mut Scenario, options: &WipeOptions) -> anyhow:
         summary.puts_acknowledged,
         summary.deletes_acknowledged,
         summary.writes_unknown,
-        summary.writes_refused,
+        summary.writes_rejected,
         summary.reads_checked,
         summary.listings_checked
     );
@@ -153,7 +161,7 @@ async fn run_scenario(scenario: &mut Scenario, options: &WipeOptions) -> anyhow:
     Ok(())
 }
 
-async fn choose_node(scenario: &Scenario, role: NodeRole) -> anyhow::Result<ProcessInfo> {
+async fn choose_node(scenario: &ScenarioFixture, role: NodeRole) -> anyhow::Result<ProcessInfo> {
     let leader = scenario.cluster.wait_for_leader(&scenario.cell, RESTART_TIMEOUT).await?;
     match role {
         NodeRole::Leader => Ok(leader),
@@ -165,7 +173,7 @@ async fn choose_node(scenario: &Scenario, role: NodeRole) -> anyhow::Result<Proc
 }
 
 /// Stops the node, removes its data and replaces it.
-async fn wipe(scenario: &Scenario, victim: &ProcessInfo) -> anyhow::Result<StepTimes> {
+async fn wipe(scenario: &ScenarioFixture, victim: &ProcessInfo) -> anyhow::Result<StepTimes> {
     let node_id = victim.node.context("the node has no number")?;
     let data_dir = victim.data_dir()?;
     let started_at = clock::now();
@@ -190,7 +198,7 @@ async fn wipe(scenario: &Scenario, victim: &ProcessInfo) -> anyhow::Result<StepT
 }
 
 /// Waits until the replacement has become a Raft voter in place of `old`. Returns the time since `started_at`.
-async fn wait_for_new_voter(scenario: &Scenario, old: NodeId, started_at: Instant) -> anyhow::Result<Duration> {
+async fn wait_for_new_voter(scenario: &ScenarioFixture, old: NodeId, started_at: Instant) -> anyhow::Result<Duration> {
     let mut saw_replacement = false;
     loop {
         let cell = scenario.cluster.cell_details(&scenario.cell).await.map(|details| details.cell);

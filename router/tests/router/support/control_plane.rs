@@ -9,12 +9,12 @@ use axum::{
 };
 use bulkhead_model::{
     RoutingTable,
-    api::control_plane::Changes,
-    routing::{Change, TableDigest, Versioned, binary},
+    api::control_plane::RoutingChanges,
+    routing::{RoutingChange, TableDigest, VersionedChange, binary},
 };
 use bulkhead_service::{
     Env,
-    http::{Options, ServerHandle, serve},
+    http::{ListenerOptions, ServerHandle, serve},
 };
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 struct PublishedState {
     table: RoutingTable,
-    changes: Vec<Versioned>,
+    changes: Vec<VersionedChange>,
     /// Whether to behave like a build that predates digests and the binary format, and sends the table only as JSON.
     is_old_build: bool,
     /// Whether the feed tells routers to fetch the whole table. That fetch then never gets a response.
@@ -35,12 +35,12 @@ struct PublishedState {
 
 type SharedState = Arc<watch::Sender<PublishedState>>;
 
-pub struct ControlPlane {
+pub struct FakeControlPlane {
     state: SharedState,
     server: ServerHandle,
 }
 
-impl ControlPlane {
+impl FakeControlPlane {
     pub async fn start(table: RoutingTable) -> Self {
         let state = Arc::new(watch::Sender::new(PublishedState { table, ..PublishedState::default() }));
         let routes = Router::new()
@@ -48,7 +48,8 @@ impl ControlPlane {
             .route("/v1/routing/digest", get(digest))
             .route("/v1/routing/changes", get(changes))
             .with_state(Arc::clone(&state));
-        let server = serve(&Env::for_tests(3), any_port(), Options::new("api"), routes).await.expect("a free port");
+        let server =
+            serve(&Env::for_tests(3), any_port(), ListenerOptions::new("api"), routes).await.expect("a free port");
         Self { state, server }
     }
 
@@ -57,7 +58,7 @@ impl ControlPlane {
     }
 
     /// Publishes a whole table, without announcing it in the feed.
-    pub fn replace(&self, table: RoutingTable) {
+    pub fn replace_table(&self, table: RoutingTable) {
         self.state.send_modify(|state| state.table = table);
     }
 
@@ -67,16 +68,16 @@ impl ControlPlane {
     }
 
     /// Publishes a change through the feed.
-    pub fn routing_change(&self, routing_change: Change) {
+    pub fn publish_change(&self, publish_change: RoutingChange) {
         self.state.send_modify(|state| {
-            let change = Versioned { version: state.table.version + 1, change: routing_change };
+            let change = VersionedChange { version: state.table.version + 1, change: publish_change };
             state.table.apply(change.clone());
             state.changes.push(change);
         });
     }
 
     /// Resets the feed, and returns once a router is waiting for the whole table.
-    pub async fn reset(&self) {
+    pub async fn reset_feed(&self) {
         self.state.send_modify(|state| state.is_reset = true);
         self.state.subscribe().wait_for(|state| state.is_fetching).await.expect("the sender still exists");
     }
@@ -115,12 +116,12 @@ async fn digest(State(state): State<SharedState>) -> Result<Json<TableDigest>, S
     Ok(Json(TableDigest { version: table.version, digest: table.digest(), changes: changes.clone() }))
 }
 
-async fn changes(State(state): State<SharedState>, Query(query): Query<HashMap<String, u64>>) -> Json<Changes> {
+async fn changes(State(state): State<SharedState>, Query(query): Query<HashMap<String, u64>>) -> Json<RoutingChanges> {
     let after_version = query.get("after").copied().unwrap_or_default();
     let mut state = state.subscribe();
     let has_update =
         |state: &PublishedState| state.is_reset || state.changes.iter().any(|change| change.version > after_version);
     let state = state.wait_for(has_update).await.expect("the control plane is still running");
     let changes = state.changes.iter().filter(|change| change.version > after_version).cloned().collect();
-    Json(Changes { reset: state.is_reset, changes, is_partial: false })
+    Json(RoutingChanges { needs_full_table: state.is_reset, changes, is_partial: false })
 }

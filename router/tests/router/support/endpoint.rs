@@ -2,19 +2,20 @@
 //! router.
 
 use super::{
-    ControlPlane, FakeNode, KEY, TIMEOUT, account, add_cell, any_port, node_routes, send, start_router, table,
+    ACCESS_KEY_ID, FakeControlPlane, FakeNode, TIMEOUT, add_cell_with_other_account, any_port, build_routing_table,
+    node_routes, send, start_router, test_account_id,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
-    routing::{AccountRoute, Change},
+    routing::{AccountRoute, RoutingChange},
 };
 use bulkhead_router::{
     RunningRouter,
-    endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostNode, Locality},
+    endpoint::{Endpoint, EndpointConfig, EndpointListeners, HostingNode, LocalAccountLookup},
     upstream::body::AttemptBody,
 };
 use bulkhead_service::{
-    Env, auth::Token, client::full, env::Clock, http::RequestBody, settings::LiveSettings, tls::TransportSecurity,
+    Env, auth::Token, client::full_body, env::Clock, http::RequestBody, settings::LiveSettings, tls::TransportSecurity,
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -29,20 +30,20 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// An index with one account, its key [`KEY`] and its bucket `bucket`.
+/// An index with one account, its key [`ACCESS_KEY_ID`] and its bucket `bucket`.
 #[derive(Default)]
 pub struct FakeIndex {
     pub has_standby: AtomicBool,
     pub is_catching_up: AtomicBool,
 }
 
-impl Locality for FakeIndex {
+impl LocalAccountLookup for FakeIndex {
     fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
-        (bucket == "bucket").then(account)
+        (bucket == "bucket").then(test_account_id)
     }
 
     fn key_owner(&self, key: &AccessKeyId) -> Option<AccountId> {
-        (key.as_str() == KEY).then(account)
+        (key.as_str() == ACCESS_KEY_ID).then(test_account_id)
     }
 
     fn pending_wait(&self, _: AccountId) -> Option<BoxFuture<'_, ()>> {
@@ -50,7 +51,7 @@ impl Locality for FakeIndex {
     }
 
     fn epoch(&self, id: AccountId) -> Option<Epoch> {
-        (id == account() && !self.has_standby.load(Ordering::SeqCst)).then_some(Epoch(1))
+        (id == test_account_id() && !self.has_standby.load(Ordering::SeqCst)).then_some(Epoch(1))
     }
 
     fn is_ready(&self) -> bool {
@@ -60,49 +61,49 @@ impl Locality for FakeIndex {
 
 /// The endpoint of cell c1, with its surrounding fakes. Cell c2 serves a second account, whose bucket is named
 /// `foreign`.
-pub struct CellEndpoint {
+pub struct EndpointFixture {
     /// Receives the endpoint's in-process calls.
-    pub local: Arc<FakeNode>,
+    pub local_node: Arc<FakeNode>,
     /// Receives the requests that the endpoint sends to another node of its cell.
-    pub peer: FakeNode,
-    /// `c1` and `c2` receive the router's requests to each cell.
+    pub peer_node: FakeNode,
+    /// `c1` and `other_cell_node` receive the router's requests to each cell.
     pub c1: FakeNode,
-    pub c2: FakeNode,
+    pub other_cell_node: FakeNode,
     pub index: Arc<FakeIndex>,
     pub endpoint: Endpoint,
     pub router: RunningRouter,
-    pub control_plane: ControlPlane,
+    pub control_plane: FakeControlPlane,
     pub dir: TempDir,
     endpoint_listeners: EndpointListeners,
 }
 
-impl CellEndpoint {
+impl EndpointFixture {
     pub async fn start() -> Self {
         let local = Arc::new(FakeNode::start().await);
         let peer = FakeNode::start().await;
         let c1 = FakeNode::start().await;
         let c2 = FakeNode::start().await;
-        let mut table = table(1, ("c1", 1), &[("c1", &[&c1])]);
-        add_cell(&mut table, "c2", &[c2.address]);
+        let mut table = build_routing_table(1, ("c1", 1), &[("c1", &[&c1])]);
+        add_cell_with_other_account(&mut table, "c2", &[c2.address]);
         table.buckets.insert("foreign".into(), AccountId::new(AccountId::FIRST + 1).expect("in range"));
 
-        let control_plane = ControlPlane::start(table).await;
+        let control_plane = FakeControlPlane::start(table).await;
         let dir = tempfile::tempdir().expect("a directory");
         let router = start_router(dir.path(), control_plane.address()).await;
 
-        // The endpoint's own node gets `c1`'s address instead of `local`'s. If the endpoint wrongly called itself over
-        // the network, the request would show up at `c1`.
+        // The endpoint's own node gets `c1`'s address instead of `local_node`'s. If the endpoint wrongly called itself
+        // over the network, the request would show up at `c1`.
         let nodes = node_routes([c1.address, peer.address].into_iter());
         let index = Arc::new(FakeIndex::default());
-        let host = HostNode {
+        let host = HostingNode {
             env: Env::for_tests(5),
             cell: "c1".parse().expect("a label"),
             node: nodes[0].clone(),
             domains: vec!["localhost".into()],
             settings: LiveSettings::default(),
             transport: TransportSecurity::Plain,
-            token: Token::new(&"t".repeat(32)).expect("long enough"),
-            locality: index.clone(),
+            machine_token: Token::new(&"t".repeat(32)).expect("long enough"),
+            local_accounts: index.clone(),
         };
 
         let node = Arc::clone(&local);
@@ -115,10 +116,21 @@ impl CellEndpoint {
         let config = EndpointConfig::new(any_port());
         let endpoint = Endpoint::new(host, &config, service);
         endpoint.set_nodes(&nodes);
-        endpoint.set_routers(&[router.admin()]);
+        endpoint.set_routers(&[router.admin_address()]);
 
         let endpoint_listeners = endpoint.listen(&config).await.expect("a free port");
-        Self { local, peer, c1, c2, index, endpoint, router, control_plane, dir, endpoint_listeners }
+        Self {
+            local_node: local,
+            peer_node: peer,
+            c1,
+            other_cell_node: c2,
+            index,
+            endpoint,
+            router,
+            control_plane,
+            dir,
+            endpoint_listeners,
+        }
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -126,13 +138,17 @@ impl CellEndpoint {
     }
 
     pub async fn send(&self, method: Method, target: &str, body: impl Into<Bytes>) -> Response<Bytes> {
-        send(self.address(), method, target, full(body.into())).await
+        send(self.address(), method, target, full_body(body.into())).await
     }
 
     /// Moves the account to c2 in the router's table, but not in the node's index.
     pub async fn route_to_c2(&self) {
         let placement = AccountRoute { cell: "c2".parse().expect("a label"), epoch: Epoch(2) };
-        self.control_plane.routing_change(Change::Account { account: account(), home: placement });
-        self.router.table.wait_for(TIMEOUT, |table| (table.version > 1).then_some(())).await.expect("a new table");
+        self.control_plane.publish_change(RoutingChange::Account { account: test_account_id(), home: placement });
+        self.router
+            .routing_table
+            .wait_for(TIMEOUT, |table| (table.version > 1).then_some(()))
+            .await
+            .expect("a new table");
     }
 }

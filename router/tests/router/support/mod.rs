@@ -5,10 +5,10 @@ mod endpoint;
 mod node;
 mod raw;
 
-pub use control_plane::ControlPlane;
-pub use endpoint::CellEndpoint;
+pub use control_plane::FakeControlPlane;
+pub use endpoint::EndpointFixture;
 pub use node::{FakeNode, NodeAction, ReceivedRequest};
-pub use raw::{Misbehavior, RawNode};
+pub use raw::{MisbehavingNode, Misbehavior};
 
 use bulkhead_model::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::AccountRoute, routing::NodeRoute};
 use bulkhead_router::{
@@ -19,7 +19,7 @@ use bulkhead_router::{
 };
 use bulkhead_service::{
     Env,
-    client::{Body, Client, full},
+    client::{Body, Client, full_body},
     telemetry::Metrics,
 };
 use bytes::Bytes;
@@ -37,54 +37,57 @@ use tokio::{
 };
 
 pub const TIMEOUT: Duration = Duration::from_secs(20);
-pub const KEY: &str = "AKIAIOSFODNN7EXAMPLE";
-pub const OTHER_KEY: &str = "AKIAOTHEROTHEROTHER0";
+pub const ACCESS_KEY_ID: &str = "AKIAIOSFODNN7EXAMPLE";
+pub const OTHER_ACCESS_KEY_ID: &str = "AKIAOTHEROTHEROTHER0";
 
 pub fn any_port() -> SocketAddr {
     "127.0.0.1:0".parse().expect("an address")
 }
 
-pub fn account() -> AccountId {
+pub fn test_account_id() -> AccountId {
     AccountId::new(AccountId::FIRST).expect("in range")
 }
 
 /// Builds a table with the given cells and one account, with its key and its bucket `bucket`. `placement` is the
 /// account's cell and epoch.
-pub fn table(version: u64, placement: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
+pub fn build_routing_table(version: u64, placement: (&str, u64), cells: &[(&str, &[&FakeNode])]) -> RoutingTable {
     let mut table = RoutingTable { version, ..RoutingTable::default() };
     let (cell, epoch) = placement;
-    table.accounts.insert(account(), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(epoch) });
-    table.keys.insert(KEY.parse().expect("a key id"), account());
-    table.buckets.insert("bucket".into(), account());
+    table
+        .accounts
+        .insert(test_account_id(), AccountRoute { cell: cell.parse().expect("a label"), epoch: Epoch(epoch) });
+    table.keys.insert(ACCESS_KEY_ID.parse().expect("a key id"), test_account_id());
+    table.buckets.insert("bucket".into(), test_account_id());
     for (cell, nodes) in cells {
         table.cells.insert(cell.parse().expect("a label"), node_routes(nodes.iter().map(|node| node.address)));
     }
     table
 }
 
-/// Adds a second account with [`OTHER_KEY`], at a cell whose nodes are at `nodes`.
-pub fn add_cell(table: &mut RoutingTable, cell: &str, nodes: &[SocketAddr]) {
+/// Adds a second account with [`OTHER_ACCESS_KEY_ID`], at a cell whose nodes are at `nodes`.
+pub fn add_cell_with_other_account(table: &mut RoutingTable, cell: &str, nodes: &[SocketAddr]) {
     let id = cell.parse::<CellId>().expect("a label");
     let account = AccountId::new(AccountId::FIRST + 1).expect("in range");
     table.accounts.insert(account, AccountRoute { cell: id.clone(), epoch: Epoch(1) });
-    table.keys.insert(OTHER_KEY.parse().expect("a key id"), account);
+    table.keys.insert(OTHER_ACCESS_KEY_ID.parse().expect("a key id"), account);
     table.cells.insert(id, node_routes(nodes.iter().copied()));
 }
 
 fn node_routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
-    let route = |(s3, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3 };
+    let route =
+        |(s3, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3_address: s3 };
     addresses.zip(1..).map(route).collect()
 }
 
 /// A real router in front of one cell of fake nodes.
-pub struct Fleet {
+pub struct RouterFixture {
     pub nodes: Vec<FakeNode>,
-    pub control_plane: ControlPlane,
+    pub control_plane: FakeControlPlane,
     pub router: RunningRouter,
     pub dir: TempDir,
 }
 
-impl Fleet {
+impl RouterFixture {
     /// Starts one cell with `node_count` nodes, which perform [`NodeAction::Echo`] by default.
     pub async fn start(node_count: usize) -> Self {
         let mut fake_nodes = Vec::new();
@@ -93,7 +96,7 @@ impl Fleet {
         }
 
         let node_refs: Vec<&FakeNode> = fake_nodes.iter().collect();
-        let control_plane = ControlPlane::start(table(1, ("c1", 1), &[("c1", &node_refs)])).await;
+        let control_plane = FakeControlPlane::start(build_routing_table(1, ("c1", 1), &[("c1", &node_refs)])).await;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let router = start_router(dir.path(), control_plane.address()).await;
         Self { nodes: fake_nodes, control_plane, router, dir }
@@ -101,16 +104,16 @@ impl Fleet {
 
     /// Adds `action` to the script of every node.
     pub fn enqueue_on_all(&self, action: &NodeAction) {
-        self.nodes.iter().for_each(|node| node.enqueue(action.clone()));
+        self.nodes.iter().for_each(|node| node.enqueue_action(action.clone()));
     }
 
     /// Every request that any node has received.
-    pub fn received(&self) -> Vec<ReceivedRequest> {
-        self.nodes.iter().flat_map(FakeNode::received).collect()
+    pub fn received_requests(&self) -> Vec<ReceivedRequest> {
+        self.nodes.iter().flat_map(FakeNode::received_requests).collect()
     }
 
     pub async fn send(&self, method: Method, target: &str, body: impl Into<Bytes>) -> Response<Bytes> {
-        send(self.router.s3(), method, target, full(body.into())).await
+        send(self.router.s3_address(), method, target, full_body(body.into())).await
     }
 }
 
@@ -148,19 +151,19 @@ pub async fn start_router_with(
     let router = start(Env::for_tests(1), &config, Metrics::detached(), |_, _, _| panic!("no console is configured"))
         .await
         .expect("a free port");
-    router.table.wait_for(TIMEOUT, |table| (table.version > 0).then_some(())).await.expect("a table in time");
+    router.routing_table.wait_for(TIMEOUT, |table| (table.version > 0).then_some(())).await.expect("a table in time");
     router
 }
 
-/// Sends a request signed by [`KEY`]. The signature is fake: a router does not check it.
+/// Sends a request signed by [`ACCESS_KEY_ID`]. The signature is fake: a router does not check it.
 pub async fn send(to: SocketAddr, method: Method, target: &str, body: Body) -> Response<Bytes> {
-    send_as(KEY, to, method, target, body).await
+    send_as(ACCESS_KEY_ID, to, method, target, body).await
 }
 
 /// Sends a request signed by `key`. The signature is fake: a router does not check it.
 pub async fn send_as(key: &str, to: SocketAddr, method: Method, target: &str, body: Body) -> Response<Bytes> {
     let client = Client::new(None, None);
-    let mut request = client.request(method, to, target, body).expect("a target");
+    let mut request = client.build_request(method, to, target, body).expect("a target");
     let authorization = format!("AWS4-HMAC-SHA256 Credential={key}/20261120/us-east-1/s3/aws4_request, Signature=0");
     request.headers_mut().insert(header::AUTHORIZATION, authorization.parse().expect("a header value"));
     client.call(request, TIMEOUT, 64 << 20).await.expect("a response")
@@ -179,8 +182,10 @@ pub async fn connect_from(source: [u8; 4], to: SocketAddr) -> TcpStream {
 }
 
 /// The request line and headers of a raw signed request.
-pub fn raw_head(method: &str, target: &str, extra_headers: &str) -> String {
-    format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: AWS {KEY}:0\r\n{extra_headers}\r\n")
+pub fn raw_request_head(method: &str, target: &str, extra_headers: &str) -> String {
+    format!(
+        "{method} {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: AWS {ACCESS_KEY_ID}:0\r\n{extra_headers}\r\n"
+    )
 }
 
 /// Sends `bytes`, and reads until the response contains `terminator` or the connection closes.

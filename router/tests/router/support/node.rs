@@ -4,7 +4,7 @@ use super::any_port;
 use bulkhead_model::headers;
 use bulkhead_service::{
     Env,
-    http::{Options, RequestBody, ServerHandle, serve},
+    http::{ListenerOptions, RequestBody, ServerHandle, serve},
 };
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -33,8 +33,8 @@ pub enum NodeAction {
     /// Reads the body and reports that it does not know whether the request was executed.
     Indeterminate,
     /// Reports that the account has moved to another cell.
-    Moved,
-    /// Waits for a permit, then behaves like `Moved`.
+    AccountMoved,
+    /// Waits for a permit, then behaves like `AccountMoved`.
     MovedAfter(Arc<Semaphore>),
     /// Reports that the account of the signer or of the copy source is moving.
     OtherAccountMoving,
@@ -43,7 +43,7 @@ pub enum NodeAction {
     /// Reads some of the body and closes the connection.
     HangUpMidway,
     /// Waits for a permit, then behaves like `Echo`.
-    Wait(Arc<Semaphore>),
+    WaitForPermit(Arc<Semaphore>),
 }
 
 /// A request that a node has received.
@@ -93,7 +93,8 @@ impl FakeNode {
         let state = Arc::new(Mutex::new(State::default()));
         let handler_state = Arc::clone(&state);
         let handler = tower::service_fn(move |request| handle(Arc::clone(&handler_state), request));
-        let server = serve(&Env::for_tests(2), address, Options::new("node"), handler).await.expect("a free port");
+        let server =
+            serve(&Env::for_tests(2), address, ListenerOptions::new("node"), handler).await.expect("a free port");
         Self { address, state, server, reserved_port }
     }
 
@@ -104,7 +105,7 @@ impl FakeNode {
     }
 
     /// Adds a step to the script; each request uses one.
-    pub fn enqueue(&self, action: NodeAction) {
+    pub fn enqueue_action(&self, action: NodeAction) {
         self.state.lock().script.push_back(action);
     }
 
@@ -115,11 +116,11 @@ impl FakeNode {
 
     /// Stops responding to all requests, including probes.
     pub fn stop_responding(&self) {
-        self.set_default_action(NodeAction::Wait(Arc::new(Semaphore::new(0))));
+        self.set_default_action(NodeAction::WaitForPermit(Arc::new(Semaphore::new(0))));
         self.state.lock().is_unresponsive = true;
     }
 
-    pub fn received(&self) -> Vec<ReceivedRequest> {
+    pub fn received_requests(&self) -> Vec<ReceivedRequest> {
         self.state.lock().received.clone()
     }
 
@@ -169,7 +170,7 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             let body = body.collect().await.map_err(Error::other)?.to_bytes();
             Ok(success_response(attestation_scope.unwrap_or(body)))
         }
-        NodeAction::Wait(permits) => {
+        NodeAction::WaitForPermit(permits) => {
             permits.acquire().await.map_err(Error::other)?.forget();
             Ok(success_response(body.collect().await.map_err(Error::other)?.to_bytes()))
         }
@@ -180,7 +181,7 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             state.lock().received[index].body_bytes = body.collect().await.map_err(Error::other)?.to_bytes().len();
             Ok(unavailable("the outcome is unknown", &[headers::OUTCOME_UNKNOWN]))
         }
-        NodeAction::Moved | NodeAction::MovedAfter(_) => {
+        NodeAction::AccountMoved | NodeAction::MovedAfter(_) => {
             if let NodeAction::MovedAfter(permits) = action {
                 permits.acquire().await.map_err(Error::other)?.forget();
             }

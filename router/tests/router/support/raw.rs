@@ -44,14 +44,14 @@ impl Misbehavior {
     }
 }
 
-pub struct RawNode {
+pub struct MisbehavingNode {
     pub address: SocketAddr,
     bytes_sent: Arc<AtomicU64>,
     requests: Arc<AtomicU64>,
     env: Env,
 }
 
-impl RawNode {
+impl MisbehavingNode {
     pub async fn start(misbehavior: Misbehavior) -> Self {
         let listener = TcpListener::bind(any_port()).await.expect("a free port");
         let address = listener.local_addr().expect("bound");
@@ -84,9 +84,9 @@ impl RawNode {
     }
 }
 
-impl Drop for RawNode {
+impl Drop for MisbehavingNode {
     fn drop(&mut self) {
-        self.env.tasks.stopping().cancel();
+        self.env.tasks.stop_token().cancel();
     }
 }
 

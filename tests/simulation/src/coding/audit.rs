@@ -9,21 +9,21 @@ use crate::{
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore};
 use bulkhead_cell_index::{
-    coding::{CodedBlob, Phase},
+    coding::{CodedBlob, CodingPhase},
     liveness::BlobLiveness,
     record::BlobId,
     view::IndexView,
 };
-use bulkhead_model::erasure::{Erasure, Scheme};
+use bulkhead_model::erasure::{ErasureConfig, ErasureScheme};
 use bulkhead_raft_store::Replica;
 use std::collections::BTreeSet;
 
 /// A running node.
-pub struct Node {
+pub struct RunningNode {
     /// The node's AZ, counted from 0.
     pub az: usize,
     pub replica: Replica,
-    pub chunks: ChunkStore,
+    pub chunk_store: ChunkStore,
 }
 
 /// Identifies a disk by its AZ, its node's position in the cell, and its own position in that node.
@@ -35,18 +35,18 @@ pub struct Location {
 }
 
 /// Returns the index row that records a blob's erasure-coding state, as seen by one node's replica.
-pub fn coding_of(replica: &Replica, blob: BlobId) -> Option<CodedBlob> {
+pub fn coded_blob_row(replica: &Replica, blob: BlobId) -> Option<CodedBlob> {
     BlobLiveness::new(IndexView::new(replica.local_view()), GRACE_PERIOD)
-        .and_then(|blob_liveness| blob_liveness.coding(blob))
+        .and_then(|blob_liveness| blob_liveness.coded_blob(blob))
         .expect("an in-memory index cannot fail")
 }
 
 /// Returns the disks in service that store the chunk copy or shard `id`.
-pub fn locations(nodes: &[Node], id: ChunkId) -> Vec<Location> {
+pub fn locations(nodes: &[RunningNode], id: ChunkId) -> Vec<Location> {
     let mut locations = Vec::new();
-    for (node, Node { az, chunks, .. }) in nodes.iter().enumerate() {
-        let disks = chunks.local().disks().into_iter().enumerate();
-        let holders = disks.filter(|(_, disk)| disk.is_in_service() && disk.has(id));
+    for (node, RunningNode { az, chunk_store: chunks, .. }) in nodes.iter().enumerate() {
+        let disks = chunks.local_store().disks().into_iter().enumerate();
+        let holders = disks.filter(|(_, disk)| disk.is_in_service() && disk.has_chunk(id));
         locations.extend(holders.map(|(disk, _)| Location { az: *az, node, disk }));
     }
     locations
@@ -57,18 +57,18 @@ pub fn locations(nodes: &[Node], id: ChunkId) -> Vec<Location> {
 pub fn has_no_eligible_disk(chunks: &ChunkStore, id: ChunkId) -> bool {
     let Some(shard) = id.as_shard() else { return false };
     let mut usable_disks =
-        chunks.local().disks().into_iter().filter(|disk| disk.is_in_service() && disk.writes_enabled());
-    usable_disks.all(|disk| id.shards(shard.scheme).any(|sibling| disk.has(sibling)))
+        chunks.local_store().disks().into_iter().filter(|disk| disk.is_in_service() && disk.writes_enabled());
+    usable_disks.all(|disk| id.shard_ids(shard.scheme).any(|sibling| disk.has_chunk(sibling)))
 }
 
 /// Checks that all large blobs have only shards, and that small blobs have none. Returns the number of coded blobs.
-pub fn check_coding_finished(nodes: &[Node], erasure: Erasure) -> Result<u64, String> {
+pub fn check_coding_finished(nodes: &[RunningNode], erasure: ErasureConfig) -> Result<u64, String> {
     let replica = &nodes.first().ok_or("the cell is down")?.replica;
     let mut coded_count = 0;
     for (blob, len, chunk_bytes) in referenced_blobs(replica) {
-        match (coding_of(replica, blob).map(|row| row.phase), len >= erasure.blob_bytes_min) {
+        match (coded_blob_row(replica, blob).map(|row| row.phase), len >= erasure.blob_bytes_min) {
             (None, false) => continue,
-            (Some(Phase::ShardsOnly), true) => coded_count += 1,
+            (Some(CodingPhase::ShardsOnly), true) => coded_count += 1,
             (phase, _) => return Err(format!("{blob:?} has {len} bytes and is in phase {phase:?}")),
         }
 
@@ -84,8 +84,8 @@ pub fn check_coding_finished(nodes: &[Node], erasure: Erasure) -> Result<u64, St
 }
 
 /// Checks that each shard of a chunk has a disk of its own, and that each AZ has a third of them.
-pub fn check_shard_placement(nodes: &[Node], chunk: ChunkId, scheme: Scheme) -> Result<(), String> {
-    let shards: Vec<_> = chunk.shards(scheme).map(|shard| locations(nodes, shard)).collect();
+pub fn check_shard_placement(nodes: &[RunningNode], chunk: ChunkId, scheme: ErasureScheme) -> Result<(), String> {
+    let shards: Vec<_> = chunk.shard_ids(scheme).map(|shard| locations(nodes, shard)).collect();
     if can_assign(&shards, &mut BTreeSet::new(), scheme.shards_per_az()) {
         return Ok(());
     }

@@ -7,27 +7,27 @@ pub mod scenarios;
 pub mod space;
 
 use crate::{
-    disk_slots::Defect,
+    disk_slots::DiskDefect,
     faults::AZ_COUNT,
     final_checks::referenced_blobs,
-    host::{CELLS, CrashKind},
+    host::{CELL_NAMES, CrashKind},
     workload,
-    world::{TIMEOUT_MS, World},
+    world::{CellSimulation, TIMEOUT_MS},
 };
-use audit::Node;
+use audit::RunningNode;
 use std::time::Duration;
 
 /// The interval between rotations of the upload epoch. They make the index's clock advance while the cell is idle.
 const ROTATION_INTERVAL_MS: u64 = 1_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl World {
-    fn running_nodes(&self, cell: &str) -> Vec<Node> {
+impl CellSimulation {
+    fn running_nodes(&self, cell: &str) -> Vec<RunningNode> {
         let hosts = self.nodes_in_cell(cell).into_iter().map(|id| &self.hosts[id - 1]);
         let nodes = hosts.filter_map(|host| {
             let az = (host.az - 1) % AZ_COUNT;
-            let handles = host.handles()?;
-            Some(Node { az, replica: handles.replica.clone(), chunks: handles.cell.chunks.clone() })
+            let handles = host.node_handles()?;
+            Some(RunningNode { az, replica: handles.replica.clone(), chunk_store: handles.context.chunks.clone() })
         });
         nodes.collect()
     }
@@ -36,24 +36,24 @@ impl World {
     /// only with commands, and grace periods would otherwise not expire.
     fn step_idle(&mut self) {
         self.step();
-        for host in self.hosts.iter().filter(|_| self.now.is_multiple_of(ROTATION_INTERVAL_MS)) {
-            let (Some(machine), Some(handles)) = (&host.machine, host.handles()) else { continue };
-            let cell = handles.cell.clone();
+        for host in self.hosts.iter().filter(|_| self.now_ms.is_multiple_of(ROTATION_INTERVAL_MS)) {
+            let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else { continue };
+            let cell = handles.context.clone();
             // A rotation fails while the cell has no leader. The failure is ignored, because the next rotation retries.
             drop(
                 machine
                     .runtime
-                    .spawn(async move { cell.index.rotate_epoch(cell.env.clock.now() + CALL_TIMEOUT).await }),
+                    .spawn(async move { cell.index.rotate_upload_epoch(cell.env.clock.now() + CALL_TIMEOUT).await }),
             );
         }
     }
 
     /// Repeats a check every `interval_ms` until it succeeds. Returns its last error after the timeout.
     fn eventually<T>(&mut self, interval_ms: u64, check: impl Fn(&Self) -> Result<T, String>) -> Result<T, String> {
-        let deadline_ms = self.now + TIMEOUT_MS;
+        let deadline_ms = self.now_ms + TIMEOUT_MS;
         loop {
             match check(self) {
-                Err(_) if self.now < deadline_ms => (0..interval_ms).for_each(|_| self.step_idle()),
+                Err(_) if self.now_ms < deadline_ms => (0..interval_ms).for_each(|_| self.step_idle()),
                 result => return result.map_err(|reason| format!("after {TIMEOUT_MS} ms, {reason}")),
             }
         }
@@ -61,28 +61,30 @@ impl World {
 
     /// Returns the number of referenced blobs that have shards, according to the node that knows of the most.
     pub fn coded_blobs(&self) -> u64 {
-        let nodes = self.hosts.iter().filter(|_| self.hardware.erasure.is_some()).filter_map(|host| host.handles());
+        let nodes =
+            self.hosts.iter().filter(|_| self.hardware.erasure.is_some()).filter_map(|host| host.node_handles());
         let counts = nodes.map(|handles| {
             let blobs = referenced_blobs(&handles.replica).into_iter();
-            blobs.filter_map(|(blob, ..)| audit::coding_of(&handles.replica, blob)).count()
+            blobs.filter_map(|(blob, ..)| audit::coded_blob_row(&handles.replica, blob)).count()
         });
         counts.max().unwrap_or(0) as u64
     }
 
     /// Waits until every large blob has all its shards and no copies.
-    pub fn finish_coding(&mut self) -> Result<(), String> {
+    pub fn await_coding_finished(&mut self) -> Result<(), String> {
         let Some(erasure) = self.hardware.erasure else { return Ok(()) };
-        for cell in CELLS.into_iter().take(self.profile.total_azs() / AZ_COUNT) {
+        for cell in CELL_NAMES.into_iter().take(self.fault_profile.total_azs() / AZ_COUNT) {
             self.eventually(200, |world| {
                 let nodes = world.running_nodes(cell);
-                if nodes.iter().filter(|node| node.replica.status().ready).count() < world.nodes_in_cell(cell).len() {
+                if nodes.iter().filter(|node| node.replica.status().is_ready).count() < world.nodes_in_cell(cell).len()
+                {
                     return Err(format!("a node of {cell} is not ready"));
                 }
                 audit::check_coding_finished(&nodes, erasure)
             })?;
         }
 
-        self.check_references();
+        self.check_reference_counts();
         Ok(())
     }
 
@@ -94,13 +96,13 @@ impl World {
         let lost_az = self.hosts[self.pick(&ids) - 1].az;
         let (lost_nodes, other_nodes): (Vec<_>, Vec<_>) =
             ids.into_iter().partition(|id| self.hosts[id - 1].az == lost_az);
-        lost_nodes.into_iter().for_each(|id| self.stop(id, CrashKind::Kill));
+        lost_nodes.into_iter().for_each(|id| self.crash_host(id, CrashKind::Kill));
         if erasure.scheme.parity_shards() > erasure.scheme.shards_per_az() {
-            let disk_slot = self.pick(&Vec::from_iter(0..self.hardware.data_disks));
-            self.set_defect(self.pick(&other_nodes), disk_slot, Some(Defect::Failed));
+            let disk_slot = self.pick(&Vec::from_iter(0..self.hardware.data_disk_count));
+            self.set_defect(self.pick(&other_nodes), disk_slot, Some(DiskDefect::Failed));
         }
 
-        let reader = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
-        self.wait(reader, "the reader without an AZ")
+        let reader = self.client_machine.runtime.spawn(workload::read_everything(self.new_client(0)));
+        self.run_until_finished(reader, "the reader without an AZ")
     }
 }

@@ -7,20 +7,20 @@ use super::{
 use crate::{
     client::{BUCKET, Reply, RequestOutcome},
     final_checks::{chunks_of, referenced_blobs},
-    host::CELLS,
+    host::CELL_NAMES,
     net::HostId,
     recorder::generate_content,
-    world::World,
+    world::CellSimulation,
 };
 use bulkhead_cell_chunks::{ChunkId, ChunkStore, CopyHealth};
-use bulkhead_cell_index::{coding::Phase, record::BlobId};
-use bulkhead_loadtest::client::{Call, Payload};
-use bulkhead_model::erasure::Scheme;
+use bulkhead_cell_index::{coding::CodingPhase, record::BlobId};
+use bulkhead_loadtest::client::{Payload, RawRequest};
+use bulkhead_model::erasure::ErasureScheme;
 use bytes::Bytes;
 use http::Method;
 use tokio::time::Instant;
 
-pub const SCHEME: Scheme = Scheme::FivePlusFour;
+pub const SCHEME: ErasureScheme = ErasureScheme::FivePlusFour;
 pub const COPIES: usize = 3;
 /// The size of the test object: two full chunks and a short one.
 const OBJECT_BYTES: usize = 150_001;
@@ -44,35 +44,35 @@ impl Stage {
         [Self::Replicated, Self::SomeShards, Self::AllShards, Self::Coded, Self::ShardsOnly, Self::SomeCopiesFreed];
 }
 
-pub struct Object {
+pub struct TrackedObject {
     pub key: String,
     body: Bytes,
     pub blob: BlobId,
     pub chunks: Vec<ChunkId>,
 }
 
-impl Object {
+impl TrackedObject {
     pub fn shards(&self) -> Vec<ChunkId> {
-        self.chunks.iter().flat_map(|chunk| chunk.shards(SCHEME)).collect()
+        self.chunks.iter().flat_map(|chunk| chunk.shard_ids(SCHEME)).collect()
     }
 }
 
-impl World {
+impl CellSimulation {
     /// Sends a request, and retries while the cell gives no definite response.
-    pub(super) fn request(
+    pub(super) fn send_with_retries(
         &mut self,
         method: Method,
         key: &str,
         body: Option<Bytes>,
         max_attempts: u32,
     ) -> Result<Option<Reply>, String> {
-        let mut client = self.client(0);
+        let mut client = self.new_client(0);
         let key = key.to_owned();
-        let task = self.clients.runtime.spawn(async move {
+        let task = self.client_machine.runtime.spawn(async move {
             for _ in 0..max_attempts {
-                let mut call = Call::new(method.clone(), BUCKET, &key);
+                let mut call = RawRequest::new(method.clone(), BUCKET, &key);
                 if let Some(body) = &body {
-                    call = call.payload(Payload::Bytes(body.clone()));
+                    call = call.with_payload(Payload::Bytes(body.clone()));
                 }
 
                 match client.send(method.as_str(), call).await {
@@ -85,37 +85,39 @@ impl World {
             Ok(None)
         });
 
-        self.wait(task, "a request")?
+        self.run_until_finished(task, "a request")?
     }
 
-    pub(super) fn put_object(&mut self) -> Result<Object, String> {
+    pub(super) fn put_object(&mut self) -> Result<TrackedObject, String> {
         let blobs = |world: &Self| -> Vec<_> {
-            world.running_nodes(CELLS[0]).iter().flat_map(|node| referenced_blobs(&node.replica)).collect()
+            world.running_nodes(CELL_NAMES[0]).iter().flat_map(|node| referenced_blobs(&node.replica)).collect()
         };
         let blobs_before = blobs(self);
-        let key = format!("object-{}", self.now);
-        let body = generate_content(self.now, OBJECT_BYTES);
-        self.request(Method::PUT, &key, Some(body.clone()), ATTEMPTS_MAX)?.ok_or("an object cannot be written")?;
+        let key = format!("object-{}", self.now_ms);
+        let body = generate_content(self.now_ms, OBJECT_BYTES);
+        self.send_with_retries(Method::PUT, &key, Some(body.clone()), ATTEMPTS_MAX)?
+            .ok_or("an object cannot be written")?;
 
         let new_blob = blobs(self).into_iter().find(|blob| !blobs_before.contains(blob));
         let (blob, len, chunk_bytes) = new_blob.ok_or("an object has no blob")?;
-        Ok(Object { key, body, blob, chunks: chunks_of(blob, len, chunk_bytes).collect() })
+        Ok(TrackedObject { key, body, blob, chunks: chunks_of(blob, len, chunk_bytes).collect() })
     }
 
-    pub(super) fn delete_object(&mut self, object: &Object) -> Result<(), String> {
-        self.request(Method::DELETE, &object.key, None, ATTEMPTS_MAX)?.ok_or("an object cannot be deleted")?;
+    pub(super) fn delete_object(&mut self, object: &TrackedObject) -> Result<(), String> {
+        self.send_with_retries(Method::DELETE, &object.key, None, ATTEMPTS_MAX)?
+            .ok_or("an object cannot be deleted")?;
         Ok(())
     }
 
     /// Whether a GET succeeds. Wrong bytes and `NoSuchKey` are errors.
-    pub(super) fn is_readable(&mut self, object: &Object, max_attempts: u32) -> Result<bool, String> {
-        match self.request(Method::GET, &object.key, None, max_attempts)? {
+    pub(super) fn is_readable(&mut self, object: &TrackedObject, max_attempts: u32) -> Result<bool, String> {
+        match self.send_with_retries(Method::GET, &object.key, None, max_attempts)? {
             Some(reply) if reply.body != object.body => Err(format!("{} has wrong bytes", object.key)),
             reply => Ok(reply.is_some()),
         }
     }
 
-    pub(super) fn read_object(&mut self, object: &Object) -> Result<(), String> {
+    pub(super) fn read_object(&mut self, object: &TrackedObject) -> Result<(), String> {
         if self.is_readable(object, ATTEMPTS_MAX)? { Ok(()) } else { Err(format!("{} cannot be read", object.key)) }
     }
 
@@ -126,38 +128,38 @@ impl World {
         call: impl FnOnce(ChunkStore, Instant) -> F,
     ) -> Result<F::Output, String> {
         let host = &self.hosts[id - 1];
-        let (Some(machine), Some(handles)) = (&host.machine, host.handles()) else {
+        let (Some(machine), Some(handles)) = (&host.machine, host.node_handles()) else {
             return Err(format!("node {id} is down"));
         };
         let deadline = machine.runtime.block_on(async { machine.env.clock.now() }) + CALL_TIMEOUT;
-        let task = machine.runtime.spawn(call(handles.cell.chunks.clone(), deadline));
-        self.wait(task, "a call of the chunk store")
+        let task = machine.runtime.spawn(call(handles.context.chunks.clone(), deadline));
+        self.run_until_finished(task, "a call of the chunk store")
     }
 
     /// Returns every disk location at which a running node stores one of these copies or shards.
     pub(super) fn stored_locations(&self, ids: &[ChunkId]) -> Vec<Location> {
-        let nodes = self.running_nodes(CELLS[0]);
+        let nodes = self.running_nodes(CELL_NAMES[0]);
         ids.iter().flat_map(|id| audit::locations(&nodes, *id)).collect()
     }
 
     /// Returns the node that stores a shard.
     pub(super) fn holder(&self, shard: ChunkId) -> Result<HostId, String> {
         let mut running_ids =
-            self.nodes_in_cell(CELLS[0]).into_iter().filter(|id| self.hosts[id - 1].handles().is_some());
+            self.nodes_in_cell(CELL_NAMES[0]).into_iter().filter(|id| self.hosts[id - 1].node_handles().is_some());
         let holder = self.stored_locations(&[shard]).first().and_then(|location| running_ids.nth(location.node));
         holder.ok_or_else(|| format!("no node has shard {shard}"))
     }
 
     /// The most advanced stage that the object has reached on any node.
-    pub(super) fn stage(&self, object: &Object) -> Stage {
-        let nodes = self.running_nodes(CELLS[0]);
-        let rows = nodes.iter().filter_map(|node| audit::coding_of(&node.replica, object.blob));
+    pub(super) fn stage(&self, object: &TrackedObject) -> Stage {
+        let nodes = self.running_nodes(CELL_NAMES[0]);
+        let rows = nodes.iter().filter_map(|node| audit::coded_blob_row(&node.replica, object.blob));
         let recorded_stages = rows.map(|row| match row.phase {
-            Phase::Coded => Stage::Coded,
-            Phase::ShardsOnly if self.stored_locations(&object.chunks).len() >= COPIES * object.chunks.len() => {
+            CodingPhase::CopiesAndShards => Stage::Coded,
+            CodingPhase::ShardsOnly if self.stored_locations(&object.chunks).len() >= COPIES * object.chunks.len() => {
                 Stage::ShardsOnly
             }
-            Phase::ShardsOnly => Stage::SomeCopiesFreed,
+            CodingPhase::ShardsOnly => Stage::SomeCopiesFreed,
         });
 
         recorded_stages.max().unwrap_or_else(|| match self.stored_locations(&object.shards()).len() {
@@ -168,7 +170,7 @@ impl World {
     }
 
     /// Simulates until the first millisecond in which the object has reached `target_stage`.
-    pub(super) fn run_until_stage(&mut self, object: &Object, target_stage: Stage) -> Result<(), String> {
+    pub(super) fn run_until_stage(&mut self, object: &TrackedObject, target_stage: Stage) -> Result<(), String> {
         self.eventually(1, |world| match world.stage(object) {
             stage if stage < target_stage => {
                 Err(format!("{} is in stage {stage:?} instead of {target_stage:?}", object.key))
@@ -178,11 +180,12 @@ impl World {
     }
 
     /// Checks the locations of all shards, and verifies each one by reading it from disk.
-    pub(super) fn verify_shards(&mut self, object: &Object) -> Result<(), String> {
-        let nodes = self.running_nodes(CELLS[0]);
+    pub(super) fn verify_shards(&mut self, object: &TrackedObject) -> Result<(), String> {
+        let nodes = self.running_nodes(CELL_NAMES[0]);
         object.chunks.iter().try_for_each(|chunk| audit::check_shard_placement(&nodes, *chunk, SCHEME))?;
         for shard in object.shards() {
-            let verify = |chunks: ChunkStore, deadline| async move { chunks.local().verify(shard, deadline).await };
+            let verify =
+                |chunks: ChunkStore, deadline| async move { chunks.local_store().verify(shard, deadline).await };
             match self.call_chunk_store(self.holder(shard)?, verify)? {
                 Ok(CopyHealth::Intact { .. }) => {}
                 other => return Err(format!("shard {shard} of a coded blob is {other:?}")),

@@ -1,23 +1,23 @@
 //! Scenarios that inject faults at chosen stages of erasure coding, which random runs would seldom hit. The seed varies
 //! timing and torn writes.
 
-use super::object::{ATTEMPTS_MAX, COPIES, Object, SCHEME, Stage};
+use super::object::{ATTEMPTS_MAX, COPIES, SCHEME, Stage, TrackedObject};
 use crate::{
-    client::{BUCKET, RequestOutcome, account},
-    disk_slots::{Defect, INSTALLED_DISKS, disk_slot_of},
+    client::{BUCKET, RequestOutcome, test_account_id},
+    disk_slots::{DiskDefect, INITIAL_DISK_COUNT, disk_slot_of},
     faults::{AZ_COUNT, FIRST_SEED_WITH_MOVES},
-    host::{CELLS, CrashKind, Host, blueprint},
+    host::{CELL_NAMES, CrashKind, Host, blueprint},
     net::HostId,
-    world::World,
+    world::CellSimulation,
 };
 use bulkhead_cell_chunks::{
     ChunkId, GetError,
-    disk::Fault,
+    disk::DiskFault,
     erasure,
     payload::{Chunk, Payload},
 };
-use bulkhead_cell_index::encryption::stored_bytes;
-use bulkhead_loadtest::client::{self, Call};
+use bulkhead_cell_index::encryption::encrypted_size;
+use bulkhead_loadtest::client::{self, RawRequest};
 use bytes::Bytes;
 use http::Method;
 
@@ -28,7 +28,7 @@ const FIRST_SEED_WITH_REPLACEMENTS: u64 = 990_000;
 const STABLE_MS: u64 = 25_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scenario {
+pub enum CodingScenario {
     Crashes,
     PowerCuts,
     PowerCutsInOneAz,
@@ -43,7 +43,7 @@ pub enum Scenario {
     ReplacementsOfNine,
 }
 
-impl Scenario {
+impl CodingScenario {
     const WITH_FIXED_NODES: [Self; 10] = [
         Self::Crashes,
         Self::PowerCuts,
@@ -76,7 +76,7 @@ impl Scenario {
             .expect("every scenario has seeds")
     }
 
-    pub fn run(self, world: &mut World) -> Result<(), String> {
+    pub fn run(self, world: &mut CellSimulation) -> Result<(), String> {
         (0..world.routers.len()).for_each(|router_index| world.start_router(router_index));
         let all_nodes = world.node_ids();
         let az_nodes = world.nodes_in_az(world.lossy_az);
@@ -100,7 +100,7 @@ impl Scenario {
             Self::ReplacementsOfThree | Self::ReplacementsOfNine => super::replacement::replace_nodes(world),
         }?;
 
-        world.finish_coding()?;
+        world.await_coding_finished()?;
         world.await_repair_and_verify()?;
         world.await_identical_indexes()
     }
@@ -110,7 +110,10 @@ pub(super) fn require(condition: bool, failure_message: &str) -> Result<(), Stri
     if condition { Ok(()) } else { Err(failure_message.into()) }
 }
 
-fn at_each_stage(world: &mut World, fault: impl Fn(&mut World, &Object) -> Result<(), String>) -> Result<(), String> {
+fn at_each_stage(
+    world: &mut CellSimulation,
+    fault: impl Fn(&mut CellSimulation, &TrackedObject) -> Result<(), String>,
+) -> Result<(), String> {
     for stage in Stage::ALL {
         let object = world.put_object()?;
         world.run_until_stage(&object, stage)?;
@@ -120,15 +123,22 @@ fn at_each_stage(world: &mut World, fault: impl Fn(&mut World, &Object) -> Resul
     Ok(())
 }
 
-fn crash_and_restart(world: &mut World, object: &Object, ids: &[HostId], crash_kind: CrashKind) -> Result<(), String> {
+fn crash_and_restart(
+    world: &mut CellSimulation,
+    object: &TrackedObject,
+    ids: &[HostId],
+    crash_kind: CrashKind,
+) -> Result<(), String> {
     let stage = world.stage(object);
-    ids.iter().for_each(|id| world.stop(*id, crash_kind));
+    ids.iter().for_each(|id| world.crash_host(*id, crash_kind));
     if ids.len() == 1 {
         world.read_object(object)?;
     }
 
-    ids.iter().for_each(|id| world.start(*id));
-    world.eventually(1, |world| require(world.running_nodes(CELLS[0]).len() == AZ_COUNT, "a node does not start"))?;
+    ids.iter().for_each(|id| world.start_host(*id));
+    world.eventually(1, |world| {
+        require(world.running_nodes(CELL_NAMES[0]).len() == AZ_COUNT, "a node does not start")
+    })?;
     if stage >= Stage::Coded {
         // Verify at once, before repair can rebuild a shard that was not durable and so hide the bug.
         world.verify_shards(object)?;
@@ -136,16 +146,16 @@ fn crash_and_restart(world: &mut World, object: &Object, ids: &[HostId], crash_k
 
     world.read_object(object)?;
     world.run_until_stage(object, Stage::ShardsOnly)?;
-    world.finish_coding()?;
+    world.await_coding_finished()?;
     world.read_object(object)
 }
 
 /// Deletes the object while the data disks hang, so that the erasure-coding job continues only after the index has
 /// released the blob.
-fn delete_during_coding(world: &mut World, object: &Object) -> Result<(), String> {
+fn delete_during_coding(world: &mut CellSimulation, object: &TrackedObject) -> Result<(), String> {
     let stage = world.stage(object);
     let disks = all_disks();
-    set_defects(world, &disks, Some(Defect::Hung));
+    set_defects(world, &disks, Some(DiskDefect::Hung));
     world.delete_object(object)?;
     set_defects(world, &disks, None);
     read_chunk(world, object.chunks[0])?.map_err(|error| format!("a read that began earlier fails: {error}"))?;
@@ -155,22 +165,22 @@ fn delete_during_coding(world: &mut World, object: &Object) -> Result<(), String
         require(world.stored_locations(&ids).is_empty(), "a deleted blob has copies or shards")
     })?;
 
-    world.check_references();
+    world.check_reference_counts();
     require(stage >= Stage::AllShards || world.stage(object) < Stage::Coded, "a deleted blob was marked as coded")
 }
 
 /// Loses a disk after one object has been coded but before its full copies are freed, and before another object is
 /// written. Both objects must keep their copies.
-fn run_missing_disk(world: &mut World) -> Result<(), String> {
+fn run_missing_disk(world: &mut CellSimulation) -> Result<(), String> {
     let coded_object = world.put_object()?;
     let node = world.lossy_az;
     world.run_until_stage(&coded_object, Stage::Coded)?;
 
     // Restart the node so that it notices the loss at once. A running node would take longer than the short grace
     // period.
-    world.stop(node, CrashKind::Power);
-    world.set_defect(node, 1, Some(Defect::Emptied));
-    world.start(node);
+    world.crash_host(node, CrashKind::Power);
+    world.set_defect(node, 1, Some(DiskDefect::Emptied));
+    world.start_host(node);
 
     let pending_object = world.put_object()?;
     (0..STABLE_MS).for_each(|_| world.step_idle());
@@ -187,7 +197,7 @@ fn run_missing_disk(world: &mut World) -> Result<(), String> {
 }
 
 /// Every disk acknowledges a write of a shard, but stores one wrong bit.
-fn run_corrupted_writes(world: &mut World) -> Result<(), String> {
+fn run_corrupted_writes(world: &mut CellSimulation) -> Result<(), String> {
     // Write a first object to open an extent on every disk, so that the fault hits a shard and not an extent header.
     let first_object = world.put_object()?;
     world.run_until_stage(&first_object, Stage::Coded)?;
@@ -197,7 +207,7 @@ fn run_corrupted_writes(world: &mut World) -> Result<(), String> {
     world
         .eventually(1, |world| require(world.stored_locations(&object.chunks).len() == copies, "a copy is missing"))?;
     require(world.stage(&object) < Stage::AllShards, "the shards were written before the fault")?;
-    world.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.schedule(Fault::SilentCorruption(0)));
+    world.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.schedule_fault(DiskFault::SilentCorruption(0)));
     world.run_until_stage(&object, Stage::Coded)?;
     world.end_faults();
     world.verify_shards(&object)
@@ -205,26 +215,26 @@ fn run_corrupted_writes(world: &mut World) -> Result<(), String> {
 
 /// Loses an AZ and a disk, and then four and five disks. Each loss is repaired before the next, so later reads depend
 /// on rebuilt shards.
-fn run_disk_and_az_losses(world: &mut World) -> Result<(), String> {
+fn run_disk_and_az_losses(world: &mut CellSimulation) -> Result<(), String> {
     let object = put_fully_coded_object(world)?;
     for node in 1..=AZ_COUNT {
         let disk = [(node % AZ_COUNT + 1, node - 1)];
-        world.stop(node, CrashKind::Power);
-        set_defects(world, &disk, Some(Defect::Failed));
+        world.crash_host(node, CrashKind::Power);
+        set_defects(world, &disk, Some(DiskDefect::Failed));
         world.read_object(&object).map_err(|reason| format!("without AZ {node} and a disk: {reason}"))?;
         replace_disks(world, &disk)?;
     }
 
     // A node never takes its last disk out of service, so leave one disk of each node intact.
     let mut disks = all_disks();
-    disks.retain(|(node, disk_slot)| node % INSTALLED_DISKS != *disk_slot);
+    disks.retain(|(node, disk_slot)| node % INITIAL_DISK_COUNT != *disk_slot);
     disks.sort_by_cached_key(|_| world.rng.u64());
 
     let four_disks = &disks[..SCHEME.parity_shards()];
     let fifth_disk = [disks[SCHEME.parity_shards()]];
-    set_defects(world, four_disks, Some(Defect::Failed));
+    set_defects(world, four_disks, Some(DiskDefect::Failed));
     world.read_object(&object).map_err(|reason| format!("without the disks {four_disks:?}: {reason}"))?;
-    set_defects(world, &fifth_disk, Some(Defect::Failed));
+    set_defects(world, &fifth_disk, Some(DiskDefect::Failed));
     wait_until_out_of_service(world, &fifth_disk)?;
 
     // Wait until the cache of reconstructed chunks has expired.
@@ -238,7 +248,7 @@ fn run_disk_and_az_losses(world: &mut World) -> Result<(), String> {
 /// Writes a shard that does not match its trailer, which must be rejected. Then leaves just enough shards to decode a
 /// chunk, one of which was encoded from different bytes. The chunk is read directly from the chunk store, because in a
 /// GET decryption would reject a wrong chunk and hide the bug.
-fn run_wrong_shard(world: &mut World) -> Result<(), String> {
+fn run_wrong_shard(world: &mut CellSimulation) -> Result<(), String> {
     let object = put_fully_coded_object(world)?;
     let chunk = object.chunks[0];
     let original = read_chunk(world, chunk)?.map_err(|error| error.to_string())?;
@@ -246,9 +256,9 @@ fn run_wrong_shard(world: &mut World) -> Result<(), String> {
     let mut corrupt_shard = correct_shard.to_vec();
     corrupt_shard[100] ^= 1;
 
-    let parity = chunk.shard(SCHEME, SCHEME.data_shards());
+    let parity = chunk.shard_id(SCHEME, SCHEME.data_shards());
     let holder = world.holder(parity)?;
-    let removed_shards = [0, 6, 7, 8].map(|number| chunk.shard(SCHEME, number));
+    let removed_shards = [0, 6, 7, 8].map(|number| chunk.shard_id(SCHEME, number));
     let rejection = overwrite(world, holder, parity, corrupt_shard.into());
     require(
         rejection.is_err_and(|reason| reason.contains("trailer")),
@@ -258,8 +268,8 @@ fn run_wrong_shard(world: &mut World) -> Result<(), String> {
     let mut other_chunk = original.to_vec();
     other_chunk[100] ^= 1;
     overwrite(world, holder, parity, erasure::encode(chunk, SCHEME, &other_chunk).swap_remove(SCHEME.data_shards()))?;
-    for node in world.running_nodes(CELLS[0]) {
-        node.chunks.local().free(&removed_shards);
+    for node in world.running_nodes(CELL_NAMES[0]) {
+        node.chunk_store.local_store().free_chunks(&removed_shards);
     }
 
     require(read_chunk(world, chunk)?.is_err(), "a chunk was reconstructed from a wrong shard")?;
@@ -271,7 +281,7 @@ fn run_wrong_shard(world: &mut World) -> Result<(), String> {
 
 /// Tests a lifecycle transition. In this scenario blobs are otherwise coded only after a day, so only the lifecycle
 /// rule can cause an object to be coded.
-fn run_lifecycle_transition(world: &mut World) -> Result<(), String> {
+fn run_lifecycle_transition(world: &mut CellSimulation) -> Result<(), String> {
     let cold_object = world.put_object()?;
     let other_object = world.put_object()?;
     let rule = format!(
@@ -281,67 +291,77 @@ fn run_lifecycle_transition(world: &mut World) -> Result<(), String> {
         cold_object.key
     );
 
-    let call = Call::new(Method::PUT, BUCKET, "").query("lifecycle", "").payload(client::Payload::Bytes(rule.into()));
-    let mut tenant = world.client(0);
-    let put_task = world.clients.runtime.spawn(async move { tenant.send("PUT", call).await });
-    require(matches!(world.wait(put_task, "a request")?, RequestOutcome::Succeeded(_)), "the rule was not accepted")?;
+    let call = RawRequest::new(Method::PUT, BUCKET, "")
+        .with_query("lifecycle", "")
+        .with_payload(client::Payload::Bytes(rule.into()));
+    let mut tenant = world.new_client(0);
+    let put_task = world.client_machine.runtime.spawn(async move { tenant.send("PUT", call).await });
+    require(
+        matches!(world.run_until_finished(put_task, "a request")?, RequestOutcome::Succeeded(_)),
+        "the rule was not accepted",
+    )?;
     world.run_until_stage(&cold_object, Stage::SomeShards)?;
-    world.node_ids().into_iter().for_each(|id| world.stop(id, CrashKind::Power));
-    world.node_ids().into_iter().for_each(|id| world.start(id));
+    world.node_ids().into_iter().for_each(|id| world.crash_host(id, CrashKind::Power));
+    world.node_ids().into_iter().for_each(|id| world.start_host(id));
     world.run_until_stage(&cold_object, Stage::SomeCopiesFreed)?;
     world.read_object(&cold_object)?;
 
-    let listing = world.request(Method::GET, "", None, ATTEMPTS_MAX)?.ok_or("the bucket cannot be listed")?;
+    let listing = world.send_with_retries(Method::GET, "", None, ATTEMPTS_MAX)?.ok_or("the bucket cannot be listed")?;
     let transitioned_count = String::from_utf8_lossy(&listing.body).matches("STANDARD_IA").count();
     require(transitioned_count == 1, "the listing does not show exactly one object in the new class")?;
     require(world.stage(&other_object) == Stage::Replicated, "an object outside the rule was coded early")?;
     world.delete_object(&other_object)
 }
 
-pub(super) fn put_fully_coded_object(world: &mut World) -> Result<Object, String> {
+pub(super) fn put_fully_coded_object(world: &mut CellSimulation) -> Result<TrackedObject, String> {
     let object = world.put_object()?;
     world.run_until_stage(&object, Stage::Coded)?;
     world.verify_shards(&object)?;
-    world.finish_coding()?;
+    world.await_coding_finished()?;
     Ok(object)
 }
 
 /// Reads a chunk of full length.
-fn read_chunk(world: &mut World, chunk: ChunkId) -> Result<Result<Bytes, GetError>, String> {
-    let len = stored_bytes(blueprint().sizes.chunk_bytes);
+fn read_chunk(world: &mut CellSimulation, chunk: ChunkId) -> Result<Result<Bytes, GetError>, String> {
+    let len = encrypted_size(blueprint().sizes.chunk_bytes);
     world.call_chunk_store(1, |chunks, deadline| async move { chunks.get(chunk, 0..len, deadline).await })
 }
 
-fn overwrite(world: &mut World, node: HostId, id: ChunkId, bytes: Bytes) -> Result<(), String> {
+fn overwrite(world: &mut CellSimulation, node: HostId, id: ChunkId, bytes: Bytes) -> Result<(), String> {
     let result = world.call_chunk_store(node, |chunks, deadline| async move {
-        chunks.local().free(&[id]);
-        chunks.local().put(Chunk { id, account: account(), payload: Payload::with_crcs(bytes) }, deadline).await
+        chunks.local_store().free_chunks(&[id]);
+        chunks
+            .local_store()
+            .put(Chunk { id, account: test_account_id(), payload: Payload::with_crcs(bytes) }, deadline)
+            .await
     });
     result?.map_err(|error| error.to_string())
 }
 
 fn all_disks() -> Vec<(HostId, usize)> {
-    (1..=AZ_COUNT).flat_map(|node| (0..INSTALLED_DISKS).map(move |disk_slot| (node, disk_slot))).collect()
+    (1..=AZ_COUNT).flat_map(|node| (0..INITIAL_DISK_COUNT).map(move |disk_slot| (node, disk_slot))).collect()
 }
 
-fn set_defects(world: &mut World, disks: &[(HostId, usize)], defect: Option<Defect>) {
+fn set_defects(world: &mut CellSimulation, disks: &[(HostId, usize)], defect: Option<DiskDefect>) {
     disks.iter().for_each(|(node, disk_slot)| world.set_defect(*node, *disk_slot, defect));
 }
 
-fn wait_until_out_of_service(world: &mut World, disks: &[(HostId, usize)]) -> Result<(), String> {
+fn wait_until_out_of_service(world: &mut CellSimulation, disks: &[(HostId, usize)]) -> Result<(), String> {
     world.run_until("a defective disk does not leave service", |world| {
         disks.iter().all(|(node, disk_slot)| {
-            let mut node_disks =
-                world.hosts[node - 1].handles().into_iter().flat_map(|handles| handles.cell.chunks.local().disks());
+            let mut node_disks = world.hosts[node - 1]
+                .node_handles()
+                .into_iter()
+                .flat_map(|handles| handles.context.chunks.local_store().disks());
             node_disks.any(|disk| disk_slot_of(disk.path()) == Some(*disk_slot) && !disk.is_in_service())
         })
     })
 }
 
 /// Exchanges defective disks for blank ones, starts all nodes, and waits until full redundancy is restored.
-fn replace_disks(world: &mut World, disks: &[(HostId, usize)]) -> Result<(), String> {
+fn replace_disks(world: &mut CellSimulation, disks: &[(HostId, usize)]) -> Result<(), String> {
     wait_until_out_of_service(world, disks)?;
-    disks.iter().for_each(|(node, disk_slot)| world.hosts[node - 1].disk_slots.exchange(*disk_slot));
+    disks.iter().for_each(|(node, disk_slot)| world.hosts[node - 1].disk_slots.replace_disk(*disk_slot));
     world.recover_without_restart()?;
-    world.finish_coding()
+    world.await_coding_finished()
 }

@@ -7,20 +7,20 @@ use super::{
     scenarios::require,
 };
 use crate::{
-    client::{BUCKET, account},
+    client::{BUCKET, test_account_id},
     disk_slots::DISK_BYTES,
-    host::{CELLS, Host, blueprint},
+    host::{CELL_NAMES, Host, blueprint},
     recorder::generate_content,
-    world::World,
+    world::CellSimulation,
 };
-use bulkhead_cell_chunks::{ChunkId, NodeError, disk::Disk as _, payload};
-use bulkhead_cell_index::coding::Phase;
+use bulkhead_cell_chunks::{ChunkId, ReplicaWriteError, disk::Disk as _, payload};
+use bulkhead_cell_index::coding::CodingPhase;
 use bulkhead_cell_ops::range::chunk_id;
-use bulkhead_loadtest::client::{Call, Outcome, Payload};
+use bulkhead_loadtest::client::{Outcome, Payload, RawRequest};
 use bulkhead_model::{
     Blueprint, NodeId,
-    raw_space::RawBudget,
-    settings::{CODING, Rule, SettingValue, Settings},
+    raw_space::RawSpaceBudget,
+    settings::{CODING, SettingRule, SettingValue, Settings},
 };
 use http::Method;
 use std::{cell::Cell, collections::BTreeMap};
@@ -39,12 +39,12 @@ enum PutOutcome {
 
 /// Reduces the capacity to [`OBJECT_COUNT`] objects, and returns the raw disk space that the blueprint budgets for that
 /// capacity.
-pub fn shrink(blueprint: &mut Blueprint) -> Option<RawBudget> {
+pub fn shrink(blueprint: &mut Blueprint) -> Option<RawSpaceBudget> {
     blueprint.capacity.bytes = OBJECT_COUNT * OBJECT_BYTES + OBJECT_BYTES / 2;
-    blueprint.raw_budget().map(|budget| budget.with_largest_blob(OBJECT_BYTES))
+    blueprint.raw_space_budget().map(|budget| budget.with_largest_blob(OBJECT_BYTES))
 }
 
-pub(super) fn run_coder_behind(world: &mut World) -> Result<(), String> {
+pub(super) fn run_coder_behind(world: &mut CellSimulation) -> Result<(), String> {
     let mut stored_count = fill(world, 0)?;
     require(stored_count < OBJECT_COUNT, "no write had to wait for the coder")?;
     catch_up_on_full_disks(world)?;
@@ -55,14 +55,15 @@ pub(super) fn run_coder_behind(world: &mut World) -> Result<(), String> {
 
     require(put(world, OBJECT_COUNT)? == PutOutcome::CellFull, "a full cell does not report that it is full")?;
     (0..OBJECT_COUNT).try_for_each(|number| {
-        let reply =
-            world.request(Method::GET, &number.to_string(), None, ATTEMPTS_MAX)?.ok_or("an object cannot be read")?;
+        let reply = world
+            .send_with_retries(Method::GET, &number.to_string(), None, ATTEMPTS_MAX)?
+            .ok_or("an object cannot be read")?;
         require(reply.body == generate_content(number, OBJECT_BYTES as usize), "an object has wrong bytes")
     })
 }
 
 /// Pauses the coder and writes until the cell rejects a write. Returns the new number of objects.
-fn fill(world: &mut World, stored_count: u64) -> Result<u64, String> {
+fn fill(world: &mut CellSimulation, stored_count: u64) -> Result<u64, String> {
     set_coding_pace(world, "paused");
     for number in stored_count..OBJECT_COUNT {
         // Wait until every node has applied the previous write.
@@ -78,16 +79,19 @@ fn fill(world: &mut World, stored_count: u64) -> Result<u64, String> {
 }
 
 /// Resumes the coder, waits until it has finished, and checks that disk usage never exceeded the budget.
-fn catch_up(world: &mut World) -> Result<(), String> {
+fn catch_up(world: &mut CellSimulation) -> Result<(), String> {
     let erasure = world.hardware.erasure.ok_or("the cell is not coded")?;
-    let budget =
-        world.hosts[0].handles().and_then(|handles| handles.cell.raw_budget).ok_or("there is no budget")?.total();
+    let budget = world.hosts[0]
+        .node_handles()
+        .and_then(|handles| handles.context.raw_budget)
+        .ok_or("there is no budget")?
+        .total_bytes();
     let peak_bytes = Cell::new(0);
     (0..200).for_each(|_| world.step_idle());
     set_coding_pace(world, "normal");
 
     world.eventually(100, |world| {
-        let nodes = world.running_nodes(CELLS[0]);
+        let nodes = world.running_nodes(CELL_NAMES[0]);
         peak_bytes.set(peak_bytes.get().max(bytes_on_disks(&nodes)));
         audit::check_coding_finished(&nodes, erasure)
     })?;
@@ -100,7 +104,7 @@ fn catch_up(world: &mut World) -> Result<(), String> {
 
 /// Lets the coder catch up while the disks are full of data that the index does not count, as with uploads in flight.
 /// Only shards may use the remaining space.
-fn catch_up_on_full_disks(world: &mut World) -> Result<(), String> {
+fn catch_up_on_full_disks(world: &mut CellSimulation) -> Result<(), String> {
     let config = bulkhead_cell::node::chunk_store_config(NodeId(1), &blueprint().sizes);
     let disks: Vec<_> = world.hosts.iter().flat_map(Host::disks).collect();
     for disk in &disks {
@@ -111,32 +115,33 @@ fn catch_up_on_full_disks(world: &mut World) -> Result<(), String> {
     wait_for_low_space_state(world, true)?;
     require(put(world, OBJECT_COUNT)? == PutOutcome::DiskFull, "an upload is not told that the disks are full")?;
     let payload = payload::Payload::with_crcs(generate_content(0, 100));
-    let copy = payload::Chunk { id: chunk_id(1.into(), 0), account: account(), payload };
+    let copy = payload::Chunk { id: chunk_id(1.into(), 0), account: test_account_id(), payload };
     let outcome =
-        world.call_chunk_store(1, |chunks, deadline| async move { chunks.local().put(copy, deadline).await })?;
-    require(matches!(outcome, Err(NodeError::Full)), "a copy was written into the reserve for shards")?;
+        world.call_chunk_store(1, |chunks, deadline| async move { chunks.local_store().put(copy, deadline).await })?;
+    require(matches!(outcome, Err(ReplicaWriteError::DiskFull)), "a copy was written into the reserve for shards")?;
     catch_up(world)?;
     disks.iter().for_each(|disk| disk.set_capacity(DISK_BYTES));
     wait_for_low_space_state(world, false)
 }
 
-fn wait_for_low_space_state(world: &mut World, is_space_low: bool) -> Result<(), String> {
+fn wait_for_low_space_state(world: &mut CellSimulation, is_space_low: bool) -> Result<(), String> {
     world.run_until("the nodes do not notice a change of their free space", |world| {
-        let nodes = world.running_nodes(CELLS[0]);
+        let nodes = world.running_nodes(CELL_NAMES[0]);
         nodes.iter().all(|node| {
-            node.chunks.is_space_scarce() == is_space_low && node.chunks.local().has_space() != is_space_low
+            node.chunk_store.is_space_scarce() == is_space_low
+                && node.chunk_store.local_store().has_space() != is_space_low
         })
     })
 }
 
 /// Returns the total payload of all stored copies and shards. Like the budget, it excludes padding and the copies that
 /// are about to be freed.
-fn bytes_on_disks(nodes: &[audit::Node]) -> u64 {
+fn bytes_on_disks(nodes: &[audit::RunningNode]) -> u64 {
     let payload_bytes = |id: ChunkId| {
-        let mut rows = nodes.iter().filter_map(|node| audit::coding_of(&node.replica, id.blob.into()));
+        let mut rows = nodes.iter().filter_map(|node| audit::coded_blob_row(&node.replica, id.blob.into()));
         if id.as_shard().is_some() {
             OBJECT_BYTES / 2 / SCHEME.data_shards() as u64
-        } else if rows.any(|row| row.phase == Phase::ShardsOnly) {
+        } else if rows.any(|row| row.phase == CodingPhase::ShardsOnly) {
             0
         } else {
             OBJECT_BYTES / 2
@@ -145,27 +150,27 @@ fn bytes_on_disks(nodes: &[audit::Node]) -> u64 {
 
     nodes
         .iter()
-        .flat_map(|node| node.chunks.local().disks())
+        .flat_map(|node| node.chunk_store.local_store().disks())
         .flat_map(|disk| disk.list_page(None, 1_000))
         .map(payload_bytes)
         .sum()
 }
 
-fn set_coding_pace(world: &World, pace: &str) {
-    for handles in world.hosts.iter().filter_map(Host::handles) {
-        let rule = Rule { fleet: Some(SettingValue::for_all_accounts(pace.into())), cells: BTreeMap::new() };
-        let settings = Settings { version: world.now, rules: [(CODING.name.to_owned(), rule)].into() };
-        handles.cell.settings.apply(settings).expect("a valid setting");
+fn set_coding_pace(world: &CellSimulation, pace: &str) {
+    for handles in world.hosts.iter().filter_map(Host::node_handles) {
+        let rule = SettingRule { fleet: Some(SettingValue::for_all_accounts(pace.into())), cells: BTreeMap::new() };
+        let settings = Settings { version: world.now_ms, rules: [(CODING.name.to_owned(), rule)].into() };
+        handles.context.settings.apply(settings).expect("a valid setting");
     }
 }
 
-fn put(world: &mut World, number: u64) -> Result<PutOutcome, String> {
-    let mut client = world.client(0);
+fn put(world: &mut CellSimulation, number: u64) -> Result<PutOutcome, String> {
+    let mut client = world.new_client(0);
     let key = number.to_string();
-    let task = world.clients.runtime.spawn(async move {
+    let task = world.client_machine.runtime.spawn(async move {
         for _ in 0..ATTEMPTS_MAX {
             let body = Payload::Bytes(generate_content(number, OBJECT_BYTES as usize));
-            match client.session().call(Call::new(Method::PUT, BUCKET, &key).payload(body)).await {
+            match client.pick_session().send(RawRequest::new(Method::PUT, BUCKET, &key).with_payload(body)).await {
                 Outcome::Ok(_) => return Some(PutOutcome::Stored),
                 Outcome::Rejected(reason) if reason.message.contains("coding_behind") => {
                     return Some(PutOutcome::CodingBehind);
@@ -181,5 +186,7 @@ fn put(world: &mut World, number: u64) -> Result<PutOutcome, String> {
         None
     });
 
-    world.wait(task, "a PUT")?.ok_or_else(|| format!("object {number} was neither stored nor refused for space"))
+    world
+        .run_until_finished(task, "a PUT")?
+        .ok_or_else(|| format!("object {number} was neither stored nor refused for space"))
 }

@@ -4,10 +4,10 @@
 //! Every write has a unique size, which identifies it in listings.
 
 use super::{
-    features::{Rule, VersionOutcome},
-    history::{CLOCK_SKEW_MS, Outcome, Write},
+    features::{Invariant, VersionOutcome},
+    history::{CLOCK_SKEW_MS, ObjectWrite, Outcome},
     oracle::{self, exemptions},
-    plan::ACCOUNTS,
+    plan::ACCOUNT_COUNT,
     scenario::Fleet,
     tenant::{Reply, Request, xml_elements},
 };
@@ -17,21 +17,23 @@ use std::{collections::BTreeSet, fs};
 
 /// A version that a bucket lists, or an unsent write: one that had not been copied to the standby before a failover.
 struct FoundVersion {
-    write: Write,
+    write: ObjectWrite,
     /// `None` for an unsent write.
     version: Option<String>,
     is_readable: bool,
 }
 
 pub async fn run(fleet: &Fleet) {
-    let accounts: Vec<Account> = fleet.query_with_retries("account list").await;
+    let accounts: Vec<Account> = fleet.query_cli_with_retries("account list").await;
     let is_missing = |account: &usize| accounts.iter().all(|entry| entry.account_id != fleet.account_id(*account));
-    fleet.history_mut().missing_accounts = (0..ACCOUNTS).filter(is_missing).collect();
-    for account in 0..ACCOUNTS {
+    fleet.history_mut().missing_accounts = (0..ACCOUNT_COUNT).filter(is_missing).collect();
+    for account in 0..ACCOUNT_COUNT {
         let mut found_versions = Vec::new();
         if !is_missing(&account) {
             let buckets = fleet.send_with_retries(account, Request::new("GET", "")).await;
-            fleet.require(buckets.is_done(), Rule::Settles, || format!("{} gets {buckets}", fleet.account_id(account)));
+            fleet.require(buckets.is_success(), Invariant::Settles, || {
+                format!("{} gets {buckets}", fleet.account_id(account))
+            });
             for bucket in xml_elements(buckets.text(), "Name").filter(|name| !name.starts_with("replicas")) {
                 found_versions.extend(read_versions(fleet, account, bucket).await);
             }
@@ -47,28 +49,28 @@ pub async fn run(fleet: &Fleet) {
         found_versions.iter().for_each(|entry| check_may_exist(fleet, entry));
         let acknowledged = fleet.history().acknowledged_writes(account);
         acknowledged.iter().for_each(|write| check_acknowledged(fleet, write, &found_versions));
-        for path in acknowledged.iter().map(Write::path).collect::<BTreeSet<_>>() {
-            let expected = fleet.history().certain_value(account, &path, (fleet.now(), fleet.now()));
+        for path in acknowledged.iter().map(ObjectWrite::path).collect::<BTreeSet<_>>() {
+            let expected = fleet.history().known_value_during(account, &path, (fleet.now_ms(), fleet.now_ms()));
             if let Some(expected) = expected.filter(|_| !is_missing(&account)) {
                 let reply = fleet.send_with_retries(account, Request::new("GET", &path)).await;
-                let rule = if expected.is_some() { Rule::Readable } else { Rule::StaysDeleted };
+                let rule = if expected.is_some() { Invariant::Readable } else { Invariant::StaysDeleted };
                 check_get_response(fleet, rule, &path, expected, &reply);
             }
         }
     }
 }
 
-fn find_write(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<Write> {
-    let is_match = |write: &&Write| write.size == size && write.account == account && write.path() == path;
+fn find_write(fleet: &Fleet, account: usize, path: &str, size: usize) -> Option<ObjectWrite> {
+    let is_match = |write: &&ObjectWrite| write.size == size && write.account == account && write.path() == path;
     let write = fleet.history().writes.iter().find(is_match).cloned();
-    fleet.require(write.is_some(), Rule::Readable, || format!("nobody wrote {size} bytes to {path}"));
+    fleet.require(write.is_some(), Invariant::Readable, || format!("nobody wrote {size} bytes to {path}"));
     write
 }
 
 async fn read_versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<FoundVersion> {
     let listing = fleet.send_with_retries(account, Request::new("GET", format!("{bucket}?versions="))).await;
     let mut found_versions = Vec::new();
-    if !listing.is_done() {
+    if !listing.is_success() {
         fleet.log(format!("tenant {}: list {bucket}: {listing}", fleet.account_id(account)));
     }
 
@@ -78,7 +80,9 @@ async fn read_versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<Found
         let path = format!("{bucket}/{key}");
         let Some(write) = find_write(fleet, account, &path, size.parse().expect("a size")) else { continue };
         let class = xml_elements(entry, "StorageClass").next();
-        fleet.require(class == Some(write.class()), Rule::Readable, || format!("{} has class {class:?}", write.name()));
+        fleet.require(class == Some(write.storage_class()), Invariant::Readable, || {
+            format!("{} has class {class:?}", write.event_subject())
+        });
 
         let request = Request::new("GET", format!("{path}?versionId={version}"));
         let reply = match version_outcome(fleet, &write) {
@@ -86,13 +90,13 @@ async fn read_versions(fleet: &Fleet, account: usize, bucket: &str) -> Vec<Found
             _ => fleet.send_with_retries(account, request).await,
         };
 
-        if !reply.is_done() {
-            fleet.log(format!("tenant {}: get {}: {reply}", fleet.account_id(account), write.name()));
+        if !reply.is_success() {
+            fleet.log(format!("tenant {}: get {}: {reply}", fleet.account_id(account), write.event_subject()));
         }
 
-        let is_intact = !reply.is_done() || reply.body == write.body();
-        fleet.require(is_intact, Rule::Readable, || format!("{} has wrong bytes", write.name()));
-        found_versions.push(FoundVersion { write, version: Some(version.into()), is_readable: reply.is_done() });
+        let is_intact = !reply.is_success() || reply.body == write.body();
+        fleet.require(is_intact, Invariant::Readable, || format!("{} has wrong bytes", write.event_subject()));
+        found_versions.push(FoundVersion { write, version: Some(version.into()), is_readable: reply.is_success() });
     }
 
     found_versions
@@ -104,7 +108,7 @@ async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> 
     }
 
     let report: Value =
-        fleet.query_with_retries(&format!("account unsent {} --download unsent", fleet.account_id(account))).await;
+        fleet.query_cli_with_retries(&format!("account unsent {} --download unsent", fleet.account_id(account))).await;
     let read_entry = |entry: &Value| {
         let bucket = entry["bucket"].as_str().filter(|name| !name.starts_with("replicas"))?;
         let write = find_write(
@@ -116,18 +120,22 @@ async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> 
 
         let is_readable =
             entry["file"].as_str().is_some_and(|file| fs::read(file).is_ok_and(|bytes| bytes == write.body()));
-        fleet.log(format!("# left behind: {} {}", write.name(), entry["skipped"].as_str().unwrap_or_default()));
-        fleet.increment_count("versions left behind".into());
+        fleet.log(format!(
+            "# left behind: {} {}",
+            write.event_subject(),
+            entry["skipped"].as_str().unwrap_or_default()
+        ));
+        fleet.increment_counter("versions left behind".into());
         Some(FoundVersion { write, version: None, is_readable })
     };
 
     report["versions"].as_array().expect("a list").iter().filter_map(read_entry).collect()
 }
 
-pub fn version_outcome(fleet: &Fleet, write: &Write) -> VersionOutcome {
+pub fn version_outcome(fleet: &Fleet, write: &ObjectWrite) -> VersionOutcome {
     let history = fleet.history();
-    let now = fleet.now();
-    if oracle::may_have_no_copy(&history, &history.events[write.event_index], &write.name()) {
+    let now = fleet.now_ms();
+    if oracle::may_have_lost_all_copies(&history, &history.events[write.event_index], &write.event_subject()) {
         return VersionOutcome::MayBeDestroyed;
     }
 
@@ -139,67 +147,71 @@ pub fn version_outcome(fleet: &Fleet, write: &Write) -> VersionOutcome {
         .unwrap_or(VersionOutcome::Kept)
 }
 
-fn check_acknowledged(fleet: &Fleet, write: &Write, found_versions: &[FoundVersion]) {
+fn check_acknowledged(fleet: &Fleet, write: &ObjectWrite, found_versions: &[FoundVersion]) {
     let history = fleet.history();
     let put = &history.events[write.event_index];
     let is_deleted = fleet
         .features
         .iter()
-        .any(|feature| feature.version_outcome(&history, write, fleet.now()) == VersionOutcome::MayBeRemoved);
+        .any(|feature| feature.version_outcome(&history, write, fleet.now_ms()) == VersionOutcome::MayBeRemoved);
 
     if !is_deleted
-        && oracle::may_have_no_copy(&history, put, &write.name())
-        && found_versions.iter().all(|entry| entry.write.name() != write.name())
+        && oracle::may_have_lost_all_copies(&history, put, &write.event_subject())
+        && found_versions.iter().all(|entry| entry.write.event_subject() != write.event_subject())
     {
         oracle::check_loss_reported(fleet, put);
     }
 
     let rule = match version_outcome(fleet, write) {
-        VersionOutcome::Kept => Rule::Readable,
-        VersionOutcome::Locked => Rule::Locked,
+        VersionOutcome::Kept => Invariant::Readable,
+        VersionOutcome::Locked => Invariant::Locked,
         VersionOutcome::MayBeRemoved | VersionOutcome::MayBeDestroyed => {
-            return fleet.increment_count("versions excused".into());
+            return fleet.increment_counter("versions excused".into());
         }
     };
 
-    let may_be_unsent = history.may_be_undone(put);
-    let has_expected_version_id =
-        |entry: &FoundVersion| may_be_unsent || entry.version.as_deref() == write.version.as_deref().or(Some("null"));
-    let exists = found_versions
-        .iter()
-        .any(|entry| entry.write.name() == write.name() && entry.is_readable && has_expected_version_id(entry));
-    fleet.increment_count("versions required".into());
-    fleet.require(exists, rule, || format!("{} of account {} is lost", write.name(), fleet.account_id(write.account)));
+    let may_be_unsent = history.may_be_rolled_back(put);
+    let has_expected_version_id = |entry: &FoundVersion| {
+        may_be_unsent || entry.version.as_deref() == write.version_id.as_deref().or(Some("null"))
+    };
+    let exists = found_versions.iter().any(|entry| {
+        entry.write.event_subject() == write.event_subject() && entry.is_readable && has_expected_version_id(entry)
+    });
+    fleet.increment_counter("versions required".into());
+    fleet.require(exists, rule, || {
+        format!("{} of account {} is lost", write.event_subject(), fleet.account_id(write.account))
+    });
 }
 
 fn check_may_exist(fleet: &Fleet, FoundVersion { write, version, .. }: &FoundVersion) {
     let history = fleet.history();
-    let name = write.name();
+    let name = write.event_subject();
     let is_rejected = history.events[write.event_index].outcome == Outcome::Rejected;
-    fleet.require(!is_rejected, Rule::StaysDeleted, || format!("{name} exists although its PUT was refused"));
+    fleet.require(!is_rejected, Invariant::StaysDeleted, || format!("{name} exists although its PUT was refused"));
 
     let is_deleted = history.events_of(write.account, &["delete-version"]).any(|deletion| {
-        let is_undone =
-            history.may_be_undone(deletion) || history.has_event_since(deletion.started_at, write.account, &["merge"]);
-        deletion.subject == name && deletion.is_done() && !is_undone
+        let is_undone = history.may_be_rolled_back(deletion)
+            || history.has_event_since(deletion.started_at, write.account, &["merge"]);
+        deletion.subject == name && deletion.is_success() && !is_undone
     });
 
-    fleet.require(!is_deleted || *version != write.version, Rule::StaysDeleted, || format!("{name} is back"));
+    fleet.require(!is_deleted || *version != write.version_id, Invariant::StaysDeleted, || format!("{name} is back"));
 }
 
 /// Checks the response to a GET against the value that the key must have. Statuses other than 200 and 404 are accepted,
 /// because they say nothing about the stored value.
-pub fn check_get_response(fleet: &Fleet, rule: Rule, path: &str, expected: Option<Write>, reply: &Reply) {
+pub fn check_get_response(fleet: &Fleet, rule: Invariant, path: &str, expected: Option<ObjectWrite>, reply: &Reply) {
     let is_correct = match (&expected, reply.status) {
         (Some(write), 200) => reply.body == write.body(),
         (Some(write), 404) => {
-            write.key == "temporary" || rule != Rule::Truthful && version_outcome(fleet, write) != VersionOutcome::Kept
+            write.key == "temporary"
+                || rule != Invariant::Truthful && version_outcome(fleet, write) != VersionOutcome::Kept
         }
         (None, 200) => false,
         _ => true,
     };
 
-    let expected = expected.map_or_else(|| "nothing".into(), |write| write.name());
+    let expected = expected.map_or_else(|| "nothing".into(), |write| write.event_subject());
     fleet.require(is_correct, rule, || {
         format!("GET {path} returns {} bytes, {reply}; expected {expected}", reply.body.len())
     });
@@ -214,9 +226,9 @@ pub async fn check_objects_restored(
     (restore_point, started_at): (u64, u64),
     deletes_newer_objects: bool,
 ) {
-    let paths: BTreeSet<_> = fleet.history().acknowledged_writes(account).iter().map(Write::path).collect();
+    let paths: BTreeSet<_> = fleet.history().acknowledged_writes(account).iter().map(ObjectWrite::path).collect();
     for path in paths.iter().filter(|path| path.starts_with(prefix) && !path.ends_with("temporary")) {
-        let expected = fleet.history().certain_value(
+        let expected = fleet.history().known_value_during(
             account,
             path,
             (restore_point - CLOCK_SKEW_MS, restore_point + CLOCK_SKEW_MS),
@@ -226,7 +238,7 @@ pub async fn check_objects_restored(
         let reply = fleet.send(account, Request::new("GET", path)).await;
         let history = fleet.history();
         let rewrite_count = history
-            .events_of(account, &history.rewriting_kinds)
+            .events_of(account, &history.object_rewriting_kinds)
             .filter(|event| event.latest_effect_at() >= started_at)
             .count();
 
@@ -236,8 +248,8 @@ pub async fn check_objects_restored(
             && !history.has_event_since(started_at - CLOCK_SKEW_MS, account, &change_kinds)
             && !exemptions::may_lack_undo_log(&history, account)
         {
-            fleet.increment_count("objects brought back".into());
-            check_get_response(fleet, Rule::Truthful, path, expected, &reply);
+            fleet.increment_counter("objects brought back".into());
+            check_get_response(fleet, Invariant::Truthful, path, expected, &reply);
         }
     }
 }

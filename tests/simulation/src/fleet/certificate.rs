@@ -2,33 +2,35 @@
 //! processes. The control plane still checks the certificate as usual.
 
 use super::programs::{FLEET_KEY, write_file};
-use bulkhead_api::certificate::{CERTIFICATE_VERSION, Criterion, Machine, SigningKey, Statement, Threshold};
+use bulkhead_api::certificate::{
+    CERTIFICATE_VERSION, CertificateStatement, Criterion, MachineInfo, SigningKey, Threshold,
+};
 use bulkhead_control_plane::provision::nodes::CellRef;
-use bulkhead_model::certification::{Phase, Profile};
+use bulkhead_model::certification::{CertificationProfile, Phase};
 use bulkhead_service::build;
 use std::time::Duration;
 
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Writes the files that a successful certification would produce, without measuring anything.
-pub fn issue(CellRef { id, cell }: CellRef<'_>) {
+pub fn issue(CellRef { id, record: cell }: CellRef<'_>) {
     let cpu_model = "simulated".into();
     let kernel = "simulated".into();
-    let statement = Statement {
+    let statement = CertificateStatement {
         version: CERTIFICATE_VERSION,
         blueprint: cell.blueprint.clone(),
         blueprint_hash: cell.blueprint_hash.clone(),
-        build: build::current().into(),
+        build: build::current_build().into(),
         cell: id.clone(),
-        machine: Machine { cpus: 1, cpu_model, memory_bytes: 1 << 30, kernel, shared_with_load_test: false },
-        profile: Profile::Quick,
-        issued: cell.since,
-        expires: cell.since.plus(VALID_FOR),
+        machine: MachineInfo { cpus: 1, cpu_model, memory_bytes: 1 << 30, kernel, shared_with_load_test: false },
+        profile: CertificationProfile::Quick,
+        issued: cell.state_entered_at,
+        expires: cell.state_entered_at.plus(VALID_FOR),
         phases: Vec::new(),
         criteria: Phase::ALL.map(|phase| Criterion::new(phase, "failed requests", 0, Threshold::AtMost(0))).into(),
     };
 
-    let attempt_dir = format!("cells/{id}/certification/{}", cell.since.0);
+    let attempt_dir = format!("cells/{id}/certification/{}", cell.state_entered_at.0);
     write_file(
         &format!("{attempt_dir}/certificate.json"),
         &statement.sign(&SigningKey::from_seed(&FLEET_KEY)).to_json(),

@@ -37,44 +37,44 @@ pub struct Event {
 }
 
 impl Event {
-    pub fn is_done(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.outcome == Outcome::Done
     }
 
     /// Returns the text that represents this request's queue messages in an `Inventory` (a listing of the cells'
     /// contents).
-    pub fn message_name(&self) -> String {
+    pub fn message_inventory_entry(&self) -> String {
         format!("message of {}", self.request_id.as_deref().expect("a response"))
     }
 
     /// The latest time at which the event may take effect.
     pub fn latest_effect_at(&self) -> u64 {
-        if self.is_done() { self.ended_at } else { u64::MAX / 2 }
+        if self.is_success() { self.ended_at } else { u64::MAX / 2 }
     }
 }
 
 /// An attempt to store an object, identified by its path and size. Every write has a unique size, except that a copy
 /// has the size of its source.
 #[derive(Debug, Clone)]
-pub struct Write {
+pub struct ObjectWrite {
     pub account: usize,
     pub bucket: String,
     pub key: &'static str,
     pub size: usize,
     /// The index of the write's event in the history.
     pub event_index: usize,
-    pub version: Option<String>,
+    pub version_id: Option<String>,
     pub kms_key: Option<String>,
     /// The body, if it has deduplication pieces in common with other writes.
     pub overlapping_body: Option<Bytes>,
 }
 
-impl Write {
+impl ObjectWrite {
     pub fn body(&self) -> Bytes {
         self.overlapping_body.clone().unwrap_or_else(|| self.size.to_string().bytes().cycle().take(self.size).collect())
     }
 
-    pub fn class(&self) -> &'static str {
+    pub fn storage_class(&self) -> &'static str {
         ["STANDARD", "STANDARD_IA", "GLACIER"][self.size % 3]
     }
 
@@ -83,7 +83,7 @@ impl Write {
     }
 
     /// Returns the text that events about this version have as their `subject`.
-    pub fn name(&self) -> String {
+    pub fn event_subject(&self) -> String {
         format!("{} ({} bytes)", self.path(), self.size)
     }
 }
@@ -101,7 +101,7 @@ pub struct AccountRollback {
 #[derive(Default)]
 pub struct History {
     pub events: Vec<Event>,
-    pub writes: Vec<Write>,
+    pub writes: Vec<ObjectWrite>,
     pub rollbacks: Vec<AccountRollback>,
     /// For an account and a cell, the time up to which the copy in that cell was reported to be complete.
     pub copied_until: BTreeMap<(usize, CellNumber), u64>,
@@ -113,7 +113,7 @@ pub struct History {
     /// The accounts that the fleet did not list at the last audit.
     pub missing_accounts: BTreeSet<usize>,
     /// The kinds of commands that may change which version of a key is current.
-    pub rewriting_kinds: Vec<&'static str>,
+    pub object_rewriting_kinds: Vec<&'static str>,
 }
 
 impl History {
@@ -131,8 +131,9 @@ impl History {
         self.events_of(account, kinds).any(|event| event.latest_effect_at() >= time)
     }
 
-    pub fn acknowledged_writes(&self, account: usize) -> Vec<Write> {
-        let is_acknowledged = |write: &&Write| write.account == account && self.events[write.event_index].is_done();
+    pub fn acknowledged_writes(&self, account: usize) -> Vec<ObjectWrite> {
+        let is_acknowledged =
+            |write: &&ObjectWrite| write.account == account && self.events[write.event_index].is_success();
         self.writes.iter().filter(is_acknowledged).cloned().collect()
     }
 
@@ -148,25 +149,30 @@ impl History {
     }
 
     /// Returns the last of these changes, if it certainly took effect before `time` and after all the others.
-    pub fn last_certain_change<'a>(&self, changes: impl Iterator<Item = &'a Event>, time: u64) -> Option<&'a Event> {
+    pub fn last_change_if_certain<'a>(&self, changes: impl Iterator<Item = &'a Event>, time: u64) -> Option<&'a Event> {
         let mut changes: Vec<_> = changes.collect();
-        let last = changes.pop().filter(|last| last.latest_effect_at() < time && !self.may_be_undone(last))?;
+        let last = changes.pop().filter(|last| last.latest_effect_at() < time && !self.may_be_rolled_back(last))?;
         changes.iter().all(|other| other.latest_effect_at() < last.started_at).then_some(last)
     }
 
     /// Returns the value that a key had during the whole period: `Some(Some(write))` if it held that object,
     /// `Some(None)` if it did not exist, and `None` if the history does not determine it.
-    pub fn certain_value(&self, account: usize, path: &str, (from, to): (u64, u64)) -> Option<Option<Write>> {
+    pub fn known_value_during(
+        &self,
+        account: usize,
+        path: &str,
+        (from, to): (u64, u64),
+    ) -> Option<Option<ObjectWrite>> {
         let changes = self.events_of(account, &["put", "delete", "delete-version"]);
-        let last = self.last_certain_change(
+        let last = self.last_change_if_certain(
             changes.filter(|event| event.subject.starts_with(path) && event.started_at <= to),
             from,
         )?;
 
         let is_rewritten = self
-            .events_of(account, &self.rewriting_kinds)
+            .events_of(account, &self.object_rewriting_kinds)
             .any(|event| event.started_at <= to && event.latest_effect_at() >= last.started_at);
-        let write = self.writes.iter().find(|write| write.name() == last.subject);
+        let write = self.writes.iter().find(|write| write.event_subject() == last.subject);
         (!is_rewritten && last.kind != "delete-version").then(|| write.cloned())
     }
 }

@@ -1,9 +1,9 @@
 //! Restarts the simulated nodes of cells with the builds that the control plane's rollout specifies.
 
 use super::{programs::admin_address, world::WorldHandle};
-use crate::{builds::Build, net::HostId};
+use crate::{builds::SimulatedBuild, net::HostId};
 use async_trait::async_trait;
-use bulkhead_cell_index::{apply::Index, format};
+use bulkhead_cell_index::{apply::IndexStateMachine, format};
 use bulkhead_control_plane::{
     directory::record::rollout::BuildRollout,
     provision::{
@@ -11,7 +11,7 @@ use bulkhead_control_plane::{
         rollouts::{Process, ProcessGroup, RolloutProvisioner},
     },
 };
-use bulkhead_hosting::{protocol::RunningProcess, run_file::Instance};
+use bulkhead_hosting::{protocol::RunningProcess, run_file::ProcessInstance};
 use bulkhead_model::{Blueprint, NodeId};
 use parking_lot::Mutex;
 use std::{
@@ -32,7 +32,7 @@ struct Installation {
     build: String,
 }
 
-pub struct Installer {
+pub struct BuildInstaller {
     world: WorldHandle,
     control_plane: HostId,
     /// The newest format that the old build reads.
@@ -45,12 +45,12 @@ pub struct Installer {
 /// Marks a process as running `build`. The instance changes only with the build, so that a rollout does not attribute
 /// injected crashes to the build.
 fn running_process(process: Process, build: &str) -> Process {
-    let instance = Instance { pid: 1, start_ticks: 0, boot: build.into() };
+    let instance = ProcessInstance { pid: 1, start_ticks: 0, boot_id: build.into() };
     let running = Some(RunningProcess { build: build.into(), instance, memory_bytes: 0 });
-    Process { running, is_expected_down: false, has_build: true, ..process }
+    Process { running, is_expected_down: false, has_rollout_build: true, ..process }
 }
 
-impl Installer {
+impl BuildInstaller {
     pub fn new(world: WorldHandle, control_plane: HostId, old_format: u8) -> Self {
         let (nodes, is_on_trial, is_finished) = Default::default();
         Self { world, control_plane, old_format, nodes, is_on_trial, is_finished }
@@ -62,14 +62,14 @@ impl Installer {
     }
 
     /// Records that a node starts, and returns its build.
-    pub fn launch(&self, host: HostId, blueprint: &Blueprint) -> Build {
+    pub fn launch(&self, host: HostId, blueprint: &Blueprint) -> SimulatedBuild {
         let mut nodes = self.nodes.lock();
         let Installation { process, build } = nodes.get_mut(&host).expect("every node is installed");
         *process = running_process(process.clone(), build);
 
         let newest_format = if build == NEW_BUILD { format::NEWEST } else { self.old_format };
-        Build {
-            index: Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure()),
+        SimulatedBuild {
+            index: IndexStateMachine::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure()),
             newest_format,
             is_on_trial: Arc::clone(&self.is_on_trial),
         }
@@ -77,7 +77,7 @@ impl Installer {
 }
 
 #[async_trait]
-impl RolloutProvisioner for Installer {
+impl RolloutProvisioner for BuildInstaller {
     fn home(&self) -> PathBuf {
         ".".into()
     }
@@ -111,10 +111,10 @@ impl RolloutProvisioner for Installer {
         self.is_on_trial.store(rollout.trial_build().is_some(), Ordering::Relaxed);
         self.is_finished.store(rollout.trial_build().is_none(), Ordering::Relaxed);
         for (&host, Installation { process, build }) in self.nodes.lock().iter_mut() {
-            let requested_build = rollout.build_of(&process.name, None);
+            let requested_build = rollout.desired_build(&process.name, None);
             if rollout.is_restarting(&process.name) && build != requested_build {
                 *build = requested_build.into();
-                self.world.action(move |world| world.restart_gracefully(host));
+                self.world.submit(move |world| world.restart_gracefully(host));
             }
         }
 

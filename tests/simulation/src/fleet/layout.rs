@@ -9,23 +9,23 @@ use crate::{disk_slots, net::HostId};
 use bulkhead_model::{
     Blueprint,
     blueprint::{Redundancy, hardware::Disks},
-    erasure::Erasure,
+    erasure::ErasureConfig,
 };
 
 /// Gives every node several disks, and the first cell at least three nodes.
-pub const SEVERAL_DISKS: &str = "several-disks";
-/// Like [`SEVERAL_DISKS`], but also makes the first cell erasure-coded.
-pub const ERASURE_CODING: &str = "erasure-coding";
+pub const SEVERAL_DISKS_STEP: &str = "several-disks";
+/// Like [`SEVERAL_DISKS_STEP`], but also makes the first cell erasure-coded.
+pub const ERASURE_CODING_STEP: &str = "erasure-coding";
 /// Each of these two steps gives the first cell nine nodes, of which three or five vote.
-pub const THREE_VOTERS: &str = "three-voters";
-pub const FIVE_VOTERS: &str = "five-voters";
+pub const THREE_VOTERS_STEP: &str = "three-voters";
+pub const FIVE_VOTERS_STEP: &str = "five-voters";
 /// Limits each cell's index to only a few inline bodies.
 pub const INLINE_CAP: &str = "inline-cap";
 /// Scenarios with a single cell of nine nodes, which needs a certificate.
 pub const NEW_CELL: &str = "new-large-cell";
 pub const OLD_CELL: &str = "old-large-cell";
 /// A scenario with a single cell that needs no certificate.
-pub const DISASTER: &str = "disaster";
+pub const DISASTER_STEP: &str = "disaster";
 
 pub const LARGE_CELL_NODES: usize = 9;
 
@@ -36,7 +36,7 @@ pub struct FleetLayout {
     other_cell_nodes: usize,
     control_plane_count: usize,
     /// The number of disks that each node has in addition to the index disk.
-    pub data_disks: usize,
+    pub data_disk_count: usize,
     has_index_disk: bool,
     pub voters: Option<u32>,
     pub inline_cap: Option<u64>,
@@ -60,22 +60,24 @@ impl FleetLayout {
     pub fn for_run(seed: u64, steps: &[Step]) -> Self {
         let has_step = |names: &[&str]| steps.iter().any(|step| names.contains(&step.action.name));
         let three_if = |condition| if condition { 3 } else { 1 };
-        let is_large = has_step(&[THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL]);
-        let has_disks = has_step(&[SEVERAL_DISKS, ERASURE_CODING]);
+        let is_large = has_step(&[THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_CELL, OLD_CELL]);
+        let has_disks = has_step(&[SEVERAL_DISKS_STEP, ERASURE_CODING_STEP]);
         Self {
-            cell_count: if has_step(&[NEW_CELL, OLD_CELL, DISASTER]) { 1 } else { 4 },
+            cell_count: if has_step(&[NEW_CELL, OLD_CELL, DISASTER_STEP]) { 1 } else { 4 },
             first_cell_nodes: if is_large { LARGE_CELL_NODES } else { three_if(has_disks || seed % 25 == 12) },
             other_cell_nodes: three_if(seed % 25 == 12),
             control_plane_count: three_if(seed % 25 == 24),
-            data_disks: if has_disks { disk_slots::INSTALLED_DISKS } else { 0 },
+            data_disk_count: if has_disks { disk_slots::INITIAL_DISK_COUNT } else { 0 },
             has_index_disk: has_disks && !seed.is_multiple_of(3),
-            voters: has_step(&[FIVE_VOTERS]).then_some(5).or(has_step(&[THREE_VOTERS, NEW_CELL]).then_some(3)),
+            voters: has_step(&[FIVE_VOTERS_STEP])
+                .then_some(5)
+                .or(has_step(&[THREE_VOTERS_STEP, NEW_CELL]).then_some(3)),
             inline_cap: has_step(&[INLINE_CAP]).then_some(300),
             has_old_format: has_step(&[OLD_CELL]),
             has_built_in_worker: seed % 4 == 3,
-            is_disaster: has_step(&[DISASTER]),
+            is_disaster: has_step(&[DISASTER_STEP]),
             has_packs: has_step(&["put-overlapping", "copy-range"]),
-            has_coding: has_step(&[ERASURE_CODING]),
+            has_coding: has_step(&[ERASURE_CODING_STEP]),
         }
     }
 
@@ -84,27 +86,27 @@ impl FleetLayout {
     }
 
     /// The hosts with which a cell is created.
-    pub fn nodes(self, cell: CellNumber) -> Vec<HostId> {
+    pub fn initial_nodes(self, cell: CellNumber) -> Vec<HostId> {
         hosts(cell, if cell == 1 { self.first_cell_nodes } else { self.other_cell_nodes })
     }
 
-    pub fn control_planes(self) -> Vec<HostId> {
+    pub fn control_plane_hosts(self) -> Vec<HostId> {
         (901..).take(self.control_plane_count).collect()
     }
 
-    pub fn apis(self) -> Vec<String> {
-        self.control_planes().into_iter().map(|id| admin_address(id).to_string()).collect()
+    pub fn control_plane_addresses(self) -> Vec<String> {
+        self.control_plane_hosts().into_iter().map(|id| admin_address(id).to_string()).collect()
     }
 
-    pub fn is_coded(self, cell: CellNumber) -> bool {
+    pub fn is_erasure_coded(self, cell: CellNumber) -> bool {
         self.has_coding && cell == 1
     }
 
     pub fn blueprint_of(self, cell: CellNumber) -> Blueprint {
-        let mut blueprint = self.blueprint();
-        if self.is_coded(cell) {
+        let mut blueprint = self.replicated_blueprint();
+        if self.is_erasure_coded(cell) {
             blueprint.name = "dev-coded".into();
-            let erasure = Erasure { after_seconds: 2, blob_bytes_min: 1 << 10, ..Erasure::default() };
+            let erasure = ErasureConfig { after_seconds: 2, blob_bytes_min: 1 << 10, ..ErasureConfig::default() };
             blueprint.redundancy = Redundancy::Erasure(erasure);
         }
         blueprint
@@ -112,7 +114,7 @@ impl FleetLayout {
 
     /// Returns the blueprint of all cells that are not erasure-coded. It is also used for cells that are created with
     /// fewer nodes than it specifies.
-    pub fn blueprint(self) -> Blueprint {
+    pub fn replicated_blueprint(self) -> Blueprint {
         let mut blueprint = crate::host::blueprint();
         blueprint.sizes.extent_bytes = 256 << 10;
         blueprint.topology.nodes_per_az =
@@ -121,7 +123,7 @@ impl FleetLayout {
         blueprint.capacity.inline_bytes = self.inline_cap;
 
         if self.has_index_disk {
-            let count = self.data_disks as u32;
+            let count = self.data_disk_count as u32;
             let bytes = disk_slots::DISK_BYTES;
             blueprint.hardware.disks = Some(Disks { count, bytes, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.hardware.index_disk_bytes = Some(bytes);

@@ -1,9 +1,9 @@
 //! The simulated operator, who runs the real `bulkhead` command line.
 
 use super::{
-    features::Rule,
+    features::Invariant,
     history::Outcome,
-    plan::{ACCOUNTS, Step},
+    plan::{ACCOUNT_COUNT, Step},
     programs::{CellNumber, cell_number},
     scenario::Fleet,
 };
@@ -28,7 +28,7 @@ const UNCERTAIN_PHRASES: [&str; 8] = [
     "the change is recorded",
 ];
 
-pub fn is_uncertain(message: &str) -> bool {
+pub fn reports_unknown_outcome(message: &str) -> bool {
     !message.contains("the directory is being") && UNCERTAIN_PHRASES.iter().any(|part| message.contains(part))
 }
 
@@ -41,7 +41,7 @@ pub struct CommandResult {
 }
 
 impl CommandResult {
-    pub fn is_done(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.outcome == Outcome::Done
     }
 
@@ -58,28 +58,30 @@ impl Fleet {
     }
 
     pub fn account_index(&self, id: AccountId) -> usize {
-        (0..ACCOUNTS).find(|account| self.account_id(*account) == id).expect("the id belongs to a simulated account")
+        (0..ACCOUNT_COUNT)
+            .find(|account| self.account_id(*account) == id)
+            .expect("the id belongs to a simulated account")
     }
 
     /// Runs a command without recording it.
     pub async fn run_cli(&self, line: &str) -> CommandResult {
-        let line = format!("bulkhead {line} --data . --endpoint {}", self.layout.apis().join(","));
+        let line = format!("bulkhead {line} --data . --endpoint {}", self.layout.control_plane_addresses().join(","));
         let matches = self.parser.borrow_mut().try_get_matches_from_mut(line.split_whitespace());
         let arguments = matches.and_then(|mut matches| Arguments::from_arg_matches_mut(&mut matches));
-        let started_at = self.now();
+        let started_at = self.now_ms();
         let arguments = arguments.unwrap_or_else(|error| panic!("{line}: {error}"));
-        let is_warning_only = line.starts_with("bulkhead health") && arguments.failure_status() < 2;
+        let is_warning_only = line.starts_with("bulkhead health") && arguments.failure_exit_status() < 2;
         let result = bulkhead_cli::run(arguments).await;
-        self.require(!is_warning_only || result.is_ok(), Rule::Health, || {
+        self.require(!is_warning_only || result.is_ok(), Invariant::Health, || {
             "health only warns when it gets no answer".into()
         });
 
         let text = result.as_ref().map_or_else(ToString::to_string, |output| output.render(false));
         let outcome = match &result {
-            Ok(output) if output.status == 0 => Outcome::Done,
-            Err(CliError::Failed(reason)) if !is_uncertain(reason) => Outcome::Rejected,
+            Ok(output) if output.exit_status == 0 => Outcome::Done,
+            Err(CliError::Failed(reason)) if !reports_unknown_outcome(reason) => Outcome::Rejected,
             // The command failed so quickly that none of its calls can have reached the control plane.
-            Err(CliError::Unreachable { .. }) if self.now() - started_at < 8 => Outcome::Rejected,
+            Err(CliError::Unreachable { .. }) if self.now_ms() - started_at < 8 => Outcome::Rejected,
             Ok(_) | Err(_) => Outcome::Unknown,
         };
 
@@ -92,20 +94,20 @@ impl Fleet {
     }
 
     /// Runs a read-only command and parses its JSON output.
-    pub async fn query<T: DeserializeOwned>(&self, line: &str) -> Result<T, String> {
+    pub async fn query_cli<T: DeserializeOwned>(&self, line: &str) -> Result<T, String> {
         self.run_cli(line).await.json()
     }
 
-    /// Like [`Self::query`], but retries, and panics if the command keeps failing. Use it only after the fleet has
+    /// Like [`Self::query_cli`], but retries, and panics if the command keeps failing. Use it only after the fleet has
     /// recovered from its faults.
-    pub async fn query_with_retries<T: DeserializeOwned>(&self, line: &str) -> T {
-        self.eventually(async || self.query(line).await)
+    pub async fn query_cli_with_retries<T: DeserializeOwned>(&self, line: &str) -> T {
+        self.eventually(async || self.query_cli(line).await)
             .await
             .unwrap_or_else(|reason| panic!("bulkhead {line}: {reason}"))
     }
 
     /// Runs a command, and records it as an event of this kind.
-    pub async fn run_command(
+    pub async fn run_cli_and_record(
         &self,
         kind: &'static str,
         account: impl Into<Option<usize>>,
@@ -121,24 +123,24 @@ impl Fleet {
     }
 
     /// Runs the command that a message suggests, if one starts with `prefix`.
-    pub async fn follow_advice(&self, message: &str, prefix: &str) {
+    pub async fn run_suggested_command(&self, message: &str, prefix: &str) {
         if let Some(line) =
             message.split('`').filter_map(|part| part.strip_prefix("bulkhead ")).find(|line| line.starts_with(prefix))
         {
-            self.run_command("advice", None, line.into()).await;
+            self.run_cli_and_record("advice", None, line.into()).await;
         }
     }
 
     /// The account as the operator sees it, or `None` if the fleet does not have it.
-    pub async fn account(&self, account: usize) -> Result<Option<Account>, String> {
-        let accounts: Vec<Account> = self.query("account list").await?;
-        Ok(accounts.into_iter().find(|record| record.account_id == self.account_id(account)))
+    pub async fn fetch_account(&self, fetch_account: usize) -> Result<Option<Account>, String> {
+        let accounts: Vec<Account> = self.query_cli("account list").await?;
+        Ok(accounts.into_iter().find(|record| record.account_id == self.account_id(fetch_account)))
     }
 
     /// The account's cell, or a guess if the control plane does not report it.
     pub async fn current_cell(&self, account: usize) -> CellNumber {
         let last_cell = self.history().events_of(account, &["put"]).filter_map(|event| event.cell).last();
-        self.account(account)
+        self.fetch_account(account)
             .await
             .ok()
             .flatten()
@@ -150,20 +152,20 @@ impl Fleet {
     /// The cell that a step affects: usually that of its account.
     pub async fn target_cell(&self, step: Step) -> CellNumber {
         let current_cell = self.current_cell(step.account).await;
-        step.pick_any("cell", &self.provisioner.cells())
+        step.try_pick("cell", &self.provisioner.cells())
             .filter(|_| !step.is_scripted() && step.one_in("any cell", 3))
             .unwrap_or(current_cell)
     }
 
     /// Checks that `health` reports a problem whose kind or description contains `expected_text`, provided that
     /// `is_at_risk` returns true.
-    pub async fn expect_warning(&self, expected_text: &str, is_at_risk: impl Fn() -> bool) {
+    pub async fn expect_health_warning(&self, expected_text: &str, is_at_risk: impl Fn() -> bool) {
         let command_result = self.run_cli("health").await;
         let is_unreported = command_result.output.is_some()
             && !command_result.text.contains(expected_text)
             && !command_result.text.contains("health-unknown");
-        self.increment_count("health checks".into());
-        self.require(!is_unreported || !is_at_risk(), Rule::Health, || {
+        self.increment_counter("health checks".into());
+        self.require(!is_unreported || !is_at_risk(), Invariant::Health, || {
             format!("{expected_text} is not reported: {}", command_result.text)
         });
     }

@@ -10,7 +10,7 @@ use bulkhead_service::env::Rng;
 use std::{fmt, str::FromStr};
 
 /// The number of accounts. There are few, so that commands often affect the same account.
-pub const ACCOUNTS: usize = 2;
+pub const ACCOUNT_COUNT: usize = 2;
 /// The number of random steps in a run. A run that starts with an incident (a scripted sequence of steps) has half as
 /// many.
 const RANDOM_STEP_COUNT: usize = 48;
@@ -40,7 +40,7 @@ impl Step {
         options[(random % options.len() as u64) as usize].clone()
     }
 
-    pub fn pick_any<T: Clone>(self, choice: &str, options: &[T]) -> Option<T> {
+    pub fn try_pick<T: Clone>(self, choice: &str, options: &[T]) -> Option<T> {
         (!options.is_empty()).then(|| self.pick(choice, options))
     }
 
@@ -62,7 +62,7 @@ impl FromStr for Step {
         let parse = || {
             let [start_ms, name, account, variant] = text.split(':').collect::<Vec<_>>()[..] else { return None };
             let action = features::actions().into_iter().find(|action| action.name == name)?;
-            let account = account.parse().ok().filter(|account| *account < ACCOUNTS)?;
+            let account = account.parse().ok().filter(|account| *account < ACCOUNT_COUNT)?;
             Some(Self { start_ms: start_ms.parse().ok()?, action, account, variant: variant.parse().ok()? })
         };
         parse().ok_or_else(|| format!("{text:?} is not a step: expected MILLISECONDS:ACTION:ACCOUNT:VARIANT"))
@@ -143,7 +143,7 @@ pub fn steps(seed: u64) -> Vec<Step> {
         steps.extend(pairs[(number % pairs.len() as u64) as usize].map(|action| step(start_ms, action)));
     }
 
-    if rng.below(2) == 0 || FleetLayout::for_run(seed, &steps).nodes(1).len() > 1 {
+    if rng.below(2) == 0 || FleetLayout::for_run(seed, &steps).initial_nodes(1).len() > 1 {
         steps.push(step(0, endpoints::ENABLE));
     }
     for name in features::all().iter().flat_map(|feature| feature.extra_steps(seed)) {

@@ -1,10 +1,10 @@
 //! The programs of a simulated fleet: their hosts, configurations and disks.
 
-use super::{installer::Installer, layout::FleetLayout, provisioner::Provisioner};
+use super::{installer::BuildInstaller, layout::FleetLayout, provisioner::SimulatedProvisioner};
 use crate::{
     disk_slots::DiskSlots,
     host::{CrashKind, TOKEN},
-    net::{HostId, PEER_PORT, S3_PORT, address},
+    net::{HostId, PEER_PORT, S3_PORT, host_address},
 };
 use bulkhead_cell::node::SimulatedDisks;
 use bulkhead_cell_chunks::disk::FaultyDisk;
@@ -21,8 +21,8 @@ pub const ENDPOINT_PORT: u16 = 9_000;
 pub const REGIONS: [&str; 2] = ["east", "west"];
 pub const FLEET_KEY: [u8; 32] = [0x77; 32];
 /// One router in each region.
-pub const ROUTERS: [HostId; 2] = [801, 802];
-pub const WORKERS: [[HostId; 2]; 2] = [[851, 852], [861, 862]];
+pub const ROUTER_HOSTS: [HostId; 2] = [801, 802];
+pub const WORKER_HOSTS: [[HostId; 2]; 2] = [[851, 852], [861, 862]];
 /// The run's temporary directory, under a name that is the same in every run.
 pub const ROOT: &str = "/proc/self/cwd";
 
@@ -38,7 +38,7 @@ pub fn cell_number(cell: &str) -> CellNumber {
 }
 
 pub fn admin_address(host: HostId) -> SocketAddr {
-    address(ADMIN_PORT, host)
+    host_address(ADMIN_PORT, host)
 }
 
 pub fn data_dir(host: HostId) -> PathBuf {
@@ -52,8 +52,8 @@ pub fn write_file(file: &str, text: &str) {
 
 /// Writes the files that all programs share.
 pub fn write_files(layout: FleetLayout) {
-    write_file("blueprints/dev.toml", &toml::to_string(&layout.blueprint()).expect("plain values"));
-    if layout.is_coded(1) {
+    write_file("blueprints/dev.toml", &toml::to_string(&layout.replicated_blueprint()).expect("plain values"));
+    if layout.is_erasure_coded(1) {
         write_file("blueprints/dev-coded.toml", &toml::to_string(&layout.blueprint_of(1)).expect("plain values"));
     }
     write_file("machine.token", TOKEN);
@@ -71,11 +71,11 @@ pub fn parse_config<T: DeserializeOwned>(text: &str) -> T {
 pub struct NodeProgram {
     pub host: HostId,
     pub config: bulkhead_cell::config::Config,
-    pub index: MemoryDisk,
+    pub index_disk: MemoryDisk,
     /// The chunk directory on the disk of the index.
-    pub chunks: FaultyDisk,
+    pub chunk_disk: FaultyDisk,
     pub disk_slots: DiskSlots,
-    pub installer: Arc<Installer>,
+    pub installer: Arc<BuildInstaller>,
 }
 
 impl NodeProgram {
@@ -87,7 +87,7 @@ impl NodeProgram {
 #[derive(Clone)]
 pub enum Program {
     Node(Box<NodeProgram>),
-    ControlPlane(Box<bulkhead_control_plane::config::Config>, MemoryDisk, Arc<Provisioner>),
+    ControlPlane(Box<bulkhead_control_plane::config::Config>, MemoryDisk, Arc<SimulatedProvisioner>),
     Router(Box<bulkhead_router::config::Config>),
     Worker(Box<bulkhead_worker::Config>),
 }
@@ -95,12 +95,12 @@ pub enum Program {
 type StartResult = Result<Box<dyn Any + Send>, String>;
 
 impl Program {
-    pub fn control_plane(id: HostId, layout: FleetLayout, provisioner: Arc<Provisioner>) -> Self {
-        let member = |id| format!("{{ node = {id}, az = 'az-{id}', peer = '{}' }}", address(PEER_PORT, id));
-        let members = layout.control_planes().into_iter().map(member).collect::<Vec<_>>().join(", ");
+    pub fn control_plane(id: HostId, layout: FleetLayout, provisioner: Arc<SimulatedProvisioner>) -> Self {
+        let member = |id| format!("{{ node = {id}, az = 'az-{id}', peer = '{}' }}", host_address(PEER_PORT, id));
+        let members = layout.control_plane_hosts().into_iter().map(member).collect::<Vec<_>>().join(", ");
         let api = admin_address(id);
-        let apis = layout.apis();
-        let peer = address(PEER_PORT, id);
+        let apis = layout.control_plane_addresses();
+        let peer = host_address(PEER_PORT, id);
         let data = data_dir(id);
         let is_certification_waived = !layout.is_single_cell();
         let region = if layout.has_built_in_worker { REGIONS[0] } else { "elsewhere" };
@@ -129,9 +129,9 @@ impl Program {
 
     pub fn router(id: HostId, layout: FleetLayout) -> Self {
         let data = data_dir(id);
-        let s3 = address(S3_PORT, id);
+        let s3 = host_address(S3_PORT, id);
         let admin = admin_address(id);
-        let apis = layout.apis();
+        let apis = layout.control_plane_addresses();
         Self::Router(parse_config(&format!(
             "data = {data:?}
              s3 = '{s3}'
@@ -143,7 +143,7 @@ impl Program {
 
     pub fn worker(id: HostId, region: &str, layout: FleetLayout) -> Self {
         let admin = admin_address(id);
-        let apis = layout.apis();
+        let apis = layout.control_plane_addresses();
         Self::Worker(parse_config(&format!(
             "name = 'worker-{id}'
              region = '{region}'
@@ -161,13 +161,13 @@ impl Program {
 
         match self.clone() {
             Self::Node(node) => {
-                let NodeProgram { host, config, index, chunks, disk_slots, installer } = *node;
-                let data_disk_opener = disk_slots.opener(chunks.clone(), env.clone());
+                let NodeProgram { host, config, index_disk: index, chunk_disk: chunks, disk_slots, installer } = *node;
+                let data_disk_opener = disk_slots.directory_opener(chunks.clone(), env.clone());
                 let build = installer.launch(host, &config.blueprint);
                 let disks = SimulatedDisks {
                     index,
-                    chunks: Arc::new(chunks),
-                    additional: data_disk_opener,
+                    chunk_disk: Arc::new(chunks),
+                    disk_opener: data_disk_opener,
                     machine: Some(Arc::new(build)),
                 };
 
@@ -198,12 +198,12 @@ impl Program {
     pub fn crash(&mut self, crash_kind: CrashKind, rng: &Rng) {
         match (self, crash_kind) {
             (Self::Node(node), CrashKind::Kill) => {
-                node.chunks = node.chunks.kill();
+                node.chunk_disk = node.chunk_disk.simulate_process_kill();
                 node.disk_slots.crash(crash_kind);
             }
             (Self::Node(node), CrashKind::Power) => {
-                node.index.crash(rng);
-                node.chunks = node.chunks.crash();
+                node.index_disk.crash(rng);
+                node.chunk_disk = node.chunk_disk.simulate_power_loss();
                 node.disk_slots.crash(crash_kind);
             }
             (Self::ControlPlane(_, disk, _), CrashKind::Power) => disk.crash(rng),

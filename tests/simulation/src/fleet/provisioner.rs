@@ -3,7 +3,7 @@
 use super::{
     certificate,
     features::disasters::faults::reassign_disks,
-    installer::Installer,
+    installer::BuildInstaller,
     layout::{self, FleetLayout, LARGE_CELL_NODES},
     oracle::copies::Loss,
     programs::{
@@ -13,10 +13,10 @@ use super::{
     world::WorldHandle,
 };
 use crate::{
-    builds::OLD_FORMAT,
+    builds::FORMAT_BEFORE_SLOTS,
     disk_slots::DiskSlots,
     host::{CrashKind, TOKEN, token},
-    net::{HostId, PEER_PORT, S3_PORT, address},
+    net::{HostId, PEER_PORT, S3_PORT, host_address},
 };
 use async_trait::async_trait;
 use bulkhead_api::{CellNode, CellState};
@@ -52,11 +52,11 @@ fn cell_id(cell: CellNumber) -> CellId {
     format!("c{cell}").parse().expect("a label")
 }
 
-pub struct Provisioner {
+pub struct SimulatedProvisioner {
     layout: FleetLayout,
     pub has_endpoints: bool,
     world: WorldHandle,
-    pub installer: Arc<Installer>,
+    pub installer: Arc<BuildInstaller>,
     /// Every cell that was ever created, with the nodes that still exist.
     cells: Mutex<BTreeMap<CellNumber, Vec<(CellId, CellNode)>>>,
     /// The cell that gets nine nodes, if any. It overrides the blueprint's node count, because a separate blueprint
@@ -70,11 +70,11 @@ pub struct Provisioner {
     pub removed_machines: Arc<Mutex<BTreeMap<CellNumber, BTreeMap<HostId, Program>>>>,
 }
 
-impl Provisioner {
+impl SimulatedProvisioner {
     pub fn new(layout: FleetLayout, has_endpoints: bool, world: WorldHandle) -> Self {
         let (cells, large_cell, retired_nodes) = Default::default();
-        let old_format = if layout.has_old_format { OLD_FORMAT } else { format::NEWEST };
-        let installer = Arc::new(Installer::new(world.clone(), layout.control_planes()[0], old_format));
+        let old_format = if layout.has_old_format { FORMAT_BEFORE_SLOTS } else { format::NEWEST };
+        let installer = Arc::new(BuildInstaller::new(world.clone(), layout.control_plane_hosts()[0], old_format));
         Self {
             layout,
             has_endpoints,
@@ -106,10 +106,10 @@ impl Provisioner {
 
         let losses = Arc::clone(&self.losses);
         let removed_machines = Arc::clone(&self.removed_machines);
-        self.world.action(move |world| {
+        self.world.submit(move |world| {
             losses.lock().insert(cell, Loss::capture(world, cell));
             for id in world.nodes_of(cell) {
-                world.stop(id, CrashKind::Kill);
+                world.crash_host(id, CrashKind::Kill);
                 removed_machines
                     .lock()
                     .entry(cell)
@@ -127,7 +127,7 @@ impl Provisioner {
         write_file(&format!("cells/c{cell}/admin.token"), TOKEN);
 
         let is_large = *self.large_cell.lock() == Some(cell);
-        let hosts = if is_large { layout::hosts(cell, LARGE_CELL_NODES) } else { self.layout.nodes(cell) };
+        let hosts = if is_large { layout::hosts(cell, LARGE_CELL_NODES) } else { self.layout.initial_nodes(cell) };
         let azs = blueprint.topology.azs.iter().cloned().cycle();
         let mut cells = self.cells.lock();
         let nodes = cells.entry(cell).or_insert_with(|| hosts.into_iter().zip(azs).map(start).collect());
@@ -135,27 +135,32 @@ impl Provisioner {
     }
 
     fn start(&self, cell: CellNumber, id: HostId, (node, az): (NodeId, Az), blueprint: &Blueprint) -> CellNode {
-        let node =
-            CellNode { node, az, s3: address(S3_PORT, id), admin: admin_address(id), peer: address(PEER_PORT, id) };
+        let node = CellNode {
+            node,
+            az,
+            s3: host_address(S3_PORT, id),
+            admin: admin_address(id),
+            peer: host_address(PEER_PORT, id),
+        };
         self.installer.install(id, Process::for_node(&cell_id(cell), &node));
         let program = self.program(cell, id, &node, blueprint);
-        self.world.action(move |world| world.add(id, program));
+        self.world.submit(move |world| world.add_and_start_host(id, program));
         node
     }
 
     fn program(&self, cell: CellNumber, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
         let CellNode { node, az, s3, admin, peer } = node;
         let data = data_dir(id);
-        let apis = self.layout.apis();
+        let apis = self.layout.control_plane_addresses();
         let region = REGIONS[region_index(cell)];
-        let listen = address(ENDPOINT_PORT, id);
+        let listen = host_address(ENDPOINT_PORT, id);
         let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
 
         let disk_slots = self
             .salvaged_disks
             .lock()
             .remove(node)
-            .unwrap_or_else(|| DiskSlots::new(id as u64, self.layout.data_disks));
+            .unwrap_or_else(|| DiskSlots::new(id as u64, self.layout.data_disk_count));
 
         let mount_points = disk_slots.mount_points();
         let file = parse_config(&format!(
@@ -193,8 +198,8 @@ impl Provisioner {
         Program::Node(Box::new(NodeProgram {
             host: id,
             config,
-            index: Default::default(),
-            chunks,
+            index_disk: Default::default(),
+            chunk_disk: chunks,
             disk_slots,
             installer,
         }))
@@ -202,7 +207,7 @@ impl Provisioner {
 }
 
 #[async_trait]
-impl NodeProvisioner for Provisioner {
+impl NodeProvisioner for SimulatedProvisioner {
     fn startup_timeout(&self) -> Duration {
         Duration::from_secs(90)
     }
@@ -234,13 +239,13 @@ impl NodeProvisioner for Provisioner {
     }
 
     fn prepare(&self, cell_ref: CellRef<'_>, _: &[CellNode]) -> ProvisionResult<()> {
-        if self.layout.is_single_cell() && cell_ref.cell.state == CellState::Certifying {
+        if self.layout.is_single_cell() && cell_ref.record.state == CellState::Certifying {
             certificate::issue(cell_ref);
         }
         Ok(())
     }
 
-    async fn keep_running(&self, _: CellRef<'_>, _: &CellNode) -> ProvisionResult<()> {
+    async fn ensure_running(&self, _: CellRef<'_>, _: &CellNode) -> ProvisionResult<()> {
         Ok(())
     }
 
@@ -253,7 +258,7 @@ impl NodeProvisioner for Provisioner {
         let original_hosts = layout::hosts(cell_number(cell_ref.id.as_str()), LARGE_CELL_NODES);
         let node = node.0 as usize;
         let host = original_hosts.get(node - 1).copied().unwrap_or(spare_host(node));
-        self.world.action(move |world| world.destroy(host));
+        self.world.submit(move |world| world.destroy_host(host));
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use super::{
     features::{self, Actor, disasters},
     plan::{self, Step},
     scenario::Fleet,
-    world::{CURRENT_HOST, World, elapsed_ms},
+    world::{CURRENT_HOST, SimulatedWorld, elapsed_ms},
 };
 use crate::{
     cases::{for_run_length, is_long_run},
@@ -89,14 +89,14 @@ impl Run {
             thread::scope(|scope| drop(scope.spawn(|| logger().with_timer(write_timestamp).init())));
         }
 
-        entropy::seed(self.seed);
-        let mut world = World::new(self.seed, log.is_some_and(|filter| filter == "network"));
+        entropy::set_seed(self.seed);
+        let mut world = SimulatedWorld::new(self.seed, log.is_some_and(|filter| filter == "network"));
         let fleet = Fleet::new(self.seed, &self.steps, &mut world);
         world.run(fleet.run(&self.steps));
 
-        let (messages, hash) = world.network.0.lock().trace.summary();
+        let (messages, hash) = world.network.0.lock().trace.event_count_and_hash();
         fleet.log(format!("# {messages} messages with hash {hash:016x}"));
-        println!("{COUNTS_PREFIX}{}", serde_json::to_string(&*fleet.counts.borrow()).expect("plain values"));
+        println!("{COUNTS_PREFIX}{}", serde_json::to_string(&*fleet.counters.borrow()).expect("plain values"));
         std::process::exit(fleet.has_violation.get().into())
     }
 

@@ -3,15 +3,15 @@
 
 use super::{
     audit,
-    features::{self, Actor, Feature, Rule, endpoints},
+    features::{self, Actor, Feature, Invariant, endpoints},
     history::{DAY_MS, Event, History, MINUTE_MS, Outcome},
-    layout::{DISASTER, FleetLayout},
-    plan::{ACCOUNTS, Step},
-    programs::{self, Program, REGIONS, ROUTERS, WORKERS},
-    provisioner::Provisioner,
+    layout::{DISASTER_STEP, FleetLayout},
+    plan::{ACCOUNT_COUNT, Step},
+    programs::{self, Program, REGIONS, ROUTER_HOSTS, WORKER_HOSTS},
+    provisioner::SimulatedProvisioner,
     tenant::Tenant,
-    traffic::Traffic,
-    world::{World, WorldHandle, elapsed_ms},
+    traffic::TransferObserver,
+    world::{SimulatedWorld, WorldHandle, elapsed_ms},
 };
 use crate::net::Network;
 use bulkhead_hosting::bootstrap::BootstrapMode;
@@ -38,8 +38,8 @@ pub struct Fleet {
     pub env: Env,
     pub world: WorldHandle,
     pub network: Network,
-    pub traffic: Traffic,
-    pub provisioner: Arc<Provisioner>,
+    pub transfer_observer: TransferObserver,
+    pub provisioner: Arc<SimulatedProvisioner>,
     pub tenants: OnceCell<Vec<Tenant>>,
     pub features: Vec<Box<dyn Feature>>,
     pub client: OnceCell<Client>,
@@ -47,24 +47,24 @@ pub struct Fleet {
     history: RefCell<History>,
     /// The operator's actions that are running.
     running_actions: RefCell<Vec<&'static str>>,
-    pub counts: RefCell<BTreeMap<String, u64>>,
+    pub counters: RefCell<BTreeMap<String, u64>>,
     pub has_violation: Cell<bool>,
 }
 
 impl Fleet {
-    pub fn new(seed: u64, steps: &[Step], world: &mut World) -> Self {
+    pub fn new(seed: u64, steps: &[Step], world: &mut SimulatedWorld) -> Self {
         let layout = FleetLayout::for_run(seed, steps);
         let has_endpoints = steps.iter().any(|step| endpoints::are_enabled_by(step.action));
-        let provisioner = Arc::new(Provisioner::new(layout, has_endpoints, world.handle.clone()));
+        let provisioner = Arc::new(SimulatedProvisioner::new(layout, has_endpoints, world.handle.clone()));
         programs::write_files(layout);
-        for id in layout.control_planes() {
+        for id in layout.control_plane_hosts() {
             BootstrapMode::NewFleet.save(&programs::data_dir(id)).expect("a new directory");
-            world.add(id, Program::control_plane(id, layout, Arc::clone(&provisioner)));
+            world.add_and_start_host(id, Program::control_plane(id, layout, Arc::clone(&provisioner)));
         }
 
-        ROUTERS.into_iter().for_each(|id| world.add(id, Program::router(id, layout)));
-        for (region, workers) in REGIONS.into_iter().zip(WORKERS) {
-            workers.into_iter().for_each(|id| world.add(id, Program::worker(id, region, layout)));
+        ROUTER_HOSTS.into_iter().for_each(|id| world.add_and_start_host(id, Program::router(id, layout)));
+        for (region, workers) in REGIONS.into_iter().zip(WORKER_HOSTS) {
+            workers.into_iter().for_each(|id| world.add_and_start_host(id, Program::worker(id, region, layout)));
         }
 
         let losses = Arc::clone(&provisioner.losses);
@@ -76,7 +76,7 @@ impl Fleet {
             env: world.clients.machine.env.clone(),
             world: world.handle.clone(),
             network: world.network.clone(),
-            traffic: Traffic::attach(&world.network),
+            transfer_observer: TransferObserver::attach(&world.network),
             provisioner,
             tenants: OnceCell::new(),
             features: match layout {
@@ -86,9 +86,9 @@ impl Fleet {
             },
             client: OnceCell::new(),
             parser: bulkhead_cli::Arguments::command().into(),
-            history: History { rewriting_kinds, losses, ..History::default() }.into(),
+            history: History { object_rewriting_kinds: rewriting_kinds, losses, ..History::default() }.into(),
             running_actions: RefCell::default(),
-            counts: RefCell::default(),
+            counters: RefCell::default(),
             has_violation: Cell::new(false),
         }
     }
@@ -100,7 +100,7 @@ impl Fleet {
 
         self.log("# the fleet is set up");
         // A disaster run has its own checks. Its other steps only select the machine layout and are not performed.
-        if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER) {
+        if let Some(disaster) = steps.iter().find(|step| step.action.name == DISASTER_STEP) {
             return self.perform(*disaster).await;
         }
 
@@ -110,8 +110,8 @@ impl Fleet {
         if !self.has_violation.get() {
             // Advance the time until kept copies expire, and pending account deletions, key deletions and lifecycle
             // rules take effect.
-            self.jump_time(8 * DAY_MS).await;
-            self.sleep(3_500).await;
+            self.jump_clocks(8 * DAY_MS).await;
+            self.sleep_ms(3_500).await;
             self.settle_and_check().await;
         }
 
@@ -121,12 +121,12 @@ impl Fleet {
     }
 
     async fn perform(&self, mut step: Step) {
-        self.sleep(step.start_ms).await;
+        self.sleep_ms(step.start_ms).await;
         if self.has_violation.get() {
             return;
         }
 
-        let is_purged = self.history().events_of(step.account, &["purge"]).any(Event::is_done);
+        let is_purged = self.history().events_of(step.account, &["purge"]).any(Event::is_success);
         if is_purged && !step.is_scripted() && !step.one_in("stays with a purged account", 4) {
             step.account = 1 - step.account;
         }
@@ -134,7 +134,7 @@ impl Fleet {
         let name = step.action.name;
         if step.action.actor == Actor::Operator {
             for other in self.running_actions.borrow().iter() {
-                self.increment_count(format!("{}+{}", name.min(other), name.max(other)));
+                self.increment_counter(format!("{}+{}", name.min(other), name.max(other)));
             }
             self.running_actions.borrow_mut().push(name);
         }
@@ -171,29 +171,29 @@ impl Fleet {
             self.log(format!("# waiting: {}", unfinished.join("; ")));
             if round % 3 == 2 {
                 // Skip ahead, because some operations are retried only after an hour.
-                self.jump_time(61 * MINUTE_MS).await;
+                self.jump_clocks(61 * MINUTE_MS).await;
             }
-            self.sleep(if round == 0 { 1_500 } else { 3_200 }).await;
+            self.sleep_ms(if round == 0 { 1_500 } else { 3_200 }).await;
         }
 
-        self.require(self.has_violation.get(), Rule::Settles, || unfinished.join("; "));
+        self.require(self.has_violation.get(), Invariant::Settles, || unfinished.join("; "));
         false
     }
 
     /// Returns an account that still exists, but only if the seed modulo `modulus` is `remainder`. This is for checks
     /// that take too long for every run.
-    pub fn sample_account(&self, remainder: u64, modulus: u64) -> Option<usize> {
-        (0..ACCOUNTS)
+    pub fn account_if_seed_matches(&self, remainder: u64, modulus: u64) -> Option<usize> {
+        (0..ACCOUNT_COUNT)
             .find(|account| self.seed % modulus == remainder && !self.history().missing_accounts.contains(account))
     }
 
     /// The wall-clock time in milliseconds.
-    pub fn now(&self) -> u64 {
-        self.env.clock.wall().0
+    pub fn now_ms(&self) -> u64 {
+        self.env.clock.wall_time().0
     }
 
     /// Lets the machines run for this long. A time jump does not count.
-    pub async fn sleep(&self, duration_ms: u64) {
+    pub async fn sleep_ms(&self, duration_ms: u64) {
         let deadline_ms = elapsed_ms() + duration_ms;
         while elapsed_ms() < deadline_ms {
             tokio::time::sleep(Duration::from_millis(deadline_ms - elapsed_ms())).await;
@@ -215,18 +215,18 @@ impl Fleet {
         let mut pause_ms = 100;
         loop {
             match attempt().await {
-                Err(_) if elapsed_ms() < deadline_ms => self.sleep(pause_ms).await,
+                Err(_) if elapsed_ms() < deadline_ms => self.sleep_ms(pause_ms).await,
                 result => return result,
             }
             pause_ms = (2 * pause_ms).min(1_000);
         }
     }
 
-    pub async fn jump_time(&self, duration_ms: u64) {
+    pub async fn jump_clocks(&self, duration_ms: u64) {
         let (count, unit) =
             if duration_ms < DAY_MS { (duration_ms / MINUTE_MS, "minutes") } else { (duration_ms / DAY_MS, "days") };
         self.log(format!("# {count} {unit} pass"));
-        self.world.call(move |world| world.jump(duration_ms)).await;
+        self.world.submit_and_wait(move |world| world.jump_clocks(duration_ms)).await;
     }
 
     pub fn history(&self) -> Ref<'_, History> {
@@ -239,7 +239,7 @@ impl Fleet {
 
     /// Records the start of an event, and returns its index in the history.
     pub fn begin_event(&self, kind: &'static str, account: Option<usize>, subject: String) -> usize {
-        let started_at = self.now();
+        let started_at = self.now_ms();
         let events = &mut self.history_mut().events;
         let outcome = Outcome::Unknown;
         events.push(Event {
@@ -259,10 +259,10 @@ impl Fleet {
 
     pub fn end_event(&self, event_index: usize, outcome: Outcome) {
         let event = &mut self.history_mut().events[event_index];
-        event.ended_at = self.now();
+        event.ended_at = self.now_ms();
         event.outcome = outcome;
         if outcome == Outcome::Done {
-            self.increment_count(event.kind.into());
+            self.increment_counter(event.kind.into());
         }
     }
 
@@ -272,8 +272,8 @@ impl Fleet {
         self.end_event(self.begin_event(kind, account, subject), Outcome::Done);
     }
 
-    pub fn increment_count(&self, counter: String) {
-        *self.counts.borrow_mut().entry(counter).or_default() += 1;
+    pub fn increment_counter(&self, counter: String) {
+        *self.counters.borrow_mut().entry(counter).or_default() += 1;
     }
 
     pub fn log(&self, line: impl Display) {
@@ -281,7 +281,7 @@ impl Fleet {
     }
 
     /// Reports a broken rule unless the condition holds.
-    pub fn require(&self, condition: bool, rule: Rule, describe: impl FnOnce() -> String) {
+    pub fn require(&self, condition: bool, rule: Invariant, describe: impl FnOnce() -> String) {
         if !condition {
             self.has_violation.set(true);
             println!("BROKEN {rule}: {}", describe());

@@ -3,16 +3,16 @@
 
 use super::{
     features::endpoints,
-    history::{Outcome, Write},
-    programs::{CellNumber, ENDPOINT_PORT, REGIONS, ROUTERS, cell_number},
+    history::{ObjectWrite, Outcome},
+    programs::{CellNumber, ENDPOINT_PORT, REGIONS, ROUTER_HOSTS, cell_number},
     scenario::Fleet,
 };
-use crate::net::{HostId, S3_PORT, address};
+use crate::net::{HostId, S3_PORT, host_address};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_api::CreatedAccount;
 use bulkhead_control_plane::s3::Signer;
 use bulkhead_model::AccountId;
-use bulkhead_service::client::{Body, Client, full};
+use bulkhead_service::client::{Body, Client, full_body};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{HeaderMap, Method};
@@ -52,8 +52,8 @@ impl From<HostId> for EntryPoint {
 impl EntryPoint {
     fn address(self) -> SocketAddr {
         match self {
-            Self::Host(host) => address(S3_PORT, host),
-            Self::Endpoint(node) => address(ENDPOINT_PORT, node),
+            Self::Host(host) => host_address(S3_PORT, host),
+            Self::Endpoint(node) => host_address(ENDPOINT_PORT, node),
         }
     }
 }
@@ -89,7 +89,7 @@ impl Request {
             target,
             headers: Vec::new(),
             body: Bytes::new(),
-            entry_point: ROUTERS[0].into(),
+            entry_point: ROUTER_HOSTS[0].into(),
             key: None,
             body_delay: Duration::ZERO,
             parse_outcome,
@@ -97,16 +97,16 @@ impl Request {
     }
 
     /// A request for an action of a query API such as IAM, STS or SNS.
-    pub fn action(service: &'static str, action: &str, parameters: &[(&str, &str)]) -> Self {
+    pub fn for_query_action(service: &'static str, for_query_action: &str, parameters: &[(&str, &str)]) -> Self {
         let encode = |value: &str| value.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
         let fields: String = parameters.iter().map(|(name, value)| format!("&{name}={}", encode(value))).collect();
         let request = Self::new("POST", "").header("content-type", "application/x-www-form-urlencoded");
-        Self { service, ..request.body(format!("Action={action}{fields}")) }
+        Self { service, ..request.body(format!("Action={for_query_action}{fields}")) }
     }
 
     /// A request for one version, or for a subresource of it such as `tagging`.
-    pub fn for_version(method: &str, write: &Write, subresource: Option<&str>) -> Self {
-        let version = write.version.as_ref().map(|version| format!("versionId={version}"));
+    pub fn for_version(method: &str, write: &ObjectWrite, subresource: Option<&str>) -> Self {
+        let version = write.version_id.as_ref().map(|version| format!("versionId={version}"));
         let query: Vec<_> = subresource.map(|name| format!("{name}=")).into_iter().chain(version).collect();
         Self::new(method, format!("{}?{}", write.path(), query.join("&")))
     }
@@ -129,7 +129,7 @@ impl Request {
 
 fn delayed_body(mut body: Bytes, delay: Duration) -> Body {
     if delay.is_zero() {
-        return full(body);
+        return full_body(body);
     }
 
     let halves = [(Duration::ZERO, body.split_to(body.len() / 2)), (delay, body)];
@@ -147,11 +147,11 @@ pub struct Reply {
     pub body: Bytes,
     headers: HeaderMap,
     /// Set if the request was sent to a cell endpoint.
-    pub route: Option<endpoints::Route>,
+    pub endpoint_routing: Option<endpoints::EndpointRouting>,
 }
 
 impl Reply {
-    pub fn is_done(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         self.outcome == Outcome::Done
     }
 
@@ -172,9 +172,9 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.status)?;
         self.cell().map_or(Ok(()), |cell| write!(f, " from c{cell}"))?;
-        self.route.map_or(Ok(()), |route| write!(f, " ({route:?})"))?;
+        self.endpoint_routing.map_or(Ok(()), |route| write!(f, " ({route:?})"))?;
         let message = xml_elements(self.text(), "Message").next().unwrap_or(self.text());
-        if self.is_done() { Ok(()) } else { write!(f, ": {message:.160}") }
+        if self.is_success() { Ok(()) } else { write!(f, ": {message:.160}") }
     }
 }
 
@@ -209,12 +209,12 @@ impl Fleet {
         });
 
         let signer = override_signer.as_ref().unwrap_or(&self.tenant(account).signer);
-        let now = self.env.clock.wall();
+        let now = self.env.clock.wall_time();
         let signature_headers =
-            signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
+            signer.sign_for_service(service, (&method, path, query), &headers, &body, now).expect("valid headers");
         let client = self.client.get_or_init(|| Client::new(None, None));
         let mut request =
-            client.request(method, destination, &target, delayed_body(body, body_delay)).expect("a valid path");
+            client.build_request(method, destination, &target, delayed_body(body, body_delay)).expect("a valid path");
         request.headers_mut().extend(signature_headers);
 
         let mut reply = match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
@@ -224,16 +224,22 @@ impl Fleet {
                     300..500 | 503 => Outcome::Rejected,
                     _ => Outcome::Unknown,
                 };
-                Reply { status: head.status.as_u16(), outcome, body, headers: head.headers, route: None }
+                Reply { status: head.status.as_u16(), outcome, body, headers: head.headers, endpoint_routing: None }
             }
             Err(error) => {
-                let outcome = if error.certainly_not_sent() { Outcome::Rejected } else { Outcome::Unknown };
-                Reply { status: 0, outcome, body: error.to_string().into(), headers: HeaderMap::new(), route: None }
+                let outcome = if error.is_certainly_unsent() { Outcome::Rejected } else { Outcome::Unknown };
+                Reply {
+                    status: 0,
+                    outcome,
+                    body: error.to_string().into(),
+                    headers: HeaderMap::new(),
+                    endpoint_routing: None,
+                }
             }
         };
 
         if let Some(marker) = marker {
-            reply.route = Some(endpoints::detect_route(self, &marker));
+            reply.endpoint_routing = Some(endpoints::detect_route(self, &marker));
             endpoints::check_route(self, account, now.0, &reply);
         }
         reply
@@ -243,7 +249,7 @@ impl Fleet {
     pub async fn send_with_retries(&self, account: usize, request: Request) -> Reply {
         for pause_ms in [100, 400, 1_000, 2_000, 4_000] {
             match self.send(account, request.clone()).await {
-                Reply { status: 0 | 502 | 503, .. } => self.sleep(pause_ms).await,
+                Reply { status: 0 | 502 | 503, .. } => self.sleep_ms(pause_ms).await,
                 reply => return reply,
             }
         }

@@ -4,7 +4,7 @@
 use crate::net::{HostId, Network};
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
-    Order,
+    PresenceOrder,
     call::{self, Call},
     damage::DamageCall,
     undo::UndoCall,
@@ -22,7 +22,7 @@ pub struct ObservedCall {
     pub from: HostId,
     /// The name of the variant of [`Call`].
     pub name: String,
-    /// Whether the account was fenced (its requests blocked for a cutover) by the last `Order` call.
+    /// Whether the account was fenced (its requests blocked for a cutover) by the last `PresenceOrder` call.
     pub is_fenced: bool,
 }
 
@@ -40,9 +40,9 @@ struct State {
 }
 
 #[derive(Clone, Default)]
-pub struct Traffic(Arc<Mutex<State>>);
+pub struct TransferObserver(Arc<Mutex<State>>);
 
-impl Traffic {
+impl TransferObserver {
     pub fn attach(network: &Network) -> Self {
         let traffic = Self::default();
         let state = Arc::clone(&traffic.0);
@@ -55,7 +55,7 @@ impl Traffic {
     }
 
     /// The hosts that have read or written the account's pages or chunks.
-    pub fn data_hosts(&self, account: AccountId) -> BTreeSet<HostId> {
+    pub fn hosts_that_carried_data(&self, account: AccountId) -> BTreeSet<HostId> {
         self.0.lock().data_hosts.get(&account).cloned().unwrap_or_default()
     }
 
@@ -80,7 +80,7 @@ impl State {
             self.data_hosts.entry(account).or_default().insert(from);
         }
         if let Some(Call::Order(order, _)) = &call {
-            self.fenced.insert(account, matches!(order, Order::Fence { .. }));
+            self.fenced.insert(account, matches!(order, PresenceOrder::Fence { .. }));
         }
 
         self.watchers.retain(|watcher| !watcher.caller_sender.is_closed());
@@ -119,11 +119,11 @@ fn carries_data(call: &Call) -> bool {
             | Call::Restore { .. }
             | Call::RestoreSealed { .. }
             | Call::RestoreObject(_)
-            | Call::Locks(bulkhead_transfer::backup::LockCall::Restore(_))
+            | Call::Locks(bulkhead_transfer::backup::ObjectLockCall::Restore(_))
             | Call::ReadQueue { .. }
             | Call::Deliver { .. }
             | Call::Undo(UndoCall::Export { .. } | UndoCall::Import { .. })
-            | Call::Rescue(unsent_writes::Call::Read { .. } | unsent_writes::Call::Store { .. })
+            | Call::Rescue(unsent_writes::UnsentWriteCall::Read { .. } | unsent_writes::UnsentWriteCall::Store { .. })
             | Call::Damage(DamageCall::Read(_) | DamageCall::Write { .. } | DamageCall::FindInPage { .. })
     )
 }

@@ -5,7 +5,7 @@ use crate::{
     connection::{self, ConnectionHandler},
     entropy::splitmix64,
     host::{CrashKind, EPOCH_MS, RunningMachine},
-    net::{CLIENTS, HostId, Message, MessageAction, Network, S3_PORT, address},
+    net::{CLIENT_HOST, HostId, Message, MessageAction, Network, S3_PORT, host_address},
     trace::Trace,
 };
 use bulkhead_cell::node::Node;
@@ -13,7 +13,7 @@ use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::Replica;
 use bulkhead_service::{
-    client::{Dial, DialedStream},
+    client::{DialedStream, Dialer},
     env::{Clock, Rng},
     simulated::{self, Acceptor, Machine},
 };
@@ -43,7 +43,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The host that is currently executing, for log lines. `ELAPSED_MS`, below, is the simulated time excluding time
 /// jumps.
-pub static CURRENT_HOST: AtomicUsize = AtomicUsize::new(CLIENTS);
+pub static CURRENT_HOST: AtomicUsize = AtomicUsize::new(CLIENT_HOST);
 static ELAPSED_MS: AtomicU64 = AtomicU64::new(0);
 
 pub fn elapsed_ms() -> u64 {
@@ -57,7 +57,7 @@ struct Sockets {
     listeners: Mutex<BTreeMap<u16, Acceptor>>,
 }
 
-impl Dial for Sockets {
+impl Dialer for Sockets {
     fn dial(&self, to: &Uri) -> BoxFuture<'static, io::Result<Box<dyn DialedStream>>> {
         let port = to.port_u16().expect("every simulated address has a port");
         let connecting = connection::connect(self.network.clone(), self.host, HostId::from(port % 1_000), port);
@@ -100,7 +100,7 @@ impl Process {
         let sockets = Arc::clone(&self.sockets);
         Arc::new(move |dialed_stream| {
             let accept = Arc::clone(&sockets.listeners.lock()[&dialed_stream.port()]);
-            let peer = address(S3_PORT, dialed_stream.caller());
+            let peer = host_address(S3_PORT, dialed_stream.caller());
             accept(Box::new(dialed_stream), peer)
         })
     }
@@ -113,7 +113,7 @@ impl Process {
     fn run(&mut self, until_ms: u64) {
         if self.ran_until < until_ms {
             self.ran_until = until_ms;
-            self.enter(|machine| machine.run(until_ms, 0));
+            self.enter(|machine| machine.run_until(until_ms, 0));
         }
     }
 
@@ -136,7 +136,7 @@ pub struct Host {
     outages: u32,
 }
 
-type WorldAction = Box<dyn FnOnce(&mut World) + Send>;
+type WorldAction = Box<dyn FnOnce(&mut SimulatedWorld) + Send>;
 
 /// Lets tasks change the world between two simulation steps. A task cannot stop a machine itself, because one runtime
 /// cannot be dropped inside another.
@@ -144,18 +144,21 @@ type WorldAction = Box<dyn FnOnce(&mut World) + Send>;
 pub struct WorldHandle(Arc<Mutex<Vec<WorldAction>>>);
 
 impl WorldHandle {
-    pub fn action(&self, action: impl FnOnce(&mut World) + Send + 'static) {
-        self.0.lock().push(Box::new(action));
+    pub fn submit(&self, submit: impl FnOnce(&mut SimulatedWorld) + Send + 'static) {
+        self.0.lock().push(Box::new(submit));
     }
 
-    pub async fn call<T: Send + 'static>(&self, work: impl FnOnce(&mut World) -> T + Send + 'static) -> T {
+    pub async fn submit_and_wait<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut SimulatedWorld) -> T + Send + 'static,
+    ) -> T {
         let (sender, receiver) = oneshot::channel();
-        self.action(move |world| drop(sender.send(work(world))));
+        self.submit(move |world| drop(sender.send(work(world))));
         receiver.await.expect("the world executes every submitted action")
     }
 }
 
-pub struct World {
+pub struct SimulatedWorld {
     pub network: Network,
     pub handle: WorldHandle,
     pub hosts: BTreeMap<HostId, Host>,
@@ -169,11 +172,11 @@ pub struct World {
     now: u64,
 }
 
-impl World {
+impl SimulatedWorld {
     pub fn new(seed: u64, print_messages: bool) -> Self {
         let rng = Rng::from_seed(splitmix64(seed));
         let network = Network::new(Rng::from_seed(rng.u64()), Trace::new(print_messages));
-        let clients = Process::new(CLIENTS, 0, rng.u64(), &network);
+        let clients = Process::new(CLIENT_HOST, 0, rng.u64(), &network);
         drop(clients.machine.connection_handler.set(clients.connection_handler()));
         let (handle, hosts, partitions, cut_links) = Default::default();
         Self { network, handle, hosts, clients, partitions, cut_links, rng, now: 0 }
@@ -208,10 +211,10 @@ impl World {
 
     fn deliver(&mut self) {
         let now = self.now;
-        self.network.0.lock().now = now;
+        self.network.0.lock().now_ms = now;
         while let Some(message) = self.network.pop_due() {
             let mut process = match message.to {
-                CLIENTS => Some(&mut self.clients),
+                CLIENT_HOST => Some(&mut self.clients),
                 id => self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()),
             };
 
@@ -239,13 +242,13 @@ impl World {
     }
 
     /// Adds a machine and starts it.
-    pub fn add(&mut self, id: HostId, program: Program) {
+    pub fn add_and_start_host(&mut self, id: HostId, program: Program) {
         self.hosts.insert(id, Host { program, process: None, outages: 1 });
-        self.start(id);
+        self.start_host(id);
     }
 
     /// Ends one outage of a host, and starts the host if that was the last.
-    pub fn start(&mut self, id: HostId) {
+    pub fn start_host(&mut self, id: HostId) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         host.outages -= 1;
         if host.outages > 0 {
@@ -275,9 +278,9 @@ impl World {
 
             futures::future::select(pin!(restart.notified()), pin!(node.wait_for_failure())).await;
             node.stop(SHUTDOWN_TIMEOUT).await;
-            handle.action(move |world| {
-                world.stop(id, CrashKind::Kill);
-                world.start(id);
+            handle.submit(move |world| {
+                world.crash_host(id, CrashKind::Kill);
+                world.start_host(id);
             });
         });
 
@@ -296,7 +299,7 @@ impl World {
     }
 
     /// The index and the chunks of a running node.
-    pub fn stores(&self, id: HostId) -> Option<(Replica, ChunkStore)> {
+    pub fn replica_and_chunk_store(&self, id: HostId) -> Option<(Replica, ChunkStore)> {
         self.process(id)?.stores.get().cloned()
     }
 
@@ -307,11 +310,11 @@ impl World {
 
     /// The indexes of all running nodes.
     pub fn replicas(&self) -> Vec<(HostId, Replica)> {
-        self.hosts.keys().filter_map(|id| Some((*id, self.stores(*id)?.0))).collect()
+        self.hosts.keys().filter_map(|id| Some((*id, self.replica_and_chunk_store(*id)?.0))).collect()
     }
 
     /// Begins an outage of a host.
-    pub fn stop(&mut self, id: HostId, crash_kind: CrashKind) {
+    pub fn crash_host(&mut self, id: HostId, crash_kind: CrashKind) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if crash_kind == CrashKind::Power {
             self.network.power_off(id);
@@ -322,7 +325,7 @@ impl World {
     }
 
     /// Removes a machine with its disks.
-    pub fn destroy(&mut self, id: HostId) {
+    pub fn destroy_host(&mut self, id: HostId) {
         self.hosts.remove(&id);
     }
 
@@ -343,7 +346,7 @@ impl World {
         self.update_blocked_links();
     }
 
-    pub fn reconnect(&mut self, links: &[(HostId, HostId)]) {
+    pub fn restore_links(&mut self, links: &[(HostId, HostId)]) {
         let position = self.cut_links.iter().position(|other| other == links);
         self.cut_links.remove(position.expect("the links were cut"));
         self.network.heal();
@@ -351,7 +354,7 @@ impl World {
     }
 
     fn update_blocked_links(&self) {
-        let blocked = &mut self.network.0.lock().blocked;
+        let blocked = &mut self.network.0.lock().blocked_links;
         blocked.extend(self.cut_links.iter().flatten().flat_map(|&(a, b)| [(a, b), (b, a)]));
         for group in &self.partitions {
             for outside in self.hosts.keys().filter(|id| !group.contains(id)) {
@@ -361,13 +364,13 @@ impl World {
     }
 
     /// Moves all clocks forward at once, as if every machine had been paused.
-    pub fn jump(&mut self, duration_ms: u64) {
+    pub fn jump_clocks(&mut self, duration_ms: u64) {
         let previous_now = self.now;
         self.now += duration_ms;
-        self.network.0.lock().now = self.now;
+        self.network.0.lock().now_ms = self.now;
         for process in self.hosts.values_mut().filter_map(|host| host.process.as_mut()).chain([&mut self.clients]) {
             process.run(previous_now);
-            process.machine.clock.set_wall(Timestamp(EPOCH_MS + self.now));
+            process.machine.clock.set_wall_time(Timestamp(EPOCH_MS + self.now));
             process.enter(|machine| machine.runtime.block_on(tokio::time::advance(Duration::from_millis(duration_ms))));
         }
     }

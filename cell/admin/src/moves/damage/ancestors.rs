@@ -7,37 +7,38 @@
 //! does not reuse a nonce for different data.
 
 use super::names;
-use crate::moves::{Moves, error::MoveError};
+use crate::moves::{TransferService, error::TransferError};
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_index::{command::Rejection, keys, manifest::Source, sharing, view::IndexView};
+use bulkhead_cell_index::{command::Rejection, keys, manifest::SourceBlob, sharing, view::IndexView};
 use bulkhead_cell_ops::{
     encryption::blocks::{BlobCipher, ChunkPosition},
-    range::{Slice, Slices},
+    range::{ChunkSlice, ChunkSlices},
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::{call::Chunk, damage::ChunkName};
+use bulkhead_transfer::{call::Chunk, damage::PortableChunkName};
 
-const OBJECT_DELETED: MoveError = MoveError::BadChunk("the object that the chunk belongs to was deleted or replaced");
+const OBJECT_DELETED: TransferError =
+    TransferError::BadChunk("the object that the chunk belongs to was deleted or replaced");
 
 struct ChunkAncestry {
-    blob: Source,
+    blob: SourceBlob,
     chunk: ChunkPosition,
     /// Each ancestor pack, with the byte ranges in it that belong to the lost chunk.
-    ancestors: Vec<(Source, Vec<Slice>)>,
+    ancestors: Vec<(SourceBlob, Vec<ChunkSlice>)>,
 }
 
 fn load_chunk_ancestry(
     view: &IndexView,
     account: AccountId,
     (blob, index): (u128, u32),
-) -> Result<Option<ChunkAncestry>, MoveError> {
+) -> Result<Option<ChunkAncestry>, TransferError> {
     let Some(ancestry) = keys::sharing::ancestry(blob.into()).get(view.reader())? else { return Ok(None) };
     let Some(shared_blob) = sharing::live_shared_blob(view.reader(), account, blob.into())? else { return Ok(None) };
-    let blob = shared_blob.source(blob.into());
-    let slices = |source: Source, range| Slices::new(vec![source.segment], range, u32::MAX);
+    let blob = shared_blob.to_source_blob(blob.into());
+    let slices = |source: SourceBlob, range| ChunkSlices::new(vec![source.segment], range, u32::MAX);
 
     let start = u64::from(index) * u64::from(shared_blob.chunk_bytes);
-    let Some(Slice { chunk, .. }) = slices(blob, start..shared_blob.len).next() else { return Ok(None) };
+    let Some(ChunkSlice { chunk, .. }) = slices(blob, start..shared_blob.len).next() else { return Ok(None) };
     let ancestor_ranges = ancestry.locate(start..start + u64::from(chunk.len)).into_iter();
     let ancestors = ancestor_ranges
         .map(|(source, ranges)| (source, ranges.into_iter().flat_map(|range| slices(source, range)).collect()));
@@ -48,14 +49,14 @@ fn associated_data((blob, index): (u128, u32), offset: usize) -> Vec<u8> {
     format!("extract {blob:x} {index} {offset}").into_bytes()
 }
 
-impl Moves {
+impl TransferService {
     pub(super) async fn ancestor_chunks(
         &self,
         account: AccountId,
         id: (u128, u32),
-    ) -> Result<Vec<Vec<ChunkName>>, MoveError> {
-        let (chunk_ancestry, _) = self.read(move |view| load_chunk_ancestry(view, account, id)).await?;
-        let chunk_names = |(source, mut slices): (Source, Vec<Slice>)| {
+    ) -> Result<Vec<Vec<PortableChunkName>>, TransferError> {
+        let (chunk_ancestry, _) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
+        let chunk_names = |(source, mut slices): (SourceBlob, Vec<ChunkSlice>)| {
             slices.dedup_by_key(|slice| slice.chunk.index);
             slices.iter().map(|slice| names::name_for_source(source, slice.chunk)).collect()
         };
@@ -66,10 +67,10 @@ impl Moves {
         &self,
         account: AccountId,
         id: (u128, u32),
-        name: &ChunkName,
+        name: &PortableChunkName,
         stored_chunk: Chunk,
-    ) -> Result<Chunk, MoveError> {
-        let (chunk_ancestry, view) = self.read(move |view| load_chunk_ancestry(view, account, id)).await?;
+    ) -> Result<Chunk, TransferError> {
+        let (chunk_ancestry, view) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
         for (source, slices) in chunk_ancestry.ok_or(OBJECT_DELETED)?.ancestors {
             let Some(first_slice_index) =
                 slices.iter().position(|slice| names::name_for_source(source, slice.chunk) == *name)
@@ -79,19 +80,20 @@ impl Moves {
 
             let chunk = slices[first_slice_index].chunk;
             let cipher = self.cipher(&view, account, source).await?;
-            let plaintext =
-                cipher.decrypt(chunk, &(0..chunk.len), stored_chunk.bytes).or(Err(MoveError::NotAuthentic))?;
+            let plaintext = cipher
+                .decrypt(chunk, &(0..chunk.len), stored_chunk.bytes)
+                .or(Err(TransferError::UndecryptableChunks))?;
 
             let chunk_slices = slices.iter().filter(|slice| slice.chunk == chunk);
             let parts: Vec<_> =
                 chunk_slices.map(|slice| &plaintext[slice.range.start as usize..slice.range.end as usize]).collect();
             let offset = slices[..first_slice_index].iter().map(|slice| slice.range.len()).sum();
             let sealed =
-                self.node.cell_key.seal_bytes(&self.node.env.rng, &parts.concat(), &associated_data(id, offset));
+                self.node.cell_key.encrypt_bytes(&self.node.env.rng, &parts.concat(), &associated_data(id, offset));
             return Ok(Chunk::new(sealed.into()));
         }
 
-        Err(MoveError::BadChunk("the chunk has no bytes of the lost one"))
+        Err(TransferError::BadChunk("the chunk has no bytes of the lost one"))
     }
 
     pub(super) async fn reassemble(
@@ -99,27 +101,35 @@ impl Moves {
         account: AccountId,
         id: (u128, u32),
         extracts: &[Chunk],
-    ) -> Result<(), MoveError> {
-        let (chunk_ancestry, view) = self.read(move |view| load_chunk_ancestry(view, account, id)).await?;
+    ) -> Result<(), TransferError> {
+        let (chunk_ancestry, view) = self.query(move |view| load_chunk_ancestry(view, account, id)).await?;
         let ChunkAncestry { blob, chunk, .. } = chunk_ancestry.ok_or(OBJECT_DELETED)?;
         let mut plaintext = Vec::new();
         for extract in extracts {
-            let decrypted = self.node.cell_key.open_bytes(&extract.bytes, &associated_data(id, plaintext.len()));
-            plaintext.extend(decrypted.or(Err(MoveError::NotAuthentic))?);
+            let decrypted = self.node.cell_key.decrypt_bytes(&extract.bytes, &associated_data(id, plaintext.len()));
+            plaintext.extend(decrypted.or(Err(TransferError::UndecryptableChunks))?);
         }
 
         if plaintext.len() != chunk.len as usize {
-            return Err(MoveError::BadChunk("some extracts of the chunk are missing"));
+            return Err(TransferError::BadChunk("some extracts of the chunk are missing"));
         }
 
         let ciphertext = self.cipher(&view, account, blob).await?.encrypt(chunk, &plaintext);
         let id = ChunkId { blob: id.0, index: id.1 };
-        Ok(self.node.chunks.restore(id, account, ciphertext.into(), self.node.chunk_deadline()).await?)
+        Ok(self.node.chunks.restore_lost_chunk(id, account, ciphertext.into(), self.node.chunk_deadline()).await?)
     }
 
     /// Returns the cipher of a blob. It always uses the account key, because only SSE-S3 blobs are rewritten.
-    async fn cipher(&self, view: &IndexView, account: AccountId, blob: Source) -> Result<BlobCipher, MoveError> {
+    async fn cipher(
+        &self,
+        view: &IndexView,
+        account: AccountId,
+        blob: SourceBlob,
+    ) -> Result<BlobCipher, TransferError> {
         let wrapped_key = view.account_key(account)?.ok_or(Rejection::NoSuchAccount)?;
-        Ok(BlobCipher::new(&self.node.keyring.open(account, &wrapped_key).await?.secret, blob.origin))
+        Ok(BlobCipher::new(
+            &self.node.keyring.unwrap_account_key(account, &wrapped_key).await?.secret,
+            blob.origin_blob_id,
+        ))
     }
 }

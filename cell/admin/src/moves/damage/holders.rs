@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::{HOLDER_PAGES_PER_CALL, HOLDERS_LISTED, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use bulkhead_cell_ops::{range::chunk_id, version_id};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ type HoldersByChunk = BTreeMap<ChunkId, BTreeSet<Holder>>;
 
 /// A node's scan for holders. It restarts each time that it finishes.
 #[derive(Default)]
-pub struct HolderSearch(Mutex<ScanState>);
+pub struct BlobReferrerSearch(Mutex<ScanState>);
 
 #[derive(Default)]
 struct ScanState {
@@ -48,16 +48,20 @@ struct ScanState {
     previous_results: HoldersByChunk,
 }
 
-impl HolderSearch {
+impl BlobReferrerSearch {
     /// Continues the scan, and returns the holders found so far that contain bytes of each lost chunk. If no holder
     /// uses a chunk's bytes, returns one holder that references other chunks of the same blob.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn advance(&self, view: &dyn Reader, lost_chunks: &BTreeSet<ChunkId>) -> Result<HoldersByChunk, StoreError> {
+    pub fn advance(
+        &self,
+        view: &dyn StateReader,
+        lost_chunks: &BTreeSet<ChunkId>,
+    ) -> Result<HoldersByChunk, StoreError> {
         let mut buckets = BTreeMap::new();
         for chunk in lost_chunks {
-            let shared_blob = keys::sharing::blob(chunk.blob.into()).get(view)?;
+            let shared_blob = keys::sharing::shared_blob(chunk.blob.into()).get(view)?;
             for bucket in shared_blob.into_iter().flat_map(|shared_blob| shared_blob.ref_counts_by_bucket.into_keys()) {
                 buckets.extend(keys::buckets::state(bucket).get(view)?.map(|state| (bucket.0, state.name)));
             }
@@ -85,7 +89,7 @@ impl HolderSearch {
 impl ScanState {
     fn scan(
         &mut self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         buckets: &BTreeMap<u64, String>,
         lost_chunks: &BTreeSet<ChunkId>,
     ) -> Result<(), StoreError> {
@@ -97,10 +101,10 @@ impl ScanState {
             };
 
             let after = after.as_ref().filter(|_| id == from_bucket_id).map(|(family, key)| (*family, &key[..]));
-            let (rows, is_end) = copy::contents_page(view, BucketId(id), after, (PAGE_ROWS_MAX, PAGE_BYTES_MAX))?;
+            let (rows, is_end) = copy::bucket_content_page(view, BucketId(id), after, (PAGE_ROWS_MAX, PAGE_BYTES_MAX))?;
             rows.iter().try_for_each(|row| self.examine(name, row, lost_chunks))?;
 
-            let last_row = rows.last().map(|row| (row.family, row.key.clone()));
+            let last_row = rows.last().map(|row| (row.family_index, row.key.clone()));
             self.position = if is_end { (id + 1, None) } else { (id, last_row) };
         }
 
@@ -108,12 +112,12 @@ impl ScanState {
     }
 
     fn examine(&mut self, bucket: &str, row: &RowChange, lost_chunks: &BTreeSet<ChunkId>) -> Result<(), StoreError> {
-        let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { return Ok(()) };
+        let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { return Ok(()) };
         let (key, version, runs) = if family == parts::FAMILY {
-            let Part { len, segments, manifest, origins, .. } = format::decode(value)?;
+            let Part { len, segments, manifest, origin_blob_ids: origins, .. } = format::decode(value)?;
             let runs = manifest::runs(&segments, manifest.as_deref(), &origins, 0..len);
-            (uploads::parse(parts::upload_key(&row.key))?.0, None, runs)
-        } else if copy::is_object(family, &row.key)? {
+            (uploads::parse_key(parts::upload_key(&row.key))?.0, None, runs)
+        } else if copy::is_object_row(family, &row.key)? {
             let object: Object = format::decode(value)?;
             (
                 keys::parse_version_row(family, &row.key)?.1,

@@ -5,29 +5,29 @@ mod ancestors;
 pub mod holders;
 pub mod names;
 
-use super::{Moves, encode, error::MoveError, export::TransferPage};
+use super::{TransferService, encode_response, error::TransferError, export::TransferPage};
 use bulkhead_cell_chunks::{ChunkId, GetError};
 use bulkhead_cell_index::{bookkeeping::BlobState, format, keys, view::IndexView};
 use bulkhead_cell_limits::moves::{LOST_CHUNK_POLL_INTERVAL, LOST_CHUNK_WAIT_MAX};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::Reader as _;
+use bulkhead_raft_store::StateReader as _;
 use bulkhead_transfer::{
     call::Chunk,
-    damage::{ChunkName, DamageCall},
+    damage::{DamageCall, PortableChunkName},
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-impl Moves {
+impl TransferService {
     /// Reads a chunk in order to transfer or verify it. If the chunk is missing, waits a limited time for repair.
-    /// Returns [`Chunk::skipped`] if the chunk is unrecoverable.
-    pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
+    /// Returns [`Chunk::unrecoverable_placeholder`] if the chunk is unrecoverable.
+    pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, TransferError> {
         let id = ChunkId { blob, index };
         let deadline = self.node.env.clock.now() + LOST_CHUNK_WAIT_MAX;
         loop {
             match self.node.chunks.get(id, 0..len, self.node.chunk_deadline()).await {
                 Err(GetError::Missing { .. }) if self.node.chunks.repair_queue().is_unrecoverable(id) => {
-                    return Ok(Chunk::skipped());
+                    return Ok(Chunk::unrecoverable_placeholder());
                 }
                 Err(GetError::Missing { .. }) if self.node.env.clock.now() < deadline && self.is_referenced(id)? => {
                     tokio::time::sleep(LOST_CHUNK_POLL_INTERVAL).await;
@@ -39,39 +39,45 @@ impl Moves {
 
     /// Whether the index still references the chunk's blob. A missing chunk usually belongs to an object that was
     /// deleted after its index row was exported, in which case there is no point in waiting for a repair.
-    fn is_referenced(&self, id: ChunkId) -> Result<bool, MoveError> {
-        let state = keys::blobs::row(id.blob.into()).get(self.node.index.local().reader())?;
+    fn is_referenced(&self, id: ChunkId) -> Result<bool, TransferError> {
+        let state = keys::blobs::row(id.blob.into()).get(self.node.index.local_view().reader())?;
         Ok(matches!(state, Some(BlobState::Referenced { .. })))
     }
 
     pub(super) async fn handle_damage_call(&self, account: AccountId, call: DamageCall) -> Bytes {
         match call {
-            DamageCall::Read(name) => encode(self.read_chunk_by_name(account, name).await),
-            DamageCall::Has(name) => encode(self.read_chunk_by_name(account, name).await.map(|chunk| chunk.is_some())),
-            DamageCall::Inspect { from } => encode(self.inspect(account, from).await),
-            DamageCall::Verify { from } => encode(self.verify(account, from).await),
-            DamageCall::Ancestors { id } => encode(self.ancestor_chunks(account, id).await),
-            DamageCall::Extract { id, name, chunk } => encode(self.extract(account, id, &name, chunk).await),
-            DamageCall::Reassemble { id, extracts } => encode(self.reassemble(account, id, &extracts).await),
-            DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
-            DamageCall::FindBodies { page, names } => encode(find_bodies(&page, &names)),
+            DamageCall::Read(name) => encode_response(self.read_chunk_by_name(account, name).await),
+            DamageCall::Has(name) => {
+                encode_response(self.read_chunk_by_name(account, name).await.map(|chunk| chunk.is_some()))
+            }
+            DamageCall::Inspect { from } => encode_response(self.verify_readable(account, from).await),
+            DamageCall::Verify { from } => encode_response(self.verify(account, from).await),
+            DamageCall::Ancestors { id } => encode_response(self.ancestor_chunks(account, id).await),
+            DamageCall::Extract { id, name, chunk } => encode_response(self.extract(account, id, &name, chunk).await),
+            DamageCall::Reassemble { id, extracts } => encode_response(self.reassemble(account, id, &extracts).await),
+            DamageCall::FindInPage { page, names } => encode_response(find_in_page(&page, &names)),
+            DamageCall::FindBodies { page, names } => encode_response(find_bodies(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {
-                encode(self.restore_lost_chunk(account, ChunkId { blob, index }, name, chunk).await)
+                encode_response(self.restore_lost_chunk(account, ChunkId { blob, index }, name, chunk).await)
             }
             DamageCall::ReportSearch { repaired, unrecoverable } => {
                 let chunks = &self.node.chunks;
                 let id = |(blob, index)| ChunkId { blob, index };
                 repaired.into_iter().for_each(|chunk| chunks.repair_queue().record_found(id(chunk)));
                 unrecoverable.into_iter().for_each(|chunk| chunks.record_lost(id(chunk), true));
-                encode(Ok(()))
+                encode_response(Ok(()))
             }
         }
     }
 
-    async fn read_chunk_by_name(&self, account: AccountId, name: ChunkName) -> Result<Option<Chunk>, MoveError> {
+    async fn read_chunk_by_name(
+        &self,
+        account: AccountId,
+        name: PortableChunkName,
+    ) -> Result<Option<Chunk>, TransferError> {
         let len = name.len;
         let find_chunk = move |view: &IndexView| {
-            let referenced_by_key = names::find(view.reader(), account, &name)?;
+            let referenced_by_key = names::find_chunk_id(view.reader(), account, &name)?;
             let ids: BTreeSet<_> =
                 referenced_by_key.into_iter().chain(names::find_shared(view.reader(), account, &name)?).collect();
             let read_inline_body =
@@ -79,7 +85,7 @@ impl Moves {
             Ok((ids.iter().find_map(|id| read_inline_body(id).transpose()).transpose()?, ids))
         };
 
-        let ((inline_body, ids), _) = self.read(find_chunk).await?;
+        let ((inline_body, ids), _) = self.query(find_chunk).await?;
         if let Some(body) = inline_body {
             return Ok(Some(Chunk::new(format::decode_body(&body)?)));
         }
@@ -101,26 +107,26 @@ impl Moves {
         &self,
         account: AccountId,
         id: ChunkId,
-        name: ChunkName,
+        name: PortableChunkName,
         chunk: Chunk,
-    ) -> Result<(), MoveError> {
+    ) -> Result<(), TransferError> {
         if !chunk.is_intact() || chunk.bytes.len() != name.len as usize {
-            return Err(MoveError::BadChunk("a chunk was corrupted in transit"));
+            return Err(TransferError::BadChunk("a chunk was corrupted in transit"));
         }
-        let (owner, _) = self.read(move |view| Ok(names::find_owner(view.reader(), id)?)).await?;
-        if owner.is_none_or(|owner| owner.account != account || owner.name != Some(name)) {
-            return Err(MoveError::BadChunk("the object that the chunk belongs to was deleted or replaced"));
+        let (owner, _) = self.query(move |view| Ok(names::find_owner(view.reader(), id)?)).await?;
+        if owner.is_none_or(|owner| owner.account != account || owner.chunk_name != Some(name)) {
+            return Err(TransferError::BadChunk("the object that the chunk belongs to was deleted or replaced"));
         }
-        Ok(self.node.chunks.restore(id, account, chunk.bytes, self.node.chunk_deadline()).await?)
+        Ok(self.node.chunks.restore_lost_chunk(id, account, chunk.bytes, self.node.chunk_deadline()).await?)
     }
 }
 
-fn find_bodies(page: &[u8], chunk_names: &[ChunkName]) -> Result<Vec<Option<u128>>, MoveError> {
+fn find_bodies(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
     let blobs = names::blobs_in_page(&format::decode(page)?, chunk_names)?;
     Ok(blobs.into_iter().map(|blob| blob.map(u128::from)).collect())
 }
 
-fn find_in_page(page: &[u8], chunk_names: &[ChunkName]) -> Result<Vec<Option<u128>>, MoveError> {
+fn find_in_page(page: &[u8], chunk_names: &[PortableChunkName]) -> Result<Vec<Option<u128>>, TransferError> {
     let transfer_page: TransferPage = format::decode(page)?;
     Ok(names::find_in_page(&transfer_page, chunk_names)?)
 }

@@ -1,23 +1,24 @@
 //! Maps a chunk to its object, and locates the same chunk in another cell or a backup, where its blob has a different
-//! id. A [`ChunkName`] identifies a chunk across cells. For an encrypted blob, it is based on the blob's *origin*: the
-//! id under which the blob was encrypted, which is the same in all cells. These functions have no side effects.
+//! id. A [`PortableChunkName`] identifies a chunk across cells. For an encrypted blob, it is based on the blob's
+//! *origin*: the id under which the blob was encrypted, which is the same in all cells. These functions have no side
+//! effects.
 
 use crate::moves::{export::TransferPage, origins, spill};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     copy,
-    encryption::stored_bytes,
+    encryption::encrypted_size,
     format,
     keys::{self, buckets, entry_with_prefix, objects, parts, replays, uploads, versions},
-    manifest::Source,
+    manifest::SourceBlob,
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
     undo::{OBJECT_KIND, PreviousValue, UndoItem},
 };
 use bulkhead_cell_ops::{encryption::blocks::ChunkPosition, version_id};
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, Reader, StoreError};
-use bulkhead_transfer::damage::ChunkName;
+use bulkhead_raft_store::{StateColumnFamily, StateReader, StoreError};
+use bulkhead_transfer::damage::PortableChunkName;
 
 /// The object or upload that a chunk belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct ChunkOwner {
     pub version_id: Option<String>,
     /// The chunk's name across cells. `None` for an upload part that was written before encryption was introduced,
     /// because such a part cannot be recognised in another cell.
-    pub name: Option<ChunkName>,
+    pub chunk_name: Option<PortableChunkName>,
 }
 
 /// A reference to a blob.
@@ -44,12 +45,12 @@ type ReferenceFilter<'w> = &'w dyn Fn(&BlobReference) -> bool;
 
 /// Returns the owner of a chunk, or `None` if nothing references the chunk. For a shared blob, this is the object that
 /// first stored it, which may since have been deleted. [`super::holders`] finds the objects that use it now.
-pub fn find_owner(view: &dyn Reader, chunk: ChunkId) -> Result<Option<ChunkOwner>, StoreError> {
+pub fn find_owner(view: &dyn StateReader, chunk: ChunkId) -> Result<Option<ChunkOwner>, StoreError> {
     let blob = BlobId::from(chunk.blob);
     let Some(BlobState::Referenced { bucket, key, len, chunk_bytes }) = keys::blobs::row(blob).get(view)? else {
         return Ok(None);
     };
-    let shared_blob = keys::sharing::blob(blob).get(view)?;
+    let shared_blob = keys::sharing::shared_blob(blob).get(view)?;
     let account = keys::undo::ref_counts(blob).get(view)?.map(|ref_counts| ref_counts.account);
     let account = account.or(shared_blob.as_ref().map(|shared_blob| shared_blob.account));
 
@@ -74,34 +75,44 @@ pub fn find_owner(view: &dyn Reader, chunk: ChunkId) -> Result<Option<ChunkOwner
         if let Some(reference) = search(view, (account, &bucket_name, &key), &|reference| reference.blob == blob)? {
             bucket = Some(bucket_name.clone());
             version_id = reference.version_id;
-            name = Some(ChunkName { bucket: bucket_name, key: key.clone(), blob: reference.identity, index, len });
+            name =
+                Some(PortableChunkName { bucket: bucket_name, key: key.clone(), blob: reference.identity, index, len });
             break;
         }
     }
 
     if let Some(shared_blob) = shared_blob.filter(|_| name.is_none()) {
-        let blob = encrypted_reference(&shared_blob.source(blob).segment, shared_blob.origin).identity;
-        name = Some(ChunkName { bucket: bucket.clone().unwrap_or_default(), key: key.clone(), blob, index, len });
+        let blob = encrypted_reference(&shared_blob.to_source_blob(blob).segment, shared_blob.origin_blob_id).identity;
+        name =
+            Some(PortableChunkName { bucket: bucket.clone().unwrap_or_default(), key: key.clone(), blob, index, len });
     }
-    Ok(Some(ChunkOwner { account, bucket, key, version_id, name }))
+    Ok(Some(ChunkOwner { account, bucket, key, version_id, chunk_name: name }))
 }
 
 /// Returns the id of a chunk in this cell, or `None` if the object key in `name` does not reference the chunk here.
-pub fn find(view: &dyn Reader, account: AccountId, name: &ChunkName) -> Result<Option<ChunkId>, StoreError> {
+pub fn find_chunk_id(
+    view: &dyn StateReader,
+    account: AccountId,
+    name: &PortableChunkName,
+) -> Result<Option<ChunkId>, StoreError> {
     let reference = search(view, (account, &name.bucket, &name.key), &|reference| reference.identity == name.blob)?;
     Ok(reference.map(|reference| ChunkId { blob: reference.blob.into(), index: name.index }))
 }
 
 /// Returns the ids of a chunk in this cell, regardless of which object keys reference it.
-pub fn find_shared(view: &dyn Reader, account: AccountId, name: &ChunkName) -> Result<Vec<ChunkId>, StoreError> {
+pub fn find_shared(
+    view: &dyn StateReader,
+    account: AccountId,
+    name: &PortableChunkName,
+) -> Result<Vec<ChunkId>, StoreError> {
     let Some(origin_segment) = parse_origin(name) else { return Ok(Vec::new()) };
-    let mut blobs = origins::find(view, account, origin_segment)?;
-    blobs.extend(origins::find(view, account, Segment { chunk_bytes: 0, ..origin_segment })?);
+    let mut blobs = origins::find_blobs_by_origin(view, account, origin_segment)?;
+    blobs.extend(origins::find_blobs_by_origin(view, account, Segment { chunk_bytes: 0, ..origin_segment })?);
     Ok(blobs.into_iter().map(|(blob, _)| ChunkId { blob: blob.into(), index: name.index }).collect())
 }
 
 /// Parses the origin and sizes from an identity that [`encrypted_reference`] built.
-fn parse_origin(name: &ChunkName) -> Option<Segment> {
+fn parse_origin(name: &PortableChunkName) -> Option<Segment> {
     let ["origin", origin, len, chunk_bytes] = name.blob.split(' ').collect::<Vec<_>>()[..] else { return None };
     let blob = u128::from_str_radix(origin, 16).ok()?.into();
     Some(Segment { blob, len: len.parse().ok()?, chunk_bytes: chunk_bytes.parse().ok()? })
@@ -109,19 +120,25 @@ fn parse_origin(name: &ChunkName) -> Option<Segment> {
 
 /// For each name, returns the id under which the page's source cell stores the blob, or `None` if the page does not
 /// include the blob.
-pub fn find_in_page(transfer_page: &TransferPage, names: &[ChunkName]) -> Result<Vec<Option<u128>>, StoreError> {
-    let source = |blob: Option<BlobId>| Some(u128::from(*transfer_page.sources.get(&blob?)?));
+pub fn find_in_page(
+    transfer_page: &TransferPage,
+    names: &[PortableChunkName],
+) -> Result<Vec<Option<u128>>, StoreError> {
+    let source = |blob: Option<BlobId>| Some(u128::from(*transfer_page.source_ids_by_origin.get(&blob?)?));
     Ok(blobs_in_page(transfer_page, names)?.into_iter().map(source).collect())
 }
 
 /// For each name, the id that its blob has in a page, if the page includes it.
-pub fn blobs_in_page(transfer_page: &TransferPage, names: &[ChunkName]) -> Result<Vec<Option<BlobId>>, StoreError> {
+pub fn blobs_in_page(
+    transfer_page: &TransferPage,
+    names: &[PortableChunkName],
+) -> Result<Vec<Option<BlobId>>, StoreError> {
     // An encrypted blob is identified by its origin, so its object key does not matter.
     let mut blob_ids: Vec<_> = names.iter().map(|name| Some(parse_origin(name)?.blob)).collect();
     for bucket in &transfer_page.page.buckets {
         for row in &bucket.rows {
-            let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { continue };
-            if !copy::is_object(family, &row.key)? {
+            let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { continue };
+            if !copy::is_object_row(family, &row.key)? {
                 continue;
             }
 
@@ -141,9 +158,15 @@ pub fn blobs_in_page(transfer_page: &TransferPage, names: &[ChunkName]) -> Resul
 }
 
 /// Returns the name of a chunk of an encrypted blob. The name needs no bucket or object key.
-pub fn name_for_source(source: Source, chunk: ChunkPosition) -> ChunkName {
-    let blob = encrypted_reference(&source.segment, source.origin).identity;
-    ChunkName { bucket: String::new(), key: String::new(), blob, index: chunk.index, len: stored_bytes(chunk.len) }
+pub fn name_for_source(source: SourceBlob, chunk: ChunkPosition) -> PortableChunkName {
+    let blob = encrypted_reference(&source.segment, source.origin_blob_id).identity;
+    PortableChunkName {
+        bucket: String::new(),
+        key: String::new(),
+        blob,
+        index: chunk.index,
+        len: encrypted_size(chunk.len),
+    }
 }
 
 /// Builds a reference to an encrypted blob. The ciphertext depends on the blob's origin (the id under which it was
@@ -162,11 +185,11 @@ fn object_references(object: &Object) -> Vec<BlobReference> {
 
     let reference = |(segment_index, segment): (usize, &Segment)| {
         let identity = match &object.encryption {
-            Some(encryption) => encrypted_reference(segment, encryption.origin(segment.blob)).identity,
+            Some(encryption) => encrypted_reference(segment, encryption.origin_blob_id(segment.blob)).identity,
             // An unencrypted blob has no origin, so identify it by the object's modification time and ETag and the
             // segment's number.
             None => {
-                let modified_ms = object.modified.0;
+                let modified_ms = object.modified_at.0;
                 let etag = hex::encode(object.etag.md5);
                 format!("written {modified_ms} {etag} {segment_index} {} {}", segment.len, segment.chunk_bytes)
             }
@@ -184,7 +207,7 @@ fn object_references(object: &Object) -> Vec<BlobReference> {
 
 /// Returns the first matching reference in a key's versions, its unfinished uploads, or its records in the undo log.
 fn search(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     (account, bucket, key): (AccountId, &str, &str),
     is_match: ReferenceFilter<'_>,
 ) -> Result<Option<BlobReference>, StoreError> {
@@ -203,7 +226,7 @@ fn search(
 }
 
 fn search_bucket(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     bucket: BucketId,
     key: &str,
     is_match: ReferenceFilter<'_>,
@@ -215,7 +238,7 @@ fn search_bucket(
 
     let noncurrent_reference =
         find_first_row(view, versions::FAMILY, &versions::versions_prefix(bucket, key), |key_suffix, value| {
-            Ok(if versions::is_marker(key_suffix) { None } else { find_in_object(format::decode(value)?) })
+            Ok(if versions::is_delete_marker(key_suffix) { None } else { find_in_object(format::decode(value)?) })
         })?;
 
     if noncurrent_reference.is_some() {
@@ -226,8 +249,8 @@ fn search_bucket(
     find_first_row(view, uploads::FAMILY, &key_prefix, |id, value| {
         let Some(encryption) = format::decode::<Upload>(value)?.encryption else { return Ok(None) };
         find_first_row(view, parts::FAMILY, &[&key_prefix[..], id].concat(), |_, value| {
-            let Part { segments, origins, .. } = format::decode(value)?;
-            let origin = |blob| origins.get(&blob).copied().unwrap_or(encryption.origin(blob));
+            let Part { segments, origin_blob_ids: origins, .. } = format::decode(value)?;
+            let origin = |blob| origins.get(&blob).copied().unwrap_or(encryption.origin_blob_id(blob));
             Ok(segments.iter().map(|segment| encrypted_reference(segment, origin(segment.blob))).find(is_match))
         })
     })
@@ -236,8 +259,8 @@ fn search_bucket(
 /// Returns the first result of `match_row` among the rows with this prefix. `match_row` receives the rest of the row's
 /// key, and its value.
 fn find_first_row(
-    view: &dyn Reader,
-    family: Family,
+    view: &dyn StateReader,
+    family: StateColumnFamily,
     prefix: &[u8],
     match_row: impl Fn(&[u8], &[u8]) -> Result<Option<BlobReference>, StoreError>,
 ) -> Result<Option<BlobReference>, StoreError> {
@@ -254,7 +277,7 @@ fn find_first_row(
 }
 
 /// The names of the buckets in an account's undo log.
-fn buckets_in_undo_log(view: &dyn Reader, account: AccountId) -> Result<Vec<String>, StoreError> {
+fn buckets_in_undo_log(view: &dyn StateReader, account: AccountId) -> Result<Vec<String>, StoreError> {
     let prefix = keys::undo::account_prefix(account);
     let mut cursor = view.cursor(replays::FAMILY);
     let mut names = Vec::new();

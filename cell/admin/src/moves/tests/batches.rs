@@ -6,11 +6,11 @@ use bulkhead_cell_index::{keys, testing::account};
 use bulkhead_cell_limits::moves::FEED_CONSUMER_CHECKPOINT_ENTRIES;
 use bulkhead_model::{
     Epoch,
-    error_text::{COPY_CHANGED_MESSAGE, ErrorCode},
+    error_text::{COPY_CHANGED_MESSAGE, TransferErrorCode},
 };
 use bulkhead_transfer::{
-    batch::{Batch, ExportPages, ImportPages, ImportedPages, StagePages, StagedBlobs},
-    call::{Blob, Call, Failure, Receipt, Status},
+    batch::{ExportPages, ImportPages, ImportedPages, PageBatch, StagePages, StagedBlobs},
+    call::{AccountStatus, Blob, Call, ImportReceipt, TransferFailure},
     discard::DiscardProof,
 };
 use bytes::Bytes;
@@ -21,8 +21,8 @@ async fn export(source: &TestCell, position: &Bytes, committed_position: &Bytes)
     let feed_consumer = FEED_CONSUMER.into();
     let position = position.clone();
     let committed_position = committed_position.clone();
-    let request = ExportPages { feed_consumer, position, committed_position, pages_max: 16, blob_bytes: u64::MAX };
-    let Batch { pages, .. } = source.call_ok(Call::ExportPages(request)).await;
+    let request = ExportPages { feed_consumer, position, committed_position, pages_max: 16, blob_bytes_max: u64::MAX };
+    let PageBatch { pages, .. } = source.call_ok(Call::ExportPages(request)).await;
     let end = pages.last().expect("a batch has at least one page").position.clone();
     (pages.into_iter().filter_map(|exported| exported.page).collect(), end)
 }
@@ -45,16 +45,16 @@ async fn write_chunks(source: &TestCell, target: &TestCell, import_id: u64, blob
 
 async fn import(
     target: &TestCell,
-    base_status: &Status,
+    base_status: &AccountStatus,
     pages: &[Bytes],
     staged_import_id: Option<u64>,
 ) -> ImportedPages {
-    let step = base_status.step;
+    let step = base_status.import_step;
     let position = base_status.position.clone();
     target
         .call_ok(Call::ImportPages(ImportPages {
             start_epoch: Epoch(1),
-            step,
+            expected_import_step: step,
             position,
             pages: pages.into(),
             staged_import_id,
@@ -64,7 +64,7 @@ async fn import(
 
 #[tokio::test]
 async fn batch_uses_staged_blobs_and_requests_incomplete_ones() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     for number in 0..40 {
         source.put(&format!("medium-{number}"), body(number, 16_000)).await;
     }
@@ -83,7 +83,7 @@ async fn batch_uses_staged_blobs_and_requests_incomplete_ones() {
 
     write_chunks(&source, &target, staged_blobs.import_id, &staged_blobs.blobs[..1]).await;
     let ImportedPages { count, receipt } = import(&target, &empty_status, &pages, Some(staged_blobs.import_id)).await;
-    assert_eq!((count, target.status().await.step), (3, 2));
+    assert_eq!((count, target.status().await.import_step), (3, 2));
     assert_eq!(target.complete_import(&source, receipt).await, 3);
     assert_eq!(import(&target, &empty_status, &pages, Some(staged_blobs.import_id)).await.count, 0);
     target.take_over(&source).await;
@@ -95,7 +95,7 @@ async fn batch_uses_staged_blobs_and_requests_incomplete_ones() {
 
 #[tokio::test]
 async fn exporting_ahead_retains_changes_not_yet_stored_by_copy() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
     let target_status = target.status().await;
     for round in 0..=FEED_CONSUMER_CHECKPOINT_ENTRIES / 8 {
@@ -103,8 +103,8 @@ async fn exporting_ahead_retains_changes_not_yet_stored_by_copy() {
     }
 
     let retained_from = || {
-        let feed = keys::feeds::feed(account(1)).get(source.moves.node.index.local().reader());
-        feed.expect("readable").map(|feed| feed.consumers[0].next)
+        let feed = keys::feeds::feed(account(1)).get(source.transfer_service.node.index.local_view().reader());
+        feed.expect("readable").map(|feed| feed.consumers[0].next_entry)
     };
 
     let (_, end) = export(&source, &target_status.position, &target_status.position).await;
@@ -116,29 +116,34 @@ async fn exporting_ahead_retains_changes_not_yet_stored_by_copy() {
 
 #[tokio::test]
 async fn copy_rebuilt_to_same_step_rejects_old_page() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
     source.put("late", body(3, LARGE_OBJECT_BYTES)).await;
 
     let status_before = target.status().await;
     let (pages, _) = export(&source, &status_before.position, &status_before.position).await;
-    let Receipt::NeedsChunks { import_id, blobs } = import(&target, &status_before, &pages, None).await.receipt else {
+    let ImportReceipt::NeedsChunks { import_id, blobs } = import(&target, &status_before, &pages, None).await.receipt
+    else {
         panic!("the page needs chunks");
     };
     write_chunks(&source, &target, import_id, &blobs).await;
 
     source.put("late", body(4, 100)).await;
     target
-        .call_ok::<Status>(Call::ResetCopyWithProof { step: status_before.step, proof: DiscardProof::Released })
+        .call_ok::<AccountStatus>(Call::ResetCopyWithProof {
+            step: status_before.import_step,
+            proof: DiscardProof::Released,
+        })
         .await;
 
     target.start_copy(&source).await;
     target.catch_up(&source).await;
-    assert_eq!(target.status().await.step, status_before.step);
+    assert_eq!(target.status().await.import_step, status_before.import_step);
 
-    let commit_result = Box::pin(target.moves.handle_call(super::account(1), Call::Commit { import_id })).await;
-    let expected_error = Err::<Status, _>(Failure::Transient(COPY_CHANGED_MESSAGE.into()));
-    assert_eq!(bulkhead_transfer::call::decode(&commit_result), Ok((expected_error, ErrorCode::Overtaken)));
+    let commit_result =
+        Box::pin(target.transfer_service.handle_call(super::account(1), Call::Commit { import_id })).await;
+    let expected_error = Err::<AccountStatus, _>(TransferFailure::Transient(COPY_CHANGED_MESSAGE.into()));
+    assert_eq!(bulkhead_transfer::call::decode(&commit_result), Ok((expected_error, TransferErrorCode::CopyChanged)));
     assert_eq!(import(&target, &status_before, &pages, None).await.count, 0);
-    assert_eq!(source.digests().await.difference(&target.digests().await), None);
+    assert_eq!(source.digests().await.first_difference(&target.digests().await), None);
 }

@@ -4,8 +4,8 @@ use super::{FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, b
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
-    Order, Presence,
-    call::{Call, OrderParams, Status},
+    AccountPresence, PresenceOrder,
+    call::{AccountStatus, Call, OrderParams},
     discard::{DiscardProof, RESTORE_FEED_CONSUMER},
 };
 
@@ -14,25 +14,29 @@ fn verified_proof(epoch: u64) -> DiscardProof {
 }
 
 fn discard(proof: DiscardProof) -> Call {
-    Call::OrderWithProof { order: Order::Discard { start_epoch: Epoch(9) }, params: OrderParams::default(), proof }
+    Call::OrderWithProof {
+        order: PresenceOrder::Discard { start_epoch: Epoch(9) },
+        params: OrderParams::default(),
+        proof,
+    }
 }
 
 #[tokio::test]
 async fn complete_copy_is_not_deleted_without_valid_proof() {
-    let (source, copy) = TestCell::pair().await;
+    let (source, copy) = TestCell::start_pair().await;
     copy.catch_up(&source).await;
     assert!(!copy.call_ok::<bool>(Call::IsProvisional).await);
 
-    let step = copy.status().await.step;
+    let step = copy.status().await.import_step;
     for call in [
-        Call::Order(Order::Discard { start_epoch: Epoch(1) }, OrderParams::default()),
-        Call::Order(Order::Prepare { start_epoch: Epoch(2), kept_copy: None }, OrderParams::default()),
+        Call::Order(PresenceOrder::Discard { start_epoch: Epoch(1) }, OrderParams::default()),
+        Call::Order(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy: None }, OrderParams::default()),
         Call::ResetCopy { step },
         Call::ResetCopyWithProof { step, proof: DiscardProof::Provisional },
         discard(verified_proof(0)),
         discard(DiscardProof::Tombstone { epoch: Epoch(0) }),
     ] {
-        let response = copy.call::<Status>(call.clone()).await;
+        let response = copy.call::<AccountStatus>(call.clone()).await;
         assert!(response.as_ref().is_err_and(|error| error.to_string().contains("no proof")), "{call:?}: {response:?}");
     }
 
@@ -42,41 +46,48 @@ async fn complete_copy_is_not_deleted_without_valid_proof() {
 
 #[tokio::test]
 async fn each_proof_deletes_a_complete_copy() {
-    let (source, copy) = TestCell::pair().await;
+    let (source, copy) = TestCell::start_pair().await;
     for proof in [verified_proof(1), DiscardProof::Tombstone { epoch: Epoch(1) }, DiscardProof::Released] {
         copy.catch_up(&source).await;
-        let status_after: Status =
-            copy.call_ok(Call::ResetCopyWithProof { step: copy.status().await.step, proof }).await;
-        assert_eq!((status_after.presence, status_after.objects), (Presence::Absent { after: Epoch(0) }, 0));
+        let status_after: AccountStatus =
+            copy.call_ok(Call::ResetCopyWithProof { step: copy.status().await.import_step, proof }).await;
+        assert_eq!((status_after.presence, status_after.objects), (AccountPresence::Absent { after: Epoch(0) }, 0));
         copy.start_copy(&source).await;
     }
 }
 
 #[tokio::test]
 async fn incomplete_or_restored_copy_needs_no_external_proof() {
-    let source = TestCell::source().await;
+    let source = TestCell::start_source().await;
     let copy = TestCell::start(2, FLEET_TOKEN).await;
     copy.start_copy(&source).await;
-    assert!(matches!(copy.call_ok::<Status>(Call::ResetCopy { step: 0 }).await.presence, Presence::Absent { .. }));
+    assert!(matches!(
+        copy.call_ok::<AccountStatus>(Call::ResetCopy { step: 0 }).await.presence,
+        AccountPresence::Absent { .. }
+    ));
 
     let parameters = OrderParams { feed_consumer: RESTORE_FEED_CONSUMER.into(), ..OrderParams::default() };
-    copy.call_ok::<Status>(Call::Order(Order::Prepare { start_epoch: Epoch(1), kept_copy: None }, parameters)).await;
+    copy.call_ok::<AccountStatus>(Call::Order(
+        PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy: None },
+        parameters,
+    ))
+    .await;
     copy.catch_up(&source).await;
     assert!(copy.call_ok::<bool>(Call::IsProvisional).await);
-    assert_eq!(copy.call_ok::<Status>(discard(DiscardProof::Provisional)).await.objects, 0);
+    assert_eq!(copy.call_ok::<AccountStatus>(discard(DiscardProof::Provisional)).await.objects, 0);
 }
 
 #[tokio::test]
 async fn served_or_fenced_account_is_never_deleted() {
-    let cell = TestCell::source().await;
-    assert_eq!(cell.call_ok::<Status>(discard(DiscardProof::Released)).await.objects, 2);
-    cell.order(Order::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
-    assert_eq!(cell.call_ok::<Status>(discard(DiscardProof::Released)).await.objects, 2);
+    let cell = TestCell::start_source().await;
+    assert_eq!(cell.call_ok::<AccountStatus>(discard(DiscardProof::Released)).await.objects, 2);
+    cell.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the cell serves the account");
+    assert_eq!(cell.call_ok::<AccountStatus>(discard(DiscardProof::Released)).await.objects, 2);
 
-    let order = Order::Prepare { start_epoch: Epoch(5), kept_copy: None };
+    let order = PresenceOrder::Prepare { start_epoch: Epoch(5), kept_copy: None };
     let parameters = OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() };
     assert!(
-        cell.call::<Status>(Call::OrderWithProof { order, params: parameters, proof: verified_proof(5) })
+        cell.call::<AccountStatus>(Call::OrderWithProof { order, params: parameters, proof: verified_proof(5) })
             .await
             .is_err()
     );
@@ -86,12 +97,12 @@ async fn served_or_fenced_account_is_never_deleted() {
 
 #[tokio::test]
 async fn inspection_reads_chunks_referenced_only_by_undo_log() {
-    let cell = TestCell::source().await;
-    let bytes_before = cell.inspect().await.expect("nothing is damaged");
+    let cell = TestCell::start_source().await;
+    let bytes_before = cell.verify_readable().await.expect("nothing is damaged");
     let enable_undo_log = UndoCommand::SetDays { account: account(1), days: Some(7) };
-    cell.moves.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
+    cell.transfer_service.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
     cell.put("large", body(3, 100)).await;
-    assert_eq!(cell.inspect().await, Ok(bytes_before));
+    assert_eq!(cell.verify_readable().await, Ok(bytes_before));
     cell.corrupt_first_chunk();
-    assert!(cell.inspect().await.is_err());
+    assert!(cell.verify_readable().await.is_err());
 }

@@ -13,16 +13,19 @@ mod spill;
 mod tickets;
 mod unsent;
 
-use super::Moves;
-use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form_group, get, open_node};
+use super::TransferService;
+use crate::testing::{BUCKET, blueprint, form_raft_group, get_object, open_chunk_stores, open_node, root_caller};
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_index::testing::{account, create_bucket, put_account};
 use bulkhead_cell_ops::{body::Body, put_object};
 use bulkhead_model::{Blueprint, Epoch};
 use bulkhead_service::{Env, auth::Token, env::Rng};
 use bulkhead_transfer::{
-    Order,
-    call::{self, AccountDigests, Blob, Call, Chunk, ExportedPage, Failure, OrderParams, Receipt, Status},
+    PresenceOrder,
+    call::{
+        self, AccountDigests, AccountStatus, Blob, Call, Chunk, ExportedPage, ImportReceipt, OrderParams,
+        TransferFailure,
+    },
 };
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -35,7 +38,7 @@ const CHUNK_BYTES: u32 = 64 << 10;
 const LARGE_OBJECT_BYTES: usize = 150_000;
 
 struct TestCell {
-    moves: Moves,
+    transfer_service: TransferService,
     disks: Vec<FaultyDisk>,
     _dir: TempDir,
 }
@@ -66,37 +69,38 @@ impl TestCell {
         // Run only two of the three nodes. A chunk needs two copies to be acknowledged, so it is then on every running
         // node.
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
-        let chunks = chunk_stores(&disks, 1 << 20, 2 * CHUNK_BYTES, &env).await.swap_remove(0);
+        let chunks = open_chunk_stores(&disks, 1 << 20, 2 * CHUNK_BYTES, &env).await.swap_remove(0);
         let node = open_node(dir.path(), blueprint, chunks, [key_byte; 32], env).await.with_capacity(capacity);
-        form_group(&node).await;
+        form_raft_group(&node).await;
 
-        let moves = Moves::new(node.with_key(&[key_byte; 32]), &Token::new(fleet_token).expect("long enough"));
-        Self { moves, disks, _dir: dir }
+        let moves =
+            TransferService::new(node.with_cell_key(&[key_byte; 32]), &Token::new(fleet_token).expect("long enough"));
+        Self { transfer_service: moves, disks, _dir: dir }
     }
 
     /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
-    async fn source() -> Self {
+    async fn start_source() -> Self {
         Self::start(1, FLEET_TOKEN).await.with_account_and_objects().await
     }
 
     async fn with_account_and_objects(self) -> Self {
-        self.moves.execute(put_account(1, 1)).await.expect("a new account");
-        self.moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
+        self.transfer_service.execute(put_account(1, 1)).await.expect("a new account");
+        self.transfer_service.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
         self.put("large", body(1, LARGE_OBJECT_BYTES)).await;
         self.put("small", body(2, 100)).await;
         self
     }
 
     /// Returns a source, and a target with a newly started, empty copy.
-    async fn pair() -> (Self, Self) {
-        let source = Self::source().await;
+    async fn start_pair() -> (Self, Self) {
+        let source = Self::start_source().await;
         let target = Self::start(2, FLEET_TOKEN).await;
         target.start_copy(&source).await;
         (source, target)
     }
 
-    async fn call<A: DeserializeOwned>(&self, call: Call) -> Result<A, Failure> {
-        call::decode(&Box::pin(self.moves.handle_call(account(1), call)).await)
+    async fn call<A: DeserializeOwned>(&self, call: Call) -> Result<A, TransferFailure> {
+        call::decode(&Box::pin(self.transfer_service.handle_call(account(1), call)).await)
             .expect("the response has the expected type")
     }
 
@@ -104,17 +108,22 @@ impl TestCell {
         self.call(call).await.expect("the call succeeds")
     }
 
-    async fn status(&self) -> Status {
+    async fn status(&self) -> AccountStatus {
         self.call_ok(Call::Status).await
     }
 
-    async fn order(&self, order: Order) -> Result<Status, Failure> {
-        self.call(Call::Order(order, OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() }))
-            .await
+    async fn send_order(&self, send_order: PresenceOrder) -> Result<AccountStatus, TransferFailure> {
+        self.call(Call::Order(
+            send_order,
+            OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() },
+        ))
+        .await
     }
 
     async fn start_copy(&self, source: &Self) {
-        self.order(Order::Prepare { start_epoch: Epoch(1), kept_copy: None }).await.expect("the cell has no copy");
+        self.send_order(PresenceOrder::Prepare { start_epoch: Epoch(1), kept_copy: None })
+            .await
+            .expect("the cell has no copy");
         source.call_ok::<()>(Call::Follow { feed_consumer: FEED_CONSUMER.into() }).await;
     }
 
@@ -124,23 +133,23 @@ impl TestCell {
         source.call_ok::<ExportedPage>(export).await.page
     }
 
-    async fn import(&self, step: u64, page: Bytes) -> Result<Receipt, Failure> {
+    async fn import(&self, step: u64, page: Bytes) -> Result<ImportReceipt, TransferFailure> {
         self.call(Call::Import { start_epoch: Epoch(1), step, page }).await
     }
 
     /// Transfers the chunks that a receipt requests, and commits the import. Returns the number of chunks.
-    async fn complete_import(&self, source: &Self, receipt: Receipt) -> usize {
-        let Receipt::NeedsChunks { import_id, blobs } = receipt else { return 0 };
+    async fn complete_import(&self, source: &Self, receipt: ImportReceipt) -> usize {
+        let ImportReceipt::NeedsChunks { import_id, blobs } = receipt else { return 0 };
         let chunks = source.read_chunks(&blobs).await.expect("the source reads its chunks");
         for (blob, index, chunk) in chunks.clone() {
             self.call_ok::<()>(Call::WriteChunk { import_id, blob, index, chunk }).await;
         }
-        self.call_ok::<Status>(Call::Commit { import_id }).await;
+        self.call_ok::<AccountStatus>(Call::Commit { import_id }).await;
         chunks.len()
     }
 
     /// Reads the chunks of the blobs. Returns each with the number of its blob and its own index.
-    async fn read_chunks(&self, blobs: &[Blob]) -> Result<Vec<(u32, u32, Chunk)>, Failure> {
+    async fn read_chunks(&self, blobs: &[Blob]) -> Result<Vec<(u32, u32, Chunk)>, TransferFailure> {
         let mut chunks = Vec::new();
         for (number, blob) in (0..).zip(blobs) {
             for (index, len) in blob.chunks() {
@@ -155,7 +164,7 @@ impl TestCell {
         let mut transferred_chunks = 0;
         for _ in 0..100 {
             let Some(page) = self.next_page(source).await else { return transferred_chunks };
-            let receipt = self.import(self.status().await.step + 1, page).await.expect("the next page");
+            let receipt = self.import(self.status().await.import_step + 1, page).await.expect("the next page");
             transferred_chunks += self.complete_import(source, receipt).await;
         }
         panic!("the copy does not catch up");
@@ -163,16 +172,16 @@ impl TestCell {
 
     /// Completes a move to this cell. The source keeps its copy.
     async fn take_over(&self, source: &Self) {
-        source.order(Order::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+        source.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
         self.catch_up(source).await;
-        assert_eq!(source.digests().await.difference(&self.digests().await), None);
+        assert_eq!(source.digests().await.first_difference(&self.digests().await), None);
         let served_from = self.activate(2).await.first_served_entry;
         let parameters = OrderParams { first_served_entry: served_from, ..OrderParams::default() };
-        source.call_ok::<Status>(Call::Order(Order::Keep { epoch: Epoch(1) }, parameters)).await;
+        source.call_ok::<AccountStatus>(Call::Order(PresenceOrder::Keep { epoch: Epoch(1) }, parameters)).await;
     }
 
-    async fn activate(&self, epoch: u64) -> Status {
-        self.order(Order::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
+    async fn activate(&self, epoch: u64) -> AccountStatus {
+        self.send_order(PresenceOrder::Activate { start_epoch: Epoch(1), epoch: Epoch(epoch) })
             .await
             .expect("the cell has a copy of the account")
     }
@@ -183,7 +192,7 @@ impl TestCell {
     }
 
     /// Reads all of the account's chunks, and returns the number of bytes read.
-    async fn inspect(&self) -> Result<u64, Failure> {
+    async fn verify_readable(&self) -> Result<u64, TransferFailure> {
         let mut from = None;
         let mut total_bytes = 0;
         loop {
@@ -205,10 +214,12 @@ impl TestCell {
 
     async fn put(&self, key: &str, bytes: Bytes) {
         let request = put_object::Request::new(BUCKET.into(), key.into(), Body::from_bytes(bytes));
-        put_object::run(&self.moves.node, &caller(&self.moves.node), request).await.expect("stored");
+        put_object::run(&self.transfer_service.node, &root_caller(&self.transfer_service.node), request)
+            .await
+            .expect("stored");
     }
 
     async fn has_object(&self, key: &str, expected: &[u8]) -> bool {
-        get(&self.moves.node, key).await.is_ok_and(|body| body == expected)
+        get_object(&self.transfer_service.node, key).await.is_ok_and(|body| body == expected)
     }
 }

@@ -1,25 +1,26 @@
 //! Tests of importing single objects into a live bucket.
 
 use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, account, body};
-use crate::moves::{error::MoveError, objects::IncomingObject};
+use crate::moves::{error::TransferError, objects::IncomingObject};
 use bulkhead_cell_index::{
     record::{Layout, Object},
     replication::IncomingVersion,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_transfer::call::Receipt;
+use bulkhead_transfer::call::ImportReceipt;
 
 /// Imports the cell's own object `large` under another key, supplying the source ids of its first `blob_count` blobs.
-async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<Receipt, MoveError> {
-    let view = cell.moves.serving_view(account(1)).await?;
+async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<ImportReceipt, TransferError> {
+    let view = cell.transfer_service.serving_view(account(1)).await?;
     let bucket = view.bucket(BUCKET)?.expect("created").id;
     let object: Object = view.object(bucket, "large")?.expect("stored");
     let Layout::Segments(segments) = &object.layout else { panic!("the object is too large to be inline") };
     let source_ids = segments.iter().map(|segment| segment.blob).take(blob_count).collect();
-    let incoming = IncomingObject { bucket, key: "taken".into(), object, source_ids, body: None };
+    let incoming =
+        IncomingObject { bucket, key: "taken".into(), object, source_blob_ids: source_ids, inline_body: None };
     let started_at = Timestamp(u64::MAX);
 
-    cell.moves
+    cell.transfer_service
         .import_object(account(1), incoming, None, |object, body| IncomingVersion::Restored {
             object,
             body,
@@ -30,8 +31,8 @@ async fn import_large_object(cell: &TestCell, blob_count: usize) -> Result<Recei
 
 #[tokio::test]
 async fn object_appears_after_last_chunk_and_decrypts_with_new_blob_ids() {
-    let cell = TestCell::source().await;
-    assert!(matches!(import_large_object(&cell, 0).await, Err(MoveError::Rejected(_))), "a segment has no source");
+    let cell = TestCell::start_source().await;
+    assert!(matches!(import_large_object(&cell, 0).await, Err(TransferError::Rejected(_))), "a segment has no source");
     let receipt = import_large_object(&cell, 1).await.expect("accepted");
     assert!(!cell.has_object("taken", &body(1, LARGE_OBJECT_BYTES)).await);
     assert_eq!(cell.complete_import(&cell, receipt).await, 3);
@@ -40,7 +41,7 @@ async fn object_appears_after_last_chunk_and_decrypts_with_new_blob_ids() {
 
 #[tokio::test]
 async fn copy_rejects_single_object_import() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
-    assert!(matches!(import_large_object(&target, 1).await, Err(MoveError::Rejected(_))));
+    assert!(matches!(import_large_object(&target, 1).await, Err(TransferError::Rejected(_))));
 }

@@ -1,34 +1,35 @@
 //! Tests of writes and moves into an erasure-coded cell whose coding job is behind.
 
 use super::{FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, body};
-use crate::testing::{BUCKET, blueprint, caller};
+use crate::testing::{BUCKET, blueprint, root_caller};
 use bulkhead_cell_index::{
-    coding::{CodingCommand, Queue},
+    coding::{CodingCommand, CodingQueue},
     command::{Command, Rejection},
 };
 use bulkhead_cell_ops::{OpError, body::Body, put_object};
-use bulkhead_model::{blueprint::Redundancy, erasure::Erasure, raw_space::WriteKind, rejection::Reason};
-use bulkhead_transfer::call::{Failure, NO_RAW_SPACE};
+use bulkhead_model::{blueprint::Redundancy, erasure::ErasureConfig, raw_space::WriteKind, rejection::Reason};
+use bulkhead_transfer::call::{NO_RAW_SPACE_MESSAGE, TransferFailure};
 
 /// Returns a cell with capacity for ten large objects once they are erasure-coded. Its raw disk space holds only seven
 /// while they are still replicated.
 async fn erasure_coded_cell(blob_bytes_min: u64) -> TestCell {
     let mut blueprint = blueprint();
-    blueprint.redundancy = Redundancy::Erasure(Erasure { blob_bytes_min, ..Erasure::default() });
+    blueprint.redundancy = Redundancy::Erasure(ErasureConfig { blob_bytes_min, ..ErasureConfig::default() });
     blueprint.capacity.bytes = 10 * LARGE_OBJECT_BYTES as u64;
-    let budget = blueprint.raw_budget().map(|budget| budget.with_largest_blob(LARGE_OBJECT_BYTES as u64));
+    let budget = blueprint.raw_space_budget().map(|budget| budget.with_largest_blob(LARGE_OBJECT_BYTES as u64));
     let mut cell = TestCell::start_with_blueprint(2, FLEET_TOKEN, blueprint).await;
-    cell.moves.node.raw_budget = budget;
+    cell.transfer_service.node.raw_budget = budget;
     cell
 }
 
 /// Updates the index as the erasure-coding job would, but stores no shards.
 async fn finish_coding(cell: &TestCell) {
-    let waiting_blobs =
-        Queue::Waiting.page(cell.moves.node.index.local().reader(), Queue::start(), 100).expect("readable");
+    let waiting_blobs = CodingQueue::Waiting
+        .list_page(cell.transfer_service.node.index.local_view().reader(), CodingQueue::start_position(), 100)
+        .expect("readable");
     for make_command in [CodingCommand::MarkCoded, CodingCommand::DropCopies] {
         let blobs = waiting_blobs.iter().map(|(_, segment)| segment.blob).collect();
-        cell.moves.execute(Command::Coding(make_command(blobs))).await.expect("applied");
+        cell.transfer_service.execute(Command::ErasureCoding(make_command(blobs))).await.expect("applied");
     }
 }
 
@@ -43,7 +44,7 @@ async fn with_seven_objects(cell: TestCell) -> TestCell {
 async fn put_eighth_object(cell: &TestCell) -> Result<(), OpError> {
     let request =
         put_object::Request::new(BUCKET.into(), "eighth".into(), Body::from_bytes(body(8, LARGE_OBJECT_BYTES)));
-    put_object::run(&cell.moves.node, &caller(&cell.moves.node), request).await.map(drop)
+    put_object::run(&cell.transfer_service.node, &root_caller(&cell.transfer_service.node), request).await.map(drop)
 }
 
 #[tokio::test]
@@ -67,11 +68,11 @@ async fn move_from_replicated_cell_waits_for_erasure_coding() {
     let target = erasure_coded_cell(1).await;
     for object_count in [9, 11] {
         let result = target
-            .moves
+            .transfer_service
             .check_space(WriteKind::Transfer, object_count * LARGE_OBJECT_BYTES as u64)
-            .map_err(Failure::from);
+            .map_err(TransferFailure::from);
         assert!(
-            matches!(result, Err(Failure::Permanent(message)) if message.contains(NO_RAW_SPACE)),
+            matches!(result, Err(TransferFailure::Permanent(message)) if message.contains(NO_RAW_SPACE_MESSAGE)),
             "the error is permanent because coding cannot free enough space"
         );
     }
@@ -81,8 +82,10 @@ async fn move_from_replicated_cell_waits_for_erasure_coding() {
     put_eighth_object(&source).await.expect("stored");
 
     let page = target.next_page(&source).await.expect("a change");
-    let result = target.import(target.status().await.step + 1, page).await;
-    assert!(matches!(result, Err(Failure::Transient(message)) if message.contains("waiting for erasure coding")));
+    let result = target.import(target.status().await.import_step + 1, page).await;
+    assert!(
+        matches!(result, Err(TransferFailure::Transient(message)) if message.contains("waiting for erasure coding"))
+    );
     finish_coding(&target).await;
     target.take_over(&source).await;
     assert!(target.has_object("eighth", &body(8, LARGE_OBJECT_BYTES)).await);

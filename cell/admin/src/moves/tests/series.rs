@@ -5,44 +5,48 @@ use super::{TestCell, account, body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_transfer::{
-    Order,
-    call::{Call, Status},
-    series::Series,
+    PresenceOrder,
+    call::{AccountStatus, Call},
+    series::ImportSeries,
     undo::{ExportedUndoPage, UndoCall, UndoStatus},
 };
 
 #[tokio::test]
 async fn new_series_discards_page_in_transit() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     let receipt = target.import(1, target.next_page(&source).await.expect("a first page")).await.expect("accepted");
     assert_eq!(
-        target.call_ok::<Status>(Call::BeginSeries { start_epoch: Epoch(2) }).await.step,
+        target.call_ok::<AccountStatus>(Call::BeginSeries { start_epoch: Epoch(2) }).await.import_step,
         0,
         "a series for another copy is ignored"
     );
 
-    let series_status: Status = target.call_ok(Call::BeginSeries { start_epoch: Epoch(1) }).await;
+    let series_status: AccountStatus = target.call_ok(Call::BeginSeries { start_epoch: Epoch(1) }).await;
     assert_eq!(target.complete_import(&source, receipt).await, 3);
     assert_eq!(target.status().await.objects, 0);
 
     target.take_over(&source).await;
-    assert_eq!(Series::from_status(Epoch(1), &target.status().await), Series::from_status(Epoch(1), &series_status));
+    assert_eq!(
+        ImportSeries::from_status(Epoch(1), &target.status().await),
+        ImportSeries::from_status(Epoch(1), &series_status)
+    );
 }
 
 #[test]
 fn series_is_not_reused_in_same_millisecond_or_by_rebuilt_copy() {
-    let first_step = Series::first_step(0, Timestamp(5));
-    let later_steps = [Series::first_step(first_step + 1, Timestamp(5)), Series::first_step(0, Timestamp(9))];
+    let first_step = ImportSeries::first_step(0, Timestamp(5));
+    let later_steps =
+        [ImportSeries::first_step(first_step + 1, Timestamp(5)), ImportSeries::first_step(0, Timestamp(9))];
     assert_eq!((first_step, later_steps), (5 << 21, [6 << 21, 9 << 21]));
 }
 
 #[tokio::test]
 async fn undo_log_is_complete_only_after_last_page() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     let enable_undo_log = UndoCommand::SetDays { account: account(1), days: Some(7) };
-    source.moves.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
+    source.transfer_service.execute(Command::Undo(enable_undo_log)).await.expect("the account exists");
     source.put("small", body(3, 100)).await;
-    source.order(Order::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
+    source.send_order(PresenceOrder::Fence { epoch: Epoch(1) }).await.expect("the source serves the account");
 
     let is_complete = |position| source.call_ok::<bool>(Call::Undo(UndoCall::IsComplete { position }));
     let UndoStatus { position, .. } = target.call_ok(Call::Undo(UndoCall::Status)).await;

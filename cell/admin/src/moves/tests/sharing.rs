@@ -1,22 +1,22 @@
 //! Tests of transferring objects that share blobs.
 
 use super::{BUCKET, LARGE_OBJECT_BYTES, TestCell, body};
-use crate::moves::{error::MoveError, export::TransferPage, translate};
+use crate::moves::{error::TransferError, export::TransferPage, translate};
 use bulkhead_cell_index::{
     command::{Command, PutObject, Rejection},
     format, keys,
     manifest::{Manifest, Run},
     move_state::MoveCommand,
     record::{BucketId, Layout, Object},
-    sharing::{References, ShareCommand},
-    testing::{account, audit, create_bucket, delete, delete_bucket, put, sharing::duplicates},
+    sharing::{BlobReferences, SharedWriteCommand},
+    testing::{account, audit, build_put, create_bucket, delete_bucket, delete_objects, sharing::duplicate_blobs},
 };
 use bulkhead_cell_limits::DROPPED_ROWS_PER_COMMAND;
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::Epoch;
 use bulkhead_transfer::{
-    Order,
-    call::{Call, Failure, Status},
+    PresenceOrder,
+    call::{AccountStatus, Call, TransferFailure},
     discard::DiscardProof,
 };
 
@@ -25,16 +25,22 @@ const LATER_BUCKET: &str = "zzz";
 
 impl TestCell {
     pub(super) fn bucket_id(&self, name: &str) -> BucketId {
-        let view = self.moves.node.index.local();
+        let view = self.transfer_service.node.index.local_view();
         keys::buckets::by_name(name).get(view.reader()).expect("readable").expect("the bucket exists").id
     }
 
     pub(super) fn object_record(&self, key: &str) -> Object {
-        self.moves.node.index.local().object(self.bucket_id(BUCKET), key).expect("readable").expect("the object exists")
+        self.transfer_service
+            .node
+            .index
+            .local_view()
+            .object(self.bucket_id(BUCKET), key)
+            .expect("readable")
+            .expect("the object exists")
     }
 
     pub(super) async fn apply(&self, command: Command) {
-        self.moves.execute(command).await.expect("the command is accepted");
+        self.transfer_service.execute(command).await.expect("the command is accepted");
     }
 
     /// Stores an object that references blobs of [`BUCKET`].
@@ -44,9 +50,9 @@ impl TestCell {
         key: &str,
         Object { len, layout, encryption, manifest, .. }: Object,
     ) {
-        let put = Box::new(PutObject { encryption, ..put(self.bucket_id(bucket), key, 1, len, layout, None) });
-        let references = References { source: Some(self.bucket_id(BUCKET)), ..References::default() };
-        self.apply(Command::Share(ShareCommand::PutObject { put, manifest, references })).await;
+        let put = Box::new(PutObject { encryption, ..build_put(self.bucket_id(bucket), key, 1, len, layout, None) });
+        let references = BlobReferences { source_bucket: Some(self.bucket_id(BUCKET)), ..BlobReferences::default() };
+        self.apply(Command::ShareBlobs(SharedWriteCommand::PutObject { put, manifest, references })).await;
     }
 
     async fn transfer_page(&self, source: &Self) -> TransferPage {
@@ -54,15 +60,15 @@ impl TestCell {
     }
 
     async fn assert_equals(&self, source: &Self) {
-        assert_eq!(source.digests().await.difference(&self.digests().await), None);
-        audit::check_references(self.moves.node.index.local().reader());
+        assert_eq!(source.digests().await.first_difference(&self.digests().await), None);
+        audit::check_references(self.transfer_service.node.index.local_view().reader());
     }
 }
 
 /// Returns an all-zero object whose manifest has `run_count` runs. Each run adds 12 bytes to the object's record.
 fn sparse_object(template: Object, run_count: usize) -> Object {
     let manifest =
-        Manifest { pieces: Vec::new(), runs: vec![Run { source: None, offset: u64::MAX, len: 1 }; run_count] };
+        Manifest { piece_counts: Vec::new(), runs: vec![Run { source: None, offset: u64::MAX, len: 1 }; run_count] };
     Object {
         len: run_count as u64,
         layout: Layout::Segments(Vec::new()),
@@ -73,7 +79,7 @@ fn sparse_object(template: Object, run_count: usize) -> Object {
 
 #[tokio::test]
 async fn shared_blob_is_transferred_and_inspected_once() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     for (case_name, expected_chunks) in [("same page", 3), ("later page", 0)] {
         for key in ["large", "small"] {
             source.put_shared_object(BUCKET, &format!("{key}, {case_name}"), source.object_record(key)).await;
@@ -82,42 +88,42 @@ async fn shared_blob_is_transferred_and_inspected_once() {
     }
 
     target.assert_equals(&source).await;
-    assert!(duplicates(target.moves.node.index.local().reader(), account(1)).is_empty());
-    assert_eq!(target.inspect().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
+    assert!(duplicate_blobs(target.transfer_service.node.index.local_view().reader(), account(1)).is_empty());
+    assert_eq!(target.verify_readable().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
     target.corrupt_first_chunk();
-    assert!(matches!(target.inspect().await, Err(Failure::Transient(_))));
+    assert!(matches!(target.verify_readable().await, Err(TransferFailure::Transient(_))));
 }
 
 #[tokio::test]
 async fn kept_copy_reuses_blob_of_object_moved_to_another_bucket() {
     for deletes_bucket in [false, true] {
-        let (old_cell, new_cell) = TestCell::pair().await;
+        let (old_cell, new_cell) = TestCell::start_pair().await;
         new_cell.take_over(&old_cell).await;
         new_cell.apply(create_bucket(LATER_BUCKET, 1, 2)).await;
         new_cell.put_shared_object(LATER_BUCKET, "renamed", new_cell.object_record("large")).await;
-        new_cell.apply(delete(new_cell.bucket_id(BUCKET), &["large", "small"])).await;
+        new_cell.apply(delete_objects(new_cell.bucket_id(BUCKET), &["large", "small"])).await;
         if deletes_bucket {
             new_cell.apply(delete_bucket(new_cell.bucket_id(BUCKET), BUCKET)).await;
         }
 
         assert_eq!(old_cell.catch_up(&new_cell).await, 0);
         old_cell
-            .order(Order::Prepare { start_epoch: Epoch(2), kept_copy: Some(Epoch(1)) })
+            .send_order(PresenceOrder::Prepare { start_epoch: Epoch(2), kept_copy: Some(Epoch(1)) })
             .await
             .expect("the move back starts");
 
         old_cell.assert_equals(&new_cell).await;
-        assert_eq!(old_cell.inspect().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
+        assert_eq!(old_cell.verify_readable().await.expect("intact") / LARGE_OBJECT_BYTES as u64, 1);
     }
 }
 
 #[tokio::test]
 async fn damaged_blob_is_not_reused() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     target.catch_up(&source).await;
     let blob = target.object_record("large").layout.first_blob().expect("the object has a blob");
     target.corrupt_first_chunk();
-    target.moves.node.chunks.record_lost(chunk_id(blob, 0), false);
+    target.transfer_service.node.chunks.record_lost(chunk_id(blob, 0), false);
     for (key, expected_chunks) in [("second", 3), ("third", 0)] {
         source.put_shared_object(BUCKET, key, source.object_record("large")).await;
         assert_eq!(target.catch_up(&source).await, expected_chunks);
@@ -129,7 +135,7 @@ async fn damaged_blob_is_not_reused() {
 
 #[tokio::test]
 async fn blobs_of_discarded_copy_are_not_reused() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     // Add many rows that sort before the large object, so that the discard has not yet deleted that object when the
     // next copy starts.
     for n in 0..3 * DROPPED_ROWS_PER_COMMAND {
@@ -138,7 +144,10 @@ async fn blobs_of_discarded_copy_are_not_reused() {
 
     target.catch_up(&source).await;
     target
-        .call_ok::<Status>(Call::ResetCopyWithProof { step: target.status().await.step, proof: DiscardProof::Released })
+        .call_ok::<AccountStatus>(Call::ResetCopyWithProof {
+            step: target.status().await.import_step,
+            proof: DiscardProof::Released,
+        })
         .await;
 
     target.start_copy(&source).await;
@@ -149,47 +158,51 @@ async fn blobs_of_discarded_copy_are_not_reused() {
 #[tokio::test]
 async fn page_is_rejected_if_blob_was_released_after_translation() {
     for key in ["large", "small"] {
-        let (source, target) = TestCell::pair().await;
+        let (source, target) = TestCell::start_pair().await;
         target.catch_up(&source).await;
         source.put_shared_object(BUCKET, "copy", source.object_record(key)).await;
 
         let transfer_page = target.transfer_page(&source).await;
-        let reusable_blobs = Some(target.moves.reusable_blobs(account(1)));
+        let reusable_blobs = Some(target.transfer_service.reusable_blobs(account(1)));
         let stale_translation = translate::translate_page(
-            target.moves.node.index.local().reader(),
+            target.transfer_service.node.index.local_view().reader(),
             transfer_page,
             Vec::new(),
             reusable_blobs,
         );
 
-        source.apply(delete(source.bucket_id(BUCKET), &[key, "copy"])).await;
+        source.apply(delete_objects(source.bucket_id(BUCKET), &[key, "copy"])).await;
         target.catch_up(&source).await;
 
-        let step = target.status().await.step + 1;
+        let step = target.status().await.import_step + 1;
         let page = Box::new(stale_translation.expect("the translation needs no new blob ids").page);
-        let import = MoveCommand::ImportShared { account: account(1), first_epoch: Epoch(1), step, page };
-        let error = target.moves.execute(Command::Move(import)).await.expect_err("the blob was deleted");
-        assert!(matches!(error, MoveError::Rejected(Rejection::NotShareable)), "{error}");
-        assert!(matches!(Failure::from(error), Failure::Transient(_)));
+        let import = MoveCommand::ImportShared { account: account(1), first_epoch: Epoch(1), import_step: step, page };
+        let error = target.transfer_service.execute(Command::Move(import)).await.expect_err("the blob was deleted");
+        assert!(matches!(error, TransferError::Rejected(Rejection::BlobNotShareable)), "{error}");
+        assert!(matches!(TransferFailure::from(error), TransferFailure::Transient(_)));
     }
 }
 
 #[tokio::test]
 async fn format_13_target_gets_separate_blob_per_copy() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     source.put_shared_object(BUCKET, "copy", source.object_record("large")).await;
     let transfer_page = target.transfer_page(&source).await;
     let new_blob_ids = (1..=3_u128).map(Into::into).collect();
-    let translated =
-        translate::translate_page(target.moves.node.index.local().reader(), transfer_page, new_blob_ids, None)
-            .expect("a page");
+    let translated = translate::translate_page(
+        target.transfer_service.node.index.local_view().reader(),
+        transfer_page,
+        new_blob_ids,
+        None,
+    )
+    .expect("a page");
     assert_eq!(translated.needed_blobs.len(), 2);
-    assert!(translated.page.formats().max() < Some(format::V14));
+    assert!(translated.page.required_formats().max() < Some(format::V14));
 }
 
 #[tokio::test]
 async fn large_record_is_imported_but_invalid_manifest_is_rejected() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     source.put_shared_object(BUCKET, "sparse", sparse_object(source.object_record("large"), 250_000)).await;
     target.catch_up(&source).await;
     target.assert_equals(&source).await;
@@ -198,6 +211,6 @@ async fn large_record_is_imported_but_invalid_manifest_is_rejected() {
     source.put_shared_object(BUCKET, "short", valid_object.clone()).await;
     let mut transfer_page = target.transfer_page(&source).await;
     transfer_page.page.buckets[0].rows[0].value = Some(format::encode(&Object { len: 3, ..valid_object }).into());
-    let result = target.import(target.status().await.step + 1, transfer_page.encode()).await;
-    assert_eq!(result.err(), Some(MoveError::from(Rejection::InvalidImport).into()));
+    let result = target.import(target.status().await.import_step + 1, transfer_page.encode()).await;
+    assert_eq!(result.err(), Some(TransferError::from(Rejection::InvalidImport).into()));
 }

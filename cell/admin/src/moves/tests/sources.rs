@@ -4,40 +4,41 @@ use super::{BUCKET, TestCell, body};
 use crate::moves::sources;
 use bulkhead_cell_index::{
     command::{BucketChange, Command},
-    testing::{account, replication::rules},
+    testing::{account, replication::replication_config},
 };
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
     call::Call,
-    replication::{self, Sources},
+    replication::{self, ReplicationSources},
 };
 
-async fn list_sources(cell: &TestCell) -> Sources {
+async fn list_sources(cell: &TestCell) -> ReplicationSources {
     let listed_sources = cell.call_ok(Call::ReplicationSources { after: None }).await;
     assert_eq!(
-        sources::revision(&cell.moves.node.index.local()).expect("readable"),
-        replication::revision(&listed_sources)
+        sources::revision(&cell.transfer_service.node.index.local_view()).expect("readable"),
+        replication::sources_digest(&listed_sources)
     );
     listed_sources
 }
 
 #[tokio::test]
 async fn account_is_listed_while_it_has_rules_or_queued_versions() {
-    let cell = TestCell::source().await;
-    let bucket = cell.moves.node.index.local().bucket(BUCKET).expect("readable").expect("created").id;
-    let change = async |change| cell.moves.execute(Command::ChangeBucket { bucket, change }).await.expect("accepted");
+    let cell = TestCell::start_source().await;
+    let bucket = cell.transfer_service.node.index.local_view().bucket(BUCKET).expect("readable").expect("created").id;
+    let change =
+        async |change| cell.transfer_service.execute(Command::ChangeBucket { bucket, change }).await.expect("accepted");
     change(BucketChange::Versioning { enabled: true }).await;
-    assert_eq!(list_sources(&cell).await, Sources::new());
-    change(BucketChange::Replication(Some(rules()))).await;
+    assert_eq!(list_sources(&cell).await, ReplicationSources::new());
+    change(BucketChange::Replication(Some(replication_config()))).await;
     assert_eq!(list_sources(&cell).await, [(account(1), ["two".to_owned()].into())].into());
-    assert!(cell.call_ok::<Sources>(Call::ReplicationSources { after: Some(account(1)) }).await.is_empty());
+    assert!(cell.call_ok::<ReplicationSources>(Call::ReplicationSources { after: Some(account(1)) }).await.is_empty());
 
     cell.put("a", body(1, 10)).await;
     change(BucketChange::Replication(None)).await;
     assert_eq!(list_sources(&cell).await, [(account(1), [].into())].into());
     for (account, expected_queues) in [(account(1), 1), (account(2), 0), (AccountId::PROBE, 1)] {
         assert_eq!(
-            cell.moves.list_replication_queues(account).await.expect("readable").len(),
+            cell.transfer_service.list_replication_queues(account).await.expect("readable").len(),
             expected_queues,
             "{account}"
         );

@@ -7,10 +7,10 @@ use bulkhead_cell_index::{
     format,
     record::{Layout, Object},
     replication::IncomingVersion,
-    testing::{audit, delete},
+    testing::{audit, delete_objects},
     undo::{
         OBJECT_KIND,
-        transfer::{LogPage, MovedRecord},
+        transfer::{MovedUndoRecord, UndoLogPage},
     },
 };
 use bulkhead_cell_ops::range::chunk_id;
@@ -29,7 +29,7 @@ impl TestCell {
 
     fn stored_body(&self, key: &str) -> Bytes {
         let blob = self.object_record(key).layout.first_blob().expect("the object has a blob");
-        self.moves.node.index.local().inline_body(blob).expect("the object is inline")
+        self.transfer_service.node.index.local_view().inline_body(blob).expect("the object is inline")
     }
 }
 
@@ -40,15 +40,15 @@ async fn small_bodies_become_chunks_at_limit_until_deletes_free_space() {
     cell.put("empty", Bytes::new()).await;
     assert!(cell.is_inline("small") && !cell.is_inline("beyond"));
     assert!(cell.has_object("beyond", &body(3, 100)).await && cell.has_object("empty", &[]).await);
-    cell.apply(delete(cell.bucket_id(BUCKET), &["small"])).await;
+    cell.apply(delete_objects(cell.bucket_id(BUCKET), &["small"])).await;
     cell.put("again", body(4, 100)).await;
     assert!(cell.is_inline("again"));
-    audit::check_references(cell.moves.node.index.local().reader());
+    audit::check_references(cell.transfer_service.node.index.local_view().reader());
 }
 
 #[tokio::test]
 async fn account_moves_to_cell_without_inline_space_and_back() {
-    let old_cell = TestCell::source().await;
+    let old_cell = TestCell::start_source().await;
     let new_cell = TestCell::start_with_inline_limit(2, FLEET_TOKEN, Some(0)).await;
     new_cell.start_copy(&old_cell).await;
     old_cell.put("empty", Bytes::new()).await;
@@ -69,25 +69,31 @@ async fn account_moves_to_cell_without_inline_space_and_back() {
     old_cell.catch_up(&new_cell).await;
     old_cell.activate(3).await;
     assert!(old_cell.has_object("small", &body(2, 100)).await && old_cell.has_object("copy", &body(2, 100)).await);
-    [old_cell, new_cell].iter().for_each(|cell| audit::check_references(cell.moves.node.index.local().reader()));
+    [old_cell, new_cell]
+        .iter()
+        .for_each(|cell| audit::check_references(cell.transfer_service.node.index.local_view().reader()));
 }
 
 #[tokio::test]
 async fn restored_body_becomes_chunk_unless_truncated() {
     let cell = TestCell::at_limit().await;
-    let restore = |stored_body| {
-        let bucket = cell.bucket_id(BUCKET);
-        let object = cell.object_record("small");
-        let incoming =
-            IncomingObject { bucket, key: "restored".into(), object, source_ids: Vec::new(), body: Some(stored_body) };
-        let started_at = Timestamp(u64::MAX);
+    let restore =
+        |stored_body| {
+            let bucket = cell.bucket_id(BUCKET);
+            let object = cell.object_record("small");
+            let incoming = IncomingObject {
+                bucket,
+                key: "restored".into(),
+                object,
+                source_blob_ids: Vec::new(),
+                inline_body: Some(stored_body),
+            };
+            let started_at = Timestamp(u64::MAX);
 
-        cell.moves.import_object(account(1), incoming, None, move |object, body| IncomingVersion::Restored {
-            object,
-            body,
-            started_at,
-        })
-    };
+            cell.transfer_service.import_object(account(1), incoming, None, move |object, body| {
+                IncomingVersion::Restored { object, body, started_at }
+            })
+        };
 
     restore(cell.stored_body("small").slice(1..)).await.expect_err("a byte is missing");
     restore(cell.stored_body("small")).await.expect("restored");
@@ -99,22 +105,23 @@ async fn undo_records_that_share_a_body_share_its_chunk() {
     let cell = TestCell::at_limit().await;
     let object = cell.object_record("small");
     let stored_body = cell.stored_body("small");
-    let record = |body: Option<Bytes>| MovedRecord {
+    let record = |body: Option<Bytes>| MovedUndoRecord {
         time: Timestamp(1),
         bucket: BUCKET.into(),
         kind: OBJECT_KIND,
         key: "small".into(),
-        before: Some(format::encode(&object).into()),
-        is_shared: body.is_none(),
-        body,
+        previous_value: Some(format::encode(&object).into()),
+        reuses_existing_blobs: body.is_none(),
+        inline_body: body,
     };
 
-    let mut page = LogPage { records: vec![record(Some(stored_body.clone())), record(None)], ..LogPage::default() };
-    cell.moves.spill_undo_log(account(1), &mut page).await.expect("stored");
+    let mut page =
+        UndoLogPage { records: vec![record(Some(stored_body.clone())), record(None)], ..UndoLogPage::default() };
+    cell.transfer_service.spill_undo_inline_bodies(account(1), &mut page).await.expect("stored");
     for record in page.records {
         let object: Object = format::decode(record.object().expect("an object")).expect("valid");
-        let (Layout::Segments(segments), None) = (object.layout, record.body) else { panic!("still inline") };
-        let node = &cell.moves.node;
+        let (Layout::Segments(segments), None) = (object.layout, record.inline_body) else { panic!("still inline") };
+        let node = &cell.transfer_service.node;
         let range = 0..stored_body.len() as u32;
         let chunk = node.chunks.get(chunk_id(segments[0].blob, 0), range, node.chunk_deadline()).await;
         assert_eq!(chunk.expect("readable"), stored_body);

@@ -5,8 +5,8 @@ use super::{
     BUCKET, FEED_CONSUMER, FLEET_TOKEN, LARGE_OBJECT_BYTES, TestCell, account, body, create_bucket, put_account,
 };
 use crate::moves::{
-    Moves,
-    error::MoveError,
+    TransferService,
+    error::TransferError,
     export::TransferPage,
     secrets::{MessageKind, TransferKey},
     tickets::{AuthState, authenticate},
@@ -16,35 +16,35 @@ use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::Command,
     format, keys,
-    move_state::{MoveCommand, PrivateKey},
+    move_state::{MoveCommand, TransferPrivateKey},
     record::{BlobId, BucketId, Layout, Object},
-    replication::Destination,
+    replication::ReplicationDestination,
 };
-use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, error_text::ErrorCode};
+use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, error_text::TransferErrorCode};
 use bulkhead_service::{
     auth::Token,
     client::Client,
     env::Rng,
-    http::{self as server, Options},
+    http::{self as server, ListenerOptions},
 };
 use bulkhead_transfer::{
-    CellClient, Order,
+    CellClient, PresenceOrder,
     backup::{BackupKey, BackupPage},
-    call::{self, Call, ExportedPage, Failure, OrderParams, Receipt},
+    call::{self, Call, ExportedPage, ImportReceipt, OrderParams, TransferFailure},
     damage::DamageCall,
     discard::{DiscardProof, RESTORE_FEED_CONSUMER},
-    replication::Queue,
-    ticket::{Claims, Grant, PublicKey, Ticket, TicketError, TicketKey},
+    replication::ReplicationQueue,
+    ticket::{PublicKey, Ticket, TicketClaims, TicketError, TicketGrant, TicketKey},
     undo::UndoCall,
     unsent_writes,
 };
 use bytes::Bytes;
 
 const COPY_EPOCH: Epoch = Epoch(1);
-const IMPORT_GRANT: Grant = Grant::Import { start_epoch: COPY_EPOCH };
+const IMPORT_GRANT: TicketGrant = TicketGrant::Import { start_epoch: COPY_EPOCH };
 
-fn export_grant() -> Grant {
-    Grant::Export { feed_consumer: FEED_CONSUMER.into() }
+fn export_grant() -> TicketGrant {
+    TicketGrant::Export { feed_consumer: FEED_CONSUMER.into() }
 }
 
 fn cell_id() -> CellId {
@@ -59,28 +59,28 @@ fn issuer() -> TicketKey {
     TicketKey::new(&cell_id(), &admin_token())
 }
 
-fn claims(account_number: u64, grant: Grant) -> Claims {
-    Claims { account: account(account_number), grant, peer_key: None, expires_at: Timestamp(u64::MAX) }
+fn claims(account_number: u64, grant: TicketGrant) -> TicketClaims {
+    TicketClaims { account: account(account_number), grant, peer_key: None, expires_at: Timestamp(u64::MAX) }
 }
 
 impl TestCell {
     async fn listen(&self) -> [std::net::SocketAddr; 1] {
-        let env = &self.moves.node.env;
+        let env = &self.transfer_service.node.env;
         let auth_layer = from_fn_with_state(AuthState::new(&cell_id(), admin_token(), env.clock.clone()), authenticate);
-        let routes = self.moves.clone().routes::<()>().route_layer(auth_layer);
-        [server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("admin"), routes)
+        let routes = self.transfer_service.clone().routes::<()>().route_layer(auth_layer);
+        [server::serve(env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("admin"), routes)
             .await
             .expect("the server starts")
             .address]
     }
 
     async fn public_key(&self) -> PublicKey {
-        self.moves.public_key().await.expect("the cell has the newest format")
+        self.transfer_service.public_key().await.expect("the cell has the newest format")
     }
 
-    async fn worker_client(&self, account_number: u64, grant: Grant, peer: Option<PublicKey>) -> CellClient {
+    async fn worker_client(&self, account_number: u64, grant: TicketGrant, peer: Option<PublicKey>) -> CellClient {
         self.public_key().await;
-        let ticket = issuer().issue(&Claims { peer_key: peer, ..claims(account_number, grant) });
+        let ticket = issuer().issue(&TicketClaims { peer_key: peer, ..claims(account_number, grant) });
         CellClient::with_ticket(
             cell_id(),
             account(account_number),
@@ -92,20 +92,21 @@ impl TestCell {
 
     async fn shared_transfer_key(&self, peer: &Self, account_number: Option<u64>) -> TransferKey {
         self.public_key().await;
-        let shared_secret = self.moves.shared_secret(peer.public_key().await).await.expect("a valid key");
+        let shared_secret = self.transfer_service.shared_secret(peer.public_key().await).await.expect("a valid key");
         TransferKey::for_cell_pair(&shared_secret, account_number.map(account))
     }
 
     async fn can_decrypt(&self, key: TransferKey, page: &[u8]) -> bool {
         let mut transfer_page: TransferPage = format::decode(page).expect("a page");
-        let moves = Moves { transfer_key: key, ..self.moves.clone() };
-        let result = moves.reencrypt_for_cell(&moves.node.index.local(), account(1), &mut transfer_page.page).await;
-        assert!(matches!(result, Ok(()) | Err(MoveError::UndecryptableSecrets)), "{result:?}");
+        let moves = TransferService { transfer_key: key, ..self.transfer_service.clone() };
+        let result =
+            moves.reencrypt_for_cell(&moves.node.index.local_view(), account(1), &mut transfer_page.page).await;
+        assert!(matches!(result, Ok(()) | Err(TransferError::UndecryptableSecrets)), "{result:?}");
         result.is_ok()
     }
 
     async fn large_object(&self) -> (BucketId, Object, BlobId) {
-        let view = self.moves.serving_view(account(1)).await.expect("served");
+        let view = self.transfer_service.serving_view(account(1)).await.expect("served");
         let bucket = view.bucket(BUCKET).expect("readable").expect("created").id;
         let object: Object = view.object(bucket, "large").expect("readable").expect("stored");
         let Layout::Segments(segments) = object.layout.clone() else { panic!("the object is inline") };
@@ -116,7 +117,7 @@ impl TestCell {
 async fn assert_rejected(client: &CellClient, call: &Call, expected_error: impl ToString) {
     let response = client.call::<()>(call).await;
     assert!(
-        matches!(&response, Err(Failure::Transient(text)) if text.contains(&expected_error.to_string())),
+        matches!(&response, Err(TransferFailure::Transient(text)) if text.contains(&expected_error.to_string())),
         "{call:?}: {response:?}"
     );
 }
@@ -128,11 +129,11 @@ async fn first_page(source: &CellClient) -> Bytes {
 
 #[tokio::test]
 async fn foreign_expired_or_altered_ticket_is_rejected() {
-    let cell = TestCell::source().await;
+    let cell = TestCell::start_source().await;
     let valid_claims = claims(1, export_grant());
     let client = cell.worker_client(1, export_grant(), None).await;
     let forked_client = client.fork();
-    let expired_ticket = issuer().issue(&Claims { expires_at: Timestamp(1), ..valid_claims.clone() });
+    let expired_ticket = issuer().issue(&TicketClaims { expires_at: Timestamp(1), ..valid_claims.clone() });
     let [valid_bytes, expired_bytes] = [&issuer().issue(&valid_claims), &expired_ticket].map(call::encode);
     let tampered_ticket: Ticket =
         call::decode(&[&valid_bytes[..valid_bytes.len() - 64], &expired_bytes[expired_bytes.len() - 64..]].concat())
@@ -161,7 +162,7 @@ async fn foreign_expired_or_altered_ticket_is_rejected() {
 
 #[tokio::test]
 async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
-    let cell = TestCell::source().await;
+    let cell = TestCell::start_source().await;
     let feed_consumer = || FEED_CONSUMER.to_owned();
     let epoch = COPY_EPOCH;
     let copy_epoch = COPY_EPOCH;
@@ -169,11 +170,11 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
     let empty_bytes = Bytes::new;
 
     let forbidden_calls = [
-        Call::Order(Order::Fence { epoch }, parameters()),
-        Call::Order(Order::Activate { start_epoch: copy_epoch, epoch }, parameters()),
-        Call::Order(Order::Discard { start_epoch: copy_epoch }, parameters()),
+        Call::Order(PresenceOrder::Fence { epoch }, parameters()),
+        Call::Order(PresenceOrder::Activate { start_epoch: copy_epoch, epoch }, parameters()),
+        Call::Order(PresenceOrder::Discard { start_epoch: copy_epoch }, parameters()),
         Call::OrderWithProof {
-            order: Order::Discard { start_epoch: copy_epoch },
+            order: PresenceOrder::Discard { start_epoch: copy_epoch },
             params: parameters(),
             proof: DiscardProof::Released,
         },
@@ -187,7 +188,7 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
         Call::AwaitUploads { epoch },
         Call::AwaitEndpointUploads { epoch },
         Call::Damage(DamageCall::ReportSearch { repaired: Vec::new(), unrecoverable: vec![(1, 0)] }),
-        Call::Rescue(unsent_writes::Call::Download { id: String::new(), offset: 0, allow_sse_s3: false }),
+        Call::Rescue(unsent_writes::UnsentWriteCall::Download { id: String::new(), offset: 0, allow_sse_s3: false }),
         Call::ExportBackup {
             feed_consumer: feed_consumer(),
             position: empty_bytes(),
@@ -210,16 +211,16 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
     for grant in [
         export_grant(),
         IMPORT_GRANT,
-        Grant::SendReplicas { job: 0 },
-        Grant::ReceiveReplicas,
-        Grant::Backup { feed_consumer: feed_consumer() },
-        Grant::Restore { start_epoch: copy_epoch },
-        Grant::RestoreObjects { bucket: BUCKET.into() },
-        Grant::SendUnsent,
-        Grant::ReceiveUnsent,
-        Grant::ReadDamaged,
-        Grant::RepairDamaged,
-        Grant::RestoreLockedObjects { bucket: BUCKET.into() },
+        TicketGrant::SendReplicas { job: 0 },
+        TicketGrant::ReceiveReplicas,
+        TicketGrant::Backup { feed_consumer: feed_consumer() },
+        TicketGrant::Restore { start_epoch: copy_epoch },
+        TicketGrant::RestoreObjects { bucket: BUCKET.into() },
+        TicketGrant::SendUnsent,
+        TicketGrant::ReceiveUnsent,
+        TicketGrant::ReadDamaged,
+        TicketGrant::RepairDamaged,
+        TicketGrant::RestoreLockedObjects { bucket: BUCKET.into() },
     ] {
         let client = cell.worker_client(1, grant, None).await;
         for call in &forbidden_calls {
@@ -230,7 +231,7 @@ async fn no_ticket_allows_fencing_deletion_or_calls_of_other_jobs() {
 
 #[tokio::test]
 async fn ticket_reads_only_its_accounts_chunks_even_after_release() {
-    let (source, _target) = TestCell::pair().await;
+    let (source, _target) = TestCell::start_pair().await;
     let own_client = source.worker_client(1, export_grant(), None).await;
     let other_account_client = source.worker_client(2, export_grant(), None).await;
     let (_, _, blob) = source.large_object().await;
@@ -240,7 +241,8 @@ async fn ticket_reads_only_its_accounts_chunks_even_after_release() {
 
     first_page(&own_client).await;
     source.put("large", body(3, 1)).await;
-    let state = keys::blobs::row(blob).get(source.moves.serving_view(account(1)).await.expect("served").reader());
+    let state =
+        keys::blobs::row(blob).get(source.transfer_service.serving_view(account(1)).await.expect("served").reader());
     assert!(matches!(state, Ok(Some(BlobState::Released { .. }))));
     assert_eq!(own_client.call(&read_call).await, Ok(chunk));
     assert_rejected(&other_account_client, &read_call, TicketError::NotOwned).await;
@@ -248,19 +250,27 @@ async fn ticket_reads_only_its_accounts_chunks_even_after_release() {
 
 #[tokio::test]
 async fn ticket_cannot_access_replicas_of_another_account() {
-    let cell = TestCell::source().await;
+    let cell = TestCell::start_source().await;
     let (BucketId(bucket), object, _) = cell.large_object().await;
     let peer = Some(cell.public_key().await);
     let role = (account(1), "/", "role", "id", Vec::<String>::new(), BUCKET);
-    let destination =
-        Destination { bucket: "other".into(), account: None, key: None, class: None, overrides_owner: false };
+    let destination = ReplicationDestination {
+        bucket: "other".into(),
+        expected_owner: None,
+        kms_key: None,
+        storage_class: None,
+        overrides_owner: false,
+    };
     let replica =
         call::encode(&(format::REPLICAS_MIN_FORMAT, role, destination, "large", object.version().id, None::<()>));
     let replica = cell.shared_transfer_key(&cell, None).await.sign(MessageKind::Replica, replica);
-    let other_account_client = cell.worker_client(2, Grant::SendReplicas { job: 0 }, peer).await;
+    let other_account_client = cell.worker_client(2, TicketGrant::SendReplicas { job: 0 }, peer).await;
 
     for call in [
-        Call::ReadQueue { queue: Queue { account: account(1), bucket, has_failed: false }, after: Bytes::new() },
+        Call::ReadQueue {
+            queue: ReplicationQueue { account: account(1), bucket_id: bucket, is_failed_queue: false },
+            after: Bytes::new(),
+        },
         Call::Settle { bucket, versions: Vec::new() },
         Call::ReadFlattened { replica, blob: 0, index: 0 },
     ] {
@@ -270,11 +280,11 @@ async fn ticket_cannot_access_replicas_of_another_account() {
 
 #[tokio::test]
 async fn new_replication_job_revokes_earlier_tickets_of_account() {
-    let cell = TestCell::source().await;
+    let cell = TestCell::start_source().await;
     let (BucketId(bucket), _, blob) = cell.large_object().await;
     let settle_call = Call::Settle { bucket, versions: Vec::new() };
     let start_job = async || {
-        cell.worker_client(1, Grant::SendReplicas { job: cell.call_ok(Call::BeginReplication).await }, None).await
+        cell.worker_client(1, TicketGrant::SendReplicas { job: cell.call_ok(Call::BeginReplication).await }, None).await
     };
     let old_client = start_job().await;
     let new_client = start_job().await;
@@ -283,39 +293,46 @@ async fn new_replication_job_revokes_earlier_tickets_of_account() {
     for call in [
         settle_call,
         Call::Queues,
-        Call::ReadQueue { queue: Queue { account: account(1), bucket, has_failed: false }, after: Bytes::new() },
+        Call::ReadQueue {
+            queue: ReplicationQueue { account: account(1), bucket_id: bucket, is_failed_queue: false },
+            after: Bytes::new(),
+        },
         Call::ReadChunk { blob: blob.into(), index: 0, len: 100 },
     ] {
         assert_rejected(&old_client, &call, TicketError::Revoked).await;
         assert_eq!(
             old_client.call_with_code::<()>(&call).await.map_err(|coded| coded.code),
-            Err(ErrorCode::TicketRevoked)
+            Err(TransferErrorCode::TicketRevoked)
         );
     }
 
-    let other_account_client = cell.worker_client(2, Grant::SendReplicas { job: 0 }, None).await;
-    assert_eq!(other_account_client.call(&Call::Queues).await, Ok(Vec::<Queue>::new()));
+    let other_account_client = cell.worker_client(2, TicketGrant::SendReplicas { job: 0 }, None).await;
+    assert_eq!(other_account_client.call(&Call::Queues).await, Ok(Vec::<ReplicationQueue>::new()));
 }
 
 #[tokio::test]
 async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
     // Give the third cell the same cell key as the target, to show that the cell key is not enough to decrypt the page.
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     let third_cell = TestCell::start(2, FLEET_TOKEN).await;
     let peer = Some(target.public_key().await);
     let signed_page = first_page(&source.worker_client(1, export_grant(), peer).await).await;
     let page = &signed_page[..signed_page.len() - 32];
     assert!(target.can_decrypt(target.shared_transfer_key(&source, Some(1)).await, page).await);
-    assert!(!target.can_decrypt(target.moves.transfer_key.clone(), page).await);
+    assert!(!target.can_decrypt(target.transfer_service.transfer_key.clone(), page).await);
     assert!(!third_cell.can_decrypt(third_cell.shared_transfer_key(&source, Some(1)).await, page).await);
 
     let unpaired_page = first_page(&source.worker_client(1, export_grant(), None).await).await;
-    assert!(!target.can_decrypt(target.moves.transfer_key.clone(), &unpaired_page[..unpaired_page.len() - 32]).await);
+    assert!(
+        !target
+            .can_decrypt(target.transfer_service.transfer_key.clone(), &unpaired_page[..unpaired_page.len() - 32])
+            .await
+    );
 
     let admin_client =
         CellClient::new(cell_id(), account(1), Client::new(Some(&admin_token()), None), &source.listen().await);
     assert!(
-        target.can_decrypt(target.moves.transfer_key.clone(), &first_page(&admin_client).await).await,
+        target.can_decrypt(target.transfer_service.transfer_key.clone(), &first_page(&admin_client).await).await,
         "older cells need pages that are encrypted with the fleet token"
     );
 
@@ -324,8 +341,8 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
     assert!(target.can_decrypt(target.shared_transfer_key(&source, Some(1)).await, &sample).await);
 
     target
-        .moves
-        .execute(Command::Move(MoveCommand::CreatePrivateKey(PrivateKey(vec![1]))))
+        .transfer_service
+        .execute(Command::Move(MoveCommand::CreatePrivateKey(TransferPrivateKey(vec![1]))))
         .await
         .expect("a second private key is accepted but ignored");
     assert_eq!(Some(target.public_key().await), peer, "the cell keeps its first key pair");
@@ -333,7 +350,7 @@ async fn exported_keys_cannot_be_decrypted_by_fleet_token_or_third_cell() {
 
 #[tokio::test]
 async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
-    let (source, target) = TestCell::pair().await;
+    let (source, target) = TestCell::start_pair().await;
     let page = first_page(&source.worker_client(1, export_grant(), Some(target.public_key().await)).await).await;
     let peer = Some(source.public_key().await);
     let import = |page| Call::Import { start_epoch: COPY_EPOCH, step: 1, page };
@@ -349,8 +366,8 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
         ),
         (2, IMPORT_GRANT, import(page.clone())),
         (1, IMPORT_GRANT, Call::Undo(UndoCall::Import { start_epoch: COPY_EPOCH, page: page.clone() })),
-        (1, Grant::ReceiveReplicas, Call::Deliver { replica: page.clone() }),
-        (1, Grant::ReceiveUnsent, unsent_writes::Call::Store { version: page.clone() }.into()),
+        (1, TicketGrant::ReceiveReplicas, Call::Deliver { replica: page.clone() }),
+        (1, TicketGrant::ReceiveUnsent, unsent_writes::UnsentWriteCall::Store { version: page.clone() }.into()),
     ] {
         assert_rejected(&target.worker_client(account_number, grant, peer).await, &call, TicketError::NotAuthentic)
             .await;
@@ -364,9 +381,10 @@ async fn worker_can_deliver_page_but_not_alter_or_redirect_it() {
 
 #[tokio::test]
 async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
-    let (source, target) = TestCell::pair().await;
-    let sealed_key =
-        |account_number| issuer().seal(&Rng::from_seed(account_number), account(account_number), &BackupKey([9; 32]));
+    let (source, target) = TestCell::start_pair().await;
+    let sealed_key = |account_number| {
+        issuer().seal_backup_key(&Rng::from_seed(account_number), account(account_number), &BackupKey([9; 32]))
+    };
     let backup_call = |key| Call::BackSealed {
         feed_consumer: FEED_CONSUMER.into(),
         position: Bytes::new(),
@@ -374,9 +392,11 @@ async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
         key,
     };
 
-    let backup_client = source.worker_client(1, Grant::Backup { feed_consumer: FEED_CONSUMER.into() }, None).await;
+    let backup_client =
+        source.worker_client(1, TicketGrant::Backup { feed_consumer: FEED_CONSUMER.into() }, None).await;
     assert_rejected(&backup_client, &backup_call(sealed_key(2)), TicketError::NotAuthentic).await;
-    let BackupPage { exported, bodies, .. } = backup_client.call(&backup_call(sealed_key(1))).await.expect("granted");
+    let BackupPage { exported, inline_bodies: bodies, .. } =
+        backup_client.call(&backup_call(sealed_key(1))).await.expect("granted");
     let page = exported.page.expect("a first page");
     assert!(target.can_decrypt(TransferKey::from_bytes([9; 32]), &page).await, "the format of backups is unchanged");
 
@@ -389,15 +409,15 @@ async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
         key: sealed_key(1),
     };
 
-    let restore_client = target.worker_client(1, Grant::Restore { start_epoch: COPY_EPOCH }, None).await;
+    let restore_client = target.worker_client(1, TicketGrant::Restore { start_epoch: COPY_EPOCH }, None).await;
     assert_rejected(&restore_client, &restore(page.clone()), "not being restored").await;
     target.call_ok::<()>(Call::Pin { feed_consumer: RESTORE_FEED_CONSUMER.into() }).await;
 
-    target.moves.execute(put_account(2, 1)).await.expect("a new account");
-    target.moves.execute(create_bucket("other", 2, 2)).await.expect("a new bucket");
-    for order in [Order::Fence { epoch: COPY_EPOCH }, Order::Keep { epoch: COPY_EPOCH }] {
+    target.transfer_service.execute(put_account(2, 1)).await.expect("a new account");
+    target.transfer_service.execute(create_bucket("other", 2, 2)).await.expect("a new bucket");
+    for order in [PresenceOrder::Fence { epoch: COPY_EPOCH }, PresenceOrder::Keep { epoch: COPY_EPOCH }] {
         target
-            .moves
+            .transfer_service
             .execute_order(account(2), (order, OrderParams::default()), None)
             .await
             .expect("the account becomes a copy");
@@ -405,9 +425,9 @@ async fn restore_ticket_needs_sealed_key_and_changes_no_other_copy() {
 
     let mut altered_page: TransferPage = format::decode(&page).expect("a page");
     altered_page.page.buckets[0].name = "other".into();
-    altered_page.page.buckets[0].head.as_mut().expect("the bucket exists").bucket.claim = ClaimId(3);
+    altered_page.page.buckets[0].bucket_metadata.as_mut().expect("the bucket exists").bucket.claim_id = ClaimId(3);
     assert_rejected(&restore_client, &restore(altered_page.encode()), "has a bucket named other").await;
-    altered_page.page.last_bucket = u64::MAX;
+    altered_page.page.last_bucket_id = u64::MAX;
     assert_rejected(&restore_client, &restore(altered_page.encode()), TicketError::NotAuthentic).await;
-    assert!(matches!(restore_client.call(&restore(page)).await, Ok(Receipt::NeedsChunks { .. })));
+    assert!(matches!(restore_client.call(&restore(page)).await, Ok(ImportReceipt::NeedsChunks { .. })));
 }

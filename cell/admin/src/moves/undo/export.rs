@@ -4,7 +4,7 @@
 //! Records are ordered by time, then by item. Records of the current millisecond are left for a later page, because new
 //! ones could still sort before the last one read.
 
-use crate::moves::{error::MoveError, export::blob_weight};
+use crate::moves::{error::TransferError, export::blob_weight};
 use bulkhead_cell_index::{
     command::Rejection,
     format::{self, Record, V14},
@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     record::{Layout, Object},
     undo::{
         self, PreviousValue, UndoItem,
-        transfer::{LogEnd, LogPage, LogPosition, MovedRecord},
+        transfer::{MovedUndoRecord, UndoLogEnd, UndoLogPage, UndoLogPosition},
     },
 };
 use bulkhead_cell_limits::{
@@ -21,15 +21,15 @@ use bulkhead_cell_limits::{
     undo::LOG_PAGE_BYTES_MAX,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// A page of an undo log in transit. Its objects use the source's blob ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoTransferPage {
-    pub page: LogPage,
+    pub page: UndoLogPage,
     /// The number of days for which the source cell keeps the account's undo records.
     pub days: u16,
     /// Whether the whole log has any records.
@@ -61,25 +61,25 @@ pub struct ExportedUndoPage {
 /// # Errors
 /// Fails if the cell does not have the account, or if the store cannot be read.
 pub fn export_page(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
-    from: Option<LogPosition>,
-) -> Result<ExportedUndoPage, MoveError> {
+    from: Option<UndoLogPosition>,
+) -> Result<ExportedUndoPage, TransferError> {
     let fenced_epoch = match move_state::load(view, account)?.presence {
-        Presence::Serving { .. } => None,
-        Presence::Fenced { epoch } => Some(epoch),
-        presence @ (Presence::Absent { .. } | Presence::Copy { .. }) => {
-            return Err(Rejection::Presence(presence).into());
+        AccountPresence::Serving { .. } => None,
+        AccountPresence::Fenced { epoch } => Some(epoch),
+        presence @ (AccountPresence::Absent { .. } | AccountPresence::Copy { .. }) => {
+            return Err(Rejection::UnexpectedPresence(presence).into());
         }
     };
 
     let Some(window) = undo::window(view, account)? else {
         return Ok(ExportedUndoPage { transfer_page: None, is_last: true, must_advance_time: false });
     };
-    let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
-    let window_start = undo::retention_window(view, account)?.unwrap_or(window).earliest(now);
+    let now = keys::meta::cell_state().get(view)?.unwrap_or_default().last_applied_at;
+    let window_start = undo::retention_window(view, account)?.unwrap_or(window).earliest_time(now);
     let time_prefix = keys::undo::time_prefix(account);
-    let mut last_key = from.as_ref().map(|from| from.after.clone()).unwrap_or_default();
+    let mut last_key = from.as_ref().map(|from| from.last_record_key.clone()).unwrap_or_default();
     let mut cursor = view.cursor(keys::replays::FAMILY);
 
     // Skip the records up to `window_start`, because no rewind can go back that far.
@@ -94,7 +94,8 @@ pub fn export_page(
 
     while let Some((time_and_item, _)) = entry_with_prefix(&*cursor, &time_prefix) {
         let (record, record_blob_bytes) = read_record(view, account, time_and_item)?;
-        let [value_bytes, body_bytes] = [&record.before, &record.body].map(|part| part.as_ref().map_or(0, Bytes::len));
+        let [value_bytes, body_bytes] =
+            [&record.previous_value, &record.inline_body].map(|part| part.as_ref().map_or(0, Bytes::len));
         page_bytes += time_and_item.len() + 2 * value_bytes + body_bytes;
         is_deferred = record.time >= now;
         is_full = records.len() == PAGE_ROWS_MAX
@@ -111,15 +112,22 @@ pub fn export_page(
 
     let is_last = !(is_full || is_deferred && fenced_epoch.is_some());
     let must_advance_time = is_deferred && !is_full && (fenced_epoch.is_some() || records.is_empty());
-    let feed_end = keys::feeds::feed(account).get(view)?.ok_or(MoveError::BehindFeed)?.next;
-    let to = LogPosition {
-        after: last_key,
-        end: fenced_epoch.filter(|_| is_last).map(|epoch| LogEnd { epoch, feed: feed_end }),
+    let feed_end = keys::feeds::feed(account).get(view)?.ok_or(TransferError::TooFarBehindFeed)?.next_entry;
+    let to = UndoLogPosition {
+        last_record_key: last_key,
+        end: fenced_epoch.filter(|_| is_last).map(|epoch| UndoLogEnd { epoch, feed_end }),
     };
 
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
     let advances_position = from.as_ref() != Some(&to);
-    let page = LogPage { from, to, time: now, since: window_start, shortened_at: log.shortened_at, records };
+    let page = UndoLogPage {
+        from,
+        to,
+        source_time: now,
+        complete_since: window_start,
+        shortened_at: log.shortened_at,
+        records,
+    };
     let transfer_page =
         advances_position.then_some(UndoTransferPage { page, days: window.days, has_records: log.size.records > 0 });
     Ok(ExportedUndoPage { transfer_page, is_last, must_advance_time })
@@ -127,13 +135,18 @@ pub fn export_page(
 
 /// Returns the record with this time and item, and the number of blob bytes that it counts against the page's limit
 /// (see [`blob_weight`]).
-fn read_record(view: &dyn Reader, account: AccountId, time_and_item: &[u8]) -> Result<(MovedRecord, u64), StoreError> {
+fn read_record(
+    view: &dyn StateReader,
+    account: AccountId,
+    time_and_item: &[u8],
+) -> Result<(MovedUndoRecord, u64), StoreError> {
     let missing_part_error =
         |part: &str| StoreError::Corrupt { subject: "an undo record", reason: format!("its {part} is missing") };
     let (time, bucket, kind, key) = keys::undo::parse_time_key(time_and_item)?;
     let row = keys::undo::previous_value(account, UndoItem { bucket: &bucket, kind, key: &key }, time);
     let PreviousValue(previous_value) = row.get(view)?.ok_or_else(|| missing_part_error("value"))?;
-    let mut record = MovedRecord { time, bucket, kind, key, before: previous_value, body: None, is_shared: false };
+    let mut record =
+        MovedUndoRecord { time, bucket, kind, key, previous_value, inline_body: None, reuses_existing_blobs: false };
     let Some(object) = record.object().map(|object| format::decode::<Object>(object)).transpose()? else {
         return Ok((record, 0));
     };
@@ -147,6 +160,6 @@ fn read_record(view: &dyn Reader, account: AccountId, time_and_item: &[u8]) -> R
     };
 
     let body = view.get(inline::FAMILY, &inline::key(blob))?.ok_or_else(|| missing_part_error("inline body"))?;
-    record.body = Some(format::decode_body(&body)?);
+    record.inline_body = Some(format::decode_body(&body)?);
     Ok((record, 0))
 }

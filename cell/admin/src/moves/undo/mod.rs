@@ -4,7 +4,9 @@
 pub mod export;
 pub mod translate;
 
-use super::{Moves, encode, error::MoveError, pending_imports::PendingImport, secrets::MessageKind};
+use super::{
+    TransferService, encode_response, error::TransferError, pending_imports::PendingImport, secrets::MessageKind,
+};
 use bulkhead_cell_index::{
     command::Command,
     epochs::BlobLease,
@@ -13,62 +15,62 @@ use bulkhead_cell_index::{
     record::{Layout, Object},
     undo::{
         self, UndoCommand,
-        transfer::{LogPosition, LogTransfer},
+        transfer::{UndoLogPosition, UndoLogTransfer},
     },
     view::IndexView,
 };
 use bulkhead_cell_limits::undo::CLEAR_COMMANDS_PER_CALL;
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_transfer::{
-    call::{self, Receipt},
+    call::{self, ImportReceipt},
     undo::{ExportedUndoPage, UndoCall, UndoStatus},
 };
 use bytes::Bytes;
 use export::UndoTransferPage;
 
-impl Moves {
+impl TransferService {
     pub(super) async fn handle_undo_call(&self, account: AccountId, call: UndoCall) -> Bytes {
-        let is_supported = self.node.index.replica().version() >= V14;
+        let is_supported = self.node.index.replica().format_version() >= V14;
         match call {
-            UndoCall::Status => encode(self.undo_status(account, is_supported).await),
-            _ if !is_supported => encode::<()>(Err(MoveError::OlderNodes)),
-            UndoCall::Export { position } => encode(self.export_undo(account, &position).await),
+            UndoCall::Status => encode_response(self.undo_status(account, is_supported).await),
+            _ if !is_supported => encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes)),
+            UndoCall::Export { position } => encode_response(self.export_undo(account, &position).await),
             UndoCall::Import { start_epoch: copy_epoch, page } => {
-                encode(self.receive_undo(account, copy_epoch, &page).await)
+                encode_response(self.receive_undo(account, copy_epoch, &page).await)
             }
-            UndoCall::IsComplete { position } => encode(
+            UndoCall::IsComplete { position } => encode_response(
                 self.export_undo(account, &position)
                     .await
                     .map(|next_page| next_page.is_last && next_page.page.is_none()),
             ),
-            UndoCall::Keep { position } => encode(self.store_undo_position(account, &position).await),
+            UndoCall::Keep { position } => encode_response(self.store_undo_position(account, &position).await),
         }
     }
 
-    async fn undo_status(&self, account: AccountId, is_supported: bool) -> Result<UndoStatus, MoveError> {
-        let view = self.node.index.read(self.deadline()).await?;
+    async fn undo_status(&self, account: AccountId, is_supported: bool) -> Result<UndoStatus, TransferError> {
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let records = keys::undo::log(account).get(view.reader())?.map_or(0, |log| log.size.records);
         Ok(UndoStatus {
             is_supported,
             has_records: records > 0 && undo::window(view.reader(), account)?.is_some(),
-            position: call::encode(&keys::undo::position(account).get(view.reader())?),
+            position: call::encode(&keys::undo::copy_position(account).get(view.reader())?),
         })
     }
 
-    async fn export_undo(&self, account: AccountId, position: &[u8]) -> Result<ExportedUndoPage, MoveError> {
-        let from: Option<LogPosition> = call::decode(position)?;
+    async fn export_undo(&self, account: AccountId, position: &[u8]) -> Result<ExportedUndoPage, TransferError> {
+        let from: Option<UndoLogPosition> = call::decode(position)?;
         let read_page = || {
             let from = from.clone();
-            self.read(move |view| match keys::undo::rewinding(account).get(view.reader())? {
+            self.query(move |view| match keys::undo::running_rewind_marker(account).get(view.reader())? {
                 // Make the move wait until the rewind has finished. A cutover attempt would fail and delay the rewind.
-                Some(()) => Err(MoveError::Rewinding),
+                Some(()) => Err(TransferError::RewindInProgress),
                 None => export::export_page(view.reader(), account, from),
             })
         };
 
         let mut exported_page = read_page().await?.0;
         if exported_page.must_advance_time {
-            self.execute(transfer_command(account, LogTransfer::AdvanceTime)).await?;
+            self.execute(transfer_command(account, UndoLogTransfer::AdvanceTime)).await?;
             exported_page = read_page().await?.0;
         }
 
@@ -91,18 +93,23 @@ impl Moves {
         Ok(ExportedUndoPage { page, position: call::encode(&next_position), is_last: exported_page.is_last })
     }
 
-    async fn receive_undo(&self, account: AccountId, copy_epoch: Epoch, page: &[u8]) -> Result<Receipt, MoveError> {
+    async fn receive_undo(
+        &self,
+        account: AccountId,
+        copy_epoch: Epoch,
+        page: &[u8],
+    ) -> Result<ImportReceipt, TransferError> {
         let transfer_page: UndoTransferPage = format::decode(self.transfer_key.verify(MessageKind::UndoPage, page)?)?;
         if self.node.chunks.is_space_scarce() {
-            return Err(MoveError::DiskFull);
+            return Err(TransferError::DiskFull);
         }
         if self.clear_undo(account, copy_epoch, &transfer_page).await? {
-            return Ok(Receipt::Imported(self.status(account).await?));
+            return Ok(ImportReceipt::Imported(self.status(account).await?));
         }
 
         let mut leases = Vec::new();
-        for _ in 0..translate::max_new_ids(&transfer_page.page)? {
-            leases.push(self.node.index.lease_blob(self.deadline()).await?);
+        for _ in 0..translate::new_blob_ids_max(&transfer_page.page)? {
+            leases.push(self.node.index.lease_blob_id(self.deadline()).await?);
         }
 
         let new_blob_ids = leases.iter().map(BlobLease::blob).collect();
@@ -110,12 +117,13 @@ impl Moves {
         let translate = move |view: &IndexView| {
             Ok(translate::translate_page(view.reader(), transfer_page.page, new_blob_ids, reusable)?)
         };
-        let ((mut page, needed_blobs), view) = self.read(translate).await?;
-        self.await_source_time(page.time, view.time()?).await?;
+        let ((mut page, needed_blobs), view) = self.query(translate).await?;
+        self.await_source_time(page.source_time, view.last_command_time()?).await?;
         self.check_space_for_blobs(&needed_blobs)?;
-        self.spill_undo_log(account, &mut page).await?;
+        self.spill_undo_inline_bodies(account, &mut page).await?;
 
-        let import = transfer_command(account, LogTransfer::Import { first_epoch: copy_epoch, page: Box::new(page) });
+        let import =
+            transfer_command(account, UndoLogTransfer::Import { first_epoch: copy_epoch, page: Box::new(page) });
         self.start_import(
             account,
             PendingImport::new(import, &needed_blobs, leases, self.node.env.clock.now()),
@@ -131,10 +139,11 @@ impl Moves {
         account: AccountId,
         copy_epoch: Epoch,
         transfer_page: &UndoTransferPage,
-    ) -> Result<bool, MoveError> {
+    ) -> Result<bool, TransferError> {
         for clear_count in 0..CLEAR_COMMANDS_PER_CALL {
-            let view = self.node.index.read(self.deadline()).await?;
-            let Some(clear_command) = translate::clear_command(view.reader(), (account, copy_epoch), transfer_page)?
+            let view = self.node.index.linearizable_view(self.deadline()).await?;
+            let Some(clear_command) =
+                translate::build_clear_log_command(view.reader(), (account, copy_epoch), transfer_page)?
             else {
                 return Ok(clear_count > 0);
             };
@@ -145,12 +154,12 @@ impl Moves {
         Ok(true)
     }
 
-    async fn store_undo_position(&self, account: AccountId, position: &[u8]) -> Result<(), MoveError> {
+    async fn store_undo_position(&self, account: AccountId, position: &[u8]) -> Result<(), TransferError> {
         let Some(position) = call::decode(position)? else { return Ok(()) };
-        self.execute(transfer_command(account, LogTransfer::StorePosition(position))).await
+        self.execute(transfer_command(account, UndoLogTransfer::StorePosition(position))).await
     }
 }
 
-pub fn transfer_command(account: AccountId, transfer: LogTransfer) -> Command {
-    Command::Undo(UndoCommand::Transfer { account, transfer })
+pub fn transfer_command(account: AccountId, transfer: UndoLogTransfer) -> Command {
+    Command::Undo(UndoCommand::TransferLog { account, transfer })
 }

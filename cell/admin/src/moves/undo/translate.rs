@@ -6,7 +6,7 @@
 //! [reusable](ReusableBlobs) blobs of other keys.
 
 use super::export::UndoTransferPage;
-use crate::moves::{error::MoveError, origins::ReusableBlobs};
+use crate::moves::{error::TransferError, origins::ReusableBlobs};
 use bulkhead_cell_index::{
     apply::ref_counts,
     command::Rejection,
@@ -16,12 +16,12 @@ use bulkhead_cell_index::{
     record::{BlobId, Layout, Object, Segment},
     undo::{
         self, PreviousValue, UndoItem, UndoWindow,
-        transfer::{LogPage, LogTransfer},
+        transfer::{UndoLogPage, UndoLogTransfer},
     },
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::{Presence, call::Blob};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::{AccountPresence, call::Blob};
 use std::collections::BTreeMap;
 
 /// Returns the command that clears the copy's log before an import, if the log has leftover records or is missing
@@ -29,27 +29,28 @@ use std::collections::BTreeMap;
 ///
 /// # Errors
 /// Fails if the copy cannot accept the log, for example if this cell would keep it for fewer days than the source.
-pub fn clear_command(
-    view: &dyn Reader,
+pub fn build_clear_log_command(
+    view: &dyn StateReader,
     (account, copy_epoch): (AccountId, Epoch),
     transfer_page: &UndoTransferPage,
-) -> Result<Option<LogTransfer>, MoveError> {
+) -> Result<Option<UndoLogTransfer>, TransferError> {
     let presence = move_state::load(view, account)?.presence;
-    if presence != (Presence::Copy { start_epoch: copy_epoch }) {
-        return Err(Rejection::Presence(presence).into());
+    if presence != (AccountPresence::Copy { start_epoch: copy_epoch }) {
+        return Err(Rejection::UnexpectedPresence(presence).into());
     }
-    if keys::undo::rewinding(account).get(view)?.is_some() {
-        return Err(MoveError::Rewinding);
+    if keys::undo::running_rewind_marker(account).get(view)?.is_some() {
+        return Err(TransferError::RewindInProgress);
     }
 
     let local_days = undo::window(view, account)?.map_or(0, |window| window.days);
     if transfer_page.has_records && local_days < transfer_page.days {
-        return Err(MoveError::FewerUndoDays { account, local_days, source_days: transfer_page.days });
+        return Err(TransferError::FewerUndoDays { account, local_days, source_days: transfer_page.days });
     }
 
-    let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
-    let earliest = UndoWindow { days: transfer_page.days, since: transfer_page.page.since }.earliest(now);
-    let copy_position = keys::undo::position(account).get(view)?;
+    let now = keys::meta::cell_state().get(view)?.unwrap_or_default().last_applied_at;
+    let earliest =
+        UndoWindow { days: transfer_page.days, complete_since: transfer_page.page.complete_since }.earliest_time(now);
+    let copy_position = keys::undo::copy_position(account).get(view)?;
     let log = keys::undo::log(account).get(view)?;
 
     // Do not clear the log because of a page that does not start at the copy's position. Such a page is a late one from
@@ -58,16 +59,16 @@ pub fn clear_command(
         return Ok(None);
     }
 
-    let must_clear =
-        log.is_some_and(|log| if copy_position.is_some() { log.since > earliest } else { log.size.records > 0 });
-    Ok(must_clear.then_some(LogTransfer::Clear { expected_position: copy_position }))
+    let must_clear = log
+        .is_some_and(|log| if copy_position.is_some() { log.complete_since > earliest } else { log.size.records > 0 });
+    Ok(must_clear.then_some(UndoLogTransfer::Clear { expected_position: copy_position }))
 }
 
 /// Returns the maximum number of new blob ids that [`translate_page`] needs for this page.
 ///
 /// # Errors
 /// Fails if the page cannot be decoded.
-pub fn max_new_ids(page: &LogPage) -> Result<usize, StoreError> {
+pub fn new_blob_ids_max(page: &UndoLogPage) -> Result<usize, StoreError> {
     let objects = page.records.iter().filter_map(|record| record.object());
     objects.map(|object| Ok(format::decode::<Object>(object)?.layout.blob_count())).sum()
 }
@@ -75,11 +76,11 @@ pub fn max_new_ids(page: &LogPage) -> Result<usize, StoreError> {
 /// Translates a page for the copy in `view`, taking new ids from `new_ids`. Also returns the blobs to copy from the
 /// source, each with its local id.
 pub fn translate_page(
-    view: &dyn Reader,
-    mut page: LogPage,
+    view: &dyn StateReader,
+    mut page: UndoLogPage,
     mut new_ids: Vec<BlobId>,
     mut reusable_blobs: ReusableBlobs,
-) -> Result<(LogPage, Vec<(Blob, BlobId)>), StoreError> {
+) -> Result<(UndoLogPage, Vec<(Blob, BlobId)>), StoreError> {
     let account = reusable_blobs.account;
     let mut needed_blobs = Vec::new();
     let mut objects_in_page = BTreeMap::<(String, String), Object>::new();
@@ -101,21 +102,21 @@ pub fn translate_page(
                 .find(|local_object| has_same_bytes(local_object, &object) && is_intact(local_object))
             {
                 Some(local_object) => {
-                    record.is_shared = true;
-                    record.body = None;
+                    record.reuses_existing_blobs = true;
+                    record.inline_body = None;
                     blob_ids(&local_object.layout)
                 }
                 None => {
                     let unused_id_count = new_ids.len();
                     let ids = assign_blob_ids(view, &object, (&mut reusable_blobs, &mut new_ids), &mut needed_blobs)?;
                     // Keep the inline body only if it was given a new id. A reused blob is already stored.
-                    record.body = record.body.filter(|_| new_ids.len() < unused_id_count);
+                    record.inline_body = record.inline_body.filter(|_| new_ids.len() < unused_id_count);
                     ids
                 }
             };
 
             replace_blob_ids(&mut object, &ids);
-            record.before = Some(format::encode(&object).into());
+            record.previous_value = Some(format::encode(&object).into());
             objects_in_page.insert(bucket_and_key, object);
         }
 
@@ -128,16 +129,16 @@ pub fn translate_page(
 /// Returns a reused or new id for each blob of an object, and adds the blobs that must be transferred to
 /// `needed_blobs`.
 fn assign_blob_ids(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     object: &Object,
     (reusable_blobs, new_ids): (&mut ReusableBlobs, &mut Vec<BlobId>),
     needed_blobs: &mut Vec<(Blob, BlobId)>,
 ) -> Result<Vec<BlobId>, StoreError> {
     let stored_blobs = chunk_store_blobs(object);
     let mut ids = Vec::new();
-    for (blob, segment) in ref_counts::blobs(&object.layout) {
+    for (blob, segment) in ref_counts::blob_refs(&object.layout) {
         let (len, chunk_bytes) = segment.map_or((object.len, 0), |segment| (segment.len, segment.chunk_bytes));
-        let origin = object.encryption.as_ref().map(|encryption| encryption.origin(blob));
+        let origin = object.encryption.as_ref().map(|encryption| encryption.origin_blob_id(blob));
         let reused_id =
             origin.map(|blob| reusable_blobs.get(view, Segment { blob, len, chunk_bytes })).transpose()?.flatten();
         let too_few_ids = || StoreError::Corrupt { subject: "a page of an undo log", reason: "too few ids".into() };
@@ -156,7 +157,7 @@ fn assign_blob_ids(
 /// Returns the copy's objects that may have the same bytes as `object`: the current object, the version with the same
 /// id, and the objects in the first two undo records since `object` was written.
 fn reuse_candidates(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     item: UndoItem<'_>,
     object: &Object,
@@ -169,7 +170,7 @@ fn reuse_candidates(
 
     let mut records = view.cursor(keys::replays::FAMILY);
     let item_prefix = keys::undo::item_prefix(account, item);
-    records.seek(&keys::undo::previous_value(account, item, object.modified).key)?;
+    records.seek(&keys::undo::previous_value(account, item, object.modified_at).key)?;
 
     // Read two records, because the first may have been created by the write of `object` itself, and then holds the
     // object before it.
@@ -192,8 +193,8 @@ fn has_same_bytes(local_object: &Object, source_object: &Object) -> bool {
         (Some(_), Some(_)) => origins(local_object) == origins(source_object),
         // An unencrypted blob has no id that is stable across cells, so compare the objects' metadata instead.
         (None, None) => {
-            (local_object.modified, local_object.version, local_object.layout.blob_count())
-                == (source_object.modified, source_object.version, source_object.layout.blob_count())
+            (local_object.modified_at, local_object.version, local_object.layout.blob_count())
+                == (source_object.modified_at, source_object.version, source_object.layout.blob_count())
         }
         (Some(_), None) | (None, Some(_)) => false,
     };
@@ -212,15 +213,16 @@ fn blob_ids(layout: &Layout) -> Vec<BlobId> {
 
 /// The ids under which an object's blobs were encrypted.
 fn origins(object: &Object) -> Vec<BlobId> {
-    let origin = |blob| object.encryption.as_ref().map_or(blob, |encryption| encryption.origin(blob));
+    let origin = |blob| object.encryption.as_ref().map_or(blob, |encryption| encryption.origin_blob_id(blob));
     blob_ids(&object.layout).into_iter().map(origin).collect()
 }
 
 /// An object's blobs with their sizes in the chunk store. An inline object has none.
 fn chunk_store_blobs(object: &Object) -> Vec<Blob> {
     let Layout::Segments(segments) = &object.layout else { return Vec::new() };
-    let stored_segments =
-        segments.iter().map(|segment| if object.encryption.is_some() { segment.encrypted() } else { *segment });
+    let stored_segments = segments
+        .iter()
+        .map(|segment| if object.encryption.is_some() { segment.with_encrypted_sizes() } else { *segment });
     stored_segments.map(|Segment { blob, len, chunk_bytes }| Blob { id: blob.into(), len, chunk_bytes }).collect()
 }
 
@@ -228,7 +230,7 @@ fn chunk_store_blobs(object: &Object) -> Vec<Blob> {
 fn replace_blob_ids(object: &mut Object, ids: &[BlobId]) {
     let origins = ids.iter().copied().zip(origins(object));
     if let Some(encryption) = &mut object.encryption {
-        encryption.origins = origins.filter(|(local_id, origin)| local_id != origin).collect();
+        encryption.origin_blob_ids = origins.filter(|(local_id, origin)| local_id != origin).collect();
     }
 
     let blobs = match &mut object.layout {

@@ -5,7 +5,7 @@
 //! so that an ordinary call to the recovered cell never gets an outdated response.
 
 use super::{permanent_error, search};
-use crate::moves::{Moves, encode, error::MoveError, tickets::Caller};
+use crate::moves::{TransferService, encode_response, error::TransferError, tickets::Caller};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
@@ -15,36 +15,36 @@ use bulkhead_transfer::{
 };
 use bytes::Bytes;
 
-impl Moves {
+impl TransferService {
     pub(in crate::moves) async fn handle_as_expelled(
         mut self,
         caller: Caller,
         account: AccountId,
         call: Call,
-    ) -> Result<Bytes, MoveError> {
+    ) -> Result<Bytes, TransferError> {
         self.node.index = self.node.index.with_expelled_state().await?;
 
         Ok(match self.authorise_call(caller, account, call).await? {
-            Call::Rescue(unsent_writes::Call::Candidates { from, failed_over_at }) => {
+            Call::Rescue(unsent_writes::UnsentWriteCall::Candidates { from, failed_over_at }) => {
                 let read_future =
-                    self.read(move |view| search::candidates_of_expelled(view, account, from, failed_over_at));
-                encode(read_future.await.map(|(page, _)| page))
+                    self.query(move |view| search::candidates_of_expelled(view, account, from, failed_over_at));
+                encode_response(read_future.await.map(|(page, _)| page))
             }
-            Call::Rescue(call @ unsent_writes::Call::Read { .. }) => {
+            Call::Rescue(call @ unsent_writes::UnsentWriteCall::Read { .. }) => {
                 self.handle_unsent_writes_call(account, call).await
             }
-            Call::Rescue(unsent_writes::Call::ReadFlattened { summary, version, blob, index }) => {
+            Call::Rescue(unsent_writes::UnsentWriteCall::ReadFlattened { summary, version, blob, index }) => {
                 let chunk = self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await?;
-                if chunk.is_skipped() {
+                if chunk.is_unrecoverable_placeholder() {
                     return Err(permanent_error("no node has one of its chunks"));
                 }
-                encode(Ok(chunk))
+                encode_response(Ok(chunk))
             }
             // Read the chunk directly. An expelled node runs no repair, so it must neither wait for a missing chunk nor
             // declare it lost.
             Call::ReadChunk { blob, index, len } => {
                 let bytes = self.node.chunks.get(ChunkId { blob, index }, 0..len, self.node.chunk_deadline()).await?;
-                encode(Ok(Chunk::new(bytes)))
+                encode_response(Ok(Chunk::new(bytes)))
             }
             _ => return Err(TicketError::NotGranted.into()),
         })

@@ -3,21 +3,21 @@
 //! originally written to.
 
 use super::permanent_error;
-use crate::moves::{Moves, error::MoveError};
+use crate::moves::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::KeyKind,
     format,
     keys::{buckets, entry_with_prefix, objects},
-    lifecycle::Day,
+    lifecycle::DayLength,
     named_key::KeyState,
     record::{BucketId, Layout, Object},
     replication::ReplicationCommand,
-    restrictions::{self, guards::Guard},
-    unsent::{self, Locks, UnsentVersion},
+    restrictions::{self, guards::BucketSafeguard},
+    unsent::{self, UnsentVersion, VersionLocks},
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{UNSENT_PER_CALL, UNSENT_RETENTION_DAYS};
+use bulkhead_cell_limits::moves::{UNSENT_CHANGES_PER_CALL, UNSENT_RETENTION_DAYS};
 use bulkhead_cell_ops::{
     data_keys::secret_for_backup,
     encryption::{
@@ -26,20 +26,20 @@ use bulkhead_cell_ops::{
     },
     etag, version_id,
 };
-use bulkhead_model::{AccountId, api::control_plane::KeptVersion};
-use bulkhead_raft_store::Reader as _;
+use bulkhead_model::{AccountId, api::control_plane::KeptUnsentVersion};
+use bulkhead_raft_store::StateReader as _;
 use bulkhead_transfer::{call::Chunk, unsent_writes::MergeResult};
 
 const KEY_DESTROYED: &str = "its KMS key has been destroyed";
 
-impl Moves {
+impl TransferService {
     pub(super) async fn list_kept(
         &self,
         account: AccountId,
         after: String,
-    ) -> Result<(Vec<KeptVersion>, bool), MoveError> {
+    ) -> Result<(Vec<KeptUnsentVersion>, bool), TransferError> {
         let view = self.serving_view(account).await?;
-        self.node.env.tasks.blocking(move || list(&view, account, &after)).await?
+        self.node.env.tasks.run_blocking_work(move || list(&view, account, &after)).await?
     }
 
     /// Merges a kept version into its original bucket. Also succeeds if the hidden bucket no longer contains the
@@ -49,7 +49,7 @@ impl Moves {
         account: AccountId,
         id: String,
         allow_sse_s3: bool,
-    ) -> Result<MergeResult, MoveError> {
+    ) -> Result<MergeResult, TransferError> {
         let unsent_version = parse_id(&id)?;
         let view = self.serving_view(account).await?;
         let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(MergeResult::default()) };
@@ -63,13 +63,13 @@ impl Moves {
                 view.reader(),
                 target_bucket.id,
                 &unsent_version.key,
-                unsent_version.origin.version.id,
+                unsent_version.metadata.version.id,
             )?
             .is_none(),
             None => false,
         };
 
-        if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Customer { .. }))
+        if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.key_kind, KeyKind::Customer { .. }))
             && target_bucket.is_some_and(|bucket| !bucket.encryption.allows_customer_keys)
             && is_new
         {
@@ -78,20 +78,20 @@ impl Moves {
             ));
         }
 
-        if object.named_key().is_some() {
+        if object.named_key_id().is_some() {
             self.object_secret(&view, account, &object).await?;
         }
 
         let has_lost_grants = is_new
             && object.attributes.acl.iter().any(|grant| grant.grantee.is_public())
-            && Guard::BlockPublicAcls.was_on(
+            && BucketSafeguard::BlockPublicAcls.was_enabled_at(
                 &restrictions::load(view.reader(), account)?,
                 &unsent_version.bucket,
-                unsent_version.origin.modified,
+                unsent_version.metadata.modified_at,
             );
 
-        match self.execute(Command::Replica(ReplicationCommand::MergeUnsent { bucket, id })).await {
-            Err(MoveError::Rejected(rejection)) => {
+        match self.execute(Command::Replication(ReplicationCommand::MergeUnsent { bucket, unsent_key: id })).await {
+            Err(TransferError::Rejected(rejection)) => {
                 Err(explain_merge_rejection(&rejection).map_or_else(|| rejection.into(), permanent_error))
             }
             outcome => outcome.map(|()| MergeResult { has_lost_grants }),
@@ -104,13 +104,13 @@ impl Moves {
         id: &str,
         offset: u64,
         allow_sse_s3: bool,
-    ) -> Result<Chunk, MoveError> {
+    ) -> Result<Chunk, TransferError> {
         let view = self.serving_view(account).await?;
         let (_, object) = find(&view, account, id)?
             .ok_or_else(|| permanent_error("the version has already been merged or has expired"))?;
 
         check_lost_key(&parse_id(id)?, allow_sse_s3)?;
-        if let Some(id) = object.named_key()
+        if let Some(id) = object.named_key_id()
             && view.named_key(account, id)?.is_some_and(|key| key.state != KeyState::Enabled)
         {
             return Err(permanent_error(format!(
@@ -134,8 +134,10 @@ impl Moves {
         let [offset, len] = [offset, object.len].map(|bytes| u32::try_from(bytes).expect("an inline body is small"));
         let mut body = view.inline_body(blob)?;
         if let Some((secret, encryption)) = secret.zip(object.encryption) {
-            let cipher = BlobCipher::new(&secret, encryption.origin(blob));
-            body = cipher.decrypt(ChunkPosition::single(len), &(0..len), body).map_err(|_| MoveError::NotAuthentic)?;
+            let cipher = BlobCipher::new(&secret, encryption.origin_blob_id(blob));
+            body = cipher
+                .decrypt(ChunkPosition::single(len), &(0..len), body)
+                .map_err(|_| TransferError::UndecryptableChunks)?;
         }
         Ok(Chunk::new(body.slice(offset as usize..)))
     }
@@ -146,28 +148,30 @@ impl Moves {
         view: &IndexView,
         account: AccountId,
         object: &Object,
-    ) -> Result<Option<Secret>, MoveError> {
+    ) -> Result<Option<Secret>, TransferError> {
         let Some(encryption) = &object.encryption else { return Ok(None) };
-        let account_key = self.open_account_key(view, account).await?.ok_or(Rejection::KeysChanged)?;
-        let error_message = match encryption.kind {
+        let account_key = self.unwrap_account_key(view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+        let error_message = match encryption.key_kind {
             KeyKind::Customer { .. } => {
                 "SSE-C versions cannot be downloaded; merge the version so that the tenant can read it"
             }
             KeyKind::Account | KeyKind::Named(_) => KEY_DESTROYED,
         };
 
-        secret_for_backup(view, &account_key, &encryption.kind)?.map(Some).ok_or_else(|| permanent_error(error_message))
+        secret_for_backup(view, &account_key, &encryption.key_kind)?
+            .map(Some)
+            .ok_or_else(|| permanent_error(error_message))
     }
 }
 
-fn parse_id(id: &str) -> Result<UnsentVersion, MoveError> {
+fn parse_id(id: &str) -> Result<UnsentVersion, TransferError> {
     UnsentVersion::parse(id).ok_or_else(|| permanent_error("invalid unsent version id"))
 }
 
 /// Rejects a version whose KMS key is missing, unless `allow_sse_s3` is set. Such a version was saved with SSE-S3, so
 /// the state and the policy of that key no longer protect it.
-fn check_lost_key(unsent_version: &UnsentVersion, allow_sse_s3: bool) -> Result<(), MoveError> {
-    if unsent_version.origin.has_lost_key && !allow_sse_s3 {
+fn check_lost_key(unsent_version: &UnsentVersion, allow_sse_s3: bool) -> Result<(), TransferError> {
+    if unsent_version.metadata.has_lost_kms_key && !allow_sse_s3 {
         return Err(permanent_error(
             "the version's KMS key is missing, and the tenant may have disabled or deleted it; if the tenant agrees \
              that the version may be read without that key, use --allow-sse-s3",
@@ -176,40 +180,40 @@ fn check_lost_key(unsent_version: &UnsentVersion, allow_sse_s3: bool) -> Result<
     Ok(())
 }
 
-fn find(view: &IndexView, account: AccountId, id: &str) -> Result<Option<(BucketId, Object)>, MoveError> {
+fn find(view: &IndexView, account: AccountId, id: &str) -> Result<Option<(BucketId, Object)>, TransferError> {
     let Some(hidden_bucket) = unsent::hidden_bucket(view.reader(), account)? else { return Ok(None) };
     Ok(view.object(hidden_bucket.id, id)?.map(|object| (hidden_bucket.id, object)))
 }
 
-fn list(view: &IndexView, account: AccountId, after: &str) -> Result<(Vec<KeptVersion>, bool), MoveError> {
+fn list(view: &IndexView, account: AccountId, after: &str) -> Result<(Vec<KeptUnsentVersion>, bool), TransferError> {
     let Some(hidden_bucket) = unsent::hidden_bucket(view.reader(), account)? else { return Ok((Vec::new(), false)) };
     let mut cursor = view.reader().cursor(objects::FAMILY);
     let mut versions = Vec::new();
-    let now = view.time()?;
+    let now = view.last_command_time()?;
     cursor.seek(&[objects::key_prefix(hidden_bucket.id, after.as_bytes()), vec![0]].concat())?;
 
     while let Some((id, value)) = entry_with_prefix(&*cursor, &objects::key_prefix(hidden_bucket.id, &[])) {
-        if versions.len() == UNSENT_PER_CALL {
+        if versions.len() == UNSENT_CHANGES_PER_CALL {
             return Ok((versions, true));
         }
 
         let id = objects::parse_key(id)?;
         let object: Object = format::decode(value)?;
-        let UnsentVersion { bucket, key, origin } = UnsentVersion::parse(&id)
+        let UnsentVersion { bucket, key, metadata: origin } = UnsentVersion::parse(&id)
             .ok_or_else(|| permanent_error(format!("the kept version {id:?} has an invalid id")))?;
-        let locks = Locks::from_attributes(&object.attributes, now);
-        let expiry = Day::default().end_after_days(object.modified, UNSENT_RETENTION_DAYS);
+        let locks = VersionLocks::from_attributes(&object.attributes, now);
+        let expiry = DayLength::default().end_after_days(object.modified_at, UNSENT_RETENTION_DAYS);
         let kept_until = locks.retention.map_or(expiry, |retention| retention.until.max(expiry));
 
-        versions.push(KeptVersion {
+        versions.push(KeptUnsentVersion {
             id,
             bucket,
             key,
             version: version_id::format(origin.version.client_version_id()),
             size: object.len,
             etag: etag::format(&object.etag),
-            written_at: origin.modified,
-            kept_until: (!locks.legal_hold).then_some(kept_until),
+            written_at: origin.modified_at,
+            kept_until: (!locks.has_legal_hold).then_some(kept_until),
             is_locked: locks.is_locked(),
         });
 
@@ -223,7 +227,7 @@ fn list(view: &IndexView, account: AccountId, after: &str) -> Result<(Vec<KeptVe
 fn explain_merge_rejection(rejection: &Rejection) -> Option<&'static str> {
     let reasons = [
         (Rejection::NoSuchBucket, "the bucket does not exist in this account; create it, or download the version"),
-        (Rejection::NoObjectLock, "the version is locked; enable object lock on the bucket first"),
+        (Rejection::ObjectLockNotEnabled, "the version is locked; enable object lock on the bucket first"),
         (
             Rejection::PreconditionFailed,
             "merging would replace an object that may be newer, or that the other cell never had; enable versioning, \
@@ -233,7 +237,7 @@ fn explain_merge_rejection(rejection: &Rejection) -> Option<&'static str> {
         (Rejection::InvalidImport, "another object has the same version id; download the version instead"),
     ];
 
-    let locked_reason = matches!(rejection, Rejection::Locked { .. })
+    let locked_reason = matches!(rejection, Rejection::ObjectLocked { .. })
         .then_some("this version already exists with a different retention mode; change its retention first");
     reasons.into_iter().find(|(candidate, _)| candidate == rejection).map(|(_, reason)| reason).or(locked_reason)
 }

@@ -6,23 +6,23 @@
 
 use super::{
     permanent_error,
-    received::{ReceivedWrites, WriteId},
+    received::{ReceivedUnsentWrites, UnsentWriteId},
 };
-use crate::moves::{Moves, error::MoveError};
+use crate::moves::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     feed::RowChange,
     format,
     keys::{accounts, queues, tags::AccountTag},
-    queue::{Body, Message, MessagePlacement, Queue, QueueId, command::QueueCommand, read},
+    queue::{Message, MessageBody, MessagePlacement, Queue, QueueId, command::QueueCommand, read},
 };
-use bulkhead_cell_limits::moves::UNSENT_PER_CALL;
-use bulkhead_cell_ops::{encryption::UnwrappedKey, queues::content::Content};
+use bulkhead_cell_limits::moves::UNSENT_CHANGES_PER_CALL;
+use bulkhead_cell_ops::{encryption::UnwrappedAccountKey, queues::content::MessageContent};
 use bulkhead_model::{AccountId, Epoch, Timestamp};
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_transfer::{
-    call::{self, Receipt},
-    unsent_writes::{Candidate, SearchCursor},
+    call::{self, ImportReceipt},
+    unsent_writes::{SearchCursor, UnsentCandidate},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -56,8 +56,8 @@ struct MessagePayload {
 }
 
 impl MessageSummary {
-    pub(super) fn id(&self) -> WriteId {
-        WriteId::Message(self.epoch, self.message.id.0)
+    pub(super) fn id(&self) -> UnsentWriteId {
+        UnsentWriteId::Message(self.epoch, self.message.id.0)
     }
 }
 
@@ -72,9 +72,16 @@ pub(super) struct UnsentMessages {
 
 impl UnsentMessages {
     /// Records the message or queue that a row of the change feed writes, if any.
-    pub fn record_row(&mut self, view: &dyn Reader, account: AccountId, row: &RowChange) -> Result<(), MoveError> {
+    pub fn record_row(
+        &mut self,
+        view: &dyn StateReader,
+        account: AccountId,
+        row: &RowChange,
+    ) -> Result<(), TransferError> {
         let changed_queues = self.changed_queues.get_or_insert_default();
-        let Some(value) = row.value.as_ref().filter(|_| row.family == accounts::FAMILY.index) else { return Ok(()) };
+        let Some(value) = row.value.as_ref().filter(|_| row.family_index == accounts::FAMILY.index) else {
+            return Ok(());
+        };
         let row_type = AccountTag::of(&row.key);
         if row_type == Some(AccountTag::Message) && !format::decode::<MessagePlacement>(value)?.is_received {
             self.numbers.insert(queues::parse_numbered_key(&row.key)?.1);
@@ -89,13 +96,13 @@ impl UnsentMessages {
     /// Records the account's next messages, and returns the position at which the search continues.
     pub fn scan(
         &mut self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         account: AccountId,
         from: u64,
-    ) -> Result<Option<SearchCursor>, MoveError> {
+    ) -> Result<Option<SearchCursor>, TransferError> {
         let prefix = accounts::kind_prefix(AccountTag::Message, account);
         let from = queues::message(account, from).key;
-        for (key, _) in read::rows::<MessagePlacement>(view, &prefix, &from, UNSENT_PER_CALL)? {
+        for (key, _) in read::rows::<MessagePlacement>(view, &prefix, &from, UNSENT_CHANGES_PER_CALL)? {
             self.numbers.insert(queues::parse_numbered_key(&key)?.1);
         }
         Ok(self.numbers.last().and_then(|last| last.checked_add(1)).map(|from| SearchCursor::Messages { from }))
@@ -105,11 +112,11 @@ impl UnsentMessages {
     /// Also omits messages in `listener/` queues, because those belong to client connections that have closed.
     pub fn candidates(
         self,
-        view: &dyn Reader,
+        view: &dyn StateReader,
         account: AccountId,
         epoch: Epoch,
         failed_over_at: Option<Timestamp>,
-    ) -> Result<Vec<Candidate>, MoveError> {
+    ) -> Result<Vec<UnsentCandidate>, TransferError> {
         let mut candidates = Vec::new();
         for number in self.numbers {
             let Some(mut message) = queues::message(account, number).get(view)? else { continue };
@@ -117,7 +124,7 @@ impl UnsentMessages {
             let Some(queue) = queue_name(view, account, id)?.filter(|name| !name.starts_with("listener/")) else {
                 continue;
             };
-            if let Body::Sealed(sealed) = &mut message.body {
+            if let MessageBody::Sealed(sealed) = &mut message.body {
                 sealed.clear();
             }
 
@@ -126,10 +133,10 @@ impl UnsentMessages {
             // queue.
             let standby_had_queue =
                 self.changed_queues.as_ref().is_some_and(|changed_queues| !changed_queues.contains(&id.0))
-                    && failed_over_at.is_some_and(|failover_time| message.entered < failover_time);
+                    && failed_over_at.is_some_and(|failover_time| message.enqueued_at < failover_time);
             let name = format!("message {} in queue {queue}", message.id);
             let summary = encode_with_prefix(&MessageSummary { epoch, number, queue, standby_had_queue, message });
-            candidates.push(Candidate { name, is_locked: false, summary });
+            candidates.push(UnsentCandidate { name, is_locked: false, summary });
         }
 
         Ok(candidates)
@@ -140,12 +147,12 @@ fn encode_with_prefix(value: &impl Serialize) -> Bytes {
     [TYPE_PREFIX, &call::encode(value)[..]].concat().into()
 }
 
-fn queue_name(view: &dyn Reader, account: AccountId, id: QueueId) -> Result<Option<String>, MoveError> {
-    Ok(queues::backlog(account, id).get(view)?.and_then(|backlog| backlog.name))
+fn queue_name(view: &dyn StateReader, account: AccountId, id: QueueId) -> Result<Option<String>, TransferError> {
+    Ok(queues::backlog(account, id).get(view)?.and_then(|backlog| backlog.queue_name))
 }
 
 /// Whether the serving cell needs the message.
-pub(super) fn is_missing(view: &dyn Reader, account: AccountId, summary: &[u8]) -> Result<bool, MoveError> {
+pub(super) fn is_missing(view: &dyn StateReader, account: AccountId, summary: &[u8]) -> Result<bool, TransferError> {
     let MessageSummary { number, standby_had_queue, message, .. } = call::decode(summary)?;
     let is_discarded = standby_had_queue && queue_name(view, account, message.placement.queue)?.is_none();
     // A message can reach the standby before its queue does. Background cleanup is about to delete such a message, so
@@ -160,11 +167,11 @@ pub(super) fn is_missing(view: &dyn Reader, account: AccountId, summary: &[u8]) 
     Ok(!is_discarded && !is_queued)
 }
 
-impl Moves {
-    pub(super) async fn read_message(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
+impl TransferService {
+    pub(super) async fn read_message(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, TransferError> {
         let mut summary: MessageSummary = call::decode(summary)?;
         let mut account_key = None;
-        let view = self.node.index.read(self.deadline()).await?;
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let stored_message = queues::message(account, summary.number).get(view.reader())?;
         summary.message = stored_message.ok_or_else(|| permanent_error("the message no longer exists"))?;
 
@@ -172,17 +179,21 @@ impl Moves {
         // which must not be able to choose the queue.
         let queue = queue_name(view.reader(), account, summary.message.placement.queue)?;
         summary.queue = queue.ok_or_else(|| permanent_error("the message's queue no longer exists"))?;
-        if let Body::Sealed(_) = summary.message.body {
-            let local_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
-            account_key = Some(self.transfer_key.wrap(&self.node.env.rng, &local_key.secret));
+        if let MessageBody::Sealed(_) = summary.message.body {
+            let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+            account_key = Some(self.transfer_key.wrap_secret(&self.node.env.rng, &local_key.secret));
         }
         Ok(encode_with_prefix(&MessagePayload { summary, account_key }))
     }
 
-    pub(super) async fn store_message(&self, account: AccountId, payload: &[u8]) -> Result<Receipt, MoveError> {
+    pub(super) async fn store_message(
+        &self,
+        account: AccountId,
+        payload: &[u8],
+    ) -> Result<ImportReceipt, TransferError> {
         let MessagePayload { summary, account_key } = call::decode(payload)?;
         let view = self.serving_view(account).await?;
-        let write_key = ReceivedWrites::key(&view, account, summary.id())?;
+        let write_key = ReceivedUnsentWrites::key(&view, account, summary.id())?;
         let mut account_key_id = None;
         let MessageSummary { number, queue, mut message, .. } = summary;
 
@@ -196,25 +207,21 @@ impl Moves {
             })
         })?;
 
-        if let Body::Sealed(sealed) = &mut message.body {
-            let secret = self.transfer_key.open(&account_key.ok_or(MoveError::UndecryptableSecrets)?)?;
+        if let MessageBody::Sealed(sealed) = &mut message.body {
+            let secret = self.transfer_key.unwrap_secret(&account_key.ok_or(TransferError::UndecryptableSecrets)?)?;
             let (_, local_key) = self.get_or_adopt_account_key(account, &secret).await?;
             // Re-encrypt the body with this cell's account key. The key id given for the old secret is a placeholder,
             // because decryption ignores it.
-            *sealed = Content::open(sealed, &UnwrappedKey { account, id: local_key.id, secret })?
-                .seal(&self.node.env.rng, &local_key);
+            *sealed = MessageContent::decrypt(sealed, &UnwrappedAccountKey { account, id: local_key.id, secret })?
+                .encrypt(&self.node.env.rng, &local_key);
             account_key_id = Some(local_key.id);
         }
 
-        let command = QueueCommand::SaveUnsent {
-            queue: (&queue).into(),
-            key: account_key_id,
-            number,
-            message: Box::new(message),
-        };
+        let command =
+            QueueCommand::SaveUnsent { queue: (&queue).into(), account_key_id, number, message: Box::new(message) };
 
         self.execute(Command::Queue(account, command)).await?;
-        self.received_writes.insert(write_key);
-        Ok(Receipt::Imported(self.status(account).await?))
+        self.received_unsent_writes.insert(write_key);
+        Ok(ImportReceipt::Imported(self.status(account).await?))
     }
 }

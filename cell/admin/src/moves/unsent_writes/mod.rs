@@ -13,65 +13,68 @@ pub(super) mod received;
 pub mod search;
 mod versions;
 
-use super::{Moves, encode, error::MoveError, secrets::MessageKind};
+use super::{TransferService, encode_response, error::TransferError, secrets::MessageKind};
 use bulkhead_cell_index::{
     format::{V14, V15},
     keys::buckets,
     move_state::{self, ImportPage},
     view::IndexView,
 };
-use bulkhead_cell_ops::encryption::UnwrappedKey;
+use bulkhead_cell_ops::encryption::UnwrappedAccountKey;
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
-    Presence,
-    call::Failure,
-    unsent_writes::{Call, Candidate, Candidates},
+    AccountPresence,
+    call::TransferFailure,
+    unsent_writes::{CandidatePage, UnsentCandidate, UnsentWriteCall},
 };
 use bytes::Bytes;
 
 /// The encoded summary or full contents of an unsent write, classified by its type prefix. The prefix of a message or
 /// KMS key is removed.
-enum Payload<'b> {
-    Message(&'b [u8]),
+enum UnsentPayload<'b> {
+    QueueMessage(&'b [u8]),
     NamedKey(&'b [u8]),
     Version(&'b [u8]),
 }
 
-impl<'b> Payload<'b> {
+impl<'b> UnsentPayload<'b> {
     fn parse(bytes: &'b [u8]) -> Self {
-        let message = bytes.strip_prefix(messages::TYPE_PREFIX).map(Self::Message);
+        let message = bytes.strip_prefix(messages::TYPE_PREFIX).map(Self::QueueMessage);
         let key = bytes.strip_prefix(named_keys::TYPE_PREFIX).map(Self::NamedKey);
         message.or(key).unwrap_or(Self::Version(bytes))
     }
 }
 
-impl Moves {
+impl TransferService {
     /// Removes the candidates that this cell cannot handle. Until both cells are upgraded, KMS keys are not saved, and
     /// the versions that use them are encrypted with SSE-S3 instead.
-    fn retain_supported(&self, mut candidates: Vec<Candidate>) -> Vec<Candidate> {
-        if self.node.index.replica().version() < V15 {
-            candidates.retain(|candidate| !matches!(Payload::parse(&candidate.summary), Payload::NamedKey(_)));
+    fn retain_supported(&self, mut candidates: Vec<UnsentCandidate>) -> Vec<UnsentCandidate> {
+        if self.node.index.replica().format_version() < V15 {
+            candidates
+                .retain(|candidate| !matches!(UnsentPayload::parse(&candidate.summary), UnsentPayload::NamedKey(_)));
         }
         candidates
     }
 
-    pub(super) async fn handle_unsent_writes_call(&self, account: AccountId, call: Call) -> Bytes {
-        if matches!(call, Call::Store { .. } | Call::Merge { .. }) && self.node.index.replica().version() < V14 {
-            return encode::<()>(Err(MoveError::OlderNodes));
+    pub(super) async fn handle_unsent_writes_call(&self, account: AccountId, call: UnsentWriteCall) -> Bytes {
+        if matches!(call, UnsentWriteCall::Store { .. } | UnsentWriteCall::Merge { .. })
+            && self.node.index.replica().format_version() < V14
+        {
+            return encode_response::<()>(Err(TransferError::UnsupportedByOlderNodes));
         }
 
         match call {
-            Call::Candidates { from, failed_over_at } => {
-                let read_future = self.read(move |view| search::candidates(view, account, from, failed_over_at));
-                encode(
+            UnsentWriteCall::Candidates { from, failed_over_at } => {
+                let read_future = self.query(move |view| search::list_candidates(view, account, from, failed_over_at));
+                encode_response(
                     read_future
                         .await
-                        .map(|(page, _)| Candidates { candidates: self.retain_supported(page.candidates), ..page }),
+                        .map(|(page, _)| CandidatePage { candidates: self.retain_supported(page.candidates), ..page }),
                 )
             }
-            Call::Missing(candidates) => {
-                let received_writes = self.received_writes.clone();
-                let read_future = self.read(move |view| {
+            UnsentWriteCall::Missing(candidates) => {
+                let received_writes = self.received_unsent_writes.clone();
+                let read_future = self.query(move |view| {
                     received_writes.filter_not_received(
                         view,
                         account,
@@ -79,63 +82,71 @@ impl Moves {
                     )
                 });
 
-                encode(read_future.await.map(|(missing, _)| self.retain_supported(missing)))
+                encode_response(read_future.await.map(|(missing, _)| self.retain_supported(missing)))
             }
-            Call::Read { summary } => {
-                let read_result = match Payload::parse(&summary) {
-                    Payload::Message(summary) => self.read_message(account, summary).await,
-                    Payload::NamedKey(summary) => self.read_named_key(account, summary).await,
-                    Payload::Version(summary) => self.read_unsent(account, summary).await,
+            UnsentWriteCall::Read { summary } => {
+                let read_result = match UnsentPayload::parse(&summary) {
+                    UnsentPayload::QueueMessage(summary) => self.read_message(account, summary).await,
+                    UnsentPayload::NamedKey(summary) => self.read_named_key(account, summary).await,
+                    UnsentPayload::Version(summary) => self.read_unsent(account, summary).await,
                 };
-                encode(read_result.map(|version| self.transfer_key.sign(MessageKind::Unsent, version)))
+                encode_response(read_result.map(|version| self.transfer_key.sign(MessageKind::UnsentWrite, version)))
             }
-            Call::Store { version } => encode(match self.transfer_key.verify(MessageKind::Unsent, &version) {
-                Ok(payload) => match Payload::parse(payload) {
-                    Payload::Message(message) => self.store_message(account, message).await,
-                    Payload::NamedKey(key) => self.store_named_key(account, key).await,
-                    Payload::Version(version) => self.store_unsent(account, version).await,
-                },
-                Err(error) => Err(error.into()),
-            }),
-            Call::ReadFlattened { summary, version, blob, index } => {
-                encode(self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await)
+            UnsentWriteCall::Store { version } => {
+                encode_response(match self.transfer_key.verify(MessageKind::UnsentWrite, &version) {
+                    Ok(payload) => match UnsentPayload::parse(payload) {
+                        UnsentPayload::QueueMessage(message) => self.store_message(account, message).await,
+                        UnsentPayload::NamedKey(key) => self.store_named_key(account, key).await,
+                        UnsentPayload::Version(version) => self.store_unsent(account, version).await,
+                    },
+                    Err(error) => Err(error.into()),
+                })
             }
-            Call::List { after } => encode(self.list_kept(account, after).await),
-            Call::Merge { id, allow_sse_s3 } => encode(self.merge_kept(account, id, allow_sse_s3).await),
-            Call::Download { id, offset, allow_sse_s3 } => {
-                encode(self.download_kept(account, &id, offset, allow_sse_s3).await)
+            UnsentWriteCall::ReadFlattened { summary, version, blob, index } => {
+                encode_response(self.read_unsent_chunk(account, (&summary, &version), (blob, index)).await)
+            }
+            UnsentWriteCall::List { after } => encode_response(self.list_kept(account, after).await),
+            UnsentWriteCall::Merge { id, allow_sse_s3 } => {
+                encode_response(self.merge_kept(account, id, allow_sse_s3).await)
+            }
+            UnsentWriteCall::Download { id, offset, allow_sse_s3 } => {
+                encode_response(self.download_kept(account, &id, offset, allow_sse_s3).await)
             }
         }
     }
 
-    pub(super) async fn open_account_key(
+    pub(super) async fn unwrap_account_key(
         &self,
         view: &IndexView,
         account: AccountId,
-    ) -> Result<Option<UnwrappedKey>, MoveError> {
+    ) -> Result<Option<UnwrappedAccountKey>, TransferError> {
         match view.account_key(account)? {
-            Some(wrapped_key) => Ok(Some(self.node.keyring.open(account, &wrapped_key).await?)),
+            Some(wrapped_key) => Ok(Some(self.node.keyring.unwrap_account_key(account, &wrapped_key).await?)),
             None => Ok(None),
         }
     }
 }
 
-fn permanent_error(message: impl Into<String>) -> MoveError {
-    Failure::Permanent(message.into()).into()
+fn permanent_error(message: impl Into<String>) -> TransferError {
+    TransferFailure::Permanent(message.into()).into()
 }
 
 /// Rejects an imported page that would replace a bucket with the same name in another account, if that account is
 /// fenced in this cell. The existing bucket may contain unsent versions that no other cell has.
-pub(super) fn check_bucket_conflicts(view: &IndexView, account: AccountId, page: &ImportPage) -> Result<(), MoveError> {
-    for name in page.buckets.iter().filter(|bucket| bucket.head.is_some()).map(|bucket| &bucket.name) {
+pub(super) fn check_bucket_conflicts(
+    view: &IndexView,
+    account: AccountId,
+    page: &ImportPage,
+) -> Result<(), TransferError> {
+    for name in page.buckets.iter().filter(|bucket| bucket.bucket_metadata.is_some()).map(|bucket| &bucket.name) {
         if let Some(other_bucket) = buckets::by_name(name).get(view.reader())?.filter(|bucket| bucket.owner != account)
-            && let Presence::Fenced { .. } = move_state::load(view.reader(), other_bucket.owner)?.presence
+            && let AccountPresence::Fenced { .. } = move_state::load(view.reader(), other_bucket.owner)?.presence
         {
             let message = format!(
                 "account {} is fenced in this cell and still has an older bucket named {name}",
                 other_bucket.owner
             );
-            return Err(Failure::Transient(message).into());
+            return Err(TransferFailure::Transient(message).into());
         }
     }
 

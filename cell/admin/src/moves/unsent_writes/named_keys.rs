@@ -5,7 +5,7 @@
 //! failover. Keys are copied before object versions, so that the versions can stay encrypted with them.
 
 use super::permanent_error;
-use crate::moves::{Moves, error::MoveError};
+use crate::moves::{TransferService, error::TransferError};
 use bulkhead_cell_index::{
     command::{Command, Rejection},
     encryption::NamedKeyId,
@@ -13,14 +13,14 @@ use bulkhead_cell_index::{
     format::{self, V15},
     keys::{accounts, named_keys, tags::AccountTag},
     named_key::{KeyState, NamedKey},
-    restrictions::RestrictCommand,
+    restrictions::RestrictionCommand,
     unsent,
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_transfer::{
-    call::{self, Receipt},
-    unsent_writes::Candidate,
+    call::{self, ImportReceipt},
+    unsent_writes::UnsentCandidate,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,23 +36,23 @@ struct KeyPayload {
 }
 
 /// Returns the id of the KMS key that a row of the feed writes, if any.
-pub(super) fn written_key_id(row: &RowChange) -> Result<Option<NamedKeyId>, MoveError> {
-    let is_key = row.family == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);
+pub(super) fn written_key_id(row: &RowChange) -> Result<Option<NamedKeyId>, TransferError> {
+    let is_key = row.family_index == accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::NamedKey);
     let Some(value) = row.value.as_ref().filter(|_| is_key) else { return Ok(None) };
     Ok(Some(format::decode::<NamedKey>(value)?.id))
 }
 
 /// Returns the keys that the serving cell may need. Omits the keys that are destroyed or pending deletion in this cell.
 pub(super) fn candidates(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     ids: Vec<NamedKeyId>,
-) -> Result<Vec<Candidate>, MoveError> {
+) -> Result<Vec<UnsentCandidate>, TransferError> {
     let mut candidates = Vec::new();
     for id in ids {
         let Some(key) = live_key(view, account, id)? else { continue };
-        let summary = call::encode(&NamedKey { versions: Vec::new(), policy: String::new(), ..key });
-        candidates.push(Candidate {
+        let summary = call::encode(&NamedKey { wrapped_versions: Vec::new(), policy: String::new(), ..key });
+        candidates.push(UnsentCandidate {
             name: format!("KMS key {id}"),
             is_locked: false,
             summary: [TYPE_PREFIX, &summary].concat().into(),
@@ -63,40 +63,44 @@ pub(super) fn candidates(
 }
 
 /// Whether the serving cell needs the key.
-pub(super) fn is_missing(view: &dyn Reader, account: AccountId, summary: &[u8]) -> Result<bool, MoveError> {
-    Ok(unsent::is_key_missing(view, account, &call::decode(summary)?)?)
+pub(super) fn is_missing(view: &dyn StateReader, account: AccountId, summary: &[u8]) -> Result<bool, TransferError> {
+    Ok(unsent::is_kms_key_missing(view, account, &call::decode(summary)?)?)
 }
 
-fn live_key(view: &dyn Reader, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, MoveError> {
+fn live_key(view: &dyn StateReader, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, TransferError> {
     Ok(named_keys::key(account, id).get(view)?.filter(|key| !matches!(key.state, KeyState::PendingDeletion(_))))
 }
 
-impl Moves {
-    pub(super) async fn read_named_key(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
+impl TransferService {
+    pub(super) async fn read_named_key(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, TransferError> {
         let id = call::decode::<NamedKey>(summary)?.id;
-        let view = self.node.index.read(self.deadline()).await?;
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let key = live_key(view.reader(), account, id)?.ok_or_else(|| permanent_error("the key has been deleted"))?;
 
-        let local_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
-        let account_key = self.transfer_key.wrap(&self.node.env.rng, &local_key.secret);
+        let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+        let account_key = self.transfer_key.wrap_secret(&self.node.env.rng, &local_key.secret);
         Ok([TYPE_PREFIX, &call::encode(&KeyPayload { key, account_key })].concat().into())
     }
 
-    pub(super) async fn store_named_key(&self, account: AccountId, payload: &[u8]) -> Result<Receipt, MoveError> {
-        if self.node.index.replica().version() < V15 {
+    pub(super) async fn store_named_key(
+        &self,
+        account: AccountId,
+        payload: &[u8],
+    ) -> Result<ImportReceipt, TransferError> {
+        if self.node.index.replica().format_version() < V15 {
             return Err(permanent_error("the cell cannot save KMS keys until all of its nodes are upgraded"));
         }
         let KeyPayload { mut key, account_key } = call::decode(payload)?;
-        let deposed_secret = self.transfer_key.open(&account_key)?;
+        let deposed_secret = self.transfer_key.unwrap_secret(&account_key)?;
 
         // Rewrap the key's secrets with this cell's account key, because the two cells may have created different
         // account keys.
         let (_, local_key) = self.get_or_adopt_account_key(account, &deposed_secret).await?;
         local_key
             .rewrap_versions(&self.node.env.rng, &deposed_secret, &mut key)
-            .map_err(|_| MoveError::NotAuthentic)?;
+            .map_err(|_| TransferError::UndecryptableChunks)?;
 
-        self.execute(Command::Restrict(account, RestrictCommand::SaveKey(Box::new(key)))).await?;
-        Ok(Receipt::Imported(self.status(account).await?))
+        self.execute(Command::Restrict(account, RestrictionCommand::SaveUnsentKmsKey(Box::new(key)))).await?;
+        Ok(ImportReceipt::Imported(self.status(account).await?))
     }
 }

@@ -6,7 +6,7 @@
 //! an operator abandons these objects.
 
 use super::search::VersionLocation;
-use crate::moves::error::MoveError;
+use crate::moves::error::TransferError;
 use bulkhead_cell_index::{
     format,
     keys::{self, entry_with_prefix},
@@ -15,9 +15,9 @@ use bulkhead_cell_index::{
     undo::{self, OBJECT_KIND, PreviousValue, UndoItem},
     unsent,
 };
-use bulkhead_cell_limits::moves::UNSENT_PER_CALL;
+use bulkhead_cell_limits::moves::UNSENT_CHANGES_PER_CALL;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bytes::Bytes;
 
 /// The prefix of the summary of an overwritten object. The serving cell needs the object only if versioning was enabled
@@ -25,7 +25,7 @@ use bytes::Bytes;
 pub(super) const TYPE_PREFIX: &[u8] = b"\0overwritten";
 
 /// The prefix of the summary of a version that may have overwritten objects at a time that the undo log does not cover.
-pub(super) const UNLOGGED_PREFIX: &[u8] = b"\0unlogged";
+pub(super) const UNLOGGED_OVERWRITE_PREFIX: &[u8] = b"\0unlogged";
 
 /// Describes whether the undo log covers the periods in which the account was missing changes.
 pub(super) struct UndoLogCoverage {
@@ -36,7 +36,7 @@ pub(super) struct UndoLogCoverage {
 }
 
 impl UndoLogCoverage {
-    pub fn load(view: &dyn Reader, account: AccountId) -> Result<Self, MoveError> {
+    pub fn load(view: &dyn StateReader, account: AccountId) -> Result<Self, TransferError> {
         let mut recovery_times = Vec::new();
         for restriction in restrictions::load(view, account)?.imposed() {
             if let Restriction::LostChanges { .. } = restriction {
@@ -48,13 +48,13 @@ impl UndoLogCoverage {
             }
         }
 
-        Ok(Self { recovery_times, logged_since: undo::window(view, account)?.map(|window| window.since) })
+        Ok(Self { recovery_times, logged_since: undo::window(view, account)?.map(|window| window.complete_since) })
     }
 
     /// Whether the object may have replaced objects that were written after a recovery and are not in the undo log.
     pub fn may_miss_predecessors(&self, object: &Object) -> bool {
         let last_recovery_time =
-            self.recovery_times.iter().filter(|recovery_time| **recovery_time <= object.modified).max();
+            self.recovery_times.iter().filter(|recovery_time| **recovery_time <= object.modified_at).max();
         object.version().is_null
             && last_recovery_time
                 .is_some_and(|recovery_time| self.logged_since.is_none_or(|since| since > *recovery_time))
@@ -62,7 +62,7 @@ impl UndoLogCoverage {
 }
 
 /// Finds a version in its bucket, or else in the undo log.
-pub(super) fn find(view: &impl Reader, location: &VersionLocation) -> Result<Option<Object>, MoveError> {
+pub(super) fn find(view: &impl StateReader, location: &VersionLocation) -> Result<Option<Object>, TransferError> {
     let (bucket, key, id) = location;
     unsent::find_version(view, *bucket, key, *id)?
         .map_or_else(|| find_in_undo_log(view, location), |object| Ok(Some(object)))
@@ -70,9 +70,9 @@ pub(super) fn find(view: &impl Reader, location: &VersionLocation) -> Result<Opt
 
 /// Returns the last state of an object that was overwritten or deleted while the account was missing changes.
 pub(super) fn find_in_undo_log(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     (bucket, key, id): &VersionLocation,
-) -> Result<Option<Object>, MoveError> {
+) -> Result<Option<Object>, TransferError> {
     let Some(state) = keys::buckets::state(*bucket).get(view)? else { return Ok(None) };
     let Some(since) = restrictions::missing_changes_since(view, state.owner)? else { return Ok(None) };
 
@@ -86,7 +86,7 @@ pub(super) fn find_in_undo_log(
         match decode_logged_object(record)? {
             Some(object) if object.version().id == *id => last_state = object.version().is_null.then_some(object),
             _ if last_state.is_some() => break,
-            Some(object) if object.modified > id.written_at() => break,
+            Some(object) if object.modified_at > id.written_at() => break,
             Some(_) | None => {}
         }
         cursor.advance()?;
@@ -97,18 +97,18 @@ pub(super) fn find_in_undo_log(
 
 /// Adds the objects in a bucket's next undo log records to `locations`. Returns the position of the remaining records.
 pub(super) fn scan(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     name: &str,
     from: &[u8],
     locations: &mut impl Extend<VersionLocation>,
-) -> Result<Option<Bytes>, MoveError> {
+) -> Result<Option<Bytes>, TransferError> {
     let Some(bucket) = keys::buckets::by_name(name).get(view)? else { return Ok(None) };
     let prefix = keys::undo::kind_prefix(account, name, OBJECT_KIND);
     let mut cursor = view.cursor(keys::replays::FAMILY);
     cursor.seek(&[&prefix, from].concat())?;
 
-    for _ in 0..UNSENT_PER_CALL {
+    for _ in 0..UNSENT_CHANGES_PER_CALL {
         let Some((key_suffix, record)) = entry_with_prefix(&*cursor, &prefix) else { break };
         if let Some(object) = decode_logged_object(record)? {
             locations.extend([(bucket.id, keys::undo::parse_name(key_suffix)?, object.version().id)]);
@@ -118,7 +118,7 @@ pub(super) fn scan(
     Ok(entry_with_prefix(&*cursor, &prefix).map(|(key_suffix, _)| Bytes::copy_from_slice(key_suffix)))
 }
 
-fn decode_logged_object(record: &[u8]) -> Result<Option<Object>, MoveError> {
+fn decode_logged_object(record: &[u8]) -> Result<Option<Object>, TransferError> {
     let PreviousValue(value) = format::decode(record)?;
     Ok(value.as_deref().map(format::decode).transpose()?)
 }

@@ -4,40 +4,44 @@
 //! Without this, such writes would always appear to be missing, and each retry of the transfer would deliver consumed
 //! messages again.
 
-use super::{Payload, messages, search};
-use crate::moves::error::MoveError;
+use super::{UnsentPayload, messages, search};
+use crate::moves::error::TransferError;
 use bulkhead_cell_index::{
-    command::Rejection, move_state::NOT_SERVED, record::Etag, unsent::UnsentVersion, view::IndexView,
+    command::Rejection, move_state::UNSERVED_EPOCH, record::Etag, unsent::UnsentVersion, view::IndexView,
 };
 use bulkhead_cell_limits::moves::RECOVERED_MESSAGES_REMEMBERED_MAX;
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_transfer::{call, unsent_writes::Candidate};
+use bulkhead_transfer::{call, unsent_writes::UnsentCandidate};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WriteId {
+pub(super) enum UnsentWriteId {
     /// The epoch of the deposed cell, and the message id.
     Message(Epoch, [u8; 16]),
     /// The hash of an object version that was not stored because its KMS key is destroyed.
     Version([u8; 32]),
 }
 
-impl WriteId {
+impl UnsentWriteId {
     pub(super) fn for_version(unsent_version: &UnsentVersion, etag: &Etag) -> Self {
         Self::Version(blake3::hash(&call::encode(&(unsent_version, etag))).into())
     }
 }
 
 /// Identifies a received write. The epoch is that of the serving cell.
-type ReceivedWriteKey = (AccountId, Epoch, WriteId);
+type ReceivedWriteKey = (AccountId, Epoch, UnsentWriteId);
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::moves) struct ReceivedWrites(Arc<Mutex<BTreeSet<ReceivedWriteKey>>>);
+pub(in crate::moves) struct ReceivedUnsentWrites(Arc<Mutex<BTreeSet<ReceivedWriteKey>>>);
 
-impl ReceivedWrites {
-    pub(super) fn key(view: &IndexView, account: AccountId, id: WriteId) -> Result<ReceivedWriteKey, MoveError> {
-        Ok((account, view.epoch(account)?.ok_or(Rejection::Moved { current: NOT_SERVED })?, id))
+impl ReceivedUnsentWrites {
+    pub(super) fn key(
+        view: &IndexView,
+        account: AccountId,
+        id: UnsentWriteId,
+    ) -> Result<ReceivedWriteKey, TransferError> {
+        Ok((account, view.account_epoch(account)?.ok_or(Rejection::AccountMoved { current: UNSERVED_EPOCH })?, id))
     }
 
     pub(super) fn insert(&self, key: ReceivedWriteKey) {
@@ -53,17 +57,17 @@ impl ReceivedWrites {
         &self,
         view: &IndexView,
         account: AccountId,
-        candidates: Vec<Candidate>,
-    ) -> Result<Vec<Candidate>, MoveError> {
+        candidates: Vec<UnsentCandidate>,
+    ) -> Result<Vec<UnsentCandidate>, TransferError> {
         let mut missing_candidates = Vec::new();
         for candidate in candidates {
-            let id = match Payload::parse(&candidate.summary) {
-                Payload::Message(summary) => call::decode::<messages::MessageSummary>(summary)?.id(),
-                Payload::Version(summary) => {
+            let id = match UnsentPayload::parse(&candidate.summary) {
+                UnsentPayload::QueueMessage(summary) => call::decode::<messages::MessageSummary>(summary)?.id(),
+                UnsentPayload::Version(summary) => {
                     let search::VersionSummary { unsent_version, etag, .. } = search::VersionSummary::decode(summary)?;
-                    WriteId::for_version(&unsent_version, &etag)
+                    UnsentWriteId::for_version(&unsent_version, &etag)
                 }
-                Payload::NamedKey(_) => {
+                UnsentPayload::NamedKey(_) => {
                     missing_candidates.push(candidate);
                     continue;
                 }

@@ -2,11 +2,11 @@
 //! failover. The search has no side effects.
 
 use super::{
-    Payload,
+    UnsentPayload,
     messages::{self, UnsentMessages},
     named_keys, overwritten, permanent_error,
 };
-use crate::moves::{error::MoveError, export::first_bucket_from};
+use crate::moves::{error::TransferError, export::first_bucket_from};
 use bulkhead_cell_index::{
     command::Rejection,
     copy,
@@ -16,18 +16,18 @@ use bulkhead_cell_index::{
     keys::{self, objects, tags::AccountTag},
     move_state::{self, CopyPosition},
     record::{BucketId, Etag, Object},
-    restrictions::{self, StoredRestriction, guards::Guard},
-    unsent::{self, Locks, UnsentOrigin, UnsentVersion},
+    restrictions::{self, StoredRestriction, guards::BucketSafeguard},
+    unsent::{self, UnsentMetadata, UnsentVersion, VersionLocks},
     version::VersionId,
     view::IndexView,
 };
-use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
+use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_CHANGES_PER_CALL};
 use bulkhead_cell_ops::version_id;
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restrictions};
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_transfer::{
-    Presence, call,
-    unsent_writes::{Candidate, Candidates, SearchCursor},
+    AccountPresence, call,
+    unsent_writes::{CandidatePage, SearchCursor, UnsentCandidate},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -44,12 +44,12 @@ pub(super) struct VersionSummary {
     #[serde(rename = "kept")]
     pub unsent_version: UnsentVersion,
     pub etag: Etag,
-    locks: Locks,
+    locks: VersionLocks,
 }
 
 impl VersionSummary {
-    pub fn decode(bytes: &[u8]) -> Result<Self, call::Failure> {
-        let without_prefix = [overwritten::TYPE_PREFIX, overwritten::UNLOGGED_PREFIX]
+    pub fn decode(bytes: &[u8]) -> Result<Self, call::TransferFailure> {
+        let without_prefix = [overwritten::TYPE_PREFIX, overwritten::UNLOGGED_OVERWRITE_PREFIX]
             .iter()
             .find_map(|type_prefix| bytes.strip_prefix(*type_prefix));
         call::decode(without_prefix.unwrap_or(bytes))
@@ -61,46 +61,49 @@ impl VersionSummary {
 ///
 /// # Errors
 /// Fails if the cell serves the account or does not have it, or if the store cannot be read.
-pub fn candidates<R: Reader>(
+pub fn list_candidates<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
     from: SearchCursor,
     failed_over_at: Option<Timestamp>,
-) -> Result<Candidates, MoveError> {
+) -> Result<CandidatePage, TransferError> {
     let presence = move_state::load(view.reader(), account)?.presence;
     candidates_with_presence(view, account, presence, from, failed_over_at)
 }
 
-/// Like [`candidates`], but for the index of a node that a recovery has expelled. An account that the node served is
-/// treated as fenced.
+/// Like [`list_candidates`], but for the index of a node that a recovery has expelled. An account that the node served
+/// is treated as fenced.
 pub(super) fn candidates_of_expelled(
     view: &IndexView,
     account: AccountId,
     from: SearchCursor,
     failed_over_at: Option<Timestamp>,
-) -> Result<Candidates, MoveError> {
+) -> Result<CandidatePage, TransferError> {
     let presence = match move_state::load(view.reader(), account)?.presence {
-        Presence::Serving { epoch } => Presence::Fenced { epoch },
-        other @ (Presence::Fenced { .. } | Presence::Copy { .. } | Presence::Absent { .. }) => other,
+        AccountPresence::Serving { epoch } => AccountPresence::Fenced { epoch },
+        other @ (AccountPresence::Fenced { .. } | AccountPresence::Copy { .. } | AccountPresence::Absent { .. }) => {
+            other
+        }
     };
     candidates_with_presence(view, account, presence, from, failed_over_at)
 }
 
-fn candidates_with_presence<R: Reader>(
+fn candidates_with_presence<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    presence: Presence,
+    presence: AccountPresence,
     from: SearchCursor,
     failed_over_at: Option<Timestamp>,
-) -> Result<Candidates, MoveError> {
+) -> Result<CandidatePage, TransferError> {
     let reader = view.reader();
-    let now = view.time()?;
-    let (Presence::Fenced { epoch } | Presence::Copy { start_epoch: epoch }) = presence else {
-        return Err(Rejection::Presence(presence).into());
+    let now = view.last_command_time()?;
+    let (AccountPresence::Fenced { epoch } | AccountPresence::Copy { start_epoch: epoch }) = presence else {
+        return Err(Rejection::UnexpectedPresence(presence).into());
     };
 
     let mut messages = UnsentMessages::default();
-    let mut key_ids = if from == SearchCursor::ALL { keys::named_keys::ids(reader, account)? } else { Vec::new() };
+    let mut key_ids =
+        if from == SearchCursor::FULL_SCAN { keys::named_keys::ids(reader, account)? } else { Vec::new() };
     let (locations, next) = match from {
         // Return the KMS keys in a page of their own. The search continues at "\0", which sorts before every bucket
         // name.
@@ -116,7 +119,7 @@ fn candidates_with_presence<R: Reader>(
         SearchCursor::All { bucket, after } => search_buckets(reader, account, &bucket, after)?,
     };
 
-    let is_fenced = matches!(presence, Presence::Fenced { .. });
+    let is_fenced = matches!(presence, AccountPresence::Fenced { .. });
     let coverage = overwritten::UndoLogCoverage::load(reader, account)?;
     let mut candidates = named_keys::candidates(reader, account, key_ids)?;
     for location in locations {
@@ -131,21 +134,21 @@ fn candidates_with_presence<R: Reader>(
         // it need not be saved.
         let Some(object) = object else { continue };
 
-        let is_in_bucket = type_prefix.is_empty() && !unsent::is_hidden(&state.name);
+        let is_in_bucket = type_prefix.is_empty() && !unsent::is_hidden_bucket(&state.name);
         let unsent_version = to_unsent_version(state.name, key, &object, failed_over_at)?;
-        let version = version_id::format(unsent_version.origin.version.client_version_id());
+        let version = version_id::format(unsent_version.metadata.version.client_version_id());
         let name = format!("{}/{} (version {version})", unsent_version.bucket, unsent_version.key.escape_debug());
-        let locks = Locks::from_attributes(&object.attributes, now);
+        let locks = VersionLocks::from_attributes(&object.attributes, now);
         let may_have_unlogged_predecessors = is_fenced && is_in_bucket && coverage.may_miss_predecessors(&object);
         let summary = call::encode(&VersionSummary { location, unsent_version, etag: object.etag, locks });
 
         if may_have_unlogged_predecessors {
             let name = format!("any object that was overwritten by {name}");
-            let summary = [overwritten::UNLOGGED_PREFIX, &summary].concat().into();
-            candidates.push(Candidate { name, is_locked: false, summary });
+            let summary = [overwritten::UNLOGGED_OVERWRITE_PREFIX, &summary].concat().into();
+            candidates.push(UnsentCandidate { name, is_locked: false, summary });
         }
 
-        candidates.push(Candidate {
+        candidates.push(UnsentCandidate {
             name,
             is_locked: locks.is_locked(),
             summary: [type_prefix, &summary].concat().into(),
@@ -153,7 +156,7 @@ fn candidates_with_presence<R: Reader>(
     }
 
     candidates.extend(messages.candidates(reader, account, epoch, failed_over_at)?);
-    Ok(Candidates { candidates, next })
+    Ok(CandidatePage { candidates, next })
 }
 
 /// Returns the name and origin under which a version is saved in the account's hidden bucket.
@@ -162,45 +165,53 @@ pub(super) fn to_unsent_version(
     key: &str,
     object: &Object,
     failed_over_at: Option<Timestamp>,
-) -> Result<UnsentVersion, MoveError> {
-    if unsent::is_hidden(&bucket) {
+) -> Result<UnsentVersion, TransferError> {
+    if unsent::is_hidden_bucket(&bucket) {
         return UnsentVersion::parse(key)
             .ok_or_else(|| permanent_error(format!("the kept version {key:?} has an invalid id")));
     }
 
     let version = object.version();
-    let modified = object.modified;
-    let replica = object.replication.filter(|status| status.is_replica());
-    let origin = UnsentOrigin { version, modified, failed_over_at, has_lost_key: false, replica };
-    Ok(UnsentVersion { bucket, key: key.to_owned(), origin })
+    let modified = object.modified_at;
+    let replica = object.replication_status.filter(|status| status.is_replica());
+    let origin = UnsentMetadata {
+        version,
+        modified_at: modified,
+        failed_over_at,
+        has_lost_kms_key: false,
+        replica_status: replica,
+    };
+    Ok(UnsentVersion { bucket, key: key.to_owned(), metadata: origin })
 }
 
 type SearchPage = (BTreeSet<VersionLocation>, Option<SearchCursor>);
 
 fn search_feed(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     from: CopyPosition,
     messages: &mut UnsentMessages,
     key_ids: &mut Vec<NamedKeyId>,
-) -> Result<SearchPage, MoveError> {
+) -> Result<SearchPage, TransferError> {
     let mut locations = BTreeSet::new();
-    let Some((mut next_entry, mut rows_done)) = from.feed else { return Ok((locations, Some(SearchCursor::ALL))) };
+    let Some((mut next_entry, mut rows_done)) = from.feed_position else {
+        return Ok((locations, Some(SearchCursor::FULL_SCAN)));
+    };
     let FeedPage::Entries(entries) = feed::read(view, account, next_entry, PAGE_FEED_BYTES)? else {
-        return Ok((locations, Some(SearchCursor::ALL)));
+        return Ok((locations, Some(SearchCursor::FULL_SCAN)));
     };
 
     'entries: for (entry_number, entry) in &entries {
         for row in entry.rows.iter().skip(rows_done as usize) {
             // A KMS key ends the page, so that it is saved before the versions that need it.
-            if locations.len() + messages.numbers.len() >= UNSENT_PER_CALL || !key_ids.is_empty() {
+            if locations.len() + messages.numbers.len() >= UNSENT_CHANGES_PER_CALL || !key_ids.is_empty() {
                 break 'entries;
             }
 
             // If an unsent change affects how long data is kept, switch to scanning the whole account. The new cell may
             // have overwritten versions or expired messages that this cell still has.
             if affects_retention(row)? || deletes_counted_version(view, row)? {
-                return Ok((locations, Some(SearchCursor::ALL)));
+                return Ok((locations, Some(SearchCursor::FULL_SCAN)));
             }
 
             locations.extend(
@@ -217,7 +228,7 @@ fn search_feed(
         rows_done = 0;
     }
 
-    let position = call::encode(&CopyPosition { feed: Some((next_entry, rows_done)), ..from });
+    let position = call::encode(&CopyPosition { feed_position: Some((next_entry, rows_done)), ..from });
     let next = match messages.changed_queues.clone().filter(|changed_queues| !changed_queues.is_empty()) {
         Some(changed_queues) => SearchCursor::FeedWithQueues { position, changed_queues },
         None => SearchCursor::Feed(position),
@@ -225,38 +236,40 @@ fn search_feed(
     Ok((locations, (!entries.is_empty()).then_some(next)))
 }
 
-fn affects_retention(row: &RowChange) -> Result<bool, MoveError> {
+fn affects_retention(row: &RowChange) -> Result<bool, TransferError> {
     let is_restriction =
-        row.family == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
+        row.family_index == keys::accounts::FAMILY.index && AccountTag::of(&row.key) == Some(AccountTag::Restriction);
     let Some(value) = row.value.as_ref().filter(|_| is_restriction) else { return Ok(false) };
     Ok(format::decode::<StoredRestriction>(value)?.affects_retention())
 }
 
 /// Whether the row deletes a version in a bucket whose lifecycle rule keeps a fixed number of versions. In a cell where
 /// the deleted version still exists, that rule expires a different version.
-fn deletes_counted_version(view: &dyn Reader, row: &RowChange) -> Result<bool, MoveError> {
-    if row.value.is_some() || row.family != keys::versions::FAMILY.index {
+fn deletes_counted_version(view: &dyn StateReader, row: &RowChange) -> Result<bool, TransferError> {
+    if row.value.is_some() || row.family_index != keys::versions::FAMILY.index {
         return Ok(false);
     }
     let (bucket, ..) = keys::parse_version_row(keys::versions::FAMILY, &row.key)?;
     let rules = keys::buckets::lifecycle(bucket).get(view)?.map(|lifecycle| lifecycle.rules).unwrap_or_default();
-    Ok(rules.iter().any(|rule| rule.noncurrent.is_some_and(|expiration| expiration.keep.is_some())))
+    Ok(rules
+        .iter()
+        .any(|rule| rule.noncurrent_expiration.is_some_and(|expiration| expiration.versions_to_keep.is_some())))
 }
 
 /// Whether the row only records that a version became noncurrent, which is not a new write.
 fn only_became_noncurrent(entry: &FeedEntry, row: &RowChange, (bucket, key, _): &VersionLocation) -> bool {
     let current_key = objects::row(*bucket, key).key;
     let current_row = (objects::FAMILY.index, &current_key[..]);
-    row.family != current_row.0
-        && entry.rows.binary_search_by(|other| (other.family, &other.key[..]).cmp(&current_row)).is_ok()
+    row.family_index != current_row.0
+        && entry.rows.binary_search_by(|other| (other.family_index, &other.key[..]).cmp(&current_row)).is_ok()
 }
 
 fn search_buckets(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     account: AccountId,
     from: &str,
     after: Option<(u8, Bytes)>,
-) -> Result<SearchPage, MoveError> {
+) -> Result<SearchPage, TransferError> {
     let mut locations = BTreeSet::new();
     let Some((name, bucket)) = first_bucket_from(view, account, from)? else {
         return Ok((locations, keys::queues::totals(account).get(view)?.map(|_| SearchCursor::Messages { from: 0 })));
@@ -273,14 +286,18 @@ fn search_buckets(
         return Ok((locations, Some(next_position.map_or(next_bucket, undo_log_search))));
     }
 
-    let rows =
-        copy::contents(view, bucket.id, after.as_ref().map(|(family, key)| (*family, &key[..])), UNSENT_PER_CALL)?;
+    let rows = copy::bucket_content_rows(
+        view,
+        bucket.id,
+        after.as_ref().map(|(family, key)| (*family, &key[..])),
+        UNSENT_CHANGES_PER_CALL,
+    )?;
     for row in &rows {
         locations.extend(written_version(row)?);
     }
 
-    let next = match rows.last().filter(|_| rows.len() >= UNSENT_PER_CALL) {
-        Some(last) => SearchCursor::All { bucket: name, after: Some((last.family, last.key.clone())) },
+    let next = match rows.last().filter(|_| rows.len() >= UNSENT_CHANGES_PER_CALL) {
+        Some(last) => SearchCursor::All { bucket: name, after: Some((last.family_index, last.key.clone())) },
         None if restrictions::has_missing_changes(view, account)? => undo_log_search(Bytes::new()),
         None => next_bucket,
     };
@@ -289,9 +306,9 @@ fn search_buckets(
 }
 
 /// Returns the location of the version that a row writes, if the row holds an object.
-fn written_version(row: &RowChange) -> Result<Option<VersionLocation>, MoveError> {
-    let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { return Ok(None) };
-    if !copy::is_object(family, &row.key)? {
+fn written_version(row: &RowChange) -> Result<Option<VersionLocation>, TransferError> {
+    let (family, Some(value)) = (keys::family_by_index(row.family_index)?, &row.value) else { return Ok(None) };
+    if !copy::is_object_row(family, &row.key)? {
         return Ok(None);
     }
     let (bucket, key, _) = keys::parse_version_row(family, &row.key)?;
@@ -302,23 +319,25 @@ fn written_version(row: &RowChange) -> Result<Option<VersionLocation>, MoveError
 ///
 /// # Errors
 /// Fails if the cell does not serve the account, or if the store cannot be read.
-pub fn filter_missing<R: Reader>(
+pub fn filter_missing<R: StateReader>(
     view: &IndexView<R>,
     account: AccountId,
-    candidates: Vec<Candidate>,
-) -> Result<Vec<Candidate>, MoveError> {
+    candidates: Vec<UnsentCandidate>,
+) -> Result<Vec<UnsentCandidate>, TransferError> {
     let presence = move_state::load(view.reader(), account)?.presence;
-    if !matches!(presence, Presence::Serving { .. }) {
-        return Err(Rejection::Presence(presence).into());
+    if !matches!(presence, AccountPresence::Serving { .. }) {
+        return Err(Rejection::UnexpectedPresence(presence).into());
     }
 
     let account_restrictions = restrictions::load(view.reader(), account)?;
     let mut missing_candidates = Vec::new();
     for candidate in candidates {
-        let is_missing = match Payload::parse(&candidate.summary) {
-            Payload::Message(summary) => messages::is_missing(view.reader(), account, summary)?,
-            Payload::NamedKey(summary) => named_keys::is_missing(view.reader(), account, summary)?,
-            Payload::Version(summary) => is_version_missing(view.reader(), account, &account_restrictions, summary)?,
+        let is_missing = match UnsentPayload::parse(&candidate.summary) {
+            UnsentPayload::QueueMessage(summary) => messages::is_missing(view.reader(), account, summary)?,
+            UnsentPayload::NamedKey(summary) => named_keys::is_missing(view.reader(), account, summary)?,
+            UnsentPayload::Version(summary) => {
+                is_version_missing(view.reader(), account, &account_restrictions, summary)?
+            }
         };
         missing_candidates.extend(is_missing.then_some(candidate));
     }
@@ -327,15 +346,20 @@ pub fn filter_missing<R: Reader>(
 }
 
 fn is_version_missing(
-    view: &impl Reader,
+    view: &impl StateReader,
     account: AccountId,
     account_restrictions: &Restrictions,
     summary: &[u8],
-) -> Result<bool, MoveError> {
+) -> Result<bool, TransferError> {
     let VersionSummary { unsent_version, etag, locks, .. } = VersionSummary::decode(summary)?;
-    let was_versioned =
-        || Guard::Versioning.was_on(account_restrictions, &unsent_version.bucket, unsent_version.origin.modified);
-    if summary.starts_with(overwritten::UNLOGGED_PREFIX) {
+    let was_versioned = || {
+        BucketSafeguard::Versioning.was_enabled_at(
+            account_restrictions,
+            &unsent_version.bucket,
+            unsent_version.metadata.modified_at,
+        )
+    };
+    if summary.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
         return Ok(was_versioned());
     }
     if summary.starts_with(overwritten::TYPE_PREFIX) && !was_versioned() {
@@ -346,8 +370,8 @@ fn is_version_missing(
     // retention periods that had expired.
     let is_equivalent = |local_object: &Object| {
         local_object.etag == etag
-            && Locks::from_attributes(&local_object.attributes, Timestamp::default()).covers(locks)
-            && !unsent_version.origin.takes_over_hold(locks.legal_hold, local_object)
+            && VersionLocks::from_attributes(&local_object.attributes, Timestamp::default()).covers(locks)
+            && !unsent_version.metadata.overrides_source_legal_hold(locks.has_legal_hold, local_object)
     };
     Ok(!unsent::find_candidates(view, account, &unsent_version)?.iter().any(is_equivalent))
 }

@@ -7,16 +7,16 @@
 
 use super::{
     overwritten, permanent_error,
-    received::{ReceivedWrites, WriteId},
+    received::{ReceivedUnsentWrites, UnsentWriteId},
     search::{self, VersionSummary},
 };
 use crate::moves::{
-    Moves, error::MoveError, objects::IncomingObject, replicas::OutgoingObject, secrets::MessageKind,
+    TransferService, error::TransferError, objects::IncomingObject, replicas::OutgoingObject, secrets::MessageKind,
     tickets::bucket_owner,
 };
 use bulkhead_cell_index::{
     command::{Command, Rejection},
-    encryption::{KeyCommand, KeyKind},
+    encryption::{AccountKeyCommand, KeyKind},
     format,
     record::Object,
     replication::{IncomingVersion, ReplicationCommand},
@@ -24,11 +24,11 @@ use bulkhead_cell_index::{
     view::IndexView,
 };
 use bulkhead_cell_ops::{
-    data_keys::{DataKey, replacement_key, secret_for_backup},
-    encryption::{Secret, UnwrappedKey},
+    data_keys::{DataKey, reencryption_key, secret_for_backup},
+    encryption::{Secret, UnwrappedAccountKey},
 };
 use bulkhead_model::AccountId;
-use bulkhead_transfer::call::{self, Chunk, Receipt};
+use bulkhead_transfer::call::{self, Chunk, ImportReceipt};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -51,9 +51,9 @@ enum KeyAction {
     Destroyed,
 }
 
-impl Moves {
-    pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
-        if summary.starts_with(overwritten::UNLOGGED_PREFIX) {
+impl TransferService {
+    pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, TransferError> {
+        if summary.starts_with(overwritten::UNLOGGED_OVERWRITE_PREFIX) {
             return Err(permanent_error(
                 "the cell did not know that the bucket had versioning, and its undo log was off or no longer covers \
                  that time, so such objects can only be abandoned",
@@ -61,21 +61,21 @@ impl Moves {
         }
 
         let VersionSummary { location: (bucket, key, id), unsent_version, .. } = VersionSummary::decode(summary)?;
-        let view = self.node.index.read(self.deadline()).await?;
+        let view = self.node.index.linearizable_view(self.deadline()).await?;
         let state = view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Rejection::NoSuchBucket)?;
         let object = overwritten::find(view.reader(), &(bucket, key.clone(), id))?.ok_or(Rejection::NoSuchVersion)?;
 
         // Rebuild the version's bucket and key from the index instead of trusting the summary. The summary comes from a
         // transfer worker, which must not be able to choose where the version is later merged.
         let unsent_version =
-            search::to_unsent_version(state.name, &key, &object, unsent_version.origin.failed_over_at)?;
+            search::to_unsent_version(state.name, &key, &object, unsent_version.metadata.failed_over_at)?;
         let mut account_key = None;
         let mut secret = None;
 
         if let Some(encryption) = &object.encryption {
-            let local_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
-            let wrap = |secret: Secret| self.transfer_key.wrap(&self.node.env.rng, &secret);
-            secret = secret_for_backup(&view, &local_key, &encryption.kind)?.map(wrap);
+            let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
+            let wrap = |secret: Secret| self.transfer_key.wrap_secret(&self.node.env.rng, &secret);
+            secret = secret_for_backup(&view, &local_key, &encryption.key_kind)?.map(wrap);
             account_key = Some(wrap(local_key.secret));
         }
 
@@ -91,50 +91,68 @@ impl Moves {
         account: AccountId,
         (summary, version): (&[u8], &[u8]),
         chunk: (u128, u32),
-    ) -> Result<Chunk, MoveError> {
+    ) -> Result<Chunk, TransferError> {
         let VersionSummary { location: (bucket, key, id), .. } = VersionSummary::decode(summary)?;
-        let VersionPayload { outgoing, .. } = call::decode(self.transfer_key.verify(MessageKind::Unsent, version)?)?;
-        let (stored_object, view) = self.read(move |view| overwritten::find(view.reader(), &(bucket, key, id))).await?;
-        self.check_owner(bucket_owner(&view, bucket)?)?;
-        self.read_flattened((&view, account), stored_object, outgoing, chunk).await
+        let VersionPayload { outgoing, .. } =
+            call::decode(self.transfer_key.verify(MessageKind::UnsentWrite, version)?)?;
+        let (stored_object, view) =
+            self.query(move |view| overwritten::find(view.reader(), &(bucket, key, id))).await?;
+        self.check_ticket_account(bucket_owner(&view, bucket)?)?;
+        self.read_flattened_chunk((&view, account), stored_object, outgoing, chunk).await
     }
 
-    pub(super) async fn store_unsent(&self, account: AccountId, version: &[u8]) -> Result<Receipt, MoveError> {
+    pub(super) async fn store_unsent(
+        &self,
+        account: AccountId,
+        version: &[u8],
+    ) -> Result<ImportReceipt, TransferError> {
         let VersionPayload {
             mut unsent_version,
-            outgoing: OutgoingObject { record, source_ids: sources, body, secret },
+            outgoing:
+                OutgoingObject {
+                    encoded_record: record,
+                    source_blob_ids: sources,
+                    inline_body: body,
+                    wrapped_secret: secret,
+                },
             account_key,
         } = call::decode(version)?;
 
         let object: Object = format::decode(&record)?;
-        let open = |wrapped: Option<Vec<u8>>| wrapped.map(|wrapped| self.transfer_key.open(&wrapped)).transpose();
+        let open =
+            |wrapped: Option<Vec<u8>>| wrapped.map(|wrapped| self.transfer_key.unwrap_secret(&wrapped)).transpose();
         let rekey = match self.choose_key_action(account, &object, open(account_key)?, open(secret)?).await? {
             KeyAction::Keep => None,
             KeyAction::Reencrypt(secret, new_key) => Some((secret, new_key)),
             KeyAction::Destroyed => {
                 let view = self.serving_view(account).await?;
-                self.received_writes.insert(ReceivedWrites::key(
+                self.received_unsent_writes.insert(ReceivedUnsentWrites::key(
                     &view,
                     account,
-                    WriteId::for_version(&unsent_version, &object.etag),
+                    UnsentWriteId::for_version(&unsent_version, &object.etag),
                 )?);
-                return Ok(Receipt::Imported(self.status(account).await?));
+                return Ok(ImportReceipt::Imported(self.status(account).await?));
             }
         };
 
         if let Some(((_, new_key), old_encryption)) = rekey.as_ref().zip(object.encryption.as_ref()) {
-            unsent_version.origin.has_lost_key |=
-                old_encryption.kind != KeyKind::Account && new_key.encryption.kind == KeyKind::Account;
+            unsent_version.metadata.has_lost_kms_key |=
+                old_encryption.key_kind != KeyKind::Account && new_key.encryption.key_kind == KeyKind::Account;
         }
 
         if unsent::hidden_bucket(self.serving_view(account).await?.reader(), account)?.is_none() {
-            self.execute(Command::Replica(ReplicationCommand::CreateUnsentBucket { account })).await?;
+            self.execute(Command::Replication(ReplicationCommand::CreateUnsentBucket { account })).await?;
         }
 
         let hidden_bucket = unsent::hidden_bucket(self.serving_view(account).await?.reader(), account)?
             .ok_or(Rejection::NoSuchBucket)?;
-        let incoming =
-            IncomingObject { bucket: hidden_bucket.id, key: unsent_version.id(), object, source_ids: sources, body };
+        let incoming = IncomingObject {
+            bucket: hidden_bucket.id,
+            key: unsent_version.hidden_bucket_key(),
+            object,
+            source_blob_ids: sources,
+            inline_body: body,
+        };
         self.import_object(account, incoming, rekey, |object, body| IncomingVersion::Unsent { object, body }).await
     }
 
@@ -144,13 +162,13 @@ impl Moves {
         object: &Object,
         account_key: Option<Secret>,
         secret: Option<Secret>,
-    ) -> Result<KeyAction, MoveError> {
+    ) -> Result<KeyAction, TransferError> {
         let Some(encryption) = &object.encryption else { return Ok(KeyAction::Keep) };
-        let deposed_secret = account_key.ok_or(MoveError::UndecryptableSecrets)?;
+        let deposed_secret = account_key.ok_or(TransferError::UndecryptableSecrets)?;
         let (view, local_key) = self.get_or_adopt_account_key(account, &deposed_secret).await?;
-        let has_account_key = local_key.id == encryption.account_key;
+        let has_account_key = local_key.id == encryption.account_key_id;
         let Some(secret) = secret else {
-            return match encryption.kind {
+            return match encryption.key_kind {
                 _ if has_account_key => Ok(KeyAction::Keep),
                 KeyKind::Customer { .. } => Err(permanent_error(
                     "the two cells created different account keys, and an SSE-C object cannot be re-encrypted",
@@ -163,14 +181,14 @@ impl Moves {
         // version can have a different secret in each.
         let fingerprint = |secret: &Secret| secret.derive_bytes::<16>("comparison of secrets", &[]);
         if has_account_key
-            && secret_for_backup(&view, &local_key, &encryption.kind)?
+            && secret_for_backup(&view, &local_key, &encryption.key_kind)?
                 .is_some_and(|local_secret| fingerprint(&local_secret) == fingerprint(&secret))
         {
             return Ok(KeyAction::Keep);
         }
 
-        let deposed_key = UnwrappedKey { account, id: encryption.account_key, secret: deposed_secret };
-        Ok(KeyAction::Reencrypt(secret, replacement_key(&view, (&deposed_key, &local_key), &encryption.kind)?))
+        let deposed_key = UnwrappedAccountKey { account, id: encryption.account_key_id, secret: deposed_secret };
+        Ok(KeyAction::Reencrypt(secret, reencryption_key(&view, (&deposed_key, &local_key), &encryption.key_kind)?))
     }
 
     /// Returns the account key, with a view that contains it. If the account has no key in this cell, stores
@@ -180,16 +198,17 @@ impl Moves {
         &self,
         account: AccountId,
         fallback_secret: &Secret,
-    ) -> Result<(IndexView, UnwrappedKey), MoveError> {
+    ) -> Result<(IndexView, UnwrappedAccountKey), TransferError> {
         let mut view = self.serving_view(account).await?;
         if view.account_key(account)?.is_none() {
             let root_key = self.node.keyring.root_for_new_key(view.root_keys()?);
-            let key = self.node.keyring.wrap(&self.node.env.rng, &root_key, account, fallback_secret).await?;
-            self.execute(Command::Key(KeyCommand::Create { account, key })).await?;
+            let key =
+                self.node.keyring.wrap_account_key(&self.node.env.rng, &root_key, account, fallback_secret).await?;
+            self.execute(Command::EncryptionKey(AccountKeyCommand::Create { account, key })).await?;
             view = self.serving_view(account).await?;
         }
 
-        let local_key = self.open_account_key(&view, account).await?.ok_or(Rejection::KeysChanged)?;
+        let local_key = self.unwrap_account_key(&view, account).await?.ok_or(Rejection::EncryptionKeysChanged)?;
         Ok((view, local_key))
     }
 }

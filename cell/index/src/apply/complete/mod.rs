@@ -7,7 +7,7 @@ use super::{
     transaction::Transaction,
     uploads::{self, UploadRef},
     usage,
-    write::{self, Content, Limit, with_version_id},
+    write::{self, ContentSource, UsageLimit, with_version_id},
 };
 use crate::{
     command::{CommandResponse, CompleteUpload, ListedPart, Rejection},
@@ -21,16 +21,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Completes an upload.
 pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -> ApplyResult {
-    let CompleteUpload { bucket, key, upload, .. } = command;
-    let target = UploadRef { bucket: *bucket, key, upload: *upload };
-    let state = usage::bucket(transaction, target.bucket)?;
+    let CompleteUpload { bucket, key, upload_id: upload, .. } = command;
+    let target = UploadRef { bucket: *bucket, key, upload_id: *upload };
+    let state = usage::load_bucket_state(transaction, target.bucket)?;
     let upload = uploads::find(transaction, target)?;
 
     // Check the precondition first, because its failure takes precedence over an invalid list of parts.
     let current_object = transaction.get(&keys::objects::row(target.bucket, target.key))?;
     condition::check(&command.condition, current_object.as_ref().map(|object| object.etag))?;
 
-    let mut remaining_parts = uploads::parts(transaction, target)?;
+    let mut remaining_parts = uploads::load_parts(transaction, target)?;
     let part_numbers: Vec<u16> = remaining_parts.keys().copied().collect();
     let part_bytes = remaining_parts.values().map(|part| part.len).sum::<u64>();
     let assembled_object = assemble(&upload, &mut remaining_parts, command)?;
@@ -44,7 +44,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -
         len,
         etag,
         checksum,
-        assembly: AssembledLayout { segments, manifest, origins },
+        assembly: AssembledLayout { segments, manifest, origin_blob_ids: origins },
         duplicate_segments,
         parts,
     } = assembled_object;
@@ -53,21 +53,21 @@ pub(super) fn run(transaction: &mut Transaction<'_>, command: &CompleteUpload) -
     let object = Object {
         len,
         etag,
-        modified: transaction.time(),
+        modified_at: transaction.time(),
         checksum: checksum.clone(),
         headers: upload.headers,
         layout: Layout::Segments(segments),
         parts: parts.clone(),
         version: None,
         attributes: upload.attributes,
-        encryption: upload.encryption.map(|encryption| Encryption { origins, ..encryption }),
+        encryption: upload.encryption.map(|encryption| Encryption { origin_blob_ids: origins, ..encryption }),
         manifest,
-        replication: None,
+        replication_status: None,
     };
 
     let versioning = state.mode.versioning;
-    let object = write::batch(transaction, (target.bucket, state), Limit::Quota, |writer| {
-        writer.put(target.key, &command.condition, object, Content::Upload { part_bytes })
+    let object = write::run_batch(transaction, (target.bucket, state), UsageLimit::QuotaAndCapacity, |writer| {
+        writer.put(target.key, &command.condition, object, ContentSource::Upload { part_bytes })
     })?;
     Ok(with_version_id(versioning, &object, CommandResponse::UploadCompleted { etag, checksum, len, parts }))
 }
@@ -119,10 +119,10 @@ fn assemble(
         return Err(Rejection::EntityTooLarge { len: assembled_object.len, max: OBJECT_BYTES_MAX });
     }
 
-    let declared_checksum = command.checksum.as_ref();
+    let declared_checksum = command.declared_checksum.as_ref();
     if declared_checksum.is_some_and(|declared_checksum| {
         assembled_object.checksum.as_ref().is_none_or(|checksum| checksum.value != *declared_checksum)
-    }) || command.len.is_some_and(|len| len != assembled_object.len)
+    }) || command.declared_len.is_some_and(|len| len != assembled_object.len)
     {
         return Err(Rejection::BadDigest);
     }
@@ -135,10 +135,11 @@ fn assemble(
 fn concatenate(upload: &Upload, listed_parts: &[(u16, Part)]) -> (AssembledLayout, Vec<Segment>) {
     let parts = || listed_parts.iter().map(|(_, part)| part);
     let mut segments: Vec<Segment> = parts().flat_map(|part| part.segments.iter().copied()).collect();
-    let mut origins = upload.encryption.as_ref().map(|encryption| encryption.origins.clone()).unwrap_or_default();
-    origins.extend(parts().flat_map(|part| &part.origins));
+    let mut origins =
+        upload.encryption.as_ref().map(|encryption| encryption.origin_blob_ids.clone()).unwrap_or_default();
+    origins.extend(parts().flat_map(|part| &part.origin_blob_ids));
     if parts().all(|part| part.manifest.is_none()) {
-        return (AssembledLayout { segments, manifest: None, origins }, Vec::new());
+        return (AssembledLayout { segments, manifest: None, origin_blob_ids: origins }, Vec::new());
     }
 
     let runs = |part: &Part| manifest::runs(&part.segments, part.manifest.as_deref(), &origins, 0..part.len);

@@ -17,22 +17,22 @@ fn part(md5_byte: u8, len: u64, checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) 
     Part {
         len,
         etag: Etag { md5: [md5_byte; 16], parts: None },
-        modified: Timestamp(0),
+        modified_at: Timestamp(0),
         checksum: checksum.map(|(algorithm, value)| Checksum { algorithm, kind, value }),
         segments: Vec::new(),
         manifest: None,
-        origins: Default::default(),
+        origin_blob_ids: Default::default(),
     }
 }
 
 fn upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Upload {
     Upload {
-        initiated: Timestamp(0),
+        initiated_at: Timestamp(0),
         headers: ContentHeaders::default(),
         checksum,
         attributes: VersionAttributes::default(),
         encryption: None,
-        weight: 0,
+        shared_parts_metadata_size: 0,
     }
 }
 
@@ -41,11 +41,11 @@ fn complete_request(numbers: impl Iterator<Item = u16>) -> CompleteUpload {
     CompleteUpload {
         bucket: crate::record::BucketId(1),
         key: "k".into(),
-        upload: UploadId(1),
-        condition: crate::command::Condition::default(),
+        upload_id: UploadId(1),
+        condition: crate::command::WriteCondition::default(),
         listed_parts: numbers.map(listed_part).collect(),
-        checksum: None,
-        len: None,
+        declared_checksum: None,
+        declared_len: None,
     }
 }
 
@@ -85,7 +85,7 @@ fn declared_size_and_checksum_must_match_the_object() {
     for (len, checksum, is_valid) in
         [(Some(5), None, true), (Some(6), None, false), (None, Some(vec![1, 2, 3, 4]), false)]
     {
-        let request = CompleteUpload { len, checksum, ..complete_request(1..=1) };
+        let request = CompleteUpload { declared_len: len, declared_checksum: checksum, ..complete_request(1..=1) };
         assert_eq!(assemble(&upload(None), &mut parts_without_checksum(), &request).is_ok(), is_valid, "{request:?}");
     }
 }
@@ -121,7 +121,7 @@ fn part_crcs_combine_into_the_object_crc() {
         ]);
 
         let full_object_upload = upload(Some((algorithm, ChecksumKind::FullObject)));
-        let request = CompleteUpload { checksum: Some(checksum_of(&bytes)), ..complete_request(1..=2) };
+        let request = CompleteUpload { declared_checksum: Some(checksum_of(&bytes)), ..complete_request(1..=2) };
         let assembled_object = assemble(&full_object_upload, &mut uploaded_parts.clone(), &request)
             .expect("the declared checksum is correct");
         assert_eq!(assembled_object.checksum.map(|checksum| checksum.value), Some(checksum_of(&bytes)));

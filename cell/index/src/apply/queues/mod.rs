@@ -7,21 +7,21 @@ pub(super) mod redrive;
 mod send;
 pub(super) mod totals;
 
-pub(super) use send::notify;
+pub(super) use send::enqueue_event;
 
 use super::{ApplyError, ApplyResult, identities, moves, transaction::Transaction};
 use crate::{
     command::{CommandResponse, Rejection},
     format,
     keys::{accounts, queues, tags::AccountTag},
-    move_state::NOT_SERVED,
+    move_state::UNSERVED_EPOCH,
     queue::{
         Message, MessagePlacement, Queue, QueueActivity, QueueId,
         command::{QueueCommand, QueueRef, QueueRejection, QueueResponse},
         read,
     },
 };
-use bulkhead_cell_limits::queues::{EXAMINED_BYTES, EXAMINED_MAX};
+use bulkhead_cell_limits::queues::{EXAMINED_BYTES_MAX, EXAMINED_MESSAGES_MAX};
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_raft_store::StoreError;
 
@@ -32,42 +32,38 @@ impl From<QueueRejection> for ApplyError {
 }
 
 pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: QueueCommand) -> ApplyResult {
-    if moves::is_withheld(transaction, account)? {
-        return Err(Rejection::Moved { current: NOT_SERVED }.into());
+    if moves::is_fenced_or_copy(transaction, account)? {
+        return Err(Rejection::AccountMoved { current: UNSERVED_EPOCH }.into());
     }
 
-    let view = transaction.view();
-    let find_queue = |QueueRef { name, created }| -> ApplyResult<Queue> {
+    let view = transaction.base_view();
+    let find_queue = |QueueRef { name, created_at: created }| -> ApplyResult<Queue> {
         let queue = queues::queue(account, &name).get(view)?;
-        Ok(queue.filter(|queue| queue.created == created).ok_or(QueueRejection::NoSuchQueue)?)
+        Ok(queue.filter(|queue| queue.created_at == created).ok_or(QueueRejection::NoSuchQueue)?)
     };
 
     let response = match command {
-        QueueCommand::Send { to, created, key, messages } => {
+        QueueCommand::Send { destination: to, destination_created_at: created, account_key_id: key, messages } => {
             return send::send(transaction, account, (&to, created), key, messages);
         }
         QueueCommand::Delete { queue, receipts } => {
             return receive::delete(transaction, account, &find_queue(queue)?, &receipts);
         }
-        QueueCommand::SaveUnsent { queue, key, number, message } => {
+        QueueCommand::SaveUnsent { queue, account_key_id: key, number, message } => {
             return send::recover_unsent(transaction, account, &find_queue(queue)?, key, (number, *message));
         }
-        QueueCommand::Sweep { id } => return receive::sweep(transaction, account, id),
+        QueueCommand::Sweep { queue_id: id } => return receive::sweep(transaction, account, id),
         QueueCommand::ContinueRedrive { queue } => return redrive::step(transaction, account, &find_queue(queue)?),
-        QueueCommand::Receive { queue, max, visibility_seconds } => QueueResponse::Received(receive::receive(
-            transaction,
-            account,
-            &find_queue(queue)?,
-            max,
-            visibility_seconds,
-        )?),
+        QueueCommand::Receive { queue, messages_max: max, visibility_seconds } => QueueResponse::Received(
+            receive::receive(transaction, account, &find_queue(queue)?, max, visibility_seconds)?,
+        ),
         QueueCommand::ChangeVisibility { queue, changes } => {
             let queue = find_queue(queue)?;
             let change =
                 |(receipt, seconds)| receive::change_visibility(transaction, account, &queue, receipt, seconds);
-            QueueResponse::Changed(changes.into_iter().map(change).collect::<Result<_, _>>()?)
+            QueueResponse::VisibilityChanged(changes.into_iter().map(change).collect::<Result<_, _>>()?)
         }
-        QueueCommand::StartRedrive { queue, destination, allowed_queues: allowed, per_second } => {
+        QueueCommand::StartRedrive { queue, destination, allowed_queues: allowed, messages_per_second: per_second } => {
             QueueResponse::Redrive(redrive::start(
                 transaction,
                 account,
@@ -76,7 +72,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
                 per_second,
             )?)
         }
-        QueueCommand::CancelRedrive { queue, started } => {
+        QueueCommand::CancelRedrive { queue, started_at: started } => {
             QueueResponse::Redrive(redrive::cancel(transaction, account, &find_queue(queue)?, started)?)
         }
     };
@@ -85,7 +81,7 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
 }
 
 /// Stores a queue, or deletes it if `queue` is `None`. A background job later deletes the messages of a deleted queue.
-pub(super) fn set(transaction: &mut Transaction<'_>, account: AccountId, name: &str, queue: Option<Queue>) {
+pub(super) fn put_or_delete(transaction: &mut Transaction<'_>, account: AccountId, name: &str, queue: Option<Queue>) {
     match queue {
         Some(queue) => transaction.put(queues::queue(account, name), &queue),
         None => {
@@ -99,7 +95,7 @@ pub(super) fn set(transaction: &mut Transaction<'_>, account: AccountId, name: &
 /// command may start to import a new copy of the account.
 pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
     if let Some(totals) = transaction.get(&queues::totals(account))? {
-        transaction.cell.queues.bytes = transaction.cell.queues.bytes.saturating_sub(totals.bytes);
+        transaction.cell_state.queues.bytes = transaction.cell_state.queues.bytes.saturating_sub(totals.bytes);
         for kind in AccountTag::ALL.iter().filter(|kind| kind.is_queue_row()) {
             transaction.delete_prefix(accounts::FAMILY, accounts::kind_prefix(*kind, account));
         }
@@ -109,7 +105,7 @@ pub(super) fn delete_all(transaction: &mut Transaction<'_>, account: AccountId) 
 
 /// Restarts the retention period of all messages.
 pub(super) fn restart_retention(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
-    for queue in read::queues(transaction.view(), account)? {
+    for queue in read::queues(transaction.base_view(), account)? {
         set_retention_start(transaction, account, queue, transaction.time())?;
     }
     Ok(())
@@ -121,7 +117,7 @@ fn set_retention_start(
     queue: Queue,
     retention_start: Timestamp,
 ) -> Result<(), StoreError> {
-    transaction.put(queues::queue(account, &queue.name), &Queue { retention_start, ..queue });
+    transaction.put(queues::queue(account, &queue.name), &Queue { retention_started_at: retention_start, ..queue });
     identities::increment_revision(transaction, account)
 }
 
@@ -134,7 +130,7 @@ fn enqueue(
     number: u64,
     message: &Message,
 ) -> Result<(), StoreError> {
-    if transaction.is_time_stale && queue.retention_start != Queue::RETENTION_SUSPENDED {
+    if transaction.is_time_stale && queue.retention_started_at != Queue::RETENTION_SUSPENDED {
         set_retention_start(transaction, account, queue.clone(), Queue::RETENTION_SUSPENDED)?;
     }
     transaction.put(queues::message(account, number), message);
@@ -144,7 +140,7 @@ fn enqueue(
 /// Calls `visit` with the number, contents and size of each message that is visible at `until`, in the order in which
 /// they became visible. Stops when `visit` returns false or the command reaches its work limit. `visit` must delete or
 /// reschedule each message for which it returns true. Returns true if all visible messages were processed.
-fn visit_scheduled(
+fn for_each_visible_message(
     transaction: &mut Transaction<'_>,
     (account, id): (AccountId, QueueId),
     until: Timestamp,
@@ -158,35 +154,43 @@ fn visit_scheduled(
     let mut examined_messages = 0;
     let mut examined_bytes = 0;
     let mut stop_position = None;
-    read::for_each_scheduled(transaction.view(), (account, id), backlog.head, until, |message_placement, number| {
-        let missing_error =
-            || StoreError::Corrupt { subject: "a queue's schedule", reason: format!("message {number} is missing") };
-        let encoded_message = transaction
-            .get_raw_before(accounts::FAMILY, &queues::message(account, number).key)?
-            .ok_or_else(missing_error)?;
-        examined_messages += 1;
-        examined_bytes += encoded_message.len();
+    read::for_each_scheduled(
+        transaction.base_view(),
+        (account, id),
+        backlog.schedule_start,
+        until,
+        |message_placement, number| {
+            let missing_error = || StoreError::Corrupt {
+                subject: "a queue's schedule",
+                reason: format!("message {number} is missing"),
+            };
+            let encoded_message = transaction
+                .get_raw_before(accounts::FAMILY, &queues::message(account, number).key)?
+                .ok_or_else(missing_error)?;
+            examined_messages += 1;
+            examined_bytes += encoded_message.len();
 
-        if !visit(transaction, number, format::decode(&encoded_message)?, encoded_message.len())?
-            || examined_messages >= EXAMINED_MAX
-            || examined_bytes >= EXAMINED_BYTES
-        {
-            stop_position = Some((message_placement.visible_at, number));
-        }
+            if !visit(transaction, number, format::decode(&encoded_message)?, encoded_message.len())?
+                || examined_messages >= EXAMINED_MESSAGES_MAX
+                || examined_bytes >= EXAMINED_BYTES_MAX
+            {
+                stop_position = Some((message_placement.visible_at, number));
+            }
 
-        Ok(stop_position.is_none())
-    })?;
+            Ok(stop_position.is_none())
+        },
+    )?;
 
-    backlog.head = backlog.head.max(stop_position.unwrap_or((until, 0)));
+    backlog.schedule_start = backlog.schedule_start.max(stop_position.unwrap_or((until, 0)));
     transaction.put(queues::backlog(account, id), &backlog);
     Ok(stop_position.is_none())
 }
 
 /// Returns the message as it is stored in the queue `to`: visible immediately, and with a new retention period.
-fn move_to_queue(message: Message, to: &Queue, now: Timestamp) -> Message {
+fn requeued_message(message: Message, to: &Queue, now: Timestamp) -> Message {
     Message {
         placement: MessagePlacement { queue: to.id, visible_at: now, is_received: false },
-        entered: now,
+        enqueued_at: now,
         ..message
     }
 }

@@ -1,6 +1,6 @@
 //! Receives, deletes and expires the messages of SQS-style queues.
 
-use super::{enqueue, move_to_queue, set_retention_start, update_activity, visit_scheduled};
+use super::{enqueue, for_each_visible_message, requeued_message, set_retention_start, update_activity};
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
     command::CommandResponse,
@@ -27,23 +27,28 @@ pub(super) fn receive(
     let visible_at = add_seconds(now, visibility_seconds.unwrap_or(queue.visibility_seconds));
     let mut messages = Vec::new();
     let mut received_bytes = 0;
-    visit_scheduled(transaction, (account, queue.id), now, |transaction, number, mut message, bytes| {
+    for_each_visible_message(transaction, (account, queue.id), now, |transaction, number, mut message, bytes| {
         let row = queues::message(account, number);
         if let Some(policy) =
             queue.redrive_policy.as_ref().filter(|policy| message.receive_count >= policy.receives_max)
-            && let Some(dead_letter_queue) = transaction.get(&queues::queue(account, &policy.queue))?
+            && let Some(dead_letter_queue) = transaction.get(&queues::queue(account, &policy.dead_letter_queue))?
         {
-            let message =
-                Message { source: Some(queue.name.clone()), ..move_to_queue(message, &dead_letter_queue, now) };
+            let message = Message {
+                source_queue: Some(queue.name.clone()),
+                ..requeued_message(message, &dead_letter_queue, now)
+            };
             enqueue(transaction, account, &dead_letter_queue, number, &message)?;
-        } else if queue.has_expired(message.entered, now) {
+        } else if queue.has_expired(message.enqueued_at, now) {
             expire(transaction, account, queue, number)?;
         } else {
             message.placement = MessagePlacement { queue: queue.id, visible_at, is_received: true };
             message.receive_count = message.receive_count.saturating_add(1);
-            message.first_received.get_or_insert(now);
+            message.first_received_at.get_or_insert(now);
             transaction.put(row, &message);
-            messages.push((Receipt { number, id: message.id, receive_count: message.receive_count }, message));
+            messages.push((
+                Receipt { message_number: number, message_id: message.id, receive_count: message.receive_count },
+                message,
+            ));
             received_bytes += bytes;
         }
 
@@ -61,7 +66,7 @@ pub(super) fn delete(
 ) -> ApplyResult {
     for receipt in receipts {
         if find_message(transaction, account, queue, *receipt)?.is_some() {
-            transaction.delete(queues::message(account, receipt.number));
+            transaction.delete(queues::message(account, receipt.message_number));
         }
     }
     Ok(CommandResponse::Ok)
@@ -85,7 +90,7 @@ pub(super) fn change_visibility(
     }
 
     message.placement.visible_at = add_seconds(transaction.time(), seconds);
-    transaction.put(queues::message(account, receipt.number), &message);
+    transaction.put(queues::message(account, receipt.message_number), &message);
     Ok(Ok(()))
 }
 
@@ -94,20 +99,22 @@ pub(super) fn change_visibility(
 /// It is not delivered in the meantime.
 pub(super) fn sweep(transaction: &mut Transaction<'_>, account: AccountId, id: QueueId) -> ApplyResult {
     let now = transaction.time();
-    match transaction.get(&queues::backlog(account, id))?.and_then(|backlog| backlog.name) {
-        None => visit_scheduled(transaction, (account, id), Timestamp(u64::MAX), |transaction, number, _, _| {
-            transaction.delete(queues::message(account, number));
-            Ok(true)
-        })?,
+    match transaction.get(&queues::backlog(account, id))?.and_then(|backlog| backlog.queue_name) {
+        None => {
+            for_each_visible_message(transaction, (account, id), Timestamp(u64::MAX), |transaction, number, _, _| {
+                transaction.delete(queues::message(account, number));
+                Ok(true)
+            })?
+        }
         Some(name) => {
             let queue = transaction.get(&queues::queue(account, &name))?.ok_or(QueueRejection::NoSuchQueue)?;
-            if queue.retention_start == Queue::RETENTION_SUSPENDED && !transaction.is_time_stale {
+            if queue.retention_started_at == Queue::RETENTION_SUSPENDED && !transaction.is_time_stale {
                 set_retention_start(transaction, account, queue, now)?;
                 return Ok(CommandResponse::Ok);
             }
 
-            visit_scheduled(transaction, (account, id), now, |transaction, number, message, _| {
-                let has_expired = queue.has_expired(message.entered, now);
+            for_each_visible_message(transaction, (account, id), now, |transaction, number, message, _| {
+                let has_expired = queue.has_expired(message.enqueued_at, now);
                 if has_expired {
                     expire(transaction, account, &queue, number)?;
                 }
@@ -122,8 +129,8 @@ fn expire(transaction: &mut Transaction<'_>, account: AccountId, queue: &Queue, 
     let now = transaction.time();
     transaction.delete(queues::message(account, number));
     update_activity(transaction, account, &queue.name, |activity| {
-        activity.expired += 1;
-        activity.last_expired = Some(now);
+        activity.expired_count += 1;
+        activity.last_expired_at = Some(now);
     })
 }
 
@@ -133,6 +140,6 @@ fn find_message(
     queue: &Queue,
     receipt: Receipt,
 ) -> Result<Option<Message>, StoreError> {
-    let message = transaction.get(&queues::message(account, receipt.number))?;
-    Ok(message.filter(|message| (message.placement.queue, message.id) == (queue.id, receipt.id)))
+    let message = transaction.get(&queues::message(account, receipt.message_number))?;
+    Ok(message.filter(|message| (message.placement.queue, message.id) == (queue.id, receipt.message_id)))
 }

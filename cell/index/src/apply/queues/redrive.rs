@@ -1,7 +1,7 @@
 //! Implements SQS redrive, which moves the messages of a dead-letter queue back to their source queues or to another
 //! queue.
 
-use super::{enqueue, move_to_queue, update_activity, visit_scheduled};
+use super::{enqueue, for_each_visible_message, requeued_message, update_activity};
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
     command::CommandResponse,
@@ -29,7 +29,15 @@ pub(super) fn start(
         transaction,
         account,
         queue,
-        Redrive { started: started_at, destination, allowed_queues, per_second, total, moved: 0, state },
+        Redrive {
+            started_at,
+            destination,
+            allowed_queues,
+            messages_per_second: per_second,
+            total_count: total,
+            moved_count: 0,
+            state,
+        },
     )
 }
 
@@ -39,7 +47,7 @@ pub(super) fn cancel(
     queue: &Queue,
     started_at: Timestamp,
 ) -> ApplyResult<Redrive> {
-    let redrive = running_redrive(transaction, account, queue)?.filter(|redrive| redrive.started == started_at);
+    let redrive = running_redrive(transaction, account, queue)?.filter(|redrive| redrive.started_at == started_at);
     store(
         transaction,
         account,
@@ -51,9 +59,9 @@ pub(super) fn cancel(
 /// Cancels all running redrives of an account. Called after a failover or recovery, which may have lost the tenant's
 /// own cancellation. Messages that were not moved yet stay in their queues.
 pub(in crate::apply) fn cancel_all(transaction: &mut Transaction<'_>, account: AccountId) -> ApplyResult<()> {
-    for queue in read::queues(transaction.view(), account)? {
+    for queue in read::queues(transaction.base_view(), account)? {
         if let Some(redrive) = running_redrive(transaction, account, &queue)? {
-            cancel(transaction, account, &queue, redrive.started)?;
+            cancel(transaction, account, &queue, redrive.started_at)?;
         }
     }
     Ok(())
@@ -65,33 +73,34 @@ pub(super) fn step(transaction: &mut Transaction<'_>, account: AccountId, queue:
     let Some(mut redrive) = running_redrive(transaction, account, queue)? else { return Ok(CommandResponse::Ok) };
     let now = transaction.time();
     let allowed_count = redrive.allowed_count(now);
-    let is_empty = visit_scheduled(transaction, (account, queue.id), now, |transaction, number, message, _| {
-        if redrive.moved >= allowed_count {
-            return Ok(false);
-        }
+    let is_empty =
+        for_each_visible_message(transaction, (account, queue.id), now, |transaction, number, message, _| {
+            if redrive.moved_count >= allowed_count {
+                return Ok(false);
+            }
 
-        let destination = redrive.destination.clone().or_else(|| message.source.clone());
-        let allowed_destination = destination.as_ref().filter(|name| redrive.allowed_queues.contains(name));
-        let Some(target_queue) =
-            allowed_destination.map(|name| transaction.get(&queues::queue(account, name))).transpose()?.flatten()
-        else {
-            redrive.state = RedriveState::Failed { destination };
-            return Ok(false);
-        };
+            let destination = redrive.destination.clone().or_else(|| message.source_queue.clone());
+            let allowed_destination = destination.as_ref().filter(|name| redrive.allowed_queues.contains(name));
+            let Some(target_queue) =
+                allowed_destination.map(|name| transaction.get(&queues::queue(account, name))).transpose()?.flatten()
+            else {
+                redrive.state = RedriveState::Failed { destination };
+                return Ok(false);
+            };
 
-        let message = Message {
-            receive_count: 0,
-            first_received: None,
-            source: None,
-            ..move_to_queue(message, &target_queue, now)
-        };
+            let message = Message {
+                receive_count: 0,
+                first_received_at: None,
+                source_queue: None,
+                ..requeued_message(message, &target_queue, now)
+            };
 
-        enqueue(transaction, account, &target_queue, number, &message)?;
-        redrive.moved += 1;
-        Ok(true)
-    })?;
+            enqueue(transaction, account, &target_queue, number, &message)?;
+            redrive.moved_count += 1;
+            Ok(true)
+        })?;
 
-    if is_empty || redrive.moved >= redrive.total {
+    if is_empty || redrive.moved_count >= redrive.total_count {
         redrive.state = RedriveState::Completed;
     }
     store(transaction, account, queue, redrive).map(|_| CommandResponse::Ok)

@@ -9,9 +9,9 @@ use crate::{
     encryption::AccountKeyId,
     format::V15,
     keys::{self, queues},
-    notification::Event,
+    notification::BucketEvent,
     queue::{
-        Body, Destination, Message, MessageId, MessagePlacement, Queue, add_seconds, blocked,
+        Message, MessageBody, MessageDestination, MessageId, MessagePlacement, Queue, add_seconds, blocked,
         command::{NewMessage, QueueRejection},
         read,
         topic::{Subscription, TopicOrigin},
@@ -27,25 +27,25 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 pub(super) fn send(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    (destination, created_at): (&Destination, Timestamp),
+    (destination, created_at): (&MessageDestination, Timestamp),
     account_key_id: AccountKeyId,
     messages: Vec<NewMessage>,
 ) -> ApplyResult {
     let (_, targets) = resolve(transaction, account, None, destination)?
         .filter(|(actual_created_at, _)| *actual_created_at == created_at)
         .ok_or(match destination {
-            Destination::Queue(_) => QueueRejection::NoSuchQueue,
-            Destination::Topic(_) => QueueRejection::NoSuchTopic,
+            MessageDestination::Queue(_) => QueueRejection::NoSuchQueue,
+            MessageDestination::Topic(_) => QueueRejection::NoSuchTopic,
         })?;
 
     if transaction.get(&keys::encryption::account_key(account))?.is_none_or(|stored| stored.id != account_key_id) {
-        return Err(Rejection::KeysChanged.into());
+        return Err(Rejection::EncryptionKeysChanged.into());
     }
 
     check_quota(transaction, account, 1)??;
     for NewMessage { id, delay_seconds, encrypted_body: sealed } in messages {
         for target in &targets {
-            add(transaction, account, target, (id, delay_seconds), Body::Sealed(sealed.clone()))?;
+            add(transaction, account, target, (id, delay_seconds), MessageBody::Sealed(sealed.clone()))?;
         }
     }
 
@@ -64,12 +64,12 @@ pub(super) fn recover_unsent(
     if account_key_id.is_some()
         && transaction.get(&keys::encryption::account_key(account))?.map(|stored| stored.id) != account_key_id
     {
-        return Err(Rejection::KeysChanged.into());
+        return Err(Rejection::EncryptionKeysChanged.into());
     }
 
     let now = transaction.time();
     let number = match transaction.get(&queues::message(account, number))? {
-        Some(existing) if !existing.is_same(&message) => transaction.cell.queues.next_number(now),
+        Some(existing) if !existing.is_same(&message) => transaction.cell_state.queues.allocate_message_number(now),
         Some(existing) if existing.placement.queue == queue.id => return Ok(CommandResponse::Ok),
         Some(_) | None => number,
     };
@@ -78,15 +78,21 @@ pub(super) fn recover_unsent(
     // the change feed showed it as received.
     let message_placement =
         MessagePlacement { queue: queue.id, visible_at: message.placement.visible_at.max(now), is_received: false };
-    let sent_at = message.sent;
-    enqueue(transaction, account, queue, number, &Message { placement: message_placement, entered: now, ..message })?;
+    let sent_at = message.sent_at;
+    enqueue(
+        transaction,
+        account,
+        queue,
+        number,
+        &Message { placement: message_placement, enqueued_at: now, ..message },
+    )?;
 
     if transaction.cell_format >= V15 {
         restrictions::inherit_denials(
             transaction,
             account,
             ConfigItem::new(ConfigItemKind::Queue, &queue.name),
-            queue.created,
+            queue.created_at,
             sent_at,
         )?;
     }
@@ -96,11 +102,11 @@ pub(super) fn recover_unsent(
 
 /// Adds an event to a queue, or to the queues subscribed to a topic. An event that cannot be added is counted as
 /// dropped, and the command still succeeds.
-pub(in crate::apply) fn notify(
+pub(in crate::apply) fn enqueue_event(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    destination: &Destination,
-    event: &Event,
+    destination: &MessageDestination,
+    event: &BucketEvent,
 ) -> Result<(), StoreError> {
     let source = blocked::bucket_source(&event.bucket);
     let Some((_, targets)) = resolve(transaction, account, Some(&source), destination)? else {
@@ -108,11 +114,11 @@ pub(in crate::apply) fn notify(
     };
     let is_within_quota = check_quota(transaction, account, EVENT_QUOTA_FACTOR)?.is_ok();
     let now = transaction.time();
-    let id = derived_id(&account.value().to_be_bytes(), transaction.cell.queues.next_number(now));
+    let id = derived_id(&account.value().to_be_bytes(), transaction.cell_state.queues.allocate_message_number(now));
 
     for target in &targets {
         if is_within_quota {
-            add(transaction, account, target, (id, None), Body::Event(Box::new(event.clone())))?;
+            add(transaction, account, target, (id, None), MessageBody::Event(Box::new(event.clone())))?;
         } else {
             count_dropped(transaction, account, target.queue.as_ref())?;
         }
@@ -135,7 +141,7 @@ fn resolve(
     transaction: &Transaction<'_>,
     account: AccountId,
     source: Option<&str>,
-    destination: &Destination,
+    destination: &MessageDestination,
 ) -> Result<Option<(Timestamp, Vec<Target>)>, StoreError> {
     let accepts_source = |attributes: &Tags, source: Option<&str>| {
         transaction.cell_format < V15 || source.is_none_or(|source| !blocked::contains(attributes, source))
@@ -147,11 +153,11 @@ fn resolve(
     };
 
     let topic = match destination {
-        Destination::Queue(name) => {
+        MessageDestination::Queue(name) => {
             return Ok(find_queue(name, source)?
-                .map(|queue| (queue.created, vec![Target { queue: Some(queue), subscribed_via: None }])));
+                .map(|queue| (queue.created_at, vec![Target { queue: Some(queue), subscribed_via: None }])));
         }
-        Destination::Topic(name) => {
+        MessageDestination::Topic(name) => {
             transaction.get(&queues::topic(account, name))?.filter(|topic| accepts_source(&topic.attributes, source))
         }
     };
@@ -166,7 +172,7 @@ fn resolve(
         targets.push(Target { queue, subscribed_via: Some((topic.name.clone(), subscription)) });
     }
 
-    Ok(Some((topic.created, targets)))
+    Ok(Some((topic.created_at, targets)))
 }
 
 /// Checks the queue usage of the account and the cell against `factor` times their quotas. The usage is that from
@@ -177,15 +183,15 @@ fn check_quota(
     factor: u64,
 ) -> Result<Result<(), QueueRejection>, StoreError> {
     let used_bytes = transaction.get(&queues::totals(account))?.map_or(0, |totals| totals.bytes);
-    let max_bytes = read::quota(transaction.view(), transaction.capacity, account)? * factor;
+    let max_bytes = read::account_quota(transaction.base_view(), transaction.capacity, account)? * factor;
     let cell_max_bytes = read::cell_quota(transaction.capacity);
 
     // An account that uses less than an equal share of the cell's quota can still send when the cell's quota is
     // exhausted.
     let is_within_fair_share = used_bytes < cell_max_bytes / transaction.capacity.accounts.max(1);
     Ok(if used_bytes >= max_bytes {
-        Err(QueueRejection::AccountFull { used: used_bytes, max: max_bytes })
-    } else if transaction.cell.queues.bytes >= cell_max_bytes * factor && !is_within_fair_share {
+        Err(QueueRejection::AccountQuotaExceeded { used: used_bytes, max: max_bytes })
+    } else if transaction.cell_state.queues.bytes >= cell_max_bytes * factor && !is_within_fair_share {
         Err(QueueRejection::CellFull)
     } else {
         Ok(())
@@ -197,16 +203,16 @@ fn add(
     account: AccountId,
     target: &Target,
     (id, delay_seconds): (MessageId, Option<u32>),
-    body: Body,
+    body: MessageBody,
 ) -> Result<(), StoreError> {
     let Some(queue) = &target.queue else { return count_dropped(transaction, account, None) };
     let now = transaction.time();
-    let number = transaction.cell.queues.next_number(now);
+    let number = transaction.cell_state.queues.allocate_message_number(now);
     let topic_origin = target.subscribed_via.as_ref().map(|(topic, subscription)| TopicOrigin {
         topic: topic.clone(),
-        subscription: subscription.id,
-        id,
-        is_raw: subscription.is_raw,
+        subscription_id: subscription.id,
+        sns_message_id: id,
+        is_raw_delivery: subscription.is_raw_delivery,
     });
 
     let message = Message {
@@ -218,11 +224,11 @@ fn add(
         // Give each subscription's copy its own id. Two copies can end up in the same dead-letter queue, where clients
         // expect different ids.
         id: if topic_origin.is_some() { derived_id(&id.0, number) } else { id },
-        sent: now,
-        entered: now,
+        sent_at: now,
+        enqueued_at: now,
         receive_count: 0,
-        first_received: None,
-        source: None,
+        first_received_at: None,
+        source_queue: None,
         topic_origin,
         body,
     };
@@ -241,7 +247,7 @@ fn count_dropped(
 ) -> Result<(), StoreError> {
     let now = transaction.time();
     update_activity(transaction, account, queue.map_or("", |queue| &queue.name), |activity| {
-        activity.dropped += 1;
-        activity.last_dropped = Some(now);
+        activity.dropped_count += 1;
+        activity.last_dropped_at = Some(now);
     })
 }

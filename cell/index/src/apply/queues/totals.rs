@@ -6,10 +6,10 @@ use crate::{
     format::{self, Record},
     keys::{
         Row, accounts, queues,
-        subject::{RowSubject, subject},
+        subject::{RowSubject, row_subject},
         tags::AccountTag,
     },
-    queue::{Backlog, CellQueues, MessagePlacement, MessageTotals, Queue, QueueId},
+    queue::{CellQueueState, MessagePlacement, MessageTotals, Queue, QueueBacklog, QueueId},
 };
 use bulkhead_cell_limits::queues::MESSAGE_OVERHEAD_BYTES;
 use bulkhead_model::AccountId;
@@ -18,14 +18,14 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 /// The totals that one command has updated and not stored yet.
 pub(in crate::apply) struct Totals {
-    cell: CellQueues,
+    cell: CellQueueState,
     accounts: BTreeMap<AccountId, MessageTotals>,
-    backlogs: BTreeMap<(AccountId, QueueId), Backlog>,
+    backlogs: BTreeMap<(AccountId, QueueId), QueueBacklog>,
 }
 
 impl Totals {
     pub fn new(transaction: &Transaction<'_>) -> Self {
-        Self { cell: transaction.cell.queues, accounts: BTreeMap::new(), backlogs: BTreeMap::new() }
+        Self { cell: transaction.cell_state.queues, accounts: BTreeMap::new(), backlogs: BTreeMap::new() }
     }
 
     /// Adds a row's new value to the totals, or subtracts its old value. If the row is a message, returns its entry in
@@ -37,7 +37,7 @@ impl Totals {
         value: &[u8],
         is_added: bool,
     ) -> Result<Option<Row<()>>, StoreError> {
-        let RowSubject::Account(account) = subject(accounts::FAMILY, key)? else { return Ok(None) };
+        let RowSubject::Account(account) = row_subject(accounts::FAMILY, key)? else { return Ok(None) };
         self.cell.is_used = true;
         // The totals row must exist as soon as the account has any queue or topic row, because account deletion relies
         // on it.
@@ -45,7 +45,7 @@ impl Totals {
 
         if AccountTag::of(key) == Some(AccountTag::Queue) {
             let Queue { id, name, .. } = format::decode(value)?;
-            get_or_load(self.backlogs.entry((account, id)), transaction, || queues::backlog(account, id))?.name =
+            get_or_load(self.backlogs.entry((account, id)), transaction, || queues::backlog(account, id))?.queue_name =
                 is_added.then_some(name);
         }
 
@@ -62,13 +62,14 @@ impl Totals {
         let position = (message_placement.visible_at, number);
 
         if is_added {
-            totals.sum.add(hash);
-            backlog.head = if backlog.messages == 0 { position } else { backlog.head.min(position) };
+            totals.checksum.add(hash);
+            backlog.schedule_start =
+                if backlog.messages == 0 { position } else { backlog.schedule_start.min(position) };
             // An imported message was numbered by another cell. Advance this cell's counter so that it does not reuse
             // the number.
-            self.cell.last_number = self.cell.last_number.max(number);
+            self.cell.last_message_number = self.cell.last_message_number.max(number);
         } else {
-            totals.sum.subtract(hash);
+            totals.checksum.subtract(hash);
         }
 
         let bytes = value.len() as u64 + MESSAGE_OVERHEAD_BYTES;
@@ -86,14 +87,14 @@ impl Totals {
     }
 
     pub fn store(self, transaction: &mut Transaction<'_>) {
-        transaction.cell.queues = self.cell;
+        transaction.cell_state.queues = self.cell;
         for (account, totals) in self.accounts {
             transaction.put(queues::totals(account), &totals);
         }
 
         for ((account, id), backlog) in self.backlogs {
             let row = queues::backlog(account, id);
-            if backlog.name.is_none() && backlog.messages == 0 {
+            if backlog.queue_name.is_none() && backlog.messages == 0 {
                 transaction.delete(row)
             } else {
                 transaction.put(row, &backlog)

@@ -25,12 +25,12 @@ use super::{ApplyResult, accounts, identities, moves, queues, rewind, timers, tr
 use crate::{
     command::{CommandResponse, Rejection},
     copy, date, format,
-    identity::UserKey,
+    identity::UserAccessKey,
     keys, move_state,
     named_key::{KeyState, NamedKey},
     queue::Queue,
     restrictions::{
-        self, ConfigItem, ConfigItemKind, PausedItem, RestrictCommand, StoredRestriction, WithdrawnItem, attributes,
+        self, ConfigItem, ConfigItemKind, PausedItem, RestrictionCommand, StoredRestriction, WithdrawnItem, attributes,
         grants::{self, RestrictionFilter},
         guards, predecessors, requests, revocations, texts, withdrawals,
     },
@@ -39,27 +39,27 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::cell::Activation,
+    api::cell::ActivateCopy,
     restrictions::{Restriction, Restrictions},
 };
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::{Presence, call::OrderParams};
+use bulkhead_transfer::{AccountPresence, call::OrderParams};
 use bytes::Bytes;
-use rows::ItemRow;
+use rows::ConfigItemRow;
 use std::collections::BTreeSet;
 
-pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: RestrictCommand) -> ApplyResult {
+pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command: RestrictionCommand) -> ApplyResult {
     let presence = moves::move_state(transaction, account)?.presence;
     match command {
-        RestrictCommand::Merge(directory_restrictions) => {
-            let local_restrictions = restrictions::load(transaction.view(), account)?;
+        RestrictionCommand::Merge(directory_restrictions) => {
+            let local_restrictions = restrictions::load(transaction.base_view(), account)?;
             if local_restrictions.newer_than(&directory_restrictions).is_empty() {
-                transaction.delete(keys::restrictions::unreported(account));
+                transaction.delete(keys::restrictions::unreported_marker(account));
             }
 
             // Check whether the new entries show that the account was activated in another cell. If so, this cell may
             // be missing the changes that were made there.
-            let is_serving = matches!(presence, Presence::Serving { .. });
+            let is_serving = matches!(presence, AccountPresence::Serving { .. });
             let new_restrictions = directory_restrictions.missing_from(&local_restrictions);
             let has_gap =
                 new_restrictions.imposed().any(|restriction| matches!(restriction, Restriction::LostReplicas(_)));
@@ -72,15 +72,15 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
             }
 
             let is_recovering = transaction.get(&keys::meta::unchecked_account(account))?.is_some();
-            if is_serving || is_recovering && presence.is_withheld() {
+            if is_serving || is_recovering && presence.is_stored_but_not_served() {
                 merge(transaction, account, &directory_restrictions)?;
             }
             if is_serving && !new_restrictions.is_empty() {
                 sessions::revoke_wrongly_issued(transaction, account, &new_restrictions)?;
             }
         }
-        RestrictCommand::Activate { activation, day_ms } => {
-            let Activation {
+        RestrictionCommand::Activate { activation, day_ms } => {
+            let ActivateCopy {
                 copy_epoch: first_epoch,
                 epoch,
                 last_claim: last_claim_id,
@@ -89,13 +89,13 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
             } = activation;
 
             let parameters = OrderParams { last_claim_id, ..OrderParams::default() };
-            rewind::run(transaction, RewindCommand::Activate { account, first_epoch, epoch, parameters, day_ms })?;
+            rewind::run(transaction, RewindCommand::ActivateCopy { account, first_epoch, epoch, parameters, day_ms })?;
             // Skip this if the command is a retry and the account is already active. Otherwise it would pause items
             // that an operator has since confirmed.
-            if let Presence::Copy { .. } = presence {
+            if let AccountPresence::Copy { .. } = presence {
                 merge(transaction, account, &restrictions)?;
                 let missed_restrictions = sessions::missed_before_activation(
-                    &restrictions::load(transaction.view(), account)?,
+                    &restrictions::load(transaction.base_view(), account)?,
                     &restrictions,
                 );
 
@@ -103,22 +103,22 @@ pub(super) fn run(transaction: &mut Transaction<'_>, account: AccountId, command
                     sessions::revoke_wrongly_issued(transaction, account, &missed_restrictions)?;
                 }
                 if pauses_deliveries {
-                    pause_deliveries(transaction, &ItemRow::all(transaction, account)?)?;
+                    pause_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)?;
                 }
             }
         }
-        RestrictCommand::ResumeObjectAccess { bucket } => objects::resume(transaction, account, bucket.as_deref())?,
-        RestrictCommand::RecordCopy { source, destination } => {
+        RestrictionCommand::ResumeObjectAccess { bucket } => objects::resume(transaction, account, bucket.as_deref())?,
+        RestrictionCommand::RecordCopy { source, destination } => {
             objects::record_copy(transaction, account, &source, &destination)?;
         }
-        RestrictCommand::RecordRetagging { bucket } => {
+        RestrictionCommand::RecordRetagging { bucket } => {
             objects::impose(transaction, account, bucket, ConfigItemKind::ObjectTags)?
         }
-        RestrictCommand::SaveKey(key) if matches!(presence, Presence::Serving { .. }) => {
+        RestrictionCommand::SaveUnsentKmsKey(key) if matches!(presence, AccountPresence::Serving { .. }) => {
             save_key(transaction, account, *key)?
         }
-        RestrictCommand::SaveKey(_) => return Err(Rejection::Presence(presence).into()),
-        RestrictCommand::Confirm { bucket, restores_access } => {
+        RestrictionCommand::SaveUnsentKmsKey(_) => return Err(Rejection::UnexpectedPresence(presence).into()),
+        RestrictionCommand::ConfirmPausedItems { bucket, restores_access } => {
             confirm(transaction, account, bucket.as_deref(), restores_access)?;
         }
     }
@@ -133,14 +133,14 @@ pub(super) fn update(
     account: AccountId,
     change: impl FnOnce(&mut Restrictions),
 ) -> Result<(), StoreError> {
-    let old_restrictions = restrictions::load(transaction.view(), account)?;
+    let old_restrictions = restrictions::load(transaction.base_view(), account)?;
     let mut new_restrictions = old_restrictions.clone();
     change(&mut new_restrictions);
 
     // `Forgotten` records up to which time entries were dropped for lack of space. Keep its value if an earlier call in
     // this command has advanced it.
     if let Some(forgotten_entry) = transaction.get(&keys::restrictions::entry(account, &Restriction::Forgotten))? {
-        new_restrictions = new_restrictions.merge(&vec![(forgotten_entry.subject, forgotten_entry.entry)].into());
+        new_restrictions = new_restrictions.merge(&vec![(forgotten_entry.restriction, forgotten_entry.state)].into());
     }
     store(transaction, account, &old_restrictions, &old_restrictions.merge(&new_restrictions));
     Ok(())
@@ -163,7 +163,7 @@ fn store(transaction: &mut Transaction<'_>, account: AccountId, old: &Restrictio
     }
     for (restriction, entry) in new.entries().filter(|(restriction, entry)| old.get(restriction) != Some(**entry)) {
         let stored_restriction =
-            StoredRestriction { subject: restriction.clone(), entry: *entry, applied_at: transaction.time() };
+            StoredRestriction { restriction: restriction.clone(), state: *entry, applied_at: transaction.time() };
         transaction.put(keys::restrictions::entry(account, restriction), &stored_restriction);
     }
 }
@@ -171,7 +171,7 @@ fn store(transaction: &mut Transaction<'_>, account: AccountId, old: &Restrictio
 /// Merges `incoming` into the account's restrictions. Only the new entries are enforced, because the rows already
 /// reflect the rest.
 fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restrictions) -> ApplyResult<()> {
-    let local_restrictions = restrictions::load(transaction.view(), account)?;
+    let local_restrictions = restrictions::load(transaction.base_view(), account)?;
     let mut incoming = incoming.clone();
     let newer_entries = incoming.newer_than(&local_restrictions);
     let all_restrictions = local_restrictions.merge(&incoming);
@@ -184,7 +184,7 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     implied_restrictions.extend(same_name::translate_ids(transaction, account, &newer_entries, &all_restrictions)?);
     for restriction in implied_restrictions {
         incoming.impose(restriction, transaction.time());
-        transaction.put(keys::restrictions::unreported(account), &());
+        transaction.put(keys::restrictions::unreported_marker(account), &());
     }
 
     let mut merged_restrictions = local_restrictions.merge(&incoming);
@@ -194,27 +194,27 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     for restriction in revocations::lifted_concurrently(&merged_restrictions) {
         merged_restrictions.impose(restriction.clone(), imposed_at);
         incoming.impose(restriction, imposed_at);
-        transaction.put(keys::restrictions::unreported(account), &());
+        transaction.put(keys::restrictions::unreported_marker(account), &());
     }
 
     store(transaction, account, &local_restrictions, &merged_restrictions);
 
     let new_restrictions = incoming.missing_from(&local_restrictions).filter(|restriction, entry| match restriction {
-        Restriction::Forgotten => is_missing_dropped_entries(&local_restrictions, entry.imposed),
+        Restriction::Forgotten => is_missing_dropped_entries(&local_restrictions, entry.imposed_at),
         // The `suspended` flag is also set for deleted accounts, so clear it only if this cell had recorded the
         // suspension that is now lifted.
         Restriction::Suspension => !entry.is_lifted || local_restrictions.is_imposed(restriction) == Some(true),
         _ => predecessors::from_predecessor(restriction)
             .and_then(|original| local_restrictions.get(&original))
-            .is_none_or(|existing| existing.imposed < entry.imposed),
+            .is_none_or(|existing| existing.imposed_at < entry.imposed_at),
     });
 
     restrict_credentials(transaction, account, &new_restrictions)?;
     protections::restrict(transaction, account, &new_restrictions)?;
     for restriction in new_restrictions.imposed() {
         if let Restriction::NewerBackup(backup_time) = restriction {
-            let item = ConfigItem::new(ConfigItemKind::NewerBackup, date::document_date(*backup_time));
-            transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
+            let item = ConfigItem::new(ConfigItemKind::NewerBackup, date::xml_date(*backup_time));
+            transaction.put(keys::restrictions::paused_item(account, &item), &PausedItem(item));
         }
     }
 
@@ -226,9 +226,9 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
 
     // Find the time until which the account may have been served without the new restrictions. For a copy, that is the
     // end of the last gap, because its source cell may have been missing them.
-    let served_until = match move_state::load(transaction.view(), account)?.presence {
-        Presence::Serving { .. } => Timestamp(u64::MAX),
-        Presence::Copy { .. } | Presence::Fenced { .. } | Presence::Absent { .. } => {
+    let served_until = match move_state::load(transaction.base_view(), account)?.presence {
+        AccountPresence::Serving { .. } => Timestamp(u64::MAX),
+        AccountPresence::Copy { .. } | AccountPresence::Fenced { .. } | AccountPresence::Absent { .. } => {
             restrictions::lost_periods(&local_restrictions).last().map(|gap| *gap.end()).unwrap_or_default()
         }
     };
@@ -236,13 +236,14 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
     protections::report_late_guards(
         transaction,
         account,
-        &new_restrictions.clone().filter(|_, entry| entry.imposed < served_until),
+        &new_restrictions.clone().filter(|_, entry| entry.imposed_at < served_until),
     )?;
 
-    let mut filter = filter_for(transaction, account, &guards::with_wider_blocks(&new_restrictions, served_until))?;
-    filter.is_late = true;
+    let mut filter =
+        filter_for(transaction, account, &guards::with_wider_public_access_blocks(&new_restrictions, served_until))?;
+    filter.has_late_restrictions = true;
     if filter.has_effect() {
-        let rows = ItemRow::all(transaction, account)?;
+        let rows = ConfigItemRow::list_for_account(transaction, account)?;
         restrict_rows(transaction, &rows, filter)?;
         if new_restrictions.get(&Restriction::Forgotten).is_some() {
             pause_deliveries(transaction, &rows)?;
@@ -254,8 +255,8 @@ fn merge(transaction: &mut Transaction<'_>, account: AccountId, incoming: &Restr
 }
 
 fn report_forgotten_denials(transaction: &mut Transaction<'_>, account: AccountId) {
-    let item = ConfigItem::new(ConfigItemKind::ForgottenDenials, "");
-    transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
+    let item = ConfigItem::new(ConfigItemKind::DroppedDenials, "");
+    transaction.put(keys::restrictions::paused_item(account, &item), &PausedItem(item));
 }
 
 /// Returns whether another copy of the account has dropped entries, for lack of space, that `local_restrictions` is
@@ -266,7 +267,7 @@ fn is_missing_dropped_entries(local_restrictions: &Restrictions, until: Timestam
         .imposed()
         .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since <= until));
     until > local_restrictions.last_imposed_at()
-        || may_have_gap && local_restrictions.entries().all(|(_, entry)| entry.imposed != until)
+        || may_have_gap && local_restrictions.entries().all(|(_, entry)| entry.imposed_at != until)
 }
 
 /// Applies the `Deny` statements recorded for earlier buckets or queues of the same name to the current one. Does
@@ -280,35 +281,35 @@ pub(super) fn inherit_denials(
     written_at: Timestamp,
 ) -> Result<(), StoreError> {
     if created_at < written_at
-        && !restrictions::lost_periods_before(transaction.view(), account, written_at)?
+        && !restrictions::lost_periods_before(transaction.base_view(), account, written_at)?
             .iter()
             .any(|gap| gap.contains(&created_at))
     {
         return Ok(());
     }
 
-    let all_restrictions = restrictions::load(transaction.view(), account)?;
-    let denials = texts::expand(&all_restrictions, &all_restrictions)
+    let all_restrictions = restrictions::load(transaction.base_view(), account)?;
+    let denials = texts::replace_digests_with_texts(&all_restrictions, &all_restrictions)
         .filter(|restriction, _| matches!(restriction, Restriction::Denial { .. }));
     let mut filter = RestrictionFilter::new(&denials);
-    filter.is_late = true;
+    filter.has_late_restrictions = true;
 
-    let row = ItemRow::for_item(transaction, account, item)?;
+    let row = ConfigItemRow::for_item(transaction, account, item)?;
     restrict_rows(transaction, row.as_slice(), filter)
 }
 
 /// Stores a KMS key that was lost in a failover. The key is stored as disabled, because the tenant had no way to
 /// restrict it while it was missing.
 fn save_key(transaction: &mut Transaction<'_>, account: AccountId, key: NamedKey) -> Result<(), StoreError> {
-    if !unsent::is_key_missing(transaction.view(), account, &key)? {
+    if !unsent::is_kms_key_missing(transaction.base_view(), account, &key)? {
         return Ok(());
     }
     let item = ConfigItem::new(ConfigItemKind::KmsKey, key.id.0);
     transaction.put(keys::named_keys::key(account, key.id), &NamedKey { state: KeyState::Disabled, ..key });
     identities::increment_revision(transaction, account)?;
 
-    let filter = filter_for(transaction, account, &restrictions::load(transaction.view(), account)?)?;
-    let row = ItemRow::for_item(transaction, account, item)?;
+    let filter = filter_for(transaction, account, &restrictions::load(transaction.base_view(), account)?)?;
+    let row = ConfigItemRow::for_item(transaction, account, item)?;
     restrict_rows(transaction, row.as_slice(), filter)
 }
 
@@ -319,9 +320,10 @@ fn filter_for(
     account: AccountId,
     restrictions: &Restrictions,
 ) -> Result<RestrictionFilter, StoreError> {
-    let all_restrictions = restrictions::load(transaction.view(), account)?.merge(restrictions).with_hints_as_denials();
-    let restrictions = texts::expand(
-        &attributes::without_replaced(&restrictions.with_hints_as_denials(), &all_restrictions),
+    let all_restrictions =
+        restrictions::load(transaction.base_view(), account)?.merge(restrictions).with_indirect_denials_as_direct();
+    let restrictions = texts::replace_digests_with_texts(
+        &attributes::without_replaced(&restrictions.with_indirect_denials_as_direct(), &all_restrictions),
         &all_restrictions,
     );
 
@@ -332,7 +334,7 @@ fn filter_for(
 
     let mut unused_tag_keys =
         find_unused_condition_keys(transaction, account, restrictions.imposed().filter_map(condition_key).collect())?;
-    unused_tag_keys.retain(|key| !requests::is_tested_by_sessions(&all_restrictions, key));
+    unused_tag_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
     for restriction in restrictions.imposed().filter(|restriction| condition_key(restriction).is_none()) {
         if let Restriction::Denial { description: statement, .. }
         | Restriction::Remainder { description: statement, .. } = restriction
@@ -351,7 +353,7 @@ fn filter_for(
 
     let mut filter =
         RestrictionFilter::new(&restrictions.filter(|restriction, _| !untested_tag_changes.contains(restriction)));
-    filter.untested_keys = unused_tag_keys;
+    filter.unused_condition_keys = unused_tag_keys;
     Ok(filter)
 }
 
@@ -362,7 +364,7 @@ fn find_unused_condition_keys(
     mut keys: BTreeSet<String>,
 ) -> Result<BTreeSet<String>, StoreError> {
     if !keys.is_empty() {
-        for row in ItemRow::all(transaction, account)? {
+        for row in ConfigItemRow::list_for_account(transaction, account)? {
             let text = policy_text(transaction, &row)?.to_ascii_lowercase();
             keys.retain(|key| !attributes::is_tested(key, &text));
         }
@@ -372,13 +374,13 @@ fn find_unused_condition_keys(
 
 /// Returns the row as text that can be searched for condition keys. Policies are stored as they were sent, so the
 /// decoded statements are appended if the row may contain JSON escapes.
-fn policy_text(transaction: &Transaction<'_>, row: &ItemRow) -> Result<String, StoreError> {
+fn policy_text(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<String, StoreError> {
     let value = transaction.get_raw(row.family, &row.key)?;
     let mut text = String::from_utf8_lossy(value.as_deref().unwrap_or_default()).into_owned();
     if text.contains('\\') {
         let mut filter = RestrictionFilter::default();
         filter.apply(transaction, row.account, &row.item, value)?;
-        for restriction in &filter.observed_subjects {
+        for restriction in &filter.observed_restrictions {
             if let Restriction::Grant { description: statement, .. }
             | Restriction::Denial { description: statement, .. } = restriction
                 && statement.starts_with('{')
@@ -401,13 +403,13 @@ fn restrict_credentials(
     }
     let old_settings = transaction.get(&keys::accounts::settings(account))?.unwrap_or_default();
     let mut settings = old_settings.clone();
-    settings.suspended = new_restrictions.is_imposed(&Restriction::Suspension).unwrap_or(settings.suspended);
-    settings.suspended |= new_restrictions.is_imposed(&Restriction::Deletion) == Some(true);
+    settings.is_suspended = new_restrictions.is_imposed(&Restriction::Suspension).unwrap_or(settings.is_suspended);
+    settings.is_suspended |= new_restrictions.is_imposed(&Restriction::Deletion) == Some(true);
 
-    for key in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+    for key in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
         let is_deleted = new_restrictions.get(&Restriction::DeletedKey(key.clone())).is_some();
         let is_disabled = new_restrictions.is_imposed(&Restriction::DisabledKey(key.clone()));
-        let Some(user_key) = transaction.get(&keys::identities::user_key(&key))? else {
+        let Some(user_key) = transaction.get(&keys::identities::user_access_key(&key))? else {
             if is_deleted {
                 accounts::delete_credential(transaction, &key, account)?;
             } else if let Some(is_disabled) = is_disabled {
@@ -418,9 +420,9 @@ fn restrict_credentials(
         };
 
         if is_deleted {
-            identities::delete_key(transaction, account, &key);
+            identities::delete_access_key(transaction, account, &key);
         } else if is_disabled == Some(true) {
-            transaction.put(keys::identities::user_key(&key), &UserKey { is_active: false, ..user_key });
+            transaction.put(keys::identities::user_access_key(&key), &UserAccessKey { is_active: false, ..user_key });
         } else {
             continue;
         }
@@ -435,11 +437,11 @@ fn restrict_credentials(
 
 fn restrict_rows(
     transaction: &mut Transaction<'_>,
-    rows: &[ItemRow],
+    rows: &[ConfigItemRow],
     mut filter: RestrictionFilter,
 ) -> Result<(), StoreError> {
     let mut is_first_change = true;
-    for ItemRow { account, item, family, key } in rows {
+    for ConfigItemRow { account, item, family, key } in rows {
         let original_value = transaction.get_raw(*family, key)?;
         let restricted_value = filter.apply(transaction, *account, item, original_value.clone())?;
         if restricted_value != original_value {
@@ -447,19 +449,19 @@ fn restrict_rows(
                 finalize_confirmed(transaction, *account)?;
             }
 
-            let may_retain = filter.is_late && restricted_value.is_none();
+            let may_retain = filter.has_late_restrictions && restricted_value.is_none();
             let retained_row = if may_retain { webhooks::retained_row(transaction, *account, item)? } else { None };
             let is_retained = retained_row.is_some();
             transaction.put_or_delete(*family, key, restricted_value.or(retained_row));
-            if !filter.is_late || !awaits_review(transaction, *account, item)? {
+            if !filter.has_late_restrictions || !awaits_review(transaction, *account, item)? {
                 transaction.put(
-                    keys::restrictions::withdrawn(*account, item),
-                    &WithdrawnItem { item: item.clone(), original: original_value },
+                    keys::restrictions::withdrawn_item(*account, item),
+                    &WithdrawnItem { item: item.clone(), original_value },
                 );
             }
 
             if is_retained || !item.is_webhook() {
-                transaction.put(keys::restrictions::paused(*account, item), &PausedItem(item.clone()));
+                transaction.put(keys::restrictions::paused_item(*account, item), &PausedItem(item.clone()));
             }
             identities::increment_revision(transaction, *account)?;
         }
@@ -472,27 +474,27 @@ fn restrict_rows(
 /// yet. That saved value is then kept when more restrictions arrive. Always false for access keys.
 fn awaits_review(transaction: &Transaction<'_>, account: AccountId, item: &ConfigItem) -> Result<bool, StoreError> {
     Ok(item.kind != ConfigItemKind::AccessKey
-        && keys::restrictions::withdrawn(account, item).get(transaction.view())?.is_some()
-        && keys::restrictions::paused(account, item).get(transaction.view())?.is_some())
+        && keys::restrictions::withdrawn_item(account, item).get(transaction.base_view())?.is_some()
+        && keys::restrictions::paused_item(account, item).get(transaction.base_view())?.is_some())
 }
 
 /// Deletes the saved original values of the items that an operator has confirmed. This makes those changes final, so
 /// that restoring access after later restrictions does not revert them too.
 fn finalize_confirmed(transaction: &mut Transaction<'_>, account: AccountId) -> Result<(), StoreError> {
-    for WithdrawnItem { item, .. } in restrictions::withdrawn_items(transaction.view(), account)? {
+    for WithdrawnItem { item, .. } in restrictions::withdrawn_items(transaction.base_view(), account)? {
         // Keep the saved value of a deleted webhook, which is never listed as paused. Restoring it has no effect unless
         // its subscription is restored too.
-        if !item.is_webhook() && transaction.get(&keys::restrictions::paused(account, &item))?.is_none() {
-            transaction.delete(keys::restrictions::withdrawn(account, &item));
+        if !item.is_webhook() && transaction.get(&keys::restrictions::paused_item(account, &item))?.is_none() {
+            transaction.delete(keys::restrictions::withdrawn_item(account, &item));
         }
     }
     Ok(())
 }
 
-fn pause_deliveries(transaction: &mut Transaction<'_>, rows: &[ItemRow]) -> Result<(), StoreError> {
-    for row in rows.iter().filter(|row| row.item.is_delivery()) {
+fn pause_deliveries(transaction: &mut Transaction<'_>, rows: &[ConfigItemRow]) -> Result<(), StoreError> {
+    for row in rows.iter().filter(|row| row.item.is_outbound_delivery()) {
         if transaction.get_raw(row.family, &row.key)?.is_some() {
-            transaction.put(keys::restrictions::paused(row.account, &row.item), &PausedItem(row.item.clone()));
+            transaction.put(keys::restrictions::paused_item(row.account, &row.item), &PausedItem(row.item.clone()));
         }
     }
     Ok(())
@@ -506,25 +508,25 @@ fn confirm(
     bucket: Option<&str>,
     restores_access: bool,
 ) -> ApplyResult<()> {
-    let is_selected = |row: &ItemRow| {
+    let is_selected = |row: &ConfigItemRow| {
         bucket.is_none_or(|name| row.family == keys::buckets::FAMILY && row.item.name == name.as_bytes())
     };
-    timers::confirm_rules(transaction, account, bucket)?;
+    timers::resume_lifecycle_rules(transaction, account, bucket)?;
 
-    for item in restrictions::paused_items(transaction.view(), account)? {
-        let row = ItemRow::for_item(transaction, account, item.clone())?;
+    for item in restrictions::paused_items(transaction.base_view(), account)? {
+        let row = ConfigItemRow::for_item(transaction, account, item.clone())?;
         let is_protection = matches!(item.kind, ConfigItemKind::ObjectProtection | ConfigItemKind::ObjectLocks);
         let is_confirmed = match &row {
             Some(row) => is_selected(row),
             None => bucket.is_none_or(|name| is_protection && item.name == name.as_bytes()),
         };
 
-        if is_confirmed && !item.is_object_access() && !item.is_unsent() {
-            transaction.delete(keys::restrictions::paused(account, &item));
+        if is_confirmed && !item.is_object_access() && !item.is_unsent_expiry_rule() {
+            transaction.delete(keys::restrictions::paused_item(account, &item));
         }
     }
 
-    let all_restrictions = restrictions::load(transaction.view(), account)?;
+    let all_restrictions = restrictions::load(transaction.base_view(), account)?;
     for backup in all_restrictions
         .imposed()
         .filter(|restriction| matches!(restriction, Restriction::NewerBackup(_)) && bucket.is_none())
@@ -532,21 +534,27 @@ fn confirm(
         update(transaction, account, |account_restrictions| account_restrictions.lift(backup.clone()))?;
     }
 
-    let mut session_revocation_filter = RestrictionFilter::new(&texts::expand(&all_restrictions, &all_restrictions).filter(|restriction, _| {
+    let mut session_revocation_filter = RestrictionFilter::new(&texts::replace_digests_with_texts(&all_restrictions, &all_restrictions).filter(|restriction, _| {
         matches!(restriction, Restriction::Denial { description: statement, .. } if statement.contains("DateLessThan") && statement.to_ascii_lowercase().contains("aws:tokenissuetime"))
     }));
-    for WithdrawnItem { item, original } in restrictions::withdrawn_items(transaction.view(), account)? {
+    for WithdrawnItem { item, original_value: original } in
+        restrictions::withdrawn_items(transaction.base_view(), account)?
+    {
         // Never restore a KMS key that the tenant has deleted or scheduled for deletion, because the purpose may have
         // been to erase the data. Only the tenant can enable it again.
         if item.kind == ConfigItemKind::KmsKey
             && let Some(key) = &original
-            && restrictions::entry(transaction.view(), account, &grants::key_deletion(&format::decode(key)?))?
-                .is_some_and(|entry| !entry.is_lifted)
+            && restrictions::load_state(
+                transaction.base_view(),
+                account,
+                &grants::key_deletion_restriction(&format::decode(key)?),
+            )?
+            .is_some_and(|entry| !entry.is_lifted)
         {
             continue;
         }
 
-        if restores_access && let Some(row) = ItemRow::for_item(transaction, account, item)?.filter(is_selected) {
+        if restores_access && let Some(row) = ConfigItemRow::for_item(transaction, account, item)?.filter(is_selected) {
             let original = with_current_retention(transaction, &row, original)?;
             let restored_value = session_revocation_filter.apply(transaction, account, &row.item, original)?;
             transaction.put_or_delete(row.family, &row.key, restored_value);
@@ -554,7 +562,7 @@ fn confirm(
         }
     }
 
-    for item in restrictions::paused_items(transaction.view(), account)? {
+    for item in restrictions::paused_items(transaction.base_view(), account)? {
         if item.is_webhook() && bucket.is_none() {
             webhooks::confirm(transaction, account, &item, restores_access)?;
         }
@@ -565,12 +573,12 @@ fn confirm(
 /// Returns `original` with the queue's current retention start, which may have been reset since `original` was saved.
 fn with_current_retention(
     transaction: &Transaction<'_>,
-    row: &ItemRow,
+    row: &ConfigItemRow,
     original: Option<Bytes>,
 ) -> Result<Option<Bytes>, StoreError> {
     let current_value = transaction.get_raw(row.family, &row.key)?.filter(|_| row.item.kind == ConfigItemKind::Queue);
     let Some((saved_value, current_value)) = original.as_ref().zip(current_value) else { return Ok(original) };
 
-    let retention_start = format::decode::<Queue>(&current_value)?.retention_start;
-    Ok(Some(format::encode(&Queue { retention_start, ..format::decode(saved_value)? }).into()))
+    let retention_start = format::decode::<Queue>(&current_value)?.retention_started_at;
+    Ok(Some(format::encode(&Queue { retention_started_at: retention_start, ..format::decode(saved_value)? }).into()))
 }

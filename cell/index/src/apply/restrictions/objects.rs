@@ -7,16 +7,16 @@
 
 use super::{inherit_denials, update};
 use crate::{
-    access::Ownership,
+    access::ObjectOwnership,
     apply::{ApplyResult, transaction::Transaction},
     bookkeeping::BucketState,
     command::ObjectChange,
     copy,
-    encryption::{KeyKind, NamedKeyUse},
+    encryption::{KeyKind, NamedKeyRef},
     format::V15,
     keys,
     record::{BucketId, Object},
-    restrictions::{self, ConfigItem, ConfigItemKind, PausedItem, StoredRestriction, guards::Guard},
+    restrictions::{self, ConfigItem, ConfigItemKind, PausedItem, StoredRestriction, guards::BucketSafeguard},
     version::VersionAttributes,
 };
 use bulkhead_model::{
@@ -51,7 +51,7 @@ pub fn possibly_withdrawn_kinds(old: &VersionAttributes) -> impl Iterator<Item =
 }
 
 /// Records that an object has lost these kinds of access.
-pub fn record_lost_access(
+pub fn record_withdrawn_access(
     transaction: &mut Transaction<'_>,
     state: &BucketState,
     kinds: impl IntoIterator<Item = ConfigItemKind>,
@@ -78,8 +78,8 @@ pub fn track_unsent_override(
         ObjectChange::LegalHold(false) | ObjectChange::Retention { .. } | ObjectChange::Restore => return Ok(()),
     };
 
-    let may_have_unsent = restrictions::may_have_unsent(transaction.view(), state.owner)?;
-    record_lost_access(transaction, state, may_have_unsent.then_some(kind))
+    let may_have_unsent = restrictions::may_have_unsent_writes(transaction.base_view(), state.owner)?;
+    record_withdrawn_access(transaction, state, may_have_unsent.then_some(kind))
 }
 
 /// Records the access that an overwrite withdraws. Overwriting an object is another way to make it private or, if its
@@ -99,12 +99,12 @@ pub fn track_overwrite(
     // Copying an object onto itself also replaces any unsent ACL or tags of the object, so record that it may have
     // withdrawn access.
     let has_same_contents = may_be_copy && (old.etag == new.etag || protecting_key(new).is_some());
-    if has_same_contents && restrictions::may_have_unsent(transaction.view(), state.owner)? {
+    if has_same_contents && restrictions::may_have_unsent_writes(transaction.base_view(), state.owner)? {
         let has_acls = transaction
             .get(&keys::buckets::access(bucket))?
-            .is_some_and(|access| access.ownership != Ownership::Enforced);
-        record_lost_access(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
-        record_lost_access(
+            .is_some_and(|access| access.ownership != ObjectOwnership::BucketOwnerEnforced);
+        record_withdrawn_access(transaction, state, has_acls.then_some(ConfigItemKind::ObjectAcls))?;
+        record_withdrawn_access(
             transaction,
             state,
             (!new.attributes.tags.is_empty()).then_some(ConfigItemKind::ObjectTags),
@@ -113,15 +113,15 @@ pub fn track_overwrite(
 
     let kinds = lost_access_kinds(&old.attributes, &new.attributes)
         .chain(has_new_key.then_some(ConfigItemKind::ObjectProtection));
-    record_lost_access(transaction, state, kinds.filter(|kind| may_be_copy || *kind == ConfigItemKind::ObjectAcls))
+    record_withdrawn_access(transaction, state, kinds.filter(|kind| may_be_copy || *kind == ConfigItemKind::ObjectAcls))
 }
 
 /// Returns the key that limits who can read the object: a KMS key with its encryption context, or an SSE-C key. The
 /// version of a KMS key is ignored.
 fn protecting_key(object: &Object) -> Option<KeyKind> {
-    match &object.encryption.as_ref()?.kind {
+    match &object.encryption.as_ref()?.key_kind {
         KeyKind::Named(named_key) => {
-            Some(KeyKind::Named(Box::new(NamedKeyUse { version: 0, ..(**named_key).clone() })))
+            Some(KeyKind::Named(Box::new(NamedKeyRef { version: 0, ..(**named_key).clone() })))
         }
         customer_key @ KeyKind::Customer { .. } => Some(customer_key.clone()),
         KeyKind::Account => None,
@@ -134,7 +134,7 @@ pub(super) fn impose(
     bucket: String,
     kind: ConfigItemKind,
 ) -> Result<(), StoreError> {
-    let Some(epoch) = restrictions::recording_epoch(transaction.view(), account)? else { return Ok(()) };
+    let Some(epoch) = restrictions::recording_epoch(transaction.base_view(), account)? else { return Ok(()) };
     let restriction = if kind == ConfigItemKind::ObjectAcls {
         Restriction::ObjectAcls { bucket, epoch }
     } else if kind == ConfigItemKind::ObjectProtection {
@@ -151,14 +151,14 @@ pub(super) fn impose(
 
     // Update the existing entry directly. This is a frequent call, and it adds no entry, so it need not load all
     // restrictions to enforce their size limit.
-    let entry = RestrictionState { imposed: now.max(Timestamp(existing.entry.imposed.0 + 1)), is_lifted: false };
-    transaction.put(row, &StoredRestriction { subject: restriction, entry, applied_at: now });
+    let entry = RestrictionState { imposed_at: now.max(Timestamp(existing.state.imposed_at.0 + 1)), is_lifted: false };
+    transaction.put(row, &StoredRestriction { restriction, state: entry, applied_at: now });
     Ok(())
 }
 
 /// Called after a rewind, a restore or a merge of unsent writes has brought back objects as they were at `target_time`.
 /// Pauses those of the `kinds` of access that the tenant has withdrawn in the bucket since then.
-pub fn restrict_restored(
+pub fn restrict_restored_objects(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     bucket: &str,
@@ -168,10 +168,10 @@ pub fn restrict_restored(
     if kinds.is_empty() {
         return Ok(());
     }
-    let recent_restrictions = restrictions::load_since(transaction.view(), account, target_time)?;
+    let recent_restrictions = restrictions::load_since(transaction.base_view(), account, target_time)?;
     let mut items = affected_items(transaction, account, &recent_restrictions)?;
     items.retain(|item| item.name == bucket.as_bytes() && kinds.contains(&item.kind));
-    pause(transaction, account, items)
+    pause_items(transaction, account, items)
 }
 
 /// Called when objects from the time `written_at` are restored. If they belonged to an earlier bucket of this name,
@@ -186,7 +186,7 @@ pub fn inherit_from_earlier_bucket(
         transaction,
         bucket.owner,
         ConfigItem::new(ConfigItemKind::BucketAccess, name),
-        bucket.created,
+        bucket.created_at,
         written_at,
     )
 }
@@ -200,7 +200,11 @@ pub fn remove_blocked_grants(
     written_at: Timestamp,
 ) -> Result<(), StoreError> {
     if !attributes.acl.is_empty()
-        && Guard::BlockPublicAcls.was_on(&restrictions::load(transaction.view(), state.owner)?, &state.name, written_at)
+        && BucketSafeguard::BlockPublicAcls.was_enabled_at(
+            &restrictions::load(transaction.base_view(), state.owner)?,
+            &state.name,
+            written_at,
+        )
     {
         attributes.acl.retain(|grant| !grant.grantee.is_public());
     }
@@ -219,7 +223,7 @@ pub(super) fn restrict(
         // Also record a restriction, because the bucket may be deleted. It then cannot be paused now, but must be if it
         // is restored.
         impose(transaction, account, keys::buckets::parse_name(&copy_item.name)?, copy_item.kind)?;
-        transaction.put(keys::restrictions::unreported(account), &());
+        transaction.put(keys::restrictions::unreported_marker(account), &());
         items.push(copy_item);
     }
 
@@ -228,11 +232,11 @@ pub(super) fn restrict(
             && bucket.owner == account
             && bucket.mode.object_lock.is_some()
         {
-            pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectLocks, &item.name)])?;
+            pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectLocks, &item.name)])?;
         }
     }
 
-    Ok(pause(transaction, account, items)?)
+    Ok(pause_items(transaction, account, items)?)
 }
 
 /// Handles a copy of objects between two buckets. If access through the source's object tags is paused, pauses it for
@@ -243,13 +247,13 @@ pub(super) fn record_copy(
     source: &str,
     destination: &str,
 ) -> Result<(), StoreError> {
-    let Some(epoch) = restrictions::recording_epoch(transaction.view(), account)? else { return Ok(()) };
-    if !restrictions::is_paused(transaction.view(), account, ConfigItemKind::ObjectTags, source)? {
-        return super::impose(transaction, account, [Restriction::for_copy(source, destination, epoch)]);
+    let Some(epoch) = restrictions::recording_epoch(transaction.base_view(), account)? else { return Ok(()) };
+    if !restrictions::is_paused(transaction.base_view(), account, ConfigItemKind::ObjectTags, source)? {
+        return super::impose(transaction, account, [Restriction::for_object_copy(source, destination, epoch)]);
     }
 
     super::impose(transaction, account, [Restriction::ObjectTags { bucket: destination.into(), epoch }])?;
-    pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectTags, destination)])
+    pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectTags, destination)])
 }
 
 /// Returns the buckets to which objects were copied or replicated, directly or indirectly, before the tag changes in
@@ -259,7 +263,7 @@ fn copies_of_outdated_tags(
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> Result<Vec<ConfigItem>, StoreError> {
-    let local_restrictions = restrictions::load(transaction.view(), account)?;
+    let local_restrictions = restrictions::load(transaction.base_view(), account)?;
     let mut buckets_to_visit = Vec::new();
     for restriction in new_restrictions.imposed() {
         if let Restriction::ObjectTags { bucket, epoch } = restriction {
@@ -273,7 +277,7 @@ fn copies_of_outdated_tags(
             if let Restriction::Denial { description: copy_entry_text, .. } = restriction
                 && let Some((destination, epoch)) = copy_entry_text.split_once(' ')
                 && let Some(epoch) = epoch.parse().ok().map(Epoch).filter(|epoch| *epoch > change_epoch)
-                && *restriction == Restriction::for_copy(&source, destination, epoch)
+                && *restriction == Restriction::for_object_copy(&source, destination, epoch)
                 && destinations.insert(destination.to_owned())
             {
                 buckets_to_visit.push((destination.into(), change_epoch));
@@ -313,7 +317,7 @@ fn affected_items(
         } else if let Restriction::ObjectProtection { bucket, .. } = restriction {
             items.push(ConfigItem::new(ConfigItemKind::ObjectProtection, bucket));
         } else if *restriction == Restriction::Forgotten {
-            for (bucket, _) in copy::buckets(transaction.view(), account)? {
+            for (bucket, _) in copy::buckets(transaction.base_view(), account)? {
                 items.extend(
                     [ConfigItemKind::ObjectAcls, ConfigItemKind::ObjectTags, ConfigItemKind::ObjectProtection]
                         .map(|kind| ConfigItem::new(kind, &bucket)),
@@ -325,7 +329,7 @@ fn affected_items(
     Ok(items)
 }
 
-pub(super) fn pause(
+pub(super) fn pause_items(
     transaction: &mut Transaction<'_>,
     account: AccountId,
     items: Vec<ConfigItem>,
@@ -333,7 +337,7 @@ pub(super) fn pause(
     for item in items {
         let bucket = transaction.get(&keys::buckets::by_name(&keys::buckets::parse_name(&item.name)?))?;
         if bucket.is_some_and(|bucket| bucket.owner == account) {
-            transaction.put(keys::restrictions::paused(account, &item), &PausedItem(item));
+            transaction.put(keys::restrictions::paused_item(account, &item), &PausedItem(item));
         }
     }
     Ok(())
@@ -344,9 +348,9 @@ pub(super) fn resume(
     account: AccountId,
     bucket: Option<&str>,
 ) -> Result<(), StoreError> {
-    for item in restrictions::paused_items(transaction.view(), account)? {
+    for item in restrictions::paused_items(transaction.base_view(), account)? {
         if item.is_object_access() && bucket.is_none_or(|name| item.name == name.as_bytes()) {
-            transaction.delete(keys::restrictions::paused(account, &item));
+            transaction.delete(keys::restrictions::paused_item(account, &item));
 
             // Record the restriction again at the current time. A later restore to a time during the pause would bring
             // back the outdated ACLs or tags, and must pause the bucket again.

@@ -3,7 +3,7 @@
 
 use super::{objects, sessions::report};
 use crate::{
-    access::Ownership,
+    access::ObjectOwnership,
     apply::transaction::Transaction,
     copy,
     identity::IdentityKind,
@@ -23,7 +23,8 @@ pub(super) fn report_late(
     late_restrictions: &Restrictions,
 ) -> Result<(), StoreError> {
     let mut revoked_statements = String::new();
-    for restriction in late_restrictions.imposed().filter(|restriction| Revocation::from_subject(restriction).is_some())
+    for restriction in
+        late_restrictions.imposed().filter(|restriction| Revocation::from_restriction(restriction).is_some())
     {
         if let Restriction::Grant { scope, description: statement }
         | Restriction::Denial { scope, description: statement } = restriction
@@ -33,15 +34,15 @@ pub(super) fn report_late(
             report(transaction, account, &format!("{LOST_ACCESS_PREFIX}{scope}"));
             revoked_statements += statement;
             if kind == "bucket" && concerns_object_acls(statement) && has_acls(transaction, name)? {
-                objects::pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectAcls, name)])?;
+                objects::pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectAcls, name)])?;
             }
         }
     }
 
     // Also report the access keys of the users that the revoked statements mention. Stored statements contain the ids
     // of those users.
-    for id in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
-        if let Some(key) = transaction.get(&identities::user_key(&id))?
+    for id in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+        if let Some(key) = transaction.get(&identities::user_access_key(&id))?
             && let Some(user) = transaction.get(&identities::identity(account, IdentityKind::User, &key.user))?
             && revoked_statements.contains(&user.id)
         {
@@ -55,15 +56,17 @@ pub(super) fn report_late(
 /// Whether the statement covers changes of object ACLs. With that permission, a principal may have granted itself
 /// access that outlasts the revocation.
 fn concerns_object_acls(statement: &str) -> bool {
-    let Value::Object(mut fields) = statements::parse(statement) else { return false };
+    let Value::Object(mut fields) = statements::parse_grant(statement) else { return false };
     fields.retain(|name, _| name.ends_with("Action"));
     let actions = Value::Object(fields);
     ["s3:putobjectacl", "s3:putobjectversionacl"]
         .into_iter()
-        .any(|action| statements::includes(&actions, &Value::from_iter([("Action", action)])))
+        .any(|action| statements::grant_covers(&actions, &Value::from_iter([("Action", action)])))
 }
 
 fn has_acls(transaction: &Transaction<'_>, bucket: &str) -> Result<bool, StoreError> {
     let Some(bucket) = transaction.get(&buckets::by_name(bucket))? else { return Ok(false) };
-    Ok(transaction.get(&buckets::access(bucket.id))?.is_some_and(|access| access.ownership != Ownership::Enforced))
+    Ok(transaction
+        .get(&buckets::access(bucket.id))?
+        .is_some_and(|access| access.ownership != ObjectOwnership::BucketOwnerEnforced))
 }

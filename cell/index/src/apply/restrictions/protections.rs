@@ -19,11 +19,11 @@ use crate::{
             self, CUSTOMER_KEYS_SUFFIX, LIFECYCLE_SUFFIX, OBJECT_LOCK_SUFFIX, OTHER_TAGS, UNDO_DAYS_SUFFIX,
             VERSIONING_SUFFIX,
         },
-        guards::Guard,
+        guards::BucketSafeguard,
         requests,
         withdrawals::Withdrawals,
     },
-    version::{ObjectLock, Versioning},
+    version::{ObjectLockConfig, Versioning},
 };
 use bulkhead_model::{
     AccountId, Timestamp,
@@ -34,7 +34,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Applies a tenant's change to a bucket. If it sets one of the protective settings, records the new value.
 pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: BucketChange) -> ApplyResult {
-    let state = usage::bucket(transaction, id)?;
+    let state = usage::load_bucket_state(transaction, id)?;
     let row = keys::buckets::by_name(&state.name);
     let old_bucket = transaction.get(&row)?.ok_or(Rejection::NoSuchBucket)?;
 
@@ -44,7 +44,7 @@ pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
     let sets_lock = matches!(change, BucketChange::ObjectLock { .. });
     let blocks_customer_keys = matches!(change, BucketChange::Encryption { allows_customer_keys: Some(false), .. });
     let tags = requested_tags(&state.name, &change);
-    let is_missing_changes = restrictions::has_missing_changes(transaction.view(), state.owner)?;
+    let is_missing_changes = restrictions::has_missing_changes(transaction.base_view(), state.owner)?;
     let overrides_key = is_missing_changes && matches!(change, BucketChange::Encryption { default: Some(_), .. });
     if is_missing_changes && !tags.is_empty() {
         impose(transaction, state.owner, tags)?;
@@ -65,7 +65,7 @@ pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
         record_setting(transaction, owner, scope(CUSTOMER_KEYS_SUFFIX), &encryption.allows_customer_keys)?;
     }
     if encryption.has_default_key() && (overrides_key || encryption.default.key != old_bucket.encryption.default.key) {
-        objects::record_lost_access(transaction, &state, [ConfigItemKind::ObjectProtection])?;
+        objects::record_withdrawn_access(transaction, &state, [ConfigItemKind::ObjectProtection])?;
     }
     Ok(response)
 }
@@ -74,7 +74,7 @@ pub fn change_bucket(transaction: &mut Transaction<'_>, id: BucketId, change: Bu
 pub(super) fn track_rules(transaction: &mut Transaction<'_>, name: &str) -> Result<(), StoreError> {
     let Some(bucket) = transaction.get(&keys::buckets::by_name(name))? else { return Ok(()) };
     let row = keys::buckets::lifecycle(bucket.id);
-    let [old_rules, new_rules] = [row.get(transaction.view())?, transaction.get(&row)?]
+    let [old_rules, new_rules] = [row.get(transaction.base_view())?, transaction.get(&row)?]
         .map(|lifecycle| lifecycle.map(|lifecycle| lifecycle.rules).unwrap_or_default());
 
     if old_rules.iter().any(|rule| !new_rules.contains(rule)) {
@@ -87,7 +87,7 @@ pub(super) fn track_rules(transaction: &mut Transaction<'_>, name: &str) -> Resu
 pub fn track_creation(transaction: &mut Transaction<'_>, name: &str) -> ApplyResult<()> {
     let row = keys::buckets::by_name(name);
     match transaction.get(&row)? {
-        Some(bucket) if bucket.mode.object_lock.is_some() && row.get(transaction.view())?.is_none() => {
+        Some(bucket) if bucket.mode.object_lock.is_some() && row.get(transaction.base_view())?.is_none() => {
             Ok(record_setting(
                 transaction,
                 bucket.owner,
@@ -128,7 +128,7 @@ pub(super) fn restrict(
     }
 
     if let Some(days) = latest_value::<Option<u16>>(&changes, UNDO_DAYS_SUFFIX) {
-        let default_days = transaction.cell.undo.days;
+        let default_days = transaction.cell_state.undo_logs.default_days;
         if days.unwrap_or(default_days)
             > transaction.get(&keys::accounts::undo_days(account))?.map_or(default_days, |account_days| account_days.0)
         {
@@ -136,13 +136,13 @@ pub(super) fn restrict(
         }
     }
 
-    for (name, bucket) in copy::buckets(transaction.view(), account)? {
+    for (name, bucket) in copy::buckets(transaction.base_view(), account)? {
         if latest_value::<()>(&changes, &scope(&name, &bucket, LIFECYCLE_SUFFIX)).is_some() {
             timers::pause_bucket_rules(transaction, bucket.id)?;
         }
         protect_bucket(transaction, &changes, &name, &bucket)?;
 
-        let created_at = bucket.created;
+        let created_at = bucket.created_at;
         let same_name_scopes = |setting| scopes_of_same_name_buckets(new_restrictions, &name, created_at, setting);
         if same_name_scopes(CUSTOMER_KEYS_SUFFIX).any(|scope| latest_value(&changes, scope) == Some(false)) {
             buckets::change(
@@ -156,7 +156,7 @@ pub(super) fn restrict(
         // object lock is irreversible, so that decision is left to the tenant.
         if same_name_scopes(VERSIONING_SUFFIX).chain(same_name_scopes(OBJECT_LOCK_SUFFIX)).next().is_some() {
             buckets::change(transaction, bucket.id, BucketChange::Versioning { enabled: true })?;
-            objects::pause(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectProtection, &name)])?;
+            objects::pause_items(transaction, account, vec![ConfigItem::new(ConfigItemKind::ObjectProtection, &name)])?;
         }
     }
 
@@ -175,7 +175,7 @@ fn scopes_of_same_name_buckets<'r>(
         let Restriction::Denial { scope, .. } = restriction else { return None };
         let other_created_ms: u64 =
             scope.strip_suffix(setting)?.strip_prefix(&format!("bucket {name} "))?.parse().ok()?;
-        (other_created_ms != created_at.0 && entry.imposed > created_at).then_some(scope)
+        (other_created_ms != created_at.0 && entry.imposed_at > created_at).then_some(scope)
     })
 }
 
@@ -186,11 +186,11 @@ pub fn has_blocked_customer_keys(
     past_bucket: &Bucket,
     target_time: Timestamp,
 ) -> ApplyResult<bool> {
-    let recent_restrictions = restrictions::load_since(transaction.view(), past_bucket.owner, target_time)?;
+    let recent_restrictions = restrictions::load_since(transaction.base_view(), past_bucket.owner, target_time)?;
     let changes = current_changes(transaction, past_bucket.owner, &recent_restrictions)?;
 
     let own_scope = scope(name, past_bucket, CUSTOMER_KEYS_SUFFIX);
-    Ok(scopes_of_same_name_buckets(&recent_restrictions, name, past_bucket.created, CUSTOMER_KEYS_SUFFIX)
+    Ok(scopes_of_same_name_buckets(&recent_restrictions, name, past_bucket.created_at, CUSTOMER_KEYS_SUFFIX)
         .chain([&own_scope])
         .any(|scope| latest_value(&changes, scope) == Some(false)))
 }
@@ -202,14 +202,14 @@ fn protect_bucket(
     bucket: &Bucket,
 ) -> ApplyResult<()> {
     let versioning: Option<Versioning> = latest_value(changes, &scope(name, bucket, VERSIONING_SUFFIX));
-    let lock: Option<ObjectLock> = latest_value(changes, &scope(name, bucket, OBJECT_LOCK_SUFFIX));
+    let lock: Option<ObjectLockConfig> = latest_value(changes, &scope(name, bucket, OBJECT_LOCK_SUFFIX));
     let allows_customer_keys: Option<bool> = latest_value(changes, &scope(name, bucket, CUSTOMER_KEYS_SUFFIX));
 
     if versioning == Some(Versioning::Enabled) || lock.is_some() {
         buckets::change(transaction, bucket.id, BucketChange::Versioning { enabled: true })?;
     }
-    if let Some(ObjectLock { default }) = lock {
-        buckets::change(transaction, bucket.id, BucketChange::ObjectLock { default })?;
+    if let Some(ObjectLockConfig { default_retention: default }) = lock {
+        buckets::change(transaction, bucket.id, BucketChange::ObjectLock { default_retention: default })?;
     }
     if allows_customer_keys == Some(false) {
         buckets::change(transaction, bucket.id, BucketChange::Encryption { default: None, allows_customer_keys })?;
@@ -225,37 +225,37 @@ pub(super) fn report_late_guards(
     new_restrictions: &Restrictions,
 ) -> ApplyResult<()> {
     let mut items = Vec::new();
-    for guard in [Guard::Versioning, Guard::DefaultRetention, Guard::BlockCustomerKeys] {
+    for guard in [BucketSafeguard::Versioning, BucketSafeguard::DefaultRetention, BucketSafeguard::BlockCustomerKeys] {
         items.extend(
             guard.buckets(new_restrictions).map(|(name, _)| ConfigItem::new(ConfigItemKind::ObjectProtection, name)),
         );
     }
 
     items.extend(
-        Guard::DefaultRetention
+        BucketSafeguard::DefaultRetention
             .buckets(new_restrictions)
             .map(|(name, _)| ConfigItem::new(ConfigItemKind::ObjectLocks, name)),
     );
 
-    Ok(objects::pause(transaction, account, items)?)
+    Ok(objects::pause_items(transaction, account, items)?)
 }
 
 /// Records the guards that the command has enabled or disabled. `old_bucket` is the bucket's record before the command.
 fn track_guards(transaction: &mut Transaction<'_>, name: &str, old_bucket: &Bucket) -> ApplyResult<()> {
-    let epoch = restrictions::recording_epoch(transaction.view(), old_bucket.owner)?;
+    let epoch = restrictions::recording_epoch(transaction.base_view(), old_bucket.owner)?;
     let Some(epoch) = epoch.filter(|_| transaction.cell_format >= V15 && !old_bucket.owner.is_reserved()) else {
         return Ok(());
     };
 
     let new_bucket = transaction.get(&keys::buckets::by_name(name))?.ok_or(Rejection::NoSuchBucket)?;
-    let old_access = keys::buckets::access(old_bucket.id).get(transaction.view())?.unwrap_or_default();
+    let old_access = keys::buckets::access(old_bucket.id).get(transaction.base_view())?.unwrap_or_default();
     let new_access = transaction.get(&keys::buckets::access(old_bucket.id))?.unwrap_or_default();
     let now = transaction.time();
 
-    for guard in Guard::ALL {
+    for guard in BucketSafeguard::ALL {
         let is_on = guard.is_on(&new_bucket, &new_access);
         let has_new_period =
-            guard == Guard::DefaultRetention && new_bucket.mode.object_lock != old_bucket.mode.object_lock;
+            guard == BucketSafeguard::DefaultRetention && new_bucket.mode.object_lock != old_bucket.mode.object_lock;
         if has_new_period || is_on != guard.is_on(old_bucket, &old_access) {
             update(transaction, old_bucket.owner, |account_restrictions| {
                 guard.set(account_restrictions, name, is_on, epoch, now)
@@ -271,14 +271,14 @@ fn current_changes(
     account: AccountId,
     selected_restrictions: &Restrictions,
 ) -> ApplyResult<Withdrawals> {
-    let all_restrictions = restrictions::load(transaction.view(), account)?.merge(selected_restrictions);
+    let all_restrictions = restrictions::load(transaction.base_view(), account)?.merge(selected_restrictions);
     Ok(Withdrawals::new(&attributes::without_replaced(selected_restrictions, &all_restrictions)))
 }
 
 /// Returns the scope (key) under which a bucket setting is recorded. It includes the creation time, to distinguish the
 /// bucket from others that have had the same name.
 fn scope(name: &str, bucket: &Bucket, setting: &str) -> String {
-    format!("bucket {name} {}{setting}", bucket.created.0)
+    format!("bucket {name} {}{setting}", bucket.created_at.0)
 }
 
 fn record_setting(
@@ -296,5 +296,5 @@ fn record_setting(
 }
 
 fn latest_value<T: DeserializeOwned>(changes: &Withdrawals, scope: &str) -> Option<T> {
-    changes.denials(scope).find_map(|value| serde_json::from_str(value).ok())
+    changes.added_denials(scope).find_map(|value| serde_json::from_str(value).ok())
 }

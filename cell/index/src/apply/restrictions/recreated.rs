@@ -1,7 +1,7 @@
 //! Records the restrictions (withdrawals of access) that follow from reusing the name of a deleted bucket, queue or
 //! topic.
 
-use super::rows::ItemRow;
+use super::rows::ConfigItemRow;
 use crate::{
     apply::transaction::Transaction,
     format,
@@ -25,10 +25,10 @@ pub const CUSTOM_SETTINGS: &str = "own settings";
 /// Returns the owner and the scope, such as `bucket photos`, of each resource that the command has created.
 pub(super) fn created_resources(
     transaction: &Transaction<'_>,
-    rows: &[ItemRow],
+    rows: &[ConfigItemRow],
 ) -> Result<Vec<(AccountId, String)>, StoreError> {
     let mut resources = Vec::new();
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         if *family == buckets::FAMILY
             && buckets::is_by_name(key)
             && let Some(bucket) = value
@@ -57,7 +57,7 @@ pub(super) fn withdraw_predecessor_grants(
     new_resource: &str,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
     let mut changes = Vec::new();
-    let all_restrictions = restrictions::load(transaction.view(), account)?;
+    let all_restrictions = restrictions::load(transaction.base_view(), account)?;
     for restriction in all_restrictions.imposed() {
         if restriction.scope() == Some(&format!("{new_resource} sources")) {
             changes.push((restriction.clone(), false));
@@ -68,7 +68,7 @@ pub(super) fn withdraw_predecessor_grants(
         {
             transaction.put(
                 keys::restrictions::entry(account, &copied_restriction),
-                &StoredRestriction { subject: copied_restriction, ..original },
+                &StoredRestriction { restriction: copied_restriction, ..original },
             );
         }
 
@@ -87,7 +87,7 @@ pub(super) fn withdraw_predecessor_grants(
                 )?;
             }
 
-            changes.extend(withdrawals::diff(&[grant].into(), &default_filter.observed_subjects));
+            changes.extend(withdrawals::diff(&[grant].into(), &default_filter.observed_restrictions));
         }
     }
 

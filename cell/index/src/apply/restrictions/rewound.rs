@@ -1,7 +1,7 @@
 //! Applies restrictions (recorded withdrawals of access) to the rows that a step of a rewind has restored, so that the
 //! rewind does not bring back revoked access.
 
-use super::{filter_for, pause_deliveries, report_forgotten_denials, restrict_rows, rows::ItemRow};
+use super::{filter_for, pause_deliveries, report_forgotten_denials, restrict_rows, rows::ConfigItemRow};
 use crate::{
     apply::transaction::Transaction,
     format,
@@ -16,10 +16,10 @@ use bulkhead_raft_store::StoreError;
 pub(super) fn restrict(
     transaction: &mut Transaction<'_>,
     account: AccountId,
-    rows: &[ItemRow],
+    rows: &[ConfigItemRow],
 ) -> Result<(), StoreError> {
-    let Some(rewind) = transaction.get(&keys::undo::rewind(account))? else { return Ok(()) };
-    let mut recent_restrictions = restrictions::load_since(transaction.view(), account, rewind.target.at)?;
+    let Some(rewind) = transaction.get(&keys::undo::latest_rewind(account))? else { return Ok(()) };
+    let mut recent_restrictions = restrictions::load_since(transaction.base_view(), account, rewind.scope.target_time)?;
     if recent_restrictions.get(&Restriction::Forgotten).is_some() {
         denials_before_command(transaction, rows)?
             .for_each(|denial| recent_restrictions.impose(denial, transaction.time()));
@@ -28,10 +28,13 @@ pub(super) fn restrict(
         report_forgotten_denials(transaction, account);
     }
 
-    let mut filter =
-        filter_for(transaction, account, &guards::with_wider_blocks(&recent_restrictions, rewind.target.at))?;
-    filter.rewound_to = Some(rewind.target.at);
-    let members = unchanged_members(transaction, account, rows, rewind.target.at)?;
+    let mut filter = filter_for(
+        transaction,
+        account,
+        &guards::with_wider_public_access_blocks(&recent_restrictions, rewind.scope.target_time),
+    )?;
+    filter.rewound_to = Some(rewind.scope.target_time);
+    let members = unchanged_members(transaction, account, rows, rewind.scope.target_time)?;
     restrict_rows(transaction, &[rows, &members].concat(), filter)?;
     pause_deliveries(transaction, rows)
 }
@@ -39,14 +42,14 @@ pub(super) fn restrict(
 /// Returns the `Deny` statements and blocks that the rows contained before the command.
 fn denials_before_command(
     transaction: &Transaction<'_>,
-    rows: &[ItemRow],
+    rows: &[ConfigItemRow],
 ) -> Result<impl Iterator<Item = Restriction> + use<>, StoreError> {
-    let state_before = Transaction::new(transaction.view(), transaction.cell.clone(), transaction.capacity);
+    let state_before = Transaction::new(transaction.base_view(), transaction.cell_state.clone(), transaction.capacity);
     let mut filter = RestrictionFilter::default();
-    for ItemRow { account, item, family, key } in rows {
+    for ConfigItemRow { account, item, family, key } in rows {
         filter.apply(&state_before, *account, item, transaction.get_raw_before(*family, key)?)?;
     }
-    Ok(filter.observed_subjects.into_iter().filter(|restriction| matches!(restriction, Restriction::Denial { .. })))
+    Ok(filter.observed_restrictions.into_iter().filter(|restriction| matches!(restriction, Restriction::Denial { .. })))
 }
 
 /// Returns the users that belong to one of the groups in `rows` and are unchanged since `target_time`. The rewind does
@@ -55,9 +58,9 @@ fn denials_before_command(
 fn unchanged_members(
     transaction: &Transaction<'_>,
     account: AccountId,
-    rows: &[ItemRow],
+    rows: &[ConfigItemRow],
     target_time: Timestamp,
-) -> Result<Vec<ItemRow>, StoreError> {
+) -> Result<Vec<ConfigItemRow>, StoreError> {
     let groups: Vec<_> =
         rows.iter().filter(|row| row.item.kind == ConfigItemKind::Group).map(|row| &row.item.name).collect();
     if groups.is_empty() {
@@ -66,10 +69,13 @@ fn unchanged_members(
     let is_rewound = |name: &String| groups.iter().any(|group| group.eq_ignore_ascii_case(name.as_bytes()));
 
     let mut members = Vec::new();
-    for row in ItemRow::all(transaction, account)?.into_iter().filter(|row| row.item.kind == ConfigItemKind::User) {
+    for row in ConfigItemRow::list_for_account(transaction, account)?
+        .into_iter()
+        .filter(|row| row.item.kind == ConfigItemKind::User)
+    {
         let name = String::from_utf8_lossy(&row.item.name);
-        if let [Some(past_value), Some(current_value)] = rewind::identity_values(
-            transaction.view(),
+        if let [Some(past_value), Some(current_value)] = rewind::past_and_current_identity(
+            transaction.base_view(),
             account,
             (keys::tags::AccountTag::User as u8, &name),
             target_time,

@@ -11,7 +11,7 @@ use crate::{
     restrictions::{ConfigItem, ConfigItemKind},
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::{Family, StoreError};
+use bulkhead_raft_store::{StateColumnFamily, StoreError};
 
 /// Policies and groups are listed first, because they must be processed before the users and roles that inherit from
 /// them.
@@ -20,9 +20,9 @@ const ACCOUNT_ITEMS: [(AccountTag, ConfigItemKind); 9] = [
     (AccountTag::Group, ConfigItemKind::Group),
     (AccountTag::User, ConfigItemKind::User),
     (AccountTag::Role, ConfigItemKind::Role),
-    (AccountTag::Provider, ConfigItemKind::Provider),
+    (AccountTag::Provider, ConfigItemKind::IdentityProvider),
     (AccountTag::NamedKey, ConfigItemKind::KmsKey),
-    (AccountTag::Alias, ConfigItemKind::Alias),
+    (AccountTag::Alias, ConfigItemKind::KeyAlias),
     (AccountTag::Queue, ConfigItemKind::Queue),
     (AccountTag::Topic, ConfigItemKind::Topic),
 ];
@@ -38,16 +38,20 @@ const BUCKET_ITEMS: [(BucketTag, ConfigItemKind); 6] = [
 const ACCOUNT_PREFIX_LEN: usize = 9;
 
 #[derive(Clone)]
-pub(super) struct ItemRow {
+pub(super) struct ConfigItemRow {
     pub account: AccountId,
     pub item: ConfigItem,
-    pub family: Family,
+    pub family: StateColumnFamily,
     pub key: Vec<u8>,
 }
 
-impl ItemRow {
+impl ConfigItemRow {
     /// Identifies the item that a row stores. Returns `None` for other kinds of rows.
-    pub fn from_key(transaction: &Transaction<'_>, family: Family, key: &[u8]) -> Result<Option<Self>, StoreError> {
+    pub fn from_key(
+        transaction: &Transaction<'_>,
+        family: StateColumnFamily,
+        key: &[u8],
+    ) -> Result<Option<Self>, StoreError> {
         let row = |account, item| Self { account, item, family, key: key.to_vec() };
         if family == accounts::FAMILY
             && let Some((_, kind)) = ACCOUNT_ITEMS.iter().find(|(row_type, _)| AccountTag::of(key) == Some(*row_type))
@@ -88,14 +92,14 @@ impl ItemRow {
             item.kind,
             ConfigItemKind::KeyDeletion
                 | ConfigItemKind::LateRevocation
-                | ConfigItemKind::ForgottenDenials
+                | ConfigItemKind::DroppedDenials
                 | ConfigItemKind::NewerBackup
         ) {
             return Ok(None);
         }
 
         if item.kind == ConfigItemKind::AccessKey {
-            let key = identities::user_key(&credentials::parse_access_key(&item.name)?).key;
+            let key = identities::user_access_key(&credentials::parse_access_key(&item.name)?).key;
             return Ok(Some(Self { account, item, family: credentials::FAMILY, key }));
         }
 
@@ -107,7 +111,7 @@ impl ItemRow {
     }
 
     /// Returns the rows of all items of an account, including bucket settings that are not set.
-    pub fn all(transaction: &Transaction<'_>, account: AccountId) -> Result<Vec<Self>, StoreError> {
+    pub fn list_for_account(transaction: &Transaction<'_>, account: AccountId) -> Result<Vec<Self>, StoreError> {
         let mut items = Vec::new();
         let mut cursor = transaction.cursor(accounts::FAMILY);
         for (row_type, kind) in ACCOUNT_ITEMS {
@@ -119,10 +123,10 @@ impl ItemRow {
             }
         }
 
-        for (name, _) in copy::buckets(transaction.view(), account)? {
+        for (name, _) in copy::buckets(transaction.base_view(), account)? {
             items.extend(BUCKET_ITEMS.map(|(_, kind)| ConfigItem::new(kind, &name)));
         }
-        for key in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+        for key in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
             items.push(ConfigItem::new(ConfigItemKind::AccessKey, key.as_str()));
         }
         items.into_iter().filter_map(|item| Self::for_item(transaction, account, item).transpose()).collect()

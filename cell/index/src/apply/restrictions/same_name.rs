@@ -5,7 +5,7 @@
 //! applies to both identities if both already had that name. A *gap* is a period whose changes the account lost in a
 //! recovery.
 
-use super::rows::ItemRow;
+use super::rows::ConfigItemRow;
 use crate::{
     apply::transaction::Transaction,
     format,
@@ -17,7 +17,7 @@ use crate::{
         texts, withdrawals,
     },
 };
-use bulkhead_cell_limits::moves::CLOCK_MARGIN;
+use bulkhead_cell_limits::moves::CROSS_CELL_CLOCK_SKEW_MAX;
 use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Restriction, Restrictions},
@@ -36,7 +36,7 @@ const KINDS: [(&str, ConfigItemKind, IdentityKind); 3] = [
 
 /// Returns the entries that record the ids of an identity that a request has created or changed, and the ids of its
 /// groups.
-pub(super) fn id_entries(transaction: &Transaction<'_>, row: &ItemRow) -> Result<Vec<Restriction>, StoreError> {
+pub(super) fn id_entries(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<Vec<Restriction>, StoreError> {
     let Some((kind, ..)) = KINDS.into_iter().find(|(_, kind, _)| *kind == row.item.kind) else { return Ok(Vec::new()) };
     let value = transaction.get_raw_before(row.family, &row.key)?.or(transaction.get_raw(row.family, &row.key)?);
     let Some(identity) = value.as_deref().map(format::decode::<Identity>).transpose()? else { return Ok(Vec::new()) };
@@ -48,7 +48,7 @@ pub(super) fn id_entries(transaction: &Transaction<'_>, row: &ItemRow) -> Result
 
     let mut entries = vec![id_entry(kind, &identity)];
     for name in &identity.groups {
-        let group = identities::identity(row.account, IdentityKind::Group, name).get(transaction.view())?;
+        let group = identities::identity(row.account, IdentityKind::Group, name).get(transaction.base_view())?;
         entries.extend(group.map(|group| id_entry("group", &group)));
     }
     Ok(entries)
@@ -63,7 +63,7 @@ pub(super) fn translate_ids(
     all_restrictions: &Restrictions,
 ) -> Result<Vec<Restriction>, StoreError> {
     let gaps = restrictions::lost_periods(all_restrictions);
-    let new_restrictions = texts::expand(new_restrictions, all_restrictions);
+    let new_restrictions = texts::replace_digests_with_texts(new_restrictions, all_restrictions);
 
     let mut local_ids = BTreeMap::new();
     for (restriction, entry) in new_restrictions.entries() {
@@ -82,8 +82,8 @@ pub(super) fn translate_ids(
 
             let named_at = all_restrictions
                 .get(&rename_restriction)
-                .map_or(local_identity.created, |rename_entry| rename_entry.imposed);
-            if gaps.iter().any(|gap| revocation_applies(gap, named_at, entry.imposed)) {
+                .map_or(local_identity.created_at, |rename_entry| rename_entry.imposed_at);
+            if gaps.iter().any(|gap| revocation_applies(gap, named_at, entry.imposed_at)) {
                 local_ids.insert(id, local_identity.id);
             }
         }
@@ -92,8 +92,9 @@ pub(super) fn translate_ids(
     let replace_ids =
         |text: &mut String| local_ids.iter().for_each(|(other_id, local_id)| *text = text.replace(other_id, local_id));
     let mut changes = Vec::new();
-    for restriction in
-        new_restrictions.imposed().filter(|restriction| !withdrawals::is_outdated(&new_restrictions, restriction))
+    for restriction in new_restrictions
+        .imposed()
+        .filter(|restriction| !withdrawals::is_outdated_exception(&new_restrictions, restriction))
     {
         let mut translated_restriction = restriction.clone();
         if let Restriction::Grant { scope, description: statement }
@@ -108,15 +109,15 @@ pub(super) fn translate_ids(
         changes.extend((translated_restriction != *restriction).then_some((translated_restriction, true)));
     }
 
-    texts::shorten(&mut changes);
+    texts::replace_texts_with_digests(&mut changes);
     Ok(changes.into_iter().map(|(restriction, _)| restriction).collect())
 }
 
 /// Returns whether the identity got its name during the gap and the revocation came after the gap. The times come from
 /// different clocks, so the comparison allows for skew.
 fn revocation_applies(gap: &RangeInclusive<Timestamp>, named_at: Timestamp, revoked_at: Timestamp) -> bool {
-    let is_in_gap = gap.start().minus(CLOCK_MARGIN) <= named_at && named_at <= *gap.end();
-    is_in_gap && gap.end().minus(CLOCK_MARGIN) <= revoked_at
+    let is_in_gap = gap.start().minus(CROSS_CELL_CLOCK_SKEW_MAX) <= named_at && named_at <= *gap.end();
+    is_in_gap && gap.end().minus(CROSS_CELL_CLOCK_SKEW_MAX) <= revoked_at
 }
 
 /// Returns the kind, name and id of each identity that the restriction mentions. In a stored policy statement, a

@@ -6,7 +6,7 @@
 //! that some revocation was made in an epoch. It reveals an unsent revocation even if the tenant has repeated it since.
 //! A *gap* is a period whose changes the account lost.
 
-use super::{find_unused_condition_keys, impose, pause_deliveries, principals, rows::ItemRow};
+use super::{find_unused_condition_keys, impose, pause_deliveries, principals, rows::ConfigItemRow};
 use crate::{
     apply::transaction::Transaction,
     copy,
@@ -14,10 +14,11 @@ use crate::{
     identity::{Identity, IdentityKind},
     keys::{
         Row, identities,
-        restrictions::{entry, paused, unreported},
+        restrictions::{entry, paused_item, unreported_marker},
     },
     restrictions::{
-        self, CHAINED_SESSIONS, ConfigItem, ConfigItemKind, PausedItem, WEB_SESSIONS, attributes, lost_periods,
+        self, CHAINED_ROLE_SESSIONS, ConfigItem, ConfigItemKind, PausedItem, WEB_IDENTITY_SESSIONS, attributes,
+        lost_periods,
         revocations::{self, Revocation},
         suspect_sessions, texts,
     },
@@ -38,7 +39,7 @@ pub(super) fn revoke_wrongly_issued(
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> Result<(), StoreError> {
-    let local_restrictions = restrictions::load(transaction.view(), account)?;
+    let local_restrictions = restrictions::load(transaction.base_view(), account)?;
     let mut issuers = restricted_roles_and_providers(transaction)?;
     issuers.extend(targets_of_repeated_revocations(&local_restrictions, new_restrictions, Revocation::Trust));
     issuers.extend(retagged_roles(transaction, account, &local_restrictions, new_restrictions)?);
@@ -50,7 +51,7 @@ pub(super) fn revoke_wrongly_issued(
     );
 
     if scopes.iter().any(|scope| scope.starts_with("provider ")) {
-        issuers.insert(WEB_SESSIONS.into());
+        issuers.insert(WEB_IDENTITY_SESSIONS.into());
     }
 
     for key in restricted_keys(transaction, account, &scopes)?.into_iter().chain(targets_of_repeated_revocations(
@@ -67,7 +68,7 @@ pub(super) fn revoke_wrongly_issued(
     // unknown, so the late revocation may have applied to it.
     for (restriction, entry) in local_restrictions.entries() {
         if let Restriction::DeletedKey(key) = restriction
-            && entry.imposed > since
+            && entry.imposed_at > since
             && first_marker_time(new_restrictions, Revocation::Other).is_some()
         {
             issuers.insert(key.to_string());
@@ -79,7 +80,11 @@ pub(super) fn revoke_wrongly_issued(
 
         let late_restrictions =
             new_restrictions.merge(&revocations::repeated_revocations(&local_restrictions, new_restrictions));
-        principals::report_late(transaction, account, &texts::expand(&late_restrictions, &local_restrictions))?;
+        principals::report_late(
+            transaction,
+            account,
+            &texts::replace_digests_with_texts(&late_restrictions, &local_restrictions),
+        )?;
     }
 
     // If a session was revoked late, revoke all role sessions obtained with user sessions. A role's share link does not
@@ -88,12 +93,12 @@ pub(super) fn revoke_wrongly_issued(
         .imposed()
         .any(|restriction| matches!(restriction, Restriction::Session(_) | Restriction::Links(_)))
     {
-        issuers.insert(suspect_sessions::USER_SESSIONS.into());
+        issuers.insert(suspect_sessions::USER_SESSIONS_ISSUER.into());
     }
 
     let is_role_scope = |scope: &String| scope.starts_with(ROLE_ID_PREFIX) || scope.starts_with("policy ");
-    if issuers.contains(CHAINED_SESSIONS) || scopes.iter().any(is_role_scope) {
-        issuers.insert(suspect_sessions::LINKS_OF_ROLES.into());
+    if issuers.contains(CHAINED_ROLE_SESSIONS) || scopes.iter().any(is_role_scope) {
+        issuers.insert(suspect_sessions::ROLE_LINKS_ISSUER.into());
     }
     if issuers.is_empty() {
         return Ok(());
@@ -101,10 +106,10 @@ pub(super) fn revoke_wrongly_issued(
 
     // Also revoke all sessions obtained by role chaining, because a token does not record the whole chain of roles that
     // led to it.
-    issuers.insert(CHAINED_SESSIONS.into());
-    report(transaction, account, CHAINED_SESSIONS);
+    issuers.insert(CHAINED_ROLE_SESSIONS.into());
+    report(transaction, account, CHAINED_ROLE_SESSIONS);
 
-    transaction.put(unreported(account), &());
+    transaction.put(unreported_marker(account), &());
     impose(transaction, account, issuers.iter().flat_map(|issuer| suspect_sessions::subjects(issuer, since)))
 }
 
@@ -122,7 +127,7 @@ fn without_unused_tags(
         all_restrictions.entries().filter_map(|(restriction, _)| condition_key_of(restriction)).collect(),
     )?;
 
-    unused_tag_keys.retain(|key| !restrictions::requests::is_tested_by_sessions(&all_restrictions, key));
+    unused_tag_keys.retain(|key| !restrictions::requests::is_used_by_session_policies(&all_restrictions, key));
     Ok(all_restrictions
         .filter(|restriction, _| condition_key_of(restriction).is_none_or(|key| !unused_tag_keys.contains(&key))))
 }
@@ -144,13 +149,13 @@ fn missing_since(
     account: AccountId,
     new_restrictions: &Restrictions,
 ) -> Result<Timestamp, StoreError> {
-    let losses = restrictions::losses(transaction.view(), account)?;
-    let recovered_at = losses.map(|loss| loss.entry.imposed.min(loss.applied_at)).max();
+    let losses = restrictions::losses(transaction.base_view(), account)?;
+    let recovered_at = losses.map(|loss| loss.state.imposed_at.min(loss.applied_at)).max();
 
     // Ignore the entries for tags, because their timestamps can be backdated.
     let changes =
         new_restrictions.entries().filter(|(restriction, entry)| !entry.is_lifted && !attributes::is_tag(restriction));
-    let imposed_times = changes.map(|(_, entry)| entry.imposed);
+    let imposed_times = changes.map(|(_, entry)| entry.imposed_at);
     Ok(imposed_times.chain(recovered_at).min().unwrap_or_default())
 }
 
@@ -169,14 +174,14 @@ pub(super) fn missed_before_activation(
     let last_local_gap_end = lost_periods(local_restrictions).last().map(|gap| *gap.end());
     let was_missed = |time| Some(time) <= last_local_gap_end || unknown_gaps.iter().any(|gap| gap.contains(&time));
     let mut missed_restrictions =
-        new_restrictions.filter(|restriction, entry| !restriction.is_loss() && was_missed(entry.imposed));
+        new_restrictions.filter(|restriction, entry| !restriction.is_data_loss() && was_missed(entry.imposed_at));
 
     // This copy may contain revocations that never reached the cell which served the account during those gaps. Add
     // their markers too.
     for gap in unknown_gaps {
-        let unsent_entries = local_restrictions.entries().filter(|(_, entry)| entry.imposed >= *gap.start());
+        let unsent_entries = local_restrictions.entries().filter(|(_, entry)| entry.imposed_at >= *gap.start());
         let markers = unsent_entries.filter(|(restriction, _)| is_marker(restriction));
-        let entry = RestrictionState { imposed: *gap.start(), is_lifted: false };
+        let entry = RestrictionState { imposed_at: *gap.start(), is_lifted: false };
         missed_restrictions = missed_restrictions
             .merge(&Vec::from_iter(markers.map(|(restriction, _)| (restriction.clone(), entry))).into());
     }
@@ -186,30 +191,30 @@ pub(super) fn missed_before_activation(
 
 pub(super) fn report(transaction: &mut Transaction<'_>, account: AccountId, key: &str) {
     let item = ConfigItem::new(ConfigItemKind::LateRevocation, key);
-    transaction.put(paused(account, &item), &PausedItem(item));
+    transaction.put(paused_item(account, &item), &PausedItem(item));
 }
 
 /// Reports new or re-enabled access keys, and pauses deliveries. A principal whose access was revoked may have enabled
 /// keys, or created keys, webhooks or replication rules.
 fn flag_new_access(transaction: &mut Transaction<'_>, account: AccountId, since: Timestamp) -> Result<(), StoreError> {
-    for id in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
+    for id in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
         let disabled_entry = transaction.get(&entry(account, &Restriction::DisabledKey(id.clone())))?;
-        let was_reenabled = disabled_entry.is_some_and(|stored| stored.entry.is_lifted && stored.applied_at > since);
+        let was_reenabled = disabled_entry.is_some_and(|stored| stored.state.is_lifted && stored.applied_at > since);
         if transaction
-            .get(&identities::user_key(&id))?
-            .is_some_and(|key| key.created > since || key.is_active && was_reenabled)
+            .get(&identities::user_access_key(&id))?
+            .is_some_and(|key| key.created_at > since || key.is_active && was_reenabled)
         {
             report(transaction, account, id.as_str());
         }
     }
 
-    pause_deliveries(transaction, &ItemRow::all(transaction, account)?)
+    pause_deliveries(transaction, &ConfigItemRow::list_for_account(transaction, account)?)
 }
 
 fn first_marker_time(new_restrictions: &Restrictions, kind: Revocation) -> Option<Timestamp> {
     let markers =
         new_restrictions.entries().filter(|(restriction, _)| Revocation::from_marker(restriction) == Some(kind));
-    markers.map(|(_, entry)| entry.imposed).min()
+    markers.map(|(_, entry)| entry.imposed_at).min()
 }
 
 /// Returns the keys, roles or resources that were revoked in this cell after an unsent revocation of the same kind. The
@@ -223,9 +228,9 @@ fn targets_of_repeated_revocations(
 
     local_restrictions
         .entries()
-        .filter(|(_, entry)| entry.imposed > since)
+        .filter(|(_, entry)| entry.imposed_at > since)
         .filter_map(|(restriction, _)| {
-            Revocation::from_subject(restriction).filter(|(other_kind, _)| *other_kind == kind)
+            Revocation::from_restriction(restriction).filter(|(other_kind, _)| *other_kind == kind)
         })
         .map(|(_, target)| target.into())
         .collect()
@@ -241,12 +246,12 @@ fn retagged_roles(
 ) -> Result<Vec<String>, StoreError> {
     let since = first_marker_time(new_restrictions, Revocation::Other);
     let repeated_entries =
-        local_restrictions.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed > since));
+        local_restrictions.entries().filter(|(_, entry)| since.is_some_and(|since| entry.imposed_at > since));
 
     let mut changes = Vec::new();
     for (restriction, _) in new_restrictions.entries().chain(repeated_entries) {
         if let Some((key, (_, id))) = attributes::condition_key(restriction, attributes::RESOURCE_TAGS_SUFFIX)
-            .zip(Revocation::from_subject(restriction))
+            .zip(Revocation::from_restriction(restriction))
             && id.starts_with(ROLE_ID_PREFIX)
         {
             changes.push((id.to_owned(), format!("resource{key}")));
@@ -260,12 +265,12 @@ fn retagged_roles(
 
 fn restricted_roles_and_providers(transaction: &Transaction<'_>) -> Result<BTreeSet<String>, StoreError> {
     let mut issuers = BTreeSet::new();
-    for ((family, key), value) in transaction.writes() {
-        let Some(ItemRow { item, .. }) = ItemRow::from_key(transaction, *family, key)? else { continue };
-        if item.kind == ConfigItemKind::Provider {
-            issuers.insert(WEB_SESSIONS.into());
+    for ((family, key), value) in transaction.pending_writes() {
+        let Some(ConfigItemRow { item, .. }) = ConfigItemRow::from_key(transaction, *family, key)? else { continue };
+        if item.kind == ConfigItemKind::IdentityProvider {
+            issuers.insert(WEB_IDENTITY_SESSIONS.into());
         } else if matches!(item.kind, ConfigItemKind::Role | ConfigItemKind::Policy) {
-            issuers.insert(CHAINED_SESSIONS.into());
+            issuers.insert(CHAINED_ROLE_SESSIONS.into());
         }
 
         if item.kind == ConfigItemKind::Role
@@ -289,9 +294,9 @@ fn restricted_keys(
     scopes: &BTreeSet<String>,
 ) -> Result<Vec<String>, StoreError> {
     let mut ids = Vec::new();
-    for id in copy::access_keys(transaction.view(), account, &[], usize::MAX)? {
-        let row = identities::user_key(&id);
-        let Some(key) = row.get(transaction.view())? else { continue };
+    for id in copy::access_key_ids(transaction.base_view(), account, &[], usize::MAX)? {
+        let row = identities::user_access_key(&id);
+        let Some(key) = row.get(transaction.base_view())? else { continue };
         if is_changed(transaction, &row)? || is_restricted(transaction, account, scopes, IdentityKind::User, &key.user)?
         {
             ids.push(id.to_string());
@@ -311,11 +316,11 @@ fn is_restricted(
     name: &str,
 ) -> Result<bool, StoreError> {
     let row = identities::identity(account, kind, name);
-    let Some(identity) = row.get(transaction.view())? else { return Ok(false) };
+    let Some(identity) = row.get(transaction.base_view())? else { return Ok(false) };
 
     let mut is_affected = scopes.contains(&identity.id)
         || has_changed_permissions(transaction, account, &identity, transaction.get(&row)?)?;
-    for policy in &identity.attached {
+    for policy in &identity.attached_policies {
         is_affected |= scopes.contains(&format!("policy {}", policy.to_ascii_lowercase()));
         is_affected |= is_changed(transaction, &identities::policy(account, policy))?;
     }

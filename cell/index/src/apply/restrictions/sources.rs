@@ -2,44 +2,44 @@
 //! checked when a source is connected, so a recovery could otherwise bring back a connection whose permission was
 //! withdrawn later.
 
-use super::{recreated::DELETED_SCOPE_PREFIX, rows::ItemRow};
+use super::{recreated::DELETED_SCOPE_PREFIX, rows::ConfigItemRow};
 use crate::{
     apply::{identities, transaction::Transaction},
     format::{self, Record},
     keys::{
         Row, queues,
-        restrictions::{paused, withdrawn},
+        restrictions::{paused_item, withdrawn_item},
     },
-    notification::Notifications,
-    queue::{Destination, blocked, topic::Topic},
+    notification::NotificationRules,
+    queue::{MessageDestination, blocked, topic::Topic},
     restrictions::{
         ConfigItem, ConfigItemKind, PausedItem, WithdrawnItem, predecessors,
-        statements::{self, Document},
+        statements::{self, PolicyDocument},
         withdrawals::Withdrawals,
     },
     version::Tags,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_policy::{Notifier, Policy};
+use bulkhead_policy::{NotifyingService, Policy};
 use bulkhead_raft_store::StoreError;
-use bulkhead_s3::messaging::Service;
+use bulkhead_s3::messaging::MessagingService;
 
 /// Checks the notification rules and subscriptions among `rows`, and blocks those whose permission was withdrawn.
 pub(super) fn block(
     transaction: &mut Transaction<'_>,
-    rows: &[ItemRow],
+    rows: &[ConfigItemRow],
     withdrawals: &Withdrawals,
 ) -> Result<(), StoreError> {
-    for ItemRow { account, item, family, key } in rows {
+    for ConfigItemRow { account, item, family, key } in rows {
         let Some(value) = transaction.get_raw(*family, key)? else { continue };
         let (service, destinations) = if item.kind == ConfigItemKind::Notifications {
-            let Notifications(rules) = format::decode(&value)?;
-            (Notifier::S3, Vec::from_iter(rules.into_iter().map(|rule| rule.destination)))
+            let NotificationRules(rules) = format::decode(&value)?;
+            (NotifyingService::S3, Vec::from_iter(rules.into_iter().map(|rule| rule.destination)))
         } else if item.kind == ConfigItemKind::Topic {
             let subscriptions = format::decode::<Topic>(&value)?.subscriptions.into_iter();
             let queues = subscriptions
                 .flat_map(|subscription| subscription.dead_letter_queue.into_iter().chain([subscription.queue]));
-            (Notifier::Sns, queues.map(Destination::Queue).collect())
+            (NotifyingService::Sns, queues.map(MessageDestination::Queue).collect())
         } else {
             continue;
         };
@@ -54,17 +54,17 @@ pub(super) fn block(
 
 struct DeliverySource<'s> {
     owner: AccountId,
-    service: Notifier,
+    service: NotifyingService,
     name: &'s str,
     withdrawals: &'s Withdrawals,
     now: Timestamp,
 }
 
 impl DeliverySource<'_> {
-    fn check(&self, transaction: &mut Transaction<'_>, destination: &Destination) -> Result<(), StoreError> {
-        if let Destination::Queue(name) = destination
+    fn check(&self, transaction: &mut Transaction<'_>, destination: &MessageDestination) -> Result<(), StoreError> {
+        if let MessageDestination::Queue(name) = destination
             && let Some(mut queue) = transaction.get(&queues::queue(self.owner, name))?
-            && self.block(Service::Sqs, name, &queue.tags, &mut queue.attributes)
+            && self.block(MessagingService::Sqs, name, &queue.tags, &mut queue.attributes)
         {
             self.store(
                 transaction,
@@ -72,9 +72,9 @@ impl DeliverySource<'_> {
                 queues::queue(self.owner, name),
                 &queue,
             )?;
-        } else if let Destination::Topic(name) = destination
+        } else if let MessageDestination::Topic(name) = destination
             && let Some(mut topic) = transaction.get(&queues::topic(self.owner, name))?
-            && self.block(Service::Sns, name, &topic.tags, &mut topic.attributes)
+            && self.block(MessagingService::Sns, name, &topic.tags, &mut topic.attributes)
         {
             self.store(
                 transaction,
@@ -95,10 +95,13 @@ impl DeliverySource<'_> {
         row: Row<T>,
         value: &T,
     ) -> Result<(), StoreError> {
-        if transaction.get(&paused(self.owner, &item))?.is_none() {
+        if transaction.get(&paused_item(self.owner, &item))?.is_none() {
             let original = transaction.get_raw(row.family, &row.key)?;
-            transaction.put(withdrawn(self.owner, &item), &WithdrawnItem { item: item.clone(), original });
-            transaction.put(paused(self.owner, &item), &PausedItem(item));
+            transaction.put(
+                withdrawn_item(self.owner, &item),
+                &WithdrawnItem { item: item.clone(), original_value: original },
+            );
+            transaction.put(paused_item(self.owner, &item), &PausedItem(item));
         }
         transaction.put(row, value);
         identities::increment_revision(transaction, self.owner)
@@ -106,29 +109,30 @@ impl DeliverySource<'_> {
 
     /// Adds the source to the blocked sources in the destination's `attributes`, if the destination's policy denies it
     /// or only a withdrawn statement allowed it. Returns whether the source was newly blocked.
-    fn block(&self, service: Service, name: &str, tags: &Tags, attributes: &mut Tags) -> bool {
+    fn block(&self, service: MessagingService, name: &str, tags: &Tags, attributes: &mut Tags) -> bool {
         let owner = self.owner;
         let evaluate_policy = |text: &str| {
             let region = region_in(text, [name, self.name].map(|name| format!("{owner}:{name}\"")));
-            let source = if self.service == Notifier::S3 {
+            let source = if self.service == NotifyingService::S3 {
                 format!("arn:aws:s3:::{}", self.name)
             } else {
                 format!("arn:aws:sns:{region}:{owner}:{}", self.name)
             };
 
             let destination = format!("arn:aws:{}:{region}:{owner}:{name}", service.name());
-            let delivery = blocked::Delivery { owner, source: &source, destination: &destination, tags };
-            delivery.decide(self.service, Policy::for_messaging(text, service).ok().as_ref(), self.now)
+            let delivery =
+                blocked::Delivery { owner, source: &source, destination: &destination, destination_tags: tags };
+            delivery.evaluate_policy(self.service, Policy::for_messaging(text, service).ok().as_ref(), self.now)
         };
 
-        let scope = format!("{} {name}", if service == Service::Sqs { "queue" } else { "topic" });
+        let scope = format!("{} {name}", if service == MessagingService::Sqs { "queue" } else { "topic" });
         let allows = |statement: &String| {
-            let mut document = Document::parse("");
-            document.statements.push(statements::parse(statement));
+            let mut document = PolicyDocument::parse("");
+            document.statements.push(statements::parse_grant(statement));
             evaluate_policy(&document.into_text()).allowed
         };
 
-        let source = if self.service == Notifier::S3 {
+        let source = if self.service == NotifyingService::S3 {
             blocked::bucket_source(self.name)
         } else {
             blocked::topic_source(self.name)
@@ -136,15 +140,15 @@ impl DeliverySource<'_> {
 
         // Ignore the grants of a deleted queue or topic with the same name. The recreated one accepts all sources,
         // regardless of the old policy.
-        let predecessor_scopes = [format!("{DELETED_SCOPE_PREFIX}{scope}"), predecessors::scope(&scope)];
+        let predecessor_scopes = [format!("{DELETED_SCOPE_PREFIX}{scope}"), predecessors::predecessor_scope(&scope)];
         let is_current_resource_grant = |grant: &&String| {
             predecessor_scopes
                 .iter()
-                .flat_map(|scope| self.withdrawals.grants(scope))
+                .flat_map(|scope| self.withdrawals.withdrawn_grants(scope))
                 .all(|other_grant| other_grant != *grant)
         };
 
-        let has_lost_grant = self.withdrawals.grants(&scope).filter(is_current_resource_grant).any(allows)
+        let has_lost_grant = self.withdrawals.withdrawn_grants(&scope).filter(is_current_resource_grant).any(allows)
             && !self.withdrawals.kept_statements(&scope).any(|statement| allows(&statement))
             && !self.withdrawals.is_lifted(&format!("{scope} sources"), &source);
 
@@ -156,7 +160,7 @@ impl DeliverySource<'_> {
                 && !blocked::contains(attributes, &source);
         if should_block {
             let blocked_sources: Vec<_> = blocked::sources(attributes).map(String::from).chain([source]).collect();
-            blocked::set(attributes, &blocked_sources);
+            blocked::set_sources(attributes, &blocked_sources);
         }
         should_block
     }

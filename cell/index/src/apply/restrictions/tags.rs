@@ -5,9 +5,9 @@
 //! are labels, and they would fill the limited space for the account's restrictions. Labels are therefore recorded as
 //! *hints*: low-priority entries that never displace a revocation.
 
-use super::{find_unused_condition_keys, rows::ItemRow};
+use super::{find_unused_condition_keys, rows::ConfigItemRow};
 use crate::{
-    access::{BucketAccess, Ownership},
+    access::{BucketAccess, ObjectOwnership},
     apply::transaction::Transaction,
     encryption::NamedKeyId,
     format,
@@ -44,8 +44,8 @@ pub(super) fn convert_labels_to_hints(
     let keys: BTreeSet<_> = new_values.filter_map(|(restriction, _)| condition_key(restriction)).collect();
     let mut label_keys = find_unused_condition_keys(transaction, account, keys)?;
     if !label_keys.is_empty() {
-        let all_restrictions = restrictions::load(transaction.view(), account)?;
-        label_keys.retain(|key| !requests::is_tested_by_sessions(&all_restrictions, key));
+        let all_restrictions = restrictions::load(transaction.base_view(), account)?;
+        label_keys.retain(|key| !requests::is_used_by_session_policies(&all_restrictions, key));
     }
 
     let labels = select_labels(
@@ -112,14 +112,14 @@ fn is_shared(
         _ => None,
     };
 
-    let Some(row) = item.map(|item| ItemRow::for_item(transaction, account, item)).transpose()?.flatten() else {
+    let Some(row) = item.map(|item| ConfigItemRow::for_item(transaction, account, item)).transpose()?.flatten() else {
         return Ok(false);
     };
 
     let Some(value) = transaction.get_raw(row.family, &row.key)? else { return Ok(false) };
     if sharing == Sharing::PolicyOrEnabledAcls
         && row.item.kind == ConfigItemKind::BucketAccess
-        && format::decode::<BucketAccess>(&value)?.ownership != Ownership::Enforced
+        && format::decode::<BucketAccess>(&value)?.ownership != ObjectOwnership::BucketOwnerEnforced
     {
         return Ok(true);
     }
@@ -127,7 +127,7 @@ fn is_shared(
     let mut filter = RestrictionFilter::default();
     filter.apply(transaction, account, &row.item, Some(value))?;
     Ok(filter
-        .observed_subjects
+        .observed_restrictions
         .iter()
         .any(|restriction| matches!(restriction, Restriction::Grant { description: text, .. } if statements::may_apply_to_other_accounts(text, account))))
 }
@@ -154,7 +154,7 @@ pub(super) fn newly_tested_tags(
     }
 
     let mut filter = RestrictionFilter::default();
-    for ItemRow { item, family, key, .. } in ItemRow::all(transaction, account)? {
+    for ConfigItemRow { item, family, key, .. } in ConfigItemRow::list_for_account(transaction, account)? {
         if !matches!(
             item.kind,
             ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role | ConfigItemKind::AccessKey
@@ -163,8 +163,10 @@ pub(super) fn newly_tested_tags(
         }
     }
 
-    let values =
-        filter.observed_subjects.into_iter().filter(|restriction| matches!(restriction, Restriction::Denial { .. }));
+    let values = filter
+        .observed_restrictions
+        .into_iter()
+        .filter(|restriction| matches!(restriction, Restriction::Denial { .. }));
     Ok(values.filter(|restriction| condition_key(restriction).is_some_and(|key| statements.contains(&key))).collect())
 }
 

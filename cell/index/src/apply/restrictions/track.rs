@@ -8,7 +8,7 @@ use super::{
     awaits_review, protections,
     recreated::{self, CUSTOM_SETTINGS, DELETED_SCOPE_PREFIX},
     rewound,
-    rows::{ItemRow, parse_account},
+    rows::{ConfigItemRow, parse_account},
     same_name,
     tags::{convert_labels_to_hints, newly_tested_tags, record_existing},
     update,
@@ -17,7 +17,7 @@ use crate::{
     apply::{moves, transaction::Transaction},
     command::Command,
     format::{self, V15},
-    identity::{Identity, UserKey},
+    identity::{Identity, UserAccessKey},
     keys::{
         self, Row, accounts, buckets, credentials,
         tags::{AccountTag, CredentialTag},
@@ -25,9 +25,9 @@ use crate::{
     lifecycle::Lifecycle,
     named_key::{KeyState, NamedKey},
     queue::Queue,
-    replication::Replication,
+    replication::ReplicationConfig,
     restrictions::{
-        self, ConfigItem, ConfigItemKind, PausedItem, RestrictCommand, WithdrawnItem,
+        self, ConfigItem, ConfigItemKind, PausedItem, RestrictionCommand, WithdrawnItem,
         attributes::{self, LATEST_VALUE_SUFFIX, PRINCIPAL_SUFFIX, RESOURCE_TAGS_SUFFIX, SESSION_DURATION_SUFFIX},
         grants::{self, DENY_ALL, RestrictionFilter},
         replication_history, requests, revocations, texts, withdrawals,
@@ -53,11 +53,13 @@ pub enum ChangeSource {
 
 impl ChangeSource {
     pub fn from_command(command: &Command) -> Self {
-        if let Command::Undo(UndoCommand::Rewind { account, .. }) = command {
+        if let Command::Undo(UndoCommand::ApplyRewindPage { account, .. }) = command {
             Self::Rewind(*account)
         } else if let Command::Restrict(
             _,
-            RestrictCommand::Merge(_) | RestrictCommand::Activate { .. } | RestrictCommand::SaveKey(_),
+            RestrictionCommand::Merge(_)
+            | RestrictionCommand::Activate { .. }
+            | RestrictionCommand::SaveUnsentKmsKey(_),
         ) = command
         {
             Self::Directory
@@ -81,9 +83,9 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
     }
 
     let mut rows = Vec::new();
-    for ((family, key), _) in transaction.writes() {
-        if let Some(row) = ItemRow::from_key(transaction, *family, key)?
-            && !moves::is_withheld(transaction, row.account)?
+    for ((family, key), _) in transaction.pending_writes() {
+        if let Some(row) = ConfigItemRow::from_key(transaction, *family, key)?
+            && !moves::is_fenced_or_copy(transaction, row.account)?
         {
             rows.push(row);
         }
@@ -132,7 +134,7 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
         }
 
         convert_labels_to_hints(transaction, account, &mut account_changes)?;
-        texts::shorten(&mut account_changes);
+        texts::replace_texts_with_digests(&mut account_changes);
         changes.entry(account).or_default().extend(account_changes);
     }
 
@@ -140,7 +142,7 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
     for (account, changes) in
         changes.into_iter().filter(|(account, account_changes)| !account.is_reserved() && !account_changes.is_empty())
     {
-        let epoch = restrictions::recording_epoch(transaction.view(), account)?;
+        let epoch = restrictions::recording_epoch(transaction.base_view(), account)?;
         update(transaction, account, |account_restrictions| {
             withdrawals::record_changes(account_restrictions, &changes, now);
             if let Some(values) = tested_tags.remove(&account).filter(|values| !values.is_empty()) {
@@ -157,7 +159,7 @@ pub fn run(transaction: &mut Transaction<'_>, source: ChangeSource) -> Result<()
 /// operator's review. Once it is overwritten, the review is unnecessary and its saved original value is obsolete.
 fn update_review_state(
     transaction: &mut Transaction<'_>,
-    row: &ItemRow,
+    row: &ConfigItemRow,
     source: ChangeSource,
 ) -> Result<(), StoreError> {
     if row.item.kind == ConfigItemKind::KmsKey {
@@ -165,14 +167,14 @@ fn update_review_state(
             transaction.get_raw(row.family, &row.key)?.as_deref().map(format::decode).transpose()?;
         if !key.is_some_and(|key| matches!(key.state, KeyState::PendingDeletion(_))) {
             let deletion = ConfigItem::new(ConfigItemKind::KeyDeletion, &row.item.name);
-            delete_if_stored(transaction, keys::restrictions::paused(row.account, &deletion))?;
+            delete_if_stored(transaction, keys::restrictions::paused_item(row.account, &deletion))?;
         }
     }
 
     // Keep the review open if a request rewrites an identity without changing it, as automation often does.
     let is_identity = matches!(
         row.item.kind,
-        ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role | ConfigItemKind::Provider
+        ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role | ConfigItemKind::IdentityProvider
     );
 
     if is_identity
@@ -186,13 +188,13 @@ fn update_review_state(
         return Ok(());
     }
 
-    let withdrawn_row = keys::restrictions::withdrawn(row.account, &row.item);
-    let is_just_restricted = transaction.get(&withdrawn_row)? != withdrawn_row.get(transaction.view())?;
+    let withdrawn_row = keys::restrictions::withdrawn_item(row.account, &row.item);
+    let is_just_restricted = transaction.get(&withdrawn_row)? != withdrawn_row.get(transaction.base_view())?;
     if is_just_restricted || source == ChangeSource::Directory && awaits_review(transaction, row.account, &row.item)? {
         return Ok(());
     }
 
-    let paused_row = keys::restrictions::paused(row.account, &row.item);
+    let paused_row = keys::restrictions::paused_item(row.account, &row.item);
     let may_be_renamed = transaction.get_raw_before(row.family, &row.key)?.is_none();
     if source == ChangeSource::Request
         && (may_be_renamed || transaction.get(&withdrawn_row)?.is_some())
@@ -203,7 +205,7 @@ fn update_review_state(
         }
         transaction.put(
             withdrawn_row,
-            &WithdrawnItem { item: row.item.clone(), original: Some(format::encode(&identity).into()) },
+            &WithdrawnItem { item: row.item.clone(), original_value: Some(format::encode(&identity).into()) },
         );
         return Ok(());
     }
@@ -211,7 +213,9 @@ fn update_review_state(
     delete_if_stored(transaction, withdrawn_row)?;
 
     match (row.item.kind, transaction.get_raw(row.family, &row.key)?) {
-        (ConfigItemKind::Lifecycle, Some(value)) if !format::decode::<Lifecycle>(&value)?.paused.is_empty() => {
+        (ConfigItemKind::Lifecycle, Some(value))
+            if !format::decode::<Lifecycle>(&value)?.paused_rule_ids.is_empty() =>
+        {
             transaction.put(paused_row, &PausedItem(row.item.clone()));
         }
         (ConfigItemKind::Replication, Some(_)) if source != ChangeSource::Request => {}
@@ -223,7 +227,7 @@ fn update_review_state(
 }
 
 /// Whether the row is a queue, and the command has changed only the start of its messages' retention.
-fn is_retention_restarted(transaction: &Transaction<'_>, row: &ItemRow) -> Result<bool, StoreError> {
+fn is_retention_restarted(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<bool, StoreError> {
     let values = transaction.get_raw_before(row.family, &row.key)?.zip(transaction.get_raw(row.family, &row.key)?);
     let Some((old_value, new_value)) = values.filter(|_| row.item.kind == ConfigItemKind::Queue) else {
         return Ok(false);
@@ -231,18 +235,19 @@ fn is_retention_restarted(transaction: &Transaction<'_>, row: &ItemRow) -> Resul
 
     let old_queue: Queue = format::decode(&old_value)?;
     let new_queue: Queue = format::decode(&new_value)?;
-    Ok(old_queue != new_queue && Queue { retention_start: new_queue.retention_start, ..old_queue } == new_queue)
+    Ok(old_queue != new_queue
+        && Queue { retention_started_at: new_queue.retention_started_at, ..old_queue } == new_queue)
 }
 
 /// If the row is an identity that was locked out with an added `Deny` statement, returns the identity without that
 /// statement. The caller keeps the identity listed for review, because the statement remains even if the tenant repeats
 /// the change that was lost.
-fn without_lockout(transaction: &Transaction<'_>, row: &ItemRow) -> Result<Option<Identity>, StoreError> {
+fn without_lockout(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<Option<Identity>, StoreError> {
     let is_identity = matches!(row.item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role);
     let Some(value) = transaction.get_raw(row.family, &row.key)?.filter(|_| is_identity) else { return Ok(None) };
 
     let mut identity = format::decode(&value)?;
-    Ok(grants::remove_lockout(&mut identity, row.account).then_some(identity))
+    Ok(grants::remove_lockout_denial(&mut identity, row.account).then_some(identity))
 }
 
 fn delete_if_stored<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>) -> Result<(), StoreError> {
@@ -254,17 +259,17 @@ fn delete_if_stored<T: Record>(transaction: &mut Transaction<'_>, row: Row<T>) -
 
 fn changed_access_keys(transaction: &Transaction<'_>) -> Result<Changes, StoreError> {
     let mut changes = Changes::new();
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         if *family != credentials::FAMILY || CredentialTag::of(key) != Some(CredentialTag::UserKey) {
             continue;
         }
         let id = credentials::parse_access_key(&key[1..])?;
-        let old_key = keys::identities::user_key(&id).get(transaction.view())?;
-        let Some((old_key, credential)) = old_key.zip(credentials::by_key(&id).get(transaction.view())?) else {
+        let old_key = keys::identities::user_access_key(&id).get(transaction.base_view())?;
+        let Some((old_key, credential)) = old_key.zip(credentials::by_key(&id).get(transaction.base_view())?) else {
             continue;
         };
 
-        let change = match value.as_deref().map(format::decode::<UserKey>).transpose()? {
+        let change = match value.as_deref().map(format::decode::<UserAccessKey>).transpose()? {
             None => (Restriction::DeletedKey(id), true),
             Some(new_key) if old_key.is_active && new_key.is_active => continue,
             Some(new_key) => (Restriction::DisabledKey(id), !new_key.is_active),
@@ -280,10 +285,10 @@ fn changed_access_keys(transaction: &Transaction<'_>) -> Result<Changes, StoreEr
 fn changed_grants<'r>(
     transaction: &Transaction<'_>,
     owner: AccountId,
-    rows: impl Iterator<Item = &'r ItemRow>,
+    rows: impl Iterator<Item = &'r ConfigItemRow>,
     source: ChangeSource,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
-    let state_before = Transaction::new(transaction.view(), transaction.cell.clone(), transaction.capacity);
+    let state_before = Transaction::new(transaction.base_view(), transaction.cell_state.clone(), transaction.capacity);
     let mut old_filter = RestrictionFilter::default();
     let mut new_filter = RestrictionFilter::default();
     let mut deleted_filter = RestrictionFilter::default();
@@ -292,16 +297,16 @@ fn changed_grants<'r>(
     let mut may_affect_only_other_fields = false;
     let mut has_added_or_removed_row = false;
     let is_missing_changes =
-        source == ChangeSource::Request && restrictions::has_missing_changes(transaction.view(), owner)?;
+        source == ChangeSource::Request && restrictions::has_missing_changes(transaction.base_view(), owner)?;
 
     for row in rows {
-        let ItemRow { account, item, family, key } = row;
+        let ConfigItemRow { account, item, family, key } = row;
         let old = transaction.get_raw_before(*family, key)?;
         let new = transaction.get_raw(*family, key)?;
 
         // A new alias or logging configuration does not count as a creation, because deleting and recreating it is
         // another way to change it.
-        is_creation &= old.is_none() && !matches!(item.kind, ConfigItemKind::Alias | ConfigItemKind::Logging);
+        is_creation &= old.is_none() && !matches!(item.kind, ConfigItemKind::KeyAlias | ConfigItemKind::Logging);
         if old == new && (source != ChangeSource::Request || item.kind == ConfigItemKind::AccessKey) {
             continue;
         }
@@ -323,10 +328,12 @@ fn changed_grants<'r>(
             // Withdraw only the grants of a deleted topic. Its denials must still apply if it is restored.
             let mut topic_filter = RestrictionFilter::default();
             topic_filter.apply(&state_before, *account, item, old)?;
-            deleted_filter.observed_subjects.extend(topic_filter.observed_subjects.extract_if(.., attributes::is_tag));
-            old_filter.observed_subjects.extend(
+            deleted_filter
+                .observed_restrictions
+                .extend(topic_filter.observed_restrictions.extract_if(.., attributes::is_tag));
+            old_filter.observed_restrictions.extend(
                 topic_filter
-                    .observed_subjects
+                    .observed_restrictions
                     .into_iter()
                     .filter(|restriction| matches!(restriction, Restriction::Grant { .. })),
             );
@@ -339,7 +346,7 @@ fn changed_grants<'r>(
     }
 
     for restriction in deleted_filter
-        .observed_subjects
+        .observed_restrictions
         .into_iter()
         .chain(deleted_filter.widest_grants.into_iter().filter(|_| is_missing_changes))
     {
@@ -352,13 +359,13 @@ fn changed_grants<'r>(
     }
 
     // If no grant or denial has changed, the request may have set any of them to its current value.
-    let may_have_set_same_values = old_filter.observed_subjects == new_filter.observed_subjects
+    let may_have_set_same_values = old_filter.observed_restrictions == new_filter.observed_restrictions
         && (!may_affect_only_other_fields || old_filter.documents != new_filter.documents);
     if is_missing_changes
         && (may_have_set_same_values
             || !old_filter
-                .observed_subjects
-                .symmetric_difference(&new_filter.observed_subjects)
+                .observed_restrictions
+                .symmetric_difference(&new_filter.observed_restrictions)
                 .all(attributes::is_tag))
     {
         assume_widest_access(&mut old_filter, &new_filter, may_have_set_same_values || has_added_or_removed_row);
@@ -368,11 +375,11 @@ fn changed_grants<'r>(
         changes.extend(lifted_elsewhere(
             transaction,
             owner,
-            old_filter.observed_subjects.intersection(&new_filter.observed_subjects),
+            old_filter.observed_restrictions.intersection(&new_filter.observed_restrictions),
         )?);
     }
 
-    changes.extend(withdrawals::diff(&old_filter.observed_subjects, &new_filter.observed_subjects));
+    changes.extend(withdrawals::diff(&old_filter.observed_restrictions, &new_filter.observed_restrictions));
     changes.extend(revocations::session_duration_revocation(&changes));
     if is_creation && is_missing_changes {
         // Keep the new resource's initial attributes, except those of principals. Another cell may have a resource of
@@ -388,15 +395,15 @@ fn changed_grants<'r>(
 /// Adds the grants in a row of a deleted bucket or queue to `deleted_filter`.
 fn collect_deleted_grants(
     transaction: &Transaction<'_>,
-    row: &ItemRow,
+    row: &ConfigItemRow,
     deleted_filter: &mut RestrictionFilter,
     is_missing_changes: bool,
 ) -> Result<(), StoreError> {
-    let ItemRow { account, item, family, key } = row;
+    let ConfigItemRow { account, item, family, key } = row;
     let old = transaction.get_raw_before(*family, key)?;
     if item.kind == ConfigItemKind::BucketAccess && (old.is_some() || is_missing_changes) {
         let scope = format!("bucket {}", String::from_utf8_lossy(&item.name));
-        deleted_filter.observed_subjects.insert(Restriction::Grant { scope, description: CUSTOM_SETTINGS.into() });
+        deleted_filter.observed_restrictions.insert(Restriction::Grant { scope, description: CUSTOM_SETTINGS.into() });
     }
 
     if item.kind != ConfigItemKind::KmsKey {
@@ -429,7 +436,10 @@ fn drop_initial_attributes(changes: &mut Vec<(Restriction, bool)>) {
 /// request has not changed.
 fn assume_widest_access(old_filter: &mut RestrictionFilter, new_filter: &RestrictionFilter, may_have_set_all: bool) {
     let changed_scopes = BTreeSet::from_iter(
-        old_filter.observed_subjects.symmetric_difference(&new_filter.observed_subjects).filter_map(Restriction::scope),
+        old_filter
+            .observed_restrictions
+            .symmetric_difference(&new_filter.observed_restrictions)
+            .filter_map(Restriction::scope),
     );
     let mut widest_grants = BTreeSet::from_iter(old_filter.widest_grants.union(&new_filter.widest_grants).cloned());
     widest_grants.retain(|restriction| {
@@ -443,14 +453,14 @@ fn assume_widest_access(old_filter: &mut RestrictionFilter, new_filter: &Restric
         !is_log_prefix && kinds.iter().any(|kind| attributes::condition_key(restriction, kind).is_some())
     };
 
-    old_filter.observed_subjects.retain(|restriction| {
+    old_filter.observed_restrictions.retain(|restriction| {
         let may_be_set_again = !is_attribute(restriction) && !grants::is_key_deletion(restriction);
         !(matches!(restriction, Restriction::Denial { .. })
             && may_be_set_again
-            && new_filter.observed_subjects.contains(restriction))
+            && new_filter.observed_restrictions.contains(restriction))
     });
 
-    old_filter.observed_subjects.extend(widest_grants);
+    old_filter.observed_restrictions.extend(widest_grants);
 }
 
 /// Returns the denials among `unchanged_restrictions` that a lost change had removed. The current request keeps these
@@ -463,11 +473,11 @@ fn lifted_elsewhere<'s>(
     let denials = unchanged_restrictions
         .filter(|restriction| matches!(restriction, Restriction::Denial { description: statement, .. } if statement.is_empty() || statement.starts_with('{')));
     let mut denials = Vec::from_iter(denials.map(|denial| (denial.clone(), true)));
-    texts::shorten(&mut denials);
+    texts::replace_texts_with_digests(&mut denials);
 
     let mut lifted_denials = Vec::new();
     for (denial, _) in denials {
-        if restrictions::entry(transaction.view(), account, &denial)?.is_some_and(|entry| entry.is_lifted) {
+        if restrictions::load_state(transaction.base_view(), account, &denial)?.is_some_and(|entry| entry.is_lifted) {
             lifted_denials.push((denial, true));
         }
     }
@@ -479,14 +489,15 @@ fn lifted_elsewhere<'s>(
 /// those that exist only in another cell.
 fn deleted_identities<'r>(
     transaction: &Transaction<'_>,
-    rows: impl Iterator<Item = &'r ItemRow>,
+    rows: impl Iterator<Item = &'r ConfigItemRow>,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
     let mut old_identities = BTreeMap::new();
     let mut new_ids = BTreeSet::new();
-    for ItemRow { account, item, family, key } in
+    for ConfigItemRow { account, item, family, key } in
         rows.filter(|row| matches!(row.item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role))
     {
-        if item.kind == ConfigItemKind::Group && !restrictions::has_missing_changes(transaction.view(), *account)? {
+        if item.kind == ConfigItemKind::Group && !restrictions::has_missing_changes(transaction.base_view(), *account)?
+        {
             continue;
         }
         if let Some(old) = transaction.get_raw_before(*family, key)? {
@@ -516,14 +527,15 @@ fn deleted_identities<'r>(
 /// tags, the history shows which buckets received replicas with the old tags, even under rules that were since removed.
 fn changed_replication<'r>(
     transaction: &Transaction<'_>,
-    rows: impl Iterator<Item = &'r ItemRow>,
+    rows: impl Iterator<Item = &'r ConfigItemRow>,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
     let mut history_entries = Vec::new();
-    for ItemRow { account, item, family, key } in rows.filter(|row| row.item.kind == ConfigItemKind::Replication) {
+    for ConfigItemRow { account, item, family, key } in rows.filter(|row| row.item.kind == ConfigItemKind::Replication)
+    {
         let source = buckets::parse_name(&item.name)?;
-        let old_config: Option<Replication> =
+        let old_config: Option<ReplicationConfig> =
             transaction.get_raw_before(*family, key)?.as_deref().map(format::decode).transpose()?;
-        let new_config: Option<Replication> =
+        let new_config: Option<ReplicationConfig> =
             transaction.get_raw(*family, key)?.as_deref().map(format::decode).transpose()?;
 
         history_entries.extend(replication_history::entry(
@@ -533,12 +545,13 @@ fn changed_replication<'r>(
             transaction.time(),
         ));
 
-        if let Some(Replication { rules, .. }) = old_config
-            && restrictions::has_missing_changes(transaction.view(), *account)?
-            && let Some(epoch) = restrictions::recording_epoch(transaction.view(), *account)?
+        if let Some(ReplicationConfig { rules, .. }) = old_config
+            && restrictions::has_missing_changes(transaction.base_view(), *account)?
+            && let Some(epoch) = restrictions::recording_epoch(transaction.base_view(), *account)?
         {
-            history_entries
-                .extend(rules.iter().map(|rule| Restriction::for_copy(&source, &rule.destination.bucket, epoch)));
+            history_entries.extend(
+                rules.iter().map(|rule| Restriction::for_object_copy(&source, &rule.destination.bucket, epoch)),
+            );
         }
     }
 
@@ -550,10 +563,10 @@ fn inherited_denials(
     transaction: &Transaction<'_>,
     account: AccountId,
 ) -> Result<Vec<(Restriction, bool)>, StoreError> {
-    let state_before = Transaction::new(transaction.view(), transaction.cell.clone(), transaction.capacity);
+    let state_before = Transaction::new(transaction.base_view(), transaction.cell_state.clone(), transaction.capacity);
     let mut old_filter = RestrictionFilter::default();
     let mut new_filter = RestrictionFilter::default();
-    for ItemRow { item, family, key, .. } in ItemRow::all(transaction, account)? {
+    for ConfigItemRow { item, family, key, .. } in ConfigItemRow::list_for_account(transaction, account)? {
         let value = transaction.get_raw(family, &key)?;
         if matches!(item.kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role)
             && value == transaction.get_raw_before(family, &key)?
@@ -563,12 +576,12 @@ fn inherited_denials(
         }
     }
 
-    Ok(withdrawals::diff(&old_filter.observed_subjects, &new_filter.observed_subjects))
+    Ok(withdrawals::diff(&old_filter.observed_restrictions, &new_filter.observed_restrictions))
 }
 
 /// Returns whether the command deletes the bucket, queue or KMS key that the row belongs to. Such a deletion does not
 /// determine which principals should have access if the resource is restored.
-fn is_resource_deleted(transaction: &Transaction<'_>, row: &ItemRow) -> Result<bool, StoreError> {
+fn is_resource_deleted(transaction: &Transaction<'_>, row: &ConfigItemRow) -> Result<bool, StoreError> {
     if row.family == buckets::FAMILY {
         return Ok(transaction.get(&buckets::state(buckets::parse_id(&row.key[1..])?))?.is_none());
     }
@@ -577,7 +590,7 @@ fn is_resource_deleted(transaction: &Transaction<'_>, row: &ItemRow) -> Result<b
     // writes the topic, and it counts as a withdrawal of access.
     let is_topic = |family, key: &[u8]| family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Topic);
     let is_unsubscribed =
-        row.item.is_webhook() && transaction.writes().any(|((family, key), _)| is_topic(*family, key));
+        row.item.is_webhook() && transaction.pending_writes().any(|((family, key), _)| is_topic(*family, key));
     let holds_data = matches!(row.item.kind, ConfigItemKind::KmsKey | ConfigItemKind::Queue) && !is_unsubscribed;
     Ok(holds_data && transaction.get_raw(row.family, &row.key)?.is_none())
 }
@@ -586,11 +599,13 @@ fn is_resource_deleted(transaction: &Transaction<'_>, row: &ItemRow) -> Result<b
 /// accounts, because the source cell may be lost before the control plane has fetched the restrictions from it.
 fn mark_unreported(transaction: &mut Transaction<'_>) -> Result<(), StoreError> {
     let mut changed_accounts = BTreeSet::new();
-    for ((family, key), value) in transaction.writes() {
+    for ((family, key), value) in transaction.pending_writes() {
         if *family == accounts::FAMILY && AccountTag::of(key) == Some(AccountTag::Restriction) && value.is_some() {
             changed_accounts.insert(parse_account(key)?);
         }
     }
-    changed_accounts.into_iter().for_each(|account| transaction.put(keys::restrictions::unreported(account), &()));
+    changed_accounts
+        .into_iter()
+        .for_each(|account| transaction.put(keys::restrictions::unreported_marker(account), &()));
     Ok(())
 }

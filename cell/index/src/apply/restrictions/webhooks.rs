@@ -14,7 +14,7 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 use bytes::Bytes;
 
 /// Returns the queue row to store in place of deleting it, if the item is a webhook with queued messages and the cell
@@ -25,7 +25,7 @@ pub fn retained_row(
     item: &ConfigItem,
 ) -> Result<Option<Bytes>, StoreError> {
     if !item.is_webhook()
-        || !matches!(move_state::load(transaction.view(), account)?.presence, Presence::Serving { .. })
+        || !matches!(move_state::load(transaction.base_view(), account)?.presence, AccountPresence::Serving { .. })
     {
         return Ok(None);
     }
@@ -37,7 +37,7 @@ pub fn retained_row(
         return Ok(None);
     }
 
-    for topic in read::topics(transaction.view(), account)? {
+    for topic in read::topics(transaction.base_view(), account)? {
         if let Some(subscription) = topic.subscriptions.iter().find(|subscription| subscription.queue == queue.name) {
             let text =
                 serde_json::to_string(&(&topic.name, subscription)).expect("a subscription can always be serialized");
@@ -56,7 +56,7 @@ pub fn confirm(
     restores_access: bool,
 ) -> Result<(), StoreError> {
     let row = queues::queue(account, &String::from_utf8_lossy(&item.name));
-    let Some(mut queue) = row.get(transaction.view())? else { return Ok(()) };
+    let Some(mut queue) = row.get(transaction.base_view())? else { return Ok(()) };
     let Some((_, text)) = queue.attributes.pop_if(|(name, _)| name == REMOVED_SUBSCRIPTION) else { return Ok(()) };
     let (name, subscription): (String, Subscription) = serde_json::from_str(&text)
         .map_err(|error| StoreError::Corrupt { subject: "a removed subscription", reason: error.to_string() })?;
@@ -73,5 +73,5 @@ pub fn confirm(
 
     transaction.put(topic_row, &topic);
     transaction.put(row, &queue);
-    update(transaction, account, |account_restrictions| account_restrictions.lift(grants::webhook_delivery(item)))
+    update(transaction, account, |account_restrictions| account_restrictions.lift(grants::webhook_restriction(item)))
 }

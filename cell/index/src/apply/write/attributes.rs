@@ -1,7 +1,7 @@
 //! Changes the tags, locks and ACL of a version, on behalf of its owner or of a replica's source. Usage does not
 //! change.
 
-use super::{ObjectRef, named_keys, newest_marker, replication_status, with_default_retention, with_version_id};
+use super::{ObjectRef, named_keys, newest_delete_marker, replication_status, with_default_retention, with_version_id};
 use crate::{
     apply::{ApplyResult, locks, restrictions, transaction::Transaction, usage},
     bookkeeping::BucketState,
@@ -11,9 +11,9 @@ use crate::{
     keys::{Row, objects, versions},
     notification::{Kind, ObjectEvent},
     record::Object,
-    replication::{ReplicationCandidate, Status, tags_digest},
+    replication::{ReplicationCandidate, ReplicationStatus, tags_digest},
     restrictions::ConfigItemKind,
-    unsent::Locks,
+    unsent::VersionLocks,
     version::{ClientVersionId, VersionAttributes},
 };
 use bulkhead_model::Timestamp;
@@ -29,8 +29,12 @@ pub(in crate::apply) enum LegalHoldPolicy {
 
 impl LegalHoldPolicy {
     /// Returns the status of a replica whose legal hold was copied from its source.
-    pub(super) fn status(self, legal_hold: bool) -> Status {
-        if self == Self::ByOrigin && legal_hold { Status::HeldReplica } else { Status::Replica }
+    pub(super) fn status(self, legal_hold: bool) -> ReplicationStatus {
+        if self == Self::ByOrigin && legal_hold {
+            ReplicationStatus::ReplicaWithSourceLegalHold
+        } else {
+            ReplicationStatus::Replica
+        }
     }
 }
 
@@ -41,24 +45,26 @@ pub(in crate::apply) fn change_attributes(
     version_id: Option<ClientVersionId>,
     change: ObjectChange,
 ) -> ApplyResult {
-    let state = usage::bucket(transaction, object_ref.bucket)?;
+    let state = usage::load_bucket_state(transaction, object_ref.bucket)?;
     if state.mode.object_lock.is_none() && matches!(change, ObjectChange::Retention { .. } | ObjectChange::LegalHold(_))
     {
-        return Err(Rejection::NoObjectLock.into());
+        return Err(Rejection::ObjectLockNotEnabled.into());
     }
 
     let stored_version = match version_id {
         None => match transaction.get(&objects::row(object_ref.bucket, object_ref.key))? {
             Some(object) => StoredVersion::Current(object),
-            None => StoredVersion::Marker(newest_marker(transaction, object_ref)?.ok_or(Rejection::NoSuchKey)?),
+            None => {
+                StoredVersion::DeleteMarker(newest_delete_marker(transaction, object_ref)?.ok_or(Rejection::NoSuchKey)?)
+            }
         },
-        Some(version_id) => history::find(transaction, object_ref.bucket, object_ref.key, version_id)?
+        Some(version_id) => history::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?
             .ok_or(Rejection::NoSuchVersion)?,
     };
 
     let version = stored_version.version();
     let (row, mut object) =
-        with_row(object_ref, stored_version).ok_or(Rejection::IsMarker { version, is_current: false })?;
+        row_and_object(object_ref, stored_version).ok_or(Rejection::IsDeleteMarker { version, is_current: false })?;
     if change == ObjectChange::Restore {
         for kind in [Kind::RestoreRequested, Kind::RestoreCompleted] {
             transaction.record_event(object_ref.bucket, || ObjectEvent::for_object(kind, object_ref.key, &object));
@@ -69,38 +75,38 @@ pub(in crate::apply) fn change_attributes(
     // Replicate the change, unless it is an ACL change, the version is itself a replica, or the version predates the
     // replication rules.
     let is_replicated =
-        !matches!(change, ObjectChange::Acl(_)) && object.replication.is_some_and(|status| !status.is_replica());
-    if let Some(status) = object.replication.as_mut().filter(|status| status.is_replica()) {
+        !matches!(change, ObjectChange::Acl(_)) && object.replication_status.is_some_and(|status| !status.is_replica());
+    if let Some(status) = object.replication_status.as_mut().filter(|status| status.is_replica()) {
         // Record that the replica's owner has changed the legal hold or the tags, so that replication does not
         // overwrite the change.
-        let takes_over_hold = status.is_held_by_source() && change == ObjectChange::LegalHold(true);
-        restrictions::objects::record_lost_access(
+        let takes_over_hold = status.has_source_legal_hold() && change == ObjectChange::LegalHold(true);
+        restrictions::objects::record_withdrawn_access(
             transaction,
             &state,
             takes_over_hold.then_some(ConfigItemKind::ObjectProtection),
         )?;
 
-        let is_held_by_source = status.is_held_by_source() && !matches!(change, ObjectChange::LegalHold(_));
+        let is_held_by_source = status.has_source_legal_hold() && !matches!(change, ObjectChange::LegalHold(_));
         let is_retagged = matches!(change, ObjectChange::Tags(_)) && transaction.cell_format >= V15;
         let source_tags = status.source_tags_digest().or(is_retagged.then(|| tags_digest(&object.attributes.tags)));
-        *status = Status::for_replica(is_held_by_source, source_tags);
+        *status = ReplicationStatus::for_replica(is_held_by_source, source_tags);
     }
 
     let old_attributes = object.attributes.clone();
     restrictions::objects::track_unsent_override(transaction, &state, &change)?;
     apply_change(&mut object.attributes, change, transaction.time())?;
     if is_replicated {
-        object.replication = replication_status(
+        object.replication_status = replication_status(
             transaction,
             (object_ref.bucket, &state),
-            ReplicationCandidate::object(object_ref.key, &object),
+            ReplicationCandidate::for_object(object_ref.key, &object),
         )?
-        .or(object.replication);
+        .or(object.replication_status);
 
         // Record a new legal hold as a change of tags too. If a recovery loses the hold, replicating the version's tags
         // would also remove the hold from the replica.
-        let is_newly_held = object.attributes.legal_hold && !old_attributes.legal_hold;
-        restrictions::objects::record_lost_access(
+        let is_newly_held = object.attributes.has_legal_hold && !old_attributes.has_legal_hold;
+        restrictions::objects::record_withdrawn_access(
             transaction,
             &state,
             is_newly_held.then_some(ConfigItemKind::ObjectTags),
@@ -119,10 +125,11 @@ pub(in crate::apply) fn update_replica(
     source: Object,
     hold_policy: LegalHoldPolicy,
 ) -> ApplyResult<()> {
-    let VersionAttributes { tags, retention, legal_hold, .. } =
-        with_default_retention(state, source.attributes, source.modified)?;
-    let (row, mut replica) = with_row(object_ref, stored_version).ok_or(Rejection::InvalidImport)?;
-    let Some(status) = replica.replication.filter(|status| status.is_replica() && replica.etag == source.etag) else {
+    let VersionAttributes { tags, retention, has_legal_hold: legal_hold, .. } =
+        with_default_retention(state, source.attributes, source.modified_at)?;
+    let (row, mut replica) = row_and_object(object_ref, stored_version).ok_or(Rejection::InvalidImport)?;
+    let Some(status) = replica.replication_status.filter(|status| status.is_replica() && replica.etag == source.etag)
+    else {
         return Err(Rejection::InvalidImport.into());
     };
     let now = transaction.time();
@@ -134,24 +141,24 @@ pub(in crate::apply) fn update_replica(
 
     match apply_change(&mut replica.attributes, ObjectChange::Retention { retention, bypass_governance: false }, now) {
         // If the source's retention would shorten the replica's, ignore the rejection and keep the replica's retention.
-        Ok(()) | Err(Rejection::Locked { .. }) => {}
+        Ok(()) | Err(Rejection::ObjectLocked { .. }) => {}
         Err(rejection) => return Err(rejection.into()),
     }
 
-    let is_held_by_owner = replica.attributes.legal_hold && !status.is_held_by_source();
+    let is_held_by_owner = replica.attributes.has_legal_hold && !status.has_source_legal_hold();
     if !is_held_by_owner || hold_policy == LegalHoldPolicy::Overwritten {
         apply_change(&mut replica.attributes, ObjectChange::LegalHold(legal_hold), now)?;
     }
 
-    let is_held_by_source = !is_held_by_owner && hold_policy.status(legal_hold).is_held_by_source();
-    replica.replication = Some(Status::for_replica(is_held_by_source, unchanged_tags));
+    let is_held_by_source = !is_held_by_owner && hold_policy.status(legal_hold).has_source_legal_hold();
+    replica.replication_status = Some(ReplicationStatus::for_replica(is_held_by_source, unchanged_tags));
     store(transaction, (object_ref, state), row, &replica, &old_attributes)
 }
 
 fn apply_change(attributes: &mut VersionAttributes, change: ObjectChange, now: Timestamp) -> Result<(), Rejection> {
     match change {
         ObjectChange::Tags(tags) => attributes.tags = tags,
-        ObjectChange::LegalHold(is_on) => attributes.legal_hold = is_on,
+        ObjectChange::LegalHold(is_on) => attributes.has_legal_hold = is_on,
         ObjectChange::Acl(grants) => attributes.acl = grants,
         ObjectChange::Restore => {}
         ObjectChange::Retention { retention, bypass_governance } => {
@@ -171,16 +178,16 @@ fn store(
     old_attributes: &VersionAttributes,
 ) -> ApplyResult<()> {
     named_keys::postpone_deletion_for(transaction, state.owner, object)?;
-    restrictions::objects::record_lost_access(
+    restrictions::objects::record_withdrawn_access(
         transaction,
         state,
         restrictions::objects::lost_access_kinds(old_attributes, &object.attributes),
     )?;
 
-    if !Locks::from_attributes(old_attributes, transaction.time())
-        .covers(Locks::from_attributes(&object.attributes, transaction.time()))
+    if !VersionLocks::from_attributes(old_attributes, transaction.time())
+        .covers(VersionLocks::from_attributes(&object.attributes, transaction.time()))
     {
-        restrictions::objects::record_lost_access(transaction, state, [ConfigItemKind::ObjectProtection])?;
+        restrictions::objects::record_withdrawn_access(transaction, state, [ConfigItemKind::ObjectProtection])?;
     }
 
     transaction.put(row, object);
@@ -199,7 +206,7 @@ fn store(
 }
 
 /// Returns a version's row and its object, or `None` for a delete marker.
-pub(in crate::apply) fn with_row(
+pub(in crate::apply) fn row_and_object(
     object_ref: ObjectRef<'_>,
     stored_version: StoredVersion,
 ) -> Option<(Row<Object>, Object)> {
@@ -208,6 +215,6 @@ pub(in crate::apply) fn with_row(
         StoredVersion::Noncurrent(object) => {
             Some((versions::object(object_ref.bucket, object_ref.key, object.version().id), object))
         }
-        StoredVersion::Marker(_) => None,
+        StoredVersion::DeleteMarker(_) => None,
     }
 }

@@ -4,7 +4,7 @@
 //! Locks and conditions are not checked again, because the source checked them. Capacity, usage and blob references are
 //! local to this cell, and are handled as for any other write.
 
-use super::{ObjectRef, Writer};
+use super::{BucketWriter, ObjectRef};
 use crate::{
     apply::{
         ApplyResult, blobs,
@@ -18,18 +18,18 @@ use crate::{
     format,
     keys::{
         self, Row, objects, parts,
-        subject::{RowSubject, subject},
+        subject::{RowSubject, row_subject},
         uploads, versions,
     },
-    manifest::Source,
+    manifest::SourceBlob,
     record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload, Usage},
     version::{DeleteMarker, VersionId},
 };
 use bulkhead_model::AccountId;
-use bulkhead_raft_store::Family;
+use bulkhead_raft_store::StateColumnFamily;
 use std::{collections::BTreeMap, rc::Rc};
 
-impl Writer<'_, '_> {
+impl BucketWriter<'_, '_> {
     /// Stores or deletes rows so that they match the source.
     pub fn mirror(&mut self, rows: Vec<RowChange>, page: &mut PageBlobs) -> ApplyResult<()> {
         let mut page_changes = PageChanges {
@@ -39,13 +39,13 @@ impl Writer<'_, '_> {
             new_references: vec![],
         };
         rows.into_iter().try_for_each(|row| page_changes.put(self.transaction, row))?;
-        page_changes.update_references(self.transaction, self.state.owner, page)
+        page_changes.update_references(self.transaction, self.bucket_state.owner, page)
     }
 }
 
 /// Converts an error in decoding data from another cell into a rejection of the command. A storage error would stop
 /// this cell, as if its own data were corrupt.
-pub(in crate::apply) fn reject_unreadable<E>(_: E) -> Rejection {
+pub(in crate::apply) fn decode_error_to_rejection<E>(_: E) -> Rejection {
     Rejection::InvalidImport
 }
 
@@ -63,7 +63,7 @@ struct BlobReference {
     key: Rc<str>,
     /// `None` for an inline body.
     segment: Option<Segment>,
-    source: Source,
+    source: SourceBlob,
     is_encrypted: bool,
 }
 
@@ -71,10 +71,10 @@ impl PageChanges<'_> {
     fn put(
         &mut self,
         transaction: &mut Transaction<'_>,
-        RowChange { family, key, value }: RowChange,
+        RowChange { family_index: family, key, value }: RowChange,
     ) -> ApplyResult<()> {
-        let family = keys::family(family).map_err(reject_unreadable)?;
-        if !matches!(subject(family, &key).map_err(reject_unreadable)?, RowSubject::Bucket(_)) {
+        let family = keys::family_by_index(family).map_err(decode_error_to_rejection)?;
+        if !matches!(row_subject(family, &key).map_err(decode_error_to_rejection)?, RowSubject::Bucket(_)) {
             return Err(Rejection::InvalidImport.into());
         }
 
@@ -98,25 +98,25 @@ impl PageChanges<'_> {
     fn count_version(
         &mut self,
         transaction: &mut Transaction<'_>,
-        (family, row_key): (Family, &[u8]),
+        (family, row_key): (StateColumnFamily, &[u8]),
         value: &[u8],
         is_new: bool,
     ) -> ApplyResult<()> {
         let (key, marker) = match family {
             objects::FAMILY => {
-                (objects::parse_key(row_key.get(8..).unwrap_or_default()).map_err(reject_unreadable)?, None)
+                (objects::parse_key(row_key.get(8..).unwrap_or_default()).map_err(decode_error_to_rejection)?, None)
             }
-            _ => match versions::parse(row_key).map_err(reject_unreadable)? {
-                (key, versions::Kind::Marker(id)) => (key, Some(id)),
-                (key, versions::Kind::Object(_) | versions::Kind::Null) => (key, None),
+            _ => match versions::parse_key(row_key).map_err(decode_error_to_rejection)? {
+                (key, versions::VersionRowKind::DeleteMarker(id)) => (key, Some(id)),
+                (key, versions::VersionRowKind::Object(_) | versions::VersionRowKind::NullVersion) => (key, None),
             },
         };
 
         let (id, is_null, bytes) = match marker {
-            Some(id) => (id, format::decode::<DeleteMarker>(value).map_err(reject_unreadable)?.is_null, 0),
+            Some(id) => (id, format::decode::<DeleteMarker>(value).map_err(decode_error_to_rejection)?.is_null, 0),
             None => {
-                let object: Object = format::decode(value).map_err(reject_unreadable)?;
-                let origins = object.encryption.as_ref().map(|encryption| &encryption.origins);
+                let object: Object = format::decode(value).map_err(decode_error_to_rejection)?;
+                let origins = object.encryption.as_ref().map(|encryption| &encryption.origin_blob_ids);
                 let sources = import::source_blobs((&object.layout, object.len), object.manifest.as_deref(), origins)?;
                 self.collect_blobs(is_new, &key, (&object.layout, sources), origins.is_some());
                 (object.version().id, object.version().is_null, object.len)
@@ -131,8 +131,8 @@ impl PageChanges<'_> {
     }
 
     fn count_upload(&mut self, row_key: &[u8], value: &[u8], is_new: bool) -> ApplyResult<()> {
-        uploads::parse(row_key).map_err(reject_unreadable)?;
-        format::decode::<Upload>(value).map_err(reject_unreadable)?;
+        uploads::parse_key(row_key).map_err(decode_error_to_rejection)?;
+        format::decode::<Upload>(value).map_err(decode_error_to_rejection)?;
         *(if is_new { &mut self.change.uploads_added } else { &mut self.change.uploads_removed }) += 1;
         Ok(())
     }
@@ -144,16 +144,16 @@ impl PageChanges<'_> {
         value: &[u8],
         is_new: bool,
     ) -> ApplyResult<()> {
-        let (key, id) = uploads::parse(parts::upload_key(row_key)).map_err(reject_unreadable)?;
+        let (key, id) = uploads::parse_key(parts::upload_key(row_key)).map_err(decode_error_to_rejection)?;
         let upload = transaction.get(&uploads::row(self.bucket, &key, id))?;
-        let part: Part = format::decode(value).map_err(reject_unreadable)?;
+        let part: Part = format::decode(value).map_err(decode_error_to_rejection)?;
         self.count(Usage { bytes: part.len, objects: 0 }, is_new);
 
         // Use the manifest only for a new part. For an old part, the page may already have deleted the upload row, so
         // its encryption is unknown.
         let layout = Layout::Segments(part.segments);
         let manifest = part.manifest.filter(|_| is_new);
-        let origins = upload.and_then(|upload| upload.encryption).map(|_| &part.origins);
+        let origins = upload.and_then(|upload| upload.encryption).map(|_| &part.origin_blob_ids);
         let sources = import::source_blobs((&layout, part.len), manifest.as_deref(), origins)?;
         self.collect_blobs(is_new, &key, (&layout, sources), origins.is_some());
         Ok(())
@@ -167,12 +167,12 @@ impl PageChanges<'_> {
         &mut self,
         is_new: bool,
         key: &str,
-        (layout, sources): (&Layout, Vec<Source>),
+        (layout, sources): (&Layout, Vec<SourceBlob>),
         is_encrypted: bool,
     ) {
         let blobs = if is_new { &mut self.new_references } else { &mut self.old_references };
         let key = Rc::<str>::from(key);
-        for ((blob, segment), source) in ref_counts::blobs(layout).into_iter().zip(sources) {
+        for ((blob, segment), source) in ref_counts::blob_refs(layout).into_iter().zip(sources) {
             blobs.push((blob, BlobReference { key: Rc::clone(&key), segment, source, is_encrypted }));
         }
     }
@@ -202,7 +202,7 @@ impl PageChanges<'_> {
                     )?;
                 }
                 Some(segment) => blobs::add_references(transaction, self.bucket, key, &[*segment], *is_encrypted)?,
-                None => transaction.put_body(*blob, &page.bodies.remove(blob).ok_or(Rejection::InvalidImport)?),
+                None => transaction.put_inline_body(*blob, &page.bodies.remove(blob).ok_or(Rejection::InvalidImport)?),
             }
         }
 
@@ -220,7 +220,7 @@ impl PageChanges<'_> {
     }
 }
 
-/// Maintains the row that identifies a key's `null` version among its noncurrent versions.
+/// Maintains the row that identifies a key's `null_version` version among its noncurrent versions.
 fn update_null_index(
     transaction: &mut Transaction<'_>,
     bucket: BucketId,
@@ -228,7 +228,7 @@ fn update_null_index(
     id: VersionId,
     is_new: bool,
 ) -> ApplyResult<()> {
-    let row: Row<VersionId> = versions::null(bucket, key);
+    let row: Row<VersionId> = versions::null_version(bucket, key);
     if is_new {
         transaction.put(row, &id);
     } else if transaction.get(&row)? == Some(id) {

@@ -1,6 +1,6 @@
 //! Adds, changes and deletes the object versions of a bucket. All such writes go through this module.
 //!
-//! Tenants' requests, lifecycle rules, replication, rewinds, restores and imports all use [`batch`] and
+//! Tenants' requests, lifecycle rules, replication, rewinds, restores and imports all use [`run_batch`] and
 //! [`change_attributes`]. The checks and side effects are private to this module, so no caller can omit one: object
 //! lock, default retention, the account's encryption key, quota and capacity, usage, references to blobs, the
 //! replication status, events, and postponing the deletion of a KMS key. Undo records and change feeds are derived
@@ -15,30 +15,30 @@ mod versions;
 
 use super::{
     ApplyError, ApplyResult, blobs, condition,
-    encryption::check_key,
+    encryption::check_account_key,
     ref_counts, restrictions, sharing,
     transaction::Transaction,
     usage::{self, UsageChange},
 };
 use crate::{
     bookkeeping::BucketState,
-    command::{CommandResponse, Condition, DeleteResult, Rejection},
+    command::{CommandResponse, DeleteResult, Rejection, WriteCondition},
     format::V15,
     history::{self, StoredVersion},
     keys::{self, objects},
     notification::{Kind, ObjectEvent},
     record::{BucketId, Object, Usage},
-    replication::{ReplicationCandidate, Status},
-    sharing::References,
+    replication::{ReplicationCandidate, ReplicationStatus},
+    sharing::BlobReferences,
     version::{ClientVersionId, DeleteMarker, VersionAttributes, VersionId, Versioning},
 };
-pub(super) use attributes::{LegalHoldPolicy, change_attributes, update_replica, with_row};
+pub(super) use attributes::{LegalHoldPolicy, change_attributes, row_and_object, update_replica};
 use bulkhead_model::Timestamp;
 use bulkhead_raft_store::StoreError;
 use bytes::Bytes;
-pub(super) use mirror::reject_unreadable;
+pub(super) use mirror::decode_error_to_rejection;
 use versions::NewVersion;
-pub(super) use versions::newest_marker;
+pub(super) use versions::newest_delete_marker;
 
 /// Identifies an object by its bucket and key.
 #[derive(Debug, Clone, Copy)]
@@ -49,21 +49,21 @@ pub(super) struct ObjectRef<'c> {
 
 /// The bound that a batch must stay within.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Limit {
+pub(super) enum UsageLimit {
     /// The account's quota and the cell's capacity.
-    Quota,
+    QuotaAndCapacity,
     /// Only the cell's capacity. Used to restore objects that the account had before.
-    Capacity,
+    CapacityOnly,
 }
 
 /// Where the bytes of a new version come from.
-pub(super) enum Content<'c> {
+pub(super) enum ContentSource<'c> {
     /// New blobs, or this inline body.
     New(Option<Bytes>),
     /// The parts of an upload that this write completes. `part_bytes` is the total size of all its parts.
     Upload { part_bytes: u64 },
     /// Existing blobs of the account, and possibly new packs (blobs of deduplicated data).
-    Shared(&'c References),
+    Shared(&'c BlobReferences),
     /// The blobs of an undo record.
     FromUndoRecord,
     /// The blobs of a version that had not reached the standby before a failover. This write moves it out of the hidden
@@ -73,78 +73,92 @@ pub(super) enum Content<'c> {
 
 /// Whether the bucket's replication rules apply to a delete marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Replicate {
+pub(super) enum MarkerReplication {
     ByRules,
     Never,
 }
 
-/// Writes to one bucket. Exists only inside [`batch`].
-pub(super) struct Writer<'w, 'd> {
+/// Writes to one bucket. Exists only inside [`run_batch`].
+pub(super) struct BucketWriter<'w, 'd> {
     transaction: &'w mut Transaction<'d>,
     bucket: BucketId,
-    state: BucketState,
-    limit: Limit,
+    bucket_state: BucketState,
+    limit: UsageLimit,
     usage_change: UsageChange,
 }
 
 /// Runs a batch of writes to a bucket, and counts their usage. Rejects the command if together they exceed `limit`.
-pub(super) fn batch<T>(
+pub(super) fn run_batch<T>(
     transaction: &mut Transaction<'_>,
     (bucket, state): (BucketId, BucketState),
-    limit: Limit,
-    write: impl FnOnce(&mut Writer<'_, '_>) -> ApplyResult<T>,
+    limit: UsageLimit,
+    write: impl FnOnce(&mut BucketWriter<'_, '_>) -> ApplyResult<T>,
 ) -> ApplyResult<T> {
-    let mut writer = Writer { transaction, bucket, state, limit, usage_change: UsageChange::default() };
+    let mut writer =
+        BucketWriter { transaction, bucket, bucket_state: state, limit, usage_change: UsageChange::default() };
     let response = write(&mut writer)?;
     writer.check_limit(writer.usage_change)?;
-    usage::count(writer.transaction, bucket, &writer.state, writer.usage_change)?;
+    usage::count(writer.transaction, bucket, &writer.bucket_state, writer.usage_change)?;
     Ok(response)
 }
 
-impl Writer<'_, '_> {
+impl BucketWriter<'_, '_> {
     /// Makes an object the current version of its key. Sets its date, version and replication status, and returns it as
     /// stored.
     pub fn put(
         &mut self,
         key: &str,
-        condition: &Condition,
+        condition: &WriteCondition,
         object: Object,
-        content: Content<'_>,
+        content: ContentSource<'_>,
     ) -> ApplyResult<Object> {
         let object_ref = ObjectRef { bucket: self.bucket, key };
         let row = objects::row(self.bucket, key);
         let now = self.transaction.time();
         match content {
-            Content::New(_) => check_key(self.transaction, self.state.owner, object.encryption.as_ref())?,
-            Content::Unsent => {}
-            Content::Upload { part_bytes } => {
+            ContentSource::New(_) => {
+                check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?
+            }
+            ContentSource::Unsent => {}
+            ContentSource::Upload { part_bytes } => {
                 self.usage_change.remove(Usage { bytes: part_bytes, objects: 0 });
                 self.usage_change.uploads_removed += 1;
             }
             // The references are added before the current object is released, because it may have the same blobs.
-            Content::FromUndoRecord => ref_counts::add_row_references(self.transaction, self.bucket, &object)?,
-            Content::Shared(references) => {
-                check_key(self.transaction, self.state.owner, object.encryption.as_ref())?;
-                sharing::reference_object(self.transaction, (self.state.owner, object_ref), &object, references)?;
+            ContentSource::FromUndoRecord => ref_counts::add_row_references(self.transaction, self.bucket, &object)?,
+            ContentSource::Shared(references) => {
+                check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?;
+                sharing::reference_object(
+                    self.transaction,
+                    (self.bucket_state.owner, object_ref),
+                    &object,
+                    references,
+                )?;
             }
         }
 
         let current = self.transaction.get(&row)?;
         condition::check(condition, current.as_ref().map(|current| current.etag))?;
-        let attributes = with_default_retention(&self.state, object.attributes, now)?;
+        let attributes = with_default_retention(&self.bucket_state, object.attributes, now)?;
         let NewVersion { version, removed } =
-            versions::prepare_new_version(self.transaction, &mut self.state, object_ref, current.as_ref())?;
+            versions::prepare_new_version(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
         self.usage_change.remove(removed);
 
-        let mut object = Object { modified: now, version, attributes, ..object };
-        if let Some(current) = current.as_ref().filter(|_| !matches!(content, Content::Unsent)) {
-            restrictions::objects::track_overwrite(self.transaction, self.bucket, &self.state, current, &object)?;
+        let mut object = Object { modified_at: now, version, attributes, ..object };
+        if let Some(current) = current.as_ref().filter(|_| !matches!(content, ContentSource::Unsent)) {
+            restrictions::objects::track_overwrite(
+                self.transaction,
+                self.bucket,
+                &self.bucket_state,
+                current,
+                &object,
+            )?;
         }
 
-        object.replication = replication_status(
+        object.replication_status = replication_status(
             self.transaction,
-            (self.bucket, &self.state),
-            ReplicationCandidate::object(key, &object),
+            (self.bucket, &self.bucket_state),
+            ReplicationCandidate::for_object(key, &object),
         )?;
 
         self.on_new_object(object_ref, &object, content)?;
@@ -154,22 +168,22 @@ impl Writer<'_, '_> {
 
     /// Runs a write for a rewind or restore without destroying a noncurrent `null` version. If versioning is suspended
     /// and the key has such a version, the write is made as if versioning were enabled.
-    pub fn preserving_history<T>(
+    pub fn write_preserving_history<T>(
         &mut self,
         key: &str,
         write: impl FnOnce(&mut Self) -> ApplyResult<T>,
     ) -> ApplyResult<T> {
-        let versioning = self.state.mode.versioning;
+        let versioning = self.bucket_state.mode.versioning;
         if versioning == Versioning::Suspended
             && self.transaction.cell_format >= V15
             && let Some(StoredVersion::Noncurrent(_)) =
-                history::find(self.transaction, self.bucket, key, ClientVersionId::Null)?
+                history::find_version(self.transaction, self.bucket, key, ClientVersionId::Null)?
         {
-            self.state.mode.versioning = Versioning::Enabled;
+            self.bucket_state.mode.versioning = Versioning::Enabled;
         }
 
         let result = write(self);
-        self.state.mode.versioning = versioning;
+        self.bucket_state.mode.versioning = versioning;
         result
     }
 
@@ -182,13 +196,18 @@ impl Writer<'_, '_> {
         hold_policy: LegalHoldPolicy,
     ) -> ApplyResult<()> {
         let object_ref = ObjectRef { bucket: self.bucket, key };
-        let attributes = with_default_retention(&self.state, object.attributes, object.modified)?;
-        let object = Object { replication: Some(hold_policy.status(attributes.legal_hold)), attributes, ..object };
-        check_key(self.transaction, self.state.owner, object.encryption.as_ref())?;
+        let attributes = with_default_retention(&self.bucket_state, object.attributes, object.modified_at)?;
+        let object =
+            Object { replication_status: Some(hold_policy.status(attributes.has_legal_hold)), attributes, ..object };
+        check_account_key(self.transaction, self.bucket_state.owner, object.encryption.as_ref())?;
 
-        let is_newest =
-            versions::prepare_replica_version(self.transaction, &mut self.state, object_ref, object.version().id)?;
-        self.on_new_object(object_ref, &object, Content::New(body))?;
+        let is_newest = versions::prepare_replica_version(
+            self.transaction,
+            &mut self.bucket_state,
+            object_ref,
+            object.version().id,
+        )?;
+        self.on_new_object(object_ref, &object, ContentSource::New(body))?;
         if is_newest {
             self.transaction.put(objects::row(self.bucket, key), &object);
         } else {
@@ -202,13 +221,13 @@ impl Writer<'_, '_> {
     pub fn put_replica_marker(&mut self, key: &str, id: VersionId) -> ApplyResult<()> {
         versions::prepare_replica_version(
             self.transaction,
-            &mut self.state,
+            &mut self.bucket_state,
             ObjectRef { bucket: self.bucket, key },
             id,
         )?;
 
         self.usage_change.add(Usage { bytes: 0, objects: 1 });
-        self.transaction.put(keys::versions::marker(self.bucket, key, id), &DeleteMarker::default());
+        self.transaction.put(keys::versions::delete_marker(self.bucket, key, id), &DeleteMarker::default());
         self.transaction.record_event(self.bucket, || {
             ObjectEvent::for_version(Kind::MarkerCreated, key, Some(ClientVersionId::Id(id)))
         });
@@ -216,35 +235,40 @@ impl Writer<'_, '_> {
     }
 
     /// Deletes like a DELETE without a version id, if `check` accepts the current object.
-    pub fn delete(
+    pub fn delete_current(
         &mut self,
         key: &str,
-        replicate: Replicate,
+        replicate: MarkerReplication,
         check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
     ) -> ApplyResult<DeleteResult> {
         let object_ref = ObjectRef { bucket: self.bucket, key };
         let current = self.transaction.get(&objects::row(self.bucket, key))?;
         check(current.as_ref())?;
-        if current.is_none() && self.state.mode.versioning != Versioning::Never {
+        if current.is_none() && self.bucket_state.mode.versioning != Versioning::Never {
             let mut change_with_marker = self.usage_change;
             change_with_marker.added.objects += 1;
             if let Err(ApplyError::Rejected(rejection)) = self.check_limit(change_with_marker) {
                 // The quota or capacity does not allow another marker. If the key already has one, return it instead of
                 // failing.
-                let marker = newest_marker(self.transaction, object_ref)?.ok_or(rejection)?;
-                return Ok(DeleteResult { version: Some(marker.client_version_id()), is_marker: true });
+                let marker = newest_delete_marker(self.transaction, object_ref)?.ok_or(rejection)?;
+                return Ok(DeleteResult { version: Some(marker.client_version_id()), is_delete_marker: true });
             }
         }
 
         let (delete_result, markers_added, removed) =
-            versions::delete(self.transaction, &mut self.state, object_ref, current.as_ref())?;
-        if replicate == Replicate::ByRules
+            versions::delete(self.transaction, &mut self.bucket_state, object_ref, current.as_ref())?;
+        if replicate == MarkerReplication::ByRules
             && let Some(ClientVersionId::Id(id)) = delete_result.version
-            && let replication @ Some(_) =
-                replication_status(self.transaction, (self.bucket, &self.state), ReplicationCandidate::Marker { key })?
+            && let replication @ Some(_) = replication_status(
+                self.transaction,
+                (self.bucket, &self.bucket_state),
+                ReplicationCandidate::DeleteMarker { key },
+            )?
         {
-            self.transaction
-                .put(keys::versions::marker(self.bucket, key, id), &DeleteMarker { is_null: false, replication });
+            self.transaction.put(
+                keys::versions::delete_marker(self.bucket, key, id),
+                &DeleteMarker { is_null: false, replication_status: replication },
+            );
         }
 
         self.usage_change.remove(removed);
@@ -253,8 +277,8 @@ impl Writer<'_, '_> {
             self.usage_change.exempt_delete_markers += markers_added;
         }
 
-        if delete_result.is_marker || current.is_some() {
-            let kind = if delete_result.is_marker { Kind::MarkerCreated } else { Kind::Deleted };
+        if delete_result.is_delete_marker || current.is_some() {
+            let kind = if delete_result.is_delete_marker { Kind::MarkerCreated } else { Kind::Deleted };
             self.transaction.record_event(self.bucket, || ObjectEvent::for_version(kind, key, delete_result.version));
         }
         Ok(delete_result)
@@ -262,7 +286,7 @@ impl Writer<'_, '_> {
 
     /// Deletes a version permanently, if `check` accepts it and no lock protects it. With `bypass_governance`,
     /// governance retention is ignored.
-    pub fn remove(
+    pub fn delete_version(
         &mut self,
         key: &str,
         version_id: ClientVersionId,
@@ -278,7 +302,7 @@ impl Writer<'_, '_> {
         )?;
 
         if removed.objects > 0 {
-            let version = delete_result.version.filter(|_| self.state.mode.versioning != Versioning::Never);
+            let version = delete_result.version.filter(|_| self.bucket_state.mode.versioning != Versioning::Never);
             self.transaction.record_event(self.bucket, || ObjectEvent::for_version(Kind::Deleted, key, version));
         }
 
@@ -292,11 +316,16 @@ impl Writer<'_, '_> {
     }
 
     /// Applies the side effects that every new object has.
-    fn on_new_object(&mut self, object_ref: ObjectRef<'_>, object: &Object, content: Content<'_>) -> ApplyResult<()> {
+    fn on_new_object(
+        &mut self,
+        object_ref: ObjectRef<'_>,
+        object: &Object,
+        content: ContentSource<'_>,
+    ) -> ApplyResult<()> {
         self.usage_change.add(Usage { bytes: object.len, objects: 1 });
-        let kind = if matches!(content, Content::Upload { .. }) { Kind::UploadCompleted } else { Kind::Put };
+        let kind = if matches!(content, ContentSource::Upload { .. }) { Kind::UploadCompleted } else { Kind::Put };
         self.transaction.record_event(object_ref.bucket, || ObjectEvent::for_object(kind, object_ref.key, object));
-        if let Content::New(body) = content
+        if let ContentSource::New(body) = content
             && let Err(apply_error) = blobs::store_content(self.transaction, object_ref, object, body)
         {
             // If the quota or capacity is exceeded too, report that instead. Rejections are stored in the replicated
@@ -304,13 +333,13 @@ impl Writer<'_, '_> {
             return self.check_limit(self.usage_change).and(Err(apply_error));
         }
 
-        named_keys::postpone_deletion_for(self.transaction, self.state.owner, object)
+        named_keys::postpone_deletion_for(self.transaction, self.bucket_state.owner, object)
     }
 
     fn check_limit(&self, change: UsageChange) -> ApplyResult<()> {
         match self.limit {
-            Limit::Quota => usage::check(self.transaction, &self.state, change),
-            Limit::Capacity => usage::check_capacity(self.transaction, &self.state, change),
+            UsageLimit::QuotaAndCapacity => usage::check(self.transaction, &self.bucket_state, change),
+            UsageLimit::CapacityOnly => usage::check_capacity(self.transaction, &self.bucket_state, change),
         }
     }
 }
@@ -333,10 +362,10 @@ fn with_default_retention(
     now: Timestamp,
 ) -> Result<VersionAttributes, Rejection> {
     match state.mode.object_lock {
-        None if attributes.retention.is_some() || attributes.legal_hold => Err(Rejection::NoObjectLock),
+        None if attributes.retention.is_some() || attributes.has_legal_hold => Err(Rejection::ObjectLockNotEnabled),
         None => Ok(attributes),
         Some(lock) => Ok(VersionAttributes {
-            retention: attributes.retention.or(lock.default.map(|default| default.starting_at(now))),
+            retention: attributes.retention.or(lock.default_retention.map(|default| default.starting_at(now))),
             ..attributes
         }),
     }
@@ -347,10 +376,10 @@ fn replication_status(
     transaction: &Transaction<'_>,
     (bucket, state): (BucketId, &BucketState),
     candidate: ReplicationCandidate<'_>,
-) -> Result<Option<Status>, StoreError> {
+) -> Result<Option<ReplicationStatus>, StoreError> {
     if state.mode.versioning != Versioning::Enabled {
         return Ok(None);
     }
     let rules = transaction.get(&keys::buckets::replication(bucket))?;
-    Ok(rules.filter(|rules| !rules.destinations(candidate).is_empty()).map(|_| Status::Pending))
+    Ok(rules.filter(|rules| !rules.destinations(candidate).is_empty()).map(|_| ReplicationStatus::Pending))
 }

@@ -6,7 +6,7 @@
 
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
-    identity::Revision,
+    identity::IdentitiesRevision,
     keys,
     named_key::KeyState,
     record::Object,
@@ -19,7 +19,7 @@ pub(super) fn postpone_deletion_for(
     owner: AccountId,
     object: &Object,
 ) -> ApplyResult<()> {
-    let Some((id, locked_until)) = object.locked_key() else { return Ok(()) };
+    let Some((id, locked_until)) = object.compliance_locked_key() else { return Ok(()) };
     let row = keys::named_keys::key(owner, id);
     let Some(mut key) = transaction.get(&row)? else { return Ok(()) };
     if let KeyState::PendingDeletion(deletion) = &mut key.state
@@ -30,8 +30,8 @@ pub(super) fn postpone_deletion_for(
         // Increment the revision, so that any pending command based on the key's previous state, such as its
         // destruction, is rejected.
         let row = keys::identities::revision(owner);
-        let Revision(revision) = transaction.get(&row)?.unwrap_or_default();
-        transaction.put(row, &Revision(revision + 1));
+        let IdentitiesRevision(revision) = transaction.get(&row)?.unwrap_or_default();
+        transaction.put(row, &IdentitiesRevision(revision + 1));
     }
 
     Ok(())

@@ -3,7 +3,7 @@
 //! A version keeps its id, date and bytes, so locks do not prevent a transition and usage does not change. As in S3, a
 //! transition is not replicated. It has no undo record, because a rewind would then rewrite intact objects.
 
-use super::{ObjectRef, with_row};
+use super::{ObjectRef, row_and_object};
 use crate::{
     apply::{ApplyResult, transaction::Transaction},
     command::{CommandResponse, ExpirationOutcome, Rejection},
@@ -14,7 +14,7 @@ use crate::{
     record::{BucketId, Object},
     transition::DueTransition,
 };
-use bulkhead_cell_limits::EXPIRED_PER_PAGE;
+use bulkhead_cell_limits::EXPIRATIONS_PER_PAGE;
 
 pub(in crate::apply) fn run(
     transaction: &mut Transaction<'_>,
@@ -22,12 +22,14 @@ pub(in crate::apply) fn run(
     revision: u64,
     items: &[DueTransition],
 ) -> ApplyResult {
-    if items.len() > EXPIRED_PER_PAGE {
-        return Err(Rejection::TooManyDeletes { keys: items.len() as u64, max: EXPIRED_PER_PAGE as u64 }.into());
+    if items.len() > EXPIRATIONS_PER_PAGE {
+        return Err(Rejection::TooManyDeletes { keys: items.len() as u64, max: EXPIRATIONS_PER_PAGE as u64 }.into());
     }
 
     let rules = transaction.get(&keys::buckets::lifecycle(bucket))?.filter(|rules| rules.revision == revision);
-    let Some(rules) = rules else { return Ok(CommandResponse::Expired(vec![ExpirationOutcome::Changed; items.len()])) };
+    let Some(rules) = rules else {
+        return Ok(CommandResponse::Expired(vec![ExpirationOutcome::ChangedConcurrently; items.len()]));
+    };
     // Mark the change feed entry as not containing tenant writes, so that a failover does not try to recover these
     // versions as unsent writes.
     transaction.is_relocation = true;
@@ -49,11 +51,12 @@ fn transition(
         history::find_noncurrent(&*transaction, bucket, key, item.version)?
     };
 
-    let stored_version = stored_version.and_then(|stored_version| with_row(ObjectRef { bucket, key }, stored_version));
+    let stored_version =
+        stored_version.and_then(|stored_version| row_and_object(ObjectRef { bucket, key }, stored_version));
     let Some((row, object)) = stored_version.filter(|(_, object)| is_still_due(rules, item, object)) else {
-        return Ok(ExpirationOutcome::Changed);
+        return Ok(ExpirationOutcome::ChangedConcurrently);
     };
-    let object = Object { headers: object.headers.with_class(item.class), ..object };
+    let object = Object { headers: object.headers.with_storage_class(item.storage_class), ..object };
     transaction.put(row, &object);
     transaction.record_event(bucket, || ObjectEvent::for_object(Kind::Transitioned, key, &object));
     Ok(ExpirationOutcome::Applied { freed_bytes: 0 })
@@ -63,8 +66,10 @@ fn transition(
 /// version is not transitioned while it awaits replication.
 fn is_still_due(rules: &Lifecycle, item: &DueTransition, object: &Object) -> bool {
     let filter_input = FilterInput { key: &item.key, len: object.len, tags: &object.attributes.tags };
-    let eligible_transitions = rules.transitions(&filter_input, object.headers.class());
+    let eligible_transitions = rules.transitions(&filter_input, object.headers.storage_class());
     object.version().id == item.version
-        && !object.replication.is_some_and(|status| status.awaits_replication())
-        && eligible_transitions.iter().any(|(rule, transition)| (*rule, transition.class) == (item.rule, item.class))
+        && !object.replication_status.is_some_and(|status| status.awaits_replication())
+        && eligible_transitions
+            .iter()
+            .any(|(rule, transition)| (*rule, transition.storage_class) == (item.rule_index, item.storage_class))
 }

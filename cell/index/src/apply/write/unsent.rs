@@ -5,22 +5,22 @@
 //! command, without copying its bytes.
 
 use super::{
-    Content, Limit, ObjectRef, Writer, batch, change_attributes, newest_marker, replication_status, versions,
-    with_default_retention,
+    BucketWriter, ContentSource, ObjectRef, UsageLimit, change_attributes, newest_delete_marker, replication_status,
+    run_batch, versions, with_default_retention,
 };
 use crate::{
     apply::{ApplyResult, blobs, buckets, ref_counts, restrictions, timers, transaction::Transaction, usage},
     bookkeeping::{BlobState, BucketState},
-    command::{BucketChange, Condition, ObjectChange, Rejection},
+    command::{BucketChange, ObjectChange, Rejection, WriteCondition},
     encryption::BucketEncryption,
     format::V15,
     keys::{self, objects},
-    lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
+    lifecycle::{Expiration, LifecycleRule, ObjectFilter, TransitionMinSize},
     record::{Bucket, BucketId, Object, Usage},
     replication::ReplicationCandidate,
     restrictions::{lost_periods_before, replication_history::ReplicationHistory},
-    unsent::{self, Locks, UnsentOrigin, UnsentVersion},
-    version::{BucketMode, ObjectLock, Version, Versioning},
+    unsent::{self, UnsentMetadata, UnsentVersion, VersionLocks},
+    version::{BucketMode, ObjectLockConfig, Version, Versioning},
 };
 use bulkhead_cell_limits::moves::UNSENT_RETENTION_DAYS;
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
@@ -29,7 +29,7 @@ use std::ops::RangeInclusive;
 
 /// Creates the account's hidden bucket, unless it has one.
 pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, owner: AccountId) -> ApplyResult<()> {
-    if unsent::hidden_bucket(transaction.view(), owner)?.is_some() {
+    if unsent::hidden_bucket(transaction.base_view(), owner)?.is_some() {
         return Ok(());
     }
 
@@ -37,21 +37,23 @@ pub(in crate::apply) fn create_hidden_bucket(transaction: &mut Transaction<'_>, 
     let encryption = BucketEncryption::default();
     // Enable object lock, because purges and the destruction of KMS keys look for locked versions only in buckets that
     // have it.
-    let mode = BucketMode { object_lock: Some(ObjectLock::default()), ..BucketMode::default() };
-    let bucket = Bucket { id: BucketId(0), owner, created, claim: ClaimId(0), location: None, mode, encryption };
-    let id = buckets::add(transaction, unsent::bucket_name(owner, created, transaction.cell.last_bucket), bucket)?;
+    let mode = BucketMode { object_lock: Some(ObjectLockConfig::default()), ..BucketMode::default() };
+    let bucket =
+        Bucket { id: BucketId(0), owner, created_at: created, claim_id: ClaimId(0), location: None, mode, encryption };
+    let id =
+        buckets::add(transaction, unsent::bucket_name(owner, created, transaction.cell_state.last_bucket_id), bucket)?;
 
-    let rule = Rule {
+    let rule = LifecycleRule {
         id: "unsent".into(),
         is_enabled: true,
-        filter: Filter::default(),
+        filter: ObjectFilter::default(),
         expiration: Some(Expiration::Days(UNSENT_RETENTION_DAYS)),
-        noncurrent: None,
+        noncurrent_expiration: None,
         abort_uploads_days: None,
         transitions: Vec::new(),
     };
 
-    let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::default() };
+    let change = BucketChange::Lifecycle { rules: vec![rule], transition_minimum: TransitionMinSize::default() };
     buckets::change(transaction, id, change).map(drop)
 }
 
@@ -63,7 +65,7 @@ pub(in crate::apply) fn store_unsent(
     object: Object,
     body: Option<Bytes>,
 ) -> ApplyResult<()> {
-    if !unsent::is_hidden(&state.name) || UnsentVersion::parse(object_ref.key).is_none() {
+    if !unsent::is_hidden_bucket(&state.name) || UnsentVersion::parse(object_ref.key).is_none() {
         return Err(Rejection::InvalidImport.into());
     }
 
@@ -71,8 +73,8 @@ pub(in crate::apply) fn store_unsent(
     match transaction.get(&objects::row(object_ref.bucket, object_ref.key))? {
         Some(existing) if existing.etag == object.etag => add_locks(transaction, object_ref, &existing, &object),
         Some(_) => Err(Rejection::InvalidImport.into()),
-        None => batch(transaction, (object_ref.bucket, state), Limit::Capacity, |writer| {
-            writer.put(object_ref.key, &Condition::default(), object, Content::New(body)).map(drop)
+        None => run_batch(transaction, (object_ref.bucket, state), UsageLimit::CapacityOnly, |writer| {
+            writer.put(object_ref.key, &WriteCondition::default(), object, ContentSource::New(body)).map(drop)
         }),
     }?;
 
@@ -81,24 +83,25 @@ pub(in crate::apply) fn store_unsent(
 
 /// Moves a version from the hidden bucket into its original bucket. Does nothing if the hidden bucket no longer has it.
 pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: BucketId, id: &str) -> ApplyResult<()> {
-    let state = transaction.get(&keys::buckets::state(hidden_bucket))?.filter(|state| unsent::is_hidden(&state.name));
+    let state =
+        transaction.get(&keys::buckets::state(hidden_bucket))?.filter(|state| unsent::is_hidden_bucket(&state.name));
     let Some((state, mut object)) = state.zip(transaction.get(&objects::row(hidden_bucket, id))?) else {
         return Ok(());
     };
-    let UnsentVersion { bucket, key, origin } = UnsentVersion::parse(id).ok_or(Rejection::InvalidImport)?;
+    let UnsentVersion { bucket, key, metadata: origin } = UnsentVersion::parse(id).ok_or(Rejection::InvalidImport)?;
 
     // The bucket name may belong to another account by now.
     let original_bucket = transaction
         .get(&keys::buckets::by_name(&bucket))?
         .filter(|original_bucket| original_bucket.owner == state.owner);
     let original_bucket = original_bucket.ok_or(Rejection::NoSuchBucket)?;
-    restrictions::objects::inherit_from_earlier_bucket(transaction, &bucket, origin.modified)?;
+    restrictions::objects::inherit_from_earlier_bucket(transaction, &bucket, origin.modified_at)?;
     timers::pause_key_deletion_for_object(transaction, state.owner, &object)?;
 
     let object_ref = ObjectRef { bucket: original_bucket.id, key: &key };
     let name = state.name.clone();
     let is_last_version = state.usage.objects == 1;
-    batch(transaction, (hidden_bucket, state), Limit::Capacity, |writer| {
+    run_batch(transaction, (hidden_bucket, state), UsageLimit::CapacityOnly, |writer| {
         writer.usage_change.remove(Usage { bytes: object.len, objects: 1 });
         writer.transaction.delete(objects::row(hidden_bucket, id));
         Ok(())
@@ -107,13 +110,15 @@ pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: 
     let existing = unsent::find_version(&*transaction, object_ref.bucket, &key, origin.version.id)?;
     if let Some(existing) = existing.filter(|existing| existing.etag == object.etag) {
         // Keep the saved version if its KMS key was lost, because it may be the only copy that can still be decrypted.
-        if origin.has_lost_key && transaction.cell_format >= V15 && existing.named_key().is_some() {
+        if origin.has_lost_kms_key && transaction.cell_format >= V15 && existing.named_key_id().is_some() {
             return Err(Rejection::InvalidImport.into());
         }
 
         // The bucket already has this version, so only copy the locks that it may be missing.
         add_locks(transaction, object_ref, &existing, &object)?;
-        if transaction.cell_format >= V15 && origin.takes_over_hold(object.attributes.legal_hold, &existing) {
+        if transaction.cell_format >= V15
+            && origin.overrides_source_legal_hold(object.attributes.has_legal_hold, &existing)
+        {
             change_attributes(
                 transaction,
                 object_ref,
@@ -125,17 +130,21 @@ pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: 
         blobs::release(transaction, &object.layout)?;
     } else {
         reassign_blobs(transaction, object_ref, &object)?;
-        let state = usage::bucket(transaction, object_ref.bucket)?;
-        restrictions::objects::remove_blocked_grants(transaction, &state, &mut object.attributes, origin.modified)?;
+        let state = usage::load_bucket_state(transaction, object_ref.bucket)?;
+        restrictions::objects::remove_blocked_grants(transaction, &state, &mut object.attributes, origin.modified_at)?;
 
         let kinds = Vec::from_iter(restrictions::objects::possibly_withdrawn_kinds(&object.attributes));
-        let failed_over_at = origin.failed_over_at.unwrap_or(origin.modified);
-        let missed_periods = lost_periods_before(transaction.view(), state.owner, failed_over_at)?;
+        let failed_over_at = origin.failed_over_at.unwrap_or(origin.modified_at);
+        let missed_periods = lost_periods_before(transaction.base_view(), state.owner, failed_over_at)?;
         let since = missed_periods.iter().map(|gap| *gap.start()).fold(failed_over_at, Timestamp::min);
-        restrictions::objects::restrict_restored(transaction, state.owner, &bucket, &kinds, since)?;
-        batch(transaction, (object_ref.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
-            Versioning::Enabled => insert(writer, object_ref, origin, object),
-            Versioning::Never | Versioning::Suspended => overwrite(writer, object_ref, origin, object, &missed_periods),
+        restrictions::objects::restrict_restored_objects(transaction, state.owner, &bucket, &kinds, since)?;
+        run_batch(transaction, (object_ref.bucket, state), UsageLimit::CapacityOnly, |writer| {
+            match writer.bucket_state.mode.versioning {
+                Versioning::Enabled => insert(writer, object_ref, origin, object),
+                Versioning::Never | Versioning::Suspended => {
+                    overwrite(writer, object_ref, origin, object, &missed_periods)
+                }
+            }
         })?;
 
         // Pause the bucket's lifecycle rules. They were set or confirmed while this version was missing, and could
@@ -152,28 +161,29 @@ pub(in crate::apply) fn merge(transaction: &mut Transaction<'_>, hidden_bucket: 
 /// Inserts a version at its original position in the key's history, so that a newer write stays current. A `null`
 /// version gets an id.
 fn insert(
-    writer: &mut Writer<'_, '_>,
+    writer: &mut BucketWriter<'_, '_>,
     object_ref: ObjectRef<'_>,
-    origin: UnsentOrigin,
+    origin: UnsentMetadata,
     object: Object,
 ) -> ApplyResult<()> {
-    let UnsentOrigin { version: Version { id, .. }, modified, replica, .. } = origin;
+    let UnsentMetadata { version: Version { id, .. }, modified_at: modified, replica_status: replica, .. } = origin;
     if unsent::find_version(&*writer.transaction, object_ref.bucket, object_ref.key, id)?.is_some() {
         return Err(Rejection::InvalidImport.into());
     }
 
-    let attributes = with_default_retention(&writer.state, object.attributes, modified)?;
-    let mut object = Object { modified, version: Some(Version { id, is_null: false }), attributes, ..object };
-    let replication_candidate = ReplicationCandidate::object(object_ref.key, &object);
+    let attributes = with_default_retention(&writer.bucket_state, object.attributes, modified)?;
+    let mut object =
+        Object { modified_at: modified, version: Some(Version { id, is_null: false }), attributes, ..object };
+    let replication_candidate = ReplicationCandidate::for_object(object_ref.key, &object);
     let mut pending_status =
-        replication_status(writer.transaction, (object_ref.bucket, &writer.state), replication_candidate)?;
+        replication_status(writer.transaction, (object_ref.bucket, &writer.bucket_state), replication_candidate)?;
     if pending_status.is_some() && !had_destination(writer, replication_candidate, id.written_at())? {
         pending_status = None;
     }
 
-    object.replication = replica.or(pending_status);
-    let is_newest = versions::prepare_replica_version(writer.transaction, &mut writer.state, object_ref, id)?;
-    writer.on_new_object(object_ref, &object, Content::Unsent)?;
+    object.replication_status = replica.or(pending_status);
+    let is_newest = versions::prepare_replica_version(writer.transaction, &mut writer.bucket_state, object_ref, id)?;
+    writer.on_new_object(object_ref, &object, ContentSource::Unsent)?;
     if is_newest {
         writer.transaction.put(objects::row(object_ref.bucket, object_ref.key), &object);
     } else {
@@ -185,13 +195,13 @@ fn insert(
 
 /// Whether one of the bucket's current replication destinations already applied when the version was written.
 fn had_destination(
-    writer: &Writer<'_, '_>,
+    writer: &BucketWriter<'_, '_>,
     candidate: ReplicationCandidate<'_>,
     written_at: Timestamp,
 ) -> ApplyResult<bool> {
     let Some(rules) = writer.transaction.get(&keys::buckets::replication(writer.bucket))? else { return Ok(false) };
-    let account_restrictions = crate::restrictions::load(writer.transaction.view(), writer.state.owner)?;
-    Ok(!ReplicationHistory::new(&account_restrictions, &writer.state.name, rules)
+    let account_restrictions = crate::restrictions::load(writer.transaction.base_view(), writer.bucket_state.owner)?;
+    Ok(!ReplicationHistory::new(&account_restrictions, &writer.bucket_state.name, rules)
         .original_destinations(candidate, written_at)
         .is_empty())
 }
@@ -200,9 +210,9 @@ fn had_destination(
 /// it replaces is certainly older and was known to the cell that accepted the PUT. That cell did not have the writes
 /// made during `missed_periods`.
 fn overwrite(
-    writer: &mut Writer<'_, '_>,
+    writer: &mut BucketWriter<'_, '_>,
     object_ref: ObjectRef<'_>,
-    origin: UnsentOrigin,
+    origin: UnsentMetadata,
     object: Object,
     missed_periods: &[RangeInclusive<Timestamp>],
 ) -> ApplyResult<()> {
@@ -211,25 +221,25 @@ fn overwrite(
     }
 
     let newest_written_at = match writer.transaction.get(&objects::row(object_ref.bucket, object_ref.key))? {
-        Some(current) => Some(current.modified),
-        None => newest_marker(writer.transaction, object_ref)?.map(|marker| marker.id.written_at()),
+        Some(current) => Some(current.modified_at),
+        None => newest_delete_marker(writer.transaction, object_ref)?.map(|marker| marker.id.written_at()),
     };
 
     let was_missed = |written_at| missed_periods.iter().any(|gap| gap.contains(&written_at));
     if newest_written_at.is_some_and(|newest_written_at| {
-        newest_written_at > origin.modified
+        newest_written_at > origin.modified_at
             || Some(newest_written_at) >= origin.failed_over_at
             || was_missed(newest_written_at)
     }) {
         return Err(Rejection::PreconditionFailed.into());
     }
 
-    let stored_object = writer.put(object_ref.key, &Condition::default(), object, Content::Unsent)?;
+    let stored_object = writer.put(object_ref.key, &WriteCondition::default(), object, ContentSource::Unsent)?;
     // Keep the original modification time. It identifies the object, and lets a newer unsent write replace it.
     if stored_object.version.is_none() || writer.transaction.cell_format >= V15 {
         writer.transaction.put(
             objects::row(object_ref.bucket, object_ref.key),
-            &Object { modified: origin.modified, ..stored_object },
+            &Object { modified_at: origin.modified_at, ..stored_object },
         );
     }
 
@@ -244,10 +254,10 @@ fn add_locks(
     other: &Object,
 ) -> ApplyResult<()> {
     let [existing_locks, other_locks] =
-        [existing, other].map(|object| Locks::from_attributes(&object.attributes, transaction.time()));
+        [existing, other].map(|object| VersionLocks::from_attributes(&object.attributes, transaction.time()));
     let combined_locks = existing_locks
         .union(other_locks)
-        .ok_or(Rejection::Locked { until: existing_locks.retention.map(|retention| retention.until) })?;
+        .ok_or(Rejection::ObjectLocked { until: existing_locks.retention.map(|retention| retention.until) })?;
     let version_id = Some(existing.version().client_version_id());
 
     if combined_locks.retention != existing_locks.retention {
@@ -261,7 +271,7 @@ fn add_locks(
         )?;
     }
 
-    if combined_locks.legal_hold != existing_locks.legal_hold {
+    if combined_locks.has_legal_hold != existing_locks.has_legal_hold {
         change_attributes(transaction, object_ref, version_id, ObjectChange::LegalHold(true))?;
     }
     Ok(())
@@ -269,7 +279,7 @@ fn add_locks(
 
 /// Points the object's blob rows at its new bucket and key, which repair uses to find the account and key of a blob.
 fn reassign_blobs(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, object: &Object) -> ApplyResult<()> {
-    for (blob, _) in ref_counts::blobs(&object.layout) {
+    for (blob, _) in ref_counts::blob_refs(&object.layout) {
         let row = keys::blobs::row(blob);
         if let Some(BlobState::Referenced { len, chunk_bytes, .. }) = transaction.get(&row)? {
             transaction.put(

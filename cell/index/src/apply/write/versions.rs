@@ -12,7 +12,7 @@ use crate::{
     history::{self, StoredVersion},
     keys::{
         objects,
-        versions::{self, Kind},
+        versions::{self, VersionRowKind},
     },
     record::{Object, Usage},
     restrictions::{ConfigItemKind, is_paused_for_bucket},
@@ -28,7 +28,7 @@ pub(super) struct NewVersion {
 }
 
 /// Prepares a key for a new current version. The previous current version becomes noncurrent, or is deleted if both are
-/// `null` versions. Its row in `objects` remains, and the caller must overwrite or delete it.
+/// `null_version` versions. Its row in `objects` remains, and the caller must overwrite or delete it.
 pub(super) fn prepare_new_version(
     transaction: &mut Transaction<'_>,
     state: &mut BucketState,
@@ -52,8 +52,8 @@ pub(super) fn prepare_new_version(
         }
     };
 
-    state.last_version += 1;
-    let id = VersionId::new(transaction.time(), state.last_version);
+    state.version_counter += 1;
+    let id = VersionId::new(transaction.time(), state.version_counter);
     Ok(NewVersion { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed })
 }
 
@@ -72,10 +72,10 @@ pub(super) fn prepare_replica_version(
         return Err(Rejection::ClockBehind.into());
     }
 
-    state.last_version = state.last_version.max(id.number());
+    state.version_counter = state.version_counter.max(id.number());
     let row = objects::row(object_ref.bucket, object_ref.key);
     let Some(current) = transaction.get(&row)? else {
-        return Ok(newest_marker(transaction, object_ref)?.is_none_or(|marker| marker.id < id));
+        return Ok(newest_delete_marker(transaction, object_ref)?.is_none_or(|marker| marker.id < id));
     };
     let is_newest = current.version().id < id;
     if is_newest {
@@ -86,15 +86,16 @@ pub(super) fn prepare_replica_version(
 }
 
 /// Returns the newest delete marker of a key that has no current object, or `None` if the key has no versions.
-pub(in crate::apply) fn newest_marker(
+pub(in crate::apply) fn newest_delete_marker(
     transaction: &Transaction<'_>,
     object_ref: ObjectRef<'_>,
 ) -> ApplyResult<Option<Version>> {
     let key_prefix = versions::versions_prefix(object_ref.bucket, object_ref.key);
     let Some(row) = transaction.first_key(versions::FAMILY, &key_prefix, &key_prefix)? else { return Ok(None) };
-    let Kind::Marker(id) = versions::parse(&row)?.1 else { return Ok(None) };
-    let is_null =
-        transaction.get(&versions::marker(object_ref.bucket, object_ref.key, id))?.is_some_and(|marker| marker.is_null);
+    let VersionRowKind::DeleteMarker(id) = versions::parse_key(&row)?.1 else { return Ok(None) };
+    let is_null = transaction
+        .get(&versions::delete_marker(object_ref.bucket, object_ref.key, id))?
+        .is_some_and(|marker| marker.is_null);
     Ok(Some(Version { id, is_null }))
 }
 
@@ -113,14 +114,14 @@ pub(super) fn delete(
 
     let Some(version) = version else { return Ok((DeleteResult::default(), 0, removed)) };
     transaction.put(
-        versions::marker(object_ref.bucket, object_ref.key, version.id),
-        &DeleteMarker { is_null: version.is_null, replication: None },
+        versions::delete_marker(object_ref.bucket, object_ref.key, version.id),
+        &DeleteMarker { is_null: version.is_null, replication_status: None },
     );
 
     if version.is_null {
-        transaction.put(versions::null(object_ref.bucket, object_ref.key), &version.id);
+        transaction.put(versions::null_version(object_ref.bucket, object_ref.key), &version.id);
     }
-    Ok((DeleteResult { version: Some(version.client_version_id()), is_marker: true }, 1, removed))
+    Ok((DeleteResult { version: Some(version.client_version_id()), is_delete_marker: true }, 1, removed))
 }
 
 /// Deletes a version permanently, if `check` allows it. The next older version may become current. Deleting a version
@@ -132,13 +133,13 @@ pub(super) fn remove(
     bypass_governance: bool,
     check: impl FnOnce(Option<&Object>) -> Result<(), Rejection>,
 ) -> ApplyResult<(DeleteResult, Usage)> {
-    let delete_result = |is_marker| DeleteResult { version: Some(version_id), is_marker };
-    let stored_version = history::find(transaction, object_ref.bucket, object_ref.key, version_id)?;
+    let delete_result = |is_marker| DeleteResult { version: Some(version_id), is_delete_marker: is_marker };
+    let stored_version = history::find_version(transaction, object_ref.bucket, object_ref.key, version_id)?;
     // A recovery may have lost the lock of any version in the bucket.
     if matches!(stored_version, Some(StoredVersion::Current(_) | StoredVersion::Noncurrent(_)))
-        && is_paused_for_bucket(transaction.view(), object_ref.bucket, ConfigItemKind::ObjectLocks)?
+        && is_paused_for_bucket(transaction.base_view(), object_ref.bucket, ConfigItemKind::ObjectLocks)?
     {
-        return Err(Rejection::Locked { until: None }.into());
+        return Err(Rejection::ObjectLocked { until: None }.into());
     }
 
     match stored_version {
@@ -153,7 +154,7 @@ pub(super) fn remove(
             promote(
                 transaction,
                 object_ref,
-                &versions::older_than(object_ref.bucket, object_ref.key, object.version().id),
+                &versions::seek_key_older_than(object_ref.bucket, object_ref.key, object.version().id),
             )?;
 
             Ok((delete_result(false), removed))
@@ -165,7 +166,7 @@ pub(super) fn remove(
             clear_null_index(transaction, object_ref, object.version());
             Ok((delete_result(false), removed))
         }
-        Some(StoredVersion::Marker(version)) => {
+        Some(StoredVersion::DeleteMarker(version)) => {
             check(None)?;
             remove_marker(transaction, object_ref, version)?;
             Ok((delete_result(true), Usage { bytes: 0, objects: 1 }))
@@ -175,7 +176,7 @@ pub(super) fn remove(
 
 /// Deletes a marker. If it was the newest version, the next older version becomes current.
 fn remove_marker(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) -> ApplyResult<()> {
-    transaction.delete(versions::marker(object_ref.bucket, object_ref.key, version.id));
+    transaction.delete(versions::delete_marker(object_ref.bucket, object_ref.key, version.id));
     clear_null_index(transaction, object_ref, version);
     if transaction.get(&objects::row(object_ref.bucket, object_ref.key))?.is_none() {
         promote(transaction, object_ref, &versions::versions_prefix(object_ref.bucket, object_ref.key))?;
@@ -187,7 +188,7 @@ fn remove_marker(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, v
 fn promote(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, from: &[u8]) -> ApplyResult<()> {
     let key_prefix = versions::versions_prefix(object_ref.bucket, object_ref.key);
     let Some(row) = transaction.first_key(versions::FAMILY, from, &key_prefix)? else { return Ok(()) };
-    let Kind::Object(id) = versions::parse(&row)?.1 else { return Ok(()) };
+    let VersionRowKind::Object(id) = versions::parse_key(&row)?.1 else { return Ok(()) };
     let row = versions::object(object_ref.bucket, object_ref.key, id);
     if let Some(object) = transaction.get(&row)? {
         transaction.delete(row);
@@ -203,13 +204,13 @@ pub(super) fn store_noncurrent(transaction: &mut Transaction<'_>, object_ref: Ob
     let version = object.version();
     transaction.put(versions::object(object_ref.bucket, object_ref.key, version.id), object);
     if version.is_null {
-        transaction.put(versions::null(object_ref.bucket, object_ref.key), &version.id);
+        transaction.put(versions::null_version(object_ref.bucket, object_ref.key), &version.id);
     }
 }
 
-/// Deletes the key's `null` version if it is noncurrent, and returns the freed usage.
+/// Deletes the key's `null_version` version if it is noncurrent, and returns the freed usage.
 fn remove_null(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> ApplyResult<Usage> {
-    let null_row = versions::null(object_ref.bucket, object_ref.key);
+    let null_row = versions::null_version(object_ref.bucket, object_ref.key);
     let Some(id) = transaction.get(&null_row)? else { return Ok(Usage::default()) };
     transaction.delete(null_row);
     match history::find_noncurrent(transaction, object_ref.bucket, object_ref.key, id)? {
@@ -218,8 +219,8 @@ fn remove_null(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> 
             transaction.delete(versions::object(object_ref.bucket, object_ref.key, id));
             Ok(removed)
         }
-        Some(StoredVersion::Marker(_)) => {
-            transaction.delete(versions::marker(object_ref.bucket, object_ref.key, id));
+        Some(StoredVersion::DeleteMarker(_)) => {
+            transaction.delete(versions::delete_marker(object_ref.bucket, object_ref.key, id));
             Ok(Usage { bytes: 0, objects: 1 })
         }
         None => Ok(Usage::default()),
@@ -228,7 +229,7 @@ fn remove_null(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>) -> 
 
 fn clear_null_index(transaction: &mut Transaction<'_>, object_ref: ObjectRef<'_>, version: Version) {
     if version.is_null {
-        transaction.delete(versions::null(object_ref.bucket, object_ref.key));
+        transaction.delete(versions::null_version(object_ref.bucket, object_ref.key));
     }
 }
 

@@ -8,13 +8,13 @@ use super::{ListQuery, ListedObject, prefix_grouper::PrefixGrouper};
 use crate::{
     format,
     keys::{self, entry_with_prefix, objects, prefix_end},
-    past::PastBucket,
+    past::PointInTimeBucket,
     record::ObjectHead,
     undo::{OBJECT_KIND, PreviousValue, UndoItem},
 };
-use bulkhead_cell_limits::undo::{DELETED_LINEAR_SEEKS, DELETED_RECORDS_MAX, DELETED_SEEKS_MAX};
+use bulkhead_cell_limits::undo::{DELETED_LINEAR_SEEKS, DELETED_LISTING_SEEKS_MAX, DELETED_RECORDS_MAX};
 use bulkhead_model::Timestamp;
-use bulkhead_raft_store::{Cursor, Reader, StoreError};
+use bulkhead_raft_store::{Cursor, StateReader, StoreError};
 
 /// The last object that was stored under a key before the key was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,18 +32,24 @@ pub struct DeletedPage {
     /// check them all.
     pub common_prefixes: Vec<String>,
     /// The last key or common prefix that was examined, if more follow. Never a key within a common prefix.
-    pub next: Option<String>,
+    pub next_marker: Option<String>,
 }
 
 /// Lists the objects that were deleted after `bucket.at`. The page is empty if `max_keys` is 0.
-pub fn list_deleted(view: &dyn Reader, bucket: &PastBucket, query: &ListQuery<'_>) -> Result<DeletedPage, StoreError> {
+pub fn list_deleted(
+    view: &dyn StateReader,
+    bucket: &PointInTimeBucket,
+    query: &ListQuery<'_>,
+) -> Result<DeletedPage, StoreError> {
     let grouper = PrefixGrouper::new(query.prefix, query.delimiter);
     let mut search = DeletedSearch { view, bucket, record_cursor: view.cursor(keys::replays::FAMILY), seek_count: 0 };
     let mut page = DeletedPage::default();
     let mut last_key = query.after.map(str::to_owned);
     while let Some(key) = search.next_key(grouper, last_key.as_deref())? {
-        if page.objects.len() + page.common_prefixes.len() >= query.max_keys || search.seek_count >= DELETED_SEEKS_MAX {
-            page.next = last_key.filter(|_| query.max_keys > 0);
+        if page.objects.len() + page.common_prefixes.len() >= query.max_keys
+            || search.seek_count >= DELETED_LISTING_SEEKS_MAX
+        {
+            page.next_marker = last_key.filter(|_| query.max_keys > 0);
             break;
         }
 
@@ -60,8 +66,8 @@ pub fn list_deleted(view: &dyn Reader, bucket: &PastBucket, query: &ListQuery<'_
 }
 
 struct DeletedSearch<'s> {
-    view: &'s dyn Reader,
-    bucket: &'s PastBucket,
+    view: &'s dyn StateReader,
+    bucket: &'s PointInTimeBucket,
     record_cursor: Box<dyn Cursor + 's>,
     seek_count: u64,
 }
@@ -87,7 +93,7 @@ impl DeletedSearch<'_> {
     }
 
     fn may_contain_deleted(&mut self, folder: &str) -> Result<bool, StoreError> {
-        let seeks_max = self.seek_count + DELETED_SEEKS_MAX;
+        let seeks_max = self.seek_count + DELETED_LISTING_SEEKS_MAX;
         let mut last_key: Option<String> = None;
         while let Some(key) = self.next_key(PrefixGrouper::new(folder, None), last_key.as_deref())? {
             if self.seek_count >= seeks_max || self.find_deleted(&key)?.is_some() {
@@ -114,8 +120,8 @@ impl DeletedSearch<'_> {
             let head: ObjectHead = format::decode(&object)?;
 
             // An object that was written and deleted in the same millisecond is not visible at any point in time.
-            if head.modified < deleted_at {
-                let object = ListedObject { key: key.to_owned(), head, class: format::decode_class(&object)? };
+            if head.modified_at < deleted_at {
+                let object = ListedObject { key: key.to_owned(), head, storage_class: format::decode_class(&object)? };
                 return Ok(Some(DeletedObject { object, deleted_at, last_readable_at: Timestamp(deleted_at.0 - 1) }));
             }
         }
@@ -126,7 +132,7 @@ impl DeletedSearch<'_> {
     /// Finds the key's last undo record before `end_ms`. A key can have millions of records and cursors only move
     /// forward, so this switches to a binary search over time after the first few records.
     fn last_record(&mut self, key: &str, mut end_ms: u64) -> Result<Option<(Timestamp, PreviousValue)>, StoreError> {
-        let PastBucket { account, name, time: at, .. } = self.bucket;
+        let PointInTimeBucket { account, name, as_of: at, .. } = self.bucket;
         let item = UndoItem { bucket: name, kind: OBJECT_KIND, key };
         let item_prefix = keys::undo::item_prefix(*account, item);
         let mut start_ms = at.0.saturating_add(1);

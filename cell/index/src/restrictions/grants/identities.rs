@@ -4,15 +4,15 @@
 use super::{RestrictionFilter, tags};
 use crate::{
     history::RowReader,
-    identity::{Identity, IdentityKind, ManagedPolicy, NamedPolicy},
+    identity::{Identity, IdentityKind, InlinePolicy, ManagedPolicy},
     keys,
     restrictions::{
-        ConfigItemKind, DENIALS_POLICY, LATER_NAME_TAG,
+        ConfigItemKind, DENIALS_POLICY, LOST_RENAME_TAG,
         attributes::{self, PRINCIPAL_SUFFIX, SESSION_DURATION_SUFFIX},
         inherited::{StatementSource, identity_denials, source_scopes},
         requests,
         revocations::TRUST_SUFFIX,
-        statements::{self, Document},
+        statements::{self, PolicyDocument},
     },
 };
 use bulkhead_model::{AccountId, restrictions::Restriction};
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 pub const DENY_ALL: &str = r#"{"Action":"*","Effect":"Deny","Resource":"*"}"#;
 /// Like `DENY_ALL`, but for an identity whose change of name or path was lost in a restore or failover. It is spelled
-/// differently, so that [`remove_lockout`] can tell the two apart.
+/// differently, so that [`remove_lockout_denial`] can tell the two apart.
 const LOCKOUT: &str = r#"{"Action":["*"],"Effect":"Deny","Resource":["*"]}"#;
 const DENY_OTHER_ACCOUNTS: &str = concat!(
     r#"{"Action":"*","Condition":{"Null":{"aws:ResourceAccount":"false"},"#,
@@ -47,26 +47,27 @@ impl RestrictionFilter {
         let mut required_denials = identity_denials(rows, account, &identity)?;
         for scope in source_scopes(rows, account, &identity)? {
             required_denials.retain(|denial| {
-                self.withdraws_all || self.withdrawals.denials(&scope).all(|imposed_denial| imposed_denial != denial)
+                self.withdraws_all
+                    || self.withdrawals.added_denials(&scope).all(|imposed_denial| imposed_denial != denial)
             });
         }
 
         let lost_attributes =
             self.missing_denials(&format!("{id}{PRINCIPAL_SUFFIX}"), attributes::principal_attributes(&identity));
         identity.tags.retain(|_| !self.withdraws_all);
-        self.filter_tags(&id, &mut identity.tags);
+        self.restore_latest_tags(&id, &mut identity.tags);
         for name in lost_attributes.iter().filter_map(|attribute| attribute.strip_prefix(attributes::USERNAME_PREFIX)) {
-            tags::set(&mut identity.tags, LATER_NAME_TAG, name);
+            tags::set_tag(&mut identity.tags, LOST_RENAME_TAG, name);
         }
 
         identity.path = self.latest_value(&id, Some(identity.path.clone())).unwrap_or(identity.path);
-        identity.attached.retain(|name| self.keeps_grant(&id, format!("policy {name}")));
+        identity.attached_policies.retain(|name| self.keeps_grant(&id, format!("policy {name}")));
         identity.groups = self.filter_memberships(rows, account, &id, identity.groups)?;
         required_denials.extend(self.restore_missing_sources(rows, account, &mut identity)?);
-        self.filter_inline_policies(&id, &mut identity.policies);
+        self.filter_inline_policies(&id, &mut identity.inline_policies);
 
         if let Some(role) = &mut identity.role {
-            self.filter_required_policy(&format!("{id}{TRUST_SUFFIX}"), &mut role.trust);
+            self.filter_required_policy(&format!("{id}{TRUST_SUFFIX}"), &mut role.trust_policy);
             let session_limits = self
                 .missing_denials(&format!("{id}{SESSION_DURATION_SUFFIX}"), vec![role.session_seconds_max.to_string()]);
             role.session_seconds_max =
@@ -90,10 +91,11 @@ impl RestrictionFilter {
         denials_to_add.extend(self.missing_denials(&id, present_denials));
 
         if !denials_to_add.is_empty() {
-            let existing_policy = identity.policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
+            let existing_policy =
+                identity.inline_policies.extract_if(.., |policy| policy.name == DENIALS_POLICY).next();
             let mut document = existing_policy.map(|policy| policy.document).unwrap_or_default();
             self.filter_statements(&id, &mut document, &Vec::from_iter(denials_to_add));
-            identity.policies.push(NamedPolicy { name: DENIALS_POLICY.into(), document });
+            identity.inline_policies.push(InlinePolicy { name: DENIALS_POLICY.into(), document });
         }
 
         Ok(identity)
@@ -102,10 +104,10 @@ impl RestrictionFilter {
     /// Filters the inline policies. A withdrawn statement is normally narrowed to the parts that are still allowed. If
     /// the statements that allow those parts are already present, it is removed entirely instead. Otherwise the
     /// narrowed copy would keep granting access after those statements were removed.
-    fn filter_inline_policies(&mut self, id: &str, policies: &mut Vec<NamedPolicy>) {
-        let documents: Vec<_> = policies.iter().map(|policy| Document::parse(&policy.document)).collect();
+    fn filter_inline_policies(&mut self, id: &str, policies: &mut Vec<InlinePolicy>) {
+        let documents: Vec<_> = policies.iter().map(|policy| PolicyDocument::parse(&policy.document)).collect();
         let present_statements =
-            documents.iter().flat_map(|document| &document.statements).map(statements::canonical).collect();
+            documents.iter().flat_map(|document| &document.statements).map(statements::canonical_text).collect();
 
         for (policy, mut document) in policies.iter_mut().zip(documents) {
             let original_count = document.statements.len();
@@ -117,9 +119,9 @@ impl RestrictionFilter {
 
             // Also apply the withdrawals that were recorded for this specific inline policy. Only requests record
             // those, so discard the subjects that this pass observes.
-            let saved_subjects = std::mem::take(&mut self.observed_subjects);
+            let saved_subjects = std::mem::take(&mut self.observed_restrictions);
             self.filter_statements(&requests::inline_scope(id, &policy.name), &mut policy.document, &[]);
-            self.observed_subjects = saved_subjects;
+            self.observed_restrictions = saved_subjects;
         }
 
         policies.retain(|policy| !policy.document.is_empty());
@@ -136,7 +138,7 @@ impl RestrictionFilter {
     ) -> Result<Vec<String>, StoreError> {
         let mut denials = Vec::new();
         for (source, names) in
-            [(StatementSource::Policy, &mut identity.attached), (StatementSource::Group, &mut identity.groups)]
+            [(StatementSource::Policy, &mut identity.attached_policies), (StatementSource::Group, &mut identity.groups)]
         {
             let scope = source.scope(&identity.id);
             let mut present_references = Vec::new();
@@ -147,7 +149,8 @@ impl RestrictionFilter {
                 } else {
                     // This policy or group has no denials here, but another cell may add one. Record a hint that the
                     // identity uses it.
-                    self.observed_subjects.insert(Restriction::Hint { scope: scope.clone(), description: reference });
+                    self.observed_restrictions
+                        .insert(Restriction::Hint { scope: scope.clone(), description: reference });
                 }
             }
 
@@ -158,21 +161,22 @@ impl RestrictionFilter {
                 // Ignore outdated denials: a restored policy or group may contain a denial that had been removed before
                 // the identity was attached to it.
                 let is_current = |denial: &String| {
-                    self.withdrawals.denials(&identity.id).any(|imposed_denial| imposed_denial == denial)
-                        || self.is_late && !self.withdrawals.is_lifted_anywhere(denial)
+                    self.withdrawals.added_denials(&identity.id).any(|imposed_denial| imposed_denial == denial)
+                        || self.has_late_restrictions && !self.withdrawals.is_lifted_anywhere(denial)
                 };
 
                 let source_statements = source.statements(rows, account, &name)?;
                 let current_denials: Vec<_> = source_statements
                     .iter()
                     .filter(|statement| statements::is_denial(statement))
-                    .map(statements::canonical)
+                    .map(statements::canonical_text)
                     .filter(is_current)
                     .collect();
 
                 // Do not attach a policy or group that a later step of the running rewind will delete or rename.
                 let will_remain = source.id_and_creation_time(rows, account, &name)?.is_some_and(|(id, created)| {
-                    let is_renamed = self.withdrawals.denials(&format!("{id}{PRINCIPAL_SUFFIX}")).next().is_some();
+                    let is_renamed =
+                        self.withdrawals.added_denials(&format!("{id}{PRINCIPAL_SUFFIX}")).next().is_some();
                     self.rewound_to.is_none_or(|rewind_time| created < rewind_time && !is_renamed)
                 });
 
@@ -195,13 +199,13 @@ impl RestrictionFilter {
     /// in order to edit it.
     pub(super) fn filter_managed_policy(&mut self, scope: &str, policy: &mut ManagedPolicy) {
         let ManagedPolicy { versions, default_version, path, tags, .. } = policy;
-        self.filter_tags(scope, tags);
+        self.restore_latest_tags(scope, tags);
         if let Some(latest_path) = self.latest_value(scope, Some(path.clone())) {
             *path = latest_path;
         }
 
         versions.retain(|version| {
-            self.is_grant_current(scope, format!("version {} {}", version.number, version.created.0))
+            self.observe_and_check_grant(scope, format!("version {} {}", version.number, version.created_at.0))
                 || version.number == *default_version
         });
         for version in versions.iter_mut().filter(|version| version.number == *default_version) {
@@ -234,7 +238,10 @@ impl RestrictionFilter {
     /// access as well as deny it, so the identity is denied all resources whose policies may test the attribute. If no
     /// policy of its own account does, only the resources of other accounts are denied.
     fn lockout_denial(&self, account: AccountId, kind: ConfigItemKind, lost_attributes: &[String]) -> Option<String> {
-        if lost_attributes.iter().any(|attribute| !self.untested_keys.contains(&attributes::attribute_key(attribute))) {
+        if lost_attributes
+            .iter()
+            .any(|attribute| !self.unused_condition_keys.contains(&attributes::attribute_key(attribute)))
+        {
             return Some(LOCKOUT.into());
         }
 
@@ -244,15 +251,19 @@ impl RestrictionFilter {
 
 /// Removes the `Deny` statement that an identity received because a change of its name or path was lost. Returns
 /// whether it had one.
-pub fn remove_lockout(identity: &mut Identity, account: AccountId) -> bool {
-    let Some(policy) = identity.policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else { return false };
+pub fn remove_lockout_denial(identity: &mut Identity, account: AccountId) -> bool {
+    let Some(policy) = identity.inline_policies.iter_mut().find(|policy| policy.name == DENIALS_POLICY) else {
+        return false;
+    };
     let lockouts = [LOCKOUT.into(), deny_other_accounts(account)];
 
-    let mut document = Document::parse(&policy.document);
-    let removed_count =
-        document.statements.extract_if(.., |statement| lockouts.contains(&statements::canonical(statement))).count();
+    let mut document = PolicyDocument::parse(&policy.document);
+    let removed_count = document
+        .statements
+        .extract_if(.., |statement| lockouts.contains(&statements::canonical_text(statement)))
+        .count();
     policy.document = document.into_text();
-    identity.policies.retain(|policy| !policy.document.is_empty());
+    identity.inline_policies.retain(|policy| !policy.document.is_empty());
     removed_count > 0
 }
 

@@ -9,36 +9,36 @@
 mod identities;
 mod tags;
 
-pub use identities::{DENY_ALL, remove_lockout};
+pub use identities::{DENY_ALL, remove_lockout_denial};
 
 use super::{
     ConfigItem, ConfigItemKind,
     attributes::{DEAD_LETTERS_SUFFIX, LATEST_VALUE_SUFFIX, RESOURCE_TAGS_SUFFIX},
     rules,
-    statements::{self, Document},
+    statements::{self, PolicyDocument},
     withdrawals::{ANY_STATEMENT, Withdrawals},
 };
 use crate::{
-    access::{BucketAccess, Grant, Grantee, Ownership, Permission, PublicAccessBlock},
+    access::{BucketAccess, Grant, Grantee, ObjectOwnership, Permission, PublicAccessBlock},
     format::{self, Record},
     history::RowReader,
-    identity::{Identity, IdentityProvider, ManagedPolicy, UserKey},
+    identity::{Identity, IdentityProvider, ManagedPolicy, UserAccessKey},
     keys,
-    logging::Logging,
-    named_key::{Alias, KeyState, NamedKey},
-    notification::Notifications,
+    logging::LoggingConfig,
+    named_key::{KeyAlias, KeyState, NamedKey},
+    notification::NotificationRules,
     queue::{
         Queue, blocked,
         topic::{Subscription, Topic},
     },
-    replication::Replication,
+    replication::ReplicationConfig,
     version::{BucketTags, Tags},
 };
 use bulkhead_model::{
     AccountId, Timestamp,
     restrictions::{Restriction, Restrictions},
 };
-use bulkhead_raft_store::{StoreError, record::append};
+use bulkhead_raft_store::{StoreError, record::append_unversioned};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -56,7 +56,7 @@ const GRANT_LISTS: [(ConfigItemKind, &str, &str); 5] = [
     (ConfigItemKind::Replication, "bucket", rules::ANY_REPLICATION),
     (ConfigItemKind::Notifications, "bucket", rules::ANY_NOTIFICATION),
     (ConfigItemKind::Logging, "bucket", "any logs"),
-    (ConfigItemKind::Provider, "provider", "any client"),
+    (ConfigItemKind::IdentityProvider, "provider", "any client"),
 ];
 
 /// Removes withdrawn grants from rows, and adds missing denials. The default filter changes nothing.
@@ -71,14 +71,14 @@ pub struct RestrictionFilter {
     withdraws_all: bool,
     /// Whether the restrictions arrived after the cell had started to serve the account, so that the tenant may have
     /// edited the rows in the meantime.
-    pub is_late: bool,
+    pub has_late_restrictions: bool,
     pub rewound_to: Option<Timestamp>,
     /// The condition keys that no policy of this account tests. The policies of other accounts may still test them.
-    pub untested_keys: BTreeSet<String>,
+    pub unused_condition_keys: BTreeSet<String>,
     /// The names of the groups that were processed so far, by id.
     group_names: BTreeMap<String, String>,
     /// The grants and denials of the rows that were processed so far.
-    pub observed_subjects: BTreeSet<Restriction>,
+    pub observed_restrictions: BTreeSet<Restriction>,
     /// The texts of those rows' policies, except for inline policies.
     pub documents: Vec<String>,
     /// Wildcard grants that cover everything that the policies, ACLs and rules of those rows could allow. They are
@@ -88,7 +88,7 @@ pub struct RestrictionFilter {
 
 impl RestrictionFilter {
     pub fn new(restrictions: &Restrictions) -> Self {
-        let forgotten_until = restrictions.get(&Restriction::Forgotten).map(|entry| entry.imposed);
+        let forgotten_until = restrictions.get(&Restriction::Forgotten).map(|entry| entry.imposed_at);
         Self { withdrawals: Withdrawals::new(restrictions), forgotten_until, ..Self::default() }
     }
 
@@ -129,11 +129,11 @@ impl RestrictionFilter {
             ConfigItemKind::Policy => {
                 edit_row(&stored_value, |policy| self.filter_managed_policy(&scope("policy"), policy))?
             }
-            ConfigItemKind::Provider => edit_row(&stored_value, |provider: &mut IdentityProvider| {
-                self.filter_tags(&scope("provider"), &mut provider.tags);
-                provider.clients.retain(|client| self.keeps_grant(&scope("provider"), format!("client {client}")));
+            ConfigItemKind::IdentityProvider => edit_row(&stored_value, |provider: &mut IdentityProvider| {
+                self.restore_latest_tags(&scope("provider"), &mut provider.tags);
+                provider.client_ids.retain(|client| self.keeps_grant(&scope("provider"), format!("client {client}")));
             })?,
-            ConfigItemKind::Alias => return self.filter_alias(rows, account, stored_value),
+            ConfigItemKind::KeyAlias => return self.filter_alias(rows, account, stored_value),
             ConfigItemKind::Logging => {
                 let logging = self.filter_logging(&scope("bucket"), format::decode(&stored_value)?);
                 return Ok(logging.map(|logging| format::encode(&logging).into()));
@@ -147,7 +147,7 @@ impl RestrictionFilter {
                 })?
             }
             ConfigItemKind::Queue if item.is_webhook() => {
-                if !self.is_grant_current(&scope("queue"), DELIVERY_GRANT.into()) {
+                if !self.observe_and_check_grant(&scope("queue"), DELIVERY_GRANT.into()) {
                     return Ok(None);
                 }
                 edit_row(&stored_value, |queue| self.filter_redrive_policy(&scope("queue"), queue))?
@@ -163,18 +163,18 @@ impl RestrictionFilter {
             ConfigItemKind::Notifications => {
                 edit_row(&stored_value, |rules| self.filter_notifications(&scope("bucket"), rules))?
             }
-            ConfigItemKind::BucketTags => {
-                edit_row(&stored_value, |BucketTags(tags): &mut BucketTags| self.filter_tags(&scope("bucket"), tags))?
-            }
+            ConfigItemKind::BucketTags => edit_row(&stored_value, |BucketTags(tags): &mut BucketTags| {
+                self.restore_latest_tags(&scope("bucket"), tags)
+            })?,
             ConfigItemKind::AccessKey => {
-                edit_row(&stored_value, |key: &mut UserKey| key.is_active &= !self.withdraws_all)?
+                edit_row(&stored_value, |key: &mut UserAccessKey| key.is_active &= !self.withdraws_all)?
             }
             ConfigItemKind::Lifecycle
             | ConfigItemKind::ObjectAcls
             | ConfigItemKind::ObjectTags
             | ConfigItemKind::ObjectProtection
             | ConfigItemKind::ObjectLocks
-            | ConfigItemKind::ForgottenDenials
+            | ConfigItemKind::DroppedDenials
             | ConfigItemKind::NewerBackup
             | ConfigItemKind::LateRevocation
             | ConfigItemKind::KeyDeletion => None,
@@ -191,20 +191,20 @@ impl RestrictionFilter {
         account: AccountId,
         stored_value: Bytes,
     ) -> Result<Option<Bytes>, StoreError> {
-        let alias: Alias = format::decode(&stored_value)?;
-        let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", alias.key);
+        let alias: KeyAlias = format::decode(&stored_value)?;
+        let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", alias.key_id);
         let detail = format!("{ALIAS_PREFIX}{}", alias.name);
-        self.observed_subjects.insert(Restriction::Denial { scope: scope.clone(), description: detail.clone() });
-        if !self.is_grant_current(&scope, detail) {
+        self.observed_restrictions.insert(Restriction::Denial { scope: scope.clone(), description: detail.clone() });
+        if !self.observe_and_check_grant(&scope, detail) {
             return Ok(None);
         }
 
         let is_grant_current =
-            self.is_grant_current(&format!("{}{LATEST_VALUE_SUFFIX}", alias.name), alias.key.to_string());
-        let latest_value = self.latest_value(&alias.name, Some(alias.key.to_string()));
+            self.observe_and_check_grant(&format!("{}{LATEST_VALUE_SUFFIX}", alias.name), alias.key_id.to_string());
+        let latest_value = self.latest_value(&alias.name, Some(alias.key_id.to_string()));
         Ok(match latest_value.and_then(|key| key.parse().ok()) {
             Some(key) if rows.row(&keys::named_keys::key(account, key))?.is_some() => {
-                Some(format::encode(&Alias { key, ..alias }).into())
+                Some(format::encode(&KeyAlias { key_id: key, ..alias }).into())
             }
             Some(_) | None => is_grant_current.then_some(stored_value),
         })
@@ -214,8 +214,8 @@ impl RestrictionFilter {
     /// alias.
     fn is_missing_alias(&self, rows: &impl RowReader, account: AccountId, key: &NamedKey) -> Result<bool, StoreError> {
         let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", key.id);
-        for name in self.withdrawals.denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS_PREFIX)) {
-            if rows.row(&keys::named_keys::alias(account, name))?.is_none_or(|alias| alias.key != key.id) {
+        for name in self.withdrawals.added_denials(&scope).filter_map(|denial| denial.strip_prefix(ALIAS_PREFIX)) {
+            if rows.row(&keys::named_keys::alias(account, name))?.is_none_or(|alias| alias.key_id != key.id) {
                 return Ok(true);
             }
         }
@@ -224,10 +224,10 @@ impl RestrictionFilter {
 
     fn filter_kms_key(&mut self, key: &mut NamedKey, is_missing_alias: bool) {
         let scope = format!("key {}", key.id);
-        self.filter_tags(&scope, &mut key.tags);
+        self.restore_latest_tags(&scope, &mut key.tags);
         self.filter_required_policy(&scope, &mut key.policy);
         if matches!(key.state, KeyState::PendingDeletion(_)) {
-            self.observed_subjects.insert(key_deletion(key));
+            self.observed_restrictions.insert(key_deletion_restriction(key));
         }
 
         let is_blocked = self.should_block(&scope, "use", key.state != KeyState::Enabled);
@@ -241,9 +241,9 @@ impl RestrictionFilter {
         self.filter_policy(scope, &mut policy);
         access.policy = Some(policy).filter(|policy| !policy.is_empty());
 
-        access.grants = access.grants.iter().flat_map(|grant| self.filter_acl_grant(scope, grant)).collect();
-        if self.should_block(scope, "acls", access.ownership == Ownership::Enforced) {
-            access.ownership = Ownership::Enforced;
+        access.acl_grants = access.acl_grants.iter().flat_map(|grant| self.filter_acl_grant(scope, grant)).collect();
+        if self.should_block(scope, "acls", access.ownership == ObjectOwnership::BucketOwnerEnforced) {
+            access.ownership = ObjectOwnership::BucketOwnerEnforced;
         }
 
         let no_block = PublicAccessBlock {
@@ -253,7 +253,7 @@ impl RestrictionFilter {
             restrict_public_buckets: false,
         };
 
-        let before = access.block.unwrap_or(no_block);
+        let before = access.public_access_block.unwrap_or(no_block);
         let after = PublicAccessBlock {
             block_public_acls: self.should_block(scope, "new public acls", before.block_public_acls),
             ignore_public_acls: self.should_block(scope, "public acls", before.ignore_public_acls),
@@ -262,7 +262,7 @@ impl RestrictionFilter {
         };
 
         if after != before {
-            access.block = Some(after);
+            access.public_access_block = Some(after);
         }
     }
 
@@ -270,8 +270,8 @@ impl RestrictionFilter {
     /// permissions if any of them was withdrawn.
     fn filter_acl_grant(&mut self, scope: &str, grant: &Grant) -> Vec<Grant> {
         let grantee = match &grant.grantee {
-            Grantee::Everyone => "everyone",
-            Grantee::AnyAccount => "any account",
+            Grantee::AllUsers => "everyone",
+            Grantee::AuthenticatedUsers => "any account",
             Grantee::Account(id) => id,
         };
 
@@ -287,7 +287,7 @@ impl RestrictionFilter {
         kept_permissions.into_iter().map(|permission| Grant { grantee: grant.grantee.clone(), permission }).collect()
     }
 
-    fn filter_replication(&mut self, scope: &str, Replication { role, rules }: &mut Replication) {
+    fn filter_replication(&mut self, scope: &str, ReplicationConfig { role_arn: role, rules }: &mut ReplicationConfig) {
         let original_count = rules.len();
         for rule in std::mem::take(rules) {
             let grant = rule.is_enabled.then(|| rules::replication_statement(role, &rule));
@@ -306,14 +306,14 @@ impl RestrictionFilter {
         }
     }
 
-    fn filter_logging(&mut self, scope: &str, mut logging: Logging) -> Option<Logging> {
-        let grant = format!("logs {}", logging.target);
+    fn filter_logging(&mut self, scope: &str, mut logging: LoggingConfig) -> Option<LoggingConfig> {
+        let grant = format!("logs {}", logging.target_bucket);
         logging.prefix =
             self.latest_value(&format!("{scope} {grant}"), Some(logging.prefix.clone())).unwrap_or(logging.prefix);
-        self.is_grant_current(scope, grant).then_some(logging)
+        self.observe_and_check_grant(scope, grant).then_some(logging)
     }
 
-    fn filter_notifications(&mut self, scope: &str, Notifications(rules): &mut Notifications) {
+    fn filter_notifications(&mut self, scope: &str, NotificationRules(rules): &mut NotificationRules) {
         for rule in std::mem::take(rules) {
             match self.remaining_parts(scope, rules::notification_statement(&rule)) {
                 _ if self.withdraws_all => {}
@@ -325,11 +325,12 @@ impl RestrictionFilter {
 
     /// Returns the parts of a grant that remain, or `None` if no part of it was withdrawn.
     fn remaining_parts(&mut self, scope: &str, grant: Value) -> Option<Vec<Value>> {
-        (!self.is_grant_current(scope, grant.to_string())).then(|| self.withdrawals.remainders(scope, &[grant]))
+        (!self.observe_and_check_grant(scope, grant.to_string()))
+            .then(|| self.withdrawals.still_allowed_parts(scope, &[grant]))
     }
 
     fn filter_queue(&mut self, scope: &str, queue: &mut Queue) {
-        self.filter_tags(scope, &mut queue.tags);
+        self.restore_latest_tags(scope, &mut queue.tags);
         self.filter_redrive_allow_policy(scope, &mut queue.attributes);
         self.filter_policy_attribute(scope, &mut queue.attributes);
         self.filter_redrive_policy(scope, queue);
@@ -346,15 +347,17 @@ impl RestrictionFilter {
         if let Some(target) = &queue.redrive_policy {
             // This entry is never applied to a queue. It only records the setting, because a cell with a different
             // dead-letter queue may drop messages.
-            self.observed_subjects.insert(Restriction::Denial {
+            self.observed_restrictions.insert(Restriction::Denial {
                 scope: format!("{scope}{DEAD_LETTERS_SUFFIX}"),
-                description: digest(target),
+                description: rule_digest(target),
             });
         }
 
         if queue
             .redrive_policy
-            .take_if(|target| !self.is_grant_current(scope, format!("dead letters {}", target.queue)))
+            .take_if(|target| {
+                !self.observe_and_check_grant(scope, format!("dead letters {}", target.dead_letter_queue))
+            })
             .is_some()
         {
             queue.attributes.retain(|(name, _)| name != REDRIVE_POLICY);
@@ -362,7 +365,7 @@ impl RestrictionFilter {
     }
 
     fn filter_topic(&mut self, scope: &str, topic: &mut Topic) {
-        self.filter_tags(scope, &mut topic.tags);
+        self.restore_latest_tags(scope, &mut topic.tags);
         self.filter_policy_attribute(scope, &mut topic.attributes);
         topic
             .subscriptions
@@ -371,7 +374,9 @@ impl RestrictionFilter {
         // Also remove subscriptions that were withdrawn by id. An Unsubscribe request records the id if it cannot find
         // the subscription in its own cell.
         topic.subscriptions.retain(|subscription| {
-            self.withdrawals.grants(scope).all(|grant| *grant != format!("subscription id {}", subscription.id))
+            self.withdrawals
+                .withdrawn_grants(scope)
+                .all(|grant| *grant != format!("subscription id {}", subscription.id))
         });
 
         for Subscription { queue, dead_letter_queue, attributes, .. } in &mut topic.subscriptions {
@@ -385,11 +390,11 @@ impl RestrictionFilter {
             if let Some((target, policy)) = latest_value.as_ref().and_then(|latest_value| latest_value.split_once(' '))
             {
                 *dead_letter_queue = Some(target.into());
-                tags::set(attributes, REDRIVE_POLICY, policy);
+                tags::set_tag(attributes, REDRIVE_POLICY, policy);
             }
 
             if dead_letter_queue
-                .take_if(|target| !self.is_grant_current(scope, format!("dead letters {queue} {target}")))
+                .take_if(|target| !self.observe_and_check_grant(scope, format!("dead letters {queue} {target}")))
                 .is_some()
             {
                 attributes.retain(|(name, _)| name != REDRIVE_POLICY);
@@ -417,7 +422,7 @@ impl RestrictionFilter {
         let missing_sources = self.missing_denials(&format!("{scope} sources"), blocked_sources.clone());
         if !missing_sources.is_empty() {
             blocked_sources.extend(missing_sources);
-            blocked::set(attributes, &blocked_sources);
+            blocked::set_sources(attributes, &blocked_sources);
         }
 
         let policy_attribute = attributes.iter().find(|(name, _)| name == "Policy");
@@ -431,7 +436,7 @@ impl RestrictionFilter {
     }
 
     fn filter_required_policy(&mut self, scope: &str, text: &mut String) {
-        let mut before = Document::parse(text);
+        let mut before = PolicyDocument::parse(text);
         self.filter_policy(scope, text);
         if text.is_empty() {
             before.disable();
@@ -443,14 +448,14 @@ impl RestrictionFilter {
     fn filter_policy(&mut self, scope: &str, text: &mut String) {
         self.widest_grants.insert(Restriction::Grant { scope: scope.into(), description: ANY_STATEMENT.into() });
         self.documents.push(text.clone());
-        let missing_statements = self.missing_denials(scope, Document::parse(text).denials());
+        let missing_statements = self.missing_denials(scope, PolicyDocument::parse(text).denials());
         self.filter_statements(scope, text, &missing_statements);
     }
 
     fn filter_statements(&mut self, scope: &str, text: &mut String, added_denials: &[String]) {
-        let mut document = Document::parse(text);
+        let mut document = PolicyDocument::parse(text);
         let is_withdrawn = |statement: &mut _| {
-            !statements::is_denial(statement) && !self.keeps_grant(scope, statements::canonical(statement))
+            !statements::is_denial(statement) && !self.keeps_grant(scope, statements::canonical_text(statement))
         };
         let withdrawn_statements: Vec<_> = document.statements.extract_if(.., is_withdrawn).collect();
         if withdrawn_statements.is_empty() && added_denials.is_empty() {
@@ -463,30 +468,30 @@ impl RestrictionFilter {
             let kept_statements: Vec<_> = document
                 .statements
                 .iter()
-                .map(|statement| statements::parse(&statements::canonical(statement)))
+                .map(|statement| statements::parse_grant(&statements::canonical_text(statement)))
                 .collect();
 
-            let parts = self.withdrawals.remainders(scope, &withdrawn_statements).into_iter();
-            let parts = parts.filter(|part| !kept_statements.iter().any(|other| statements::includes(other, part)));
+            let parts = self.withdrawals.still_allowed_parts(scope, &withdrawn_statements).into_iter();
+            let parts = parts.filter(|part| !kept_statements.iter().any(|other| statements::grant_covers(other, part)));
             document.statements.extend(parts.filter_map(|part| match scope.strip_prefix("bucket ") {
                 Some(bucket) => statements::remove_inapplicable_actions(part, bucket),
                 None => Some(part),
             }));
         }
 
-        document.statements.extend(added_denials.iter().map(|denial| statements::parse(denial)));
+        document.statements.extend(added_denials.iter().map(|denial| statements::parse_grant(denial)));
         *text = document.into_text();
     }
 
     fn keeps_grant(&mut self, scope: &str, detail: String) -> bool {
-        self.is_grant_current(scope, detail) && !self.withdraws_all
+        self.observe_and_check_grant(scope, detail) && !self.withdraws_all
     }
 
-    /// Adds the grant to `observed_subjects`, and returns true unless a recorded withdrawal affects it.
-    fn is_grant_current(&mut self, scope: &str, detail: String) -> bool {
-        let grant = statements::parse(&detail);
+    /// Adds the grant to `observed_restrictions`, and returns true unless a recorded withdrawal affects it.
+    fn observe_and_check_grant(&mut self, scope: &str, detail: String) -> bool {
+        let grant = statements::parse_grant(&detail);
         let is_withdrawn = self.withdrawals.is_withdrawn(scope, &grant);
-        self.observed_subjects.insert(Restriction::Grant { scope: scope.into(), description: detail });
+        self.observed_restrictions.insert(Restriction::Grant { scope: scope.into(), description: detail });
         !is_withdrawn
     }
 
@@ -499,8 +504,8 @@ impl RestrictionFilter {
 
     fn missing_denials(&mut self, scope: &str, present_denials: Vec<String>) -> Vec<String> {
         let absent_denials =
-            self.withdrawals.denials(scope).filter(|denial| !present_denials.contains(denial)).cloned().collect();
-        self.observed_subjects.extend(
+            self.withdrawals.added_denials(scope).filter(|denial| !present_denials.contains(denial)).cloned().collect();
+        self.observed_restrictions.extend(
             present_denials.into_iter().map(|detail| Restriction::Denial { scope: scope.into(), description: detail }),
         );
         absent_denials
@@ -511,23 +516,23 @@ impl RestrictionFilter {
 /// ids are never reused, so no withdrawal before that time can apply to them.
 fn identity_created_at(kind: ConfigItemKind, stored_value: &[u8]) -> Result<Option<Timestamp>, StoreError> {
     Ok(if matches!(kind, ConfigItemKind::User | ConfigItemKind::Group | ConfigItemKind::Role) {
-        Some(format::decode::<Identity>(stored_value)?.created)
+        Some(format::decode::<Identity>(stored_value)?.created_at)
     } else if kind == ConfigItemKind::Policy {
-        Some(format::decode::<ManagedPolicy>(stored_value)?.created)
+        Some(format::decode::<ManagedPolicy>(stored_value)?.created_at)
     } else if kind == ConfigItemKind::AccessKey {
-        Some(format::decode::<UserKey>(stored_value)?.created)
+        Some(format::decode::<UserAccessKey>(stored_value)?.created_at)
     } else {
         None
     })
 }
 
 /// Returns the subject that records that a key is pending deletion or has been destroyed.
-pub fn key_deletion(key: &NamedKey) -> Restriction {
+pub fn key_deletion_restriction(key: &NamedKey) -> Restriction {
     Restriction::Denial { scope: format!("key {} deletion", key.id), description: String::new() }
 }
 
 /// Returns the subject that records that a webhook was unsubscribed.
-pub fn webhook_delivery(webhook: &ConfigItem) -> Restriction {
+pub fn webhook_restriction(webhook: &ConfigItem) -> Restriction {
     Restriction::Grant {
         scope: format!("queue {}", String::from_utf8_lossy(&webhook.name)),
         description: DELIVERY_GRANT.into(),
@@ -538,8 +543,8 @@ pub fn is_key_deletion(subject: &Restriction) -> bool {
     matches!(subject, Restriction::Denial { scope, .. } if scope.starts_with("key ") && scope.ends_with(" deletion"))
 }
 
-pub(super) fn digest(rule: &impl Serialize) -> String {
-    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&append(rule, Vec::new())))
+pub(super) fn rule_digest(rule: &impl Serialize) -> String {
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(&append_unversioned(rule, Vec::new())))
 }
 
 /// Returns the new value of a row, or `None` if `change` leaves it as it is.

@@ -7,7 +7,7 @@ use crate::{
     keys,
     named_key::NamedKey,
     restrictions::{
-        LATER_NAME_TAG,
+        LOST_RENAME_TAG,
         attributes::{self, RESOURCE_TAGS_SUFFIX},
     },
     version::Tags,
@@ -17,10 +17,10 @@ use bulkhead_policy::earlier_tags;
 use bulkhead_raft_store::StoreError;
 
 impl RestrictionFilter {
-    pub(super) fn filter_tags(&mut self, scope: &str, tags: &mut Tags) {
+    pub(super) fn restore_latest_tags(&mut self, scope: &str, tags: &mut Tags) {
         let scope = format!("{scope}{RESOURCE_TAGS_SUFFIX}");
         let original_tags = tags.clone();
-        tags.retain(|tag| is_saved_value(&tag.0) || self.is_grant_current(&scope, attributes::encode_tag(tag)));
+        tags.retain(|tag| is_saved_value(&tag.0) || self.observe_and_check_grant(&scope, attributes::encode_tag(tag)));
 
         let present_tags = tags.iter().filter(|(key, _)| !is_saved_value(key)).map(attributes::encode_tag).collect();
         let latest_tags: Tags = self
@@ -28,7 +28,7 @@ impl RestrictionFilter {
             .iter()
             .filter_map(|attribute| attributes::decode_tag(attribute))
             .collect();
-        latest_tags.iter().for_each(|(key, value)| set(tags, key, value));
+        latest_tags.iter().for_each(|(key, value)| set_tag(tags, key, value));
         let filtered_tags = tags.clone();
 
         // Several resources may have had this name, each with its own value for the tag. Only one value can be set, so
@@ -42,7 +42,7 @@ impl RestrictionFilter {
             .chain(&filtered_tags)
             .filter(|(key, _)| get(&original_tags, key) != get(&filtered_tags, key))
         {
-            if !is_saved_value(key) && key != LATER_NAME_TAG {
+            if !is_saved_value(key) && key != LOST_RENAME_TAG {
                 save_earlier_value(tags, key, get(&original_tags, key).unwrap_or(earlier_tags::ABSENT));
             }
         }
@@ -57,8 +57,8 @@ impl RestrictionFilter {
     ) -> Result<Vec<String>, StoreError> {
         let scope = format!("key {}{RESOURCE_TAGS_SUFFIX}", key.id);
         let mut aliases = Vec::new();
-        for name in self.withdrawals.grants(&scope).filter_map(|grant| grant.strip_prefix(ALIAS_PREFIX)) {
-            if rows.row(&keys::named_keys::alias(account, name))?.is_some_and(|alias| alias.key == key.id) {
+        for name in self.withdrawals.withdrawn_grants(&scope).filter_map(|grant| grant.strip_prefix(ALIAS_PREFIX)) {
+            if rows.row(&keys::named_keys::alias(account, name))?.is_some_and(|alias| alias.key_id == key.id) {
                 aliases.push(name.into());
             }
         }
@@ -72,19 +72,19 @@ fn save_earlier_value(tags: &mut Tags, key: &str, value: &str) {
     let slot_keys = earlier_tags::PREFIXES.map(|prefix| format!("{prefix}{key}"));
     let [.., last_slot_key] = &slot_keys;
     match slot_keys.iter().find(|slot_key| get(tags, slot_key).is_none_or(|saved_value| saved_value == value)) {
-        Some(slot_key) => set(tags, slot_key, value),
-        None => set(tags, last_slot_key, earlier_tags::UNKNOWN),
+        Some(slot_key) => set_tag(tags, slot_key, value),
+        None => set_tag(tags, last_slot_key, earlier_tags::UNKNOWN),
     }
 }
 
 pub(super) fn save_aliases(tags: &mut Tags, mut aliases: Vec<String>) {
     if !aliases.is_empty() {
         aliases.extend(get(tags, earlier_tags::ALIASES).map(String::from));
-        set(tags, earlier_tags::ALIASES, &aliases.join(" "));
+        set_tag(tags, earlier_tags::ALIASES, &aliases.join(" "));
     }
 }
 
-pub(super) fn set(tags: &mut Tags, key: &str, value: &str) {
+pub(super) fn set_tag(tags: &mut Tags, key: &str, value: &str) {
     tags.retain(|(tag_key, _)| tag_key != key);
     tags.push((key.into(), value.into()));
 }
@@ -95,5 +95,5 @@ fn get<'t>(tags: &'t Tags, key: &str) -> Option<&'t str> {
 
 /// Whether the tag holds an earlier value. Changes of such tags are not recorded.
 fn is_saved_value(key: &str) -> bool {
-    earlier_tags::original_key(key).is_some() || key == earlier_tags::ALIASES
+    earlier_tags::original_tag_key(key).is_some() || key == earlier_tags::ALIASES
 }

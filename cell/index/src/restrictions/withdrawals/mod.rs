@@ -14,7 +14,9 @@ use super::{
     attributes::RESOURCE_TAGS_SUFFIX,
     inherited::StatementSource,
     predecessors,
-    statements::{WILDCARD_PREFIX, allows_part_of, canonical, differences, includes, intersection, parse},
+    statements::{
+        WILDCARD_PREFIX, allows_part_of, canonical_text, differences, grant_covers, intersection, parse_grant,
+    },
 };
 use bulkhead_model::{
     Timestamp,
@@ -36,7 +38,7 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
     let mut remaining_grants = BTreeMap::<_, Vec<_>>::new();
     for subject in after {
         if let Restriction::Grant { scope, description: detail } = subject {
-            remaining_grants.entry(scope).or_default().push((detail, parse(detail)));
+            remaining_grants.entry(scope).or_default().push((detail, parse_grant(detail)));
         }
     }
 
@@ -64,19 +66,19 @@ pub fn diff(before: &BTreeSet<Restriction>, after: &BTreeSet<Restriction>) -> Ve
             continue;
         };
 
-        let grant = parse(withdrawn);
+        let grant = parse_grant(withdrawn);
         let other_grants = || remaining_grants.get(scope).into_iter().flatten();
         // A statement that was replaced with a wider one withdraws nothing. If only a statement that already existed
         // covers it, record the withdrawal anyway, because another cell may have removed that statement.
         let is_new =
             |detail: &str| !before.contains(&Restriction::Grant { scope: scope.clone(), description: detail.into() });
-        if other_grants().any(|(detail, other)| includes(other, &grant) && is_new(detail)) {
+        if other_grants().any(|(detail, other)| grant_covers(other, &grant) && is_new(detail)) {
             continue;
         }
 
         changes.push((removed_subject.clone(), true));
         let parts = other_grants().filter(|(_, other)| {
-            includes(&grant, other) || includes(other, &grant) || !intersection(other, &grant).is_empty()
+            grant_covers(&grant, other) || grant_covers(other, &grant) || !intersection(other, &grant).is_empty()
         });
         let mut parts: Vec<_> = parts.map(|(detail, _)| detail.as_str()).collect();
 
@@ -116,7 +118,7 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
         }
 
         if let (Restriction::Grant { scope, description: detail }, false) = (subject, is_imposed) {
-            added_grants.entry(scope).or_default().push((detail, parse(detail)));
+            added_grants.entry(scope).or_default().push((detail, parse_grant(detail)));
         }
     }
 
@@ -133,7 +135,7 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
         if let Restriction::Remainder { scope, withdrawn, description: detail } = subject
             && let Some(scope_grants) = added_grants.get(scope).filter(|_| detail == NO_KEPT_STATEMENTS)
         {
-            let grant = parse(withdrawn);
+            let grant = parse_grant(withdrawn);
             let parts =
                 scope_grants.iter().filter(|(_, other)| !intersection(&grant, other).is_empty()).take(REPLACEMENTS_MAX);
             let parts = parts.filter(|_| is_latest_removal(restrictions, scope, withdrawn));
@@ -149,7 +151,7 @@ pub fn record_changes(restrictions: &mut Restrictions, changes: &[(Restriction, 
                 .get(scope)
                 .filter(|_| wildcard.starts_with(WILDCARD_PREFIX) && !scope.ends_with(RESOURCE_TAGS_SUFFIX))
         {
-            let covered_grants = scope_grants.iter().filter(|(_, grant)| includes(&parse(wildcard), grant));
+            let covered_grants = scope_grants.iter().filter(|(_, grant)| grant_covers(&parse_grant(wildcard), grant));
             exceptions.extend(covered_grants.map(|(detail, _)| remainder(scope, wildcard, detail)));
         }
     }
@@ -197,7 +199,7 @@ pub(super) fn withdrawn_grant(subject: &Restriction) -> Option<Restriction> {
 }
 
 /// Whether the subject is an exception that no longer applies, because the same grant was withdrawn again later.
-pub fn is_outdated(restrictions: &Restrictions, subject: &Restriction) -> bool {
+pub fn is_outdated_exception(restrictions: &Restrictions, subject: &Restriction) -> bool {
     let Restriction::Remainder { scope, withdrawn, description: detail } = subject else { return false };
     !detail.starts_with('[')
         && restrictions.get(subject)
@@ -220,7 +222,7 @@ pub fn resolve_mutual_removals(merged: &Restrictions, new: &Restrictions) -> BTr
                 merged.in_scope(scope).any(|local| local.grant == **part && local.remainders.contains(&remote.grant))
             });
             if !removed_parts.is_empty() {
-                subjects.insert(withdrawal(scope, &remote.text, kept_parts.into_iter().map(canonical)));
+                subjects.insert(withdrawal(scope, &remote.text, kept_parts.into_iter().map(canonical_text)));
             }
         }
     }
@@ -255,8 +257,8 @@ struct Withdrawal {
 impl Withdrawal {
     /// Whether `grant` allows some of the withdrawn access, and is not covered by one of the remainders.
     fn affects(&self, grant: &Value) -> bool {
-        (includes(&self.grant, grant) || allows_part_of(grant, &self.grant))
-            && !self.remainders.iter().any(|remainder| includes(remainder, grant))
+        (grant_covers(&self.grant, grant) || allows_part_of(grant, &self.grant))
+            && !self.remainders.iter().any(|remainder| grant_covers(remainder, grant))
     }
 }
 
@@ -280,9 +282,9 @@ impl Withdrawals {
                 withdrawals.lifted_denials.entry(detail.clone()).or_default().insert(scope.clone());
             } else if let Restriction::Grant { scope, description: detail } = subject {
                 restored_statements
-                    .entry((scope, Some(entry.imposed)))
+                    .entry((scope, Some(entry.imposed_at)))
                     .or_default()
-                    .extend(Some(parse(detail)).filter(is_single_statement));
+                    .extend(Some(parse_grant(detail)).filter(is_single_statement));
             }
         }
 
@@ -290,14 +292,14 @@ impl Withdrawals {
         let new_withdrawal = |text: &String, remainders, accepts_exceptions| Withdrawal {
             accepts_exceptions,
             text: text.clone(),
-            grant: parse(text),
+            grant: parse_grant(text),
             remainders,
         };
 
         // `Grant` entries sort before `Remainder` entries, so each withdrawal is added before its exceptions.
         for subject in restrictions
             .imposed()
-            .filter(|subject| !withdrawn_statements.contains(subject) && !is_outdated(restrictions, subject))
+            .filter(|subject| !withdrawn_statements.contains(subject) && !is_outdated_exception(restrictions, subject))
         {
             if let Restriction::Grant { scope, description: detail } = subject {
                 withdrawals.grants.entry(scope.clone()).or_default().push(new_withdrawal(detail, Vec::new(), true));
@@ -306,13 +308,13 @@ impl Withdrawals {
             } else if let Restriction::Remainder { scope, withdrawn, description: detail } = subject {
                 let scope_withdrawals = withdrawals.grants.entry(scope.clone()).or_default();
                 match (
-                    parse(detail),
+                    parse_grant(detail),
                     scope_withdrawals
                         .iter_mut()
                         .find(|existing| existing.accepts_exceptions && existing.text == *withdrawn),
                 ) {
                     (Value::Array(mut kept_statements), _) => {
-                        let imposed_at = restrictions.get(subject).map(|entry| entry.imposed);
+                        let imposed_at = restrictions.get(subject).map(|entry| entry.imposed_at);
                         kept_statements
                             .extend(restored_statements.get(&(scope, imposed_at)).into_iter().flatten().cloned());
                         scope_withdrawals.push(new_withdrawal(
@@ -342,19 +344,19 @@ impl Withdrawals {
         self.grants.is_empty() && self.denials.is_empty()
     }
 
-    pub fn grants(&self, scope: &str) -> impl Iterator<Item = &String> {
+    pub fn withdrawn_grants(&self, scope: &str) -> impl Iterator<Item = &String> {
         self.in_scope(scope).map(|withdrawal| &withdrawal.text)
     }
 
     /// Returns the statements that the scope's withdrawals have kept, and that were not withdrawn later.
     pub fn kept_statements(&self, scope: &str) -> impl Iterator<Item = String> {
-        let remainders = self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders).map(canonical);
-        remainders.filter(move |statement| self.grants(scope).all(|withdrawn| withdrawn != statement))
+        let remainders = self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders).map(canonical_text);
+        remainders.filter(move |statement| self.withdrawn_grants(scope).all(|withdrawn| withdrawn != statement))
     }
 
-    pub fn denials(&self, scope: &str) -> impl Iterator<Item = &String> {
+    pub fn added_denials(&self, scope: &str) -> impl Iterator<Item = &String> {
         let scope_denials = self.denials.get(scope).map_or(&[][..], Vec::as_slice);
-        let predecessor_denials = self.denials.get(&predecessors::scope(scope)).into_iter().flatten();
+        let predecessor_denials = self.denials.get(&predecessors::predecessor_scope(scope)).into_iter().flatten();
         scope_denials.iter().chain(predecessor_denials.filter(|denial| !scope_denials.contains(denial)))
     }
 
@@ -364,27 +366,28 @@ impl Withdrawals {
 
     /// Whether exactly this statement was withdrawn, and its remainders are among `present_statements`.
     pub fn is_superseded(&self, scope: &str, statement: &Value, present_statements: &BTreeSet<String>) -> bool {
-        self.in_scope(scope).filter(|withdrawal| withdrawal.text == canonical(statement)).any(|withdrawal| {
+        self.in_scope(scope).filter(|withdrawal| withdrawal.text == canonical_text(statement)).any(|withdrawal| {
             !withdrawal.remainders.is_empty()
-                && withdrawal.remainders.iter().all(|part| present_statements.contains(&canonical(part)))
+                && withdrawal.remainders.iter().all(|part| present_statements.contains(&canonical_text(part)))
         })
     }
 
     /// The parts of withdrawn statements that are still allowed.
-    pub fn remainders(&self, scope: &str, statements: &[Value]) -> Vec<Value> {
-        let mut pending_parts = VecDeque::from_iter(statements.iter().map(|statement| parse(&canonical(statement))));
+    pub fn still_allowed_parts(&self, scope: &str, statements: &[Value]) -> Vec<Value> {
+        let mut pending_parts =
+            VecDeque::from_iter(statements.iter().map(|statement| parse_grant(&canonical_text(statement))));
         let mut visited_parts = BTreeSet::new();
         let mut parts = Vec::new();
 
         while let Some(part) = pending_parts.pop_front().filter(|_| visited_parts.len() < SPLITS_MAX) {
-            if !visited_parts.insert(part.to_string()) || parts.iter().any(|other| includes(other, &part)) {
+            if !visited_parts.insert(part.to_string()) || parts.iter().any(|other| grant_covers(other, &part)) {
                 continue;
             }
 
             // Prefer a withdrawal that covers the whole part, because it splits the part exactly.
             let applicable_withdrawals = || self.in_scope(scope).filter(|withdrawal| withdrawal.affects(&part));
             match applicable_withdrawals()
-                .find(|withdrawal| includes(&withdrawal.grant, &part))
+                .find(|withdrawal| grant_covers(&withdrawal.grant, &part))
                 .or_else(|| applicable_withdrawals().next())
             {
                 Some(withdrawal) => pending_parts.extend(self.split(scope, &part, withdrawal)),
@@ -400,18 +403,18 @@ impl Withdrawals {
         let mut candidates = Vec::from_iter(&withdrawal.remainders);
         // If the withdrawal covers only part of the grant, the rest may not be expressible, because a wildcard pattern
         // cannot exclude values. The remainders of other withdrawals may describe some of that rest, so try them too.
-        if !includes(&withdrawal.grant, grant) {
+        if !grant_covers(&withdrawal.grant, grant) {
             candidates.extend(self.in_scope(scope).flat_map(|withdrawal| &withdrawal.remainders));
         }
 
         let kept_parts = candidates.into_iter().flat_map(|remainder| {
-            if includes(grant, remainder) { vec![remainder.clone()] } else { intersection(grant, remainder) }
+            if grant_covers(grant, remainder) { vec![remainder.clone()] } else { intersection(grant, remainder) }
         });
         kept_parts.chain(differences(grant, &withdrawal.grant)).filter(|part| !withdrawal.affects(part)).collect()
     }
 
     fn in_scope(&self, scope: &str) -> impl Iterator<Item = &Withdrawal> {
-        self.grants.get(scope).into_iter().chain(self.grants.get(&predecessors::scope(scope))).flatten()
+        self.grants.get(scope).into_iter().chain(self.grants.get(&predecessors::predecessor_scope(scope))).flatten()
     }
 }
 

@@ -23,7 +23,7 @@ fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
     let grants = |policy: &[Value]| {
         policy
             .iter()
-            .map(|statement| Restriction::Grant { scope: "a".into(), description: canonical(statement) })
+            .map(|statement| Restriction::Grant { scope: "a".into(), description: canonical_text(statement) })
             .collect()
     };
 
@@ -35,7 +35,7 @@ fn record_edits(policies: &[Vec<Value>], start_time: u64) -> Restrictions {
 }
 
 fn restrict(policy: &[Value], restrictions: &Restrictions) -> Vec<Value> {
-    Withdrawals::new(restrictions).remainders("a", policy)
+    Withdrawals::new(restrictions).still_allowed_parts("a", policy)
 }
 
 fn condition(operator: &str, values: impl Into<Value>) -> Value {
@@ -46,12 +46,12 @@ fn assert_common_part(first: &Value, second: &Value, common: &Value) {
     let unrelated = json!({ "Rule": "unrelated" });
     for (before, after) in [(first, second), (second, first)] {
         let [recovered] = &recover(&[before, after])[..] else { panic!("{before} was replaced with {after}") };
-        assert!(includes(recovered, common) && includes(common, recovered), "{recovered} is not {common}");
+        assert!(grant_covers(recovered, common) && grant_covers(common, recovered), "{recovered} is not {common}");
         let [recovered_after_removal] = &recover(&[before, &unrelated, after])[..] else {
             panic!("{before} was removed first")
         };
         assert!(
-            includes(recovered_after_removal, common) && includes(common, recovered_after_removal),
+            grant_covers(recovered_after_removal, common) && grant_covers(common, recovered_after_removal),
             "{recovered_after_removal} is not {common}"
         );
 
@@ -88,7 +88,7 @@ fn narrowed_or_widened_statement_recovers_as_the_narrow_one() {
         (json!({ "Resource": "*/${aws:username}/*" }), json!({ "Resource": "data/${aws:username}/*" })),
         (json!({ "Resource": "202?/*" }), json!({ "Resource": "2026/*" })),
     ] {
-        assert!(!includes(&narrow, &wide), "{narrow} includes {wide}");
+        assert!(!grant_covers(&narrow, &wide), "{narrow} includes {wide}");
         assert_common_part(&wide, &narrow, &narrow);
     }
 }
@@ -138,7 +138,7 @@ fn policies() -> Vec<Vec<Value>> {
 }
 
 fn allows(policy: &[Value], key: &str) -> bool {
-    policy.iter().any(|statement| includes(statement, &json!({ "Effect": "Allow", "Resource": key })))
+    policy.iter().any(|statement| grant_covers(statement, &json!({ "Effect": "Allow", "Resource": key })))
 }
 
 /// Calls `check` for every fifth sequence of three policies.
@@ -168,7 +168,7 @@ fn recovered_policy_keeps_common_access_and_drops_revoked_access() {
 fn concurrent_edits_in_two_cells_both_apply() {
     for_each_history(|history| {
         let [original, local, remote] = &history;
-        let is_narrowed = local.iter().all(|part| original.iter().any(|statement| includes(statement, part)));
+        let is_narrowed = local.iter().all(|part| original.iter().any(|statement| grant_covers(statement, part)));
         for time in [1, 3] {
             let local_restrictions = record_edits(&[original.clone(), local.clone()], 2);
             let result = restrict(

@@ -8,7 +8,7 @@ use bulkhead_cell_limits::encryption::{
 };
 use bulkhead_model::text::without_bom;
 use bulkhead_service::{
-    buffers::Buffers,
+    buffers::BufferSizePolicy,
     client::{self, ClientError, Connector, Pool},
     env::Tasks,
     tls,
@@ -32,7 +32,7 @@ use tokio::{
 /// The location of a key in Vault, as configured in the root keys file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct VaultKey {
+pub struct VaultKeyConfig {
     address: String,
     #[serde(default = "transit")]
     mount: String,
@@ -50,7 +50,7 @@ fn transit() -> String {
     "transit".to_owned()
 }
 
-impl VaultKey {
+impl VaultKeyConfig {
     /// Returns the key's name. It omits the address, because each node may reach Vault through its own agent.
     pub fn name(&self) -> String {
         let namespace = self.namespace.as_ref().map(|namespace| format!("{namespace}/")).unwrap_or_default();
@@ -119,26 +119,26 @@ enum Attempt {
 }
 
 /// The client for one key.
-pub struct Vault {
-    key: VaultKey,
+pub struct VaultClient {
+    key: VaultKeyConfig,
     pool: Pool<client::Body>,
     call_permits: Semaphore,
     tasks: Tasks,
 }
 
-impl Vault {
+impl VaultClient {
     /// Creates the client. Reads files but sends no requests. Relative paths are resolved against `directory`.
     ///
     /// # Errors
     /// Fails if the CA certificates for verifying the server cannot be loaded.
-    pub fn new(key: &VaultKey, directory: &Path, tasks: Tasks) -> Result<Self, String> {
+    pub fn new(key: &VaultKeyConfig, directory: &Path, tasks: Tasks) -> Result<Self, String> {
         let tls = key.address.starts_with("https://").then(|| match &key.ca_file {
-            Some(file) => tls::with_roots_in(&directory.join(file)),
-            None => tls::with_system_roots(),
+            Some(file) => tls::client_config_with_ca_file(&directory.join(file)),
+            None => tls::client_config_with_system_roots(),
         });
         let tls = tls.transpose().map_err(|error| error.to_string())?;
-        let pool = Pool::new(Connector::external(tls), Some(Buffers::uniform(VAULT_RESPONSE_BYTES_MAX)));
-        let key = VaultKey { token_file: directory.join(&key.token_file), ..key.clone() };
+        let pool = Pool::new(Connector::external(tls), Some(BufferSizePolicy::uniform(VAULT_RESPONSE_BYTES_MAX)));
+        let key = VaultKeyConfig { token_file: directory.join(&key.token_file), ..key.clone() };
         Ok(Self { key, pool, call_permits: Semaphore::new(VAULT_CALLS_MAX), tasks })
     }
 
@@ -172,7 +172,7 @@ impl Vault {
 
     /// Calls the Transit engine, and returns one field of the response.
     async fn call_transit(&self, action: &str, request_body: &Value, field: &str) -> Result<String, String> {
-        let VaultKey { address, mount, key, .. } = &self.key;
+        let VaultKeyConfig { address, mount, key, .. } = &self.key;
         let response = self.call(&format!("{mount}/{action}/{key}"), action, &request_body.to_string()).await?;
         let text = response["data"][field].as_str();
         text.map(str::to_owned).ok_or_else(|| format!("{address} returned no {field} for {action}"))
@@ -265,9 +265,10 @@ impl Vault {
     }
 
     async fn build_request(&self, uri: &Uri, body: &str) -> Result<Request<client::Body>, String> {
-        let VaultKey { address, token_file, namespace, .. } = &self.key;
+        let VaultKeyConfig { address, token_file, namespace, .. } = &self.key;
         let file = token_file.clone();
-        let token = self.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(std::io::Error::other);
+        let token =
+            self.tasks.run_blocking_work(move || std::fs::read_to_string(file)).await.map_err(std::io::Error::other);
         let token = token.flatten().map_err(|reason| format!("{} cannot be read: {reason}", token_file.display()))?;
         let invalid_token_error = |_| format!("{} must contain the token on a single line", token_file.display());
         let mut token = HeaderValue::try_from(without_bom(&token).trim()).map_err(invalid_token_error)?;
@@ -282,7 +283,7 @@ impl Vault {
             request = request.header("x-vault-namespace", namespace);
         }
         request
-            .body(client::full(body.to_owned()))
+            .body(client::full_body(body.to_owned()))
             .map_err(|error| format!("{address} is not a valid address: {error}"))
     }
 }

@@ -1,11 +1,11 @@
 //! Tests of the client against a scripted Vault on loopback.
 
-use super::{Vault, VaultKey, ciphertext_key_version, redirect_target};
+use super::{VaultClient, VaultKeyConfig, ciphertext_key_version, redirect_target};
 use axum::{Router, response::IntoResponse as _};
 use bulkhead_cell_limits::encryption::VAULT_ATTEMPTS;
 use bulkhead_service::{
     Env,
-    http::{Options, ServerHandle, serve},
+    http::{ListenerOptions, ServerHandle, serve},
 };
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ impl Server {
         });
 
         let server_handle =
-            serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("vault"), routes).await.expect("a free port");
+            serve(&env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("vault"), routes).await.expect("a free port");
         Self { address: format!("http://{}", server_handle.address), tokens, env, _server_handle: server_handle }
     }
 
@@ -53,8 +53,8 @@ impl Server {
         // The byte order mark must not be sent as part of the token.
         std::fs::write(dir.path().join("token"), "\u{feff}secret\n").expect("writable");
         let key = format!("address = '{}'\nkey = 'root'\ntoken_file = 'token'", self.address);
-        let key: VaultKey = toml::from_str(&key).expect("valid");
-        Vault::new(&key, dir.path(), self.env.tasks.clone()).expect("no TLS").encrypt(b"key").await
+        let key: VaultKeyConfig = toml::from_str(&key).expect("valid");
+        VaultClient::new(&key, dir.path(), self.env.tasks.clone()).expect("no TLS").encrypt(b"key").await
     }
 
     fn request_count(&self) -> usize {

@@ -3,21 +3,21 @@
 
 use super::{byte_count_parameter, run_blocking, signed_caller};
 use crate::{
-    body::Meter,
+    body::TrafficMeter,
     body_declaration::BodyDeclaration,
-    context::Context,
+    context::RequestContext,
     error::{Code, Error},
 };
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError,
     archive::{ArchiveError, delta::expand},
     body::{Body, BodyError, BodyStream},
-    error::Digest,
+    error::DigestKind,
 };
 use bulkhead_pieces::{
-    delta::{QUERY_PARAMETER, Step},
-    frame::{FrameError, HEADER_BYTES, Header},
-    limits::{BASE_STEPS_MAX, BYTES_PER_STEP, LITERAL_BYTES_MAX, STEP_OVERHEAD_BYTES_MAX},
+    delta::{DeltaStep, QUERY_PARAMETER},
+    frame::{FrameError, FrameHeader, HEADER_BYTES},
+    limits::{BASE_DELTA_STEPS_MAX, BYTES_PER_DELTA_STEP, LITERAL_BYTES_MAX, STEP_OVERHEAD_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures::{
@@ -39,10 +39,13 @@ impl DecodeErrorSlot {
     }
 }
 
-/// Like [`Context::object_body`], but decodes a delta.
-pub fn object_body(cx: &mut Context, declaration: BodyDeclaration) -> Result<(Body, DecodeErrorSlot), Error> {
+/// Like [`RequestContext::take_object_body`], but decodes a delta.
+pub fn decoded_object_body(
+    cx: &mut RequestContext,
+    declaration: BodyDeclaration,
+) -> Result<(Body, DecodeErrorSlot), Error> {
     let Some(len) = byte_count_parameter(cx, QUERY_PARAMETER)? else {
-        return Ok((cx.object_body(declaration)?, DecodeErrorSlot::default()));
+        return Ok((cx.take_object_body(declaration)?, DecodeErrorSlot::default()));
     };
     let caller = signed_caller(cx)?;
     if !declaration.has_digest() {
@@ -50,7 +53,7 @@ pub fn object_body(cx: &mut Context, declaration: BodyDeclaration) -> Result<(Bo
         return Err(Error::new(Code::InvalidRequest, message));
     }
 
-    let Body { stream: input, declared: mut declared_digests, .. } = cx.object_body(declaration)?;
+    let Body { stream: input, declared_digests: mut declared_digests, .. } = cx.take_object_body(declaration)?;
     let decoder = Decoder {
         cell: cx.cell().clone(),
         caller,
@@ -59,14 +62,14 @@ pub fn object_body(cx: &mut Context, declaration: BodyDeclaration) -> Result<(Bo
         buffered: Bytes::new(),
         sha256: declared_digests.sha256.take().map(|expected_hash| (expected_hash, Sha256::new())),
         remaining_bytes: len,
-        remaining_steps: BASE_STEPS_MAX + len / BYTES_PER_STEP,
+        remaining_steps: BASE_DELTA_STEPS_MAX + len / BYTES_PER_DELTA_STEP,
         step_bytes: stream::empty().boxed(),
         error_slot: Arc::default(),
     };
 
     let error_slot = DecodeErrorSlot(Some(Arc::clone(&decoder.error_slot)));
     Ok((
-        Body { stream: stream::try_unfold(decoder, Decoder::next).boxed(), len: Some(len), declared: declared_digests },
+        Body { stream: stream::try_unfold(decoder, Decoder::next).boxed(), len: Some(len), declared_digests },
         error_slot,
     ))
 }
@@ -74,7 +77,7 @@ pub fn object_body(cx: &mut Context, declaration: BodyDeclaration) -> Result<(Bo
 struct Decoder {
     cell: NodeContext,
     caller: Caller,
-    meter: Arc<Meter>,
+    meter: Arc<TrafficMeter>,
     input: BodyStream,
     /// Input bytes that have been received but not yet decoded.
     buffered: Bytes,
@@ -112,12 +115,12 @@ impl Decoder {
         }
     }
 
-    async fn next_step(&mut self) -> Result<Option<Step>, Error> {
+    async fn next_step(&mut self) -> Result<Option<DeltaStep>, Error> {
         let header_bytes = self.read(HEADER_BYTES).await?;
         if header_bytes.is_empty() {
             let is_mismatch =
                 self.sha256.take().is_some_and(|(expected_hash, actual)| expected_hash[..] != actual.finalize()[..]);
-            return if is_mismatch { Err(OpError::BadDigest(Digest::ContentSha256).into()) } else { Ok(None) };
+            return if is_mismatch { Err(OpError::BadDigest(DigestKind::ContentSha256).into()) } else { Ok(None) };
         }
 
         let too_many_steps_error =
@@ -127,7 +130,7 @@ impl Decoder {
         // Limit a frame to the remaining decoded length, because the memory that is reserved for the upload depends on
         // that length.
         let literal_bytes_max = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX).min(LITERAL_BYTES_MAX);
-        let header = Header::read(&header_bytes, literal_bytes_max + STEP_OVERHEAD_BYTES_MAX)?;
+        let header = FrameHeader::read(&header_bytes, literal_bytes_max + STEP_OVERHEAD_BYTES_MAX)?;
         let payload = self.read(header.payload_len).await?;
         let mut sha256 = self.sha256.take();
         self.meter.charge_decompressed(header.message_len.saturating_sub(header.payload_len) as u64).await;
@@ -137,7 +140,7 @@ impl Decoder {
                 hash.update(&header_bytes);
                 hash.update(&payload);
             }
-            Ok::<_, FrameError>((header.decode::<Step>(&payload)?, sha256))
+            Ok::<_, FrameError>((header.decode::<DeltaStep>(&payload)?, sha256))
         };
 
         let (step, sha256) = run_blocking(&self.cell, decode).await??;

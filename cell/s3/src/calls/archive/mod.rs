@@ -9,16 +9,16 @@ pub mod delta;
 use super::shared::parse_write_condition;
 use crate::{
     body_declaration::CHECKSUM_HEADER_PREFIX,
-    changes::Subject,
-    context::Context,
+    changes::AffectedResources,
+    context::RequestContext,
     encryption,
     error::{Code, Error},
-    reply::{Content, Reply},
+    reply::{Reply, ReplyContent},
 };
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError,
     archive::{
-        ArchiveError, Results,
+        ArchiveError, BatchResults,
         batch::{self, WriteOptions},
         copy, foreign_bucket_error, pieces,
     },
@@ -26,9 +26,9 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::names::KEY_BYTES_MAX;
 use bulkhead_pieces::{
-    frame::{self, Encoding, FrameError, HEADER_BYTES, Header},
+    frame::{self, Encoding, FrameError, FrameHeader, HEADER_BYTES},
     limits::MESSAGE_BYTES_MAX,
-    messages::{CopyObjects, CopyOutcome, Failure, FindPieces, GetObjects, ObjectName, Outcomes, PutObjects},
+    messages::{BatchOutcomes, CopyObjects, CopyOutcome, Failure, FindPieces, GetObjects, ObjectName, PutObjects},
 };
 use http::{StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
@@ -43,25 +43,25 @@ const REQUEST_HEADERS: [&str; 6] = [
     "x-amz-user-agent",
 ];
 
-pub async fn list(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn list(cx: &mut RequestContext) -> Result<Reply, Error> {
     let offset = byte_count_parameter(cx, "offset")?.unwrap_or(0);
     let name = ObjectName { bucket: cx.bucket(), key: cx.key() };
     let piece_list = pieces::list(cx.cell(), &signed_caller(cx)?, &name, offset).await?;
     respond(cx, piece_list, Encoding::Plain, None).await
 }
 
-pub async fn filter(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn filter(cx: &mut RequestContext) -> Result<Reply, Error> {
     let filter = pieces::filter(cx.cell(), &signed_caller(cx)?, &cx.bucket()).await?;
     respond(cx, filter, Encoding::Plain, None).await
 }
 
-pub async fn find(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn find(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (FindPieces { fingerprints }, message_context) = decode_request(cx).await?;
     let lookup_result = pieces::find(cx.cell(), &message_context.caller, &cx.bucket(), fingerprints).await?;
     respond(cx, lookup_result, message_context.encoding, None).await
 }
 
-pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn put(cx: &mut RequestContext) -> Result<Reply, Error> {
     let write_options = write_options(cx)?;
     let (PutObjects { objects }, message_context) = decode_request(cx).await?;
     start_batch(cx, objects.iter().map(|(key, _)| key))?;
@@ -70,23 +70,23 @@ pub async fn put(cx: &mut Context) -> Result<Reply, Error> {
     respond(cx, outcomes, message_context.encoding, Some(message_context.memory)).await
 }
 
-pub async fn copy(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn copy(cx: &mut RequestContext) -> Result<Reply, Error> {
     let write_options = write_options(cx)?;
     let (message, message_context) = decode_request::<CopyObjects>(cx).await?;
     let keys = copy::key_pairs(&message)?;
     start_batch(cx, keys.iter().map(|[_, to]| to))?;
 
     let copy_result = match copy::run(cx.cell(), &message_context.caller, &write_options, keys, message.digest).await? {
-        copy::Response::Copied => CopyOutcome::All,
+        copy::Response::Copied => CopyOutcome::AllCopied,
         copy::Response::Rejected(results) => {
-            CopyOutcome::Nothing(to_outcomes(cx, results, Some(Code::PreconditionFailed)))
+            CopyOutcome::NoneCopied(to_outcomes(cx, results, Some(Code::PreconditionFailed)))
         }
     };
 
     respond(cx, copy_result, message_context.encoding, Some(message_context.memory)).await
 }
 
-pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
+pub async fn get(cx: &mut RequestContext) -> Result<Reply, Error> {
     let (GetObjects { keys }, message_context) = decode_request(cx).await?;
     start_batch(cx, keys.iter())?;
     let (results, memory) = batch::get(cx.cell(), &message_context.caller, &cx.bucket(), keys).await?;
@@ -94,7 +94,7 @@ pub async fn get(cx: &mut Context) -> Result<Reply, Error> {
     respond(cx, outcomes, message_context.encoding, Some(memory)).await
 }
 
-fn byte_count_parameter(cx: &Context, parameter: &str) -> Result<Option<u64>, Error> {
+fn byte_count_parameter(cx: &RequestContext, parameter: &str) -> Result<Option<u64>, Error> {
     let invalid_number_error =
         |_| Error::new(Code::InvalidArgument, format!("The parameter {parameter} must be a number of bytes."));
     cx.head.query.get(parameter).map(str::parse).transpose().map_err(invalid_number_error)
@@ -102,7 +102,7 @@ fn byte_count_parameter(cx: &Context, parameter: &str) -> Result<Option<u64>, Er
 
 /// Returns the caller, and requires a signature in the Authorization header. Presigned URLs are rejected because their
 /// signature does not cover the body, so the holder of one could access any object that the signer can.
-fn signed_caller(cx: &Context) -> Result<Caller, Error> {
+fn signed_caller(cx: &RequestContext) -> Result<Caller, Error> {
     if cx.chunk_signing.is_none() || !cx.head.headers.contains_key(header::AUTHORIZATION) {
         let message = "The archive protocol requires Signature Version 4 in the Authorization header.";
         return Err(Error::new(Code::AccessDenied, message));
@@ -110,7 +110,7 @@ fn signed_caller(cx: &Context) -> Result<Caller, Error> {
 
     // Reject requests to another account's bucket. A delta upload there would read the signer's objects, but only the
     // bucket owner's epoch is checked, so this cell may no longer serve the signer's account.
-    match (&cx.identity, cx.route) {
+    match (&cx.identity, cx.routed_epoch) {
         (bulkhead_policy::Caller::Authenticated(signer), Some((owner, _))) if signer.account() != owner => {
             Err(foreign_bucket_error(&cx.bucket()).into())
         }
@@ -120,7 +120,7 @@ fn signed_caller(cx: &Context) -> Result<Caller, Error> {
 
 /// Reads the write options from the headers. Unknown `x-amz-` headers are rejected, because an ignored header could
 /// satisfy a policy condition without taking effect.
-fn write_options(cx: &Context) -> Result<WriteOptions, Error> {
+fn write_options(cx: &RequestContext) -> Result<WriteOptions, Error> {
     let is_supported = |name: &str| {
         REQUEST_HEADERS.contains(&name)
             || encryption::WRITE_ONLY_HEADERS.contains(&name)
@@ -147,16 +147,18 @@ struct MessageContext {
     memory: BudgetShare,
 }
 
-async fn decode_request<T: DeserializeOwned + Send + 'static>(cx: &mut Context) -> Result<(T, MessageContext), Error> {
+async fn decode_request<T: DeserializeOwned + Send + 'static>(
+    cx: &mut RequestContext,
+) -> Result<(T, MessageContext), Error> {
     // Take the body out of the context first, so that policy evaluation does not try to parse it as XML with tags.
-    let body = std::mem::take(&mut cx.document);
+    let body = std::mem::take(&mut cx.xml_body);
     let caller = signed_caller(cx)?;
-    let header = Header::read(&body, MESSAGE_BYTES_MAX)?;
-    cx.admission.iter().for_each(|admitted| admitted.park());
+    let header = FrameHeader::read(&body, MESSAGE_BYTES_MAX)?;
+    cx.admission.iter().for_each(|admitted| admitted.release_permit());
     cx.meter()?.charge_decompressed(header.message_len.saturating_sub(body.len()) as u64).await;
 
     let memory =
-        cx.cell().budgets.incoming.for_account(caller.account).take_up_to(2 * header.message_len as u64).await?;
+        cx.cell().budgets.incoming.for_account(caller.account).acquire_up_to(2 * header.message_len as u64).await?;
     let message = run_blocking(cx.cell(), move || header.decode(&body[HEADER_BYTES..])).await??;
 
     // The time to receive the body depends on the client and its bandwidth limit, so the deadline restarts here.
@@ -165,23 +167,23 @@ async fn decode_request<T: DeserializeOwned + Send + 'static>(cx: &mut Context) 
 }
 
 /// Counts the objects of a batch against the account's limits, and records them for the logs.
-fn start_batch<'k>(cx: &mut Context, keys: impl Iterator<Item = &'k String>) -> Result<(), Error> {
+fn start_batch<'k>(cx: &mut RequestContext, keys: impl Iterator<Item = &'k String>) -> Result<(), Error> {
     let items: Vec<_> = keys.map(|key| (key.chars().take(KEY_BYTES_MAX).collect(), None)).collect();
     cx.api.limit_batch(cx, items.len() as u64)?;
-    cx.subject = Subject::Batch(items);
+    cx.affected_resources = AffectedResources::ArchiveBatch(items);
     Ok(())
 }
 
 /// Converts the results of a batch into outcomes for the client, and records their error codes for the logs. Items
 /// without an error of their own are logged with `default_code`.
-fn to_outcomes<T>(cx: &mut Context, results: Results<T>, default_code: Option<Code>) -> Outcomes<T> {
+fn to_outcomes<T>(cx: &mut RequestContext, results: BatchResults<T>, default_code: Option<Code>) -> BatchOutcomes<T> {
     let is_internal_error = |error: &&ArchiveError| matches!(error, ArchiveError::Op(OpError::Internal(_)));
     if let Some(error) = results.iter().filter_map(|result| result.as_ref().err()).find(is_internal_error) {
         tracing::warn!(%error, "an item of a batch failed");
     }
 
     let results: Vec<Result<T, Error>> = results.into_iter().map(|result| Ok(result?)).collect();
-    if let Subject::Batch(items) = &mut cx.subject {
+    if let AffectedResources::ArchiveBatch(items) = &mut cx.affected_resources {
         for ((_, code), result) in items.iter_mut().zip(&results) {
             *code = result.as_ref().err().map(|error| error.code).or(default_code);
         }
@@ -193,26 +195,26 @@ fn to_outcomes<T>(cx: &mut Context, results: Results<T>, default_code: Option<Co
         message: message.into_owned(),
     };
 
-    Outcomes { items: results.into_iter().map(|result| result.map_err(to_failure)).collect() }
+    BatchOutcomes { items: results.into_iter().map(|result| result.map_err(to_failure)).collect() }
 }
 
 /// Encodes the response. The body holds `memory` until it has been sent. If `memory` is `None`, a new share of the
 /// memory budget is taken for the body.
 async fn respond<T: Serialize + Send + 'static>(
-    cx: &mut Context,
+    cx: &mut RequestContext,
     message: T,
     encoding: Encoding,
     memory: Option<BudgetShare>,
 ) -> Result<Reply, Error> {
-    cx.admission.iter().for_each(|admitted| admitted.park());
+    cx.admission.iter().for_each(|admitted| admitted.release_permit());
     let body = run_blocking(cx.cell(), move || frame::encode(&message, encoding)).await?;
     let memory = match memory {
         Some(memory) => memory,
-        None => cx.cell().budgets.outgoing.for_account(cx.account()?).take_up_to(body.len() as u64).await?,
+        None => cx.cell().budgets.outgoing.for_account(cx.account()?).acquire_up_to(body.len() as u64).await?,
     };
 
-    cx.meter()?.record_sent(Header::read(&body, usize::MAX)?.message_len.saturating_sub(body.len()) as u64);
-    let reply = Reply { content: Content::Buffered(memory.hold(body)), ..Reply::empty(StatusCode::OK) };
+    cx.meter()?.record_sent(FrameHeader::read(&body, usize::MAX)?.message_len.saturating_sub(body.len()) as u64);
+    let reply = Reply { content: ReplyContent::Buffered(memory.attach_to(body)), ..Reply::empty(StatusCode::OK) };
     Ok(reply.with_header(header::CONTENT_TYPE, "application/octet-stream"))
 }
 
@@ -220,7 +222,7 @@ async fn run_blocking<T: Send + 'static>(
     cell: &NodeContext,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    cell.env.tasks.blocking(work).await.map_err(|error| OpError::Internal(error.to_string()).into())
+    cell.env.tasks.run_blocking_work(work).await.map_err(|error| OpError::Internal(error.to_string()).into())
 }
 
 impl From<FrameError> for Error {

@@ -12,11 +12,11 @@ use super::{
     system::{self, run_as_agent_user},
 };
 use crate::{
-    CliError, Connection, Output, Settings, blueprint,
+    CliError, Connection, GlobalOptions, Output, blueprint,
     endpoints::{cells, hosts},
-    limits::{CA_DAYS, INVITATION_SECONDS},
+    limits::{CA_DAYS, INVITATION_VALIDITY_SECONDS},
     operation,
-    output::time,
+    output::format_time,
     prompt::Confirmation,
 };
 use bulkhead_agent::check::HostPlacement;
@@ -24,17 +24,20 @@ use bulkhead_api::{CellState, StampCell};
 use bulkhead_control_plane::{
     authority,
     hosts::{endpoints::InviteRequest, rules::fit},
-    limits::hosts::CERTIFICATE_DAYS,
+    limits::hosts::CERTIFICATE_VALIDITY_DAYS,
     secrets,
 };
 use bulkhead_hosting::{
     bootstrap::BootstrapMode,
     builds,
-    files::{replace, to_toml, write_if_missing},
+    files::{to_toml, write_atomically, write_if_missing},
     host_dir::{self, HostDir, HostIdentity},
-    protocol::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Machine, Orders, ROUTER, ports},
+    protocol::{
+        CONTROL_PLANE_PROCESS, FleetSecret, Host, HostMode, HostOrders, HostState, MachineHardware, ROUTER_PROCESS,
+        ports,
+    },
 };
-use bulkhead_model::{CellId, NodeId, text::count};
+use bulkhead_model::{CellId, NodeId, text::format_count};
 use bulkhead_service::{
     build,
     env::{Clock, Rng},
@@ -61,15 +64,15 @@ pub struct Init {
     #[command(flatten)]
     yes: Confirmation,
     #[command(flatten)]
-    wait: operation::Wait,
+    wait: operation::WaitOption,
 }
 
 impl Init {
-    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &GlobalOptions) -> Result<Output, CliError> {
         let host_dir = HostDir::new(&settings.data)?;
         let wait = self.wait;
-        let identity = host_dir.identity()?;
-        let saved_options = InitOptions::read(&host_dir.file(SAVED_OPTIONS_FILE))?;
+        let identity = host_dir.load_identity()?;
+        let saved_options = InitOptions::read(&host_dir.file_path(SAVED_OPTIONS_FILE))?;
         if let (Some(identity), None) = (&identity, &saved_options) {
             return Err(CliError::Failed(format!(
                 "this machine is host {} of an existing fleet; run `bulkhead init` only on the fleet's first host",
@@ -98,10 +101,10 @@ impl Init {
         };
 
         let machine = identity.is_none().then(|| join::require_checks_pass(&host_dir, placement)).transpose()?;
-        let program = builds::open_own_program()?;
+        let program = builds::open_running_program()?;
         run_as_agent_user(&host_dir, || match identity {
             None => create_fleet(&host_dir, &plan, program),
-            Some(_) => Ok(replace(&host_dir.file(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?),
+            Some(_) => Ok(write_atomically(&host_dir.file_path(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?),
         })?;
         system::start_agent(&host_dir)?;
 
@@ -120,7 +123,10 @@ impl Init {
         stamp_first_cell(&api, &plan, wait).await?;
         let hosts = poll_until(&api, wait, |hosts| {
             let is_ready = |host: &Host| {
-                host.report.as_ref().and_then(|report| report.process(ROUTER)).is_some_and(|router| router.is_ready)
+                host.report
+                    .as_ref()
+                    .and_then(|report| report.process(ROUTER_PROCESS))
+                    .is_some_and(|router| router.is_ready)
             };
             let unready_host = hosts.iter().find(|host| host.roles.router && !is_ready(host))?;
             Some(format!("the router is not ready yet: {}", describe_progress(unready_host)))
@@ -138,7 +144,7 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
     let rng = Rng::from_os();
     let tls = host_dir.tls();
     let (_, key) = join::load_or_create_credentials(host_dir, &plan.name)?;
-    builds::install_own(host_dir, program)?;
+    builds::install_running_program(host_dir, program)?;
 
     let ca = authority::create_ca(CA_DAYS, &clock)?;
     let certificate = authority::issue_for_public_key(
@@ -146,27 +152,27 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
         plan.name.as_str(),
         plan.address,
         key.public_key_raw(),
-        CERTIFICATE_DAYS,
+        CERTIFICATE_VALIDITY_DAYS,
         &clock,
     )?;
 
     // Do this first, because it fails if the directory already contains a fleet's data.
-    BootstrapMode::NewFleet.save(&host_dir.file(CONTROL_PLANE))?;
-    replace(&tls.certificate, &(certificate + &ca.certificate))?;
-    replace(&tls.ca, &ca.certificate)?;
-    replace(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
-    replace(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+    BootstrapMode::NewFleet.save(&host_dir.file_path(CONTROL_PLANE_PROCESS))?;
+    write_atomically(&tls.certificate, &(certificate + &ca.certificate))?;
+    write_atomically(&tls.ca, &ca.certificate)?;
+    write_atomically(&host_dir.secret_file(FleetSecret::CaKey), &ca.key)?;
+    write_atomically(&host_dir.secret_file(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
 
     let (az, roles) = plan.machines().swap_remove(0);
     for secret in FleetSecret::for_roles(roles) {
-        write_if_missing(&host_dir.secret_file(*secret), || secrets::token(&rng))?;
+        write_if_missing(&host_dir.secret_file(*secret), || secrets::generate_token(&rng))?;
     }
 
     let control_plane = vec![plan.address];
-    host_dir.save_orders(&Orders {
+    host_dir.save_orders(&HostOrders {
         version: 0,
-        duty: Duty::Serve,
-        build: build::current().into(),
+        mode: HostMode::Serve,
+        default_build: build::current_build().into(),
         builds: Default::default(),
         control_plane: control_plane.clone(),
         control_plane_node: Some(NodeId(1)),
@@ -176,7 +182,7 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
         nodes: Vec::new(),
     })?;
 
-    replace(&host_dir.file(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?;
+    write_atomically(&host_dir.file_path(SAVED_OPTIONS_FILE), &to_toml(&plan.to_options()))?;
     let name = plan.name.clone();
     let address = plan.address;
     let region = plan.region.clone();
@@ -189,29 +195,43 @@ fn create_fleet(host_dir: &HostDir, plan: &Plan, program: std::fs::File) -> Resu
         control_plane,
         region,
         domains,
-        opens_endpoint: true,
+        serves_cell_endpoint: true,
     })?)
 }
 
 /// Enrols the first host through the same API as every other host.
-async fn enrol_first_host(api: &Connection, host_dir: &HostDir, plan: &Plan, machine: Machine) -> Result<(), CliError> {
+async fn enrol_first_host(
+    api: &Connection,
+    host_dir: &HostDir,
+    plan: &Plan,
+    machine: MachineHardware,
+) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
-    let invitation =
-        api.send(hosts::INVITE, &InviteRequest { az, roles, seconds: INVITATION_SECONDS, worker: None }).await?;
+    let invitation = api
+        .call_with_body(
+            hosts::INVITE,
+            &InviteRequest { az, roles, lifetime_seconds: INVITATION_VALIDITY_SECONDS, worker: None },
+        )
+        .await?;
     let client = EnrolmentClient::new(&[plan.address], invitation.token.0, &invitation.fingerprint)?;
     client.enrol(host_dir, &plan.name, plan.address, machine).await.map(drop)
 }
 
 /// Invites the missing machines, and waits until all hosts are serving.
-async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
+async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::WaitOption) -> Result<(), CliError> {
     let missing = plan.missing_machines(&poll_until(api, wait, |_| None).await?);
     for (number, az, roles) in &missing {
-        let request = InviteRequest { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS, worker: None };
-        let invitation = api.send(hosts::INVITE, &request).await?;
+        let request = InviteRequest {
+            az: az.clone(),
+            roles: *roles,
+            lifetime_seconds: INVITATION_VALIDITY_SECONDS,
+            worker: None,
+        };
+        let invitation = api.call_with_body(hosts::INVITE, &request).await?;
         eprintln!(
             "On machine {number} ({}), run this before {}:\n  {}\n",
             options::describe_machine(az, *roles),
-            time(invitation.expires_at),
+            format_time(invitation.expires_at),
             join_command(&invitation)
         );
     }
@@ -219,7 +239,7 @@ async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wa
     let pending_status = |hosts: &[Host]| {
         let missing: Vec<_> = plan.missing_machines(hosts).iter().map(|(number, ..)| number.to_string()).collect();
         if !missing.is_empty() {
-            let machine_count_text = count(missing.len(), "machine");
+            let machine_count_text = format_count(missing.len(), "machine");
             let numbers = missing.join(", ");
             return Some(format!(
                 "waiting for {machine_count_text} to join ({numbers}); rerun this command for new tokens"
@@ -245,7 +265,7 @@ async fn invite_missing_hosts(api: &Connection, plan: &Plan, wait: operation::Wa
     poll_until(api, wait, pending_status).await.map(drop)
 }
 
-async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
+async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::WaitOption) -> Result<(), CliError> {
     let name: CellId = FIRST_CELL.parse().expect("a valid cell name");
     let cells = api.call(cells::LIST).await?;
     if cells.iter().any(|cell| {
@@ -261,8 +281,9 @@ async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::Wait) 
             (existing.blueprint, None)
         }
         Some(_) | None if plan.blueprint == options::FITTED_BLUEPRINT => {
-            let fitted_blueprint = fit::propose(options::FITTED_BLUEPRINT, &api.call(hosts::LIST).await?, Some(1))
-                .map_err(CliError::Failed)?;
+            let fitted_blueprint =
+                fit::propose_blueprint(options::FITTED_BLUEPRINT, &api.call(hosts::LIST).await?, Some(1))
+                    .map_err(CliError::Failed)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::format_blueprint(&fitted_blueprint));
             (fitted_blueprint.name.clone(), Some(to_toml(&fitted_blueprint)))
         }
@@ -270,7 +291,7 @@ async fn stamp_first_cell(api: &Connection, plan: &Plan, wait: operation::Wait) 
     };
 
     let started_operation =
-        api.send(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
+        api.call_with_body(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
     let failure_hint =
         "\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown c1`.";
     operation::watch(api, started_operation, wait, failure_hint).await.map(drop)

@@ -2,10 +2,10 @@
 
 use crate::{CliError, blueprint, host::join, prompt};
 use bulkhead_agent::machine;
-use bulkhead_control_plane::{limits::hosts::HOSTS_MAX, provision::hosts::rules::CONTROL_PLANE_NODES};
+use bulkhead_control_plane::{limits::hosts::HOSTS_MAX, provision::hosts::rules::CONTROL_PLANE_NODE_COUNT};
 use bulkhead_hosting::{
     host_dir::{self, HostIdentity},
-    protocol::{Host, Roles},
+    protocol::{Host, HostRoles},
 };
 use bulkhead_model::{Az, HostName};
 use clap::Args;
@@ -97,19 +97,21 @@ impl InitOptions {
     /// Prompts for the options that have no reliable default.
     pub fn prompt_for_missing(mut self) -> Result<Self, CliError> {
         if self.address.is_none() {
-            let local_address = machine::address_towards(DEFAULT_ROUTE_DESTINATION.into())
+            let local_address = machine::source_address_for(DEFAULT_ROUTE_DESTINATION.into())
                 .map(|local_address| local_address.to_string())
                 .unwrap_or_default();
-            self.address =
-                Some(prompt::read_value("At which address do the other machines reach this one?", local_address)?);
+            self.address = Some(prompt::prompt_for_value(
+                "At which address do the other machines reach this one?",
+                local_address,
+            )?);
         }
 
         if self.hosts.is_none() {
-            self.hosts = Some(prompt::read_value("How many machines are there, this one included?", AZS.len())?);
+            self.hosts = Some(prompt::prompt_for_value("How many machines are there, this one included?", AZS.len())?);
         }
 
         if self.domain.is_none() {
-            let domain = prompt::read_value("Which domain will S3 clients use (optional)?", String::new())?;
+            let domain = prompt::prompt_for_value("Which domain will S3 clients use (optional)?", String::new())?;
             self.domain = Some(domain).filter(|domain| !domain.is_empty());
         }
         Ok(self)
@@ -130,7 +132,7 @@ impl InitOptions {
             specified_address: address_text,
             name: join::name_or_hostname(self.name)?,
             host_count: self.hosts.unwrap_or(AZS.len()),
-            control_plane_count: self.control_planes.unwrap_or(CONTROL_PLANE_NODES),
+            control_plane_count: self.control_planes.unwrap_or(CONTROL_PLANE_NODE_COUNT),
             router_count: self.routers.unwrap_or(AZS.len()),
             region: self.region.unwrap_or_else(|| "us-east-1".into()),
             domains: self.domain.into_iter().collect(),
@@ -171,7 +173,7 @@ impl Plan {
             ));
         }
 
-        if ![1, CONTROL_PLANE_NODES].contains(&control_planes) {
+        if ![1, CONTROL_PLANE_NODE_COUNT].contains(&control_planes) {
             return fail(format!(
                 "--control-planes is {control_planes}, but must be 1 or 3; use 3 to tolerate a node failure"
             ));
@@ -188,13 +190,13 @@ impl Plan {
 
     /// Returns the AZ and the roles of each machine, starting with this machine. Routers get their own machines if
     /// there are enough.
-    pub fn machines(&self) -> Vec<(Az, Roles)> {
+    pub fn machines(&self) -> Vec<(Az, HostRoles)> {
         let first_router = if self.host_count >= AZS.len() + self.router_count { AZS.len() } else { 0 };
         let machine = |index: usize| {
             let runs_router = (first_router..first_router + self.router_count).contains(&index);
             (
                 AZS[index % AZS.len()].parse().expect("a valid AZ name"),
-                Roles { control_plane: index < self.control_plane_count, router: runs_router },
+                HostRoles { control_plane: index < self.control_plane_count, router: runs_router },
             )
         };
 
@@ -202,7 +204,7 @@ impl Plan {
     }
 
     /// Returns the planned machines that have not joined yet, each with its 1-based position in the plan.
-    pub fn missing_machines(&self, hosts: &[Host]) -> Vec<(usize, Az, Roles)> {
+    pub fn missing_machines(&self, hosts: &[Host]) -> Vec<(usize, Az, HostRoles)> {
         let mut unmatched: Vec<&Host> = hosts.iter().collect();
         let mut missing = Vec::new();
         for (number, (az, roles)) in (1..).zip(self.machines()) {
@@ -250,7 +252,7 @@ impl Plan {
     }
 }
 
-pub fn describe_machine(az: &Az, roles: Roles) -> String {
+pub fn describe_machine(az: &Az, roles: HostRoles) -> String {
     let roles = [roles.control_plane.then_some("control plane"), roles.router.then_some("router")];
     [az.as_str()].into_iter().chain(roles.into_iter().flatten()).collect::<Vec<_>>().join(", ")
 }

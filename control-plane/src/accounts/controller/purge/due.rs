@@ -2,28 +2,28 @@
 
 use super::Purger;
 use crate::{
-    accounts::{self, record::Deletion},
+    accounts::{self, record::SoftDeletion},
     cell_client::CellError,
     directory::{
         Directory, DirectoryError,
-        changes::{Change, Schedule, Tracker},
+        changes::{ChangeTracker, Schedule, TableChange},
         command::Command,
         format, keys, read,
     },
-    limits::PURGE_LOCKED_PAUSE,
+    limits::PURGE_OBJECT_LOCK_RETRY_PAUSE,
 };
 use bulkhead_model::{AccountId, Timestamp, api::cell::AccountLocks};
 use std::collections::BTreeSet;
 
 /// The deleted accounts, ordered by the end of their undelete period.
 pub(super) struct DeletionSchedule {
-    tracker: Tracker,
+    tracker: ChangeTracker,
     schedule: Schedule<AccountId, Timestamp>,
 }
 
 impl DeletionSchedule {
     pub(super) fn new() -> Self {
-        Self { tracker: Tracker::new(keys::DELETIONS, ""), schedule: Schedule::default() }
+        Self { tracker: ChangeTracker::new(keys::DELETIONS, ""), schedule: Schedule::default() }
     }
 
     pub(super) fn due_accounts(
@@ -31,18 +31,19 @@ impl DeletionSchedule {
         directory: &Directory,
         now: Timestamp,
     ) -> Result<BTreeSet<AccountId>, DirectoryError> {
-        self.tracker.update(directory, |change| {
+        self.tracker.visit_changes(directory, |change| {
             match change {
-                Change::Reset => self.schedule = Schedule::default(),
-                Change::Row { key, value } => {
-                    let deletion = value.map(format::decode::<Deletion>).transpose()?;
-                    self.schedule.set(read::parse_account_key(key)?, deletion.map(|deletion| deletion.until));
+                TableChange::Reset => self.schedule = Schedule::default(),
+                TableChange::Row { key, value } => {
+                    let deletion = value.map(format::decode::<SoftDeletion>).transpose()?;
+                    self.schedule
+                        .set(read::parse_account_key(key)?, deletion.map(|deletion| deletion.restorable_until));
                 }
             }
             Ok(())
         })?;
 
-        Ok(self.schedule.due(now).copied().collect())
+        Ok(self.schedule.due_items(now).copied().collect())
     }
 }
 
@@ -55,7 +56,7 @@ impl Purger {
     pub(super) async fn start_if_due(&self, account: AccountId) -> Result<(), DirectoryError> {
         let now = self.env.clock.now();
         let deletion = accounts::read::deletion(&self.directory.local_view(), account)?;
-        if deletion.is_some_and(|deletion| deletion.until <= self.env.clock.wall()) {
+        if deletion.is_some_and(|deletion| deletion.restorable_until <= self.env.clock.wall_time()) {
             match self.is_locked(account).await {
                 Ok(false) => {
                     tracing::info!(%account, "the undelete period has expired; purging the account");
@@ -63,7 +64,7 @@ impl Purger {
                 }
                 lock_result => {
                     tracing::warn!(%account, locked = ?lock_result, "cannot start purging a deleted account yet");
-                    self.retry_times.lock().insert(account, now + PURGE_LOCKED_PAUSE);
+                    self.retry_times.lock().insert(account, now + PURGE_OBJECT_LOCK_RETRY_PAUSE);
                 }
             }
         }
@@ -79,6 +80,6 @@ impl Purger {
         // database was restored to an older state without anyone noticing, only the cell has recorded that the account
         // was undeleted.
         accounts::plan::restrictions::synchronize(&self.directory, &self.cells, account, &record.cell).await?;
-        Ok(self.cells.all_locks(&record.cell, account).await? != AccountLocks::default())
+        Ok(self.cells.find_object_locks(&record.cell, account).await? != AccountLocks::default())
     }
 }

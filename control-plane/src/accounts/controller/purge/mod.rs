@@ -5,8 +5,8 @@ mod through_s3;
 
 use crate::{
     accounts::plan::deliver,
-    cell_client::{CellError, Cells},
-    context::rounds::{PerCellController, Round},
+    cell_client::{CellAdminClient, CellError},
+    context::rounds::{CellSteps, PerCellController},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand},
@@ -15,13 +15,13 @@ use crate::{
         read,
         record::Account,
     },
-    limits::PURGE_LOCKED_PAUSE,
+    limits::PURGE_OBJECT_LOCK_RETRY_PAUSE,
     s3::Signer,
 };
 use bulkhead_api::OperationState;
 use bulkhead_model::{
     AccountId,
-    api::{cell::AccountPurge, control_plane::AccountState},
+    api::{cell::AccountPurgeStatus, control_plane::AccountState},
     text,
 };
 use bulkhead_service::{Env, client::Client};
@@ -55,7 +55,7 @@ enum PurgeError {
 /// The background job that starts and advances purges.
 pub struct Purger {
     directory: Directory,
-    cells: Cells,
+    cells: CellAdminClient,
     env: Env,
     client: Client,
     deletions: Mutex<DeletionSchedule>,
@@ -68,11 +68,11 @@ pub struct Purger {
 impl PerCellController for Arc<Purger> {
     const NAME: &'static str = "purges";
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let now = self.env.clock.now();
         self.retry_times.lock().retain(|_, retry_at| *retry_at > now);
-        let mut accounts = self.deletions.lock().due_accounts(&self.directory, self.env.clock.wall())?;
-        for item in self.directory.local_pending()? {
+        let mut accounts = self.deletions.lock().due_accounts(&self.directory, self.env.clock.wall_time())?;
+        for item in self.directory.local_pending_items()? {
             if let PendingItem::Account(id) = item {
                 accounts.insert(id);
             }
@@ -94,7 +94,7 @@ impl PerCellController for Arc<Purger> {
 }
 
 impl Purger {
-    pub fn new(directory: Directory, cells: Cells, env: Env) -> Arc<Self> {
+    pub fn new(directory: Directory, cells: CellAdminClient, env: Env) -> Arc<Self> {
         let client = cells.s3_client();
         let deletions = Mutex::new(DeletionSchedule::new());
         Arc::new(Self {
@@ -112,7 +112,7 @@ impl Purger {
     async fn advance(self: Arc<Self>, accounts: Vec<AccountId>) -> Result<(), DirectoryError> {
         for id in accounts {
             self.start_if_due(id).await?;
-            let record = read::account(&self.directory.view().await?, id)?;
+            let record = read::account(&self.directory.linearizable_view().await?, id)?;
             let Some(record) = record.filter(|record| record.state == AccountState::Purging) else { continue };
             if let Err(error) = self.purge(id, &record).await {
                 tracing::info!(account = %id, %error, "purge interrupted, will be retried");
@@ -139,8 +139,12 @@ impl Purger {
             // Fail the purge if a legal hold blocks it. Unlike retention, a legal hold never expires, and the tenant
             // cannot remove it while the purge blocks the tenant's access.
             PurgeError::Locked(_)
-                if self.directory.replica().version() >= format::V12
-                    && self.cells.all_locks(&record.cell, id).await.is_ok_and(|locks| locks.legal_holds > 0) =>
+                if self.directory.raft_replica().format_version() >= format::V12
+                    && self
+                        .cells
+                        .find_object_locks(&record.cell, id)
+                        .await
+                        .is_ok_and(|locks| locks.legal_holds > 0) =>
             {
                 let reason = format!(
                     "the remaining versions include some under a legal hold, so the account is suspended instead. Run \
@@ -150,7 +154,7 @@ impl Purger {
                 self.directory.propose(DisasterCommand::FailPurge { account: id, reason }).await.map(drop)
             }
             PurgeError::Locked(_) => {
-                self.retry_times.lock().insert(id, self.env.clock.now() + PURGE_LOCKED_PAUSE);
+                self.retry_times.lock().insert(id, self.env.clock.now() + PURGE_OBJECT_LOCK_RETRY_PAUSE);
                 self.record_step(record, error.to_string()).await
             }
             PurgeError::Cell(_)
@@ -162,10 +166,10 @@ impl Purger {
     }
 
     async fn purge(&self, id: AccountId, record: &Account) -> Result<(), PurgeError> {
-        if record.settings_in_cell < record.settings_version {
+        if record.confirmed_settings_version < record.settings_version {
             // Send the pending settings first, so that the tenant's keys are disabled before any data is deleted. The
             // purge continues in the next round.
-            return Ok(deliver::deliver(&self.directory, &self.cells, id, None).await?);
+            return Ok(deliver::deliver_account_state(&self.directory, &self.cells, id, None).await?);
         }
 
         let is_empty = match self.cells.purge(&record.cell, id, record.epoch).await {
@@ -176,27 +180,23 @@ impl Purger {
             Err(error) => return Err(error.into()),
         };
 
-        if is_empty && record.buckets == 0 {
+        if is_empty && record.bucket_count == 0 {
             self.record_step(record, "deleted all of the account's data".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
-            deliver::deliver(&self.directory, &self.cells, id, None).await?;
+            deliver::deliver_account_state(&self.directory, &self.cells, id, None).await?;
         }
 
         Ok(())
     }
 
     /// Records the cell's progress in the operation. Returns whether the account is now empty.
-    async fn record_progress(&self, record: &Account, progress: &AccountPurge) -> Result<bool, PurgeError> {
-        let AccountPurge {
-            deleted: deleted_versions,
-            last_bucket,
-            buckets: remaining_buckets,
-            locked: locked_versions,
-        } = progress;
+    async fn record_progress(&self, record: &Account, progress: &AccountPurgeStatus) -> Result<bool, PurgeError> {
+        let AccountPurgeStatus { deleted: deleted_versions, last_bucket, remaining_buckets, locked: locked_versions } =
+            progress;
 
         if *locked_versions > 0 {
-            return Err(PurgeError::Locked(format!("{} remaining", text::count(locked_versions, "version"))));
+            return Err(PurgeError::Locked(format!("{} remaining", text::format_count(locked_versions, "version"))));
         }
         if let Some(bucket) = last_bucket {
             self.record_step(record, format!("deleted bucket {bucket}")).await?;
@@ -207,8 +207,8 @@ impl Purger {
                 record,
                 format!(
                     "deleted {}; {} remaining",
-                    text::count(deleted_versions, "object version"),
-                    text::count(remaining_buckets, "bucket")
+                    text::format_count(deleted_versions, "object version"),
+                    text::format_count(remaining_buckets, "bucket")
                 ),
             )
             .await?;
@@ -218,7 +218,7 @@ impl Purger {
     }
 
     async fn record_step(&self, record: &Account, description: String) -> Result<(), DirectoryError> {
-        if let Some(operation) = record.operation {
+        if let Some(operation) = record.last_operation_id {
             let step = Some(description);
             let state = OperationState::Running;
             self.directory.propose(Command::NoteOperation { operation, step, state }).await?;

@@ -45,7 +45,7 @@ impl Purger {
         }
 
         let key = AccessKeyId::for_purge(id);
-        let secret = secrets::secret(&self.env.rng);
+        let secret = secrets::generate_secret(&self.env.rng);
         let body = PutKey { secret_access_key: secret.clone() };
         self.cells.put_key(&record.cell, id, &key, &body).await?;
 
@@ -92,7 +92,7 @@ impl Purger {
 
             self.record_step(
                 record,
-                format!("deleted {} from bucket {bucket}", text::count(version_count, "more object version")),
+                format!("deleted {} from bucket {bucket}", text::format_count(version_count, "more object version")),
             )
             .await?;
         }
@@ -104,7 +104,7 @@ impl Purger {
     async fn send_request(&self, signer: &Signer, cell: &Cell, request: &Request) -> Result<Bytes, PurgeError> {
         let mut last_error = PurgeError::UnexpectedStatus(StatusCode::SERVICE_UNAVAILABLE, request.path().to_owned());
         for node in &cell.nodes {
-            let now = self.env.clock.wall();
+            let now = self.env.clock.wall_time();
             match request.send(signer, &self.client, node.s3, now, CELL_CALL_DEADLINE).await {
                 Ok(response) if response.status().is_success() => return Ok(response.into_body()),
                 // A 404 for a DELETE counts as success: an earlier attempt or another client has already deleted the
@@ -159,7 +159,7 @@ mod tests {
                        <DeleteMarker><Key>b</Key><VersionId>0a</VersionId></DeleteMarker></ListVersionsResult>";
 
         let requests = build_delete_requests("b", listing.as_bytes()).expect("a listing");
-        let targets: Vec<_> = requests.iter().map(Request::target).collect();
+        let targets: Vec<_> = requests.iter().map(Request::path_and_query).collect();
         assert_eq!(targets, ["/b/a/b%20c%2B?versionId=null", "/b/b?versionId=0a"]);
 
         let rejection = |reason: &str| format!("<Error><Code>AccessDenied</Code><Message>{reason}</Message></Error>");

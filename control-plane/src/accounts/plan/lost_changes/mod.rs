@@ -11,7 +11,7 @@
 
 mod positions;
 
-pub use positions::{PossibleLoss, losses};
+pub use positions::{PossibleLoss, recorded_losses};
 
 use crate::{
     accounts::plan::restrictions,
@@ -27,48 +27,53 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::cell::AccountLocks,
-    error_text::DECISION_NEEDED,
+    error_text::DECISION_NEEDED_PREFIX,
     restrictions::{Restriction, Restrictions},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    CellClient, Presence,
-    call::{Call, Failure},
+    AccountPresence, CellClient,
+    call::{Call, TransferFailure},
     unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
 use positions::{compare_with_losses, dismissal};
 
 /// Checks that a copy can be deleted or replaced. Fails, with instructions for the operator, if the copy may contain
 /// writes that exist nowhere else.
-pub async fn check_safe_to_discard(cx: &Context, copy: &CellClient, current_cell: &CellClient) -> Result<(), Failure> {
+pub async fn check_safe_to_discard(
+    cx: &Context,
+    copy: &CellClient,
+    current_cell: &CellClient,
+) -> Result<(), TransferFailure> {
     let CellClient { account, cell, .. } = copy;
-    let started_at = cx.env.clock.wall();
-    let running_move = read::moves::running_move(&cx.directory.view().await.map_err(transient_failure)?, *account)
-        .map_err(transient_failure)?;
+    let started_at = cx.env.clock.wall_time();
+    let running_move =
+        read::moves::running_move(&cx.directory.linearizable_view().await.map_err(transient_failure)?, *account)
+            .map_err(transient_failure)?;
     if running_move.is_some_and(|running_move| running_move.purpose == MovePurpose::Failover) {
         return Err(transient_failure("waiting for the account's failover, which may not have recorded its loss yet"));
     }
     let Some(possible_loss) = find_possible_loss(cx, copy, current_cell).await? else { return Ok(()) };
 
     let reason = format!(
-        "{DECISION_NEEDED}: this copy has writes that never reached the account's present state. To use them, stop \
-         cell {} and run `bulkhead account failover {account} --to {cell} --force`. To discard them, use `bulkhead \
-         account standby remove` or `bulkhead account moves release`",
+        "{DECISION_NEEDED_PREFIX}: this copy has writes that never reached the account's present state. To use them, \
+         stop cell {} and run `bulkhead account failover {account} --to {cell} --force`. To discard them, use \
+         `bulkhead account standby remove` or `bulkhead account moves release`",
         current_cell.cell
     );
 
-    let record = read::moves::copy(&cx.directory.local_view(), *account, cell).map_err(transient_failure)?;
+    let record = read::moves::account_copy(&cx.directory.local_view(), *account, cell).map_err(transient_failure)?;
     let is_reported = record.is_some_and(|record| record.last_error.as_ref() == Some(&reason));
     if is_reported || !possible_loss.needs_scan || has_writes_missing_from_account(copy, current_cell).await? {
-        return Err(Failure::Transient(reason));
+        return Err(TransferFailure::Transient(reason));
     }
-    dismiss(cx, *account, cell, started_at).await.map_err(transient_failure)
+    dismiss_losses(cx, *account, cell, started_at).await.map_err(transient_failure)
 }
 
 /// Whether the copy of a purged account may have locked versions that were missing from the account when it was purged.
-pub async fn has_lost_locks(cx: &Context, copy: &CellClient) -> Result<bool, Failure> {
+pub async fn may_have_lost_locked_versions(cx: &Context, copy: &CellClient) -> Result<bool, TransferFailure> {
     let CellClient { account, cell, .. } = copy;
-    let locks = cx.cells.all_locks(cell, *account).await.map_err(transient_failure)?;
+    let locks = cx.cell_admin.find_object_locks(cell, *account).await.map_err(transient_failure)?;
     if locks == AccountLocks::default() {
         return Ok(false);
     }
@@ -80,7 +85,7 @@ pub async fn has_lost_locks(cx: &Context, copy: &CellClient) -> Result<bool, Fai
     }
 
     let CopyHistory { copy_restrictions, source_cell, feed_position } = read_history(cx, copy).await?;
-    let view = cx.directory.view().await.map_err(transient_failure)?;
+    let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
     let mut all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
     if let Some(source) = &source_cell {
         add_unrecorded_loss(cx, &view, &mut all_restrictions, &copy_restrictions, source).map_err(transient_failure)?;
@@ -90,11 +95,11 @@ pub async fn has_lost_locks(cx: &Context, copy: &CellClient) -> Result<bool, Fai
 
 /// Returns whether a copy that is about to serve its account may contain writes that the account has lost.
 /// `first_epoch` is the account's epoch (its count of cell changes) when the copy was created.
-pub async fn has_lost_writes(cx: &Context, copy: &CellClient, first_epoch: Epoch) -> Result<bool, Failure> {
+pub async fn has_lost_writes(cx: &Context, copy: &CellClient, first_epoch: Epoch) -> Result<bool, TransferFailure> {
     let CellClient { account, cell, .. } = copy;
     let CopyHistory { copy_restrictions, source_cell, feed_position } = read_history(cx, copy).await?;
 
-    let view = cx.directory.view().await.map_err(transient_failure)?;
+    let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
     let all_restrictions = read::restrictions(&view, Some(*account)).map_err(transient_failure)?;
     // Check the directory's failover records too, because database formats before 13 do not record losses in
     // restrictions.
@@ -108,8 +113,8 @@ pub async fn has_lost_writes(cx: &Context, copy: &CellClient, first_epoch: Epoch
     let dismissal_entry = all_restrictions.get(&dismissal(cell));
     let was_saved = dismissal_entry > copy_restrictions.get(&dismissal(cell));
     let active_restrictions = all_restrictions.clone().filter(|_, entry| !entry.is_lifted);
-    let has_unsaved_loss =
-        losses(&active_restrictions).map(|(_, lost_at)| lost_at).max() > dismissal_entry.map(|entry| entry.imposed);
+    let has_unsaved_loss = recorded_losses(&active_restrictions).map(|(_, lost_at)| lost_at).max()
+        > dismissal_entry.map(|entry| entry.imposed_at);
     let may_be_deposed = !has_position && (was_deposed || was_saved || has_unsaved_loss);
 
     Ok(may_be_deposed
@@ -124,35 +129,38 @@ struct CopyHistory {
     feed_position: Option<u64>,
 }
 
-async fn read_history(cx: &Context, copy: &CellClient) -> Result<CopyHistory, Failure> {
+async fn read_history(cx: &Context, copy: &CellClient) -> Result<CopyHistory, TransferFailure> {
     Ok(CopyHistory {
-        copy_restrictions: cx.cells.restrictions(&copy.cell, copy.account).await.map_err(transient_failure)?,
-        source_cell: cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?,
+        copy_restrictions: cx.cell_admin.restrictions(&copy.cell, copy.account).await.map_err(transient_failure)?,
+        source_cell: cx.cell_admin.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?,
         feed_position: copy.status().await?.next_feed_entry,
     })
 }
 
 /// Whether the account has a copy in `cell` that may have changes which the account has lost.
-pub async fn may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, error::Failure> {
+pub async fn copy_may_be_ahead(cx: &Context, id: AccountId, cell: &CellId) -> Result<bool, error::HttpError> {
     let view = cx.directory.local_view();
-    let Some((account, _)) = read::account(&view, id)?.zip(read::moves::copy(&view, id, cell)?) else {
+    let Some((account, _)) = read::account(&view, id)?.zip(read::moves::account_copy(&view, id, cell)?) else {
         return Ok(false);
     };
     drop(view);
 
     let Some((copy, current_cell)) =
-        cx.cells.transfer_client(cell, id).await?.zip(cx.cells.transfer_client(&account.cell, id).await?)
+        cx.cell_admin.transfer_client(cell, id).await?.zip(cx.cell_admin.transfer_client(&account.cell, id).await?)
     else {
         return Ok(false);
     };
-    Ok(Box::pin(find_possible_loss(cx, &copy, &current_cell)).await.map_err(error::Failure::unavailable)?.is_some())
+    Ok(Box::pin(find_possible_loss(cx, &copy, &current_cell)).await.map_err(error::HttpError::unavailable)?.is_some())
 }
 
-async fn has_writes_missing_from_account(copy: &CellClient, current_cell: &CellClient) -> Result<bool, Failure> {
+async fn has_writes_missing_from_account(
+    copy: &CellClient,
+    current_cell: &CellClient,
+) -> Result<bool, TransferFailure> {
     let mut scan = UnsentWriteSearch {
-        deposed: copy,
-        serving: current_cell,
-        cursor: Some(SearchCursor::ALL),
+        deposed_cell: copy,
+        serving_cell: current_cell,
+        cursor: Some(SearchCursor::FULL_SCAN),
         failed_over_at: None,
     };
 
@@ -166,19 +174,25 @@ async fn has_writes_missing_from_account(copy: &CellClient, current_cell: &CellC
 }
 
 /// Records that the copy in `cell` need not be kept because of losses that occurred at or before `until`.
-pub async fn dismiss(cx: &Context, account: AccountId, cell: &CellId, until: Timestamp) -> Result<(), DirectoryError> {
+pub async fn dismiss_losses(
+    cx: &Context,
+    account: AccountId,
+    cell: &CellId,
+    until: Timestamp,
+) -> Result<(), DirectoryError> {
     let mut entries = Restrictions::default();
     entries.impose(dismissal(cell), until);
     entries.lift(dismissal(cell));
-    restrictions::import(&cx.directory, account, None, &entries).await.map(drop)
+    restrictions::merge_into_directory(&cx.directory, account, None, &entries).await.map(drop)
 }
 
 /// Records a dismissal for a copy that is being removed, but only if the operator was told that it contains lost
 /// writes.
-pub async fn dismiss_if_reported(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), DirectoryError> {
-    if read::moves::copy(&cx.directory.view().await?, account, cell)?.is_some_and(|copy| copy.needs_operator_decision())
+pub async fn dismiss_losses_if_reported(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), DirectoryError> {
+    if read::moves::account_copy(&cx.directory.linearizable_view().await?, account, cell)?
+        .is_some_and(|copy| copy.needs_operator_decision())
     {
-        dismiss(cx, account, cell, cx.env.clock.wall()).await?;
+        dismiss_losses(cx, account, cell, cx.env.clock.wall_time()).await?;
     }
     Ok(())
 }
@@ -188,15 +202,15 @@ pub async fn find_possible_loss(
     cx: &Context,
     copy: &CellClient,
     current_cell: &CellClient,
-) -> Result<Option<PossibleLoss>, Failure> {
+) -> Result<Option<PossibleLoss>, TransferFailure> {
     let status = copy.status().await?;
-    let Presence::Copy { start_epoch: first_epoch } = status.presence else { return Ok(None) };
-    let source_cell = cx.cells.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?;
+    let AccountPresence::Copy { start_epoch: first_epoch } = status.presence else { return Ok(None) };
+    let source_cell = cx.cell_admin.source_of_copy(&copy.cell, copy.account).await.map_err(transient_failure)?;
     let (copy_restrictions, mut all_restrictions) =
         read_restrictions(cx, copy, current_cell).await.map_err(transient_failure)?;
 
-    let view = cx.directory.view().await.map_err(transient_failure)?;
-    let has_recorded_losses = all_restrictions.entries().any(|(restriction, _)| restriction.is_loss());
+    let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
+    let has_recorded_losses = all_restrictions.entries().any(|(restriction, _)| restriction.is_data_loss());
     if let Some(source) = source_cell.as_ref().filter(|source| **source != current_cell.cell) {
         add_unrecorded_loss(cx, &view, &mut all_restrictions, &copy_restrictions, source).map_err(transient_failure)?;
     }
@@ -236,7 +250,7 @@ pub async fn find_possible_loss(
 /// Adds a loss to `all_restrictions` if the copy's source cell may have lost changes and no entry records that.
 fn add_unrecorded_loss(
     cx: &Context,
-    view: &dyn Reader,
+    view: &dyn StateReader,
     all_restrictions: &mut Restrictions,
     copy_restrictions: &Restrictions,
     source: &CellId,
@@ -244,7 +258,7 @@ fn add_unrecorded_loss(
     let later_restrictions = all_restrictions.newer_than(copy_restrictions);
     if let Some(lost_at) = unrecorded_loss_time(cx, view, &later_restrictions, source)? {
         // If no loss is recorded, the account may be missing every change that the copy has received.
-        let has_record = later_restrictions.imposed().any(Restriction::is_loss);
+        let has_record = later_restrictions.imposed().any(Restriction::is_data_loss);
         all_restrictions
             .impose(Restriction::LostChanges { cell: (!has_record).then(|| source.clone()), position: 0 }, lost_at);
     }
@@ -258,7 +272,7 @@ fn add_unrecorded_loss(
 /// A loss can be unrecorded if the directory was recovered and no longer knows that the account was in that cell.
 fn unrecorded_loss_time(
     cx: &Context,
-    view: &dyn Reader,
+    view: &dyn StateReader,
     later_restrictions: &Restrictions,
     source: &CellId,
 ) -> Result<Option<Timestamp>, StoreError> {
@@ -272,11 +286,11 @@ fn unrecorded_loss_time(
 
     let Some(record) = read::cell(view, source)? else { return Ok(None) };
     if !cell::should_run(&record.state) {
-        return Ok(read::written_off_cell(view, source)?.map(|_| record.since));
+        return Ok(read::written_off_cell(view, source)?.map(|_| record.state_entered_at));
     }
-    Ok(match cx.watch.report(source).filter(|_| cx.watch.outage(source).is_none()) {
-        Some(report) => report.recovery().map(|recovery| recovery.at),
-        None => Some(record.since),
+    Ok(match cx.cell_monitor.recent_report(source).filter(|_| cx.cell_monitor.outage(source).is_none()) {
+        Some(report) => report.latest_recovery().map(|recovery| recovery.at),
+        None => Some(record.state_entered_at),
     })
 }
 
@@ -288,15 +302,15 @@ async fn read_restrictions(
     current_cell: &CellClient,
 ) -> Result<(Restrictions, Restrictions), CellError> {
     let account = copy.account;
-    let copy_restrictions = cx.cells.restrictions(&copy.cell, account).await?;
+    let copy_restrictions = cx.cell_admin.restrictions(&copy.cell, account).await?;
     let directory_restrictions =
-        read::restrictions(&cx.directory.view().await?, Some(account)).map_err(DirectoryError::from)?;
+        read::restrictions(&cx.directory.linearizable_view().await?, Some(account)).map_err(DirectoryError::from)?;
 
     let all_restrictions = directory_restrictions
         .merge(&copy_restrictions)
-        .merge(&cx.cells.restrictions(&current_cell.cell, account).await?);
+        .merge(&cx.cell_admin.restrictions(&current_cell.cell, account).await?);
     if all_restrictions != directory_restrictions {
-        restrictions::import(&cx.directory, account, None, &all_restrictions).await?;
+        restrictions::merge_into_directory(&cx.directory, account, None, &all_restrictions).await?;
     }
     Ok((copy_restrictions, all_restrictions))
 }
@@ -304,13 +318,13 @@ async fn read_restrictions(
 /// Returns whether the cell from which a copy was made no longer has the account, and its unsent writes (those that
 /// never reached the standby) were not saved.
 fn is_source_missing(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     copy: &CellClient,
     first_epoch: Epoch,
     source_cell: Option<CellId>,
     current_cell: &CellId,
 ) -> Result<bool, StoreError> {
-    let record = read::moves::copy(view, copy.account, &copy.cell)?;
+    let record = read::moves::account_copy(view, copy.account, &copy.cell)?;
     if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
         return Ok(false);
     }
@@ -327,10 +341,10 @@ fn is_source_missing(
     let Some(source) = source_cell.filter(|source| source != current_cell) else { return Ok(false) };
     let is_out_of_service = read::cell(view, &source)?.is_none_or(|cell_record| !cell::should_run(&cell_record.state));
     Ok(is_out_of_service
-        || read::moves::copy(view, copy.account, &source)?
-            .is_some_and(|record| record.phase() == Some(StandbyPhase::Deposed)))
+        || read::moves::account_copy(view, copy.account, &source)?
+            .is_some_and(|record| record.standby_phase() == Some(StandbyPhase::Deposed)))
 }
 
-fn transient_failure(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: impl ToString) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }

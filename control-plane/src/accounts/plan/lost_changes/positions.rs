@@ -18,9 +18,9 @@ pub struct PossibleLoss {
 }
 
 /// Returns the cell and the time of each recorded loss, including losses whose changes were recovered later.
-pub fn losses(restrictions: &Restrictions) -> impl Iterator<Item = (Option<&CellId>, Timestamp)> {
+pub fn recorded_losses(restrictions: &Restrictions) -> impl Iterator<Item = (Option<&CellId>, Timestamp)> {
     restrictions.entries().filter_map(|(restriction, entry)| match restriction {
-        Restriction::LostChanges { cell, position } if *position != u64::MAX => Some((cell.as_ref(), entry.imposed)),
+        Restriction::LostChanges { cell, position } if *position != u64::MAX => Some((cell.as_ref(), entry.imposed_at)),
         _ => None,
     })
 }
@@ -40,23 +40,23 @@ pub(super) fn compare_with_losses(
     source_cell: Option<&CellId>,
     feed_position: Option<u64>,
 ) -> Option<PossibleLoss> {
-    let dismissed_until = all_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed);
+    let dismissed_until = all_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed_at);
     // If the copy has not received its own latest dismissal, it has not been updated since then. Its position is then
     // outdated and cannot rule out a loss.
-    let has_missed_dismissal = dismissed_until > copy_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed);
+    let has_missed_dismissal = dismissed_until > copy_restrictions.get(&dismissal(cell)).map(|entry| entry.imposed_at);
     let unresolved_restrictions = all_restrictions
         .newer_than(copy_restrictions)
-        .filter(|_, entry| !entry.is_lifted && Some(entry.imposed) > dismissed_until);
+        .filter(|_, entry| !entry.is_lifted && Some(entry.imposed_at) > dismissed_until);
 
     let missed_restrictions = all_restrictions.clone().filter(|restriction, entry| {
-        copy_restrictions.get(restriction).is_none_or(|copy_entry| copy_entry.imposed < entry.imposed)
+        copy_restrictions.get(restriction).is_none_or(|copy_entry| copy_entry.imposed_at < entry.imposed_at)
     });
-    let first_missed_at = losses(&missed_restrictions).map(|(_, lost_at)| lost_at).min();
+    let first_missed_at = recorded_losses(&missed_restrictions).map(|(_, lost_at)| lost_at).min();
 
     let possible_losses = unresolved_restrictions.entries().filter_map(|(restriction, entry)| {
         // If the copy has also missed an earlier loss, it stopped being updated before this one, so its position refers
         // to an earlier feed and cannot be compared.
-        let has_missed_earlier_loss = first_missed_at.is_some_and(|lost_at| lost_at < entry.imposed);
+        let has_missed_earlier_loss = first_missed_at.is_some_and(|lost_at| lost_at < entry.imposed_at);
         let needs_scan = match restriction {
             Restriction::LostChanges { cell: Some(source), position }
                 if source_cell.map_or(!has_missed_earlier_loss, |cell| cell == source)
@@ -71,11 +71,11 @@ pub(super) fn compare_with_losses(
             }
             // `Forgotten` means that old entries were dropped to save space. A loss may have been among them, so the
             // copy must be scanned.
-            Restriction::Forgotten if entry.imposed > copy_restrictions.last_imposed_at() => true,
+            Restriction::Forgotten if entry.imposed_at > copy_restrictions.last_imposed_at() => true,
             _ => return None,
         };
 
-        Some(PossibleLoss { needs_scan, lost_at: Some(entry.imposed) })
+        Some(PossibleLoss { needs_scan, lost_at: Some(entry.imposed_at) })
     });
 
     possible_losses.min()

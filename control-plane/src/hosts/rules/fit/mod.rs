@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::provision::blueprints::built_in;
-use bulkhead_hosting::protocol::{DiskReport, Host, HostReport, Machine};
+use bulkhead_hosting::protocol::{DiskReport, Host, HostReport, MachineHardware};
 use bulkhead_model::{
     Az, Blueprint,
     blueprint::{
@@ -16,9 +16,9 @@ use bulkhead_model::{
         hardware::{DISKS_MAX, Disks, Hardware},
         sizing::INDEX_RECORD_BYTES,
     },
-    certification::Profile,
-    erasure::{Erasure, Scheme},
-    text::count,
+    certification::CertificationProfile,
+    erasure::{ErasureConfig, ErasureScheme},
+    text::format_count,
 };
 use std::cmp::Reverse;
 
@@ -44,19 +44,19 @@ const SPINNING_SEEK_MS: u64 = 10;
 ///
 /// # Errors
 /// Fails if an AZ has too few free hosts, or if the hosts cannot run a cell.
-pub fn propose(name: &str, hosts: &[Host], nodes_per_az: Option<u32>) -> Result<Blueprint, String> {
-    propose_with(name, hosts, nodes_per_az, None)
+pub fn propose_blueprint(name: &str, hosts: &[Host], nodes_per_az: Option<u32>) -> Result<Blueprint, String> {
+    propose_blueprint_with_scheme(name, hosts, nodes_per_az, None)
 }
 
-/// Like [`propose`], but with erasure coding if a scheme is given.
+/// Like [`propose_blueprint`], but with erasure coding if a scheme is given.
 ///
 /// # Errors
-/// Fails in the same cases as [`propose`], and if the hosts have too few disks for the scheme.
-pub fn propose_with(
+/// Fails in the same cases as [`propose_blueprint`], and if the hosts have too few disks for the scheme.
+pub fn propose_blueprint_with_scheme(
     name: &str,
     hosts: &[Host],
     nodes_per_az: Option<u32>,
-    scheme: Option<Scheme>,
+    scheme: Option<ErasureScheme>,
 ) -> Result<Blueprint, String> {
     let small = built_in("small").map(Blueprint::parse).and_then(Result::ok);
     let mut blueprint = small.expect("a test parses the program's blueprints");
@@ -66,9 +66,9 @@ pub fn propose_with(
 
     // Use the quick profile. The full profile fails unless the load test keeps its timing to within milliseconds, and
     // on the first hosts of a fleet the load test shares its cores with a node.
-    blueprint.certification.profile = Profile::Quick;
+    blueprint.certification.profile = CertificationProfile::Quick;
     if let Some(scheme) = scheme {
-        blueprint.redundancy = Redundancy::Erasure(Erasure { scheme, ..Erasure::default() });
+        blueprint.redundancy = Redundancy::Erasure(ErasureConfig { scheme, ..ErasureConfig::default() });
     }
 
     let (disks, index_disk_bytes) = selected.disks(blueprint.disks_per_node_min());
@@ -89,7 +89,7 @@ pub fn propose_with(
 }
 
 /// The hosts of the proposed cell.
-struct SelectedHosts<'h>(Vec<(&'h Machine, &'h HostReport)>);
+struct SelectedHosts<'h>(Vec<(&'h MachineHardware, &'h HostReport)>);
 
 impl<'h> SelectedHosts<'h> {
     fn select(hosts: &'h [Host], azs: &[Az], nodes_per_az: Option<u32>) -> Result<Self, String> {
@@ -103,7 +103,7 @@ impl<'h> SelectedHosts<'h> {
             if free_hosts.len() < min_nodes {
                 let available = match free_hosts.len() {
                     0 => "no free host".into(),
-                    free_count => format!("only {}", count(free_count, "free host")),
+                    free_count => format!("only {}", format_count(free_count, "free host")),
                 };
                 return Err(format!("{az} has {available} online; add one with `bulkhead host invite --az {az}`"));
             }
@@ -121,7 +121,7 @@ impl<'h> SelectedHosts<'h> {
         choices.rev().max_by_key(total_space).ok_or_else(|| "a cell needs at least one node in each AZ".into())
     }
 
-    fn min_by_host(&self, measure: impl Fn(&Machine, &HostReport) -> u64) -> u64 {
+    fn min_by_host(&self, measure: impl Fn(&MachineHardware, &HostReport) -> u64) -> u64 {
         self.0.iter().map(|(machine, report)| measure(machine, report)).min().unwrap_or(0)
     }
 
@@ -209,7 +209,7 @@ fn fit_rates(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Dis
     };
 
     let max_puts = puts_limit_by_cores.min(puts_limit_by_syncs).min(PUTS_PER_SECOND_MAX);
-    maximize(blueprint, max_puts, set_rates, |blueprint| blueprint.disk_load(disks) <= 0.5);
+    maximize(blueprint, max_puts, set_rates, |blueprint| blueprint.disk_utilization(disks) <= 0.5);
 }
 
 fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: Disks) {
@@ -220,8 +220,9 @@ fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: 
     let shared_disk_space =
         shared_disk_space.min(disks.bytes).min(selected.min_by_host(|_, report| usable_index_space(report)));
     let index_space = blueprint.hardware.index_disk_bytes.unwrap_or(shared_disk_space);
-    let index_fits =
-        |candidate: &Blueprint| candidate.index_space() <= index_space && candidate.index_bytes() <= INDEX_BYTES_MAX;
+    let index_fits = |candidate: &Blueprint| {
+        candidate.index_space_bytes() <= index_space && candidate.index_bytes() <= INDEX_BYTES_MAX
+    };
     let set_objects = |candidate: &mut Blueprint, objects| candidate.capacity.objects = round_to_two_digits(objects);
 
     // Leave a tenth of the memory for the replicated chunks. The capacity in bytes, which determines their number, is
@@ -236,7 +237,7 @@ fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: 
         // capacity in bytes.
         blueprint.capacity.objects = 1;
         let fits = |candidate: &Blueprint| {
-            candidate.data_space() <= space && candidate.memory_bytes() <= memory_bytes / 10 * 8
+            candidate.data_space_bytes() <= space && candidate.memory_bytes() <= memory_bytes / 10 * 8
         };
         maximize(blueprint, CAPACITY_BYTES_MAX / GIB, set_bytes, fits);
     }
@@ -251,7 +252,7 @@ fn fit_capacity(blueprint: &mut Blueprint, selected: &SelectedHosts<'_>, disks: 
     }
 
     maximize(blueprint, CAPACITY_BYTES_MAX / GIB, set_bytes, |candidate| {
-        candidate.data_space() <= space && candidate.memory_bytes() <= memory_bytes
+        candidate.data_space_bytes() <= space && candidate.memory_bytes() <= memory_bytes
     });
 
     let capacity = &mut blueprint.capacity;

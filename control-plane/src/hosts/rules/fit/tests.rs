@@ -1,13 +1,13 @@
 //! Tests of fitting blueprints to hosts, and of matching hosts to blueprints.
 
-use super::{GIB, MIB, TIB, propose, propose_with};
+use super::{GIB, MIB, TIB, propose_blueprint, propose_blueprint_with_scheme};
 use crate::provision::blueprints::built_in;
 use bulkhead_hosting::{
     files::to_toml,
-    hardware::shortfall,
-    protocol::{DiskReport, Host, HostReport, HostState, Machine, Roles},
+    hardware::too_small_reason,
+    protocol::{DiskReport, Host, HostReport, HostRoles, HostState, MachineHardware},
 };
-use bulkhead_model::{Blueprint, erasure::Scheme};
+use bulkhead_model::{Blueprint, erasure::ErasureScheme};
 
 /// Returns one host in each AZ, with a flash disk of `first_disk_bytes` and `count` additional disks.
 fn hosts(
@@ -24,12 +24,12 @@ fn hosts(
         name: az.parse().expect("a label"),
         az: az.parse().expect("a label"),
         address: [127, 0, 0, 1].into(),
-        roles: Roles::default(),
+        roles: HostRoles::default(),
         state: HostState::Serving,
-        waits_for: Vec::new(),
+        blockers: Vec::new(),
         build: String::new(),
         nodes: Vec::new(),
-        machine: Machine { id: None, cores, memory_bytes, syncs_per_second, write_bytes_per_second },
+        machine: MachineHardware { id: None, cores, memory_bytes, syncs_per_second, write_bytes_per_second },
         report: Some(HostReport {
             free_bytes: first_disk_bytes + bytes * count as u64,
             disks: disks.clone(),
@@ -45,7 +45,7 @@ fn dense_hosts() -> Vec<Host> {
 }
 
 fn host_shortfall(host: &Host, blueprint: &Blueprint) -> Option<String> {
-    shortfall(&host.machine, host.report.as_ref().expect("online"), blueprint)
+    too_small_reason(&host.machine, host.report.as_ref().expect("online"), blueprint)
 }
 
 #[test]
@@ -57,7 +57,8 @@ fn fitted_blueprint_is_feasible_for_any_host_hardware() {
             {
                 let hosts = hosts(cores, memory, first_disk_bytes, other_disks);
                 let hardware = (cores, first_disk_bytes, other_disks);
-                let fitted = propose("fit", &hosts, None).unwrap_or_else(|reason| panic!("{hardware:?}: {reason}"));
+                let fitted =
+                    propose_blueprint("fit", &hosts, None).unwrap_or_else(|reason| panic!("{hardware:?}: {reason}"));
                 assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
                 assert_eq!(host_shortfall(&hosts[0], &fitted), None, "{hardware:?}");
                 assert!(fitted.capacity.objects > 10_000, "{hardware:?}: {fitted:?}");
@@ -68,12 +69,15 @@ fn fitted_blueprint_is_feasible_for_any_host_hardware() {
 
 #[test]
 fn fitted_blueprint_uses_all_disks_and_cores() {
-    let fitted = propose("fit", &dense_hosts(), None).expect("feasible");
-    assert_eq!((fitted.data_disks(), fitted.has_index_disk(), fitted.hardware.cores), (12, true, Some(32)));
+    let fitted = propose_blueprint("fit", &dense_hosts(), None).expect("feasible");
+    assert_eq!((fitted.data_disk_count(), fitted.has_index_disk(), fitted.hardware.cores), (12, true, Some(32)));
     assert_eq!((fitted.capacity.bytes * 100).div_ceil(12 * 18 * TIB), 85);
     assert!(fitted.capacity.inline_bytes.is_some() && fitted.capacity.objects > 200_000_000, "{fitted:?}");
     let puts = |cores| {
-        propose("fit", &hosts(cores, 64 * GIB, TIB, (3, TIB, false)), None).expect("feasible").capacity.puts_per_second
+        propose_blueprint("fit", &hosts(cores, 64 * GIB, TIB, (3, TIB, false)), None)
+            .expect("feasible")
+            .capacity
+            .puts_per_second
     };
     assert_eq!(puts(64), 4 * puts(16));
 }
@@ -81,21 +85,24 @@ fn fitted_blueprint_uses_all_disks_and_cores() {
 #[test]
 fn fitted_blueprint_uses_all_hosts_that_add_space() {
     let all_hosts = [hosts(2, 4 * GIB, 50 * GIB, (0, 0, false)), dense_hosts(), dense_hosts(), dense_hosts()].concat();
-    let nine_nodes = propose("fit", &all_hosts, None).expect("nine");
-    let three_nodes = propose("fit", &all_hosts, Some(1)).expect("three");
+    let nine_nodes = propose_blueprint("fit", &all_hosts, None).expect("nine");
+    let three_nodes = propose_blueprint("fit", &all_hosts, Some(1)).expect("three");
     assert_eq!(
         (nine_nodes.node_count(), three_nodes.node_count(), nine_nodes.capacity.bytes / three_nodes.capacity.bytes),
         (9, 3, 3)
     );
-    assert!(propose("fit", &all_hosts, Some(5)).is_err_and(|reason| reason.contains("az-a has only 4 free hosts")));
+    assert!(
+        propose_blueprint("fit", &all_hosts, Some(5))
+            .is_err_and(|reason| reason.contains("az-a has only 4 free hosts"))
+    );
 }
 
 #[test]
 fn blueprint_for_hosts_with_older_build_uses_no_newer_keys() {
     let mut hosts = dense_hosts();
-    let newer_blueprint = propose("fit", &hosts, None).expect("feasible");
+    let newer_blueprint = propose_blueprint("fit", &hosts, None).expect("feasible");
     hosts[0].report.as_mut().expect("online").disks.clear();
-    assert!(!propose("fit", &hosts, None).expect("feasible").requires_directory_format_12());
+    assert!(!propose_blueprint("fit", &hosts, None).expect("feasible").requires_directory_format_12());
     assert!(host_shortfall(&hosts[0], &newer_blueprint).is_some_and(|reason| reason.contains("older build")));
 }
 
@@ -117,11 +124,12 @@ fn host_without_required_disks_or_memory_is_not_chosen() {
 
 #[test]
 fn coded_blueprint_holds_more_and_needs_disks_of_similar_size() {
-    let propose_coded = |hosts: &[Host]| propose_with("fit", hosts, None, Some(Scheme::FivePlusFour));
+    let propose_coded =
+        |hosts: &[Host]| propose_blueprint_with_scheme("fit", hosts, None, Some(ErasureScheme::FivePlusFour));
     let mut three_disks = hosts(8, 32 * GIB, 4 * TIB, (2, 4 * TIB, false));
     for hosts in [&dense_hosts(), &three_disks] {
         let fitted = propose_coded(hosts).expect("feasible");
-        let replicated = propose("fit", hosts, None).expect("feasible");
+        let replicated = propose_blueprint("fit", hosts, None).expect("feasible");
         assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
         assert_eq!(host_shortfall(&hosts[0], &fitted), None);
         assert!(fitted.capacity.bytes > replicated.capacity.bytes / 10 * 14, "{fitted:?}");

@@ -10,18 +10,18 @@ use crate::{
         record::{Account, KeyState, moves::StandbyPhase},
         rules::account::{is_settled, normalize_email},
     },
-    limits::CONFLICTS_MAX,
+    limits::RECOVERY_CONFLICTS_MAX,
     transfers::moves,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch,
     api::{
-        cell::{HeldAccount, HeldBucket},
+        cell::{StoredAccount, StoredBucket},
         control_plane::AccountState,
     },
-    holdings::{HoldingsHasher, HoldingsSum},
+    holdings::{InventoryDigest, InventoryHasher},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The directory's keys and buckets for one cell, except those that are being created or deleted.
@@ -33,20 +33,20 @@ pub struct DirectoryRecords {
 
 /// The accounts and buckets that one cell holds.
 #[derive(Debug, Default)]
-pub struct CellHoldings {
-    pub accounts: Vec<HeldAccount>,
-    pub buckets: Vec<HeldBucket>,
+pub struct CellContents {
+    pub accounts: Vec<StoredAccount>,
+    pub buckets: Vec<StoredBucket>,
 }
 
 /// How the directory differs from one cell.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Differences {
+pub struct DirectoryDiff {
     /// Accounts that are missing or out of date in the directory.
-    pub accounts: Vec<AdoptedAccount>,
-    pub buckets: Vec<AdoptedBucket>,
+    pub accounts_to_adopt: Vec<AdoptedAccount>,
+    pub buckets_to_adopt: Vec<AdoptedBucket>,
     /// Accounts that the directory shows as being deleted or purged, but whose deletion failed or was cancelled after
     /// the directory's state was saved.
-    pub undeleted: Vec<AccountId>,
+    pub undeleted_accounts: Vec<AccountId>,
     /// Keys and buckets that the cell no longer has.
     pub removed: RemovedRecords,
     /// Descriptions of the records that two accounts or two cells claim.
@@ -67,16 +67,16 @@ impl RemovedRecords {
     }
 }
 
-impl Differences {
+impl DirectoryDiff {
     /// Whether the cell holds records that are missing from the directory.
     pub fn has_missing_records(&self) -> bool {
-        !self.accounts.is_empty() || !self.buckets.is_empty() || !self.undeleted.is_empty()
+        !self.accounts_to_adopt.is_empty() || !self.buckets_to_adopt.is_empty() || !self.undeleted_accounts.is_empty()
     }
 }
 
 /// Computes the counts and the digest of the directory's records for each cell, to be compared with the cell's own.
-pub fn checksums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreError> {
-    let (mut hashers, mut cell_by_account): (BTreeMap<CellId, HoldingsHasher>, HashMap<AccountId, CellId>) =
+pub fn inventory_checksums(view: &dyn StateReader) -> Result<BTreeMap<CellId, InventoryDigest>, StoreError> {
+    let (mut hashers, mut cell_by_account): (BTreeMap<CellId, InventoryHasher>, HashMap<AccountId, CellId>) =
         Default::default();
     read::for_each_account(view, |id, account| {
         let hasher = hashers.entry(account.cell.clone()).or_default();
@@ -102,21 +102,21 @@ pub fn checksums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, Sto
 /// Reads the directory's records for the cells in `holdings_by_cell`. Omits accounts that are moving or are in another
 /// cell, so that they are not mistaken for deleted accounts.
 pub fn read_directory_records(
-    view: &dyn Reader,
-    holdings_by_cell: &BTreeMap<CellId, CellHoldings>,
+    view: &dyn StateReader,
+    holdings_by_cell: &BTreeMap<CellId, CellContents>,
 ) -> Result<BTreeMap<CellId, DirectoryRecords>, StoreError> {
     let mut records: BTreeMap<CellId, DirectoryRecords> =
         holdings_by_cell.keys().map(|cell| (cell.clone(), DirectoryRecords::default())).collect();
     let mut moved_accounts: BTreeSet<AccountId> =
-        moves::read::all_running(view)?.into_iter().map(|(account, _)| account).collect();
+        moves::read::running_moves(view)?.into_iter().map(|(account, _)| account).collect();
     for (cell, account) in holdings_by_cell
         .iter()
         .flat_map(|(cell, cell_holdings)| cell_holdings.accounts.iter().map(move |account| (cell, account)))
     {
-        if read::account(view, account.account)?
+        if read::account(view, account.account_id)?
             .is_some_and(|record| record.cell != *cell && record.epoch < account.epoch)
         {
-            moved_accounts.insert(account.account);
+            moved_accounts.insert(account.account_id);
         }
     }
 
@@ -146,18 +146,18 @@ pub fn read_directory_records(
 
 /// Returns the differences from one cell, which was read between the directory states `view_before` and `view_after`.
 /// `directory_records` was read from `view_before`.
-pub fn differences(
+pub fn diff_against_cell(
     cell: &CellId,
-    cell_holdings: &CellHoldings,
+    cell_holdings: &CellContents,
     directory_records: &DirectoryRecords,
-    view_before: &dyn Reader,
-    view_after: &dyn Reader,
-) -> Result<Differences, StoreError> {
-    let mut differences = Differences::default();
+    view_before: &dyn StateReader,
+    view_after: &dyn StateReader,
+) -> Result<DirectoryDiff, StoreError> {
+    let mut differences = DirectoryDiff::default();
     let mut superseded_accounts = BTreeSet::new();
     for account in &cell_holdings.accounts {
         if is_superseded(cell, account, view_after, &mut differences.conflicts)? {
-            superseded_accounts.insert(account.account);
+            superseded_accounts.insert(account.account_id);
         } else {
             compare_account(cell, account, view_before, view_after, &mut differences)?;
         }
@@ -167,7 +167,7 @@ pub fn differences(
         compare_bucket(cell, bucket, view_before, view_after, &mut differences)?;
     }
 
-    differences.conflicts.truncate(CONFLICTS_MAX);
+    differences.conflicts.truncate(RECOVERY_CONFLICTS_MAX);
     let RemovedRecords { keys, buckets } = find_removed(cell_holdings, directory_records, view_after)?;
     differences.removed.keys = keys;
     differences.removed.buckets.extend(buckets);
@@ -178,11 +178,11 @@ pub fn differences(
 /// over to another cell, or was deleted afterwards, and this cell has not been told yet.
 fn is_superseded(
     cell: &CellId,
-    cell_account: &HeldAccount,
-    view: &dyn Reader,
+    cell_account: &StoredAccount,
+    view: &dyn StateReader,
     conflicts: &mut Vec<String>,
 ) -> Result<bool, StoreError> {
-    let id = cell_account.account;
+    let id = cell_account.account_id;
     if let Some((assigned_cell, epoch)) = assignment(view, id)? {
         return Ok(assigned_cell != *cell && epoch > cell_account.epoch);
     }
@@ -192,7 +192,8 @@ fn is_superseded(
 
     // An account that was deleted before format 12 has no tombstone. If the directory records that the cell lost the
     // account in a failover, do not import it, and report a conflict instead.
-    let is_deposed = read::moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed));
+    let is_deposed = read::moves::account_copy(view, id, cell)?
+        .is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed));
     if is_deposed && read::written_off_account(view, id)?.is_none() {
         conflicts.push(unserved_account_message(id, cell));
         return Ok(true);
@@ -210,15 +211,15 @@ pub fn unserved_account_message(account: AccountId, cell: &CellId) -> String {
 
 fn compare_account(
     cell: &CellId,
-    cell_account: &HeldAccount,
-    view_before: &dyn Reader,
-    view_after: &dyn Reader,
-    differences: &mut Differences,
+    cell_account: &StoredAccount,
+    view_before: &dyn StateReader,
+    view_after: &dyn StateReader,
+    differences: &mut DirectoryDiff,
 ) -> Result<(), StoreError> {
-    let id = cell_account.account;
+    let id = cell_account.account_id;
     let mut missing_keys = Vec::new();
     for key in &cell_account.keys {
-        match read::key(view_after, key)? {
+        match read::access_key(view_after, key)? {
             Some(record) if record.account != id => {
                 let other_account = record.account;
                 differences.conflicts.push(format!(
@@ -226,7 +227,7 @@ fn compare_account(
                 ));
             }
             Some(_) => {}
-            None if read::key(view_before, key)?.is_none() => missing_keys.push(key.clone()),
+            None if read::access_key(view_before, key)?.is_none() => missing_keys.push(key.clone()),
             None => {}
         }
     }
@@ -236,13 +237,14 @@ fn compare_account(
             return Ok(());
         }
 
-        match read::email(view_after, &normalize_email(&cell_account.email))?.filter(|owner| *owner != id) {
+        match read::account_id_by_email(view_after, &normalize_email(&cell_account.email))?.filter(|owner| *owner != id)
+        {
             Some(other_account) => differences.conflicts.push(format!(
                 "e-mail address {} is claimed by both account {other_account} and account {id} in cell {cell}; the \
                  second account was not recovered",
                 cell_account.email
             )),
-            None => differences.accounts.push(to_adopted_account(cell_account, missing_keys)),
+            None => differences.accounts_to_adopt.push(to_adopted_account(cell_account, missing_keys)),
         }
 
         return Ok(());
@@ -260,19 +262,19 @@ fn compare_account(
         || cell_account.settings_version > record.settings_version
         || has_newer_epoch;
     if is_settled(record.state) && (is_newer || !missing_keys.is_empty()) {
-        differences.accounts.push(to_adopted_account(cell_account, missing_keys));
+        differences.accounts_to_adopt.push(to_adopted_account(cell_account, missing_keys));
     }
 
     let is_being_deleted = matches!(record.state, AccountState::Purging | AccountState::Deleting);
     if is_being_deleted && cell_account.epoch == record.epoch && cell_account.settings_version > record.settings_version
     {
-        differences.undeleted.push(id);
+        differences.undeleted_accounts.push(id);
     }
     Ok(())
 }
 
 /// Returns the cell and the epoch that the directory has assigned to an account, even if routers do not know them yet.
-fn assignment(view: &dyn Reader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
+fn assignment(view: &dyn StateReader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
     if let Some(record) = read::moves::running_move(view, account)? {
         let (cell, epoch) = record.state.current_owner();
         return Ok(Some((cell.clone(), epoch)));
@@ -282,12 +284,12 @@ fn assignment(view: &dyn Reader, account: AccountId) -> Result<Option<(CellId, E
 
 fn compare_bucket(
     cell: &CellId,
-    cell_bucket: &HeldBucket,
-    view_before: &dyn Reader,
-    view_after: &dyn Reader,
-    differences: &mut Differences,
+    cell_bucket: &StoredBucket,
+    view_before: &dyn StateReader,
+    view_after: &dyn StateReader,
+    differences: &mut DirectoryDiff,
 ) -> Result<(), StoreError> {
-    let HeldBucket { bucket, account, claim } = cell_bucket;
+    let StoredBucket { bucket, account, claim } = cell_bucket;
     match read::bucket(view_after, bucket)? {
         // The name has changed owners since the directory's state was saved. If the earlier owner still has the bucket,
         // the comparison with its cell reports the conflict.
@@ -298,7 +300,7 @@ fn compare_bucket(
                 && read::bucket(view_before, bucket)?.is_some_and(|earlier| earlier.claim == record.claim) =>
         {
             differences.removed.buckets.push((bucket.clone(), record.claim));
-            differences.buckets.push(adopted_bucket(cell_bucket));
+            differences.buckets_to_adopt.push(adopted_bucket(cell_bucket));
         }
         Some(record) if record.account != *account => {
             let other_account = record.account;
@@ -308,30 +310,32 @@ fn compare_bucket(
         }
         Some(record) if record.claim >= *claim => {}
         // The name was released and claimed again, but the directory has lost that change.
-        Some(_) => differences.buckets.push(adopted_bucket(cell_bucket)),
-        None if read::bucket(view_before, bucket)?.is_none() => differences.buckets.push(adopted_bucket(cell_bucket)),
+        Some(_) => differences.buckets_to_adopt.push(adopted_bucket(cell_bucket)),
+        None if read::bucket(view_before, bucket)?.is_none() => {
+            differences.buckets_to_adopt.push(adopted_bucket(cell_bucket))
+        }
         None => {}
     }
 
     Ok(())
 }
 
-fn adopted_bucket(cell_bucket: &HeldBucket) -> AdoptedBucket {
+fn adopted_bucket(cell_bucket: &StoredBucket) -> AdoptedBucket {
     AdoptedBucket { bucket: cell_bucket.bucket.clone(), account: cell_bucket.account, claim: cell_bucket.claim }
 }
 
 fn find_removed(
-    cell_holdings: &CellHoldings,
+    cell_holdings: &CellContents,
     directory_records: &DirectoryRecords,
-    view_after: &dyn Reader,
+    view_after: &dyn StateReader,
 ) -> Result<RemovedRecords, StoreError> {
-    let accounts: BTreeSet<AccountId> = cell_holdings.accounts.iter().map(|account| account.account).collect();
+    let accounts: BTreeSet<AccountId> = cell_holdings.accounts.iter().map(|account| account.account_id).collect();
     let keys: BTreeSet<&AccessKeyId> = cell_holdings.accounts.iter().flat_map(|account| &account.keys).collect();
     let buckets: BTreeSet<&str> = cell_holdings.buckets.iter().map(|bucket| bucket.bucket.as_str()).collect();
     let mut removed = RemovedRecords::default();
     for (_, key) in directory_records.keys.iter().filter(|(owner, key)| accounts.contains(owner) && !keys.contains(key))
     {
-        if read::key(view_after, key)?.is_some_and(|record| record.state == KeyState::Active) {
+        if read::access_key(view_after, key)?.is_some_and(|record| record.state == KeyState::Active) {
             removed.keys.push(key.clone());
         }
     }

@@ -3,50 +3,50 @@
 use super::*;
 use crate::{
     directory::command::{Command, DisasterCommand, RecoveryStep},
-    machine::tests::{Fleet, account, cell, key},
+    machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
 };
 use bulkhead_model::{
     Epoch,
-    api::control_plane::{Quota, Stats},
+    api::control_plane::{Quota, ResourceAmounts},
     tombstone::{DeletedResource, Tombstone},
 };
 
-pub(crate) fn held_account(n: u64) -> HeldAccount {
-    HeldAccount {
-        account: account(n),
+pub(crate) fn stored_account(n: u64) -> StoredAccount {
+    StoredAccount {
+        account_id: account_id(n),
         display_name: format!("Account {n}"),
         email: format!("A{n}@example.com"),
         epoch: Epoch(1),
-        keys: vec![key(n)],
+        keys: vec![key_id(n)],
         limits: Default::default(),
         limits_version: 0,
         quota: Quota::default(),
-        reserved: Stats::default(),
+        reserved: ResourceAmounts::default(),
         suspended: false,
         disabled_keys: Vec::new(),
         settings_version: 0,
     }
 }
 
-fn bucket(name: &str, n: u64, claim: u64) -> HeldBucket {
-    HeldBucket { bucket: name.into(), account: account(n), claim: ClaimId(claim) }
+fn bucket(name: &str, n: u64, claim: u64) -> StoredBucket {
+    StoredBucket { bucket: name.into(), account: account_id(n), claim: ClaimId(claim) }
 }
 
-fn compare_with(before: &Fleet, cell_holdings: &CellHoldings, after: &Fleet) -> Differences {
-    let c1 = cell("c1");
+fn compare_with(before: &DirectoryFixture, cell_holdings: &CellContents, after: &DirectoryFixture) -> DirectoryDiff {
+    let c1 = cell_id("c1");
     let records =
-        read_directory_records(&before.store, &[(c1.clone(), CellHoldings::default())].into()).expect("readable");
-    differences(&c1, cell_holdings, &records[&c1], &before.store, &after.store).expect("readable")
+        read_directory_records(&before.store, &[(c1.clone(), CellContents::default())].into()).expect("readable");
+    diff_against_cell(&c1, cell_holdings, &records[&c1], &before.store, &after.store).expect("readable")
 }
 
-fn fleet() -> Fleet {
-    Fleet::with_cells(&["c1", "c2"], 10).with_account(1)
+fn fleet() -> DirectoryFixture {
+    DirectoryFixture::with_cells(&["c1", "c2"], 10).with_account(1)
 }
 
-fn claim_bucket(fleet: &mut Fleet, name: &str) {
+fn claim_bucket(fleet: &mut DirectoryFixture, name: &str) {
     let buckets = vec![crate::directory::command::recovery::AdoptedBucket {
         bucket: name.into(),
-        account: account(1),
+        account: account_id(1),
         claim: ClaimId(5),
     }];
     fleet.apply_ok(Command::Recover(RecoveryStep::AdoptBuckets { buckets }));
@@ -56,27 +56,29 @@ fn claim_bucket(fleet: &mut Fleet, name: &str) {
 fn matching_directory_has_same_checksum_and_no_differences() {
     let mut fleet = fleet();
     claim_bucket(&mut fleet, "a");
-    let cell_holdings = CellHoldings { accounts: vec![held_account(1)], buckets: vec![bucket("a", 1, 5)] };
-    let mut hasher = HoldingsHasher::default();
-    hasher.add_account(account(1), Epoch(1), 0, 0);
-    hasher.add_key(&key(1), account(1));
-    hasher.add_bucket("a", account(1), ClaimId(5));
-    assert!(checksums(&fleet.store).expect("readable")[&cell("c1")].matches(&hasher.finish()));
-    assert_eq!(compare_with(&fleet, &cell_holdings, &fleet), Differences::default());
+    let cell_holdings = CellContents { accounts: vec![stored_account(1)], buckets: vec![bucket("a", 1, 5)] };
+    let mut hasher = InventoryHasher::default();
+    hasher.add_account(account_id(1), Epoch(1), 0, 0);
+    hasher.add_key(&key_id(1), account_id(1));
+    hasher.add_bucket("a", account_id(1), ClaimId(5));
+    assert!(inventory_checksums(&fleet.store).expect("readable")[&cell_id("c1")].matches(&hasher.finish()));
+    assert_eq!(compare_with(&fleet, &cell_holdings, &fleet), DirectoryDiff::default());
 }
 
 #[test]
 fn deletion_is_cancelled_if_the_cell_has_later_settings() {
     let mut fleet = fleet();
-    fleet.apply_ok(Command::BeginDeleteAccount { account: account(1) });
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account_id(1) });
     let undeleted = |settings_version| {
-        let cell_holdings =
-            CellHoldings { accounts: vec![HeldAccount { settings_version, ..held_account(1) }], buckets: Vec::new() };
-        compare_with(&fleet, &cell_holdings, &fleet).undeleted
+        let cell_holdings = CellContents {
+            accounts: vec![StoredAccount { settings_version, ..stored_account(1) }],
+            buckets: Vec::new(),
+        };
+        compare_with(&fleet, &cell_holdings, &fleet).undeleted_accounts
     };
 
     assert_eq!(undeleted(0), []);
-    assert_eq!(undeleted(1), [account(1)]);
+    assert_eq!(undeleted(1), [account_id(1)]);
 }
 
 #[test]
@@ -85,23 +87,24 @@ fn records_added_and_removed_in_cell_are_found() {
     claim_bucket(&mut fleet, "gone");
     claim_bucket(&mut fleet, "again");
 
-    let second = HeldAccount { keys: vec![key(2), key(3)], ..held_account(2) };
-    let first = HeldAccount { keys: Vec::new(), ..held_account(1) };
+    let second = StoredAccount { keys: vec![key_id(2), key_id(3)], ..stored_account(2) };
+    let first = StoredAccount { keys: Vec::new(), ..stored_account(1) };
     let cell_holdings =
-        CellHoldings { accounts: vec![first, second], buckets: vec![bucket("again", 1, 9), bucket("new", 2, 7)] };
+        CellContents { accounts: vec![first, second], buckets: vec![bucket("again", 1, 9), bucket("new", 2, 7)] };
     let differences = compare_with(&fleet, &cell_holdings, &fleet);
     assert_eq!(
-        differences.accounts.iter().map(|adopted| (adopted.account, adopted.keys.len())).collect::<Vec<_>>(),
-        [(account(2), 2)]
+        differences.accounts_to_adopt.iter().map(|adopted| (adopted.account, adopted.keys.len())).collect::<Vec<_>>(),
+        [(account_id(2), 2)]
     );
 
-    let names: Vec<_> = differences.buckets.iter().map(|adopted| (adopted.bucket.as_str(), adopted.claim.0)).collect();
+    let names: Vec<_> =
+        differences.buckets_to_adopt.iter().map(|adopted| (adopted.bucket.as_str(), adopted.claim.0)).collect();
     assert_eq!(names, [("again", 9), ("new", 7)]);
     assert_eq!(differences.removed.buckets, [("gone".to_owned(), ClaimId(5))]);
-    assert_eq!(differences.removed.keys, [key(1)]);
+    assert_eq!(differences.removed.keys, [key_id(1)]);
     assert!(differences.conflicts.is_empty());
     assert!(
-        compare_with(&fleet, &CellHoldings::default(), &fleet).removed.is_empty(),
+        compare_with(&fleet, &CellContents::default(), &fleet).removed.is_empty(),
         "a missing account may be in an unreachable cell"
     );
 }
@@ -110,17 +113,17 @@ fn records_added_and_removed_in_cell_are_found() {
 fn cell_holding_purged_account_does_not_restore_it() {
     let mut fleet = fleet();
     fleet.apply_ok(DisasterCommand::AddTombstones(vec![Tombstone {
-        account: account(2),
+        account: account_id(2),
         resource: DeletedResource::Account,
         epoch: Epoch(2),
     }]));
 
-    let holdings_at = |epoch| CellHoldings {
-        accounts: vec![held_account(1), HeldAccount { epoch: Epoch(epoch), ..held_account(2) }],
+    let holdings_at = |epoch| CellContents {
+        accounts: vec![stored_account(1), StoredAccount { epoch: Epoch(epoch), ..stored_account(2) }],
         buckets: vec![bucket("erased", 2, 7)],
     };
 
-    assert_eq!(compare_with(&fleet, &holdings_at(1), &fleet), Differences::default());
+    assert_eq!(compare_with(&fleet, &holdings_at(1), &fleet), DirectoryDiff::default());
     assert!(
         compare_with(&fleet, &holdings_at(3), &fleet).has_missing_records(),
         "the account was restored from a backup after its purge"
@@ -129,16 +132,16 @@ fn cell_holding_purged_account_does_not_restore_it() {
 
 #[test]
 fn concurrent_creations_and_deletions_are_not_differences() {
-    let before = Fleet::with_cells(&["c1"], 10);
-    let mut after = Fleet::with_cells(&["c1"], 10).with_account(1);
+    let before = DirectoryFixture::with_cells(&["c1"], 10);
+    let mut after = DirectoryFixture::with_cells(&["c1"], 10).with_account(1);
     claim_bucket(&mut after, "a");
 
-    let holdings = || CellHoldings { accounts: vec![held_account(1)], buckets: vec![bucket("a", 1, 5)] };
-    assert_eq!(compare_with(&before, &holdings(), &after), Differences::default(), "created meanwhile");
-    assert_eq!(compare_with(&after, &holdings(), &before), Differences::default(), "deleted after the cell was read");
+    let holdings = || CellContents { accounts: vec![stored_account(1)], buckets: vec![bucket("a", 1, 5)] };
+    assert_eq!(compare_with(&before, &holdings(), &after), DirectoryDiff::default(), "created meanwhile");
+    assert_eq!(compare_with(&after, &holdings(), &before), DirectoryDiff::default(), "deleted after the cell was read");
     assert_eq!(
-        compare_with(&after, &CellHoldings::default(), &before),
-        Differences::default(),
+        compare_with(&after, &CellContents::default(), &before),
+        DirectoryDiff::default(),
         "deleted before the cell was read"
     );
 }
@@ -147,8 +150,8 @@ fn concurrent_creations_and_deletions_are_not_differences() {
 fn conflicting_claims_are_reported_and_not_imported() {
     let mut fleet = fleet();
     claim_bucket(&mut fleet, "a");
-    let other = HeldAccount { email: "a1@EXAMPLE.com".into(), keys: vec![key(1)], ..held_account(2) };
-    let cell_holdings = CellHoldings { accounts: vec![held_account(1), other], buckets: vec![bucket("a", 2, 9)] };
+    let other = StoredAccount { email: "a1@EXAMPLE.com".into(), keys: vec![key_id(1)], ..stored_account(2) };
+    let cell_holdings = CellContents { accounts: vec![stored_account(1), other], buckets: vec![bucket("a", 2, 9)] };
     let differences = compare_with(&fleet, &cell_holdings, &fleet);
     assert!(!differences.has_missing_records(), "{differences:?}");
     assert_eq!(differences.conflicts.len(), 3, "{:?}", differences.conflicts);

@@ -16,20 +16,20 @@ use crate::{
         },
         rules::{account::normalize_email, cell},
     },
-    limits::{ADOPTED_ACCOUNTS_PER_COMMAND, ADOPTED_BUCKETS_PER_COMMAND, backups::EPOCHS_SKIPPED},
+    limits::{ADOPTED_ACCOUNTS_PER_COMMAND, ADOPTED_BUCKETS_PER_COMMAND, backups::EPOCHS_SKIPPED_ON_RESTORE},
     transfers::moves::command::MoveCommand,
 };
 use bulkhead_api::{CellState, OperationState};
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::{
-        cell::{CopyKind, HeldConfiguration, HeldCopy},
+        cell::{CopyKind, StoredConfiguration, StoredCopy},
         control_plane::AccountState,
     },
     restrictions::Restriction,
 };
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::{Move, Step};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::{Move, MoveStep};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The next commands that reconcile the directory with the cells. Planning repeats until there are none.
@@ -49,12 +49,12 @@ struct AccountEvidence<'r> {
     /// The cells that serve the account or have fenced it, except those that agree with the directory.
     holder_epochs: BTreeMap<&'r CellId, Epoch>,
     fenced_epochs: BTreeMap<&'r CellId, Epoch>,
-    copies: BTreeMap<&'r CellId, &'r HeldCopy>,
+    copies: BTreeMap<&'r CellId, &'r StoredCopy>,
 }
 
 impl<'r> AccountEvidence<'r> {
     /// The complete copy with the highest epoch.
-    fn newest_copy(&self) -> Option<&'r HeldCopy> {
+    fn newest_copy(&self) -> Option<&'r StoredCopy> {
         self.copies.values().copied().filter(|copy| is_usable(copy)).max_by_key(|copy| copy.account.epoch)
     }
 
@@ -68,13 +68,13 @@ impl<'r> AccountEvidence<'r> {
 }
 
 /// Whether an account could be served from the copy.
-fn is_usable(copy: &HeldCopy) -> bool {
+fn is_usable(copy: &StoredCopy) -> bool {
     copy.is_complete && copy.kind != CopyKind::Restore
 }
 
 struct Planner<'a> {
-    view: &'a dyn Reader,
-    reports: &'a BTreeMap<CellId, CellReport>,
+    view: &'a dyn StateReader,
+    reports: &'a BTreeMap<CellId, OwnershipReport>,
     /// The cells that may have accounts and have not responded, including those that are being written off.
     unreachable_cells: Vec<CellId>,
     keep_until: Timestamp,
@@ -85,8 +85,8 @@ struct Planner<'a> {
 /// Plans the next commands. `view` is the directory from before the cells were queried. A kept copy from a move that is
 /// missing from the directory is retained until `keep_until`.
 pub fn plan(
-    view: &dyn Reader,
-    reports: &BTreeMap<CellId, CellReport>,
+    view: &dyn StateReader,
+    reports: &BTreeMap<CellId, OwnershipReport>,
     keep_until: Timestamp,
 ) -> Result<Plan, StoreError> {
     let may_have_accounts = |state: &CellState| cell::may_be_written_off(state) || *state == CellState::Lost;
@@ -116,8 +116,8 @@ pub fn plan(
 
 /// Collects the evidence for every account that may need a decision.
 fn collect_evidence<'r>(
-    view: &dyn Reader,
-    reports: &'r BTreeMap<CellId, CellReport>,
+    view: &dyn StateReader,
+    reports: &'r BTreeMap<CellId, OwnershipReport>,
 ) -> Result<BTreeMap<AccountId, AccountEvidence<'r>>, StoreError> {
     let mut by_account: BTreeMap<AccountId, AccountEvidence<'r>> = BTreeMap::new();
     for (cell, report) in reports {
@@ -126,10 +126,10 @@ fn collect_evidence<'r>(
         }
 
         for copy in report.copies.iter().flatten() {
-            let evidence = by_account.entry(copy.account.account).or_default();
+            let evidence = by_account.entry(copy.account.account_id).or_default();
             if copy.kind == CopyKind::Fenced {
                 evidence.fenced_epochs.insert(cell, copy.account.epoch);
-            } else if !read::backups::has_copy(view, copy.account.account, cell)? {
+            } else if !read::backups::has_restore_copy(view, copy.account.account_id, cell)? {
                 evidence.copies.insert(cell, copy);
             }
         }
@@ -167,7 +167,7 @@ impl Planner<'_> {
         // A much higher epoch means that the account was restored from a backup after its purge. Drop the old record,
         // so that the next comparison imports the restored account.
         let is_restored = matches!(account.state, AccountState::Purging | AccountState::Deleting)
-            && evidence.holder_epochs.values().any(|epoch| epoch.0 > account.epoch.0 + EPOCHS_SKIPPED / 2);
+            && evidence.holder_epochs.values().any(|epoch| epoch.0 > account.epoch.0 + EPOCHS_SKIPPED_ON_RESTORE / 2);
 
         // A tombstone can be valid although its epoch is below the directory's, because failed moves raise the
         // directory's epoch. Accept such a tombstone if no cell has a newer copy.
@@ -178,7 +178,7 @@ impl Planner<'_> {
         let is_deleted = has_responded && !is_served && (deletion_epoch == Some(account.epoch) || is_tombstone_newest);
 
         if is_restored || deletion_epoch > Some(account.epoch) || is_deleted {
-            let purge_operation = account.operation.filter(|_| account.state == AccountState::Purging);
+            let purge_operation = account.last_operation_id.filter(|_| account.state == AccountState::Purging);
             let finish_operation =
                 |operation| Command::NoteOperation { operation, step: None, state: OperationState::Succeeded };
             self.plan.commands.extend(purge_operation.map(finish_operation).map(Proposal::from));
@@ -257,7 +257,9 @@ impl Planner<'_> {
     ) -> Result<Option<Epoch>, StoreError> {
         let mut newest_epoch: Option<Epoch> = None;
         for (cell, copy) in evidence.copies.iter().filter(|(_, copy)| is_usable(copy)) {
-            if read::moves::copy(self.view, id, cell)?.is_none_or(|record| record.first_epoch < copy.account.epoch) {
+            if read::moves::account_copy(self.view, id, cell)?
+                .is_none_or(|record| record.first_epoch < copy.account.epoch)
+            {
                 newest_epoch = newest_epoch.max(Some(copy.account.epoch));
             }
         }
@@ -266,7 +268,7 @@ impl Planner<'_> {
 
     /// Whether the cells are still in the state that the recorded move expects, as far as is known.
     fn may_continue(&self, state: &Move, is_served: bool, evidence: &AccountEvidence<'_>) -> bool {
-        if !matches!(state.step, Step::Switched { .. }) {
+        if !matches!(state.step, MoveStep::Switched { .. }) {
             return is_served || !self.reports.contains_key(&state.from);
         }
         let can_list_copies = self.reports.get(&state.to).is_some_and(|report| report.copies.is_some());
@@ -320,7 +322,7 @@ impl Planner<'_> {
         if let Some(copy) = newest_copy.filter(|_| !is_served_later)
             && read::written_off_account(self.view, id)?.is_none()
         {
-            let is_email_free = read::email(self.view, &normalize_email(&copy.account.email))?.is_none();
+            let is_email_free = read::account_id_by_email(self.view, &normalize_email(&copy.account.email))?.is_none();
             if let Some(cell) = self.likely_owner(evidence, None)?.filter(|_| is_email_free) {
                 // Record the account without keys. Its keys and buckets are imported when it fails over to the copy.
                 let accounts = vec![to_adopted_account(&copy.account, Vec::new())];
@@ -348,7 +350,9 @@ impl Planner<'_> {
         cell: &CellId,
         epoch: Epoch,
     ) -> Result<(), StoreError> {
-        if read::moves::copy(self.view, id, cell)?.is_none_or(|record| record.phase() != Some(StandbyPhase::Deposed)) {
+        if read::moves::account_copy(self.view, id, cell)?
+            .is_none_or(|record| record.standby_phase() != Some(StandbyPhase::Deposed))
+        {
             let copy = CopyRecord::for_standby(epoch, StandbyPhase::Deposed, None);
             self.push_hold_command(HoldCommand::RecordCopy { account: id, expected_epoch, cell: cell.clone(), copy });
         }
@@ -362,13 +366,14 @@ impl Planner<'_> {
         id: AccountId,
         owner: Option<(&Account, bool)>,
         cell: &CellId,
-        reported_copy: &HeldCopy,
+        reported_copy: &StoredCopy,
     ) -> Result<(), StoreError> {
         let first_epoch = reported_copy.account.epoch;
         // While the account's cell is unreachable, this may be the last copy. Keep it even if the directory has marked
         // it for deletion.
         let is_needed = is_usable(reported_copy) && owner.is_some_and(|(_, is_served)| !is_served);
-        let existing = read::moves::copy(self.view, id, cell)?.filter(|record| record.first_epoch >= first_epoch);
+        let existing =
+            read::moves::account_copy(self.view, id, cell)?.filter(|record| record.first_epoch >= first_epoch);
 
         let is_outdated = |record: &CopyRecord| match record.state {
             CopyState::Following => !reported_copy.is_complete,
@@ -415,15 +420,16 @@ impl Planner<'_> {
         evidence: &AccountEvidence<'_>,
     ) -> Result<(), StoreError> {
         let restrictions = read::restrictions(self.view, Some(id))?;
-        for (cell, record) in read::moves::copies(self.view, id)? {
+        for (cell, record) in read::moves::account_copies(self.view, id)? {
             let can_list_copies = self.reports.get(&cell).is_some_and(|report| report.copies.is_some());
             let is_absent =
                 can_list_copies && !evidence.copies.contains_key(&cell) && !evidence.holder_epochs.contains_key(&cell);
 
             // A cell rejects a new copy at an epoch for which it has already discarded one, so such a standby must
             // restart at the account's current epoch.
-            let may_be_rejected = matches!(record.phase(), Some(StandbyPhase::Clearing | StandbyPhase::Copying))
-                && record.first_epoch < account.epoch;
+            let may_be_rejected =
+                matches!(record.standby_phase(), Some(StandbyPhase::Clearing | StandbyPhase::Copying))
+                    && record.first_epoch < account.epoch;
 
             // If the standby is absent and its region is forbidden for the account, an operator removed it after the
             // snapshot. It must not be recreated.
@@ -498,11 +504,11 @@ mod tests;
 
 /// The report of one cell.
 #[derive(Debug, Default)]
-pub struct CellReport {
+pub struct OwnershipReport {
     /// The accounts that the cell serves or has fenced. `None` if they are exactly those that the directory has for the
     /// cell.
     pub accounts: Option<BTreeMap<AccountId, Epoch>>,
     /// `None` if the cell runs a build that cannot list its copies.
-    pub copies: Option<Vec<HeldCopy>>,
-    pub configuration: HeldConfiguration,
+    pub copies: Option<Vec<StoredCopy>>,
+    pub configuration: StoredConfiguration,
 }

@@ -4,41 +4,41 @@ use super::*;
 use crate::{
     directory::command::{CreateAccount, DisasterCommand},
     limits::standbys::EPOCHS_SKIPPED_ON_HOLD,
-    machine::tests::{Fleet, account, cell, key},
-    recovery::rules::compare::tests::held_account,
+    machine::tests::{DirectoryFixture, account_id, cell_id, key_id},
+    recovery::rules::compare::tests::stored_account,
     transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
     FleetId,
-    api::cell::HeldAccount,
+    api::cell::StoredAccount,
     tombstone::{DeletedResource, Tombstone},
 };
 
-type Reports = BTreeMap<CellId, CellReport>;
+type Reports = BTreeMap<CellId, OwnershipReport>;
 
 /// A directory with the cells c1, c2 and c3 that is being recovered.
-fn recovering_fleet() -> Fleet {
-    let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 10);
+fn recovering_fleet() -> DirectoryFixture {
+    let mut fleet = DirectoryFixture::with_cells(&["c1", "c2", "c3"], 10);
     fleet.apply_ok(Command::Recover(RecoveryStep::Begin { fleet: FleetId(7), snapshot_hash: None }));
     fleet
 }
 
-fn report(served_epoch: Option<u64>, copy: Option<HeldCopy>) -> CellReport {
-    let accounts = served_epoch.map(|epoch| (account(1), Epoch(epoch))).into_iter().collect();
-    CellReport { accounts: Some(accounts), copies: Some(Vec::from_iter(copy)), ..CellReport::default() }
+fn report(served_epoch: Option<u64>, copy: Option<StoredCopy>) -> OwnershipReport {
+    let accounts = served_epoch.map(|epoch| (account_id(1), Epoch(epoch))).into_iter().collect();
+    OwnershipReport { accounts: Some(accounts), copies: Some(Vec::from_iter(copy)), ..OwnershipReport::default() }
 }
 
-fn copy(kind: CopyKind, epoch: u64, follows: Option<&str>) -> Option<HeldCopy> {
-    let account = HeldAccount { epoch: Epoch(epoch), ..held_account(1) };
-    Some(HeldCopy { account, kind, source_cell: follows.map(cell), is_complete: true })
+fn copy(kind: CopyKind, epoch: u64, follows: Option<&str>) -> Option<StoredCopy> {
+    let account = StoredAccount { epoch: Epoch(epoch), ..stored_account(1) };
+    Some(StoredCopy { account, kind, source_cell: follows.map(cell_id), is_complete: true })
 }
 
-fn reports<const N: usize>(entries: [(&str, CellReport); N]) -> Reports {
-    entries.into_iter().map(|(name, report)| (cell(name), report)).collect()
+fn reports<const N: usize>(entries: [(&str, OwnershipReport); N]) -> Reports {
+    entries.into_iter().map(|(name, report)| (cell_id(name), report)).collect()
 }
 
 /// Applies plans until a plan has no commands, and returns that plan.
-fn apply_plans(fleet: &mut Fleet, reports: &Reports) -> Plan {
+fn apply_plans(fleet: &mut DirectoryFixture, reports: &Reports) -> Plan {
     for _ in 0..5 {
         let plan = plan(&fleet.store, reports, Timestamp(9)).expect("readable");
         if plan.commands.is_empty() {
@@ -49,20 +49,20 @@ fn apply_plans(fleet: &mut Fleet, reports: &Reports) -> Plan {
     panic!("planning did not finish after five rounds");
 }
 
-fn cell_and_epoch(fleet: &Fleet) -> Option<(CellId, u64)> {
-    read::account(&fleet.store, account(1)).expect("readable").map(|record| (record.cell, record.epoch.0))
+fn cell_and_epoch(fleet: &DirectoryFixture) -> Option<(CellId, u64)> {
+    read::account(&fleet.store, account_id(1)).expect("readable").map(|record| (record.cell, record.epoch.0))
 }
 
-fn copy_record(fleet: &Fleet, name: &str) -> CopyRecord {
-    read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").expect("recorded")
+fn copy_record(fleet: &DirectoryFixture, name: &str) -> CopyRecord {
+    read::moves::account_copy(&fleet.store, account_id(1), &cell_id(name)).expect("readable").expect("recorded")
 }
 
-fn account_counts(fleet: &Fleet) -> Vec<u64> {
-    read::cells(&fleet.store).expect("readable").into_iter().map(|(_, cell)| cell.accounts).collect()
+fn account_counts(fleet: &DirectoryFixture) -> Vec<u64> {
+    read::cells(&fleet.store).expect("readable").into_iter().map(|(_, cell)| cell.account_count).collect()
 }
 
-fn purge(fleet: &mut Fleet, epoch: u64) {
-    let tombstone = Tombstone { account: account(1), resource: DeletedResource::Account, epoch: Epoch(epoch) };
+fn purge(fleet: &mut DirectoryFixture, epoch: u64) {
+    let tombstone = Tombstone { account: account_id(1), resource: DeletedResource::Account, epoch: Epoch(epoch) };
     fleet.apply_ok(DisasterCommand::AddTombstones(vec![tombstone]));
 }
 
@@ -72,16 +72,16 @@ fn account_moved_to_lost_cell_keeps_copies_and_fails_over_at_higher_epoch() {
     let kept_copy = copy(CopyKind::Move, 1, None);
     let standby = copy(CopyKind::Standby, 1, Some("c2"));
     apply_plans(&mut fleet, &reports([("c1", report(None, kept_copy)), ("c3", report(None, standby))]));
-    assert_eq!((cell_and_epoch(&fleet), account_counts(&fleet)), (Some((cell("c2"), 1)), vec![1, 1, 1]));
+    assert_eq!((cell_and_epoch(&fleet), account_counts(&fleet)), (Some((cell_id("c2"), 1)), vec![1, 1, 1]));
     assert_eq!(
-        (copy_record(&fleet, "c1").state, copy_record(&fleet, "c3").phase()),
+        (copy_record(&fleet, "c1").state, copy_record(&fleet, "c3").standby_phase()),
         (CopyState::Following, Some(StandbyPhase::Following))
     );
 
-    fleet.apply_ok(DisasterCommand::Hold(HoldCommand::AwaitCells { awaited_cells: [cell("c2")].into() }));
-    fleet.apply_ok(StandbyCommand::FailOver { account: account(1), to: cell("c3") });
+    fleet.apply_ok(DisasterCommand::Hold(HoldCommand::AwaitCells { awaited_cells: [cell_id("c2")].into() }));
+    fleet.apply_ok(StandbyCommand::FailOver { account: account_id(1), to: cell_id("c3") });
     let (owning_cell, epoch) = cell_and_epoch(&fleet).expect("the account exists");
-    assert_eq!((owning_cell, epoch % EPOCHS_SKIPPED_ON_HOLD), (cell("c3"), 2));
+    assert_eq!((owning_cell, epoch % EPOCHS_SKIPPED_ON_HOLD), (cell_id("c3"), 2));
     assert!(epoch > EPOCHS_SKIPPED_ON_HOLD);
 }
 
@@ -91,13 +91,13 @@ fn account_with_only_a_standby_is_recorded_in_followed_cell() {
     let standby_of = |name| reports([("c3", report(None, copy(CopyKind::Standby, 4, Some(name))))]);
     assert_eq!(
         plan(&fleet.store, &standby_of("c9"), Timestamp(9)).expect("readable").unknown_cells,
-        [cell("c9")].into()
+        [cell_id("c9")].into()
     );
 
     apply_plans(&mut fleet, &standby_of("c2"));
     assert_eq!(
-        (cell_and_epoch(&fleet), copy_record(&fleet, "c3").phase()),
-        (Some((cell("c2"), 4)), Some(StandbyPhase::Following))
+        (cell_and_epoch(&fleet), copy_record(&fleet, "c3").standby_phase()),
+        (Some((cell_id("c2"), 4)), Some(StandbyPhase::Following))
     );
 }
 
@@ -106,13 +106,13 @@ fn account_without_tombstone_stays_while_a_cell_is_down_or_has_a_copy() {
     let empty = || report(None, None);
     let mut fleet = recovering_fleet().with_account(1);
     apply_plans(&mut fleet, &reports([("c1", empty()), ("c3", empty())]));
-    assert_eq!(cell_and_epoch(&fleet), Some((cell("c2"), 1)));
+    assert_eq!(cell_and_epoch(&fleet), Some((cell_id("c2"), 1)));
 
     let standby = report(None, copy(CopyKind::Standby, 1, Some("c1")));
     let plan = apply_plans(&mut fleet, &reports([("c1", empty()), ("c2", empty()), ("c3", standby)]));
     assert_eq!(
         (cell_and_epoch(&fleet).is_some(), plan.conflicts),
-        (true, vec![unserved_account_message(account(1), &cell("c3"))])
+        (true, vec![unserved_account_message(account_id(1), &cell_id("c3"))])
     );
 
     apply_plans(&mut fleet, &reports([("c1", empty()), ("c2", empty()), ("c3", empty())]));
@@ -124,7 +124,10 @@ fn later_tombstone_wins_over_cell_that_still_serves_account() {
     let mut fleet = recovering_fleet().with_account(1);
     purge(&mut fleet, 2);
     apply_plans(&mut fleet, &reports([("c1", report(Some(1), None)), ("c3", report(None, None))]));
-    assert_eq!((cell_and_epoch(&fleet), copy_record(&fleet, "c1").phase()), (None, Some(StandbyPhase::Deposed)));
+    assert_eq!(
+        (cell_and_epoch(&fleet), copy_record(&fleet, "c1").standby_phase()),
+        (None, Some(StandbyPhase::Deposed))
+    );
 }
 
 #[test]
@@ -132,9 +135,9 @@ fn tombstone_at_an_earlier_epoch_wins_unless_a_copy_is_newer() {
     for (epoch, is_kept) in [(1, false), (3, true)] {
         let mut fleet = recovering_fleet().with_account(1);
         let raise_epoch = HoldCommand::RelocateAccount {
-            account: account(1),
+            account: account_id(1),
             expected_epoch: Epoch(1),
-            to: cell("c1"),
+            to: cell_id("c1"),
             epoch: Epoch(3),
         };
 
@@ -151,11 +154,11 @@ fn tombstone_at_an_earlier_epoch_wins_unless_a_copy_is_newer() {
 #[test]
 fn deletion_follows_an_account_to_the_cell_with_the_later_epoch() {
     let mut fleet = recovering_fleet().with_account(1);
-    fleet.apply_ok(Command::BeginDeleteAccount { account: account(1) });
+    fleet.apply_ok(Command::BeginDeleteAccount { account: account_id(1) });
 
     apply_plans(&mut fleet, &reports([("c1", report(None, None)), ("c2", report(Some(2), None))]));
 
-    assert_eq!(cell_and_epoch(&fleet), Some((cell("c2"), 2)));
+    assert_eq!(cell_and_epoch(&fleet), Some((cell_id("c2"), 2)));
 }
 
 #[test]
@@ -163,9 +166,9 @@ fn copy_with_later_epoch_wins_over_cell_that_still_serves_account() {
     let mut fleet = recovering_fleet().with_account(1);
     let standby = copy(CopyKind::Standby, 2, Some("c2"));
     apply_plans(&mut fleet, &reports([("c1", report(Some(1), None)), ("c3", report(None, standby))]));
-    assert_eq!(cell_and_epoch(&fleet), Some((cell("c2"), 2)));
+    assert_eq!(cell_and_epoch(&fleet), Some((cell_id("c2"), 2)));
     assert_eq!(
-        (copy_record(&fleet, "c1").phase(), copy_record(&fleet, "c3").phase()),
+        (copy_record(&fleet, "c1").standby_phase(), copy_record(&fleet, "c3").standby_phase()),
         (Some(StandbyPhase::Deposed), Some(StandbyPhase::Following))
     );
 }
@@ -174,17 +177,17 @@ fn copy_with_later_epoch_wins_over_cell_that_still_serves_account() {
 fn incomplete_copy_cannot_take_over_and_possible_last_copy_is_kept() {
     let mut fleet = recovering_fleet().with_account(1);
     let standby = |is_complete| {
-        let held_copy = copy(CopyKind::Standby, 1, Some("c1")).map(|held_copy| HeldCopy { is_complete, ..held_copy });
+        let held_copy = copy(CopyKind::Standby, 1, Some("c1")).map(|held_copy| StoredCopy { is_complete, ..held_copy });
         reports([("c3", report(None, held_copy))])
     };
 
     apply_plans(&mut fleet, &standby(true));
     apply_plans(&mut fleet, &standby(false));
-    assert_eq!(copy_record(&fleet, "c3").phase(), Some(StandbyPhase::Copying));
-    fleet.apply_ok(StandbyCommand::RemoveStandby { account: account(1), cell: cell("c3") });
+    assert_eq!(copy_record(&fleet, "c3").standby_phase(), Some(StandbyPhase::Copying));
+    fleet.apply_ok(StandbyCommand::RemoveStandby { account: account_id(1), cell: cell_id("c3") });
     apply_plans(&mut fleet, &standby(true));
     assert_eq!(
-        (copy_record(&fleet, "c3").phase(), account_counts(&fleet)),
+        (copy_record(&fleet, "c3").standby_phase(), account_counts(&fleet)),
         (Some(StandbyPhase::Following), vec![1, 0, 1])
     );
 }
@@ -195,8 +198,8 @@ fn stale_kept_copy_is_never_recorded_as_current() {
     let reports = reports([("c2", report(None, copy(CopyKind::Move, 1, None)))]);
     apply_plans(&mut fleet, &reports);
     for state in [CopyState::Stale, CopyState::Unwanted] {
-        let account = account(1);
-        let cell = cell("c2");
+        let account = account_id(1);
+        let cell = cell_id("c2");
         let first_epoch = Epoch(1);
         fleet.apply_ok(MoveCommand::NoteCopy { account, cell, copy_epoch: first_epoch, state, last_error: None });
         apply_plans(&mut fleet, &reports);
@@ -207,20 +210,23 @@ fn stale_kept_copy_is_never_recorded_as_current() {
 #[test]
 fn completed_creation_is_kept_and_unrecorded_fence_is_found() {
     let mut fleet = recovering_fleet();
-    let HeldAccount { display_name, email, limits, .. } = held_account(1);
-    let candidates = vec![cell("c1")];
+    let StoredAccount { display_name, email, limits, .. } = stored_account(1);
+    let candidates = vec![cell_id("c1")];
     fleet.apply_ok(Command::CreateAccount(CreateAccount {
-        account: account(1),
+        account: account_id(1),
         display_name,
         email,
         candidates,
-        key: key(1),
+        key: key_id(1),
         limits,
     }));
 
     let plan = apply_plans(&mut fleet, &reports([("c1", report(Some(1), copy(CopyKind::Fenced, 1, None)))]));
-    let state = read::account(&fleet.store, account(1)).expect("readable").map(|record| record.state);
-    assert_eq!((state, plan.fenced_accounts), (Some(AccountState::Active), vec![(cell("c1"), account(1), Epoch(1))]));
+    let state = read::account(&fleet.store, account_id(1)).expect("readable").map(|record| record.state);
+    assert_eq!(
+        (state, plan.fenced_accounts),
+        (Some(AccountState::Active), vec![(cell_id("c1"), account_id(1), Epoch(1))])
+    );
 }
 
 #[test]

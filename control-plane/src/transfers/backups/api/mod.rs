@@ -8,12 +8,12 @@ use super::{
     plan::{self, history, open_archive, propose, start_backups, target},
 };
 use crate::{
-    accounts::api::identities::audit,
+    accounts::api::identities::record_audit_entry,
     context::Context,
     directory::{caller, command::Rejection, read},
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id, PageQuery, Params},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PageQuery, PathId, QueryParams},
         routes::Routes,
     },
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_ACCOUNTS_PER_RESPONSE},
@@ -21,11 +21,11 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_api::{
-    BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, Backups, RestoreOutcome,
+    BackupOverview, BackupProgress, BackupRestore, BackupRestoreRequest, BackupScope, BackupTarget, RestoreOutcome,
     StoredBackups,
 };
 use bulkhead_model::AccountId;
-use bulkhead_worker::backups::archive::{Archive, BackupError, BackupListing};
+use bulkhead_worker::backups::archive::{BackupError, BackupListing, BackupRepository};
 use futures::future::try_join_all;
 use http::StatusCode;
 
@@ -46,62 +46,66 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::DAMAGED_OBJECTS, damage::list)
 }
 
-impl From<BackupError> for Failure {
+impl From<BackupError> for HttpError {
     fn from(error: BackupError) -> Self {
         // Do not respond with `503`, because the client would retry and thereby hide the problem with the backup
         // target.
-        Self::rejected(error)
+        Self::unprocessable(error)
     }
 }
 
-async fn progress(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupProgress> {
-    cx.backups.get(id).map(Json).ok_or_else(|| Failure::not_found(format!("this node is not backing up account {id}")))
+async fn progress(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<BackupProgress> {
+    cx.running_backups
+        .get(id)
+        .map(Json)
+        .ok_or_else(|| HttpError::not_found(format!("this node is not backing up account {id}")))
 }
 
-async fn show(State(cx): State<Context>) -> Reply<Backups> {
-    let view = cx.directory.view().await?;
-    let plan = read::backups::plan(&view)?;
+async fn show(State(cx): State<Context>) -> ApiResult<BackupOverview> {
+    let view = cx.directory.linearizable_view().await?;
+    let plan = read::backups::backup_plan(&view)?;
     let records = super::read::all_backups(&view)?;
     let accounts =
         records.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
     let target = plan.target;
     let scopes = plan.scopes;
     let last_good_drill = plan.last_good_drill;
-    Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only_reason: None }))
+    Ok(Json(BackupOverview { target, scopes, accounts, last_good_drill, read_only_reason: None }))
 }
 
-async fn set_target(State(cx): State<Context>, Body(target): Body<BackupTarget>) -> Reply<Backups> {
+async fn set_target(State(cx): State<Context>, JsonBody(target): JsonBody<BackupTarget>) -> ApiResult<BackupOverview> {
     if let Some(cell) = &target.drill_cell {
-        read::cell(&cx.directory.view().await?, cell)?.ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
+        read::cell(&cx.directory.linearizable_view().await?, cell)?
+            .ok_or_else(|| Rejection::NoSuchCell(cell.clone()))?;
     }
 
-    let mut archive = Archive::create(target, &cx.env).await?;
+    let mut archive = BackupRepository::create(target, &cx.env).await?;
     propose(&cx, BackupCommand::SetBackupTarget(archive.target.clone())).await?;
-    let read_only_reason = match target::claim(&cx, &mut archive).await {
+    let read_only_reason = match target::claim_ownership(&cx, &mut archive).await {
         Ok(()) => None,
-        Err(BackupError::ReadOnly(reason)) => Some(reason),
+        Err(BackupError::NotOwner(reason)) => Some(reason),
         Err(error) => {
-            return Err(Failure::rejected(format!("the backup target was set, but is not writable: {error}")));
+            return Err(HttpError::unprocessable(format!("the backup target was set, but is not writable: {error}")));
         }
     };
 
-    Ok(Json(Backups { read_only_reason, ..show(State(cx)).await?.0 }))
+    Ok(Json(BackupOverview { read_only_reason, ..show(State(cx)).await?.0 }))
 }
 
-async fn take_over(State(cx): State<Context>) -> Reply<Backups> {
+async fn take_over(State(cx): State<Context>) -> ApiResult<BackupOverview> {
     let mut archive = open_archive(&cx).await?;
-    let fleet = target::fleet_id(&cx.directory.view().await?)?;
-    audit(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
-    for account in archive.accounts().await? {
-        Box::pin(target::undo_rehearsed_lifts(&cx, &mut archive, account)).await?;
+    let fleet = target::fleet_id(&cx.directory.linearizable_view().await?)?;
+    record_audit_entry(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
+    for account in archive.list_accounts().await? {
+        Box::pin(target::reinstate_restrictions_after_rehearsal(&cx, &mut archive, account)).await?;
     }
-    archive.take_over(fleet).await?;
+    archive.take_over_ownership(fleet).await?;
     show(State(cx)).await
 }
 
 /// The accounts of a scope that can be backed up.
-async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
-    let view = cx.directory.view().await?;
+async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
     let mut accounts = Vec::new();
     let cell = match scope {
         BackupScope::Account(id) => {
@@ -121,8 +125,8 @@ async fn accounts_in_scope(cx: &Context, scope: &BackupScope) -> Result<Vec<Acco
 }
 
 /// Starts backups for a scope. The response lists only the accounts in that scope.
-async fn start_scope(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Reply<Backups> {
-    target::claim(&cx, &mut open_archive(&cx).await?).await?;
+async fn start_scope(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
+    target::claim_ownership(&cx, &mut open_archive(&cx).await?).await?;
     let accounts = accounts_in_scope(&cx, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
         propose(&cx, BackupCommand::SetBackupScope { scope, is_enabled: true }).await?;
@@ -134,10 +138,10 @@ async fn start_scope(State(cx): State<Context>, Body(scope): Body<BackupScope>) 
     Ok(Json(backups))
 }
 
-async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Reply<Backups> {
+async fn stop(State(cx): State<Context>, JsonBody(scope): JsonBody<BackupScope>) -> ApiResult<BackupOverview> {
     let accounts = accounts_in_scope(&cx, &scope).await?;
-    let view = cx.directory.view().await?;
-    let scopes = read::backups::plan(&view)?.scopes;
+    let view = cx.directory.linearizable_view().await?;
+    let scopes = read::backups::backup_plan(&view)?.scopes;
     let enclosing_scopes = match &scope {
         BackupScope::Account(id) => read::account(&view, *id)?
             .map(|account| BackupScope::Cell(account.cell))
@@ -152,7 +156,7 @@ async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Repl
     if let Some(enclosing_scope) = enclosing_scopes.iter().find(|enclosing_scope| scopes.contains(enclosing_scope)) {
         let flag =
             if let BackupScope::Cell(cell) = enclosing_scope { format!("--cell {cell}") } else { "--all".into() };
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "these backups were enabled by `bulkhead backup start {flag}`; run `bulkhead backup stop {flag}` first"
         )));
     }
@@ -168,11 +172,11 @@ async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Repl
 
 async fn list_stored(
     State(cx): State<Context>,
-    Params(PageQuery { after }): Params<PageQuery>,
-) -> Reply<Vec<StoredBackups>> {
+    QueryParams(PageQuery { after }): QueryParams<PageQuery>,
+) -> ApiResult<Vec<StoredBackups>> {
     let archive = open_archive(&cx).await?;
     let accounts = archive
-        .accounts()
+        .list_accounts()
         .await?
         .into_iter()
         .filter(|account| Some(*account) > after)
@@ -180,15 +184,15 @@ async fn list_stored(
     Ok(Json(try_join_all(accounts.map(|account| stored_backups(&cx, &archive, account))).await?))
 }
 
-async fn show_stored(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<StoredBackups> {
+async fn show_stored(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<StoredBackups> {
     Ok(Json(stored_backups(&cx, &open_archive(&cx).await?, id).await?))
 }
 
 /// Combines an account's backups in the target with the directory's information about the account.
-async fn stored_backups(cx: &Context, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
-    let events = history::events(&cx.directory.view().await?, id)?;
+async fn stored_backups(cx: &Context, archive: &BackupRepository, id: AccountId) -> Result<StoredBackups, HttpError> {
+    let events = history::history_events(&cx.directory.linearizable_view().await?, id)?;
     let BackupListing { backups: stored_backups, epoch, .. } = archive.list_backups(id, events).await?;
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let account = read::account(&view, id)?;
     let written_off = read::written_off_account(&view, id)?;
 
@@ -208,12 +212,12 @@ async fn stored_backups(cx: &Context, archive: &Archive, id: AccountId) -> Resul
     Ok(StoredBackups { display_name: name.or(stored_backups.display_name), purged: is_purged, cell, ..stored_backups })
 }
 
-async fn delete_backups(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<StatusCode, Failure> {
-    let view = cx.directory.view().await?;
+async fn delete_backups(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> Result<StatusCode, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
     let is_backed_up =
         super::read::backup(&view, id)?.is_some_and(|record| !record.is_stopped) && read::account(&view, id)?.is_some();
     if is_backed_up || read::backups::running_restore(&view, id)?.is_some() {
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "account {id} has backups enabled or is being restored; run `bulkhead backup stop {id}` or `bulkhead \
              backup cancel {id}` first"
         )));
@@ -221,33 +225,34 @@ async fn delete_backups(State(cx): State<Context>, Id(id): Id<AccountId>) -> Res
 
     drop(view);
     let mut archive = open_archive(&cx).await?;
-    target::claim(&cx, &mut archive).await?;
-    audit(&cx, "RemoveBackups", format!("backups of account {id}")).await;
+    target::claim_ownership(&cx, &mut archive).await?;
+    record_audit_entry(&cx, "RemoveBackups", format!("backups of account {id}")).await;
     archive.remove_account(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn start_restore(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-    Body(request): Body<BackupRestoreRequest>,
-) -> Reply<BackupRestore> {
+    PathId(account): PathId<AccountId>,
+    JsonBody(request): JsonBody<BackupRestoreRequest>,
+) -> ApiResult<BackupRestore> {
     plan::start_restore(&cx, account, request).await?;
-    latest_restore(State(cx), Id(account)).await
+    latest_restore(State(cx), PathId(account)).await
 }
 
-async fn latest_restore(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupRestore> {
-    let record = read::backups::latest_restore(&cx.directory.view().await?, id)?;
+async fn latest_restore(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<BackupRestore> {
+    let record = read::backups::latest_restore(&cx.directory.linearizable_view().await?, id)?;
     record
         .map(|record| Json(record.restore))
-        .ok_or_else(|| Failure::not_found(format!("account {id} was never restored from a backup")))
+        .ok_or_else(|| HttpError::not_found(format!("account {id} was never restored from a backup")))
 }
 
-async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupRestore> {
-    let record = read::backups::running_restore(&cx.directory.view().await?, id)?;
+async fn cancel(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<BackupRestore> {
+    let record = read::backups::running_restore(&cx.directory.linearizable_view().await?, id)?;
     let BackupRestore { started_at, outcome, .. } =
-        record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is running")))?.restore;
-    let outcome = RestoreOutcome { failure_reason: Some(format!("{} cancelled it", caller::name())), ..outcome };
+        record.ok_or_else(|| HttpError::conflict(format!("no restore of account {id} is running")))?.restore;
+    let outcome =
+        RestoreOutcome { failure_reason: Some(format!("{} cancelled it", caller::current_name())), ..outcome };
     propose(&cx, BackupCommand::NoteRestore { account: id, started_at, outcome, is_final: false }).await?;
-    latest_restore(State(cx), Id(id)).await
+    latest_restore(State(cx), PathId(id)).await
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a chunk is declared unrecoverable only after every source has confirmed that it has no intact copy.
 
-use super::jobs::{cell_access, unavailable};
+use super::jobs::{cell_access, to_unavailable_error};
 use crate::{
     context::{Context, controller::Controller},
     directory::{read, record::deleted_or_lost::WriteRecoveryState, rules::cell},
@@ -13,17 +13,17 @@ use crate::{
     },
 };
 use bulkhead_api::BackupTarget;
-use bulkhead_model::{AccountId, CellId, error_text::ErrorCode};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_model::{AccountId, CellId, error_text::TransferErrorCode};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::jobs::Job;
 use bulkhead_transfer::{
     CellClient,
     call::Call,
     damage::{DamageCall, LostChunk},
-    ticket::Grant,
+    ticket::TicketGrant,
 };
 use bulkhead_worker::backups::{
-    archive::{Archive, BackupError, Chain, ChainHandle, MissingData},
+    archive::{BackupError, BackupRepository, Chain, ChainHandle, MissingFiles},
     task::RepairChunks,
 };
 use futures::{
@@ -79,7 +79,7 @@ async fn repair_all(
     last_search: &mut Option<(Instant, Option<BackupTarget>)>,
 ) -> Result<(), BackupError> {
     let now = cx.env.clock.now();
-    let target = read::backups::plan(&cx.directory.local_view())?.target;
+    let target = read::backups::backup_plan(&cx.directory.local_view())?.target;
     let is_due = last_search.as_ref().is_none_or(|(searched_at, searched_target)| {
         now >= *searched_at + SEARCH_REPEAT_INTERVAL || *searched_target != target
     });
@@ -116,7 +116,10 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk
     for (id, record) in cells.iter() {
         let is_in_service = cell::should_run(&record.state) && !cell::is_being_stamped(&record.state);
         let nodes = if is_in_service {
-            cx.watch.report(id).is_none_or(|report| report.has_lost_chunks()).then(|| record.nodes.clone())
+            cx.cell_monitor
+                .recent_report(id)
+                .is_none_or(|report| report.has_lost_chunks())
+                .then(|| record.nodes.clone())
         } else {
             // Also check a written-off cell that has come back and is being copied out, so that one damaged object does
             // not block the recovery of an account.
@@ -127,7 +130,7 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk
         };
 
         calls.extend(nodes.map(|nodes| async move {
-            try_join(cx.cells.lost_chunks(id, &nodes), cx.cells.unavailable_chunks(id, &nodes)).await
+            try_join(cx.cell_admin.lost_chunks(id, &nodes), cx.cell_admin.unavailable_chunks(id, &nodes)).await
         }));
     }
 
@@ -140,8 +143,9 @@ async fn unreadable_chunks(cx: &Context) -> Result<Vec<(LossCertainty, LostChunk
 }
 
 /// The cells that may have data of an account.
-fn cells_with_data(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
-    let mut cells: BTreeSet<_> = read::moves::copies(view, account)?.into_iter().map(|(cell, _)| cell).collect();
+fn cells_with_data(view: &dyn StateReader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
+    let mut cells: BTreeSet<_> =
+        read::moves::account_copies(view, account)?.into_iter().map(|(cell, _)| cell).collect();
     cells.extend(read::account(view, account)?.map(|record| record.cell));
     cells.extend(
         read::moves::running_move(view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]),
@@ -157,23 +161,23 @@ async fn repair(
     certainty: LossCertainty,
     chunks: Vec<LostChunk>,
 ) -> Result<(), BackupError> {
-    let cell_client = cx.cells.paired_client(cell, account, None).await?;
+    let cell_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
     let (cells, target) = {
-        let view = cx.directory.view().await?;
-        (cells_with_data(&view, account)?, read::backups::plan(&view)?.target)
+        let view = cx.directory.linearizable_view().await?;
+        (cells_with_data(&view, account)?, read::backups::backup_plan(&view)?.target)
     };
 
     let mut repair = Repair { cx, cell_client: &cell_client, lost_chunks: chunks, repaired_ids: Vec::new() };
     // An unresponsive source must not prevent the others from being searched.
     let mut search_result = Ok(());
     for other_cell in cells.iter().filter(|other_cell| *other_cell != cell) {
-        if let Some(source) = cx.cells.transfer_client(other_cell, account).await? {
+        if let Some(source) = cx.cell_admin.transfer_client(other_cell, account).await? {
             search_result = search_result.and(repair.search_cell(&source).await);
         }
     }
 
     if let Some(target) = target.filter(|_| repair.can_search()) {
-        let backup_search = async { repair.search_backups(&Archive::open(target, &cx.env).await?).await };
+        let backup_search = async { repair.search_backups(&BackupRepository::open(target, &cx.env).await?).await };
         search_result = search_result.and(backup_search.await);
     }
 
@@ -186,7 +190,7 @@ async fn repair(
 
     // Ignore failures here. A node that misses this call keeps reporting the chunk, or detects its loss later.
     cell_client
-        .call_all::<()>(
+        .call_all_nodes::<()>(
             &Call::Damage(DamageCall::ReportSearch { repaired: repaired_ids, unrecoverable }),
             CELL_CALL_DEADLINE,
         )
@@ -206,7 +210,7 @@ struct Repair<'r> {
 
 impl Repair<'_> {
     fn can_search(&self) -> bool {
-        self.lost_chunks.iter().any(|chunk| chunk.name.is_some())
+        self.lost_chunks.iter().any(|chunk| chunk.portable_name.is_some())
     }
 
     /// Has a transfer worker search another cell, or a backup chain, for intact copies of the lost chunks.
@@ -214,23 +218,23 @@ impl Repair<'_> {
         &mut self,
         cell: Option<&CellClient>,
         chain: Option<ChainHandle>,
-    ) -> Result<MissingData, BackupError> {
+    ) -> Result<MissingFiles, BackupError> {
         if !self.can_search() {
-            return Ok(MissingData::new());
+            return Ok(MissingFiles::new());
         }
 
-        let source = cell.map(|source| cell_access(source, Grant::ReadDamaged));
-        let accesses = source.into_iter().chain([cell_access(self.cell_client, Grant::RepairDamaged)]).collect();
-        let job = self.cx.dispatcher.job(
+        let source = cell.map(|source| cell_access(source, TicketGrant::ReadDamaged));
+        let accesses = source.into_iter().chain([cell_access(self.cell_client, TicketGrant::RepairDamaged)]).collect();
+        let job = self.cx.dispatcher.create_job(
             self.cell_client.account,
             accesses,
             RepairChunks { lost_chunks: self.lost_chunks.clone(), chain },
         );
 
-        let report = job.finish().await.map_err(unavailable)?;
+        let report = job.run_to_completion().await.map_err(to_unavailable_error)?;
         self.repaired_ids
             .extend(self.lost_chunks.extract_if(.., |chunk| report.state.contains(&chunk.id)).map(|chunk| chunk.id));
-        report.result.map(|()| report.missing_data)
+        report.result.map(|()| report.missing_files)
     }
 
     /// Searches another cell for the lost chunks. Succeeds only if that cell itself confirms that it does not have the
@@ -238,17 +242,17 @@ impl Repair<'_> {
     async fn search_cell(&mut self, source: &CellClient) -> Result<(), BackupError> {
         self.search(Some(source), None).await?;
         for chunk in &self.lost_chunks {
-            let Some(name) = chunk.name.clone() else { continue };
+            let Some(name) = chunk.portable_name.clone() else { continue };
             let is_intact = match source.call_with_code::<bool>(&Call::Damage(DamageCall::Has(name))).await {
                 // An old cell supports neither this call nor worker tickets. The leader has then searched the cell
                 // itself, so the search result can be trusted.
                 Err(failure)
-                    if failure.code == ErrorCode::UnknownCall
-                        && !self.cx.cells.accepts_tickets(&source.cell).await? =>
+                    if failure.code == TransferErrorCode::UnknownCall
+                        && !self.cx.cell_admin.accepts_tickets(&source.cell).await? =>
                 {
                     false
                 }
-                result => result.map_err(|coded| unavailable(coded.failure))?,
+                result => result.map_err(|coded| to_unavailable_error(coded.failure))?,
             };
 
             if is_intact {
@@ -261,12 +265,12 @@ impl Repair<'_> {
     }
 
     /// Searches the account's backup chains for the lost chunks, newest chain first.
-    async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
+    async fn search_backups(&mut self, archive: &BackupRepository) -> Result<(), BackupError> {
         let account = self.cell_client.account;
         let mut search_result = Ok(());
-        for (name, _) in archive.chains(account).await?.into_iter().rev() {
-            let chain = archive.handle(&Chain::load(archive, account, name).await?);
-            let chain_search = async { archive.confirm_missing_data(&self.search(None, Some(chain)).await?).await };
+        for (name, _) in archive.list_chains(account).await?.into_iter().rev() {
+            let chain = archive.chain_handle(&Chain::load(archive, account, name).await?);
+            let chain_search = async { archive.confirm_missing_files(&self.search(None, Some(chain)).await?).await };
             search_result = search_result.and(chain_search.await);
             if !self.can_search() {
                 return Ok(());
@@ -280,22 +284,22 @@ impl Repair<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
     use bulkhead_model::api::control_plane::DamagedObject;
     use bulkhead_transfer::{
-        call::{self, Chunk, Failure},
-        damage::ChunkName,
+        call::{self, Chunk, TransferFailure},
+        damage::PortableChunkName,
         response::CodedFailure,
         ticket::PublicKey,
     };
     use bytes::Bytes;
 
     /// Simulates a cell in which the worker finds nothing.
-    fn respond(call: &Call, has_chunk: &Result<bool, Failure>) -> Bytes {
+    fn respond(call: &Call, has_chunk: &Result<bool, TransferFailure>) -> Bytes {
         if matches!(call, Call::Damage(DamageCall::Has(_))) {
             call::encode(has_chunk)
         } else {
-            call::encode(&Ok::<_, Failure>(None::<Chunk>))
+            call::encode(&Ok::<_, TransferFailure>(None::<Chunk>))
         }
     }
 
@@ -306,13 +310,14 @@ mod tests {
     }
 
     async fn check_confirmations(public_key: Option<PublicKey>) {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let account_id = AccountId::PROBE;
         let cell = "c1".parse().expect("a label");
-        world.cell.lock().public_key = public_key;
+        world.fake_cell.lock().public_key = public_key;
 
-        let cell_client = &world.cx.cells.transfer_client(&cell, account_id).await.expect("known").expect("running");
-        let name = ChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };
+        let cell_client =
+            &world.cx.cell_admin.transfer_client(&cell, account_id).await.expect("known").expect("running");
+        let name = PortableChunkName { bucket: "b".into(), key: "k".into(), blob: String::new(), index: 0, len: 1 };
         let object = DamagedObject {
             account_id,
             bucket: None,
@@ -323,16 +328,16 @@ mod tests {
             is_deleted: false,
         };
 
-        let lost = vec![LostChunk { id: (1, 0), object, name: Some(name) }];
+        let lost = vec![LostChunk { id: (1, 0), object, portable_name: Some(name) }];
         let mut repair = Repair { cx: &world.cx, cell_client, lost_chunks: lost, repaired_ids: Vec::new() };
         let mut is_confirmed = async |script: fn(&Call) -> Bytes| {
-            world.cell.lock().transfers = Some(script);
+            world.fake_cell.lock().transfer_handler = Some(script);
             repair.search_cell(cell_client).await.is_ok()
         };
 
         assert!(is_confirmed(|call| respond(call, &Ok(false))).await);
         assert!(!is_confirmed(|call| respond(call, &Ok(true))).await);
-        assert!(!is_confirmed(|call| respond(call, &Err(Failure::Transient("down".into())))).await);
+        assert!(!is_confirmed(|call| respond(call, &Err(TransferFailure::Transient("down".into())))).await);
 
         let respond_truncated = |call: &Call| {
             let mut bytes = respond(call, &Ok(false));

@@ -1,43 +1,44 @@
 //! Runs the [tasks](bulkhead_worker::backups::task) of backups and restores on workers.
 
 use crate::{
-    cell_client::tickets::Access,
+    cell_client::tickets::TransferAccess,
     context::Context,
-    dispatch::{Job, Update},
+    dispatch::{Job, JobUpdate},
 };
 use bulkhead_api::BackupPoint;
-use bulkhead_transfer::{CellClient, backup, call::Failure, ticket::Grant};
+use bulkhead_transfer::{CellClient, backup, call::TransferFailure, ticket::TicketGrant};
 use bulkhead_worker::{
     backups::{
-        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo},
-        task::{BackUp, VerifyChain},
+        archive::{BackupError, BackupRepository, ChainHandle, SecretsKey, backup::BackupSource, writer::AccountInfo},
+        task::{VerifyChain, WriteBackup},
     },
     task::Task,
 };
 
 /// Maps a job failure to `Unavailable`, because a failed job does not show that the backup is damaged.
-pub(super) fn unavailable(failure: Failure) -> BackupError {
+pub(super) fn to_unavailable_error(failure: TransferFailure) -> BackupError {
     BackupError::Unavailable(failure.to_string())
 }
 
-pub(super) fn cell_access(cell_client: &CellClient, grant: Grant) -> Access {
-    Access { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer: None }
+pub(super) fn cell_access(cell_client: &CellClient, grant: TicketGrant) -> TransferAccess {
+    TransferAccess { cell: cell_client.cell.clone(), account: cell_client.account, grant, peer_cell: None }
 }
 
 /// Creates a job whose task needs the key that encrypts the secrets in a backup chain. If the cell cannot seal
 /// (encrypt) that key for a worker, the job runs only on the control plane's built-in worker.
 pub(super) async fn job_with_secrets<T: Task>(
     cx: &Context,
-    (archive, chain): (&Archive, ChainHandle),
-    access: Access,
+    (archive, chain): (&BackupRepository, ChainHandle),
+    access: TransferAccess,
     task: impl FnOnce(ChainHandle, SecretsKey) -> T,
 ) -> Result<Job<T>, BackupError> {
     let key = archive.secrets_key(&chain)?;
-    let sealed_key = cx.cells.seal_backup_key(&access.cell, access.account, &key).await.map_err(unavailable)?;
-    let job = |secrets| cx.dispatcher.job(access.account, vec![access], task(chain, secrets));
+    let sealed_key =
+        cx.cell_admin.seal_backup_key(&access.cell, access.account, &key).await.map_err(to_unavailable_error)?;
+    let job = |secrets| cx.dispatcher.create_job(access.account, vec![access], task(chain, secrets));
     Ok(match sealed_key {
         Some(sealed_key) => job(SecretsKey::Sealed(sealed_key)),
-        None => job(SecretsKey::Plain(key)).built_in_only(),
+        None => job(SecretsKey::Plain(key)).require_built_in_worker(),
     })
 }
 
@@ -45,19 +46,26 @@ pub(super) async fn job_with_secrets<T: Task>(
 /// can be backed up.
 pub(super) async fn write_backup(
     cx: &Context,
-    (archive, chain): (&Archive, ChainHandle),
+    (archive, chain): (&BackupRepository, ChainHandle),
     source: &BackupSource,
     account: AccountInfo,
 ) -> Result<BackupPoint, BackupError> {
-    let access =
-        cell_access(&source.cell_client, Grant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
-    let mut job =
-        job_with_secrets(cx, (archive, chain), access, |chain, secrets| BackUp { chain, secrets, account }).await?;
+    let access = cell_access(
+        &source.cell_client,
+        TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) },
+    );
+    let mut job = job_with_secrets(cx, (archive, chain), access, |chain, secrets| WriteBackup {
+        chain,
+        secrets_key: secrets,
+        account,
+    })
+    .await?;
     loop {
-        let (Update::Progress(report) | Update::Done(report)) = job.next().await.map_err(unavailable)?;
+        let (JobUpdate::Progress(report) | JobUpdate::Done(report)) =
+            job.next_update().await.map_err(to_unavailable_error)?;
         source.progress.lock().copied_bytes = report.state.bytes;
         if let Err(error) = report.result {
-            return archive.confirm_missing_data(&report.missing_data).await.and(Err(error));
+            return archive.confirm_missing_files(&report.missing_files).await.and(Err(error));
         }
         if let Some(point) = report.state.point {
             return Ok(point);
@@ -67,17 +75,18 @@ pub(super) async fn write_backup(
 
 pub(super) async fn verify_chain(
     cx: &Context,
-    (archive, chain): (&Archive, ChainHandle),
+    (archive, chain): (&BackupRepository, ChainHandle),
     cell_client: &CellClient,
 ) -> Result<(), BackupError> {
     // The task makes no calls to a cell. The access only serves to place the job in the account's region.
-    let access = cell_access(cell_client, Grant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
+    let access =
+        cell_access(cell_client, TicketGrant::Backup { feed_consumer: backup::feed_consumer_name(&chain.name) });
     let report = cx
         .dispatcher
-        .job(cell_client.account, vec![access], VerifyChain { chain })
-        .finish()
+        .create_job(cell_client.account, vec![access], VerifyChain { chain })
+        .run_to_completion()
         .await
-        .map_err(unavailable)?;
+        .map_err(to_unavailable_error)?;
 
-    archive.confirm_missing_data(&report.missing_data).await.and(report.result)
+    archive.confirm_missing_files(&report.missing_files).await.and(report.result)
 }

@@ -8,7 +8,7 @@
 use crate::{
     context::{Context, controller::Controller},
     directory::{
-        changes::{Change, Tracker},
+        changes::{ChangeTracker, TableChange},
         format, keys, read,
         record::deleted_or_lost::StoredRestrictions,
         rules::cell::is_routed,
@@ -17,9 +17,9 @@ use crate::{
     transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_model::{AccountId, Timestamp, restrictions::Restriction};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::jobs::Job;
-use bulkhead_worker::backups::archive::{Archive, BackupError};
+use bulkhead_worker::backups::archive::{BackupError, BackupRepository};
 use futures::FutureExt as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,7 +28,7 @@ use std::{
 
 pub struct RestrictionImporter {
     cx: Context,
-    restrictions_tracker: Tracker,
+    restrictions_tracker: ChangeTracker,
     /// For each account, the latest time at which it lost changes.
     last_loss_times: BTreeMap<AccountId, Timestamp>,
     pending_accounts: VecDeque<AccountId>,
@@ -49,8 +49,8 @@ enum RecoveryStage {
 }
 
 impl RecoveryStage {
-    fn load(view: &dyn Reader) -> Result<Self, StoreError> {
-        Ok(match read::hold(view)? {
+    fn load(view: &dyn StateReader) -> Result<Self, StoreError> {
+        Ok(match read::recovery_hold(view)? {
             Some(_) => Self::WaitingForCells,
             None if read::is_on_hold(view)? => Self::Comparing,
             None => Self::Complete,
@@ -60,7 +60,7 @@ impl RecoveryStage {
 
 impl RestrictionImporter {
     pub fn new(cx: Context) -> Self {
-        let restrictions_tracker = Tracker::new(keys::META, keys::ACCOUNT_RESTRICTIONS);
+        let restrictions_tracker = ChangeTracker::new(keys::META, keys::ACCOUNT_RESTRICTIONS);
         Self {
             cx,
             restrictions_tracker,
@@ -74,19 +74,19 @@ impl RestrictionImporter {
 
     fn find_new_losses(&mut self) -> Result<(), StoreError> {
         let view = self.cx.directory.local_view();
-        self.restrictions_tracker.update(&self.cx.directory, |change| {
-            let Change::Row { key, value: Some(value) } = change else { return Ok(()) };
+        self.restrictions_tracker.visit_changes(&self.cx.directory, |change| {
+            let TableChange::Row { key, value: Some(value) } = change else { return Ok(()) };
             let account = read::parse_text_id("restrictions", key)?;
             let StoredRestrictions(restrictions) = format::decode(value)?;
 
-            let losses = restrictions.entries().filter(|(restriction, _)| restriction.is_loss());
-            if let Some(last_loss_at) = losses.map(|(_, entry)| entry.imposed).max()
+            let losses = restrictions.entries().filter(|(restriction, _)| restriction.is_data_loss());
+            if let Some(last_loss_at) = losses.map(|(_, entry)| entry.imposed_at).max()
                 && self.last_loss_times.insert(account, last_loss_at) != Some(last_loss_at)
                 && !self.pending_accounts.contains(&account)
             {
                 // Skip the account if it has been backed up since the loss, because every backup imports the
                 // restrictions itself.
-                let last_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
+                let last_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last_point);
                 if last_backup.is_none_or(|last| last.at <= last_loss_at) {
                     self.pending_accounts.push_front(account);
                 }
@@ -98,7 +98,7 @@ impl RestrictionImporter {
 
     async fn queue_foreign_accounts(&mut self) -> Result<(), BackupError> {
         let Some(archive) = open_target(&self.cx).await? else { return Ok(()) };
-        for account in archive.accounts().await? {
+        for account in archive.list_accounts().await? {
             let view = self.cx.directory.local_view();
             if read::account(&view, account)?.is_none() && read::tombstones::purged_account(&view, account)?.is_none() {
                 self.pending_accounts.push_back(account);
@@ -113,7 +113,7 @@ impl RestrictionImporter {
         self.needs_listing |= stage != self.stage && stage != RecoveryStage::Complete;
         self.stage = stage;
 
-        let target = read::backups::plan(&self.cx.directory.local_view())?.target.map(|target| target.to);
+        let target = read::backups::backup_plan(&self.cx.directory.local_view())?.target.map(|target| target.location);
         if !self.needs_listing && self.pending_accounts.is_empty() && target != self.listed_target {
             self.queue_foreign_accounts().boxed().await?;
             self.listed_target = target;
@@ -124,7 +124,7 @@ impl RestrictionImporter {
             if let Some(archive) = &archive {
                 let queued = BTreeSet::from_iter(self.pending_accounts.clone());
                 self.pending_accounts
-                    .extend(archive.accounts().await?.into_iter().filter(|account| !queued.contains(account)));
+                    .extend(archive.list_accounts().await?.into_iter().filter(|account| !queued.contains(account)));
             }
             // If there is no target yet, list again later, because the recovery may still find one.
             self.needs_listing = archive.is_none() && stage != RecoveryStage::Complete;
@@ -137,7 +137,7 @@ impl RestrictionImporter {
         if let Some(archive) = open_target(&self.cx).boxed().await? {
             let stored_restrictions =
                 backups::plan::target::import_restrictions(&self.cx, &archive, account).boxed().await?;
-            backups::plan::target::keep_newer_backup(&self.cx, &archive, account).boxed().await?;
+            backups::plan::target::protect_newer_backup(&self.cx, &archive, account).boxed().await?;
             if stage != RecoveryStage::Comparing && stored_restrictions.is_imposed(&Restriction::Deletion) != Some(true)
             {
                 reserve_names(&self.cx, &archive, account).boxed().await?;
@@ -150,13 +150,13 @@ impl RestrictionImporter {
 }
 
 impl Job for RestrictionImporter {
-    const NAME: &'static str = backups::plan::IMPORT_RESTRICTIONS_JOB;
+    const NAME: &'static str = backups::plan::IMPORT_RESTRICTIONS_JOB_NAME;
     type Error = BackupError;
 
     async fn step(&mut self) -> Result<Duration, BackupError> {
         let result = self.import_next().await;
         let has_read_all = result.is_ok() && self.pending_accounts.is_empty();
-        self.cx.trust.set_has_read_backups(self.stage == RecoveryStage::WaitingForCells && has_read_all);
+        self.cx.directory_trust.set_has_read_backups(self.stage == RecoveryStage::WaitingForCells && has_read_all);
         result
     }
 }
@@ -167,9 +167,9 @@ impl Controller for RestrictionImporter {
 }
 
 /// Reserves the bucket names in the last backup of an account whose cell is lost or does not respond.
-async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
-    let view = cx.directory.view().await?;
-    let unresponsive_cells = read::hold(&view)?.map(|hold| hold.awaited_cells).unwrap_or_default();
+async fn reserve_names(cx: &Context, archive: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
+    let view = cx.directory.linearizable_view().await?;
+    let unresponsive_cells = read::recovery_hold(&view)?.map(|hold| hold.awaited_cells).unwrap_or_default();
     let is_served = match read::account(&view, account)? {
         Some(record) if !unresponsive_cells.contains(&record.cell) => {
             read::cell(&view, &record.cell)?.is_some_and(|cell| is_routed(&cell.state))
@@ -179,14 +179,14 @@ async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> R
 
     if is_served
         || read::tombstones::purged_account(&view, account)?.is_some()
-        || cx.directory.replica().version() < format::V13
+        || cx.directory.raft_replica().format_version() < format::V13
     {
         return Ok(());
     }
 
     drop(view);
 
-    let point = archive.last_backup(account).await?.newest_readable.and_then(|(_, summary)| summary.point);
+    let point = archive.last_backup(account).await?.newest_readable.and_then(|(_, summary)| summary.backup_point);
     let mut names = Vec::new();
     for name in point.into_iter().flat_map(|point| point.digests.buckets.into_keys()) {
         if read::bucket(&cx.directory.local_view(), &name)?.is_none() {
@@ -200,9 +200,9 @@ async fn reserve_names(cx: &Context, archive: &Archive, account: AccountId) -> R
     Ok(())
 }
 
-async fn open_target(cx: &Context) -> Result<Option<Archive>, BackupError> {
+async fn open_target(cx: &Context) -> Result<Option<BackupRepository>, BackupError> {
     let cells = cx.directory.local_cells()?;
-    let serving_cell = cells.iter().find(|(id, cell)| is_routed(&cell.state) && cx.watch.outage(id).is_none());
+    let serving_cell = cells.iter().find(|(id, cell)| is_routed(&cell.state) && cx.cell_monitor.outage(id).is_none());
     let target = match serving_cell {
         Some((cell, _)) => backups::plan::target::current_target(cx, cell).await?,
         None if cells.values().any(|cell| is_routed(&cell.state)) => {
@@ -210,11 +210,11 @@ async fn open_target(cx: &Context) -> Result<Option<Archive>, BackupError> {
         }
         // Use the directory's target. No cell remains that could know of a later one, and no cell can be added during a
         // hold.
-        None => read::backups::plan(&cx.directory.local_view())?.target,
+        None => read::backups::backup_plan(&cx.directory.local_view())?.target,
     };
 
     match target {
-        Some(target) => Archive::open(target, &cx.env).await.map(Some),
+        Some(target) => BackupRepository::open(target, &cx.env).await.map(Some),
         None => Ok(None),
     }
 }

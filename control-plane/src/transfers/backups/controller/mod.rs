@@ -23,7 +23,7 @@ use bulkhead_api::{BackupPoint, BackupTarget, RestoreOutcome};
 use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
 use bulkhead_transfer::{backup, call::Call};
 use bulkhead_worker::{
-    backups::archive::{self, Archive, BackupError, backup::BackupSource, writer::AccountInfo},
+    backups::archive::{self, BackupError, BackupRepository, backup::BackupSource, writer::AccountInfo},
     limits::backups::{BACKUP_RETRY_PAUSE, DUE_CHECK_INTERVAL},
 };
 use futures::{FutureExt as _, future::BoxFuture};
@@ -59,13 +59,13 @@ impl WorkerPool for BackupController {
 
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
         let view = cx.directory.local_view();
-        let plan = read::backups::plan(&view)?;
+        let plan = read::backups::backup_plan(&view)?;
         let now = cx.env.clock.now();
         if plan.target.is_none() {
             return Ok(Vec::new());
         }
 
-        self.due_backups.update(&cx.directory, plan.since)?;
+        self.due_backups.update(&cx.directory, plan.target_set_at)?;
         let is_new_round = self
             .round
             .is_none_or(|(revision, started_at)| revision != plan.revision || now >= started_at + DUE_CHECK_INTERVAL);
@@ -110,7 +110,7 @@ fn select_work(
     let free_slots = (CONCURRENT_BACKUPS * worker_count)
         .saturating_sub(in_progress.iter().filter(|work| matches!(work, Work::Backup(_))).count());
     let accounts =
-        due_backups.take(cx.env.clock.wall(), free_slots, |account| in_progress.contains(&Work::Backup(account)));
+        due_backups.take(cx.env.clock.wall_time(), free_slots, |account| in_progress.contains(&Work::Backup(account)));
     selected.extend(accounts.into_iter().map(Work::Backup));
 
     let mut waiting = read::backups::running_restores(&cx.directory.local_view())?;
@@ -139,21 +139,21 @@ fn admit_restores(
 }
 
 async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
-    let view = cx.directory.view().await?;
-    let plan = read::backups::plan(&view)?;
+    let view = cx.directory.linearizable_view().await?;
+    let plan = read::backups::backup_plan(&view)?;
     let record = super::read::backup(&view, account)?;
     let account_record = read::account(&view, account)?;
     drop(view);
 
-    let started_at = cx.env.clock.wall();
+    let started_at = cx.env.clock.wall_time();
     let Some((target, record)) =
-        plan.target.clone().zip(record.filter(|record| due_at(plan.since, record) <= started_at))
+        plan.target.clone().zip(record.filter(|record| due_at(plan.target_set_at, record) <= started_at))
     else {
         return Ok(());
     };
 
     let cell_client = match &account_record {
-        Some(account_record) => cx.cells.transfer_client(&account_record.cell, account).await?,
+        Some(account_record) => cx.cell_admin.transfer_client(&account_record.cell, account).await?,
         None => None,
     };
 
@@ -172,20 +172,20 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     let interval = Duration::from_secs(u64::from(target.interval_hours) * 3_600);
     let source = BackupSource {
         cell_client,
-        needs_full: record.is_unusable,
-        due: record.backup.due,
-        last_chain: record.backup.last.map(|last| last.chain),
-        progress: cx.backups.start(account),
+        needs_full_backup: record.is_unusable,
+        due_at: record.backup.due_at,
+        last_chain: record.backup.last_point.map(|last| last.chain),
+        progress: cx.running_backups.start(account),
     };
 
-    let regions = read::allowed_regions(&cx.directory.local_view(), &account_info, cx.provisioner.region())?;
+    let regions = read::allowed_regions(&cx.directory.local_view(), &account_info, cx.provisioner.default_region())?;
     let account_info =
         AccountInfo { name: account_info.display_name, epoch: account_info.epoch, regions, read_at: started_at };
     let result = tokio::select! {
         biased;
         // Abandon the backup if it is stopped. The record stays due, so the next run removes or replaces the change
         // feed consumer.
-        stop_result = wait_until_stopped(cx, account, &source.cell_client.cell, &target.to) => return stop_result,
+        stop_result = wait_until_stopped(cx, account, &source.cell_client.cell, &target.location) => return stop_result,
         result = run_backup(cx, target.clone(), &source, &account_info).boxed() => result.map_err(|error| error.to_string()),
     };
 
@@ -195,8 +195,8 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     }
 
     let next_due =
-        if result.is_ok() { started_at.plus(interval) } else { cx.env.clock.wall().plus(BACKUP_RETRY_PAUSE) };
-    Ok(propose(cx, BackupCommand::NoteBackup { account, expected_due: record.backup.due, result, next_due }).await?)
+        if result.is_ok() { started_at.plus(interval) } else { cx.env.clock.wall_time().plus(BACKUP_RETRY_PAUSE) };
+    Ok(propose(cx, BackupCommand::NoteBackup { account, expected_due: record.backup.due_at, result, next_due }).await?)
 }
 
 /// Waits until the account's backups are stopped or go to another target, or until the account leaves `cell`.
@@ -206,11 +206,11 @@ pub(super) async fn wait_until_stopped(
     cell: &CellId,
     target_location: &str,
 ) -> Result<(), BackupError> {
-    let mut watch = cx.directory.watch(account);
+    let mut watch = cx.directory.watch_account(account);
     let is_active = || {
         let view = cx.directory.local_view();
         let is_same_target_and_cell =
-            read::backups::plan(&view)?.target.is_some_and(|target| target.to == target_location)
+            read::backups::backup_plan(&view)?.target.is_some_and(|target| target.location == target_location)
                 && read::account(&view, account)?.is_some_and(|account_record| account_record.cell == *cell);
         super::read::backup(&view, account)
             .map(|record| is_same_target_and_cell && record.is_some_and(|record| !record.is_stopped))
@@ -238,19 +238,21 @@ async fn run_backup(
         )));
     }
 
-    let mut archive = Archive::open(target, &cx.env).await?;
-    target::keep_newer_backup(cx, &archive, account).boxed().await?;
-    target::claim(cx, &mut archive).await?;
+    let mut archive = BackupRepository::open(target, &cx.env).await?;
+    target::protect_newer_backup(cx, &archive, account).boxed().await?;
+    target::claim_ownership(cx, &mut archive).await?;
     archive.check_conditional_writes().await?;
 
     let write = |chain| jobs::write_backup(cx, (&archive, chain), source, account_info.clone()).boxed();
     let point = archive::backup::back_up(&archive, source, &write).await?;
     // Import the restrictions that are stored in the target, because after a recovery it may be the only place that
     // still records a revocation.
-    restrictions::import(&cx.directory, account, None, &archive.restrictions(account, true).await?).await?;
+    restrictions::merge_into_directory(&cx.directory, account, None, &archive.load_restrictions(account, true).await?)
+        .await?;
 
-    let cell_restrictions = cx.cells.restrictions(&source.cell_client.cell, account).await?;
-    let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?.merge(&cell_restrictions);
+    let cell_restrictions = cx.cell_admin.restrictions(&source.cell_client.cell, account).await?;
+    let restrictions =
+        read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?.merge(&cell_restrictions);
     archive.save_restrictions(account, &point.chain, &restrictions).await?;
     if restrictions.imposed().any(|restriction| matches!(restriction, Restriction::NewerBackup(_))) {
         return Ok(point);

@@ -3,9 +3,9 @@
 //! An account is first restored as a copy that tenants cannot see. Once its digests match the backup, the cell starts
 //! serving it and the directory records it. The restore can be cancelled until the cell serves the account.
 
-use super::jobs::{self, cell_access, unavailable};
+use super::jobs::{self, cell_access, to_unavailable_error};
 use crate::{
-    accounts::plan::{deliver::deliver, restrictions},
+    accounts::plan::{deliver::deliver_account_state, restrictions},
     context::Context,
     directory::{
         command::{
@@ -17,7 +17,7 @@ use crate::{
         record::backups::RestoreRecord,
         rules::{account::normalize_email, cell},
     },
-    dispatch::{Job, Update},
+    dispatch::{Job, JobUpdate},
     limits::{
         RECONCILE_INTERVAL,
         backups::{ACCOUNTS_PER_COMMAND, PROGRESS_INTERVAL},
@@ -36,20 +36,20 @@ use crate::{
     },
 };
 use bulkhead_api::{BackupRestore, RestoreKind, RestoreOutcome};
-use bulkhead_model::{AccountId, Epoch, error_text::ErrorCode};
+use bulkhead_model::{AccountId, Epoch, error_text::TransferErrorCode};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
-    CellClient, Order, Presence,
-    call::{AccountDigests, Call, Failure, Holdings, OrderParams, Status},
+    AccountPresence, CellClient, PresenceOrder,
+    call::{AccountDigests, AccountStatus, Call, CellInventory, OrderParams, TransferFailure},
     damage::DamageCall,
     kept_copy, standby,
-    ticket::Grant,
+    ticket::TicketGrant,
 };
 use bulkhead_worker::{
     backups::{
         archive::{
-            Archive, BackupError, Chain, IndexSummary,
-            reader::{LostBlobs, Selection, record_skipped},
+            BackupError, BackupRepository, Chain, IndexSummary,
+            reader::{LostBlobs, ObjectSelection, record_skipped},
         },
         task::{Report, RestoreAccount, RestoreLockedObjects, RestoreObjects, RestoreState},
     },
@@ -64,14 +64,16 @@ const FEED_CONSUMER: &str = bulkhead_transfer::discard::RESTORE_FEED_CONSUMER;
 
 /// Makes one attempt. A restore that has not finished is retried.
 pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupError> {
-    let Some(record) = read::backups::running_restore(&cx.directory.view().await?, account)? else { return Ok(()) };
+    let Some(record) = read::backups::running_restore(&cx.directory.linearizable_view().await?, account)? else {
+        return Ok(());
+    };
     let started_at = record.restore.started_at;
     let mut outcome = RestoreOutcome { last_error: None, ..record.restore.outcome.clone() };
     let note = |outcome, is_final| propose(cx, BackupCommand::NoteRestore { account, started_at, outcome, is_final });
     match attempt_restore(cx, &record, &mut outcome).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.kind, failed = outcome.failure_reason, left_out = outcome.skipped_count, "restore finished");
-            if cx.directory.replica().version() >= V12 {
+            if cx.directory.raft_replica().format_version() >= V12 {
                 propose(cx, BackupCommand::KeepDrill { account }).await?;
             }
             Ok(note(outcome, true).await?)
@@ -109,7 +111,7 @@ async fn unless_cancelled<T>(
     loop {
         tokio::select! {
             result = &mut work => return result,
-            () = cx.env.clock.pause(RECONCILE_INTERVAL) => check_not_cancelled(cx, account)?,
+            () = cx.env.clock.sleep_coarse(RECONCILE_INTERVAL) => check_not_cancelled(cx, account)?,
         }
     }
 }
@@ -119,7 +121,7 @@ async fn attempt_restore(
     record: &RestoreRecord,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
-    let RestoreRecord { restore, copy, .. } = record;
+    let RestoreRecord { restore, destination: copy, .. } = record;
     let account = restore.account_id;
     let has_failed = outcome.failure_reason.is_some();
     let cell = match copy {
@@ -129,7 +131,7 @@ async fn attempt_restore(
     };
 
     let cell_client = match cell {
-        Some(cell) => cx.cells.transfer_client(&cell, account).await?,
+        Some(cell) => cx.cell_admin.transfer_client(&cell, account).await?,
         None => None,
     };
 
@@ -144,7 +146,7 @@ async fn attempt_restore(
     };
 
     let is_drill = matches!(restore.kind, RestoreKind::Drill { .. });
-    let is_served = |status: Status| !is_drill && matches!(status.presence, Presence::Serving { .. });
+    let is_served = |status: AccountStatus| !is_drill && matches!(status.presence, AccountPresence::Serving { .. });
     if has_failed {
         // Delete the copy so that it cannot be activated later. This has no effect if the cell already serves the
         // account.
@@ -159,7 +161,7 @@ async fn attempt_restore(
     }
 
     let options = OrderParams { feed_consumer: FEED_CONSUMER.into(), ..OrderParams::default() };
-    cell_client.order(Order::Prepare { start_epoch: copy_epoch, kept_copy: None }, options).await?;
+    cell_client.send_order(PresenceOrder::Prepare { start_epoch: copy_epoch, kept_copy: None }, options).await?;
     // Pin the feed consumer. Otherwise it would expire during a long outage, and the copy could then be neither
     // compared nor deleted.
     cell_client.call::<()>(&Call::Pin { feed_consumer: FEED_CONSUMER.into() }).await?;
@@ -170,20 +172,21 @@ async fn attempt_restore(
         return Ok(standby::delete_provisional_copy(&cell_client).await?);
     }
 
-    let events = history::events(&cx.directory.view().await?, account)?;
+    let events = history::history_events(&cx.directory.linearizable_view().await?, account)?;
     let is_purged = open_archive(cx).await?.purged_at(account, events).boxed().await?.is_some();
     check_not_cancelled(cx, account)?;
     if is_purged {
-        restrictions::lift_deletion(&cx.directory, account).await?;
+        restrictions::lift_deletion_restriction(&cx.directory, account).await?;
     }
 
     activate(cx, &cell_client, ActivationSource::Backup(restore.point.at), copy_epoch, conflicting_buckets).await?;
-    add_to_directory(cx, &cell_client, chain.summaries.last().map(|(last_summary, _)| last_summary), outcome).await
+    add_to_directory(cx, &cell_client, chain.index_summaries.last().map(|(last_summary, _)| last_summary), outcome)
+        .await
 }
 
-async fn open_archive(cx: &Context) -> Result<Archive, BackupError> {
-    let target = read::backups::plan(&cx.directory.local_view())?.target;
-    Archive::open(target.ok_or_else(|| BackupError::Refused("no backup target is set".into()))?, &cx.env).await
+async fn open_archive(cx: &Context) -> Result<BackupRepository, BackupError> {
+    let target = read::backups::backup_plan(&cx.directory.local_view())?.target;
+    BackupRepository::open(target.ok_or_else(|| BackupError::Refused("no backup target is set".into()))?, &cx.env).await
 }
 
 /// Restores the selected objects, or fills the `copy` and compares it with the backup. Returns the backup chain (a full
@@ -192,7 +195,7 @@ async fn open_archive(cx: &Context) -> Result<Archive, BackupError> {
 /// If damage is found or a drill fails, the chain is closed, so that no further backup depends on it.
 async fn read_backup(
     cx: &Context,
-    RestoreRecord { restore, copy, keeps_locks }: &RestoreRecord,
+    RestoreRecord { restore, destination: copy, keeps_locks }: &RestoreRecord,
     cell_client: &CellClient,
     outcome: &mut RestoreOutcome,
 ) -> Result<(Chain, Vec<String>), BackupError> {
@@ -204,20 +207,20 @@ async fn read_backup(
 
     let read_future = async {
         if let RestoreKind::Objects { bucket, prefix, is_one_key, into } = restore.kind.clone() {
-            let chain = archive.handle(&chain);
+            let chain = archive.chain_handle(&chain);
             let secrets = cx
-                .cells
+                .cell_admin
                 .seal_backup_key(&cell_client.cell, account, &archive.secrets_key(&chain)?)
                 .await
-                .map_err(unavailable)?;
+                .map_err(to_unavailable_error)?;
 
-            let selection = Selection {
+            let selection = ObjectSelection {
                 bucket,
                 prefix,
                 is_exact_key: is_one_key,
                 destination_bucket: into,
                 started_at: restore.started_at,
-                secrets,
+                secrets_key: secrets,
             };
 
             let task = RestoreObjects { chain, selection };
@@ -243,7 +246,7 @@ async fn read_backup(
         Err(BackupError::Damaged { .. }) => true,
         // An unknown call means that the worker and the cell run different builds, which says nothing about the chain.
         // The error code is parsed from the text, because a worker's `BackupError` has no field for it.
-        Err(BackupError::Refused(reason)) if ErrorCode::from_text(reason) == ErrorCode::UnknownCall => {
+        Err(BackupError::Refused(reason)) if TransferErrorCode::from_text(reason) == TransferErrorCode::UnknownCall => {
             restore_attempt.has_found_damage
         }
         // Chunks that the backup had to skip are no reason to close the chain, because a new full backup would skip
@@ -252,7 +255,7 @@ async fn read_backup(
             restore_attempt.has_found_damage
         }
         Err(BackupError::Refused(_)) if is_drill && check_not_cancelled(cx, account).is_ok() => true,
-        Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::ReadOnly(_)) => {
+        Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::NotOwner(_)) => {
             restore_attempt.has_found_damage
         }
     };
@@ -272,7 +275,7 @@ async fn read_backup(
 struct RestoreAttempt<'t> {
     cx: &'t Context,
     restore: &'t BackupRestore,
-    archive: &'t Archive,
+    archive: &'t BackupRepository,
     has_found_damage: bool,
 }
 
@@ -286,12 +289,12 @@ impl RestoreAttempt<'_> {
     ) -> Result<(), BackupError> {
         let bucket = task.selection.destination_bucket.clone();
         if keeps_locks {
-            let access = cell_access(cell_client, Grant::RestoreLockedObjects { bucket });
-            let job = self.cx.dispatcher.job(cell_client.account, vec![access], RestoreLockedObjects(task));
+            let access = cell_access(cell_client, TicketGrant::RestoreLockedObjects { bucket });
+            let job = self.cx.dispatcher.create_job(cell_client.account, vec![access], RestoreLockedObjects(task));
             self.track_job(job, outcome).await.map(drop)
         } else {
-            let access = cell_access(cell_client, Grant::RestoreObjects { bucket });
-            let job = self.cx.dispatcher.job(cell_client.account, vec![access], task);
+            let access = cell_access(cell_client, TicketGrant::RestoreObjects { bucket });
+            let job = self.cx.dispatcher.create_job(cell_client.account, vec![access], task);
             self.track_job(job, outcome).await.map(drop)
         }
     }
@@ -309,15 +312,15 @@ impl RestoreAttempt<'_> {
         loop {
             let task = |chain, secrets| RestoreAccount {
                 chain,
-                secrets,
+                secrets_key: secrets,
                 copy_epoch,
                 outcome: outcome.clone(),
                 blobs_to_skip,
                 is_drill,
             };
 
-            let chain = self.archive.handle(chain);
-            let access = cell_access(cell_client, Grant::Restore { start_epoch: copy_epoch });
+            let chain = self.archive.chain_handle(chain);
+            let access = cell_access(cell_client, TicketGrant::Restore { start_epoch: copy_epoch });
             let job = jobs::job_with_secrets(self.cx, (self.archive, chain), access, task).await?;
             blobs_to_skip = self.track_job(job, outcome).await?;
             if blobs_to_skip.is_none() {
@@ -335,10 +338,10 @@ impl RestoreAttempt<'_> {
     ) -> Result<Option<LostBlobs>, BackupError> {
         let mut last_recorded_at = self.cx.env.clock.now();
         loop {
-            match job.next().await.map_err(unavailable)? {
-                Update::Progress(report) => *outcome = report.state.outcome,
-                Update::Done(Report { state, result, missing_data: gaps }) => {
-                    self.archive.confirm_missing_data(&gaps).await?;
+            match job.next_update().await.map_err(to_unavailable_error)? {
+                JobUpdate::Progress(report) => *outcome = report.state.outcome,
+                JobUpdate::Done(Report { state, result, missing_files: gaps }) => {
+                    self.archive.confirm_missing_files(&gaps).await?;
                     *outcome = state.outcome;
                     self.has_found_damage |= state.has_found_damage;
                     return result.map(|()| state.lost_blobs);
@@ -370,7 +373,7 @@ async fn finish_served(
     let account = restore.account_id;
     let chain = async { open_archive(cx).await?.load_chain(account, &restore.point).await }.await;
     let last_summary = match chain {
-        Ok(mut chain) => chain.summaries.pop().map(|(last_summary, _)| last_summary),
+        Ok(mut chain) => chain.index_summaries.pop().map(|(last_summary, _)| last_summary),
         Err(error) if outcome.failure_reason.is_some() => {
             record_skipped(
                 outcome,
@@ -393,7 +396,7 @@ async fn compare_with_backup(
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
 ) -> Result<Vec<String>, BackupError> {
-    let backup_digests = chain.summaries.last().and_then(|(last_summary, _)| last_summary.point.as_ref());
+    let backup_digests = chain.index_summaries.last().and_then(|(last_summary, _)| last_summary.backup_point.as_ref());
     let backup_digests =
         &backup_digests.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.digests;
     let copy_digests: AccountDigests = cell_client.call(&Call::GetDigests).await?;
@@ -401,7 +404,7 @@ async fn compare_with_backup(
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let mut conflicting_buckets = Vec::new();
     for name in backup_digests.buckets.keys() {
         conflicting_buckets.extend(
@@ -424,7 +427,7 @@ async fn compare_with_backup(
             Some(first) => {
                 format!("{first}; use --skip-damaged to restore the rest, or --at to select an earlier backup")
             }
-            None => backup_digests.difference(&copy_digests).unwrap_or_default(),
+            None => backup_digests.first_difference(&copy_digests).unwrap_or_default(),
         };
         return Err(BackupError::Refused(reason));
     }
@@ -442,7 +445,7 @@ async fn compare_with_backup(
 /// Makes the cell read all chunks of the copy, and then decrypt its objects.
 async fn verify_copy(cx: &Context, cell_client: &CellClient) -> Result<(), BackupError> {
     let mut cursor = None;
-    while let Some(next) = kept_copy::inspect(cell_client, cursor, &move_throttle(cx)).await?.next {
+    while let Some(next) = kept_copy::inspect_next_part(cell_client, cursor, &move_throttle(cx)).await?.next {
         cursor = Some(next);
     }
 
@@ -451,13 +454,13 @@ async fn verify_copy(cx: &Context, cell_client: &CellClient) -> Result<(), Backu
         let started_at = cx.env.clock.now();
         let call = Call::Damage(DamageCall::Verify { from: cursor });
         let (next, bytes): (Option<_>, u64) = match cell_client.call_with_code(&call).await {
-            Err(failure) if failure.code == ErrorCode::UnknownCall => {
+            Err(failure) if failure.code == TransferErrorCode::UnknownCall => {
                 let cell = &cell_client.cell;
                 return Err(BackupError::Refused(format!(
                     "upgrade cell {cell}, which cannot decrypt objects in a drill: {failure}"
                 )));
             }
-            result => result.map_err(Failure::from)?,
+            result => result.map_err(TransferFailure::from)?,
         };
 
         if next.is_none() {
@@ -476,8 +479,8 @@ async fn activate(
     copy_epoch: Epoch,
     conflicting_buckets: Vec<String>,
 ) -> Result<(), BackupError> {
-    let holdings: Holdings = cell_client.call(&Call::Holdings).await?;
-    let view = cx.directory.view().await?;
+    let holdings: CellInventory = cell_client.call(&Call::Holdings).await?;
+    let view = cx.directory.linearizable_view().await?;
     let email = &holdings.account.email;
 
     // Check that the cell is still in service. A drain waits for running restores, but may have finished just before
@@ -489,22 +492,24 @@ async fn activate(
         )));
     }
 
-    if let Some(other) = read::email(&view, &normalize_email(email))? {
+    if let Some(other) = read::account_id_by_email(&view, &normalize_email(email))? {
         return Err(BackupError::Refused(format!("the email address {email} now belongs to account {other}")));
     }
 
     let last_claim = read::meta(&view)?.last_claim;
     let mut keys_to_drop = Vec::new();
     for key in holdings.account.keys {
-        if read::key(&view, &key)?.is_some() || read::tombstones::is_key_deleted(&view, cell_client.account, &key)? {
+        if read::access_key(&view, &key)?.is_some()
+            || read::tombstones::is_key_deleted(&view, cell_client.account, &key)?
+        {
             keys_to_drop.push(key);
         }
     }
 
     drop(view);
-    cell_client.call::<Status>(&Call::Drop { buckets: conflicting_buckets, keys: keys_to_drop }).await?;
+    cell_client.call::<AccountStatus>(&Call::Drop { buckets: conflicting_buckets, keys: keys_to_drop }).await?;
     FailPoint::BackupStep.hit();
-    activation::activate(cx, cell_client, source, copy_epoch, Epoch(copy_epoch.0 + 1), last_claim).await?;
+    activation::activate_copy(cx, cell_client, source, copy_epoch, Epoch(copy_epoch.0 + 1), last_claim).await?;
     FailPoint::BackupStep.hit();
     Ok(())
 }
@@ -517,7 +522,7 @@ async fn add_to_directory(
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let account = cell_client.account;
-    let holdings: Holdings = cell_client.call(&Call::Holdings).await?;
+    let holdings: CellInventory = cell_client.call(&Call::Holdings).await?;
     cell_client.call::<()>(&Call::Unfollow { feed_consumer: FEED_CONSUMER.into() }).await?;
 
     let accounts = vec![to_adopted_account(&holdings.account, holdings.account.keys.clone())];
@@ -526,7 +531,7 @@ async fn add_to_directory(
         .await?;
 
     FailPoint::BackupStep.hit();
-    if read::account(&cx.directory.view().await?, account)?.is_none() {
+    if read::account(&cx.directory.linearizable_view().await?, account)?.is_none() {
         return Err(BackupError::Unavailable(format!(
             "the email address {} now belongs to another account",
             holdings.account.email
@@ -538,22 +543,24 @@ async fn add_to_directory(
         cx.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
     }
 
-    let restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+    let restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
     let mut regions = restrictions
         .apply_to_regions(last_summary.map(|last_summary| last_summary.regions.clone()).unwrap_or_default());
-    let cell_region =
-        cx.directory.local_cell(&cell_client.cell)?.map(|cell| cell.region(cx.provisioner.region()).to_owned());
+    let cell_region = cx
+        .directory
+        .local_cell(&cell_client.cell)?
+        .map(|cell| cell.region_or(cx.provisioner.default_region()).to_owned());
     regions.extend(cell_region.filter(|cell_region| !regions.contains(cell_region)));
     standbys::controller::propose(cx, StandbyCommand::SetRegions { account, regions }).await?;
-    deliver(&cx.directory, &cx.cells, account, None).await?;
+    deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await?;
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let status = cell_client.status().await?;
     outcome.objects = status.objects;
     outcome.bytes = status.bytes;
 
     let names = last_summary
-        .and_then(|last_summary| last_summary.point.as_ref())
+        .and_then(|last_summary| last_summary.backup_point.as_ref())
         .into_iter()
         .flat_map(|point| point.digests.buckets.keys());
 

@@ -4,7 +4,7 @@ use crate::{
     context::Context,
     directory::{
         Directory,
-        changes::{Change, Schedule, Tracker},
+        changes::{ChangeTracker, Schedule, TableChange},
         format, keys, read,
         record::{Account, backups::BackupPlan},
     },
@@ -31,13 +31,13 @@ use std::collections::BTreeSet;
 /// Returns when a backup record next needs work. `target_set_at` is the time at which the backup target was set.
 pub(super) fn due_at(target_set_at: Timestamp, BackupRecord { backup, is_stopped, .. }: &BackupRecord) -> Timestamp {
     let is_in_old_target =
-        backup.last_error.is_none() && backup.last.as_ref().is_some_and(|last| last.at < target_set_at);
-    if *is_stopped || is_in_old_target { Timestamp(0) } else { backup.due }
+        backup.last_error.is_none() && backup.last_point.as_ref().is_some_and(|last| last.at < target_set_at);
+    if *is_stopped || is_in_old_target { Timestamp(0) } else { backup.due_at }
 }
 
 /// The backups of all accounts, by due time.
 pub(super) struct DueBackups {
-    backup_tracker: Tracker,
+    backup_tracker: ChangeTracker,
     schedule: Schedule<AccountId, Timestamp>,
     target_set_at: Timestamp,
     /// Accounts that have already been started in this round. An account that stays due must not keep the others
@@ -47,7 +47,7 @@ pub(super) struct DueBackups {
 
 impl Default for DueBackups {
     fn default() -> Self {
-        let backup_tracker = Tracker::new(keys::META, keys::BACKUPS);
+        let backup_tracker = ChangeTracker::new(keys::META, keys::BACKUP_PREFIX);
         Self {
             backup_tracker,
             schedule: Schedule::default(),
@@ -63,10 +63,10 @@ impl DueBackups {
             self.backup_tracker.reset();
         }
 
-        self.backup_tracker.update(directory, |change| {
+        self.backup_tracker.visit_changes(directory, |change| {
             match change {
-                Change::Reset => self.schedule = Schedule::default(),
-                Change::Row { key, value } => {
+                TableChange::Reset => self.schedule = Schedule::default(),
+                TableChange::Row { key, value } => {
                     let record: Option<BackupRecord> = value.map(format::decode).transpose()?;
                     self.schedule.set(
                         read::parse_text_id("a backup", key)?,
@@ -92,7 +92,7 @@ impl DueBackups {
     ) -> Vec<AccountId> {
         let due = self
             .schedule
-            .due(now)
+            .due_items(now)
             .copied()
             .filter(|account| !is_running(*account) && !self.started_this_round.contains(account));
 
@@ -109,17 +109,17 @@ impl DueBackups {
 
 /// Enables backups for new accounts, and starts drills when they are due.
 pub(super) struct Maintenance {
-    account_tracker: Tracker,
+    account_tracker: ChangeTracker,
     scopes: Vec<BackupScope>,
-    backup_tracker: Tracker,
+    backup_tracker: ChangeTracker,
 }
 
 impl Default for Maintenance {
     fn default() -> Self {
         Self {
-            account_tracker: Tracker::new(keys::ACCOUNTS, ""),
+            account_tracker: ChangeTracker::new(keys::ACCOUNTS, ""),
             scopes: Vec::new(),
-            backup_tracker: Tracker::new(keys::META, keys::BACKUPS),
+            backup_tracker: ChangeTracker::new(keys::META, keys::BACKUP_PREFIX),
         }
     }
 }
@@ -127,7 +127,7 @@ impl Default for Maintenance {
 impl Maintenance {
     pub(super) async fn run(&mut self, cx: &Context) -> Result<(), BackupError> {
         tokio::time::sleep(DUE_CHECK_INTERVAL).await;
-        let plan = read::backups::plan(&cx.directory.local_view())?;
+        let plan = read::backups::backup_plan(&cx.directory.local_view())?;
         let new_accounts = self.new_accounts(&cx.directory, &plan.scopes)?;
         plan::start_backups(cx, &new_accounts).await.inspect_err(|_| self.account_tracker.reset())?;
 
@@ -162,8 +162,8 @@ impl Maintenance {
         let view = directory.local_view();
         let mut new_accounts = Vec::new();
         let mut is_any_stopping = false;
-        self.account_tracker.update(directory, |change| {
-            let Change::Row { key, value: Some(value) } = change else { return Ok(()) };
+        self.account_tracker.visit_changes(directory, |change| {
+            let TableChange::Row { key, value: Some(value) } = change else { return Ok(()) };
             let id = read::parse_account_key(key)?;
             let account: Account = format::decode(value)?;
             let is_in_scope =
@@ -193,19 +193,23 @@ impl Maintenance {
         let running_restores = read::backups::running_restores(&cx.directory.local_view())?;
         let is_drilling =
             running_restores.iter().any(|(_, record)| matches!(record.restore.kind, RestoreKind::Drill { .. }));
-        let Some(target) = plan.target.filter(|target| target.drill_days > 0 && !is_drilling) else { return Ok(None) };
-        let pause =
-            |failure: &Option<String>| if failure.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_days) };
+        let Some(target) = plan.target.filter(|target| target.drill_interval_days > 0 && !is_drilling) else {
+            return Ok(None);
+        };
+        let pause = |failure: &Option<String>| {
+            if failure.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_interval_days) }
+        };
         let is_early = plan
             .last_drill
-            .is_some_and(|(last_drill_at, failure)| cx.env.clock.wall() < last_drill_at.plus(pause(&failure)));
+            .is_some_and(|(last_drill_at, failure)| cx.env.clock.wall_time() < last_drill_at.plus(pause(&failure)));
         if is_early || !self.backup_tracker.take_changed(&cx.directory) {
             return Ok(None);
         }
 
         let mut records =
             backups::read::all_backups(&cx.directory.local_view()).inspect_err(|_| self.backup_tracker.reset())?;
-        records.retain(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
+        records
+            .retain(|(_, record)| record.backup.last_point.as_ref().is_some_and(|last| last.at >= plan.target_set_at));
         if records.is_empty() {
             return Ok(None);
         }
@@ -220,19 +224,19 @@ impl Maintenance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
     use http::Method;
 
-    async fn create_account(world: &World, name: &str) -> AccountId {
+    async fn create_account(world: &ControlPlaneFixture, name: &str) -> AccountId {
         let body =
             serde_json::from_str(&format!(r#"{{"name": "{name}", "email": "{name}@example.com"}}"#)).expect("JSON");
-        let (_, response) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
+        let (_, response) = world.call_api(Method::POST, "/v1/accounts", Some(body)).await;
         response["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
     }
 
     #[tokio::test]
     async fn accounts_are_read_again_only_when_they_or_the_scopes_change() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let mut maintenance = Maintenance::default();
         let mut new_accounts = |scope| maintenance.new_accounts(&world.cx.directory, &[scope]).expect("readable");
         let first = create_account(&world, "ada").await;
@@ -244,10 +248,10 @@ mod tests {
 
     #[tokio::test]
     async fn due_backup_is_started_once_per_round() {
-        let world = World::start().await;
+        let world = ControlPlaneFixture::start().await;
         let mut due = DueBackups::default();
         let account = create_account(&world, "ada").await;
-        let now = world.cx.env.clock.wall().plus(DUE_CHECK_INTERVAL);
+        let now = world.cx.env.clock.wall_time().plus(DUE_CHECK_INTERVAL);
         let take = |due: &mut DueBackups, now| {
             due.update(&world.cx.directory, Timestamp(0)).expect("readable");
             due.take(now, 2, |_| false)
@@ -260,7 +264,7 @@ mod tests {
         assert_eq!(take(&mut due, now), [account]);
 
         let record = backups::read::backup(&world.cx.directory.local_view(), account).expect("readable");
-        let expected_due = record.expect("started").backup.due;
+        let expected_due = record.expect("started").backup.due_at;
         let next_due = now.plus(days(1));
         world.propose(BackupCommand::NoteBackup { account, expected_due, result: Err("why".into()), next_due }).await;
         due.start_round();

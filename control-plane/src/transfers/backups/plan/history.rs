@@ -6,21 +6,21 @@ use crate::{
     context::Context,
     directory::{
         Directory,
-        changes::{Change, Tracker},
+        changes::{ChangeTracker, TableChange},
         keys, read,
     },
     limits::backups::HISTORIES_WITHOUT_LISTING_MAX,
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_worker::backups::archive::{Archive, BackupError, HistoryEvent};
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_worker::backups::archive::{BackupError, BackupRepository, HistoryEvent};
 use std::collections::BTreeSet;
 
 /// Returns the events of an account that are recorded in the directory.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn events(view: &dyn Reader, account: AccountId) -> Result<Vec<HistoryEvent>, StoreError> {
+pub fn history_events(view: &dyn StateReader, account: AccountId) -> Result<Vec<HistoryEvent>, StoreError> {
     let mut events = Vec::new();
     events.extend(read::tombstones::purged_at(view, account)?.map(HistoryEvent::Purged));
     for (cell, failover) in read::moves::failovers(view, account)? {
@@ -47,7 +47,7 @@ pub fn events(view: &dyn Reader, account: AccountId) -> Result<Vec<HistoryEvent>
 type AccountFromKey = fn(&[u8]) -> Option<Result<AccountId, StoreError>>;
 
 pub struct HistoryRecorder {
-    tables: [(Tracker, AccountFromKey); 3],
+    tables: [(ChangeTracker, AccountFromKey); 3],
     /// The accounts whose events this leader has yet to record.
     pending_accounts: BTreeSet<AccountId>,
     target_location: String,
@@ -63,9 +63,9 @@ impl Default for HistoryRecorder {
             |key| (key.len() == size_of::<u64>()).then(|| read::parse_account_key(key));
 
         let tables = [
-            (Tracker::new(keys::META, keys::TOMBSTONES), tombstone_account),
-            (Tracker::new(keys::META, keys::FAILOVERS), failover_account),
-            (Tracker::new(keys::WRITTEN_OFF, ""), write_off_account),
+            (ChangeTracker::new(keys::META, keys::TOMBSTONE_PREFIX), tombstone_account),
+            (ChangeTracker::new(keys::META, keys::FAILOVER_PREFIX), failover_account),
+            (ChangeTracker::new(keys::WRITTEN_OFF, ""), write_off_account),
         ];
 
         Self { tables, pending_accounts: BTreeSet::new(), target_location: String::new() }
@@ -80,8 +80,8 @@ impl HistoryRecorder {
     pub fn update(&mut self, directory: &Directory) -> Result<bool, StoreError> {
         let pending_before = self.pending_accounts.len();
         for (table, account_from_key) in &mut self.tables {
-            table.update(directory, |change| {
-                if let Change::Row { key, value: Some(_) } = change {
+            table.visit_changes(directory, |change| {
+                if let TableChange::Row { key, value: Some(_) } = change {
                     self.pending_accounts.extend(account_from_key(key).transpose()?);
                 }
                 Ok(())
@@ -97,25 +97,25 @@ impl HistoryRecorder {
     /// Fails if the directory or the target fails. An account that fails stays pending, and does not hold up the
     /// others.
     pub async fn write_pending(&mut self, cx: &Context) -> Result<(), BackupError> {
-        let Some(target) = read::backups::plan(&cx.directory.local_view())?.target else { return Ok(()) };
-        if std::mem::replace(&mut self.target_location, target.to.clone()) != target.to {
+        let Some(target) = read::backups::backup_plan(&cx.directory.local_view())?.target else { return Ok(()) };
+        if std::mem::replace(&mut self.target_location, target.location.clone()) != target.location {
             self.tables.iter_mut().for_each(|(table, _)| table.reset());
         }
 
         self.update(&cx.directory)?;
-        let mut archive = Archive::open(target, &cx.env).await?;
-        match target::claim(cx, &mut archive).await {
-            Err(BackupError::ReadOnly(_)) => return Ok(()),
+        let mut archive = BackupRepository::open(target, &cx.env).await?;
+        match target::claim_ownership(cx, &mut archive).await {
+            Err(BackupError::NotOwner(_)) => return Ok(()),
             result => result?,
         }
 
         if self.pending_accounts.len() > HISTORIES_WITHOUT_LISTING_MAX {
-            self.pending_accounts = &self.pending_accounts & &archive.accounts().await?.into_iter().collect();
+            self.pending_accounts = &self.pending_accounts & &archive.list_accounts().await?.into_iter().collect();
         }
 
         let mut result = Ok(());
         for account in self.pending_accounts.clone() {
-            let events = events(&cx.directory.local_view(), account)?;
+            let events = history_events(&cx.directory.local_view(), account)?;
             let account_result =
                 save_restrictions(cx, &archive, account).await.and(archive.record_events(account, &events).await);
             if account_result.is_ok() {
@@ -129,7 +129,7 @@ impl HistoryRecorder {
 }
 
 /// Saves the restrictions of a written-off or purged account. No cell has them, and no further backup will save them.
-async fn save_restrictions(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
+async fn save_restrictions(cx: &Context, archive: &BackupRepository, account: AccountId) -> Result<(), BackupError> {
     let view = cx.directory.local_view();
     let directory_restrictions = read::restrictions(&view, Some(account))?;
     let is_lost = read::written_off_account(&view, account)?.is_some() && read::account(&view, account)?.is_none();
@@ -137,9 +137,9 @@ async fn save_restrictions(cx: &Context, archive: &Archive, account: AccountId) 
     drop(view);
 
     if (is_lost || is_purged)
-        && let Some((chain, _)) = archive.chains(account).await?.pop()
+        && let Some((chain, _)) = archive.list_chains(account).await?.pop()
     {
-        let merged = archive.restrictions(account, false).await?.merge(&directory_restrictions);
+        let merged = archive.load_restrictions(account, false).await?.merge(&directory_restrictions);
         archive.save_restrictions(account, &chain, &merged).await?;
     }
     Ok(())

@@ -3,12 +3,12 @@
 use crate::{
     context::Context,
     directory::{command::Rejection, format::V13, read},
-    http::error::Failure,
+    http::error::HttpError,
 };
 use bulkhead_api::RestoreKind;
 use bulkhead_model::AccountId;
 use bulkhead_transfer::{
-    backup::LockCall,
+    backup::ObjectLockCall,
     call::{self, Call},
 };
 
@@ -16,24 +16,28 @@ use bulkhead_transfer::{
 ///
 /// # Errors
 /// Fails if the bucket has no Object Lock, or if the control plane or the cell is too old to restore locks.
-pub(super) async fn check(cx: &Context, id: AccountId, kind: &RestoreKind) -> Result<(), Failure> {
+pub(super) async fn check(cx: &Context, id: AccountId, kind: &RestoreKind) -> Result<(), HttpError> {
     let RestoreKind::Objects { into, .. } = kind else {
-        return Err(Failure::invalid("keep_locks applies only to objects; a whole account always keeps its locks"));
+        return Err(HttpError::bad_request(
+            "keep_locks applies only to objects; a whole account always keeps its locks",
+        ));
     };
     if !cx.directory.supports_format(V13).await {
-        return Err(Failure::conflict("cannot restore locks, because a control plane node is too old; upgrade it"));
+        return Err(HttpError::conflict("cannot restore locks, because a control plane node is too old; upgrade it"));
     }
 
-    let cell = read::account(&cx.directory.view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
-    let cell_client = cx.cells.transfer_client(&cell, id).await?;
-    let cell_client = cell_client.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))?;
+    let cell = read::account(&cx.directory.linearizable_view().await?, id)?.ok_or(Rejection::NoSuchAccount(id))?.cell;
+    let cell_client = cx.cell_admin.transfer_client(&cell, id).await?;
+    let cell_client = cell_client.ok_or_else(|| HttpError::unavailable(format!("cell {cell} is out of service")))?;
 
-    match cell_client.call_if_supported::<()>(&Call::Locks(LockCall::Check { bucket: into.clone() })).await {
+    match cell_client.call_if_supported::<()>(&Call::Locks(ObjectLockCall::Check { bucket: into.clone() })).await {
         Ok(Some(())) => Ok(()),
-        Ok(None) => {
-            Err(Failure::conflict(format!("cannot restore locks, because cell {cell} runs an older build; upgrade it")))
+        Ok(None) => Err(HttpError::conflict(format!(
+            "cannot restore locks, because cell {cell} runs an older build; upgrade it"
+        ))),
+        Err(call::TransferFailure::Permanent(reason)) => {
+            Err(HttpError::conflict(format!("cannot restore locks: {reason}")))
         }
-        Err(call::Failure::Permanent(reason)) => Err(Failure::conflict(format!("cannot restore locks: {reason}"))),
-        Err(call::Failure::Transient(reason)) => Err(Failure::unavailable(reason)),
+        Err(call::TransferFailure::Transient(reason)) => Err(HttpError::unavailable(reason)),
     }
 }

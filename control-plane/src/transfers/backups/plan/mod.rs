@@ -10,27 +10,27 @@ use crate::{
     accounts::plan::restrictions,
     context::Context,
     directory::{DirectoryError, command::Rejection, read, record::backups::RestoreRecord, rules::cell},
-    http::error::Failure,
+    http::error::HttpError,
     limits::{
         EXCLUDED_CELLS_LISTED_MAX,
-        backups::{ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED},
+        backups::{ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED_ON_RESTORE},
     },
     placement::{plan::cells, rules::headroom},
     transfers::moves,
 };
 use bulkhead_api::{BackupPoint, BackupRestore, BackupRestoreRequest, CellState, RestoreKind, RestoreOutcome};
-use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::Stats};
-use bulkhead_transfer::Presence;
-use bulkhead_worker::backups::archive::{Archive, BackupListing};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::ResourceAmounts};
+use bulkhead_transfer::AccountPresence;
+use bulkhead_worker::backups::archive::{BackupListing, BackupRepository};
 
 /// The name of the job that reads revocations from the backup target after a recovery.
-pub const IMPORT_RESTRICTIONS_JOB: &str = "restrictions in backups";
+pub const IMPORT_RESTRICTIONS_JOB_NAME: &str = "restrictions in backups";
 
 /// Validates a restore or drill, and records it in the directory.
 ///
 /// # Errors
 /// Fails with the reason if the account cannot be restored as requested.
-pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRequest) -> Result<(), Failure> {
+pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRequest) -> Result<(), HttpError> {
     cx.require_directory_not_on_hold().await?;
     let BackupRestoreRequest { at, mut kind, skip_damaged, keep_locks } = request;
     let mut archive = open_archive(cx).await?;
@@ -41,10 +41,14 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
 
     // Read the directory before the target, because a backup may finish in between.
     let last_recorded_backup = last_backup(cx, id).await?;
-    let events = history::events(&cx.directory.view().await?, id)?;
-    let BackupListing { backups: stored, trailing_damage: damage, .. } = archive.list_backups(id, events).await?;
-    let missing_backup = last_recorded_backup
-        .filter(|last| stored.points.iter().all(|point| (&point.chain, point.index) < (&last.chain, last.index)));
+    let events = history::history_events(&cx.directory.linearizable_view().await?, id)?;
+    let BackupListing { backups: stored, newer_index_error: damage, .. } = archive.list_backups(id, events).await?;
+    let missing_backup = last_recorded_backup.filter(|last| {
+        stored
+            .points
+            .iter()
+            .all(|point| (&point.chain, point.last_index_number) < (&last.chain, last.last_index_number))
+    });
     let missing_reason = missing_backup
         .map(|last| format!("the backup taken at {} is missing from the target", cell::format_time(last.at)));
 
@@ -53,15 +57,15 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
         && let Some(reason) = damage.map(|damage| damage.to_string()).or(missing_reason)
     {
         target::back_up_now(cx, id).await?;
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "{reason}; run `bulkhead backup list {id}` and select another backup with --at"
         )));
     }
 
     let not_found_error = || {
-        Failure::not_found(format!(
+        HttpError::not_found(format!(
             "{} has no matching backup of account {id}; see `bulkhead backup list {id}`",
-            archive.target.to
+            archive.target.location
         ))
     };
 
@@ -77,18 +81,18 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
             let last_summary = archive
                 .load_chain(id, &point)
                 .await?
-                .summaries
+                .index_summaries
                 .pop()
                 .map(|(last_summary, _)| last_summary)
                 .ok_or_else(not_found_error)?;
 
             let requested_cell = to.clone().or(archive.target.drill_cell.clone().filter(|_| account.is_some()));
-            let saved_restrictions = archive.restrictions(id, skip_damaged).await?;
+            let saved_restrictions = archive.load_restrictions(id, skip_damaged).await?;
             let regions = match &account {
-                Some(account) => account.regions.clone(),
+                Some(account) => account.allowed_regions.clone(),
                 None => {
-                    Box::pin(target::undo_rehearsed_lifts(cx, &mut archive, id)).await?;
-                    restrictions::import(&cx.directory, id, None, &saved_restrictions)
+                    Box::pin(target::reinstate_restrictions_after_rehearsal(cx, &mut archive, id)).await?;
+                    restrictions::merge_into_directory(&cx.directory, id, None, &saved_restrictions)
                         .await?
                         .apply_to_regions(last_summary.regions)
                 }
@@ -97,7 +101,7 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
             let (cell, last_epoch) = choose_cell(cx, (id, &point), requested_cell, &regions).await?;
             *to = Some(cell.clone());
             // An account that was purged must return at an epoch that its tombstone does not cover.
-            let view = cx.directory.view().await?;
+            let view = cx.directory.linearizable_view().await?;
             let tombstone = read::tombstones::account(&view, id)?;
             let last_epoch = tombstone.map_or(last_epoch, |tombstone| last_epoch.max(tombstone.epoch));
             let last_epoch = last_epoch.max(read::moves::newest_copy_epoch(&view, id)?);
@@ -106,18 +110,20 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
             // A real restore skips ahead to an epoch that no earlier copy can have.
             Some((
                 cell,
-                account.map_or(Epoch(last_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED), |account| account.epoch),
+                account.map_or(Epoch(last_summary.epoch.max(last_epoch).0 + EPOCHS_SKIPPED_ON_RESTORE), |account| {
+                    account.epoch
+                }),
             ))
         }
     };
 
-    let started_at = cx.env.clock.wall();
+    let started_at = cx.env.clock.wall_time();
     let outcome = RestoreOutcome::default();
     let restore = BackupRestore { account_id: id, point, kind, skip_damaged, started_at, finished_at: None, outcome };
     let command = if keep_locks {
         BackupCommand::BeginRestoreWithLocks(restore)
     } else {
-        BackupCommand::BeginRestore { restore, copy }
+        BackupCommand::BeginRestore { restore, destination: copy }
     };
 
     Ok(propose(cx, command).await?)
@@ -126,16 +132,17 @@ pub async fn start_restore(cx: &Context, id: AccountId, request: BackupRestoreRe
 /// Returns the latest backup up to `at`. Backups are ordered by chain, not by date, because after a failover an
 /// unreachable worker may complete a backup of the deposed cell later than the first backup of the new cell.
 fn latest_point(points: Vec<BackupPoint>, at: Option<Timestamp>) -> Option<BackupPoint> {
-    let eligible_points = points.into_iter().filter(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
-    eligible_points.max_by_key(|point| (point.chain.clone(), point.index))
+    let eligible_points =
+        points.into_iter().filter(|point| at.is_none_or(|at| point.at.unix_seconds() <= at.unix_seconds()));
+    eligible_points.max_by_key(|point| (point.chain.clone(), point.last_index_number))
 }
 
 /// Returns the last backup that this fleet has written to its current target.
-async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, Failure> {
-    let view = cx.directory.view().await?;
-    let target_set_at = read::backups::plan(&view)?.since;
+async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<BackupPoint>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let target_set_at = read::backups::backup_plan(&view)?.target_set_at;
     let record = super::read::backup(&view, id)?;
-    Ok(record.and_then(|record| record.backup.last).filter(|last| last.at >= target_set_at))
+    Ok(record.and_then(|record| record.backup.last_point).filter(|last| last.at >= target_set_at))
 }
 
 /// Checks that the restore is possible. Returns the account's record if the restore needs the account to exist.
@@ -143,11 +150,11 @@ async fn check_preconditions(
     cx: &Context,
     id: AccountId,
     kind: &RestoreKind,
-) -> Result<Option<crate::directory::record::Account>, Failure> {
-    let view = cx.directory.view().await?;
+) -> Result<Option<crate::directory::record::Account>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
     let account = read::account(&view, id)?;
     match (kind, &account) {
-        (RestoreKind::Account { .. }, Some(account)) => Err(Failure::conflict(format!(
+        (RestoreKind::Account { .. }, Some(account)) => Err(HttpError::conflict(format!(
             "account {id} already exists in cell {}; use --bucket to restore objects into the account. If the cell is \
              lost, write it off first",
             account.cell
@@ -156,7 +163,7 @@ async fn check_preconditions(
             Some(write_off)
                 if read::cell(&view, &write_off.cell)?.is_some_and(|cell| cell.state == CellState::Lost) =>
             {
-                Err(Failure::conflict(format!(
+                Err(HttpError::conflict(format!(
                     "cell {} is still being written off; try again in a moment",
                     write_off.cell
                 )))
@@ -167,7 +174,7 @@ async fn check_preconditions(
         (RestoreKind::Objects { into, .. }, Some(_))
             if read::bucket(&view, into)?.is_none_or(|bucket| bucket.account != id) =>
         {
-            Err(Failure::conflict(format!(
+            Err(HttpError::conflict(format!(
                 "account {id} has no bucket {into}; create the bucket, or specify another one with --into"
             )))
         }
@@ -182,9 +189,9 @@ async fn choose_cell(
     (id, point): (AccountId, &BackupPoint),
     requested_cell: Option<CellId>,
     regions: &[String],
-) -> Result<(CellId, Epoch), Failure> {
-    let view = cx.directory.view().await?;
-    let default_region = cx.provisioner.region();
+) -> Result<(CellId, Epoch), HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let default_region = cx.provisioner.default_region();
     let all_cells = read::cells(&view)?;
     let current_cell = read::account(&view, id)?.map(|account| account.cell);
     if let Some(requested_cell) =
@@ -193,16 +200,16 @@ async fn choose_cell(
         return Err(Rejection::NoSuchCell(requested_cell.clone()).into());
     }
 
-    cx.watch
-        .recheck(&cx.cells, &all_cells, |cell| {
+    cx.cell_monitor
+        .recheck_down_cells(&cx.cell_admin, &all_cells, |cell| {
             requested_cell.as_ref().is_none_or(|requested_cell| requested_cell == cell)
         })
         .await;
 
     // An account without a list of allowed regions stays in its original region.
     let original_region =
-        all_cells.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(default_region));
-    let required = Stats { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
+        all_cells.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region_or(default_region));
+    let required = ResourceAmounts { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
     let running_restores = read::backups::running_restores(&view)?;
     let mut candidates = Vec::new();
     let mut rejection_reasons = Vec::new();
@@ -210,17 +217,17 @@ async fn choose_cell(
     for (cell, record) in all_cells.iter().filter(|(cell, record)| {
         requested_cell.as_ref().map_or(cell::is_routed(&record.state), |requested_cell| requested_cell == cell)
     }) {
-        let region = record.region(default_region);
-        let mut load = record.load(cx.watch.used_capacity(cell, record));
-        load.used = load.used.zip(pending_load(&running_restores, cell), u64::saturating_add);
+        let region = record.region_or(default_region);
+        let mut load = record.load(cx.cell_monitor.used_capacity(cell, record));
+        load.used = load.used.zip_with(pending_load(&running_restores, cell), u64::saturating_add);
 
         // The account's original regions may no longer exist, so an explicitly requested cell overrides them.
         let is_account_region = regions.iter().any(|allowed_region| allowed_region == region)
             || regions.is_empty() && original_region.is_none_or(|original_region| original_region == region);
         let is_allowed = is_account_region || requested_cell.is_some() && current_cell.is_none();
         let reason = match () {
-            () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::name(&record.state))),
-            () if current_cell.as_ref() == Some(cell) || read::moves::copy(&view, id, cell)?.is_some() => {
+            () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::state_name(&record.state))),
+            () if current_cell.as_ref() == Some(cell) || read::moves::account_copy(&view, id, cell)?.is_some() => {
                 Some("it already has the account or a copy of it".into())
             }
             () if read::moves::drain(&view, cell)?.is_some() || record.state == CellState::Draining => {
@@ -228,7 +235,7 @@ async fn choose_cell(
             }
             () if !is_allowed => Some(format!("it is in {region}, which is not an allowed region for the account")),
             () if requested_cell.is_some() && current_cell.is_some() => load.rejection_reason(required),
-            () => record.closed_reason(cx.env.clock.wall()).or_else(|| load.rejection_reason(required)),
+            () => record.closed_reason(cx.env.clock.wall_time()).or_else(|| load.rejection_reason(required)),
         };
 
         match reason.or_else(|| cells::down_reason(cx, cell, record).map(|reason| format!("it is down: {reason}"))) {
@@ -240,9 +247,9 @@ async fn choose_cell(
     drop(view);
     while !candidates.is_empty() {
         let loads: Vec<_> = candidates.iter().map(|(_, load)| *load).collect();
-        let (cell, _) = candidates.swap_remove(headroom::choose(&loads, required).unwrap_or(0));
-        match moves::plan::status(cx, &cell, id).await.map(|status| status.presence) {
-            Ok(Presence::Absent { after: last_epoch }) => return Ok((cell, last_epoch)),
+        let (cell, _) = candidates.swap_remove(headroom::choose_cell(&loads, required).unwrap_or(0));
+        match moves::plan::fetch_account_status(cx, &cell, id).await.map(|status| status.presence) {
+            Ok(AccountPresence::Absent { after: last_epoch }) => return Ok((cell, last_epoch)),
             Ok(presence) => rejection_reasons.push(format!("cell {cell}: {presence}")),
             Err(reason) => rejection_reasons.push(reason),
         }
@@ -250,28 +257,28 @@ async fn choose_cell(
 
     rejection_reasons.truncate(EXCLUDED_CELLS_LISTED_MAX);
     rejection_reasons.push("add a cell with `bulkhead cell stamp`".into());
-    Err(Failure::conflict(format!("no cell can accept the restored account: {}", rejection_reasons.join("; "))))
+    Err(HttpError::conflict(format!("no cell can accept the restored account: {}", rejection_reasons.join("; "))))
 }
 
 /// The data that running restores will still add to a cell. Without this, concurrent restores would all choose the same
 /// cell.
-fn pending_load(running_restores: &[(AccountId, RestoreRecord)], cell: &CellId) -> Stats {
+fn pending_load(running_restores: &[(AccountId, RestoreRecord)], cell: &CellId) -> ResourceAmounts {
     let restores_to_cell =
-        running_restores.iter().filter(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell));
+        running_restores.iter().filter(|(_, record)| record.destination.as_ref().is_some_and(|(to, _)| to == cell));
     restores_to_cell.fold(
-        Stats::default(),
+        ResourceAmounts::default(),
         |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
             let bytes = point.bytes.saturating_sub(outcome.bytes);
             let objects = point.objects.saturating_sub(outcome.objects);
-            sum.zip(Stats { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
+            sum.zip_with(ResourceAmounts { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
         },
     )
 }
 
-pub(super) async fn open_archive(cx: &Context) -> Result<Archive, Failure> {
-    let target = read::backups::plan(&cx.directory.view().await?)?.target;
-    let no_target_error = || Failure::conflict("no backup target is set; see `bulkhead backup target --help`");
-    Ok(Archive::open(target.ok_or_else(no_target_error)?, &cx.env).await?)
+pub(super) async fn open_archive(cx: &Context) -> Result<BackupRepository, HttpError> {
+    let target = read::backups::backup_plan(&cx.directory.linearizable_view().await?)?.target;
+    let no_target_error = || HttpError::conflict("no backup target is set; see `bulkhead backup target --help`");
+    Ok(BackupRepository::open(target.ok_or_else(no_target_error)?, &cx.env).await?)
 }
 
 /// Schedules an immediate backup of each account.
@@ -295,7 +302,15 @@ mod tests {
         let points = [("1", 0, 1_000), ("1", 1, 9_000), ("2", 0, 5_000)].map(|(chain, index, at)| {
             let at = Timestamp(at);
             let cell = "c1".parse().expect("a label");
-            BackupPoint { at, chain: chain.into(), index, cell, objects: 0, bytes: 0, written_bytes: 0 }
+            BackupPoint {
+                at,
+                chain: chain.into(),
+                last_index_number: index,
+                cell,
+                objects: 0,
+                bytes: 0,
+                written_bytes: 0,
+            }
         });
         assert_eq!(latest_point(points.to_vec(), None).as_ref(), points.last());
         assert_eq!(latest_point(points.to_vec(), Some(Timestamp(2_000))).as_ref(), points.first());

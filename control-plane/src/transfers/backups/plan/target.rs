@@ -14,15 +14,15 @@ use bulkhead_model::{
     AccountId, CellId, FleetId, Timestamp,
     restrictions::{Restriction, Restrictions},
 };
-use bulkhead_raft_store::Reader;
-use bulkhead_worker::backups::archive::{Archive, BackupError, ChainMarker, IndexSummary, LastBackup};
+use bulkhead_raft_store::StateReader;
+use bulkhead_worker::backups::archive::{BackupError, BackupRepository, ChainMarker, IndexSummary, LastBackup};
 use serde::Deserialize;
 
 /// Returns the fleet id.
 ///
 /// # Errors
 /// Fails if the directory cannot be read, or has no fleet id yet.
-pub fn fleet_id(view: &dyn Reader) -> Result<FleetId, BackupError> {
+pub fn fleet_id(view: &dyn StateReader) -> Result<FleetId, BackupError> {
     let fleet = read::fleet(view)?.map(|fleet| fleet.id);
     fleet.ok_or_else(|| BackupError::Unavailable("the fleet id has not been created yet; try again in a moment".into()))
 }
@@ -38,15 +38,15 @@ struct TargetInRecoveryNotes {
 /// Returns the current backup target. A directory that is being recovered may not know of a later target yet, so `cell`
 /// is queried for it.
 pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<BackupTarget>, CellError> {
-    let view = cx.directory.view().await?;
-    let plan = read::backups::plan(&view).map_err(DirectoryError::from)?;
+    let view = cx.directory.linearizable_view().await?;
+    let plan = read::backups::backup_plan(&view).map_err(DirectoryError::from)?;
     if !read::is_on_hold(&view).map_err(DirectoryError::from)? {
         return Ok(plan.target);
     }
     let changed_at = read::backups::target_changed_at(&view).map_err(DirectoryError::from)?;
     drop(view);
 
-    let Some(notes) = cx.cells.held_configuration(cell).await?.fleet_config_text else { return Ok(plan.target) };
+    let Some(notes) = cx.cell_admin.stored_configuration(cell).await?.fleet_config_text else { return Ok(plan.target) };
     let from_notes: TargetInRecoveryNotes = serde_json::from_str(&notes)
         .inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes"))
         .unwrap_or_default();
@@ -57,29 +57,31 @@ pub async fn current_target(cx: &Context, cell: &CellId) -> Result<Option<Backup
 /// Claims ownership of the backup target for this fleet, which makes the archive writable.
 ///
 /// # Errors
-/// Returns [`BackupError::ReadOnly`] if the target belongs to another fleet.
-pub async fn claim(cx: &Context, archive: &mut Archive) -> Result<(), BackupError> {
-    let view = cx.directory.view().await?;
+/// Returns [`BackupError::NotOwner`] if the target belongs to another fleet.
+pub async fn claim_ownership(cx: &Context, archive: &mut BackupRepository) -> Result<(), BackupError> {
+    let view = cx.directory.linearizable_view().await?;
     let fleet = fleet_id(&view)?;
-    let target_set_at = read::backups::plan(&view)?.since;
+    let target_set_at = read::backups::backup_plan(&view)?.target_set_at;
     drop(view);
 
     let has_backups = || {
         let records = crate::transfers::backups::read::all_backups(&cx.directory.local_view())?;
-        Ok(records.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= target_set_at)))
+        Ok(records
+            .iter()
+            .any(|(_, record)| record.backup.last_point.as_ref().is_some_and(|last| last.at >= target_set_at)))
     };
-    archive.claim(fleet, target_set_at, has_backups).await
+    archive.claim_ownership(fleet, target_set_at, has_backups).await
 }
 
 /// Marks a chain as damaged, and schedules a full backup. Does nothing if the target belongs to another fleet.
 pub async fn end_chain(
     cx: &Context,
-    archive: &mut Archive,
+    archive: &mut BackupRepository,
     account: AccountId,
     chain: &str,
 ) -> Result<(), BackupError> {
-    let mark_result = match claim(cx, archive).await {
-        Err(BackupError::ReadOnly(_)) => return Ok(()),
+    let mark_result = match claim_ownership(cx, archive).await {
+        Err(BackupError::NotOwner(_)) => return Ok(()),
         Err(error) => Err(error),
         Ok(()) => archive.add_marker(account, chain, ChainMarker::Damaged).await,
     };
@@ -91,14 +93,14 @@ pub async fn end_chain(
 /// # Errors
 /// Fails if the directory cannot be read or changed.
 pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupError> {
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let is_backed_up = crate::transfers::backups::read::backup(&view, account)?
         .is_some_and(|record| !record.is_stopped)
         && read::account(&view, account)?.is_some();
     drop(view);
 
     if is_backed_up {
-        let command = if cx.directory.replica().version() >= V12 {
+        let command = if cx.directory.raft_replica().format_version() >= V12 {
             BackupCommand::ReplaceBackup { account }
         } else {
             BackupCommand::StartBackups { accounts: vec![account] }
@@ -116,7 +118,7 @@ pub async fn last_backup(
     target: BackupTarget,
     account: AccountId,
 ) -> Result<Option<(BackupPoint, IndexSummary)>, BackupError> {
-    let archive = Archive::open(target, &cx.env).await?;
+    let archive = BackupRepository::open(target, &cx.env).await?;
     import_restrictions(cx, &archive, account).await?;
 
     let LastBackup { newest_readable: readable, possibly_newer: hidden } = archive.last_backup(account).await?;
@@ -126,13 +128,13 @@ pub async fn last_backup(
 /// Merges the target's restrictions of an account into the directory, and returns them.
 pub async fn import_restrictions(
     cx: &Context,
-    archive: &Archive,
+    archive: &BackupRepository,
     account: AccountId,
 ) -> Result<Restrictions, BackupError> {
-    let mut target_restrictions = archive.restrictions(account, true).await?;
+    let mut target_restrictions = archive.load_restrictions(account, true).await?;
 
     // A purge from before directory format 13 is recorded only in the account's history.
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let is_deletion_known =
         target_restrictions.merge(&read::restrictions(&view, Some(account))?).get(&Restriction::Deletion).is_some()
             || read::tombstones::account(&view, account)?.is_some();
@@ -141,17 +143,21 @@ pub async fn import_restrictions(
         target_restrictions.impose(Restriction::Deletion, purged_at);
     }
 
-    restrictions::import(&cx.directory, account, None, &target_restrictions).await?;
+    restrictions::merge_into_directory(&cx.directory, account, None, &target_restrictions).await?;
     Ok(target_restrictions)
 }
 
 /// Prepares to take over another fleet's backup target, by adding back the restrictions that this fleet removed only
 /// while rehearsing a restore. A restore counts as a rehearsal if the account has since been removed from this fleet,
 /// or backed up by the other fleet.
-pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: AccountId) -> Result<(), BackupError> {
-    let directory_restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+pub async fn reinstate_restrictions_after_rehearsal(
+    cx: &Context,
+    archive: &mut BackupRepository,
+    account: AccountId,
+) -> Result<(), BackupError> {
+    let directory_restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
     let lifted = directory_restrictions.filter(|restriction, entry| {
-        entry.is_lifted && !restriction.is_loss() && *restriction != Restriction::Deletion
+        entry.is_lifted && !restriction.is_data_loss() && *restriction != Restriction::Deletion
     });
     if lifted.is_empty() {
         return Ok(());
@@ -163,7 +169,7 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
         return Ok(());
     }
 
-    let target_restrictions = archive.restrictions(account, true).await?;
+    let target_restrictions = archive.load_restrictions(account, true).await?;
     let was_lifted = |restriction: &&Restriction| match restriction {
         // A `Remainder` restriction (the access that is left after a grant was narrowed) applies only if it is at least
         // as recent as the withdrawal of that grant.
@@ -186,9 +192,9 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
         return Ok(());
     }
 
-    match claim(cx, archive).await {
-        Err(BackupError::ReadOnly(_) | BackupError::Damaged { .. }) => {
-            Ok(restrictions::impose(&cx.directory, account, restrictions_to_impose, cx.env.clock.wall()).await?)
+    match claim_ownership(cx, archive).await {
+        Err(BackupError::NotOwner(_) | BackupError::Damaged { .. }) => {
+            Ok(restrictions::impose(&cx.directory, account, restrictions_to_impose, cx.env.clock.wall_time()).await?)
         }
         result => result,
     }
@@ -196,12 +202,16 @@ pub async fn undo_rehearsed_lifts(cx: &Context, archive: &mut Archive, account: 
 
 /// Protects the last backup from pruning until an operator confirms, if it may have changes that the account has since
 /// lost in a failover or recovery.
-pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: AccountId) -> Result<(), BackupError> {
-    let directory_restrictions = read::restrictions(&cx.directory.view().await?, Some(account))?;
+pub async fn protect_newer_backup(
+    cx: &Context,
+    archive: &BackupRepository,
+    account: AccountId,
+) -> Result<(), BackupError> {
+    let directory_restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(account))?;
     let lost_changes = directory_restrictions
         .entries()
         .filter(|(restriction, _)| matches!(restriction, Restriction::LostChanges { .. }));
-    let Some(last_loss) = lost_changes.filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed).max()
+    let Some(last_loss) = lost_changes.filter(|(_, entry)| !entry.is_lifted).map(|(_, entry)| entry.imposed_at).max()
     else {
         return Ok(());
     };
@@ -220,14 +230,14 @@ pub async fn keep_newer_backup(cx: &Context, archive: &Archive, account: Account
         newer_backup_restrictions.filter(|restriction| directory_restrictions.get(restriction).is_none()),
     );
     if !new_restrictions.is_empty() {
-        restrictions::impose(&cx.directory, account, new_restrictions, cx.env.clock.wall()).await?;
+        restrictions::impose(&cx.directory, account, new_restrictions, cx.env.clock.wall_time()).await?;
     }
     Ok(())
 }
 
 /// Whether the backup taken at `at` has changes that the account has since lost.
 fn has_lost_changes(directory_restrictions: &Restrictions, at: Timestamp, summary: &IndexSummary) -> bool {
-    let later_restrictions = directory_restrictions.clone().filter(|_, entry| entry.imposed >= at);
+    let later_restrictions = directory_restrictions.clone().filter(|_, entry| entry.imposed_at >= at);
     let is_in_gap = later_restrictions
         .imposed()
         .any(|restriction| matches!(restriction, Restriction::LostReplicas(since) if *since < at));

@@ -3,7 +3,7 @@
 use crate::{
     context::Context,
     directory::{read, rules::cell::format_time},
-    http::error::Failure,
+    http::error::HttpError,
     limits::CELL_CALL_DEADLINE,
     transfers::{
         backups::{self, plan::target::last_backup},
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 use bulkhead_worker::backups::archive::IndexSummary;
 
 /// Rejects the failover if the backup may have changes that are missing from the copy in `to`. If the failover is
@@ -22,19 +22,19 @@ pub(super) async fn check_against_last_backup(
     current_cell: &CellId,
     to: &CellId,
     is_forced: bool,
-) -> Result<Option<String>, Failure> {
-    let view = cx.directory.view().await?;
-    let standby = read::moves::copy(&view, account, to)?.and_then(|copy| copy.standby);
+) -> Result<Option<String>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let standby = read::moves::account_copy(&view, account, to)?.and_then(|copy| copy.standby);
     let in_sync_at = standby.and_then(|standby| standby.sync_point).map(|sync_point| sync_point.at);
-    let recorded_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last);
+    let recorded_backup = backups::read::backup(&view, account)?.and_then(|record| record.backup.last_point);
     let epoch = read::account(&view, account)?.map(|record| record.epoch);
     let is_on_hold = read::is_on_hold(&view)?;
     drop(view);
 
     let Some(target) = backups::plan::target::current_target(cx, to).await? else { return Ok(None) };
 
-    let copy_status = moves::plan::status(cx, to, account).await.map_err(Failure::unavailable)?;
-    let source_cell = cx.cells.source_of_copy(to, account).await?.unwrap_or_else(|| current_cell.clone());
+    let copy_status = moves::plan::fetch_account_status(cx, to, account).await.map_err(HttpError::unavailable)?;
+    let source_cell = cx.cell_admin.source_of_copy(to, account).await?.unwrap_or_else(|| current_cell.clone());
     let is_newer = |backup: &IndexSummary| {
         if backup.cell == source_cell {
             return backup.next_feed_entry() > copy_status.next_feed_entry;
@@ -44,7 +44,7 @@ pub(super) async fn check_against_last_backup(
         // positions. This happens if a standby that awaits its rebuild still follows an earlier cell, or if the backup
         // is from a later cell that a recovered directory does not know.
         let followed_epoch = match copy_status.presence {
-            Presence::Copy { start_epoch: copy_epoch } => {
+            AccountPresence::Copy { start_epoch: copy_epoch } => {
                 epoch.filter(|_| source_cell == *current_cell).max(Some(copy_epoch))
             }
             _ => epoch,
@@ -80,7 +80,7 @@ pub(super) async fn check_against_last_backup(
     }
 
     if !is_readable {
-        return Err(super::copies::rejection(account, format!("{warning}. To fail over anyway, add --force")));
+        return Err(super::copies::failover_rejection(account, format!("{warning}. To fail over anyway, add --force")));
     }
 
     let discard_command = match standby {
@@ -92,5 +92,5 @@ pub(super) async fn check_against_last_backup(
         "{warning}. If cell {current_cell} will return, add --force. If it is lost, run `bulkhead account \
          {discard_command}`, write the cell off, and restore the backup"
     );
-    Err(super::copies::rejection(account, reason))
+    Err(super::copies::failover_rejection(account, reason))
 }

@@ -12,8 +12,8 @@ use crate::{
         record::moves::{MovePurpose, StandbyPhase},
     },
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
         routes::Routes,
     },
     transfers::{
@@ -28,7 +28,7 @@ use crate::{
 use axum::{Json, extract::State};
 use bulkhead_api::{AccountMove, FailoverRequest};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_transfer::Presence;
+use bulkhead_transfer::AccountPresence;
 
 pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::FAIL_OVER, fail_over)
@@ -36,20 +36,20 @@ pub fn routes(routes: Routes) -> Routes {
 
 async fn fail_over(
     State(cx): State<Context>,
-    Id(id): Id<AccountId>,
-    Body(request): Body<FailoverRequest>,
-) -> Reply<AccountMove> {
+    PathId(id): PathId<AccountId>,
+    JsonBody(request): JsonBody<FailoverRequest>,
+) -> ApiResult<AccountMove> {
     cx.require_trusted_directory().await?;
     if let Some(account_move) = written_off::fail_over(&cx, id, &request).await? {
         return Ok(Json(account_move));
     }
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let current_cell = require_account(&view, id)?.cell;
     let running_move = read::moves::running_move(&view, id)?;
-    let mut candidate_cells: Vec<_> = read::moves::copies(&view, id)?
+    let mut candidate_cells: Vec<_> = read::moves::account_copies(&view, id)?
         .into_iter()
-        .filter(|(_, copy)| copy.phase() == Some(StandbyPhase::Following))
+        .filter(|(_, copy)| copy.standby_phase() == Some(StandbyPhase::Following))
         .map(|(cell, _)| cell)
         .collect();
 
@@ -58,15 +58,15 @@ async fn fail_over(
         running_move.filter(|record| record.purpose != MovePurpose::Move).map(|record| record.state.to);
     if request.to.as_ref() == Some(&current_cell) || switchover_target.as_ref() == Some(&current_cell) {
         if switchover_target.is_none()
-            && let Err(error) = moves::plan::status(&cx, &current_cell, id).await
+            && let Err(error) = moves::plan::fetch_account_status(&cx, &current_cell, id).await
         {
-            return Err(copies::rejection(
+            return Err(copies::failover_rejection(
                 id,
                 format!("it is already in cell {current_cell}, which does not answer: {error}"),
             ));
         }
 
-        return moves::api::show(State(cx), Id(id)).await;
+        return moves::api::show(State(cx), PathId(id)).await;
     }
 
     let mut warnings = Vec::new();
@@ -79,16 +79,20 @@ async fn fail_over(
     // Check the cells' health again. If the account's cell has just come back, a planned switchover is possible and no
     // writes are lost.
     let cells = read::cells(&cx.directory.local_view())?;
-    cx.watch
-        .recheck(&cx.cells, &cells, |cell| candidate_cells.contains(cell) || *cell == current_cell && !request.force)
+    cx.cell_monitor
+        .recheck_down_cells(&cx.cell_admin, &cells, |cell| {
+            candidate_cells.contains(cell) || *cell == current_cell && !request.force
+        })
         .await;
 
     let mut most_recent_copy = None;
     let mut reason = "no complete standby was found; see `bulkhead account standby`".to_owned();
     for cell in candidate_cells {
-        match moves::plan::status(&cx, &cell, id).await {
+        match moves::plan::fetch_account_status(&cx, &cell, id).await {
             // A fenced account here means that the cell was recovered to a state from before a switchover.
-            Ok(status) if status.next_feed_entry.is_none() || matches!(status.presence, Presence::Fenced { .. }) => {
+            Ok(status)
+                if status.next_feed_entry.is_none() || matches!(status.presence, AccountPresence::Fenced { .. }) =>
+            {
                 reason = format!("cell {cell} has lost its copy");
             }
             Ok(status) => most_recent_copy = most_recent_copy.max(Some((status.next_feed_entry, cell))),
@@ -109,7 +113,7 @@ async fn fail_over(
     }
 
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
-    let Json(account_move) = moves::api::show(State(cx), Id(id)).await?;
+    let Json(account_move) = moves::api::show(State(cx), PathId(id)).await?;
     Ok(Json(AccountMove { reason: warning.or(account_move.reason), ..account_move }))
 }
 
@@ -120,21 +124,21 @@ async fn fail_over_to_copy(
     current_cell: &CellId,
     request: &FailoverRequest,
     reason: String,
-) -> Result<Vec<String>, Failure> {
-    let mut copy = copies::choose(cx, id, request, reason).await?;
+) -> Result<Vec<String>, HttpError> {
+    let mut copy = copies::choose_failover_copy(cx, id, request, reason).await?;
     if !request.force && !is_account_cell_down(cx, current_cell, id).await? {
         let reason = format!(
             "there is no complete standby, and cell {current_cell} is still up; run `bulkhead account moves undo {id}` \
              to move the account back to cell {}",
             copy.cell_client.cell
         );
-        return Err(copies::rejection(id, reason));
+        return Err(copies::failover_rejection(id, reason));
     }
 
     let mut warnings = Vec::new();
     if !copy.is_stale {
         let mut comparison = other_copies::compare(cx, id, &copy.cell_client.cell).await?;
-        if request.to.is_none() && cx.directory.replica().version() >= V13 {
+        if request.to.is_none() && cx.directory.raft_replica().format_version() >= V13 {
             copy.cell_client = comparison.newer_copy.take().unwrap_or(copy.cell_client);
         }
         warnings.extend(comparison.warnings());

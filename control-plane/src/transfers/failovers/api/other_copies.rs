@@ -4,12 +4,12 @@
 use crate::{
     context::Context,
     directory::{read, record::moves::CopyState},
-    http::error::Failure,
-    limits::RECHECK_TIMEOUT,
+    http::error::HttpError,
+    limits::DOWN_CELL_RECHECK_TIMEOUT,
     transfers::moves::{self, plan::copy_feed_position},
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_transfer::{CellClient, Presence, Step};
+use bulkhead_transfer::{AccountPresence, CellClient, MoveStep};
 use futures::future::join_all;
 
 #[derive(Default)]
@@ -31,13 +31,13 @@ impl Comparison {
     }
 }
 
-pub(super) async fn compare(cx: &Context, account: AccountId, chosen_cell: &CellId) -> Result<Comparison, Failure> {
-    let view = cx.directory.view().await?;
+pub(super) async fn compare(cx: &Context, account: AccountId, chosen_cell: &CellId) -> Result<Comparison, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
     let copies =
-        read::moves::copies(&view, account)?.into_iter().filter(|(_, copy)| copy.state == CopyState::Following);
+        read::moves::account_copies(&view, account)?.into_iter().filter(|(_, copy)| copy.state == CopyState::Following);
     let mut other_copies: Vec<_> = copies.map(|(cell, copy)| (cell, [Some(copy.first_epoch), None])).collect();
     if let Some(running_move) = read::moves::running_move(&view, account)?.map(|record| record.state)
-        && !matches!(running_move.step, Step::Switched { .. })
+        && !matches!(running_move.step, MoveStep::Switched { .. })
     {
         other_copies.push((running_move.to, [Some(running_move.start_epoch), running_move.kept_copy]));
     }
@@ -46,11 +46,13 @@ pub(super) async fn compare(cx: &Context, account: AccountId, chosen_cell: &Cell
     drop(view);
 
     let mut comparison = Comparison::default();
-    let mut furthest_position =
-        moves::plan::status(cx, chosen_cell, account).await.map_err(Failure::unavailable)?.next_feed_entry;
+    let mut furthest_position = moves::plan::fetch_account_status(cx, chosen_cell, account)
+        .await
+        .map_err(HttpError::unavailable)?
+        .next_feed_entry;
     for (cell, epochs) in other_copies {
-        let Some(cell_client) = cx.cells.transfer_client(&cell, account).await? else { continue };
-        match tokio::time::timeout(RECHECK_TIMEOUT, copy_feed_position(&cell_client, &epochs)).await {
+        let Some(cell_client) = cx.cell_admin.transfer_client(&cell, account).await? else { continue };
+        match tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, copy_feed_position(&cell_client, &epochs)).await {
             Ok(Ok(position)) if position > furthest_position => {
                 furthest_position = position;
                 comparison.newer_copy = Some(cell_client);
@@ -69,10 +71,12 @@ pub(super) async fn check_unrecorded_copies(
     cx: &Context,
     account: AccountId,
     current_cell: &CellId,
-) -> Result<Vec<String>, Failure> {
-    let unresponsive_cells = read::hold(&cx.directory.local_view())?.map(|hold| hold.awaited_cells).unwrap_or_default();
+) -> Result<Vec<String>, HttpError> {
+    let unresponsive_cells =
+        read::recovery_hold(&cx.directory.local_view())?.map(|hold| hold.awaited_cells).unwrap_or_default();
     let other_cells: Vec<_> = unresponsive_cells.iter().filter(|cell| *cell != current_cell).collect();
-    let fetch_status = |cell| tokio::time::timeout(RECHECK_TIMEOUT, moves::plan::status(cx, cell, account));
+    let fetch_status =
+        |cell| tokio::time::timeout(DOWN_CELL_RECHECK_TIMEOUT, moves::plan::fetch_account_status(cx, cell, account));
     let responses = join_all(other_cells.iter().copied().map(fetch_status)).await;
 
     let mut warnings = Vec::new();
@@ -84,9 +88,9 @@ pub(super) async fn check_unrecorded_copies(
             continue;
         };
 
-        if !matches!(status.presence, Presence::Absent { .. }) {
+        if !matches!(status.presence, AccountPresence::Absent { .. }) {
             let reason = format!("the recovery has yet to compare its copy in cell {cell}; try again in a moment");
-            return Err(super::copies::rejection(account, reason));
+            return Err(super::copies::failover_rejection(account, reason));
         }
     }
 

@@ -3,13 +3,13 @@
 //!
 //! The copy's record is removed last, so that an interrupted request can be retried.
 
-use super::copies::{self, rejection};
+use super::copies::{self, failover_rejection};
 use crate::{
-    accounts::plan::{deliver::deliver, restrictions},
+    accounts::plan::{deliver::deliver_account_state, restrictions},
     context::Context,
     directory::{caller, read, record::moves::StandbyPhase, rules::account::normalize_email},
-    http::error::Failure,
-    limits::backups::EPOCHS_SKIPPED,
+    http::error::HttpError,
+    limits::backups::EPOCHS_SKIPPED_ON_RESTORE,
     transfers::{
         moves::{command::MoveCommand, plan::release},
         standbys::plan::{
@@ -20,11 +20,11 @@ use crate::{
 };
 use bulkhead_api::{AccountMove, CellState, FailoverRequest, MoveState};
 use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use bulkhead_transfer::{
-    CellClient, Order, Presence,
-    call::{self, Call, Holdings, OrderParams, Status},
-    series::Series,
+    AccountPresence, CellClient, PresenceOrder,
+    call::{self, AccountStatus, Call, CellInventory, OrderParams},
+    series::ImportSeries,
 };
 
 /// Activates a copy of a written-off account. Returns `None` for any other account.
@@ -32,10 +32,10 @@ pub(super) async fn fail_over(
     cx: &Context,
     id: AccountId,
     request: &FailoverRequest,
-) -> Result<Option<AccountMove>, Failure> {
-    let view = cx.directory.view().await?;
+) -> Result<Option<AccountMove>, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
     let current_cell = read::account(&view, id)?.map(|account| account.cell);
-    let copies = read::moves::copies(&view, id)?;
+    let copies = read::moves::account_copies(&view, id)?;
 
     // With `--force --to`, also accept a copy of an account that was purged, or whose write-off the recovered directory
     // has no record of. An earlier attempt may already have activated that copy.
@@ -43,7 +43,7 @@ pub(super) async fn fail_over(
     let requested_copy = copies.iter().find(|(cell, _)| request.force && request.to.as_ref() == Some(cell));
     let is_forced_copy_usable = requested_copy.is_some_and(|(cell, copy)| {
         current_cell.is_none()
-            && (matches!(copy.phase(), Some(StandbyPhase::Deposed | StandbyPhase::Following))
+            && (matches!(copy.standby_phase(), Some(StandbyPhase::Deposed | StandbyPhase::Following))
                 || copy.needs_operator_decision())
             || current_cell.as_ref() == Some(cell)
     });
@@ -60,8 +60,8 @@ pub(super) async fn fail_over(
 
     let mut serving_client = None;
     for (cell, _) in &copies {
-        if release::is_served(cx, cell, id).await {
-            serving_client = cx.cells.transfer_client(cell, id).await?;
+        if release::is_served_by_cell(cx, cell, id).await {
+            serving_client = cx.cell_admin.transfer_client(cell, id).await?;
         }
     }
 
@@ -74,7 +74,7 @@ pub(super) async fn fail_over(
                  {id}`"
             );
 
-            let cell_client = copies::choose(cx, id, request, no_copy_reason).await?.cell_client;
+            let cell_client = copies::choose_failover_copy(cx, id, request, no_copy_reason).await?.cell_client;
             if let Some(backup_warning) =
                 super::backups::check_against_last_backup(cx, id, &from, &cell_client.cell, request.force).await?
             {
@@ -91,11 +91,11 @@ pub(super) async fn fail_over(
     cell_client
         .call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(&from) })
         .await
-        .map_err(|error| rejection(id, error))?;
+        .map_err(|error| failover_rejection(id, error))?;
 
     add_to_directory(cx, &cell_client).await?;
     tracing::warn!(account = %id, cell = %cell_client.cell, "failed over a written-off account to a copy");
-    let now = cx.env.clock.wall();
+    let now = cx.env.clock.wall_time();
     Ok(Some(AccountMove {
         account_id: id,
         from,
@@ -103,8 +103,8 @@ pub(super) async fn fail_over(
         state: MoveState::Done,
         reason: Some(warning),
         started_at: now,
-        since: now,
-        requested_by: caller::name(),
+        state_entered_at: now,
+        requested_by: caller::current_name(),
         progress: None,
         expected_pause_ms: None,
         pause_ms: None,
@@ -112,7 +112,7 @@ pub(super) async fn fail_over(
     }))
 }
 
-fn check_preconditions(view: &dyn Reader, id: AccountId, from: &CellId, is_purged: bool) -> Result<(), Failure> {
+fn check_preconditions(view: &dyn StateReader, id: AccountId, from: &CellId, is_purged: bool) -> Result<(), HttpError> {
     let reason = if is_purged {
         "the account was purged".to_owned()
     } else if read::cell(view, from)?.is_some_and(|cell| cell.state == CellState::Lost) {
@@ -125,33 +125,33 @@ fn check_preconditions(view: &dyn Reader, id: AccountId, from: &CellId, is_purge
         return Ok(());
     };
 
-    Err(rejection(id, reason))
+    Err(failover_rejection(id, reason))
 }
 
-async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), Failure> {
+async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), HttpError> {
     let id = cell_client.account;
-    let to_rejection = |error| rejection(cell_client.account, error);
-    let (Presence::Copy { start_epoch: copy_epoch } | Presence::Fenced { epoch: copy_epoch }) =
+    let to_rejection = |error| failover_rejection(cell_client.account, error);
+    let (AccountPresence::Copy { start_epoch: copy_epoch } | AccountPresence::Fenced { epoch: copy_epoch }) =
         cell_client.status().await.map_err(to_rejection)?.presence
     else {
-        return Err(rejection(id, "the copy changed during the failover; try again"));
+        return Err(failover_rejection(id, "the copy changed during the failover; try again"));
     };
 
     // Start a new series of transfer pages, so that the cell rejects further pages from any worker that can still reach
     // the written-off cell.
-    Series::begin(cell_client, copy_epoch).await.map_err(to_rejection)?;
+    ImportSeries::begin(cell_client, copy_epoch).await.map_err(to_rejection)?;
 
-    let holdings: Holdings = cell_client.call(&Call::Holdings).await.map_err(to_rejection)?;
-    let view = cx.directory.view().await?;
+    let holdings: CellInventory = cell_client.call(&Call::Holdings).await.map_err(to_rejection)?;
+    let view = cx.directory.linearizable_view().await?;
     let email = &holdings.account.email;
-    if let Some(other_account) = read::email(&view, &normalize_email(email))? {
-        return Err(rejection(
+    if let Some(other_account) = read::account_id_by_email(&view, &normalize_email(email))? {
+        return Err(failover_rejection(
             id,
             format!("the email address {email} now belongs to account {other_account}; delete that account first"),
         ));
     }
 
-    let sync_point = read::moves::copy(&view, id, &cell_client.cell)?.and_then(|copy| copy.standby?.sync_point);
+    let sync_point = read::moves::account_copy(&view, id, &cell_client.cell)?.and_then(|copy| copy.standby?.sync_point);
     let last_claim = read::meta(&view)?.last_claim;
     let purged_epoch = read::tombstones::purged_account(&view, id)?.map(|tombstone| tombstone.epoch);
     let newest_epoch = copy_epoch.max(read::moves::newest_copy_epoch(&view, id)?);
@@ -159,20 +159,25 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), Failure>
 
     // If the cell lost the account in an earlier failover and has fenced it, convert that data into a copy. This has no
     // effect on any other copy.
-    cell_client.order(Order::Keep { epoch: copy_epoch }, OrderParams::default()).await.map_err(to_rejection)?;
+    cell_client
+        .send_order(PresenceOrder::Keep { epoch: copy_epoch }, OrderParams::default())
+        .await
+        .map_err(to_rejection)?;
 
     // Normally, remove the buckets and keys that have tombstones. Skip this for a purged account, because a purge
     // leaves a tombstone for every bucket.
     if purged_epoch.is_some() {
-        restrictions::lift_deletion(&cx.directory, id).await?;
+        restrictions::lift_deletion_restriction(&cx.directory, id).await?;
     } else {
-        let drop_call = names::drop_deleted_call(cx, cell_client, holdings, copy_epoch).await.map_err(to_rejection)?;
-        cell_client.call::<Status>(&drop_call).await.map_err(to_rejection)?;
+        let drop_call =
+            names::build_drop_deleted_call(cx, cell_client, holdings, copy_epoch).await.map_err(to_rejection)?;
+        cell_client.call::<AccountStatus>(&drop_call).await.map_err(to_rejection)?;
     }
 
     // Skip ahead to an unused epoch, because the account may have moved to other cells since this copy was started.
-    let epoch = Epoch(purged_epoch.map_or(newest_epoch, |epoch| epoch.max(newest_epoch)).0 + EPOCHS_SKIPPED + 1);
-    activation::activate(
+    let epoch =
+        Epoch(purged_epoch.map_or(newest_epoch, |epoch| epoch.max(newest_epoch)).0 + EPOCHS_SKIPPED_ON_RESTORE + 1);
+    activation::activate_copy(
         cx,
         cell_client,
         ActivationSource::Copy { sync_point, followed_cell: None },
@@ -185,20 +190,21 @@ async fn activate(cx: &Context, cell_client: &CellClient) -> Result<(), Failure>
     .map_err(to_rejection)
 }
 
-async fn add_to_directory(cx: &Context, cell_client: &CellClient) -> Result<(), Failure> {
+async fn add_to_directory(cx: &Context, cell_client: &CellClient) -> Result<(), HttpError> {
     let account = cell_client.account;
     let cell = cell_client.cell.clone();
-    let holdings: Holdings = cell_client.call(&Call::Holdings).await.map_err(|error| rejection(account, error))?;
+    let holdings: CellInventory =
+        cell_client.call(&Call::Holdings).await.map_err(|error| failover_rejection(account, error))?;
     names::import_into_directory(cx, &cell, &holdings).await?;
-    if read::account(&cx.directory.view().await?, account)?.is_none() {
-        return Err(rejection(
+    if read::account(&cx.directory.linearizable_view().await?, account)?.is_none() {
+        return Err(failover_rejection(
             account,
             format!("the email address {} now belongs to another account", holdings.account.email),
         ));
     }
 
-    deliver(&cx.directory, &cx.cells, account, None).await?;
-    let record = read::moves::copy(&cx.directory.view().await?, account, &cell)?;
+    deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await?;
+    let record = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, &cell)?;
     if let Some(record) = record {
         cx.directory.propose(MoveCommand::ForgetCopy { account, cell, copy_epoch: record.first_epoch }).await?;
     }

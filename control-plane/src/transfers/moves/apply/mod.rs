@@ -12,7 +12,7 @@ use super::{command::MoveCommand, rules};
 use crate::{
     cells::apply::lifecycle,
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         read,
         record::{
@@ -21,19 +21,19 @@ use crate::{
         },
         rules::cell,
     },
-    limits::MOVES_MAX,
+    limits::CONCURRENT_MOVES_MAX,
 };
 use bulkhead_api::{CellState, ClosedBy};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    api::control_plane::Stats,
-    routing::{AccountRoute, Change},
+    api::control_plane::ResourceAmounts,
+    routing::{AccountRoute, RoutingChange},
 };
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::{Event, Move, Step};
+use bulkhead_transfer::{Move, MoveEvent, MoveStep};
 use std::time::Duration;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> ApplyResult {
     match command {
         MoveCommand::BeginMove { account, to, observed_load, stored_usage } => {
             return start_move(changes, account, to, observed_load, stored_usage);
@@ -53,7 +53,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> Decision {
         }
         MoveCommand::NoteCopy { account, cell, copy_epoch, state, last_error } => {
             if let Some(copy) =
-                read::moves::copy(changes.view, account, &cell)?.filter(|copy| copy.first_epoch == copy_epoch)
+                read::moves::account_copy(changes.view, account, &cell)?.filter(|copy| copy.first_epoch == copy_epoch)
             {
                 let state =
                     if state == CopyState::Following || copy.state == CopyState::Unwanted { copy.state } else { state };
@@ -61,9 +61,11 @@ pub fn run(changes: &mut ChangeSet<'_>, command: MoveCommand) -> Decision {
             }
         }
         MoveCommand::ForgetCopy { account, cell, copy_epoch } => {
-            if read::moves::copy(changes.view, account, &cell)?.is_some_and(|copy| copy.first_epoch == copy_epoch) {
+            if read::moves::account_copy(changes.view, account, &cell)?
+                .is_some_and(|copy| copy.first_epoch == copy_epoch)
+            {
                 changes.put_copy(account, &cell, None)?;
-                change_cell(changes, &cell, |record| record.accounts = record.accounts.saturating_sub(1))?;
+                change_cell(changes, &cell, |record| record.account_count = record.account_count.saturating_sub(1))?;
             }
         }
         MoveCommand::EndDrain { cell } => end_drain(changes, &cell)?,
@@ -76,18 +78,18 @@ fn start_move(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     to: CellId,
-    observed_load: Stats,
-    stored_usage: Stats,
-) -> Decision {
+    observed_load: ResourceAmounts,
+    stored_usage: ResourceAmounts,
+) -> ApplyResult {
     let account = changes.require_account(id)?;
     let mut target = changes.require_cell(&to)?;
-    let running_moves = super::read::all_running(changes.view)?;
-    let copy = read::moves::copy(changes.view, id, &to)?;
+    let running_moves = super::read::running_moves(changes.view)?;
+    let copy = read::moves::account_copy(changes.view, id, &to)?;
     let reusable_copy_epoch =
         copy.as_ref().filter(|copy| copy.state == CopyState::Following).map(|copy| copy.first_epoch);
     let reservation = rules::required_capacity(&account, stored_usage);
 
-    let purpose = if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) {
+    let purpose = if copy.as_ref().is_some_and(|copy| copy.standby_phase().is_some()) {
         MovePurpose::Switchover
     } else {
         MovePurpose::Move
@@ -101,12 +103,12 @@ fn start_move(
     let reason = match running_moves.iter().find(|(moving_account, _)| *moving_account == id) {
         Some((_, record)) if record.state.to == to => return Ok(CommandResult::Ok),
         Some((_, record)) => Some(rules::already_moving_reason(id, &record.state)),
-        None if running_moves.len() >= MOVES_MAX => {
-            Some(format!("the limit of {MOVES_MAX} concurrent moves has been reached; try again later"))
+        None if running_moves.len() >= CONCURRENT_MOVES_MAX => {
+            Some(format!("the limit of {CONCURRENT_MOVES_MAX} concurrent moves has been reached; try again later"))
         }
         None => rules::move_blocker(&account).or_else(|| {
             candidate
-                .rejection_reason(&account, reservation, changes.time())
+                .rejection_reason(&account, reservation, changes.command_time())
                 .map(|reason| format!("cell {to}: {reason}"))
         }),
     };
@@ -118,10 +120,10 @@ fn start_move(
     // The move reuses an existing copy, which already counts towards the cell's accounts.
     match copy {
         Some(_) => changes.put_copy(id, &to, None)?,
-        None => target.accounts += 1,
+        None => target.account_count += 1,
     }
 
-    target.reserved = target.reserved.zip(reservation, u64::saturating_add);
+    target.reserved = target.reserved.zip_with(reservation, u64::saturating_add);
     changes.put_cell_reservation(&to, &target);
     if let Some(group) = &account.anti_affinity_group {
         changes.put_anti_affinity(group, &to);
@@ -141,34 +143,34 @@ pub fn target_candidate<'t>(
     changes: &ChangeSet<'_>,
     (id, account): (AccountId, &Account),
     (to, cell): (&'t CellId, &'t Cell),
-    observed_load: Stats,
+    observed_load: ResourceAmounts,
 ) -> Result<rules::TargetCandidate<'t>, StoreError> {
     let has_group_member = account
         .anti_affinity_group
         .as_ref()
-        .map(|group| read::has_group_member(changes.view, group, to))
+        .map(|group| read::has_anti_affinity_member(changes.view, group, to))
         .transpose()?;
 
-    let is_deposed =
-        read::moves::copy(changes.view, id, to)?.is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed));
+    let is_deposed = read::moves::account_copy(changes.view, id, to)?
+        .is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed));
     Ok(rules::TargetCandidate {
         id: to,
         cell,
         observed_load,
         has_copy: false,
-        has_group_member: has_group_member.unwrap_or(false),
+        has_anti_affinity_conflict: has_group_member.unwrap_or(false),
         is_draining: read::moves::drain(changes.view, to)?.is_some(),
-        has_conflicting_data: is_deposed || read::backups::has_copy(changes.view, id, to)?,
+        has_conflicting_data: is_deposed || read::backups::has_restore_copy(changes.view, id, to)?,
     })
 }
 
-pub fn new_record(changes: &ChangeSet<'_>, state: Move, reservation: Stats) -> MoveRecord {
-    let now = changes.time();
+pub fn new_record(changes: &ChangeSet<'_>, state: Move, reservation: ResourceAmounts) -> MoveRecord {
+    let now = changes.command_time();
     MoveRecord {
         state,
         reserved: reservation,
         started_at: now,
-        since: now,
+        step_entered_at: now,
         started_by: changes.caller(),
         last_error: None,
         expected_pause_ms: None,
@@ -180,8 +182,8 @@ fn record_rejected_move(changes: &mut ChangeSet<'_>, id: AccountId, reason: Stri
     if let Some(Account { cell, epoch, .. }) = read::account(changes.view, id)?
         && read::moves::running_move(changes.view, id)?.is_none()
     {
-        let state = Move { step: Step::Failed { reason }, ..Move::new(cell.clone(), cell, epoch, None) };
-        let record = new_record(changes, state, Stats::default());
+        let state = Move { step: MoveStep::Failed { reason }, ..Move::new(cell.clone(), cell, epoch, None) };
+        let record = new_record(changes, state, ResourceAmounts::default());
         changes.put_move_unaudited(id, &record);
     }
     Ok(())
@@ -191,18 +193,20 @@ fn advance(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     expected_epoch: Epoch,
-    event: Event,
+    event: MoveEvent,
     retention: Duration,
 ) -> Result<(), StoreError> {
     let Some(old_record) = read::moves::running_move(changes.view, id)? else { return Ok(()) };
     let account = read::account(changes.view, id)?;
     let event = match event {
-        Event::Switch => switch_blocker(changes, account.as_ref(), &old_record.state)?
-            .map_or(Event::Switch, |reason| Event::Abort { fatal_error: Some(reason) }),
+        MoveEvent::Switch => switch_blocker(changes, account.as_ref(), &old_record.state)?
+            .map_or(MoveEvent::Switch, |reason| MoveEvent::Abort { fatal_error: Some(reason) }),
         event => event,
     };
 
-    let Some(state) = old_record.state.after(expected_epoch, event, changes.meta.last_claim) else { return Ok(()) };
+    let Some(state) = old_record.state.apply_event(expected_epoch, event, changes.meta.last_claim) else {
+        return Ok(());
+    };
     apply_state(changes, (id, account), MoveRecord { state, ..old_record }, retention)
 }
 
@@ -216,24 +220,26 @@ pub fn apply_state(
     let state @ Move { from, to, .. } = &record.state;
     let reservation = record.reserved;
     match &state.step {
-        Step::Copying | Step::Fencing | Step::Resuming { .. } => {}
-        Step::Switched { .. } => {
+        MoveStep::Copying | MoveStep::Fencing | MoveStep::Resuming { .. } => {}
+        MoveStep::Switched { .. } => {
             let account_reservation = account.as_ref().map(|account| account.reserved).unwrap_or_default();
             change_cell(changes, from, |cell| {
-                cell.reserved = cell.reserved.zip(account_reservation, u64::saturating_sub)
+                cell.reserved = cell.reserved.zip_with(account_reservation, u64::saturating_sub)
             })?;
 
             change_cell(changes, to, |cell| {
-                cell.reserved =
-                    cell.reserved.zip(reservation, u64::saturating_sub).zip(account_reservation, u64::saturating_add);
+                cell.reserved = cell
+                    .reserved
+                    .zip_with(reservation, u64::saturating_sub)
+                    .zip_with(account_reservation, u64::saturating_add);
             })?;
 
             leave_anti_affinity_group(changes, account.as_ref(), from);
             stop_following(changes, id)?;
         }
-        Step::Done { .. } => {
+        MoveStep::Done { .. } => {
             let copy_epoch = state.epoch;
-            let expires_at = changes.time().plus(retention);
+            let expires_at = changes.command_time().plus(retention);
             let copy = match record.purpose {
                 MovePurpose::Move => CopyRecord {
                     first_epoch: copy_epoch,
@@ -248,19 +254,22 @@ pub fn apply_state(
 
             changes.put_copy(id, from, Some(&copy))?;
         }
-        Step::Failed { .. } => release_target(changes, (id, account.as_ref()), &record)?,
+        MoveStep::Failed { .. } => release_target(changes, (id, account.as_ref()), &record)?,
     }
 
     if let Some((account, (cell, epoch))) = account.zip(state.route_to_publish())
         && epoch > account.epoch
     {
         if crate::directory::rules::account::is_routed(account.state) {
-            changes.publish(&Change::Account { account: id, home: AccountRoute { cell: cell.clone(), epoch } });
+            changes.publish_routing_change(&RoutingChange::Account {
+                account: id,
+                home: AccountRoute { cell: cell.clone(), epoch },
+            });
         }
         changes.put_account(id, &Account { cell: cell.clone(), epoch, ..account })?;
     }
 
-    changes.put_move(id, &MoveRecord { since: changes.time(), last_error: None, ..record })
+    changes.put_move(id, &MoveRecord { step_entered_at: changes.command_time(), last_error: None, ..record })
 }
 
 /// Releases the reservation of a failed move. Its copy is deleted or becomes a standby again.
@@ -270,13 +279,13 @@ pub fn release_target(
     record: &MoveRecord,
 ) -> Result<(), StoreError> {
     let Move { to, start_epoch: copy_epoch, kept_copy: reusable_copy_epoch, .. } = &record.state;
-    change_cell(changes, to, |cell| cell.reserved = cell.reserved.zip(record.reserved, u64::saturating_sub))?;
+    change_cell(changes, to, |cell| cell.reserved = cell.reserved.zip_with(record.reserved, u64::saturating_sub))?;
     leave_anti_affinity_group(changes, account, to);
 
     let copy = match record.purpose {
         MovePurpose::Move => CopyRecord {
             first_epoch: *copy_epoch,
-            expires_at: changes.time(),
+            expires_at: changes.command_time(),
             state: CopyState::Unwanted,
             last_error: None,
             standby: None,
@@ -317,8 +326,8 @@ fn leave_anti_affinity_group(changes: &mut ChangeSet<'_>, account: Option<&Accou
 
 /// Marks copies as stale, because the change feed that they follow ends when the account leaves the cell.
 fn stop_following(changes: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
-    for (cell, copy) in read::moves::copies(changes.view, id)? {
-        if let Some(phase) = copy.phase() {
+    for (cell, copy) in read::moves::account_copies(changes.view, id)? {
+        if let Some(phase) = copy.standby_phase() {
             if phase != StandbyPhase::Deposed {
                 changes.put_copy(
                     id,
@@ -341,10 +350,10 @@ pub fn end_superseded_move(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     current_cell: &CellId,
-) -> Result<Vec<(CellId, Stats)>, StoreError> {
+) -> Result<Vec<(CellId, ResourceAmounts)>, StoreError> {
     let mut freed_reservations = Vec::new();
-    for (cell, copy) in read::moves::copies(changes.view, id)? {
-        let stale_copy = match copy.phase() {
+    for (cell, copy) in read::moves::account_copies(changes.view, id)? {
+        let stale_copy = match copy.standby_phase() {
             Some(StandbyPhase::Deposed) => copy,
             Some(StandbyPhase::Clearing | StandbyPhase::Copying | StandbyPhase::Following) => {
                 CopyRecord::for_standby(copy.first_epoch, StandbyPhase::Clearing, None)
@@ -353,16 +362,16 @@ pub fn end_superseded_move(
         };
 
         changes.put_copy(id, &cell, Some(&stale_copy).filter(|_| cell != *current_cell))?;
-        freed_reservations.extend((cell == *current_cell).then_some((cell, Stats::default())));
+        freed_reservations.extend((cell == *current_cell).then_some((cell, ResourceAmounts::default())));
     }
 
     if let Some(record) = read::moves::running_move(changes.view, id)? {
         freed_reservations.push(match record.state.step {
-            Step::Switched { .. } => (record.state.from.clone(), Stats::default()),
+            MoveStep::Switched { .. } => (record.state.from.clone(), ResourceAmounts::default()),
             _ => (record.state.to.clone(), record.reserved),
         });
-        let state = Move { step: Step::Failed { reason: DIRECTORY_RESTORED_REASON.into() }, ..record.state };
-        changes.put_move(id, &MoveRecord { state, since: changes.time(), ..record })?;
+        let state = Move { step: MoveStep::Failed { reason: DIRECTORY_RESTORED_REASON.into() }, ..record.state };
+        changes.put_move(id, &MoveRecord { state, step_entered_at: changes.command_time(), ..record })?;
     }
 
     Ok(freed_reservations)
@@ -379,7 +388,7 @@ fn change_cell(changes: &mut ChangeSet<'_>, id: &CellId, change: impl FnOnce(&mu
 }
 
 /// Closes a cell and records its drain. Safe to retry.
-fn start_drain(changes: &mut ChangeSet<'_>, id: CellId) -> Decision {
+fn start_drain(changes: &mut ChangeSet<'_>, id: CellId) -> ApplyResult {
     let record = changes.require_cell(&id)?;
     if !cell::is_routed(&record.state) {
         return lifecycle::reject_wrong_state(id, &record, "active or closed");
@@ -391,13 +400,13 @@ fn start_drain(changes: &mut ChangeSet<'_>, id: CellId) -> Decision {
     }
 
     if read::moves::drain(changes.view, &id)?.is_none() {
-        let drain = Drain { since: changes.time() };
+        let drain = Drain { since: changes.command_time() };
         changes.put_drain(&id, Some(&drain))?;
     }
     Ok(CommandResult::Ok)
 }
 
-pub fn finish_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> Decision {
+pub fn finish_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> ApplyResult {
     let is_drainable = read::cell(changes.view, id)?.is_some_and(|record| rules::is_drainable(&record.state));
     if !is_drainable || !read::backups::is_restoring_into(changes.view, id)? {
         end_drain(changes, id)?;
@@ -411,7 +420,7 @@ fn end_drain(changes: &mut ChangeSet<'_>, id: &CellId) -> Result<(), StoreError>
     }
 
     match read::cell(changes.view, id)?.filter(|record| rules::is_drainable(&record.state)) {
-        Some(record) if record.accounts > 0 => return Ok(()),
+        Some(record) if record.account_count > 0 => return Ok(()),
         Some(record) => lifecycle::enter_state(changes, id, record, CellState::Draining)?,
         None => {}
     }

@@ -17,13 +17,13 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
-    error_text::{self, DECISION_NEEDED},
+    error_text::{self, DECISION_NEEDED_PREFIX},
 };
 use bulkhead_transfer::{
     CellClient,
-    call::{self, Call, Failure},
+    call::{self, Call, TransferFailure},
     discard::{self, DiscardProof},
-    series::Series,
+    series::ImportSeries,
 };
 use bulkhead_worker::{limits::COPY_RETRY_PAUSE, moves::task::UpdateKeptCopy};
 use futures::FutureExt as _;
@@ -55,7 +55,7 @@ struct ObservedCopy {
 
 fn observe_copy(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<ObservedCopy>, DirectoryError> {
     let view = cx.directory.local_view();
-    let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
+    let Some(record) = read::moves::account_copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
         return Ok(None);
     };
     let (current_cell, epoch) = read::account(&view, account)?.map(|entry| (entry.cell, entry.epoch)).unzip();
@@ -66,7 +66,7 @@ fn observe_copy(cx: &Context, account: AccountId, cell: &CellId) -> Result<Optio
         )
     };
 
-    let is_due = record.expires_at <= cx.env.clock.wall() || read::moves::drain(&view, cell)?.is_some();
+    let is_due = record.expires_at <= cx.env.clock.wall_time() || read::moves::drain(&view, cell)?.is_some();
     let action = match &current_cell {
         _ if record.state == CopyState::Unwanted || is_lost(cell)? => CopyAction::DiscardIfProven,
         None => CopyAction::DiscardIfProven,
@@ -88,10 +88,14 @@ async fn wait_for_change(
     cell: &CellId,
     observed: &ObservedCopy,
 ) -> Result<(), DirectoryError> {
-    let mut watch = cx.directory.watch(account);
+    let mut watch = cx.directory.watch_account(account);
     loop {
-        let time_left =
-            observed.record.expires_at.0.checked_sub(cx.env.clock.wall().0).map(|ms| Duration::from_millis(ms.max(1)));
+        let time_left = observed
+            .record
+            .expires_at
+            .0
+            .checked_sub(cx.env.clock.wall_time().0)
+            .map(|ms| Duration::from_millis(ms.max(1)));
         if observe_copy(cx, account, cell)?.as_ref() != Some(observed) {
             return Ok(());
         }
@@ -125,7 +129,7 @@ pub(super) async fn maintain_copy(
             Ok(()) => {}
             // Mark the copy as stale only if it should still be following. A cell also rejects the call briefly when
             // the account starts another move.
-            Err(Failure::Permanent(reason))
+            Err(TransferFailure::Permanent(reason))
                 if observed.action == CopyAction::Follow
                     && observe_copy(cx, account, cell)?.is_some_and(|latest| latest.action == CopyAction::Follow) =>
             {
@@ -156,13 +160,13 @@ struct CopyMaintainer<'a> {
 }
 
 impl CopyMaintainer<'_> {
-    async fn step(&mut self, observed: &ObservedCopy) -> Result<Result<(), Failure>, CellError> {
+    async fn step(&mut self, observed: &ObservedCopy) -> Result<Result<(), TransferFailure>, CellError> {
         let cx = self.cx;
         let account = self.account;
         let copy_epoch = observed.record.first_epoch;
-        let copy_client = cx.cells.transfer_client(self.cell, account).await?;
+        let copy_client = cx.cell_admin.transfer_client(self.cell, account).await?;
         let account_client = match &observed.current_cell {
-            Some(current_cell) => cx.cells.transfer_client(current_cell, account).await?,
+            Some(current_cell) => cx.cell_admin.transfer_client(current_cell, account).await?,
             None => None,
         };
 
@@ -209,9 +213,9 @@ impl CopyMaintainer<'_> {
                 return self.discard(observed, account_client.as_ref(), None).await;
             }
             (CopyAction::AwaitRelease, ..) => {
-                return Ok(Err(Failure::Transient(format!(
-                    "{DECISION_NEEDED}: this copy may have data that was lost when the account was written off and \
-                     restored; to delete the copy, run `bulkhead account moves release {account}`"
+                return Ok(Err(TransferFailure::Transient(format!(
+                    "{DECISION_NEEDED_PREFIX}: this copy may have data that was lost when the account was written off \
+                     and restored; to delete the copy, run `bulkhead account moves release {account}`"
                 ))));
             }
             (CopyAction::Compare, Some(account_client), Some(copy_client)) => {
@@ -231,21 +235,23 @@ impl CopyMaintainer<'_> {
         &mut self,
         observed: &ObservedCopy,
         (account_client, copy_client): (&CellClient, &CellClient),
-    ) -> Result<Result<(), Failure>, CellError> {
+    ) -> Result<Result<(), TransferFailure>, CellError> {
         let cx = self.cx;
         let account = self.account;
         let copy_epoch = observed.record.first_epoch;
-        let task = match Series::begin(copy_client, copy_epoch).await {
+        let task = match ImportSeries::begin(copy_client, copy_epoch).await {
             Ok(series) => UpdateKeptCopy { series },
             Err(failure) => return Ok(Err(failure)),
         };
 
         if observe_copy(cx, account, self.cell)?.as_ref() != Some(observed) {
-            return Ok(Err(Failure::Transient("the copy's record has changed".into())));
+            return Ok(Err(TransferFailure::Transient("the copy's record has changed".into())));
         }
 
-        self.job =
-            Some((copy_epoch, jobs::export_job(cx, account, (&account_client.cell, self.cell), copy_epoch, task)));
+        self.job = Some((
+            copy_epoch,
+            jobs::create_export_job(cx, account, (&account_client.cell, self.cell), copy_epoch, task),
+        ));
         Ok(Ok(()))
     }
 
@@ -254,7 +260,7 @@ impl CopyMaintainer<'_> {
         observed: &ObservedCopy,
         account_client: Option<&CellClient>,
         copy: Option<(&CellClient, DiscardProof)>,
-    ) -> Result<Result<(), Failure>, CellError> {
+    ) -> Result<Result<(), TransferFailure>, CellError> {
         let account = self.account;
         let cell = self.cell.clone();
         let copy_epoch = observed.record.first_epoch;
@@ -266,8 +272,8 @@ impl CopyMaintainer<'_> {
         let last_error = observed.record.last_error.clone();
         propose(self.cx, MoveCommand::NoteCopy { account, cell: cell.clone(), copy_epoch, state, last_error }).await?;
 
-        let record =
-            read::moves::copy(&self.cx.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
+        let record = read::moves::account_copy(&self.cx.directory.linearizable_view().await?, account, &cell)
+            .map_err(DirectoryError::from)?;
         if record.is_none_or(|record| record.first_epoch != copy_epoch) {
             return Ok(Ok(()));
         }
@@ -277,7 +283,7 @@ impl CopyMaintainer<'_> {
                 account_client.call::<()>(&Call::Unfollow { feed_consumer: call::feed_consumer_name(&cell) }).await?;
             }
             match copy {
-                Some((copy_client, proof)) => discard::delete_up_to(copy_client, copy_epoch, proof).await,
+                Some((copy_client, proof)) => discard::delete_copy_up_to_epoch(copy_client, copy_epoch, proof).await,
                 None => Ok(()),
             }
         };
@@ -298,7 +304,7 @@ async fn check_for_lost_changes(
     observed: &ObservedCopy,
     account_client: &CellClient,
     copy_client: &CellClient,
-) -> Result<Result<(), Failure>, CellError> {
+) -> Result<Result<(), TransferFailure>, CellError> {
     let CopyRecord { first_epoch: copy_epoch, state, .. } = observed.record;
     let result = lost_changes::check_safe_to_discard(cx, copy_client, account_client).await;
 
@@ -313,8 +319,9 @@ async fn check_for_lost_changes(
 }
 
 /// Waits for the next report, if there is a job. Drops the job after a failure. Cancel-safe.
-async fn next_report(job_slot: &mut Option<(Epoch, Job<UpdateKeptCopy>)>) -> Result<(), Failure> {
+async fn next_report(job_slot: &mut Option<(Epoch, Job<UpdateKeptCopy>)>) -> Result<(), TransferFailure> {
     let Some((_, job)) = job_slot else { return std::future::pending().await };
-    let outcome = jobs::next_report(job).await.and_then(|round_result| round_result.map_err(Failure::Transient));
+    let outcome =
+        jobs::next_report(job).await.and_then(|round_result| round_result.map_err(TransferFailure::Transient));
     outcome.inspect_err(|_| *job_slot = None)
 }

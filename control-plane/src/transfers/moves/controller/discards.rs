@@ -11,12 +11,12 @@ use crate::{
     directory::{DirectoryError, read},
     transfers::moves::plan::move_throttle,
 };
-use bulkhead_model::{AccountId, CellId, error_text::DECISION_NEEDED};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_model::{AccountId, CellId, error_text::DECISION_NEEDED_PREFIX};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    CellClient, Presence,
-    call::Failure,
-    discard::{DiscardProof, Verification},
+    AccountPresence, CellClient,
+    call::TransferFailure,
+    discard::{DataVerification, DiscardProof},
 };
 use tokio::sync::Semaphore;
 
@@ -30,7 +30,7 @@ enum AccountLocation {
     OnHold,
 }
 
-fn locate_account(view: &dyn Reader, account: AccountId) -> Result<AccountLocation, StoreError> {
+fn locate_account(view: &dyn StateReader, account: AccountId) -> Result<AccountLocation, StoreError> {
     if read::is_on_hold(view)? {
         return Ok(AccountLocation::OnHold);
     }
@@ -45,28 +45,28 @@ fn locate_account(view: &dyn Reader, account: AccountId) -> Result<AccountLocati
 }
 
 /// The reason for keeping a copy of an account that no cell serves.
-pub fn last_copy_error(account: AccountId, cell: &CellId) -> Failure {
-    Failure::Transient(format!(
-        "{DECISION_NEEDED}: no cell serves the account and it was not deleted, so this copy stays. To serve the \
+pub fn last_copy_error(account: AccountId, cell: &CellId) -> TransferFailure {
+    TransferFailure::Transient(format!(
+        "{DECISION_NEEDED_PREFIX}: no cell serves the account and it was not deleted, so this copy stays. To serve the \
          account from it, run `bulkhead account failover {account} --to {cell}`. To delete it, run `bulkhead account \
          moves release {account} --force`"
     ))
 }
 
 /// The reason for keeping a copy of a purged account.
-pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> Failure {
-    Failure::Transient(format!(
-        "{DECISION_NEEDED}: no cell serves the account because it was purged, but its data stays until the object \
-         locks expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
+pub fn locked_copy_error(CellClient { account, cell, .. }: &CellClient) -> TransferFailure {
+    TransferFailure::Transient(format!(
+        "{DECISION_NEEDED_PREFIX}: no cell serves the account because it was purged, but its data stays until the \
+         object locks expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
     ))
 }
 
 /// The reason for keeping a standby of an account that was lost and has been restored to `current_cell`.
-pub fn predates_loss_error(CellClient { account, cell, .. }: &CellClient, current_cell: &CellId) -> Failure {
-    Failure::Transient(format!(
-        "{DECISION_NEEDED}: this standby may have data that was lost when the account was written off and restored. To \
-         use that data, stop cell {current_cell} and run `bulkhead account failover {account} --to {cell} --force`. \
-         Otherwise, run `bulkhead account standby remove {account} {cell}` and add the standby again"
+pub fn predates_loss_error(CellClient { account, cell, .. }: &CellClient, current_cell: &CellId) -> TransferFailure {
+    TransferFailure::Transient(format!(
+        "{DECISION_NEEDED_PREFIX}: this standby may have data that was lost when the account was written off and \
+         restored. To use that data, stop cell {current_cell} and run `bulkhead account failover {account} --to {cell} \
+         --force`. Otherwise, run `bulkhead account standby remove {account} {cell}` and add the standby again"
     ))
 }
 
@@ -75,12 +75,12 @@ pub struct DiscardProver<'a> {
     cx: &'a Context,
     /// Bounds the accounts that are being read at the same time.
     inspection_permits: &'a Semaphore,
-    verification: Verification,
+    verification: DataVerification,
 }
 
 impl<'a> DiscardProver<'a> {
     pub fn new(cx: &'a Context, inspection_permits: &'a Semaphore) -> Self {
-        Self { cx, inspection_permits, verification: Verification::default() }
+        Self { cx, inspection_permits, verification: DataVerification::default() }
     }
 
     /// Performs one bounded step. Returns the proof once it is complete, or the reason why the copy must be kept for
@@ -88,7 +88,7 @@ impl<'a> DiscardProver<'a> {
     pub async fn advance(
         &mut self,
         copy_client: &CellClient,
-    ) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
+    ) -> Result<Result<Option<DiscardProof>, TransferFailure>, CellError> {
         let cx = self.cx;
         let account = copy_client.account;
         let presence = match copy_client.status().await {
@@ -96,35 +96,36 @@ impl<'a> DiscardProver<'a> {
             Err(failure) => return Ok(Err(failure)),
         };
 
-        let location = locate_account(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
+        let location =
+            locate_account(&cx.directory.linearizable_view().await?, account).map_err(DirectoryError::from)?;
         let account_client = match (presence, location) {
-            (Presence::Serving { .. }, location)
+            (AccountPresence::Serving { .. }, location)
                 if location == AccountLocation::Unknown
                     || location == AccountLocation::InCell(copy_client.cell.clone()) =>
             {
                 let reason = format!(
                     "a failover to this copy has not finished; run `bulkhead account failover {account}` again"
                 );
-                return Ok(Err(Failure::Transient(reason)));
+                return Ok(Err(TransferFailure::Transient(reason)));
             }
             // The cell has no copy, so nothing will be deleted.
-            (Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. }, _) => {
+            (AccountPresence::Absent { .. } | AccountPresence::Serving { .. } | AccountPresence::Fenced { .. }, _) => {
                 return Ok(Ok(Some(DiscardProof::Provisional)));
             }
-            (Presence::Copy { .. }, AccountLocation::OnHold) => {
+            (AccountPresence::Copy { .. }, AccountLocation::OnHold) => {
                 let reason = "deletions are paused until the directory recovery has reached every cell";
-                return Ok(Err(Failure::Transient(reason.into())));
+                return Ok(Err(TransferFailure::Transient(reason.into())));
             }
-            (Presence::Copy { .. }, AccountLocation::Deleted(proof)) => {
-                let is_locked = Box::pin(lost_changes::has_lost_locks(cx, copy_client)).await;
+            (AccountPresence::Copy { .. }, AccountLocation::Deleted(proof)) => {
+                let is_locked = Box::pin(lost_changes::may_have_lost_locked_versions(cx, copy_client)).await;
                 return Ok(is_locked.and_then(|is_locked| {
                     if is_locked { Err(locked_copy_error(copy_client)) } else { Ok(Some(proof)) }
                 }));
             }
-            (Presence::Copy { .. }, AccountLocation::InCell(current_cell)) => {
-                cx.cells.transfer_client(&current_cell, account).await?
+            (AccountPresence::Copy { .. }, AccountLocation::InCell(current_cell)) => {
+                cx.cell_admin.transfer_client(&current_cell, account).await?
             }
-            (Presence::Copy { .. }, AccountLocation::Unknown) => None,
+            (AccountPresence::Copy { .. }, AccountLocation::Unknown) => None,
         };
 
         let Some(account_client) = account_client else { return Ok(Err(last_copy_error(account, &copy_client.cell))) };

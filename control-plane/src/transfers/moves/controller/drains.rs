@@ -5,7 +5,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        changes::{CachedTable, Tracker},
+        changes::{CachedTable, ChangeTracker},
         format, keys,
         read::{self, moves::CopyId},
         record::moves::CopyRecord,
@@ -21,14 +21,14 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_transfer::Step;
+use bulkhead_transfer::MoveStep;
 
 /// Moves the accounts out of a cell, a few at a time, until the drain has finished. An account that cannot move is
 /// retried later, and does not hold up the others.
 pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> {
     let mut last_account = None;
     let mut kept_copies =
-        CachedTable::new(Tracker::new(keys::META, keys::COPIES), read::moves::parse_copy_id, |value| {
+        CachedTable::new(ChangeTracker::new(keys::META, keys::COPY_PREFIX), read::moves::parse_copy_id, |value| {
             let record: CopyRecord = format::decode(value)?;
             Ok((record.last_error.is_none() && record.standby.is_none()).then_some(()))
         });
@@ -43,7 +43,7 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
             let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
             let is_restoring = read::backups::is_restoring_into(&view, cell).map_err(DirectoryError::from)?;
             let is_finished = record
-                .is_none_or(|record| record.accounts == 0 && !is_restoring || !rules::is_drainable(&record.state));
+                .is_none_or(|record| record.account_count == 0 && !is_restoring || !rules::is_drainable(&record.state));
             (
                 is_finished,
                 read::accounts_after(&view, last_account, DRAIN_BATCH_ACCOUNTS).map_err(DirectoryError::from)?,
@@ -76,11 +76,11 @@ fn is_at_move_limit(
     kept_copies: &mut CachedTable<CopyId, ()>,
 ) -> Result<bool, DirectoryError> {
     let view = cx.directory.local_view();
-    let moves = crate::transfers::moves::read::all_running(&view)?;
+    let moves = crate::transfers::moves::read::running_moves(&view)?;
     let outgoing_moves =
         moves.iter().filter(|(_, record)| record.state.from == *cell && record.last_error.is_none()).count();
     let awaiting_inspection = kept_copies.get(&cx.directory)?.keys().filter(|(_, copy_cell)| copy_cell == cell).count();
-    Ok(outgoing_moves >= cx.moves.concurrency || awaiting_inspection >= 4 * cx.moves.concurrency)
+    Ok(outgoing_moves >= cx.moves_config.concurrency || awaiting_inspection >= 4 * cx.moves_config.concurrency)
 }
 
 fn is_due(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
@@ -91,9 +91,10 @@ fn is_due(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, Direc
     let drain_started_at = read::moves::drain(&view, cell)?.map(|drain| drain.since);
 
     let is_retry_allowed =
-        crate::transfers::moves::read::latest(&view, account)?.is_none_or(|last| match last.state.step {
-            Step::Failed { .. } => {
-                Some(last.since) < drain_started_at || last.since.plus(DRAIN_RETRY_PAUSE) <= cx.env.clock.wall()
+        crate::transfers::moves::read::latest_move(&view, account)?.is_none_or(|last| match last.state.step {
+            MoveStep::Failed { .. } => {
+                Some(last.step_entered_at) < drain_started_at
+                    || last.step_entered_at.plus(DRAIN_RETRY_PAUSE) <= cx.env.clock.wall_time()
             }
             _ => last.state.is_finished(),
         });
@@ -114,24 +115,24 @@ pub(super) async fn run_maintenance(cx: &Context) -> Result<(), CellError> {
     let (finished_moves, running_moves) = {
         let view = cx.directory.local_view();
         (
-            crate::transfers::moves::read::all_finished(&view).map_err(DirectoryError::from)?,
-            crate::transfers::moves::read::all_running(&view).map_err(DirectoryError::from)?,
+            crate::transfers::moves::read::finished_moves(&view).map_err(DirectoryError::from)?,
+            crate::transfers::moves::read::running_moves(&view).map_err(DirectoryError::from)?,
         )
     };
 
-    let cutoff = cx.env.clock.wall().minus(cx.moves.keep_duration().max(FINISHED_MOVE_RETENTION));
+    let cutoff = cx.env.clock.wall_time().minus(cx.moves_config.kept_copy_retention().max(FINISHED_MOVE_RETENTION));
     let expired_accounts =
-        finished_moves.iter().filter(|(_, record)| record.since < cutoff).map(|(account, _)| *account);
+        finished_moves.iter().filter(|(_, record)| record.step_entered_at < cutoff).map(|(account, _)| *account);
     let accounts: Vec<_> = expired_accounts.take(MOVES_DELETED_PER_COMMAND).collect();
     if !accounts.is_empty() {
         propose(cx, MoveCommand::ForgetMoves { accounts }).await?;
     }
-    if !cx.moves.automatic || !running_moves.is_empty() {
+    if !cx.moves_config.automatic || !running_moves.is_empty() {
         return Ok(());
     }
 
     // Skip accounts with a recent move, whether or not it succeeded.
-    let proposals = plan::proposals(cx).await?;
+    let proposals = plan::propose_rebalancing_moves(cx).await?;
     if let Some(proposal) =
         proposals.into_iter().find(|proposal| finished_moves.iter().all(|(account, _)| *account != proposal.account_id))
     {

@@ -12,7 +12,7 @@ mod tests;
 
 use super::{
     command::MoveCommand,
-    plan::{log_move_result, move_throttle, propose, record_event},
+    plan::{log_move_result, move_throttle, propose, record_move_event},
 };
 use crate::{
     cell_client::CellError,
@@ -28,8 +28,8 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_transfer::{
-    Event, Move, Mover, Step,
-    call::{self, Call, Failure},
+    Move, MoveEvent, MoveStep, Mover,
+    call::{self, Call, TransferFailure},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use jobs::{DueCopies, MoveWorkers, TransferStandbys};
@@ -68,11 +68,11 @@ impl WorkerPool for MoveController {
     fn due_work(&mut self, cx: &Context, running: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
         let view = &cx.directory.local_view();
         let moves =
-            super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose != MovePurpose::Failover);
+            super::read::running_moves(view)?.into_iter().filter(|(_, record)| record.purpose != MovePurpose::Failover);
         let moves = moves.map(|(account, _)| Work::Move(account));
         let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
         let copy_work = |(account, cell)| Work::Copy(account, cell);
-        let copies = self.copies.take(cx, |id| running.contains(&copy_work(id)))?;
+        let copies = self.copies.take_idle(cx, |id| running.contains(&copy_work(id)))?;
         let copies = copies.into_iter().filter(|(_, copy)| copy.standby.is_none()).map(|(id, _)| copy_work(id));
         Ok(moves.chain(copies).chain(drains).chain([Work::Maintenance]).collect())
     }
@@ -82,7 +82,7 @@ impl WorkerPool for MoveController {
         let transfer_standbys = self.transfer_standbys;
         match work {
             Work::Move(account) => async move { run_move(&cx, account, transfer_standbys).boxed().await }.boxed(),
-            Work::Copy(account, cell) => self.copies.track((account, cell.clone()), async move {
+            Work::Copy(account, cell) => self.copies.requeue_when_done((account, cell.clone()), async move {
                 copies::maintain_copy(&cx, (account, &cell), &inspection_permits).boxed().await
             }),
             Work::Drain(cell) => async move { drains::drain(&cx, &cell).boxed().await }.boxed(),
@@ -91,7 +91,7 @@ impl WorkerPool for MoveController {
     }
 
     fn reset(&mut self) {
-        self.copies.reset();
+        self.copies.mark_all_due();
     }
 }
 
@@ -105,10 +105,10 @@ async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferS
     let Some(MoveRecord { state: Move { from, to, start_epoch: copy_epoch, .. }, .. }) = load_record()? else {
         return Ok(());
     };
-    let addresses = || Ok::<_, CellError>([cx.cells.addresses(&from)?, cx.cells.addresses(&to)?]);
+    let addresses = || Ok::<_, CellError>([cx.cell_admin.admin_addresses(&from)?, cx.cell_admin.admin_addresses(&to)?]);
     let initial_addresses = addresses()?;
-    let source = cx.cells.transfer_client(&from, account).await?;
-    let target = cx.cells.transfer_client(&to, account).await?;
+    let source = cx.cell_admin.transfer_client(&from, account).await?;
+    let target = cx.cell_admin.transfer_client(&to, account).await?;
 
     let mut mover = Mover::new(
         source,
@@ -117,7 +117,7 @@ async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferS
         Box::new(MoveWorkers { cx: cx.clone(), account, transfer_standbys }),
     );
 
-    let mut watch = cx.directory.watch(account);
+    let mut watch = cx.directory.watch_account(account);
     let directory = MoveDirectory { cx, account };
     let mut failure_streak = FailureStreak::default();
     while let Some(record) = load_record()?.filter(|record| record.state.start_epoch == copy_epoch)
@@ -126,9 +126,9 @@ async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferS
         // Watch the directory for a cancellation, because the worker's next report can take a long time. A change to
         // `Fencing` is no cancellation: this task records it itself.
         let is_still_current =
-            |current: MoveRecord| current.state == record.state || current.state.step == Step::Fencing;
+            |current: MoveRecord| current.state == record.state || current.state.step == MoveStep::Fencing;
         let cancelled = async {
-            while record.state.step != Step::Copying
+            while record.state.step != MoveStep::Copying
                 || load_record()?.is_some_and(is_still_current) && addresses()? == initial_addresses
             {
                 watch.changed().await;
@@ -177,7 +177,7 @@ async fn run_move(cx: &Context, account: AccountId, transfer_standbys: TransferS
 async fn mark_standby(cx: &Context, account: AccountId) -> anyhow::Result<()> {
     let running_move = read::moves::running_move(&cx.directory.local_view(), account)?;
     if let Some(MoveRecord { state, purpose: MovePurpose::Switchover, .. }) = running_move
-        && let Some(source) = cx.cells.transfer_client(&state.from, account).await?
+        && let Some(source) = cx.cell_admin.transfer_client(&state.from, account).await?
     {
         source.call::<()>(&Call::Pin { feed_consumer: call::feed_consumer_name(&state.to) }).await?;
     }
@@ -189,21 +189,21 @@ struct MoveDirectory<'a> {
     account: AccountId,
 }
 
-impl bulkhead_transfer::Directory for MoveDirectory<'_> {
-    fn record(&self, expected_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
+impl bulkhead_transfer::MoveDirectory for MoveDirectory<'_> {
+    fn record(&self, expected_epoch: Epoch, event: MoveEvent) -> BoxFuture<'_, Result<Move, TransferFailure>> {
         let record_future = async move {
-            if let Event::Finish { .. } = event
+            if let MoveEvent::Finish { .. } = event
                 && let Err(error) = mark_standby(self.cx, self.account).await
             {
                 tracing::warn!(account = %self.account, %error, "the source of a switchover will become a standby \
                     later");
             }
 
-            let updated_move = record_event(self.cx, self.account, expected_epoch, event).await;
-            let updated_move = updated_move.map_err(|error| Failure::Transient(error.to_string()))?;
+            let updated_move = record_move_event(self.cx, self.account, expected_epoch, event).await;
+            let updated_move = updated_move.map_err(|error| TransferFailure::Transient(error.to_string()))?;
             updated_move
                 .map(|record| record.state)
-                .ok_or_else(|| Failure::Transient("the move was not found in the directory".into()))
+                .ok_or_else(|| TransferFailure::Transient("the move was not found in the directory".into()))
         };
 
         record_future.boxed()

@@ -1,12 +1,12 @@
 //! Tests of a cutover whose worker dies or overstates its progress.
 
 use super::move_throttle;
-use crate::testing::World;
+use crate::testing::ControlPlaneFixture;
 use bulkhead_model::{AccountId, CellId, ClaimId, Epoch};
 use bulkhead_transfer::{
-    CellClient, Directory, Event, Move, Mover, Presence, ProgressStream, Step, Workers,
-    call::{self, AccountDigests, Call, Digest, Failure, Status},
-    copier::{CopyAccount, Progress, Stage},
+    AccountPresence, CellClient, Move, MoveDirectory, MoveEvent, MoveStep, Mover, ProgressStream, TransferWorkers,
+    call::{self, AccountDigests, AccountStatus, Call, Digest, TransferFailure},
+    copier::{CopyAccountJob, CopyProgress, CopyStage},
     limits::CUTOVER_ATTEMPTS_MAX,
     response,
     undo::{UndoCall, UndoStatus},
@@ -20,35 +20,35 @@ use futures::{
 use std::collections::BTreeMap;
 
 /// Workers that report one stage and then stop responding.
-struct SingleReportWorkers(Stage);
+struct SingleReportWorkers(CopyStage);
 
-impl Workers for SingleReportWorkers {
-    fn start(&self, _: &Move, _: CopyAccount) -> Result<ProgressStream, Failure> {
-        Ok(stream::iter([Ok(Progress { stage: self.0.clone(), ..Progress::default() })])
+impl TransferWorkers for SingleReportWorkers {
+    fn start(&self, _: &Move, _: CopyAccountJob) -> Result<ProgressStream, TransferFailure> {
+        Ok(stream::iter([Ok(CopyProgress { stage: self.0.clone(), ..CopyProgress::default() })])
             .chain(stream::pending())
             .boxed())
     }
 
-    fn paired_clients<'a>(&'a self, _: &'a Move) -> BoxFuture<'a, Result<(CellClient, CellClient), Failure>> {
+    fn paired_clients<'a>(&'a self, _: &'a Move) -> BoxFuture<'a, Result<(CellClient, CellClient), TransferFailure>> {
         panic!("the rehearsal comes before the cutover")
     }
 }
 
 struct FakeDirectory(Move);
 
-impl Directory for FakeDirectory {
-    fn record(&self, expected_epoch: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
-        ready(Ok(self.0.after(expected_epoch, event, ClaimId(1)).expect("a valid event"))).boxed()
+impl MoveDirectory for FakeDirectory {
+    fn record(&self, expected_epoch: Epoch, event: MoveEvent) -> BoxFuture<'_, Result<Move, TransferFailure>> {
+        ready(Ok(self.0.apply_event(expected_epoch, event, ClaimId(1)).expect("a valid event"))).boxed()
     }
 }
 
 fn ok(response: impl serde::Serialize) -> Bytes {
-    call::encode(&Ok::<_, Failure>(response))
+    call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 /// Responds to the calls of both cells.
 fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
-    let presence = Presence::Copy { start_epoch: Epoch(1) };
+    let presence = AccountPresence::Copy { start_epoch: Epoch(1) };
     let position = Bytes::new();
     if *call == Call::Undo(UndoCall::Status) {
         ok(UndoStatus { is_supported: true, has_records: true, position })
@@ -57,9 +57,9 @@ fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
     } else if *call == Call::GetDigests {
         ok(AccountDigests { presence, account: Digest { rows: 0, sum: [0; 4] }, buckets: BTreeMap::new() })
     } else {
-        ok(Status {
+        ok(AccountStatus {
             presence,
-            step: 0,
+            import_step: 0,
             position,
             next_feed_entry: None,
             feed_end: 0,
@@ -72,16 +72,16 @@ fn respond_with_incomplete_undo_log(call: &Call) -> Bytes {
 }
 
 /// Returns the step after a cutover attempt.
-async fn cut_over(respond: fn(&Call) -> Bytes, stage: Stage, aborted_attempts: u64) -> Step {
-    let world = World::start().await;
-    world.cell.lock().transfers = Some(respond);
+async fn cut_over(respond: fn(&Call) -> Bytes, stage: CopyStage, aborted_attempts: u64) -> MoveStep {
+    let world = ControlPlaneFixture::start().await;
+    world.fake_cell.lock().transfer_handler = Some(respond);
     let cell: CellId = "c1".parse().expect("a label");
     let account = AccountId::new(AccountId::FIRST).expect("in range");
-    let cell_client = world.cx.cells.transfer_client(&cell, account).await.expect("known");
+    let cell_client = world.cx.cell_admin.transfer_client(&cell, account).await.expect("known");
 
     let state = Move {
         epoch: Epoch(1 + 2 * aborted_attempts),
-        step: Step::Fencing,
+        step: MoveStep::Fencing,
         ..Move::new(cell.clone(), cell, Epoch(1), None)
     };
 
@@ -92,14 +92,20 @@ async fn cut_over(respond: fn(&Call) -> Bytes, stage: Stage, aborted_attempts: u
 
 #[tokio::test]
 async fn worker_death_during_fencing_only_aborts_the_attempt() {
-    assert_eq!(cut_over(respond_with_incomplete_undo_log, Stage::Ready, 0).await, Step::Resuming { fatal_error: None });
+    assert_eq!(
+        cut_over(respond_with_incomplete_undo_log, CopyStage::AwaitingFence, 0).await,
+        MoveStep::Resuming { fatal_error: None }
+    );
 }
 
 #[tokio::test]
 async fn leader_verifies_undo_log_despite_worker_report() {
     // Only the last attempt records its reason.
-    let step = cut_over(respond_with_incomplete_undo_log, Stage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
-    assert!(matches!(&step, Step::Resuming { fatal_error: Some(reason) } if reason.contains("undo log")), "{step:?}");
+    let step = cut_over(respond_with_incomplete_undo_log, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
+    assert!(
+        matches!(&step, MoveStep::Resuming { fatal_error: Some(reason) } if reason.contains("undo log")),
+        "{step:?}"
+    );
 }
 
 #[tokio::test]
@@ -112,6 +118,9 @@ async fn decoding_failure_does_not_skip_the_check_of_the_undo_log() {
         }
     };
 
-    let step = cut_over(respond, Stage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
-    assert!(matches!(&step, Step::Resuming { fatal_error: Some(reason) } if reason.contains("malformed")), "{step:?}");
+    let step = cut_over(respond, CopyStage::Complete, CUTOVER_ATTEMPTS_MAX - 1).await;
+    assert!(
+        matches!(&step, MoveStep::Resuming { fatal_error: Some(reason) } if reason.contains("malformed")),
+        "{step:?}"
+    );
 }

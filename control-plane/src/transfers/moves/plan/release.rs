@@ -7,12 +7,12 @@ use crate::{
         read,
         record::moves::{CopyRecord, CopyState},
     },
-    http::error::Failure,
+    http::error::HttpError,
     transfers::moves::command::MoveCommand,
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_transfer::{
-    Presence,
+    AccountPresence,
     discard::{self, DiscardProof},
 };
 
@@ -23,16 +23,16 @@ pub async fn release(
     account: AccountId,
     copies: &[(CellId, CopyRecord)],
     force: bool,
-) -> Result<(), Failure> {
+) -> Result<(), HttpError> {
     cx.require_directory_not_on_hold().await?;
-    let current_cell = read::account(&cx.directory.view().await?, account)?.map(|record| record.cell);
+    let current_cell = read::account(&cx.directory.linearizable_view().await?, account)?.map(|record| record.cell);
     let may_be_last_copy = match &current_cell {
-        Some(current_cell) => !is_served(cx, current_cell, account).await,
+        Some(current_cell) => !is_served_by_cell(cx, current_cell, account).await,
         None => true,
     };
 
     if may_be_last_copy && !force {
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "no cell serves account {account}, so a copy may be all that is left of it. Run `bulkhead account failover \
              {account}` to serve the account from the copy, or use --force to delete the copy"
         )));
@@ -42,21 +42,21 @@ pub async fn release(
         if force
             && !may_be_last_copy
             && !copy.needs_operator_decision()
-            && lost_changes::may_be_ahead(cx, account, cell).await?
+            && lost_changes::copy_may_be_ahead(cx, account, cell).await?
         {
-            return Err(Failure::conflict(format!(
+            return Err(HttpError::conflict(format!(
                 "the copy in cell {cell} may have writes that account {account} has lost; release it without --force, \
                  so that it is compared first"
             )));
         }
 
-        if may_be_last_copy && cx.cells.addresses(cell)?.is_some() {
-            locks::check_no_locks(cx, cell, account).await?;
+        if may_be_last_copy && cx.cell_admin.admin_addresses(cell)?.is_some() {
+            locks::check_no_object_locks(cx, cell, account).await?;
         }
     }
 
     for (cell, copy) in copies {
-        lost_changes::dismiss_if_reported(cx, account, cell).await?;
+        lost_changes::dismiss_losses_if_reported(cx, account, cell).await?;
         let state = CopyState::Unwanted;
         let copy_epoch = copy.first_epoch;
         let command = MoveCommand::NoteCopy { account, cell: cell.clone(), copy_epoch, state, last_error: None };
@@ -71,23 +71,27 @@ pub async fn release(
 
 /// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The controller then removes its
 /// record.
-async fn delete(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), Failure> {
-    let record = read::moves::copy(&cx.directory.view().await?, account, cell)?;
+async fn delete(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), HttpError> {
+    let record = read::moves::account_copy(&cx.directory.linearizable_view().await?, account, cell)?;
     let record = record.filter(|record| record.state == CopyState::Unwanted);
-    let Some((record, cell_client)) = record.zip(cx.cells.transfer_client(cell, account).await?) else { return Ok(()) };
+    let Some((record, cell_client)) = record.zip(cx.cell_admin.transfer_client(cell, account).await?) else {
+        return Ok(());
+    };
     let result = match record.standby {
         Some(_) => discard::reset_copy(&cell_client, DiscardProof::Released).await,
-        None => discard::delete_up_to(&cell_client, record.first_epoch, DiscardProof::Released).await,
+        None => discard::delete_copy_up_to_epoch(&cell_client, record.first_epoch, DiscardProof::Released).await,
     };
 
     result.map_err(|error| {
-        Failure::outcome_unknown(format!("the deletion of the copy is not confirmed: {error}; try again"))
+        HttpError::outcome_unknown(format!("the deletion of the copy is not confirmed: {error}; try again"))
     })?;
 
     tracing::warn!(%account, %cell, "deleted a copy of an account without verification, at an administrator's request");
     Ok(())
 }
 
-pub async fn is_served(cx: &Context, cell: &CellId, account: AccountId) -> bool {
-    super::status(cx, cell, account).await.is_ok_and(|status| matches!(status.presence, Presence::Serving { .. }))
+pub async fn is_served_by_cell(cx: &Context, cell: &CellId, account: AccountId) -> bool {
+    super::fetch_account_status(cx, cell, account)
+        .await
+        .is_ok_and(|status| matches!(status.presence, AccountPresence::Serving { .. }))
 }

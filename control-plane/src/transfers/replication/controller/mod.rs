@@ -6,21 +6,21 @@
 
 mod stalls;
 
-use super::plan::{self, Destinations, Source};
+use super::plan::{self, Destinations, ReplicationSource};
 use crate::{
     cell_client::CellError,
     context::{Context, workers::WorkerPool},
-    directory::{DirectoryError, changes::Tracker, keys, read, rules::cell},
-    dispatch::Update,
+    directory::{DirectoryError, changes::ChangeTracker, keys, read, rules::cell},
+    dispatch::JobUpdate,
 };
-use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas, error_text::ErrorCode};
+use bulkhead_model::{AccountId, CellId, api::cell::ResendReplicas, error_text::TransferErrorCode};
 use bulkhead_transfer::{
     CellClient,
-    call::Failure,
-    replication::{self, Sources},
+    call::TransferFailure,
+    replication::{self, ReplicationSources},
 };
 use bulkhead_worker::{
-    limits::standbys::{QUEUE_POLL_INTERVAL, UNLISTED_DESTINATIONS_MAX},
+    limits::standbys::{QUEUE_POLL_INTERVAL, UNROUTED_DESTINATIONS_MAX},
     replication::task::ReplicationReport,
 };
 use futures::{
@@ -38,14 +38,14 @@ const JOB_WITHOUT_TICKETS: u64 = 0;
 /// The controller of replication. Each cell is handled independently of the others.
 struct ReplicationController {
     stalls: Stalls,
-    bucket_tracker: Tracker,
+    bucket_tracker: ChangeTracker,
     /// Signals that a bucket was created or deleted.
     buckets_changed: watch::Sender<()>,
 }
 
 pub fn start(cx: &Context) {
     let stalls = Stalls::default();
-    let bucket_tracker = Tracker::new(keys::BUCKETS, "");
+    let bucket_tracker = ChangeTracker::new(keys::BUCKETS, "");
     cx.start_controller(StallRecorder { cx: cx.clone(), stalls: stalls.clone(), term_started_at: cx.env.clock.now() });
     cx.start_pool_controller(ReplicationController { stalls, bucket_tracker, buckets_changed: watch::Sender::new(()) });
 }
@@ -83,21 +83,21 @@ async fn run_cell_jobs(
     stalls: &Stalls,
     buckets_changed: watch::Receiver<()>,
 ) -> Result<(), CellError> {
-    let nodes = cx.cells.addresses(id)?;
-    let Some(cell_client) = cx.cells.transfer_client(id, AccountId::PROBE).await? else { return Ok(()) };
+    let nodes = cx.cell_admin.admin_addresses(id)?;
+    let Some(cell_client) = cx.cell_admin.transfer_client(id, AccountId::PROBE).await? else { return Ok(()) };
     let mut jobs = BTreeMap::<AccountId, (BTreeSet<String>, AbortHandle)>::new();
     let mut running = FuturesUnordered::new();
-    let mut revision = replication::revision(&Sources::new());
+    let mut revision = replication::sources_digest(&ReplicationSources::new());
     let mut next_sources = changed_sources(cx, &cell_client, revision).boxed();
 
-    while cx.cells.addresses(id)? == nodes {
+    while cx.cell_admin.admin_addresses(id)? == nodes {
         let changed = tokio::select! {
             Some(_) = running.next() => continue,
             changed = &mut next_sources => changed,
         };
 
         if let Some(sources) = changed {
-            revision = replication::revision(&sources);
+            revision = replication::sources_digest(&sources);
             for (_, (_, job)) in jobs.extract_if(.., |account, (buckets, _)| sources.get(account) != Some(&*buckets)) {
                 job.abort();
             }
@@ -113,16 +113,22 @@ async fn run_cell_jobs(
         }
 
         let cell_client = &cell_client;
-        next_sources =
-            cx.env.clock.pause(QUEUE_POLL_INTERVAL).then(move |()| changed_sources(cx, cell_client, revision)).boxed();
+        next_sources = cx
+            .env
+            .clock
+            .sleep_coarse(QUEUE_POLL_INTERVAL)
+            .then(move |()| changed_sources(cx, cell_client, revision))
+            .boxed();
     }
 
     Ok(())
 }
 
 /// Lists a cell's replicating accounts, unless the cell's summary still has `known_revision`.
-async fn changed_sources(cx: &Context, cell_client: &CellClient, known_revision: u64) -> Option<Sources> {
-    if cx.watch.report(&cell_client.cell).and_then(|report| report.replication_revision()) == Some(known_revision) {
+async fn changed_sources(cx: &Context, cell_client: &CellClient, known_revision: u64) -> Option<ReplicationSources> {
+    if cx.cell_monitor.recent_report(&cell_client.cell).and_then(|report| report.replication_revision())
+        == Some(known_revision)
+    {
         return None;
     }
     // Ignore a failure. The jobs of a cell that is down keep running, and `bulkhead health` reports the cell.
@@ -145,14 +151,14 @@ async fn run_account_job(
     loop {
         let attempt = async {
             // Confirm leadership before revoking the old job, because a leader without a quorum could not replace it.
-            cx.directory.view().await.map_err(transient_failure)?;
+            cx.directory.linearizable_view().await.map_err(transient_failure)?;
             let job_number = begin_job(cx, cell, account).await?;
 
             // Confirm leadership again, so that a former leader does not use the new job number with its outdated
             // directory.
-            cx.directory.view().await.map_err(transient_failure)?;
+            cx.directory.linearizable_view().await.map_err(transient_failure)?;
 
-            let source = Source { cell, account, job_number };
+            let source = ReplicationSource { cell, account, job_number };
             let destinations = plan::locate_destinations(cx, account, &buckets).map_err(transient_failure)?;
             let resends = plan::resend_requests(cx, &destinations).map_err(transient_failure)?;
             tokio::select! {
@@ -160,42 +166,44 @@ async fn run_account_job(
                 changed = wait_for_relocation(cx, account, &destinations, &resends, &mut buckets_changed).boxed() => {
                     changed.map(|()| BTreeSet::new()).map_err(transient_failure)
                 }
-                Err(error) = resend(cx, source, resends.clone()).boxed() => Err(Failure::Transient(error.to_string())),
+                Err(error) = resend(cx, source, resends.clone()).boxed() => Err(TransferFailure::Transient(error.to_string())),
                 unknown_buckets = supervise_with_retries(cx, source, &destinations, &health).boxed() => Ok(unknown_buckets),
             }
         };
 
         match attempt.boxed().await {
-            Ok(unknown_buckets) if buckets.len() > listed_buckets.len() + UNLISTED_DESTINATIONS_MAX => {
+            Ok(unknown_buckets) if buckets.len() > listed_buckets.len() + UNROUTED_DESTINATIONS_MAX => {
                 buckets = &listed_buckets | &unknown_buckets
             }
             Ok(unknown_buckets) => buckets.extend(unknown_buckets),
             Err(failure) => {
                 health.record(Some(&failure.to_string()));
-                cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
+                cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             }
         }
     }
 }
 
 /// Revokes the tickets of the account's earlier jobs, and returns the number of the new job.
-pub(super) async fn begin_job(cx: &Context, cell: &CellId, account: AccountId) -> Result<u64, Failure> {
-    if let Some(job_number) = cx.cells.paired_client(cell, account, None).await?.begin_replication().await? {
+pub(super) async fn begin_job(cx: &Context, cell: &CellId, account: AccountId) -> Result<u64, TransferFailure> {
+    if let Some(job_number) =
+        cx.cell_admin.transfer_client_for_peer(cell, account, None).await?.begin_replication().await?
+    {
         return Ok(job_number);
     }
 
-    if cx.cells.accepts_tickets(cell).await.map_err(|error| Failure::Transient(error.to_string()))? {
+    if cx.cell_admin.accepts_tickets(cell).await.map_err(|error| TransferFailure::Transient(error.to_string()))? {
         let reason = "a node cannot revoke the tickets of earlier replication jobs; upgrade the cell's nodes";
-        return Err(Failure::Transient(reason.into()).in_cell(cell));
+        return Err(TransferFailure::Transient(reason.into()).in_cell(cell));
     }
     Ok(JOB_WITHOUT_TICKETS)
 }
 
 /// Makes the source cell queue the versions whose replicas may be lost. The cell skips losses that it has already
 /// handled.
-async fn resend(cx: &Context, source: Source<'_>, resends: Vec<ResendReplicas>) -> Result<(), CellError> {
+async fn resend(cx: &Context, source: ReplicationSource<'_>, resends: Vec<ResendReplicas>) -> Result<(), CellError> {
     for mut page in resends {
-        while let Some(cursor) = cx.cells.resend(source.cell, source.account, &page).await? {
+        while let Some(cursor) = cx.cell_admin.resend(source.cell, source.account, &page).await? {
             page.after = Some(cursor);
         }
     }
@@ -206,7 +214,7 @@ async fn resend(cx: &Context, source: Source<'_>, resends: Vec<ResendReplicas>) 
 /// right destinations can continue for as long as no other worker can take over.
 async fn supervise_with_retries(
     cx: &Context,
-    source: Source<'_>,
+    source: ReplicationSource<'_>,
     destinations: &Destinations,
     health: &JobHealth,
 ) -> BTreeSet<String> {
@@ -215,12 +223,12 @@ async fn supervise_with_retries(
             Ok(unknown_buckets) => return unknown_buckets,
             Err(failure) => health.record(Some(&failure.to_string())),
         }
-        cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
+        cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
     }
 }
 
-fn transient_failure(error: DirectoryError) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: DirectoryError) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }
 
 /// Waits until the directory no longer agrees with `destinations` or `resends`, or the account's allowed regions
@@ -234,11 +242,11 @@ async fn wait_for_relocation(
 ) -> Result<(), DirectoryError> {
     let buckets = destinations.keys().cloned().collect();
     let regions =
-        || read::account(&cx.directory.local_view(), account).map(|record| record.map(|record| record.regions));
+        || read::account(&cx.directory.local_view(), account).map(|record| record.map(|record| record.allowed_regions));
     let initial_regions = regions()?;
     loop {
         let mut watches: Vec<_> =
-            plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch(id)).collect();
+            plan::owners(cx, &buckets)?.into_iter().chain([account]).map(|id| cx.directory.watch_account(id)).collect();
         if plan::locate_destinations(cx, account, &buckets)? != *destinations
             || regions()? != initial_regions
             || plan::resend_requests(cx, destinations)? != resends
@@ -249,7 +257,7 @@ async fn wait_for_relocation(
         let account_changes: Vec<_> = watches.iter_mut().map(|watch| watch.changed().boxed()).collect();
         // Pause first, to limit how often the destinations are looked up in a fleet that creates buckets constantly.
         let bucket_change = async {
-            cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
+            cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             buckets_changed.changed().await
         };
 
@@ -264,20 +272,20 @@ async fn wait_for_relocation(
 /// destination buckets. Returns those buckets.
 async fn supervise(
     cx: &Context,
-    source: Source<'_>,
+    source: ReplicationSource<'_>,
     destinations: &Destinations,
     health: &JobHealth,
-) -> Result<BTreeSet<String>, Failure> {
+) -> Result<BTreeSet<String>, TransferFailure> {
     let cells = destinations.values().flatten().map(|(_, cell)| cell.clone()).collect();
     let skipped_cells = unreachable_cells(cx, source, &cells).await;
     let (accesses, task) = plan::build_job(source, destinations, &skipped_cells);
-    let mut job = cx.dispatcher.job(source.account, accesses, task);
+    let mut job = cx.dispatcher.create_job(source.account, accesses, task);
     let mut last_report = ReplicationReport::default();
     let skipped_cells: BTreeSet<_> = skipped_cells.into_keys().collect();
 
     let mut skipped_cell_recovery = Box::pin(async {
         loop {
-            cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
+            cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             if unreachable_cells(cx, source, &skipped_cells).await.len() < skipped_cells.len() {
                 break;
             }
@@ -285,9 +293,9 @@ async fn supervise(
     });
 
     while last_report.unknown_buckets.is_empty() {
-        let (Update::Progress(report) | Update::Done(report)) = tokio::select! {
+        let (JobUpdate::Progress(report) | JobUpdate::Done(report)) = tokio::select! {
             () = &mut skipped_cell_recovery, if !skipped_cells.is_empty() => break,
-            update = job.next() => update?,
+            update = job.next_update() => update?,
         };
 
         for (result, attempts) in report.attempts_since(&last_report).into_iter().filter(|(_, attempts)| *attempts > 0)
@@ -299,8 +307,8 @@ async fn supervise(
         health.record(last_report.last_error.as_deref());
         // Start a new job if this one's tickets were revoked. That happens if a revocation reached the cell late:
         // either a call that timed out, or one from a former leader.
-        if last_report.error_code() == Some(ErrorCode::TicketRevoked) {
-            cx.env.clock.pause(QUEUE_POLL_INTERVAL).await;
+        if last_report.error_code() == Some(TransferErrorCode::TicketRevoked) {
+            cx.env.clock.sleep_coarse(QUEUE_POLL_INTERVAL).await;
             break;
         }
     }
@@ -309,10 +317,14 @@ async fn supervise(
 }
 
 /// Returns the cells for which no ticket can be issued. Any of them would prevent the whole job from starting.
-async fn unreachable_cells(cx: &Context, source: Source<'_>, cells: &BTreeSet<CellId>) -> BTreeMap<CellId, Failure> {
+async fn unreachable_cells(
+    cx: &Context,
+    source: ReplicationSource<'_>,
+    cells: &BTreeSet<CellId>,
+) -> BTreeMap<CellId, TransferFailure> {
     let probe = |cell: CellId| {
         let access = plan::sender_access(source, &cell);
-        async move { Some((cell, cx.cells.ticket(&access, cx.env.clock.wall()).await.err()?)) }.boxed()
+        async move { Some((cell, cx.cell_admin.issue_ticket(&access, cx.env.clock.wall_time()).await.err()?)) }.boxed()
     };
     let probes: Vec<_> = cells.iter().cloned().map(probe).collect();
     join_all(probes).await.into_iter().flatten().collect()

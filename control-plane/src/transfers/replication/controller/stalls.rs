@@ -12,7 +12,7 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_service::{env::Clock, jobs::Job};
-use bulkhead_worker::limits::{standbys::QUEUE_POLL_INTERVAL, workers::DOWN_AFTER};
+use bulkhead_worker::limits::{standbys::QUEUE_POLL_INTERVAL, workers::WORKER_DOWN_TIMEOUT};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -69,7 +69,7 @@ impl StallRecorder {
         let view = self.cx.directory.local_view();
         let now = self.cx.env.clock.now();
         // A new leader keeps the previous record until its own jobs have had time to fail.
-        if now < self.term_started_at + DOWN_AFTER + REPORT_FAILURE_AFTER + QUEUE_POLL_INTERVAL {
+        if now < self.term_started_at + WORKER_DOWN_TIMEOUT + REPORT_FAILURE_AFTER + QUEUE_POLL_INTERVAL {
             return Ok(None);
         }
 
@@ -79,7 +79,7 @@ impl StallRecorder {
             // Count only jobs in the account's current cell. After a failover, the job for the failed cell keeps
             // running and failing.
             if read::account(&view, *account)?.is_none_or(|record| record.cell == *cell) {
-                stalled.accounts += 1;
+                stalled.account_count += 1;
                 if stalled.account_errors.len() < STALLS_LISTED_MAX {
                     stalled.account_errors.push((*account, stall.reason.clone()));
                 }
@@ -95,7 +95,7 @@ impl Job for StallRecorder {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, DirectoryError> {
-        if self.cx.directory.replica().version() >= V12
+        if self.cx.directory.raft_replica().format_version() >= V12
             && let Some(stalled) = self.updated_record()?
         {
             self.cx.directory.propose(WorkerCommand::NoteStalledReplication(stalled)).await?;
@@ -116,12 +116,13 @@ impl Controller for StallRecorder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::ControlPlaneFixture;
 
     #[tokio::test]
     async fn new_leader_does_not_clear_stalls_immediately() {
-        let world = World::start().await;
-        let stalled = StalledReplication { accounts: 1, account_errors: vec![(AccountId::PROBE, "no worker".into())] };
+        let world = ControlPlaneFixture::start().await;
+        let stalled =
+            StalledReplication { account_count: 1, account_errors: vec![(AccountId::PROBE, "no worker".into())] };
         world.propose(WorkerCommand::NoteStalledReplication(stalled)).await;
         tokio::time::pause();
 

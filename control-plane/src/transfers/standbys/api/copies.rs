@@ -4,10 +4,10 @@
 use crate::{
     context::Context,
     directory::{command::Rejection, read, record::moves::CopyState, rules::cell},
-    http::error::Failure,
+    http::error::HttpError,
     transfers::{
         moves::{
-            plan::{copy_feed_position, release::is_served},
+            plan::{copy_feed_position, release::is_served_by_cell},
             rules::move_blocker,
         },
         standbys::command::StandbyCommand,
@@ -15,14 +15,14 @@ use crate::{
 };
 use bulkhead_api::{AffectedCopy, FailoverRequest};
 use bulkhead_model::{AccountId, CellId};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    CellClient, Presence,
+    AccountPresence, CellClient,
     call::{self, Call},
 };
 
-pub(crate) fn rejection(account: AccountId, reason: impl ToString) -> Failure {
-    Rejection::Standby { account, reason: reason.to_string() }.into()
+pub(crate) fn failover_rejection(account: AccountId, reason: impl ToString) -> HttpError {
+    Rejection::StandbyConflict { account, reason: reason.to_string() }.into()
 }
 
 /// A complete copy whose cell is responding.
@@ -34,14 +34,14 @@ pub(crate) struct UsableCopy {
 
 /// Chooses the copy for a failover. A stale copy is used only if the request specifies it and forces the failover.
 /// `reason` is the error message to return if there is no copy.
-pub(crate) async fn choose(
+pub(crate) async fn choose_failover_copy(
     cx: &Context,
     id: AccountId,
     request: &FailoverRequest,
     mut reason: String,
-) -> Result<UsableCopy, Failure> {
-    let view = cx.directory.view().await?;
-    let mut candidates: Vec<_> = read::moves::copies(&view, id)?
+) -> Result<UsableCopy, HttpError> {
+    let view = cx.directory.linearizable_view().await?;
+    let mut candidates: Vec<_> = read::moves::account_copies(&view, id)?
         .into_iter()
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
         .collect();
@@ -57,7 +57,7 @@ pub(crate) async fn choose(
     candidates.sort();
 
     for (is_stale, cell) in candidates {
-        let Some(cell_client) = cx.cells.transfer_client(&cell, id).await? else { continue };
+        let Some(cell_client) = cx.cell_admin.transfer_client(&cell, id).await? else { continue };
         let is_usable = match running_move
             .as_ref()
             .filter(|running_move| running_move.to == cell && running_move.kept_copy.is_none())
@@ -74,7 +74,7 @@ pub(crate) async fn choose(
                     "the copy in cell {cell} no longer receives changes and may be out of date; to fail over to it and \
                      lose the later changes, use --to {cell} --force"
                 );
-                return Err(rejection(id, reason));
+                return Err(failover_rejection(id, reason));
             }
             Ok(true) => return Ok(UsableCopy { cell_client, is_stale }),
             Ok(false) => {}
@@ -82,17 +82,17 @@ pub(crate) async fn choose(
         }
     }
 
-    Err(rejection(id, reason))
+    Err(failover_rejection(id, reason))
 }
 
-async fn is_complete(cell_client: &CellClient, is_stale: bool) -> Result<bool, call::Failure> {
+async fn is_complete(cell_client: &CellClient, is_stale: bool) -> Result<bool, call::TransferFailure> {
     let status = cell_client.status().await?;
     // A fenced account also counts as a complete stale copy. A cell that lost the account in a failover keeps all its
     // data, fenced, until another cell has its unsent versions.
-    if is_stale && matches!(status.presence, Presence::Fenced { .. }) {
+    if is_stale && matches!(status.presence, AccountPresence::Fenced { .. }) {
         return Ok(true);
     }
-    if !matches!(status.presence, Presence::Copy { .. }) || status.next_feed_entry.is_none() {
+    if !matches!(status.presence, AccountPresence::Copy { .. }) || status.next_feed_entry.is_none() {
         return Ok(false);
     }
     Ok(!is_stale || !cell_client.call::<bool>(&Call::IsProvisional).await?)
@@ -103,29 +103,29 @@ pub(crate) async fn fail_over(
     cx: &Context,
     current_cell: &CellId,
     UsableCopy { cell_client, is_stale }: UsableCopy,
-) -> Result<(), Failure> {
+) -> Result<(), HttpError> {
     let account = cell_client.account;
     let to = cell_client.cell.clone();
-    if is_stale && is_served(cx, current_cell, account).await {
+    if is_stale && is_served_by_cell(cx, current_cell, account).await {
         let reason = format!(
             "cell {current_cell} still serves the account, and the copy in cell {to} is out of date; to move without \
              losing data, run `bulkhead account move {account} --to {to}`"
         );
-        return Err(rejection(account, reason));
+        return Err(failover_rejection(account, reason));
     }
 
     // Register a change feed consumer in the copy's cell, so that it maintains digests and retains the changes that a
     // failback needs.
     let pin = Call::Pin { feed_consumer: call::feed_consumer_name(current_cell) };
-    cell_client.call::<()>(&pin).await.map_err(|error| rejection(account, error))?;
+    cell_client.call::<()>(&pin).await.map_err(|error| failover_rejection(account, error))?;
     cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
-    cx.wake.notify_waiters();
+    cx.controller_wakeup.notify_waiters();
     Ok(())
 }
 
 /// Returns the copies, in cells that are in service, of the accounts that are in `lost_cell` or were written off with
 /// it.
-pub fn affected_copies(view: &dyn Reader, lost_cell: &CellId) -> Result<Vec<AffectedCopy>, StoreError> {
+pub fn affected_copies(view: &dyn StateReader, lost_cell: &CellId) -> Result<Vec<AffectedCopy>, StoreError> {
     let mut copies = Vec::new();
     for ((account_id, cell), copy) in read::moves::all_copies(view)? {
         let current_cell = match read::account(view, account_id)? {
@@ -138,7 +138,7 @@ pub fn affected_copies(view: &dyn Reader, lost_cell: &CellId) -> Result<Vec<Affe
         if current_cell.as_ref() == Some(lost_cell)
             && read::cell(view, &cell)?.is_some_and(|record| cell::is_routed(&record.state))
         {
-            copies.push(AffectedCopy { account_id, cell, follows: copy.state == CopyState::Following });
+            copies.push(AffectedCopy { account_id, cell, is_following: copy.state == CopyState::Following });
         }
     }
 

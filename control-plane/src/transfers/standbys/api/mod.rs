@@ -7,7 +7,7 @@ mod written_off;
 
 use super::{command::StandbyCommand, endpoints};
 use crate::{
-    accounts::plan::{deliver::deliver, lost_changes, restrictions},
+    accounts::plan::{deliver::deliver_account_state, lost_changes, restrictions},
     context::Context,
     directory::{
         command::Rejection,
@@ -19,8 +19,8 @@ use crate::{
         },
     },
     http::{
-        error::{Failure, Reply},
-        extract::{self, Body, Id, Params},
+        error::{ApiResult, HttpError},
+        extract::{self, JsonBody, PathId, QueryParams},
         routes::Routes,
     },
     limits::standbys::{
@@ -35,9 +35,9 @@ use axum::{
 };
 use bulkhead_api::{AddStandby, Failover, SetRegions, Standby, StandbyState};
 use bulkhead_model::{AccountId, CellId, restrictions::Restriction};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_service::env::Clock;
-use bulkhead_transfer::call::{self, Lag};
+use bulkhead_transfer::call::{self, CopyLag};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use serde::Deserialize;
@@ -57,47 +57,50 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ABANDON_UNSENT, unsent::abandon)
 }
 
-pub(crate) async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), Failure> {
+pub(crate) async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), HttpError> {
     cx.directory.propose(command).await?;
-    cx.wake.notify_waiters();
+    cx.controller_wakeup.notify_waiters();
     Ok(())
 }
 
-pub(crate) fn require_account(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
+pub(crate) fn require_account(view: &dyn StateReader, id: AccountId) -> Result<Account, HttpError> {
     Ok(read::account(view, id)?.ok_or(Rejection::NoSuchAccount(id))?)
 }
 
-fn region_of(cx: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
-    Ok(read::cell(view, cell)?.map(|record| record.region(cx.provisioner.region()).to_owned()).unwrap_or_default())
+fn region_of(cx: &Context, view: &dyn StateReader, cell: &CellId) -> Result<String, StoreError> {
+    Ok(read::cell(view, cell)?
+        .map(|record| record.region_or(cx.provisioner.default_region()).to_owned())
+        .unwrap_or_default())
 }
 
 async fn set_regions(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-    Body(mut request): Body<SetRegions>,
-) -> Reply<SetRegions> {
-    let view = cx.directory.view().await?;
+    PathId(account): PathId<AccountId>,
+    JsonBody(mut request): JsonBody<SetRegions>,
+) -> ApiResult<SetRegions> {
+    let view = cx.directory.linearizable_view().await?;
     request.regions.sort_unstable();
     request.regions.dedup();
     if request.regions.len() > REGIONS_MAX {
-        return Err(Failure::invalid(format!("an account can have at most {REGIONS_MAX} regions")));
+        return Err(HttpError::bad_request(format!("an account can have at most {REGIONS_MAX} regions")));
     }
 
     let cells = read::cells(&view)?;
-    let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(cx.provisioner.region()) == *region);
+    let has_cells =
+        |region: &&String| cells.iter().any(|(_, cell)| cell.region_or(cx.provisioner.default_region()) == *region);
     let record = require_account(&view, account)?;
-    let target_region = read::backups::plan(&view)?.target.and_then(|target_region| target_region.region);
+    let target_region = read::backups::backup_plan(&view)?.target.and_then(|target_region| target_region.region);
     let is_known = |region: &&String| {
-        has_cells(region) || record.regions.contains(region) || target_region.as_ref() == Some(region)
+        has_cells(region) || record.allowed_regions.contains(region) || target_region.as_ref() == Some(region)
     };
 
     if let Some(region) = request.regions.iter().find(|region| !is_known(region)) {
-        return Err(Failure::invalid(format!(
+        return Err(HttpError::bad_request(format!(
             "region {region:?} has no cells; run `bulkhead fleet` to list the regions"
         )));
     }
 
-    let copies = read::moves::copies(&view, account)?.into_iter().map(|(cell, _)| cell);
+    let copies = read::moves::account_copies(&view, account)?.into_iter().map(|(cell, _)| cell);
     let move_cells =
         read::moves::running_move(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
     for cell in copies.chain(move_cells).chain([record.cell]) {
@@ -107,7 +110,7 @@ async fn set_regions(
                 "cell {cell} in {region} stores the account or a copy of it; include that region, or move the data out \
                  of it first"
             );
-            return Err(Failure::conflict(reason));
+            return Err(HttpError::conflict(reason));
         }
     }
 
@@ -117,24 +120,30 @@ async fn set_regions(
     // During a recovery, explicitly forbid all other regions, because an unreachable cell may know of regions that were
     // allowed after the directory's snapshot.
     if is_on_hold {
-        let all_regions =
-            cells.iter().map(|(_, cell)| cell.region(cx.provisioner.region()).to_owned()).chain(target_region);
+        let all_regions = cells
+            .iter()
+            .map(|(_, cell)| cell.region_or(cx.provisioner.default_region()).to_owned())
+            .chain(target_region);
         let forbidden_regions =
             all_regions.filter(|region| !request.regions.contains(region)).map(Restriction::Region).collect();
-        restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall()).await?;
+        restrictions::impose(&cx.directory, account, forbidden_regions, cx.env.clock.wall_time()).await?;
     }
 
     propose(&cx, StandbyCommand::SetRegions { account, regions: request.regions.clone() }).await?;
     // A failed delivery is not an error, because the directory enforces the regions and the cell only keeps a copy of
     // the list.
-    if let Err(error) = deliver(&cx.directory, &cx.cells, account, None).await {
+    if let Err(error) = deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await {
         tracing::warn!(%account, %error, "the account's cell will receive its regions later");
     }
     Ok(Json(request))
 }
 
-async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(request): Body<AddStandby>) -> Reply<Vec<Standby>> {
-    let view = cx.directory.view().await?;
+async fn add(
+    State(cx): State<Context>,
+    PathId(id): PathId<AccountId>,
+    JsonBody(request): JsonBody<AddStandby>,
+) -> ApiResult<Vec<Standby>> {
+    let view = cx.directory.linearizable_view().await?;
     let Some(record) = read::account(&view, id)? else {
         drop(view);
         written_off::add_standby(&cx, id, request.cell).boxed().await?;
@@ -146,21 +155,21 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(request): Bo
     let region = match (request.region, cell_region, &request.cell) {
         (_, Some(region), Some(cell)) if region.is_empty() => return Err(Rejection::NoSuchCell(cell.clone()).into()),
         (Some(requested_region), Some(region), _) if requested_region != region => {
-            return Err(Failure::invalid(format!("the specified cell is in a different region ({region})")));
+            return Err(HttpError::bad_request(format!("the specified cell is in a different region ({region})")));
         }
         (Some(region), ..) | (None, Some(region), _) => region,
-        (None, None, _) => return Err(Failure::invalid("specify a region or a cell for the standby")),
+        (None, None, _) => return Err(HttpError::bad_request("specify a region or a cell for the standby")),
     };
 
-    let rejection = |reason| Failure::from(Rejection::Standby { account: id, reason });
+    let rejection = |reason| HttpError::from(Rejection::StandbyConflict { account: id, reason });
     if region == current_region {
         return Err(rejection(format!(
             "the account is served from {current_region}, so its standby must be in another region"
         )));
     }
 
-    if !record.regions.contains(&region) {
-        let mut regions = if record.regions.is_empty() { vec![current_region] } else { record.regions };
+    if !record.allowed_regions.contains(&region) {
+        let mut regions = if record.allowed_regions.is_empty() { vec![current_region] } else { record.allowed_regions };
         regions.push(region.clone());
         return Err(rejection(format!(
             "{region} is not an allowed region for the account; to allow it, run `bulkhead account regions {id} {}`",
@@ -169,7 +178,9 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(request): Bo
     }
 
     let mut has_standby = false;
-    for (cell, _) in read::moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
+    for (cell, _) in
+        read::moves::account_copies(&view, id)?.into_iter().filter(|(_, copy)| copy.standby_phase().is_some())
+    {
         has_standby |= request
             .cell
             .as_ref()
@@ -180,19 +191,19 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(request): Bo
     if !has_standby {
         let plan = moves::plan::plan_in_regions(&cx, id, request.cell, &|other| other == region).await?;
         // Check that both cells support standbys, with a call that older builds reject.
-        for cell in [&plan.from, &plan.to] {
-            if let Some(cell_client) = cx.cells.transfer_client(cell, id).await? {
+        for cell in [&plan.source_cell, &plan.target_cell] {
+            if let Some(cell_client) = cx.cell_admin.transfer_client(cell, id).await? {
                 cell_client
-                    .call::<Vec<bulkhead_transfer::replication::Queue>>(&call::Call::Queues)
+                    .call::<Vec<bulkhead_transfer::replication::ReplicationQueue>>(&call::Call::Queues)
                     .await
                     .map_err(|reason| rejection(reason.to_string()))?;
             }
         }
 
-        let stored_usage = moves::plan::stored_usage(&plan.source);
-        let cell = plan.to;
+        let stored_usage = moves::plan::stored_usage(&plan.source_status);
+        let cell = plan.target_cell;
         let observed_load = plan.observed_load;
-        let command = if cx.directory.replica().version() < V12 {
+        let command = if cx.directory.raft_replica().format_version() < V12 {
             StandbyCommand::AddStandby { account: id, cell, observed_load, stored_usage }
         } else if super::read::count_standbys(&cx.directory.local_view())? < STANDBYS_MAX {
             StandbyCommand::AddCheckedStandby { account: id, cell, observed_load, stored_usage }
@@ -209,27 +220,27 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(request): Bo
 async fn remove(
     State(cx): State<Context>,
     Path((account, cell)): Path<(String, String)>,
-) -> Result<StatusCode, Failure> {
-    let account = extract::id(&account)?;
-    let cell = extract::id(&cell)?;
-    lost_changes::dismiss_if_reported(&cx, account, &cell).await?;
+) -> Result<StatusCode, HttpError> {
+    let account = extract::parse_id(&account)?;
+    let cell = extract::parse_id(&cell)?;
+    lost_changes::dismiss_losses_if_reported(&cx, account, &cell).await?;
     propose(&cx, StandbyCommand::RemoveStandby { account, cell }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn list(State(cx): State<Context>) -> Reply<Vec<Standby>> {
-    let copies = read::moves::all_copies(&cx.directory.view().await?)?;
+async fn list(State(cx): State<Context>) -> ApiResult<Vec<Standby>> {
+    let copies = read::moves::all_copies(&cx.directory.linearizable_view().await?)?;
     describe_standbys(&cx, copies).await.map(Json)
 }
 
-async fn list_for_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Standby>> {
-    require_account(&cx.directory.view().await?, id)?;
+async fn list_for_account(State(cx): State<Context>, PathId(id): PathId<AccountId>) -> ApiResult<Vec<Standby>> {
+    require_account(&cx.directory.linearizable_view().await?, id)?;
     standbys_of(&cx, id).await
 }
 
-async fn standbys_of(cx: &Context, id: AccountId) -> Reply<Vec<Standby>> {
-    let view = cx.directory.view().await?;
-    let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
+async fn standbys_of(cx: &Context, id: AccountId) -> ApiResult<Vec<Standby>> {
+    let view = cx.directory.linearizable_view().await?;
+    let copies = read::moves::account_copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
     drop(view);
     describe_standbys(cx, copies).await.map(Json)
 }
@@ -238,11 +249,11 @@ async fn standbys_of(cx: &Context, id: AccountId) -> Reply<Vec<Standby>> {
 async fn describe_standbys(
     cx: &Context,
     copies: Vec<(read::moves::CopyId, CopyRecord)>,
-) -> Result<Vec<Standby>, Failure> {
+) -> Result<Vec<Standby>, HttpError> {
     let view = cx.directory.local_view();
     let mut standbys = Vec::new();
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
-        let state = match copy.phase() {
+        let state = match copy.standby_phase() {
             Some(StandbyPhase::Deposed) => StandbyState::Deposed,
             Some(StandbyPhase::Clearing | StandbyPhase::Copying) => StandbyState::Copying,
             Some(StandbyPhase::Following) => StandbyState::Following,
@@ -261,7 +272,7 @@ async fn describe_standbys(
             state,
             lag_changes: None,
             lag_ms: None,
-            in_sync: sync_point,
+            last_sync_point: sync_point,
             stalled_reason: reason,
         });
     }
@@ -271,10 +282,11 @@ async fn describe_standbys(
     let with_lag = |mut standby: Standby| {
         async move {
             if cx.env.clock.now() < deadline
-                && let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(cx, &standby)).await
+                && let Ok(Some(CopyLag { changes, oldest_change_at: oldest })) =
+                    tokio::time::timeout_at(deadline, lag(cx, &standby)).await
             {
                 standby.lag_changes = Some(changes);
-                standby.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall().0.saturating_sub(oldest.0)));
+                standby.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall_time().0.saturating_sub(oldest.0)));
             }
             standby
         }
@@ -285,14 +297,14 @@ async fn describe_standbys(
 }
 
 /// Returns the lag of a standby, or `None` if it is unknown.
-async fn lag(cx: &Context, standby: &Standby) -> Option<Lag> {
+async fn lag(cx: &Context, standby: &Standby) -> Option<CopyLag> {
     let current_cell = standby.serving_cell.as_ref().filter(|_| standby.state == StandbyState::Following)?;
-    if [current_cell, &standby.cell].iter().any(|cell| cx.watch.outage(cell).is_some()) {
+    if [current_cell, &standby.cell].iter().any(|cell| cx.cell_monitor.outage(cell).is_some()) {
         return None;
     }
 
-    let position = moves::plan::status(cx, &standby.cell, standby.account_id).await.ok()?.position;
-    cx.cells
+    let position = moves::plan::fetch_account_status(cx, &standby.cell, standby.account_id).await.ok()?.position;
+    cx.cell_admin
         .transfer_client(current_cell, standby.account_id)
         .await
         .ok()??
@@ -302,14 +314,18 @@ async fn lag(cx: &Context, standby: &Standby) -> Option<Lag> {
 }
 
 /// Returns whether the account's cell is down. Fails if that cannot be determined.
-pub(crate) async fn is_account_cell_down(cx: &Context, current_cell: &CellId, id: AccountId) -> Result<bool, Failure> {
-    let probe = || moves::plan::status(cx, current_cell, id);
-    is_down(&cx.env.clock, || cx.watch.outage_duration(current_cell), probe).await.map_err(|reason| {
+pub(crate) async fn is_account_cell_down(
+    cx: &Context,
+    current_cell: &CellId,
+    id: AccountId,
+) -> Result<bool, HttpError> {
+    let probe = || moves::plan::fetch_account_status(cx, current_cell, id);
+    is_down(&cx.env.clock, || cx.cell_monitor.outage_duration(current_cell), probe).await.map_err(|reason| {
         let reason = format!(
             "cell {current_cell} does not answer, but may still be running ({reason}); try again, or use --force to \
              fail over without the unsent writes"
         );
-        copies::rejection(id, reason)
+        copies::failover_rejection(id, reason)
     })
 }
 
@@ -341,13 +357,13 @@ struct PageParams {
 
 async fn last_failover(
     State(cx): State<Context>,
-    Id(account_id): Id<AccountId>,
-    Params(PageParams { page }): Params<PageParams>,
-) -> Reply<Failover> {
-    let view = cx.directory.view().await?;
+    PathId(account_id): PathId<AccountId>,
+    QueryParams(PageParams { page }): QueryParams<PageParams>,
+) -> ApiResult<Failover> {
+    let view = cx.directory.linearizable_view().await?;
     let last_failover = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
     let not_found_error =
-        || Failure::not_found(format!("account {account_id} has had no failover that could have left unsent writes"));
+        || HttpError::not_found(format!("account {account_id} has had no failover that could have left unsent writes"));
     let (from, record) = last_failover.ok_or_else(not_found_error)?;
     let changes = super::read::unsent_page(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
     let (unsent_count, reason) = record.unsent_summary.map_or((None, None), |(count, reason)| (Some(count), reason));
@@ -357,18 +373,18 @@ async fn last_failover(
         from,
         to: record.to,
         at: record.failed_over_at,
-        in_sync: record.sync_point,
-        unsent: unsent_count,
+        last_sync_point: record.sync_point,
+        unsent_count,
         incomplete_reason: reason,
         changes,
-        pages: record.pages,
+        pages: record.unsent_page_count,
     }))
 }
 
 /// Returns why a cell must not be written off yet, if one of its accounts could still be saved by a failover.
-pub fn write_off_blocker(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
+pub fn write_off_blocker(view: &dyn StateReader, cell: &CellId) -> Result<Option<String>, StoreError> {
     for ((account, standby_cell), copy) in read::moves::all_copies(view)? {
-        if copy.phase() == Some(StandbyPhase::Following)
+        if copy.standby_phase() == Some(StandbyPhase::Following)
             && read::account(view, account)?
                 .is_some_and(|record| record.cell == *cell && moves::rules::move_blocker(&record).is_none())
         {

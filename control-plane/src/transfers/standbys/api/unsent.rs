@@ -9,11 +9,11 @@ use crate::{
     context::Context,
     directory::{
         read,
-        record::{expelled::ExpelledWrites, moves::StandbyPhase},
+        record::{expelled::ExpelledWriteRecovery, moves::StandbyPhase},
     },
     http::{
-        error::{Failure, Reply},
-        extract::{Body, Id},
+        error::{ApiResult, HttpError},
+        extract::{JsonBody, PathId},
     },
     limits::standbys::ABANDONED_VERSIONS_LISTED_MAX,
     transfers::standbys::plan::LastFailover,
@@ -25,34 +25,39 @@ use bulkhead_api::{
     UnsentMergeResult, UnsentVersions,
 };
 use bulkhead_model::{AccountId, api::cell::NodeStatus, error_text, restrictions::Restriction};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    Order, Presence,
+    AccountPresence, PresenceOrder,
     call::{self, Chunk, OrderParams},
     unsent_writes,
 };
 
-fn awaited_cells(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
-    let deposed_copies =
-        read::moves::copies(view, account)?.into_iter().filter(|(_, copy)| copy.phase() == Some(StandbyPhase::Deposed));
+fn awaited_cells(view: &dyn StateReader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
+    let deposed_copies = read::moves::account_copies(view, account)?
+        .into_iter()
+        .filter(|(_, copy)| copy.standby_phase() == Some(StandbyPhase::Deposed));
     Ok(deposed_copies.map(|(cell, copy)| AwaitedCell { cell, reason: copy.last_error }).collect())
 }
 
 /// Returns the nodes that a cell recovery expelled, that have come back, and that may still have writes of the account.
-fn awaited_expelled_nodes(cx: &Context, view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
+fn awaited_expelled_nodes(
+    cx: &Context,
+    view: &dyn StateReader,
+    account: AccountId,
+) -> Result<Vec<AwaitedCell>, StoreError> {
     let current_cell = read::account(view, account)?.map(|record| record.cell);
 
     let mut awaited_cells = Vec::new();
     for restriction in read::restrictions(view, None)?.imposed() {
         let Restriction::ExpelledNode { cell, node } = restriction else { continue };
         let is_current_cell = current_cell.as_ref() == Some(cell);
-        let is_awaited = match read::expelled_writes(view, cell, *node)? {
-            None | Some(ExpelledWrites::Saved) => false,
-            Some(ExpelledWrites::Failed { accounts, .. }) => {
+        let is_awaited = match read::expelled_write_recovery(view, cell, *node)? {
+            None | Some(ExpelledWriteRecovery::Saved) => false,
+            Some(ExpelledWriteRecovery::Failed { accounts, .. }) => {
                 accounts.map_or(is_current_cell, |remaining_accounts| remaining_accounts.contains(&account))
             }
-            Some(ExpelledWrites::Pending) => {
-                let report = cx.watch.report(cell).filter(|_| is_current_cell);
+            Some(ExpelledWriteRecovery::Pending) => {
+                let report = cx.cell_monitor.recent_report(cell).filter(|_| is_current_cell);
                 report.is_some_and(|report| report.status_of(*node).is_some_and(NodeStatus::is_expelled))
             }
         };
@@ -69,87 +74,87 @@ fn awaited_expelled_nodes(cx: &Context, view: &dyn Reader, account: AccountId) -
 
 pub async fn list(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-    Body(ListUnsentRequest { after }): Body<ListUnsentRequest>,
-) -> Reply<UnsentVersions> {
+    PathId(account): PathId<AccountId>,
+    JsonBody(ListUnsentRequest { after }): JsonBody<ListUnsentRequest>,
+) -> ApiResult<UnsentVersions> {
     // Read the awaited cells before the versions, so that the list includes the versions of every cell that is no
     // longer awaited.
-    let mut awaited_cells = awaited_cells(&cx.directory.view().await?, account)?;
+    let mut awaited_cells = awaited_cells(&cx.directory.linearizable_view().await?, account)?;
     awaited_cells.extend(awaited_expelled_nodes(&cx, &cx.directory.local_view(), account)?);
 
     let (versions, has_more) = list_page(&cx, account, after).await?;
-    Ok(Json(UnsentVersions { versions, has_more, awaited: awaited_cells }))
+    Ok(Json(UnsentVersions { versions, has_more, awaited_cells }))
 }
 
 pub async fn download(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-    Body(ReadUnsentRequest { id, offset, allow_sse_s3 }): Body<ReadUnsentRequest>,
-) -> Reply<UnsentBytes> {
+    PathId(account): PathId<AccountId>,
+    JsonBody(ReadUnsentRequest { id, offset, allow_sse_s3 }): JsonBody<ReadUnsentRequest>,
+) -> ApiResult<UnsentBytes> {
     let account_client = client_for_current_cell(&cx, account).await?;
     if offset == 0 {
         tracing::info!(account = %account_client.account, "an operator is downloading an unsent version");
     }
 
     let chunk: Chunk = account_client
-        .call(&unsent_writes::Call::Download { id, offset, allow_sse_s3 }.into())
+        .call(&unsent_writes::UnsentWriteCall::Download { id, offset, allow_sse_s3 }.into())
         .await
         .map_err(to_api_failure)?;
 
     if !chunk.is_intact() {
-        return Err(Failure::unavailable("the data was corrupted in transit from the cell; try again"));
+        return Err(HttpError::unavailable("the data was corrupted in transit from the cell; try again"));
     }
     Ok(Json(UnsentBytes { base64: STANDARD.encode(chunk.bytes) }))
 }
 
 pub async fn merge(
     State(cx): State<Context>,
-    Id(account): Id<AccountId>,
-    Body(MergeUnsentRequest { id, allow_sse_s3 }): Body<MergeUnsentRequest>,
-) -> Reply<UnsentMergeResult> {
+    PathId(account): PathId<AccountId>,
+    JsonBody(MergeUnsentRequest { id, allow_sse_s3 }): JsonBody<MergeUnsentRequest>,
+) -> ApiResult<UnsentMergeResult> {
     let account_client = client_for_current_cell(&cx, account).await?;
-    match account_client.call(&unsent_writes::Call::Merge { id, allow_sse_s3 }.into()).await {
+    match account_client.call(&unsent_writes::UnsentWriteCall::Merge { id, allow_sse_s3 }.into()).await {
         Ok(unsent_writes::MergeResult { has_lost_grants }) => {
             Ok(Json(UnsentMergeResult { skip_reason: None, has_lost_grants }))
         }
-        Err(call::Failure::Permanent(reason)) => {
+        Err(call::TransferFailure::Permanent(reason)) => {
             Ok(Json(UnsentMergeResult { skip_reason: Some(reason), has_lost_grants: false }))
         }
-        Err(call::Failure::Transient(reason)) => {
-            Err(Failure::outcome_unknown(format!("{reason}; it is safe to retry the merge")))
+        Err(call::TransferFailure::Transient(reason)) => {
+            Err(HttpError::outcome_unknown(format!("{reason}; it is safe to retry the merge")))
         }
     }
 }
 
-pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> Reply<AbandonedVersions> {
+pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountId>) -> ApiResult<AbandonedVersions> {
     cx.require_directory_not_on_hold().await?;
     let account_client = client_for_current_cell(&cx, account).await?;
     let account = account_client.account;
     let mut versions = Vec::new();
-    let deposed_cells = awaited_cells(&cx.directory.view().await?, account)?;
+    let deposed_cells = awaited_cells(&cx.directory.linearizable_view().await?, account)?;
 
     // Only a cell that has reported uncopyable writes qualifies. After any other error, some versions can still be
     // copied.
     let has_failed = |entry: &AwaitedCell| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
     let Some(AwaitedCell { cell, .. }) = deposed_cells.into_iter().find(has_failed) else {
-        return Err(Failure::conflict(format!(
+        return Err(HttpError::conflict(format!(
             "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}; if its \
              cell has just returned, try again in a minute"
         )));
     };
 
     let deposed_client = client_for_cell(&cx, &cell, account).await?;
-    let Presence::Fenced { epoch } = deposed_client.status().await.map_err(to_api_failure)?.presence else {
-        return Err(Failure::conflict(format!("cell {cell} has not been fenced yet; try again in a minute")));
+    let AccountPresence::Fenced { epoch } = deposed_client.status().await.map_err(to_api_failure)?.presence else {
+        return Err(HttpError::conflict(format!("cell {cell} has not been fenced yet; try again in a minute")));
     };
-    let started_at = cx.env.clock.wall();
-    let last_failover = LastFailover::read(&cx.directory.view().await?, account, &cell, epoch)?;
-    let mut rescue_pass = last_failover.rescue_pass(&deposed_client, &account_client);
+    let started_at = cx.env.clock.wall_time();
+    let last_failover = LastFailover::read(&cx.directory.linearizable_view().await?, account, &cell, epoch)?;
+    let mut rescue_pass = last_failover.unsent_write_search(&deposed_client, &account_client);
     let mut unlisted_count = 0;
 
     while let Some(missing_writes) = rescue_pass.next_missing().await.map_err(to_api_failure)? {
         if let Some(locked_write) = missing_writes.iter().find(|entry| entry.is_locked) {
-            return Err(Failure::conflict(format!("nothing was abandoned, because {} is locked", locked_write.name)));
+            return Err(HttpError::conflict(format!("nothing was abandoned, because {} is locked", locked_write.name)));
         }
         versions.extend(missing_writes.into_iter().map(|entry| entry.name));
         unlisted_count += versions.len().saturating_sub(ABANDONED_VERSIONS_LISTED_MAX);
@@ -158,9 +163,12 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
 
     if !versions.is_empty() {
         tracing::warn!(%account, %cell, versions = versions.len() + unlisted_count, "an operator is abandoning unsent versions");
-        lost_changes::dismiss(&cx, account, &cell, started_at).await?;
-        deposed_client.order(Order::Keep { epoch }, OrderParams::default()).await.map_err(to_api_failure)?;
+        lost_changes::dismiss_losses(&cx, account, &cell, started_at).await?;
+        deposed_client
+            .send_order(PresenceOrder::Keep { epoch }, OrderParams::default())
+            .await
+            .map_err(to_api_failure)?;
     }
 
-    Ok(Json(AbandonedVersions { versions, unlisted: unlisted_count }))
+    Ok(Json(AbandonedVersions { versions, unlisted_count }))
 }

@@ -4,16 +4,16 @@
 #[cfg(test)]
 mod tests;
 
-use super::{command::StandbyCommand, record::UnsentPage};
+use super::{command::StandbyCommand, record::UnsentChangePage};
 use crate::{
     directory::{
-        change_set::{ChangeSet, Decision},
+        change_set::{ApplyResult, ChangeSet},
         command::{CommandResult, Rejection},
         format::V13,
         keys, read,
         record::{
             Account,
-            deleted_or_lost::{ReservedName, WriteRecoveryState, WrittenOffCell},
+            deleted_or_lost::{ReservedBucketName, WriteRecoveryState, WrittenOffCell},
             moves::{CopyRecord, CopyState, FailoverRecord, MovePurpose, MoveRecord, Standby, StandbyPhase},
         },
         rules::cell,
@@ -21,12 +21,12 @@ use crate::{
     limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX_V11, STANDBYS_PER_ACCOUNT_MAX},
     transfers::moves,
 };
-use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Stats};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::ResourceAmounts};
 use bulkhead_raft_store::StoreError;
-use bulkhead_transfer::{Move, Step};
+use bulkhead_transfer::{Move, MoveStep};
 use std::time::Duration;
 
-pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
+pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> ApplyResult {
     match command {
         StandbyCommand::SetRegions { account, regions } => return set_regions(changes, account, regions),
         StandbyCommand::AddStandby { account, cell, observed_load, stored_usage } => {
@@ -38,8 +38,8 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
         }
         StandbyCommand::NoteInSync { standbys } => {
             for ((account, cell), (copy_epoch, sync_point)) in standbys {
-                if let Some(copy) = read::moves::copy(changes.view, account, &cell)?
-                    && (copy.first_epoch, copy.phase()) == (copy_epoch, Some(StandbyPhase::Following))
+                if let Some(copy) = read::moves::account_copy(changes.view, account, &cell)?
+                    && (copy.first_epoch, copy.standby_phase()) == (copy_epoch, Some(StandbyPhase::Following))
                     && copy.standby.and_then(|existing| existing.sync_point).is_none_or(|last| last.at < sync_point.at)
                 {
                     let standby = Some(Standby { phase: StandbyPhase::Following, sync_point: Some(sync_point) });
@@ -63,7 +63,7 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
         }
         StandbyCommand::ReserveName { bucket, claim } => {
             if let Some(record) = read::bucket(changes.view, &bucket)?.filter(|record| record.claim == claim) {
-                changes.put(keys::META, keys::reserved_name(&bucket), &ReservedName(record.account));
+                changes.put(keys::META, keys::reserved_bucket_name(&bucket), &ReservedBucketName(record.account));
             }
         }
         StandbyCommand::AddStandbyOfWrittenOff { account, cell, copy_epoch } => {
@@ -78,8 +78,8 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
             in_sync: sync_point,
             last_error,
         } => {
-            if read::moves::copy(changes.view, account, &cell)?
-                .is_some_and(|copy| (copy.first_epoch, copy.phase()) == (copy_epoch, Some(phase)))
+            if read::moves::account_copy(changes.view, account, &cell)?
+                .is_some_and(|copy| (copy.first_epoch, copy.standby_phase()) == (copy_epoch, Some(phase)))
             {
                 changes.put_copy(
                     account,
@@ -93,12 +93,17 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
             return fail_over(changes, account, to, if is_stale { Successor::StaleCopy } else { Successor::KeptCopy });
         }
         StandbyCommand::NoteFailover { account, from, epoch, position } => {
-            update_failover_record(changes, (account, &from, epoch), |_, record| record.position = Some(position))?;
+            update_failover_record(changes, (account, &from, epoch), |_, record| {
+                record.feed_position = Some(position)
+            })?;
         }
         StandbyCommand::NoteUnsent { account, from, epoch, page, changes: unsent_changes } => {
             update_failover_record(changes, (account, &from, epoch), |changes, record| {
-                record.pages = record.pages.max(page + 1);
-                changes.put_or_delete(keys::unsent_writes(account, &from, page), Some(&UnsentPage(unsent_changes)));
+                record.unsent_page_count = record.unsent_page_count.max(page + 1);
+                changes.put_or_delete_meta(
+                    keys::unsent_writes(account, &from, page),
+                    Some(&UnsentChangePage(unsent_changes)),
+                );
             })?;
         }
         StandbyCommand::EndUnsent { account, from, epoch, change_count, reason } => {
@@ -111,34 +116,37 @@ pub fn run(changes: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
     Ok(CommandResult::Ok)
 }
 
-fn set_regions(changes: &mut ChangeSet<'_>, id: AccountId, regions: Vec<String>) -> Decision {
+fn set_regions(changes: &mut ChangeSet<'_>, id: AccountId, regions: Vec<String>) -> ApplyResult {
     let account = changes.require_account(id)?;
     // Raise the settings version, so that a recovery can tell whether the directory is behind the account's cell.
-    let settings_version = account.settings_version + u64::from(changes.format >= V13 && regions != account.regions);
-    changes.put_account(id, &Account { regions, settings_version, ..account })?;
+    let settings_version =
+        account.settings_version + u64::from(changes.format_version >= V13 && regions != account.allowed_regions);
+    changes.put_account(id, &Account { allowed_regions: regions, settings_version, ..account })?;
     Ok(CommandResult::Ok)
 }
 
-fn reject(account: AccountId, reason: impl Into<String>) -> Decision {
-    Err(Rejection::Standby { account, reason: reason.into() }.into())
+fn reject(account: AccountId, reason: impl Into<String>) -> ApplyResult {
+    Err(Rejection::StandbyConflict { account, reason: reason.into() }.into())
 }
 
 fn add(
     changes: &mut ChangeSet<'_>,
     id: AccountId,
     to: CellId,
-    (observed_load, stored_usage): (Stats, Stats),
+    (observed_load, stored_usage): (ResourceAmounts, ResourceAmounts),
     is_fleet_limit_reached: bool,
-) -> Decision {
+) -> ApplyResult {
     let account = changes.require_account(id)?;
     let mut target = changes.require_cell(&to)?;
-    let copy = read::moves::copy(changes.view, id, &to)?;
-    if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) {
+    let copy = read::moves::account_copy(changes.view, id, &to)?;
+    if copy.as_ref().is_some_and(|copy| copy.standby_phase().is_some()) {
         return Ok(CommandResult::Ok);
     }
 
-    let standby_count =
-        read::moves::copies(changes.view, id)?.iter().filter(|(_, copy)| copy.phase().is_some()).count();
+    let standby_count = read::moves::account_copies(changes.view, id)?
+        .iter()
+        .filter(|(_, copy)| copy.standby_phase().is_some())
+        .count();
     let candidate = moves::apply::target_candidate(changes, (id, &account), (&to, &target), observed_load)?;
     let reason = match read::moves::running_move(changes.view, id)? {
         Some(record) => Some(moves::rules::already_moving_reason(id, &record.state)),
@@ -154,7 +162,11 @@ fn add(
         )),
         None => moves::rules::move_blocker(&account).or_else(|| {
             candidate
-                .rejection_reason(&account, moves::rules::required_capacity(&account, stored_usage), changes.time())
+                .rejection_reason(
+                    &account,
+                    moves::rules::required_capacity(&account, stored_usage),
+                    changes.command_time(),
+                )
                 .map(|reason| format!("cell {to}: {reason}"))
         }),
     };
@@ -169,41 +181,41 @@ fn add(
         changes.delete(keys::META, keys::lost_standby(id, &lost_cell));
     }
 
-    target.accounts += u64::from(copy.is_none());
+    target.account_count += u64::from(copy.is_none());
     changes.put_cell_reservation(&to, &target);
     changes.put_copy(id, &to, Some(&CopyRecord::for_standby(account.epoch, StandbyPhase::Clearing, None)))?;
     Ok(CommandResult::Ok)
 }
 
-fn add_for_written_off(changes: &mut ChangeSet<'_>, id: AccountId, to: &CellId, copy_epoch: Epoch) -> Decision {
+fn add_for_written_off(changes: &mut ChangeSet<'_>, id: AccountId, to: &CellId, copy_epoch: Epoch) -> ApplyResult {
     if read::account(changes.view, id)?.is_some() || read::backups::running_restore(changes.view, id)?.is_some() {
         return reject(id, "the account is being restored; try again afterwards");
     }
     let mut target = changes.require_cell(to)?;
-    if let Some(reason) = target.closed_reason(changes.time()) {
+    if let Some(reason) = target.closed_reason(changes.command_time()) {
         return reject(id, format!("cell {to}: {reason}"));
     }
 
-    if read::moves::copy(changes.view, id, to)?.is_none() {
-        target.accounts += 1;
+    if read::moves::account_copy(changes.view, id, to)?.is_none() {
+        target.account_count += 1;
         changes.put_cell_reservation(to, &target);
         changes.put_copy(id, to, Some(&CopyRecord::for_standby(copy_epoch, StandbyPhase::Copying, None)))?;
     }
     Ok(CommandResult::Ok)
 }
 
-fn remove(changes: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
+fn remove(changes: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> ApplyResult {
     if changes.view.get(keys::META, &keys::lost_standby(id, cell))?.is_some() {
         changes.delete(keys::META, keys::lost_standby(id, cell));
-        if read::moves::copy(changes.view, id, cell)?.is_none() {
+        if read::moves::account_copy(changes.view, id, cell)?.is_none() {
             return Ok(CommandResult::Ok);
         }
     }
 
-    let Some(copy) = read::moves::copy(changes.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
+    let Some(copy) = read::moves::account_copy(changes.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
         return reject(id, format!("there is no standby in cell {cell}"));
     };
-    if copy.phase() == Some(StandbyPhase::Deposed) {
+    if copy.standby_phase() == Some(StandbyPhase::Deposed) {
         return reject(
             id,
             format!(
@@ -228,7 +240,7 @@ enum Successor {
 impl Successor {
     fn accepts(self, copy: &CopyRecord) -> bool {
         match self {
-            Self::Standby => copy.phase() == Some(StandbyPhase::Following),
+            Self::Standby => copy.standby_phase() == Some(StandbyPhase::Following),
             Self::KeptCopy => copy.state == CopyState::Following,
             Self::StaleCopy => true,
         }
@@ -237,26 +249,26 @@ impl Successor {
 
 /// Switches the account to a copy. Aborts any move that has not reached its cutover, because the source may never
 /// return.
-fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Decision {
+fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> ApplyResult {
     let account = changes.require_account(id)?;
     if account.cell == to {
         return Ok(CommandResult::Ok);
     }
 
-    let copy = read::moves::copy(changes.view, id, &to)?;
+    let copy = read::moves::account_copy(changes.view, id, &to)?;
     let running_move = read::moves::running_move(changes.view, id)?;
     let purpose = if successor == Successor::Standby { MovePurpose::Switchover } else { MovePurpose::Move };
     let switchover = running_move.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
 
     // A deposed cell (one that lost the account in an earlier failover) cannot take over until it is fenced. Its unsent
     // changes are listed only after the fence, so a missing list means that it may not be fenced yet.
-    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(StandbyPhase::Deposed))
+    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.standby_phase() == Some(StandbyPhase::Deposed))
         && super::read::failover(changes.view, id, &to)?
             .is_some_and(|earlier_failover| earlier_failover.unsent_summary.is_none());
     let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
 
     // The caller has checked that the target of a move has a complete copy.
-    let accepts_any_target = changes.format >= V13 && successor == Successor::KeptCopy;
+    let accepts_any_target = changes.format_version >= V13 && successor == Successor::KeptCopy;
     if !is_usable && !switchover.is_some_and(|record| accepts_any_target || record.state.kept_copy.is_some()) {
         return reject(id, format!("there is no complete standby in cell {to}"));
     }
@@ -268,7 +280,7 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
     }
 
     if let Some(other_move) = running_move.as_ref().filter(|_| switchover.is_none()) {
-        if matches!(other_move.state.step, Step::Switched { .. }) {
+        if matches!(other_move.state.step, MoveStep::Switched { .. }) {
             return reject(id, moves::rules::already_moving_reason(id, &other_move.state));
         }
         // The change feed that the other move's copy has been reading ends with this failover, so that copy cannot be
@@ -281,8 +293,8 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
     let from = account.cell.clone();
     let epoch = running_move.as_ref().map_or(account.epoch, |record| record.state.epoch);
 
-    let epoch = read::hold(changes.view)?.map_or(epoch, |_| epoch_on_hold(changes, epoch));
-    let step = Step::Switched { last_claim_id: changes.meta.last_claim };
+    let epoch = read::recovery_hold(changes.view)?.map_or(epoch, |_| epoch_on_hold(changes, epoch));
+    let step = MoveStep::Switched { last_claim_id: changes.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
     let reservation = switchover.map(|record| record.reserved).unwrap_or_default();
     let record = MoveRecord { purpose: MovePurpose::Failover, ..moves::apply::new_record(changes, state, reservation) };
@@ -292,9 +304,10 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
 
     moves::apply::apply_state(changes, (id, Some(account)), record, Duration::ZERO)?;
     changes.put_copy(id, &to, None)?;
-    for page in 0..super::read::failover(changes.view, id, &from)?.map_or(0, |earlier_failover| earlier_failover.pages)
+    for page in 0..super::read::failover(changes.view, id, &from)?
+        .map_or(0, |earlier_failover| earlier_failover.unsent_page_count)
     {
-        changes.put_or_delete::<UnsentPage>(keys::unsent_writes(id, &from, page), None);
+        changes.put_or_delete_meta::<UnsentChangePage>(keys::unsent_writes(id, &from, page), None);
     }
 
     let sync_point = copy.and_then(|copy| copy.standby?.sync_point);
@@ -306,14 +319,14 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
     let failover = FailoverRecord {
         to,
         epoch,
-        failed_over_at: changes.time(),
+        failed_over_at: changes.command_time(),
         sync_point,
-        position: None,
-        pages: 0,
+        feed_position: None,
+        unsent_page_count: 0,
         unsent_summary,
     };
 
-    changes.put_or_delete(keys::failover(id, &from), Some(&failover));
+    changes.put_or_delete_meta(keys::failover(id, &from), Some(&failover));
     Ok(CommandResult::Ok)
 }
 
@@ -322,7 +335,7 @@ fn fail_over(changes: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: 
 /// back. The gap grows with time, because that cell may itself have taken over during an earlier recovery from the same
 /// snapshot.
 fn epoch_on_hold(changes: &ChangeSet<'_>, known_epoch: Epoch) -> Epoch {
-    let seconds = if changes.format >= V13 { changes.time().0 / 1_000 } else { 0 };
+    let seconds = if changes.format_version >= V13 { changes.command_time().0 / 1_000 } else { 0 };
     let gaps = seconds.saturating_sub(known_epoch.0 / EPOCHS_SKIPPED_ON_HOLD).max(1);
     Epoch(known_epoch.0 + gaps * EPOCHS_SKIPPED_ON_HOLD)
 }
@@ -336,7 +349,7 @@ fn update_failover_record(
     let existing = super::read::failover(changes.view, id, from)?;
     if let Some(mut record) = existing.filter(|record| record.epoch == epoch && record.unsent_summary.is_none()) {
         change(changes, &mut record);
-        changes.put_or_delete(keys::failover(id, from), Some(&record));
+        changes.put_or_delete_meta(keys::failover(id, from), Some(&record));
     }
     Ok(())
 }

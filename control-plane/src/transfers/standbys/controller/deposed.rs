@@ -16,7 +16,7 @@ use crate::{
         record::moves::{FailoverRecord, StandbyPhase},
     },
     limits::{
-        backups::EPOCHS_SKIPPED,
+        backups::EPOCHS_SKIPPED_ON_RESTORE,
         standbys::{UNSENT_COPY_RETRY_PAUSE, UNSENT_PAGE_COPY_ATTEMPTS, UNSENT_PAGES_MAX},
     },
     transfers::{
@@ -27,50 +27,50 @@ use crate::{
 use bulkhead_model::{
     AccountId,
     api::cell::AccountLocks,
-    error_text::{CANNOT_BE_COPIED, ErrorCode},
+    error_text::{CANNOT_BE_COPIED, TransferErrorCode},
     text,
 };
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
-    CellClient, Order, Presence,
-    call::{Call, Failure, OrderParams, UnsentChanges},
+    AccountPresence, CellClient, PresenceOrder,
+    call::{Call, OrderParams, TransferFailure, UnsentChanges},
     response::CodedFailure,
-    ticket::Grant,
-    unsent_writes::{Candidate, UnsentWriteSearch},
+    ticket::TicketGrant,
+    unsent_writes::{UnsentCandidate, UnsentWriteSearch},
 };
 use bulkhead_worker::standbys::task::{CopyUnsent, UnsentReport};
 use bytes::Bytes;
 
 const ON_HOLD_REASON: &str = "waiting until the recovery of the directory has reached every cell";
 
-fn transient_failure(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: impl ToString) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }
 
 /// Fences the cell that has lost an account in a failover, saves its unsent writes, and turns its data into a standby
 /// copy. Returns the standby's next phase.
-pub(super) async fn depose(
+pub(super) async fn convert_to_standby(
     cx: &Context,
     deposed_client: &CellClient,
     serving_client: Option<&CellClient>,
-) -> Result<Result<StandbyPhase, Failure>, DirectoryError> {
+) -> Result<Result<StandbyPhase, TransferFailure>, DirectoryError> {
     let (epoch, is_fenced) = match fence(cx, deposed_client).await {
-        Ok(Presence::Fenced { epoch }) => (epoch, true),
-        Ok(Presence::Copy { start_epoch: epoch } | Presence::Absent { after: epoch }) => (epoch, false),
-        Ok(serving @ Presence::Serving { .. }) => {
+        Ok(AccountPresence::Fenced { epoch }) => (epoch, true),
+        Ok(AccountPresence::Copy { start_epoch: epoch } | AccountPresence::Absent { after: epoch }) => (epoch, false),
+        Ok(serving @ AccountPresence::Serving { .. }) => {
             return Ok(Err(transient_failure(serving).in_cell(&deposed_client.cell)));
         }
         Err(failure) => return Ok(Err(failure)),
     };
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let last_failover = LastFailover::read(&view, deposed_client.account, &deposed_client.cell, epoch)?;
     let is_on_hold = read::is_on_hold(&view)?;
     let is_purged = read::tombstones::purged_account(&view, deposed_client.account)?
         .is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
 
-    let started_at = cx.env.clock.wall();
+    let started_at = cx.env.clock.wall_time();
     let depose_future = async {
         if is_purged {
             check_unlocked(cx, deposed_client).await?;
@@ -84,9 +84,15 @@ pub(super) async fn depose(
 
         // Collect the restrictions only after the unsent changes have been listed. This step needs the account's
         // current cell and may fail, whereas the list alone is enough to allow a failover back to the deposed cell.
-        restrictions::collect(&cx.directory, &cx.cells, deposed_client.account, &deposed_client.cell, is_fenced)
-            .await
-            .map_err(transient_failure)?;
+        restrictions::import_from_cell(
+            &cx.directory,
+            &cx.cell_admin,
+            deposed_client.account,
+            &deposed_client.cell,
+            is_fenced,
+        )
+        .await
+        .map_err(transient_failure)?;
         if is_on_hold {
             return Err(transient_failure(ON_HOLD_REASON));
         }
@@ -94,19 +100,20 @@ pub(super) async fn depose(
         // Also synchronize restrictions with the account's current cell, which may be the only place that records a
         // later loss of changes.
         if let Some(serving_client) = serving_client {
-            restrictions::synchronize(&cx.directory, &cx.cells, deposed_client.account, &serving_client.cell)
+            restrictions::synchronize(&cx.directory, &cx.cell_admin, deposed_client.account, &serving_client.cell)
                 .await
                 .map_err(transient_failure)?;
         }
 
-        let view = cx.directory.view().await.map_err(transient_failure)?;
+        let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
         let last_failover = LastFailover::read(&view, deposed_client.account, &deposed_client.cell, epoch)
             .map_err(transient_failure)?;
         drop(view);
 
         let has_sent_all = last_failover.has_all_sent_changes && unsent_summary == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
-            let is_written_off = cx.cells.addresses(&deposed_client.cell).map_err(transient_failure)?.is_none();
+            let is_written_off =
+                cx.cell_admin.admin_addresses(&deposed_client.cell).map_err(transient_failure)?.is_none();
             let no_serving_cell_error = || {
                 if is_written_off {
                     return transient_failure(format!(
@@ -128,7 +135,7 @@ pub(super) async fn depose(
 
             save_unsent_writes(
                 cx,
-                last_failover.rescue_pass(deposed_client, serving_client.ok_or_else(no_serving_cell_error)?),
+                last_failover.unsent_write_search(deposed_client, serving_client.ok_or_else(no_serving_cell_error)?),
             )
             .await?;
         }
@@ -144,23 +151,28 @@ pub(super) async fn depose(
             None => None,
         };
 
-        if is_fenced && cx.cells.addresses(&deposed_client.cell).map_err(transient_failure)?.is_some() {
-            restrictions::record_writes_saved(&cx.directory, &cx.cells, deposed_client.account, &deposed_client.cell)
-                .await
-                .map_err(transient_failure)?;
+        if is_fenced && cx.cell_admin.admin_addresses(&deposed_client.cell).map_err(transient_failure)?.is_some() {
+            restrictions::record_writes_saved(
+                &cx.directory,
+                &cx.cell_admin,
+                deposed_client.account,
+                &deposed_client.cell,
+            )
+            .await
+            .map_err(transient_failure)?;
         }
 
         // Dismiss the report of lost changes only if the cell was fenced. Otherwise it already had a copy, which was
         // not searched for unsent writes, and which is compared with the account before it is rebuilt.
         if is_fenced && !is_purged {
-            lost_changes::dismiss(cx, deposed_client.account, &deposed_client.cell, started_at)
+            lost_changes::dismiss_losses(cx, deposed_client.account, &deposed_client.cell, started_at)
                 .await
                 .map_err(transient_failure)?;
         }
 
         if is_fenced {
             let parameters = OrderParams { first_served_entry: served_from.unwrap_or(0), ..OrderParams::default() };
-            deposed_client.order(Order::Keep { epoch }, parameters).await?;
+            deposed_client.send_order(PresenceOrder::Keep { epoch }, parameters).await?;
             FailPoint::MoveStep.hit();
         }
 
@@ -172,16 +184,18 @@ pub(super) async fn depose(
 
 /// Fails if the deposed cell has object locks of a purged account. The purge checked only the locks in the cell that
 /// served the account.
-async fn check_unlocked(cx: &Context, deposed_client: &CellClient) -> Result<(), Failure> {
+async fn check_unlocked(cx: &Context, deposed_client: &CellClient) -> Result<(), TransferFailure> {
     let account = deposed_client.account;
     let cell = &deposed_client.cell;
-    let is_absent = matches!(deposed_client.status().await?.presence, Presence::Absent { .. });
-    if is_absent || cx.cells.all_locks(cell, account).await.map_err(transient_failure)? == AccountLocks::default() {
+    let is_absent = matches!(deposed_client.status().await?.presence, AccountPresence::Absent { .. });
+    if is_absent
+        || cx.cell_admin.find_object_locks(cell, account).await.map_err(transient_failure)? == AccountLocks::default()
+    {
         return Ok(());
     }
 
     tokio::time::sleep(UNSENT_COPY_RETRY_PAUSE).await;
-    if cx.cells.addresses(cell).map_err(transient_failure)?.is_some() {
+    if cx.cell_admin.admin_addresses(cell).map_err(transient_failure)?.is_some() {
         return Err(discards::locked_copy_error(deposed_client));
     }
 
@@ -198,12 +212,13 @@ fn copy_out_advice(account: AccountId) -> String {
     )
 }
 
-async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<Presence, Failure> {
+async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<AccountPresence, TransferFailure> {
     let presence = deposed_client.status().await?.presence;
-    let Presence::Serving { epoch } = presence else { return Ok(presence) };
+    let AccountPresence::Serving { epoch } = presence else { return Ok(presence) };
     // Read the directory after the status, because another failover may have assigned the account to this cell again.
-    let view = cx.directory.view().await.map_err(transient_failure)?;
-    let copy = read::moves::copy(&view, deposed_client.account, &deposed_client.cell).map_err(transient_failure)?;
+    let view = cx.directory.linearizable_view().await.map_err(transient_failure)?;
+    let copy =
+        read::moves::account_copy(&view, deposed_client.account, &deposed_client.cell).map_err(transient_failure)?;
 
     // Do not fence a later epoch during a recovery, because the recovered directory may not know yet that the account
     // has failed back to this cell.
@@ -213,11 +228,11 @@ async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<Presence, Fa
     }
 
     let is_current = match read::account(&view, deposed_client.account).map_err(transient_failure)? {
-        _ if cx.cells.addresses(&deposed_client.cell).map_err(transient_failure)?.is_none() => false,
+        _ if cx.cell_admin.admin_addresses(&deposed_client.cell).map_err(transient_failure)?.is_none() => false,
         Some(record) => record.cell == deposed_client.cell,
         // The directory has no record of the account, but a failover of a written-off account may be in progress. It
         // activates the copy at a much higher epoch before it adds the account to the directory.
-        None => copy.is_none_or(|copy| copy.first_epoch.0 + EPOCHS_SKIPPED < epoch.0),
+        None => copy.is_none_or(|copy| copy.first_epoch.0 + EPOCHS_SKIPPED_ON_RESTORE < epoch.0),
     };
 
     drop(view);
@@ -230,30 +245,33 @@ async fn fence(cx: &Context, deposed_client: &CellClient) -> Result<Presence, Fa
         )));
     }
 
-    let status = deposed_client.order(Order::Fence { epoch }, OrderParams::default()).await?;
+    let status = deposed_client.send_order(PresenceOrder::Fence { epoch }, OrderParams::default()).await?;
     FailPoint::MoveStep.hit();
     Ok(status.presence)
 }
 
 /// Copies the deposed cell's unsent writes. Succeeds only if the serving cell then has all of its versions and
 /// messages.
-pub(super) async fn save_unsent_writes(cx: &Context, rescue_pass: UnsentWriteSearch<'_>) -> Result<(), Failure> {
-    let account = rescue_pass.deposed.account;
-    let cell = rescue_pass.deposed.cell.clone();
-    let reason = match copy_all(cx, rescue_pass).await {
+pub(super) async fn save_unsent_writes(
+    cx: &Context,
+    rescue_pass: UnsentWriteSearch<'_>,
+) -> Result<(), TransferFailure> {
+    let account = rescue_pass.deposed_cell.account;
+    let cell = rescue_pass.deposed_cell.cell.clone();
+    let reason = match copy_unsent_writes(cx, rescue_pass).await {
         Ok(None) => return Ok(()),
         Ok(Some((count, first_error))) => {
-            format!("{} {CANNOT_BE_COPIED}; the first is {first_error}", text::count(count, "unsent write"))
+            format!("{} {CANNOT_BE_COPIED}; the first is {first_error}", text::format_count(count, "unsent write"))
         }
-        Err(CodedFailure { failure: Failure::Permanent(reason), .. }) => {
+        Err(CodedFailure { failure: TransferFailure::Permanent(reason), .. }) => {
             format!("cannot search for unsent versions; check that both cells run the current build: {reason}")
         }
-        Err(CodedFailure { code: ErrorCode::NoWorker, failure }) => failure.to_string(),
+        Err(CodedFailure { code: TransferErrorCode::NoWorker, failure }) => failure.to_string(),
         Err(CodedFailure { failure, .. }) => return Err(failure),
     };
 
     // Replace the error that was recorded while the cell was down.
-    let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient_failure)?;
+    let copy = read::moves::account_copy(&cx.directory.local_view(), account, &cell).map_err(transient_failure)?;
     if let Some(copy) = copy.filter(|copy| copy.last_error.as_ref() != Some(&reason)) {
         tracing::warn!(%account, %cell, why = reason, "keeping the account's data in its previous cell, because some \
             versions exist only there");
@@ -265,14 +283,14 @@ pub(super) async fn save_unsent_writes(cx: &Context, rescue_pass: UnsentWriteSea
     }
 
     tokio::time::sleep(UNSENT_COPY_RETRY_PAUSE).await;
-    Err(Failure::Transient(reason))
+    Err(TransferFailure::Transient(reason))
 }
 
 /// Copies all unsent writes to the serving cell. If some could not be copied, returns their number and why the first
 /// one failed.
 ///
 /// Each page is confirmed before the next one, because nodes remember only a limited number of consumed queue messages.
-pub async fn copy_all(
+pub async fn copy_unsent_writes(
     cx: &Context,
     mut rescue_pass: UnsentWriteSearch<'_>,
 ) -> Result<Option<(u64, String)>, CodedFailure> {
@@ -292,20 +310,22 @@ async fn copy_page(
     cx: &Context,
     rescue_pass: &UnsentWriteSearch<'_>,
     task: CopyUnsent,
-    mut missing_writes: Vec<Candidate>,
+    mut missing_writes: Vec<UnsentCandidate>,
 ) -> Result<Option<(u64, String)>, CodedFailure> {
-    let account = rescue_pass.serving.account;
-    let serving_cell = &rescue_pass.serving.cell;
+    let account = rescue_pass.serving_cell.account;
+    let serving_cell = &rescue_pass.serving_cell.cell;
     for _ in 0..UNSENT_PAGE_COPY_ATTEMPTS {
         if missing_writes.is_empty() {
             break;
         }
 
-        let send_grant =
-            rescue_pass.deposed.expelled_node().map_or(Grant::SendUnsent, |node| Grant::SendExpelled { node });
-        let grants = [(&rescue_pass.deposed.cell, send_grant), (serving_cell, Grant::ReceiveUnsent)];
+        let send_grant = rescue_pass
+            .deposed_cell
+            .expelled_node()
+            .map_or(TicketGrant::SendUnsent, |node| TicketGrant::SendExpelled { node });
+        let grants = [(&rescue_pass.deposed_cell.cell, send_grant), (serving_cell, TicketGrant::ReceiveUnsent)];
         missing_writes = match jobs::job_between_cells(cx, account, grants, task.clone()).finish_with_code().await? {
-            UnsentReport::Complete => rescue_pass.unconfirmed(missing_writes).await?,
+            UnsentReport::Complete => rescue_pass.find_missing_on_all_nodes(missing_writes).await?,
             UnsentReport::Incomplete { count, first_error } => return Ok(Some((count, first_error))),
         };
     }
@@ -321,17 +341,17 @@ async fn list_unsent(
     cx: &Context,
     deposed_client: &CellClient,
     record: &FailoverRecord,
-) -> Result<(u64, Option<String>), Failure> {
+) -> Result<(u64, Option<String>), TransferFailure> {
     let account = deposed_client.account;
     let epoch = record.epoch;
     let from = || deposed_client.cell.clone();
-    let mut next_position = record.position.clone().map(Bytes::from);
+    let mut next_position = record.feed_position.clone().map(Bytes::from);
     let mut count = 0;
     let mut page = 0;
     let mut incomplete_reason = next_position.is_none().then(|| "the standby never served the account".to_owned());
 
     if cx
-        .cells
+        .cell_admin
         .latest_recovery(&deposed_client.cell)
         .await
         .map_err(transient_failure)?
@@ -347,7 +367,7 @@ async fn list_unsent(
                 next_position = following_position;
                 changes
             }
-            Err(Failure::Permanent(reason)) => {
+            Err(TransferFailure::Permanent(reason)) => {
                 incomplete_reason = Some(reason);
                 break;
             }

@@ -26,13 +26,13 @@ use crate::{
 use bulkhead_model::AccountId;
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
-    CellClient, Event, Order, Presence, Step,
-    call::{Call, Failure, OrderParams, Status},
-    series::Series,
+    AccountPresence, CellClient, MoveEvent, MoveStep, PresenceOrder,
+    call::{AccountStatus, Call, OrderParams, TransferFailure},
+    series::ImportSeries,
 };
 
-fn transient_failure(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: impl ToString) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }
 
 /// Activates the standby, retrying until it succeeds.
@@ -41,16 +41,20 @@ pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
     loop {
         let record = read::moves::running_move(&cx.directory.local_view(), account).map_err(DirectoryError::from)?;
         let Some(record) = record.filter(|record| record.purpose == MovePurpose::Failover) else { return Ok(()) };
-        let activation_result = match cx.cells.transfer_client(&record.state.to, account).await? {
+        let activation_result = match cx.cell_admin.transfer_client(&record.state.to, account).await? {
             Some(target) => activate(cx, &target, &record).await,
             None => Ok(()),
         };
 
         match activation_result {
             Ok(()) => {
-                let finished_move =
-                    moves::plan::record_event(cx, account, record.state.epoch, Event::Finish { pause_ms: None })
-                        .await?;
+                let finished_move = moves::plan::record_move_event(
+                    cx,
+                    account,
+                    record.state.epoch,
+                    MoveEvent::Finish { pause_ms: None },
+                )
+                .await?;
                 finished_move
                     .iter()
                     .for_each(|finished_move| moves::plan::log_move_result(account, &finished_move.state));
@@ -65,21 +69,21 @@ pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
     }
 }
 
-pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRecord) -> Result<(), Failure> {
+pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRecord) -> Result<(), TransferFailure> {
     let account = target.account;
     let state = &record.state;
-    let Step::Switched { last_claim_id: last_claim } = state.step else { return Ok(()) };
+    let MoveStep::Switched { last_claim_id: last_claim } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
 
     // If the target lost the account in an earlier failover and is still fenced, convert its data, including the unsent
     // versions, into a copy first.
-    if let Presence::Fenced { epoch } = status.presence
+    if let AccountPresence::Fenced { epoch } = status.presence
         && epoch <= state.epoch
     {
-        status = target.order(Order::Keep { epoch }, OrderParams::default()).await?;
+        status = target.send_order(PresenceOrder::Keep { epoch }, OrderParams::default()).await?;
     }
 
-    if let Presence::Copy { start_epoch: copy_epoch } = status.presence {
+    if let AccountPresence::Copy { start_epoch: copy_epoch } = status.presence {
         if copy_epoch > state.epoch {
             // The record is from an old snapshot of the directory. The directory recovery will abort this failover.
             return Err(transient_failure("the account's copy is newer than this failover").in_cell(&target.cell));
@@ -87,9 +91,10 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
 
         // Stop all running imports before listing the buckets and keys. Otherwise a worker that can still reach the old
         // cell could import a deleted bucket or key afterwards.
-        let series = Series::begin(target, copy_epoch).await?;
-        let drop_call = names::drop_deleted_call(cx, target, target.call(&Call::Holdings).await?, copy_epoch).await?;
-        series.check(target, &target.call::<Status>(&drop_call).await?)?;
+        let series = ImportSeries::begin(target, copy_epoch).await?;
+        let drop_call =
+            names::build_drop_deleted_call(cx, target, target.call(&Call::Holdings).await?, copy_epoch).await?;
+        series.check(target, &target.call::<AccountStatus>(&drop_call).await?)?;
         FailPoint::MoveStep.hit();
 
         let failover = crate::transfers::standbys::read::failover(&cx.directory.local_view(), account, &state.from);
@@ -100,11 +105,11 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
             failover.as_ref().filter(|failover| failover.unsent_summary.is_none()).map(|_| state.from.clone());
         let source =
             ActivationSource::Copy { sync_point: failover.and_then(|failover| failover.sync_point), followed_cell };
-        status = activation::activate(cx, target, source, copy_epoch, state.current_owner().1, last_claim).await?;
+        status = activation::activate_copy(cx, target, source, copy_epoch, state.current_owner().1, last_claim).await?;
         FailPoint::MoveStep.hit();
     }
 
-    if !matches!(status.presence, Presence::Serving { .. }) {
+    if !matches!(status.presence, AccountPresence::Serving { .. }) {
         return Err(transient_failure(status.presence).in_cell(&target.cell));
     }
     names::import_into_directory(cx, &target.cell, &target.call(&Call::Holdings).await?)
@@ -112,8 +117,8 @@ pub(super) async fn activate(cx: &Context, target: &CellClient, record: &MoveRec
         .map_err(transient_failure)?;
 
     // Send the current quota and limits, because they may have changed since they were copied.
-    deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient_failure)?;
-    names::release(cx, target, target.call(&Call::Holdings).await?, (last_claim, record.started_at))
+    deliver::deliver_account_state(&cx.directory, &cx.cell_admin, account, None).await.map_err(transient_failure)?;
+    names::release_unused_names(cx, target, target.call(&Call::Holdings).await?, (last_claim, record.started_at))
         .await
         .map_err(transient_failure)?;
 

@@ -10,7 +10,7 @@ mod update_job;
 pub mod workers;
 pub mod written_off;
 
-pub use deposed::copy_all as copy_unsent;
+pub use deposed::copy_unsent_writes as copy_unsent;
 
 use super::{command::StandbyCommand, plan::client_for_returned_cell};
 use crate::{
@@ -34,16 +34,16 @@ use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient,
-    call::{self, Call, Failure},
+    call::{self, Call, TransferFailure},
     discard,
-    series::Series,
+    series::ImportSeries,
     standby,
 };
 use bulkhead_worker::limits::COPY_RETRY_PAUSE;
 use futures::FutureExt as _;
 use tokio::sync::Semaphore;
 use update_job::UpdateJob;
-use workers::Comparisons;
+use workers::PendingSyncPoints;
 
 pub async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_transition =
@@ -70,7 +70,8 @@ struct ObservedStandby {
 
 fn observe_standby(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<ObservedStandby>, DirectoryError> {
     let view = cx.directory.local_view();
-    let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy_record| copy_record.standby.is_some())
+    let Some(record) =
+        read::moves::account_copy(&view, account, cell)?.filter(|copy_record| copy_record.standby.is_some())
     else {
         return Ok(None);
     };
@@ -85,7 +86,7 @@ fn observe_standby(cx: &Context, account: AccountId, cell: &CellId) -> Result<Op
         is_purged: read::tombstones::purged_account(&view, account)?.is_some(),
         is_moving: running_move.is_some(),
         awaits_transfer: running_move
-            .is_some_and(|running_move| transfer::is_transfer_expected(&running_move, cx.env.clock.wall())),
+            .is_some_and(|running_move| transfer::is_transfer_expected(&running_move, cx.env.clock.wall_time())),
     }))
 }
 
@@ -95,10 +96,10 @@ async fn wait_for_change(
     (account_client, copy_client): (&CellClient, &CellClient),
     observed: &ObservedStandby,
 ) -> Result<(), CellError> {
-    let mut watch = cx.directory.watch(copy_client.account);
+    let mut watch = cx.directory.watch_account(copy_client.account);
     while observe_standby(cx, copy_client.account, &copy_client.cell)?.as_ref() == Some(observed)
-        && cx.cells.transfer_addresses(&account_client.cell)?.is_some()
-        && cx.cells.addresses(&copy_client.cell)?.is_some()
+        && cx.cell_admin.transfer_addresses(&account_client.cell)?.is_some()
+        && cx.cell_admin.admin_addresses(&copy_client.cell)?.is_some()
     {
         watch.changed().await;
     }
@@ -110,7 +111,7 @@ async fn maintain_standby(
     cx: &Context,
     (account, cell): (AccountId, &CellId),
     inspection_permits: &Semaphore,
-    comparisons: &Comparisons,
+    comparisons: &PendingSyncPoints,
 ) -> Result<(), CellError> {
     let prover = DiscardProver::new(cx, inspection_permits);
     let mut maintainer =
@@ -124,7 +125,7 @@ async fn maintain_standby(
 
         // While a standby is merely waiting, only its first error is recorded. Otherwise every new error is recorded,
         // because it tells the operator why the standby is kept, and what to do.
-        let should_record = match observed.record.phase().filter(|_| observed.location.is_some()) {
+        let should_record = match observed.record.standby_phase().filter(|_| observed.location.is_some()) {
             Some(StandbyPhase::Clearing) | None => observed.record.last_error != Some(failure.to_string()),
             Some(StandbyPhase::Deposed | StandbyPhase::Copying | StandbyPhase::Following) => {
                 observed.record.last_error.is_none()
@@ -133,7 +134,7 @@ async fn maintain_standby(
 
         if failure_streak.record_failure(&cx.env.clock) && should_record {
             tracing::warn!(%account, %cell, %failure, "could not update or delete a standby");
-            match observed.record.phase() {
+            match observed.record.standby_phase() {
                 Some(phase) => {
                     maintainer
                         .record_phase(&observed, phase, last_sync_point(&observed), Some(failure.to_string()))
@@ -159,20 +160,22 @@ async fn prepare(
     observed: &ObservedStandby,
     account_client: &CellClient,
     copy_client: &CellClient,
-) -> Result<Series, Failure> {
-    let transient = |failure: Failure| Failure::Transient(failure.to_string());
+) -> Result<ImportSeries, TransferFailure> {
+    let transient = |failure: TransferFailure| TransferFailure::Transient(failure.to_string());
     if let Some(other_cell) = unexpected_source(cx, observed, account_client, copy_client)
         .await
-        .map_err(|error| Failure::Transient(error.to_string()))?
+        .map_err(|error| TransferFailure::Transient(error.to_string()))?
     {
-        return Err(Failure::Permanent(format!("the standby has been following cell {other_cell}")));
+        return Err(TransferFailure::Permanent(format!("the standby has been following cell {other_cell}")));
     }
 
     let status = standby::prepare(account_client, copy_client, observed.record.first_epoch).await.map_err(transient)?;
-    if status.next_feed_entry.is_none() && observed.record.phase() == Some(StandbyPhase::Following) {
-        return Err(Failure::Permanent("the standby's cell has lost its copy".into()).in_cell(&copy_client.cell));
+    if status.next_feed_entry.is_none() && observed.record.standby_phase() == Some(StandbyPhase::Following) {
+        return Err(
+            TransferFailure::Permanent("the standby's cell has lost its copy".into()).in_cell(&copy_client.cell)
+        );
     }
-    Series::begin(copy_client, observed.record.first_epoch).await.map_err(transient)
+    ImportSeries::begin(copy_client, observed.record.first_epoch).await.map_err(transient)
 }
 
 /// Returns the cell that the standby has been following, if that is not the account's cell and it is unreachable or has
@@ -186,10 +189,10 @@ async fn unexpected_source(
     let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(DirectoryError::from)?;
     let needs_check = is_on_hold || observed.record.last_error.is_some() || last_sync_point(observed).is_none();
     if needs_check
-        && observed.record.phase() == Some(StandbyPhase::Following)
-        && let Some(source) = cx.cells.source_of_copy(&copy_client.cell, copy_client.account).await?
+        && observed.record.standby_phase() == Some(StandbyPhase::Following)
+        && let Some(source) = cx.cell_admin.source_of_copy(&copy_client.cell, copy_client.account).await?
         && source != account_client.cell
-        && !matches!(cx.cells.latest_recovery(&source).await, Ok(None))
+        && !matches!(cx.cell_admin.latest_recovery(&source).await, Ok(None))
     {
         return Ok(Some(source));
     }
@@ -202,7 +205,7 @@ struct StandbyMaintainer<'a> {
     account: AccountId,
     cell: &'a CellId,
     prover: DiscardProver<'a>,
-    comparisons: &'a Comparisons,
+    comparisons: &'a PendingSyncPoints,
     /// The job that updates the standby. `None` after a failure.
     update_job: Option<UpdateJob>,
     /// Whether the account's cell has confirmed, since the job started, that it retains its change feed for the
@@ -210,7 +213,7 @@ struct StandbyMaintainer<'a> {
     is_pinned: bool,
 }
 
-type StepResult = Result<Result<(), Failure>, CellError>;
+type StepResult = Result<Result<(), TransferFailure>, CellError>;
 
 impl StandbyMaintainer<'_> {
     async fn record_phase(
@@ -220,7 +223,7 @@ impl StandbyMaintainer<'_> {
         sync_point: Option<SyncPoint>,
         last_error: Option<String>,
     ) -> Result<(), DirectoryError> {
-        let Some(phase) = observed.record.phase() else { return Ok(()) };
+        let Some(phase) = observed.record.standby_phase() else { return Ok(()) };
         let account = self.account;
         let cell = self.cell.clone();
         let expected = (observed.record.first_epoch, phase);
@@ -231,13 +234,13 @@ impl StandbyMaintainer<'_> {
     async fn step(&mut self, observed: &ObservedStandby) -> StepResult {
         let cx = self.cx;
         let account = self.account;
-        let phase = observed.record.phase();
+        let phase = observed.record.standby_phase();
         let account_client = match &observed.location {
-            Some((current_cell, _)) => cx.cells.transfer_client(current_cell, account).await?,
+            Some((current_cell, _)) => cx.cell_admin.transfer_client(current_cell, account).await?,
             None => None,
         };
 
-        let copy_client = cx.cells.transfer_client(self.cell, account).await?;
+        let copy_client = cx.cell_admin.transfer_client(self.cell, account).await?;
         let update_job =
             self.update_job.take().filter(|_| matches!(phase, Some(StandbyPhase::Copying | StandbyPhase::Following)));
         let (Some(phase), Some(copy_client)) = (phase, &copy_client) else {
@@ -246,7 +249,7 @@ impl StandbyMaintainer<'_> {
 
         let account_client = match account_client {
             _ if phase == StandbyPhase::Deposed => {
-                return match deposed::depose(cx, copy_client, account_client.as_ref()).boxed().await? {
+                return match deposed::convert_to_standby(cx, copy_client, account_client.as_ref()).boxed().await? {
                     Ok(next_phase) => Ok(Ok(self.record_phase(observed, next_phase, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
@@ -317,7 +320,7 @@ impl StandbyMaintainer<'_> {
         observed: &ObservedStandby,
         phase: StandbyPhase,
         (account_client, copy_client): (&CellClient, &CellClient),
-        outcome: Result<Option<SyncPoint>, Failure>,
+        outcome: Result<Option<SyncPoint>, TransferFailure>,
     ) -> StepResult {
         let cx = self.cx;
         let account = self.account;
@@ -328,7 +331,7 @@ impl StandbyMaintainer<'_> {
                 account_client.call::<()>(&Call::Pin { feed_consumer: copy_client.feed_consumer_name() }).await
             {
                 self.update_job = None;
-                return Ok(Err(Failure::Transient(reason.to_string())));
+                return Ok(Err(TransferFailure::Transient(reason.to_string())));
             }
 
             self.is_pinned = true;
@@ -338,7 +341,7 @@ impl StandbyMaintainer<'_> {
             && last_sync_point(observed).is_some()
             && observed.record.last_error.is_none();
         match outcome {
-            Ok(Some(sync_point)) if is_routine && cx.directory.replica().version() >= V12 => {
+            Ok(Some(sync_point)) if is_routine && cx.directory.raft_replica().format_version() >= V12 => {
                 self.comparisons.lock().insert((account, self.cell.clone()), (observed.record.first_epoch, sync_point));
             }
             Ok(Some(sync_point)) => {
@@ -350,7 +353,7 @@ impl StandbyMaintainer<'_> {
             Ok(None) => {}
             // Rebuild only if the account's cell still serves the account and no move is running. Rebuilding deletes
             // the standby, which could otherwise be the only copy.
-            Err(Failure::Permanent(reason))
+            Err(TransferFailure::Permanent(reason))
                 if discard::served_epoch(account_client).await.is_ok()
                     && observe_standby(cx, account, self.cell)?.as_ref() == Some(observed)
                     && !observed.is_moving =>
@@ -407,7 +410,7 @@ impl StandbyMaintainer<'_> {
         observed: &ObservedStandby,
         account_client: Option<&CellClient>,
         copy_client: Option<&CellClient>,
-    ) -> Result<Result<bool, Failure>, CellError> {
+    ) -> Result<Result<bool, TransferFailure>, CellError> {
         let copy_and_proof = match copy_client {
             Some(copy_client) => match self.prover.advance(copy_client).boxed().await? {
                 Ok(Some(proof)) => Some((copy_client, proof)),

@@ -17,9 +17,9 @@ use anyhow::Context as _;
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Timestamp};
 use bulkhead_transfer::{
-    CellClient, Presence, Step,
-    call::{Call, OrderParams, Status},
-    series::Series,
+    AccountPresence, CellClient, MoveStep,
+    call::{AccountStatus, Call, OrderParams},
+    series::ImportSeries,
 };
 use futures::{
     FutureExt as _,
@@ -28,9 +28,9 @@ use futures::{
 
 /// Whether a rebuild should wait for [`transfer_all`].
 pub(super) fn is_transfer_expected(running_move: &MoveRecord, now: Timestamp) -> bool {
-    matches!(running_move.state.step, Step::Switched { .. })
+    matches!(running_move.state.step, MoveStep::Switched { .. })
         && running_move.purpose != MovePurpose::Failover
-        && now < running_move.since.plus(2 * TRANSFER_TIMEOUT)
+        && now < running_move.step_entered_at.plus(2 * TRANSFER_TIMEOUT)
 }
 
 /// Switches the account's standbys from following `source` to following `target`. A standby for which this fails is
@@ -41,8 +41,10 @@ pub fn transfer_all<'a>(
     target: &'a CellClient,
 ) -> BoxFuture<'a, anyhow::Result<()>> {
     Box::pin(async move {
-        let mut copies = read::moves::copies(&cx.directory.local_view(), source.account)?;
-        copies.retain(|(cell, copy)| copy.phase() == Some(StandbyPhase::Clearing) && cx.watch.outage(cell).is_none());
+        let mut copies = read::moves::account_copies(&cx.directory.local_view(), source.account)?;
+        copies.retain(|(cell, copy)| {
+            copy.standby_phase() == Some(StandbyPhase::Clearing) && cx.cell_monitor.outage(cell).is_none()
+        });
         let transfers = copies.into_iter().map(|(cell, copy)| transfer_standby(cx, source, target, cell, copy).boxed());
         tokio::time::timeout(TRANSFER_TIMEOUT, join_all(Vec::from_iter(transfers))).await?.into_iter().collect()
     })
@@ -57,21 +59,21 @@ async fn transfer_standby(
 ) -> anyhow::Result<()> {
     let account = source.account;
     let copy_client =
-        cx.cells.transfer_client(&cell, account).await?.context("the standby's cell is out of service")?;
-    let Presence::Fenced { epoch } = source.status().await?.presence else { return Ok(()) };
+        cx.cell_admin.transfer_client(&cell, account).await?.context("the standby's cell is out of service")?;
+    let AccountPresence::Fenced { epoch } = source.status().await?.presence else { return Ok(()) };
     if record.predates_loss(epoch)
-        || cx.cells.source_of_copy(&cell, account).await?.as_ref() != Some(&source.cell)
+        || cx.cell_admin.source_of_copy(&cell, account).await?.as_ref() != Some(&source.cell)
         || copy_client.call::<bool>(&Call::IsProvisional).await?
     {
         return Ok(());
     }
 
-    let running_move = read::moves::running_move(&cx.directory.view().await?, account)?;
-    let switched_at = running_move.context("the move has ended")?.since;
+    let running_move = read::moves::running_move(&cx.directory.linearizable_view().await?, account)?;
+    let switched_at = running_move.context("the move has ended")?.step_entered_at;
 
     target.call::<()>(&Call::Pin { feed_consumer: copy_client.feed_consumer_name() }).await?;
     let mut update_job =
-        UpdateJob::start(cx, (source, &copy_client), Series::begin(&copy_client, record.first_epoch).await?);
+        UpdateJob::start(cx, (source, &copy_client), ImportSeries::begin(&copy_client, record.first_epoch).await?);
     while update_job.next_sync_point(&cx.env.clock).await?.is_none() {}
     drop(update_job);
 
@@ -83,11 +85,14 @@ async fn transfer_standby(
     };
 
     copy_client
-        .call::<Status>(&Call::ChangeSource { step: copy_client.status().await?.step, params: parameters })
+        .call::<AccountStatus>(&Call::ChangeSource {
+            step: copy_client.status().await?.import_step,
+            params: parameters,
+        })
         .await?;
 
     let expected = (record.first_epoch, StandbyPhase::Clearing);
-    let sync_point = Some(SyncPoint { position: served_from, at: switched_at });
+    let sync_point = Some(SyncPoint { feed_position: served_from, at: switched_at });
     Ok(propose(
         cx,
         StandbyCommand::NoteStandby {

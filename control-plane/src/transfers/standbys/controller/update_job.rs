@@ -4,7 +4,7 @@ use crate::{context::Context, dispatch::Job, limits::standbys::REPORT_AGE_MAX, t
 use bulkhead_api::SyncPoint;
 use bulkhead_model::{CellId, Epoch, Timestamp};
 use bulkhead_service::env::Clock;
-use bulkhead_transfer::{CellClient, call::Failure, series::Series};
+use bulkhead_transfer::{CellClient, call::TransferFailure, series::ImportSeries};
 use bulkhead_worker::standbys::task::{StandbyReport, UpdateStandby};
 use tokio::time::Instant;
 
@@ -20,10 +20,10 @@ pub(super) struct UpdateJob {
 }
 
 impl UpdateJob {
-    pub fn start(cx: &Context, (source, copy_client): (&CellClient, &CellClient), series: Series) -> Self {
+    pub fn start(cx: &Context, (source, copy_client): (&CellClient, &CellClient), series: ImportSeries) -> Self {
         let copy_epoch = series.start_epoch;
         let created_at = cx.env.clock.now();
-        let job = jobs::export_job(
+        let job = jobs::create_export_job(
             cx,
             copy_client.account,
             (&source.cell, &copy_client.cell),
@@ -40,9 +40,9 @@ impl UpdateJob {
 
     /// Waits for a report. Returns a sync point (a verified change feed position and its time) if the report shows that
     /// the standby's digests match the account's. Cancel-safe.
-    pub async fn next_sync_point(&mut self, clock: &Clock) -> Result<Option<SyncPoint>, Failure> {
+    pub async fn next_sync_point(&mut self, clock: &Clock) -> Result<Option<SyncPoint>, TransferFailure> {
         let sync_point = evaluate(jobs::next_report(&mut self.job).await?, self.created_at, clock)?;
-        self.is_outdated = sync_point.is_some_and(|sync_point| sync_point.at.plus(REPORT_AGE_MAX) < clock.wall());
+        self.is_outdated = sync_point.is_some_and(|sync_point| sync_point.at.plus(REPORT_AGE_MAX) < clock.wall_time());
         Ok(sync_point)
     }
 }
@@ -53,18 +53,18 @@ pub(super) fn evaluate(
     report: StandbyReport,
     created_at: Instant,
     clock: &Clock,
-) -> Result<Option<SyncPoint>, Failure> {
+) -> Result<Option<SyncPoint>, TransferFailure> {
     match report {
         StandbyReport::Running => Ok(None),
-        StandbyReport::Stalled(reason) => Err(Failure::Transient(reason)),
+        StandbyReport::Stalled(reason) => Err(TransferFailure::Transient(reason)),
         StandbyReport::Digests { digests, position, elapsed } => {
-            if let Some(difference) = digests.difference() {
-                return Err(Failure::Permanent(difference.into()));
+            if let Some(difference) = digests.first_difference() {
+                return Err(TransferFailure::Permanent(difference.into()));
             }
-            let now = clock.wall();
+            let now = clock.wall_time();
             let age = (clock.now() - created_at).saturating_sub(elapsed);
             let age_ms = u64::try_from(age.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
-            Ok(Some(SyncPoint { position, at: Timestamp(now.0.saturating_sub(age_ms)) }))
+            Ok(Some(SyncPoint { feed_position: position, at: Timestamp(now.0.saturating_sub(age_ms)) }))
         }
     }
 }

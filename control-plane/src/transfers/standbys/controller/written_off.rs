@@ -2,7 +2,7 @@
 //! fenced and their unsent writes are copied, as after a failover.
 
 use super::{
-    deposed::{self, depose},
+    deposed::{self, convert_to_standby},
     propose,
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     },
     context::{
         Context,
-        rounds::{PerCellController, Round},
+        rounds::{CellSteps, PerCellController},
     },
     directory::{
         DirectoryError, read,
@@ -29,7 +29,7 @@ use bulkhead_model::{
     restrictions::Restrictions,
 };
 use bulkhead_transfer::{
-    Order,
+    PresenceOrder,
     call::{Call, OrderParams},
     unsent_writes::{self, SearchCursor},
 };
@@ -42,7 +42,7 @@ pub struct WrittenOffCellController(pub Context);
 impl PerCellController for WrittenOffCellController {
     const NAME: &'static str = "written-off cells";
 
-    fn plan_round(&mut self) -> Result<Round, DirectoryError> {
+    fn plan_round(&mut self) -> Result<CellSteps, DirectoryError> {
         let cells = self.0.directory.local_cells()?;
         let mut due_cells = read::written_off_cells(&self.0.directory.local_view())?;
         // Skip cells in the `Lost` state, because the directory still assigns accounts to them.
@@ -71,7 +71,8 @@ async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), D
             // Keep the `Saved` state if the cell no longer responds, because its nodes may have been removed during
             // this pass.
             Err(_)
-                if record.write_recovery == WriteRecoveryState::Saved && cx.cells.held_copies(&cell).await.is_err() =>
+                if record.write_recovery == WriteRecoveryState::Saved
+                    && cx.cell_admin.stored_copies(&cell).await.is_err() =>
             {
                 WriteRecoveryState::Saved
             }
@@ -82,7 +83,7 @@ async fn step(cx: Context, cell: CellId, record: WrittenOffCell) -> Result<(), D
     if new_state != record.write_recovery {
         propose(&cx, StandbyCommand::NoteRescue { cell, rescue: new_state }).await?;
     }
-    cx.env.clock.pause(WRITTEN_OFF_POLL_INTERVAL).await;
+    cx.env.clock.sleep_coarse(WRITTEN_OFF_POLL_INTERVAL).await;
     Ok(())
 }
 
@@ -95,12 +96,12 @@ struct ReturnedNode {
 async fn returned_node(cx: &Context, cell: &CellId, node: &CellNode) -> Option<ReturnedNode> {
     // First check without a token whether the node responds at all, because fetching the cell's token may run a
     // command.
-    if cx.cells.is_unresponsive(node).await {
+    if cx.cell_admin.is_unresponsive(node).await {
         return None;
     }
 
-    let status = cx.cells.status(cell, node.admin).await.ok()?;
-    (status.cell == *cell && status.applied > 0).then_some(ReturnedNode { admin: node.admin, status })
+    let status = cx.cell_admin.node_status(cell, node.admin).await.ok()?;
+    (status.cell == *cell && status.applied_index > 0).then_some(ReturnedNode { admin: node.admin, status })
 }
 
 /// Saves the writes on the nodes that have come back. These may be nodes that an earlier cell recovery expelled: if the
@@ -112,7 +113,7 @@ async fn save_writes_of_nodes(
 ) -> anyhow::Result<WriteRecoveryState> {
     // Discard the cell's cached keys, because the expelled and the surviving nodes may have created different key
     // pairs.
-    cx.cells.forget_keys(cell);
+    cx.cell_admin.evict_public_keys(cell);
 
     let fleet_restrictions = read::restrictions(&cx.directory.local_view(), None)?;
     let is_expelled =
@@ -120,7 +121,7 @@ async fn save_writes_of_nodes(
     let are_all_expelled = returned_nodes.iter().all(is_expelled);
     if are_all_expelled {
         for node in returned_nodes.iter().filter(|node| node.status.is_expelled()) {
-            cx.cells.readmit(cell, node.admin).await?;
+            cx.cell_admin.readmit(cell, node.admin).await?;
         }
     } else {
         let is_expulsion_applied = |node: &ReturnedNode| !is_expelled(node) || node.status.is_expelled();
@@ -149,19 +150,19 @@ async fn save_writes_of_nodes(
 
 /// Saves the writes of all accounts and copies in the cell. An account that cannot be saved does not delay the others.
 async fn save_all(cx: &Context, cell: &CellId) -> anyhow::Result<()> {
-    let tombstones = cx.cells.held_tombstones(cell).await?;
-    restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall()).await?;
+    let tombstones = cx.cell_admin.stored_tombstones(cell).await?;
+    restrictions::suspend_purged_accounts(&cx.directory, &tombstones, cx.env.clock.wall_time()).await?;
 
     let mut result = Ok(());
-    for copy in cx.cells.held_copies(cell).await? {
+    for copy in cx.cell_admin.stored_copies(cell).await? {
         if copy.is_complete && copy.kind != CopyKind::Fenced {
-            let account = copy.account.account;
+            let account = copy.account.account_id;
             let copy_result = save_copy(cx, cell, account, copy.account.epoch).boxed().await;
             result = result.and(copy_result.map_err(|reason| reason.context(format!("account {account}"))));
         }
     }
 
-    for account in cx.cells.held_accounts(cell).await?.into_iter().map(|entry| entry.account) {
+    for account in cx.cell_admin.stored_accounts(cell).await?.into_iter().map(|entry| entry.account_id) {
         result = result
             .and(save_account(cx, cell, account).await.map_err(|reason| reason.context(format!("account {account}"))));
     }
@@ -177,7 +178,7 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
         restrictions: Restrictions,
     }
 
-    let Some(text) = cx.cells.held_configuration(cell).await?.fleet_config_text else { return Ok(()) };
+    let Some(text) = cx.cell_admin.stored_configuration(cell).await?.fleet_config_text else { return Ok(()) };
     let notes: RecoveryNotes = serde_json::from_str(&text).context("cannot parse the cell's recovery notes")?;
     let restrictions = notes.restrictions.newer_than(&read::restrictions(&cx.directory.local_view(), None)?);
     if !restrictions.is_empty() {
@@ -188,47 +189,47 @@ async fn import_fleet_restrictions(cx: &Context, cell: &CellId) -> anyhow::Resul
 
 /// Saves the writes of a standby or a kept copy, which may have changes that the account has since lost.
 async fn save_copy(cx: &Context, cell: &CellId, account: AccountId, copy_epoch: Epoch) -> anyhow::Result<()> {
-    let copy_client = cx.cells.paired_client(cell, account, None).await?;
+    let copy_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
     if copy_client.call(&Call::IsProvisional).await? {
         return Ok(());
     }
 
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let record = read::account(&view, account)?;
     let is_purged = read::tombstones::purged_account(&view, account)?.is_some();
     drop(view);
 
     if let Some(record) = record {
         let serving_client =
-            cx.cells.transfer_client(&record.cell, account).await?.context("its cell is being written off")?;
-        let started_at = cx.env.clock.wall();
+            cx.cell_admin.transfer_client(&record.cell, account).await?.context("its cell is being written off")?;
+        let started_at = cx.env.clock.wall_time();
         if let Some(possible_loss) = lost_changes::find_possible_loss(cx, &copy_client, &serving_client).await? {
             let rescue_pass = unsent_writes::UnsentWriteSearch {
-                deposed: &copy_client,
-                serving: &serving_client,
-                cursor: Some(SearchCursor::ALL),
+                deposed_cell: &copy_client,
+                serving_cell: &serving_client,
+                cursor: Some(SearchCursor::FULL_SCAN),
                 failed_over_at: possible_loss.lost_at,
             };
             deposed::save_unsent_writes(cx, rescue_pass).await?;
-            lost_changes::dismiss(cx, account, cell, started_at).await?;
+            lost_changes::dismiss_losses(cx, account, cell, started_at).await?;
         }
-    } else if !is_purged || lost_changes::has_lost_locks(cx, &copy_client).await? {
+    } else if !is_purged || lost_changes::may_have_lost_locked_versions(cx, &copy_client).await? {
         // Activate the copy and fence it immediately, because only a fenced account can be copied out of the cell.
         let epoch = Epoch(copy_epoch.0 + 1);
-        copy_client.activate_outdated(copy_epoch, epoch, OrderParams::default()).await?;
-        copy_client.order(Order::Fence { epoch }, OrderParams::default()).await?;
+        copy_client.activate_outdated_copy(copy_epoch, epoch, OrderParams::default()).await?;
+        copy_client.send_order(PresenceOrder::Fence { epoch }, OrderParams::default()).await?;
     }
 
     Ok(())
 }
 
 async fn save_account(cx: &Context, cell: &CellId, account: AccountId) -> anyhow::Result<()> {
-    let deposed_client = cx.cells.paired_client(cell, account, None).await?;
-    let record = read::account(&cx.directory.view().await?, account)?;
+    let deposed_client = cx.cell_admin.transfer_client_for_peer(cell, account, None).await?;
+    let record = read::account(&cx.directory.linearizable_view().await?, account)?;
     let serving_client = match record {
-        Some(record) => cx.cells.transfer_client(&record.cell, account).await?,
+        Some(record) => cx.cell_admin.transfer_client(&record.cell, account).await?,
         None => None,
     };
-    depose(cx, &deposed_client, serving_client.as_ref()).boxed().await??;
+    convert_to_standby(cx, &deposed_client, serving_client.as_ref()).boxed().await??;
     Ok(())
 }

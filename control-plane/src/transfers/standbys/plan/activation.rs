@@ -2,15 +2,15 @@
 //! All such activations must use this module.
 
 use crate::{
-    accounts::plan::restrictions::{Loss, record_loss},
+    accounts::plan::restrictions::{LostChanges, record_loss},
     context::Context,
     directory::read,
 };
 use bulkhead_api::SyncPoint;
-use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::Activation, restrictions::Restriction};
+use bulkhead_model::{CellId, ClaimId, Epoch, Timestamp, api::cell::ActivateCopy, restrictions::Restriction};
 use bulkhead_transfer::{
     CellClient,
-    call::{Failure, OrderParams, Status},
+    call::{AccountStatus, OrderParams, TransferFailure},
 };
 
 #[derive(Clone, PartialEq, Eq)]
@@ -28,14 +28,14 @@ pub enum ActivationSource {
 
 /// Makes the cell serve, at `epoch`, the copy that started at `copy_epoch`. The cell applies the restrictions and
 /// pauses deletions in the same command.
-pub async fn activate(
+pub async fn activate_copy(
     cx: &Context,
     cell_client: &CellClient,
     source: ActivationSource,
     copy_epoch: Epoch,
     epoch: Epoch,
     last_claim: ClaimId,
-) -> Result<Status, Failure> {
+) -> Result<AccountStatus, TransferFailure> {
     let CellClient { account, cell, .. } = cell_client;
     let pauses_deliveries = matches!(source, ActivationSource::Backup(_));
     let (since, feed_cell) = match source {
@@ -46,11 +46,13 @@ pub async fn activate(
         ActivationSource::Backup(taken_at) => (taken_at, None),
     };
 
-    let loss = Loss { since, cell: feed_cell, position: cell_client.status().await?.next_feed_entry.unwrap_or(0) };
-    record_loss(&cx.directory, *account, loss, cx.env.clock.wall()).await.map_err(transient_failure)?;
+    let loss =
+        LostChanges { since, cell: feed_cell, feed_position: cell_client.status().await?.next_feed_entry.unwrap_or(0) };
+    record_loss(&cx.directory, *account, loss, cx.env.clock.wall_time()).await.map_err(transient_failure)?;
 
-    let restrictions = read::restrictions(&cx.directory.view().await.map_err(transient_failure)?, Some(*account));
-    let activation = Activation {
+    let restrictions =
+        read::restrictions(&cx.directory.linearizable_view().await.map_err(transient_failure)?, Some(*account));
+    let activation = ActivateCopy {
         copy_epoch,
         epoch,
         last_claim,
@@ -58,7 +60,7 @@ pub async fn activate(
         pauses_deliveries,
     };
 
-    if cx.cells.activate(cell, *account, &activation).await.map_err(transient_failure)? {
+    if cx.cell_admin.activate(cell, *account, &activation).await.map_err(transient_failure)? {
         return cell_client.status().await;
     }
 
@@ -67,8 +69,8 @@ pub async fn activate(
     let is_enforced_by_directory = |restriction: &Restriction| match restriction {
         Restriction::DisabledKey(key) | Restriction::DeletedKey(key) => key.account().is_none(),
         other => {
-            other.is_loss()
-                || other.closes_account()
+            other.is_data_loss()
+                || other.blocks_all_requests()
                 || matches!(other, Restriction::Region(_) | Restriction::NewerBackup(_))
         }
     };
@@ -77,7 +79,7 @@ pub async fn activate(
         return Err(transient_failure(format!("upgrade cell {cell}, which cannot apply the tenant's revocations")));
     }
     cell_client
-        .activate_outdated(copy_epoch, epoch, OrderParams { last_claim_id: last_claim, ..OrderParams::default() })
+        .activate_outdated_copy(copy_epoch, epoch, OrderParams { last_claim_id: last_claim, ..OrderParams::default() })
         .await
 }
 
@@ -87,13 +89,13 @@ async fn confirm_feed(
     cx: &Context,
     copy_client: &CellClient,
     recorded_source: Option<CellId>,
-) -> Result<Option<CellId>, Failure> {
+) -> Result<Option<CellId>, TransferFailure> {
     let reported_source =
-        cx.cells.source_of_copy(&copy_client.cell, copy_client.account).await.map_err(transient_failure)?;
+        cx.cell_admin.source_of_copy(&copy_client.cell, copy_client.account).await.map_err(transient_failure)?;
     let is_on_hold = read::is_on_hold(&cx.directory.local_view()).map_err(transient_failure)?;
     Ok(recorded_source.filter(|cell| !is_on_hold && reported_source.is_none_or(|source| source == *cell)))
 }
 
-fn transient_failure(error: impl ToString) -> Failure {
-    Failure::Transient(error.to_string())
+fn transient_failure(error: impl ToString) -> TransferFailure {
+    TransferFailure::Transient(error.to_string())
 }

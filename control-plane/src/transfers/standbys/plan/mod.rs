@@ -12,10 +12,10 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
-    CellClient, Presence,
-    call::Failure,
+    AccountPresence, CellClient,
+    call::TransferFailure,
     unsent_writes::{SearchCursor, UnsentWriteSearch},
 };
 
@@ -29,7 +29,7 @@ pub struct LastFailover {
 
 impl LastFailover {
     /// Reads the failover from the directory. `epoch` is the last epoch at which the cell served the account.
-    pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
+    pub fn read(view: &dyn StateReader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
         // Ignore the record of an earlier failover, which a directory that was recovered from an older snapshot may
         // still have.
         let record = super::read::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
@@ -38,7 +38,7 @@ impl LastFailover {
         let restrictions = read::restrictions(view, Some(account))?;
 
         let has_no_later_loss = |record: &FailoverRecord| {
-            let has_later_loss = lost_changes::losses(&restrictions)
+            let has_later_loss = lost_changes::recorded_losses(&restrictions)
                 .any(|(source, at)| at >= record.failed_over_at && source != Some(cell));
             last_epoch == Some(record.epoch)
                 && created_at.is_some_and(|at| at <= record.failed_over_at)
@@ -50,18 +50,18 @@ impl LastFailover {
 
     /// Creates a pass over the versions that changed after the standby's position. The pass covers all versions if that
     /// position is unknown, or if the account may since have lost earlier changes.
-    pub fn rescue_pass<'l>(
+    pub fn unsent_write_search<'l>(
         &self,
         deposed_client: &'l CellClient,
         serving_client: &'l CellClient,
     ) -> UnsentWriteSearch<'l> {
         let failed_over_at = self.record.as_ref().map(|record| record.failed_over_at);
-        let position = self.record.as_ref().and_then(|record| record.position.clone());
+        let position = self.record.as_ref().and_then(|record| record.feed_position.clone());
         let feed = position.filter(|_| self.has_all_sent_changes).map(|position| SearchCursor::Feed(position.into()));
         UnsentWriteSearch {
-            deposed: deposed_client,
-            serving: serving_client,
-            cursor: Some(feed.unwrap_or(SearchCursor::ALL)),
+            deposed_cell: deposed_client,
+            serving_cell: serving_client,
+            cursor: Some(feed.unwrap_or(SearchCursor::FULL_SCAN)),
             failed_over_at,
         }
     }
@@ -69,8 +69,8 @@ impl LastFailover {
 
 /// Returns a client for a written-off cell that has come back and has the data of a written-off or purged account. The
 /// cell that last served the account is preferred.
-pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Result<Option<CellClient>, Failure> {
-    let transient = |error: StoreError| Failure::Transient(error.to_string());
+pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Result<Option<CellClient>, TransferFailure> {
+    let transient = |error: StoreError| TransferFailure::Transient(error.to_string());
     let view = cx.directory.local_view();
     let is_purged = read::tombstones::purged_account(&view, account).map_err(transient)?.is_some();
     let last_cell =
@@ -84,8 +84,9 @@ pub async fn client_for_returned_cell(cx: &Context, account: AccountId) -> Resul
 
     cells.sort_by_key(|(cell, _)| Some(cell) != last_cell.as_ref());
     for (cell, _) in cells {
-        let cell_client = cx.cells.paired_client(&cell, account, None).await?;
-        if Some(&cell) == last_cell.as_ref() || matches!(cell_client.status().await?.presence, Presence::Fenced { .. })
+        let cell_client = cx.cell_admin.transfer_client_for_peer(&cell, account, None).await?;
+        if Some(&cell) == last_cell.as_ref()
+            || matches!(cell_client.status().await?.presence, AccountPresence::Fenced { .. })
         {
             return Ok(Some(cell_client));
         }

@@ -1,7 +1,7 @@
 //! The control plane's part of a backup. It chooses the chain (a full backup and its incremental backups), makes the
 //! cell retain the change feed for that chain, and confirms the result of the [writer](super::writer).
 
-use super::{Archive, BackupError, Chain, ChainHandle, HistoryEvent, days};
+use super::{BackupError, BackupRepository, Chain, ChainHandle, HistoryEvent, days};
 use crate::limits::workers::CLOCK_AHEAD_MAX;
 use bulkhead_api::{BackupPoint, BackupProgress};
 use bulkhead_model::Timestamp;
@@ -15,9 +15,9 @@ use std::sync::Arc;
 pub struct BackupSource {
     pub cell_client: CellClient,
     /// Whether the last backup is unusable, even if its chain could not be marked as damaged.
-    pub needs_full: bool,
+    pub needs_full_backup: bool,
     /// When this backup became due.
-    pub due: Timestamp,
+    pub due_at: Timestamp,
     /// The chain of the last backup that the directory has recorded.
     pub last_chain: Option<String>,
     pub progress: Arc<Mutex<BackupProgress>>,
@@ -32,27 +32,27 @@ pub type WriteBackupFn<'w> = &'w (dyn Fn(ChainHandle) -> BoxFuture<'w, Result<Ba
 /// Fails if the cell, the worker or the target fails. Earlier backups are unchanged, and the next backup continues from
 /// the last index.
 pub async fn back_up(
-    archive: &Archive,
+    archive: &BackupRepository,
     source: &BackupSource,
     write: WriteBackupFn<'_>,
 ) -> Result<BackupPoint, BackupError> {
     let account = source.cell_client.account;
-    let now = archive.env.clock.wall();
-    let newest_chain = archive.chains(account).await?.pop();
+    let now = archive.env.clock.wall_time();
+    let newest_chain = archive.list_chains(account).await?.pop();
     let history = archive.history(account).await?;
     if let Some((name, started_at)) = newest_chain.clone() {
         // A worker may have completed a full backup while the control plane was down. Detect this, so that the full
         // backup is not repeated.
-        let is_unrecorded = started_at >= source.due && Some(&name) > source.last_chain.as_ref();
-        let needs_full = source.needs_full || started_at.plus(days(archive.target.full_days)) <= now;
+        let is_unrecorded = started_at >= source.due_at && Some(&name) > source.last_chain.as_ref();
+        let needs_full = source.needs_full_backup || started_at.plus(days(archive.target.full_interval_days)) <= now;
         let chain = Chain::load(archive, account, name).await?;
         let must_end_chain = needs_full && !is_unrecorded && !chain.backup_points().is_empty();
-        let last_summary = chain.summaries.last();
+        let last_summary = chain.index_summaries.last();
         let is_same_cell = last_summary.is_some_and(|(summary, _)| {
             summary.cell == source.cell_client.cell && history.left_cell_at(&chain, summary).is_none()
         });
 
-        if chain.damage.is_some() || is_same_cell && !must_end_chain && !history.is_purged(&chain) {
+        if chain.index_error.is_some() || is_same_cell && !must_end_chain && !history.is_purged(&chain) {
             match append_backup(archive, chain, write).await {
                 // Fall back to a full backup if the chain is damaged, or if the cell's change feed no longer has the
                 // changes that the chain needs.
@@ -68,14 +68,14 @@ pub async fn back_up(
     let total_bytes = Some(source.cell_client.status().await?.bytes);
     *source.progress.lock() = BackupProgress { copied_bytes: 0, total_bytes };
     // The name must sort after all chains and purges, even if the clock has gone back.
-    let latest_time = newest_chain.map(|(_, started_at)| started_at).max(history.last_purge());
+    let latest_time = newest_chain.map(|(_, started_at)| started_at).max(history.last_purged_at());
     let started_at =
-        archive.env.clock.wall().0.max(latest_time.map_or(0, |latest_time| latest_time.0.saturating_add(1)));
+        archive.env.clock.wall_time().0.max(latest_time.map_or(0, |latest_time| latest_time.0.saturating_add(1)));
     let name = format!("{started_at:013}-{:08x}", archive.env.rng.u64() >> 32);
 
     // Record the start before pinning the change feed, which fails after a purge. This ensures that the account exists
     // in the target by the time its purge is recorded there.
-    archive.record_events(account, &[HistoryEvent::Started]).await?;
+    archive.record_events(account, &[HistoryEvent::ChainStarted]).await?;
     source.cell_client.call::<()>(&Call::Pin { feed_consumer: backup::feed_consumer_name(&name) }).await?;
     FailPoint::BackupStep.hit();
     append_backup(archive, Chain::new(archive, account, name), write).await
@@ -83,20 +83,24 @@ pub async fn back_up(
 
 /// Has a worker append a backup to the chain, and verifies the result. Succeeds only if the backup that the worker
 /// reports is new, is not dated in the future, and is in the target.
-async fn append_backup(archive: &Archive, chain: Chain, write: WriteBackupFn<'_>) -> Result<BackupPoint, BackupError> {
+async fn append_backup(
+    archive: &BackupRepository,
+    chain: Chain,
+    write: WriteBackupFn<'_>,
+) -> Result<BackupPoint, BackupError> {
     chain.check_usable()?;
-    let handle = archive.handle(&chain);
+    let handle = archive.chain_handle(&chain);
     drop(chain);
 
     let point = write(handle.clone()).await?;
-    if point.at > archive.env.clock.wall().plus(CLOCK_AHEAD_MAX) {
+    if point.at > archive.env.clock.wall_time().plus(CLOCK_AHEAD_MAX) {
         let reason = "the backup is dated in the future; synchronize the clocks of the workers and the control plane";
         return Err(BackupError::Unavailable(reason.into()));
     }
 
     let stored_chain = Chain::load(archive, handle.account, handle.name).await?;
-    if point.index as usize >= handle.index_count && stored_chain.backup_points().contains(&point) {
+    if point.last_index_number as usize >= handle.index_count && stored_chain.backup_points().contains(&point) {
         return Ok(point);
     }
-    Err(archive.mismatch_error(&stored_chain.index_path(point.index)))
+    Err(archive.mismatch_error(&stored_chain.index_path(point.last_index_number)))
 }

@@ -16,7 +16,7 @@ use bulkhead_api::{BackupTarget, dates::format_time};
 use bulkhead_model::Timestamp;
 use bulkhead_s3_client::{
     Request, Signer,
-    responses::{Entry, Listing, S3Error, is_retryable, parse_error, root_element_name, wrong_region_hint},
+    responses::{Listing, ListingEntry, S3Error, is_retryable, parse_error, root_element_name, wrong_region_hint},
 };
 use bulkhead_service::{Env, client::ExternalClient, tls};
 use bytes::Bytes;
@@ -43,7 +43,7 @@ pub struct Bucket {
 
 impl Bucket {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let target_url = &target.to;
+        let target_url = &target.location;
         let rejection = BackupError::Refused;
         let Location { origin, bucket_path, prefix } = Location::parse(target_url)
             .ok_or_else(|| rejection(format!("{URL_SYNTAX_ERROR}; http:// is allowed only for localhost")))?;
@@ -52,8 +52,11 @@ impl Bucket {
             .as_ref()
             .ok_or_else(|| rejection("an S3 backup target requires --credentials-file".into()))?;
 
-        let roots =
-            || target.ca_file.as_ref().map_or_else(tls::with_system_roots, |file| tls::with_roots_in(Path::new(file)));
+        let roots = || {
+            target.ca_file.as_ref().map_or_else(tls::client_config_with_system_roots, |file| {
+                tls::client_config_with_ca_file(Path::new(file))
+            })
+        };
         let roots =
             origin.starts_with("https:").then(roots).transpose().map_err(|error| rejection(error.to_string()))?;
         let mut bucket = Self {
@@ -68,8 +71,8 @@ impl Bucket {
 
         let lock_config = bucket.get_setting("object-lock", "ObjectLockConfiguration").await?;
         if lock_config.is_some_and(|lock_config| lock_config.contains(">Enabled<")) {
-            bucket.lock_mode = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
-        } else if target.compliance {
+            bucket.lock_mode = Some(if target.use_compliance_mode { "COMPLIANCE" } else { "GOVERNANCE" });
+        } else if target.use_compliance_mode {
             return Err(rejection(format!("--compliance requires object lock, which is not enabled on {target_url}")));
         }
 
@@ -131,10 +134,10 @@ impl Bucket {
         let region = self.credentials.region.clone();
         let signer = Signer { region, access_key_id: key.access_key_id, secret_access_key: key.secret_access_key };
         let origin = self.origin.clone();
-        let now = self.env.clock.wall();
+        let now = self.env.clock.wall_time();
 
         // Signing hashes the body, which is slow for a large pack file, so it runs on a blocking thread.
-        let signed = self.env.tasks.blocking(move || request.sign(&signer, &origin, now)).await;
+        let signed = self.env.tasks.run_blocking_work(move || request.sign(&signer, &origin, now)).await;
         let request = signed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.client.call(request, STORE_TIMEOUT, READ_BYTES_MAX).await.map_err(|error| error.to_string())
     }
@@ -197,7 +200,7 @@ impl Bucket {
         retain_until: Option<Timestamp>,
     ) -> Result<bool, BackupError> {
         let body = bytes.clone();
-        let checksum = self.env.tasks.blocking(move || BASE64.encode(Sha256::digest(body))).await;
+        let checksum = self.env.tasks.run_blocking_work(move || BASE64.encode(Sha256::digest(body))).await;
         let checksum = checksum.map_err(|error| BackupError::Unavailable(error.to_string()))?;
         let mut headers = vec![("if-none-match", "*".to_owned()), ("x-amz-checksum-sha256", checksum)];
         if let Some((mode, retain_until)) = self.lock_mode.zip(retain_until) {
@@ -280,7 +283,7 @@ impl Bucket {
                 return Ok(());
             }
 
-            for Entry { key, version_id, .. } in page.entries {
+            for ListingEntry { key, version_id, .. } in page.entries {
                 let name = key.strip_prefix(&self.prefix).unwrap_or(&key);
                 let version = has_versions.then_some(("versionId", version_id.as_str()));
                 match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {

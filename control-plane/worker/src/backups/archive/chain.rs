@@ -5,8 +5,8 @@
 //! packs are unrelated to the deduplication packs in a cell.
 
 use super::{
-    Archive, BackupError,
-    cipher::{Cipher, OVERHEAD},
+    BackupError, BackupRepository,
+    cipher::{OVERHEAD, RecordCipher},
 };
 use crate::limits::backups::{CONCURRENT_SUMMARY_READS, MISSING_FILES_REPORTED_MAX, READ_BYTES_MAX};
 use bulkhead_api::BackupPoint;
@@ -29,17 +29,20 @@ pub struct IndexSummary {
     pub regions: Vec<String>,
     /// The export position after the last page, in hex.
     pub position: String,
-    pub packs: Vec<Pack>,
+    pub packs: Vec<PackFile>,
     /// The encrypted size in bytes of each page in this index file.
-    pub pages: Vec<u64>,
+    #[serde(rename = "pages")]
+    pub page_sizes: Vec<u64>,
     /// The id and offset of each large or shared blob in these packs. Later pages reference these blobs instead of
     /// storing them again.
     pub blobs: Vec<(u128, u64)>,
     /// Set if this index completes a backup.
-    pub point: Option<PointRecord>,
+    #[serde(rename = "point")]
+    pub backup_point: Option<BackupPointRecord>,
     /// The account's name. Earlier builds did not write it.
     #[serde(default)]
-    pub name: Option<String>,
+    #[serde(rename = "name")]
+    pub account_name: Option<String>,
     /// The blob id, chunk index and length of each chunk that was not backed up because it was damaged in the cell.
     /// Earlier builds did not list them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -78,14 +81,14 @@ impl ChainMarker {
 /// A file of encrypted chunks. The packs of a chain form one continuous byte stream, and `offset` is this file's
 /// position in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pack {
+pub struct PackFile {
     pub name: String,
     pub offset: u64,
     pub len: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PointRecord {
+pub struct BackupPointRecord {
     pub at: Timestamp,
     pub objects: u64,
     pub bytes: u64,
@@ -104,13 +107,13 @@ pub struct PageHeader {
     pub bodies: Vec<(u128, usize)>,
 }
 
-pub struct Page {
+pub struct MetadataPage {
     pub header: PageHeader,
     pub bodies: Vec<(u128, Bytes)>,
     pub rows: Bytes,
 }
 
-impl Page {
+impl MetadataPage {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = length_prefixed(&serde_json::to_vec(&self.header).expect("plain data"));
         self.bodies.iter().for_each(|(_, body)| bytes.extend_from_slice(body));
@@ -146,28 +149,29 @@ pub struct Chain {
     pub name: String,
     /// The chain's directory in the target: `ACCOUNT/NAME`.
     pub(super) path: String,
-    pub(super) cipher: Cipher,
+    pub(super) cipher: RecordCipher,
     /// The summary of each index in order, with the offset of its first page.
-    pub summaries: Vec<(IndexSummary, u64)>,
-    /// The error from the first damaged index, if any. That index and all later ones are missing from `summaries`.
-    pub damage: Option<BackupError>,
+    pub index_summaries: Vec<(IndexSummary, u64)>,
+    /// The error from the first damaged index, if any. That index and all later ones are missing from
+    /// `index_summaries`.
+    pub index_error: Option<BackupError>,
     /// The names in the chain's directory when it was loaded.
     files: Vec<String>,
 }
 
 impl Chain {
-    pub(super) fn new(archive: &Archive, account: AccountId, name: String) -> Self {
+    pub(super) fn new(archive: &BackupRepository, account: AccountId, name: String) -> Self {
         let path = format!("{account}/{name}");
-        let cipher = Cipher::new(&archive.keys.file_key(&path));
-        Self { account, name, path, cipher, summaries: Vec::new(), damage: None, files: Vec::new() }
+        let cipher = RecordCipher::new(&archive.keys.file_key(&path));
+        Self { account, name, path, cipher, index_summaries: Vec::new(), index_error: None, files: Vec::new() }
     }
 
     /// Loads a chain by reading the summary of each index file. Does not read pages or packs.
     ///
     /// # Errors
     /// Fails if the backup target cannot be read. A damaged index is not an error: it ends the list of summaries and is
-    /// recorded in `damage`.
-    pub async fn load(archive: &Archive, account: AccountId, name: String) -> Result<Self, BackupError> {
+    /// recorded in `index_error`.
+    pub async fn load(archive: &BackupRepository, account: AccountId, name: String) -> Result<Self, BackupError> {
         let mut chain = Self::new(archive, account, name);
         let names = archive.store.list(&format!("{}/", chain.path)).await?;
         let last_index = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
@@ -186,8 +190,8 @@ impl Chain {
         }
 
         drop(pending_summaries);
-        chain.summaries = summaries;
-        chain.damage = damage;
+        chain.index_summaries = summaries;
+        chain.index_error = damage;
         chain.files = names;
         Ok(chain)
     }
@@ -204,7 +208,7 @@ impl Chain {
         format!("{}/packs/{name}.pack", self.path)
     }
 
-    async fn read_summary(&self, archive: &Archive, number: u32) -> Result<(IndexSummary, u64), BackupError> {
+    async fn read_summary(&self, archive: &BackupRepository, number: u32) -> Result<(IndexSummary, u64), BackupError> {
         let file = self.index_path(number);
         let len = decode_length(&read_range(archive, &file, 0..4).await?).ok_or_else(|| damaged_error(&file))? as u64;
         let plaintext = self.read_record(archive, &file, 4..4 + len, &format!("index {number}")).await?;
@@ -213,25 +217,25 @@ impl Chain {
 
     async fn read_record(
         &self,
-        archive: &Archive,
+        archive: &BackupRepository,
         file: &str,
         range: Range<u64>,
         label: &str,
     ) -> Result<Bytes, BackupError> {
-        self.cipher.open(label, &read_range(archive, file, range).await?).ok_or_else(|| damaged_error(file))
+        self.cipher.decrypt(label, &read_range(archive, file, range).await?).ok_or_else(|| damaged_error(file))
     }
 
     pub fn backup_points(&self) -> Vec<BackupPoint> {
         let mut points = Vec::new();
         let mut written_bytes = 0;
-        for (index, (summary, header_len)) in (0..).zip(&self.summaries) {
+        for (index, (summary, header_len)) in (0..).zip(&self.index_summaries) {
             written_bytes += header_len
-                + summary.pages.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
-            if let Some(PointRecord { at, objects, bytes, .. }) = summary.point {
+                + summary.page_sizes.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
+            if let Some(BackupPointRecord { at, objects, bytes, .. }) = summary.backup_point {
                 let chain = self.name.clone();
                 let cell = summary.cell.clone();
                 let written_bytes = std::mem::take(&mut written_bytes);
-                points.push(BackupPoint { at, chain, index, cell, objects, bytes, written_bytes });
+                points.push(BackupPoint { at, chain, last_index_number: index, cell, objects, bytes, written_bytes });
             }
         }
 
@@ -241,9 +245,9 @@ impl Chain {
     /// Returns the location of every page, in order: the index number and the byte range in that index file.
     pub(super) fn page_locations(&self) -> Vec<(u32, Range<u64>)> {
         let mut locations = Vec::new();
-        for (number, (summary, header_len)) in (0..).zip(&self.summaries) {
+        for (number, (summary, header_len)) in (0..).zip(&self.index_summaries) {
             let mut offset = *header_len;
-            for len in &summary.pages {
+            for len in &summary.page_sizes {
                 locations.push((number, offset..offset + len));
                 offset += len;
             }
@@ -255,30 +259,30 @@ impl Chain {
     /// Reads the page with the number `page_number` (starting at 1) from the given location.
     pub(super) async fn read_page(
         &self,
-        archive: &Archive,
+        archive: &BackupRepository,
         page_number: usize,
         (index_number, range): (u32, Range<u64>),
-    ) -> Result<Page, BackupError> {
+    ) -> Result<MetadataPage, BackupError> {
         let file = self.index_path(index_number);
-        Page::decode(self.read_record(archive, &file, range, &format!("page {page_number}")).await?)
+        MetadataPage::decode(self.read_record(archive, &file, range, &format!("page {page_number}")).await?)
             .ok_or_else(|| damaged_error(&file))
     }
 
     /// The chunks in [`IndexSummary::skipped`] of all indexes.
     pub fn skipped_chunks(&self) -> Vec<(u128, u32, u32)> {
-        self.summaries.iter().flat_map(|(summary, _)| summary.skipped.iter().copied()).collect()
+        self.index_summaries.iter().flat_map(|(summary, _)| summary.skipped.iter().copied()).collect()
     }
 
-    pub(super) fn packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {
-        self.summaries.iter().flat_map(|(summary, _)| &summary.packs)
+    pub(super) fn packs(&self) -> impl DoubleEndedIterator<Item = &PackFile> {
+        self.index_summaries.iter().flat_map(|(summary, _)| &summary.packs)
     }
 
     /// Reads the chunk with the given index and length from a blob that starts at `first_offset`. `packs` must list all
     /// packs of the chain. Returns empty bytes if the backup skipped the chunk.
     pub(super) async fn read_chunk(
         &self,
-        archive: &Archive,
-        packs: &[&Pack],
+        archive: &BackupRepository,
+        packs: &[&PackFile],
         (blob, first_offset): (Blob, u64),
         (index, len): (u32, u32),
     ) -> Result<Bytes, BackupError> {
@@ -290,9 +294,9 @@ impl Chain {
         let file = self.pack_path(&pack.name);
         let ciphertext = read_range(archive, &file, start..start + u64::from(len) + OVERHEAD).await?;
         let open_skipped =
-            || self.cipher.open(&super::damage::skipped_chunk_label(offset), &ciphertext).map(|_| Bytes::new());
+            || self.cipher.decrypt(&super::damage::skipped_chunk_label(offset), &ciphertext).map(|_| Bytes::new());
         self.cipher
-            .open(&format!("chunk {offset}"), &ciphertext)
+            .decrypt(&format!("chunk {offset}"), &ciphertext)
             .or_else(open_skipped)
             .ok_or_else(|| damaged_error(&file))
     }
@@ -302,9 +306,13 @@ pub(super) fn damaged_error(file: &str) -> BackupError {
     BackupError::Damaged { file: file.to_owned(), reason: "damaged".into() }
 }
 
-pub(super) async fn read_range(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
+pub(super) async fn read_range(
+    archive: &BackupRepository,
+    file: &str,
+    range: Range<u64>,
+) -> Result<Bytes, BackupError> {
     let bytes = archive.store.read_range(file, Some(range.clone())).await?;
-    let mut gaps = archive.missing_data.lock();
+    let mut gaps = archive.missing_files.lock();
     let end = range.start + bytes.as_ref().map_or(0, Bytes::len) as u64;
     if end < range.end && gaps.len() < MISSING_FILES_REPORTED_MAX {
         gaps.insert(file.to_owned(), end);

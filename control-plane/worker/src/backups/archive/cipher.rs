@@ -34,7 +34,7 @@ impl MasterKey {
 }
 
 /// The keys of a backup target that are available to this process.
-pub enum Keys {
+pub enum BackupKeys {
     Master(MasterKey),
     /// The key of a single chain. Workers get only this key.
     OneChain {
@@ -43,7 +43,7 @@ pub enum Keys {
     },
 }
 
-impl Keys {
+impl BackupKeys {
     /// Identifies the master key without revealing it.
     pub fn fingerprint(&self) -> String {
         match self {
@@ -70,15 +70,15 @@ impl Keys {
 }
 
 /// Encrypts records. Each record's `label` is authenticated, so records cannot be swapped.
-pub struct Cipher(LessSafeKey);
+pub struct RecordCipher(LessSafeKey);
 
-impl Cipher {
+impl RecordCipher {
     pub fn new(key: &[u8; 32]) -> Self {
         Self(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("a key of 32 bytes")))
     }
 
     /// Appends a record to `file`.
-    pub fn seal(&self, rng: &Rng, label: &str, plaintext: &[u8], file: &mut Vec<u8>) {
+    pub fn encrypt_into(&self, rng: &Rng, label: &str, plaintext: &[u8], file: &mut Vec<u8>) {
         let mut nonce = [0; NONCE_LEN];
         rng.fill(&mut nonce);
         file.extend_from_slice(&nonce);
@@ -94,7 +94,7 @@ impl Cipher {
         file.extend_from_slice(tag.expect("a record is far below the AES-GCM limit of 64 GiB").as_ref());
     }
 
-    pub fn open(&self, label: &str, sealed: &[u8]) -> Option<Bytes> {
+    pub fn decrypt(&self, label: &str, sealed: &[u8]) -> Option<Bytes> {
         let (nonce, rest) = sealed.split_first_chunk()?;
         let mut bytes = rest.to_vec();
         let len = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(label), &mut bytes).ok()?.len();

@@ -4,7 +4,7 @@
 //! There is no default credential chain. Only the source specified in the file is queried, so the machine's role is
 //! never used by accident.
 
-use super::{BackupError, store::read_text};
+use super::{BackupError, store::read_secret_file};
 use crate::limits::backups::{CREDENTIALS_BYTES_MAX, CREDENTIALS_RENEWAL_MARGIN, CREDENTIALS_TIMEOUT};
 use bulkhead_service::{Env, client::ExternalClient, tls};
 use bytes::Bytes;
@@ -151,7 +151,7 @@ impl Credentials {
     }
 
     async fn profile(&self) -> Result<Profile, BackupError> {
-        Profile::parse(&read_text(&self.file, &self.env).await?).ok_or_else(|| {
+        Profile::parse(&read_secret_file(&self.file, &self.env).await?).ok_or_else(|| {
             BackupError::Refused(format!(
                 "{} must contain the access key id on the first line and the secret key on the second, with any \
                  session token on the third; for a role, write TOML with either source = \"instance\", \"container\" \
@@ -168,7 +168,7 @@ impl Credentials {
         let mut cached = self.cached.lock().await;
         let cached_if_valid_for = |margin: Duration| {
             let (_, key) = cached.as_ref().filter(|(cached_profile, _)| *cached_profile == profile)?;
-            let required_until_secs = i128::from(self.env.clock.wall().seconds() + margin.as_secs());
+            let required_until_secs = i128::from(self.env.clock.wall_time().unix_seconds() + margin.as_secs());
             key.expires_in
                 .is_none_or(|expires_at| i128::from(expires_at.as_second()) > required_until_secs)
                 .then(|| key.clone())
@@ -203,8 +203,10 @@ impl HttpSend for Adapter {
         let host = request.uri().host().unwrap_or_default().to_owned();
         let ca_file = self.ca_file.clone();
         let is_https = request.uri().scheme_str() == Some("https");
-        let roots = move || ca_file.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
-        let roots = self.env.tasks.blocking(move || is_https.then(roots).transpose()).await;
+        let roots = move || {
+            ca_file.as_deref().map_or_else(tls::client_config_with_system_roots, tls::client_config_with_ca_file)
+        };
+        let roots = self.env.tasks.run_blocking_work(move || is_https.then(roots).transpose()).await;
         let roots = roots.map_err(|error| Error::unexpected(error.to_string()))?;
         let client = ExternalClient::new(roots.map_err(|error| Error::unexpected(error.to_string()))?);
 
@@ -218,7 +220,10 @@ impl HttpSend for Adapter {
 
 impl FileRead for Adapter {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>, Error> {
-        read_text(path, &self.env).await.map(String::into_bytes).map_err(|error| Error::unexpected(error.to_string()))
+        read_secret_file(path, &self.env)
+            .await
+            .map(String::into_bytes)
+            .map_err(|error| Error::unexpected(error.to_string()))
     }
 }
 

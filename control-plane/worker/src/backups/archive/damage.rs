@@ -1,16 +1,16 @@
 //! Repairs a cell's lost chunks from intact copies in other cells or in backup chains (a full backup and its
 //! incremental backups).
 
-use super::{Archive, BackupError, Chain, chain::Page};
+use super::{BackupError, BackupRepository, Chain, chain::MetadataPage};
 use bulkhead_transfer::{
     CellClient,
     call::{Blob, Call, Chunk},
-    damage::{ChunkName, DamageCall, LostChunk},
+    damage::{DamageCall, LostChunk, PortableChunkName},
 };
 
 /// The id of a lost chunk of a deduplication pack, and the chunks that held the same bytes before the pack was
 /// rewritten.
-type Ancestor = ((u128, u32), Vec<ChunkName>);
+type Ancestor = ((u128, u32), Vec<PortableChunkName>);
 
 /// The repair of the lost chunks of one account in one cell.
 pub struct Repair {
@@ -23,8 +23,8 @@ pub struct Repair {
 impl Repair {
     /// Returns the names by which the lost chunks can be looked up in another cell or a backup. Chunks without a name
     /// are omitted.
-    fn searchable_names(&self) -> Vec<ChunkName> {
-        self.lost_chunks.iter().filter_map(|chunk| chunk.name.clone()).collect()
+    fn searchable_names(&self) -> Vec<PortableChunkName> {
+        self.lost_chunks.iter().filter_map(|chunk| chunk.portable_name.clone()).collect()
     }
 
     /// Repairs the lost chunks of which another cell has a copy.
@@ -42,13 +42,13 @@ impl Repair {
 
     /// Repairs the lost chunks of which a backup chain has a copy. A damaged file is treated as not containing the
     /// chunk.
-    pub async fn search_chain(&mut self, archive: &Archive, chain: &Chain) -> Result<(), BackupError> {
+    pub async fn search_chain(&mut self, archive: &BackupRepository, chain: &Chain) -> Result<(), BackupError> {
         // Cells that run an older build cannot search inline bodies. Defer that error, so that the search for chunks
         // continues.
         let mut body_search_result = Ok(());
         let ancestors = self.ancestors().await?;
         for (page_number, location) in (1..).zip(chain.page_locations()) {
-            if self.lost_chunks.iter().all(|chunk| chunk.name.is_none()) {
+            if self.lost_chunks.iter().all(|chunk| chunk.portable_name.is_none()) {
                 return Ok(());
             }
 
@@ -70,8 +70,8 @@ impl Repair {
 
     /// Searches a page's inline bodies. A cell that has reached its limit of inline bodies may use chunks for an object
     /// that an earlier backup stores inline.
-    async fn search_bodies(&mut self, chain: &Chain, page: &Page) -> Result<(), BackupError> {
-        let names: Vec<_> = self.searchable_names().into_iter().filter(ChunkName::may_be_inline).collect();
+    async fn search_bodies(&mut self, chain: &Chain, page: &MetadataPage) -> Result<(), BackupError> {
+        let names: Vec<_> = self.searchable_names().into_iter().filter(PortableChunkName::may_be_inline).collect();
         if names.is_empty() || page.bodies.is_empty() {
             return Ok(());
         }
@@ -87,7 +87,12 @@ impl Repair {
         Ok(())
     }
 
-    async fn search_page(&mut self, archive: &Archive, chain: &Chain, page: &Page) -> Result<(), BackupError> {
+    async fn search_page(
+        &mut self,
+        archive: &BackupRepository,
+        chain: &Chain,
+        page: &MetadataPage,
+    ) -> Result<(), BackupError> {
         // Look up every lost chunk regardless of its bucket, because an object in any bucket of the page may share the
         // blob.
         let names = self.searchable_names();
@@ -102,7 +107,11 @@ impl Repair {
 
     /// Looks up each chunk name in the page. Returns the chunk's blob and that blob's offset in the chain, or `None` if
     /// the page does not contain it.
-    async fn find_blobs(&self, page: &Page, names: Vec<ChunkName>) -> Result<Vec<Option<(Blob, u64)>>, BackupError> {
+    async fn find_blobs(
+        &self,
+        page: &MetadataPage,
+        names: Vec<PortableChunkName>,
+    ) -> Result<Vec<Option<(Blob, u64)>>, BackupError> {
         if names.is_empty() || page.header.blobs.is_empty() {
             return Ok(Vec::new());
         }
@@ -116,7 +125,8 @@ impl Repair {
         for &LostChunk { id, .. } in &self.lost_chunks {
             let call = Call::Damage(DamageCall::Ancestors { id });
             // Cells that run an older build do not record where a rewritten pack's bytes came from.
-            let Some(chunk_lists) = self.cell_client.call_if_supported::<Vec<Vec<ChunkName>>>(&call).await? else {
+            let Some(chunk_lists) = self.cell_client.call_if_supported::<Vec<Vec<PortableChunkName>>>(&call).await?
+            else {
                 break;
             };
             ancestors.extend(chunk_lists.into_iter().filter(|names| !names.is_empty()).map(|names| (id, names)));
@@ -129,9 +139,9 @@ impl Repair {
     /// their bytes from the earlier packs.
     async fn search_ancestors(
         &mut self,
-        archive: &Archive,
+        archive: &BackupRepository,
         chain: &Chain,
-        page: &Page,
+        page: &MetadataPage,
         ancestors: &[Ancestor],
     ) -> Result<(), BackupError> {
         let first_chunks = ancestors.iter().map(|(_, names)| names[0].clone()).collect();
@@ -154,8 +164,9 @@ impl Repair {
         Ok(())
     }
 
-    async fn store(&mut self, name: &ChunkName, chunk: Chunk, source: &str) -> Result<(), BackupError> {
-        let Some(lost_index) = self.lost_chunks.iter().position(|chunk| chunk.name.as_ref() == Some(name)) else {
+    async fn store(&mut self, name: &PortableChunkName, chunk: Chunk, source: &str) -> Result<(), BackupError> {
+        let Some(lost_index) = self.lost_chunks.iter().position(|chunk| chunk.portable_name.as_ref() == Some(name))
+        else {
             return Ok(());
         };
         let id = self.lost_chunks[lost_index].id;
@@ -173,16 +184,16 @@ impl Repair {
 
 /// Returns `None` if the chain has no intact copy of the chunk.
 async fn read_intact_chunk(
-    archive: &Archive,
+    archive: &BackupRepository,
     chain: &Chain,
     stored_blob: Option<(Blob, u64)>,
-    name: &ChunkName,
+    name: &PortableChunkName,
 ) -> Result<Option<Chunk>, BackupError> {
     let Some(stored_blob) = stored_blob else { return Ok(None) };
     let packs: Vec<_> = chain.packs().collect();
     match chain.read_chunk(archive, &packs, stored_blob, (name.index, name.len)).await {
         Err(BackupError::Damaged { .. }) => Ok(None),
-        bytes => Ok(Some(Chunk::new(bytes?)).filter(|chunk| !chunk.is_skipped())),
+        bytes => Ok(Some(Chunk::new(bytes?)).filter(|chunk| !chunk.is_unrecoverable_placeholder())),
     }
 }
 

@@ -1,11 +1,11 @@
 //! Gives a transfer worker access to one chain (a full backup and its incremental backups), and checks that the worker
 //! sees the same files as the control plane.
 
-use super::{Archive, BackupError, Chain, cipher::Keys, store::Store};
+use super::{BackupError, BackupRepository, Chain, cipher::BackupKeys, store::TargetStore};
 use bulkhead_api::BackupTarget;
 use bulkhead_model::{AccountId, FleetId};
 use bulkhead_service::Env;
-use bulkhead_transfer::{backup::BackupKey, ticket::SealedKey};
+use bulkhead_transfer::{backup::BackupKey, ticket::SealedBackupKey};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -28,46 +28,46 @@ pub struct ChainHandle {
 /// The key with which a cell encrypts the secrets in the metadata pages that it exports to a chain.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SecretsKey {
-    Sealed(SealedKey),
+    Sealed(SealedBackupKey),
     /// An unencrypted key, for a cell whose build does not support sealed (encrypted) keys. Must not be sent to a
     /// remote worker.
     Plain(BackupKey),
 }
 
 /// Files that were missing or too short, each with the offset of a missing byte.
-pub type MissingData = BTreeMap<String, u64>;
+pub type MissingFiles = BTreeMap<String, u64>;
 
 impl ChainHandle {
     /// Opens the target on this machine, and loads the same indexes of the chain that the control plane has read.
     ///
     /// # Errors
     /// Fails if this machine cannot use the target, or sees different contents there.
-    pub async fn open(&self, env: &Env) -> Result<(Archive, Chain), BackupError> {
-        let store = Store::open(&self.target, env).await?;
+    pub async fn open(&self, env: &Env) -> Result<(BackupRepository, Chain), BackupError> {
+        let store = TargetStore::open(&self.target, env).await?;
         let target = self.target.clone();
-        let key = Keys::OneChain { fingerprint: self.fingerprint.clone(), file_key: self.file_key };
-        let archive = Archive {
+        let key = BackupKeys::OneChain { fingerprint: self.fingerprint.clone(), file_key: self.file_key };
+        let archive = BackupRepository {
             store,
             keys: key,
             env: env.clone(),
             target,
             writing_fleet: self.writing_fleet,
-            missing_data: Mutex::default(),
+            missing_files: Mutex::default(),
         };
 
         archive.check_marker_file().await?;
         let mut chain = Chain::load(&archive, self.account, self.name.clone()).await?;
-        if chain.summaries.len() < self.index_count {
+        if chain.index_summaries.len() < self.index_count {
             return Err(archive.mismatch_error(&chain.path));
         }
 
-        chain.summaries.truncate(self.index_count);
+        chain.index_summaries.truncate(self.index_count);
         Ok((archive, chain))
     }
 }
 
-impl Archive {
-    pub fn handle(&self, chain: &Chain) -> ChainHandle {
+impl BackupRepository {
+    pub fn chain_handle(&self, chain: &Chain) -> ChainHandle {
         ChainHandle {
             target: self.target.clone(),
             fingerprint: self.keys.fingerprint(),
@@ -75,7 +75,7 @@ impl Archive {
             file_key: self.keys.file_key(&chain.path),
             account: chain.account,
             name: chain.name.clone(),
-            index_count: chain.summaries.len(),
+            index_count: chain.index_summaries.len(),
         }
     }
 
@@ -89,8 +89,8 @@ impl Archive {
     }
 
     /// Returns the files that reads through this archive have found to be missing or too short.
-    pub fn missing_data(&self) -> MissingData {
-        self.missing_data.lock().clone()
+    pub fn missing_data(&self) -> MissingFiles {
+        self.missing_files.lock().clone()
     }
 
     /// Checks that the files that a worker reported as missing or too short are also missing or too short on this
@@ -98,7 +98,7 @@ impl Archive {
     ///
     /// # Errors
     /// Fails if this machine can read a byte that the worker could not, or if the target is not mounted here.
-    pub async fn confirm_missing_data(&self, missing_data: &MissingData) -> Result<(), BackupError> {
+    pub async fn confirm_missing_files(&self, missing_data: &MissingFiles) -> Result<(), BackupError> {
         for (file, &offset) in missing_data {
             if file.starts_with('/') || file.contains("..") {
                 return Err(BackupError::Unavailable(format!("the worker reported an invalid file name {file:?}")));
@@ -116,7 +116,7 @@ impl Archive {
         BackupError::Unavailable(format!(
             "the worker and the control plane see different contents of {path}; check that {} is the same storage on \
              both machines",
-            self.target.to
+            self.target.location
         ))
     }
 }

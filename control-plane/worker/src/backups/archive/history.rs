@@ -5,7 +5,7 @@
 //! therefore applies to all chains that started before it, including those that have no file yet. The control plane
 //! never extends such a chain.
 
-use super::{Archive, BackupError, Chain, ChainMarker, IndexSummary, chain, days};
+use super::{BackupError, BackupRepository, Chain, ChainMarker, IndexSummary, chain, days};
 use bulkhead_model::{AccountId, CellId, Epoch, Timestamp};
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 pub enum HistoryEvent {
     /// A chain is about to be assigned to a worker. Recording this creates the account's directory in the target before
     /// the worker writes its first file.
-    Started,
+    ChainStarted,
     Purged(Timestamp),
     /// The account was taken from a cell that may still be running, by a failover or a write-off. `epoch` is the
     /// highest epoch at which that cell served the account.
@@ -27,7 +27,7 @@ pub enum HistoryEvent {
 impl HistoryEvent {
     fn file_name(&self) -> String {
         match self {
-            Self::Started => "started".into(),
+            Self::ChainStarted => "started".into(),
             Self::Purged(at) => format!("purged.{}", at.0),
             Self::LeftCell { cell, epoch, at } => format!("left.{cell}.{}.{}", epoch.0, at.0),
         }
@@ -35,7 +35,7 @@ impl HistoryEvent {
 
     fn parse(file: &str) -> Option<Self> {
         Some(match file.split('.').collect::<Vec<_>>()[..] {
-            ["started"] => Self::Started,
+            ["started"] => Self::ChainStarted,
             ["purged", at] => Self::Purged(Timestamp(at.parse().ok()?)),
             ["left", cell, epoch, at] => Self::LeftCell {
                 cell: cell.parse().ok()?,
@@ -51,12 +51,12 @@ pub(super) struct History(pub Vec<HistoryEvent>);
 
 impl History {
     /// The time of the last purge.
-    pub fn last_purge(&self) -> Option<Timestamp> {
+    pub fn last_purged_at(&self) -> Option<Timestamp> {
         self.0.iter().filter_map(|event| if let HistoryEvent::Purged(at) = event { Some(*at) } else { None }).max()
     }
 
     pub fn is_purged(&self, chain: &Chain) -> bool {
-        chain.has_marker(ChainMarker::Purged) || self.last_purge() >= chain::parse_start_time(&chain.name)
+        chain.has_marker(ChainMarker::Purged) || self.last_purged_at() >= chain::parse_start_time(&chain.name)
     }
 
     /// Returns when the account left the cell from which this index was written, if it did. The index does not include
@@ -71,28 +71,29 @@ impl History {
     }
 }
 
-impl Archive {
+impl BackupRepository {
     pub(super) async fn history(&self, account: AccountId) -> Result<History, BackupError> {
         let files = self.store.list(&format!("{account}/history/")).await?;
         Ok(History(files.iter().filter_map(|file| HistoryEvent::parse(file)).collect()))
     }
 
     /// Writes the events that the target does not have yet. If the account has no files in the target, does nothing
-    /// unless `events` includes [`HistoryEvent::Started`].
+    /// unless `events` includes [`HistoryEvent::ChainStarted`].
     ///
     /// # Errors
     /// Fails if the target cannot be written or belongs to another fleet.
     pub async fn record_events(&self, account: AccountId, events: &[HistoryEvent]) -> Result<(), BackupError> {
         let names = self.store.list(&format!("{account}/")).await?;
-        if names.is_empty() && !events.contains(&HistoryEvent::Started) {
+        if names.is_empty() && !events.contains(&HistoryEvent::ChainStarted) {
             return Ok(());
         }
 
         let newest_chain_start = names.iter().filter_map(|name| chain::parse_start_time(name)).max();
-        let now = self.env.clock.wall();
+        let now = self.env.clock.wall_time();
         // Retain the event files only as long as the newest chain. A longer object lock would delay the removal of the
         // account's backups.
-        let retain_until = newest_chain_start.unwrap_or(now).plus(days(self.target.full_days + self.target.keep_days));
+        let retain_until =
+            newest_chain_start.unwrap_or(now).plus(days(self.target.full_interval_days + self.target.keep_days));
         let history = self.history(account).await?;
         let retain_until = (retain_until > now).then_some(retain_until);
 

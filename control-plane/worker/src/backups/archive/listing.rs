@@ -1,6 +1,6 @@
 //! Lists the backups of an account, taking into account the purges and failovers in its [history](super::history).
 
-use super::{Archive, BackupError, Chain, HistoryEvent, IndexSummary, chain};
+use super::{BackupError, BackupRepository, Chain, HistoryEvent, IndexSummary, chain};
 use bulkhead_api::{BackupPoint, StoredBackups};
 use bulkhead_model::{AccountId, Epoch, Timestamp};
 
@@ -8,7 +8,7 @@ pub struct BackupListing {
     pub backups: StoredBackups,
     /// Set if an index after the newest listed backup is damaged, in which case a newer backup may exist but cannot be
     /// read.
-    pub trailing_damage: Option<BackupError>,
+    pub newer_index_error: Option<BackupError>,
     /// The account's epoch in the newest index.
     pub epoch: Option<Epoch>,
 }
@@ -26,7 +26,7 @@ pub struct UnreadableBackup {
     pub damage: BackupError,
 }
 
-impl Archive {
+impl BackupRepository {
     /// Lists every point in time to which an account can be restored. `events` are history events that the control
     /// plane knows of but may not have written to the target yet.
     ///
@@ -41,45 +41,46 @@ impl Archive {
         history.0.extend(events);
         let points = Vec::new();
         let damaged = Vec::new();
-        let purged = history.last_purge().is_some();
+        let purged = history.last_purged_at().is_some();
         let mut trailing_damage = None;
-        let mut backups = StoredBackups { account_id, points, damaged, display_name: None, purged, cell: None };
+        let mut backups =
+            StoredBackups { account_id, points, damaged_files: damaged, display_name: None, purged, cell: None };
         let mut epoch = None;
 
-        for (name, _) in self.chains(account_id).await? {
+        for (name, _) in self.list_chains(account_id).await? {
             let chain = Chain::load(self, account_id, name).await?;
             let mut points = chain.backup_points();
             for point in &mut points {
-                let left_at = history.left_cell_at(&chain, &chain.summaries[point.index as usize].0);
+                let left_at = history.left_cell_at(&chain, &chain.index_summaries[point.last_index_number as usize].0);
                 point.at = left_at.map_or(point.at, |left_at| left_at.min(point.at));
             }
 
-            trailing_damage = chain.damage.clone().or(trailing_damage.filter(|_| points.is_empty()));
+            trailing_damage = chain.index_error.clone().or(trailing_damage.filter(|_| points.is_empty()));
             backups.points.extend(points);
-            backups.damaged.extend(chain.damage.as_ref().map(ToString::to_string));
+            backups.damaged_files.extend(chain.index_error.as_ref().map(ToString::to_string));
             backups.purged = history.is_purged(&chain);
 
-            let name = chain.summaries.last().and_then(|(last, _)| last.name.clone());
+            let name = chain.index_summaries.last().and_then(|(last, _)| last.account_name.clone());
             backups.display_name = name.or(backups.display_name);
-            epoch = chain.summaries.last().map(|(last, _)| last.epoch).or(epoch);
+            epoch = chain.index_summaries.last().map(|(last, _)| last.epoch).or(epoch);
         }
 
-        Ok(BackupListing { backups, trailing_damage, epoch })
+        Ok(BackupListing { backups, newer_index_error: trailing_damage, epoch })
     }
 
     /// Finds the newest backup that can be read, and reports any damaged index that may belong to a newer one.
     pub async fn last_backup(&self, account: AccountId) -> Result<LastBackup, BackupError> {
         let mut possibly_newer = None;
-        for (name, started_at) in self.chains(account).await?.into_iter().rev() {
+        for (name, started_at) in self.list_chains(account).await?.into_iter().rev() {
             let mut chain = Chain::load(self, account, name).await?;
             let point = chain.backup_points().pop();
-            if let Some(damage) = chain.damage {
+            if let Some(damage) = chain.index_error {
                 let earliest_time = point.as_ref().map_or(started_at, |point| point.at);
                 possibly_newer.get_or_insert(UnreadableBackup { earliest_time, damage });
             }
 
             if let Some(point) = point {
-                let (summary, _) = chain.summaries.swap_remove(point.index as usize);
+                let (summary, _) = chain.index_summaries.swap_remove(point.last_index_number as usize);
                 return Ok(LastBackup { newest_readable: Some((point, summary)), possibly_newer });
             }
         }
@@ -88,7 +89,7 @@ impl Archive {
     }
 
     /// Returns when the account was purged, unless it has been backed up since. `events` has the same meaning as in
-    /// [`Archive::list_backups`].
+    /// [`BackupRepository::list_backups`].
     pub async fn purged_at(
         &self,
         account: AccountId,
@@ -96,9 +97,9 @@ impl Archive {
     ) -> Result<Option<Timestamp>, BackupError> {
         let mut history = self.history(account).await?;
         history.0.extend(events);
-        let Some((name, _)) = self.chains(account).await?.pop() else { return Ok(history.last_purge()) };
+        let Some((name, _)) = self.list_chains(account).await?.pop() else { return Ok(history.last_purged_at()) };
 
         let chain = Chain::load(self, account, name).await?;
-        Ok(history.last_purge().max(chain::parse_start_time(&chain.name)).filter(|_| history.is_purged(&chain)))
+        Ok(history.last_purged_at().max(chain::parse_start_time(&chain.name)).filter(|_| history.is_purged(&chain)))
     }
 }

@@ -31,21 +31,21 @@ mod verify;
 pub mod writer;
 
 pub use chain::{Chain, ChainMarker, IndexSummary};
-pub use handle::{ChainHandle, MissingData, SecretsKey};
+pub use handle::{ChainHandle, MissingFiles, SecretsKey};
 pub use history::HistoryEvent;
 pub use listing::{BackupListing, LastBackup};
 
 use crate::{
     backups::archive::{
-        cipher::{Keys, MasterKey},
-        store::Store,
+        cipher::{BackupKeys, MasterKey},
+        store::TargetStore,
     },
     limits::backups::{DAYS_MAX, INTERVAL_HOURS_MAX},
 };
 use bulkhead_api::{BackupPoint, BackupTarget};
 use bulkhead_model::{AccountId, FleetId, Timestamp};
 use bulkhead_service::Env;
-use bulkhead_transfer::call::Failure;
+use bulkhead_transfer::call::TransferFailure;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -77,14 +77,15 @@ pub enum BackupError {
     Refused(String),
     /// This fleet does not own the target.
     #[error("{0}")]
-    ReadOnly(String),
+    #[serde(rename = "ReadOnly")]
+    NotOwner(String),
 }
 
-impl From<Failure> for BackupError {
-    fn from(failure: Failure) -> Self {
+impl From<TransferFailure> for BackupError {
+    fn from(failure: TransferFailure) -> Self {
         match failure {
-            Failure::Transient(reason) => Self::Unavailable(reason),
-            Failure::Permanent(reason) => Self::Refused(reason),
+            TransferFailure::Transient(reason) => Self::Unavailable(reason),
+            TransferFailure::Permanent(reason) => Self::Refused(reason),
         }
     }
 }
@@ -99,19 +100,19 @@ pub fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 60 * 60)
 }
 
-/// An open backup target and its encryption keys. Read-only until [`Archive::claim`] or [`Archive::take_over`] has
-/// succeeded.
-pub struct Archive {
-    store: Store,
-    keys: Keys,
+/// An open backup target and its encryption keys. Read-only until [`BackupRepository::claim_ownership`] or
+/// [`BackupRepository::take_over_ownership`] has succeeded.
+pub struct BackupRepository {
+    store: TargetStore,
+    keys: BackupKeys,
     env: Env,
     pub target: BackupTarget,
     /// The fleet on whose behalf files are written and removed.
     writing_fleet: Option<FleetId>,
-    missing_data: Mutex<MissingData>,
+    missing_files: Mutex<MissingFiles>,
 }
 
-impl Archive {
+impl BackupRepository {
     /// Opens a backup target, and writes the marker file if the target is new.
     ///
     /// # Errors
@@ -119,9 +120,9 @@ impl Archive {
     pub async fn create(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         for (flag, value, allowed) in [
             ("--every-hours", target.interval_hours, 1..=INTERVAL_HOURS_MAX),
-            ("--full-days", target.full_days, 0..=DAYS_MAX),
+            ("--full-days", target.full_interval_days, 0..=DAYS_MAX),
             ("--keep-days", target.keep_days, 0..=DAYS_MAX),
-            ("--drill-days", target.drill_days, 0..=DAYS_MAX),
+            ("--drill-days", target.drill_interval_days, 0..=DAYS_MAX),
         ] {
             if !allowed.contains(&value) {
                 let (min, max) = allowed.into_inner();
@@ -153,7 +154,7 @@ impl Archive {
         if self.has_marker_file().await? {
             return Ok(());
         }
-        let target_url = &self.target.to;
+        let target_url = &self.target.location;
         Err(BackupError::Unavailable(format!(
             "{MARKER_FILE} was not found in {target_url}; check that the target is mounted on every control plane \
              machine and worker"
@@ -161,8 +162,8 @@ impl Archive {
     }
 
     async fn connect(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let key = MasterKey::parse(&store::read_text(&target.key_file, env).await?);
-        let key = key.map(Keys::Master).ok_or_else(|| {
+        let key = MasterKey::parse(&store::read_secret_file(&target.key_file, env).await?);
+        let key = key.map(BackupKeys::Master).ok_or_else(|| {
             BackupError::Refused(format!(
                 "{} must contain 64 hex digits; generate a key with `openssl rand -hex 32`",
                 target.key_file
@@ -170,18 +171,18 @@ impl Archive {
         })?;
 
         Ok(Self {
-            store: Store::open(&target, env).await?,
+            store: TargetStore::open(&target, env).await?,
             keys: key,
             env: env.clone(),
             target,
             writing_fleet: None,
-            missing_data: Mutex::default(),
+            missing_files: Mutex::default(),
         })
     }
 
     async fn has_marker_file(&self) -> Result<bool, BackupError> {
         let Some(bytes) = self.store.read_range(MARKER_FILE, None).await? else { return Ok(false) };
-        let target_url = &self.target.to;
+        let target_url = &self.target.location;
         let file = &self.target.key_file;
         match serde_json::from_slice::<TargetMarker>(&bytes) {
             Ok(marker) if marker.format > FORMAT => Err(BackupError::Refused(format!(
@@ -204,12 +205,12 @@ impl Archive {
     }
 
     /// The accounts that have backups.
-    pub async fn accounts(&self) -> Result<Vec<AccountId>, BackupError> {
+    pub async fn list_accounts(&self) -> Result<Vec<AccountId>, BackupError> {
         Ok(self.store.list("").await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
     /// Returns the names and start times of an account's chains, oldest first.
-    pub async fn chains(&self, account: AccountId) -> Result<Vec<(String, Timestamp)>, BackupError> {
+    pub async fn list_chains(&self, account: AccountId) -> Result<Vec<(String, Timestamp)>, BackupError> {
         let names = self.store.list(&format!("{account}/")).await?.into_iter();
         Ok(names.filter_map(|name| Some((name.clone(), chain::parse_start_time(&name)?))).collect())
     }
@@ -217,14 +218,14 @@ impl Archive {
     /// Loads the part of a chain that is needed to restore `point`.
     pub async fn load_chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
         let mut chain = Chain::load(self, account, point.chain.clone()).await?;
-        if chain.summaries.len() <= point.index as usize {
-            return Err(chain
-                .damage
-                .clone()
-                .unwrap_or(BackupError::Damaged { file: chain.index_path(point.index), reason: "missing".into() }));
+        if chain.index_summaries.len() <= point.last_index_number as usize {
+            return Err(chain.index_error.clone().unwrap_or(BackupError::Damaged {
+                file: chain.index_path(point.last_index_number),
+                reason: "missing".into(),
+            }));
         }
 
-        chain.summaries.truncate(point.index as usize + 1);
+        chain.index_summaries.truncate(point.last_index_number as usize + 1);
         Ok(chain)
     }
 
@@ -240,8 +241,8 @@ impl Archive {
     /// Returns the object lock retention date for a chain's files, which is when the chain's last possible backup
     /// expires. Returns `None` if that time has passed.
     fn locked_until(&self, chain: &str) -> Option<Timestamp> {
-        let now = self.env.clock.wall();
-        let ends_at = chain::parse_start_time(chain).unwrap_or(now).plus(days(self.target.full_days)).max(now);
+        let now = self.env.clock.wall_time();
+        let ends_at = chain::parse_start_time(chain).unwrap_or(now).plus(days(self.target.full_interval_days)).max(now);
         Some(ends_at.plus(days(self.target.keep_days))).filter(|until| *until > now)
     }
 
@@ -249,7 +250,7 @@ impl Archive {
     pub async fn remove_account(&self, account: AccountId) -> Result<(), BackupError> {
         // Remove the chains before the history files, so that an interrupted removal cannot leave backups without the
         // record of their purge.
-        for (chain, _) in self.chains(account).await? {
+        for (chain, _) in self.list_chains(account).await? {
             self.remove_all(&format!("{account}/{chain}/")).await?;
         }
         self.remove_all(&format!("{account}/")).await

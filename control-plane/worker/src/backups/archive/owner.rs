@@ -5,7 +5,7 @@
 //! conditionally, so only one of two concurrent claims succeeds. Ownership is checked before every change, so a former
 //! owner stops even in the middle of a backup.
 
-use super::{Archive, BackupError, chain::damaged_error};
+use super::{BackupError, BackupRepository, chain::damaged_error};
 use bulkhead_model::{FleetId, Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ fn owner_file(number: u32) -> String {
     format!("{OWNERS_PREFIX}{number:08}.json")
 }
 
-impl Archive {
+impl BackupRepository {
     /// Allows `fleet` to write, if it owns the target.
     ///
     /// A target without an owner is either new or was written by an earlier build. `fleet` becomes its owner if
@@ -32,8 +32,8 @@ impl Archive {
     /// the fleet configured this target.
     ///
     /// # Errors
-    /// Returns [`BackupError::ReadOnly`] if the target belongs to another fleet.
-    pub async fn claim(
+    /// Returns [`BackupError::NotOwner`] if the target belongs to another fleet.
+    pub async fn claim_ownership(
         &mut self,
         fleet: FleetId,
         configured_at: Timestamp,
@@ -52,10 +52,10 @@ impl Archive {
     ///
     /// # Errors
     /// Fails if the target cannot be written, or if another fleet takes it over at the same time.
-    pub async fn take_over(&mut self, fleet: FleetId) -> Result<(), BackupError> {
+    pub async fn take_over_ownership(&mut self, fleet: FleetId) -> Result<(), BackupError> {
         self.writing_fleet = Some(fleet);
         match self.check_owner().await {
-            Err(BackupError::ReadOnly(_) | BackupError::Damaged { .. }) => {
+            Err(BackupError::NotOwner(_) | BackupError::Damaged { .. }) => {
                 let next = self.last_owner_number().await?.map_or(0, |last| last.saturating_add(1));
                 self.add_owner(next, fleet).await
             }
@@ -81,9 +81,9 @@ impl Archive {
     }
 
     async fn check_owner(&self) -> Result<(), BackupError> {
-        let target_url = &self.target.to;
+        let target_url = &self.target.location;
         let Some(file) = self.last_owner_number().await?.map(owner_file) else {
-            return Err(BackupError::ReadOnly(format!(
+            return Err(BackupError::NotOwner(format!(
                 "{target_url} contains backups whose owner is not known. {READ_ONLY_ADVICE}"
             )));
         };
@@ -93,7 +93,7 @@ impl Archive {
         if self.writing_fleet == Some(fleet) {
             return Ok(());
         }
-        Err(BackupError::ReadOnly(format!("{target_url} belongs to another fleet ({fleet}). {READ_ONLY_ADVICE}")))
+        Err(BackupError::NotOwner(format!("{target_url} belongs to another fleet ({fleet}). {READ_ONLY_ADVICE}")))
     }
 
     async fn last_owner_number(&self) -> Result<Option<u32>, BackupError> {
@@ -103,7 +103,7 @@ impl Archive {
 
     async fn add_owner(&self, number: u32, fleet: FleetId) -> Result<(), BackupError> {
         self.check_conditional_writes().await?;
-        let owner = serde_json::to_vec(&Owner { fleet, since: self.env.clock.wall() }).expect("plain data");
+        let owner = serde_json::to_vec(&Owner { fleet, since: self.env.clock.wall_time() }).expect("plain data");
         match self.store.create(&owner_file(number), owner.into(), None).await {
             Err(error) if self.last_owner_number().await? < Some(number) => Err(error),
             // Another task of this fleet, or another fleet, may have created the file first, so check which fleet is
@@ -113,8 +113,8 @@ impl Archive {
     }
 
     async fn has_chain_before(&self, time: Timestamp) -> Result<bool, BackupError> {
-        for account in self.accounts().await? {
-            if self.chains(account).await?.first().is_some_and(|(_, started_at)| *started_at < time) {
+        for account in self.list_accounts().await? {
+            if self.list_chains(account).await?.first().is_some_and(|(_, started_at)| *started_at < time) {
                 return Ok(true);
             }
         }

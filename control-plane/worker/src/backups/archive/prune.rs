@@ -1,10 +1,10 @@
 //! Removes expired backup chains (full backups with their incremental backups). Invariant: a chain is removed only
 //! after a newer one has been read back from the target.
 
-use super::{Archive, BackupError, Chain, ChainHandle, ChainMarker, days};
+use super::{BackupError, BackupRepository, Chain, ChainHandle, ChainMarker, days};
 use bulkhead_model::AccountId;
 
-impl Archive {
+impl BackupRepository {
     /// Removes the chains before `current_chain` whose backups have all expired. A chain's retention period begins when
     /// the next chain starts. `verify` runs [`Chain::verify`] on a worker.
     ///
@@ -17,8 +17,8 @@ impl Archive {
         current_chain: &str,
         verify: impl FnOnce(ChainHandle) -> F,
     ) -> Result<(), BackupError> {
-        let cutoff = self.env.clock.wall().minus(days(self.target.keep_days));
-        let chains = self.chains(account).await?;
+        let cutoff = self.env.clock.wall_time().minus(days(self.target.keep_days));
+        let chains = self.list_chains(account).await?;
         let pairs = chains.iter().zip(chains.iter().skip(1));
         let expired_paths: Vec<_> = pairs
             .filter(|((name, _), (_, next_started_at))| name.as_str() < current_chain && *next_started_at <= cutoff)
@@ -31,7 +31,7 @@ impl Archive {
 
         let chain = Chain::load(self, account, current_chain.to_owned()).await?;
         let verify_result = match chain.check_complete(self).await {
-            Ok(()) => verify(self.handle(&chain)).await,
+            Ok(()) => verify(self.chain_handle(&chain)).await,
             error => error,
         };
 

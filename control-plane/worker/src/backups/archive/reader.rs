@@ -4,8 +4,8 @@
 //! metadata) at a time.
 
 use super::{
-    Archive, BackupError, Chain, SecretsKey,
-    chain::{Pack, Page},
+    BackupError, BackupRepository, Chain, SecretsKey,
+    chain::{MetadataPage, PackFile},
 };
 use crate::limits::backups::{CONCURRENT_OBJECTS, RESTORE_KEYS_MAX, SKIPPED_ITEMS_LISTED_MAX};
 use bulkhead_api::RestoreOutcome;
@@ -13,10 +13,10 @@ use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient, Throttle,
-    backup::{CatalogueObject, LockCall, ObjectRestore, RestoreObject, parse_id},
-    call::{Blob, Call, Chunk, Failure, Receipt, Status},
+    backup::{CatalogueObject, ObjectLockCall, RestoreObject, RestoreObjectOutcome, parse_blob_id},
+    call::{AccountStatus, Blob, Call, Chunk, ImportReceipt, TransferFailure},
     complete_import,
-    ticket::SealedKey,
+    ticket::SealedBackupKey,
 };
 use bytes::Bytes;
 use futures::{
@@ -44,9 +44,9 @@ pub struct LostBlobs {
 }
 
 pub struct Reader<'r> {
-    archive: &'r Archive,
+    archive: &'r BackupRepository,
     chain: &'r Chain,
-    packs: Vec<&'r Pack>,
+    packs: Vec<&'r PackFile>,
     cell_client: &'r CellClient,
     throttle: Throttle,
     has_found_damage: AtomicBool,
@@ -65,7 +65,7 @@ pub fn record_skipped(outcome: &mut RestoreOutcome, item: String) {
 
 /// The objects to restore.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Selection {
+pub struct ObjectSelection {
     pub bucket: String,
     pub prefix: String,
     #[serde(rename = "is_one_key")]
@@ -76,12 +76,13 @@ pub struct Selection {
     pub started_at: Timestamp,
     /// The sealed key for the backup's secrets. It lets the cell re-encrypt objects whose account key it has lost.
     #[serde(default)]
-    pub secrets: Option<SealedKey>,
+    #[serde(rename = "secrets")]
+    pub secrets_key: Option<SealedBackupKey>,
 }
 
 impl<'r> Reader<'r> {
     pub fn new(
-        archive: &'r Archive,
+        archive: &'r BackupRepository,
         chain: &'r Chain,
         cell_client: &'r CellClient,
         throttle: Throttle,
@@ -114,7 +115,7 @@ impl<'r> Reader<'r> {
     }
 
     /// Makes a call to the cell, and then sends the page's chunks that the cell requests in its response.
-    async fn send(&self, page: &Page, call: &Call) -> Result<Status, BackupError> {
+    async fn send(&self, page: &MetadataPage, call: &Call) -> Result<AccountStatus, BackupError> {
         let cell_client = self.cell_client.fork();
         self.send_chunks(page, &cell_client, cell_client.call(call).await?).await
     }
@@ -123,19 +124,21 @@ impl<'r> Reader<'r> {
     /// the receipt.
     async fn send_chunks(
         &self,
-        page: &Page,
+        page: &MetadataPage,
         cell_client: &CellClient,
-        receipt: Receipt,
-    ) -> Result<Status, BackupError> {
+        receipt: ImportReceipt,
+    ) -> Result<AccountStatus, BackupError> {
         let read_error = Mutex::new(None);
         let read = |blob: Blob, chunk| {
             let read_error = &read_error;
             let blob_and_offset = page.header.blobs.iter().find(|(candidate, _)| candidate.id == blob.id).copied();
             async move {
                 let blob_and_offset = blob_and_offset
-                    .ok_or_else(|| Failure::Permanent("a blob is missing from a page of the backup".into()))?;
+                    .ok_or_else(|| TransferFailure::Permanent("a blob is missing from a page of the backup".into()))?;
                 let bytes = self.read_chunk(blob_and_offset, chunk).await;
-                bytes.map(Chunk::new).map_err(|error| Failure::Transient(read_error.lock().insert(error).to_string()))
+                bytes
+                    .map(Chunk::new)
+                    .map_err(|error| TransferFailure::Transient(read_error.lock().insert(error).to_string()))
             }
             .boxed()
         };
@@ -157,7 +160,7 @@ impl<'r> Reader<'r> {
         outcome: &mut RestoreOutcome,
         progress: ProgressFn<'_>,
     ) -> Result<Option<LostBlobs>, BackupError> {
-        let imported_pages = usize::try_from(self.cell_client.status().await?.step).unwrap_or(usize::MAX);
+        let imported_pages = usize::try_from(self.cell_client.status().await?.import_step).unwrap_or(usize::MAX);
         for (page_number, location) in (1..).zip(self.chain.page_locations()).skip(imported_pages) {
             let page = self.chain.read_page(self.archive, page_number, location).await?;
             let skipped_blobs = blobs_to_skip.take_if(|lost| lost.page_number == page_number).map(|lost| lost.blobs);
@@ -193,7 +196,7 @@ impl<'r> Reader<'r> {
                 result => result?,
             };
 
-            if status.step < page_number as u64 {
+            if status.import_step < page_number as u64 {
                 return Err(BackupError::Unavailable("the copy was replaced during the restore".into()));
             }
 
@@ -207,7 +210,11 @@ impl<'r> Reader<'r> {
     }
 
     /// Reads all blobs of a page, and returns those that are damaged.
-    async fn find_lost_blobs(&self, page: &Page, outcome: &mut RestoreOutcome) -> Result<Vec<u128>, BackupError> {
+    async fn find_lost_blobs(
+        &self,
+        page: &MetadataPage,
+        outcome: &mut RestoreOutcome,
+    ) -> Result<Vec<u128>, BackupError> {
         let mut lost_blobs = Vec::new();
         let mut reported_objects = HashSet::new();
         for &(blob, offset) in &page.header.blobs {
@@ -238,7 +245,7 @@ impl<'r> Reader<'r> {
     /// Fails in the same cases as [`Reader::import`].
     pub async fn restore_objects(
         &self,
-        selection: &Selection,
+        selection: &ObjectSelection,
         restores_object_locks: bool,
         outcome: &mut RestoreOutcome,
         progress: ProgressFn<'_>,
@@ -317,36 +324,44 @@ impl<'r> Reader<'r> {
     /// Restores one object. Returns its size, or the reason why the cell has skipped it.
     async fn restore_object(
         &self,
-        page: &Page,
+        page: &MetadataPage,
         bodies: &BTreeMap<u128, Bytes>,
-        selection: &Selection,
+        selection: &ObjectSelection,
         restores_object_locks: bool,
         (key, object): (&str, &CatalogueObject),
     ) -> Result<Result<u64, String>, BackupError> {
-        let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
+        let body =
+            object.inline_blob_id.as_deref().and_then(parse_blob_id).and_then(|origin| bodies.get(&origin).cloned());
         let bucket = selection.destination_bucket.clone();
         let key = key.to_owned();
         let started_at = selection.started_at;
-        let secrets = selection.secrets.clone();
-        let mut call =
-            RestoreObject { bucket, key, object: object.clone(), body, started_at, verify_cursor: 0, secrets };
+        let secrets = selection.secrets_key.clone();
+        let mut call = RestoreObject {
+            bucket,
+            key,
+            object: object.clone(),
+            inline_body: body,
+            started_at,
+            verify_cursor: 0,
+            sealed_backup_key: secrets,
+        };
         let cell_client = self.cell_client.fork();
 
         loop {
             let call_started_at = self.throttle.clock.now();
             let object_call = Box::new(call.clone());
             let request = if restores_object_locks {
-                Call::Locks(LockCall::Restore(object_call))
+                Call::Locks(ObjectLockCall::Restore(object_call))
             } else {
                 Call::RestoreObject(object_call)
             };
 
             match cell_client.call(&request).await? {
-                ObjectRestore::Storing(receipt) => {
+                RestoreObjectOutcome::Storing(receipt) => {
                     return self.send_chunks(page, &cell_client, receipt).await.map(|_| Ok(object.size));
                 }
-                ObjectRestore::Skipped(reason) => return Ok(Err(reason)),
-                ObjectRestore::Intact { next, bytes } => {
+                RestoreObjectOutcome::Skipped(reason) => return Ok(Err(reason)),
+                RestoreObjectOutcome::Intact { next, bytes } => {
                     tokio::time::sleep_until(
                         call_started_at + self.throttle.transfer_time(bytes * CONCURRENT_OBJECTS as u64),
                     )
@@ -360,9 +375,9 @@ impl<'r> Reader<'r> {
 }
 
 /// The objects of a page that reference a blob.
-fn referencing_objects(page: &Page, id: u128) -> Vec<String> {
+fn referencing_objects(page: &MetadataPage, id: u128) -> Vec<String> {
     let references_blob = |object: &Option<CatalogueObject>| {
-        object.iter().flat_map(|object| &object.blobs).any(|blob| parse_id(&blob.id) == Some(id))
+        object.iter().flat_map(|object| &object.blobs).any(|blob| parse_blob_id(&blob.id) == Some(id))
     };
     let mut object_names = Vec::new();
     for bucket in &page.header.catalogue.buckets {

@@ -1,12 +1,12 @@
 //! Stores an account's latest restrictions (revocations of access) next to its backup chains, so that they also apply
 //! when an earlier backup is restored.
 
-use super::{Archive, BackupError, cipher::Cipher};
+use super::{BackupError, BackupRepository, cipher::RecordCipher};
 use bulkhead_model::{AccountId, restrictions::Restrictions};
 
 const SUFFIX: &str = ".restrictions";
 
-impl Archive {
+impl BackupRepository {
     /// Adds a restrictions file to the chain, unless the latest one is up to date.
     pub async fn save_restrictions(
         &self,
@@ -33,13 +33,13 @@ impl Archive {
         let file = file_name(&path, last_number.map_or(0, |last_number| last_number.saturating_add(1)));
         let plaintext = serde_json::to_vec(&merged_restrictions).expect("plain data");
         let mut ciphertext = Vec::new();
-        self.restrictions_cipher(&path).seal(&self.env.rng, &file, &plaintext, &mut ciphertext);
+        self.restrictions_cipher(&path).encrypt_into(&self.env.rng, &file, &plaintext, &mut ciphertext);
         self.write(&file, ciphertext.into(), self.locked_until(chain)).await
     }
 
     /// Returns the restrictions stored in the account's newest chain that has any.
-    pub async fn restrictions(&self, account: AccountId, skips_damage: bool) -> Result<Restrictions, BackupError> {
-        for (chain, _) in self.chains(account).await?.into_iter().rev() {
+    pub async fn load_restrictions(&self, account: AccountId, skips_damage: bool) -> Result<Restrictions, BackupError> {
+        for (chain, _) in self.list_chains(account).await?.into_iter().rev() {
             let path = format!("{account}/{chain}");
             let Some(number) = self.last_restrictions_number(&path).await? else { continue };
             match self.read_restrictions(&path, number).await? {
@@ -66,14 +66,14 @@ impl Archive {
     async fn read_restrictions(&self, path: &str, number: u32) -> Result<Option<Restrictions>, BackupError> {
         let file = file_name(path, number);
         let ciphertext = self.store.read_range(&file, None).await?;
-        let plaintext = ciphertext.and_then(|ciphertext| self.restrictions_cipher(path).open(&file, &ciphertext));
+        let plaintext = ciphertext.and_then(|ciphertext| self.restrictions_cipher(path).decrypt(&file, &ciphertext));
         Ok(plaintext.and_then(|plaintext| serde_json::from_slice(&plaintext).ok()))
     }
 
     /// Returns the cipher for restrictions files. It uses a separate key, because workers have the chain's key and must
     /// not be able to remove a restriction.
-    fn restrictions_cipher(&self, path: &str) -> Cipher {
-        Cipher::new(&self.keys.file_key(&format!("{path}/restrictions")))
+    fn restrictions_cipher(&self, path: &str) -> RecordCipher {
+        RecordCipher::new(&self.keys.file_key(&format!("{path}/restrictions")))
     }
 }
 

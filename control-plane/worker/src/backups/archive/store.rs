@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub enum Store {
+pub enum TargetStore {
     Directory(PathBuf, Env),
     Bucket(Box<Bucket>),
 }
@@ -26,12 +26,12 @@ async fn run_file_operation<T: Send + 'static>(
     operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, BackupError> {
     let display_path = path.display().to_string();
-    let result = env.tasks.blocking(move || operation(&path)).await.map_err(io::Error::other).flatten();
+    let result = env.tasks.run_blocking_work(move || operation(&path)).await.map_err(io::Error::other).flatten();
     result.map_err(|error| BackupError::Unavailable(format!("{display_path}: {error}")))
 }
 
 /// Reads the key file or the credentials file, ignoring a UTF-8 byte order mark.
-pub async fn read_text(file: &str, env: &Env) -> Result<String, BackupError> {
+pub async fn read_secret_file(file: &str, env: &Env) -> Result<String, BackupError> {
     if !Path::new(file).is_absolute() {
         return Err(BackupError::Refused(format!("{file} must be an absolute path")));
     }
@@ -39,9 +39,9 @@ pub async fn read_text(file: &str, env: &Env) -> Result<String, BackupError> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-impl Store {
+impl TargetStore {
     pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
-        let target_url = &target.to;
+        let target_url = &target.location;
         if target_url.contains("://") {
             return Ok(Self::Bucket(Box::new(Bucket::open(target, env).await?)));
         }
@@ -52,7 +52,7 @@ impl Store {
             )));
         }
 
-        if target.credentials_file.is_some() || target.ca_file.is_some() || target.compliance {
+        if target.credentials_file.is_some() || target.ca_file.is_some() || target.use_compliance_mode {
             return Err(BackupError::Refused(
                 "--credentials-file, --ca-file and --compliance apply only to S3 backup targets".into(),
             ));
@@ -76,7 +76,7 @@ impl Store {
         }
     }
 
-    /// Fails if [`Store::create`] could replace a file.
+    /// Fails if [`TargetStore::create`] could replace a file.
     pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
         match self {
             Self::Bucket(bucket) => bucket.check_conditional_writes().await,

@@ -2,7 +2,7 @@
 //! is done before a new backup depends on the chain, and before older chains are removed.
 
 use super::{
-    Archive, BackupError, Chain, ChainMarker,
+    BackupError, BackupRepository, Chain, ChainMarker,
     chain::{damaged_error, read_range},
 };
 use crate::limits::backups::CONCURRENT_SUMMARY_READS;
@@ -15,19 +15,19 @@ impl Chain {
         if self.has_marker(ChainMarker::Damaged) {
             return Err(BackupError::Damaged { file: self.path.clone(), reason: "marked as damaged".into() });
         }
-        self.damage.clone().map_or(Ok(()), Err)
+        self.index_error.clone().map_or(Ok(()), Err)
     }
 
     /// Checks that the chain has a completed backup, and that no file is missing or too short. Reads only the last byte
     /// of each file, so it transfers no tenant data and can run in any region.
-    pub(super) async fn check_complete(&self, archive: &Archive) -> Result<(), BackupError> {
+    pub(super) async fn check_complete(&self, archive: &BackupRepository) -> Result<(), BackupError> {
         self.check_usable()?;
         if self.backup_points().is_empty() {
             return Err(BackupError::Damaged { file: self.path.clone(), reason: "incomplete".into() });
         }
 
-        let indexes = (0..).zip(&self.summaries).map(|(number, (summary, header_len))| {
-            verify_length(archive, self.index_path(number), header_len + summary.pages.iter().sum::<u64>()).boxed()
+        let indexes = (0..).zip(&self.index_summaries).map(|(number, (summary, header_len))| {
+            verify_length(archive, self.index_path(number), header_len + summary.page_sizes.iter().sum::<u64>()).boxed()
         });
         let packs = self.packs().map(|pack| verify_length(archive, self.pack_path(&pack.name), pack.len).boxed());
         let checks: Vec<_> = indexes.chain(packs).collect();
@@ -38,7 +38,7 @@ impl Chain {
     ///
     /// # Errors
     /// Returns [`BackupError::Damaged`] if a page or chunk cannot be read.
-    pub async fn verify(&self, archive: &Archive) -> Result<(), BackupError> {
+    pub async fn verify(&self, archive: &BackupRepository) -> Result<(), BackupError> {
         self.verify_files(archive).await?;
         // Verify the chunks only once. If object lock or missing permissions prevent the removal of older chains, this
         // function is called again every day.
@@ -47,7 +47,7 @@ impl Chain {
 
     /// Authenticates every page of every index, and checks that no pack is missing or too short. Does not read the
     /// chunks.
-    pub(super) async fn verify_files(&self, archive: &Archive) -> Result<(), BackupError> {
+    pub(super) async fn verify_files(&self, archive: &BackupRepository) -> Result<(), BackupError> {
         self.check_usable()?;
         let pages = (1..).zip(self.page_locations()).map(|(page_number, location)| {
             self.read_page(archive, page_number, location).map(|page| page.map(drop)).boxed()
@@ -58,7 +58,7 @@ impl Chain {
     }
 
     /// Authenticates every chunk that a page refers to.
-    async fn verify_chunks(&self, archive: &Archive) -> Result<(), BackupError> {
+    async fn verify_chunks(&self, archive: &BackupRepository) -> Result<(), BackupError> {
         let packs = self.packs().collect::<Vec<_>>();
         let mut max_verified_offset = None;
         for (page_number, location) in (1..).zip(self.page_locations()) {
@@ -85,7 +85,7 @@ impl Chain {
     }
 }
 
-async fn verify_length(archive: &Archive, file: String, len: u64) -> Result<(), BackupError> {
+async fn verify_length(archive: &BackupRepository, file: String, len: u64) -> Result<(), BackupError> {
     let last_byte = read_range(archive, &file, len.saturating_sub(1)..len).await?;
     if last_byte.is_empty() { Err(damaged_error(&file)) } else { Ok(()) }
 }

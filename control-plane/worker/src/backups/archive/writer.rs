@@ -6,8 +6,8 @@
 //! longer retains the change feed for its chain, if the chain is removed, or if another fleet takes over the target.
 
 use super::{
-    Archive, BackupError, ChainHandle, HistoryEvent, SecretsKey,
-    chain::{self, Chain, IndexSummary, Pack, Page, PageHeader, PointRecord},
+    BackupError, BackupRepository, ChainHandle, HistoryEvent, SecretsKey,
+    chain::{self, BackupPointRecord, Chain, IndexSummary, MetadataPage, PackFile, PageHeader},
 };
 use crate::limits::backups::{
     DEDUP_BLOB_BYTES_MIN, DEDUP_BLOBS_MAX, INDEX_BYTES, INDEX_INTERVAL, PACK_BYTES, PAGE_ATTEMPTS, SKIPPED_CHUNKS_MAX,
@@ -18,7 +18,7 @@ use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     CellClient, Throttle,
     backup::{self, BackupPage},
-    call::{Blob, Call, Failure},
+    call::{Blob, Call, TransferFailure},
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -55,7 +55,7 @@ pub struct ExportSource<'e> {
 /// # Errors
 /// Fails if a request to the cell or the backup target fails. A later call continues from the last index file.
 pub async fn write(
-    archive: &Archive,
+    archive: &BackupRepository,
     handle: &ChainHandle,
     source: &ExportSource<'_>,
 ) -> Result<BackupPoint, BackupError> {
@@ -63,7 +63,7 @@ pub async fn write(
     let mut chain = load().await?;
     loop {
         chain.verify_files(archive).await?;
-        if chain.summaries.len() < handle.index_count {
+        if chain.index_summaries.len() < handle.index_count {
             return Err(archive.mismatch_error(&chain.path));
         }
 
@@ -76,7 +76,7 @@ pub async fn write(
 
         chain = load().await?;
         // If another writer has added an index, continue after it.
-        if chain.summaries.len() <= writer.chain.summaries.len() {
+        if chain.index_summaries.len() <= writer.chain.index_summaries.len() {
             return Err(error);
         }
     }
@@ -92,7 +92,7 @@ async fn check_skipped_chunks(chain: &Chain, cell_client: &CellClient) -> Result
 
     for (blob, index, len) in skipped {
         match cell_client.read_chunk(blob, (index, len)).await {
-            Ok(chunk) if chunk.is_skipped() => {}
+            Ok(chunk) if chunk.is_unrecoverable_placeholder() => {}
             Ok(_) => {
                 return Err(BackupError::Refused("a chunk that the previous backup lacks is readable again".into()));
             }
@@ -106,7 +106,7 @@ async fn check_skipped_chunks(chain: &Chain, cell_client: &CellClient) -> Result
 }
 
 struct Writer<'w> {
-    archive: &'w Archive,
+    archive: &'w BackupRepository,
     source: &'w ExportSource<'w>,
     chain: Chain,
     /// The offsets of the chain's large or shared blobs.
@@ -127,18 +127,18 @@ struct Writer<'w> {
 }
 
 impl<'w> Writer<'w> {
-    fn new(archive: &'w Archive, source: &'w ExportSource<'w>, chain: Chain) -> Self {
+    fn new(archive: &'w BackupRepository, source: &'w ExportSource<'w>, chain: Chain) -> Self {
         let last_position =
-            chain.summaries.last().and_then(|(last_position, _)| hex::decode(&last_position.position).ok());
+            chain.index_summaries.last().and_then(|(last_position, _)| hex::decode(&last_position.position).ok());
         let position = Bytes::from(last_position.unwrap_or_default());
         let offset = chain.packs().next_back().map_or(0, |last| last.offset + last.len);
         Self {
             archive,
             source,
-            blob_offsets: chain.summaries.iter().flat_map(|(summary, _)| summary.blobs.iter().copied()).collect(),
+            blob_offsets: chain.index_summaries.iter().flat_map(|(summary, _)| summary.blobs.iter().copied()).collect(),
             indexed_position: position.clone(),
             position,
-            page_count: chain.summaries.iter().map(|(summary, _)| summary.pages.len()).sum(),
+            page_count: chain.index_summaries.iter().map(|(summary, _)| summary.page_sizes.len()).sum(),
             pack: Vec::new(),
             pack_offset: offset,
             summary: Self::empty_summary(source),
@@ -160,10 +160,10 @@ impl<'w> Writer<'w> {
             regions,
             position,
             packs: Vec::new(),
-            pages: Vec::new(),
+            page_sizes: Vec::new(),
             blobs: Vec::new(),
-            point: None,
-            name: Some(name.clone()),
+            backup_point: None,
+            account_name: Some(name.clone()),
             skipped: Vec::new(),
         }
     }
@@ -174,13 +174,15 @@ impl<'w> Writer<'w> {
         let clock = &self.archive.env.clock;
         let mut failures = 0;
         let started_at = clock.now();
-        let wall_started_at = clock.wall();
+        let wall_started_at = clock.wall_time();
 
         loop {
             let page_started_at = clock.now();
             // A jump of the wall clock must not date the backup in the future.
-            let backup_time =
-                clock.wall().min(wall_started_at.plus(page_started_at - started_at)).max(self.source.account.read_at);
+            let backup_time = clock
+                .wall_time()
+                .min(wall_started_at.plus(page_started_at - started_at))
+                .max(self.source.account.read_at);
             let pack_count_before = self.summary.packs.len();
             let mut page = self.next_page().await?;
             let digests = page.digests.take();
@@ -198,7 +200,7 @@ impl<'w> Writer<'w> {
 
             if let Some(digests) = digests {
                 let status = cell_client.status().await?;
-                self.write_index(Some(PointRecord {
+                self.write_index(Some(BackupPointRecord {
                     at: backup_time,
                     objects: status.objects,
                     bytes: status.bytes,
@@ -230,7 +232,7 @@ impl<'w> Writer<'w> {
     }
 
     /// Fetches the next page from the cell. Fails if the cell no longer retains the change feed for this chain.
-    async fn next_page(&self) -> Result<BackupPage, Failure> {
+    async fn next_page(&self) -> Result<BackupPage, TransferFailure> {
         let feed_consumer = backup::feed_consumer_name(&self.chain.name);
         let position = self.position.clone();
         let indexed_position = self.indexed_position.clone();
@@ -250,8 +252,8 @@ impl<'w> Writer<'w> {
     /// has since been deleted.
     async fn store_page(
         &mut self,
-        BackupPage { exported, bodies, blobs, catalogue, shared_blobs: shared_blob_ids, .. }: BackupPage,
-    ) -> Result<Result<(), Failure>, BackupError> {
+        BackupPage { exported, inline_bodies: bodies, blobs, catalogue, shared_blobs: shared_blob_ids, .. }: BackupPage,
+    ) -> Result<Result<(), TransferFailure>, BackupError> {
         let Some(rows) = exported.page else { return Ok(Ok(())) };
         let source = self.source;
         let started_at = self.archive.env.clock.now();
@@ -267,23 +269,23 @@ impl<'w> Writer<'w> {
 
         while let Some((blob, (index, len), chunk)) = chunks.next().await {
             let chunk = match chunk {
-                Ok(chunk) if chunk.is_intact() || chunk.is_skipped() => chunk,
-                Ok(_) => return Ok(Err(Failure::Transient("a chunk was corrupted in transit".into()))),
+                Ok(chunk) if chunk.is_intact() || chunk.is_unrecoverable_placeholder() => chunk,
+                Ok(_) => return Ok(Err(TransferFailure::Transient("a chunk was corrupted in transit".into()))),
                 Err(failure) => return Ok(Err(failure)),
             };
 
             let offset = self.pack_offset + self.pack.len() as u64;
             offsets.entry(blob.id).or_insert(offset);
-            if chunk.is_skipped() && self.summary.skipped.len() < SKIPPED_CHUNKS_MAX {
+            if chunk.is_unrecoverable_placeholder() && self.summary.skipped.len() < SKIPPED_CHUNKS_MAX {
                 self.summary.skipped.push((blob.id, index, len));
             }
 
-            let (label, plaintext) = match chunk.is_skipped() {
+            let (label, plaintext) = match chunk.is_unrecoverable_placeholder() {
                 true => (super::damage::skipped_chunk_label(offset), vec![0; len as usize].into()),
                 false => (format!("chunk {offset}"), chunk.bytes.clone()),
             };
 
-            self.chain.cipher.seal(&self.archive.env.rng, &label, &plaintext, &mut self.pack);
+            self.chain.cipher.encrypt_into(&self.archive.env.rng, &label, &plaintext, &mut self.pack);
             if self.pack.len() >= PACK_BYTES {
                 self.write_pack().await?;
             }
@@ -311,20 +313,23 @@ impl<'w> Writer<'w> {
 
         let blobs = blobs.iter().map(|blob| (*blob, offset_of(blob)));
         let sizes = bodies.iter().map(|(blob_id, body)| (*blob_id, body.len()));
-        let page =
-            Page { header: PageHeader { catalogue, blobs: blobs.collect(), bodies: sizes.collect() }, bodies, rows };
+        let page = MetadataPage {
+            header: PageHeader { catalogue, blobs: blobs.collect(), bodies: sizes.collect() },
+            bodies,
+            rows,
+        };
         let len_before = self.pages.len();
         self.page_count += 1;
         self.position = exported.position;
 
-        self.chain.cipher.seal(
+        self.chain.cipher.encrypt_into(
             &self.archive.env.rng,
             &format!("page {}", self.page_count),
             &page.encode(),
             &mut self.pages,
         );
 
-        self.summary.pages.push((self.pages.len() - len_before) as u64);
+        self.summary.page_sizes.push((self.pages.len() - len_before) as u64);
         Ok(Ok(()))
     }
 
@@ -332,10 +337,10 @@ impl<'w> Writer<'w> {
     /// a removed chain.
     async fn check_still_active(&self) -> Result<(), BackupError> {
         self.next_page().await?;
-        let last_index = (0..).zip(&self.chain.summaries).last().map(|(number, _)| self.chain.index_path(number));
+        let last_index = (0..).zip(&self.chain.index_summaries).last().map(|(number, _)| self.chain.index_path(number));
         match self.summary.packs.last().map(|pack| self.chain.pack_path(&pack.name)).or(last_index) {
             Some(last_file) => chain::read_range(self.archive, &last_file, 0..1).await.map(drop),
-            None if self.archive.history(self.chain.account).await?.0.contains(&HistoryEvent::Started) => Ok(()),
+            None if self.archive.history(self.chain.account).await?.0.contains(&HistoryEvent::ChainStarted) => Ok(()),
             None => Err(BackupError::Refused("the account's backups were removed from the target".into())),
         }
     }
@@ -351,30 +356,35 @@ impl<'w> Writer<'w> {
         let len = bytes.len() as u64;
         self.write(&self.chain.pack_path(&name), bytes).await?;
         FailPoint::BackupStep.hit();
-        self.summary.packs.push(Pack { name, offset: self.pack_offset, len });
+        self.summary.packs.push(PackFile { name, offset: self.pack_offset, len });
         self.pack_offset += len;
         Ok(())
     }
 
-    async fn write_index(&mut self, point: Option<PointRecord>) -> Result<(), BackupError> {
+    async fn write_index(&mut self, point: Option<BackupPointRecord>) -> Result<(), BackupError> {
         if !self.pack.is_empty() {
             self.write_pack().await?;
         }
 
         self.check_still_active().await?;
         let summary = std::mem::replace(&mut self.summary, Self::empty_summary(self.source));
-        let summary = IndexSummary { position: hex::encode(&self.position), point, ..summary };
-        let number = u32::try_from(self.chain.summaries.len()).unwrap_or(u32::MAX);
+        let summary = IndexSummary { position: hex::encode(&self.position), backup_point: point, ..summary };
+        let number = u32::try_from(self.chain.index_summaries.len()).unwrap_or(u32::MAX);
         let mut encrypted_summary = Vec::new();
         let plaintext = serde_json::to_vec(&summary).expect("plain data");
-        self.chain.cipher.seal(&self.archive.env.rng, &format!("index {number}"), &plaintext, &mut encrypted_summary);
+        self.chain.cipher.encrypt_into(
+            &self.archive.env.rng,
+            &format!("index {number}"),
+            &plaintext,
+            &mut encrypted_summary,
+        );
 
         let mut file = chain::length_prefixed(&encrypted_summary);
         let header_len = file.len() as u64;
         file.append(&mut self.pages);
         self.write(&self.chain.index_path(number), file).await?;
         FailPoint::BackupStep.hit();
-        self.chain.summaries.push((summary, header_len));
+        self.chain.index_summaries.push((summary, header_len));
         self.indexed_position = self.position.clone();
         self.last_index_at = self.archive.env.clock.now();
         Ok(())

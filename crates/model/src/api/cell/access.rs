@@ -62,7 +62,8 @@ pub enum AccessReason {
         missing_in: Option<PolicyHolder>,
     },
     /// Only the account that owns the bucket may read and change its policy.
-    OwnersPolicy,
+    #[serde(rename = "owners_policy")]
+    OwnerOnlyAction,
     /// The ACL of the object or the bucket allows the request.
     Acl,
 }
@@ -126,7 +127,9 @@ impl fmt::Display for AccessReason {
             Self::NoStatement { missing_in: Some(holder) } => {
                 write!(f, "no statement allows it; add one to a policy of {holder}")
             }
-            Self::OwnersPolicy => f.write_str("only the account that owns the bucket may read and change its policy"),
+            Self::OwnerOnlyAction => {
+                f.write_str("only the account that owns the bucket may read and change its policy")
+            }
             Self::Acl => f.write_str("an ACL allows it"),
         }
     }

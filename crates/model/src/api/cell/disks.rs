@@ -24,8 +24,10 @@ pub struct NodeDisk {
     pub chunks: u64,
     pub live_bytes: u64,
     /// Latency of fsyncs and of reads over the last minute.
-    pub sync: DiskLatency,
-    pub read: DiskLatency,
+    #[serde(rename = "sync")]
+    pub sync_latency: DiskLatency,
+    #[serde(rename = "read")]
+    pub read_latency: DiskLatency,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -73,7 +75,8 @@ impl NodeDiskState {
 
 /// The disks of a node that stores several shards of each coded chunk. Each shard requires a separate disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ShardDisks {
+#[schemars(rename = "ShardDisks")]
+pub struct ShardDiskCounts {
     pub needed: u32,
     /// Disks that are in service and receive new chunks.
     pub writable: u32,
@@ -81,12 +84,14 @@ pub struct ShardDisks {
     #[serde(rename = "with_room")]
     pub with_free_space: u32,
     /// Whether repair has done all it can: the node is missing only the shards for which it has no disk.
-    pub settled: bool,
+    #[serde(rename = "settled")]
+    pub is_repair_settled: bool,
 }
 
 /// The repair work that remains until a node has all its chunks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Redundancy {
+#[schemars(rename = "Redundancy")]
+pub struct RepairProgress {
     /// Estimated bytes that remain to be copied; 0 while the node is still counting.
     pub missing_bytes: u64,
     /// The recent rate of repair.

@@ -3,7 +3,7 @@
 use super::{PutAccount, PutKey, PutLimits, PutSettings};
 use crate::{
     AccessKeyId, AccountLimits, Epoch,
-    api::control_plane::{AccountState, Quota, Stats},
+    api::control_plane::{AccountState, Quota, ResourceAmounts},
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct AccountDocument {
     pub epoch: Epoch,
     pub limits: AccountLimits,
     pub quota: Quota,
-    pub reserved: Stats,
+    pub reserved: ResourceAmounts,
     /// A key to create. The control plane stores no secrets, so a key appears only in the document that creates it.
     pub new_key: Option<NewKey>,
     pub disabled_keys: Vec<AccessKeyId>,

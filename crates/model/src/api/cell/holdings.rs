@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::super::control_plane::{Quota, Stats};
+use super::super::control_plane::{Quota, ResourceAmounts};
 use crate::{AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,10 @@ pub struct JoinFleet {
 /// An account that the cell holds, with the attributes that the directory also stores. Its users and their keys are
 /// stored only in the cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HeldAccount {
-    pub account: AccountId,
+#[schemars(rename = "HeldAccount")]
+pub struct StoredAccount {
+    #[serde(rename = "account")]
+    pub account_id: AccountId,
     pub display_name: String,
     pub email: String,
     pub epoch: Epoch,
@@ -30,7 +32,7 @@ pub struct HeldAccount {
     pub quota: Quota,
     /// The capacity that the cell reserves for the account.
     #[serde(default)]
-    pub reserved: Stats,
+    pub reserved: ResourceAmounts,
     pub suspended: bool,
     pub disabled_keys: Vec<AccessKeyId>,
     pub settings_version: u64,
@@ -38,7 +40,8 @@ pub struct HeldAccount {
 
 /// A bucket that the cell holds, and the claim (numbered name reservation) under which it was created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct HeldBucket {
+#[schemars(rename = "HeldBucket")]
+pub struct StoredBucket {
     pub bucket: String,
     pub account: AccountId,
     pub claim: ClaimId,
@@ -54,10 +57,10 @@ pub struct LargeAccount {
 
 /// An account whose data the cell stores but does not serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldCopy {
+pub struct StoredCopy {
     /// The account. Its epoch is the one at which the copy started, or at which the cell stopped serving the account
     /// for a move.
-    pub account: HeldAccount,
+    pub account: StoredAccount,
     pub kind: CopyKind,
     /// The cell from which the copy gets its changes. `None` for the copy that a move has left in its source cell.
     #[serde(rename = "follows")]
@@ -69,7 +72,7 @@ pub struct HeldCopy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyKind {
-    /// The source of a move, which has not yet been notified of the move's outcome. Also listed as a [`HeldAccount`].
+    /// The source of a move, which has not yet been notified of the move's outcome. Also listed as a [`StoredAccount`].
     Fenced,
     Standby,
     /// The target of a move, or the copy that a move has left in its source.
@@ -80,12 +83,13 @@ pub enum CopyKind {
 
 /// The fleet's configuration as stored in a cell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldConfiguration {
+pub struct StoredConfiguration {
     /// The text that the control plane last stored in the cell. The cell does not interpret it.
     #[serde(rename = "notes")]
     pub fleet_config_text: Option<String>,
     /// The cell's value of `cell.undo-days`.
     pub undo_days: u16,
     /// The accounts for whose backups the cell keeps a change feed.
-    pub backed_up: Vec<AccountId>,
+    #[serde(rename = "backed_up")]
+    pub backed_up_accounts: Vec<AccountId>,
 }

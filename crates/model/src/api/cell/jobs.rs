@@ -36,14 +36,17 @@ pub struct JobStatus {
     #[serde(default)]
     pub progress: BTreeMap<String, u64>,
     /// When the job's last step started.
-    pub last_step: Option<Timestamp>,
+    #[serde(rename = "last_step")]
+    pub last_step_at: Option<Timestamp>,
     /// Duration of the last complete step, in milliseconds.
     #[serde(default)]
     pub last_step_ms: Option<u64>,
     /// When the next step starts; `None` during a step.
-    pub next_step: Option<Timestamp>,
+    #[serde(rename = "next_step")]
+    pub next_step_at: Option<Timestamp>,
     /// The number of consecutive failed steps, up to the latest step.
-    pub failures: u32,
+    #[serde(rename = "failures")]
+    pub consecutive_failures: u32,
     /// The last step that failed, even if others have succeeded since.
     pub last_error: Option<JobFailure>,
 }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of rules in one response. A bucket whose rules have not been applied yet counts as one.
-pub const RULES_PER_RESPONSE: usize = 10_000;
+pub const RULES_PER_RESPONSE_MAX: usize = 10_000;
 
 /// The lifecycle rules of a cell's buckets, and their results in the last pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,8 +16,8 @@ pub struct CellLifecycle {
     pub pass: Option<LifecyclePass>,
     /// The buckets with rules, the oldest first.
     pub buckets: Vec<BucketLifecycle>,
-    /// The number of newer buckets with rules that are omitted, because a response has at most [`RULES_PER_RESPONSE`]
-    /// rules.
+    /// The number of newer buckets with rules that are omitted, because a response has at most
+    /// [`RULES_PER_RESPONSE_MAX`] rules.
     #[serde(rename = "left_out")]
     pub omitted_buckets: u64,
 }

@@ -5,13 +5,15 @@ use serde::{Deserialize, Serialize};
 
 /// The progress of an account's purge. The node that receives the call continues deleting for a minute after each call.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct AccountPurge {
+#[schemars(rename = "AccountPurge")]
+pub struct AccountPurgeStatus {
     /// Objects, old versions and delete markers that this node has deleted.
     pub deleted: u64,
     /// The bucket that this node deleted most recently.
     pub last_bucket: Option<String>,
     /// Buckets that the account still has. The purge is complete when there are none.
-    pub buckets: u64,
+    #[serde(rename = "buckets")]
+    pub remaining_buckets: u64,
     /// The number of versions that object lock protects. It is reported once all other versions are deleted.
     pub locked: u64,
 }

@@ -12,8 +12,10 @@ pub struct QueueSurvey {
     /// Some of the problems of the accounts that the cell serves.
     pub problems: Vec<QueueProblem>,
     /// The number of accounts with full queues, and of message losses, that are not listed in `problems`.
-    pub more_full: u64,
-    pub more_losses: u64,
+    #[serde(rename = "more_full")]
+    pub omitted_full_accounts: u64,
+    #[serde(rename = "more_losses")]
+    pub omitted_losses: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

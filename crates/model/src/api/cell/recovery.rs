@@ -19,18 +19,20 @@ pub struct IndexCopy {
     /// `None` if the node has lost its data.
     pub log_end: Option<LogEnd>,
     /// The time of the last change that the node has applied.
-    pub last_change: Timestamp,
+    #[serde(rename = "last_change")]
+    pub last_change_at: Timestamp,
     pub is_damaged: bool,
     /// The sets of voters. A leader needs a majority of each set. There are two sets during a membership change (joint
     /// consensus).
-    pub voters: Vec<Vec<NodeId>>,
+    #[serde(rename = "voters")]
+    pub voter_sets: Vec<Vec<NodeId>>,
 }
 
 /// A timestamp that detects a cell that was restored from older disks. The control plane stores it first in the cell,
 /// and then in its own database. A cell that does not have the `previous` checkpoint has lost changes, and starts its
 /// recovery. Stored in the Raft log, so the format must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checkpoint {
+pub struct RollbackCheckpoint {
     pub previous: Timestamp,
     pub at: Timestamp,
 }
@@ -50,8 +52,9 @@ pub struct RecoverIndex {
 pub struct IndexRecovery {
     pub at: Timestamp,
     /// The time of the last change in the surviving index. Later changes may have been lost.
-    pub last_change: Timestamp,
-    /// The nodes that the recovery removed from the cell. Empty if a [`Checkpoint`] started the recovery.
+    #[serde(rename = "last_change")]
+    pub last_change_at: Timestamp,
+    /// The nodes that the recovery removed from the cell. Empty if a [`RollbackCheckpoint`] started the recovery.
     pub expelled: Vec<NodeId>,
     /// The control plane has checked all accounts.
     pub is_finished: bool,
@@ -68,5 +71,6 @@ pub struct UncheckedAccount {
     #[serde(rename = "followers")]
     pub feed_consumers: Vec<String>,
     /// Whether the surviving index had the account itself, as opposed to a standby or another copy of it.
-    pub was_resident: bool,
+    #[serde(rename = "was_resident")]
+    pub was_served_here: bool,
 }

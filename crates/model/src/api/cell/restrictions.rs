@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Makes a cell serve a copy that may be missing changes, and applies the restrictions before the first request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Activation {
+pub struct ActivateCopy {
     /// The epoch at which the copy started.
     #[serde(rename = "began")]
     pub copy_epoch: Epoch,
@@ -20,7 +20,7 @@ pub struct Activation {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldRestrictions {
+pub struct AccountRestrictions {
     pub account: AccountId,
     pub restrictions: Restrictions,
 }
@@ -28,16 +28,20 @@ pub struct HeldRestrictions {
 /// The accounts in a cell that need action by the control plane or an operator. Each list has only the first few
 /// accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingAccounts {
+pub struct AccountsNeedingAction {
     /// Accounts with restrictions that may be missing from the directory.
-    pub unreported: Vec<AccountId>,
+    #[serde(rename = "unreported")]
+    pub with_unreported_restrictions: Vec<AccountId>,
     /// Accounts with paused rules or withdrawn access that no operator has confirmed.
-    pub paused: Vec<AccountId>,
+    #[serde(rename = "paused")]
+    pub with_paused_rules: Vec<AccountId>,
     /// Accounts with versions whose replication has failed.
-    pub replication_failed: Vec<AccountId>,
+    #[serde(rename = "replication_failed")]
+    pub with_failed_replication: Vec<AccountId>,
     /// Accounts with unsent writes that no operator has merged or left to expire.
     #[serde(default)]
-    pub unsent: Vec<AccountId>,
+    #[serde(rename = "unsent")]
+    pub with_unsent_writes: Vec<AccountId>,
     /// Why the lists could not be read.
     pub error: Option<String>,
 }

@@ -10,7 +10,8 @@ pub const UNDO_DAYS_MAX: u16 = 90;
 
 /// How far back an account can be rewound, and how much space its undo log uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UndoLog {
+#[schemars(rename = "UndoLog")]
+pub struct UndoLogStatus {
     pub days: u16,
     /// Whether `days` comes from the setting `cell.undo-days`.
     pub is_default: bool,
@@ -81,7 +82,8 @@ pub struct CancelRewind {
 /// The scheduled deletions, deliveries and access that a rewind or a forced failover has paused or restarted in an
 /// account, and related warnings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Timers {
+#[schemars(rename = "Timers")]
+pub struct PausedActions {
     pub paused_rules: Vec<PausedRules>,
     pub key_deletions: Vec<KeyDeletion>,
     /// The replication rules and webhooks that send nothing until they are confirmed.
@@ -175,7 +177,7 @@ pub struct RewindPlan {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedChange {
-    pub effect: Effect,
+    pub effect: RewindEffect,
     /// `object`, `bucket`, `paused lifecycle rule`, `user`, `group`, `role`, `policy` or `identity provider`.
     pub kind: String,
     /// `BUCKET/KEY` for an object, and `BUCKET/ID` for a lifecycle rule.
@@ -184,7 +186,8 @@ pub struct PlannedChange {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Effect {
+#[schemars(rename = "Effect")]
+pub enum RewindEffect {
     BringBack,
     Revert,
     Delete,

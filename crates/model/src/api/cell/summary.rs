@@ -34,7 +34,8 @@ pub struct NodeSummary {
     #[serde(default)]
     pub requests: Vec<RequestCounts>,
     #[serde(default)]
-    pub pending: super::PendingAccounts,
+    #[serde(rename = "pending")]
+    pub accounts_needing_action: super::AccountsNeedingAction,
 }
 
 /// Kinds of requests that often fail independently of each other.

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct AcmeState {
     /// Null if no router has stored a state.
-    pub sealed: Option<String>,
+    #[serde(rename = "sealed")]
+    pub encrypted_state: Option<String>,
 }
 
 /// A compare-and-swap of the encrypted state of one ACME certificate.
@@ -19,5 +20,6 @@ pub struct ReplaceAcmeState {
     /// The state that the router last read.
     #[serde(rename = "seen")]
     pub expected: Option<String>,
-    pub sealed: String,
+    #[serde(rename = "sealed")]
+    pub encrypted_state: String,
 }

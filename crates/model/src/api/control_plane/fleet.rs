@@ -8,7 +8,8 @@ use std::fmt;
 /// A limited resource of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Dimension {
+#[schemars(rename = "Dimension")]
+pub enum ResourceKind {
     Accounts,
     Bytes,
     Objects,
@@ -16,7 +17,7 @@ pub enum Dimension {
     Requests,
 }
 
-impl Dimension {
+impl ResourceKind {
     /// All dimensions.
     pub const ALL: [Self; 4] = [Self::Accounts, Self::Bytes, Self::Objects, Self::Requests];
 
@@ -30,7 +31,7 @@ impl Dimension {
     }
 }
 
-impl fmt::Display for Dimension {
+impl fmt::Display for ResourceKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -40,7 +41,7 @@ impl fmt::Display for Dimension {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Figures")]
-pub struct Stats {
+pub struct ResourceAmounts {
     pub accounts: u64,
     /// Bytes of object data, before replication.
     pub bytes: u64,
@@ -49,19 +50,19 @@ pub struct Stats {
     pub requests: u64,
 }
 
-impl Stats {
-    pub fn get(&self, dimension: Dimension) -> u64 {
+impl ResourceAmounts {
+    pub fn get(&self, dimension: ResourceKind) -> u64 {
         match dimension {
-            Dimension::Accounts => self.accounts,
-            Dimension::Bytes => self.bytes,
-            Dimension::Objects => self.objects,
-            Dimension::Requests => self.requests,
+            ResourceKind::Accounts => self.accounts,
+            ResourceKind::Bytes => self.bytes,
+            ResourceKind::Objects => self.objects,
+            ResourceKind::Requests => self.requests,
         }
     }
 
     /// Combines each number with its counterpart in `other`.
     #[must_use]
-    pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+    pub fn zip_with(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             accounts: combine(self.accounts, other.accounts),
             bytes: combine(self.bytes, other.bytes),
@@ -113,9 +114,9 @@ const REQUESTS_MAX: u64 = 1_000_000;
 
 /// Formats a value and its limit. Sizes are exact if rounding would make them look equal.
 fn format_amounts(field: &str, values: [u64; 2]) -> [String; 2] {
-    match values.map(text::bytes) {
+    match values.map(text::format_bytes) {
         _ if field != "bytes" => values.map(|value| value.to_string()),
-        [value, limit] if value == limit => values.map(|value| text::count(value, "byte")),
+        [value, limit] if value == limit => values.map(|value| text::format_count(value, "byte")),
         sizes => sizes,
     }
 }
@@ -171,13 +172,13 @@ impl Reservation {
     }
 }
 
-impl From<Stats> for Reservation {
-    fn from(Stats { accounts: _, bytes, objects, requests }: Stats) -> Self {
+impl From<ResourceAmounts> for Reservation {
+    fn from(ResourceAmounts { accounts: _, bytes, objects, requests }: ResourceAmounts) -> Self {
         Self { requests: Some(requests), bytes: Some(bytes), objects: Some(objects) }
     }
 }
 
-impl From<Reservation> for Stats {
+impl From<Reservation> for ResourceAmounts {
     /// Fields that are not set become 0.
     fn from(Reservation { requests, bytes, objects }: Reservation) -> Self {
         let [requests, bytes, objects] = [requests, bytes, objects].map(Option::unwrap_or_default);

@@ -8,7 +8,8 @@ use std::{fmt, net::SocketAddr};
 /// A server process of the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Process {
+#[schemars(rename = "Process")]
+pub enum FleetProcess {
     Node {
         cell: CellId,
         node: NodeId,
@@ -23,7 +24,7 @@ pub enum Process {
 }
 
 /// Formats the process as it is named in commands such as `bulkhead node list`. A router is identified by its address.
-impl fmt::Display for Process {
+impl fmt::Display for FleetProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node { cell, node } => write!(f, "{cell}-{node}"),
@@ -38,20 +39,23 @@ impl fmt::Display for Process {
 #[serde(rename_all = "snake_case")]
 pub enum TlsPurpose {
     /// To identify itself to the other processes of the fleet.
-    Process,
+    #[serde(rename = "process")]
+    ProcessIdentity,
     /// To verify the other processes: the CA.
-    Authority,
+    #[serde(rename = "authority")]
+    CertificateAuthority,
     /// To serve S3 clients.
-    Clients,
+    #[serde(rename = "clients")]
+    S3Clients,
 }
 
 impl TlsPurpose {
     /// The name that is used in JSON.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Process => "process",
-            Self::Authority => "authority",
-            Self::Clients => "clients",
+            Self::ProcessIdentity => "process",
+            Self::CertificateAuthority => "authority",
+            Self::S3Clients => "clients",
         }
     }
 }
@@ -68,7 +72,7 @@ pub struct TlsCertificate {
 /// The certificates that a process uses now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReportTlsCertificates {
-    pub process: Process,
+    pub process: FleetProcess,
     pub certificates: Vec<TlsCertificate>,
     /// Where a router serves S3, for probes.
     #[serde(default)]

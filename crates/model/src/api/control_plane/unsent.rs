@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// An unsent object version. Cells send this to the control plane, so the format must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct KeptVersion {
+#[schemars(rename = "KeptVersion")]
+pub struct KeptUnsentVersion {
     /// Identifies the version in a merge or a download.
     pub id: String,
     pub bucket: String,

@@ -1,7 +1,7 @@
 //! Tests of the HTTP/2 server, with an `h2` client connected through an in-memory pipe.
 
 use super::*;
-use crate::{Env, http::Peer};
+use crate::{Env, http::ClientAddress};
 use axum::{
     Router,
     body::Body as AxumBody,
@@ -53,8 +53,8 @@ async fn connect() -> TestConnection {
     let clock = env.clock.clone();
 
     env.tasks.spawn("server", async move {
-        let options = Options { stall_timeout: TEST_STALL_TIMEOUT, ..Options::new("test") };
-        let client = ClientInfo { peer: Peer(([127, 0, 0, 1], 1).into()), tls: None };
+        let options = ListenerOptions { stall_timeout: TEST_STALL_TIMEOUT, ..ListenerOptions::new("test") };
+        let client = ClientInfo { address: ClientAddress(([127, 0, 0, 1], 1).into()), tls_version: None };
         serve(server_io, client, ErasedHandler::new(routes()), &options, &clock, &server_stop).await;
         drop(closed_guard);
     });

@@ -1,10 +1,10 @@
 //! The faults of a chaos test and how they are applied.
 
-use crate::{faults::Victim, scenario::traffic::Traffic};
+use crate::{faults::VictimProcess, scenario::traffic::TrafficClients};
 use anyhow::Context;
 use bulkhead_loadtest::{
     clock,
-    fleet::{Cluster, ProcessInfo, Role},
+    fleet::{Cluster, ProcessInfo, ProcessRole},
     limits::RESTART_TIMEOUT,
 };
 use bulkhead_model::CellId;
@@ -80,19 +80,20 @@ impl fmt::Display for ChaosFault {
 
 impl FaultInjector {
     /// Injects a fault and recovers from it. Returns the longest time without an acknowledged write since the fault.
-    pub async fn inject(&self, fault: ChaosFault, traffic: &Traffic) -> anyhow::Result<Duration> {
+    pub async fn inject(&self, fault: ChaosFault, traffic: &TrafficClients) -> anyhow::Result<Duration> {
         match fault {
             ChaosFault::KillFollower => self.kill_and_restart(&[self.follower().await?], traffic).await,
             ChaosFault::KillLeader => self.kill_and_restart(&[self.leader().await?], traffic).await,
             ChaosFault::KillRouter => {
-                self.kill_and_restart(&self.running_processes(Role::Router, None).await?, traffic).await
+                self.kill_and_restart(&self.running_processes(ProcessRole::Router, None).await?, traffic).await
             }
             ChaosFault::KillCell => {
-                self.kill_and_restart(&self.running_processes(Role::Cell, Some(&self.cell)).await?, traffic).await
+                self.kill_and_restart(&self.running_processes(ProcessRole::Cell, Some(&self.cell)).await?, traffic)
+                    .await
             }
             ChaosFault::StopControlPlane => {
                 traffic.acks.reset(clock::now());
-                for process in self.running_processes(Role::ControlPlane, None).await? {
+                for process in self.running_processes(ProcessRole::ControlPlane, None).await? {
                     self.cluster.stop(&process.name).await?;
                 }
                 tokio::time::sleep(self.downtime).await;
@@ -100,17 +101,17 @@ impl FaultInjector {
             }
             ChaosFault::StartControlPlane => {
                 traffic.acks.reset(clock::now());
-                for process in self.cluster.processes(Role::ControlPlane, None).await? {
+                for process in self.cluster.processes_with_role(ProcessRole::ControlPlane, None).await? {
                     self.cluster.start(&process.name).await?;
                 }
-                self.cluster.expect_ready(RESTART_TIMEOUT, "not ready").await?;
+                self.cluster.wait_until_ready(RESTART_TIMEOUT, "not ready").await?;
                 Ok(traffic.acks.longest_pause(clock::now()))
             }
         }
     }
 
-    async fn kill_and_restart(&self, processes: &[ProcessInfo], traffic: &Traffic) -> anyhow::Result<Duration> {
-        let victims = processes.iter().map(Victim::identify).collect::<Result<Vec<_>, _>>()?;
+    async fn kill_and_restart(&self, processes: &[ProcessInfo], traffic: &TrafficClients) -> anyhow::Result<Duration> {
+        let victims = processes.iter().map(VictimProcess::identify).collect::<Result<Vec<_>, _>>()?;
         let names: Vec<&str> = victims.iter().map(|victim| victim.name.as_str()).collect();
         traffic.acks.reset(clock::now());
 
@@ -134,8 +135,8 @@ impl FaultInjector {
         Ok(traffic.acks.longest_pause(clock::now()))
     }
 
-    async fn all_ready(&self, victims: &[Victim]) -> bool {
-        match self.cluster.unready_after(Duration::ZERO).await {
+    async fn all_ready(&self, victims: &[VictimProcess]) -> bool {
+        match self.cluster.wait_and_list_unready(Duration::ZERO).await {
             Ok(unready) => !victims.iter().any(|victim| unready.contains(&victim.name)),
             Err(_) => false,
         }
@@ -147,15 +148,15 @@ impl FaultInjector {
 
     async fn follower(&self) -> anyhow::Result<ProcessInfo> {
         let leader = self.leader().await?;
-        let nodes = self.cluster.processes(Role::Cell, Some(&self.cell)).await?;
+        let nodes = self.cluster.processes_with_role(ProcessRole::Cell, Some(&self.cell)).await?;
         nodes
             .into_iter()
             .find(|process| process.alive && process.name != leader.name)
             .context("the cell has no follower")
     }
 
-    async fn running_processes(&self, role: Role, cell: Option<&CellId>) -> anyhow::Result<Vec<ProcessInfo>> {
-        let mut processes = self.cluster.processes(role, cell).await?;
+    async fn running_processes(&self, role: ProcessRole, cell: Option<&CellId>) -> anyhow::Result<Vec<ProcessInfo>> {
+        let mut processes = self.cluster.processes_with_role(role, cell).await?;
         processes.retain(|process| process.alive);
         anyhow::ensure!(!processes.is_empty(), "no {role:?} is running");
         Ok(processes)

@@ -6,10 +6,10 @@
 
 mod fault;
 
-use super::traffic::{Sizes, Traffic, verify};
-use crate::{oracle::Summary, settings::ServiceOptions};
+use super::traffic::{SizeDistribution, TrafficClients, verify};
+use crate::{oracle::OperationCounts, settings::ServiceOptions};
 use anyhow::Context;
-use bulkhead_loadtest::limits::VERIFY_TIMEOUT;
+use bulkhead_loadtest::limits::AVAILABILITY_TIMEOUT;
 use clap::Args;
 use fault::ChaosFault;
 use std::time::Duration;
@@ -50,22 +50,22 @@ struct ChaosResult {
 /// # Errors
 /// Fails if a response was wrong, data was lost, or writes paused for too long.
 pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     let cluster = site.cluster.clone();
-    let (target, cell) = site.new_account("drill").await?;
-    let bucket = super::new_bucket(&target, "drill").await?;
+    let (target, cell) = site.create_account_target("drill").await?;
+    let bucket = super::create_unique_bucket(&target, "drill").await?;
     println!("chaos test in cell {cell}, bucket {bucket}, seed {}", options.seed);
 
     let (rounds, downtime) =
         if options.short { (1, Duration::from_secs(2)) } else { (options.rounds, Duration::from_secs(5)) };
     let pause_max = Duration::from_secs(options.pause_max);
     let injector = fault::FaultInjector { cluster, cell, downtime };
-    let traffic = Traffic::start(&target, &bucket, options.clients, options.seed, Sizes::Wide);
+    let traffic = TrafficClients::start(&target, &bucket, options.clients, options.seed, SizeDistribution::Wide);
     let mut result = ChaosResult::default();
 
     for round in 1..=rounds {
         for fault in ChaosFault::ROUND {
-            traffic.wait_for_writes(VERIFY_TIMEOUT).await.with_context(|| format!("before {fault}"))?;
+            traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await.with_context(|| format!("before {fault}"))?;
             let write_pause =
                 injector.inject(fault, &traffic).await.with_context(|| format!("round {round}, {fault}"))?;
             println!(
@@ -78,15 +78,15 @@ pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
                 !fault.requires_short_write_pause() || write_pause <= pause_max,
                 "writes paused for {write_pause:?}"
             );
-            traffic.check()?;
+            traffic.check_no_violations()?;
         }
 
         let verify_stats =
-            verify::all_keys(&traffic, &target, &bucket).await.with_context(|| format!("round {round}"))?;
+            verify::verify_all_keys(&traffic, &target, &bucket).await.with_context(|| format!("round {round}"))?;
         println!("round {round}: {} objects, {} bytes equal", verify_stats.objects, verify_stats.bytes);
         result.objects_verified += verify_stats.objects;
         result.bytes_verified += verify_stats.bytes;
-        result.keys_without_object += verify_stats.absent;
+        result.keys_without_object += verify_stats.absent_keys;
         result.rounds = round;
     }
 
@@ -96,7 +96,7 @@ pub async fn run(options: &ChaosOptions) -> anyhow::Result<()> {
 }
 
 impl ChaosResult {
-    fn print(&self, summary: &Summary) {
+    fn print(&self, summary: &OperationCounts) {
         let longest_pause = |is_included: fn(&ChaosFault) -> bool| {
             self.write_pauses
                 .iter()
@@ -109,7 +109,7 @@ impl ChaosResult {
         println!("chaos test passed: {} rounds, {} faults", self.rounds, self.write_pauses.len());
         println!(
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
-            summary.puts_acknowledged, summary.deletes_acknowledged, summary.writes_unknown, summary.writes_refused
+            summary.puts_acknowledged, summary.deletes_acknowledged, summary.writes_unknown, summary.writes_rejected
         );
 
         println!(

@@ -3,10 +3,10 @@
 use super::{FAULT_INJECTION_PERIOD, FilledCell, OBJECT_BYTES, Options, PerformanceTargets};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    certify::{CellUnderTest, LargeObjects, declared_load},
+    certify::{CellUnderTest, LargeObjects, prepare_declared_load},
     clock,
-    fleet::Role,
-    load::{Kind, Phase, Report},
+    fleet::ProcessRole,
+    load::{LoadPhase, LoadReport, RequestKind},
     machine,
 };
 use bulkhead_model::certification::Slo;
@@ -17,25 +17,26 @@ const MB_PER_CPU_SECOND_MIN: f64 = 500.0;
 /// Erasure-codes the objects of an otherwise idle cell. Counts all CPU time of its nodes, including network and disk
 /// I/O.
 pub(super) async fn measure_cpu_time(cell: &FilledCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
-    let nodes = cell.cluster.fleet().cluster().processes(Role::Cell, Some(&cell.tested_cell.cell)).await?;
+    let nodes =
+        cell.cluster.fleet().cluster().processes_with_role(ProcessRole::Cell, Some(&cell.tested_cell.cell)).await?;
     let cpu_seconds = || {
-        let millis: Option<u64> = nodes.iter().map(|node| Some(machine::process(node.pid?)?.cpu_millis)).sum();
+        let millis: Option<u64> = nodes.iter().map(|node| Some(machine::process_stats(node.pid?)?.cpu_millis)).sum();
         millis.map(|millis| millis as f64 / 1_000.0).context("a node is not running")
     };
 
-    anyhow::ensure!(cell.tested_cell.bytes_with_shards().await? == 0, "coding began before the measurement");
+    anyhow::ensure!(cell.tested_cell.erasure_coded_bytes().await? == 0, "coding began before the measurement");
     let cpu_seconds_before = cpu_seconds()?;
     let started_at = clock::now();
     cell.objects.erasure_code(&cell.tested_cell, 0).await?;
 
     let cpu_seconds_used = cpu_seconds()? - cpu_seconds_before;
     let elapsed = (clock::now() - started_at).as_secs_f64();
-    let megabytes = cell.objects.bytes() as f64 / 1e6;
+    let megabytes = cell.objects.total_bytes() as f64 / 1e6;
     println!("       coded {megabytes:.0} MB in {elapsed:.1} s, with {cpu_seconds_used:.2} s of CPU time");
 
     let rate = megabytes / cpu_seconds_used;
     let message = format!("coding: {rate:.0} MB/s per core, including I/O (target {MB_PER_CPU_SECOND_MIN})");
-    targets.check(rate >= MB_PER_CPU_SECOND_MIN, message);
+    targets.record(rate >= MB_PER_CPU_SECOND_MIN, message);
     Ok(())
 }
 
@@ -45,15 +46,15 @@ pub(super) async fn measure_tenant_latency(
     options: &Options,
     targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
-    let coded_bytes_before = cell.bytes_with_shards().await?;
+    let coded_bytes_before = cell.erasure_coded_bytes().await?;
     let objects = LargeObjects::write(cell, options.objects, OBJECT_BYTES).await?;
-    let tenants = declared_load(cell).await?;
+    let tenants = prepare_declared_load(cell).await?;
     let slo = &cell.blueprint.slo;
     let baseline_report =
-        tenants.run(&[Phase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
+        tenants.run(&[LoadPhase::new("before coding", Duration::from_secs(options.seconds), 1.0)], |_| ()).await?;
     check_objectives(slo, &baseline_report, targets)?;
 
-    let phases = [Phase::new("during coding", FAULT_INJECTION_PERIOD, 1.0)];
+    let phases = [LoadPhase::new("during coding", FAULT_INJECTION_PERIOD, 1.0)];
     let is_coding_finished = Cell::new(false);
     let load = tenants.run(&phases, |progress| {
         if is_coding_finished.get() {
@@ -72,17 +73,19 @@ pub(super) async fn measure_tenant_latency(
     objects.verify(&cell.nodes).await
 }
 
-fn check_objectives(slo: &Slo, report: &Report, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
+fn check_objectives(slo: &Slo, report: &LoadReport, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
     anyhow::ensure!(report.wrong_responses.is_empty(), "wrong responses: {:?}", report.wrong_responses);
     let phase = report.phases.first().context("the load has no results")?;
     let group = phase.groups.values().next().context("the load has no tenants")?;
     let name = &phase.name;
     let failed_requests = group.total.failed() + group.total.shed;
     let message = format!("{name}: {failed_requests} of {} requests failed in {:.1} s", group.offered, phase.seconds);
-    targets.check(failed_requests == 0 && group.total.done > 0, message);
-    for (kind, objective) in [(Kind::Put, slo.put_p99_ms), (Kind::Get, slo.get_p99_ms), (Kind::List, slo.list_p99_ms)] {
+    targets.record(failed_requests == 0 && group.total.succeeded > 0, message);
+    for (kind, objective) in
+        [(RequestKind::Put, slo.put_p99_ms), (RequestKind::Get, slo.get_p99_ms), (RequestKind::List, slo.list_p99_ms)]
+    {
         let Some(p99) = group.kinds.get(&kind).map(|result| result.latency.p99_ms) else { continue };
-        targets.check(p99 <= objective as f64, format!("{name}: {kind} p99 {p99:.0} ms (objective {objective} ms)"));
+        targets.record(p99 <= objective as f64, format!("{name}: {kind} p99 {p99:.0} ms (objective {objective} ms)"));
     }
     Ok(())
 }

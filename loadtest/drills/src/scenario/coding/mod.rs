@@ -6,12 +6,12 @@ mod space;
 use super::targets::PerformanceTargets;
 use crate::{
     faults::{ClusterOptions, PrivateCluster},
-    limits::FAST_GRACE_SECONDS,
+    limits::FAST_GC_GRACE_SECONDS,
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    certify::{CellUnderTest, LargeObjects, Node, SLOW_DOWN},
-    compare::Ratio,
+    certify::{CellUnderTest, LargeObjects, Node, SLOW_DOWN_ERROR},
+    compare::RateRatio,
     fleet::binaries_dir,
     report::format_size,
 };
@@ -19,7 +19,7 @@ use bulkhead_model::{
     Blueprint,
     api::faults::Fault,
     blueprint::{Redundancy, hardware::Disks},
-    erasure::Erasure,
+    erasure::ErasureConfig,
 };
 use clap::Args;
 use futures::future::try_join_all;
@@ -64,13 +64,13 @@ struct FilledCell {
 }
 
 impl FilledCell {
-    async fn start(options: &Options, erasure: Option<Erasure>) -> anyhow::Result<Self> {
+    async fn start(options: &Options, erasure: Option<ErasureConfig>) -> anyhow::Result<Self> {
         let configure_blueprint = |blueprint: &mut Blueprint| {
             blueprint.hardware.disks = Some(Disks { count: 3, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 });
             blueprint.topology.nodes_per_az = options.nodes_per_az.into();
             blueprint.sizes.chunk_bytes = options.chunk_kib << 10;
             blueprint.sizes.extent_bytes = EXTENT_BYTES.max(4 * u64::from(blueprint.sizes.chunk_bytes));
-            blueprint.background.grace_seconds = FAST_GRACE_SECONDS;
+            blueprint.background.grace_seconds = FAST_GC_GRACE_SECONDS;
             if let Some(erasure) = erasure {
                 blueprint.redundancy = Redundancy::Erasure(erasure);
             }
@@ -78,7 +78,7 @@ impl FilledCell {
 
         let cluster =
             PrivateCluster::start_with(&binaries_dir()?, ClusterOptions::default(), configure_blueprint).await?;
-        let tested_cell = CellUnderTest::local(cluster.fleet().cluster(), &"c1".parse()?).await?;
+        let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
         tested_cell.allow_faults(FAULT_INJECTION_PERIOD).await?;
 
         let objects = LargeObjects::write(&tested_cell, options.objects, OBJECT_BYTES).await?;
@@ -88,9 +88,10 @@ impl FilledCell {
 
     /// The GET rate through `nodes`, in MiB/s.
     async fn read_rate(&self, nodes: &[Node], options: &Options) -> anyhow::Result<f64> {
-        let reads = self.objects.saturate(nodes, options.clients.into(), Duration::from_secs(options.seconds)).await;
+        let reads =
+            self.objects.read_at_full_speed(nodes, options.clients.into(), Duration::from_secs(options.seconds)).await;
         for (error, count) in &reads.errors {
-            anyhow::ensure!(error == SLOW_DOWN, "{count} reads failed: {error}");
+            anyhow::ensure!(error == SLOW_DOWN_ERROR, "{count} reads failed: {error}");
             println!("       {count} times {error}");
         }
         Ok(reads.bytes as f64 / MIB as f64 / reads.seconds)
@@ -109,7 +110,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
-    let erasure = Erasure::default();
+    let erasure = ErasureConfig::default();
     let mut targets = PerformanceTargets::default();
     let total_size = format_size(options.objects * OBJECT_BYTES);
     let chunk_size = format_size(u64::from(options.chunk_kib) << 10);
@@ -122,24 +123,24 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
 
     let coded_cell = &coded.tested_cell;
     let replicated = FilledCell::start(options, None).await?;
-    let (lost_nodes, remaining_nodes) = coded_cell.split_off_az().await?;
+    let (lost_nodes, remaining_nodes) = coded_cell.split_nodes_by_follower_az().await?;
     let mut compare = async |name: &str, nodes: &[Node], ratio_min: f64| {
-        let Ratio { ratio, low, high, .. } = compare_read_rates(&coded, nodes, &replicated, options).await?;
+        let RateRatio { ratio, low, high, .. } = compare_read_rates(&coded, nodes, &replicated, options).await?;
         let message =
             format!("{name}: {ratio:.2} times the replicated rate ({low:.2} to {high:.2}; target {ratio_min})");
-        targets.check(ratio >= ratio_min, message);
+        targets.record(ratio >= ratio_min, message);
         anyhow::Ok(())
     };
 
     compare("GET", &coded_cell.nodes, HEALTHY_RATIO_MIN).await?;
-    try_join_all(lost_nodes.iter().map(|node| coded_cell.fault(node, &Fault::Kill))).await?;
+    try_join_all(lost_nodes.iter().map(|node| coded_cell.inject_fault(node, &Fault::Kill))).await?;
     compare("GET with an AZ down", &remaining_nodes, DEGRADED_RATIO_MIN).await?;
-    try_join_all(lost_nodes.iter().map(|node| coded_cell.rejoin(node))).await?;
+    try_join_all(lost_nodes.iter().map(|node| coded_cell.restart_and_catch_up(node))).await?;
     drop(replicated);
 
     coded_cell.wait_until_healthy().await?;
     cost::measure_tenant_latency(coded_cell, options, &mut targets).await?;
-    targets.finish("coding")
+    targets.ensure_all_met("coding")
 }
 
 /// Compares the read rate of the coded cell through `nodes` with that of the replicated cell through all its nodes. The
@@ -149,7 +150,7 @@ async fn compare_read_rates(
     nodes: &[Node],
     replicated: &FilledCell,
     options: &Options,
-) -> anyhow::Result<Ratio> {
+) -> anyhow::Result<RateRatio> {
     let sides = [(coded, nodes), (replicated, replicated.tested_cell.nodes.as_slice())];
     for (cell, nodes) in sides {
         cell.objects.verify(nodes).await?;
@@ -166,5 +167,5 @@ async fn compare_read_rates(
         pairs.push((rates[0], rates[1]));
     }
 
-    Ratio::from_pairs(&pairs).context("no read finished during a measurement; increase --seconds")
+    RateRatio::from_pairs(&pairs).context("no read finished during a measurement; increase --seconds")
 }

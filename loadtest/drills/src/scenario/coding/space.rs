@@ -26,12 +26,12 @@ struct SpaceUsage {
 }
 
 pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets) -> anyhow::Result<()> {
-    let stored_bytes = cell.objects.bytes();
+    let stored_bytes = cell.objects.total_bytes();
     let deadline = clock::now() + SPACE_RECLAIM_TIMEOUT;
     let mut space = SpaceUsage::default();
     loop {
         let previous = std::mem::take(&mut space);
-        let nodes = cell.tested_cell.storage().await?;
+        let nodes = cell.tested_cell.storage_reports().await?;
         for node in &nodes {
             space.add_node(node)?;
         }
@@ -42,12 +42,16 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets)
             break;
         }
 
-        anyhow::ensure!(clock::now() < deadline, "the copies were not reclaimed: {} are live", text::bytes(space.live));
+        anyhow::ensure!(
+            clock::now() < deadline,
+            "the copies were not reclaimed: {} are live",
+            text::format_bytes(space.live)
+        );
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 
     let used_bytes = space.allocated - space.unwritten;
-    let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::bytes);
+    let [total, live, unwritten] = [space.allocated, space.live, space.unwritten].map(text::format_bytes);
     anyhow::ensure!(
         used_bytes >= space.live.max(stored_bytes),
         "found only {total} of extent files for {live} of records"
@@ -60,7 +64,7 @@ pub(super) async fn measure(cell: &FilledCell, targets: &mut PerformanceTargets)
          preallocation"
     );
 
-    targets.check(ratio <= SPACE_AMPLIFICATION_MAX, message);
+    targets.record(ratio <= SPACE_AMPLIFICATION_MAX, message);
     Ok(())
 }
 
@@ -73,22 +77,22 @@ fn is_reclaimed(nodes: &[NodeStorage], live_bytes: u64) -> bool {
     };
     nodes.iter().all(|node| node.coding.as_ref().is_some_and(is_freed))
         && nodes.iter().all(|node| node.trash.extents == 0)
-        && nodes.iter().flat_map(|node| &node.extents).all(|extent| extent.live > 0 || extent.dead == 0)
+        && nodes.iter().flat_map(|node| &node.extents).all(|extent| extent.live_bytes > 0 || extent.dead_bytes == 0)
 }
 
 impl SpaceUsage {
     fn add_node(&mut self, node: &NodeStorage) -> anyhow::Result<()> {
-        self.live += node.live_and_dead().0;
+        self.live += node.live_and_dead_bytes().0;
         for disk in &node.disks {
             for entry in std::fs::read_dir(&disk.path).with_context(|| format!("reading {}", disk.path))? {
                 let file = entry?.path();
-                self.allocated += machine::disk_bytes(&file);
+                self.allocated += machine::disk_usage_bytes(&file);
                 // The files on the other disks are reached through symbolic links in the first disk's directory.
-                let allocated = machine::disk_bytes(&file.read_link().unwrap_or_else(|_| file.clone()));
+                let allocated = machine::disk_usage_bytes(&file.read_link().unwrap_or_else(|_| file.clone()));
                 let extent = node.extents.iter().find(|extent| file.ends_with(&extent.extent));
 
                 if let Some(open_extent) = extent.filter(|extent| extent.state == "open") {
-                    self.unwritten += allocated.saturating_sub(open_extent.live + open_extent.dead);
+                    self.unwritten += allocated.saturating_sub(open_extent.live_bytes + open_extent.dead_bytes);
                 } else if file.extension().is_some_and(|suffix| suffix == "new") {
                     self.unwritten += allocated;
                 }

@@ -93,7 +93,7 @@ pub async fn run(options: &CompareOptions) -> anyhow::Result<()> {
         duration: Duration::from_secs_f64(options.seconds),
         rounds: options.rounds,
         pause: Duration::from_millis(options.pause_ms),
-        delete_keys: options.delete_keys,
+        deletes_per_window: options.delete_keys,
     };
 
     let case_matrix = CaseMatrix {

@@ -3,9 +3,9 @@
 use crate::settings::read_dev_env;
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Credentials, Target, create_first_bucket},
+    client::{Credentials, S3Target, create_first_bucket},
     clock,
-    compare::Side,
+    compare::ComparedService,
     fleet::{Cluster, binaries_dir},
 };
 use std::{
@@ -30,7 +30,7 @@ pub struct SideOptions {
 ///
 /// # Errors
 /// Fails if options are missing, or the service cannot be used.
-pub async fn open(options: SideOptions, letter: char) -> anyhow::Result<Side> {
+pub async fn open(options: SideOptions, letter: char) -> anyhow::Result<ComparedService> {
     let name = options.name.clone().unwrap_or_else(|| letter.to_string());
     let (target, pids, data_dir) = if options.location.contains("://") {
         let require = |value: &Option<String>, flag: &str| {
@@ -42,22 +42,22 @@ pub async fn open(options: SideOptions, letter: char) -> anyhow::Result<Side> {
             region: options.region.clone().unwrap_or_else(|| "us-east-1".to_owned()),
         };
 
-        (Arc::new(Target::new(&options.location, credentials)?), options.pids, options.data_dir)
+        (Arc::new(S3Target::new(&options.location, credentials)?), options.pids, options.data_dir)
     } else {
         open_local_fleet(Path::new(&options.location), options.pids).await.with_context(|| format!("side {letter}"))?
     };
 
     let bucket = format!("compare-{}-{}", letter.to_ascii_lowercase(), clock::unix_millis());
     create_first_bucket(&target, &bucket).await.with_context(|| format!("side {letter}, {}", target.endpoint()))?;
-    Ok(Side { name, target, bucket, pids, data_dir })
+    Ok(ComparedService { name, target, bucket, server_pids: pids, data_dir })
 }
 
-type TargetPidsAndDataDir = (Arc<Target>, Vec<u32>, Option<PathBuf>);
+type TargetPidsAndDataDir = (Arc<S3Target>, Vec<u32>, Option<PathBuf>);
 
 /// Reads credentials and processes of a fleet from its data directory.
 async fn open_local_fleet(data_dir: &Path, pids: Vec<u32>) -> anyhow::Result<TargetPidsAndDataDir> {
     let target = read_dev_env(&data_dir.join("dev.env"))?;
-    let processes = Cluster::new(binaries_dir()?.join("bulkhead"), data_dir.to_owned()).list().await?;
+    let processes = Cluster::new(binaries_dir()?.join("bulkhead"), data_dir.to_owned()).all_processes().await?;
     let running_pids = processes.iter().filter(|process| process.alive).filter_map(|process| process.pid).collect();
     Ok((target, if pids.is_empty() { running_pids } else { pids }, Some(data_dir.to_owned())))
 }

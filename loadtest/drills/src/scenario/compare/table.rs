@@ -37,8 +37,8 @@ pub fn footer() -> &'static str {
 
 /// Formats one row.
 pub fn format_row(comparison: &Comparison) -> String {
-    let a = Means::from_windows(&comparison.a);
-    let b = Means::from_windows(&comparison.b);
+    let a = Means::from_windows(&comparison.windows_a);
+    let b = Means::from_windows(&comparison.windows_b);
     let ratio = comparison.ratio.map_or("-".to_owned(), |ratio| {
         if ratio.high.is_finite() {
             format!("{:.2} [{:.2}, {:.2}]", ratio.ratio, ratio.low, ratio.high)
@@ -69,7 +69,7 @@ pub fn format_row(comparison: &Comparison) -> String {
         format_costs(a.written_bytes, b.written_bytes, 1024.0),
     );
 
-    for (name, windows) in [("A", &comparison.a), ("B", &comparison.b)] {
+    for (name, windows) in [("A", &comparison.windows_a), ("B", &comparison.windows_b)] {
         for (error, count) in count_errors(windows) {
             text.push_str(&format!("\n    {name}: {count} times {error}"));
         }
@@ -83,7 +83,7 @@ pub fn format_row(comparison: &Comparison) -> String {
 /// # Errors
 /// Fails if a read returned wrong bytes.
 pub fn check_no_wrong_reads(comparisons: &[Comparison]) -> anyhow::Result<()> {
-    let windows = comparisons.iter().flat_map(|comparison| comparison.a.iter().chain(&comparison.b));
+    let windows = comparisons.iter().flat_map(|comparison| comparison.windows_a.iter().chain(&comparison.windows_b));
     let wrong_reads: u64 = windows
         .flat_map(|window| &window.errors)
         .filter(|(error, _)| error.starts_with("wrong bytes"))

@@ -27,7 +27,7 @@ pub(super) fn description() -> String {
     format!("three nodes; disks transfer {rate}/s and seek in {SEEK_MS} ms; objects of {object_size}")
 }
 
-pub(super) fn mib(bytes: f64) -> f64 {
+pub(super) fn bytes_to_mib(bytes: f64) -> f64 {
     bytes / f64::from(1 << 20)
 }
 
@@ -41,12 +41,12 @@ pub(super) struct ThrottledCell {
 impl ThrottledCell {
     /// Starts the cell. Its disks run at full speed until [`Self::throttle`].
     pub async fn start(disks_per_node: u32) -> anyhow::Result<Self> {
-        let options = ClusterOptions { small_files: true, ..ClusterOptions::default() };
+        let options = ClusterOptions { small_logs_and_extents: true, ..ClusterOptions::default() };
         let cluster = PrivateCluster::start_with(&binaries_dir()?, options, |blueprint| {
             configure_blueprint(blueprint, disks_per_node)
         })
         .await?;
-        let tested_cell = CellUnderTest::local(cluster.fleet().cluster(), &"c1".parse()?).await?;
+        let tested_cell = CellUnderTest::connect_local(cluster.fleet().cluster(), &"c1".parse()?).await?;
         tested_cell.allow_faults(FAULT_INJECTION_PERIOD).await?;
         Ok(Self { tested_cell, disks_per_node, _cluster: cluster })
     }
@@ -54,14 +54,14 @@ impl ThrottledCell {
     /// Clears all faults, lets repair finish at full speed, and throttles every disk.
     pub async fn throttle(&self) -> anyhow::Result<()> {
         for node in &self.tested_cell.nodes {
-            self.tested_cell.fault(node, &Fault::ClearAll).await?;
+            self.tested_cell.inject_fault(node, &Fault::ClearAll).await?;
         }
 
         self.tested_cell.wait_until_healthy().await?;
         let throttle = Fault::ThrottleDisks { bytes_per_second: DISK_BYTES_PER_SECOND, seek_ms: SEEK_MS };
         for node in &self.tested_cell.nodes {
-            self.tested_cell.fault(node, &throttle).await?;
-            let disk_count = node.admin.fault_status().await?.drives.len();
+            self.tested_cell.inject_fault(node, &throttle).await?;
+            let disk_count = node.admin_client.fault_status().await?.drives.len();
             anyhow::ensure!(
                 disk_count == self.disks_per_node as usize,
                 "node {} has {disk_count} disks, not {}",
@@ -75,9 +75,9 @@ impl ThrottledCell {
 }
 
 /// Runs `work`, and returns how many of the node's disks were busy on average in the meantime.
-pub(super) async fn busy_disks<T>(node: &Node, work: impl Future<Output = T>) -> anyhow::Result<(T, f64)> {
+pub(super) async fn measure_busy_disks<T>(node: &Node, work: impl Future<Output = T>) -> anyhow::Result<(T, f64)> {
     let busy_ms = async || {
-        let disks = node.admin.fault_status().await?.drives;
+        let disks = node.admin_client.fault_status().await?.drives;
         anyhow::Ok(disks.iter().map(|disk| disk.busy_ms).sum::<u64>())
     };
 

@@ -2,11 +2,14 @@
 
 use super::{
     PerformanceTargets,
-    cell::{DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, busy_disks, mib},
+    cell::{
+        DISK_BYTES_PER_SECOND, LATENCY_OBJECTIVE_MS, OBJECT_BYTES, ThrottledCell, bytes_to_mib, measure_busy_disks,
+    },
 };
 use anyhow::Context as _;
 use bulkhead_loadtest::load::{
-    Arrivals, Engine, Group, Kind, Operation, Phase, Popularity, Quantiles, Report, Size, Sizes, Workload,
+    AccountGroup, ArrivalPattern, ByteSize, KeyPopularity, LatencyQuantiles, LoadEngine, LoadPhase, LoadReport,
+    RequestKind, SizeDistribution, WeightedOperation, Workload,
 };
 use bulkhead_model::api::faults::Fault;
 use std::time::Duration;
@@ -25,33 +28,35 @@ pub(super) async fn measure(
     targets: &mut PerformanceTargets,
 ) -> anyhow::Result<()> {
     let tested_cell = &cell.tested_cell;
-    let account = tested_cell.create_account(TENANTS).await?.account();
-    let engine = Engine::prepare(workload(cell, bytes_per_disk)?, vec![account], 1).await?;
-    let run_load = async |scale| engine.run(&[Phase::new("load", window, scale)], |_| ()).await;
+    let account = tested_cell.create_account(TENANTS).await?.to_load_account();
+    let engine = LoadEngine::prepare(workload(cell, bytes_per_disk)?, vec![account], 1).await?;
+    let run_load = async |scale| engine.run(&[LoadPhase::new("load", window, scale)], |_| ()).await;
     let node = tested_cell.nodes.last().context("a cell has nodes")?;
-    let disks = node.admin.storage().await?.disks;
+    let disks = node.admin_client.storage_report().await?.disks;
     let disk = disks.iter().find(|disk| !disk.has_index).context("the node has only the index's disk")?;
 
     cell.throttle().await?;
     check_latency("declared load", &run_load(1.0).await?, targets)?;
-    let (baseline_report, baseline_busy_disks) = busy_disks(node, run_load(HALF_LOAD)).await?;
+    let (baseline_report, baseline_busy_disks) = measure_busy_disks(node, run_load(HALF_LOAD)).await?;
     let baseline_p50_ms = check_latency("half load", &baseline_report?, targets)?.p50_ms;
 
-    tested_cell.fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
+    tested_cell.inject_fault(node, &Fault::HangDisk { path: disk.path.clone().into() }).await?;
     let hung_p50_ms = check_latency("hung disk", &run_load(HALF_LOAD).await?, targets)?.p50_ms;
     let message = format!("hung disk: median latency {hung_p50_ms:.0} ms, and {baseline_p50_ms:.0} ms before");
-    targets.check(hung_p50_ms <= baseline_p50_ms * HUNG_MEDIAN_FACTOR_MAX, message);
+    targets.record(hung_p50_ms <= baseline_p50_ms * HUNG_MEDIAN_FACTOR_MAX, message);
 
     cell.throttle().await?;
     let (rebuild, repair_busy_disks) =
-        busy_disks(node, tested_cell.lose_disk(node, &disk.path, &engine, HALF_LOAD)).await?;
+        measure_busy_disks(node, tested_cell.fail_disk_and_measure_rebuild(node, &disk.path, &engine, HALF_LOAD))
+            .await?;
     let rebuild = rebuild?;
     check_latency("repair", &rebuild.load_report, targets)?;
 
     // The node's remaining disks are the bottleneck: they write every copy, while twelve other disks share the reads.
-    let spare_rate = mib((f64::from(cell.disks_per_node - 1) - baseline_busy_disks) * DISK_BYTES_PER_SECOND as f64);
-    let rate = mib(rebuild.bytes_per_second());
-    let copied_mib = mib(rebuild.bytes as f64);
+    let spare_rate =
+        bytes_to_mib((f64::from(cell.disks_per_node - 1) - baseline_busy_disks) * DISK_BYTES_PER_SECOND as f64);
+    let rate = bytes_to_mib(rebuild.bytes_per_second());
+    let copied_mib = bytes_to_mib(rebuild.bytes as f64);
     let seconds = rebuild.elapsed.as_secs_f64();
     let percent = rate / spare_rate * 100.0;
     println!(
@@ -61,10 +66,10 @@ pub(super) async fn measure(
 
     let message =
         format!("repair: {rate:.2} of {spare_rate:.2} MiB/s to spare: {percent:.0}% (target {SPARE_PERCENT_MIN}%)");
-    targets.check(percent >= SPARE_PERCENT_MIN, message);
+    targets.record(percent >= SPARE_PERCENT_MIN, message);
 
     for node in &tested_cell.nodes {
-        tested_cell.fault(node, &Fault::ThrottleDisks { bytes_per_second: 0, seek_ms: 0 }).await?;
+        tested_cell.inject_fault(node, &Fault::ThrottleDisks { bytes_per_second: 0, seek_ms: 0 }).await?;
     }
 
     let verify_stats = engine.verify().await?;
@@ -82,34 +87,38 @@ pub(super) async fn measure(
 /// `bytes_per_disk` on each disk.
 fn workload(cell: &ThrottledCell, bytes_per_disk: u64) -> anyhow::Result<Workload> {
     let capacity = &cell.tested_cell.blueprint.capacity;
-    let rates = [(Kind::Put, capacity.puts_per_second), (Kind::Get, capacity.gets_per_second)];
-    let group = Group {
+    let rates = [(RequestKind::Put, capacity.puts_per_second), (RequestKind::Get, capacity.gets_per_second)];
+    let group = AccountGroup {
         name: TENANTS.into(),
         accounts: 1,
         rate: (capacity.puts_per_second + capacity.gets_per_second) as f64,
-        arrivals: Arrivals::Poisson,
+        arrivals: ArrivalPattern::Poisson,
         connections: 96,
         keys: u32::try_from(bytes_per_disk / OBJECT_BYTES)? * cell.disks_per_node,
-        popularity: Popularity::Uniform,
-        sizes: Sizes::Fixed(Size(OBJECT_BYTES)),
-        operations: rates.map(|(kind, rate)| Operation { kind, weight: rate as f64 }).into(),
+        popularity: KeyPopularity::Uniform,
+        sizes: SizeDistribution::Fixed(ByteSize(OBJECT_BYTES)),
+        operations: rates.map(|(kind, rate)| WeightedOperation { kind, weight: rate as f64 }).into(),
     };
 
     Ok(Workload { name: "declared capacity".into(), groups: vec![group] })
 }
 
 /// Checks that every request succeeded and the objectives were met. Returns the latency of all requests.
-fn check_latency(name: &str, report: &Report, targets: &mut PerformanceTargets) -> anyhow::Result<Quantiles> {
+fn check_latency(
+    name: &str,
+    report: &LoadReport,
+    targets: &mut PerformanceTargets,
+) -> anyhow::Result<LatencyQuantiles> {
     anyhow::ensure!(report.wrong_responses.is_empty(), "{name}: wrong responses: {:?}", report.wrong_responses);
     let group = report.phases.first().and_then(|phase| phase.groups.get(TENANTS)).context("the load has no results")?;
     let p99 = |kind| group.kinds.get(&kind).map_or(f64::INFINITY, |result| result.latency.p99_ms);
-    let put_p99_ms = p99(Kind::Put);
-    let get_p99_ms = p99(Kind::Get);
+    let put_p99_ms = p99(RequestKind::Put);
+    let get_p99_ms = p99(RequestKind::Get);
     let failed_requests = group.total.failed() + group.total.shed;
     let latency =
         format!("p99 of PUT {put_p99_ms:.0} ms, of GET {get_p99_ms:.0} ms (objective {LATENCY_OBJECTIVE_MS} ms)");
     let message = format!("{name}: {latency}; {failed_requests} of {} requests failed", group.offered);
-    targets.check(failed_requests == 0 && put_p99_ms.max(get_p99_ms) <= LATENCY_OBJECTIVE_MS as f64, message);
+    targets.record(failed_requests == 0 && put_p99_ms.max(get_p99_ms) <= LATENCY_OBJECTIVE_MS as f64, message);
     if failed_requests > 0 {
         println!("       {} times 503 SlowDown; other errors: {:?}", group.total.shed, group.total.failures);
     }

@@ -63,5 +63,5 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
         let cell = ThrottledCell::start(MANY_DISKS).await?;
         failures::measure(&cell, options.lost_mib << 20, window, &mut targets).await?;
     }
-    targets.finish("disks")
+    targets.ensure_all_met("disks")
 }

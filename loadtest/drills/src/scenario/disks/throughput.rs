@@ -2,13 +2,13 @@
 
 use super::{
     PerformanceTargets,
-    cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, ThrottledCell, busy_disks, mib},
+    cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, ThrottledCell, bytes_to_mib, measure_busy_disks},
 };
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Put, Session},
-    driver::{RunTiming, StepResult, WRONG_BYTES, Worker, closed_loop},
-    load::Account,
-    workload::Content,
+    client::{Outcome, PayloadSigning, PutRequest, Session},
+    driver::{LoadWorker, OperationResult, RunTiming, WRONG_BYTES_ERROR, run_closed_loop},
+    load::LoadAccount,
+    workload::ObjectContent,
 };
 use futures::future::try_join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -34,8 +34,8 @@ enum Operation {
 impl Operation {
     /// The highest throughput of three nodes with one disk each, in MiB/s.
     fn theoretical_rate(self) -> f64 {
-        let object_mib = mib(OBJECT_BYTES as f64);
-        let disk_mib_per_second = mib(DISK_BYTES_PER_SECOND as f64);
+        let object_mib = bytes_to_mib(OBJECT_BYTES as f64);
+        let disk_mib_per_second = bytes_to_mib(DISK_BYTES_PER_SECOND as f64);
         match self {
             Self::Write => disk_mib_per_second,
             Self::Read => 3.0 * object_mib / (object_mib / disk_mib_per_second + SEEK_MS as f64 / 1_000.0),
@@ -63,25 +63,25 @@ pub(super) async fn compare(
         let speedup = six_disk_rate / one_disk_rate;
         let message =
             format!("{operation:?}: {one_disk_rate:.2} of {theoretical_rate:.2} MiB/s possible with one disk");
-        targets.check(one_disk_rate >= theoretical_rate * BASELINE_SHARE_MIN, message);
+        targets.record(one_disk_rate >= theoretical_rate * BASELINE_SHARE_MIN, message);
 
         let message = format!("{operation:?}: {six_disk_rate:.2} MiB/s with six disks, {speedup:.2} times as much");
-        targets.check(speedup.is_finite() && speedup >= SPEEDUP_MIN, format!("{message} (target {SPEEDUP_MIN})"));
+        targets.record(speedup.is_finite() && speedup >= SPEEDUP_MIN, format!("{message} (target {SPEEDUP_MIN})"));
     }
 
     Ok(())
 }
 
 /// Creates an account with the objects that are read.
-async fn fill(cell: &ThrottledCell) -> anyhow::Result<Account> {
-    let account = cell.tested_cell.create_account("throughput").await?.account();
+async fn fill(cell: &ThrottledCell) -> anyhow::Result<LoadAccount> {
+    let account = cell.tested_cell.create_account("throughput").await?.to_load_account();
     let write_key_range = async |range_index: u32| {
-        let mut session = Session::new(account.target.clone(), PayloadHash::Unsigned);
+        let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
         for key in (range_index * KEYS_PER_DISK..(range_index + 1) * KEYS_PER_DISK).map(stored_key) {
             session
-                .ensure_object(&account.bucket, &key, 1, Content::new(&key, 1, OBJECT_BYTES))
+                .ensure_object(&account.bucket, &key, 1, ObjectContent::new(&key, 1, OBJECT_BYTES))
                 .await
-                .required(&key)?;
+                .require_ok(&key)?;
         }
         anyhow::Ok(())
     };
@@ -97,7 +97,7 @@ fn stored_key(number: u32) -> String {
 /// Returns the throughput in MiB/s.
 async fn saturate(
     cell: &ThrottledCell,
-    account: &Account,
+    account: &LoadAccount,
     operation: Operation,
     window: Duration,
 ) -> anyhow::Result<f64> {
@@ -109,23 +109,23 @@ async fn saturate(
 
     let nodes = &cell.tested_cell.nodes;
     let clients = (0..clients_per_disk * cell.disks_per_node).zip(nodes.iter().cycle()).map(|(number, node)| Client {
-        session: Session::new(Arc::new(account.target.with_address(node.s3)), PayloadHash::Unsigned),
+        session: Session::new(Arc::new(account.target.with_address(node.s3_address)), PayloadSigning::Unsigned),
         bucket: account.bucket.clone(),
         operation,
         key_count: KEYS_PER_DISK * cell.disks_per_node,
         rng: StdRng::seed_from_u64(number.into()),
     });
 
-    let load = closed_loop(clients.collect(), RunTiming { ramp_up: RAMP_UP, window }, || ());
-    let (sample, busy_disk_count) = busy_disks(&nodes[0], load).await?;
-    let rate = mib(sample.bytes as f64) / sample.seconds;
+    let load = run_closed_loop(clients.collect(), RunTiming { ramp_up: RAMP_UP, measuring_window: window }, || ());
+    let (sample, busy_disk_count) = measure_busy_disks(&nodes[0], load).await?;
+    let rate = bytes_to_mib(sample.bytes as f64) / sample.seconds;
     println!(
         "       {operation:?}: {rate:.2} MiB/s, with {busy_disk_count:.1} of a node's {} disks busy",
         cell.disks_per_node
     );
 
     for (error, count) in &sample.errors {
-        anyhow::ensure!(!error.starts_with(WRONG_BYTES), "{error}");
+        anyhow::ensure!(!error.starts_with(WRONG_BYTES_ERROR), "{error}");
         println!("       {count} times {error}");
     }
     Ok(rate)
@@ -139,18 +139,18 @@ struct Client {
     rng: StdRng,
 }
 
-impl Worker for Client {
-    async fn step(&mut self) -> StepResult {
+impl LoadWorker for Client {
+    async fn step(&mut self) -> OperationResult {
         match self.operation {
             Operation::Write => {
                 let key = format!("written/{}", self.rng.random::<u64>());
-                let put = Put::generated(&self.bucket, &key, 1, OBJECT_BYTES);
+                let put = PutRequest::with_generated_content(&self.bucket, &key, 1, OBJECT_BYTES);
                 self.session.put(&put).await.map(|_| Ok(OBJECT_BYTES)).into()
             }
             Operation::Read => {
                 let key = stored_key(self.rng.random_range(0..self.key_count));
                 match self.session.get(&self.bucket, &key).await {
-                    Outcome::Ok(download) => download.verify(Content::new(&key, 1, OBJECT_BYTES), 0).await.into(),
+                    Outcome::Ok(download) => download.verify(ObjectContent::new(&key, 1, OBJECT_BYTES), 0).await.into(),
                     failure => failure.map(|_| Ok(0)).into(),
                 }
             }

@@ -1,20 +1,20 @@
 //! `events-bench`: measures the CPU cost of bucket notifications, and the throughput, latency and memory use of queues.
 //! Each measurement uses a new fleet.
 
-use super::{cluster_options, connect, parse_upload_events, queue_depth, retry, subscribe};
+use super::{cluster_options, connect, create_notification_queues, parse_upload_events, queue_depth, retry};
 use crate::{
     faults::PrivateCluster,
     limits::BENCH_VISIBILITY_SECONDS,
-    scenario::{harness::Scenario, new_bucket},
-    settings::{ServiceOptions, TestSite},
+    scenario::{create_unique_bucket, harness::ScenarioFixture},
+    settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
-    client::Put,
+    client::PutRequest,
     clock,
-    compare::{self, Case, Ratio, Side, WindowOptions, WindowResult},
-    driver::{Sample, StepResult},
-    limits::{LONG_POLL_SECONDS, MESSAGE_BATCH},
+    compare::{self, BenchmarkCase, ComparedService, RateRatio, WindowOptions, WindowResult},
+    driver::{OperationResult, WindowStats},
+    limits::{LONG_POLL_SECONDS, MESSAGE_BATCH_SIZE},
     machine,
 };
 use clap::{Args, ValueEnum, value_parser};
@@ -69,10 +69,10 @@ enum Part {
 /// queue.
 struct Bench<'b> {
     options: &'b Options,
-    scenario: &'b Scenario,
+    scenario: &'b ScenarioFixture,
     window_options: WindowOptions,
-    plain: Side,
-    notifying: Side,
+    plain: ComparedService,
+    notifying: ComparedService,
     queue: String,
 }
 
@@ -82,28 +82,28 @@ struct Bench<'b> {
 /// Fails if a request fails for a reason other than overload, or messages are missing. Slow results are not errors.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     for part in &options.parts {
-        let mut scenario = Scenario::open(&options.service, cluster_options(), "events-bench", 0, 0).await?;
+        let mut scenario = ScenarioFixture::start(&options.service, cluster_options(), "events-bench", 0, 0).await?;
         scenario.run(async |scenario| measure(options, scenario, *part).await).await?;
     }
     Ok(())
 }
 
-async fn measure(options: &Options, scenario: &Scenario, part: Part) -> anyhow::Result<()> {
-    let [queue] = subscribe(scenario, [""]).await?;
+async fn measure(options: &Options, scenario: &ScenarioFixture, part: Part) -> anyhow::Result<()> {
+    let [queue] = create_notification_queues(scenario, [""]).await?;
     let pids = pids(&scenario.site).await?;
-    let side = |name: &str, bucket| Side {
+    let side = |name: &str, bucket| ComparedService {
         name: name.into(),
         target: scenario.target.clone(),
         bucket,
-        pids: pids.clone(),
+        server_pids: pids.clone(),
         data_dir: None,
     };
 
-    let plain = side("without a notification", new_bucket(&scenario.target, "plain").await?);
+    let plain = side("without a notification", create_unique_bucket(&scenario.target, "plain").await?);
     let notifying = side("with a notification", scenario.bucket.clone());
     let window_duration = Duration::from_secs(options.seconds);
     let window_options =
-        WindowOptions { duration: window_duration, rounds: options.rounds, pause: PAUSE, delete_keys: 0 };
+        WindowOptions { duration: window_duration, rounds: options.rounds, pause: PAUSE, deletes_per_window: 0 };
     let bench = Bench { options, scenario, window_options, plain, notifying, queue };
     ensure!(bench.drain().await? > 0, "the queue did not receive the test event");
 
@@ -129,13 +129,19 @@ impl Bench<'_> {
     async fn measure_cpu(&self) -> anyhow::Result<()> {
         // The builds are compared first, while both fleets are equally empty.
         if let Some(programs) = &self.options.previous {
-            let site = TestSite::from_private_cluster(
+            let site = ServiceUnderTest::from_private_cluster(
                 PrivateCluster::start(&std::path::absolute(programs)?, cluster_options()).await?,
             )?;
             let target = site.create_account("previous").await?.target;
-            let bucket = new_bucket(&target, "plain").await?;
+            let bucket = create_unique_bucket(&target, "plain").await?;
             let pids = pids(&site).await?;
-            let previous = Side { name: "with the previous build".into(), target, bucket, pids, data_dir: None };
+            let previous = ComparedService {
+                name: "with the previous build".into(),
+                target,
+                bucket,
+                server_pids: pids,
+                data_dir: None,
+            };
             self.compare_cpu([&self.plain, &previous]).await?;
         }
 
@@ -146,23 +152,24 @@ impl Bench<'_> {
     }
 
     /// Returns the number of measured PUTs of the first side.
-    async fn compare_cpu(&self, sides: [&Side; 2]) -> anyhow::Result<u64> {
-        let case = Case::Put { bytes: OBJECT_BYTES, clients: self.client_count(1) };
+    async fn compare_cpu(&self, sides: [&ComparedService; 2]) -> anyhow::Result<u64> {
+        let case = BenchmarkCase::Put { bytes: OBJECT_BYTES, clients: self.client_count(1) };
         let comparison = compare::compare(case, sides, self.window_options).await?;
         let cpu_ms = |window: &WindowResult| {
             check_window(window)?;
             window.cost.server_cpu_ms_per_operation.context("the CPU time of a server is unknown")
         };
 
-        let pairs = comparison.a.iter().zip(&comparison.b).map(|(a, b)| Ok((cpu_ms(a)?, cpu_ms(b)?)));
+        let pairs = comparison.windows_a.iter().zip(&comparison.windows_b).map(|(a, b)| Ok((cpu_ms(a)?, cpu_ms(b)?)));
         let pairs = pairs.collect::<anyhow::Result<Vec<_>>>()?;
         print_ratio(&format!("CPU ms per {case}"), sides.map(|side| side.name.as_str()), &pairs, 3)?;
-        Ok(comparison.a.iter().map(|window| window.operations).sum())
+        Ok(comparison.windows_a.iter().map(|window| window.operations).sum())
     }
 
-    async fn put_rate(&self, side: &Side, clients: usize) -> anyhow::Result<f64> {
+    async fn put_rate(&self, side: &ComparedService, clients: usize) -> anyhow::Result<f64> {
         let window =
-            compare::measure_window(Case::Put { bytes: OBJECT_BYTES, clients }, side, self.window_options).await?;
+            compare::measure_window(BenchmarkCase::Put { bytes: OBJECT_BYTES, clients }, side, self.window_options)
+                .await?;
         check_window(&window)?;
         Ok(window.per_second)
     }
@@ -213,7 +220,7 @@ impl Bench<'_> {
     async fn measure_latency(&self, load_description: &str) -> anyhow::Result<()> {
         let mut uploader = connect(&self.scenario.target);
         let mut consumer = connect(&self.scenario.target);
-        let mut sample = Sample::empty();
+        let mut sample = WindowStats::empty();
         let mut rng = StdRng::seed_from_u64(0);
         for number in 0..self.options.samples {
             let key = format!("latency-{number}");
@@ -221,7 +228,7 @@ impl Bench<'_> {
                 // Pause, so that the consumer's long poll starts before the upload. The pause varies so that uploads do
                 // not synchronise with the node's timers.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(10..20))).await;
-                let put = Put::generated(&self.scenario.bucket, &key, 1, OBJECT_BYTES);
+                let put = PutRequest::with_generated_content(&self.scenario.bucket, &key, 1, OBJECT_BYTES);
                 retry("uploading", async || uploader.put(&put).await).await.map(|_| clock::now())
             };
 
@@ -238,7 +245,10 @@ impl Bench<'_> {
                 "expected the event of {key}, got {events:?}"
             );
 
-            sample.record(StepResult { bytes: 0, error: None }, received_at.saturating_duration_since(acknowledged_at));
+            sample.record(
+                OperationResult { bytes: 0, error: None },
+                received_at.saturating_duration_since(acknowledged_at),
+            );
             retry("deleting messages", async || consumer.delete_messages(&self.queue, &messages).await).await?;
         }
 
@@ -254,15 +264,15 @@ impl Bench<'_> {
         let nodes = self.scenario.nodes().await?;
         let clients = self.client_count(4);
         let body = "x".repeat(MESSAGE_BYTES);
-        let batches = (self.options.messages as usize).div_ceil(MEMORY_STEPS * MESSAGE_BATCH);
+        let batches = (self.options.messages as usize).div_ceil(MEMORY_STEPS * MESSAGE_BATCH_SIZE);
         let send = async |client: usize, should_consume: bool| {
             let mut session = connect(&self.scenario.target);
             for _ in (client..batches).step_by(clients) {
                 let sent_count =
                     retry("sending messages", async || session.send_messages(&self.queue, &body).await).await?;
                 ensure!(
-                    sent_count == MESSAGE_BATCH,
-                    "the queue accepted only {sent_count} of {MESSAGE_BATCH} messages"
+                    sent_count == MESSAGE_BATCH_SIZE,
+                    "the queue accepted only {sent_count} of {MESSAGE_BATCH_SIZE} messages"
                 );
 
                 if should_consume {
@@ -290,7 +300,7 @@ impl Bench<'_> {
             }
 
             let queue_depth = queue_depth(&mut connect(&self.scenario.target), &self.queue).await?;
-            let sent_count = step * batches * MESSAGE_BATCH;
+            let sent_count = step * batches * MESSAGE_BATCH_SIZE;
             ensure!(queue_depth >= sent_count, "the queue has only {queue_depth} of {sent_count} messages");
             print!("{queue_depth:>8} messages after {:>3} s:", (clock::now() - started_at).as_secs());
             for node in &nodes {
@@ -304,8 +314,8 @@ impl Bench<'_> {
     }
 }
 
-async fn pids(site: &TestSite) -> anyhow::Result<Vec<u32>> {
-    let processes = site.cluster.list().await?;
+async fn pids(site: &ServiceUnderTest) -> anyhow::Result<Vec<u32>> {
+    let processes = site.cluster.all_processes().await?;
     processes.iter().map(|process| process.pid.with_context(|| format!("{} is not running", process.name))).collect()
 }
 
@@ -321,7 +331,7 @@ fn check_window(WindowResult { operations, errors, .. }: &WindowResult) -> anyho
 
 /// Prints the geometric means of paired measurements, and their ratio.
 fn print_ratio(title: &str, [first, second]: [&str; 2], pairs: &[(f64, f64)], digits: usize) -> anyhow::Result<()> {
-    let Ratio { ratio, low, high, drift, .. } = Ratio::from_pairs(pairs).context("a measurement is zero")?;
+    let RateRatio { ratio, low, high, drift, .. } = RateRatio::from_pairs(pairs).context("a measurement is zero")?;
     let mean = (pairs.iter().map(|pair| pair.0.ln()).sum::<f64>() / pairs.len() as f64).exp();
     println!("{title}: {mean:.digits$} {first}, {:.digits$} {second}", mean / ratio);
     println!("  ratio {ratio:.2}, 95% interval {low:.2} to {high:.2}, drift {:.0}%", drift * 100.0);

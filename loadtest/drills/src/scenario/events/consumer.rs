@@ -1,14 +1,14 @@
 //! The consumer processes of the `events` test. A consumer prints each event before it deletes the message, so killing
 //! it may duplicate an event but cannot lose one.
 
-use super::{connect, ledger::Ledger, parse_upload_events, retry};
+use super::{connect, ledger::EventLedger, parse_upload_events, retry};
 use crate::{
     limits::{CONSUMER_CONNECTIONS, CONSUMER_VISIBILITY_SECONDS},
     settings::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
-    client::{Session, Target},
+    client::{S3Target, Session},
     driver::join_tasks,
     limits::LONG_POLL_SECONDS,
 };
@@ -40,7 +40,7 @@ pub struct Options {
 /// # Errors
 /// Fails if a request is rejected or keeps failing, a message is not an event, or standard output is closed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let site = options.service.open().await?;
+    let site = options.service.connect_or_start().await?;
     try_join_all((0..CONSUMER_CONNECTIONS).map(|_| consume(connect(&site.target), options))).await.map(drop)
 }
 
@@ -70,7 +70,12 @@ pub(super) struct Consumers {
 
 impl Consumers {
     /// Starts a consumer with the arguments of [`Options`], and records its events in `ledger`.
-    pub fn start(&mut self, target: &Target, arguments: &[&str], ledger: Arc<Mutex<Ledger>>) -> anyhow::Result<()> {
+    pub fn start(
+        &mut self,
+        target: &S3Target,
+        arguments: &[&str],
+        ledger: Arc<Mutex<EventLedger>>,
+    ) -> anyhow::Result<()> {
         let credentials = target.credentials();
         let mut child = Command::new(std::env::current_exe()?)
             .args(["events-consumer", "--endpoint", &target.endpoint(), "--region", &credentials.region])

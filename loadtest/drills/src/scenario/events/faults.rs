@@ -5,20 +5,21 @@
 //! every fault has happened.
 
 use super::{
-    cluster_options, connect, consumer::Consumers, is_transient, ledger::Ledger, queue_depth, retry, subscribe,
+    cluster_options, connect, consumer::Consumers, create_notification_queues, is_transient, ledger::EventLedger,
+    queue_depth, retry,
 };
 use crate::{
-    faults::Victim,
-    limits::{CONSUMERS, EVENTS_MOVE_TIMEOUT, OBJECT_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX},
-    scenario::harness::Scenario,
+    faults::VictimProcess,
+    limits::{CONSUMERS, EVENTS_MOVE_TIMEOUT, OBJECT_OPERATION_TIMEOUT, STATUS_POLL_INTERVAL, UPLOAD_PAUSE_MAX},
+    scenario::harness::ScenarioFixture,
     settings::ServiceOptions,
 };
 use anyhow::{Context as _, ensure};
-use bulkhead_api::{MoveState, Moves};
+use bulkhead_api::{MoveOverview, MoveState};
 use bulkhead_loadtest::{
-    client::{ListQuery, Put},
+    client::{ListQuery, PutRequest},
     clock,
-    fleet::Role,
+    fleet::ProcessRole,
     limits::{POLL_INTERVAL, RESTART_TIMEOUT},
 };
 use bulkhead_model::CellId;
@@ -74,8 +75,8 @@ const FAULTS: [Fault; 9] = [
 
 struct TestRun<'r> {
     options: &'r Options,
-    scenario: &'r Scenario,
-    ledger: Arc<Mutex<Ledger>>,
+    scenario: &'r ScenarioFixture,
+    ledger: Arc<Mutex<EventLedger>>,
     upload_attempts: Cell<u64>,
     /// The number of upload attempts when the account move started. `None` if no move is in progress.
     attempts_at_move_start: Cell<Option<u64>>,
@@ -89,12 +90,12 @@ struct TestRun<'r> {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     // Both cells store three copies of each upload, in their logs and indexes.
     let disk_bytes = u64::from(options.uploads) * (24 << 10);
-    let mut scenario = Scenario::open(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
+    let mut scenario = ScenarioFixture::start(&options.service, cluster_options(), "events", 0, disk_bytes).await?;
     scenario.run(async |scenario| run_test(options, scenario).await).await
 }
 
-async fn run_test(options: &Options, scenario: &Scenario) -> anyhow::Result<()> {
-    let [live_queue, backlog_queue] = subscribe(scenario, [LIVE_PREFIX, BACKLOG_PREFIX]).await?;
+async fn run_test(options: &Options, scenario: &ScenarioFixture) -> anyhow::Result<()> {
+    let [live_queue, backlog_queue] = create_notification_queues(scenario, [LIVE_PREFIX, BACKLOG_PREFIX]).await?;
     let run = TestRun {
         options,
         scenario,
@@ -115,7 +116,7 @@ async fn run_test(options: &Options, scenario: &Scenario) -> anyhow::Result<()> 
 
     let mut session = connect(&scenario.target);
     let query = ListQuery { bucket: &scenario.bucket, ..ListQuery::default() };
-    let listed_objects = retry("listing the bucket", async || session.list(&query).await).await?.objects;
+    let listed_objects = retry("listing the bucket", async || session.list_all(&query).await).await?.objects;
     let stored_objects: BTreeSet<_> =
         listed_objects.into_iter().map(|object| (object.key, object.etag.replace('"', ""))).collect();
     let ledger = run.ledger.lock();
@@ -146,13 +147,13 @@ impl TestRun<'_> {
             let key = format!("{}-{number}", if number.is_multiple_of(10) { BACKLOG_PREFIX } else { LIVE_PREFIX });
             // A few objects are too large for the index, and are stored as chunks.
             let bytes = if number.is_multiple_of(99) { 32 << 10 } else { 1 << 10 };
-            let outcome = session.put(&Put::generated(&self.scenario.bucket, &key, 1, bytes)).await;
+            let outcome = session.put(&PutRequest::with_generated_content(&self.scenario.bucket, &key, 1, bytes)).await;
 
-            if let Some(failure) = outcome.failure().filter(|_| is_transient(&outcome)) {
+            if let Some(failure) = outcome.failure_label().filter(|_| is_transient(&outcome)) {
                 *self.ledger.lock().failures.entry(failure).or_default() += 1;
                 tokio::time::sleep(POLL_INTERVAL).await;
             } else {
-                let etag = outcome.required("uploading")?.etag.replace('"', "");
+                let etag = outcome.require_ok("uploading")?.etag.replace('"', "");
                 self.ledger.lock().acknowledged.insert((key, etag));
             }
         }
@@ -213,11 +214,12 @@ impl TestRun<'_> {
             uploads > before.0 + usize::from(self.options.clients) && events > before.1
         };
 
-        if !clock::wait_until(OBJECT_TIMEOUT, has_advanced).await {
+        if !clock::wait_until(OBJECT_OPERATION_TIMEOUT, has_advanced).await {
             let after = self.progress();
             let failures = &self.ledger.lock().failures;
             anyhow::bail!(
-                "uploads and events went from {before:?} to only {after:?} in {OBJECT_TIMEOUT:?}: {failures:?}"
+                "uploads and events went from {before:?} to only {after:?} in {OBJECT_OPERATION_TIMEOUT:?}: \
+                 {failures:?}"
             );
         }
 
@@ -241,7 +243,7 @@ impl TestRun<'_> {
                 0 => return Ok(()),
                 remaining if remaining < min_depth => (min_depth, last_progress_at) = (remaining, clock::now()),
                 remaining => ensure!(
-                    clock::now() - last_progress_at < OBJECT_TIMEOUT,
+                    clock::now() - last_progress_at < OBJECT_OPERATION_TIMEOUT,
                     "{remaining} messages are stuck in {queue}"
                 ),
             }
@@ -252,7 +254,7 @@ impl TestRun<'_> {
 
     async fn kill_servers(&self, servers: Servers, cell: &CellId) -> anyhow::Result<String> {
         let cluster = &self.scenario.cluster;
-        let nodes = cluster.processes(Role::Cell, Some(cell)).await?;
+        let nodes = cluster.processes_with_role(ProcessRole::Cell, Some(cell)).await?;
         let leader = cluster.wait_for_leader(cell, RESTART_TIMEOUT).await?;
         let (description, processes) = match servers {
             Servers::Follower => {
@@ -260,10 +262,10 @@ impl TestRun<'_> {
             }
             Servers::Leader => ("the leader", vec![leader]),
             Servers::AllNodes => ("all nodes", nodes),
-            Servers::Routers => ("the routers", cluster.processes(Role::Router, None).await?),
+            Servers::Routers => ("the routers", cluster.processes_with_role(ProcessRole::Router, None).await?),
         };
 
-        let victims = processes.iter().map(Victim::identify).collect::<Result<Vec<_>, _>>()?;
+        let victims = processes.iter().map(VictimProcess::identify).collect::<Result<Vec<_>, _>>()?;
         let names: Vec<&str> = processes.iter().map(|process| process.name.as_str()).collect();
         ensure!(!names.is_empty(), "the fleet has no such process");
         cluster.kill(&names).await?;
@@ -273,7 +275,7 @@ impl TestRun<'_> {
         }
 
         cluster.start_all(&names).await?;
-        cluster.expect_ready(RESTART_TIMEOUT, "not ready after the restart").await?;
+        cluster.wait_until_ready(RESTART_TIMEOUT, "not ready after the restart").await?;
         Ok(format!("killed {description} ({})", names.join(", ")))
     }
 
@@ -282,12 +284,12 @@ impl TestRun<'_> {
     /// them again.
     async fn kill_consumers(&self, consumers: &mut Consumers, queue: &str) -> anyhow::Result<String> {
         consumers.kill().await?;
-        let unacknowledged_events = Arc::<Mutex<Ledger>>::default();
+        let unacknowledged_events = Arc::<Mutex<EventLedger>>::default();
         consumers.start(&self.scenario.target, &["--queue", queue, "--keep"], unacknowledged_events.clone())?;
 
         let unprocessed_count = || unacknowledged_events.lock().events.difference(&self.ledger.lock().events).count();
         ensure!(
-            clock::wait_until(OBJECT_TIMEOUT, async || unprocessed_count() > 0).await,
+            clock::wait_until(OBJECT_OPERATION_TIMEOUT, async || unprocessed_count() > 0).await,
             "the consumer received no event"
         );
 
@@ -299,19 +301,20 @@ impl TestRun<'_> {
 
     /// Moves the account out of `cell`, and sets `cell` to the destination.
     async fn move_account(&self, cell: &mut CellId) -> anyhow::Result<String> {
-        let Scenario { cluster, account, .. } = self.scenario;
+        let ScenarioFixture { cluster, account, .. } = self.scenario;
         let started_at = clock::now();
-        let nodes = cluster.processes(Role::Cell, None).await?;
+        let nodes = cluster.processes_with_role(ProcessRole::Cell, None).await?;
         let target_cell = nodes
             .into_iter()
             .filter_map(|process| process.cell)
             .find(|other| *other != *cell)
             .context("no second cell")?;
 
-        cluster.command(&["account", "move", &account.to_string(), "--to", target_cell.as_str(), "--wait=0"]).await?;
+        cluster.run_cli(&["account", "move", &account.to_string(), "--to", target_cell.as_str(), "--wait=0"]).await?;
         self.attempts_at_move_start.set(Some(self.upload_attempts.get()));
         loop {
-            let move_list: Moves = serde_json::from_str(&cluster.command(&["account", "moves", "--json"]).await?)?;
+            let move_list: MoveOverview =
+                serde_json::from_str(&cluster.run_cli(&["account", "moves", "--json"]).await?)?;
             let account_move = move_list
                 .moves
                 .into_iter()

@@ -5,7 +5,7 @@ use bulkhead_loadtest::limits::VIOLATIONS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct EventLedger {
     pub acknowledged: BTreeSet<KeyAndEtag>,
     /// The number of failed uploads for each error.
     pub failures: BTreeMap<String, u64>,
@@ -14,7 +14,7 @@ pub struct Ledger {
     pub duplicates: u64,
 }
 
-impl Ledger {
+impl EventLedger {
     pub fn record_event(&mut self, object: KeyAndEtag) {
         self.duplicates += u64::from(!self.events.insert(object));
     }
@@ -49,7 +49,7 @@ mod tests {
     }
 
     fn violations(acknowledged: &str, events: &str, stored_objects: &str) -> Vec<String> {
-        let mut ledger = Ledger { acknowledged: objects(acknowledged).collect(), ..Ledger::default() };
+        let mut ledger = EventLedger { acknowledged: objects(acknowledged).collect(), ..EventLedger::default() };
         objects(events).for_each(|object| ledger.record_event(object));
         ledger.violations(&objects(stored_objects).collect())
     }

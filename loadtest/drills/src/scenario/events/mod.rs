@@ -5,11 +5,11 @@ pub mod consumer;
 pub mod faults;
 mod ledger;
 
-use super::harness::Scenario;
-use crate::{faults::ClusterOptions, limits::OBJECT_TIMEOUT};
+use super::harness::ScenarioFixture;
+use crate::{faults::ClusterOptions, limits::OBJECT_OPERATION_TIMEOUT};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Message, Outcome, PayloadHash, ResponseError, Session, Target},
+    client::{Message, Outcome, PayloadSigning, ResponseError, S3Target, Session},
     clock,
 };
 use serde_json::Value;
@@ -22,13 +22,16 @@ fn cluster_options() -> ClusterOptions {
     ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() }
 }
 
-fn connect(target: &Arc<Target>) -> Session {
-    Session::new(target.clone(), PayloadHash::Signed)
+fn connect(target: &Arc<S3Target>) -> Session {
+    Session::new(target.clone(), PayloadSigning::Signed)
 }
 
 /// Creates a queue for each key prefix, and configures the scenario's bucket to notify it. Returns the URLs of the
 /// queues.
-async fn subscribe<const N: usize>(scenario: &Scenario, prefixes: [&str; N]) -> anyhow::Result<[String; N]> {
+async fn create_notification_queues<const N: usize>(
+    scenario: &ScenarioFixture,
+    prefixes: [&str; N],
+) -> anyhow::Result<[String; N]> {
     let mut session = connect(&scenario.target);
     let mut queues = prefixes.map(|_| String::new());
     let mut routes = Vec::new();
@@ -64,14 +67,14 @@ fn is_transient<T>(outcome: &Outcome<T>) -> bool {
     }
 }
 
-/// Retries a request after transient failures, for at most [`OBJECT_TIMEOUT`].
+/// Retries a request after transient failures, for at most [`OBJECT_OPERATION_TIMEOUT`].
 async fn retry<T>(description: &str, mut request: impl AsyncFnMut() -> Outcome<T>) -> anyhow::Result<T> {
     let attempt = async || {
         let outcome = request().await;
         if is_transient(&outcome) { Err(outcome) } else { Ok(outcome) }
     };
-    let (Ok(last_outcome) | Err(last_outcome)) = clock::retry(OBJECT_TIMEOUT, attempt).await;
-    last_outcome.required(description)
+    let (Ok(last_outcome) | Err(last_outcome)) = clock::retry(OBJECT_OPERATION_TIMEOUT, attempt).await;
+    last_outcome.require_ok(description)
 }
 
 /// Returns the key and ETag of each upload that the messages report. Skips `s3:TestEvent` messages, and fails on any

@@ -4,7 +4,7 @@
 use super::{expect_rejected_as_full, write_until_full};
 use crate::{
     faults::CapacityLimits,
-    scenario::{harness::Scenario, objects::Objects},
+    scenario::{harness::ScenarioFixture, objects::ObjectSet},
 };
 use bulkhead_loadtest::client::Rejection;
 
@@ -16,7 +16,7 @@ fn is_full_rejection(rejection: &Rejection) -> bool {
     rejection.status == 507 && rejection.code == "InsufficientStorage"
 }
 
-pub async fn run(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Result<()> {
+pub async fn run(scenario: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
     test_object_limit(scenario, limits).await?;
     test_byte_limit(scenario, limits).await?;
     println!(
@@ -26,8 +26,8 @@ pub async fn run(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Res
     Ok(())
 }
 
-async fn test_object_limit(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Result<()> {
-    let location = scenario.location();
+async fn test_object_limit(scenario: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
+    let location = scenario.bucket_location();
     let (mut objects, rejections) = write_until_full(location, "small", |_| SMALL_BYTES, is_full_rejection).await?;
     println!("objects: {} acknowledged, then refused:{rejections}", objects.length_by_key.len());
     anyhow::ensure!(
@@ -46,7 +46,7 @@ async fn test_object_limit(scenario: &mut Scenario, limits: CapacityLimits) -> a
     );
 
     objects.write(location, "small", &overwrite_lengths).await?;
-    objects.read(location).await?;
+    objects.read_and_verify(location).await?;
     // Each deleted object frees capacity for a new one.
     let keys_to_delete: Vec<_> =
         objects.length_by_key.iter().skip(5).take(10).map(|(key, length)| (key.clone(), *length)).collect();
@@ -61,12 +61,12 @@ async fn test_object_limit(scenario: &mut Scenario, limits: CapacityLimits) -> a
     );
 
     objects.length_by_key.extend(new_objects.length_by_key);
-    objects.read(location).await?;
+    objects.read_and_verify(location).await?;
     delete_all(scenario, &mut objects).await
 }
 
-async fn test_byte_limit(scenario: &mut Scenario, limits: CapacityLimits) -> anyhow::Result<()> {
-    let location = scenario.location();
+async fn test_byte_limit(scenario: &mut ScenarioFixture, limits: CapacityLimits) -> anyhow::Result<()> {
+    let location = scenario.bucket_location();
     let (mut objects, rejections) = write_until_full(location, "large", |_| LARGE_BYTES, is_full_rejection).await?;
     let accepted_bytes: u64 = objects.length_by_key.values().sum();
     println!("bytes: {accepted_bytes} of {} acknowledged, then refused:{rejections}", limits.bytes);
@@ -81,7 +81,7 @@ async fn test_byte_limit(scenario: &mut Scenario, limits: CapacityLimits) -> any
     expect_rejected_as_full(location, "one-too-many", remaining_bytes + 1, is_full_rejection).await?;
     objects.write(location, "rest", &[remaining_bytes]).await?;
     expect_rejected_as_full(location, "one-more", 1, is_full_rejection).await?;
-    objects.read(location).await?;
+    objects.read_and_verify(location).await?;
 
     // The capacity of deleted objects is available immediately.
     let keys_to_delete: Vec<_> =
@@ -89,11 +89,11 @@ async fn test_byte_limit(scenario: &mut Scenario, limits: CapacityLimits) -> any
     objects.delete(location, &keys_to_delete).await?;
     objects.write(location, "new", &[keys_to_delete[0].1, keys_to_delete[1].1]).await?;
     expect_rejected_as_full(location, "one-more", 1, is_full_rejection).await?;
-    objects.read(location).await?;
+    objects.read_and_verify(location).await?;
     delete_all(scenario, &mut objects).await
 }
 
-async fn delete_all(scenario: &Scenario, objects: &mut Objects) -> anyhow::Result<()> {
+async fn delete_all(scenario: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
     let keys: Vec<_> = objects.length_by_key.iter().map(|(key, length)| (key.clone(), *length)).collect();
-    objects.delete(scenario.location(), &keys).await.map(|_| ())
+    objects.delete(scenario.bucket_location(), &keys).await.map(|_| ())
 }

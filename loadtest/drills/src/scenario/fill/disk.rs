@@ -4,16 +4,16 @@
 
 use super::{Rejections, write_unless_full, write_until_full};
 use crate::{
-    limits::{REJECTIONS_IN_A_ROW, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
+    limits::{REJECTIONS_UNTIL_FULL, SPACE_RECLAIM_TIMEOUT, STATUS_POLL_INTERVAL},
     scenario::{
-        harness::{Scenario, node_reports},
-        objects::{Objects, put},
+        harness::{ScenarioFixture, node_reports},
+        objects::{ObjectSet, put},
     },
 };
 use anyhow::Context;
 use bulkhead_api::CellStorage;
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Rejection, Session},
+    client::{Outcome, PayloadSigning, Rejection, Session},
     clock,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -28,10 +28,10 @@ fn is_full_rejection(rejection: &Rejection) -> bool {
     rejection.status == 503 && rejection.code == "SlowDown" && rejection.message.contains("full")
 }
 
-pub async fn run(scenario: &mut Scenario) -> anyhow::Result<()> {
+pub async fn run(scenario: &mut ScenarioFixture) -> anyhow::Result<()> {
     let pids = pids(scenario).await?;
     let (mut objects, rejections) =
-        write_until_full(scenario.location(), "large", large_object_length, is_full_rejection).await?;
+        write_until_full(scenario.bucket_location(), "large", large_object_length, is_full_rejection).await?;
     let bytes: u64 = objects.length_by_key.values().sum();
     println!(
         "disk: {} objects ({} MiB) acknowledged, then refused:{rejections}",
@@ -41,13 +41,13 @@ pub async fn run(scenario: &mut Scenario) -> anyhow::Result<()> {
 
     let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
     println!("  {}", format_disk_usage(&storage));
-    anyhow::ensure!(node_reports(&storage).any(|node| node.disk.full), "no node reports a full disk");
+    anyhow::ensure!(node_reports(&storage).any(|node| node.disk_totals.full), "no node reports a full disk");
     check_inline_objects_rejected(scenario, &mut objects).await?;
 
-    let read_stats = objects.read(scenario.location()).await.context("on full disks")?;
+    let read_stats = objects.read_and_verify(scenario.bucket_location()).await.context("on full disks")?;
     println!("  read meanwhile: {read_stats}");
     let keys_to_delete = objects.random_subset(DELETED_PERCENT, &mut scenario.rng);
-    let delete_stats = objects.delete(scenario.location(), &keys_to_delete).await.context("on full disks")?;
+    let delete_stats = objects.delete(scenario.bucket_location(), &keys_to_delete).await.context("on full disks")?;
     println!("  deleted: {delete_stats}");
 
     let resume_time = wait_until_writes_resume(scenario, &mut objects).await?;
@@ -58,7 +58,8 @@ pub async fn run(scenario: &mut Scenario) -> anyhow::Result<()> {
         format_disk_usage(&storage)
     );
 
-    let final_read_stats = objects.read(scenario.location()).await.context("after the disks were full")?;
+    let final_read_stats =
+        objects.read_and_verify(scenario.bucket_location()).await.context("after the disks were full")?;
     anyhow::ensure!(pids == self::pids(scenario).await?, "a node was restarted meanwhile");
     println!("fill passed: disks filled to their reserve; in the end {final_read_stats}; no process was restarted");
     Ok(())
@@ -70,9 +71,9 @@ fn large_object_length(number: u64) -> u64 {
 }
 
 /// Checks that objects stored in the index are rejected before they use up the reserve.
-async fn check_inline_objects_rejected(scenario: &Scenario, objects: &mut Objects) -> anyhow::Result<()> {
-    let location = scenario.location();
-    let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
+async fn check_inline_objects_rejected(scenario: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<()> {
+    let location = scenario.bucket_location();
+    let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
     let mut accepted_count = 0_u64;
     let mut rejections = Rejections::default();
     loop {
@@ -88,7 +89,9 @@ async fn check_inline_objects_rejected(scenario: &Scenario, objects: &mut Object
         if accepted_count.is_multiple_of(1_000) {
             let storage = scenario.cluster.cell_details(&scenario.cell).await?.storage;
             let all_below_reserve = node_reports(&storage).all(|node| {
-                node.disk.free_bytes.is_some_and(|free| free < node.disk.reserve_bytes - node.disk.reserve_bytes / 8)
+                node.disk_totals
+                    .free_bytes
+                    .is_some_and(|free| free < node.disk_totals.reserve_bytes - node.disk_totals.reserve_bytes / 8)
             });
             anyhow::ensure!(
                 !all_below_reserve,
@@ -103,14 +106,14 @@ async fn check_inline_objects_rejected(scenario: &Scenario, objects: &mut Object
 }
 
 /// Tries to write until several writes in a row succeed. Returns how long that took.
-async fn wait_until_writes_resume(scenario: &Scenario, objects: &mut Objects) -> anyhow::Result<Duration> {
+async fn wait_until_writes_resume(scenario: &ScenarioFixture, objects: &mut ObjectSet) -> anyhow::Result<Duration> {
     let started_at = clock::now();
-    let mut session = Session::new(scenario.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(scenario.target.clone(), PayloadSigning::Unsigned);
     let mut consecutive_successes = 0;
     let mut number = 0;
     let mut first_success_at = None;
 
-    while consecutive_successes < REJECTIONS_IN_A_ROW {
+    while consecutive_successes < REJECTIONS_UNTIL_FULL {
         let key = format!("after/{number:06}");
         number += 1;
         match put(&mut session, &scenario.bucket, &key, MIB).await {
@@ -139,15 +142,15 @@ async fn wait_until_writes_resume(scenario: &Scenario, objects: &mut Objects) ->
     Ok(first_success_at.unwrap_or(started_at) - started_at)
 }
 
-async fn pids(scenario: &Scenario) -> anyhow::Result<BTreeMap<String, Option<u32>>> {
+async fn pids(scenario: &ScenarioFixture) -> anyhow::Result<BTreeMap<String, Option<u32>>> {
     Ok(scenario.nodes().await?.into_iter().map(|process| (process.name, process.pid)).collect())
 }
 
 fn format_disk_usage(storage: &CellStorage) -> String {
     let format_node = |node: &bulkhead_model::api::cell::NodeStorage| {
-        let free = node.disk.free_bytes.map_or_else(|| "?".to_owned(), |free| (free / MIB).to_string());
-        let full = if node.disk.full { "full" } else { "not full" };
-        format!("node {}: {full}, {free} MiB free, reserve {} MiB", node.node, node.disk.reserve_bytes / MIB)
+        let free = node.disk_totals.free_bytes.map_or_else(|| "?".to_owned(), |free| (free / MIB).to_string());
+        let full = if node.disk_totals.full { "full" } else { "not full" };
+        format!("node {}: {full}, {free} MiB free, reserve {} MiB", node.node, node.disk_totals.reserve_bytes / MIB)
     };
     node_reports(storage).map(format_node).collect::<Vec<_>>().join("; ")
 }
@@ -162,7 +165,7 @@ mod tests {
             status: 503,
             code: "SlowDown".into(),
             message: message.into(),
-            retry_after: None,
+            retry_after_seconds: None,
             not_executed: false,
         };
 

@@ -6,16 +6,16 @@ mod capacity_limits;
 mod disk;
 
 use super::{
-    harness::Scenario,
-    objects::{BucketLocation, Objects, put},
+    harness::ScenarioFixture,
+    objects::{BucketLocation, ObjectSet, put},
 };
 use crate::{
     faults::{CapacityLimits, ClusterOptions, check_disks_supported},
-    limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT, REJECTIONS_IN_A_ROW},
+    limits::{OBJECT_CLIENT_COUNT, OBJECT_OPERATION_TIMEOUT, REJECTIONS_UNTIL_FULL},
     settings::ServiceOptions,
 };
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Rejection, Session},
+    client::{Outcome, PayloadSigning, Rejection, Session},
     clock,
     limits::POLL_INTERVAL,
     report::parse_size,
@@ -78,7 +78,7 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
         };
 
         let cluster_options = ClusterOptions {
-            small_files: true,
+            small_logs_and_extents: true,
             fast_background_jobs: true,
             capacity: Some(limits),
             ..ClusterOptions::default()
@@ -86,7 +86,7 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
 
         let required_bytes = limits.bytes * 12;
         let mut scenario =
-            Scenario::open(&options.service, cluster_options, "fill", options.seed, required_bytes).await?;
+            ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, required_bytes).await?;
         scenario.run(async |scenario| capacity_limits::run(scenario, limits).await).await?;
     }
 
@@ -100,14 +100,14 @@ pub async fn run(options: &FillOptions) -> anyhow::Result<()> {
     }
 
     let cluster_options = ClusterOptions {
-        small_files: true,
+        small_logs_and_extents: true,
         fast_background_jobs: true,
         disk_bytes: Some(options.disk),
         ..ClusterOptions::default()
     };
 
     let mut scenario =
-        Scenario::open(&options.service, cluster_options, "fill", options.seed, options.disk * 3).await?;
+        ScenarioFixture::start(&options.service, cluster_options, "fill", options.seed, options.disk * 3).await?;
     scenario.run(async |scenario| disk::run(scenario).await).await
 }
 
@@ -119,20 +119,20 @@ type FullPredicate = fn(&Rejection) -> bool;
 ///
 /// # Errors
 /// Fails if a write is rejected as a client error, or is neither accepted nor rejected as full within
-/// [`OBJECT_TIMEOUT`].
+/// [`OBJECT_OPERATION_TIMEOUT`].
 async fn write_until_full(
     location: BucketLocation<'_>,
     prefix: &str,
     object_length: impl Fn(u64) -> u64 + Copy,
     is_full_rejection: FullPredicate,
-) -> anyhow::Result<(Objects, Rejections)> {
+) -> anyhow::Result<(ObjectSet, Rejections)> {
     let next_number = AtomicU64::new(0);
-    let clients = (0..OBJECT_CLIENTS).map(|_| async {
-        let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
-        let mut objects = Objects::default();
+    let clients = (0..OBJECT_CLIENT_COUNT).map(|_| async {
+        let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
+        let mut objects = ObjectSet::default();
         let mut rejections = Rejections::default();
         let mut consecutive_rejections = 0;
-        while consecutive_rejections < REJECTIONS_IN_A_ROW {
+        while consecutive_rejections < REJECTIONS_UNTIL_FULL {
             let number = next_number.fetch_add(1, Ordering::Relaxed);
             let key = format!("{prefix}/{number:06}");
             let length = object_length(number);
@@ -149,7 +149,7 @@ async fn write_until_full(
         anyhow::Ok((objects, rejections))
     });
 
-    let mut objects = Objects::default();
+    let mut objects = ObjectSet::default();
     let mut rejections = Rejections::default();
     for (client_objects, client_rejections) in try_join_all(clients).await? {
         objects.length_by_key.extend(client_objects.length_by_key);
@@ -166,7 +166,7 @@ async fn write_unless_full(
     is_full_rejection: FullPredicate,
     rejections: &mut Rejections,
 ) -> anyhow::Result<bool> {
-    let deadline = clock::now() + OBJECT_TIMEOUT;
+    let deadline = clock::now() + OBJECT_OPERATION_TIMEOUT;
     loop {
         let reason = match put(session, bucket, key, length).await {
             Outcome::Ok(()) => return Ok(true),
@@ -184,7 +184,7 @@ async fn write_unless_full(
 
         anyhow::ensure!(
             clock::now() < deadline,
-            "{key}: neither written nor refused as full in {OBJECT_TIMEOUT:?}: {reason}"
+            "{key}: neither written nor refused as full in {OBJECT_OPERATION_TIMEOUT:?}: {reason}"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -197,11 +197,11 @@ async fn expect_rejected_as_full(
     length: u64,
     is_full_rejection: FullPredicate,
 ) -> anyhow::Result<()> {
-    let mut session = Session::new(location.target.clone(), PayloadHash::Unsigned);
+    let mut session = Session::new(location.target.clone(), PayloadSigning::Unsigned);
     match put(&mut session, location.bucket, key, length).await {
         Outcome::Rejected(rejection) if is_full_rejection(&rejection) => Ok(()),
         Outcome::Ok(()) => anyhow::bail!("{key}: {length} bytes were accepted beyond the maximum"),
-        other => other.required(key),
+        other => other.require_ok(key),
     }
 }
 

@@ -7,11 +7,11 @@ use super::BUCKET;
 use crate::{
     limits::SCENARIO_REQUEST_TIMEOUT,
     oracle::WriteId,
-    scenario::traffic::{Errors, Sizes, content_of},
+    scenario::traffic::{Errors, SizeDistribution, content_of},
 };
 use anyhow::{anyhow, bail};
 use bulkhead_loadtest::{
-    client::{Condition, Outcome, PayloadHash, Put, PutResponse, Session, Target},
+    client::{Outcome, PayloadSigning, PutRequest, PutResponse, S3Target, Session, WriteCondition},
     limits::POLL_INTERVAL,
 };
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use std::sync::Arc;
 const KEY: &str = "chain";
 
 /// Runs until a response is wrong, and returns that error.
-pub async fn run(target: Arc<Target>, errors: Errors) -> anyhow::Error {
-    let session = Session::new(target, PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
+pub async fn run(target: Arc<S3Target>, errors: Errors) -> anyhow::Error {
+    let session = Session::new(target, PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let mut writer = ConditionalWriter { session, errors };
-    let mut condition = Condition::Absent;
+    let mut condition = WriteCondition::Absent;
     for version in 1.. {
         match writer.write_and_verify(version, &condition).await {
-            Ok(etag) => condition = Condition::Matches(etag),
+            Ok(etag) => condition = WriteCondition::Matches(etag),
             Err(error) => return error.context(format!("version {version} of the conditional writes")),
         }
     }
@@ -40,7 +40,7 @@ struct ConditionalWriter {
 
 impl ConditionalWriter {
     /// Writes a version, reads it back, and returns its ETag.
-    async fn write_and_verify(&mut self, version: u64, condition: &Condition) -> anyhow::Result<String> {
+    async fn write_and_verify(&mut self, version: u64, condition: &WriteCondition) -> anyhow::Result<String> {
         let mut may_be_written = false;
         loop {
             match self.write(version, condition).await {
@@ -60,7 +60,7 @@ impl ConditionalWriter {
             let read = self.session.get(BUCKET, KEY).await;
             let read = read.and_then(async |download| {
                 let etag = download.etag.clone();
-                let result = download.verify(content_of(KEY, WriteId(version), Sizes::Small), 0).await;
+                let result = download.verify(content_of(KEY, WriteId(version), SizeDistribution::Small), 0).await;
                 result.map(|result| result.map(|_| etag))
             });
 
@@ -72,12 +72,12 @@ impl ConditionalWriter {
         }
     }
 
-    async fn write(&mut self, version: u64, condition: &Condition) -> Outcome<PutResponse> {
-        let content = content_of(KEY, WriteId(version), Sizes::Small);
+    async fn write(&mut self, version: u64, condition: &WriteCondition) -> Outcome<PutResponse> {
+        let content = content_of(KEY, WriteId(version), SizeDistribution::Small);
         let session = &mut self.session;
         if version.is_multiple_of(2) {
             return session
-                .put(&Put { bucket: BUCKET, key: KEY, version, content, condition: condition.clone() })
+                .put(&PutRequest { bucket: BUCKET, key: KEY, version, content, condition: condition.clone() })
                 .await;
         }
 

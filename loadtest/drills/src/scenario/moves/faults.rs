@@ -1,14 +1,14 @@
 //! Crashes processes during an account move. The control plane, which holds the directory and directs the move, aborts
 //! at a fail point. Other processes are killed while it is down.
 
-use super::{BUCKET, Tenant};
+use super::{BUCKET, MovingTenant};
 use crate::limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Session},
+    client::{Outcome, PayloadSigning, Session},
     clock,
-    fleet::{Cluster, Role},
-    limits::{RESTART_TIMEOUT, VERIFY_TIMEOUT},
+    fleet::{Cluster, ProcessRole},
+    limits::{AVAILABILITY_TIMEOUT, RESTART_TIMEOUT},
 };
 
 const FENCED_FAIL_POINT: &str = "move-fenced";
@@ -34,17 +34,17 @@ const CRASH_POINTS: [(Option<(&str, u64)>, &str); 9] = [
 const VICTIM_COMBINATIONS: [[bool; 3]; 5] =
     [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
 
-pub async fn run_round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> {
+pub async fn run_round(tenant: &mut MovingTenant<'_>, round: usize) -> anyhow::Result<()> {
     let cluster = &tenant.site.cluster;
     let (fail_point, description) = CRASH_POINTS[round % CRASH_POINTS.len()];
     let process_name =
-        async |role| anyhow::Ok(cluster.processes(role, None).await?.pop().context("it is not listed")?.name);
-    let control_plane = process_name(Role::ControlPlane).await?;
+        async |role| anyhow::Ok(cluster.processes_with_role(role, None).await?.pop().context("it is not listed")?.name);
+    let control_plane = process_name(ProcessRole::ControlPlane).await?;
 
     let candidates = [
         cluster.wait_for_leader(&tenant.cell, RESTART_TIMEOUT).await?.name,
         cluster.wait_for_leader(&tenant.other_cell().parse()?, RESTART_TIMEOUT).await?.name,
-        process_name(Role::Router).await?,
+        process_name(ProcessRole::Router).await?,
     ];
 
     let mut victims: Vec<&str> = candidates
@@ -62,7 +62,7 @@ pub async fn run_round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<
 
     let is_control_plane_down = async || {
         cluster
-            .processes(Role::ControlPlane, None)
+            .processes_with_role(ProcessRole::ControlPlane, None)
             .await
             .is_ok_and(|processes| processes.iter().all(|process| !process.alive))
     };
@@ -93,7 +93,7 @@ pub async fn run_round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<
 
     wait_until_ready(cluster).await?;
     tenant.wait_for_move().await?;
-    tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+    tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
     tenant.verify().await?;
     println!("round {round}: {} died {description}; the account has moved, and every key is right", victims.join(", "));
     Ok(())
@@ -101,8 +101,8 @@ pub async fn run_round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<
 
 /// Checks that a read gets `503 SlowDown` while the source cell is fenced (no longer serves the account) and the
 /// control plane is down, so that the target cell cannot take over.
-async fn expect_slow_down_while_fenced(tenant: &Tenant<'_>) -> anyhow::Result<()> {
-    let mut session = Session::new(tenant.target.clone(), PayloadHash::Signed);
+async fn expect_slow_down_while_fenced(tenant: &MovingTenant<'_>) -> anyhow::Result<()> {
+    let mut session = Session::new(tenant.target.clone(), PayloadSigning::Signed);
     let read = session.get(BUCKET, "no-such-key").await.map(drop);
     ensure!(
         matches!(&read, Outcome::Rejected(rejection) if rejection.is_slow_down()),
@@ -112,5 +112,5 @@ async fn expect_slow_down_while_fenced(tenant: &Tenant<'_>) -> anyhow::Result<()
 }
 
 async fn wait_until_ready(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.expect_ready(RESTART_TIMEOUT, "not ready again").await
+    cluster.wait_until_ready(RESTART_TIMEOUT, "not ready again").await
 }

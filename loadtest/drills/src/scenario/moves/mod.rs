@@ -10,19 +10,19 @@ mod faults;
 
 use super::{
     probes::ProbeClients,
-    traffic::{Sizes, Traffic, verify},
+    traffic::{SizeDistribution, TrafficClients, verify},
 };
 use crate::{
     faults::ClusterOptions,
     limits::{MOVE_NEIGHBOUR_P99_RATIO_MAX, MOVE_PAUSE_MAX, MOVE_TIMEOUT, STATUS_POLL_INTERVAL},
-    settings::{ServiceOptions, TestSite},
+    settings::{ServiceOptions, ServiceUnderTest},
 };
 use anyhow::{Context as _, ensure};
-use bulkhead_api::{AccountMove, MoveState, Moves};
+use bulkhead_api::{AccountMove, MoveOverview, MoveState};
 use bulkhead_loadtest::{
-    client::{Target, create_first_bucket},
+    client::{S3Target, create_first_bucket},
     clock,
-    limits::VERIFY_TIMEOUT,
+    limits::AVAILABILITY_TIMEOUT,
 };
 use bulkhead_model::{AccountId, CellId};
 use clap::Args;
@@ -60,12 +60,12 @@ pub struct Options {
 }
 
 /// The account that moves, and its clients.
-struct Tenant<'s> {
-    site: &'s TestSite,
+struct MovingTenant<'s> {
+    site: &'s ServiceUnderTest,
     id: AccountId,
     cell: CellId,
-    target: Arc<Target>,
-    traffic: Traffic,
+    target: Arc<S3Target>,
+    traffic: TrafficClients,
 }
 
 /// Runs all parts.
@@ -75,26 +75,27 @@ struct Tenant<'s> {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let site = options
         .service
-        .open_private(ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() })
+        .start_private_cluster(ClusterOptions { high_request_capacity: true, ..ClusterOptions::default() })
         .await?;
 
     let result = run_parts(&site, options).await;
     if result.is_err() {
-        let moves = site.cluster.command(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
-        eprintln!("{}\n{moves}", site.logs());
+        let moves = site.cluster.run_cli(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
+        eprintln!("{}\n{moves}", site.log_tails());
     }
     result
 }
 
-async fn run_parts(site: &TestSite, options: &Options) -> anyhow::Result<()> {
+async fn run_parts(site: &ServiceUnderTest, options: &Options) -> anyhow::Result<()> {
     let account = site.create_account("moving").await?;
     create_first_bucket(&account.target, BUCKET).await?;
-    let traffic = Traffic::start(&account.target, BUCKET, options.clients - 1, options.seed, Sizes::Small);
+    let traffic =
+        TrafficClients::start(&account.target, BUCKET, options.clients - 1, options.seed, SizeDistribution::Small);
     let conditional_writer = conditional_writer::run(account.target.clone(), traffic.errors.clone());
-    let mut tenant = Tenant { site, id: account.id, cell: account.cell, target: account.target, traffic };
+    let mut tenant = MovingTenant { site, id: account.id, cell: account.cell, target: account.target, traffic };
 
     let parts = async {
-        tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         let missed_targets = measure_moves(&mut tenant, options.moves).await?;
         test_undo(&mut tenant, Duration::from_secs(options.undo_after)).await?;
 
@@ -122,13 +123,13 @@ async fn run_parts(site: &TestSite, options: &Options) -> anyhow::Result<()> {
 
 /// Moves the account back and forth. Each move is followed by an idle period of the same length. Returns the missed
 /// performance targets.
-async fn measure_moves(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<String>> {
+async fn measure_moves(tenant: &mut MovingTenant<'_>, moves: usize) -> anyhow::Result<Vec<String>> {
     let mut neighbours = Vec::new();
     for cell in CELLS {
         let account = tenant.site.create_account("neighbour").await?;
         let bucket = format!("neighbour-{cell}");
         if account.cell.as_str() != cell {
-            tenant.site.cluster.command(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
+            tenant.site.cluster.run_cli(&["account", "move", &account.id.to_string(), "--to", cell]).await?;
         }
         create_first_bucket(&account.target, &bucket).await?;
         neighbours.push(ProbeClients::start(&account.target, &bucket, NEIGHBOUR_CLIENTS, NEIGHBOUR_REQUEST_INTERVAL));
@@ -140,11 +141,11 @@ async fn measure_moves(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<
     let mut idle_spans = Vec::new();
     for number in 0..moves {
         if number > 0 && number % 2 == 0 {
-            tenant.site.cluster.command(&["account", "moves", "release", &tenant.id.to_string(), "--yes"]).await?;
+            tenant.site.cluster.run_cli(&["account", "moves", "release", &tenant.id.to_string(), "--yes"]).await?;
             // Empty the account's undo log by disabling and re-enabling it. Otherwise each full copy would include all
             // objects overwritten so far, and take longer than the one before.
             for days in ["0", "default"] {
-                tenant.site.cluster.command(&["account", "undo-log", &tenant.id.to_string(), "--days", days]).await?;
+                tenant.site.cluster.run_cli(&["account", "undo-log", &tenant.id.to_string(), "--days", days]).await?;
             }
         }
 
@@ -161,7 +162,7 @@ async fn measure_moves(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<
             finished_move.pause_ms
         );
 
-        tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+        tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
         tokio::time::sleep(finished_at - started_at).await;
         pauses.push(pause);
         pauses_including_idle.push(tenant.traffic.acks.longest_pause(clock::now()));
@@ -206,21 +207,21 @@ fn percentile(durations: &mut [Duration], percent: usize) -> Duration {
     durations.get((durations.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
 }
 
-async fn test_undo(tenant: &mut Tenant<'_>, delay: Duration) -> anyhow::Result<()> {
+async fn test_undo(tenant: &mut MovingTenant<'_>, delay: Duration) -> anyhow::Result<()> {
     tenant.start_move().await?;
     tenant.wait_for_move().await?;
-    tenant.traffic.wait_for_writes(VERIFY_TIMEOUT).await?;
+    tenant.traffic.wait_for_writes(AVAILABILITY_TIMEOUT).await?;
     tokio::time::sleep(delay).await;
 
     let writes = tenant.traffic.acks.count_since_reset();
     let started_at = clock::now();
-    tenant.site.cluster.command(&["account", "moves", "undo", &tenant.id.to_string(), "--wait=0"]).await?;
+    tenant.site.cluster.run_cli(&["account", "moves", "undo", &tenant.id.to_string(), "--wait=0"]).await?;
     tenant.wait_for_move().await?;
     println!("undone in {:.1?}, after {writes} writes in {delay:?} at the target", clock::now() - started_at);
     tenant.verify().await
 }
 
-impl Tenant<'_> {
+impl MovingTenant<'_> {
     /// Returns the cell that the account is not in.
     fn other_cell(&self) -> &'static str {
         CELLS[usize::from(self.cell.as_str() == CELLS[0])]
@@ -228,16 +229,16 @@ impl Tenant<'_> {
 
     async fn start_move(&self) -> anyhow::Result<()> {
         let arguments = ["account", "move", &self.id.to_string(), "--to", self.other_cell(), "--wait=0"];
-        self.site.cluster.command(&arguments).await.map(drop)
+        self.site.cluster.run_cli(&arguments).await.map(drop)
     }
 
     /// Waits until the account has moved to the other cell.
     async fn wait_for_move(&mut self) -> anyhow::Result<AccountMove> {
         let deadline = clock::now() + MOVE_TIMEOUT;
         loop {
-            self.traffic.check()?;
-            let output = self.site.cluster.command(&["account", "moves", "--json"]).await;
-            let moves = output.and_then(|text| Ok(serde_json::from_str::<Moves>(&text)?.moves));
+            self.traffic.check_no_violations()?;
+            let output = self.site.cluster.run_cli(&["account", "moves", "--json"]).await;
+            let moves = output.and_then(|text| Ok(serde_json::from_str::<MoveOverview>(&text)?.moves));
             let current_move = moves.map(|moves| {
                 moves
                     .into_iter()
@@ -260,7 +261,7 @@ impl Tenant<'_> {
     }
 
     async fn verify(&self) -> anyhow::Result<()> {
-        self.traffic.check()?;
-        verify::all_keys(&self.traffic, &self.target, BUCKET).await.map(drop)
+        self.traffic.check_no_violations()?;
+        verify::verify_all_keys(&self.traffic, &self.target, BUCKET).await.map(drop)
     }
 }

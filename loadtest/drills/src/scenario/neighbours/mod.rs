@@ -16,11 +16,11 @@ mod tenants;
 
 use crate::{
     faults::ClusterOptions,
-    settings::{ServiceOptions, TestSite},
+    settings::{ServiceOptions, ServiceUnderTest},
 };
-use bulkhead_loadtest::driver::{RunTiming, Sample};
+use bulkhead_loadtest::driver::{RunTiming, WindowStats};
 use clap::Args;
-use noise::{Destination, Kind, NoisePlan};
+use noise::{Destination, NoiseKind, NoisePlan};
 use quiet::{Operation, QuietStats};
 use std::{fmt, time::Duration};
 use tenants::Tenant;
@@ -52,7 +52,7 @@ pub struct NeighboursOptions {
     times: f64,
     /// Kinds of requests that the noisy account sends
     #[arg(long, value_delimiter = ',', value_enum, default_value = "small-puts,large-puts,listings,deletes")]
-    kinds: Vec<Kind>,
+    kinds: Vec<NoiseKind>,
     /// Disable tenant isolation in the temporary fleet
     #[arg(long)]
     without_isolation: bool,
@@ -95,11 +95,11 @@ pub async fn run(options: &NeighboursOptions) -> anyhow::Result<()> {
 /// affected more than allowed.
 async fn run_once(options: &NeighboursOptions, is_isolated: bool) -> anyhow::Result<Vec<String>> {
     let site = if is_isolated && !options.both {
-        options.service.open().await?
+        options.service.connect_or_start().await?
     } else {
         options
             .service
-            .open_private(ClusterOptions { without_isolation: !is_isolated, ..ClusterOptions::default() })
+            .start_private_cluster(ClusterOptions { without_isolation: !is_isolated, ..ClusterOptions::default() })
             .await?
     };
 
@@ -119,7 +119,7 @@ async fn run_once(options: &NeighboursOptions, is_isolated: bool) -> anyhow::Res
 /// Common parameters of all measurements on one cluster.
 struct TestRun<'r> {
     options: &'r NeighboursOptions,
-    site: &'r TestSite,
+    site: &'r ServiceUnderTest,
     noisy: &'r Tenant,
     quiet: &'r [Tenant],
 }
@@ -128,7 +128,7 @@ struct TestRun<'r> {
 struct Round {
     without_noise: QuietStats,
     with_noise: QuietStats,
-    noise: Sample,
+    noise: WindowStats,
 }
 
 impl Round {
@@ -143,7 +143,7 @@ const P99: f64 = 0.99;
 impl TestRun<'_> {
     /// Measures the quiet accounts under one kind of noise, with or without enforcement of the noisy account's limit.
     /// Returns the violations.
-    async fn measure_with_noise(&self, kind: Kind, is_limited: bool) -> anyhow::Result<Vec<String>> {
+    async fn measure_with_noise(&self, kind: NoiseKind, is_limited: bool) -> anyhow::Result<Vec<String>> {
         let options = self.options;
         // Prepare enough keys to delete. The noise runs 1.5 times as long as the measurement, and each client may have
         // one more request in flight.
@@ -198,10 +198,10 @@ impl TestRun<'_> {
     }
 
     /// Runs one window. The noisy account starts before the quiet ones are measured and stops after them.
-    async fn run_window(&self, plan: NoisePlan, destination: Destination) -> anyhow::Result<(QuietStats, Sample)> {
+    async fn run_window(&self, plan: NoisePlan, destination: Destination) -> anyhow::Result<(QuietStats, WindowStats)> {
         let rate = self.options.rate;
         let window = Duration::from_secs(self.options.seconds);
-        let run_timing = RunTiming { ramp_up: window / 4, window: window + window / 4 };
+        let run_timing = RunTiming { ramp_up: window / 4, measuring_window: window + window / 4 };
         let quiet_stats = async {
             tokio::time::sleep(run_timing.ramp_up).await;
             quiet::measure(self.quiet, rate, window).await
@@ -212,20 +212,20 @@ impl TestRun<'_> {
         Ok((stats?, noise?))
     }
 
-    async fn set_limit(&self, kind: Kind, value: &str) -> anyhow::Result<()> {
-        self.site.cluster.limit_account(self.noisy.account, &[kind.limit().0, value]).await
+    async fn set_limit(&self, kind: NoiseKind, value: &str) -> anyhow::Result<()> {
+        self.site.cluster.set_account_limits(self.noisy.account, &[kind.limit().0, value]).await
     }
 }
 
 /// Requests sent per second, whatever their outcome.
-fn offered_per_second(sample: &Sample) -> f64 {
+fn offered_per_second(sample: &WindowStats) -> f64 {
     let failed: u64 = sample.errors.values().sum();
     if sample.seconds > 0.0 { (sample.operations + failed) as f64 / sample.seconds } else { 0.0 }
 }
 
 /// A row of the table.
 struct TableRow<'r> {
-    kind: Kind,
+    kind: NoiseKind,
     limit: Option<f64>,
     round: &'r Round,
 }
@@ -267,7 +267,7 @@ impl Round {
 
 /// Returns the ways in which the quiet accounts were affected more than allowed, and prints the stats that are
 /// evaluated.
-fn evaluate(p99_factor: f64, kind: Kind, rounds: &[Round]) -> Vec<String> {
+fn evaluate(p99_factor: f64, kind: NoiseKind, rounds: &[Round]) -> Vec<String> {
     let kind = kind.name();
     let (errors, rejected) = rounds.iter().fold((0, 0), |(errors, rejected), round| {
         (errors + round.with_noise.errors.values().sum::<u64>(), rejected + round.with_noise.rejected_count)
@@ -329,13 +329,13 @@ mod tests {
     }
 
     fn round(without_noise: u64, with_noise: u64) -> Round {
-        let noise = Sample { operations: 1, seconds: 1.0, ..Sample::empty() };
+        let noise = WindowStats { operations: 1, seconds: 1.0, ..WindowStats::empty() };
         Round { without_noise: stats_with_latency(without_noise), with_noise: stats_with_latency(with_noise), noise }
     }
 
     #[test]
     fn higher_p99_and_failed_requests_are_violations() {
-        let violations = |rounds: &[Round]| evaluate(1.25, Kind::SmallPuts, rounds);
+        let violations = |rounds: &[Round]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
         assert_eq!(violations(&[round(100, 120)]), Vec::<String>::new());
         assert!(violations(&[round(100, 130)])[0].contains("p99"));
         let mut round_with_rejection = round(100, 100);
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     fn one_slow_round_passes_but_a_slow_majority_fails() {
-        let violations = |rounds: &[Round]| evaluate(1.25, Kind::SmallPuts, rounds);
+        let violations = |rounds: &[Round]| evaluate(1.25, NoiseKind::SmallPuts, rounds);
         assert!(violations(&[round(10, 11), round(10, 40), round(20, 22)]).is_empty());
         assert_eq!(violations(&[round(10, 11), round(10, 14), round(10, 13)]).len(), 1);
         assert!((median(&[1.0, 2.0, 4.0, 9.0]) - 3.0).abs() < 1e-9);

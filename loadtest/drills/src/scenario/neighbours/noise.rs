@@ -10,7 +10,7 @@ use crate::idle_priority::run_at_idle_priority;
 use bulkhead_loadtest::{
     client::{ListQuery, Outcome, Session},
     clock,
-    driver::{RunTiming, Sample, StepResult, Worker, closed_loop},
+    driver::{LoadWorker, OperationResult, RunTiming, WindowStats, run_closed_loop},
     limits::POLL_INTERVAL,
     null_server,
 };
@@ -27,7 +27,7 @@ const LARGE_BYTES: u64 = 8 << 20;
 
 /// Requests that the noisy account sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Kind {
+pub enum NoiseKind {
     /// PUTs of 4 KiB.
     SmallPuts,
     /// PUTs of 8 MiB.
@@ -38,7 +38,7 @@ pub enum Kind {
     Deletes,
 }
 
-impl Kind {
+impl NoiseKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::SmallPuts => "small PUTs",
@@ -75,7 +75,7 @@ impl Kind {
 /// Parameters of the noise.
 #[derive(Debug, Clone, Copy)]
 pub struct NoisePlan {
-    pub kind: Kind,
+    pub kind: NoiseKind,
     /// Load as a multiple of the limit.
     pub limit_multiple: f64,
     /// Concurrent clients.
@@ -103,7 +103,7 @@ pub async fn generate(
     plan: NoisePlan,
     run_timing: RunTiming,
     destination: Destination,
-) -> anyhow::Result<Sample> {
+) -> anyhow::Result<WindowStats> {
     let tenant = tenant.clone();
     let work = move || async move {
         if destination == Destination::Service {
@@ -119,14 +119,14 @@ pub async fn generate(
     run_at_idle_priority("noise", work).await?
 }
 
-async fn run_clients(tenant: &Tenant, plan: NoisePlan, run_timing: RunTiming) -> Sample {
+async fn run_clients(tenant: &Tenant, plan: NoisePlan, run_timing: RunTiming) -> WindowStats {
     // The clients' first requests are spread over one interval.
     let now = clock::now();
     let NoisePlan { kind, limit_multiple, clients, delete_key_range: (first_key, end_key) } = plan;
     let next_key = Arc::new(AtomicU64::new(first_key));
     let first_due_at = |client: usize| now + Duration::from_secs_f64(client as f64 / kind.offered_rate(limit_multiple));
     let interval = Duration::from_secs_f64(clients as f64 / kind.offered_rate(limit_multiple));
-    let stop_at = now + run_timing.ramp_up + run_timing.window + POLL_INTERVAL;
+    let stop_at = now + run_timing.ramp_up + run_timing.measuring_window + POLL_INTERVAL;
 
     let new_client = |client_index| NoisyClient {
         tenant: tenant.clone(),
@@ -142,14 +142,14 @@ async fn run_clients(tenant: &Tenant, plan: NoisePlan, run_timing: RunTiming) ->
         stop_at,
     };
 
-    closed_loop((0..clients).map(new_client).collect(), run_timing, || ()).await
+    run_closed_loop((0..clients).map(new_client).collect(), run_timing, || ()).await
 }
 
 /// A client of the noisy account.
 struct NoisyClient {
     tenant: Tenant,
     session: Session,
-    kind: Kind,
+    kind: NoiseKind,
     client_index: usize,
     request_count: u64,
     /// The next key to delete and the end of the range, shared by all clients.
@@ -164,12 +164,12 @@ struct NoisyClient {
     stop_at: Instant,
 }
 
-impl Worker for NoisyClient {
-    async fn step(&mut self) -> StepResult {
+impl LoadWorker for NoisyClient {
+    async fn step(&mut self) -> OperationResult {
         self.request_count += 1;
         tokio::time::sleep_until(self.due_at.min(self.stop_at).into()).await;
         if self.due_at >= self.stop_at {
-            return StepResult { bytes: 0, error: None };
+            return OperationResult { bytes: 0, error: None };
         }
 
         // If this request is late, shift the schedule instead of catching up with a burst, because each client sends
@@ -180,16 +180,18 @@ impl Worker for NoisyClient {
         let session = &mut self.session;
         let key = format!("noise/{}/{}", self.client_index, self.request_count % 4);
         let outcome = match self.kind {
-            Kind::SmallPuts => self.tenant.put(session, &key, SMALL_OBJECT_BYTES).await,
-            Kind::LargePuts => self.tenant.put(session, &format!("noise/{}", self.client_index), LARGE_BYTES).await,
-            Kind::Listings => {
+            NoiseKind::SmallPuts => self.tenant.put(session, &key, SMALL_OBJECT_BYTES).await,
+            NoiseKind::LargePuts => {
+                self.tenant.put(session, &format!("noise/{}", self.client_index), LARGE_BYTES).await
+            }
+            NoiseKind::Listings => {
                 let query = ListQuery { bucket: &bucket, prefix: "listed/", ..ListQuery::default() };
                 session.list_page(&query, None).await.map(drop)
             }
-            Kind::Deletes => {
+            NoiseKind::Deletes => {
                 let key = *self.pending_delete.get_or_insert_with(|| self.next_key.fetch_add(1, Ordering::Relaxed));
                 if key >= self.end_key {
-                    return StepResult {
+                    return OperationResult {
                         bytes: 0,
                         error: Some("no key is left to be deleted: give it more".to_owned()),
                     };
@@ -201,7 +203,7 @@ impl Worker for NoisyClient {
             }
         };
 
-        StepResult { bytes: 0, error: outcome.into_result().err() }
+        OperationResult { bytes: 0, error: outcome.into_result().err() }
     }
 }
 
@@ -213,7 +215,8 @@ mod tests {
     #[test]
     fn noisy_account_limits_are_half_of_declared_capacity() {
         let capacity = Blueprint::parse(include_str!("../../../../../blueprints/dev.toml")).expect("valid").capacity;
-        let limits = [Kind::SmallPuts, Kind::LargePuts, Kind::Listings, Kind::Deletes].map(|kind| kind.limit().1);
+        let limits = [NoiseKind::SmallPuts, NoiseKind::LargePuts, NoiseKind::Listings, NoiseKind::Deletes]
+            .map(|kind| kind.limit().1);
         let write_bytes_per_second = capacity.bytes_per_second / 2;
         let declared =
             [capacity.puts_per_second, write_bytes_per_second, capacity.lists_per_second, capacity.puts_per_second];

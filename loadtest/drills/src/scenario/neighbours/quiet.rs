@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use bulkhead_loadtest::{
     client::{Outcome, Session},
     clock,
-    latency::Latencies,
+    latency::LatencyHistogram,
 };
 use parking_lot::Mutex;
 use std::{
@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 /// Results of the quiet accounts. Latencies count from when a request was due.
 #[derive(Clone)]
 pub struct QuietStats {
-    reads: Latencies,
-    writes: Latencies,
+    reads: LatencyHistogram,
+    writes: LatencyHistogram,
     pub rejected_count: u64,
     pub errors: BTreeMap<String, u64>,
 }
@@ -51,12 +51,17 @@ impl RequestResult {
 
 impl QuietStats {
     pub fn new() -> Self {
-        Self { reads: Latencies::default(), writes: Latencies::default(), rejected_count: 0, errors: BTreeMap::new() }
+        Self {
+            reads: LatencyHistogram::default(),
+            writes: LatencyHistogram::default(),
+            rejected_count: 0,
+            errors: BTreeMap::new(),
+        }
     }
 
     pub fn add(&mut self, other: &Self) {
-        self.reads.add(&other.reads);
-        self.writes.add(&other.writes);
+        self.reads.merge(&other.reads);
+        self.writes.merge(&other.writes);
         self.rejected_count += other.rejected_count;
         for (error, count) in &other.errors {
             *self.errors.entry(error.clone()).or_default() += count;
@@ -98,7 +103,7 @@ impl QuietStats {
     /// A latency quantile of all requests, in milliseconds.
     pub fn latency_ms(&self, quantile: f64) -> f64 {
         let mut combined = self.reads.clone();
-        combined.add(&self.writes);
+        combined.merge(&self.writes);
         combined.quantile_ms(quantile)
     }
 

@@ -1,14 +1,14 @@
 //! Creates the accounts of the `neighbours` test and the initial objects in their buckets.
 
-use super::noise::Kind;
+use super::noise::NoiseKind;
 use crate::{
-    scenario::new_bucket,
-    settings::{NewAccount, TestSite},
+    scenario::create_unique_bucket,
+    settings::{NewAccount, ServiceUnderTest},
 };
 use bulkhead_loadtest::{
-    client::{Outcome, PayloadHash, Put, ResponseError, Session, Target},
+    client::{Outcome, PayloadSigning, PutRequest, ResponseError, S3Target, Session},
     populate::populate,
-    workload::Content,
+    workload::ObjectContent,
 };
 use bulkhead_model::{AccountId, CellId};
 use std::{net::SocketAddr, sync::Arc};
@@ -25,14 +25,14 @@ const FILL_CLIENTS: u64 = 64;
 #[derive(Clone)]
 pub struct Tenant {
     pub account: AccountId,
-    target: Arc<Target>,
+    target: Arc<S3Target>,
     pub bucket: Arc<str>,
 }
 
 impl Tenant {
     pub async fn new(account: NewAccount, name: &str) -> anyhow::Result<Self> {
         let NewAccount { id, target, .. } = account;
-        let bucket = new_bucket(&target, name).await?;
+        let bucket = create_unique_bucket(&target, name).await?;
         Ok(Self { account: id, target, bucket: bucket.into() })
     }
 
@@ -42,16 +42,16 @@ impl Tenant {
     }
 
     pub fn session(&self) -> Session {
-        Session::new(self.target.clone(), PayloadHash::Unsigned)
+        Session::new(self.target.clone(), PayloadSigning::Unsigned)
     }
 
     pub async fn put(&self, session: &mut Session, key: &str, bytes: u64) -> Outcome<()> {
-        let put = Put::generated(&self.bucket, key, 1, bytes);
+        let put = PutRequest::with_generated_content(&self.bucket, key, 1, bytes);
         session.put(&put).await.map(drop)
     }
 
     pub async fn get(&self, session: &mut Session, key: &str) -> Outcome<()> {
-        let expected = Content::new(key, 1, SMALL_OBJECT_BYTES);
+        let expected = ObjectContent::new(key, 1, SMALL_OBJECT_BYTES);
         let outcome = session.get_verified(&self.bucket, key, expected).await;
         match outcome {
             Outcome::Ok(Err(mismatch)) => {
@@ -66,7 +66,7 @@ impl Tenant {
 ///
 /// # Errors
 /// Fails if the account cannot be created.
-pub async fn create_noisy(site: &TestSite) -> anyhow::Result<(Tenant, CellId)> {
+pub async fn create_noisy(site: &ServiceUnderTest) -> anyhow::Result<(Tenant, CellId)> {
     let noisy = site.create_account("noisy").await?;
     let cell = noisy.cell.clone();
     Ok((Tenant::new(noisy, "noisy").await?, cell))
@@ -76,7 +76,11 @@ pub async fn create_noisy(site: &TestSite) -> anyhow::Result<(Tenant, CellId)> {
 ///
 /// # Errors
 /// Fails if an account cannot be created, or too few are placed in that cell after `count * 10` attempts.
-pub async fn create_quiet(count: usize, (_, cell): &(Tenant, CellId), site: &TestSite) -> anyhow::Result<Vec<Tenant>> {
+pub async fn create_quiet(
+    count: usize,
+    (_, cell): &(Tenant, CellId),
+    site: &ServiceUnderTest,
+) -> anyhow::Result<Vec<Tenant>> {
     let mut tenants = Vec::new();
     for attempt in 0..count * 10 {
         if tenants.len() == count {
@@ -89,7 +93,7 @@ pub async fn create_quiet(count: usize, (_, cell): &(Tenant, CellId), site: &Tes
             tenant
                 .put(&mut tenant.session(), READ_KEY, SMALL_OBJECT_BYTES)
                 .await
-                .required("the object that is read")?;
+                .require_ok("the object that is read")?;
             tenants.push(tenant);
         }
     }
@@ -99,13 +103,13 @@ pub async fn create_quiet(count: usize, (_, cell): &(Tenant, CellId), site: &Tes
 }
 
 /// Creates the keys that the noisy account lists, or the `delete_count` keys that it deletes.
-pub async fn prepare(kind: Kind, noisy: &Tenant, delete_count: u64) -> anyhow::Result<()> {
+pub async fn prepare(kind: NoiseKind, noisy: &Tenant, delete_count: u64) -> anyhow::Result<()> {
     let key_count = match kind {
-        Kind::SmallPuts | Kind::LargePuts => return Ok(()),
-        Kind::Listings => LISTED_KEYS,
-        Kind::Deletes => delete_count,
+        NoiseKind::SmallPuts | NoiseKind::LargePuts => return Ok(()),
+        NoiseKind::Listings => LISTED_KEYS,
+        NoiseKind::Deletes => delete_count,
     };
-    let key = move |index| if kind == Kind::Deletes { key_to_delete(index) } else { format!("listed/{index}") };
+    let key = move |index| if kind == NoiseKind::Deletes { key_to_delete(index) } else { format!("listed/{index}") };
     populate(&noisy.target, &noisy.bucket, 0..key_count, FILL_CLIENTS, move |index| (key(index), 16)).await
 }
 

@@ -1,7 +1,7 @@
 //! Records the latencies of the clients' operations for each phase of a test. [`LatencyRecorder::take`] finishes one
 //! phase and starts the next.
 
-use bulkhead_loadtest::latency::Latencies;
+use bulkhead_loadtest::latency::LatencyHistogram;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -27,7 +27,7 @@ pub struct LatencyRecorder {
 #[derive(Debug, Default)]
 pub struct PhaseStats {
     /// Latencies of successful operations.
-    latencies: BTreeMap<Kind, Latencies>,
+    latencies: BTreeMap<Kind, LatencyHistogram>,
     failed: u64,
 }
 

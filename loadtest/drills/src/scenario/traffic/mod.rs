@@ -11,13 +11,15 @@ pub use acks::AckTracker;
 
 use crate::{
     limits::{CLIENT_PAUSE, SCENARIO_REQUEST_TIMEOUT},
-    oracle::{Ledger, ReadResult, Summary, WriteId, WriteOutcome},
+    oracle::{OperationCounts, ReadResult, WriteId, WriteLedger, WriteOutcome},
 };
 use bulkhead_loadtest::{
-    client::{Condition, ListQuery, Outcome, PayloadHash, Put, Rejection, ResponseError, Session, Target},
+    client::{
+        ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, S3Target, Session, WriteCondition,
+    },
     clock,
     limits::{UNKNOWN_WRITES_PER_KEY_MAX, VIOLATIONS_MAX},
-    workload::Content,
+    workload::ObjectContent,
 };
 use latencies::{Kind, LatencyRecorder};
 use parking_lot::Mutex;
@@ -37,7 +39,7 @@ const KEYS_PER_CLIENT: u64 = 40;
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Running clients.
-pub struct Traffic {
+pub struct TrafficClients {
     pub acks: Arc<AckTracker>,
     pub latencies: Arc<LatencyRecorder>,
     pub errors: Errors,
@@ -51,7 +53,7 @@ pub struct Errors(Arc<Mutex<BTreeMap<String, u64>>>);
 
 impl Errors {
     pub fn record<T>(&self, outcome: &Outcome<T>) {
-        if let Some(failure) = outcome.failure().filter(|failure| failure != "404 NoSuchKey") {
+        if let Some(failure) = outcome.failure_label().filter(|failure| failure != "404 NoSuchKey") {
             *self.0.lock().entry(failure).or_default() += 1;
         }
     }
@@ -63,7 +65,7 @@ impl Errors {
 
 /// The distribution of object sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sizes {
+pub enum SizeDistribution {
     /// From 0 to 9 MiB.
     Wide,
     /// From 0 to 1 MiB, and rarely up to 9 MiB. For runs of hundreds of rounds, in which overwritten data that has not
@@ -75,8 +77,8 @@ pub enum Sizes {
 
 /// State shared by all clients.
 struct Shared {
-    sizes: Sizes,
-    ledgers: Vec<Ledger>,
+    sizes: SizeDistribution,
+    ledgers: Vec<WriteLedger>,
     acks: Arc<AckTracker>,
     latencies: Arc<LatencyRecorder>,
     errors: Errors,
@@ -95,14 +97,14 @@ enum Operation {
     List,
 }
 
-impl Traffic {
+impl TrafficClients {
     /// Starts `clients` clients on `bucket`.
-    pub fn start(target: &Arc<Target>, bucket: &str, clients: u64, seed: u64, sizes: Sizes) -> Self {
+    pub fn start(target: &Arc<S3Target>, bucket: &str, clients: u64, seed: u64, sizes: SizeDistribution) -> Self {
         let acks = Arc::new(AckTracker::new());
         let latencies = Arc::new(LatencyRecorder::default());
         let shared = Arc::new(Shared {
             sizes,
-            ledgers: (0..clients).map(|_| Ledger::default()).collect(),
+            ledgers: (0..clients).map(|_| WriteLedger::default()).collect(),
             acks: acks.clone(),
             latencies: latencies.clone(),
             errors: Errors::default(),
@@ -116,7 +118,7 @@ impl Traffic {
             let client = Client {
                 number,
                 bucket: bucket.to_owned(),
-                session: Session::new(target.clone(), PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT),
+                session: Session::new(target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT),
                 rng: StdRng::seed_from_u64(seed ^ (number as u64) << 32),
                 shared: shared.clone(),
             };
@@ -127,13 +129,13 @@ impl Traffic {
     }
 
     /// Returns the distribution of object sizes.
-    pub fn sizes(&self) -> Sizes {
+    pub fn sizes(&self) -> SizeDistribution {
         self.shared.sizes
     }
 
     /// Returns each client's ledger, which records the history of its writes. A ledger's keys begin with its client's
     /// [`prefix`].
-    pub fn ledgers(&self) -> &[Ledger] {
+    pub fn ledgers(&self) -> &[WriteLedger] {
         &self.shared.ledgers
     }
 
@@ -149,7 +151,7 @@ impl Traffic {
     pub async fn wait_for_writes(&self, timeout: Duration) -> anyhow::Result<()> {
         self.acks.reset(clock::now());
         let has_writes = clock::wait_until(timeout, async || self.acks.count_since_reset() >= 3).await;
-        self.check()?;
+        self.check_no_violations()?;
         anyhow::ensure!(has_writes, "no writes were acknowledged for {timeout:?}");
         Ok(())
     }
@@ -158,7 +160,7 @@ impl Traffic {
     ///
     /// # Errors
     /// Lists all wrong responses.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub fn check_no_violations(&self) -> anyhow::Result<()> {
         let violations = self.shared.violations.lock();
         anyhow::ensure!(violations.is_empty(), "the store gave wrong answers:\n{}", violations.join("\n"));
         Ok(())
@@ -167,15 +169,15 @@ impl Traffic {
     /// Stops the clients and returns their counts.
     ///
     /// # Errors
-    /// See [`Traffic::check`].
-    pub async fn stop(mut self) -> anyhow::Result<Summary> {
+    /// See [`TrafficClients::check_no_violations`].
+    pub async fn stop(mut self) -> anyhow::Result<OperationCounts> {
         self.shared.stop.store(true, Ordering::Relaxed);
         while let Some(join_result) = self.tasks.join_next().await {
             join_result?;
         }
 
-        self.check()?;
-        let mut total = Summary::default();
+        self.check_no_violations()?;
+        let mut total = OperationCounts::default();
         for ledger in &self.shared.ledgers {
             total += ledger.summary();
         }
@@ -189,20 +191,20 @@ pub fn prefix(number: usize) -> String {
 }
 
 /// The content of a key's version. Bytes and length are derived from key and version.
-pub fn content_of(key: &str, version: WriteId, sizes: Sizes) -> Content {
+pub fn content_of(key: &str, version: WriteId, sizes: SizeDistribution) -> ObjectContent {
     let mut random = [0; 8];
-    Content::new(key, version.0, 0).fill(0, &mut random);
+    ObjectContent::new(key, version.0, 0).fill(0, &mut random);
     let random = u64::from_le_bytes(random);
-    Content::new(key, version.0, choose_length(random, sizes))
+    ObjectContent::new(key, version.0, choose_length(random, sizes))
 }
 
-fn choose_length(random: u64, sizes: Sizes) -> u64 {
+fn choose_length(random: u64, sizes: SizeDistribution) -> u64 {
     let permille = random % 1000;
     let random = random / 1000;
     let (tiny_below_permille, medium_below_permille, large_below_permille) = match sizes {
-        Sizes::Wide => (600, 850, 970),
-        Sizes::Small => (700, 980, 998),
-        Sizes::Paced => {
+        SizeDistribution::Wide => (600, 850, 970),
+        SizeDistribution::Small => (700, 980, 998),
+        SizeDistribution::Paced => {
             let (from, to): (u64, u64) = match permille {
                 0..600 => (4 << 10, 64 << 10),
                 600..900 => (64 << 10, 1 << 20),
@@ -226,7 +228,7 @@ pub async fn read_key(
     session: &mut Session,
     bucket: &str,
     key: &str,
-    sizes: Sizes,
+    sizes: SizeDistribution,
 ) -> Result<Option<(ReadResult, u64)>, String> {
     read_key_counting_errors(session, (bucket, key), sizes, &Errors::default()).await
 }
@@ -234,7 +236,7 @@ pub async fn read_key(
 async fn read_key_counting_errors(
     session: &mut Session,
     (bucket, key): (&str, &str),
-    sizes: Sizes,
+    sizes: SizeDistribution,
     errors: &Errors,
 ) -> Result<Option<(ReadResult, u64)>, String> {
     let read = session.get(bucket, key).await;
@@ -285,7 +287,7 @@ impl Client {
             let step_result = self.step().await;
             drop(guard);
             match step_result {
-                Ok(true) if shared.sizes == Sizes::Paced => tokio::time::sleep(CLIENT_PAUSE).await,
+                Ok(true) if shared.sizes == SizeDistribution::Paced => tokio::time::sleep(CLIENT_PAUSE).await,
                 Ok(true) => {}
                 Ok(false) => {
                     shared.latencies.record_failure();
@@ -320,14 +322,15 @@ impl Client {
         }
     }
 
-    fn ledger(&self) -> &Ledger {
+    fn ledger(&self) -> &WriteLedger {
         &self.shared.ledgers[self.number]
     }
 
     async fn put(&mut self, key: &str) -> Result<bool, String> {
         let version = self.ledger().begin_put(key);
         let content = content_of(key, version, self.shared.sizes);
-        let put = Put { bucket: &self.bucket, key, version: version.0, content, condition: Condition::Always };
+        let put =
+            PutRequest { bucket: &self.bucket, key, version: version.0, content, condition: WriteCondition::Always };
         let started_at = clock::now();
         let outcome = self.session.put(&put).await;
         if let Outcome::Ok(_) = &outcome {

@@ -1,14 +1,14 @@
 //! Verification after a round: reads and compares every key and every listing while no client writes.
 
-use super::{Sizes, Traffic, prefix, read_key};
+use super::{SizeDistribution, TrafficClients, prefix, read_key};
 use crate::{
     limits::SCENARIO_REQUEST_TIMEOUT,
-    oracle::{Ledger, ReadResult},
+    oracle::{ReadResult, WriteLedger},
 };
 use bulkhead_loadtest::{
-    client::{ListQuery, Outcome, PayloadHash, Session, Target},
+    client::{ListQuery, Outcome, PayloadSigning, S3Target, Session},
     clock,
-    limits::{POLL_INTERVAL, VERIFY_TIMEOUT},
+    limits::{AVAILABILITY_TIMEOUT, POLL_INTERVAL},
 };
 use futures::future::try_join_all;
 use std::{collections::BTreeSet, sync::Arc};
@@ -19,14 +19,14 @@ pub struct VerifyStats {
     pub objects: u64,
     pub bytes: u64,
     /// The number of keys that were written at some point and are correctly absent.
-    pub absent: u64,
+    pub absent_keys: u64,
 }
 
 impl std::ops::AddAssign for VerifyStats {
     fn add_assign(&mut self, other: Self) {
         self.objects += other.objects;
         self.bytes += other.bytes;
-        self.absent += other.absent;
+        self.absent_keys += other.absent_keys;
     }
 }
 
@@ -34,7 +34,11 @@ impl std::ops::AddAssign for VerifyStats {
 ///
 /// # Errors
 /// Reports the first key that is wrong or cannot be read.
-pub async fn all_keys(traffic: &Traffic, target: &Arc<Target>, bucket: &str) -> anyhow::Result<VerifyStats> {
+pub async fn verify_all_keys(
+    traffic: &TrafficClients,
+    target: &Arc<S3Target>,
+    bucket: &str,
+) -> anyhow::Result<VerifyStats> {
     let _pause_guard = traffic.pause().await;
     let verifications = traffic
         .ledgers()
@@ -51,15 +55,15 @@ pub async fn all_keys(traffic: &Traffic, target: &Arc<Target>, bucket: &str) -> 
 
 async fn verify_client(
     number: usize,
-    ledger: &Ledger,
-    target: &Arc<Target>,
+    ledger: &WriteLedger,
+    target: &Arc<S3Target>,
     bucket: &str,
-    sizes: Sizes,
+    sizes: SizeDistribution,
 ) -> anyhow::Result<VerifyStats> {
-    let mut session = Session::new(target.clone(), PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
+    let mut session = Session::new(target.clone(), PayloadSigning::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let mut stats = VerifyStats::default();
     for key in ledger.keys() {
-        let deadline = clock::now() + VERIFY_TIMEOUT;
+        let deadline = clock::now() + AVAILABILITY_TIMEOUT;
         let (observed, bytes) = loop {
             let pending_read = ledger.begin_read(&key);
             match read_key(&mut session, bucket, &key, sizes).await.map_err(anyhow::Error::msg)? {
@@ -74,7 +78,7 @@ async fn verify_client(
         };
 
         match observed {
-            ReadResult::Absent => stats.absent += 1,
+            ReadResult::Absent => stats.absent_keys += 1,
             ReadResult::Version(_) | ReadResult::Present => stats.objects += 1,
         }
         stats.bytes += bytes;
@@ -84,19 +88,24 @@ async fn verify_client(
     Ok(stats)
 }
 
-async fn verify_listing(number: usize, ledger: &Ledger, session: &mut Session, bucket: &str) -> anyhow::Result<()> {
-    let deadline = clock::now() + VERIFY_TIMEOUT;
+async fn verify_listing(
+    number: usize,
+    ledger: &WriteLedger,
+    session: &mut Session,
+    bucket: &str,
+) -> anyhow::Result<()> {
+    let deadline = clock::now() + AVAILABILITY_TIMEOUT;
     let prefix = prefix(number);
     // Use small pages, so that page boundaries are checked too.
     let query = ListQuery { bucket, prefix: &prefix, max_keys: Some(7), ..Default::default() };
     loop {
         let pending_list = ledger.begin_list();
-        match session.list(&query).await {
+        match session.list_all(&query).await {
             Outcome::Ok(listing) => {
                 let keys: BTreeSet<String> = listing.objects.into_iter().map(|object| object.key).collect();
                 return ledger.end_list(&pending_list, &keys).map_err(anyhow::Error::msg);
             }
-            other if clock::now() > deadline => return other.required("listing").map(|_| ()),
+            other if clock::now() > deadline => return other.require_ok("listing").map(|_| ()),
             Outcome::Rejected(_) | Outcome::Unsent(_) | Outcome::Unknown(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }

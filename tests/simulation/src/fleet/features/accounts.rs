@@ -1,11 +1,11 @@
 //! The fleet simulation's account lifecycle: accounts are created, suspended, deleted, undeleted and purged.
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome};
 use crate::fleet::{
-    history::{CLOCK_SKEW_MS, DAY_MS, History, Outcome, Write},
+    history::{CLOCK_SKEW_MS, DAY_MS, History, ObjectWrite, Outcome},
     operator::WAIT_OPTION,
     oracle::{self, exemptions},
-    plan::{ACCOUNTS, Step},
+    plan::{ACCOUNT_COUNT, Step},
     scenario::Fleet,
     tenant::Request,
 };
@@ -25,11 +25,11 @@ impl Feature for Accounts {
 
     async fn set_up(&self, fleet: &Fleet) {
         let mut tenants = Vec::new();
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             let line = format!(
                 "account create --name team-{account} --email team-{account}@example.com --region east --region west"
             );
-            let account_result = fleet.run_command("create", account, line).await.json::<CreatedAccount>();
+            let account_result = fleet.run_cli_and_record("create", account, line).await.json::<CreatedAccount>();
             tenants.push(account_result.expect("the fleet has capacity for the account").into());
         }
 
@@ -47,18 +47,18 @@ impl Feature for Accounts {
         };
 
         let event_index = fleet.history().events.len();
-        let command_result = fleet.run_command(name, account, line).await;
-        if !command_result.is_done() && command_result.text.contains(" failed: ") {
+        let command_result = fleet.run_cli_and_record(name, account, line).await;
+        if !command_result.is_success() && command_result.text.contains(" failed: ") {
             // A purge that started and then failed may have deleted data, so record its outcome as unknown.
             fleet.end_event(event_index, Outcome::Unknown);
         }
 
-        if name == "undelete" || !command_result.is_done() {
+        if name == "undelete" || !command_result.is_success() {
             return;
         }
 
         // Wait until the nodes' cached credentials have expired.
-        fleet.sleep(500).await;
+        fleet.sleep_ms(500).await;
         let reply = fleet.send(account, Request::new("GET", "")).await;
         let may_be_accessible =
             fleet.history().has_event_since(command_result.started_at, account, &["resume", "undelete"])
@@ -68,25 +68,25 @@ impl Feature for Accounts {
                 || name != "suspend"
                     && fleet.history().has_event_since(command_result.started_at, account, &["recover"]);
 
-        fleet.require(!reply.is_done() || may_be_accessible, Rule::Truthful, || {
+        fleet.require(!reply.is_success() || may_be_accessible, Invariant::Truthful, || {
             format!("after {name}, {id} gets {reply}")
         });
 
         // The account is usually reactivated, because few other actions have an effect on a suspended or deleted
         // account.
         if name != "purge" && !step.one_in("stays closed", 3) {
-            fleet.sleep(step.pick("closed", &[100, 1_000, 4_000])).await;
+            fleet.sleep_ms(step.pick("closed", &[100, 1_000, 4_000])).await;
             let name = if name == "suspend" { "resume" } else { "undelete" };
-            fleet.run_command(name, account, format!("account {name} {id}")).await;
+            fleet.run_cli_and_record(name, account, format!("account {name} {id}")).await;
         }
     }
 
     async fn settle(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
         let mut result = Ok(());
-        for Account { account_id: id, state, .. } in fleet.query::<Vec<Account>>("account list").await? {
+        for Account { account_id: id, state, .. } in fleet.query_cli::<Vec<Account>>("account list").await? {
             let account = fleet.account_index(id);
             let history = || fleet.history();
-            let purge = history().events_of(account, &["purge"]).filter(|purge| purge.is_done()).last().cloned();
+            let purge = history().events_of(account, &["purge"]).filter(|purge| purge.is_success()).last().cloned();
 
             // The directory and the account's cell each keep a tombstone, so a purge can be forgotten only if both the
             // directory and a cell were lost.
@@ -108,27 +108,29 @@ impl Feature for Accounts {
                 // account's keys, so enable them again too.
                 AccountState::Suspended if history().has_event_since(0, account, &["purge", "delete-account"]) => {
                     let key = &fleet.tenant(account).signer.access_key_id;
-                    fleet.run_command("resume", account, format!("account resume {id}")).await;
-                    fleet.run_command("resume", account, format!("key enable {id} {key}")).await;
+                    fleet.run_cli_and_record("resume", account, format!("account resume {id}")).await;
+                    fleet.run_cli_and_record("resume", account, format!("key enable {id} {key}")).await;
                 }
                 AccountState::Suspended => {
-                    drop(fleet.run_command("resume", account, format!("account resume {id}")).await)
+                    drop(fleet.run_cli_and_record("resume", account, format!("account resume {id}")).await)
                 }
                 AccountState::Deleted => {
-                    drop(fleet.run_command("undelete", account, format!("account undelete {id}")).await)
+                    drop(fleet.run_cli_and_record("undelete", account, format!("account undelete {id}")).await)
                 }
                 AccountState::Purging
                     if is_stuck && fleet.run_cli("health").await.text.contains("under object lock") =>
                 {
-                    fleet.jump_time(61 * DAY_MS).await;
+                    fleet.jump_clocks(61 * DAY_MS).await;
                 }
                 AccountState::Creating | AccountState::Deleting | AccountState::Purging => {}
             }
 
             if is_resurrected && state == AccountState::Active {
                 let reply = fleet.send(account, Request::new("GET", "")).await;
-                let is_served = reply.is_done() && !exemptions::may_be_former_cell(&history(), account, reply.cell());
-                fleet.require(!is_served, Rule::StaysDeleted, || format!("account {id} is served after its purge"));
+                let is_served =
+                    reply.is_success() && !exemptions::may_be_former_cell(&history(), account, reply.cell());
+                fleet
+                    .require(!is_served, Invariant::StaysDeleted, || format!("account {id} is served after its purge"));
             }
 
             result = Err(format!("account {id} is {state:?}{}", if is_resurrected { " after its purge" } else { "" }));
@@ -137,27 +139,31 @@ impl Feature for Accounts {
         result
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, now: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
         VersionOutcome::MayBeRemoved.only_if(may_be_purged(history, write.account, now))
     }
 }
 
 async fn must_be_suspended(fleet: &Fleet, account: usize) -> bool {
     let last_suspension =
-        fleet.history().events_of(account, &["suspend"]).filter(|event| event.is_done()).last().cloned();
+        fleet.history().events_of(account, &["suspend"]).filter(|event| event.is_success()).last().cloned();
     let Some(last_suspension) = last_suspension
         .filter(|last_suspension| !fleet.history().has_event_since(last_suspension.started_at, account, &["resume"]))
     else {
         return false;
     };
 
-    !oracle::is_operator_record_lost(fleet, &last_suspension, &[&format!("{} Suspension", fleet.account_id(account))])
-        .await
+    !oracle::is_operator_revocation_lost(
+        fleet,
+        &last_suspension,
+        &[&format!("{} Suspension", fleet.account_id(account))],
+    )
+    .await
 }
 
 pub fn may_be_purged(history: &History, account: usize, now: u64) -> bool {
     let is_undeleted =
-        |time| history.events_of(account, &["undelete"]).any(|event| event.is_done() && event.started_at > time);
+        |time| history.events_of(account, &["undelete"]).any(|event| event.is_success() && event.started_at > time);
     history.has_event_since(0, account, &["purge"])
         || history
             .events_of(account, &["delete-account"])

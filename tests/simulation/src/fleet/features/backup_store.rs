@@ -3,7 +3,7 @@
 #[path = "../../../../../control-plane/worker/src/backups/archive/tests/s3.rs"]
 mod s3;
 
-use super::{Action, Actor, Feature, Rule, backups::back_up, outages::ServiceFaults};
+use super::{Action, Actor, Feature, Invariant, backups::back_up, outages::ServiceFaults};
 use crate::{
     fleet::{
         history::Outcome,
@@ -12,7 +12,7 @@ use crate::{
         programs::{ROOT, write_file},
         scenario::Fleet,
     },
-    net::{CLIENTS, address},
+    net::{CLIENT_HOST, host_address},
 };
 use async_trait::async_trait;
 use bulkhead_model::FleetId;
@@ -65,7 +65,9 @@ impl BackupStore {
                 code,
                 is_executed: status == 500,
             });
-            fleet.require(back_up(fleet, account).await, Rule::Settles, || format!("one {code} makes a backup fail"));
+            fleet.require(back_up(fleet, account).await, Invariant::Settles, || {
+                format!("one {code} makes a backup fail")
+            });
         }
     }
 
@@ -91,7 +93,7 @@ impl Feature for BackupStore {
         self.fault_injector.serve(fleet, PORT, s3::routes(Arc::clone(&self.store))).await;
         write_file("store.credentials", "id\nsecret\n");
         assert!(set_target(fleet).await);
-        fleet.expect_warning("account-backup-missing", || true).await;
+        fleet.expect_health_warning("account-backup-missing", || true).await;
     }
 
     fn incidents(&self) -> &'static [&'static str] {
@@ -110,7 +112,7 @@ impl Feature for BackupStore {
                 self.fault_injector.fail_requests(fleet, step, request_pattern, 6_000).await;
             }
             "damage-backup" => {
-                let Some(file) = step.pick_any("file", &self.backup_files(&id)) else { return };
+                let Some(file) = step.try_pick("file", &self.backup_files(&id)) else { return };
                 let files = &mut self.store.lock().files;
                 let mut bytes = files.remove(&file).expect("the file was just listed").to_vec();
                 let damage = step.pick("how", &["is deleted", "has a wrong byte", "has a wrong byte"]);
@@ -124,17 +126,17 @@ impl Feature for BackupStore {
             }
             _ => {
                 let started_at =
-                    fleet.run_command("stop-backups", account, format!("backup stop {id}")).await.started_at;
+                    fleet.run_cli_and_record("stop-backups", account, format!("backup stop {id}")).await.started_at;
                 let event_index = fleet.history().events.len();
-                let command_result = fleet.run_command(name, account, format!("backup remove {id} --yes")).await;
-                if !command_result.is_done() {
+                let command_result = fleet.run_cli_and_record(name, account, format!("backup remove {id} --yes")).await;
+                if !command_result.is_success() {
                     // The failed command may have removed some files.
                     return fleet.end_event(event_index, Outcome::Unknown);
                 }
 
                 let remaining_files = self.backup_files(&id);
                 let is_restarted = fleet.history().has_event_since(started_at, account, &["backup", "recover"]);
-                fleet.require(remaining_files.is_empty() || is_restarted, Rule::Truthful, || {
+                fleet.require(remaining_files.is_empty() || is_restarted, Invariant::Truthful, || {
                     format!("`backup remove` has left {remaining_files:?}")
                 });
             }
@@ -144,13 +146,13 @@ impl Feature for BackupStore {
     async fn check(&self, fleet: &Fleet) {
         for file in self.backup_files("") {
             let is_locked = self.store.lock().locked_keys.contains(&file);
-            fleet.require(is_locked, Rule::Truthful, || format!("{file} was written without object lock"));
+            fleet.require(is_locked, Invariant::Truthful, || format!("{file} was written without object lock"));
         }
     }
 
     /// Injects the faults whose result is predictable only in a fleet that is otherwise healthy.
     async fn tear_down(&self, fleet: &Fleet) {
-        let Some(account) = fleet.sample_account(3, 8) else { return };
+        let Some(account) = fleet.account_if_seed_matches(3, 8) else { return };
         // Skip accounts with a damaged chunk, because `backup start` then fails regardless of the store's behaviour.
         if !back_up(fleet, account).await || fleet.history().has_event_since(0, account, &["damage-chunk"]) {
             return;
@@ -162,7 +164,7 @@ impl Feature for BackupStore {
             2 => {
                 fleet.log("# the store ignores If-None-Match");
                 self.store.lock().ignores_conditions = true;
-                fleet.require(!back_up(fleet, account).await, Rule::Truthful, || {
+                fleet.require(!back_up(fleet, account).await, Invariant::Truthful, || {
                     "backups can overwrite each other".into()
                 });
             }
@@ -170,13 +172,14 @@ impl Feature for BackupStore {
                 fleet.log("# another fleet takes over the target");
                 let owner = format!(r#"{{"fleet": "{}", "since": 0}}"#, FleetId(1));
                 self.store.lock().files.insert("owners/00000001.json".into(), owner.into());
-                fleet.require(!back_up(fleet, account).await, Rule::OneWriter, || {
+                fleet.require(!back_up(fleet, account).await, Invariant::OneWriter, || {
                     "two fleets write to one target".into()
                 });
 
-                fleet.run_command("take-over", None, "backup take-over --yes".into()).await;
-                fleet
-                    .require(back_up(fleet, account).await, Rule::Settles, || "the target cannot be taken over".into());
+                fleet.run_cli_and_record("take-over", None, "backup take-over --yes".into()).await;
+                fleet.require(back_up(fleet, account).await, Invariant::Settles, || {
+                    "the target cannot be taken over".into()
+                });
             }
         }
     }
@@ -184,10 +187,15 @@ impl Feature for BackupStore {
 
 async fn cancel_drill(fleet: &Fleet, account: usize) {
     let id = fleet.account_id(account);
-    if fleet.run_command("drill", account, format!("backup drill {id} --wait 1")).await.text.contains("is under way") {
+    if fleet
+        .run_cli_and_record("drill", account, format!("backup drill {id} --wait 1"))
+        .await
+        .text
+        .contains("is under way")
+    {
         let command_result =
-            fleet.run_command("cancel-restore", account, format!("backup cancel {id} {WAIT_OPTION}")).await;
-        fleet.require(!command_result.text.contains("is under way:"), Rule::Settles, || {
+            fleet.run_cli_and_record("cancel-restore", account, format!("backup cancel {id} {WAIT_OPTION}")).await;
+        fleet.require(!command_result.text.contains("is under way:"), Invariant::Settles, || {
             format!("a cancellation says: {}", command_result.text)
         });
     }
@@ -196,6 +204,6 @@ async fn cancel_drill(fleet: &Fleet, account: usize) {
 async fn set_target(fleet: &Fleet) -> bool {
     let files = format!("--key-file {ROOT}/fleet.key --credentials-file {ROOT}/store.credentials");
     let drill_days = if fleet.seed % 4 == 1 { 7 } else { 0 };
-    let line = format!("backup target http://{}/b {files} --drill-days {drill_days}", address(PORT, CLIENTS));
-    fleet.run_command("target", None, line).await.is_done()
+    let line = format!("backup target http://{}/b {files} --drill-days {drill_days}", host_address(PORT, CLIENT_HOST));
+    fleet.run_cli_and_record("target", None, line).await.is_success()
 }

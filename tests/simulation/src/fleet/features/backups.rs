@@ -1,12 +1,12 @@
 //! The fleet simulation's backups: accounts are backed up, and restored completely, by bucket or in drills (test
 //! restores).
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome, accounts, cells, objects};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome, accounts, cells, objects};
 use crate::fleet::{
     audit,
-    history::{AccountRollback, CLOCK_SKEW_MS, History, Write},
-    operator::{CommandResult, WAIT_OPTION, is_uncertain},
-    plan::{ACCOUNTS, Step},
+    history::{AccountRollback, CLOCK_SKEW_MS, History, ObjectWrite},
+    operator::{CommandResult, WAIT_OPTION, reports_unknown_outcome},
+    plan::{ACCOUNT_COUNT, Step},
     programs::{CellNumber, cell_number},
     scenario::Fleet,
 };
@@ -19,9 +19,9 @@ pub struct Backups;
 impl Feature for Backups {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Operator.action("backup", 6).prerequisite(),
+            Actor::Operator.action("backup", 6).mark_prerequisite(),
             Actor::Operator.action("restore", 2),
-            Actor::Operator.action("restore-objects", 3).rewriting(),
+            Actor::Operator.action("restore-objects", 3).mark_rewrites_objects(),
             Actor::Operator.action("drill", 3),
             Actor::Operator.action("cancel-restore", 1),
         ]
@@ -42,22 +42,27 @@ impl Feature for Backups {
             "drill" => drill(fleet, account).await,
             "cancel-restore" => {
                 let cancel = async {
-                    fleet.sleep(step.pick("delay", &[100, 200, 400, 700])).await;
-                    fleet.run_command(name, account, format!("backup cancel {id} {WAIT_OPTION}")).await
+                    fleet.sleep_ms(step.pick("delay", &[100, 200, 400, 700])).await;
+                    fleet.run_cli_and_record(name, account, format!("backup cancel {id} {WAIT_OPTION}")).await
                 };
                 tokio::join!(drill(fleet, account), cancel);
             }
             _ => {
-                let bucket = step.pick("bucket", &[objects::plain_bucket(account), objects::versioned_bucket(account)]);
+                let bucket =
+                    step.pick("bucket", &[objects::unversioned_bucket(account), objects::versioned_bucket(account)]);
                 let command_result = fleet
-                    .run_command(name, account, format!("backup restore {id} --bucket {bucket} --yes {WAIT_OPTION}"))
+                    .run_cli_and_record(
+                        name,
+                        account,
+                        format!("backup restore {id} --bucket {bucket} --yes {WAIT_OPTION}"),
+                    )
                     .await;
                 if let (true, Ok([restore_status])) =
-                    (command_result.is_done(), command_result.json::<[BackupRestore; 1]>())
+                    (command_result.is_success(), command_result.json::<[BackupRestore; 1]>())
                 {
                     let is_same_bucket =
                         matches!(&restore_status.kind, RestoreKind::Objects { into, .. } if *into == bucket);
-                    fleet.require(is_same_bucket, Rule::Truthful, || {
+                    fleet.require(is_same_bucket, Invariant::Truthful, || {
                         format!("a restore of {bucket} says: {}", command_result.text)
                     });
 
@@ -75,22 +80,22 @@ impl Feature for Backups {
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let backups: api::Backups = fleet.query("backup list").await?;
+        let backups: api::BackupOverview = fleet.query_cli("backup list").await?;
         if backups.target.is_none() {
             return Err("the fleet has lost its backup target".into());
         }
 
         let mut result = Ok(());
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             let id = fleet.account_id(account);
-            let is_purged = accounts::may_be_purged(&fleet.history(), account, fleet.now());
+            let is_purged = accounts::may_be_purged(&fleet.history(), account, fleet.now_ms());
             if !is_purged
                 && last_intact_backup_at(&fleet.history(), account, u64::MAX).is_some()
-                && fleet.account(account).await?.is_none()
+                && fleet.fetch_account(account).await?.is_none()
             {
                 let command_result = restore(fleet, Some(account), &id.to_string()).await;
                 if command_result.text.contains("cell stamp") {
-                    cells::stamp(fleet, fleet.provisioner.next_cell()).await;
+                    cells::stamp_cell(fleet, fleet.provisioner.next_cell()).await;
                 }
                 result = Err(format!("account {id} is being restored: {}", command_result.text));
             }
@@ -99,12 +104,12 @@ impl Feature for Backups {
         result
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, _: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionOutcome {
         let started_at = history.events[write.event_index].started_at;
         let has_other_write =
             history.writes.iter().any(|other| other.path() == write.path() && other.size != write.size);
         VersionOutcome::MayBeRemoved.only_if(
-            write.version.is_none()
+            write.version_id.is_none()
                 && has_other_write
                 && history.has_event_since(started_at, write.account, &["restore-objects"]),
         )
@@ -112,7 +117,7 @@ impl Feature for Backups {
 
     /// Checks that a new backup is restorable even if an earlier backup of the account was damaged.
     async fn tear_down(&self, fleet: &Fleet) {
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             if fleet.history().has_event_since(0, account, &["damage-backup"]) {
                 back_up(fleet, account).await;
                 drill(fleet, account).await;
@@ -124,7 +129,7 @@ impl Feature for Backups {
 /// The start time of the last backup that succeeded before `time`, if no fault or command can have damaged it.
 fn last_intact_backup_at(history: &History, account: usize, time: u64) -> Option<u64> {
     let last_backup =
-        history.events_of(account, &["backup"]).filter(|event| event.is_done() && event.ended_at < time).last()?;
+        history.events_of(account, &["backup"]).filter(|event| event.is_success() && event.ended_at < time).last()?;
     // An incremental backup reads the indexes of the earlier backups but checks only the lengths of their packs. A
     // corrupted pack therefore goes unnoticed and also affects later backups.
     let has_bad_pack = history.events_of(account, &["damage-backup"]).any(|event| event.subject.contains(".pack has"));
@@ -134,18 +139,21 @@ fn last_intact_backup_at(history: &History, account: usize, time: u64) -> Option
 
 /// Backs up an account. Returns whether the command succeeded.
 pub async fn back_up(fleet: &Fleet, account: usize) -> bool {
-    let command_result =
-        fleet.run_command("backup", account, format!("backup start {} {WAIT_OPTION}", fleet.account_id(account))).await;
-    let Ok(Some(backup)) = command_result.json::<Vec<api::AccountBackup>>().map(|mut backups| backups.pop()) else {
+    let command_result = fleet
+        .run_cli_and_record("backup", account, format!("backup start {} {WAIT_OPTION}", fleet.account_id(account)))
+        .await;
+    let Ok(Some(backup)) = command_result.json::<Vec<api::AccountBackupStatus>>().map(|mut backups| backups.pop())
+    else {
         return false;
     };
-    let is_new = backup.last.is_some_and(|last_backup| last_backup.at.0 + CLOCK_SKEW_MS >= command_result.started_at);
-    fleet.require(is_new || !command_result.is_done(), Rule::Truthful, || {
+    let is_new =
+        backup.last_point.is_some_and(|last_backup| last_backup.at.0 + CLOCK_SKEW_MS >= command_result.started_at);
+    fleet.require(is_new || !command_result.is_success(), Invariant::Truthful, || {
         format!("no backup was made: {}", command_result.text)
     });
 
     if backup.last_error.is_some() {
-        fleet.sleep(3_500).await;
+        fleet.sleep_ms(3_500).await;
         let kinds =
             ["backup", "stop-backups", "recover", "jump", "purge", "drill", "restore", "restore-objects", "write-off"];
         let is_latest_command = || {
@@ -158,25 +166,26 @@ pub async fn back_up(fleet: &Fleet, account: usize) -> bool {
                 == 1
         };
 
-        fleet.expect_warning("account-backup", is_latest_command).await;
+        fleet.expect_health_warning("account-backup", is_latest_command).await;
     }
 
-    command_result.is_done()
+    command_result.is_success()
 }
 
 pub async fn drill(fleet: &Fleet, account: usize) {
-    let command_result =
-        fleet.run_command("drill", account, format!("backup drill {} {WAIT_OPTION}", fleet.account_id(account))).await;
+    let command_result = fleet
+        .run_cli_and_record("drill", account, format!("backup drill {} {WAIT_OPTION}", fleet.account_id(account)))
+        .await;
     let is_intact = last_intact_backup_at(&fleet.history(), account, command_result.started_at).is_some();
     let finds_damage =
         command_result.text.contains("is damaged") && !fleet.history().has_event_since(0, account, &["damage-chunk"]);
-    fleet.require(!(is_intact && finds_damage), Rule::Truthful, || {
+    fleet.require(!(is_intact && finds_damage), Invariant::Truthful, || {
         format!("a backup succeeded, but: {}", command_result.text)
     });
 
-    if let (true, Ok([drill_status])) = (command_result.is_done(), command_result.json::<[BackupRestore; 1]>()) {
+    if let (true, Ok([drill_status])) = (command_result.is_success(), command_result.json::<[BackupRestore; 1]>()) {
         let is_drill = matches!(drill_status.kind, RestoreKind::Drill { .. });
-        fleet.require(is_drill, Rule::Truthful, || format!("a drill says: {}", command_result.text));
+        fleet.require(is_drill, Invariant::Truthful, || format!("a drill says: {}", command_result.text));
     }
 }
 
@@ -185,18 +194,18 @@ pub async fn drill(fleet: &Fleet, account: usize) {
 pub async fn restore_cell(fleet: &Fleet, cell: CellNumber) {
     let written_off_accounts = fleet.run_cli(&format!("cell written-off c{cell}")).await.text;
     let command_result = restore(fleet, None, &format!("--cell c{cell}")).await;
-    for account in
-        (0..ACCOUNTS).filter(|_| command_result.is_done() || command_result.text.contains("no account to restore"))
+    for account in (0..ACCOUNT_COUNT)
+        .filter(|_| command_result.is_success() || command_result.text.contains("no account to restore"))
     {
         let id = fleet.account_id(account).to_string();
-        let is_missing = matches!(fleet.account(account).await, Ok(None));
+        let is_missing = matches!(fleet.fetch_account(account).await, Ok(None));
         let history = fleet.history();
         let must_be_restored = written_off_accounts.contains(&id)
             && last_intact_backup_at(&history, account, command_result.started_at).is_some()
             && !history.has_event_since(0, account, &["purge", "delete-account"])
             && !history.has_event_since(command_result.started_at + 1, account, &["write-off", "recover"]);
 
-        fleet.require(!(must_be_restored && is_missing), Rule::Truthful, || {
+        fleet.require(!(must_be_restored && is_missing), Invariant::Truthful, || {
             format!("{id} is left out: {}", command_result.text)
         });
     }
@@ -205,7 +214,7 @@ pub async fn restore_cell(fleet: &Fleet, cell: CellNumber) {
 /// Restores one account, or those that `selection` selects.
 pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> CommandResult {
     let event_index = fleet.history().events.len();
-    let candidates = (0..ACCOUNTS).filter(|candidate| account.is_none_or(|selected| selected == *candidate));
+    let candidates = (0..ACCOUNT_COUNT).filter(|candidate| account.is_none_or(|selected| selected == *candidate));
     fleet.history_mut().rollbacks.extend(candidates.map(|account| AccountRollback {
         event_index,
         account,
@@ -214,8 +223,8 @@ pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> 
     }));
 
     let command_result =
-        fleet.run_command("restore", account, format!("backup restore {selection} {WAIT_OPTION}")).await;
-    if !command_result.is_done() && is_uncertain(&command_result.text) {
+        fleet.run_cli_and_record("restore", account, format!("backup restore {selection} {WAIT_OPTION}")).await;
+    if !command_result.is_success() && reports_unknown_outcome(&command_result.text) {
         return command_result;
     }
 
@@ -235,7 +244,9 @@ pub async fn restore(fleet: &Fleet, account: Option<usize>, selection: &str) -> 
 
         let is_newest = last_intact_backup_at(&fleet.history(), account, command_result.started_at)
             .is_none_or(|last_backup_at| point.at.0 + CLOCK_SKEW_MS >= last_backup_at);
-        fleet.require(is_newest, Rule::Truthful, || format!("an older backup is restored: {}", command_result.text));
+        fleet.require(is_newest, Invariant::Truthful, || {
+            format!("an older backup is restored: {}", command_result.text)
+        });
     }
 
     command_result

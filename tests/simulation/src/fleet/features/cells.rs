@@ -1,16 +1,16 @@
 //! The fleet simulation's cell lifecycle: cells are stamped (created from a blueprint), lost, and written off (declared
 //! permanently lost).
 
-use super::{Action, Actor, Feature, Rule, backups, standbys};
+use super::{Action, Actor, Feature, Invariant, backups, standbys};
 use crate::fleet::{
     history::Outcome,
     operator::WAIT_OPTION,
-    plan::{ACCOUNTS, Step},
+    plan::{ACCOUNT_COUNT, Step},
     programs::{CellNumber, REGIONS, cell_number, region_index},
     scenario::Fleet,
 };
 use async_trait::async_trait;
-use bulkhead_api::{self as api, CellState, Recovery};
+use bulkhead_api::{self as api, CellState, RecoveryStatus};
 use futures::future::join_all;
 
 const LOST_CELLS_MAX: usize = 2;
@@ -24,10 +24,11 @@ impl Feature for Cells {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        let is_up = async || fleet.query::<Recovery>("control-plane recovery").await?.fleet.ok_or(String::new());
+        let is_up =
+            async || fleet.query_cli::<RecoveryStatus>("control-plane recovery").await?.fleet.ok_or(String::new());
         fleet.eventually(is_up).await.expect("the control plane starts");
         assert!(
-            join_all((1..=fleet.layout.cell_count).map(|cell| stamp(fleet, cell)))
+            join_all((1..=fleet.layout.cell_count).map(|cell| stamp_cell(fleet, cell)))
                 .await
                 .into_iter()
                 .all(|is_done| is_done)
@@ -37,15 +38,15 @@ impl Feature for Cells {
     async fn act(&self, fleet: &Fleet, step: Step) {
         let target = fleet.target_cell(step).await;
         let lost_cells: Vec<CellNumber> = fleet.history().lost_cells.keys().copied().collect();
-        match (step.action.name, step.pick_any("lost", &lost_cells)) {
-            ("lose-cell", _) => lose(fleet, target),
+        match (step.action.name, step.try_pick("lost", &lost_cells)) {
+            ("lose-cell", _) => destroy_cell(fleet, target),
             (_, Some(cell)) if step.is_scripted() || step.one_in("runbook", 2) => follow_runbook(fleet, cell).await,
             (_, cell) => write_off(fleet, cell.unwrap_or(target)).await,
         }
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let listed_cells = fleet.query::<Vec<api::Cell>>("cell list").await?;
+        let listed_cells = fleet.query_cli::<Vec<api::Cell>>("cell list").await?;
         let existing_cells = fleet.provisioner.cells();
         let mut result = Ok(());
         for listed_cell in listed_cells.iter().filter(|listed_cell| listed_cell.state != CellState::Retired) {
@@ -54,7 +55,7 @@ impl Feature for Cells {
                 CellState::Lost | CellState::Dismantling { .. } => {}
                 _ if !existing_cells.contains(&cell) => follow_runbook(fleet, cell).await,
                 CellState::Active | CellState::Draining => continue,
-                _ => drop(fleet.run_command("open", None, format!("cell open c{cell}")).await),
+                _ => drop(fleet.run_cli_and_record("open", None, format!("cell open c{cell}")).await),
             }
             result = Err(format!("cell c{cell} is {:?}", listed_cell.state));
         }
@@ -69,18 +70,18 @@ impl Feature for Cells {
             let is_retired =
                 history.events_of(0, &["retire"]).any(|event| event.subject.contains(&format!(" c{cell} ")));
             let is_expected = is_retired || history.lost_cells.contains_key(&cell);
-            fleet.require(is_expected, Rule::Readable, || format!("cell c{cell} was removed without a command"));
+            fleet.require(is_expected, Invariant::Readable, || format!("cell c{cell} was removed without a command"));
         }
     }
 }
 
-pub async fn stamp(fleet: &Fleet, cell: CellNumber) -> bool {
-    let blueprint = if fleet.layout.is_coded(cell) { " --blueprint dev-coded" } else { "" };
+pub async fn stamp_cell(fleet: &Fleet, cell: CellNumber) -> bool {
+    let blueprint = if fleet.layout.is_erasure_coded(cell) { " --blueprint dev-coded" } else { "" };
     let line = format!("cell stamp --name c{cell}{blueprint} --region {} --wait 60", REGIONS[region_index(cell)]);
-    fleet.run_command("stamp", None, line).await.is_done()
+    fleet.run_cli_and_record("stamp", None, line).await.is_success()
 }
 
-pub fn lose(fleet: &Fleet, cell: CellNumber) {
+pub fn destroy_cell(fleet: &Fleet, cell: CellNumber) {
     if fleet.history().lost_cells.len() < LOST_CELLS_MAX && fleet.provisioner.cells().len() > 1 {
         destroy(fleet, cell);
     }
@@ -89,7 +90,7 @@ pub fn lose(fleet: &Fleet, cell: CellNumber) {
 fn destroy(fleet: &Fleet, cell: CellNumber) {
     if !fleet.history().lost_cells.contains_key(&cell) {
         fleet.record_fault("lose-cell", None, format!("c{cell}"));
-        fleet.history_mut().lost_cells.insert(cell, fleet.now());
+        fleet.history_mut().lost_cells.insert(cell, fleet.now_ms());
         fleet.provisioner.destroy(cell);
     }
 }
@@ -98,7 +99,7 @@ fn destroy(fleet: &Fleet, cell: CellNumber) {
 /// would remove them.
 async fn write_off(fleet: &Fleet, cell: CellNumber) {
     let command_result =
-        fleet.run_command("write-off", None, format!("cell write-off c{cell} --yes {WAIT_OPTION}")).await;
+        fleet.run_cli_and_record("write-off", None, format!("cell write-off c{cell} --yes {WAIT_OPTION}")).await;
     if command_result.outcome != Outcome::Rejected {
         destroy(fleet, cell);
     }
@@ -109,17 +110,21 @@ async fn write_off(fleet: &Fleet, cell: CellNumber) {
         .keys()
         .any(|other| command_result.text.contains(&format!("If cell c{other} is lost too")))
     {
-        fleet.follow_advice(&command_result.text, "account standby remove").await;
+        fleet.run_suggested_command(&command_result.text, "account standby remove").await;
     }
 }
 
 /// Follows the runbook "A cell is lost" in `docs/operators/disasters.md`.
 async fn follow_runbook(fleet: &Fleet, cell: CellNumber) {
-    if fleet.query::<Recovery>("control-plane recovery").await.is_ok_and(|recovery| !recovery.publishes_routes) {
-        fleet.run_command("finish", None, "control-plane recovery --finish".into()).await;
+    if fleet
+        .query_cli::<RecoveryStatus>("control-plane recovery")
+        .await
+        .is_ok_and(|recovery| !recovery.publishes_routes)
+    {
+        fleet.run_cli_and_record("finish", None, "control-plane recovery --finish".into()).await;
     }
 
-    for account in 0..ACCOUNTS {
+    for account in 0..ACCOUNT_COUNT {
         if fleet.current_cell(account).await == cell {
             standbys::fail_over(fleet, account, "--force").await;
         }

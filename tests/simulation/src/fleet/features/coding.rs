@@ -1,12 +1,12 @@
 //! Erasure coding in the fleet simulation. Only the first cell is erasure-coded, so moves and backups read shards and
 //! transfer data between coded and replicated cells.
 
-use super::{Action, Actor, Feature, Rule, outages::outage};
+use super::{Action, Actor, Feature, Invariant, outages::run_with_outage};
 use crate::{
-    coding::audit::{self, Node},
-    disk_slots::Defect,
+    coding::audit::{self, RunningNode},
+    disk_slots::DiskDefect,
     fleet::{
-        history::MINUTE_MS, layout::ERASURE_CODING, oracle::exemptions, plan::Step, programs::Program,
+        history::MINUTE_MS, layout::ERASURE_CODING_STEP, oracle::exemptions, plan::Step, programs::Program,
         provisioner::FIRST_SPARE_HOST, scenario::Fleet,
     },
     host::CrashKind,
@@ -26,13 +26,13 @@ pub struct Coding;
 #[async_trait(?Send)]
 impl Feature for Coding {
     fn actions(&self) -> Vec<Action> {
-        [ERASURE_CODING, DEGRADE].map(|name| Actor::Fault.action(name, 0)).into()
+        [ERASURE_CODING_STEP, DEGRADE].map(|name| Actor::Fault.action(name, 0)).into()
     }
 
     /// Enables erasure coding for some seeds. Half of these seeds are also selected for disk faults by the `disks`
     /// feature.
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
-        if matches!(seed % 42, 22 | 33) { vec![ERASURE_CODING, DEGRADE] } else { Vec::new() }
+        if matches!(seed % 42, 22 | 33) { vec![ERASURE_CODING_STEP, DEGRADE] } else { Vec::new() }
     }
 
     fn required_counts(&self) -> &'static [&'static str] {
@@ -42,9 +42,9 @@ impl Feature for Coding {
     /// Waits until the first objects are stored only as shards. Most runs are shorter than the grace period, so the
     /// full copies would otherwise still exist during the whole run.
     async fn set_up(&self, fleet: &Fleet) {
-        if fleet.layout.is_coded(1) {
+        if fleet.layout.is_erasure_coded(1) {
             let coding_result = finish_coding(fleet).await;
-            fleet.require(matches!(coding_result, Ok(1..)), Rule::Coded, || {
+            fleet.require(matches!(coding_result, Ok(1..)), Invariant::Coded, || {
                 format!("the first objects: {coding_result:?}")
             });
         }
@@ -53,18 +53,19 @@ impl Feature for Coding {
     /// Temporarily fails the last AZ and one disk of the second. The first AZ is left alone, because the `disks`
     /// feature may destroy its disks permanently.
     async fn act(&self, fleet: &Fleet, step: Step) {
-        if step.action.name != DEGRADE || !fleet.layout.is_coded(1) {
+        if step.action.name != DEGRADE || !fleet.layout.is_erasure_coded(1) {
             return;
         }
 
-        let hosts = fleet.layout.nodes(1);
+        let hosts = fleet.layout.initial_nodes(1);
         let second_host = hosts[1];
         let last_az_hosts = hosts.into_iter().skip(2).step_by(3).collect();
-        let program = fleet.world.call(move |world| Some(world.hosts.get(&second_host)?.program.clone())).await;
+        let program =
+            fleet.world.submit_and_wait(move |world| Some(world.hosts.get(&second_host)?.program.clone())).await;
         let Some(Program::Node(node)) = program else { return };
         fleet.record_fault(DEGRADE, None, "disk 0 of c1-2 fails".into());
-        node.disk_slots.set_defect(0, Some(Defect::Failed));
-        outage(fleet, "an AZ of c1", last_az_hosts, Some(CrashKind::Power), fleet.sleep(DEGRADED_MS)).await;
+        node.disk_slots.set_defect(0, Some(DiskDefect::Failed));
+        run_with_outage(fleet, "an AZ of c1", last_az_hosts, Some(CrashKind::Power), fleet.sleep_ms(DEGRADED_MS)).await;
         node.disk_slots.set_defect(0, None);
     }
 
@@ -76,9 +77,9 @@ impl Feature for Coding {
         }
 
         let coding_result = finish_coding(fleet).await;
-        fleet.require(coding_result.is_ok(), Rule::Coded, || format!("{coding_result:?}"));
+        fleet.require(coding_result.is_ok(), Invariant::Coded, || format!("{coding_result:?}"));
         if matches!(coding_result, Ok(1..)) && fleet.settle().await {
-            fleet.increment_count(CODED_BLOB_CHECKS.into());
+            fleet.increment_counter(CODED_BLOB_CHECKS.into());
             crate::fleet::audit::run(fleet).await;
         }
     }
@@ -95,36 +96,38 @@ impl Feature for Replacement {
             return;
         }
 
-        let mut hosts = fleet.layout.nodes(1);
+        let mut hosts = fleet.layout.initial_nodes(1);
         let old = hosts[0];
         let new = FIRST_SPARE_HOST + hosts.len() + 1;
         if fleet.seed.is_multiple_of(2) {
-            fleet.world.call(move |world| world.destroy(old)).await;
+            fleet.world.submit_and_wait(move |world| world.destroy_host(old)).await;
         }
 
-        let command_result = fleet.run_command("replace", None, "node replace c1-1 --wait 90".into()).await;
-        fleet.require(command_result.is_done(), Rule::Settles, || {
+        let command_result = fleet.run_cli_and_record("replace", None, "node replace c1-1 --wait 90".into()).await;
+        fleet.require(command_result.is_success(), Invariant::Settles, || {
             format!("node 1 is not replaced: {}", command_result.text)
         });
 
         hosts[0] = new;
         let coding_result = check_shards(fleet, &hosts).await;
-        fleet.require(coding_result.is_ok(), Rule::Coded, || format!("node 1 is replaced, but {coding_result:?}"));
-        fleet.increment_count("replacements in coded cells".into());
+        fleet.require(coding_result.is_ok(), Invariant::Coded, || format!("node 1 is replaced, but {coding_result:?}"));
+        fleet.increment_counter("replacements in coded cells".into());
         crate::fleet::audit::run(fleet).await;
     }
 }
 
 fn has_intact_coded_cell(fleet: &Fleet) -> bool {
-    fleet.layout.is_coded(1) && fleet.provisioner.cells().contains(&1) && !exemptions::has_damage(&fleet.history())
+    fleet.layout.is_erasure_coded(1)
+        && fleet.provisioner.cells().contains(&1)
+        && !exemptions::has_unrepairable_chunk(&fleet.history())
 }
 
 /// Lets time pass until coding has finished, and returns the number of coded blobs.
 pub async fn finish_coding(fleet: &Fleet) -> Result<u64, String> {
     let completion = fleet.retry_for(CODING_TIMEOUT_MS, async || {
-        fleet.jump_time(JUMP_MS).await;
-        fleet.sleep(3_500).await;
-        check_shards(fleet, &fleet.layout.nodes(1)).await
+        fleet.jump_clocks(JUMP_MS).await;
+        fleet.sleep_ms(3_500).await;
+        check_shards(fleet, &fleet.layout.initial_nodes(1)).await
     });
     completion.await
 }
@@ -134,8 +137,12 @@ async fn check_shards(fleet: &Fleet, hosts: &[HostId]) -> Result<u64, String> {
     let erasure = fleet.layout.blueprint_of(1).erasure().expect("the cell is coded");
     let mut nodes = Vec::new();
     for (position, host) in hosts.iter().copied().enumerate() {
-        let (replica, chunks) = fleet.world.call(move |world| world.stores(host)).await.ok_or("a node is down")?;
-        nodes.push(Node { az: position % 3, replica, chunks });
+        let (replica, chunks) = fleet
+            .world
+            .submit_and_wait(move |world| world.replica_and_chunk_store(host))
+            .await
+            .ok_or("a node is down")?;
+        nodes.push(RunningNode { az: position % 3, replica, chunk_store: chunks });
     }
     audit::check_coding_finished(&nodes, erasure)
 }

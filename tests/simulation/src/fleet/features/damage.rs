@@ -1,11 +1,11 @@
 //! The fleet simulation's data damage: a chunk is corrupted on every node of a cell. The object must be repaired from a
 //! backup or another cell if one has it, and reported otherwise.
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome, objects};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome, objects};
 use crate::{
     final_checks::referenced_blobs,
     fleet::{
-        history::{History, Write},
+        history::{History, ObjectWrite},
         plan::Step,
         programs::Program,
         scenario::Fleet,
@@ -18,8 +18,8 @@ use bulkhead_cell_chunks::{
     disk::{Disk as _, FaultyDisk},
     format::PAGE_BYTES,
 };
-use bulkhead_cell_index::encryption::stored_bytes;
-use bulkhead_cell_ops::dedup::pack::ENTRY_BYTES;
+use bulkhead_cell_index::encryption::encrypted_size;
+use bulkhead_cell_ops::dedup::pack::TABLE_ENTRY_BYTES;
 use bulkhead_worker::limits::backups::STORE_TIMEOUT;
 
 pub struct Damage;
@@ -45,14 +45,14 @@ fn flip_bits(disk: &FaultyDisk, lengths: &[u32], blobs: &[u128], byte_offset: us
 }
 
 /// The times at which the write's bytes were damaged. Copies of the object share those bytes.
-fn damage_times(history: &History, write: &Write) -> Vec<u64> {
+fn damage_times(history: &History, write: &ObjectWrite) -> Vec<u64> {
     let faults = history.events_of(write.account, &["damage-chunk"]);
     let size = format!("({} bytes)", write.size);
     faults.filter(|event| event.subject.contains(&size)).map(|event| event.started_at).collect()
 }
 
 /// Whether a second cell had a copy of the version at `damage_time`, and one of the two copies is still intact.
-fn has_copy_in_other_cell(history: &History, write: &Write, damage_time: u64) -> bool {
+fn has_copy_in_other_cell(history: &History, write: &ObjectWrite, damage_time: u64) -> bool {
     let account = write.account;
     let written_at = history.events[write.event_index].ended_at;
     let kinds = ["move", "undo", "drain", "failover", "release", "remove-standby", "jump"];
@@ -85,28 +85,32 @@ impl Feature for Damage {
     async fn act(&self, fleet: &Fleet, step: Step) {
         let cell = fleet.target_cell(step).await;
         let mut candidates = fleet.history().acknowledged_writes(step.account);
-        candidates
-            .retain(|write| write.size > objects::INLINE_BYTES_MAX && (write.version.is_some() || !step.is_scripted()));
+        candidates.retain(|write| {
+            write.size > objects::INLINE_BYTES_MAX && (write.version_id.is_some() || !step.is_scripted())
+        });
 
-        // The chunk to damage is identified on disk by its length. A deduplication pack with one piece is `ENTRY_BYTES`
-        // longer than its object, so skip objects whose size differs from another's by exactly that much.
+        // The chunk to damage is identified on disk by its length. A deduplication pack with one piece is
+        // `TABLE_ENTRY_BYTES` longer than its object, so skip objects whose size differs from another's by exactly that
+        // much.
         let has_packs = fleet.history().events.iter().any(|event| event.kind == "deduplicate");
         let is_ambiguous = |size: usize| {
-            has_packs && fleet.history().writes.iter().any(|other| other.size.abs_diff(size) == ENTRY_BYTES)
+            has_packs && fleet.history().writes.iter().any(|other| other.size.abs_diff(size) == TABLE_ENTRY_BYTES)
         };
         candidates.retain(|write| write.overlapping_body.is_none() && !is_ambiguous(write.size));
 
-        let Some(write) = step.pick_any("object", &candidates) else { return };
-        fleet.record_fault("damage-chunk", Some(step.account), format!("{} in c{cell}", write.name()));
-        let nodes = fleet.layout.nodes(cell);
+        let Some(write) = step.try_pick("object", &candidates) else { return };
+        fleet.record_fault("damage-chunk", Some(step.account), format!("{} in c{cell}", write.event_subject()));
+        let nodes = fleet.layout.initial_nodes(cell);
         let byte_offset = 100 + fleet.history().events.len();
-        let sizes = [write.size].into_iter().chain(has_packs.then_some(write.size + ENTRY_BYTES));
-        let lengths: Vec<_> = sizes.map(|size| stored_bytes(size as u32)).collect();
+        let sizes = [write.size].into_iter().chain(has_packs.then_some(write.size + TABLE_ENTRY_BYTES));
+        let lengths: Vec<_> = sizes.map(|size| encrypted_size(size as u32)).collect();
 
-        fleet.world.action(move |world| {
+        fleet.world.submit(move |world| {
             // Chunks of different lengths have shards of the same length, so shards are found through the index.
-            let referenced =
-                nodes.iter().filter_map(|id| world.stores(*id)).flat_map(|(replica, _)| referenced_blobs(&replica));
+            let referenced = nodes
+                .iter()
+                .filter_map(|id| world.replica_and_chunk_store(*id))
+                .flat_map(|(replica, _)| referenced_blobs(&replica));
             let blobs: Vec<u128> = referenced
                 .filter(|(_, len, _)| lengths.contains(&(*len as u32)))
                 .map(|(blob, ..)| blob.into())
@@ -114,20 +118,20 @@ impl Feature for Damage {
 
             for host in nodes.iter().filter_map(|id| world.hosts.get(id)) {
                 let Program::Node(node) = &host.program else { continue };
-                for disk in node.disk_slots.disks().iter().chain([&node.chunks]) {
+                for disk in node.disk_slots.disks().iter().chain([&node.chunk_disk]) {
                     flip_bits(disk, &lengths, &blobs, byte_offset);
                 }
             }
         });
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, _: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionOutcome {
         VersionOutcome::MayBeDestroyed.only_if(!damage_times(history, write).is_empty())
     }
 
     async fn check(&self, fleet: &Fleet) {
         let writes = fleet.history().writes.clone();
-        for write in writes.iter().filter(|write| write.version.is_some()) {
+        for write in writes.iter().filter(|write| write.version_id.is_some()) {
             let Some(damage_time) = damage_times(&fleet.history(), write).first().copied() else { continue };
             let has_backup = {
                 let history = fleet.history();
@@ -136,7 +140,7 @@ impl Feature for Damage {
                     .events_of(write.account, &["backup"])
                     .any(|backup| backup.started_at > put.ended_at && backup.latest_effect_at() < damage_time)
                     && !history.has_event_since(0, write.account, &["damage-backup", "remove-backups"])
-                    && !history.may_be_undone(put)
+                    && !history.may_be_rolled_back(put)
             };
 
             let has_backup = has_backup || has_copy_in_other_cell(&fleet.history(), write, damage_time);
@@ -150,12 +154,12 @@ impl Feature for Damage {
             if result.is_err() && fleet.history().events.iter().any(|event| event.kind == "store-fails") {
                 // The search for an intact copy may be waiting for a backup store request that hangs. Wait until that
                 // request times out.
-                fleet.sleep(STORE_TIMEOUT.as_secs() * 1_000).await;
+                fleet.sleep_ms(STORE_TIMEOUT.as_secs() * 1_000).await;
                 result = fleet.eventually(&is_handled).await;
             }
 
-            let rule = if has_backup { Rule::Readable } else { Rule::Health };
-            fleet.require(result.is_ok(), rule, || format!("{} is damaged: {result:?}", write.name()));
+            let rule = if has_backup { Invariant::Readable } else { Invariant::Health };
+            fleet.require(result.is_ok(), rule, || format!("{} is damaged: {result:?}", write.event_subject()));
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Disk faults in the fleet simulation: disks fail, hang, are unmounted or emptied, and recover. The operator adds and
 //! replaces disks.
 
-use super::{Action, Actor, Feature, Rule, leaks, objects, outages::outage};
+use super::{Action, Actor, Feature, Invariant, leaks, objects, outages::run_with_outage};
 use crate::{
-    disk_slots::{Defect, DiskSlots, INSTALLED_DISKS, disk_slot_of, mount_point},
+    disk_slots::{DiskDefect, DiskSlots, INITIAL_DISK_COUNT, disk_slot_of, mount_point},
     final_checks::absent_chunks,
     fleet::{
-        layout::SEVERAL_DISKS,
+        layout::SEVERAL_DISKS_STEP,
         oracle::exemptions,
         plan::Step,
         programs::{CellNumber, Program},
@@ -16,15 +16,15 @@ use crate::{
     net::HostId,
 };
 use async_trait::async_trait;
-use bulkhead_api::health::Health;
+use bulkhead_api::health::HealthReport;
 use bulkhead_model::api::cell::{NodeDisk, NodeDiskState, NodeStorage};
 use std::cell::RefCell;
 
-const DEFECTS: [(&str, Defect); 4] = [
-    ("fail-disk", Defect::Failed),
-    ("hang-disk", Defect::Hung),
-    ("unmount-disk", Defect::Unmounted),
-    ("empty-disk", Defect::Emptied),
+const DEFECTS: [(&str, DiskDefect); 4] = [
+    ("fail-disk", DiskDefect::Failed),
+    ("hang-disk", DiskDefect::Hung),
+    ("unmount-disk", DiskDefect::Unmounted),
+    ("empty-disk", DiskDefect::Emptied),
 ];
 const START_WITHOUT_DISKS: &str = "start-without-disks";
 const ADD_DISK: &str = "add-disk";
@@ -53,12 +53,13 @@ struct Server {
 #[async_trait(?Send)]
 impl Feature for Disks {
     fn actions(&self) -> Vec<Action> {
-        let names = DEFECTS.map(|(name, _)| name).into_iter().chain([START_WITHOUT_DISKS, ADD_DISK, SEVERAL_DISKS]);
+        let names =
+            DEFECTS.map(|(name, _)| name).into_iter().chain([START_WITHOUT_DISKS, ADD_DISK, SEVERAL_DISKS_STEP]);
         names.map(|name| Actor::Fault.action(name, 0)).collect()
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
-        let disks = DEFECTS.map(|(name, _)| name).into_iter().chain([ADD_DISK, SEVERAL_DISKS]);
+        let disks = DEFECTS.map(|(name, _)| name).into_iter().chain([ADD_DISK, SEVERAL_DISKS_STEP]);
         disks.filter(|_| seed % 14 == 5).collect()
     }
 
@@ -72,15 +73,15 @@ impl Feature for Disks {
         }
 
         let defect = DEFECTS.iter().find(|(name, _)| *name == step.action.name).map(|(_, defect)| *defect);
-        if fleet.layout.data_disks == 0 || defect.is_none() && step.action.name != ADD_DISK {
+        if fleet.layout.data_disk_count == 0 || defect.is_none() && step.action.name != ADD_DISK {
             return;
         }
 
         // A write is acknowledged with two copies, so only one AZ of the first cell loses copies.
-        let is_permanent = step.is_scripted() || defect == Some(Defect::Emptied) || step.one_in("permanent", 3);
+        let is_permanent = step.is_scripted() || defect == Some(DiskDefect::Emptied) || step.one_in("permanent", 3);
         let nodes = match is_permanent {
-            true => fleet.layout.nodes(1).into_iter().step_by(3).collect(),
-            false => fleet.layout.nodes(fleet.target_cell(step).await),
+            true => fleet.layout.initial_nodes(1).into_iter().step_by(3).collect(),
+            false => fleet.layout.initial_nodes(fleet.target_cell(step).await),
         };
 
         write_chunks(fleet, step).await;
@@ -94,8 +95,9 @@ impl Feature for Disks {
 
         let power_cut = async {
             if !step.is_scripted() && step.one_in("power cut", 3) {
-                fleet.sleep(step.pick("delay", &[10, 25, 300, 2_000])).await;
-                outage(fleet, &server.name, vec![server.host], Some(CrashKind::Power), fleet.sleep(200)).await;
+                fleet.sleep_ms(step.pick("delay", &[10, 25, 300, 2_000])).await;
+                run_with_outage(fleet, &server.name, vec![server.host], Some(CrashKind::Power), fleet.sleep_ms(200))
+                    .await;
             }
         };
 
@@ -117,7 +119,7 @@ impl Feature for Disks {
                 .collect();
             if !defective.is_empty() {
                 check_outage(fleet, server, &defective).await?;
-                defective.into_iter().for_each(|disk_slot| server.disk_slots.exchange(disk_slot));
+                defective.into_iter().for_each(|disk_slot| server.disk_slots.replace_disk(disk_slot));
                 result = Err(format!("{} has new disks", server.name));
             }
         }
@@ -128,7 +130,7 @@ impl Feature for Disks {
     async fn check(&self, fleet: &Fleet) {
         for server in servers(fleet).await {
             let added_disks = self.added_disks.borrow().clone().into_iter().filter(|(host, _)| *host == server.host);
-            let expected: Vec<_> = (0..INSTALLED_DISKS).chain(added_disks.map(|(_, disk_slot)| disk_slot)).collect();
+            let expected: Vec<_> = (0..INITIAL_DISK_COUNT).chain(added_disks.map(|(_, disk_slot)| disk_slot)).collect();
             let redundancy_check = fleet.eventually(async || {
                 let in_service = disk_slots_in_service(&server).await?;
                 match expected.iter().find(|disk_slot| !in_service.contains(disk_slot)) {
@@ -138,7 +140,7 @@ impl Feature for Disks {
             });
 
             let redundancy_check = redundancy_check.await;
-            fleet.require(redundancy_check.is_ok(), Rule::Redundant, || {
+            fleet.require(redundancy_check.is_ok(), Invariant::Redundant, || {
                 format!("{}: {redundancy_check:?}", server.name)
             });
         }
@@ -147,16 +149,16 @@ impl Feature for Disks {
 
 impl Disks {
     async fn add(&self, fleet: &Fleet, server: &Server) {
-        let Some(disk_slot) = server.disk_slots.insert() else { return };
+        let Some(disk_slot) = server.disk_slots.add_disk() else { return };
         let line = format!("disk add {} {}", server.name, mount_point(disk_slot).display());
-        if fleet.run_command(ADD_DISK, None, line).await.is_done() {
+        if fleet.run_cli_and_record(ADD_DISK, None, line).await.is_success() {
             self.added_disks.borrow_mut().push((server.host, disk_slot));
         }
     }
 }
 
 async fn find_server(fleet: &Fleet, host: HostId) -> Option<Server> {
-    let program = fleet.world.call(move |world| Some(world.hosts.get(&host)?.program.clone())).await?;
+    let program = fleet.world.submit_and_wait(move |world| Some(world.hosts.get(&host)?.program.clone())).await?;
     let Program::Node(node) = program else { return None };
     Some(Server {
         host,
@@ -169,8 +171,8 @@ async fn find_server(fleet: &Fleet, host: HostId) -> Option<Server> {
 /// Returns the machines that have several disks. If there are none, this takes no simulated time, so that saved
 /// simulation runs replay unchanged.
 async fn servers(fleet: &Fleet) -> Vec<Server> {
-    let hosts = fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.nodes(cell));
-    let servers = hosts.filter(|_| fleet.layout.data_disks > 0).map(|host| find_server(fleet, host));
+    let hosts = fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_nodes(cell));
+    let servers = hosts.filter(|_| fleet.layout.data_disk_count > 0).map(|host| find_server(fleet, host));
     futures::future::join_all(servers).await.into_iter().flatten().collect()
 }
 
@@ -181,17 +183,17 @@ async fn write_chunks(fleet: &Fleet, step: Step) {
     }
 }
 
-async fn break_disk(fleet: &Fleet, step: Step, server: &Server, defect: Defect, is_permanent: bool) {
+async fn break_disk(fleet: &Fleet, step: Step, server: &Server, defect: DiskDefect, is_permanent: bool) {
     // A permanent defect never hits the first disk, so that the node keeps space for its chunks.
-    let working_disk_slots =
-        (usize::from(is_permanent)..INSTALLED_DISKS).filter(|disk_slot| server.disk_slots.defect(*disk_slot).is_none());
-    let Some(disk_slot) = step.pick_any("disk", &working_disk_slots.collect::<Vec<_>>()) else { return };
+    let working_disk_slots = (usize::from(is_permanent)..INITIAL_DISK_COUNT)
+        .filter(|disk_slot| server.disk_slots.defect(*disk_slot).is_none());
+    let Some(disk_slot) = step.try_pick("disk", &working_disk_slots.collect::<Vec<_>>()) else { return };
     let subject = format!("disk {disk_slot} of {}", server.name);
     fleet.record_fault(step.action.name, None, subject.clone());
     server.disk_slots.set_defect(disk_slot, Some(defect));
 
     if !is_permanent {
-        fleet.sleep(step.pick("duration", &[300, 3_000, 6_000, 20_000])).await;
+        fleet.sleep_ms(step.pick("duration", &[300, 3_000, 6_000, 20_000])).await;
         server.disk_slots.set_defect(disk_slot, None);
         fleet.record_fault(DISKS_RETURNED, None, subject);
     }
@@ -205,13 +207,15 @@ async fn start_without_disks(fleet: &Fleet, step: Step) {
     servers.retain(|server| server.cell == cell);
 
     let set_defects = |defect| {
-        (1..INSTALLED_DISKS)
+        (1..INITIAL_DISK_COUNT)
             .for_each(|disk_slot| servers.iter().for_each(|server| server.disk_slots.set_defect(disk_slot, defect)))
     };
 
-    set_defects(Some(Defect::Unmounted));
-    outage(fleet, &format!("cell c{cell}"), fleet.layout.nodes(cell), Some(CrashKind::Power), async {}).await;
-    fleet.sleep(20_000).await;
+    set_defects(Some(DiskDefect::Unmounted));
+    run_with_outage(fleet, &format!("cell c{cell}"), fleet.layout.initial_nodes(cell), Some(CrashKind::Power), async {
+    })
+    .await;
+    fleet.sleep_ms(20_000).await;
     set_defects(None);
     fleet.record_fault(DISKS_RETURNED, None, format!("all of c{cell}"));
 }
@@ -240,11 +244,11 @@ async fn reopen_working_disks(fleet: &Fleet, server: &Server) -> Result<bool, St
     {
         let arguments = format!("{} {}", server.name, mount_point(disk_slot).display());
         if server.disk_slots.is_blank(disk_slot) {
-            let lost_flag = if exemptions::has_damage(&fleet.history()) { "--lost" } else { "" };
+            let lost_flag = if exemptions::has_unrepairable_chunk(&fleet.history()) { "--lost" } else { "" };
             let line = format!("disk replace {arguments} {lost_flag} --yes");
-            are_all_replaced &= fleet.run_command(REPLACE_DISK, None, line).await.is_done();
+            are_all_replaced &= fleet.run_cli_and_record(REPLACE_DISK, None, line).await.is_success();
         } else if matches!(disk.state, NodeDiskState::Failed | NodeDiskState::Suspect) {
-            fleet.run_command("retry-disk", None, format!("disk add {arguments}")).await;
+            fleet.run_cli_and_record("retry-disk", None, format!("disk add {arguments}")).await;
         }
     }
 
@@ -261,18 +265,18 @@ async fn check_outage(fleet: &Fleet, server: &Server, defective: &[usize]) -> Re
     });
 
     let rebuild_check = rebuild_check.await;
-    fleet.require(rebuild_check.is_ok(), Rule::Redundant, || format!("{}: {rebuild_check:?}", server.name));
-    fleet.increment_count(DISKS_REBUILT.into());
-    fleet.sleep(super::outages::HEALTH_DETECTION_MS).await;
+    fleet.require(rebuild_check.is_ok(), Invariant::Redundant, || format!("{}: {rebuild_check:?}", server.name));
+    fleet.increment_counter(DISKS_REBUILT.into());
+    fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
 
-    let problems = fleet.query::<Health>("health").await?.problems;
+    let problems = fleet.query_cli::<HealthReport>("health").await?.problems;
     let is_reported = defective.iter().all(|disk_slot| {
         let path = mount_point(*disk_slot).display().to_string();
         problems.iter().any(|problem| problem.subject.contains(&server.name) && problem.description.contains(&path))
     });
 
     let is_retired = !fleet.provisioner.cells().contains(&server.cell);
-    fleet.require(is_reported || is_retired, Rule::Health, || {
+    fleet.require(is_reported || is_retired, Invariant::Health, || {
         format!("a disk of {} is out, but {problems:?}", server.name)
     });
     Ok(())
@@ -280,9 +284,13 @@ async fn check_outage(fleet: &Fleet, server: &Server, defective: &[usize]) -> Re
 
 /// Compares the node's chunks with its index, without relying on the node's own census.
 pub async fn check_all_copies(fleet: &Fleet, host: HostId) -> Result<(), String> {
-    let (replica, chunks) = fleet.world.call(move |world| world.stores(host)).await.ok_or("the node is down")?;
+    let (replica, chunks) = fleet
+        .world
+        .submit_and_wait(move |world| world.replica_and_chunk_store(host))
+        .await
+        .ok_or("the node is down")?;
     match absent_chunks(&replica, &chunks).len() {
-        missing_count @ 1.. if !exemptions::has_damage(&fleet.history()) => {
+        missing_count @ 1.. if !exemptions::has_unrepairable_chunk(&fleet.history()) => {
             Err(format!("host {host} lacks {missing_count} chunks"))
         }
         _ => Ok(()),

@@ -2,7 +2,7 @@
 //! follows its advice.
 
 use super::{Feature, backups};
-use crate::fleet::{oracle::exemptions, plan::ACCOUNTS, scenario::Fleet};
+use crate::fleet::{oracle::exemptions, plan::ACCOUNT_COUNT, scenario::Fleet};
 use async_trait::async_trait;
 use bulkhead_api::health::{self, Problem, ProblemKind};
 
@@ -12,22 +12,22 @@ pub struct Health;
 impl Feature for Health {
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
         let mut result = Ok(());
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             if has_paused_deliveries(fleet, account).await {
                 let confirm_command = format!("account timers {} --confirm --yes", fleet.account_id(account));
-                fleet.run_command("confirm-rules", account, confirm_command).await;
+                fleet.run_cli_and_record("confirm-rules", account, confirm_command).await;
                 result = Err("deliveries are paused".to_owned());
             }
         }
 
-        for problem in fleet.query::<health::Health>("health").await?.problems {
+        for problem in fleet.query_cli::<health::HealthReport>("health").await?.problems {
             let Problem { kind, subject, description, help, .. } = &problem;
-            let account = (0..ACCOUNTS).find(|account| subject.contains(&fleet.account_id(*account).to_string()));
+            let account = (0..ACCOUNT_COUNT).find(|account| subject.contains(&fleet.account_id(*account).to_string()));
             match (kind, account) {
                 _ if exemptions::may_stay_in_health(&fleet.history(), &problem) => continue,
                 (ProblemKind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
                 (ProblemKind::StandbyBehind, _) if description.contains("written off with its cell") => {
-                    fleet.follow_advice(help, "account standby remove").await;
+                    fleet.run_suggested_command(help, "account standby remove").await;
                 }
                 _ => {}
             }

@@ -26,9 +26,9 @@ impl Feature for InlineCap {
 
     async fn check(&self, fleet: &Fleet) {
         let Some(cap) = fleet.layout.inline_cap else { return };
-        for (_, replica) in fleet.world.call(|world| world.replicas()).await {
+        for (_, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
             if IndexView::new(replica.local_view()).inline_bytes().expect("an in-memory index cannot fail") >= cap {
-                fleet.increment_count(NODES_AT_CAP.into());
+                fleet.increment_counter(NODES_AT_CAP.into());
             }
         }
     }

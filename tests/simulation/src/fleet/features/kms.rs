@@ -3,7 +3,7 @@
 
 use super::{Action, Actor, Feature, VersionOutcome, objects};
 use crate::fleet::{
-    history::{DAY_MS, History, MINUTE_MS, Write},
+    history::{DAY_MS, History, MINUTE_MS, ObjectWrite},
     plan::Step,
     scenario::Fleet,
     tenant::Request,
@@ -36,7 +36,7 @@ async fn change_key(fleet: &Fleet, account: usize, action: &'static str, key: &s
 #[async_trait(?Send)]
 impl Feature for Kms {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.action("put-encrypted", 4).prerequisite(), Actor::Tenant.action("close-key", 3)]
+        vec![Actor::Tenant.action("put-encrypted", 4).mark_prerequisite(), Actor::Tenant.action("close-key", 3)]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
@@ -50,7 +50,7 @@ impl Feature for Kms {
         }
 
         let key = self.keys.borrow()[&account].clone();
-        let write = Write { kms_key: Some(key.clone()), ..objects::choose_write(fleet, step) };
+        let write = ObjectWrite { kms_key: Some(key.clone()), ..objects::choose_write(fleet, step) };
         let encrypt = |request: Request| {
             let request = request.header("x-amz-server-side-encryption", "aws:kms");
             request.header("x-amz-server-side-encryption-aws-kms-key-id", &key)
@@ -66,7 +66,7 @@ impl Feature for Kms {
             )
             .await;
 
-            fleet.sleep(step.pick("closed", &[1_500, 5_000])).await;
+            fleet.sleep_ms(step.pick("closed", &[1_500, 5_000])).await;
             change_key(fleet, account, "CancelKeyDeletion", &key).await;
             change_key(fleet, account, "EnableKey", &key).await;
         }
@@ -78,7 +78,7 @@ impl Feature for Kms {
         for (account, key) in keys {
             let describe_reply =
                 fleet.send(account, kms_request("DescribeKey", format!(r#"{{"KeyId": "{key}"}}"#))).await;
-            if describe_reply.is_done() && !describe_reply.text().contains(r#""KeyState":"Enabled""#) {
+            if describe_reply.is_success() && !describe_reply.text().contains(r#""KeyState":"Enabled""#) {
                 change_key(fleet, account, "CancelKeyDeletion", &key).await;
                 change_key(fleet, account, "EnableKey", &key).await;
             } else if (200..500).contains(&describe_reply.status) {
@@ -91,7 +91,7 @@ impl Feature for Kms {
         result
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, now: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
         let account = write.account;
         let has_waiting_period_expired = |scheduled_at: u64, acknowledged_at: u64| {
             let mut cancels = history.events_of(account, &["CancelKeyDeletion"]);

@@ -1,13 +1,13 @@
 //! Cells of nine nodes in the fleet simulation: in random runs, and in two scenarios that take one cell through node
 //! replacements and an upgrade.
 
-use super::{Action, Actor, Feature, Rule, disks, objects, outages::outage, upgrades};
+use super::{Action, Actor, Feature, Invariant, disks, objects, outages::run_with_outage, upgrades};
 use crate::{
-    builds::OLD_FORMAT,
+    builds::FORMAT_BEFORE_SLOTS,
     final_checks::required_chunks,
     fleet::{
         audit,
-        layout::{FIVE_VOTERS, LARGE_CELL_NODES, NEW_CELL, OLD_CELL, THREE_VOTERS},
+        layout::{FIVE_VOTERS_STEP, LARGE_CELL_NODES, NEW_CELL, OLD_CELL, THREE_VOTERS_STEP},
         operator::WAIT_OPTION,
         plan::Step,
         scenario::Fleet,
@@ -34,13 +34,13 @@ pub struct LargeCells;
 #[async_trait(?Send)]
 impl Feature for LargeCells {
     fn actions(&self) -> Vec<Action> {
-        [THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL].map(|name| Actor::Fault.action(name, 0)).into()
+        [THREE_VOTERS_STEP, FIVE_VOTERS_STEP, NEW_CELL, OLD_CELL].map(|name| Actor::Fault.action(name, 0)).into()
     }
 
     fn extra_steps(&self, seed: u64) -> Vec<&'static str> {
         match seed % 70 {
-            19 => vec![THREE_VOTERS],
-            53 => vec![FIVE_VOTERS],
+            19 => vec![THREE_VOTERS_STEP],
+            53 => vec![FIVE_VOTERS_STEP],
             _ => Vec::new(),
         }
     }
@@ -48,12 +48,13 @@ impl Feature for LargeCells {
     /// Moves account 0, which gets most of the steps, to the first cell if that cell is erasure-coded or larger than
     /// the others.
     async fn set_up(&self, fleet: &Fleet) {
-        let is_larger = !fleet.layout.is_single_cell() && fleet.layout.nodes(1).len() > fleet.layout.nodes(2).len();
-        if (is_larger || fleet.layout.is_coded(1)) && fleet.current_cell(0).await != 1 {
+        let is_larger =
+            !fleet.layout.is_single_cell() && fleet.layout.initial_nodes(1).len() > fleet.layout.initial_nodes(2).len();
+        if (is_larger || fleet.layout.is_erasure_coded(1)) && fleet.current_cell(0).await != 1 {
             let move_result = fleet
-                .run_command("move", 0, format!("account move {} --to c1 {WAIT_OPTION}", fleet.account_id(0)))
+                .run_cli_and_record("move", 0, format!("account move {} --to c1 {WAIT_OPTION}", fleet.account_id(0)))
                 .await;
-            assert!(move_result.is_done(), "{}", move_result.text);
+            assert!(move_result.is_success(), "{}", move_result.text);
         }
     }
 
@@ -68,7 +69,9 @@ impl Feature for LargeCells {
 
 async fn run_new_cell_scenario(fleet: &Fleet) {
     let certificate = fleet.run_cli("cell certificate c1").await;
-    fleet.require(certificate.is_done(), Rule::Truthful, || format!("c1 is not certified: {}", certificate.text));
+    fleet.require(certificate.is_success(), Invariant::Truthful, || {
+        format!("c1 is not certified: {}", certificate.text)
+    });
     write_objects(fleet, OBJECT_COUNT).await;
 
     let status = nodes(fleet).await[0].replica.status();
@@ -78,14 +81,14 @@ async fn run_new_cell_scenario(fleet: &Fleet) {
     let hosts = nodes(fleet).await.iter().filter(|node| lost_nodes.contains(&node.id)).map(|node| node.host).collect();
 
     let during_outage = async {
-        fleet.sleep(super::outages::HEALTH_DETECTION_MS).await;
-        fleet.expect_warning("node-down", || true).await;
+        fleet.sleep_ms(super::outages::HEALTH_DETECTION_MS).await;
+        fleet.expect_health_warning("node-down", || true).await;
         write_objects(fleet, OBJECT_COUNT / 5).await;
         audit::run(fleet).await;
     };
 
-    outage(fleet, "the AZ of the leader", hosts, Some(CrashKind::Power), during_outage).await;
-    fleet.sleep(1_000).await;
+    run_with_outage(fleet, "the AZ of the leader", hosts, Some(CrashKind::Power), during_outage).await;
+    fleet.sleep_ms(1_000).await;
     let mut holders = holders(fleet).await;
     let (voters, learners): (Vec<_>, Vec<_>) = lost_nodes.into_iter().partition(|node| status.voters.contains(node));
 
@@ -99,10 +102,10 @@ async fn run_new_cell_scenario(fleet: &Fleet) {
 async fn run_old_cell_scenario(fleet: &Fleet) {
     write_objects(fleet, OBJECT_COUNT).await;
     let replica = nodes(fleet).await.swap_remove(0).replica;
-    assert_eq!(replica.version(), OLD_FORMAT);
+    assert_eq!(replica.format_version(), FORMAT_BEFORE_SLOTS);
 
     let ring = Topology::new(replica.status().members);
-    let on_ring = |chunk| (chunk, ring.replicas(chunk).iter().map(|member| member.node).collect());
+    let on_ring = |chunk| (chunk, ring.replica_nodes(chunk).iter().map(|member| member.node).collect());
     let mut holders: Holders = required_chunks(&replica).into_iter().map(on_ring).collect();
     drop(replica);
     check_unchanged(fleet, &holders, "the first writes").await;
@@ -122,10 +125,10 @@ struct Node {
 
 /// The running nodes, in the order of their ids.
 async fn nodes(fleet: &Fleet) -> Vec<Node> {
-    let running_nodes = fleet.world.call(|world| {
+    let running_nodes = fleet.world.submit_and_wait(|world| {
         let node = |&host| {
-            let (replica, chunks) = world.stores(host)?;
-            Some(Node { host, id: chunks.local().node(), replica, chunks })
+            let (replica, chunks) = world.replica_and_chunk_store(host)?;
+            Some(Node { host, id: chunks.local_store().node(), replica, chunks })
         };
         world.hosts.keys().filter_map(node).collect()
     });
@@ -137,30 +140,34 @@ async fn nodes(fleet: &Fleet) -> Vec<Node> {
 async fn write_objects(fleet: &Fleet, count: usize) {
     let bucket = objects::versioned_bucket(0);
     if fleet.history().writes.is_empty() {
-        assert!(fleet.send_with_retries(0, objects::create_bucket_request(&bucket)).await.is_done());
+        assert!(fleet.send_with_retries(0, objects::create_bucket_request(&bucket)).await.is_success());
     }
 
     let writes = std::iter::repeat_with(|| objects::new_write(fleet, 0, bucket.clone(), "first", true));
-    for write in writes.filter(|write| write.class() == "STANDARD").take(count) {
-        let reply = objects::store(fleet, write.clone(), objects::put_request(&write)).await;
-        fleet.require(reply.is_done(), Rule::Settles, || format!("{} is not stored: {reply}", write.name()));
+    for write in writes.filter(|write| write.storage_class() == "STANDARD").take(count) {
+        let reply = objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write)).await;
+        fleet.require(reply.is_success(), Invariant::Settles, || {
+            format!("{} is not stored: {reply}", write.event_subject())
+        });
     }
 }
 
 /// Waits for full redundancy, and returns where the chunks are stored.
 async fn holders(fleet: &Fleet) -> Holders {
     let nodes = nodes(fleet).await;
-    let applied_index = nodes.iter().map(|node| node.replica.status().applied).max().unwrap_or_default();
+    let applied_index = nodes.iter().map(|node| node.replica.status().applied_entries).max().unwrap_or_default();
     for node in &nodes {
-        let redundancy_check = fleet.eventually(async || match node.replica.status().applied >= applied_index {
-            true => disks::check_all_copies(fleet, node.host).await,
-            false => Err(format!("node {} is behind", node.id)),
-        });
+        let redundancy_check =
+            fleet.eventually(async || match node.replica.status().applied_entries >= applied_index {
+                true => disks::check_all_copies(fleet, node.host).await,
+                false => Err(format!("node {} is behind", node.id)),
+            });
         let redundancy_check = redundancy_check.await;
-        fleet.require(redundancy_check.is_ok(), Rule::Redundant, || format!("{redundancy_check:?}"));
+        fleet.require(redundancy_check.is_ok(), Invariant::Redundant, || format!("{redundancy_check:?}"));
     }
 
-    let holders = |chunk| nodes.iter().filter(|node| node.chunks.local().has(chunk)).map(|node| node.id).collect();
+    let holders =
+        |chunk| nodes.iter().filter(|node| node.chunks.local_store().has_chunk(chunk)).map(|node| node.id).collect();
     required_chunks(&nodes[0].replica).into_iter().map(|chunk| (chunk, holders(chunk))).collect()
 }
 
@@ -169,7 +176,7 @@ async fn check_unchanged(fleet: &Fleet, expected: &Holders, preceding_action: &s
     let actual = holders(fleet).await;
     let moved_count =
         expected.iter().filter(|(chunk, nodes)| nodes.len() != 3 || actual.get(chunk) != Some(nodes)).count();
-    fleet.require(moved_count == 0, Rule::Placed, || {
+    fleet.require(moved_count == 0, Invariant::Placed, || {
         format!("{moved_count} of {} chunks moved after {preceding_action}", expected.len())
     });
 
@@ -179,29 +186,34 @@ async fn check_unchanged(fleet: &Fleet, expected: &Holders, preceding_action: &s
         *voters_by_az.entry(&member.az).or_default() += usize::from(status.voters.contains(&member.node));
     }
 
-    let expected_voter_count =
-        if fleet.layout.has_old_format { LARGE_CELL_NODES } else { fleet.layout.blueprint().voters() as usize };
+    let expected_voter_count = if fleet.layout.has_old_format {
+        LARGE_CELL_NODES
+    } else {
+        fleet.layout.replicated_blueprint().voter_count() as usize
+    };
     let is_correct = status.members.len() == LARGE_CELL_NODES
         && status.voters.len() == expected_voter_count
         && voters_by_az.values().all(|count| 2 * count < expected_voter_count);
-    fleet.require(is_correct, Rule::Placed, || format!("after {preceding_action}, the voters are {voters_by_az:?}"));
+    fleet.require(is_correct, Invariant::Placed, || {
+        format!("after {preceding_action}, the voters are {voters_by_az:?}")
+    });
 }
 
 /// Replaces a node, and returns the new one.
 async fn replace(fleet: &Fleet, holders: &mut Holders, old: NodeId, is_dead: bool) -> NodeId {
     let host = nodes(fleet).await.iter().find(|node| node.id == old).expect("the node runs").host;
     if is_dead {
-        fleet.world.call(move |world| world.destroy(host)).await;
+        fleet.world.submit_and_wait(move |world| world.destroy_host(host)).await;
     }
 
-    let command_result = fleet.run_command("replace", None, format!("node replace c1-{old} --wait 90")).await;
-    fleet.require(command_result.is_done(), Rule::Settles, || {
+    let command_result = fleet.run_cli_and_record("replace", None, format!("node replace c1-{old} --wait 90")).await;
+    fleet.require(command_result.is_success(), Invariant::Settles, || {
         format!("node {old} is not replaced: {}", command_result.text)
     });
 
     let Node { id: new, host, .. } = nodes(fleet).await.pop().expect("nine nodes");
     let redundancy_check = disks::check_all_copies(fleet, host).await;
-    fleet.require(redundancy_check.is_ok(), Rule::Truthful, || {
+    fleet.require(redundancy_check.is_ok(), Invariant::Truthful, || {
         format!("node {old} is replaced, but {redundancy_check:?}")
     });
 
@@ -221,11 +233,13 @@ async fn upgrade(fleet: &Fleet) {
     upgrades::start(fleet).await;
     let rollout_check = fleet.retry_for(180_000, async || {
         write_objects(fleet, 1).await;
-        let rollout = fleet.query::<RolloutStatus>("rollout status").await?.rollout.ok_or("there is no rollout")?;
-        let has_format = nodes(fleet).await.iter().all(|node| node.replica.version() == format::NEWEST);
+        let rollout = fleet.query_cli::<RolloutStatus>("rollout status").await?.rollout.ok_or("there is no rollout")?;
+        let has_format = nodes(fleet).await.iter().all(|node| node.replica.format_version() == format::NEWEST);
         if rollout.state == RolloutState::Finished && has_format { Ok(()) } else { Err(rollout.progress) }
     });
 
     let rollout_check = rollout_check.await;
-    fleet.require(rollout_check.is_ok(), Rule::Settles, || format!("the upgrade does not finish: {rollout_check:?}"));
+    fleet.require(rollout_check.is_ok(), Invariant::Settles, || {
+        format!("the upgrade does not finish: {rollout_check:?}")
+    });
 }

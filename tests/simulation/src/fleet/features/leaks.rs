@@ -1,21 +1,21 @@
 //! Leak checks in the fleet simulation: no cell may hold an account copy that the operator cannot see, and no chunk may
 //! remain once all accounts are purged.
 
-use super::{Feature, Rule};
+use super::{Feature, Invariant};
 use crate::{
     fleet::{
         history::{DAY_MS, MINUTE_MS},
         operator::WAIT_OPTION,
         oracle::exemptions,
-        plan::ACCOUNTS,
+        plan::ACCOUNT_COUNT,
         programs::{admin_address, cell_number},
         scenario::Fleet,
     },
     host::token,
 };
 use async_trait::async_trait;
-use bulkhead_api::{Moves, Standby};
-use bulkhead_model::api::cell::{HeldCopy, NodeStorage};
+use bulkhead_api::{MoveOverview, Standby};
+use bulkhead_model::api::cell::{NodeStorage, StoredCopy};
 use bulkhead_service::client::Client;
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -26,7 +26,7 @@ pub struct Leaks;
 pub async fn admin_get<T: DeserializeOwned>(node: usize, path: &str) -> Result<T, String> {
     let client = Client::new(Some(&token()), None);
     client
-        .json::<(), T>(Method::GET, admin_address(node), path, None, Duration::from_secs(4))
+        .call_json::<(), T>(Method::GET, admin_address(node), path, None, Duration::from_secs(4))
         .await
         .map_err(|error| error.to_string())
 }
@@ -34,9 +34,9 @@ pub async fn admin_get<T: DeserializeOwned>(node: usize, path: &str) -> Result<T
 #[async_trait(?Send)]
 impl Feature for Leaks {
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let standbys: Vec<Standby> = fleet.query("account standby").await?;
-        let moves: Moves = fleet.query("account moves").await?;
-        if let Some(copy) = moves.copies.iter().find(|copy| copy.until.0 < fleet.now()) {
+        let standbys: Vec<Standby> = fleet.query_cli("account standby").await?;
+        let moves: MoveOverview = fleet.query_cli("account moves").await?;
+        if let Some(copy) = moves.copies.iter().find(|copy| copy.kept_until.0 < fleet.now_ms()) {
             return Err(format!("the copy of {} in {} is overdue: {:?}", copy.account_id, copy.cell, copy.reason));
         }
 
@@ -48,10 +48,12 @@ impl Feature for Leaks {
             .collect();
 
         for cell in fleet.provisioner.cells() {
-            let held_copies: Vec<HeldCopy> =
-                admin_get(fleet.layout.nodes(cell)[0], "/admin/v1/holdings/copies").await?;
-            if let Some(copy) = held_copies.iter().find(|copy| !listed_copies.contains(&(copy.account.account, cell))) {
-                return Err(format!("c{cell} has an unlisted copy of {}: {:?}", copy.account.account, copy.kind));
+            let held_copies: Vec<StoredCopy> =
+                admin_get(fleet.layout.initial_nodes(cell)[0], "/admin/v1/holdings/copies").await?;
+            if let Some(copy) =
+                held_copies.iter().find(|copy| !listed_copies.contains(&(copy.account.account_id, cell)))
+            {
+                return Err(format!("c{cell} has an unlisted copy of {}: {:?}", copy.account.account_id, copy.kind));
             }
         }
 
@@ -62,20 +64,20 @@ impl Feature for Leaks {
     /// do it.
     async fn tear_down(&self, fleet: &Fleet) {
         if fleet.seed % 4 != 2
-            || exemptions::may_have_rollout_object(&fleet.history())
-            || (0..ACCOUNTS).any(|account| fleet.history().has_event_since(0, account, &["hold"]))
+            || exemptions::may_have_leftover_rollout_object(&fleet.history())
+            || (0..ACCOUNT_COUNT).any(|account| fleet.history().has_event_since(0, account, &["hold"]))
         {
             return;
         }
 
-        fleet.jump_time(61 * DAY_MS).await;
-        fleet.sleep(3_000).await;
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+        fleet.jump_clocks(61 * DAY_MS).await;
+        fleet.sleep_ms(3_000).await;
+        for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
             // Confirm the account's paused timers first. Otherwise the purge would skip versions whose object lock may
             // have been lost in a failover or restore.
             fleet.run_cli(&format!("account timers {} --confirm --yes", fleet.account_id(account))).await;
             fleet
-                .run_command(
+                .run_cli_and_record(
                     "purge",
                     account,
                     format!("account delete {} --purge --now --yes {WAIT_OPTION}", fleet.account_id(account)),
@@ -84,17 +86,17 @@ impl Feature for Leaks {
         }
 
         let result = await_empty(fleet).await;
-        fleet.increment_count("emptied fleets".into());
-        fleet.require(result.is_ok(), Rule::Settles, || format!("all accounts are purged, but {result:?}"));
+        fleet.increment_counter("emptied fleets".into());
+        fleet.require(result.is_ok(), Invariant::Settles, || format!("all accounts are purged, but {result:?}"));
     }
 }
 
 /// Lets time pass until no node has a chunk.
 pub async fn await_empty(fleet: &Fleet) -> Result<(), String> {
     let result = fleet.eventually(async || {
-        fleet.jump_time(61 * MINUTE_MS).await;
-        fleet.sleep(2_500).await;
-        for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.nodes(cell)) {
+        fleet.jump_clocks(61 * MINUTE_MS).await;
+        fleet.sleep_ms(2_500).await;
+        for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_nodes(cell)) {
             if let chunks @ 1.. = admin_get::<NodeStorage>(node, "/admin/v1/storage").await?.chunks {
                 return Err(format!("host {node} still has {chunks} chunks"));
             }

@@ -3,7 +3,7 @@
 
 use super::{Action, Actor, Feature, VersionOutcome, objects};
 use crate::fleet::{
-    history::{DAY_MS, Event, History, Write},
+    history::{DAY_MS, Event, History, ObjectWrite},
     plan::Step,
     scenario::Fleet,
     tenant::Request,
@@ -20,7 +20,7 @@ pub struct Lifecycle;
 #[async_trait(?Send)]
 impl Feature for Lifecycle {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.action("set-rule", 2).prerequisite(), Actor::Operator.action("confirm-rules", 1)]
+        vec![Actor::Tenant.action("set-rule", 2).mark_prerequisite(), Actor::Operator.action("confirm-rules", 1)]
     }
 
     fn incidents(&self) -> &'static [&'static str] {
@@ -32,30 +32,35 @@ impl Feature for Lifecycle {
         let account = step.account;
         if name == "confirm-rules" {
             fleet
-                .run_command(name, account, format!("account timers {} --confirm --yes", fleet.account_id(account)))
+                .run_cli_and_record(
+                    name,
+                    account,
+                    format!("account timers {} --confirm --yes", fleet.account_id(account)),
+                )
                 .await;
             return;
         }
 
-        let write = Write { key: "temporary", ..objects::choose_write(fleet, step) };
+        let write = ObjectWrite { key: "temporary", ..objects::choose_write(fleet, step) };
         let bucket = write.bucket.clone();
         let target = format!("{}?lifecycle=", write.bucket);
         fleet.send_and_record(name, account, bucket.clone(), Request::new("PUT", &target).body(RULE)).await;
         objects::put(fleet, step, write, |request| request).await;
         if !step.one_in("stays", 4) {
-            fleet.sleep(step.pick("in force", &[1_500, 4_000])).await;
+            fleet.sleep_ms(step.pick("in force", &[1_500, 4_000])).await;
             fleet.send_and_record("remove-rule", account, bucket, Request::new("DELETE", target)).await;
         }
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, now: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
         // Look for the first part too, because a multipart object is dated from the start of its upload.
-        let first_event =
-            history.events_of(write.account, &["upload-part", "put"]).find(|event| event.subject == write.name());
+        let first_event = history
+            .events_of(write.account, &["upload-part", "put"])
+            .find(|event| event.subject == write.event_subject());
         let due_at = first_event.map_or(0, |event| event.started_at + DAY_MS);
         let is_removed_in_time = |set_event: &Event| {
             history.events_of(write.account, &["remove-rule"]).any(|removal| {
-                let is_same_history = removal.cell == set_event.cell || !history.may_be_undone(removal);
+                let is_same_history = removal.cell == set_event.cell || !history.may_be_rolled_back(removal);
                 removal.subject == write.bucket
                     && removal.started_at > set_event.latest_effect_at()
                     && removal.latest_effect_at() < due_at

@@ -1,8 +1,8 @@
 //! Object lock in the fleet simulation: tenants protect versions with `COMPLIANCE` retention and legal holds.
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome, objects};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome, objects};
 use crate::fleet::{
-    history::{DAY_MS, History, MINUTE_MS, Write},
+    history::{DAY_MS, History, MINUTE_MS, ObjectWrite},
     plan::Step,
     scenario::Fleet,
     tenant::Request,
@@ -19,15 +19,18 @@ pub struct Locks {
 }
 
 impl Locks {
-    fn is_retained(&self, write: &Write, now: u64) -> bool {
-        self.retained_until.borrow().get(&write.name()).is_some_and(|retain_until| now + MINUTE_MS < *retain_until)
+    fn is_retained(&self, write: &ObjectWrite, now: u64) -> bool {
+        self.retained_until
+            .borrow()
+            .get(&write.event_subject())
+            .is_some_and(|retain_until| now + MINUTE_MS < *retain_until)
     }
 }
 
-fn has_legal_hold(history: &History, write: &Write, now: u64) -> bool {
+fn has_legal_hold(history: &History, write: &ObjectWrite, now: u64) -> bool {
     let changes =
-        history.events_of(write.account, &["hold", "lift-hold"]).filter(|event| event.subject == write.name());
-    history.last_certain_change(changes, now).is_some_and(|last| last.kind == "hold")
+        history.events_of(write.account, &["hold", "lift-hold"]).filter(|event| event.subject == write.event_subject());
+    history.last_change_if_certain(changes, now).is_some_and(|last| last.kind == "hold")
 }
 
 #[async_trait(?Send)]
@@ -39,10 +42,11 @@ impl Feature for Locks {
     async fn act(&self, fleet: &Fleet, step: Step) {
         let account = step.account;
         if step.action.name == "put-locked" {
-            let write = Write { bucket: objects::versioned_bucket(account), ..objects::choose_write(fleet, step) };
-            let retain_until = fleet.now() + step.pick("days", &[3, 60]) * DAY_MS;
-            self.retained_until.borrow_mut().insert(write.name(), retain_until);
-            fleet.log(format!("# {} is locked until {}", write.name(), format_time(Timestamp(retain_until))));
+            let write =
+                ObjectWrite { bucket: objects::versioned_bucket(account), ..objects::choose_write(fleet, step) };
+            let retain_until = fleet.now_ms() + step.pick("days", &[3, 60]) * DAY_MS;
+            self.retained_until.borrow_mut().insert(write.event_subject(), retain_until);
+            fleet.log(format!("# {} is locked until {}", write.event_subject(), format_time(Timestamp(retain_until))));
 
             let lock = |request: Request| {
                 let request = request.header("x-amz-object-lock-mode", "COMPLIANCE");
@@ -54,31 +58,43 @@ impl Feature for Locks {
         }
 
         let mut versions = fleet.history().acknowledged_writes(account);
-        versions.retain(|write| write.version.is_some());
-        let Some(write) = step.pick_any("version", &versions) else { return };
-        let (kind, status) =
-            if has_legal_hold(&fleet.history(), &write, fleet.now()) { ("lift-hold", "OFF") } else { ("hold", "ON") };
+        versions.retain(|write| write.version_id.is_some());
+        let Some(write) = step.try_pick("version", &versions) else { return };
+        let (kind, status) = if has_legal_hold(&fleet.history(), &write, fleet.now_ms()) {
+            ("lift-hold", "OFF")
+        } else {
+            ("hold", "ON")
+        };
         let hold = format!("<LegalHold><Status>{status}</Status></LegalHold>");
         let request = Request::for_version("PUT", &write, Some("legal-hold")).body(hold);
-        fleet.send_and_record(kind, account, write.name(), request.via(objects::public_entry_point(fleet, step))).await;
+        fleet
+            .send_and_record(
+                kind,
+                account,
+                write.event_subject(),
+                request.via(objects::public_entry_point(fleet, step)),
+            )
+            .await;
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, now: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, now: u64) -> VersionOutcome {
         VersionOutcome::Locked.only_if(self.is_retained(write, now) || has_legal_hold(history, write, now))
     }
 
     async fn check(&self, fleet: &Fleet) {
         let writes = fleet.history().writes.clone();
-        for write in writes.iter().filter(|write| write.version.is_some()) {
+        for write in writes.iter().filter(|write| write.version_id.is_some()) {
             let locks = [
-                (self.is_retained(write, fleet.now()), "x-amz-object-lock-mode", "COMPLIANCE"),
-                (has_legal_hold(&fleet.history(), write, fleet.now()), "x-amz-object-lock-legal-hold", "ON"),
+                (self.is_retained(write, fleet.now_ms()), "x-amz-object-lock-mode", "COMPLIANCE"),
+                (has_legal_hold(&fleet.history(), write, fleet.now_ms()), "x-amz-object-lock-legal-hold", "ON"),
             ];
 
             for (_, header, value) in locks.into_iter().filter(|(is_locked, ..)| *is_locked) {
                 let reply = fleet.send(write.account, Request::for_version("HEAD", write, None)).await;
-                let has_lock = !reply.is_done() || reply.header(header) == Some(value);
-                fleet.require(has_lock, Rule::Locked, || format!("{} has lost its {header}", write.name()));
+                let has_lock = !reply.is_success() || reply.header(header) == Some(value);
+                fleet.require(has_lock, Invariant::Locked, || {
+                    format!("{} has lost its {header}", write.event_subject())
+                });
             }
         }
     }

@@ -2,7 +2,7 @@
 //! one product feature, and the checks of their results.
 
 use super::{
-    history::{History, Write},
+    history::{History, ObjectWrite},
     plan::Step,
     scenario::Fleet,
 };
@@ -149,7 +149,7 @@ pub trait Feature {
     }
 
     /// Returns the effect that this feature's actions may have had on an acknowledged version by the time `_now`.
-    fn version_outcome(&self, _: &History, _: &Write, _now: u64) -> VersionOutcome {
+    fn version_outcome(&self, _: &History, _: &ObjectWrite, _now: u64) -> VersionOutcome {
         VersionOutcome::Kept
     }
 
@@ -204,18 +204,18 @@ impl Actor {
 
 impl Action {
     /// Marks an action that other actions depend on, so it is usually also performed at the start of a run.
-    pub fn prerequisite(self) -> Self {
+    pub fn mark_prerequisite(self) -> Self {
         Self { is_prerequisite: true, ..self }
     }
 
     /// Marks an action that may change which version of a key is current.
-    pub fn rewriting(self) -> Self {
+    pub fn mark_rewrites_objects(self) -> Self {
         Self { rewrites_objects: true, ..self }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rule {
+pub enum Invariant {
     Readable = 1,
     Locked,
     StaysDeleted,
@@ -236,7 +236,7 @@ pub enum Rule {
     Reported,
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
             Self::Readable => "every acknowledged version can be read",

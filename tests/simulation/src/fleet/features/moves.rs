@@ -1,13 +1,13 @@
 //! Account moves in the fleet simulation: accounts move between cells, moves are cancelled and undone, and cells are
 //! drained. Exactly one cell must serve each account, and the routers must route to it.
 
-use super::{Action, Actor, Feature, Rule};
+use super::{Action, Actor, Feature, Invariant};
 use crate::fleet::{
     history::Outcome,
     operator::WAIT_OPTION,
     oracle::exemptions,
-    plan::{ACCOUNTS, Step},
-    programs::{ROUTERS, cell_number},
+    plan::{ACCOUNT_COUNT, Step},
+    programs::{ROUTER_HOSTS, cell_number},
     scenario::Fleet,
     tenant::Request,
 };
@@ -35,7 +35,7 @@ impl Feature for Moves {
         let name = step.action.name;
         let account = step.account;
         let id = fleet.account_id(step.account);
-        let to = step.pick_any("to", &fleet.provisioner.cells()).unwrap_or(1);
+        let to = step.try_pick("to", &fleet.provisioner.cells()).unwrap_or(1);
         let line = match name {
             "drain" => return drain(fleet, step).await,
             "move" => format!("account move {id} --to c{to} {WAIT_OPTION}"),
@@ -45,24 +45,27 @@ impl Feature for Moves {
                 // Start a move just before cancelling. A move takes less than a second, so a cancellation at a random
                 // time would seldom overlap one.
                 let event_index = fleet.history().events.len();
-                if fleet.run_command("move", account, format!("account move {id} --to c{to} --wait 0")).await.is_done()
+                if fleet
+                    .run_cli_and_record("move", account, format!("account move {id} --to c{to} --wait 0"))
+                    .await
+                    .is_success()
                 {
                     fleet.end_event(event_index, Outcome::Unknown);
                 }
 
-                fleet.sleep(step.pick("delay", &[0, 50, 100, 200, 300])).await;
+                fleet.sleep_ms(step.pick("delay", &[0, 50, 100, 200, 300])).await;
                 format!("account moves cancel {id} {WAIT_OPTION}")
             }
         };
 
-        let command_result = fleet.run_command(name, account, line).await;
-        if !command_result.is_done() || !["move", "undo"].contains(&name) {
+        let command_result = fleet.run_cli_and_record(name, account, line).await;
+        if !command_result.is_success() || !["move", "undo"].contains(&name) {
             return;
         }
 
         let account_move: AccountMove = command_result.json().expect("the command succeeded");
         let target_cell = account_move.to.as_ref().map(|to| cell_number(to.as_str()));
-        fleet.require(name == "undo" || target_cell == Some(to), Rule::Truthful, || {
+        fleet.require(name == "undo" || target_cell == Some(to), Invariant::Truthful, || {
             format!("a move to c{to} says: {}", command_result.text)
         });
 
@@ -81,18 +84,18 @@ impl Feature for Moves {
             .count()
             - 1;
 
-        let is_served_by_target = !reply.is_done()
+        let is_served_by_target = !reply.is_success()
             || reply.cell() == target_cell
             || other_relocations > 0
             || exemptions::may_be_former_cell(&history, account, reply.cell());
 
-        fleet.require(is_served_by_target, Rule::Truthful, || {
+        fleet.require(is_served_by_target, Invariant::Truthful, || {
             format!("{id} gets {reply} after: {}", command_result.text)
         });
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let moves: api::Moves = fleet.query("account moves").await?;
+        let moves: api::MoveOverview = fleet.query_cli("account moves").await?;
         if let Some(account_move) =
             moves.moves.iter().find(|account_move| !matches!(account_move.state, MoveState::Done | MoveState::Failed))
         {
@@ -102,11 +105,11 @@ impl Feature for Moves {
             ));
         }
 
-        for record in fleet.query::<Vec<Account>>("account list").await? {
+        for record in fleet.query_cli::<Vec<Account>>("account list").await? {
             let account = fleet.account_index(record.account_id);
-            for router in ROUTERS {
+            for router in ROUTER_HOSTS {
                 let reply = fleet.send(account, Request::new("GET", "").via(router)).await;
-                if !reply.is_done() || reply.cell() != Some(cell_number(record.cell.as_str())) {
+                if !reply.is_success() || reply.cell() != Some(cell_number(record.cell.as_str())) {
                     return Err(format!(
                         "{} is in {}, but router {router} answers {reply}",
                         record.account_id, record.cell
@@ -119,17 +122,18 @@ impl Feature for Moves {
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             let current_cell = fleet
-                .account(account)
+                .fetch_account(account)
                 .await
                 .expect("the fleet has settled")
                 .map(|record| cell_number(record.cell.as_str()));
 
             for cell in fleet.provisioner.cells().into_iter().filter(|cell| Some(*cell) != current_cell) {
-                let request = Request::new("PUT", format!("plain-{account}/probe")).via(fleet.layout.nodes(cell)[0]);
-                let is_accepted = fleet.send(account, request).await.is_done();
-                fleet.require(!is_accepted, Rule::OneWriter, || {
+                let request =
+                    Request::new("PUT", format!("plain-{account}/probe")).via(fleet.layout.initial_nodes(cell)[0]);
+                let is_accepted = fleet.send(account, request).await.is_success();
+                fleet.require(!is_accepted, Invariant::OneWriter, || {
                     format!("c{cell} serves {}, whose cell is {current_cell:?}", fleet.account_id(account))
                 });
             }
@@ -139,13 +143,13 @@ impl Feature for Moves {
 
 async fn drain(fleet: &Fleet, step: Step) {
     let cell = fleet.target_cell(step).await;
-    let command_result = fleet.run_command("drain", None, format!("cell drain c{cell} {WAIT_OPTION}")).await;
-    if command_result.is_done() && step.one_in("retire", 2) && fleet.provisioner.cells().len() > 3 {
-        fleet.run_command("retire", None, format!("cell retire c{cell} --yes {WAIT_OPTION}")).await;
+    let command_result = fleet.run_cli_and_record("drain", None, format!("cell drain c{cell} {WAIT_OPTION}")).await;
+    if command_result.is_success() && step.one_in("retire", 2) && fleet.provisioner.cells().len() > 3 {
+        fleet.run_cli_and_record("retire", None, format!("cell retire c{cell} --yes {WAIT_OPTION}")).await;
     }
 
     if let Ok(drained_cell) = command_result.json::<api::Cell>() {
-        fleet.require(!command_result.is_done() || drained_cell.accounts == 0, Rule::Truthful, || {
+        fleet.require(!command_result.is_success() || drained_cell.accounts == 0, Invariant::Truthful, || {
             format!("a drain ends with: {}", command_result.text)
         });
     }

@@ -1,7 +1,7 @@
 //! Node replacement in the fleet simulation: a cell of nine nodes loses an AZ, and the lost nodes are replaced one
 //! after the other.
 
-use super::{Feature, Rule, cells};
+use super::{Feature, Invariant, cells};
 use crate::fleet::{
     audit,
     layout::{self, LARGE_CELL_NODES},
@@ -16,40 +16,40 @@ pub struct Nodes;
 #[async_trait(?Send)]
 impl Feature for Nodes {
     async fn tear_down(&self, fleet: &Fleet) {
-        let Some(account) = fleet.sample_account(16, 64) else { return };
+        let Some(account) = fleet.account_if_seed_matches(16, 64) else { return };
         let cell = fleet.provisioner.next_cell();
         let id = fleet.account_id(account);
         *fleet.provisioner.large_cell.lock() = Some(cell);
-        assert!(cells::stamp(fleet, cell).await);
-        fleet.run_command("move", account, format!("account move {id} --to c{cell} {WAIT_OPTION}")).await;
+        assert!(cells::stamp_cell(fleet, cell).await);
+        fleet.run_cli_and_record("move", account, format!("account move {id} --to c{cell} {WAIT_OPTION}")).await;
         fleet.record_fault("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
 
         let hosts = layout::hosts(cell, LARGE_CELL_NODES);
         let lost_nodes = [3, 6, 9];
-        fleet.world.action(move |world| lost_nodes.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
+        fleet.world.submit(move |world| lost_nodes.into_iter().for_each(|node| world.destroy_host(hosts[node - 1])));
 
         // A dead node may have the last intact copy of a damaged chunk. Its replacement then waits until the operator
         // declares the node lost with `--lost`.
         let has_damage = fleet.history().has_event_since(0, account, &["damage-chunk"]);
         let needs_lost_flag = async |node: usize| {
             let advice = format!("node replace c{cell}-{node} --lost");
-            has_damage && fleet.query_with_retries::<Value>("operation list").await.to_string().contains(&advice)
+            has_damage && fleet.query_cli_with_retries::<Value>("operation list").await.to_string().contains(&advice)
         };
 
         // A replacement that succeeds still exits with status 1 if it lists damaged objects.
         let is_replaced = |command_result: &CommandResult| {
-            command_result.is_done() || has_damage && command_result.text.starts_with("Replaced node")
+            command_result.is_success() || has_damage && command_result.text.starts_with("Replaced node")
         };
         for node in lost_nodes.into_iter().filter(|_| !fleet.has_violation.get()) {
             let line = format!("node replace c{cell}-{node} --wait 90");
-            let mut command_result = fleet.run_command("replace", None, line.clone()).await;
+            let mut command_result = fleet.run_cli_and_record("replace", None, line.clone()).await;
             if !is_replaced(&command_result) && needs_lost_flag(node).await {
-                command_result = fleet.run_command("replace", None, format!("{line} --lost")).await;
+                command_result = fleet.run_cli_and_record("replace", None, format!("{line} --lost")).await;
             }
             if !is_replaced(&command_result) && needs_lost_flag(node + 3).await {
                 continue;
             }
-            fleet.require(is_replaced(&command_result), Rule::Settles, || {
+            fleet.require(is_replaced(&command_result), Invariant::Settles, || {
                 format!("node {node} is not replaced: {}", command_result.text)
             });
         }

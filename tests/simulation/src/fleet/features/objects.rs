@@ -1,13 +1,13 @@
 //! Basic S3 operations in the fleet simulation: tenants create and delete buckets, and write, read, tag and delete
 //! objects.
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome, endpoints};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome, endpoints};
 use crate::fleet::{
     audit,
-    history::{History, Write},
+    history::{History, ObjectWrite},
     oracle::exemptions,
-    plan::{ACCOUNTS, Step},
-    programs::ROUTERS,
+    plan::{ACCOUNT_COUNT, Step},
+    programs::ROUTER_HOSTS,
     scenario::Fleet,
     tenant::{EntryPoint, Reply, Request, xml_elements},
 };
@@ -34,16 +34,16 @@ impl Feature for Objects {
         ];
 
         let other_actions = other_actions.map(|(name, weight)| Actor::Tenant.action(name, weight));
-        [Actor::Tenant.action("put", 20).prerequisite()].into_iter().chain(other_actions).collect()
+        [Actor::Tenant.action("put", 20).mark_prerequisite()].into_iter().chain(other_actions).collect()
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        for account in 0..ACCOUNTS {
-            for bucket in [plain_bucket(account), versioned_bucket(account)] {
+        for account in 0..ACCOUNT_COUNT {
+            for bucket in [unversioned_bucket(account), versioned_bucket(account)] {
                 let create_reply = fleet.send_with_retries(account, create_bucket_request(&bucket)).await;
-                assert!(create_reply.is_done(), "{bucket}: {create_reply}");
+                assert!(create_reply.is_success(), "{bucket}: {create_reply}");
                 let write = new_write(fleet, account, bucket, "first", true);
-                store(fleet, write.clone(), put_request(&write)).await;
+                send_and_record_write(fleet, write.clone(), put_request(&write)).await;
             }
         }
     }
@@ -52,7 +52,7 @@ impl Feature for Objects {
         let name = step.action.name;
         let account = step.account;
         let entry_point = public_entry_point(fleet, step);
-        let earlier_write = step.pick_any("write", &fleet.history().acknowledged_writes(account));
+        let earlier_write = step.try_pick("write", &fleet.history().acknowledged_writes(account));
         match (name, earlier_write) {
             ("put", _) => drop(put(fleet, step, choose_write(fleet, step), |request| request).await),
             ("upload", _) => {
@@ -69,11 +69,11 @@ impl Feature for Objects {
                     )
                     .await;
 
-                if create_reply.is_done() {
+                if create_reply.is_success() {
                     put(
                         fleet,
                         step,
-                        Write { bucket: CONTESTED_BUCKET.into(), ..choose_write(fleet, step) },
+                        ObjectWrite { bucket: CONTESTED_BUCKET.into(), ..choose_write(fleet, step) },
                         |request| request,
                     )
                     .await;
@@ -86,7 +86,7 @@ impl Feature for Objects {
                         .send_and_record(
                             "delete-version",
                             account,
-                            write.name(),
+                            write.event_subject(),
                             Request::for_version("DELETE", write, None),
                         )
                         .await;
@@ -107,33 +107,33 @@ impl Feature for Objects {
                     .send_and_record(name, account, write.path(), Request::new("DELETE", write.path()).via(entry_point))
                     .await;
             }
-            ("delete-version", Some(write)) if write.version.is_some() => {
+            ("delete-version", Some(write)) if write.version_id.is_some() => {
                 fleet
                     .send_and_record(
                         name,
                         account,
-                        write.name(),
+                        write.event_subject(),
                         Request::for_version("DELETE", &write, None).via(entry_point),
                     )
                     .await;
             }
-            ("tag", Some(write)) if write.version.is_some() => {
+            ("tag", Some(write)) if write.version_id.is_some() => {
                 let tags = format!(
                     "<Tagging><TagSet><Tag><Key>at</Key><Value>{}</Value></Tag></TagSet></Tagging>",
-                    fleet.now()
+                    fleet.now_ms()
                 );
                 let request = Request::for_version("PUT", &write, Some("tagging")).body(tags);
-                fleet.send_and_record(name, account, write.name(), request.via(entry_point)).await;
+                fleet.send_and_record(name, account, write.event_subject(), request.via(entry_point)).await;
             }
             _ => {}
         }
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, _: u64) -> VersionOutcome {
-        let name = write.name();
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionOutcome {
+        let name = write.event_subject();
         let path = write.path();
         let started_at = history.events[write.event_index].started_at;
-        VersionOutcome::MayBeRemoved.only_if(match write.version {
+        VersionOutcome::MayBeRemoved.only_if(match write.version_id {
             Some(_) => history.events_of(write.account, &["delete-version"]).any(|event| event.subject == name),
             None => history.events_of(write.account, &["put", "delete"]).any(|event| {
                 event.subject != name && event.subject.starts_with(&path) && event.latest_effect_at() >= started_at
@@ -142,12 +142,12 @@ impl Feature for Objects {
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+        for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
             let last_change = |kinds: &[&str], subject: &str| {
                 let history = fleet.history();
-                let last = history.last_certain_change(
+                let last = history.last_change_if_certain(
                     history.events_of(account, kinds).filter(|event| event.subject == subject),
-                    fleet.now(),
+                    fleet.now_ms(),
                 );
                 last.filter(|last| !history.has_event_since(last.started_at, account, &["rewind", "merge"])).cloned()
             };
@@ -155,25 +155,28 @@ impl Feature for Objects {
             if last_change(&["create-bucket", "delete-bucket"], CONTESTED_BUCKET)
                 .is_some_and(|last| last.kind == "delete-bucket")
             {
-                let exists = fleet.send_with_retries(account, Request::new("HEAD", CONTESTED_BUCKET)).await.is_done();
-                fleet.require(!exists, Rule::StaysDeleted, || {
+                let exists =
+                    fleet.send_with_retries(account, Request::new("HEAD", CONTESTED_BUCKET)).await.is_success();
+                fleet.require(!exists, Invariant::StaysDeleted, || {
                     format!("bucket {CONTESTED_BUCKET} of {} is back", fleet.account_id(account))
                 });
             }
 
             let writes = fleet.history().acknowledged_writes(account);
             for (write, tag_event) in
-                writes.iter().filter_map(|write| Some((write, last_change(&["tag"], &write.name())?)))
+                writes.iter().filter_map(|write| Some((write, last_change(&["tag"], &write.event_subject())?)))
             {
                 let reply = fleet.send_with_retries(account, Request::for_version("GET", write, Some("tagging"))).await;
-                let is_correct = !reply.is_done() || reply.text().contains(&tag_event.started_at.to_string());
-                fleet.require(is_correct, Rule::Readable, || format!("{} has lost its tags", write.name()));
+                let is_correct = !reply.is_success() || reply.text().contains(&tag_event.started_at.to_string());
+                fleet.require(is_correct, Invariant::Readable, || {
+                    format!("{} has lost its tags", write.event_subject())
+                });
             }
         }
     }
 }
 
-pub fn plain_bucket(account: usize) -> String {
+pub fn unversioned_bucket(account: usize) -> String {
     format!("plain-{account}")
 }
 
@@ -187,91 +190,97 @@ pub fn create_bucket_request(bucket: &str) -> Request {
 
 /// Chooses a router or a cell endpoint for a request.
 pub fn public_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
-    endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTERS).into())
+    endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTER_HOSTS).into())
 }
 
 /// Chooses a router, a cell endpoint, or sometimes the internal listener of a cell that has served the account.
 pub fn any_entry_point(fleet: &Fleet, step: Step) -> EntryPoint {
     let previous_cells: Vec<_> =
         fleet.history().events_of(step.account, &["put"]).filter_map(|event| event.cell).collect();
-    let cell = step.pick_any("old cell", &previous_cells).filter(|_| step.one_in("direct", 8));
+    let cell = step.try_pick("old cell", &previous_cells).filter(|_| step.one_in("direct", 8));
     match cell {
-        Some(cell) => step.pick("entrance", &fleet.layout.nodes(cell)).into(),
-        None => endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTERS).into()),
+        Some(cell) => step.pick("entrance", &fleet.layout.initial_nodes(cell)).into(),
+        None => endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTER_HOSTS).into()),
     }
 }
 
-pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> Write {
-    fleet.increment_count("objects".into());
-    let size = fleet.counts.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
-    Write { account, bucket, key, size, event_index: 0, version: None, kms_key: None, overlapping_body: None }
+pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> ObjectWrite {
+    fleet.increment_counter("objects".into());
+    let size = fleet.counters.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
+    ObjectWrite { account, bucket, key, size, event_index: 0, version_id: None, kms_key: None, overlapping_body: None }
 }
 
 /// Chooses the object that a step writes.
-pub fn choose_write(fleet: &Fleet, step: Step) -> Write {
-    let bucket = step.pick("bucket", &[plain_bucket(step.account), versioned_bucket(step.account)]);
+pub fn choose_write(fleet: &Fleet, step: Step) -> ObjectWrite {
+    let bucket = step.pick("bucket", &[unversioned_bucket(step.account), versioned_bucket(step.account)]);
     let key = step.pick("key", &["first", "second", "third", "temporary"]);
     new_write(fleet, step.account, bucket, key, step.one_in("large", 2))
 }
 
-pub fn put_request(write: &Write) -> Request {
-    Request::new("PUT", write.path()).header("x-amz-storage-class", write.class()).body(write.body())
+pub fn put_request(write: &ObjectWrite) -> Request {
+    Request::new("PUT", write.path()).header("x-amz-storage-class", write.storage_class()).body(write.body())
 }
 
-pub async fn put(fleet: &Fleet, step: Step, write: Write, customize: impl FnOnce(Request) -> Request) -> Reply {
+pub async fn put(fleet: &Fleet, step: Step, write: ObjectWrite, customize: impl FnOnce(Request) -> Request) -> Reply {
     let request = put_request(&write).via(any_entry_point(fleet, step));
-    store(fleet, write, customize(request)).await
+    send_and_record_write(fleet, write, customize(request)).await
 }
 
-pub async fn store(fleet: &Fleet, write: Write, request: Request) -> Reply {
+pub async fn send_and_record_write(fleet: &Fleet, write: ObjectWrite, request: Request) -> Reply {
     let write_index = fleet.history().writes.len();
     let event_index = fleet.history().events.len();
-    fleet.history_mut().writes.push(Write { event_index, ..write.clone() });
-    let reply = fleet.send_and_record("put", write.account, write.name(), request).await;
-    fleet.history_mut().writes[write_index].version = reply.header("x-amz-version-id").map(str::to_owned);
+    fleet.history_mut().writes.push(ObjectWrite { event_index, ..write.clone() });
+    let reply = fleet.send_and_record("put", write.account, write.event_subject(), request).await;
+    fleet.history_mut().writes[write_index].version_id = reply.header("x-amz-version-id").map(str::to_owned);
     reply
 }
 
 /// Writes an object with a multipart upload. The upload stays open for a while, so that it must survive a move of its
 /// account.
-pub async fn upload(fleet: &Fleet, step: Step, write: Write, set_part_source: impl FnOnce(Request) -> Request) {
+pub async fn upload(fleet: &Fleet, step: Step, write: ObjectWrite, set_part_source: impl FnOnce(Request) -> Request) {
     let account = write.account;
     let path = write.path();
-    let entry_point = endpoints::choose(fleet, step).unwrap_or(EntryPoint::Host(ROUTERS[0]));
-    let create_request = Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.class());
+    let entry_point = endpoints::choose(fleet, step).unwrap_or(EntryPoint::Host(ROUTER_HOSTS[0]));
+    let create_request =
+        Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.storage_class());
     let create_reply = fleet.send(account, create_request.via(entry_point)).await;
     let Some(id) = xml_elements(create_reply.text(), "UploadId").next() else { return };
     let part_request = set_part_source(Request::new("PUT", format!("{path}?partNumber=1&uploadId={id}")));
     let event_index = fleet.history().events.len();
-    let part_reply = fleet.send_and_record("upload-part", account, write.name(), part_request.via(entry_point)).await;
+    let part_reply =
+        fleet.send_and_record("upload-part", account, write.event_subject(), part_request.via(entry_point)).await;
     let Some(etag) = part_reply.header("etag").or_else(|| xml_elements(part_reply.text(), "ETag").next()) else {
         return;
     };
-    fleet.sleep(step.pick("open", &[10, 1_000, 4_000])).await;
+    fleet.sleep_ms(step.pick("open", &[10, 1_000, 4_000])).await;
 
     let parts = format!(
         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
     );
-    let reply =
-        store(fleet, write, Request::new("POST", format!("{path}?uploadId={id}")).body(parts).via(entry_point)).await;
+    let reply = send_and_record_write(
+        fleet,
+        write,
+        Request::new("POST", format!("{path}?uploadId={id}")).body(parts).via(entry_point),
+    )
+    .await;
     let history = fleet.history();
-    let may_be_lost = history.may_be_undone(&history.events[event_index])
+    let may_be_lost = history.may_be_rolled_back(&history.events[event_index])
         || history.has_event_since(0, account, &["purge", "delete-account"]);
-    fleet.require(may_be_lost || !reply.text().contains("NoSuchUpload"), Rule::Readable, || {
+    fleet.require(may_be_lost || !reply.text().contains("NoSuchUpload"), Invariant::Readable, || {
         format!("the upload of {path} is lost")
     });
 }
 
-async fn get(fleet: &Fleet, write: &Write, entry_point: EntryPoint) {
-    let started_at = fleet.now();
+async fn get(fleet: &Fleet, write: &ObjectWrite, entry_point: EntryPoint) {
+    let started_at = fleet.now_ms();
     let path = write.path();
     let reply = fleet.send(write.account, Request::new("GET", &path).via(entry_point)).await;
     let history = fleet.history();
     let is_current = reply.cell().is_some() && !exemptions::may_be_former_cell(&history, write.account, reply.cell());
 
     if let Some(expected) =
-        history.certain_value(write.account, &path, (started_at, fleet.now())).filter(|_| is_current)
+        history.known_value_during(write.account, &path, (started_at, fleet.now_ms())).filter(|_| is_current)
     {
-        audit::check_get_response(fleet, Rule::OneWriter, &path, expected, &reply);
+        audit::check_get_response(fleet, Invariant::OneWriter, &path, expected, &reply);
     }
 }

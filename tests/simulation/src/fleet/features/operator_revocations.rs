@@ -1,11 +1,11 @@
 //! A fleet simulation feature in which the operator revokes a token, withdraws a region from an account, and changes a
 //! setting. A recovery of the directory must not undo these.
 
-use super::{Action, Actor, Feature, Rule};
+use super::{Action, Actor, Feature, Invariant};
 use crate::fleet::{
     history::Event,
     oracle,
-    plan::{ACCOUNTS, Step},
+    plan::{ACCOUNT_COUNT, Step},
     programs::{REGIONS, region_index},
     scenario::Fleet,
 };
@@ -38,7 +38,7 @@ impl Feature for OperatorRevocations {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        assert!(fleet.run_cli(&format!("token create --name {TOKEN} --role admin")).await.is_done());
+        assert!(fleet.run_cli(&format!("token create --name {TOKEN} --role admin")).await.is_success());
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
@@ -53,7 +53,7 @@ impl Feature for OperatorRevocations {
             ),
         };
 
-        fleet.run_command(name, (name == RESTRICT_REGION).then_some(step.account), line).await;
+        fleet.run_cli_and_record(name, (name == RESTRICT_REGION).then_some(step.account), line).await;
     }
 
     async fn check(&self, fleet: &Fleet) {
@@ -72,10 +72,10 @@ impl Feature for OperatorRevocations {
             .await;
         }
 
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             if let Some(event) = last_successful_event(fleet, account, RESTRICT_REGION)
                 && !fleet.history().has_event_since(event.started_at, account, &["regions"])
-                && let Some(record) = fleet.account(account).await.expect("the fleet has settled")
+                && let Some(record) = fleet.fetch_account(account).await.expect("the fleet has settled")
             {
                 let other_region =
                     REGIONS.into_iter().find(|region| !event.subject.ends_with(region)).expect("two regions");
@@ -94,19 +94,22 @@ impl Feature for OperatorRevocations {
 }
 
 fn last_successful_event(fleet: &Fleet, account: usize, kind: &str) -> Option<Event> {
-    fleet.history().events_of(account, &[kind]).last().filter(|event| event.is_done()).cloned()
+    fleet.history().events_of(account, &[kind]).last().filter(|event| event.is_success()).cloned()
 }
 
 async fn query_json(fleet: &Fleet, line: &str) -> String {
-    fleet.query_with_retries::<serde_json::Value>(line).await.to_string()
+    fleet.query_cli_with_retries::<serde_json::Value>(line).await.to_string()
 }
 
 async fn check_revocation(fleet: &Fleet, event: &Event, record: &str, is_in_effect: bool) {
-    if !oracle::is_operator_record_lost(fleet, event, &[record]).await {
-        fleet.require(is_in_effect, Rule::StaysRevoked, || format!("`{}` was undone", event.subject));
-        oracle::check_second_record(fleet, event, async || oracle::is_in_cells(fleet, &[record]).await).await;
+    if !oracle::is_operator_revocation_lost(fleet, event, &[record]).await {
+        fleet.require(is_in_effect, Invariant::StaysRevoked, || format!("`{}` was undone", event.subject));
+        oracle::check_revocation_recorded_twice(fleet, event, async || {
+            oracle::is_recorded_in_cells(fleet, &[record]).await
+        })
+        .await;
         if fleet.history().has_event_since(event.ended_at, 0, &["recover"]) {
-            fleet.increment_count(CHECKED_AFTER_RECOVERY.into());
+            fleet.increment_counter(CHECKED_AFTER_RECOVERY.into());
         }
     }
 }

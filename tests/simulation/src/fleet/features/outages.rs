@@ -6,11 +6,11 @@ use crate::{
     fleet::{
         history::{DAY_MS, MINUTE_MS},
         plan::Step,
-        programs::{ROUTERS, WORKERS, region_index},
+        programs::{ROUTER_HOSTS, WORKER_HOSTS, region_index},
         scenario::Fleet,
     },
     host::CrashKind,
-    net::{CLIENTS, HostId, address},
+    net::{CLIENT_HOST, HostId, host_address},
 };
 use async_trait::async_trait;
 use axum::{
@@ -19,7 +19,7 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
 };
-use bulkhead_service::http::{Options, serve};
+use bulkhead_service::http::{ListenerOptions, serve};
 use http::StatusCode;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Feature for Outages {
         if name == "jump" {
             fleet.record_fault(name, None, "all machines pause".into());
             return fleet
-                .jump_time(step.pick(
+                .jump_clocks(step.pick(
                     "time",
                     &[2 * MINUTE_MS, 2 * MINUTE_MS, 90 * MINUTE_MS, 2 * DAY_MS, 8 * DAY_MS, 8 * DAY_MS, 31 * DAY_MS],
                 ))
@@ -53,44 +53,50 @@ impl Feature for Outages {
         }
 
         if name == "restart" {
-            return outage(fleet, "the control plane", fleet.layout.control_planes(), Some(CrashKind::Kill), async {})
-                .await;
+            return run_with_outage(
+                fleet,
+                "the control plane",
+                fleet.layout.control_plane_hosts(),
+                Some(CrashKind::Kill),
+                async {},
+            )
+            .await;
         }
 
         let cell = fleet.target_cell(step).await;
         let layout = fleet.layout;
         let region_cells =
             fleet.provisioner.cells().into_iter().filter(|other| region_index(*other) == region_index(cell));
-        let shared_hosts = WORKERS[region_index(cell)].into_iter().chain([ROUTERS[region_index(cell)]]);
-        let whole_region = region_cells.flat_map(|cell| layout.nodes(cell)).chain(shared_hosts).collect();
+        let shared_hosts = WORKER_HOSTS[region_index(cell)].into_iter().chain([ROUTER_HOSTS[region_index(cell)]]);
+        let whole_region = region_cells.flat_map(|cell| layout.initial_nodes(cell)).chain(shared_hosts).collect();
         let duration_ms = step.pick("duration", &[100, 500, 2_000, 2_000, 6_000, HEALTH_DETECTION_MS]);
         let (scope, duration_ms) =
             if step.is_scripted() { (2, 6_000) } else { (step.pick("what", &[0, 0, 1, 2, 2, 3, 4, 5]), duration_ms) };
 
         let (description, hosts): (String, Vec<HostId>) = match scope {
-            0 => (format!("cell c{cell}"), layout.nodes(cell)),
-            1 => (format!("a node of c{cell}"), vec![step.pick("node", &layout.nodes(cell))]),
+            0 => (format!("cell c{cell}"), layout.initial_nodes(cell)),
+            1 => (format!("a node of c{cell}"), vec![step.pick("node", &layout.initial_nodes(cell))]),
             2 => (format!("the region of c{cell}"), whole_region),
-            3 => ("the control plane".into(), layout.control_planes()),
-            4 => ("a node of the control plane".into(), vec![step.pick("node", &layout.control_planes())]),
-            _ => ("a router".into(), vec![step.pick("router", &ROUTERS)]),
+            3 => ("the control plane".into(), layout.control_plane_hosts()),
+            4 => ("a node of the control plane".into(), vec![step.pick("node", &layout.control_plane_hosts())]),
+            _ => ("a router".into(), vec![step.pick("router", &ROUTER_HOSTS)]),
         };
 
         let crash_kind = (name == "crash").then(|| step.pick("how", &[CrashKind::Kill, CrashKind::Power]));
         let during_outage = async {
-            fleet.sleep(duration_ms).await;
+            fleet.sleep_ms(duration_ms).await;
             if duration_ms == HEALTH_DETECTION_MS && description.starts_with("cell") {
                 let is_in_service = || !fleet.history().has_event_since(0, 0, &["write-off", "drain", "recover"]);
-                fleet.expect_warning(&format!("c{cell}"), is_in_service).await;
+                fleet.expect_health_warning(&format!("c{cell}"), is_in_service).await;
             }
         };
 
-        outage(fleet, &description, hosts, crash_kind, during_outage).await;
+        run_with_outage(fleet, &description, hosts, crash_kind, during_outage).await;
     }
 }
 
 /// Keeps hosts down until `during_outage` has finished. If `crash_kind` is `None`, the hosts are partitioned instead.
-pub async fn outage(
+pub async fn run_with_outage(
     fleet: &Fleet,
     description: &str,
     hosts: Vec<HostId>,
@@ -104,15 +110,15 @@ pub async fn outage(
     );
 
     let affected_hosts = hosts.clone();
-    fleet.world.action(move |world| match crash_kind {
-        Some(crash_kind) => affected_hosts.into_iter().for_each(|id| world.stop(id, crash_kind)),
+    fleet.world.submit(move |world| match crash_kind {
+        Some(crash_kind) => affected_hosts.into_iter().for_each(|id| world.crash_host(id, crash_kind)),
         None => world.partition(affected_hosts),
     });
 
     during_outage.await;
     fleet.log(format!("# back: {description}"));
-    fleet.world.action(move |world| match crash_kind {
-        Some(_) => hosts.into_iter().for_each(|id| world.start(id)),
+    fleet.world.submit(move |world| match crash_kind {
+        Some(_) => hosts.into_iter().for_each(|id| world.start_host(id)),
         None => world.heal_partition(&hosts),
     });
 }
@@ -134,7 +140,9 @@ impl ServiceFaults {
     pub async fn serve(&self, fleet: &Fleet, port: u16, routes: Router) {
         let faults = self.clone();
         let routes = routes.layer(middleware::from_fn(move |request, next| faults.clone().intercept(request, next)));
-        serve(&fleet.env, address(port, CLIENTS), Options::new("outside"), routes).await.expect("a simulated port");
+        serve(&fleet.env, host_address(port, CLIENT_HOST), ListenerOptions::new("outside"), routes)
+            .await
+            .expect("a simulated port");
     }
 
     pub async fn fail_requests(&self, fleet: &Fleet, step: Step, request_pattern: &'static str, duration_ms: u64) {
@@ -143,7 +151,7 @@ impl ServiceFaults {
         let failure = Failure { request_pattern, status, is_executed };
         fleet.record_fault(step.action.name, None, format!("{failure:?} for {duration_ms} ms"));
         self.0.lock().push((step.start_ms, failure));
-        fleet.sleep(duration_ms).await;
+        fleet.sleep_ms(duration_ms).await;
         self.0.lock().retain(|(failure_id, _)| *failure_id != step.start_ms);
     }
 

@@ -1,22 +1,22 @@
 //! Control plane recovery in the fleet simulation. The directory (the control plane's database) is lost and recovered
 //! from a snapshot or from the cells, or its disks are rolled back to an earlier state.
 
-use super::{Action, Actor, Feature, Rule, cells, leaks::admin_get, outages::outage};
+use super::{Action, Actor, Feature, Invariant, cells, leaks::admin_get, outages::run_with_outage};
 use crate::{
     fleet::{
         fsync,
         history::Outcome,
         oracle::{copies::Inventory, exemptions},
         plan::Step,
-        programs::{Program, ROUTERS, data_dir},
+        programs::{Program, ROUTER_HOSTS, data_dir},
         scenario::Fleet,
-        world::World,
+        world::SimulatedWorld,
     },
     host::CrashKind,
     net::HostId,
 };
 use async_trait::async_trait;
-use bulkhead_api::Recovery;
+use bulkhead_api::RecoveryStatus;
 use bulkhead_hosting::bootstrap::{self, BootstrapMode};
 use bulkhead_model::RoutingTable;
 use bulkhead_raft_store::MemoryDisk;
@@ -39,7 +39,7 @@ pub struct Recoveries {
     sources: RefCell<Vec<RecoverySource>>,
 }
 
-pub fn control_plane_disk(world: &mut World, id: HostId) -> &mut MemoryDisk {
+pub fn control_plane_disk(world: &mut SimulatedWorld, id: HostId) -> &mut MemoryDisk {
     match world.hosts.get_mut(&id).map(|host| &mut host.program) {
         Some(Program::ControlPlane(_, disk, _)) => disk,
         _ => panic!("host {id} does not run the control plane"),
@@ -57,7 +57,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Replaces the data of a stopped control plane. For a recovery it writes the same files as `control-plane recover`,
 /// because that command needs real processes.
-fn replace_data(world: &mut World, nodes: &[HostId], source: &RecoverySource) -> io::Result<()> {
+fn replace_data(world: &mut SimulatedWorld, nodes: &[HostId], source: &RecoverySource) -> io::Result<()> {
     for (index, &id) in nodes.iter().enumerate() {
         let dir = data_dir(id);
         fs::remove_dir_all(&dir)?;
@@ -71,9 +71,9 @@ fn replace_data(world: &mut World, nodes: &[HostId], source: &RecoverySource) ->
                 continue;
             }
             _ if index > 0 => BootstrapMode::Join,
-            RecoverySource::Cells => BootstrapMode::Cells { nodes: Vec::new() },
+            RecoverySource::Cells => BootstrapMode::FromCells { nodes: Vec::new() },
             RecoverySource::Snapshot(file) => {
-                fs::copy(file, bootstrap::snapshot_path(&dir)).map(|_| BootstrapMode::Copy)?
+                fs::copy(file, bootstrap::snapshot_path(&dir)).map(|_| BootstrapMode::FromSnapshot)?
             }
         };
 
@@ -86,14 +86,14 @@ fn replace_data(world: &mut World, nodes: &[HostId], source: &RecoverySource) ->
 impl Recoveries {
     async fn snapshot(&self, fleet: &Fleet) {
         let name = format!("directory-{}", fleet.history().events.len());
-        let nodes = fleet.layout.control_planes();
+        let nodes = fleet.layout.control_plane_hosts();
         let file = format!("{name}.copy");
-        if !fleet.run_command("snapshot", None, format!("control-plane backup {file}")).await.is_done() {
+        if !fleet.run_cli_and_record("snapshot", None, format!("control-plane backup {file}")).await.is_success() {
             return;
         }
 
-        fleet.require(fsync::is_entry_durable(&file), Rule::Truthful, || format!("a power cut would lose {file}"));
-        let volumes = fleet.world.call(move |world| {
+        fleet.require(fsync::is_entry_durable(&file), Invariant::Truthful, || format!("a power cut would lose {file}"));
+        let volumes = fleet.world.submit_and_wait(move |world| {
             let volume = |id| {
                 let files = PathBuf::from(format!("{name}/{id}"));
                 copy_files(&data_dir(id), &files).expect("a writable directory");
@@ -119,13 +119,13 @@ fn check_no_lost_cell_skipped(fleet: &Fleet, event_index: usize, is_explicit_rec
     for (cell, _) in
         history.lost_cells.iter().filter(|(_, lost_at)| **lost_at <= history.events[event_index].started_at)
     {
-        fleet.require(is_excused, Rule::Truthful, || format!("the recovery has finished without cell c{cell}"));
+        fleet.require(is_excused, Invariant::Truthful, || format!("the recovery has finished without cell c{cell}"));
     }
 }
 
 async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
     let event_index = fleet.begin_event("recover", None, String::new());
-    let nodes = fleet.layout.control_planes();
+    let nodes = fleet.layout.control_plane_hosts();
     let is_explicit_recovery = !matches!(source, RecoverySource::Volumes(_));
     let replacement = async {
         fleet.log(match &source {
@@ -137,23 +137,23 @@ async fn recover(fleet: &Fleet, source: RecoverySource, forces_finish: bool) {
         });
 
         let nodes = nodes.clone();
-        fleet.world.action(move |world| replace_data(world, &nodes, &source).expect("a writable directory"));
-        let cells = fleet.world.call(|world| Inventory::from_cells(world, |_| true)).await;
-        fleet.history_mut().inventories_at_recovery.push((fleet.now(), cells));
-        fleet.sleep(1_000).await;
+        fleet.world.submit(move |world| replace_data(world, &nodes, &source).expect("a writable directory"));
+        let cells = fleet.world.submit_and_wait(|world| Inventory::from_cells(world, |_| true)).await;
+        fleet.history_mut().inventories_at_recovery.push((fleet.now_ms(), cells));
+        fleet.sleep_ms(1_000).await;
         fleet.run_cli("health").await;
     };
 
-    outage(fleet, "the control plane", nodes.clone(), Some(CrashKind::Kill), replacement).await;
+    run_with_outage(fleet, "the control plane", nodes.clone(), Some(CrashKind::Kill), replacement).await;
     for _ in 0..4 {
-        fleet.sleep(1_000).await;
-        match fleet.query::<Recovery>("control-plane recovery").await {
+        fleet.sleep_ms(1_000).await;
+        match fleet.query_cli::<RecoveryStatus>("control-plane recovery").await {
             Ok(recovery) if recovery.is_complete => {
                 check_no_lost_cell_skipped(fleet, event_index, is_explicit_recovery);
                 return fleet.end_event(event_index, Outcome::Done);
             }
             Ok(recovery) if !recovery.publishes_routes && !recovery.unresponsive_cells.is_empty() && forces_finish => {
-                fleet.run_command("finish", None, "control-plane recovery --finish".into()).await;
+                fleet.run_cli_and_record("finish", None, "control-plane recovery --finish".into()).await;
             }
             Ok(_) | Err(_) => {}
         }
@@ -198,19 +198,25 @@ impl Feature for Recoveries {
         // Sometimes stop or destroy a cell too, because a real incident that destroys the directory often affects a
         // cell.
         if step.one_in("cell down", 4) {
-            return outage(fleet, &format!("cell c{cell}"), fleet.layout.nodes(cell), Some(CrashKind::Kill), recovery)
-                .await;
+            return run_with_outage(
+                fleet,
+                &format!("cell c{cell}"),
+                fleet.layout.initial_nodes(cell),
+                Some(CrashKind::Kill),
+                recovery,
+            )
+            .await;
         }
 
         if step.one_in("cell lost", 4) {
-            cells::lose(fleet, cell);
+            cells::destroy_cell(fleet, cell);
         }
         recovery.await;
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
-        let recovery: Recovery = fleet.query("control-plane recovery").await?;
-        if recovery.is_complete { Ok(()) } else { Err(format!("the recovery waits for {:?}", recovery.waits_for)) }
+        let recovery: RecoveryStatus = fleet.query_cli("control-plane recovery").await?;
+        if recovery.is_complete { Ok(()) } else { Err(format!("the recovery waits for {:?}", recovery.blockers)) }
     }
 
     /// Checks that the routing version increases across a recovery, so that a router that missed the recovery does not
@@ -220,7 +226,7 @@ impl Feature for Recoveries {
             return;
         }
 
-        let table = async || admin_get::<RoutingTable>(fleet.layout.control_planes()[0], "/v1/routing").await;
+        let table = async || admin_get::<RoutingTable>(fleet.layout.control_plane_hosts()[0], "/v1/routing").await;
         let oldest_source = self.sources.borrow()[0].clone();
         let recovery = async {
             let version_before = fleet.eventually(table).await.expect("the fleet has settled").version;
@@ -228,11 +234,11 @@ impl Feature for Recoveries {
             let version_after = fleet.eventually(table).await.map(|table| table.version);
             fleet.require(
                 version_after.as_ref().is_ok_and(|version_after| *version_after > version_before),
-                Rule::Settles,
+                Invariant::Settles,
                 || format!("routing version {version_after:?} follows {version_before}"),
             );
         };
 
-        outage(fleet, "the routers", ROUTERS.into(), None, recovery).await;
+        run_with_outage(fleet, "the routers", ROUTER_HOSTS.into(), None, recovery).await;
     }
 }

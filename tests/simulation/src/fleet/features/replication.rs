@@ -1,17 +1,17 @@
 //! Bucket replication in the fleet simulation: tenants replicate their versioned bucket to the other account. No
 //! version may stay pending, and a completed one must exist at its destination.
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome, accounts, objects};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome, accounts, objects};
 use crate::fleet::{
     audit,
-    history::Write,
+    history::ObjectWrite,
     oracle,
-    plan::{ACCOUNTS, Step},
+    plan::{ACCOUNT_COUNT, Step},
     scenario::Fleet,
     tenant::Request,
 };
 use async_trait::async_trait;
-use bulkhead_model::api::cell::Timers;
+use bulkhead_model::api::cell::PausedActions;
 use std::collections::BTreeSet;
 
 const TRUST_POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
@@ -20,18 +20,18 @@ const TRUST_POLICY: &str = r#"{"Version": "2012-10-17", "Statement": [
 pub struct Replication;
 
 fn iam_request(action: &str, parameter: &str, value: &str) -> Request {
-    Request::action("iam", action, &[("RoleName", "replication"), (parameter, value)])
+    Request::for_query_action("iam", action, &[("RoleName", "replication"), (parameter, value)])
 }
 
-async fn has_status(fleet: &Fleet, write: &Write, status: &str) -> bool {
+async fn has_status(fleet: &Fleet, write: &ObjectWrite, status: &str) -> bool {
     let reply = fleet.send(write.account, Request::for_version("HEAD", write, None)).await;
     reply.header("x-amz-replication-status") == Some(status)
 }
 
 /// The versions with this replication status.
-async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<Write> {
+async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<ObjectWrite> {
     let mut matching = Vec::new();
-    for account in 0..ACCOUNTS {
+    for account in 0..ACCOUNT_COUNT {
         let Some(enabled_at) = fleet.history().events_of(account, &["replicate"]).map(|event| event.started_at).min()
         else {
             continue;
@@ -39,7 +39,7 @@ async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<Write> {
 
         let mut writes = fleet.history().acknowledged_writes(account);
         writes.retain(|write| {
-            write.version.is_some() && fleet.history().events[write.event_index].ended_at >= enabled_at
+            write.version_id.is_some() && fleet.history().events[write.event_index].ended_at >= enabled_at
         });
 
         for write in
@@ -55,7 +55,7 @@ async fn versions_with_status(fleet: &Fleet, status: &str) -> Vec<Write> {
 #[async_trait(?Send)]
 impl Feature for Replication {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Tenant.action("replicate", 1).prerequisite()]
+        vec![Actor::Tenant.action("replicate", 1).mark_prerequisite()]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
@@ -91,14 +91,14 @@ impl Feature for Replication {
         // Replication waits while the ACLs or tags of a bucket's objects are paused after a failover or restore.
         // Confirm them, as the operator would.
         let id = fleet.account_id(write.account);
-        let timers = fleet.query::<Vec<Timers>>(&format!("account timers {id}")).await?;
+        let timers = fleet.query_cli::<Vec<PausedActions>>(&format!("account timers {id}")).await?;
         if timers.iter().any(|timers| !timers.paused_object_access.is_empty()) {
             oracle::check_risk_reported(fleet, format!("paused rules of account {id}")).await;
             let confirm_command = format!("account timers {id} --confirm --object-access --yes");
-            fleet.run_command("confirm-object-access", write.account, confirm_command).await;
+            fleet.run_cli_and_record("confirm-object-access", write.account, confirm_command).await;
         }
 
-        Err(format!("{} is not replicated", write.name()))
+        Err(format!("{} is not replicated", write.event_subject()))
     }
 
     async fn check(&self, fleet: &Fleet) {
@@ -111,12 +111,12 @@ impl Feature for Replication {
         for write in versions_with_status(fleet, "COMPLETED").await {
             let destination = 1 - write.account;
             if fleet.history().missing_accounts.contains(&destination)
-                || accounts::may_be_purged(&fleet.history(), destination, fleet.now())
+                || accounts::may_be_purged(&fleet.history(), destination, fleet.now_ms())
             {
                 continue;
             }
 
-            let replica = Write { bucket: format!("replicas-{destination}"), ..write.clone() };
+            let replica = ObjectWrite { bucket: format!("replicas-{destination}"), ..write.clone() };
             let check_replica = async || {
                 let reply = fleet.send_with_retries(destination, Request::for_version("GET", &replica, None)).await;
                 let is_correct = reply.body == replica.body() || !has_status(fleet, &write, "COMPLETED").await;
@@ -124,8 +124,8 @@ impl Feature for Replication {
             };
 
             let result = fleet.eventually(check_replica).await;
-            fleet.increment_count("replicas".into());
-            fleet.require(result.is_ok(), Rule::Readable, || format!("{}: {result:?}", replica.name()));
+            fleet.increment_counter("replicas".into());
+            fleet.require(result.is_ok(), Invariant::Readable, || format!("{}: {result:?}", replica.event_subject()));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Revocations in the fleet simulation: tenants revoke keys, policies and share links. None may work again while any
 //! record of the revocation survives.
 
-use super::{Action, Actor, Feature, Rule, objects};
+use super::{Action, Actor, Feature, Invariant, objects};
 use crate::fleet::{
     oracle,
     plan::Step,
@@ -54,7 +54,7 @@ async fn grant(fleet: &Fleet, kind: Kind) -> Access {
     let bucket = objects::versioned_bucket(ACCOUNT);
     let send = |request| fleet.send_with_retries(ACCOUNT, request);
     let iam = |action, parameters: &[(&str, &str)]| {
-        Request::action("iam", action, &[parameters, &[("UserName", &name)]].concat())
+        Request::for_query_action("iam", action, &[parameters, &[("UserName", &name)]].concat())
     };
     let put_policy =
         |effect| iam("PutUserPolicy", &[("PolicyName", effect), ("PolicyDocument", &policy(effect, &name))]);
@@ -62,7 +62,7 @@ async fn grant(fleet: &Fleet, kind: Kind) -> Access {
 
     let credentials_reply = if kind == Kind::ShareLink {
         let object = [("Bucket", &*bucket), ("Key", "missing"), ("DurationSeconds", "604800")];
-        let credentials_reply = send(Request::action("sts", "GetShareCredentials", &object)).await;
+        let credentials_reply = send(Request::for_query_action("sts", "GetShareCredentials", &object)).await;
         probe = probe.header("x-amz-security-token", field(&credentials_reply, "SessionToken"));
         credentials_reply
     } else {
@@ -79,7 +79,7 @@ async fn grant(fleet: &Fleet, kind: Kind) -> Access {
         Kind::DisabledKey => (iam("UpdateAccessKey", &[("AccessKeyId", &key), ("Status", "Inactive")]), key),
         Kind::DeletedPolicy => (iam("DeleteUserPolicy", &[("PolicyName", "Allow")]), name.clone()),
         Kind::AddedDenial => (put_policy("Deny"), name.clone()),
-        Kind::ShareLink => (Request::action("sts", "RevokeSession", &[("AccessKeyId", &key)]), key),
+        Kind::ShareLink => (Request::for_query_action("sts", "RevokeSession", &[("AccessKeyId", &key)]), key),
     };
     Access { name, probe, revocation, marker }
 }
@@ -122,19 +122,19 @@ impl Feature for Revocations {
             );
             let reply = fleet.send_with_retries(ACCOUNT, probe).await;
             if attempts.is_empty() {
-                fleet.require(reply.status != 403, Rule::Readable, || format!("{name} was not revoked: {reply}"));
-            } else if let Some(revocation_event) = attempts.iter().find(|event| event.is_done())
-                && !oracle::is_tenant_record_lost(fleet, revocation_event, &marker).await
+                fleet.require(reply.status != 403, Invariant::Readable, || format!("{name} was not revoked: {reply}"));
+            } else if let Some(revocation_event) = attempts.iter().find(|event| event.is_success())
+                && !oracle::is_tenant_revocation_lost(fleet, revocation_event, &marker).await
             {
                 let is_rejected = !reply.text().contains("NoSuchKey");
-                fleet.require(is_rejected, Rule::StaysRevoked, || format!("{name} works again: {reply}"));
-                oracle::check_second_record(fleet, revocation_event, async || {
+                fleet.require(is_rejected, Invariant::StaysRevoked, || format!("{name} works again: {reply}"));
+                oracle::check_revocation_recorded_twice(fleet, revocation_event, async || {
                     oracle::is_in_directory(fleet, &marker).await
                 })
                 .await;
 
                 if fleet.history().rollbacks(ACCOUNT).next().is_some() {
-                    fleet.increment_count(CHECKED_AFTER_ROLLBACK.into());
+                    fleet.increment_counter(CHECKED_AFTER_ROLLBACK.into());
                 }
             }
         }

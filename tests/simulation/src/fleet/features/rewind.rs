@@ -1,17 +1,17 @@
 //! Rewinds in the fleet simulation: accounts are returned to an earlier time by using their undo log.
 
-use super::{Action, Actor, Feature, Rule, VersionOutcome};
+use super::{Action, Actor, Feature, Invariant, VersionOutcome};
 use crate::fleet::{
     audit,
-    history::{CLOCK_SKEW_MS, DAY_MS, History, Outcome, Write},
+    history::{CLOCK_SKEW_MS, DAY_MS, History, ObjectWrite, Outcome},
     operator::WAIT_OPTION,
     oracle::exemptions,
-    plan::{ACCOUNTS, Step},
+    plan::{ACCOUNT_COUNT, Step},
     scenario::Fleet,
 };
 use async_trait::async_trait;
 use bulkhead_control_plane::http::periods::format_with_millis;
-use bulkhead_model::{Timestamp, api::cell::UndoLog};
+use bulkhead_model::{Timestamp, api::cell::UndoLogStatus};
 use std::cell::{Cell, RefCell};
 
 #[derive(Default)]
@@ -22,29 +22,30 @@ pub struct Rewinds {
     rewinds: RefCell<Vec<(usize, u64)>>,
 }
 
-async fn undo_log(fleet: &Fleet, account: usize) -> Result<UndoLog, String> {
-    fleet.query(&format!("account undo-log {}", fleet.account_id(account))).await
+async fn undo_log(fleet: &Fleet, account: usize) -> Result<UndoLogStatus, String> {
+    fleet.query_cli(&format!("account undo-log {}", fleet.account_id(account))).await
 }
 
 #[async_trait(?Send)]
 impl Feature for Rewinds {
     fn actions(&self) -> Vec<Action> {
-        vec![Actor::Operator.action("rewind", 4).rewriting()]
+        vec![Actor::Operator.action("rewind", 4).mark_rewrites_objects()]
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        for account in 0..ACCOUNTS {
+        for account in 0..ACCOUNT_COUNT {
             fleet
                 .eventually(async || undo_log(fleet, account).await?.earliest.ok_or(String::new()))
                 .await
                 .expect("an undo log");
         }
-        self.logged_since.set(fleet.now() + CLOCK_SKEW_MS);
+        self.logged_since.set(fleet.now_ms() + CLOCK_SKEW_MS);
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         let account = step.account;
-        let target_time = (fleet.now() - step.pick("back", &[500, 2_000, 5_000, 10_000])).max(self.logged_since.get());
+        let target_time =
+            (fleet.now_ms() - step.pick("back", &[500, 2_000, 5_000, 10_000])).max(self.logged_since.get());
         self.rewinds.borrow_mut().push((fleet.history().events.len(), target_time));
 
         let line = format!(
@@ -53,45 +54,46 @@ impl Feature for Rewinds {
             format_with_millis(Timestamp(target_time))
         );
 
-        let command_result = fleet.run_command("rewind", account, line).await;
-        if command_result.is_done() {
+        let command_result = fleet.run_cli_and_record("rewind", account, line).await;
+        if command_result.is_success() {
             audit::check_objects_restored(fleet, account, "", (target_time, command_result.started_at), true).await;
         }
     }
 
-    fn version_outcome(&self, history: &History, write: &Write, _: u64) -> VersionOutcome {
+    fn version_outcome(&self, history: &History, write: &ObjectWrite, _: u64) -> VersionOutcome {
         let put = &history.events[write.event_index];
         let undoes_write = |&(event_index, target_time): &(usize, u64)| {
             let rewind = &history.events[event_index];
-            let is_newer = put.ended_at + CLOCK_SKEW_MS >= target_time || history.may_be_undone(put);
+            let is_newer = put.ended_at + CLOCK_SKEW_MS >= target_time || history.may_be_rolled_back(put);
             rewind.account == put.account
                 && rewind.outcome != Outcome::Rejected
                 && is_newer
                 && put.started_at <= rewind.latest_effect_at()
         };
 
-        VersionOutcome::MayBeRemoved.only_if(write.version.is_none() && self.rewinds.borrow().iter().any(undoes_write))
+        VersionOutcome::MayBeRemoved
+            .only_if(write.version_id.is_none() && self.rewinds.borrow().iter().any(undoes_write))
     }
 
     /// Checks that the undo logs are complete. Only a forced failover or a restore may shorten one.
     async fn check(&self, fleet: &Fleet) {
-        let setting: serde_json::Value = fleet.query_with_retries("setting show cell.undo-days").await;
-        fleet.require(setting["fleet"]["value"] == 7, Rule::Readable, || {
+        let setting: serde_json::Value = fleet.query_cli_with_retries("setting show cell.undo-days").await;
+        fleet.require(setting["fleet"]["value"] == 7, Invariant::Readable, || {
             format!("the fleet has lost its undo days: {setting}")
         });
 
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
-            let undo_log: UndoLog =
-                fleet.query_with_retries(&format!("account undo-log {}", fleet.account_id(account))).await;
-            let expected = self.logged_since.get().max(fleet.now() - 6 * DAY_MS);
+        for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+            let undo_log: UndoLogStatus =
+                fleet.query_cli_with_retries(&format!("account undo-log {}", fleet.account_id(account))).await;
+            let expected = self.logged_since.get().max(fleet.now_ms() - 6 * DAY_MS);
             let is_complete = undo_log.earliest.is_some_and(|earliest| earliest.0 <= expected)
                 || exemptions::may_lack_undo_log(&fleet.history(), account);
-            fleet.require(is_complete && undo_log.days == 7, Rule::Readable, || {
+            fleet.require(is_complete && undo_log.days == 7, Invariant::Readable, || {
                 format!("{} has lost its undo log: {undo_log:?}", fleet.account_id(account))
             });
 
             let is_running = undo_log.rewind.is_some_and(|rewind| rewind.finished_at.is_none());
-            fleet.require(!is_running, Rule::Settles, || {
+            fleet.require(!is_running, Invariant::Settles, || {
                 format!("the rewind of {} does not end", fleet.account_id(account))
             });
         }

@@ -3,7 +3,7 @@
 
 use super::{
     Action, Actor, Feature,
-    outages::{HEALTH_DETECTION_MS, ServiceFaults, outage},
+    outages::{HEALTH_DETECTION_MS, ServiceFaults, run_with_outage},
 };
 use crate::{
     fleet::{
@@ -13,7 +13,7 @@ use crate::{
         scenario::Fleet,
     },
     host::CrashKind,
-    net::{CLIENTS, address},
+    net::{CLIENT_HOST, host_address},
 };
 use async_trait::async_trait;
 use axum::{
@@ -55,8 +55,10 @@ impl RootKeys {
     /// Adds a version of the cell's key, and returns its number. The first call also switches the cell from its key
     /// file to Vault.
     fn rotate(&self, cell: CellNumber) -> u32 {
-        let vault =
-            format!("address = 'http://{}', key = 'c{cell}', token_file = 'machine.token'", address(PORT, CLIENTS));
+        let vault = format!(
+            "address = 'http://{}', key = 'c{cell}', token_file = 'machine.token'",
+            host_address(PORT, CLIENT_HOST)
+        );
         write_file(&format!("root-keys-{cell}.toml"), &format!("[[key]]\nvault = {{ {vault} }}\n"));
 
         let mut versions_by_cell = self.versions.lock();
@@ -86,14 +88,14 @@ impl Feature for RootKeys {
 
     async fn act(&self, fleet: &Fleet, step: Step) {
         if step.action.actor == Actor::Fault {
-            let started_at = fleet.now();
+            let started_at = fleet.now_ms();
             let uses_vault = fleet.seed.is_multiple_of(3);
             // A long failure lasts three detection periods, because several requests may have to time out before
             // `health` reports it.
             let duration_ms = if uses_vault && step.one_in("long", 2) { 3 * HEALTH_DETECTION_MS } else { 4_000 };
 
             let health_check = async {
-                fleet.sleep(duration_ms).await;
+                fleet.sleep_ms(duration_ms).await;
                 let is_observed = || {
                     !fleet.history().has_event_since(
                         started_at - HEALTH_DETECTION_MS,
@@ -102,7 +104,9 @@ impl Feature for RootKeys {
                     )
                 };
 
-                fleet.expect_warning("root-key-unusable", || duration_ms > HEALTH_DETECTION_MS && is_observed()).await;
+                fleet
+                    .expect_health_warning("root-key-unusable", || duration_ms > HEALTH_DETECTION_MS && is_observed())
+                    .await;
             };
 
             tokio::join!(self.fault_injector.fail_requests(fleet, step, "", duration_ms + 500), health_check);
@@ -114,7 +118,7 @@ impl Feature for RootKeys {
         let version = self.rotate(cell);
         fleet.log(format!("vault write -f transit/keys/c{cell}/rotate"));
         for _ in 0..4 {
-            fleet.sleep(2_000).await;
+            fleet.sleep_ms(2_000).await;
             if fleet
                 .run_cli(&format!("cell jobs c{cell}"))
                 .await
@@ -127,10 +131,10 @@ impl Feature for RootKeys {
 
                 // Restart the cell, because nodes cache unwrapped keys in memory, which would hide a key that was not
                 // rewrapped.
-                return outage(
+                return run_with_outage(
                     fleet,
                     &format!("cell c{cell}"),
-                    fleet.layout.nodes(cell),
+                    fleet.layout.initial_nodes(cell),
                     Some(CrashKind::Kill),
                     async {},
                 )

@@ -1,12 +1,12 @@
 //! Shared data in the fleet simulation: tenants copy objects and ranges, and upload overlapping bodies to deduplicating
 //! buckets. The other features treat the results like any other object.
 
-use super::{Action, Actor, Feature, Rule, leaks, objects};
+use super::{Action, Actor, Feature, Invariant, leaks, objects};
 use crate::{
     fleet::{
-        history::{DAY_MS, Outcome, Write},
+        history::{DAY_MS, ObjectWrite, Outcome},
         oracle::exemptions,
-        plan::{ACCOUNTS, Step},
+        plan::{ACCOUNT_COUNT, Step},
         scenario::Fleet,
         tenant::{Request, xml_elements},
     },
@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use bulkhead_api::Standby;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
-    copy::contents,
+    copy::bucket_content_rows,
     format, keys,
     record::{BlobId, Object},
     testing::{audit, sharing},
@@ -25,13 +25,13 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::{
     AccountId,
-    api::cell::{NodeJobs, Timers},
+    api::cell::{NodeJobs, PausedActions},
 };
 use bulkhead_pieces::{
     frame::{self, Encoding},
-    messages::{CopyObjects, CopyOutcome, Outcomes, PutObjects, etags_digest},
+    messages::{BatchOutcomes, CopyObjects, CopyOutcome, PutObjects, etags_digest},
 };
-use bulkhead_raft_store::Reader;
+use bulkhead_raft_store::StateReader;
 use std::{cell::RefCell, collections::BTreeMap};
 
 const SHARED_INLINE_BODIES: &str = "shared inline bodies";
@@ -51,8 +51,8 @@ pub struct Sharing {
 impl Feature for Sharing {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Tenant.action("put-overlapping", 4).prerequisite(),
-            Actor::Tenant.action("copy", 5).prerequisite(),
+            Actor::Tenant.action("put-overlapping", 4).mark_prerequisite(),
+            Actor::Tenant.action("copy", 5).mark_prerequisite(),
             Actor::Tenant.action("copy-range", 3),
         ]
     }
@@ -106,18 +106,18 @@ impl Feature for Sharing {
             return;
         }
 
-        for (host, replica) in fleet.world.call(|world| world.replicas()).await {
+        for (host, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
             let view = replica.local_view();
             audit::check_references(&view);
             for account in
-                (0..ACCOUNTS).filter(|account| !exemptions::may_have_duplicate_blobs(&fleet.history(), *account))
+                (0..ACCOUNT_COUNT).filter(|account| !exemptions::may_have_duplicate_blobs(&fleet.history(), *account))
             {
                 let id = fleet.account_id(account);
                 let mut duplicates = duplicated_blobs(&view, fleet.account_id(account));
                 duplicates.retain(|origin| !is_unsent(&view, id, *origin));
-                fleet.require(duplicates.is_empty(), Rule::Space, || {
+                fleet.require(duplicates.is_empty(), Invariant::Space, || {
                     let mut copies = sharing::shared_blobs(&view);
-                    copies.retain(|_, copy| duplicates.contains(&copy.origin));
+                    copies.retain(|_, copy| duplicates.contains(&copy.origin_blob_id));
                     format!("{id} has grown on host {host}: {duplicates:?}, stored as {copies:?}")
                 });
             }
@@ -128,14 +128,14 @@ impl Feature for Sharing {
             {
                 let counts = [
                     (SHARED_INLINE_BODIES, shared_blob.chunk_bytes == 0),
-                    (SHARED_PACKS, shared_blob.pieces > 0),
-                    (TRANSFERRED_SHARED_BLOBS, shared_blob.origin != *blob),
+                    (SHARED_PACKS, shared_blob.piece_count > 0),
+                    (TRANSFERRED_SHARED_BLOBS, shared_blob.origin_blob_id != *blob),
                 ];
 
                 counts
                     .into_iter()
                     .filter(|(_, applies)| *applies)
-                    .for_each(|(name, _)| fleet.increment_count(name.into()));
+                    .for_each(|(name, _)| fleet.increment_counter(name.into()));
             }
         }
     }
@@ -148,14 +148,14 @@ impl Feature for Sharing {
         }
 
         count_rewrites(fleet).await;
-        let has_holds = (0..ACCOUNTS).any(|account| fleet.history().has_event_since(0, account, &["hold"]));
-        if fleet.seed % 8 != 1 || has_holds || exemptions::may_have_rollout_object(&fleet.history()) {
+        let has_holds = (0..ACCOUNT_COUNT).any(|account| fleet.history().has_event_since(0, account, &["hold"]));
+        if fleet.seed % 8 != 1 || has_holds || exemptions::may_have_leftover_rollout_object(&fleet.history()) {
             return;
         }
 
-        fleet.jump_time(61 * DAY_MS).await;
-        fleet.sleep(3_000).await;
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+        fleet.jump_clocks(61 * DAY_MS).await;
+        fleet.sleep_ms(3_000).await;
+        for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
             let buckets = fleet.send_with_retries(account, Request::new("GET", "")).await;
             for bucket in xml_elements(buckets.text(), "Name") {
                 empty_bucket(fleet, account, bucket).await;
@@ -163,11 +163,11 @@ impl Feature for Sharing {
             expire_unsent_writes(fleet, account).await;
         }
 
-        fleet.sleep(2_500).await;
+        fleet.sleep_ms(2_500).await;
         let index_check = fleet.eventually(async || {
-            fleet.jump_time(8 * DAY_MS).await;
-            fleet.sleep(2_500).await;
-            for (host, replica) in fleet.world.call(|world| world.replicas()).await {
+            fleet.jump_clocks(8 * DAY_MS).await;
+            fleet.sleep_ms(2_500).await;
+            for (host, replica) in fleet.world.submit_and_wait(|world| world.replicas()).await {
                 let view = replica.local_view();
                 // Once no blobs remain, this recount also verifies that no sharing records, savings counters or
                 // deduplication index entries remain.
@@ -193,54 +193,63 @@ impl Feature for Sharing {
         let index_check = index_check.await;
         // Remove the standbys first, because each regularly writes a chunk to test its cell, which would keep the cell
         // from becoming empty.
-        for Standby { account_id: id, cell, .. } in fleet.query_with_retries::<Vec<Standby>>("account standby").await {
+        for Standby { account_id: id, cell, .. } in
+            fleet.query_cli_with_retries::<Vec<Standby>>("account standby").await
+        {
             fleet
-                .run_command("give-up", fleet.account_index(id), format!("account standby remove {id} {cell} --yes"))
+                .run_cli_and_record(
+                    "give-up",
+                    fleet.account_index(id),
+                    format!("account standby remove {id} {cell} --yes"),
+                )
                 .await;
         }
 
         let result = index_check.and(leaks::await_empty(fleet).await);
-        fleet.increment_count(EMPTIED_FLEETS.into());
-        fleet.require(result.is_ok(), Rule::Space, || format!("all objects are deleted, but {result:?}"));
+        fleet.increment_counter(EMPTIED_FLEETS.into());
+        fleet.require(result.is_ok(), Invariant::Space, || format!("all objects are deleted, but {result:?}"));
     }
 }
 
 async fn expire_unsent_writes(fleet: &Fleet, account: usize) {
     let id = fleet.account_id(account);
-    for timers in fleet.query_with_retries::<Vec<Timers>>(&format!("account timers {id}")).await {
-        for paused in timers.paused_rules.iter().filter(|paused| unsent::is_hidden(&paused.bucket)) {
+    for timers in fleet.query_cli_with_retries::<Vec<PausedActions>>(&format!("account timers {id}")).await {
+        for paused in timers.paused_rules.iter().filter(|paused| unsent::is_hidden_bucket(&paused.bucket)) {
             let line = format!("account timers {id} --confirm --bucket {} --yes", paused.bucket);
-            fleet.run_command("confirm-rules", account, line).await;
+            fleet.run_cli_and_record("confirm-rules", account, line).await;
         }
     }
 }
 
 /// Whether a blob with this origin belongs to an unsent write, that is, a write that was saved after a failover because
 /// it had not reached the standby.
-fn is_unsent(view: &dyn Reader, account: AccountId, origin: BlobId) -> bool {
+fn is_unsent(view: &dyn StateReader, account: AccountId, origin: BlobId) -> bool {
     let Some(bucket) = unsent::hidden_bucket(view, account).expect("an in-memory index cannot fail") else {
         return false;
     };
-    let rows = contents(view, bucket.id, None, usize::MAX).expect("an in-memory index cannot fail");
+    let rows = bucket_content_rows(view, bucket.id, None, usize::MAX).expect("an in-memory index cannot fail");
     rows.into_iter().filter_map(|row| row.value).any(|value| {
         let Object { encryption, .. } = format::decode(&value).expect("the hidden bucket has only objects");
-        encryption.is_some_and(|encryption| encryption.origins.into_values().any(|blob_origin| blob_origin == origin))
+        encryption
+            .is_some_and(|encryption| encryption.origin_blob_ids.into_values().any(|blob_origin| blob_origin == origin))
     })
 }
 
 async fn count_rewrites(fleet: &Fleet) {
-    for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.nodes(cell)) {
+    for node in fleet.provisioner.cells().into_iter().flat_map(|cell| fleet.layout.initial_nodes(cell)) {
         let status = leaks::admin_get::<NodeJobs>(node, "/admin/v1/jobs").await;
         let mut jobs = status.iter().flat_map(|status| &status.jobs);
         if jobs.any(|job| job.job == "packs" && job.progress.get("rewritten") > Some(&0)) {
-            fleet.increment_count(PACK_REWRITING_NODES.into());
+            fleet.increment_counter(PACK_REWRITING_NODES.into());
         }
     }
 }
 
 async fn deduplicate(fleet: &Fleet, step: Step) {
     let account = step.account;
-    for bucket in [objects::plain_bucket(account), objects::versioned_bucket(account), format!("replicas-{account}")] {
+    for bucket in
+        [objects::unversioned_bucket(account), objects::versioned_bucket(account), format!("replicas-{account}")]
+    {
         if step.is_scripted() || !step.one_in(&bucket, 4) {
             let setting = "<DeduplicationConfiguration><Status>Enabled</Status></DeduplicationConfiguration>";
             let request = Request::new("PUT", format!("{bucket}?deduplication=")).body(setting);
@@ -251,86 +260,100 @@ async fn deduplicate(fleet: &Fleet, step: Step) {
 
 /// Returns a write of `piece_count` deduplication pieces plus a remainder. The remainder is larger than all other
 /// objects, so that `damage-chunk`, which finds chunks by length, does not mistake its pack for one of theirs.
-fn overlapping_write(fleet: &Fleet, step: Step, piece_count: usize) -> Write {
+fn overlapping_write(fleet: &Fleet, step: Step, piece_count: usize) -> ObjectWrite {
     let write = objects::choose_write(fleet, step);
     let size = piece_count * PIECE_BYTES + 4_000 + write.size;
-    Write { size, overlapping_body: Some(pieces::body(step.pick("pieces", &Vec::from_iter(0..64)), size)), ..write }
+    ObjectWrite {
+        size,
+        overlapping_body: Some(pieces::generate_body(step.pick("pieces", &Vec::from_iter(0..64)), size)),
+        ..write
+    }
 }
 
 /// Returns a function that adds the headers with which a request copies exactly this write, or fails.
-async fn copy_source_headers(fleet: &Fleet, source: &Write) -> Option<impl FnOnce(Request) -> Request + use<>> {
+async fn copy_source_headers(fleet: &Fleet, source: &ObjectWrite) -> Option<impl FnOnce(Request) -> Request + use<>> {
     let head = fleet.send(source.account, Request::for_version("HEAD", source, None)).await;
-    let is_same = head.is_done() && head.header("content-length") == Some(source.size.to_string().as_str());
+    let is_same = head.is_success() && head.header("content-length") == Some(source.size.to_string().as_str());
     let etag = head.header("etag").filter(|_| is_same)?.to_owned();
-    let version = source.version.as_ref().map(|version| format!("?versionId={version}"));
+    let version = source.version_id.as_ref().map(|version| format!("?versionId={version}"));
     let path = source.path() + &version.unwrap_or_default();
     Some(move |request: Request| request.header("x-amz-copy-source", path).header("x-amz-copy-source-if-match", etag))
 }
 
 async fn copy(fleet: &Fleet, step: Step) {
-    let Some(source) = step.pick_any("source", &fleet.history().acknowledged_writes(step.account)) else { return };
+    let Some(source) = step.try_pick("source", &fleet.history().acknowledged_writes(step.account)) else { return };
     let Some(add_copy_source) = copy_source_headers(fleet, &source).await else { return };
-    let write =
-        Write { size: source.size, overlapping_body: source.overlapping_body, ..objects::choose_write(fleet, step) };
-    if fleet.history().writes.iter().all(|other| other.name() != write.name()) {
-        let request = Request::new("PUT", write.path()).header("x-amz-storage-class", write.class());
-        objects::store(fleet, write, add_copy_source(request).via(objects::any_entry_point(fleet, step))).await;
+    let write = ObjectWrite {
+        size: source.size,
+        overlapping_body: source.overlapping_body,
+        ..objects::choose_write(fleet, step)
+    };
+    if fleet.history().writes.iter().all(|other| other.event_subject() != write.event_subject()) {
+        let request = Request::new("PUT", write.path()).header("x-amz-storage-class", write.storage_class());
+        objects::send_and_record_write(
+            fleet,
+            write,
+            add_copy_source(request).via(objects::any_entry_point(fleet, step)),
+        )
+        .await;
     }
 }
 
 /// Stores an object and copies it with the batch calls that `bulkhead archive` uses. These calls support no storage
 /// classes and return no version ids.
 async fn archive(fleet: &Fleet, step: Step) {
-    let bucket = objects::plain_bucket(step.account);
+    let bucket = objects::unversioned_bucket(step.account);
     let entry_point = objects::any_entry_point(fleet, step);
-    let standard_write = (0..3).map(|_| objects::choose_write(fleet, step)).find(|write| write.class() == "STANDARD");
-    let write = Write {
+    let standard_write =
+        (0..3).map(|_| objects::choose_write(fleet, step)).find(|write| write.storage_class() == "STANDARD");
+    let write = ObjectWrite {
         bucket: bucket.clone(),
         ..standard_write.expect("consecutive writes cycle through the storage classes")
     };
 
-    let source = Write { key: "archived", ..write.clone() };
+    let source = ObjectWrite { key: "archived", ..write.clone() };
     let post = |call, body| Request::new("POST", format!("{bucket}?bulkhead-{call}=")).body(body).via(entry_point);
     fn etag(body: &[u8]) -> Option<String> {
-        frame::decode::<Outcomes<String>>(body).ok()?.items.pop()?.ok()
+        frame::decode::<BatchOutcomes<String>>(body).ok()?.items.pop()?.ok()
     }
 
     let batch = PutObjects { objects: vec![(source.key.into(), source.body())] };
     let mut put = post("put", frame::encode(&batch, Encoding::Plain));
     put.parse_outcome = |body| etag(body).map_or(Outcome::Unknown, |_| Outcome::Done);
 
-    let Some(etag) = etag(&objects::store(fleet, source.clone(), put).await.body) else { return };
-    fleet.sleep(step.pick("pause", &[0, 500, 2_000])).await;
+    let Some(etag) = etag(&objects::send_and_record_write(fleet, source.clone(), put).await.body) else { return };
+    fleet.sleep_ms(step.pick("pause", &[0, 500, 2_000])).await;
     let batch = CopyObjects {
-        from: source.key.into(),
-        to: write.key.into(),
+        source_prefix: source.key.into(),
+        target_prefix: write.key.into(),
         names: vec![String::new()],
         digest: etags_digest([etag]),
     };
 
     let mut copy = post("copy", frame::encode(&batch, Encoding::Plain));
     copy.parse_outcome = |body| match frame::decode(body).expect("a frame") {
-        CopyOutcome::All => Outcome::Done,
-        CopyOutcome::Nothing(_) => Outcome::Rejected,
+        CopyOutcome::AllCopied => Outcome::Done,
+        CopyOutcome::NoneCopied(_) => Outcome::Rejected,
     };
 
-    if objects::store(fleet, write, copy).await.is_done() {
-        fleet.increment_count(BATCH_COPIES.into());
+    if objects::send_and_record_write(fleet, write, copy).await.is_success() {
+        fleet.increment_counter(BATCH_COPIES.into());
     }
 }
 
 /// Stores a source object under a separate key, and copies about a quarter of it. If the source is then deleted, the
 /// cell rewrites its mostly unused blob.
 async fn copy_range(fleet: &Fleet, step: Step) {
-    let bucket = step.pick("source", &[objects::plain_bucket(step.account), objects::versioned_bucket(step.account)]);
-    let source = Write { bucket, key: "whole", ..overlapping_write(fleet, step, 5) };
+    let bucket =
+        step.pick("source", &[objects::unversioned_bucket(step.account), objects::versioned_bucket(step.account)]);
+    let source = ObjectWrite { bucket, key: "whole", ..overlapping_write(fleet, step, 5) };
     objects::put(fleet, step, source.clone(), |request| request).await;
 
     let Some(add_copy_source) = copy_source_headers(fleet, &source).await else { return };
     let write = overlapping_write(fleet, step, 1);
     let first_byte = step.pick("offset", &[0, 777, 3 * PIECE_BYTES]);
     let last_byte = first_byte + write.size - 1;
-    let write = Write { overlapping_body: Some(source.body().slice(first_byte..=last_byte)), ..write };
+    let write = ObjectWrite { overlapping_body: Some(source.body().slice(first_byte..=last_byte)), ..write };
     let range = format!("bytes={first_byte}-{last_byte}");
     objects::upload(fleet, step, write, |part| add_copy_source(part).header("x-amz-copy-source-range", range)).await;
     if step.one_in("deletes the source", 2) {

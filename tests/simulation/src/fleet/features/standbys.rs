@@ -2,19 +2,19 @@
 //! unsent writes (those that had not reached the standby) merged.
 
 use super::{
-    Action, Actor, Feature, Rule,
-    outages::{HEALTH_DETECTION_MS, outage},
+    Action, Actor, Feature, Invariant,
+    outages::{HEALTH_DETECTION_MS, run_with_outage},
 };
 use crate::fleet::{
     history::{AccountRollback, Outcome},
-    operator::{WAIT_OPTION, is_uncertain},
+    operator::{WAIT_OPTION, reports_unknown_outcome},
     plan::Step,
     programs::{cell_number, region_index},
     scenario::Fleet,
 };
 use async_trait::async_trait;
-use bulkhead_api::{Moves, Standby, StandbyState};
-use bulkhead_model::error_text::DECISION_NEEDED;
+use bulkhead_api::{MoveOverview, Standby, StandbyState};
+use bulkhead_model::error_text::DECISION_NEEDED_PREFIX;
 use serde_json::Value;
 
 pub struct Standbys;
@@ -23,10 +23,10 @@ pub struct Standbys;
 impl Feature for Standbys {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Operator.action("add-standby", 5).prerequisite(),
+            Actor::Operator.action("add-standby", 5).mark_prerequisite(),
             Actor::Operator.action("remove-standby", 1),
             Actor::Operator.action("failover", 10),
-            Actor::Operator.action("merge", 2).rewriting(),
+            Actor::Operator.action("merge", 2).mark_rewrites_objects(),
         ]
     }
 
@@ -44,24 +44,24 @@ impl Feature for Standbys {
         match name {
             "failover" if step.is_scripted() => drop(fail_over(fleet, account, "--force").await),
             "failover" => drop(fail_over(fleet, account, step.pick("force", &["", "--force"])).await),
-            "merge" => {
-                drop(fleet.run_command(name, account, format!("account unsent {id} --merge --allow-sse-s3")).await)
-            }
+            "merge" => drop(
+                fleet.run_cli_and_record(name, account, format!("account unsent {id} --merge --allow-sse-s3")).await,
+            ),
             "remove-standby" => {
-                let mut standbys: Vec<Standby> = fleet.query("account standby").await.unwrap_or_default();
+                let mut standbys: Vec<Standby> = fleet.query_cli("account standby").await.unwrap_or_default();
                 standbys.retain(|standby| standby.account_id == id);
-                let cell = step.pick_any("standby", &standbys).map_or(1, |standby| cell_number(standby.cell.as_str()));
-                fleet.run_command(name, account, format!("account standby remove {id} c{cell} --yes")).await;
+                let cell = step.try_pick("standby", &standbys).map_or(1, |standby| cell_number(standby.cell.as_str()));
+                fleet.run_cli_and_record(name, account, format!("account standby remove {id} c{cell} --yes")).await;
             }
             _ => add_standby(fleet, step).await,
         }
     }
 
     async fn settle(&self, fleet: &Fleet, is_stuck: bool) -> Result<(), String> {
-        let standbys = fleet.query::<Vec<Standby>>("account standby").await?;
+        let standbys = fleet.query_cli::<Vec<Standby>>("account standby").await?;
         let mut result = Ok(());
         let kept_copies = fleet
-            .query::<Moves>("account moves")
+            .query_cli::<MoveOverview>("account moves")
             .await?
             .copies
             .into_iter()
@@ -76,24 +76,26 @@ impl Feature for Standbys {
         for (id, cell, reason) in copies {
             let account = fleet.account_index(id);
             let reason = reason.unwrap_or_default();
-            if fleet.account(account).await?.is_none() {
+            if fleet.fetch_account(account).await?.is_none() {
                 result = Err(format!("{cell} has a copy of {id}, which the fleet does not have: {reason}"));
             }
-            if reason.starts_with(DECISION_NEEDED) {
+            if reason.starts_with(DECISION_NEEDED_PREFIX) {
                 result = Err(format!("the copy of {id} in {cell} is kept: {reason}"));
             }
 
             if reason.contains("no cell serves") || reason.contains("has not finished") {
                 if !fail_over(fleet, account, &format!("--to {cell} --force")).await && is_stuck {
-                    fleet.run_command("give-up", account, format!("account moves release {id} --force --yes")).await;
+                    fleet
+                        .run_cli_and_record("give-up", account, format!("account moves release {id} --force --yes"))
+                        .await;
                 }
             } else if reason.contains("cannot be copied") && is_stuck {
-                fleet.run_command("give-up", account, format!("account unsent {id} --abandon --yes")).await;
+                fleet.run_cli_and_record("give-up", account, format!("account unsent {id} --abandon --yes")).await;
             } else if reason.contains("add the standby again") {
-                fleet.run_command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
+                fleet.run_cli_and_record("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
             } else if reason.contains("moves release") && is_stuck {
-                fleet.run_command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
-                fleet.run_command("give-up", account, format!("account moves release {id} --force --yes")).await;
+                fleet.run_cli_and_record("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
+                fleet.run_cli_and_record("give-up", account, format!("account moves release {id} --force --yes")).await;
             }
         }
 
@@ -113,7 +115,7 @@ impl Feature for Standbys {
 
     /// Checks that during an outage `health` reports the standby that could take over.
     async fn tear_down(&self, fleet: &Fleet) {
-        let standbys: Vec<Standby> = fleet.query_with_retries("account standby").await;
+        let standbys: Vec<Standby> = fleet.query_cli_with_retries("account standby").await;
         let Some(current_cell) =
             standbys.into_iter().find_map(|standby| standby.serving_cell).filter(|_| fleet.seed % 16 == 5)
         else {
@@ -121,14 +123,14 @@ impl Feature for Standbys {
         };
 
         let health_check = async {
-            fleet.sleep(HEALTH_DETECTION_MS).await;
-            fleet.expect_warning("bulkhead account failover", || true).await;
+            fleet.sleep_ms(HEALTH_DETECTION_MS).await;
+            fleet.expect_health_warning("bulkhead account failover", || true).await;
         };
 
-        outage(
+        run_with_outage(
             fleet,
             &format!("cell {current_cell}"),
-            fleet.layout.nodes(cell_number(current_cell.as_str())),
+            fleet.layout.initial_nodes(cell_number(current_cell.as_str())),
             None,
             health_check,
         )
@@ -142,10 +144,10 @@ async fn add_standby(fleet: &Fleet, step: Step) {
     // Cells 1 and 3 are in one region, and 2 and 4 in the other.
     let standby_cell = step.pick("to", &[2, 4]) - region_index(fleet.current_cell(account).await);
     let line = format!("account standby add {id} --to c{standby_cell} {WAIT_OPTION}");
-    let mut command_result = fleet.run_command("add-standby", account, line.clone()).await;
+    let mut command_result = fleet.run_cli_and_record("add-standby", account, line.clone()).await;
     if command_result.text.contains("account regions") {
-        fleet.run_command("regions", account, format!("account regions {id} east west")).await;
-        command_result = fleet.run_command("add-standby", account, line).await;
+        fleet.run_cli_and_record("regions", account, format!("account regions {id} east west")).await;
+        command_result = fleet.run_cli_and_record("add-standby", account, line).await;
     }
 
     let mut is_in_sync = false;
@@ -156,11 +158,11 @@ async fn add_standby(fleet: &Fleet, step: Step) {
         .filter(|standby| standby.state == StandbyState::Following)
     {
         let cell = cell_number(standby.cell.as_str());
-        fleet.history_mut().copied_until.extend(standby.in_sync.map(|in_sync| ((account, cell), in_sync.at.0)));
+        fleet.history_mut().copied_until.extend(standby.last_sync_point.map(|in_sync| ((account, cell), in_sync.at.0)));
         is_in_sync |= cell == standby_cell;
     }
 
-    fleet.require(is_in_sync || !command_result.is_done(), Rule::Truthful, || {
+    fleet.require(is_in_sync || !command_result.is_success(), Invariant::Truthful, || {
         format!("no standby follows in c{standby_cell}: {}", command_result.text)
     });
 }
@@ -172,7 +174,7 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
     fleet.history_mut().rollbacks.push(AccountRollback { event_index, account, target_cell: None, complete_until: 0 });
 
     let command_result = fleet
-        .run_command(
+        .run_cli_and_record(
             "failover",
             account,
             format!("account failover {} {options} --yes {WAIT_OPTION}", fleet.account_id(account)),
@@ -180,8 +182,8 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
         .await;
 
     let Ok([result]) = command_result.json::<[Value; 1]>() else { return false };
-    if !command_result.is_done() {
-        if is_uncertain(&command_result.text) {
+    if !command_result.is_success() {
+        if reports_unknown_outcome(&command_result.text) {
             return false;
         }
         fleet.end_event(event_index, Outcome::Rejected);
@@ -193,8 +195,8 @@ pub async fn fail_over(fleet: &Fleet, account: usize, options: &str) -> bool {
         let to = result["to"].as_str().map(cell_number);
         let complete_until = to.and_then(|to| copied_until.get(&(account, to))).copied().unwrap_or(0);
         rollbacks.push(AccountRollback { event_index, account, target_cell: to, complete_until });
-        fleet.increment_count("forced failovers".into());
+        fleet.increment_counter("forced failovers".into());
     }
 
-    command_result.is_done()
+    command_result.is_success()
 }

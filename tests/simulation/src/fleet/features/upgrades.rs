@@ -1,7 +1,7 @@
 //! Upgrades in the fleet simulation: a rollout restarts the nodes of all cells with another build, while other commands
 //! and faults continue.
 
-use super::{Action, Actor, Feature, Rule};
+use super::{Action, Actor, Feature, Invariant};
 use crate::{
     fleet::{installer::NEW_BUILD, plan::Step, programs::admin_address, scenario::Fleet},
     host::TOKEN,
@@ -47,11 +47,14 @@ impl Feature for Upgrades {
             return Ok(());
         }
 
-        let RolloutStatus { rollout, builds, .. } = fleet.query("rollout status --wait 10").await?;
+        let RolloutStatus { rollout, processes_by_build: builds, .. } =
+            fleet.query_cli("rollout status --wait 10").await?;
         let Some(rollout) = rollout else { return Ok(()) };
         if rollout.state == RolloutState::Finished {
-            fleet.increment_count(FINISHED_ROLLOUTS.into());
-            fleet.require(builds.len() == 1, Rule::Truthful, || format!("the rollout has finished with {builds:?}"));
+            fleet.increment_counter(FINISHED_ROLLOUTS.into());
+            fleet.require(builds.len() == 1, Invariant::Truthful, || {
+                format!("the rollout has finished with {builds:?}")
+            });
         }
         if rollout.is_in_progress() { Err(format!("the rollout: {}", rollout.progress)) } else { Ok(()) }
     }
@@ -65,14 +68,14 @@ pub async fn start(fleet: &Fleet) {
     };
 
     let request = StartRollout {
-        about: build_info,
-        pace: RolloutPace { bake_seconds: 0, requests: 1, finishes_automatically: true },
-        new_cell: false,
+        build_info,
+        pace: RolloutPace { bake_seconds: 0, requests_min: 1, finishes_automatically: true },
+        certify_in_new_cell: false,
     };
 
     let client = Client::new(Some(&Token::new(&TOKEN.to_uppercase()).expect("long enough")), None);
-    let api = admin_address(fleet.layout.control_planes()[0]);
+    let api = admin_address(fleet.layout.control_plane_hosts()[0]);
     let timeout = Duration::from_secs(8);
-    let result = client.json::<_, RolloutStatus>(Method::POST, api, "/v1/rollout", Some(&request), timeout).await;
+    let result = client.call_json::<_, RolloutStatus>(Method::POST, api, "/v1/rollout", Some(&request), timeout).await;
     fleet.record_fault(UPGRADE, None, format!("{:?}", result.map(drop)));
 }

@@ -1,7 +1,7 @@
 //! Webhooks in the fleet simulation: a topic delivers to two webhooks. One must get every message, and the other none
 //! after the tenant has removed it.
 
-use super::{Action, Actor, Feature, Rule, accounts};
+use super::{Action, Actor, Feature, Invariant, accounts};
 use crate::{
     fleet::{
         history::{DAY_MS, Event, MINUTE_MS},
@@ -10,11 +10,11 @@ use crate::{
         scenario::Fleet,
         tenant::{Request, xml_elements},
     },
-    net::{CLIENTS, address},
+    net::{CLIENT_HOST, host_address},
 };
 use async_trait::async_trait;
 use axum::{Router, extract::Path, routing::post};
-use bulkhead_service::http::{Options, serve};
+use bulkhead_service::http::{ListenerOptions, serve};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::{cell::OnceCell, sync::Arc};
@@ -43,7 +43,7 @@ fn is_enabled(seed: u64) -> bool {
 
 async fn call_sns(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], field: &str) -> String {
     let attempt = async || {
-        let reply = fleet.send(ACCOUNT, Request::action("sns", action, parameters)).await;
+        let reply = fleet.send(ACCOUNT, Request::for_query_action("sns", action, parameters)).await;
         xml_elements(reply.text(), field).next().map(str::to_owned).ok_or(reply.to_string())
     };
     fleet.eventually(attempt).await.expect(action)
@@ -51,7 +51,7 @@ async fn call_sns(fleet: &Fleet, action: &str, parameters: &[(&str, &str)], fiel
 
 impl Webhooks {
     async fn subscribe(&self, fleet: &Fleet, topic: &str, path: &str) -> String {
-        let url = format!("http://{}/{path}", address(PORT, CLIENTS));
+        let url = format!("http://{}/{path}", host_address(PORT, CLIENT_HOST));
         call_sns(
             fleet,
             "Subscribe",
@@ -78,7 +78,7 @@ impl Webhooks {
 
     async fn publish(&self, fleet: &Fleet, topic: &str) -> String {
         let message = format!("notification {}", fleet.history().events.len());
-        let request = Request::action("sns", "Publish", &[("TopicArn", topic), ("Message", &message)]);
+        let request = Request::for_query_action("sns", "Publish", &[("TopicArn", topic), ("Message", &message)]);
         fleet.send_and_record(NOTIFY, ACCOUNT, message.clone(), request).await;
         message
     }
@@ -109,8 +109,8 @@ impl Feature for Webhooks {
             std::future::ready(())
         };
 
-        let listener = address(PORT, CLIENTS);
-        serve(&fleet.env, listener, Options::new("outside"), Router::new().route("/{path}", post(receive)))
+        let listener = host_address(PORT, CLIENT_HOST);
+        serve(&fleet.env, listener, ListenerOptions::new("outside"), Router::new().route("/{path}", post(receive)))
             .await
             .expect("a simulated port");
 
@@ -118,7 +118,7 @@ impl Feature for Webhooks {
             fleet
                 .run_cli(&format!("setting set cell.webhook-hosts http://{listener} --bake-seconds 0"))
                 .await
-                .is_done()
+                .is_success()
         );
 
         let topic = call_sns(fleet, "CreateTopic", &[("Name", "hooks")], "TopicArn").await;
@@ -140,7 +140,7 @@ impl Feature for Webhooks {
                     UNSUBSCRIBE,
                     ACCOUNT,
                     id.into(),
-                    Request::action("sns", "Unsubscribe", &[("SubscriptionArn", removed_subscription)]),
+                    Request::for_query_action("sns", "Unsubscribe", &[("SubscriptionArn", removed_subscription)]),
                 )
                 .await;
         }
@@ -148,14 +148,14 @@ impl Feature for Webhooks {
 
     async fn check(&self, fleet: &Fleet) {
         let is_account_missing = fleet.history().missing_accounts.contains(&ACCOUNT)
-            || accounts::may_be_purged(&fleet.history(), ACCOUNT, fleet.now());
+            || accounts::may_be_purged(&fleet.history(), ACCOUNT, fleet.now_ms());
         let Some(topic) = self.topic.get().filter(|_| !is_account_missing) else { return };
         let latest_message = self.publish(fleet, topic).await;
 
         let is_due = |event: &&Event| {
-            event.is_done()
-                && fleet.now() < event.started_at + RETENTION_MS
-                && !oracle::may_have_no_copy(&fleet.history(), event, &event.message_name())
+            event.is_success()
+                && fleet.now_ms() < event.started_at + RETENTION_MS
+                && !oracle::may_have_lost_all_copies(&fleet.history(), event, &event.message_inventory_entry())
         };
 
         let due_events: Vec<_> = fleet.history().events_of(ACCOUNT, &[NOTIFY]).filter(is_due).cloned().collect();
@@ -164,16 +164,16 @@ impl Feature for Webhooks {
                 self.received_fields(KEPT_PATH, "Message").contains(&subject).then_some(()).ok_or(String::new())
             };
             let result = fleet.retry_for(2 * MINUTE_MS, has_arrived).await;
-            fleet.increment_count(DELIVERED.into());
-            fleet.require(result.is_ok(), Rule::Delivered, || format!("the webhook lacks {subject}"));
+            fleet.increment_counter(DELIVERED.into());
+            fleet.require(result.is_ok(), Invariant::Delivered, || format!("the webhook lacks {subject}"));
         }
 
-        let removal = fleet.history().events_of(ACCOUNT, &[UNSUBSCRIBE]).find(|event| event.is_done()).cloned();
+        let removal = fleet.history().events_of(ACCOUNT, &[UNSUBSCRIBE]).find(|event| event.is_success()).cloned();
         if let Some(removal) = removal
-            && !oracle::is_tenant_record_lost(fleet, &removal, &removal.subject).await
+            && !oracle::is_tenant_revocation_lost(fleet, &removal, &removal.subject).await
         {
             let is_delivered = self.received_fields(REMOVED_PATH, "Message").contains(&latest_message);
-            fleet.require(!is_delivered, Rule::StaysRevoked, || "a removed webhook gets new messages".into());
+            fleet.require(!is_delivered, Invariant::StaysRevoked, || "a removed webhook gets new messages".into());
         }
     }
 }

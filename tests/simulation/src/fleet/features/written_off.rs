@@ -1,13 +1,13 @@
 //! A fleet simulation check in which the machines of a written-off cell (one that was declared permanently lost) turn
 //! out to be intact, and boot. Their writes must be saved.
 
-use super::{Feature, Rule, cells, standbys};
+use super::{Feature, Invariant, cells, standbys};
 use crate::{
     fleet::{
         audit,
         history::MINUTE_MS,
         oracle::{self, exemptions},
-        plan::ACCOUNTS,
+        plan::ACCOUNT_COUNT,
         programs::write_file,
         scenario::Fleet,
     },
@@ -40,13 +40,15 @@ impl Feature for WrittenOff {
         // the token or keep it elsewhere.
         write_file(&format!("cells/c{cell}/admin.token"), TOKEN);
         let machines = fleet.provisioner.removed_machines.lock().remove(&cell).expect("the cell was removed");
-        fleet.world.action(move |world| machines.into_iter().for_each(|(id, program)| world.add(id, program)));
+        fleet
+            .world
+            .submit(move |world| machines.into_iter().for_each(|(id, program)| world.add_and_start_host(id, program)));
         oracle::check_risk_reported(fleet, "but its nodes are running".into()).await;
 
         let check_writes_saved = async || {
             let health = fleet.run_cli("health").await.text;
             let is_blocked = exemptions::may_stay_in_returned_cell(&health);
-            let unserved_account = (0..ACCOUNTS)
+            let unserved_account = (0..ACCOUNT_COUNT)
                 .find(|account| health.contains(&format!("standby add {} --to CELL", fleet.account_id(*account))));
             if let Some(account) = unserved_account.filter(|_| !is_blocked) {
                 restore_account(fleet, account).await?;
@@ -56,12 +58,13 @@ impl Feature for WrittenOff {
         };
 
         let result = fleet.retry_for(90_000, check_writes_saved).await;
-        fleet.require(result.is_ok(), Rule::Settles, || format!("the writes of c{cell} are not saved: {result:?}"));
+        fleet
+            .require(result.is_ok(), Invariant::Settles, || format!("the writes of c{cell} are not saved: {result:?}"));
 
-        fleet.world.action(move |world| world.nodes_of(cell).into_iter().for_each(|id| world.destroy(id)));
-        fleet.jump_time(2 * MINUTE_MS).await;
+        fleet.world.submit(move |world| world.nodes_of(cell).into_iter().for_each(|id| world.destroy_host(id)));
+        fleet.jump_clocks(2 * MINUTE_MS).await;
         if fleet.settle().await && result == Ok(true) && fleet.history().lost_cells.len() == 1 {
-            fleet.increment_count(CELLS_SAVED.into());
+            fleet.increment_counter(CELLS_SAVED.into());
             fleet.history().losses.lock().clear();
             audit::run(fleet).await;
         }
@@ -71,22 +74,23 @@ impl Feature for WrittenOff {
 /// Copies an account out of the returned cell.
 async fn restore_account(fleet: &Fleet, account: usize) -> Result<(), String> {
     let id = fleet.account_id(account);
-    if fleet.run_cli(&format!("account show {id}")).await.is_done() {
+    if fleet.run_cli(&format!("account show {id}")).await.is_success() {
         return Ok(());
     }
 
     let mut rejections = Vec::new();
-    for Cell { cell, .. } in fleet.query_with_retries::<Vec<Cell>>("cell list").await {
+    for Cell { cell, .. } in fleet.query_cli_with_retries::<Vec<Cell>>("cell list").await {
         let add_result = fleet.run_cli(&format!("account standby add {id} --to {cell} --wait 30")).await;
         // Check the standby's state instead of the exit status, because the command also fails if it has copied
         // everything except damaged objects.
         let standbys = add_result.json::<Vec<Standby>>().unwrap_or_default();
         if standbys.iter().any(|standby| standby.cell == cell && standby.state == StandbyState::Following) {
             let is_served = standbys::fail_over(fleet, account, &format!("--to {cell} --force")).await;
-            fleet
-                .require(is_served, Rule::Settles, || format!("account {id} does not fail over to its copy in {cell}"));
+            fleet.require(is_served, Invariant::Settles, || {
+                format!("account {id} does not fail over to its copy in {cell}")
+            });
             fleet.history_mut().missing_accounts.retain(|other| *other != account);
-            fleet.increment_count(ACCOUNTS_RESTORED.into());
+            fleet.increment_counter(ACCOUNTS_RESTORED.into());
             return Ok(());
         }
 
@@ -94,7 +98,7 @@ async fn restore_account(fleet: &Fleet, account: usize) -> Result<(), String> {
     }
 
     if rejections.iter().all(|reason| reason.contains("out of service") || reason.contains("not an allowed region")) {
-        cells::stamp(fleet, fleet.provisioner.next_cell()).await;
+        cells::stamp_cell(fleet, fleet.provisioner.next_cell()).await;
     }
     Err(rejections.join("; "))
 }

@@ -2,20 +2,20 @@
 
 use crate::fleet::{
     programs::{CellNumber, Program},
-    world::World,
+    world::SimulatedWorld,
 };
 use bulkhead_cell_index::{
     copy, format,
     keys::{self, accounts, tags::AccountTag},
     move_state,
-    queue::{Body, Message, read::rows},
+    queue::{Message, MessageBody, read::rows},
     record::Object,
     restrictions,
     unsent::{self, UnsentVersion},
 };
 use bulkhead_model::{AccountId, RequestId};
-use bulkhead_raft_store::{Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 use std::collections::BTreeSet;
 
 /// The object versions, queue messages and restrictions (such as suspensions) stored in some cells, each described by a
@@ -25,12 +25,12 @@ pub struct Inventory(BTreeSet<String>);
 
 impl Inventory {
     /// Lists the contents of the selected cells. Omits unfinished copies, from which an account cannot be served.
-    pub fn from_cells(world: &World, is_selected: impl Fn(CellNumber) -> bool) -> Self {
+    pub fn from_cells(world: &SimulatedWorld, is_selected: impl Fn(CellNumber) -> bool) -> Self {
         let mut inventory = Self::default();
         for host in world.hosts.values() {
             if let Program::Node(node) = &host.program
                 && is_selected(node.cell())
-                && let Some(index) = node.index.newest_database()
+                && let Some(index) = node.index_disk.newest_database()
             {
                 inventory.add_index(&index).expect("a readable index");
             }
@@ -44,14 +44,14 @@ impl Inventory {
         self.0.iter().any(|line| parts.iter().all(|part| line.contains(part)))
     }
 
-    fn add_index(&mut self, index: &dyn Reader) -> Result<(), StoreError> {
-        self.0.extend(keys::meta::fleet_notes().get(index)?.map(|notes| notes.0));
+    fn add_index(&mut self, index: &dyn StateReader) -> Result<(), StoreError> {
+        self.0.extend(keys::meta::fleet_recovery_notes().get(index)?.map(|notes| notes.0));
         for account in
             restrictions::accounts_with_row_type(index, accounts::FAMILY, AccountTag::Record as u8, None, usize::MAX)?
         {
             let state = move_state::load(index, account)?;
             let feed = keys::feeds::feed(account).get(index)?;
-            if !matches!(state.presence, Presence::Copy { .. }) || !state.is_provisional(feed.as_ref()) {
+            if !matches!(state.presence, AccountPresence::Copy { .. }) || !state.is_provisional(feed.as_ref()) {
                 self.0.extend(
                     restrictions::load(index, account)?
                         .imposed()
@@ -65,15 +65,15 @@ impl Inventory {
         Ok(())
     }
 
-    fn add_versions(&mut self, index: &dyn Reader, account: AccountId) -> Result<(), StoreError> {
+    fn add_versions(&mut self, index: &dyn StateReader, account: AccountId) -> Result<(), StoreError> {
         for (name, bucket) in copy::buckets(index, account)? {
-            for row in copy::contents(index, bucket.id, None, usize::MAX)? {
-                let family = keys::family(row.family)?;
+            for row in copy::bucket_content_rows(index, bucket.id, None, usize::MAX)? {
+                let family = keys::family_by_index(row.family_index)?;
                 if let Some(value) = &row.value
-                    && copy::is_object(family, &row.key)?
+                    && copy::is_object_row(family, &row.key)?
                 {
                     let (_, key, _) = keys::parse_version_row(family, &row.key)?;
-                    let unsent_version = UnsentVersion::parse(&key).filter(|_| unsent::is_hidden(&name));
+                    let unsent_version = UnsentVersion::parse(&key).filter(|_| unsent::is_hidden_bucket(&name));
                     let path = unsent_version.map_or(format!("{name}/{key}"), |unsent_version| {
                         format!("{}/{}", unsent_version.bucket, unsent_version.key)
                     });
@@ -85,13 +85,15 @@ impl Inventory {
         Ok(())
     }
 
-    fn add_messages(&mut self, index: &dyn Reader, account: AccountId) -> Result<(), StoreError> {
+    fn add_messages(&mut self, index: &dyn StateReader, account: AccountId) -> Result<(), StoreError> {
         for (_, message) in
             rows::<Message>(index, &accounts::kind_prefix(AccountTag::Message, account), &[], usize::MAX)?
         {
             let request_id = match message.body {
-                Body::Event(event) => event.cause.map(|cause| cause.request).unwrap_or_default(),
-                Body::Sealed(_) => message.topic_origin.map_or(message.id, |published| published.id).0,
+                MessageBody::Event(event) => event.cause.map(|cause| cause.request_id).unwrap_or_default(),
+                MessageBody::Sealed(_) => {
+                    message.topic_origin.map_or(message.id, |published| published.sns_message_id).0
+                }
             };
             self.0.insert(format!("message of {}", RequestId(u128::from_be_bytes(request_id))));
         }
@@ -108,11 +110,11 @@ pub struct Loss {
 }
 
 impl Loss {
-    pub fn capture(world: &World, lost_cell: CellNumber) -> Self {
+    pub fn capture(world: &SimulatedWorld, lost_cell: CellNumber) -> Self {
         let is_ready = world
             .nodes_of(lost_cell)
             .into_iter()
-            .any(|id| world.stores(id).is_some_and(|(index, _)| index.status().ready));
+            .any(|id| world.replica_and_chunk_store(id).is_some_and(|(index, _)| index.status().is_ready));
         Self {
             in_lost_cell: is_ready.then(|| Inventory::from_cells(world, |cell| cell == lost_cell)),
             in_other_cells: Inventory::from_cells(world, |cell| cell != lost_cell),

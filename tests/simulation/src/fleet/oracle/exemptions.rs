@@ -3,7 +3,7 @@
 
 use crate::fleet::{
     history::{CLOCK_SKEW_MS, Event, History},
-    plan::ACCOUNTS,
+    plan::ACCOUNT_COUNT,
     programs::CellNumber,
     scenario::Fleet,
 };
@@ -16,7 +16,7 @@ impl History {
     ///
     /// Versions, messages and revocations must be recovered afterwards. Deletions, tags, settings, receipts and open
     /// uploads need not be: the tenant has continued without them, so applying them later could destroy newer work.
-    pub fn may_be_undone(&self, change: &Event) -> bool {
+    pub fn may_be_rolled_back(&self, change: &Event) -> bool {
         self.rollbacks(change.account.expect("a change of one account")).any(|(rollback, event)| {
             let is_in_new_cell = change.started_at > event.latest_effect_at()
                 && change.cell == rollback.target_cell
@@ -47,7 +47,7 @@ pub fn may_be_redelivered(history: &History, send_event: Option<&Event>, deletio
     rollbacks.any(|(_, rollback)| {
         rollback.started_at <= deletion.ended_at
             && send_event.is_none_or(|send_event| {
-                send_event.started_at <= rollback.latest_effect_at() || history.may_be_undone(send_event)
+                send_event.started_at <= rollback.latest_effect_at() || history.may_be_rolled_back(send_event)
             })
     })
 }
@@ -55,13 +55,13 @@ pub fn may_be_redelivered(history: &History, send_event: Option<&Event>, deletio
 /// Returns the margin in milliseconds that two events must be apart before their sequencers are compared. If two cells
 /// served the account at the same time, only their clocks order the events, so the margin allows for clock skew.
 pub fn sequencer_margin_ms(history: &History, first: &Event, second: &Event) -> u64 {
-    if history.may_be_undone(first) || history.may_be_undone(second) { CLOCK_SKEW_MS } else { 0 }
+    if history.may_be_rolled_back(first) || history.may_be_rolled_back(second) { CLOCK_SKEW_MS } else { 0 }
 }
 
 /// Whether a chunk was damaged on every node of a cell. There is then no source for its repair, so the cell cannot
 /// reach full redundancy. The `damage` feature checks the affected object separately.
-pub fn has_damage(history: &History) -> bool {
-    (0..ACCOUNTS).any(|account| history.has_event_since(0, account, &["damage-chunk"]))
+pub fn has_unrepairable_chunk(history: &History) -> bool {
+    (0..ACCOUNT_COUNT).any(|account| history.has_event_since(0, account, &["damage-chunk"]))
 }
 
 /// Whether a directory recovery may finish without waiting for a lost cell. A recovery waits only for cells that some
@@ -76,7 +76,7 @@ pub fn may_skip_lost_cell(history: &History, is_explicit_recovery: bool) -> bool
 /// Whether the control plane may be unable to detect that a written-off cell is running again. A directory that is
 /// recovered while a cell is lost may never learn the addresses of the cell's nodes.
 pub async fn may_have_forgotten_write_off(fleet: &Fleet) -> bool {
-    let are_addresses_recorded = super::is_in_cells(fleet, &[r#""record":{"nodes":[{"#]).await;
+    let are_addresses_recorded = super::is_recorded_in_cells(fleet, &[r#""record":{"nodes":[{"#]).await;
     let history = fleet.history();
     history.has_event_since(0, 0, &["recover"]) && !(are_addresses_recorded && history.lost_cells.len() == 1)
 }
@@ -98,7 +98,7 @@ pub fn may_have_forgotten_standby(history: &History, account: usize) -> bool {
 
 /// Whether a rollout may have left its test object behind. A recovered directory has no record of a rollout that was in
 /// progress, so the object stays until the next rollout.
-pub fn may_have_rollout_object(history: &History) -> bool {
+pub fn may_have_leftover_rollout_object(history: &History) -> bool {
     history.events_of(0, &["upgrade"]).any(|upgrade| history.has_event_since(upgrade.started_at, 0, &["recover"]))
 }
 
@@ -125,9 +125,9 @@ pub fn may_stay_in_health(history: &History, Problem { kind, subject, descriptio
         // The simulated operator schedules no snapshots, and creates no cells for restore drills or spare capacity.
         ProblemKind::BackupOld | ProblemKind::HeadroomLow | ProblemKind::DrillOld => true,
         ProblemKind::AccountBackupMissing => description.contains("no account is backed up"),
-        ProblemKind::DataUnreadable | ProblemKind::CopiesMissing => has_damage(history),
+        ProblemKind::DataUnreadable | ProblemKind::CopiesMissing => has_unrepairable_chunk(history),
         // A disk that failed briefly stays in service, and the advice is to wait for further errors.
-        ProblemKind::DiskFailed => has_damage(history) || description.contains("has returned errors"),
+        ProblemKind::DiskFailed => has_unrepairable_chunk(history) || description.contains("has returned errors"),
         // Injected faults may cause a rollout to be rolled back, which is reported for a day.
         ProblemKind::BuildTakenBack => true,
         // Replication fails if a rewind deleted its IAM role or its destination was lost. Only the tenants can fix

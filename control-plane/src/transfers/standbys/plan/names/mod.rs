@@ -23,33 +23,34 @@ use crate::{
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp,
-    api::cell::{ClaimSettled, SettleClaim},
+    api::cell::{ClaimOutcome, SettleClaim},
 };
-use bulkhead_raft_store::{Reader, StoreError};
+use bulkhead_raft_store::{StateReader, StoreError};
 use bulkhead_transfer::{
     CellClient,
-    call::{Call, Failure, Holdings},
+    call::{Call, CellInventory, TransferFailure},
 };
 use futures::FutureExt as _;
 
 /// Builds the call that removes the deleted buckets and keys from the copy that started at `copy_epoch`.
-pub(crate) async fn drop_deleted_call(
+pub(crate) async fn build_drop_deleted_call(
     cx: &Context,
     copy_client: &CellClient,
-    mut holdings: Holdings,
+    mut holdings: CellInventory,
     copy_epoch: Epoch,
-) -> Result<Call, Failure> {
+) -> Result<Call, TransferFailure> {
     // Remove no buckets if the account has lost writes that this copy has. A bucket may have appeared empty, and been
     // deletable, only because of that loss.
     if lost_changes::has_lost_writes(cx, copy_client, copy_epoch).boxed().await? {
         holdings.buckets.clear();
     }
-    let call = async { Ok::<_, DirectoryError>(drop_call(&cx.directory.view().await?, holdings, copy_epoch)?) };
-    call.await.map_err(|error| Failure::Transient(error.to_string()))
+    let call =
+        async { Ok::<_, DirectoryError>(drop_call(&cx.directory.linearizable_view().await?, holdings, copy_epoch)?) };
+    call.await.map_err(|error| TransferFailure::Transient(error.to_string()))
 }
 
-fn drop_call(view: &dyn Reader, holdings: Holdings, copy_epoch: Epoch) -> Result<Call, StoreError> {
-    let account = holdings.account.account;
+fn drop_call(view: &dyn StateReader, holdings: CellInventory, copy_epoch: Epoch) -> Result<Call, StoreError> {
+    let account = holdings.account.account_id;
     let mut buckets = Vec::new();
     let mut keys = Vec::new();
     let is_written_off = read::account(view, account)?.is_none();
@@ -68,7 +69,7 @@ fn drop_call(view: &dyn Reader, holdings: Holdings, copy_epoch: Epoch) -> Result
     }
 
     for key in holdings.account.keys {
-        let is_being_deleted = read::key(view, &key)?.is_some_and(|record| record.state == KeyState::Deleting);
+        let is_being_deleted = read::access_key(view, &key)?.is_some_and(|record| record.state == KeyState::Deleting);
         if is_being_deleted || read::tombstones::is_key_deleted(view, account, &key)? {
             keys.push(key);
         }
@@ -82,9 +83,9 @@ fn drop_call(view: &dyn Reader, holdings: Holdings, copy_epoch: Epoch) -> Result
 pub(crate) async fn import_into_directory(
     cx: &Context,
     cell: &CellId,
-    holdings: &Holdings,
+    holdings: &CellInventory,
 ) -> Result<(), DirectoryError> {
-    let (steps, conflicts) = plan_import(&cx.directory.view().await?, cell, holdings)?;
+    let (steps, conflicts) = plan_import(&cx.directory.linearizable_view().await?, cell, holdings)?;
     for step in steps {
         cx.directory.propose(Command::Recover(step)).await?;
     }
@@ -94,7 +95,7 @@ pub(crate) async fn import_into_directory(
             conflict,
             "a bucket is inaccessible after a failover because another account owns its name; its data is kept"
         );
-        cx.trust.add_conflict(conflict);
+        cx.directory_trust.add_conflict(conflict);
     }
 
     Ok(())
@@ -103,11 +104,11 @@ pub(crate) async fn import_into_directory(
 /// Returns the steps of [`import_into_directory`], and conflict messages for the buckets whose names belong to other
 /// accounts.
 fn plan_import(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     cell: &CellId,
-    holdings: &Holdings,
+    holdings: &CellInventory,
 ) -> Result<(Vec<RecoveryStep>, Vec<String>), StoreError> {
-    let account = holdings.account.account;
+    let account = holdings.account.account_id;
     let epoch = holdings.account.epoch;
     let mut keys = Vec::new();
     let mut buckets = Vec::new();
@@ -116,7 +117,7 @@ fn plan_import(
     // Check tombstones again, because the cell already serves the account, and a key or bucket may have been deleted
     // since the cell listed it.
     for key in &holdings.account.keys {
-        if read::key(view, key)?.is_none() && !read::tombstones::is_key_deleted(view, account, key)? {
+        if read::access_key(view, key)?.is_none() && !read::tombstones::is_key_deleted(view, account, key)? {
             keys.push(key.clone());
         }
     }
@@ -146,10 +147,10 @@ fn plan_import(
 
 /// Frees the bucket names and access keys that are missing from the cell and were created no later than the claim and
 /// time in `cutoff`.
-pub async fn release(
+pub async fn release_unused_names(
     cx: &Context,
     target: &CellClient,
-    holdings: Holdings,
+    holdings: CellInventory,
     cutoff: (ClaimId, Timestamp),
 ) -> Result<(), CellError> {
     let account = target.account;
@@ -160,8 +161,8 @@ pub async fn release(
 
     for (bucket, claim) in names {
         let request = SettleClaim { bucket: bucket.clone(), account, claim };
-        if cx.cells.settle_claim(&target.cell, &request).await? == ClaimSettled::Absent {
-            if cx.directory.replica().version() >= V13 {
+        if cx.cell_admin.settle_claim(&target.cell, &request).await? == ClaimOutcome::BucketAbsent {
+            if cx.directory.raft_replica().format_version() >= V13 {
                 cx.directory.propose(StandbyCommand::ReserveName { bucket: bucket.clone(), claim }).await?;
             }
             cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
@@ -177,10 +178,10 @@ type MissingKeysAndBuckets = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
 async fn find_missing(
     cx: &Context,
     account: AccountId,
-    holdings: &Holdings,
+    holdings: &CellInventory,
     (last_claim, cutoff_time): (ClaimId, Timestamp),
 ) -> Result<MissingKeysAndBuckets, DirectoryError> {
-    let view = cx.directory.view().await?;
+    let view = cx.directory.linearizable_view().await?;
     let mut keys = Vec::new();
     let mut names = Vec::new();
     let Some(account_record) = read::account(&view, account)? else {
@@ -188,7 +189,7 @@ async fn find_missing(
     };
 
     for key in account_record.keys.into_iter().filter(|key| !holdings.account.keys.contains(key)) {
-        if read::key(&view, &key)?
+        if read::access_key(&view, &key)?
             .is_some_and(|record| record.state == KeyState::Active && record.created <= cutoff_time)
         {
             keys.push(key);
@@ -196,7 +197,7 @@ async fn find_missing(
     }
 
     // Scan the bucket names only if the counts differ, because names are not indexed by account.
-    if account_record.buckets != holdings.buckets.len() as u64 {
+    if account_record.bucket_count != holdings.buckets.len() as u64 {
         read::for_each_bucket(&view, |name, bucket| {
             let name_and_claim = (name, bucket.claim);
             if bucket.account == account && bucket.claim <= last_claim && !holdings.buckets.contains(&name_and_claim) {

@@ -1,24 +1,24 @@
 //! Tests of S3 backup targets, with injected failures.
 
 use super::{
-    Setup, account,
+    BackupFixture, account,
     s3::{self, FakeS3, Fault},
     serve,
 };
 use crate::{
-    backups::archive::{Archive, BackupError, store::read_text},
+    backups::archive::{BackupError, BackupRepository, store::read_secret_file},
     limits::backups::STORE_ATTEMPTS,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-async fn setup_with_store(store: FakeS3) -> (Setup, Arc<Mutex<FakeS3>>) {
-    let mut setup = Setup::new().await;
+async fn setup_with_store(store: FakeS3) -> (BackupFixture, Arc<Mutex<FakeS3>>) {
+    let mut setup = BackupFixture::new().await;
     let store = Arc::new(Mutex::new(store));
     let credentials = setup.dir.path().join("credentials");
     std::fs::write(&credentials, "id\nsecret\n").expect("writable");
-    setup.target.to = format!("http://{}/b/fleet", serve(&setup.env, s3::routes(Arc::clone(&store))).await);
+    setup.target.location = format!("http://{}/b/fleet", serve(&setup.env, s3::routes(Arc::clone(&store))).await);
     setup.target.credentials_file = Some(credentials.to_string_lossy().into_owned());
     (setup, store)
 }
@@ -36,8 +36,8 @@ async fn byte_order_mark_is_not_part_of_access_key_id() {
     let (setup, _store) = setup_with_store(FakeS3::default()).await;
     let file = setup.target.credentials_file.as_ref().expect("an S3 target");
     std::fs::write(file, "\u{feff}id\nsecret\n").expect("writable");
-    assert_eq!(read_text(file, &setup.env).await.expect("readable"), "id\nsecret\n");
-    setup.open().await;
+    assert_eq!(read_secret_file(file, &setup.env).await.expect("readable"), "id\nsecret\n");
+    setup.open_repository().await;
 }
 
 #[tokio::test]
@@ -48,13 +48,16 @@ async fn nothing_is_written_while_object_lock_status_is_unknown() {
         [unavailable, vec![fault("?object-lock", 400, "ExpiredToken")], vec![fault("?object-lock", 200, "NotS3")]]
     {
         store.lock().faults = faults;
-        assert!(matches!(Archive::create(setup.target.clone(), &setup.env).await, Err(BackupError::Unavailable(_))));
+        assert!(matches!(
+            BackupRepository::create(setup.target.clone(), &setup.env).await,
+            Err(BackupError::Unavailable(_))
+        ));
     }
 
     assert!(store.lock().files.is_empty());
 
     store.lock().faults = vec![fault("?object-lock", 503, "SlowDown")];
-    setup.back_up(&setup.open().await, "a").await.expect("backed up");
+    setup.back_up(&setup.open_repository().await, "a").await.expect("backed up");
     let locked_keys: Vec<_> = store.lock().locked_keys.iter().cloned().collect();
     assert_eq!((locked_keys.len(), locked_keys), (3, backup_files(&store)));
 }
@@ -63,9 +66,9 @@ async fn nothing_is_written_while_object_lock_status_is_unknown() {
 async fn store_without_object_lock_versioning_or_ranges_is_usable() {
     let faults = vec![fault("?object-lock", 501, "NotImplemented"), fault("?versioning", 501, "NotImplemented")];
     let (setup, store) = setup_with_store(FakeS3 { faults, ignores_ranges: true, ..FakeS3::default() }).await;
-    let archive = setup.open().await;
+    let archive = setup.open_repository().await;
     setup.back_up(&archive, "a").await.expect("backed up");
-    assert_eq!(setup.back_up(&archive, "b").await.expect("backed up").index, 1);
+    assert_eq!(setup.back_up(&archive, "b").await.expect("backed up").last_index_number, 1);
     archive.remove_account(account()).await.expect("removed");
     assert!(backup_files(&store).is_empty());
 }
@@ -73,7 +76,7 @@ async fn store_without_object_lock_versioning_or_ranges_is_usable() {
 #[tokio::test]
 async fn removal_fails_unless_all_versions_are_confirmed_deleted() {
     let (setup, store) = setup_with_store(FakeS3 { has_versioning: true, ..FakeS3::default() }).await;
-    let archive = setup.open().await;
+    let archive = setup.open_repository().await;
     for key in ["a", "b"] {
         setup.back_up(&archive, key).await.expect("backed up");
     }
@@ -94,7 +97,7 @@ async fn removal_fails_unless_all_versions_are_confirmed_deleted() {
 #[tokio::test]
 async fn retry_of_stored_but_failed_put_succeeds() {
     let (setup, store) = setup_with_store(FakeS3::default()).await;
-    let archive = setup.open().await;
+    let archive = setup.open_repository().await;
     store.lock().faults = vec![Fault { is_executed: true, ..fault("PUT", 500, "InternalError") }];
     archive.write("file", Bytes::from_static(b"bytes"), None).await.expect("stored");
     for different_body in ["byte", "bytes!", "BYTES"] {
@@ -106,7 +109,7 @@ async fn retry_of_stored_but_failed_put_succeeds() {
 #[tokio::test]
 async fn transient_errors_are_retried_and_rejections_are_not() {
     let (setup, store) = setup_with_store(FakeS3::default()).await;
-    let archive = setup.open().await;
+    let archive = setup.open_repository().await;
     for (status, code) in [(409, "ConditionalRequestConflict"), (429, "TooManyRequests"), (400, "RequestTimeout")] {
         store.lock().faults = vec![fault("PUT", status, code)];
         assert_eq!(archive.write(code, Bytes::new(), None).await, Ok(()));
@@ -118,11 +121,11 @@ async fn transient_errors_are_retried_and_rejections_are_not() {
 #[tokio::test]
 async fn store_that_ignores_if_none_match_is_rejected() {
     let (setup, store) = setup_with_store(FakeS3 { ignores_conditions: true, ..FakeS3::default() }).await;
-    let error = Archive::create(setup.target.clone(), &setup.env).await.err();
+    let error = BackupRepository::create(setup.target.clone(), &setup.env).await.err();
     assert!(error.is_some_and(|error| error.to_string().contains("ignores If-None-Match")));
 
     store.lock().ignores_conditions = false;
-    let archive = setup.open().await;
+    let archive = setup.open_repository().await;
     store.lock().ignores_conditions = true;
     assert!(archive.check_conditional_writes().await.is_err());
 }

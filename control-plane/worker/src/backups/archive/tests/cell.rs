@@ -3,12 +3,14 @@
 use axum::{Router, extract::State, routing::post};
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
 use bulkhead_transfer::{
-    Presence,
+    AccountPresence,
     backup::{
-        BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey, ObjectRestore,
-        RestoreObject, hex_id, parse_id,
+        BackupPage, Catalogue, CatalogueBlob, CatalogueBucket, CatalogueObject, ObjectEncryptionKey, RestoreObject,
+        RestoreObjectOutcome, format_blob_id, parse_blob_id,
     },
-    call::{self, AccountDigests, Blob, Call, Chunk, Digest, ExportedPage, Failure, Receipt, Status},
+    call::{
+        self, AccountDigests, AccountStatus, Blob, Call, Chunk, Digest, ExportedPage, ImportReceipt, TransferFailure,
+    },
     damage::DamageCall,
 };
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc};
 
-const SERVING: Presence = Presence::Serving { epoch: Epoch(1) };
+const SERVING: AccountPresence = AccountPresence::Serving { epoch: Epoch(1) };
 pub const OBJECT_BYTES: u32 = 1_000;
 
 type Hook = Box<dyn FnOnce(&mut FakeCell) + Send>;
@@ -34,7 +36,7 @@ pub struct FakeCell {
     /// The number of pages that a restore has imported.
     pub imported_pages: u64,
     /// If set, the next call fails with this error.
-    pub next_failure: Option<Failure>,
+    pub next_failure: Option<TransferFailure>,
     /// A hook that runs once, after the next page has been exported.
     pub after_page: Option<Hook>,
 }
@@ -48,7 +50,7 @@ fn blob(id: u128) -> Blob {
 }
 
 fn ok_response(response: impl Serialize) -> Bytes {
-    call::encode(&Ok::<_, Failure>(response))
+    call::encode(&Ok::<_, TransferFailure>(response))
 }
 
 pub fn routes(cell: Arc<Mutex<FakeCell>>) -> Router {
@@ -65,16 +67,16 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
         if let Some(hook) = cell.after_page.take() {
             hook(&mut cell);
         }
-        call::encode(&page.ok_or(Failure::Permanent("too far behind".into())))
+        call::encode(&page.ok_or(TransferFailure::Permanent("too far behind".into())))
     } else if let Call::Pin { feed_consumer: follower } = call {
         cell.feed_consumer = follower;
         ok_response(())
     } else if let Call::Restore { step, lost_blobs: lost, .. } = call {
         if lost.is_empty() {
-            return ok_response(Receipt::NeedsChunks { import_id: 0, blobs: vec![blob(0)] });
+            return ok_response(ImportReceipt::NeedsChunks { import_id: 0, blobs: vec![blob(0)] });
         }
         cell.imported_pages = step;
-        ok_response(Receipt::Imported(cell.status()))
+        ok_response(ImportReceipt::Imported(cell.status()))
     } else if let Call::ReadChunk { blob, .. } = call {
         ok_response(Chunk::new(content(u64::try_from(blob).expect("few objects"))))
     } else if let Call::RestoreObject(request) = call {
@@ -83,7 +85,7 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
         cell.restored_chunks.insert(import, chunk.bytes);
         ok_response(())
     } else if let Call::Damage(DamageCall::FindBodies { .. }) = call {
-        call::encode(&Err::<(), _>(Failure::Permanent("unknown call".into())))
+        call::encode(&Err::<(), _>(TransferFailure::Permanent("unknown call".into())))
     } else if let Call::Damage(DamageCall::Ancestors { .. }) = call {
         ok_response(Vec::<()>::new())
     } else if let Call::Damage(DamageCall::FindInPage { names, .. }) = call {
@@ -97,13 +99,13 @@ async fn handle(State(cell): State<Arc<Mutex<FakeCell>>>, body: Bytes) -> Bytes 
 }
 
 /// Simulates the restore of an object. The object's key selects the outcome.
-fn restore(request: &RestoreObject) -> ObjectRestore {
-    let id = parse_id(&request.object.blobs[0].id).expect("an id");
+fn restore(request: &RestoreObject) -> RestoreObjectOutcome {
+    let id = parse_blob_id(&request.object.blobs[0].id).expect("an id");
     match (request.key.as_str(), request.verify_cursor) {
-        ("skipped", _) => ObjectRestore::Skipped("the cell's reason".into()),
-        ("intact" | "damaged at its end", 0) => ObjectRestore::Intact { next: Some(4), bytes: 1 },
-        ("intact", 4) => ObjectRestore::Intact { next: None, bytes: 1 },
-        _ => ObjectRestore::Storing(Receipt::NeedsChunks {
+        ("skipped", _) => RestoreObjectOutcome::Skipped("the cell's reason".into()),
+        ("intact" | "damaged at its end", 0) => RestoreObjectOutcome::Intact { next: Some(4), bytes: 1 },
+        ("intact", 4) => RestoreObjectOutcome::Intact { next: None, bytes: 1 },
+        _ => RestoreObjectOutcome::Storing(ImportReceipt::NeedsChunks {
             import_id: u64::try_from(id).expect("few objects"),
             blobs: vec![blob(id)],
         }),
@@ -118,11 +120,11 @@ impl FakeCell {
             size: OBJECT_BYTES.into(),
             modified: Timestamp(1),
             etag: String::new(),
-            key: ObjectEncryptionKey::None,
-            body: None,
+            encryption_key: ObjectEncryptionKey::None,
+            inline_blob_id: None,
             blobs: vec![CatalogueBlob {
-                id: hex_id(id),
-                origin: hex_id(id),
+                id: format_blob_id(id),
+                origin_id: format_blob_id(id),
                 len: OBJECT_BYTES.into(),
                 chunk_bytes: OBJECT_BYTES,
             }],
@@ -138,7 +140,7 @@ impl FakeCell {
                 account: Digest { rows: 0, sum: [0; 4] },
                 buckets: BTreeMap::new(),
             }),
-            bodies: self.bodies.clone(),
+            inline_bodies: self.bodies.clone(),
             blobs: new_objects.iter().map(|(id, _)| blob(*id)).collect(),
             catalogue: Catalogue {
                 buckets: vec![CatalogueBucket { name: "bucket".into(), claim: Some(ClaimId(1)), objects }],
@@ -147,10 +149,10 @@ impl FakeCell {
         }
     }
 
-    fn status(&self) -> Status {
-        Status {
+    fn status(&self) -> AccountStatus {
+        AccountStatus {
             presence: SERVING,
-            step: self.imported_pages,
+            import_step: self.imported_pages,
             position: Bytes::new(),
             next_feed_entry: None,
             feed_end: 0,

@@ -1,14 +1,15 @@
 //! Tests of searching backups for lost chunks.
 
-use super::{Setup, account, cell::OBJECT_BYTES};
+use super::{BackupFixture, account, cell::OBJECT_BYTES};
 use crate::backups::task::RepairChunks;
 use bulkhead_model::api::control_plane::DamagedObject;
-use bulkhead_transfer::damage::{ChunkName, LostChunk};
+use bulkhead_transfer::damage::{LostChunk, PortableChunkName};
 
 fn lost_chunk(blob: u128) -> LostChunk {
     let key = blob.to_string();
     let cell = "c1".parse().expect("a label");
-    let name = ChunkName { bucket: "bucket".into(), key: key.clone(), blob: key.clone(), index: 0, len: OBJECT_BYTES };
+    let name =
+        PortableChunkName { bucket: "bucket".into(), key: key.clone(), blob: key.clone(), index: 0, len: OBJECT_BYTES };
     let object = DamagedObject {
         account_id: account(),
         bucket: None,
@@ -19,23 +20,23 @@ fn lost_chunk(blob: u128) -> LostChunk {
         is_deleted: false,
     };
 
-    LostChunk { id: (blob, 0), object, name: Some(name) }
+    LostChunk { id: (blob, 0), object, portable_name: Some(name) }
 }
 
 #[tokio::test]
 async fn failed_inline_search_is_reported_only_if_chunk_remains_lost() {
-    let setup = Setup::new().await;
-    let archive = setup.open().await;
+    let setup = BackupFixture::new().await;
+    let archive = setup.open_repository().await;
     setup.cell.lock().bodies.push((9, "inline".into()));
     setup.back_up(&archive, "0").await.expect("backed up");
     setup.cell.lock().bodies.clear();
 
     let point = setup.back_up(&archive, "1").await.expect("backed up");
-    let chain = archive.handle(&archive.load_chain(account(), &point).await.expect("a chain"));
+    let chain = archive.chain_handle(&archive.load_chain(account(), &point).await.expect("a chain"));
     for (lost_chunks, expected) in
         [(vec![lost_chunk(1)], None), (vec![lost_chunk(1), lost_chunk(9)], Some("cell c1: unknown call"))]
     {
-        let report = setup.run(RepairChunks { lost_chunks, chain: Some(chain.clone()) }).await.expect("accepted");
+        let report = setup.run_task(RepairChunks { lost_chunks, chain: Some(chain.clone()) }).await.expect("accepted");
         let error = report.result.err().map(|error| error.to_string());
         assert_eq!((report.state, error.as_deref()), (vec![(1, 0)], expected));
     }

@@ -10,12 +10,12 @@ mod s3;
 mod workers;
 
 use super::{
-    Archive, BackupError, ChainHandle, SecretsKey,
+    BackupError, BackupRepository, ChainHandle, SecretsKey,
     backup::{self, BackupSource},
     writer::AccountInfo,
 };
 use crate::{
-    backups::task::{BackUp, VerifyChain},
+    backups::task::{VerifyChain, WriteBackup},
     task::{Task, TaskContext, TaskError},
 };
 use bulkhead_api::{BackupPoint, BackupTarget, StoredBackups};
@@ -23,9 +23,9 @@ use bulkhead_model::{AccountId, Epoch, FleetId, Timestamp};
 use bulkhead_service::{
     Env,
     client::Client,
-    http::{self as server, Options},
+    http::{self as server, ListenerOptions},
 };
-use bulkhead_transfer::{CellClient, Throttle, Window};
+use bulkhead_transfer::{CellClient, InFlightWindow, Throttle};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -38,13 +38,13 @@ fn account() -> AccountId {
 }
 
 async fn serve(env: &Env, routes: axum::Router) -> SocketAddr {
-    let server_future = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
+    let server_future = server::serve(env, ([127, 0, 0, 1], 0).into(), ListenerOptions::new("simulated"), routes);
     server_future.await.expect("a free port").address
 }
 
 /// The test fixture: an account in a simulated cell, and a backup target in a temporary directory. The wall clock
 /// changes only when a test advances it.
-struct Setup {
+struct BackupFixture {
     env: Env,
     dir: TempDir,
     cell: Arc<Mutex<cell::FakeCell>>,
@@ -54,7 +54,7 @@ struct Setup {
     reports: Arc<Mutex<Vec<String>>>,
 }
 
-impl Setup {
+impl BackupFixture {
     async fn new() -> Self {
         let env = Env::for_tests(1);
         let dir = TempDir::new().expect("a temporary directory");
@@ -63,17 +63,17 @@ impl Setup {
         std::fs::write(path("key"), "0f".repeat(32)).expect("writable");
 
         let target = BackupTarget {
-            to: path("target"),
+            location: path("target"),
             key_file: path("key"),
             credentials_file: None,
             ca_file: None,
             signing_region: "us-east-1".into(),
             region: None,
-            compliance: false,
+            use_compliance_mode: false,
             interval_hours: 24,
-            full_days: 30,
+            full_interval_days: 30,
             keep_days: 30,
-            drill_days: 0,
+            drill_interval_days: 0,
             drill_cell: None,
         };
 
@@ -85,8 +85,8 @@ impl Setup {
                 Client::new(None, None),
                 &[node_address],
             ),
-            needs_full: false,
-            due: Timestamp(u64::MAX),
+            needs_full_backup: false,
+            due_at: Timestamp(u64::MAX),
             last_chain: None,
             progress: Arc::default(),
         };
@@ -95,9 +95,9 @@ impl Setup {
     }
 
     /// Runs a task as a worker does.
-    async fn run<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
+    async fn run_task<T: Task>(&self, task: T) -> Result<T::Report, TaskError> {
         let task: T = serde_json::from_str(&serde_json::to_string(&task).expect("plain data")).expect("a task");
-        let throttle = Throttle::new(self.env.clock.clone(), u64::MAX, &Window::default());
+        let throttle = Throttle::new(self.env.clock.clone(), u64::MAX, &InFlightWindow::default());
         let reports = Arc::clone(&self.reports);
         let report =
             Arc::new(move |report: T::Report| reports.lock().push(serde_json::to_string(&report).expect("plain data")));
@@ -106,47 +106,51 @@ impl Setup {
             cell_clients: vec![self.source.cell_client.clone()],
             throttle,
             env: self.env.clone(),
-            report,
+            report_progress: report,
         })
         .await
     }
 
-    async fn write(&self, archive: &Archive, chain: ChainHandle) -> Result<BackupPoint, BackupError> {
-        let account =
-            AccountInfo { name: "team".into(), epoch: Epoch(1), regions: Vec::new(), read_at: self.env.clock.wall() };
+    async fn write_backup(&self, archive: &BackupRepository, chain: ChainHandle) -> Result<BackupPoint, BackupError> {
+        let account = AccountInfo {
+            name: "team".into(),
+            epoch: Epoch(1),
+            regions: Vec::new(),
+            read_at: self.env.clock.wall_time(),
+        };
         let secrets = SecretsKey::Plain(archive.secrets_key(&chain)?);
-        let report = self.run(BackUp { chain, secrets, account }).await.expect("accepted");
+        let report = self.run_task(WriteBackup { chain, secrets_key: secrets, account }).await.expect("accepted");
         self.source.progress.lock().copied_bytes = report.state.bytes;
         report.result.map(|()| report.state.point.expect("a backup"))
     }
 
-    async fn prune(&self, archive: &Archive, current: &str) -> Result<(), BackupError> {
-        let verify = |chain| self.run(VerifyChain { chain }).map(|report| report.expect("accepted").result);
+    async fn prune(&self, archive: &BackupRepository, current: &str) -> Result<(), BackupError> {
+        let verify = |chain| self.run_task(VerifyChain { chain }).map(|report| report.expect("accepted").result);
         archive.prune(account(), current, verify).await
     }
 
     /// Opens the target as if `fleet` had just configured it. Also returns the result of claiming it.
-    async fn open_as(&self, fleet: FleetId) -> (Archive, Result<(), BackupError>) {
-        let mut archive = Archive::create(self.target.clone(), &self.env).await.expect("a usable target");
-        let claim_result = archive.claim(fleet, self.env.clock.wall(), || Ok(false)).await;
+    async fn open_as(&self, fleet: FleetId) -> (BackupRepository, Result<(), BackupError>) {
+        let mut archive = BackupRepository::create(self.target.clone(), &self.env).await.expect("a usable target");
+        let claim_result = archive.claim_ownership(fleet, self.env.clock.wall_time(), || Ok(false)).await;
         (archive, claim_result)
     }
 
-    async fn open(&self) -> Archive {
+    async fn open_repository(&self) -> BackupRepository {
         let (archive, claim_result) = self.open_as(FLEET).await;
         claim_result.expect("the fleet owns the target");
         archive
     }
 
     /// Writes an object, and makes a backup a second later.
-    async fn back_up(&self, archive: &Archive, key: &str) -> Result<BackupPoint, BackupError> {
+    async fn back_up(&self, archive: &BackupRepository, key: &str) -> Result<BackupPoint, BackupError> {
         self.cell.lock().keys.push(key.into());
         self.advance_clock(Duration::from_secs(1));
-        backup::back_up(archive, &self.source, &|chain| self.write(archive, chain).boxed()).await
+        backup::back_up(archive, &self.source, &|chain| self.write_backup(archive, chain).boxed()).await
     }
 
     fn advance_clock(&self, duration: Duration) {
-        self.env.clock.set_wall(self.env.clock.wall().plus(duration));
+        self.env.clock.set_wall_time(self.env.clock.wall_time().plus(duration));
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -154,13 +158,13 @@ impl Setup {
     }
 }
 
-impl Archive {
+impl BackupRepository {
     async fn stored_backups(&self) -> StoredBackups {
         self.list_backups(account(), Vec::new()).await.expect("listed").backups
     }
 }
 
-async fn chain_names(archive: &Archive) -> Vec<String> {
-    let chains: Vec<(String, Timestamp)> = archive.chains(account()).await.expect("listed");
+async fn chain_names(archive: &BackupRepository) -> Vec<String> {
+    let chains: Vec<(String, Timestamp)> = archive.list_chains(account()).await.expect("listed");
     chains.into_iter().map(|(name, _)| name).collect()
 }

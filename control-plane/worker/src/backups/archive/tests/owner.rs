@@ -1,18 +1,18 @@
 //! Tests of backup target ownership when two fleets use the same target.
 
-use super::{FLEET, Setup, account, chain_names};
-use crate::backups::archive::{Archive, BackupError, ChainMarker};
+use super::{BackupFixture, FLEET, account, chain_names};
+use crate::backups::archive::{BackupError, BackupRepository, ChainMarker};
 use bulkhead_model::FleetId;
 use std::{fs, time::Duration};
 
 const OTHER_FLEET: FleetId = FleetId(2);
 
 fn is_read_only<T>(result: Result<T, BackupError>) -> bool {
-    matches!(result, Err(BackupError::ReadOnly(_)))
+    matches!(result, Err(BackupError::NotOwner(_)))
 }
 
 /// Checks that nothing can be written, pruned or removed through `archive`, which has two chains.
-async fn assert_read_only(setup: &Setup, archive: &Archive) {
+async fn assert_read_only(setup: &BackupFixture, archive: &BackupRepository) {
     let chains = chain_names(archive).await;
     assert!(is_read_only(setup.back_up(archive, "refused").await));
     assert!(is_read_only(setup.prune(archive, &chains[1]).await));
@@ -23,12 +23,12 @@ async fn assert_read_only(setup: &Setup, archive: &Archive) {
 }
 
 /// A target with two chains, of which the first has expired.
-async fn setup_with_two_chains() -> (Setup, Archive) {
-    let mut setup = Setup::new().await;
-    setup.target.full_days = 0;
+async fn setup_with_two_chains() -> (BackupFixture, BackupRepository) {
+    let mut setup = BackupFixture::new().await;
+    setup.target.full_interval_days = 0;
     setup.target.keep_days = 0;
 
-    let archive = setup.open().await;
+    let archive = setup.open_repository().await;
     for key in ["a", "b"] {
         setup.back_up(&archive, key).await.expect("backed up");
     }
@@ -44,7 +44,7 @@ async fn takeover_makes_new_fleet_writer_and_former_owner_read_only() {
     assert!(is_read_only(claim_result));
     assert_read_only(&setup, &new_owner).await;
 
-    new_owner.take_over(OTHER_FLEET).await.expect("taken over");
+    new_owner.take_over_ownership(OTHER_FLEET).await.expect("taken over");
     assert_read_only(&setup, &former_owner).await;
     assert!(is_read_only(setup.open_as(FLEET).await.1));
     setup.back_up(&new_owner, "c").await.expect("backed up");
@@ -53,8 +53,8 @@ async fn takeover_makes_new_fleet_writer_and_former_owner_read_only() {
 #[tokio::test]
 async fn unowned_target_is_claimed_by_the_fleet_that_used_it() {
     let (setup, mut archive) = setup_with_two_chains().await;
-    let now = setup.env.clock.wall();
-    let first_chain_start = archive.chains(account()).await.expect("listed")[0].1;
+    let now = setup.env.clock.wall_time();
+    let first_chain_start = archive.list_chains(account()).await.expect("listed")[0].1;
 
     // A fleet may claim an unowned target if it has a record of a backup, or configured the target before the first
     // backup.
@@ -63,7 +63,7 @@ async fn unowned_target_is_claimed_by_the_fleet_that_used_it() {
         let (newcomer, claim_result) = setup.open_as(OTHER_FLEET).await;
         assert!(is_read_only(claim_result));
         assert_read_only(&setup, &newcomer).await;
-        archive.claim(FLEET, configured_at, || Ok(has_backups)).await.expect("the fleet owns the target");
+        archive.claim_ownership(FLEET, configured_at, || Ok(has_backups)).await.expect("the fleet owns the target");
     }
 
     setup.back_up(&archive, "c").await.expect("backed up");
@@ -75,6 +75,6 @@ async fn damaged_owner_file_blocks_writes_until_takeover() {
     let file = setup.path("owners/00000000.json");
     fs::remove_file(&file).and_then(|()| fs::write(&file, "{")).expect("writable");
     assert!(matches!(archive.remove_account(account()).await, Err(BackupError::Damaged { .. })));
-    archive.take_over(FLEET).await.expect("taken over");
+    archive.take_over_ownership(FLEET).await.expect("taken over");
     archive.remove_account(account()).await.expect("removed");
 }

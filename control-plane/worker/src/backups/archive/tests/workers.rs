@@ -1,24 +1,24 @@
 //! Tests of workers that see a different target than the control plane, or have lost contact with it.
 
-use super::{Setup, account, chain_names};
+use super::{BackupFixture, account, chain_names};
 use crate::{
     backups::{
-        archive::{Archive, BackupError, ChainHandle, SecretsKey, backup, days},
+        archive::{BackupError, BackupRepository, ChainHandle, SecretsKey, backup, days},
         task::{RestoreAccount, VerifyChain},
     },
     task::TaskError,
 };
 use bulkhead_api::{BackupPoint, RestoreOutcome};
 use bulkhead_model::Epoch;
-use bulkhead_transfer::call::Failure;
+use bulkhead_transfer::call::TransferFailure;
 use futures::{FutureExt as _, future::ready};
 use std::fs;
 
-async fn setup_with_one_backup() -> (Setup, Archive, BackupPoint, ChainHandle) {
-    let setup = Setup::new().await;
-    let archive = setup.open().await;
+async fn setup_with_one_backup() -> (BackupFixture, BackupRepository, BackupPoint, ChainHandle) {
+    let setup = BackupFixture::new().await;
+    let archive = setup.open_repository().await;
     let point = setup.back_up(&archive, "a").await.expect("backed up");
-    let handle = archive.handle(&archive.load_chain(account(), &point).await.expect("a chain"));
+    let handle = archive.chain_handle(&archive.load_chain(account(), &point).await.expect("a chain"));
     (setup, archive, point, handle)
 }
 
@@ -26,7 +26,7 @@ async fn setup_with_one_backup() -> (Setup, Archive, BackupPoint, ChainHandle) {
 async fn worker_needs_no_key_file_and_cannot_open_other_chains_or_secrets() {
     let (mut setup, archive, first, handle) = setup_with_one_backup().await;
     fs::remove_file(&setup.target.key_file).expect("removable");
-    setup.source.needs_full = true;
+    setup.source.needs_full_backup = true;
 
     let other = setup.back_up(&archive, "b").await.expect("backed up");
     let (worker_archive, chain) = handle.open(&setup.env).await.expect("the handle opens its own chain");
@@ -41,7 +41,7 @@ async fn worker_declines_target_with_missing_marker_or_index() {
     let (setup, _, point, chain) = setup_with_one_backup().await;
     for file in [setup.path("bulkhead-backups.json"), setup.index_path(&point)] {
         let bytes = take_file(&file);
-        let result = setup.run(VerifyChain { chain: chain.clone() }).await;
+        let result = setup.run_task(VerifyChain { chain: chain.clone() }).await;
         assert!(matches!(result, Err(TaskError::Declined(_))), "{file:?}: {result:?}");
         fs::write(&file, bytes).expect("writable");
     }
@@ -52,17 +52,17 @@ async fn file_missing_only_on_worker_is_not_damage() {
     let (setup, archive, point, chain) = setup_with_one_backup().await;
     let file = setup.pack_path(&point);
     let bytes = take_file(&file);
-    let report = setup.run(VerifyChain { chain }).await.expect("accepted");
+    let report = setup.run_task(VerifyChain { chain }).await.expect("accepted");
     assert!(matches!(report.result, Err(BackupError::Damaged { .. })), "{report:?}");
-    assert_eq!(archive.confirm_missing_data(&report.missing_data).await, Ok(()));
+    assert_eq!(archive.confirm_missing_files(&report.missing_files).await, Ok(()));
     fs::write(&file, bytes).expect("writable");
-    assert!(matches!(archive.confirm_missing_data(&report.missing_data).await, Err(BackupError::Unavailable(_))));
+    assert!(matches!(archive.confirm_missing_files(&report.missing_files).await, Err(BackupError::Unavailable(_))));
 }
 
 #[tokio::test]
 async fn reported_backup_is_accepted_only_if_new_and_in_target() {
     let (setup, archive, old, _) = setup_with_one_backup().await;
-    for reported_point in [BackupPoint { index: 1, ..old.clone() }, old] {
+    for reported_point in [BackupPoint { last_index_number: 1, ..old.clone() }, old] {
         let result = backup::back_up(&archive, &setup.source, &|_| ready(Ok(reported_point.clone())).boxed()).await;
         assert!(matches!(result, Err(BackupError::Unavailable(_))), "{result:?}");
     }
@@ -73,7 +73,7 @@ async fn backup_dated_in_future_is_rejected() {
     let (setup, archive, first, _) = setup_with_one_backup().await;
     let write = |chain| {
         setup.advance_clock(days(1));
-        setup.write(&archive, chain).inspect(|_| setup.env.clock.set_wall(first.at)).boxed()
+        setup.write_backup(&archive, chain).inspect(|_| setup.env.clock.set_wall_time(first.at)).boxed()
     };
     let result = backup::back_up(&archive, &setup.source, &write).await;
     assert!(matches!(&result, Err(BackupError::Unavailable(message)) if message.contains("future")), "{result:?}");
@@ -89,7 +89,7 @@ async fn writer_continues_after_index_of_another_writer() {
     setup.cell.lock().after_page = Some(Box::new(move |_| fs::write(file, bytes).expect("writable")));
 
     let point = setup.back_up(&archive, "c").await.expect("backed up");
-    assert_eq!((&point.chain, point.index), (&concurrent_backup.chain, 2));
+    assert_eq!((&point.chain, point.last_index_number), (&concurrent_backup.chain, 2));
     assert_eq!(setup.restore(&archive, &point).await.0.objects, 3);
     assert!(!setup.reports.lock().concat().contains("Unavailable"));
 }
@@ -101,12 +101,12 @@ async fn writer_adds_no_file_after_backup_is_stopped_or_removed() {
     let account_dir = setup.path(&account().to_string());
     setup.cell.lock().keys.push("b".into());
     setup.cell.lock().after_page = Some(Box::new(|cell| cell.feed_consumer.clear()));
-    assert!(matches!(setup.write(&archive, handle.clone()).await, Err(BackupError::Refused(_))));
+    assert!(matches!(setup.write_backup(&archive, handle.clone()).await, Err(BackupError::Refused(_))));
     assert_eq!(archive.stored_backups().await.points, [point]);
 
     setup.cell.lock().feed_consumer = feed_consumer;
     setup.cell.lock().after_page = Some(Box::new(move |_| fs::remove_dir_all(account_dir).expect("removable")));
-    assert!(setup.write(&archive, handle).await.is_err());
+    assert!(setup.write_backup(&archive, handle).await.is_err());
     assert!(chain_names(&archive).await.is_empty());
 }
 
@@ -114,31 +114,31 @@ async fn writer_adds_no_file_after_backup_is_stopped_or_removed() {
 async fn clock_jump_during_a_backup_does_not_date_it_in_the_future() {
     let (setup, archive, _, handle) = setup_with_one_backup().await;
     let clock = setup.env.clock.clone();
-    let tomorrow = clock.wall().plus(std::time::Duration::from_hours(24));
+    let tomorrow = clock.wall_time().plus(std::time::Duration::from_hours(24));
     setup.cell.lock().keys.push("b".into());
     setup.cell.lock().after_page = Some(Box::new(move |cell| {
-        clock.set_wall(tomorrow);
+        clock.set_wall_time(tomorrow);
         // Fail the next call, so that the writer exports the page again and takes the backup's date after the clock has
         // jumped.
-        cell.next_failure = Some(Failure::Transient("an election".into()));
+        cell.next_failure = Some(TransferFailure::Transient("an election".into()));
     }));
 
-    assert!(setup.write(&archive, handle).await.expect("backed up").at < tomorrow);
+    assert!(setup.write_backup(&archive, handle).await.expect("backed up").at < tomorrow);
 }
 
 #[tokio::test]
 async fn writer_reports_transient_failure_and_retries() {
     let (setup, archive, _, handle) = setup_with_one_backup().await;
-    setup.cell.lock().next_failure = Some(Failure::Transient("an election".into()));
-    assert_eq!(setup.write(&archive, handle).await.expect("backed up").index, 1);
+    setup.cell.lock().next_failure = Some(TransferFailure::Transient("an election".into()));
+    assert_eq!(setup.write_backup(&archive, handle).await.expect("backed up").last_index_number, 1);
     assert!(setup.reports.lock().concat().contains("an election"));
 }
 
 #[tokio::test]
 async fn completed_but_unrecorded_full_backup_is_not_repeated() {
     let (mut setup, archive, first, _) = setup_with_one_backup().await;
-    setup.source.needs_full = true;
-    setup.source.due = first.at;
+    setup.source.needs_full_backup = true;
+    setup.source.due_at = first.at;
     setup.source.last_chain = Some(first.chain.clone());
     let full = setup.back_up(&archive, "b").await.expect("backed up");
     setup.back_up(&archive, "c").await.expect("backed up");
@@ -152,7 +152,7 @@ async fn restore_skips_damaged_objects_only_on_request() {
     let secrets = SecretsKey::Plain(archive.secrets_key(&chain).expect("the master key"));
     let task = RestoreAccount {
         chain,
-        secrets,
+        secrets_key: secrets,
         copy_epoch: Epoch(1),
         outcome: RestoreOutcome::default(),
         blobs_to_skip: None,
@@ -160,15 +160,15 @@ async fn restore_skips_damaged_objects_only_on_request() {
     };
 
     // Discard the first run's report, as if it had been lost, and run the task again.
-    setup.run(task.clone()).await.expect("accepted");
-    let first_state = setup.run(task.clone()).await.expect("accepted").state;
+    setup.run_task(task.clone()).await.expect("accepted");
+    let first_state = setup.run_task(task.clone()).await.expect("accepted").state;
     assert_eq!(
         (first_state.outcome.skipped_count, first_state.has_found_damage, setup.cell.lock().imported_pages),
         (1, true, 0)
     );
 
     let final_report = setup
-        .run(RestoreAccount { outcome: first_state.outcome, blobs_to_skip: first_state.lost_blobs, ..task })
+        .run_task(RestoreAccount { outcome: first_state.outcome, blobs_to_skip: first_state.lost_blobs, ..task })
         .await
         .expect("accepted");
 

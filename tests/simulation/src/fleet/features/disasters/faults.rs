@@ -2,7 +2,7 @@
 
 use super::oracle;
 use crate::{
-    disk_slots::{Defect, DiskSlots},
+    disk_slots::{DiskDefect, DiskSlots},
     fleet::programs::{NodeProgram, data_dir},
 };
 use bulkhead_cell_chunks::{
@@ -44,14 +44,14 @@ impl Fault {
 
     pub fn apply(self, node: &mut NodeProgram) {
         if self.loses_index() {
-            node.index = Default::default();
-            node.chunks = FaultyDisk::new(0, 1 << 30);
+            node.index_disk = Default::default();
+            node.chunk_disk = FaultyDisk::new(0, 1 << 30);
             std::fs::remove_dir_all(data_dir(node.host)).expect("a writable directory");
         }
 
         match self {
-            Self::DamagedIndex => node.index.corrupt_family(keys::inline::FAMILY),
-            Self::LostDataDisk => node.disk_slots.exchange(0),
+            Self::DamagedIndex => node.index_disk.corrupt_family(keys::inline::FAMILY),
+            Self::LostDataDisk => node.disk_slots.replace_disk(0),
             Self::LostMachine => node.disk_slots = DiskSlots::new(0, node.disk_slots.count()),
             Self::None | Self::LateDisk | Self::LostIndexDisk => {}
         }
@@ -59,7 +59,7 @@ impl Fault {
 
     pub fn set_late_disk_mounted(self, node: &NodeProgram, is_mounted: bool) {
         if self == Self::LateDisk {
-            node.disk_slots.set_defect(0, (!is_mounted).then_some(Defect::Unmounted));
+            node.disk_slots.set_defect(0, (!is_mounted).then_some(DiskDefect::Unmounted));
         }
     }
 }

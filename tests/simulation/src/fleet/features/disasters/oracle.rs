@@ -5,7 +5,7 @@ use crate::fleet::programs::NodeProgram;
 use bulkhead_cell_chunks::{
     ChunkId,
     disk::{Disk as _, FaultyDisk},
-    format::{ExtentHeader, PAGE_BYTES, RecordHead, head_and_table_bytes},
+    format::{ExtentHeader, PAGE_BYTES, RecordHeader, header_and_crc_table_bytes},
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,13 +38,13 @@ pub fn extents(disk: &FaultyDisk) -> Vec<(String, ExtentHeader, Vec<u8>)> {
 
 pub fn records(nodes: &[NodeProgram]) -> Vec<Record> {
     let mut records = Vec::new();
-    for disk in nodes.iter().flat_map(|node| node.disk_slots.disks().into_iter().chain([node.chunks.clone()])) {
+    for disk in nodes.iter().flat_map(|node| node.disk_slots.disks().into_iter().chain([node.chunk_disk.clone()])) {
         for (file, header, bytes) in extents(&disk) {
             for page_offset in (0..bytes.len()).step_by(PAGE_BYTES as usize) {
-                let Ok(head) = RecordHead::decode(&bytes[page_offset..], header.nonce, page_offset as u64) else {
+                let Ok(head) = RecordHeader::decode(&bytes[page_offset..], header.nonce, page_offset as u64) else {
                     continue;
                 };
-                let offset = page_offset + head_and_table_bytes(head.len);
+                let offset = page_offset + header_and_crc_table_bytes(head.len);
                 let payload = bytes[offset..].iter().take(head.len as usize).copied().collect();
                 records.push(Record { id: head.id, payload, disk: disk.clone(), file: file.clone(), offset });
             }
@@ -98,7 +98,7 @@ impl SurvivingData {
             let shards: Vec<_> = self
                 .intact_chunks
                 .iter()
-                .filter(|id| id.whole_chunk() == *chunk)
+                .filter(|id| id.whole_chunk_id() == *chunk)
                 .filter_map(|id| id.as_shard())
                 .collect();
 
@@ -108,7 +108,7 @@ impl SurvivingData {
             }
         };
 
-        if !self.nodes.iter().any(|node| node.index.contains(object.key.as_bytes())) {
+        if !self.nodes.iter().any(|node| node.index_disk.contains(object.key.as_bytes())) {
             ExpectedState::Forgotten
         } else if object.chunks.iter().all(has_survived) {
             ExpectedState::Readable

@@ -3,11 +3,11 @@
 
 mod scenarios;
 
-use super::{Action, Actor, Feature, Rule, moves::RELOCATING_COMMANDS, objects};
+use super::{Action, Actor, Feature, Invariant, moves::RELOCATING_COMMANDS, objects};
 use crate::fleet::{
     oracle::exemptions,
-    plan::{ACCOUNTS, Step},
-    programs::{ROUTERS, admin_address, cell_number},
+    plan::{ACCOUNT_COUNT, Step},
+    programs::{ROUTER_HOSTS, admin_address, cell_number},
     scenario::Fleet,
     tenant::{EntryPoint, Reply, Request, xml_elements},
 };
@@ -25,7 +25,7 @@ const RELAYED_FOR_STANDBY: &str = "requests relayed because of a standby";
 
 /// Whether a cell endpoint passed a request to a router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Route {
+pub enum EndpointRouting {
     Direct,
     Relayed,
 }
@@ -44,7 +44,12 @@ impl Feature for Endpoints {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        fleet.network.0.lock().captured.extend(ROUTERS.map(|router| (admin_address(router).port(), Vec::new())));
+        fleet
+            .network
+            .0
+            .lock()
+            .captured_by_port
+            .extend(ROUTER_HOSTS.map(|router| (admin_address(router).port(), Vec::new())));
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
@@ -62,8 +67,8 @@ impl Feature for Endpoints {
             return;
         }
         let result = fleet.eventually(async || reach_all_accounts(fleet).await).await;
-        fleet.require(result.is_ok(), Rule::Endpoints, || format!("{result:?}"));
-        for account in 0..ACCOUNTS {
+        fleet.require(result.is_ok(), Invariant::Endpoints, || format!("{result:?}"));
+        for account in 0..ACCOUNT_COUNT {
             check_executed_once(fleet, account).await;
         }
     }
@@ -83,32 +88,33 @@ pub fn choose(fleet: &Fleet, step: Step) -> Option<EntryPoint> {
     let previous_cells: Vec<_> =
         fleet.history().events_of(step.account, &["put"]).filter_map(|event| event.cell).collect();
     let cell = if step.one_in("stale endpoint", 2) {
-        step.pick_any("old cell", &previous_cells)?
+        step.try_pick("old cell", &previous_cells)?
     } else {
         *previous_cells.last()?
     };
 
-    Some(EntryPoint::Endpoint(step.pick("endpoint", &fleet.layout.nodes(cell))))
+    Some(EntryPoint::Endpoint(step.pick("endpoint", &fleet.layout.initial_nodes(cell))))
 }
 
 /// Determines whether a request was relayed, by searching the captured traffic to the routers for its unique marker.
 /// The result thus does not rely on what the node reports.
-pub fn detect_route(fleet: &Fleet, marker: &str) -> Route {
+pub fn detect_route(fleet: &Fleet, marker: &str) -> EndpointRouting {
     let net = fleet.network.0.lock();
-    let is_relayed = net.captured.values().flatten().any(|bytes| String::from_utf8_lossy(bytes).contains(marker));
-    if is_relayed { Route::Relayed } else { Route::Direct }
+    let is_relayed =
+        net.captured_by_port.values().flatten().any(|bytes| String::from_utf8_lossy(bytes).contains(marker));
+    if is_relayed { EndpointRouting::Relayed } else { EndpointRouting::Direct }
 }
 
 /// Checks that an endpoint relayed a request if the account certainly had a standby from `started_at` until now.
 pub fn check_route(fleet: &Fleet, account: usize, started_at: u64, reply: &Reply) {
-    if !reply.is_done() {
+    if !reply.is_success() {
         return;
     }
 
     let history = fleet.history();
-    let is_relayed = reply.route == Some(Route::Relayed);
+    let is_relayed = reply.endpoint_routing == Some(EndpointRouting::Relayed);
     if reply.body.is_empty() && reply.header("etag").is_some() {
-        fleet.increment_count(if is_relayed { RELAYED_WRITES } else { DIRECT_WRITES }.into());
+        fleet.increment_counter(if is_relayed { RELAYED_WRITES } else { DIRECT_WRITES }.into());
     }
 
     let removal_kinds = ["remove-standby", "give-up", "advice", "write-off", "delete-account", "purge"];
@@ -119,8 +125,8 @@ pub fn check_route(fleet: &Fleet, account: usize, started_at: u64, reply: &Reply
     });
 
     if has_standby {
-        fleet.increment_count(RELAYED_FOR_STANDBY.into());
-        fleet.require(is_relayed, Rule::Endpoints, || {
+        fleet.increment_counter(RELAYED_FOR_STANDBY.into());
+        fleet.require(is_relayed, Invariant::Endpoints, || {
             format!("{} has a standby, but gets {reply}", fleet.account_id(account))
         });
     }
@@ -129,20 +135,21 @@ pub fn check_route(fleet: &Fleet, account: usize, started_at: u64, reply: &Reply
 /// Checks that every account is reachable through every endpoint. A request must be relayed, unless the endpoint is in
 /// the account's own cell and the account has no standby.
 async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
-    let standbys: Vec<Standby> = fleet.query("account standby").await?;
-    for Account { account_id: id, cell: current_cell, .. } in fleet.query::<Vec<Account>>("account list").await? {
+    let standbys: Vec<Standby> = fleet.query_cli("account standby").await?;
+    for Account { account_id: id, cell: current_cell, .. } in fleet.query_cli::<Vec<Account>>("account list").await? {
         let current_cell = cell_number(current_cell.as_str());
         let has_standby = standbys.iter().any(|standby| standby.account_id == id);
         for cell in fleet.provisioner.cells() {
-            let expected = if cell == current_cell && !has_standby { Route::Direct } else { Route::Relayed };
-            for node in fleet.layout.nodes(cell) {
+            let expected =
+                if cell == current_cell && !has_standby { EndpointRouting::Direct } else { EndpointRouting::Relayed };
+            for node in fleet.layout.initial_nodes(cell) {
                 let reply =
                     fleet.send(fleet.account_index(id), Request::new("GET", "").via(EntryPoint::Endpoint(node))).await;
-                let is_excused = expected == Route::Direct
+                let is_excused = expected == EndpointRouting::Direct
                     && exemptions::may_have_forgotten_standby(&fleet.history(), fleet.account_index(id));
-                if !reply.is_done()
+                if !reply.is_success()
                     || reply.cell() != Some(current_cell)
-                    || reply.route != Some(expected) && !is_excused
+                    || reply.endpoint_routing != Some(expected) && !is_excused
                 {
                     return Err(format!("{id} gets {reply} at host {node}; expected c{current_cell} ({expected:?})"));
                 }
@@ -156,7 +163,7 @@ async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
 /// Checks that each write created at most one version. Skipped after a restore, rewind or merge, because these may copy
 /// a version.
 async fn check_executed_once(fleet: &Fleet, account: usize) {
-    if fleet.history().has_event_since(0, account, &fleet.history().rewriting_kinds) {
+    if fleet.history().has_event_since(0, account, &fleet.history().object_rewriting_kinds) {
         return;
     }
 
@@ -165,7 +172,7 @@ async fn check_executed_once(fleet: &Fleet, account: usize) {
     let mut versions = BTreeSet::new();
     for entry in xml_elements(listing.text(), "Version") {
         let [key, size] = ["Key", "Size"].map(|name| xml_elements(entry, name).next().expect(name));
-        fleet.require(versions.insert((key, size)), Rule::Endpoints, || {
+        fleet.require(versions.insert((key, size)), Invariant::Endpoints, || {
             format!("{key} ({size} bytes) was stored twice")
         });
     }

@@ -3,20 +3,20 @@
 //!
 //! Their writes are recorded, so the usual rules are checked afterwards.
 
-use super::{Route, reach_all_accounts};
+use super::{EndpointRouting, reach_all_accounts};
 use crate::{
     fleet::{
-        features::{Rule, objects, outages::outage, standbys},
-        history::{DAY_MS, Write},
+        features::{Invariant, objects, outages::run_with_outage, standbys},
+        history::{DAY_MS, ObjectWrite},
         operator::WAIT_OPTION,
-        programs::{CellNumber, ROUTERS, data_dir, region_index},
+        programs::{CellNumber, ROUTER_HOSTS, data_dir, region_index},
         scenario::Fleet,
         tenant::{EntryPoint, Reply, Request},
     },
     host::CrashKind,
     net::HostId,
 };
-use bulkhead_api::Moves;
+use bulkhead_api::MoveOverview;
 use bulkhead_router::limits::REPLAY_BODY_BYTES_MAX;
 use futures::future::{join, join_all, join3};
 use std::time::Duration;
@@ -32,41 +32,41 @@ const ROUTE_UPDATE_MS: u64 = 3_100;
 /// Clients keep using the first cell's endpoint while their account moves away and back.
 pub async fn move_under_load(fleet: &Fleet) {
     let (old_cell, new_cell) = prepare(fleet).await;
-    expect_served(fleet, old_cell, old_cell, Route::Direct).await;
-    for (to, route) in [(new_cell, Route::Relayed), (old_cell, Route::Direct)] {
+    expect_served(fleet, old_cell, old_cell, EndpointRouting::Direct).await;
+    for (to, route) in [(new_cell, EndpointRouting::Relayed), (old_cell, EndpointRouting::Direct)] {
         let has_moved = std::cell::Cell::new(false);
         let client = async |(object, writes_via, reads_via)| {
             let mut cells = Vec::new();
             while !has_moved.get() && !fleet.has_violation.get() {
                 cells.extend(write_and_read(fleet, object, writes_via, reads_via).await.map(|reply| reply.cell()));
-                fleet.sleep(fleet.env.rng.below(40)).await;
+                fleet.sleep_ms(fleet.env.rng.below(40)).await;
             }
             cells.dedup();
-            fleet.require(cells.len() == 2, Rule::Endpoints, || format!("{object:?} was served by {cells:?}"));
+            fleet.require(cells.len() == 2, Invariant::Endpoints, || format!("{object:?} was served by {cells:?}"));
         };
 
         let pinned_objects = [SMALL, CHUNKED, STREAMED].into_iter().zip(endpoints(fleet, old_cell).into_iter().cycle());
-        let reader = (("routed", 0), ROUTERS[0].into(), endpoints(fleet, old_cell)[0]);
+        let reader = (("routed", 0), ROUTER_HOSTS[0].into(), endpoints(fleet, old_cell)[0]);
         let clients =
             pinned_objects.map(|(object, entry_point)| (object, entry_point, entry_point)).chain([reader]).map(&client);
         let operator = async {
             move_to(fleet, to).await;
-            fleet.sleep(100).await;
+            fleet.sleep_ms(100).await;
             has_moved.set(true);
         };
 
         let slow_writes = [SMALL, STREAMED].map(|(_, size)| write_across_move(fleet, size, old_cell, to));
         join3(join_all(clients), join_all(slow_writes), operator).await;
-        let Moves { moves, .. } = fleet.query("account moves").await.expect("the control plane is running");
+        let MoveOverview { moves, .. } = fleet.query_cli("account moves").await.expect("the control plane is running");
 
         // The first move waits for the slow upload, so it must pause new uploads for most of the three seconds that the
         // upload takes.
         let pause_ms = moves[0].pause_ms;
-        fleet.require(to == old_cell || pause_ms > Some(1_000), Rule::Endpoints, || {
+        fleet.require(to == old_cell || pause_ms > Some(1_000), Invariant::Endpoints, || {
             format!("the pause is {pause_ms:?} ms")
         });
 
-        fleet.sleep(ROUTE_UPDATE_MS).await;
+        fleet.sleep_ms(ROUTE_UPDATE_MS).await;
         expect_served(fleet, old_cell, to, route).await;
     }
 }
@@ -78,16 +78,16 @@ async fn write_across_move(fleet: &Fleet, size: usize, cell: CellNumber, to: Cel
     let mut request = objects::put_request(&write).via(endpoints(fleet, cell)[0]);
     let is_streamed = size >= STREAMED.1;
     request.body_delay = Duration::from_secs(if is_streamed { 3 } else { 5 });
-    let reply = objects::store(fleet, write, request).await;
-    let is_expected = reply.is_done() && (reply.cell() == Some(to)) != is_streamed;
-    fleet.require(is_expected, Rule::Endpoints, || format!("a write that began before the move returns {reply}"));
+    let reply = objects::send_and_record_write(fleet, write, request).await;
+    let is_expected = reply.is_success() && (reply.cell() == Some(to)) != is_streamed;
+    fleet.require(is_expected, Invariant::Endpoints, || format!("a write that began before the move returns {reply}"));
 }
 
 /// An account is forced to fail over to its standby while its cell can reach only the clients.
 pub async fn fail_over_while_cut_off(fleet: &Fleet) {
     let (old_cell, _) = prepare(fleet).await;
     let standby_cell = 2 - region_index(old_cell);
-    expect_served(fleet, old_cell, old_cell, Route::Direct).await;
+    expect_served(fleet, old_cell, old_cell, EndpointRouting::Direct).await;
     run_and_wait(
         fleet,
         "add-standby",
@@ -95,16 +95,17 @@ pub async fn fail_over_while_cut_off(fleet: &Fleet) {
     )
     .await;
 
-    expect_served(fleet, old_cell, old_cell, Route::Relayed).await;
+    expect_served(fleet, old_cell, old_cell, EndpointRouting::Relayed).await;
     let while_cut_off = async {
         force_failover(fleet, standby_cell).await;
         expect_unavailable(fleet, old_cell).await;
-        fleet.jump_time(8 * DAY_MS).await;
+        fleet.jump_clocks(8 * DAY_MS).await;
         restart(fleet, old_cell).await;
         expect_unavailable(fleet, old_cell).await;
     };
 
-    outage(fleet, &format!("cell c{old_cell}"), fleet.layout.nodes(old_cell), None, while_cut_off).await;
+    run_with_outage(fleet, &format!("cell c{old_cell}"), fleet.layout.initial_nodes(old_cell), None, while_cut_off)
+        .await;
 }
 
 /// A cell restarts after its account has failed over to the copy that was kept from an earlier move. The control plane
@@ -112,62 +113,65 @@ pub async fn fail_over_while_cut_off(fleet: &Fleet) {
 pub async fn return_after_failover(fleet: &Fleet) {
     let (kept_copy_cell, old_cell) = prepare(fleet).await;
     move_to(fleet, old_cell).await;
-    fleet.sleep(ROUTE_UPDATE_MS).await;
-    expect_served(fleet, old_cell, old_cell, Route::Direct).await;
-    stop(fleet, fleet.layout.nodes(old_cell), CrashKind::Kill).await;
+    fleet.sleep_ms(ROUTE_UPDATE_MS).await;
+    expect_served(fleet, old_cell, old_cell, EndpointRouting::Direct).await;
+    stop(fleet, fleet.layout.initial_nodes(old_cell), CrashKind::Kill).await;
     force_failover(fleet, kept_copy_cell).await;
-    stop(fleet, fleet.layout.control_planes(), CrashKind::Kill).await;
+    stop(fleet, fleet.layout.control_plane_hosts(), CrashKind::Kill).await;
 
     let while_cut_off = async {
-        start(fleet, fleet.layout.nodes(old_cell)).await;
+        start(fleet, fleet.layout.initial_nodes(old_cell)).await;
         expect_unavailable(fleet, old_cell).await;
-        stop(fleet, fleet.layout.nodes(old_cell), CrashKind::Kill).await;
+        stop(fleet, fleet.layout.initial_nodes(old_cell), CrashKind::Kill).await;
     };
 
-    outage(fleet, &format!("cell c{old_cell}"), fleet.layout.nodes(old_cell), None, while_cut_off).await;
-    start(fleet, fleet.layout.nodes(old_cell)).await;
+    run_with_outage(fleet, &format!("cell c{old_cell}"), fleet.layout.initial_nodes(old_cell), None, while_cut_off)
+        .await;
+    start(fleet, fleet.layout.initial_nodes(old_cell)).await;
     // From the moment the old cell restarts, every response must come from the cell that took over.
     for _ in 0..20 {
         for reply in probe(fleet, old_cell).await {
-            let is_safe = reply.status == 0 || reply.is_done() && reply.cell() == Some(kept_copy_cell);
-            fleet.require(is_safe, Rule::OneWriter, || format!("c{old_cell} has just returned, and answers {reply}"));
+            let is_safe = reply.status == 0 || reply.is_success() && reply.cell() == Some(kept_copy_cell);
+            fleet.require(is_safe, Invariant::OneWriter, || {
+                format!("c{old_cell} has just returned, and answers {reply}")
+            });
         }
     }
 
     await_quorum(fleet, old_cell).await;
-    expect_served(fleet, old_cell, kept_copy_cell, Route::Relayed).await;
+    expect_served(fleet, old_cell, kept_copy_cell, EndpointRouting::Relayed).await;
     let without_routers = async {
         restart(fleet, old_cell).await;
         confirm_routes(fleet, old_cell).await;
         expect_unavailable(fleet, old_cell).await;
     };
 
-    outage(fleet, "the routers", ROUTERS.into(), Some(CrashKind::Kill), without_routers).await;
-    start(fleet, fleet.layout.control_planes()).await;
+    run_with_outage(fleet, "the routers", ROUTER_HOSTS.into(), Some(CrashKind::Kill), without_routers).await;
+    start(fleet, fleet.layout.control_plane_hosts()).await;
 }
 
 /// The control plane stops, then one router after the other. Finally the account's cell restarts.
 pub async fn stop_shared_services(fleet: &Fleet) {
     let (current_cell, other_cell) = prepare(fleet).await;
-    stop(fleet, fleet.layout.control_planes(), CrashKind::Power).await;
-    stop(fleet, vec![ROUTERS[0]], CrashKind::Power).await;
-    expect_served(fleet, other_cell, current_cell, Route::Relayed).await;
-    stop(fleet, vec![ROUTERS[1]], CrashKind::Kill).await;
-    expect_served(fleet, current_cell, current_cell, Route::Direct).await;
+    stop(fleet, fleet.layout.control_plane_hosts(), CrashKind::Power).await;
+    stop(fleet, vec![ROUTER_HOSTS[0]], CrashKind::Power).await;
+    expect_served(fleet, other_cell, current_cell, EndpointRouting::Relayed).await;
+    stop(fleet, vec![ROUTER_HOSTS[1]], CrashKind::Kill).await;
+    expect_served(fleet, current_cell, current_cell, EndpointRouting::Direct).await;
 
     for reply in probe(fleet, other_cell).await {
-        fleet.require(reply.status == 503, Rule::Endpoints, || {
+        fleet.require(reply.status == 503, Invariant::Endpoints, || {
             format!("without routers, c{other_cell} answers {reply}")
         });
     }
 
-    fleet.jump_time(DAY_MS).await;
+    fleet.jump_clocks(DAY_MS).await;
     await_quorum(fleet, current_cell).await;
-    expect_served(fleet, current_cell, current_cell, Route::Direct).await;
+    expect_served(fleet, current_cell, current_cell, EndpointRouting::Direct).await;
 
     // A time jump skips the regular rotation of upload epochs. The leader may close an epoch that is 25 hours old,
     // which would fail a streamed write, so write only small objects from here on.
-    fleet.jump_time(DAY_MS).await;
+    fleet.jump_clocks(DAY_MS).await;
     await_quorum(fleet, current_cell).await;
     for entry_point in endpoints(fleet, current_cell) {
         write_and_read(fleet, SMALL, entry_point, entry_point).await;
@@ -178,14 +182,15 @@ pub async fn stop_shared_services(fleet: &Fleet) {
     restart(fleet, current_cell).await;
     expect_unavailable(fleet, current_cell).await;
     confirm_routes(fleet, current_cell).await;
-    expect_served(fleet, current_cell, current_cell, Route::Direct).await;
-    start(fleet, [fleet.layout.control_planes(), ROUTERS.into()].concat()).await;
+    expect_served(fleet, current_cell, current_cell, EndpointRouting::Direct).await;
+    start(fleet, [fleet.layout.control_plane_hosts(), ROUTER_HOSTS.into()].concat()).await;
 }
 
 /// Confirms the saved routes on one node, as the operator would. That node passes the confirmation on to the others.
 async fn confirm_routes(fleet: &Fleet, cell: CellNumber) {
-    std::fs::write(data_dir(fleet.layout.nodes(cell)[0]).join("confirm-routes"), "").expect("a writable directory");
-    fleet.sleep(ROUTE_UPDATE_MS).await;
+    std::fs::write(data_dir(fleet.layout.initial_nodes(cell)[0]).join("confirm-routes"), "")
+        .expect("a writable directory");
+    fleet.sleep_ms(ROUTE_UPDATE_MS).await;
 }
 
 /// Waits until all endpoints work. Returns the account's cell, and the other cell of the same region.
@@ -196,8 +201,8 @@ async fn prepare(fleet: &Fleet) -> (CellNumber, CellNumber) {
 }
 
 async fn run_and_wait(fleet: &Fleet, kind: &'static str, line: String) {
-    let command_result = fleet.run_command(kind, ACCOUNT, format!("{line} {WAIT_OPTION}")).await;
-    assert!(command_result.is_done(), "{line}: {}", command_result.text);
+    let command_result = fleet.run_cli_and_record(kind, ACCOUNT, format!("{line} {WAIT_OPTION}")).await;
+    assert!(command_result.is_success(), "{line}: {}", command_result.text);
 }
 
 async fn move_to(fleet: &Fleet, cell: CellNumber) {
@@ -208,46 +213,46 @@ async fn move_to(fleet: &Fleet, cell: CellNumber) {
 async fn force_failover(fleet: &Fleet, to: CellNumber) {
     assert!(standbys::fail_over(fleet, ACCOUNT, &format!("--to c{to} --force")).await, "the failover is refused");
     assert!(fleet.history().rollbacks(ACCOUNT).next().is_some(), "the failover was not forced");
-    write_and_read(fleet, SMALL, ROUTERS[0].into(), ROUTERS[1].into()).await;
+    write_and_read(fleet, SMALL, ROUTER_HOSTS[0].into(), ROUTER_HOSTS[1].into()).await;
 }
 
 async fn stop(fleet: &Fleet, hosts: Vec<HostId>, crash_kind: CrashKind) {
     fleet.record_fault("crash", None, format!("hosts {hosts:?}"));
-    fleet.world.call(move |world| hosts.into_iter().for_each(|id| world.stop(id, crash_kind))).await;
+    fleet.world.submit_and_wait(move |world| hosts.into_iter().for_each(|id| world.crash_host(id, crash_kind))).await;
     // Give the peers of a killed process time to see their connections close.
-    fleet.sleep(10).await;
+    fleet.sleep_ms(10).await;
 }
 
 async fn start(fleet: &Fleet, hosts: Vec<HostId>) {
     fleet.log(format!("# back: hosts {hosts:?}"));
-    fleet.world.call(move |world| hosts.into_iter().for_each(|id| world.start(id))).await;
+    fleet.world.submit_and_wait(move |world| hosts.into_iter().for_each(|id| world.start_host(id))).await;
 }
 
 async fn restart(fleet: &Fleet, cell: CellNumber) {
-    stop(fleet, fleet.layout.nodes(cell), CrashKind::Power).await;
-    start(fleet, fleet.layout.nodes(cell)).await;
+    stop(fleet, fleet.layout.initial_nodes(cell), CrashKind::Power).await;
+    start(fleet, fleet.layout.initial_nodes(cell)).await;
     await_quorum(fleet, cell).await;
 }
 
 /// Waits until the nodes' internal listeners serve the account. Any later rejection must then come from the endpoint,
 /// and not from a missing quorum.
 async fn await_quorum(fleet: &Fleet, cell: CellNumber) {
-    for node in fleet.layout.nodes(cell) {
+    for node in fleet.layout.initial_nodes(cell) {
         let attempts = fleet.eventually(async || {
             let reply = fleet.send(ACCOUNT, Request::new("GET", "").via(node)).await;
-            reply.is_done().then_some(()).ok_or_else(|| reply.to_string())
+            reply.is_success().then_some(()).ok_or_else(|| reply.to_string())
         });
         attempts.await.expect("the cell has a quorum and has not been fenced");
     }
 }
 
 fn endpoints(fleet: &Fleet, cell: CellNumber) -> Vec<EntryPoint> {
-    fleet.layout.nodes(cell).into_iter().map(EntryPoint::Endpoint).collect()
+    fleet.layout.initial_nodes(cell).into_iter().map(EntryPoint::Endpoint).collect()
 }
 
-fn new_version(fleet: &Fleet, (key, size): (&'static str, usize)) -> Write {
+fn new_version(fleet: &Fleet, (key, size): (&'static str, usize)) -> ObjectWrite {
     let write = objects::new_write(fleet, ACCOUNT, objects::versioned_bucket(ACCOUNT), key, false);
-    Write { size: write.size + size, ..write }
+    ObjectWrite { size: write.size + size, ..write }
 }
 
 /// Writes a version and reads it back. Both requests must succeed without a retry.
@@ -258,10 +263,10 @@ async fn write_and_read(
     reads_via: EntryPoint,
 ) -> [Reply; 2] {
     let write = new_version(fleet, object);
-    let put = objects::store(fleet, write.clone(), objects::put_request(&write).via(writes_via)).await;
+    let put = objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write).via(writes_via)).await;
     let get = fleet.send(ACCOUNT, Request::new("GET", write.path()).via(reads_via)).await;
-    fleet.require(put.is_done() && get.body == write.body(), Rule::Endpoints, || {
-        format!("PUT {} returns {put}; GET then returns {} bytes, {get}", write.name(), get.body.len())
+    fleet.require(put.is_success() && get.body == write.body(), Invariant::Endpoints, || {
+        format!("PUT {} returns {put}; GET then returns {} bytes, {get}", write.event_subject(), get.body.len())
     });
     [put, get]
 }
@@ -272,20 +277,22 @@ async fn probe(fleet: &Fleet, cell: CellNumber) -> Vec<Reply> {
         let write = new_version(fleet, SMALL);
         let get = Request::new("GET", write.path()).via(entry_point);
         let put = objects::put_request(&write).via(entry_point);
-        join(fleet.send(ACCOUNT, get), objects::store(fleet, write, put))
+        join(fleet.send(ACCOUNT, get), objects::send_and_record_write(fleet, write, put))
     });
     join_all(requests).await.into_iter().flat_map(<[Reply; 2]>::from).collect()
 }
 
 /// Requires that requests to every node of `cell` are served by `serving_cell`.
-async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber, route: Route) {
+async fn expect_served(fleet: &Fleet, cell: CellNumber, serving_cell: CellNumber, route: EndpointRouting) {
     for entry_point in endpoints(fleet, cell) {
         let replies =
             join_all([SMALL, STREAMED].map(|object| write_and_read(fleet, object, entry_point, entry_point))).await;
         for reply in replies.iter().flatten() {
-            fleet.require(reply.cell() == Some(serving_cell) && reply.route == Some(route), Rule::Endpoints, || {
-                format!("{entry_point:?} answers {reply}; expected c{serving_cell} ({route:?})")
-            });
+            fleet.require(
+                reply.cell() == Some(serving_cell) && reply.endpoint_routing == Some(route),
+                Invariant::Endpoints,
+                || format!("{entry_point:?} answers {reply}; expected c{serving_cell} ({route:?})"),
+            );
         }
     }
 }
@@ -296,6 +303,8 @@ async fn expect_unavailable(fleet: &Fleet, cell: CellNumber) {
     await_quorum(fleet, cell).await;
     for reply in probe(fleet, cell).await {
         let is_unavailable = matches!(reply.status, 0 | 500..);
-        fleet.require(is_unavailable, Rule::OneWriter, || format!("c{cell} has lost the account, but answers {reply}"));
+        fleet.require(is_unavailable, Invariant::OneWriter, || {
+            format!("c{cell} has lost the account, but answers {reply}")
+        });
     }
 }

@@ -8,16 +8,16 @@
 
 mod rules;
 
-use super::{Action, Actor, Feature, Rule, accounts, objects};
+use super::{Action, Actor, Feature, Invariant, accounts, objects};
 use crate::{
     fleet::{
         history::DAY_MS,
-        plan::{ACCOUNTS, Step},
-        programs::ROUTERS,
+        plan::{ACCOUNT_COUNT, Step},
+        programs::ROUTER_HOSTS,
         scenario::Fleet,
         tenant::{EntryPoint, Request, xml_elements},
     },
-    net::{S3_PORT, address},
+    net::{S3_PORT, host_address},
 };
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -60,7 +60,7 @@ struct Delivery {
 impl Feature for Queues {
     fn actions(&self) -> Vec<Action> {
         vec![
-            Actor::Tenant.action("send", 3).prerequisite(),
+            Actor::Tenant.action("send", 3).mark_prerequisite(),
             Actor::Tenant.action("publish", 2),
             Actor::Tenant.action("consume", 5),
             Actor::Tenant.action("abandon", 2),
@@ -76,7 +76,7 @@ impl Feature for Queues {
     }
 
     async fn set_up(&self, fleet: &Fleet) {
-        let topics = join_all((0..ACCOUNTS).map(|account| create_queues_and_topic(fleet, account))).await;
+        let topics = join_all((0..ACCOUNT_COUNT).map(|account| create_queues_and_topic(fleet, account))).await;
         self.topics.get_or_init(|| topics);
         self.first_event_index.set(fleet.history().events.len());
     }
@@ -117,13 +117,13 @@ impl Feature for Queues {
     /// Reads all queues and checks their messages. It deletes none, so that a later check can require the same messages
     /// again.
     async fn check(&self, fleet: &Fleet) {
-        for account in (0..ACCOUNTS).filter(|account| !fleet.history().missing_accounts.contains(account)) {
+        for account in (0..ACCOUNT_COUNT).filter(|account| !fleet.history().missing_accounts.contains(account)) {
             // Receive some messages without deleting them, so that they have moved to the dead-letter queue by the next
             // check.
             self.receive(
                 fleet,
                 (account, WORK_QUEUE),
-                ROUTERS[0],
+                ROUTER_HOSTS[0],
                 r#""MaxNumberOfMessages": 4, "VisibilityTimeout": 0"#,
             )
             .await;
@@ -132,7 +132,7 @@ impl Feature for Queues {
             // Retry the check, because some messages may still be delayed or in flight.
             let delivery_check = fleet.eventually(async || {
                 let read_result = self.read_all(fleet, account).await;
-                if accounts::may_be_purged(&fleet.history(), account, fleet.now()) {
+                if accounts::may_be_purged(&fleet.history(), account, fleet.now_ms()) {
                     return Ok(());
                 }
 
@@ -147,7 +147,9 @@ impl Feature for Queues {
             });
 
             if let Err(reason) = delivery_check.await {
-                fleet.require(false, Rule::Delivered, || format!("account {}: {reason}", fleet.account_id(account)));
+                fleet.require(false, Invariant::Delivered, || {
+                    format!("account {}: {reason}", fleet.account_id(account))
+                });
             }
         }
 
@@ -182,13 +184,13 @@ impl Queues {
             return;
         };
 
-        fleet.sleep(if step.is_scripted() { 1_500 } else { step.pick("work", &[10, 1_000, 4_000]) }).await;
+        fleet.sleep_ms(if step.is_scripted() { 1_500 } else { step.pick("work", &[10, 1_000, 4_000]) }).await;
         for Delivery { name, receipt, .. } in received {
             let request =
                 queue_request(fleet, source_queue, "DeleteMessage", &format!(r#""ReceiptHandle": "{receipt}""#));
             let request = request.via(objects::public_entry_point(fleet, step));
             let reply = fleet.send_and_record("delete-message", step.account, name.clone(), request).await;
-            fleet.require(!reply.text().contains("ReceiptHandleIsInvalid"), Rule::Delivered, || {
+            fleet.require(!reply.text().contains("ReceiptHandleIsInvalid"), Invariant::Delivered, || {
                 format!("the receipt of {name} is rejected: {reply}")
             });
         }
@@ -200,7 +202,7 @@ impl Queues {
         for queue in [WORK_QUEUE, COPIES_QUEUE, DEAD_LETTER_QUEUE] {
             for _ in 0..BATCHES_MAX {
                 let options = r#""MaxNumberOfMessages": 10, "VisibilityTimeout": 5"#;
-                let received = self.receive(fleet, (account, queue), ROUTERS[0], options).await;
+                let received = self.receive(fleet, (account, queue), ROUTER_HOSTS[0], options).await;
                 if received.ok_or_else(|| format!("queue {queue} cannot be read"))?.len() < 10 {
                     break;
                 }
@@ -221,7 +223,7 @@ impl Queues {
         let receive_event_index = fleet.history().events.len();
         let request = queue_request(fleet, (account, queue), "ReceiveMessage", options).via(entry_point);
         let reply = fleet.send_and_record("receive", account, format!("from {queue}"), request).await;
-        let response = reply.is_done().then(|| parse(reply.text()))?;
+        let response = reply.is_success().then(|| parse(reply.text()))?;
         let delivery = |message: &Value| {
             let body = parse(text(&message["Body"]));
             let body = if queue == COPIES_QUEUE { parse(text(&body["Message"])) } else { body };
@@ -246,7 +248,7 @@ impl Queues {
 async fn create_queues_and_topic(fleet: &Fleet, account: usize) -> String {
     let call = async |request: Request| {
         let reply = fleet.send_with_retries(account, request).await;
-        assert!(reply.is_done(), "the queues cannot be set up: {reply}");
+        assert!(reply.is_success(), "the queues cannot be set up: {reply}");
         reply
     };
 
@@ -275,7 +277,7 @@ async fn create_queues_and_topic(fleet: &Fleet, account: usize) -> String {
     }
 
     for (bucket, kind, to) in [
-        (objects::plain_bucket(account), "Queue", &arn(WORK_QUEUE)),
+        (objects::unversioned_bucket(account), "Queue", &arn(WORK_QUEUE)),
         (objects::versioned_bucket(account), "Topic", &topic),
     ] {
         let rule = format!(
@@ -295,7 +297,7 @@ fn sqs_request(action: &str, fields: &str) -> Request {
 }
 
 fn queue_request(fleet: &Fleet, (account, queue): (usize, &str), action: &str, fields: &str) -> Request {
-    let url = format!("http://{}/{}/{queue}", address(S3_PORT, ROUTERS[0]), fleet.account_id(account));
+    let url = format!("http://{}/{}/{queue}", host_address(S3_PORT, ROUTER_HOSTS[0]), fleet.account_id(account));
     sqs_request(action, &format!(r#""QueueUrl": "{url}", {fields}"#))
 }
 

@@ -2,7 +2,7 @@
 
 use super::{COPIES_QUEUE, DEAD_LETTER_QUEUE, Delivery, RETENTION_MS, WORK_QUEUE, text};
 use crate::fleet::{
-    features::{Rule, accounts, objects},
+    features::{Invariant, accounts, objects},
     history::{Event, History, MINUTE_MS, Outcome},
     oracle::{self, exemptions},
     scenario::Fleet,
@@ -55,7 +55,7 @@ fn destinations(account: usize, request: &Event) -> &'static [&'static str] {
     match request.kind {
         "send" => &[WORK_QUEUE],
         "publish" => &[WORK_QUEUE, COPIES_QUEUE],
-        "put" if request.subject.starts_with(&objects::plain_bucket(account)) => &[WORK_QUEUE],
+        "put" if request.subject.starts_with(&objects::unversioned_bucket(account)) => &[WORK_QUEUE],
         "put" if request.subject.starts_with(&objects::versioned_bucket(account)) => &[WORK_QUEUE, COPIES_QUEUE],
         _ => &[],
     }
@@ -83,10 +83,12 @@ pub fn check_acknowledged_delivered(
         .collect();
 
     let requests = history.events.iter().enumerate().skip(first_event_index);
-    for (position, request) in requests.filter(|(_, event)| event.account == Some(account) && event.is_done()) {
+    for (position, request) in requests.filter(|(_, event)| event.account == Some(account) && event.is_success()) {
         for &queue in destinations(account, request) {
-            let may_be_destroyed = oracle::may_have_no_copy(&history, request, &request.message_name());
-            if may_be_destroyed || fleet.now() + MINUTE_MS >= retained_since(&history, account, request) + RETENTION_MS
+            let may_be_destroyed =
+                oracle::may_have_lost_all_copies(&history, request, &request.message_inventory_entry());
+            if may_be_destroyed
+                || fleet.now_ms() + MINUTE_MS >= retained_since(&history, account, request) + RETENTION_MS
             {
                 counts.push(("messages excused", true));
                 continue;
@@ -115,7 +117,7 @@ pub fn check_acknowledged_delivered(
         }
     }
 
-    counts.into_iter().filter(|(_, applies)| *applies).for_each(|(name, _)| fleet.increment_count(name.into()));
+    counts.into_iter().filter(|(_, applies)| *applies).for_each(|(name, _)| fleet.increment_counter(name.into()));
     Ok(())
 }
 
@@ -125,7 +127,7 @@ fn retained_since(history: &History, account: usize, request: &Event) -> u64 {
     let retention_window = request.started_at..request.started_at + RETENTION_MS - MINUTE_MS;
     let suspension = history
         .events_of(account, &["suspend"])
-        .find(|event| event.is_done() && retention_window.contains(&event.ended_at));
+        .find(|event| event.is_success() && retention_window.contains(&event.ended_at));
     let resumption = suspension.and_then(|suspend_event| {
         history
             .events_of(account, &["resume", "recover"])
@@ -151,35 +153,37 @@ pub fn check_cause(fleet: &Fleet, delivery: &Delivery) {
 
         let mut requests = history.events_of(account, kinds).filter(|request| request.subject.starts_with(&subject));
         if origin.is_some() {
-            fleet.increment_count(EVENTS_TRACED.into());
+            fleet.increment_counter(EVENTS_TRACED.into());
             requests.any(is_origin)
         } else {
             // Rewinds, restores and merges write old objects again, and may remove any object.
-            let is_rewritten = history.has_event_since(0, account, &history.rewriting_kinds);
+            let is_rewritten = history.has_event_since(0, account, &history.object_rewriting_kinds);
             requests.any(|request| request.outcome == Outcome::Unknown || is_rewritten)
-                || !is_created && (is_rewritten || accounts::may_be_purged(&history, account, fleet.now()))
+                || !is_created && (is_rewritten || accounts::may_be_purged(&history, account, fleet.now_ms()))
         }
     } else {
         delivery.body["Event"] == "s3:TestEvent" || history.events_of(account, &["send", "publish"]).any(is_origin)
     };
 
-    fleet.require(has_cause, Rule::Caused, || format!("nothing caused message {}: {}", delivery.name, delivery.body));
+    fleet.require(has_cause, Invariant::Caused, || {
+        format!("nothing caused message {}: {}", delivery.name, delivery.body)
+    });
 }
 
 /// Checks that no deleted message returns to its queue. Each queue is checked separately, because a deletion has no
 /// effect on a message that has already moved to the dead-letter queue.
 pub fn check_deletions(fleet: &Fleet, deliveries: &[Delivery]) {
     let history = fleet.history();
-    for deletion in history.events.iter().filter(|event| event.kind == "delete-message" && event.is_done()) {
+    for deletion in history.events.iter().filter(|event| event.kind == "delete-message" && event.is_success()) {
         let mut receives = deliveries
             .iter()
             .filter(|delivery| delivery.name == deletion.subject)
             .map(|delivery| &history.events[delivery.receive_event_index]);
 
         if receives.clone().all(|receive| receive.cell != deletion.cell) {
-            fleet.increment_count(MOVED_RECEIPTS.into());
+            fleet.increment_counter(MOVED_RECEIPTS.into());
         }
-        if history.may_be_undone(deletion) {
+        if history.may_be_rolled_back(deletion) {
             continue;
         }
 
@@ -193,12 +197,12 @@ pub fn check_deletions(fleet: &Fleet, deliveries: &[Delivery]) {
             continue;
         }
 
-        fleet.increment_count(DELETIONS.into());
+        fleet.increment_counter(DELETIONS.into());
         // Ignore receives from the old cell of a forced failover, which still delivers its own copy while it is cut
         // off.
         let is_redelivered =
-            receives.any(|receive| receive.started_at > deletion.ended_at && !history.may_be_undone(receive));
-        fleet.require(!is_redelivered, Rule::StaysDeleted, || format!("message {} is back", deletion.subject));
+            receives.any(|receive| receive.started_at > deletion.ended_at && !history.may_be_rolled_back(receive));
+        fleet.require(!is_redelivered, Invariant::StaysDeleted, || format!("message {} is back", deletion.subject));
     }
 }
 
@@ -218,8 +222,8 @@ pub fn check_sequencers(fleet: &Fleet, deliveries: &[Delivery]) {
             let first = &history.events[*first];
             let second = &history.events[*second];
             if first.latest_effect_at() + exemptions::sequencer_margin_ms(&history, first, second) < second.started_at {
-                fleet.increment_count(SEQUENCERS.into());
-                fleet.require(first_sequencer < second_sequencer, Rule::Caused, || {
+                fleet.increment_counter(SEQUENCERS.into());
+                fleet.require(first_sequencer < second_sequencer, Invariant::Caused, || {
                     format!(
                         "{} {} has sequencer {second_sequencer:X}, but follows {first_sequencer:X}",
                         second.kind, second.subject

@@ -2,12 +2,12 @@
 //! account.
 
 use super::{
-    partition_hosts,
+    run_with_partition,
     scenarios::{ACCOUNT, add_standby, begin_backup, force_failover, run_and_wait, write_version},
 };
 use crate::{
     fleet::{
-        features::outages::outage,
+        features::outages::run_with_outage,
         history::{CLOCK_SKEW_MS, MINUTE_MS},
         scenario::Fleet,
     },
@@ -23,22 +23,22 @@ pub async fn run_outdated_job(fleet: &Fleet) {
     let standby_cell = add_standby(fleet).await;
     write_version(fleet).await;
 
-    let nodes = fleet.layout.nodes(current_cell);
+    let nodes = fleet.layout.initial_nodes(current_cell);
     let worker = begin_backup(fleet, nodes.clone()).await;
-    partition_hosts(fleet, ([&nodes[..], &[worker]].concat(), fleet.layout.control_planes()), async {
+    run_with_partition(fleet, ([&nodes[..], &[worker]].concat(), fleet.layout.control_plane_hosts()), async {
         let mut failed_over_at = 0;
-        outage(fleet, &format!("cell c{current_cell}"), nodes.clone(), Some(CrashKind::Kill), async {
+        run_with_outage(fleet, &format!("cell c{current_cell}"), nodes.clone(), Some(CrashKind::Kill), async {
             force_failover(fleet, standby_cell).await;
-            failed_over_at = fleet.now();
+            failed_over_at = fleet.now_ms();
             // Wait until the worker's first call has timed out, so that it reads the backup's data after the failover.
-            fleet.sleep(CALL_TIMEOUT.as_secs() * 1_000).await;
+            fleet.sleep_ms(CALL_TIMEOUT.as_secs() * 1_000).await;
             let links: Vec<_> = nodes.iter().map(|node| (worker, *node)).collect();
-            fleet.world.action(move |world| world.reconnect(&links));
+            fleet.world.submit(move |world| world.restore_links(&links));
         })
         .await;
 
         let find_backup = async || {
-            let stored_backups: Vec<StoredBackups> = fleet.query_with_retries("backup list --stored").await;
+            let stored_backups: Vec<StoredBackups> = fleet.query_cli_with_retries("backup list --stored").await;
             let mut points = stored_backups.into_iter().flat_map(|backups| backups.points);
             points.find(|point| point.cell.as_str() == format!("c{current_cell}")).ok_or_else(String::new)
         };

@@ -12,7 +12,7 @@ use crate::{
     fleet::{
         features::{Feature as _, objects, replication::Replication},
         history::AccountRollback,
-        plan::{ACCOUNTS, Step},
+        plan::{ACCOUNT_COUNT, Step},
         scenario::Fleet,
         tenant::Request,
     },
@@ -27,7 +27,7 @@ pub async fn crash_during_moves(fleet: &Fleet) {
     crash_at_each_step(fleet, &["WriteChunk", "in the fence"], async || {
         let to = neighbour(fleet.current_cell(ACCOUNT).await);
         // Write an object just before the source cell is fenced, so that there is data left to copy during the cutover.
-        let cutover_signal = fleet.traffic.watch_calls(id, |call| call.name == "Sample");
+        let cutover_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "Sample");
         let late_write = async {
             cutover_signal.await.expect("the watcher stays registered until a call matches");
             write_version(fleet).await
@@ -55,7 +55,7 @@ pub async fn crash_during_standby_sync_and_replication(fleet: &Fleet, step: Step
 
 pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
-    let bucket = objects::plain_bucket(ACCOUNT);
+    let bucket = objects::unversioned_bucket(ACCOUNT);
     crash_at_each_step(fleet, &["BackSealed", "ReadChunk"], async || {
         write_version(fleet).await;
         run_and_wait(fleet, "backup", format!("backup start {id}")).await;
@@ -64,7 +64,9 @@ pub async fn crash_during_backups_and_restores(fleet: &Fleet) {
 
     crash_at_each_step(fleet, &["RestoreObject"], async || {
         let path = format!("{bucket}/first");
-        assert!(fleet.send_and_record("delete", ACCOUNT, path.clone(), Request::new("DELETE", path)).await.is_done());
+        assert!(
+            fleet.send_and_record("delete", ACCOUNT, path.clone(), Request::new("DELETE", path)).await.is_success()
+        );
         run_and_wait(fleet, "restore-objects", format!("backup restore {id} --bucket {bucket} --yes")).await;
     })
     .await;
@@ -97,19 +99,19 @@ async fn crash_at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl Asy
             // after a kill the connection closes first.
             let crash_kind = [CrashKind::Kill, CrashKind::Power][(steps_covered + fleet.seed as usize) % 2];
 
-            fleet.traffic.watch_calls(fleet.account_id(account), move |call| {
+            fleet.transfer_observer.watch_calls(fleet.account_id(account), move |call| {
                 let mut steps = steps.lock();
                 let worker = call.from;
                 let step = format!("{}{}", call.name, if call.is_fenced { " in the fence" } else { "" });
                 let should_crash = is_worker(&worker) && steps.len() == steps_covered && steps.insert(step);
                 if should_crash {
-                    world.action(move |world| world.stop(worker, crash_kind));
+                    world.submit(move |world| world.crash_host(worker, crash_kind));
                 }
                 should_crash
             })
         };
 
-        let crash_signals: Vec<_> = (0..ACCOUNTS).map(watch_account).collect();
+        let crash_signals: Vec<_> = (0..ACCOUNT_COUNT).map(watch_account).collect();
         transfer().await;
         expect_all_writes(fleet).await;
 
@@ -117,8 +119,8 @@ async fn crash_at_each_step(fleet: &Fleet, expected: &[&str], transfer: impl Asy
             break;
         };
         fleet.log(format!("# back: worker {worker}; workers have died at {:?}", steps.lock()));
-        fleet.world.action(move |world| world.start(worker));
-        fleet.sleep(500).await;
+        fleet.world.submit(move |world| world.start_host(worker));
+        fleet.sleep_ms(500).await;
     }
 
     for name in expected {

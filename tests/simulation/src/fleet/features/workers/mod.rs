@@ -7,11 +7,11 @@ mod crashes;
 mod replicas;
 mod scenarios;
 
-use super::{Action, Actor, Feature, Rule, outages::outage};
+use super::{Action, Actor, Feature, Invariant, outages::run_with_outage};
 use crate::{
     fleet::{
-        plan::{ACCOUNTS, Step},
-        programs::WORKERS,
+        plan::{ACCOUNT_COUNT, Step},
+        programs::WORKER_HOSTS,
         scenario::Fleet,
     },
     host::CrashKind,
@@ -74,52 +74,54 @@ impl Feature for Workers {
     }
 
     async fn check(&self, fleet: &Fleet) {
-        for id in (0..ACCOUNTS).map(|account| fleet.account_id(account)) {
-            let data_hosts = fleet.traffic.data_hosts(id);
+        for id in (0..ACCOUNT_COUNT).map(|account| fleet.account_id(account)) {
+            let data_hosts = fleet.transfer_observer.hosts_that_carried_data(id);
             let is_allowed = fleet.layout.has_built_in_worker || data_hosts.iter().all(is_worker);
-            fleet.require(is_allowed, Rule::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
+            fleet
+                .require(is_allowed, Invariant::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
             if data_hosts.iter().any(is_worker) {
-                fleet.increment_count(ACCOUNTS_VIA_WORKERS.into());
+                fleet.increment_counter(ACCOUNTS_VIA_WORKERS.into());
             }
         }
     }
 }
 
 fn is_worker(host: &HostId) -> bool {
-    WORKERS.as_flattened().contains(host)
+    WORKER_HOSTS.as_flattened().contains(host)
 }
 
 /// Returns the first of these hosts to make a call about the account, or `None` if none does within three seconds.
 async fn next_caller(fleet: &Fleet, account: usize, hosts: Vec<HostId>) -> Option<HostId> {
-    let caller = fleet.traffic.watch_calls(fleet.account_id(account), move |call| hosts.contains(&call.from));
+    let caller = fleet.transfer_observer.watch_calls(fleet.account_id(account), move |call| hosts.contains(&call.from));
     timeout(Duration::from_secs(3), caller).await.ok()?.ok()
 }
 
 async fn inject_fault_in_busy_worker(fleet: &Fleet, step: Step) {
-    let Some(worker) = next_caller(fleet, step.account, WORKERS.concat()).await else { return };
-    fleet.increment_count(BUSY_WORKER_FAULTS.into());
-    fleet.sleep(step.pick("delay", &[0, 10, 30, 100])).await;
+    let Some(worker) = next_caller(fleet, step.account, WORKER_HOSTS.concat()).await else { return };
+    fleet.increment_counter(BUSY_WORKER_FAULTS.into());
+    fleet.sleep_ms(step.pick("delay", &[0, 10, 30, 100])).await;
     if step.action.name == ISOLATE {
-        return isolate(fleet, worker, fleet.sleep(step.pick("duration", &[3_000, 10_000, 14_000]))).await;
+        return isolate(fleet, worker, fleet.sleep_ms(step.pick("duration", &[3_000, 10_000, 14_000]))).await;
     }
 
     let crash_kind = step.pick("how", &[CrashKind::Kill, CrashKind::Power]);
     let duration_ms = step.pick("duration", &[0, 100, 2_000, 9_000]);
-    outage(fleet, &format!("worker {worker}"), vec![worker], Some(crash_kind), fleet.sleep(duration_ms)).await;
+    run_with_outage(fleet, &format!("worker {worker}"), vec![worker], Some(crash_kind), fleet.sleep_ms(duration_ms))
+        .await;
 }
 
 /// Cuts a worker off from the control plane, but not from the cells, until `during_partition` has finished.
 async fn isolate(fleet: &Fleet, worker: HostId, during_partition: impl Future<Output = ()>) {
     fleet.record_fault(ISOLATE, None, format!("worker {worker}"));
-    let links: Vec<_> = fleet.layout.control_planes().into_iter().map(|node| (worker, node)).collect();
+    let links: Vec<_> = fleet.layout.control_plane_hosts().into_iter().map(|node| (worker, node)).collect();
     let cut_links = links.clone();
-    fleet.world.action(move |world| world.cut_links(cut_links));
+    fleet.world.submit(move |world| world.cut_links(cut_links));
     during_partition.await;
     fleet.log(format!("# back: worker {worker}"));
-    fleet.world.action(move |world| world.reconnect(&links));
+    fleet.world.submit(move |world| world.restore_links(&links));
 }
 
-async fn partition_hosts<T>(
+async fn run_with_partition<T>(
     fleet: &Fleet,
     (group_a, group_b): (Vec<HostId>, Vec<HostId>),
     during_partition: impl Future<Output = T>,
@@ -127,8 +129,8 @@ async fn partition_hosts<T>(
     fleet.record_fault("partition", None, format!("hosts {group_a:?} from {group_b:?}"));
     let links: Vec<_> = group_a.iter().flat_map(|from| group_b.iter().map(move |to| (*from, *to))).collect();
     let cut_links = links.clone();
-    fleet.world.action(move |world| world.cut_links(cut_links));
+    fleet.world.submit(move |world| world.cut_links(cut_links));
     let result = during_partition.await;
-    fleet.world.action(move |world| world.reconnect(&links));
+    fleet.world.submit(move |world| world.restore_links(&links));
     result
 }

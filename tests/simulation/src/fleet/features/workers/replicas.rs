@@ -2,7 +2,7 @@
 //! source cell.
 
 use super::{
-    partition_hosts,
+    run_with_partition,
     scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, write_version},
 };
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
         features::{Feature as _, replication::Replication, standbys},
         history::MINUTE_MS,
         plan::Step,
-        programs::{REGIONS, WORKERS, admin_address, region_index},
+        programs::{REGIONS, WORKER_HOSTS, admin_address, region_index},
         scenario::Fleet,
         tenant::Request,
     },
@@ -37,10 +37,10 @@ pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
         2 - region_index(old_cell)
     );
 
-    assert!(fleet.run_command("add-standby", DESTINATION_ACCOUNT, line).await.is_done());
+    assert!(fleet.run_cli_and_record("add-standby", DESTINATION_ACCOUNT, line).await.is_success());
     expect_replicated(fleet).await;
-    let isolated_hosts = [WORKERS.concat(), fleet.layout.nodes(old_cell)].concat();
-    let late_write = partition_hosts(fleet, (isolated_hosts, fleet.layout.control_planes()), async {
+    let isolated_hosts = [WORKER_HOSTS.concat(), fleet.layout.initial_nodes(old_cell)].concat();
+    let late_write = run_with_partition(fleet, (isolated_hosts, fleet.layout.control_plane_hosts()), async {
         expect_stall(fleet, Some(NO_WORKER)).await;
         expect_replicated(fleet).await;
         let try_failover = async || {
@@ -49,7 +49,7 @@ pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
         fleet.eventually(try_failover).await.expect("the standby can take over");
 
         let late_write = write_version(fleet).await;
-        fleet.sleep(POLL_WAIT_MS).await;
+        fleet.sleep_ms(POLL_WAIT_MS).await;
         let reply = fleet.send_with_retries(ACCOUNT, Request::for_version("HEAD", &late_write, None)).await;
         assert_eq!(reply.header("x-amz-replication-status"), Some("PENDING"));
         late_write
@@ -59,8 +59,12 @@ pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
     expect_replica(fleet, late_write).await;
     expect_stall(fleet, None).await;
     let reason = format!("cell c{source_cell}");
-    partition_hosts(fleet, (WORKERS.concat(), fleet.layout.nodes(source_cell)), expect_stall(fleet, Some(&reason)))
-        .await;
+    run_with_partition(
+        fleet,
+        (WORKER_HOSTS.concat(), fleet.layout.initial_nodes(source_cell)),
+        expect_stall(fleet, Some(&reason)),
+    )
+    .await;
     expect_stall(fleet, None).await;
     check_other_revocations(fleet).await;
 }
@@ -71,7 +75,7 @@ pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
 async fn check_other_revocations(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let current_cell = fleet.current_cell(ACCOUNT).await;
-    let nodes: Vec<_> = fleet.layout.nodes(current_cell).into_iter().map(admin_address).collect();
+    let nodes: Vec<_> = fleet.layout.initial_nodes(current_cell).into_iter().map(admin_address).collect();
     let cell_client = CellClient::new(
         format!("c{current_cell}").parse().expect("a label"),
         id,
@@ -83,9 +87,9 @@ async fn check_other_revocations(fleet: &Fleet) {
     expect_replicated(fleet).await;
     assert_eq!(region_index(current_cell), region_index(fleet.current_cell(DESTINATION_ACCOUNT).await));
 
-    let mut revocation_signal = fleet.traffic.watch_calls(id, |call| call.name == "BeginReplication");
+    let mut revocation_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "BeginReplication");
     let line = format!("account regions {id} {}", REGIONS[region_index(current_cell)]);
-    assert!(fleet.run_command("regions", ACCOUNT, line).await.is_done());
+    assert!(fleet.run_cli_and_record("regions", ACCOUNT, line).await.is_success());
     expect_replicated(fleet).await;
     assert!(revocation_signal.try_recv().is_ok(), "the tickets of workers in other regions were not revoked");
 }

@@ -4,25 +4,28 @@
 use super::{is_worker, isolate, next_caller};
 use crate::{
     fleet::{
-        features::{Feature as _, Rule, cells, objects, outages::outage, recovery, replication::Replication, standbys},
-        history::{CLOCK_SKEW_MS, MINUTE_MS, Write},
+        features::{
+            Feature as _, Invariant, cells, objects, outages::run_with_outage, recovery, replication::Replication,
+            standbys,
+        },
+        history::{CLOCK_SKEW_MS, MINUTE_MS, ObjectWrite},
         plan::Step,
-        programs::{CellNumber, REGIONS, WORKERS, region_index},
+        programs::{CellNumber, REGIONS, WORKER_HOSTS, region_index},
         scenario::Fleet,
         tenant::Request,
     },
     host::CrashKind,
-    net::{CLIENTS, HostId},
+    net::{CLIENT_HOST, HostId},
 };
 use bulkhead_api::StoredBackups;
 use bulkhead_control_plane::http::periods::format_with_millis;
 use bulkhead_model::Timestamp;
-use bulkhead_worker::limits::workers::DOWN_AFTER;
+use bulkhead_worker::limits::workers::WORKER_DOWN_TIMEOUT;
 use futures::future::join;
 
 pub const ACCOUNT: usize = 0;
 /// The time within which the control-plane leader reassigns the jobs of an unreachable worker.
-const TAKEOVER_MS: u64 = DOWN_AFTER.as_secs() * 1_000 + 1_500;
+const TAKEOVER_MS: u64 = WORKER_DOWN_TIMEOUT.as_secs() * 1_000 + 1_500;
 /// The time within which an idle standby fetches a new write.
 const STANDBY_SYNC_MS: u64 = 3_000;
 pub const NO_WORKER: &str = "no transfer worker is running";
@@ -33,7 +36,7 @@ pub const NO_WORKER: &str = "no transfer worker is running";
 /// call a cell) expire. In a control plane of three nodes, the leader stays up without a quorum for one minute.
 pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
     let current_cell = fleet.current_cell(ACCOUNT).await;
-    let mut stopped_nodes = fleet.layout.control_planes();
+    let mut stopped_nodes = fleet.layout.control_plane_hosts();
     let (leader, standby_cell) = join(next_caller(fleet, ACCOUNT, stopped_nodes.clone()), add_standby(fleet)).await;
     Replication.act(fleet, step).await;
     expect_replicated(fleet).await;
@@ -46,20 +49,20 @@ pub async fn stop_control_plane(fleet: &Fleet, step: Step) {
         1
     };
 
-    let worker = begin_backup(fleet, vec![CLIENTS]).await;
+    let worker = begin_backup(fleet, vec![CLIENT_HOST]).await;
     let without_control_plane = async {
-        fleet.sleep(TAKEOVER_MS).await;
-        fleet.world.action(move |world| world.reconnect(&[(worker, CLIENTS)]));
+        fleet.sleep_ms(TAKEOVER_MS).await;
+        fleet.world.submit(move |world| world.restore_links(&[(worker, CLIENT_HOST)]));
         for _ in 0..outage_minutes {
             fast_forward(fleet, MINUTE_MS).await;
             expect_replicated(fleet).await;
         }
-        fleet.sleep(STANDBY_SYNC_MS).await;
-        cells::lose(fleet, current_cell);
+        fleet.sleep_ms(STANDBY_SYNC_MS).await;
+        cells::destroy_cell(fleet, current_cell);
     };
 
-    outage(fleet, "the control plane", stopped_nodes, Some(CrashKind::Kill), without_control_plane).await;
-    fleet.require(count_stored_backups(fleet).await == 1, Rule::Settles, || "the backup has not completed".into());
+    run_with_outage(fleet, "the control plane", stopped_nodes, Some(CrashKind::Kill), without_control_plane).await;
+    fleet.require(count_stored_backups(fleet).await == 1, Invariant::Settles, || "the backup has not completed".into());
     force_failover(fleet, standby_cell).await;
     expect_all_writes(fleet).await;
 }
@@ -76,7 +79,7 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
         write_version(fleet).await;
         add_standby(fleet).await;
         write_version(fleet).await;
-        fleet.sleep(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_MS).await;
         assert!(
             next_caller(fleet, ACCOUNT, vec![worker]).await.is_none(),
             "the outdated job made a call for the new standby"
@@ -86,8 +89,9 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
 
     with_outdated_job(fleet, async |_| fail_over().await).await;
     with_outdated_job(fleet, async |_| {
-        let hosts = fleet.layout.nodes(standby_cell);
-        outage(fleet, &format!("cell c{standby_cell}"), hosts, None, force_failover(fleet, current_cell)).await;
+        let hosts = fleet.layout.initial_nodes(standby_cell);
+        run_with_outage(fleet, &format!("cell c{standby_cell}"), hosts, None, force_failover(fleet, current_cell))
+            .await;
     })
     .await;
 
@@ -96,18 +100,18 @@ pub async fn run_outdated_jobs(fleet: &Fleet) {
 }
 
 async fn with_outdated_job(fleet: &Fleet, change: impl AsyncFnOnce(HostId)) {
-    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("a worker is updating the standby");
+    let worker = next_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
     isolate(fleet, worker, async {
-        fleet.sleep(TAKEOVER_MS).await;
+        fleet.sleep_ms(TAKEOVER_MS).await;
         assert!(next_caller(fleet, ACCOUNT, vec![worker]).await.is_some(), "the isolated worker has stopped its job");
         change(worker).await;
         for _ in 0..2 {
             write_version(fleet).await;
-            fleet.sleep(STANDBY_SYNC_MS).await;
+            fleet.sleep_ms(STANDBY_SYNC_MS).await;
         }
 
         let result = fleet.eventually(async || standbys::Standbys.settle(fleet, false).await).await;
-        fleet.require(result.is_ok(), Rule::Settles, || format!("beside an outdated job: {result:?}"));
+        fleet.require(result.is_ok(), Invariant::Settles, || format!("beside an outdated job: {result:?}"));
         expect_all_writes(fleet).await;
     })
     .await;
@@ -123,32 +127,32 @@ pub async fn run_rewind_and_recovery(fleet: &Fleet) {
     let recover = recovery::prepare_recovery(fleet).await;
     let surviving_write = write_version(fleet).await;
     let standby_cell = add_standby(fleet).await;
-    fleet.sleep(2 * CLOCK_SKEW_MS).await;
+    fleet.sleep_ms(2 * CLOCK_SKEW_MS).await;
 
-    let rewind_command = format!("account rewind {id} --at {} --yes", format_with_millis(Timestamp(fleet.now())));
-    fleet.sleep(2 * CLOCK_SKEW_MS).await;
-    let worker = next_caller(fleet, ACCOUNT, WORKERS.concat()).await.expect("a worker is updating the standby");
+    let rewind_command = format!("account rewind {id} --at {} --yes", format_with_millis(Timestamp(fleet.now_ms())));
+    fleet.sleep_ms(2 * CLOCK_SKEW_MS).await;
+    let worker = next_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.expect("a worker is updating the standby");
     let is_running = async || next_caller(fleet, ACCOUNT, vec![worker]).await.is_some();
     isolate(fleet, worker, async {
         write_version(fleet).await;
         run_and_wait(fleet, "rewind", rewind_command.clone()).await;
-        fleet.sleep(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_MS).await;
         assert!(is_running().await, "the isolated worker has stopped its job");
         recover().await;
-        fleet.sleep(TAKEOVER_MS).await;
+        fleet.sleep_ms(TAKEOVER_MS).await;
 
         // Write an object, because the old job may not detect that it was replaced until it has data to import.
         write_version(fleet).await;
         run_and_wait(fleet, "rewind", rewind_command).await;
-        fleet.sleep(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_MS).await;
         assert!(!is_running().await, "the recovered control plane has not ended the old job");
-        cells::lose(fleet, current_cell);
+        cells::destroy_cell(fleet, current_cell);
         force_failover(fleet, standby_cell).await;
     })
     .await;
 
     let reply = fleet.send_with_retries(ACCOUNT, Request::new("GET", surviving_write.path())).await;
-    fleet.require(reply.body == surviving_write.body(), Rule::Truthful, || {
+    fleet.require(reply.body == surviving_write.body(), Invariant::Truthful, || {
         format!("the standby lacks the rewind: {reply}")
     });
     expect_all_writes(fleet).await;
@@ -159,65 +163,74 @@ pub async fn run_rewind_and_recovery(fleet: &Fleet) {
 pub async fn run_residency(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     let current_cell = fleet.current_cell(ACCOUNT).await;
-    let allowed_workers = WORKERS[region_index(current_cell)];
+    let allowed_workers = WORKER_HOSTS[region_index(current_cell)];
     let to = neighbour(current_cell);
     assert!(
         fleet
-            .run_command("regions", ACCOUNT, format!("account regions {id} {}", REGIONS[region_index(current_cell)]))
+            .run_cli_and_record(
+                "regions",
+                ACCOUNT,
+                format!("account regions {id} {}", REGIONS[region_index(current_cell)])
+            )
             .await
-            .is_done()
+            .is_success()
     );
 
-    outage(fleet, "the workers of a region", allowed_workers.into(), Some(CrashKind::Kill), async {
-        fleet.sleep(TAKEOVER_MS).await;
-        let backup = fleet.run_command("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
-        fleet.run_command("move", ACCOUNT, format!("account move {id} --to c{to} --wait 7")).await;
+    run_with_outage(fleet, "the workers of a region", allowed_workers.into(), Some(CrashKind::Kill), async {
+        fleet.sleep_ms(TAKEOVER_MS).await;
+        let backup = fleet.run_cli_and_record("backup", ACCOUNT, format!("backup start {id} --wait 4")).await;
+        fleet.run_cli_and_record("move", ACCOUNT, format!("account move {id} --to c{to} --wait 7")).await;
         for text in [backup.text, fleet.run_cli("account moves").await.text] {
-            fleet.require(text.contains(NO_WORKER), Rule::Resident, || format!("the reason is missing from: {text}"));
+            fleet.require(text.contains(NO_WORKER), Invariant::Resident, || {
+                format!("the reason is missing from: {text}")
+            });
         }
-        fleet.expect_warning("worker-down", || true).await;
+        fleet.expect_health_warning("worker-down", || true).await;
         write_version(fleet).await;
     })
     .await;
 
     fleet.settle().await;
-    fleet.require(fleet.current_cell(ACCOUNT).await == to, Rule::Settles, || "the move has not continued".into());
+    fleet.require(fleet.current_cell(ACCOUNT).await == to, Invariant::Settles, || "the move has not continued".into());
     run_and_wait(fleet, "backup", format!("backup start {id}")).await;
     run_and_wait(
         fleet,
         "restore-objects",
-        format!("backup restore {id} --bucket {} --yes", objects::plain_bucket(ACCOUNT)),
+        format!("backup restore {id} --bucket {} --yes", objects::unversioned_bucket(ACCOUNT)),
     )
     .await;
 
-    let data_hosts = fleet.traffic.data_hosts(id);
+    let data_hosts = fleet.transfer_observer.hosts_that_carried_data(id);
     let is_resident = !data_hosts.is_empty() && data_hosts.iter().all(|host| allowed_workers.contains(host));
-    fleet.require(is_resident, Rule::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
+    fleet.require(is_resident, Invariant::Resident, || format!("hosts {data_hosts:?} have carried data of {id}"));
 }
 
 /// Checks that the control plane's built-in worker transfers data only while no separate worker is running.
 pub async fn run_built_in_worker(fleet: &Fleet) {
     let id = fleet.account_id(ACCOUNT);
     add_standby(fleet).await;
-    assert!(fleet.traffic.data_hosts(id).iter().all(is_worker), "the control plane has not used the workers");
-    outage(fleet, "all workers", WORKERS.concat(), Some(CrashKind::Kill), async {
+    assert!(
+        fleet.transfer_observer.hosts_that_carried_data(id).iter().all(is_worker),
+        "the control plane has not used the workers"
+    );
+    run_with_outage(fleet, "all workers", WORKER_HOSTS.concat(), Some(CrashKind::Kill), async {
         write_version(fleet).await;
         run_and_wait(fleet, "backup", format!("backup start {id}")).await;
         run_and_wait(fleet, "failover", format!("account failover {id} --yes")).await;
-        fleet.sleep(STANDBY_SYNC_MS).await;
+        fleet.sleep_ms(STANDBY_SYNC_MS).await;
     })
     .await;
 
     fleet.settle().await;
-    assert!(next_caller(fleet, ACCOUNT, WORKERS.concat()).await.is_some(), "the job has not returned to a worker");
+    assert!(next_caller(fleet, ACCOUNT, WORKER_HOSTS.concat()).await.is_some(), "the job has not returned to a worker");
 }
 
 /// Lets time pass in jumps that are too short to disconnect a worker.
 async fn fast_forward(fleet: &Fleet, duration_ms: u64) {
-    let deadline_ms = fleet.now() + duration_ms;
-    while fleet.now() < deadline_ms {
-        fleet.world.call(|world| world.jump(1_500)).await;
-        fleet.sleep(50).await;
+    let deadline_ms = fleet.now_ms() + duration_ms;
+    while fleet.now_ms() < deadline_ms {
+        fleet.world.submit_and_wait(|world| world.jump_clocks(1_500)).await;
+        fleet.sleep_ms(50).await;
     }
 }
 
@@ -227,8 +240,8 @@ pub fn neighbour(cell: CellNumber) -> CellNumber {
 }
 
 pub async fn run_and_wait(fleet: &Fleet, kind: &'static str, line: String) {
-    let command_result = fleet.run_command(kind, ACCOUNT, format!("{line} --wait 60")).await;
-    assert!(command_result.is_done(), "{line}: {}", command_result.text);
+    let command_result = fleet.run_cli_and_record(kind, ACCOUNT, format!("{line} --wait 60")).await;
+    assert!(command_result.is_success(), "{line}: {}", command_result.text);
 }
 
 pub async fn add_standby(fleet: &Fleet) -> CellNumber {
@@ -240,20 +253,21 @@ pub async fn add_standby(fleet: &Fleet) -> CellNumber {
 /// Removes a standby, and waits until its copy is deleted.
 pub async fn remove_standby(fleet: &Fleet, cell: CellNumber) {
     let line = format!("account standby remove {} c{cell} --yes", fleet.account_id(ACCOUNT));
-    assert!(fleet.run_command("remove-standby", ACCOUNT, line).await.is_done());
-    fleet.sleep(STANDBY_SYNC_MS).await;
+    assert!(fleet.run_cli_and_record("remove-standby", ACCOUNT, line).await.is_success());
+    fleet.sleep_ms(STANDBY_SYNC_MS).await;
 }
 
 /// Starts a backup, and cuts its worker off from `hosts` when it asks for the first page.
 pub async fn begin_backup(fleet: &Fleet, hosts: Vec<HostId>) -> HostId {
     let id = fleet.account_id(ACCOUNT);
-    let first_page_signal = fleet.traffic.watch_calls(id, |call| call.name == "BackSealed");
-    let (_, worker) = join(fleet.run_command("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
-        let worker = first_page_signal.await.expect("the watcher stays registered until a call matches");
-        fleet.world.action(move |world| world.cut_links(hosts.into_iter().map(|host| (worker, host)).collect()));
-        worker
-    })
-    .await;
+    let first_page_signal = fleet.transfer_observer.watch_calls(id, |call| call.name == "BackSealed");
+    let (_, worker) =
+        join(fleet.run_cli_and_record("begin-backup", ACCOUNT, format!("backup start {id} --wait 0")), async {
+            let worker = first_page_signal.await.expect("the watcher stays registered until a call matches");
+            fleet.world.submit(move |world| world.cut_links(hosts.into_iter().map(|host| (worker, host)).collect()));
+            worker
+        })
+        .await;
 
     assert_eq!(count_stored_backups(fleet).await, 0, "the worker was cut off too late");
     worker
@@ -266,15 +280,15 @@ pub async fn force_failover(fleet: &Fleet, to: CellNumber) {
 }
 
 async fn count_stored_backups(fleet: &Fleet) -> usize {
-    let backups: Vec<StoredBackups> = fleet.query_with_retries("backup list --stored").await;
+    let backups: Vec<StoredBackups> = fleet.query_cli_with_retries("backup list --stored").await;
     backups.iter().map(|account_backups| account_backups.points.len()).sum()
 }
 
 /// Writes a version that is stored as a chunk.
-pub async fn write_version(fleet: &Fleet) -> Write {
+pub async fn write_version(fleet: &Fleet) -> ObjectWrite {
     let write = objects::new_write(fleet, ACCOUNT, objects::versioned_bucket(ACCOUNT), "second", true);
-    let reply = objects::store(fleet, write.clone(), objects::put_request(&write)).await;
-    assert!(reply.is_done(), "PUT {} returns {reply}", write.name());
+    let reply = objects::send_and_record_write(fleet, write.clone(), objects::put_request(&write)).await;
+    assert!(reply.is_success(), "PUT {} returns {reply}", write.event_subject());
     write
 }
 
@@ -284,13 +298,15 @@ pub async fn expect_replicated(fleet: &Fleet) {
 }
 
 /// Waits until a write is the current version in the destination.
-pub async fn expect_replica(fleet: &Fleet, write: Write) {
-    let replica = Write { bucket: "replicas-1".into(), ..write };
+pub async fn expect_replica(fleet: &Fleet, write: ObjectWrite) {
+    let replica = ObjectWrite { bucket: "replicas-1".into(), ..write };
     let replica_check = fleet.eventually(async || {
         let reply = fleet.send(1, Request::new("GET", replica.path())).await;
         (reply.body == replica.body()).then_some(()).ok_or_else(|| reply.to_string())
     });
-    fleet.require(replica_check.await.is_ok(), Rule::Settles, || format!("{} has not arrived", replica.name()));
+    fleet.require(replica_check.await.is_ok(), Invariant::Settles, || {
+        format!("{} has not arrived", replica.event_subject())
+    });
 }
 
 /// Checks that every acknowledged write is readable. This is stricter than the audit, which allows a forced failover or
@@ -299,6 +315,8 @@ pub async fn expect_all_writes(fleet: &Fleet) {
     let writes = fleet.history().acknowledged_writes(ACCOUNT);
     for write in writes {
         let reply = fleet.send_with_retries(ACCOUNT, Request::for_version("GET", &write, None)).await;
-        fleet.require(reply.body == write.body(), Rule::Readable, || format!("GET {} returns {reply}", write.name()));
+        fleet.require(reply.body == write.body(), Invariant::Readable, || {
+            format!("GET {} returns {reply}", write.event_subject())
+        });
     }
 }

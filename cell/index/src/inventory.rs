@@ -5,32 +5,32 @@
 //! record them. Hidden buckets and copies of accounts that other cells serve are omitted too.
 
 use super::{
-    bookkeeping::Fence,
+    bookkeeping::ClaimFence,
     format,
     keys::{self, entry_with_prefix, tags::AccountTag},
-    move_state::{self, NOT_SERVED},
-    record::{Account, Bucket, LimitsRecord, Settings},
+    move_state::{self, UNSERVED_EPOCH},
+    record::{Account, AccountSettingsRecord, Bucket, RateLimitsRecord},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Epoch,
     api::{
-        cell::{HeldAccount, HeldBucket, LargeAccount},
+        cell::{LargeAccount, StoredAccount, StoredBucket},
         control_plane::Quota,
     },
-    holdings::{HoldingsHasher, HoldingsSum},
+    holdings::{InventoryDigest, InventoryHasher},
 };
-use bulkhead_raft_store::{Cursor, Reader, StoreError};
-use bulkhead_transfer::Presence;
+use bulkhead_raft_store::{Cursor, StateReader, StoreError};
+use bulkhead_transfer::AccountPresence;
 use std::{cmp::Reverse, collections::HashMap};
 
 /// Returns up to `max` accounts with an id above `after`, in the order of their ids. `default_quota` is the quota that
 /// every new account gets.
 pub fn accounts(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     default_quota: &Quota,
     after: Option<AccountId>,
     max: usize,
-) -> Result<Vec<HeldAccount>, StoreError> {
+) -> Result<Vec<StoredAccount>, StoreError> {
     let mut listed_accounts = Vec::new();
     for_each_account(view, after, |account, record| {
         listed_accounts.push(describe_account(view, default_quota, account, record)?);
@@ -40,7 +40,7 @@ pub fn accounts(
 }
 
 /// The ids of all accounts that [`accounts`] lists, in ascending order.
-pub fn account_ids(view: &dyn Reader) -> Result<Vec<AccountId>, StoreError> {
+pub fn account_ids(view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError> {
     let mut ids = Vec::new();
     for_each_account(view, None, |account, _| {
         ids.push(account);
@@ -51,17 +51,25 @@ pub fn account_ids(view: &dyn Reader) -> Result<Vec<AccountId>, StoreError> {
 
 /// Collects the keys, limits and settings of an account. Unlike [`accounts`], this also works for a copy of an account.
 pub fn describe_account(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     default_quota: &Quota,
     account: AccountId,
     record: Account,
-) -> Result<HeldAccount, StoreError> {
-    let LimitsRecord { limits, version } = keys::accounts::limits(account).get(view)?.unwrap_or_default();
-    let settings: Settings = keys::accounts::settings(account).get(view)?.unwrap_or_default();
+) -> Result<StoredAccount, StoreError> {
+    let RateLimitsRecord { limits, version } = keys::accounts::rate_limits(account).get(view)?.unwrap_or_default();
+    let settings: AccountSettingsRecord = keys::accounts::settings(account).get(view)?.unwrap_or_default();
     let reserved = settings.reservation(default_quota);
-    let Settings { bytes, objects, buckets, suspended, disabled_keys, version: settings_version, .. } = settings;
-    Ok(HeldAccount {
-        account,
+    let AccountSettingsRecord {
+        bytes_max: bytes,
+        objects_max: objects,
+        buckets_max: buckets,
+        is_suspended: suspended,
+        disabled_keys,
+        version: settings_version,
+        ..
+    } = settings;
+    Ok(StoredAccount {
+        account_id: account,
         display_name: record.display_name,
         email: record.email,
         epoch: record.epoch,
@@ -77,7 +85,11 @@ pub fn describe_account(
 }
 
 /// Up to `max` accounts with an id above `after`, with their names.
-pub fn names(view: &dyn Reader, after: Option<AccountId>, max: usize) -> Result<Vec<(AccountId, String)>, StoreError> {
+pub fn names(
+    view: &dyn StateReader,
+    after: Option<AccountId>,
+    max: usize,
+) -> Result<Vec<(AccountId, String)>, StoreError> {
     let mut account_names = Vec::new();
     for_each_account(view, after, |account, record| {
         account_names.push((account, record.display_name));
@@ -87,18 +99,18 @@ pub fn names(view: &dyn Reader, after: Option<AccountId>, max: usize) -> Result<
 }
 
 /// Up to `max` buckets with a name above `after`, in the order of their names.
-pub fn buckets(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<HeldBucket>, StoreError> {
+pub fn buckets(view: &dyn StateReader, after: &str, max: usize) -> Result<Vec<StoredBucket>, StoreError> {
     let mut listed_buckets = Vec::new();
     for_each_bucket(view, after, |bucket, record| {
-        listed_buckets.push(HeldBucket { bucket, account: record.owner, claim: record.claim });
+        listed_buckets.push(StoredBucket { bucket, account: record.owner, claim: record.claim_id });
         listed_buckets.len() < max
     })?;
     Ok(listed_buckets)
 }
 
 /// Returns the counts and the digest of all holdings.
-pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
-    let mut hasher = HoldingsHasher::default();
+pub fn inventory_digest(view: &dyn StateReader) -> Result<InventoryDigest, StoreError> {
+    let mut hasher = InventoryHasher::default();
     // All keys are read with one cursor, because creating one per account takes seconds in a cell with 50,000 accounts.
     let mut credentials_cursor = view.cursor(keys::credentials::FAMILY);
     credentials_cursor.seek(&keys::credentials::BY_ACCOUNT_PREFIX)?;
@@ -108,7 +120,7 @@ pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
     let mut settings_cursor = view.cursor(keys::accounts::FAMILY);
     settings_cursor.seek(&keys::accounts::settings_prefix())?;
     for_each_account(view, None, |account, record| {
-        let limits_version = keys::accounts::limits(account)
+        let limits_version = keys::accounts::rate_limits(account)
             .find(&mut *limits_cursor)?
             .map_or(0, |limits_version| limits_version.version);
         let settings_version = keys::accounts::settings(account)
@@ -126,28 +138,28 @@ pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
     })?;
 
     for_each_bucket(view, "", |bucket, record| {
-        hasher.add_bucket(&bucket, record.owner, record.claim);
+        hasher.add_bucket(&bucket, record.owner, record.claim_id);
         true
     })?;
 
     let mut fence_cursor = view.cursor(keys::buckets::FAMILY);
     fence_cursor.seek(&keys::buckets::FENCE_PREFIX)?;
     while let Some((_, value)) = entry_with_prefix(&*fence_cursor, &keys::buckets::FENCE_PREFIX) {
-        hasher.record_claim(format::decode::<Fence>(value)?.claim);
+        hasher.record_claim(format::decode::<ClaimFence>(value)?.claim);
         fence_cursor.advance()?;
     }
 
     // Include the last bucket name claim (a numbered reservation) that each moved account has fenced. An account that
     // came from a lost cell may reject higher claim numbers than this cell has seen.
     super::recovery::for_each_move_state(view, |_, move_state| {
-        hasher.record_claim(move_state.fenced_claims);
+        hasher.record_claim(move_state.last_fenced_claim);
         Ok(true)
     })?;
     Ok(hasher.finish())
 }
 
 /// The `max` accounts with the most bytes, and the `max` with the most objects.
-pub fn largest(view: &dyn Reader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
+pub fn largest(view: &dyn StateReader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     let mut large_accounts = Vec::new();
     cursor.seek(&[AccountTag::Totals as u8])?;
@@ -166,7 +178,7 @@ pub fn largest(view: &dyn Reader, max: usize) -> Result<Vec<LargeAccount>, Store
 }
 
 /// All accounts by their canonical ids.
-pub fn canonical_ids(view: &dyn Reader) -> Result<HashMap<String, AccountId>, StoreError> {
+pub fn canonical_ids(view: &dyn StateReader) -> Result<HashMap<String, AccountId>, StoreError> {
     let mut accounts = HashMap::new();
     for_each_account(view, None, |account, _| {
         accounts.insert(account.canonical_id(), account);
@@ -177,7 +189,7 @@ pub fn canonical_ids(view: &dyn Reader) -> Result<HashMap<String, AccountId>, St
 
 /// Calls `visit` for each account until it returns false.
 fn for_each_account(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     after: Option<AccountId>,
     mut visit: impl FnMut(AccountId, Account) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
@@ -189,7 +201,7 @@ fn for_each_account(
             break;
         }
 
-        let epoch = if record.epoch == NOT_SERVED { owning_epoch(view, account)? } else { Some(record.epoch) };
+        let epoch = if record.epoch == UNSERVED_EPOCH { owning_epoch(view, account)? } else { Some(record.epoch) };
         if let Some(epoch) = epoch {
             record.epoch = epoch;
             if !visit(account, record)? {
@@ -205,19 +217,19 @@ fn for_each_account(
 
 /// Returns the epoch at which the cell owns an account, or `None` for a copy. An account that is fenced for a move
 /// still belongs to the cell until a later step of the move changes that.
-fn owning_epoch(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+fn owning_epoch(view: &dyn StateReader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
     Ok(match move_state::load(view, account)?.presence {
-        Presence::Serving { epoch } | Presence::Fenced { epoch } => Some(epoch),
-        Presence::Copy { .. } | Presence::Absent { .. } => None,
+        AccountPresence::Serving { epoch } | AccountPresence::Fenced { epoch } => Some(epoch),
+        AccountPresence::Copy { .. } | AccountPresence::Absent { .. } => None,
     })
 }
 
 fn for_each_bucket(
-    view: &dyn Reader,
+    view: &dyn StateReader,
     after: &str,
     mut visit: impl FnMut(String, Bucket) -> bool,
 ) -> Result<(), StoreError> {
-    let has_copies = keys::meta::cell().get(view)?.is_some_and(|cell| cell.withheld_accounts > 0);
+    let has_copies = keys::meta::cell_state().get(view)?.is_some_and(|cell| cell.fenced_or_copy_account_count > 0);
     let mut cursor = view.cursor(keys::buckets::FAMILY);
     // No name contains a zero byte, so this is the first key that follows `after`.
     cursor.seek(&keys::buckets::by_name(&format!("{after}\0")).key)?;
@@ -225,7 +237,7 @@ fn for_each_bucket(
         let name: String = keys::buckets::parse_name(name)?;
         let record: Bucket = format::decode(value)?;
         let is_owned = !record.owner.is_reserved() && (!has_copies || owning_epoch(view, record.owner)?.is_some());
-        if is_owned && !super::unsent::is_hidden(&name) && !visit(name, record) {
+        if is_owned && !super::unsent::is_hidden_bucket(&name) && !visit(name, record) {
             break;
         }
         cursor.advance()?;
@@ -234,7 +246,7 @@ fn for_each_bucket(
     Ok(())
 }
 
-fn root_keys(view: &dyn Reader, account: AccountId) -> Result<Vec<AccessKeyId>, StoreError> {
+fn root_keys(view: &dyn StateReader, account: AccountId) -> Result<Vec<AccessKeyId>, StoreError> {
     let prefix = keys::credentials::account_prefix(account);
     let mut cursor = view.cursor(keys::credentials::FAMILY);
     cursor.seek(&prefix)?;
